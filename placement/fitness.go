@@ -2,7 +2,6 @@ package placement
 
 import (
 	"cmp"
-	"fmt"
 	"maps"
 	"slices"
 	"time"
@@ -14,19 +13,9 @@ import (
 )
 
 // The placement leader finds the nodes that are alive but unfit to lead ranges, and the balancer moves their
-// leaders away. A node is unfit if it is slow or short of disk space, or if a broken link keeps it from serving
-// other nodes.
-//
-// Slowness is relative to the median node. So a cluster that is uniformly busy or distant has no slow node,
-// and only a minority can be slow.
+// leaders away. A node is unfit if it is slow (latencies.go) or short of disk space, or if a broken link keeps it
+// from serving other nodes.
 const (
-	// A node is slow if its latency is slowFactor times the median node's, and slowMargin above it.
-	slowFactor = 5
-	slowMargin = 50 * time.Millisecond
-	// A node that uses at least busyCPUs, and busyFactor times the CPUs of the median node, may be slow only
-	// because it does most of the work, and so would its successor. It gets busyMargin instead.
-	busyCPUs, busyFactor = 0.25, 1.5
-	busyMargin           = 200 * time.Millisecond
 	// A node outside the majority's region is far away by design. Its response time must also be remoteFactor
 	// times its own best.
 	regionLabel  = "region"
@@ -40,9 +29,6 @@ const (
 	// steadyFor is how long a node must have been sending reports before another node's failure to reach it counts as a
 	// broken link. Otherwise the node was probably down, and the link is fine.
 	steadyFor = 4 * time.Second
-	// observersMax limits the nodes whose probes are used. Otherwise each evaluation would sort a sample for every pair
-	// of nodes.
-	observersMax = 31
 )
 
 // fitness records which live nodes should not lead ranges, and why.
@@ -52,11 +38,16 @@ type fitness struct {
 	unfit    map[ids.NodeID]string                  // see balancer.Node.Unfit
 	remote   map[ids.NodeID]bool                    // see remoteNodes
 	short    map[ids.NodeID]string                  // nodes that are low on disk space, and how low
+	baseline diskBaseline
+	// probe asks all nodes to measure their disks, because one looks slow. A node without leaders may have no I/O of
+	// its own, and would then neither serve as a comparison nor show that it is still slow.
+	probe bool
 }
 
 // slowness is the history of one node. Times are on the service's clock.
 type slowness struct {
 	why       string        // not empty while the node is slow
+	disk      bool          // its disk has been slow since why was set
 	changing  bool          // recent reports contradict why
 	since     time.Duration // when changing became true
 	hold      time.Duration // how long recovery takes; 0: it was never slow
@@ -173,22 +164,30 @@ func (f *fitness) judgeSpeed(now time.Duration, live map[ids.NodeID]*nodeReport)
 		f.slowness[n] = cmp.Or(f.slowness[n], &slowness{})
 		slow += b2i(f.slowness[n].why != "")
 	}
-	m := measure(live)
+	m := measure(live, &f.baseline)
+	m.hasty, f.probe = after == 0, false
 	f.discountDistance(m)
 	for _, n := range slices.Sorted(maps.Keys(live)) {
-		switch s := f.slowness[n]; {
-		case s.why != "":
-			if s.lasted(now, m.slow(n, 2) == "", s.hold) {
-				s.why, s.recovered = "", now
+		s, found := f.slowness[n], symptom{}
+		if s.why != "" {
+			found = m.examine(n, 2)
+			s.disk = s.disk || found.disk
+			if still := found.why != "" || found.suspect && s.disk; s.lasted(now, !still, s.hold) {
+				s.why, s.disk, s.changing, s.recovered = "", false, false, now
 			}
-		case s.lasted(now, m.slow(n, 1) != "" && 2*(slow+1) < len(live), after):
-			if now-s.recovered > recoverMax {
-				s.hold = 0
+		} else {
+			if 2*(slow+1) < len(live) {
+				found = m.examine(n, 1)
 			}
-			s.why, s.hold = m.slow(n, 1), min(max(2*s.hold, recoverAfter), recoverMax)
-			slow++
+			if s.lasted(now, found != symptom{}, after) && found.why != "" {
+				if now-s.recovered > recoverMax {
+					s.hold = 0
+				}
+				s.why, s.disk, s.changing, s.hold = found.why, found.disk, false, min(max(2*s.hold, recoverAfter), recoverMax)
+				slow++
+			}
 		}
-		if f.slowness[n].why != "" {
+		if f.probe = f.probe || s.disk || found.suspect; s.why != "" {
 			f.unfit[n] = "is slow"
 		}
 	}
@@ -205,16 +204,12 @@ func (f *fitness) discountDistance(m *measures) {
 	}
 }
 
-// lasted reports whether a condition has held in all calls for the duration d. It then starts over.
+// lasted reports whether a condition has held in all calls for the duration d.
 func (s *slowness) lasted(now time.Duration, holds bool, d time.Duration) bool {
 	if !holds || !s.changing {
 		s.changing, s.since = holds, now
 	}
-	if !holds || now-s.since < d {
-		return false
-	}
-	s.changing = false
-	return true
+	return holds && now-s.since >= d
 }
 
 // slow returns why a node counts as slow, or "".
@@ -225,68 +220,10 @@ func (f *fitness) slow(n ids.NodeID) string {
 	return ""
 }
 
-// measures has the latencies and the CPU use of the nodes for which they are known.
-type measures struct {
-	response, sync measured[time.Duration]
-	cpus           measured[float64]
-}
-
-type measured[T time.Duration | float64] struct {
-	of     map[ids.NodeID]T
-	median T
-}
-
-func newMeasured[T time.Duration | float64](of map[ids.NodeID]T) measured[T] {
-	m := measured[T]{of: of}
-	if len(of) > 0 {
-		m.median = slices.Sorted(maps.Values(of))[len(of)/2]
-	}
-	return m
-}
-
-// measure summarizes the reports. A node's response time is the one that most other nodes observe, so neither a slow
-// observer nor a single slow link counts against it.
-func measure(live map[ids.NodeID]*nodeReport) *measures {
-	observed := map[ids.NodeID][]time.Duration{}
-	response, sync := map[ids.NodeID]time.Duration{}, map[ids.NodeID]time.Duration{}
-	cpus := map[ids.NodeID]float64{}
-	nodes := slices.Sorted(maps.Keys(live))
-	observers := min(len(nodes), observersMax)
-	for i := range observers {
-		for _, l := range live[nodes[i*len(nodes)/observers]].report.GetLinks() {
-			if to := ids.NodeID(l.Node); l.RoundTripUs > 0 && live[to] != nil {
-				observed[to] = append(observed[to], time.Duration(l.RoundTripUs)*time.Microsecond)
-			}
-		}
-	}
-	for n, r := range live {
-		if us := r.report.GetSyncUs(); us > 0 {
-			sync[n] = time.Duration(us) * time.Microsecond
-		}
-		cpus[n] = r.report.GetUsedCpus()
-	}
-	for n, times := range observed {
-		if slices.Sort(times); len(times) >= 2 {
-			response[n] = times[(len(times)-1)/2]
-		}
-	}
-	return &measures{newMeasured(response), newMeasured(sync), newMeasured(cpus)}
-}
-
-// slow describes which limit a node exceeds, or returns "". The limits are divided by strictness.
-func (m *measures) slow(n ids.NodeID, strictness time.Duration) string {
-	margin := slowMargin
-	if m.cpus.of[n] >= max(busyCPUs, busyFactor*m.cpus.median) {
-		margin = busyMargin
-	}
-	describe := func(what string, l measured[time.Duration]) string {
-		if l.of[n] <= max(slowFactor*l.median/strictness, l.median+margin/strictness) {
-			return ""
-		}
-		return fmt.Sprintf("%s %v (median node: %v)", what,
-			l.of[n].Round(time.Millisecond), l.median.Round(10*time.Microsecond))
-	}
-	return cmp.Or(describe("response time", m.response), describe("disk sync latency", m.sync))
+func (s *reports) probeDisks() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.fitness.probe
 }
 
 // unreachableLeaders returns the live nodes that lead ranges and to which the reporting node has no route. It uses the

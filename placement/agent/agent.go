@@ -31,6 +31,7 @@ type Agent struct {
 	seeding      atomic.Int32  // number of early reports that are due because a range led here has a new learner
 	descriptions descriptions
 	frozen       descriptions // ranges that have long waited for the outcome of a merge
+	disk         diskMonitor
 	alarms       alarms
 	searches     chan splitSearch
 	compactAt    chan ids.Revision        // capacity 1: compact the engine once the history below this floor is removed
@@ -47,6 +48,7 @@ func New(c Config, d Deps) *Agent {
 		searches: make(chan splitSearch, splitSearchesMax),
 	}
 	a.descriptions.kick, a.frozen.kick = make(chan struct{}, 1), make(chan struct{}, 1)
+	a.disk.kick = make(chan struct{}, 1)
 	a.colocation.Store(colocationMode(&c.Balance))
 	return a
 }
@@ -55,7 +57,7 @@ func New(c Config, d Deps) *Agent {
 func (a *Agent) Run(ctx context.Context) {
 	var wg sync.WaitGroup
 	for _, loop := range []func(context.Context){
-		a.runLeaders, a.runDescriptions, a.runReports, a.runMerges,
+		a.runLeaders, a.runDescriptions, a.runReports, a.runMerges, a.runProbes,
 		a.runChecks, a.runSettings, a.runFlushes, a.runSplitSearches,
 	} {
 		wg.Go(func() { loop(ctx) })

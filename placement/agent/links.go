@@ -19,6 +19,7 @@ func (a *Agent) measurements(m *pontoonpb.NodeReport) {
 	if a.deps.SyncLatency != nil {
 		m.SyncUs = a.deps.SyncLatency().Microseconds()
 	}
+	a.disk.report(m, a.engine.IO.Health())
 	if a.deps.QueueWait != nil {
 		m.QueueUs = a.deps.QueueWait().Microseconds()
 	}
@@ -31,6 +32,9 @@ func (a *Agent) measurements(m *pontoonpb.NodeReport) {
 func (a *Agent) takeVerdicts(reply *pontoonpb.PlacementReply) {
 	a.unreachable.Store(&reply.Unreachable)
 	a.features.Store(&reply.Features)
+	if reply.ProbeDisk {
+		a.disk.requestProbes()
+	}
 	if client, ok := a.client.(optional.Avoider); ok {
 		var evicted []ids.NodeID
 		for _, n := range reply.Evicted {

@@ -2347,6 +2347,7 @@ type NodeReport struct {
 	QueueUs       int64                  `protobuf:"varint,60,opt,name=queue_us,json=queueUs,proto3" json:"queue_us,omitempty"`              // mean time that its Raft groups waited for a worker since the last report
 	MachineBusy   float64                `protobuf:"fixed64,61,opt,name=machine_busy,json=machineBusy,proto3" json:"machine_busy,omitempty"` // share of its machine's CPU time that was not idle; 0: unknown
 	Failed        []*FailedReplica       `protobuf:"bytes,70,rep,name=failed,proto3" json:"failed,omitempty"`                                // all of them, in every report
+	Disk          *DiskReport            `protobuf:"bytes,80,opt,name=disk,proto3" json:"disk,omitempty"`                                    // release 0.3 does not set it
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2535,6 +2536,74 @@ func (x *NodeReport) GetFailed() []*FailedReplica {
 	return nil
 }
 
+func (x *NodeReport) GetDisk() *DiskReport {
+	if x != nil {
+		return x.Disk
+	}
+	return nil
+}
+
+// DiskReport complements NodeReport.sync_us.
+type DiskReport struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	ReadUs        int64                  `protobuf:"varint,1,opt,name=read_us,json=readUs,proto3" json:"read_us,omitempty"` // median latency of recent reads that reached the device; 0: too few
+	Ops           float64                `protobuf:"fixed64,2,opt,name=ops,proto3" json:"ops,omitempty"`                    // random reads per second; 64 KiB of other transfers count as one
+	Probing       bool                   `protobuf:"varint,3,opt,name=probing,proto3" json:"probing,omitempty"`             // a placement leader has recently asked for probes
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DiskReport) Reset() {
+	*x = DiskReport{}
+	mi := &file_placement_proto_msgTypes[24]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DiskReport) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DiskReport) ProtoMessage() {}
+
+func (x *DiskReport) ProtoReflect() protoreflect.Message {
+	mi := &file_placement_proto_msgTypes[24]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DiskReport.ProtoReflect.Descriptor instead.
+func (*DiskReport) Descriptor() ([]byte, []int) {
+	return file_placement_proto_rawDescGZIP(), []int{24}
+}
+
+func (x *DiskReport) GetReadUs() int64 {
+	if x != nil {
+		return x.ReadUs
+	}
+	return 0
+}
+
+func (x *DiskReport) GetOps() float64 {
+	if x != nil {
+		return x.Ops
+	}
+	return 0
+}
+
+func (x *DiskReport) GetProbing() bool {
+	if x != nil {
+		return x.Probing
+	}
+	return false
+}
+
 // FailedReplica is a replica that cannot vote, although its node is running.
 type FailedReplica struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -2548,7 +2617,7 @@ type FailedReplica struct {
 
 func (x *FailedReplica) Reset() {
 	*x = FailedReplica{}
-	mi := &file_placement_proto_msgTypes[24]
+	mi := &file_placement_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2560,7 +2629,7 @@ func (x *FailedReplica) String() string {
 func (*FailedReplica) ProtoMessage() {}
 
 func (x *FailedReplica) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[24]
+	mi := &file_placement_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2573,7 +2642,7 @@ func (x *FailedReplica) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FailedReplica.ProtoReflect.Descriptor instead.
 func (*FailedReplica) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{24}
+	return file_placement_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *FailedReplica) GetRangeId() uint64 {
@@ -2617,7 +2686,7 @@ type LinkReport struct {
 
 func (x *LinkReport) Reset() {
 	*x = LinkReport{}
-	mi := &file_placement_proto_msgTypes[25]
+	mi := &file_placement_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2629,7 +2698,7 @@ func (x *LinkReport) String() string {
 func (*LinkReport) ProtoMessage() {}
 
 func (x *LinkReport) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[25]
+	mi := &file_placement_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2642,7 +2711,7 @@ func (x *LinkReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinkReport.ProtoReflect.Descriptor instead.
 func (*LinkReport) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{25}
+	return file_placement_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *LinkReport) GetNode() uint64 {
@@ -2690,7 +2759,7 @@ type Rates struct {
 
 func (x *Rates) Reset() {
 	*x = Rates{}
-	mi := &file_placement_proto_msgTypes[26]
+	mi := &file_placement_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2702,7 +2771,7 @@ func (x *Rates) String() string {
 func (*Rates) ProtoMessage() {}
 
 func (x *Rates) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[26]
+	mi := &file_placement_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2715,7 +2784,7 @@ func (x *Rates) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rates.ProtoReflect.Descriptor instead.
 func (*Rates) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{26}
+	return file_placement_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Rates) GetWrites() float64 {
@@ -2788,7 +2857,7 @@ type SnapshotProgress struct {
 
 func (x *SnapshotProgress) Reset() {
 	*x = SnapshotProgress{}
-	mi := &file_placement_proto_msgTypes[27]
+	mi := &file_placement_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2800,7 +2869,7 @@ func (x *SnapshotProgress) String() string {
 func (*SnapshotProgress) ProtoMessage() {}
 
 func (x *SnapshotProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[27]
+	mi := &file_placement_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2813,7 +2882,7 @@ func (x *SnapshotProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotProgress.ProtoReflect.Descriptor instead.
 func (*SnapshotProgress) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{27}
+	return file_placement_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *SnapshotProgress) GetRangeId() uint64 {
@@ -2864,7 +2933,7 @@ type QuotaDemand struct {
 
 func (x *QuotaDemand) Reset() {
 	*x = QuotaDemand{}
-	mi := &file_placement_proto_msgTypes[28]
+	mi := &file_placement_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2876,7 +2945,7 @@ func (x *QuotaDemand) String() string {
 func (*QuotaDemand) ProtoMessage() {}
 
 func (x *QuotaDemand) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[28]
+	mi := &file_placement_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2889,7 +2958,7 @@ func (x *QuotaDemand) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuotaDemand.ProtoReflect.Descriptor instead.
 func (*QuotaDemand) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{28}
+	return file_placement_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *QuotaDemand) GetQuota() string {
@@ -2932,7 +3001,7 @@ type QuotaUse struct {
 
 func (x *QuotaUse) Reset() {
 	*x = QuotaUse{}
-	mi := &file_placement_proto_msgTypes[29]
+	mi := &file_placement_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2944,7 +3013,7 @@ func (x *QuotaUse) String() string {
 func (*QuotaUse) ProtoMessage() {}
 
 func (x *QuotaUse) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[29]
+	mi := &file_placement_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2957,7 +3026,7 @@ func (x *QuotaUse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuotaUse.ProtoReflect.Descriptor instead.
 func (*QuotaUse) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{29}
+	return file_placement_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *QuotaUse) GetQuota() string {
@@ -3001,7 +3070,7 @@ type QuotaState struct {
 
 func (x *QuotaState) Reset() {
 	*x = QuotaState{}
-	mi := &file_placement_proto_msgTypes[30]
+	mi := &file_placement_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3013,7 +3082,7 @@ func (x *QuotaState) String() string {
 func (*QuotaState) ProtoMessage() {}
 
 func (x *QuotaState) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[30]
+	mi := &file_placement_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3026,7 +3095,7 @@ func (x *QuotaState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuotaState.ProtoReflect.Descriptor instead.
 func (*QuotaState) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{30}
+	return file_placement_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *QuotaState) GetQuota() string {
@@ -3127,7 +3196,7 @@ type RangeReport struct {
 
 func (x *RangeReport) Reset() {
 	*x = RangeReport{}
-	mi := &file_placement_proto_msgTypes[31]
+	mi := &file_placement_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3139,7 +3208,7 @@ func (x *RangeReport) String() string {
 func (*RangeReport) ProtoMessage() {}
 
 func (x *RangeReport) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[31]
+	mi := &file_placement_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3152,7 +3221,7 @@ func (x *RangeReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RangeReport.ProtoReflect.Descriptor instead.
 func (*RangeReport) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{31}
+	return file_placement_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *RangeReport) GetRangeId() uint64 {
@@ -3263,7 +3332,7 @@ type PlanQuery struct {
 
 func (x *PlanQuery) Reset() {
 	*x = PlanQuery{}
-	mi := &file_placement_proto_msgTypes[32]
+	mi := &file_placement_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3275,7 +3344,7 @@ func (x *PlanQuery) String() string {
 func (*PlanQuery) ProtoMessage() {}
 
 func (x *PlanQuery) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[32]
+	mi := &file_placement_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3288,7 +3357,7 @@ func (x *PlanQuery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanQuery.ProtoReflect.Descriptor instead.
 func (*PlanQuery) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{32}
+	return file_placement_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *PlanQuery) GetRangeId() uint64 {
@@ -3358,7 +3427,7 @@ type RuleQuery struct {
 
 func (x *RuleQuery) Reset() {
 	*x = RuleQuery{}
-	mi := &file_placement_proto_msgTypes[33]
+	mi := &file_placement_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3370,7 +3439,7 @@ func (x *RuleQuery) String() string {
 func (*RuleQuery) ProtoMessage() {}
 
 func (x *RuleQuery) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[33]
+	mi := &file_placement_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3383,7 +3452,7 @@ func (x *RuleQuery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RuleQuery.ProtoReflect.Descriptor instead.
 func (*RuleQuery) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{33}
+	return file_placement_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *RuleQuery) GetSuppose() []*SettingRecord {
@@ -3403,7 +3472,7 @@ type RuleReport struct {
 
 func (x *RuleReport) Reset() {
 	*x = RuleReport{}
-	mi := &file_placement_proto_msgTypes[34]
+	mi := &file_placement_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3415,7 +3484,7 @@ func (x *RuleReport) String() string {
 func (*RuleReport) ProtoMessage() {}
 
 func (x *RuleReport) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[34]
+	mi := &file_placement_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3428,7 +3497,7 @@ func (x *RuleReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RuleReport.ProtoReflect.Descriptor instead.
 func (*RuleReport) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{34}
+	return file_placement_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *RuleReport) GetRules() []*RuleStatus {
@@ -3467,7 +3536,7 @@ type RuleStatus struct {
 
 func (x *RuleStatus) Reset() {
 	*x = RuleStatus{}
-	mi := &file_placement_proto_msgTypes[35]
+	mi := &file_placement_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3479,7 +3548,7 @@ func (x *RuleStatus) String() string {
 func (*RuleStatus) ProtoMessage() {}
 
 func (x *RuleStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[35]
+	mi := &file_placement_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3492,7 +3561,7 @@ func (x *RuleStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RuleStatus.ProtoReflect.Descriptor instead.
 func (*RuleStatus) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{35}
+	return file_placement_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *RuleStatus) GetPrefix() string {
@@ -3615,7 +3684,7 @@ type PlanReply struct {
 
 func (x *PlanReply) Reset() {
 	*x = PlanReply{}
-	mi := &file_placement_proto_msgTypes[36]
+	mi := &file_placement_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3627,7 +3696,7 @@ func (x *PlanReply) String() string {
 func (*PlanReply) ProtoMessage() {}
 
 func (x *PlanReply) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[36]
+	mi := &file_placement_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3640,7 +3709,7 @@ func (x *PlanReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanReply.ProtoReflect.Descriptor instead.
 func (*PlanReply) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{36}
+	return file_placement_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *PlanReply) GetRules() *RuleReport {
@@ -3802,7 +3871,7 @@ type FaultTolerance struct {
 
 func (x *FaultTolerance) Reset() {
 	*x = FaultTolerance{}
-	mi := &file_placement_proto_msgTypes[37]
+	mi := &file_placement_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3814,7 +3883,7 @@ func (x *FaultTolerance) String() string {
 func (*FaultTolerance) ProtoMessage() {}
 
 func (x *FaultTolerance) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[37]
+	mi := &file_placement_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3827,7 +3896,7 @@ func (x *FaultTolerance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FaultTolerance.ProtoReflect.Descriptor instead.
 func (*FaultTolerance) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{37}
+	return file_placement_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *FaultTolerance) GetNodes() uint32 {
@@ -3863,7 +3932,7 @@ type DomainTolerance struct {
 
 func (x *DomainTolerance) Reset() {
 	*x = DomainTolerance{}
-	mi := &file_placement_proto_msgTypes[38]
+	mi := &file_placement_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3875,7 +3944,7 @@ func (x *DomainTolerance) String() string {
 func (*DomainTolerance) ProtoMessage() {}
 
 func (x *DomainTolerance) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[38]
+	mi := &file_placement_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3888,7 +3957,7 @@ func (x *DomainTolerance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DomainTolerance.ProtoReflect.Descriptor instead.
 func (*DomainTolerance) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{38}
+	return file_placement_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *DomainTolerance) GetLabel() string {
@@ -3934,7 +4003,7 @@ type Rebalancing struct {
 
 func (x *Rebalancing) Reset() {
 	*x = Rebalancing{}
-	mi := &file_placement_proto_msgTypes[39]
+	mi := &file_placement_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3946,7 +4015,7 @@ func (x *Rebalancing) String() string {
 func (*Rebalancing) ProtoMessage() {}
 
 func (x *Rebalancing) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[39]
+	mi := &file_placement_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3959,7 +4028,7 @@ func (x *Rebalancing) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rebalancing.ProtoReflect.Descriptor instead.
 func (*Rebalancing) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{39}
+	return file_placement_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Rebalancing) GetReplicasLeft() uint32 {
@@ -4066,7 +4135,7 @@ type PlanStep struct {
 
 func (x *PlanStep) Reset() {
 	*x = PlanStep{}
-	mi := &file_placement_proto_msgTypes[40]
+	mi := &file_placement_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4078,7 +4147,7 @@ func (x *PlanStep) String() string {
 func (*PlanStep) ProtoMessage() {}
 
 func (x *PlanStep) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[40]
+	mi := &file_placement_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4091,7 +4160,7 @@ func (x *PlanStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanStep.ProtoReflect.Descriptor instead.
 func (*PlanStep) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{40}
+	return file_placement_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *PlanStep) GetKind() string {
@@ -4199,7 +4268,7 @@ type NodeStanding struct {
 
 func (x *NodeStanding) Reset() {
 	*x = NodeStanding{}
-	mi := &file_placement_proto_msgTypes[41]
+	mi := &file_placement_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4211,7 +4280,7 @@ func (x *NodeStanding) String() string {
 func (*NodeStanding) ProtoMessage() {}
 
 func (x *NodeStanding) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[41]
+	mi := &file_placement_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4224,7 +4293,7 @@ func (x *NodeStanding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeStanding.ProtoReflect.Descriptor instead.
 func (*NodeStanding) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{41}
+	return file_placement_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *NodeStanding) GetNode() *NodeRecord {
@@ -4335,7 +4404,7 @@ type BookQuery struct {
 
 func (x *BookQuery) Reset() {
 	*x = BookQuery{}
-	mi := &file_placement_proto_msgTypes[42]
+	mi := &file_placement_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4347,7 +4416,7 @@ func (x *BookQuery) String() string {
 func (*BookQuery) ProtoMessage() {}
 
 func (x *BookQuery) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[42]
+	mi := &file_placement_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4360,7 +4429,7 @@ func (x *BookQuery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BookQuery.ProtoReflect.Descriptor instead.
 func (*BookQuery) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{42}
+	return file_placement_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *BookQuery) GetNodes() bool {
@@ -4481,7 +4550,7 @@ type ReplicaListing struct {
 
 func (x *ReplicaListing) Reset() {
 	*x = ReplicaListing{}
-	mi := &file_placement_proto_msgTypes[43]
+	mi := &file_placement_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4493,7 +4562,7 @@ func (x *ReplicaListing) String() string {
 func (*ReplicaListing) ProtoMessage() {}
 
 func (x *ReplicaListing) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[43]
+	mi := &file_placement_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4506,7 +4575,7 @@ func (x *ReplicaListing) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaListing.ProtoReflect.Descriptor instead.
 func (*ReplicaListing) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{43}
+	return file_placement_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *ReplicaListing) GetSame() bool {
@@ -4565,6 +4634,7 @@ type PlacementReply struct {
 	Quotas        []*QuotaState          `protobuf:"bytes,23,rep,name=quotas,proto3" json:"quotas,omitempty"`                         // of a report
 	Unreachable   []uint64               `protobuf:"varint,50,rep,packed,name=unreachable,proto3" json:"unreachable,omitempty"`       // of a report: live nodes that lead ranges and that the reporter cannot reach
 	Evicted       []uint64               `protobuf:"varint,51,rep,packed,name=evicted,proto3" json:"evicted,omitempty"`               // of a report: nodes that are unfit to lead, and no longer do
+	ProbeDisk     bool                   `protobuf:"varint,52,opt,name=probe_disk,json=probeDisk,proto3" json:"probe_disk,omitempty"` // of a report: the node should measure its disk even without requests
 	Features      []string               `protobuf:"bytes,60,rep,name=features,proto3" json:"features,omitempty"`                     // of a report: those in force
 	SpansDone     uint32                 `protobuf:"varint,70,opt,name=spans_done,json=spansDone,proto3" json:"spans_done,omitempty"` // of a query for spans: how many are answered completely
 	ResumeKey     []byte                 `protobuf:"bytes,71,opt,name=resume_key,json=resumeKey,proto3" json:"resume_key,omitempty"`  // and where to go on in the next one. An earlier release sets neither
@@ -4576,7 +4646,7 @@ type PlacementReply struct {
 
 func (x *PlacementReply) Reset() {
 	*x = PlacementReply{}
-	mi := &file_placement_proto_msgTypes[44]
+	mi := &file_placement_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4588,7 +4658,7 @@ func (x *PlacementReply) String() string {
 func (*PlacementReply) ProtoMessage() {}
 
 func (x *PlacementReply) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[44]
+	mi := &file_placement_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4601,7 +4671,7 @@ func (x *PlacementReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlacementReply.ProtoReflect.Descriptor instead.
 func (*PlacementReply) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{44}
+	return file_placement_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *PlacementReply) GetFirstRange() uint64 {
@@ -4786,6 +4856,13 @@ func (x *PlacementReply) GetEvicted() []uint64 {
 	return nil
 }
 
+func (x *PlacementReply) GetProbeDisk() bool {
+	if x != nil {
+		return x.ProbeDisk
+	}
+	return false
+}
+
 func (x *PlacementReply) GetFeatures() []string {
 	if x != nil {
 		return x.Features
@@ -4835,7 +4912,7 @@ type GossipNotice struct {
 
 func (x *GossipNotice) Reset() {
 	*x = GossipNotice{}
-	mi := &file_placement_proto_msgTypes[45]
+	mi := &file_placement_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4847,7 +4924,7 @@ func (x *GossipNotice) String() string {
 func (*GossipNotice) ProtoMessage() {}
 
 func (x *GossipNotice) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[45]
+	mi := &file_placement_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4860,7 +4937,7 @@ func (x *GossipNotice) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GossipNotice.ProtoReflect.Descriptor instead.
 func (*GossipNotice) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{45}
+	return file_placement_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *GossipNotice) GetIncarnation() uint64 {
@@ -5092,7 +5169,7 @@ const file_placement_proto_rawDesc = "" +
 	"\x0efinish_upgrade\x18\x10 \x01(\v2\x18.pontoonpb.FinishUpgradeH\x00R\rfinishUpgrade\x12\x1c\n" +
 	"\boverview\x18\x14 \x01(\fH\x00R\boverview\x12\x18\n" +
 	"\x06ranges\x18\x15 \x01(\fH\x00R\x06rangesB\x06\n" +
-	"\x04kind\"\xe2\x05\n" +
+	"\x04kind\"\x8d\x06\n" +
 	"\n" +
 	"NodeReport\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12%\n" +
@@ -5119,7 +5196,13 @@ const file_placement_proto_rawDesc = "" +
 	"\async_us\x18) \x01(\x03R\x06syncUs\x12\x19\n" +
 	"\bqueue_us\x18< \x01(\x03R\aqueueUs\x12!\n" +
 	"\fmachine_busy\x18= \x01(\x01R\vmachineBusy\x120\n" +
-	"\x06failed\x18F \x03(\v2\x18.pontoonpb.FailedReplicaR\x06failed\"y\n" +
+	"\x06failed\x18F \x03(\v2\x18.pontoonpb.FailedReplicaR\x06failed\x12)\n" +
+	"\x04disk\x18P \x01(\v2\x15.pontoonpb.DiskReportR\x04disk\"Q\n" +
+	"\n" +
+	"DiskReport\x12\x17\n" +
+	"\aread_us\x18\x01 \x01(\x03R\x06readUs\x12\x10\n" +
+	"\x03ops\x18\x02 \x01(\x01R\x03ops\x12\x18\n" +
+	"\aprobing\x18\x03 \x01(\bR\aprobing\"y\n" +
 	"\rFailedReplica\x12\x19\n" +
 	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x18\n" +
 	"\areplica\x18\x02 \x01(\x04R\areplica\x12\x18\n" +
@@ -5330,7 +5413,7 @@ const file_placement_proto_rawDesc = "" +
 	"\x04same\x18\x01 \x01(\bR\x04same\x12\x16\n" +
 	"\x06ranges\x18\x02 \x03(\x04R\x06ranges\x12 \n" +
 	"\vgenerations\x18\x03 \x03(\x04R\vgenerations\x12\x16\n" +
-	"\x06voters\x18\x04 \x03(\x04R\x06voters\"\xa7\b\n" +
+	"\x06voters\x18\x04 \x03(\x04R\x06voters\"\xc6\b\n" +
 	"\x0ePlacementReply\x12\x1f\n" +
 	"\vfirst_range\x18\x01 \x01(\x04R\n" +
 	"firstRange\x12+\n" +
@@ -5363,7 +5446,9 @@ const file_placement_proto_rawDesc = "" +
 	"\fauth_changes\x18\x15 \x03(\v2\x15.pontoonpb.AuthChangeR\vauthChanges\x12-\n" +
 	"\x06quotas\x18\x17 \x03(\v2\x15.pontoonpb.QuotaStateR\x06quotas\x12 \n" +
 	"\vunreachable\x182 \x03(\x04R\vunreachable\x12\x18\n" +
-	"\aevicted\x183 \x03(\x04R\aevicted\x12\x1a\n" +
+	"\aevicted\x183 \x03(\x04R\aevicted\x12\x1d\n" +
+	"\n" +
+	"probe_disk\x184 \x01(\bR\tprobeDisk\x12\x1a\n" +
 	"\bfeatures\x18< \x03(\tR\bfeatures\x12\x1d\n" +
 	"\n" +
 	"spans_done\x18F \x01(\rR\tspansDone\x12\x1d\n" +
@@ -5398,7 +5483,7 @@ func file_placement_proto_rawDescGZIP() []byte {
 }
 
 var file_placement_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_placement_proto_msgTypes = make([]protoimpl.MessageInfo, 49)
+var file_placement_proto_msgTypes = make([]protoimpl.MessageInfo, 50)
 var file_placement_proto_goTypes = []any{
 	(NodeState)(0),              // 0: pontoonpb.NodeState
 	(ExchangeAnswer_Refusal)(0), // 1: pontoonpb.ExchangeAnswer.Refusal
@@ -5426,38 +5511,39 @@ var file_placement_proto_goTypes = []any{
 	(*Standing)(nil),            // 23: pontoonpb.Standing
 	(*PlacementCall)(nil),       // 24: pontoonpb.PlacementCall
 	(*NodeReport)(nil),          // 25: pontoonpb.NodeReport
-	(*FailedReplica)(nil),       // 26: pontoonpb.FailedReplica
-	(*LinkReport)(nil),          // 27: pontoonpb.LinkReport
-	(*Rates)(nil),               // 28: pontoonpb.Rates
-	(*SnapshotProgress)(nil),    // 29: pontoonpb.SnapshotProgress
-	(*QuotaDemand)(nil),         // 30: pontoonpb.QuotaDemand
-	(*QuotaUse)(nil),            // 31: pontoonpb.QuotaUse
-	(*QuotaState)(nil),          // 32: pontoonpb.QuotaState
-	(*RangeReport)(nil),         // 33: pontoonpb.RangeReport
-	(*PlanQuery)(nil),           // 34: pontoonpb.PlanQuery
-	(*RuleQuery)(nil),           // 35: pontoonpb.RuleQuery
-	(*RuleReport)(nil),          // 36: pontoonpb.RuleReport
-	(*RuleStatus)(nil),          // 37: pontoonpb.RuleStatus
-	(*PlanReply)(nil),           // 38: pontoonpb.PlanReply
-	(*FaultTolerance)(nil),      // 39: pontoonpb.FaultTolerance
-	(*DomainTolerance)(nil),     // 40: pontoonpb.DomainTolerance
-	(*Rebalancing)(nil),         // 41: pontoonpb.Rebalancing
-	(*PlanStep)(nil),            // 42: pontoonpb.PlanStep
-	(*NodeStanding)(nil),        // 43: pontoonpb.NodeStanding
-	(*BookQuery)(nil),           // 44: pontoonpb.BookQuery
-	(*ReplicaListing)(nil),      // 45: pontoonpb.ReplicaListing
-	(*PlacementReply)(nil),      // 46: pontoonpb.PlacementReply
-	(*GossipNotice)(nil),        // 47: pontoonpb.GossipNotice
-	nil,                         // 48: pontoonpb.NodeRecord.LabelsEntry
-	nil,                         // 49: pontoonpb.SetNodeState.LabelsEntry
-	nil,                         // 50: pontoonpb.SequencerActivity.LastEntry
-	(*Descriptor)(nil),          // 51: pontoonpb.Descriptor
-	(*AuthCommand)(nil),         // 52: pontoonpb.AuthCommand
-	(*SequencerAuthority)(nil),  // 53: pontoonpb.SequencerAuthority
-	(*KeySpan)(nil),             // 54: pontoonpb.KeySpan
-	(*AuthDelta)(nil),           // 55: pontoonpb.AuthDelta
-	(*Error)(nil),               // 56: pontoonpb.Error
-	(*AuthChange)(nil),          // 57: pontoonpb.AuthChange
+	(*DiskReport)(nil),          // 26: pontoonpb.DiskReport
+	(*FailedReplica)(nil),       // 27: pontoonpb.FailedReplica
+	(*LinkReport)(nil),          // 28: pontoonpb.LinkReport
+	(*Rates)(nil),               // 29: pontoonpb.Rates
+	(*SnapshotProgress)(nil),    // 30: pontoonpb.SnapshotProgress
+	(*QuotaDemand)(nil),         // 31: pontoonpb.QuotaDemand
+	(*QuotaUse)(nil),            // 32: pontoonpb.QuotaUse
+	(*QuotaState)(nil),          // 33: pontoonpb.QuotaState
+	(*RangeReport)(nil),         // 34: pontoonpb.RangeReport
+	(*PlanQuery)(nil),           // 35: pontoonpb.PlanQuery
+	(*RuleQuery)(nil),           // 36: pontoonpb.RuleQuery
+	(*RuleReport)(nil),          // 37: pontoonpb.RuleReport
+	(*RuleStatus)(nil),          // 38: pontoonpb.RuleStatus
+	(*PlanReply)(nil),           // 39: pontoonpb.PlanReply
+	(*FaultTolerance)(nil),      // 40: pontoonpb.FaultTolerance
+	(*DomainTolerance)(nil),     // 41: pontoonpb.DomainTolerance
+	(*Rebalancing)(nil),         // 42: pontoonpb.Rebalancing
+	(*PlanStep)(nil),            // 43: pontoonpb.PlanStep
+	(*NodeStanding)(nil),        // 44: pontoonpb.NodeStanding
+	(*BookQuery)(nil),           // 45: pontoonpb.BookQuery
+	(*ReplicaListing)(nil),      // 46: pontoonpb.ReplicaListing
+	(*PlacementReply)(nil),      // 47: pontoonpb.PlacementReply
+	(*GossipNotice)(nil),        // 48: pontoonpb.GossipNotice
+	nil,                         // 49: pontoonpb.NodeRecord.LabelsEntry
+	nil,                         // 50: pontoonpb.SetNodeState.LabelsEntry
+	nil,                         // 51: pontoonpb.SequencerActivity.LastEntry
+	(*Descriptor)(nil),          // 52: pontoonpb.Descriptor
+	(*AuthCommand)(nil),         // 53: pontoonpb.AuthCommand
+	(*SequencerAuthority)(nil),  // 54: pontoonpb.SequencerAuthority
+	(*KeySpan)(nil),             // 55: pontoonpb.KeySpan
+	(*AuthDelta)(nil),           // 56: pontoonpb.AuthDelta
+	(*Error)(nil),               // 57: pontoonpb.Error
+	(*AuthChange)(nil),          // 58: pontoonpb.AuthChange
 }
 var file_placement_proto_depIdxs = []int32{
 	3,  // 0: pontoonpb.PlacementCommand.lease:type_name -> pontoonpb.SequencerLease
@@ -5465,7 +5551,7 @@ var file_placement_proto_depIdxs = []int32{
 	5,  // 2: pontoonpb.PlacementCommand.release:type_name -> pontoonpb.SequencerRelease
 	6,  // 3: pontoonpb.PlacementCommand.compact:type_name -> pontoonpb.CompactCommand
 	8,  // 4: pontoonpb.PlacementCommand.register_node:type_name -> pontoonpb.NodeRecord
-	51, // 5: pontoonpb.PlacementCommand.update_range:type_name -> pontoonpb.Descriptor
+	52, // 5: pontoonpb.PlacementCommand.update_range:type_name -> pontoonpb.Descriptor
 	7,  // 6: pontoonpb.PlacementCommand.allocate_ranges:type_name -> pontoonpb.AllocateRanges
 	16, // 7: pontoonpb.PlacementCommand.put_setting:type_name -> pontoonpb.SettingRecord
 	8,  // 8: pontoonpb.PlacementCommand.add_node:type_name -> pontoonpb.NodeRecord
@@ -5474,77 +5560,78 @@ var file_placement_proto_depIdxs = []int32{
 	11, // 11: pontoonpb.PlacementCommand.end_job:type_name -> pontoonpb.EndJob
 	12, // 12: pontoonpb.PlacementCommand.put_hold:type_name -> pontoonpb.HoldRecord
 	13, // 13: pontoonpb.PlacementCommand.end_hold:type_name -> pontoonpb.EndHold
-	52, // 14: pontoonpb.PlacementCommand.auth:type_name -> pontoonpb.AuthCommand
+	53, // 14: pontoonpb.PlacementCommand.auth:type_name -> pontoonpb.AuthCommand
 	14, // 15: pontoonpb.PlacementCommand.finish_upgrade:type_name -> pontoonpb.FinishUpgrade
-	48, // 16: pontoonpb.NodeRecord.labels:type_name -> pontoonpb.NodeRecord.LabelsEntry
+	49, // 16: pontoonpb.NodeRecord.labels:type_name -> pontoonpb.NodeRecord.LabelsEntry
 	0,  // 17: pontoonpb.NodeRecord.state:type_name -> pontoonpb.NodeState
 	0,  // 18: pontoonpb.SetNodeState.state:type_name -> pontoonpb.NodeState
-	49, // 19: pontoonpb.SetNodeState.labels:type_name -> pontoonpb.SetNodeState.LabelsEntry
+	50, // 19: pontoonpb.SetNodeState.labels:type_name -> pontoonpb.SetNodeState.LabelsEntry
 	12, // 20: pontoonpb.BookCounters.holds:type_name -> pontoonpb.HoldRecord
 	20, // 21: pontoonpb.ExchangeRequest.registrations:type_name -> pontoonpb.Registration
 	1,  // 22: pontoonpb.ExchangeAnswer.refusal:type_name -> pontoonpb.ExchangeAnswer.Refusal
 	23, // 23: pontoonpb.ExchangeAnswer.standings:type_name -> pontoonpb.Standing
-	53, // 24: pontoonpb.ExchangeAnswer.unproven:type_name -> pontoonpb.SequencerAuthority
+	54, // 24: pontoonpb.ExchangeAnswer.unproven:type_name -> pontoonpb.SequencerAuthority
 	22, // 25: pontoonpb.ExchangeAnswer.activity:type_name -> pontoonpb.SequencerActivity
-	50, // 26: pontoonpb.SequencerActivity.last:type_name -> pontoonpb.SequencerActivity.LastEntry
+	51, // 26: pontoonpb.SequencerActivity.last:type_name -> pontoonpb.SequencerActivity.LastEntry
 	6,  // 27: pontoonpb.PlacementCall.compact:type_name -> pontoonpb.CompactCommand
 	8,  // 28: pontoonpb.PlacementCall.register_node:type_name -> pontoonpb.NodeRecord
 	7,  // 29: pontoonpb.PlacementCall.allocate_ranges:type_name -> pontoonpb.AllocateRanges
 	16, // 30: pontoonpb.PlacementCall.put_setting:type_name -> pontoonpb.SettingRecord
-	51, // 31: pontoonpb.PlacementCall.update_range:type_name -> pontoonpb.Descriptor
-	44, // 32: pontoonpb.PlacementCall.query:type_name -> pontoonpb.BookQuery
+	52, // 31: pontoonpb.PlacementCall.update_range:type_name -> pontoonpb.Descriptor
+	45, // 32: pontoonpb.PlacementCall.query:type_name -> pontoonpb.BookQuery
 	25, // 33: pontoonpb.PlacementCall.report:type_name -> pontoonpb.NodeReport
 	8,  // 34: pontoonpb.PlacementCall.add_node:type_name -> pontoonpb.NodeRecord
 	9,  // 35: pontoonpb.PlacementCall.set_node_state:type_name -> pontoonpb.SetNodeState
 	10, // 36: pontoonpb.PlacementCall.put_job:type_name -> pontoonpb.JobRecord
 	11, // 37: pontoonpb.PlacementCall.end_job:type_name -> pontoonpb.EndJob
-	34, // 38: pontoonpb.PlacementCall.plan:type_name -> pontoonpb.PlanQuery
+	35, // 38: pontoonpb.PlacementCall.plan:type_name -> pontoonpb.PlanQuery
 	12, // 39: pontoonpb.PlacementCall.put_hold:type_name -> pontoonpb.HoldRecord
 	13, // 40: pontoonpb.PlacementCall.end_hold:type_name -> pontoonpb.EndHold
-	52, // 41: pontoonpb.PlacementCall.auth:type_name -> pontoonpb.AuthCommand
+	53, // 41: pontoonpb.PlacementCall.auth:type_name -> pontoonpb.AuthCommand
 	14, // 42: pontoonpb.PlacementCall.finish_upgrade:type_name -> pontoonpb.FinishUpgrade
-	33, // 43: pontoonpb.NodeReport.ranges:type_name -> pontoonpb.RangeReport
-	30, // 44: pontoonpb.NodeReport.quotas:type_name -> pontoonpb.QuotaDemand
-	28, // 45: pontoonpb.NodeReport.rates:type_name -> pontoonpb.Rates
-	29, // 46: pontoonpb.NodeReport.snapshots:type_name -> pontoonpb.SnapshotProgress
-	27, // 47: pontoonpb.NodeReport.links:type_name -> pontoonpb.LinkReport
-	26, // 48: pontoonpb.NodeReport.failed:type_name -> pontoonpb.FailedReplica
-	31, // 49: pontoonpb.RangeReport.quotas:type_name -> pontoonpb.QuotaUse
-	9,  // 50: pontoonpb.PlanQuery.suppose:type_name -> pontoonpb.SetNodeState
-	10, // 51: pontoonpb.PlanQuery.suppose_job:type_name -> pontoonpb.JobRecord
-	35, // 52: pontoonpb.PlanQuery.rules:type_name -> pontoonpb.RuleQuery
-	16, // 53: pontoonpb.PlanQuery.suppose_settings:type_name -> pontoonpb.SettingRecord
-	16, // 54: pontoonpb.RuleQuery.suppose:type_name -> pontoonpb.SettingRecord
-	37, // 55: pontoonpb.RuleReport.rules:type_name -> pontoonpb.RuleStatus
-	36, // 56: pontoonpb.PlanReply.rules:type_name -> pontoonpb.RuleReport
-	42, // 57: pontoonpb.PlanReply.steps:type_name -> pontoonpb.PlanStep
-	42, // 58: pontoonpb.PlanReply.refusals:type_name -> pontoonpb.PlanStep
-	10, // 59: pontoonpb.PlanReply.jobs:type_name -> pontoonpb.JobRecord
-	43, // 60: pontoonpb.PlanReply.nodes:type_name -> pontoonpb.NodeStanding
-	42, // 61: pontoonpb.PlanReply.under_way:type_name -> pontoonpb.PlanStep
-	32, // 62: pontoonpb.PlanReply.quotas:type_name -> pontoonpb.QuotaState
-	42, // 63: pontoonpb.PlanReply.stuck:type_name -> pontoonpb.PlanStep
-	39, // 64: pontoonpb.PlanReply.fault_tolerance:type_name -> pontoonpb.FaultTolerance
-	39, // 65: pontoonpb.PlanReply.fault_tolerance_after:type_name -> pontoonpb.FaultTolerance
-	41, // 66: pontoonpb.PlanReply.rebalancing:type_name -> pontoonpb.Rebalancing
-	40, // 67: pontoonpb.FaultTolerance.domains:type_name -> pontoonpb.DomainTolerance
-	8,  // 68: pontoonpb.NodeStanding.node:type_name -> pontoonpb.NodeRecord
-	54, // 69: pontoonpb.BookQuery.spans:type_name -> pontoonpb.KeySpan
-	8,  // 70: pontoonpb.PlacementReply.nodes:type_name -> pontoonpb.NodeRecord
-	51, // 71: pontoonpb.PlacementReply.ranges:type_name -> pontoonpb.Descriptor
-	16, // 72: pontoonpb.PlacementReply.settings:type_name -> pontoonpb.SettingRecord
-	38, // 73: pontoonpb.PlacementReply.plan:type_name -> pontoonpb.PlanReply
-	10, // 74: pontoonpb.PlacementReply.jobs:type_name -> pontoonpb.JobRecord
-	55, // 75: pontoonpb.PlacementReply.auth:type_name -> pontoonpb.AuthDelta
-	56, // 76: pontoonpb.PlacementReply.auth_error:type_name -> pontoonpb.Error
-	57, // 77: pontoonpb.PlacementReply.auth_changes:type_name -> pontoonpb.AuthChange
-	32, // 78: pontoonpb.PlacementReply.quotas:type_name -> pontoonpb.QuotaState
-	45, // 79: pontoonpb.PlacementReply.listing:type_name -> pontoonpb.ReplicaListing
-	80, // [80:80] is the sub-list for method output_type
-	80, // [80:80] is the sub-list for method input_type
-	80, // [80:80] is the sub-list for extension type_name
-	80, // [80:80] is the sub-list for extension extendee
-	0,  // [0:80] is the sub-list for field type_name
+	34, // 43: pontoonpb.NodeReport.ranges:type_name -> pontoonpb.RangeReport
+	31, // 44: pontoonpb.NodeReport.quotas:type_name -> pontoonpb.QuotaDemand
+	29, // 45: pontoonpb.NodeReport.rates:type_name -> pontoonpb.Rates
+	30, // 46: pontoonpb.NodeReport.snapshots:type_name -> pontoonpb.SnapshotProgress
+	28, // 47: pontoonpb.NodeReport.links:type_name -> pontoonpb.LinkReport
+	27, // 48: pontoonpb.NodeReport.failed:type_name -> pontoonpb.FailedReplica
+	26, // 49: pontoonpb.NodeReport.disk:type_name -> pontoonpb.DiskReport
+	32, // 50: pontoonpb.RangeReport.quotas:type_name -> pontoonpb.QuotaUse
+	9,  // 51: pontoonpb.PlanQuery.suppose:type_name -> pontoonpb.SetNodeState
+	10, // 52: pontoonpb.PlanQuery.suppose_job:type_name -> pontoonpb.JobRecord
+	36, // 53: pontoonpb.PlanQuery.rules:type_name -> pontoonpb.RuleQuery
+	16, // 54: pontoonpb.PlanQuery.suppose_settings:type_name -> pontoonpb.SettingRecord
+	16, // 55: pontoonpb.RuleQuery.suppose:type_name -> pontoonpb.SettingRecord
+	38, // 56: pontoonpb.RuleReport.rules:type_name -> pontoonpb.RuleStatus
+	37, // 57: pontoonpb.PlanReply.rules:type_name -> pontoonpb.RuleReport
+	43, // 58: pontoonpb.PlanReply.steps:type_name -> pontoonpb.PlanStep
+	43, // 59: pontoonpb.PlanReply.refusals:type_name -> pontoonpb.PlanStep
+	10, // 60: pontoonpb.PlanReply.jobs:type_name -> pontoonpb.JobRecord
+	44, // 61: pontoonpb.PlanReply.nodes:type_name -> pontoonpb.NodeStanding
+	43, // 62: pontoonpb.PlanReply.under_way:type_name -> pontoonpb.PlanStep
+	33, // 63: pontoonpb.PlanReply.quotas:type_name -> pontoonpb.QuotaState
+	43, // 64: pontoonpb.PlanReply.stuck:type_name -> pontoonpb.PlanStep
+	40, // 65: pontoonpb.PlanReply.fault_tolerance:type_name -> pontoonpb.FaultTolerance
+	40, // 66: pontoonpb.PlanReply.fault_tolerance_after:type_name -> pontoonpb.FaultTolerance
+	42, // 67: pontoonpb.PlanReply.rebalancing:type_name -> pontoonpb.Rebalancing
+	41, // 68: pontoonpb.FaultTolerance.domains:type_name -> pontoonpb.DomainTolerance
+	8,  // 69: pontoonpb.NodeStanding.node:type_name -> pontoonpb.NodeRecord
+	55, // 70: pontoonpb.BookQuery.spans:type_name -> pontoonpb.KeySpan
+	8,  // 71: pontoonpb.PlacementReply.nodes:type_name -> pontoonpb.NodeRecord
+	52, // 72: pontoonpb.PlacementReply.ranges:type_name -> pontoonpb.Descriptor
+	16, // 73: pontoonpb.PlacementReply.settings:type_name -> pontoonpb.SettingRecord
+	39, // 74: pontoonpb.PlacementReply.plan:type_name -> pontoonpb.PlanReply
+	10, // 75: pontoonpb.PlacementReply.jobs:type_name -> pontoonpb.JobRecord
+	56, // 76: pontoonpb.PlacementReply.auth:type_name -> pontoonpb.AuthDelta
+	57, // 77: pontoonpb.PlacementReply.auth_error:type_name -> pontoonpb.Error
+	58, // 78: pontoonpb.PlacementReply.auth_changes:type_name -> pontoonpb.AuthChange
+	33, // 79: pontoonpb.PlacementReply.quotas:type_name -> pontoonpb.QuotaState
+	46, // 80: pontoonpb.PlacementReply.listing:type_name -> pontoonpb.ReplicaListing
+	81, // [81:81] is the sub-list for method output_type
+	81, // [81:81] is the sub-list for method input_type
+	81, // [81:81] is the sub-list for extension type_name
+	81, // [81:81] is the sub-list for extension extendee
+	0,  // [0:81] is the sub-list for field type_name
 }
 
 func init() { file_placement_proto_init() }
@@ -5599,7 +5686,7 @@ func file_placement_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_placement_proto_rawDesc), len(file_placement_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   49,
+			NumMessages:   50,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
