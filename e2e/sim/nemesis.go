@@ -33,6 +33,7 @@ const (
 	Majority                       // sometimes half of the nodes or more are faulty at once
 	Targeted                       // faults right after replica changes, splits, merges and elections; needs Options.CheckRaft
 	Stops                          // a replica that stops as if it were corrupt; needs Options.CheckRaft
+	slowVolumes                    // slow reads and syncs; needs Options.volume
 
 	AllFaults = Kills | PowerLoss | Restarts | Cuts | Suspends | SlowLinks | Transfers
 )
@@ -171,6 +172,7 @@ func (n *nemesis) act() {
 		{SlowLinks, n.slowLink}, {SlowLinks, n.drop}, {Transfers, n.transfer}, {Transfers, n.transfer},
 		{Splits, n.split}, {Splits, n.split}, {Splits, n.split}, {Moves, n.move}, {Moves, n.move}, {Moves, n.move},
 		{Merges, n.merge}, {Merges, n.merge}, {Merges, n.merge}, {Stops, n.stopReplica}, {Stops, n.stopReplica},
+		{slowVolumes, onNode(n.slowVolume)}, {slowVolumes, onNode(n.slowVolume)}, {slowVolumes, onNode(n.slowVolume)},
 	}, func(a action) bool { return n.faults&a.kind == 0 })
 	if len(actions) > 0 {
 		actions[n.rng.IntN(len(actions))].do()

@@ -11,6 +11,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/testing/diskmodel"
 	"github.com/pontoon-kv/pontoon/internal/testing/replay"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"google.golang.org/grpc/codes"
@@ -25,6 +26,7 @@ type Node struct {
 	rate     float64 // of the clock
 	clock    *clock.Virtual
 	syncs    syncs
+	volume   *diskmodel.Disk // see Options.volume
 	points   pointFaults
 	promises *promises
 	// destroyed is set when the machine is lost permanently. Restart then does nothing.

@@ -17,6 +17,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/rafttrace"
 	"github.com/pontoon-kv/pontoon/internal/sys/cpu"
+	"github.com/pontoon-kv/pontoon/internal/testing/diskmodel"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/simnet"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -61,6 +62,9 @@ type Options struct {
 
 	// Configure may change a node's configuration before each of its starts. i counts nodes from 1.
 	Configure func(i int, cfg *node.Config)
+
+	// volume puts each node's files on a modelled disk. It needs replay.Active. nil: only Sync takes time.
+	volume *diskmodel.Options
 }
 
 func (o Options) withDefaults() Options {
@@ -173,6 +177,9 @@ func (c *Cluster) newNode(i int) *Node {
 	if c.opt.Disk != nil {
 		n.fs = c.opt.Disk(i)
 	}
+	if c.opt.volume != nil {
+		n.volume = diskmodel.New(*c.opt.volume)
+	}
 	n.clock = clock.NewVirtual(n.rate, time.Duration(rng.Int64N(int64(time.Hour))))
 	if i > c.opt.Nodes {
 		return n // it gets its id when it joins
@@ -212,6 +219,9 @@ func (c *Cluster) config(n *Node) *node.Config {
 	cfg.CacheBytes, cfg.MemTableBytes, cfg.Workers = 1<<20, 1<<20, 2
 	cfg.Headless = true
 	cfg.FS, cfg.Clock = n.disk(), n.clock
+	if n.volume != nil {
+		cfg.FS = n.volume.Wrap(cfg.FS)
+	}
 	cfg.CPUs = func() (used, cpus float64) { return 0, 0 } // those of the test's process say nothing
 	trace := n.tracer()
 	cfg.RaftTrace, cfg.OnLogWrite = trace, n.checkLogWrite

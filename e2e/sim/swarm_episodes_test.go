@@ -21,6 +21,7 @@ var swarmEpisodes = map[string]func(*swarmRun){
 	"storm": (*swarmRun).storm, "outage": (*swarmRun).outage, "idle": (*swarmRun).idle, "reshape": (*swarmRun).reshape,
 	"recovery": (*swarmRun).loseQuorumAndRecover, "upgrade": (*swarmRun).upgrade, "bounce": (*swarmRun).bounce,
 	"absence": (*swarmRun).absence, "no-sequencer": (*swarmRun).loseSequencer, "stuck-leader": (*swarmRun).stallLeader,
+	"slow-disk": (*swarmRun).slowDisk,
 }
 
 // storm injects short, overlapping faults, and changes the ranges and the membership meanwhile.

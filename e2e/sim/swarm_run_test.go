@@ -39,6 +39,7 @@ func (s *swarm) run(t *testing.T) {
 	r := &swarmRun{swarm: s, rng: rand.New(rand.NewPCG(s.opt.Seed, 35)), store: newFailingStore()}
 	r.ports.byNode = map[int]clientPort{}
 	lowered := threshold.Lower(rand.New(rand.NewPCG(s.opt.Seed, 37)), s.lowered)
+	threshold.Set("node.engineBytesMin", tinyEngineBytes)
 	t.Cleanup(threshold.Reset)
 	t.Cleanup(r.ports.close)
 	t.Log(s)

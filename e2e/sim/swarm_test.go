@@ -37,6 +37,8 @@ type swarm struct {
 	episodes []string // see swarmEpisodes
 	names    []string // of the faults and features in use
 
+	memTable, cache int64 // bytes; 0: the defaults, which hold all data
+
 	upgraded atomic.Bool // nodes start with the current release from now on
 }
 
@@ -99,6 +101,7 @@ func drawSwarm(seed uint64) *swarm {
 	}
 	s.lowered = oneOf(rng, 0, 0.3, 0.6, 0.6, 1)
 	s.drawEpisodes(rng)
+	s.drawDisks(rng)
 	return s
 }
 
@@ -163,6 +166,9 @@ func (s *swarm) String() string {
 func (s *swarm) configure(i int, cfg *node.Config) {
 	watchConfig(s.on["small-buffers"])(i, cfg)
 	cfg.BcryptCost, cfg.AuthTokenTTL = 4, 3600
+	if s.memTable > 0 {
+		cfg.MemTableBytes, cfg.CacheBytes = uint64(s.memTable), s.cache
+	}
 	if s.on["checkpoints"] {
 		cfg.LeaseCheckpointInterval = time.Second
 	}

@@ -4,7 +4,9 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"maps"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
@@ -39,8 +41,10 @@ func (a archive) collect(c *Cluster) {
 // collectFrom adds the versions of one node.
 func (a archive) collectFrom(ctx context.Context, n *Node) error {
 	found, err := call(ctx, n, func(_ context.Context, p *node.Node) (found []archived, err error) {
-		err = p.Versions(func(kv *mvccpb.KeyValue, op uint32, deleted bool) {
-			found = append(found, archived{history.Event{KV: kvs(kv)[0], Deleted: deleted}, op})
+		n.inspect(func() {
+			err = p.Versions(func(kv *mvccpb.KeyValue, op uint32, deleted bool) {
+				found = append(found, archived{history.Event{KV: kvs(kv)[0], Deleted: deleted}, op})
+			})
 		})
 		return found, err
 	})
@@ -93,10 +97,20 @@ func (ws *Watchers) keepArchive() {
 			return
 		}
 		// While a node is down or suspended, the others keep the history.
+		var wg sync.WaitGroup
+		var parts []archive
 		for _, n := range ws.w.c.all() {
-			ctx, cancel := context.WithTimeout(context.Background(), time.Millisecond)
-			_ = ws.archive.collectFrom(ctx, n)
-			cancel()
+			part := archive{}
+			parts = append(parts, part)
+			wg.Go(func() {
+				ctx, cancel := context.WithTimeout(context.Background(), n.inspectWithin())
+				defer cancel()
+				_ = part.collectFrom(ctx, n)
+			})
+		}
+		wg.Wait()
+		for _, part := range parts {
+			maps.Copy(ws.archive, part)
 		}
 	}
 }

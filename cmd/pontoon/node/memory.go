@@ -46,7 +46,7 @@ func (c *Config) memoryParts() memoryParts {
 	}
 	rest := c.MemoryLimit - max(min(smallReserve, c.MemoryLimit/4), c.MemoryLimit/8)
 	p.cache = min(c.CacheBytes, rest/cacheShare)
-	p.memTable = max(memTableBytesMin, min(c.MemTableBytes, uint64(p.cache/memTableShare)))
+	p.memTable = max(uint64(engineBytesMin.Get()), min(c.MemTableBytes, uint64(p.cache/memTableShare)))
 	p.requests = rest - p.cache - p.cache/placementShare - p.cache/keyIndexShare
 	return p
 }

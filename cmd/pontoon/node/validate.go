@@ -12,6 +12,7 @@ import (
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/flagerr"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/listener"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/tracing"
+	"github.com/pontoon-kv/pontoon/internal/threshold"
 )
 
 // ConfigError is a setting that cannot work. Its string fields are Flag (without dashes), Problem and Remedy.
@@ -213,13 +214,14 @@ func (c *Config) checkTimes() *ConfigError {
 // would stop for ever.
 const RequestBytesMax = 12 << 20
 
-// Pebble panics if a memtable is too small for its own header, and does not accept one of 4 GiB.
-const (
-	memTableBytesMin = 1 << 20
-	memTableBytesMax = 2 << 30
-)
+// engineBytesMin is the least size of the cache and of a memtable. Pebble panics if one is too small for its own header.
+var engineBytesMin = threshold.New("node.engineBytesMin", 1<<20, 32<<10)
+
+// Pebble does not accept a memtable of 4 GiB.
+const memTableBytesMax = 2 << 30
 
 func (c *Config) checkLimits() *ConfigError {
+	least := engineBytesMin.Get()
 	switch {
 	case c.ClientTransport != TransportGRPCGo && c.ClientTransport != TransportPontoon:
 		return invalid("client-transport", "invalid value %q", c.ClientTransport).
@@ -231,7 +233,7 @@ func (c *Config) checkLimits() *ConfigError {
 	case c.MemoryLimit < 0 || c.MemoryLimit > 0 && c.MemoryLimit < memoryLimitMin:
 		return invalid("memory-limit", "%d is too small", c.MemoryLimit).
 			Fix("use at least %d MiB, or 0 for no limit", memoryLimitMin>>20)
-	case c.CacheBytes < 0 || c.CacheBytes > 0 && c.CacheBytes < 1<<20:
+	case c.CacheBytes < 0 || c.CacheBytes > 0 && c.CacheBytes < int64(least):
 		return invalid("engine-cache-bytes", "%d is too small", c.CacheBytes).Fix("use at least 1 MiB")
 	case c.Compactions < 0:
 		return invalid("engine-compactions", "%d is negative", c.Compactions).Fix("use 0 for the default")
@@ -240,9 +242,9 @@ func (c *Config) checkLimits() *ConfigError {
 	case c.Tracing.Enabled && (c.Tracing.PerMillion < 0 || c.Tracing.PerMillion > tracing.Million):
 		return invalid("distributed-tracing-sampling-rate", "%d is out of range", c.Tracing.PerMillion).
 			Fix("the rate is per million: 1000 traces one request in a thousand")
-	case c.MemTableBytes > 0 && c.MemTableBytes < memTableBytesMin || c.MemTableBytes > memTableBytesMax:
+	case c.MemTableBytes > 0 && c.MemTableBytes < uint64(least) || c.MemTableBytes > memTableBytesMax:
 		return invalid("engine-memtable-bytes", "%d is out of range", c.MemTableBytes).
-			Fix("expected %d to %d", memTableBytesMin, memTableBytesMax)
+			Fix("expected %d to %d", least, memTableBytesMax)
 	}
 	return nil
 }

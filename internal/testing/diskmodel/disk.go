@@ -11,6 +11,7 @@ package diskmodel
 import (
 	"container/list"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -47,7 +48,8 @@ type Options struct {
 // Disk is a volume and its page cache. Operations overlap freely within the limits of its Speed, and are throttled in
 // order of arrival. It is safe for concurrent use.
 type Disk struct {
-	opt Options
+	opt      Options
+	bypasses atomic.Int32
 
 	mu struct {
 		sync.Mutex
@@ -102,6 +104,13 @@ func (d *Disk) DropCache() {
 	d.mu.lru.Init()
 }
 
+// Bypass makes all reads free while f runs, so that a test can inspect the data in no time.
+func (d *Disk) Bypass(f func()) {
+	d.bypasses.Add(1)
+	defer d.bypasses.Add(-1)
+	f()
+}
+
 // Usage returns the I/O so far.
 func (d *Disk) Usage() Usage {
 	d.mu.Lock()
@@ -111,6 +120,9 @@ func (d *Disk) Usage() Usage {
 
 // read starts to bring a part of a file into the page cache, and returns when it will be there.
 func (d *Disk) read(path string, from, to int64) time.Time {
+	if d.bypasses.Load() > 0 {
+		return time.Time{}
+	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	missing, ready := d.lookupLocked(path, from, to)

@@ -1,0 +1,43 @@
+package sim
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/internal/testing/diskmodel"
+	"github.com/pontoon-kv/pontoon/internal/testing/replay"
+)
+
+// tinyEngineBytes is the least size of a cold run's memtables and caches.
+const tinyEngineBytes = 32 << 10
+
+// drawDisks gives some runs modelled disks, and so little memory that their few keys are read from tables. Without
+// the replay runtime, those reads take no time.
+func (s *swarm) drawDisks(rng *rand.Rand) {
+	if rng.IntN(3) > 0 {
+		return
+	}
+	s.memTable = oneOf[int64](rng, 1, 1, 2) * tinyEngineBytes
+	s.cache = oneOf[int64](rng, 1, 1, 4) * s.memTable // memtables count against it
+	speed := diskmodel.Cloud()
+	speed.Read, speed.Sync = speed.Read/oneOf[time.Duration](rng, 1, 1, 5), oneOf(rng, 0, speed.Sync) // on top of Options.Sync
+	model := &diskmodel.Options{Speed: speed, PageCacheBytes: oneOf[int64](rng, 0, 0, 8<<10)}
+	s.names = append(s.names, fmt.Sprintf("cold(memtable %d, caches %d+%d, %+v)", s.memTable, s.cache, model.PageCacheBytes, speed))
+	if !replay.Active() {
+		return
+	}
+	s.opt.volume = model
+	if rng.IntN(3) > 0 {
+		s.faults, s.names = s.faults|slowVolumes, append(s.names, "slow-volumes")
+	}
+	if rng.IntN(4) == 0 {
+		s.episodes = append(s.episodes, "slow-disk")
+	}
+}
+
+// slowDisk lasts long enough for the node to lose its leaders. The final checks need it to recover.
+func (r *swarmRun) slowDisk() {
+	defer r.c.slowVolume(oneOf(r.rng, max(r.c.Sequencer(), 1), r.anyNode().index), r.rng)()
+	time.Sleep(12 * time.Second)
+}
