@@ -334,7 +334,9 @@ func (e *evaluator) tombstone(key []byte, v *storage.Version, prevKV bool, resp 
 		resp.PrevKvs, err = append(resp.PrevKvs, kv), e.keep(KVSize(kv))
 	}
 	e.replace(key, v)
-	return Write{Key: key, PrevLease: v.Lease, Version: storage.Version{Mod: e.env.Self, Tombstone: true}}, err
+	w := Write{Key: key, PrevLease: v.Lease, Version: storage.Version{Mod: e.env.Self, Tombstone: true}}
+	w.Version.Lineage.Link = v.Lineage.Next(v.Mod)
+	return w, err
 }
 
 func (e *evaluator) deleteKey(etcdKey []byte, prevKV bool, resp *pb.DeleteRangeResponse) error {
