@@ -68,9 +68,7 @@ func (c *collector) runFloors() {
 	period := min(gcPeriod, max(c.h.cfg.Retention/4, 100*time.Millisecond))
 	for clock.Rest(c.ctx, min(period, beat)) {
 		now := c.h.clock.Now()
-		pending, age := c.queue.backlog(now)
-		c.h.metrics.gcBacklog.Set(float64(pending))
-		c.h.metrics.gcLag.Set(age.Seconds())
+		c.reportBacklog()
 		keep, soon := c.retention()
 		expired, settled := floors.advance(now, c.h.seq.Floor(), keep)
 		// The same floor is proposed again periodically: last time, a range may have had a reader, no leader, or a
@@ -149,10 +147,17 @@ func (c *collector) runRemovals() {
 			return
 		case <-c.work:
 		}
+		c.reportBacklog()
 		for r, w := c.next(); r != nil && c.ctx.Err() == nil; r, w = c.next() {
 			c.wg.Go(func() { c.remove(r, w) })
 		}
 	}
+}
+
+func (c *collector) reportBacklog() {
+	pending, age := c.queue.backlog(c.h.clock.Now())
+	c.h.metrics.gcBacklog.Set(float64(pending))
+	c.h.metrics.gcLag.Set(age.Seconds())
 }
 
 // urgent reports whether collection takes precedence over the I/O budget: garbage accumulates, a node is full, or a
