@@ -35,6 +35,31 @@ func TestGCQueue(t *testing.T) {
 	take(1, nil, 0, false)
 }
 
+// TestResolveBelowFloorHasNoLink: after a range recovery, garbage collection may have passed a transaction's revision.
+// See TestStrayVersionStaysDeleted in package storage.
+func TestResolveBelowFloorHasNoLink(t *testing.T) {
+	for _, compacted := range []bool{false, true} {
+		w := newStepWorld(t)
+		engine := w.ranges[1].leader().host.engine
+		if err := engine.Format.EnableLinks(); err != nil {
+			t.Fatal(err)
+		}
+		w.do(4, putOf("m", "old"))
+		op := w.committedAt()
+		for _, n := range w.nodes {
+			if compacted {
+				n.floor = ids.Revision(op.Revision)
+			}
+		}
+		w.do(4, op)
+		view := engine.View()
+		v, _, err := view.Latest(ids.UserKey([]byte("m")))
+		if view.Close(); err != nil || int64(v.Mod) != op.Revision || v.Lineage.Known() == compacted {
+			t.Errorf("compacted=%v: got %+v, %v", compacted, v, err)
+		}
+	}
+}
+
 // TestCollectionKeepsToItsSpan: a collection was queued before a merge added a key that is not collected as far. If it
 // removed that key's tombstone and predecessor, the version before them would reappear.
 func TestCollectionKeepsToItsSpan(t *testing.T) {

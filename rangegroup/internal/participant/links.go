@@ -11,9 +11,6 @@ type links map[string]lineage.Link
 
 // link gives the first write of each key its link.
 func (h *preparedTxn) link(writes []eval.Write) {
-	if h.contradicted {
-		return // garbage collection may have passed its revision, and would never remove the predecessors
-	}
 	for i := range writes {
 		w := &writes[i]
 		w.Version.Lineage.Link = h.links[string(w.Key)]
