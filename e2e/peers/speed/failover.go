@@ -138,8 +138,10 @@ func leaders(n *proc.Node) int {
 }
 
 // metric returns the value of a node's series, or 0 if it has none.
-func metric(n *proc.Node, series string) (v float64) {
-	if _, rest, ok := strings.Cut(fetch(n, "/metrics"), "\n"+series+" "); ok {
+func metric(n *proc.Node, series string) float64 { return metricIn(fetch(n, "/metrics"), series) }
+
+func metricIn(scrape, series string) (v float64) {
+	if _, rest, ok := strings.Cut(scrape, "\n"+series+" "); ok {
 		must(fmt.Sscan(rest, &v))
 	}
 	return v

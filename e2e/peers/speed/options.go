@@ -35,7 +35,8 @@ type options struct {
 	quick    bool
 	together bool
 
-	conns int // of client
+	conns    int           // of client
+	loadTime time.Duration // of cold
 
 	// of scale and watches
 	nodeCounts, rangeCounts counts
@@ -74,7 +75,7 @@ func (c *counts) Set(text string) error {
 }
 
 func parseFlags(m mode, args []string) (*options, error) {
-	o := &options{nodeCounts: counts{3}, rangeCounts: counts{scaleRanges}, size: 100_000, clients: 200}
+	o := &options{nodeCounts: counts{3}, rangeCounts: counts{scaleRanges}, size: 100_000, value: 160, clients: 200}
 	switch m.name {
 	case "scale":
 		o.nodeCounts, o.replicas = counts{3, 6, 12}, scaleReplicas
@@ -86,6 +87,8 @@ func parseFlags(m mode, args []string) (*options, error) {
 		o.rangeCounts = counts{10_000}
 	case "client":
 		o.clients = 1000
+	case "cold":
+		o.size, o.value, o.clients = 100_000_000, 100, 16
 	case "grow":
 		o.size = 2_000_000
 	}
@@ -95,9 +98,11 @@ func parseFlags(m mode, args []string) (*options, error) {
 	fs.IntVar(&o.replicas, "replicas", o.replicas, "Pontoon's replication factor, and the number of etcd members; 0: as -nodes")
 	fs.DurationVar(&o.rtt, "rtt", 0, "round-trip time to add between nodes")
 	fs.IntVar(&o.size, "size", o.size, "keys, versions or Kubernetes nodes, in the modes that name it")
-	fs.IntVar(&o.value, "value", 160, "capacity: `bytes` of each value")
+	fs.IntVar(&o.value, "value", o.value, "capacity, cold: `bytes` of each value")
+	fs.DurationVar(&o.loadTime, "load-time", 0, "cold: stop loading after this time, even with fewer than -size keys")
 	fs.DurationVar(&o.time, "time", 0,
-		"length of the load of kube (default 15s), overload (1m) and soak (1h), and of each measurement of scale and watches (5s to 10s)")
+		"length of the load of kube (default 15s), overload (1m), cold (15m) and soak (1h), "+
+			"and of each measurement of scale and watches (5s to 10s)")
 	fs.StringVar(&o.json, "json", "", "also write the figures to this `file`")
 	fs.StringVar(&o.from, "from", "", "measure nothing, and take the figures from this `file` of -json")
 	fs.StringVar(&o.bin, "bin", "", "pontoon `file` to judge (default: built from here)")
@@ -111,7 +116,7 @@ func parseFlags(m mode, args []string) (*options, error) {
 	fs.BoolVar(&o.together, "together", false, "load, rate, ranges: run both sides at once, so that they share the noise")
 	fs.Var(&o.rangeCounts, "ranges", "scale, dormant: `number` of initial ranges; watches: several, separated by commas")
 	fs.Float64Var(&o.quota, "quota", 10, "scale, watches: `percent` of a core for each node of every store")
-	fs.IntVar(&o.clients, "clients", o.clients, "scale, watches: concurrent callers for each node; client: in total")
+	fs.IntVar(&o.clients, "clients", o.clients, "scale, watches: concurrent callers for each node; client: in total; cold: of gets, and of updates")
 	fs.IntVar(&o.conns, "conns", 4, "client: etcd clients that the callers share, each connected to every node")
 	fs.IntVar(&o.keys, "keys", 5000, "scale, watches: keys that are updated under watchers")
 	fs.StringVar(&o.distributionName, "distribution", "uniform",
@@ -145,6 +150,8 @@ func (o *options) validate(mode string) error {
 		{"size", "1000 or more", o.size >= 1000},
 		{"value", "0 or more", o.value >= 0},
 		{"rtt, -time or -warm", "0 or more", min(o.rtt, o.time, o.warm) >= 0},
+		{"load-time", "0 or more", o.loadTime >= 0},
+		{"time", "30s or more in this mode", mode != "cold" || o.time == 0 || o.time >= 30*time.Second},
 		{"quota", "1 or more", o.quota >= 1},
 		{"size", fmt.Sprint("at most ", loadSpan, " in this mode"), o.size <= loadSpan || mode != "delete" && mode != "watchcost"},
 		{"nodes", "3 or more in this mode", o.nodes >= 3 || mode != "failover" && mode != "dormant"},
