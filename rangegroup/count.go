@@ -1,6 +1,9 @@
 package rangegroup
 
 import (
+	"bytes"
+	"errors"
+
 	"github.com/pontoon-kv/pontoon/internal/rangestats"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
@@ -64,10 +67,30 @@ func (v *countedView) Stored() (*rangestats.Table, error) {
 
 // Changes implements rangestats.View.
 func (v *countedView) Changes(span ids.Span, from, to ids.Revision, fn func(key []byte, keys int64)) error {
-	return v.Versions(span, from, to, func(key []byte, ver *storage.Version) bool {
-		if keys := rangestats.KeysAdded(ver.Tombstone, ver.Version); keys != 0 {
+	var failed error
+	lookedUp := false // the current record, which covers the versions that it has replaced
+	err := v.Versions(span, from, to, func(key []byte, ver *storage.Version) bool {
+		keys := rangestats.KeysAdded(ver.Tombstone, ver.Version)
+		if ver.Replaced && lookedUp {
+			return true
+		}
+		if lookedUp = keys != 0 && !ver.Replaced && mayMislead(key, ver); lookedUp {
+			var wasLive bool
+			if _, wasLive, failed = v.Get(key, ver.Mod-1, storage.ScanOptions{WithoutValue: true}); wasLive != ver.Tombstone {
+				keys = 0
+			}
+		}
+		if keys != 0 {
 			fn(key, keys)
 		}
-		return true
+		return failed == nil
 	})
+	return errors.Join(err, failed)
+}
+
+// mayMislead reports whether a stored version may delete a key that was absent, or create one that was live. A restored
+// snapshot marks its revision with a tombstone of zero bytes. And before the feature "replaced", a transaction that
+// put and deleted one key stored only the second operation. Versions with a lineage are newer than both.
+func mayMislead(key []byte, v *storage.Version) bool {
+	return v.Lineage.Prev == 0 && !v.Lineage.Unbroken && (v.Op > 0 || len(bytes.TrimLeft(ids.EtcdKey(key), "\x00")) == 0)
 }

@@ -117,7 +117,7 @@ func (w *statsWorld) change(ws *storage.WriteSet, k int, at ids.Revision) {
 			v.Create, v.Version = old.Create, old.Version+1
 		}
 		again = w.rng.Intn(10) == 0
-		v.Replaced = again
+		v.Replaced, v.Op = again, uint32(k%2)
 		ws.PutVersion(statsKey(k), &v)
 		w.versions[k] = append(w.versions[k], v)
 	}

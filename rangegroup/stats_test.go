@@ -6,6 +6,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/rangegroup/eval"
 	"github.com/pontoon-kv/pontoon/rangegroup/logentry"
 	"github.com/pontoon-kv/pontoon/storage"
 	dto "github.com/prometheus/client_model/go"
@@ -68,6 +69,25 @@ func TestCountBesideLateCommit(t *testing.T) {
 	w.deleteSpan(r, span("k000", "k001"))
 	w.lock(0)
 	w.read(r, span("k001", "l"), w.revision, w.resolve)
+}
+
+// TestCountBeforeMisleadingVersions: restored and very old histories have versions that do not change the count,
+// although they seem to.
+func TestCountBeforeMisleadingVersions(t *testing.T) {
+	for key, v := range map[string]storage.Version{
+		"\x00":   {Mod: 3, Tombstone: true},
+		"absent": {Mod: 3, Op: 1, Tombstone: true},
+		"live":   {Mod: 3, Op: 1, Create: 3, Version: 1},
+	} {
+		w, ws := newStatsWorld(t, 1), storage.NewWriteSet()
+		ws.PutVersion(ids.UserKey([]byte("live")), &storage.Version{Mod: 2, Create: 2, Version: 1})
+		ws.PutVersion(ids.UserKey([]byte(key)), &v)
+		w.commit(func(b *storage.Batch) { w.must(b.ApplyWrites(ws.Bytes())) })
+		w.scanAll(w.replicas[0])
+		if part, err := w.h.Read(t.Context(), 3, ids.UserSpace, 2, eval.Query{CountOnly: true}); err != nil || part.Count != 1 {
+			t.Errorf("%q: %d keys, want 1: %v", key, part.Count, err)
+		}
+	}
 }
 
 // TestCheckRepairsStats: the replica check reports a wrong count once, and has it corrected.

@@ -81,7 +81,7 @@ type Write struct {
 	Replaces int64 // the size of the live version that it supersedes; 0 if unknown
 }
 
-// KeysAdded returns how a version with that number changes the count of live keys. Only a live key gets a tombstone.
+// KeysAdded returns how a version with that number in a log entry changes the count of live keys.
 func KeysAdded(tombstone bool, version int64) int64 {
 	switch {
 	case tombstone:
