@@ -171,6 +171,16 @@ func TestOvertakenPrepareIsRejected(t *testing.T) {
 	}
 }
 
+func TestYieldSparesColdPrepareThatNeedNotWait(t *testing.T) {
+	w := newColdWorld(t)
+	p, resume := w.park(prepareOf(2, 2, true, "m"))
+	w.do(4, &pontoonpb.YieldRequest{Attempt: attempt(2)})
+	resume()
+	if reply := w.answered(p).(*pontoonpb.PrepareReply); reply.Refused {
+		t.Error(reply)
+	}
+}
+
 func TestWaiterThatTurnsColdPassesItsLocksOn(t *testing.T) {
 	w := newColdWorld(t)
 	w.prepared(4, 1, "m")

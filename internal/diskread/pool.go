@@ -26,6 +26,8 @@ const (
 	backlogRounds = 256
 	// burstMax is how long a larger backlog is tolerated, because its reads may turn out to be cached.
 	burstMax = 100 * time.Millisecond
+	// A flow whose reads wait for longer than waitMax is overloaded with any backlog.
+	waitMax = 2 * time.Second
 )
 
 // ErrClosed is returned by Each after Close.
@@ -37,6 +39,7 @@ type Class uint8
 // The classes of reads.
 const (
 	Writes      Class = iota // evaluation of requests by a leader
+	Scans                    // the same, if they read spans; these can take long, so they get only half of the depth
 	Gets                     // clients' reads
 	Events                   // previous values for watchers
 	Replays                  // the same, for watchers that are behind
@@ -59,6 +62,7 @@ type Pool struct {
 		turns   []*queue        // the same, in the order of their turns
 		backlog int             // reads that have not started
 		readers int
+		scans   int // readers whose turn is of the class Scans
 		extra   int // the depth above depthMin
 		closed  bool
 	}
@@ -83,7 +87,11 @@ func (p *Pool) Overloaded(f Flow) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	q, limit := p.mu.flows[f], backlogRounds*(depthMin+p.mu.extra)
-	return q != nil && p.mu.backlog >= limit && q.backlog >= limit/len(p.mu.turns) && time.Since(q.jobs[0].since) > burstMax
+	if q == nil {
+		return false
+	}
+	waited := time.Since(q.jobs[0].since)
+	return waited > waitMax || p.mu.backlog >= limit && q.backlog >= limit/len(p.mu.turns) && waited > burstMax
 }
 
 // Go calls read for 0 … n-1 concurrently, and then done, unless that is nil. It does not block. Neither function may
@@ -145,7 +153,7 @@ func (p *Pool) addReadersLocked(n int) {
 }
 
 func (p *Pool) run() {
-	for q := p.turn(); q != nil; q = p.turn() {
+	for q := p.turn(nil); q != nil; q = p.turn(q) {
 		for range cachedRun {
 			j, i := p.take(q)
 			if j == nil {
@@ -164,16 +172,24 @@ func (p *Pool) run() {
 	}
 }
 
-// turn returns the flow whose turn it is, or nil if the calling reader has to exit.
-func (p *Pool) turn() *queue {
+// turn ends a reader's last turn, if any. It returns the next flow, or nil if the reader has to exit.
+func (p *Pool) turn(last *queue) *queue {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.mu.backlog == 0 || p.mu.readers > depthMin+p.mu.extra {
+	if last != nil && last.flow.Class == Scans {
+		p.mu.scans--
+	}
+	depth := depthMin + p.mu.extra
+	i := slices.IndexFunc(p.mu.turns, func(q *queue) bool { return q.flow.Class != Scans || p.mu.scans < depth/2 })
+	if i < 0 || p.mu.readers > depth {
 		p.mu.readers--
 		return nil
 	}
-	q := p.mu.turns[0]
-	p.mu.turns = append(p.mu.turns[1:], q)
+	q := p.mu.turns[i]
+	p.mu.turns = append(slices.Delete(p.mu.turns, i, i+1), q)
+	if q.flow.Class == Scans {
+		p.mu.scans++
+	}
 	return q
 }
 

@@ -69,6 +69,25 @@ func TestOnlyTheFlowWithTheBacklogIsOverloaded(t *testing.T) {
 	})
 }
 
+func TestScansLeaveRoomForOtherReads(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var p Pool
+		scans, finished := Flow{Range: 1, Class: Scans}, false
+		p.Go(scans, 100, func(int) { time.Sleep(time.Second) }, func() { finished = true })
+		time.Sleep(waitMax + time.Millisecond)
+		began := time.Now()
+		if err := p.Each(t.Context(), Flow{Range: 2}, 1, func(int) {}); err != nil || time.Since(began) > 0 {
+			t.Errorf("a read waited for %v: %v", time.Since(began), err)
+		}
+		if !p.Overloaded(scans) {
+			t.Error("more scans are admitted")
+		}
+		if p.Close(); !finished {
+			t.Error("the scans have not finished")
+		}
+	})
+}
+
 func TestEachSkipsReads(t *testing.T) {
 	var p Pool
 	read := func(int) { t.Error("a read ran") }

@@ -74,7 +74,7 @@ func (f *fetcher) fetch(p *Proposal, set *prefetch.Set) {
 	case set == nil:
 		pl.queue.add(p)
 		return
-	case p.carried == nil && f.table.Overloaded():
+	case f.table.Overloaded(set):
 		pl.deps.Metrics.coldRejected.Inc()
 		pl.queue.finish(p, nil, rpctypes.ErrGRPCRequestTooManyRequests)
 		return

@@ -343,7 +343,7 @@ func (p *Participant) abortedOutcome(a *pontoonpb.Attempt, anchor []byte, partic
 func (p *Participant) evaluateResolve(state *overlay.State, r *Request, op *pontoonpb.ResolveRequest) *Step {
 	a := wire.AttemptFromProto(op.Attempt)
 	reply := &pontoonpb.ResolveReply{}
-	p.rejectWaiting(a, "it was aborted")
+	p.abortWaiting(a)
 	h := p.prepared[a]
 	switch {
 	case h == nil || h.cleanup:
@@ -404,7 +404,7 @@ func (p *Participant) evaluateQuery(op *pontoonpb.QueryRequest) *Step {
 		if h != nil && len(h.record.Participants) > 0 {
 			participants = h.record.Participants
 		}
-		p.rejectWaiting(a, "it was aborted")
+		p.abortWaiting(a)
 		s = &Step{Reply: reply, Entry: true, ends: h, decides: p.abortedOutcome(op.Attempt, op.Anchor, participants)}
 		s.reports = s.decides
 	}

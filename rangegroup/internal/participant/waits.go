@@ -132,12 +132,17 @@ func (p *Participant) RejectWaitingPrepares() {
 	}
 }
 
-// rejectWaiting rejects an attempt's Prepare if it waits for locks, leases or the disk.
+// rejectWaiting rejects an attempt's Prepare if it waits for locks or for leases.
 func (p *Participant) rejectWaiting(a ids.Attempt, reason string) {
 	for _, w := range p.locks.Leave(func(w *waiter) bool { return w.Attempt == a }) {
 		p.rejectWaiter(w, reason)
 	}
 	p.LeaseWaits.RejectPrepare(a, reason)
+}
+
+// abortWaiting is rejectWaiting for an attempt that has ended. Its Prepare may also be waiting for the disk.
+func (p *Participant) abortWaiting(a ids.Attempt) {
+	p.rejectWaiting(a, "it was aborted")
 	for _, r := range p.Reads.Prepares(a) {
 		r.aborted = true
 	}

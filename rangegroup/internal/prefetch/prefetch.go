@@ -58,10 +58,15 @@ type tracked struct {
 	written *storage.Version // the last applied write; nil: none since the first of the reads began
 }
 
-func (t *Table) flow() diskread.Flow { return diskread.Flow{Range: t.Range, Class: diskread.Writes} }
+func (t *Table) flow(s *Set) diskread.Flow {
+	if len(s.scans) > 0 {
+		return diskread.Flow{Range: t.Range, Class: diskread.Scans}
+	}
+	return diskread.Flow{Range: t.Range, Class: diskread.Writes}
+}
 
-// Overloaded reports whether the range should reject requests that need reads.
-func (t *Table) Overloaded() bool { return t.Disk.Overloaded(t.flow()) }
+// Overloaded reports whether the range should reject a request instead of fetching its set.
+func (t *Table) Overloaded(s *Set) bool { return t.Disk.Overloaded(t.flow(s)) }
 
 // Fetch starts the reads of a set, and skips the remaining ones once gone returns true. Both functions are called on
 // any goroutine. The set may be evaluated after done, and must be released in any case.
@@ -84,7 +89,7 @@ func (t *Table) Fetch(s *Set, gone func() bool, done func()) {
 			s.read(i)
 		}
 	}
-	if !t.Disk.Go(t.flow(), len(s.points)+len(s.scans), read, done) {
+	if !t.Disk.Go(t.flow(s), len(s.points)+len(s.scans), read, done) {
 		done()
 	}
 }
@@ -99,7 +104,11 @@ func (t *Table) Wrote(key []byte, v *storage.Version) {
 			continue
 		}
 		own := clone(v, sc.need)
-		if sc.laterErr = sc.set.reserve(1, len(key)+len(own.Value)); sc.laterErr == nil {
+		keys, size := 1, len(key)+len(own.Value)
+		if old := sc.later[string(key)]; old != nil {
+			keys, size = 0, len(own.Value)-len(old.Value)
+		}
+		if sc.laterErr = sc.reserve(keys, size); sc.laterErr == nil {
 			sc.later[string(key)] = own
 		}
 	}

@@ -205,6 +205,30 @@ func TestCarriedMemoryIsBounded(t *testing.T) {
 	}
 }
 
+func TestFullBudgetFailsOnlyWhatNeedsIt(t *testing.T) {
+	w := newWorld(t)
+	w.Memory = budget.New(1 << 20)
+	w.Memory.Count(budget.Writes, 1<<20)
+	large, hot := []byte("a"), []byte("h")
+	w.write(large, make([]byte, 2*freeBytes))
+	get := func(key, end []byte) []*pb.RequestOp {
+		return []*pb.RequestOp{{Request: &pb.RequestOp_RequestRange{RequestRange: &pb.RangeRequest{Key: key, RangeEnd: end}}}}
+	}
+	for r, want := range map[*pb.TxnRequest]error{
+		{Success: get(large, nil)}:       rpctypes.ErrGRPCRequestTooManyRequests,
+		{Success: get(hot, []byte("z"))}: nil,
+		{Compare: []*pb.Compare{{Key: large, Result: pb.Compare_GREATER}}, Failure: get(large, nil)}: nil,
+	} {
+		s := w.fetch(r, true, func() {})
+		for range 100 {
+			w.write(hot, make([]byte, 100))
+		}
+		if _, err := w.evaluate(r, s); err != want {
+			t.Errorf("%v: %v", r, err)
+		}
+	}
+}
+
 func TestChecksFindUnreportedWrite(t *testing.T) {
 	w := newWorld(t)
 	key := ids.UserKey([]byte("a"))

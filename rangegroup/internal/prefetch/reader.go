@@ -46,12 +46,12 @@ func (r *Reader) latest(key []byte, n need) (v storage.Version, found bool, err 
 	switch p := r.Set.point(key, n); {
 	case p == nil && r.miss():
 		return v, false, ErrCold
-	case p == nil, p.err == eval.ErrManyWrites: // a value that did not fit was at least read into the cache
+	case p == nil, n == needValues && p.valueErr == eval.ErrManyWrites: // a value that did not fit was at least read into the cache
 		return readLatest(r.View, key, n)
 	case p.tracked.written != nil:
 		v, found = *p.tracked.written, true
-	case p.err != nil:
-		return v, false, p.err
+	case p.err != nil, n == needValues && p.valueErr != nil:
+		return v, false, cmp.Or(p.err, p.valueErr)
 	default:
 		v, found = p.version, p.found
 	}

@@ -53,6 +53,8 @@ type Set struct {
 	points   []point // sorted by key
 	scans    []*scan
 	complete bool // it has every read that the request can make
+	// optionalBytes, if positive, is the size beyond which a Prepare leaves its scans to the coordinator.
+	optionalBytes int
 
 	mu struct {
 		sync.Mutex
@@ -69,9 +71,10 @@ type point struct {
 	tracked *tracked
 
 	// Set by the pool.
-	version storage.Version
-	found   bool
-	err     error
+	version  storage.Version
+	found    bool
+	err      error
+	valueErr error // why the version lacks its value
 }
 
 // scan is the read of a span.
@@ -156,6 +159,7 @@ func requestOf(op *pb.RequestOp) proto.Message {
 }
 
 func (s *Set) addPrepare(op *pontoonpb.PrepareRequest) {
+	s.optionalBytes = int(op.ObserveBytes)
 	for _, b := range op.Expect {
 		if c := new(pb.Compare); proto.Unmarshal(b, c) == nil { // evaluation reports the error
 			s.addOp(c, true, true)
@@ -217,12 +221,10 @@ func (s *Set) read(i int) {
 		return
 	}
 	p := &s.points[i]
-	v, found, err := readLatest(view, p.key, p.need)
-	if err == nil && len(v.Value) > 0 {
-		err = s.reserve(0, len(v.Value))
-	}
-	if p.err = err; err == nil {
-		p.version, p.found = v, found
+	if p.version, p.found, p.err = readLatest(view, p.key, p.need); len(p.version.Value) > 0 {
+		if p.valueErr = s.reserve(0, len(p.version.Value)); p.valueErr != nil {
+			p.version.Value = nil
+		}
 	}
 }
 
@@ -235,20 +237,33 @@ func readLatest(view *storage.View, key []byte, n need) (storage.Version, bool, 
 
 func (sc *scan) read(view *storage.View) {
 	var full error
+	size := 0
 	skipped := func([]byte) bool {
-		full = sc.set.reserve(1, 0)
+		full = sc.reserve(1, 0)
 		return full == nil
 	}
 	opt := storage.ScanOptions{KeysOnly: sc.need == needKeys, WithoutValue: sc.need != needValues}
 	err := view.ScanMetered(sc.span, sc.at, opt, skipped, func(key []byte, v *storage.Version) bool {
 		own := clone(v, sc.need)
 		sc.records = append(sc.records, record{bytes.Clone(key), own})
-		full = sc.set.reserve(1, len(key)+len(own.Value))
+		full = sc.reserve(1, len(key)+len(own.Value))
+		if size += len(key) + len(own.Value); sc.need != needKeys && sc.set.optionalBytes > 0 && size > sc.set.optionalBytes {
+			full = eval.ErrManyWrites
+		}
 		return full == nil
 	})
 	if sc.err = cmp.Or(err, full); sc.err != nil {
 		sc.records = nil
 	}
+}
+
+// reserve is Set.reserve, but a lack of memory does not fail a request that can do without the scan.
+func (sc *scan) reserve(keys, size int) error {
+	err := sc.set.reserve(keys, size)
+	if err != nil && sc.set.optionalBytes > 0 {
+		return eval.ErrManyWrites
+	}
+	return err
 }
 
 // reserve accounts for more carried data. It returns eval.ErrManyWrites beyond what one request may scan.

@@ -13,8 +13,8 @@ func (t *Table) Warm(spans []ids.Span, keys int64, done func()) bool {
 	if len(spans) == 0 || !t.Disk.Cold() {
 		return false
 	}
-	flow := t.flow()
-	flow.Class = diskread.Replication // the deletion holds locks, so it must not wait behind new requests
+	// The deletion holds locks, so it must not wait behind new requests.
+	flow := diskread.Flow{Range: t.Range, Class: diskread.Replication}
 	return t.Disk.Go(flow, 1, func(int) {
 		view := t.Engine.View()
 		defer view.Close()
