@@ -63,7 +63,8 @@ func TestTargetColdUpdates(t *testing.T) {
 	for _, iops := range []float64{3000, 16000} {
 		t.Run(fmt.Sprint(iops), func(t *testing.T) {
 			s := setup{ranges: 1, speed: diskmodel.Cloud()}
-			s.speed.IOPS = iops
+			// An update moves about 12 kB, so 125 MB/s alone would limit the rate to two thirds of 16,000 IOPS.
+			s.speed.IOPS, s.speed.Bandwidth = iops, max(s.speed.Bandwidth, iops*16e3)
 			var peak *latencies
 			measured(t, s, func(c *cluster) {
 				u := c.cost(func() { peak = c.succeed(c.closed(256, 0, 6000, c.put(c.anyKey))) })
