@@ -13,7 +13,8 @@ func TestReadsPerRequest(t *testing.T) {
 		const n = 200
 		expect := func(what string, least, most float64, f func()) {
 			u := c.cost(f)
-			reads := float64(u.Reads.Ops-u.Under("(*DB).compact", "(*Export).").Ops) / n // without compactions and replica checks
+			background := u.Under("(*DB).compact", "(*Export).", "(*scanner).run") // compactions, checks and statistics
+			reads := float64(u.Reads.Ops-background.Ops) / n
 			if c.t.Logf("%s: %.2f reads", what, reads); reads < least || reads > most {
 				c.t.Errorf("%s: want %v to %v reads; %d of them caused %v", what, least, most, n, u)
 			}

@@ -62,7 +62,7 @@ func (u Usage) Under(functions ...string) (sum Count) {
 
 // String lists the totals, and the stacks that have read the most.
 func (u Usage) String() string {
-	const causesMax, framesMax = 5, 6
+	const causesMax, framesMax = 5, 10
 	short := map[string]Count{}
 	for cause, c := range u.byCause {
 		if frames := strings.Fields(cause); c.Ops > 0 {
