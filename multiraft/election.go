@@ -52,9 +52,9 @@ type failover struct {
 	yielding  bool // a better candidate is campaigning, so granted pre-votes are dropped until the next tick
 }
 
-// compete handles a rival's pre-vote during a failover. If the rival's log is behind, it may be unable to win, so this
-// replica campaigns too. Of several candidates, only the one with the newest log and then the lowest ID continues,
-// so that they do not split the vote.
+// compete handles a rival's pre-vote. Of several candidates, only the one with the newest log and then the lowest ID
+// continues, so that they do not split the vote. A rival whose log is behind may be unable to win, so in a failover this
+// replica campaigns too.
 func (e *elector) compete(m *raftpb.Message, writing bool) {
 	s, last := e.raft.BasicStatus(), e.log.Last()
 	lastTerm, err := e.log.Term(last)
@@ -64,6 +64,7 @@ func (e *elector) compete(m *raftpb.Message, writing bool) {
 	switch ahead := cmp.Or(cmp.Compare(lastTerm, m.GetLogTerm()), cmp.Compare(last, m.GetIndex())); {
 	case ahead < 0, ahead == 0 && m.GetFrom() < uint64(e.members.self):
 		e.yielding = true
+	case !e.orphaned:
 	case ahead > 0 && !e.yielding && !e.Scheduled() && !writing && s.RaftState != raft.StateCandidate && e.members.hasQuorum():
 		e.campaign()
 	}
@@ -187,5 +188,8 @@ func (g *Group) beforeStep(m *raftpb.Message) {
 		g.election.compete(m, g.appender.inFlight > 0)
 	default:
 		g.election.premature = m
+		if g.raft.BasicStatus().RaftState == raft.StatePreCandidate { // both have timed out in the same tick
+			g.election.compete(m, g.appender.inFlight > 0)
+		}
 	}
 }

@@ -80,3 +80,27 @@ func TestMassFailoverDefersToPreferredReplica(t *testing.T) {
 		c.eventually(5*time.Second, "leaders", c.allLed)
 	})
 }
+
+// TestSimultaneousCandidates has both followers campaign at once while the leader's node lives, as they do when they draw
+// the same timeout. They must not split the vote.
+func TestSimultaneousCandidates(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, 3, 1, simnet.Options{Seed: 1, Delay: time.Millisecond})
+		defer c.close()
+		r := c.ranges[0]
+		c.eventually(20*time.Second, "all sleep", func() bool { return c.asleep() == 3 })
+		gone := c.leader(r)
+		term := gone.host.Group(r).Status().Term
+		if err := gone.host.Remove(r); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(5 * time.Millisecond) // between two ticks
+		a, b := c.nodes[gone.id%3].host.Group(r), c.nodes[(gone.id+1)%3].host.Group(r)
+		a.Campaign()
+		b.Campaign()
+		c.eventually(time.Minute, "another leader", func() bool { return a.Status().Role == Leader || b.Status().Role == Leader })
+		if got := a.Status().Term; got != term+1 {
+			t.Errorf("the election took %d terms", got-term)
+		}
+	})
+}
