@@ -1,7 +1,6 @@
 package rangegroup
 
 import (
-	"bytes"
 	"errors"
 
 	"github.com/pontoon-kv/pontoon/internal/rangestats"
@@ -74,7 +73,7 @@ func (v *countedView) Changes(span ids.Span, from, to ids.Revision, fn func(key 
 		if ver.Replaced && lookedUp {
 			return true
 		}
-		if lookedUp = keys != 0 && !ver.Replaced && mayMislead(key, ver); lookedUp {
+		if lookedUp = keys != 0 && !ver.Replaced && rangestats.MayMislead(key, ver.Op, ver.Lineage.Known()); lookedUp {
 			var wasLive bool
 			if _, wasLive, failed = v.Get(key, ver.Mod-1, storage.ScanOptions{WithoutValue: true}); wasLive != ver.Tombstone {
 				keys = 0
@@ -86,11 +85,4 @@ func (v *countedView) Changes(span ids.Span, from, to ids.Revision, fn func(key 
 		return failed == nil
 	})
 	return errors.Join(err, failed)
-}
-
-// mayMislead reports whether a stored version may delete a key that was absent, or create one that was live. A restored
-// snapshot marks its revision with a tombstone of zero bytes. And before the feature "replaced", a transaction that
-// put and deleted one key stored only the second operation. Versions with a lineage are newer than both.
-func mayMislead(key []byte, v *storage.Version) bool {
-	return v.Lineage.Prev == 0 && !v.Lineage.Unbroken && (v.Op > 0 || len(bytes.TrimLeft(ids.EtcdKey(key), "\x00")) == 0)
 }

@@ -20,6 +20,7 @@ import (
 	"sort"
 	"sync"
 
+	"github.com/pontoon-kv/pontoon/internal/rangestats"
 	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/storage"
@@ -209,6 +210,9 @@ func (c *Counter) update(old []run, span ids.Span, since ids.Revision) (runs []r
 		err := c.view.Versions(within, since, c.at, func(key []byte, v *storage.Version) bool {
 			ch.add(key, v)
 			left--
+			if (v.Tombstone || v.Create == v.Mod) && rangestats.MayMislead(key, v.Op, v.Lineage.Known()) {
+				left = -1 // it does not show whether the key was live, so the keys are counted again
+			}
 			return left >= 0
 		})
 		if err != nil || left < 0 {

@@ -383,3 +383,27 @@ func TestForget(t *testing.T) {
 		}
 	}
 }
+
+// TestUpdateOverMisleadingVersions: restored and very old histories have versions that only seem to change the count.
+func TestUpdateOverMisleadingVersions(t *testing.T) {
+	const at = 10_000
+	for i, v := range []storage.Version{
+		{Mod: at, Tombstone: true},        // a snapshot's marker
+		{Mod: at, Op: 1, Tombstone: true}, // of an absent key
+		{Mod: at, Op: 1, Create: at},      // of a live key
+	} {
+		m, counts := newModel(t, 3000, 4), new(Counts)
+		m.keys[0] = ids.UserKey([]byte{0})
+		for k := 2; k < len(m.keys); k++ {
+			m.put(k)
+		}
+		m.versions[i] = append(m.versions[i], v)
+		for _, rev := range []ids.Revision{at - 1, at} {
+			c := counts.Counter(m, rev, 0)
+			if n, err := c.Count(ids.UserSpace); err != nil || n != 2998 {
+				t.Errorf("%+v: %d keys at %d, want 2998: %v", v, n, rev, err)
+			}
+			c.Keep()
+		}
+	}
+}
