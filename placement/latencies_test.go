@@ -30,7 +30,7 @@ func TestSlowDiskVerdicts(t *testing.T) {
 		{"all are slow", func(f fleet) { f.disks(50, 50, 100, 1, 2, 3) }, ""},
 		{"busy", func(f fleet) { f.disks(40, 45, 3000, 1) }, ""},
 		{"at its limit for reads", func(f fleet) { f.disks(40, 2, 3000, 1) }, ""},
-		{"one report to a new leader", func(f fleet) { f.disks(15, 2, 100, 1)[1].report.Disk.Probing = false }, ""},
+		{"one report to a new leader", func(f fleet) { f.disks(15, 1000, 100, 1)[1].report.Disk.Probing = false }, ""},
 		{"busy with writes", func(f fleet) { f.disks(0, 45, 2000, 1) }, ""},
 		{"busy and very slow", func(f fleet) { f.disks(300, 300, 3000, 1) }, sync},
 		{"less busy than the others", func(f fleet) { f.disks(40, 45, 1000, 1).disks(1, 2, 2000, 2, 3) }, sync},
