@@ -62,7 +62,7 @@ func newRangeListCommand() *cobra.Command {
 	o.Register(cmd)
 	cmd.Flags().StringVar(&from, "from", "", "list only ranges that contain keys at or after this key")
 	cmd.Flags().StringVar(&to, "to", "", "list only ranges that contain keys before this key")
-	cmd.Flags().BoolVar(&req.CountKeys, "count", false, "count live keys (scans every key)")
+	cmd.Flags().BoolVar(&req.CountKeys, "count", false, "count live keys")
 	user := cmd.Flags().Lookup("user")
 	user.Value, user.NoOptDefVal = &userOrSpace{&o.Login, &req.UserOnly}, "true"
 	user.Usage = "user to authenticate as: NAME or NAME:PASSWORD; with no value, omit the lease ranges"
@@ -128,7 +128,7 @@ func newRangeShowCommand() *cobra.Command {
 		},
 	}
 	o.Register(cmd)
-	cmd.Flags().BoolVar(&count, "count", false, "count live keys (scans every key)")
+	cmd.Flags().BoolVar(&count, "count", false, "count live keys")
 	cmd.Flags().BoolVar(&lease, "lease", false, "RANGE is a lease ID in hexadecimal: show the range that has its record")
 	return cmd
 }
