@@ -226,8 +226,8 @@ func TestHotKeyStaysDeleted(t *testing.T) {
 func TestCollectionCost(t *testing.T) {
 	const changed = 2 * gcPaceSteps
 	cost := func(keys int) (io int) {
-		fs, value := vfs.NewMem(), incompressible(200)
-		e := openTest(t, fs)
+		e, value := openTest(t, vfs.NewMem()), incompressible(200)
+		defer e.Close()
 		for i := range keys {
 			putLinked(t, e, fmt.Sprintf("%05d", i), 1, value)
 		}
@@ -235,9 +235,10 @@ func TestCollectionCost(t *testing.T) {
 		for i := range changed {
 			putLinked(t, e, fmt.Sprintf("%05d", i*keys/changed), 3, [][]byte{value, nil}[i%2])
 		}
-		check(t, e.Close())
-		e = openTest(t, fs)
-		defer e.Close()
+		e.compactions.mu.Lock()
+		e.compactions.held = true // one would scatter the changes over the old blocks
+		e.compactions.mu.Unlock()
+		check(t, e.Flush())
 		pace := func(_ context.Context, bytes int) error { io += bytes; return nil }
 		removed, lookups, err := Collection{Span: ids.UserSpace, From: 2, To: 4, Pace: pace}.Run(t.Context(), e)
 		if err != nil || removed != changed*3/2 || lookups != 0 {
@@ -272,4 +273,19 @@ func TestLinksRaiseTheFormat(t *testing.T) {
 	expect(formatBlobs)
 	putLinked(t, e, "k", 2, []byte("new"))
 	expect(formatLinks)
+}
+
+// TestLateTombstoneHidesStray: the key is created and deleted again above a tombstone that no collection has seen.
+func TestLateTombstoneHidesStray(t *testing.T) {
+	e := openTest(t, vfs.NewMem())
+	defer e.Close()
+	putLinked(t, e, "k", 2, []byte("stray"))
+	must(e.GC(t.Context(), ids.UserSpace, 0, 5))
+	put(t, e, "k", 3, nil)
+	putLinked(t, e, "k", 6, []byte("again"))
+	putLinked(t, e, "k", 8, nil)
+	must(e.GC(t.Context(), ids.UserSpace, 5, 9))
+	if got, _ := storedRevisions(t, e); len(got["k"]) > 0 && got["k"][0] > 0 {
+		t.Errorf("the deleted key has the versions %v", got)
+	}
 }

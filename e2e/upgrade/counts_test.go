@@ -104,6 +104,7 @@ func TestRollingUpgradeKeepsCounts(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+	c.well()
 	c.finish()
 	c.churn(3)
 	c.verify("finalized")

@@ -11,6 +11,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/diskio"
 	"github.com/pontoon-kv/pontoon/internal/diskread"
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
@@ -107,7 +108,7 @@ func TestColdOverload(t *testing.T) {
 
 // Prefetching does not change the result of a Txn, even if only some keys fit.
 func TestColdTxns(t *testing.T) {
-	seed := rand.Uint64()
+	seed := longtest.FirstSeed()
 	rng := rand.New(rand.NewPCG(seed, 1))
 	threshold.Set("rangeclient.earlyBytes", 200)
 	t.Cleanup(threshold.Reset)

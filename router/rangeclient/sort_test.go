@@ -9,6 +9,7 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -45,7 +46,7 @@ func sortAll(c *clienttest.Cluster, req *pb.RangeRequest, small int) *pb.RangeRe
 
 // The result of a sort with a limit does not depend on ranges, replicas or the size of pieces.
 func TestSortWithLimit(t *testing.T) {
-	seed := rand.Uint64()
+	seed := longtest.FirstSeed()
 	rng := rand.New(rand.NewPCG(seed, 1))
 	t.Cleanup(threshold.Reset)
 	for range 12 {

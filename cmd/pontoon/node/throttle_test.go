@@ -22,6 +22,7 @@ func TestOnlyBulkWritesWait(t *testing.T) {
 			n.data.IO.SetDepth(19) // 128 KiB/s
 		}
 		noError(t, put(32<<10))
+		time.Sleep(10 * time.Millisecond) // until both nodes have reported their limits
 		began := time.Now()
 		var bulk sync.WaitGroup
 		for range 5 {
