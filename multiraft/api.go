@@ -31,6 +31,9 @@ type Config struct {
 	// SnapshotBytesPerSecond bounds the rate of all snapshots that this node sends together. The default is
 	// 32 MiB/s, because clients come first.
 	SnapshotBytesPerSecond int64
+	// SnapshotBytes estimates the size of a local replica's snapshot. The log is kept for a replica that is down for as
+	// long as it is much smaller than that. Workers call it. If it is nil, a busy group keeps its log for an election timeout.
+	SnapshotBytes func(ids.RangeID) int64
 	// AcceptSnapshot decides about a snapshot for a range without a replica on this node. It returns the
 	// state machine of the new replica, or an error that refuses the snapshot. If it is nil, all such
 	// snapshots are refused.

@@ -265,6 +265,7 @@ func (h *Host) assemble(s *storage.RangeState, sm StateMachine) *Group {
 		role:          &g.status.Role,
 		electionTicks: h.electionTicks,
 	}
+	g.truncator.SnapshotBytes = h.cfg.SnapshotBytes
 	g.raft = raftnode.New(raftnode.Config{
 		ID: uint64(g.replica), ElectionTicks: h.electionTicks, Log: g.log, Alive: g.members.lives,
 		Logger: raftLogger{h.log.Sugar().With("range", uint64(g.r))},

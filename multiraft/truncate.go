@@ -40,6 +40,7 @@ func (t *truncator) hold() uint64 {
 func (t *truncator) dropUnneeded() {
 	t.dropReplicated()
 	if t.Due() {
+		t.updateReplicated()
 		t.TruncateOld(t.hold(), t.electionTicks)
 	}
 }

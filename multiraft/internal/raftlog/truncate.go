@@ -3,6 +3,8 @@ package raftlog
 import (
 	"slices"
 
+	"github.com/pontoon-kv/pontoon/internal/threshold"
+	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/storage"
 	"github.com/prometheus/client_golang/prometheus"
 	"go.etcd.io/raft/v3/raftpb"
@@ -12,9 +14,9 @@ import (
 // timeout, up to KeepBytes, for followers that are slightly behind. A follower keeps them too, because it
 // may lead next.
 //
-// For a live follower that is further behind, the leader keeps up to holdBytes. Beyond that, the follower
-// gets a snapshot, and so does one that was dead for longer. A group that falls asleep deletes its whole log,
-// unless that is too small to be worth a write, or a replica still needs it.
+// For a live follower that is further behind, the leader keeps up to holdBytes. For one that is down, all replicas
+// keep up to missedPercent of the range's size. Beyond that, the follower gets a snapshot. A group that falls asleep
+// deletes its whole log, unless that is too small to be worth a write, or a replica still needs it.
 //
 // Entries that every replica has are deleted as soon as they add up to MarkBytes. Otherwise the logs of several
 // busy ranges would outlive the memtable, and every value would be flushed and compacted twice.
@@ -31,6 +33,10 @@ const (
 	marksMax  = 128
 )
 
+// missedPercent keeps the cost of a restart in proportion to the writes that it has missed: a range is copied only after
+// writes of this share of its size. It is also the extra disk space that a node needs while another one is down.
+var missedPercent = threshold.New("raftlog.missedPercent", 25, 0)
+
 // Truncator decides up to which entry a log is deleted.
 type Truncator struct {
 	log     *Log
@@ -44,6 +50,8 @@ type Truncator struct {
 	// Replicated is an index that all replicas have, or 0. The leader sends it to its followers. It is only a
 	// hint: deleting an applied entry too early costs a snapshot at worst.
 	Replicated uint64
+	// SnapshotBytes estimates the size of a snapshot. It may be nil.
+	SnapshotBytes func(ids.RangeID) int64
 }
 
 // NewTruncator returns a truncator that counts its truncations in count.
@@ -114,16 +122,32 @@ func (t *Truncator) Due() bool {
 }
 
 // TruncateOld deletes the entries that are older than keepTicks or beyond KeepBytes. Up to holdBytes, it keeps those
-// after hold, the lowest index that a live follower has.
+// after hold, the lowest index that a live follower has. Up to missedBytesMax, it keeps those that any replica lacks.
 func (t *Truncator) TruncateOld(hold uint64, keepTicks int) {
+	missedMax := int64(-1) // not needed while all replicas keep up
 	for i := len(t.marks) - 1; i >= 0; i-- {
 		m := t.marks[i]
 		kept := t.bytes - m.bytes
-		if (t.now-m.tick >= keepTicks || kept >= KeepBytes) && (m.at.Index <= hold || kept >= holdBytes) {
+		if t.now-m.tick < keepTicks && kept < KeepBytes || m.at.Index > hold && kept < holdBytes {
+			continue
+		}
+		if m.at.Index > t.Replicated && missedMax < 0 {
+			missedMax = t.missedBytesMax()
+		}
+		if m.at.Index <= t.Replicated || t.bytes-t.deleted >= missedMax {
 			t.Truncate(t.take(i))
 			return
 		}
 	}
+}
+
+// missedBytesMax returns how much of the log is kept for a replica that is down.
+func (t *Truncator) missedBytesMax() int64 {
+	tooLate := t.Replicated > 0 && t.Replicated < t.log.truncated.Index // it needs a snapshot anyway
+	if t.SnapshotBytes == nil || tooLate {
+		return 0
+	}
+	return min(t.SnapshotBytes(t.log.r)*int64(missedPercent.Get())/100, holdBytes)
 }
 
 // Large reports whether enough is applied for TruncateReplicated to have any effect.
@@ -139,12 +163,13 @@ func (t *Truncator) TruncateReplicated() {
 	}
 }
 
-// TruncateIdle truncates the log of a group that falls asleep. It keeps up to KeepBytes for a replica on a
-// dead node, which saves a snapshot after a short outage.
+// TruncateIdle truncates the log of a group that falls asleep. For a replica on a dead node, it keeps up to KeepBytes
+// or missedBytesMax, whichever is more.
 func (t *Truncator) TruncateIdle() {
 	applied := t.log.Applied
 	bytes, entries := t.bytes-t.deleted, applied.Index-t.log.truncated.Index
-	if bytes >= KeepBytes || t.Replicated >= applied.Index && (bytes >= idleBytes || entries >= IdleEntries) {
+	unneeded := t.Replicated >= applied.Index && (bytes >= idleBytes || entries >= IdleEntries)
+	if unneeded || bytes >= KeepBytes && bytes >= t.missedBytesMax() {
 		t.Truncate(applied)
 		t.deleted = t.bytes
 	}

@@ -43,6 +43,29 @@ func TestHeldLogIsBounded(t *testing.T) {
 	}
 }
 
+// TestLogForReplicaThatIsDown: the log is kept up to a quarter of the range's size, whether or not the group sleeps
+// meanwhile. After that it is of no use.
+func TestLogForReplicaThatIsDown(t *testing.T) {
+	const rangeBytes, down = 64 << 20, 5
+	for seed := range uint64(8) {
+		rng, tr := rand.New(rand.NewPCG(seed, 0)), newTruncator()
+		tr.SnapshotBytes = func(ids.RangeID) int64 { return rangeBytes }
+		for data := make([]byte, 1<<(12+rng.IntN(4))); tr.bytes < rangeBytes; {
+			apply(tr, 1+rng.IntN(4), data)
+			tr.log.DropTail(tr.log.last)
+			tr.Replicated = min(tr.log.last, down)
+			tr.Tick()
+			if tr.TruncateOld(math.MaxUint64, 10); rng.IntN(50) < int(seed) {
+				tr.TruncateIdle()
+			}
+			early := tr.bytes < rangeBytes/4 && tr.log.truncated.Index > down
+			if kept := tr.bytes - tr.deleted; early || tr.bytes > rangeBytes/3 && kept > 2*KeepBytes {
+				t.Fatalf("seed %d: %d of %d bytes are kept, after index %d", seed, kept, tr.bytes, tr.log.truncated.Index)
+			}
+		}
+	}
+}
+
 func TestPendingTruncationsMerge(t *testing.T) {
 	tr := newTruncator()
 	apply(tr, 9, make([]byte, MarkBytes))
