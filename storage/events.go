@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"errors"
 	"fmt"
 	"time"
 
@@ -51,6 +52,9 @@ func seldom(l *zap.Logger) *zap.Logger {
 func (e *Engine) eventListener() *pebble.EventListener {
 	return &pebble.EventListener{
 		BackgroundError: func(err error) {
+			if errors.Is(err, pebble.ErrCancelledCompaction) {
+				return // a snapshot has replaced its tables
+			}
 			e.disk.failed()
 			if pebble.IsCorruptionError(err) {
 				e.fail(err)

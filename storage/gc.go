@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2"
@@ -27,12 +28,32 @@ const (
 
 // flushDeletions starts a flush if GC has removed at least limit bytes since the last call that did. Deletions are
 // small, so the memtable might not fill for hours, and until then no compaction frees the space.
-func (e *Engine) flushDeletions(limit uint64) (started bool, err error) {
+//
+// Each flush retires a whole memtable, and a few of those stall all commits. So while one is in progress, the next is
+// left to a later call.
+func (e *Engine) flushDeletions(limit uint64) (due bool, err error) {
 	if e.freed.Load() < limit {
 		return false, nil
 	}
+	if !e.flushing.claimed.CompareAndSwap(false, true) {
+		return true, nil
+	}
+	defer e.flushing.claimed.Store(false)
+	if e.flushing.done != nil {
+		select {
+		case <-e.flushing.done:
+		default:
+			return true, nil
+		}
+	}
 	e.freed.Store(0)
-	return true, e.guard(func() error { _, err := e.db.AsyncFlush(); return err })
+	return true, e.guard(func() (err error) { e.flushing.done, err = e.db.AsyncFlush(); return err })
+}
+
+// forcedFlush is the last flush of flushDeletions.
+type forcedFlush struct {
+	claimed atomic.Bool // by the goroutine that may use done
+	done    <-chan struct{}
 }
 
 // purgeWhenIdle compacts deletions into the data that they delete. Under load, new writes push them down. Without
@@ -55,7 +76,7 @@ func (e *Engine) purgeWhenIdle(ctx context.Context) {
 // purge runs one round, and reports whether it found anything to do.
 func (e *Engine) purge(ctx context.Context) (found bool, err error) {
 	negligible := e.opts.MemTableSize / 4
-	if started, err := e.flushDeletions(negligible); started {
+	if due, err := e.flushDeletions(negligible); due {
 		return true, err
 	}
 	tables, err := e.tablesToPurge(negligible)

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
@@ -110,6 +111,32 @@ func TestDiskBytesAfterRestart(t *testing.T) {
 		time.Sleep(time.Minute)
 		if got := e.Metrics().DiskBytes; got < 0 || got > size/2 {
 			t.Errorf("%d bytes without data", got)
+		}
+	})
+}
+
+// TestCollectionsDoNotStallWrites: many ranges finish their collections while the flush for the first is in progress.
+func TestCollectionsDoNotStallWrites(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const flushTime = time.Second
+		e := openTest(t, errorfs.Wrap(vfs.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
+			if op.Kind == errorfs.OpCreate && isTable(op.Path) {
+				time.Sleep(flushTime)
+			}
+			return nil
+		})))
+		defer e.Close()
+		began := time.Now()
+		for rev := ids.Revision(1); rev <= 10; rev++ {
+			put(t, e, "k", rev, []byte("v"))
+			e.freed.Add(e.opts.MemTableSize)
+			must(e.GC(t.Context(), ids.UserSpace, rev-1, rev))
+		}
+		if took := time.Since(began); took >= flushTime {
+			t.Errorf("writes have waited for %v", took)
+		}
+		if time.Sleep(time.Minute); e.freed.Load() > 0 {
+			t.Error("the last deletions were never flushed")
 		}
 	})
 }

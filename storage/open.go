@@ -61,6 +61,8 @@ type Engine struct {
 	freed   atomic.Uint64 // weight of what GC has deleted since it last asked for a flush
 	imports atomic.Uint64 // used in the names of imports' directories
 
+	flushing forcedFlush
+
 	failed     atomic.Pointer[error]        // set once, before onFatal is called
 	corruption atomic.Pointer[CorruptError] // the first one found while running
 	marked     sync.Once                    // writes the file corruptName
