@@ -75,15 +75,27 @@ func (r *keyRead) run(ctx context.Context, ranges Ranges) {
 	}
 }
 
+// batchedWaitMax is how long the get of another node may wait for the pool, while the reply to its whole batch waits for it.
+// That is two rounds of reads on a saturated disk.
+const batchedWaitMax = 10 * time.Millisecond
+
 // readCold hands the gets of a batch to the pool.
 func (gr *getRunner) readCold(b *batch, gets []*Get, applied time.Time) {
+	queued := time.Now()
 	for same := range groupGets(gets) {
+		read := func(i int) {
+			if g := same[i]; g.route == nil && time.Since(queued) > batchedWaitMax {
+				g.fail(errCongested)
+			} else {
+				gr.serve(b, g, applied)
+			}
+		}
 		switch flow := getsOf(same[0].of.id); {
 		case same[0].route == nil && gr.disk.Congested(flow):
 			failGets(same, errCongested) // the other node repeats them in separate calls
 		case overloaded(gr.disk, gr.memory, budget.Reads, flow.Range):
 			failGets(same, errOverloaded)
-		case !gr.disk.Go(flow, len(same), func(i int) { gr.serve(b, same[i], applied) }, nil):
+		case !gr.disk.Go(flow, len(same), read, nil):
 			failGets(same, errClosed)
 		}
 	}
