@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/pontoon-kv/pontoon/internal/rafttrace"
+	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/multiraft/internal/raftlog"
 	"github.com/pontoon-kv/pontoon/storage"
 	"go.etcd.io/raft/v3/raftpb"
@@ -50,6 +51,14 @@ func (q *applyQueue) add(m *raftpb.Message) {
 
 // ready reports whether there are entries that can be applied now.
 func (q *applyQueue) ready() bool { return !q.waiting && q.finished < len(q.batches) }
+
+// postponedBytesMax bounds the entries that a follower accepts while it cannot apply any. They stay in memory.
+var postponedBytesMax = threshold.New("multiraft.postponedBytesMax", 4<<20, 4<<10)
+
+// full reports whether a follower must drop further entries.
+func (q *applyQueue) full() bool {
+	return len(q.batches) > 0 && q.log.TailBytes() >= int64(postponedBytesMax.Get())
+}
 
 // next returns the unapplied entries of the first batch, or nil if the queue is not ready. finish must follow.
 func (q *applyQueue) next() []*raftpb.Entry {

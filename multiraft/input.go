@@ -72,6 +72,10 @@ func (g *Group) handleMessage(in inMessage) (woken bool) {
 	if m.GetType() == raftpb.MsgTimeoutNow && g.host.hangs() {
 		return false // otherwise the new leader could not write either
 	}
+	if len(m.GetEntries()) > 0 && m.GetType() == raftpb.MsgApp && g.toApply.full() {
+		g.host.metrics.droppedFull.Inc()
+		return true // the leader sends them again
+	}
 	if carriesReplicated(m) {
 		g.truncator.Replicated = m.GetRejectHint()
 	}

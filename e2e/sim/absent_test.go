@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
+	"github.com/pontoon-kv/pontoon/internal/threshold"
 )
 
 // TestVoterMissedSplit: a minority is down during a split, and returns when as many other nodes have failed.
@@ -21,6 +22,7 @@ func TestVoterMissedSplit(t *testing.T) {
 }
 
 func voterMissedSplit(t *testing.T, seed uint64, nodes int) {
+	catchUpBySnapshot(t)
 	c := New(t, Options{Seed: seed, Nodes: nodes, Replicas: nodes, Splits: -1, Configure: func(_ int, cfg *node.Config) {
 		cfg.Balance.Paused = map[string]bool{"merge": true}
 	}})
@@ -63,4 +65,10 @@ func voterMissedSplit(t *testing.T, seed uint64, nodes int) {
 			return err
 		})
 	}
+}
+
+// catchUpBySnapshot keeps no log for nodes that are down, however little they miss.
+func catchUpBySnapshot(t *testing.T) {
+	threshold.Set("raftlog.missedPercent", 0)
+	t.Cleanup(threshold.Reset)
 }

@@ -27,6 +27,7 @@ func blobBytes(c *Cluster, node int) (size int64) {
 // TestLargeValues: a new cluster separates them. They reach a node that was down by snapshots, and a
 // defragmentation right after a compaction frees the old ones.
 func TestLargeValues(t *testing.T) {
+	catchUpBySnapshot(t)
 	bubble(t, func(t *testing.T) {
 		const size = 32 << 10
 		c := New(t, Options{Seed: 1})

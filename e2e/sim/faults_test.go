@@ -119,6 +119,7 @@ func TestBrokenConnections(t *testing.T) {
 // compacted.
 func TestLongAway(t *testing.T) {
 	longtest.Skip(t)
+	catchUpBySnapshot(t)
 	seeds(t, func(t *testing.T, seed uint64) {
 		c := New(t, Options{Seed: seed})
 		w := c.StartClients(ClientOptions{Compact: true})

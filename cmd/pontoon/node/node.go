@@ -313,8 +313,13 @@ func (n *Node) openRanges() (err error) {
 	n.groups, err = multiraft.New(multiraft.Config{
 		Node: n.id.Node, Engine: n.data, Transport: n.net, Workers: c.Workers,
 		SnapshotBytesPerSecond: c.SnapshotBytesPerSecond,
+		SnapshotBytes: func(r ids.RangeID) int64 {
+			if n.agent.AnyFull() {
+				return 0 // the space of the logs is needed
+			}
+			return int64(n.ranges.DataSize(r).Bytes)
+		},
 
-		SnapshotBytes:     func(r ids.RangeID) int64 { return int64(n.ranges.DataSize(r).Bytes) },
 		AcceptSnapshot:    func(s storage.RangeState) (multiraft.StateMachine, error) { return n.ranges.Accept(s) },
 		Displace:          func(d *ids.Descriptor) ([]ids.RangeID, error) { return n.ranges.Displace(d) },
 		OnRemoved:         func(r ids.RangeID, replica ids.ReplicaID) { n.ranges.Removed(r, replica) },

@@ -47,6 +47,8 @@ type Truncator struct {
 	deleted int64  // how much of that is deleted
 	now     int    // ticks since the start
 	marks   []mark // rising
+	// abandoned is the end of the last truncation, if a replica lacked it. That one needs a snapshot anyway.
+	abandoned uint64
 	// Replicated is an index that all replicas have, or 0. The leader sends it to its followers. It is only a
 	// hint: deleting an applied entry too early costs a snapshot at worst.
 	Replicated uint64
@@ -143,8 +145,7 @@ func (t *Truncator) TruncateOld(hold uint64, keepTicks int) {
 
 // missedBytesMax returns how much of the log is kept for a replica that is down.
 func (t *Truncator) missedBytesMax() int64 {
-	tooLate := t.Replicated > 0 && t.Replicated < t.log.truncated.Index // it needs a snapshot anyway
-	if t.SnapshotBytes == nil || tooLate {
+	if t.SnapshotBytes == nil || t.Replicated < t.abandoned {
 		return 0
 	}
 	return min(t.SnapshotBytes(t.log.r)*int64(missedPercent.Get())/100, holdBytes)
@@ -185,7 +186,9 @@ func (t *Truncator) Truncate(to storage.EntryID) {
 	if !t.HasPending() {
 		t.pending.From = t.log.truncated.Index
 	}
-	t.pending.To = to
+	if t.pending.To, t.abandoned = to, 0; to.Index > t.Replicated {
+		t.abandoned = to.Index
+	}
 	t.log.truncate(to)
 	t.count.Inc()
 }
@@ -200,4 +203,6 @@ func (t *Truncator) TakePending() (p Truncation) {
 }
 
 // Restored forgets the applied entries, which a snapshot has replaced.
-func (t *Truncator) Restored() { t.bytes, t.deleted, t.marks, t.Replicated = 0, 0, nil, 0 }
+func (t *Truncator) Restored() {
+	t.bytes, t.deleted, t.marks, t.abandoned, t.Replicated = 0, 0, nil, 0, 0
+}

@@ -53,7 +53,7 @@ func TestLogForReplicaThatIsDown(t *testing.T) {
 		for data := make([]byte, 1<<(12+rng.IntN(4))); tr.bytes < rangeBytes; {
 			apply(tr, 1+rng.IntN(4), data)
 			tr.log.DropTail(tr.log.last)
-			tr.Replicated = min(tr.log.last, down)
+			tr.Replicated = min(tr.log.last, down) * (seed % 2) // a new leader does not know what it has
 			tr.Tick()
 			if tr.TruncateOld(math.MaxUint64, 10); rng.IntN(50) < int(seed) {
 				tr.TruncateIdle()
