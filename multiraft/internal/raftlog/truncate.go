@@ -186,7 +186,8 @@ func (t *Truncator) Truncate(to storage.EntryID) {
 	if !t.HasPending() {
 		t.pending.From = t.log.truncated.Index
 	}
-	if t.pending.To, t.abandoned = to, 0; to.Index > t.Replicated {
+	t.pending.To, t.abandoned = to, 0
+	if to.Index > t.Replicated {
 		t.abandoned = to.Index
 	}
 	t.log.truncate(to)
