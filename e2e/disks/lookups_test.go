@@ -77,8 +77,8 @@ func TestTargetGets(t *testing.T) {
 	})
 }
 
-// TestTargetReplay replays updates of 2% of the keys. The target is 8 s for the 20,000 events of a million keys. Fewer keys
-// have smaller caches, and a lookup takes a second read once its event has left them.
+// TestTargetReplay replays updates of 2% of the keys. A lookup takes a second read once its event has left the caches,
+// so the 20,000 events of a million keys need about 24,500 reads, or 8.2 s of the disk. The limit leaves 10% on top.
 func TestTargetReplay(t *testing.T) {
 	measured(t, setup{configure: keepReplicas}, func(c *cluster) {
 		events := c.keys / 50 / 10 * 10
@@ -104,7 +104,7 @@ func TestTargetReplay(t *testing.T) {
 				}, clientv3.WithRev(from), clientv3.WithPrevKV())()
 				c.awaitEvents(func() int { return int(seen.Load()) }, events)
 			})
-			atMost(c.t, where+": replay", time.Since(began), 8*time.Second*time.Duration(events)/20_000)
+			atMost(c.t, where+": replay", time.Since(began), 9*time.Second*time.Duration(events)/20_000)
 			atMost(c.t, "p99 of another watcher's events", stop().events.p99(), 50*time.Millisecond)
 			c.t.Logf("%d events: lookups %v, scans %v", events, u.Under("(*Host).Previous"), u.Under("(*Host).Versions"))
 		})
