@@ -53,7 +53,7 @@ func (r *reporter) splitKey(s *rangegroup.Status, size rangegroup.DataSize) []by
 	outdated := large && (unscanned > 0 || !size.Measured)
 	if ids.SystemSpan.Covers(s.Descriptor.Span) { // its records are not versioned, so their size is not tracked
 		most := int64(balancer.SplitLeases(r.splitLoad))
-		large, due = large || s.Leases > most, due || s.Leases > most && size.Keys > most*3/4
+		due = due || s.Leases > most && size.Keys > most*3/4
 		outdated = !size.Measured || max(s.Leases-size.Keys, size.Keys-s.Leases) > size.Keys/4
 	}
 	if outdated {

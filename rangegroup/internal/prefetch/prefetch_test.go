@@ -131,7 +131,7 @@ func (w *world) ops(depth int) (ops []*pb.RequestOp) {
 			op.Request = &pb.RequestOp_RequestTxn{RequestTxn: w.txn(depth - 1)}
 		default:
 			op.Request = &pb.RequestOp_RequestRange{RequestRange: &pb.RangeRequest{
-				Key: w.key(), RangeEnd: w.end(), Limit: w.rng.Int64N(3), KeysOnly: w.flip(), CountOnly: w.flip() && w.flip(),
+				Key: w.key(), RangeEnd: w.end(), Limit: w.rng.Int64N(3), KeysOnly: w.flip(), CountOnly: w.rng.IntN(4) == 0,
 				SortTarget: pb.RangeRequest_SortTarget(w.rng.IntN(5)), SortOrder: pb.RangeRequest_SortOrder(w.rng.IntN(3)),
 				Revision: w.rng.Int64N(2) * (int64(w.rev) + w.rng.Int64N(4) - 1),
 			}}
