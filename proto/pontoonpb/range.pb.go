@@ -418,6 +418,7 @@ type RangeReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Response      []byte                 `protobuf:"bytes,1,opt,name=response,proto3" json:"response,omitempty"`
 	AuthFence     uint64                 `protobuf:"varint,2,opt,name=auth_fence,json=authFence,proto3" json:"auth_fence,omitempty"` // of a read: that of the claim, see ConfirmResult
+	Spare         bool                   `protobuf:"varint,3,opt,name=spare,proto3" json:"spare,omitempty"`                          // of a forwarded request: the coordinator has the capacity for more
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -464,6 +465,13 @@ func (x *RangeReply) GetAuthFence() uint64 {
 		return x.AuthFence
 	}
 	return 0
+}
+
+func (x *RangeReply) GetSpare() bool {
+	if x != nil {
+		return x.Spare
+	}
+	return false
 }
 
 // GetsCall has linearizable reads of single keys, for ranges that the callee probably leads.
@@ -515,8 +523,9 @@ type GetItem struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	RangeId       uint64                 `protobuf:"varint,1,opt,name=range_id,json=rangeId,proto3" json:"range_id,omitempty"`
 	Generation    uint64                 `protobuf:"varint,2,opt,name=generation,proto3" json:"generation,omitempty"`
-	Auth          uint64                 `protobuf:"varint,3,opt,name=auth,proto3" json:"auth,omitempty"`      // as in RangeCall
-	Request       []byte                 `protobuf:"bytes,4,opt,name=request,proto3" json:"request,omitempty"` // an etcdserverpb.RangeRequest
+	Auth          uint64                 `protobuf:"varint,3,opt,name=auth,proto3" json:"auth,omitempty"`             // as in RangeCall
+	Request       []byte                 `protobuf:"bytes,4,opt,name=request,proto3" json:"request,omitempty"`        // an etcdserverpb.RangeRequest
+	Duplicates    uint32                 `protobuf:"varint,5,opt,name=duplicates,proto3" json:"duplicates,omitempty"` // more gets that share the result; only for statistics
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -579,9 +588,17 @@ func (x *GetItem) GetRequest() []byte {
 	return nil
 }
 
+func (x *GetItem) GetDuplicates() uint32 {
+	if x != nil {
+		return x.Duplicates
+	}
+	return 0
+}
+
 type GetsReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Results       []*GetResult           `protobuf:"bytes,1,rep,name=results,proto3" json:"results,omitempty"` // in the order of the call's items
+	Results       []*GetResult           `protobuf:"bytes,1,rep,name=results,proto3" json:"results,omitempty"`                    // in the order of the call's items
+	PacingUs      uint32                 `protobuf:"varint,2,opt,name=pacing_us,json=pacingUs,proto3" json:"pacing_us,omitempty"` // minimum interval between the calls of a busy caller; 0 unless this node is saturated
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -621,6 +638,13 @@ func (x *GetsReply) GetResults() []*GetResult {
 		return x.Results
 	}
 	return nil
+}
+
+func (x *GetsReply) GetPacingUs() uint32 {
+	if x != nil {
+		return x.PacingUs
+	}
+	return 0
 }
 
 // GetResult has a response or an error. No error is final: the caller repeats that read in a RangeCall.
@@ -1818,23 +1842,28 @@ const file_range_proto_rawDesc = "" +
 	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x14\n" +
 	"\x05start\x18\x02 \x01(\fR\x05start\x12\x10\n" +
 	"\x03end\x18\x03 \x01(\fR\x03end\x12\x14\n" +
-	"\x05index\x18\x04 \x01(\x04R\x05index\"G\n" +
+	"\x05index\x18\x04 \x01(\x04R\x05index\"]\n" +
 	"\n" +
 	"RangeReply\x12\x1a\n" +
 	"\bresponse\x18\x01 \x01(\fR\bresponse\x12\x1d\n" +
 	"\n" +
-	"auth_fence\x18\x02 \x01(\x04R\tauthFence\"4\n" +
+	"auth_fence\x18\x02 \x01(\x04R\tauthFence\x12\x14\n" +
+	"\x05spare\x18\x03 \x01(\bR\x05spare\"4\n" +
 	"\bGetsCall\x12(\n" +
-	"\x05items\x18\x01 \x03(\v2\x12.pontoonpb.GetItemR\x05items\"r\n" +
+	"\x05items\x18\x01 \x03(\v2\x12.pontoonpb.GetItemR\x05items\"\x92\x01\n" +
 	"\aGetItem\x12\x19\n" +
 	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x1e\n" +
 	"\n" +
 	"generation\x18\x02 \x01(\x04R\n" +
 	"generation\x12\x12\n" +
 	"\x04auth\x18\x03 \x01(\x04R\x04auth\x12\x18\n" +
-	"\arequest\x18\x04 \x01(\fR\arequest\";\n" +
+	"\arequest\x18\x04 \x01(\fR\arequest\x12\x1e\n" +
+	"\n" +
+	"duplicates\x18\x05 \x01(\rR\n" +
+	"duplicates\"X\n" +
 	"\tGetsReply\x12.\n" +
-	"\aresults\x18\x01 \x03(\v2\x14.pontoonpb.GetResultR\aresults\"O\n" +
+	"\aresults\x18\x01 \x03(\v2\x14.pontoonpb.GetResultR\aresults\x12\x1b\n" +
+	"\tpacing_us\x18\x02 \x01(\rR\bpacingUs\"O\n" +
 	"\tGetResult\x12\x1a\n" +
 	"\bresponse\x18\x01 \x01(\fR\bresponse\x12&\n" +
 	"\x05error\x18\x02 \x01(\v2\x10.pontoonpb.ErrorR\x05error\"^\n" +
