@@ -100,6 +100,8 @@ type Status struct {
 	Incomplete bool
 	// Stopped means that the replica has stopped permanently after an error. It neither votes nor applies entries.
 	Stopped bool
+	// Busy estimates how long the replica has occupied workers.
+	Busy time.Duration
 }
 
 // ReadState answers Group.ReadIndex.

@@ -34,6 +34,9 @@ type Group struct {
 	sm      StateMachine
 	done    chan struct{} // closed when no worker will ever touch the group again
 
+	timer  turnTimer   // owned by the worker
+	missed missedTicks // owned by the ticker
+
 	// These are atomic.
 	leaderNode atomic.Uint64 // node of the leader, 0 if unknown
 	ticks      atomic.Bool   // see ScheduleTicks

@@ -82,6 +82,7 @@ type Host struct {
 	spread   atomic.Int64   // ticks over which the latest WakeNode has spread its elections
 	stalls   stallWatch     // belongs to the ticker
 	turns    []activity     // of the workers
+	sending  sync.RWMutex   // orders the messages of workers after those of coverBacklog
 	loops    sync.WaitGroup // ticker and snapshot sender
 	workers  sync.WaitGroup
 	writing  sync.WaitGroup
@@ -432,6 +433,7 @@ func (h *Host) tick() {
 	}
 	h.awake.Unlock()
 	h.countLate(groups)
+	h.coverBacklog(groups)
 	for _, g := range groups {
 		g.inbox.raise(evTick)
 	}

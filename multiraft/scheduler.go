@@ -126,10 +126,13 @@ func (h *Host) work(turn *activity) {
 		}
 		turn.begin(h)
 		for _, g := range held {
-			g.turn(g.inbox.begin(), out)
+			took := g.timer.run(func() { g.turn(g.inbox.begin(), out) })
+			g.status.Busy += took
 		}
 		turn.end()
+		h.sending.RLock()
 		out.flush()
+		h.sending.RUnlock()
 		for i, g := range held {
 			g.inbox.release()
 			held[i] = nil

@@ -301,6 +301,8 @@ func (c *catchUp) syncLocked(m *fanIn, head []*released, pos, header ids.Revisio
 	if !all {
 		header = 0
 	}
+	// A client that has its last event may request progress before the watcher is marked as synced.
+	w.st.setState(w, joining)
 	sent := w.st.push(w, events, header)
 	if sent < 0 && !all {
 		sent = events[len(events)-1].ev.Rev

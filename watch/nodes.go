@@ -1,6 +1,7 @@
 package watch
 
 import (
+	"slices"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/optional"
@@ -16,8 +17,8 @@ import (
 //	       └───────── listed as uncovered ─────────┘  └─────────────── listed again ─────────────────┘
 //
 // A parked input is not in the fan-in's heap. It is resolved up to its node's revision, so a node claim raises
-// all parked inputs at once, and costs only as much as it lists. Among many nodes, those that had nothing new last
-// time are not asked at all if the sequencer says that they have written nothing since.
+// all parked inputs at once, and costs only as much as it lists. Among many nodes, those that write only now and
+// then are not asked at all if the sequencer says that they have written nothing since.
 
 const (
 	// nodeRetry is the pause after a node claim has failed, for example because the node runs an older release.
@@ -41,10 +42,20 @@ type leaderNode struct {
 	ranges  map[ids.RangeID]nodeclaim.Range // the ranges that this claim covers
 	parked  int                             // number of inputs parked on this node
 	invited bool                            // since that claim, the node has responded to a range's own request for a claim
-	quiet   bool                            // its last claim listed no changed range
+	quiet   bool                            // it has probably not written since
+	changed bool                            // its last claim listed a changed range
 }
 
 func (n *leaderNode) wanted() bool { return len(n.ranges) > 0 || n.invited }
+
+// predict guesses whether the node will have written by the next round. Among many nodes, one write does not suggest
+// another, and asking an idle node costs it an exchange with the sequencer.
+func (n *leaderNode) predict(c *nodeclaim.Claim) {
+	unsettled := func(r nodeclaim.Range) bool { return r.State != nodeclaim.Covered }
+	changed := len(c.Changes) > 0
+	n.quiet = !changed || n.quiet && !n.changed && !slices.ContainsFunc(c.Changes, unsettled)
+	n.changed = changed
+}
 
 // nodeRequest is a request for a node claim, and later its response.
 type nodeRequest struct {
@@ -125,7 +136,7 @@ func (m *fanIn) nodeAnsweredLocked(r nodeRequest) {
 		return
 	}
 	if c.Extends(n.cursor) {
-		n.v, n.useless = max(n.v, c.Revision), 0
+		n.v, n.useless, n.changed = max(n.v, c.Revision), 0, false
 		return
 	}
 	if !c.Follows(n.cursor) {
@@ -148,7 +159,8 @@ func (m *fanIn) nodeAnsweredLocked(r nodeRequest) {
 			delete(n.ranges, r.ID)
 		}
 	}
-	n.cursor, n.v, n.invited, n.quiet = c.Cursor, c.Revision, false, len(c.Changes) == 0
+	n.cursor, n.v, n.invited = c.Cursor, c.Revision, false
+	n.predict(c)
 	for _, r := range c.Changes {
 		if r.State == nodeclaim.Busy || r.State == nodeclaim.Covered {
 			n.ranges[r.ID] = r

@@ -1,6 +1,7 @@
 package watch
 
 import (
+	"fmt"
 	"testing"
 	"time"
 
@@ -31,6 +32,23 @@ func TestProgressAfterHistory(t *testing.T) {
 				}
 				return
 			}
+		}
+	})
+}
+
+// A client that has received all history gets an answer to its first progress request.
+func TestProgressRightAfterCatchUp(t *testing.T) {
+	inBubble(t, Config{}, func(s *service) {
+		s.put("a", "1")
+		time.Sleep(5 * time.Second)
+		for id := range int64(500) {
+			s.create(&pb.WatchCreateRequest{Key: []byte("a"), StartRevision: 2})
+			s.want(fmt.Sprint(id, " @2 created"))
+			s.want(fmt.Sprint(id, " @2 a@2=1"))
+			s.progress()
+			s.want("-1 @2")
+			s.drop(id)
+			s.want(fmt.Sprint(id, " @2 canceled"))
 		}
 	})
 }

@@ -20,7 +20,7 @@ const (
 type watcherState uint8
 
 const (
-	joining  watcherState = iota // new or moved: waits for its fan-in
+	joining  watcherState = iota // new, moved or caught up: waits for its fan-in
 	catching                     // reads history, or waits for a worker that reads it
 	behind                       // its stream is full
 	synced                       // in its fan-in's set

@@ -27,7 +27,7 @@ const (
 	samplesMin, samplesKept = 5, 15
 	sampleAgeMax            = 20 * time.Second
 	samplesApart            = 200 * time.Millisecond
-	// usualDoubling is how fast the usual latency follows a disk that has become slower for good.
+	// usualDoubling is how fast the usual latency follows a disk that has become permanently slower.
 	usualDoubling = time.Minute
 )
 

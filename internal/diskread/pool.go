@@ -65,6 +65,8 @@ type Pool struct {
 		scans   int // readers whose turn is of the class Scans
 		extra   int // the depth above depthMin
 		closed  bool
+
+		cold map[ids.RangeID]int64 // see TakeCold
 	}
 }
 
@@ -162,7 +164,7 @@ func (p *Pool) run() {
 			began := time.Now()
 			j.read(i)
 			took := time.Since(began)
-			if p.finish(j, took) && j.done != nil {
+			if p.finish(q.flow, j, took) && j.done != nil {
 				j.done()
 			}
 			if took > cachedMax {
@@ -213,7 +215,7 @@ func (p *Pool) take(q *queue) (_ *job, i int) {
 }
 
 // finish adapts the depth to the duration of a read, and reports whether it was the last of its job.
-func (p *Pool) finish(j *job, took time.Duration) (last bool) {
+func (p *Pool) finish(f Flow, j *job, took time.Duration) (last bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	switch {
@@ -222,6 +224,9 @@ func (p *Pool) finish(j *job, took time.Duration) (last bool) {
 	case took > cachedMax && p.mu.backlog > 0 && p.mu.readers == depthMin+p.mu.extra:
 		p.mu.extra = min(p.mu.extra+1, depthMax-depthMin)
 		p.addReadersLocked(1)
+	}
+	if took > cachedMax && p.mu.cold != nil {
+		p.mu.cold[f.Range]++
 	}
 	j.finished++
 	return j.finished == j.n

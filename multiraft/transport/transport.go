@@ -38,6 +38,7 @@ const (
 	MethodGoAway                        // goaway: the incarnation of a node that is stopping
 	MethodTokenClock                    // tokenclock: the time by which auth tokens expire, in both directions
 	MethodWriteLimits                   // throttle: the rates at which a node accepts writes
+	MethodSteps                         // multicall: pontoonpb.MultiCall with calls of MethodRange
 )
 
 // These are the errors of Call. Errors that the callee returned are typed errors of ids or gRPC status errors

@@ -60,7 +60,7 @@ func (d *Detector) Add(n ids.NodeID) *Peer {
 }
 
 // Run detects failures until stop is closed. It also calls tick five times per timeout, for the transport's periodic
-// work. If ping is set, the transport must ping its peers.
+// work. If ping is set, the transport must ping its peers, unless other frames keep going both ways.
 func (d *Detector) Run(stop <-chan struct{}, tick func(ping bool)) {
 	ticker := clock.NewTicker(d.period())
 	defer ticker.Stop()

@@ -20,8 +20,8 @@ type Meter struct {
 	time  func() time.Duration
 	last  reading
 	over  time.Duration // the minimum measurement interval; 0 means readEvery
-	// quotaAt is when the quota was last read.
-	quotaAt time.Time
+	// quotaAt is when the quota was last read, and searchedAt when all cgroups were.
+	quotaAt, searchedAt time.Time
 	// used and cpus are the last results.
 	used, cpus float64
 }
@@ -63,7 +63,7 @@ func (m *Meter) Read() (used, cpus float64) {
 	}
 	now := reading{at: time.Now(), used: m.time(), quota: m.last.quota}
 	if now.at.Sub(m.quotaAt) >= readEvery {
-		now.quota, m.quotaAt = m.quota(), now.at
+		now.quota, m.quotaAt = m.quota(now.at), now.at
 	}
 	now.throttled = m.throttled(now.quota.dir)
 	last := m.last
@@ -85,8 +85,16 @@ func (m *Meter) Read() (used, cpus float64) {
 	return m.used, m.cpus
 }
 
+// searchEvery is how often a process with an unchanged quota looks for a tighter one. The search opens several files
+// per level, which is a noticeable share of a small quota.
+const searchEvery = 10 * time.Second
+
 // quota returns the tightest limit among the process's cgroup and its ancestors.
-func (m *Meter) quota() (tightest quota) {
+func (m *Meter) quota(now time.Time) (tightest quota) {
+	if q := m.last.quota; q.dir != "" && now.Sub(m.searchedAt) < searchEvery && m.quotaOf(q.dir) == q {
+		return q
+	}
+	m.searchedAt = now
 	for _, dir := range cgroup.Dirs(m.readFile, "cpu") {
 		if q := m.quotaOf(dir); q.dir != "" && (tightest.dir == "" || q.cpus < tightest.cpus) {
 			tightest = q

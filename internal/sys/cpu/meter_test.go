@@ -72,6 +72,25 @@ func TestMeter(t *testing.T) {
 	}
 }
 
+func TestMeterFollowsItsQuota(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		files := fstest.MapFS{"proc/self/cgroup": {Data: []byte("0::/a/b\n")}}
+		m := &Meter{files: files, time: func() time.Duration { return 0 }}
+		m.Read()
+		for _, step := range []struct {
+			group, limit string
+			after        time.Duration
+			want         float64
+		}{{"a/b", "20", readEvery, 0.2}, {"a/b", "50", readEvery, 0.5}, {"a", "10", searchEvery, 0.1}, {"a", "max", readEvery, 0.5}} {
+			files["sys/fs/cgroup/"+step.group+"/cpu.max"] = &fstest.MapFile{Data: []byte(step.limit + " 100")}
+			time.Sleep(step.after)
+			if _, cpus := m.Read(); cpus != step.want {
+				t.Errorf("%+v: %v CPUs", step, cpus)
+			}
+		}
+	})
+}
+
 // TestMeterOfThisProcess: a process that works uses a CPU.
 func TestMeterOfThisProcess(t *testing.T) {
 	if !counted {

@@ -26,6 +26,9 @@ type peer struct {
 	links    [calls.NumClasses]atomic.Pointer[link]
 	stats    [calls.NumClasses]linkStats
 
+	heard     atomic.Bool // a frame has arrived since the last call of quiet
+	framesOut uint64      // at that call
+
 	roundTrips prometheus.Histogram
 	pinging    atomic.Bool // a ping to measure the round trip is under way
 
@@ -60,7 +63,21 @@ func (p *peer) link(c calls.Class) *link {
 }
 
 // noteHeard records that the node has sent something.
-func (p *peer) noteHeard() { p.liveness.Heard() }
+func (p *peer) noteHeard() {
+	p.liveness.Heard()
+	p.heard.Store(true)
+}
+
+// quiet reports whether either direction has carried no frame since the last tick. Otherwise both failure detectors
+// are satisfied without a ping, which would cost each node a wake-up.
+func (p *peer) quiet() bool {
+	before := p.framesOut
+	p.framesOut = 0
+	for c := range p.stats {
+		p.framesOut += p.stats[c].framesOut.Load()
+	}
+	return !p.heard.Swap(false) || p.framesOut == before
+}
 
 // incarnationsKept bounds the processes of a node that are remembered. A frame of an older process would have
 // to be under way during that many restarts.
@@ -160,9 +177,10 @@ func (p *peer) refused() {
 
 // checkStreams runs at each tick of the failure detector. A connection can break while its node is alive.
 func (p *peer) checkStreams(now int64, ping bool) {
+	quiet := p.quiet()
 	for c := range p.links {
 		if l := p.links[c].Load(); l != nil {
-			l.checkLiveness(now, ping)
+			l.checkLiveness(now, quiet, ping)
 		}
 	}
 	p.mu.Lock()

@@ -1,9 +1,11 @@
 package grpcnet
 
 import (
+	"context"
 	"testing"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/peer/liveness"
 	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/internal/calls"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/transporttest"
@@ -52,6 +54,46 @@ func TestBlackHoleWhileIdle(t *testing.T) {
 			if time.Now().After(end) {
 				t.Fatal("not alive again")
 			}
+		}
+	}
+}
+
+// A Raft stream is pinged only if other frames do not show that both nodes are alive, or that the stream works. No ping
+// gets a response here, so the stream must then be closed.
+func TestPingsOnlyWhenNeeded(t *testing.T) {
+	const timeout = time.Second
+	for name, tc := range map[string]struct {
+		sends, hears, raft bool
+		first              time.Duration
+	}{
+		"calls in both directions": {true, true, false, 10 * timeout},
+		"and Raft messages":        {true, true, true, 2 * timeout / 5},
+		"nothing is sent":          {false, true, false, timeout / 5},
+		"nothing arrives":          {true, false, false, timeout / 5},
+	} {
+		p := &peer{t: &Transport{cfg: Config{LivenessTimeout: timeout}}, liveness: liveness.New(timeout, nil).Add(2)}
+		l := newLink(p, calls.Raft)
+		p.links[calls.Raft].Store(l)
+		ctx, cancel := context.WithCancelCause(t.Context())
+		l.mu.stream = &stream{cancel: cancel}
+		var now, first time.Duration
+		for tick := 1; ctx.Err() == nil && now < time.Minute; tick++ {
+			if tc.sends {
+				p.stats[calls.Calls].sent(1, 1)
+			}
+			if tc.hears {
+				p.noteHeard()
+			}
+			if tc.raft {
+				l.stats.sent(1, 1)
+			}
+			now += timeout / 5
+			if p.checkStreams(int64(now), tick%2 == 0); first == 0 && l.ping.Load() {
+				first = now
+			}
+		}
+		if first != tc.first || now < first+timeout*3/4 || now > first+timeout {
+			t.Errorf("%s: pinged after %v, want %v; closed after %v", name, first, tc.first, now)
 		}
 	}
 }

@@ -17,7 +17,7 @@ var errInterrupted = fmt.Errorf("%w: the node is unreachable", transport.ErrLost
 // alarm would waste their work.
 func FailsFast(m transport.Method) bool {
 	switch m {
-	case transport.MethodRange, transport.MethodForward, transport.MethodPlacement, transport.MethodRelay:
+	case transport.MethodRange, transport.MethodSteps, transport.MethodForward, transport.MethodPlacement, transport.MethodRelay:
 		return true
 	}
 	return interruptible(m)
