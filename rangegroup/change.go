@@ -31,6 +31,8 @@ import (
 const (
 	// changeWait is how long locks of transactions may hold up a change. New locks are refused meanwhile.
 	changeWait = 200 * time.Millisecond
+	// drainWait is how much longer a split waits for the batches in flight. They are slowest when it is needed most.
+	drainWait = 2 * time.Second
 	// changePoke is how often the leader checks whether a waiting change can proceed.
 	changePoke = 5 * time.Millisecond
 )
@@ -43,6 +45,14 @@ type change struct {
 	by    time.Time // the deadline for appending its entry
 	poke  time.Time // when to set the next timer that rechecks the change
 	index uint64    // log index of its entry; 0 until it is appended
+}
+
+func (c *change) expired(now time.Time, pl *pipeline.Pipeline) bool {
+	if _, splits := c.p.Op.(*pontoonpb.SplitRequest); splits && now.After(c.by) {
+		_, locked := pl.Hold()
+		return locked || now.After(c.by.Add(drainWait))
+	}
+	return now.After(c.by)
 }
 
 func errNotNow(r ids.RangeID, why string) error {
@@ -138,7 +148,7 @@ func (r *Replica) maybeChange(g group, l *lead) {
 		return
 	}
 	now := r.host.now()
-	if now.After(c.by) {
+	if c.expired(now, l.pipeline) {
 		l.change = nil
 		r.finish(c.p, nil, errNotNow(r.id, "transactions hold locks"))
 		g.Schedule()

@@ -167,7 +167,7 @@ func (c *collector) urgent() bool {
 	return soon || c.queue.lagging.Load()
 }
 
-// next takes the removal to start now; nil if there is none.
+// next dequeues the next collection. It returns a nil replica if no collection is due.
 func (c *collector) next() (*Replica, collection) {
 	if c.urgent() && c.h.engine.IO.Cold() {
 		return c.queue.take(gcDepth)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"slices"
 	"sync"
+	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/revision/vouch"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -48,7 +49,7 @@ func (h *Host) HandleRange(
 		h.Submit(Request{
 			Range: ids.RangeID(call.RangeId), Generation: ids.Generation(
 				call.Generation,
-			), Op: op, Remote: true, Auth: call.Auth,
+			), Op: op, Remote: true, Auth: call.Auth, timeout: time.Duration(call.TimeoutMs) * time.Millisecond,
 		}, func(resp proto.Message, err error) { replyMessage(resp, err, reply) })
 	}
 }

@@ -223,8 +223,10 @@ type Request struct {
 	Remote bool
 	// Auth is the version of users and roles that authorized the request, for kinds with request.Kind.Permitted.
 	Auth uint64
-	// Context, if set, ends when the client has gone. A request that waits for the disk is then dropped.
+	// Context, if set, ends when the client has gone. The request is then dropped, unless it has been evaluated.
 	Context context.Context
+
+	timeout time.Duration // see pipeline.Proposal
 }
 
 // Submit passes a request through the pipeline of the range, if this node leads it. done is called exactly
@@ -237,7 +239,7 @@ func (h *Host) Submit(req Request, done func(resp proto.Message, err error)) {
 		return
 	}
 	p := h.pipelines.NewProposal(req.Op, req.Generation, req.Remote, done)
-	p.Context = req.Context
+	p.Context, p.Timeout = req.Context, req.timeout
 	if p.Kind != nil && p.Kind.Permitted {
 		p.Auth = req.Auth
 	}
@@ -352,8 +354,9 @@ func (h *Host) Read(
 		}
 	}
 	n, stands := r.load.reads.Add()
-	if n%samplePeriod == 0 {
-		r.samples.add(span.Start)
+	countRead(r, n, span, &part)
+	if q.Duplicates > 0 {
+		r.load.reads.AddEach(q.Duplicates, func(_ int, more uint64) { stands += more })
 	}
 	if stands > 0 {
 		noteRead(h.heat, r.id, span, &part, stands)

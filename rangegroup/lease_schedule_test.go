@@ -475,3 +475,21 @@ func (w *leaseWorld) registrations(r int, lease int64) (n int) {
 	}))
 	return n
 }
+
+// Only the retry of a batch learns that a revocation stalls it. Other coordinators would retry without a backoff.
+func TestRevocationStallsBatch(t *testing.T) {
+	for _, c := range []struct {
+		lockWaitMs, number uint32
+		stuck              bool
+	}{{0, 1, false}, {1000, 0, false}, {1000, 1, true}} {
+		w := newLeaseWorld(t)
+		w.grants(7, 1, 60)
+		w.begins(3, leasePutOf("a", 7))
+		w.mark(7, 1, false)
+		op := attachOf(1, "m", 7)
+		op.LockWaitMs, op.Attempt.Number = c.lockWaitMs, c.number
+		if reply, _ := w.begins(4, op).m.(*pontoonpb.PrepareReply); !reply.GetRefused() || reply.Stuck != c.stuck {
+			t.Errorf("%+v: got %v", c, reply)
+		}
+	}
+}

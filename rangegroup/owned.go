@@ -48,9 +48,7 @@ func (o owner) Finish(p *pipeline.Proposal, resp proto.Message, err error) { o.r
 func (o owner) Served(p *pipeline.Proposal) {
 	load := &o.r.load
 	n, stands := load.writes.Add()
-	if n%samplePeriod == 0 {
-		o.r.samples.addRequest(p.Op)
-	}
+	countWrite(o.r, n, p)
 	if stands > 0 {
 		noteWrite(o.r.host.heat, o.r.id, p, stands)
 	}

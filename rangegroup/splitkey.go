@@ -3,18 +3,13 @@ package rangegroup
 import (
 	"bytes"
 	"slices"
-	"sync"
 
 	"github.com/pontoon-kv/pontoon/multiraft"
 	"github.com/pontoon-kv/pontoon/proto/ids"
-	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
-	"github.com/pontoon-kv/pontoon/rangegroup/eval"
 	"github.com/pontoon-kv/pontoon/storage"
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"google.golang.org/protobuf/proto"
 )
 
-// This file chooses where to split a range: in the middle of its bytes, or of its load. Keys are mostly paths
+// This file chooses where to split a range by size; loadsplit.go does so by load. Keys are mostly paths
 // (/registry/pods/ns/name), and a client that lists a directory should find it in one range. So a split by size falls
 // between two directories if there is such a boundary near the middle, and prefers those closer to the root.
 
@@ -169,66 +164,6 @@ func boundaryOf(a, b []byte) boundary {
 	return boundary{depth: bytes.Count(b[:n], []byte{'/'}), key: b[:n+max(name, 0)+1]}
 }
 
-// samplesMax is how many keys represent the load of a range.
-const samplesMax = 64
-
-// samples are keys of recent requests.
-type samples struct {
-	mu   sync.Mutex
-	keys [samplesMax][]byte // guarded by mu
-	n    int                // guarded by mu
-}
-
-// samplePeriod is the number of requests for each sample.
-const samplePeriod = 32
-
-func (s *samples) add(key []byte) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	at := &s.keys[s.n%samplesMax]
-	*at = append((*at)[:0], key...)
-	s.n++
-}
-
-// LoadSplitKey returns the key that halves a range's load. hot means that a single key causes most of the load. With
-// too few samples, it returns nil and false.
-func (h *Host) LoadSplitKey(id ids.RangeID) (key []byte, hot bool) {
-	r := h.replicas.Get(id)
-	if r == nil {
-		return nil, false
-	}
-	s := &r.samples
-	s.mu.Lock()
-	var keys [][]byte
-	for i := range min(s.n, samplesMax) {
-		keys = append(keys, bytes.Clone(s.keys[i]))
-	}
-	s.mu.Unlock()
-	if len(keys) < samplesMax {
-		return nil, false
-	}
-	slices.SortFunc(keys, bytes.Compare)
-	middle := keys[len(keys)/2]
-	same := 0
-	for _, k := range keys {
-		if bytes.Equal(k, middle) {
-			same++
-		}
-	}
-	if same > len(keys)/2 {
-		return nil, true
-	}
-	first, _ := slices.BinarySearchFunc(keys, middle, bytes.Compare)
-	below, span := keys[first-1], r.shared.Load().desc.Span
-	switch {
-	case !span.Contains(below) || !span.Contains(middle): // sampled before the last split
-		return nil, false
-	case ids.SystemSpan.Covers(span): // a lease range is split only at the key of a lease
-		return middle, false
-	}
-	return boundaryOf(below, middle).key, false
-}
-
 // CaughtUp returns the nodes whose replicas were recently almost up to date, for a range that this node leads.
 func (h *Host) CaughtUp(id ids.RangeID) []ids.NodeID {
 	r := h.replicas.Get(id)
@@ -266,34 +201,4 @@ func (h *Host) CaughtUp(id ids.RangeID) []ids.NodeID {
 		return *near
 	}
 	return nil
-}
-
-// addRequest records the key of a request as a sample of the load.
-func (s *samples) addRequest(op proto.Message) {
-	switch op := op.(type) {
-	case *pb.PutRequest:
-		s.add(ids.UserKey(op.Key))
-	case *pb.TxnRequest:
-		if anchor := eval.TxnSpans(op).Anchor; anchor != nil {
-			s.add(anchor)
-		}
-	case *pontoonpb.GrantLeaseRequest:
-		s.add(ids.LeaseKey(op.Id))
-	case *pontoonpb.RegisterSpanRequest:
-		s.add(ids.LeaseKey(op.Id))
-	case *pontoonpb.MarkLeaseRequest:
-		s.add(ids.LeaseKey(op.Id))
-	case *pontoonpb.LookupLeaseRequest:
-		s.add(ids.LeaseKey(op.Id))
-	case *pontoonpb.RenewLeasesRequest:
-		if len(op.Ids) > 0 {
-			s.add(ids.LeaseKey(op.Ids[0]))
-		}
-	case *pontoonpb.LeaseBatchRequest:
-		if len(op.Grants) > 0 {
-			s.add(ids.LeaseKey(op.Grants[0].Id))
-		} else if len(op.Registrations) > 0 {
-			s.add(ids.LeaseKey(op.Registrations[0].Id))
-		}
-	}
 }

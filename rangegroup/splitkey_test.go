@@ -61,8 +61,8 @@ func TestMiddle(t *testing.T) {
 
 func TestLoadSplitKeyIsShort(t *testing.T) {
 	w := newFeedWorld(t, 1)
-	for i := range samplesMax {
-		w.r.samples.add(ids.UserKey(fmt.Appendf(nil, "k%02d%s", i, strings.Repeat("x", 1000))))
+	for i := range samplesUsual {
+		w.r.samples.add(ids.Span{Start: ids.UserKey(fmt.Appendf(nil, "k%02d%s", i, strings.Repeat("x", 1000)))}, 1)
 	}
 	if key, _ := w.h.LoadSplitKey(3); string(key) != string(ids.UserKey([]byte("k32"))) {
 		t.Errorf("got %q, want k32", key)

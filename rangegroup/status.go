@@ -18,6 +18,7 @@ type Status struct {
 	GCFloor     ids.Revision
 	// Counted since the replica was opened on this node.
 	Writes, Reads, WriteBytes, ReadBytes int64
+	Work                                 int64 // see package cost
 	// Leases is the number of lease records in the range. Only a serving leader knows it.
 	Leases int64
 }
@@ -25,7 +26,7 @@ type Status struct {
 // load counts what a replica did since it was opened.
 type load struct {
 	writes, reads, writeBytes heat.Counter
-	readBytes                 atomic.Int64
+	work, readBytes           atomic.Int64
 	maxRevision               atomic.Int64
 	leases                    atomic.Int64
 	collected                 atomic.Int64 // up to which floor versions were removed
@@ -55,7 +56,7 @@ func (r *Replica) status() Status {
 	st := Status{
 		Descriptor: s.desc, Raft: r.raft(), GCFloor: s.gcFloor,
 		MaxRevision: ids.Revision(r.load.maxRevision.Load()),
-		Writes:      r.load.writes.Load(), Reads: r.load.reads.Load(),
+		Writes:      r.load.writes.Load(), Reads: r.load.reads.Load(), Work: r.load.work.Load(),
 		WriteBytes: r.load.writeBytes.Load(), ReadBytes: r.load.readBytes.Load(), Leases: r.load.leases.Load(),
 	}
 	st.Leader, _ = s.desc.NodeOf(st.Raft.Leader)

@@ -28,6 +28,8 @@
 //	                         │                                                                          │
 //	connection's output ◄────┴───────────────────────────────── end: metrics, audit record ◄────────────┘
 //
+// Under overload, a request first waits for its turn, also without a goroutine.
+//
 // A request takes the slow path, with a goroutine and the interceptors, if
 //
 //   - it is sampled for tracing,
@@ -67,6 +69,7 @@
 //	kv.go            the KV service; package eval validates its requests
 //	fastpath.go      the fast path, with fastpath_read.go and fastpath_write.go
 //	admission.go     reserves memory for a request; quotas.go applies quotas and rate limits
+//	overload.go      the cost and the lane of a request; internal/inflight queues it under overload
 //	space.go         rejects requests that would fill a disk
 //	leaseserve.go    the Lease service; cluster.go, maintenance.go and auth.go have the others
 //	snapshot.go      snapshots and hashes of the whole cluster

@@ -7,6 +7,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/router/grpcserver"
+	"github.com/pontoon-kv/pontoon/router/internal/inflight"
 	"github.com/pontoon-kv/pontoon/router/internal/sendbuf"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/protobuf/proto"
@@ -67,7 +68,8 @@ type fastPathCall struct {
 	metrics   *methodMetrics
 	client    *versionCounters
 	req       proto.Message
-	user      string // for the audit log
+	user      string          // for the audit log
+	turn      inflight.Ticket // held until the response, so that a retry does not queue again
 	admission admission
 	begun     time.Time
 	finished  atomic.Bool // set by the leader's response or by cancellation, whichever comes first
@@ -89,6 +91,19 @@ func (f *fastPathMethod) prepare(c *fastPathCall, call grpcserver.Waiting, req p
 	}
 	c.ctx, ok = f.in.rt.guard.PermitNow(call, m.rule, req)
 	return ok
+}
+
+// queue calls start when the call's turn has come, or rejects the call. Neither queue nor start may block.
+func (c *fastPathCall) queue(cost int64, size int, lane inflight.Lane, start func()) {
+	w := c.in.rt.gate.NewWaiter(c.call, size, c.call.Run, func(turn inflight.Ticket, err error) {
+		if c.turn = turn; err != nil {
+			c.end(nil, c.in.rt.notAdmitted(c.call, err))
+			return
+		}
+		start()
+	})
+	c.call.Notify(w) // first, because start replaces it
+	w.Enqueue(cost, lane)
 }
 
 // tryFinish ends the wait and releases the call's admission. It returns true only to the first caller, who must
@@ -121,6 +136,7 @@ func (c *fastPathCall) end(resp any, err error) {
 }
 
 func (c *fastPathCall) respond(resp any, err error) {
+	c.turn.Done(err)
 	if m, ok := resp.(proto.Message); ok && err == nil && sendbuf.SizeOf(m) >= sendbuf.CountedBytes {
 		resp = c.unsent.Count(c.call, budget.Reads, m)
 	}

@@ -6,6 +6,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
 	"github.com/pontoon-kv/pontoon/router/grpcserver"
+	"github.com/pontoon-kv/pontoon/router/internal/inflight"
 	"github.com/pontoon-kv/pontoon/router/internal/sendbuf"
 	"github.com/pontoon-kv/pontoon/router/rangeclient"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -32,6 +33,26 @@ func (f fastPathReads) begin(call grpcserver.Waiting, req proto.Message) bool {
 		return false
 	}
 	var ok bool
+	if rd.turn, ok = rt.gate.TryAdmit(call, readCost(r), rd.lane); !ok {
+		rd.queue(readCost(r), len(r.Key), rd.lane(), func() {
+			if !rd.start() {
+				rd.call.Run(rd.slowPath)
+			}
+		})
+	} else if !rd.start() {
+		rd.turn.Cancel()
+		return false
+	}
+	return true
+}
+
+func (rd *fastPathRead) lane() inflight.Lane {
+	return readLane(rd.in.rt.client, rd.req.(*pb.RangeRequest), 0)
+}
+
+// start starts a read whose turn has come. It returns false if the read must take the slow path.
+func (rd *fastPathRead) start() (ok bool) {
+	r, rt, call := rd.req.(*pb.RangeRequest), rd.in.rt, rd.call
 	if rd.admission, ok = rt.admitNow(budget.Reads, 0, readBytes); !ok {
 		return false
 	}
@@ -75,10 +96,9 @@ func (rd *fastPathRead) Ended() {
 	}
 }
 
-// slowPath hands the request to the KV service.
+// slowPath serves the request as the KV service does.
 func (rd *fastPathRead) slowPath() {
-	kv := rd.in.rt.KV()
 	rd.retry(&rd.in.rt.pace.reads, func(ctx context.Context, req any) (any, error) {
-		return kv.Range(rd.get.Resume(ctx), req.(*pb.RangeRequest))
+		return rd.in.rt.readInTurn(rd.get.Resume(ctx), req.(*pb.RangeRequest), &rd.turn)
 	})
 }

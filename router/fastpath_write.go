@@ -7,6 +7,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
 	"github.com/pontoon-kv/pontoon/router/grpcserver"
+	"github.com/pontoon-kv/pontoon/router/internal/inflight"
 	"github.com/pontoon-kv/pontoon/router/internal/sendbuf"
 	"github.com/pontoon-kv/pontoon/router/rangeclient"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -50,8 +51,32 @@ func (f fastPathWrites) begin(call grpcserver.Waiting, req proto.Message) bool {
 	if !f.prepare(w, call, req) {
 		return false
 	}
+	var ok bool
+	cost := mutationCost(&w.mutation, w.size)
+	if w.turn, ok = f.in.rt.gate.TryAdmit(call, cost, w.lane); !ok {
+		w.queue(cost, w.size, w.lane(), w.resume)
+		return true
+	}
+	if !w.admit() {
+		w.turn.Cancel()
+		return false
+	}
 	w.send()
 	return true
+}
+
+func (w *fastPathWrite) lane() inflight.Lane {
+	return mutationLane(w.in.rt.client, &w.mutation, w.size)
+}
+
+// resume continues a write whose turn has come, on the fast path if it still can.
+func (w *fastPathWrite) resume() {
+	if w.route() && w.admit() {
+		w.send()
+		return
+	}
+	w.turn.Cancel() // it may have to wait for a quota, or belong to another lane by now
+	w.call.Run(func() { w.slowPath(nil) })
 }
 
 func (w *fastPathWrite) send() {
@@ -61,8 +86,7 @@ func (w *fastPathWrite) send() {
 	w.call.Notify(w)
 }
 
-// prepare validates, routes and admits a write without sending it. It returns false if the write must take the slow
-// path.
+// prepare validates and routes a write. Like route and admit, it returns false if the write must take the slow path.
 func (f fastPathWrites) prepare(w *fastPathWrite, call grpcserver.Waiting, req proto.Message) (ok bool) {
 	defer func() {
 		if recover() != nil {
@@ -70,9 +94,6 @@ func (f fastPathWrites) prepare(w *fastPathWrite, call grpcserver.Waiting, req p
 		}
 	}()
 	rt := f.in.rt
-	if len(rt.cluster.Alarms()) > 0 {
-		return false
-	}
 	if !f.fastPathMethod.prepare(&w.fastPathCall, call, req) {
 		return false
 	}
@@ -81,9 +102,19 @@ func (f fastPathWrites) prepare(w *fastPathWrite, call grpcserver.Waiting, req p
 		return false
 	}
 	w.mutation.Txner = rt.txner
-	if !rt.client.Prepare(&w.mutation, &w.first) || !rt.throttle.Clear(writtenSpans(&w.mutation), w.size) {
-		return false
-	}
+	return w.route()
+}
+
+// route finds the leader, and checks that the replicas accept writes.
+func (w *fastPathWrite) route() bool {
+	rt := w.in.rt
+	return len(rt.cluster.Alarms()) == 0 && rt.client.Prepare(&w.mutation, &w.first) &&
+		rt.throttle.Clear(writtenSpans(&w.mutation), w.size)
+}
+
+// admit reserves memory, and charges the write to its quotas and disks.
+func (w *fastPathWrite) admit() (ok bool) {
+	rt, req := w.in.rt, w.req
 	w.admission, ok = rt.admitNow(budget.Writes, int64(w.size), requestBytes+writeCopies*int64(w.size))
 	if ok && !rt.quotas.admitWriteNow(w.ctx, req) { // last, because it consumes quota
 		w.admission.done()
@@ -143,7 +174,11 @@ func (w *fastPathWrite) failed(err error) {
 		w.end(nil, final)
 		return
 	}
-	first := &w.first
+	w.slowPath(&w.first)
+}
+
+// slowPath serves the write as the KV service does. first is its failed attempt, or nil.
+func (w *fastPathWrite) slowPath(first *rangeclient.First) {
 	w.retry(&w.in.rt.pace.writes, func(ctx context.Context, _ any) (any, error) {
 		m := w.mutation
 		m.First, first = first, nil

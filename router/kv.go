@@ -8,6 +8,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
+	"github.com/pontoon-kv/pontoon/router/internal/inflight"
 	"github.com/pontoon-kv/pontoon/router/rangeclient"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/protobuf/proto"
@@ -65,7 +66,7 @@ func (rt *Router) write(ctx context.Context, m *rangeclient.Mutation, size int) 
 }
 
 // mutate sends a write to its range, if the node can take it.
-func (rt *Router) mutate(ctx context.Context, m *rangeclient.Mutation, size int) (proto.Message, error) {
+func (rt *Router) mutate(ctx context.Context, m *rangeclient.Mutation, size int) (_ proto.Message, err error) {
 	if err := rt.guard.Checked(ctx); err != nil {
 		return nil, err
 	}
@@ -76,6 +77,11 @@ func (rt *Router) mutate(ctx context.Context, m *rangeclient.Mutation, size int)
 		if err := rt.awaitDisks(ctx, m, size); err != nil {
 			return nil, err
 		}
+		var turn inflight.Ticket
+		if turn, err = rt.awaitMutation(ctx, m, size); err != nil {
+			return nil, err
+		}
+		defer func() { turn.Done(err) }()
 	}
 	a, err := rt.admit(ctx, budget.Writes, int64(size), requestBytes+writeCopies*int64(size))
 	if err != nil {
@@ -101,15 +107,25 @@ func (s *kvServer) Range(ctx context.Context, r *pb.RangeRequest) (*pb.RangeResp
 }
 
 // read serves a request that has passed the checks.
-func (rt *Router) read(ctx context.Context, r *pb.RangeRequest) (*pb.RangeResponse, error) {
+func (rt *Router) read(ctx context.Context, r *pb.RangeRequest) (_ *pb.RangeResponse, err error) {
+	turn, err := rt.awaitTurn(ctx, readCost(r), len(r.Key)+len(r.RangeEnd), func() inflight.Lane { return readLane(rt.client, r, 0) })
+	if err != nil {
+		return nil, err
+	}
+	defer func() { turn.Done(err) }()
+	return rt.readInTurn(ctx, r, &turn)
+}
+
+// readInTurn is read for a request that has its ticket.
+func (rt *Router) readInTurn(ctx context.Context, r *pb.RangeRequest, turn *inflight.Ticket) (resp *pb.RangeResponse, err error) {
 	if err := rt.guard.Checked(ctx); err != nil {
 		return nil, err
 	}
-	read := rt.list
 	if isSmall(r) {
-		read = rt.small
+		resp, err = rt.small(ctx, r)
+	} else {
+		resp, err = rt.list(ctx, r, turn)
 	}
-	resp, err := read(ctx, r)
 	if err != nil {
 		return nil, err
 	}
@@ -139,7 +155,13 @@ func (s *kvServer) RangeStream(req *pb.RangeRequest, out pb.KV_RangeStreamServer
 		return rt.refused(ctx, err)
 	}
 	defer g.Done()
+	turn, err := rt.awaitTurn(ctx, readCost(req), 0, func() inflight.Lane { return readLane(rt.client, req, 0) })
+	if err != nil {
+		return err
+	}
+	defer turn.Cancel()
 	return rt.client.Stream(ctx, req, func(chunk *pb.RangeResponse) error {
+		turn.Done(nil) // after the first chunk, the client sets the pace
 		if chunk.Header != nil {
 			rt.fill(chunk.Header)
 		}

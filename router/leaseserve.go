@@ -9,6 +9,7 @@ import (
 	"github.com/pontoon-kv/pontoon/lease"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/router/guard"
+	"github.com/pontoon-kv/pontoon/router/internal/inflight"
 	"github.com/pontoon-kv/pontoon/router/rangeclient"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
@@ -22,8 +23,10 @@ type leaseServer struct {
 // errNoLeases is the answer of a node without a lease service.
 var errNoLeases = later("leases")
 
-// begin counts a request as under way. The caller must call end, unless begin returns an error.
-func (s *leaseServer) begin(ctx context.Context) (_ context.Context, leases *lease.Service, end func(), err error) {
+// begin admits a request for a lease, whose ID may be 0. Unless it returns an error, the caller must defer end.
+func (s *leaseServer) begin(
+	ctx context.Context, id int64, kind inflight.Kind,
+) (_ context.Context, leases *lease.Service, end func(result *error), err error) {
 	rt := s.rt
 	if err := rt.guard.Checked(ctx); err != nil {
 		return nil, nil, nil, err
@@ -31,21 +34,36 @@ func (s *leaseServer) begin(ctx context.Context) (_ context.Context, leases *lea
 	if rt.leases == nil {
 		return nil, nil, nil, errNoLeases
 	}
-	a, err := rt.admit(ctx, budget.Reads, 0, requestBytes)
+	cost := int64(1)
+	if kind&inflight.Scan != 0 {
+		cost = scanCost
+	}
+	turn, err := rt.awaitTurn(ctx, cost, 0, func() (lane inflight.Lane) {
+		if id != 0 {
+			lane, _ = spanLane(rt.client, ids.LeaseRecordSpan(id))
+		}
+		lane.Kind = kind | inflight.Leased
+		return lane
+	})
 	if err != nil {
 		return nil, nil, nil, err
 	}
+	a, err := rt.admit(ctx, budget.Reads, 0, requestBytes)
+	if err != nil {
+		turn.Cancel()
+		return nil, nil, nil, err
+	}
 	ctx, cancel := context.WithTimeout(ctx, rt.timeout)
-	return ctx, rt.leases, func() { cancel(); a.done() }, nil
+	return ctx, rt.leases, func(result *error) { cancel(); a.done(); turn.Done(*result) }, nil
 }
 
 // LeaseGrant implements etcdserverpb.LeaseServer.
-func (s *leaseServer) LeaseGrant(ctx context.Context, r *pb.LeaseGrantRequest) (*pb.LeaseGrantResponse, error) {
-	ctx, leases, end, err := s.begin(ctx)
+func (s *leaseServer) LeaseGrant(ctx context.Context, r *pb.LeaseGrantRequest) (_ *pb.LeaseGrantResponse, err error) {
+	ctx, leases, end, err := s.begin(ctx, r.ID, inflight.Write)
 	if err != nil {
 		return nil, err
 	}
-	defer end()
+	defer end(&err)
 	if err := s.rt.checkSpace(ctx, r); err != nil {
 		return nil, err
 	}
@@ -59,12 +77,12 @@ func (s *leaseServer) LeaseGrant(ctx context.Context, r *pb.LeaseGrantRequest) (
 }
 
 // LeaseRevoke implements etcdserverpb.LeaseServer.
-func (s *leaseServer) LeaseRevoke(ctx context.Context, r *pb.LeaseRevokeRequest) (*pb.LeaseRevokeResponse, error) {
-	ctx, leases, end, err := s.begin(ctx)
+func (s *leaseServer) LeaseRevoke(ctx context.Context, r *pb.LeaseRevokeRequest) (_ *pb.LeaseRevokeResponse, err error) {
+	ctx, leases, end, err := s.begin(ctx, r.ID, inflight.Write|inflight.Scan)
 	if err != nil {
 		return nil, err
 	}
-	defer end()
+	defer end(&err)
 	checked, _ := guard.Reach(ctx).(*lease.Reach)
 	revision, err := leases.RevokeWithin(ctx, r.ID, checked)
 	for errors.Is(err, lease.ErrChanged) {
@@ -85,12 +103,16 @@ func (s *leaseServer) LeaseRevoke(ctx context.Context, r *pb.LeaseRevokeRequest)
 // LeaseTimeToLive implements etcdserverpb.LeaseServer.
 func (s *leaseServer) LeaseTimeToLive(
 	ctx context.Context, r *pb.LeaseTimeToLiveRequest,
-) (*pb.LeaseTimeToLiveResponse, error) {
-	ctx, leases, end, err := s.begin(ctx)
+) (_ *pb.LeaseTimeToLiveResponse, err error) {
+	var kind inflight.Kind
+	if r.Keys {
+		kind = inflight.Scan
+	}
+	ctx, leases, end, err := s.begin(ctx, r.ID, kind)
 	if err != nil {
 		return nil, err
 	}
-	defer end()
+	defer end(&err)
 	st, err := leases.TimeToLive(ctx, r.ID, r.Keys)
 	if err != nil {
 		return nil, rangeclient.ReadError(ctx, err)
@@ -103,12 +125,12 @@ func (s *leaseServer) LeaseTimeToLive(
 }
 
 // LeaseLeases implements etcdserverpb.LeaseServer.
-func (s *leaseServer) LeaseLeases(ctx context.Context, _ *pb.LeaseLeasesRequest) (*pb.LeaseLeasesResponse, error) {
-	ctx, leases, end, err := s.begin(ctx)
+func (s *leaseServer) LeaseLeases(ctx context.Context, _ *pb.LeaseLeasesRequest) (_ *pb.LeaseLeasesResponse, err error) {
+	ctx, leases, end, err := s.begin(ctx, 0, inflight.Scan)
 	if err != nil {
 		return nil, err
 	}
-	defer end()
+	defer end(&err)
 	list, revision, err := leases.Leases(ctx)
 	if err != nil {
 		return nil, rangeclient.ReadError(ctx, err)

@@ -13,6 +13,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
+	"github.com/pontoon-kv/pontoon/router/internal/inflight"
 	"github.com/pontoon-kv/pontoon/router/internal/sendbuf"
 	"github.com/pontoon-kv/pontoon/router/rangeclient"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -68,7 +69,7 @@ func (rt *Router) small(ctx context.Context, r *pb.RangeRequest) (*pb.RangeRespo
 }
 
 // list serves a read that may have a large answer. Most answers are small all the same.
-func (rt *Router) list(ctx context.Context, r *pb.RangeRequest) (*pb.RangeResponse, error) {
+func (rt *Router) list(ctx context.Context, r *pb.RangeRequest, turn *inflight.Ticket) (*pb.RangeResponse, error) {
 	a, err := rt.admit(ctx, budget.Reads, 0, 2*int64(rt.cfg.FirstReadBytes))
 	if err != nil {
 		return nil, err
@@ -78,6 +79,7 @@ func (rt *Router) list(ctx context.Context, r *pb.RangeRequest) (*pb.RangeRespon
 	if resp != nil || err != nil {
 		return resp, err
 	}
+	turn.Done(nil) // large lists have their own lane, so that small ones do not wait for them
 	return rt.large(ctx, r, int64(each))
 }
 
@@ -148,7 +150,12 @@ func (l *list) holds() bool {
 	return more <= 0 || l.grant.More(max(more, l.grant.Bytes()/4)) || l.grant.More(more)
 }
 
-func (l *list) read(ctx context.Context) (*pb.RangeResponse, error) {
+func (l *list) read(ctx context.Context) (_ *pb.RangeResponse, err error) {
+	turn, err := l.rt.awaitTurn(ctx, scanCost, 0, func() inflight.Lane { return readLane(l.rt.client, l.req, inflight.Large) })
+	if err != nil {
+		return nil, err
+	}
+	defer func() { turn.Done(err) }()
 	if !l.inPieces() {
 		return l.readWhole(ctx)
 	}

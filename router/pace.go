@@ -65,6 +65,14 @@ func between(from, to *[latencyBuckets]uint64) (n uint64, p99 time.Duration) {
 	return n, 0
 }
 
+// spent returns the sum of the durations that were counted between two samples, in seconds.
+func spent(from, to *[latencyBuckets]uint64) (seconds float64) {
+	for i := range to {
+		seconds += float64(to[i]-from[i]) * (time.Duration(i%8+8) << (i / 8)).Seconds()
+	}
+	return seconds
+}
+
 // Rates returns what the clients of this node have done in the last seconds.
 func (rt *Router) Rates() *pontoonpb.Rates {
 	now := paceSample{at: time.Now(), writes: rt.pace.writes.load(), reads: rt.pace.reads.load()}
@@ -87,6 +95,7 @@ func (rt *Router) Rates() *pontoonpb.Rates {
 		reads, slowRead := between(&was.reads, &now.reads)
 		out.Writes, out.Reads = float64(writes)/seconds, float64(reads)/seconds
 		out.WriteP99Us, out.ReadP99Us = slowWrite.Microseconds(), slowRead.Microseconds()
+		out.InFlight = (spent(&was.writes, &now.writes) + spent(&was.reads, &now.reads)) / seconds
 		out.Events = (now.events - was.events) / seconds
 	}
 	if n := len(p.past); n == 0 || now.at.Sub(p.past[n-1].at) >= paceEvery {

@@ -20,6 +20,7 @@ import (
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
 	"github.com/pontoon-kv/pontoon/router/guard"
 	"github.com/pontoon-kv/pontoon/router/internal/admin"
+	"github.com/pontoon-kv/pontoon/router/internal/inflight"
 	"github.com/pontoon-kv/pontoon/router/internal/keepalive"
 	"github.com/pontoon-kv/pontoon/router/internal/sendbuf"
 	"github.com/pontoon-kv/pontoon/router/rangeclient"
@@ -51,6 +52,7 @@ type Router struct {
 	audit      *audit.Log // nil: nothing is recorded
 	quotas     quotas
 	throttle   *throttle.Gate
+	gate       *inflight.Gate
 	pace       pace
 	admin      *admin.Service
 	log        *zap.Logger
@@ -108,6 +110,11 @@ func New(cfg Config, deps Deps) (*Router, error) {
 		CertAuth: cfg.CertAuth, Timeout: rt.timeout,
 	})
 	rt.quotas = quotas{table: deps.Quotas, hub: deps.Watch, guard: rt.guard}
+	rt.gate = inflight.New(inflight.Config{
+		// Heartbeats compete with admitted requests for the CPU, so these must finish well within an election timeout.
+		Target: max(cfg.ElectionTimeout, time.Second) / 2, WaitMax: rt.timeout,
+		Client: guard.Address, Memory: rt.memory, Registerer: cfg.Registerer,
+	})
 	rt.catchUp.begun = time.Now()
 	rt.sizes.least = 2 * int64(cfg.FirstReadBytes)
 	if store, ok := deps.Store.(optional.SpanSizer); ok {

@@ -6,6 +6,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/peer/multicall"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
@@ -41,6 +42,8 @@ type Config struct {
 	// last error, or its own. It serves transactions that read too much data for the Prepare responses. If View is
 	// nil, those fail.
 	View func(ctx context.Context, op proto.Message, spans []ids.Span, fn func(eval.Pager) error) error
+	// Steps is Net.Step for many ranges, with one call to each node. If it is nil, each range gets its own call.
+	Steps func(context.Context, multicall.Round)
 	// Memory limits the memory of responses; nil means no limit.
 	Memory *budget.Broker
 	// Step is a test hook. The goroutine that coordinates an attempt calls it at each Point… of the protocol. It may

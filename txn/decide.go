@@ -76,6 +76,9 @@ func (a *attempt) evaluate(prepare context.Context) (r eval.Result, retry *attem
 	if !a.findLeases() {
 		return r, &attemptResult{err: errLeaseGranted, retry: true, pause: true}, nil
 	}
+	if t.batch != nil && slices.ContainsFunc(a.parts, (*part).unobserved) {
+		return r, &attemptResult{err: errLargeSpan, retry: true}, nil
+	}
 	current := t.current
 	for _, p := range a.parts {
 		current = max(current, ids.Revision(p.reply.Current))

@@ -1,5 +1,5 @@
-// Package txn coordinates transactions whose keys lie in several ranges. It usually runs on the anchor's
-// leader, to which package rangeclient forwards them. It also recovers transactions whose coordinator is gone.
+// Package txn coordinates transactions whose keys lie in several ranges. Package rangeclient chooses the node
+// on which it does so. It also recovers transactions whose coordinator is gone.
 //
 // The package owns no replicated state. Locks and outcomes belong to the ranges (package rangegroup), and
 // rangegroup/eval decides what a request means. Net finds the leaders of ranges; package rangeclient
@@ -43,7 +43,7 @@
 // If the younger is itself waiting for a lock, it aborts (Yield) and retries with the same age. So the oldest
 // transaction always makes progress.
 //
-// Transactions on single keys that conflict at one coordinator, or arrive while it is busy, share an attempt.
+// Small transactions that conflict at one coordinator, or arrive while it is busy, share an attempt.
 //
 // # Overload
 //
@@ -70,8 +70,8 @@
 //	api.go       Config, and Net: what the package needs of the client of ranges
 //	execute.go   Execute: attempts until one succeeds, fails permanently or times out
 //	attempt.go   prepare and abort; decide.go: evaluate, commit, finish; resolve.go: spread and forget
-//	batcher.go   which transactions share an attempt; batch.go: how they are evaluated
-//	progress.go  finds the ranges that stall a batch; stalled.go keeps their transactions out of batches
+//	batcher.go   when transactions share an attempt; member.go: which; batch.go: how they are evaluated
+//	progress.go  finds the ranges that stall a batch; stalled.go and suspects.go keep them out of batches
 //	layout.go    from a plan to participants, from effects to their ranges; observed.go: the state they showed
 //	large.go     transactions whose keys are too large for the replies to Prepare
 //	leases.go    leases that requests name, and revocations over several ranges

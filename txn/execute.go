@@ -49,8 +49,9 @@ type transaction struct {
 	batch *batch
 	// flight, if set, is the transaction's registration in the batcher. It blocks conflicting transactions there until
 	// the first attempt ends.
-	flight  *flight
-	stalled []ids.Span // guarded by batcher.mu: see batcher.stalled
+	flight         *flight
+	stalled        []ids.Span // guarded by batcher.mu: see stalled.go
+	stalledForward bool       // it counts in Service.stalledForwards
 	// lockWait limits the wait for locks in one range. linger is how long its cleanup steps may wait for a shared
 	// log entry. Only batches set them.
 	lockWait, linger time.Duration
@@ -72,7 +73,7 @@ type transaction struct {
 // validated.
 //
 // It returns etcd's gRPC errors for invalid requests, *ids.AmbiguousError if the outcome is unknown, and
-// *ids.UnavailableError or ctx's error if it timed out without effect.
+// *ids.UnavailableError, etcd's timeout or ctx's error if it timed out without effect.
 func (s *Service) Execute(ctx context.Context, op proto.Message, spans eval.Spans) (proto.Message, error) {
 	return s.ExecuteForwarded(ctx, op, spans, 0)
 }
@@ -147,8 +148,8 @@ func (t *transaction) release() {
 
 // execute runs the transaction in a batch, or else alone.
 func (t *transaction) execute(ctx, prepare context.Context) (proto.Message, error) {
-	defer t.setStalled(nil)
-	got := t.s.batcher.await(ctx, prepare, t)
+	defer t.unstall()
+	got := t.takeTurn(ctx, prepare)
 	if b := got.timing; b != nil {
 		g := &t.timing
 		g.prepare, g.decide, g.attempts, g.refused = b.prepare, b.decide, b.attempts, b.refused
@@ -158,7 +159,9 @@ func (t *transaction) execute(ctx, prepare context.Context) (proto.Message, erro
 		return got.resp, got.err
 	}
 	t.flight, t.expect = got.flight, expectations(t.op)
-	return t.run(ctx, prepare)
+	resp, err := t.run(ctx, prepare)
+	t.s.batcher.noteResult(t, err)
+	return resp, err
 }
 
 type attemptResult struct {
@@ -185,7 +188,7 @@ func (t *transaction) run(ctx, prepare context.Context) (proto.Message, error) {
 		if e.stalled != nil {
 			t.setStalled(e.stalled)
 		}
-		if t.flight != nil && n == 0 && e.err == nil && !t.timing.waited {
+		if t.flight != nil && !t.flight.aside && n == 0 && e.err == nil && !t.timing.waited {
 			t.s.batcher.measure(time.Since(t.flight.begun), t.flight.patience)
 		}
 		t.s.batcher.land(t.flight)
@@ -314,14 +317,14 @@ var self = eval.Pending(1)
 // evaluate computes the request's writes and response from the observed state of its keys. current is a revision that
 // was issued before the transaction's own will be.
 func (t *transaction) evaluate(seen eval.State, full []quota.Full, current ids.Revision) (eval.Result, error) {
-	if t.batch != nil {
-		return t.batch.evaluate(seen.(*observed), full, current)
-	}
 	t.memory.Reuse()
 	env := &eval.Env{
 		State: seen, Self: self, Current: current, Floor: t.floor, Fresh: true,
 		LeaseExists: func(id int64) bool { return !slices.Contains(t.absent, id) },
 		Full:        full, Memory: &t.memory, ResponseMax: t.responseMax, Historic: t.historic.answer,
+	}
+	if t.batch != nil {
+		return t.batch.evaluate(*env, seen.(*observed))
 	}
 	switch r := t.op.(type) {
 	case *pb.TxnRequest:

@@ -35,7 +35,7 @@ func (a *attempt) askToObserve(req *pontoonpb.PrepareRequest, p *part) {
 	if a.unobserved {
 		return
 	}
-	if a.t.canView() {
+	if a.t.canView() || a.t.batch != nil && a.t.batch.readsSpan {
 		req.ObserveBytes = uint32(min(max(observeBytes/len(a.parts), observeBytesMin), observeBytesMax))
 	}
 	for _, o := range p.observe {

@@ -14,7 +14,7 @@ import (
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
 )
 
-// part is one range's share of an attempt. The fields up to attach never change. The goroutine that prepares the part
+// part is one range's share of an attempt. The fields up to leased never change. The goroutine that prepares the part
 // writes reply. Others read reply only after they have learned, under attempt.mu or from the result channel, that the
 // part is prepared.
 type part struct {
@@ -22,7 +22,8 @@ type part struct {
 	span    ids.Span // the smallest span that holds its locks; it names the participant
 	locks   []*pontoonpb.TxnLock
 	observe []observe
-	attach  []int64 // leases to which the request may attach keys of this part
+	attach  []int64    // leases to which the request may attach keys of this part
+	leased  []ids.Span // for each of them, a span around those keys
 
 	reply   pontoonpb.PrepareReply
 	effects *pontoonpb.Effects // the attempt's writes and deletes in this range; nil if none
@@ -46,7 +47,7 @@ type partState uint8
 const (
 	partAsked    partState = iota // the Prepare was sent, or is about to be
 	partPrepared                  // the lock is held until the attempt ends
-	partFree                      // it is certain that no lock is held
+	partFree                      // no lock is held, or an abort is releasing it
 	partUnknown                   // a lock may be held, or be taken later
 )
 

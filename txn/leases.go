@@ -1,18 +1,22 @@
 package txn
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
 	"slices"
+	"sort"
 	"sync/atomic"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/peer/multicall"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/proto/wire"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
+	"google.golang.org/protobuf/proto"
 )
 
 // This file has the leases of transactions: which leases a request names, and which of them exist. A
@@ -21,10 +25,12 @@ import (
 // attach notes in each part the leases to which the request may attach the part's keys.
 func (t *transaction) attach(parts []*part) {
 	for _, at := range t.attachments {
-		for _, p := range parts {
-			if p.span.Contains(at.Key) && !slices.Contains(p.attach, at.Lease) {
-				p.attach = append(p.attach, at.Lease)
-			}
+		p := parts[sort.Search(len(parts)-1, func(i int) bool { return bytes.Compare(at.Key, parts[i].span.End) < 0 })]
+		key := ids.Span{Start: at.Key, End: ids.Next(at.Key)}
+		if i := slices.Index(p.attach, at.Lease); i >= 0 {
+			p.leased[i] = hull([]ids.Span{p.leased[i], key})
+		} else {
+			p.attach, p.leased = append(p.attach, at.Lease), append(p.leased, key)
 		}
 	}
 }
@@ -166,21 +172,22 @@ func (a *attempt) revoked() (n int64) {
 // revision, so the registrations are removed with the locks. If a lock was lost before, a key may have been
 // attached since. Then the whole revocation has to be repeated.
 func (a *attempt) dropLease(work context.Context, revision ids.Revision) attemptResult {
-	s := a.s
-	ctx, cancel := context.WithTimeout(work, prepareTimeout)
-	defer cancel()
 	var missed atomic.Bool
-	s.work.Each(len(a.parts), fanOut, func(i int) {
-		p := a.parts[i]
-		if p == a.anchor {
-			return
-		}
-		req := &pontoonpb.ResolveRequest{Attempt: wire.AttemptToProto(a.id), Span: wire.SpanToProto(p.span), DropLease: true}
-		var reply pontoonpb.ResolveReply
-		err := s.net.Step(ctx, p.span.Start, pontoonpb.RangeCall_RESOLVE, req, &reply, true)
-		if p.ended = err == nil; err != nil || !reply.Dropped {
-			missed.Store(true)
-		}
+	replies := make([]pontoonpb.ResolveReply, len(a.parts))
+	a.send(work, prepareTimeout, multicall.Round{
+		Kind: pontoonpb.RangeCall_RESOLVE, Idempotent: true, N: len(a.parts),
+		Step: func(i int) (key []byte, req, reply proto.Message) {
+			p := a.parts[i]
+			if p != a.anchor {
+				req = &pontoonpb.ResolveRequest{Attempt: wire.AttemptToProto(a.id), Span: wire.SpanToProto(p.span), DropLease: true}
+			}
+			return p.span.Start, req, &replies[i]
+		},
+		Done: func(_ context.Context, i int, err error) {
+			if a.parts[i].ended = err == nil; err != nil || !replies[i].Dropped {
+				missed.Store(true)
+			}
+		},
 	})
 	if missed.Load() {
 		return attemptResult{err: errors.New("a participant may have attached keys again"), retry: true}

@@ -8,6 +8,7 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/prometheus/client_golang/prometheus"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"go.uber.org/zap"
 	"google.golang.org/protobuf/proto"
 )
@@ -98,7 +99,7 @@ func (m *metrics) finish(t *transaction, err error) {
 		outcome = "refused"
 	case errors.Is(err, context.Canceled):
 		outcome = "canceled"
-	case ids.Retryable(err), errors.Is(err, context.DeadlineExceeded):
+	case ids.Retryable(err), errors.Is(err, context.DeadlineExceeded), errors.Is(err, rpctypes.ErrGRPCTimeout):
 		outcome = "timeout"
 	}
 	m.outcomes.WithLabelValues(outcome).Inc()

@@ -262,6 +262,9 @@ func (n *node) Leader(key []byte) (ids.Span, ids.NodeID) {
 
 // MayBeLeaderless implements leaders.
 func (n *node) MayBeLeaderless(key []byte) bool {
+	if ids.LeaseSpan.Contains(key) {
+		return false
+	}
 	n.w.mu.Lock()
 	_, leader := n.w.leaderLocked(key)
 	n.w.mu.Unlock()

@@ -84,13 +84,15 @@ func (o *observed) Latest(key []byte, withValue bool) (storage.Version, bool, er
 	if err != nil {
 		return storage.Version{}, false, err
 	}
-	i, ok := slices.BinarySearchFunc(p.records, key, func(r *pontoonpb.Record, key []byte) int {
-		return bytes.Compare(r.Key, key)
-	})
+	i, ok := p.search(key)
 	if !ok {
 		return storage.Version{}, false, nil
 	}
 	return version(p.records[i], withValue), true, nil
+}
+
+func (p *piece) search(key []byte) (i int, found bool) {
+	return slices.BinarySearchFunc(p.records, key, func(r *pontoonpb.Record, key []byte) int { return bytes.Compare(r.Key, key) })
 }
 
 // at returns the piece in which a span begins, if it shows keys, and values if wanted.
@@ -109,7 +111,7 @@ func (o *observed) at(span ids.Span, withValue bool) (*piece, error) {
 	return p, nil
 }
 
-// apply makes later reads see writes. Each key must be a piece of its own, as in a batch.
+// apply makes later reads see writes.
 func (o *observed) apply(writes []eval.Write) error {
 	for i := range writes {
 		key, v := writes[i].Key, &writes[i].Version
@@ -117,10 +119,14 @@ func (o *observed) apply(writes []eval.Write) error {
 		if err != nil {
 			return err
 		}
-		if p.records = nil; !v.Tombstone {
-			p.records = []*pontoonpb.Record{{
+		at, found := p.search(key)
+		if found {
+			p.records = slices.Delete(p.records, at, at+1)
+		}
+		if !v.Tombstone {
+			p.records = slices.Insert(p.records, at, &pontoonpb.Record{
 				Key: key, Create: int64(v.Create), Mod: int64(v.Mod), Version: v.Version, Lease: v.Lease, Value: v.Value,
-			}}
+			})
 		}
 	}
 	return nil
@@ -143,9 +149,7 @@ func (o *observed) Scan(span ids.Span, withValue bool, fn func(key []byte, v *st
 		if err != nil {
 			return err
 		}
-		from, _ := slices.BinarySearchFunc(p.records, rest.Start, func(r *pontoonpb.Record, key []byte) int {
-			return bytes.Compare(r.Key, key)
-		})
+		from, _ := p.search(rest.Start)
 		for _, r := range p.records[from:] {
 			if bytes.Compare(r.Key, span.End) >= 0 {
 				return nil

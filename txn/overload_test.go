@@ -10,7 +10,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/revision/pace"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/rangegroup"
@@ -96,15 +95,12 @@ func TestSlownessAddsNoSteps(t *testing.T) {
 	}
 }
 
-// The clients of a saturated coordinator share one batch, instead of forming two that take turns.
-func TestSaturatedCoordinatorRests(t *testing.T) {
+// The clients of a busy coordinator share one batch, instead of forming two that take turns.
+func TestBusyCoordinatorRests(t *testing.T) {
 	const clients, warm = 130, 300 * time.Millisecond
 	var mu sync.Mutex
 	ended := map[time.Time]int{} // the members of a batch end at the same virtual time
 	loaded(t, 20*time.Millisecond, func(t *testing.T, w *world) {
-		saturated := &pace.Meter{}
-		saturated.Adjust(1, time.Second)
-		w.nodes[1].svc.batcher.crowd.Meter = saturated
 		var wg sync.WaitGroup
 		begun := time.Now()
 		for c := range clients {
@@ -134,7 +130,7 @@ func TestSaturatedCoordinatorRests(t *testing.T) {
 func TestFewClientsDoNotQueue(t *testing.T) {
 	const delay = 20 * time.Millisecond
 	loaded(t, delay, func(t *testing.T, w *world) {
-		if longest := crowd(t, w, 8, 20); longest > 4*delay+batchLinger {
+		if longest := crowd(t, w, 8, 20); longest > 4*delay+flightSpacing {
 			t.Errorf("a transaction took %v, which is more than two round trips", longest)
 		}
 	})

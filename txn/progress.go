@@ -3,6 +3,7 @@ package txn
 import (
 	"context"
 	"errors"
+	"slices"
 	"sync"
 	"time"
 
@@ -131,7 +132,7 @@ func (p *progress) unprepared(d time.Duration) (spans []ids.Span) {
 // givesUp reports whether a batch should stop although its attempt is retryable. If so, it sets e.stalled to the
 // stalled ranges, or replaces e with a failure that had no effect.
 func (t *transaction) givesUp(e *attemptResult) bool {
-	if e.stalled != nil {
+	if e.stalled != nil || e.err == errLargeSpan {
 		return true
 	}
 	b := t.batch
@@ -147,4 +148,15 @@ func (t *transaction) givesUp(e *attemptResult) bool {
 	}
 	*e = attemptResult{err: errNoProgress}
 	return true
+}
+
+// blame returns what has stalled a batch. A range that has a leader may only be waiting to register a lease, so the
+// members with leases leave first.
+func (t *transaction) blame(stalled []ids.Span) []ids.Span {
+	for _, at := range t.attachments {
+		if t.leaderless == nil && slices.ContainsFunc(stalled, func(s ids.Span) bool { return s.Contains(at.Key) }) {
+			return []ids.Span{ids.LeaseSpan}
+		}
+	}
+	return stalled
 }

@@ -10,9 +10,11 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/peer/multicall"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/proto/wire"
+	"google.golang.org/protobuf/proto"
 )
 
 // resolution tells one participant the outcome of an attempt.
@@ -45,12 +47,39 @@ func (s *Service) resolve(ctx context.Context, r resolution) error {
 	}
 }
 
-func (s *Service) resolveOnce(ctx context.Context, r resolution) error {
-	req := &pontoonpb.ResolveRequest{
+func (r resolution) request() *pontoonpb.ResolveRequest {
+	return &pontoonpb.ResolveRequest{
 		Attempt: wire.AttemptToProto(r.attempt), Span: wire.SpanToProto(r.span), Commit: r.commit,
 		Revision: int64(r.revision), Effects: r.effects, LingerMs: millis(r.linger),
 	}
-	return s.net.Step(ctx, r.span.Start, pontoonpb.RangeCall_RESOLVE, req, &pontoonpb.ResolveReply{}, true)
+}
+
+func (s *Service) resolveOnce(ctx context.Context, r resolution) error {
+	return s.net.Step(ctx, r.span.Start, pontoonpb.RangeCall_RESOLVE, r.request(), &pontoonpb.ResolveReply{}, true)
+}
+
+// resolveAll tells parts an outcome, and calls acknowledged for each that confirms it. Recovery resolves the others.
+func (a *attempt) resolveAll(work context.Context, parts []*part, outcome resolution, acknowledged func()) {
+	of := func(i int) resolution {
+		r := outcome
+		if r.attempt, r.span = a.id, parts[i].span; r.commit {
+			r.effects = parts[i].effects
+		}
+		return r
+	}
+	a.send(work, effortMax, multicall.Round{
+		Kind: pontoonpb.RangeCall_RESOLVE, Idempotent: true, N: len(parts),
+		Step: func(i int) (key []byte, req, reply proto.Message) {
+			return parts[i].span.Start, of(i).request(), &pontoonpb.ResolveReply{}
+		},
+		Done: func(ctx context.Context, i int, err error) {
+			if err == nil || ctx.Err() == nil && a.s.resolve(ctx, of(i)) == nil {
+				acknowledged()
+			} else {
+				a.s.metrics.unresolved.Inc()
+			}
+		},
+	})
 }
 
 // resolveInParts resolves a participant whose span covers several ranges. Either range boundaries have moved, or
@@ -86,23 +115,13 @@ func (a *attempt) spread(work context.Context, commit bool, revision ids.Revisio
 			others = append(others, p)
 		}
 	}
-	var missed, some atomic.Bool
-	s.work.Each(len(others), fanOut, func(i int) {
-		p := others[i]
-		r := resolution{attempt: a.id, span: p.span, commit: commit, revision: revision, linger: a.t.linger}
-		if commit {
-			r.effects = p.effects
-		}
-		if err := s.resolve(work, r); err != nil {
-			s.metrics.unresolved.Inc()
-			missed.Store(true)
-			return
-		}
-		if len(others) > 1 && some.CompareAndSwap(false, true) {
+	var acknowledged atomic.Int64
+	a.resolveAll(work, others, resolution{commit: commit, revision: revision, linger: a.t.linger}, func() {
+		if acknowledged.Add(1) == 1 && len(others) > 1 {
 			a.step(PointResolvedSome)
 		}
 	})
-	if missed.Load() {
+	if int(acknowledged.Load()) < len(others) {
 		s.release(a) // recovery finds the outcome at the anchor
 		return
 	}

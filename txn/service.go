@@ -29,7 +29,7 @@ const (
 	effortMax      = 30 * time.Second
 	// transactionsMax bounds the transactions that this node coordinates at a time, until their last
 	// participant has acknowledged. Execute waits while the limit is reached. fanOut bounds the concurrent
-	// calls of one attempt.
+	// steps of a transaction that runs alone.
 	transactionsMax = 4096
 	fanOut          = 128
 	// closeGrace is how long Close lets attempts tell their participants the outcome.
@@ -55,7 +55,8 @@ type Service struct {
 	forgets
 	recovery
 
-	preparing atomic.Int64 // attempts being prepared, and aborts in progress
+	preparing       atomic.Int64 // attempts being prepared, and aborts in progress
+	stalledForwards atomic.Int64 // see stalledForwardsMax
 
 	mu       sync.Mutex
 	seq      uint64                   // guarded by mu: sequence number of the last transaction

@@ -40,6 +40,8 @@ type Query struct {
 	// Top replaces Limit if the request sorts first. With a positive Top.Keep, a part may leave out any key that sorts
 	// after that many others. Bytes then applies to the keys that are kept.
 	Top topk.Order
+	// Duplicates is the number of other requests that share the result. It affects only request rates and heat.
+	Duplicates int
 
 	deferred bool // keys pass a filter that is not decided yet; see deferredRange
 }

@@ -82,8 +82,8 @@ func (f *fetcher) fetch(p *Proposal, set *prefetch.Set) {
 	pl.deps.Metrics.coldRequests.Inc()
 	f.release(p)
 	p.carried = &carried{set: set, element: f.carriers.PushBack(p), reading: true}
-	ctx, deadline := p.Context, p.Arrived.Add(proposalAgeMax)
-	gone := func() bool { return ctx != nil && ctx.Err() != nil || pl.deps.Now().After(deadline) }
+	copied := *p // gone also runs off the worker
+	gone := func() bool { return copied.abandoned(pl.deps.Now()) }
 	resume := func() {
 		if p.carried.reading = false; gone() {
 			pl.queue.finish(p, nil, &ids.NotAppendedError{Range: pl.id, Reason: "waited too long for the disk"})

@@ -27,6 +27,8 @@ type Proposal struct {
 	Done func(proto.Message, error)
 	// Context, if set, ends when the client has gone.
 	Context context.Context
+	// Timeout, if positive, is how long after Arrived the client of another node gives up.
+	Timeout time.Duration
 
 	carried  *carried             // nil unless its keys are read off the worker
 	request  *participant.Request // nil until waitable is called
@@ -39,6 +41,12 @@ func (d *Deps) NewProposal(op proto.Message, gen ids.Generation, remote bool, do
 		Op: op, Kind: request.For(op), Generation: gen, Size: proto.Size(op) + 64, Arrived: d.Now(), Remote: remote, Done: done,
 		Auth: exchange.Internal,
 	}
+}
+
+// abandoned reports whether nobody waits for the response any more.
+func (p *Proposal) abandoned(now time.Time) bool {
+	age := now.Sub(p.Arrived)
+	return age > proposalAgeMax || p.Timeout > 0 && age > p.Timeout || p.Context != nil && p.Context.Err() != nil
 }
 
 // Confirmation is a reader's request for a claim.

@@ -21,3 +21,17 @@ func (s *Server) Buffered() (bytes, calls int) {
 	}
 	return bytes, calls
 }
+
+// Congested reports whether any lane holds back new calls.
+func (s *Server) Congested() (congested bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for c := range s.conns {
+		c.mu.Lock()
+		for _, l := range c.lanes {
+			congested = congested || c.congested(l)
+		}
+		c.mu.Unlock()
+	}
+	return congested
+}

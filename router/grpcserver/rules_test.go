@@ -418,25 +418,17 @@ func TestStalledClient(t *testing.T) {
 	if testing.Short() {
 		t.Skip("it moves hundreds of megabytes")
 	}
-	cfg := config()
-	answers := make(chan struct{}, 2000)
-	cfg.Unary = func(
-		ctx context.Context, req any, _ *grpc.UnaryServerInfo, h grpc.UnaryHandler,
-	) (any, error) {
-		defer func() { answers <- struct{}{} }()
-		return h(ctx, req)
-	}
-	addr := start(t, cfg)
+	s := grpcserver.New(config())
+	addr := serveLoopback(t, s)
 	c := connect(t, addr)
 	var before, after runtime.MemStats
 	runtime.GC()
 	runtime.ReadMemStats(&before)
 	for i := range uint32(1000) {
-		for i == 30 && len(answers) < 30 { // the client has to be behind
-			time.Sleep(time.Millisecond)
-		}
-		if i == 30 {
-			time.Sleep(100 * time.Millisecond) // the last of them is on its way
+		for end := time.Now().Add(time.Minute); i == 30 && !s.Congested(); time.Sleep(time.Millisecond) {
+			if time.Now().After(end) {
+				t.Fatal("30 MB of unread responses do not congest their lane")
+			}
 		}
 		c.call(2*i+1, "bytes:1000000")
 	}

@@ -158,7 +158,11 @@ func config() grpcserver.Config {
 
 // start starts a server of this package.
 func start(t testing.TB, cfg grpcserver.Config) (addr string) {
-	s, l := grpcserver.New(cfg), listen(t)
+	return serveLoopback(t, grpcserver.New(cfg))
+}
+
+func serveLoopback(t testing.TB, s *grpcserver.Server) (addr string) {
+	l := listen(t)
 	register(s)
 	done := make(chan error, 1)
 	go func() { done <- s.Serve(l) }()

@@ -40,6 +40,7 @@ const (
 	CallFeed                        // pontoonpb.FeedCall → FeedReply
 	CallForward                     // pontoonpb.RangeCall → RangeReply, see Client.Forward
 	CallGets                        // pontoonpb.GetsCall → GetsReply
+	CallSteps                       // pontoonpb.MultiCall → MultiReply, with the payloads of CallRange
 )
 
 // Sender makes calls to other nodes.

@@ -3,10 +3,12 @@ package rangeclient
 import (
 	"cmp"
 	"errors"
+	"runtime"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/diskread"
+	"github.com/pontoon-kv/pontoon/internal/peer/multicall"
 	"github.com/pontoon-kv/pontoon/internal/tasks"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
@@ -35,7 +37,9 @@ type Client struct {
 	seen     *watermarks
 	streams  openStreams
 	confirms *confirmer
-	txns     ownTxns
+	txns     *txnRouter
+	multi    *multicall.Client
+	scans    scanSlots
 	disk     diskread.Gate
 	served   *tasks.Group // reads for other nodes, and directory look-ups
 	forwards *tasks.Group // requests that this node coordinates for others
@@ -61,7 +65,9 @@ func New(cfg Config, deps Deps) (*Client, error) {
 		metrics: newMetrics(cfg.Registerer), memory: deps.Memory, disk: deps.Disk,
 	}
 	c.served, c.forwards = tasks.New(servedMax), tasks.New(forwardsMax)
+	c.txns, c.multi = &txnRouter{client: c, writers: map[string]int{}}, newMultiClient(c.sender)
 	c.cache, c.seen = newCache(cfg.Node), &watermarks{}
+	c.scans.mu.free = runtime.GOMAXPROCS(0)
 	c.cache.learned = cfg.OnDescriptor
 	c.resolver = &resolver{
 		cache: c.cache, dir: deps.Directory, ranges: c.ranges, tasks: c.served, timeout: c.timeout, log: cfg.Logger,

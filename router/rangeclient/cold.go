@@ -34,11 +34,18 @@ func overloaded(disk diskread.Gate, memory *budget.Broker, class budget.Class, i
 	return disk.Congested(getsOf(id)) && (disk.Overloaded(getsOf(id)) || !memory.Has(class, memory.Most(class)/4))
 }
 
-// readReplica is Ranges.Read, through the pool if necessary. class is that of the caller's memory.
+// readReplica is Ranges.Read, through the pool or a scan slot. class is that of the caller's memory, and begun is
+// when its request started.
 func (c *Client) readReplica(
-	ctx context.Context, class budget.Class, id ids.RangeID, span ids.Span, at ids.Revision, q eval.Query,
-) (eval.Part, error) {
-	if !c.disk.Cold() || !span.Single() {
+	ctx context.Context, begun time.Time, class budget.Class, id ids.RangeID, span ids.Span, at ids.Revision, q eval.Query,
+) (part eval.Part, err error) {
+	switch cold, single := c.disk.Cold(), span.Single(); {
+	case !cold && !single:
+		if err := c.scans.run(ctx, begun, func() { part, err = c.ranges.Read(ctx, id, span, at, q) }); err != nil {
+			return part, err
+		}
+		return part, err
+	case !cold || !single:
 		return c.ranges.Read(ctx, id, span, at, q)
 	}
 	if overloaded(c.disk, c.memory, class, id) {

@@ -139,7 +139,7 @@ func (c *confirmer) queue(node ids.NodeID, kind CallKind) *queue {
 	q.mu.window, q.mu.closed = pace.Window{Meter: pace.Of(c.sequencer), Wake: q.pump}, c.mu.closed
 	switch {
 	case kind == CallGets:
-		q.send = q.sendGets
+		q.send, q.mu.crowd = q.sendGets, pace.Crowd{Meter: pace.Of(c.sequencer), Size: fewGets * fewGets}
 	case node == c.self:
 		q.send = q.confirmHere
 	default:

@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/peer/liveness"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -110,6 +111,7 @@ func (c *remoteCounts) addTo(rd *reader) bool {
 
 // serveCounts counts parts for another node, which has their claims and has checked the permissions.
 func (c *Client) serveCounts(ctx context.Context, call *pontoonpb.RangeCall) (*pb.RangeResponse, error) {
+	begun := time.Now()
 	ctx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
 	resp := &pb.RangeResponse{}
@@ -121,7 +123,7 @@ func (c *Client) serveCounts(ctx context.Context, call *pontoonpb.RangeCall) (*p
 		if err := c.ranges.WaitApplied(ctx, id, p.Index); err != nil {
 			return nil, err
 		}
-		part, err := c.ranges.Read(ctx, id, span, ids.Revision(call.ReadRevision), eval.Query{CountOnly: true})
+		part, err := c.readReplica(ctx, begun, budget.Pieces, id, span, ids.Revision(call.ReadRevision), eval.Query{CountOnly: true})
 		if err != nil {
 			return nil, err
 		}

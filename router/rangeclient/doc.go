@@ -76,10 +76,11 @@
 //	retry.go         the attempts of steps of transactions and leases, and of changes of ranges
 //	read.go          reads; confirm.go gets claims, settle.go resolves locks, serve.go reads for other nodes
 //	get.go           reads of one key; remoteget.go: on other nodes; queue.go batches them, and claims
-//	cold.go          reads of single keys that wait for the disk
+//	cold.go          reads of single keys that wait for the disk; scans.go: scans that wait for a CPU
 //	serializable.go  reads that need no leader; lagging.go: replicas that are behind; stream.go: large reads
 //	rotxn.go         a Txn over several ranges that only reads
 //	forward.go       has the leader of the deciding range coordinate a cross-range Txn or a revocation
+//	hub.go           chooses the coordinator of a Txn; steps.go sends a step to many ranges, one call per node
 //	txnnet.go        steps of transactions and leases; change.go: changes of the ranges themselves
 //	call.go          calls to other nodes; claims.go: claims for watchers
 //	slow.go          the log of slow requests

@@ -53,7 +53,7 @@ func (f *First) Send(ctx context.Context, done func(resp proto.Message, err erro
 		}, done)
 		return
 	}
-	call, err := encodeCall(d, m.Kind, m.Op, callPart{auth: permittedBy(ctx)})
+	call, err := encodeCall(d, m.Kind, m.Op, callPart{auth: permittedBy(ctx), timeoutMs: millisLeft(ctx)})
 	if err != nil {
 		done(nil, status.Error(codes.Internal, err.Error()))
 		return

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -104,6 +105,97 @@ func TestGetsShareCalls(t *testing.T) {
 	})
 }
 
+// The callers of a batch return together. The first of them must not be mistaken for a light load.
+func TestWavesOfGetsStayBatched(t *testing.T) {
+	runGets(t, func(c *clienttest.Cluster) {
+		n := c.Nodes[outsideNode]
+		synctest.Wait()
+		delayClaims(c.Nodes[leaderNode], 5*time.Millisecond)
+		for i, wave := range []struct{ gets, calls int }{{100, rangeclient.FewGets + 1}, {100, 2}, {4, 2}, {4, 4}} {
+			before := n.Calls(rangeclient.CallGets)
+			var wg sync.WaitGroup
+			for range wave.gets {
+				wg.Go(func() { expectValue(t, n, "a", "a") })
+				synctest.Wait()
+			}
+			wg.Wait()
+			if calls := n.Calls(rangeclient.CallGets) - before; calls != wave.calls {
+				t.Errorf("wave %d: %d gets took %d calls, want %d", i, wave.gets, calls, wave.calls)
+			}
+		}
+	})
+}
+
+// A saturated node gets one call per linger from a node with concurrent clients. It does not delay a lone client.
+func TestSaturatedNodePacesGets(t *testing.T) {
+	const linger, claim, duration = 20 * time.Millisecond, 2 * time.Millisecond, time.Second
+	runGets(t, func(c *clienttest.Cluster) {
+		n, leader := c.Nodes[outsideNode], c.Nodes[leaderNode]
+		synctest.Wait()
+		delayClaims(leader, claim)
+		for _, phase := range []struct {
+			clients int
+			use     float64
+			paced   bool
+		}{{6, 1, true}, {1, 1, false}, {6, 1, true}, {6, 0, false}} {
+			for range 10 {
+				leader.Meter.Adjust(phase.use, linger)
+			}
+			before, began := n.Calls(rangeclient.CallGets), time.Now()
+			var wg sync.WaitGroup
+			for range phase.clients {
+				wg.Go(func() {
+					for time.Since(began) < duration {
+						expectValue(t, n, "a", "a")
+					}
+				})
+			}
+			wg.Wait()
+			if calls := n.Calls(rangeclient.CallGets) - before; (calls < int(2*duration/linger)) != phase.paced {
+				t.Errorf("%+v: %d calls", phase, calls)
+			}
+		}
+	})
+}
+
+// Identical gets share an item but not a response, and a canceled one does not affect the others.
+func TestIdenticalGetsShareAnItem(t *testing.T) {
+	runGets(t, func(c *clienttest.Cluster) {
+		n := c.Nodes[outsideNode]
+		var items, duplicates atomic.Int64
+		n.OnCall = func(_ ids.NodeID, kind rangeclient.CallKind, payload []byte) (error, bool) {
+			var call pontoonpb.GetsCall
+			if kind != rangeclient.CallGets || proto.Unmarshal(payload, &call) != nil {
+				return nil, true
+			}
+			for _, it := range call.Items {
+				if it.RangeId == uint64(rangeOfA) {
+					items.Add(1)
+					duplicates.Add(int64(it.Duplicates))
+				}
+			}
+			return nil, true
+		}
+		canceled, cancel := context.WithCancel(context.Background())
+		cancel()
+		gets := []func(){func() { _, _ = n.Client.Read(canceled, get("a")) }}
+		for i := range 40 {
+			gets = append(gets, func() {
+				keysOnly := i%2 == 0
+				resp, err := n.Client.Read(context.Background(), &pb.RangeRequest{Key: []byte("a"), KeysOnly: keysOnly})
+				if err != nil || len(resp.Kvs) != 1 || string(resp.Kvs[0].Key) != "a" || (len(resp.Kvs[0].Value) == 0) != keysOnly {
+					t.Errorf("keys only %v: %v, error %v", keysOnly, resp, err)
+					return
+				}
+				resp.Kvs[0].Key[0] = '!'
+			})
+		}
+		if inOneBatch(t, c, n, gets...); items.Load() != 2 || duplicates.Load() != 39 {
+			t.Errorf("%d items with %d duplicates, want 2 with 39", items.Load(), duplicates.Load())
+		}
+	})
+}
+
 // TestGetsOfLongKeys: the requests of a batch fit in a message.
 func TestGetsOfLongKeys(t *testing.T) {
 	runGets(t, func(c *clienttest.Cluster) {
@@ -114,8 +206,8 @@ func TestGetsOfLongKeys(t *testing.T) {
 			}
 			return nil, true
 		}
-		long := func() { n.Get(t, get(key)) }
-		inOneBatch(t, c, n, long, long, long)
+		long := func(suffix string) func() { return func() { n.Get(t, get(key+suffix)) } }
+		inOneBatch(t, c, n, long("1"), long("2"), long("3"))
 	})
 }
 

@@ -31,7 +31,7 @@ type batch struct {
 	items []confirmItem
 	index map[confirmItem]int
 	gets  []*Get
-	calls []*pontoonpb.GetItem // instead of items: one for each of gets
+	calls []*pontoonpb.GetItem // instead of items: one for each distinct get
 	bytes int                  // of the requests in calls
 
 	// Set when it is sent.
@@ -41,12 +41,12 @@ type batch struct {
 	proof  *vouch.Proof // started after all readers had joined; if nil, the leader obtains the proof
 
 	// Written before done is closed, read after. If err is set, the others must not be read.
-	ended   time.Time
-	claims  []rangegroup.Claim
-	errs    []error
-	results []*pontoonpb.GetResult
-	err     error
-	done    chan struct{}
+	ended  time.Time
+	claims []rangegroup.Claim
+	errs   []error
+	reply  *pontoonpb.GetsReply
+	err    error
+	done   chan struct{}
 }
 
 // add returns the index of an item in a batch. Equal items share one index.
@@ -86,7 +86,8 @@ type queue struct {
 		flying  []*batch // in flight, oldest first
 		sending bool     // a goroutine is in pump's loop
 		window  pace.Window
-		stuckAt time.Time // after this time, another batch may overtake those in flight
+		crowd   pace.Crowd // only for gets
+		stuckAt time.Time  // after this time, another batch may overtake those in flight
 		timer   *time.Timer
 		wakeAt  time.Time // when the timer fires; zero if it is not running
 		closed  bool
@@ -145,12 +146,26 @@ func (q *queue) pump() {
 // mayLocked reports whether the first waiting batch may be sent. If not, it arranges another attempt.
 func (q *queue) mayLocked() bool {
 	n := len(q.mu.flying)
-	if n == 0 || len(q.mu.waiting) > 1 || q.kind == CallGets && q.confirmer.gets.few() ||
-		!time.Now().Before(q.mu.stuckAt) || q.mu.window.Open(n) {
+	if len(q.mu.waiting) > 1 { // it is full
+		return true
+	}
+	if q.mu.window.Throttled(n) {
+		return false
+	}
+	if n == 0 || !time.Now().Before(q.mu.stuckAt) || q.overlapsLocked(n) {
 		return true
 	}
 	q.wakeLocked(q.mu.stuckAt)
 	return false
+}
+
+// overlapsLocked reports whether a batch should go ahead while others are in flight, to save latency. If gets wait for
+// the other node's CPU instead of the network, more calls would only slow it further.
+func (q *queue) overlapsLocked(inFlight int) bool {
+	if gets := q.confirmer.gets; q.kind == CallGets {
+		return inFlight < q.mu.crowd.Limit(int(gets.outstanding.Load())) && (gets.few() || q.mu.window.Open(inFlight))
+	}
+	return q.mu.window.Open(inFlight)
 }
 
 // takeLocked moves the first waiting batch into flight. From then on no reader can join it.
@@ -182,17 +197,21 @@ func (q *queue) call(b *batch, m proto.Message, done func(reply []byte, err erro
 
 // finish completes a batch, unless it has already timed out.
 func (q *queue) finish(b *batch, claims []rangegroup.Claim, errs []error, err error) {
+	took := time.Since(b.sent)
 	q.mu.Lock()
 	i := slices.Index(q.mu.flying, b)
 	if i >= 0 {
 		q.mu.flying = slices.Delete(q.mu.flying, i, i+1)
+		if q.kind == CallGets {
+			q.getsReturnedLocked(b, took)
+		}
 	}
 	q.mu.Unlock()
 	if i < 0 {
 		return
 	}
 	if err == nil {
-		q.patience.Observe(time.Since(b.sent))
+		q.patience.Observe(took)
 	}
 	b.claims, b.errs = claims, errs
 	q.end(b, err)

@@ -259,7 +259,7 @@ func (rd *reader) readLocal(i int, at ids.Revision, q eval.Query) (asked ids.Nod
 	if err != nil {
 		return client.self, err
 	}
-	rd.parts[i], err = client.readReplica(&rd.ctx, budget.Reads, d.ID, rd.sub(i), at, q)
+	rd.parts[i], err = client.readReplica(&rd.ctx, rd.t.start, budget.Reads, d.ID, rd.sub(i), at, q)
 	rd.t.read.add(time.Since(applied), rd.routes[i], client.self)
 	return client.self, err
 }
@@ -308,7 +308,7 @@ func (p *remoteParts) ask(rd *reader) (failed *Route, asked ids.NodeID, err erro
 		call, err := encodeCall(r.desc, pontoonpb.RangeCall_RANGE, rd.req, callPart{
 			auth: permittedBy(&rd.ctx), trace: rd.client.requests.traceOf(&rd.ctx), at: p.at, span: rd.sub(i),
 			skipCount: rd.q.SkipCount || p.counts.has(i),
-			bytes:     rd.limit.remoteBytes(),
+			bytes:     rd.limit.remoteBytes(), timeoutMs: millisLeft(&rd.ctx),
 		})
 		if err != nil {
 			return r, node, err
@@ -400,7 +400,7 @@ func (rd *reader) ask(req *pb.RangeRequest, attempt int) (*Route, ids.NodeID, er
 func (c *Client) readThere(
 	ctx *deadlineContext, r *Route, node ids.NodeID, req *pb.RangeRequest, part callPart,
 ) (*pb.RangeResponse, error) {
-	part.auth, part.trace = permittedBy(ctx), c.requests.traceOf(ctx)
+	part.auth, part.trace, part.timeoutMs = permittedBy(ctx), c.requests.traceOf(ctx), millisLeft(ctx)
 	call, err := encodeCall(r.desc, pontoonpb.RangeCall_RANGE, req, part)
 	if err != nil {
 		return nil, err

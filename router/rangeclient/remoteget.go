@@ -1,6 +1,7 @@
 package rangeclient
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -26,6 +27,9 @@ import (
 //
 // The reply waits for all its gets, so the other node declines any that would delay it or not fit. Read retries those
 // in separate calls.
+//
+// Identical gets of a batch share one item, so a hot key costs its leader one read per batch, and the rest of the work
+// stays on the clients' nodes.
 
 const (
 	// A batch is full with this many gets, or this many bytes of requests.
@@ -47,7 +51,6 @@ func (c *confirmer) getThere(g *Get) bool {
 	if err != nil {
 		return false
 	}
-	item := &pontoonpb.GetItem{RangeId: uint64(g.of.id), Generation: uint64(g.of.gen), Auth: g.auth, Request: request}
 	q := c.queue(g.asked, CallGets)
 	defer q.pump()
 	q.mu.Lock()
@@ -59,10 +62,25 @@ func (c *confirmer) getThere(g *Get) bool {
 	if len(b.gets) == batchGetsMax || b.bytes > 0 && b.bytes+len(request) > batchBytesMax {
 		b = q.openLocked()
 	}
-	g.item = len(b.gets)
-	b.gets, b.calls, b.bytes = append(b.gets, g), append(b.calls, item), b.bytes+len(request)
+	g.item, b.gets = b.itemFor(g, request), append(b.gets, g)
 	c.gets.outstanding.Add(1)
 	return true
+}
+
+// itemFor returns the index of the call item that serves a get, and adds one if necessary. Each get has passed its own
+// permission check, and the leader only verifies that the version of that check is current. So gets of different users
+// can share an item, but gets of different versions cannot.
+func (b *batch) itemFor(g *Get, request []byte) int {
+	id, gen := uint64(g.of.id), uint64(g.of.gen)
+	for i, it := range b.calls {
+		if it.RangeId == id && it.Generation == gen && it.Auth == g.auth && bytes.Equal(it.Request, request) {
+			it.Duplicates++
+			return i
+		}
+	}
+	b.calls = append(b.calls, &pontoonpb.GetItem{RangeId: id, Generation: gen, Auth: g.auth, Request: request})
+	b.bytes += len(request)
+	return len(b.calls) - 1
 }
 
 // sendGets sends a batch of gets.
@@ -73,7 +91,7 @@ func (q *queue) sendGets(b *batch) {
 	q.call(b, &pontoonpb.GetsCall{Items: b.calls}, func(reply []byte, err error) {
 		switch {
 		case err == nil:
-			b.results, err = decodeGets(reply, len(b.calls))
+			b.reply, err = decodeGets(reply, len(b.calls))
 		case status.Code(err) == codes.Unimplemented:
 			q.mu.Lock()
 			q.mu.unsupported = q.mu.unsupported || q.mu.restarts == restarts
@@ -81,6 +99,17 @@ func (q *queue) sendGets(b *batch) {
 		}
 		q.finish(b, nil, nil, err)
 	})
+}
+
+// getsReturnedLocked adapts the queue to the load. A call costs a saturated node as much as several gets, so it asks for
+// fewer and larger ones. A lone client has nothing to batch, and is not delayed.
+func (q *queue) getsReturnedLocked(b *batch, took time.Duration) {
+	n, interval := int(q.confirmer.gets.outstanding.Load()), time.Duration(0)
+	if n > 1 {
+		interval = time.Duration(b.reply.GetPacingUs()) * time.Microsecond
+	}
+	q.mu.crowd.Returned(took, n)
+	q.mu.window.Throttle(interval)
 }
 
 // PeerRestarted tells the client that another node has a new process, which may be of a newer release.
@@ -92,7 +121,7 @@ func (c *Client) PeerRestarted(node ids.NodeID) {
 	q.mu.unsupported = false
 }
 
-func decodeGets(reply []byte, gets int) ([]*pontoonpb.GetResult, error) {
+func decodeGets(reply []byte, gets int) (*pontoonpb.GetsReply, error) {
 	var r pontoonpb.GetsReply
 	if err := proto.Unmarshal(reply, &r); err != nil {
 		return nil, fmt.Errorf("malformed gets reply: %w", err)
@@ -100,7 +129,7 @@ func decodeGets(reply []byte, gets int) ([]*pontoonpb.GetResult, error) {
 	if len(r.Results) != gets {
 		return nil, fmt.Errorf("malformed gets reply: %d results for %d gets", len(r.Results), gets)
 	}
-	return r.Results, nil
+	return &r, nil
 }
 
 // deliverGets hands the results of a completed batch to its gets.
@@ -124,12 +153,12 @@ func (gr *getRunner) deliverGets(b *batch) {
 	})
 }
 
-// response returns the response to one get, once the batch has ended.
+// response returns the response to one get, once the batch has ended. Each call decodes a copy, which its caller may modify.
 func (b *batch) response(item int) (*pb.RangeResponse, error) {
 	if b.err != nil {
 		return nil, b.err
 	}
-	result := b.results[item]
+	result := b.reply.Results[item]
 	if result.GetError() != nil {
 		return nil, wire.ErrorFromProto(result.GetError())
 	}
@@ -153,7 +182,7 @@ func (c *Client) HandleGets(_ ids.NodeID, payload []byte, reply func([]byte, err
 		reply(nil, status.Errorf(codes.InvalidArgument, "malformed gets call: %v", err))
 		return
 	}
-	s := &servedGets{reply: reply}
+	s := &servedGets{reply: reply, pacing: c.Pace().Linger()}
 	s.mu.results, s.mu.left = make([]pontoonpb.GetResult, len(gets)), len(gets)
 	s.mu.grant, s.mu.room = grant, c.pieceBytes()
 	ctx, cancel := context.WithCancel(context.Background())
@@ -193,6 +222,7 @@ func decodeGetsCall(payload []byte) ([]*Get, error) {
 		}
 		g.req, g.span, g.auth = req, userSpan(req.Key, nil), it.Auth
 		g.of = confirmItem{ids.RangeID(it.RangeId), ids.Generation(it.Generation)}
+		g.duplicates = int(min(it.Duplicates, batchGetsMax))
 		gets[i] = g
 	}
 	return gets, nil
@@ -203,6 +233,7 @@ var errNoRoom error = &ids.UnavailableError{Reason: "no room in the reply to a b
 // servedGets collects the reply to a batch of gets.
 type servedGets struct {
 	reply    func([]byte, error)
+	pacing   time.Duration
 	skipRest context.CancelFunc // fails the gets that have not been read yet
 	mu       struct {
 		sync.Mutex
@@ -237,7 +268,7 @@ func (s *servedGets) done(i int, resp *pb.RangeResponse, why *error) {
 	}
 	s.skipRest()
 	defer s.mu.grant.Done()
-	m := &pontoonpb.GetsReply{Results: make([]*pontoonpb.GetResult, len(s.mu.results))}
+	m := &pontoonpb.GetsReply{Results: make([]*pontoonpb.GetResult, len(s.mu.results)), PacingUs: uint32(s.pacing.Microseconds())}
 	for i := range m.Results {
 		m.Results[i] = &s.mu.results[i]
 	}

@@ -366,7 +366,7 @@ func (x *roTxn) Page(s ids.Span, at ids.Revision, q eval.Query) (kvs []*mvccpb.K
 		return resp.GetKvs(), resp.GetMore() || int64(len(resp.GetKvs())) > q.Limit, err
 	}
 	q.Limit, q.SkipCount, q.Bytes = q.Limit+1, true, localPageBytes.Get()
-	part, err := x.client.readReplica(&x.ctx, budget.Writes, r.desc.ID, s, at, q)
+	part, err := x.client.readReplica(&x.ctx, x.t.start, budget.Writes, r.desc.ID, s, at, q)
 	if err != nil {
 		return nil, false, x.fail(r, x.client.self, err)
 	}

@@ -1,7 +1,9 @@
 package rangeclient
 
 import (
+	"cmp"
 	"context"
+	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/threshold"
@@ -39,7 +41,7 @@ func (c *Client) serveRead(ctx context.Context, call *pontoonpb.RangeCall) (*pb.
 	if err := eval.CheckRange(&req); err != nil {
 		return nil, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, c.timeout)
+	ctx, cancel := context.WithTimeout(ctx, min(c.timeout, cmp.Or(time.Duration(call.TimeoutMs)*time.Millisecond, c.timeout)))
 	defer cancel()
 	id, at := ids.RangeID(call.RangeId), ids.Revision(call.ReadRevision)
 	span := userSpan(req.Key, req.RangeEnd)
@@ -104,17 +106,18 @@ func (c *Client) serveRead(ctx context.Context, call *pontoonpb.RangeCall) (*pb.
 func (c *Client) readPiece(
 	ctx context.Context, id ids.RangeID, span ids.Span, at ids.Revision, q eval.Query,
 ) (eval.Part, error) {
+	begun := time.Now()
 	if !q.Reverse || q.Limit <= fewKeys+1 || !q.WithValue || q.Bytes == 0 || q.Partial {
-		return c.readReplica(ctx, budget.Pieces, id, span, at, q)
+		return c.readReplica(ctx, begun, budget.Pieces, id, span, at, q)
 	}
 	bare := q
 	bare.WithValue, bare.KeysOnly = false, true
-	keys, err := c.ranges.Read(ctx, id, span, at, bare)
+	keys, err := c.readReplica(ctx, begun, budget.Pieces, id, span, at, bare)
 	if err != nil || len(keys.KVs) == 0 {
 		return keys, err
 	}
 	span.Start, q.Reverse, q.SkipCount = ids.UserKey(keys.KVs[0].Key), false, true
-	part, err := c.ranges.Read(ctx, id, span, at, q)
+	part, err := c.readReplica(ctx, begun, budget.Pieces, id, span, at, q)
 	part.Count = keys.Count
 	return part, err
 }

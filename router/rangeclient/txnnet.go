@@ -7,6 +7,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/auth"
 	"github.com/pontoon-kv/pontoon/internal/peer/liveness"
+	"github.com/pontoon-kv/pontoon/internal/peer/multicall"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/rangegroup"
@@ -43,44 +44,54 @@ func (c *Client) Locate(ctx context.Context, span ids.Span) ([]*ids.Descriptor, 
 func (c *Client) Step(
 	ctx context.Context, key []byte, kind pontoonpb.RangeCall_Kind, req, reply proto.Message, idempotent bool,
 ) error {
-	to := target{client: c}
+	s := step{target{client: c}, key, kind, req, reply, idempotent}
+	return s.run(ctx, nil)
+}
+
+// step is a step of a transaction or a lease, and where it was last sent.
+type step struct {
+	target
+	key        []byte
+	kind       pontoonpb.RangeCall_Kind
+	req, reply proto.Message
+	mayRepeat  bool
+}
+
+// run sends a step until it succeeds or must not be sent again. first is the error of an attempt that the caller has
+// made, if any.
+func (s *step) run(ctx context.Context, first error) error {
 	lost := error(nil) // set if an attempt got no response, and so may have had an effect
 	refused := false   // the range that has the key does not own the whole step
 	policy := func(err error) (retry, now bool) {
-		retry, now = to.ifNotSent(err)
+		retry, now = s.ifNotSent(err)
 		switch {
-		case to.route == nil:
-		case retry && request.Of(kind).Class == request.Lease:
+		case s.route == nil:
+		case retry && request.Of(s.kind).Class == request.Lease:
 			// The route owns the leases, as checked below. A leader that disagrees has yet to apply a merge.
-		case retry && c.refused(err, to.route, key):
+		case retry && s.refused(err):
 			refused, retry = true, false
 		case !retry && !IsStatus(err):
 			lost = err
-			if idempotent {
-				return to.idempotent(err)
+			if s.mayRepeat {
+				return s.idempotent(err)
 			}
 		}
 		return retry, now
 	}
 	err := Retry(ctx, policy, func(attempt int) error {
 		if attempt > 0 {
-			c.metrics.retries.Inc()
+			s.client.metrics.retries.Inc()
+		} else if first != nil {
+			return reauthorize(ctx, first)
 		}
-		if err := to.find(ctx, key, attempt); err != nil {
+		if err := s.find(ctx, s.key, attempt); err != nil {
 			return err
 		}
-		if d := to.route.desc; !request.Of(kind).Owned(d.Span, req) {
+		if d := s.route.desc; !request.Of(s.kind).Owned(d.Span, s.req) {
 			refused = true
 			return Final(&ids.WrongRangeError{Range: d.ID, Descriptors: []*ids.Descriptor{d}})
 		}
-		err := c.send(ctx, to.route, to.node, kind, req, reply, idempotent)
-		if refusal := checkAgain(ctx, err); refusal != nil {
-			return Final(&auth.RefusedError{Refusal: refusal})
-		}
-		if err == nil {
-			to.route.leader.CompareAndSwap(0, uint64(to.node)) // a correct guess returns no hint, so cache it here
-		}
-		return err
+		return reauthorize(ctx, s.receive(s.send(ctx)))
 	})
 	if err == nil || refused {
 		return err
@@ -88,14 +99,22 @@ func (c *Client) Step(
 	return stepError(ctx, err, lost)
 }
 
+// reauthorize returns the error of an attempt, or a final one if the request has lost its permission.
+func reauthorize(ctx context.Context, err error) error {
+	if refusal := checkAgain(ctx, err); refusal != nil {
+		return Final(&auth.RefusedError{Refusal: refusal})
+	}
+	return err
+}
+
 // refused reports whether a range has rejected a step as not its own, and no newer route is known. A retry would then
 // fail in the same way.
-func (c *Client) refused(err error, r *Route, key []byte) bool {
+func (s *step) refused(err error) bool {
 	var wrong *ids.WrongRangeError
 	if !errors.As(err, &wrong) || len(wrong.Descriptors) == 0 {
 		return false // the replica may just be gone, and the next attempt asks the directory
 	}
-	latest := c.cache.lookup(key)
+	r, latest := s.route, s.client.cache.lookup(s.key)
 	return latest != nil && latest.desc.ID == r.desc.ID && latest.desc.Generation == r.desc.Generation
 }
 
@@ -116,51 +135,67 @@ func stepError(ctx context.Context, err, lost error) error {
 	return &ids.UnavailableError{Reason: err.Error()}
 }
 
-// send sends a step once. If the step is idempotent and the leader does not respond within the confirmer's timeout,
-// send returns errExpired.
-func (c *Client) send(
-	ctx context.Context, r *Route, to ids.NodeID, kind pontoonpb.RangeCall_Kind, req, reply proto.Message,
-	idempotent bool,
-) error {
-	var expired <-chan time.Time
-	if idempotent {
-		t := time.NewTimer(c.confirms.timeout)
-		defer t.Stop()
-		expired = t.C
-	}
+// send sends a step once, and waits for its answer.
+func (s *step) send(ctx context.Context) answer {
 	ch := make(chan answer, 1)
-	if to == c.self {
-		c.ranges.Submit(rangegroup.Request{
-			Range: r.desc.ID, Generation: r.desc.Generation, Op: req, Auth: permittedBy(ctx),
-		},
-			func(m proto.Message, err error) { ch <- answer{message: m, err: err} })
-	} else {
-		call, err := encodeCall(r.desc, kind, req, callPart{auth: permittedBy(ctx), trace: c.requests.traceOf(ctx)})
-		if err != nil {
-			return &ids.UnavailableError{Range: r.desc.ID, Reason: err.Error()}
-		}
-		if idempotent || kind == pontoonpb.RangeCall_PREPARE { // after a lost Prepare, the coordinator starts a new attempt
-			ctx = liveness.Interruptible(ctx)
-		}
-		c.sender.Go(ctx, to, CallRange, call, func(b []byte, err error) { ch <- answer{bytes: b, err: err} })
+	if call, remote := s.start(ctx, func(a answer) { ch <- a }); remote {
+		s.client.sender.Go(callContext(ctx, s.kind, s.mayRepeat), s.node, CallRange, call.Payload, call.Done)
 	}
-	var a answer
 	select {
-	case a = <-ch:
+	case a := <-ch:
+		return a
 	case <-ctx.Done():
-		return &ids.AmbiguousError{Range: r.desc.ID, Reason: "no answer in time: " + ctx.Err().Error()}
-	case <-expired:
-		return errExpired
+		return answer{err: ctx.Err()}
+	case <-resendTimer(s.client, s.mayRepeat):
+		return answer{err: errExpired}
 	}
+}
+
+// start submits a step to a local range, or returns the call for a remote one.
+func (s *step) start(ctx context.Context, done func(answer)) (_ multicall.Call, remote bool) {
+	c, d := s.client, s.route.desc
+	if s.node == c.self {
+		c.ranges.Submit(rangegroup.Request{Range: d.ID, Generation: d.Generation, Op: s.req, Auth: permittedBy(ctx)},
+			func(m proto.Message, err error) { done(answer{message: m, err: err}) })
+		return multicall.Call{}, false
+	}
+	payload, err := encodeCall(d, s.kind, s.req, callPart{auth: permittedBy(ctx), trace: c.requests.traceOf(ctx)})
+	if err != nil {
+		done(answer{err: &ids.UnavailableError{Range: d.ID, Reason: err.Error()}})
+	}
+	return multicall.Call{Payload: payload, Done: func(b []byte, err error) { done(answer{bytes: b, err: err}) }}, err == nil
+}
+
+// callContext lets a call fail as soon as its node is unreachable, if the sender can recover from that.
+func callContext(ctx context.Context, kind pontoonpb.RangeCall_Kind, idempotent bool) context.Context {
+	if idempotent || kind == pontoonpb.RangeCall_PREPARE { // after a lost Prepare, the coordinator starts a new attempt
+		return liveness.Interruptible(ctx)
+	}
+	return ctx
+}
+
+// resendTimer fires when an idempotent step has waited long enough for its leader, and never for other steps.
+func resendTimer(c *Client, idempotent bool) <-chan time.Time {
+	if !idempotent {
+		return nil
+	}
+	return time.After(c.confirms.timeout)
+}
+
+// receive fills the step's reply from an answer.
+func (s *step) receive(a answer) error {
+	r := s.route
 	switch {
-	case IsContext(a.err): // the transport noticed it first, or the other node timed out
+	case IsContext(a.err): // this node or the other one timed out
 		return &ids.AmbiguousError{Range: r.desc.ID, Reason: "no answer in time: " + a.err.Error()}
 	case a.err != nil:
 		return a.err
-	case a.message != nil:
-		return take(reply, a.message, r)
 	}
-	if err := decodeReply(a.bytes, reply); err != nil {
+	r.leader.CompareAndSwap(0, uint64(s.node)) // a correct guess returns no hint, so cache it here
+	if a.message != nil {
+		return take(s.reply, a.message, r)
+	}
+	if err := decodeReply(a.bytes, s.reply); err != nil {
 		return &ids.AmbiguousError{Range: r.desc.ID, Reason: err.Error()}
 	}
 	return nil

@@ -156,7 +156,8 @@ func (c *Client) attempt(
 		}, w.message)
 		return w.wait(ctx)
 	}
-	call, err := encodeCall(r.desc, m.Kind, m.Op, callPart{auth: permittedBy(ctx), trace: c.requests.traceOf(ctx)})
+	part := callPart{auth: permittedBy(ctx), trace: c.requests.traceOf(ctx), timeoutMs: millisLeft(ctx)}
+	call, err := encodeCall(r.desc, m.Kind, m.Op, part)
 	if err != nil {
 		return answer{err: status.Error(codes.Internal, err.Error())}, false
 	}
@@ -190,17 +191,7 @@ func (c *Client) overSeveral(ctx context.Context, m *Mutation, t *timing) (proto
 	// Leave time for the response to a Commit that is sent at the last moment.
 	timed, cancel := context.WithDeadline(ctx, t.start.Add(c.timeout+decisionGrace))
 	defer cancel()
-	resp := m.response()
-	crowded := c.txns.enter(spans)
-	defer c.txns.leave(spans)
-	var done bool
-	var err error
-	if !crowded || c.ledTogether(spans) {
-		done, err = c.Forward(timed, spans.Anchor, m.Kind, m.Op, resp)
-	}
-	if !done {
-		resp, err = m.Txner.Execute(timed, m.Op, spans)
-	}
+	resp, err := c.txns.execute(timed, m, spans)
 	if err != nil {
 		return nil, TxnError(ctx, err)
 	}

@@ -72,14 +72,14 @@ type registration struct {
 }
 
 // Add makes a request wait for the missing leases, and then returns it to the queue. keys spans the keys that it
-// attaches to them, and is the zero span if there are none.
-func (w *Waits) Add(p *Request, missing []int64, keys ids.Span) {
+// attaches to them, with one span for all leases or one for each. It is the zero span if there are none.
+func (w *Waits) Add(p *Request, missing []int64, keys ...ids.Span) {
 	w.waits.Inc()
-	for _, id := range missing {
+	for i, id := range missing {
 		q := w.pending[id]
 		switch {
 		case q == nil:
-			q = &registration{id: id, span: w.toRegister(id, keys), waiting: []*Request{p}}
+			q = &registration{id: id, span: w.toRegister(id, keys[min(i, len(keys)-1)]), waiting: []*Request{p}}
 			w.track(q)
 			p.left++
 			w.send(q)
@@ -149,7 +149,7 @@ func (w *Waits) handleResult(q *registration, state pontoonpb.LeaseState, incarn
 	case state == pontoonpb.LeaseState_LEASE_REVOKING:
 		// A transaction may hold the lease's lock in another range, where the revocation waits for it. So no
 		// Prepare may wait here.
-		w.fail(q, (*Request).IsPrepare, func(p *Request) { w.reject(p, "its lease is being revoked") })
+		w.fail(q, (*Request).IsPrepare, w.rejectRevoking)
 		w.retryLater(q, w.deps.Service.RetryPause()/2)
 	case state == pontoonpb.LeaseState_LEASE_UNKNOWN:
 		waited, late := q.waiting, q.arrivedLater
@@ -236,6 +236,15 @@ func (w *Waits) Tick() {
 func (w *Waits) reject(p *Request, reason string) {
 	w.rejected.Inc()
 	w.deps.Queue.Finish(p, &pontoonpb.PrepareReply{Refused: true, Reason: reason}, nil)
+}
+
+// rejectRevoking rejects a Prepare whose lease is being revoked. That may take long, so a batch of transactions gets
+// one retry, and is then told to go on without the members that have leases.
+func (w *Waits) rejectRevoking(p *Request) {
+	op := p.Op.(*pontoonpb.PrepareRequest)
+	stuck := op.LockWaitMs > 0 && op.Attempt.GetNumber() > 0
+	w.rejected.Inc()
+	w.deps.Queue.Finish(p, &pontoonpb.PrepareReply{Refused: true, Stuck: stuck, Reason: "its lease is being revoked"}, nil)
 }
 
 // RejectPrepare rejects an attempt's Prepare that waits for leases.

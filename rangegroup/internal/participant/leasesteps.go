@@ -56,12 +56,12 @@ func (p *Participant) revokedKeys(name *pontoonpb.LeaseName) locktable.LeaseKeys
 }
 
 // AwaitLeases makes a request wait until this range is registered with the missing leases, or they are known not to
-// exist. keys spans the keys that it attaches to them.
-func (p *Participant) AwaitLeases(r *Request, missing []int64, keys ids.Span) {
+// exist. keys is as for leasestate.Waits.Add.
+func (p *Participant) AwaitLeases(r *Request, missing []int64, keys ...ids.Span) {
 	if r.waited {
 		p.locks.Wake()
 	}
-	p.LeaseWaits.Add(&r.Request, missing, keys)
+	p.LeaseWaits.Add(&r.Request, missing, keys...)
 }
 
 // evaluateAttach stores a registration that the lease's range has confirmed, unless a revocation has voided it.
@@ -92,26 +92,30 @@ func (p *Participant) evaluateLeasePart(
 	case len(op.Attach) == 0:
 		return part, true
 	}
-	var missing []int64
 	var all ids.Span
-	spans := exclusiveSpans(op.Locks)
-	for _, s := range spans {
+	for _, s := range exclusiveSpans(op.Locks) {
 		all = leasestate.Hull(all, s)
 	}
-	for _, id := range op.Attach {
+	var missing []int64
+	var spans []ids.Span
+	for i, id := range op.Attach {
+		keys := all
+		if i < len(op.AttachSpans) {
+			keys = wire.SpanFromProto(op.AttachSpans[i])
+		}
 		switch {
 		case h != nil && h.locksLease(id):
 		case h != nil, !p.Node.HasLeases(), slices.Contains(r.Absent(), id):
 			part.absent = append(part.absent, id)
 			continue
-		case p.Leases.Registered(id, spans...) == nil:
-			missing = append(missing, id)
+		case p.Leases.Registered(id, keys) == nil:
+			missing, spans = append(missing, id), append(spans, keys)
 			continue
 		}
 		part.locks = append(part.locks, lockToProto(leaseLock(id, false)))
 	}
 	if len(missing) > 0 {
-		p.AwaitLeases(r, missing, all)
+		p.AwaitLeases(r, missing, spans...)
 	}
 	return part, len(missing) == 0
 }

@@ -61,7 +61,10 @@ func (s *Service) RangeCheck(
 	case pontoonpb.RangeCheckResponse_DIFFERENT:
 		resp.Repair = s.removeOdd(ctx, resp)
 	case pontoonpb.RangeCheckResponse_SAME:
-		s.recover(ctx, resp)
+		// This node learns of an alarm only after some seconds. A background check can wait for that, but not an operator's.
+		if !r.Slowly || len(s.deps.Cluster.Alarms()) > 0 {
+			s.recover(ctx, resp)
+		}
 	}
 	return resp, nil
 }
@@ -217,8 +220,7 @@ func (s *Service) replace(ctx context.Context, d *ids.Descriptor, odd *pontoonpb
 
 // recover clears the alarm of a range once all of its replicas have answered and are equal.
 func (s *Service) recover(ctx context.Context, resp *pontoonpb.RangeCheckResponse) {
-	if len(s.deps.Cluster.Alarms()) == 0 || s.deps.Placement == nil ||
-		slices.ContainsFunc(resp.Replicas, func(r *pontoonpb.ReplicaHash) bool { return r.Error != "" }) {
+	if s.deps.Placement == nil || slices.ContainsFunc(resp.Replicas, func(r *pontoonpb.ReplicaHash) bool { return r.Error != "" }) {
 		return
 	}
 	name := CorruptSetting(ids.RangeID(resp.Range.Id))

@@ -14,6 +14,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/revision/pace"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/proto/wire"
@@ -79,6 +80,7 @@ func New(t testing.TB, n int, splits ...string) *Cluster {
 		nd := &Node{ID: ids.NodeID(i + 1), c: c}
 		nd.mu.applied, nd.mu.changed = 1, make(chan struct{})
 		nd.mu.claims, nd.mu.calls = map[ids.RangeID]rangegroup.Claim{}, map[rangeclient.CallKind]int{}
+		nd.steps.Single = nd.receiveRange
 		c.Nodes[nd.ID] = nd
 		nd.Open(rangeclient.Config{})
 	}
@@ -260,6 +262,8 @@ func (c *Cluster) Descriptors(ctx context.Context) ([]*ids.Descriptor, error) {
 func (n *Node) Sequencer() rangeclient.Sequencer { return sequencer{n} }
 
 type sequencer struct{ n *Node }
+
+func (s sequencer) Pace() *pace.Meter { return &s.n.Meter }
 
 func (s sequencer) Current() ids.Revision { return 1 }
 

@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
+	"github.com/pontoon-kv/pontoon/internal/peer/multicall"
+	"github.com/pontoon-kv/pontoon/internal/revision/pace"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/wire"
 	"github.com/pontoon-kv/pontoon/rangegroup"
@@ -53,9 +55,11 @@ type Node struct {
 	Ignorant    bool        // LocalClaim derives no claim from a replica's applied state
 	Dead        atomic.Bool // other nodes do not hear from this one
 	NoSequencer atomic.Bool // exchanges with the sequencer wait until their context ends
+	Meter       pace.Meter  // a linger makes the node saturated
 
-	c  *Cluster
-	mu struct {
+	c     *Cluster
+	steps multicall.Server
+	mu    struct {
 		sync.Mutex
 		applied ids.Revision
 		changed chan struct{} // closed when applied changes

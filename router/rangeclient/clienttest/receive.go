@@ -23,7 +23,9 @@ func (n *Node) receive(
 	case rangeclient.CallConfirm:
 		n.receiveConfirm(payload, reply)
 	case rangeclient.CallRange:
-		n.receiveRange(payload, reply)
+		n.receiveRange(from, payload, reply)
+	case rangeclient.CallSteps:
+		n.steps.Handle(from, payload, reply)
 	case rangeclient.CallGets:
 		n.Client.HandleGets(from, payload, reply)
 	case rangeclient.CallTxn:
@@ -36,6 +38,10 @@ func (n *Node) receive(
 		}
 		reply(proto.Marshal(r))
 	case rangeclient.CallForward:
+		if handle := n.Handlers[kind]; handle != nil {
+			handle(from, payload, reply)
+			return
+		}
 		reply(nil, status.Error(codes.Unimplemented, "this node does not coordinate for others"))
 	default:
 		n.Handlers[kind](from, payload, reply)
@@ -75,7 +81,7 @@ func (n *Node) receiveConfirm(payload []byte, reply func([]byte, error)) {
 	}
 }
 
-func (n *Node) receiveRange(payload []byte, reply func([]byte, error)) {
+func (n *Node) receiveRange(_ ids.NodeID, payload []byte, reply func([]byte, error)) {
 	answer := func(resp proto.Message, err error) {
 		if err != nil {
 			reply(nil, err)

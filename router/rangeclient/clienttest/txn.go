@@ -65,6 +65,8 @@ func (n *Node) step(req rangegroup.Request, done func(proto.Message, error)) {
 		n.c.settle(n, m, done)
 	case *pontoonpb.PrepareRequest:
 		done(&pontoonpb.PrepareReply{Token: 7, Observations: []*pontoonpb.Observation{{Count: 3}}}, nil)
+	case *pontoonpb.YieldRequest:
+		done(&pontoonpb.YieldReply{}, nil)
 	case *pontoonpb.CommitRequest:
 		done(&pontoonpb.CommitReply{Outcome: pontoonpb.Outcome_OUTCOME_COMMITTED, Revision: 9}, nil)
 	case *pontoonpb.SplitRequest, *pontoonpb.TransferRequest:

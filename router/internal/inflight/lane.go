@@ -1,0 +1,194 @@
+package inflight
+
+import (
+	"container/list"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/proto/ids"
+)
+
+// Lane identifies requests that wait for the same things, and so share a window.
+type Lane struct {
+	Kind Kind
+	// Range has the first key of the requests. If they span ranges, Last is where they end. 0 means unknown.
+	Range, Last ids.RangeID
+	// Scattered is for transactions with keys in several ranges. They share a lane, because a window for each
+	// combination of ranges would limit nothing.
+	Scattered bool
+	// Local says that this node has a replica of Range.
+	Local bool
+}
+
+// Kind separates the requests for one range, which can differ widely in latency and availability.
+type Kind uint8
+
+// A Kind is any combination of these. 0 is a linearizable read of single keys.
+const (
+	Write Kind = 1 << iota
+	Scan
+	Large // a list with a large response, or a mutation of many keys or bytes
+	Serializable
+	Leased // it needs the range of a lease
+)
+
+// lane is the state of a Lane. It is guarded by gate.mu.
+type lane struct {
+	gate     *Gate
+	target   time.Duration
+	least    float64       // the minimum window, if no other lane is busy
+	window   float64       // the cost that may be in flight
+	latency  time.Duration // the recent peak of successful requests, or an estimate if they all time out
+	served   time.Time     // when a request last succeeded
+	requests int           // queued or in flight
+
+	// flying is the cost in flight that was admitted in this period, and in the one before. Older requests do not
+	// count: they are probably blocked, as by a lock, and must not block the lane in turn.
+	flying [2]int64
+	period int
+	length time.Duration // of a period
+	aged   time.Time     // when the period began
+
+	queues map[string]*queue // by client
+	turns  list.List         // of *queue, none of them empty
+	timer  *time.Timer       // starts the next period while requests are queued
+}
+
+// queue has the waiting requests of one client in one lane.
+type queue struct {
+	client  string
+	waiters list.List     // of *Waiter, oldest first
+	bytes   int64         // includes the requests that were withdrawn
+	turn    *list.Element // of lane.turns
+}
+
+// periodTargets is the length of a period, in multiples of the target latency.
+const periodTargets = 2
+
+// localGetsFactor raises the minimum window of gets from a local replica. Any number of them share one claim, so
+// holding them back does not relieve a slow leader, and they take a fraction of a write's CPU time here.
+const localGetsFactor = 4
+
+func newLane(g *Gate, key Lane) *lane {
+	l := &lane{gate: g, target: g.cfg.Target, least: float64(lightLoad.Get()), served: time.Now(), queues: map[string]*queue{}}
+	if key.Scattered {
+		l.target *= 2 // they take two rounds
+	}
+	l.length = periodTargets * l.target
+	if key.Scattered && key.Kind&Write != 0 {
+		l.target *= 2 // they also wait for the batch ahead; a longer period would let a failed range block the lane for longer
+	}
+	if key.Local && key.Kind == 0 {
+		l.least *= localGetsFactor
+	}
+	return l
+}
+
+func (l *lane) inFlight() float64 { return float64(l.flying[0] + l.flying[1]) }
+
+// admit starts a request if the window has room.
+func (l *lane) admit(t *Ticket, now time.Time) bool {
+	if now.Sub(l.aged) >= l.length {
+		l.flying, l.period, l.aged = [2]int64{0, l.flying[0]}, l.period+1, now
+	}
+	// The minimum window yields to short deadlines, and to very late responses, as when many nodes send to one.
+	// Lateness counts twice, because late requests also drop out of flying.
+	late := max(1, l.latency.Seconds()/(periodTargets*l.target).Seconds())
+	least := l.least / float64(l.gate.mu.busy) * t.target.Seconds() / l.target.Seconds() / (late * late)
+	if l.inFlight() >= max(l.window, least) {
+		return false
+	}
+	l.window = max(l.window, l.inFlight())
+	l.flying[0] += t.cost
+	t.begun, t.period = now, l.period
+	return true
+}
+
+// finish adjusts the window by the latency of a request. Over one round trip it doubles if requests take no time, stays
+// if they take the target, and at worst halves. A quick failure proves no capacity, nor does a window that is mostly unused.
+func (l *lane) finish(t *Ticket, now time.Time, succeeded bool) {
+	slack := max(1-now.Sub(t.begun).Seconds()/t.target.Seconds(), -0.5)
+	if slack < 0 || succeeded && l.window < 2*l.inFlight() {
+		l.window = max(0, l.window+slack*float64(t.cost))
+	}
+	if succeeded {
+		// If it fell at once, all nodes would reopen their minimum windows together, and flood the range again.
+		decayed := time.Duration(float64(l.latency) * (1 - now.Sub(l.served).Seconds()/l.gate.cfg.WaitMax.Seconds()))
+		l.latency, l.served = max(now.Sub(t.begun), decayed), now
+	} else if slack < 0 {
+		l.latency = max(l.latency, min(now.Sub(l.served), l.gate.cfg.WaitMax))
+	}
+	if age := l.period - t.period; age < len(l.flying) {
+		l.flying[age] -= t.cost
+	}
+}
+
+// dispatch admits queued requests while there is room, one from each client in turn.
+func (l *lane) dispatch(now time.Time) {
+	for l.turns.Len() > 0 {
+		q := l.turns.Front().Value.(*queue)
+		w := q.waiters.Front().Value.(*Waiter)
+		if w.tooLate(now) {
+			l.withdraw(w)
+			continue
+		}
+		if !l.admit(&w.ticket, now) {
+			return
+		}
+		l.turns.MoveToBack(q.turn)
+		l.remove(w)
+		w.relaxTarget(now)
+		w.wakeLocked(nil)
+	}
+}
+
+func (l *lane) push(w *Waiter, client string) {
+	q := l.queues[client]
+	if q == nil {
+		q = &queue{client: client}
+		l.queues[client] = q
+		l.gate.mu.queues++
+	}
+	if q.waiters.Len() == 0 {
+		q.turn = l.turns.PushBack(q)
+	}
+	w.queue, w.place = q, q.waiters.PushBack(w)
+	q.bytes += w.bytes
+	l.gate.mu.queuedBytes += w.bytes
+	l.setTimer()
+}
+
+// withdraw gives up a request's turn. Its memory counts until it is removed.
+func (l *lane) withdraw(w *Waiter) {
+	q := w.queue
+	q.waiters.Remove(w.place)
+	if w.place = nil; q.waiters.Len() == 0 {
+		l.turns.Remove(q.turn)
+	}
+}
+
+func (l *lane) remove(w *Waiter) {
+	if w.place != nil {
+		l.withdraw(w)
+	}
+	q := w.queue
+	w.queue = nil
+	q.bytes -= w.bytes
+	l.gate.mu.queuedBytes -= w.bytes
+	if q.bytes == 0 {
+		delete(l.queues, q.client)
+		l.gate.mu.queues--
+	}
+}
+
+func (l *lane) setTimer() {
+	if l.timer != nil || l.turns.Len() == 0 {
+		return
+	}
+	l.timer = time.AfterFunc(l.length-time.Since(l.aged), func() {
+		l.gate.mu.Lock()
+		defer l.gate.mu.Unlock()
+		l.timer = nil
+		l.dispatch(time.Now())
+		l.setTimer()
+	})
+}

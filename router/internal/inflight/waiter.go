@@ -1,0 +1,170 @@
+package inflight
+
+import (
+	"container/list"
+	"context"
+	"math/bits"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/internal/budget"
+)
+
+const (
+	// waiterBytes is the memory of a queued request besides its keys and values.
+	waiterBytes = 16 << 10
+	// queuedBytesMax bounds the queues of a node that has no memory limit, or a large one.
+	queuedBytesMax = 2 << 30
+)
+
+// Waiter is a request that waits for admission. It needs no goroutine, which would cost a third as much as a get.
+type Waiter struct {
+	gate  *Gate
+	ctx   context.Context
+	bytes int64
+	woken chan struct{} // for Admit, instead of run and done
+	run   func(func())
+	done  func(Ticket, error)
+
+	// These are guarded by gate.mu until the waiter is woken.
+	ticket Ticket
+	err    error
+	queue  *queue        // nil unless it is queued
+	place  *list.Element // of queue.waiters; nil if it only waits to be rejected
+	since  time.Time     // when it was queued
+	timer  *time.Timer   // nil if it was never queued
+}
+
+// Admit waits until a request of size bytes may start. Its error is ErrFull, ErrLate or that of ctx.
+func (g *Gate) Admit(ctx context.Context, cost int64, size int, laneOf func() Lane) (Ticket, error) {
+	var key Lane
+	if t, ok := g.TryAdmit(ctx, cost, func() Lane { key = laneOf(); return key }); ok {
+		return t, nil
+	}
+	w := g.NewWaiter(ctx, size, nil, nil)
+	w.woken = make(chan struct{})
+	w.Enqueue(cost, key)
+	select {
+	case <-w.woken:
+	case <-ctx.Done():
+		w.Ended()
+	}
+	return w.result()
+}
+
+// NewWaiter is Admit with a callback. After Enqueue, done is called exactly once, on a goroutine that this waiter or
+// another has started with run. Neither function may block. The caller must call Ended when ctx ends.
+func (g *Gate) NewWaiter(ctx context.Context, size int, run func(func()), done func(Ticket, error)) *Waiter {
+	return &Waiter{gate: g, ctx: ctx, bytes: int64(waiterBytes + size), run: run, done: done}
+}
+
+// Enqueue admits, queues or rejects the request.
+func (w *Waiter) Enqueue(cost int64, key Lane) {
+	g, t := w.gate, &w.ticket
+	client := g.cfg.Client(w.ctx)
+	g.load.Add(cost)
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	*t = Ticket{gate: g, cost: cost}
+	switch {
+	case g.joinLocked(w.ctx, t, key):
+		w.wakeLocked(nil)
+	case w.ctx.Err() != nil: // Ended may have been called already
+		w.wakeLocked(ErrLate)
+	case g.fullLocked(t.lane.queues[client]):
+		w.wakeLocked(ErrFull)
+	default:
+		w.since = time.Now()
+		t.lane.push(w, client)
+		g.queued.Inc()
+		g.cfg.Memory.Count(budget.Writes, w.bytes)
+		w.timer = time.AfterFunc(w.rejectAfter(), w.Ended)
+	}
+}
+
+// tooLate reports whether the request would probably miss its deadline if it started now. Under overload, every request
+// starts at the last moment, so too small a reserve would make them all time out.
+func (w *Waiter) tooLate(now time.Time) bool {
+	deadline, ok := w.ctx.Deadline()
+	reserve := 2 * max(w.ticket.target, w.ticket.lane.latency)
+	return ok && deadline.Sub(now) < min(reserve, deadline.Sub(w.since)/4*3)
+}
+
+// rejectAfter returns how long the request is held if it gets no turn: until the error can just reach the client. An
+// earlier error would cause an earlier retry, so the load would rise with the latency. The time is rounded, so that
+// rejections share wake-ups and writes.
+func (w *Waiter) rejectAfter() time.Duration {
+	wait := w.gate.cfg.WaitMax
+	if deadline, ok := w.ctx.Deadline(); ok {
+		wait = min(wait, max(0, deadline.Sub(w.since)/10*9))
+	}
+	step := int64(1) << bits.Len64(uint64(wait/64))
+	return wait - time.Duration(w.since.Add(wait).UnixNano()%step)
+}
+
+// fullLocked reports whether a queue, which may be nil, must not grow. The last third of the memory is for queues below
+// their fair share, so that a flood cannot lock others out.
+func (g *Gate) fullLocked(q *queue) bool {
+	most := min(g.cfg.Memory.Most(budget.Writes)/2, queuedBytesMax)
+	common := most / 3 * 2
+	return g.mu.queuedBytes >= most || g.mu.queuedBytes >= common && q != nil && q.bytes >= common/int64(g.mu.queues)
+}
+
+// Ended rejects the request if it is queued.
+func (w *Waiter) Ended() {
+	w.gate.mu.Lock()
+	defer w.gate.mu.Unlock()
+	if w.queue != nil {
+		l := w.ticket.lane
+		l.remove(w)
+		w.wakeLocked(ErrLate)
+		l.dispatch(time.Now())
+	}
+}
+
+// relaxTarget allows a request more latency the longer it has waited, which evens out the queues of lanes and nodes that
+// share a bottleneck. With one target for all, the window with the lowest latency would grow until it starves the others.
+func (w *Waiter) relaxTarget(now time.Time) {
+	cfg, t := &w.gate.cfg, &w.ticket
+	relaxed := t.target + time.Duration(float64(cfg.Target)*now.Sub(w.since).Seconds()/cfg.WaitMax.Seconds())
+	if deadline, ok := w.ctx.Deadline(); ok {
+		relaxed = min(relaxed, deadline.Sub(now)/2)
+	}
+	t.target = max(t.target, relaxed)
+}
+
+// wakeLocked ends the wait. Requests finish in batches, so their successors share a goroutine.
+func (w *Waiter) wakeLocked(err error) {
+	g := w.gate
+	if w.err = err; err != nil {
+		g.leaveLocked(&w.ticket)
+	}
+	if w.woken != nil {
+		close(w.woken)
+	} else if g.mu.woken = append(g.mu.woken, w); len(g.mu.woken) == 1 {
+		w.run(g.resume)
+	}
+}
+
+func (g *Gate) resume() {
+	g.mu.Lock()
+	woken := g.mu.woken
+	g.mu.woken = nil
+	g.mu.Unlock()
+	for _, w := range woken {
+		w.done(w.result())
+	}
+}
+
+// result releases a waiter that has been woken.
+func (w *Waiter) result() (Ticket, error) {
+	if w.timer != nil {
+		w.timer.Stop()
+		w.gate.queued.Dec()
+		w.gate.cfg.Memory.Count(budget.Writes, -w.bytes)
+	}
+	if err := w.ctx.Err(); err != nil {
+		w.ticket.Cancel()
+		return Ticket{}, err
+	}
+	return w.ticket, w.err
+}

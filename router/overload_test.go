@@ -1,0 +1,132 @@
+package router
+
+import (
+	"context"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/router/internal/inflight"
+	"github.com/pontoon-kv/pontoon/router/rangeclient"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/protobuf/proto"
+)
+
+// fillLane leaves no room in a lane until release is called.
+func fillLane(rt *Router, lane inflight.Lane) (release func()) {
+	var tickets [2]inflight.Ticket // the first one only ends the light load
+	for i := range tickets {
+		tickets[i], _ = rt.gate.TryAdmit(context.Background(), 1000, func() inflight.Lane { return lane })
+	}
+	return func() { tickets[0].Cancel(); tickets[1].Cancel() }
+}
+
+func TestFastPathQueues(t *testing.T) {
+	fastPathBubble(t, func(t *testing.T, c *fakeCluster) {
+		n := c.nodes[4]
+		methods := fastPathCalls(t, n, Config{})
+		before := n.put(t, "k", "old")
+		m := rangeclient.PutMutation(put("k", "v"))
+		for _, tc := range []struct {
+			method string
+			req    proto.Message
+			lane   inflight.Lane
+		}{
+			{pb.KV_Put_FullMethodName, m.Op, mutationLane(n.Client, &m, 0)},
+			{pb.KV_Range_FullMethodName, get("k"), readLane(n.Client, get("k"), 0)},
+		} {
+			release := fillLane(n.router, tc.lane)
+			canceled, cancel := context.WithCancel(t.Context())
+			short, stop := context.WithTimeout(t.Context(), time.Second)
+			gone, hurried, patient := newCall(canceled, t), newCall(short, t), newCall(t.Context(), t)
+			for _, call := range []*waitingCall{gone, hurried, patient} {
+				if !methods[tc.method].Begin(call, tc.req) {
+					t.Fatalf("%s left the fast path", tc.method)
+				}
+			}
+			synctest.Wait()
+			if patient.ran.Load() > 0 {
+				t.Errorf("%s waits on a goroutine", tc.method)
+			}
+			cancel()
+			gone.ender.Ended()
+			gone.revision(rpctypes.ErrGRPCCanceled.Error())
+			hurried.revision(rpctypes.ErrGRPCRequestTooManyRequests.Error())
+			stop()
+			release()
+			if a := <-patient.answers; a.err != nil {
+				t.Errorf("%s: %v", tc.method, a.err)
+			}
+		}
+		synctest.Wait()
+		if got := n.get(t, get("k")).Header.Revision - before; got != 1 {
+			t.Errorf("%d puts took effect, want 1", got)
+		}
+	})
+}
+
+// TestTicketsAreReturned: a leak would end the light load.
+func TestTicketsAreReturned(t *testing.T) {
+	fastPathBubble(t, func(t *testing.T, c *fakeCluster) {
+		n := c.nodes[1]
+		methods := fastPathCalls(t, n, Config{FirstReadBytes: 1, InFlightBytes: 10})
+		n.put(t, "a", "v")
+		for range 300 {
+			n.put(t, "k", "v")
+			n.get(t, &pb.RangeRequest{Key: []byte("a"), RangeEnd: []byte("z")})
+			for _, req := range []proto.Message{put("k", "v"), put("k", "above the limit"), get("k")} {
+				method := pb.KV_Put_FullMethodName
+				if _, ok := req.(*pb.RangeRequest); ok {
+					method = pb.KV_Range_FullMethodName
+				}
+				if call := newCall(t.Context(), t); methods[method].Begin(call, req) {
+					<-call.answers
+				}
+			}
+		}
+		n.router.gate.TryAdmit(t.Context(), 1, func() inflight.Lane {
+			t.Error("the idle node counts as loaded")
+			return inflight.Lane{}
+		})
+	})
+}
+
+func TestSmallWriteOvertakesLargeOnes(t *testing.T) {
+	fastPathBubble(t, func(t *testing.T, c *fakeCluster) {
+		n := c.nodes[4]
+		n.put(t, "k", "v")
+		m, begun := rangeclient.PutMutation(put("k", "v")), time.Now()
+		defer fillLane(n.router, mutationLane(n.Client, &m, 1<<20))()
+		if n.put(t, "k", "v"); time.Since(begun) > 100*time.Millisecond {
+			t.Errorf("the put took %v", time.Since(begun))
+		}
+	})
+}
+
+// TestRangeStreamQueues: it waits for its turn, but holds none while its client reads.
+func TestRangeStreamQueues(t *testing.T) {
+	fastPathBubble(t, func(t *testing.T, c *fakeCluster) {
+		n := c.nodes[4]
+		n.put(t, "k", "v")
+		req, begun := &pb.RangeRequest{Key: []byte("a"), RangeEnd: []byte("z")}, time.Now()
+		const busy = 300 * time.Millisecond
+		time.AfterFunc(busy, fillLane(n.router, readLane(n.Client, req, 0)))
+		var wg sync.WaitGroup
+		for range 40 {
+			wg.Go(func() {
+				err := n.router.KV().RangeStream(req, &recorder{onSend: func() {
+					if took := time.Since(begun); took < busy || took > 2*busy {
+						t.Errorf("the first chunk took %v", took)
+					}
+					time.Sleep(time.Second)
+				}})
+				if err != nil {
+					t.Error(err)
+				}
+			})
+		}
+		wg.Wait()
+	})
+}

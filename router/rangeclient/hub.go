@@ -1,0 +1,191 @@
+package rangeclient
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/threshold"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/pontoon-kv/pontoon/rangegroup/eval"
+	"google.golang.org/protobuf/proto"
+)
+
+// Transactions share a batch only at the same coordinator, while batches of different coordinators wait for and abort
+// one another. So under load or contention, all nodes forward to one of them, the hub. It is the leader of the first
+// user range, which they agree on without a protocol. Any node can coordinate any transaction, so disagreement only
+// costs throughput.
+
+// coordinator is where a transaction is sent.
+type coordinator uint8
+
+const (
+	atAnchor coordinator = iota // the anchor's leader, which needs the fewest round trips
+	atHub
+	atClient // this node
+)
+
+var (
+	// txnsCrowd is the number of scattered transactions in progress from which a node counts as under load.
+	txnsCrowd = threshold.New("rangeclient.txnsCrowd", 8, 1)
+	// hubBytes is the memory of forwarded requests from which a saturated hub has enough of them for several
+	// coordinators: about 170 small transactions. With hubFull times as much, its batches cannot grow any more.
+	hubBytes = threshold.New("rangeclient.hubBytes", 3<<20, forwardedBytes/hubFull)
+)
+
+const (
+	hubFull = 8
+	// txnsRemembered is for how many transactions a node remembers load and conflicts. Those in progress do not show
+	// them, because the clients of a batch all return at once.
+	txnsRemembered = 256
+	// contendedShare is the share of conflicting transactions from which nearly every batch has one.
+	contendedShare = 0.01
+	// shedRounds is how many transactions each client sends before its node tries a busy hub again.
+	shedRounds = 64
+	// hubProbeEvery is the least interval between two searches for the hub.
+	hubProbeEvery = time.Second
+)
+
+// txnRouter chooses the coordinators for the transactions of this node's clients. A transaction is scattered if its
+// ranges have different leaders.
+type txnRouter struct {
+	client  *Client
+	probing atomic.Bool
+	serving atomic.Int64  // the memory of the requests that this node coordinates for others
+	seq     atomic.Uint64 // counts transactions; the …Until fields refer to it
+
+	mu                      sync.Mutex     // guards the rest, which is about scattered transactions
+	n                       int            // in progress
+	writers                 map[string]int // how many of them write each key
+	conflicts               float64        // moving average of the share that use a key which another one writes
+	crowdedUntil, shedUntil uint64
+}
+
+// execute runs a transaction at its coordinator. If that declines, the anchor's leader is next, and then this node.
+func (o *txnRouter) execute(ctx context.Context, m *Mutation, spans eval.Spans) (proto.Message, error) {
+	c, where, seq := o.client, atAnchor, o.seq.Add(1)
+	routes, scattered := o.routes(make([]*Route, 0, 16), spans)
+	switch {
+	case slices.ContainsFunc(spans.Writes, func(s ids.Span) bool { return !s.Single() }): // it is never batched
+	case scattered:
+		where = o.enter(spans, seq, c.Pace().Interval() > 0)
+		defer o.leave(spans)
+		for i := 0; where == atHub && i < len(routes); i++ {
+			routes[i].hubUntil.Store(seq + txnsRemembered)
+		}
+	case slices.ContainsFunc(routes, func(r *Route) bool { return seq < r.hubUntil.Load() }):
+		where = atHub // its leader would compete with the hub for locks
+	}
+	resp := m.response()
+	if where == atHub {
+		var envelope pontoonpb.RangeReply
+		if done, err := c.forward(ctx, ids.UserSpace.Start, m.Kind, m.Op, resp, &envelope); done {
+			if !envelope.Spare && err == nil {
+				o.shed()
+			}
+			return resp, err
+		}
+		o.probeHub()
+		if _, hub := c.Leader(ids.UserSpace.Start); hub != c.self {
+			where = atAnchor
+		}
+	}
+	if where == atAnchor {
+		if done, err := c.Forward(ctx, spans.Anchor, m.Kind, m.Op, resp); done {
+			return resp, err
+		}
+	}
+	return m.Txner.Execute(ctx, m.Op, spans)
+}
+
+// routes appends the cached routes of a transaction's keys. Unknown leaders count as different ones.
+func (o *txnRouter) routes(into []*Route, spans eval.Spans) (_ []*Route, scattered bool) {
+	_, anchor := o.client.Leader(spans.Anchor)
+	for _, list := range [][]ids.Span{spans.Writes, spans.Reads} {
+		for _, s := range list {
+			r := o.client.cache.lookup(s.Start)
+			if r != nil {
+				into = append(into, r)
+			}
+			scattered = scattered || r == nil || o.client.leaders.of(r, 0) != anchor
+		}
+	}
+	return into, scattered
+}
+
+// enter adds a scattered transaction and chooses its coordinator. distant means that a hop costs more than batching
+// saves.
+func (o *txnRouter) enter(spans eval.Spans, seq uint64, distant bool) coordinator {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	written := func(s ids.Span) bool { return o.writers[string(s.Start)] > 0 }
+	o.conflicts -= o.conflicts / txnsRemembered
+	if slices.ContainsFunc(spans.Writes, written) || slices.ContainsFunc(spans.Reads, written) {
+		o.conflicts += 1.0 / txnsRemembered
+	}
+	for _, s := range spans.Writes {
+		o.writers[string(s.Start)]++
+	}
+	if o.n++; o.n >= txnsCrowd.Get() {
+		o.crowdedUntil = max(o.crowdedUntil, seq+txnsRemembered) // transactions may enter out of order
+	}
+	switch {
+	case o.conflicts >= contendedShare:
+		return atHub
+	case seq >= o.crowdedUntil:
+		return atAnchor
+	case seq < o.shedUntil || distant:
+		return atClient
+	}
+	return atHub
+}
+
+// leave is the inverse of enter.
+func (o *txnRouter) leave(spans eval.Spans) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.n--
+	for _, s := range spans.Writes {
+		if n := o.writers[string(s.Start)]; n > 1 {
+			o.writers[string(s.Start)] = n - 1
+		} else {
+			delete(o.writers, string(s.Start))
+		}
+	}
+}
+
+// shed keeps uncontended transactions away from the hub for a while.
+func (o *txnRouter) shed() {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.shedUntil = max(o.shedUntil, o.seq.Load()+uint64(shedRounds*o.n))
+}
+
+// spare reports whether this node, as the hub, should also get uncontended transactions.
+func (o *txnRouter) spare() bool {
+	limit := int64(hubBytes.Get())
+	if o.client.Pace().Linger() == 0 {
+		limit *= hubFull
+	}
+	return o.serving.Load() < limit
+}
+
+// probeHub updates the route and the leader of the hub's range, which this node may never use otherwise. It runs in the
+// background, because that range may have no quorum.
+func (o *txnRouter) probeHub() {
+	probe := func(ctx context.Context) {
+		defer o.probing.Store(false)
+		timed, cancel := context.WithTimeout(ctx, o.client.timeout)
+		defer cancel()
+		noop := &pontoonpb.YieldRequest{Attempt: &pontoonpb.Attempt{Node: uint64(o.client.self)}}
+		_ = o.client.Step(timed, ids.UserSpace.Start, pontoonpb.RangeCall_YIELD, noop, &pontoonpb.YieldReply{}, true)
+		clock.Sleep(ctx, hubProbeEvery)
+	}
+	if o.probing.CompareAndSwap(false, true) && !o.client.served.Run(probe) {
+		o.probing.Store(false)
+	}
+}

@@ -1,0 +1,22 @@
+package rangeclient
+
+import (
+	"testing"
+
+	"github.com/pontoon-kv/pontoon/rangegroup/eval"
+)
+
+// The first transaction of a burst is preempted after it has taken its number, and enters last.
+func TestLateTxnKeepsLoadRemembered(t *testing.T) {
+	const burst = 2 * txnsRemembered
+	var o txnRouter
+	for i := range uint64(burst) {
+		o.enter(eval.Spans{}, (i+1)%burst, false)
+	}
+	for range burst {
+		o.leave(eval.Spans{})
+	}
+	if got := o.enter(eval.Spans{}, burst, false); got != atHub {
+		t.Errorf("the next burst begins at coordinator %d, want the hub", got)
+	}
+}

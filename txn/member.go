@@ -1,0 +1,86 @@
+package txn
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/rangegroup/eval"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/protobuf/proto"
+)
+
+const (
+	// A member's weight is the size of its request, but at least keyWeight for each key.
+	keyWeight       = 512
+	memberWeightMax = 128 << 10
+)
+
+// member is a transaction that may share an attempt.
+type member struct {
+	t         *transaction
+	prepare   context.Context // done once it must not start another attempt
+	deadline  time.Time       // of prepare
+	weight    int
+	readsSpan bool
+	turn      chan turn // capacity 1
+	probed    []int     // the spans in plan.Observe whose leaders it has waited for
+}
+
+// turn is sent to a waiting member: either its result from a batch, or the order to run alone.
+type turn struct {
+	attemptResult
+	alone  bool
+	flight *flight // if alone: the flight to end (land) after the first attempt; may be nil
+	timing *timing // the timings of the batch that executed the member
+	// leaderless, if set, is a key whose leader the member waits for before it queues again.
+	leaderless []byte
+}
+
+func failedTurn(err error) turn { return turn{attemptResult: attemptResult{err: err}} }
+
+// newMember returns nil for a transaction that could make a batch large or slow.
+func newMember(prepare context.Context, t *transaction) *member {
+	p, leaders := &t.plan, t.s.leaders
+	wide := func(s ids.Span) bool { return !s.Single() }
+	crosses := func(s ids.Span) bool { within, _ := leaders.Leader(s.Start); return !within.Covers(s) }
+	doubtful := func(a eval.Attachment) bool { return leaders.MayBeLeaderless(ids.LeaseKey(a.Lease)) }
+	if _, ok := t.op.(*pb.TxnRequest); !ok || !t.s.cfg.Batches() || t.anchor == nil || p.Named ||
+		slices.ContainsFunc(p.Writes, wide) || slices.ContainsFunc(t.attachments, doubtful) {
+		return nil
+	}
+	m := &member{t: t, prepare: prepare, readsSpan: slices.ContainsFunc(p.Reads, wide), turn: make(chan turn, 1)}
+	m.deadline, _ = prepare.Deadline()
+	m.weight = max(proto.Size(t.op), keyWeight*(len(p.Reads)+len(p.Writes)))
+	if m.weight > memberWeightMax || m.readsSpan && slices.ContainsFunc(p.Reads, crosses) {
+		return nil
+	}
+	return m
+}
+
+// keyLocks counts the readers and writers of keys. A span counts as its first key: a conflict that is missed here is
+// resolved by the range's locks.
+type keyLocks map[string]struct{ readers, writers int }
+
+// add adds the keys of a member, or removes them if n is -1.
+func (l keyLocks) add(m *member, n int) {
+	count := func(spans []ids.Span, readers, writers int) {
+		for _, s := range spans {
+			c := l[string(s.Start)]
+			if c.readers, c.writers = c.readers+readers, c.writers+writers; c.readers+c.writers == 0 {
+				delete(l, string(s.Start))
+			} else {
+				l[string(s.Start)] = c
+			}
+		}
+	}
+	count(m.t.plan.Reads, n, 0)
+	count(m.t.plan.Writes, 0, n)
+}
+
+func (l keyLocks) conflicts(m *member) bool {
+	written := func(s ids.Span) bool { return l[string(s.Start)].writers > 0 }
+	locked := func(s ids.Span) bool { _, ok := l[string(s.Start)]; return ok }
+	return slices.ContainsFunc(m.t.plan.Reads, written) || slices.ContainsFunc(m.t.plan.Writes, locked)
+}
