@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/cost"
 	"github.com/pontoon-kv/pontoon/multiraft"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
@@ -80,13 +81,14 @@ func (s *Service) runBalance(ctx context.Context, g *multiraft.Group) {
 			began := time.Now()
 			s.judgeNodes()
 			c := s.cluster()
+			s.reports.followCopies(c)
 			s.chooseLeaders(&chooser, c)
 			steps := s.jobSteps(c)
 			plan := planner.Plan(c)
 			s.look(c, plan, planner.Work())
 			rest = restAfter(plan, time.Since(began))
 			s.retire(c)
-			s.execute(ctx, append(steps, plan.Steps...))
+			s.execute(ctx, append(steps, plan.Steps...), c.Settings.Effective())
 		})
 	}
 }
@@ -186,7 +188,7 @@ func (s *Service) clusterOf(ranges []*ids.Descriptor) *balancer.Cluster {
 				r.Unmeasured = true
 			}
 			m := st.marks[d.ID]
-			r.ChangedAt, r.SplitAt = m.changed, max(m.split, st.since) // a previous leader may have split it just before this one took over
+			r.ChangedAt, r.SplitAt = m.changed, max(r.SplitAt, m.split, st.since) // the previous leader may just have split it
 			if r.Doing = st.underWayLocked(now, d); r.Doing != nil {
 				r.Busy = r.Doing.Kind.String()
 			}
@@ -201,6 +203,7 @@ func (s *Service) clusterOf(ranges []*ids.Descriptor) *balancer.Cluster {
 	for _, n := range nodes {
 		c.Nodes = append(c.Nodes, s.nodeLocked(now, n))
 	}
+	c.Latency = st.latencyLocked(c.Nodes)
 	c.HotSince = map[ids.NodeID]time.Duration{}
 	if st.plan != nil {
 		c.Moves = st.plan.Moves
@@ -239,7 +242,11 @@ func holders(c *balancer.Cluster) map[ids.NodeID]bool {
 func fillRange(r *balancer.Range, rs *rangeReport, now time.Duration) {
 	p := rs.report
 	r.Leader, r.LeaderSince, r.Bytes = rs.leader, rs.since, p.GetBytes()
-	r.Writes, r.Reads = rs.rates(now)
+	r.Writes, r.Reads, r.Cost = rs.rates(now)
+	r.Worker, r.SplitAt = p.GetWorker(), rs.appeared
+	if d := p.GetDivision(); d != nil {
+		r.Division = &cost.Division{Keys: d.Keys, Obstacle: d.Obstacle}
+	}
 	r.HotKey, r.Leases, r.Unmeasured = p.GetHotKey(), p.GetLeases(), p.GetUnmeasured()
 	r.CaughtUp = slices.Grow(r.CaughtUp, len(p.GetCaughtUp()))
 	for _, n := range p.GetCaughtUp() {
@@ -255,10 +262,11 @@ func (s *Service) nodeLocked(now time.Duration, n catalog.Node) balancer.Node {
 	out := balancer.Node{ID: n.ID, Name: n.Name, Labels: n.Labels, State: balancer.NodeState(n.State)}
 	if st := s.reports.nodes[n.ID]; st != nil {
 		out.CapacityBytes, out.FreeBytes, out.Full = st.report.GetCapacityBytes(), st.report.GetFreeBytes(), st.report.GetFull()
+		out.Reserved, out.DataBytes = st.reserved.bytes, st.report.GetDataBytes()
 		out.CPUs, out.UsedCPUs = st.report.GetCpus(), st.report.GetUsedCpus()
 		out.QueueWait = time.Duration(st.report.GetQueueUs()) * time.Microsecond
 		out.SyncLatency = time.Duration(st.report.GetSyncUs()) * time.Microsecond
-		out.MachineBusy = st.report.GetMachineBusy()
+		out.MachineBusy, out.DiskBusy = st.report.GetMachineBusy(), st.report.GetDisk().GetBusy()
 	}
 	out.Unfit = s.reports.fitness.unfit[n.ID]
 	out.Silent = now - s.reports.heardLocked(now, n)

@@ -112,6 +112,8 @@ func isPreview(q *pontoonpb.PlanQuery) bool {
 // answerPlan serves a query for the plan, or for the preview of a command.
 func (s *Service) answerPlan(q *pontoonpb.PlanQuery) (*pontoonpb.PlanReply, error) {
 	switch set := q.GetSuppose(); {
+	case isPreview(q) && s.leads() && !s.warmedUp():
+		return nil, s.notLeader() // the caller retries: without reports, any data would seem to fit
 	case q.GetSupposeJob() != nil:
 		return s.checkJob(catalog.JobFromProto(q.GetSupposeJob()))
 	case len(set.GetLabels()) > 0:

@@ -2,6 +2,7 @@ package placement
 
 import (
 	"cmp"
+	"slices"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/placement/balancer"
@@ -22,7 +23,9 @@ func (s *Service) report(r *pontoonpb.NodeReport) (*pontoonpb.PlacementReply, er
 	reply := &pontoonpb.PlacementReply{Whole: s.reports.take(s.cfg.Clock.Now(), r), Listening: !s.warmedUp()}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	reply.SplitBytes, reply.SplitLoad = s.settings(s.mu.catalog).SplitsAt()
+	set := s.settings(s.mu.catalog)
+	reply.SplitBytes, reply.SplitLoad = set.SplitsAt()
+	reply.SplitLoadDefault, reply.Divide = set.SplitLoad == 0, s.reports.divisions(ids.NodeID(r.GetNode()))
 	now := s.cfg.Clock.Now()
 	reply.Full, reply.Unreachable = s.reports.full(now), s.reports.unreachableLeaders(r)
 	reply.Evicted, reply.Features = s.reports.evicted(now, s.mu.catalog), s.mu.catalog.InForce()
@@ -58,6 +61,8 @@ func (s *Service) explain(q *pontoonpb.PlanQuery) (*pontoonpb.PlanReply, error) 
 	c := s.cluster()
 	margin := balancer.Tolerance(c)
 	out := &pontoonpb.PlanReply{Tolerance: uint32(margin.Nodes), FaultTolerance: overview.FaultTolerance(c)}
+	now := *c
+	c.Nodes = slices.Clone(c.Nodes)
 	supposed, err := s.suppose(c, q)
 	if err != nil {
 		return nil, err
@@ -70,6 +75,11 @@ func (s *Service) explain(q *pontoonpb.PlanQuery) (*pontoonpb.PlanReply, error) 
 		if q.GetSuppose().GetState() == pontoonpb.NodeState_NODE_LEAVING {
 			out.Stuck = stuck(then, overview.Named(q.Suppose))
 		}
+		if len(out.Stuck) > 0 { // the nodes may be leaving already
+			out.Shortfall = overview.Shortfall(nil, then)
+		} else {
+			out.Shortfall = overview.Shortfall(&now, then)
+		}
 	}
 	switch {
 	case q.GetRangeId() != 0:
@@ -81,6 +91,9 @@ func (s *Service) explain(q *pontoonpb.PlanQuery) (*pontoonpb.PlanReply, error) 
 		out.Lines = append(out.Lines, margin.String())
 	}
 	plan := balancer.MakePlan(c)
+	s.reports.mu.Lock()
+	plan = s.reports.ended.withHeld(plan)
+	s.reports.mu.Unlock()
 	for _, st := range plan.Steps {
 		out.Steps = append(out.Steps, stepToProto(st))
 	}
@@ -123,7 +136,7 @@ func (s *Service) suppose(c *balancer.Cluster, q *pontoonpb.PlanQuery) (bool, er
 		case BalanceSetting:
 			set, _ := SettingsOf(s.cfg.Balance, r.GetValue(), nil) // checked above
 			now := &c.Settings
-			now.Replicas, now.PlacementReplicas, now.SpreadBy = set.Replicas, set.PlacementReplicas, set.SpreadBy
+			now.Replicas, now.PlacementReplicas, now.SpreadBy, now.FreeMin = set.Replicas, set.PlacementReplicas, set.SpreadBy, set.FreeMin
 		}
 	}
 	return isPreview(q), nil
@@ -139,7 +152,7 @@ func stuck(then *balancer.Cluster, nodes []ids.NodeID) (out []*pontoonpb.PlanSte
 		if r.Range == 0 && r.Scheduler != balancer.Decommission {
 			continue // the forecast itself omits rebalancing
 		}
-		if why[r.Range] == "" {
+		if why[r.Range] == "" || r.Scheduler == balancer.Decommission {
 			why[r.Range] = r.Reason
 		}
 	}

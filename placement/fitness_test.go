@@ -47,6 +47,15 @@ func (f fleet) delay(d time.Duration, nodes ...ids.NodeID) fleet {
 	return f
 }
 
+// saturate puts node 1 at its CPU limit. The others may use one CPU.
+func (f fleet) saturate(limit, writes float64) {
+	for _, n := range f {
+		n.report.Cpus = 1
+	}
+	r := f[1].report
+	r.Cpus, r.UsedCpus, r.Ranges = limit, limit, []*pontoonpb.RangeReport{{Writes: writes}}
+}
+
 func (f fleet) cut(from, to, via ids.NodeID) {
 	l := f.link(from, to)
 	l.RoundTripUs, l.BrokenMs, l.Via = 0, 9000, uint64(via)
@@ -73,6 +82,9 @@ func TestUnfitNodes(t *testing.T) {
 		{"one slow link", 3, ms, func(f fleet) { f.link(1, 2).RoundTripUs, f.link(2, 1).RoundTripUs = 5e5, 5e5 }, nil},
 		{"slow disk", 3, ms, func(f fleet) { f[3].report.SyncUs = 100_000 }, []ids.NodeID{3}},
 		{"busy", 5, ms, func(f fleet) { f.delay(100*ms, 1)[1].report.UsedCpus = 2 }, nil},
+		{"saturated by its range", 5, ms, func(f fleet) { f.delay(600*ms, 1).saturate(1, 100) }, nil},
+		{"saturated without requests", 5, ms, func(f fleet) { f.delay(600*ms, 1).saturate(1, 0) }, []ids.NodeID{1}},
+		{"saturated at a lower limit", 5, ms, func(f fleet) { f.delay(600*ms, 1).saturate(0.1, 100) }, []ids.NodeID{1}},
 		{"busy and slow", 5, ms, func(f fleet) { f.delay(400*ms, 1)[1].report.UsedCpus = 2 }, []ids.NodeID{1}},
 		{"relayed link", 5, ms, func(f fleet) { f.cut(2, 3, 4) }, nil},
 		{"relayed to the sequencer", 5, ms, func(f fleet) { f.cut(2, 1, 4); f.cut(1, 2, 4) }, []ids.NodeID{2}},

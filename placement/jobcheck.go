@@ -74,6 +74,9 @@ func checkMove(c *balancer.Cluster, r *balancer.Range, from ids.NodeID, to *bala
 		return "", refused("node %v is being decommissioned: choose another node", to.ID)
 	case shortOfSpace(c, to):
 		return "", refused("node %v is short of disk space: free some, or choose another node", to.ID)
+	case missingFor(c, r, to) > 0:
+		return "", refused("range %d does not fit on node %v: free %s more disk space, or choose another node",
+			r.Desc.ID, to.ID, humanize.Bytes(missingFor(c, r, to)))
 	case ids.IsLearner(to.Labels):
 		return "", refused("node %v is a learner: promote it first, or choose another node", to.ID)
 	case rule != nil && !rule.Allows(to.Labels):

@@ -106,6 +106,8 @@ func jobStep(c *balancer.Cluster, j catalog.Job) (r *balancer.Range, step *balan
 	switch {
 	case j.IsPin() && !j.Until.After(time.Now()):
 		return nil, nil, "the pin has expired"
+	case j.Kind == catalog.JobPinLeader && (nodeOf(c, j.To) == nil || nodeOf(c, j.To).State == balancer.Gone):
+		return nil, nil, "the node has been removed"
 	case j.IsPin() || j.Kind == catalog.JobScatter:
 		return nil, nil, ""
 	}
@@ -119,6 +121,15 @@ func jobStep(c *balancer.Cluster, j catalog.Job) (r *balancer.Range, step *balan
 	step, over = moveStep(c, r, j)
 	if over == "" && !c.Lasting(j.To) {
 		over = "the target node failed or is leaving"
+	}
+	if over == "" && r.Doing == nil && step != nil && step.Kind == balancer.AddLearner {
+		to := *nodeOf(c, j.To)
+		if losesVoter(c, r) { // the job must not wait for other copies, because it keeps the planner from repairing the range
+			to.FreeBytes -= min(to.FreeBytes, to.Reserved)
+		}
+		if missingFor(c, r, &to) > 0 {
+			over = "the range no longer fits on the target node"
+		}
 	}
 	return r, step, over
 }
@@ -163,8 +174,8 @@ func align(c *balancer.Cluster, left, right *balancer.Range) (*balancer.Plan, er
 	move := &balancer.Move{To: to, Scheduler: byOperator, Reason: "have the range that an operator merges it with"}
 	plan := planAlone(c, []*balancer.Range{right}, map[ids.RangeID]*balancer.Move{id: move}, false)
 	if plan.Moves[id] == nil && settled(right.Desc) {
-		return nil, refused("range %d cannot move to the nodes of range %d: one of them is drained, full or leaving, or the range "+
-			"would be less fault tolerant there; see pontoon range explain %[2]d", id, left.Desc.ID)
+		return nil, refused("range %d cannot move to the nodes of range %d: one of them is drained, leaving or too full, or the "+
+			"range would be less fault tolerant there; see pontoon range explain %[2]d", id, left.Desc.ID)
 	}
 	return plan, nil
 }
@@ -195,6 +206,7 @@ func planAlone(c *balancer.Cluster, ranges []*balancer.Range, moves map[ids.Rang
 	for i, r := range ranges {
 		part.Ranges[i] = *r
 		part.Ranges[i].Pinned = false // a newer command overrides an older pin
+		part.Ranges[i].Scattered = true
 	}
 	paused := map[string]bool{}
 	maps.Copy(paused, c.Settings.Paused)

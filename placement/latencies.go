@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 
 // Slowness is relative to the median node. So a cluster that is uniformly busy or distant has no slow node,
@@ -19,6 +20,9 @@ const (
 	diskMargin = 10 * time.Millisecond
 	// A node may be slow only because it does most of the work, and so would its successor. It gets busyMargin.
 	busyMargin = 200 * time.Millisecond
+	// At its CPU limit, a node's latencies are those of its queues. It gets saturatedMargin if it is serving requests,
+	// and its limit is no lower than the median node's.
+	saturatedMargin = time.Second
 	// Its CPUs are busy if it uses at least busyCPUs, and busyFactor times as many as the median node.
 	busyCPUs, busyFactor = 0.25, 1.5
 	// Its disk can be busy from busyOps per second. A disk that is saturated by fewer is as good as broken.
@@ -36,7 +40,7 @@ const (
 type measures struct {
 	live                 map[ids.NodeID]*nodeReport
 	response, sync, read measured[time.Duration]
-	cpus, ops            measured[float64]
+	cpus, limit, ops     measured[float64]
 	hasty                bool // a single report decides
 }
 
@@ -60,7 +64,7 @@ type diskBaseline struct{ sync, read time.Duration }
 // measure summarizes the reports, and updates the baseline.
 func measure(live map[ids.NodeID]*nodeReport, baseline *diskBaseline) *measures {
 	sync, read := map[ids.NodeID]time.Duration{}, map[ids.NodeID]time.Duration{}
-	cpus, ops := map[ids.NodeID]float64{}, map[ids.NodeID]float64{}
+	cpus, limit, ops := map[ids.NodeID]float64{}, map[ids.NodeID]float64{}, map[ids.NodeID]float64{}
 	for n, r := range live {
 		if us := r.report.GetSyncUs(); us > 0 {
 			sync[n] = time.Duration(us) * time.Microsecond
@@ -68,7 +72,7 @@ func measure(live map[ids.NodeID]*nodeReport, baseline *diskBaseline) *measures 
 		if us := r.report.GetDisk().GetReadUs(); us > 0 {
 			read[n] = time.Duration(us) * time.Microsecond
 		}
-		cpus[n], ops[n] = r.report.GetUsedCpus(), r.report.GetDisk().GetOps()
+		cpus[n], limit[n], ops[n] = r.report.GetUsedCpus(), r.report.GetCpus(), r.report.GetDisk().GetOps()
 	}
 	disks := func(of map[ids.NodeID]time.Duration, median *time.Duration) measured[time.Duration] {
 		if m := newMeasured(of).median; len(of) >= measuredMin || m > 0 && m < *median {
@@ -78,7 +82,7 @@ func measure(live map[ids.NodeID]*nodeReport, baseline *diskBaseline) *measures 
 	}
 	return &measures{
 		live: live, response: newMeasured(responseTimes(live)), cpus: newMeasured(cpus), ops: newMeasured(ops),
-		sync: disks(sync, &baseline.sync), read: disks(read, &baseline.read),
+		sync: disks(sync, &baseline.sync), read: disks(read, &baseline.read), limit: newMeasured(limit),
 	}
 }
 
@@ -135,6 +139,12 @@ func (m *measures) examine(n ids.NodeID, strictness time.Duration) (s symptom) {
 }
 
 func (m *measures) responseMargin(n ids.NodeID) time.Duration {
+	r, limit := m.live[n].report, m.limit.of[n]
+	serving := r.GetRates().GetWrites()+r.GetRates().GetReads() > 0 ||
+		slices.ContainsFunc(r.GetRanges(), func(p *pontoonpb.RangeReport) bool { return p.Writes+p.Reads > 0 })
+	if serving && limit > 0 && limit >= m.limit.median && m.cpus.of[n] >= starvedFrom*limit {
+		return saturatedMargin
+	}
 	if m.cpus.of[n] >= max(busyCPUs, busyFactor*m.cpus.median) {
 		return busyMargin
 	}

@@ -29,7 +29,8 @@ func (s *Service) previewLabels(set *pontoonpb.SetNodeState) (*pontoonpb.PlanRep
 	}
 	c := s.cluster()
 	now := overview.FaultTolerance(c)
-	due := copiesUntil(balancer.Outcome(c), c)
+	without := balancer.Outcome(c)
+	due := copiesUntil(without, c)
 	if node := nodeOf(c, n.ID); node != nil {
 		node.Labels = n.Labels
 	}
@@ -39,10 +40,14 @@ func (s *Service) previewLabels(set *pontoonpb.SetNodeState) (*pontoonpb.PlanRep
 	if copies := copiesUntil(then, c) - due; copies > 0 {
 		moves = "Replicas that have to move with these labels: " + humanize.Number(copies) + ". Rebalancing may move more."
 	}
-	return &pontoonpb.PlanReply{
+	out := &pontoonpb.PlanReply{
 		Tolerance: now.GetNodes(), ToleranceAfter: after.GetNodes(), FaultTolerance: now, FaultToleranceAfter: after,
 		Says: slices.Concat([]string{moves}, overview.ToleranceChange(now, after), overview.RuleWarnings(then)),
-	}, nil
+	}
+	if out.Shortfall = overview.Shortfall(without, then); out.Shortfall != "" {
+		out.Says = append(out.Says, "Warning: "+out.Shortfall+".")
+	}
+	return out, nil
 }
 
 // copiesUntil returns how many replicas must be copied to get from the snapshot now to the forecast then.

@@ -54,6 +54,7 @@ func applyPins(c *balancer.Cluster, jobs []catalog.Job, now time.Time) map[*bala
 			if j.Kind == catalog.JobPinLeader {
 				leaders[r] = j.To
 			}
+			r.Scattered = r.Scattered || j.Kind == catalog.JobKeepSplit
 		}
 	}
 	for r, node := range leaders {

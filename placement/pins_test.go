@@ -66,6 +66,17 @@ func TestPins(t *testing.T) {
 	}
 }
 
+// TestLeaderPinEndsWithItsNode: the pin outlasts a decommission that may still be cancelled, but not the removal.
+func TestLeaderPinEndsWithItsNode(t *testing.T) {
+	c, pin := lopsided(), catalog.Job{Kind: catalog.JobPinLeader, To: 2, Until: time.Now().Add(time.Hour)}
+	for state, ends := range map[balancer.NodeState]bool{balancer.Leaving: false, balancer.Gone: true} {
+		c.Nodes[1].State = state
+		if _, _, over := jobStep(c, pin); (over != "") != ends {
+			t.Errorf("the node is %v: the pin ends with %q", state, over)
+		}
+	}
+}
+
 // TestMergeJobLeavesRepairsAlone: a merge needs every replica, so while one is lost its job must not hold up the repair.
 func TestMergeJobLeavesRepairsAlone(t *testing.T) {
 	c := lopsided()
@@ -128,4 +139,16 @@ func TestExplainSeesJobs(t *testing.T) {
 		return
 	}
 	t.Error("the scatter moves no range")
+}
+
+// TestPresplitStaysScattered: idle ranges are not joined into runs while they are kept for a bulk load.
+func TestPresplitStaysScattered(t *testing.T) {
+	for _, left := range []time.Duration{time.Minute, 0} {
+		c, now := lopsided(), time.Now()
+		span := ids.UserSpace
+		applyPins(c, []catalog.Job{{Kind: catalog.JobKeepSplit, Start: string(span.Start), End: string(span.End), Until: now.Add(left)}}, now)
+		if got := c.Ranges[1].Scattered; got != (left > 0) {
+			t.Errorf("with %v left: scattered = %v", left, got)
+		}
+	}
 }

@@ -47,6 +47,8 @@ type nodeReport struct {
 	report *pontoonpb.NodeReport
 	heard  time.Duration
 	steady time.Duration // since when the node has reported without a gap
+
+	reserved reservations
 }
 
 // met records when this leader first saw a node with this disk ID. The ID is 0 before the node's first start.
@@ -60,18 +62,21 @@ type rangeReport struct {
 	report *pontoonpb.RangeReport
 	leader ids.NodeID
 	since  time.Duration // when that leader was first reported
-	// The rates that the previous leader reported last.
-	inheritedWrites, inheritedReads float64
+	// appeared is when the range was first reported. The split that created it may still be running, or may have failed
+	// halfway, and has then left no mark.
+	appeared time.Duration
+	// inherited is the last report of the previous leader.
+	inherited *pontoonpb.RangeReport
 }
 
-// rates returns a range's requests per second. A new leader has no sample of its own yet. If the range counted as idle
+// rates returns a range's requests per second and its cost. A new leader has no sample yet. If the range counted as idle
 // meanwhile, its node would attract further leaders, which would then have to move again.
-func (r *rangeReport) rates(now time.Duration) (writes, reads float64) {
-	writes, reads = r.report.GetWrites(), r.report.GetReads()
-	if now-r.since < warmUpTime {
-		return max(writes, r.inheritedWrites), max(reads, r.inheritedReads)
+func (r *rangeReport) rates(now time.Duration) (writes, reads, cost float64) {
+	p, old := r.report, r.inherited
+	if now-r.since >= warmUpTime {
+		old = nil
 	}
-	return writes, reads
+	return max(p.GetWrites(), old.GetWrites()), max(p.GetReads(), old.GetReads()), max(p.GetCost(), old.GetCost())
 }
 
 // mark is when placement last changed a range, and when it last split it.
@@ -134,13 +139,17 @@ func (s *reports) take(now time.Duration, r *pontoonpb.NodeReport) (whole bool) 
 		steady = known.steady
 	}
 	s.nodes[node] = &nodeReport{report: r, heard: now, steady: steady}
+	if known != nil {
+		known.reserved.reported()
+		s.nodes[node].reserved = known.reserved
+	}
 	led := make(map[ids.RangeID]bool, len(r.GetRanges()))
 	for _, rr := range r.GetRanges() {
 		id := ids.RangeID(rr.GetRangeId())
 		led[id] = true
 		st := s.ranges[id]
 		if st == nil {
-			st = &rangeReport{}
+			st = &rangeReport{appeared: now}
 			s.ranges[id] = st
 		}
 		if st.report.GetTerm() > rr.GetTerm() {
@@ -149,9 +158,10 @@ func (s *reports) take(now time.Duration, r *pontoonpb.NodeReport) (whole bool) 
 		if rr.GetUnmeasured() && rr.GetGeneration() == st.report.GetGeneration() {
 			rr.Bytes = max(rr.Bytes, st.report.GetBytes()) // the previous leader had a better estimate
 		}
-		previous := st.report
+		if st.leader != node || st.report.GetTerm() != rr.GetTerm() { // a transfer sets the leader before it reports
+			st.inherited = st.report
+		}
 		if st.report = rr; st.leader != node {
-			st.inheritedWrites, st.inheritedReads = previous.GetWrites(), previous.GetReads()
 			s.setLeaderLocked(st, node, now)
 		}
 	}
@@ -207,6 +217,34 @@ func (s *reports) full(now time.Duration) (nodes []uint64) {
 	}
 	slices.Sort(nodes)
 	return nodes
+}
+
+// divisions returns the pieces into which the last plan wants a node to divide its ranges.
+func (s *reports) divisions(node ids.NodeID) map[uint64]uint32 {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.plan == nil {
+		return nil
+	}
+	wanted := map[uint64]uint32{}
+	for id, pieces := range s.plan.Divide {
+		if s.led[node][id] != nil {
+			wanted[uint64(id)] = uint32(pieces)
+		}
+	}
+	return wanted
+}
+
+// latencyLocked returns the mean duration of client requests, or 0 if there are none. mu must be held.
+func (s *reports) latencyLocked(nodes []balancer.Node) time.Duration {
+	var inFlight, rate float64
+	for i := range nodes {
+		if n := s.nodes[nodes[i].ID]; n != nil && nodes[i].Live && n.report.GetRates().GetInFlight() > 0 {
+			r := n.report.Rates
+			inFlight, rate = inFlight+r.InFlight, rate+r.Writes+r.Reads
+		}
+	}
+	return time.Duration(inFlight / max(rate, 1) * float64(time.Second))
 }
 
 // note remembers when placement changed ranges.

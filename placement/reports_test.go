@@ -29,9 +29,9 @@ func TestExpectedNodes(t *testing.T) {
 	}
 }
 
-// TestNoMergeAfterFailover: a new placement leader does not know when ranges were split. It must not merge
-// ranges that its predecessor has just split.
-func TestNoMergeAfterFailover(t *testing.T) {
+// TestNewRangesAreNotMerged: new ranges look idle, and the placement leader has no record of their split if its
+// predecessor made it, or if a division failed halfway.
+func TestNewRangesAreNotMerged(t *testing.T) {
 	var ds []*ids.Descriptor
 	cut := ids.UserKey([]byte("m"))
 	for i, span := range []ids.Span{{Start: ids.UserSpace.Start, End: cut}, {Start: cut, End: ids.UserSpace.End}} {
@@ -45,6 +45,10 @@ func TestNoMergeAfterFailover(t *testing.T) {
 	s.reports.take(now.Now(), &pontoonpb.NodeReport{Node: 1, Whole: true, Ranges: []*pontoonpb.RangeReport{{RangeId: 3}, {RangeId: 4}}})
 	if plan := balancer.MakePlan(s.cluster()); len(plan.Steps) > 0 {
 		t.Errorf("at once after its election it plans %v", plan.Steps)
+	}
+	s.reports.since -= 2 * time.Hour
+	if plan := balancer.MakePlan(s.cluster()); len(plan.Steps) > 0 {
+		t.Errorf("long after its election it plans %v", plan.Steps)
 	}
 }
 
@@ -135,10 +139,10 @@ func TestNewLeaderInheritsRates(t *testing.T) {
 	}
 	report(time.Second, 1, 300, 500)
 	report(time.Minute, 2, 0, 0)
-	if writes, reads := s.ranges[7].rates(time.Minute + time.Second); writes != 300 || reads != 500 {
+	if writes, reads, _ := s.ranges[7].rates(time.Minute + time.Second); writes != 300 || reads != 500 {
 		t.Errorf("just after the transfer: %v writes and %v reads, want the previous leader's 300 and 500", writes, reads)
 	}
-	if writes, reads := s.ranges[7].rates(time.Minute + warmUpTime); writes != 0 || reads != 0 {
+	if writes, reads, _ := s.ranges[7].rates(time.Minute + warmUpTime); writes != 0 || reads != 0 {
 		t.Errorf("later: %v writes and %v reads, want the new leader's 0", writes, reads)
 	}
 }

@@ -3,6 +3,7 @@ package placement
 import (
 	"context"
 	"maps"
+	"slices"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/placement/balancer"
@@ -11,10 +12,12 @@ import (
 )
 
 const (
-	// stepTimeout limits the duration of one step.
+	// stepTimeout limits the duration of one step. Each further key of a split adds a fifth.
 	stepTimeout = 15 * time.Second
 	// describedWithin is how long the directory may take to show the result of a step.
 	describedWithin = 2 * time.Second
+	// heldMax limits outcomes.held.
+	heldMax = 100
 )
 
 // outcomes remembers the steps that have just ended.
@@ -24,12 +27,33 @@ type outcomes struct {
 	done map[ids.RangeID]*doing
 	// failed ranges wait for the next plan, so that errors do not speed up retries.
 	failed map[ids.RangeID]bool
+	// held has the steps since the last plan that were not sent, because their copies might not fit.
+	held []balancer.Refusal
 }
 
 // expire forgets failures and old results. It is called for each plan.
 func (o *outcomes) expire(now time.Duration) {
 	maps.DeleteFunc(o.done, func(_ ids.RangeID, d *doing) bool { return now-d.at >= describedWithin })
 	clear(o.failed)
+	o.held = nil
+}
+
+// setHeld records why a step was not sent. An empty reason means that it was.
+func (o *outcomes) setHeld(step balancer.Step, reason string) {
+	o.held = slices.DeleteFunc(o.held, func(r balancer.Refusal) bool { return r.Range == step.Range })
+	if reason != "" && len(o.held) < heldMax {
+		o.held = append(o.held, balancer.Refusal{Scheduler: step.Scheduler, Range: step.Range, Node: step.Node, Reason: reason})
+	}
+}
+
+// withHeld returns a plan, which may be nil, as operators should see it: with the held steps among its refusals.
+func (o *outcomes) withHeld(plan *balancer.Plan) *balancer.Plan {
+	if plan == nil || len(o.held) == 0 {
+		return plan
+	}
+	shown := *plan
+	shown.Refusals = slices.Concat(o.held, plan.Refusals)
+	return &shown
 }
 
 // underWayLocked returns the step that is in flight for a range, or nil. mu must be held.
@@ -73,12 +97,12 @@ func (s *Service) advance(ctx context.Context, planner *balancer.Planner) {
 			r.Busy = "waiting for the next plan"
 		}
 	}
-	s.execute(ctx, planner.Advance(c, plan))
+	s.execute(ctx, planner.Advance(c, plan), c.Settings.Effective())
 }
 
 // execute sends steps to the leaders of their ranges. It skips those for which a leader's node has enough steps in
-// flight: they are planned again.
-func (s *Service) execute(ctx context.Context, steps []balancer.Step) {
+// flight, and copies that might not fit: they are planned again.
+func (s *Service) execute(ctx context.Context, steps []balancer.Step, set balancer.Settings) {
 	if len(steps) == 0 {
 		return
 	}
@@ -100,6 +124,10 @@ func (s *Service) execute(ctx context.Context, steps []balancer.Step) {
 		if st.doing[step.Range] != nil || st.doing[step.Other] != nil || inFlight[node] >= balancer.StepsPerNode {
 			continue
 		}
+		refusal := st.reserveLocked(step, &set)
+		if st.ended.setHeld(step, refusal); refusal != "" {
+			continue
+		}
 		inFlight[node]++
 		st.doing[step.Range] = &doing{step, now}
 		if step.Other != 0 {
@@ -111,7 +139,7 @@ func (s *Service) execute(ctx context.Context, steps []balancer.Step) {
 
 // runStep executes a step and records its outcome.
 func (s *Service) runStep(ctx context.Context, step balancer.Step, began time.Duration) {
-	ctx, cancel := context.WithTimeout(ctx, stepTimeout)
+	ctx, cancel := context.WithTimeout(ctx, stepTimeout+time.Duration(len(step.MoreKeys))*stepTimeout/5)
 	defer cancel()
 	st := &s.reports
 	ds, err := s.executeOne(ctx, step)

@@ -38,6 +38,8 @@ func stepWorld(execute executorFunc) *Service {
 	s.reports.take(s.cfg.Clock.Now(), &pontoonpb.NodeReport{Node: 1, Whole: true, Ranges: []*pontoonpb.RangeReport{{RangeId: 3}}})
 	s.reports.plan = &balancer.Plan{Moves: map[ids.RangeID]*balancer.Move{3: {To: []ids.NodeID{1, 2, 4}, Scheduler: balancer.Hot}}}
 	s.reports.plan = balancer.MakePlan(s.cluster())
+	s.reports.take(s.cfg.Clock.Now(), &pontoonpb.NodeReport{Node: 4, Whole: true})
+	s.reports.followCopies(s.cluster())
 	return s
 }
 
@@ -71,8 +73,8 @@ func TestStepsAreLimitedPerNode(t *testing.T) {
 			}
 			s.reports.take(s.cfg.Clock.Now(), report)
 		}
-		s.execute(t.Context(), steps)
-		s.execute(t.Context(), steps)
+		s.execute(t.Context(), steps, balancer.Settings{})
+		s.execute(t.Context(), steps, balancer.Settings{})
 		s.steps.Wait()
 		if got := sent.Load(); got != 3*balancer.StepsPerNode {
 			t.Errorf("three nodes got %d steps at once", got)

@@ -46,6 +46,7 @@ func TestBackupOperations(t *testing.T) {
 		"concurrent": (*backupRun).concurrentCreates, "meanwhile": (*backupRun).backupDuringVerify,
 		"vanished": (*backupRun).vanishedLocation, "foreign": (*backupRun).foreignLocation,
 		"damaged": (*backupRun).damagedChain, "replaced": (*backupRun).replacedFullRequest,
+		"named": (*backupRun).namedSchedule,
 	} {
 		wg.Go(func() {
 			t.Run(name, func(t *testing.T) { scenario(&backupRun{t: t, cli: cli}, filepath.Join(dir, name)) })
@@ -88,6 +89,22 @@ func (r *backupRun) editSchedule(place string) {
 	schedule(`, encrypted`, 0, place, "--every=1h", recipient)
 	schedule(`every 1h, full backup every 7d\.`, 0, place, "--no-encryption")
 	r.does(0, "backup", "create", place)
+}
+
+// namedSchedule: a name moves and removes its own schedule, and no other.
+func (r *backupRun) namedSchedule(place string) {
+	schedule := func(pattern string, code int, args ...string) {
+		r.t.Helper()
+		r.says(pattern, code, append([]string{"backup", "schedule"}, args...)...)
+	}
+	schedule(`Backups to`, 0, place+"-other")
+	schedule(`Backups to`, 0, place+"-old", "--name=tool")
+	schedule(`every 2h`, 0, place+"-old", "--every=2h")
+	schedule(`Removed the schedule for .*named-old`, 0, place+"-new", "--name=tool")
+	schedule(`takes no location`, 2, place+"-other", "--name=tool", "--off")
+	schedule(`Removed the schedule for .*named-new`, 0, "--name=tool", "--off")
+	schedule(`No schedule is named tool`, 0, "--name=tool", "--off")
+	schedule(`Removed the schedule`, 0, place+"-other", "--off")
 }
 
 func (r *backupRun) failingSchedule(place string) {

@@ -29,6 +29,7 @@ func TestImportRejectsIneffectiveFlags(t *testing.T) {
 	}
 	r := &backupRun{t: t}
 	r.says(`(?s)revision 38.*did not save them`, 0, "import", backups, "--data-dir", dir)
+	r.says(`revision 37`, 0, "import", backups, "--import-revision=37", "--data-dir", t.TempDir())
 }
 
 // TestImportReport restores a cluster with settings.

@@ -28,8 +28,9 @@ func TestRuleCommands(t *testing.T) {
 	r.says(`expected NAME=VALUE`, 2, "rule", "set", "/a/", "--require=ssd")
 	r.says(`expected one prefix`, 2, "rule", "set", "--replicas=3")
 	r.says(`its prefix is`, 1, "cluster", "settings", "rule/x={}", "--yes")
+	r.says(`one NAME=VALUE per list entry`, 1, "cluster", "settings", `rule/={"forbid":["zone=a,zone=b"]}`, "--yes")
 	for text, want := range map[string]string{
-		"rules: [{replicas: 3}]":                 "rule 1 has no prefix",
+		"rules: [{replicas: 3}]":                 "line 1: the rule has no prefix",
 		"rules: [{prefix: a, replica: 3}]":       `unknown field "replica"`,
 		"rules: [{prefix: a}, {prefix: a}]":      "two rules",
 		"rules: [{prefix: a}]\n---\nrules: []\n": "one YAML document",
@@ -44,10 +45,26 @@ func TestRuleCommands(t *testing.T) {
 	r.says(`"applied": true`, 0, "rule", "set", "--file", rules, "--yes", "-o", "json")
 	r.says(`(?s)"/a/" +1 \(default\) +role=events .* cannot be met.*warning: .*add or label nodes`, 0, "rule", "list")
 	r.says(`the placement rule for "/a/" cannot be met`, 3, "cluster", "status")
+	r.says(`"/a/", other keys \(1 replica\): no node failures`, 3, "cluster", "status")
+	r.says(`inherits nothing from the rule for "/a/"`, 0, "rule", "set", "/a/b/", "--dry-run")
+	r.says(`1 replica now, 1 afterwards`, 0, "cluster", "settings", "replication=", "--dry-run")
 	r.says(`already has these rules`, 0, "rule", "set", "--file", file(r.does(0, "rule", "list", "-o", "yaml")))
 	r.does(0, "rule", "set", "/a/", "--require=disk=ssd", "--yes")
 	r.says(`setting=rules .*/a/.*role=events`, 0, "audit", "--method=SettingPut")
 	r.says(`setting=rule//a/ .*value.require=\[disk=ssd\]`, 0, "audit", "--method=SettingPut")
+
+	// The first removal takes the decoded prefix, and the second the literal one that an earlier release would have stored.
+	for _, prefix := range []string{`/bin/\x00`, `"/bin/\\x00"`} {
+		r.does(0, "rule", "set", prefix, "--yes")
+		r.does(0, "quota", "set", prefix, "--keys=1")
+	}
+	for _, want := range []string{`for "/bin/\\x00"`, `for "/bin/\\\\x00"`} {
+		r.says(want, 0, "rule", "remove", `/bin/\x00`, "--yes")
+		r.says(want, 0, "quota", "remove", `/bin/\x00`)
+	}
+
+	r.does(0, "rule", "set", "/t\t", "--yes")
+	r.does(0, "rule", "remove", `"/t\t"`, "--yes") // as rule list prints it
 
 	r.says(`no rule for "/b/"`, 1, "rule", "remove", "/b/", "--dry-run")
 	r.says(`"remove": \[\s+"",\s+"/a/"`, 0, "rule", "remove", "", "/a/", "--yes", "-o", "json")
@@ -61,6 +78,7 @@ func TestRestoredRules(t *testing.T) {
 	r, location := &backupRun{t: t, cli: d.Client(t)}, filepath.Join(t.TempDir(), "backups")
 	r.put("/t/k", "v")
 	r.does(0, "rule", "set", "/t/", "--forbid=role=events", "--yes")
+	r.does(0, "rule", "set", "/u/", "--replicas=3", "--yes")
 	r.does(0, "backup", "create", location)
 	d.Stop(t)
 
@@ -70,12 +88,14 @@ func TestRestoredRules(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(dir, "dev.json"), []byte(layout), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	r.says(`1 placement rule`, 0, "import", location, "--data-dir", filepath.Join(dir, "n1"), "--name=n1",
+	r.says(`(?s)2 placement rules.*"/t/" depends on node labels.*"/u/" cannot be met`, 0,
+		"import", location, "--data-dir", filepath.Join(dir, "n1"), "--name=n1",
 		"--initial-cluster-token=pontoon-dev", "--initial-cluster=n1=http://"+peer, "--initial-advertise-peer-urls=http://"+peer)
 	d = startDev(t, "--nodes=1", "--data-dir", dir)
 	defer d.Stop(t)
 	r.cli = d.Client(t)
 	r.says(`"/t/" .* role=events`, 0, "rule", "list")
+	r.does(0, "rule", "remove", "/u/", "--yes")
 	for began := time.Now(); !strings.Contains(r.does(0, "rule", "list"), " met"); time.Sleep(200 * time.Millisecond) {
 		if time.Since(began) > time.Minute {
 			t.Fatal("the restored rule is not met")

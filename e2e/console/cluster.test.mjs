@@ -62,8 +62,8 @@ test('ranges are those of the command', async () => {
     const row = shown.find((s) => s[0] === String(r.id))
     assert.ok(row, `range ${r.id} is not shown`)
     assert.equal(row[2], JSON.parse(r.from) || 'first key')
-    assert.equal(row[6], r.leader)
-    assert.deepEqual(row[7].split(' ').sort(), r.replicas.map((p) => p.node).sort())
+    assert.equal(row[7], r.leader)
+    assert.deepEqual(row[8].split(' ').sort(), r.replicas.map((p) => p.node).sort())
   }
   await check(page, 'ranges')
 })
@@ -245,6 +245,7 @@ test('a rule that cannot be met says why', async () => {
   await page.locator('tr', { hasText: '/eu/' }).locator('.pill.bad').waitFor()
   await page.locator('tr.detail', { hasText: 'eligible node' }).waitFor()
   await page.locator('tr', { hasText: '/met/' }).locator('.pill.good').waitFor()
+  await page.locator('tr', { hasText: '/met/' }).getByText('node failure').waitFor()
   await check(page, 'rules')
 })
 

@@ -60,6 +60,11 @@ const fault_tolerance = {
   nodes: 1,
   domains: [{ label: 'zone', tolerated: ['b', 'c'], fatal: ['a'] }],
   text: '1 node failure, but not the loss of zone a',
+  rules: [
+    { replicas: 5, tolerance: { nodes: 2, text: '2 node failures, or the loss of any one zone' } },
+    { prefix: evil, replicas: 5, tolerance: { nodes: 2, text: '2 node failures, or the loss of any one zone' } },
+    { prefix: '/registry/events/', replicas: 3, tolerance: { nodes: 1, text: '1 node failure, but not the loss of zone a' } },
+  ],
 }
 const rules = [
   { prefix: '/registry/events/', replicas: 3, require: ['pool=events'], nodes: [id(0), id(1), id(3)], ranges: 8, state: 'met' },

@@ -105,7 +105,10 @@ test('the heat map has no gaps or zero bytes, and names the busiest prefix', asy
 test('progress, zone tolerance, rules and dead replicas', async (t) => {
   const page = await visit(t, 'overview')
   await has(region(page, 'Rebalancing'), '30 of 120 replicas', 'about 9m', 'merge is paused')
-  await has(page.locator('.tile', { hasText: 'Tolerates' }), '1 node', 'not zone a')
+  await has(page.locator('.tile', { hasText: 'Tolerates' }), '1 node', 'not zone a', '3 to 5 replicas')
+  const byRule = region(page, 'Fault tolerance by rule').locator('tbody tr')
+  await has(byRule.nth(0), 'other keys', '2 node failures')
+  await has(byRule.nth(1), '/registry/events/', 'not the loss of zone a')
   assert.deepEqual(await page.locator('.zone', { hasText: 'Losing this zone' }).count(), 1)
   await show(page, cluster.url, 'rules')
   assert.deepEqual(await page.locator('.pill.good').allTextContents(), ['met'])

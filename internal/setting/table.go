@@ -67,7 +67,7 @@ var (
 	MergeBytes = &Field{"mergeBytes", Size, 0, 1, 1 << 40, "splitBytes / 4",
 		"maximum combined size of two adjacent ranges to merge; at most half of splitBytes"}
 	SplitLoad = &Field{"splitLoad", Number, 10_000, 10, 1e9, "",
-		"requests per second at which a range is split"}
+		"requests per second at which a range is split; if not set, saturation decides"}
 	MergeAfter = &Field{"mergeAfter", Duration, hour, second, forever, "",
 		"minimum time after a split before a range can be merged"}
 	RepairAfter = &Field{"repairAfter", Duration, 5 * minute, second, forever, "",

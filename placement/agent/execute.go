@@ -3,6 +3,7 @@ package agent
 import (
 	"context"
 	"fmt"
+	"slices"
 
 	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
@@ -24,7 +25,7 @@ func (a *Agent) Execute(
 	var reply *pontoonpb.ChangeReply
 	switch s.Kind {
 	case balancer.Split:
-		reply, err = a.splitRange(ctx, s.Generation, s.Key, false)
+		reply, err = a.splitAtAll(ctx, s.Generation, append([][]byte{s.Key}, s.MoreKeys...))
 	case balancer.Merge:
 		merged, err := a.mergeAt(ctx, d.Span.Start, &s)
 		if err != nil {
@@ -65,6 +66,21 @@ func (a *Agent) Split(ctx context.Context, key []byte, keep bool) (*pontoonpb.Ch
 		}
 	}
 	return reply, err
+}
+
+// splitAtAll splits a range at sorted keys, and returns all pieces. It starts with the last key, so that each split goes
+// to the same leader. If one fails, the earlier ones remain, and their leaders report them.
+func (a *Agent) splitAtAll(ctx context.Context, g ids.Generation, keys [][]byte) (*pontoonpb.ChangeReply, error) {
+	pieces := make([]*pontoonpb.Descriptor, 1)
+	for _, key := range slices.Backward(keys) {
+		reply, err := a.splitRange(ctx, g, key, false)
+		if err != nil || len(reply.Ranges) != 2 {
+			return reply, err
+		}
+		a.client.Learn(wire.DescriptorsFromProto(reply.Ranges)...)
+		pieces, g = slices.Concat(reply.Ranges, pieces[1:]), ids.Generation(reply.Ranges[0].Generation)
+	}
+	return &pontoonpb.ChangeReply{Ranges: pieces}, nil
 }
 
 // splitRange is Split for a range in a known generation.

@@ -2,7 +2,9 @@ package agent
 
 import (
 	"fmt"
+	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/diskread"
 	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -20,6 +22,9 @@ func (a *Agent) measurements(m *pontoonpb.NodeReport) {
 		m.SyncUs = a.deps.SyncLatency().Microseconds()
 	}
 	a.disk.report(m, a.engine.IO.Health())
+	if a.engine.IO.Cold() {
+		m.Disk.Busy = diskread.Utilization(m.Disk.Ops, time.Duration(m.Disk.ReadUs)*time.Microsecond)
+	}
 	if a.deps.QueueWait != nil {
 		m.QueueUs = a.deps.QueueWait().Microseconds()
 	}

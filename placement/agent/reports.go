@@ -34,11 +34,16 @@ type reporter struct {
 	splitBytes uint64
 	splitLoad  float64
 	growth     growth
+	// bySaturation is set if splitLoad is only a default, and this node can measure its saturation instead.
+	bySaturation bool
+	divisions    map[uint64]uint32 // the pieces that placement wants, by range
 }
 
 // observed is the state of a range led here at the last report.
 type observed struct {
 	writeRate, readRate smoothed
+	meter               costMeter
+	division            division
 
 	at            time.Time
 	writes, reads int64
@@ -91,6 +96,7 @@ func (a *Agent) runReports(ctx context.Context) {
 			a.prepareQuotas()
 		}
 		r.splitBytes, r.splitLoad = reply.SplitBytes, reply.SplitLoad
+		r.bySaturation, r.divisions = reply.SplitLoadDefault && m.Cpus > 0, reply.Divide
 		for _, id := range reply.Wanted {
 			if s, ok := a.ranges.Status(ids.RangeID(id)); ok {
 				a.descriptions.add(s.Descriptor)
@@ -109,6 +115,11 @@ func (r *reporter) report(whole bool) *pontoonpb.NodeReport {
 	m.Quotas = a.quotaDemand()
 	r.figures(m)
 	a.measurements(m)
+	for id, reads := range a.engine.Reads.TakeCold() {
+		if o := r.seen[id]; o != nil {
+			o.meter.coldReads += reads
+		}
+	}
 	// Reports come ten times as often while ranges are being moved. Those in between visit only these ranges.
 	visit := a.leadership.touchedWithin(2 * reportEvery)
 	if whole || !r.partial() {
@@ -122,6 +133,7 @@ func (r *reporter) report(whole bool) *pontoonpb.NodeReport {
 			}
 		} else if r.seen[id] != nil {
 			delete(r.seen, id)
+			a.ranges.LoadSampler(id).Restart(0)
 			m.Left = append(m.Left, uint64(id))
 		}
 	}
@@ -157,7 +169,8 @@ func (r *reporter) describe(s *rangegroup.Status, all bool) *pontoonpb.RangeRepo
 	span := max(now.Sub(o.at).Seconds(), 0.001)
 	writes, reads := float64(s.Writes-o.writes)/span, float64(s.Reads-o.reads)/span
 	changed := o.term != s.Raft.Term || o.generation != s.Descriptor.Generation || changing(s.Descriptor)
-	busy := writes+reads > 0
+	o.meter.update(now, s)
+	busy := writes+reads > 0 || o.meter.cost > 0 || o.division.pieces > 0
 	near := o.near
 	// The last list of up-to-date replicas may predate a move, and have the right length but the wrong nodes.
 	lacks := func(rep ids.ReplicaDesc) bool { return !slices.Contains(near, rep.Node) }
@@ -177,7 +190,7 @@ func (r *reporter) describe(s *rangegroup.Status, all bool) *pontoonpb.RangeRepo
 	p := &pontoonpb.RangeReport{
 		RangeId: uint64(id), Term: s.Raft.Term, Generation: uint64(s.Descriptor.Generation),
 		Writes: o.writeRate.add(writes), Reads: o.readRate.add(reads), Quotas: o.quotas, QuotasUnknown: o.quotasUnknown,
-		Bytes: size.Bytes, Unmeasured: !size.Measured,
+		Bytes: size.Bytes, Unmeasured: !size.Measured, Cost: float64(o.meter.cost), Worker: o.meter.worker,
 	}
 	r.describeSplit(p, s, splitKey)
 	o.near, o.leases, o.bytes, o.measured, o.splitKey = near, s.Leases, size.Bytes, size.Measured, splitKey
@@ -201,10 +214,12 @@ func (r *reporter) leases(s *rangegroup.Status) uint64 {
 // describeSplit reports a split key: by load if the range is busy, and otherwise by size.
 func (r *reporter) describeSplit(p *pontoonpb.RangeReport, s *rangegroup.Status, bySize []byte) {
 	if !ids.UserSpace.Covers(s.Descriptor.Span) && !r.a.InForce(catalog.FeatureLeaseRanges) {
+		p.Division = &pontoonpb.Division{Obstacle: "lease ranges split only after `pontoon cluster finish-upgrade`"}
 		return
 	}
 	p.Leases = r.leases(s)
-	if p.Writes+p.Reads > r.splitLoad {
+	r.divide(&r.seen[s.Descriptor.ID].division, p, s)
+	if p.Writes+p.Reads > r.splitLoad && !r.bySaturation {
 		p.SplitKey, p.HotKey = r.a.ranges.LoadSplitKey(s.Descriptor.ID)
 	}
 	if p.SplitKey == nil {

@@ -53,6 +53,9 @@ func (a *Agent) measureSpace(free, capacity uint64) (left, all uint64, full bool
 		}
 	}
 	if q := a.cfg.QuotaBytes; q > 0 && (capacity == 0 || uint64(q) < capacity) {
+		if capacity > 0 { // placement keeps a reserve that suits the quota, but the disk's may be larger
+			free -= min(free, reserveOf(capacity)-reserveOf(uint64(q)))
+		}
 		if rest := uint64(max(q-data, 0)); capacity == 0 || rest < free {
 			free = rest
 		}

@@ -35,6 +35,9 @@ func TestFull(t *testing.T) {
 	look("no quota", 1<<40, 1<<40, false)
 	a.cfg.QuotaBytes = 1 << 30
 	look("a quota far above what there is", 1<<40, 1<<40, false)
+	if left, all, _ := a.measureSpace(1<<30+100<<20, 1<<40); left-reserveOf(all) != 100<<20 {
+		t.Errorf("the disk is full after 100 MiB, but placement is told of %d bytes free of %d", left, all)
+	}
 	a.cfg.QuotaBytes = 50 << 10
 	look("a quota below what there is", 1<<40, 1<<40, true)
 	if left, all, _ := a.measureSpace(1<<40, 1<<40); left != 0 || all != 50<<10 {

@@ -11,16 +11,15 @@ import (
 // With the policy LeadersAuto, leaders are gathered while the sequencer's node carries the load easily, and
 // spread while it does not:
 //
-//	             the sequencer's node uses spreadFrom of its CPUs
+//	                    the sequencer's node is saturated
 //	gathered ──────────────────────────────────────────────────────────► spread
 //	    ▲                                                                   │
-//	    └── no node has used more than gatherBelow of them, for gatherAfter ┘
+//	    └── no node has used more than gatherBelow of CPUs, for gatherAfter ┘
 //
 // A range has three replicas. So the node gets at most three times its work back when leaders are gathered,
 // and a constant load cannot do both. A node can also be saturated with idle CPUs (saturation.go). So the
-// requests per second must have halved, too, before leaders are gathered.
+// load must have halved, too, before leaders are gathered.
 const (
-	spreadFrom  = 0.7
 	gatherBelow = 0.2
 	gatherAfter = 5 * time.Minute
 	// loadOver is the time over which the use of CPUs is averaged. A node that suddenly uses all of them
@@ -37,8 +36,9 @@ type Chooser struct {
 	at    time.Duration
 	used  map[ids.NodeID]float64 // CPUs, averaged
 	waits map[ids.NodeID]waits
-	load  float64       // requests per second of all ranges
-	calm  time.Duration // since when no node has used more than gatherBelow
+	load  float64                // of all ranges
+	led   map[ids.NodeID]float64 // the same, by leader
+	calm  time.Duration          // since when no node has used more than gatherBelow
 }
 
 // Choose returns where leaders belong from now on. If that changes, why is the reason. The settings of the
@@ -62,7 +62,7 @@ func (h *Chooser) Choose(c *Cluster) (_ LeaderPolicy, why string) {
 		if !n.Live || n.CPUs == 0 {
 			continue
 		}
-		most = max(most, h.used[n.ID]/home.CPUs) // it may have to do this work, too
+		most = max(most, h.used[n.ID]/home.CPUs, h.waits[n.ID].disk) // it may have to do this work, too
 		if n != home && n.State == Up {
 			others++
 		}
@@ -70,7 +70,14 @@ func (h *Chooser) Choose(c *Cluster) (_ LeaderPolicy, why string) {
 	if most > gatherBelow || c.Settings.SpreadLoad >= waitLoad && h.load > c.Settings.SpreadLoad/2 {
 		h.calm = c.Now
 	}
-	switch why := h.saturated(c, home); {
+	why = h.saturated(c, home)
+	for i := range c.Nodes {
+		// Most of the load may be in ranges that the sequencer's node lacks. It would be as saturated if it got them.
+		if n := &c.Nodes[i]; why == "" && n.Live && h.led[n.ID] > h.load/2 && h.load >= float64(capacityMin.Get())*n.CPUs {
+			why = h.saturated(c, n)
+		}
+	}
+	switch {
 	case present == LeadersGathered && why != "" && others > 0:
 		return LeadersSpread, why
 	case present == LeadersSpread && c.Now-h.calm >= gatherAfter:
@@ -95,10 +102,12 @@ func (h *Chooser) average(c *Cluster) {
 		w := h.waits[n.ID]
 		w.queue += part * (min(n.QueueWait, 2*queueFrom).Seconds() - w.queue)
 		w.sync += part * (min(n.SyncLatency, 2*syncFrom).Seconds() - w.sync)
+		w.disk += part * (n.DiskBusy - w.disk)
 		h.waits[n.ID] = w
 	}
-	h.load = 0
+	h.load, h.led = 0, map[ids.NodeID]float64{}
 	for i := range c.Ranges {
-		h.load += c.Ranges[i].Writes + c.Ranges[i].Reads
+		h.load += c.Ranges[i].load()
+		h.led[c.Ranges[i].Leader] += c.Ranges[i].load()
 	}
 }

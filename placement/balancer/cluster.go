@@ -4,6 +4,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/cost"
 	"github.com/pontoon-kv/pontoon/internal/inventory"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
@@ -21,6 +22,11 @@ type Cluster struct {
 	// HotSince is the last plan's Plan.HotSince. With it, a node loses ranges only once it has had too many writes for
 	// a while. nil means that the ranges' rates are exact, as in a simulation.
 	HotSince map[ids.NodeID]time.Duration
+	// Latency is the mean duration of client requests. 0 means unknown.
+	Latency time.Duration
+
+	// forecast is set in the clusters of a Forecast.
+	forecast bool
 }
 
 // Lasting reports whether a node stays in the cluster and is not considered lost, so that a snapshot sent to it may
@@ -81,11 +87,16 @@ type Node struct {
 	Expected bool
 	// CapacityBytes and FreeBytes are those of the node's disk. 0 means unknown.
 	CapacityBytes, FreeBytes uint64
+	// Reserved is the size of the copies to the node that FreeBytes may not reflect yet. DataBytes is the disk space
+	// that its engine uses, or 0 if that is unknown.
+	Reserved, DataBytes uint64
 	// Full nodes have raised the NOSPACE alarm: their ranges reject puts.
 	Full bool
 	// CPUs is how many CPUs the node may use, and UsedCPUs how many it used when it last reported. 0 means
 	// unknown.
 	CPUs, UsedCPUs float64
+	// DiskBusy is how close cold reads are to saturating its disk, from 0 to 1.
+	DiskBusy float64
 	// QueueWait is how long its Raft groups wait for a worker, SyncLatency how long a sync of its log takes, and
 	// MachineBusy the share of its machine's CPU time that is not idle. 0 means unknown.
 	QueueWait, SyncLatency time.Duration
@@ -112,6 +123,11 @@ type Range struct {
 	Leases uint64
 	// Writes and Reads are requests per second, smoothed.
 	Writes, Reads float64
+	// Cost is the leader's work per second (see package cost), and Worker the share of the time in which the range
+	// occupies a Raft worker. Release 0.3 reports neither.
+	Cost, Worker float64
+	// Division is the leader's response to Plan.Divide, or nil.
+	Division *cost.Division
 	// CaughtUp are the nodes whose replicas are up to date, learners included, as the leader reports. The
 	// leader's own replica always is.
 	CaughtUp []ids.NodeID
@@ -128,6 +144,8 @@ type Range struct {
 	ChangedAt, SplitAt time.Duration
 	// Pinned says that an operator moves the range, or has just done so. Rebalancing leaves it where it is.
 	Pinned bool
+	// Scattered says that an operator wants the range apart from its neighbors, for load that has yet to arrive.
+	Scattered bool
 	// Busy describes what is under way for the range ("snapshot to n4", a merge), or is "". Nothing else is
 	// planned for the range meanwhile.
 	Busy string

@@ -36,6 +36,14 @@ func (x *setIndex) of(nodes []int32) int32 {
 	return at
 }
 
+// nodes returns the nodes of each set.
+func (x *setIndex) nodes() (nodes [][]int32) {
+	for _, s := range x.sets {
+		nodes = append(nodes, s.Nodes)
+	}
+	return nodes
+}
+
 // balanceCounts evens out the nodes' numbers of replicas, pool by pool.
 func (p *Planner) balanceCounts() {
 	if p.ledger.partitioned || !slices.ContainsFunc(p.pools.all, (*pool).hasChoice) {
@@ -57,26 +65,24 @@ type layout struct {
 	survey *survey
 	queue  *moveQueue
 
-	sets []int32 // by range: the number of its copyset, or -1
+	sets []int32 // by range: the number of its copyset in its pool, if it is in pool.ranges
 }
 
 // layOut finds a pool's copysets and the nodes' quotas, and queues the moves to a better layout if one is needed.
 // It returns false if one is needed but none was found.
 func (l *layout) layOut(o *pool) bool {
 	var index setIndex
-	ranges := 0
 	l.sets = resize(l.sets, len(l.survey.ranges))
 	for i, f := range l.survey.marks {
-		l.sets[i] = -1
 		if f&unplaced == 0 && l.survey.pools[i] == o {
 			var buf [8]int32
 			s := index.of(l.queue.finalNodes(int32(i), buf[:0]))
 			l.sets[i] = s
 			index.sets[s].Ranges++
-			ranges++
+			o.ranges = append(o.ranges, int32(i))
 		}
 	}
-	if ranges == 0 {
+	if len(o.ranges) == 0 {
 		return true
 	}
 	if !o.hasChoice() { // the ranges still count when those of other pools are balanced
@@ -92,7 +98,8 @@ func (l *layout) layOut(o *pool) bool {
 	for _, s := range index.sets {
 		o.count(s.Nodes, s.Ranges)
 	}
-	l.setQuotas(o, ranges)
+	o.sets = index.nodes()
+	l.setQuotas(o, len(o.ranges))
 	if l.set.Paused[Replicas] {
 		return true
 	}
@@ -147,8 +154,10 @@ func (l *layout) changeLayout(o *pool, problem *copyset.Problem, index *setIndex
 	if defects.Replicas == 0 {
 		move.Reason, move.Gradual = "reduces the node pairs that share a range", true
 	}
+	grows := slices.ContainsFunc(problem.Order, func(n int32) bool { return o.placed[n] == 0 })
 	goals := map[int32]*goal{}
 	for _, m := range a.moves {
+		l.sets[m.i] = m.to
 		if l.queue.freesSpace(m.i) { // a move off a full disk keeps its reason and its urgency
 			old := l.queue.goals[m.i]
 			l.queue.redirect(m.i, l.ledger.newGoal(Move{Scheduler: old.Scheduler, Reason: old.Reason}, index.sets[m.to].Nodes))
@@ -159,24 +168,28 @@ func (l *layout) changeLayout(o *pool, problem *copyset.Problem, index *setIndex
 		}
 		l.queue.redirect(m.i, goals[m.to])
 	}
+	if o.sets = index.nodes(); grows {
+		a.regroup(o, move)
+	}
 	return true
 }
 
 // assignment decides which ranges fill the sets of a new layout.
 type assignment struct {
 	*layout
-	index *setIndex
-	need  []int     // by set: ranges that it still lacks
-	of    [][]int32 // by node: the sets of the new layout
-	loose []int32   // ranges that have to leave their sets
-	moves []assigned
+	index  *setIndex
+	need   []int     // by set: ranges that it still lacks
+	of     [][]int32 // by node: the sets of the new layout
+	loose  []int32   // ranges that have to leave their sets
+	placed [][]int32 // by range: its nodes in the new layout, once they are known
+	moves  []assigned
 }
 
 type assigned struct{ i, to int32 }
 
 // assign finds the ranges that leave their sets, and for each the set that takes the fewest copies to reach.
 func (l *layout) assign(o *pool, index *setIndex, better []copyset.Set) *assignment {
-	a := &assignment{layout: l, index: index, of: make([][]int32, len(l.ledger.nodes))}
+	a := &assignment{layout: l, index: index, of: make([][]int32, len(l.ledger.nodes)), placed: make([][]int32, len(l.sets))}
 	a.need = make([]int, len(index.sets)+len(better))
 	var all []int32
 	for _, s := range better {
@@ -186,7 +199,7 @@ func (l *layout) assign(o *pool, index *setIndex, better []copyset.Set) *assignm
 			a.of[n] = append(a.of[n], at)
 		}
 	}
-	a.loosen()
+	a.loosen(l.inRuns(o))
 	// A set with a node that accepts no replicas can only take ranges from that node, so it chooses first.
 	a.match(func(i int32) int32 { return a.nearest(i, 1, true) })
 	for overlap := o.target; overlap > 0; overlap-- {
@@ -206,36 +219,23 @@ func (l *layout) assign(o *pool, index *setIndex, better []copyset.Set) *assignm
 
 // loosen finds the ranges for which their set has no room. Those with a queued move are the first to leave,
 // because redirecting them is free, and those that are changing or have just changed are the last.
-//
-// Neighbouring ranges often have similar sizes and loads, so it visits them in a scattered order.
-func (a *assignment) loosen() {
-	s, count := a.survey, len(a.survey.ranges)
-	stride := count * 618 / 1000
-	for gcd(stride, count) != 1 {
-		stride++
-	}
+func (a *assignment) loosen(order []int32) {
 	for rank := range 3 {
-		for visited, i := 0, 0; visited < count; visited, i = visited+1, (i+stride)%count {
+		for _, i := range order {
 			own := 1 + b2i(a.queue.goals[i] != nil)
-			if s.marks[i]&(learning|fresh|merging) != 0 {
+			if a.survey.marks[i]&(learning|fresh|merging) != 0 {
 				own = 0
 			}
 			switch set := a.sets[i]; {
-			case set < 0 || own != rank:
+			case own != rank:
 			case a.need[set] > 0:
 				a.need[set]--
+				a.placed[i] = a.index.sets[set].Nodes
 			default:
-				a.loose = append(a.loose, int32(i))
+				a.loose = append(a.loose, i)
 			}
 		}
 	}
-}
-
-func gcd(a, b int) int {
-	for b != 0 {
-		a, b = b, a%b
-	}
-	return a
 }
 
 // match assigns each loose range to the set that find returns, unless that is -1.
@@ -244,6 +244,7 @@ func (a *assignment) match(find func(i int32) int32) {
 		to := find(i)
 		if to >= 0 {
 			a.need[to]--
+			a.placed[i] = a.index.sets[to].Nodes
 			a.moves = append(a.moves, assigned{i, to})
 		}
 		return to >= 0
@@ -262,16 +263,30 @@ func (a *assignment) nearest(i int32, overlap int, closed bool) int32 {
 			if a.need[s] == 0 {
 				continue
 			}
-			common := 0
-			for _, n := range a.index.sets[s].Nodes {
-				common += b2i(a.survey.hasReplica(i, n))
-			}
-			if common > most && a.takes(s, i) {
+			common := a.survey.replicasOn(i, a.index.sets[s].Nodes)
+			better := common > most || common == most && best >= 0 && a.beside(i, s) > a.beside(i, best)
+			if better && a.takes(s, i) {
 				best, most = s, common
 			}
 		}
 	}
 	return best
+}
+
+// replicasOn returns how many of the nodes have a replica of range i.
+func (s *survey) replicasOn(i int32, nodes []int32) (count int) {
+	for _, n := range nodes {
+		count += b2i(s.hasReplica(i, n))
+	}
+	return count
+}
+
+// beside returns how many nodes a set shares with the neighbors of range i, as far as they have their new sets.
+func (a *assignment) beside(i, set int32) (common int) {
+	for _, nodes := range a.placed[max(i-1, 0):min(int(i)+2, len(a.placed))] {
+		common += copyset.Overlap(nodes, a.index.sets[set].Nodes)
+	}
+	return common
 }
 
 func (a *assignment) takes(set, i int32) bool {

@@ -5,6 +5,7 @@ import (
 	"math"
 	"math/rand/v2"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -19,12 +20,13 @@ type farm struct {
 	*rand.Rand
 	Cluster
 	planner Planner
-	copies  int
+	// copies counts the replicas that were added for balance, and joins those that were added to join runs.
+	copies, joins, transfers int
 	// peak is the greatest number of replicas that each node has had.
 	peak map[ids.NodeID]int
 }
 
-// newFarm places ranges on a ring of nodes, as a bootstrap does. zones has a letter for each node, or a dash.
+// newFarm places ranges on a ring of nodes, in runs. zones has a letter for each node, or a dash.
 func newFarm(t *testing.T, seed uint64, zones string, ranges, replicas int) *farm {
 	f := &farm{T: t, Rand: rand.New(rand.NewPCG(seed, 2)), peak: map[ids.NodeID]int{}}
 	f.Now = 1000 * time.Hour
@@ -34,13 +36,27 @@ func newFarm(t *testing.T, seed uint64, zones string, ranges, replicas int) *far
 		r := Range{Desc: &ids.Descriptor{ID: ids.RangeID(10 + i), Generation: 1, Span: ids.Span{Start: key(i), End: key(i + 1)}}}
 		r.Bytes = 1 << 20
 		f.Ranges = append(f.Ranges, r)
+	}
+	f.deal(slices.Sort)
+	return f
+}
+
+// stripe places adjacent ranges on different nodes of the ring, as a bootstrap does.
+func (f *farm) stripe() { f.deal(func([]int) {}) }
+
+func (f *farm) deal(reorder func(firsts []int)) {
+	firsts := make([]int, len(f.Ranges))
+	for i := range firsts {
+		firsts[i] = i % len(f.Nodes)
+	}
+	reorder(firsts)
+	for i, first := range firsts {
 		var nodes []int
-		for j := range replicas {
-			nodes = append(nodes, (i+j)%len(f.Nodes))
+		for j := range f.Settings.Replicas {
+			nodes = append(nodes, (first+j)%len(f.Nodes))
 		}
 		f.put(i, nodes)
 	}
-	return f
 }
 
 func (f *farm) put(i int, nodes []int) {
@@ -103,7 +119,8 @@ func (f *farm) execute(steps []Step) {
 			if n := &f.Nodes[s.Node-1]; float64(n.FreeBytes) < f.Settings.Effective().FreeMin*float64(n.CapacityBytes) || n.State != Up {
 				f.Fatalf("%v: the node accepts no replicas", s)
 			}
-			f.copies++
+			join := b2i(strings.Contains(s.Reason, "adjacent ranges"))
+			f.copies, f.joins = f.copies+1-join, f.joins+join
 		}
 		voters, zones := f.safety(r)
 		r.applyStep(s)
@@ -113,6 +130,8 @@ func (f *farm) execute(steps []Step) {
 		}
 		if s.Kind != TransferLeader {
 			r.ChangedAt = f.Now
+		} else {
+			r.LeaderSince, f.transfers = f.Now, f.transfers+1
 		}
 	}
 	for n, count := range f.counts() {
@@ -291,8 +310,8 @@ func TestBalancedRingStays(t *testing.T) {
 	for nodes := 4; nodes <= 40; nodes++ {
 		for _, replicas := range []int{3, min(5, nodes)} {
 			f := newFarm(t, 1, zonesOf("-", nodes), 30*nodes+nodes%3, replicas)
-			if f.settle(); f.copies > 0 {
-				t.Errorf("%d nodes, %d replicas: %d copies", nodes, replicas, f.copies)
+			if f.settle(); f.copies+f.joins > 0 {
+				t.Errorf("%d nodes, %d replicas: %d copies", nodes, replicas, f.copies+f.joins)
 			}
 		}
 	}
@@ -434,6 +453,9 @@ func TestExchangesKeepLayout(t *testing.T) {
 func TestDecommissionOverfillsNoNode(t *testing.T) {
 	for _, pattern := range []string{"-", "abc"} {
 		f := newFarm(t, 1, zonesOf(pattern, 21), 2100, 3)
+		if pattern == "-" { // the joins that follow must not either
+			f.stripe()
+		}
 		f.Nodes[7].State = Leaving
 		f.settle()
 		f.expectBalance(pattern != "-")
@@ -445,7 +467,8 @@ func TestDecommissionOverfillsNoNode(t *testing.T) {
 	}
 }
 
-// TestSplitsMoveLittle: a cluster whose last range splits again and again moves about one range for each split.
+// TestSplitsMoveLittle: a cluster whose last range splits again and again moves about one range for each split, and
+// at most three more to join runs.
 func TestSplitsMoveLittle(t *testing.T) {
 	for _, zones := range []string{zonesOf("-", 7), zonesOf("-", 20), zonesOf("abc", 20)} {
 		f := newFarm(t, 1, zones, 1, 3)
@@ -459,9 +482,9 @@ func TestSplitsMoveLittle(t *testing.T) {
 			f.settle()
 			f.expectBalance(zones[0] != '-')
 		}
-		t.Logf("%s: %d copies", zones, f.copies)
-		if f.copies > 4*splits {
-			t.Errorf("%s: %d copies for %d splits", zones, f.copies, splits)
+		t.Logf("%s: %d copies, %d to join runs; %.1f nodes per tenant", zones, f.copies, f.joins, f.nodesPerTenant())
+		if f.copies > 4*splits || f.joins > 9*splits || f.nodesPerTenant() > 5 {
+			t.Errorf("%s: too many copies or nodes for %d splits", zones, splits)
 		}
 	}
 }

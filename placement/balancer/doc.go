@@ -18,7 +18,7 @@
 //  1. Fill in a Cluster and do not change it while Plan reads it. Ranges come in key order.
 //  2. Send each step to the leader of its range. The leader refuses it if the generation has changed.
 //  3. Set Busy on a range while something is under way for it, and count the snapshots on their way to each
-//     node.
+//     node. Set Reserved if a node's free space may be older than its newest replicas.
 //  4. Plan again after some seconds, with the moves of the last plan. Call Advance in between.
 //
 // Start with cluster.go, then read Planner.Plan in plan.go. It runs the schedulers in order of urgency; most
@@ -28,8 +28,10 @@
 //	pools      pool.go      the nodes that the placement rules allow for each range
 //	survey     survey.go    the replicas of each range, and the ranges that need work
 //	moveQueue  moves.go     the moves that are queued or in flight
-//	layout     copysets.go  the copyset of each range
+//	layout     copysets.go  the copyset of each range; runs.go keeps adjacent ranges together
 //	draft      draft.go     the steps and refusals so far, and the limits of each scheduler
+//
+// No copy is planned unless it fits on its target (fit.go). What fits nowhere is summed up in shortfall.go.
 //
 // One decision needs a memory: whether leaders are gathered or spread depends on the load of the last
 // minutes. The caller asks a Chooser for it before each plan.

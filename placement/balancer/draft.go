@@ -24,11 +24,14 @@ type draft struct {
 	steps   int    // number of steps that it has planned
 	refused int    // number of refusals that it has listed
 	waits   int    // number of ranges for which it found no free snapshot slot
+
+	// awaitsSpace is set if a copy waits until others have released their reservations.
+	awaitsSpace bool
 }
 
 // open starts an empty plan. It keeps the focus.
 func (d *draft) open(set *Settings, l *ledger, s *survey) {
-	d.set, d.ledger, d.survey = set, l, s
+	d.set, d.ledger, d.survey, d.awaitsSpace = set, l, s, false
 	d.plan = &Plan{Health: s.health, repairing: map[ids.NodeID]bool{}}
 	d.begin("")
 }

@@ -26,6 +26,7 @@ func Explain(c *Cluster, id ids.RangeID) []string {
 		lines = append(lines, "on "+p.describe(s.node(), g, s.learner()))
 	}
 	lines = append(append(lines, p.describeRule(g)...), p.describeSpread(g))
+	lines = append(lines, p.ledger.describeCost(g)...)
 	for _, n := range g.voters {
 		if a := &p.ledger.nodes[n]; a.short && a.condition == healthy && !p.survey.isPlacement(i) && !p.queue.sheds(i, n) {
 			lines = append(lines, fmt.Sprintf("the replica stays on %s, which is %s, because %s", a.title(), a.shortage(), p.whyStays(i, n)))

@@ -46,8 +46,9 @@ func (p *Planner) finishOne(g *group, ready []int32) {
 		out := g.firstToRemove(g.lost)
 		p.promote(g, l, out, "replaces the replica on "+p.ledger.nodes[out].title()+", which is lost")
 	case short && len(g.leave) > 0:
-		out := g.firstToRemove(g.leave)
-		p.promote(g, l, out, "replaces the replica on "+p.ledger.nodes[out].title()+", which is decommissioning")
+		p.replaceLeaver(g, ready)
+	case short && len(ready) == 1 && p.growsByTwo(g) && p.ledger.nodes[l].short:
+		p.remove(g, l, "its node is short of disk space, and it is not a voter yet")
 	case short && len(ready) == 1 && p.growsByTwo(g):
 		p.draft.refuse(g.i, l, "waiting for a second new replica, to avoid an even number of voters")
 	case short:
@@ -61,6 +62,31 @@ func (p *Planner) finishOne(g *group, ready []int32) {
 	default:
 		p.finishMove(g, l)
 	}
+}
+
+// replaceLeaver promotes a learner in place of the leaving voter whose failure domain it shares. So a decommission of
+// several nodes costs no spread, even if it is blocked halfway.
+func (p *Planner) replaceLeaver(g *group, ready []int32) {
+	replace := func(l, out int32) {
+		p.promote(g, l, out, "replaces the replica on "+p.ledger.nodes[out].title()+", which is decommissioning")
+	}
+	for _, l := range ready {
+		out := g.firstToRemove(g.leave)
+		for _, v := range g.leave {
+			if t := &p.ledger.places; t.cost(append(g.others(v), l)) < t.cost(append(g.others(out), l)) {
+				out = v
+			}
+		}
+		if out != g.leader || len(g.stay) > 0 || len(g.voters) == 1 { // a leader needs a successor that stays
+			replace(l, out)
+			return
+		}
+	}
+	if len(ready) < g.target {
+		p.draft.refuse(g.i, ready[0], "waiting for another new replica, which can take over from the leader")
+		return
+	}
+	replace(ready[0], g.firstToRemove(g.leave))
 }
 
 // growsByTwo reports whether a range's next voter has to wait for a second one. An even number of voters

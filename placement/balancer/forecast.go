@@ -42,13 +42,13 @@ func (s Step) Apply(d *ids.Descriptor, replica ids.ReplicaID) (*ids.Descriptor, 
 const forecastPlans = 100
 
 // Forecast returns the cluster after all steps of repair, drain, decommission and spread, and those steps. It does not
-// rebalance, split or merge.
+// rebalance, split or merge. The nodes' free space follows the steps, so it stops where the data does not fit.
 //
 // A dry run changes a copy of the cluster as the operator's command would. It then compares the Tolerance
 // before with that of the forecast.
 func Forecast(c *Cluster) (*Cluster, []Step) {
 	after := *c
-	after.Ranges, after.Moves = slices.Clone(c.Ranges), nil
+	after.Nodes, after.Ranges, after.Moves, after.forecast = slices.Clone(c.Nodes), slices.Clone(c.Ranges), nil, true
 	set := &after.Settings
 	set.Paused = maps.Clone(set.Paused)
 	if set.Paused == nil {
@@ -58,19 +58,33 @@ func Forecast(c *Cluster) (*Cluster, []Step) {
 		set.Paused[name] = true
 	}
 	set.StepsMax, set.MovesPerNode, set.MovesTotal = len(c.Ranges)+1, len(c.Ranges)+1, 0
+	nodes, onDisk := make(map[ids.NodeID]*Node, len(c.Nodes)), diskSizes(c)
+	for i := range after.Nodes {
+		nodes[c.Nodes[i].ID], after.Nodes[i].Reserved = &after.Nodes[i], 0
+	}
+	apply := func(i int, s Step) {
+		r := &after.Ranges[i]
+		before, bytes := r.Desc, int64(onDisk(&c.Ranges[i]))
+		if r.applyStep(s); r.Desc != before && s.Kind == AddLearner {
+			nodes[s.Node].store(bytes)
+		} else if r.Desc != before {
+			nodes[s.Remove].store(-bytes)
+		}
+	}
 	at := make(map[ids.RangeID]int, len(c.Ranges))
 	for i := range after.Ranges {
 		r := &after.Ranges[i]
 		at[r.Desc.ID] = i
-		if r.Doing != nil {
-			r.applyStep(*r.Doing)
-		}
-		r.Busy, r.Doing = "", nil
 		for _, rep := range r.Desc.Replicas {
 			if rep.Learner && !slices.Contains(r.CaughtUp, rep.Node) {
 				r.CaughtUp = append(slices.Clone(r.CaughtUp), rep.Node)
+				nodes[rep.Node].store(int64(onDisk(r)))
 			}
 		}
+		if r.Doing != nil {
+			apply(i, *r.Doing)
+		}
+		r.Busy, r.Doing = "", nil
 	}
 	var (
 		steps   []Step
@@ -82,11 +96,23 @@ func Forecast(c *Cluster) (*Cluster, []Step) {
 			break
 		}
 		for _, s := range plan.Steps {
-			after.Ranges[at[s.Range]].applyStep(s)
+			apply(at[s.Range], s)
 		}
-		steps = append(steps, plan.Steps...)
+		steps, after.Moves = append(steps, plan.Steps...), plan.Moves
 	}
 	return &after, steps
+}
+
+// store adds data to a node of a forecast, or removes it if bytes is negative. The node may be nil.
+func (n *Node) store(bytes int64) {
+	if n == nil || n.CapacityBytes == 0 {
+		return
+	}
+	n.FreeBytes = uint64(max(int64(n.FreeBytes)-bytes, 0))
+	n.Full = n.Full && n.freeBeyond(freeAfterFull) < 0
+	if n.DataBytes > 0 {
+		n.DataBytes = uint64(max(int64(n.DataBytes)+bytes, 0))
+	}
 }
 
 // Outcome returns the cluster of a Forecast that ignores temporary obstacles: a paused scheduler, an election, a
@@ -106,7 +132,9 @@ func Outcome(c *Cluster) *Cluster {
 		}
 		r.Desc, r.CaughtUp = &d, nil
 		for _, rep := range d.Replicas {
-			r.CaughtUp = append(r.CaughtUp, rep.Node)
+			if !rep.Learner || slices.Contains(c.Ranges[i].CaughtUp, rep.Node) { // other learners have yet to take their space
+				r.CaughtUp = append(r.CaughtUp, rep.Node)
+			}
 			if _, ok := d.On(r.Leader); !(ok && works(r.Leader)) && !rep.Learner {
 				r.Leader = rep.Node
 			}

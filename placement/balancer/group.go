@@ -164,7 +164,9 @@ func (p *Planner) moveLeaderAway(g *group) {
 func (p *Planner) transferOrRefuse(g *group, to int32, reason string) {
 	if to < 0 {
 		why := "no other eligible voter is up to date"
-		if p.transferTarget(g, Draining) >= 0 {
+		if last := p.transferTarget(g, Draining); last >= 0 && p.ledger.nodes[last].evicted {
+			why = "no other up-to-date voter is fit to lead: " + p.ledger.nodes[last].title() + " " + p.ledger.nodes[last].stateText()
+		} else if last >= 0 {
 			why = "the other up-to-date voters are on drained nodes; undrain one"
 		}
 		p.draft.refuse(g.i, g.leader, why)
@@ -202,18 +204,23 @@ func (p *Planner) transfer(i, to int32, reason string) {
 	}
 	from := p.survey.leaders[i]
 	p.ledger.nodes[from].led--
-	p.ledger.nodes[from].ledLoad -= r.Writes + r.Reads
+	p.ledger.nodes[from].ledLoad -= r.load()
 	p.ledger.nodes[to].led++
-	p.ledger.nodes[to].ledLoad += r.Writes + r.Reads
+	p.ledger.nodes[to].ledLoad += r.load()
 }
 
 // grow plans a learner on a node of the range's next copyset, or else at the best place beside the replicas that
 // stay.
 func (p *Planner) grow(g *group, reason string) {
+	others := slices.Concat(g.stay, g.learners)
+	s := p.survey.findSpace(g.i, others)
+	if p.ledger.needsSpace(g, others, s) {
+		p.draft.refuse(g.i, -1, noSpace)
+		return
+	}
 	if g.goal != nil && p.growTowardGoal(g, reason) || p.partial {
 		return
 	}
-	s, free := p.ledger.place(g.pool, append(slices.Clone(g.stay), g.learners...))
 	switch {
 	case !s.exists():
 		p.draft.refuse(g.i, -1, "no other node can accept a replica")
@@ -221,7 +228,9 @@ func (p *Planner) grow(g *group, reason string) {
 		p.draft.refuse(g.i, -1, "no other node that the range's rule allows can accept a replica now")
 	case g.pool.usable <= g.target && p.survey.canCopy(g.i, s.node): // every node needs a copy, so there is no better place
 		p.addLearner(g.i, s.node, reason)
-	case !free:
+	case !p.survey.fitsNow(g.i, s.node):
+		p.draft.refuseSpace(g.i, s.node)
+	case !s.free() || !p.ledger.slotsLeft():
 		p.waitForCopies(g, s.node)
 		p.draft.refuse(g.i, s.node, "waiting: the target nodes are at their snapshot limit")
 	case !p.survey.canSend(g.i):

@@ -19,6 +19,9 @@ func TestGrowthAndRepair(t *testing.T) {
 			for seed := range max(tc.seeds, 1) {
 				t.Run(fmt.Sprintf("nodes=%d,zones=%d,seed=%d", tc.nodes, len(pattern), seed), func(t *testing.T) {
 					f := newFarm(t, uint64(seed), zonesOf(pattern, 3), tc.ranges+seed%tc.nodes, 3)
+					if seed%3 != 1 {
+						f.Settings.MergeAfter = 1000 * f.Now // joins take many plans
+					}
 					for _, zone := range zonesOf(pattern, tc.nodes)[3:] {
 						if f.join(string(zone)); f.IntN(tc.nodes/4) == 0 {
 							f.round()

@@ -15,17 +15,19 @@ const (
 	hotterBy = 1.5
 )
 
-// hotSizeMin is the least share of the mean writes that a range must add to its nodes to be moved because of
-// its writes. If all ranges have less, nodes with equally many ranges have equal load.
+// hotSizeMin is the share of a node's mean load from which a single range matters to the balance.
 const hotSizeMin = 0.02
 
-// balanceWrites moves write-heavy ranges off hot nodes, if necessary in exchange for cold ranges. Every replica applies
-// all writes, whereas reads are balanced by moving leaders.
+// hotSize returns the least share of a node's mean load for which a range is moved. With many ranges it is below
+// hotSizeMin, because the small loads of a run add up on the same nodes.
+func (l *ledger) hotSize() float64 { return min(hotSizeMin, hotterBy/l.mean[byCount]) }
+
+// balanceWrites moves costly ranges off hot nodes, if necessary in exchange for cold ranges.
 //
 // Balancing by size does not undo such a move, because it never moves a hot range to nodes with more writes.
 func (p *Planner) balanceWrites() {
 	hot := &hotNodes{now: p.c.Now, before: p.c.HotSince}
-	p.even(balance{measure: byWrites, tolerance: p.set.HotTolerance, sizeMin: hotSizeMin, hot: hot})
+	p.even(balance{measure: byWrites, tolerance: p.set.HotTolerance, sizeMin: p.ledger.hotSize(), hot: hot})
 	p.draft.plan.HotSince = hot.since
 }
 
@@ -33,7 +35,7 @@ func (p *Planner) balanceWrites() {
 func (b *balance) staysHot(n int32) bool {
 	lasted := b.hot.observe(b.ledger.nodes[n].ID)
 	if !lasted {
-		b.draft.refuse(-1, n, "it has more writes than other nodes, but has had them for less than "+hotAfter.String())
+		b.draft.refuse(-1, n, "it has more requests than other nodes, but has had them for less than "+hotAfter.String())
 	}
 	return lasted
 }

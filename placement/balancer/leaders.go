@@ -30,18 +30,15 @@ func (p *Planner) balanceLeaders() {
 	if p.set.Automatic {
 		limit = max(leadersAtOnce, len(p.ranges)/100)
 	}
-	for i := range p.ranges {
+	if home < 0 {
+		p.spreadHeavy(min(limit, p.set.StepsMax))
+	}
+	for i := range p.hotFirst {
 		if p.draft.full() || p.draft.steps >= limit {
 			return
 		}
 		from := p.survey.leaders[i]
-		if from < 0 || p.survey.marks[i]&(hasStep|busy|learning|sequencer) != 0 {
-			continue
-		}
-		if p.queue.goals[i] != nil && p.survey.marks[i]&fresh != 0 {
-			continue // it is in the middle of a move
-		}
-		if p.leadByRule(int32(i), home) || from == home {
+		if !p.mayTransfer(int32(i)) || p.leadByRule(int32(i), home) || from == home {
 			continue
 		}
 		if home < 0 && (!p.set.confined() || p.ledger.nodes[from].preferred) && p.ledger.leaderLevel(from) <= lowest+p.set.LeaderTolerance {
@@ -49,6 +46,26 @@ func (p *Planner) balanceLeaders() {
 		}
 		p.moveLeader(int32(i), from, home)
 	}
+	if p.draft.steps == 0 && p.queue.empty() { // moves would break the runs again
+		p.joinLeaders(home, min(limit, p.set.StepsMax))
+	}
+}
+
+// hotFirst yields the indexes of all ranges. A node that leads a hot run must shed part of that, not its idle ranges.
+func (p *Planner) hotFirst(yield func(int) bool) {
+	for _, hot := range [...]bool{true, false} {
+		for i := range p.ranges {
+			if p.ledger.aboveAverage(&p.ranges[i]) == hot && !yield(i) {
+				return
+			}
+		}
+	}
+}
+
+// mayTransfer reports whether range i has a leader, and is neither changing nor in the middle of a move.
+func (p *Planner) mayTransfer(i int32) bool {
+	marks := p.survey.marks[i]
+	return p.survey.leaders[i] >= 0 && marks&(hasStep|busy|learning|sequencer) == 0 && (p.queue.goals[i] == nil || marks&fresh == 0)
 }
 
 // moveLeader plans a better leader for a range if there is one.
@@ -79,8 +96,20 @@ func (p *Planner) moveLeader(i, from, home int32) {
 		}
 		return
 	}
-	difference := p.ledger.leaderLevel(from) - p.ledger.leaderLevel(best)
-	if difference > p.set.LeaderTolerance && difference > 1.5*p.ledger.leaderLevelOf(r) {
+	if home < 0 && p.ledger.heavy(r) {
+		return // see spreadHeavy
+	}
+	if p.ledger.evensLeaders(r, from, best) {
+		if n := p.leaderBeside(i); n >= 0 {
+			best = n
+		}
 		p.transfer(i, best, p.ledger.nodes[from].title()+" has more leaders than "+p.ledger.nodes[best].title())
 	}
+}
+
+// evensLeaders reports whether a transfer improves the balance by more than its reverse could. A hot range must also
+// even out the load.
+func (l *ledger) evensLeaders(r *Range, from, to int32) bool {
+	return l.leaderLevel(from)-l.leaderLevel(to) > max(l.set.LeaderTolerance, 1.5*l.leaderLevelOf(r)) &&
+		(!l.aboveAverage(r) || l.nodes[from].ledLoad-l.nodes[to].ledLoad > r.load())
 }

@@ -51,7 +51,7 @@ func (p *Planner) fillLearnerNode(n int32) {
 		if has || barred {
 			continue
 		}
-		if g := p.queue.groupOf(i); g.live >= quorum(len(g.voters)) {
+		if g := p.queue.groupOf(i); g.live >= quorum(len(g.voters)) && p.draft.reserve(i, n) {
 			reason := a.title() + " is a learner and gets a non-voting replica"
 			p.draft.step(i, Step{Kind: AddLearner, Node: a.ID, Reason: reason})
 			a.in++

@@ -1,6 +1,7 @@
 package balancer
 
 import (
+	"cmp"
 	"slices"
 	"time"
 
@@ -30,7 +31,7 @@ const (
 )
 
 // measureNames are the names of the measures in messages to operators.
-var measureNames = [measures]string{"replicas", "bytes", "writes"}
+var measureNames = [measures]string{"replicas", "bytes", "requests"}
 
 // account is the planner's state of a node. It counts what the node will hold once the steps in flight and those of
 // this plan are complete, so that no work is planned twice.
@@ -52,7 +53,7 @@ type account struct {
 	// share is the node's share of the work: its capacity in units of the mean.
 	share float64
 	held  [measures]float64
-	// led is the number of ranges that the node leads. ledLoad is the number of their requests per second.
+	// led is the number of ranges that the node leads. ledLoad is their load.
 	led, ledLoad float64
 	// in and out count the snapshots in flight to and from the node.
 	in, out int
@@ -62,9 +63,9 @@ type account struct {
 	streams int
 	// arriving is the number of learners on the node that have not caught up.
 	arriving int
-	// arrivingBytes is the size of those learners, and of the ones that this plan adds. The node's free space does not
-	// reflect them yet.
-	arrivingBytes uint64
+	// arrivingBytes is the size of those learners. reserved is all that the node's free space may not reflect: it also
+	// has the learners that this plan adds, and those that have caught up since the node's last report.
+	arrivingBytes, reserved uint64
 	// stalled is set if a learner on the node has failed to catch up for a long time.
 	stalled bool
 	// replicas is the number of replicas that the directory lists on the node.
@@ -98,9 +99,11 @@ type ledger struct {
 	mean [measures]float64
 	// little marks the measures whose totals are too small to be worth balancing. Their means are set to a floor.
 	little [measures]bool
-	// ledMean is the mean number of ranges that a node leads. ledLoadMean is the mean number of their
-	// requests per second.
-	ledMean, ledLoadMean float64
+	// ledMean is the mean number of ranges that a node leads. ledLoadMean is their mean load.
+	ledMean, ledLoadMean, totalLoad float64
+	// capacity is the load that a node can lead, or 0 if it is unknown. splitLoad is the lesser of that and
+	// Settings.SplitLoad: the scale against which a load is large or negligible.
+	capacity, splitLoad float64
 
 	// places is sorted by key, a measure of how full a node is.
 	places places
@@ -175,6 +178,8 @@ func (l *ledger) conditionOf(n *Node) condition {
 	return healthy
 }
 
+const diskFull, diskNearlyFull = "its disk is full", "its disk is nearly full"
+
 // whyIneligible returns the reason why a node gets no new replicas.
 func (l *ledger) whyIneligible(a *account) string {
 	switch {
@@ -187,9 +192,9 @@ func (l *ledger) whyIneligible(a *account) string {
 	case !a.Live:
 		return "it is unreachable"
 	case a.Full:
-		return "its disk is full"
+		return diskFull
 	case l.lacksSpace(a):
-		return "its disk is nearly full"
+		return diskNearlyFull
 	}
 	return ""
 }
@@ -222,14 +227,14 @@ func (l *ledger) hold(n int32, r *Range, sign float64) {
 	a := &l.nodes[n]
 	a.held[byCount] += sign
 	a.held[byBytes] += sign * float64(r.Bytes)
-	a.held[byWrites] += sign * r.Writes
+	a.held[byWrites] += sign * r.replicaLoad()
 }
 
 // setMeans computes the means. They have lower bounds, because differences in a nearly empty or idle cluster
 // are no reason to move data.
 func (l *ledger) setMeans() {
 	var sum [measures]float64
-	shares := 0.0
+	shares, capacity := 0.0, 0.0
 	up, led, ledLoad := 0.0, 0.0, 0.0
 	for i := range l.nodes {
 		a := &l.nodes[i]
@@ -237,14 +242,17 @@ func (l *ledger) setMeans() {
 			sum[m] += a.held[m]
 		}
 		led, ledLoad = led+a.led, ledLoad+a.ledLoad
+		capacity = max(capacity, a.capacity()) // nodes also follow ranges and serve clients, so the highest estimate is the best
 		if a.State == Up {
 			shares += a.share
 			up++
 		}
 	}
+	l.totalLoad, l.capacity = ledLoad, capacity
+	l.splitLoad = min(cmp.Or(l.capacity, l.set.SplitLoad), l.set.SplitLoad)
 	l.ledMean = max(led/max(up, 1), 1)
-	l.ledLoadMean = max(ledLoad/max(up, 1), l.set.SplitLoad/10)
-	floor := [measures]float64{1, 16 * float64(l.set.SplitBytes), l.set.SplitLoad / 10}
+	l.ledLoadMean = max(ledLoad/max(up, 1), l.splitLoad/10)
+	floor := [measures]float64{1, 16 * float64(l.set.SplitBytes), l.splitLoad / 10}
 	for m := range sum {
 		l.mean[m] = max(sum[m]/max(shares, 1), floor[m])
 		l.little[m] = m != byCount && l.mean[m] == floor[m]
@@ -303,7 +311,7 @@ func (l *ledger) slack(r *Range) (sum float64) {
 
 // sizes returns what a replica of the range adds to a node of mean capacity, for each measure.
 func (l *ledger) sizes(r *Range) [measures]float64 {
-	return [measures]float64{1 / l.mean[byCount], float64(r.Bytes) / l.mean[byBytes], r.Writes / l.mean[byWrites]}
+	return [measures]float64{1 / l.mean[byCount], float64(r.Bytes) / l.mean[byBytes], r.replicaLoad() / l.mean[byWrites]}
 }
 
 // caughtUp reports whether the replica on a node is live and up to date, as its leader reports.
@@ -337,7 +345,7 @@ func (l *ledger) leaderLevel(n int32) float64 {
 
 // leaderLevelOf returns how much a range adds to the leaderLevel of its leader's node.
 func (l *ledger) leaderLevelOf(r *Range) float64 {
-	return (1/l.ledMean + (r.Writes+r.Reads)/l.ledLoadMean) / 2
+	return (1/l.ledMean + r.load()/l.ledLoadMean) / 2
 }
 
 // lacksSpace reports whether a node's disk is too full for more replicas.
@@ -362,12 +370,6 @@ func (l *ledger) placeKey(n int32) float64 {
 		return keyFull
 	}
 	return l.key(n)
-}
-
-// place finds the best node for one more replica beside others. free is false if it has no snapshot slot now.
-func (l *ledger) place(o *pool, others []int32) (s spot, free bool) {
-	s = o.find(others)
-	return s, s.free() && l.slotsLeft()
 }
 
 // attracts reports whether leaders should move to a node because of its zone.

@@ -99,7 +99,7 @@ func (s *survey) outsiders(i int32, voters []int32) (outsiders []int32) {
 func (s *survey) mergeable(i int32) bool {
 	l, r := &s.ranges[i-1], &s.ranges[i]
 	return l.Bytes+r.Bytes < s.set.MergeBytes && !l.Unmeasured && !r.Unmeasured &&
-		4*(l.Writes+l.Reads+r.Writes+r.Reads) < s.set.SplitLoad &&
+		!s.tooCostlyToMerge(i) &&
 		4*(l.Leases+r.Leases) <= SplitLeases(s.set.SplitLoad) &&
 		!r.Kept &&
 		s.now-max(l.SplitAt, r.SplitAt) >= s.set.MergeAfter &&

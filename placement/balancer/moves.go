@@ -22,6 +22,8 @@ type Move struct {
 
 	// forcedOff is set if the move breaks a rule or reduces spread. It is the node whose lack of space justifies that.
 	forcedOff ids.NodeID
+	// joins is set if the move only joins runs.
+	joins bool
 }
 
 // The limits of the placement leader, which a simulation has to share.
@@ -75,7 +77,7 @@ func (q *moveQueue) resume(moves map[ids.RangeID]*Move, set *Settings, l *ledger
 	known := map[*Move]*goal{}
 	for at := range q.survey.ranges {
 		i, m := int32(at), moves[q.survey.ranges[at].Desc.ID]
-		if m == nil || q.survey.ranges[i].Pinned || q.set.Paused[m.Scheduler] && s.marks[i]&learning == 0 {
+		if m == nil || q.survey.ranges[i].Pinned || s.marks[i]&cramped != 0 || q.set.Paused[m.Scheduler] && s.marks[i]&learning == 0 {
 			continue
 		}
 		g := known[m]
@@ -121,7 +123,8 @@ func (q *moveQueue) admits(i int32, nodes []int32, patient bool) bool {
 			voters = append(voters, s.node())
 		}
 	}
-	return len(voters) < o.target || o.cost(nodes) <= o.cost(voters)
+	closes := func(n int32) bool { return q.survey.closesNeedlessly(i, voters, nodes, n, 0) }
+	return len(voters) < o.target || o.cost(nodes) <= o.cost(voters) && !slices.ContainsFunc(nodes, closes)
 }
 
 // finalNodes appends the sorted nodes on which range i will be when everything that is planned for it is done.
@@ -262,7 +265,10 @@ func (q *moveQueue) departure(g *group, voter int32) int {
 	if q.set.LeaderPolicy == LeadersGathered && q.ledger.nodes[voter].ID == q.set.Home && g.r.Bytes >= tinyBytes {
 		return 2
 	}
-	return b2i(voter != g.leader)
+	// So is a node that its other ranges saturate. This one does not count, or its leadership would bounce.
+	a := &q.ledger.nodes[voter]
+	others := a.ledLoad - float64(b2i(voter == g.leader))*g.r.load()
+	return 2*b2i(a.utilization() >= saturatedFrom && others > sharesMin*q.ledger.ledLoadMean) + b2i(voter != g.leader)
 }
 
 // startMoves adds the next learner of as many moves as the nodes have slots for. Those of hot ranges and off full
@@ -270,15 +276,21 @@ func (q *moveQueue) departure(g *group, voter int32) int {
 func (p *Planner) startMoves() {
 	s := &p.survey
 	p.draft.steps, p.draft.waits = 0, 0
+	var joins []int32
 	for rank := range 3 {
 		for at, g := range p.queue.goals {
 			if i := int32(at); g != nil && p.queue.urgency(i) == rank && !p.draft.full() &&
 				s.marks[i]&(hasStep|busy|learning|misreplicated|leaderless) == 0 {
 				p.draft.by = g.Scheduler
-				p.startMove(i)
+				if !g.joins || p.queue.isJoining(i) {
+					p.startMove(i)
+				} else {
+					joins = append(joins, i)
+				}
 			}
 		}
 	}
+	p.startJoins(joins)
 }
 
 func (q *moveQueue) urgency(i int32) int {
@@ -295,8 +307,10 @@ func (p *Planner) startMove(i int32) {
 	}
 	g := p.queue.groupOf(i)
 	to := p.queue.nextTarget(g)
-	if to >= 0 && p.ledger.nodes[to].hasRoom() && p.survey.canCopy(i, to) && !(gradual && p.ledger.nodes[to].in > 0) &&
-		p.survey.fitsNow(i, to) && !p.draft.plan.repairing[p.ledger.nodes[to].ID] {
+	room := to >= 0 && (p.ledger.nodes[to].hasRoom() || p.queue.goals[i].joins) // see startJoins
+	if room && p.survey.canCopy(i, to) && !(gradual && p.ledger.nodes[to].in > 0) &&
+		!p.survey.closesNeedlessly(i, g.voters, g.goal.nodes, to, p.ledger.nodes[to].reserved) &&
+		!p.draft.plan.repairing[p.ledger.nodes[to].ID] {
 		p.addLearner(i, to, p.ledger.describeMove(g.goal))
 	}
 }
@@ -376,7 +390,7 @@ func (p *Planner) Advance(c *Cluster, last *Plan) []Step {
 		p.ledger.nodes[n].headroom += last.headroom[p.ledger.nodes[n].ID]
 	}
 	for i, g := range p.queue.goals {
-		if g == nil {
+		if g == nil || last.Divide[p.ranges[i].Desc.ID] > 0 || g.joins && !p.queue.isJoining(int32(i)) && p.queue.shortage(int32(i)) > 0 {
 			p.survey.marks[i] |= hasStep // leave it to the next full plan: its next step depends on what all nodes hold
 		}
 	}

@@ -18,7 +18,7 @@ func Pending(c *Cluster, id ids.NodeID) (ranges int, reason string) {
 	if p.ledger.nodes[n].isLearner {
 		lacks, scheduler = p.lacksCopy, Replicas
 	}
-	accepting := 0
+	accepting, fits := 0, true
 	for i := range p.ledger.nodes {
 		accepting += b2i(p.ledger.nodes[i].ineligible == "")
 	}
@@ -26,6 +26,7 @@ func Pending(c *Cluster, id ids.NodeID) (ranges int, reason string) {
 		if !lacks(p.queue.groupOf(int32(i)), n, accepting) {
 			continue
 		}
+		fits = fits && (p.survey.hasReplica(int32(i), n) || p.survey.fitsAfter(int32(i), n, 0))
 		if ranges++; ranges == 1 {
 			reason = fmt.Sprintf("range %d is being replicated", p.ranges[i].Desc.ID)
 		}
@@ -35,7 +36,7 @@ func Pending(c *Cluster, id ids.NodeID) (ranges int, reason string) {
 	case ranges == 0:
 	case p.set.Paused[scheduler] || p.set.Paused[Finish]:
 		reason = "replication is paused: run `pontoon balance resume`"
-	case p.ledger.lacksSpace(a):
+	case p.ledger.lacksSpace(a) || !fits:
 		reason = "the member's disk is nearly full"
 	case !a.isLearner && a.ineligible != "":
 		reason = "the member gets no replicas because " + a.ineligible
@@ -49,7 +50,7 @@ func (p *Planner) lacksCopy(g *group, n int32, _ int) bool {
 	if g.pool.bars(n) && !p.survey.isPlacement(g.i) {
 		return false
 	}
-	if _, has := g.r.Desc.On(a.ID); !has && p.ledger.lacksSpace(a) && p.ledger.usable > g.target {
+	if _, has := g.r.Desc.On(a.ID); !has && !p.survey.fitsAfter(g.i, n, 0) && p.ledger.usable > g.target {
 		// The data of a large cluster may not fit on one node. As a voter, it will hold only its share.
 		return false
 	}

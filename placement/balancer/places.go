@@ -120,6 +120,8 @@ func (t *places) setKeys(key func(node int32) float64) {
 	}
 }
 
+func (t *places) keyOf(node int32) float64 { return t.vertices[t.at(node, t.levels)].key }
+
 // setKey changes the key of one node.
 func (t *places) setKey(node int32, key float64) {
 	v := t.at(node, t.levels)
@@ -168,7 +170,7 @@ func (t *places) find(others []int32) spot { return t.below(0, 0, others) }
 func (t *places) findAmong(nodes, others []int32) spot {
 	best := spot{key: keyNone}
 	for _, n := range nodes {
-		s := spot{node: n, key: t.vertices[t.at(n, t.levels)].key}
+		s := spot{node: n, key: t.keyOf(n)}
 		if !s.exists() || slices.Contains(others, n) {
 			continue
 		}

@@ -18,7 +18,7 @@ type Plan struct {
 	Unlisted int
 	// Arriving are new replicas that are still receiving data. Their moves resume once they have caught up.
 	Arriving []Arrival
-	// Waiting is the number of repairs that wait for snapshot slots.
+	// Waiting is the number of repairs that wait for snapshot slots or reserved space.
 	Waiting int
 	// Health counts the ranges with problems in the snapshot.
 	Health Health
@@ -26,12 +26,14 @@ type Plan struct {
 	Moves map[ids.RangeID]*Move
 	// HotSince is when each hot node began to have too many writes. The caller passes it on in the next Cluster.
 	HotSince map[ids.NodeID]time.Duration
+	// Divide asks the leaders of saturated ranges for a Range.Division into so many pieces.
+	Divide map[ids.RangeID]int
 	// Active are the ranges that Planner.Advance needs, in key order. It is empty if there are no moves.
 	Active []ids.RangeID
 
 	// headroom is each node's account.headroom, not counting the active ranges.
 	headroom map[ids.NodeID]int
-	// repairing are the nodes whose snapshot slots a repair waits for. They start no other moves.
+	// repairing are the nodes whose snapshot slots or space a repair waits for. They start no other moves.
 	repairing map[ids.NodeID]bool
 }
 
@@ -133,7 +135,8 @@ func (p *Planner) Plan(c *Cluster) *Plan {
 		a.headroom += max(int(p.set.Tolerance*a.quota), p.set.MovesPerNode)
 	}
 	for _, s := range schedulers {
-		if s.name == Leaders { // all moves are queued by now
+		if s.name == Leaders { // all other moves are queued by now
+			p.joinReplicas()
 			p.startMoves()
 		}
 		p.run(s.name, s.run)
@@ -157,6 +160,7 @@ func (p *Planner) prepare(c *Cluster) {
 	p.c, p.set, p.ranges, p.partial = c, &set, inKeyOrder(c.Ranges), false
 	p.ledger.open(c.Nodes, p.set)
 	p.pools.open(&p.ledger, p.set, c.factor())
+	p.survey.forecast = c.forecast
 	p.survey.scan(p.ranges, c.Now, p.set, &p.ledger, &p.pools)
 	p.queue.resume(c.Moves, p.set, &p.ledger, &p.survey)
 	p.draft.open(p.set, &p.ledger, &p.survey)
@@ -188,11 +192,13 @@ func inKeyOrder(ranges []Range) []Range {
 	return out
 }
 
-// addLearner plans a new replica of range i and counts it.
+// addLearner plans a new replica of range i and counts it, unless it does not fit now.
 func (p *Planner) addLearner(i, to int32, reason string) {
+	if !p.draft.reserve(i, to) {
+		return
+	}
 	p.draft.step(i, Step{Kind: AddLearner, Node: p.ledger.nodes[to].ID, Reason: reason})
 	p.ledger.nodes[to].in++
-	p.ledger.nodes[to].arrivingBytes += p.survey.copyBytes(&p.ranges[i])
 	p.ledger.countSnapshot(p.survey.leaders[i], to)
 	p.ledger.nodes[to].added++
 	p.ledger.moves++

@@ -34,6 +34,9 @@ type pool struct {
 	pairs  *copyset.Pairs
 	placed []int
 	quota  []float64
+	// ranges are those that have a copyset, in key order. sets has the nodes of each copyset.
+	ranges []int32
+	sets   [][]int32
 }
 
 // barredCost is the cost of a replica on a barred node. It exceeds the weight of any label.
@@ -74,6 +77,24 @@ func (o *pool) find(others []int32) spot {
 	s := o.places.find(others)
 	s.cost += uint64(b2i(o.bars(s.node))) * barredCost
 	return s
+}
+
+// findBy is like find, with other keys than those of the tree. It visits each of the nodes.
+func (o *pool) findBy(nodes int, others []int32, key func(n int32) float64) spot {
+	best := spot{key: keyNone}
+	for n := range int32(nodes) {
+		s := spot{node: n, key: key(n), cost: uint64(b2i(o.bars(n))) * barredCost}
+		if !s.exists() || slices.Contains(others, n) {
+			continue
+		}
+		for _, other := range others {
+			s.cost += o.places.shared(n, other)
+		}
+		if s.beats(best) {
+			best = s
+		}
+	}
+	return best
 }
 
 // improvable reports whether a full set of voters has a better placement.

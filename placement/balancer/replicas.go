@@ -115,6 +115,9 @@ func (b *balance) sample() {
 	seen := make([]int, len(b.ledger.nodes))
 	for at, f := range b.survey.marks {
 		i := int32(at)
+		if b.measure == byWrites && b.survey.newPiece(i) {
+			f &^= fresh
+		}
 		if b.survey.pools[i] != b.pool || f&^fresh != 0 || f != 0 && b.queue.goals[i] == nil {
 			continue
 		}
@@ -147,10 +150,21 @@ func (b *balance) candidates(n int32, sizeMin float64) (picked []candidate) {
 	}
 	tries := min(len(sample), triesMax)
 	for t := range tries {
-		i := sample[t*(len(sample)-1)/max(tries-1, 1)]
+		i := b.endOfRun(sample[t*(len(sample)-1)/max(tries-1, 1):], len(sample)/tries)
 		picked = append(picked, candidate{i, b.queue.finalNodes(i, nil)})
 	}
 	return picked
+}
+
+// endOfRun returns the first of the sorted ranges, unless one of the next few is nearly as large and at the end of a run.
+func (b *balance) endOfRun(sorted []int32, few int) int32 {
+	for _, i := range sorted[:min(len(sorted), few, sampleMax/triesMax)] {
+		var buf [8]int32
+		if hotterBy*b.size(i) >= b.size(sorted[0]) && b.queue.neighborsOn(i, b.queue.finalNodes(i, buf[:0])) == 1 {
+			return i
+		}
+	}
+	return sorted[0]
 }
 
 // exchange moves a range to another copyset. Unless back is -1, that range moves the other way.
@@ -159,7 +173,7 @@ type exchange struct {
 	to     []int32
 	back   int32
 	target int32   // the node of the other set that it is meant to fill
-	worth  float64 // the gain per copied replica
+	worth  float64 // the gain per copied replica, less if it breaks runs
 }
 
 // relieve queues the best exchange that lowers a node's level, and reports whether there is one.
@@ -184,7 +198,7 @@ func (b *balance) relieve(from int32) bool {
 		b.considerNewSets(&best, from, own)
 	}
 	if best.worth == 0 {
-		b.draft.refuse(-1, from, "it has more "+measureNames[b.measure]+" for its disk size than other nodes, but its ranges "+
+		b.draft.refuse(-1, from, "it has more "+measureNames[b.measure]+" per replica than other nodes, but its ranges "+
 			"are busy, changed recently, or have no better place now")
 		return false
 	}
@@ -218,13 +232,13 @@ func (b *balance) considerNewSets(best *exchange, from int32, own []candidate) {
 // consider replaces the best exchange by another one if that is allowed and worth more.
 func (b *balance) consider(best *exchange, e exchange) {
 	shifted := b.ledger.sizes(&b.survey.ranges[e.i])
-	hot, copies := shifted[byWrites] >= hotSizeMin, len(e.to)-copyset.Overlap(e.home, e.to)
+	hot, copies := shifted[byWrites] >= b.ledger.hotSize(), len(e.to)-copyset.Overlap(e.home, e.to)
 	if e.back >= 0 {
 		back := b.ledger.sizes(&b.survey.ranges[e.back])
 		if b.measure == byWrites && shifted[byWrites] < hotterBy*back[byWrites] {
 			return
 		}
-		hot, copies = hot || back[byWrites] >= hotSizeMin, 2*copies
+		hot, copies = hot || back[byWrites] >= b.ledger.hotSize(), 2*copies
 		for m := range shifted {
 			shifted[m] -= back[m]
 		}
@@ -233,6 +247,9 @@ func (b *balance) consider(best *exchange, e exchange) {
 		return
 	}
 	e.worth = b.gain(&e, b.measure, shifted[b.measure], 1.5) / float64(copies)
+	if e.worth > best.worth {
+		e.worth /= float64(1 + max(b.breaks(&e), 0))
+	}
 	switch {
 	case e.worth <= best.worth:
 	case b.measure == byBytes && hot && b.gain(&e, byWrites, shifted[byWrites], 1) < 0: // it would unbalance writes
@@ -242,6 +259,16 @@ func (b *balance) consider(best *exchange, e exchange) {
 	default:
 		*best = e
 	}
+}
+
+// breaks returns how many boundaries between runs an exchange adds. A range on its own counts as the end of a run, or
+// the same few would move again and again.
+func (b *balance) breaks(e *exchange) int {
+	added := max(b.queue.neighborsOn(e.i, e.home), 1) - b.queue.neighborsOn(e.i, e.to)
+	if e.back >= 0 {
+		added += max(b.queue.neighborsOn(e.back, e.to), 1) - b.queue.neighborsOn(e.back, e.home)
+	}
+	return added
 }
 
 // gain returns how much an exchange lowers the sum of squares of a measure. With a margin above 1, an exchange

@@ -35,6 +35,7 @@ func Rules(c *Cluster) []RuleState {
 	for i := range states {
 		at[states[i].Rule] = &states[i]
 	}
+	short := p.survey.shortfall(c)
 	for i := range p.ranges {
 		if p.survey.isPlacement(int32(i)) {
 			continue
@@ -46,7 +47,8 @@ func Rules(c *Cluster) []RuleState {
 				s.Ranges++
 				s.Bytes += g.r.Bytes / uint64(len(rules))
 				s.Pending += b2i(len(rules) > 1 || len(g.voters) != g.target || len(g.lost) > 0 || g.pool.misplaced(g.voters) > 0)
-				s.Displaced += b2i(len(rules) == 1 && g.pool.displaces(g.voters))
+				s.Displaced += b2i(len(rules) == 1 && (g.pool.displaces(g.voters) ||
+					short != nil && short.Ranges[g.r.Desc.ID] > len(g.leave)))
 				s.LedElsewhere += b2i(r.HasLeaders() && (g.leader < 0 || !r.Prefers(p.ledger.nodes[g.leader].Labels)))
 			}
 		}
@@ -120,7 +122,7 @@ func (p *Planner) splitAtRules() {
 		case p.draft.full():
 			p.draft.plan.Unlisted++
 		case f&(hasStep|busy|leaderless) != 0:
-		case f&learning != 0:
+		case p.survey.copying(i):
 			p.draft.refuse(i, -1, "the split at the boundary of a rule is waiting for a new replica to catch up")
 		default:
 			bounds, _ := p.set.Rules.Within(p.ranges[i].Desc.Span)

@@ -12,25 +12,31 @@ const (
 	queueFrom  = 2 * time.Millisecond
 	syncFrom   = 10 * time.Millisecond
 	waitFactor = 4
-	// waitLoad is the cluster's requests per second below which leaders are not the cause of waits.
+	// waitLoad is the cluster's load below which leaders are not the cause of waits.
 	waitLoad = 1000
 )
 
-// waits are a node's waiting times in seconds, averaged.
-type waits struct{ queue, sync float64 }
+// waits are a node's waiting times in seconds and its DiskBusy, averaged.
+type waits struct{ queue, sync, disk float64 }
 
 // saturated returns in what way a node is saturated, or "" if it is not.
 func (h *Chooser) saturated(c *Cluster, n *Node) string {
-	if n.CPUs > 0 && h.used[n.ID]/n.CPUs >= spreadFrom {
+	if n.CPUs > 0 && h.used[n.ID]/n.CPUs >= saturatedFrom {
 		return fmt.Sprintf("%s used %.0f%% CPU", n.title(), 100*h.used[n.ID]/n.CPUs)
 	}
 	own := h.waits[n.ID]
 	for i := range c.Nodes {
 		o := &c.Nodes[i]
-		if h.load < waitLoad || o == n || !o.MayLead() || o.MachineBusy >= spreadFrom {
+		if o == n || !o.MayLead() {
 			continue
 		}
 		other := h.waits[o.ID]
+		if own.disk >= saturatedFrom && other.disk < spareBelow*own.disk {
+			return "cold reads saturated the disk of " + n.title()
+		}
+		if h.load < waitLoad || o.MachineBusy >= saturatedFrom {
+			continue
+		}
 		if own.queue >= queueFrom.Seconds() && other.queue < queueFrom.Seconds() &&
 			o.QueueWait > 0 && n.QueueWait >= waitFactor*o.QueueWait {
 			return fmt.Sprintf("ranges on %s waited %.1fms for a worker", n.title(), 1000*n.QueueWait.Seconds())
@@ -43,7 +49,7 @@ func (h *Chooser) saturated(c *Cluster, n *Node) string {
 	return ""
 }
 
-// Load returns the cluster's requests per second, as of the last Choose.
+// Load returns the cost of all ranges, as of the last Choose.
 func (h *Chooser) Load() float64 { return h.load }
 
 // ZoneSaturated reports whether the preferred zone has nodes that may lead, and all of them were saturated at

@@ -46,7 +46,8 @@ func TestSchedulers(t *testing.T) {
 		}, "11 add f; 10 add g", ""},
 		{"nodes that were added but have not come do not look like a broken network", "a b c:lost d e:expected f:expected g:expected h:expected",
 			"a* b c", quiet, "10 add d", ""},
-		{"a full disk", "a b c:lost d:full", "a* b c", quiet, "", "no other node can accept a replica"},
+		{"a full disk", "a b c:lost d:full", "a* b c", quiet, "", noSpace},
+		{"a drained node", "a b c:lost d:draining", "a* b c", quiet, "", "no other node can accept a replica"},
 		{"a busy node", "a b c:lost d:taking", "a* b c", quiet, "", "target nodes are at their snapshot limit"},
 		{"a full node in the right zone is waited for", "a/1 b/2 c/3:lost d/3:taking e/1", "a* b c", quiet, "", "target nodes are at their snapshot limit"},
 

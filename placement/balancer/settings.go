@@ -48,8 +48,8 @@ type Settings struct {
 	// than MergeBytes together (a quarter of SplitBytes). MergeBytes is at most half of SplitBytes, because a
 	// larger range would be split again.
 	SplitBytes, MergeBytes uint64
-	// SplitLoad is the number of requests per second above which a range is split (10,000). Neighbours are
-	// merged if they have less than a quarter of it together.
+	// SplitLoad is the number of requests per second above which a range is split. Its default (10,000) splits only
+	// ranges whose leaders cannot measure saturation. Neighbours with a quarter of it together are not merged.
 	SplitLoad float64
 	// MergeAfter is the time after a split in which a range is not merged (1 h).
 	MergeAfter time.Duration

@@ -4,62 +4,24 @@ import (
 	"cmp"
 	"slices"
 
+	"github.com/pontoon-kv/pontoon/placement/internal/space"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
 // As a disk fills up, its node first gets no new replicas, below FreeMin. Then it becomes short of space, and sheds
 // replicas until FreeMin is free again. That normally keeps it from becoming full, which stops writes to its ranges.
-const (
-	// shortShare is the share of FreeMin below which a node is short of space. The gap keeps a node from shedding
-	// what it has just received.
-	shortShare = 0.75
-	// freeAfterFull is the least share of its disk that a full node frees, because it stays full until then.
-	freeAfterFull = 0.1
-	// A node is full below 5% or 1 GiB of free space, whatever FreeMin is. A move must leave it 1.5 times that much.
-	fullShare, fullBytes = 0.075, 1.5 * (1 << 30)
-)
+
+// freeAfterFull is the least share of its disk that a full node frees, because it stays full until then.
+const freeAfterFull = 0.1
 
 // ShortOfSpace reports whether a node should shed replicas and leaders, given Settings.FreeMin.
 func (n *Node) ShortOfSpace(freeMin float64) bool {
-	return n.Full || n.CapacityBytes > 0 && n.freeBeyond(shortShare*freeMin) < 0
+	return n.Full || n.CapacityBytes > 0 && n.freeBeyond(space.ShortShare*freeMin) < 0
 }
 
 // freeBeyond returns the free bytes beyond a share of the disk. They are negative if less is free.
 func (n *Node) freeBeyond(share float64) float64 {
 	return float64(n.FreeBytes) - share*float64(n.CapacityBytes)
-}
-
-// copyBytes returns the space to reserve for a copy of a range that is in flight. An unmeasured range counts as full.
-func (s *survey) copyBytes(r *Range) uint64 {
-	if r.Unmeasured {
-		return max(r.Bytes, s.set.SplitBytes)
-	}
-	return r.Bytes
-}
-
-// fits reports whether a move of range i to a node is worth queueing. It ignores the replicas that the node is
-// receiving, because a later plan sees their real size, unless they have stalled: then the move could wait forever.
-func (s *survey) fits(i, n int32) bool {
-	if s.ledger.nodes[n].stalled {
-		return s.fitsNow(i, n)
-	}
-	return s.hasSpace(n, s.ranges[i].Bytes)
-}
-
-// fitsNow reports whether a node has space for range i in addition to the replicas that it is receiving. Together they
-// must not make it short of space, or it would shed them again.
-func (s *survey) fitsNow(i, n int32) bool {
-	return s.hasSpace(n, s.ranges[i].Bytes+s.ledger.nodes[n].arrivingBytes)
-}
-
-// hasSpace reports whether a node can store more bytes. Range sizes are uncompressed, so it errs on the safe side.
-func (s *survey) hasSpace(n int32, bytes uint64) bool {
-	a := &s.ledger.nodes[n]
-	if a.CapacityBytes == 0 {
-		return true
-	}
-	keep := max(shortShare*s.set.FreeMin, min(fullShare, fullBytes/float64(a.CapacityBytes)))
-	return a.freeBeyond(keep) >= float64(bytes)
 }
 
 // sheds reports whether range i is queued to leave a node that is short of space.
@@ -156,20 +118,13 @@ func (p *Planner) whyStays(i, n int32) string {
 // set and the range's rule allows none, it is one that the rule excludes.
 func (p *Planner) replacement(i int32, nodes []int32, n int32, force bool) spot {
 	others := slices.DeleteFunc(slices.Clone(nodes), func(m int32) bool { return m == n })
-	var eligible, barred []int32
-	for m := range int32(len(p.c.Nodes)) {
-		switch {
-		case p.ledger.nodes[m].ineligible != "" || !p.survey.fits(i, m):
-		case p.survey.pools[i].bars(m):
-			barred = append(barred, m)
-		default:
-			eligible = append(eligible, m)
+	o := p.survey.pools[i]
+	return o.findBy(p.ledger.known, others, func(m int32) float64 {
+		if !p.survey.fits(i, m) || o.bars(m) && !force {
+			return keyNone
 		}
-	}
-	if s := p.ledger.places.findAmong(eligible, others); s.exists() || !force {
-		return s
-	}
-	return p.ledger.places.findAmong(barred, others)
+		return o.places.keyOf(m)
+	})
 }
 
 // moveOff queues a move of range i that replaces only node n, and reports whether there is one. If force is set,

@@ -16,12 +16,14 @@ import (
 type disks struct {
 	*farm
 	other map[int]uint64
+	// neverShort makes it an error that a node is short of space.
+	neverShort bool
 }
 
 const diskBytes = 16 << 30
 
 func newDisks(t *testing.T, seed uint64, zones string, ranges int) *disks {
-	d := &disks{newFarm(t, seed, zones, ranges, 3), map[int]uint64{}}
+	d := &disks{farm: newFarm(t, seed, zones, ranges, 3), other: map[int]uint64{}}
 	for i := range d.Ranges {
 		d.Ranges[i].Bytes = uint64(d.IntN(256 << 20))
 	}
@@ -40,6 +42,9 @@ func (d *disks) report() {
 		n := &d.Nodes[i]
 		n.CapacityBytes, n.FreeBytes = diskBytes, diskBytes-min(used[n.ID]+d.other[i], diskBytes)
 		n.Full = n.FreeBytes < diskBytes/20 || n.Full && n.FreeBytes < diskBytes/10
+		if d.neverShort && n.FreeBytes < diskBytes*3/40 {
+			d.Fatalf("node %d has only %d MiB free", i, n.FreeBytes>>20)
+		}
 	}
 }
 
@@ -114,7 +119,7 @@ func TestLastResortShedding(t *testing.T) {
 // TestCopyThatClosesItsNodeIsKept: with these seeds, the only node of a zone is nearly full as soon as the replicas
 // that return to it have been copied. The planner must promote them, and not remove them and copy them again.
 func TestCopyThatClosesItsNodeIsKept(t *testing.T) {
-	for _, seed := range []int{365, 729, 1293} {
+	for _, seed := range []int{12, 272, 432} {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) { shedAsLastResort(t, seed) })
 	}
 }

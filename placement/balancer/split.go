@@ -3,6 +3,7 @@ package balancer
 import (
 	"bytes"
 
+	"github.com/pontoon-kv/pontoon/internal/cost"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
@@ -18,6 +19,7 @@ const HistoryFactor = 4
 // propose. The boundaries of rules come first.
 func (p *Planner) split() {
 	p.splitAtRules()
+	p.divideCostly()
 	for _, i := range p.survey.large {
 		r := &p.ranges[i]
 		load := r.Writes + r.Reads
@@ -33,7 +35,7 @@ func (p *Planner) split() {
 		case r.Leases > SplitLeases(p.set.SplitLoad):
 			reason = "the range has too many leases"
 		case load > p.set.SplitLoad && r.HotKey:
-			p.draft.refuse(i, -1, "the load is on a single key, so a split would not help")
+			p.draft.refuse(i, -1, cost.SingleKey)
 			continue
 		case load > p.set.SplitLoad:
 			reason = "the range is overloaded"
@@ -45,7 +47,7 @@ func (p *Planner) split() {
 			p.draft.refuse(i, -1, reason+", but its leader found no split key")
 		case !r.Desc.Span.Contains(r.SplitKey) || bytes.Equal(r.SplitKey, r.Desc.Span.Start):
 			p.draft.refuse(i, -1, "the proposed split key is stale and outside the range")
-		case p.survey.marks[i]&learning != 0:
+		case p.survey.copying(i):
 			p.draft.refuse(i, -1, "the split is waiting for a new replica to catch up")
 		default:
 			p.draft.step(i, Step{Kind: Split, Key: r.SplitKey, Reason: reason})

@@ -19,10 +19,13 @@ func (p *Planner) spread() {
 
 func (p *Planner) spreadOne(g *group) {
 	now := g.pool.cost(g.voters)
-	best, least := spot{key: keyNone}, now
+	best, least, tooFull := spot{key: keyNone}, now, int32(-1)
 	for _, v := range g.voters {
 		others := g.others(v)
-		if s := g.pool.find(others); s.exists() && !slices.Contains(g.voters, s.node) {
+		if s := g.pool.find(others); s.exists() && g.pool.cost(others)+s.cost < now && !p.survey.fits(g.i, s.node) {
+			tooFull = s.node
+		}
+		if s := p.survey.findSpace(g.i, others); s.exists() && !slices.Contains(g.voters, s.node) {
 			if cost := g.pool.cost(others) + s.cost; cost < least || cost == least && cost < now && s.key < best.key {
 				best, least = s, cost
 			}
@@ -33,10 +36,12 @@ func (p *Planner) spreadOne(g *group) {
 		out = p.survey.voterToReplace(g.i, g.voters, best.node)
 	}
 	switch {
+	case !best.exists() && tooFull >= 0:
+		p.draft.refuseSpace(g.i, tooFull)
 	case !best.exists() || out == best.node:
 		p.draft.refuse(g.i, -1, "its replicas could be spread better, but no single move improves that")
 	case !p.survey.fitsNow(g.i, best.node):
-		p.draft.refuse(g.i, best.node, "its placement could be better, but the node that would improve it has too little free space")
+		p.draft.refuseSpace(g.i, best.node)
 	case !best.free() || !p.ledger.slotsLeft() || !p.survey.canSend(g.i):
 		p.draft.waits++
 		p.draft.refuse(g.i, best.node, "waiting to improve spread: the nodes involved are at their snapshot limit")

@@ -40,8 +40,9 @@ type Step struct {
 	Node ids.NodeID
 	// Remove is the node that loses its replica.
 	Remove ids.NodeID
-	// Key is the addressed key of a split.
-	Key []byte
+	// Key is the addressed key of a split. MoreKeys are further ones above it, in order.
+	Key      []byte
+	MoreKeys [][]byte
 	// Other is the right neighbour that a merge absorbs. OtherGeneration is its generation.
 	Other           ids.RangeID
 	OtherGeneration ids.Generation
@@ -57,6 +58,9 @@ func (s Step) text(name func(ids.NodeID) string) string {
 	switch s.Kind {
 	case Split:
 		what += " at " + ids.KeyString(s.Key)
+		if len(s.MoreKeys) > 0 {
+			what += fmt.Sprintf(" and above, into %d ranges", len(s.MoreKeys)+2)
+		}
 	case Merge:
 		what += fmt.Sprintf(" with %d", s.Other)
 	}

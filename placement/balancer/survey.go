@@ -19,6 +19,8 @@ type survey struct {
 	health Health
 	group  group // reused by classify
 
+	forecast bool // see Cluster
+
 	marks   []mark
 	leaders []int32 // the node that leads the range, or -1
 	pools   []*pool
@@ -61,9 +63,10 @@ const (
 	fresh                          // it changed within Settings.MoveAgainAfter
 	merging                        // it will be merged, with its left or right neighbour
 	sequencer                      // it is the placement group, which is never balanced
-	unplaced                       // in no copyset: it is pinned, follows a merge, or straddles a rule boundary
+	unplaced                       // in no copyset: it is pinned or dominant, follows a merge, or straddles a rule boundary
 	exchanged                      // this plan has queued a move for its size or load
 	straddles                      // the boundary of a rule lies inside it
+	cramped                        // its decommission waits for disk space
 )
 
 // scan makes one pass over all ranges.
@@ -87,9 +90,16 @@ func (s *survey) scan(ranges []Range, now time.Duration, set *Settings, l *ledge
 	for n := range l.nodes {
 		a := &l.nodes[n]
 		l.moves += max(a.arriving-a.in, 0)
-		a.in = max(a.arriving, a.in)
+		a.in, a.reserved = max(a.arriving, a.in), max(a.arrivingBytes, a.Reserved)
 	}
 	l.setMeans()
+	s.markCramped()
+	for i := range s.ranges {
+		s.scanSize(int32(i))
+		if l.dominant(&ranges[i]) && s.marks[i]&misreplicated == 0 {
+			s.marks[i] |= unplaced
+		}
+	}
 }
 
 // scanRange counts one range and adds it to the lists of the schedulers that need it.
@@ -132,7 +142,6 @@ func (s *survey) scanRange(i int32, ps *pools) {
 	health.Displaced += b2i(f&(sequencer|straddles) == 0 && o.displaces(h.voters))
 	health.TooFew += b2i(h.live < wanted)
 	s.scanLeader(i)
-	s.scanSize(i)
 }
 
 // headcount has the counts of a range's replicas.
@@ -238,7 +247,7 @@ func (s *survey) scanLeader(i int32) {
 	}
 	if r.Desc.ID != ids.PlacementRange {
 		a.led++
-		a.ledLoad += r.Writes + r.Reads
+		a.ledLoad += r.load()
 	}
 }
 

@@ -3,6 +3,8 @@ package balancer
 import (
 	"slices"
 	"time"
+
+	"github.com/pontoon-kv/pontoon/placement/internal/space"
 )
 
 // Work is the rebalancing that remains, as far as a plan knows.
@@ -17,11 +19,14 @@ type Work struct {
 	Active bool
 	// Cooldown is the time until the work can begin, if all of it waits for Settings.MoveAgainAfter.
 	Cooldown time.Duration
+	// Shortfall has the replicas for which there is no disk space, or is nil.
+	Shortfall *space.Shortfall
 }
 
 // Work returns what remains after the last call of Plan. The cluster must not have changed since.
 func (p *Planner) Work() Work {
 	w := workOf(p)
+	w.Shortfall = p.survey.shortfall(p.c)
 	if w.Replicas > 0 || !slices.ContainsFunc(p.draft.plan.Refusals, Refusal.unevenNode) {
 		return w
 	}
@@ -66,7 +71,7 @@ func workOf(p *Planner) (w Work) {
 		id := p.ranges[i].Desc.ID
 		w.Ranges += b2i(!slices.ContainsFunc(p.draft.plan.Steps, func(s Step) bool { return s.Kind == Split && s.Range == id }))
 	}
-	w.Active = w.Active || len(p.draft.plan.Arriving) > 0
+	w.Active = w.Active || len(p.draft.plan.Arriving) > 0 || p.draft.awaitsSpace
 	add := func(i int32, copies, removals int) {
 		w.Replicas += copies + removals
 		w.Bytes += uint64(copies) * p.ranges[i].Bytes

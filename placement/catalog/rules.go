@@ -1,8 +1,10 @@
 package catalog
 
 import (
+	"fmt"
 	"maps"
 	"slices"
+	"strings"
 
 	"github.com/pontoon-kv/pontoon/internal/rule"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -31,11 +33,25 @@ func (k *Catalog) CheckRule(s *pontoonpb.SettingRecord) error {
 	changes, err := rule.Expand(s.GetName(), s.GetValue())
 	for name, value := range changes {
 		if err == nil && len(value) > 0 {
-			_, err = rule.Parse(name, value)
+			err = checkNewRule(name, value)
 		}
 	}
 	if err != nil {
 		return status.Errorf(codes.InvalidArgument, "pontoon: %v", err)
+	}
+	return nil
+}
+
+// checkNewRule also rejects a label with a comma, which matches no node. Stored rules may have one, and stay in force.
+func checkNewRule(name string, value []byte) error {
+	r, err := rule.Parse(name, value)
+	if err != nil {
+		return err
+	}
+	for _, label := range slices.Concat(r.Require, r.Forbid, r.Leaders) {
+		if strings.Contains(label, ",") {
+			return fmt.Errorf("invalid label %q for %v: expected one NAME=VALUE per list entry", label, r)
+		}
 	}
 	return nil
 }

@@ -55,9 +55,12 @@ func (v *view) coming() (out []*pontoonpb.Coming) {
 			if h.replicas > 1 {
 				last = "last " + humanize.GroupedCount(h.replicas, "replica")
 			}
+			when := ""
+			if v.Work.Shortfall != nil {
+				when, rest = ", provided that they have disk space", 0
+			}
 			out = append(out, &pontoonpb.Coming{
-				Text: fmt.Sprintf("%s will move its %s to other nodes and leave the cluster", v.name(n.ID),
-					last),
+				Text:    fmt.Sprintf("%s will move its %s to other nodes and leave the cluster%s", v.name(n.ID), last, when),
 				TakesMs: rest.Milliseconds(), Node: uint64(n.ID),
 			})
 		}

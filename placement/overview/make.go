@@ -27,6 +27,7 @@ func Make(s *State, h *History) *pontoonpb.OverviewResponse {
 	out.FatalPairs, out.NodePairs = uint32(fatal), uint32(pairs)
 	if s.Leader != 0 { // without a placement leader, the settings may be unknown
 		out.Advice = append(Advice(s.Cluster), zoneAdvice(s.Cluster)...)
+		out.FaultTolerance.Rules = toleranceByRule(s.Cluster)
 		factor, _ := s.targets()
 		out.ReplicationFactor = uint32(factor)
 	}
@@ -202,6 +203,8 @@ func (v *view) verdict(out *pontoonpb.OverviewResponse) string {
 		return "No problems, but a rule gives some ranges too few replicas to tolerate a node failure."
 	case len(out.Warnings) > 0 && out.Warnings[0].Kind == kindDisplaced:
 		return "No problems, but some replicas are on nodes that their rule excludes."
+	case v.Work.Shortfall != nil:
+		return "No problems, but some replicas cannot move for lack of disk space."
 	case len(out.Warnings) > 0:
 		return "No problems, but a disk is nearly full."
 	case v.progress.GetBlocked():

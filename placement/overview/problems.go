@@ -266,7 +266,7 @@ type view struct {
 
 func (s *State) view() *view {
 	if s.found == nil {
-		j, t := s.newJudge(), FaultTolerance(s.Cluster)
+		j, t := s.newJudge(), overallTolerance(s.Cluster)
 		least, most := j.factors.Bounds()
 		s.found = &view{
 			State: s, census: j.census(), held: j.nodes, tolerance: t, guarded: t, mayFail: int(t.Nodes), small: most < 3,
@@ -274,7 +274,7 @@ func (s *State) view() *view {
 		if least < 3 && most >= 3 {
 			c := *s.Cluster
 			c.Ranges = slices.DeleteFunc(slices.Clone(c.Ranges), func(r balancer.Range) bool { return j.factors.Of(r.Desc) < 3 })
-			s.found.guarded = FaultTolerance(&c)
+			s.found.guarded = overallTolerance(&c)
 		}
 	}
 	return s.found

@@ -184,6 +184,9 @@ func (s *State) waitsFor(stalled bool) (out []string) {
 			out = append(out, text)
 		}
 	}
+	if short := s.Work.Shortfall; short != nil {
+		add(short.String() + "; " + s.shortfallRemedy())
+	}
 	if copying := len(s.Plan.Arriving); copying > 0 && stalled {
 		add(humanize.GroupedCount(copying, "new replica") + " receiving data (movesPerNode limits how many at once)")
 	}

@@ -107,6 +107,7 @@ func randomJob(rng *rand.Rand) (c *balancer.Cluster, replicas int) {
 	key := func(i int) []byte { return fmt.Appendf(nil, "%03d", i) }
 	for i := range 1 + rng.IntN(60) {
 		r := balancer.Range{Desc: &ids.Descriptor{ID: ids.RangeID(100 - i), Span: ids.UserSpan(key(i), key(i+1))}, Bytes: 1 << 20}
+		r.SplitAt = testNow // joining runs would be a second job
 		for at, n := range rng.Perm(nodes)[:from] {
 			r.Leader = ids.NodeID(n + 1)
 			r.Desc.Replicas = append(r.Desc.Replicas, ids.ReplicaDesc{Node: r.Leader, Replica: ids.ReplicaID(at + 1)})

@@ -78,7 +78,7 @@ func Rows(s *State, q *pontoonpb.RangesRequest) (*pontoonpb.RangesResponse, erro
 			p := place{start: r.Desc.Span.Start, id: r.Desc.ID, at: i}
 			switch q.Order {
 			case pontoonpb.RangesRequest_LOAD:
-				p.weight = r.Writes + r.Reads
+				p.weight = cmp.Or(r.Cost, r.Writes+r.Reads)
 			case pontoonpb.RangesRequest_SIZE:
 				p.weight = float64(r.Bytes)
 			case pontoonpb.RangesRequest_PROBLEMS:
@@ -107,7 +107,7 @@ func Rows(s *State, q *pontoonpb.RangesRequest) (*pontoonpb.RangesResponse, erro
 		t, missing := j.look(r, j.spare(r))
 		row := &pontoonpb.RangeRow{
 			Range: wire.DescriptorToProto(r.Desc), Leader: uint64(r.Leader), Bytes: r.Bytes,
-			Writes: r.Writes, Reads: r.Reads,
+			Writes: r.Writes, Reads: r.Reads, Cost: r.Cost,
 			What: What(r.Desc), Problem: t.text(missing), Doing: doing[r.Desc.ID],
 		}
 		if t >= leaderless {

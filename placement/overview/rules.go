@@ -1,6 +1,7 @@
 package overview
 
 import (
+	"bytes"
 	"fmt"
 	"slices"
 
@@ -16,8 +17,16 @@ const kindRuleUnmet = "rule-unmet"
 
 const ruleRemedy = "add or label nodes, or change the rule with pontoon rule set"
 
-// Rules returns the placement rules of a cluster, and how far it complies with them.
+// Rules returns the placement rules of a cluster, how far it complies with them, and what their keys tolerate.
 func Rules(c *balancer.Cluster) *pontoonpb.RuleReport {
+	out, tolerance := compliance(c), toleranceByRule(c)
+	for _, r := range out.Rules {
+		r.Tolerance = toleranceAt(tolerance, r.Prefix).Tolerance
+	}
+	return out
+}
+
+func compliance(c *balancer.Cluster) *pontoonpb.RuleReport {
 	out := &pontoonpb.RuleReport{}
 	for _, s := range balancer.Rules(c) {
 		r := s.Rule
@@ -49,7 +58,8 @@ func PreviewRules(now *balancer.Cluster, rules *rule.Set) *pontoonpb.RuleReport 
 	c := *now
 	c.Settings.Rules = rules
 	split := balancer.SplitAtRules(&c)
-	then, out := balancer.Outcome(split), Rules(&c)
+	then, out := balancer.Outcome(split), compliance(&c)
+	out.Shortfall = Shortfall(now, then)
 	say := func(format string, args ...any) { out.Effects = append(out.Effects, fmt.Sprintf(format, args...)) }
 	if splits := len(split.Ranges) - len(c.Ranges); splits > 0 {
 		say("Splitting at the boundaries of the rules will add %s.", humanize.GroupedCount(splits, "range"))
@@ -68,7 +78,7 @@ func PreviewRules(now *balancer.Cluster, rules *rule.Set) *pontoonpb.RuleReport 
 			humanize.GroupedCount(copies, "replica"), humanize.Bytes(bytes), humanize.Number(removals))
 	}
 	out.Effects = slices.Concat(out.Effects, ToleranceChange(FaultTolerance(now), ForecastTolerance(then)), RuleWarnings(&c),
-		spareWarnings(&c, out))
+		spareWarnings(&c, out), labelWarnings(now, rules))
 	for _, name := range []string{balancer.SplitRanges, balancer.Repair, balancer.Spread, balancer.Finish} {
 		if c.Settings.Paused[name] {
 			say("This may not finish while %s.", pausedText(name))
@@ -97,6 +107,31 @@ func spareWarnings(c *balancer.Cluster, report *pontoonpb.RuleReport) (lines []s
 			lines = append(lines, fmt.Sprintf("Warning: the rule for %q has no spare node (%s for %s). If one is lost or runs "+
 				"short of disk space, its replicas move to a node outside the rule, and return once an eligible node can take them.",
 				r.Prefix, humanize.Count(eligible, "eligible node"), humanize.Count(eligible, "replica")))
+		}
+	}
+	return lines
+}
+
+// labelWarnings returns a preview's sentences about the labels of new and changed rules that match no node. A rule
+// with such a typo may well be met, so nothing else would report it.
+func labelWarnings(now *balancer.Cluster, rules *rule.Set) (lines []string) {
+	known := map[string]bool{}
+	for _, n := range now.Nodes {
+		for name, value := range n.Labels {
+			if n.State != balancer.Gone {
+				known[name+"="+value] = true
+			}
+		}
+	}
+	for _, r := range rules.All() {
+		if old := now.Settings.Rules.Of(startOf(r.Prefix)); old != nil && bytes.Equal(old.Value(), r.Value()) {
+			continue
+		}
+		for _, label := range slices.Concat(r.Require, r.Forbid, r.Leaders) {
+			if !known[label] {
+				lines = append(lines, fmt.Sprintf("Warning: no node has the label %s, which the rule for %v names. "+
+					"Check its spelling with pontoon node list -o wide.", label, r))
+			}
 		}
 	}
 	return lines

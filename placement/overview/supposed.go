@@ -86,6 +86,9 @@ func (s *State) obstacles(scheduler string, reply *pontoonpb.PlanReply) (lines [
 	if lines = pauseWarnings(&s.Cluster.Settings, scheduler); lines != nil {
 		return lines
 	}
+	if reply.Shortfall != "" && scheduler != balancer.Drain {
+		return []string{"Warning: " + reply.Shortfall + "."}
+	}
 	blocked := reply.Stuck
 	if scheduler == balancer.Drain {
 		blocked = slices.DeleteFunc(slices.Clone(reply.Refusals), func(r *pontoonpb.PlanStep) bool {

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/pontoon-kv/pontoon/internal/rule"
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -14,8 +15,16 @@ import (
 // kindDomainFatal is the kind of the warning that quorum depends on one zone, or another failure domain.
 const kindDomainFatal = "failure-domain-not-tolerated"
 
-// FaultTolerance returns the failures that the cluster tolerates, given its replicas and its live nodes.
+// FaultTolerance returns the failures that the cluster and the keys of each rule tolerate, given the replicas and the
+// live nodes.
 func FaultTolerance(c *balancer.Cluster) *pontoonpb.FaultTolerance {
+	out := overallTolerance(c)
+	out.Rules = toleranceByRule(c)
+	return out
+}
+
+// overallTolerance returns the failures that every range tolerates.
+func overallTolerance(c *balancer.Cluster) *pontoonpb.FaultTolerance {
 	m, nodes := balancer.Tolerance(c), 0
 	for i := range c.Nodes {
 		nodes += b2i(counts(&c.Nodes[i]) && !ids.IsLearner(c.Nodes[i].Labels))
@@ -46,13 +55,33 @@ func ForecastTolerance(c *balancer.Cluster) *pontoonpb.FaultTolerance {
 	if split := balancer.SplitAtRules(c); len(split.Ranges) > len(c.Ranges) {
 		c = balancer.Outcome(split) // a recent rule takes effect only after these splits
 	}
-	out := FaultTolerance(c)
-	for _, d := range out.Domains {
+	out := FaultTolerance(withDeferredMoves(c))
+	domains := slices.Clone(out.Domains)
+	for _, r := range out.Rules {
+		domains = append(domains, r.Tolerance.Domains...)
+	}
+	for _, d := range domains {
 		if len(d.Fatal) > 0 {
 			d.Tolerated = nil
 		}
 	}
 	return out
+}
+
+// withDeferredMoves returns a forecast that also has each range as it will be once its moves have disk space. A rule
+// may then cost it a failure domain, so a preview can promise only what both states tolerate.
+func withDeferredMoves(c *balancer.Cluster) *balancer.Cluster {
+	if len(c.Settings.Rules.All()) == 0 {
+		return c
+	}
+	both := *c
+	both.Nodes = slices.Clone(c.Nodes)
+	for i := range both.Nodes {
+		n := &both.Nodes[i]
+		n.CapacityBytes, n.FreeBytes, n.Full = 0, 0, false // anything fits on a disk of unknown size
+	}
+	both.Ranges = slices.Concat(c.Ranges, balancer.Outcome(&both).Ranges)
+	return &both
 }
 
 func domainsOf(t *pontoonpb.FaultTolerance, label string) *pontoonpb.DomainTolerance {
@@ -94,8 +123,12 @@ func fatalText(d *pontoonpb.DomainTolerance) string {
 	return d.Label + " " + strings.Join(d.Fatal, " or ")
 }
 
-// ToleranceChange compares the fault tolerance before and after a command, for its preview.
+// ToleranceChange compares the fault tolerance and the replicas before and after a command, for its preview.
 func ToleranceChange(now, after *pontoonpb.FaultTolerance) []string {
+	return append(overallChange(now, after), changesByRule(now.GetRules(), after.GetRules())...)
+}
+
+func overallChange(now, after *pontoonpb.FaultTolerance) []string {
 	lines := []string{fmt.Sprintf("Node failures tolerated: %d now, %d afterwards.", now.GetNodes(), after.GetNodes())}
 	answer := func(d *pontoonpb.DomainTolerance) string {
 		if len(d.GetFatal()) == 0 && len(d.GetTolerated()) > 0 {
@@ -137,15 +170,21 @@ func (v *view) domainWarnings() (out []*pontoonpb.Problem) {
 }
 
 func (v *view) domainRemedy(d *pontoonpb.DomainTolerance) string {
-	switch {
+	switch confining := confiningRule(v.Cluster, d.Label); {
 	case v.of[fewer].total+v.of[lost].total > 0:
 		return "restart the unreachable nodes"
 	case len(d.Fatal)+len(d.Tolerated) < 3:
 		return fmt.Sprintf("add nodes in a third %s; to accept the risk, remove %[1]s from the spreadBy setting", d.Label)
 	case v.domainsStaying(d.Label) < 3:
 		return fmt.Sprintf("add nodes in a third %s, or cancel the decommission with pontoon node undrain", d.Label)
+	case confining != nil:
+		return fmt.Sprintf("the rule for %v has no eligible node in a third %s: %s", confining, d.Label, ruleRemedy)
+	case v.Work.Shortfall != nil || !v.Work.Active && v.lacksSpaceOutside(d):
+		return diskRemedy
 	case v.Work.Replicas > 0:
 		return "wait until rebalancing has finished"
+	case slices.ContainsFunc(v.Cluster.Settings.Rules.All(), func(r *rule.Rule) bool { return len(r.Require)+len(r.Forbid) > 0 }):
+		return fmt.Sprintf("pontoon rule list shows which keys depend on this %s: %s", d.Label, ruleRemedy)
 	}
 	return fmt.Sprintf("add nodes outside this %s, or lower the replicas or placementReplicas setting", d.Label)
 }

@@ -97,6 +97,11 @@ func (s *State) warnings() []*pontoonpb.Problem {
 			Remedy: "bring these nodes back into service, or add an eligible node; see pontoon rule list",
 		})
 	}
+	if short := s.Work.Shortfall; short != nil {
+		out = append(out, &pontoonpb.Problem{
+			Kind: kindShortfall, Text: short.String(), Remedy: s.shortfallRemedy(), RangesTotal: uint32(len(short.Ranges)),
+		})
+	}
 	var disks []string
 	for i := range s.Cluster.Nodes {
 		if n := &s.Cluster.Nodes[i]; s.nearlyFull(i) && !s.shortOfSpace(i) {

@@ -8,6 +8,7 @@ import (
 	"math/rand/v2"
 	"runtime"
 	"slices"
+	"sort"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/placement/balancer"
@@ -82,15 +83,18 @@ func (s *simulation) addRanges() {
 	count := len(ends)
 	s.cluster.Ranges = make([]balancer.Range, 0, count+2)
 	d := s.newDealer()
-	add := func(id ids.RangeID, span ids.Span, replicas int) {
+	add := func(id ids.RangeID, span ids.Span, nodes []ids.NodeID, leader int) {
+		replicas := len(nodes)
 		r := balancer.Range{Desc: &ids.Descriptor{ID: id, Span: span, Generation: 1}}
 		r.Desc.Replicas = make([]ids.ReplicaDesc, 0, replicas)
 		r.CaughtUp = make([]ids.NodeID, 0, replicas)
-		for i, n := range d.deal(replicas) {
+		for i, n := range nodes {
 			r.Desc.Replicas = append(r.Desc.Replicas, ids.ReplicaDesc{Node: n, Replica: ids.ReplicaID(i + 1)})
 			r.CaughtUp = append(r.CaughtUp, n)
 		}
-		r.Leader = r.CaughtUp[s.rng.IntN(replicas)]
+		if r.Leader = nodes[s.rng.IntN(replicas)]; leader >= 0 && !s.Ranges.Scattered {
+			r.Leader = nodes[leader]
+		}
 		if id != ids.PlacementRange {
 			s.load(&r, s.Ranges.Writes, s.Ranges.Reads)
 			r.Bytes = uint64(s.Ranges.Size.pick(s.rng))
@@ -102,15 +106,29 @@ func (s *simulation) addRanges() {
 	}
 	set := s.Settings.forBalancer().Effective()
 	wanted := set.Replicas
-	add(ids.PlacementRange, ids.Span{}, d.most(set.PlacementReplicas))
-	add(ids.SystemRange, ids.SystemSpan, d.most(wanted))
+	add(ids.PlacementRange, ids.Span{}, d.deal(d.most(set.PlacementReplicas)), -1)
+	hands := make([][]ids.NodeID, count+1)
+	for i := range hands {
+		hands[i] = d.deal(d.most(wanted))
+	}
+	if !s.Ranges.Scattered { // adjacent ranges share a copyset
+		slices.SortFunc(hands, slices.Compare)
+	}
+	add(ids.SystemRange, ids.SystemSpan, hands[0], -1)
 	start := ids.UserSpace.Start
 	for i, end := range ends {
-		add(ids.FirstUserRange+ids.RangeID(i), ids.Span{Start: start, End: end}, d.most(wanted))
+		add(ids.FirstUserRange+ids.RangeID(i), ids.Span{Start: start, End: end}, hands[i+1], leaderInRun(hands, i+1))
 		start = end
 	}
 	s.nextRange = ids.FirstUserRange + ids.RangeID(count)
 	s.index()
+}
+
+// leaderInRun returns which node of the i-th of the sorted hands leads it. Each leads an equal part of their run.
+func leaderInRun(hands [][]ids.NodeID, i int) int {
+	first := sort.Search(i, func(j int) bool { return slices.Equal(hands[j], hands[i]) })
+	rest := sort.Search(len(hands)-i-1, func(j int) bool { return !slices.Equal(hands[i+1+j], hands[i]) })
+	return (i - first) * len(hands[i]) / (i - first + 1 + rest)
 }
 
 // userKey returns an addressed key. Keys with the same prefix sort as their numbers do.

@@ -154,15 +154,15 @@ func (s *simulation) some(c *Change) []balancer.Range {
 }
 
 func (s *simulation) changeLoad(c *Change) {
-	var changed []ids.RangeID
+	var changed ids.Span // of adjacent ranges, which may have been split by the time the load ends
 	for i, ranges := 0, s.some(c); i < len(ranges); i++ {
 		s.load(&ranges[i], c.Writes, c.Reads)
-		changed = append(changed, ranges[i].Desc.ID)
+		changed = ids.Span{Start: ranges[0].Desc.Span.Start, End: ranges[i].Desc.Span.End}
 	}
 	if c.For > 0 {
 		s.event(s.cluster.Now+time.Duration(c.For), func() {
-			for _, id := range changed {
-				if r := s.find(id); r != nil {
+			for i := range s.cluster.Ranges {
+				if r := &s.cluster.Ranges[i]; r.Desc != nil && r.Desc.Span.Overlaps(changed) {
 					s.load(r, s.Ranges.Writes, s.Ranges.Reads)
 				}
 			}

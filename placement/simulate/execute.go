@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/cost"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
@@ -37,7 +38,9 @@ func (s *simulation) do(step balancer.Step) {
 		r.Leader, r.LeaderSince = step.Node, s.cluster.Now
 		return
 	case balancer.Split:
-		s.split(r, step.Key)
+		for i, key := range slices.Backward(append([][]byte{step.Key}, step.MoreKeys...)) {
+			s.split(r, key, i+2)
+		}
 		return
 	case balancer.Merge:
 		s.merge(r, s.find(step.Other))
@@ -91,7 +94,8 @@ func (s *simulation) arrive(id ids.RangeID, from, to ids.NodeID) {
 	s.node(to).Incoming--
 }
 
-func (s *simulation) split(r *balancer.Range, key []byte) {
+// split splits off the last of so many equal pieces.
+func (s *simulation) split(r *balancer.Range, key []byte, pieces int) {
 	left, right := *r.Desc, *r.Desc
 	left.Span.End, right.Span.Start = key, key
 	left.Generation, right.Generation, right.ID = left.Generation+1, 1, s.nextRange
@@ -99,9 +103,10 @@ func (s *simulation) split(r *balancer.Range, key []byte) {
 	for _, n := range r.CaughtUp {
 		s.hold(n, r, -1)
 	}
-	r.Bytes, r.Writes, r.Reads = r.Bytes/2, r.Writes/2, r.Reads/2
-	r.ChangedAt, r.SplitAt = s.cluster.Now, s.cluster.Now
+	r.SplitAt, r.Division = s.cluster.Now, nil
 	other := *r
+	other.Bytes, other.Writes, other.Reads = r.Bytes/uint64(pieces), r.Writes/float64(pieces), r.Reads/float64(pieces)
+	r.Bytes, r.Writes, r.Reads = r.Bytes-other.Bytes, r.Writes-other.Writes, r.Reads-other.Reads
 	r.Desc, other.Desc = &left, &right
 	for _, half := range []*balancer.Range{r, &other} {
 		s.propose(half)
@@ -132,10 +137,21 @@ func (s *simulation) merge(r, other *balancer.Range) {
 func (s *simulation) propose(r *balancer.Range) {
 	set := s.cluster.Settings
 	def(&set.SplitBytes, 256<<20)
-	def(&set.SplitLoad, 10_000)
 	r.SplitKey = nil
-	if r.Bytes > set.SplitBytes || r.Writes+r.Reads > set.SplitLoad && !r.HotKey {
+	if r.Bytes > set.SplitBytes || set.SplitLoad > 0 && r.Writes+r.Reads > set.SplitLoad && !r.HotKey {
 		r.SplitKey = middle(r.Desc.Span)
+	}
+}
+
+// sampleKeys proposes the divisions that a plan asks for. No request of the model crosses a key.
+func (s *simulation) sampleKeys(plan *balancer.Plan) {
+	for id, pieces := range plan.Divide {
+		r := s.find(id)
+		r.Division = &cost.Division{}
+		for rest := r.Desc.Span; pieces > 1; pieces-- {
+			rest.Start = middle(rest)
+			r.Division.Keys = append(r.Division.Keys, rest.Start)
+		}
 	}
 }
 

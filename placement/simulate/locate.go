@@ -13,12 +13,9 @@ import (
 // each value is decoded again, in a document that has nothing else.
 
 // locate returns the decoding error of a scenario with the key and line that caused it.
-func locate(raw []byte, err error) error {
-	var doc yamlv3.Node
-	if yamlv3.Unmarshal(raw, &doc) == nil && len(doc.Content) == 1 {
-		if located := firstInvalid(doc.Content[0], "", func(v any) any { return v }); located != nil {
-			return located
-		}
+func locate(root *yamlv3.Node, err error) error {
+	if located := firstInvalid(root, "", func(v any) any { return v }); located != nil {
+		return located
 	}
 	return fmt.Errorf("invalid scenario: %s", withoutJSON(err))
 }

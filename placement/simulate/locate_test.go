@@ -13,6 +13,8 @@ func TestErrorsNameKeyAndLine(t *testing.T) {
 		nodes + "- count: many\n":                          "line 3: nodes[1].count: expected a whole number",
 		nodes + "events:\n- {at: 1m}\n- {at: soon}\n":      "line 5: events[1].at: ",
 		nodes + "  colour: red\n":                          `line 3: nodes[0].colour: unknown field "colour"`,
+		nodes + "rules: [{replicas: x}]\n":                 "invalid scenario: line 3: invalid replicas",
+		nodes + "---\nrules: []\n":                         "invalid scenario: line 4: expected one YAML document",
 		"nodes: {count: 4}\n":                              "line 1: nodes: expected a list",
 		nodes + "ranges: [\n":                              "invalid scenario: line 3",
 	} {
@@ -20,6 +22,18 @@ func TestErrorsNameKeyAndLine(t *testing.T) {
 		if err == nil || !strings.HasPrefix(err.Error(), want) || strings.Contains(strings.ToLower(err.Error()), "json") {
 			t.Errorf("%q: got %v, want %s", text, err, want)
 		}
+	}
+}
+
+func TestRulesAreReadAsWritten(t *testing.T) {
+	s := parse(t, `
+nodes: [&n {count: 4}, {<<: *n}]
+ranges: {count: 20, size: 1MiB}
+prefixes: {0042: 2}
+rules: &r [{prefix: 0042, forbid: "zone=a,zone=b", status: {state: met}}, {prefix: no}]
+events: [{at: 1m, rules: *r}]`)
+	if r := s.Rules[0]; r.Prefix != "0042" || len(r.Forbid) != 2 || s.Prefixes["0042"] != 2 || (*s.Events[0].Rules)[1].Prefix != "no" {
+		t.Errorf("got %+v", s)
 	}
 }
 

@@ -1,16 +1,41 @@
 package simulate
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 
 	"github.com/pontoon-kv/pontoon/internal/rule"
+	"github.com/pontoon-kv/pontoon/internal/rule/rulefile"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	yamlv3 "go.yaml.in/yaml/v3"
 )
 
-// validateRules checks the rules of a scenario and of its events, and the prefixes of its ranges.
+// normalizeRules reads each list of rules below n as pontoon rule set does, and replaces it with a form that survives
+// the conversion to JSON. It also quotes the keys of mappings, some of which are prefixes.
+func normalizeRules(n *yamlv3.Node) error {
+	for i, child := range n.Content {
+		key, value := n.Content[i-i%2], cmp.Or(child.Alias, child)
+		if n.Kind == yamlv3.MappingNode && key.Kind == yamlv3.ScalarNode && key.Value != "<<" {
+			key.Tag, key.Style = "!!str", yamlv3.DoubleQuotedStyle
+		}
+		if value.Kind == yamlv3.SequenceNode && strings.EqualFold(key.Value, "rules") {
+			rules, err := rulefile.List(value, false)
+			n.Content[i] = &yamlv3.Node{}
+			if err := cmp.Or(err, n.Content[i].Encode(rules)); err != nil {
+				return err
+			}
+		} else if err := normalizeRules(child); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// validateRules checks the number of rules of a scenario and of its events, and the prefixes of its ranges.
 func (s *Scenario) validateRules() error {
 	rules := slices.Clone(s.Rules)
 	for _, e := range s.Events {
@@ -20,11 +45,6 @@ func (s *Scenario) validateRules() error {
 	}
 	if len(rules) > rule.Max {
 		return fmt.Errorf("rules: expected at most %d", rule.Max)
-	}
-	for _, r := range rules {
-		if err := r.Check(); err != nil {
-			return fmt.Errorf("rules: %w", err)
-		}
 	}
 	total := 0
 	for prefix, count := range s.Prefixes {

@@ -80,11 +80,13 @@ func Run(ctx context.Context, s *Scenario) (*Result, error) {
 // plan makes one plan and executes its steps.
 func (s *simulation) plan() *balancer.Plan {
 	s.drift()
+	s.measure()
 	s.chooseLeaders()
 	began := cpu.Time()
 	plan := s.planner.Plan(&s.cluster)
 	took := cpu.Time() - began
 	s.cluster.Moves = plan.Moves
+	s.sampleKeys(plan)
 	s.execute(plan.Steps)
 	s.sortRanges()
 	s.result.sample(s, plan, took)

@@ -12,8 +12,10 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/rule"
+	"github.com/pontoon-kv/pontoon/internal/rule/rulefile"
 	"github.com/pontoon-kv/pontoon/internal/setting"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
+	yamlv3 "go.yaml.in/yaml/v3"
 	"sigs.k8s.io/yaml"
 )
 
@@ -47,7 +49,7 @@ type NodeGroup struct {
 	Count int `json:"count"`
 	// Capacity is the size of each node's disk (1TiB).
 	Capacity Amount `json:"capacity"`
-	// CPUs is the number of each node's CPUs (4). It matters only for the leader policy auto.
+	// CPUs is the number of each node's CPUs (4). Saturated nodes split their ranges.
 	CPUs float64 `json:"cpus"`
 	// Labels have values that the nodes take in turn. The first label changes from node to node. The next
 	// label changes whenever the first one starts again.
@@ -182,9 +184,19 @@ func Parse(raw []byte) (*Scenario, error) {
 }
 
 func decode(raw []byte) (*Scenario, error) {
+	root, err := rulefile.Document(raw)
+	if err == nil {
+		err = normalizeRules(root)
+	}
+	if err == nil {
+		raw, err = yamlv3.Marshal(root)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("invalid scenario: %w", err)
+	}
 	s := &Scenario{}
 	if err := yaml.UnmarshalStrict(raw, s); err != nil {
-		return nil, locate(raw, err)
+		return nil, locate(root, err)
 	}
 	return s, nil
 }

@@ -64,9 +64,9 @@ func TestQuorums(t *testing.T) {
 	}{
 		{"two at once", cluster + "events: [{at: 1m, lose: {nodes: 2, for: 1h}}]\nseed: 3", true, true},
 		{"one by one", cluster + "events: [{at: 1m, lose: {nodes: 1}}, {at: 2h, lose: {nodes: 1}}]", false, true},
-		{"nobody repairs", cluster + "settings: {paused: [repair]}\nevents: [{at: 1m, lose: {nodes: 1, where: {zone: a}}}, {at: 2h, lose: {nodes: 1, where: {zone: b}}}]", true, false},
+		{"nobody repairs", cluster + "settings: {paused: [repair]}\nevents: [{at: 1m, lose: {nodes: 1, where: {zone: a}}}, {at: 2h, lose: {where: {zone: b}}}]", true, false},
 		{"a zone", cluster + "events: [{at: 1m, lose: {where: {zone: a}, for: 1h}}]", false, true},
-		{"a zone, but nobody spreads", cluster + "settings: {splitSize: 64MiB, spreadBy: [rack]}\nevents: [{at: 10m, add: {count: 3}}, {at: 1h, lose: {where: {zone: a}, for: 1h}}]", true, false},
+		{"a zone, but nobody spreads", cluster + "settings: {splitSize: 64MiB, spreadBy: [rack]}\nevents: [{at: 10m, add: {count: 3, labels: [{name: zone, values: [a]}]}}, {at: 1h, lose: {where: {zone: a}, for: 1h}}]", true, false},
 	} {
 		r := run(t, parse(t, tc.text))
 		if lost := r.LostQuorum > 0; lost != tc.lost || r.LostForNothing == 0 != tc.ok {

@@ -39,6 +39,8 @@ type Schedule struct {
 	// Plaintext says that an operator has turned encryption off, so that unencrypted backups may follow
 	// encrypted ones.
 	Plaintext bool `json:"plaintext,omitempty"`
+	// Name lets a deployment tool move or remove its schedule without knowing the previous location.
+	Name string `json:"name,omitempty"`
 }
 
 // Check returns an error if a schedule is invalid.

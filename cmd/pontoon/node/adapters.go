@@ -34,6 +34,7 @@ var methods = map[rangeclient.CallKind]transport.Method{
 	rangeclient.CallFeed:    transport.MethodFeed,
 	rangeclient.CallForward: transport.MethodForward,
 	rangeclient.CallGets:    transport.MethodGets,
+	rangeclient.CallSteps:   transport.MethodSteps,
 }
 
 func (s sender) Go(

@@ -63,7 +63,7 @@ func (c *Config) plan(h *bootstrap.History) (*bootstrap.Plan, error) {
 func (c *Config) bootstrapConfig() *bootstrap.Config {
 	b := &bootstrap.Config{
 		Name: c.Name, DataDir: c.DataDir, PeerURLs: urlStrings(c.AdvertisePeerURLs), ListedName: c.listedName(),
-		Token: c.InitialClusterToken, Splits: c.InitialSplits, Replicas: c.Replicas, Join: c.Join,
+		Token: c.InitialClusterToken, Splits: c.InitialSplits, Replicas: c.Replicas, Join: c.Join, Expect: c.BootstrapExpect,
 		DiscoverySRV: c.DiscoverySRV, SameForAll: c.SameForAll(), Dialer: c.dialer(), Logger: c.Logger,
 	}
 	for _, m := range c.InitialCluster {

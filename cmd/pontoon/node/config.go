@@ -151,6 +151,8 @@ type Bootstrapping struct {
 	discovery                      discovery
 	// Join has peer addresses of an existing cluster, which the node joins at its first start.
 	Join []string
+	// BootstrapExpect is how many of the addresses in Join must respond before the nodes of InitialCluster bootstrap.
+	BootstrapExpect int
 	// InitialSplits are the user keys at which the user space is split at bootstrap, in strictly ascending
 	// order. n keys make n+1 ranges.
 	InitialSplits [][]byte

@@ -22,6 +22,7 @@ import (
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/tracing"
 	"github.com/pontoon-kv/pontoon/internal/cmdline"
 	"github.com/pontoon-kv/pontoon/internal/diskread"
+	"github.com/pontoon-kv/pontoon/internal/peer/multicall"
 	"github.com/pontoon-kv/pontoon/internal/throttle"
 	"github.com/pontoon-kv/pontoon/lease"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
@@ -88,7 +89,7 @@ func (n *Node) openFrontend() (err error) {
 	f.txns, err = txn.New(txn.Config{
 		Node: n.id.Node, Incarnation: n.incarnation, SlowRequest: c.SlowRequest, Timeout: timeout,
 		Clock: c.Clock, Gone: n.peers.removed, Logger: n.log, Registerer: c.Registerer, Step: c.TxnStep,
-		Batches: n.batchesTxns, ShortLists: n.shortensLists, View: f.client.View, Memory: n.memory,
+		Batches: n.batchesTxns, ShortLists: n.shortensLists, View: f.client.View, Steps: f.client.Steps, Memory: n.memory,
 	}, f.client, n.ranges)
 	if err != nil {
 		return err
@@ -150,7 +151,9 @@ func (f *frontend) handlePeers() {
 	n := f.n
 	n.net.Handle(transport.MethodTxn, f.txns.HandleNode)
 	n.net.Handle(transport.MethodForward, f.forwardHandler())
-	n.net.Handle(transport.MethodRange, f.tracer.Serve(n.ranges.HandleRange(f.client.ServeRead)))
+	ranges := &multicall.Server{Single: f.tracer.Serve(n.ranges.HandleRange(f.client.ServeRead))}
+	n.net.Handle(transport.MethodRange, ranges.Single)
+	n.net.Handle(transport.MethodSteps, ranges.Handle)
 	n.net.Handle(transport.MethodConfirm, n.ranges.HandleConfirm)
 	n.net.Handle(transport.MethodGets, f.client.HandleGets)
 	n.net.OnIncarnation(func(peer ids.NodeID, _ uint64) { f.client.PeerRestarted(peer) })

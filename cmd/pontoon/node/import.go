@@ -13,6 +13,12 @@ import (
 // HasData reports whether the data directory has the data of a node, or a complete import.
 func (c *Config) HasData() bool { return migrate.HasData(c.disk(), c.DataDir) }
 
+// MustJoin reports whether a running cluster at the Join addresses confirms that this node, with an empty data
+// directory, can enter it only as a new member. An import would then be discarded.
+func MustJoin(ctx context.Context, c *Config) bool {
+	return bootstrap.MustJoin(ctx, c.bootstrapConfig())
+}
+
 // Import writes a history, such as an etcd snapshot, to the data directory, for this node's first start in a new
 // cluster. Every node of that cluster must import the same history with the same flags. progress may be nil.
 func Import(

@@ -17,7 +17,7 @@ func newMembers(n *Node) *membership.Manager {
 	return membership.New(membership.Config{
 		Self: n.id.Node, Client: n.client, MaxLearners: n.cfg.MaxLearners, HeartbeatInterval: n.cfg.HeartbeatInterval,
 		NewID:   func() ids.NodeID { return ids.NodeID(bootstrap.RandomID()) },
-		Removed: n.removed.Load, Alive: n.net.Alive, SetAddress: n.peers.set,
+		Removed: n.removed.Load, Alive: n.net.Alive, SetAddress: n.peers.set, Logger: n.log,
 		PlacementNodes: n.joins.PlacementVoters, TransferTo: n.placement.TransferTo,
 		Leader: func() ids.NodeID { return clusterView{n}.Raft().Leader },
 	})

@@ -11,6 +11,8 @@ import (
 
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"go.uber.org/zap"
+	"go.uber.org/zap/zaptest/observer"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 )
@@ -19,6 +21,8 @@ import (
 func TestRemoveMember(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ms := machines(t, 3)
+		core, logs := observer.New(zap.WarnLevel)
+		ms[0].cfg.Logger = zap.New(core)
 		startAll(ms)
 		remove := func(i int, within time.Duration) error {
 			ctx, cancel := context.WithTimeout(t.Context(), within)
@@ -40,6 +44,9 @@ func TestRemoveMember(t *testing.T) {
 		}
 		if err := remove(2, 5*time.Second); err != nil {
 			t.Errorf("n3 is silent and is removed: %v", err)
+		}
+		if got := logs.FilterMessageSnippet("fewer replicas").All(); len(got) != 1 || !strings.Contains(fmt.Sprint(got), "3 now, 2 afterwards") {
+			t.Errorf("warnings about lost replicas: %v", got)
 		}
 		if err := remove(2, 5*time.Second); !errors.Is(err, rpctypes.ErrGRPCMemberNotFound) {
 			t.Errorf("n3 is removed again: %v", err)

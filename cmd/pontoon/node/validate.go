@@ -126,6 +126,9 @@ func (c *Config) checkCluster() *ConfigError {
 	if c.InitialClusterState != ClusterNew && c.InitialClusterState != ClusterExisting {
 		return invalid("initial-cluster-state", "invalid value %q", c.InitialClusterState).Fix("expected new or existing")
 	}
+	if c.BootstrapExpect < 0 || c.BootstrapExpect > 0 && len(c.Join) == 0 {
+		return invalid("bootstrap-expect", "invalid value %d", c.BootstrapExpect).Fix("expected the number of nodes that --join leads to")
+	}
 	if c.DiscoverySRV != "" {
 		return c.checkDiscovery()
 	}

@@ -35,6 +35,7 @@ func TestValidateNamesFlagAndRemedy(t *testing.T) {
 		{"advertise-client-urls", func(c *Config) { c.AdvertiseClientURLs = nil }},
 		{"advertise-client-urls", func(c *Config) { c.AdvertiseClientURLs = mustURLs("http://:2379") }},
 		{"initial-cluster-state", func(c *Config) { c.InitialClusterState = "old" }},
+		{"bootstrap-expect", func(c *Config) { c.BootstrapExpect = 3 }},
 		{"initial-cluster", func(c *Config) { c.InitialCluster = nil }},
 		{"initial-cluster", func(c *Config) { c.Name = "stranger" }},
 		{"initial-cluster", func(c *Config) { c.AdvertisePeerURLs = mustURLs("http://10.0.0.9:2380") }},

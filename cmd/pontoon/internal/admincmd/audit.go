@@ -44,6 +44,7 @@ A key search matches only the first four keys of a transaction; keys that it may
   pontoon audit --by alice --since 21:30 --until 21:45 -o json`,
 		ValidArgsFunction: cli.NoFile,
 		RunE: func(cmd *cobra.Command, args []string) error {
+			o.prefix = cli.ParseKeyOrLiteral(cmd.ErrOrStderr(), o.prefix)
 			if err := o.read(args, time.Now()); err != nil {
 				return &cli.UsageError{Err: err}
 			}
@@ -79,7 +80,7 @@ func (o *auditOptions) read(args []string, now time.Time) (err error) {
 	case len(args) > 1, len(args) == 1 && o.prefix != "":
 		return errors.New("specify either one key or --prefix")
 	case len(args) == 1:
-		if o.req.Key, err = parseKey(args[0]); err != nil {
+		if o.req.Key, err = cli.ParseKey(args[0]); err != nil {
 			return err
 		}
 	case o.prefix != "":

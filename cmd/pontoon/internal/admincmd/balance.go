@@ -143,6 +143,8 @@ type planView struct {
 	Domains     []domainView     `json:"failureDomains,omitempty"`
 	Rebalancing *rebalancingView `json:"rebalancing,omitempty"`
 
+	ByRule []ruleToleranceView `json:"toleranceByRule,omitempty"`
+
 	tolerates string // the fault tolerance in words; empty from an earlier release
 }
 
@@ -158,6 +160,7 @@ func newPlanView(a *cli.Conn, p *pontoonpb.PlanReply) *planView {
 		Tolerance: p.GetTolerance(), UnderWay: all(p.GetUnderWay()), Steps: all(p.GetSteps()), Refusals: all(p.GetRefusals()),
 		MoreRefusals: p.GetMoreRefusals(), Domains: newDomainViews(p.GetFaultTolerance()),
 		Rebalancing: newRebalancingView(p.GetRebalancing()), tolerates: p.GetFaultTolerance().GetText(),
+		ByRule: newRuleToleranceViews(p.GetFaultTolerance()),
 	}
 }
 
@@ -169,7 +172,7 @@ const notNow = "Queued or blocked"
 
 func (p *planView) Print(w io.Writer, wide bool) error {
 	head := page{w: w}
-	head.entry("Tolerates", cmp.Or(p.tolerates, humanize.Count(p.Tolerance, "node failure")))
+	head.tolerance(cmp.Or(p.tolerates, humanize.Count(p.Tolerance, "node failure")), p.ByRule, wide)
 	p.Rebalancing.print(&head)
 	for _, part := range []struct {
 		title string
@@ -324,9 +327,10 @@ func newPauseCommand(cmd *cobra.Command, paused bool) *cobra.Command {
 
 func newBalanceSettingsCommand() *cobra.Command {
 	var (
-		o   cli.ViewOptions
-		c   cli.ChangeOptions
-		set []string
+		o     cli.ViewOptions
+		c     cli.ChangeOptions
+		set   []string
+		force bool
 	)
 	cmd := &cobra.Command{
 		Use:   "settings [NAME=VALUE…]",
@@ -350,7 +354,7 @@ func newBalanceSettingsCommand() *cobra.Command {
 			}
 			return o.WithConn(cmd.Context(), func(ctx context.Context, a *cli.Conn) error {
 				c.ConnOptions = o.ConnOptions // copied here, because only now do the options include the environment
-				return changeBalance(ctx, &c, cmd, a, set)
+				return changeBalance(ctx, &c, cmd, a, set, force)
 			})
 		},
 	}
@@ -358,10 +362,11 @@ func newBalanceSettingsCommand() *cobra.Command {
 	cmd.Flags().StringArrayVar(&set, "set", nil, "change a setting; equivalent to a NAME=VALUE argument")
 	cmd.Flags().BoolVarP(&c.Yes, "yes", "y", false, "skip the confirmation prompt")
 	cmd.Flags().BoolVar(&c.DryRun, "dry-run", false, "show what would change without changing anything")
+	cmd.Flags().BoolVar(&force, "force", false, forceFitUsage)
 	return cmd
 }
 
-func changeBalance(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, a *cli.Conn, changes []string) error {
+func changeBalance(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, a *cli.Conn, changes []string, force bool) error {
 	set, err := getReplication(ctx, a)
 	if err != nil {
 		return err
@@ -384,7 +389,7 @@ func changeBalance(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command
 		fmt.Fprintf(cmd.OutOrStdout(), "%s will be set to %s (currently %s).\n", s.Name, set.text(s), before)
 	}
 	set.set.warnOfMergeCap(cmd.OutOrStdout())
-	if err := previewReplicas(ctx, a, cmd.OutOrStdout(), old, set); err != nil {
+	if err := previewReplicas(ctx, a, cmd.OutOrStdout(), old, set, force); err != nil {
 		return err
 	}
 	if err := warnOfUnknownLabels(ctx, a, cmd.OutOrStdout(), old, set); err != nil {

@@ -74,7 +74,7 @@ func followMembers() *pontoonpb.SettingRecord {
 }
 
 // previewReplicas prints what a change of the settings means for copies and fault tolerance, if anything.
-func previewReplicas(ctx context.Context, a *cli.Conn, w io.Writer, before balancer.Settings, wanted replication) error {
+func previewReplicas(ctx context.Context, a *cli.Conn, w io.Writer, before balancer.Settings, wanted replication, force bool) error {
 	after, _ := wanted.settings()
 	if before.Replicas == after.Replicas && before.PlacementReplicas == after.PlacementReplicas &&
 		before.FollowMembers == after.FollowMembers && slices.Equal(before.SpreadBy, after.SpreadBy) {
@@ -90,6 +90,9 @@ func previewReplicas(ctx context.Context, a *cli.Conn, w io.Writer, before balan
 	}
 	p, err := a.QueryPlan(ctx, &pontoonpb.PlanQuery{SupposeSettings: supposed})
 	if err != nil {
+		return err
+	}
+	if err := mustFit(w, p.Shortfall, force); err != nil {
 		return err
 	}
 	var c balancer.Cluster
@@ -125,15 +128,26 @@ func previewReplicas(ctx context.Context, a *cli.Conn, w io.Writer, before balan
 	return nil
 }
 
+// forceFitUsage describes the flag that overrides mustFit. Forecasts are estimates, and no move fills a disk anyway.
+const forceFitUsage = "make the change even if its replicas may not fit on the disks"
+
+// mustFit rejects a command whose preview has a shortfall of disk space. If force is set, it only warns.
+func mustFit(w io.Writer, shortfall string, force bool) error {
+	if shortfall == "" {
+		return nil
+	}
+	if force {
+		printLines(w, "Warning: "+shortfall+".")
+		return nil
+	}
+	return fmt.Errorf("%s. Nothing was changed; use --force to move what fits", term.Printable(shortfall))
+}
+
 // printFactors prints the cluster's replication factor before and after a change, and the rules that override it.
 func printFactors(ctx context.Context, a *cli.Conn, w io.Writer, now, after int) error {
-	all, err := a.Settings(ctx, &pontoonpb.SettingsRequest{})
+	values, err := storedSettings(ctx, a)
 	if err != nil {
 		return err
-	}
-	values := map[string][]byte{}
-	for _, s := range all.GetSettings() {
-		values[s.Name] = s.Value
 	}
 	name, overrides := "Replication factor", []string(nil)
 	for _, r := range rule.FromSettings(values).All() {

@@ -89,6 +89,8 @@ type clusterView struct {
 	Advice      []string          `json:"advice,omitempty"`   // does not affect the exit code
 	Cautions    []string          `json:"warnings,omitempty"` // do not affect the exit code
 
+	ByRule []ruleToleranceView `json:"toleranceByRule,omitempty"`
+
 	verdict  string // the server's last line, if there is no problem
 	survives string
 	pauses   []string // descriptions of the paused schedulers, with who paused them and when
@@ -153,7 +155,7 @@ func newClusterView(a *cli.Conn, o *pontoonpb.OverviewResponse) *clusterView {
 		Jobs: runningJobs(o.Jobs), Paused: []string{}, Problems: []string{},
 		Disks: o.Fills, FullSeconds: o.FullInSeconds, Speed: o.Speed, Versions: map[string]string{},
 		Missing: o.Errors, Domains: newDomainViews(o.FaultTolerance), Rebalancing: newRebalancingView(o.Rebalancing),
-		verdict: o.Verdict, survives: o.Survives,
+		ByRule: newRuleToleranceViews(o.FaultTolerance), verdict: o.Verdict, survives: o.Survives,
 	}
 	if o.NodePairs > 0 {
 		v.FatalPairs = &pairsView{o.FatalPairs, o.NodePairs, float64(o.FatalPairs) / float64(o.NodePairs)}
@@ -229,7 +231,7 @@ func (v *clusterView) Print(w io.Writer, wide bool) error {
 	if v.Leaders != nil {
 		p.entry("Leaders", v.Leaders.text)
 	}
-	p.entry("Tolerates", v.survives)
+	p.tolerance(v.survives, v.ByRule, wide)
 	if f := v.FatalPairs; f != nil && 0 < f.Count && f.Count < f.Of { // otherwise the count adds nothing to the line above
 		p.entry("Copysets", fmt.Sprintf("%d of %d node pairs (%.0f%%) would stop a range if lost together",
 			f.Count, f.Of, 100*f.Share))

@@ -15,14 +15,16 @@ import (
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
 	"github.com/pontoon-kv/pontoon/internal/rule"
 	"github.com/pontoon-kv/pontoon/internal/setting"
+	"github.com/pontoon-kv/pontoon/placement/overview"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/spf13/cobra"
 )
 
 func newClusterSettingsCommand() *cobra.Command {
 	var (
-		o cli.ViewOptions
-		c cli.ChangeOptions
+		o     cli.ViewOptions
+		c     cli.ChangeOptions
+		force bool
 	)
 	cmd := &cobra.Command{
 		Use:   "settings [NAME=VALUE…]",
@@ -40,22 +42,18 @@ pontoon balance settings to view their descriptions and change them.`,
 			}
 			return o.WithConn(cmd.Context(), func(ctx context.Context, a *cli.Conn) error {
 				c.ConnOptions = o.ConnOptions // copied here, because only now do the options include the environment
-				return setCluster(ctx, &c, cmd, a, args)
+				return setCluster(ctx, &c, cmd, a, args, force)
 			})
 		},
 	}
 	o.Register(cmd)
 	cmd.Flags().BoolVarP(&c.Yes, "yes", "y", false, "skip the confirmation prompt")
 	cmd.Flags().BoolVar(&c.DryRun, "dry-run", false, "show what would change without changing anything")
+	cmd.Flags().BoolVar(&force, "force", false, forceFitUsage)
 	return cmd
 }
 
-func setCluster(
-	ctx context.Context, o *cli.ChangeOptions,
-	cmd *cobra.Command,
-	a *cli.Conn,
-	changes []string,
-) error {
+func setCluster(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, a *cli.Conn, changes []string, force bool) error {
 	var rules []*pontoonpb.SettingRecord
 	for _, change := range changes {
 		name, value, ok := strings.Cut(change, "=")
@@ -74,9 +72,24 @@ func setCluster(
 		}
 		fmt.Fprintf(cmd.OutOrStdout(), "%s will be set to %q.\n", name, value)
 		warnOfUnusedSetting(cmd.OutOrStdout(), name, value)
+		if name == setting.Replication {
+			p, err := a.QueryPlan(ctx, &pontoonpb.PlanQuery{SupposeSettings: []*pontoonpb.SettingRecord{{Name: name, Value: []byte(value)}}})
+			if err != nil {
+				return err
+			}
+			if err := mustFit(cmd.OutOrStdout(), p.Shortfall, force); err != nil {
+				return err
+			}
+			if p.FaultToleranceAfter != nil {
+				printLines(cmd.OutOrStdout(), overview.ToleranceChange(p.FaultTolerance, p.FaultToleranceAfter)...)
+			}
+		}
 	}
 	if rules != nil {
 		preview, err := queryRules(ctx, a, rules)
+		if err == nil {
+			err = mustFit(cmd.OutOrStdout(), preview.Shortfall, force)
+		}
 		if err != nil {
 			return err
 		}
@@ -95,6 +108,16 @@ func setCluster(
 	}
 	fmt.Fprintln(cmd.OutOrStdout(), "Done.")
 	return nil
+}
+
+// storedSettings returns the values of the cluster's settings by name.
+func storedSettings(ctx context.Context, a *cli.Conn) (map[string][]byte, error) {
+	resp, err := a.Settings(ctx, &pontoonpb.SettingsRequest{})
+	values := map[string][]byte{}
+	for _, s := range resp.GetSettings() {
+		values[s.Name] = s.Value
+	}
+	return values, err
 }
 
 // ownSettings matches the names of the settings that Pontoon reads.

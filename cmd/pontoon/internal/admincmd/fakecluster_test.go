@@ -44,6 +44,8 @@ type fakeCluster struct {
 	planErr   error
 	stuck     bool // placement makes no progress
 	stranded  bool // a replica cannot leave its node
+	// shortfall is that of all previews.
+	shortfall string
 	// debugging is for how long a node's log level has changed, in milliseconds.
 	debugging int64
 	// upgrade is how far an upgrade is: "old" (the last node runs an earlier release), "follower" or
@@ -347,6 +349,7 @@ func (f *fakeCluster) Plan(_ context.Context, q *pontoonpb.PlanQuery) (*pontoonp
 		p.Nodes = append(p.Nodes, n)
 	}
 	f.upgradeLocked(p)
+	f.shortfallLocked(q, p)
 	if set := q.Suppose; set != nil {
 		p.Says = says(true, "set node %x to %v", set.Node, set.State)
 	}

@@ -47,6 +47,7 @@ func newHeatCommand() *cobra.Command {
 			case since < 2*time.Minute || most < 1:
 				return &cli.UsageError{Err: errors.New("--since must be at least 2m, and --limit at least 1")}
 			}
+			prefix = cli.ParseKeyOrLiteral(cmd.ErrOrStderr(), prefix)
 			return o.Show(cmd, func(ctx context.Context, a *cli.Conn) (cli.Answer, error) {
 				req := &pontoonpb.HeatRequest{
 					Kind: pontoonpb.HeatKind(kind), FromUnix: time.Now().Add(-since).Unix(), Rows: 1000,

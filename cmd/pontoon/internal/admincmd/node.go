@@ -29,7 +29,8 @@ a node to remove it permanently: its replicas move to other nodes first.`,
   pontoon node undrain n2            # after the restart
   pontoon node decommission n2       # remove permanently`,
 	}, newNodeListCommand(), newNodeShowCommand(), newNodeExplainCommand(),
-		newNodeDrainCommand(), newNodeUndrainCommand(), newNodeDecommissionCommand(), newNodeLabelCommand(), newNodeLogCommand())
+		newNodeDrainCommand(), newNodeUndrainCommand(), withLinger(newNodeDecommissionCommand()),
+		newNodeLabelCommand(), newNodeLogCommand())
 }
 
 const nodeArg = "a node name or ID (see pontoon node list)"

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -32,7 +33,8 @@ func newNodeDecommissionCommand() *cobra.Command {
 the same identity. Until a node's last replica has moved, pontoon node undrain cancels its removal.
 
 Several nodes are checked together, and no replica moves from one of them to another. If a replica has nowhere to go,
-nothing is changed, unless you pass --no-wait.
+nothing is changed, unless you pass --no-wait. If too few nodes would remain for the replicas that a rule or the
+replicas setting asks for, nothing is changed, unless you pass --force.
 
 If the nodes have failed permanently, use --lost to replace their replicas immediately from the other nodes.
 This is rejected while a range with a replica on one of them has lost quorum; see pontoon range recover.`,
@@ -47,9 +49,6 @@ This is rejected while a range with a replica on one of them has lost quorum; se
 		},
 		ValidArgsFunction: o.NodeNames(),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if force && !lost {
-				return &cli.UsageError{Err: errors.New("--force requires --lost")}
-			}
 			return o.WithConn(cmd.Context(), func(ctx context.Context, a *cli.Conn) error {
 				r, err := newRemoval(ctx, a, cmd.OutOrStdout(), args)
 				switch {
@@ -58,13 +57,14 @@ This is rejected while a range with a replica on one of them has lost quorum; se
 				case lost:
 					return r.declareLost(ctx, &o, cmd, force)
 				}
-				return r.decommission(ctx, &o, cmd)
+				return r.decommission(ctx, &o, cmd, force)
 			})
 		},
 	}
 	o.Register(cmd, true)
 	cmd.Flags().BoolVar(&lost, "lost", false, "the nodes have failed permanently: remove them without waiting for their replicas to move")
-	cmd.Flags().BoolVar(&force, "force", false, "with --lost: remove the nodes even if ranges need them to regain quorum")
+	cmd.Flags().BoolVar(&force, "force", false,
+		"remove the nodes even if keys lose replicas or, with --lost, if ranges need them to regain quorum")
 	return cmd
 }
 
@@ -115,11 +115,9 @@ func (r *removal) pick(one, several string) string {
 // node may not have its reports yet.
 const stuckFor = 3 * time.Second
 
-// preview prints the effect of giving all nodes a state, and returns the replicas that could not leave them. While
-// there are any, it retries for up to patience.
-func (r *removal) preview(
-	ctx context.Context, state pontoonpb.NodeState, patience time.Duration,
-) (stuck []*pontoonpb.PlanStep, err error) {
+// preview prints and returns the effect of giving all nodes a state. While some replicas could not leave them, it
+// retries for up to patience.
+func (r *removal) preview(ctx context.Context, state pontoonpb.NodeState, patience time.Duration) (*pontoonpb.PlanReply, error) {
 	set := &pontoonpb.SetNodeState{Node: r.ids[0], State: state, Others: r.ids[1:]}
 	for began := time.Now(); ; {
 		p, err := r.a.QueryPlan(ctx, &pontoonpb.PlanQuery{Suppose: set})
@@ -128,14 +126,14 @@ func (r *removal) preview(
 			return nil, err
 		case len(set.Others) > 0 && p.FaultToleranceAfter == nil:
 			return nil, fmt.Errorf("%w, or remove one node at a time", errOldLeader)
-		case len(p.Stuck) > 0 && time.Since(began) < patience && clock.Sleep(ctx, patience/10):
+		case (len(p.Stuck) > 0 || p.Shortfall != "") && time.Since(began) < patience && clock.Sleep(ctx, patience/10):
 			continue
 		}
 		printLines(r.out, p.Says...)
 		if note := factorNote(r.all, set); note != "" {
 			printLines(r.out, note)
 		}
-		return p.Stuck, nil
+		return p, nil
 	}
 }
 
@@ -151,7 +149,7 @@ func (r *removal) setState(ctx context.Context, state pontoonpb.NodeState, force
 	return nil
 }
 
-func (r *removal) decommission(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command) error {
+func (r *removal) decommission(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, force bool) error {
 	var replicas uint32
 	for _, n := range r.nodes {
 		if !n.Live {
@@ -170,11 +168,22 @@ func (r *removal) decommission(ctx context.Context, o *cli.ChangeOptions, cmd *c
 	if o.NoWait {
 		patience = 0
 	}
-	stuck, err := r.preview(ctx, pontoonpb.NodeState_NODE_LEAVING, patience)
+	p, err := r.preview(ctx, pontoonpb.NodeState_NODE_LEAVING, patience)
 	if err != nil {
 		return err
 	}
-	if len(stuck) > 0 && !o.NoWait {
+	settings, err := storedSettings(ctx, r.a)
+	if err != nil {
+		return err
+	}
+	if err := checkReplicasKept(p, r.ids, settings); err != nil && !force {
+		return fmt.Errorf("cannot decommission %s: %w", r.names(), err)
+	}
+	if p.Shortfall != "" && !o.NoWait {
+		return fmt.Errorf("cannot decommission %s: %s. Nothing was changed; use --no-wait to move what fits",
+			r.names(), term.Printable(p.Shortfall))
+	}
+	if stuck := p.Stuck; len(stuck) > 0 && !o.NoWait {
 		return fmt.Errorf("cannot move the replica of range %d off %s: %s. Nothing was changed; use --no-wait to start anyway",
 			stuck[0].RangeId, r.a.NodeName(stuck[0].Node), cmp.Or(stuck[0].Reason, "no other node can take it"))
 	}

@@ -8,6 +8,45 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 
+func TestDecommissionKeepsReplicas(t *testing.T) {
+	const five = `{"replicas":5}`
+	for name, tc := range map[string]struct {
+		nodes          string // u: up, d: down, l: a learner, x: already leaving. The first is decommissioned.
+		setting, value string
+		now, after     uint32 // replicas in the preview; 0: it is from an earlier release
+		want           string
+	}{
+		"rule":              {"uuuuu", "rule/", five, 5, 4, `the rule for "" asks for 5 replicas, but only 4 live nodes`},
+		"setting":           {"uuuuu", "balance", five, 5, 3, "the replication factor asks for 5"},
+		"earlier release":   {"uuuuu", "rule/a", `{"prefix":"a","replicas":5}`, 0, 0, `the rule for "a"`},
+		"unusable nodes":    {"uuuuudlx", "rule/", five, 5, 4, "only 4 live nodes"},
+		"enough nodes":      {"uuuuuu", "rule/", five, 0, 0, ""},
+		"nothing to lose":   {"uuuu", "rule/", five, 3, 3, ""},
+		"default":           {"uuu", "", "", 3, 2, ""},
+		"default, one lost": {"uuud", "", "", 3, 2, "asks for 3 replicas"},
+	} {
+		p := &pontoonpb.PlanReply{}
+		for id, kind := range tc.nodes {
+			n := &pontoonpb.NodeRecord{Id: uint64(id)}
+			switch kind {
+			case 'l':
+				n.Labels = map[string]string{ids.LearnerLabel: "true"}
+			case 'x':
+				n.State = pontoonpb.NodeState_NODE_LEAVING
+			}
+			p.Nodes = append(p.Nodes, &pontoonpb.NodeStanding{Node: n, Live: kind != 'd'})
+		}
+		if tc.now > 0 {
+			p.FaultTolerance = &pontoonpb.FaultTolerance{Rules: []*pontoonpb.RuleTolerance{{Replicas: tc.now}}}
+			p.FaultToleranceAfter = &pontoonpb.FaultTolerance{Rules: []*pontoonpb.RuleTolerance{{Replicas: tc.after}}}
+		}
+		err := checkReplicasKept(p, []uint64{0}, map[string][]byte{tc.setting: []byte(tc.value)})
+		if (err == nil) != (tc.want == "") || err != nil && !strings.Contains(err.Error(), tc.want) {
+			t.Errorf("%s: got %v, want %q", name, err, tc.want)
+		}
+	}
+}
+
 func TestFactorNote(t *testing.T) {
 	const gone, draining = pontoonpb.NodeState_NODE_GONE, pontoonpb.NodeState_NODE_DRAINING
 	for _, tc := range []struct {

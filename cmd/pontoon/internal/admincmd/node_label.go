@@ -24,7 +24,7 @@ func newNodeLabelCommand() *cobra.Command {
 		Long: `Set labels of a node, or remove those with an empty value. Its other labels stay. Replicas move if failure domains
 or placement rules require it.
 
-The labels survive restarts. If the node starts with a different --node-labels than last time, the flag replaces them.`,
+The labels survive restarts. A changed --node-labels replaces them, unless it has only gained labels.`,
 		Example: `  pontoon node label n4 zone=b rack=r7
   pontoon node label n4 rack=              # remove a label`,
 		Args: func(_ *cobra.Command, args []string) error {

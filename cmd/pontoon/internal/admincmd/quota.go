@@ -24,7 +24,7 @@ accepts no new keys. Other prefixes are not affected.`,
 }
 
 // quotaOf returns the quota that a command names, without limits.
-func quotaOf(args []string, user string) (quota.Quota, error) {
+func quotaOf(cmd *cobra.Command, args []string, user string) (quota.Quota, error) {
 	switch {
 	case len(args) > 1:
 		return quota.Quota{}, &cli.UsageError{Err: fmt.Errorf("expected one prefix, but got %q", args)}
@@ -39,7 +39,16 @@ func quotaOf(args []string, user string) (quota.Quota, error) {
 			Err: errors.New("the prefix must not be empty; use --quota-backend-bytes to limit the whole keyspace"),
 		}
 	}
-	return quota.Quota{Prefix: args[0]}, nil
+	return quota.Quota{Prefix: cli.ParseKeyOrLiteral(cmd.ErrOrStderr(), args[0])}, nil
+}
+
+// storedQuota finds the quota that a command names. Earlier releases stored the argument without decoding it.
+func storedQuota(all map[string]quota.Quota, q quota.Quota, args []string) (quota.Quota, bool) {
+	stored, ok := all[q.Setting()]
+	if !ok && len(args) > 0 {
+		stored, ok = all[(&quota.Quota{Prefix: args[0]}).Setting()]
+	}
+	return stored, ok
 }
 
 func newQuotaSetCommand() *cobra.Command {
@@ -57,7 +66,7 @@ removes a limit.`,
   pontoon quota set --for-user alice --writes 100`,
 		ValidArgsFunction: cli.NoFile,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			q, err := quotaOf(args, user)
+			q, err := quotaOf(cmd, args, user)
 			if err != nil {
 				return err
 			}
@@ -72,7 +81,7 @@ removes a limit.`,
 				if err != nil {
 					return err
 				}
-				if old, ok := all[q.Setting()]; ok {
+				if old, ok := storedQuota(all, q, args); ok {
 					q = old
 				}
 				for name, to := range map[string]struct {
@@ -119,7 +128,7 @@ func newQuotaRemoveCommand() *cobra.Command {
 		Example:           "  pontoon quota remove /tenant-a/\n  pontoon quota remove --for-user alice",
 		ValidArgsFunction: cli.NoFile,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			q, err := quotaOf(args, user)
+			q, err := quotaOf(cmd, args, user)
 			if err != nil {
 				return err
 			}
@@ -128,13 +137,14 @@ func newQuotaRemoveCommand() *cobra.Command {
 				if err != nil {
 					return err
 				}
-				if _, ok := all[q.Setting()]; !ok {
+				old, ok := storedQuota(all, q, args)
+				if !ok {
 					return fmt.Errorf("%s has no quota; see pontoon quota list", &q)
 				}
-				if _, err := a.SettingPut(ctx, &pontoonpb.SettingRecord{Name: q.Setting()}); err != nil {
+				if _, err := a.SettingPut(ctx, &pontoonpb.SettingRecord{Name: old.Setting()}); err != nil {
 					return err
 				}
-				fmt.Fprintf(cmd.OutOrStdout(), "Removed the quota for %s.\n", &q)
+				fmt.Fprintf(cmd.OutOrStdout(), "Removed the quota for %s.\n", &old)
 				return nil
 			})
 		},

@@ -55,7 +55,8 @@ func newRangeListCommand() *cobra.Command {
 		},
 		ValidArgsFunction: cli.NoFile,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			req.Key, req.RangeEnd = []byte(from), []byte(to)
+			req.Key = []byte(cli.ParseKeyOrLiteral(cmd.ErrOrStderr(), from))
+			req.RangeEnd = []byte(cli.ParseKeyOrLiteral(cmd.ErrOrStderr(), to))
 			return o.Show(cmd, func(ctx context.Context, a *cli.Conn) (cli.Answer, error) { return rangeList(ctx, a, &req) })
 		},
 	}
@@ -172,28 +173,11 @@ func rangeNamed(arg string) (*pontoonpb.RangeShowRequest, error) {
 		}
 		return &pontoonpb.RangeShowRequest{RangeId: id}, nil
 	}
-	key, err := parseKey(arg)
+	key, err := cli.ParseKey(arg)
 	if err == nil && len(key) == 0 {
 		key = []byte{0} // the least possible key
 	}
 	return &pontoonpb.RangeShowRequest{Key: key}, err
-}
-
-// parseKey reads a key, with or without quotes and Go's escapes. So it accepts the form that the tables
-// print.
-func parseKey(arg string) ([]byte, error) {
-	quoted := len(arg) > 1 && arg[0] == '"' && arg[len(arg)-1] == '"'
-	if !quoted && !strings.Contains(arg, `\`) {
-		return []byte(arg), nil
-	}
-	if !quoted {
-		arg = `"` + strings.ReplaceAll(arg, `"`, `\"`) + `"`
-	}
-	key, err := strconv.Unquote(arg)
-	if err != nil {
-		return nil, &cli.UsageError{Err: fmt.Errorf("invalid escape sequence in %s; write a backslash as \\\\", arg)}
-	}
-	return []byte(key), nil
 }
 
 // parseLeaseID reads a lease ID as etcdctl or the tables print it.

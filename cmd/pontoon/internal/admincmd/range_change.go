@@ -2,10 +2,10 @@ package admincmd
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 
@@ -59,7 +59,7 @@ func parseSplits(args []string, lease bool) (splits []*pontoonpb.RangeSplitReque
 		if lease {
 			req.Lease, err = parseLeaseID(arg)
 		} else {
-			req.Key, err = parseKey(arg)
+			req.Key, err = cli.ParseKey(arg)
 		}
 		if err != nil {
 			return nil, err
@@ -68,8 +68,6 @@ func parseSplits(args []string, lease bool) (splits []*pontoonpb.RangeSplitReque
 			seen[name], splits = true, append(splits, req)
 		}
 	}
-	// In descending order, no split changes the bounds that were printed for an earlier one.
-	slices.SortStableFunc(splits, func(a, b *pontoonpb.RangeSplitRequest) int { return cmp.Compare(b.Lease, a.Lease) })
 	return splits, nil
 }
 
@@ -92,14 +90,32 @@ func splitRange(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, a
 	if ok, err := o.Agreed(cmd); !ok {
 		return err
 	}
-	for _, req := range todo {
-		resp, err := a.RangeSplit(ctx, req)
-		if err != nil {
-			return err
+	created, err := splitAll(ctx, a, todo)
+	for _, d := range created {
+		what := "keys"
+		if ids.SystemSpan.Contains(d.Start) {
+			what = "leases"
 		}
-		printLines(out, resp.Lines...)
+		fmt.Fprintf(out, "Range %d holds the %s from %s to %s.\n", d.Id, what, ids.KeyString(d.Start), cli.EndText(d))
 	}
-	return nil
+	return err
+}
+
+// splitAll splits until one split fails. It returns the new ranges in key order, as the last split left them.
+func splitAll(ctx context.Context, a *cli.Conn, splits []*pontoonpb.RangeSplitRequest) (_ []*pontoonpb.Descriptor, err error) {
+	created := map[uint64]*pontoonpb.Descriptor{}
+	for _, req := range splits {
+		var resp *pontoonpb.RangeChangeResponse
+		if resp, err = a.RangeSplit(ctx, req); err != nil {
+			break
+		}
+		for i, d := range resp.After {
+			if i == len(resp.After)-1 || created[d.Id] != nil {
+				created[d.Id] = d
+			}
+		}
+	}
+	return slices.SortedFunc(maps.Values(created), func(x, y *pontoonpb.Descriptor) int { return bytes.Compare(x.Start, y.Start) }), err
 }
 
 func newRangeMergeCommand() *cobra.Command {

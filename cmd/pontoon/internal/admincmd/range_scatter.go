@@ -79,7 +79,7 @@ the bounds with pontoon range split, and then run pontoon range scatter. After -
 }
 
 func parseScatterPrefix(arg string) ([]byte, error) {
-	prefix, err := parseKey(arg)
+	prefix, err := cli.ParseKey(arg)
 	if err == nil && len(prefix) == 0 {
 		err = &cli.UsageError{Err: errors.New("invalid prefix: expected at least one character")}
 	}

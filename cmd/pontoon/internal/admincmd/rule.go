@@ -2,7 +2,6 @@ package admincmd
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -14,11 +13,12 @@ import (
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
 	"github.com/pontoon-kv/pontoon/internal/rule"
+	"github.com/pontoon-kv/pontoon/internal/rule/rulefile"
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
+	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/spf13/cobra"
-	"sigs.k8s.io/yaml"
 )
 
 func newRuleCommand() *cobra.Command {
@@ -54,14 +54,14 @@ name are kept.`,
 			rules := []*rule.Rule{&r}
 			switch {
 			case file == "" && len(args) == 1:
-				r.Prefix = args[0]
+				r.Prefix = cli.ParseKeyOrLiteral(cmd.ErrOrStderr(), args[0])
 				err = r.Check()
 			case file == "" || len(args) > 0:
 				err = errors.New(`expected one prefix, such as /tenant-a/ or "" for all keys, or --file`)
 			case slices.ContainsFunc([]string{"replicas", "require", "forbid", "leaders"}, cmd.Flags().Changed):
 				err = errors.New("--file cannot be combined with --replicas, --require, --forbid or --leaders")
 			default:
-				rules, err = readRules(file, cmd.InOrStdin())
+				rules, err = readRules(file, cmd.InOrStdin(), cmd.ErrOrStderr())
 			}
 			if err != nil {
 				return &cli.UsageError{Err: err}
@@ -69,7 +69,7 @@ name are kept.`,
 			return o.change(cmd, func(old []*rule.Rule) (*ruleChange, error) { return settingRules(old, rules), nil })
 		},
 	}
-	o.RegisterWithOutput(cmd, &o.view)
+	o.register(cmd)
 	fs := cmd.Flags()
 	fs.IntVar(&r.Replicas, "replicas", 0, "replication factor, 1 to 9 (default: the cluster's)")
 	fs.StringSliceVar(&r.Require, "require", nil, "labels that a node needs to hold replicas")
@@ -83,7 +83,7 @@ name are kept.`,
 const ruleFileMax = 4 << 20
 
 // readRules reads and checks the rules in a file.
-func readRules(path string, in io.Reader) (rules []*rule.Rule, err error) {
+func readRules(path string, in io.Reader, warnings io.Writer) (rules []*rule.Rule, err error) {
 	if path != "-" {
 		f, err := os.Open(path)
 		if err != nil {
@@ -96,36 +96,16 @@ func readRules(path string, in io.Reader) (rules []*rule.Rule, err error) {
 	if err != nil {
 		return nil, err
 	}
-	var file struct {
-		Rules []struct {
-			rule.Rule
-			Prefix *string `json:"prefix"` // a forgotten prefix must not mean all keys
-			Status any     `json:"status"` // printed by rule list
-		} `json:"rules"`
+	if len(raw) > ruleFileMax {
+		return nil, fmt.Errorf("invalid file %s: expected at most %s", path, humanize.Bytes(ruleFileMax))
 	}
-	const expected = "expected a list `rules` with the fields prefix, replicas, require, forbid and leaders"
-	if len(raw) > ruleFileMax || bytes.Contains(bytes.TrimSpace(raw), []byte("\n---\n")) {
-		return nil, fmt.Errorf("invalid file %s: expected one YAML document of at most %s", path, humanize.Bytes(ruleFileMax))
+	if rules, err = rulefile.Parse(raw); err != nil {
+		return nil, fmt.Errorf("invalid file %s: %w", path, err)
 	}
-	if err := yaml.UnmarshalStrict(raw, &file); err != nil {
-		return nil, fmt.Errorf("invalid file %s: %s: %w", path, expected, cmp.Or(errors.Unwrap(err), err))
-	}
-	if len(file.Rules) == 0 {
-		return nil, fmt.Errorf("invalid file %s: %s", path, expected)
-	}
-	for i, entry := range file.Rules {
-		if entry.Prefix == nil {
-			return nil, fmt.Errorf(`%s: rule %d has no prefix: use prefix: "" for all keys`, path, i+1)
+	for _, r := range rules {
+		if strings.Contains(r.Prefix, `\x`) {
+			fmt.Fprintf(warnings, "warning: the prefix %v has a literal backslash; YAML decodes escapes only in double quotes\n", r)
 		}
-		r := entry.Rule
-		r.Prefix = *entry.Prefix
-		if err := r.Check(); err != nil {
-			return nil, fmt.Errorf("%s: %w", path, err)
-		}
-		if ruleFor(rules, r.Prefix) != nil {
-			return nil, fmt.Errorf("%s: there are two rules for %v", path, &r)
-		}
-		rules = append(rules, &r)
 	}
 	return rules, nil
 }
@@ -139,13 +119,15 @@ func ruleFor(rules []*rule.Rule, prefix string) *rule.Rule {
 
 // settingRules returns the change that sets rules. It leaves out those that the cluster already has.
 func settingRules(old, rules []*rule.Rule) *ruleChange {
-	c := &ruleChange{}
+	c, current := &ruleChange{}, rule.NewSet(old...)
 	for _, r := range rules {
 		line := fmt.Sprintf("%v will have %s", r, r.Summary())
 		if was := ruleFor(old, r.Prefix); was != nil && bytes.Equal(was.Value(), r.Value()) {
 			continue
 		} else if was != nil {
 			line += " (now: " + was.Summary() + ")"
+		} else if outer := current.Of(&ids.Descriptor{Span: ids.Span{Start: ids.UserKey([]byte(r.Prefix))}}); outer != nil {
+			line += fmt.Sprintf(". It inherits nothing from the rule for %v (%s)", outer, outer.Summary())
 		}
 		c.Set, c.Effects = append(c.Set, *r), append(c.Effects, line+".")
 	}
@@ -164,8 +146,11 @@ func newRuleRemoveCommand() *cobra.Command {
 			if len(prefixes) == 0 {
 				return &cli.UsageError{Err: errors.New("specify the prefix of a rule; see pontoon rule list")}
 			}
-			slices.Sort(prefixes)
 			return o.change(cmd, func(old []*rule.Rule) (*ruleChange, error) {
+				for i, arg := range prefixes {
+					prefixes[i] = storedPrefix(cmd.ErrOrStderr(), old, arg)
+				}
+				slices.Sort(prefixes)
 				c := &ruleChange{Batch: rule.Batch{Remove: slices.Compact(prefixes)}}
 				for _, prefix := range c.Remove {
 					r := ruleFor(old, prefix)
@@ -178,14 +163,33 @@ func newRuleRemoveCommand() *cobra.Command {
 			})
 		},
 	}
-	o.RegisterWithOutput(cmd, &o.view)
+	o.register(cmd)
 	return cmd
+}
+
+// storedPrefix returns the prefix of the rule that an argument names. Earlier releases stored arguments without decoding
+// them, and rule list prints prefixes in quotes.
+func storedPrefix(warnings io.Writer, rules []*rule.Rule, arg string) string {
+	literal := ruleFor(rules, arg) != nil
+	if key, err := cli.ParseKey(arg); err == nil && !literal && ruleFor(rules, string(key)) != nil {
+		return string(key)
+	}
+	if prefix := cli.ParseKeyOrLiteral(warnings, arg); !literal || ruleFor(rules, prefix) != nil {
+		return prefix
+	}
+	return arg
 }
 
 // ruleOptions are the flags of the commands that change rules.
 type ruleOptions struct {
 	cli.ChangeOptions
-	view cli.ViewOptions
+	view  cli.ViewOptions
+	force bool
+}
+
+func (o *ruleOptions) register(cmd *cobra.Command) {
+	o.RegisterWithOutput(cmd, &o.view)
+	cmd.Flags().BoolVar(&o.force, "force", false, forceFitUsage)
 }
 
 // ruleChange is the output of rule set and rule remove.
@@ -244,6 +248,9 @@ func (o *ruleOptions) change(cmd *cobra.Command, decide func(old []*rule.Rule) (
 
 func (o *ruleOptions) apply(ctx context.Context, cmd *cobra.Command, a *cli.Conn, c *ruleChange) error {
 	preview, err := queryRules(ctx, a, []*pontoonpb.SettingRecord{c.record()})
+	if err == nil {
+		err = mustFit(cmd.OutOrStdout(), preview.Shortfall, o.force)
+	}
 	if err != nil {
 		return err
 	}
@@ -259,6 +266,7 @@ func (o *ruleOptions) apply(ctx context.Context, cmd *cobra.Command, a *cli.Conn
 	return err
 }
 
+// queryRules lists the rules, or previews changes.
 func queryRules(ctx context.Context, a *cli.Conn, suppose []*pontoonpb.SettingRecord) (*pontoonpb.RuleReport, error) {
 	p, err := a.QueryPlan(ctx, &pontoonpb.PlanQuery{Rules: &pontoonpb.RuleQuery{Suppose: suppose}})
 	if err == nil && p.GetRules() == nil { // the placement leader runs an earlier release
@@ -312,6 +320,9 @@ type ruleStatus struct {
 	Bytes        uint64   `json:"bytes"`
 	Pending      uint32   `json:"pending"`
 	LedElsewhere uint32   `json:"ledElsewhere"`
+
+	Tolerance *uint32      `json:"tolerance,omitempty"` // absent from an earlier release
+	Domains   []domainView `json:"failureDomains,omitempty"`
 }
 
 func showRules(ctx context.Context, a *cli.Conn) (cli.Answer, error) {
@@ -324,6 +335,9 @@ func showRules(ctx context.Context, a *cli.Conn) (cli.Answer, error) {
 		status := ruleStatus{
 			State: s.State, Unmet: s.Unmet, Voters: s.Voters, Nodes: []string{}, Ranges: s.Ranges, Bytes: s.Bytes,
 			Pending: s.Pending, LedElsewhere: s.LedElsewhere,
+		}
+		if t := s.Tolerance; t != nil {
+			status.Tolerance, status.Domains = &t.Nodes, newDomainViews(t)
 		}
 		for _, n := range s.Nodes {
 			status.Nodes = append(status.Nodes, a.NodeName(n))
@@ -344,15 +358,19 @@ func (l *ruleTable) Warnings() (lines []string) {
 }
 
 func (l *ruleTable) Print(w io.Writer, wide bool) error {
-	t := term.NewTable(w, wide, []string{"PREFIX", "REPLICAS", "REQUIRE", "FORBID", "LEADERS", "NODES", "RANGES", "SIZE", "STATE"})
+	t := term.NewTable(w, wide, []string{"PREFIX", "REPLICAS", "REQUIRE", "FORBID", "LEADERS", "NODES", "RANGES", "SIZE", "STATE"}, "TOLERATES")
 	labels := func(list []string) string { return cli.OrNone(strings.Join(list, ",")) }
 	for _, r := range l.Rules {
 		s, replicas := &r.Status, fmt.Sprint(r.Replicas)
 		if r.Replicas == 0 {
 			replicas = fmt.Sprintf("%d (default)", s.Voters)
 		}
+		tolerates := "-"
+		if s.Tolerance != nil {
+			tolerates = humanize.Count(*s.Tolerance, "node")
+		}
 		t.Row(r.String(), replicas, labels(r.Require), labels(r.Forbid), labels(r.Leaders),
-			fmt.Sprint(len(s.Nodes)), fmt.Sprint(s.Ranges), humanize.Bytes(s.Bytes), s.State)
+			fmt.Sprint(len(s.Nodes)), fmt.Sprint(s.Ranges), humanize.Bytes(s.Bytes), s.State, tolerates)
 	}
 	return t.End()
 }

@@ -35,13 +35,9 @@ func liveScenario(ctx context.Context, o *cli.ConnOptions, files []string) (s *s
 
 // liveCluster reads the nodes, ranges, settings and rules of a running cluster for a simulation.
 func liveCluster(ctx context.Context, a *cli.Conn) (*balancer.Cluster, error) {
-	stored, err := a.Settings(ctx, &pontoonpb.SettingsRequest{})
+	all, err := storedSettings(ctx, a)
 	if err != nil {
 		return nil, err
-	}
-	all := map[string][]byte{}
-	for _, s := range stored.GetSettings() {
-		all[s.Name] = s.Value
 	}
 	c := &balancer.Cluster{}
 	defaults := balancer.Settings{LeaderPolicy: balancer.LeadersAuto}

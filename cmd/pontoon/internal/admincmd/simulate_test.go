@@ -16,7 +16,7 @@ func TestSimulateCommand(t *testing.T) {
 		}
 		return path
 	}
-	small := "about: three nodes\nnodes: [{count: 3}]\nranges: {count: 10, size: 1MiB}\n"
+	small := "about: three nodes\nsettings: {paused: [merge]}\nnodes: [{count: 3}]\nranges: {count: 10, size: 1MiB}\n"
 	for _, tc := range []struct {
 		args string
 		code int

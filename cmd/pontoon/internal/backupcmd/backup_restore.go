@@ -64,6 +64,7 @@ revisions resynchronize.`,
 			if err := o.checkPointInTime(cmd); err != nil {
 				return err
 			}
+			o.prefix = cli.ParseKeyOrLiteral(cmd.ErrOrStderr(), o.prefix)
 			a, err := OpenArchive(args[0], o.identity)
 			if err != nil {
 				return err

@@ -59,6 +59,7 @@ The cluster retains the history that the next backup needs, even across compacti
 	fs.Var(cli.DaysValue{To: &s.Full}, "full", "interval between full backups")
 	fs.Var(cli.DaysValue{To: &s.Keep}, "keep", "retention period: how far back a restore is possible (0: keep all backups)")
 	fs.Var(cli.DaysValue{To: &s.HoldMax}, "hold-max", "maximum time to retain history for a backup that keeps failing")
+	fs.StringVar(&s.Name, "name", "", "name the schedule, and remove any other of that name; with --off, use it instead of a location")
 	fs.BoolVar(&o.off, "off", false, "remove the schedule and keep existing backups")
 	encryptionFlags(cmd, &s.Recipients, &s.Plaintext)
 	return cmd
@@ -67,7 +68,13 @@ The cluster retains the history that the next backup needs, even across compacti
 func (o *scheduleOptions) run(cmd *cobra.Command, args []string) error {
 	edits := slices.DeleteFunc(slices.Clone(scheduleFlags), func(f string) bool { return !cmd.Flags().Changed(f) })
 	switch {
-	case len(args) == 0 && (len(edits) > 0 || o.off):
+	case len(args) == 0 && len(edits) == 0 && o.off && o.named.Name != "":
+		return o.WithConn(cmd.Context(), func(ctx context.Context, a *cli.Conn) error {
+			return unscheduleNamed(ctx, cmd.OutOrStdout(), a, o.named.Name, "")
+		})
+	case o.off && o.named.Name != "":
+		return &cli.UsageError{Err: errors.New("--off with --name takes no location and no other flags of the schedule")}
+	case len(args) == 0 && (len(edits) > 0 || o.off || o.named.Name != ""):
 		return &cli.UsageError{Err: errors.New("missing backup location; omit all flags to list the schedules")}
 	case len(args) == 0:
 		return o.Show(cmd, showSchedules)
@@ -106,7 +113,10 @@ func (o *scheduleOptions) run(cmd *cobra.Command, args []string) error {
 			return err
 		}
 		fmt.Fprintf(cmd.OutOrStdout(), "Backups to %s: %s.\n", location, ScheduleText(s))
-		return nil
+		if o.named.Name == "" {
+			return nil
+		}
+		return unscheduleNamed(ctx, cmd.OutOrStdout(), a, o.named.Name, location)
 	})
 }
 
@@ -176,6 +186,7 @@ func (o *scheduleOptions) edited(fs *pflag.FlagSet, aliases []*job.Target) (*job
 		keep("full", &s.Full, old.Full)
 		keep("keep", &s.Keep, old.Keep)
 		keep("hold-max", &s.HoldMax, old.HoldMax)
+		s.Name = cmp.Or(s.Name, old.Name)
 		if !encryptionNamed {
 			s.Recipients, s.Plaintext = old.Recipients, old.Plaintext
 		}
@@ -233,6 +244,27 @@ func unschedule(ctx context.Context, out io.Writer, a *cli.Conn, all []*job.Targ
 		return err
 	}
 	fmt.Fprintf(out, "Removed the schedule for %s. Existing backups are kept.\n", location)
+	return nil
+}
+
+// unscheduleNamed removes the schedules that have a name, except that of one location. There may be none, so that a
+// deployment tool can repeat the command.
+func unscheduleNamed(ctx context.Context, out io.Writer, a *cli.Conn, name, except string) error {
+	all, err := getTargets(ctx, a)
+	if err != nil {
+		return err
+	}
+	named := slices.DeleteFunc(job.Scheduled(all), func(t *job.Target) bool {
+		return t.Schedule.Name != name || t.Location == except
+	})
+	if len(named) == 0 && except == "" {
+		fmt.Fprintf(out, "No schedule is named %s.\n", name)
+	}
+	for _, t := range named {
+		if err := unschedule(ctx, out, a, all, t.Location); err != nil {
+			return err
+		}
+	}
 	return nil
 }
 

@@ -1,6 +1,7 @@
 package servercmd
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -37,7 +38,11 @@ type importOptions struct {
 func (o *serverOptions) importFlags(fs *pflag.FlagSet) {
 	i := &o.imports
 	fs.StringVar(&i.file, "import", "",
-		"import this etcd snapshot `file` if the data directory is empty (see pontoon import)")
+		"import this `source`, an etcd snapshot file or a backup location, if the data directory is empty (see pontoon import)")
+	fs.StringVar(&i.past.at, "import-at", "",
+		"point in `time` to import from a backup location, such as 2026-12-18T21:30:00Z (default: the latest backup)")
+	fs.Int64Var(&i.past.revision, "import-revision", 0, "revision to import from a backup location, instead of a point in time")
+	fs.StringVar(&i.past.identity, "import-identity", "", "path to the age identity `file` that decrypts the backup location")
 	fs.BoolVar(&i.SkipHashCheck, "skip-hash-check", false,
 		"import a snapshot even if its checksum is missing or wrong")
 	fs.Uint64Var(&i.BumpRevision, "bump-revision", 0, "number of revisions to add to the snapshot's latest revision")
@@ -136,6 +141,9 @@ func (o *serverOptions) importOffline(cmd *cobra.Command, source string, past pa
 	if o.imports.keepMembers { // the environment of a member that once joined says "existing"
 		o.cfg.InitialClusterState = node.ClusterNew
 	}
+	server := o.imports.past // the command accepts the server's flags too
+	past.at, past.revision = cmp.Or(past.at, server.at), cmp.Or(past.revision, server.revision)
+	past.identity = cmp.Or(past.identity, server.identity)
 	o.imports.file, o.imports.past = source, past
 	bar := cli.Progress{Out: cmd.ErrOrStderr(), Redraws: term.IsTerminal(cmd.ErrOrStderr())}
 	p := bar
@@ -291,13 +299,15 @@ func notTaken(from *etcdSource, r *restore.Result) (notes []string) {
 	return notes
 }
 
-// importFirst does the import of --import before the first start of a node. If the node has data, it does
-// nothing, and the file may be gone. So the flag can stay in a unit file.
-func importFirst(ctx context.Context, o *serverOptions, lg *zap.Logger) error {
-	if o.imports.file == "" || o.cfg.HasData() {
+// importFirst does the import of --import before the first start of a node. If the node or its cluster has data,
+// it does nothing, and the source may be gone. So the flag can stay in a unit file.
+func importFirst(ctx context.Context, o *serverOptions, cfg *node.Config) error {
+	if o.imports.file == "" || cfg.HasData() {
 		return nil
 	}
-	if o.cfg.Joins() {
+	lg := cfg.Logger
+	if cfg.Joins() || node.MustJoin(ctx, cfg) {
+		cfg.InitialClusterState = node.ClusterExisting // without the data, it must not bootstrap
 		lg.Warn("ignoring --import: this node joins an existing cluster and replicates its data")
 		return nil
 	}

@@ -19,8 +19,8 @@ import (
 	"github.com/spf13/pflag"
 )
 
-// pastOptions select which backup, and which parts of it, to import. They are flags of `pontoon import` alone. The zero
-// value is the last backup.
+// pastOptions select which backup, and which parts of it, to import. The server has some of these flags, with
+// the prefix "import-". The zero value is the last backup.
 type pastOptions struct {
 	at              string
 	revision        int64
@@ -46,7 +46,10 @@ func (o *pastOptions) register(fs *pflag.FlagSet) {
 // checkFlags rejects flags that would have no effect on the kind of source, or that contradict each other.
 func (o *importOptions) checkFlags() error {
 	p := &o.past
-	at := p.flags != nil && p.flags.Changed("at")
+	at, prefix := p.at != "" || p.flags != nil && p.flags.Changed("at"), "--"
+	if p.flags == nil {
+		prefix = "--import-"
+	}
 	if !isArchive(o.file) {
 		for _, f := range []struct {
 			name string
@@ -56,8 +59,8 @@ func (o *importOptions) checkFlags() error {
 			{"identity", p.identity != ""}, {"without-settings", p.withoutSettings},
 		} {
 			if _, err := os.Stat(o.file); f.set && err == nil { // a missing file has a better error
-				return fmt.Errorf("--%s applies only to a backup location, and %s is not one: remove the flag; etcd "+
-					"snapshots and data directories are always imported in full", f.name, o.file)
+				return fmt.Errorf("%s applies only to a backup location, and %s is not one: remove the flag; etcd "+
+					"snapshots and data directories are always imported in full", prefix+f.name, o.file)
 			}
 		}
 		return nil
@@ -66,15 +69,25 @@ func (o *importOptions) checkFlags() error {
 	case at && p.at == "":
 		return errors.New(`invalid --at "": expected a point in time; omit the flag to use the latest backup`)
 	case at && p.revision != 0:
-		return errors.New("--at and --revision are mutually exclusive")
+		return fmt.Errorf("%[1]sat and %[1]srevision are mutually exclusive", prefix)
+	case at && !o.offline && !isAbsolute(p.at):
+		return fmt.Errorf("invalid --import-at %q: expected a date and time that is the same for all nodes, such as "+
+			"2026-12-18T21:30:00Z", p.at)
 	case p.revision < 0:
-		return fmt.Errorf("invalid --revision %d: expected a positive number", p.revision)
+		return fmt.Errorf("invalid %srevision %d: expected a positive number", prefix, p.revision)
 	case p.keepRevisions && (o.BumpRevision > 0 || o.MarkCompacted):
 		return errors.New("--keep-revisions conflicts with --bump-revision and --mark-compacted: remove one")
 	case o.SkipHashCheck:
 		return errors.New("--skip-hash-check applies only to snapshot files: backups are always verified")
 	}
 	return nil
+}
+
+// isAbsolute reports whether a point in time is valid, and does not depend on when it is read.
+func isAbsolute(at string) bool {
+	now, err := cli.ParseMoment(at, time.Now())
+	earlier, _ := cli.ParseMoment(at, time.Unix(0, 0))
+	return err == nil && now.Equal(earlier)
 }
 
 // isArchive reports whether an import is from backups, and not from a file of etcd.
@@ -140,6 +153,7 @@ func openPast(ctx context.Context, server *serverOptions) (*pastSource, error) {
 	if len(s.restored) > 0 {
 		lines = append(lines, "Restored settings: "+strings.Join(s.restored, ", "))
 	}
+	lines = append(lines, ruleWarnings(settings, max(len(server.cfg.InitialCluster), 1))...)
 	if len(server.cfg.InitialCluster) > 1 && o.past.revision == 0 && o.offline {
 		// The last backup, and a relative time, may be another point by the time of the next import.
 		lines = append(lines, "To restore the same point on the other nodes, use --at "+

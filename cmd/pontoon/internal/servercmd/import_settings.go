@@ -58,6 +58,22 @@ func (s *pastSource) restoreSettings(
 	return restored, nil
 }
 
+// ruleWarnings names the restored rules that a new cluster of some nodes cannot meet, or may not: an import does not
+// know the labels that the nodes will start with.
+func ruleWarnings(settings map[string][]byte, nodes int) (lines []string) {
+	for _, r := range rule.FromSettings(settings).All() {
+		if r.Replicas > nodes {
+			lines = append(lines, fmt.Sprintf("Warning: the rule for %v cannot be met: it asks for %d replicas, but the new cluster "+
+				"has %s. Add nodes, or change it with pontoon rule set.", r, r.Replicas, humanize.Count(nodes, "node")))
+		}
+		if labels := slices.Concat(r.Require, r.Forbid, r.Leaders); len(labels) > 0 {
+			lines = append(lines, fmt.Sprintf("Warning: the rule for %v depends on node labels (%s), which are not restored. "+
+				"Start the nodes with --node-labels, and check pontoon rule list.", r, strings.Join(labels, ",")))
+		}
+	}
+	return lines
+}
+
 // balanceOf returns the value that the new cluster gets for the rebalancer's settings. It returns nil for any other
 // setting, and if nothing is left.
 func (s *pastSource) balanceOf(name string, value []byte, replicas int) []byte {

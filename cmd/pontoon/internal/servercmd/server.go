@@ -115,6 +115,10 @@ func runServer(ctx context.Context, o *serverOptions) error {
 	for _, w := range warnings {
 		lg.Warn(w)
 	}
+	if _, err := os.Stat(o.removedFile); err == nil {
+		lg.Warn("to join as a new node, first delete this file, or in Kubernetes the pod", zap.String("removed-file", o.removedFile))
+		return standBy(ctx, &o.cfg, lg)
+	}
 	limitHeap(&o.cfg, 1)
 	for {
 		err := runNode(ctx, o, log)
@@ -126,7 +130,7 @@ func runServer(ctx context.Context, o *serverOptions) error {
 			lg.Warn("restarting: " + err.Error())
 			o.cfg.InitialClusterState = node.ClusterExisting
 		case o.standsBy(err):
-			return standBy(ctx, &o.cfg, lg)
+			return o.retire(ctx, lg)
 		default:
 			return err
 		}
@@ -212,7 +216,7 @@ func openNode(ctx context.Context, o *serverOptions, cfg *node.Config) (*node.No
 			tellSystemd(cfg.Logger, fmt.Sprintf("EXTEND_TIMEOUT_USEC=%d", 6*extendStartEvery.Microseconds()))
 		}
 	})
-	if err := importFirst(ctx, o, cfg.Logger); err != nil {
+	if err := importFirst(ctx, o, cfg); err != nil {
 		return nil, err
 	}
 	return node.New(*cfg)

@@ -23,6 +23,8 @@ type serverOptions struct {
 	version    bool
 	imports    importOptions
 
+	removedFile string // see retire
+
 	flags  *pflag.FlagSet
 	groups []flagGroup // in the order of the help text
 }
@@ -126,6 +128,10 @@ func (o *serverOptions) clusterFlags(fs *pflag.FlagSet) {
 	fs.StringVar(&c.DiscoverySRVName, "discovery-srv-name", "", "service name suffix for the --discovery-srv lookup")
 	fs.StringSliceVar(&c.Join, "join", nil,
 		"peer addresses of a cluster to join; with --initial-cluster, the listed nodes bootstrap the cluster")
+	fs.IntVar(&c.BootstrapExpect, "bootstrap-expect", 0, "with --join and --initial-cluster: bootstrap only once this `number` "+
+		"of nodes respond at the --join addresses")
+	fs.StringVar(&o.removedFile, "removed-file", "", "with --join and --initial-cluster: a removed node creates this `file` "+
+		"and exits with 4, and does not rejoin while it exists")
 	fs.DurationVar(&c.Balance.RepairAfter, "repair-after", 5*time.Minute, "how long a node can be unreachable before its "+
 		"replicas are replaced")
 	fs.Var(labelsValue{&c.Labels}, "node-labels", "locality labels to spread replicas across, such as region=eu,zone=a,rack=7")

@@ -2,10 +2,13 @@ package servercmd
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net"
+	"os"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/probes"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
 	"go.uber.org/zap"
@@ -13,6 +16,22 @@ import (
 
 // standByText tells operators what became of a node.
 const standByText = "this node was removed from the cluster: stop it, or restart it to join as a new node"
+
+// exitRemoved appears in a pod's status, where the chart's scale-in policy takes it as proof that the node has no replicas.
+const exitRemoved = 4
+
+// retire ends a node that was removed, but would join again at its next start. The process exits only if
+// --removed-file prevents that.
+func (o *serverOptions) retire(ctx context.Context, lg *zap.Logger) error {
+	if o.removedFile != "" {
+		err := os.WriteFile(o.removedFile, nil, 0o600)
+		if err == nil {
+			return &cli.ExitError{Code: exitRemoved, Err: errors.New("this node was removed from the cluster")}
+		}
+		lg.Error("failed to create --removed-file: choose a writable directory", zap.Error(err))
+	}
+	return standBy(ctx, &o.cfg, lg)
+}
 
 // standBy keeps the process of a removed node until a signal ends it. It is for nodes that would join again
 // at their next start. Kubernetes starts a container again when its process ends, and the node would return

@@ -1,6 +1,6 @@
 // Judgments that the overview derives from the cluster's response.
 
-import { num } from './text'
+import { num, plural } from './text'
 import type {
   BackupLocation,
   DomainTolerance,
@@ -10,6 +10,7 @@ import type {
   Problem,
   ProcessUsage,
   RuleStatus,
+  RuleTolerance,
 } from './types'
 
 export type Tone = 'good' | 'warn' | 'bad'
@@ -54,6 +55,21 @@ export function domainText({ label, fatal = [], tolerated = [] }: DomainToleranc
   if (fatal.length === 0) return `or any one ${label}`
   if (tolerated.length === 0) return `no ${label}`
   return `not ${label} ${fatal.slice(0, 3).join(', ')}${fatal.length > 3 ? ` or ${fatal.length - 3} more` : ''}`
+}
+
+/** The replicas that keys have: one number, or the span over all rules. */
+export function replicasText(data: OverviewResponse): string | undefined {
+  const counts = data.fault_tolerance?.rules?.map((r) => num(r.replicas)) ?? []
+  if (counts.length < 2) return data.replication_factor ? `replication factor ${data.replication_factor}` : undefined
+  const [least, most] = [Math.min(...counts), Math.max(...counts)]
+  return least === most ? plural(most, 'replica') : `${least} to ${most} replicas, by rule`
+}
+
+/** The keys without a rule of their own, then the rules from the weakest to the strongest. */
+export function weakestFirst(rules: RuleTolerance[]): RuleTolerance[] {
+  const safe = (r: RuleTolerance) => Number(!r.tolerance?.domains?.some((d) => d.fatal?.length))
+  const rank = (r: RuleTolerance) => (r.prefix ? 2 * num(r.tolerance?.nodes) + safe(r) : -1)
+  return rules.toSorted((a, b) => rank(a) - rank(b))
 }
 
 /** Conditions that need attention although the cluster reports no problem for them. */

@@ -301,7 +301,7 @@ export function Change(p: {
       <h2 id={title}>{p.title}</h2>
       {!state.said && p.children}
       <div aria-live="polite">
-        {state.said ? <p class="good">{state.said}</p> : state.proposal?.lines.map((l) => <p key={l}>{l}</p>)}
+        {state.said ? <p class="good">{state.said}</p> : state.proposal?.lines.map((l, i) => <p key={i}>{l}</p>)}
         {state.error && <p class="error">{state.error}</p>}
       </div>
       {p.typed && !state.said && (

@@ -95,6 +95,7 @@ export interface FaultTolerance {
   nodes?: number
   domains?: DomainTolerance[]
   text?: string
+  rules?: RuleTolerance[]
 }
 
 export interface HeatColumn {
@@ -324,6 +325,7 @@ export interface PlanReply {
   fault_tolerance?: FaultTolerance
   fault_tolerance_after?: FaultTolerance
   rebalancing?: Rebalancing
+  shortfall?: string
 }
 
 export interface PlanStep {
@@ -409,6 +411,7 @@ export interface RangeRow {
   what?: string
   problem?: string
   doing?: string
+  cost?: number
 }
 
 export interface RangeShowResponse {
@@ -437,6 +440,7 @@ export interface Rates {
   event_late_ms?: string
   stalled_watchers?: number
   stalled_ms?: string
+  in_flight?: number
 }
 
 export interface Rebalancing {
@@ -482,6 +486,7 @@ export interface ReplicaStatus {
 export interface RuleReport {
   rules?: RuleStatus[]
   effects?: string[]
+  shortfall?: string
 }
 
 export interface RuleStatus {
@@ -498,6 +503,14 @@ export interface RuleStatus {
   led_elsewhere?: number
   unmet?: string
   state?: string
+  tolerance?: FaultTolerance
+}
+
+export interface RuleTolerance {
+  prefix?: string
+  replicas?: number
+  factor?: number
+  tolerance?: FaultTolerance
 }
 
 export interface SettingRecord {

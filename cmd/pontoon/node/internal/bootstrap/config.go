@@ -39,6 +39,8 @@ type Config struct {
 	DiscoverySRV   string
 	// SameForAll is set if the flags say both how to create the cluster and how to join it.
 	SameForAll bool
+	// Expect is how many of the addresses in Join must respond before a bootstrap.
+	Expect int
 
 	Dialer Dialer
 	Logger *zap.Logger

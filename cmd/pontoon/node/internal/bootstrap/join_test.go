@@ -127,7 +127,7 @@ func TestActsOnDoorErrors(t *testing.T) {
 		{name: "proxy", scheme: "http", down: true},
 		{name: "plaintext-peer", scheme: "https", tls: true}, // pins the prefix of crypto/tls
 	} {
-		b := &Bootstrapper{cfg: &Config{Name: tc.name, Dialer: Dialer{TLS: defaultTLS}}}
+		b := &Bootstrapper{Plan: &Plan{}, cfg: &Config{Name: tc.name, Dialer: Dialer{TLS: defaultTLS}}}
 		peer := Member{PeerURLs: []string{tc.scheme + "://" + l.Addr().String()}}
 		down, why, final := b.probeAddress(t.Context(), peer)
 		if down != tc.down || rejection.TLSFailed(why) != tc.tls ||

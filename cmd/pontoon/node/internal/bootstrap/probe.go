@@ -41,11 +41,14 @@ func (b *Bootstrapper) Wait(
 ) error {
 	began := time.Now()
 	logged := began.Add(RequestTimeout - LogInterval)
-	survivors := survivorSearch{cfg: b.cfg, found: map[string]string{}}
+	survivors := survivorSearch{cfg: b.cfg, imported: b.imported(), found: map[string]string{}}
 	for {
 		var existing error
 		if b.searches() {
 			existing = survivors.round(ctx)
+		}
+		if len(survivors.blockers()) > 0 || survivors.absent > 0 {
+			began = time.Now() // a stalled node is often restarted next, and needs the full timeout to return
 		}
 		missing, hasData, err := b.probePeers(ctx, net, rejections)
 		if err == nil {
@@ -67,6 +70,7 @@ func (b *Bootstrapper) Wait(
 		case existing != nil: // after hasData: the listed nodes may have just bootstrapped the cluster that was found
 			return existing
 		case len(survivors.blockers()) > 0:
+		case survivors.absent > 0:
 		case len(missing) == 0 && (!b.searches() || survivors.allEmpty()):
 			return nil
 		case b.Plan.history.Inheritance() != nil && 2*len(missing) < len(b.Plan.Nodes):
@@ -76,26 +80,53 @@ func (b *Bootstrapper) Wait(
 		}
 		if time.Since(logged) >= LogInterval {
 			logged = time.Now()
-			switch {
-			case hasData:
+			if hasData {
 				b.cfg.Logger.Warn("the cluster has data, and a quorum is required to confirm that this node is new: start the other nodes",
 					zap.Error(err))
-			case len(survivors.blockers()) > 0:
-				b.cfg.Logger.Warn("not bootstrapping, because a node at a --join address may have data: restore the quorum of its "+
-					"cluster; or, for a new cluster, stop that node and restart this one", zap.Strings("nodes", survivors.blockers()))
-			case len(missing) == 0 && len(survivors.down) > 0:
-				b.cfg.Logger.Warn("waiting for the nodes in --join before bootstrapping, in case one of them has data",
-					zap.Strings("unreachable", survivors.down), zap.Duration("at-most", Timeout-time.Since(began).Round(time.Second)))
-			case len(missing) > 0:
-				b.cfg.Logger.Warn("waiting for the nodes in --initial-cluster before bootstrapping, in case one of them has data",
-					zap.Stringers("unreachable", missing), zap.Strings("why", causes(missing)),
-					zap.Duration("at-most", Timeout-time.Since(began).Round(time.Second)))
+			} else {
+				b.logWait(&survivors, missing, Timeout-time.Since(began).Round(time.Second))
 			}
 		}
 		if !clock.Sleep(ctx, probeInterval) {
 			return ctx.Err()
 		}
 	}
+}
+
+// logWait says which nodes a bootstrap is waiting for. left is the rest of Timeout.
+func (b *Bootstrapper) logWait(survivors *survivorSearch, missing []unreachable, left time.Duration) {
+	switch {
+	case b.Plan.history != nil && len(survivors.running) > 0:
+		b.cfg.Logger.Warn("waiting for nodes that may still be importing: see their logs", zap.Strings("nodes", survivors.running))
+	case len(survivors.blockers()) > 0:
+		b.cfg.Logger.Warn("not bootstrapping, because a node at a --join address may have data: restore the quorum of its "+
+			"cluster; or, for a new cluster, stop that node and restart this one", zap.Strings("nodes", survivors.blockers()))
+	case survivors.absent > 0:
+		b.cfg.Logger.Warn("not bootstrapping until all expected nodes respond, in case one of them has data: start them; "+
+			"or, for a new cluster, restart this node with a lower --bootstrap-expect", zap.Int("expected", b.cfg.Expect),
+			zap.Int("absent", survivors.absent), zap.Strings("unreachable", append(causes(missing), survivors.down...)))
+	case len(missing) == 0 && len(survivors.down) > 0:
+		b.cfg.Logger.Warn("waiting for the nodes in --join before bootstrapping, in case one of them has data",
+			zap.Strings("unreachable", survivors.down), zap.Duration("at-most", left))
+	case len(missing) > 0:
+		b.cfg.Logger.Warn("waiting for the nodes in --initial-cluster before bootstrapping, in case one of them has data",
+			zap.Stringers("unreachable", missing), zap.Strings("why", causes(missing)),
+			zap.Duration("at-most", left))
+	}
+}
+
+// imported returns this node's identity if it has imported data, and otherwise nil.
+func (b *Bootstrapper) imported() *Identity {
+	if b.Plan.history == nil {
+		return nil
+	}
+	return &b.Identity
+}
+
+// expects reports whether an introduction is from the cluster for which a node has imported, which started without it.
+// Joining would discard the import, which its ranges may need for quorum. imported may be nil.
+func expects(intro *pontoonpb.Introduction, imported *Identity) bool {
+	return imported != nil && intro.GetClusterId() == imported.WireID() && ids.NodeID(intro.GetNode()) == imported.Node
 }
 
 // unreachable is a listed node that does not respond under its ID.
@@ -215,9 +246,11 @@ func (b *Bootstrapper) probeAddress(ctx context.Context, m Member) (down bool, c
 	}
 	ctx, cancel := context.WithTimeout(ctx, RequestTimeout)
 	defer cancel()
-	_, err := c.Dialer.Introduce(ctx, m.PeerURLs[0], &pontoonpb.IntroduceRequest{Name: c.Name, PeerUrls: c.PeerURLs})
+	intro, err := c.Dialer.Introduce(ctx, m.PeerURLs[0], &pontoonpb.IntroduceRequest{Name: c.Name, PeerUrls: c.PeerURLs})
 	text := rejection.Text(err)
 	switch {
+	case expects(intro, b.imported()):
+		return false, nil, nil
 	case err == nil:
 		text = "it expects this node"
 	case Permanent(err):

@@ -48,12 +48,14 @@ const emptyRounds = 20
 // survivorSearch looks for an existing cluster at the --join addresses. All nodes of --initial-cluster may have lost
 // their disks, while the nodes that joined later still have the data.
 type survivorSearch struct {
-	cfg *Config
+	cfg      *Config
+	imported *Identity // see expects
 	// found has the last response of each endpoint that has data. It is kept when the endpoint becomes unreachable.
 	found map[string]string
 	// running and down describe the endpoints that gave no response in the last round.
 	running, down []string
 	empty         int // see emptyRounds
+	absent        int // how many of the expected nodes gave no response in the last round
 }
 
 // round asks every endpoint once. An error means that a cluster has confirmed that this node must not bootstrap.
@@ -65,17 +67,23 @@ func (s *survivorSearch) round(ctx context.Context) error {
 	}
 	listed, onlyListed := c.Dialer.endpoints(ctx, urls), true
 	s.running, s.down = nil, nil
+	responded := map[string]bool{}
 	req := &pontoonpb.IntroduceRequest{Name: c.Name, PeerUrls: c.PeerURLs}
 	for _, r := range c.Dialer.askAll(ctx, c.Dialer.endpoints(ctx, c.Join), req) {
 		isListed := slices.ContainsFunc(listed, func(e endpoint) bool { return e.target == r.target })
 		onlyListed = onlyListed && isListed
 		text := r.target + ": " + rejection.Text(r.err)
+		if r.err == nil || rejection.Of(r.err) != nil {
+			responded[r.target] = true
+		}
 		switch {
 		case r.stalled:
 			s.running = append(s.running, r.target+": accepts connections, but does not respond")
 		case isListed, rejection.Is(r.err, rejection.NoCluster): // probePeers judges the listed nodes
 		case Permanent(r.err):
 			return c.AlreadyBootstrapped(Identity{}, r.err)
+		case expects(r.intro, s.imported):
+			s.found[r.target] = r.target + ": its cluster expects this node"
 		case r.err == nil, status.Code(r.err) == codes.NotFound:
 			return ErrRejoin
 		case rejection.Of(r.err) != nil: // it is restarting, or has no quorum
@@ -86,6 +94,7 @@ func (s *survivorSearch) round(ctx context.Context) error {
 			s.down = append(s.down, text)
 		}
 	}
+	s.absent = max(0, c.Expect-len(responded))
 	switch {
 	case len(s.down) > 0:
 		s.empty = 0
@@ -104,3 +113,15 @@ func (s *survivorSearch) blockers() []string {
 
 // allEmpty reports whether only new nodes are behind the addresses, apart from any blockers.
 func (s *survivorSearch) allEmpty() bool { return s.empty >= emptyRounds }
+
+// MustJoin reports whether a cluster at the --join addresses confirms that it does not expect this node's first start:
+// it has no such member, or knows that with another disk.
+func MustJoin(ctx context.Context, c *Config) bool {
+	if c.Dialer.NoAddresses {
+		return false
+	}
+	req := &pontoonpb.IntroduceRequest{Name: c.Name, PeerUrls: c.PeerURLs}
+	return slices.ContainsFunc(c.Dialer.askAll(ctx, c.Dialer.endpoints(ctx, c.Join), req), func(r response) bool {
+		return Permanent(r.err) || status.Code(r.err) == codes.NotFound
+	})
+}

@@ -20,14 +20,17 @@ import (
 // TestWaitAsksJoinAddresses: all listed nodes are new, and another address responds with first, and later with then.
 func TestWaitAsksJoinAddresses(t *testing.T) {
 	var (
-		refused  = errors.New("connection refused")
-		unknown  = status.Error(codes.NotFound, "pontoon: no member has the peer URL")
-		starting = status.Error(codes.Unavailable, "pontoon: the node is starting")
-		forever  = context.DeadlineExceeded.Error()
+		refused   = errors.New("connection refused")
+		unknown   = status.Error(codes.NotFound, "pontoon: no member has the peer URL")
+		starting  = status.Error(codes.Unavailable, "pontoon: the node is starting")
+		untrusted = errors.New("remote error: tls: bad certificate")
+		forever   = context.DeadlineExceeded.Error()
 	)
 	for name, tc := range map[string]struct {
 		first, then error
 		after       time.Duration
+		down        time.Duration // between first and then
+		expect      int
 		want        string
 		waits       bool
 	}{
@@ -40,16 +43,24 @@ func TestWaitAsksJoinAddresses(t *testing.T) {
 		"survivor starts":       {first: starting, after: 2 * Timeout, then: unknown, want: ErrRejoin.Error(), waits: true},
 		"survivor stops":        {first: starting, after: time.Second, then: refused, want: forever, waits: true},
 		"load balancer":         {first: ErrNoCluster, after: time.Second, then: unknown, want: ErrRejoin.Error()},
-		"untrusted":             {then: errors.New("remote error: tls: bad certificate"), want: forever, waits: true},
+		"untrusted":             {then: untrusted, want: forever, waits: true},
+		"untrusted restarts":    {first: untrusted, after: Timeout + time.Second, down: Timeout / 2, then: unknown, want: ErrRejoin.Error(), waits: true},
+
+		"expected node has no address": {expect: 2, then: ErrNoCluster, want: forever, waits: true},
+		"expected node is new":         {expect: 1, first: refused, after: 2 * Timeout, then: ErrNoCluster, waits: true},
+		"expected node has data":       {expect: 1, first: refused, after: 2 * Timeout, then: unknown, want: ErrRejoin.Error(), waits: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			for _, size := range []int{1, 3} {
 				synctest.Test(t, func(t *testing.T) {
 					c, began := cluster(size, 1), time.Now()
-					c.SameForAll, c.Join = true, []string{"peers:2380"}
+					c.SameForAll, c.Join, c.Expect = true, []string{"peers:2380"}, tc.expect
 					c.Dialer = Dialer{Override: func(context.Context, string, *pontoonpb.IntroduceRequest) (*pontoonpb.Introduction, error) {
 						if time.Since(began) < tc.after {
 							return nil, tc.first
+						}
+						if time.Since(began) < tc.after+tc.down {
+							return nil, refused
 						}
 						return nil, tc.then
 					}}
@@ -69,6 +80,33 @@ func TestWaitAsksJoinAddresses(t *testing.T) {
 						t.Errorf("%d listed nodes: took %v", size, took)
 					}
 				})
+			}
+		})
+	}
+}
+
+// TestLateNodeKeepsImport: a cluster expects the node, whose transport has not connected to it yet.
+func TestLateNodeKeepsImport(t *testing.T) {
+	for _, sameImport := range []bool{true, false} {
+		synctest.Test(t, func(t *testing.T) {
+			c := cluster(3, 1)
+			c.SameForAll, c.Join = true, []string{"peers:2380"}
+			p, err := NewPlan(c, &History{Revision: 7})
+			if err != nil {
+				t.Fatal(err)
+			}
+			b := &Bootstrapper{Plan: p, Identity: newIdentity(c, p), cfg: c}
+			intro, want := &pontoonpb.Introduction{ClusterId: b.Identity.WireID(), Node: uint64(p.Self)}, context.DeadlineExceeded
+			if !sameImport {
+				intro.ClusterId, want = 1, ErrRejoin
+			}
+			c.Dialer = Dialer{Override: func(context.Context, string, *pontoonpb.IntroduceRequest) (*pontoonpb.Introduction, error) {
+				return intro, nil
+			}}
+			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+			defer cancel()
+			if err := b.Wait(ctx, catalogs{}, &Rejections{}, nil); !errors.Is(err, want) {
+				t.Errorf("same import: %v: got %v, want %v", sameImport, err, want)
 			}
 		})
 	}
@@ -104,4 +142,20 @@ func TestNameWithSeveralNodes(t *testing.T) {
 	wantError(t, err, "already been bootstrapped")
 	_, err = Join(ctx, c)
 	wantError(t, err, "already been bootstrapped")
+}
+
+func TestMustJoin(t *testing.T) {
+	for response, want := range map[error]bool{
+		nil: false, ErrNoCluster: false, errors.New("connection refused"): false,
+		status.Error(codes.NotFound, "unknown"): true, status.Error(codes.FailedPrecondition, "has data"): true,
+	} {
+		c := cluster(3, 1)
+		c.Join = []string{"peers:2380"}
+		c.Dialer = Dialer{Override: func(context.Context, string, *pontoonpb.IntroduceRequest) (*pontoonpb.Introduction, error) {
+			return nil, response
+		}}
+		if got := MustJoin(t.Context(), c); got != want {
+			t.Errorf("%v: got %v", response, got)
+		}
+	}
 }

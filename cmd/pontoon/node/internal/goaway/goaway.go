@@ -66,7 +66,7 @@ func (t *Transport) peer(id ids.NodeID) *peer {
 // mayWrite reports whether calls of a method can have effects that forbid a retry.
 func mayWrite(m transport.Method) bool {
 	switch m {
-	case transport.MethodRange, transport.MethodForward, transport.MethodPlacement, transport.MethodRelay:
+	case transport.MethodRange, transport.MethodSteps, transport.MethodForward, transport.MethodPlacement, transport.MethodRelay:
 		return true
 	}
 	return false

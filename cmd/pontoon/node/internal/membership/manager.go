@@ -12,6 +12,7 @@ import (
 	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"go.uber.org/zap"
 )
 
 // Config has the parts of a node that a Manager uses.
@@ -20,6 +21,7 @@ type Config struct {
 	Client            *placement.Client
 	MaxLearners       uint
 	HeartbeatInterval time.Duration
+	Logger            *zap.Logger
 
 	NewID   func() ids.NodeID
 	Removed func() bool // the cluster has removed this node

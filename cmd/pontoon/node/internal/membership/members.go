@@ -17,6 +17,7 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"go.uber.org/zap"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 )
@@ -49,6 +50,10 @@ func (mg *Manager) RemoveMember(ctx context.Context, id ids.NodeID) error {
 		return err
 	}
 	m := StandingOf(p, id)
+	if losses := replicaLosses(p); losses != nil { // etcd's response has no place for a warning
+		mg.cfg.Logger.Warn("without this member, some keys will have fewer replicas: add a node to restore them",
+			zap.String("member", memberName(m)), zap.Strings("prefixes", losses))
+	}
 	for began := time.Now(); m != nil && (m.GetLive() || m.GetSilentMs() == 0 && time.Since(began) < removalDoubt); {
 		if mg.awaitGone(ctx, id) {
 			return nil
@@ -64,6 +69,17 @@ func (mg *Manager) RemoveMember(ctx context.Context, id ids.NodeID) error {
 		return nil
 	}
 	return mg.removeSilent(ctx, p, m)
+}
+
+// replicaLosses describes the prefixes whose replication factor drops in the preview of a removal.
+func replicaLosses(p *pontoonpb.PlanReply) (losses []string) {
+	now, after := p.GetFaultTolerance().GetRules(), p.GetFaultToleranceAfter().GetRules()
+	for i := range min(len(now), len(after)) {
+		if from, to := max(now[i].Factor, now[i].Replicas), after[i].Factor; to < from {
+			losses = append(losses, fmt.Sprintf("%q: %d now, %d afterwards", now[i].Prefix, from, to))
+		}
+	}
+	return losses
 }
 
 // letLeave makes a node leave, if it serves and its removal is allowed. It returns placement's view of the
@@ -189,6 +205,10 @@ func mayLeave(p *pontoonpb.PlanReply, id ids.NodeID) error {
 
 // nowhereToGo refuses the removal of a member if its replicas cannot move to another node.
 func nowhereToGo(p *pontoonpb.PlanReply) error {
+	if p.GetShortfall() != "" {
+		return status.Error(codes.FailedPrecondition, "pontoon: failed to move the member's replicas: "+p.GetShortfall()+
+			"; pontoon node decommission --no-wait moves what fits")
+	}
 	stuck := p.GetStuck()
 	if len(stuck) == 0 {
 		return nil

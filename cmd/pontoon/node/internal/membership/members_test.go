@@ -18,6 +18,8 @@ func TestNowhereToGo(t *testing.T) {
 	wantError(t, nowhereToGo(p), "replica of range 3 (others catch up): retry")
 	other.Live = false
 	wantError(t, nowhereToGo(p), "start the unreachable members")
+	p.Shortfall = "not enough disk space"
+	wantError(t, nowhereToGo(p), p.Shortfall)
 }
 
 func wantError(t *testing.T, err error, text string) {

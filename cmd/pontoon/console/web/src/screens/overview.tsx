@@ -3,11 +3,23 @@
 import type { ComponentChildren } from 'preact'
 import { Chart, type Series } from '../chart'
 import { isReadOnly, nodeName, overview, samples } from '../data'
-import { backupState, diskShare, diskTone, domainText, members, nameOf, type Tone, verdict, warnings } from '../health'
+import {
+  backupState,
+  diskShare,
+  diskTone,
+  domainText,
+  members,
+  nameOf,
+  replicasText,
+  type Tone,
+  verdict,
+  warnings,
+} from '../health'
 import { Ago, AsOf, Lacks, Link, Missing, Prose, Tile } from '../parts'
 import { compactRate, count, duration, latency, micros, num, percent, plural, rate, size, time } from '../text'
 import type { OverviewResponse as Data, Problem } from '../types'
 import { Progress } from './plan'
+import { ToleranceByRule } from './rules'
 import { Zones } from './zones'
 
 const throughput: Series[] = [
@@ -36,6 +48,7 @@ export function Overview() {
             <Chart name="Throughput" series={throughput} samples={samples.value} format={(v) => `${compactRate(v)}/s`} />
             <Chart name="Latency (p99, slowest node)" series={latencies} samples={samples.value} format={latency} />
           </div>
+          <ToleranceByRule of={data.fault_tolerance} />
           <Zones data={data} />
           <div class="cards">
             <Backups data={data} />
@@ -146,14 +159,14 @@ function Tiles({ data }: { data: Data }) {
       <Tile
         name="Tolerates losing"
         value={plural(num(data.may_fail), 'node')}
-        tone={!data.may_fail && (data.small ? 'warn' : 'bad')}
+        tone={!data.may_fail && (data.small || !data.problems?.length ? 'warn' : 'bad')}
       >
         {data.fault_tolerance?.domains?.map((d) => (
           <div key={d.label} class={d.fatal?.length ? 'warn' : undefined}>
             {domainText(d)}
           </div>
         ))}
-        {data.replication_factor && `replication factor ${data.replication_factor}, unless a rule sets another`}
+        {replicasText(data)}
       </Tile>
       <Tile name="Ranges" value={count(data.ranges)} tone={unavailable > 0 && 'bad'}>
         {unavailable > 0

@@ -7,6 +7,7 @@ import { Acts, AsOf, Change, Link, Meter, Missing, type Proposal, Prose, Table }
 import { change, route } from '../route'
 import { count, duration, num, percent, plural, sentence, size, time } from '../text'
 import type { PlanReply as Data, JobRecord as Job, PlanStep, Rebalancing, SettingsResponse } from '../types'
+import { ToleranceByRule } from './rules'
 
 const schedulers: Record<string, string> = {
   finish: 'completes moves that are in progress',
@@ -52,6 +53,7 @@ export function Plan() {
       {data && (
         <>
           {data.fault_tolerance?.text && <p>Failures tolerated: {data.fault_tolerance.text}.</p>}
+          <ToleranceByRule of={data.fault_tolerance} />
           {data.rebalancing && (
             <>
               <h2>Rebalancing</h2>

@@ -86,6 +86,7 @@ export function rangeColumns(): Column<RangeRow>[] {
     { head: 'Size', cell: (r) => size(r.bytes), kind: 'num' },
     { head: 'Writes/s', cell: (r) => rate(r.writes), kind: 'num' },
     { head: 'Reads/s', cell: (r) => rate(r.reads), kind: 'num' },
+    { head: 'Cost/s', cell: (r) => rate(r.cost), kind: 'num' },
     { head: 'Leader', cell: (r) => nodeName(r.leader) },
     { head: 'Replicas', cell: (r) => <Replicas of={r.range} /> },
   ]

@@ -1,13 +1,39 @@
 // The placement rules, and how far the cluster follows them.
 
 import { admin } from '../api'
+import { fromText, keyText } from '../bytes'
 import { usePoll } from '../data'
-import { ruleTone } from '../health'
-import { AsOf, Missing, Prose, Table } from '../parts'
+import { ruleTone, weakestFirst } from '../health'
+import { AsOf, Link, Missing, Prose, Table } from '../parts'
 import { count, plural, size } from '../text'
-import type { PlanReply } from '../types'
+import type { FaultTolerance, PlanReply } from '../types'
 
 const listed = (labels: string[] | undefined) => labels?.join(', ') || <span class="soft">none</span>
+const keys = (prefix: string | undefined, rest: string) => (prefix ? <bdi class="key">{keyText(fromText(prefix))}</bdi> : rest)
+
+/** The Rules page lists the rest. */
+const rulesShown = 6
+
+export function ToleranceByRule({ of }: { of: FaultTolerance | undefined }) {
+  const rules = of?.rules ?? []
+  if (rules.length < 2) return null
+  return (
+    <section class="card" aria-label="Fault tolerance by rule">
+      <h2>Fault tolerance by rule</h2>
+      <Table
+        name="Fault tolerance by rule"
+        rows={weakestFirst(rules).slice(0, rulesShown)}
+        id={(r) => r.prefix ?? ''}
+        columns={[
+          { head: 'Prefix', cell: (r) => keys(r.prefix, 'other keys') },
+          { head: 'Replicas', cell: (r) => count(r.replicas), kind: 'num' },
+          { head: 'Tolerates', cell: (r) => r.tolerance?.text },
+        ]}
+      />
+      {rules.length > rulesShown && <Link to="rules">{plural(rules.length - rulesShown, 'more rule')}</Link>}
+    </section>
+  )
+}
 
 export function Rules() {
   const plan = usePoll('rules', (s) => admin<PlanReply>('plan', { rules: {} }, s), 5000)
@@ -26,9 +52,10 @@ export function Rules() {
           empty="There are no rules: all ranges have the cluster's replication factor, and may use any node."
           bad={(r) => !!r.unmet}
           columns={[
-            { head: 'Prefix', cell: (r) => (r.prefix ? <bdi class="key">{r.prefix}</bdi> : 'all keys') },
+            { head: 'Prefix', cell: (r) => keys(r.prefix, 'all keys') },
             { head: 'State', cell: (r) => <span class={`pill ${ruleTone(r)}`}>{r.state}</span> },
-            { head: 'Replicas', cell: (r) => r.replicas ?? 'default', kind: 'num' },
+            { head: 'Replicas', cell: (r) => r.replicas ?? `${count(r.voters)} (default)`, kind: 'num' },
+            { head: 'Tolerates', cell: (r) => r.tolerance?.text ?? 'unknown' },
             { head: 'Required labels', cell: (r) => listed(r.require) },
             { head: 'Forbidden labels', cell: (r) => listed(r.forbid) },
             { head: 'Leaders prefer', cell: (r) => listed(r.leaders) },

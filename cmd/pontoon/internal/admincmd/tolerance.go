@@ -1,0 +1,47 @@
+package admincmd
+
+import (
+	"fmt"
+
+	"github.com/pontoon-kv/pontoon/internal/rule"
+	"github.com/pontoon-kv/pontoon/internal/text/humanize"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+)
+
+// ruleToleranceView is the fault tolerance of the keys that follow one rule.
+type ruleToleranceView struct {
+	Prefix    string       `json:"prefix"`
+	Replicas  uint32       `json:"replicas"`
+	Tolerance uint32       `json:"tolerance"`
+	Domains   []domainView `json:"failureDomains,omitempty"`
+
+	text string
+}
+
+func newRuleToleranceViews(t *pontoonpb.FaultTolerance) (out []ruleToleranceView) {
+	for _, r := range t.GetRules() {
+		of := r.GetTolerance()
+		out = append(out, ruleToleranceView{r.Prefix, r.Replicas, of.GetNodes(), newDomainViews(of), of.GetText()})
+	}
+	return out
+}
+
+// tolerance prints what the whole cluster tolerates, and below it what the keys of each rule do.
+func (p *page) tolerance(overall string, rules []ruleToleranceView, wide bool) {
+	p.entry("Tolerates", overall)
+	if len(rules) < 2 {
+		return
+	}
+	prefixes, named := make([]string, len(rules)), 3
+	for i, r := range rules {
+		prefixes[i] = r.Prefix
+	}
+	if wide {
+		named = len(rules)
+	}
+	for _, g := range rule.Groups(prefixes, named, func(i int) string {
+		return fmt.Sprintf("(%s): %s", humanize.Count(rules[i].Replicas, "replica"), rules[i].text)
+	}) {
+		p.entry("", g.Keys+" "+g.Text)
+	}
+}

@@ -1,0 +1,124 @@
+package balancer
+
+import (
+	"bytes"
+	"fmt"
+	"math"
+	"slices"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/internal/cost"
+	"github.com/pontoon-kv/pontoon/internal/threshold"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+)
+
+// A range that saturates its leader is divided: split in one step into pieces of one node's share of the cluster's
+// cost. Pieces are too small to be divided again, so a steady load comes to rest with about one busy range per node.
+//
+//	Plan.Divide ─► the leader samples requests for some seconds ─► Range.Division ─► Split, or a refusal
+
+const (
+	// A range is divided only if it takes costlyFrom of a node's capacity, and sharesMin times a node's share.
+	costlyFrom = 0.25
+	sharesMin  = 1.6
+	// A node has spare capacity below these fractions of the leader's utilization. One with a replica needs more,
+	// because it already does much of the range's work, and would do it in smaller batches.
+	spareBelow, spareReplicaBelow = 0.85, 0.25
+	// divideAgainAfter is how long reports may take to show the costs of new ranges.
+	divideAgainAfter = 10 * time.Second
+)
+
+// batchMin is the cost in flight that each piece needs. With less, its log entries and messages hold so few requests
+// that their fixed costs outweigh the added CPUs.
+var batchMin = threshold.New("balancer.batchMin", 96, 0)
+
+// divideCostly plans the division of ranges that saturate their leaders.
+func (p *Planner) divideCostly() {
+	for at := range p.ranges {
+		i, r := int32(at), &p.ranges[at]
+		if !p.ledger.costly(r, p.survey.leaders[i]) {
+			continue
+		}
+		if p.ledger.dominant(r) {
+			p.queue.cancelRebalancing(i)
+		}
+		if pieces, why := p.survey.piecesFor(i, p.c.Latency); pieces >= 2 {
+			p.divide(i, pieces, why)
+		} else if why != "" {
+			p.draft.refuse(i, -1, why)
+		}
+	}
+}
+
+func (p *Planner) divide(i int32, pieces int, why string) {
+	r, plan := &p.ranges[i], p.draft.plan
+	if plan.Divide == nil {
+		plan.Divide = map[ids.RangeID]int{}
+	}
+	plan.Divide[r.Desc.ID] = pieces
+	var keys [][]byte
+	if d := r.Division; d != nil && len(d.Keys) == 0 {
+		p.draft.refuse(i, -1, why+", but "+d.Obstacle)
+		return
+	} else if d != nil { // an interrupted division continues with the keys that are still inside
+		outside := func(key []byte) bool { return !r.Desc.Span.Contains(key) || bytes.Equal(key, r.Desc.Span.Start) }
+		keys = slices.DeleteFunc(slices.Clone(d.Keys), outside)
+	}
+	switch {
+	case p.survey.marks[i]&(hasStep|busy|learning) != 0 || p.draft.full():
+		p.draft.refuse(i, -1, "waiting for another change of the range: "+why)
+	case len(keys) == 0 || p.c.Now-r.SplitAt < divideAgainAfter:
+		p.draft.refuse(i, -1, "waiting for its leader to sample split keys: "+why)
+		p.survey.marks[i] |= hasStep // a move waits, because another leader would have to start over
+	default:
+		p.draft.step(i, Step{Kind: Split, Key: keys[0], MoreKeys: keys[1:], Reason: why})
+		p.queue.cancelRebalancing(i) // the pieces get a new layout
+	}
+}
+
+// cancelRebalancing drops the move of range i, unless it has a more urgent purpose than balance.
+func (q *moveQueue) cancelRebalancing(i int32) {
+	if g := q.goals[i]; g != nil && (g.Scheduler == Replicas || g.Scheduler == Hot) && q.survey.marks[i]&misreplicated == 0 {
+		q.goals[i] = nil
+	}
+}
+
+// piecesFor returns into how many pieces range i should be divided, and why. For fewer than two, why is the obstacle, or
+// empty if there is no need.
+func (s *survey) piecesFor(i int32, latency time.Duration) (pieces int, why string) {
+	r, l := &s.ranges[i], s.ledger
+	leader := &l.nodes[s.leaders[i]]
+	if leader.utilization() < saturatedFrom {
+		if r.Worker >= saturatedFrom && leader.CPUs-leader.UsedCPUs >= 1 && leader.MachineBusy < saturatedFrom {
+			return 2, "the range saturates a Raft worker"
+		}
+		return 0, ""
+	}
+	why = fmt.Sprintf("%s is saturated (%s)", leader.title(), leader.bottleneck())
+	nodes, total, spare := 0.0, 0.0, false
+	for n := range l.nodes {
+		if a := &l.nodes[n]; a.MayLead() && !s.pools[i].bars(int32(n)) {
+			nodes, total = nodes+1, total+a.ledLoad
+			if !s.hasReplica(i, int32(n)) {
+				spare = spare || a.ineligible == "" && a.utilization() < spareBelow*leader.utilization()
+			} else if s.set.Automatic || s.set.LeaderPolicy == LeadersSpread {
+				spare = spare || a.utilization() < spareReplicaBelow*leader.utilization()
+			}
+		}
+	}
+	shares := nodes * r.Cost / max(total, r.Cost)
+	switch {
+	case shares < sharesMin:
+		return 0, ""
+	case !spare:
+		return 0, why + ", but no other node has the capacity for a part of the range: add nodes"
+	}
+	pieces = min(int(math.Round(shares)), cost.PiecesMax)
+	if least := batchMin.Get(); least > 0 && latency > 0 && leader.DiskBusy < saturatedFrom {
+		inFlight := r.Cost * latency.Seconds() // Little's law
+		if pieces = min(pieces, int(inFlight)/least); pieces < 2 {
+			why += ", but the range has too few concurrent requests to fill the batches of two ranges"
+		}
+	}
+	return pieces, why
+}
