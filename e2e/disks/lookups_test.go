@@ -63,14 +63,22 @@ func TestTargetGets(t *testing.T) {
 			}
 
 			elections := c.elections()
-			stopCold, stopHot := c.offer(2*speed.IOPS, get(c.anyKey)), c.offer(100, get(always(hotKey)))
-			time.Sleep(2 * time.Second)
+			stopHot := c.offer(100, get(always(hotKey)))
+			stopCold := c.offer(2*speed.IOPS, func(ctx context.Context) error {
+				ctx, cancel := context.WithTimeout(ctx, 2*time.Second) // the excess queues for as long as its client allows
+				defer cancel()
+				err := get(c.anyKey)(ctx)
+				if err != nil && !errors.Is(err, rpctypes.ErrGRPCRequestTooManyRequests) {
+					c.t.Errorf("a get failed instead of being rejected: %v", err)
+				}
+				return err
+			})
+			time.Sleep(overloadFor)
 			hot, cold := c.succeed(stopHot()), stopCold()
 			if c.t.Logf("%s, overload: %v", where, cold); !errors.Is(cold.err, rpctypes.ErrGRPCRequestTooManyRequests) {
 				c.t.Errorf("excess gets were not rejected: %v", cold.err)
 			}
 			atLeast(c.t, "gets/s", cold.rate(), 0.8*speed.IOPS)
-			atMost(c.t, "slowest get", cold.percentile(100), 2*time.Second)
 			atMost(c.t, "p99 of another range's gets", hot.p99(), 50*time.Millisecond)
 			atMost(c.t, "elections", c.elections()-elections, 0)
 		})

@@ -124,7 +124,8 @@ func TestDisksThatKeepTheirLeaders(t *testing.T) {
 		{"all slow", diskmodel.Speed{Read: 50 * time.Millisecond, Sync: 2 * time.Millisecond}, 2},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			measured(t, setup{keys: *keysFlag / 4}, func(c *cluster) {
+			// The default policy would spread the leaders of a saturated disk, which is not an eviction.
+			measured(t, setup{keys: *keysFlag / 4, policy: node.LeadersGathered}, func(c *cluster) {
 				c.closed(1, 4*time.Second, 0, c.get(c.anyKey)) // every node has measured a fast disk
 				for i := range c.nodes {
 					c.disk(i + 1).SetSpeed(tc.speed)

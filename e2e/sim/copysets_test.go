@@ -91,6 +91,48 @@ func (s scaleOut) run(t *testing.T, seed uint64) {
 	}
 }
 
+// TestRunsAreJoined: a bootstrap deals adjacent ranges to different nodes. They come together although the placement
+// leader restarts halfway, and then stay where they are.
+func TestRunsAreJoined(t *testing.T) {
+	longtest.Skip(t)
+	s := scaleOut{nodes: 6, ranges: 35, zones: 1, fatal: 1, within: 3 * time.Minute}
+	runSeed(t, max(*seedFlag, 1), func(t *testing.T, seed uint64) {
+		c := New(t, Options{Seed: seed, Nodes: s.nodes, Replicas: 3, Splits: -1, Drift: -1, Configure: func(_ int, cfg *node.Config) {
+			s.configure(1, cfg)
+			cfg.Balance.MergeAfter = 5 * time.Second
+		}})
+		for r := range s.ranges {
+			c.put(r, string(s.key(r)))
+		}
+		time.Sleep(10 * time.Second)
+		old := c.Sequencer()
+		c.Kill(old)
+		c.Restart(old)
+		c.AwaitReady(time.Minute)
+		for began, last := time.Now(), ids.Generation(0); last != s.generations(c); time.Sleep(15 * time.Second) {
+			if last = s.generations(c); time.Since(began) > s.within {
+				t.Fatalf("ranges still move after %v", s.within)
+			}
+		}
+		c.must(s.balanced(c))
+		nodes, boundaries := map[ids.RangeID]ids.NodeID{}, 0
+		c.must(c.eachRange(2, func(d *ids.Descriptor) error {
+			for _, r := range d.Replicas {
+				nodes[d.ID] ^= r.Node // node IDs are hashes, so this identifies the set
+			}
+			return nil
+		}))
+		for r := range ids.RangeID(s.ranges - 1) {
+			if id := ids.FirstUserRange + r; nodes[id] != nodes[id+1] {
+				boundaries++
+			}
+		}
+		if t.Logf("%d runs", boundaries+1); boundaries > s.ranges/3 {
+			t.Errorf("%d of %d ranges are apart from their neighbors", boundaries, s.ranges)
+		}
+	})
+}
+
 // generations returns a number that grows with every change of a user range.
 func (s scaleOut) generations(c *Cluster) (sum ids.Generation) {
 	c.must(c.eachRange(2, func(d *ids.Descriptor) error {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"math/rand/v2"
+	"sync"
 	"testing"
 	"time"
 
@@ -51,7 +52,7 @@ func TestHeat(t *testing.T) {
 		load()
 		time.Sleep(2 * time.Minute)
 		for i := 1; i <= 4; i++ {
-			total, hot := c.heatOf(i, began, "/b/hot/")
+			total, hot := c.heatOf(i, &pontoonpb.HeatRequest{FromUnix: began.Unix()}, "/b/hot/")
 			t.Logf("node %d: %.0f writes, %.1f %% of them below the prefix", i, total, 100*hot/total)
 			if share := hot / total; share < 0.75 || share > 0.85 {
 				t.Errorf("seed %d: the prefix has %.3f of the heat", seed, share)
@@ -59,6 +60,32 @@ func TestHeat(t *testing.T) {
 			if total < 0.98*float64(puts) || total > 1.02*float64(puts) {
 				t.Errorf("seed %d: %.0f writes are known, and %d were made", seed, total, puts)
 			}
+		}
+	})
+}
+
+// Gets that share one read must all count, or a hot key would look cool.
+func TestHeatOfSharedGets(t *testing.T) {
+	longtest.Skip(t)
+	seeds(t, func(t *testing.T, seed uint64) {
+		const gets = 800
+		c, began := New(t, Options{Seed: seed, Nodes: 4, Splits: -1}), time.Now()
+		for i := range 4 {
+			c.put(i, "/hot")
+		}
+		var wg sync.WaitGroup
+		for i := range gets {
+			wg.Go(func() {
+				if _, err := c.Node(1+i%4).KV().Range(t.Context(), &pb.RangeRequest{Key: []byte("/hot")}); err != nil {
+					t.Error(err)
+				}
+			})
+		}
+		wg.Wait()
+		time.Sleep(2 * time.Minute)
+		req := &pontoonpb.HeatRequest{Kind: pontoonpb.HeatKind_HEAT_READS, FromUnix: began.Unix()}
+		if total, _ := c.heatOf(1, req, ""); total < 0.95*gets || total > 1.05*gets {
+			t.Errorf("seed %d: %.0f reads are known, and %d were made", seed, total, gets)
 		}
 	})
 }
@@ -75,10 +102,9 @@ func (c *Cluster) put(i int, key string) {
 	})
 }
 
-// heatOf returns the number of writes since a time, and of those below a prefix, as a node tells them.
-func (c *Cluster) heatOf(i int, since time.Time, prefix string) (total, below float64) {
+// heatOf returns the number of requests in a heat table, and of those below a prefix, as a node tells them.
+func (c *Cluster) heatOf(i int, req *pontoonpb.HeatRequest, prefix string) (total, below float64) {
 	c.t.Helper()
-	req := &pontoonpb.HeatRequest{FromUnix: since.Unix()}
 	ask := func(ctx context.Context, n *node.Node) (*pontoonpb.HeatResponse, error) {
 		return n.Admin().Heat(ctx, req)
 	}

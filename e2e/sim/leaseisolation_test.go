@@ -135,6 +135,8 @@ func TestLeaseInSleepingRanges(t *testing.T) {
 	withLeaseRig(t, func(t *testing.T, r *leaseRig) {
 		r.place(ids.LeaseKey(1), 5, 6, 7)
 		r.Transfer(ids.SystemRange, 5)
+		// Replica checks wake ranges every ten seconds, so observe between two of them.
+		time.Sleep(time.Until(time.Now().Truncate(10 * time.Second).Add(11 * time.Second)))
 		id := r.lease(0, 10, "a")
 		time.Sleep(3 * time.Second)
 		for range 100 {

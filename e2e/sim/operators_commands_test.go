@@ -27,6 +27,7 @@ var rulePrefixes = []string{"", "k", "k0", "k1", "k1", "k15", "k2"}
 // operate gives one command, or two in quick succession, and waits for the outcome. A node may be drained meanwhile.
 // It returns the tolerance that the operator was told.
 func (w *world) operate() *pontoonpb.FaultTolerance {
+	w.blocked = false
 	promised := w.command()
 	switch w.rng.IntN(6) {
 	case 0, 1:
@@ -39,8 +40,13 @@ func (w *world) operate() *pontoonpb.FaultTolerance {
 		w.SetState(i, i, pontoonpb.NodeState_NODE_UP)
 	}
 	stated := w.settle()
-	if promised == nil {
+	if promised == nil || w.blocked { // the preview did not know of the space that was freed
 		return stated
+	}
+	// A forecast estimates the sizes of split ranges, and omits rebalancing. So a better place may lack the space.
+	for !w.keeps(promised) && w.freeSpace() {
+		w.t.Logf("the promise needed more disk space: %v", promised)
+		stated = w.settle()
 	}
 	w.checkPromise("the preview", promised)
 	return pickOne(w.rng, promised, stated)
@@ -61,6 +67,7 @@ func (w *world) preview(q *pontoonpb.PlanQuery) (p *pontoonpb.PlanReply) {
 		return err
 	})
 	w.Logf("preview: %v; %q %q; stuck: %v", p.FaultToleranceAfter, p.Says, p.Rules.GetEffects(), p.Stuck)
+	w.blocked = w.blocked || p.Shortfall+p.Rules.GetShortfall() != "" // the command is given anyway, as the API allows
 	return p
 }
 
@@ -82,6 +89,7 @@ func (w *world) promiseIn(lines []string) (promised *pontoonpb.FaultTolerance) {
 	if promised == nil {
 		w.t.Fatalf("a preview states no tolerance: %q", lines)
 	}
+	promised.Rules = w.rulePromisesIn(lines)
 	return promised
 }
 

@@ -57,6 +57,12 @@ func (w *world) nodesTolerated(ranges []*ids.Descriptor) int {
 // checkPromise fails the test unless the cluster tolerates at least what was promised.
 func (w *world) checkPromise(by string, promised *pontoonpb.FaultTolerance) {
 	w.t.Helper()
+	if !w.keeps(promised) {
+		w.t.Fatalf("%s promised %v, but the ranges are %v", by, promised, w.layout())
+	}
+}
+
+func (w *world) keeps(promised *pontoonpb.FaultTolerance) bool {
 	ranges := w.directory()
 	kept := int(promised.Nodes) <= w.nodesTolerated(ranges)
 	for _, d := range promised.Domains {
@@ -64,9 +70,7 @@ func (w *world) checkPromise(by string, promised *pontoonpb.FaultTolerance) {
 			kept = kept && w.survives(ranges, w.liveWith(d.Label, value))
 		}
 	}
-	if !kept {
-		w.t.Fatalf("%s promised %v, but the ranges are %v", by, promised, w.layout())
-	}
+	return kept && w.keepsRulePromises(promised.Rules)
 }
 
 // checkStatus also fails the test if status states too little, or calls a cluster well that depends on one zone.

@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -16,6 +17,7 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
 )
 
 // TestOperators gives random commands to a cluster with a random topology, and holds it to its word:
@@ -23,6 +25,7 @@ import (
 //   - What a preview or the status calls tolerated is tolerated, by the replicas and when it is done to the cluster.
 //   - Every rule that can be met is met, and the others are reported and cost no replica.
 //   - A cluster that status shows at rest changes no range after a restart.
+//   - No command fills a disk. One whose data does not fit is reported, and completes once there is space.
 func TestOperators(t *testing.T) {
 	rounds := 1
 	if *seedFlag == 0 && *seedsFlag == 1 {
@@ -31,7 +34,9 @@ func TestOperators(t *testing.T) {
 	for range rounds {
 		seeds(t, func(t *testing.T, seed uint64) {
 			w := newWorld(t, seed)
+			w.writeValues()
 			promised := w.settle()
+			w.fillDisks()
 			for range 2 + w.rng.IntN(3) {
 				promised = w.operate()
 			}
@@ -51,6 +56,10 @@ type world struct {
 	rules    map[string]*rule.Rule
 	// ledByHand says that a leader was pinned, which a rule's preference need not overrule.
 	ledByHand bool
+
+	disks worldDisks
+	// tight says that some disks are nearly full, and blocked that a preview or the status has reported a shortfall.
+	tight, blocked bool
 }
 
 const worldNodesMax = 7
@@ -70,10 +79,14 @@ func newWorld(t *testing.T, seed uint64) *world {
 	}
 	atStart := maps.Clone(w.labels) // a label that was changed online must survive the old flag
 	w.replicas = pickOne(w.rng, 0, 3, 3)
+	w.disks.draw(w.rng)
 	w.Cluster = New(t, Options{
 		Seed: seed, Nodes: pickOne(w.rng, 3, 4, 4, 5, 5, 6), Replicas: []int{-1, 3}[min(w.replicas, 1)],
 		Splits: 1 + w.rng.IntN(3), Sync: -1, Policy: pickOne(w.rng, node.LeadersAuto, node.LeadersSpread),
-		Configure: func(i int, cfg *node.Config) { cfg.Labels, cfg.OnLogWrite = maps.Clone(atStart[i]), nil },
+		Configure: func(i int, cfg *node.Config) {
+			cfg.Labels, cfg.OnLogWrite = maps.Clone(atStart[i]), nil
+			cfg.DiskFree = func() (uint64, uint64, error) { return w.diskFree(i) }
+		},
 	})
 	w.Logf("%d nodes, replicas=%d, labels %v", w.Size(), w.replicas, w.labels)
 	return w
@@ -155,8 +168,19 @@ func (w *world) settle() *pontoonpb.FaultTolerance {
 	w.t.Helper()
 	var o *pontoonpb.OverviewResponse
 	var since time.Time
+	calm := 2 * time.Second // status is as old as the last plan
+	if w.tight {
+		calm += reportsWithin // the space that the last move has freed may allow another
+	}
 	w.poll("rest", func() error {
-		o = w.status()
+		w.probe()
+		if o = w.status(); hasShortfall(o) {
+			w.blocked, since = true, time.Time{}
+			if o.Rebalancing == nil || o.Rebalancing.Blocked {
+				w.freeSpace()
+			}
+			return fmt.Errorf("%v, %v", o.Warnings, o.Rebalancing)
+		}
 		moving := slices.ContainsFunc(o.Jobs, func(j *pontoonpb.JobRecord) bool { return j.UntilUnix == 0 })
 		if o.Rebalancing != nil || len(o.UnderWay) > 0 || moving {
 			since = time.Time{}
@@ -165,7 +189,7 @@ func (w *world) settle() *pontoonpb.FaultTolerance {
 		if since.IsZero() {
 			since = time.Now()
 		}
-		if time.Since(since) < 2*time.Second { // status is as old as the last plan
+		if time.Since(since) < calm {
 			return errors.New("only for a moment")
 		}
 		return nil
@@ -263,8 +287,9 @@ func (w *world) serves() error {
 		return err
 	}
 	got, err := n.KV().Range(ctx, &pb.RangeRequest{Key: []byte{0}, RangeEnd: []byte{0}})
-	if err == nil && len(got.Kvs) != written {
-		w.t.Fatalf("read %d keys after writing %d", len(got.Kvs), written)
+	read := len(slices.DeleteFunc(got.GetKvs(), func(kv *mvccpb.KeyValue) bool { return bytes.HasSuffix(kv.Key, []byte("-probe")) }))
+	if err == nil && read != Keys+written {
+		w.t.Fatalf("read %d keys after writing %d", read, Keys+written)
 	}
 	return err
 }

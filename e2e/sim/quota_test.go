@@ -143,7 +143,7 @@ func TestQuotaBytes(t *testing.T) {
 		time.Sleep(10 * time.Second)
 		n := 0
 		for ; a.put(1, n) == nil; n++ {
-			time.Sleep(10 * time.Millisecond)
+			time.Sleep(50 * time.Millisecond) // enforcement lags, and must not overshoot the tenth
 		}
 		if n < 400 || n > 1200 {
 			t.Errorf("it took %d keys of about 150 bytes", n)

@@ -103,7 +103,7 @@ type noForwarding struct{ node.PeerTransport }
 
 func (n noForwarding) Handle(m transport.Method, h transport.Handler) {
 	switch m {
-	case transport.MethodForward, transport.MethodGets:
+	case transport.MethodForward, transport.MethodGets, transport.MethodSteps:
 	case transport.MethodFeed:
 		n.PeerTransport.Handle(m, withoutStreams(h))
 	default:

@@ -40,6 +40,12 @@ func (s *swarm) run(t *testing.T) {
 	r.ports.byNode = map[int]clientPort{}
 	lowered := threshold.Lower(rand.New(rand.NewPCG(s.opt.Seed, 37)), s.lowered)
 	threshold.Set("node.engineBytesMin", tinyEngineBytes)
+	if s.on["saturation"] { // a light load must be enough to divide ranges
+		threshold.Set("balancer.capacityMin", 1)
+		threshold.Set("balancer.batchMin", 0)
+		threshold.Set("rangegroup.samplesPerPiece", 2)
+		threshold.Set("agent.sampleSeconds", 1)
+	}
 	t.Cleanup(threshold.Reset)
 	t.Cleanup(r.ports.close)
 	t.Log(s)

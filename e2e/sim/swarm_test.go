@@ -176,13 +176,13 @@ func (s *swarm) configure(i int, cfg *node.Config) {
 		cfg.MemoryLimit = 256 << 20
 	}
 	if s.on["small-ranges"] { // placement splits and merges on its own
-		cfg.Balance.SplitBytes, cfg.Balance.SplitLoad, cfg.Balance.MergeAfter = 8<<10, 10, 5*time.Second
+		cfg.Balance.SplitBytes, cfg.Balance.SplitLoad, cfg.Balance.MergeAfter = 128, 10, 5*time.Second
 	}
 	if s.on["repair"] {
 		cfg.Balance.RepairAfter = 3 * time.Second // a node is replaced, and comes back after all
 	}
-	if s.on["saturation"] { // each node for six seconds out of eight, so that its queues linger
-		cfg.CPUs = func() (used, cpus float64) { return min(float64((time.Now().Unix()/2+int64(i))%4), 1), 1 }
+	if s.on["saturation"] { // each node for 18 seconds out of 24, so that its queues linger and its ranges are divided
+		cfg.CPUs = func() (used, cpus float64) { return min(float64((time.Now().Unix()/6+int64(i))%4), 1), 1 }
 	}
 	if s.on["long-timeout"] && i == 1 {
 		cfg.ElectionTimeout = 3 * time.Second

@@ -34,13 +34,26 @@ type stepCounter struct {
 
 func (s stepCounter) Handle(m transport.Method, h transport.Handler) {
 	s.PeerTransport.Handle(m, func(from ids.NodeID, payload []byte, reply func([]byte, error)) {
-		if call := new(pontoonpb.RangeCall); m == transport.MethodRange && proto.Unmarshal(payload, call) == nil {
-			s.load.stepsMu.Lock()
-			s.load.steps[call.Kind.String()]++
-			s.load.stepsMu.Unlock()
+		var multi pontoonpb.MultiCall
+		if m == transport.MethodRange {
+			s.load.count(payload)
+		} else if m == transport.MethodSteps && proto.Unmarshal(payload, &multi) == nil {
+			s.load.count(multi.Calls...)
 		}
 		h(from, payload, reply)
 	})
+}
+
+// count counts one call and its steps.
+func (l *stepLoad) count(steps ...[]byte) {
+	l.stepsMu.Lock()
+	defer l.stepsMu.Unlock()
+	for _, payload := range steps {
+		if call := new(pontoonpb.RangeCall); proto.Unmarshal(payload, call) == nil {
+			l.steps[call.Kind.String()]++
+			l.steps[call.Kind.String()+" calls"] += 1 / float64(len(steps))
+		}
+	}
 }
 
 func newStepLoad(t *testing.T) *stepLoad {

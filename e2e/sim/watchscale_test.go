@@ -145,7 +145,11 @@ func TestWatchCostsPerPut(t *testing.T) {
 					writers, each   int
 					pause           time.Duration
 					calls, exchange float64
-				}{{"50 puts/s", 1, 50, 20 * time.Millisecond, 11, 11}, {"busy", 200, 20, 0, 1, 0.8}} {
+				}{
+					{"50 puts/s", 1, 50, 20 * time.Millisecond, 8, 8},
+					{"300 puts/s", 3, 40, 8 * time.Millisecond, 8, 8},
+					{"busy", 200, 20, 0, 1, 0.8},
+				} {
 					had, calls, exchanges := events.Load(), w.feedCalls.Load(), w.exchanges.Load()
 					puts := w.put(c.writers, c.each, c.pause, w.keys)
 					time.Sleep(50 * time.Millisecond)
