@@ -17,7 +17,7 @@ var normals = []struct {
 	{regexp.MustCompile(`(?m)^Content-Length: .*`), "Content-Length: <size>"}, // ids have their own lengths
 	{regexp.MustCompile(`\b\d+(\.\d+)?(ns|µs|ms)\b|\b\d+\.\d+s\b`), "<time>"},
 	{regexp.MustCompile(`\b\d+(\.\d+)? [kMGT]?B\b`), "<size>"},
-	{regexp.MustCompile(`\b49\d\d\b`), "5000"}, // what is left of a lease
+	{regexp.MustCompile(`\b49\d\d(s?)\b`), "5000$1"}, // what is left of a lease
 	{regexp.MustCompile(`(?i)((?:raft_?(?:applied_?)?(?:term|index)|db_?size\w*|hash)"?\s*:\s*"?)\d+`), "$1<n>"},
 	{regexp.MustCompile(`"token":"[^"]+"`), `"token":"<token>"`},
 	{regexp.MustCompile(`\b0{0,4}[1-9a-f][0-9a-f]{10,15}\b|\b\d{15,20}\b`), "<id>"},

@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"html"
-	"slices"
 	"strings"
 )
 
@@ -15,46 +14,71 @@ const (
 
 	barWidth, barGap, groupGap = 28, 3, 24
 	chartMargin                = 12
-	plotTop, plotHeight        = 78, 210
+	headHeight                 = 52
+	panelHeight, plotHeight    = 250, 150
 	chartWidthMin              = 640 // for the captions
 )
 
-// chart draws the figures of the scale mode as an SVG image: a group of bars for each workload.
-func chart(figures []*figure) ([]byte, error) {
-	var groups [][]*figure
-	highest := 1.0
+// scalePoint says where a figure belongs in the chart.
+type scalePoint struct {
+	Conditions string // the chart's caption
+	Panel      string
+	Work       string // its title
+	Nodes      int
+}
+
+// groupBy divides the figures of the chart into groups, in the order of their first figures.
+func groupBy(figures []*figure, key func(*scalePoint) string) (groups [][]*figure) {
+	index := map[string]int{}
 	for _, f := range figures {
 		if f.Scale == nil {
 			continue
 		}
-		if n := len(groups); n == 0 || groups[n-1][0].Scale.Work != f.Scale.Work {
-			groups = append(groups, nil)
+		i, ok := index[key(f.Scale)]
+		if !ok {
+			i, index[key(f.Scale)], groups = len(groups), len(groups), append(groups, nil)
 		}
-		groups[len(groups)-1] = append(groups[len(groups)-1], f)
-		ratio, _ := f.ratio()
-		highest = max(highest, ratio)
+		groups[i] = append(groups[i], f)
 	}
-	if len(groups) == 0 {
+	return groups
+}
+
+// chart draws the figures of the scale mode as an SVG image. It has a panel for many callers and one for few, each with
+// a group of bars for each workload.
+func chart(figures []*figure) ([]byte, error) {
+	panels := groupBy(figures, func(p *scalePoint) string { return p.Panel })
+	if len(panels) == 0 {
 		return nil, errors.New("failed to draw the chart: expected results of the scale mode")
 	}
-	first := groups[0][0]
+	highest, invalid := 1.0, false
+	for _, f := range figures {
+		if ratio, _ := f.ratio(); f.Scale != nil {
+			highest, invalid = max(highest, ratio), invalid || f.Invalid != ""
+		}
+	}
+	work := func(p *scalePoint) string { return p.Work }
+	groups := groupBy(panels[0], work)
 	groupWidth := (len(groups[0])+1)*(barWidth+barGap) - barGap
-	step := max(groupWidth, 120) + groupGap // a workload's title must fit
-	width, height := max(chartWidthMin, 2*chartMargin+len(groups)*step-groupGap), plotTop+plotHeight+68
-	title := fmt.Sprintf("Throughput by number of Pontoon nodes, as a multiple of %d etcd members", first.Scale.EtcdMembers)
+	step := max(groupWidth, 90) + groupGap // a workload's title must fit
+	width, height := max(chartWidthMin, 2*chartMargin+len(groups)*step-groupGap), headHeight+len(panels)*panelHeight+20
+	const title = "Throughput by number of Pontoon nodes, as a multiple of etcd's"
 
 	c := &canvas{perUnit: plotHeight / highest}
 	fmt.Fprintf(c, `<svg xmlns="http://www.w3.org/2000/svg" width="%d" height="%d" viewBox="0 0 %[1]d %[2]d" role="img" `+
 		`font-family="-apple-system, 'Segoe UI', Helvetica, Arial, sans-serif" font-size="12" fill="%s">`+"\n<title>%s</title>\n",
 		width, height, chartText, title)
 	c.text(chartMargin, 22, `font-size="16" font-weight="600"`, title)
-	c.text(chartMargin, 42, "", fmt.Sprintf("%g%% of a core per node, %d ranges, %d replicas, %s keys, median of %d rounds",
-		first.Scale.Quota, first.Scale.Ranges, first.Scale.Replicas, first.Scale.Distribution, len(first.A)))
-	for i, group := range groups {
-		c.group(chartMargin+i*step+(step-groupGap-groupWidth)/2, groupWidth, group)
+	c.text(chartMargin, 42, "", panels[0][0].Scale.Conditions)
+	for i, panel := range panels {
+		top := headHeight + i*panelHeight
+		c.text(chartMargin, top+22, `font-size="14" font-weight="600"`, panel[0].Scale.Panel)
+		c.baseline = top + 50 + plotHeight
+		for j, group := range groupBy(panel, work) {
+			c.group(chartMargin+j*step+(step-groupGap-groupWidth)/2, groupWidth, group)
+		}
 	}
-	if slices.ContainsFunc(slices.Concat(groups...), func(f *figure) bool { return f.Invalid != "" }) {
-		c.text(chartMargin, height-6, "", "* Does not count: the nodes did not use their quota, or a check failed")
+	if invalid {
+		c.text(chartMargin, height-6, "", "* Does not count: a check failed")
 	}
 	c.WriteString("</svg>\n")
 	return []byte(c.String()), nil
@@ -63,13 +87,11 @@ func chart(figures []*figure) ([]byte, error) {
 // canvas collects the elements of a chart.
 type canvas struct {
 	strings.Builder
-	perUnit float64 // the height of etcd's bar
+	perUnit  float64 // the height of etcd's bar
+	baseline int     // of the current panel
 }
 
-const (
-	baseline = plotTop + plotHeight
-	centered = `text-anchor="middle"`
-)
+const centered = `text-anchor="middle"`
 
 func (c *canvas) text(x, y int, attributes, text string) {
 	fmt.Fprintf(c, `<text x="%d" y="%d" %s>%s</text>`+"\n", x, y, attributes, html.EscapeString(text))
@@ -88,13 +110,13 @@ func (c *canvas) group(x, width int, figures []*figure) {
 		}
 		c.bar(x+(i+1)*(barWidth+barGap), ratio, paint, label, fmt.Sprint(f.Scale.Nodes))
 	}
-	fmt.Fprintf(c, `<path d="M%d %d.5h%d" stroke="%s"/>`+"\n", x, baseline, width, chartText)
-	c.text(x+width/2, baseline+40, centered+` font-size="13" font-weight="600"`, figures[0].Scale.Work)
+	fmt.Fprintf(c, `<path d="M%d %d.5h%d" stroke="%s"/>`+"\n", x, c.baseline, width, chartText)
+	c.text(x+width/2, c.baseline+40, centered+` font-size="13" font-weight="600"`, figures[0].Scale.Work)
 }
 
 func (c *canvas) bar(x int, ratio float64, paint, above, below string) {
 	height := int(ratio*c.perUnit + 0.5)
-	fmt.Fprintf(c, `<rect x="%d" y="%d" width="%d" height="%d" %s/>`+"\n", x, baseline-height, barWidth, height, paint)
-	c.text(x+barWidth/2, baseline-height-6, centered+` font-size="13" font-weight="600"`, above)
-	c.text(x+barWidth/2, baseline+17, centered, below)
+	fmt.Fprintf(c, `<rect x="%d" y="%d" width="%d" height="%d" %s/>`+"\n", x, c.baseline-height, barWidth, height, paint)
+	c.text(x+barWidth/2, c.baseline-height-6, centered+` font-size="13" font-weight="600"`, above)
+	c.text(x+barWidth/2, c.baseline+17, centered, below)
 }

@@ -39,8 +39,8 @@ func (o *options) putsThrough(c *cluster, opts []grpc.DialOption) (perSecond, cp
 		defer func() { _ = cl.Close() }()
 		conns = append(conns, cl)
 	}
-	puts := &phase{request: putRequest, keys: loadSpan}
-	t := startTraffic(conns, o.clients, o.distribution, puts)
+	puts := &phase{request: putRequest, key: o.distribution.among(loadSpan), callers: o.clients, conns: conns}
+	t := newTraffic()
 	defer t.stop()
 	t.begin(puts, o.warm)
 	span, before := o.duration(5*time.Second), ownCPU()

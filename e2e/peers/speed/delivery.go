@@ -13,6 +13,8 @@ const (
 	lateRevisions, lateGoal = 20_000, 15 * time.Second
 	lateMax                 = 25 * time.Second // then the run gives up on it
 	drainMax                = 10 * time.Second // for watchers to receive what was put before
+	// failedMax is the share of puts that may fail. A few time out when a leader moves between slow nodes.
+	failedMax = 0.01
 )
 
 // watches measures how a large cluster serves watchers: those of a busy prefix, and many that resume at once.
@@ -42,21 +44,21 @@ func watches(o *options) (figures []*figure, err error) {
 
 // liveWatchers finds the peak rate of watched updates on throttled nodes, and measures delivery at half of it.
 func (o *options) liveWatchers(groups cgroups, ranges int) []*figure {
-	t := must(o.startThrottled(groups, "pontoon", o.nodes, ranges))
+	t := must(o.startThrottled(groups, setup{"pontoon", o.nodes, ranges}, o.nodes))
 	defer t.stop()
-	t.name += fmt.Sprintf(", %d ranges", ranges)
-	var puts ledger
-	t.preload(max(o.keys, lateRevisions), func(i int) string { return spreadKey(i%o.keys, o.keys) }, puts.put)
-	full := &phase{request: puts.put, keys: o.keys}
-	watchers := kubeWatchersOf(t.cluster)
+	watched := newAudience(kubeWatchers, loadPrefix)
+	puts, watchers := watched[0], watched[0].watchers
+	t.preload(max(o.keys, lateRevisions), func(i int) string { return o.distribution.key(i % o.keys) }, puts.put)
+	updates := job{puts.put, o.distribution.among(o.keys), watched}
+	watched.start(t.cluster)
 	for _, w := range watchers {
 		defer w.stop()
 	}
-	t.throttle(full)
-	t.settle()
-	peak := t.measure(full, watchers)
-	oneNode := o.distribution.skewed || ranges < o.nodes
-	t.print("peak of watched updates", peak, oneNode)
+	t.throttle()
+	full := t.phase(updates, o.clients*o.nodes)
+	t.traffic.begin(full, o.warm)
+	t.settle(time.Now())
+	peak := t.measure("peak of watched updates", full, watched)
 	if peak.perSecond == 0 {
 		return []*figure{{
 			Name: fmt.Sprintf("%d ranges: peak of watched updates", ranges), Unit: "/s", A: []float64{0}, B: []float64{0},
@@ -64,12 +66,13 @@ func (o *options) liveWatchers(groups cgroups, ranges int) []*figure {
 		}}
 	}
 
-	half := &phase{request: puts.put, keys: o.keys, perSecond: peak.perSecond / 2}
-	t.traffic.current.Store(half)
+	half := t.phase(updates, full.callers)
+	half.perSecond = peak.perSecond / 2
+	t.traffic.change(half)
 	time.Sleep(2 * o.warm) // the requests of the peak are answered
 	awaitAcks(watchers, puts.sorted())
 	began, done := time.Now(), half.done.Load()
-	used, seconds := t.observe(o.duration(2 * o.window()))
+	used, seconds := t.observe(func() { time.Sleep(o.duration(2 * o.window())) })
 	ended, rate := time.Now(), float64(half.done.Load()-done)/seconds
 	late, lateTook := t.lateWatcher(watchers, puts.sorted())
 	t.traffic.stop()
@@ -84,7 +87,10 @@ func (o *options) liveWatchers(groups cgroups, ranges int) []*figure {
 	if lateTook >= lateMax {
 		synced.Note = "it was still behind"
 	}
-	invalid := cmp.Or(peak.fault, peak.shortfall(oneNode, o.quota))
+	invalid := peak.shortfall(o.distribution.skewed || ranges < o.nodes, o.quota)
+	if peak.failed > failedMax {
+		invalid = fmt.Sprintf("%.0f%% of the puts failed at the peak", 100*peak.failed)
+	}
 	if rate < 0.9*half.perSecond {
 		invalid = fmt.Sprintf("only %.0f of %.0f puts/s succeeded", rate, half.perSecond)
 	}
@@ -106,7 +112,7 @@ func awaitAcks(watchers []*watcher, acks []ack) {
 // synced when it has passed its own start and is level with the slowest of the live watchers.
 func (t *throttled) lateWatcher(live []*watcher, acks []ack) (*watcher, time.Duration) {
 	began := time.Now()
-	w := startWatcher(t.dial(len(live)), acks[len(acks)-lateRevisions].revision)
+	w := startWatcher(t.dial(len(live)), loadPrefix, acks[len(acks)-lateRevisions].revision)
 	await(lateMax, func() bool {
 		_, reached := w.progress()
 		return reached >= max(acks[len(acks)-1].revision, slowest(live))

@@ -53,8 +53,9 @@ var modes = []mode{
 	{"expiry", "puts while half of -size leases, with a TTL of -time, expire together", 1, expiry.mode},
 	{"watchcost", "memory of -size idle watchers; puts under a stalled watcher, and one that replays history", 1, watchCost.mode},
 	{"failover", "how long puts and gets pause when a node is killed, frozen or stopped", 3, failover.mode},
-	{"scale", "six workloads on 3, 6 and 12 nodes with a CPU quota each; needs root for cgroups", 3, scale},
+	{"scale", "three nodes that grow to 12 under load, with a CPU quota each; needs root for cgroups", 3, scale},
 	{"watches", "event delay and catch-up on 12 such nodes, and watchers of twice -size keys that resume; needs root", 1, watches},
+	{"contention", "Txns of skewed keys, on six nodes with 120 ranges and on three with 1,000", 3, contention},
 	{"overload", "how soon latency is normal after -time of overload by each kind of request, on six nodes", 1, overload},
 	{"ranges", "Pontoon alone: puts into 200 ranges, compared with one", 5, ranges},
 	{"wider", "Pontoon alone: a watch of 10,000 ranges, compared with 1,000", 3, wider},
@@ -109,7 +110,7 @@ func findMode(args []string) (mode, error) {
 		if len(args) > 0 && m.name == args[0] {
 			return m, nil
 		}
-		fmt.Fprintf(&list, "\n  %-9s %s", m.name, m.about)
+		fmt.Fprintf(&list, "\n  %-10s %s", m.name, m.about)
 	}
 	return mode{}, fmt.Errorf("expected a mode:%s", &list)
 }

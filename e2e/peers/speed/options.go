@@ -45,7 +45,11 @@ type options struct {
 	distributionName        string
 	distribution            distribution
 	warm                    time.Duration
-	svg                     string
+	svg, profile            string
+	callers                 counts
+	wait, rest, election    time.Duration
+	fresh, offPeak          bool
+	overload, skipEtcd      bool
 
 	dir string // for data and binaries
 
@@ -74,15 +78,20 @@ func (c *counts) Set(text string) error {
 	return nil
 }
 
-func parseFlags(m mode, args []string) (*options, error) {
+// defaults returns the options whose defaults depend on the mode.
+func defaults(m mode) *options {
 	o := &options{nodeCounts: counts{3}, rangeCounts: counts{scaleRanges}, size: 100_000, value: 160, clients: 200}
+	o.quota, o.callers = 10, counts{fewCallers, 600, manyCallers}
 	switch m.name {
 	case "scale":
-		o.nodeCounts, o.replicas = counts{3, 6, 12}, scaleReplicas
+		o.nodeCounts, o.replicas, o.rangeCounts = counts{3, 12}, scaleReplicas, counts{1}
+	case "contention":
+		o.replicas, o.quota, o.callers, o.only = scaleReplicas, 0, counts{300}, "txn-skew,batch-skew"
 	case "overload":
 		o.nodeCounts, o.replicas = counts{6}, scaleReplicas
 	case "watches":
 		o.nodeCounts, o.replicas, o.rangeCounts = counts{12}, scaleReplicas, counts{scaleRanges, 1000}
+		o.election = 3 * time.Second
 	case "dormant":
 		o.rangeCounts = counts{10_000}
 	case "client":
@@ -92,6 +101,11 @@ func parseFlags(m mode, args []string) (*options, error) {
 	case "grow":
 		o.size = 2_000_000
 	}
+	return o
+}
+
+func parseFlags(m mode, args []string) (*options, error) {
+	o := defaults(m)
 	fs := flag.NewFlagSet("speed "+m.name, flag.ExitOnError)
 	fs.IntVar(&o.rounds, "rounds", m.rounds, "rounds, each with every store")
 	fs.Var(&o.nodeCounts, "nodes", "`number` of nodes of each cluster; scale: several, separated by commas")
@@ -102,7 +116,7 @@ func parseFlags(m mode, args []string) (*options, error) {
 	fs.DurationVar(&o.loadTime, "load-time", 0, "cold: stop loading after this time, even with fewer than -size keys")
 	fs.DurationVar(&o.time, "time", 0,
 		"length of the load of kube (default 15s), overload (1m), cold (15m) and soak (1h), "+
-			"and of each measurement of scale and watches (5s to 10s)")
+			"and of each measurement of scale and watches (4s to 8s)")
 	fs.StringVar(&o.json, "json", "", "also write the figures to this `file`")
 	fs.StringVar(&o.from, "from", "", "measure nothing, and take the figures from this `file` of -json")
 	fs.StringVar(&o.bin, "bin", "", "pontoon `file` to judge (default: built from here)")
@@ -110,20 +124,29 @@ func parseFlags(m mode, args []string) (*options, error) {
 	fs.StringVar(&o.flags, "flags", "", "more `flags` for Pontoon's nodes")
 	fs.StringVar(&o.old, "old", "", "another pontoon `file` to compare with, in the place of etcd; scale: in addition")
 	fs.StringVar(&o.oldFlags, "old-flags", "", "more `flags` for its nodes")
-	fs.StringVar(&o.only, "only", "",
+	fs.StringVar(&o.only, "only", o.only,
 		"load, overload, scale, watches: only these `workloads`, separated by commas; official: those with this word")
 	fs.BoolVar(&o.quick, "quick", false, "two short rounds; fail only far below the goals")
 	fs.BoolVar(&o.together, "together", false, "load, rate, ranges: run both sides at once, so that they share the noise")
 	fs.Var(&o.rangeCounts, "ranges", "scale, dormant: `number` of initial ranges; watches: several, separated by commas")
-	fs.Float64Var(&o.quota, "quota", 10, "scale, watches: `percent` of a core for each node of every store")
-	fs.IntVar(&o.clients, "clients", o.clients, "scale, watches: concurrent callers for each node; client: in total; cold: of gets, and of updates")
+	fs.Float64Var(&o.quota, "quota", o.quota, "scale, watches: `percent` of a core for each node of every store; 0: no limit")
+	fs.IntVar(&o.clients, "clients", o.clients, "watches: concurrent callers for each node; client: in total; cold: of gets, and of updates")
 	fs.IntVar(&o.conns, "conns", 4, "client: etcd clients that the callers share, each connected to every node")
-	fs.IntVar(&o.keys, "keys", 5000, "scale, watches: keys that are updated under watchers")
+	fs.IntVar(&o.keys, "keys", 5000, "scale, watches: preloaded keys, which are read, or updated under watchers")
 	fs.StringVar(&o.distributionName, "distribution", "uniform",
 		"scale, watches: how keys are drawn: uniform, zipf (popular keys are scattered) or hotspot (they are adjacent)")
 	fs.DurationVar(&o.warm, "warm", 1500*time.Millisecond, "scale, watches: the least warm-up of each workload")
 	fs.IntVar(&o.watchers, "watchers", 50_000, "watches: watchers that resume at once")
 	fs.StringVar(&o.svg, "svg", "", "scale: also draw a chart into this `file`")
+	fs.Var(&o.callers, "callers", "scale: `numbers` of concurrent callers in total, separated by commas")
+	fs.DurationVar(&o.wait, "wait", waitMax, "scale, watches: the longest wait for placement, from the first join on")
+	fs.DurationVar(&o.rest, "rest", 20*time.Second, "scale, watches: stop waiting once placement has not changed for this long")
+	fs.DurationVar(&o.election, "election", o.election, "scale, watches: election timeout of every store; 0: its default")
+	fs.BoolVar(&o.fresh, "fresh", false, "scale: start new clusters for each workload, instead of each family of workloads")
+	fs.BoolVar(&o.offPeak, "off-peak", false, "scale: measure the fewest callers on the cluster that grew under the most")
+	fs.BoolVar(&o.overload, "overload", false, "scale: also give the largest cluster ten times the callers that saturate it")
+	fs.BoolVar(&o.skipEtcd, "skip-etcd", false, "scale: do not measure etcd")
+	fs.StringVar(&o.profile, "profile", "", "scale: count frames and syncs, and save CPU profiles, metrics and logs in this `directory`")
 	_ = fs.Parse(args)
 	if o.quick {
 		o.rounds = 2
@@ -145,22 +168,24 @@ func (o *options) validate(mode string) error {
 		{"rounds", "1 or more", o.rounds >= 1},
 		{"nodes", "one number in this mode", scale || len(o.nodeCounts) == 1},
 		{"replicas", "at most -nodes, and for scale 1 or more", o.replicas <= o.nodeCounts[0] && (o.replicas > 0 || o.replicas == 0 && !scale)},
+		{"replicas", "3 in this mode", mode != "contention" || o.replicas == scaleReplicas},
 		{"ranges", "one number in this mode", mode == "watches" || len(o.rangeCounts) == 1},
 		{"ranges", "at most 5000, whose split keys fit on a command line", mode == "dormant" || slices.Max(o.rangeCounts) <= 5000},
 		{"size", "1000 or more", o.size >= 1000},
 		{"value", "0 or more", o.value >= 0},
-		{"rtt, -time or -warm", "0 or more", min(o.rtt, o.time, o.warm) >= 0},
+		{"rtt, -time, -warm, -wait, -rest or -election", "0 or more", min(o.rtt, o.time, o.warm, o.wait, o.rest, o.election) >= 0},
+		{"rtt", "-ranges above 1 in this mode, because joining nodes get no delay", !scale || o.rtt == 0 || o.rangeCounts[0] > 1},
 		{"load-time", "0 or more", o.loadTime >= 0},
 		{"time", "30s or more in this mode", mode != "cold" || o.time == 0 || o.time >= 30*time.Second},
-		{"quota", "1 or more", o.quota >= 1},
+		{"quota", "1 or more, or for scale 0", o.quota >= 1 || o.quota == 0 && mode != "watches"},
 		{"size", fmt.Sprint("at most ", loadSpan, " in this mode"), o.size <= loadSpan || mode != "delete" && mode != "watchcost"},
 		{"nodes", "3 or more in this mode", o.nodes >= 3 || mode != "failover" && mode != "dormant"},
 		{"clients or -conns", "1 or more", min(o.clients, o.conns) >= 1},
 		{"keys", fmt.Sprint("1 to ", loadSpan), o.keys >= 1 && o.keys <= loadSpan},
 		{"watchers", "1 to twice -size, which may be at most 500000",
 			mode != "watches" || o.watchers >= 1 && o.watchers <= 2*o.size && 2*o.size <= loadSpan},
-		{"distribution", "uniform, zipf or hotspot", o.distribution.picker != nil},
-		{"svg", "the scale mode", scale || o.svg == ""},
+		{"distribution", "uniform, zipf or hotspot", o.distribution.key != nil},
+		{"svg", "the scale mode, with etcd", scale && !o.skipEtcd || o.svg == ""},
 	} {
 		if !rule.ok {
 			return fmt.Errorf("invalid -%s: expected %s", rule.flag, rule.expected)

@@ -8,247 +8,253 @@ import (
 	"time"
 )
 
-// scaleWork is a workload of the scale matrix.
-type scaleWork struct {
-	name, title string
-	goals       map[int]float64 // by node count, as multiples of etcd
-	request     func() func(*caller) error
-}
+const (
+	// scaleRanges is the default for modes that split by hand. It divides evenly among 3, 6 and 9 nodes.
+	scaleRanges, scaleReplicas = 54, 3
+	fewCallers, manyCallers    = 120, 2400
+	// Overload is overloadFactor times the callers that saturate a cluster. They have etcdctl's default timeout.
+	overloadFactor, goodputTimeout = 10, 5 * time.Second
+)
 
-// The ranges and replicas for which the goals hold. The ranges divide evenly among 3, 6 and 9 nodes.
-const scaleRanges, scaleReplicas = 54, 3
-
-// risingGoal is the share of the three-node rate that rising keys must keep. One leader takes them all, so they
-// cannot gain from more nodes.
-const risingGoal = 0.9
-
-func always(request func(*caller) error) func() func(*caller) error {
-	return func() func(*caller) error { return request }
-}
-
-// scaleWorks run in this order. The watchers accept only single puts, so txn and lease come after watched.
-var scaleWorks = []scaleWork{
-	{"put", "Random put", map[int]float64{3: 1.7, 6: 3.0, 12: 5.0}, always(putRequest)},
-	{"get", "Linearizable get", map[int]float64{3: 1.5, 6: 2.2, 12: 3.3}, always(getRequest)},
-	{"watched", "Watched update", map[int]float64{3: 1.2, 6: 1.7, 12: 2.5}, nil},
-	{"txn", "Two-key Txn", map[int]float64{3: 0.7, 6: 1.3, 12: 2.2}, always(txnRequest)},
-	{"lease", "Lease and put", map[int]float64{3: 1.0, 6: 1.8, 12: 3.3}, always(leaseRequest)},
-	{"tail", "Rising keys", nil, risingPuts},
-}
-
-// setup is one of the clusters that a round compares.
+// setup is one of the clusters that a round compares. With one range, it starts with one node per replica and grows
+// under load. With manual splits, all nodes start together.
 type setup struct {
-	store string
-	nodes int
+	store         string
+	nodes, ranges int
 }
 
-// sample is one workload on one cluster in one round.
-type sample struct {
-	perSecond float64
-	usage
-	fault string // why it is wrong, whatever the usage
+func (s setup) String() string {
+	name := fmt.Sprint(s.nodes, " nodes")
+	switch s.store {
+	case "etcd":
+		return s.store
+	case "old":
+		name += " of -old"
+	}
+	if s.ranges > 1 {
+		name += fmt.Sprintf(" with %d ranges", s.ranges)
+	}
+	return name
 }
 
-// matrix has the samples of each cluster and workload, by round.
-type matrix map[setup]map[string][]sample
+// comparison is a run of workloads on several clusters.
+type comparison struct {
+	o       *options
+	ours    []setup // by size
+	samples matrix
+	rests   []*figure // how long placement took
+}
 
-// scale measures six workloads on clusters of several sizes, as multiples of etcd's rate with the same CPU quota
-// per node. Each round starts new clusters.
-func scale(o *options) (figures []*figure, err error) {
+func newComparison(o *options, samples matrix) *comparison {
+	c := &comparison{o: o, samples: samples}
+	for _, nodes := range o.nodeCounts {
+		c.ours = append(c.ours, setup{"pontoon", nodes, o.rangeCounts[0]})
+	}
+	return c
+}
+
+// scale compares clusters that have grown under load with the cluster that they started as, and with etcd.
+func scale(o *options) ([]*figure, error) { return newComparison(o, matrix{}).run() }
+
+// contention compares transactions that conflict across many ranges with etcd's.
+func contention(o *options) ([]*figure, error) {
+	return (&comparison{o: o, ours: []setup{manyRanges, manyNodes}, samples: matrix{}}).run()
+}
+
+func (c *comparison) etcd() setup    { return setup{"etcd", c.o.replicas, 1} }
+func (c *comparison) largest() setup { return c.ours[len(c.ours)-1] }
+
+// isBaseline reports whether a cluster is judged at its best number of callers, instead of the highest.
+func (c *comparison) isBaseline(s setup) bool { return s.nodes == c.o.replicas }
+
+func (c *comparison) overloads(s setup) bool { return c.o.overload && s == c.largest() }
+
+func (c *comparison) setups() (all []setup) {
+	if !c.o.skipEtcd {
+		all = append(all, c.etcd())
+	}
+	for _, s := range c.ours {
+		if all = append(all, s); c.o.old != "" {
+			all = append(all, setup{"old", s.nodes, s.ranges})
+		}
+	}
+	return all
+}
+
+// families returns the selected workloads, grouped by the cluster that they share.
+func (o *options) families() (all [][]scaleWork, err error) {
 	var names []string
-	for _, w := range scaleWorks {
-		names = append(names, w.name)
+	for _, family := range scaleFamilies {
+		first := true
+		for _, w := range family {
+			if names = append(names, w.name); !o.selected(w.name) {
+				continue
+			}
+			if first || o.fresh && !w.moving() {
+				all, first = append(all, nil), false
+			}
+			all[len(all)-1] = append(all[len(all)-1], w)
+		}
 	}
-	if err := o.checkOnly(names...); err != nil {
-		return nil, err
-	}
-	groups, err := o.prepareQuotas()
+	return all, o.checkOnly(names...)
+}
+
+func (c *comparison) run() ([]*figure, error) {
+	families, err := c.o.families()
 	if err != nil {
 		return nil, err
 	}
-	// The largest cluster comes early, because it shows whether the machine is large enough.
-	setups := []setup{{"etcd", o.replicas}}
-	for _, nodes := range slices.Backward(o.nodeCounts) {
-		setups = append(setups, setup{"pontoon", nodes})
+	groups, err := c.o.prepareQuotas()
+	if err != nil {
+		return nil, err
 	}
-	if o.old != "" {
-		setups = append(setups, setup{"old", slices.Max(o.nodeCounts)})
-	}
-	m := matrix{}
-	for round := range o.rounds {
+	setups := c.setups()
+	for round := range c.o.rounds {
 		began := time.Now()
-		for _, s := range setups {
-			if err := m.run(o, groups, s); err != nil {
-				return nil, err
+		for _, family := range families {
+			for _, s := range setups { // innermost, because the machine's speed drifts
+				if s == c.etcd() {
+					c.runEtcd(groups, family, round)
+					continue
+				}
+				for _, levels := range c.clusters(s, family) {
+					c.runFamily(groups, s, family, levels, round)
+				}
 			}
+			_ = c.o.write(c.figures()) // for an interrupted run; the final write reports errors
 		}
 		slices.Reverse(setups)
-		figures = m.figures(o)
-		fmt.Fprintf(os.Stderr, "round %d of %d took %.0f s\n", round+1, o.rounds, time.Since(began).Seconds())
-		if round+1 < o.rounds { // so that an interrupted run keeps its finished rounds
-			_ = judge(os.Stderr, figures, o.quick)
-			check(o.write(figures))
-		}
+		fmt.Fprintf(os.Stderr, "round %d of %d took %.0f s\n", round+1, c.o.rounds, time.Since(began).Seconds())
 	}
-	return figures, nil
+	return c.figures(), nil
 }
 
-// run measures all workloads on one new cluster.
-func (m matrix) run(o *options, groups cgroups, s setup) error {
-	t, err := o.startThrottled(groups, s.store, s.nodes, o.rangeCounts[0])
-	if err != nil {
-		return err
+// runEtcd starts a cluster for each measurement. After an overload, etcd needs minutes to apply its backlog, which would
+// spoil the next result.
+func (c *comparison) runEtcd(groups cgroups, family []scaleWork, round int) {
+	for _, w := range family {
+		// needs compares the rounds so far, so it must not see a sample of this one.
+		levels := slices.DeleteFunc(slices.Clone(c.o.callers), func(n int) bool {
+			return w.moving() || !c.needs(cell{c.etcd(), w.name, n}, round)
+		})
+		for _, callers := range levels {
+			c.runFamily(groups, c.etcd(), []scaleWork{w}, counts{callers}, round)
+		}
 	}
+}
+
+// clusters returns the numbers of callers to measure, grouped by the cluster that they share. Automatic splits depend on
+// the load, so the fewest callers get a cluster of their own.
+func (c *comparison) clusters(s setup, family []scaleWork) []counts {
+	switch all := c.o.callers; {
+	case family[0].moving() && s != c.largest():
+		return nil
+	case family[0].moving():
+		return []counts{all[len(all)-1:]}
+	case s.ranges > 1 || c.o.offPeak || len(all) == 1:
+		return []counts{all}
+	default:
+		return []counts{all[:1], all[1:]}
+	}
+}
+
+// runFamily measures workloads on one new cluster. The most callers come first, so that placement sees a steady load
+// until they are done.
+func (c *comparison) runFamily(groups cgroups, s setup, family []scaleWork, levels counts, round int) {
+	o, initial := c.o, s.nodes
+	if s.ranges == 1 {
+		initial = o.replicas
+	}
+	t := must(o.startThrottled(groups, s, initial))
 	defer t.stop()
-	t.preload(o.keys, func(i int) string { return spreadKey(i, o.keys) }, putRequest)
-	puts := &phase{request: putRequest, keys: loadSpan}
-	t.throttle(puts)
-	t.settle()
-	if m[s] == nil {
-		m[s] = map[string][]sample{}
+	t.preload(o.keys, o.distribution.key, putRequest)
+	t.throttle()
+	var jobs []job
+	for _, w := range family {
+		jobs = append(jobs, w.start(o))
 	}
-	for _, w := range scaleWorks {
-		var result sample
-		switch {
-		case !o.selected(w.name):
-			continue
-		case w.name == "put":
-			result = t.measure(puts, nil)
-		case w.name == "watched":
-			result = t.measureWatched()
-		default:
-			result = t.measure(&phase{request: w.request(), keys: loadSpan}, nil)
+	most := slices.Max(levels)
+	for _, callers := range slices.Backward(levels) {
+		for i, w := range family {
+			at := cell{s, w.name, callers}
+			if callers == most && (i == 0 || w.moving()) {
+				c.samples.add(at, c.adapt(t, at, jobs[i]))
+			} else if c.needs(at, round) {
+				c.samples.add(at, t.run(w.name, jobs[i], t.phase(jobs[i], callers), nil))
+			}
 		}
-		m[s][w.name] = append(m[s][w.name], result)
-		t.print(w.name, result, o.oneNode(s, w.name))
 	}
-	return nil
-}
-
-// oneNode reports whether a workload is bound by a single leader.
-func (o *options) oneNode(s setup, work string) bool {
-	return s.store == "etcd" || work == "tail" || o.distribution.skewed || o.rangeCounts[0] < s.nodes
-}
-
-func (t *throttled) print(work string, s sample, oneNode bool) {
-	t.logf("%s: %.0f/s; %v", work, s.perSecond, s.usage)
-	if why := cmp.Or(s.fault, s.shortfall(oneNode, t.o.quota)); why != "" {
-		t.logf("%s does not count: %s", work, why)
+	if !c.overloads(s) || family[0].moving() || most < slices.Max(o.callers) {
+		return
+	}
+	for i, w := range family {
+		c.samples.add(cell{s, w.name, overloaded}, t.overload(w.name, jobs[i], overloadFactor*c.saturating(s, w.name)))
 	}
 }
 
-// failedMax is the share of requests that may fail. A few time out when a leader moves between slow nodes.
-const failedMax = 0.01
+// needs reports whether a cell has to be measured. Numbers of callers between the lowest and the highest only serve to
+// find a peak, as does the highest for etcd, so later rounds skip those that were not the best.
+func (c *comparison) needs(at cell, round int) bool {
+	if at.callers == c.o.callers[0] || at.callers == slices.Max(c.o.callers) && at.setup != c.etcd() {
+		return true
+	}
+	if round == 0 {
+		return c.isBaseline(at.setup) || c.overloads(at.setup)
+	}
+	return len(c.samples[at]) == round && c.best(at.setup, at.work, round) == at
+}
 
-// measure changes to a phase, and returns its rate. With watchers, that is at most the rate of the slowest.
-func (t *throttled) measure(p *phase, watchers []*watcher) (s sample) {
-	t.traffic.begin(p, t.o.warm)
-	counts := func() []int {
-		all := []int{int(p.done.Load())}
-		for _, w := range watchers {
-			events, _ := w.progress()
-			all = append(all, events)
+// adapt joins the missing nodes under a load, waits for placement, and measures the load.
+func (c *comparison) adapt(t *throttled, at cell, j job) sample {
+	began := time.Now()
+	if len(t.Nodes) < at.nodes {
+		t.traffic.change(t.phase(j, at.callers))
+		t.growTo(at.nodes)
+		t.logf("all nodes are ready after %.0f s", time.Since(began).Seconds())
+	}
+	return t.run(at.work, j, t.phase(j, at.callers), func() {
+		changed := t.settle(began)
+		if limit := c.o.wait - c.o.rest; at.store == "pontoon" && limit > 0 {
+			c.rests = mergeRound(c.rests, []*figure{{
+				Name: fmt.Sprintf("%s, %v: last change of placement", at.work, at), Unit: "s",
+				A: []float64{changed.Seconds()}, B: []float64{limit.Seconds()}, Goal: 1, Less: true, ByMedian: true,
+			}})
 		}
-		return all
+	})
+}
+
+// run measures a phase of a job, after a warm-up and an optional wait. The watchers are new, so they have no backlog
+// from an earlier phase.
+func (t *throttled) run(work string, j job, p *phase, wait func()) sample {
+	if j.watched != nil {
+		t.traffic.begin(t.phase(j, min(p.callers, fewCallers)), 0) // an overloaded node may reject watchers
+		j.watched.start(t.cluster)
 	}
-	before, failed := counts(), p.failed.Load()
-	var seconds float64
-	s.usage, seconds = t.observe(t.o.duration(t.o.window()))
-	after, failed := counts(), p.failed.Load()-failed
-	for i := range after {
-		after[i] -= before[i]
+	if t.traffic.begin(p, t.o.warm); wait != nil {
+		wait()
 	}
-	s.perSecond = float64(slices.Min(after)) / seconds
-	if float64(failed) > failedMax*float64(after[0]) {
-		s.fault = fmt.Sprintf("%d requests failed and %d succeeded: %v", failed, after[0], *p.lastError.Load())
+	s := t.measure(work, p, j.watched)
+	if err := j.watched.stop(); err != nil {
+		s.fault = err.Error()
+		t.logf("%s: %s", work, s.fault)
 	}
 	return s
 }
 
-// window is the default length of a measurement.
-func (o *options) window() time.Duration {
-	if o.quick {
-		return 2 * time.Second
-	}
-	return 5 * time.Second
-}
-
-func (t *throttled) measureWatched() sample {
-	var puts ledger
-	watchers := kubeWatchersOf(t.cluster)
-	s := t.measure(&phase{request: puts.put, keys: t.o.keys}, watchers)
-	acks := puts.sorted()
-	for _, w := range watchers {
-		w.stop()
-		if err := w.verify(acks); err != nil {
-			s.fault = err.Error()
-		}
+// overload measures the goodput of too many callers, which must cause no election or eviction.
+func (t *throttled) overload(work string, j job, callers int) sample {
+	const elections = "pontoon_raft_failover_elections_total"
+	before := sumOf(t.scrape(), elections)
+	p := t.phase(j, callers)
+	p.timeout = goodputTimeout
+	began := time.Now()
+	// A collapse begins only when the first callers give up.
+	s := t.run(work, j, p, func() { time.Sleep(goodputTimeout - time.Since(began)) })
+	t.traffic.begin(t.phase(j, callers/overloadFactor), 0)
+	// A node stays unfit for longer than the overload lasts.
+	if n, slow := sumOf(t.scrape(), elections)-before, t.slowNodes(); n > 0 || len(slow) > 0 {
+		s.fault = cmp.Or(s.fault, fmt.Sprintf("%.0f elections and %d slow nodes %q", n, len(slow), slow))
+		t.logf("%s: %s", work, s.fault)
 	}
 	return s
-}
-
-// scalePoint says where a figure belongs in the chart, and how it was measured.
-type scalePoint struct {
-	Work         string // its title
-	Nodes        int
-	EtcdMembers  int
-	Replicas     int
-	Ranges       int
-	Quota        float64 // percent of a core for each node
-	Distribution string
-}
-
-// figures compares the samples so far.
-func (m matrix) figures(o *options) (figures []*figure) {
-	etcd, three := setup{"etcd", o.replicas}, setup{"pontoon", 3}
-	standard := !o.distribution.skewed && o.rangeCounts[0] == scaleRanges && o.replicas == scaleReplicas && o.rtt == 0
-	for _, w := range scaleWorks {
-		if !o.selected(w.name) {
-			continue
-		}
-		for _, nodes := range o.nodeCounts {
-			f := m.compare(o, w.name, setup{"pontoon", nodes}, etcd)
-			f.Scale = &scalePoint{w.title, nodes, etcd.nodes, o.replicas, o.rangeCounts[0], o.quota, o.distributionName}
-			if standard {
-				f.Goal = w.goals[nodes]
-			}
-			figures = append(figures, f)
-		}
-		for _, nodes := range o.nodeCounts {
-			if w.name == "tail" && nodes > three.nodes && m[three] != nil {
-				f := m.compare(o, w.name, setup{"pontoon", nodes}, three)
-				f.Name, f.Goal = f.Name+", compared with 3", risingGoal
-				figures = append(figures, f)
-			}
-		}
-		if largest := slices.Max(o.nodeCounts); o.old != "" {
-			f := m.compare(o, w.name, setup{"pontoon", largest}, setup{"old", largest})
-			f.Name += ", compared with -old"
-			figures = append(figures, f)
-		}
-	}
-	return figures
-}
-
-// compare returns the figure of a workload on two clusters. It counts if no round went wrong, and if both
-// clusters used their quota in the median round.
-func (m matrix) compare(o *options, work string, a, b setup) *figure {
-	f := &figure{Name: fmt.Sprintf("%s, %d nodes", work, a.nodes), Unit: "/s", ByMedian: true}
-	for round, s := range m[a][work] {
-		f.add(s.perSecond, m[b][work][round].perSecond)
-	}
-	for _, s := range []setup{a, b} {
-		var busiest, mean, machine []float64
-		fault := ""
-		for _, r := range m[s][work] {
-			busiest, mean, machine = append(busiest, r.busiest), append(mean, r.mean), append(machine, r.machine)
-			fault = cmp.Or(fault, r.fault)
-		}
-		u := usage{median(busiest), median(mean), median(machine)}
-		f.Note = cmp.Or(f.Note, u.String())
-		if why := cmp.Or(fault, u.shortfall(o.oneNode(s, work), o.quota)); why != "" && f.Invalid == "" {
-			f.Invalid = fmt.Sprintf("%s on %d nodes: %s", s.store, s.nodes, why)
-		}
-	}
-	return f
 }

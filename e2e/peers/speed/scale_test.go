@@ -5,25 +5,34 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
+var etcdSetup, smallSetup, largeSetup = setup{"etcd", 3, 1}, setup{"pontoon", 3, 1}, setup{"pontoon", 12, 1}
+
 // goodMatrix returns three rounds in which every goal is just reached.
 func goodMatrix() matrix {
 	m := matrix{}
-	for _, s := range []setup{{"etcd", 3}, {"pontoon", 3}, {"pontoon", 6}, {"pontoon", 12}} {
-		m[s] = map[string][]sample{}
-		for _, w := range scaleWorks {
-			r := sample{perSecond: 1000, usage: usage{1, 0.95, 0.5}}
-			if s.store == "pontoon" && w.goals != nil {
-				r.perSecond = 1001 * w.goals[s.nodes]
+	for range 3 {
+		for _, w := range slices.Concat(scaleFamilies...) {
+			peak := 2001 * max(1, w.goal)
+			for s, rates := range map[setup]map[int]float64{
+				etcdSetup:  {120: 500, 600: 1000, 2400: 800},
+				smallSetup: {120: 1000, 600: 1500, 2400: 2000},
+				largeSetup: {120: 901, 2400: peak, overloaded: 0.71 * peak},
+			} {
+				for callers, rate := range rates {
+					m.add(cell{s, w.name, callers}, sample{perSecond: rate, usage: usage{1, 0.95, 0.5}})
+				}
 			}
-			m[s][w.name] = []sample{r, r, r}
 		}
 	}
 	return m
@@ -44,31 +53,32 @@ func scaleOptions(t *testing.T, args ...string) *options {
 
 // TestScaleVerdicts changes the samples of one cluster and workload in a matrix that reaches all goals.
 func TestScaleVerdicts(t *testing.T) {
-	etcd, large := setup{"etcd", 3}, setup{"pontoon", 12}
+	slower := func(s *sample) { s.perSecond *= 0.95 }
 	for _, tc := range []struct {
 		name   string
-		setup  setup
-		work   string
+		cell   cell
 		rounds int
 		change func(*sample)
 		want   string // in the output; "": the run passes
 	}{
-		{"one slow round", large, "txn", 1, func(s *sample) { s.perSecond /= 2 }, ""},
-		{"two slow rounds", large, "txn", 2, func(s *sample) { s.perSecond /= 2 }, "missed"},
-		{"rising keys slow down", large, "tail", 3, func(s *sample) { s.perSecond = 890 }, "missed"},
-		{"idle nodes", large, "put", 2, func(s *sample) { s.mean = 0.8 }, "idle CPU"},
-		{"full machine", large, "put", 2, func(s *sample) { s.mean, s.machine = 0.8, 0.99 }, "-quota 7"},
-		{"one leader of rising keys", large, "tail", 3, func(s *sample) { s.mean = 0.3 }, ""},
-		{"idle leader of rising keys", large, "tail", 3, func(s *sample) { s.busiest = 0.8 }, "busiest node"},
-		{"idle etcd", etcd, "get", 3, func(s *sample) { s.busiest = 0.8 }, "etcd on 3 nodes"},
-		{"a gap in one round", large, "watched", 1, func(s *sample) { s.fault = "a gap" }, "a gap"},
+		{"one slow round", cell{largeSetup, "txn", 2400}, 1, slower, ""},
+		{"two slow rounds", cell{largeSetup, "txn", 2400}, 2, slower, "missed"},
+		{"few callers", cell{largeSetup, "tail", 120}, 2, slower, "missed"},
+		{"overload", cell{largeSetup, "page", overloaded}, 2, slower, "missed"},
+		{"a hot spot is not followed", cell{largeSetup, "moved", 2400}, 2, func(s *sample) { s.perSecond /= 2 }, "missed"},
+		{"the baseline peaks earlier", cell{smallSetup, "put", 600}, 2, func(s *sample) { s.perSecond = 2100 }, "missed"},
+		{"an outlier of the baseline", cell{smallSetup, "put", 600}, 1, func(s *sample) { s.perSecond = 9000 }, ""},
+		{"idle nodes", cell{largeSetup, "put", 2400}, 3, func(s *sample) { s.mean = 0.3 }, ""},
+		{"a gap in one round", cell{largeSetup, "watched", 2400}, 1, func(s *sample) { s.fault = "a gap" }, "a gap"},
+		{"a gap below the peak", cell{smallSetup, "watched", 600}, 1, func(s *sample) { s.fault = "a gap" }, "a gap"},
+		{"an election", cell{largeSetup, "put", overloaded}, 1, func(s *sample) { s.fault = "elections" }, "elections"},
 	} {
 		m := goodMatrix()
 		for round := range tc.rounds {
-			tc.change(&m[tc.setup][tc.work][round])
+			tc.change(&m[tc.cell][round])
 		}
 		var out strings.Builder
-		err := judge(&out, m.figures(scaleOptions(t)), false)
+		err := judge(&out, newComparison(scaleOptions(t), m).figures(), false)
 		if (err == nil) != (tc.want == "") || !strings.Contains(out.String(), tc.want) {
 			t.Errorf("%s: %v, want %q in:\n%s", tc.name, err, tc.want, &out)
 		}
@@ -78,8 +88,8 @@ func TestScaleVerdicts(t *testing.T) {
 func TestChartFromSavedFigures(t *testing.T) {
 	saved, drawn := filepath.Join(t.TempDir(), "scale.json"), filepath.Join(t.TempDir(), "scale.svg")
 	o, m := scaleOptions(t, "-json", saved), goodMatrix()
-	m[setup{"pontoon", 12}]["put"][0].fault = "requests failed"
-	noError(t, o.write(m.figures(o)))
+	m[cell{largeSetup, "put", 2400}][0].fault = "a gap"
+	noError(t, o.write(newComparison(o, m).figures()))
 	if err := run([]string{"scale", "-from", saved, "-svg", drawn}); err == nil {
 		t.Error("a saved figure that does not count passes")
 	}
@@ -90,7 +100,9 @@ func TestChartFromSavedFigures(t *testing.T) {
 	text, err := os.ReadFile(drawn)
 	noError(t, err)
 	noError(t, xml.Unmarshal(text, &image))
-	if texts := strings.Join(image.Texts, "|"); len(image.Bars) != 4*len(scaleWorks) || !strings.Contains(texts, "|1.7|3|3.0|6|5.0*|12|") {
+	texts := strings.Join(image.Texts, "|")
+	if len(image.Bars) != 3*strings.Count(texts, "|etcd|") ||
+		!strings.Contains(texts, "|2.0|3|4.0*|12|Put|") || !strings.Contains(texts, "|2.0|3|1.8|12|Get|") {
 		t.Errorf("the chart has %d bars, and the texts %s", len(image.Bars), texts)
 	}
 }
@@ -128,26 +140,33 @@ func TestCgroups(t *testing.T) {
 	}
 }
 
-func TestSettling(t *testing.T) {
-	var s settling
-	for _, step := range []struct {
-		at     time.Duration
-		spread bool
-		led    []int
-		want   bool
-	}{
-		{0, false, []int{18, 18, 18}, false},
-		{5, false, []int{18, 18, 18}, false}, // they are about to be colocated
-		{6, false, []int{54, 0, 0}, false},
-		{14, true, []int{54, 0, 0}, false},
-		{19, true, []int{54, 0, 0}, false}, // they are too new to move
-		{20, true, []int{19, 17, 18}, false},
-		{22, true, []int{18, 18, 18}, true},
-	} {
-		if got := s.settled(step.at*time.Second, step.spread, step.led); got != step.want {
-			t.Errorf("%+v: settled is %v", step, got)
+func TestSaturatingCallers(t *testing.T) {
+	c := newComparison(scaleOptions(t), goodMatrix())
+	for s, want := range map[setup]int{etcdSetup: 600, smallSetup: 2400} {
+		if got := c.saturating(s, "put"); got != want {
+			t.Errorf("%v: %d callers, want %d", s, got, want)
 		}
 	}
+}
+
+// A measurement must see only the callers of its own phase, even if the previous one had more and slower requests.
+func TestPhasesDoNotOverlap(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		traffic := newTraffic()
+		defer traffic.stop()
+		var inFlight atomic.Int64
+		for _, callers := range []int{30, 3, 50} {
+			traffic.begin(&phase{callers: callers, conns: []*clientv3.Client{nil}, request: func(*caller) error {
+				n := inFlight.Add(1)
+				defer inFlight.Add(-1)
+				time.Sleep(time.Duration(n) * 100 * time.Millisecond)
+				return nil
+			}}, 0)
+			if synctest.Wait(); inFlight.Load() != int64(callers) {
+				t.Errorf("%d requests are in flight, want %d", inFlight.Load(), callers)
+			}
+		}
+	})
 }
 
 func TestWatcherChecks(t *testing.T) {
@@ -163,6 +182,7 @@ func TestWatcherChecks(t *testing.T) {
 		want   string // in the output; "": all is well
 	}{
 		{[]*clientv3.Event{a10, b11, a13}, ""},
+		{[]*clientv3.Event{a10, b11, {Kv: kv("c", 11, 1)}, a13}, ""},
 		{[]*clientv3.Event{a10, b11}, "1 events had not arrived"},
 		{[]*clientv3.Event{a10, a13}, "revision 11 is missing"},
 		{[]*clientv3.Event{b11, a13}, "not its last event"},

@@ -1,16 +1,16 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"math"
 	"os"
 	"runtime/debug"
-	"slices"
 	"sync"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/pontoon-kv/pontoon/e2e/proc"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"golang.org/x/sys/unix"
 )
@@ -22,34 +22,53 @@ type throttled struct {
 	name    string // of the store and its size, for messages
 	groups  cgroups
 	conns   []*clientv3.Client // two for each node
-	traffic *traffic           // nil until the quotas apply
+	traffic *traffic
 	stop    func()
 }
 
 // prepareQuotas checks that the CPU of nodes can be limited.
 func (o *options) prepareQuotas() (cgroups, error) {
 	debug.SetGCPercent(400) // the clients must leave the machine to the nodes
+	if o.quota == 0 {
+		return cgroups{}, nil
+	}
 	return findCgroups(cgroupMount)
 }
 
-// startThrottled starts a cluster whose quotas do not apply yet, so that it can be filled quickly.
-func (o *options) startThrottled(groups cgroups, store string, nodes, ranges int) (*throttled, error) {
-	// Go would choose this for a process that starts under the quota. Only the nodes inherit it.
+// limitThreads gives new nodes the GOMAXPROCS that Go would choose if they started under the quota.
+func (o *options) limitThreads() (restore func()) {
 	const threads = "GOMAXPROCS"
-	must(o.program(store))
 	before := os.Getenv(threads)
-	check(os.Setenv(threads, fmt.Sprint(max(2, math.Ceil(o.quota/100)))))
-	defer func() { check(os.Setenv(threads, before)) }()
-	// A tenth of a core is too little for the default timeouts of either store.
-	flags := append(o.shardFlags(store, evenSplits(loadSpan, ranges, loadKey)),
-		"--heartbeat-interval", "300", "--election-timeout", "3000")
-	c, err := o.launch(store, store, nodes, flags)
+	if o.quota > 0 {
+		check(os.Setenv(threads, fmt.Sprint(max(2, math.Ceil(o.quota/100)))))
+	}
+	return func() { check(os.Setenv(threads, before)) }
+}
+
+// startThrottled starts the first nodes of a cluster. Their quotas do not apply yet, so that it can be filled quickly.
+func (o *options) startThrottled(groups cgroups, s setup, nodes int) (*throttled, error) {
+	must(o.program(s.store))
+	defer o.limitThreads()()
+	var flags []string
+	if s.ranges > 1 || nodes != scaleReplicas {
+		flags = o.shardFlags(s.store, evenSplits(loadSpan, s.ranges, loadKey))
+	}
+	if ms := o.election.Milliseconds(); ms > 0 {
+		flags = append(flags, "--heartbeat-interval", fmt.Sprint(ms/10), "--election-timeout", fmt.Sprint(ms))
+	}
+	if o.profile != "" {
+		flags = append(flags, "--enable-pprof")
+	}
+	if s.store != "etcd" {
+		flags = append(flags, "--log-level", "info") // the default
+	}
+	c, err := o.launch(s.store, s.store, nodes, flags)
 	if err != nil {
 		return nil, err
 	}
 	t := &throttled{
-		bench: &bench{cluster: c, o: o, store: store, ctx: context.Background()},
-		name:  fmt.Sprintf("%s, %d nodes", store, nodes), groups: groups,
+		bench: &bench{cluster: c, o: o, store: s.store, ctx: context.Background()},
+		name:  s.String(), groups: groups, traffic: newTraffic(),
 	}
 	for i := range 2 * nodes {
 		t.conns = append(t.conns, c.dial(i))
@@ -57,9 +76,7 @@ func (o *options) startThrottled(groups cgroups, store string, nodes, ranges int
 	release := sync.OnceFunc(t.releaseGroups)
 	beforeAbort.Store(&release)
 	t.stop = func() {
-		if t.traffic != nil {
-			t.traffic.stop()
-		}
+		t.traffic.stop()
 		for _, cl := range t.conns {
 			_ = cl.Close()
 		}
@@ -76,6 +93,9 @@ func (t *throttled) logf(format string, args ...any) {
 
 // releaseGroups kills the nodes and removes their cgroups.
 func (t *throttled) releaseGroups() {
+	if t.o.quota == 0 {
+		return
+	}
 	parallel(len(t.Nodes), len(t.Nodes), func(i int) {
 		n := t.Nodes[i]
 		t.groups.lift(n.PID())
@@ -84,16 +104,84 @@ func (t *throttled) releaseGroups() {
 	})
 }
 
-// throttle applies the quotas, and starts the clients.
-func (t *throttled) throttle(first *phase) {
+// throttle applies the quotas.
+func (t *throttled) throttle() {
 	for _, n := range t.Nodes {
-		check(t.groups.limit(n.PID(), t.o.quota))
+		t.limit(n)
 	}
-	t.traffic = startTraffic(t.conns, t.o.clients*len(t.Nodes), t.o.distribution, first)
-	t.logf("%d callers start, and each node has %g%% of a core", t.traffic.callers, t.o.quota)
 }
 
-// usage is how much of their quota the nodes used during a measurement, and how busy the whole machine was.
+func (t *throttled) limit(n *proc.Node) {
+	if t.o.quota > 0 {
+		check(t.groups.limit(n.PID(), t.o.quota))
+	}
+}
+
+// growTo joins nodes, which start under their quota. Later phases use them too.
+func (t *throttled) growTo(nodes int) {
+	defer t.o.limitThreads()()
+	first := len(t.Nodes)
+	for len(t.Nodes) < nodes {
+		t.limit(must(t.Join()))
+	}
+	ctx, cancel := context.WithTimeout(t.ctx, max(t.o.wait, waitMax))
+	defer cancel()
+	for i := first; i < nodes; i++ {
+		check(t.Nodes[i].WaitReady(ctx))
+		t.conns = append(t.conns, t.dial(i), t.dial(i))
+	}
+}
+
+// phase returns a phase whose callers are spread over all nodes.
+func (t *throttled) phase(j job, callers int) *phase {
+	return &phase{request: j.request, key: j.key, callers: callers, conns: t.conns}
+}
+
+// sample is one measurement.
+type sample struct {
+	perSecond float64 // requests that succeeded
+	failed    float64 // share of all requests
+	usage
+	fault string // a wrong result, or a disruption
+}
+
+// window is the default length of a measurement.
+func (o *options) window() time.Duration {
+	if o.quick {
+		return 2 * time.Second
+	}
+	return 4 * time.Second
+}
+
+// measure returns the goodput of the current phase. If watchers fall behind, only the share that they receive counts.
+func (t *throttled) measure(work string, p *phase, watched audience) (s sample) {
+	defer t.profile(work, p)()
+	woken := wakeUps(t.cluster)
+	done, failed := p.done.Load(), p.failed.Load()
+	written, delivered := watched.progress()
+	var seconds float64
+	s.usage, seconds = t.observe(func() {
+		// Slow requests complete in waves, and a window must span several.
+		const windowsMax, waves = 4, 3
+		for i := 0; i == 0 || i < windowsMax && p.done.Load()-done < int64(waves*p.callers); i++ {
+			time.Sleep(t.o.duration(t.o.window()))
+		}
+	})
+	done, failed = p.done.Load()-done, p.failed.Load()-failed
+	s.perSecond, s.failed = float64(done)/seconds, float64(failed)/float64(max(1, done+failed))
+	if w, d := watched.progress(); w-written > d-delivered {
+		s.perSecond *= float64(d-delivered) / float64(w-written)
+	}
+	t.logf("%s, %d callers: %.0f/s; %v; %.1f wake-ups per request",
+		work, p.callers, s.perSecond, s.usage, (wakeUps(t.cluster)-woken)/float64(max(1, done)))
+	if failed > 0 {
+		t.logf("%d requests failed and %d succeeded: %v", failed, done, *p.lastError.Load())
+	}
+	return s
+}
+
+// usage is how much of their quota the nodes used during a measurement, and how busy the whole machine was. Without a
+// quota, it is in cores.
 type usage struct{ busiest, mean, machine float64 }
 
 const (
@@ -105,7 +193,7 @@ func (u usage) String() string {
 	return fmt.Sprintf("quota used: busiest %.2f, mean %.2f; machine %.0f%% busy", u.busiest, u.mean, 100*u.machine)
 }
 
-// shortfall says why a result with this usage does not count, or returns "". With oneNode, the workload is
+// shortfall says why a rate with this usage is not the peak, or returns "". With oneNode, the workload is
 // bound by a single leader, so only the busiest node has to use its quota.
 func (u usage) shortfall(oneNode bool, quota float64) string {
 	used, who := u.mean, "the mean node"
@@ -123,14 +211,14 @@ func (u usage) shortfall(oneNode bool, quota float64) string {
 		"the load is uneven, or it needs more -clients", who, used)
 }
 
-// observe waits for a duration, and returns the usage and the seconds that really passed.
-func (t *throttled) observe(d time.Duration) (u usage, seconds float64) {
+// observe returns the usage during a wait, and its length.
+func (t *throttled) observe(wait func()) (u usage, seconds float64) {
 	began, before := time.Now(), t.cpuTimes()
 	busy, total := machineTicks()
-	time.Sleep(d)
+	wait()
 	seconds = time.Since(began).Seconds()
 	for i, now := range t.cpuTimes() {
-		used := (now - before[i]).Seconds() / seconds / (t.o.quota / 100)
+		used := (now - before[i]).Seconds() / seconds / cmp.Or(t.o.quota/100, 1)
 		u.busiest, u.mean = max(u.busiest, used), u.mean+used/float64(len(before))
 	}
 	busyNow, totalNow := machineTicks()
@@ -158,69 +246,4 @@ func machineTicks() (busy, total float64) {
 		&user, &nice, &system, &idle, &iowait, &irq, &softirq, &steal))
 	busy = user + nice + system + irq + softirq + steal
 	return busy, busy + idle + iowait
-}
-
-const (
-	settlePoll = 500 * time.Millisecond
-	// Leaders that are spread evenly have settled if they stay for settleEven. Any others may only be waiting:
-	// placement takes about 12 s to notice a busy node, and leaves a new leader alone for 10 s.
-	settleEven, settleUneven = 2 * time.Second, 15 * time.Second
-	settleMax                = 90 * time.Second
-)
-
-// settle waits, while the clients run, until automatic leader placement has stopped moving leaders.
-func (t *throttled) settle() {
-	if t.store == "etcd" {
-		return
-	}
-	admin := pontoonpb.NewAdminClient(t.client(0).ActiveConnection())
-	var s settling
-	for began := time.Now(); ; time.Sleep(settlePoll) {
-		ctx, cancel := context.WithTimeout(t.ctx, 10*time.Second)
-		overview, err := admin.Overview(ctx, &pontoonpb.OverviewRequest{})
-		cancel()
-		var led []int
-		for _, n := range overview.GetNodes() {
-			led = append(led, int(n.GetStanding().GetLeaders()))
-		}
-		switch took := time.Since(began); {
-		case err == nil && s.settled(took, overview.GetLeaders().GetSpread(), led):
-			t.logf("leaders settled after %.0f s at %v", took.Seconds(), led)
-			return
-		case took > settleMax && err != nil:
-			abort(fmt.Errorf("failed to ask where the leaders are: %w", err))
-		case took > settleMax:
-			t.logf("leaders still move after %v, now %v; measuring anyway", settleMax, led)
-			return
-		}
-	}
-}
-
-// settling tracks since when leader placement has been stable.
-type settling struct {
-	since  time.Duration
-	spread bool
-	led    []int // the leaders of each node at that time
-}
-
-// settled takes the placement at some time, and reports whether it has been stable for long enough. Balancing by
-// load never quite stops, so a few moves do not count.
-func (s *settling) settled(now time.Duration, spread bool, led []int) bool {
-	if len(led) == 0 {
-		return false
-	}
-	total, changes := 0, 0
-	for i, n := range led {
-		total += n
-		if i < len(s.led) {
-			changes += max(n-s.led[i], s.led[i]-n)
-		}
-	}
-	if spread != s.spread || len(led) != len(s.led) || changes > 2*max(1, total/50) {
-		*s = settling{now, spread, led}
-	}
-	if spread && float64(slices.Max(led)) <= 1.25*float64(total)/float64(len(led))+1 {
-		return now-s.since >= settleEven
-	}
-	return now-s.since >= settleUneven
 }

@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"fmt"
+	"math"
 	"math/rand/v2"
 	"strings"
 	"sync"
@@ -25,28 +26,35 @@ func loadKey(i int) string { return fmt.Sprintf("%s%010d", loadPrefix, i) }
 // spreadKey returns the i-th of n keys that lie evenly across all ranges.
 func spreadKey(i, n int) string { return loadKey(i * loadSpan / n) }
 
-// distribution is a way to draw one of n keys.
-type distribution struct {
-	skewed bool // some keys are far more popular than others
-	picker func(r *rand.Rand, n int) func() int
+// scatteredKey returns the i-th key of a permutation of all keys. Any run of them lies evenly across all ranges.
+func scatteredKey(i int) string {
+	const prime = 2654435761
+	return loadKey(int(int64(i) * prime % loadSpan))
 }
 
-// With this exponent, the most popular of a million keys gets an eighth of the requests.
-const zipfExponent = 1.1
+// distribution is a way to draw keys.
+type distribution struct {
+	skewed bool // a key's probability is proportional to 1/rank
+	key    func(rank int) string
+}
 
 var distributions = map[string]distribution{
-	"uniform": {false, func(r *rand.Rand, n int) func() int {
-		return func() int { return r.IntN(n) }
-	}},
-	"zipf": {true, func(r *rand.Rand, n int) func() int {
-		const prime = 2654435761 // scatters the popular keys across the ranges
-		z := rand.NewZipf(r, zipfExponent, 1, uint64(n-1))
-		return func() int { return int(z.Uint64() * prime % uint64(n)) }
-	}},
-	"hotspot": {true, func(r *rand.Rand, n int) func() int {
-		z := rand.NewZipf(r, zipfExponent, 1, uint64(n-1))
-		return func() int { return int(z.Uint64()) }
-	}},
+	"uniform": {false, scatteredKey},
+	"zipf":    {true, scatteredKey},
+	"hotspot": {true, loadKey},
+}
+
+// rank draws a number from 0 to n-1.
+func (d distribution) rank(n int) int {
+	if d.skewed {
+		return min(n, int(math.Pow(float64(n+1), rand.Float64()))) - 1
+	}
+	return rand.IntN(n)
+}
+
+// among returns a function that draws one of the first n keys.
+func (d distribution) among(n int) func() string {
+	return func() string { return d.key(d.rank(n)) }
 }
 
 // caller is a client with one request in flight.
@@ -56,15 +64,20 @@ type caller struct {
 	key func() string // draws a key
 }
 
-// phase is one kind of request, which all callers send until the next phase begins.
+// phase is one kind of request, which a number of callers send until the next phase begins.
 type phase struct {
 	request   func(*caller) error
-	keys      int     // how many keys are in use
-	perSecond float64 // of all callers; 0: as fast as they are answered
+	key       func() string
+	callers   int
+	conns     []*clientv3.Client
+	perSecond float64       // of all callers; 0: as fast as they are answered
+	timeout   time.Duration // of each request; 0: only the server's
 
+	over         chan struct{} // closed when the next phase begins
 	done, failed atomic.Int64
 	lastError    atomic.Pointer[error]
-	callers      atomic.Int64 // those that have completed a request
+	active       atomic.Int64 // callers that are in this phase
+	warm         atomic.Int64 // callers that have completed a request
 }
 
 // rate waits for a while, and returns the requests per second in that time. It ends the run if any has failed.
@@ -80,65 +93,95 @@ func (p *phase) rate(span time.Duration) float64 {
 // traffic is a set of callers. They change phases one by one, each between two requests, so that the store
 // neither runs dry nor gets a burst.
 type traffic struct {
-	callers int
+	ctx     context.Context
+	cancel  context.CancelFunc
+	wg      sync.WaitGroup
+	started int // goroutines; those that a phase does not need wait for the next
 	current atomic.Pointer[phase]
-	stop    func()
 }
 
-func startTraffic(conns []*clientv3.Client, callers int, d distribution, first *phase) *traffic {
-	ctx, cancel := context.WithCancel(context.Background())
-	var wg sync.WaitGroup
-	t := &traffic{callers: callers, stop: func() { cancel(); wg.Wait() }}
-	t.current.Store(first)
-	for i := range callers {
-		wg.Go(func() {
-			// A context of its own, because thousands of requests would contend for a shared one.
-			own, cancel := context.WithCancel(ctx)
-			defer cancel()
-			random := rand.New(rand.NewPCG(rand.Uint64(), rand.Uint64()))
-			for own.Err() == nil {
-				p := t.current.Load()
-				pick := d.picker(random, p.keys)
-				t.send(p, &caller{conns[i%len(conns)], own, func() string { return spreadKey(pick(), p.keys) }})
-			}
-		})
-	}
+func newTraffic() *traffic {
+	t := &traffic{}
+	t.ctx, t.cancel = context.WithCancel(context.Background())
+	t.current.Store(&phase{over: make(chan struct{})})
 	return t
+}
+
+func (t *traffic) stop() {
+	t.cancel()
+	t.wg.Wait()
+}
+
+// change starts a new phase, and returns the previous one.
+func (t *traffic) change(p *phase) *phase {
+	p.over = make(chan struct{})
+	previous := t.current.Swap(p)
+	close(previous.over)
+	for ; t.started < p.callers; t.started++ {
+		i := t.started
+		t.wg.Go(func() { t.runCaller(i) })
+	}
+	return previous
+}
+
+// warmMax bounds the wait for callers to reach a phase.
+const warmMax = 15 * time.Second
+
+// begin is change with a warm-up. That lasts at least until the requests of the previous phase have ended, and nine in
+// ten callers have completed one of the new phase.
+func (t *traffic) begin(p *phase, warm time.Duration) {
+	began, previous := time.Now(), t.change(p)
+	await(warmMax, func() bool { return previous.active.Load() == 0 && p.warm.Load() >= int64(p.callers*9/10) })
+	time.Sleep(warm - time.Since(began))
+}
+
+func (t *traffic) runCaller(i int) {
+	// A context of its own, because thousands of requests would contend for a shared one.
+	ctx, cancel := context.WithCancel(t.ctx)
+	defer cancel()
+	for ctx.Err() == nil {
+		p := t.current.Load()
+		if i < p.callers {
+			t.send(p, &caller{p.conns[i%len(p.conns)], ctx, p.key})
+		}
+		select {
+		case <-p.over:
+		case <-ctx.Done():
+		}
+	}
 }
 
 // send sends the requests of one caller for as long as a phase lasts.
 func (t *traffic) send(p *phase, c *caller) {
+	p.active.Add(1)
+	defer p.active.Add(-1)
 	for due, first := time.Now(), true; t.current.Load() == p && c.ctx.Err() == nil; first = false {
 		if p.perSecond > 0 {
-			due = due.Add(time.Duration(rand.ExpFloat64() * float64(t.callers) / p.perSecond * float64(time.Second)))
+			due = due.Add(time.Duration(rand.ExpFloat64() * float64(p.callers) / p.perSecond * float64(time.Second)))
 			if !clock.Sleep(c.ctx, max(0, time.Until(due))) {
 				return
 			}
 		}
-		if err := p.request(c); err == nil {
+		if err := p.attempt(c); err == nil {
 			p.done.Add(1)
 		} else if c.ctx.Err() == nil {
-			p.failed.Add(1)
 			p.lastError.Store(&err)
+			p.failed.Add(1)
 			clock.Sleep(c.ctx, 10*time.Millisecond)
 		}
 		if first {
-			p.callers.Add(1)
+			p.warm.Add(1)
 		}
 	}
 }
 
-// warmMax bounds the wait for callers to reach a phase.
-const warmMax = 10 * time.Second
-
-// begin changes to a phase, unless it is the current one. It returns after a warm-up, which lasts at least until
-// nine in ten callers have completed a request of that phase.
-func (t *traffic) begin(p *phase, warm time.Duration) {
-	began := time.Now()
-	if t.current.Swap(p) != p || p.callers.Load() < int64(t.callers*9/10) {
-		await(warmMax, func() bool { return p.callers.Load() >= int64(t.callers*9/10) })
-		time.Sleep(warm - time.Since(began))
+func (p *phase) attempt(c *caller) error {
+	if p.timeout == 0 {
+		return p.request(c)
 	}
+	ctx, cancel := context.WithTimeout(c.ctx, p.timeout)
+	defer cancel()
+	return p.request(&caller{c.Client, ctx, c.key})
 }
 
 // await polls a condition, and reports whether it held within a timeout.
@@ -162,45 +205,4 @@ func (b *bench) preload(n int, key func(i int) string, request func(*caller) err
 		}
 		check(err)
 	})
-}
-
-func putRequest(c *caller) error {
-	_, err := c.Put(c.ctx, c.key(), loadValue)
-	return err
-}
-
-func getRequest(c *caller) error {
-	_, err := c.Get(c.ctx, c.key())
-	return err
-}
-
-func txnRequest(c *caller) error {
-	a, b := c.key(), c.key()
-	for a == b {
-		b = c.key()
-	}
-	resp, err := c.Txn(c.ctx).If(clientv3.Compare(clientv3.Version(a), "<", 1<<30)).
-		Then(clientv3.OpPut(a, loadValue), clientv3.OpPut(b, loadValue)).Commit()
-	if err == nil && !resp.Succeeded {
-		return fmt.Errorf("a compare of %s failed that always holds", a)
-	}
-	return err
-}
-
-func leaseRequest(c *caller) error {
-	const ttl = 600 // no lease expires during a run
-	lease, err := c.Grant(c.ctx, ttl)
-	if err == nil {
-		_, err = c.Put(c.ctx, c.key(), loadValue, clientv3.WithLease(lease.ID))
-	}
-	return err
-}
-
-// risingPuts returns a request that puts keys in ascending order, after all others.
-func risingPuts() func(*caller) error {
-	var last atomic.Int64
-	return func(c *caller) error {
-		_, err := c.Put(c.ctx, loadKey(loadSpan+int(last.Add(1))), loadValue)
-		return err
-	}
 }

@@ -28,12 +28,21 @@ func (l *ledger) put(c *caller) error {
 	sent := time.Now()
 	resp, err := c.Put(c.ctx, c.key(), loadValue)
 	if err == nil {
-		a := ack{resp.Header.Revision, sent, time.Now()}
-		l.mu.Lock()
-		defer l.mu.Unlock()
-		l.acks = append(l.acks, a)
+		l.add(ack{resp.Header.Revision, sent, time.Now()})
 	}
 	return err
+}
+
+func (l *ledger) add(a ack) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.acks = append(l.acks, a)
+}
+
+func (l *ledger) len() int {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return len(l.acks)
 }
 
 // sorted returns the puts so far, in revision order.
@@ -45,14 +54,14 @@ func (l *ledger) sorted() []ack {
 	return acks
 }
 
-// arrival is an event that a watcher received.
+// arrival is a revision that a watcher received.
 type arrival struct {
 	revision int64
 	at       time.Time
 }
 
-// watcher watches loadPrefix with prev_kv, as kube-apiserver does, and checks each event. The prefix must get
-// only single puts meanwhile.
+// watcher watches a prefix with prev_kv, as kube-apiserver does, and checks each event. The prefix must get
+// only puts of loadValue meanwhile.
 type watcher struct {
 	from int64 // it must receive every event from this revision on
 	stop func()
@@ -63,17 +72,60 @@ type watcher struct {
 	fault    error            // the first one
 }
 
-// kubeWatchersOf starts kubeWatchers watchers from now on, each at another node.
-func kubeWatchersOf(c *cluster) []*watcher {
-	all := make([]*watcher, kubeWatchers)
-	parallel(len(all), len(all), func(i int) { all[i] = startWatcher(c.dial(i), 0) })
-	return all
+// watchedPrefix has the writes to a prefix, and the watchers that must receive them.
+type watchedPrefix struct {
+	ledger
+	prefix   string
+	watchers []*watcher
+}
+
+// audience is the watched prefixes of a workload.
+type audience []*watchedPrefix
+
+func newAudience(watchersEach int, prefixes ...string) (a audience) {
+	for _, prefix := range prefixes {
+		a = append(a, &watchedPrefix{prefix: prefix, watchers: make([]*watcher, watchersEach)})
+	}
+	return a
+}
+
+// start starts new watchers from now on, at the nodes in turn.
+func (a audience) start(c *cluster) {
+	parallel(len(a), len(a), func(i int) {
+		all := a[i].watchers
+		parallel(len(all), len(all), func(j int) { all[j] = startWatcher(c.dial(i*len(all)+j), a[i].prefix, 0) })
+	})
+}
+
+// progress returns the number of acknowledged writes, and of those that all watchers of their prefix have received.
+func (a audience) progress() (written, delivered int) {
+	for _, p := range a {
+		var each []int
+		for _, w := range p.watchers {
+			n, _ := w.progress()
+			each = append(each, n)
+		}
+		written, delivered = written+p.len(), delivered+slices.Min(each)
+	}
+	return written, delivered
+}
+
+// stop stops the watchers, and returns the first wrong or missing event.
+func (a audience) stop() (err error) {
+	for _, p := range a {
+		acks := p.sorted()
+		for _, w := range p.watchers {
+			w.stop()
+			err = cmp.Or(err, w.verify(acks))
+		}
+	}
+	return err
 }
 
 // startWatcher starts a watcher from a revision, or from now on if that is 0. The watcher owns the client.
-func startWatcher(cl *clientv3.Client, from int64) *watcher {
+func startWatcher(cl *clientv3.Client, prefix string, from int64) *watcher {
 	timeout := time.AfterFunc(time.Minute, func() { abort(errors.New("a watch was not created within a minute")) })
-	events := cl.Watch(context.Background(), loadPrefix,
+	events := cl.Watch(context.Background(), prefix,
 		clientv3.WithPrefix(), clientv3.WithPrevKV(), clientv3.WithRev(from), clientv3.WithCreatedNotify())
 	w := &watcher{from: cmp.Or(from, next(events).Header.Revision+1), last: map[string]int64{}}
 	timeout.Stop()
@@ -101,7 +153,9 @@ func (w *watcher) receive(events []*clientv3.Event, at time.Time) {
 	for _, e := range events {
 		w.fault = cmp.Or(w.fault, w.checkLocked(e))
 		w.last[string(e.Kv.Key)] = e.Kv.ModRevision
-		w.arrivals = append(w.arrivals, arrival{e.Kv.ModRevision, at})
+		if n := len(w.arrivals); n == 0 || w.arrivals[n-1].revision != e.Kv.ModRevision {
+			w.arrivals = append(w.arrivals, arrival{e.Kv.ModRevision, at})
+		}
 	}
 }
 
@@ -109,7 +163,7 @@ func (w *watcher) checkLocked(e *clientv3.Event) error {
 	kv, prev := e.Kv, e.PrevKv
 	last, seen := w.last[string(kv.Key)]
 	switch n := len(w.arrivals); {
-	case n > 0 && kv.ModRevision <= w.arrivals[n-1].revision:
+	case n > 0 && kv.ModRevision < w.arrivals[n-1].revision, seen && kv.ModRevision == last:
 		return fmt.Errorf("revision %d arrived after %d", kv.ModRevision, w.arrivals[n-1].revision)
 	case string(kv.Value) != loadValue:
 		return fmt.Errorf("the event of %s at revision %d has a value that was not put", kv.Key, kv.ModRevision)
@@ -126,8 +180,8 @@ func (w *watcher) checkLocked(e *clientv3.Event) error {
 	return nil
 }
 
-// progress returns the number of events so far, and the revision up to which the watcher has them all.
-func (w *watcher) progress() (events int, revision int64) {
+// progress returns the number of revisions so far, and the revision up to which the watcher has them all.
+func (w *watcher) progress() (count int, revision int64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if len(w.arrivals) == 0 {

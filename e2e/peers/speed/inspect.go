@@ -1,0 +1,170 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"maps"
+	"net/http"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+)
+
+const (
+	waitMax    = 2 * time.Minute // what a user will wait for new nodes to help
+	settlePoll = 2500 * time.Millisecond
+)
+
+func (t *throttled) admin() pontoonpb.AdminClient {
+	return pontoonpb.NewAdminClient(t.client(0).ActiveConnection())
+}
+
+// settle waits under the current load until no range or leader has changed for -rest, or until -wait has passed since
+// began. It returns the time from began to the last change.
+func (t *throttled) settle(began time.Time) time.Duration {
+	if t.store == "etcd" {
+		return 0
+	}
+	ctx, cancel := context.WithDeadline(t.ctx, began.Add(t.o.wait))
+	defer cancel()
+	p, previous, changed := t.traffic.current.Load(), "", time.Now()
+	for done, polled := p.done.Load(), changed; ctx.Err() == nil; {
+		state, summary := t.layout(ctx)
+		if ctx.Err() != nil {
+			break
+		}
+		if state == "" || state != previous {
+			previous, changed = state, time.Now()
+			t.logf("after %.0f s, at %.0f/s: %s",
+				time.Since(began).Seconds(), float64(p.done.Load()-done)/time.Since(polled).Seconds(), summary)
+		} else if time.Since(changed) >= t.o.rest {
+			break
+		}
+		done, polled = p.done.Load(), time.Now()
+		time.Sleep(min(settlePoll, t.o.wait-time.Since(began)))
+	}
+	return changed.Sub(began)
+}
+
+// layout describes the ranges. The state changes with any split, merge, move or new leader, and is empty while it
+// is unknown or a replica is moving.
+func (t *throttled) layout(ctx context.Context) (state, summary string) {
+	resp, err := t.admin().RangeList(ctx, &pontoonpb.RangeListRequest{})
+	if err != nil {
+		return "", fmt.Sprint("failed to list the ranges: ", err)
+	}
+	var all strings.Builder
+	var ranges int
+	led, held, stable := map[uint64]int{}, map[uint64]int{}, true
+	for _, r := range resp.Ranges {
+		fmt.Fprintln(&all, r.Range, r.Term)
+		if ids.RangeID(r.GetRange().GetId()) < ids.FirstUserRange {
+			continue
+		}
+		ranges++
+		replicas := r.GetRange().GetReplicas()
+		stable = stable && r.Leader != 0 && (t.o.replicas == 0 || len(replicas) == t.o.replicas)
+		led[r.Leader]++
+		for _, replica := range replicas {
+			held[replica.GetNode()]++
+		}
+	}
+	summary = fmt.Sprintf("%d ranges; leaders/replicas by node:", ranges)
+	for _, n := range slices.Sorted(maps.Keys(held)) {
+		summary += fmt.Sprintf(" %d/%d", led[n], held[n])
+	}
+	if !stable {
+		return "", summary
+	}
+	return all.String(), summary
+}
+
+// slowNodes returns the reason for each node that placement considers too slow to lead.
+func (t *throttled) slowNodes() (reasons []string) {
+	ctx, cancel := context.WithTimeout(t.ctx, time.Minute)
+	defer cancel()
+	overview, err := t.admin().Overview(ctx, &pontoonpb.OverviewRequest{})
+	if err != nil {
+		return []string{fmt.Sprint("failed to get the cluster's status: ", err)}
+	}
+	for _, n := range overview.Nodes {
+		if n.Slow != "" {
+			reasons = append(reasons, n.Slow)
+		}
+	}
+	return reasons
+}
+
+// fetch returns each node's response to an HTTP request.
+func (t *throttled) fetch(path string) [][]byte {
+	bodies := make([][]byte, len(t.Nodes))
+	client := http.Client{Timeout: waitMax + t.o.time}
+	parallel(len(bodies), len(bodies), func(i int) {
+		resp := must(client.Get(t.Nodes[i].Client + path))
+		defer func() { _ = resp.Body.Close() }()
+		if bodies[i] = must(io.ReadAll(resp.Body)); resp.StatusCode != http.StatusOK {
+			abort(fmt.Errorf("failed to get %s from %s: %s", path, t.Nodes[i].Name, resp.Status))
+		}
+	})
+	return bodies
+}
+
+func (t *throttled) scrape() [][]byte { return t.fetch("/metrics") }
+
+// sumOf adds up the series of a metric that have all the labels, over all nodes.
+func sumOf(scraped [][]byte, metric string, labels ...string) (sum float64) {
+	for _, text := range scraped {
+		for line := range strings.Lines(string(text)) {
+			rest, ok := strings.CutPrefix(line, metric)
+			lacks := func(label string) bool { return !strings.Contains(rest, label) }
+			if ok && strings.IndexAny(rest, "{ ") == 0 && !slices.ContainsFunc(labels, lacks) {
+				sum += must(strconv.ParseFloat(strings.TrimSpace(rest[strings.LastIndex(rest, " "):]), 64))
+			}
+		}
+	}
+	return sum
+}
+
+// profile starts the recording of -profile, which takes some of the nodes' quota. finish logs the fixed costs per
+// request, and saves the files.
+func (t *throttled) profile(work string, p *phase) (finish func()) {
+	if t.o.profile == "" || t.store == "etcd" {
+		return func() {}
+	}
+	before := t.scrape()
+	done := p.done.Load()
+	var wg sync.WaitGroup
+	var profiles [][]byte
+	wg.Go(func() {
+		profiles = t.fetch(fmt.Sprintf("/debug/pprof/profile?seconds=%.0f", max(1, t.o.duration(t.o.window()).Seconds())))
+	})
+	return func() {
+		wg.Wait()
+		after := t.scrape()
+		requests := float64(max(1, p.done.Load()-done))
+		each := func(metric string, labels ...string) float64 {
+			return (sumOf(after, metric, labels...) - sumOf(before, metric, labels...)) / requests
+		}
+		frames := func(class string) float64 {
+			return each("pontoon_transport_frames_total", `"out"`, strconv.Quote(class))
+		}
+		t.logf("per request: %.2f Raft, %.2f call and %.2f bulk frames, %.2f log syncs, %.2f exchanges; mean linger %.1f ms",
+			frames("raft"), frames("calls"), frames("bulk"), each("pontoon_raft_log_sync_duration_seconds_count"),
+			each("pontoon_exchange_sent_total"), 1000*sumOf(after, "pontoon_linger_seconds")/float64(len(after)))
+		dir := filepath.Join(t.o.profile, fmt.Sprintf("%s-%d-%s-%d", t.store, len(t.Nodes), work, p.callers))
+		check(os.MkdirAll(dir, 0o755))
+		for i, n := range t.Nodes {
+			for suffix, data := range map[string][]byte{".pprof": profiles[i], ".metrics": after[i], ".log": must(os.ReadFile(n.Log))} {
+				check(os.WriteFile(filepath.Join(dir, n.Name+suffix), data, 0o644))
+			}
+		}
+	}
+}
