@@ -1,8 +1,10 @@
 # docker build -t pontoon -f deploy/image/Dockerfile .
+# With --platform linux/amd64,linux/arm64 it cross-compiles, and needs no emulator.
 
-FROM golang:1.26 AS build
+FROM --platform=$BUILDPLATFORM golang:1.26 AS build
+ARG TARGETARCH
 COPY . /src
-RUN /src/deploy/image/build /out
+RUN /src/deploy/image/build /out $TARGETARCH
 
 FROM scratch
 COPY --from=build /out/root/ /

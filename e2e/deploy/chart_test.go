@@ -4,7 +4,9 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"os"
 	"os/exec"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -15,12 +17,13 @@ import (
 	appsv1 "k8s.io/api/apps/v1"
 	batchv1 "k8s.io/api/batch/v1"
 	corev1 "k8s.io/api/core/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 )
 
 const chart = "../../deploy/helm/pontoon"
 
-// helmTemplate renders the chart, by default into the namespace pontoon.
-func helmTemplate(t *testing.T, release string, flags ...string) (string, error) {
+// helmTemplate renders a chart, by default into the namespace pontoon.
+func helmTemplate(t *testing.T, chart, release string, flags ...string) (string, error) {
 	t.Helper()
 	needPrograms(t, "helm")
 	args := append([]string{"template", release, chart, "--namespace=pontoon", "--kube-version=1.30.0"}, flags...)
@@ -34,7 +37,7 @@ func helmTemplate(t *testing.T, release string, flags ...string) (string, error)
 // render returns the objects of the release pontoon.
 func render(t *testing.T, flags ...string) []any {
 	t.Helper()
-	text, err := helmTemplate(t, "pontoon", flags...)
+	text, err := helmTemplate(t, chart, "pontoon", flags...)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -43,19 +46,16 @@ func render(t *testing.T, flags ...string) []any {
 
 // TestChartValues sets the values that are off by default, under another name and namespace.
 func TestChartValues(t *testing.T) {
-	text, err := helmTemplate(t, "store", "--namespace=prod", "--values=testdata/values.yaml")
+	text, err := helmTemplate(t, chart, "store", "--namespace=prod", "--values=testdata/values.yaml")
 	if err != nil {
 		t.Fatal(err)
 	}
 	objects := decode(t, text)
 	set := find[*appsv1.StatefulSet](objects)[0]
 	checkNames(t, objects, set)
-	env, err := podsOf(set, "", "prod", 1)[0].env()
-	if err != nil {
-		t.Fatal(err)
-	}
+	env := variables(t, set)
 	for _, want := range []string{
-		"PONTOON_JOIN=https://store-peers.prod.svc:2380", "PONTOON_LEADER_POLICY=spread",
+		"PONTOON_JOIN=$(SCHEME)://store-peers.$(POD_NAMESPACE).svc:2380", "SCHEME=https", "PONTOON_LEADER_POLICY=spread",
 		"PONTOON_QUOTA_BACKEND_BYTES=8589934592", "AWS_REGION=eu-west-1",
 	} {
 		if !slices.Contains(env, want) {
@@ -70,23 +70,115 @@ func TestChartValues(t *testing.T) {
 		{set.Spec.Replicas, `9`},
 		{pod.Containers[0].Resources, `{"limits":{"memory":"8Gi"},"requests":{"cpu":"500m","memory":"8Gi"}}`},
 		{set.Spec.VolumeClaimTemplates, `{"storage":"1Ti"}},"storageClassName":"fast"`},
-		{pod.TopologySpreadConstraints, `"DoNotSchedule"`},
+		{pod.TopologySpreadConstraints, `"ScheduleAnyway"`},
 		{pod.Affinity.NodeAffinity, `["a","b","c"]`},
 		{pod.Affinity.PodAntiAffinity, `"preferredDuring`},
 		{pod.Containers[0].EnvFrom, `"s3"`},
 		{job.Containers[0].EnvFrom, `"s3"`},
 		{job.Containers[0].Args, `"s3://b/p?region=eu-west-1","--every","1m","--full","7d","--keep","30d","--recipient","age1a"]`},
+		{set.Spec.Selector, `{"matchLabels":{"app.kubernetes.io/name":"store"}}`}, // as in 0.3.0
+		{set.Labels, `"cost":"storage"`},
+		{set.Spec.Template.Labels, `"cost":"storage","tier":"data"`},
+		{find[*certmanagerv1.Certificate](objects)[1].Spec.IssuerRef, `"ClusterIssuer"`},
+		{find[*certmanagerv1.Certificate](objects)[2].Spec.IssuerRef, `"store-ca"`},
 		{job.Tolerations, `"dedicated"`},
 		{job.ImagePullSecrets, `"registry"`},
 		{job.ServiceAccountName, `"backups"`},
 		{find[*certmanagerv1.Certificate](objects), `"*.store-peers.prod.svc","store","localhost","kv.example.com"`},
 		{find[*monitoringv1.PrometheusRule](objects)[0].Labels, `"release":"prometheus"`},
 		{find[*monitoringv1.PodMonitor](objects)[0].Spec.Selector, `"store"`},
-		{find[*admissionv1.ValidatingAdmissionPolicyBinding](objects)[0].Spec.PolicyName, `"store.prod-rollout"`},
+		{find[*admissionv1.ValidatingAdmissionPolicyBinding](objects), `"policyName":"store.prod-rollout"`},
 		{json.RawMessage(find[*corev1.ConfigMap](objects)[0].Data["pontoon.json"]), `"panels"`},
 	} {
 		if got, err := json.Marshal(c.got); err != nil || !strings.Contains(string(got), c.want) {
 			t.Errorf("no %s in %s: %v", c.want, got, err)
+		}
+	}
+}
+
+// variables returns the variables of a set's nodes as NAME=VALUE, and checks that none is repeated.
+func variables(t *testing.T, set *appsv1.StatefulSet) (env []string) {
+	t.Helper()
+	seen := map[string]bool{}
+	for _, v := range set.Spec.Template.Spec.Containers[0].Env {
+		if seen[v.Name] {
+			t.Errorf("%s sets %s twice", set.Name, v.Name)
+		}
+		seen[v.Name], env = true, append(env, v.Name+"="+v.Value)
+	}
+	return env
+}
+
+func TestChartOverridesVariables(t *testing.T) {
+	env := variables(t, find[*appsv1.StatefulSet](render(t, "--set=tls.enabled=true,config.client-cert-auth=false",
+		"--set=config.node-labels=region=eu,extraEnv[0].name=ZONE,extraEnv[0].value=z"))[0])
+	zone, labels := slices.Index(env, "ZONE=z"), slices.Index(env, "PONTOON_NODE_LABELS=zone=$(ZONE),region=eu")
+	if zone < 0 || labels < zone || !slices.Contains(env, "PONTOON_CLIENT_CERT_AUTH=false") {
+		t.Errorf("got %q", env)
+	}
+}
+
+func TestChartPools(t *testing.T) {
+	objects := render(t, "--values=testdata/pools.yaml")
+	got := map[string]string{}
+	for _, set := range find[*appsv1.StatefulSet](objects) {
+		checkNames(t, objects, set)
+		spec, _ := json.Marshal(set.Spec)
+		got[set.Name] = fmt.Sprintf("%q %s", variables(t, set), spec)
+	}
+	for name, wants := range map[string][]string{
+		"pontoon-a":      {`"ZONE=a"`, `"values":["a"]`, `"replicas":2`, `"storage":"100Gi"`, `LABELS=zone=$(ZONE)"`},
+		"pontoon-events": {`"ZONE="`, `,role=events"`, `"replicas":3`, `"storage":"20Gi"`, `"cpu":"4"`},
+	} {
+		for _, want := range append(wants, "CLUSTER=pontoon-a-0=", ", pontoon-b-0=", ", pontoon-c-0=") {
+			if !strings.Contains(got[name], want) {
+				t.Errorf("%s has no %s: %s", name, want, got[name])
+			}
+		}
+	}
+	if len(got) != 4 {
+		t.Errorf("got %d sets, want 4", len(got))
+	}
+}
+
+// TestChartAsDependency uses a copy of the chart's directory twice in a parent chart.
+func TestChartAsDependency(t *testing.T) {
+	parent := t.TempDir()
+	if err := errors.Join(
+		os.CopyFS(filepath.Join(parent, "charts/pontoon"), os.DirFS(chart)),
+		os.WriteFile(filepath.Join(parent, "Chart.yaml"), []byte(`{apiVersion: v2, name: shop, version: 1.0.0, dependencies: [
+  {name: pontoon, version: "*", condition: pontoon.enabled}, {name: pontoon, version: "*", alias: cache}]}`), 0o600),
+	); err != nil {
+		t.Fatal(err)
+	}
+	text, err := helmTemplate(t, parent, "shop", "--set=pontoon.enabled=true,global.domain=example.com",
+		"--set=pontoon.tls.enabled=true,pontoon.monitoring.enabled=true,pontoon.monitoring.dashboard=true,cache.backup.location=s3://b")
+	if err != nil {
+		t.Fatal(err)
+	}
+	if strings.Contains(text, "{app.kubernetes.io/name: shop}") {
+		t.Error("the chart selects the parent's pods")
+	}
+	byName := map[string][]any{}
+	for _, o := range find[metav1.Object](decode(t, text)) {
+		name := o.GetLabels()["app.kubernetes.io/name"]
+		if name != "shop-pontoon" && name != "shop-cache" || !strings.HasPrefix(o.GetName(), name) ||
+			o.GetLabels()["app.kubernetes.io/instance"] != "shop" {
+			t.Fatalf("%T %s has the labels %v", o, o.GetName(), o.GetLabels())
+		}
+		if !strings.HasSuffix(o.GetName(), "-rename") { // that policy looks for the pods of 0.3.0
+			byName[name] = append(byName[name], o)
+		}
+	}
+	for _, name := range []string{"shop-pontoon", "shop-cache"} {
+		checkNames(t, byName[name], find[*appsv1.StatefulSet](byName[name])[0])
+	}
+}
+
+func TestChartFilesAreCurrent(t *testing.T) {
+	for _, name := range []string{"dashboard.json", "rules.yml"} {
+		if out, err := exec.Command("diff", "-u", chart+"/files/"+name, "../../deploy/monitoring/"+name).CombinedOutput(); err != nil {
+			t.Errorf("%v; run make manifests\n%s", err, out)
 		}
 	}
 }
@@ -100,8 +192,15 @@ func TestChartRejectsInvalidValues(t *testing.T) {
 		"backup.location=/tmp":         "location",
 		"backup.location=/mnt/backups": "set backup.volumeClaim",
 		"config.data-dir=/tmp":         "data-dir",
+		"pools.a.zone=a":               "replicaCount",
+
+		"replicaCount=0,pools.a.replicaCount=2":           "at least 3",
+		"pools.a.replicaCount=1,pools.a.config.name=x":    "name",
+		"restore.location=/mnt/backups":                   "set backup.volumeClaim",
+		"restore.location=s3://b,replicaCount=6":          "set restore.replicas",
+		"restore.location=s3://b/,backup.location=s3://b": "new history",
 	} {
-		_, err := helmTemplate(t, "pontoon", "--set", values)
+		_, err := helmTemplate(t, chart, "pontoon", "--set", values)
 		if _, message, _ := strings.Cut(fmt.Sprint(err), "Error:"); !strings.Contains(message, want) {
 			t.Errorf("%s: got %v, want an error about %s", values, err, want)
 		}

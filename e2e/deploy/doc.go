@@ -1,13 +1,16 @@
-// Package deploy tests what is in the folder deploy of the repository. It is a module of its own, because it
-// needs the types of Kubernetes.
+// Package deploy tests the files in the repository's deploy directory. It is a separate module because it needs
+// Kubernetes' types.
 //
 //	chart_test.go      renders the Helm chart with valid and invalid values, and decodes it strictly
 //	manifests_test.go  builds the manifests as `kubectl apply -k` does, and compares them with the chart
-//	helm_test.go       installs and scales the chart with Helm, under Kubernetes' own controllers
-//	pods_test.go       runs the chart's pods as processes: scaled, without a volume, all restarted
-//	rollout_test.go    a rollout under Kubernetes' own controller, with a pod down
-//	pod.go             one such process, in the files of the image
-//	load.go            clients that must not notice any of it
+//	rollout_test.go    the admission policies, with pods whose status the test sets
 //	image_test.go      the image alone, as kubeadm starts it
 //	systemd_test.go    the units
+//
+// The TestCluster scenarios run the chart on Kubernetes' apiserver, controllers and scheduler:
+//
+//	scenarios_test.go  what operators do, and what fails meanwhile
+//	cluster_test.go    the steps of the scenarios
+//	workload_test.go   the clients and the quorum check that judge them
+//	kubelet_test.go    replaces the kubelets and the volume provisioner, with pod_test.go and dns_test.go
 package deploy

@@ -1,7 +1,6 @@
 package deploy
 
 import (
-	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -152,8 +151,14 @@ func checkNames(t *testing.T, objects []any, set *appsv1.StatefulSet) {
 	}
 	selects("the budget", find[*policyv1.PodDisruptionBudget](objects)[0].Spec.Selector.MatchLabels)
 	selects("the network policy", find[*networkingv1.NetworkPolicy](objects)[0].Spec.PodSelector.MatchLabels)
-	selects("the rollout policy",
-		find[*admissionv1.ValidatingAdmissionPolicy](objects)[0].Spec.MatchConstraints.ObjectSelector.MatchLabels)
+	for _, binding := range find[*admissionv1.ValidatingAdmissionPolicyBinding](objects) {
+		selects(binding.Name, binding.Spec.ParamRef.Selector.MatchLabels)
+	}
+	for _, policy := range find[*admissionv1.ValidatingAdmissionPolicy](objects) {
+		if selector := policy.Spec.MatchConstraints.ObjectSelector; selector != nil {
+			selects(policy.Name, selector.MatchLabels)
+		}
+	}
 	secrets := map[string]bool{}
 	for _, c := range find[*certmanagerv1.Certificate](objects) {
 		secrets[c.Spec.SecretName] = true
@@ -163,23 +168,6 @@ func checkNames(t *testing.T, objects []any, set *appsv1.StatefulSet) {
 			t.Errorf("no certificate makes the secret %s", v.Secret.SecretName)
 		}
 	}
-}
-
-// podsOf returns the pods of a StatefulSet, with their files below dir. None runs.
-func podsOf(set *appsv1.StatefulSet, dir, namespace string, n int) (out []*pod) {
-	for i := range n {
-		name := fmt.Sprintf("%s-%d", set.Name, i)
-		out = append(out, &pod{
-			name: name, ip: fmt.Sprintf(
-				"127.0.1.%d", i+1,
-			), root: filepath.Join(dir, name), spec: &set.Spec.Template.Spec,
-			meta: map[string]string{
-				"metadata.name": name, "metadata.namespace": namespace,
-				"metadata.labels['topology.kubernetes.io/zone']": string("abc"[i%3]),
-			},
-		})
-	}
-	return out
 }
 
 // TestKubeadmUpgradeKeepsPatches: without the patch, the upgraded pod cannot read its keys and data.

@@ -5,6 +5,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -45,17 +46,22 @@ func alone(t *testing.T) (image string, here bool) {
 	cmd := exec.CommandContext(
 		t.Context(), os.Args[0], "-test.run=^"+t.Name()+"$", "-test.v", "-image="+image,
 	)
+	flag.Visit(func(f *flag.Flag) {
+		if f.Name != "image" && !strings.HasPrefix(f.Name, "test.") {
+			cmd.Args = append(cmd.Args, "-"+f.Name+"="+f.Value.String())
+		}
+	})
 	if deadline, ok := t.Deadline(); ok {
 		cmd.Args = append(cmd.Args, "-test.timeout="+time.Until(deadline).String())
 	}
-	cmd.SysProcAttr = netns.Attr(syscall.CLONE_NEWNS) // for shared volumes
+	cmd.SysProcAttr = netns.Attr(syscall.CLONE_NEWNS) // for volumes
 	how := asRoot
 	if os.Getuid() != 0 {
 		how = asSelf
 	}
 	cmd.Env = append(os.Environ(), networkEnv+"="+how)
-	out, err := cmd.CombinedOutput()
-	t.Logf("in a network of its own:\n%s", out)
+	cmd.Stdout, cmd.Stderr = t.Output(), t.Output()
+	err := cmd.Run()
 	if cmd.Process == nil {
 		cannot(t, "this machine allows no network of its own: "+err.Error())
 	}

@@ -11,13 +11,11 @@ import (
 	"fmt"
 	"math/big"
 	"net"
-	"os"
 	"path/filepath"
 	"testing"
 	"time"
 
 	certmanagerv1 "github.com/cert-manager/cert-manager/pkg/apis/certmanager/v1"
-	batchv1 "k8s.io/api/batch/v1"
 )
 
 // usages are those that the manifests ask for.
@@ -67,8 +65,8 @@ func (i *issuer) issue(c *x509.Certificate) (*x509.Certificate, *ecdsa.PrivateKe
 	return out, key
 }
 
-// secret writes a secret for a certificate.
-func (i *issuer) secret(spec *certmanagerv1.CertificateSpec, dir string) {
+// secret returns the data of a certificate's Secret.
+func (i *issuer) secret(spec *certmanagerv1.CertificateSpec) map[string][]byte {
 	i.t.Helper()
 	want := &x509.Certificate{Subject: pkix.Name{
 		CommonName: spec.CommonName,
@@ -86,60 +84,30 @@ func (i *issuer) secret(spec *certmanagerv1.CertificateSpec, dir string) {
 	if err != nil {
 		i.t.Fatal(err)
 	}
-	if err := os.MkdirAll(dir, 0o755); err != nil {
-		i.t.Fatal(err)
-	}
-	for name, block := range map[string]pem.Block{
-		"tls.crt": {Type: "CERTIFICATE", Bytes: cert.Raw}, "ca.crt": {Type: "CERTIFICATE", Bytes: i.cert.Raw},
-		"tls.key": {Type: "PRIVATE KEY", Bytes: raw},
-	} {
-		if err := os.WriteFile(filepath.Join(dir, name), pem.EncodeToMemory(&block), 0o644); err != nil {
-			i.t.Fatal(err)
-		}
+	return map[string][]byte{
+		"ca.crt":  pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: i.cert.Raw}),
+		"tls.crt": pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: cert.Raw}),
+		"tls.key": pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: raw}),
 	}
 }
 
-// TestPodsWithTLS runs the pods with the certificates that the chart asks for. Clients need one, too, and
+// TestClusterTLS runs the pods and a job with the certificates that the chart asks for. Clients need one too, and
 // it does not open the peer port.
-func TestPodsWithTLS(t *testing.T) {
-	needPrograms(t, "helm")
-	image, here := alone(t)
-	if !here {
+func TestClusterTLS(t *testing.T) {
+	c := startCluster(t)
+	if c == nil {
 		return
 	}
-	objects := render(t, "--set", "tls.enabled=true,backup.location=s3://unused")
-	s := newSet(t, image, objects, 4)
 	ca := newIssuer(t)
-	certificates := map[string]*certmanagerv1.CertificateSpec{}
-	for _, c := range find[*certmanagerv1.Certificate](objects) {
-		certificates[c.Spec.SecretName] = &c.Spec
+	for _, cert := range find[*certmanagerv1.Certificate](render(t, "--set", "tls.enabled=true")) {
+		c.createSecret(cert.Spec.SecretName, ca.secret(&cert.Spec))
 	}
-	for _, p := range s.pods {
-		for _, v := range p.spec.Volumes {
-			if v.Secret == nil {
-				continue
-			}
-			for _, m := range p.spec.Containers[0].VolumeMounts {
-				if m.Name == v.Name {
-					ca.secret(certificates[v.Secret.SecretName], filepath.Join(p.root, m.MountPath))
-				}
-			}
-		}
-	}
-	s.scale(4)
-	s.ready()
-	s.healthy()
-	pod := s.pods[3]
-	service := "--endpoints=https://" + pod.name + ".pontoon-peers.pontoon.svc:2379"
-	if out, err := pod.exec("etcdctl", "put", "a", "1", service); err != nil {
-		t.Error(err)
-	} else if out != "OK\n" {
-		t.Errorf("put: %s", out)
-	}
-	job := find[*batchv1.Job](objects)[0].Spec.Template.Spec
-	job.Containers[0].Args = []string{"node", "list"}
-	if out, err := pod.runJob(&job); err != nil {
-		t.Errorf("the chart's jobs cannot connect: %v\n%s", err, out)
+	c.deploy(4, "replicaCount=4,tls.enabled=true,tls.certManager=false,"+scheduledBackups)
+	c.rejects("tls.enabled=false", "cannot change tls.enabled")
+	pod := c.kubelet.pod("pontoon-3")
+	service := "--endpoints=https://pontoon.pontoon.svc:2379"
+	if out, err := pod.exec("etcdctl", "put", "a", "1", service); err != nil || out != "OK\n" {
+		t.Errorf("put: %s, %v", out, err)
 	}
 	without := []string{"get", "a", service, "--command-timeout=3s", "--cert=", "--key="}
 	if out, err := pod.exec("etcdctl", without...); err == nil {
@@ -162,7 +130,7 @@ func (i *issuer) greet(p *pod, port int, secret string) error {
 	trusted.AddCert(i.cert)
 	conn, err := tls.Dial("tcp", fmt.Sprintf("%s:%d", p.ip, port), &tls.Config{
 		Certificates: []tls.Certificate{cert}, RootCAs: trusted, NextProtos: []string{"h2"},
-		ServerName: p.name + ".pontoon-peers.pontoon.svc",
+		ServerName: p.host(),
 	})
 	if err != nil {
 		return err

@@ -6,6 +6,7 @@ import (
 	"bytes"
 	"context"
 	"debug/buildinfo"
+	"debug/elf"
 	"encoding/json"
 	"flag"
 	"io"
@@ -132,6 +133,27 @@ func TestChart(t *testing.T) {
 		if !strings.Contains(out, want) {
 			t.Errorf("no %q in:\n%s", want, out)
 		}
+	}
+}
+
+// TestImages: the programs of both images run on their architecture. They must be static, because the images have no
+// C library.
+func TestImages(t *testing.T) {
+	for arch, runner := range map[string]string{"amd64": "env", "arm64": "qemu-aarch64"} {
+		t.Run(arch, func(t *testing.T) {
+			for _, name := range []string{"pontoon", "etcdctl"} {
+				bin := artifact(t, filepath.Join("image", arch, "out", "root", "usr/local/bin", name))
+				run(t, t.TempDir(), nil, runner, bin, "version")
+				file, err := elf.Open(bin)
+				if err != nil {
+					t.Fatal(err)
+				}
+				if file.Section(".interp") != nil {
+					t.Errorf("%s is linked dynamically", name)
+				}
+				_ = file.Close()
+			}
+		})
 	}
 }
 

@@ -1,7 +1,20 @@
-# The manual's page docs/deploy/kubernetes.md explains these values. All objects are named after the release.
+# The manual's page docs/deploy/kubernetes.md explains these values.
 
-# The number of nodes, at least 3. Lowering it decommissions the last nodes before their pods are deleted.
+# The number of nodes outside pools. Lowering it decommissions the last nodes before their pods are deleted.
+# With those of the pools, there must be at least 3.
 replicaCount: 3
+
+# More nodes, in one StatefulSet per pool. size, config, nodeSelector and tolerations default to the top-level values.
+pools: {}
+#  events:
+#    replicaCount: 3
+#    zone: eu-west-1a
+#    labels: {role: events} # for placement rules
+#    size: {disk: 20Gi}
+
+# Objects are named RELEASE, or RELEASE-pontoon if the chart is a dependency. Choose the name at installation.
+nameOverride: "" # RELEASE-NAME
+fullnameOverride: ""
 
 image:
   repository: ghcr.io/pontoon-kv/pontoon
@@ -16,7 +29,8 @@ size:
   storageClass: ""
 
 zones:
-  # Leave a pod pending rather than make the zones uneven. Machines need the label topology.kubernetes.io/zone.
+  # Leave one of the first three pods pending rather than make their zones uneven. Other pods, and all under helm template,
+  # only prefer even zones; pools guarantee them. Machines need the label topology.kubernetes.io/zone.
   required: false
   # Use only these zones.
   names: []
@@ -27,8 +41,10 @@ onePodPerMachine: true
 tls:
   # Mutual TLS for clients and peers. Choose it at installation.
   enabled: false
-  # Issue the certificates with cert-manager. Otherwise, create the Secrets RELEASE-clients and RELEASE-peers.
+  # Issue the certificates with cert-manager. Otherwise, create the Secrets NAME-clients and NAME-peers.
   certManager: true
+  # The issuer of the server and client certificates, such as {kind: ClusterIssuer, name: ca}. Default: the chart's own.
+  clientIssuer: {}
   # Additional names in the server certificate.
   dnsNames: []
 
@@ -44,6 +60,17 @@ backup:
   credentialsSecret: ""
   # An existing ReadWriteMany claim, which every pod mounts at /mnt/backups.
   volumeClaim: ""
+
+# Start a new cluster from a backup, using backup.credentialsSecret or backup.volumeClaim. Clear location afterwards.
+restore:
+  location: ""
+  # A point in time or a revision. Default: the latest.
+  at: ""
+  revision: 0
+  # For encrypted backups: a Secret with the age private key under the key "identity".
+  identitySecret: ""
+  # The replication factor. Required with more than 3 nodes.
+  replicas: 0
 
 monitoring:
   # A PodMonitor and alerting rules for the Prometheus operator.
@@ -64,13 +91,15 @@ config: {}
 networkPolicy:
   enabled: true
 
-# Keeps rollouts and scale-in from losing quorum. It is cluster-scoped.
+# Keeps rollouts and scale-in from losing quorum. The policies are cluster-scoped.
 admissionPolicy:
   enabled: true
 
+commonLabels: {}
 extraEnv: []
 nodeSelector: {}
 podAnnotations: {}
+podLabels: {}
 priorityClassName: ""
 serviceAccountName: "" # an existing account, for example with a cloud role for backups
 tolerations: []

@@ -3,9 +3,14 @@ apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
   name: pontoon
-  labels: {app.kubernetes.io/name: pontoon}
+  labels:
+    app.kubernetes.io/instance: pontoon
+    app.kubernetes.io/name: pontoon
+  annotations:
+    # For the scale-in policy.
+    replicas.pontoon: "3"
 spec:
-  # Always 1, regardless of the number of pods: a range's three replicas can be on any of them.
+  # One pod at a time, regardless of their number: a range's three replicas can be on any of them.
   maxUnavailable: 1
   # A pod that is not ready must not keep its machine from being drained.
   unhealthyPodEvictionPolicy: AlwaysAllow

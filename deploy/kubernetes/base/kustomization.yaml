@@ -8,4 +8,5 @@ resources:
 - services.yaml
 - disruption.yaml
 - rollout.yaml
+- scale-in-policy.yaml
 - network.yaml

@@ -3,7 +3,9 @@ apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
   name: pontoon
-  labels: {app.kubernetes.io/name: pontoon}
+  labels:
+    app.kubernetes.io/instance: pontoon
+    app.kubernetes.io/name: pontoon
 spec:
   podSelector:
     matchLabels: {app.kubernetes.io/name: pontoon}

@@ -4,7 +4,9 @@ apiVersion: v1
 kind: Service
 metadata:
   name: pontoon
-  labels: {app.kubernetes.io/name: pontoon}
+  labels:
+    app.kubernetes.io/instance: pontoon
+    app.kubernetes.io/name: pontoon
 spec:
   selector: {app.kubernetes.io/name: pontoon}
   ports:
@@ -15,7 +17,9 @@ apiVersion: v1
 kind: Service
 metadata:
   name: pontoon-peers
-  labels: {app.kubernetes.io/name: pontoon}
+  labels:
+    app.kubernetes.io/instance: pontoon
+    app.kubernetes.io/name: pontoon
 spec:
   clusterIP: None
   # Pods must resolve each other before they can become ready.

@@ -1,10 +1,12 @@
-{{/* Also the selector, which Kubernetes does not allow to change. */}}
-{{- define "pontoon.labels" -}}
-{app.kubernetes.io/name: {{ .Release.Name }}}
-{{- end }}
+{{/* helm upgrade --reuse-values ignores new defaults, so the values that 0.3.0 lacks may be missing. */}}
 
 {{- define "pontoon.image" -}}
 {{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}
+{{- end }}
+
+{{/* Not empty if image.tag pins the previous release, which lacks some flags. */}}
+{{- define "pontoon.oldImage" -}}
+{{ regexFind "^v?0[.]3[.]" (.Values.image.tag | default "") }}
 {{- end }}
 
 {{- define "pontoon.scheme" -}}
@@ -22,7 +24,7 @@
 - {name: ETCDCTL_KEY, value: /tls/clients/tls.key}
 {{- end }}
 
-{{/* What the pods of nodes and of jobs have in common. */}}
+{{/* What the pods of nodes and of jobs have in common. It takes the values. */}}
 {{- define "pontoon.podSettings" -}}
 # Otherwise a Service named pontoon sets PONTOON_PORT and others, which look like settings.
 enableServiceLinks: false
@@ -35,14 +37,14 @@ securityContext:
   fsGroup: 65532
   fsGroupChangePolicy: OnRootMismatch
   seccompProfile: {type: RuntimeDefault}
-{{- with .Values.image.pullSecrets }}
+{{- with .image.pullSecrets }}
 imagePullSecrets:
 {{- range . }}
 - name: {{ quote . }}
 {{- end }}
 {{- end }}
 {{- range $field := list "nodeSelector" "priorityClassName" "serviceAccountName" "tolerations" }}
-{{- with get $.Values $field }}
+{{- with get $ $field }}
 {{ $field }}: {{ toJson . }}
 {{- end }}
 {{- end }}
@@ -57,13 +59,12 @@ securityContext:
 terminationMessagePolicy: FallbackToLogsOnError
 {{- end }}
 
-{{/* A pod that restarts with the other scheme cannot reach its peers, so the rollout would stall with a node down. */}}
-{{- define "pontoon.checkUpgrade" -}}
-{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name }}
-{{- range (first .spec.template.spec.containers).env }}
-{{- if and (eq .name "SCHEME") (ne .value (include "pontoon.scheme" $)) }}
-{{- fail (printf "cannot change tls.enabled: the cluster uses %s; restore a backup into a new release instead" .value) }}
+{{/* A quantity in a form that can be compared. Kubernetes stores 1.5Gi as 1536Mi. */}}
+{{- define "pontoon.megabytes" -}}
+{{- $units := dict "m" 1e-3 "" 1 "k" 1e3 "M" 1e6 "G" 1e9 "T" 1e12 "Ki" 0x1p10 "Mi" 0x1p20 "Gi" 0x1p30 "Ti" 0x1p40 }}
+{{- divf (mulf (regexFind "^[0-9.]+" .) (get $units (regexFind "[a-zA-Z]*$" .))) 1e6 | int64 }}
 {{- end }}
-{{- end }}
-{{- end }}
+
+{{- define "pontoon.restorePoint" -}}
+{{ list .Values.restore.location .Values.restore.at (int64 .Values.restore.revision) | compact | join " " }}
 {{- end }}

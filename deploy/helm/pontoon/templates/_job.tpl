@@ -4,36 +4,40 @@ A hook that runs a pontoon command against the cluster. It takes a dict with:
   name     the suffix of the job's name
   hook     when Helm runs it
   args     the command's arguments
+  pods     the pods that it can connect to
   retries  how often a failed command is repeated
   backup   the values "backup", if the command reads the backup location
 */}}
 {{- define "pontoon.job" -}}
-{{- $release := .root.Release }}
+{{- $name := include "pontoon.fullname" .root }}
 {{- $values := .root.Values }}
 {{- $backup := .backup | default dict }}
-{{- /* No scale-in removes the first three pods. */}}
 {{- $endpoints := list }}
-{{- range until 3 }}
-{{- $host := printf "%s-%d.%s-peers.%s.svc" $release.Name . $release.Name $release.Namespace }}
+{{- range slice .pods 0 (min 3 (len .pods)) }}
+{{- $host := printf "%s.%s-peers.%s.svc" . $name $.root.Release.Namespace }}
 {{- $endpoints = append $endpoints (printf "%s://%s:2379" (include "pontoon.scheme" $.root) $host) }}
 {{- end -}}
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: {{ $release.Name }}-{{ .name }}
-  labels: {{ include "pontoon.labels" .root }}
+  name: {{ printf "%s-%s" $name .name | trunc 63 }}
+  labels: {{- include "pontoon.labels" .root | nindent 4 }}
   annotations:
     helm.sh/hook: {{ .hook }}
     # A failed job is kept for its log.
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 spec:
   backoffLimit: {{ .retries }}
+  # Repeating does not help with a usage error.
+  podFailurePolicy:
+    rules:
+    - {action: FailJob, onExitCodes: {operator: In, values: [2]}}
   template:
     metadata:
       # Without the nodes' label, so that Services and the disruption budget do not select this pod.
-      labels: {pontoon-client: "true"}
+      labels: {{ merge (dict "pontoon-client" "true") (omit (include "pontoon.podLabels" .root | fromJson) "app.kubernetes.io/name") | toJson }}
     spec:
-      {{- include "pontoon.podSettings" .root | nindent 6 }}
+      {{- include "pontoon.podSettings" $values | nindent 6 }}
       restartPolicy: Never
       containers:
       - name: pontoon
@@ -70,7 +74,7 @@ spec:
         emptyDir: {}
       {{- if $values.tls.enabled }}
       - name: tls-clients
-        secret: {secretName: {{ $release.Name }}-clients, defaultMode: 0440}
+        secret: {secretName: {{ $name }}-clients, defaultMode: 0440}
       {{- end }}
       {{- with $backup.volumeClaim }}
       - name: backups

@@ -1,13 +1,22 @@
+{{- $live := include "pontoon.live" . | fromJson }}
+{{- $current := not (include "pontoon.oldImage" .) }}
 {{- with .Values.backup }}
+{{- $args := list }}
 {{- if .location }}
-{{- if and (hasPrefix "/" .location) (not .volumeClaim) }}
-{{- fail "backup.location is a directory: set backup.volumeClaim to a ReadWriteMany claim, or use s3://BUCKET/PREFIX" }}
-{{- end }}
-{{- $args := list "backup" "schedule" .location "--every" .every "--full" .full "--keep" .keep }}
+{{- $args = list .location "--every" .every "--full" .full "--keep" .keep }}
 {{- range .recipients }}
 {{- $args = concat $args (list "--recipient" .) }}
 {{- end }}
+{{- if and $live.record.recipients (not .recipients) }}
+{{- $args = append $args "--no-encryption" }}
+{{- end }}
+{{- else if and $current $live.claims $live.record.backups }}
+{{- $args = list "--off" }}
+{{- end }}
+{{- if $args }}
+{{- $args = concat (list "backup" "schedule") (ternary (list "--name=helm") list $current) $args }}
 {{- /* The job fails until the cluster has started. Ten retries span about half an hour. */}}
-{{ include "pontoon.job" (dict "root" $ "name" "backup-schedule" "hook" "post-install,post-upgrade" "args" $args "retries" 10 "backup" .) }}
+{{ include "pontoon.job" (dict "root" $ "name" "backup-schedule" "hook" "post-install,post-upgrade,post-rollback" "args" $args
+  "pods" (include "pontoon.pods" $ | fromJsonArray) "retries" 10 "backup" .) }}
 {{- end }}
 {{- end }}

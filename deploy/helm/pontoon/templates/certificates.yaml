@@ -1,44 +1,49 @@
 {{- if and .Values.tls.enabled .Values.tls.certManager }}
-# A CA for this namespace only. Client certificates also come from the issuer {{ .Release.Name }}-ca.
+{{- $name := include "pontoon.fullname" . }}
+# A CA for this namespace only. Unless tls.clientIssuer is set, it also issues the certificates of clients.
 apiVersion: cert-manager.io/v1
 kind: Issuer
 metadata:
-  name: {{ .Release.Name }}-self-signed
+  name: {{ $name }}-self-signed
+  labels: {{- include "pontoon.labels" . | nindent 4 }}
 spec:
   selfSigned: {}
 ---
 apiVersion: cert-manager.io/v1
 kind: Certificate
 metadata:
-  name: {{ .Release.Name }}-ca
+  name: {{ $name }}-ca
+  labels: {{- include "pontoon.labels" . | nindent 4 }}
 spec:
   isCA: true
-  commonName: {{ .Release.Name }}-ca
-  secretName: {{ .Release.Name }}-ca
+  commonName: {{ $name }}-ca
+  secretName: {{ $name }}-ca
   # Pods trust only the current CA. Rotating it would need a period in which they trust both.
   duration: 87600h
   privateKey: {algorithm: ECDSA, size: 256, rotationPolicy: Never}
-  issuerRef: {kind: Issuer, name: {{ .Release.Name }}-self-signed}
+  issuerRef: {kind: Issuer, name: {{ $name }}-self-signed}
 ---
 apiVersion: cert-manager.io/v1
 kind: Issuer
 metadata:
-  name: {{ .Release.Name }}-ca
+  name: {{ $name }}-ca
+  labels: {{- include "pontoon.labels" . | nindent 4 }}
 spec:
-  ca: {secretName: {{ .Release.Name }}-ca}
+  ca: {secretName: {{ $name }}-ca}
 ---
 # The server certificate. Commands run in a pod use it as a client certificate, so it needs both usages.
 apiVersion: cert-manager.io/v1
 kind: Certificate
 metadata:
-  name: {{ .Release.Name }}-clients
+  name: {{ $name }}-clients
+  labels: {{- include "pontoon.labels" . | nindent 4 }}
 spec:
-  secretName: {{ .Release.Name }}-clients
+  secretName: {{ $name }}-clients
   dnsNames:
-  - {{ .Release.Name }}.{{ .Release.Namespace }}.svc
-  - {{ .Release.Name }}.{{ .Release.Namespace }}.svc.cluster.local
-  - "*.{{ .Release.Name }}-peers.{{ .Release.Namespace }}.svc"
-  - {{ .Release.Name }}
+  - {{ $name }}.{{ .Release.Namespace }}.svc
+  - {{ $name }}.{{ .Release.Namespace }}.svc.cluster.local
+  - "*.{{ $name }}-peers.{{ .Release.Namespace }}.svc"
+  - {{ $name }}
   - localhost
   {{- range .Values.tls.dnsNames }}
   - {{ quote . }}
@@ -46,21 +51,26 @@ spec:
   ipAddresses: [127.0.0.1]
   usages: [digital signature, key encipherment, server auth, client auth]
   privateKey: {algorithm: ECDSA, size: 256, rotationPolicy: Always}
-  issuerRef: {kind: Issuer, name: {{ .Release.Name }}-ca}
+  {{- with .Values.tls.clientIssuer }}
+  issuerRef: {{ toJson . }}
+  {{- else }}
+  issuerRef: {kind: Issuer, name: {{ $name }}-ca}
+  {{- end }}
 ---
 # Nodes are servers and clients of each other. They accept only certificates with this common name, because
 # the same CA issues client certificates.
 apiVersion: cert-manager.io/v1
 kind: Certificate
 metadata:
-  name: {{ .Release.Name }}-peers
+  name: {{ $name }}-peers
+  labels: {{- include "pontoon.labels" . | nindent 4 }}
 spec:
-  secretName: {{ .Release.Name }}-peers
+  secretName: {{ $name }}-peers
   commonName: pontoon-peer
   dnsNames:
-  - {{ .Release.Name }}-peers.{{ .Release.Namespace }}.svc
-  - "*.{{ .Release.Name }}-peers.{{ .Release.Namespace }}.svc"
+  - {{ $name }}-peers.{{ .Release.Namespace }}.svc
+  - "*.{{ $name }}-peers.{{ .Release.Namespace }}.svc"
   usages: [digital signature, key encipherment, server auth, client auth]
   privateKey: {algorithm: ECDSA, size: 256, rotationPolicy: Always}
-  issuerRef: {kind: Issuer, name: {{ .Release.Name }}-ca}
+  issuerRef: {kind: Issuer, name: {{ $name }}-ca}
 {{- end }}

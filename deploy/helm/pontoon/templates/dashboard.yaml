@@ -2,8 +2,8 @@
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  name: {{ .Release.Name }}-dashboard
-  labels: {{ merge (include "pontoon.labels" . | fromYaml) (dict "grafana_dashboard" "1") | toJson }}
+  name: {{ include "pontoon.fullname" . }}-dashboard
+  labels: {{- merge (include "pontoon.labels" . | fromYaml) (dict "grafana_dashboard" "1") | toYaml | nindent 4 }}
 data:
   pontoon.json: {{ .Files.Get "files/dashboard.json" | toJson }}
 {{- end }}

@@ -2,17 +2,17 @@
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
-  name: {{ .Release.Name }}
-  labels: {{ include "pontoon.labels" . }}
+  name: {{ include "pontoon.fullname" . }}
+  labels: {{- include "pontoon.labels" . | nindent 4 }}
 spec:
   podSelector:
-    matchLabels: {{ include "pontoon.labels" . }}
+    matchLabels: {{ include "pontoon.selector" . }}
   policyTypes: [Ingress]
   ingress:
   # The peer port gives access to all data without authentication.
   - from:
     - podSelector:
-        matchLabels: {{ include "pontoon.labels" . }}
+        matchLabels: {{ include "pontoon.selector" . }}
     ports:
     - {port: peer}
     - {port: client}

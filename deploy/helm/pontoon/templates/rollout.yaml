@@ -1,63 +1,83 @@
-{{- if .Values.admissionPolicy.enabled }}
-{{- /* These objects are cluster-scoped, so their name must be unique across namespaces. */}}
-{{- $name := printf "%s-rollout" (list .Release.Name .Release.Namespace | uniq | join ".") }}
-# Makes a rollout wait while any pod is down, and a scale-in wait until its nodes are decommissioned. The StatefulSet
-# controller waits only for the pods that it has already updated, and ignores disruption budgets. It retries a
-# deletion that this policy denies, so it continues by itself. Needs Kubernetes 1.30.
-apiVersion: admissionregistration.k8s.io/v1
-kind: ValidatingAdmissionPolicy
-metadata:
-  name: {{ $name }}
-  annotations: {helm.sh/resource-policy: keep}
-  labels: {{ include "pontoon.labels" . }}
+{{- $denied := "another Pontoon pod is not ready, so restarting this one could lose quorum; repair or delete that pod first" }}
+{{- if or .Values.admissionPolicy.enabled (include "pontoon.policyRemains" .) }}
+{{ include "pontoon.keptPolicy" (dict "root" . "name" "rollout") }}
+# Makes a rollout wait while any pod is down. The StatefulSet controller waits only for the pods that it has already
+# updated, and ignores disruption budgets. It retries a deletion that this policy denies, so it continues by itself.
 spec:
   paramKind: {apiVersion: apps/v1, kind: StatefulSet}
   matchConstraints:
     objectSelector:
-      matchLabels: {{ include "pontoon.labels" . }}
+      matchLabels: {{ include "pontoon.selector" . }}
     resourceRules:
     - {apiGroups: [""], apiVersions: [v1], resources: [pods], operations: [DELETE]}
-  variables:
-  # The pod is ready, and its StatefulSet is neither deleted nor scaled to zero. A decommissioned node is not ready.
+  matchConditions:
   - name: serving
+    expression: {{ include "pontoon.isServing" "oldObject" | quote }}
+  - name: not-stopping
+    expression: params.spec.replicas > 0 && !has(params.metadata.deletionTimestamp)
+  variables:
+  - name: controller
+    expression: {{ include "pontoon.byController" . | quote }}
+  # The apiserver's copy of the StatefulSet is from the moment at which this policy was last removed.
+  - name: stale
+    expression: >-
+      params.metadata.?annotations[?'pontoon-admission-policy'].orValue('') == 'disabled' ||
+      oldObject.metadata.?ownerReferences.orValue([]).exists(o, o.name == params.metadata.name && o.uid != params.metadata.uid)
+  - name: own
     expression: >-
       oldObject.metadata.?ownerReferences.orValue([]).exists(o, o.uid == params.metadata.uid) &&
-      oldObject.status.?conditions.orValue([]).exists(c, c.type == 'Ready' && c.status == 'True') &&
-      params.spec.replicas > 0 &&
-      !has(oldObject.metadata.deletionTimestamp) && !has(params.metadata.deletionTimestamp) &&
-      !has(namespaceObject.metadata.deletionTimestamp)
-  # The pod would not be created again.
-  - name: surplus
-    expression: int(oldObject.metadata.name.substring(params.metadata.name.size() + 1)) >= params.spec.replicas
-  # The controller deletes the pod, or somebody does so while the pod is out of date.
-  - name: rollout
-    expression: >-
-      request.userInfo.username == 'system:serviceaccount:kube-system:statefulset-controller' ||
-      params.status.?observedGeneration.orValue(0) != params.metadata.generation ||
-      params.status.?updateRevision.orValue('') != oldObject.metadata.labels[?'controller-revision-hash'].orValue('')
+      !variables.stale && !has(namespaceObject.metadata.deletionTimestamp)
+  - name: observed
+    expression: params.status.?observedGeneration.orValue(0) == params.metadata.generation
+  - name: outdated
+    expression: params.status.?updateRevision.orValue('') != oldObject.metadata.labels[?'controller-revision-hash'].orValue('')
   - name: allReady
     expression: >-
       [params.spec.replicas, params.status.replicas].all(n, params.status.?readyReplicas.orValue(0) >= n)
   validations:
-  - expression: "!variables.serving || !variables.surplus"
+  # The set was scaled in before the scale-in policy existed, or the node has joined again since.
+  - expression: "!variables.own || int(oldObject.metadata.name.substring(params.metadata.name.size() + 1)) < params.spec.replicas"
     reason: Forbidden
     message: this Pontoon node is still in the cluster; run pontoon node decommission for it, or scale up again
-  - expression: "!variables.serving || variables.surplus || !variables.rollout || variables.allReady"
+  # Outside a rollout, an operator may delete any pod.
+  - expression: "!variables.own || variables.allReady || !variables.controller && variables.observed && !variables.outdated"
     reason: Forbidden
-    message: another Pontoon pod is not ready, so restarting this one could lose quorum; repair or delete that pod first
+    message: {{ $denied }}
+  {{- if gt (include "pontoon.sets" . | fromJson | len) 1 }}
+  - expression: "!variables.controller || !variables.stale"
+    reason: Forbidden
+    message: kube-apiserver has outdated StatefulSets because this policy was once removed; restart it, or delete the pods one at a time
+  # Each pool has its own rollout, and all could find the cluster healthy at the same moment. So a pool first shows its
+  # rollout in its status, and then waits for the pools whose names come before its own.
+  - expression: >-
+      !variables.controller || variables.observed && variables.allReady && (variables.own ? variables.outdated :
+      params.status.?updatedReplicas.orValue(0) >= params.spec.replicas ||
+      oldObject.metadata.?ownerReferences.orValue([]).exists(o, o.name < params.metadata.name))
+    reason: Forbidden
+    messageExpression: "'Pontoon pools restart one at a time; waiting for the pods of ' + params.metadata.name"
+  {{- end }}
+{{- end }}
+{{- if .Values.admissionPolicy.enabled }}
 ---
-apiVersion: admissionregistration.k8s.io/v1
-kind: ValidatingAdmissionPolicyBinding
-metadata:
-  name: {{ $name }}
-  annotations: {helm.sh/resource-policy: keep}
-  labels: {{ include "pontoon.labels" . }}
+{{ include "pontoon.policy" (dict "root" . "name" "restart") }}
+# The status of a StatefulSet counts missing pods, but takes one that has just been evicted for ready. So a rollout
+# also looks at the pods themselves.
 spec:
-  policyName: {{ $name }}
-  validationActions: [Deny]
-  # The StatefulSets in the pod's namespace.
-  paramRef:
-    selector:
-      matchLabels: {{ include "pontoon.labels" . }}
-    parameterNotFoundAction: Allow
+  paramKind: {apiVersion: v1, kind: Pod}
+  matchConstraints:
+    objectSelector:
+      matchLabels: {{ include "pontoon.selector" . }}
+    resourceRules:
+    - {apiGroups: [""], apiVersions: [v1], resources: [pods], operations: [DELETE]}
+  matchConditions:
+  - name: controller
+    expression: {{ include "pontoon.byController" . | quote }}
+  - name: serving
+    expression: {{ include "pontoon.isServing" "oldObject" | quote }}
+  - name: nodes
+    expression: "[oldObject, params].all(p, p.spec.?subdomain.orValue('').contains('-peers'))"
+  validations:
+  - expression: {{ include "pontoon.isServing" "params" | quote }}
+    reason: Forbidden
+    message: {{ $denied }}
 {{- end }}

@@ -2,10 +2,10 @@
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ .Release.Name }}
-  labels: {{ include "pontoon.labels" . }}
+  name: {{ include "pontoon.fullname" . }}
+  labels: {{- include "pontoon.labels" . | nindent 4 }}
 spec:
-  selector: {{ include "pontoon.labels" . }}
+  selector: {{ include "pontoon.selector" . }}
   ports:
   - {name: client, port: 2379, targetPort: client}
 ---
@@ -13,13 +13,13 @@ spec:
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ .Release.Name }}-peers
-  labels: {{ include "pontoon.labels" . }}
+  name: {{ include "pontoon.fullname" . }}-peers
+  labels: {{- include "pontoon.labels" . | nindent 4 }}
 spec:
   clusterIP: None
   # Pods must resolve each other before they can become ready.
   publishNotReadyAddresses: true
-  selector: {{ include "pontoon.labels" . }}
+  selector: {{ include "pontoon.selector" . }}
   ports:
   - {name: peer, port: 2380, targetPort: peer}
   - {name: client, port: 2379, targetPort: client}

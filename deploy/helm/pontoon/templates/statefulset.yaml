@@ -1,113 +1,104 @@
-{{- include "pontoon.checkUpgrade" . }}
+{{- $name := include "pontoon.fullname" . }}
+{{- $selector := include "pontoon.selector" . }}
+{{- $live := include "pontoon.live" . | fromJson }}
+{{- $sets := include "pontoon.sets" . | fromJson }}
+{{- $identity := and (.Values.restore).location .Values.restore.identitySecret }}
+{{- range $setName, $set := $sets }}
+{{- /* With the zone in the immutable selector, no tool can move a pool away from its volumes. */}}
+{{- $own := fromYaml $selector }}
+{{- with .pool }}{{ $_ := set $own "pontoon-pool" . }}{{ end }}
+{{- with .zone }}{{ $_ := set $own "pontoon-zone" . }}{{ end }}
+---
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  name: {{ .Release.Name }}
-  labels: {{ include "pontoon.labels" . }}
+  name: {{ $setName }}
+  labels: {{- include "pontoon.labels" $ | nindent 4 }}
+  annotations:
+    # Argo CD must not delete a pool whose removal the scale-in policy rejects.
+    argocd.argoproj.io/sync-options: PruneLast=true
+    {{- if not $.Values.admissionPolicy.enabled }}
+    pontoon-admission-policy: disabled
+    {{- else if not $live.visible }}
+    # Has the reinstall policy look for volumes that these sets leave out.
+    pontoon-sets: {{ keys $sets | sortAlpha | join "," }}
+    {{- end }}
+    {{- with $live.unused }}
+    pontoon-unused-pods: {{ join "," . }}
+    {{- end }}
 spec:
-  replicas: {{ int .Values.replicaCount }}
-  serviceName: {{ .Release.Name }}-peers
+  replicas: {{ int .replicaCount }}
+  serviceName: {{ $name }}-peers
   # The first pod cannot become ready without quorum, so pods must start in parallel.
   # A rollout then does not wait for other pods that are down; rollout.yaml makes it wait.
   podManagementPolicy: Parallel
   # If the set is scaled down before its nodes were decommissioned, their data is still needed.
   persistentVolumeClaimRetentionPolicy: {whenScaled: Retain, whenDeleted: Retain}
   selector:
-    matchLabels: {{ include "pontoon.labels" . }}
+    matchLabels: {{- toYaml $own | nindent 6 }}
   template:
     metadata:
-      labels: {{ include "pontoon.labels" . }}
-      {{- with .Values.podAnnotations }}
+      labels: {{- merge dict $own (include "pontoon.podLabels" $ | fromJson) | toYaml | nindent 8 }}
+      {{- with $.Values.podAnnotations }}
       annotations: {{ toJson . }}
       {{- end }}
     spec:
-      {{- include "pontoon.podSettings" . | nindent 6 }}
+      {{- include "pontoon.podSettings" (merge (omit $.Values "nodeSelector" "tolerations") (pick . "nodeSelector" "tolerations")) | nindent 6 }}
       # Time to transfer leadership before shutdown.
       terminationGracePeriodSeconds: 60
       affinity:
-        {{- with .Values.zones.names }}
+        {{- if or .zones $.Values.zones.required }}
         nodeAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
             nodeSelectorTerms:
             - matchExpressions:
-              - {key: topology.kubernetes.io/zone, operator: In, values: {{ toJson . }}}
+              - {key: topology.kubernetes.io/zone, operator: {{ with .zones }}In, values: {{ toJson . }}{{ else }}Exists{{ end }}}
         {{- end }}
         podAntiAffinity:
           # With two pods on one machine, a single failure could cause quorum loss.
-          {{- if .Values.onePodPerMachine }}
+          {{- if $.Values.onePodPerMachine }}
           requiredDuringSchedulingIgnoredDuringExecution:
           - topologyKey: kubernetes.io/hostname
             labelSelector:
-              matchLabels: {{ include "pontoon.labels" . }}
-          {{- else }}
+              matchLabels: {{ $selector }}
+          {{- end }}
+          {{- if or $.Values.zones.required (not $.Values.onePodPerMachine) }}
           preferredDuringSchedulingIgnoredDuringExecution:
-          - weight: 100
-            podAffinityTerm:
-              topologyKey: kubernetes.io/hostname
-              labelSelector:
-                matchLabels: {{ include "pontoon.labels" . }}
+          {{- end }}
+          {{- if not $.Values.onePodPerMachine }}
+          - {weight: 100, podAffinityTerm: {topologyKey: kubernetes.io/hostname, labelSelector: {matchLabels: {{ $selector }}}}}
+          {{- end }}
+          {{- if $.Values.zones.required }}
+          - {weight: 100, podAffinityTerm: {topologyKey: topology.kubernetes.io/zone, labelSelector: {matchLabels: {{ toJson $own }}}}}
           {{- end }}
       topologySpreadConstraints:
       - topologyKey: topology.kubernetes.io/zone
         maxSkew: 1
-        whenUnsatisfiable: {{ ternary "DoNotSchedule" "ScheduleAnyway" .Values.zones.required }}
+        {{- if and (not .pool) (include "pontoon.enforcesZones" $) }}
+        whenUnsatisfiable: DoNotSchedule
         labelSelector:
-          matchLabels: {{ include "pontoon.labels" . }}
+          matchExpressions:
+          - {key: statefulset.kubernetes.io/pod-name, operator: In, values: [{{ $name }}-0, {{ $name }}-1, {{ $name }}-2]}
+        {{- else }}
+        # A scale-in can leave the zones uneven. DoNotSchedule would then keep a pod from returning to its volume.
+        whenUnsatisfiable: ScheduleAnyway
+        labelSelector:
+          matchLabels: {{- toYaml $own | nindent 12 }}
+          {{- if not .pool }}
+          matchExpressions:
+          - {key: pontoon-pool, operator: DoesNotExist}
+          {{- end }}
+        {{- end }}
       containers:
       - name: pontoon
-        image: {{ include "pontoon.image" . }}
+        image: {{ include "pontoon.image" $ }}
         args: [server]
         # Each flag can be set as a variable, which patches and `kubectl set env` can change one by one.
         env:
-        - name: POD_NAME
-          valueFrom: {fieldRef: {fieldPath: metadata.name}}
-        - name: POD_NAMESPACE
-          valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
-        # Set since Kubernetes 1.35. Without it, replicas are not spread over zones.
-        - name: ZONE
-          valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
-        - {name: SCHEME, value: {{ include "pontoon.scheme" . }}}
-        - {name: PONTOON_NAME, value: $(POD_NAME)}
-        - {name: PONTOON_DATA_DIR, value: /var/lib/pontoon}
-        - {name: PONTOON_NODE_LABELS, value: zone=$(ZONE)}
-        # These pods bootstrap the cluster. All others join it, and so does a pod whose node was decommissioned.
-        # The list stays the same when the set is scaled.
-        - name: PONTOON_INITIAL_CLUSTER
-          value: >-
-            {{ .Release.Name }}-0=$(SCHEME)://{{ .Release.Name }}-0.{{ .Release.Name }}-peers.$(POD_NAMESPACE).svc:2380,
-            {{ .Release.Name }}-1=$(SCHEME)://{{ .Release.Name }}-1.{{ .Release.Name }}-peers.$(POD_NAMESPACE).svc:2380,
-            {{ .Release.Name }}-2=$(SCHEME)://{{ .Release.Name }}-2.{{ .Release.Name }}-peers.$(POD_NAMESPACE).svc:2380
-        - {name: PONTOON_JOIN, value: "$(SCHEME)://{{ .Release.Name }}-peers.$(POD_NAMESPACE).svc:2380"}
-        - {name: PONTOON_LISTEN_PEER_URLS, value: "$(SCHEME)://:2380"}
-        - name: PONTOON_INITIAL_ADVERTISE_PEER_URLS
-          value: $(SCHEME)://$(POD_NAME).{{ .Release.Name }}-peers.$(POD_NAMESPACE).svc:2380
-        - {name: PONTOON_LISTEN_CLIENT_URLS, value: "$(SCHEME)://:2379"}
-        - name: PONTOON_ADVERTISE_CLIENT_URLS
-          value: $(SCHEME)://$(POD_NAME).{{ .Release.Name }}-peers.$(POD_NAMESPACE).svc:2379
-        - {name: PONTOON_LISTEN_METRICS_URLS, value: "http://:2381"}
-        {{- if .Values.tls.enabled }}
-        - {name: PONTOON_CERT_FILE, value: /tls/clients/tls.crt}
-        - {name: PONTOON_KEY_FILE, value: /tls/clients/tls.key}
-        - {name: PONTOON_TRUSTED_CA_FILE, value: /tls/clients/ca.crt}
-        - {name: PONTOON_CLIENT_CERT_AUTH, value: "true"}
-        - {name: PONTOON_PEER_CERT_FILE, value: /tls/peers/tls.crt}
-        - {name: PONTOON_PEER_KEY_FILE, value: /tls/peers/tls.key}
-        - {name: PONTOON_PEER_TRUSTED_CA_FILE, value: /tls/peers/ca.crt}
-        - {name: PONTOON_PEER_CLIENT_CERT_AUTH, value: "true"}
-        - {name: PONTOON_PEER_CERT_ALLOWED_CN, value: pontoon-peer}
-        # The common name identifies nodes. Checking addresses too would reject a new pod until DNS has its IP.
-        - {name: PONTOON_PEER_SKIP_CLIENT_SAN_VERIFICATION, value: "true"}
-        # For pontoon and etcdctl, when they run in the pod.
-        {{- include "pontoon.clientTLS" . | nindent 8 }}
-        {{- end }}
-        {{- range $flag, $value := .Values.config }}
-        - {name: PONTOON_{{ $flag | upper | replace "-" "_" }}, value: {{ include "pontoon.text" $value }}}
-        {{- end }}
-        {{- range .Values.extraEnv }}
-        - {{ toJson . }}
-        {{- end }}
-        {{- with .Values.backup.credentialsSecret }}
+        {{- include "pontoon.env" (dict "root" $ "set" $set) | trim | nindent 8 }}
         envFrom:
+        - configMapRef: {name: {{ $name }}-nodes, optional: true}
+        {{- with $.Values.backup.credentialsSecret }}
         - secretRef: {name: {{ quote . }}}
         {{- end }}
         ports:
@@ -134,39 +125,51 @@ spec:
         resources:
           # The memory request equals the limit, so other pods cannot take it. There is no CPU limit, so the node is
           # never throttled in the middle of a heartbeat.
-          requests: {cpu: {{ quote .Values.size.cpu }}, memory: {{ .Values.size.memory }}}
-          limits: {memory: {{ .Values.size.memory }}}
+          requests: {cpu: {{ quote .size.cpu }}, memory: {{ .size.memory }}}
+          limits: {memory: {{ .size.memory }}}
         {{- include "pontoon.containerSettings" . | nindent 8 }}
         volumeMounts:
         - {name: data, mountPath: /var/lib/pontoon}
+        - {name: run, mountPath: /run/pontoon}
         - {name: tmp, mountPath: /tmp}
-        {{- if .Values.tls.enabled }}
+        {{- if $.Values.tls.enabled }}
         - {name: tls-clients, mountPath: /tls/clients, readOnly: true}
         - {name: tls-peers, mountPath: /tls/peers, readOnly: true}
         {{- end }}
-        {{- if .Values.backup.volumeClaim }}
+        {{- if $.Values.backup.volumeClaim }}
         - {name: backups, mountPath: /mnt/backups}
         {{- end }}
+        {{- if $identity }}
+        - {name: restore, mountPath: /restore, readOnly: true}
+        {{- end }}
       volumes:
+      # Keeps a decommissioned node from joining again for as long as its pod exists.
+      - name: run
+        emptyDir: {}
       - name: tmp
         emptyDir: {}
-      {{- if .Values.tls.enabled }}
+      {{- if $.Values.tls.enabled }}
       - name: tls-clients
-        secret: {secretName: {{ .Release.Name }}-clients, defaultMode: 0440}
+        secret: {secretName: {{ $name }}-clients, defaultMode: 0440}
       - name: tls-peers
-        secret: {secretName: {{ .Release.Name }}-peers, defaultMode: 0440}
+        secret: {secretName: {{ $name }}-peers, defaultMode: 0440}
       {{- end }}
-      {{- with .Values.backup.volumeClaim }}
+      {{- with $.Values.backup.volumeClaim }}
       - name: backups
         persistentVolumeClaim: {claimName: {{ quote . }}}
+      {{- end }}
+      {{- with $identity }}
+      - name: restore
+        secret: {secretName: {{ quote . }}, defaultMode: 0440}
       {{- end }}
   volumeClaimTemplates:
   - metadata:
       name: data
     spec:
       accessModes: [ReadWriteOnce]
-      {{- with .Values.size.storageClass }}
+      {{- with .size.storageClass }}
       storageClassName: {{ quote . }}
       {{- end }}
       resources:
-        requests: {storage: {{ .Values.size.disk }}}
+        requests: {storage: {{ .size.disk }}}
+{{- end }}

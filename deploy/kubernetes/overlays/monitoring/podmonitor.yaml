@@ -4,7 +4,9 @@ kind: PodMonitor
 metadata:
   # The job's name. Rules and dashboards for etcd look for jobs with etcd in their names.
   name: pontoon-etcd
-  labels: {"app.kubernetes.io/name":"pontoon"}
+  labels:
+    app.kubernetes.io/instance: pontoon
+    app.kubernetes.io/name: pontoon
 spec:
   selector:
     matchLabels: {app.kubernetes.io/name: pontoon}

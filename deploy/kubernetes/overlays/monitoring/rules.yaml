@@ -3,7 +3,9 @@ apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata:
   name: pontoon
-  labels: {"app.kubernetes.io/name":"pontoon"}
+  labels:
+    app.kubernetes.io/instance: pontoon
+    app.kubernetes.io/name: pontoon
 spec:
   groups:
   - name: pontoon-recordings

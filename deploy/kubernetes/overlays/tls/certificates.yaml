@@ -3,6 +3,9 @@ apiVersion: cert-manager.io/v1
 kind: Certificate
 metadata:
   name: pontoon-ca
+  labels:
+    app.kubernetes.io/instance: pontoon
+    app.kubernetes.io/name: pontoon
 spec:
   isCA: true
   commonName: pontoon-ca
@@ -17,6 +20,9 @@ apiVersion: cert-manager.io/v1
 kind: Certificate
 metadata:
   name: pontoon-clients
+  labels:
+    app.kubernetes.io/instance: pontoon
+    app.kubernetes.io/name: pontoon
 spec:
   secretName: pontoon-clients
   dnsNames:
@@ -36,6 +42,9 @@ apiVersion: cert-manager.io/v1
 kind: Certificate
 metadata:
   name: pontoon-peers
+  labels:
+    app.kubernetes.io/instance: pontoon
+    app.kubernetes.io/name: pontoon
 spec:
   secretName: pontoon-peers
   commonName: pontoon-peer
@@ -46,11 +55,14 @@ spec:
   privateKey: {algorithm: ECDSA, size: 256, rotationPolicy: Always}
   issuerRef: {kind: Issuer, name: pontoon-ca}
 ---
-# A CA for this namespace only. Client certificates also come from the issuer pontoon-ca.
+# A CA for this namespace only. Unless tls.clientIssuer is set, it also issues the certificates of clients.
 apiVersion: cert-manager.io/v1
 kind: Issuer
 metadata:
   name: pontoon-self-signed
+  labels:
+    app.kubernetes.io/instance: pontoon
+    app.kubernetes.io/name: pontoon
 spec:
   selfSigned: {}
 ---
@@ -58,5 +70,8 @@ apiVersion: cert-manager.io/v1
 kind: Issuer
 metadata:
   name: pontoon-ca
+  labels:
+    app.kubernetes.io/instance: pontoon
+    app.kubernetes.io/name: pontoon
 spec:
   ca: {secretName: pontoon-ca}

@@ -3,7 +3,14 @@ apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: pontoon
-  labels: {app.kubernetes.io/name: pontoon}
+  labels:
+    app.kubernetes.io/instance: pontoon
+    app.kubernetes.io/name: pontoon
+  annotations:
+    # Argo CD must not delete a pool whose removal the scale-in policy rejects.
+    argocd.argoproj.io/sync-options: PruneLast=true
+    # Has the reinstall policy look for volumes that these sets leave out.
+    pontoon-sets: pontoon
 spec:
   replicas: 3
   serviceName: pontoon-peers
@@ -13,10 +20,13 @@ spec:
   # If the set is scaled down before its nodes were decommissioned, their data is still needed.
   persistentVolumeClaimRetentionPolicy: {whenScaled: Retain, whenDeleted: Retain}
   selector:
-    matchLabels: {app.kubernetes.io/name: pontoon}
+    matchLabels:
+      app.kubernetes.io/name: pontoon
   template:
     metadata:
-      labels: {app.kubernetes.io/name: pontoon}
+      labels:
+        app.kubernetes.io/instance: pontoon
+        app.kubernetes.io/name: pontoon
     spec:
       # Otherwise a Service named pontoon sets PONTOON_PORT and others, which look like settings.
       enableServiceLinks: false
@@ -41,9 +51,13 @@ spec:
       topologySpreadConstraints:
       - topologyKey: topology.kubernetes.io/zone
         maxSkew: 1
+        # A scale-in can leave the zones uneven. DoNotSchedule would then keep a pod from returning to its volume.
         whenUnsatisfiable: ScheduleAnyway
         labelSelector:
-          matchLabels: {app.kubernetes.io/name: pontoon}
+          matchLabels:
+            app.kubernetes.io/name: pontoon
+          matchExpressions:
+          - {key: pontoon-pool, operator: DoesNotExist}
       containers:
       - name: pontoon
         image: pontoon:latest
@@ -51,46 +65,70 @@ spec:
         # Each flag can be set as a variable, which patches and `kubectl set env` can change one by one.
         env:
         - name: POD_NAME
-          valueFrom: {fieldRef: {fieldPath: metadata.name}}
+          valueFrom:
+            fieldRef:
+              fieldPath: metadata.name
         - name: POD_NAMESPACE
-          valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
-        # Set since Kubernetes 1.35. Without it, replicas are not spread over zones.
+          valueFrom:
+            fieldRef:
+              fieldPath: metadata.namespace
         - name: ZONE
-          valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
-        - {name: SCHEME, value: https}
-        - {name: PONTOON_NAME, value: $(POD_NAME)}
-        - {name: PONTOON_DATA_DIR, value: /var/lib/pontoon}
-        - {name: PONTOON_NODE_LABELS, value: zone=$(ZONE)}
-        # These pods bootstrap the cluster. All others join it, and so does a pod whose node was decommissioned.
-        # The list stays the same when the set is scaled.
+          valueFrom:
+            fieldRef:
+              fieldPath: metadata.labels['topology.kubernetes.io/zone']
+        - name: SCHEME
+          value: https
+        - name: PONTOON_NAME
+          value: $(POD_NAME)
+        - name: PONTOON_DATA_DIR
+          value: /var/lib/pontoon
+        - name: PONTOON_REMOVED_FILE
+          value: /run/pontoon/removed
+        - name: PONTOON_NODE_LABELS
+          value: zone=$(ZONE)
         - name: PONTOON_INITIAL_CLUSTER
-          value: >-
-            pontoon-0=$(SCHEME)://pontoon-0.pontoon-peers.$(POD_NAMESPACE).svc:2380,
-            pontoon-1=$(SCHEME)://pontoon-1.pontoon-peers.$(POD_NAMESPACE).svc:2380,
-            pontoon-2=$(SCHEME)://pontoon-2.pontoon-peers.$(POD_NAMESPACE).svc:2380
-        - {name: PONTOON_JOIN, value: "$(SCHEME)://pontoon-peers.$(POD_NAMESPACE).svc:2380"}
-        - {name: PONTOON_LISTEN_PEER_URLS, value: "$(SCHEME)://:2380"}
+          value: pontoon-0=$(SCHEME)://pontoon-0.pontoon-peers.$(POD_NAMESPACE).svc:2380,
+            pontoon-1=$(SCHEME)://pontoon-1.pontoon-peers.$(POD_NAMESPACE).svc:2380, pontoon-2=$(SCHEME)://pontoon-2.pontoon-peers.$(POD_NAMESPACE).svc:2380
+        - name: PONTOON_JOIN
+          value: $(SCHEME)://pontoon-peers.$(POD_NAMESPACE).svc:2380
+        - name: PONTOON_LISTEN_PEER_URLS
+          value: $(SCHEME)://:2380
         - name: PONTOON_INITIAL_ADVERTISE_PEER_URLS
           value: $(SCHEME)://$(POD_NAME).pontoon-peers.$(POD_NAMESPACE).svc:2380
-        - {name: PONTOON_LISTEN_CLIENT_URLS, value: "$(SCHEME)://:2379"}
+        - name: PONTOON_LISTEN_CLIENT_URLS
+          value: $(SCHEME)://:2379
         - name: PONTOON_ADVERTISE_CLIENT_URLS
           value: $(SCHEME)://$(POD_NAME).pontoon-peers.$(POD_NAMESPACE).svc:2379
-        - {name: PONTOON_LISTEN_METRICS_URLS, value: "http://:2381"}
-        - {name: PONTOON_CERT_FILE, value: /tls/clients/tls.crt}
-        - {name: PONTOON_KEY_FILE, value: /tls/clients/tls.key}
-        - {name: PONTOON_TRUSTED_CA_FILE, value: /tls/clients/ca.crt}
-        - {name: PONTOON_CLIENT_CERT_AUTH, value: "true"}
-        - {name: PONTOON_PEER_CERT_FILE, value: /tls/peers/tls.crt}
-        - {name: PONTOON_PEER_KEY_FILE, value: /tls/peers/tls.key}
-        - {name: PONTOON_PEER_TRUSTED_CA_FILE, value: /tls/peers/ca.crt}
-        - {name: PONTOON_PEER_CLIENT_CERT_AUTH, value: "true"}
-        - {name: PONTOON_PEER_CERT_ALLOWED_CN, value: pontoon-peer}
-        # The common name identifies nodes. Checking addresses too would reject a new pod until DNS has its IP.
-        - {name: PONTOON_PEER_SKIP_CLIENT_SAN_VERIFICATION, value: "true"}
-        # For pontoon and etcdctl, when they run in the pod.
-        - {name: ETCDCTL_CACERT, value: /tls/clients/ca.crt}
-        - {name: ETCDCTL_CERT, value: /tls/clients/tls.crt}
-        - {name: ETCDCTL_KEY, value: /tls/clients/tls.key}
+        - name: PONTOON_LISTEN_METRICS_URLS
+          value: http://:2381
+        - name: PONTOON_CERT_FILE
+          value: /tls/clients/tls.crt
+        - name: PONTOON_KEY_FILE
+          value: /tls/clients/tls.key
+        - name: PONTOON_TRUSTED_CA_FILE
+          value: /tls/clients/ca.crt
+        - name: PONTOON_CLIENT_CERT_AUTH
+          value: "true"
+        - name: PONTOON_PEER_CERT_FILE
+          value: /tls/peers/tls.crt
+        - name: PONTOON_PEER_KEY_FILE
+          value: /tls/peers/tls.key
+        - name: PONTOON_PEER_TRUSTED_CA_FILE
+          value: /tls/peers/ca.crt
+        - name: PONTOON_PEER_CLIENT_CERT_AUTH
+          value: "true"
+        - name: PONTOON_PEER_CERT_ALLOWED_CN
+          value: pontoon-peer
+        - name: PONTOON_PEER_SKIP_CLIENT_SAN_VERIFICATION
+          value: "true"
+        - name: ETCDCTL_CACERT
+          value: /tls/clients/ca.crt
+        - name: ETCDCTL_CERT
+          value: /tls/clients/tls.crt
+        - name: ETCDCTL_KEY
+          value: /tls/clients/tls.key
+        envFrom:
+        - configMapRef: {name: pontoon-nodes, optional: true}
         ports:
         - {name: client, containerPort: 2379}
         - {name: peer, containerPort: 2380}
@@ -125,10 +163,14 @@ spec:
         terminationMessagePolicy: FallbackToLogsOnError
         volumeMounts:
         - {name: data, mountPath: /var/lib/pontoon}
+        - {name: run, mountPath: /run/pontoon}
         - {name: tmp, mountPath: /tmp}
         - {name: tls-clients, mountPath: /tls/clients, readOnly: true}
         - {name: tls-peers, mountPath: /tls/peers, readOnly: true}
       volumes:
+      # Keeps a decommissioned node from joining again for as long as its pod exists.
+      - name: run
+        emptyDir: {}
       - name: tmp
         emptyDir: {}
       - name: tls-clients

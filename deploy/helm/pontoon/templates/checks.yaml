@@ -1,0 +1,103 @@
+{{- /* Rejects values that cannot work, or would harm the existing cluster, before Helm changes anything. */}}
+{{- $name := include "pontoon.fullname" . }}
+{{- $sets := include "pontoon.sets" . | fromJson }}
+{{- $pods := include "pontoon.pods" . | fromJsonArray }}
+{{- $live := include "pontoon.live" . | fromJson }}
+
+{{- if lt (len $pods) 3 }}
+{{- fail (printf "invalid replicaCount: expected at least 3 nodes in all pools together, got %d" (len $pods)) }}
+{{- end }}
+
+{{- /* Under another name, Helm would replace the cluster with an empty one. */}}
+{{- range (lookup "apps/v1" "StatefulSet" .Release.Namespace "").items }}
+{{- $old := dig "serviceName" "" .spec | trimSuffix "-peers" }}
+{{- if and (ne $old $name) (eq (dig "annotations" "meta.helm.sh/release-name" "" .metadata) $.Release.Name) (eq (first .spec.template.spec.containers).name "pontoon") }}
+{{- if eq (lookup "v1" "ConfigMap" $.Release.Namespace (print $old "-nodes") | dig "data" "chart" $.Chart.Name) $.Chart.Name }}
+{{- fail (printf "cannot rename the cluster to %s, because its volumes have the old name: set fullnameOverride=%s" $name $old) }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{- /* A pod that restarts with the other scheme cannot reach its peers. */}}
+{{- $scheme := and $live.claims $live.record.scheme }}
+{{- range $live.sets }}
+{{- range (first .spec.template.spec.containers).env }}
+{{- if eq .name "SCHEME" }}{{ $scheme = .value }}{{ end }}
+{{- end }}
+{{- end }}
+{{- if and $scheme (ne $scheme (include "pontoon.scheme" .)) }}
+{{- fail (printf "cannot change tls.enabled: the cluster uses %s; restore a backup into a new release with restore.location instead" $scheme) }}
+{{- end }}
+
+{{- range $setName, $set := $sets }}
+{{- if gt (len $setName) 52 }}
+{{- fail (printf "invalid name %s: expected at most 52 characters; shorten the pool's name, or set fullnameOverride" $setName) }}
+{{- end }}
+{{- with get $live.sets $setName }}
+{{- if ne (get .spec.selector.matchLabels "pontoon-zone") (get $set "zone") }}
+{{- fail (printf "cannot change pools.%s.zone, because volumes cannot move: add another pool, then remove this one" $set.pool) }}
+{{- end }}
+{{- $claim := (first .spec.volumeClaimTemplates).spec }}
+{{- if ne (get $claim "storageClassName") (get $set.size "storageClass") }}
+{{- fail (printf "cannot change size.storageClass of %s: add a pool with the new class, then scale this one to 0" $setName) }}
+{{- end }}
+{{- if ne (include "pontoon.megabytes" $claim.resources.requests.storage) (include "pontoon.megabytes" $set.size.disk) }}
+{{- fail (printf "cannot change size.disk of %s: resize its claims, run kubectl delete statefulset %[1]s --cascade=orphan, and upgrade again" $setName) }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{- /* Every volume that may have replicas needs a pod that can reach it. */}}
+{{- $abandoned := list }}
+{{- range $pod, $claim := $live.claims }}
+{{- $running := get $live.sets .set | default dict }}
+{{- if has $pod $pods }}
+{{- $zones := (get $sets .set).zones }}
+{{- $before := dig "spec" "template" "spec" "affinity" "nodeAffinity" dict $running | toJson }}
+{{- $unchanged := and (has $pod $live.pods) (contains (toJson $zones) $before) }}
+{{- if and $zones (not $unchanged) }}
+{{- $volumeZones := include "pontoon.volumeZones" (dict "root" $ "volume" .volume) | fromJsonArray }}
+{{- $reachable := empty $volumeZones }}
+{{- range $zones }}{{ $reachable = or $reachable (has . $volumeZones) }}{{ end }}
+{{- if not $reachable }}
+{{- fail (printf "%s could not reach its volume in zone %s: allow that zone, or delete the claim data-%[1]s if its node was decommissioned" $pod (join ", " $volumeZones)) }}
+{{- end }}
+{{- end }}
+{{- else if not (or (dig "spec" "replicas" 0 $running) (eq (get $live.record (print "retired." $pod)) .uid)) }}
+{{- $abandoned = append $abandoned (print "data-" $pod) }}
+{{- end }}
+{{- end }}
+{{- with $abandoned }}
+{{- fail (printf "the claims %s would have no pod, but may hold replicas: use the previous replicaCount and pools and scale in afterwards, or delete the claims whose nodes were decommissioned" (join ", " .)) }}
+{{- end }}
+
+{{- $first := slice $pods 0 3 }}
+{{- if and $live.claims (not $live.pods) (not (pick $live.claims (index $first 0) (index $first 1) (index $first 2))) }}
+{{- fail (printf "%s have no volumes and would start an empty cluster, but %s still have theirs: use the previous pools, or delete those claims" (join ", " $first) (keys $live.claims | sortAlpha | join ", ")) }}
+{{- end }}
+
+{{- range $key := list "backup" "restore" }}
+{{- if and (get $.Values $key | default dict | dig "location" "" | hasPrefix "/") (not $.Values.backup.volumeClaim) }}
+{{- fail (printf "%s.location is a directory: set backup.volumeClaim to a ReadWriteMany claim, or use s3://BUCKET/PREFIX" $key) }}
+{{- end }}
+{{- end }}
+
+{{- if and $live.sets $live.record.restore (not (.Values.restore).location) }}
+{{- $ready := 0 }}
+{{- range $live.sets }}{{ $ready = add $ready .status.readyReplicas }}{{ end }}
+{{- if not $ready }}
+{{- fail "cannot clear restore.location while no pod is ready, because the cluster could start empty: see the pods' logs" }}
+{{- end }}
+{{- end }}
+
+{{- with and (.Values.restore).location .Values.restore }}
+{{- if eq (regexReplaceAll "/*([?].*)?$" .location "") (regexReplaceAll "/*([?].*)?$" $.Values.backup.location "") }}
+{{- fail "the restored cluster starts a new history: set backup.location to another location than restore.location" }}
+{{- end }}
+{{- if and (gt (len $pods) 3) (not .replicas) }}
+{{- fail "set restore.replicas to the replication factor of the restored cluster, usually 3" }}
+{{- end }}
+{{- if and $live.claims (ne (include "pontoon.restorePoint" $) (get $live.record "restore")) }}
+{{- fail "cannot restore onto existing volumes, because nodes with data ignore the backup: use a new release, or uninstall this one and delete its claims" }}
+{{- end }}
+{{- end }}

@@ -1,0 +1,302 @@
+package deploy
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+
+	"sigs.k8s.io/yaml"
+)
+
+// startReleased is startCluster with three pods of the latest release, installed from its chart.
+func startReleased(t *testing.T) *cluster {
+	if *releasedDir == "" {
+		cannot(t, "needs -released; see .ci/chart")
+	}
+	c := startCluster(t)
+	if c == nil {
+		return nil
+	}
+	c.chart = filepath.Join(*releasedDir, "deploy/helm/pontoon")
+	var released struct{ AppVersion string }
+	text, err := os.ReadFile(filepath.Join(c.chart, "Chart.yaml"))
+	must(t, err)
+	must(t, yaml.Unmarshal(text, &released))
+	c.kubelet.addImage(released.AppVersion, filepath.Join(*releasedDir, "image", "root"))
+	c.deploy(3, "zones.required=true,"+backupVolume)
+	c.check(expect(strings.Contains(c.pontoon("version"), released.AppVersion), "the pods do not run the release"))
+	c.chart = chart
+	return c
+}
+
+// TestClusterLifecycle takes a cluster from the latest release to a restore.
+func TestClusterLifecycle(t *testing.T) {
+	c := startReleased(t)
+	if c == nil {
+		return
+	}
+	load := c.startWorkload("/load/")
+
+	claims := func() string { return c.api.must("get", "persistentvolumeclaims", "-o=jsonpath={..uid}") }
+	before := claims()
+	c.deploy(3, "image.tag=current")
+	c.check(expect(claims() == before, "the upgrade has changed the volumes"))
+	c.pontoon("cluster", "finish-upgrade", "--yes")
+
+	scaleOutAndIn(c)
+	c.reinstall("image.tag=current," + backupVolume)
+	load.finish()
+
+	c.pontoon("backup", "create", "/mnt/backups/old")
+	c.restore(6, "image.tag=current")
+	after := c.startWorkload("/after/")
+	c.deploy(6, "restore.location=,backup.location=/mnt/backups/new")
+	c.pontoon("backup", "create", "/mnt/backups/new")
+	after.finish()
+	load.checkStored()
+	c.checkThreeReplicas()
+}
+
+// TestClusterMigration rolls an upgrade back, repeats it, and replaces all pods by pools.
+func TestClusterMigration(t *testing.T) {
+	c := startReleased(t)
+	if c == nil {
+		return
+	}
+	load := c.startWorkload("/load/")
+	c.deploy(3, "image.tag=current")
+	_, err := c.run("helm", "rollback", "pontoon")
+	c.check(err)
+	c.settle(3)
+	c.step("rolled back")
+	c.deploy(3, "image.tag=current")
+	c.pools = true
+	pools, _ := c.size(3)
+	c.deploy(6, pools+",replicaCount=3")
+	c.scale(3)
+	load.finish()
+}
+
+// scaleOutAndIn starts with three pods. The last step reuses the volumes of removed nodes.
+func scaleOutAndIn(c *cluster) {
+	c.scale(9)
+	nodes := c.kubelet.nodes()
+	c.drain(nodes[0].Name, nodes[8].Name)
+	c.scale(6)
+	c.deploy(6, "config.leader-policy=spread")
+	c.scale(3)
+	c.scale(6)
+	old, err := filepath.Glob(filepath.Join(c.kubelet.nodes()[5].root, "var/lib/pontoon/removed-*/data"))
+	c.check(expect(len(old) == 1, "the data of the removed node: %v, %v", old, err))
+}
+
+func TestClusterPools(t *testing.T)             { testScaling(t, true, false) }
+func TestClusterWithoutHooks(t *testing.T)      { testScaling(t, false, true) }
+func TestClusterPoolsWithoutHooks(t *testing.T) { testScaling(t, true, true) }
+
+func testScaling(t *testing.T, pools, rendered bool) {
+	c := startCluster(t)
+	if c == nil {
+		return
+	}
+	c.pools, c.rendered = pools, rendered
+	c.scale(3)
+	load := c.startWorkload("/load/")
+	scaleOutAndIn(c)
+	if rendered { // only Helm knows which volumes are those of decommissioned nodes
+		_, all := c.size(9)
+		for _, name := range all {
+			if c.kubelet.pod(name) == nil {
+				c.api.must("delete", "persistentvolumeclaim", "data-"+name)
+			}
+		}
+	}
+	c.reinstall(backupVolume)
+	load.finish()
+}
+
+// TestClusterSmallPools drains pools of one pod, and adds and removes a pool that changes which pods are listed.
+func TestClusterSmallPools(t *testing.T) {
+	c := startCluster(t)
+	if c == nil {
+		return
+	}
+	c.pools = true
+	c.scale(3)
+	load := c.startWorkload("/load/")
+	c.drain("pontoon-a-0", "pontoon-b-0")
+	c.deploy(5, "pools.0.replicaCount=1,pools.1.replicaCount=1")
+	c.checkThreeReplicas()
+	c.deploy(3, "pools.0.replicaCount=0,pools.1.replicaCount=0")
+	load.finish()
+}
+
+func (c *cluster) checkThreeReplicas() {
+	c.t.Helper()
+	var status struct{ Tolerance int }
+	c.check(c.query(&status, "cluster", "status"))
+	c.check(expect(status.Tolerance == 1, "the cluster tolerates %d failures, so it does not have three replicas", status.Tolerance))
+}
+
+// TestClusterRequiredZones: a pod waits for a machine in the third zone, but uneven zones keep none from its volume.
+func TestClusterRequiredZones(t *testing.T) {
+	c := startCluster(t)
+	if c == nil {
+		return
+	}
+	const zone = "--selector=topology.kubernetes.io/zone"
+	c.api.must("cordon", zone+"=c")
+	c.check(c.apply("zones.required=true"))
+	c.api.await("didn't match pod topology spread constraints", "get", "pods", "-o=jsonpath={..message}")
+	c.api.must("uncordon", zone+"=c")
+	c.settle(3)
+	c.api.must("cordon", zone+"!=a")
+	c.deploy(5, "replicaCount=5") // a restart would leave a pod pending
+	c.api.must("uncordon", zone+"!=a")
+	c.deploy(5, "config.leader-policy=spread")
+}
+
+// TestClusterLargeRestore restores an earlier revision of an encrypted backup into zone pools, on volumes that are
+// smaller than the data.
+func TestClusterLargeRestore(t *testing.T) {
+	c := startCluster(t)
+	if c == nil {
+		return
+	}
+	const (
+		dataMiB, volumeMiB = 224, 192
+		// A key whose bytes are all 0x42.
+		identity  = "AGE-SECRET-KEY-1GFPYYSJZGFPYYSJZGFPYYSJZGFPYYSJZGFPYYSJZGFPYYSJZGFPQ4EGAEX"
+		recipient = "age1zvkyg2lqzraa2lnjvqej32nkuu0ues2s82hzrye869xeexvn73equnujwj"
+	)
+	blob := func(i int) (key, value string) {
+		incompressible := make([]byte, 1<<20)
+		_, _ = rand.NewChaCha8([32]byte{byte(i)}).Read(incompressible)
+		return fmt.Sprintf("/blobs/%02x", i), string(incompressible)
+	}
+	c.deploy(3, backupVolume)
+	c.pontoon("balance", "settings", "splitBytes=8MiB", "--yes") // ranges and memtables shrink with the volumes
+	c.pontoon("range", "presplit", "/blobs/", "--ranges=64", "--alphabet=hex", "--yes")
+	client, revision := c.client(), int64(0)
+	for i := range dataMiB {
+		key, value := blob(i)
+		r, err := client.Put(t.Context(), key, value)
+		c.check(err)
+		revision = r.Header.Revision
+	}
+	c.pontoon("backup", "create", "/mnt/backups/old", "--recipient", recipient)
+	_, err := client.Put(t.Context(), "/blobs/00", "a mistake")
+	c.check(err)
+	c.pontoon("backup", "create", "/mnt/backups/old", "--recipient", recipient)
+
+	c.pools = true
+	c.createSecret("key", map[string][]byte{"identity": []byte(identity)})
+	c.restore(9, fmt.Sprintf("restore.revision=%d,restore.identitySecret=key,size.disk=%dMi,config.engine-memtable-bytes=2MiB", revision, volumeMiB))
+	load := c.startWorkload("/load/")
+	c.awaitZoneTolerance()
+
+	// A pod that still has the restore values does not need the backup to rejoin.
+	c.check(os.RemoveAll(filepath.Join(c.kubelet.pod("pontoon-a-0").root, "mnt/backups/old")))
+	c.loseVolume("pontoon-a-0")
+	load.finish()
+	stored := c.list("/blobs/")
+	for i := range dataMiB {
+		key, value := blob(i)
+		c.check(expect(stored[key] == value, "%s is not restored", key))
+	}
+}
+
+// TestClusterLostPods: pods lose their volumes, including all those that bootstrapped the cluster, and all crash.
+func TestClusterLostPods(t *testing.T) {
+	c := startCluster(t)
+	if c == nil {
+		return
+	}
+	c.deploy(6, "replicaCount=6")
+	load := c.startWorkload("/load/")
+
+	_, listed := c.size(3)
+	c.decommission("pontoon-5", listed...)
+	c.replaceVolumes(listed...)
+	c.settle(6)
+	c.step("replaced %v", listed)
+
+	// The same, while the pods with the data have no addresses.
+	c.decommission("pontoon-5", listed...)
+	c.available.Store(false)
+	for _, p := range c.kubelet.nodes()[3:] {
+		c.kubelet.held.Store(p.Name, true)
+		c.api.must("delete", "pod", p.Name)
+	}
+	waits := func() int { return strings.Count(c.kubelet.log("pontoon-0"), "until all expected nodes respond") }
+	before := waits()
+	c.replaceVolumes(listed...)
+	c.eventually(func() error { return expect(waits() > before+1, "pontoon-0 does not wait for the other pods") })
+	c.kubelet.held.Clear()
+	c.settle(6)
+	c.available.Store(true)
+	c.step("replaced %v during an outage", listed)
+
+	c.loseVolume("pontoon-1")
+
+	c.available.Store(false)
+	c.kubelet.exitsExpected.Store(true)
+	for _, p := range c.kubelet.nodes() {
+		p.signal(syscall.SIGKILL)
+	}
+	c.settle(6)
+	c.available.Store(true)
+	load.finish()
+}
+
+// TestClusterHooks: a scale-in fails while a leaving node is down, skips a pod that never ran, and works with
+// authentication, as does the backup job.
+func TestClusterHooks(t *testing.T) {
+	c := startCluster(t)
+	if c == nil {
+		return
+	}
+	c.deploy(4, "replicaCount=4,"+scheduledBackups)
+	load := c.startWorkload("/load/")
+
+	// Only the jobs, which may share a machine with a node, can be scheduled now.
+	machine := func(pod string) string { return c.kubelet.pod(pod).Spec.NodeName }
+	last := machine("pontoon-3")
+	c.api.must("cordon", "--selector=kubernetes.io/hostname!="+machine("pontoon-0"))
+	c.check(c.apply("replicaCount=5"))
+	c.api.must("delete", "pod", "pontoon-3")
+	c.eventually(func() error {
+		_, err := c.kubelet.pod("pontoon-0").exec("pontoon", "node", "decommission", "pontoon-3", "--dry-run")
+		return expect(err != nil, "pontoon-3 still counts as reachable")
+	})
+	c.rejects("replicaCount=3", "pontoon-scale-in")
+	c.check(expect(strings.Contains(c.kubelet.log("pontoon-scale-in-*"), "unreachable"), "the job does not name the cause"))
+	c.api.await("5", "get", "statefulset", "pontoon", "-o=jsonpath={.spec.replicas}")
+
+	// pontoon-4 must not take the machine, so its claim waits for a volume that does not exist.
+	c.api.must("patch", "persistentvolumeclaim", "data-pontoon-4", "-p", `{"spec":{"volumeName":"missing"}}`)
+	c.api.must("uncordon", last)
+	c.eventually(func() error {
+		_, err := c.kubelet.pod("pontoon-0").exec("pontoon", "cluster", "status")
+		return err
+	})
+	load.finish()
+
+	first := c.kubelet.pod("pontoon-0")
+	for _, args := range []string{"user add root:example", "auth enable"} {
+		_, err := first.exec("etcdctl", append(strings.Fields(args), "--endpoints="+first.host()+":2379")...)
+		c.check(err)
+	}
+	c.createSecret("root", map[string][]byte{"password": []byte("example")})
+	c.user, c.password = "root", "example"
+	authenticated := c.startWorkload("/authenticated/")
+	c.deploy(3, "replicaCount=3,backup.every=17m,auth.rootPasswordSecret=root")
+	authenticated.finish()
+	load.checkStored()
+	schedule := c.pontoon("backup", "schedule")
+	c.check(expect(strings.Contains(schedule, "17m"), "the schedule has not changed:\n%s", schedule))
+}

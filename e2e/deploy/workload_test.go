@@ -1,0 +1,244 @@
+package deploy
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/backoff"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+const (
+	writers = 8
+	// retryTimeout is how long a request is retried. It covers a frozen node and an election on a busy machine.
+	retryTimeout = 30 * time.Second
+)
+
+// workload has writers that put new keys into 16 ranges in turn and read them back, and a watcher of those keys.
+type workload struct {
+	c      *cluster
+	client *clientv3.Client // reads and watches; each writer has its own, usually to another pod
+	prefix string
+
+	stopWriters, stopWatcher func()           // they wait
+	watched                  map[int64]string // owned by the watcher
+	watchedUpTo              atomic.Int64
+
+	mu      sync.Mutex       // held by writers for the fields below
+	written map[string]int64 // revisions of acknowledged puts
+	slowest time.Duration
+}
+
+// client connects through the chart's Service.
+func (c *cluster) client() *clientv3.Client {
+	dial := func(ctx context.Context, _ string) (net.Conn, error) {
+		ips := c.kubelet.resolve("pontoon.pontoon.svc")
+		if len(ips) == 0 {
+			return nil, errors.New("the Service has no ready pods")
+		}
+		return new(net.Dialer).DialContext(ctx, "tcp", ips[0].String()+":2379")
+	}
+	retry := grpc.ConnectParams{Backoff: backoff.DefaultConfig, MinConnectTimeout: 5 * time.Second}
+	retry.Backoff.MaxDelay = time.Second
+	client, err := clientv3.New(clientv3.Config{
+		Endpoints: []string{"pontoon.pontoon.svc:2379"}, Logger: zap.NewNop(), Username: c.user, Password: c.password,
+		DialKeepAliveTime: 10 * time.Second, DialKeepAliveTimeout: 5 * time.Second,
+		DialOptions: []grpc.DialOption{grpc.WithContextDialer(dial), grpc.WithConnectParams(retry)},
+	})
+	must(c.t, err)
+	c.t.Cleanup(func() { _ = client.Close() })
+	return client
+}
+
+// startWorkload also turns on checkQuorum.
+func (c *cluster) startWorkload(prefix string) *workload {
+	c.pontoon("range", "presplit", prefix, "--ranges=16", "--alphabet=hex", "--yes")
+	c.available.Store(true)
+	w := &workload{c: c, client: c.client(), prefix: prefix, written: map[string]int64{}, watched: map[int64]string{}}
+	first, err := w.put(w.client, prefix)
+	must(c.t, err)
+	start := func(n int, run func(context.Context, int)) (stop func()) {
+		ctx, cancel := context.WithCancel(c.t.Context())
+		var wg sync.WaitGroup
+		for i := range n {
+			wg.Go(func() { run(ctx, i) })
+		}
+		c.t.Cleanup(wg.Wait)
+		return func() { cancel(); wg.Wait() }
+	}
+	var clients [writers]*clientv3.Client
+	for i := range clients {
+		clients[i] = c.client()
+	}
+	w.stopWriters = start(writers, func(ctx context.Context, i int) { w.write(ctx, clients[i], i) })
+	w.stopWatcher = start(1, func(ctx context.Context, _ int) { w.watch(ctx, first) })
+	return w
+}
+
+func (w *workload) write(ctx context.Context, client *clientv3.Client, writer int) {
+	for i := writer; sleep(ctx, 100*time.Millisecond); i++ {
+		if _, err := w.put(client, fmt.Sprintf("%s%x/%d/%d", w.prefix, i%16, writer, i)); err != nil && w.c.t.Context().Err() == nil {
+			w.c.t.Error(err)
+			return
+		}
+	}
+}
+
+// put writes a key with itself as the value, and reads it back.
+func (w *workload) put(client *clientv3.Client, key string) (revision int64, err error) {
+	if err := w.retry("put "+key, func(ctx context.Context) error {
+		r, err := client.Put(ctx, key, key)
+		if err == nil {
+			revision = r.Header.Revision
+		}
+		return err
+	}); err != nil {
+		return 0, err
+	}
+	w.mu.Lock()
+	w.written[key] = revision
+	w.mu.Unlock()
+	return revision, w.retry("get "+key, func(ctx context.Context) error {
+		r, err := w.client.Get(ctx, key)
+		if err != nil {
+			return err
+		}
+		return expect(len(r.Kvs) == 1 && string(r.Kvs[0].Value) == key && r.Kvs[0].ModRevision >= revision,
+			"got %v after the put at revision %d", r.Kvs, revision)
+	})
+}
+
+// retry repeats a request as a client would.
+func (w *workload) retry(what string, request func(context.Context) error) error {
+	for began := time.Now(); ; time.Sleep(50 * time.Millisecond) {
+		ctx, cancel := context.WithTimeout(w.c.t.Context(), 5*time.Second)
+		err := request(ctx)
+		if cancel(); !w.c.available.Load() {
+			began = time.Now()
+		}
+		if err == nil {
+			w.mu.Lock()
+			w.slowest = max(w.slowest, time.Since(began))
+			w.mu.Unlock()
+			return nil
+		}
+		if !retryable(err) || time.Since(began) > retryTimeout {
+			return fmt.Errorf("failed to %s for %v: %w", what, time.Since(began), err)
+		}
+	}
+}
+
+func retryable(err error) bool {
+	code := status.Code(err)
+	if etcd, ok := errors.AsType[rpctypes.EtcdError](err); ok {
+		code = etcd.Code()
+	}
+	return errors.Is(err, context.DeadlineExceeded) || code == codes.Unavailable || code == codes.DeadlineExceeded
+}
+
+func (w *workload) watch(ctx context.Context, from int64) {
+	var err error
+	for r := range w.client.Watch(ctx, w.prefix, clientv3.WithPrefix(), clientv3.WithRev(from), clientv3.WithPrevKV()) {
+		err = r.Err()
+		for _, e := range r.Events {
+			w.watched[e.Kv.ModRevision] = string(e.Kv.Key)
+			if last := w.watchedUpTo.Swap(e.Kv.ModRevision); last >= e.Kv.ModRevision {
+				w.c.t.Errorf("the watcher got revision %d after %d", e.Kv.ModRevision, last)
+			}
+		}
+	}
+	if ctx.Err() == nil {
+		w.c.t.Errorf("the watch has ended: %v", err)
+	}
+}
+
+// finish stops the workload, and checks that every acknowledged put was watched and is stored.
+func (w *workload) finish() {
+	c := w.c
+	w.stopWriters()
+	last, err := w.put(w.client, w.prefix+"last")
+	must(c.t, err)
+	c.eventually(func() error {
+		return expect(w.watchedUpTo.Load() >= last, "the watcher has not reached revision %d", last)
+	})
+	w.stopWatcher()
+	c.available.Store(false)
+	for key, revision := range w.written {
+		if w.watched[revision] != key {
+			c.t.Fatalf("the watcher missed the put of %s at revision %d", key, revision)
+		}
+	}
+	w.checkStored()
+	c.step("checked %d puts and gets; the slowest took %v", len(w.written), w.slowest.Round(time.Millisecond))
+}
+
+func (w *workload) checkStored() {
+	stored := w.c.list(w.prefix)
+	for key := range w.written {
+		if stored[key] != key {
+			w.c.t.Fatalf("%s is lost; %d of %d keys are stored", key, len(stored), len(w.written))
+		}
+	}
+}
+
+func (c *cluster) list(prefix string) map[string]string {
+	ctx, cancel := context.WithTimeout(c.t.Context(), time.Minute)
+	defer cancel()
+	r, err := c.client().Get(ctx, prefix, clientv3.WithPrefix())
+	must(c.t, err)
+	values := map[string]string{}
+	for _, kv := range r.Kvs {
+		values[string(kv.Key)] = string(kv.Value)
+	}
+	return values
+}
+
+// checkQuorum fails the test if a range has no quorum without a pod that is about to stop. Pods restart so quickly
+// here that the writers would not notice.
+func (c *cluster) checkQuorum(stopping *pod) {
+	if !c.available.Load() {
+		return
+	}
+	up := map[string]bool{}
+	for _, p := range c.kubelet.nodes() {
+		up[p.Name] = p.served.Load() && p.ctx.Err() == nil
+	}
+	var list struct {
+		Ranges []struct {
+			ID       uint64
+			Replicas []struct {
+				Node             string
+				Learner, Leaving bool
+			}
+		}
+	}
+	for began := time.Now(); len(list.Ranges) == 0 && sleep(c.t.Context(), 50*time.Millisecond); {
+		// The command also fails if a replica does not respond, but then it lists the ranges.
+		if err := c.query(&list, "range", "list"); len(list.Ranges) == 0 && time.Since(began) > retryTimeout {
+			c.t.Errorf("failed to list the ranges before %s stops: %v", stopping.Name, err)
+			return
+		}
+	}
+	for _, r := range list.Ranges {
+		voters := map[bool][]string{}
+		for _, replica := range r.Replicas {
+			if !replica.Learner && !replica.Leaving {
+				voters[up[replica.Node]] = append(voters[up[replica.Node]], replica.Node)
+			}
+		}
+		if len(voters[true]) <= len(voters[false]) {
+			c.t.Errorf("range %d has no quorum once %s stops: %v are up, and %v are not", r.ID, stopping.Name, voters[true], voters[false])
+			return
+		}
+	}
+}
