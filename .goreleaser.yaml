@@ -23,7 +23,8 @@ builds:
       post:
         - go run ./deploy/internal/thirdparty -version {{ .Version }} -notices dist/THIRD_PARTY_NOTICES -sbom dist/sbom.cdx.json
         - helm package deploy/helm/pontoon --version {{ .Version }} --app-version {{ .Version }} --destination dist
-        - deploy/image/build dist/image/out
+        - deploy/image/build dist/image/amd64/out amd64
+        - deploy/image/build dist/image/arm64/out arm64
   - id: cross
     main: ./cmd/pontoon
     targets: [linux_arm64, darwin_arm64, windows_amd64]
@@ -70,18 +71,37 @@ nfpms:
       postinstall: deploy/debian/postinst
       preremove: deploy/debian/prerm
 
+# The files that the hooks above have built replace the Dockerfile's first stage, as in the deployment tests. With
+# provenance, each image would be a manifest list itself, which docker manifest cannot combine.
 dockers:
   - ids: [cgo]
-    image_templates: ["ghcr.io/pontoon-kv/pontoon:{{ .Version }}"]
+    goarch: amd64
+    image_templates: [&amd64 "ghcr.io/pontoon-kv/pontoon:{{ .Version }}-amd64"]
     dockerfile: deploy/image/Dockerfile
     use: buildx
     build_flag_templates:
       - --platform=linux/amd64
-      # The files that the hook above has built replace the Dockerfile's first stage, as in the deployment tests.
-      - --build-context=build={{ .Env.PWD }}/dist/image
+      - --build-context=build={{ .Env.PWD }}/dist/image/amd64
+      - --provenance=false
       - --label=org.opencontainers.image.source=https://github.com/pontoon-kv/pontoon
       - --label=org.opencontainers.image.version={{ .Version }}
       - --label=org.opencontainers.image.revision={{ .FullCommit }}
+  - ids: [cross]
+    goarch: arm64
+    image_templates: [&arm64 "ghcr.io/pontoon-kv/pontoon:{{ .Version }}-arm64"]
+    dockerfile: deploy/image/Dockerfile
+    use: buildx
+    build_flag_templates:
+      - --platform=linux/arm64
+      - --build-context=build={{ .Env.PWD }}/dist/image/arm64
+      - --provenance=false
+      - --label=org.opencontainers.image.source=https://github.com/pontoon-kv/pontoon
+      - --label=org.opencontainers.image.version={{ .Version }}
+      - --label=org.opencontainers.image.revision={{ .FullCommit }}
+
+docker_manifests:
+  - name_template: "ghcr.io/pontoon-kv/pontoon:{{ .Version }}"
+    image_templates: [*amd64, *arm64]
 
 checksum:
   name_template: SHA256SUMS

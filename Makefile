@@ -51,6 +51,7 @@ release:          ## archives, Debian packages, the Helm chart and an SBOM, in d
 	deploy/release
 
 manifests:        ## regenerate deploy/kubernetes from the Helm chart (needs Helm)
+	cp deploy/monitoring/dashboard.json deploy/monitoring/rules.yml deploy/helm/pontoon/files
 	deploy/kubernetes/generate
 
 reference:        ## regenerate docs/reference from the code

@@ -26,7 +26,15 @@ jobs:
           go-version: "1.26"
           check-latest: true
           cache: false
-      - uses: azure/setup-helm@v4
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      - name: Install the versions that the checks have used
+        shell: bash
+        run: |
+          # shellcheck disable=SC1091
+          source .ci/tools
+          need goreleaser helm
       - uses: docker/login-action@v3
         with:
           registry: ghcr.io

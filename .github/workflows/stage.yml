@@ -22,7 +22,7 @@ jobs:
     name: ${{ inputs.stage }}
     runs-on: ubuntu-24.04
     timeout-minutes: 360
-    # The stages install Debian packages, and some tests create network and mount namespaces.
+    # The stages install their tools (see .ci/tools), and some tests create network and mount namespaces.
     container:
       image: golang:1.26-bookworm
       options: --init --privileged
