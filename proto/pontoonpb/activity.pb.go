@@ -23,6 +23,175 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+type UserUsageResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Users         []*UserUsageRow        `protobuf:"bytes,1,rep,name=users,proto3" json:"users,omitempty"`   // by share, the largest first
+	Errors        []string               `protobuf:"bytes,2,rep,name=errors,proto3" json:"errors,omitempty"` // nodes that did not answer, and why
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UserUsageResponse) Reset() {
+	*x = UserUsageResponse{}
+	mi := &file_activity_proto_msgTypes[0]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UserUsageResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UserUsageResponse) ProtoMessage() {}
+
+func (x *UserUsageResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_activity_proto_msgTypes[0]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UserUsageResponse.ProtoReflect.Descriptor instead.
+func (*UserUsageResponse) Descriptor() ([]byte, []int) {
+	return file_activity_proto_rawDescGZIP(), []int{0}
+}
+
+func (x *UserUsageResponse) GetUsers() []*UserUsageRow {
+	if x != nil {
+		return x.Users
+	}
+	return nil
+}
+
+func (x *UserUsageResponse) GetErrors() []string {
+	if x != nil {
+		return x.Errors
+	}
+	return nil
+}
+
+// UserUsageRow is the load of one user. Rates are per second, over the last few seconds.
+type UserUsageRow struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	User          string                 `protobuf:"bytes,1,opt,name=user,proto3" json:"user,omitempty"`
+	Reads         float64                `protobuf:"fixed64,2,opt,name=reads,proto3" json:"reads,omitempty"`
+	Writes        float64                `protobuf:"fixed64,3,opt,name=writes,proto3" json:"writes,omitempty"`
+	Bytes         float64                `protobuf:"fixed64,4,opt,name=bytes,proto3" json:"bytes,omitempty"`       // of key-value requests and their responses
+	Events        float64                `protobuf:"fixed64,5,opt,name=events,proto3" json:"events,omitempty"`     // sent to watchers
+	Rejected      float64                `protobuf:"fixed64,6,opt,name=rejected,proto3" json:"rejected,omitempty"` // requests that exceeded a quota or a node's capacity
+	Watchers      int64                  `protobuf:"varint,7,opt,name=watchers,proto3" json:"watchers,omitempty"`
+	Connections   int64                  `protobuf:"varint,8,opt,name=connections,proto3" json:"connections,omitempty"`
+	Share         float64                `protobuf:"fixed64,9,opt,name=share,proto3" json:"share,omitempty"`      // the user's largest share of any resource, from 0 to 1
+	Resource      string                 `protobuf:"bytes,10,opt,name=resource,proto3" json:"resource,omitempty"` // the name of that resource's field
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UserUsageRow) Reset() {
+	*x = UserUsageRow{}
+	mi := &file_activity_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UserUsageRow) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UserUsageRow) ProtoMessage() {}
+
+func (x *UserUsageRow) ProtoReflect() protoreflect.Message {
+	mi := &file_activity_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UserUsageRow.ProtoReflect.Descriptor instead.
+func (*UserUsageRow) Descriptor() ([]byte, []int) {
+	return file_activity_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *UserUsageRow) GetUser() string {
+	if x != nil {
+		return x.User
+	}
+	return ""
+}
+
+func (x *UserUsageRow) GetReads() float64 {
+	if x != nil {
+		return x.Reads
+	}
+	return 0
+}
+
+func (x *UserUsageRow) GetWrites() float64 {
+	if x != nil {
+		return x.Writes
+	}
+	return 0
+}
+
+func (x *UserUsageRow) GetBytes() float64 {
+	if x != nil {
+		return x.Bytes
+	}
+	return 0
+}
+
+func (x *UserUsageRow) GetEvents() float64 {
+	if x != nil {
+		return x.Events
+	}
+	return 0
+}
+
+func (x *UserUsageRow) GetRejected() float64 {
+	if x != nil {
+		return x.Rejected
+	}
+	return 0
+}
+
+func (x *UserUsageRow) GetWatchers() int64 {
+	if x != nil {
+		return x.Watchers
+	}
+	return 0
+}
+
+func (x *UserUsageRow) GetConnections() int64 {
+	if x != nil {
+		return x.Connections
+	}
+	return 0
+}
+
+func (x *UserUsageRow) GetShare() float64 {
+	if x != nil {
+		return x.Share
+	}
+	return 0
+}
+
+func (x *UserUsageRow) GetResource() string {
+	if x != nil {
+		return x.Resource
+	}
+	return ""
+}
+
 // ActivityRequest asks all nodes.
 type ActivityRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -33,7 +202,7 @@ type ActivityRequest struct {
 
 func (x *ActivityRequest) Reset() {
 	*x = ActivityRequest{}
-	mi := &file_activity_proto_msgTypes[0]
+	mi := &file_activity_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -45,7 +214,7 @@ func (x *ActivityRequest) String() string {
 func (*ActivityRequest) ProtoMessage() {}
 
 func (x *ActivityRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_activity_proto_msgTypes[0]
+	mi := &file_activity_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -58,7 +227,7 @@ func (x *ActivityRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ActivityRequest.ProtoReflect.Descriptor instead.
 func (*ActivityRequest) Descriptor() ([]byte, []int) {
-	return file_activity_proto_rawDescGZIP(), []int{0}
+	return file_activity_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *ActivityRequest) GetLimit() uint32 {
@@ -78,7 +247,7 @@ type SlowResponse struct {
 
 func (x *SlowResponse) Reset() {
 	*x = SlowResponse{}
-	mi := &file_activity_proto_msgTypes[1]
+	mi := &file_activity_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -90,7 +259,7 @@ func (x *SlowResponse) String() string {
 func (*SlowResponse) ProtoMessage() {}
 
 func (x *SlowResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_activity_proto_msgTypes[1]
+	mi := &file_activity_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -103,7 +272,7 @@ func (x *SlowResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SlowResponse.ProtoReflect.Descriptor instead.
 func (*SlowResponse) Descriptor() ([]byte, []int) {
-	return file_activity_proto_rawDescGZIP(), []int{1}
+	return file_activity_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *SlowResponse) GetRequests() []*SlowRequest {
@@ -140,7 +309,7 @@ type SlowRequest struct {
 
 func (x *SlowRequest) Reset() {
 	*x = SlowRequest{}
-	mi := &file_activity_proto_msgTypes[2]
+	mi := &file_activity_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -152,7 +321,7 @@ func (x *SlowRequest) String() string {
 func (*SlowRequest) ProtoMessage() {}
 
 func (x *SlowRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_activity_proto_msgTypes[2]
+	mi := &file_activity_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -165,7 +334,7 @@ func (x *SlowRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SlowRequest.ProtoReflect.Descriptor instead.
 func (*SlowRequest) Descriptor() ([]byte, []int) {
-	return file_activity_proto_rawDescGZIP(), []int{2}
+	return file_activity_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *SlowRequest) GetTimeUnixMs() int64 {
@@ -258,7 +427,7 @@ type SlowPart struct {
 
 func (x *SlowPart) Reset() {
 	*x = SlowPart{}
-	mi := &file_activity_proto_msgTypes[3]
+	mi := &file_activity_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -270,7 +439,7 @@ func (x *SlowPart) String() string {
 func (*SlowPart) ProtoMessage() {}
 
 func (x *SlowPart) ProtoReflect() protoreflect.Message {
-	mi := &file_activity_proto_msgTypes[3]
+	mi := &file_activity_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -283,7 +452,7 @@ func (x *SlowPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SlowPart.ProtoReflect.Descriptor instead.
 func (*SlowPart) Descriptor() ([]byte, []int) {
-	return file_activity_proto_rawDescGZIP(), []int{3}
+	return file_activity_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *SlowPart) GetText() string {
@@ -325,7 +494,7 @@ type WatchersResponse struct {
 
 func (x *WatchersResponse) Reset() {
 	*x = WatchersResponse{}
-	mi := &file_activity_proto_msgTypes[4]
+	mi := &file_activity_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -337,7 +506,7 @@ func (x *WatchersResponse) String() string {
 func (*WatchersResponse) ProtoMessage() {}
 
 func (x *WatchersResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_activity_proto_msgTypes[4]
+	mi := &file_activity_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -350,7 +519,7 @@ func (x *WatchersResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatchersResponse.ProtoReflect.Descriptor instead.
 func (*WatchersResponse) Descriptor() ([]byte, []int) {
-	return file_activity_proto_rawDescGZIP(), []int{4}
+	return file_activity_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *WatchersResponse) GetWatchers() []*WatcherRow {
@@ -391,7 +560,7 @@ type WatcherRow struct {
 
 func (x *WatcherRow) Reset() {
 	*x = WatcherRow{}
-	mi := &file_activity_proto_msgTypes[5]
+	mi := &file_activity_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -403,7 +572,7 @@ func (x *WatcherRow) String() string {
 func (*WatcherRow) ProtoMessage() {}
 
 func (x *WatcherRow) ProtoReflect() protoreflect.Message {
-	mi := &file_activity_proto_msgTypes[5]
+	mi := &file_activity_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -416,7 +585,7 @@ func (x *WatcherRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WatcherRow.ProtoReflect.Descriptor instead.
 func (*WatcherRow) Descriptor() ([]byte, []int) {
-	return file_activity_proto_rawDescGZIP(), []int{5}
+	return file_activity_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *WatcherRow) GetNode() uint64 {
@@ -492,7 +661,7 @@ type TransactionsResponse struct {
 
 func (x *TransactionsResponse) Reset() {
 	*x = TransactionsResponse{}
-	mi := &file_activity_proto_msgTypes[6]
+	mi := &file_activity_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -504,7 +673,7 @@ func (x *TransactionsResponse) String() string {
 func (*TransactionsResponse) ProtoMessage() {}
 
 func (x *TransactionsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_activity_proto_msgTypes[6]
+	mi := &file_activity_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -517,7 +686,7 @@ func (x *TransactionsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransactionsResponse.ProtoReflect.Descriptor instead.
 func (*TransactionsResponse) Descriptor() ([]byte, []int) {
-	return file_activity_proto_rawDescGZIP(), []int{6}
+	return file_activity_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *TransactionsResponse) GetTransactions() []*TransactionRow {
@@ -552,7 +721,7 @@ type TransactionRow struct {
 
 func (x *TransactionRow) Reset() {
 	*x = TransactionRow{}
-	mi := &file_activity_proto_msgTypes[7]
+	mi := &file_activity_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -564,7 +733,7 @@ func (x *TransactionRow) String() string {
 func (*TransactionRow) ProtoMessage() {}
 
 func (x *TransactionRow) ProtoReflect() protoreflect.Message {
-	mi := &file_activity_proto_msgTypes[7]
+	mi := &file_activity_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -577,7 +746,7 @@ func (x *TransactionRow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransactionRow.ProtoReflect.Descriptor instead.
 func (*TransactionRow) Descriptor() ([]byte, []int) {
-	return file_activity_proto_rawDescGZIP(), []int{7}
+	return file_activity_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *TransactionRow) GetNode() uint64 {
@@ -655,7 +824,7 @@ type NodeLogRequest struct {
 
 func (x *NodeLogRequest) Reset() {
 	*x = NodeLogRequest{}
-	mi := &file_activity_proto_msgTypes[8]
+	mi := &file_activity_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -667,7 +836,7 @@ func (x *NodeLogRequest) String() string {
 func (*NodeLogRequest) ProtoMessage() {}
 
 func (x *NodeLogRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_activity_proto_msgTypes[8]
+	mi := &file_activity_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -680,7 +849,7 @@ func (x *NodeLogRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeLogRequest.ProtoReflect.Descriptor instead.
 func (*NodeLogRequest) Descriptor() ([]byte, []int) {
-	return file_activity_proto_rawDescGZIP(), []int{8}
+	return file_activity_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *NodeLogRequest) GetNode() uint64 {
@@ -715,7 +884,7 @@ type NodeLogResponse struct {
 
 func (x *NodeLogResponse) Reset() {
 	*x = NodeLogResponse{}
-	mi := &file_activity_proto_msgTypes[9]
+	mi := &file_activity_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -727,7 +896,7 @@ func (x *NodeLogResponse) String() string {
 func (*NodeLogResponse) ProtoMessage() {}
 
 func (x *NodeLogResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_activity_proto_msgTypes[9]
+	mi := &file_activity_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -740,7 +909,7 @@ func (x *NodeLogResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeLogResponse.ProtoReflect.Descriptor instead.
 func (*NodeLogResponse) Descriptor() ([]byte, []int) {
-	return file_activity_proto_rawDescGZIP(), []int{9}
+	return file_activity_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *NodeLogResponse) GetLevel() string {
@@ -775,7 +944,7 @@ type NodeDebugRequest struct {
 
 func (x *NodeDebugRequest) Reset() {
 	*x = NodeDebugRequest{}
-	mi := &file_activity_proto_msgTypes[10]
+	mi := &file_activity_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -787,7 +956,7 @@ func (x *NodeDebugRequest) String() string {
 func (*NodeDebugRequest) ProtoMessage() {}
 
 func (x *NodeDebugRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_activity_proto_msgTypes[10]
+	mi := &file_activity_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -800,7 +969,7 @@ func (x *NodeDebugRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeDebugRequest.ProtoReflect.Descriptor instead.
 func (*NodeDebugRequest) Descriptor() ([]byte, []int) {
-	return file_activity_proto_rawDescGZIP(), []int{10}
+	return file_activity_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *NodeDebugRequest) GetNode() uint64 {
@@ -827,7 +996,7 @@ type NodeDebugResponse struct {
 
 func (x *NodeDebugResponse) Reset() {
 	*x = NodeDebugResponse{}
-	mi := &file_activity_proto_msgTypes[11]
+	mi := &file_activity_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -839,7 +1008,7 @@ func (x *NodeDebugResponse) String() string {
 func (*NodeDebugResponse) ProtoMessage() {}
 
 func (x *NodeDebugResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_activity_proto_msgTypes[11]
+	mi := &file_activity_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -852,7 +1021,7 @@ func (x *NodeDebugResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeDebugResponse.ProtoReflect.Descriptor instead.
 func (*NodeDebugResponse) Descriptor() ([]byte, []int) {
-	return file_activity_proto_rawDescGZIP(), []int{11}
+	return file_activity_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *NodeDebugResponse) GetParts() []*DebugPart {
@@ -879,7 +1048,7 @@ type DebugPart struct {
 
 func (x *DebugPart) Reset() {
 	*x = DebugPart{}
-	mi := &file_activity_proto_msgTypes[12]
+	mi := &file_activity_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -891,7 +1060,7 @@ func (x *DebugPart) String() string {
 func (*DebugPart) ProtoMessage() {}
 
 func (x *DebugPart) ProtoReflect() protoreflect.Message {
-	mi := &file_activity_proto_msgTypes[12]
+	mi := &file_activity_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -904,7 +1073,7 @@ func (x *DebugPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DebugPart.ProtoReflect.Descriptor instead.
 func (*DebugPart) Descriptor() ([]byte, []int) {
-	return file_activity_proto_rawDescGZIP(), []int{12}
+	return file_activity_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *DebugPart) GetName() string {
@@ -925,7 +1094,22 @@ var File_activity_proto protoreflect.FileDescriptor
 
 const file_activity_proto_rawDesc = "" +
 	"\n" +
-	"\x0eactivity.proto\x12\tpontoonpb\"'\n" +
+	"\x0eactivity.proto\x12\tpontoonpb\"Z\n" +
+	"\x11UserUsageResponse\x12-\n" +
+	"\x05users\x18\x01 \x03(\v2\x17.pontoonpb.UserUsageRowR\x05users\x12\x16\n" +
+	"\x06errors\x18\x02 \x03(\tR\x06errors\"\x8a\x02\n" +
+	"\fUserUsageRow\x12\x12\n" +
+	"\x04user\x18\x01 \x01(\tR\x04user\x12\x14\n" +
+	"\x05reads\x18\x02 \x01(\x01R\x05reads\x12\x16\n" +
+	"\x06writes\x18\x03 \x01(\x01R\x06writes\x12\x14\n" +
+	"\x05bytes\x18\x04 \x01(\x01R\x05bytes\x12\x16\n" +
+	"\x06events\x18\x05 \x01(\x01R\x06events\x12\x1a\n" +
+	"\brejected\x18\x06 \x01(\x01R\brejected\x12\x1a\n" +
+	"\bwatchers\x18\a \x01(\x03R\bwatchers\x12 \n" +
+	"\vconnections\x18\b \x01(\x03R\vconnections\x12\x14\n" +
+	"\x05share\x18\t \x01(\x01R\x05share\x12\x1a\n" +
+	"\bresource\x18\n" +
+	" \x01(\tR\bresource\"'\n" +
 	"\x0fActivityRequest\x12\x14\n" +
 	"\x05limit\x18\x01 \x01(\rR\x05limit\"Z\n" +
 	"\fSlowResponse\x122\n" +
@@ -994,7 +1178,9 @@ const file_activity_proto_rawDesc = "" +
 	"\x04data\x18\x02 \x01(\fR\x04data\"3\n" +
 	"\tDebugPart\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
-	"\x04what\x18\x02 \x01(\tR\x04whatB/Z-github.com/pontoon-kv/pontoon/proto/pontoonpbb\x06proto3"
+	"\x04what\x18\x02 \x01(\tR\x04what2P\n" +
+	"\x05Usage\x12G\n" +
+	"\tUserUsage\x12\x1a.pontoonpb.ActivityRequest\x1a\x1c.pontoonpb.UserUsageResponse\"\x00B/Z-github.com/pontoon-kv/pontoon/proto/pontoonpbb\x06proto3"
 
 var (
 	file_activity_proto_rawDescOnce sync.Once
@@ -1008,33 +1194,38 @@ func file_activity_proto_rawDescGZIP() []byte {
 	return file_activity_proto_rawDescData
 }
 
-var file_activity_proto_msgTypes = make([]protoimpl.MessageInfo, 13)
+var file_activity_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
 var file_activity_proto_goTypes = []any{
-	(*ActivityRequest)(nil),      // 0: pontoonpb.ActivityRequest
-	(*SlowResponse)(nil),         // 1: pontoonpb.SlowResponse
-	(*SlowRequest)(nil),          // 2: pontoonpb.SlowRequest
-	(*SlowPart)(nil),             // 3: pontoonpb.SlowPart
-	(*WatchersResponse)(nil),     // 4: pontoonpb.WatchersResponse
-	(*WatcherRow)(nil),           // 5: pontoonpb.WatcherRow
-	(*TransactionsResponse)(nil), // 6: pontoonpb.TransactionsResponse
-	(*TransactionRow)(nil),       // 7: pontoonpb.TransactionRow
-	(*NodeLogRequest)(nil),       // 8: pontoonpb.NodeLogRequest
-	(*NodeLogResponse)(nil),      // 9: pontoonpb.NodeLogResponse
-	(*NodeDebugRequest)(nil),     // 10: pontoonpb.NodeDebugRequest
-	(*NodeDebugResponse)(nil),    // 11: pontoonpb.NodeDebugResponse
-	(*DebugPart)(nil),            // 12: pontoonpb.DebugPart
+	(*UserUsageResponse)(nil),    // 0: pontoonpb.UserUsageResponse
+	(*UserUsageRow)(nil),         // 1: pontoonpb.UserUsageRow
+	(*ActivityRequest)(nil),      // 2: pontoonpb.ActivityRequest
+	(*SlowResponse)(nil),         // 3: pontoonpb.SlowResponse
+	(*SlowRequest)(nil),          // 4: pontoonpb.SlowRequest
+	(*SlowPart)(nil),             // 5: pontoonpb.SlowPart
+	(*WatchersResponse)(nil),     // 6: pontoonpb.WatchersResponse
+	(*WatcherRow)(nil),           // 7: pontoonpb.WatcherRow
+	(*TransactionsResponse)(nil), // 8: pontoonpb.TransactionsResponse
+	(*TransactionRow)(nil),       // 9: pontoonpb.TransactionRow
+	(*NodeLogRequest)(nil),       // 10: pontoonpb.NodeLogRequest
+	(*NodeLogResponse)(nil),      // 11: pontoonpb.NodeLogResponse
+	(*NodeDebugRequest)(nil),     // 12: pontoonpb.NodeDebugRequest
+	(*NodeDebugResponse)(nil),    // 13: pontoonpb.NodeDebugResponse
+	(*DebugPart)(nil),            // 14: pontoonpb.DebugPart
 }
 var file_activity_proto_depIdxs = []int32{
-	2,  // 0: pontoonpb.SlowResponse.requests:type_name -> pontoonpb.SlowRequest
-	3,  // 1: pontoonpb.SlowRequest.parts:type_name -> pontoonpb.SlowPart
-	5,  // 2: pontoonpb.WatchersResponse.watchers:type_name -> pontoonpb.WatcherRow
-	7,  // 3: pontoonpb.TransactionsResponse.transactions:type_name -> pontoonpb.TransactionRow
-	12, // 4: pontoonpb.NodeDebugResponse.parts:type_name -> pontoonpb.DebugPart
-	5,  // [5:5] is the sub-list for method output_type
-	5,  // [5:5] is the sub-list for method input_type
-	5,  // [5:5] is the sub-list for extension type_name
-	5,  // [5:5] is the sub-list for extension extendee
-	0,  // [0:5] is the sub-list for field type_name
+	1,  // 0: pontoonpb.UserUsageResponse.users:type_name -> pontoonpb.UserUsageRow
+	4,  // 1: pontoonpb.SlowResponse.requests:type_name -> pontoonpb.SlowRequest
+	5,  // 2: pontoonpb.SlowRequest.parts:type_name -> pontoonpb.SlowPart
+	7,  // 3: pontoonpb.WatchersResponse.watchers:type_name -> pontoonpb.WatcherRow
+	9,  // 4: pontoonpb.TransactionsResponse.transactions:type_name -> pontoonpb.TransactionRow
+	14, // 5: pontoonpb.NodeDebugResponse.parts:type_name -> pontoonpb.DebugPart
+	2,  // 6: pontoonpb.Usage.UserUsage:input_type -> pontoonpb.ActivityRequest
+	0,  // 7: pontoonpb.Usage.UserUsage:output_type -> pontoonpb.UserUsageResponse
+	7,  // [7:8] is the sub-list for method output_type
+	6,  // [6:7] is the sub-list for method input_type
+	6,  // [6:6] is the sub-list for extension type_name
+	6,  // [6:6] is the sub-list for extension extendee
+	0,  // [0:6] is the sub-list for field type_name
 }
 
 func init() { file_activity_proto_init() }
@@ -1048,9 +1239,9 @@ func file_activity_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_activity_proto_rawDesc), len(file_activity_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   13,
+			NumMessages:   15,
 			NumExtensions: 0,
-			NumServices:   0,
+			NumServices:   1,
 		},
 		GoTypes:           file_activity_proto_goTypes,
 		DependencyIndexes: file_activity_proto_depIdxs,

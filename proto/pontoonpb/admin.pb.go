@@ -2005,6 +2005,7 @@ type NodeStatusRequest struct {
 	Debug         *NodeDebugRequest      `protobuf:"bytes,11,opt,name=debug,proto3" json:"debug,omitempty"`                              // then nothing else is asked for
 	Collect       int64                  `protobuf:"varint,21,opt,name=collect,proto3" json:"collect,omitempty"`                         // remove the history below this floor; refused: some is left. Nothing else is asked for
 	OldestRead    bool                   `protobuf:"varint,30,opt,name=oldest_read,json=oldestRead,proto3" json:"oldest_read,omitempty"` // then nothing else is asked for
+	Users         *ActivityRequest       `protobuf:"bytes,31,opt,name=users,proto3" json:"users,omitempty"`                              // then nothing else is asked for
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2137,6 +2138,13 @@ func (x *NodeStatusRequest) GetOldestRead() bool {
 	return false
 }
 
+func (x *NodeStatusRequest) GetUsers() *ActivityRequest {
+	if x != nil {
+		return x.Users
+	}
+	return nil
+}
+
 // HashQuery asks for the hash that a replica took at an index, or has the replica serve nothing any more.
 type HashQuery struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -2223,6 +2231,7 @@ type NodeStatusResponse struct {
 	Debug         *NodeDebugResponse     `protobuf:"bytes,12,opt,name=debug,proto3" json:"debug,omitempty"`
 	Refused       string                 `protobuf:"bytes,13,opt,name=refused,proto3" json:"refused,omitempty"`                          // why the node does not do what log or debug asks for
 	OldestRead    int64                  `protobuf:"varint,30,opt,name=oldest_read,json=oldestRead,proto3" json:"oldest_read,omitempty"` // the least revision that a stream or watcher of the node still reads; 0: unknown
+	Users         *UserUsageResponse     `protobuf:"bytes,31,opt,name=users,proto3" json:"users,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2360,6 +2369,13 @@ func (x *NodeStatusResponse) GetOldestRead() int64 {
 		return x.OldestRead
 	}
 	return 0
+}
+
+func (x *NodeStatusResponse) GetUsers() *UserUsageResponse {
+	if x != nil {
+		return x.Users
+	}
+	return nil
 }
 
 // SpanSizes has spans of addressed keys. The answer has what each takes on the node's disk, about.
@@ -2737,7 +2753,7 @@ const file_admin_proto_rawDesc = "" +
 	"\n" +
 	"size_bytes\x18\r \x01(\x04R\tsizeBytes\x12\x12\n" +
 	"\x04keys\x18\x0e \x01(\x03R\x04keys\x12(\n" +
-	"\x04load\x18\x0f \x01(\v2\x14.pontoonpb.RangeLoadR\x04load\"\xd6\x04\n" +
+	"\x04load\x18\x0f \x01(\v2\x14.pontoonpb.RangeLoadR\x04load\"\x88\x05\n" +
 	"\x11NodeStatusRequest\x12\x16\n" +
 	"\x06ranges\x18\x01 \x03(\x04R\x06ranges\x12\x1d\n" +
 	"\n" +
@@ -2755,12 +2771,13 @@ const file_admin_proto_rawDesc = "" +
 	"\x05debug\x18\v \x01(\v2\x1b.pontoonpb.NodeDebugRequestR\x05debug\x12\x18\n" +
 	"\acollect\x18\x15 \x01(\x03R\acollect\x12\x1f\n" +
 	"\voldest_read\x18\x1e \x01(\bR\n" +
-	"oldestRead\"l\n" +
+	"oldestRead\x120\n" +
+	"\x05users\x18\x1f \x01(\v2\x1a.pontoonpb.ActivityRequestR\x05users\"l\n" +
 	"\tHashQuery\x12\x19\n" +
 	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x18\n" +
 	"\areplica\x18\x02 \x01(\x04R\areplica\x12\x14\n" +
 	"\x05index\x18\x03 \x01(\x04R\x05index\x12\x14\n" +
-	"\x05fence\x18\x04 \x01(\bR\x05fence\"\xa1\x05\n" +
+	"\x05fence\x18\x04 \x01(\bR\x05fence\"\xd5\x05\n" +
 	"\x12NodeStatusResponse\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x124\n" +
 	"\breplicas\x18\x02 \x03(\v2\x18.pontoonpb.ReplicaStatusR\breplicas\x12*\n" +
@@ -2778,7 +2795,8 @@ const file_admin_proto_rawDesc = "" +
 	"\x05debug\x18\f \x01(\v2\x1c.pontoonpb.NodeDebugResponseR\x05debug\x12\x18\n" +
 	"\arefused\x18\r \x01(\tR\arefused\x12\x1f\n" +
 	"\voldest_read\x18\x1e \x01(\x03R\n" +
-	"oldestRead\"M\n" +
+	"oldestRead\x122\n" +
+	"\x05users\x18\x1f \x01(\v2\x1c.pontoonpb.UserUsageResponseR\x05users\"M\n" +
 	"\tSpanSizes\x12\x16\n" +
 	"\x06starts\x18\x01 \x03(\fR\x06starts\x12\x12\n" +
 	"\x04ends\x18\x02 \x03(\fR\x04ends\x12\x14\n" +
@@ -2888,18 +2906,19 @@ var file_admin_proto_goTypes = []any{
 	(*TransactionsResponse)(nil),    // 43: pontoonpb.TransactionsResponse
 	(*NodeLogResponse)(nil),         // 44: pontoonpb.NodeLogResponse
 	(*NodeDebugResponse)(nil),       // 45: pontoonpb.NodeDebugResponse
-	(*PlanQuery)(nil),               // 46: pontoonpb.PlanQuery
-	(*SetNodeState)(nil),            // 47: pontoonpb.SetNodeState
-	(*EndJob)(nil),                  // 48: pontoonpb.EndJob
-	(*FinishUpgrade)(nil),           // 49: pontoonpb.FinishUpgrade
-	(*OverviewRequest)(nil),         // 50: pontoonpb.OverviewRequest
-	(*RangesRequest)(nil),           // 51: pontoonpb.RangesRequest
-	(*KeysRequest)(nil),             // 52: pontoonpb.KeysRequest
-	(*PlanReply)(nil),               // 53: pontoonpb.PlanReply
-	(*OverviewResponse)(nil),        // 54: pontoonpb.OverviewResponse
-	(*RangesResponse)(nil),          // 55: pontoonpb.RangesResponse
-	(*KeysResponse)(nil),            // 56: pontoonpb.KeysResponse
-	(*HeatResponse)(nil),            // 57: pontoonpb.HeatResponse
+	(*UserUsageResponse)(nil),       // 46: pontoonpb.UserUsageResponse
+	(*PlanQuery)(nil),               // 47: pontoonpb.PlanQuery
+	(*SetNodeState)(nil),            // 48: pontoonpb.SetNodeState
+	(*EndJob)(nil),                  // 49: pontoonpb.EndJob
+	(*FinishUpgrade)(nil),           // 50: pontoonpb.FinishUpgrade
+	(*OverviewRequest)(nil),         // 51: pontoonpb.OverviewRequest
+	(*RangesRequest)(nil),           // 52: pontoonpb.RangesRequest
+	(*KeysRequest)(nil),             // 53: pontoonpb.KeysRequest
+	(*PlanReply)(nil),               // 54: pontoonpb.PlanReply
+	(*OverviewResponse)(nil),        // 55: pontoonpb.OverviewResponse
+	(*RangesResponse)(nil),          // 56: pontoonpb.RangesResponse
+	(*KeysResponse)(nil),            // 57: pontoonpb.KeysResponse
+	(*HeatResponse)(nil),            // 58: pontoonpb.HeatResponse
 }
 var file_admin_proto_depIdxs = []int32{
 	3,  // 0: pontoonpb.MemoryResponse.nodes:type_name -> pontoonpb.NodeMemory
@@ -2929,72 +2948,74 @@ var file_admin_proto_depIdxs = []int32{
 	31, // 24: pontoonpb.NodeStatusRequest.sizes:type_name -> pontoonpb.SpanSizes
 	38, // 25: pontoonpb.NodeStatusRequest.log:type_name -> pontoonpb.NodeLogRequest
 	39, // 26: pontoonpb.NodeStatusRequest.debug:type_name -> pontoonpb.NodeDebugRequest
-	27, // 27: pontoonpb.NodeStatusResponse.replicas:type_name -> pontoonpb.ReplicaStatus
-	17, // 28: pontoonpb.NodeStatusResponse.hash:type_name -> pontoonpb.ReplicaHash
-	9,  // 29: pontoonpb.NodeStatusResponse.audit:type_name -> pontoonpb.AuditResponse
-	3,  // 30: pontoonpb.NodeStatusResponse.memory:type_name -> pontoonpb.NodeMemory
-	40, // 31: pontoonpb.NodeStatusResponse.heat:type_name -> pontoonpb.HeatNode
-	41, // 32: pontoonpb.NodeStatusResponse.slow:type_name -> pontoonpb.SlowResponse
-	42, // 33: pontoonpb.NodeStatusResponse.watchers:type_name -> pontoonpb.WatchersResponse
-	43, // 34: pontoonpb.NodeStatusResponse.transactions:type_name -> pontoonpb.TransactionsResponse
-	31, // 35: pontoonpb.NodeStatusResponse.sizes:type_name -> pontoonpb.SpanSizes
-	44, // 36: pontoonpb.NodeStatusResponse.log:type_name -> pontoonpb.NodeLogResponse
-	45, // 37: pontoonpb.NodeStatusResponse.debug:type_name -> pontoonpb.NodeDebugResponse
-	21, // 38: pontoonpb.Admin.RangeList:input_type -> pontoonpb.RangeListRequest
-	23, // 39: pontoonpb.Admin.RangeShow:input_type -> pontoonpb.RangeShowRequest
-	10, // 40: pontoonpb.Admin.RangeSplit:input_type -> pontoonpb.RangeSplitRequest
-	11, // 41: pontoonpb.Admin.RangeMerge:input_type -> pontoonpb.RangeMergeRequest
-	12, // 42: pontoonpb.Admin.RangeTransfer:input_type -> pontoonpb.RangeTransferRequest
-	13, // 43: pontoonpb.Admin.RangeMove:input_type -> pontoonpb.RangeMoveRequest
-	15, // 44: pontoonpb.Admin.RangeCheck:input_type -> pontoonpb.RangeCheckRequest
-	32, // 45: pontoonpb.Admin.SnapshotSave:input_type -> pontoonpb.SnapshotSaveRequest
-	46, // 46: pontoonpb.Admin.Plan:input_type -> pontoonpb.PlanQuery
-	47, // 47: pontoonpb.Admin.NodeState:input_type -> pontoonpb.SetNodeState
-	48, // 48: pontoonpb.Admin.JobEnd:input_type -> pontoonpb.EndJob
-	19, // 49: pontoonpb.Admin.Settings:input_type -> pontoonpb.SettingsRequest
-	35, // 50: pontoonpb.Admin.SettingPut:input_type -> pontoonpb.SettingRecord
-	49, // 51: pontoonpb.Admin.FinishUpgrade:input_type -> pontoonpb.FinishUpgrade
-	8,  // 52: pontoonpb.Admin.Audit:input_type -> pontoonpb.AuditRequest
-	1,  // 53: pontoonpb.Admin.Memory:input_type -> pontoonpb.MemoryRequest
-	50, // 54: pontoonpb.Admin.Overview:input_type -> pontoonpb.OverviewRequest
-	51, // 55: pontoonpb.Admin.Ranges:input_type -> pontoonpb.RangesRequest
-	52, // 56: pontoonpb.Admin.Keys:input_type -> pontoonpb.KeysRequest
-	36, // 57: pontoonpb.Admin.Heat:input_type -> pontoonpb.HeatRequest
-	37, // 58: pontoonpb.Admin.Slow:input_type -> pontoonpb.ActivityRequest
-	37, // 59: pontoonpb.Admin.Watchers:input_type -> pontoonpb.ActivityRequest
-	37, // 60: pontoonpb.Admin.Transactions:input_type -> pontoonpb.ActivityRequest
-	38, // 61: pontoonpb.Admin.NodeLog:input_type -> pontoonpb.NodeLogRequest
-	39, // 62: pontoonpb.Admin.NodeDebug:input_type -> pontoonpb.NodeDebugRequest
-	22, // 63: pontoonpb.Admin.RangeList:output_type -> pontoonpb.RangeListResponse
-	24, // 64: pontoonpb.Admin.RangeShow:output_type -> pontoonpb.RangeShowResponse
-	14, // 65: pontoonpb.Admin.RangeSplit:output_type -> pontoonpb.RangeChangeResponse
-	14, // 66: pontoonpb.Admin.RangeMerge:output_type -> pontoonpb.RangeChangeResponse
-	14, // 67: pontoonpb.Admin.RangeTransfer:output_type -> pontoonpb.RangeChangeResponse
-	14, // 68: pontoonpb.Admin.RangeMove:output_type -> pontoonpb.RangeChangeResponse
-	16, // 69: pontoonpb.Admin.RangeCheck:output_type -> pontoonpb.RangeCheckResponse
-	33, // 70: pontoonpb.Admin.SnapshotSave:output_type -> pontoonpb.SnapshotSaveResponse
-	53, // 71: pontoonpb.Admin.Plan:output_type -> pontoonpb.PlanReply
-	18, // 72: pontoonpb.Admin.NodeState:output_type -> pontoonpb.Recorded
-	18, // 73: pontoonpb.Admin.JobEnd:output_type -> pontoonpb.Recorded
-	20, // 74: pontoonpb.Admin.Settings:output_type -> pontoonpb.SettingsResponse
-	18, // 75: pontoonpb.Admin.SettingPut:output_type -> pontoonpb.Recorded
-	18, // 76: pontoonpb.Admin.FinishUpgrade:output_type -> pontoonpb.Recorded
-	9,  // 77: pontoonpb.Admin.Audit:output_type -> pontoonpb.AuditResponse
-	2,  // 78: pontoonpb.Admin.Memory:output_type -> pontoonpb.MemoryResponse
-	54, // 79: pontoonpb.Admin.Overview:output_type -> pontoonpb.OverviewResponse
-	55, // 80: pontoonpb.Admin.Ranges:output_type -> pontoonpb.RangesResponse
-	56, // 81: pontoonpb.Admin.Keys:output_type -> pontoonpb.KeysResponse
-	57, // 82: pontoonpb.Admin.Heat:output_type -> pontoonpb.HeatResponse
-	41, // 83: pontoonpb.Admin.Slow:output_type -> pontoonpb.SlowResponse
-	42, // 84: pontoonpb.Admin.Watchers:output_type -> pontoonpb.WatchersResponse
-	43, // 85: pontoonpb.Admin.Transactions:output_type -> pontoonpb.TransactionsResponse
-	44, // 86: pontoonpb.Admin.NodeLog:output_type -> pontoonpb.NodeLogResponse
-	45, // 87: pontoonpb.Admin.NodeDebug:output_type -> pontoonpb.NodeDebugResponse
-	63, // [63:88] is the sub-list for method output_type
-	38, // [38:63] is the sub-list for method input_type
-	38, // [38:38] is the sub-list for extension type_name
-	38, // [38:38] is the sub-list for extension extendee
-	0,  // [0:38] is the sub-list for field type_name
+	37, // 27: pontoonpb.NodeStatusRequest.users:type_name -> pontoonpb.ActivityRequest
+	27, // 28: pontoonpb.NodeStatusResponse.replicas:type_name -> pontoonpb.ReplicaStatus
+	17, // 29: pontoonpb.NodeStatusResponse.hash:type_name -> pontoonpb.ReplicaHash
+	9,  // 30: pontoonpb.NodeStatusResponse.audit:type_name -> pontoonpb.AuditResponse
+	3,  // 31: pontoonpb.NodeStatusResponse.memory:type_name -> pontoonpb.NodeMemory
+	40, // 32: pontoonpb.NodeStatusResponse.heat:type_name -> pontoonpb.HeatNode
+	41, // 33: pontoonpb.NodeStatusResponse.slow:type_name -> pontoonpb.SlowResponse
+	42, // 34: pontoonpb.NodeStatusResponse.watchers:type_name -> pontoonpb.WatchersResponse
+	43, // 35: pontoonpb.NodeStatusResponse.transactions:type_name -> pontoonpb.TransactionsResponse
+	31, // 36: pontoonpb.NodeStatusResponse.sizes:type_name -> pontoonpb.SpanSizes
+	44, // 37: pontoonpb.NodeStatusResponse.log:type_name -> pontoonpb.NodeLogResponse
+	45, // 38: pontoonpb.NodeStatusResponse.debug:type_name -> pontoonpb.NodeDebugResponse
+	46, // 39: pontoonpb.NodeStatusResponse.users:type_name -> pontoonpb.UserUsageResponse
+	21, // 40: pontoonpb.Admin.RangeList:input_type -> pontoonpb.RangeListRequest
+	23, // 41: pontoonpb.Admin.RangeShow:input_type -> pontoonpb.RangeShowRequest
+	10, // 42: pontoonpb.Admin.RangeSplit:input_type -> pontoonpb.RangeSplitRequest
+	11, // 43: pontoonpb.Admin.RangeMerge:input_type -> pontoonpb.RangeMergeRequest
+	12, // 44: pontoonpb.Admin.RangeTransfer:input_type -> pontoonpb.RangeTransferRequest
+	13, // 45: pontoonpb.Admin.RangeMove:input_type -> pontoonpb.RangeMoveRequest
+	15, // 46: pontoonpb.Admin.RangeCheck:input_type -> pontoonpb.RangeCheckRequest
+	32, // 47: pontoonpb.Admin.SnapshotSave:input_type -> pontoonpb.SnapshotSaveRequest
+	47, // 48: pontoonpb.Admin.Plan:input_type -> pontoonpb.PlanQuery
+	48, // 49: pontoonpb.Admin.NodeState:input_type -> pontoonpb.SetNodeState
+	49, // 50: pontoonpb.Admin.JobEnd:input_type -> pontoonpb.EndJob
+	19, // 51: pontoonpb.Admin.Settings:input_type -> pontoonpb.SettingsRequest
+	35, // 52: pontoonpb.Admin.SettingPut:input_type -> pontoonpb.SettingRecord
+	50, // 53: pontoonpb.Admin.FinishUpgrade:input_type -> pontoonpb.FinishUpgrade
+	8,  // 54: pontoonpb.Admin.Audit:input_type -> pontoonpb.AuditRequest
+	1,  // 55: pontoonpb.Admin.Memory:input_type -> pontoonpb.MemoryRequest
+	51, // 56: pontoonpb.Admin.Overview:input_type -> pontoonpb.OverviewRequest
+	52, // 57: pontoonpb.Admin.Ranges:input_type -> pontoonpb.RangesRequest
+	53, // 58: pontoonpb.Admin.Keys:input_type -> pontoonpb.KeysRequest
+	36, // 59: pontoonpb.Admin.Heat:input_type -> pontoonpb.HeatRequest
+	37, // 60: pontoonpb.Admin.Slow:input_type -> pontoonpb.ActivityRequest
+	37, // 61: pontoonpb.Admin.Watchers:input_type -> pontoonpb.ActivityRequest
+	37, // 62: pontoonpb.Admin.Transactions:input_type -> pontoonpb.ActivityRequest
+	38, // 63: pontoonpb.Admin.NodeLog:input_type -> pontoonpb.NodeLogRequest
+	39, // 64: pontoonpb.Admin.NodeDebug:input_type -> pontoonpb.NodeDebugRequest
+	22, // 65: pontoonpb.Admin.RangeList:output_type -> pontoonpb.RangeListResponse
+	24, // 66: pontoonpb.Admin.RangeShow:output_type -> pontoonpb.RangeShowResponse
+	14, // 67: pontoonpb.Admin.RangeSplit:output_type -> pontoonpb.RangeChangeResponse
+	14, // 68: pontoonpb.Admin.RangeMerge:output_type -> pontoonpb.RangeChangeResponse
+	14, // 69: pontoonpb.Admin.RangeTransfer:output_type -> pontoonpb.RangeChangeResponse
+	14, // 70: pontoonpb.Admin.RangeMove:output_type -> pontoonpb.RangeChangeResponse
+	16, // 71: pontoonpb.Admin.RangeCheck:output_type -> pontoonpb.RangeCheckResponse
+	33, // 72: pontoonpb.Admin.SnapshotSave:output_type -> pontoonpb.SnapshotSaveResponse
+	54, // 73: pontoonpb.Admin.Plan:output_type -> pontoonpb.PlanReply
+	18, // 74: pontoonpb.Admin.NodeState:output_type -> pontoonpb.Recorded
+	18, // 75: pontoonpb.Admin.JobEnd:output_type -> pontoonpb.Recorded
+	20, // 76: pontoonpb.Admin.Settings:output_type -> pontoonpb.SettingsResponse
+	18, // 77: pontoonpb.Admin.SettingPut:output_type -> pontoonpb.Recorded
+	18, // 78: pontoonpb.Admin.FinishUpgrade:output_type -> pontoonpb.Recorded
+	9,  // 79: pontoonpb.Admin.Audit:output_type -> pontoonpb.AuditResponse
+	2,  // 80: pontoonpb.Admin.Memory:output_type -> pontoonpb.MemoryResponse
+	55, // 81: pontoonpb.Admin.Overview:output_type -> pontoonpb.OverviewResponse
+	56, // 82: pontoonpb.Admin.Ranges:output_type -> pontoonpb.RangesResponse
+	57, // 83: pontoonpb.Admin.Keys:output_type -> pontoonpb.KeysResponse
+	58, // 84: pontoonpb.Admin.Heat:output_type -> pontoonpb.HeatResponse
+	41, // 85: pontoonpb.Admin.Slow:output_type -> pontoonpb.SlowResponse
+	42, // 86: pontoonpb.Admin.Watchers:output_type -> pontoonpb.WatchersResponse
+	43, // 87: pontoonpb.Admin.Transactions:output_type -> pontoonpb.TransactionsResponse
+	44, // 88: pontoonpb.Admin.NodeLog:output_type -> pontoonpb.NodeLogResponse
+	45, // 89: pontoonpb.Admin.NodeDebug:output_type -> pontoonpb.NodeDebugResponse
+	65, // [65:90] is the sub-list for method output_type
+	40, // [40:65] is the sub-list for method input_type
+	40, // [40:40] is the sub-list for extension type_name
+	40, // [40:40] is the sub-list for extension extendee
+	0,  // [0:40] is the sub-list for field type_name
 }
 
 func init() { file_admin_proto_init() }

@@ -37,6 +37,7 @@ type FeedCall struct {
 	Claim         *FeedClaimRequest  `protobuf:"bytes,8,opt,name=claim,proto3" json:"claim,omitempty"`
 	Hurry         *FeedHurry         `protobuf:"bytes,9,opt,name=hurry,proto3" json:"hurry,omitempty"`
 	VersionsBatch *FeedVersionsBatch `protobuf:"bytes,20,opt,name=versions_batch,json=versionsBatch,proto3" json:"versions_batch,omitempty"`
+	Filter        *FeedFilter        `protobuf:"bytes,21,opt,name=filter,proto3" json:"filter,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -141,6 +142,13 @@ func (x *FeedCall) GetVersionsBatch() *FeedVersionsBatch {
 	return nil
 }
 
+func (x *FeedCall) GetFilter() *FeedFilter {
+	if x != nil {
+		return x.Filter
+	}
+	return nil
+}
+
 type FeedReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Opened        *FeedOpened            `protobuf:"bytes,1,opt,name=opened,proto3" json:"opened,omitempty"`
@@ -148,6 +156,7 @@ type FeedReply struct {
 	History       *FeedHistory           `protobuf:"bytes,3,opt,name=history,proto3" json:"history,omitempty"` // of versions, and of previous
 	Claim         *FeedClaim             `protobuf:"bytes,4,opt,name=claim,proto3" json:"claim,omitempty"`
 	Histories     []*FeedHistory         `protobuf:"bytes,20,rep,name=histories,proto3" json:"histories,omitempty"` // of versions_batch
+	Filtered      *FeedFiltered          `protobuf:"bytes,21,opt,name=filtered,proto3" json:"filtered,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -217,6 +226,13 @@ func (x *FeedReply) GetHistories() []*FeedHistory {
 	return nil
 }
 
+func (x *FeedReply) GetFiltered() *FeedFiltered {
+	if x != nil {
+		return x.Filtered
+	}
+	return nil
+}
+
 // FeedOpen subscribes to what the replica of a range applies. The subscription joins a stream, which ends when nobody
 // has polled it for a while. Earlier releases know only the first two fields, and have a stream for each subscription.
 type FeedOpen struct {
@@ -225,7 +241,7 @@ type FeedOpen struct {
 	Generation   uint64                 `protobuf:"varint,2,opt,name=generation,proto3" json:"generation,omitempty"`
 	Token        uint64                 `protobuf:"varint,3,opt,name=token,proto3" json:"token,omitempty"`               // the caller's subscriptions with the same token share a stream; 0: none does
 	Subscription uint64                 `protobuf:"varint,4,opt,name=subscription,proto3" json:"subscription,omitempty"` // names it within the stream
-	// If set, only events in this span are sent.
+	// If set, only events in this span are sent. Later releases than 0.3 use FeedFilter instead.
 	Start []byte `protobuf:"bytes,5,opt,name=start,proto3" json:"start,omitempty"`
 	End   []byte `protobuf:"bytes,6,opt,name=end,proto3" json:"end,omitempty"`
 	// Asks for the previous versions of the events in this span.
@@ -323,9 +339,10 @@ func (x *FeedOpen) GetPreviousEnd() []byte {
 
 type FeedOpened struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Id            uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`         // of the stream, among those of the answering process
-	Index         uint64                 `protobuf:"varint,2,opt,name=index,proto3" json:"index,omitempty"`   // batches of greater indices follow
-	Shared        bool                   `protobuf:"varint,3,opt,name=shared,proto3" json:"shared,omitempty"` // the token and the other fields were understood
+	Id            uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`           // of the stream, among those of the answering process
+	Index         uint64                 `protobuf:"varint,2,opt,name=index,proto3" json:"index,omitempty"`     // batches of greater indices follow
+	Shared        bool                   `protobuf:"varint,3,opt,name=shared,proto3" json:"shared,omitempty"`   // the token and the other fields were understood
+	Filters       bool                   `protobuf:"varint,4,opt,name=filters,proto3" json:"filters,omitempty"` // FeedFilter is supported; release 0.3 does not set it
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -381,6 +398,202 @@ func (x *FeedOpened) GetShared() bool {
 	return false
 }
 
+func (x *FeedOpened) GetFilters() bool {
+	if x != nil {
+		return x.Filters
+	}
+	return false
+}
+
+// FeedFilter changes which events a subscription delivers. A span stays until it is removed as often as it was added.
+type FeedFilter struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Id            uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
+	Subscription  uint64                 `protobuf:"varint,2,opt,name=subscription,proto3" json:"subscription,omitempty"`
+	Number        uint64                 `protobuf:"varint,3,opt,name=number,proto3" json:"number,omitempty"` // counts the subscription's changes from 1; one that is out of order is rejected
+	All           bool                   `protobuf:"varint,4,opt,name=all,proto3" json:"all,omitempty"`       // deliver all events, whatever the spans
+	Spans         []*FeedFilterSpan      `protobuf:"bytes,5,rep,name=spans,proto3" json:"spans,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FeedFilter) Reset() {
+	*x = FeedFilter{}
+	mi := &file_feed_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FeedFilter) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FeedFilter) ProtoMessage() {}
+
+func (x *FeedFilter) ProtoReflect() protoreflect.Message {
+	mi := &file_feed_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FeedFilter.ProtoReflect.Descriptor instead.
+func (*FeedFilter) Descriptor() ([]byte, []int) {
+	return file_feed_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *FeedFilter) GetId() uint64 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
+}
+
+func (x *FeedFilter) GetSubscription() uint64 {
+	if x != nil {
+		return x.Subscription
+	}
+	return 0
+}
+
+func (x *FeedFilter) GetNumber() uint64 {
+	if x != nil {
+		return x.Number
+	}
+	return 0
+}
+
+func (x *FeedFilter) GetAll() bool {
+	if x != nil {
+		return x.All
+	}
+	return false
+}
+
+func (x *FeedFilter) GetSpans() []*FeedFilterSpan {
+	if x != nil {
+		return x.Spans
+	}
+	return nil
+}
+
+type FeedFilterSpan struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Start         []byte                 `protobuf:"bytes,1,opt,name=start,proto3" json:"start,omitempty"`
+	End           []byte                 `protobuf:"bytes,2,opt,name=end,proto3" json:"end,omitempty"`
+	Remove        bool                   `protobuf:"varint,3,opt,name=remove,proto3" json:"remove,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FeedFilterSpan) Reset() {
+	*x = FeedFilterSpan{}
+	mi := &file_feed_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FeedFilterSpan) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FeedFilterSpan) ProtoMessage() {}
+
+func (x *FeedFilterSpan) ProtoReflect() protoreflect.Message {
+	mi := &file_feed_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FeedFilterSpan.ProtoReflect.Descriptor instead.
+func (*FeedFilterSpan) Descriptor() ([]byte, []int) {
+	return file_feed_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *FeedFilterSpan) GetStart() []byte {
+	if x != nil {
+		return x.Start
+	}
+	return nil
+}
+
+func (x *FeedFilterSpan) GetEnd() []byte {
+	if x != nil {
+		return x.End
+	}
+	return nil
+}
+
+func (x *FeedFilterSpan) GetRemove() bool {
+	if x != nil {
+		return x.Remove
+	}
+	return false
+}
+
+type FeedFiltered struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Index         uint64                 `protobuf:"varint,1,opt,name=index,proto3" json:"index,omitempty"`     // the change applies to all batches with a greater index
+	Skipped       int64                  `protobuf:"varint,2,opt,name=skipped,proto3" json:"skipped,omitempty"` // the greatest revision that the subscription has left out
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FeedFiltered) Reset() {
+	*x = FeedFiltered{}
+	mi := &file_feed_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FeedFiltered) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FeedFiltered) ProtoMessage() {}
+
+func (x *FeedFiltered) ProtoReflect() protoreflect.Message {
+	mi := &file_feed_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FeedFiltered.ProtoReflect.Descriptor instead.
+func (*FeedFiltered) Descriptor() ([]byte, []int) {
+	return file_feed_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *FeedFiltered) GetIndex() uint64 {
+	if x != nil {
+		return x.Index
+	}
+	return 0
+}
+
+func (x *FeedFiltered) GetSkipped() int64 {
+	if x != nil {
+		return x.Skipped
+	}
+	return 0
+}
+
 // FeedNext polls a stream. It is answered as soon as there are batches, and with none after a while. Whatever was answered
 // before must have arrived: there is no second copy.
 type FeedNext struct {
@@ -397,7 +610,7 @@ type FeedNext struct {
 
 func (x *FeedNext) Reset() {
 	*x = FeedNext{}
-	mi := &file_feed_proto_msgTypes[4]
+	mi := &file_feed_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -409,7 +622,7 @@ func (x *FeedNext) String() string {
 func (*FeedNext) ProtoMessage() {}
 
 func (x *FeedNext) ProtoReflect() protoreflect.Message {
-	mi := &file_feed_proto_msgTypes[4]
+	mi := &file_feed_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -422,7 +635,7 @@ func (x *FeedNext) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FeedNext.ProtoReflect.Descriptor instead.
 func (*FeedNext) Descriptor() ([]byte, []int) {
-	return file_feed_proto_rawDescGZIP(), []int{4}
+	return file_feed_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *FeedNext) GetId() uint64 {
@@ -471,7 +684,7 @@ type FeedPreviousSpan struct {
 
 func (x *FeedPreviousSpan) Reset() {
 	*x = FeedPreviousSpan{}
-	mi := &file_feed_proto_msgTypes[5]
+	mi := &file_feed_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -483,7 +696,7 @@ func (x *FeedPreviousSpan) String() string {
 func (*FeedPreviousSpan) ProtoMessage() {}
 
 func (x *FeedPreviousSpan) ProtoReflect() protoreflect.Message {
-	mi := &file_feed_proto_msgTypes[5]
+	mi := &file_feed_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -496,7 +709,7 @@ func (x *FeedPreviousSpan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FeedPreviousSpan.ProtoReflect.Descriptor instead.
 func (*FeedPreviousSpan) Descriptor() ([]byte, []int) {
-	return file_feed_proto_rawDescGZIP(), []int{5}
+	return file_feed_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *FeedPreviousSpan) GetSubscription() uint64 {
@@ -530,7 +743,7 @@ type FeedHurry struct {
 
 func (x *FeedHurry) Reset() {
 	*x = FeedHurry{}
-	mi := &file_feed_proto_msgTypes[6]
+	mi := &file_feed_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -542,7 +755,7 @@ func (x *FeedHurry) String() string {
 func (*FeedHurry) ProtoMessage() {}
 
 func (x *FeedHurry) ProtoReflect() protoreflect.Message {
-	mi := &file_feed_proto_msgTypes[6]
+	mi := &file_feed_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -555,7 +768,7 @@ func (x *FeedHurry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FeedHurry.ProtoReflect.Descriptor instead.
 func (*FeedHurry) Descriptor() ([]byte, []int) {
-	return file_feed_proto_rawDescGZIP(), []int{6}
+	return file_feed_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *FeedHurry) GetId() uint64 {
@@ -575,7 +788,7 @@ type FeedClose struct {
 
 func (x *FeedClose) Reset() {
 	*x = FeedClose{}
-	mi := &file_feed_proto_msgTypes[7]
+	mi := &file_feed_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -587,7 +800,7 @@ func (x *FeedClose) String() string {
 func (*FeedClose) ProtoMessage() {}
 
 func (x *FeedClose) ProtoReflect() protoreflect.Message {
-	mi := &file_feed_proto_msgTypes[7]
+	mi := &file_feed_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -600,7 +813,7 @@ func (x *FeedClose) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FeedClose.ProtoReflect.Descriptor instead.
 func (*FeedClose) Descriptor() ([]byte, []int) {
-	return file_feed_proto_rawDescGZIP(), []int{7}
+	return file_feed_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *FeedClose) GetId() uint64 {
@@ -627,7 +840,7 @@ type FeedBatches struct {
 
 func (x *FeedBatches) Reset() {
 	*x = FeedBatches{}
-	mi := &file_feed_proto_msgTypes[8]
+	mi := &file_feed_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -639,7 +852,7 @@ func (x *FeedBatches) String() string {
 func (*FeedBatches) ProtoMessage() {}
 
 func (x *FeedBatches) ProtoReflect() protoreflect.Message {
-	mi := &file_feed_proto_msgTypes[8]
+	mi := &file_feed_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -652,7 +865,7 @@ func (x *FeedBatches) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FeedBatches.ProtoReflect.Descriptor instead.
 func (*FeedBatches) Descriptor() ([]byte, []int) {
-	return file_feed_proto_rawDescGZIP(), []int{8}
+	return file_feed_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *FeedBatches) GetBatches() []*FeedBatch {
@@ -683,7 +896,7 @@ type FeedBatch struct {
 
 func (x *FeedBatch) Reset() {
 	*x = FeedBatch{}
-	mi := &file_feed_proto_msgTypes[9]
+	mi := &file_feed_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -695,7 +908,7 @@ func (x *FeedBatch) String() string {
 func (*FeedBatch) ProtoMessage() {}
 
 func (x *FeedBatch) ProtoReflect() protoreflect.Message {
-	mi := &file_feed_proto_msgTypes[9]
+	mi := &file_feed_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -708,7 +921,7 @@ func (x *FeedBatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FeedBatch.ProtoReflect.Descriptor instead.
 func (*FeedBatch) Descriptor() ([]byte, []int) {
-	return file_feed_proto_rawDescGZIP(), []int{9}
+	return file_feed_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *FeedBatch) GetIndex() uint64 {
@@ -773,7 +986,7 @@ type FeedEvent struct {
 
 func (x *FeedEvent) Reset() {
 	*x = FeedEvent{}
-	mi := &file_feed_proto_msgTypes[10]
+	mi := &file_feed_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -785,7 +998,7 @@ func (x *FeedEvent) String() string {
 func (*FeedEvent) ProtoMessage() {}
 
 func (x *FeedEvent) ProtoReflect() protoreflect.Message {
-	mi := &file_feed_proto_msgTypes[10]
+	mi := &file_feed_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -798,7 +1011,7 @@ func (x *FeedEvent) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FeedEvent.ProtoReflect.Descriptor instead.
 func (*FeedEvent) Descriptor() ([]byte, []int) {
-	return file_feed_proto_rawDescGZIP(), []int{10}
+	return file_feed_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *FeedEvent) GetKey() []byte {
@@ -892,7 +1105,7 @@ type FeedVersions struct {
 
 func (x *FeedVersions) Reset() {
 	*x = FeedVersions{}
-	mi := &file_feed_proto_msgTypes[11]
+	mi := &file_feed_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -904,7 +1117,7 @@ func (x *FeedVersions) String() string {
 func (*FeedVersions) ProtoMessage() {}
 
 func (x *FeedVersions) ProtoReflect() protoreflect.Message {
-	mi := &file_feed_proto_msgTypes[11]
+	mi := &file_feed_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -917,7 +1130,7 @@ func (x *FeedVersions) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FeedVersions.ProtoReflect.Descriptor instead.
 func (*FeedVersions) Descriptor() ([]byte, []int) {
-	return file_feed_proto_rawDescGZIP(), []int{11}
+	return file_feed_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *FeedVersions) GetRangeId() uint64 {
@@ -993,7 +1206,7 @@ type FeedVersionsBatch struct {
 
 func (x *FeedVersionsBatch) Reset() {
 	*x = FeedVersionsBatch{}
-	mi := &file_feed_proto_msgTypes[12]
+	mi := &file_feed_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1005,7 +1218,7 @@ func (x *FeedVersionsBatch) String() string {
 func (*FeedVersionsBatch) ProtoMessage() {}
 
 func (x *FeedVersionsBatch) ProtoReflect() protoreflect.Message {
-	mi := &file_feed_proto_msgTypes[12]
+	mi := &file_feed_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1018,7 +1231,7 @@ func (x *FeedVersionsBatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FeedVersionsBatch.ProtoReflect.Descriptor instead.
 func (*FeedVersionsBatch) Descriptor() ([]byte, []int) {
-	return file_feed_proto_rawDescGZIP(), []int{12}
+	return file_feed_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *FeedVersionsBatch) GetReads() []*FeedVersions {
@@ -1039,7 +1252,7 @@ type FeedPrevious struct {
 
 func (x *FeedPrevious) Reset() {
 	*x = FeedPrevious{}
-	mi := &file_feed_proto_msgTypes[13]
+	mi := &file_feed_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1051,7 +1264,7 @@ func (x *FeedPrevious) String() string {
 func (*FeedPrevious) ProtoMessage() {}
 
 func (x *FeedPrevious) ProtoReflect() protoreflect.Message {
-	mi := &file_feed_proto_msgTypes[13]
+	mi := &file_feed_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1064,7 +1277,7 @@ func (x *FeedPrevious) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FeedPrevious.ProtoReflect.Descriptor instead.
 func (*FeedPrevious) Descriptor() ([]byte, []int) {
-	return file_feed_proto_rawDescGZIP(), []int{13}
+	return file_feed_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *FeedPrevious) GetRangeId() uint64 {
@@ -1100,7 +1313,7 @@ type FeedHistory struct {
 
 func (x *FeedHistory) Reset() {
 	*x = FeedHistory{}
-	mi := &file_feed_proto_msgTypes[14]
+	mi := &file_feed_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1112,7 +1325,7 @@ func (x *FeedHistory) String() string {
 func (*FeedHistory) ProtoMessage() {}
 
 func (x *FeedHistory) ProtoReflect() protoreflect.Message {
-	mi := &file_feed_proto_msgTypes[14]
+	mi := &file_feed_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1125,7 +1338,7 @@ func (x *FeedHistory) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FeedHistory.ProtoReflect.Descriptor instead.
 func (*FeedHistory) Descriptor() ([]byte, []int) {
-	return file_feed_proto_rawDescGZIP(), []int{14}
+	return file_feed_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *FeedHistory) GetEvents() []*FeedEvent {
@@ -1167,7 +1380,7 @@ type FeedWatched struct {
 
 func (x *FeedWatched) Reset() {
 	*x = FeedWatched{}
-	mi := &file_feed_proto_msgTypes[15]
+	mi := &file_feed_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1179,7 +1392,7 @@ func (x *FeedWatched) String() string {
 func (*FeedWatched) ProtoMessage() {}
 
 func (x *FeedWatched) ProtoReflect() protoreflect.Message {
-	mi := &file_feed_proto_msgTypes[15]
+	mi := &file_feed_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1192,7 +1405,7 @@ func (x *FeedWatched) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FeedWatched.ProtoReflect.Descriptor instead.
 func (*FeedWatched) Descriptor() ([]byte, []int) {
-	return file_feed_proto_rawDescGZIP(), []int{15}
+	return file_feed_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *FeedWatched) GetRanges() []uint64 {
@@ -1217,7 +1430,7 @@ type FeedClaimRequest struct {
 
 func (x *FeedClaimRequest) Reset() {
 	*x = FeedClaimRequest{}
-	mi := &file_feed_proto_msgTypes[16]
+	mi := &file_feed_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1229,7 +1442,7 @@ func (x *FeedClaimRequest) String() string {
 func (*FeedClaimRequest) ProtoMessage() {}
 
 func (x *FeedClaimRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_feed_proto_msgTypes[16]
+	mi := &file_feed_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1242,7 +1455,7 @@ func (x *FeedClaimRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FeedClaimRequest.ProtoReflect.Descriptor instead.
 func (*FeedClaimRequest) Descriptor() ([]byte, []int) {
-	return file_feed_proto_rawDescGZIP(), []int{16}
+	return file_feed_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *FeedClaimRequest) GetStart() []byte {
@@ -1294,7 +1507,7 @@ type FeedClaim struct {
 
 func (x *FeedClaim) Reset() {
 	*x = FeedClaim{}
-	mi := &file_feed_proto_msgTypes[17]
+	mi := &file_feed_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1306,7 +1519,7 @@ func (x *FeedClaim) String() string {
 func (*FeedClaim) ProtoMessage() {}
 
 func (x *FeedClaim) ProtoReflect() protoreflect.Message {
-	mi := &file_feed_proto_msgTypes[17]
+	mi := &file_feed_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1319,7 +1532,7 @@ func (x *FeedClaim) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FeedClaim.ProtoReflect.Descriptor instead.
 func (*FeedClaim) Descriptor() ([]byte, []int) {
-	return file_feed_proto_rawDescGZIP(), []int{17}
+	return file_feed_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *FeedClaim) GetRevision() int64 {
@@ -1370,7 +1583,7 @@ type FeedClaimRange struct {
 
 func (x *FeedClaimRange) Reset() {
 	*x = FeedClaimRange{}
-	mi := &file_feed_proto_msgTypes[18]
+	mi := &file_feed_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1382,7 +1595,7 @@ func (x *FeedClaimRange) String() string {
 func (*FeedClaimRange) ProtoMessage() {}
 
 func (x *FeedClaimRange) ProtoReflect() protoreflect.Message {
-	mi := &file_feed_proto_msgTypes[18]
+	mi := &file_feed_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1395,7 +1608,7 @@ func (x *FeedClaimRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FeedClaimRange.ProtoReflect.Descriptor instead.
 func (*FeedClaimRange) Descriptor() ([]byte, []int) {
-	return file_feed_proto_rawDescGZIP(), []int{18}
+	return file_feed_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *FeedClaimRange) GetRangeId() uint64 {
@@ -1438,7 +1651,7 @@ var File_feed_proto protoreflect.FileDescriptor
 const file_feed_proto_rawDesc = "" +
 	"\n" +
 	"\n" +
-	"feed.proto\x12\tpontoonpb\x1a\x0ftransport.proto\"\xfb\x03\n" +
+	"feed.proto\x12\tpontoonpb\x1a\x0ftransport.proto\"\xaa\x04\n" +
 	"\bFeedCall\x12'\n" +
 	"\x04open\x18\x01 \x01(\v2\x13.pontoonpb.FeedOpenR\x04open\x12'\n" +
 	"\x04next\x18\x02 \x01(\v2\x13.pontoonpb.FeedNextR\x04next\x12*\n" +
@@ -1449,13 +1662,15 @@ const file_feed_proto_rawDesc = "" +
 	"\ahistory\x18\a \x01(\v2\x17.pontoonpb.FeedVersionsR\ahistory\x121\n" +
 	"\x05claim\x18\b \x01(\v2\x1b.pontoonpb.FeedClaimRequestR\x05claim\x12*\n" +
 	"\x05hurry\x18\t \x01(\v2\x14.pontoonpb.FeedHurryR\x05hurry\x12C\n" +
-	"\x0eversions_batch\x18\x14 \x01(\v2\x1c.pontoonpb.FeedVersionsBatchR\rversionsBatch\"\x80\x02\n" +
+	"\x0eversions_batch\x18\x14 \x01(\v2\x1c.pontoonpb.FeedVersionsBatchR\rversionsBatch\x12-\n" +
+	"\x06filter\x18\x15 \x01(\v2\x15.pontoonpb.FeedFilterR\x06filter\"\xb5\x02\n" +
 	"\tFeedReply\x12-\n" +
 	"\x06opened\x18\x01 \x01(\v2\x15.pontoonpb.FeedOpenedR\x06opened\x120\n" +
 	"\abatches\x18\x02 \x01(\v2\x16.pontoonpb.FeedBatchesR\abatches\x120\n" +
 	"\ahistory\x18\x03 \x01(\v2\x16.pontoonpb.FeedHistoryR\ahistory\x12*\n" +
 	"\x05claim\x18\x04 \x01(\v2\x14.pontoonpb.FeedClaimR\x05claim\x124\n" +
-	"\thistories\x18\x14 \x03(\v2\x16.pontoonpb.FeedHistoryR\thistories\"\xf1\x01\n" +
+	"\thistories\x18\x14 \x03(\v2\x16.pontoonpb.FeedHistoryR\thistories\x123\n" +
+	"\bfiltered\x18\x15 \x01(\v2\x17.pontoonpb.FeedFilteredR\bfiltered\"\xf1\x01\n" +
 	"\bFeedOpen\x12\x19\n" +
 	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x1e\n" +
 	"\n" +
@@ -1466,12 +1681,27 @@ const file_feed_proto_rawDesc = "" +
 	"\x05start\x18\x05 \x01(\fR\x05start\x12\x10\n" +
 	"\x03end\x18\x06 \x01(\fR\x03end\x12%\n" +
 	"\x0eprevious_start\x18\a \x01(\fR\rpreviousStart\x12!\n" +
-	"\fprevious_end\x18\b \x01(\fR\vpreviousEnd\"J\n" +
+	"\fprevious_end\x18\b \x01(\fR\vpreviousEnd\"d\n" +
 	"\n" +
 	"FeedOpened\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x14\n" +
 	"\x05index\x18\x02 \x01(\x04R\x05index\x12\x16\n" +
-	"\x06shared\x18\x03 \x01(\bR\x06shared\"\xb8\x01\n" +
+	"\x06shared\x18\x03 \x01(\bR\x06shared\x12\x18\n" +
+	"\afilters\x18\x04 \x01(\bR\afilters\"\x9b\x01\n" +
+	"\n" +
+	"FeedFilter\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\x04R\x02id\x12\"\n" +
+	"\fsubscription\x18\x02 \x01(\x04R\fsubscription\x12\x16\n" +
+	"\x06number\x18\x03 \x01(\x04R\x06number\x12\x10\n" +
+	"\x03all\x18\x04 \x01(\bR\x03all\x12/\n" +
+	"\x05spans\x18\x05 \x03(\v2\x19.pontoonpb.FeedFilterSpanR\x05spans\"P\n" +
+	"\x0eFeedFilterSpan\x12\x14\n" +
+	"\x05start\x18\x01 \x01(\fR\x05start\x12\x10\n" +
+	"\x03end\x18\x02 \x01(\fR\x03end\x12\x16\n" +
+	"\x06remove\x18\x03 \x01(\bR\x06remove\">\n" +
+	"\fFeedFiltered\x12\x14\n" +
+	"\x05index\x18\x01 \x01(\x04R\x05index\x12\x18\n" +
+	"\askipped\x18\x02 \x01(\x03R\askipped\"\xb8\x01\n" +
 	"\bFeedNext\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12%\n" +
 	"\x0eprevious_start\x18\x02 \x01(\fR\rpreviousStart\x12!\n" +
@@ -1565,58 +1795,64 @@ func file_feed_proto_rawDescGZIP() []byte {
 	return file_feed_proto_rawDescData
 }
 
-var file_feed_proto_msgTypes = make([]protoimpl.MessageInfo, 19)
+var file_feed_proto_msgTypes = make([]protoimpl.MessageInfo, 22)
 var file_feed_proto_goTypes = []any{
 	(*FeedCall)(nil),          // 0: pontoonpb.FeedCall
 	(*FeedReply)(nil),         // 1: pontoonpb.FeedReply
 	(*FeedOpen)(nil),          // 2: pontoonpb.FeedOpen
 	(*FeedOpened)(nil),        // 3: pontoonpb.FeedOpened
-	(*FeedNext)(nil),          // 4: pontoonpb.FeedNext
-	(*FeedPreviousSpan)(nil),  // 5: pontoonpb.FeedPreviousSpan
-	(*FeedHurry)(nil),         // 6: pontoonpb.FeedHurry
-	(*FeedClose)(nil),         // 7: pontoonpb.FeedClose
-	(*FeedBatches)(nil),       // 8: pontoonpb.FeedBatches
-	(*FeedBatch)(nil),         // 9: pontoonpb.FeedBatch
-	(*FeedEvent)(nil),         // 10: pontoonpb.FeedEvent
-	(*FeedVersions)(nil),      // 11: pontoonpb.FeedVersions
-	(*FeedVersionsBatch)(nil), // 12: pontoonpb.FeedVersionsBatch
-	(*FeedPrevious)(nil),      // 13: pontoonpb.FeedPrevious
-	(*FeedHistory)(nil),       // 14: pontoonpb.FeedHistory
-	(*FeedWatched)(nil),       // 15: pontoonpb.FeedWatched
-	(*FeedClaimRequest)(nil),  // 16: pontoonpb.FeedClaimRequest
-	(*FeedClaim)(nil),         // 17: pontoonpb.FeedClaim
-	(*FeedClaimRange)(nil),    // 18: pontoonpb.FeedClaimRange
-	(*Error)(nil),             // 19: pontoonpb.Error
+	(*FeedFilter)(nil),        // 4: pontoonpb.FeedFilter
+	(*FeedFilterSpan)(nil),    // 5: pontoonpb.FeedFilterSpan
+	(*FeedFiltered)(nil),      // 6: pontoonpb.FeedFiltered
+	(*FeedNext)(nil),          // 7: pontoonpb.FeedNext
+	(*FeedPreviousSpan)(nil),  // 8: pontoonpb.FeedPreviousSpan
+	(*FeedHurry)(nil),         // 9: pontoonpb.FeedHurry
+	(*FeedClose)(nil),         // 10: pontoonpb.FeedClose
+	(*FeedBatches)(nil),       // 11: pontoonpb.FeedBatches
+	(*FeedBatch)(nil),         // 12: pontoonpb.FeedBatch
+	(*FeedEvent)(nil),         // 13: pontoonpb.FeedEvent
+	(*FeedVersions)(nil),      // 14: pontoonpb.FeedVersions
+	(*FeedVersionsBatch)(nil), // 15: pontoonpb.FeedVersionsBatch
+	(*FeedPrevious)(nil),      // 16: pontoonpb.FeedPrevious
+	(*FeedHistory)(nil),       // 17: pontoonpb.FeedHistory
+	(*FeedWatched)(nil),       // 18: pontoonpb.FeedWatched
+	(*FeedClaimRequest)(nil),  // 19: pontoonpb.FeedClaimRequest
+	(*FeedClaim)(nil),         // 20: pontoonpb.FeedClaim
+	(*FeedClaimRange)(nil),    // 21: pontoonpb.FeedClaimRange
+	(*Error)(nil),             // 22: pontoonpb.Error
 }
 var file_feed_proto_depIdxs = []int32{
 	2,  // 0: pontoonpb.FeedCall.open:type_name -> pontoonpb.FeedOpen
-	4,  // 1: pontoonpb.FeedCall.next:type_name -> pontoonpb.FeedNext
-	7,  // 2: pontoonpb.FeedCall.close:type_name -> pontoonpb.FeedClose
-	11, // 3: pontoonpb.FeedCall.versions:type_name -> pontoonpb.FeedVersions
-	13, // 4: pontoonpb.FeedCall.previous:type_name -> pontoonpb.FeedPrevious
-	15, // 5: pontoonpb.FeedCall.watched:type_name -> pontoonpb.FeedWatched
-	11, // 6: pontoonpb.FeedCall.history:type_name -> pontoonpb.FeedVersions
-	16, // 7: pontoonpb.FeedCall.claim:type_name -> pontoonpb.FeedClaimRequest
-	6,  // 8: pontoonpb.FeedCall.hurry:type_name -> pontoonpb.FeedHurry
-	12, // 9: pontoonpb.FeedCall.versions_batch:type_name -> pontoonpb.FeedVersionsBatch
-	3,  // 10: pontoonpb.FeedReply.opened:type_name -> pontoonpb.FeedOpened
-	8,  // 11: pontoonpb.FeedReply.batches:type_name -> pontoonpb.FeedBatches
-	14, // 12: pontoonpb.FeedReply.history:type_name -> pontoonpb.FeedHistory
-	17, // 13: pontoonpb.FeedReply.claim:type_name -> pontoonpb.FeedClaim
-	14, // 14: pontoonpb.FeedReply.histories:type_name -> pontoonpb.FeedHistory
-	5,  // 15: pontoonpb.FeedNext.previous:type_name -> pontoonpb.FeedPreviousSpan
-	9,  // 16: pontoonpb.FeedBatches.batches:type_name -> pontoonpb.FeedBatch
-	10, // 17: pontoonpb.FeedBatch.events:type_name -> pontoonpb.FeedEvent
-	19, // 18: pontoonpb.FeedBatch.ended:type_name -> pontoonpb.Error
-	10, // 19: pontoonpb.FeedEvent.previous:type_name -> pontoonpb.FeedEvent
-	11, // 20: pontoonpb.FeedVersionsBatch.reads:type_name -> pontoonpb.FeedVersions
-	10, // 21: pontoonpb.FeedHistory.events:type_name -> pontoonpb.FeedEvent
-	18, // 22: pontoonpb.FeedClaim.changes:type_name -> pontoonpb.FeedClaimRange
-	23, // [23:23] is the sub-list for method output_type
-	23, // [23:23] is the sub-list for method input_type
-	23, // [23:23] is the sub-list for extension type_name
-	23, // [23:23] is the sub-list for extension extendee
-	0,  // [0:23] is the sub-list for field type_name
+	7,  // 1: pontoonpb.FeedCall.next:type_name -> pontoonpb.FeedNext
+	10, // 2: pontoonpb.FeedCall.close:type_name -> pontoonpb.FeedClose
+	14, // 3: pontoonpb.FeedCall.versions:type_name -> pontoonpb.FeedVersions
+	16, // 4: pontoonpb.FeedCall.previous:type_name -> pontoonpb.FeedPrevious
+	18, // 5: pontoonpb.FeedCall.watched:type_name -> pontoonpb.FeedWatched
+	14, // 6: pontoonpb.FeedCall.history:type_name -> pontoonpb.FeedVersions
+	19, // 7: pontoonpb.FeedCall.claim:type_name -> pontoonpb.FeedClaimRequest
+	9,  // 8: pontoonpb.FeedCall.hurry:type_name -> pontoonpb.FeedHurry
+	15, // 9: pontoonpb.FeedCall.versions_batch:type_name -> pontoonpb.FeedVersionsBatch
+	4,  // 10: pontoonpb.FeedCall.filter:type_name -> pontoonpb.FeedFilter
+	3,  // 11: pontoonpb.FeedReply.opened:type_name -> pontoonpb.FeedOpened
+	11, // 12: pontoonpb.FeedReply.batches:type_name -> pontoonpb.FeedBatches
+	17, // 13: pontoonpb.FeedReply.history:type_name -> pontoonpb.FeedHistory
+	20, // 14: pontoonpb.FeedReply.claim:type_name -> pontoonpb.FeedClaim
+	17, // 15: pontoonpb.FeedReply.histories:type_name -> pontoonpb.FeedHistory
+	6,  // 16: pontoonpb.FeedReply.filtered:type_name -> pontoonpb.FeedFiltered
+	5,  // 17: pontoonpb.FeedFilter.spans:type_name -> pontoonpb.FeedFilterSpan
+	8,  // 18: pontoonpb.FeedNext.previous:type_name -> pontoonpb.FeedPreviousSpan
+	12, // 19: pontoonpb.FeedBatches.batches:type_name -> pontoonpb.FeedBatch
+	13, // 20: pontoonpb.FeedBatch.events:type_name -> pontoonpb.FeedEvent
+	22, // 21: pontoonpb.FeedBatch.ended:type_name -> pontoonpb.Error
+	13, // 22: pontoonpb.FeedEvent.previous:type_name -> pontoonpb.FeedEvent
+	14, // 23: pontoonpb.FeedVersionsBatch.reads:type_name -> pontoonpb.FeedVersions
+	13, // 24: pontoonpb.FeedHistory.events:type_name -> pontoonpb.FeedEvent
+	21, // 25: pontoonpb.FeedClaim.changes:type_name -> pontoonpb.FeedClaimRange
+	26, // [26:26] is the sub-list for method output_type
+	26, // [26:26] is the sub-list for method input_type
+	26, // [26:26] is the sub-list for extension type_name
+	26, // [26:26] is the sub-list for extension extendee
+	0,  // [0:26] is the sub-list for field type_name
 }
 
 func init() { file_feed_proto_init() }
@@ -1631,7 +1867,7 @@ func file_feed_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_feed_proto_rawDesc), len(file_feed_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   19,
+			NumMessages:   22,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

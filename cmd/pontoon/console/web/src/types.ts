@@ -373,6 +373,10 @@ export interface QuotaState {
   write_share?: number
   watchers_elsewhere?: string
   id?: string
+  reads?: number
+  read_share?: number
+  connections?: string
+  connections_elsewhere?: string
 }
 
 export interface RangeChangeResponse {
