@@ -56,4 +56,4 @@ manifests:        ## regenerate deploy/kubernetes from the Helm chart (needs Hel
 
 reference:        ## regenerate docs/reference from the code
 	$(GO) test ./cmd/pontoon ./cmd/pontoon/internal/admincmd ./cmd/pontoon/internal/servercmd ./router/internal/gateway \
-		-run Reference -golden.update
+		./placement/overview -run Reference -golden.update

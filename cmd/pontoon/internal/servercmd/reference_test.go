@@ -31,15 +31,25 @@ func TestConfigurationReference(t *testing.T) {
 	page.Printf("Settings that apply to the whole cluster are in the [cluster settings reference](settings.md).")
 	for _, g := range o.groups {
 		page.Printf("## %s", g.title)
-		cmdtest.FlagTable(&page, g.flags, nil)
+		cmdtest.ListFlags(&page, cmdtest.Flags(g.flags))
 	}
 	page.Printf("## Flags of etcd that have no effect")
 	page.Printf("The server ignores these with a warning, or refuses to start if ignoring one would be unsafe.")
-	page.Table("Flag", "Handling", "Reason")
+	page.Table("Flags", "Handling", "Reason")
 	inert := map[string]bool{}
-	for _, f := range inertFlags {
-		inert[f.name] = true
-		page.Row(golden.Code("--"+f.name), map[bool]string{false: "ignored", true: "rejected"}[f.refuse], golden.Prose(f.why))
+	for _, first := range inertFlags {
+		if inert[first.name] {
+			continue
+		}
+		var names []string
+		for _, f := range inertFlags {
+			if f.why == first.why && f.refuse == first.refuse {
+				inert[f.name] = true
+				names = append(names, golden.Code("--"+f.name))
+			}
+		}
+		handling := map[bool]string{false: "ignored", true: "rejected"}[first.refuse]
+		page.Row(strings.Join(names, ", "), handling, golden.Prose(first.why))
 	}
 	page.Printf("## Aliases")
 	page.Table("Name in etcd 3.5", "Current name")
@@ -152,12 +162,14 @@ func TestMetricsReference(t *testing.T) {
 		"[Monitoring](../operate/monitoring.md) has the dashboard and the alerts.")
 	for _, own := range []bool{true, false} {
 		page.Printf("## %s", map[bool]string{true: "Pontoon metrics", false: "Metrics under etcd's names"}[own])
-		page.Table("Metric", "Type", "Labels", "Description")
+		page.Table("Metric and labels", "Type", "Description")
 		for _, name := range slices.Sorted(maps.Keys(metrics)) {
 			prefix, _, _ := strings.Cut(name, "_")
 			if m := metrics[name]; prefix != "go" && prefix != "process" && prefix != "os" && (prefix == "pontoon") == own {
-				labels := strings.Join(slices.Sorted(slices.Values(m.labels)), ", ")
-				page.Row(golden.Code(name), m.kind, labels, golden.Prose(m.help))
+				if len(m.labels) > 0 {
+					name += "{" + strings.Join(slices.Sorted(slices.Values(m.labels)), ",") + "}"
+				}
+				page.Row(golden.Code(name), m.kind, golden.Prose(m.help))
 			}
 		}
 	}

@@ -1,0 +1,104 @@
+package overview
+
+import (
+	"io/fs"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/pontoon-kv/pontoon/internal/testing/golden"
+)
+
+// kindReference describes each kind, by section. Links are relative to docs/operate.
+var kindReference = []struct {
+	title string
+	kinds [][2]string
+}{
+	{"Problems that affect clients", [][2]string{
+		{KindSplit, "The cluster has [split](troubleshooting.md#a-split-cluster) in two"},
+		{KindNoLeader, "There is [no sequencer](troubleshooting.md#no-sequencer), so all writes fail"},
+		{KindNoMajority, "A range has [lost quorum](backup-and-disaster-recovery.md#quorum-loss)"},
+		{KindLeaderless, "A range has been [leaderless](troubleshooting.md#leaderless-ranges) for 5 s"},
+		{kindStalled, "Watchers [wait for an unavailable range](troubleshooting.md#stalled-watchers)"},
+		{KindFull, "A node is [full](troubleshooting.md#a-full-node)"},
+		{KindCorrupt, "Replicas are [inconsistent](troubleshooting.md#inconsistent-replicas)"},
+		{KindLink, "A [link is broken](troubleshooting.md#a-broken-link). Clients notice only without a relay"},
+		{KindSlow, "A node is [slow](troubleshooting.md#a-slow-node). Only its own clients notice"},
+	}},
+	{"Other problems", [][2]string{
+		{KindSilent, "A node is unreachable"},
+		{KindExpected, "A member has never started"},
+		{kindStopped, "A replica has [stopped](troubleshooting.md#a-stopped-replica)"},
+		{kindMissing, "A live node lacks one of its replicas"},
+		{KindFewReplicas, "A range is [under-replicated](troubleshooting.md#too-few-replicas)"},
+		{KindBehind, "A replica is lagging"},
+		{KindNoMargin, "One more failure would cost a range its quorum"},
+		{KindFills, "A disk will be full within 3 days"},
+		{KindDrained, "A node has no leaders until you run `pontoon node undrain`"},
+		{kindRuleUnmet, "A [placement rule](rebalancing.md#placement-rules) cannot be met"},
+		{"planner-failed", "The planner hit an internal error. Repairs and rebalancing stop while it recurs"},
+		{"setting-invalid", "A stored setting, quota, rule or backup schedule is invalid, and is ignored"},
+		{KindBackupFailed, "The last [backup](point-in-time-recovery.md#monitoring) failed or is incomplete"},
+		{KindBackupOverdue, "A scheduled backup makes no progress"},
+	}},
+	{"Warnings and advice", [][2]string{
+		{kindDomainFatal, "Quorum [depends on one zone](cluster-health.md#fault-tolerance) or other failure domain"},
+		{kindNearlyFull, "A disk or `--quota-backend-bytes` is 85% used, or has less than `freeMin` free"},
+		{kindShortOfSpace, "A node [sheds replicas](rebalancing.md#disk-space)"},
+		{kindShortfall, "A repair, decommission, rule or replication factor waits for disk space"},
+		{kindDisplaced, "Replicas are on nodes that their rule excludes, because no eligible node accepts them"},
+		{kindLowFactor, "A higher [replication factor](rebalancing.md#how-many-replicas) would tolerate more failures"},
+		{kindPreferredZone, "No node of the [preferred zone](rebalancing.md#a-preferred-zone) can host the sequencer"},
+	}},
+}
+
+var kindLiteral = regexp.MustCompile(`[kK]ind\w*(?::| +=) +"([a-z]+-[a-z-]+)"`)
+
+// declaredKinds finds the kinds in the source, because several packages report problems.
+func declaredKinds(t *testing.T) map[string]bool {
+	kinds := map[string]bool{}
+	for _, dir := range []string{"..", "../../cmd/pontoon/node", "../../router"} {
+		err := filepath.WalkDir(dir, func(path string, _ fs.DirEntry, err error) error {
+			if err != nil || filepath.Ext(path) != ".go" || strings.HasSuffix(path, "_test.go") {
+				return err
+			}
+			text, err := os.ReadFile(path)
+			if strings.Contains(string(text), "pontoonpb.Problem") || filepath.Base(filepath.Dir(path)) == "overview" {
+				for _, m := range kindLiteral.FindAllSubmatch(text, -1) {
+					kinds[string(m[1])] = true
+				}
+			}
+			return err
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	return kinds
+}
+
+// TestProblemsReference fails if the reference lacks a kind of problem, or has one that does not exist.
+func TestProblemsReference(t *testing.T) {
+	declared := declaredKinds(t)
+	var page golden.Page
+	page.Printf("# Problem kinds")
+	page.Printf("Each finding of [`pontoon cluster status`](../operate/cluster-health.md) has a kind " +
+		"that is stable across releases.")
+	for _, section := range kindReference {
+		page.Printf("## %s", section.title)
+		page.Table("Kind", "Meaning")
+		for _, row := range section.kinds {
+			if !declared[row[0]] {
+				t.Errorf("kindReference has %s, which the source does not declare", row[0])
+			}
+			delete(declared, row[0])
+			page.Row(golden.Code(row[0]), strings.ReplaceAll(row[1], "](", "](../operate/"))
+		}
+	}
+	for kind := range declared {
+		t.Errorf("the reference lacks the kind %s: add it to kindReference, and run make reference", kind)
+	}
+	page.Check(t, "problems.md")
+}
