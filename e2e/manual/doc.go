@@ -1,4 +1,4 @@
-// Package manual tests the commands that the README and the operator pages print.
+// Package manual tests the commands that the README, the tutorials and the operator pages print.
 //
 // Each page runs from top to bottom against its own cluster of three processes, n1 to n3. Every "sh" block is
 // one bash script that must succeed. Only the example addresses, directories and member ID are substituted;

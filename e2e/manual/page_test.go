@@ -11,12 +11,15 @@ import (
 
 const root = "../.."
 
-// pages are the README and the operator pages. The slowest come first, because they run in parallel.
+// pages are the README, the tutorials and the operator pages. The slowest come first, because they run in parallel.
 var pages = []string{
+	"docs/tutorials/grow-a-cluster.md",
 	"docs/operate/scaling-and-membership.md",
 	"docs/operate/backup-and-disaster-recovery.md",
 	"docs/operate/debugging.md",
 	"README.md",
+	"docs/tutorials/restore-a-prefix.md",
+	"docs/tutorials/build-a-job-queue.md",
 	"docs/operate/troubleshooting.md",
 	"docs/operate/point-in-time-recovery.md",
 	"docs/develop/client-api.md",

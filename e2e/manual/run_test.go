@@ -40,6 +40,7 @@ func TestPages(t *testing.T) {
 			t.Parallel()
 			s := &scene{t: t, bin: bin, prelude: read(t, "e2e/manual/testdata/prelude.sh")}
 			s.dir = t.TempDir()
+			must(t, os.Symlink(bin, filepath.Join(s.dir, "pontoon"))) // for scripts that a block writes
 			t.Cleanup(s.close)
 			for _, b := range blocks(read(t, page)) {
 				if _, skip := b.directive("skip"); !skip {
@@ -223,7 +224,7 @@ func (s *scene) bash(ctx context.Context, script string) (output string, code in
 	cmd := exec.CommandContext(ctx, "bash", "-c", s.prelude+script)
 	cmd.Dir, cmd.Stdout, cmd.Stderr = s.dir, out, out
 	cmd.Env = []string{
-		"PATH=" + os.Getenv("PATH"), "HOME=" + s.dir, "TMPDIR=" + s.dir,
+		"PATH=" + s.dir + ":" + os.Getenv("PATH"), "HOME=" + s.dir, "TMPDIR=" + s.dir,
 		"MANUAL_DIR=" + s.dir, "MANUAL_PONTOON=" + s.bin, "MANUAL_ETCDCTL=" + *etcdctl,
 	}
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
