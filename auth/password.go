@@ -5,9 +5,11 @@ import (
 	"crypto/hmac"
 	"crypto/sha256"
 	"fmt"
+	"runtime"
 	"strings"
 	"sync"
 
+	"github.com/pontoon-kv/pontoon/internal/turns"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"golang.org/x/crypto/bcrypt"
@@ -22,11 +24,11 @@ const passwordMax = 72
 const rememberedMax = 65536
 
 // Passwords hashes and compares passwords. bcrypt takes some 50 ms of a processor for each. So it gets half
-// of the processors at most, and the addresses of clients take turns. Passwords is safe for concurrent use.
+// of the processors at most, and clients take turns. Passwords is safe for concurrent use.
 type Passwords struct {
 	cost  int
 	key   []byte // of this process, for remembered
-	turns *turns
+	turns *turns.Slots
 	match func(hash, password []byte) error // bcrypt.CompareHashAndPassword
 
 	mu sync.Mutex
@@ -47,7 +49,7 @@ func NewPasswords(cost int) *Passwords {
 		cost = bcrypt.DefaultCost
 	}
 	return &Passwords{
-		cost: cost, key: NewTokenKey(), turns: newTurns(), match: bcrypt.CompareHashAndPassword,
+		cost: cost, key: NewTokenKey(), turns: turns.New(max(1, runtime.GOMAXPROCS(0)/2)), match: bcrypt.CompareHashAndPassword,
 		remembered: map[string]proof{},
 	}
 }
@@ -62,10 +64,10 @@ func CheckPassword(password string) error {
 
 // Hash returns bcrypt's hash of a password. UserAdd and UserChangePassword carry it in base64.
 func (p *Passwords) Hash(ctx context.Context, password string) ([]byte, error) {
-	if err := p.turns.wait(ctx, ""); err != nil {
+	if err := p.turns.Wait(ctx, "", ""); err != nil {
 		return nil, err
 	}
-	defer p.turns.done()
+	defer p.turns.Done()
 	hash, err := bcrypt.GenerateFromPassword([]byte(password), p.cost)
 	if err != nil {
 		return nil, status.Error(codes.Unknown, err.Error()) // etcd's code; the text has no password
@@ -77,11 +79,11 @@ func (p *Passwords) Hash(ctx context.Context, password string) ([]byte, error) {
 // returned, so that nodes can tell that the password has not changed.
 func (p *Passwords) Rehash(ctx context.Context, current []byte, password string) ([]byte, error) {
 	if cost, err := bcrypt.Cost(current); err == nil && cost == p.cost && len(password) <= passwordMax {
-		if err := p.turns.wait(ctx, ""); err != nil {
+		if err := p.turns.Wait(ctx, "", ""); err != nil {
 			return nil, err
 		}
 		same := p.match(current, []byte(password)) == nil
-		p.turns.done()
+		p.turns.Done()
 		if same {
 			return current, nil
 		}
@@ -100,10 +102,10 @@ func (p *Passwords) Check(ctx context.Context, c *Copy, address, name, password 
 	if p.remembers(u, mac) {
 		return nil
 	}
-	if err := p.turns.wait(ctx, address); err != nil {
+	if err := p.turns.Wait(ctx, address, name); err != nil {
 		return err
 	}
-	defer p.turns.done()
+	defer p.turns.Done()
 	if p.remembers(u, mac) { // the same password was compared while this request waited
 		return nil
 	}
