@@ -1,7 +1,6 @@
 package grpcserver
 
 import (
-	"bufio"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -18,7 +17,6 @@ import (
 )
 
 const (
-	readBuffer = 32 << 10 // more than the largest frame
 	// repliesMax bounds the answers to pings, settings and wrong frames that wait for a client that reads
 	// nothing, and uselessMax the frames in a row that do nothing.
 	repliesMax = 10000
@@ -39,7 +37,7 @@ type conn struct {
 	sender *intake.Sender
 
 	// These belong to the reader.
-	r       *bufio.Reader
+	r       reader
 	headers *headerDecoder
 	last    uint32 // the greatest stream ID that the client has used
 	recent  *call  // the call of the last HEADERS frame, which usually gets the next DATA frame
@@ -68,7 +66,7 @@ type block struct {
 }
 
 func newConn(s *Server, nc net.Conn, info credentials.AuthInfo) *conn {
-	c := &conn{srv: s, nc: nc, r: bufio.NewReaderSize(nc, readBuffer), calls: map[uint32]*call{}}
+	c := &conn{srv: s, nc: nc, r: reader{from: nc}, calls: map[uint32]*call{}}
 	c.changed.L, c.lanes, c.sender = &c.mu, map[laneKey]*lane{}, s.cfg.Intake.NewSender()
 	c.ctx, c.cancel = context.WithCancel(peer.NewContext(context.Background(), &peer.Peer{
 		Addr: nc.RemoteAddr(), LocalAddr: nc.LocalAddr(), AuthInfo: info,
@@ -91,7 +89,7 @@ func (c *conn) serve() {
 		_ = c.nc.SetDeadline(time.Now().Add(time.Second))
 		c.flush()
 		// If the connection were closed now, the client might get an error before it has read the reason.
-		_, _ = io.Copy(io.Discard, c.r)
+		_, _ = io.Copy(io.Discard, c.nc)
 	}
 	c.fail(err)
 }
@@ -118,13 +116,14 @@ func (c *conn) fail(err error) {
 }
 
 func (c *conn) read() error {
-	var preface [len(http2.ClientPreface)]byte
-	if _, err := io.ReadFull(c.r, preface[:]); err != nil {
+	preface, err := c.r.peek(len(http2.ClientPreface))
+	if err != nil {
 		return err
 	}
-	if string(preface[:]) != http2.ClientPreface {
+	if string(preface) != http2.ClientPreface {
 		return breaks(http2.ErrCodeProtocol, "invalid HTTP/2 preface")
 	}
+	c.r.discard(len(preface))
 	c.greet()
 	for first := true; ; first = false {
 		b, err := c.peek(frameHeader)
@@ -145,20 +144,18 @@ func (c *conn) read() error {
 		if err := c.handle(f, b[frameHeader:]); err != nil {
 			return err
 		}
-		if _, err := c.r.Discard(frameHeader + f.length); err != nil {
-			return err
-		}
+		c.r.discard(frameHeader + f.length)
 	}
 }
 
 // peek returns the next n bytes. Before it waits for the client, it has pending frames written, because the
 // client may be waiting for them.
 func (c *conn) peek(n int) ([]byte, error) {
-	if c.wakes && c.r.Buffered() < n {
+	if c.wakes && len(c.r.unread) < n {
 		c.wakes = false
 		c.flushLater() // the reader must not block in a write: the client may itself be blocked writing
 	}
-	return c.r.Peek(n)
+	return c.r.peek(n)
 }
 
 // throttle blocks the reader while a client does not even read headers and control frames, or has canceled many calls
