@@ -44,7 +44,11 @@ func (rt *Router) admit(ctx context.Context, c budget.Class, size, bytes int64) 
 		rt.overloaded.Inc()
 		return a, rpctypes.ErrGRPCRequestTooManyRequests
 	}
-	if a.grant, err = rt.memory.Take(ctx, c, budget.Flow{}, bytes); err != nil {
+	var ok bool
+	if a.grant, ok = rt.memory.TakeNow(c, bytes); ok { // without identifying the user
+		return a, nil
+	}
+	if a.grant, err = rt.memory.Take(ctx, c, budget.Flow{Client: rt.guard.User(ctx)}, bytes); err != nil {
 		a.done()
 		return a, rt.refused(ctx, err)
 	}

@@ -9,6 +9,7 @@ import (
 	"github.com/pontoon-kv/pontoon/auth"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/router/guard"
+	"github.com/pontoon-kv/pontoon/router/internal/connlimit"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/codes"
@@ -65,6 +66,7 @@ func (s *authServer) Authenticate(
 	if err != nil {
 		return nil, s.rt.clusterError(ctx, err)
 	}
+	connlimit.LoggedIn(ctx, r.GetName())
 	token, err := s.rt.auth.Tokens.Issue(c, r.GetName())
 	if err != nil {
 		return nil, err

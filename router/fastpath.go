@@ -82,7 +82,7 @@ func (f *fastPathMethod) prepare(c *fastPathCall, call grpcserver.Waiting, req p
 	if err != nil || f.in.rt.cluster.Learner() {
 		return false
 	}
-	if c.client, err = f.in.check(call); err != nil {
+	if c.client, err = f.in.check(call, f.name); err != nil {
 		return false
 	}
 	c.fastPathMethod, c.call, c.metrics, c.req, c.begun = f, call, m, req, time.Now()

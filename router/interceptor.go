@@ -10,6 +10,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/audit"
 	"github.com/pontoon-kv/pontoon/router/guard"
+	"github.com/pontoon-kv/pontoon/router/internal/connlimit"
 	"github.com/prometheus/client_golang/prometheus"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"go.uber.org/zap"
@@ -27,6 +28,7 @@ type interceptor struct {
 	metrics *callMetrics
 	methods sync.Map // full method → *methodMetrics
 	leaders leaderGuard
+	conns   *connlimit.Limiter
 }
 
 // methodMetrics are one method's rule and series, looked up once.
@@ -43,7 +45,8 @@ type methodMetrics struct {
 }
 
 func newInterceptor(rt *Router, log *zap.Logger, m *callMetrics) *interceptor {
-	return &interceptor{rt: rt, log: log, metrics: m, leaders: leaderGuard{rt: rt}}
+	conns := connlimit.New(rt.memory, rt.guard, rt.limited)
+	return &interceptor{rt: rt, log: log, metrics: m, leaders: leaderGuard{rt: rt}, conns: conns}
 }
 
 // method returns what is known of a method, or an error if there is no rule for it.
@@ -104,7 +107,7 @@ func (in *interceptor) serve(
 		}
 		in.rt.record(ctx, method, user, req, resp, err)
 	}()
-	client, err := in.check(ctx)
+	client, err := in.check(ctx, method)
 	if err != nil {
 		return nil, err
 	}
@@ -136,7 +139,7 @@ func (in *interceptor) stream(
 		in.count(m, begun, err)
 		in.rt.record(ss.Context(), info.FullMethod, "", kept.req, kept.resp, err)
 	}()
-	client, err := in.check(ss.Context())
+	client, err := in.check(ss.Context(), info.FullMethod)
 	if client != nil { // etcd also counts the streams that it rejects for lack of a leader
 		client.stream.Inc()
 	}
@@ -147,7 +150,9 @@ func (in *interceptor) stream(
 		return rpctypes.ErrGRPCNotSupportedForLearner
 	}
 	handle := func(ss grpc.ServerStream) error {
-		return handler(srv, in.rt.guard.Stream(ss, m.rule, !info.IsClientStream))
+		return in.conns.Stream(ss, info.FullMethod, func(ss grpc.ServerStream) error {
+			return handler(srv, in.rt.guard.Stream(ss, m.rule, !info.IsClientStream))
+		})
 	}
 	if wantsLeader(ss.Context()) {
 		return in.leaders.guard(ss, handle)
@@ -212,9 +217,9 @@ func (in *interceptor) panicked(method string, p any) error {
 	return status.Error(codes.Internal, "pontoon: internal error; the server's log has the details")
 }
 
-// check validates the metadata that etcd's clients send. It returns the counters for the client's API version,
-// unless that is invalid.
-func (in *interceptor) check(ctx context.Context) (*versionCounters, error) {
+// check validates the metadata that etcd's clients send, and admits the call's connection. It returns the counters for
+// the client's API version, unless that is invalid.
+func (in *interceptor) check(ctx context.Context, method string) (*versionCounters, error) {
 	version := unknownVersion
 	if v := metadata.ValueFromIncomingContext(ctx, rpctypes.MetadataClientAPIVersionKey); len(v) > 0 {
 		if version = v[0]; !utf8.ValidString(version) {
@@ -225,5 +230,5 @@ func (in *interceptor) check(ctx context.Context) (*versionCounters, error) {
 	if wantsLeader(ctx) && in.rt.cluster.Raft().Leader == 0 {
 		return client, rpctypes.ErrGRPCNoLeader
 	}
-	return client, nil
+	return client, in.conns.Call(ctx, method)
 }

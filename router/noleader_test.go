@@ -10,6 +10,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/tasks"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/router/guard"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"go.uber.org/zap"
@@ -43,6 +44,8 @@ func TestStreamsWithoutLeader(t *testing.T) {
 		c.leader.Store(1)
 		rt := &Router{cluster: c, cfg: Config{ElectionTimeout: time.Second}}
 		rt.streams = tasks.New(streamsMax)
+		rt.guard = guard.New(guard.Config{Store: noUsers{}})
+		defer rt.guard.Close()
 		in := newInterceptor(rt, zap.NewNop(), newCallMetrics(nil, false))
 		serve := func(md ...string) (ended chan error, cancel context.CancelFunc) {
 			ctx, cancel := context.WithCancel(metadata.NewIncomingContext(t.Context(), metadata.Pairs(md...)))

@@ -160,11 +160,11 @@ func NewServer(cfg ServerConfig, rt *Router) (*Server, error) {
 		return nil, err
 	}
 	s.unsent, s.intake = sendbuf.NewTracker(rt.memory, s.limited, isList), intake.New(rt.memory)
-	s.conns = connlimit.New(rt.memory, s.limited)
 	rt.unsent.Store(s.unsent)
 	s.calls = newCallMetrics(cfg.Registerer, cfg.ExtensiveMetrics)
 	in, seen := newInterceptor(rt, s.log, s.calls), newTraffic(cfg.Registerer)
-	unary, stream := s.unsent.Unary(in.unary), s.unsent.Stream(beforeStream(in.stream, s.conns.Stream))
+	s.conns = in.conns
+	unary, stream := s.unsent.Unary(in.unary), s.unsent.Stream(in.stream)
 	if cfg.Trace != nil {
 		unary, stream = beforeUnary(unary, cfg.Trace), beforeStream(stream, cfg.TraceStream)
 	}
@@ -240,7 +240,7 @@ func (s *Server) openHTTP() (err error) {
 	s.handleOps(mux)
 	json := gateway.GatedJSON(s.unsent.Known(s.gateway), s.intake, s.rt.cfg.Limits.MaxRequestBytes)
 	mux.Handle(gateway.AdminPath, json) // operators need it most while the cluster is not ready
-	v3 := s.onceReady(gateway.WebSockets(s.rt.shutdown, s.stopTimeout(), json, s.track))
+	v3 := s.conns.JSON(s.onceReady(gateway.WebSockets(s.rt.shutdown, s.stopTimeout(), json, s.track)))
 	mux.Handle("/v3/", v3)
 	// Clients from the time of etcd 3.3 use this path for the same API.
 	mux.HandleFunc("/v3beta/", func(w http.ResponseWriter, r *http.Request) {
@@ -289,7 +289,12 @@ func (s *Server) serve(l net.Listener, serveGRPC func(net.Listener)) error {
 	m := s.newMux(l)
 	// Browsers open connections before they need them. A connection that is still idle must be treated as HTTP/1,
 	// because the browser would take an HTTP/2 preface for an error.
-	gl, tl, pl, hl := m.Match(onlyGRPC), m.Match(wantsTLS), m.Match(fromProxy), m.Match(sniff.Any)
+	gl := m.Match(func(c *sniff.Conn) bool {
+		matches := onlyGRPC(c)
+		s.conns.Sniffed(c, matches && s.fast != nil)
+		return matches
+	})
+	tl, pl, hl := m.Match(wantsTLS), m.Match(fromProxy), m.Match(sniff.Any)
 	s.wg.Go(func() { serveGRPC(gl) })
 	s.wg.Go(func() { s.refuse(tl, errors.New("the client uses TLS, but this URL is http://")) })
 	s.wg.Go(func() { s.refuse(pl, tlsserve.ErrProxy) })
@@ -297,11 +302,13 @@ func (s *Server) serve(l net.Listener, serveGRPC func(net.Listener)) error {
 	return s.ended(m.Serve(s.rt.shutdown, s.acceptFailed))
 }
 
-// newMux returns a mux that rejects connections for which there is no memory.
+// newMux returns a mux that charges connections to the memory budget.
 func (s *Server) newMux(l net.Listener) *sniff.Mux {
 	m := sniff.New(l, s.cfg.SniffTimeout)
-	excess := m.Match(s.conns.Exceeds)
-	s.wg.Go(func() { s.conns.Reject(excess, s.ops) })
+	m.Match(func(c *sniff.Conn) bool {
+		s.conns.Accept(s.rt.shutdown, c)
+		return false
+	})
 	return m
 }
 

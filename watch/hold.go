@@ -359,7 +359,7 @@ func (st *stream) removeLocked(w *watcher) *hold {
 		w.state = revoked
 	}
 	delete(st.mu.watchers, w.id)
-	st.countLocked(-w.memory())
+	st.memory.Count(-w.memory())
 	return r
 }
 

@@ -11,7 +11,7 @@ import (
 // and its fan-in, and its catch-up.
 const watcherBytes = 640
 
-// reasonNoMemory rejects a watcher.
+// reasonNoMemory rejects or evicts a watcher.
 const reasonNoMemory = "pontoon: this node has no memory for more watchers: " +
 	"cancel unused watchers, watch a prefix instead of single keys, connect to another node, or raise --memory-limit"
 
@@ -31,35 +31,46 @@ func requestMemory(req *pb.WatchRequest) int64 {
 	return watcherBytes + 2*int64(len(c.Key)+len(c.RangeEnd)) + 4*int64(len(c.Filters))
 }
 
-// reserveLocked takes the memory for a request that was just received. It returns the request to queue.
-func (st *stream) reserveLocked(req *pb.WatchRequest) *pb.WatchRequest {
-	n := requestMemory(req)
-	if n == 0 {
-		return req
-	}
-	if st.mu.closed {
+// reserve takes the memory for a request that was just received. It returns the request to queue. No stream may be
+// locked, because it may evict the watchers of another.
+func (st *stream) reserve(req *pb.WatchRequest) *pb.WatchRequest {
+	if n := requestMemory(req); n > 0 && st.memory.Take(n) != nil {
 		return unaffordable
 	}
-	if _, err := st.h.watcherMemory.TakeOrRefuse(budget.Watchers, n); err != nil {
-		return unaffordable
-	}
-	st.mu.memory += n
 	return req
 }
 
-// countLocked counts memory of the stream's watchers, or releases it. Closing the stream releases all of it.
-func (st *stream) countLocked(n int64) {
-	if !st.mu.closed {
-		st.mu.memory += n
-		st.h.watcherMemory.Count(budget.Watchers, n)
+// handled releases the memory of a request. A watcher that it has created has its own.
+func (st *stream) handled(req *pb.WatchRequest) { st.memory.Count(-requestMemory(req)) }
+
+// shed cancels watchers to release bytes for a user that has fewer.
+func (st *stream) shed(bytes int64) {
+	for bytes > 0 {
+		header := st.headerNow()
+		st.mu.Lock()
+		w := st.sheddableLocked()
+		if w == nil {
+			st.mu.Unlock()
+			return
+		}
+		r := st.removeLocked(w)
+		st.mu.holds++ // its queued events are dropped, so queued progress would hide a gap
+		header.Revision = max(header.Revision, int64(st.mu.last))
+		st.queueLocked(item{resp: &pb.WatchResponse{Header: header, WatchId: w.id, Canceled: true, CancelReason: reasonNoMemory}})
+		st.mu.Unlock()
+		st.h.removed(w, r)
+		bytes -= w.memory()
 	}
 }
 
-// handled releases the memory of a request. A watcher that it has created has its own.
-func (st *stream) handled(req *pb.WatchRequest) {
-	st.mu.Lock()
-	defer st.mu.Unlock()
-	st.countLocked(-requestMemory(req))
+// sheddableLocked returns a watcher whose creation has been acknowledged, or nil.
+func (st *stream) sheddableLocked() *watcher {
+	for _, w := range st.mu.watchers {
+		if w.state != joining {
+			return w
+		}
+	}
+	return nil
 }
 
 // The hub's Config gives the upper limits of its buffers. The node's memory budget may allow less.

@@ -1,6 +1,7 @@
 package watch
 
 import (
+	"context"
 	"strings"
 	"testing"
 	"time"
@@ -85,4 +86,44 @@ func TestWatcherLimit(t *testing.T) {
 	if all, _ := memory.Usage(); all[budget.Watchers].Granted != 0 {
 		t.Errorf("%d bytes are still counted", all[budget.Watchers].Granted)
 	}
+}
+
+// TestUsersShareWatchers: a user that holds all memory loses only as many watchers as another needs. The events that
+// were queued for them are dropped, so no progress may be reported before the cancellation.
+func TestUsersShareWatchers(t *testing.T) {
+	memory := budget.New(1 << 20)
+	inBubble(t, Config{Memory: memory}, func(s *service) {
+		large := &pb.WatchCreateRequest{Key: []byte("a"), RangeEnd: []byte(strings.Repeat("b", 10<<10))}
+		open := func(user string) *fakeStream {
+			return openStreamOf(budget.WithParty(context.Background(), budget.Party{User: user}), s.srv, 0)
+		}
+		created := func(st *fakeStream) bool {
+			st.create(large)
+			time.Sleep(time.Second)
+			return !(<-st.resps).Canceled
+		}
+		flood, quiet, watchers := open("flood"), open("quiet"), 0
+		defer func() { flood.cancel(); quiet.cancel(); <-flood.ended; <-quiet.ended }()
+		for created(flood) {
+			watchers++
+		}
+		flood.create(large) // the sender blocks on this rejection
+		time.Sleep(time.Second)
+		s.put("a", "v")
+		flood.progress()
+		time.Sleep(time.Second)
+		if !created(quiet) {
+			t.Error("the other user's watcher was rejected")
+			return
+		}
+		<-flood.resps
+		for range watchers - 1 {
+			if resp := <-flood.resps; len(resp.Events) != 1 {
+				t.Errorf("a remaining watcher got %v", resp)
+			}
+		}
+		if resp := <-flood.resps; !resp.Canceled || resp.CancelReason != reasonNoMemory {
+			t.Errorf("instead of the cancellation: %v", resp)
+		}
+	}, "m")
 }

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"io"
 
+	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -38,6 +39,7 @@ func (s *server) Watch(out pb.Watch_WatchServer) error {
 		controls: make(chan struct{}, controlsMax), failed: make(chan error, 1),
 	}
 	st.mu.watchers = map[int64]*watcher{}
+	st.memory = h.watcherMemory.NewHolding(budget.Watchers, budget.PartyOf(ctx), st.shed)
 	if h.cfg.Guard != nil {
 		st.client = h.cfg.Guard.Client(out.Context())
 	}
@@ -82,8 +84,8 @@ func (st *stream) receive() error {
 		if err != nil {
 			return err
 		}
+		req = st.reserve(req)
 		st.mu.Lock()
-		req = st.reserveLocked(req)
 		st.mu.requests = append(st.mu.requests, req)
 		full := len(st.mu.requests) >= requestsMax
 		begin := !st.mu.taking
@@ -308,7 +310,7 @@ func (st *stream) enlist(w *watcher) bool {
 		return false
 	}
 	st.mu.watchers[w.id] = w
-	st.countLocked(w.memory())
+	st.memory.Count(w.memory())
 	st.h.metrics.watchers.Inc()
 	return true
 }

@@ -14,6 +14,7 @@
 //   - A list reserves all its memory at once, and never waits while holding any. One list at a time may exceed the
 //     share of lists if it turns out larger. Any other releases its memory and starts over.
 //   - Nothing is rejected while there is memory for it.
+//   - When a class is short, the user that has the most of it waits, is rejected or is evicted first.
 //
 // The package starts no goroutines, and uses only the runtime's clock.
 package budget
@@ -111,14 +112,14 @@ type Broker struct {
 		refused atomic.Int64
 		_       [40]byte // each class has a cache line of its own
 	}
-	waiting atomic.Int32 // waiting requests of all classes
+	waiting atomic.Int32    // waiting requests of all classes
+	ledgers [classes]ledger // locked before mu
 
 	mu struct {
 		sync.Mutex
-		queues [classes][]*waiter // except for Lists, whose waiters are in lists
-		lists  fairQueue
-		above  int64          // bytes of the one grant of class Lists that may exceed the class's share
-		held   map[Flow]int64 // bytes held by lists, which change only under this mutex
+		lines [classes]line
+		above int64          // bytes of the one grant of class Lists that may exceed the class's share
+		held  map[Flow]int64 // bytes held by lists, which change only under this mutex
 	}
 }
 
@@ -126,6 +127,9 @@ type Broker struct {
 func New(limit int64) *Broker {
 	b := &Broker{limit: max(limit, 0)}
 	b.mu.held = map[Flow]int64{}
+	for c := range b.ledgers {
+		b.ledgers[c].accounts = map[Party]*account{}
+	}
 	return b
 }
 
@@ -176,7 +180,6 @@ func (e *RefusedError) Error() string {
 }
 
 // Take reserves bytes for a request, and waits if memory is short. It returns a *RefusedError or the context's error.
-// The flow matters only for Lists.
 func (b *Broker) Take(ctx context.Context, c Class, f Flow, bytes int64) (Grant, error) {
 	if g, ok := b.TakeNow(c, bytes); ok {
 		return g, nil

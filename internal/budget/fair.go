@@ -35,15 +35,32 @@ func segments(key []byte) string {
 }
 
 const (
-	// queues is the number of queues that all flows share.
+	// queues is the number of queues that the flows of a client share.
 	queues = 64
 	// passFor is how long smaller lists may go before one that needs more than there is.
 	passFor = time.Second
+	// passedMax bounds the search for them.
+	passedMax = queues
 )
 
-// fairQueue has the lists that wait. Each flow uses the emptier of two queues. The queues get their turns by
-// the bytes that they were served. So a flow with many or large lists delays its own, and hardly others.
+// line has the waiting requests of a class. Clients take turns by the bytes that they were served, however many flows
+// each has.
+type line struct {
+	clients []*fairQueue // none of them empty
+	clock   int64        // like fairQueue.clock
+	pass    int64        // counts the calls of wakeClassLocked
+	backlog
+}
+
+// backlog measures waiting requests.
+type backlog struct{ requests, bytes int64 }
+
+// fairQueue has the waiting requests of one client. Each flow uses the emptier of two queues.
+// The queues take turns like clients, so a flow with many or large lists delays its own, and hardly others.
 type fairQueue struct {
+	client string
+	served int64
+	backlog
 	queues [queues]queue
 	// clock is what the queue that was served last had been served before. A queue that was empty continues
 	// from there: it has saved up nothing.
@@ -54,6 +71,7 @@ type queue struct {
 	waiters []*waiter
 	bytes   int64 // of all waiters
 	served  int64
+	tried   int64 // the last line.pass in which its first request did not fit
 }
 
 func (f *Flow) queue(seed byte) int {
@@ -66,70 +84,109 @@ func (f *Flow) queue(seed byte) int {
 	return int(d.Sum64() % queues)
 }
 
-func (q *fairQueue) push(w *waiter) {
+// of returns the queue of a client, or nil.
+func (l *line) of(client string) *fairQueue {
+	for _, q := range l.clients {
+		if q.client == client {
+			return q
+		}
+	}
+	return nil
+}
+
+func (l *line) push(w *waiter) {
+	q := l.of(w.grant.flow.Client)
+	if q == nil {
+		// At the clock itself, a steady arrival of new clients would starve those that have been served.
+		q = &fairQueue{client: w.grant.flow.Client, served: l.clock + w.bytes}
+		l.clients = append(l.clients, q)
+	}
 	a, b := &q.queues[w.grant.flow.queue(0)], &q.queues[w.grant.flow.queue(1)]
-	if b.bytes < a.bytes {
+	if w.grant.class == Lists && b.bytes < a.bytes { // other classes keep their order
 		a = b
 	}
 	if len(a.waiters) == 0 {
 		a.served = max(a.served, q.clock)
 	}
 	a.waiters = append(a.waiters, w)
-	a.bytes += w.bytes
+	w.client, w.queue = q, a
+	l.count(w, 1)
 }
 
-func (q *fairQueue) remove(w *waiter) bool {
-	for i := range q.queues {
-		one := &q.queues[i]
-		if at := slices.Index(one.waiters, w); at >= 0 {
-			one.waiters = slices.Delete(one.waiters, at, at+1)
-			one.bytes -= w.bytes
-			return true
-		}
-	}
-	return false
-}
-
-func (q *fairQueue) each(f func(*waiter)) {
-	for i := range q.queues {
-		for _, w := range q.queues[i].waiters {
-			f(w)
-		}
+func (l *line) count(w *waiter, sign int64) {
+	w.queue.bytes += sign * w.bytes
+	for _, b := range [...]*backlog{&l.backlog, &w.client.backlog} {
+		b.requests, b.bytes = b.requests+sign, b.bytes+sign*w.bytes
 	}
 }
 
-// next returns the queue that was served least, of those that are not in tried.
-func (q *fairQueue) next(tried *[queues]bool) (least int) {
-	least = -1
-	for i := range q.queues {
-		one := &q.queues[i]
-		if len(one.waiters) > 0 && !tried[i] && (least < 0 || one.served < q.queues[least].served) {
-			least = i
-		}
+// remove returns false if the request has its memory already.
+func (l *line) remove(w *waiter) bool {
+	q := w.queue
+	switch at := slices.Index(q.waiters, w); {
+	case at < 0:
+		return false
+	case at == 0:
+		q.waiters[0], q.waiters = nil, q.waiters[1:]
+	default:
+		q.waiters = slices.Delete(q.waiters, at, at+1)
 	}
-	return least
+	if l.count(w, -1); w.client.requests == 0 {
+		l.clients = slices.DeleteFunc(l.clients, func(c *fairQueue) bool { return c == w.client })
+	}
+	return true
 }
 
-// wakeListsLocked gives lists their memory in turns. If the next one does not fit, others may go before it
-// for a while.
-func (b *Broker) wakeListsLocked() {
-	q, tried := &b.mu.lists, [queues]bool{}
-	for i := q.next(&tried); i >= 0; i = q.next(&tried) {
-		one := &q.queues[i]
-		w := one.waiters[0]
-		if !b.takeListLocked(&w.grant, w.bytes) {
+func (l *line) each(f func(*waiter)) {
+	for _, q := range l.clients {
+		for i := range q.queues {
+			for _, w := range q.queues[i].waiters {
+				f(w)
+			}
+		}
+	}
+}
+
+// next returns the request whose turn it is, or nil. It skips the queues that were tried in this pass.
+func (l *line) next() (w *waiter) {
+	for _, q := range l.clients {
+		if w != nil && w.client.served <= q.served {
+			continue
+		}
+		for i := range q.queues {
+			one := &q.queues[i]
+			if len(one.waiters) > 0 && one.tried != l.pass && (w == nil || w.client != q || one.served < w.queue.served) {
+				w = one.waiters[0]
+			}
+		}
+	}
+	return w
+}
+
+// wakeClassLocked grants memory in turns. If the next list does not fit, up to passedMax others are tried for a while.
+func (b *Broker) wakeClassLocked(c Class) {
+	l, passed := &b.mu.lines[c], 0
+	l.pass++
+	for w := l.next(); w != nil && passed <= passedMax; w = l.next() {
+		if c != Lists {
+			if !b.take(c, w.bytes) {
+				return
+			}
+			w.grant.bytes = w.bytes
+		} else if !b.takeListLocked(&w.grant, w.bytes) {
 			if time.Since(w.since) > passFor {
 				return
 			}
-			tried[i] = true
+			w.queue.tried = l.pass
+			passed++
 			continue
 		}
-		one.waiters = slices.Delete(one.waiters, 0, 1)
-		one.bytes -= w.bytes
-		q.clock = one.served
-		one.served += w.bytes
+		l.clock, w.client.clock = w.client.served, w.queue.served
+		w.client.served += w.bytes
+		w.queue.served += w.bytes
+		l.remove(w)
 		close(w.done)
-		b.leftLocked(Lists)
+		b.leftLocked(c)
 	}
 }
 

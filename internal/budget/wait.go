@@ -12,6 +12,9 @@ type waiter struct {
 	bytes int64
 	since time.Time
 	done  chan struct{}
+
+	client *fairQueue
+	queue  *queue
 }
 
 // order is the order in which classes get what was given back.
@@ -26,7 +29,7 @@ func (b *Broker) wait(ctx context.Context, w *waiter) error {
 		b.mu.Unlock()
 		return b.refuse(w)
 	}
-	b.pushLocked(w)
+	b.mu.lines[c].push(w)
 	b.used[c].waiting.Add(1)
 	b.waiting.Add(1)
 	b.wakeLocked() // memory may have been given back before others could see that this request waits
@@ -50,7 +53,7 @@ func (b *Broker) wait(ctx context.Context, w *waiter) error {
 	case <-ctx.Done():
 	}
 	b.mu.Lock()
-	waited := b.removeLocked(w)
+	waited := b.mu.lines[c].remove(w)
 	if waited {
 		b.leftLocked(c)
 		b.wakeLocked() // others may fit where this one did not
@@ -78,16 +81,17 @@ func longest(ctx context.Context, c Class) time.Duration {
 // hopelessLocked reports whether a request is refused at once. It is too large, or too many wait.
 func (b *Broker) hopelessLocked(w *waiter) bool {
 	c := w.grant.class
-	if w.bytes > b.Most(c) || b.used[c].waiting.Load() >= waitingMax {
+	if w.bytes > b.Most(c) {
 		return true
 	}
-	bytes := w.bytes
-	if c == Writes {
-		for _, other := range b.mu.queues[c] {
-			bytes += other.bytes
-		}
+	l := &b.mu.lines[c]
+	exceeds := func(of backlog, times float64) bool {
+		return float64(of.requests) >= times*waitingMax ||
+			c == Writes && of.requests > 0 && float64(of.bytes+w.bytes) > times*float64(b.share(writesWaitingShare))
 	}
-	return c == Writes && bytes > w.bytes && bytes > b.share(writesWaitingShare)
+	// Clients below their share may exceed the limits by half, so that a flood cannot lock them out.
+	q := l.of(w.grant.flow.Client)
+	return exceeds(l.backlog, 1.5) || q != nil && exceeds(l.backlog, 1) && exceeds(q.backlog, 1/float64(len(l.clients)))
 }
 
 func (b *Broker) refuse(w *waiter) error {
@@ -97,28 +101,6 @@ func (b *Broker) refuse(w *waiter) error {
 		Class: c, Bytes: w.bytes, Granted: b.common() + b.used[Pieces].granted.Load(), Limit: b.limit,
 		Large: w.bytes > b.Most(c), Waited: time.Since(w.since),
 	}
-}
-
-func (b *Broker) pushLocked(w *waiter) {
-	if c := w.grant.class; c != Lists {
-		b.mu.queues[c] = append(b.mu.queues[c], w)
-		return
-	}
-	b.mu.lists.push(w)
-}
-
-// removeLocked removes a request that gives up. It returns false if the request has its memory already.
-func (b *Broker) removeLocked(w *waiter) bool {
-	c := w.grant.class
-	if c == Lists {
-		return b.mu.lists.remove(w)
-	}
-	i := slices.Index(b.mu.queues[c], w)
-	if i < 0 {
-		return false
-	}
-	b.mu.queues[c] = slices.Delete(b.mu.queues[c], i, i+1)
-	return true
 }
 
 func (b *Broker) leftLocked(c Class) {
@@ -135,22 +117,7 @@ func (b *Broker) wake() {
 
 func (b *Broker) wakeLocked() {
 	for _, c := range order {
-		if b.used[c].waiting.Load() == 0 {
-			continue
-		}
-		if c == Lists {
-			b.wakeListsLocked()
-			continue
-		}
-		queue := b.mu.queues[c]
-		for len(queue) > 0 && b.take(c, queue[0].bytes) {
-			w := queue[0]
-			w.grant.bytes = w.bytes
-			close(w.done)
-			b.leftLocked(c)
-			queue[0], queue = nil, queue[1:]
-		}
-		b.mu.queues[c] = queue
+		b.wakeClassLocked(c)
 	}
 }
 
@@ -226,7 +193,7 @@ func (b *Broker) Usage() (all []ClassUsage, flows []FlowUsage) {
 	for f, n := range b.mu.held {
 		of(f).Granted = n
 	}
-	b.mu.lists.each(func(w *waiter) {
+	b.mu.lines[Lists].each(func(w *waiter) {
 		u := of(w.grant.flow)
 		u.Waiting++
 		u.Oldest = max(u.Oldest, time.Since(w.since))

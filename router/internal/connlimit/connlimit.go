@@ -1,118 +1,155 @@
-// Package connlimit counts client connections and streams against a node's memory.
+// Package connlimit charges client connections and streams to their users' shares of a node's memory.
 //
-// A connection for which there is no memory is still served for a moment, so that its client learns the reason,
-// and so that liveness probes pass.
+// A connection belongs to its host until a certificate or a call names its user. So one that finds no memory is served
+// provisionally for a moment. It stays if its user can evict a connection of a larger one. Otherwise its calls fail
+// with the reason, except for the vital ones: keep-alives, probes, logins and administration.
 package connlimit
 
 import (
+	"context"
 	"encoding/json"
-	"fmt"
-	"io"
-	"log"
-	"net"
+	"errors"
 	"net/http"
 	"strings"
 	"sync/atomic"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
-	"github.com/pontoon-kv/pontoon/router/internal/sniff"
+	"github.com/pontoon-kv/pontoon/internal/turns"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/pontoon-kv/pontoon/router/guard"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"go.uber.org/zap"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
+	healthpb "google.golang.org/grpc/health/grpc_health_v1"
+	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 )
 
 const (
-	// connBytes is the memory of an idle connection: buffers, header tables, TLS state and goroutines.
-	connBytes = 64 << 10
 	// streamBytes is the memory of an idle stream: its goroutines, contexts and queues.
 	streamBytes = 32 << 10
-	// At most rejectingMax connections above the limit are open, each for rejectingFor. Further ones are closed at once.
-	rejectingMax = 128
-	rejectingFor = 2 * time.Second
+	// grace is how long a provisional connection is served, and how long an evicted stream may take to end.
+	grace = 2 * time.Second
+	// Provisional connections may add 1/provisionalShare to the memory of the others, within these bounds on their
+	// number. Clients reconnect at once, so the upper one also limits the rate of handshakes.
+	provisionalShare               = 8
+	provisionalMin, provisionalMax = 128, 512
 )
 
 const reason = "pontoon: this node has no memory for more connections: " +
 	"share connections between clients, connect to another node, or raise --memory-limit"
 
-var errNoStream = status.Error(codes.ResourceExhausted, "pontoon: this node has no memory for more streams: "+
-	"close unused streams, share them between watchers, connect to another node, or raise --memory-limit")
+var (
+	errNoConn   = status.Error(codes.ResourceExhausted, reason)
+	errNoStream = status.Error(codes.ResourceExhausted, "pontoon: this node has no memory for more streams: "+
+		"close unused streams, share them between watchers, connect to another node, or raise --memory-limit")
+)
 
 // Limiter admits the connections and streams of a node.
 type Limiter struct {
-	memory    *budget.Broker
-	log       *zap.Logger
-	rejecting atomic.Int32
+	memory      *budget.Broker
+	guard       *guard.Guard
+	log         *zap.Logger
+	slots       *turns.Slots // for provisional connections
+	provisional atomic.Int32
 }
 
 // New makes a limiter. It logs every rejection, so log must be rate-limited.
-func New(memory *budget.Broker, log *zap.Logger) *Limiter { return &Limiter{memory: memory, log: log} }
+func New(memory *budget.Broker, g *guard.Guard, log *zap.Logger) *Limiter {
+	slots := min(max(memory.Most(budget.Connections)/provisionalShare/connBytes, provisionalMin), provisionalMax)
+	return &Limiter{memory: memory, guard: g, log: log, slots: turns.New(int(slots))}
+}
 
-// Exceeds is the first matcher of a sniff.Mux. It matches the connections for which there is no memory, which
-// must go to Reject. The others hold their memory until they are closed.
-func (l *Limiter) Exceeds(c *sniff.Conn) bool {
-	grant, err := l.memory.TakeOrRefuse(budget.Connections, connBytes)
-	if err == nil {
-		c.OnClose(grant.Done)
-		return false
+// vital reports whether a method is served even to a user that has used up its share.
+func vital(method string) bool {
+	switch service, _, _ := strings.Cut(strings.TrimPrefix(method, "/"), "/"); service {
+	case pb.Auth_ServiceDesc.ServiceName, pb.Cluster_ServiceDesc.ServiceName, pb.Maintenance_ServiceDesc.ServiceName,
+		pontoonpb.Admin_ServiceDesc.ServiceName, pontoonpb.Recovery_ServiceDesc.ServiceName:
+		return true
 	}
-	l.log.Warn("rejected a client connection for lack of memory", zap.Stringer("remote-addr", c.RemoteAddr()), zap.Error(err))
-	open := rejectingFor
-	if l.rejecting.Add(1) > rejectingMax {
-		open = 0
+	return method == pb.Lease_LeaseKeepAlive_FullMethodName || method == healthpb.Health_Check_FullMethodName
+}
+
+// Call returns an error if a call's connection is not admitted. It does not block.
+func (l *Limiter) Call(ctx context.Context, method string) error {
+	if !l.guard.On() && l.provisional.Load() == 0 {
+		return nil
 	}
-	timer := time.AfterFunc(open, func() { _ = c.Conn.Close() })
-	c.OnClose(func() {
-		timer.Stop()
-		l.rejecting.Add(-1)
+	if c := connOf(ctx); c != nil && !c.settled.Load() {
+		if err := c.claim(l.guard.User(ctx)); err != nil && !vital(method) {
+			return err
+		}
+	}
+	return nil
+}
+
+// LoggedIn charges the connection of a successful login to its user.
+func LoggedIn(ctx context.Context, user string) {
+	if c := connOf(ctx); c != nil {
+		_ = c.claim(user) // the next call reports it
+	}
+}
+
+// JSON is Call for etcd's JSON API, whose calls reach the services over a shared connection.
+func (l *Limiter) JSON(h http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		md := metadata.MD{rpctypes.TokenFieldNameSwagger: r.Header.Values("Authorization")}
+		if err := l.Call(metadata.NewIncomingContext(r.Context(), md), ""); err != nil && !vitalPath(r.URL.Path) {
+			w.Header().Set("Connection", "close")
+			w.Header().Set("Content-Type", "application/json")
+			w.WriteHeader(http.StatusTooManyRequests)
+			_ = json.NewEncoder(w).Encode(map[string]any{"code": status.Code(err), "message": status.Convert(err).Message()})
+			return
+		}
+		h.ServeHTTP(w, r)
 	})
-	return true
 }
 
-// Reject serves the connections that Exceeds has matched, until the listener is closed. Only the probes and metrics
-// of ops succeed.
-func (l *Limiter) Reject(conns net.Listener, ops *http.ServeMux) {
-	hs := &http.Server{
-		Protocols: new(http.Protocols), MaxHeaderBytes: 16 << 10, ErrorLog: log.New(io.Discard, "", 0),
-		HTTP2: &http.HTTP2Config{MaxConcurrentStreams: 16, MaxReceiveBufferPerConnection: 64 << 10},
-		Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-			if _, pattern := ops.Handler(r); pattern != "" {
-				w.Header().Set("Connection", "close")
-				ops.ServeHTTP(w, r)
-				return
-			}
-			reject(w, r)
-		}),
-	}
-	hs.Protocols.SetHTTP1(true)
-	hs.Protocols.SetUnencryptedHTTP2(true) // TLS, if any, is terminated below this server
-	defer hs.Close()
-	_ = hs.Serve(conns)
+func vitalPath(path string) bool {
+	service, _, _ := strings.Cut(strings.TrimPrefix(path, "/v3/"), "/")
+	return service == "auth" || service == "cluster" || service == "maintenance" || path == "/v3/lease/keepalive"
 }
 
-// reject responds with ResourceExhausted, in gRPC or JSON to match the request.
-func reject(w http.ResponseWriter, r *http.Request) {
-	h := w.Header()
-	if strings.HasPrefix(r.Header.Get("Content-Type"), "application/grpc") {
-		h.Set("Content-Type", "application/grpc")
-		h.Set("Grpc-Status", fmt.Sprint(int(codes.ResourceExhausted)))
-		h.Set("Grpc-Message", reason)
-		return
-	}
-	h.Set("Connection", "close")
-	h.Set("Content-Type", "application/json")
-	w.WriteHeader(http.StatusTooManyRequests)
-	_ = json.NewEncoder(w).Encode(map[string]any{"code": codes.ResourceExhausted, "message": reason})
-}
-
-// Stream is an interceptor that admits streams.
-func (l *Limiter) Stream(srv any, ss grpc.ServerStream, _ *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
-	grant, err := l.memory.TakeOrRefuse(budget.Streams, streamBytes)
-	if err != nil {
-		l.log.Warn("rejected a stream for lack of memory", zap.Error(err))
+// Stream runs the handler of a stream, if there is memory for it. Eviction cancels the stream's context.
+func (l *Limiter) Stream(ss grpc.ServerStream, method string, handle func(grpc.ServerStream) error) error {
+	party := budget.Party{User: l.guard.User(ss.Context())}
+	party.Vital = vital(method) && (party.User != "" || !l.guard.On())
+	ctx, cancel := context.WithCancelCause(budget.WithParty(ss.Context(), party))
+	defer cancel(nil)
+	s := &stream{ServerStream: ss, ctx: ctx}
+	defer s.ended.Store(true)
+	memory := l.memory.NewHolding(budget.Streams, party, func(int64) {
+		cancel(errNoStream)
+		time.AfterFunc(grace, s.disconnect)
+	})
+	defer memory.Close()
+	if err := memory.Take(streamBytes); err != nil {
+		l.log.Warn("rejected a stream for lack of memory", zap.String("user", party.User), zap.Error(err))
 		return errNoStream
 	}
-	defer grant.Done()
-	return handler(srv, ss)
+	err := handle(s)
+	if err != nil && errors.Is(context.Cause(ctx), errNoStream) {
+		l.log.Warn("evicted a stream of the user that has the most, for lack of memory", zap.String("user", party.User))
+		return errNoStream
+	}
+	return err
+}
+
+type stream struct {
+	grpc.ServerStream
+	ctx   context.Context
+	ended atomic.Bool
+}
+
+// Context implements grpc.ServerStream.
+func (s *stream) Context() context.Context { return s.ctx }
+
+// disconnect ends a handler that has missed its eviction because it is blocked on the client.
+func (s *stream) disconnect() {
+	if c := connOf(s.ctx); c != nil && !s.ended.Load() {
+		c.evict()
+	}
 }

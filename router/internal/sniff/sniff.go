@@ -12,6 +12,7 @@ import (
 // Conn is a connection whose first bytes may have been inspected. Read returns them again.
 type Conn struct {
 	net.Conn
+	Local  net.Addr // a matcher may set it to replace the local address
 	seen   []byte
 	failed bool // a read has failed or timed out, so no more bytes are awaited
 	closed func()
@@ -19,6 +20,14 @@ type Conn struct {
 
 // OnClose registers f to run on the first Close. Only a matcher may call it, and only once per connection.
 func (c *Conn) OnClose(f func()) { c.closed = sync.OnceFunc(f) }
+
+// LocalAddr implements net.Conn.
+func (c *Conn) LocalAddr() net.Addr {
+	if c.Local != nil {
+		return c.Local
+	}
+	return c.Conn.LocalAddr()
+}
 
 // Close implements net.Conn.
 func (c *Conn) Close() error {

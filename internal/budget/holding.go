@@ -1,0 +1,209 @@
+package budget
+
+import (
+	"container/list"
+	"context"
+	"sync"
+	"time"
+)
+
+// Party is the unit of fairness for Connections, Streams and Watchers.
+type Party struct {
+	User string
+	Host string // set instead of User while the user is unknown
+	// Vital separates a user's keep-alives and administrative calls from its other streams.
+	Vital bool
+}
+
+// mayEvict is false for anonymous parties: anyone can open a connection, and an evicted client returns as one.
+func (p Party) mayEvict() bool { return p.User != "" || p.Vital }
+
+type partyKey struct{}
+
+// WithParty returns a context for a stream of a party.
+func WithParty(ctx context.Context, p Party) context.Context {
+	return context.WithValue(ctx, partyKey{}, p)
+}
+
+// PartyOf returns the party that WithParty has set, or the anonymous one.
+func PartyOf(ctx context.Context) Party {
+	p, _ := ctx.Value(partyKey{}).(Party)
+	return p
+}
+
+// Evictions take time, during which a class may exceed its share by 1/overdraft.
+const overdraft = 8
+
+// ledger has the holdings of one class. Its mutex also guards their fields.
+type ledger struct {
+	sync.Mutex
+	accounts map[Party]*account
+}
+
+type account struct {
+	party    Party
+	kept     int64     // the sum of Holding.kept
+	holdings list.List // of *Holding, oldest first
+}
+
+// Holding is the memory of a connection, a stream, or a stream's watchers. While its class is full, it grows at the
+// expense of the party that holds the most. It is safe for concurrent use. A nil Holding has no limit.
+type Holding struct {
+	broker *Broker
+	class  Class
+	ledger *ledger
+	evict  func(bytes int64)
+
+	account *account // nil after Close
+	place   *list.Element
+	bytes   int64
+	kept    int64 // the part of bytes that evict has not been asked for
+}
+
+// NewHolding returns an empty holding, which the caller must close. evict must release at least so many of its bytes
+// soon, and must not block. It runs within the Take of another holding.
+func (b *Broker) NewHolding(c Class, p Party, evict func(bytes int64)) *Holding {
+	if b == nil {
+		return nil
+	}
+	h := &Holding{broker: b, class: c, ledger: &b.ledgers[c], evict: evict}
+	h.ledger.Lock()
+	defer h.ledger.Unlock()
+	h.joinLocked(p)
+	return h
+}
+
+// Take reserves bytes without waiting. Its error is a *RefusedError.
+func (h *Holding) Take(bytes int64) error {
+	if h == nil {
+		return nil
+	}
+	h.ledger.Lock()
+	victims, ok := h.takeLocked(bytes)
+	h.ledger.Unlock()
+	if !ok {
+		return h.broker.refuse(&waiter{grant: Grant{class: h.class}, bytes: bytes, since: time.Now()})
+	}
+	for _, v := range victims {
+		h.broker.used[h.class].refused.Add(1)
+		v.holding.evict(v.bytes)
+	}
+	return nil
+}
+
+type victim struct {
+	holding *Holding
+	bytes   int64
+}
+
+func (h *Holding) takeLocked(bytes int64) (victims []victim, ok bool) {
+	b := h.broker
+	if h.account == nil {
+		return nil, false
+	}
+	if !b.Has(h.class, bytes) {
+		most := b.Most(h.class)
+		if !h.account.party.mayEvict() || b.used[h.class].granted.Load()+bytes > most+most/overdraft {
+			return nil, false
+		}
+		largest := h.account
+		for _, a := range h.ledger.accounts {
+			if a.kept > largest.kept {
+				largest = a
+			}
+		}
+		if largest.kept-bytes < h.account.kept+bytes { // the two would evict each other in turn
+			return nil, false
+		}
+		victims = largest.reclaim(bytes)
+	}
+	h.countLocked(bytes)
+	return victims, true
+}
+
+// reclaim picks the newest holdings, because the older ones predate a leak or a flood.
+func (a *account) reclaim(bytes int64) (victims []victim) {
+	for e := a.holdings.Back(); bytes > 0; e = e.Prev() {
+		h := e.Value.(*Holding)
+		if n := min(h.kept, bytes); n > 0 {
+			h.kept, a.kept, bytes = h.kept-n, a.kept-n, bytes-n
+			victims = append(victims, victim{h, n})
+		}
+	}
+	return victims
+}
+
+// Count charges bytes that are already in use, even beyond the limit. A negative number releases them.
+func (h *Holding) Count(bytes int64) { h.update(func() { h.countLocked(bytes) }) }
+
+// Move charges the holding to another party.
+func (h *Holding) Move(p Party) {
+	h.update(func() {
+		h.leaveLocked()
+		h.joinLocked(p)
+	})
+}
+
+// Close releases all bytes. Take then fails, and the other methods do nothing.
+func (h *Holding) Close() {
+	h.update(func() {
+		h.countLocked(-h.bytes)
+		h.leaveLocked()
+	})
+}
+
+func (h *Holding) update(change func()) {
+	if h == nil {
+		return
+	}
+	h.ledger.Lock()
+	defer h.ledger.Unlock()
+	if h.account != nil {
+		change()
+	}
+}
+
+func (h *Holding) countLocked(bytes int64) {
+	h.bytes += bytes
+	kept := min(h.kept+max(bytes, 0), h.bytes) // a release first settles what was evicted
+	h.account.kept += kept - h.kept
+	h.kept = kept
+	h.broker.Count(h.class, bytes)
+}
+
+func (h *Holding) joinLocked(p Party) {
+	a := h.ledger.accounts[p]
+	if a == nil {
+		a = &account{party: p}
+		h.ledger.accounts[p] = a
+	}
+	a.kept += h.kept
+	h.account, h.place = a, a.holdings.PushBack(h)
+}
+
+func (h *Holding) leaveLocked() {
+	a := h.account
+	a.kept -= h.kept
+	if a.holdings.Remove(h.place); a.holdings.Len() == 0 {
+		delete(h.ledger.accounts, a.party)
+	}
+	h.account = nil
+}
+
+// Holders returns how many holdings of a class each user has, not counting empty or evicted ones.
+func (b *Broker) Holders(c Class) map[string]int {
+	if b == nil {
+		return nil
+	}
+	l, counts := &b.ledgers[c], map[string]int{}
+	l.Lock()
+	defer l.Unlock()
+	for p, a := range l.accounts {
+		for e := a.holdings.Front(); e != nil; e = e.Next() {
+			if e.Value.(*Holding).kept > 0 {
+				counts[p.User]++
+			}
+		}
+	}
+	return counts
+}

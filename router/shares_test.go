@@ -1,0 +1,170 @@
+package router
+
+import (
+	"context"
+	"net/http"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/internal/budget"
+	"github.com/pontoon-kv/pontoon/proto/callspb"
+	"github.com/pontoon-kv/pontoon/router/guard/guardtest"
+	"github.com/pontoon-kv/pontoon/router/internal/gateway"
+	"go.etcd.io/etcd/api/v3/authpb"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc"
+	healthpb "google.golang.org/grpc/health/grpc_health_v1"
+	"google.golang.org/grpc/metadata"
+)
+
+// shared is a node with little memory, and the users flood and quiet. All clients have the same address.
+type shared struct {
+	*served
+	conns []*grpc.ClientConn
+}
+
+func withUsers(t *testing.T, test func(*shared)) {
+	overBoth(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
+			c, users := newFakeCluster(t, 1, "m"), guardtest.New(t)
+			defer c.close()
+			users.Grant("all", authpb.READWRITE, "a", "z")
+			users.User("flood", "all")
+			users.User("quiet", "all")
+			users.Enable()
+			store := users.Node()
+			store.Follow()
+			n := &shared{served: &served{fakeNode: c.nodes[1], t: t, pipe: gateway.NewPipeListener(nil)}}
+			n.memory, n.auth = budget.New(4*mib), &Auth{Store: store, Tokens: guardtest.Tokens(t), Passwords: guardtest.Passwords()}
+			var err error
+			if n.s, err = NewServer(ServerConfig{GRPCGo: grpcGo}, n.open(t, Config{})); err != nil {
+				t.Fatal(err)
+			}
+			n.wg.Go(func() { _ = n.s.Serve(n.pipe) })
+			defer n.wg.Wait()
+			defer n.s.Close()
+			defer func() {
+				for _, c := range n.conns {
+					_ = c.Close()
+				}
+				time.Sleep(10 * time.Second)
+				n.atRest()
+			}()
+			test(n)
+		})
+	})
+}
+
+func (n *shared) connect() *grpc.ClientConn {
+	c := n.dial()
+	c.Connect()
+	n.conns = append(n.conns, c)
+	return c
+}
+
+func (n *shared) login(user string) (context.Context, *grpc.ClientConn) {
+	n.t.Helper()
+	c := n.connect()
+	resp, err := pb.NewAuthClient(c).Authenticate(n.t.Context(), &pb.AuthenticateRequest{Name: user, Password: user})
+	if err != nil {
+		n.t.Fatalf("login of %s: %v", user, err)
+	}
+	return metadata.AppendToOutgoingContext(n.t.Context(), rpctypes.TokenFieldNameGRPC, resp.Token), c
+}
+
+// exhaust repeats open until it is rejected for lack of memory.
+func (n *shared) exhaust(open func() error) {
+	n.t.Helper()
+	var err error
+	for i := 0; err == nil && i < 100; i++ {
+		err = open()
+		synctest.Wait()
+	}
+	n.wantRemedy("at the limit", err)
+}
+
+func (n *shared) getAs(user string) error {
+	ctx, c := n.login(user)
+	_, err := pb.NewKVClient(c).Range(ctx, get("a"))
+	return err
+}
+
+func TestUsersShareConnections(t *testing.T) {
+	withUsers(t, func(n *shared) {
+		n.exhaust(func() error { return n.getAs("flood") })
+		all := n.memory.Holders(budget.Connections)["flood"]
+		ctx, c := n.login("flood")
+		if _, err := pb.NewClusterClient(c).MemberList(ctx, &pb.MemberListRequest{}); err != nil {
+			n.t.Errorf("a vital call above the share: %v", err)
+		}
+		for range 140 { // more than are served provisionally
+			n.connect()
+		}
+		synctest.Wait()
+		n.exhaust(func() error { return n.getAs("quiet") })
+		time.Sleep(time.Minute)
+		if held := n.memory.Holders(budget.Connections); held["quiet"] != all/2 || held["flood"] != all-all/2 {
+			n.t.Errorf("%d connections are divided as %v", all, held)
+		}
+
+		token, _ := n.auth.Tokens.Issue(n.auth.Store.Copy(), "root")
+		req, _ := http.NewRequest(http.MethodPost, "http://node/v3/kv/range", strings.NewReader(`{"key":"YQ=="}`))
+		req.Header.Set("Authorization", token)
+		resp, err := (&http.Transport{DialContext: n.dialNet, DisableKeepAlives: true}).RoundTrip(req)
+		if err != nil || resp.Body.Close() != nil || resp.StatusCode != http.StatusOK {
+			n.t.Errorf("a third user, in JSON: %v, %v", resp, err)
+		}
+	})
+}
+
+func watchHealth(ctx context.Context, c *grpc.ClientConn) (healthpb.Health_WatchClient, error) {
+	ss, err := healthpb.NewHealthClient(c).Watch(ctx, &healthpb.HealthCheckRequest{})
+	if err == nil {
+		_, err = ss.Recv()
+	}
+	return ss, err
+}
+
+func TestUsersShareStreams(t *testing.T) {
+	withUsers(t, func(n *shared) {
+		ctx, c := n.login("flood")
+		var streams []healthpb.Health_WatchClient
+		n.exhaust(func() error {
+			ss, err := watchHealth(ctx, c)
+			streams = append(streams, ss)
+			return err
+		})
+		_, err := watchHealth(n.t.Context(), c)
+		n.wantRemedy("an anonymous stream", err)
+		if _, err := watchHealth(n.login("quiet")); err != nil {
+			n.t.Fatalf("another user's stream: %v", err)
+		}
+		_, err = streams[len(streams)-2].Recv()
+		n.wantRemedy("the newest stream", err)
+
+		alive, _ := pb.NewLeaseClient(c).LeaseKeepAlive(ctx)
+		if _, err := alive.Recv(); err.Error() != errNoLeases.Error() {
+			n.t.Errorf("a keep-alive stream has not reached its service: %v", err)
+		}
+	})
+}
+
+func TestEvictionEndsBlockedStream(t *testing.T) {
+	withUsers(t, func(n *shared) {
+		ctx, c := n.login("flood")
+		n.exhaust(func() error {
+			ss, _ := callspb.NewCallsClient(c).Carry(ctx) // its handler blocks in Recv
+			_, err := ss.Recv()
+			return err
+		})
+		if _, err := watchHealth(n.login("quiet")); err != nil {
+			n.t.Error(err)
+		}
+		if time.Sleep(5 * time.Second); !n.memory.Has(budget.Streams, 0) {
+			n.t.Error("streams still exceed their share")
+		}
+	})
+}
