@@ -1,7 +1,7 @@
 package multiraft
 
 // These tests check the duties that the Raft library leaves to its caller. docs/internals/multi-raft.md lists all
-// duties, with their tests.
+// of them.
 
 import (
 	"fmt"

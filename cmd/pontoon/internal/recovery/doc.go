@@ -4,7 +4,7 @@
 //	survey ─► fence ─► rebuild placement ─► compact ─► replay tails ─► rebuild ranges ─► reconcile leases
 //
 // A replica's tail is the end of its log that it has not applied. The lost replicas may have committed it.
-// docs/operate/backup-and-disaster-recovery.md gives the reason for each step. Every step is durable and can be
+// docs/internals/placement.md gives the reason for each step. Every step is durable and can be
 // repeated, and the plan is computed from what the nodes store, so an interrupted recovery resumes by running it again.
 //
 //	replica.go      what is read from a replica
