@@ -398,3 +398,25 @@ func b2i(b bool) int {
 	}
 	return 0
 }
+
+// TestRemovalRightAfterCrash: a new placement leader waits for reports, and gossip lists a dead member as alive for a
+// while. Together, these waits must fit into etcdctl's default timeout, less the router's margin.
+func TestRemovalRightAfterCrash(t *testing.T) {
+	for _, uptime := range []time.Duration{0, 500 * time.Millisecond, time.Second, 1500 * time.Millisecond} { // one report interval
+		for dead := 1; dead <= 3; dead++ {
+			t.Run(fmt.Sprintf("node %d after %v", dead, uptime), func(t *testing.T) {
+				seeds(t, func(t *testing.T, seed uint64) {
+					c, other := New(t, Options{Seed: seed, Splits: -1}), dead%3+1
+					time.Sleep(uptime)
+					c.Kill(dead)
+					mustPut(t, c, other, "k", "0")
+					ctx, cancel := context.WithTimeout(t.Context(), 4500*time.Millisecond)
+					defer cancel()
+					if err := c.Node(other).Process().RemoveMember(ctx, c.Node(dead).id); err != nil {
+						t.Fatalf("member remove: %v", err)
+					}
+				})
+			})
+		}
+	}
+}

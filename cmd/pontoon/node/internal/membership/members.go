@@ -45,6 +45,9 @@ const (
 // RemoveMember removes a node and returns when the cluster no longer needs it. If the context ends earlier,
 // the node continues to leave.
 func (mg *Manager) RemoveMember(ctx context.Context, id ids.NodeID) error {
+	// A new placement leader delays letLeave. That time counts towards removalDoubt, or their sum would exceed
+	// etcdctl's default timeout.
+	began := time.Now()
 	p, err := mg.letLeave(ctx, id)
 	if err != nil {
 		return err
@@ -54,8 +57,12 @@ func (mg *Manager) RemoveMember(ctx context.Context, id ids.NodeID) error {
 		mg.cfg.Logger.Warn("without this member, some keys will have fewer replicas: add a node to restore them",
 			zap.String("member", memberName(m)), zap.Strings("prefixes", losses))
 	}
-	for began := time.Now(); m != nil && (m.GetLive() || m.GetSilentMs() == 0 && time.Since(began) < removalDoubt); {
-		if mg.awaitGone(ctx, id) {
+	for m != nil && (m.GetLive() || m.GetSilentMs() == 0 && time.Since(began) < removalDoubt) {
+		wait := removalLook
+		if !m.GetLive() {
+			wait = min(wait, removalDoubt-time.Since(began))
+		}
+		if mg.awaitGone(ctx, id, wait) {
 			return nil
 		}
 		if ctx.Err() != nil {
@@ -113,8 +120,8 @@ func (mg *Manager) letLeave(ctx context.Context, id ids.NodeID) (*pontoonpb.Plan
 }
 
 // awaitGone waits for a while until a node is no longer a member.
-func (mg *Manager) awaitGone(ctx context.Context, id ids.NodeID) (gone bool) {
-	ctx, cancel := context.WithTimeout(ctx, removalLook)
+func (mg *Manager) awaitGone(ctx context.Context, id ids.NodeID, wait time.Duration) (gone bool) {
+	ctx, cancel := context.WithTimeout(ctx, wait)
 	defer cancel()
 	for clock.Sleep(ctx, removalPoll) {
 		nodes, err := mg.cfg.Client.Nodes(ctx)
