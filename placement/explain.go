@@ -29,7 +29,7 @@ func (s *Service) report(r *pontoonpb.NodeReport) (*pontoonpb.PlacementReply, er
 	now := s.cfg.Clock.Now()
 	reply.Full, reply.Unreachable = s.reports.full(now), s.reports.unreachableLeaders(r)
 	reply.Evicted, reply.Features = s.reports.evicted(now, s.mu.catalog), s.mu.catalog.InForce()
-	reply.ProbeDisk = s.reports.probeDisks()
+	reply.ProbeDisk, reply.Settings = s.reports.probeDisks(), s.mu.adoptions.closedSpans(s.mu.catalog)
 	if states := s.reports.quotaStates(now, s.mu.catalog, reply.Listening, s.log); len(states) > 0 {
 		reply.Quotas = s.reports.quotasFor(ids.NodeID(r.GetNode()), now, states)
 	}

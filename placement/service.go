@@ -52,6 +52,7 @@ type Service struct {
 		leader    ids.NodeID // of the group, as far as known; 0 if unknown
 		voters    []ids.ReplicaDesc
 		proposals []proposal
+		adoptions adoptions
 		releasing bool          // set by Release: the sequencer never takes a lease again
 		handing   bool          // the leadership is being transferred: no lease is taken meanwhile
 		keepUntil time.Duration // no transfer before this time, because the last one failed

@@ -6,6 +6,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/audit"
 	"github.com/pontoon-kv/pontoon/auth"
+	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/heat"
 	"github.com/pontoon-kv/pontoon/internal/quota"
@@ -169,6 +170,7 @@ type Deps struct {
 	Placement PlacementAdmin    // nil: operators can read, but change nothing except leaders
 	Auth      *Auth             // nil: there are no users, and none can be added
 	Memory    *budget.Broker    // nil: requests may take any memory
+	Adoptions *gate.Gate        // nil: no prefix is closed
 	Quotas    *quota.Table      // nil: there are none
 	Throttle  *throttle.Gate    // nil: writes do not wait for disks
 	Heat      *heat.Ring        // nil: this node cannot tell which keys were busy

@@ -108,7 +108,7 @@ func (f fastPathWrites) prepare(w *fastPathWrite, call grpcserver.Waiting, req p
 // route finds the leader, and checks that the replicas accept writes.
 func (w *fastPathWrite) route() bool {
 	rt := w.in.rt
-	return len(rt.cluster.Alarms()) == 0 && rt.client.Prepare(&w.mutation, &w.first) &&
+	return len(rt.cluster.Alarms()) == 0 && rt.adoptions.AdmitNow(w.req) && rt.client.Prepare(&w.mutation, &w.first) &&
 		rt.throttle.Clear(writtenSpans(&w.mutation), w.size)
 }
 

@@ -70,6 +70,9 @@ func (rt *Router) mutate(ctx context.Context, m *rangeclient.Mutation, size int)
 	if err := rt.guard.Checked(ctx); err != nil {
 		return nil, err
 	}
+	if err := rt.checkOpen(ctx, m.Op); err != nil {
+		return nil, err
+	}
 	if m.First == nil { // a retry of the fast path was already counted
 		if err := rt.quotas.admitWrite(ctx, m.Op); err != nil {
 			return nil, err
@@ -96,6 +99,19 @@ func (rt *Router) mutate(ctx context.Context, m *rangeclient.Mutation, size int)
 		return rt.readTxn(ctx, m)
 	}
 	return rt.client.Write(ctx, m)
+}
+
+// checkOpen rejects a write to a prefix that is being adopted.
+func (rt *Router) checkOpen(ctx context.Context, op proto.Message) error {
+	if rt.adoptions.AdmitNow(op) {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, rt.timeout)
+	defer cancel()
+	if err := rt.adoptions.Admit(ctx, op); err != nil {
+		return rt.clusterError(ctx, err)
+	}
+	return nil
 }
 
 // Range implements etcdserverpb.KVServer.

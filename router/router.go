@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/audit"
+	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/internal/peer/tlsserve"
@@ -51,6 +52,7 @@ type Router struct {
 	guard      *guard.Guard
 	audit      *audit.Log // nil: nothing is recorded
 	quotas     quotas
+	adoptions  *gate.Gate
 	throttle   *throttle.Gate
 	gate       *inflight.Gate
 	pace       pace
@@ -97,7 +99,7 @@ func New(cfg Config, deps Deps) (*Router, error) {
 		client: deps.Client, cfg: cfg, self: cfg.Node, timeout: 5*time.Second + 2*cfg.ElectionTimeout,
 		ranges: deps.Ranges, dir: deps.Directory, cluster: deps.Cluster, store: deps.Store,
 		placement: deps.Placement, txner: deps.Txner, leases: deps.Leases, watch: watchServer{},
-		backup: deps.Backup, audit: deps.Audit, throttle: deps.Throttle,
+		backup: deps.Backup, audit: deps.Audit, throttle: deps.Throttle, adoptions: deps.Adoptions,
 		log: cfg.Logger, overloaded: newOverloaded(cfg.Registerer),
 		memory: deps.Memory, limited: tlsserve.Limited(cfg.Logger),
 	}

@@ -128,6 +128,7 @@ func (r *swarmRun) startWorkloads() {
 	}{
 		{"leases", func() { r.keepLeases(16); r.every(3*r.think, r.useLeases) }},
 		{"quotas", r.limitPrefix}, {"backups", r.scheduleBackups}, {"snapshots", r.takeSnapshots}, {"rules", r.changeRules},
+		{"adoption", r.adopt},
 		{"counts", func() { r.counts(); r.every(3*time.Second, r.paginate) }},
 		{"bursts", func() { r.every(2*time.Second, r.burst) }},
 		{"compaction", func() { r.every(4*time.Second, r.compact) }},

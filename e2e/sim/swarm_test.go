@@ -96,6 +96,9 @@ func drawSwarm(seed uint64) *swarm {
 			s.on[f.name], s.names = true, append(s.names, f.name)
 		}
 	}
+	if seed%7 == 3 && s.allows("adoption") { // a draw would change the episodes of every seed
+		s.on["adoption"], s.names = true, append(s.names, "adoption")
+	}
 	if s.on["wide"] { // enough ranges and leading nodes that watchers use node claims and the sequencer's record of activity
 		s.opt.Nodes, s.opt.Replicas, s.opt.Splits, s.opt.Policy = 6, 3, 8, node.LeadersSpread
 	}
@@ -143,7 +146,7 @@ func (s *swarm) allows(feature string) bool {
 	switch feature {
 	case "upgrade":
 		return !s.on["auth"] // auth needs a finished upgrade
-	case "quotas", "rules", "backups":
+	case "quotas", "rules", "backups", "adoption":
 		return !s.on["upgrade"] // so do these
 	case "lease-ranges", "checkpoints", "no-sequencer":
 		return s.on["leases"]

@@ -8,8 +8,10 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"unicode/utf8"
 
+	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
 	"github.com/pontoon-kv/pontoon/internal/quota"
 	"github.com/pontoon-kv/pontoon/internal/rule"
 	"google.golang.org/grpc/codes"
@@ -116,6 +118,8 @@ func unusable(name string, value []byte) []error {
 		err = fmt.Errorf("invalid value %.40q of the setting %q: expected %q, or none", value, name, FollowMembers)
 	case name == Leaders && !satisfies(value, func(c LeadersChoice) bool { return c.Load >= 0 }):
 		err = fmt.Errorf("invalid value %.40q of the setting %q: use pontoon balance settings leaderPolicy=POLICY", value, name)
+	case strings.HasPrefix(name, gate.SettingPrefix):
+		err = gate.CheckSetting(name, value)
 	case rule.IsSetting(name):
 		_, err = rule.Parse(name, value)
 	default:

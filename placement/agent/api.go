@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
 	"github.com/pontoon-kv/pontoon/internal/quota"
 	"github.com/pontoon-kv/pontoon/multiraft"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
@@ -46,6 +47,8 @@ type Deps struct {
 	CheckRange func(ctx context.Context, id ids.RangeID, slowly bool) (*pontoonpb.RangeCheckResponse, error)
 	// CorruptAlarms returns the alarms for damaged replicas that the cluster's settings contain.
 	CorruptAlarms func(settings map[string][]byte) []*pb.AlarmMember
+	// Adoptions gets the spans that are closed to writers.
+	Adoptions *gate.Gate
 	// Quotas gets what placement says of quotas. CountWatchers counts this node's watchers for them.
 	Quotas        *quota.Table
 	CountWatchers func()

@@ -89,6 +89,7 @@ func (a *Agent) runReports(ctx context.Context) {
 			soon, round = !m.Whole, -1
 		}
 		a.alarms.setFull(reply.Full, reply.Listening)
+		a.deps.Adoptions.Update(reply.Settings)
 		a.takeVerdicts(reply)
 		a.upgradeEngine()
 		a.deps.Quotas.Update(reply.Quotas)

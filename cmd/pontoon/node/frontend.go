@@ -20,6 +20,7 @@ import (
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/leasesweep"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/listener"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/tracing"
+	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
 	"github.com/pontoon-kv/pontoon/internal/cmdline"
 	"github.com/pontoon-kv/pontoon/internal/diskread"
 	"github.com/pontoon-kv/pontoon/internal/peer/multicall"
@@ -43,19 +44,20 @@ import (
 // frontend is the client-facing part of the node: the router, the services for cross-range transactions, leases and
 // watches, and the server with its listeners.
 type frontend struct {
-	n      *Node
-	router *router.Router
-	client *rangeclient.Client // sends requests to ranges
-	txns   *txn.Service
-	leases *lease.Service
-	source *rangefeed.Source
-	hub    *watch.Hub
-	backup *backup.Service
-	pieces *archiver
-	tracer *tracing.Tracer // nil: nothing is traced
-	server *router.Server
-	wg     sync.WaitGroup // goroutines that serve a listener
-	lns    []net.Listener
+	n         *Node
+	router    *router.Router
+	adoptions *gate.Gate
+	client    *rangeclient.Client // sends requests to ranges
+	txns      *txn.Service
+	leases    *lease.Service
+	source    *rangefeed.Source
+	hub       *watch.Hub
+	backup    *backup.Service
+	pieces    *archiver
+	tracer    *tracing.Tracer // nil: nothing is traced
+	server    *router.Server
+	wg        sync.WaitGroup // goroutines that serve a listener
+	lns       []net.Listener
 
 	learning  learning
 	recovery  *recovery.Service
@@ -209,13 +211,14 @@ func (f *frontend) newRouter() (*router.Router, error) {
 		return nil, err
 	}
 	n.data.IO.Register(c.Registerer)
-	gate := throttle.New(throttle.Deps{
+	disks := throttle.New(throttle.Deps{
 		Self: n.id.Node, Disk: n.data.IO, Route: f.client.Cached, Memory: n.memory, Registerer: c.Registerer,
 		Call: func(ctx context.Context, to ids.NodeID, payload []byte, done func([]byte, error)) {
 			n.net.Go(ctx, to, transport.MethodWriteLimits, payload, done)
 		},
 	})
-	n.net.Handle(transport.MethodWriteLimits, gate.Handle)
+	n.net.Handle(transport.MethodWriteLimits, disks.Handle)
+	f.adoptions = gate.New(n.client.Settings)
 	return router.New(router.Config{
 		ClusterID: n.id.ClusterID, Node: n.id.Node,
 		Limits:          eval.Limits{MaxTxnOps: int(c.MaxTxnOps), MaxRequestBytes: int(c.MaxRequestBytes)},
@@ -226,7 +229,7 @@ func (f *frontend) newRouter() (*router.Router, error) {
 		Client: f.client, Ranges: n.ranges, Directory: directory{n.client}, Cluster: clusterView{n},
 		Store: store{n}, Placement: placementAdmin{n}, Txner: f.txns, Leases: f.leases, Watch: f.hub,
 		Backup: f.backup, Auth: auth, Audit: n.audit, Quotas: &n.quotas, Memory: n.memory,
-		Heat: n.heat.History, Locks: locks{n}, Process: process{n}, Throttle: gate,
+		Heat: n.heat.History, Locks: locks{n}, Process: process{n}, Throttle: disks, Adoptions: f.adoptions,
 	})
 }
 

@@ -366,7 +366,7 @@ func (n *Node) openAgent() {
 		Engine: n.data, Ranges: n.ranges, Placement: n.client, Client: n.frontend.client, Peers: peerView{n},
 		Transport: n.net, CheckRange: n.frontend.router.CheckRange, CorruptAlarms: router.CorruptAlarms,
 		Quotas: &n.quotas, CountWatchers: n.frontend.router.CountWatchers,
-		Rates: n.frontend.router.Rates, Sending: n.groups.Sending, CPUs: cpus,
+		Adoptions: n.frontend.adoptions, Rates: n.frontend.router.Rates, Sending: n.groups.Sending, CPUs: cpus,
 		Links: n.net.Links, SyncLatency: n.groups.SyncLatency, QueueWait: n.groups.QueueWait, MachineBusy: machineBusy,
 		Failed: func() []*pontoonpb.FailedReplica { return failedReplicas(n) },
 	})

@@ -7,8 +7,10 @@ import (
 
 	"github.com/pontoon-kv/pontoon/backup/archive/job"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/settingcheck"
+	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/optional"
+	"github.com/pontoon-kv/pontoon/internal/setting"
 	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
@@ -76,6 +78,13 @@ func (s placementAdmin) Settings(ctx context.Context) (map[string][]byte, error)
 }
 
 func (s placementAdmin) PutSetting(ctx context.Context, name string, value []byte) error {
+	if name == gate.ReleaseSetting {
+		r, err := gate.ParseRelease(value)
+		if err != nil {
+			return setting.Invalid(err)
+		}
+		return s.n.frontend.leases.Shorten(ctx, r.HeldTTL, r.TTLs)
+	}
 	if err := settingcheck.FromClient(name, value); err != nil {
 		return err
 	}

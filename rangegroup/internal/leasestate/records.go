@@ -98,6 +98,7 @@ type recordChange struct {
 	before, after []ids.Span // with setsSpans: the record's spans before and after
 	checkpoints   bool
 	from, to      int64 // with checkpoints: the old and the new remaining TTL, in seconds
+	ttl, oldTTL   int64 // with checkpoints: the new and the old granted TTL, if it changes
 }
 
 // NewRecords returns the empty table of a range's leader in a term.
@@ -133,6 +134,7 @@ func (t *Records) do(c *recordChange) {
 		c.rec.spans = c.after
 	case c.checkpoints:
 		c.rec.checkpoint = c.to
+		t.setTTL(c.rec, c.ttl)
 	}
 }
 
@@ -151,6 +153,16 @@ func (t *Records) undo(c *recordChange) {
 		c.rec.spans = c.before
 	case c.checkpoints:
 		c.rec.checkpoint = c.from
+		t.setTTL(c.rec, c.oldTTL)
+	}
+}
+
+// setTTL restarts a lease with another TTL, unless that is 0.
+func (t *Records) setTTL(rec *leaseRecord, ttl int64) {
+	if ttl != 0 {
+		rec.ttl, rec.deadline = ttl, 0
+		rec.extend(t.now())
+		t.checkAt(rec, t.nextCheck(rec))
 	}
 }
 
@@ -160,7 +172,7 @@ func (c *recordChange) write(ws *storage.WriteSet) {
 	switch {
 	case c.grants, c.marks, c.checkpoints:
 		ws.PutSystem(ids.LeaseKey(rec.id), mustMarshal(&pontoonpb.LeaseRecord{
-			Id: rec.id, Incarnation: rec.incarnation, Ttl: rec.ttl, Revoking: c.marks, Checkpoint: c.to,
+			Id: rec.id, Incarnation: rec.incarnation, Ttl: cmp.Or(c.ttl, rec.ttl), Revoking: c.marks, Checkpoint: c.to,
 		}))
 	case c.drops:
 		for _, s := range rec.spans {
@@ -317,7 +329,11 @@ func (t *Records) grant(s *Step, op *pontoonpb.GrantLeaseRequest, now time.Durat
 	reply := &pontoonpb.GrantLeaseReply{}
 	s.Reply, s.Confirm = reply, true
 	if rec := t.find(op.Id, 0); rec != nil {
-		reply.Exists = rec.incarnation != op.Incarnation // otherwise the request is a retry
+		reply.Exists = rec.incarnation != op.Incarnation // otherwise the request is a retry, or shortens the TTL
+		if !reply.Exists && !rec.revoking && op.Ttl < rec.ttl {
+			s.record = &recordChange{rec: rec, checkpoints: true, from: rec.checkpoint, ttl: op.Ttl, oldTTL: rec.ttl}
+			s.Entry, s.renews = true, []*leaseRecord{rec}
+		}
 		return
 	}
 	rec := &leaseRecord{id: op.Id, incarnation: op.Incarnation, ttl: op.Ttl, index: -1}

@@ -1,0 +1,153 @@
+package sim
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"math/rand/v2"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+// adopt uses the server's part of pontoon adopt during the faults: it skips revisions, keeps a prefix closed, and
+// shortens the TTL of a held lease.
+func (r *swarmRun) adopt() {
+	const prefix, id, ttl = "adopted/", 0xad0b7, 1_000_000
+	r.mustPutSetting(gate.ClosedSetting+"swarm", closedPrefix(prefix))
+	r.expect(servedWithin, "a lease is held", func(ctx context.Context) error {
+		_, err := r.at(r.anyNode()).lease().LeaseGrant(ctx, &pb.LeaseGrantRequest{ID: id, TTL: gate.HeldTTLMin})
+		if same(err, rpctypes.ErrGRPCLeaseExist) {
+			return nil
+		}
+		return err
+	})
+	released := false
+	r.every(5*time.Second, func(ctx context.Context, n *Node, rng *rand.Rand) {
+		if rng.IntN(2) == 0 {
+			_ = r.putSetting(ctx, n, gate.RevisionSetting, fmt.Append(nil, r.w.seen()+1e11))
+		} else if !released {
+			released = r.putSetting(ctx, n, gate.ReleaseSetting, releaseOf(id, ttl)) == nil
+		} else if l, err := r.at(n).lease().LeaseTimeToLive(ctx, &pb.LeaseTimeToLiveRequest{ID: id}); err == nil && (l.GrantedTTL != ttl || l.TTL > ttl) {
+			r.errorf("the released lease is %v", l)
+		}
+	})
+	r.atEnd = append(r.atEnd, func() {
+		r.expect(servedWithin, "the prefix is closed", func(ctx context.Context) error {
+			_, _ = r.at(r.anyNode()).lease().LeaseRevoke(ctx, &pb.LeaseRevokeRequest{ID: id})
+			return wantClosed(r.at(r.anyNode()).kv().DeleteRange(ctx, &pb.DeleteRangeRequest{Key: []byte(prefix)}))
+		})
+	})
+}
+
+func closedPrefix(prefix string) []byte {
+	value, _ := json.Marshal([]gate.Span{gate.Prefix(prefix)})
+	return value
+}
+
+func releaseOf(id, ttl int64) []byte {
+	value, _ := json.Marshal(gate.Release{HeldTTL: gate.HeldTTLMin, TTLs: map[int64]int64{id: ttl}})
+	return value
+}
+
+func wantClosed(_ any, err error) error {
+	if status.Code(err) == codes.FailedPrecondition {
+		return nil
+	}
+	return fmt.Errorf("a write to a closed prefix returns %v", err)
+}
+
+// adopting runs a test on four nodes with client ports.
+func adopting(t *testing.T, test func(c *Cluster, at func(int) endpoint, set func(string, []byte))) {
+	bubble(t, func(t *testing.T) {
+		ports := &clientPorts{byNode: map[int]clientPort{}}
+		t.Cleanup(ports.close)
+		c := New(t, Options{Seed: 1, Nodes: 4, Splits: 1, Configure: ports.listen})
+		at := func(i int) endpoint { return endpoint{c.Node(i), ports} }
+		test(c, at, func(name string, value []byte) {
+			c.must(errorOf(at(4).admin().SettingPut(t.Context(), &pontoonpb.SettingRecord{Name: name, Value: value})))
+		})
+	})
+}
+
+func TestClosedPrefix(t *testing.T) {
+	adopting(t, func(c *Cluster, at func(int) endpoint, set func(string, []byte)) {
+		put := func(i int, key string) (any, error) {
+			return at(i).kv().Put(c.t.Context(), &pb.PutRequest{Key: []byte(key)})
+		}
+		set(gate.ClosedSetting+"a", closedPrefix("a/"))
+		time.Sleep(3 * time.Second)
+		for i := 1; i <= 4; i++ {
+			c.must(errorOf(put(i, "a0"))) // caches the route for the fast path
+			c.must(wantClosed(put(i, "a/1")))
+		}
+		set(gate.ClosedSetting+"a", nil)
+		for i := 1; i <= 4; i++ {
+			c.must(errorOf(put(i, "a/1")))
+		}
+	})
+}
+
+func TestSkipRevisionsFailsNoRequest(t *testing.T) {
+	adopting(t, func(c *Cluster, at func(int) endpoint, set func(string, []byte)) {
+		const least = 200_000_000_000
+		var wg sync.WaitGroup
+		for i := range 12 {
+			txn := &pb.TxnRequest{}
+			for _, prefix := range []string{"a", "z"}[:1+i/8] {
+				txn.Success = append(txn.Success, &pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: &pb.PutRequest{Key: fmt.Append(nil, prefix, i)}}})
+			}
+			wg.Go(func() {
+				for began := time.Now(); ; {
+					resp, err := at(1+i%4).kv().Txn(c.t.Context(), txn)
+					if err != nil || time.Since(began) > time.Second {
+						c.t.Errorf("a write returns %v, %v after %v", resp, err, time.Since(began))
+					}
+					if c.t.Failed() || resp.Header.Revision > least {
+						return
+					}
+				}
+			})
+		}
+		time.Sleep(100 * time.Millisecond)
+		set(gate.RevisionSetting, fmt.Append(nil, int64(least)))
+		wg.Wait()
+	})
+}
+
+func TestReleaseHeldLeases(t *testing.T) {
+	adopting(t, func(c *Cluster, at func(int) endpoint, set func(string, []byte)) {
+		expect := func(id, want int64) {
+			c.t.Helper()
+			if l, err := at(2).lease().LeaseTimeToLive(c.t.Context(), &pb.LeaseTimeToLiveRequest{ID: id}); err != nil || l.GrantedTTL != want {
+				c.t.Fatalf("lease %d is %v, %v, expected a TTL of %d", id, l, err, want)
+			}
+		}
+		for id, ttl := range []int64{gate.HeldTTLMin, gate.HeldTTLMin, gate.HeldTTLMin + 1} {
+			c.must(errorOf(at(1).lease().LeaseGrant(c.t.Context(), &pb.LeaseGrantRequest{ID: int64(id + 1), TTL: ttl})))
+		}
+		time.Sleep(5 * time.Second)
+		for id, ttl := range []int64{4, 600, 4, 600} {
+			set(gate.ReleaseSetting, releaseOf(int64(id+1), ttl))
+		}
+		time.Sleep(3 * time.Second)
+		expect(1, 4)
+		time.Sleep(2 * time.Second)
+		expect(1, 0)
+		for i := 1; i <= 4; i++ {
+			c.PowerOff(i)
+		}
+		c.Heal()
+		c.AwaitReady(time.Minute)
+		expect(2, 600)
+		expect(3, gate.HeldTTLMin+1) // another adoption's
+		expect(4, 0)
+	})
+}

@@ -1,0 +1,131 @@
+// Package gate is the server's part of an adoption: the settings that the adopter writes, and the check that keeps other
+// writers out of a prefix until the cut.
+package gate
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"slices"
+	"strings"
+	"sync/atomic"
+
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+// Gate rejects writes to closed spans. A node learns that a span is closed with its next report to the placement
+// leader, and asks again before each rejection, so that a span opens at once. A nil Gate admits everything.
+type Gate struct {
+	fetch    func(context.Context) (map[string][]byte, error)
+	closed   atomic.Pointer[[]closure] // nil until the first update
+	fetching chan struct{}             // a semaphore: rejected writers must not flood the placement leader
+	fetches  atomic.Uint64             // how many have begun
+	fetched  struct {                  // the last successful fetch; guarded by fetching
+		number uint64
+		closed []closure
+	}
+}
+
+type closure struct {
+	adoption string
+	spans    []Span
+}
+
+// New returns a gate that gets the cluster's settings from fetch.
+func New(fetch func(context.Context) (map[string][]byte, error)) *Gate {
+	return &Gate{fetch: fetch, fetching: make(chan struct{}, 1)}
+}
+
+// Update replaces the closed spans with those in the settings.
+func (g *Gate) Update(records []*pontoonpb.SettingRecord) {
+	if g != nil {
+		settings := map[string][]byte{}
+		for _, r := range records {
+			settings[r.Name] = r.Value
+		}
+		g.closed.Store(new(parse(settings)))
+	}
+}
+
+func parse(settings map[string][]byte) (closed []closure) {
+	for setting, value := range settings {
+		var spans []Span
+		if name, ok := strings.CutPrefix(setting, ClosedSetting); ok && json.Unmarshal(value, &spans) == nil {
+			closed = append(closed, closure{name, spans})
+		}
+	}
+	return closed
+}
+
+// AdmitNow reports whether a request is known to write no closed key. Otherwise the caller must use Admit.
+func (g *Gate) AdmitNow(request any) bool {
+	if g == nil {
+		return true
+	}
+	closed := g.closed.Load()
+	if closed == nil {
+		return !writes(request, Span{})
+	}
+	return check(*closed, request) == nil
+}
+
+// Admit returns an error if a request may write a closed key, according to settings that were fetched after the call.
+func (g *Gate) Admit(ctx context.Context, request any) error {
+	before := g.fetches.Load()
+	select {
+	case g.fetching <- struct{}{}:
+		defer func() { <-g.fetching }()
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+	if g.fetched.number <= before {
+		number := g.fetches.Add(1)
+		settings, err := g.fetch(ctx)
+		if err != nil {
+			return err
+		}
+		g.fetched.number, g.fetched.closed = number, parse(settings)
+		g.closed.Store(new(g.fetched.closed))
+	}
+	return check(g.fetched.closed, request)
+}
+
+func check(closed []closure, request any) error {
+	for _, c := range closed {
+		if slices.ContainsFunc(c.spans, func(s Span) bool { return writes(request, s) }) && !fromAdopter(request) {
+			return status.Errorf(codes.FailedPrecondition,
+				"pontoon: the key is being adopted, and is read-only until `pontoon adopt cut %s`", c.adoption)
+		}
+	}
+	return nil
+}
+
+// fromAdopter recognizes the adopter's transactions by the write of its record, for which a tenant has no permission.
+func fromAdopter(request any) bool {
+	txn, _ := request.(*pb.TxnRequest)
+	return len(txn.GetSuccess()) > 0 && bytes.HasPrefix(txn.Success[0].GetRequestPut().GetKey(), []byte(StatePrefix))
+}
+
+func writes(request any, s Span) bool {
+	switch r := request.(type) {
+	case *pb.PutRequest:
+		return r != nil && s.Contains(r.Key)
+	case *pb.DeleteRangeRequest:
+		switch string(r.GetRangeEnd()) {
+		case "":
+			return r != nil && s.Contains(r.Key)
+		case "\x00":
+			return s.Overlaps(Span{Start: r.Key})
+		}
+		return s.Overlaps(Span{r.Key, r.RangeEnd})
+	case *pb.TxnRequest:
+		in := func(op *pb.RequestOp) bool {
+			return writes(op.GetRequestPut(), s) || writes(op.GetRequestDeleteRange(), s) || writes(op.GetRequestTxn(), s)
+		}
+		return slices.ContainsFunc(r.GetSuccess(), in) || slices.ContainsFunc(r.GetFailure(), in)
+	}
+	return false
+}

@@ -1,0 +1,27 @@
+package gate
+
+import "bytes"
+
+// Span is a half-open interval of etcd keys. An empty End means that it has no upper bound.
+type Span struct {
+	Start []byte `json:"start,omitempty"`
+	End   []byte `json:"end,omitempty"`
+}
+
+// Prefix returns the keys that begin with a prefix, which must be UTF-8 and so cannot end in 0xff.
+func Prefix(prefix string) Span {
+	end := []byte(prefix)
+	if len(end) > 0 {
+		end[len(end)-1]++
+	}
+	return Span{[]byte(prefix), end}
+}
+
+// EndsAfter reports whether a key is below the span's end.
+func (s Span) EndsAfter(key []byte) bool { return len(s.End) == 0 || bytes.Compare(key, s.End) < 0 }
+
+// Contains reports whether a key is in the span.
+func (s Span) Contains(key []byte) bool { return bytes.Compare(s.Start, key) <= 0 && s.EndsAfter(key) }
+
+// Overlaps reports whether two spans have a key in common.
+func (s Span) Overlaps(o Span) bool { return s.EndsAfter(o.Start) && o.EndsAfter(s.Start) }
