@@ -114,6 +114,9 @@ type ReadState struct {
 // there is one call at a time, but from changing goroutines. The methods may use the engine. They must not
 // wait for other groups, for the network, or for a client.
 //
+// All replicated state must be stored in the engine, inside the span of the group's descriptor. Snapshots carry
+// nothing else, so a new replica would silently lack any other state. Package fsm has no such restriction.
+//
 // One turn of a group has this order. Raft steps messages and ticks. Changed is called if role, term or
 // leader changed. Process is called if Schedule was called or if it returned true last time. Then Ready is
 // handled: appends go to the log writer, and Apply and ReadState are called.
@@ -127,8 +130,8 @@ type StateMachine interface {
 	// Changed reports a new role, term or leader. It is called before any event of the new term.
 	Changed(g *Group, s Status)
 	// Apply applies committed entries, in order and without gaps. It first answers the requests that wait for
-	// them. It then writes one batch with all their effects and the applied index (storage.Batch.SetApplied),
-	// without a sync.
+	// them. It then writes one batch with all their effects and the applied index (storage.Batch.SetApplied).
+	// The batch needs a sync only if it has a configuration change, and g.SetDescriptor must follow that sync.
 	//
 	// Empty entries count, for example a new leader's first one. For each configuration change, Apply calls
 	// g.ApplyConfChange. An entry that has to wait for another group is postponed with g.Later. An error
