@@ -1,0 +1,171 @@
+package fsm
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"strconv"
+	"sync"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/pontoon-kv/pontoon/internal/tasks"
+	"github.com/pontoon-kv/pontoon/multiraft"
+	"github.com/pontoon-kv/pontoon/multiraft/transport"
+	"github.com/pontoon-kv/pontoon/multiraft/transport/grpcnet"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/storage"
+	"go.uber.org/zap"
+	"go.uber.org/zap/zapcore"
+)
+
+// Node hosts the replicas in one data directory. It is safe for concurrent use.
+type Node struct {
+	cfg      Config
+	ctx      context.Context
+	cancel   context.CancelCauseFunc
+	engine   *storage.Engine
+	net      network
+	host     *multiraft.Host
+	tasks    *tasks.Group // creations and removals of replicas
+	replicas sync.Map     // GroupID to *replica; an entry owns the group's data, from creation to erasure
+	closed   sync.Once
+}
+
+type network interface {
+	transport.Transport
+	Start() error
+	Close() error
+}
+
+// Open starts a node, and restores the state machines of its replicas. A replica that fails to restore is logged and
+// stopped, and the others run.
+func Open(cfg Config) (*Node, error) {
+	if cfg.Listener == nil {
+		return nil, errors.New("fsm: invalid Config: Listener is required")
+	}
+	n, err := open(cfg, nil, func(c grpcnet.Config) (network, error) { return grpcnet.New(c) })
+	if err != nil {
+		_ = cfg.Listener.Close()
+	}
+	return n, err
+}
+
+func open(cfg Config, fs vfs.FS, connect func(grpcnet.Config) (network, error)) (*Node, error) {
+	cfg.ElectionTimeout = cmp.Or(cfg.ElectionTimeout, time.Second)
+	switch {
+	case cfg.ID == 0 || cfg.Dir == "" || cfg.Resolve == nil || cfg.NewStateMachine == nil:
+		return nil, errors.New("fsm: invalid Config: ID, Dir, Resolve and NewStateMachine are required")
+	case (cfg.ServerTLS == nil) != (cfg.ClientTLS == nil):
+		return nil, errors.New("fsm: invalid Config: expected both ServerTLS and ClientTLS, or neither")
+	case cfg.ElectionTimeout < 10*time.Millisecond:
+		return nil, fmt.Errorf("fsm: invalid ElectionTimeout %v: expected at least 10ms", cfg.ElectionTimeout)
+	case cfg.Logger == nil:
+		cfg.Logger = zap.New(zapcore.NewCore(zapcore.NewConsoleEncoder(zap.NewDevelopmentEncoderConfig()), os.Stderr, zap.WarnLevel))
+	}
+	n := &Node{cfg: cfg, tasks: tasks.New(0)}
+	n.ctx, n.cancel = context.WithCancelCause(context.Background())
+	var err error
+	// State machines serve the reads, so a small cache is enough.
+	n.engine, err = storage.Open(storage.Config{Dir: cfg.Dir, FS: fs, CacheBytes: 32 << 20, OnFatal: n.fail, Logger: cfg.Logger})
+	if err != nil {
+		return nil, fmt.Errorf("fsm: %w", err)
+	}
+	if err := n.start(connect); err != nil {
+		return nil, errors.Join(fmt.Errorf("fsm: failed to open %s: %w", cfg.Dir, err), n.Close())
+	}
+	return n, nil
+}
+
+func (n *Node) start(connect func(grpcnet.Config) (network, error)) error {
+	c := &n.cfg
+	want := fmt.Sprintf("node %d of cluster %d in format 1", c.ID, c.ClusterID)
+	if owner, err := n.remember("fsm/owner", want); err != nil || owner != want {
+		return cmp.Or(err, fmt.Errorf("it holds %s, expected %s: correct Dir, ID or ClusterID", owner, want))
+	}
+	stored, err := n.remember("fsm/disk", fmt.Sprint(rand.Uint64()))
+	disk, parseErr := strconv.ParseUint(stored, 10, 64)
+	if err := cmp.Or(err, parseErr); err != nil {
+		return err
+	}
+	net, err := connect(grpcnet.Config{
+		ClusterID: c.ClusterID, Self: ids.NodeID(c.ID), DiskID: disk, Incarnation: rand.Uint64(), CheckPeer: n.checkPeer,
+		Listener: c.Listener, ServerTLS: c.ServerTLS, ClientTLS: c.ClientTLS, LivenessTimeout: c.ElectionTimeout, Logger: c.Logger,
+		Resolve: func(id ids.NodeID) (string, bool) { addr := c.Resolve(NodeID(id)); return addr, addr != "" },
+	})
+	if err != nil {
+		return err
+	}
+	n.net = net
+	n.host, err = multiraft.New(multiraft.Config{
+		Node: ids.NodeID(c.ID), Engine: n.engine, Transport: net, Logger: c.Logger, OnStuck: n.fail,
+		HeartbeatInterval: c.ElectionTimeout / 10, ElectionTimeout: c.ElectionTimeout,
+		AcceptSnapshot: n.acceptSnapshot, OnRemoved: n.erase,
+	})
+	if err != nil {
+		return err
+	}
+	net.HandleRaft(n.host.HandleRaft)
+	net.Handle(transport.MethodSnapshot, n.host.HandleSnapshot)
+	net.Handle(transport.MethodNode, n.handleProbe)
+	net.OnIncarnation(func(peer ids.NodeID, _ uint64) { n.host.WakeNode(peer) })
+	states, err := n.engine.Ranges()
+	if err != nil {
+		return err
+	}
+	for _, s := range states {
+		r := n.newReplica(s)
+		n.replicas.Store(r.store.id, r)
+		r.run("restore", r.store.load)
+		if err := r.start(multiraft.GroupConfig{State: s}); err != nil {
+			return err
+		}
+	}
+	return errors.Join(net.Start(), n.host.Start())
+}
+
+// remember returns the first value that was ever stored under a name.
+func (n *Node) remember(name, value string) (string, error) {
+	if first, ok, err := n.engine.GetNodeValue(name); ok || err != nil {
+		return string(first), err
+	}
+	return value, n.engine.SetNodeValue(name, []byte(value))
+}
+
+// checkPeer rejects a node that has lost its votes and its log. Only a peer's first handshake waits for a sync.
+func (n *Node) checkPeer(peer ids.NodeID, disk uint64) error {
+	first, err := n.remember(fmt.Sprintf("fsm/disk/%d", peer), fmt.Sprint(disk))
+	if err == nil && first != fmt.Sprint(disk) {
+		return fmt.Errorf("node %d has a new data directory: give it an unused ID, and add its replicas with AddReplica", peer)
+	}
+	return err
+}
+
+func (n *Node) fail(err error) {
+	n.cancel(fmt.Errorf("%w: %w", ErrClosed, err))
+	if n.cfg.OnFatal != nil {
+		n.cfg.OnFatal(err)
+	}
+}
+
+// Close fails the requests in flight, stops the node and closes its state machines. Further calls do nothing.
+func (n *Node) Close() (err error) {
+	n.closed.Do(func() {
+		n.cancel(ErrClosed)
+		if n.net != nil {
+			err = n.net.Close()
+		}
+		if n.host != nil {
+			err = errors.Join(err, n.host.Close())
+		}
+		n.tasks.Close()
+		for _, r := range n.replicas.Range {
+			err = errors.Join(err, r.(*replica).close())
+		}
+		err = errors.Join(err, n.engine.Close())
+	})
+	return err
+}

@@ -1,0 +1,259 @@
+package fsm
+
+import (
+	"context"
+	"fmt"
+	"strconv"
+	"sync"
+	"sync/atomic"
+
+	"github.com/pontoon-kv/pontoon/multiraft"
+	"github.com/pontoon-kv/pontoon/storage"
+	"go.etcd.io/raft/v3/raftpb"
+	"go.uber.org/zap"
+)
+
+// A replica adapts a StateMachine to multiraft.StateMachine.
+type replica struct {
+	node     *Node
+	ctx      context.Context // its cause is the error for requests
+	cancel   context.CancelCauseFunc
+	incoming bool // created for a snapshot
+
+	group        atomic.Pointer[multiraft.Group] // nil until it runs
+	loaded       atomic.Bool                     // its first state machine is ready
+	erasing      atomic.Bool
+	pendingBytes atomic.Int64
+	mu           struct {
+		sync.Mutex
+		queue []*request
+	}
+
+	// The group's worker owns the rest, but lends the store to the job.
+	store     store
+	job       sync.WaitGroup // a checkpoint or load, which would stall other groups if it ran on the worker
+	busy      atomic.Bool    // the job is running
+	stale     bool           // a snapshot has replaced the store's records
+	applied   uint64
+	proposals map[uint64][]*request // by log index
+	reads     map[string]*readBatch // by ReadIndex context
+	readCount uint64
+}
+
+type readBatch struct {
+	requests []*request
+	index    uint64 // 0 until a quorum has confirmed the leader
+}
+
+func (n *Node) newReplica(s storage.RangeState) *replica {
+	r := &replica{node: n, applied: s.Applied.Index, proposals: map[uint64][]*request{}, reads: map[string]*readBatch{}}
+	r.ctx, r.cancel = context.WithCancelCause(n.ctx)
+	r.store = store{ctx: r.ctx, engine: n.engine, id: GroupID(s.Descriptor.ID), newMachine: n.cfg.NewStateMachine}
+	return r
+}
+
+func (r *replica) start(cfg multiraft.GroupConfig) error {
+	cfg.StateMachine = r
+	g, err := r.node.host.Add(cfg)
+	r.group.Store(g)
+	return err
+}
+
+// close releases a replica that the host no longer runs.
+func (r *replica) close() error {
+	r.cancel(ErrNoReplica)
+	r.job.Wait()
+	return r.store.closeMachine()
+}
+
+func (r *replica) finish(result any, err error, requests ...*request) {
+	for _, q := range requests {
+		r.pendingBytes.Add(-q.bytes())
+		q.result, q.err = result, err
+		close(q.done)
+	}
+}
+
+func (r *replica) Idle() bool { return r.pendingBytes.Load() == 0 }
+
+// Process batches the queued commands into log entries, and the queued reads into one ReadIndex request.
+func (r *replica) Process(g *multiraft.Group) bool {
+	r.loadIfStale(g)
+	r.mu.Lock()
+	queue := r.mu.queue
+	r.mu.queue = nil
+	r.mu.Unlock()
+	if s := g.Status(); s.Role != multiraft.Leader && len(queue) > 0 {
+		if s.Asleep {
+			g.Wake() // a sleeping follower does not notice that the leader's replica has stopped
+		}
+		r.finish(nil, &NotLeaderError{leaderOf(g)}, queue...)
+		return false
+	}
+	var entry []byte
+	var commands, reads []*request
+	for i, q := range queue {
+		switch {
+		case q.isRead():
+			reads = append(reads, q)
+		case q.plan != nil:
+			r.proposeChange(g, q)
+		default:
+			entry, commands = append(entry, q.command...), append(commands, q)
+		}
+		if len(entry) >= chunkBytes || entry != nil && i == len(queue)-1 {
+			index, err := g.Propose(entry)
+			r.track(index, err, commands...)
+			entry, commands = nil, nil
+		}
+	}
+	if reads != nil {
+		r.readCount++
+		id := strconv.FormatUint(r.readCount, 36)
+		r.reads[id] = &readBatch{requests: reads}
+		_ = g.ReadIndex(id) // fails only on a follower
+	}
+	return false
+}
+
+func (r *replica) proposeChange(g *multiraft.Group, q *request) {
+	var change *raftpb.ConfChangeV2
+	step, err := q.plan(g)
+	if step != nil {
+		_, change, err = multiraft.PlanReplicas(g.Descriptor(), g.Status().Replica, step)
+	}
+	if step == nil || err != nil {
+		r.finish(nil, err, q)
+		return
+	}
+	index, err := g.ProposeConfChange(change)
+	r.track(index, err, q)
+}
+
+func (r *replica) track(index uint64, err error, requests ...*request) {
+	if err != nil { // leadership is being transferred
+		r.finish(nil, &NotLeaderError{}, requests...)
+	} else {
+		r.proposals[index] = requests
+	}
+}
+
+// Changed fails the requests in flight, because another leader may reuse their log indexes.
+func (r *replica) Changed(g *multiraft.Group, s multiraft.Status) {
+	if s.Stopped {
+		r.cancel(ErrStopped)
+	}
+	for _, requests := range r.proposals {
+		r.finish(nil, fmt.Errorf("%w: leadership was lost", ErrOutcomeUnknown), requests...)
+	}
+	for _, batch := range r.reads {
+		r.finish(nil, &NotLeaderError{leaderOf(g)}, batch.requests...)
+	}
+	clear(r.proposals)
+	clear(r.reads)
+}
+
+func (r *replica) ReadState(g *multiraft.Group, s multiraft.ReadState) {
+	// Raft lets a sole voter respond before it has committed in its term, when a crash may have lowered its commit index.
+	r.reads[s.Context].index = max(s.Index, g.Status().TermStart)
+	r.finishReads()
+}
+
+func (r *replica) finishReads() {
+	for id, batch := range r.reads {
+		if batch.index != 0 && batch.index <= r.applied {
+			r.finish(readResult{r.store.machine}, nil, batch.requests...)
+			delete(r.reads, id)
+		}
+	}
+}
+
+func (r *replica) Apply(g *multiraft.Group, entries []*raftpb.Entry) error {
+	// Checkpoints start only here: while entries are postponed, the host installs no snapshot over their records.
+	switch busy := r.loadIfStale(g); {
+	case busy || r.node.ctx.Err() != nil:
+	case r.ctx.Err() != nil:
+		return context.Cause(r.ctx)
+	case r.store.checkpointDue():
+		r.startJob(g, "snapshot", r.store.checkpoint)
+	default:
+		return r.apply(g, entries)
+	}
+	g.Later(0)
+	return nil
+}
+
+func (r *replica) apply(g *multiraft.Group, entries []*raftpb.Entry) error {
+	b := r.node.engine.NewBatch()
+	defer b.Close()
+	var commands []byte
+	d := g.Descriptor()
+	for _, e := range entries {
+		waiting := r.proposals[e.GetIndex()]
+		delete(r.proposals, e.GetIndex())
+		if e.GetType() == raftpb.EntryNormal {
+			commands = append(commands, e.GetData()...)
+			if err := r.store.execute(e.GetData(), func(result any) {
+				if len(waiting) > 0 {
+					r.finish(result, nil, waiting[0])
+					waiting = waiting[1:]
+				}
+			}); err != nil {
+				return err
+			}
+		} else {
+			next, change, err := multiraft.ReadReplicas(d, e)
+			if err != nil {
+				return err
+			}
+			d = next
+			b.SetDescriptor(d.ID, d, g.ApplyConfChange(change))
+		}
+		r.finish(nil, errUnfinished, waiting...) // a replica change, which Raft may have replaced with an empty entry
+		r.applied = e.GetIndex()
+	}
+	r.finishReads()
+	b.SetApplied(d.ID, storage.Applied{Index: r.applied, Term: entries[len(entries)-1].GetTerm()})
+	reconfigured := d != g.Descriptor()
+	err := r.store.commit(b, commands, reconfigured)
+	if err == nil && reconfigured {
+		g.SetDescriptor(d)
+	}
+	return err
+}
+
+func (r *replica) Restored(g *multiraft.Group, s storage.RangeState) error {
+	r.group.Store(g)
+	r.applied, r.stale = s.Applied.Index, true
+	r.loadIfStale(g)
+	return nil
+}
+
+// loadIfStale starts to load a new snapshot unless a job is running. It reports whether a job has the store.
+func (r *replica) loadIfStale(g *multiraft.Group) (busy bool) {
+	if busy = r.busy.Load(); busy || !r.stale {
+		return busy
+	}
+	r.stale = false
+	r.startJob(g, "restore", r.store.load)
+	return true
+}
+
+func (r *replica) startJob(g *multiraft.Group, verb string, job func() error) {
+	r.busy.Store(true)
+	r.job.Go(func() {
+		r.run(verb, job)
+		r.busy.Store(false)
+		g.Schedule()
+	})
+}
+
+// run stops the replica if a job fails.
+func (r *replica) run(verb string, job func() error) {
+	if err := job(); err == nil {
+		r.loaded.Store(true)
+	} else if r.ctx.Err() == nil {
+		r.node.cfg.Logger.Error("failed to "+verb+" a state machine", zap.Uint64("range", uint64(r.store.id)), zap.Error(err))
+		r.cancel(fmt.Errorf("%w: failed to %s: %w", ErrStopped, verb, err))
+	}
+}
