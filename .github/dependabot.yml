@@ -8,6 +8,8 @@ updates:
       - /e2e/deploy
       - /e2e/internal/netns
       - /e2e/kubernetes
+      - /e2e/library
+      - /e2e/library/bench
       - /e2e/peers
       - /e2e/peers/benchmark
       - /e2e/peers/tools
