@@ -1,12 +1,14 @@
 package router
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"slices"
 	"sync"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/router/rangeclient"
@@ -143,6 +145,9 @@ func onAny(d *ids.Descriptor, nodes []ids.NodeID) bool {
 func addedKeys(keys [][]byte, op proto.Message) [][]byte {
 	switch r := op.(type) {
 	case *pb.PutRequest:
+		if bytes.HasPrefix(r.Key, []byte(gate.StatePrefix)) {
+			return keys // an adoption that has filled the disks writes its record in order to delete its copy
+		}
 		return append(keys, ids.UserKey(r.Key))
 	case *pb.LeaseGrantRequest:
 		return append(keys, ids.LeaseKey(r.ID))

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 )
@@ -21,6 +22,7 @@ func TestFullNodeElsewhere(t *testing.T) {
 		if _, err := n.router.KV().Put(context.Background(), put("h", "1")); !errors.Is(err, rpctypes.ErrGRPCNoSpace) {
 			t.Errorf("a put to a full node: %v", err)
 		}
+		n.put(t, gate.StatePrefix+"record/a", "1")
 		n.put(t, "a", "1")
 		full.alarms = nil // the other nodes hear of this later
 		time.Sleep(fullFor)

@@ -9,12 +9,16 @@ import (
 	"slices"
 	"strings"
 	"sync/atomic"
+	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 )
+
+const fetchInterval = 100 * time.Millisecond
 
 // Gate rejects writes to closed spans. A node learns that a span is closed with its next report to the placement
 // leader, and asks again before each rejection, so that a span opens at once. A nil Gate admits everything.
@@ -22,6 +26,7 @@ type Gate struct {
 	fetch    func(context.Context) (map[string][]byte, error)
 	closed   atomic.Pointer[[]closure] // nil until the first update
 	fetching chan struct{}             // a semaphore: rejected writers must not flood the placement leader
+	fetchAt  time.Time                 // when the next may begin; guarded by fetching
 	fetches  atomic.Uint64             // how many have begun
 	fetched  struct {                  // the last successful fetch; guarded by fetching
 		number uint64
@@ -82,6 +87,10 @@ func (g *Gate) Admit(ctx context.Context, request any) error {
 		return ctx.Err()
 	}
 	if g.fetched.number <= before {
+		if !clock.Sleep(ctx, time.Until(g.fetchAt)) {
+			return ctx.Err()
+		}
+		g.fetchAt = time.Now().Add(fetchInterval)
 		number := g.fetches.Add(1)
 		settings, err := g.fetch(ctx)
 		if err != nil {
