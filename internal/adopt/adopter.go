@@ -1,0 +1,222 @@
+package adopt
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
+	"github.com/pontoon-kv/pontoon/internal/clock"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc"
+)
+
+const (
+	// followInterval is the pause between steps once all keys are compared.
+	followInterval = 100 * time.Millisecond
+	// leaseSyncInterval is long, because each time costs the source one request per lease.
+	leaseSyncInterval = time.Minute
+)
+
+// Adopter runs the adoptions of one destination. All its functions must be set, and its connections must time out calls.
+type Adopter struct {
+	Destination grpc.ClientConnInterface
+	// PutSetting changes a setting of the destination.
+	PutSetting func(ctx context.Context, name string, value []byte) error
+	// Dial connects to a source. It is called repeatedly, and its owner closes the connections.
+	Dial func(ctx context.Context, spec *Spec) (grpc.ClientConnInterface, error)
+	// Rate limits the scans of the source, in bytes per second. 0 is no limit.
+	Rate     int64
+	Progress func(Record)
+	Notice   func(string)
+}
+
+func (a *Adopter) destination(prefix string) *store {
+	return newStore(a.Destination, "destination", prefix)
+}
+
+func (a *Adopter) source(ctx context.Context, spec *Spec) (*store, error) {
+	conn, err := a.Dial(ctx, spec)
+	src := newStore(conn, "source of "+spec.Name, spec.Prefix)
+	return src, src.conn.blame(err)
+}
+
+func (a *Adopter) set(ctx context.Context, name string, value []byte) error {
+	return a.destination("").conn.blame(persist(ctx, func() error { return a.PutSetting(ctx, name, value) }))
+}
+
+// pace waits until the bytes that were read since a time are within the rate.
+func (a *Adopter) pace(ctx context.Context, since time.Time, bytes int64) error {
+	if a.Rate > 0 {
+		clock.Sleep(ctx, time.Duration(float64(bytes)/float64(a.Rate)*float64(time.Second))-time.Since(since))
+	}
+	return ctx.Err()
+}
+
+// List returns all adoptions, by name.
+func (a *Adopter) List(ctx context.Context) (all []Record, err error) {
+	err = a.destination(recordPrefix).scan(ctx, []gate.Span{{}}, func(p *page) error {
+		for _, kv := range p.kvs {
+			rec, err := decodeRecord(kv)
+			if err != nil {
+				return err
+			}
+			all = append(all, rec)
+		}
+		return nil
+	})
+	return all, err
+}
+
+// Get returns one adoption, or ErrNotFound.
+func (a *Adopter) Get(ctx context.Context, name string) (Record, error) {
+	kvs, err := a.destination(recordPrefix).get(ctx, []string{name}, 0)
+	if err != nil || kvs[0] == nil {
+		return Record{}, cmp.Or(err, notFound(name))
+	}
+	return decodeRecord(kvs[0])
+}
+
+// Follow copies, compares and follows the source until the adoption is cut, or a snapshot until it is compared. It
+// outlasts outages of both sides. While another process works on the adoption, it stands by.
+func (a *Adopter) Follow(ctx context.Context, name string) error {
+	for {
+		s, err := a.takeOver(ctx, name)
+		var owner int64
+		if err == nil {
+			owner, err = s.rec.Owner, s.follow(ctx)
+			s.close()
+		}
+		if ctx.Err() != nil || !transient(err) && !errors.Is(err, errSuperseded) {
+			return err
+		}
+		a.Notice(fmt.Sprintf("%s: waiting: %v", name, err))
+		switch done, err := a.standBy(ctx, name, owner); {
+		case errors.Is(err, ErrNotFound) && s != nil:
+			_ = s.dropLeases(ctx, s.leases.ids()) // granted during the abort; only the final write is expected to fail
+			return fmt.Errorf("the adoption %s was aborted", name)
+		case done:
+			return err
+		}
+	}
+}
+
+func (s *session) follow(ctx context.Context) error {
+	if s.rec.Phase.IsCut() {
+		return s.open(ctx)
+	}
+	if err := s.resume(ctx); err != nil {
+		return err
+	}
+	for synced := (time.Time{}); ; {
+		if err := s.step(ctx); err != nil {
+			return err
+		}
+		if !s.identical() {
+			continue
+		}
+		if time.Since(synced) > leaseSyncInterval {
+			if err := s.syncLeases(ctx); err != nil || s.rec.From.Snapshot != "" {
+				return err
+			}
+			synced = time.Now()
+		}
+		clock.Sleep(ctx, followInterval)
+	}
+}
+
+// resume gets an adoption that is not cut ready for its next step.
+func (s *session) resume(ctx context.Context) error {
+	if s.rec.Phase == Aborting {
+		return fmt.Errorf("the adoption is being aborted: complete that with pontoon adopt abort %s", s.rec.Name)
+	}
+	if err := s.connect(ctx); err != nil {
+		return err
+	}
+	if err := s.reopenSource(ctx); err != nil { // after an interrupted cut
+		return err
+	}
+	if s.rec.Alarm = 0; s.rec.Phase == Preparing {
+		return s.prepare(ctx)
+	}
+	if s.rec.Phase == Following && time.Since(s.rec.CaughtUp) > patience {
+		s.beginComparison() // either side may have been restored meanwhile, which causes no events
+	}
+	return s.keepClosed(ctx)
+}
+
+// standBy waits until the adoption is done, or no other session works on it.
+func (a *Adopter) standBy(ctx context.Context, name string, owner int64) (done bool, err error) {
+	var seen int64
+	for active := time.Now(); clock.Sleep(ctx, heartbeat); {
+		switch rec, err := a.Get(ctx, name); {
+		case transient(err):
+		case err != nil || rec.Phase == Done:
+			return true, err
+		case rec.Previous != seen:
+			seen, active = rec.Previous, time.Now()
+		case rec.Yielded || rec.Owner == owner || time.Since(active) > patience:
+			return false, nil
+		}
+	}
+	return true, ctx.Err()
+}
+
+// Abort deletes the copy with its leases, and reopens the prefix. It fails once the adoption is cut.
+func (a *Adopter) Abort(ctx context.Context, name string) error {
+	s, err := a.takeOver(ctx, name)
+	if err != nil {
+		return err
+	}
+	if err := s.rec.CheckAbort(); err != nil {
+		return err
+	}
+	if err := s.reopenSource(ctx); err != nil {
+		a.Notice(fmt.Sprintf("%s: the source may still reject writes; run etcdctl alarm disarm there: %v", name, err))
+	}
+	s.rec.Phase, s.rec.Compared, s.rec.Whole = Aborting, Point{}, Point{}
+	if !s.rec.Raised.IsZero() {
+		err := s.dst.scan(ctx, s.spans, func(p *page) error { return s.commit(ctx, deleteOp(s.dst.bounds(p.Span))) })
+		if err != nil {
+			return err
+		}
+	}
+	s.rec.Raised = time.Time{} // once the prefix is open, a repeated abort must not delete the keys of others
+	if err := s.commit(ctx); err != nil {
+		return err
+	}
+	if err := s.dropLeases(ctx, s.leases.ids()); err != nil {
+		return err
+	}
+	return s.remove(ctx)
+}
+
+// Forget removes the record of a completed adoption, which frees its name.
+func (a *Adopter) Forget(ctx context.Context, name string) error {
+	s, err := a.takeOver(ctx, name)
+	if err != nil {
+		return err
+	}
+	if err := s.rec.CheckForget(); err != nil {
+		return err
+	}
+	return s.remove(ctx)
+}
+
+func (s *session) remove(ctx context.Context) error {
+	name := s.rec.Name
+	if err := s.adopter.set(ctx, gate.ClosedSetting+name, nil); err != nil {
+		return err
+	}
+	resp, err := s.dst.Txn(ctx, &pb.TxnRequest{
+		Compare: s.guards(),
+		Success: []*pb.RequestOp{deleteOp([]byte(recordPrefix+name), nil), deleteOp([]byte(ownerPrefix+name), nil)},
+		Failure: []*pb.RequestOp{getOp(recordPrefix+name, 0)},
+	})
+	if err == nil && !resp.Succeeded && found(resp.Responses[0]) != nil {
+		return errSuperseded
+	}
+	return err
+}

@@ -1,0 +1,186 @@
+package adopt
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
+)
+
+// heartbeat is how often the record of an idle adoption is written.
+const heartbeat = time.Second
+
+// step catches up with the source's current revision, and copies or compares one page.
+func (s *session) step(ctx context.Context) (err error) {
+	began, before, p := time.Now(), s.rec, &page{}
+	if s.rec.Phase == Following || s.scan.done {
+		p.header, err = s.src.header(ctx, 0)
+	} else {
+		p, err = s.src.page(ctx, s.spans, s.scan.cursor)
+	}
+	if err != nil {
+		return err
+	}
+	if err := s.checkSource(p.header); err != nil {
+		return err
+	}
+	if err := s.catchUp(ctx, p.header.Revision); compacted(err) {
+		const why = "the source has compacted changes that were not copied yet"
+		s.adopter.Notice(s.rec.Name + ": checking all keys again, because " + why)
+		s.changes++
+		return s.beginCopy(ctx, why)
+	} else if err != nil {
+		return err
+	}
+	if s.rec.Phase == Copying {
+		err = s.copy(ctx, p)
+	} else {
+		err = s.compare(ctx, p)
+	}
+	if err != nil {
+		return err
+	}
+	if !s.rec.Partial() {
+		s.rec.CaughtUp = began
+	}
+	if s.rec.Phase != before.Phase || s.rec.Previous != before.Previous || time.Since(s.rec.Updated) >= heartbeat {
+		if err := s.commit(ctx); err != nil {
+			return err
+		}
+	}
+	s.adopter.Progress(s.rec)
+	return s.adopter.pace(ctx, began, p.bytes)
+}
+
+func (s *session) checkSource(h *pb.ResponseHeader) error {
+	const remedy = "abort the adoption, and start it again"
+	switch seen := max(s.events.revision, s.rec.Ahead); {
+	case h.ClusterId != s.rec.ClusterID:
+		return fmt.Errorf("the source has the ID %x, expected %x: correct its address, or %s", h.ClusterId, s.rec.ClusterID, remedy)
+	case h.Revision < seen:
+		return fmt.Errorf("the source went back from revision %d to %d: %s", seen, h.Revision, remedy)
+	case h.Revision+1 >= s.rec.Base:
+		return fmt.Errorf("the source has reached revision %d, where those of the copy begin: %s", s.rec.Base, remedy)
+	}
+	return nil
+}
+
+// beginCopy starts over at the first key. Keys that are already correct are not written again, unless they are ordered.
+func (s *session) beginCopy(ctx context.Context, why string) error {
+	s.rec.Phase, s.rec.Problem, s.rec.Cursor, s.rec.Keys, s.rec.Compared = Copying, why, nil, 0, Point{}
+	s.scan, s.queue = position{}, creationQueue{}
+	s.audit.close()
+	return s.commit(ctx)
+}
+
+func (s *session) adopts(key []byte) bool {
+	return slices.ContainsFunc(s.spans, func(span gate.Span) bool { return span.Contains(key) })
+}
+
+// catchUp applies the source's changes up to a revision. Of several changes to a key, it writes only the last.
+func (s *session) catchUp(ctx context.Context, target int64) error {
+	copying := s.rec.Phase == Copying
+	if copying && !s.scan.passed(nil) {
+		s.events.reset(target)
+	}
+	for s.events.revision < target {
+		from := s.events.revision
+		events, err := s.events.next(ctx, target)
+		if err != nil {
+			return err
+		}
+		last := map[string]*mvccpb.KeyValue{}
+		for _, e := range events {
+			if key := e.Kv.Key; s.adopts(key) && (!copying || s.scan.passed(key)) {
+				if last[string(key)] = e.Kv; e.Type == mvccpb.DELETE {
+					last[string(key)] = nil
+				}
+				s.changes++
+				s.noteChange(key)
+			}
+		}
+		if err := s.apply(ctx, last, from); err != nil {
+			return err
+		}
+		if copying {
+			continue
+		}
+		if err := s.createQueued(ctx, len(s.queue.kvs)); err != nil {
+			return err
+		}
+		if s.checkpoint(); len(last) > 0 { // stored before the next read, which fails if the source is lost
+			if err := s.commit(ctx); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// apply writes keys as of s.events.revision; nil deletes one. Ordered keys that were created after the given revision
+// are deleted and queued instead, because only a new key gets a new create revision.
+func (s *session) apply(ctx context.Context, kvs map[string]*mvccpb.KeyValue, createdAfter int64) error {
+	var ops []*pb.RequestOp
+	var leases []int64
+	for _, key := range slices.Sorted(maps.Keys(kvs)) {
+		kv, queued := kvs[key], s.queue.remove(key)
+		op := deleteOp(s.dst.key([]byte(key)), nil)
+		if kv != nil {
+			if err := s.rec.checkKey(kv); err != nil {
+				return err
+			}
+			if !ordered(kv) || !queued && kv.CreateRevision <= createdAfter {
+				op = putOp(s.dst.key(kv.Key), kv.Value, kv.Lease)
+			} else if err := s.queue.add(kv); err != nil {
+				return err
+			}
+			leases = append(leases, kv.Lease)
+		}
+		ops = append(ops, op)
+	}
+	if err := s.holdLeases(ctx, leases); err != nil || len(ops) == 0 {
+		return err
+	}
+	s.rec.Ahead = max(s.rec.Ahead, s.events.revision)
+	return s.write(ctx, ops)
+}
+
+// copy makes the destination equal to a page. After the last page, it creates the queued keys, a few in each step so
+// that the watch does not fall behind.
+func (s *session) copy(ctx context.Context, p *page) error {
+	if s.scan.done {
+		if err := s.createQueued(ctx, pageKeysMax.Get()/4+s.queue.added); err != nil || len(s.queue.kvs) > 0 {
+			return err
+		}
+		s.rec.Ahead = s.events.revision
+		s.beginComparison()
+		s.checkpoint()
+		return nil
+	}
+	keep := func(want, have *mvccpb.KeyValue) bool { return same(want, have) && !ordered(want) }
+	if err := s.diff(ctx, p, keep, func(kvs map[string]*mvccpb.KeyValue) error { return s.apply(ctx, kvs, 0) }); err != nil {
+		return err
+	}
+	s.queue.added = 0
+	if s.advance(p); !s.scan.done && len(s.queue.kvs) == 0 { // a crash loses the queue
+		s.rec.Applied, s.rec.Cursor = s.events.revision, s.scan.cursor
+	}
+	return nil
+}
+
+func (s *session) advance(p *page) {
+	s.scan = position{cursor: p.End, done: len(p.End) == 0}
+	s.rec.Keys += int64(len(p.kvs))
+}
+
+// checkpoint notes that all keys have all changes that the feed has returned.
+func (s *session) checkpoint() {
+	if s.rec.Applied = s.events.revision; s.rec.Applied >= s.rec.Ahead {
+		s.rec.Whole = Point{s.rec.Applied, s.revision}
+	}
+}

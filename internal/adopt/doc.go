@@ -1,0 +1,24 @@
+// Package adopt moves the keys and leases of a running etcd into a prefix of a serving cluster. It is a client of both,
+// and keeps its progress in the destination. Package gate has the server's part.
+//
+//	preparing ─► copying ─► comparing ─► following ─► opening ─► done
+//	                ▲───────────┴────────────┘        the cut
+//	         history was compacted, or a key differs
+//
+// Each step reads a page of the source at its current revision, applies the watch events up to that revision to the keys
+// that are already copied, and then copies or compares the page. So no read needs old history. After the first full
+// comparison, every key that changes on either side is compared again, which leaves the cut almost nothing to do.
+//
+// # Rules
+//
+//   - Every write is a transaction that also writes the Record, guarded by its previous revision and by the owner key.
+//     So a delayed request or a superseded adopter changes nothing.
+//   - All copies are above Record.Base, the source stays below it, and the destination is compacted to it before the
+//     cut. So no revision that a client remembers from the source is valid in the destination.
+//   - Keys with leases are created one by one, in the source's order, so locks keep their holders and queues.
+//   - Leases have a TTL of over a century until the cut, so they need no running adopter.
+//   - The last revision is read after the source has rejected a write.
+//   - The source is reopened only after a takeover has shown that the cut did not commit, and no longer can.
+//
+// Start with adopter.go. session.go has the guarded writes, copy.go the step, and cut.go the cut.
+package adopt

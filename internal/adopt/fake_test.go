@@ -1,0 +1,346 @@
+package adopt
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+)
+
+// fake is a minimal etcd with the settings of package gate. Its world's mutex guards it.
+type fake struct {
+	id              uint64
+	revision, floor int64
+	log             []*mvccpb.Event
+	live            map[string]*mvccpb.KeyValue
+	leases          map[int64]int64
+	alarms          map[uint64]bool
+	closed          map[string]bool // by setting
+	opsMax          int
+	version         string
+	ignoresAlarms   bool
+	down            bool
+}
+
+func newFake(id uint64) *fake {
+	return &fake{
+		id: id, revision: 1, live: map[string]*mvccpb.KeyValue{}, leases: map[int64]int64{}, alarms: map[uint64]bool{},
+		closed: map[string]bool{}, opsMax: 128, version: "3.7.0",
+	}
+}
+
+func (f *fake) header() *pb.ResponseHeader {
+	return &pb.ResponseHeader{ClusterId: f.id, Revision: f.revision}
+}
+
+func (f *fake) stopped() bool { return len(f.alarms) > 0 && !f.ignoresAlarms }
+
+func (f *fake) anyClosed() bool { return slices.Contains(slices.Collect(maps.Values(f.closed)), true) }
+
+func within(key, start, end []byte) bool {
+	if len(end) == 0 {
+		return bytes.Equal(key, start)
+	}
+	return bytes.Compare(key, start) >= 0 && (string(end) == "\x00" || bytes.Compare(key, end) < 0)
+}
+
+// at returns keys at a revision, even a compacted one.
+func (f *fake) at(revision int64, start, end []byte) (kvs []*mvccpb.KeyValue) {
+	state := f.live
+	if revision != 0 && revision != f.revision {
+		state = map[string]*mvccpb.KeyValue{}
+		for _, e := range f.log {
+			if e.Kv.ModRevision <= revision && within(e.Kv.Key, start, end) {
+				state[string(e.Kv.Key)] = e.Kv
+			}
+		}
+	}
+	for _, kv := range state {
+		if kv.CreateRevision != 0 && within(kv.Key, start, end) {
+			kvs = append(kvs, kv)
+		}
+	}
+	slices.SortFunc(kvs, func(a, b *mvccpb.KeyValue) int { return bytes.Compare(a.Key, b.Key) })
+	return kvs
+}
+
+func (f *fake) read(r *pb.RangeRequest) (*pb.RangeResponse, error) {
+	if r.Revision != 0 && r.Revision < f.floor {
+		return nil, rpctypes.ErrGRPCCompacted
+	} else if r.Revision > f.revision {
+		return nil, rpctypes.ErrGRPCFutureRev
+	}
+	resp := &pb.RangeResponse{Header: f.header(), Kvs: f.at(r.Revision, r.Key, r.RangeEnd)}
+	if resp.More = r.Limit > 0 && len(resp.Kvs) > int(r.Limit); resp.More {
+		resp.Kvs = resp.Kvs[:r.Limit]
+	}
+	return resp, nil
+}
+
+func (f *fake) holds(c *pb.Compare) bool {
+	var have int64
+	for _, kv := range f.at(0, c.Key, c.RangeEnd) {
+		if have = max(have, kv.CreateRevision); c.Target == pb.Compare_MOD {
+			have = kv.ModRevision
+		}
+	}
+	results := []pb.Compare_CompareResult{pb.Compare_LESS, pb.Compare_EQUAL, pb.Compare_GREATER}
+	return c.Result == results[1+cmp.Compare(have, c.GetModRevision()+c.GetCreateRevision())]
+}
+
+func (f *fake) txn(r *pb.TxnRequest) (*pb.TxnResponse, error) {
+	if len(r.Success) > f.opsMax {
+		return nil, rpctypes.ErrGRPCTooManyOps
+	} else if proto.Size(r) > 3<<19 {
+		return nil, rpctypes.ErrGRPCRequestTooLarge
+	} else if f.stopped() && r.Success[0].GetRequestRange() == nil {
+		return nil, rpctypes.ErrGRPCCorrupt
+	}
+	if put := r.Success[0].GetRequestPut(); put != nil && !bytes.HasPrefix(put.Key, []byte(gate.StatePrefix)) && f.anyClosed() {
+		return nil, status.Error(codes.FailedPrecondition, "closed")
+	}
+	resp, ops := &pb.TxnResponse{Succeeded: true}, r.Success
+	if slices.ContainsFunc(r.Compare, func(c *pb.Compare) bool { return !f.holds(c) }) {
+		resp.Succeeded, ops = false, r.Failure
+	}
+	for _, op := range ops {
+		nested := op.GetRequestTxn().GetSuccess()
+		if len(r.Success)+len(nested) > f.opsMax {
+			return nil, rpctypes.ErrGRPCTooManyOps
+		}
+		ops = slices.Concat(ops, nested)
+	}
+	for _, op := range ops {
+		if id := op.GetRequestPut().GetLease(); id != 0 && f.leases[id] == 0 {
+			return nil, rpctypes.ErrGRPCLeaseNotFound
+		}
+	}
+	f.write(ops...)
+	for _, op := range ops {
+		out := &pb.ResponseOp_ResponseRange{}
+		if get := op.GetRequestRange(); get != nil {
+			var err error
+			if out.ResponseRange, err = f.read(get); err != nil {
+				return nil, err
+			}
+		}
+		resp.Responses = append(resp.Responses, &pb.ResponseOp{Response: out})
+	}
+	resp.Header = f.header()
+	return resp, nil
+}
+
+func (f *fake) write(ops ...*pb.RequestOp) {
+	next := f.revision + 1
+	for _, op := range ops {
+		if p := op.GetRequestPut(); p != nil {
+			created := cmp.Or(f.live[string(p.Key)].GetCreateRevision(), next)
+			kv := &mvccpb.KeyValue{Key: p.Key, Value: p.Value, Lease: p.Lease, CreateRevision: created, ModRevision: next}
+			f.live[string(p.Key)], f.log, f.revision = kv, append(f.log, &mvccpb.Event{Kv: kv}), next
+		} else if d := op.GetRequestDeleteRange(); d != nil {
+			for _, kv := range f.at(0, d.Key, d.RangeEnd) {
+				delete(f.live, string(kv.Key))
+				f.log = append(f.log, &mvccpb.Event{Type: mvccpb.DELETE, Kv: &mvccpb.KeyValue{Key: kv.Key, ModRevision: next}})
+				f.revision = next
+			}
+		}
+	}
+}
+
+func (f *fake) put(key, value string, lease int64) { f.write(putOp([]byte(key), []byte(value), lease)) }
+
+func (f *fake) attached(id int64) (keys [][]byte) {
+	for _, kv := range f.live {
+		if kv.Lease == id {
+			keys = append(keys, kv.Key)
+		}
+	}
+	slices.SortFunc(keys, bytes.Compare)
+	return keys
+}
+
+func (f *fake) revoke(id int64) {
+	var ops []*pb.RequestOp
+	for _, key := range f.attached(id) {
+		ops = append(ops, deleteOp(key, nil))
+	}
+	f.write(ops...)
+	delete(f.leases, id)
+}
+
+func (f *fake) serve(req any) (proto.Message, error) {
+	switch r := req.(type) {
+	case *pb.RangeRequest:
+		return f.read(r)
+	case *pb.TxnRequest:
+		return f.txn(r)
+	case *pb.CompactionRequest:
+		f.floor = max(f.floor, r.Revision)
+	case *pb.LeaseGrantRequest:
+		if f.leases[r.ID] != 0 {
+			return nil, rpctypes.ErrGRPCLeaseExist
+		}
+		f.leases[r.ID] = r.TTL
+	case *pb.LeaseRevokeRequest:
+		f.revoke(r.ID)
+	case *pb.LeaseTimeToLiveRequest:
+		return &pb.LeaseTimeToLiveResponse{GrantedTTL: f.leases[r.ID], Keys: f.attached(r.ID)}, nil
+	case *pb.LeaseLeasesRequest:
+		resp := &pb.LeaseLeasesResponse{}
+		for id := range f.leases {
+			resp.Leases = append(resp.Leases, &pb.LeaseStatus{ID: id})
+		}
+		return resp, nil
+	case *pb.StatusRequest:
+		return &pb.StatusResponse{Version: f.version}, nil
+	case *pb.AlarmRequest:
+		if r.Action == pb.AlarmRequest_ACTIVATE {
+			f.alarms[r.MemberID] = true
+		} else if r.Action == pb.AlarmRequest_DEACTIVATE {
+			delete(f.alarms, r.MemberID)
+		}
+		resp := &pb.AlarmResponse{}
+		for id := range f.alarms {
+			resp.Alarms = append(resp.Alarms, &pb.AlarmMember{MemberID: id})
+		}
+		return resp, nil
+	case *pontoonpb.SettingRecord:
+		f.set(r.Name, r.Value)
+	}
+	return nil, nil
+}
+
+func (f *fake) set(name string, value []byte) {
+	switch name {
+	case gate.RevisionSetting:
+		f.revision = max(f.revision, gate.ParseRevision(value))
+	case gate.ReleaseSetting:
+		r, _ := gate.ParseRelease(value)
+		for id, ttl := range r.TTLs {
+			if f.leases[id] == r.HeldTTL {
+				f.leases[id] = max(ttl, 1)
+			}
+		}
+	default:
+		f.closed[name] = len(value) > 0
+	}
+}
+
+var (
+	errLost   = status.Error(codes.Unavailable, "lost")
+	errKilled = errors.New("killed")
+)
+
+// link is a process's connection to a fake. It loses requests and responses, and delivers transactions late.
+type link struct {
+	*process
+	to *fake
+}
+
+func (l link) Invoke(ctx context.Context, _ string, req, resp any, _ ...grpc.CallOption) error {
+	w := l.world
+	time.Sleep(w.latency(req))
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.before != nil {
+		if err := w.before(l, req); err != nil {
+			return err
+		}
+	}
+	if l.calls--; l.calls < 0 {
+		return errKilled
+	} else if ctx.Err() != nil {
+		return status.FromContextError(ctx.Err()).Err()
+	} else if l.to.down {
+		return errLost
+	}
+	if w.fault() {
+		if _, ok := req.(*pb.TxnRequest); ok {
+			w.late = append(w.late, func() { _, _ = l.to.serve(req) })
+		}
+		return errLost
+	}
+	out, err := l.to.serve(req)
+	if w.check(); w.fault() {
+		return errLost
+	}
+	if err == nil && out != nil {
+		proto.Merge(resp.(proto.Message), out)
+	}
+	return err
+}
+
+func (l link) NewStream(ctx context.Context, _ *grpc.StreamDesc, _ string, _ ...grpc.CallOption) (grpc.ClientStream, error) {
+	return &fakeWatch{link: l, ctx: ctx, requests: make(chan *pb.WatchRequest, 1024)}, nil
+}
+
+// fakeWatch catches up whenever it gets a request.
+type fakeWatch struct {
+	grpc.ClientStream
+	link
+	ctx      context.Context
+	requests chan *pb.WatchRequest
+	watcher  *pb.WatchCreateRequest
+	out      []*pb.WatchResponse
+}
+
+func (s *fakeWatch) SendMsg(m any) error {
+	s.requests <- m.(*pb.WatchRequest)
+	return nil
+}
+
+func (s *fakeWatch) RecvMsg(m any) error {
+	for len(s.out) == 0 {
+		select {
+		case <-s.ctx.Done():
+			return s.ctx.Err()
+		case req := <-s.requests:
+			time.Sleep(time.Millisecond + time.Duration(s.to.id))
+			s.world.locked(func() { s.respond(req) })
+		}
+	}
+	if s.out[0] == nil {
+		return errLost
+	}
+	proto.Merge(m.(proto.Message), s.out[0])
+	s.out = s.out[1:]
+	return nil
+}
+
+func (s *fakeWatch) respond(req *pb.WatchRequest) {
+	f := s.to
+	if create := req.GetCreateRequest(); create != nil {
+		s.watcher, s.out = create, append(s.out, &pb.WatchResponse{Header: f.header(), Created: true})
+	}
+	if s.watcher.StartRevision < f.floor {
+		s.out = append(s.out, &pb.WatchResponse{Header: f.header(), Canceled: true, CompactRevision: f.floor})
+		return
+	}
+	var last *pb.WatchResponse
+	for _, e := range f.log {
+		if e.Kv.ModRevision >= s.watcher.StartRevision && within(e.Kv.Key, s.watcher.Key, s.watcher.RangeEnd) {
+			if last != nil {
+				last.Fragment = last.Events[0].Kv.ModRevision == e.Kv.ModRevision
+			}
+			last = &pb.WatchResponse{Header: f.header(), Events: []*mvccpb.Event{e}}
+			s.out = append(s.out, last)
+		}
+	}
+	s.watcher.StartRevision, s.out = f.revision+1, append(s.out, &pb.WatchResponse{Header: f.header()})
+	if f.down || s.world.fault() {
+		s.out[s.world.rng.IntN(len(s.out))] = nil
+	}
+}

@@ -1,0 +1,232 @@
+package adopt
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"strconv"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
+	"github.com/pontoon-kv/pontoon/internal/clock"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+const (
+	// baseStep is the least headroom above the source's revision: 115 days at 10,000 writes per second. Bases are
+	// multiples of it, so that later adoptions usually need neither a skip nor a compaction.
+	baseStep = 100_000_000_000
+	// closeDelay lets every connected node learn that the prefix is closed. They report every two seconds.
+	closeDelay = 3 * time.Second
+	// recordBytes is an upper estimate of what a transaction needs besides its data, the spec and the cursor.
+	recordBytes = 2048
+)
+
+// Plan describes an adoption that has passed its checks.
+type Plan struct {
+	Spec
+	Keys           int64 `json:"keys"`
+	Bytes          int64 `json:"bytes"`
+	Leases         int   `json:"leases"`
+	BaseRevision   int64 `json:"baseRevision"`
+	RaisesRevision bool  `json:"raisesRevision"`
+	clusterID      uint64
+}
+
+// Plan reads the source, and checks that it can be adopted. It changes nothing.
+func (a *Adopter) Plan(ctx context.Context, spec Spec) (*Plan, error) {
+	if err := spec.Check(); err != nil {
+		return nil, err
+	}
+	dst := a.destination(spec.As)
+	before, err := a.checkVacant(ctx, &spec)
+	if err != nil {
+		return nil, err
+	}
+	src, err := a.source(ctx, &spec)
+	if err != nil {
+		return nil, err
+	}
+	from, err := src.header(ctx, 0)
+	if err != nil {
+		return nil, err
+	}
+	to, err := dst.header(ctx, 0)
+	if err != nil {
+		return nil, err
+	}
+	p := &Plan{Spec: spec, clusterID: from.ClusterId, BaseRevision: (from.Revision/baseStep + 2) * baseStep}
+	switch p.RaisesRevision = to.Revision < p.BaseRevision; {
+	case from.ClusterId == to.ClusterId && before <= from.Revision && from.Revision <= to.Revision:
+		return nil, errors.New("the source and the destination are the same cluster: check --from and --endpoints")
+	case from.Revision > gate.RevisionMax-2*baseStep:
+		return nil, fmt.Errorf("the source's revision %d is too high to adopt: migrate it in place", from.Revision)
+	}
+	if err := checkVersion(ctx, src); err != nil {
+		return nil, err
+	}
+	return p, a.survey(ctx, p, src, dst)
+}
+
+// checkVersion rejects the releases of etcd whose progress notifications can overtake events.
+func checkVersion(ctx context.Context, src *store) error {
+	resp, err := pb.NewMaintenanceClient(src.conn).Status(ctx, &pb.StatusRequest{})
+	if code := status.Code(err); code == codes.PermissionDenied || code == codes.Unimplemented {
+		return nil // a recent release, or a snapshot
+	}
+	var minor, patch int
+	if n, _ := fmt.Sscanf(resp.GetVersion(), "3.%d.%d", &minor, &patch); n == 2 &&
+		(minor < 4 || minor == 4 && patch < 31 || minor == 5 && patch < 13) {
+		return fmt.Errorf("etcd %s does not report the progress of watches reliably: upgrade it to at least 3.4.31 or "+
+			"3.5.13, or use --from-snapshot", resp.Version)
+	}
+	return err
+}
+
+// survey counts the source's keys, and checks that the destination accepts their sizes and leases.
+func (a *Adopter) survey(ctx context.Context, p *Plan, src, dst *store) error {
+	ids, err := unattachedLeases(ctx, &p.Spec, src)
+	if err != nil {
+		return err
+	}
+	leases, began := map[int64]bool{}, time.Now()
+	for _, id := range ids {
+		leases[id] = true
+	}
+	var largest, queued int64
+	err = src.scan(ctx, p.spans(), func(page *page) error {
+		for _, kv := range page.kvs {
+			if err := p.checkKey(kv); err != nil {
+				return err
+			}
+			if leases[kv.Lease], largest = true, max(largest, size(kv)); ordered(kv) {
+				queued += size(kv) + queuedOverhead
+			}
+		}
+		if p.Keys, p.Bytes = p.Keys+int64(len(page.kvs)), p.Bytes+page.bytes; queued > queueBytesMax {
+			return errQueueFull
+		}
+		a.Progress(Record{Spec: p.Spec, Phase: Preparing, Keys: p.Keys})
+		return a.pace(ctx, began, p.Bytes)
+	})
+	if err != nil {
+		return err
+	}
+	largest += int64(recordBytes + len(encode(p.Spec)))
+	if _, err := dst.Txn(ctx, probe([]byte(recordPrefix+p.Name), make([]byte, largest))); tooLarge(err) {
+		return fmt.Errorf("%w: raise its --max-request-bytes to at least %d", err, largest+recordBytes)
+	} else if err != nil {
+		return err
+	}
+	delete(leases, 0)
+	ids, p.Leases = slices.Sorted(maps.Keys(leases)), len(leases)
+	ttls, err := forLeases(ctx, ids, dst.grantedTTL)
+	if i := slices.IndexFunc(ttls, func(ttl int64) bool { return ttl != 0 }); i >= 0 {
+		return leaseConflict(ids[i])
+	}
+	return err
+}
+
+// checkVacant checks that neither keys nor another adoption occupy the target, as of the returned revision or later.
+func (a *Adopter) checkVacant(ctx context.Context, spec *Spec) (revision int64, err error) {
+	dst := a.destination(spec.As)
+	h, err := dst.header(ctx, 0)
+	if err != nil {
+		return 0, err
+	}
+	others, err := a.List(ctx)
+	if err != nil {
+		return 0, err
+	}
+	for _, other := range others {
+		for _, span := range other.targets() {
+			if other.Name != spec.Name && other.Phase != Done && slices.ContainsFunc(spec.targets(), span.Overlaps) {
+				return 0, fmt.Errorf("the prefix %q overlaps %q of the adoption %s: the outer one needs --exclude", spec.As, other.As, other.Name)
+			}
+		}
+	}
+	return h.Revision, dst.scan(ctx, spec.spans(), func(p *page) error {
+		if len(p.kvs) > 0 {
+			return fmt.Errorf("the destination already has the key %q: choose an empty prefix with --as", dst.key(p.kvs[0].Key))
+		}
+		return nil
+	})
+}
+
+// Create stores a new adoption. Follow does the work.
+func (a *Adopter) Create(ctx context.Context, p *Plan) error {
+	// An empty release has no effect, but fails if the user or the cluster could not complete an adoption.
+	if err := a.set(ctx, gate.ReleaseSetting, encode(gate.Release{HeldTTL: gate.HeldTTLMin})); err != nil {
+		return err
+	}
+	key, all := recordPrefix+p.Name, gate.Prefix(recordPrefix)
+	value := encode(&Record{
+		Spec: p.Spec, Phase: Preparing, ClusterID: p.clusterID, Base: p.BaseRevision, Total: p.Keys,
+		HeldTTL: gate.HeldTTLMin + rand.Int64N(gate.HeldTTLMin/2), Updated: time.Now(),
+	})
+	for {
+		revision, err := a.checkVacant(ctx, &p.Spec)
+		if err != nil {
+			return err
+		}
+		noneNewer := &pb.Compare{
+			Key: all.Start, RangeEnd: all.End, Target: pb.Compare_CREATE, Result: pb.Compare_LESS,
+			TargetUnion: &pb.Compare_CreateRevision{CreateRevision: revision + 1},
+		}
+		resp, err := a.destination("").Txn(ctx, &pb.TxnRequest{
+			Compare: []*pb.Compare{modified(key, pb.Compare_EQUAL, 0), noneNewer},
+			Success: []*pb.RequestOp{putOp([]byte(key), value, 0)}, Failure: []*pb.RequestOp{getOp(key, 0)},
+		})
+		if err != nil || resp.Succeeded || slices.Equal(found(resp.Responses[0]).GetValue(), value) {
+			return err
+		}
+		if found(resp.Responses[0]) != nil {
+			return fmt.Errorf("the adoption %s already exists: repeat the command to resume it", p.Name)
+		}
+	}
+}
+
+// keepClosed closes the prefix again if the destination was restored without its settings.
+func (s *session) keepClosed(ctx context.Context) error {
+	key, _ := s.dst.bounds(s.spans[0])
+	if _, err := s.dst.Txn(ctx, probe(key, nil)); status.Code(err) == codes.FailedPrecondition {
+		return nil
+	} else if err != nil {
+		return err
+	}
+	if err := s.commit(ctx); err != nil { // fails if it is open because another session has cut
+		return err
+	}
+	return s.adopter.set(ctx, gate.ClosedSetting+s.rec.Name, encode(s.rec.targets()))
+}
+
+// prepare closes the prefix and raises the revision.
+func (s *session) prepare(ctx context.Context) error {
+	a := s.adopter
+	if err := a.set(ctx, gate.ClosedSetting+s.rec.Name, encode(s.rec.targets())); err != nil {
+		return err
+	}
+	clock.Sleep(ctx, closeDelay)
+	if _, err := a.checkVacant(ctx, &s.rec.Spec); err != nil {
+		return cmp.Or(s.commit(ctx), fmt.Errorf("%w; pontoon adopt abort %s reopens the prefix, and keeps its keys", err, s.rec.Name))
+	}
+	err := persist(ctx, func() error {
+		h, err := s.dst.header(ctx, 0)
+		if err != nil || h.Revision >= s.rec.Base {
+			return err
+		}
+		err = a.set(ctx, gate.RevisionSetting, strconv.AppendInt(nil, s.rec.Base, 10))
+		return cmp.Or(err, status.Error(codes.Unavailable, "the destination has not raised its revision"))
+	})
+	if err != nil {
+		return err
+	}
+	s.rec.Phase, s.rec.Raised = Copying, time.Now()
+	return s.commit(ctx)
+}

@@ -1,0 +1,201 @@
+package adopt
+
+import (
+	"bytes"
+	"encoding/json"
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+	"unicode/utf8"
+
+	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
+	"go.etcd.io/etcd/api/v3/mvccpb"
+)
+
+// An adoption's keys in the destination are these prefixes, followed by its name.
+const (
+	recordPrefix = gate.StatePrefix + "record/"
+	ownerPrefix  = gate.StatePrefix + "owner/" // its mod revision is the fencing token of the current session
+	leasePrefix  = gate.StatePrefix + "lease/" // NAME/ID holds the real TTL of a lease
+)
+
+// Source says how to reach the source. It is stored, so it holds no secrets.
+type Source struct {
+	Endpoints []string `json:"endpoints,omitempty"`
+	Snapshot  string   `json:"snapshot,omitempty"`
+	CACert    string   `json:"cacert,omitempty"`
+	Cert      string   `json:"cert,omitempty"`
+	Key       string   `json:"key,omitempty"`
+	User      string   `json:"user,omitempty"`
+}
+
+func (s Source) String() string { return s.Snapshot + strings.Join(s.Endpoints, ",") }
+
+// Spec says what to adopt.
+type Spec struct {
+	Name           string   `json:"name"`
+	From           Source   `json:"from"`
+	Prefix         string   `json:"prefix"`
+	As             string   `json:"as"`                // replaces Prefix
+	Exclude        []string `json:"exclude,omitempty"` // prefixes of source keys
+	AllowEncrypted bool     `json:"allowEncrypted,omitempty"`
+}
+
+var validName = regexp.MustCompile(`^[a-z0-9][a-z0-9-]{0,62}$`)
+
+// Check returns what is wrong with a spec, or nil.
+func (s *Spec) Check() error {
+	if !validName.MatchString(s.Name) {
+		return fmt.Errorf("invalid name %q: expected up to 63 lowercase letters, digits and hyphens", s.Name)
+	}
+	for _, p := range append([]string{s.Prefix, s.As}, s.Exclude...) {
+		if !utf8.ValidString(p) || strings.HasPrefix(p, gate.StatePrefix) {
+			return fmt.Errorf("invalid prefix %q: expected UTF-8 that does not begin with %s", p, gate.StatePrefix)
+		}
+	}
+	for _, p := range s.Exclude {
+		if !strings.HasPrefix(p, s.Prefix) || p == s.Prefix {
+			return fmt.Errorf("invalid --exclude %q: expected a longer prefix that begins with %q", p, s.Prefix)
+		}
+	}
+	return nil
+}
+
+// spans returns the adopted keys in order, relative to the prefix. The last span is unbounded.
+func (s *Spec) spans() (spans []gate.Span) {
+	var holes []string
+	for _, p := range s.Exclude {
+		holes = append(holes, strings.TrimPrefix(p, s.Prefix))
+	}
+	if rest, ok := strings.CutPrefix(gate.StatePrefix, s.As); ok {
+		holes = append(holes, rest)
+	}
+	slices.Sort(holes)
+	var start []byte
+	for _, p := range holes {
+		hole := gate.Prefix(p)
+		if bytes.Compare(start, hole.Start) < 0 {
+			spans = append(spans, gate.Span{Start: start, End: hole.Start})
+		}
+		if hole.EndsAfter(start) {
+			start = hole.End
+		}
+	}
+	return append(spans, gate.Span{Start: start})
+}
+
+// targets returns the adopted keys as the destination names them.
+func (s *Spec) targets() []gate.Span {
+	spans := s.spans()
+	for i := range spans {
+		spans[i] = absolute(s.As, spans[i])
+	}
+	return spans
+}
+
+// checkKey returns an error if a key would not survive the change of its prefix.
+func (s *Spec) checkKey(kv *mvccpb.KeyValue) error {
+	switch {
+	case s.As == "" && len(kv.Key) == 0:
+		return fmt.Errorf("the key %q would become empty: choose another --as", s.Prefix)
+	case s.As != s.Prefix && !s.AllowEncrypted && bytes.HasPrefix(kv.Value, []byte("k8s:enc:")):
+		return fmt.Errorf("the value of %q is encrypted by Kubernetes, which may not decrypt it under another key: keep "+
+			"the prefix, decrypt the data first, or pass --allow-encrypted", s.Prefix+string(kv.Key))
+	}
+	return nil
+}
+
+// Phase is how far an adoption has come.
+type Phase string
+
+// The phases. The change to Opening is the commit point of the cut.
+const (
+	Preparing Phase = "preparing"
+	Copying   Phase = "copying"
+	Comparing Phase = "comparing"
+	Following Phase = "following"
+	Opening   Phase = "opening"
+	Done      Phase = "done"
+	Aborting  Phase = "aborting"
+)
+
+// IsCut reports whether the keys belong to the destination for good.
+func (p Phase) IsCut() bool { return p == Opening || p == Done }
+
+// Record is the stored state of an adoption.
+type Record struct {
+	Spec
+	Phase     Phase     `json:"phase"`
+	ClusterID uint64    `json:"clusterID"` // of the source
+	HeldTTL   int64     `json:"heldTTL"`   // of its leases until the cut; random, so that it also identifies them
+	Base      int64     `json:"base"`      // the revision that separates the source's from the destination's
+	Raised    time.Time `json:"raised"`    // when the destination was seen above Base
+
+	// Replaying the source's events after Applied makes the copy exact: while copying, only its keys below Cursor.
+	Applied int64  `json:"applied"`
+	Cursor  []byte `json:"cursor,omitempty"`
+	Ahead   int64  `json:"ahead"` // the highest source revision from which anything was written
+	Whole   Point  `json:"whole"` // when the copy last had exactly one source revision
+	// Compared is when the copy was last found identical. It is only set in and after the phase Following.
+	Compared Point     `json:"compared"`
+	CaughtUp time.Time `json:"caughtUp"` // Whole has all that the source had acknowledged by then
+
+	Keys    int64  `json:"keys"`              // passed by the current or the last scan
+	Total   int64  `json:"total"`             // found by the last complete scan
+	Problem string `json:"problem,omitempty"` // why the copy is being repeated
+	Alarm   uint64 `json:"alarm,omitempty"`   // member ID of the alarm that a cut may have raised in the source
+	Forced  bool   `json:"forced,omitempty"`
+
+	// Owner and Previous make each write unique, so that a retry recognizes its first attempt.
+	Owner    int64     `json:"owner"`
+	Previous int64     `json:"previous"`
+	Updated  time.Time `json:"updated"`
+	Yielded  bool      `json:"yielded,omitempty"` // the owner has stopped, so another need not wait
+}
+
+// Point is a pair of revisions at which both sides have the same keys.
+type Point struct {
+	Source      int64 `json:"source"`
+	Destination int64 `json:"destination"`
+}
+
+// Partial reports whether the copy may mix several revisions of the source.
+func (r *Record) Partial() bool {
+	return r.Phase == Copying || r.Whole.Source == 0 || r.Ahead > r.Whole.Source
+}
+
+// CheckAbort returns an error if it is too late for Abort.
+func (r *Record) CheckAbort() error {
+	if r.Phase.IsCut() {
+		return fmt.Errorf("the adoption %s is already cut, so its keys may be in use: pontoon adopt forget removes its record", r.Name)
+	}
+	return nil
+}
+
+// CheckForget returns an error if it is too early for Forget.
+func (r *Record) CheckForget() error {
+	if r.Phase != Done {
+		return fmt.Errorf("the adoption %s is still %s: cut or abort it", r.Name, r.Phase)
+	}
+	return nil
+}
+
+func decodeRecord(kv *mvccpb.KeyValue) (r Record, err error) {
+	if err = json.Unmarshal(kv.Value, &r); err == nil {
+		err = r.Check()
+	}
+	if err != nil {
+		return r, fmt.Errorf("failed to read the adoption record %q: %w", kv.Key, err)
+	}
+	return r, nil
+}
+
+func encode(v any) []byte {
+	b, err := json.Marshal(v)
+	if err != nil {
+		panic(err) // all callers pass plain data
+	}
+	return b
+}

@@ -1,0 +1,233 @@
+package adopt
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+)
+
+func (w *world) wantError(err error, text string) {
+	w.t.Helper()
+	if err == nil || !strings.Contains(err.Error(), text) {
+		w.t.Fatalf("got %v, expected an error with %q", err, text)
+	}
+}
+
+// following runs a test on an adoption that is ready to be cut.
+func following(t *testing.T, test func(w *world, src *fake)) {
+	inWorld(t, 1, layouts[0], func(w *world) {
+		w.create()
+		w.follow(Following)
+		time.Sleep(keepHistory)
+		test(w, w.sources["a"])
+	})
+}
+
+func commitsCut(req any) bool {
+	txn, ok := req.(*pb.TxnRequest)
+	return ok && bytes.Contains(txn.Success[0].GetRequestPut().GetValue(), []byte(Opening))
+}
+
+func TestPlanRejects(t *testing.T) {
+	for want, arrange := range map[string]func(w *world, src *fake){
+		"already has the key": func(w *world, _ *fake) { w.dst.put("/blue/x", "", 0) },
+		"already has a lease": func(w *world, src *fake) { src.put("/r/x", "", 7); w.dst.leases[7] = gate.HeldTTLMin },
+		"--allow-encrypted":   func(_ *world, src *fake) { src.put("/r/x", "k8s:enc:aesgcm:v1:", 0) },
+		"--max-request-bytes": func(_ *world, src *fake) { src.put("/r/x", string(make([]byte, 3<<19)), 0) },
+		"3.5.13":              func(_ *world, src *fake) { src.version = "3.5.12" },
+		"same cluster":        func(w *world, _ *fake) { w.sources["b"] = w.dst },
+		"overlaps":            func(w *world, _ *fake) { w.create() },
+	} {
+		inWorld(t, 1, layouts[0], func(w *world) {
+			w.sources["b"] = w.sources["a"]
+			arrange(w, w.sources["b"])
+			_, err := w.adopter(unlimited).Plan(w.t.Context(), Spec{Name: "b", Prefix: "/r/", As: "/blue/"})
+			w.wantError(err, want)
+		})
+	}
+}
+
+func TestCutRejects(t *testing.T) {
+	for want, arrange := range map[string]func(w *world, src *fake){
+		"accepts writes despite": func(_ *world, src *fake) { src.ignoresAlarms = true },
+		"has the ID":             func(_ *world, src *fake) { src.id++ },
+		"went back":              func(_ *world, src *fake) { src.revision-- },
+		"has reached revision":   func(w *world, src *fake) { src.revision = w.record("a").Base },
+		"already has a lease":    func(w *world, src *fake) { src.put("/r/x", "", 7); w.dst.leases[7] = gate.HeldTTLMin },
+		"--allow-encrypted":      func(_ *world, src *fake) { src.put("/r/x", "k8s:enc:aesgcm:v1:", 0) },
+	} {
+		following(t, func(w *world, src *fake) {
+			arrange(w, src)
+			if w.wantError(w.cut(unlimited, stopSource), want); len(src.alarms) > 0 {
+				w.failf("%s: the source stays stopped", want)
+			}
+		})
+	}
+}
+
+func TestDifferenceIsReportedAndRepaired(t *testing.T) {
+	for _, compact := range []bool{false, true} {
+		for _, op := range []*pb.RequestOp{putOp([]byte("/blue/extra"), nil, 0), deleteOp([]byte("/blue/"), []byte("/blue/f"))} {
+			following(t, func(w *world, _ *fake) {
+				w.manual = true
+				if w.dst.write(op); compact {
+					w.dst.floor = w.dst.revision
+				}
+				w.wantError(w.cut(unlimited, stopSource), "differs from the source")
+				w.must(w.cut(unlimited, stopSource))
+				w.checkCut()
+			})
+		}
+	}
+}
+
+func TestWritersStoppedIsVerified(t *testing.T) {
+	following(t, func(w *world, _ *fake) {
+		w.manual = true
+		o, stop := CutOptions{Quiet: time.Second, MaxPause: time.Second}, w.load()
+		w.wantError(w.cut(unlimited, o), "still changing")
+		stop()
+		w.must(w.cut(unlimited, o))
+		w.checkCut()
+	})
+}
+
+// A commit that the cut has given up on may have happened, or may still arrive.
+func TestAmbiguousCut(t *testing.T) {
+	for _, late := range []bool{false, true} {
+		following(t, func(w *world, src *fake) {
+			var commit any
+			w.before = func(_ link, req any) error {
+				if commit != nil || !commitsCut(req) {
+					return nil
+				}
+				if commit = req; !late {
+					_, _ = w.dst.serve(req)
+				}
+				return errors.New("unknown outcome")
+			}
+			err := w.cut(unlimited, stopSource)
+			_, _ = w.dst.serve(commit)
+			if w.check(); (err != nil) != late || src.stopped() == late {
+				w.failf("late: %v; the cut returns %v, and the alarms are %v", late, err, src.alarms)
+			}
+		})
+	}
+}
+
+// The cut is killed at every third request, while the source writes before each. The follower then either
+// completes it, or reopens the source.
+func TestCrashDuringCut(t *testing.T) {
+	for calls, done := 0, false; !done && !t.Failed(); calls += 3 {
+		following(t, func(w *world, src *fake) {
+			w.before = func(l link, _ any) error {
+				if !src.stopped() {
+					src.put("/r/counter", fmt.Sprint(l.calls), 0)
+				}
+				return nil
+			}
+			if done = w.cut(calls, stopSource) == nil; w.record("a").Phase.IsCut() {
+				w.must(w.adopter(unlimited).Follow(w.t.Context(), "a"))
+				w.checkCut()
+				w.wantError(w.adopter(unlimited).Abort(w.t.Context(), "a"), "already cut")
+			} else if w.follow(Following); src.stopped() {
+				w.failf("the source stays stopped after a crash at request %d", calls)
+			}
+		})
+	}
+}
+
+func TestCutCostDoesNotGrowWithData(t *testing.T) {
+	var requests [2]int
+	for i, keys := range []int{0, 300} {
+		following(t, func(w *world, src *fake) {
+			for k := range keys {
+				src.put(fmt.Sprint("/r/many/", k), "", 0)
+			}
+			w.follow(Following)
+			w.before = func(link, any) error { requests[i]++; return nil }
+			w.must(w.cut(unlimited, stopSource))
+		})
+	}
+	if requests[1] > requests[0] {
+		t.Errorf("the cuts take %v requests", requests)
+	}
+}
+
+func TestForcedCutRollsBackPartialRevision(t *testing.T) {
+	for _, compact := range []bool{false, true} {
+		following(t, func(w *world, src *fake) {
+			src.write(deleteOp([]byte("/r/"), []byte("/s")))
+			w.dst.opsMax = 4
+			w.before = func(l link, _ any) error {
+				if rec := w.record("a"); rec.Partial() {
+					return errKilled
+				}
+				return nil
+			}
+			w.wantError(w.adopter(unlimited).Follow(w.t.Context(), "a"), "killed")
+			if w.before, src.down = nil, true; compact {
+				w.dst.floor = w.dst.revision
+				w.wantError(w.cut(unlimited, CutOptions{Force: true}), "--allow-partial")
+			}
+			if w.must(w.cut(unlimited, CutOptions{Force: true, AllowPartial: compact})); !compact {
+				w.checkCut()
+			} else if rec := w.record("a"); rec.Compared.Source != 0 || rec.Whole.Source != 0 {
+				w.failf("a partial copy is recorded as %+v", rec)
+			}
+		})
+	}
+}
+
+func TestAbortKeepsKeysOfOthers(t *testing.T) {
+	inWorld(t, 1, layouts[0], func(w *world) {
+		w.create()
+		w.dst.put("/blue/theirs", "", 0) // before the prefix is closed
+		w.wantError(w.adopter(1000).Follow(w.t.Context(), "a"), "already has the key")
+		if w.must(w.adopter(unlimited).Abort(w.t.Context(), "a")); len(w.dst.live) != 1 {
+			w.failf("the destination has %v", w.dst.live)
+		}
+	})
+}
+
+func TestFailedCutReopensSourceWithoutDestination(t *testing.T) {
+	following(t, func(w *world, src *fake) {
+		w.before = func(link, any) error { w.dst.down = w.dst.down || src.stopped(); return nil }
+		if w.wantError(w.cut(unlimited, stopSource), "--max-pause"); src.stopped() {
+			w.failf("the source stays stopped")
+		}
+	})
+}
+
+func TestResumeClosesPrefixAgain(t *testing.T) {
+	following(t, func(w *world, _ *fake) {
+		w.manual = true
+		clear(w.dst.closed)
+		if w.follow(Following); !w.dst.anyClosed() {
+			w.failf("the prefix stays open")
+		}
+	})
+}
+
+func TestGrantDuringAbortLeavesNoLease(t *testing.T) {
+	following(t, func(w *world, src *fake) {
+		src.put("/r/x", "", 7)
+		w.before = func(_ link, req any) error {
+			if _, ok := req.(*pb.LeaseGrantRequest); !ok {
+				return nil
+			}
+			w.mu.Unlock()
+			defer w.mu.Lock()
+			return w.adopter(unlimited).Abort(w.t.Context(), "a")
+		}
+		if w.wantError(w.adopter(unlimited).Follow(w.t.Context(), "a"), "was aborted"); len(w.dst.leases) > 0 {
+			w.failf("these leases are left: %v", w.dst.leases)
+		}
+	})
+}

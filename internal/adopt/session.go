@@ -1,0 +1,176 @@
+package adopt
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/protobuf/proto"
+)
+
+// ErrNotFound is the error for an unknown name.
+var ErrNotFound = errors.New("adoption not found")
+
+var errSuperseded = errors.New("another pontoon adopt command has taken over")
+
+// These keep batches within etcd's defaults for --max-request-bytes and --max-txn-ops.
+const (
+	txnBytesMax = 1 << 20
+	branchOps   = 64
+	txnOpsMax   = 16 * branchOps
+)
+
+// session is the ownership of an adoption, which lasts until the next takeover. After an error it must be closed,
+// because its memory may be ahead of the destination.
+type session struct {
+	adopter  *Adopter
+	rec      Record
+	revision int64 // of the stored record
+	spans    []gate.Span
+	src, dst *store // src is nil until connect
+
+	events  feed // of the source
+	audit   feed // of the destination
+	scan    position
+	queue   creationQueue
+	changed map[string]bool // keys that must be compared again
+	changes int             // counts the source's events
+	leases  leaseTable
+
+	alarmInFlight bool // its activation got no response
+}
+
+// position is the progress of a copy or a comparison.
+type position struct {
+	cursor []byte
+	done   bool
+}
+
+func (p position) passed(key []byte) bool { return p.done || bytes.Compare(key, p.cursor) < 0 }
+
+// takeOver starts a session. No write of an earlier one succeeds after it.
+func (a *Adopter) takeOver(ctx context.Context, name string) (*session, error) {
+	resp, err := a.destination("").Txn(ctx, &pb.TxnRequest{
+		Compare: []*pb.Compare{modified(recordPrefix+name, pb.Compare_GREATER, 0)},
+		Success: []*pb.RequestOp{putOp([]byte(ownerPrefix+name), nil, 0), getOp(recordPrefix+name, 0)},
+	})
+	if err != nil {
+		return nil, err
+	} else if !resp.Succeeded {
+		return nil, notFound(name)
+	}
+	kv := found(resp.Responses[1])
+	rec, err := decodeRecord(kv)
+	if err != nil {
+		return nil, err
+	}
+	rec.Owner, rec.Yielded = resp.Header.Revision, false
+	s := &session{
+		adopter: a, rec: rec, revision: kv.ModRevision, spans: rec.spans(), dst: a.destination(rec.As),
+		changed: map[string]bool{}, scan: position{cursor: rec.Cursor},
+	}
+	s.audit.store = s.dst
+	s.events.reset(rec.Applied)
+	s.audit.reset(rec.Compared.Destination)
+	if rec.Phase == Comparing {
+		s.beginComparison()
+	} else if rec.Phase == Copying && rec.Cursor == nil {
+		s.rec.Keys = 0
+	}
+	if err := s.commit(ctx); err != nil {
+		return nil, err
+	}
+	return s, s.loadLeases(ctx)
+}
+
+func notFound(name string) error {
+	return fmt.Errorf("%w: %s; pontoon adopt status lists all", ErrNotFound, name)
+}
+
+// connect reaches the source, and checks that it is the right cluster.
+func (s *session) connect(ctx context.Context) (err error) {
+	if s.src, err = s.adopter.source(ctx, &s.rec.Spec); err != nil {
+		return err
+	}
+	s.events.store = s.src
+	h, err := s.src.header(ctx, 0)
+	if err != nil || h.ClusterId == s.rec.ClusterID {
+		return err
+	}
+	return s.checkSource(h)
+}
+
+func (s *session) close() {
+	s.events.close()
+	s.audit.close()
+}
+
+func (s *session) guards() []*pb.Compare {
+	return []*pb.Compare{
+		modified(ownerPrefix+s.rec.Name, pb.Compare_EQUAL, s.rec.Owner),
+		modified(recordPrefix+s.rec.Name, pb.Compare_EQUAL, s.revision),
+	}
+}
+
+// commit stores the record, atomically with the operations.
+func (s *session) commit(ctx context.Context, ops ...*pb.RequestOp) error {
+	return commitAll(ctx, []*session{s}, ops)
+}
+
+func commitAll(ctx context.Context, all []*session, ops []*pb.RequestOp) error {
+	txn := &pb.TxnRequest{Failure: []*pb.RequestOp{getOp(recordPrefix+all[0].rec.Name, 0)}}
+	for _, s := range all {
+		s.rec.Previous, s.rec.Updated = s.revision, time.Now()
+		txn.Compare = append(txn.Compare, s.guards()...)
+		txn.Success = append(txn.Success, putOp([]byte(recordPrefix+s.rec.Name), encode(&s.rec), 0))
+	}
+	if txn.Success = append(txn.Success, nest(ops)...); len(ops) > 1 && proto.Size(txn) > txnBytesMax {
+		return rpctypes.ErrGRPCRequestTooLarge
+	}
+	resp, err := all[0].dst.Txn(ctx, txn)
+	if err != nil {
+		return err
+	}
+	revision := resp.Header.Revision
+	if !resp.Succeeded {
+		stored := found(resp.Responses[0])
+		if !bytes.Equal(stored.GetValue(), txn.Success[0].GetRequestPut().Value) {
+			return errSuperseded
+		}
+		revision = stored.ModRevision
+	}
+	for _, s := range all {
+		s.revision = revision
+	}
+	return nil
+}
+
+// nest groups operations into nested transactions, which multiplies --max-txn-ops. Only one guarded transaction can
+// be in flight, so its size determines the speed of the copy.
+func nest(ops []*pb.RequestOp) (groups []*pb.RequestOp) {
+	if len(ops) <= branchOps {
+		return ops
+	}
+	for group := range slices.Chunk(ops, branchOps) {
+		groups = append(groups, &pb.RequestOp{Request: &pb.RequestOp_RequestTxn{RequestTxn: &pb.TxnRequest{Success: group}}})
+	}
+	return groups
+}
+
+// write commits operations on distinct keys, in as many transactions as they need.
+func (s *session) write(ctx context.Context, ops []*pb.RequestOp) error {
+	err := inBatches(ops, txnOpsMax, func(batch []*pb.RequestOp) error { return s.commit(ctx, batch...) })
+	switch {
+	case errors.Is(err, rpctypes.ErrGRPCNoSpace):
+		return fmt.Errorf("%w: raise the quota or add disk space, and repeat the command", err)
+	case tooLarge(err) && !transient(err):
+		return fmt.Errorf("%w: raise its --max-request-bytes, and repeat the command", err)
+	}
+	return err
+}
