@@ -52,6 +52,11 @@ var dryRuns = []struct {
 	{"cluster finish-upgrade", 0, "Nothing to finalize"},
 	{"backup restore DIR --output DIR/missing/file", 1, "not a directory"},
 	{"backup prune DIR/missing --keep 1d", 1, "missing"},
+	{"adopt start a --from-snapshot DIR/missing", 1, "no such file"},
+	{"adopt start a --prefix /a/ --exclude /b/", 2, "invalid --exclude"},
+	{"adopt cut a --force --stop-source", 2, "only one of"},
+	{"adopt abort a", 1, "not found"},
+	{"adopt forget a", 1, "not found"},
 	{"balance pause decommission", 0, "decommission"},
 	{"node decommission n2 n3 --no-wait", 0, "This cannot finish while"},
 }

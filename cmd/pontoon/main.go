@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/admincmd"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/adoptcmd"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/backupcmd"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/servercmd"
@@ -26,6 +27,6 @@ func run(args []string, stdin io.Reader, stdout, stderr io.Writer) int {
 }
 
 func newRootCommand() *cobra.Command {
-	backups := backupcmd.Commands(servercmd.NewRestoreCommand())
+	backups := append(backupcmd.Commands(servercmd.NewRestoreCommand()), adoptcmd.Command())
 	return cli.NewRoot(slices.Concat(servercmd.Commands(), admincmd.Commands(), backups)...)
 }

@@ -30,6 +30,7 @@ var pages = []string{
 	"docs/develop/guarantees.md",
 	"docs/operate/finding-hot-spots.md",
 	"docs/deploy/migrating-from-etcd.md",
+	"docs/deploy/adopting-etcd.md",
 	"docs/deploy/installation.md",
 	"docs/deploy/kubernetes.md",
 	"docs/operate/maintenance.md",

@@ -13,7 +13,7 @@ var commandGroups = []struct {
 }{
 	{"server", "Server Commands:", []string{"dev", "server"}},
 	{"manage", "Cluster Management Commands:", []string{"balance", "cluster", "job", "node", "quota", "range", "rule"}},
-	{"backup", "Backup and Migration Commands:", []string{"backup", "import", "salvage", "snapshot"}},
+	{"backup", "Backup and Migration Commands:", []string{"adopt", "backup", "import", "salvage", "snapshot"}},
 	{"monitor", "Monitoring Commands:", []string{"audit", "console", "heat", "top"}},
 	{"debug", "Troubleshooting Commands:", []string{"debug", "memory", "simulate", "slow", "transactions", "watchers"}},
 }

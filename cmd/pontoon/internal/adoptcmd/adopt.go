@@ -1,0 +1,136 @@
+// Package adoptcmd is the command line of package adopt.
+package adoptcmd
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
+	"github.com/pontoon-kv/pontoon/internal/adopt"
+	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/spf13/cobra"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc/status"
+)
+
+// Command returns pontoon adopt.
+func Command() *cobra.Command {
+	return cli.NewNoun(&cobra.Command{
+		Use:   "adopt",
+		Short: "Move a running etcd or a snapshot into a prefix of this cluster",
+		Long: `Move a running etcd, one prefix of it, or a snapshot into a prefix of a cluster that is serving others. Values,
+leases and the order of lock waiters are kept. History, versions, the revisions of keys, users and roles are not.`,
+		Example: `  pontoon adopt start blue --from old:2379 --prefix /registry/ --as /blue/
+  pontoon adopt status
+  pontoon adopt cut blue --stop-source`,
+	}, newStartCommand(), newStatusCommand(), newCutCommand(), newAbortCommand(), newForgetCommand())
+}
+
+// options are common to the commands that change an adoption.
+type options struct {
+	change  cli.ChangeOptions
+	view    cli.ViewOptions
+	sources sources
+	rate    string
+}
+
+func (o *options) register(cmd *cobra.Command) {
+	cmd.ValidArgsFunction = cli.NoFile
+	o.change.RegisterWithOutput(cmd, &o.view)
+}
+
+func (o *options) registerCopy(cmd *cobra.Command) {
+	o.register(cmd)
+	o.sources.register(cmd.Flags())
+	cmd.Flags().StringVar(&o.rate, "rate", defaultRate, "bytes per second at which the source is scanned")
+}
+
+const defaultRate = "32MiB"
+
+// run connects, calls do, and prints its result. The preview goes to the standard error if the output is for a program.
+func (o *options) run(cmd *cobra.Command, do func(context.Context, *cli.Conn, *adopt.Adopter) (*result, error)) error {
+	rate, err := cli.ParseSize(cmp.Or(o.rate, defaultRate))
+	if err = cmp.Or(err, o.view.CheckOutput(), o.sources.check()); err != nil {
+		return &cli.UsageError{Err: err}
+	}
+	out, errs := cmd.OutOrStdout(), cmd.ErrOrStderr()
+	if !o.view.IsTable() {
+		cmd.SetOut(errs)
+	}
+	defer o.sources.close()
+	return o.change.WithConn(cmd.Context(), func(ctx context.Context, conn *cli.Conn) error {
+		a, err := newAdopter(ctx, conn)
+		if err != nil {
+			return err
+		}
+		o.sources.timeout = o.change.Timeout
+		a.Dial, a.Rate, a.Progress = o.sources.dial, int64(rate), progressTo(errs)
+		a.Notice = func(text string) { fmt.Fprintln(errs, text) }
+		r, err := do(ctx, conn, a)
+		if _, isStatus := status.FromError(err); err != nil && isStatus {
+			return errors.New(err.Error()) // it names its cluster, and WithConn would blame the destination
+		} else if err != nil {
+			return err
+		}
+		r.DryRun = o.change.DryRun
+		return o.view.Write(out, errs, r)
+	})
+}
+
+// newAdopter first makes a request without retries, so that a wrong address or user fails at once.
+func newAdopter(ctx context.Context, conn *cli.Conn) (*adopt.Adopter, error) {
+	_, err := conn.KV.Range(ctx, &pb.RangeRequest{Key: []byte(gate.StatePrefix)})
+	return &adopt.Adopter{Destination: conn.GRPC, PutSetting: func(ctx context.Context, name string, value []byte) error {
+		_, err := conn.SettingPut(ctx, &pontoonpb.SettingRecord{Name: name, Value: value})
+		return err
+	}}, err
+}
+
+func newAbortCommand() *cobra.Command {
+	var o options
+	cmd := &cobra.Command{
+		Use:     "abort NAME",
+		Short:   "Cancel an adoption and delete its copy",
+		Long:    "Cancel an adoption that is not cut: delete its keys and leases from this cluster, and reopen the prefix.",
+		Example: "  pontoon adopt abort blue",
+	}
+	o.registerRemoval(cmd, "The keys that were copied to %q will be deleted. The source keeps its data.\n",
+		(*adopt.Record).CheckAbort, (*adopt.Adopter).Abort)
+	o.sources.register(cmd.Flags())
+	return cmd
+}
+
+func newForgetCommand() *cobra.Command {
+	var o options
+	cmd := &cobra.Command{
+		Use:     "forget NAME",
+		Short:   "Remove the record of a completed adoption",
+		Long:    "Remove the record of a completed adoption, so that its name can be used again. The adopted keys stay.",
+		Example: "  pontoon adopt forget blue",
+	}
+	o.registerRemoval(cmd, "The record will be removed. The keys in %q stay.\n", (*adopt.Record).CheckForget, (*adopt.Adopter).Forget)
+	return cmd
+}
+
+func (o *options) registerRemoval(
+	cmd *cobra.Command, preview string, check func(*adopt.Record) error, remove func(*adopt.Adopter, context.Context, string) error,
+) {
+	o.register(cmd)
+	cmd.Args = cli.OneArg("the adoption's name")
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		return o.run(cmd, func(ctx context.Context, _ *cli.Conn, a *adopt.Adopter) (*result, error) {
+			rec, err := a.Get(ctx, args[0])
+			if err = cmp.Or(err, check(&rec)); err != nil {
+				return nil, err
+			}
+			fmt.Fprintf(cmd.OutOrStdout(), preview, rec.As)
+			if ok, err := o.change.Agreed(cmd); !ok {
+				return &result{}, err
+			}
+			return &result{Removed: rec.Name, text: "Removed the adoption " + rec.Name + "."}, remove(a, ctx, rec.Name)
+		})
+	}
+}

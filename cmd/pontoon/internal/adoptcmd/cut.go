@@ -1,0 +1,102 @@
+package adoptcmd
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
+	"github.com/pontoon-kv/pontoon/internal/adopt"
+	"github.com/spf13/cobra"
+)
+
+// defaultHistory is what kube-apiserver's own compaction keeps.
+const defaultHistory = 5 * time.Minute
+
+func newCutCommand() *cobra.Command {
+	var (
+		o       options
+		how     adopt.CutOptions
+		stopped bool
+	)
+	cmd := &cobra.Command{
+		Use:   "cut NAME…",
+		Short: "Apply the source's last changes and open the prefix",
+		Long: `Stop the source, apply and compare its last changes, start the leases' TTLs, and open the prefix for writes.
+Several adoptions are cut together or not at all. A failed cut reopens the source, and an interrupted one can be repeated.`,
+		Example: "  pontoon adopt cut blue blue-events --stop-source\n  pontoon adopt cut green --writers-stopped",
+		RunE: func(cmd *cobra.Command, names []string) error {
+			if err := checkCut(names, how, stopped); err != nil {
+				return &cli.UsageError{Err: err}
+			}
+			if len(names) > 1 && o.sources.flags.String() != "" {
+				return &cli.UsageError{Err: errors.New("--from and --from-snapshot apply to one adoption: omit them to use the stored sources")}
+			}
+			if !stopped {
+				how.Quiet = 0
+			}
+			return o.run(cmd, func(ctx context.Context, _ *cli.Conn, a *adopt.Adopter) (*result, error) {
+				return o.cut(ctx, cmd, a, names, how)
+			})
+		},
+	}
+	o.registerCopy(cmd)
+	fs := cmd.Flags()
+	fs.BoolVar(&how.StopSource, "stop-source", false, "stop all writes to the source etcd, in every prefix, with its CORRUPT alarm")
+	fs.BoolVar(&stopped, "writers-stopped", false, "you have stopped the source's writers, or revoked their permission")
+	fs.DurationVar(&how.Quiet, "quiet-period", time.Second, "with --writers-stopped, how long no adopted key may change")
+	fs.BoolVar(&how.Force, "force", false, "the source is lost: open the copy at its last whole revision")
+	fs.BoolVar(&how.AllowPartial, "allow-partial", false, "with --force, open the copy even if it is incomplete or mixes revisions")
+	fs.DurationVar(&how.KeepHistory, "keep-history", defaultHistory, "history that this cluster's other clients need; the cut waits for it")
+	fs.DurationVar(&how.MaxPause, "max-pause", 10*time.Second, "give up and reopen the source after this time")
+	return cmd
+}
+
+func checkCut(names []string, how adopt.CutOptions, stopped bool) error {
+	switch {
+	case len(names) == 0:
+		return errors.New("expected the names of the adoptions")
+	case how.StopSource && stopped || how.Force && (how.StopSource || stopped):
+		return errors.New("expected only one of --stop-source, --writers-stopped and --force")
+	case how.AllowPartial && !how.Force:
+		return errors.New("--allow-partial requires --force")
+	case how.Quiet <= 0 || how.MaxPause <= 0 || how.KeepHistory < 0:
+		return errors.New("invalid duration: expected a positive --quiet-period and --max-pause, and a --keep-history of at least 0")
+	}
+	return nil
+}
+
+func (o *options) cut(ctx context.Context, cmd *cobra.Command, a *adopt.Adopter, names []string, how adopt.CutOptions) (*result, error) {
+	w := cmd.OutOrStdout()
+	for _, name := range names {
+		rec, err := a.Get(ctx, name)
+		switch {
+		case err != nil:
+			return nil, err
+		case rec.Phase.IsCut() || rec.From.Snapshot != "":
+		case how.Force:
+			fmt.Fprintf(w, "Writes to %v after revision %d (%s) will be lost. Make sure that it stays down.\n", rec.From, rec.Whole.Source, age(rec.CaughtUp))
+		case how.StopSource:
+			fmt.Fprintf(w, "%v will reject all writes, in every prefix, until you run etcdctl alarm disarm.\n", rec.From)
+		case how.Quiet == 0:
+			return nil, &cli.UsageError{Err: errors.New("the source must be stopped: pass --stop-source or --writers-stopped")}
+		}
+		fmt.Fprintf(w, "%q will be opened for writes, and this cluster compacted to revision %d.\n", rec.As, rec.Base)
+	}
+	fmt.Fprintln(w, restartWarning)
+	if ok, err := o.change.Agreed(cmd); err != nil {
+		return nil, err
+	} else if !ok {
+		return describe(ctx, a, names...)
+	}
+	pause, err := a.Cut(ctx, names, how)
+	if err != nil && ctx.Err() != nil { // the error says in which state the interruption has left both sides
+		return nil, &cli.ExitError{Code: cli.ExitInterrupted, Err: errors.New(err.Error())}
+	} else if err != nil {
+		return nil, err
+	}
+	r, err := describe(context.WithoutCancel(ctx), a, names...)
+	r.PauseSeconds, r.text = pause.Seconds(), fmt.Sprintf("Cut in %v. Restart the clients with the new endpoints.", pause.Round(time.Millisecond))
+	return r, err
+}

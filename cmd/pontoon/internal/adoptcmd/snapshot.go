@@ -1,0 +1,143 @@
+package adoptcmd
+
+import (
+	"bufio"
+	"cmp"
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"os"
+	"slices"
+	"strings"
+
+	"github.com/pontoon-kv/pontoon/backup/etcdfile"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+// snapshot serves the adopter's reads from a snapshot file. That is ordered by revision, so its values are copied to an
+// unnamed temporary file, and its keys are indexed in memory as etcd does.
+type snapshot struct {
+	values *os.File
+	header *pb.ResponseHeader
+	keys   []string // sorted
+	index  map[string]storedValue
+	ttls   map[int64]int64
+}
+
+type storedValue struct{ offset, size, created, lease int64 }
+
+func openSnapshot(ctx context.Context, path, prefix string) (*snapshot, error) {
+	in, err := os.Open(path)
+	if err != nil {
+		return nil, err
+	}
+	defer func() { _ = in.Close() }()
+	s := &snapshot{index: map[string]storedValue{}, ttls: map[int64]int64{}}
+	if s.values, err = os.CreateTemp("", "pontoon-adopt-"); err != nil {
+		return nil, err
+	}
+	_ = os.Remove(s.values.Name()) // where an open file cannot be removed, Close does it
+	if err := s.load(ctx, in, prefix); err != nil {
+		_ = s.Close()
+		return nil, fmt.Errorf("failed to read %s: %w", path, err)
+	}
+	return s, nil
+}
+
+func (s *snapshot) load(ctx context.Context, in *os.File, prefix string) error {
+	size, err := in.Seek(0, io.SeekEnd)
+	if err != nil {
+		return err
+	}
+	sum, err := etcdfile.ReadSum(in, size, func(int64) error { return ctx.Err() })
+	if err != nil || !sum.Right {
+		return cmp.Or(err, errors.New("its checksum is missing or wrong: expected a file from etcdctl snapshot save"))
+	}
+	file, err := etcdfile.Open(in, size)
+	if err != nil {
+		return err
+	}
+	content, err := file.Content()
+	if err != nil {
+		return err
+	}
+	// The checksum stands in for the cluster ID, so that an adoption cannot be resumed with another file.
+	s.header = &pb.ResponseHeader{ClusterId: binary.BigEndian.Uint64(sum.SHA256[:]), Revision: int64(max(content.Last, content.Scheduled, 1))}
+	for _, l := range content.Leases {
+		s.ttls[l.ID] = l.TTL
+	}
+	out, offset := bufio.NewWriter(s.values), int64(0)
+	err = file.Versions(func(r etcdfile.Revision, kv *etcdfile.KeyValue, _ []byte) (err error) {
+		if key := string(kv.Key); r.Tombstone {
+			delete(s.index, key)
+		} else if strings.HasPrefix(key, prefix) {
+			s.index[key] = storedValue{offset, int64(len(kv.Value)), int64(kv.Create), kv.Lease}
+			offset += int64(len(kv.Value))
+			_, err = out.Write(kv.Value)
+		}
+		return cmp.Or(err, ctx.Err())
+	})
+	s.keys = slices.Sorted(maps.Keys(s.index))
+	return cmp.Or(err, out.Flush())
+}
+
+func (s *snapshot) Close() error { return errors.Join(s.values.Close(), os.RemoveAll(s.values.Name())) }
+
+var errSnapshot = status.Error(codes.Unimplemented, "a snapshot can only be read")
+
+func (s *snapshot) NewStream(context.Context, *grpc.StreamDesc, string, ...grpc.CallOption) (grpc.ClientStream, error) {
+	return nil, errSnapshot
+}
+
+func (s *snapshot) Invoke(_ context.Context, _ string, req, resp any, _ ...grpc.CallOption) (err error) {
+	switch resp := resp.(type) {
+	case *pb.RangeResponse:
+		return s.read(req.(*pb.RangeRequest), resp)
+	case *pb.TxnResponse:
+		for _, op := range req.(*pb.TxnRequest).Success {
+			r := &pb.RangeResponse{}
+			err = cmp.Or(err, s.read(op.GetRequestRange(), r))
+			resp.Responses = append(resp.Responses, &pb.ResponseOp{Response: &pb.ResponseOp_ResponseRange{ResponseRange: r}})
+		}
+	case *pb.LeaseTimeToLiveResponse:
+		resp.GrantedTTL = s.ttls[req.(*pb.LeaseTimeToLiveRequest).ID]
+	case *pb.LeaseLeasesResponse:
+		for id := range s.ttls {
+			resp.Leases = append(resp.Leases, &pb.LeaseStatus{ID: id})
+		}
+	default:
+		return errSnapshot
+	}
+	return err
+}
+
+// snapshotPageBytes ends a page early, whatever its limit.
+const snapshotPageBytes = 8 << 20
+
+func (s *snapshot) read(req *pb.RangeRequest, resp *pb.RangeResponse) error {
+	resp.Header = s.header
+	first, _ := slices.BinarySearch(s.keys, string(req.Key))
+	end, total := cmp.Or(string(req.RangeEnd), string(req.Key)+"\x00"), int64(0)
+	for i, key := range s.keys[first:] {
+		if key >= end && end != "\x00" {
+			break
+		}
+		if resp.More = req.Limit > 0 && int64(i) == req.Limit || total > snapshotPageBytes; resp.More {
+			break
+		}
+		v := s.index[key]
+		kv := &mvccpb.KeyValue{Key: []byte(key), Value: make([]byte, v.size), CreateRevision: v.created, Lease: v.lease}
+		if _, err := s.values.ReadAt(kv.Value, v.offset); err != nil {
+			return err
+		}
+		resp.Kvs, total = append(resp.Kvs, kv), total+v.size
+	}
+	return nil
+}

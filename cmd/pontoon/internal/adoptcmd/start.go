@@ -1,0 +1,147 @@
+package adoptcmd
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
+	"github.com/pontoon-kv/pontoon/internal/adopt"
+	"github.com/pontoon-kv/pontoon/internal/quota"
+	"github.com/pontoon-kv/pontoon/internal/text/humanize"
+	"github.com/pontoon-kv/pontoon/placement/catalog"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/spf13/cobra"
+)
+
+const restartWarning = "Clients must be restarted with the new endpoints. Do not redirect running ones: a process that waits for a\n" +
+	"lock would take it at once."
+
+func newStartCommand() *cobra.Command {
+	var (
+		o    options
+		spec adopt.Spec
+	)
+	cmd := &cobra.Command{
+		Use:   "start NAME",
+		Short: "Copy a source and follow its changes until the cut",
+		Long: `Copy a source into an empty prefix, compare the copy, and follow the source's changes. The source is only read.
+The command runs until the adoption is cut, or until a snapshot is compared. To resume it, repeat it or give only the name.`,
+		Example: `  pontoon adopt start blue --from old:2379 --prefix /registry/ --as /blue/
+  pontoon adopt start green --from-snapshot green.db --as /green --dry-run`,
+		Args: cli.OneArg("a name for the adoption"),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if spec.Name = args[0]; !cmd.Flags().Changed("as") {
+				spec.As = spec.Prefix
+			}
+			if err := spec.Check(); err != nil {
+				return &cli.UsageError{Err: err}
+			}
+			return o.run(cmd, func(ctx context.Context, conn *cli.Conn, a *adopt.Adopter) (*result, error) {
+				return o.start(ctx, cmd, conn, a, spec)
+			})
+		},
+	}
+	o.registerCopy(cmd)
+	fs := cmd.Flags()
+	fs.StringVar(&spec.Prefix, "prefix", "", "adopt only the source's keys with this prefix")
+	fs.StringVar(&spec.As, "as", "", "prefix that replaces --prefix in this cluster (default: the same)")
+	fs.StringArrayVar(&spec.Exclude, "exclude", nil, "skip the source's keys with this prefix (repeatable)")
+	fs.BoolVar(&spec.AllowEncrypted, "allow-encrypted", false, "change the prefix even of values that Kubernetes has encrypted")
+	return cmd
+}
+
+func (o *options) start(ctx context.Context, cmd *cobra.Command, conn *cli.Conn, a *adopt.Adopter, spec adopt.Spec) (*result, error) {
+	spec.From = o.sources.flags
+	rec, err := a.Get(ctx, spec.Name)
+	described := slices.ContainsFunc([]string{"prefix", "as", "exclude"}, cmd.Flags().Changed)
+	switch {
+	case errors.Is(err, adopt.ErrNotFound) && spec.From.String() == "":
+		return nil, &cli.UsageError{Err: errors.New("a new adoption needs --from or --from-snapshot")}
+	case errors.Is(err, adopt.ErrNotFound):
+		p, err := plan(ctx, cmd.OutOrStdout(), conn, a, spec)
+		if err != nil {
+			return nil, err
+		}
+		if ok, err := o.change.Agreed(cmd); !ok {
+			return &result{Plan: p}, err
+		}
+		if err := a.Create(ctx, p); err != nil {
+			return nil, err
+		}
+	case err != nil:
+		return nil, err
+	case described && (rec.Prefix != spec.Prefix || rec.As != spec.As || !slices.Equal(rec.Exclude, spec.Exclude)),
+		spec.AllowEncrypted && !rec.AllowEncrypted,
+		rec.Phase.IsCut() && spec.From.String() != "" && spec.From.String() != rec.From.String():
+		return nil, fmt.Errorf("the adoption %s already exists with other options: choose another name, or abort or forget it", spec.Name)
+	case o.change.DryRun:
+		return describe(ctx, a, spec.Name)
+	case rec.Phase == adopt.Done:
+		a.Notice(spec.Name + ": nothing to copy: the adoption was already cut")
+	}
+	if err := a.Follow(ctx, spec.Name); err != nil {
+		return nil, err
+	}
+	return describe(ctx, a, spec.Name)
+}
+
+// plan checks a new adoption, and prints its preview.
+func plan(ctx context.Context, w io.Writer, conn *cli.Conn, a *adopt.Adopter, spec adopt.Spec) (*adopt.Plan, error) {
+	cluster, err := conn.QueryPlan(ctx, &pontoonpb.PlanQuery{})
+	if err != nil {
+		return nil, fmt.Errorf("destination: %s", cli.Plain(err))
+	}
+	current := func(n *pontoonpb.NodeStanding) bool { return catalog.KnowsAll(n.GetNode().GetFeatures()) }
+	if len(cluster.Unfinished) > 0 || !slices.ContainsFunc(cluster.Nodes, current) {
+		return nil, errors.New("the destination is not fully upgraded to this release: see pontoon cluster finish-upgrade")
+	}
+	p, err := a.Plan(ctx, spec)
+	if err != nil {
+		return nil, err
+	}
+	quotas, err := conn.QueryPlan(ctx, &pontoonpb.PlanQuery{Quotas: true})
+	if err = cmp.Or(err, checkQuotas(p, quotas.GetQuotas()), checkDisks(p, cluster.Nodes)); err != nil {
+		return nil, err
+	}
+	fmt.Fprintf(w, "%s (%s) and %s will be copied from %q of %v to %q, which is read-only until the cut.\n",
+		humanize.GroupedCount(int(p.Keys), "key"), humanize.Bytes(uint64(p.Bytes)), humanize.GroupedCount(p.Leases, "lease"),
+		p.Prefix, p.From, p.As)
+	if p.RaisesRevision {
+		fmt.Fprintf(w, "This cluster's revision will skip to %d, which cannot be undone.\n", p.BaseRevision)
+	}
+	fmt.Fprintln(w, "History, versions, the revisions of keys, users and roles are not copied.\n"+restartWarning)
+	return p, nil
+}
+
+func checkQuotas(p *adopt.Plan, states []*pontoonpb.QuotaState) error {
+	for _, used := range states {
+		q, ok, _ := quota.Parse(used.Quota, used.Limits)
+		if ok && strings.HasPrefix(p.As, q.Prefix) &&
+			(q.Keys > 0 && int64(used.Keys)+p.Keys > q.Keys || q.Bytes > 0 && int64(used.Bytes)+p.Bytes > q.Bytes) {
+			return fmt.Errorf("the source's %d keys (%s) do not fit the quota of %v: raise it with pontoon quota set",
+				p.Keys, humanize.Bytes(uint64(p.Bytes)), &q)
+		}
+	}
+	return nil
+}
+
+// checkDisks is an estimate: it assumes the average replication factor, and no compression.
+func checkDisks(p *adopt.Plan, nodes []*pontoonpb.NodeStanding) error {
+	var free, replicas, ranges uint64
+	for _, n := range nodes {
+		if n.Live && n.CapacityBytes == 0 {
+			return nil // it has not measured its disk yet
+		}
+		free, replicas, ranges = free+n.FreeBytes, replicas+uint64(n.Replicas), ranges+uint64(n.Leaders)
+	}
+	if need := uint64(p.Bytes) * replicas / max(ranges, 1); free > 0 && ranges > 0 && need > free {
+		return fmt.Errorf("the replicas need about %s, and the destination has %s free: add nodes or disk space",
+			humanize.Bytes(need), humanize.Bytes(free))
+	}
+	return nil
+}
