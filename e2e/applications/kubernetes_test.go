@@ -9,6 +9,8 @@ import (
 	"flag"
 	"fmt"
 	"net/http"
+	"os"
+	"path/filepath"
 	"strings"
 	"sync"
 	"testing"
@@ -81,37 +83,47 @@ func TestKubernetes(t *testing.T) {
 	awaitPods(s, a, 0)
 }
 
-// startControlPlane returns the two apiservers. No component has a cloud provider, a webhook or an aggregated API,
-// so they only connect to each other and to the store.
-func startControlPlane(s *store) (a, b api) {
+// signingKey returns the path of the key for service account tokens.
+func (s *store) signingKey() string {
+	key := filepath.Join(s.dir, "key.pem")
+	if _, err := os.Stat(key); err == nil {
+		return key
+	}
 	private, err := rsa.GenerateKey(rand.Reader, 2048)
 	must(s.t, err)
 	block := pem.Block{Type: "RSA PRIVATE KEY", Bytes: x509.MarshalPKCS1PrivateKey(private)}
-	key, tokens := s.write("key.pem", string(pem.EncodeToMemory(&block))), s.write("tokens", adminToken+",admin,1,system:masters\n")
-	apiserver := func(name string) api {
-		address := s.freeAddress()
-		host, port, _ := strings.Cut(address, ":")
-		s.run(name, s.daemon("kube-apiserver", "--etcd-servers="+strings.Join(s.Endpoints(), ","),
-			"--bind-address="+host, "--secure-port="+port, "--cert-dir="+name,
-			"--advertise-address="+host, "--endpoint-reconciler-type=none", // Endpoints cannot have a loopback address
-			"--service-cluster-ip-range=10.0.0.0/16", "--token-auth-file="+tokens, "--authorization-mode=RBAC",
-			"--service-account-issuer=https://kubernetes.default.svc", "--service-account-key-file="+key,
-			"--service-account-signing-key-file="+key,
-			// Compactions and lease expiries must happen during the test.
-			"--etcd-compaction-interval=40s", "--event-ttl=60s", "--lease-reuse-duration-seconds=20"))
-		server := api("https://" + address)
-		s.await(name, 3*time.Minute, server.serves("/readyz"))
-		return server
-	}
+	return s.write("key.pem", string(pem.EncodeToMemory(&block)))
+}
+
+func (s *store) apiserver(name, address string, args ...string) (api, *process) {
+	key, tokens := s.signingKey(), s.write("tokens", adminToken+",admin,1,system:masters\n")
+	host, port, _ := strings.Cut(address, ":")
+	p := s.run(name, s.daemon("kube-apiserver", append(args,
+		"--bind-address="+host, "--secure-port="+port, "--cert-dir="+name,
+		"--advertise-address="+host, "--endpoint-reconciler-type=none", // Endpoints cannot have a loopback address
+		"--service-cluster-ip-range=10.0.0.0/16", "--token-auth-file="+tokens, "--authorization-mode=RBAC",
+		"--service-account-issuer=https://kubernetes.default.svc", "--service-account-key-file="+key,
+		"--service-account-signing-key-file="+key,
+		// Compactions and lease expiries must happen during the test.
+		"--etcd-compaction-interval=40s", "--event-ttl=60s", "--lease-reuse-duration-seconds=20")...))
+	server := api("https://" + address)
+	s.await(name, 3*time.Minute, server.serves("/readyz"))
+	return server, p
+}
+
+// startControlPlane returns the two apiservers. No component has a cloud provider, a webhook or an aggregated API,
+// so they only connect to each other and to the store.
+func startControlPlane(s *store) (a, b api) {
 	component := func(program string, server api, args ...string) {
 		config := s.write(program+".conf", fmt.Sprintf(kubeconfig, server, adminToken))
 		s.run(program, s.daemon(program, append(args, "--kubeconfig="+config, "--secure-port=0",
 			"--kube-api-qps=200", "--kube-api-burst=300",
 			"--leader-elect-lease-duration=40s", "--leader-elect-renew-deadline=30s")...))
 	}
-	a, b = apiserver("apiserver-a"), apiserver("apiserver-b")
+	a, _ = s.apiserver("apiserver-a", s.freeAddress(), "--etcd-servers="+s.addresses())
+	b, _ = s.apiserver("apiserver-b", s.freeAddress(), "--etcd-servers="+s.addresses())
 	// The controller manager creates the directory of volume plugins, by default below /usr.
-	component("kube-controller-manager", a, "--service-account-private-key-file="+key, "--flex-volume-plugin-dir=plugins")
+	component("kube-controller-manager", a, "--service-account-private-key-file="+s.signingKey(), "--flex-volume-plugin-dir=plugins")
 	component("kube-scheduler", b)
 	return a, b
 }
