@@ -6,6 +6,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/heat"
+	"github.com/pontoon-kv/pontoon/internal/keyfilter"
 	"github.com/pontoon-kv/pontoon/internal/revision/deleting"
 	"github.com/pontoon-kv/pontoon/internal/revision/pace"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -39,6 +40,9 @@ type Subscription struct {
 	// Cancel ends the subscription. When it returns, no call to the sink is under way and none follows. It
 	// may be called twice, and after Ended.
 	Cancel func()
+	// Filter changes which events are delivered: all, as at first, or those of the spans that were added and not
+	// removed. Calls must not overlap. It is nil if the subscription always delivers all events.
+	Filter func(ctx context.Context, all bool, changes []keyfilter.Change) (keyfilter.Applied, error)
 }
 
 // Claim is a guarantee by a range's leader: every event at or below Revision is final. A replica that has applied Index

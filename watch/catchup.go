@@ -26,6 +26,7 @@ type catchUp struct {
 	lookBack  ids.Revision // history up to here is not read on behalf of others: it is compacted, or too dense
 	starved   time.Time    // since when its next revision has lacked memory; zero: it has not
 	credited  bool         // it has added its share to sharing.credit
+	filtered  bool         // only the feeds' filters have kept it from being synced
 }
 
 // The bounds of a window, in revisions. Its size adapts to how much history the last one had. Each pass, or read of one
@@ -214,9 +215,10 @@ func (c *catchUp) enter(m *fanIn) (ids.Revision, bool) {
 	defer m.mu.Unlock()
 	mu := &m.mu
 	p, pos := m.at(), ids.Revision(w.pos.Load())
+	in := mu.interests[interestOf(w)]
 	switch {
-	case mu.ended:
-		c.done() // the hub is closing; nothing else ends a fan-in that has members
+	case mu.ended, in == nil:
+		c.done() // the hub is closing, or the watcher has left
 		return 0, false
 	case mu.missed.concerns(w):
 		m.h.catchUps.submit(func(context.Context) { c.cancelMissed() }) // asynchronous, because it takes the hub's mu
@@ -234,23 +236,40 @@ func (c *catchUp) enter(m *fanIn) (ids.Revision, bool) {
 		if pos >= mu.spillTo {
 			state = joining // it needs none of the dropped events, so requests for progress wait for it
 		}
-		if w.st.setState(w, state) {
-			mu.parked = keep(mu.parked, c)
-		} else {
-			c.done()
-		}
+		c.parkLocked(m, state)
 		return 0, false
-	case c.canJoin(&mu.ring, pos) && mu.spillTo == 0:
+	case c.canJoin(m, pos) && mu.spillTo == 0:
 		c.syncLocked(m, nil, pos, 0)
 		return 0, false
 	}
-	if !w.st.setState(w, catching) {
+	state := catching
+	if c.filtered = (c.filtered || pos >= mu.ring.low) && !in.completeAbove(pos) && mu.spillTo == 0; c.filtered {
+		state = joining // so requests for progress wait for it
+	}
+	if in.unconfirmed > 0 || pos >= p {
+		if pos < in.since && mu.resolveTo < in.since {
+			mu.resolveTo = in.since
+			m.h.dirty(m)
+		}
+		c.credit(m)
+		c.parkLocked(m, state)
+		return 0, false
+	}
+	if !w.st.setState(w, state) {
 		c.done()
 		return 0, false
 	}
 	c.credit(m)
 	c.goal = cmp.Or(c.goal, p)
 	return p, true
+}
+
+func (c *catchUp) parkLocked(m *fanIn, state watcherState) {
+	if c.w.st.setState(c.w, state) {
+		m.mu.parked = keep(m.mu.parked, c)
+	} else {
+		c.done()
+	}
 }
 
 // credit adds the watcher's share to the budget for reading wide windows (see window.go), once.
@@ -267,7 +286,11 @@ var backlogScanMax = threshold.New("watch.backlogScanMax", 2048, 8)
 // canJoin reports whether the ring has all that the watcher lacks. The backlog serves for what was released since the
 // watcher first needed history, and otherwise only for a short distance. Scanning more under the fan-in's lock would
 // be costly for watchers of few keys, and earlier events may lack their previous versions.
-func (c *catchUp) canJoin(r *ring, pos ids.Revision) bool {
+func (c *catchUp) canJoin(m *fanIn, pos ids.Revision) bool {
+	if !m.mu.interests[interestOf(c.w)].completeAbove(pos) {
+		return false
+	}
+	r := &m.mu.ring
 	if pos >= r.low || pos < r.backlog.low {
 		return pos >= r.low
 	}

@@ -55,7 +55,8 @@
 //     its node appends an entry.
 //   - A fan-in over many ranges asks their leaders' nodes. An input that a node's claims cover is resolved
 //     up to the newest of them, until one lists the input as changed.
-//   - A feed that has only a part of its range's events serves only inputs of exactly that part (narrow.go).
+//   - A feed from another node skips the events that nobody watches. A watcher becomes synced only above the
+//     revisions that were skipped before its span was added (filter.go).
 //   - A claim (V, i) counts once the feed has delivered index i.
 //   - A frontier is final only in the span of its fan-in, because a claim can leave out a large deletion. The watchers
 //     that such a deletion does not concern move to a narrower fan-in until it is over (detour.go).
@@ -90,7 +91,8 @@
 // # Locks
 //
 // The order is stream.permissions, Hub.mu, fanIn.mu, stream.mu, history.mu. Both feed.mu and fanIn.mu come before
-// fanIn.in.mu. No lock is held during a call of the Source. A feed's lock is held only while the Source calls
+// fanIn.in.mu, and fanIn.mu before feed.filter.
+// No lock is held during a call of the Source. A feed's lock is held only while the Source calls
 // the feed.
 //
 // # Where to start reading

@@ -1,6 +1,7 @@
 package watch
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"sort"
@@ -50,6 +51,22 @@ type fanIn struct {
 	mu fanInState
 }
 
+// runKey names a fan-in. start and end are those of a run of ranges. A detour covers only the keys in [from, to).
+type runKey struct {
+	start, end, from, to string
+	detour               bool // see detour.go
+}
+
+func runOf(descs []*ids.Descriptor) runKey {
+	return runKey{start: string(descs[0].Span.Start), end: string(descs[len(descs)-1].Span.End)}
+}
+
+func (k runKey) whole() runKey { return runKey{start: k.start, end: k.end} }
+
+func (k runKey) span() ids.Span {
+	return ids.Span{Start: []byte(cmp.Or(k.from, k.start)), End: []byte(cmp.Or(k.to, k.end))}
+}
+
 // fanInState is what a fan-in's mu guards.
 type fanInState struct {
 	sync.Mutex
@@ -61,7 +78,7 @@ type fanInState struct {
 	foreign bool // the ranges have split or merged, so some watchers may belong to another fan-in
 	moving  bool // rehome is scheduled
 
-	toRead    int // inputs that have joined their feeds since the last reads began
+	toRead    int // inputs that have become readable since the last reads began
 	waiting   pending
 	last      *Event       // the last event that was released
 	counted   int64        // bytes of waiting that are charged to the node's memory budget
@@ -73,6 +90,9 @@ type fanInState struct {
 	window  pace.Window // paces the requests for claims
 	spacing bool        // node claims are paused until the next round
 
+	interests map[interestKey]*interest // the spans of all members; see filter.go
+	skipped   ids.Revision              // the feeds of former inputs may have skipped events up to here
+
 	missed    missed
 	deletions deletions
 
@@ -80,7 +100,7 @@ type fanInState struct {
 	ring     ring
 	gathers  []gather
 	joining  []*catchUp // catch-ups that wait until born is set
-	parked   []*catchUp // catch-ups that wait until the frontier moves
+	parked   []*catchUp // catch-ups that wait until the frontier moves, or their span is confirmed
 	progress []waiter   // streams that wait until the frontier reaches a revision
 }
 
@@ -110,6 +130,7 @@ func newFanIn(h *Hub, key runKey, descs []*ids.Descriptor, s start) *fanIn {
 	m := &fanIn{h: h, key: key, span: key.span()}
 	m.several.Store(len(descs) > 1)
 	m.mu.nodes = map[ids.NodeID]*leaderNode{}
+	m.mu.interests = map[interestKey]*interest{}
 	m.mu.window = pace.Window{Meter: h.cfg.Pace, Wake: func() { h.dirty(m) }}
 	m.mu.deletions.seen = time.Now()
 	m.mu.started = frontier > 0
@@ -217,6 +238,7 @@ func (m *fanIn) takeLocked(n news) {
 		l.noteLocked(b.Resolved)
 	}
 	l.applyClaimsLocked()
+	l.confirmLocked()
 	l.appended, m.mu.appended = n.appended, max(m.mu.appended, n.appended)
 	if n.moved {
 		l.detachLocked(l.node)
@@ -229,6 +251,7 @@ func (m *fanIn) takeLocked(n news) {
 
 // retireLocked ends an input. It stays among the inputs, and keeps the frontier from advancing, until it is replaced.
 func (m *fanIn) retireLocked(l *input) {
+	l.changeAllLocked(true)
 	l.gone = true
 	l.detachLocked(l.node)
 	if f := l.feed; f != nil {
@@ -242,6 +265,7 @@ func (m *fanIn) swapLocked(old *input, inputs []*input) {
 	m.mu.inputs = slices.Replace(m.mu.inputs, i, i+1, inputs...)
 	m.several.Store(len(m.mu.inputs) > 1)
 	m.mu.byV.remove(old)
+	old.abandonFilterLocked()
 	for _, l := range inputs {
 		m.mu.byV.add(l)
 	}
@@ -325,7 +349,7 @@ func (m *fanIn) beginReadsLocked() (reads []*input) {
 	}
 	mu.toRead = 0
 	for _, l := range mu.inputs {
-		if l.feed != nil && !l.reading && !l.gone {
+		if l.readable && !l.reading && !l.gone {
 			l.reading = true
 			if l.from < 0 {
 				l.from = m.at()
@@ -339,7 +363,7 @@ func (m *fanIn) beginReadsLocked() (reads []*input) {
 func (m *fanIn) startReads(reads []*input) {
 	for _, l := range reads {
 		m.mu.Lock()
-		from, index := l.from, l.delivered
+		from, index := l.from, max(l.delivered, l.readIndex)
 		m.mu.Unlock()
 		m.h.pool.submit(func(ctx context.Context) { l.read(ctx, from, index) })
 	}

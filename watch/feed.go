@@ -1,7 +1,6 @@
 package watch
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"math"
@@ -15,15 +14,17 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
-// feed is the node's subscription to a range, or to a part of it (narrow.go). All fan-ins that need it share it. It
+// feed is the node's subscription to a range. All fan-ins that need it share it. It
 // lives as long as the subscription; after its end a new feed is made.
 type feed struct {
 	h     *Hub
-	key   feedKey
+	id    ids.RangeID
 	span  ids.Span      // the range's span; it does not change while the feed lives
 	ready chan struct{} // closed when Subscribe has returned
 	err   error         // Subscribe's error; valid once ready is closed
 	sub   Subscription  // valid once ready is closed
+
+	filter feedFilter
 
 	mu struct {
 		sync.Mutex
@@ -36,15 +37,14 @@ type feed struct {
 
 var (
 	_ optional.HintSink     = (*feed)(nil)
-	_ optional.NarrowSink   = (*feed)(nil)
 	_ optional.PreviousSink = (*feed)(nil)
 )
 
 // feedFor returns the running feed of an input's range, or begins one.
 func (h *Hub) feedFor(ctx context.Context, l *input) (*feed, error) {
-	d, key := l.desc, h.feedKeyOf(l)
+	d := l.desc
 	h.mu.Lock()
-	f := cmp.Or(h.mu.feeds[feedKey{id: d.ID}], h.mu.feeds[key])
+	f := h.mu.feeds[d.ID]
 	if f != nil {
 		h.mu.Unlock()
 		if !f.span.Covers(d.Span) {
@@ -58,9 +58,9 @@ func (h *Hub) feedFor(ctx context.Context, l *input) (*feed, error) {
 			return nil, ctx.Err()
 		}
 	}
-	f = &feed{h: h, key: key, span: d.Span, ready: make(chan struct{})}
+	f = &feed{h: h, id: d.ID, span: d.Span, ready: make(chan struct{})}
 	f.mu.opener = l
-	h.mu.feeds[key] = f
+	h.mu.feeds[d.ID] = f
 	h.mu.Unlock()
 	h.metrics.subscriptions.Inc()
 	f.sub, f.err = h.src.Subscribe(ctx, d, f)
@@ -76,8 +76,8 @@ func (h *Hub) feedFor(ctx context.Context, l *input) (*feed, error) {
 
 func (h *Hub) forget(f *feed) {
 	h.mu.Lock()
-	if h.mu.feeds[f.key] == f {
-		delete(h.mu.feeds, f.key)
+	if h.mu.feeds[f.id] == f {
+		delete(h.mu.feeds, f.id)
 	}
 	h.mu.Unlock()
 }
@@ -173,6 +173,10 @@ type input struct {
 	at        int    // its index in the inputHeap
 	failures  int    // consecutive failures of this input and of those that it replaces
 
+	additions []addition
+	readable  bool // its feed delivers all events that the fan-in needs above readIndex
+	readIndex uint64
+
 	requests
 	claims   []Claim      // claims whose index the feed has not delivered yet
 	timed    bool         // the timer for claimTimeout runs
@@ -247,7 +251,8 @@ func (l *input) begin(ctx context.Context) {
 	}
 	l.feed, l.delivered = f, max(l.delivered, index)
 	l.fed = max(l.fed, index)
-	m.mu.toRead++
+	l.additions = []addition{{number: l.changeAllLocked(false)}}
+	l.confirmLocked()
 	l.applyClaimsLocked() // a claim may have come first
 	reads := m.beginReadsLocked()
 	m.mu.Unlock()

@@ -63,8 +63,7 @@ type Hub struct {
 		sync.Mutex
 		closed bool
 		fanIns map[runKey]*fanIn
-		narrow map[runKey]int // the number of narrow fan-ins over each run
-		feeds  map[feedKey]*feed
+		feeds  map[ids.RangeID]*feed
 	}
 	open struct { // all streams
 		sync.Mutex
@@ -119,8 +118,7 @@ func New(cfg Config, src Source) (*Hub, error) {
 	}
 	h.ctx, h.cancel = context.WithCancel(context.Background())
 	h.mu.fanIns = map[runKey]*fanIn{}
-	h.mu.narrow = map[runKey]int{}
-	h.mu.feeds = map[feedKey]*feed{}
+	h.mu.feeds = map[ids.RangeID]*feed{}
 	h.slow.catchUps = map[*catchUp]struct{}{}
 	h.open.streams = map[*stream]struct{}{}
 	h.largeRevisions, h.largeResponses = newAllowance(cfg.Memory), newAllowance(cfg.Memory)
@@ -282,13 +280,12 @@ type mover struct {
 // fan-in begins with what is known.
 func (h *Hub) enter(mv mover, known start) error {
 	w, descs := mv.w, mv.descs
-	key, behind := cmp.Or(mv.key, h.narrowKey(w, descs)), w.start > 0 && w.start <= h.src.Current()
+	key := cmp.Or(mv.key, runOf(descs))
 	h.mu.Lock()
 	if h.mu.closed {
 		h.mu.Unlock()
 		return errClosed
 	}
-	key = h.chooseLocked(key, behind)
 	m, fresh := h.mu.fanIns[key], false
 	if m == nil {
 		if !known.span.Covers(key.span()) {
@@ -296,7 +293,6 @@ func (h *Hub) enter(mv mover, known start) error {
 		}
 		m, fresh = newFanIn(h, key, descs, known), true
 		h.mu.fanIns[key] = m
-		h.countLocked(key, 1)
 	}
 	old, ok := w.st.move(w, m)
 	first := m.members == 0 // a fan-in without members has requested no claims
@@ -304,6 +300,7 @@ func (h *Hub) enter(mv mover, known start) error {
 		m.members++
 		m.wanted.Store(true)
 		m.previous.add(w)
+		m.addInterest(w)
 	}
 	if ok && old != nil {
 		h.leaveLocked(old, w)
@@ -345,6 +342,7 @@ func (h *Hub) detach(w *watcher) {
 
 func (h *Hub) leaveLocked(m *fanIn, w *watcher) {
 	m.previous.remove(w)
+	m.removeInterest(w)
 	m.members--
 	if m.members == 0 {
 		m.wanted.Store(false)
@@ -359,7 +357,6 @@ func (h *Hub) endIdle(m *fanIn) {
 		return
 	}
 	delete(h.mu.fanIns, m.key)
-	h.countLocked(m.key, -1)
 	h.mu.Unlock()
 	m.end()
 }

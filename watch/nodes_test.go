@@ -16,7 +16,7 @@ import (
 )
 
 // nodeCluster is a fakeCluster whose leaders are on several nodes that make node claims. Unless it is quick, leaders
-// move, publish late, and responses are lost and reordered; and most ranges are remote, so their feeds can be narrow.
+// move, publish late, and responses are lost and reordered; and most ranges are remote, so their feeds are filtered.
 // Its fields are guarded by the cluster's mu.
 type nodeCluster struct {
 	*fakeCluster
@@ -165,19 +165,6 @@ func (c *nodeCluster) quietLocked(node ids.NodeID, since ids.Revision) bool {
 	return since >= c.barrier
 }
 
-func (c *nodeCluster) Remote(d *ids.Descriptor) bool { return !c.quick && d.ID%3 != 0 }
-
-// narrowed is the sink of a narrow feed, which gets only the events that it has asked for.
-type narrowed struct {
-	Sink
-	span ids.Span
-}
-
-func (n narrowed) Batch(b Batch) {
-	b.Events = slices.DeleteFunc(slices.Clone(b.Events), func(ev *Event) bool { return !n.span.Contains(ev.Key) })
-	n.Sink.Batch(b)
-}
-
 func (c *nodeCluster) pass(gate *chan struct{}) {
 	c.mu.Lock()
 	wait := *gate
@@ -189,8 +176,8 @@ func (c *nodeCluster) pass(gate *chan struct{}) {
 
 func (c *nodeCluster) Subscribe(ctx context.Context, d *ids.Descriptor, sink Sink) (Subscription, error) {
 	c.pass(&c.subscribing)
-	if span := sink.(*feed).WatchedSpan(); !span.Empty() {
-		sink = narrowed{sink, span}
+	if !c.quick && d.ID%3 != 0 {
+		return subscribeFiltered(ctx, c.fakeCluster, d, &filteredSink{Sink: sink}, c.unreliably)
 	}
 	return c.fakeCluster.Subscribe(ctx, d, sink)
 }

@@ -54,7 +54,7 @@ func (c *catchUp) join(r *replay) bool {
 	r.m.mu.Lock()
 	defer r.m.mu.Unlock()
 	mu := &r.m.mu
-	if mu.ended || mu.spillTo > 0 || mu.missed.concerns(c.w) || !c.canJoin(&mu.ring, r.at) {
+	if mu.ended || mu.spillTo > 0 || mu.missed.concerns(c.w) || !c.canJoin(r.m, r.at) {
 		return false
 	}
 	c.syncLocked(r.m, r.part, r.at, r.m.at())

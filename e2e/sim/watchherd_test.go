@@ -146,8 +146,7 @@ func TestResumingWatchersShareReads(t *testing.T) {
 			return key(i), []clientv3.OpOption{clientv3.WithRev(from)}
 		})
 		t.Logf("single keys: %d passes, %d calls, %d scans", passes, calls, scans)
-		// The first two watchers of a remote range have narrow fan-ins, and read alone.
-		if ranges := int64(watchers / keysPerRange); passes > (2+3)*ranges || calls > passes || scans > 0 {
+		if ranges := int64(watchers / keysPerRange); passes > 3*ranges || calls > passes || scans > 0 {
 			t.Error("watchers of single keys do not share reads")
 		}
 	})

@@ -17,12 +17,6 @@ type HintSink interface {
 	LeaderChanged()
 }
 
-// NarrowSink is a watch.Sink that may need only some keys of its range.
-type NarrowSink interface {
-	// WatchedSpan covers the keys whose events it needs. It does not change. Empty means all keys.
-	WatchedSpan() ids.Span
-}
-
 // PreviousSink is a watch.Sink that has watchers with prev_kv.
 type PreviousSink interface {
 	// PreviousSpan covers the keys whose previous versions are currently wanted. It may be empty.
@@ -50,12 +44,6 @@ type BatchSource[RangeRead, Event any] interface {
 	// which it has not called fn.
 	VersionsAt(ctx context.Context, node ids.NodeID, reads []RangeRead, from, to ids.Revision, previous bool,
 		fn func(*Event) bool) (left []RangeRead, err error)
-}
-
-// RemoteSource is a watch.Source that gets the events of some ranges from other nodes. Their sinks get only the
-// events in WatchedSpan.
-type RemoteSource interface {
-	Remote(d *ids.Descriptor) bool
 }
 
 // NodeClaimSource is a watch.Source that can get one claim for all ranges that a node leads.

@@ -23,7 +23,7 @@
 //
 // # Invariants
 //
-//   - A subscription delivers every event after its index once, in order, or it ends. Its subscriber then
+//   - A subscription delivers every wanted event after its index once, in order, or it ends. Its subscriber then
 //     reads the missed events from the history.
 //   - A subscription keeps reaching the index that its range's leader claims, or it ends.
 //   - All subscriptions to one other node share a stream of long polls. Its responses are handled in order, and
@@ -38,6 +38,7 @@
 //
 //	source.go   Source, the feeds of local replicas, and replicas that are behind
 //	remote.go   subscriptions to other nodes; instream.go and outstream.go are the two ends of their stream
+//	filter.go   which events a subscription to another node carries
 //	progress.go the check that each feed makes progress
 //	serve.go    the calls of other nodes
 //	resolve.go  claims for watchers, and transactions that hold them back; nodeclaim.go: one claim per node

@@ -53,12 +53,12 @@ func (s *Source) newStream(node ids.NodeID, token uint64) *inStream {
 }
 
 // add gives a feed its id. It returns false if the stream has ended.
-func (in *inStream) add(f *remoteFeed, narrow bool) bool {
+func (in *inStream) add(f *remoteFeed) bool {
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	if !in.mu.ended {
 		in.mu.lastFeed++
-		f.id, in.mu.narrow = in.mu.lastFeed, in.mu.narrow || narrow
+		f.id = in.mu.lastFeed
 		in.mu.feeds[f.id] = f
 	}
 	return !in.mu.ended

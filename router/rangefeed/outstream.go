@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/keyfilter"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/proto/wire"
@@ -53,13 +54,16 @@ type outStream struct {
 
 // servedFeed is another node's subscription to a replica here.
 type servedFeed struct {
-	id   uint64
-	of   ids.RangeID
-	span ids.Span // the keys whose events are wanted; empty means all
-	out  *outStream
+	id    uint64
+	of    ids.RangeID
+	spans keyfilter.Set
+	out   *outStream
 
 	// These are guarded by the stream's mu.
-	previous ids.Span // the keys whose events get their previous versions
+	previous ids.Span     // the keys whose events get their previous versions
+	narrow   bool         // only the events in spans are sent
+	filters  uint64       // the number of FeedFilter calls
+	skipped  ids.Revision // the greatest revision that was not sent
 	cancel   func()
 	index    uint64 // log index of the replica's last batch
 	resolved ids.Revision
@@ -103,25 +107,20 @@ func (out *outStream) subscribed(f *servedFeed, sub watch.Subscription) bool {
 
 // Batch implements watch.Sink.
 func (f *servedFeed) Batch(b rangegroup.FeedBatch) {
-	unwanted := func(ev *rangegroup.Event) bool { return !f.span.Contains(ev.Key) }
-	narrow := !f.span.Empty()
-	if narrow && slices.ContainsFunc(b.Events, unwanted) {
-		b.Events = slices.DeleteFunc(slices.Clone(b.Events), unwanted)
-	}
 	out := f.out
 	out.mu.Lock()
 	defer out.mu.Unlock()
 	if out.mu.err != nil || out.mu.feeds[f.id] != f {
 		return
 	}
-	b.Resolved = max(b.Resolved, f.resolved)
+	b.Events, b.Resolved = f.selectLocked(b.Events), max(b.Resolved, f.resolved)
 	if len(b.Events) > 0 {
 		out.queueLocked(f, b)
 	} else if !f.unsent && !slices.Contains(out.mu.behind, f) {
 		out.mu.behind = append(out.mu.behind, f)
 	}
 	f.index, f.resolved, f.unsent = b.Index, b.Resolved, len(b.Events) == 0
-	out.mu.due = out.mu.due || !f.unsent || !narrow || time.Now().Before(out.mu.hurryEnd)
+	out.mu.due = out.mu.due || !f.unsent || !f.narrow || time.Now().Before(out.mu.hurryEnd)
 	if out.mu.bytes > servedBytesMax.Get() {
 		out.failLocked(&ids.UnavailableError{Reason: "a subscriber on another node is too slow"})
 	}

@@ -76,9 +76,9 @@ func TestFeedMustShowProgress(t *testing.T) {
 // TestNarrowFeedShowsProgress: writes to other keys do not make a feed look stuck.
 func TestNarrowFeedShowsProgress(t *testing.T) {
 	bubble(t, func(c *fakeCluster) {
-		sink := &narrowFakeSink{}
+		sink := &fakeSink{}
 		c.nodes[5].claim(t, c.Ranges()[0])
-		defer c.subscribeAt(t, sink).Cancel()
+		defer c.subscribeToA1(t, sink).Cancel()
 		time.Sleep(hurryFor)
 		calls := c.nodes[5].Calls(rangeclient.CallFeed)
 		for range 200 {

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/keyfilter"
 	"github.com/pontoon-kv/pontoon/internal/revision/nodeclaim"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -85,7 +86,7 @@ func TestAnswersInOrder(t *testing.T) {
 		for seed := range uint64(50) {
 			rng, sink := rand.New(rand.NewPCG(seed, 0)), &fakeSink{}
 			in := c.nodes[5].feeds.source.newStream(1, 1)
-			in.add(&remoteFeed{sink: sink}, false)
+			in.add(&remoteFeed{sink: sink})
 			in.mu.polls = pollsMax
 			lost := uint64(1 + rng.IntN(pollsMax+1))
 			for _, i := range rng.Perm(pollsMax) {
@@ -204,15 +205,71 @@ func TestPiecesAreJoined(t *testing.T) {
 	}
 }
 
-type narrowFakeSink struct{ fakeSink }
+var onlyA1 = keyfilter.Change{Span: ids.UserSpan([]byte("a1"), nil)}
 
-func (*narrowFakeSink) WatchedSpan() ids.Span { return ids.UserSpan([]byte("a1"), nil) }
+func (c *fakeCluster) subscribeToA1(t *testing.T, sink watch.Sink) watch.Subscription {
+	sub := c.subscribeAt(t, sink)
+	if _, err := sub.Filter(context.Background(), false, []keyfilter.Change{onlyA1}); err != nil {
+		t.Fatal(err)
+	}
+	return sub
+}
+
+// TestFilterChanges: a change reports what was skipped before it, and one that arrives twice is rejected.
+func TestFilterChanges(t *testing.T) {
+	bubble(t, func(c *fakeCluster) {
+		sink := &fakeSink{}
+		sub := c.subscribeToA1(t, sink)
+		defer sub.Cancel()
+		skipped, last := c.nodes[1].Put(t, "a2", "v"), c.nodes[1].Put(t, "a1", "v")
+		applied, err := sub.Filter(context.Background(), false,
+			[]keyfilter.Change{{Span: ids.UserSpan([]byte("a2"), nil)}, {Span: onlyA1.Span, Remove: true}})
+		if want := (keyfilter.Applied{Index: uint64(last), Skipped: ids.Revision(skipped)}); applied != want || err != nil {
+			t.Errorf("got %v, %v; want %v", applied, err, want)
+		}
+		for _, key := range []string{"a1", "a2", "a2"} {
+			c.nodes[1].Put(t, key, "v")
+		}
+		time.Sleep(time.Second)
+		if events, _, _, _ := sink.state(); len(events) != 3 {
+			t.Errorf("%d events, want 3", len(events))
+		}
+		c.nodes[1].feedCalls(func(call *pontoonpb.FeedCall) {
+			if call.Filter != nil {
+				call.Filter.Number--
+			}
+		})
+		if _, err := sub.Filter(context.Background(), true, nil); err == nil {
+			t.Error("a repeated change was accepted")
+		}
+	})
+}
+
+// TestSpanOfRelease03: that release names one span when it subscribes.
+func TestSpanOfRelease03(t *testing.T) {
+	bubble(t, func(c *fakeCluster) {
+		c.nodes[1].feedCalls(func(call *pontoonpb.FeedCall) {
+			if o := call.Open; o != nil {
+				o.Start, o.End = onlyA1.Span.Start, onlyA1.Span.End
+			}
+		})
+		sink := &fakeSink{}
+		defer c.subscribeAt(t, sink).Cancel()
+		for _, key := range []string{"a0", "a1", "a2"} {
+			c.nodes[1].Put(t, key, "v")
+		}
+		time.Sleep(time.Second)
+		if events, _, _, _ := sink.state(); len(events) != 1 {
+			t.Errorf("%d events, want 1", len(events))
+		}
+	})
+}
 
 // TestNarrowFeed: writes to other keys cost no message, until the hub asks for claims and so needs their index.
 func TestNarrowFeed(t *testing.T) {
 	bubble(t, func(c *fakeCluster) {
-		sink := &narrowFakeSink{}
-		defer c.subscribeAt(t, sink).Cancel()
+		sink := &fakeSink{}
+		defer c.subscribeToA1(t, sink).Cancel()
 		time.Sleep(hurryFor + time.Second)
 		calls := c.nodes[5].Calls(rangeclient.CallFeed)
 		var last int64
