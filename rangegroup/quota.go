@@ -2,12 +2,22 @@ package rangegroup
 
 import (
 	"context"
+	"sync"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/rangestats"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
+
+// quotaAccounts has an account for each byte quota that a replica reports.
+type quotaAccounts struct {
+	sync.Mutex
+	table   *rangestats.Table // a snapshot or a merge brings history of unknown age, so the accounts start over
+	span    ids.Span
+	byQuota map[string]rangestats.Account
+}
 
 // QuotaUses returns what a local replica has under each quota. For a new quota, the buckets at the ends of its prefix
 // are scanned in the background, and known is false until then.
@@ -20,26 +30,39 @@ func (h *Host) QuotaUses(id ids.RangeID) (uses []*pontoonpb.QuotaUse, known bool
 	if t == nil {
 		return nil, told
 	}
-	measured := quotas.Measured(r.shared.Load().desc.Span)
+	span, accounts := r.shared.Load().desc.Span, &r.stats.accounts
+	measured := quotas.Measured(span)
 	spans := make([]ids.Span, len(measured))
 	for i, m := range measured {
 		if spans[i] = m.Span; quotas.NearlyUsed(m.Setting) {
 			t.Refine(m.Span)
 		}
 	}
+	revisions := rangestats.Revisions{
+		Newest: ids.Revision(r.load.maxRevision.Load()), Compacted: h.seq.Floor(), Collected: ids.Revision(r.load.collected.Load()),
+	}
+	accounts.Lock()
+	defer accounts.Unlock()
 	sums, known := t.Measure(spans)
 	if !known {
 		h.scanner.add(r, scanSoon)
 		return nil, false
 	}
 	h.scanner.add(r, scanLater)
+	old := accounts.byQuota
+	if accounts.table != t || !accounts.span.Covers(span) {
+		old = nil
+	}
+	accounts.table, accounts.span, accounts.byQuota = t, span, make(map[string]rangestats.Account, len(old))
 	for i, m := range measured {
 		use := &pontoonpb.QuotaUse{Quota: m.Setting}
 		if m.Keys {
 			use.Keys = uint64(max(sums[i].Keys, 0))
 		}
 		if m.Bytes {
-			use.Bytes = uint64(sums[i].Bytes)
+			account := old[m.Setting]
+			use.Bytes = uint64(account.Charge(sums[i], revisions))
+			accounts.byQuota[m.Setting] = account
 		}
 		uses = append(uses, use)
 	}

@@ -20,6 +20,8 @@ type statistics struct {
 	table  atomic.Pointer[rangestats.Table]
 	queued atomic.Int32                // the scanPriority of its pending scan
 	split  atomic.Pointer[splitSearch] // nil if there was none since the replica's data was replaced
+
+	accounts quotaAccounts
 }
 
 // late announces an entry that may bring revisions below those of earlier entries.

@@ -7,6 +7,9 @@ import (
 	"testing"
 	"time"
 
+	backups "github.com/pontoon-kv/pontoon/backup/archive"
+	"github.com/pontoon-kv/pontoon/backup/archive/job"
+	"github.com/pontoon-kv/pontoon/backup/archive/store/storetest"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
 	"github.com/pontoon-kv/pontoon/internal/quota"
 	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
@@ -166,5 +169,26 @@ func TestQuotaBytes(t *testing.T) {
 			Compact(context.Background(), &pb.CompactionRequest{Revision: r.Header.Revision})
 		c.must(err)
 		c.Eventually(time.Minute, "it takes data again", func() error { return a.put(1, 0) })
+	})
+}
+
+// TestQuotaBesideBackups: history that only the next backup needs is not charged, but uncompacted history still is.
+func TestQuotaBesideBackups(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		archive := backups.New(&storetest.Memory{})
+		c := New(t, Options{Seed: 1, Nodes: 4, Splits: -1, Configure: func(_ int, cfg *node.Config) { cfg.Archive = archive }})
+		a := &tenant{c, "/a/"}
+		c.setQuota(quota.Quota{Prefix: "/a/", Limits: quota.Limits{Bytes: 5000}})
+		c.must(c.set(1, job.ScheduleSetting(place, &job.Schedule{Since: time.Now(), Every: time.Hour, Full: time.Hour, HoldMax: 2 * time.Hour})))
+		c.must(c.set(1, job.RequestSetting(place, &job.Request{ID: 1})))
+		time.Sleep(15 * time.Second)
+		for range 2 {
+			c.Eventually(30*time.Second, "history fills the quota", func() error { return refused(a.put(4, 0)) })
+			r, err := c.Node(1).KV().Range(t.Context(), &pb.RangeRequest{Key: []byte("/")})
+			c.must(err)
+			_, err = c.Node(1).KV().Compact(t.Context(), &pb.CompactionRequest{Revision: r.Header.Revision})
+			c.must(err)
+			c.Eventually(15*time.Second, "the compaction frees it", func() error { return a.put(4, 0) })
+		}
 	})
 }
