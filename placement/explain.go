@@ -31,7 +31,7 @@ func (s *Service) report(r *pontoonpb.NodeReport) (*pontoonpb.PlacementReply, er
 	reply.Evicted, reply.Features = s.reports.evicted(now, s.mu.catalog), s.mu.catalog.InForce()
 	reply.ProbeDisk, reply.Settings = s.reports.probeDisks(), s.mu.adoptions.closedSpans(s.mu.catalog)
 	if states := s.reports.quotaStates(now, s.mu.catalog, reply.Listening, s.log); len(states) > 0 {
-		reply.Quotas = s.reports.quotasFor(ids.NodeID(r.GetNode()), now, states)
+		s.reports.shareQuotas(r, now, states, reply)
 	}
 	for _, rr := range r.GetRanges() {
 		d := s.mu.catalog.Range(ids.RangeID(rr.GetRangeId()))

@@ -2,6 +2,8 @@ package placement
 
 import (
 	"cmp"
+	"fmt"
+	"hash/fnv"
 	"maps"
 	"slices"
 	"time"
@@ -31,9 +33,26 @@ const (
 // from the nodes after a change of the leader.
 type quotas struct {
 	version uint64 // of the settings that list is from
-	list    []quota.Quota
-	states  map[string]*pontoonpb.QuotaState // by setting
-	added   time.Duration                    // when the states were added up
+	list    []listedQuota
+	digest  uint64                                  // of list; never 0
+	idKey   string                                  // changes when the IDs of all quotas do
+	states  map[string]*pontoonpb.QuotaState        // by setting
+	added   time.Duration                           // when the states were added up
+	summed  map[ids.NodeID][]*pontoonpb.QuotaDemand // what they include
+}
+
+// listedQuota is a quota, with what is too costly to derive every second.
+type listedQuota struct {
+	quota.Quota
+	name  string // of its setting
+	value []byte
+	span  ids.Span
+}
+
+// needsTenantQuotas reports whether release 0.3 would ignore a new setting, or a part of it.
+func needsTenantQuotas(set *pontoonpb.SettingRecord, stored map[string][]byte) bool {
+	q, ok, _ := quota.Parse(set.GetName(), set.GetValue())
+	return ok && (q.Reads > 0 || q.Connections > 0 || len(stored[set.GetName()]) == 0 && quota.Count(stored) >= quota.MaxBeforeUpgrade)
 }
 
 // follow reads the settings, if they have changed. It returns those that cannot be read.
@@ -43,7 +62,7 @@ func (q *quotas) follow(k *catalog.Catalog) (bad []error) {
 	}
 	old := q.states
 	q.version, q.list, q.states, q.added = k.SettingsVersion(), nil, map[string]*pontoonpb.QuotaState{}, 0
-	all := k.Settings()
+	all, digest := k.Settings(), fnv.New64a()
 	for _, name := range slices.Sorted(maps.Keys(all)) {
 		set, ok, err := quota.Parse(name, all[name])
 		if err != nil {
@@ -52,11 +71,13 @@ func (q *quotas) follow(k *catalog.Catalog) (bad []error) {
 		if !ok || len(q.list) == quota.Max {
 			continue
 		}
-		q.list = append(q.list, set)
+		q.list = append(q.list, listedQuota{set, name, all[name], set.Span()})
+		fmt.Fprintf(digest, "%q%q", name, all[name])
 		if s := old[name]; s != nil && string(s.Limits) == string(all[name]) {
 			q.states[name] = s
 		}
 	}
+	q.digest = digest.Sum64() | 1
 	return bad
 }
 
@@ -83,7 +104,7 @@ func (s *reports) quotaStates(
 	}
 	out := make([]*pontoonpb.QuotaState, 0, len(q.list))
 	for i := range q.list {
-		out = append(out, q.states[q.list[i].Setting()])
+		out = append(out, q.states[q.list[i].name])
 	}
 	return out
 }
@@ -92,12 +113,15 @@ func (s *reports) quotaStates(
 func (s *reports) addUpLocked(now time.Duration, k *catalog.Catalog, listening bool) {
 	q := &s.quotas
 	sums := make(map[string]*pontoonpb.QuotaState, len(q.list))
-	for i := range q.list {
-		name := q.list[i].Setting()
-		sums[name] = &pontoonpb.QuotaState{
-			Quota: name, Id: k.Auth().Pseudonym(name), Limits: q.list[i].Value(), Counting: listening,
+	idKey := k.Auth().Pseudonym("")
+	for _, l := range q.list {
+		id := q.states[l.name].GetId()
+		if id == "" || idKey != q.idKey {
+			id = k.Auth().Pseudonym(l.name)
 		}
+		sums[l.name] = &pontoonpb.QuotaState{Quota: l.name, Id: id, Limits: l.value, Counting: listening}
 	}
+	q.idKey = idKey
 	counted := map[string]bool{}
 	for id, r := range s.ranges {
 		d := k.Range(id)
@@ -107,8 +131,8 @@ func (s *reports) addUpLocked(now time.Duration, k *catalog.Catalog, listening b
 		// A range that has changed since may have given keys to another one, which reports them, too.
 		if r.report.GetQuotasUnknown() || uint64(d.Generation) > r.report.GetGeneration() {
 			for i := range q.list {
-				if sum := sums[q.list[i].Setting()]; !sum.Counting {
-					sum.Counting = q.list[i].Measured() && q.list[i].Span().Overlaps(d.Span)
+				if l := &q.list[i]; l.Measured() && l.span.Overlaps(d.Span) {
+					sums[l.name].Counting = true
 				}
 			}
 			continue
@@ -122,17 +146,23 @@ func (s *reports) addUpLocked(now time.Duration, k *catalog.Catalog, listening b
 		}
 	}
 	told := map[string]uint32{} // what nodes were told by the last leader
-	for _, n := range s.nodes {
+	q.summed = map[ids.NodeID][]*pontoonpb.QuotaDemand{}
+	for id, n := range s.nodes {
+		if now-n.heard < silentAfter {
+			q.summed[id] = n.report.GetQuotas()
+		}
 		for _, d := range n.report.GetQuotas() {
 			told[d.GetQuota()] = max(told[d.GetQuota()], d.GetFull())
 			if sum := sums[d.GetQuota()]; sum != nil && now-n.heard < silentAfter {
 				sum.Writes += d.GetWrites()
 				sum.Watchers += d.GetWatchers()
+				sum.Reads += d.GetReads()
+				sum.Connections += d.GetConnections()
 			}
 		}
 	}
 	for i := range q.list {
-		name := q.list[i].Setting()
+		name := q.list[i].name
 		sum, was := sums[name], q.states[name]
 		if q.list[i].Measured() && !counted[name] { // the quota is newer than all reports
 			sum.Counting = true
@@ -141,7 +171,7 @@ func (s *reports) addUpLocked(now time.Duration, k *catalog.Catalog, listening b
 		if was != nil {
 			full = was.GetFull()
 		}
-		sum.Full = uint32(levelOf(&q.list[i], quota.Level(full), sum))
+		sum.Full = uint32(levelOf(&q.list[i].Quota, quota.Level(full), sum))
 		q.states[name] = sum
 	}
 }
@@ -173,16 +203,13 @@ func share(used float64, limit int64) float64 {
 // usedRatio returns how much is used of the limit of a quota that is used most.
 func usedRatio(q *quota.Quota, s *pontoonpb.QuotaState) float64 {
 	return max(share(float64(s.GetBytes()), q.Bytes), share(float64(s.GetKeys()), q.Keys),
-		share(s.GetWrites(), q.Writes), share(float64(s.GetWatchers()), q.Watchers))
+		share(s.GetWrites(), q.Writes), share(float64(s.GetWatchers()), q.Watchers),
+		share(s.GetReads(), q.Reads), share(float64(s.GetConnections()), q.Connections))
 }
 
-// quotasFor returns the states with what a node may take of them: its part of the writes, by what its clients
-// ask, and how many watchers the others have.
-func (s *reports) quotasFor(
-	node ids.NodeID,
-	now time.Duration,
-	states []*pontoonpb.QuotaState,
-) []*pontoonpb.QuotaState {
+// shareQuotas adds the states to the reply to a report, with what the node may take of them: its part of the rates, by
+// what its clients ask, and how many watchers and connections the others have.
+func (s *reports) shareQuotas(r *pontoonpb.NodeReport, now time.Duration, states []*pontoonpb.QuotaState, reply *pontoonpb.PlacementReply) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	live := 0
@@ -192,27 +219,35 @@ func (s *reports) quotasFor(
 		}
 	}
 	own := map[string]*pontoonpb.QuotaDemand{}
-	if n := s.nodes[node]; n != nil {
-		for _, d := range n.report.GetQuotas() {
-			own[d.GetQuota()] = d
+	for _, d := range s.quotas.summed[ids.NodeID(r.GetNode())] {
+		own[d.GetQuota()] = d
+	}
+	live = max(live, 1)
+	reply.QuotaDigest, reply.QuotaNodes = s.quotas.digest, uint32(live)
+	known := r.GetQuotaDigest() == reply.QuotaDigest
+	for i := range s.quotas.list {
+		q, st := &s.quotas.list[i], states[i]
+		if known && q.Idle(st) {
+			continue
 		}
+		d := own[q.name]
+		out := &pontoonpb.QuotaState{
+			Quota: st.Quota, Bytes: st.Bytes, Full: st.Full,
+			WriteShare:           rateShare(float64(q.Writes), d.GetWrites(), st.Writes, live),
+			ReadShare:            rateShare(float64(q.Reads), d.GetReads(), st.Reads, live),
+			WatchersElsewhere:    max(st.Watchers-d.GetWatchers(), 0),
+			ConnectionsElsewhere: max(st.Connections-d.GetConnections(), 0),
+		}
+		if !known {
+			out.Limits = st.Limits
+		}
+		reply.Quotas = append(reply.Quotas, out)
 	}
-	out := make([]*pontoonpb.QuotaState, 0, len(states))
-	for i, st := range states {
-		d, limit := own[st.GetQuota()], float64(s.quotas.list[i].Writes)
-		out = append(out, &pontoonpb.QuotaState{
-			Quota: st.Quota, Limits: st.Limits, Bytes: st.Bytes, Keys: st.Keys, Writes: st.Writes,
-			Watchers: st.Watchers, Full: st.Full, Counting: st.Counting,
-			WriteShare:        writeShare(limit, d.GetWrites(), st.GetWrites(), max(live, 1)),
-			WatchersElsewhere: max(st.GetWatchers()-d.GetWatchers(), 0),
-		})
-	}
-	return out
 }
 
-// writeShare returns the part of a limit that one of some nodes gets. What is asked is given, if all of it
+// rateShare returns the part of a limit that one of some nodes gets. What is asked is given, if all of it
 // fits, and the rest is divided equally. Otherwise it is given in proportion to what is asked.
-func writeShare(limit, asked, askedByAll float64, nodes int) float64 {
+func rateShare(limit, asked, askedByAll float64, nodes int) float64 {
 	asked = min(asked, askedByAll)
 	if askedByAll <= limit {
 		return asked + (limit-askedByAll)/float64(nodes)
@@ -227,8 +262,8 @@ func (s *reports) quotaUse() map[string]float64 {
 	out := map[string]float64{}
 	for i := range s.quotas.list {
 		q := &s.quotas.list[i]
-		if st := s.quotas.states[q.Setting()]; st != nil {
-			out[st.GetId()] = usedRatio(q, st)
+		if st := s.quotas.states[q.name]; st != nil {
+			out[st.GetId()] = usedRatio(&q.Quota, st)
 		}
 	}
 	return out

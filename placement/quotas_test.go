@@ -1,6 +1,7 @@
 package placement
 
 import (
+	"fmt"
 	"math"
 	"testing"
 	"time"
@@ -10,6 +11,8 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"go.uber.org/zap"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 )
 
 // quotaCase is a placement leader with two ranges and a quota of 100 keys and 1000 bytes for /a/.
@@ -147,13 +150,67 @@ func TestWriteShares(t *testing.T) {
 			all += a
 		}
 		for _, a := range asked {
-			share := writeShare(100, a, all, len(asked))
+			share := rateShare(100, a, all, len(asked))
 			if sum += share; all <= 100 && share < a || share < 3 && all != 100 && all != 95 {
 				t.Errorf("of %v, the node that asks for %v gets %v", asked, a, share)
 			}
 		}
 		if math.Abs(sum-100) > 0.001 {
 			t.Errorf("of %v, all get %v together", asked, sum)
+		}
+	}
+}
+
+// TestOnlyUsedQuotasTravel: a node gets all quotas when one has changed, and otherwise only those in use.
+func TestOnlyUsedQuotasTravel(t *testing.T) {
+	c := newQuotaCase(t)
+	for i := 1; i < quota.Max; i++ {
+		q := quota.Quota{User: fmt.Sprint(i), Limits: quota.Limits{Connections: 1}}
+		c.k.Apply(&pontoonpb.PlacementCommand{Kind: &pontoonpb.PlacementCommand_PutSetting{
+			PutSetting: &pontoonpb.SettingRecord{Name: q.Setting(), Value: q.Value()}}})
+	}
+	var tables [3]quota.Table
+	exchange := func(node uint64, want int) {
+		t.Helper()
+		c.now += quotaEvery
+		table, reply := &tables[node], &pontoonpb.PlacementReply{}
+		r := &pontoonpb.NodeReport{Node: node, Whole: true, Quotas: table.Demand(), QuotaDigest: table.Digest()}
+		c.s.take(c.now, r)
+		c.s.shareQuotas(r, c.now, c.s.quotaStates(c.now, c.k, false, zap.NewNop()), reply)
+		if table.Update(reply); len(reply.Quotas) != want || len(r.Quotas) > 1 {
+			t.Fatalf("node %d sent %d quotas and got %d, want %d", node, len(r.Quotas), len(reply.Quotas), want)
+		}
+	}
+	exchange(1, quota.Max)
+	exchange(2, quota.Max)
+	first := tables[1].AdmitConnection("7")
+	exchange(1, 1)
+	exchange(2, 1)
+	second := tables[2].AdmitConnection("7")
+	tables[1].ReleaseConnection("7")
+	exchange(1, 0)
+	exchange(2, 0)
+	if third := tables[2].AdmitConnection("7"); first != nil || status.Code(second) != codes.Unavailable || third != nil {
+		t.Errorf("got %v, %v and %v; want only the second connection rejected", first, second, third)
+	}
+	c.set(quota.Limits{Keys: 1})
+	exchange(1, quota.Max)
+}
+
+func TestQuotasThatNeedTheUpgrade(t *testing.T) {
+	many := map[string][]byte{}
+	for i := range quota.MaxBeforeUpgrade {
+		many[fmt.Sprint("quota/user/", i)] = []byte(`{"writes":1}`)
+	}
+	for _, c := range []struct {
+		user, value string
+		want        bool
+	}{
+		{"1", `{"writes":2}`, false}, {"1", "", false}, {"new", `{"writes":2}`, true},
+		{"1", `{"reads":2}`, true}, {"1", `{"connections":2}`, true},
+	} {
+		if needsTenantQuotas(&pontoonpb.SettingRecord{Name: "quota/user/" + c.user, Value: []byte(c.value)}, many) != c.want {
+			t.Errorf("%+v", c)
 		}
 	}
 }

@@ -50,6 +50,8 @@ func (s *Service) checkSetting(set *pontoonpb.SettingRecord) error {
 	stored := s.mu.catalog.Settings()
 	if rule.IsChange(set.GetName()) {
 		err = s.mu.catalog.CheckRule(set)
+	} else if !s.mu.catalog.Has(catalog.FeatureTenantQuotas) && needsTenantQuotas(set, stored) {
+		err = catalog.Unready(catalog.FeatureTenantQuotas)
 	}
 	s.mu.Unlock()
 	if err != nil {

@@ -29,7 +29,7 @@ func (f fastPathReads) begin(call grpcserver.Waiting, req proto.Message) bool {
 		return false
 	}
 	rd := &fastPathRead{}
-	if !f.prepare(&rd.fastPathCall, call, req) {
+	if !f.prepare(&rd.fastPathCall, call, req) || !rt.quotas.admitNow(rd.ctx, r) {
 		return false
 	}
 	var ok bool
@@ -40,6 +40,10 @@ func (f fastPathReads) begin(call grpcserver.Waiting, req proto.Message) bool {
 			}
 		})
 	} else if !rd.start() {
+		if rt.quotas.concern(r) { // the service would count it again
+			rd.call.Run(rd.slowPath)
+			return true
+		}
 		rd.turn.Cancel()
 		return false
 	}

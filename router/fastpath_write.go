@@ -116,7 +116,7 @@ func (w *fastPathWrite) route() bool {
 func (w *fastPathWrite) admit() (ok bool) {
 	rt, req := w.in.rt, w.req
 	w.admission, ok = rt.admitNow(budget.Writes, int64(w.size), requestBytes+writeCopies*int64(w.size))
-	if ok && !rt.quotas.admitWriteNow(w.ctx, req) { // last, because it consumes quota
+	if ok && !rt.quotas.admitNow(w.ctx, req) { // last, because it consumes quota
 		w.admission.done()
 		return false
 	}

@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/quota"
 	"github.com/pontoon-kv/pontoon/internal/testing/golden"
 	"github.com/pontoon-kv/pontoon/lease"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -69,7 +70,7 @@ func runGuarded(t *testing.T, change func(*Config, *ServerConfig)) *guarded {
 		if err != nil {
 			t.Fatal(err)
 		}
-		n.watches, n.log = hub, newAuditLog(t)
+		n.watches, n.log, n.quotas = hub, newAuditLog(t), &quota.Table{}
 		n.auth = &Auth{Store: g.store, Tokens: guardtest.Tokens(t), Passwords: guardtest.Passwords()}
 		cfg := Config{}
 		if change != nil {

@@ -45,7 +45,7 @@ type methodMetrics struct {
 }
 
 func newInterceptor(rt *Router, log *zap.Logger, m *callMetrics) *interceptor {
-	conns := connlimit.New(rt.memory, rt.guard, rt.limited)
+	conns := connlimit.New(rt.memory, rt.quotas.table, rt.guard, rt.limited)
 	return &interceptor{rt: rt, log: log, metrics: m, leaders: leaderGuard{rt: rt}, conns: conns}
 }
 

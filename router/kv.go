@@ -74,7 +74,7 @@ func (rt *Router) mutate(ctx context.Context, m *rangeclient.Mutation, size int)
 		return nil, err
 	}
 	if m.First == nil { // a retry of the fast path was already counted
-		if err := rt.quotas.admitWrite(ctx, m.Op); err != nil {
+		if err := rt.quotas.admit(ctx, m.Op); err != nil {
 			return nil, err
 		}
 		if err := rt.awaitDisks(ctx, m, size); err != nil {
@@ -124,6 +124,9 @@ func (s *kvServer) Range(ctx context.Context, r *pb.RangeRequest) (*pb.RangeResp
 
 // read serves a request that has passed the checks.
 func (rt *Router) read(ctx context.Context, r *pb.RangeRequest) (_ *pb.RangeResponse, err error) {
+	if err := rt.quotas.admit(ctx, r); err != nil {
+		return nil, err
+	}
 	turn, err := rt.awaitTurn(ctx, readCost(r), len(r.Key)+len(r.RangeEnd), func() inflight.Lane { return readLane(rt.client, r, 0) })
 	if err != nil {
 		return nil, err
@@ -165,6 +168,9 @@ func (s *kvServer) RangeStream(req *pb.RangeRequest, out pb.KV_RangeStreamServer
 		}
 		resp.Kvs = nil
 		return out.Send(&pb.RangeStreamResponse{RangeResponse: resp})
+	}
+	if err := rt.quotas.admit(ctx, req); err != nil {
+		return err
 	}
 	g, err := rt.memory.Take(ctx, budget.Lists, rt.flowOf(ctx, req.Key), chunkBytes)
 	if err != nil {

@@ -11,7 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// quotas applies the limits on writes per second and on watchers. The leaders of ranges apply those on bytes
+// quotas applies the limits on rates and on watchers. The leaders of ranges apply those on bytes
 // and keys.
 type quotas struct {
 	table *quota.Table // nil: there are none
@@ -19,21 +19,35 @@ type quotas struct {
 	guard *guard.Guard
 }
 
-// admitWrite waits until quotas let a write pass, or refuses it.
-func (q *quotas) admitWrite(ctx context.Context, op proto.Message) error {
-	if !q.table.Any() {
+// admit waits until quotas let a request pass, or refuses it.
+func (q *quotas) admit(ctx context.Context, op proto.Message) error {
+	if !q.concern(op) {
 		return nil
 	}
-	err := q.table.AdmitWrite(ctx, quota.Write{Keys: writtenKeys(nil, op), User: q.user(ctx)})
+	err := q.table.Admit(ctx, q.request(ctx, op))
 	if rangeclient.IsContext(err) {
 		return rangeclient.TimeoutError(ctx, err)
 	}
 	return err
 }
 
-// admitWriteNow admits a write if no quota makes it wait. Otherwise it counts nothing.
-func (q *quotas) admitWriteNow(ctx context.Context, op proto.Message) bool {
-	return !q.table.Any() || q.table.AdmitWriteNow(quota.Write{Keys: writtenKeys(nil, op), User: q.user(ctx)})
+// admitNow admits a request if no quota makes it wait. Otherwise it counts nothing.
+func (q *quotas) admitNow(ctx context.Context, op proto.Message) bool {
+	return !q.concern(op) || q.table.AdmitNow(q.request(ctx, op))
+}
+
+// concern reports whether any quota may limit a request.
+func (q *quotas) concern(op proto.Message) bool {
+	if _, read := op.(*pb.RangeRequest); read {
+		return q.table.LimitsReads()
+	}
+	return q.table.Any()
+}
+
+func (q *quotas) request(ctx context.Context, op proto.Message) quota.Request {
+	r := quota.Request{User: q.user(ctx)}
+	addKeys(&r, op)
+	return r
 }
 
 func (q *quotas) admitWatch(ctx context.Context, key []byte) error {
@@ -55,27 +69,32 @@ func (rt *Router) CountWatchers() {
 	})
 }
 
-// writtenKeys appends the etcd key of each put and each delete in a request, and in both branches of a
-// transaction. A delete of a range counts as one of its first key.
-func writtenKeys(keys [][]byte, op proto.Message) [][]byte {
+// addKeys adds the first key of each operation in a request, and in both branches of a transaction.
+func addKeys(to *quota.Request, op proto.Message) {
 	switch r := op.(type) {
+	case *pb.RangeRequest:
+		to.Reads = append(to.Reads, r.GetKey())
 	case *pb.PutRequest:
-		return append(keys, r.Key)
+		to.Writes = append(to.Writes, r.GetKey())
 	case *pb.DeleteRangeRequest:
-		return append(keys, r.Key)
+		to.Writes = append(to.Writes, r.GetKey())
 	case *pb.TxnRequest:
-		for _, branch := range [][]*pb.RequestOp{r.Success, r.Failure} {
+		updates := writes(r) // its gets are free, so that a flood of lists does not stop compare-and-swaps
+		for _, branch := range [][]*pb.RequestOp{r.GetSuccess(), r.GetFailure()} {
 			for _, o := range branch {
 				switch o := o.Request.(type) {
+				case *pb.RequestOp_RequestRange:
+					if !updates || len(o.RequestRange.GetRangeEnd()) > 0 {
+						addKeys(to, o.RequestRange)
+					}
 				case *pb.RequestOp_RequestPut:
-					keys = append(keys, o.RequestPut.Key)
+					addKeys(to, o.RequestPut)
 				case *pb.RequestOp_RequestDeleteRange:
-					keys = append(keys, o.RequestDeleteRange.Key)
+					addKeys(to, o.RequestDeleteRange)
 				case *pb.RequestOp_RequestTxn:
-					keys = writtenKeys(keys, o.RequestTxn)
+					addKeys(to, o.RequestTxn)
 				}
 			}
 		}
 	}
-	return keys
 }

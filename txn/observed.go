@@ -74,7 +74,7 @@ func fullPrefixes(parts []*part) (full []quota.Full) {
 			full = append(full, quota.Full{Span: wire.SpanFromProto(f.Span), Level: level})
 		}
 	}
-	return full
+	return quota.Flatten(full)
 }
 
 // Latest implements eval.State.

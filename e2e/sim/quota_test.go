@@ -192,3 +192,36 @@ func TestQuotaBesideBackups(t *testing.T) {
 		}
 	})
 }
+
+// TestQuotaReads: gets, lists and Txns through all nodes share one limit, which leaves writes and other prefixes alone.
+func TestQuotaReads(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		c := New(t, Options{Seed: 1, Nodes: 4, Splits: -1})
+		c.setQuota(quota.Quota{Prefix: "/a/", Limits: quota.Limits{Reads: 20}})
+		time.Sleep(8 * time.Second)
+		rate := func(do func(i int) error) float64 {
+			began := time.Now()
+			for i := range 120 {
+				c.must(do(i))
+			}
+			return 120 / time.Since(began).Seconds()
+		}
+		reads := func(prefix string) float64 {
+			return rate(func(i int) (err error) {
+				kv, r := c.Node(1+i%4).KV(), &pb.RangeRequest{Key: []byte(prefix)}
+				if i%3 == 0 {
+					_, err = kv.Txn(t.Context(), &pb.TxnRequest{Success: []*pb.RequestOp{{Request: &pb.RequestOp_RequestRange{RequestRange: r}}}})
+					return err
+				} else if i%3 == 1 {
+					r.RangeEnd = []byte(prefix + "z")
+				}
+				_, err = kv.Range(t.Context(), r)
+				return err
+			})
+		}
+		limited, other, writes := reads("/a/"), reads("/b/"), rate(func(i int) error { return (&tenant{c, "/a/"}).put(1, i) })
+		if limited < 10 || limited > 25 || other < 100 || writes < 50 {
+			t.Errorf("per second: %.0f limited reads, %.0f other reads, %.0f writes", limited, other, writes)
+		}
+	})
+}

@@ -71,6 +71,7 @@ func (r *swarmRun) putInvalidSetting(ctx context.Context, n *Node, rng *rand.Ran
 func (r *swarmRun) limitPrefix() {
 	q := quota.Quota{Prefix: Key(r.rng.IntN(Keys)) + "/", Limits: oneOf(r.rng, quota.Limits{Keys: 2}, quota.Limits{Bytes: 100})}
 	q.Writes, q.Watchers = oneOf[int64](r.rng, 0, 50), oneOf[int64](r.rng, 0, 100)
+	q.Reads = 10 * q.Writes
 	r.ledger.quotaPrefix = q.Prefix
 	r.mustPutSetting(q.Setting(), q.Value())
 	r.atEnd = append(r.atEnd, func() {

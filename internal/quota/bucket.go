@@ -6,19 +6,19 @@ import (
 )
 
 const (
-	// waitMax is how long a write waits for its turn at most.
+	// waitMax is how long a request waits for its turn at most.
 	waitMax = time.Second
 	// burst is the size of a token bucket, as the time that it takes to fill.
 	burst = 100 * time.Millisecond
 )
 
-// bucket is a token bucket that limits the rate of writes. A request may overdraw it, which makes later ones wait.
+// bucket is a token bucket that limits the rate of reads or writes. A request may overdraw it, which makes later ones wait.
 type bucket struct {
 	mu     sync.Mutex
-	rate   float64   // guarded by mu: writes per second
-	tokens float64   // guarded by mu: negative while writes wait
+	rate   float64   // guarded by mu: operations per second
+	tokens float64   // guarded by mu: negative while operations wait
 	at     time.Time // guarded by mu: when tokens was last refilled
-	asked  float64   // guarded by mu: writes requested since the last call of demand, even if rejected
+	asked  float64   // guarded by mu: operations requested since the last call of demand, even if rejected
 	since  time.Time // guarded by mu: when demand was last called
 }
 
@@ -36,7 +36,7 @@ func (b *bucket) refillLocked(now time.Time) {
 	}
 }
 
-// take takes the tokens for n writes. It returns how long they have to wait, or false if that is too long.
+// take takes the tokens for n operations. It returns how long they have to wait, or false if that is too long.
 func (b *bucket) take(now time.Time, n int) (wait time.Duration, ok bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -52,7 +52,7 @@ func (b *bucket) take(now time.Time, n int) (wait time.Duration, ok bool) {
 	return wait, true
 }
 
-// takeNow takes the tokens for n writes if they need not wait. Otherwise it changes nothing, not even the demand.
+// takeNow takes the tokens for n operations if they need not wait. Otherwise it changes nothing, not even the demand.
 func (b *bucket) takeNow(now time.Time, n int) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -70,14 +70,14 @@ func (b *bucket) undo(n int) {
 	b.tokens, b.asked = b.tokens+float64(n), max(0, b.asked-float64(n))
 }
 
-// giveBack returns the tokens of n writes that were not executed.
+// giveBack returns the tokens of n operations that were not executed.
 func (b *bucket) giveBack(n int) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.tokens += float64(n)
 }
 
-// demand returns how many writes a second were asked for since the last call.
+// demand returns how many operations a second were asked for since the last call.
 func (b *bucket) demand(now time.Time) float64 {
 	b.mu.Lock()
 	defer b.mu.Unlock()

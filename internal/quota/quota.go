@@ -16,10 +16,12 @@ import (
 
 // Limits are what a quota allows. 0 is no limit.
 type Limits struct {
-	Bytes    int64 `json:"bytes,omitempty"`    // of keys and values, with their history
-	Keys     int64 `json:"keys,omitempty"`     // that live
-	Writes   int64 `json:"writes,omitempty"`   // puts and deletes per second
-	Watchers int64 `json:"watchers,omitempty"` // at once
+	Bytes       int64 `json:"bytes,omitempty"`       // of keys and values, with their uncompacted history
+	Keys        int64 `json:"keys,omitempty"`        // that live
+	Writes      int64 `json:"writes,omitempty"`      // puts and deletes per second
+	Watchers    int64 `json:"watchers,omitempty"`    // at once
+	Reads       int64 `json:"reads,omitempty"`       // gets and lists per second
+	Connections int64 `json:"connections,omitempty"` // at once
 }
 
 // Quota is the limits of a prefix of etcd keys, or of a user.
@@ -28,8 +30,9 @@ type Quota struct {
 	Limits
 }
 
-// Max is how many quotas a cluster may have, because each node hears of all of them every other second.
-const Max = 1000
+// Max is how many quotas a cluster may have, because each node hears of those in use every other second. Release 0.3
+// applies only MaxBeforeUpgrade.
+const Max, MaxBeforeUpgrade = 10_000, 1000
 
 // The names of the settings.
 const (
@@ -73,12 +76,14 @@ func (q *Quota) Check() error {
 		return errors.New("invalid quota: expected either a key prefix or a user")
 	case !utf8.ValidString(q.Prefix + q.User):
 		return fmt.Errorf("invalid quota name %q: expected UTF-8", q.Prefix+q.User)
-	case l.Bytes < 0 || l.Keys < 0 || l.Writes < 0 || l.Watchers < 0:
+	case l.Bytes < 0 || l.Keys < 0 || l.Writes < 0 || l.Watchers < 0 || l.Reads < 0 || l.Connections < 0:
 		return errors.New("invalid limit: expected a positive number, or 0 to remove it")
 	case *l == Limits{}:
 		return errors.New("a quota needs a limit")
 	case q.User != "" && (l.Bytes > 0 || l.Keys > 0):
-		return errors.New("byte and key limits apply only to a prefix; a user can have write and watcher limits")
+		return errors.New("byte and key limits apply only to a prefix; a user can have read, write, watcher and connection limits")
+	case q.User == "" && l.Connections > 0:
+		return errors.New("a connection limit applies only to a user")
 	}
 	return nil
 }
@@ -102,25 +107,14 @@ func Parse(name string, value []byte) (q Quota, ok bool, err error) {
 	return q, true, nil
 }
 
-// Level is how far a prefix has used up its bytes and keys.
-type Level uint8
-
-// The levels.
-const (
-	HasSpace  Level = iota
-	NoNewKeys       // keys may be changed and deleted
-	NoChanges       // keys may only be deleted
-)
-
-// Full is a prefix that has used up its quota. Its span is of addressed keys.
-type Full struct {
-	Span  ids.Span
-	Level Level
-}
-
-// Refuses reports whether a put of a key is refused. live says whether the key is there.
-func (f *Full) Refuses(key []byte, live bool) bool {
-	return (!live || f.Level >= NoChanges) && f.Span.Contains(key)
+// Count returns the number of settings that are named like quotas, without parsing them.
+func Count(settings map[string][]byte) (n int) {
+	for name, value := range settings {
+		if len(value) > 0 && (strings.HasPrefix(name, prefixSetting) || strings.HasPrefix(name, userSetting)) {
+			n++
+		}
+	}
+	return n
 }
 
 // Measured reports whether the quota limits what ranges have to count.

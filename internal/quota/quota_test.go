@@ -3,6 +3,8 @@ package quota
 import (
 	"context"
 	"errors"
+	"fmt"
+	"math/rand/v2"
 	"slices"
 	"strings"
 	"testing"
@@ -17,6 +19,10 @@ import (
 func state(q Quota, s *pontoonpb.QuotaState) *pontoonpb.QuotaState {
 	s.Quota, s.Limits = q.Setting(), q.Value()
 	return s
+}
+
+func (t *Table) set(states []*pontoonpb.QuotaState) {
+	t.Update(&pontoonpb.PlacementReply{Quotas: states})
 }
 
 func user(name string) func() string { return func() string { return name } }
@@ -37,6 +43,7 @@ func TestSettings(t *testing.T) {
 		{"quota/prefix//a/", `{}`, "needs a limit"},
 		{"quota/prefix//a/", `{"keys": -1}`, "a positive number"},
 		{"quota/prefix/", `{"keys": 1}`, "either a key prefix or a user"},
+		{"quota/prefix//a/", `{"connections": 1}`, "only to a user"},
 		{"quota/user/u", `{"keys": 1}`, "apply only to a prefix"},
 	} {
 		if _, ok, err := Parse(c.name, []byte(c.value)); ok || err == nil ||
@@ -69,7 +76,7 @@ func TestMeasured(t *testing.T) {
 		states = append(states, state(Quota{Prefix: p, Limits: Limits{Keys: 1}}, &pontoonpb.QuotaState{}))
 	}
 	states = append(states, state(Quota{Prefix: "/b/w", Limits: Limits{Writes: 1}}, &pontoonpb.QuotaState{}))
-	table.Update(states)
+	table.set(states)
 	for _, c := range []struct{ from, to, want string }{
 		{"/a/", "/b/", "/ /a/ /a/x/"},
 		{"/a/m", "/a/n", "/ /a/"},
@@ -97,9 +104,9 @@ func TestWrites(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var table Table
 		q := Quota{Prefix: "/a/", Limits: Limits{Writes: 100}}
-		table.Update([]*pontoonpb.QuotaState{state(q, &pontoonpb.QuotaState{WriteShare: 100})})
+		table.set([]*pontoonpb.QuotaState{state(q, &pontoonpb.QuotaState{WriteShare: 100})})
 		put := func(ctx context.Context, key string) error {
-			return table.AdmitWrite(ctx, Write{Keys: [][]byte{[]byte(key)}, User: user("")})
+			return table.Admit(ctx, Request{Writes: [][]byte{[]byte(key)}, User: user("")})
 		}
 		ctx, began := context.Background(), time.Now()
 		for range 500 {
@@ -141,7 +148,7 @@ func TestWatchers(t *testing.T) {
 	a := Quota{Prefix: "/a/", Limits: Limits{Watchers: 5}}
 	u := Quota{User: "u", Limits: Limits{Watchers: 1}}
 	update := func(elsewhere int64) {
-		table.Update([]*pontoonpb.QuotaState{
+		table.set([]*pontoonpb.QuotaState{
 			state(a, &pontoonpb.QuotaState{WatchersElsewhere: elsewhere}), state(u, &pontoonpb.QuotaState{}),
 		})
 	}
@@ -158,7 +165,7 @@ func TestWatchers(t *testing.T) {
 		}
 	}
 	table.CountWatchers(func(count func([]byte, func() string)) { count([]byte("/a/1"), user("v")) })
-	if d := table.Demand(); d[0].Watchers != 1 || d[1].Watchers != 0 {
+	if d := table.Demand(); len(d) != 1 || d[0].Watchers != 1 {
 		t.Errorf("after two have ended: %v", d)
 	}
 	update(4)
@@ -167,22 +174,22 @@ func TestWatchers(t *testing.T) {
 	}
 }
 
-// TestAdmitWriteNow: a request that one of its quotas would delay takes nothing from the others.
-func TestAdmitWriteNow(t *testing.T) {
+// TestAdmitNow: a request that one of its quotas would delay takes nothing from the others.
+func TestAdmitNow(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var table Table
 		limit := func(q Quota) *pontoonpb.QuotaState {
 			q.Writes = 1
 			return state(q, &pontoonpb.QuotaState{WriteShare: 1})
 		}
-		table.Update([]*pontoonpb.QuotaState{limit(Quota{Prefix: "/a/"}), limit(Quota{User: "u"})})
+		table.set([]*pontoonpb.QuotaState{limit(Quota{Prefix: "/a/"}), limit(Quota{User: "u"})})
 		for i, c := range []struct {
 			key, user string
 			want      bool
 		}{
 			{"/b/", "u", true}, {"/a/", "u", false}, {"/a/", "v", true}, {"/a/", "v", false}, {"/b/", "v", true},
 		} {
-			if got := table.AdmitWriteNow(Write{Keys: [][]byte{[]byte(c.key)}, User: user(c.user)}); got != c.want {
+			if got := table.AdmitNow(Request{Writes: [][]byte{[]byte(c.key)}, User: user(c.user)}); got != c.want {
 				t.Errorf("write %d, of %s by %s: admitted %v", i, c.key, c.user, got)
 			}
 		}
@@ -192,4 +199,79 @@ func TestAdmitWriteNow(t *testing.T) {
 			}
 		}
 	})
+}
+
+// TestConnections: connections count from before the quota, and together with those to other nodes.
+func TestConnections(t *testing.T) {
+	var table Table
+	admits := func(user string, want bool) {
+		t.Helper()
+		if err := table.AdmitConnection(user); (err == nil) != want {
+			t.Errorf("%s with %v: %v", user, table.Connections(), err)
+		}
+	}
+	admits("u", true)
+	table.set([]*pontoonpb.QuotaState{state(Quota{User: "u", Limits: Limits{Connections: 3}}, &pontoonpb.QuotaState{ConnectionsElsewhere: 1})})
+	admits("u", true)
+	admits("u", false)
+	admits("v", true)
+	table.ReleaseConnection("u")
+	admits("u", true)
+	if d := table.Demand(); len(d) != 1 || d[0].Connections != 2 {
+		t.Errorf("the demand is %v", d)
+	}
+}
+
+// TestFlatten: the flat list refuses exactly what some span refuses.
+func TestFlatten(t *testing.T) {
+	for seed := range uint64(200) {
+		rng := rand.New(rand.NewPCG(seed, 0))
+		var full []Full
+		for range rng.IntN(6) {
+			start := byte(rng.IntN(10))
+			full = append(full, Full{ids.Span{Start: []byte{start}, End: []byte{start + 1 + byte(rng.IntN(5))}}, Level(1 + rng.IntN(2))})
+		}
+		for i := range byte(32) {
+			key := []byte{i / 2}
+			refuses := func(f Full) bool { return f.Refuses(key, i%2 == 0) }
+			in := Within(Flatten(full), ids.Span{Start: key, End: ids.Next(key)})
+			if len(in) > 1 || slices.ContainsFunc(in, refuses) != slices.ContainsFunc(full, refuses) {
+				t.Fatalf("seed %d: key %d of %v is in %v", seed, key, full, in)
+			}
+		}
+	}
+}
+
+// requestAmong returns the checks of one request among n quotas, half of users and half of full prefixes.
+func requestAmong(n int) func() {
+	var states []*pontoonpb.QuotaState
+	for i := range n / 2 {
+		for _, q := range []Quota{{Prefix: fmt.Sprintf("/t%05d/", i)}, {User: fmt.Sprint(i)}} {
+			q.Reads, q.Writes = 1e12, 1e12
+			states = append(states, state(q, &pontoonpb.QuotaState{ReadShare: 1e12, WriteShare: 1e12, Full: 1}))
+		}
+	}
+	table, keys := &Table{}, [][]byte{[]byte("/t00003/key")}
+	table.set(states)
+	return func() {
+		table.AdmitNow(Request{Reads: keys, Writes: keys, User: user("3")})
+		From(table.Full(ids.UserSpace), ids.UserKey(keys[0]))
+	}
+}
+
+func TestRequestAmongManyQuotas(t *testing.T) {
+	if few, many := testing.AllocsPerRun(100, requestAmong(10)), testing.AllocsPerRun(100, requestAmong(Max)); many > few {
+		t.Errorf("%v allocations among %d quotas, and %v among 10", many, Max, few)
+	}
+}
+
+func BenchmarkRequest(b *testing.B) {
+	for _, n := range []int{10, Max} {
+		b.Run(fmt.Sprint(n), func(b *testing.B) {
+			request := requestAmong(n)
+			for b.Loop() {
+				request()
+			}
+		})
+	}
 }

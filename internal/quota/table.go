@@ -20,26 +20,35 @@ type Table struct {
 	view atomic.Pointer[view] // nil: there are no quotas
 	mu   sync.Mutex           // held by Update
 	told atomic.Bool          // Update has been called
+
+	connections connections
 }
 
-// view is a snapshot of a Table as of one Update. It is immutable, except for each entry's bucket and watchers.
+// view is a snapshot of a Table as of one Update. It is immutable, except for the usage of its entries.
 type view struct {
+	digest   uint64   // of the quotas and their limits; 0 if the placement leader runs release 0.3
 	entries  []*entry // in the order of prefixes; users come last
 	prefixes Index    // maps a key to the indexes in entries of its prefixes
 	users    map[string]*entry
-	full     []Full
+	settings map[string]*entry
+	full     []Full     // flattened
 	measured []Measured // in the order of their spans' starts
 	ancestry Index      // maps a key to the indexes in measured of its prefixes
-	nearly   map[string]bool
+	reads    bool       // some quota limits reads
 }
 
-// entry is one quota. Its bucket and its watchers are shared by all views.
+// entry is one quota.
 type entry struct {
 	Quota
-	state     *pontoonpb.QuotaState
-	bucket    *bucket
-	watchers  *atomic.Int64 // on this node: the last count, plus those created since
-	elsewhere int64
+	setting string
+	*usage
+}
+
+// usage is the part of an entry that all views share.
+type usage struct {
+	state         atomic.Pointer[pontoonpb.QuotaState] // may be nil if it is idle
+	reads, writes bucket
+	watchers      atomic.Int64 // on this node: the last count, plus those created since
 }
 
 // Measured is a quota on bytes or keys, whose usage range leaders must measure.
@@ -49,29 +58,74 @@ type Measured struct {
 	Bytes, Keys bool     // which of them is limited
 }
 
-// Update replaces the quotas with the states that the placement leader sent.
-func (t *Table) Update(states []*pontoonpb.QuotaState) {
+// Digest returns the value for NodeReport.QuotaDigest.
+func (t *Table) Digest() uint64 {
+	if v := t.load(); v != nil {
+		return v.digest
+	}
+	return 0
+}
+
+// Idle reports whether nodes need not hear of a quota's state.
+func (q *Quota) Idle(s *pontoonpb.QuotaState) bool {
+	return s.Writes == 0 && s.Reads == 0 && s.Watchers == 0 && s.Connections == 0 && s.Full == 0 && !q.nearlyUsed(s)
+}
+
+// Update takes the placement leader's reply to a report that had the current Digest.
+func (t *Table) Update(reply *pontoonpb.PlacementReply) {
 	if t == nil {
 		return
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	defer t.told.Store(true)
-	old := map[string]*entry{}
-	if v := t.view.Load(); v != nil {
-		for _, e := range v.entries {
-			old[e.Setting()] = e
-		}
+	var v view
+	if old := t.view.Load(); old != nil {
+		v = *old
 	}
-	v := &view{users: map[string]*entry{}, nearly: map[string]bool{}}
-	for _, s := range states {
-		if q, ok, err := Parse(s.GetQuota(), s.GetLimits()); ok && err == nil {
-			v.entries = append(v.entries, newEntry(&q, s, old[q.Setting()]))
-		}
+	if v.digest == 0 || v.digest != reply.QuotaDigest {
+		v = newView(reply, v.settings)
 	}
 	if len(v.entries) == 0 {
 		t.view.Store(nil)
 		return
+	}
+	states := make(map[string]*pontoonpb.QuotaState, len(reply.Quotas))
+	for _, s := range reply.Quotas {
+		states[s.GetQuota()] = s
+	}
+	var full []Full
+	now, nodes := time.Now(), float64(max(reply.QuotaNodes, 1))
+	for _, e := range v.entries {
+		s, reads, writes := states[e.setting], float64(e.Reads)/nodes, float64(e.Writes)/nodes
+		if e.state.Store(s); s != nil {
+			reads, writes = s.ReadShare, s.WriteShare
+		}
+		e.reads.setRate(now, reads)
+		e.writes.setRate(now, writes)
+		if l := Level(s.GetFull()); l > HasSpace && e.User == "" {
+			full = append(full, Full{e.Span(), l})
+		}
+	}
+	v.full = Flatten(full)
+	t.view.Store(&v)
+}
+
+// newView indexes the quotas of a reply that lists them all. Those that are in old keep their usage.
+func newView(reply *pontoonpb.PlacementReply, old map[string]*entry) view {
+	v, now := view{digest: reply.QuotaDigest, users: map[string]*entry{}, settings: map[string]*entry{}}, time.Now()
+	for _, s := range reply.Quotas {
+		q, ok, _ := Parse(s.GetQuota(), s.GetLimits())
+		if !ok {
+			continue
+		}
+		e := &entry{Quota: q, setting: s.GetQuota()}
+		if was := old[e.setting]; was != nil {
+			e.usage = was.usage
+		} else {
+			e.usage = &usage{reads: bucket{tokens: 1, at: now, since: now}, writes: bucket{tokens: 1, at: now, since: now}}
+		}
+		v.entries, v.settings[e.setting], v.reads = append(v.entries, e), e, v.reads || q.Reads > 0
 	}
 	slices.SortFunc(v.entries, func(a, b *entry) int {
 		if (a.User == "") != (b.User == "") {
@@ -86,31 +140,13 @@ func (t *Table) Update(states []*pontoonpb.QuotaState) {
 			continue
 		}
 		prefixes = append(prefixes, e.Prefix)
-		span := e.Span()
 		if e.Measured() {
 			measured = append(measured, e.Prefix)
-			v.measured = append(v.measured, Measured{e.Setting(), span, e.Bytes > 0, e.Keys > 0})
-			v.nearly[e.Setting()] = e.Bytes > 0 && float64(e.state.GetBytes()) > nearly*float64(e.Bytes)
-		}
-		if l := Level(e.state.GetFull()); l > HasSpace {
-			v.full = append(v.full, Full{span, l})
+			v.measured = append(v.measured, Measured{e.setting, e.Span(), e.Bytes > 0, e.Keys > 0})
 		}
 	}
 	v.prefixes, v.ancestry = NewIndex(prefixes), NewIndex(measured)
-	t.view.Store(v)
-}
-
-// newEntry returns the entry of a quota. It keeps the token bucket and the watcher count of old, if that is not nil.
-func newEntry(q *Quota, s *pontoonpb.QuotaState, old *entry) *entry {
-	now := time.Now()
-	e := &entry{Quota: *q, state: s, elsewhere: s.GetWatchersElsewhere()}
-	if old != nil {
-		e.bucket, e.watchers = old.bucket, old.watchers
-	} else {
-		e.bucket, e.watchers = &bucket{tokens: 1, at: now, since: now}, &atomic.Int64{}
-	}
-	e.bucket.setRate(now, s.GetWriteShare())
-	return e
+	return v
 }
 
 func (t *Table) load() *view {
@@ -126,18 +162,19 @@ func (t *Table) Told() bool { return t == nil || t.told.Load() }
 // Any reports whether there are quotas.
 func (t *Table) Any() bool { return t.load() != nil }
 
-// Full returns the prefixes in a span of addressed keys that have used up their quota.
-func (t *Table) Full(span ids.Span) (full []Full) {
+// LimitsReads reports whether any quota limits reads.
+func (t *Table) LimitsReads() bool {
+	v := t.load()
+	return v != nil && v.reads
+}
+
+// Full returns the prefixes in a span of addressed keys that have used up their quota, flattened. It must not be modified.
+func (t *Table) Full(span ids.Span) []Full {
 	v := t.load()
 	if v == nil {
 		return nil
 	}
-	for _, f := range v.full {
-		if f.Span.Overlaps(span) {
-			full = append(full, f)
-		}
-	}
-	return full
+	return Within(v.full, span)
 }
 
 // Measured returns the byte and key quotas that overlap a range's span.
@@ -166,16 +203,24 @@ func (t *Table) Measured(span ids.Span) (in []Measured) {
 // been collected yet.
 func (t *Table) NearlyUsed(setting string) bool {
 	v := t.load()
-	return v != nil && v.nearly[setting]
+	if v == nil {
+		return false
+	}
+	e := v.settings[setting]
+	return e != nil && e.nearlyUsed(e.state.Load())
+}
+
+func (q *Quota) nearlyUsed(s *pontoonpb.QuotaState) bool {
+	return q.Bytes > 0 && float64(s.GetBytes()) > nearly*float64(q.Bytes)
 }
 
 // nearly is the fraction of a quota above which NearlyUsed is true.
 const nearly = 0.8
 
-// Write is what one request writes: a key for each put and each delete.
-type Write struct {
-	Keys [][]byte      // as the client sent them, without the keyspace byte
-	User func() string // called only if users have quotas
+// Request has a key for each operation of a request.
+type Request struct {
+	Reads, Writes [][]byte      // as the client sent them, without the keyspace byte
+	User          func() string // called only if users have quotas
 }
 
 // share is what a request takes from the bucket of one quota.
@@ -184,35 +229,41 @@ type share struct {
 	n int
 }
 
-// shares returns the tokens that a request needs from each write rate limit that covers it.
-func (v *view) shares(w Write) (all []share) {
-	add := func(e *entry, n int) {
-		if e == nil || e.Writes == 0 {
+// shares returns the tokens that a request needs from each rate limit that covers it.
+func (v *view) shares(r Request) (all []share) {
+	add := func(b *bucket, limit int64, n int) {
+		if limit == 0 || n == 0 {
 			return
 		}
-		if i := slices.IndexFunc(all, func(s share) bool { return s.b == e.bucket }); i >= 0 {
+		if i := slices.IndexFunc(all, func(s share) bool { return s.b == b }); i >= 0 {
 			all[i].n += n
 		} else {
-			all = append(all, share{e.bucket, n})
+			all = append(all, share{b, n})
 		}
 	}
-	for _, key := range w.Keys {
-		v.prefixes.Each(key, func(i int) { add(v.entries[i], 1) })
+	for _, key := range r.Reads {
+		v.prefixes.Each(key, func(i int) { add(&v.entries[i].reads, v.entries[i].Reads, 1) })
 	}
-	if len(v.users) > 0 && len(w.Keys) > 0 {
-		add(v.users[w.User()], len(w.Keys))
+	for _, key := range r.Writes {
+		v.prefixes.Each(key, func(i int) { add(&v.entries[i].writes, v.entries[i].Writes, 1) })
+	}
+	if len(v.users) > 0 {
+		if e := v.users[r.User()]; e != nil {
+			add(&e.reads, e.Reads, len(r.Reads))
+			add(&e.writes, e.Writes, len(r.Writes))
+		}
 	}
 	return all
 }
 
-// AdmitWrite waits, for at most a second, until the rate limits of a request's keys and user allow it. It returns
+// Admit waits, for at most a second, until the rate limits of a request's keys and user allow it. It returns
 // etcd's "too many requests" or the context's error.
-func (t *Table) AdmitWrite(ctx context.Context, w Write) error {
+func (t *Table) Admit(ctx context.Context, r Request) error {
 	v := t.load()
 	if v == nil {
 		return nil
 	}
-	shares, longest, now := v.shares(w), time.Duration(0), time.Now()
+	shares, longest, now := v.shares(r), time.Duration(0), time.Now()
 	giveBack := func(taken []share) {
 		for _, s := range taken {
 			s.b.giveBack(s.n)
@@ -233,14 +284,14 @@ func (t *Table) AdmitWrite(ctx context.Context, w Write) error {
 	return nil
 }
 
-// AdmitWriteNow admits a request if it need not wait. Otherwise it consumes nothing, and the caller must use
-// AdmitWrite.
-func (t *Table) AdmitWriteNow(w Write) bool {
+// AdmitNow admits a request if it need not wait. Otherwise it consumes nothing, and the caller must use
+// Admit.
+func (t *Table) AdmitNow(r Request) bool {
 	v := t.load()
 	if v == nil {
 		return true
 	}
-	shares := v.shares(w)
+	shares := v.shares(r)
 	for i, s := range shares {
 		if !s.b.takeNow(time.Now(), s.n) {
 			for _, taken := range shares[:i] {
@@ -257,7 +308,7 @@ func (t *Table) AdmitWriteNow(w Write) bool {
 func (t *Table) AdmitWatch(key []byte, user func() string) error {
 	counted := t.watched(key, user)
 	for i, e := range counted {
-		if e.watchers.Add(1)+e.elsewhere <= e.Watchers {
+		if e.watchers.Add(1)+e.state.Load().GetWatchersElsewhere() <= e.Watchers {
 			continue
 		}
 		for _, e := range counted[:i+1] {
@@ -294,29 +345,36 @@ func (t *Table) CountWatchers(each func(count func(key []byte, user func() strin
 	if v == nil || !slices.ContainsFunc(v.entries, func(e *entry) bool { return e.Watchers > 0 }) {
 		return
 	}
-	n := map[*atomic.Int64]int64{}
+	n := map[*usage]int64{}
 	each(func(key []byte, user func() string) {
 		for _, e := range t.watched(key, user) {
-			n[e.watchers]++
+			n[e.usage]++
 		}
 	})
 	for _, e := range v.entries {
-		e.watchers.Store(n[e.watchers])
+		e.watchers.Store(n[e.usage])
 	}
 }
 
-// Demand returns this node's use of each quota, for its report to the placement leader. Call it once per report.
+// Demand returns this node's use of the quotas, without unused ones, for its report to the placement leader.
+// Call it once per report.
 func (t *Table) Demand() (out []*pontoonpb.QuotaDemand) {
 	v := t.load()
 	if v == nil {
 		return nil
 	}
-	now := time.Now()
+	now, connections := time.Now(), t.Connections()
 	for _, e := range v.entries {
-		out = append(out, &pontoonpb.QuotaDemand{
-			Quota: e.state.GetQuota(), Writes: e.bucket.demand(now), Watchers: e.watchers.Load(),
-			Full: e.state.GetFull(),
-		})
+		reads, writes, watchers, full := e.reads.demand(now), e.writes.demand(now), e.watchers.Load(), e.state.Load().GetFull()
+		var open int64
+		if e.Connections > 0 {
+			open = connections[e.User]
+		}
+		if reads > 0 || writes > 0 || watchers > 0 || open > 0 || full > 0 {
+			out = append(out, &pontoonpb.QuotaDemand{
+				Quota: e.setting, Reads: reads, Writes: writes, Watchers: watchers, Connections: open, Full: full,
+			})
+		}
 	}
 	return out
 }

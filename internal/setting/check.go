@@ -90,7 +90,7 @@ func Admit(name string, value []byte, stored map[string][]byte) error {
 				return Invalid(errors.New(text))
 			}
 		}
-	case isQuota(name, value) && !isQuota(name, stored[name]) && countQuotas(stored) >= quota.Max:
+	case isQuota(name, value) && !isQuota(name, stored[name]) && quota.Count(stored) >= quota.Max:
 		return status.Errorf(codes.FailedPrecondition, "pontoon: the maximum of %d quotas has been reached; remove one first", quota.Max)
 	}
 	return nil
@@ -101,7 +101,7 @@ func Ignored(stored map[string][]byte) (out []error) {
 	for _, name := range slices.Sorted(maps.Keys(stored)) {
 		out = append(out, unusable(name, stored[name])...)
 	}
-	if n := countQuotas(stored); n > quota.Max {
+	if n := quota.Count(stored); n > quota.Max {
 		out = append(out, fmt.Errorf("there are %d quotas, and only the first %d by name apply", n, quota.Max))
 	}
 	return out
@@ -134,13 +134,4 @@ func unusable(name string, value []byte) []error {
 func isQuota(name string, value []byte) bool {
 	_, ok, _ := quota.Parse(name, value)
 	return ok
-}
-
-func countQuotas(stored map[string][]byte) (n int) {
-	for name, value := range stored {
-		if isQuota(name, value) {
-			n++
-		}
-	}
-	return n
 }

@@ -92,7 +92,7 @@ func (a *Agent) runReports(ctx context.Context) {
 		a.deps.Adoptions.Update(reply.Settings)
 		a.takeVerdicts(reply)
 		a.upgradeEngine()
-		a.deps.Quotas.Update(reply.Quotas)
+		a.deps.Quotas.Update(reply)
 		if !r.partial() {
 			a.prepareQuotas()
 		}
@@ -113,7 +113,7 @@ func (r *reporter) report(whole bool) *pontoonpb.NodeReport {
 	}
 	free, capacity, _ := a.engine.DiskFree()
 	m.FreeBytes, m.CapacityBytes, m.Full = a.measureSpace(free, capacity)
-	m.Quotas = a.quotaDemand()
+	m.Quotas, m.QuotaDigest = a.quotaDemand(), a.deps.Quotas.Digest()
 	r.figures(m)
 	a.measurements(m)
 	for id, reads := range a.engine.Reads.TakeCold() {

@@ -53,6 +53,8 @@ const (
 
 	FeatureLeaseNarrowing = "lease-narrowing"
 	FeatureVersionLinks   = "version-links"
+
+	FeatureTenantQuotas = "tenant-quotas"
 )
 
 type feature struct {
@@ -105,6 +107,8 @@ var features = []feature{
 	{FeatureLeaseNarrowing, "narrowing of leases to the ranges of their keys"},
 	// An earlier release cannot read a record that names its predecessor, and refuses the format version.
 	{FeatureVersionLinks, "faster garbage collection"},
+	// An earlier release would silently ignore them.
+	{FeatureTenantQuotas, "read and connection quotas, and more than 1,000 quotas"},
 }
 
 // The following is not gated, so an earlier release may find it in its data and in messages:

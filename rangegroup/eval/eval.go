@@ -45,7 +45,7 @@ type Env struct {
 	// DeletesMax bounds the keys that a delete of a span may name, in bytes that their writes take; 0 is no
 	// bound. A delete above it ends with ErrManyWrites, before all of its keys are in memory.
 	DeletesMax int
-	// Full are the prefixes that take no new keys, or no changes, because their quota is used up.
+	// Full are the prefixes that take no new keys, or no changes, because their quota is used up. See quota.Flatten.
 	Full []quota.Full
 	// Memory limits the keys that a txn or a delete returns; nil: no limit.
 	Memory *Allowance
@@ -230,10 +230,8 @@ func (env *Env) checkLease(id int64) error {
 
 // checkQuota refuses a put that a prefix has no space for.
 func (env *Env) checkQuota(key []byte, live bool) error {
-	for i := range env.Full {
-		if env.Full[i].Refuses(key, live) {
-			return rpctypes.ErrGRPCNoSpace
-		}
+	if full := quota.From(env.Full, key); len(full) > 0 && full[0].Refuses(key, live) {
+		return rpctypes.ErrGRPCNoSpace
 	}
 	return nil
 }

@@ -3,7 +3,6 @@ package participant
 import (
 	"fmt"
 	"math/rand/v2"
-	"slices"
 
 	"github.com/pontoon-kv/pontoon/internal/quota"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -220,14 +219,14 @@ func (p *Participant) evaluatePrepare(env *eval.Env, state *overlay.State, r *Re
 // fullWithin returns the prefixes whose quota is used up and in which a transaction may write. Its
 // coordinator rejects the writes that would exceed it.
 func fullWithin(full []quota.Full, locks []*pontoonpb.TxnLock) (out []*pontoonpb.FullSpan) {
-	for _, f := range full {
-		if slices.ContainsFunc(locks, func(l *pontoonpb.TxnLock) bool {
-			return l.Exclusive && f.Span.Overlaps(wire.SpanFromProto(l.Span))
-		}) {
-			out = append(out, &pontoonpb.FullSpan{
-				Span: wire.SpanToProto(f.Span), NoChanges: f.Level >= quota.NoChanges,
-			})
+	var hit []quota.Full
+	for _, l := range locks {
+		if l.Exclusive && len(full) > 0 {
+			hit = append(hit, quota.Within(full, wire.SpanFromProto(l.Span))...)
 		}
+	}
+	for _, f := range quota.Flatten(hit) {
+		out = append(out, &pontoonpb.FullSpan{Span: wire.SpanToProto(f.Span), NoChanges: f.Level >= quota.NoChanges})
 	}
 	return out
 }

@@ -38,6 +38,8 @@ type conn struct {
 		user     string
 		bytes    int64
 		admitted bool
+		counted  bool // against the quota of user
+		closed   bool
 		expiry   *time.Timer // not nil while it is provisional
 	}
 }
@@ -108,7 +110,13 @@ func (c *conn) claim(user string) error {
 		c.mu.admitted = true
 		c.releaseSlotLocked()
 	}
-	c.settled.Store(c.mu.user != "")
+	if user != "" && user == c.mu.user && !c.mu.counted && !c.mu.closed {
+		if err := c.limiter.quotas.AdmitConnection(c.mu.user); err != nil {
+			return err
+		}
+		c.mu.counted = true
+	}
+	c.settled.Store(c.mu.counted)
 	return nil
 }
 
@@ -135,6 +143,10 @@ func (c *conn) closed() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.releaseSlotLocked()
+	if c.mu.counted && !c.mu.closed {
+		c.limiter.quotas.ReleaseConnection(c.mu.user)
+	}
+	c.mu.closed = true
 }
 
 func (c *conn) releaseSlotLocked() {

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
+	"github.com/pontoon-kv/pontoon/internal/quota"
 	"github.com/pontoon-kv/pontoon/internal/turns"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/router/guard"
@@ -51,6 +52,7 @@ var (
 // Limiter admits the connections and streams of a node.
 type Limiter struct {
 	memory      *budget.Broker
+	quotas      *quota.Table
 	guard       *guard.Guard
 	log         *zap.Logger
 	slots       *turns.Slots // for provisional connections
@@ -58,9 +60,9 @@ type Limiter struct {
 }
 
 // New makes a limiter. It logs every rejection, so log must be rate-limited.
-func New(memory *budget.Broker, g *guard.Guard, log *zap.Logger) *Limiter {
+func New(memory *budget.Broker, quotas *quota.Table, g *guard.Guard, log *zap.Logger) *Limiter {
 	slots := min(max(memory.Most(budget.Connections)/provisionalShare/connBytes, provisionalMin), provisionalMax)
-	return &Limiter{memory: memory, guard: g, log: log, slots: turns.New(int(slots))}
+	return &Limiter{memory: memory, quotas: quotas, guard: g, log: log, slots: turns.New(int(slots))}
 }
 
 // vital reports whether a method is served even to a user that has used up its share.

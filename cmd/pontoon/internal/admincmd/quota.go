@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
@@ -56,6 +57,7 @@ func newQuotaSetCommand() *cobra.Command {
 		o                      cli.ConnOptions
 		user, bytes            string
 		keys, writes, watchers int64
+		reads, connections     int64
 	)
 	cmd := &cobra.Command{
 		Use:   "set [PREFIX]",
@@ -63,7 +65,7 @@ func newQuotaSetCommand() *cobra.Command {
 		Long: `Set the limits of a key prefix or a user. Limits that you do not specify are unchanged. A value of 0
 removes a limit.`,
 		Example: `  pontoon quota set /tenant-a/ --bytes 10GiB --keys 1000000 --writes 500
-  pontoon quota set --for-user alice --writes 100`,
+  pontoon quota set --for-user alice --writes 100 --reads 1000 --connections 200`,
 		ValidArgsFunction: cli.NoFile,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			q, err := quotaOf(cmd, args, user)
@@ -90,6 +92,7 @@ removes a limit.`,
 				}{
 					"bytes": {&q.Bytes, int64(size)}, "keys": {&q.Keys, keys},
 					"writes": {&q.Writes, writes}, "watchers": {&q.Watchers, watchers},
+					"reads": {&q.Reads, reads}, "connections": {&q.Connections, connections},
 				} {
 					if cmd.Flags().Changed(name) {
 						*to.limit = to.value
@@ -109,11 +112,13 @@ removes a limit.`,
 	}
 	o.Register(cmd.Flags())
 	fs := cmd.Flags()
-	fs.StringVar(&user, "for-user", "", "limit this user instead of a prefix; supports only --writes and --watchers")
-	fs.StringVar(&bytes, "bytes", "", "maximum size of keys and values, including history, such as 10GiB")
+	fs.StringVar(&user, "for-user", "", "limit this user instead of a prefix; not with --bytes or --keys")
+	fs.StringVar(&bytes, "bytes", "", "maximum size of keys and values, with uncompacted history, such as 10GiB")
 	fs.Int64Var(&keys, "keys", 0, "maximum number of keys")
 	fs.Int64Var(&writes, "writes", 0, "maximum puts and deletes per second")
 	fs.Int64Var(&watchers, "watchers", 0, "maximum concurrent watchers")
+	fs.Int64Var(&reads, "reads", 0, "maximum gets and lists per second")
+	fs.Int64Var(&connections, "connections", 0, "maximum connections of a user, to all nodes together")
 	return cmd
 }
 
@@ -217,9 +222,8 @@ func showQuotas(ctx context.Context, a *cli.Conn) (cli.Answer, error) {
 		v := quotaView{
 			ID: s.GetId(), Prefix: q.Prefix, User: q.User, Limits: q.Limits, name: q.String(),
 			Used: quota.Limits{
-				Bytes: int64(
-					s.GetBytes(),
-				), Keys: int64(s.GetKeys()), Writes: int64(s.GetWrites() + 0.5), Watchers: s.GetWatchers(),
+				Bytes: int64(s.GetBytes()), Keys: int64(s.GetKeys()), Writes: int64(s.GetWrites() + 0.5), Watchers: s.GetWatchers(),
+				Reads: int64(s.GetReads() + 0.5), Connections: s.GetConnections(),
 			},
 			State: quotaStates[quota.Level(s.GetFull())],
 		}
@@ -232,7 +236,12 @@ func showQuotas(ctx context.Context, a *cli.Conn) (cli.Answer, error) {
 }
 
 func (l *quotaTable) Print(w io.Writer, wide bool) error {
-	t := term.NewTable(w, wide, []string{"QUOTA", "BYTES", "KEYS", "WRITES/S", "WATCHERS", "STATE", "ID"})
+	heads := []string{"QUOTA", "BYTES", "KEYS", "WRITES/S", "WATCHERS"}
+	more := slices.ContainsFunc(l.Quotas, func(q quotaView) bool { return q.Limits.Reads > 0 || q.Limits.Connections > 0 })
+	if more {
+		heads = append(heads, "READS/S", "CONNECTIONS")
+	}
+	t := term.NewTable(w, wide, append(heads, "STATE", "ID"))
 	size := func(n int64) string { return humanize.Bytes(uint64(n)) }
 	number := func(n int64) string { return fmt.Sprint(n) }
 	for _, q := range l.Quotas {
@@ -242,19 +251,14 @@ func (l *quotaTable) Print(w io.Writer, wide bool) error {
 			}
 			return text(used) + " of " + text(limit)
 		}
-		t.Row(
-			q.name,
-			of(q.Used.Bytes, q.Limits.Bytes, size),
-			of(q.Used.Keys, q.Limits.Keys, number),
-			of(
-				q.Used.Writes,
-				q.Limits.Writes,
-				number,
-			),
-			of(q.Used.Watchers, q.Limits.Watchers, number),
-			q.State,
-			cli.OrNone(q.ID),
-		)
+		row := []any{
+			q.name, of(q.Used.Bytes, q.Limits.Bytes, size), of(q.Used.Keys, q.Limits.Keys, number),
+			of(q.Used.Writes, q.Limits.Writes, number), of(q.Used.Watchers, q.Limits.Watchers, number),
+		}
+		if more {
+			row = append(row, of(q.Used.Reads, q.Limits.Reads, number), of(q.Used.Connections, q.Limits.Connections, number))
+		}
+		t.Row(append(row, q.State, cli.OrNone(q.ID))...)
 	}
 	return t.End()
 }

@@ -42,7 +42,9 @@ func LimitsText(l *quota.Limits) string {
 	add(l.Bytes, humanize.Bytes(uint64(l.Bytes)))
 	add(l.Keys, fmt.Sprintf("%d keys", l.Keys))
 	add(l.Writes, fmt.Sprintf("%d writes per second", l.Writes))
+	add(l.Reads, fmt.Sprintf("%d reads per second", l.Reads))
 	add(l.Watchers, fmt.Sprintf("%d watchers", l.Watchers))
+	add(l.Connections, fmt.Sprintf("%d connections", l.Connections))
 	return strings.Join(parts, ", ")
 }
 

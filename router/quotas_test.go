@@ -1,0 +1,83 @@
+package router
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/internal/quota"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/pontoon-kv/pontoon/router/guard/guardtest"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
+)
+
+// runLimited starts a server with two users. Alice has a quota, whose rates admit a single request.
+func runLimited(t *testing.T, l quota.Limits) (g *guarded, alice, bob context.Context) {
+	g = runGuarded(t, nil)
+	g.users.User("alice", "root")
+	g.users.User("bob", "root")
+	g.users.Enable()
+	q := quota.Quota{User: "alice", Limits: l}
+	g.node.quotas.Update(&pontoonpb.PlacementReply{Quotas: []*pontoonpb.QuotaState{{Quota: q.Setting(), Limits: q.Value()}}})
+	login := func(user string) context.Context {
+		token, err := guardtest.Tokens(t).Issue(g.store.Follow(), user)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return metadata.AppendToOutgoingContext(t.Context(), "token", token)
+	}
+	return g, login("alice"), login("bob")
+}
+
+func codeOfGet(ctx context.Context, conn *grpc.ClientConn) codes.Code {
+	_, err := pb.NewKVClient(conn).Range(ctx, get("k"))
+	return status.Code(err)
+}
+
+// TestReadQuota: a get counts once, on either path, and a stream of a list counts too.
+func TestReadQuota(t *testing.T) {
+	g, alice, bob := runLimited(t, quota.Limits{Reads: 1})
+	got := [...]codes.Code{codeOfGet(alice, g.conn), codeOfGet(bob, g.conn), codeOfGet(alice, g.conn)}
+	if got != [...]codes.Code{codes.OK, codes.OK, codes.ResourceExhausted} {
+		t.Errorf("the gets of alice, bob and alice: %v", got)
+	}
+	update := &pb.TxnRequest{
+		Success: []*pb.RequestOp{{Request: &pb.RequestOp_RequestPut{RequestPut: put("k", "v")}}},
+		Failure: []*pb.RequestOp{{Request: &pb.RequestOp_RequestRange{RequestRange: get("k")}}},
+	}
+	if _, err := pb.NewKVClient(g.conn).Txn(alice, update); err != nil {
+		t.Errorf("an update: %v", err)
+	}
+	stream, err := pb.NewKVClient(g.conn).RangeStream(alice, get("k"))
+	if err == nil {
+		_, err = stream.Recv()
+	}
+	if status.Code(err) != codes.ResourceExhausted {
+		t.Errorf("a stream: %v", err)
+	}
+}
+
+// TestConnectionQuota: a connection beyond the quota is served once another has closed.
+func TestConnectionQuota(t *testing.T) {
+	g, alice, _ := runLimited(t, quota.Limits{Connections: 1})
+	second, err := grpc.NewClient(g.addr, grpc.WithTransportCredentials(insecure.NewCredentials()))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer second.Close()
+	got := [...]codes.Code{codeOfGet(alice, g.conn), codeOfGet(alice, second), codeOfGet(alice, g.conn)}
+	if got != [...]codes.Code{codes.OK, codes.ResourceExhausted, codes.OK} {
+		t.Errorf("gets on the first, second and first connection: %v", got)
+	}
+	_ = g.conn.Close()
+	for end := time.Now().Add(time.Minute); codeOfGet(alice, second) != codes.OK; time.Sleep(time.Millisecond) {
+		if time.Now().After(end) {
+			t.Fatal("the closed connection still counts")
+		}
+	}
+}
