@@ -105,6 +105,7 @@ var levels = map[string]Level{
 	"Admin/Slow":         Off,
 	"Admin/Watchers":     Off,
 	"Admin/Transactions": Off,
+	"Usage/UserUsage":    Off,
 	"Admin/NodeDebug":    Off,
 
 	"Recovery/RecoveryPlan": Off,

@@ -207,7 +207,7 @@ func messages(t *testing.T) map[string]types {
 	protoregistry.GlobalFiles.RangeFiles(func(f protoreflect.FileDescriptor) bool {
 		for i := range f.Services().Len() {
 			s := f.Services().Get(i)
-			if f.Package() != "etcdserverpb" && s.FullName() != "pontoonpb.Admin" && s.Name() != "Recovery" {
+			if f.Package() != "etcdserverpb" && s.FullName() != "pontoonpb.Admin" && s.Name() != "Recovery" && s.Name() != "Usage" {
 				continue
 			}
 			for j := range s.Methods().Len() {

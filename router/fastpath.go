@@ -129,6 +129,7 @@ func (c *fastPathCall) end(resp any, err error) {
 	if c.in.countUnary(c.metrics, c.begun, resp, err); proposalFailed(c.req, err) {
 		c.in.metrics.failed.Inc()
 	}
+	c.in.attribute(c.call, c.req, resp, err)
 	if c.metrics.audited || err != nil {
 		c.in.rt.record(c.call, c.name, c.user, c.req, resp, err)
 	}

@@ -105,6 +105,7 @@ func (in *interceptor) serve(
 		if in.countUnary(m, begun, resp, err); proposalFailed(req, err) {
 			in.metrics.failed.Inc()
 		}
+		in.attribute(ctx, req, resp, err)
 		in.rt.record(ctx, method, user, req, resp, err)
 	}()
 	client, err := in.check(ctx, method)
@@ -127,7 +128,7 @@ func (in *interceptor) stream(
 	}
 	m.started.Inc()
 	begun := time.Now()
-	ss = &meteredStream{ss, m}
+	ss = &meteredStream{ss, m, in}
 	kept := &recorded{ServerStream: ss, audited: m.audited}
 	if !info.IsClientStream {
 		ss = kept
@@ -137,6 +138,7 @@ func (in *interceptor) stream(
 			err = in.panicked(info.FullMethod, p)
 		}
 		in.count(m, begun, err)
+		in.attribute(ss.Context(), kept.req, nil, err)
 		in.rt.record(ss.Context(), info.FullMethod, "", kept.req, kept.resp, err)
 	}()
 	client, err := in.check(ss.Context(), info.FullMethod)
@@ -173,7 +175,8 @@ func (in *interceptor) countUnary(m *methodMetrics, begun time.Time, resp any, e
 // meteredStream counts the messages of a stream.
 type meteredStream struct {
 	grpc.ServerStream
-	m *methodMetrics
+	m  *methodMetrics
+	in *interceptor
 }
 
 // RecvMsg implements grpc.ServerStream.
@@ -187,6 +190,7 @@ func (s *meteredStream) RecvMsg(m any) error {
 
 // SendMsg implements grpc.ServerStream.
 func (s *meteredStream) SendMsg(m any) error {
+	s.in.attribute(s.Context(), nil, m, nil)
 	err := s.ServerStream.SendMsg(m)
 	if err == nil {
 		s.m.sent.Inc()

@@ -8,12 +8,14 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/pontoon-kv/pontoon/router/internal/usage"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
 // pace measures the rate and the latency of this node's client requests. Each request costs one atomic addition.
 type pace struct {
 	writes, reads latencies
+	users         usage.Meter // only with auth enabled
 
 	mu   sync.Mutex
 	past []paceSample // guarded by mu: the oldest first

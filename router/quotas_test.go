@@ -81,3 +81,26 @@ func TestConnectionQuota(t *testing.T) {
 		}
 	}
 }
+
+// TestUserUsage: requests, rejections and connections are attributed to their users.
+func TestUserUsage(t *testing.T) {
+	g, alice, bob := runLimited(t, quota.Limits{Reads: 1})
+	var got []*pontoonpb.UserUsageRow
+	for end := time.Now().Add(time.Minute); time.Now().Before(end); { // rates expire if the test is slow
+		codeOfGet(alice, g.conn)
+		codeOfGet(bob, g.conn)
+		if _, err := pb.NewKVClient(g.conn).Put(bob, put("large", string(make([]byte, 1<<20)))); err != nil {
+			t.Fatal(err)
+		}
+		resp, err := pontoonpb.NewUsageClient(g.conn).UserUsage(bob, &pontoonpb.ActivityRequest{})
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got = resp.Users; len(got) == 2 && got[0].User == "bob" && got[0].Resource == "bytes" && got[0].Reads > 0 && got[0].Writes > 0 &&
+			got[0].Rejected == 0 && got[1].Rejected > 0 && got[1].Writes == 0 && got[1].Connections == 1 {
+			return
+		}
+		time.Sleep(100 * time.Millisecond)
+	}
+	t.Errorf("got %v", got)
+}

@@ -176,6 +176,7 @@ func (rt *Router) Register(s grpc.ServiceRegistrar) {
 	pb.RegisterWatchServer(s, rt.watch)
 	pb.RegisterLeaseServer(s, rt.Lease())
 	pontoonpb.RegisterAdminServer(s, rt.Admin())
+	pontoonpb.RegisterUsageServer(s, admin.Usage(rt.admin))
 	var recovery pontoonpb.RecoveryServer = pontoonpb.UnimplementedRecoveryServer{}
 	if p, ok := rt.placement.(optional.Recoverer); ok {
 		recovery = p.Recovery()

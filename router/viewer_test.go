@@ -19,10 +19,10 @@ var viewerMay = map[string]bool{
 	"Admin/Overview": true, "Admin/Plan": true, "Admin/Ranges": true, "Admin/RangeList": true,
 	"Admin/RangeShow": true, "Admin/Settings": true, "Admin/Memory": true,
 
-	// These reveal keys.
+	// These reveal keys or users.
 	"Admin/Keys": false, "Admin/Heat": false, "Admin/Slow": false, "Admin/Watchers": false,
 	"Admin/Transactions": false, "Admin/Audit": false, "Admin/NodeDebug": false, "Admin/SnapshotSave": false,
-	"Recovery/RecoveryPlan": false,
+	"Recovery/RecoveryPlan": false, "Usage/UserUsage": false,
 
 	// These change something.
 	"Admin/RangeSplit": false, "Admin/RangeMerge": false, "Admin/RangeTransfer": false, "Admin/RangeMove": false,

@@ -43,7 +43,7 @@ func (h *Hub) Watching(most int) (rows []Watching, total int) {
 	}
 	for _, l := range latest(all, most) {
 		row := Watching{
-			Context: l.w.st.out.Context(), Key: ids.EtcdKey([]byte(l.w.key)), Revision: l.has,
+			Context: l.w.st.identified(), Key: ids.EtcdKey([]byte(l.w.key)), Revision: l.has,
 			Events: l.events,
 		}
 		if l.missing > 0 {

@@ -337,6 +337,9 @@ export const answers = {
   'pontoon/v1/keys': keys,
   'pontoon/v1/heat': heat,
   'pontoon/v1/slow': () => slow,
+  'pontoon/v1/user/usage': () => ({
+    users: [{ user: 'tenant-7', share: 0.93, resource: 'bytes', reads: 410, bytes: 8e7, connections: '122' }],
+  }),
   'pontoon/v1/watchers': () => watchers,
   'pontoon/v1/transactions': () => transactions,
   'pontoon/v1/audit': () => audit,

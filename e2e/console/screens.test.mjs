@@ -23,7 +23,7 @@ const views = [
   'plan?do=settings',
   'keys?prefix=/registry/pods/',
   'keys?prefix=/app/&key=/app/json',
-  ...['slow', 'watchers', 'transactions', 'leases', 'changes'].map((v) => `activity?view=${v}`),
+  ...['slow', 'users', 'watchers', 'transactions', 'leases', 'changes'].map((v) => `activity?view=${v}`),
 ]
 
 let cluster

@@ -126,6 +126,7 @@ var rules = map[string]*Rule{
 	pontoonpb.Admin_SettingPut_FullMethodName:    {root, nil},
 	pontoonpb.Admin_FinishUpgrade_FullMethodName: {root, nil},
 
+	pontoonpb.Usage_UserUsage_FullMethodName:       {root, nil},
 	pontoonpb.Recovery_RecoveryPlan_FullMethodName: {root, nil},
 	pontoonpb.Recovery_RangeRecover_FullMethodName: {root, nil},
 

@@ -20,7 +20,7 @@ var responses = []proto.Message{
 	&pontoonpb.RangeShowResponse{}, &pontoonpb.RangeChangeResponse{}, &pontoonpb.KeysResponse{},
 	&pontoonpb.HeatRequest{}, &pontoonpb.HeatResponse{}, &pontoonpb.SlowResponse{}, &pontoonpb.WatchersResponse{},
 	&pontoonpb.TransactionsResponse{}, &pontoonpb.SettingsResponse{}, &pontoonpb.AuditResponse{},
-	&pontoonpb.MemoryResponse{}, &pb.RangeResponse{}, &pb.LeaseTimeToLiveResponse{},
+	&pontoonpb.MemoryResponse{}, &pontoonpb.UserUsageResponse{}, &pb.RangeResponse{}, &pb.LeaseTimeToLiveResponse{},
 }
 
 // alwaysSet lists the fields that the server never leaves at their zero value. JSON omits any other field then.

@@ -291,6 +291,9 @@ func (s *Service) nodeStatus(ctx context.Context, req *pontoonpb.NodeStatusReque
 	case req.Slow != nil:
 		resp.Slow = s.nodeSlow(req.Slow)
 		return resp
+	case req.Users != nil:
+		resp.Users = nodeUsage(&s.deps)
+		return resp
 	case req.Watchers != nil:
 		resp.Watchers = s.nodeWatchers(req.Watchers)
 		return resp

@@ -7,12 +7,14 @@ import (
 	"github.com/pontoon-kv/pontoon/audit"
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/heat"
+	"github.com/pontoon-kv/pontoon/internal/quota"
 	"github.com/pontoon-kv/pontoon/internal/sys/cpu"
 	"github.com/pontoon-kv/pontoon/internal/tasks"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/rangegroup"
 	"github.com/pontoon-kv/pontoon/router/guard"
+	"github.com/pontoon-kv/pontoon/router/internal/usage"
 	"github.com/pontoon-kv/pontoon/router/rangeclient"
 	"github.com/pontoon-kv/pontoon/watch"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -51,6 +53,8 @@ type Deps struct {
 	Replicas  Replicas
 	Cluster   Cluster
 	Guard     *guard.Guard
+	Usage     *usage.Meter
+	Quotas    *quota.Table
 
 	Placement PlacementAdmin       // nil: there is no placement
 	Watch     *watch.Hub           // nil: there are no watchers

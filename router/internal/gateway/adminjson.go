@@ -1,6 +1,7 @@
 package gateway
 
 import (
+	"errors"
 	"strings"
 
 	gw "github.com/grpc-ecosystem/grpc-gateway/v2/runtime"
@@ -15,10 +16,15 @@ import (
 // AdminPath is where the JSON form of the Admin service begins.
 const AdminPath = "/pontoon/v1/"
 
-// handleAdmin serves the JSON form of the Admin service. The path of a method is made of its words:
+// handleAdmin serves the JSON form of the Admin and Usage services. The path of a method is made of its words:
 // RangeSplit is at /pontoon/v1/range/split. Streams have no JSON form.
 func handleAdmin(mux *gw.ServeMux, conn grpc.ClientConnInterface) error {
-	service := pontoonpb.File_admin_proto.Services().ByName("Admin")
+	return errors.Join(
+		handleService(mux, conn, pontoonpb.File_admin_proto.Services().ByName("Admin")),
+		handleService(mux, conn, pontoonpb.File_activity_proto.Services().ByName("Usage")))
+}
+
+func handleService(mux *gw.ServeMux, conn grpc.ClientConnInterface, service protoreflect.ServiceDescriptor) error {
 	for i := range service.Methods().Len() {
 		m := service.Methods().Get(i)
 		if m.IsStreamingServer() {

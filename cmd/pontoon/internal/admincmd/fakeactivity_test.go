@@ -98,3 +98,13 @@ func (f *fakeCluster) NodeLog(
 	}
 	return &pontoonpb.NodeLogResponse{Level: "info", Usual: "info"}, nil
 }
+
+type fakeUsage struct {
+	pontoonpb.UnimplementedUsageServer
+}
+
+func (fakeUsage) UserUsage(context.Context, *pontoonpb.ActivityRequest) (*pontoonpb.UserUsageResponse, error) {
+	return &pontoonpb.UserUsageResponse{Errors: []string{"node n3 did not respond"}, Users: []*pontoonpb.UserUsageRow{
+		{User: "tenant-7", Share: 0.93, Resource: "bytes", Reads: 410, Writes: 2, Bytes: 80 << 20, Rejected: 12, Connections: 122, Watchers: 60, Events: 3},
+	}}, nil
+}

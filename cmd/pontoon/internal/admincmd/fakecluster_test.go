@@ -509,6 +509,7 @@ func (f *fakeCluster) serveAs(t *testing.T, a pontoonpb.AdminServer, opts ...grp
 	}
 	s := grpc.NewServer(opts...)
 	pontoonpb.RegisterAdminServer(s, a)
+	pontoonpb.RegisterUsageServer(s, fakeUsage{})
 	pb.RegisterClusterServer(s, f)
 	pb.RegisterMaintenanceServer(s, f)
 	go func() { _ = s.Serve(l) }()

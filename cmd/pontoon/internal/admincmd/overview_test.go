@@ -110,7 +110,7 @@ func TestOverviewCommands(t *testing.T) {
 	var b strings.Builder
 	for _, line := range []string{
 		"cluster status", "cluster status -o json", "cluster events", "top --by nodes", "top",
-		"top --by prefixes", "top --by colour",
+		"top --by prefixes", "top --by users", "top --by colour",
 	} {
 		b.WriteString("$ pontoon " + line + "\n" + runLine(t, line, addr) + "\n")
 	}

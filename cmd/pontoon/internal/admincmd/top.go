@@ -26,15 +26,15 @@ func newTopCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "top",
 		Short: "Show a live view of cluster health and load",
-		Long: `Show a live view of cluster health and the busiest ranges, prefixes, nodes, clients or watchers.
+		Long: `Show a live view of cluster health and the busiest ranges, prefixes, nodes, clients, watchers or users.
 
-  1 2 3 4 5  switch to ranges, prefixes, nodes, clients, watchers
+  1 to 6     switch to ranges, prefixes, nodes, clients, watchers, users
   /          filter rows; Enter applies the filter, Esc clears it
   p          show problems and upcoming automatic actions
   q          quit
 
 "/app/ a…c" means the keys under /app/ from a to c. If the output is not a terminal, top prints once and exits.`,
-		Example:           "  pontoon top\n  pontoon top --by nodes\n  pontoon top --by ranges | head -20",
+		Example:           "  pontoon top\n  pontoon top --by users\n  pontoon top --by ranges | head -20",
 		Args:              cli.NoArgs,
 		ValidArgsFunction: cli.NoFile,
 		RunE: func(cmd *cobra.Command, _ []string) error {

@@ -40,7 +40,7 @@ var topViews = []topView{
 	{
 		"ranges", 2, topRanges,
 	}, {"prefixes", 1, topPrefixes}, {"nodes", 2, topNodes}, {"clients", 1, topClients},
-	{"watchers", 2, topWatchers},
+	{"watchers", 2, topWatchers}, {"users", 2, topUsers},
 }
 
 func topNames() []string {
@@ -66,6 +66,8 @@ func getTop(ctx context.Context, a *cli.Conn, s *topScreen) (*topData, error) {
 		d.note = v.name + " could not be listed: " + cli.Plain(err)
 	case len(rows) == 1 && v.name == "prefixes":
 		d.note = "no data yet; nodes record activity once a minute"
+	case len(rows) == 1 && v.name == "users":
+		d.note = cmp.Or(d.note, "none; without authentication, tenants appear under prefixes")
 	case len(rows) == 1:
 		d.note = "none"
 	}
@@ -354,6 +356,25 @@ func topWatchers(ctx context.Context, a *cli.Conn, _ *topData, filter string) ([
 			rows = append(rows, []string{
 				w.Client, term.Cut(w.What, 34), humanize.Rate(w.Events),
 				humanize.Duration(time.Duration(w.LateMs) * time.Millisecond), a.NodeName(w.Node),
+			})
+		}
+	}
+	return rows, nil
+}
+
+func topUsers(ctx context.Context, a *cli.Conn, d *topData, filter string) ([][]string, error) {
+	resp, err := pontoonpb.NewUsageClient(a.GRPC).UserUsage(ctx, &pontoonpb.ActivityRequest{Limit: 1000})
+	if err != nil {
+		return nil, err
+	}
+	d.note = strings.Join(slices.Concat(d.overview.Errors, resp.Errors), "; ")
+	rows := [][]string{{"USER", "LARGEST SHARE", "READS/S", "WRITES/S", "BYTES/S", "REJECTED/S", "CONNS", "WATCHERS", "EVENTS/S"}}
+	for _, u := range resp.Users {
+		if matches(filter, u.User) && len(rows) <= topRows {
+			rows = append(rows, []string{
+				term.Cut(u.User, 34), fmt.Sprintf("%.0f%% %s", 100*u.Share, u.Resource), humanize.Rate(u.Reads), humanize.Rate(u.Writes),
+				humanize.Bytes(uint64(u.Bytes)), humanize.Rate(u.Rejected), fmt.Sprint(u.Connections), fmt.Sprint(u.Watchers),
+				humanize.Rate(u.Events),
 			})
 		}
 	}

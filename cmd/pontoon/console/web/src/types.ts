@@ -569,6 +569,24 @@ export interface TransactionsResponse {
   errors?: string[]
 }
 
+export interface UserUsageResponse {
+  users?: UserUsageRow[]
+  errors?: string[]
+}
+
+export interface UserUsageRow {
+  user?: string
+  reads?: number
+  writes?: number
+  bytes?: number
+  events?: number
+  rejected?: number
+  watchers?: string
+  connections?: string
+  share?: number
+  resource?: string
+}
+
 export interface WatcherRow {
   node?: string
   client?: string

@@ -5,17 +5,18 @@ import { fromBase64, keyBytes, keyText, prefixEnd, toBase64 } from '../bytes'
 import { nodeName, usePoll } from '../data'
 import { AsOf, Key, Lacks, Link, Missing, Table, Tabs } from '../parts'
 import { change, href, route } from '../route'
-import { count, duration, micros, num, plural, rate, time } from '../text'
+import { count, duration, micros, num, percent, plural, rate, size, time } from '../text'
 import type {
   AuditResponse,
   LeaseTimeToLiveResponse,
   SlowRequest,
   SlowResponse,
   TransactionsResponse,
+  UserUsageResponse,
   WatchersResponse,
 } from '../types'
 
-const views = ['slow', 'watchers', 'transactions', 'leases', 'changes'] as const
+const views = ['slow', 'users', 'watchers', 'transactions', 'leases', 'changes'] as const
 
 const viewNames: Record<string, string> = { slow: 'slow requests', changes: 'audit log' }
 
@@ -30,6 +31,7 @@ export function Activity() {
         tabs={views.map((v) => ({ id: v, text: viewNames[v] ?? v, to: href('activity', { view: v }) }))}
       />
       {view === 'slow' && <Slow />}
+      {view === 'users' && <Users />}
       {view === 'watchers' && <Watchers />}
       {view === 'transactions' && <Transactions />}
       {view === 'leases' && <Leases />}
@@ -101,6 +103,36 @@ function Parts({ of }: { of: SlowRequest }) {
         </span>
       ))}
       {of.error && <span class="bad">{of.error}</span>}
+    </>
+  )
+}
+
+function Users() {
+  const all = usePoll('users', (s) => admin<UserUsageResponse>('user/usage', { limit: 200 }, s), every)
+  return (
+    <>
+      <AsOf of={all}>{all.data && <span>Sorted by each user's largest share of any resource</span>}</AsOf>
+      <Missing of={all} />
+      <Lacks lines={all.data?.errors} />
+      {all.data && (
+        <Table
+          name="Users"
+          rows={all.data.users ?? []}
+          id={(u) => u.user ?? ''}
+          empty="No active users. Without authentication, the heat map shows tenants by prefix."
+          columns={[
+            { head: 'User', cell: (u) => <bdi>{u.user}</bdi>, kind: 'wide' },
+            { head: 'Largest share', cell: (u) => <b>{`${percent(num(u.share))} ${u.resource}`}</b> },
+            { head: 'Reads/s', cell: (u) => rate(u.reads), kind: 'num' },
+            { head: 'Writes/s', cell: (u) => rate(u.writes), kind: 'num' },
+            { head: 'Bytes/s', cell: (u) => size(Math.round(num(u.bytes))), kind: 'num' },
+            { head: 'Rejected/s', cell: (u) => rate(u.rejected), kind: 'num' },
+            { head: 'Connections', cell: (u) => count(u.connections), kind: 'num' },
+            { head: 'Watchers', cell: (u) => count(u.watchers), kind: 'num' },
+            { head: 'Events/s', cell: (u) => rate(u.events), kind: 'num' },
+          ]}
+        />
+      )}
     </>
   )
 }

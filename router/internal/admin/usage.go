@@ -1,0 +1,50 @@
+package admin
+
+import (
+	"context"
+	"math"
+
+	"github.com/pontoon-kv/pontoon/internal/quota"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/pontoon-kv/pontoon/router/internal/usage"
+)
+
+type usageServer struct {
+	pontoonpb.UnimplementedUsageServer
+	s *Service
+}
+
+// Usage returns the service that reports the load by user.
+func Usage(s *Service) pontoonpb.UsageServer { return usageServer{s: s} }
+
+// UserUsage implements pontoonpb.UsageServer.
+func (u usageServer) UserUsage(ctx context.Context, r *pontoonpb.ActivityRequest) (*pontoonpb.UserUsageResponse, error) {
+	users := usage.Table{}
+	errs, err := u.s.askActivity(ctx, &pontoonpb.NodeStatusRequest{Users: r}, func(resp *pontoonpb.NodeStatusResponse) bool {
+		for _, row := range resp.Users.GetUsers() {
+			users.Add(row)
+		}
+		return resp.Users != nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	return &pontoonpb.UserUsageResponse{Users: users.Top(rowsOf(r)), Errors: errs}, nil
+}
+
+// nodeUsage returns the load of this node's users. It ignores the request's limit, which would falsify the sums.
+func nodeUsage(d *Deps) *pontoonpb.UserUsageResponse {
+	users := d.Usage.Rates()
+	for user, n := range d.Quotas.Connections() {
+		users.Add(&pontoonpb.UserUsageRow{User: user, Connections: n})
+	}
+	if d.Watch != nil && d.Guard.On() {
+		watchers, _ := d.Watch.Watching(math.MaxInt / 4)
+		for _, w := range watchers {
+			if user := d.Guard.User(w.Context); user != "" {
+				users.Add(&pontoonpb.UserUsageRow{User: user, Watchers: 1, Events: w.Events})
+			}
+		}
+	}
+	return &pontoonpb.UserUsageResponse{Users: users.Top(quota.Max)}
+}
