@@ -5,6 +5,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.uber.org/zap"
 )
 
 // watcherBytes is the memory of a watcher besides its keys: its struct, its entries in the maps of its stream
@@ -41,7 +42,14 @@ func (st *stream) reserve(req *pb.WatchRequest) *pb.WatchRequest {
 }
 
 // handled releases the memory of a request. A watcher that it has created has its own.
-func (st *stream) handled(req *pb.WatchRequest) { st.memory.Count(-requestMemory(req)) }
+func (st *stream) handled(req *pb.WatchRequest) {
+	st.memory.Count(-requestMemory(req))
+	st.mu.Lock()
+	owed := st.mu.owed
+	st.mu.creating, st.mu.owed = nil, 0
+	st.mu.Unlock()
+	st.shed(owed)
+}
 
 // shed cancels watchers to release bytes for a user that has fewer.
 func (st *stream) shed(bytes int64) {
@@ -50,6 +58,9 @@ func (st *stream) shed(bytes int64) {
 		st.mu.Lock()
 		w := st.sheddableLocked()
 		if w == nil {
+			if st.mu.taking {
+				st.mu.owed += bytes
+			}
 			st.mu.Unlock()
 			return
 		}
@@ -60,17 +71,25 @@ func (st *stream) shed(bytes int64) {
 		st.mu.Unlock()
 		st.h.removed(w, r)
 		bytes -= w.memory()
+		st.warnShed.Do(func() { // etcd's Go client drops the reason
+			st.h.log.Warn("evicting watchers of the user that has the most, for lack of memory",
+				zap.String("user", budget.PartyOf(st.ctx).User))
+		})
 	}
 }
 
-// sheddableLocked returns a watcher whose creation has been acknowledged, or nil.
-func (st *stream) sheddableLocked() *watcher {
+// sheddableLocked returns the newest of a sample of the acknowledged watchers, or nil. Clients assign ascending IDs.
+func (st *stream) sheddableLocked() (newest *watcher) {
+	sample := 32
 	for _, w := range st.mu.watchers {
-		if w.state != joining {
-			return w
+		if w != st.mu.creating && (newest == nil || w.id > newest.id) {
+			newest = w
+		}
+		if sample--; sample == 0 {
+			break
 		}
 	}
-	return nil
+	return newest
 }
 
 // The hub's Config gives the upper limits of its buffers. The node's memory budget may allow less.

@@ -122,7 +122,7 @@ func TestUsersShareWatchers(t *testing.T) {
 				t.Errorf("a remaining watcher got %v", resp)
 			}
 		}
-		if resp := <-flood.resps; !resp.Canceled || resp.CancelReason != reasonNoMemory {
+		if resp := <-flood.resps; resp.WatchId != int64(watchers-1) || resp.CancelReason != reasonNoMemory {
 			t.Errorf("instead of the cancellation: %v", resp)
 		}
 	}, "m")

@@ -309,7 +309,7 @@ func (st *stream) enlist(w *watcher) bool {
 	} else if st.mu.watchers[w.id] != nil {
 		return false
 	}
-	st.mu.watchers[w.id] = w
+	st.mu.watchers[w.id], st.mu.creating = w, w
 	st.memory.Count(w.memory())
 	st.h.metrics.watchers.Inc()
 	return true

@@ -41,6 +41,8 @@ const (
 	passFor = time.Second
 	// passedMax bounds the search for them.
 	passedMax = queues
+	// joinBytes is how far behind the clock a new client starts, at most.
+	joinBytes = 1 << 20
 )
 
 // line has the waiting requests of a class. Clients take turns by the bytes that they were served, however many flows
@@ -98,7 +100,7 @@ func (l *line) push(w *waiter) {
 	q := l.of(w.grant.flow.Client)
 	if q == nil {
 		// At the clock itself, a steady arrival of new clients would starve those that have been served.
-		q = &fairQueue{client: w.grant.flow.Client, served: l.clock + w.bytes}
+		q = &fairQueue{client: w.grant.flow.Client, served: l.clock + min(w.bytes, joinBytes)}
 		l.clients = append(l.clients, q)
 	}
 	a, b := &q.queues[w.grant.flow.queue(0)], &q.queues[w.grant.flow.queue(1)]

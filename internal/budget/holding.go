@@ -15,9 +15,6 @@ type Party struct {
 	Vital bool
 }
 
-// mayEvict is false for anonymous parties: anyone can open a connection, and an evicted client returns as one.
-func (p Party) mayEvict() bool { return p.User != "" || p.Vital }
-
 type partyKey struct{}
 
 // WithParty returns a context for a stream of a party.
@@ -31,7 +28,8 @@ func PartyOf(ctx context.Context) Party {
 	return p
 }
 
-// Evictions take time, during which a class may exceed its share by 1/overdraft.
+// Evictions take time, during which a class may exceed its share by 1/overdraft. Vital parties may use half of that
+// without evicting.
 const overdraft = 8
 
 // ledger has the holdings of one class. Its mutex also guards their fields.
@@ -101,9 +99,11 @@ func (h *Holding) takeLocked(bytes int64) (victims []victim, ok bool) {
 	if h.account == nil {
 		return nil, false
 	}
-	if !b.Has(h.class, bytes) {
-		most := b.Most(h.class)
-		if !h.account.party.mayEvict() || b.used[h.class].granted.Load()+bytes > most+most/overdraft {
+	party, most := h.account.party, b.Most(h.class)
+	excess := b.used[h.class].granted.Load() + bytes - most
+	if !b.Has(h.class, bytes) && (!party.Vital || excess > most/overdraft/2) {
+		// Anonymous parties never evict: anyone can open a connection, and an evicted client returns as one.
+		if party.User == "" || excess > most/overdraft {
 			return nil, false
 		}
 		largest := h.account

@@ -90,3 +90,12 @@ func TestUsersTakeTurns(t *testing.T) {
 		})
 	}
 }
+
+func TestVitalStreamsWithoutAuth(t *testing.T) {
+	b := New(256 * mib)
+	b.NewHolding(Streams, Party{}, func(int64) { t.Error("a stream was evicted") }).Count(b.Most(Streams))
+	vital := b.NewHolding(Streams, Party{Vital: true}, nil)
+	if err := vital.Take(b.Most(Streams) / overdraft / 2); err != nil || vital.Take(1) == nil {
+		t.Errorf("vital streams do not get half of the overdraft: %v", err)
+	}
+}
