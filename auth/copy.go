@@ -94,6 +94,9 @@ func (c *Copy) user(name string) *user {
 	return c.users[name]
 }
 
+// Shared reports whether auth is on, with at least two users besides root.
+func (c *Copy) Shared() bool { return c.Enabled() && len(c.users) > 2 }
+
 // Users returns all users, by name.
 func (c *Copy) Users() []*pontoonpb.AuthUser {
 	if c == nil {

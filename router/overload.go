@@ -21,6 +21,14 @@ const (
 	costBytes = 4 << 10 // so many bytes cost as much as a key
 )
 
+// competingUser implements inflight.Config.User.
+func (rt *Router) competingUser(ctx context.Context) string {
+	if !rt.auth.Store.Copy().Shared() {
+		return ""
+	}
+	return rt.guard.User(ctx)
+}
+
 // awaitTurn waits until a request may start, or rejects it. Unless there is an error, the caller must end the ticket.
 func (rt *Router) awaitTurn(ctx context.Context, cost int64, size int, lane func() inflight.Lane) (inflight.Ticket, error) {
 	t, err := rt.gate.Admit(ctx, cost, size, lane)

@@ -115,7 +115,7 @@ func New(cfg Config, deps Deps) (*Router, error) {
 	rt.gate = inflight.New(inflight.Config{
 		// Heartbeats compete with admitted requests for the CPU, so these must finish well within an election timeout.
 		Target: max(cfg.ElectionTimeout, time.Second) / 2, WaitMax: rt.timeout,
-		Client: guard.Address, Memory: rt.memory, Registerer: cfg.Registerer,
+		Client: guard.Address, User: rt.competingUser, Memory: rt.memory, Registerer: cfg.Registerer,
 	})
 	rt.catchUp.begun = time.Now()
 	rt.sizes.least = 2 * int64(cfg.FirstReadBytes)

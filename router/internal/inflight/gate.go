@@ -8,6 +8,7 @@
 //	                      └─ its client's queue ─► clients take turns ───┘     the latency adjusts the window
 //
 // Latency is the only signal, so nodes exchange nothing, and it does not matter which resource is the bottleneck.
+// Among several users, those with much in flight get their own lanes with a lower target, so they wait first: see heavy.go.
 //
 // # Invariants
 //
@@ -46,7 +47,9 @@ type Config struct {
 	// WaitMax is how long a request may be queued.
 	WaitMax time.Duration
 	// Client names the party that a request belongs to. Each gets the same number of turns.
-	Client     func(context.Context) string
+	Client func(context.Context) string
+	// User names the user of a request, or returns "" if the cluster is not shared. It is called only under load.
+	User       func(context.Context) string
 	Memory     *budget.Broker
 	Registerer prometheus.Registerer
 }
@@ -56,12 +59,14 @@ type Gate struct {
 	cfg    Config
 	queued prometheus.Gauge
 	load   atomic.Int64 // the cost of all requests, queued or in flight
+	users  users
 
 	mu struct {
 		sync.Mutex
 		lanes       map[Lane]*lane
 		busy        int // lanes with requests, queued or in flight
 		queues      int
+		queuedUsers int
 		queuedBytes int64
 		woken       []*Waiter // their callbacks are due
 		sweptAt     time.Time
@@ -88,13 +93,35 @@ type Ticket struct {
 	lane   *lane         // nil: it was admitted under light load
 	target time.Duration // that of the lane, or less if the client has a short deadline
 	begun  time.Time
-	period int // lane.period at the time
+	period int   // lane.period at the time
+	user   *user // nil: unknown
+	heavy  bool  // the user was, when the request arrived
+	probe  bool  // it measures lane.base
+}
+
+// count returns the ticket of a new request, and whether it can bypass the lanes.
+func (g *Gate) count(ctx context.Context, cost int64) (t Ticket, light bool) {
+	t = Ticket{gate: g, cost: cost}
+	load := g.load.Add(cost) - cost
+	if load > heavyLoad()/heavyShare { // well below it, because the requests before that go uncounted
+		t.user = g.userOf(ctx)
+		t.heavy = t.user != nil && t.user.load.Add(cost)-cost >= heavyLoad()
+	}
+	return t, !t.heavy && load < int64(lightLoad.Get())
+}
+
+// uncount is the inverse of count. It clears the ticket.
+func (t *Ticket) uncount() {
+	if t.gate.load.Add(-t.cost); t.user != nil {
+		t.user.load.Add(-t.cost)
+	}
+	*t = Ticket{}
 }
 
 // TryAdmit admits a request if it need not wait. Under light load it takes no lock, and does not call laneOf.
 func (g *Gate) TryAdmit(ctx context.Context, cost int64, laneOf func() Lane) (Ticket, bool) {
-	t := Ticket{gate: g, cost: cost}
-	if g.load.Add(cost)-cost < int64(lightLoad.Get()) {
+	t, light := g.count(ctx, cost)
+	if light {
 		return t, true
 	}
 	key := laneOf()
@@ -113,6 +140,9 @@ func (g *Gate) joinLocked(ctx context.Context, t *Ticket, key Lane) (admitted bo
 	if now.Sub(g.mu.sweptAt) > g.cfg.WaitMax {
 		g.mu.sweptAt = now
 		maps.DeleteFunc(g.mu.lanes, func(_ Lane, l *lane) bool { return l.requests == 0 && now.Sub(l.aged) > g.cfg.WaitMax })
+	}
+	if t.heavy {
+		key.heavy = t.user
 	}
 	l := g.mu.lanes[key]
 	if l == nil {
@@ -134,8 +164,7 @@ func (g *Gate) leaveLocked(t *Ticket) {
 	if t.lane.requests--; t.lane.requests == 0 {
 		g.mu.busy--
 	}
-	g.load.Add(-t.cost)
-	*t = Ticket{}
+	t.uncount()
 }
 
 // Done ends a request with its result. It does not block, and only the first call has an effect.
@@ -150,8 +179,7 @@ func (t *Ticket) Done(err error) {
 		g.leaveLocked(t)
 		l.dispatch(now)
 	case g != nil:
-		g.load.Add(-t.cost)
-		*t = Ticket{}
+		t.uncount()
 	}
 }
 

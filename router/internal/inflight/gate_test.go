@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -36,6 +37,11 @@ func simulate(t *testing.T, test func(*testing.T, *world)) {
 		cancel()
 		w.callers.Wait()
 		for _, g := range w.gates {
+			for name, u := range g.users.byName.Range {
+				if u := u.(*user); u.load.Load() != 0 || u.queuedBytes != 0 || g.mu.queuedUsers != 0 {
+					t.Errorf("user %s has a load or a queue at the end", name)
+				}
+			}
 			classes, _ := g.cfg.Memory.Usage()
 			left := [...]int64{g.load.Load(), int64(g.mu.busy), int64(g.mu.queues), g.mu.queuedBytes, classes[budget.Writes].Granted}
 			if left != [len(left)]int64{} {
@@ -47,7 +53,11 @@ func simulate(t *testing.T, test func(*testing.T, *world)) {
 
 func (w *world) gate(memory int64) *Gate {
 	client := func(ctx context.Context) string { return ctx.Value(clientKey{}).(string) }
-	g := New(Config{Target: target, WaitMax: waitMax, Client: client, Memory: budget.New(memory)})
+	user := func(ctx context.Context) string { // a client is "user/connection", or has no user
+		name, _ := ctx.Value(clientKey{}).(string)
+		return name[:strings.Index(name, "/")+1]
+	}
+	g := New(Config{Target: target, WaitMax: waitMax, Client: client, User: user, Memory: budget.New(memory)})
 	w.gates = append(w.gates, g)
 	return g
 }

@@ -17,6 +17,8 @@ type Lane struct {
 	Scattered bool
 	// Local says that this node has a replica of Range.
 	Local bool
+
+	heavy *user // nil for the lane that all other users share
 }
 
 // Kind separates the requests for one range, which can differ widely in latency and availability.
@@ -40,6 +42,7 @@ type lane struct {
 	latency  time.Duration // the recent peak of successful requests, or an estimate if they all time out
 	served   time.Time     // when a request last succeeded
 	requests int           // queued or in flight
+	base     *baseline     // nil unless it belongs to a heavy user
 
 	// flying is the cost in flight that was admitted in this period, and in the one before. Older requests do not
 	// count: they are probably blocked, as by a lock, and must not block the lane in turn.
@@ -77,6 +80,9 @@ func newLane(g *Gate, key Lane) *lane {
 	if key.Scattered && key.Kind&Write != 0 {
 		l.target *= 2 // they also wait for the batch ahead; a longer period would let a failed range block the lane for longer
 	}
+	if key.heavy != nil {
+		l.base, l.least = &baseline{}, l.least/heavyWindowShare
+	}
 	if key.Local && key.Kind == 0 {
 		l.least *= localGetsFactor
 	}
@@ -94,7 +100,8 @@ func (l *lane) admit(t *Ticket, now time.Time) bool {
 	// Lateness counts twice, because late requests also drop out of flying.
 	late := max(1, l.latency.Seconds()/(periodTargets*l.target).Seconds())
 	least := l.least / float64(l.gate.mu.busy) * t.target.Seconds() / l.target.Seconds() / (late * late)
-	if l.inFlight() >= max(l.window, least) {
+	t.probe = l.probing(now)
+	if l.inFlight() >= least && (t.probe || l.inFlight() >= l.window) {
 		return false
 	}
 	l.window = max(l.window, l.inFlight())
@@ -106,15 +113,20 @@ func (l *lane) admit(t *Ticket, now time.Time) bool {
 // finish adjusts the window by the latency of a request. Over one round trip it doubles if requests take no time, stays
 // if they take the target, and at worst halves. A quick failure proves no capacity, nor does a window that is mostly unused.
 func (l *lane) finish(t *Ticket, now time.Time, succeeded bool) {
-	slack := max(1-now.Sub(t.begun).Seconds()/t.target.Seconds(), -0.5)
+	took := now.Sub(t.begun)
+	slack := 1 - took.Seconds()/t.target.Seconds()
+	if l.base != nil {
+		slack = min(slack, l.heavySlack(t, now, succeeded))
+	}
+	slack = max(slack, -0.5)
 	if slack < 0 || succeeded && l.window < 2*l.inFlight() {
 		l.window = max(0, l.window+slack*float64(t.cost))
 	}
 	if succeeded {
 		// If it fell at once, all nodes would reopen their minimum windows together, and flood the range again.
 		decayed := time.Duration(float64(l.latency) * (1 - now.Sub(l.served).Seconds()/l.gate.cfg.WaitMax.Seconds()))
-		l.latency, l.served = max(now.Sub(t.begun), decayed), now
-	} else if slack < 0 {
+		l.latency, l.served = max(took, decayed), now
+	} else if took > t.target {
 		l.latency = max(l.latency, min(now.Sub(l.served), l.gate.cfg.WaitMax))
 	}
 	if age := l.period - t.period; age < len(l.flying) {
@@ -152,8 +164,7 @@ func (l *lane) push(w *Waiter, client string) {
 		q.turn = l.turns.PushBack(q)
 	}
 	w.queue, w.place = q, q.waiters.PushBack(w)
-	q.bytes += w.bytes
-	l.gate.mu.queuedBytes += w.bytes
+	w.countLocked(w.bytes)
 	l.setTimer()
 }
 
@@ -171,9 +182,8 @@ func (l *lane) remove(w *Waiter) {
 		l.withdraw(w)
 	}
 	q := w.queue
+	w.countLocked(-w.bytes)
 	w.queue = nil
-	q.bytes -= w.bytes
-	l.gate.mu.queuedBytes -= w.bytes
 	if q.bytes == 0 {
 		delete(l.queues, q.client)
 		l.gate.mu.queues--

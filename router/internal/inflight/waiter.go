@@ -61,16 +61,16 @@ func (g *Gate) NewWaiter(ctx context.Context, size int, run func(func()), done f
 func (w *Waiter) Enqueue(cost int64, key Lane) {
 	g, t := w.gate, &w.ticket
 	client := g.cfg.Client(w.ctx)
-	g.load.Add(cost)
+	counted, _ := g.count(w.ctx, cost)
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	*t = Ticket{gate: g, cost: cost}
+	*t = counted
 	switch {
 	case g.joinLocked(w.ctx, t, key):
 		w.wakeLocked(nil)
 	case w.ctx.Err() != nil: // Ended may have been called already
 		w.wakeLocked(ErrLate)
-	case g.fullLocked(t.lane.queues[client]):
+	case g.fullLocked(t.lane.queues[client], t.user):
 		w.wakeLocked(ErrFull)
 	default:
 		w.since = time.Now()
@@ -102,11 +102,31 @@ func (w *Waiter) rejectAfter() time.Duration {
 }
 
 // fullLocked reports whether a queue, which may be nil, must not grow. The last third of the memory is for queues below
-// their fair share, so that a flood cannot lock others out.
-func (g *Gate) fullLocked(q *queue) bool {
+// their fair share, so that a flood cannot lock others out. Half of that is for users below theirs, because one may have
+// thousands of queues.
+func (g *Gate) fullLocked(q *queue, u *user) bool {
 	most := min(g.cfg.Memory.Most(budget.Writes)/2, queuedBytesMax)
 	common := most / 3 * 2
+	if u != nil {
+		if u.queuedBytes*int64(g.mu.queuedUsers+1) < common {
+			return g.mu.queuedBytes >= most
+		}
+		most -= (most - common) / 2
+	}
 	return g.mu.queuedBytes >= most || g.mu.queuedBytes >= common && q != nil && q.bytes >= common/int64(g.mu.queues)
+}
+
+func (w *Waiter) countLocked(bytes int64) {
+	w.queue.bytes += bytes
+	w.gate.mu.queuedBytes += bytes
+	if u := w.ticket.user; u != nil {
+		switch u.queuedBytes += bytes; u.queuedBytes {
+		case bytes:
+			w.gate.mu.queuedUsers++
+		case 0:
+			w.gate.mu.queuedUsers--
+		}
+	}
 }
 
 // Ended rejects the request if it is queued.
