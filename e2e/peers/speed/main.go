@@ -57,6 +57,8 @@ var modes = []mode{
 	{"watches", "event delay and catch-up on 12 such nodes, and watchers of twice -size keys that resume; needs root", 1, watches},
 	{"contention", "Txns of skewed keys, on six nodes with 120 ranges and on three with 1,000", 3, contention},
 	{"overload", "how soon latency is normal after -time of overload by each kind of request, on six nodes", 1, overload},
+	{"floods", "the latency of -tenants while another floods six nodes, and is deleted with -size keys; needs root", 1, floods},
+	{"tenants", "Pontoon alone: six nodes with the connections and watches of -tenants apiservers", 1, manyTenants.alone},
 	{"ranges", "Pontoon alone: puts into 200 ranges, compared with one", 5, ranges},
 	{"wider", "Pontoon alone: a watch of 10,000 ranges, compared with 1,000", 3, wider},
 	{"client", "Pontoon alone: puts with the options of package client, compared with none", 3, clientOption},

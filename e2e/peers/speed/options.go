@@ -36,6 +36,7 @@ type options struct {
 	together bool
 
 	conns    int           // of client
+	tenants  int           // of tenants and floods
 	loadTime time.Duration // of cold
 
 	// of scale and watches
@@ -80,7 +81,7 @@ func (c *counts) Set(text string) error {
 
 // defaults returns the options whose defaults depend on the mode.
 func defaults(m mode) *options {
-	o := &options{nodeCounts: counts{3}, rangeCounts: counts{scaleRanges}, size: 100_000, value: 160, clients: 200}
+	o := &options{nodeCounts: counts{3}, rangeCounts: counts{scaleRanges}, size: 100_000, value: 160, clients: 200, tenants: 6}
 	o.quota, o.callers = 10, counts{fewCallers, 600, manyCallers}
 	switch m.name {
 	case "scale":
@@ -89,6 +90,10 @@ func defaults(m mode) *options {
 		o.replicas, o.quota, o.callers, o.only = scaleReplicas, 0, counts{300}, "txn-skew,batch-skew"
 	case "overload":
 		o.nodeCounts, o.replicas = counts{6}, scaleReplicas
+	case "tenants":
+		o.nodeCounts, o.replicas, o.tenants = counts{6}, scaleReplicas, 200
+	case "floods":
+		o.nodeCounts, o.replicas, o.size, o.quota = counts{6}, scaleReplicas, 500_000, 20
 	case "watches":
 		o.nodeCounts, o.replicas, o.rangeCounts = counts{12}, scaleReplicas, counts{scaleRanges, 1000}
 		o.election = 3 * time.Second
@@ -115,7 +120,7 @@ func parseFlags(m mode, args []string) (*options, error) {
 	fs.IntVar(&o.value, "value", o.value, "capacity, cold: `bytes` of each value")
 	fs.DurationVar(&o.loadTime, "load-time", 0, "cold: stop loading after this time, even with fewer than -size keys")
 	fs.DurationVar(&o.time, "time", 0,
-		"length of the load of kube (default 15s), overload (1m), cold (15m) and soak (1h), "+
+		"length of the load of kube (default 15s), overload (1m), tenants and each of floods (30s), cold (15m) and soak (1h), "+
 			"and of each measurement of scale and watches (4s to 8s)")
 	fs.StringVar(&o.json, "json", "", "also write the figures to this `file`")
 	fs.StringVar(&o.from, "from", "", "measure nothing, and take the figures from this `file` of -json")
@@ -125,13 +130,14 @@ func parseFlags(m mode, args []string) (*options, error) {
 	fs.StringVar(&o.old, "old", "", "another pontoon `file` to compare with, in the place of etcd; scale: in addition")
 	fs.StringVar(&o.oldFlags, "old-flags", "", "more `flags` for its nodes")
 	fs.StringVar(&o.only, "only", o.only,
-		"load, overload, scale, watches: only these `workloads`, separated by commas; official: those with this word")
+		"load, overload, floods, scale, watches: only these `workloads`, separated by commas; official: those with this word")
 	fs.BoolVar(&o.quick, "quick", false, "two short rounds; fail only far below the goals")
 	fs.BoolVar(&o.together, "together", false, "load, rate, ranges: run both sides at once, so that they share the noise")
 	fs.Var(&o.rangeCounts, "ranges", "scale, dormant: `number` of initial ranges; watches: several, separated by commas")
-	fs.Float64Var(&o.quota, "quota", o.quota, "scale, watches: `percent` of a core for each node of every store; 0: no limit")
-	fs.IntVar(&o.clients, "clients", o.clients, "watches: concurrent callers for each node; client: in total; cold: of gets, and of updates")
+	fs.Float64Var(&o.quota, "quota", o.quota, "scale, watches, floods: `percent` of a core for each node of every store; 0: no limit")
+	fs.IntVar(&o.clients, "clients", o.clients, "watches: concurrent callers for each node; client, floods: in total; cold: of gets, and of updates")
 	fs.IntVar(&o.conns, "conns", 4, "client: etcd clients that the callers share, each connected to every node")
+	fs.IntVar(&o.tenants, "tenants", o.tenants, "tenants, floods: `number` of well-behaved tenants")
 	fs.IntVar(&o.keys, "keys", 5000, "scale, watches: preloaded keys, which are read, or updated under watchers")
 	fs.StringVar(&o.distributionName, "distribution", "uniform",
 		"scale, watches: how keys are drawn: uniform, zipf (popular keys are scattered) or hotspot (they are adjacent)")
@@ -181,6 +187,7 @@ func (o *options) validate(mode string) error {
 		{"size", fmt.Sprint("at most ", loadSpan, " in this mode"), o.size <= loadSpan || mode != "delete" && mode != "watchcost"},
 		{"nodes", "3 or more in this mode", o.nodes >= 3 || mode != "failover" && mode != "dormant"},
 		{"clients or -conns", "1 or more", min(o.clients, o.conns) >= 1},
+		{"tenants", "1 to 9999", o.tenants >= 1 && o.tenants <= 9999},
 		{"keys", fmt.Sprint("1 to ", loadSpan), o.keys >= 1 && o.keys <= loadSpan},
 		{"watchers", "1 to twice -size, which may be at most 500000",
 			mode != "watches" || o.watchers >= 1 && o.watchers <= 2*o.size && 2*o.size <= loadSpan},
