@@ -36,6 +36,7 @@ var pages = []string{
 	"docs/operate/maintenance.md",
 	"docs/operate/monitoring.md",
 	"docs/deploy/production-deployment.md",
+	"docs/operate/hosting-control-planes.md",
 	"docs/operate/quotas-and-rate-limits.md",
 	"docs/deploy/tls-authentication-and-rbac.md",
 	"docs/operate/cluster-health.md",
