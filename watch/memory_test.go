@@ -110,8 +110,15 @@ func TestUsersShareWatchers(t *testing.T) {
 		flood.create(large) // the sender blocks on this rejection
 		time.Sleep(time.Second)
 		s.put("a", "v")
-		flood.progress()
 		time.Sleep(time.Second)
+		s.hub.open.Lock()
+		for st := range s.hub.open.streams { // as if the sender had answered a progress request just after the events arrived
+			if st.mu.Lock(); len(st.mu.watchers) > 0 {
+				st.notifyLocked(nil, 2)
+			}
+			st.mu.Unlock()
+		}
+		s.hub.open.Unlock()
 		if !created(quiet) {
 			t.Error("the other user's watcher was rejected")
 			return
