@@ -46,8 +46,8 @@ func (d *worldDisks) draw(rng *rand.Rand) {
 	}
 }
 
-// diskFree measures a node's disk. It fails the test if the node is full, even if no put would notice in time.
-func (w *world) diskFree(i int) (free, total uint64, err error) {
+// disk measures a node's disk and returns it.
+func (w *world) disk(i int) *worldDisk {
 	d := &w.disks.of[i]
 	if w.disks.filled.Load() && i <= w.Size() {
 		if p := w.Node(i).Process(); p != nil {
@@ -57,9 +57,15 @@ func (w *world) diskFree(i int) (free, total uint64, err error) {
 			}
 			d.data.Store(data)
 		}
-		if d.free() < d.capacity/20 {
-			w.t.Errorf("node %d is full: %d of %d bytes are free", i, d.free(), d.capacity)
-		}
+	}
+	return d
+}
+
+// diskFree implements node.Config.DiskFree. It fails the test if the node is full, even if no put would notice in time.
+func (w *world) diskFree(i int) (free, total uint64, err error) {
+	d := w.disk(i)
+	if d.free() < d.capacity/20 {
+		w.t.Errorf("node %d is full: %d of %d bytes are free", i, d.free(), d.capacity)
 	}
 	return uint64(max(d.free(), 0)), uint64(d.capacity), nil
 }
@@ -89,7 +95,7 @@ func (w *world) writeValues() {
 func (w *world) fillDisks() {
 	share := pickOne(w.rng, 0, 0.5, 1, 1)
 	for i := 1; i <= worldNodesMax; i++ {
-		if d := &w.disks.of[i]; w.rng.Float64() < share {
+		if d := w.disk(i); w.rng.Float64() < share {
 			w.tight = true
 			d.other.Store(d.free() - d.capacity/9 - w.rng.Int64N(w.disks.total*2/3))
 			w.Logf("node %d has %d of %d bytes free; all values take %d", i, d.free(), d.capacity, w.disks.total)
@@ -105,7 +111,7 @@ func (w *world) fillDisks() {
 func (w *world) freeSpace() (freed bool) {
 	ranges := w.directory()
 	for _, i := range w.live() {
-		d := &w.disks.of[i]
+		d := w.disk(i)
 		tooLarge := func(r *ids.Descriptor) bool {
 			_, has := r.On(w.Node(i).id)
 			return !has && d.free()-w.disks.sizeOf(r) < d.capacity/9
