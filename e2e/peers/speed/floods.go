@@ -112,7 +112,7 @@ func (o *options) floodsOn(store string, groups cgroups) (figures []*figure) {
 		f.conns = append(f.conns, must(b.login(b.ctx, f.name, i, 1)))
 		defer f.conns[i].Close()
 	}
-	others := b.startTenants(floodResources)
+	others := b.startTenants(0, o.tenants, floodResources)
 	defer others.stop()
 	t.throttle()
 	length := o.duration(30 * time.Second)

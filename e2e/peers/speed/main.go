@@ -118,6 +118,10 @@ func findMode(args []string) (mode, error) {
 }
 
 func run(args []string) error {
+	if slices.Equal(args, []string{apiserversCommand}) {
+		runApiservers()
+		return nil
+	}
 	m, err := findMode(args)
 	if err != nil {
 		return err

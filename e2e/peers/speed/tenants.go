@@ -7,7 +7,6 @@ import (
 	"math/rand/v2"
 	"os"
 	"sync"
-	"syscall"
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -34,16 +33,19 @@ var manyTenants = workload{
 	spread: func(o *options) string { return o.spread(o.tenants, tenantPrefix) },
 	flags:  append([]string{"--bcrypt-cost", "4"}, chartMemory...),
 	run: func(b *bench) {
-		var files syscall.Rlimit
-		check(syscall.Getrlimit(syscall.RLIMIT_NOFILE, &files))
-		if need := uint64(b.o.tenants*(apiserverResources+1)*listedNodes + 100); uint64(files.Cur) < need {
-			abort(fmt.Errorf("the clients need %d open files: raise ulimit -n, or lower -tenants and -nodes in proportion", need))
-		}
 		b.addTenants(b.o.tenants)
-		all := b.startTenants(apiserverResources)
-		defer all.stop()
-		b.report("p99", "ms", all.measure(2*time.Second, func() { time.Sleep(b.o.duration(30 * time.Second)) }), 0)
-		all.judge("tenants")
+		var children []*apiservers
+		for first := 0; first < b.o.tenants; first += apiserversPerProcess {
+			child := b.startApiservers(first, min(apiserversPerProcess, b.o.tenants-first))
+			defer child.stop()
+			children = append(children, child)
+		}
+		results, p99 := make([]apiserversResult, len(children)), 0.0
+		parallel(len(children), len(children), func(i int) { children[i].call(b.o.duration(30*time.Second), &results[i]) })
+		for _, r := range results {
+			b.limits, p99 = append(b.limits, r.Errors), max(p99, r.P99)
+		}
+		b.report("highest p99 of a client process", "ms", p99, 0)
 		peak, sockets := 0.0, 0
 		for _, n := range b.Nodes {
 			peak = max(peak, must(procField(n, "status", "VmHWM"))/1024)
@@ -109,10 +111,10 @@ type neighbors struct {
 	failures []error // guarded by mu
 }
 
-func (b *bench) startTenants(resources int) *neighbors {
-	ts := &neighbors{bench: b, all: make([]tenant, b.o.tenants)}
-	parallel(32, len(ts.all), func(i int) {
-		t := &ts.all[i]
+func (b *bench) startTenants(first, count, resources int) *neighbors {
+	ts := &neighbors{bench: b, all: make([]tenant, count)}
+	parallel(32, len(ts.all), func(k int) {
+		t, i := &ts.all[k], first+k
 		t.client = must(b.login(b.ctx, tenantName(i), i, listedNodes))
 		t.lease = must(t.client.Grant(b.ctx, 15)).ID
 		must(t.client.KeepAlive(b.ctx, t.lease))
