@@ -13,7 +13,6 @@ import (
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/internal/clock"
-	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/spf13/cobra"
 )
@@ -69,7 +68,7 @@ func finishUpgrade(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command
 	if err != nil {
 		return err
 	}
-	out, v, behind := cmd.OutOrStdout(), newUpgradeView(a, p), nodesBehind(a, p)
+	out, v, behind := cmd.OutOrStdout(), newUpgradeView(a, p), a.NodesBehind(p)
 	switch {
 	case len(v.Unfinished) == 0 && len(behind) > 0: // the leader is one of them, and knows only its own features
 		return fmt.Errorf("cannot finalize the upgrade yet: an earlier release runs on %s; upgrade all nodes first", strings.Join(behind, ", "))
@@ -95,18 +94,6 @@ func finishUpgrade(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command
 	}
 	fmt.Fprintln(out, "The upgrade is finalized.")
 	return nil
-}
-
-// nodesBehind names the nodes that have registered without some features of this command's release.
-func nodesBehind(a *cli.Conn, p *pontoonpb.PlanReply) (names []string) {
-	for _, n := range p.GetNodes() {
-		r := n.GetNode()
-		if r.GetState() != pontoonpb.NodeState_NODE_GONE && r.GetDiskId() != 0 && !catalog.KnowsAll(r.GetFeatures()) {
-			names = append(names, a.NodeName(r.GetId()))
-		}
-	}
-	slices.Sort(names)
-	return names
 }
 
 // upgradeView shows which versions the nodes run, and which features wait for the upgrade to be finalized.

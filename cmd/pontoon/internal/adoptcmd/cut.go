@@ -97,6 +97,7 @@ func (o *options) cut(ctx context.Context, cmd *cobra.Command, a *adopt.Adopter,
 		return nil, err
 	}
 	r, err := describe(context.WithoutCancel(ctx), a, names...)
-	r.PauseSeconds, r.text = pause.Seconds(), fmt.Sprintf("Cut in %v. Restart the clients with the new endpoints.", pause.Round(time.Millisecond))
+	r.PauseSeconds = pause.Seconds()
+	r.text = fmt.Sprintf("Cut in %v. Stop all clients of the source, and then start them with the new endpoints.", pause.Round(time.Millisecond))
 	return r, err
 }

@@ -13,13 +13,12 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/adopt"
 	"github.com/pontoon-kv/pontoon/internal/quota"
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
-	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/spf13/cobra"
 )
 
-const restartWarning = "Clients must be restarted with the new endpoints. Do not redirect running ones: a process that waits for a\n" +
-	"lock would take it at once."
+const restartWarning = "After the cut, stop all clients of the source before you start any with the new endpoints. Otherwise\n" +
+	"a lock or an election can have two holders."
 
 func newStartCommand() *cobra.Command {
 	var (
@@ -96,8 +95,8 @@ func plan(ctx context.Context, w io.Writer, conn *cli.Conn, a *adopt.Adopter, sp
 	if err != nil {
 		return nil, fmt.Errorf("destination: %s", cli.Plain(err))
 	}
-	current := func(n *pontoonpb.NodeStanding) bool { return catalog.KnowsAll(n.GetNode().GetFeatures()) }
-	if len(cluster.Unfinished) > 0 || !slices.ContainsFunc(cluster.Nodes, current) {
+	// A placement leader of an earlier release reports nothing as unfinished.
+	if len(cluster.Unfinished) > 0 || len(conn.NodesBehind(cluster)) > 0 {
 		return nil, errors.New("the destination is not fully upgraded to this release: see pontoon cluster finish-upgrade")
 	}
 	p, err := a.Plan(ctx, spec)
