@@ -95,12 +95,25 @@ func (a *Adopter) Follow(ctx context.Context, name string) error {
 		a.Notice(fmt.Sprintf("%s: waiting: %v", name, err))
 		switch done, err := a.standBy(ctx, name, owner); {
 		case errors.Is(err, ErrNotFound) && s != nil:
-			_ = s.dropLeases(ctx, s.leases.ids()) // granted during the abort; only the final write is expected to fail
-			return fmt.Errorf("the adoption %s was aborted", name)
+			return errors.Join(fmt.Errorf("the adoption %s was aborted", name), s.retract(ctx))
+		case done && err == nil && s != nil:
+			return s.retract(ctx)
 		case done:
 			return err
 		}
 	}
+}
+
+// retract undoes the unguarded requests that a superseded session may have made after the cut or the abort: closing the
+// prefix, and granting leases.
+func (s *session) retract(ctx context.Context) error {
+	if s.closing {
+		if err := s.adopter.set(ctx, gate.ClosedSetting+s.rec.Name, nil); err != nil {
+			return err
+		}
+	}
+	_, err := forLeases(ctx, s.leases.ids(), s.revoke)
+	return err
 }
 
 func (s *session) follow(ctx context.Context) error {

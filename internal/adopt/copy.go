@@ -162,6 +162,9 @@ func (s *session) copy(ctx context.Context, p *page) error {
 		s.checkpoint()
 		return nil
 	}
+	if err := s.claim(ctx, p.Span); err != nil {
+		return err
+	}
 	keep := func(want, have *mvccpb.KeyValue) bool { return same(want, have) && !ordered(want) }
 	if err := s.diff(ctx, p, keep, func(kvs map[string]*mvccpb.KeyValue) error { return s.apply(ctx, kvs, 0) }); err != nil {
 		return err
@@ -169,6 +172,25 @@ func (s *session) copy(ctx context.Context, p *page) error {
 	s.queue.added = 0
 	if s.advance(p); !s.scan.done && len(s.queue.kvs) == 0 { // a crash loses the queue
 		s.rec.Applied, s.rec.Cursor = s.events.revision, s.scan.cursor
+	}
+	return nil
+}
+
+// claim checks that the part of a span that no copy has reached is still empty. A node that is cut off from the placement
+// leader learns late that the prefix is closed, and a write that it has acknowledged must not be overwritten silently.
+func (s *session) claim(ctx context.Context, span gate.Span) error {
+	if s.rec.Covered || !span.EndsAfter(s.rec.Unwritten) {
+		return nil
+	}
+	if span.Contains(s.rec.Unwritten) {
+		span.Start = s.rec.Unwritten
+	}
+	have, err := s.dst.page(ctx, []gate.Span{span}, nil)
+	if err != nil {
+		return err
+	}
+	if s.rec.Unwritten, s.rec.Covered = span.End, len(span.End) == 0; len(have.kvs) > 0 {
+		return s.differs(ctx, string(have.kvs[0].Key))
 	}
 	return nil
 }

@@ -180,8 +180,11 @@ func drain(ctx context.Context, all []*session, o CutOptions) (err error) {
 			err = s.stopSource(ctx)
 		}
 	}
+	for left := o.Quiet; left > 0 && err == nil; left -= heartbeat {
+		clock.Sleep(ctx, min(left, heartbeat))
+		err = commitAll(ctx, all, nil) // a waiting adopter takes over from a silent owner
+	}
 	if err == nil {
-		clock.Sleep(ctx, o.Quiet)
 		err = synchronize(ctx, all)
 	}
 	if err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded) {
@@ -202,7 +205,7 @@ func (s *session) stopSource(ctx context.Context) error {
 	}
 	if _, err := s.alarm(ctx, pb.AlarmRequest_ACTIVATE); err != nil {
 		if s.alarmInFlight = transient(err); s.alarmInFlight {
-			return fmt.Errorf("the alarm may still be raised; pontoon adopt start clears it: %w", err)
+			return fmt.Errorf("the alarm may still be raised; if the source rejects writes, run etcdctl alarm disarm there: %w", err)
 		}
 		return fmt.Errorf("failed to raise the alarm, which needs etcd and its root role (otherwise use --writers-stopped): %w", err)
 	}

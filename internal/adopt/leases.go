@@ -9,14 +9,19 @@ import (
 	"slices"
 	"strconv"
 	"sync"
+	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 )
 
-// leaseCallsMax limits the concurrent requests for leases. etcd has no request for several.
-const leaseCallsMax = 64
+const (
+	// leaseCallsMax limits the concurrent requests for leases. etcd has no request for several.
+	leaseCallsMax = 64
+	// revokeTimeout bounds one batch of revocations, so that the next session can wait for it.
+	revokeTimeout = 5 * time.Second
+)
 
 // leaseTable lists the adoption's leases. A lease is listed before it is granted, so that an abort finds it.
 type leaseTable struct {
@@ -141,30 +146,48 @@ func (s *session) syncLeases(ctx context.Context) error {
 	return s.holdLeases(ctx, ids)
 }
 
-// dropLeases revokes those of the leases that have no keys. An abort revokes them all.
+// dropLeases revokes and unlists those of the leases that have no keys. An abort revokes them all.
+//
+// A revocation cannot be guarded, and a late one would hit a lease whose ID the source has granted again. So the record
+// announces each batch, whose deadline starts before that. See takeOver for the other side.
 func (s *session) dropLeases(ctx context.Context, ids []int64) error {
-	dropped, err := forLeases(ctx, ids, func(ctx context.Context, id int64) (bool, error) {
-		l, err := s.dst.LeaseTimeToLive(ctx, &pb.LeaseTimeToLiveRequest{ID: id, Keys: s.rec.Phase != Aborting})
-		if ours := l.GetGrantedTTL() == s.rec.HeldTTL; !ours || len(l.Keys) > 0 {
-			return !ours, err
+	for batch := range slices.Chunk(ids, 4*leaseCallsMax) {
+		bounded, cancel := context.WithTimeout(ctx, revokeTimeout)
+		s.rec.Revoking = true
+		var dropped []bool
+		err := s.commit(ctx)
+		if err == nil {
+			dropped, err = forLeases(bounded, batch, s.revoke)
 		}
-		if _, err = s.dst.LeaseRevoke(ctx, &pb.LeaseRevokeRequest{ID: id}); errors.Is(err, rpctypes.ErrGRPCLeaseNotFound) {
-			err = nil
+		if cancel(); err != nil {
+			return err
 		}
-		return true, err
-	})
-	if err != nil {
-		return err
+		s.rec.Revoking = false
+		var ops []*pb.RequestOp
+		for i, id := range batch {
+			if dropped[i] {
+				delete(s.leases.ttls, id)
+				delete(s.leases.held, id)
+				ops = append(ops, deleteOp(s.leases.keyOf(id), nil))
+			}
+		}
+		if err := s.write(ctx, ops); err != nil {
+			return err
+		}
 	}
-	var ops []*pb.RequestOp
-	for i, id := range ids {
-		if dropped[i] {
-			delete(s.leases.ttls, id)
-			delete(s.leases.held, id)
-			ops = append(ops, deleteOp(s.leases.keyOf(id), nil))
-		}
+	return nil
+}
+
+// revoke ends a lease that is still held, unless it has keys to keep.
+func (s *session) revoke(ctx context.Context, id int64) (gone bool, err error) {
+	l, err := s.dst.LeaseTimeToLive(ctx, &pb.LeaseTimeToLiveRequest{ID: id, Keys: s.rec.Phase != Aborting})
+	if ours := l.GetGrantedTTL() == s.rec.HeldTTL; !ours || len(l.Keys) > 0 {
+		return !ours, err
 	}
-	return s.write(ctx, ops)
+	if _, err = s.dst.LeaseRevoke(ctx, &pb.LeaseRevokeRequest{ID: id}); errors.Is(err, rpctypes.ErrGRPCLeaseNotFound) {
+		err = nil
+	}
+	return true, err
 }
 
 // releaseLeases starts the real TTLs.

@@ -200,16 +200,21 @@ func (s *session) keepClosed(ctx context.Context) error {
 	} else if err != nil {
 		return err
 	}
-	if err := s.commit(ctx); err != nil { // fails if it is open because another session has cut
+	return s.closePrefix(ctx)
+}
+
+func (s *session) closePrefix(ctx context.Context) error {
+	if err := s.commit(ctx); err != nil { // fails if it is open because another session has cut or aborted
 		return err
 	}
+	s.closing = true
 	return s.adopter.set(ctx, gate.ClosedSetting+s.rec.Name, encode(s.rec.targets()))
 }
 
 // prepare closes the prefix and raises the revision.
 func (s *session) prepare(ctx context.Context) error {
 	a := s.adopter
-	if err := a.set(ctx, gate.ClosedSetting+s.rec.Name, encode(s.rec.targets())); err != nil {
+	if err := s.closePrefix(ctx); err != nil {
 		return err
 	}
 	clock.Sleep(ctx, closeDelay)

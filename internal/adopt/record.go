@@ -142,11 +142,17 @@ type Record struct {
 	Compared Point     `json:"compared"`
 	CaughtUp time.Time `json:"caughtUp"` // Whole has all that the source had acknowledged by then
 
+	// Until Covered, no copy has written a key at or above Unwritten.
+	Unwritten []byte `json:"unwritten,omitempty"`
+	Covered   bool   `json:"covered,omitempty"`
+
 	Keys    int64  `json:"keys"`              // passed by the current or the last scan
 	Total   int64  `json:"total"`             // found by the last complete scan
 	Problem string `json:"problem,omitempty"` // why the copy is being repeated
 	Alarm   uint64 `json:"alarm,omitempty"`   // member ID of the alarm that a cut may have raised in the source
 	Forced  bool   `json:"forced,omitempty"`
+
+	Revoking bool `json:"revoking,omitempty"` // revocations of ended leases may be in flight
 
 	// Owner and Previous make each write unique, so that a retry recognizes its first attempt.
 	Owner    int64     `json:"owner"`

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
@@ -218,16 +219,95 @@ func TestResumeClosesPrefixAgain(t *testing.T) {
 func TestGrantDuringAbortLeavesNoLease(t *testing.T) {
 	following(t, func(w *world, src *fake) {
 		src.put("/r/x", "", 7)
-		w.before = func(_ link, req any) error {
-			if _, ok := req.(*pb.LeaseGrantRequest); !ok {
-				return nil
-			}
-			w.mu.Unlock()
-			defer w.mu.Lock()
-			return w.adopter(unlimited).Abort(w.t.Context(), "a")
-		}
+		w.interrupt(isA[*pb.LeaseGrantRequest], func() { w.must(w.adopter(unlimited).Abort(w.t.Context(), "a")) })
 		if w.wantError(w.adopter(unlimited).Follow(w.t.Context(), "a"), "was aborted"); len(w.dst.leases) > 0 {
 			w.failf("these leases are left: %v", w.dst.leases)
 		}
+	})
+}
+
+// interrupt runs another command just before the first request that matches.
+func (w *world) interrupt(matches func(req any) bool, command func()) {
+	w.before = func(_ link, req any) error {
+		if matches(req) {
+			w.before = nil
+			w.mu.Unlock()
+			defer w.mu.Lock()
+			command()
+		}
+		return nil
+	}
+}
+
+func isA[T any](req any) bool {
+	_, ok := req.(T)
+	return ok
+}
+
+func TestLateRevocationSparesRegrantedLease(t *testing.T) {
+	following(t, func(w *world, src *fake) {
+		src.leases[7] = 60
+		src.put("/r/x", "", 7)
+		w.follow(Following)
+		src.revoke(7)
+		w.interrupt(func(req any) bool { r, _ := req.(*pb.LeaseRevokeRequest); return r.GetID() == 7 }, func() {
+			src.leases[7] = 60
+			src.put("/r/x", "", 7)
+			w.must(w.cut(unlimited, stopSource))
+		})
+		w.must(w.adopter(unlimited).Follow(w.t.Context(), "a"))
+		w.checkCut()
+	})
+}
+
+func TestGrantDuringCutLeavesNoLease(t *testing.T) {
+	following(t, func(w *world, src *fake) {
+		src.leases[7] = 60
+		src.put("/r/x", "", 7)
+		w.interrupt(isA[*pb.LeaseGrantRequest], func() {
+			src.revoke(7)
+			w.must(w.cut(unlimited, stopSource))
+		})
+		if w.must(w.adopter(unlimited).Follow(w.t.Context(), "a")); w.dst.leases[7] != 0 {
+			w.failf("the lease is left, with the TTL %d", w.dst.leases[7])
+		}
+	})
+}
+
+func TestSupersededAdopterLeavesPrefixOpen(t *testing.T) {
+	for _, stallsAt := range []func(any) bool{isA[*pb.RangeRequest], isA[*pontoonpb.SettingRecord]} {
+		inWorld(t, 1, layouts[0], func(w *world) {
+			w.create()
+			w.interrupt(stallsAt, func() { w.must(w.adopter(unlimited).Abort(w.t.Context(), "a")) })
+			if w.wantError(w.adopter(unlimited).Follow(w.t.Context(), "a"), "was aborted"); w.dst.anyClosed() {
+				w.failf("the prefix stays closed")
+			}
+		})
+	}
+}
+
+// A node that has not learned that the prefix is closed acknowledges a write ahead of the copy.
+func TestWriteAheadOfCopyIsReported(t *testing.T) {
+	inWorld(t, 1, layouts[0], func(w *world) {
+		w.create()
+		w.follow(Copying)
+		w.dst.put("/blue/zz", "", 0)
+		w.wantError(w.adopter(10_000).Follow(w.t.Context(), "a"), `"/blue/zz" differs`)
+		if w.dst.live["/blue/zz"] == nil {
+			w.failf("the key is deleted")
+		}
+		w.must(w.cut(unlimited, stopSource))
+		w.checkCut()
+	})
+}
+
+func TestLongQuietPeriod(t *testing.T) {
+	following(t, func(w *world, _ *fake) {
+		w.manual = true
+		followed := make(chan error, 1)
+		go func() { followed <- w.adopter(unlimited).Follow(w.t.Context(), "a") }()
+		time.Sleep(time.Second)
+		w.must(w.cut(unlimited, CutOptions{Quiet: patience * 3 / 2, MaxPause: time.Second}))
+		w.must(<-followed)
 	})
 }

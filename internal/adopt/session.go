@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
+	"github.com/pontoon-kv/pontoon/internal/clock"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/protobuf/proto"
@@ -44,6 +45,7 @@ type session struct {
 	leases  leaseTable
 
 	alarmInFlight bool // its activation got no response
+	closing       bool // the prefix was closed after the last commit, so perhaps by a session that was superseded
 }
 
 // position is the progress of a copy or a comparison.
@@ -85,6 +87,10 @@ func (a *Adopter) takeOver(ctx context.Context, name string) (*session, error) {
 	}
 	if err := s.commit(ctx); err != nil {
 		return nil, err
+	}
+	if s.rec.Revoking {
+		clock.Sleep(ctx, 2*revokeTimeout) // the second half is for requests that were sent just before the deadline
+		s.rec.Revoking = false
 	}
 	return s, s.loadLeases(ctx)
 }
@@ -146,7 +152,7 @@ func commitAll(ctx context.Context, all []*session, ops []*pb.RequestOp) error {
 		revision = stored.ModRevision
 	}
 	for _, s := range all {
-		s.revision = revision
+		s.revision, s.closing = revision, false
 	}
 	return nil
 }
