@@ -104,3 +104,12 @@ func TestUserUsage(t *testing.T) {
 	}
 	t.Errorf("got %v", got)
 }
+
+func TestRevokedTokenTakesNoConnectionQuota(t *testing.T) {
+	g, alice, _ := runLimited(t, quota.Limits{Connections: 1})
+	g.users.Must("UserDelete", &pb.AuthUserDeleteRequest{Name: "alice"})
+	g.store.Follow()
+	if code := codeOfGet(alice, g.conn); code == codes.OK || g.node.quotas.Connections()["alice"] > 0 {
+		t.Errorf("a get returns %v, and these connections count: %v", code, g.node.quotas.Connections())
+	}
+}

@@ -2,6 +2,9 @@ package router
 
 import (
 	"context"
+	"errors"
+	"fmt"
+	"maps"
 	"net/http"
 	"strings"
 	"testing"
@@ -9,7 +12,9 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
+	"github.com/pontoon-kv/pontoon/internal/quota"
 	"github.com/pontoon-kv/pontoon/proto/callspb"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/router/guard/guardtest"
 	"github.com/pontoon-kv/pontoon/router/internal/gateway"
 	"go.etcd.io/etcd/api/v3/authpb"
@@ -39,6 +44,7 @@ func withUsers(t *testing.T, test func(*shared)) {
 			store.Follow()
 			n := &shared{served: &served{fakeNode: c.nodes[1], t: t, pipe: gateway.NewPipeListener(nil)}}
 			n.memory, n.auth = budget.New(4*mib), &Auth{Store: store, Tokens: guardtest.Tokens(t), Passwords: guardtest.Passwords()}
+			n.quotas = &quota.Table{}
 			var err error
 			if n.s, err = NewServer(ServerConfig{GRPCGo: grpcGo}, n.open(t, Config{})); err != nil {
 				t.Fatal(err)
@@ -116,6 +122,40 @@ func TestUsersShareConnections(t *testing.T) {
 		resp, err := (&http.Transport{DialContext: n.dialNet, DisableKeepAlives: true}).RoundTrip(req)
 		if err != nil || resp.Body.Close() != nil || resp.StatusCode != http.StatusOK {
 			n.t.Errorf("a third user, in JSON: %v, %v", resp, err)
+		}
+	})
+}
+
+// etcd's client logs in again only after certain errors, and only then can its connection be admitted.
+func TestFullNodeReportsExpiredToken(t *testing.T) {
+	withUsers(t, func(n *shared) {
+		ctx, c := n.login("quiet")
+		_ = c.Close()
+		time.Sleep(time.Hour)
+		n.exhaust(func() error { return n.getAs("flood") })
+		if _, err := pb.NewKVClient(n.connect()).Range(ctx, get("a")); !errors.Is(err, rpctypes.ErrGRPCInvalidAuthToken) {
+			n.t.Errorf("a call with an expired token: %v", err)
+		}
+	})
+}
+
+func TestConnectionsOverQuotaEvictNothing(t *testing.T) {
+	withUsers(t, func(n *shared) {
+		q := quota.Quota{User: "quiet", Limits: quota.Limits{Connections: 1}}
+		n.quotas.Update(&pontoonpb.PlacementReply{Quotas: []*pontoonpb.QuotaState{{Quota: q.Setting(), Limits: q.Value()}}})
+		if err := n.getAs("quiet"); err != nil {
+			n.t.Fatal(err)
+		}
+		n.exhaust(func() error { return n.getAs("flood") })
+		before := n.memory.Holders(budget.Connections)
+		for range 4 {
+			if err := n.getAs("quiet"); !strings.Contains(fmt.Sprint(err), "quota of 1 connections") {
+				n.t.Errorf("a call above the quota: %v", err)
+			}
+		}
+		time.Sleep(time.Minute)
+		if after := n.memory.Holders(budget.Connections); !maps.Equal(before, after) {
+			n.t.Errorf("the connections went from %v to %v", before, after)
 		}
 	})
 }

@@ -69,11 +69,18 @@ func (g *Guard) Identify(ctx context.Context) (auth.Identity, error) {
 // User returns the name of a call's client, as far as this node's copy of the users knows it. It does not
 // block.
 func (g *Guard) User(ctx context.Context) string {
-	if !g.cfg.Store.Copy().Enabled() {
-		return ""
+	user, _ := g.CheckUser(ctx)
+	return user
+}
+
+// CheckUser is User, but also returns why the client's token is not valid. A revoked one still has its user's name.
+func (g *Guard) CheckUser(ctx context.Context) (string, error) {
+	c := g.cfg.Store.Copy()
+	if !c.Enabled() {
+		return "", nil
 	}
-	id, _ := g.identify(ctx, g.cfg.Store.Copy())
-	return id.User
+	id, err := g.identify(ctx, c)
+	return id.User, err
 }
 
 // Certificate returns the verified certificate of a call's client, or nil.

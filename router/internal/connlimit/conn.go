@@ -103,18 +103,19 @@ func (c *conn) claim(user string) error {
 		c.mu.user = user
 		c.memory.Move(budget.Party{User: user})
 	}
-	if !c.mu.admitted {
-		if c.memory.Take(c.mu.bytes) != nil {
-			return errNoConn
-		}
-		c.mu.admitted = true
-		c.releaseSlotLocked()
-	}
 	if user != "" && user == c.mu.user && !c.mu.counted && !c.mu.closed {
 		if err := c.limiter.quotas.AdmitConnection(c.mu.user); err != nil {
 			return err
 		}
 		c.mu.counted = true
+	}
+	if !c.mu.admitted {
+		overQuota := c.mu.user != "" && !c.mu.counted // then it must not evict the connection of another user
+		if overQuota || c.memory.Take(c.mu.bytes) != nil {
+			return errNoConn
+		}
+		c.mu.admitted = true
+		c.releaseSlotLocked()
 	}
 	c.settled.Store(c.mu.counted)
 	return nil

@@ -6,6 +6,7 @@
 package connlimit
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -80,10 +81,16 @@ func (l *Limiter) Call(ctx context.Context, method string) error {
 	if !l.guard.On() && l.provisional.Load() == 0 {
 		return nil
 	}
-	if c := connOf(ctx); c != nil && !c.settled.Load() {
-		if err := c.claim(l.guard.User(ctx)); err != nil && !vital(method) {
-			return err
-		}
+	c := connOf(ctx)
+	if c == nil || c.settled.Load() {
+		return nil
+	}
+	user, invalid := l.guard.CheckUser(ctx)
+	if invalid != nil {
+		user = "" // a revoked token must not use up the share or the quota of its user
+	}
+	if err := c.claim(user); err != nil && !vital(method) {
+		return cmp.Or(invalid, err) // the former makes the client log in again, which may admit it
 	}
 	return nil
 }
