@@ -15,8 +15,8 @@ import (
 	"go.uber.org/zap"
 )
 
-// remedy is part of the error with which a node rejects a peer that is older than 0.2.0.
-const remedy = "upgrade all nodes to 0.2.0 and run `pontoon cluster finish-upgrade` first, or stop all nodes"
+// remedy is part of the error with which a node rejects a peer that is older than 0.3.0.
+const remedy = "upgrade all nodes through each release to 0.3.0 and run `pontoon cluster finish-upgrade` first, or stop all nodes"
 
 // onReleases runs a test on a cluster of each release.
 func onReleases(t *testing.T, releases []string, test func(c *cluster, l *ledger)) {
@@ -33,7 +33,7 @@ func onReleases(t *testing.T, releases []string, test func(c *cluster, l *ledger
 // TestOlderPeerIsRejected attempts a rolling upgrade. Whichever release has the quorum keeps serving, both sides log
 // the remedy, and each node can still go back or forward with its data.
 func TestOlderPeerIsRejected(t *testing.T) {
-	onReleases(t, []string{checkout.Release1, checkout.Release2}, func(c *cluster, l *ledger) {
+	onReleases(t, []string{checkout.Release1, checkout.Release2, checkout.Release3}, func(c *cluster, l *ledger) {
 		c.stop(c.Nodes[:1])
 		c.launch(c.Nodes[:1], c.now)
 		c.awaitRemedy(c.Nodes)

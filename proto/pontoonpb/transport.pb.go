@@ -218,6 +218,7 @@ type Hello struct {
 	Refused       string                 `protobuf:"bytes,8,opt,name=refused,proto3" json:"refused,omitempty"`                             // answer only: why the stream is refused; the stream then ends
 	PlainFrames   bool                   `protobuf:"varint,9,opt,name=plain_frames,json=plainFrames,proto3" json:"plain_frames,omitempty"` // the sender also accepts frames without gRPC
 	Rejection     *Rejection             `protobuf:"bytes,10,opt,name=rejection,proto3" json:"rejection,omitempty"`                        // with refused
+	Protocol      uint32                 `protobuf:"varint,11,opt,name=protocol,proto3" json:"protocol,omitempty"`                         // what the sender speaks, whatever its version says; 0 up to release 0.3.0
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -320,6 +321,13 @@ func (x *Hello) GetRejection() *Rejection {
 		return x.Rejection
 	}
 	return nil
+}
+
+func (x *Hello) GetProtocol() uint32 {
+	if x != nil {
+		return x.Protocol
+	}
+	return 0
 }
 
 // Rejection is the reason of an error that one node sends to another. Nodes act on it, and show the error's text to
@@ -1604,7 +1612,7 @@ const file_transport_proto_rawDesc = "" +
 	"\x04raft\x18\x01 \x03(\v2\x16.pontoonpb.RaftMessageR\x04raft\x12%\n" +
 	"\x05calls\x18\x02 \x03(\v2\x0f.pontoonpb.CallR\x05calls\x12*\n" +
 	"\areplies\x18\x03 \x03(\v2\x10.pontoonpb.ReplyR\areplies\x12&\n" +
-	"\x05hello\x18\x04 \x01(\v2\x10.pontoonpb.HelloR\x05hello\"\xb9\x02\n" +
+	"\x05hello\x18\x04 \x01(\v2\x10.pontoonpb.HelloR\x05hello\"\xd5\x02\n" +
 	"\x05Hello\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\x04R\tclusterId\x12\x17\n" +
@@ -1618,7 +1626,8 @@ const file_transport_proto_rawDesc = "" +
 	"\arefused\x18\b \x01(\tR\arefused\x12!\n" +
 	"\fplain_frames\x18\t \x01(\bR\vplainFrames\x122\n" +
 	"\trejection\x18\n" +
-	" \x01(\v2\x14.pontoonpb.RejectionR\trejection\"\x8d\x02\n" +
+	" \x01(\v2\x14.pontoonpb.RejectionR\trejection\x12\x1a\n" +
+	"\bprotocol\x18\v \x01(\rR\bprotocol\"\x8d\x02\n" +
 	"\tRejection\x123\n" +
 	"\x06reason\x18\x01 \x01(\x0e2\x1b.pontoonpb.Rejection.ReasonR\x06reason\x12\x16\n" +
 	"\x06member\x18\x02 \x01(\x04R\x06member\x12\x1f\n" +

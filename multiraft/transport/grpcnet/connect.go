@@ -197,7 +197,7 @@ func (l *link) shakeHands(s *stream) error {
 		_ = s.receive(&f)                               // until it has read this and closed, or time is up
 		return &refusal{reason}
 	}
-	s.incarnation, s.version = h.GetIncarnation(), h.GetVersion()
+	s.incarnation, s.protocol = h.GetIncarnation(), h.GetProtocol()
 	l.p.noteHeard()
 	l.p.noteIncarnation(h.GetIncarnation())
 	return nil
@@ -229,6 +229,7 @@ func (t *Transport) hello(to ids.NodeID, c calls.Class, rejected error) *pontoon
 		Class:       uint32(c),
 		Version:     t.cfg.Version,
 		PlainFrames: true,
+		Protocol:    protocol,
 	}
 	if rejected != nil {
 		h.Refused, h.Rejection = rejected.Error(), rejection.Of(rejected)
@@ -260,22 +261,4 @@ func (t *Transport) judge(h *pontoonpb.Hello, want ids.NodeID) error {
 		return err
 	}
 	return t.checkRelease(h)
-}
-
-// checkRelease rejects a peer that is older than 0.2.0. The first release does not offer plain frames, and the
-// second is known only by its version. That says nothing if this node reports it too, as a program that embeds
-// Pontoon may.
-//
-// Those releases act on the text of a rejection, so it must contain none of the phrases of package rejection.
-func (t *Transport) checkRelease(h *pontoonpb.Hello) error {
-	const secondRelease = "0.1.0-dev"
-	isSecond := func(version string) bool {
-		return version == secondRelease || strings.HasPrefix(version, secondRelease+"+")
-	}
-	if h.GetPlainFrames() && (!isSecond(h.GetVersion()) || isSecond(t.cfg.Version)) {
-		return nil
-	}
-	return rejection.Errorf(rejection.Other, "node %v runs a release older than 0.2.0, which node %v does not support: "+
-		"upgrade all nodes to 0.2.0 and run `pontoon cluster finish-upgrade` first, "+
-		"or stop all nodes and start them on the new release", ids.NodeID(h.GetNodeId()), t.cfg.Self)
 }

@@ -13,18 +13,14 @@ import (
 )
 
 // TestStreamIsCheckedAgain: a peer stops accepting a node whose stream is open. The node needs a new handshake after
-// the peer disconnects it, and after a long pause of its own. A step of its wall clock counts as a pause only
-// if the peer is of another release.
+// the peer disconnects it, and after a long pause of its own. A step of its wall clock is no pause.
 func TestStreamIsCheckedAgain(t *testing.T) {
-	for _, event := range []string{"disconnect", "pause", "step", "step with an old peer"} {
+	for _, event := range []string{"disconnect", "pause", "step"} {
 		n := newNetwork(transporttest.Limits{})
 		var rejects atomic.Bool
 		var skipped atomic.Int64
 		own, cfg := n.config(t, 1, 1), n.config(t, 2, 1)
-		own.Version, cfg.Version = "new", "new"
-		if event == "step with an old peer" {
-			cfg.Version = "old"
-		}
+		own.Version, cfg.Version = "one", "another"
 		cfg.CheckPeer = func(ids.NodeID, uint64) error {
 			if rejects.Load() {
 				return errors.New("declared lost")
@@ -50,5 +46,16 @@ func TestStreamIsCheckedAgain(t *testing.T) {
 		if _, err := transport.Call(t.Context(), a, 2, transport.MethodNode, nil); (err == nil) != (event == "step") {
 			t.Errorf("a call on the old stream after a %s: error %v", event, err)
 		}
+	}
+}
+
+// TestStepCountsWithoutProtocol: a peer without a protocol number may never disconnect a node, so a step of the
+// wall clock counts as a pause.
+func TestStepCountsWithoutProtocol(t *testing.T) {
+	a, s := join(t, newNetwork(transporttest.Limits{}).config(t, 1, 1)), &stream{}
+	before := a.pausedFor(s)
+	a.wall = func() time.Time { return time.Now().Add(time.Hour) }
+	if paused := a.pausedFor(s) - before; paused <= a.pauseMax() {
+		t.Errorf("a step of an hour counts as %v", paused)
 	}
 }

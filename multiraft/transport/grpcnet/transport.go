@@ -30,7 +30,8 @@ type Transport struct {
 	ctx      context.Context // ends with Close
 	cancel   context.CancelFunc
 
-	plainTriesMax int // tests set 0, for streams over gRPC
+	plainTriesMax int  // tests set 0, for streams over gRPC
+	command       bool // see isCommand
 
 	// These are set before Start.
 	handlers      map[transport.Method]transport.Handler
@@ -70,6 +71,7 @@ func New(cfg Config) (*Transport, error) {
 		raftHandler: func(ids.NodeID, []*pontoonpb.RaftMessage) {},
 
 		plainTriesMax: plainTriesMax,
+		command:       isCommand(),
 	}
 	t.detector = liveness.New(cfg.LivenessTimeout, t.peerChanged)
 	t.handlers[transport.MethodPing] = func(_ ids.NodeID, _ []byte, reply func([]byte, error)) {
@@ -256,9 +258,9 @@ func (t *Transport) clock() int64 { return t.detector.Now().Nanoseconds() }
 
 // pausedFor returns a value that grows only by the time for which the process does not run. Only the wall
 // clock can show that a hypervisor has paused the machine, but a step of that clock looks the same and would fail
-// the calls in flight. So it counts only if the peer is of another release, which may not reject an open stream.
+// the calls in flight. So it counts only if the peer sends no protocol number, and may not reject an open stream.
 func (t *Transport) pausedFor(s *stream) time.Duration {
-	if s.version != "" && s.version == t.cfg.Version {
+	if s.protocol > 0 {
 		return t.boot.Now() - time.Duration(t.clock())
 	}
 	return time.Duration(t.wall().UnixNano() - t.clock())
