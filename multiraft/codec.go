@@ -18,9 +18,8 @@ import (
 type noteKind byte
 
 const (
-	// noteSleep asks a follower to confirm (term, commit) and to fall asleep.
+	// noteSleep and noteAsleep are ignored. A leader of release 0.3 may send the first, but needs no response.
 	noteSleep noteKind = iota + 1
-	// noteAsleep is the follower's confirmation.
 	noteAsleep
 	// noteWake asks a replica to wake. A leader then sends heartbeats. The note also names the last entry
 	// that its sender has applied: commit is its index, and logTerm its term.
@@ -42,7 +41,7 @@ type note struct {
 	kind         noteKind
 	from         uint64 // replica id
 	term, commit uint64
-	serial       uint64 // of the proposal to sleep
+	serial       uint64 // its meaning depends on the kind
 }
 
 // logTerm returns the term in a noteWake. It is encoded in place of the serial number.

@@ -8,12 +8,12 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
+	"github.com/pontoon-kv/pontoon/multiraft/internal/quiesce"
+	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/simnet"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/prometheus/client_golang/prometheus"
 	dto "github.com/prometheus/client_model/go"
-	"go.etcd.io/raft/v3/raftpb"
-	"google.golang.org/protobuf/proto"
 )
 
 func count(c prometheus.Metric) float64 {
@@ -364,16 +364,20 @@ func TestRemoveWhileReplicasChange(t *testing.T) {
 	})
 }
 
-// TestAddedFallsAsleep adds replicas whose leader proposes to sleep before Add returns. A sleeping replica
+// allAlive is a transport that reports every node as alive.
+type allAlive struct{ transport.Transport }
+
+func (allAlive) Alive(ids.NodeID) bool { return true }
+
+// TestAddedFallsAsleep adds replicas whose leader sends a sleep notice before Add returns. A sleeping replica
 // must get no ticks.
 func TestAddedFallsAsleep(t *testing.T) {
-	c := newCluster(t, 1, 1, simnet.Options{Seed: 1})
+	c := newClusterWith(t, 1, 1, simnet.Options{Seed: 1}, func(n *testNode) {
+		n.wrap = func(net transport.Transport) transport.Transport { return allAlive{net} }
+	})
 	defer c.close()
 	h := c.nodes[0].host
-	heartbeat := encodeMessage(&raftpb.Message{
-		Type: raftpb.MsgHeartbeat.Enum(), From: proto.Uint64(2), To: proto.Uint64(1), Term: proto.Uint64(5), Commit: proto.Uint64(10),
-	})
-	sleep := note{kind: noteSleep, from: 2, term: 5, commit: 10}.encode()
+	notice := encodeMessage((&quiesce.View{Last: 10, Commit: 10}).Notice(2, 1, 5))
 	for i := range 100 {
 		s := c.initial(c.ranges[0]+1+ids.RangeID(i), 1)
 		s.ConfState.Voters = []uint64{1, 2}
@@ -385,8 +389,7 @@ func TestAddedFallsAsleep(t *testing.T) {
 				h.mu.RLock() // Add needs this lock once more
 				if g := h.mu.groups[s.Descriptor.ID]; g != nil {
 					here = true
-					g.inbox.addMessage(inMessage{2, heartbeat})
-					g.inbox.addMessage(inMessage{2, sleep})
+					g.inbox.addMessage(inMessage{2, notice})
 					for g.inbox.raise(evInbox); !g.Status().Asleep; {
 						runtime.Gosched()
 					}

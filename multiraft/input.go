@@ -103,10 +103,7 @@ func (g *Group) handleMessage(in inMessage) (woken bool) {
 		}
 		fallthrough
 	case raftpb.MsgHeartbeatResp:
-		// A heartbeat wakes the group but does not keep it awake, because a handshake may follow.
-		if !g.sleep.awake {
-			g.wake()
-		}
+		g.wake()
 		return false
 	case raftpb.MsgApp:
 		g.heardLeader = true
@@ -160,10 +157,6 @@ func (g *Group) handleNote(in inMessage) (woken bool) {
 	case noteResigned:
 		g.election.leaderResigned(n, g.appender.hard.GetTerm())
 		return true
-	case noteSleep:
-		return !g.acceptSleep(n)
-	case noteAsleep:
-		g.confirmSleep(n)
 	}
 	return false
 }

@@ -21,9 +21,8 @@ import (
 // sleepyTest is a cluster of three nodes whose groups all sleep at the start. Node 1 leads them.
 type sleepyTest struct {
 	*cluster
-	r       ids.RangeID // the first range
-	drop    atomic.Pointer[dropRule]
-	earlier [4]atomic.Bool // by node: it starts as an earlier release
+	r    ids.RangeID // the first range
+	drop atomic.Pointer[dropRule]
 }
 
 func runSleepy(t *testing.T, ranges int, f func(t *testing.T, c *sleepyTest)) {
@@ -31,10 +30,7 @@ func runSleepy(t *testing.T, ranges int, f func(t *testing.T, c *sleepyTest)) {
 		c := &sleepyTest{}
 		c.cluster = newClusterWith(t, 3, ranges, simnet.Options{Seed: 1, Delay: time.Millisecond}, func(n *testNode) {
 			n.wrap = func(net transport.Transport) transport.Transport {
-				if net = (lossy{net, n.id, &c.drop}); c.earlier[n.id].Load() {
-					return earlierRelease{net}
-				}
-				return net
+				return lossy{net, n.id, &c.drop}
 			}
 		})
 		defer c.close()
@@ -303,33 +299,6 @@ func TestOneWayPartitions(t *testing.T) {
 	}
 }
 
-// TestRollbackEndsNotices restarts a follower as an earlier release, which would stay awake after a notice and then
-// miss its leader. The group must also sleep with that follower while the third node is dead.
-func TestRollbackEndsNotices(t *testing.T) {
-	runSleepy(t, 1, func(t *testing.T, c *sleepyTest) {
-		term := c.status(1).Term
-		c.earlier[2].Store(true)
-		c.nodes[1].crash()
-		c.nodes[1].restart()
-		c.intercept(func(_, to ids.NodeID, m *raftpb.Message) bool {
-			if to == 2 && quiesce.IsNotice(m) {
-				t.Error("an earlier release got a sleep notice")
-			}
-			return false
-		})
-		c.awaitSleep(4 * time.Second)
-		for i := range 4 {
-			if i == 2 {
-				c.nodes[2].crash()
-			}
-			c.propose(c.r, fmt.Sprint(i))
-			time.Sleep(3 * time.Second)
-			c.awaitSleep(0)
-		}
-		c.wantLeader(term)
-	})
-}
-
 // TestElectionsInFlightAreBounded holds back the responses to pre-votes, as a node with a backlog would.
 func TestElectionsInFlightAreBounded(t *testing.T) {
 	const ranges = electionsMax + 100
@@ -384,7 +353,7 @@ func TestStartIsPaced(t *testing.T) {
 	})
 }
 
-// TestSleepUnderFaults mixes rare writes with crashes, one-way cuts, losses and earlier releases. Once the faults
+// TestSleepUnderFaults mixes rare writes with crashes, one-way cuts and losses. Once the faults
 // end, every replica must catch up and sleep without any request.
 func TestSleepUnderFaults(t *testing.T) {
 	seeds := uint64(10)
@@ -429,7 +398,6 @@ func (c *sleepyTest) disturb(random *rand.Rand) {
 		if !n.dead.Load() {
 			n.crash()
 		}
-		c.earlier[n.id].Store(random.IntN(4) == 0)
 		n.restart()
 	case 3:
 		c.net.Cut(n.id, (n.id+ids.NodeID(random.IntN(2)))%3+1)

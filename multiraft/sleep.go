@@ -27,10 +27,9 @@ type sleeper struct {
 	awake bool
 	// notified means that the last message from the leader was a sleep notice. The follower then has no election
 	// timer, and sleeps whenever it has no work.
-	notified  bool
-	missing   []ids.NodeID // dead nodes whose return wakes this leader
-	handshake quiesce.Handshake
-	asserted  bool // assertLeadership has ticked Raft since the last tick
+	notified bool
+	missing  []ids.NodeID // dead nodes whose return wakes this leader
+	asserted bool         // assertLeadership has ticked Raft since the last tick
 }
 
 // waitFor makes the host wake the group as soon as a node is alive.
@@ -47,9 +46,8 @@ func (s *sleeper) stopWaiting() {
 	s.missing = nil
 }
 
-// wake ends the group's sleep, or delays the next one.
+// wake ends the group's sleep.
 func (g *Group) wake() {
-	g.sleep.handshake.Reset()
 	if g.sleep.awake {
 		return
 	}
@@ -130,7 +128,6 @@ func (g *Group) fallAsleep() {
 	g.appender.flush()
 	g.log.DropTail(g.log.Applied.Index)
 	g.election.Sleep()
-	g.sleep.handshake.Reset()
 	g.sleep.awake, g.status.Asleep, g.sender.queue.held = false, true, nil
 	g.host.setAwake(g, false)
 }
@@ -143,41 +140,4 @@ func (g *Group) awaitMissing() {
 			g.status.Incomplete = true
 		}
 	})
-}
-
-// proposeSleep starts the handshake with replicas of release 0.2 if the group is idle. A leader calls it once per tick.
-func (g *Group) proposeSleep() {
-	serial, due := g.sleep.handshake.Due()
-	if !due {
-		return
-	}
-	if v := g.raft.View(g.status.Last, g.status.Commit); g.sender.heartbeats.NeedsHandshake(v) && g.maySleep() {
-		for _, p := range v.Peers {
-			if p.Alive {
-				g.sendNote(p.ID, note{kind: noteSleep, commit: g.status.Commit, serial: serial})
-			}
-		}
-	}
-}
-
-// acceptSleep responds to a leader's proposal. It reports whether the replica sleeps.
-func (g *Group) acceptSleep(n note) bool {
-	if n.term != g.appender.hard.GetTerm() || n.commit != g.status.Commit || g.raft.Soft.Lead != n.from ||
-		n.from == uint64(g.replica) || !g.quiet() {
-		return false
-	}
-	if g.sleep.awake {
-		g.truncator.Replicated = n.commit // release 0.2 may not send it
-		g.fallAsleep()
-	}
-	g.sendNote(n.from, note{kind: noteAsleep, commit: n.commit, serial: n.serial})
-	return true
-}
-
-// confirmSleep handles a follower's confirmation.
-func (g *Group) confirmSleep(n note) {
-	current := g.role() == Leader && n.term == g.appender.hard.GetTerm() && n.commit == g.status.Commit
-	if current && g.sleep.awake && g.sleep.handshake.Confirm(g.raft.View(g.status.Last, g.status.Commit), n.from, n.serial) && g.maySleep() {
-		g.fallAsleep()
-	}
 }

@@ -2,81 +2,14 @@ package multiraft
 
 import (
 	"slices"
-	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/multiraft/internal/pacing"
-	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/simnet"
 	"github.com/pontoon-kv/pontoon/proto/ids"
-	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
-	"go.etcd.io/raft/v3/raftpb"
 )
-
-// loseNote is a transport that loses the first note of a kind.
-type loseNote struct {
-	transport.Transport
-	kind noteKind
-	lost atomic.Bool
-}
-
-func (l *loseNote) SendRaft(to ids.NodeID, msgs []*pontoonpb.RaftMessage) bool {
-	kept := make([]*pontoonpb.RaftMessage, 0, len(msgs))
-	for _, m := range msgs {
-		if n, err := decodeNote(m.GetMessage()); err != nil || n.kind != l.kind || l.lost.Swap(true) {
-			kept = append(kept, m)
-		}
-	}
-	return l.Transport.SendRaft(to, kept)
-}
-
-// earlierRelease is the transport of a node that does not announce that it accepts sleep notices.
-type earlierRelease struct{ transport.Transport }
-
-func (e earlierRelease) SendRaft(to ids.NodeID, msgs []*pontoonpb.RaftMessage) bool {
-	for _, p := range msgs {
-		if m, err := decodeMessage(p.GetMessage()); err == nil && (m.GetType() == raftpb.MsgAppResp || m.GetType() == raftpb.MsgHeartbeatResp) {
-			m.Commit = nil
-			p.Message = encodeMessage(m)
-		}
-	}
-	return e.Transport.SendRaft(to, msgs)
-}
-
-// TestSleepIsProposedAgain loses the confirmation of a follower that needs the handshake. A heartbeat may wake
-// the followers that already sleep. They must sleep again when the leader expects it. Otherwise they would soon
-// miss the leader and replace it.
-func TestSleepIsProposedAgain(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		var net *loseNote
-		c := newClusterWith(t, 3, 1, simnet.Options{Seed: 1, Delay: time.Millisecond}, func(n *testNode) {
-			if n.id == 3 {
-				n.wrap = func(inner transport.Transport) transport.Transport {
-					net = &loseNote{Transport: earlierRelease{inner}, kind: noteAsleep}
-					return net
-				}
-			}
-		})
-		defer c.close()
-		r := c.ranges[0]
-		c.eventually(5*time.Second, "a leader", c.allLed)
-		if c.leader(r).id == 3 {
-			t.Fatal("not the case that was meant")
-		}
-		before := c.leader(r).host.Group(r).Status()
-		c.eventually(5*time.Second, "a sleeping leader", func() bool { return c.leader(r).host.Group(r).Status().Asleep })
-		if n := c.asleep(); n != 3 || !net.lost.Load() {
-			t.Errorf("the leader sleeps, and %d of 3 replicas do", n)
-		}
-		time.Sleep(10 * time.Second)
-		synctest.Wait()
-		if s := c.leader(r).host.Group(r).Status(); s.Term != before.Term {
-			t.Errorf("nothing happened, and term %d became %d", before.Term, s.Term)
-		}
-	})
-}
 
 // TestManyWakes sends many questions at once whether the leader is there. The leader lives and must stay the
 // leader.

@@ -45,7 +45,7 @@ type follower struct {
 	pending  int    // ticks since the first heartbeat after its last response, from 1 on; 0: none
 	due      bool   // Raft's next heartbeat is sent
 	overdue  bool   // it has responded to a heartbeat, but not to an earlier append
-	notices  bool   // its release understands sleep notices
+	notices  bool   // its last response had acceptsNotices
 	notified bool   // the last message to it was a sleep notice
 }
 
@@ -167,9 +167,10 @@ func (h *Heartbeats) Responsive(id uint64, electionTicks int) bool {
 	return h.follower(id).pending <= electionTicks
 }
 
-// Idle reports whether the leader expects no append soon, and all live followers understand sleep notices.
+// Idle reports whether the leader expects no append soon, and all live followers accept sleep notices.
 func (h *Heartbeats) Idle(v *View) bool {
-	return !h.busy && !v.Transferring && v.Commit >= v.Last && !h.NeedsHandshake(v)
+	return !h.busy && !v.Transferring && v.Commit >= v.Last &&
+		!slices.ContainsFunc(v.Peers, func(p Peer) bool { return p.Alive && !h.follower(p.ID).notices })
 }
 
 // Settled reports whether no live follower has a heartbeat due or in flight.

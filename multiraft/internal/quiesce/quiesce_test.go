@@ -90,26 +90,7 @@ func TestNotices(t *testing.T) {
 	if l.Sent(l.heartbeat(2)); l.AnyNotified() || l.Settled(v) {
 		t.Error("a heartbeat must wake the follower, and keep the leader awake")
 	}
-	if l.Received(&raftpb.Message{Type: raftpb.MsgHeartbeatResp.Enum(), From: new(uint64(2))}); l.Idle(v) || !l.NeedsHandshake(v) {
-		t.Error("a follower that was rolled back needs the handshake")
-	}
-}
-
-func TestHandshakeRestartsAfterWork(t *testing.T) {
-	v := &newLeader().View
-	var s Handshake
-	for range handshakeTicks {
-		if _, due := s.Due(); due {
-			t.Fatal("due too early")
-		}
-		s.Tick()
-	}
-	old, due := s.Due()
-	if !due || s.Confirm(v, 2, old) || s.Confirm(v, 2, old) {
-		t.Fatal("one follower must not complete the handshake")
-	}
-	s.Reset()
-	if serial, _ := s.Due(); s.Confirm(v, 3, old) || s.Confirm(v, 3, serial) || !s.Confirm(v, 2, serial) {
-		t.Error("only confirmations since the last work may count")
+	if l.Received(&raftpb.Message{Type: raftpb.MsgHeartbeatResp.Enum(), From: new(uint64(2))}); l.Idle(v) {
+		t.Error("a response for an absent replica must keep the leader awake")
 	}
 }
