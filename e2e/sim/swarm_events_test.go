@@ -17,7 +17,6 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/storage"
-	"google.golang.org/protobuf/proto"
 )
 
 // loseQuorumAndRecover destroys a majority of some range's voters under load, and runs range recover. It waits
@@ -102,24 +101,8 @@ func withoutForwarding(cfg *node.Config) {
 type noForwarding struct{ node.PeerTransport }
 
 func (n noForwarding) Handle(m transport.Method, h transport.Handler) {
-	switch m {
-	case transport.MethodForward, transport.MethodGets, transport.MethodSteps:
-	case transport.MethodFeed:
-		n.PeerTransport.Handle(m, withoutStreams(h))
-	default:
+	if m != transport.MethodForward && m != transport.MethodSteps {
 		n.PeerTransport.Handle(m, h)
-	}
-}
-
-// withoutStreams serves feeds like a release that has a stream for each subscription.
-func withoutStreams(h transport.Handler) transport.Handler {
-	return func(from ids.NodeID, payload []byte, reply func([]byte, error)) {
-		var call pontoonpb.FeedCall
-		if proto.Unmarshal(payload, &call) == nil && call.Open != nil {
-			call.Open = &pontoonpb.FeedOpen{RangeId: call.Open.RangeId, Generation: call.Open.Generation}
-			payload, _ = proto.Marshal(&call)
-		}
-		h(from, payload, reply)
 	}
 }
 

@@ -25,7 +25,7 @@ import (
 type watchLoad struct {
 	*Cluster
 	metrics    *prometheus.Registry
-	oldSources bool // the other nodes ignore requests for previous versions, as older releases do
+	oldSources bool // the other nodes supply no previous versions
 
 	opens, polls, scans, fetches atomic.Int64
 
@@ -67,12 +67,12 @@ func (f feedCounter) Go(
 		switch v := call.Versions; {
 		case call.Open != nil:
 			f.l.opens.Add(1)
-			call.Open = &pontoonpb.FeedOpen{RangeId: call.Open.RangeId, Generation: call.Open.Generation}
+			call.Open.PreviousStart, call.Open.PreviousEnd = nil, nil
 		case call.Previous != nil:
 			f.l.fetches.Add(1)
 		case call.Next != nil:
 			f.l.polls.Add(1)
-			call.Next = &pontoonpb.FeedNext{Id: call.Next.Id}
+			call.Next.Previous = nil
 		case v != nil:
 			f.l.scans.Add(1)
 			call.Versions = &pontoonpb.FeedVersions{

@@ -234,12 +234,12 @@ func (x *FeedReply) GetFiltered() *FeedFiltered {
 }
 
 // FeedOpen subscribes to what the replica of a range applies. The subscription joins a stream, which ends when nobody
-// has polled it for a while. Earlier releases know only the first two fields, and have a stream for each subscription.
+// has polled it for a while.
 type FeedOpen struct {
 	state        protoimpl.MessageState `protogen:"open.v1"`
 	RangeId      uint64                 `protobuf:"varint,1,opt,name=range_id,json=rangeId,proto3" json:"range_id,omitempty"`
 	Generation   uint64                 `protobuf:"varint,2,opt,name=generation,proto3" json:"generation,omitempty"`
-	Token        uint64                 `protobuf:"varint,3,opt,name=token,proto3" json:"token,omitempty"`               // the caller's subscriptions with the same token share a stream; 0: none does
+	Token        uint64                 `protobuf:"varint,3,opt,name=token,proto3" json:"token,omitempty"`               // the caller's subscriptions with the same token share a stream; never 0
 	Subscription uint64                 `protobuf:"varint,4,opt,name=subscription,proto3" json:"subscription,omitempty"` // names it within the stream
 	// If set, only events in this span are sent. Later releases than 0.3 use FeedFilter instead.
 	Start []byte `protobuf:"bytes,5,opt,name=start,proto3" json:"start,omitempty"`
@@ -341,7 +341,7 @@ type FeedOpened struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Id            uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`           // of the stream, among those of the answering process
 	Index         uint64                 `protobuf:"varint,2,opt,name=index,proto3" json:"index,omitempty"`     // batches of greater indices follow
-	Shared        bool                   `protobuf:"varint,3,opt,name=shared,proto3" json:"shared,omitempty"`   // the token and the other fields were understood
+	Shared        bool                   `protobuf:"varint,3,opt,name=shared,proto3" json:"shared,omitempty"`   // always set; release 0.3 requires it
 	Filters       bool                   `protobuf:"varint,4,opt,name=filters,proto3" json:"filters,omitempty"` // FeedFilter is supported; release 0.3 does not set it
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -599,7 +599,7 @@ func (x *FeedFiltered) GetSkipped() int64 {
 type FeedNext struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Id    uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
-	// Unless the stream is shared: asks for the previous versions of the events in this span.
+	// Unused.
 	PreviousStart []byte              `protobuf:"bytes,2,opt,name=previous_start,json=previousStart,proto3" json:"previous_start,omitempty"`
 	PreviousEnd   []byte              `protobuf:"bytes,3,opt,name=previous_end,json=previousEnd,proto3" json:"previous_end,omitempty"`
 	PauseUs       uint32              `protobuf:"varint,4,opt,name=pause_us,json=pauseUs,proto3" json:"pause_us,omitempty"` // the least time between two answers

@@ -22,8 +22,6 @@ const pollsMax = 8
 // inStream receives the event batches of all subscriptions to one other node, by long polling. Responses are numbered
 // and handled in order. If one is lost, all subscriptions end, and their subscribers read what they missed from the
 // history.
-//
-// A node of an earlier release does not share streams. Each of its subscriptions has one, with the token 0.
 type inStream struct {
 	s      *Source
 	node   ids.NodeID
@@ -96,7 +94,7 @@ func (in *inStream) poll() {
 
 func (in *inStream) nextPoll() *pontoonpb.FeedNext {
 	meter, most := in.s.client.Pace(), 1
-	if meter.Interval() > 0 && in.token != 0 {
+	if meter.Interval() > 0 {
 		most = pollsMax
 	}
 	in.mu.Lock()
@@ -105,14 +103,8 @@ func (in *inStream) nextPoll() *pontoonpb.FeedNext {
 		return nil
 	}
 	in.mu.polls++
-	next := &pontoonpb.FeedNext{Id: in.mu.id}
-	if f := in.mu.feeds[0]; f != nil {
-		span := previousSpan(f.sink)
-		next.PreviousStart, next.PreviousEnd = span.Start, span.End
-	} else {
-		next.Previous = in.mu.changed
-		next.PauseUs = uint32(max(meter.Spacing(int(in.s.streams.Load())), meter.Interval()).Microseconds())
-	}
+	next := &pontoonpb.FeedNext{Id: in.mu.id, Previous: in.mu.changed}
+	next.PauseUs = uint32(max(meter.Spacing(int(in.s.streams.Load())), meter.Interval()).Microseconds())
 	in.mu.changed = nil
 	return next
 }
@@ -143,9 +135,6 @@ func (in *inStream) take(answer *pontoonpb.FeedBatches) (unknown []uint64, ok bo
 	in.mu.Lock()
 	defer in.mu.Unlock()
 	number := answer.GetNumber()
-	if in.token == 0 {
-		number = in.mu.handled + 1
-	}
 	if in.mu.ended || number <= in.mu.handled || number > in.mu.handled+uint64(in.mu.polls) {
 		return nil, false
 	}
@@ -180,8 +169,7 @@ func (in *inStream) deliverLocked(f *remoteFeed, b *pontoonpb.FeedBatch) {
 	for _, ev := range b.Events {
 		out.Events = append(out.Events, eventFromProto(ev))
 	}
-	// Earlier releases mark a piece only by repeating the index.
-	if b.More || in.token == 0 && len(b.Events) > 0 && b.Index <= f.index {
+	if b.More {
 		f.pieces = out.Events
 		return
 	}

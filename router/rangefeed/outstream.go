@@ -19,7 +19,7 @@ import (
 // subscriber. See Source.hurry.
 const hurryFor = 2 * time.Second
 
-// streamName identifies the stream that a node's subscriptions share. A stream with the token 0 is not shared.
+// streamName identifies the stream that a node's subscriptions share.
 type streamName struct {
 	from  ids.NodeID
 	token uint64
@@ -171,9 +171,6 @@ func retryable(err error) error {
 func (out *outStream) next(poll *pontoonpb.FeedNext, reply func([]byte, error)) {
 	out.mu.Lock()
 	defer out.mu.Unlock()
-	if f := out.mu.feeds[0]; f != nil {
-		f.previous = ids.Span{Start: poll.PreviousStart, End: poll.PreviousEnd}
-	}
 	for _, p := range poll.Previous {
 		if f := out.mu.feeds[p.Subscription]; f != nil {
 			f.previous = ids.Span{Start: p.Start, End: p.End}
@@ -225,10 +222,6 @@ func (out *outStream) armLocked(wait time.Duration) {
 
 // answerLocked responds to the oldest poll with the head of the queue.
 func (out *outStream) answerLocked() {
-	if out.token == 0 && len(out.mu.queue) > 0 && out.mu.queue[0].ended != nil {
-		out.failLocked(out.mu.queue[0].ended) // earlier releases know no other way to end a subscription
-		return
-	}
 	part, reply := out.takeLocked(), out.mu.polls[0]
 	out.mu.polls = slices.Delete(out.mu.polls, 0, 1)
 	out.mu.answers, out.mu.sent = out.mu.answers+1, time.Now()
@@ -244,7 +237,7 @@ func (out *outStream) answerLocked() {
 // queue is empty, because they must not overtake those feeds' events.
 func (out *outStream) takeLocked() []queued {
 	n, size := 0, 0
-	for ; n < len(out.mu.queue) && size < answerBytes.Get() && (out.token != 0 || out.mu.queue[n].ended == nil); n++ {
+	for ; n < len(out.mu.queue) && size < answerBytes.Get(); n++ {
 		q := &out.mu.queue[n]
 		size, q.previous = size+q.bytes, q.feed.previous
 	}

@@ -40,44 +40,52 @@ func (c *fakeCluster) subscribeAt(t *testing.T, sink watch.Sink) watch.Subscript
 	return sub
 }
 
-// TestSubscriptionsShareStream: polls do not grow with the subscriptions, unless one side is of an earlier release.
-// A subscription that ends leaves the others alone.
+// TestSubscriptionsShareStream: polls do not grow with the subscriptions. A subscription that ends leaves the others alone.
 func TestSubscriptionsShareStream(t *testing.T) {
-	for _, old := range []bool{false, true} {
-		bubble(t, func(c *fakeCluster) {
-			var polls atomic.Int64
-			c.nodes[1].feedCalls(func(call *pontoonpb.FeedCall) {
-				if call.Next != nil {
-					polls.Add(1)
-				} else if o := call.Open; old && o != nil {
-					call.Open = &pontoonpb.FeedOpen{RangeId: o.RangeId, Generation: o.Generation}
-				}
-			})
-			var sinks [20]fakeSink
-			for i := range sinks {
-				if sub := c.subscribeAt(t, &sinks[i]); i == 1 {
-					sub.Cancel()
-				}
-			}
-			time.Sleep(time.Second)
-			if n := polls.Load(); (n == 1) == old {
-				t.Errorf("old %v: %d polls", old, n)
-			}
-			c.nodes[1].Put(t, "a", "1")
-			time.Sleep(time.Second)
-			c.nodes[1].feeds.end(ids.FirstUserRange, &ids.WrongRangeError{})
-			time.Sleep(time.Second)
-			for i := range sinks {
-				if events, _, over, bad := sinks[i].state(); (len(events) == 1 && over != nil) == (i == 1) || bad != nil {
-					t.Errorf("old %v: subscription %d has %d events, ended %v, %v", old, i, len(events), over, bad)
-				}
-			}
-			time.Sleep(feedAbandoned + time.Second)
-			if n := len(c.nodes[5].feeds.source.inStreams()) + c.nodes[1].feeds.count(); n > 0 {
-				t.Errorf("old %v: %d streams and subscriptions are left", old, n)
+	bubble(t, func(c *fakeCluster) {
+		var polls atomic.Int64
+		c.nodes[1].feedCalls(func(call *pontoonpb.FeedCall) {
+			if call.Next != nil {
+				polls.Add(1)
 			}
 		})
-	}
+		var sinks [20]fakeSink
+		for i := range sinks {
+			if sub := c.subscribeAt(t, &sinks[i]); i == 1 {
+				sub.Cancel()
+			}
+		}
+		time.Sleep(time.Second)
+		if n := polls.Load(); n != 1 {
+			t.Errorf("%d polls", n)
+		}
+		c.nodes[1].Put(t, "a", "1")
+		time.Sleep(time.Second)
+		c.nodes[1].feeds.end(ids.FirstUserRange, &ids.WrongRangeError{})
+		time.Sleep(time.Second)
+		for i := range sinks {
+			if events, _, over, bad := sinks[i].state(); (len(events) == 1 && over != nil) == (i == 1) || bad != nil {
+				t.Errorf("subscription %d has %d events, ended %v, %v", i, len(events), over, bad)
+			}
+		}
+		time.Sleep(feedAbandoned + time.Second)
+		if n := len(c.nodes[5].feeds.source.inStreams()) + c.nodes[1].feeds.count(); n > 0 {
+			t.Errorf("%d streams and subscriptions are left", n)
+		}
+	})
+}
+
+// TestOpenNeedsToken also checks that the response confirms the token, which release 0.3 requires.
+func TestOpenNeedsToken(t *testing.T) {
+	bubble(t, func(c *fakeCluster) {
+		d := c.Ranges()[0]
+		for token := range uint64(2) {
+			open := &pontoonpb.FeedOpen{RangeId: uint64(d.ID), Generation: uint64(d.Generation), Token: token, Subscription: 1}
+			if opened, err := c.nodes[1].feeds.source.open(5, open); (err != nil) != (token == 0) || opened.GetShared() != (token != 0) {
+				t.Errorf("token %d: got %v, %v", token, opened, err)
+			}
+		}
+	})
 }
 
 // TestAnswersInOrder: answers that overtake one another are handled in order, and none is handled after a lost one.
@@ -184,25 +192,18 @@ func (s *batchCounter) Batch(b watch.Batch) {
 	s.fakeSink.Batch(b)
 }
 
-// TestPiecesAreJoined: a batch that takes several answers reaches the sink whole, also from an earlier release.
+// TestPiecesAreJoined: a batch that takes several answers reaches the sink whole.
 func TestPiecesAreJoined(t *testing.T) {
-	for _, old := range []bool{false, true} {
-		bubble(t, func(c *fakeCluster) {
-			sink := &batchCounter{}
-			c.nodes[1].feedCalls(func(call *pontoonpb.FeedCall) {
-				if o := call.Open; old && o != nil {
-					call.Open = &pontoonpb.FeedOpen{RangeId: o.RangeId, Generation: o.Generation}
-				}
-			})
-			sub := c.subscribeAt(t, sink)
-			defer sub.Cancel()
-			c.nodes[1].feeds.subs[0].sink.Batch(bigBatch(sub.Index+1, make([]byte, 1<<20), 5))
-			time.Sleep(time.Second)
-			if events, _, _, _ := sink.state(); len(events) != 5 || sink.batches.Load() != 1 {
-				t.Errorf("old %v: %d events in %d batches", old, len(events), sink.batches.Load())
-			}
-		})
-	}
+	bubble(t, func(c *fakeCluster) {
+		sink := &batchCounter{}
+		sub := c.subscribeAt(t, sink)
+		defer sub.Cancel()
+		c.nodes[1].feeds.subs[0].sink.Batch(bigBatch(sub.Index+1, make([]byte, 1<<20), 5))
+		time.Sleep(time.Second)
+		if events, _, _, _ := sink.state(); len(events) != 5 || sink.batches.Load() != 1 {
+			t.Errorf("%d events in %d batches", len(events), sink.batches.Load())
+		}
+	})
 }
 
 var onlyA1 = keyfilter.Change{Span: ids.UserSpan([]byte("a1"), nil)}
