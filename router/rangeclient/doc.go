@@ -42,7 +42,7 @@
 //  1. New creates a Client. Deps.Ranges is a *rangegroup.Host. Sender wraps the transport: each Call constant
 //     belongs to a transport.Method, and NotSent reports transport.ErrNotSent.
 //  2. The transport's handler for MethodRange is Host.HandleRange(client.ServeRead), and that for MethodGets
-//     is HandleGets. PeerRestarted is called for each new process of another node.
+//     is HandleGets.
 //  3. Close comes after everything that uses the client, and before the range host is closed.
 //
 // A Client is safe for concurrent use. Methods that take a context may block until it is done. Go, Claims and

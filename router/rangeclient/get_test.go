@@ -340,38 +340,6 @@ func TestGetKeepsItsDeadline(t *testing.T) {
 	})
 }
 
-// TestGetsOfAnOlderPeer: a peer without the call is asked once for each of its processes.
-func TestGetsOfAnOlderPeer(t *testing.T) {
-	runGets(t, func(c *clienttest.Cluster) {
-		n := c.Nodes[outsideNode]
-		expect := func(when string, batches, single int) {
-			t.Helper()
-			batches, single = batches+n.Calls(rangeclient.CallGets), single+n.Calls(rangeclient.CallRange)
-			for range 3 {
-				expectValue(t, n, "a", "a")
-			}
-			if b, s := n.Calls(rangeclient.CallGets), n.Calls(rangeclient.CallRange); b != batches || s != single {
-				t.Errorf("%s: %d batches and %d single calls, want %d and %d", when, b, s, batches, single)
-			}
-		}
-		old, restarting := true, false
-		n.OnCall = func(to ids.NodeID, kind rangeclient.CallKind, _ []byte) (error, bool) {
-			if kind != rangeclient.CallGets || !old {
-				return nil, true
-			}
-			if restarting {
-				old = false
-				n.Client.PeerRestarted(to)
-			}
-			return status.Error(codes.Unimplemented, "no such method"), false
-		}
-		expect("old peer", 1, 3)
-		n.Client.PeerRestarted(leaderNode)
-		restarting = true
-		expect("the old process responds after the new one has connected", 3, 1)
-	})
-}
-
 // TestGetsReplyIsBounded: a reply exceeds neither the size of a message nor the memory for other nodes' reads.
 func TestGetsReplyIsBounded(t *testing.T) {
 	const valueBytes = 512 << 10

@@ -91,10 +91,6 @@ type queue struct {
 		timer   *time.Timer
 		wakeAt  time.Time // when the timer fires; zero if it is not running
 		closed  bool
-		// restarts counts the node's restarts. unsupported means that its current process does not implement the
-		// call.
-		restarts    int
-		unsupported bool
 	}
 }
 

@@ -55,7 +55,7 @@ func (c *confirmer) getThere(g *Get) bool {
 	defer q.pump()
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if q.mu.closed || q.mu.unsupported {
+	if q.mu.closed {
 		return false
 	}
 	b := q.nextLocked()
@@ -85,17 +85,9 @@ func (b *batch) itemFor(g *Get, request []byte) int {
 
 // sendGets sends a batch of gets.
 func (q *queue) sendGets(b *batch) {
-	q.mu.Lock()
-	restarts := q.mu.restarts
-	q.mu.Unlock()
 	q.call(b, &pontoonpb.GetsCall{Items: b.calls}, func(reply []byte, err error) {
-		switch {
-		case err == nil:
+		if err == nil {
 			b.reply, err = decodeGets(reply, len(b.calls))
-		case status.Code(err) == codes.Unimplemented:
-			q.mu.Lock()
-			q.mu.unsupported = q.mu.unsupported || q.mu.restarts == restarts
-			q.mu.Unlock()
 		}
 		q.finish(b, nil, nil, err)
 	})
@@ -112,14 +104,10 @@ func (q *queue) getsReturnedLocked(b *batch, took time.Duration) {
 	q.mu.window.Throttle(interval)
 }
 
-// PeerRestarted tells the client that another node has a new process, which may be of a newer release.
-func (c *Client) PeerRestarted(node ids.NodeID) {
-	q := c.confirms.queue(node, CallGets)
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	q.mu.restarts++
-	q.mu.unsupported = false
-}
+// PeerRestarted does nothing.
+//
+// Deprecated: The client keeps no state about the processes of other nodes.
+func (c *Client) PeerRestarted(ids.NodeID) {}
 
 func decodeGets(reply []byte, gets int) (*pontoonpb.GetsReply, error) {
 	var r pontoonpb.GetsReply

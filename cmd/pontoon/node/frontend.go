@@ -158,7 +158,6 @@ func (f *frontend) handlePeers() {
 	n.net.Handle(transport.MethodSteps, ranges.Handle)
 	n.net.Handle(transport.MethodConfirm, n.ranges.HandleConfirm)
 	n.net.Handle(transport.MethodGets, f.client.HandleGets)
-	n.net.OnIncarnation(func(peer ids.NodeID, _ uint64) { f.client.PeerRestarted(peer) })
 	n.net.Handle(transport.MethodNode, f.router.HandleNode)
 	n.net.Handle(transport.MethodFeed, f.source.HandleFeed)
 }
