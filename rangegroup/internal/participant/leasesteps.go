@@ -12,8 +12,6 @@ import (
 	"github.com/pontoon-kv/pontoon/rangegroup/internal/leasestate"
 	"github.com/pontoon-kv/pontoon/rangegroup/internal/locktable"
 	"github.com/pontoon-kv/pontoon/storage"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 )
 
 // Ranges with user keys take part in the transactions that attach keys to a lease or revoke it. If a lease has keys in
@@ -197,12 +195,6 @@ func (p *Participant) evaluateRevokeHere(env *eval.Env, r *Request, op *pontoonp
 	return s
 }
 
-// unpagedBytesMax bounds the keys in a reply to an earlier release, which cannot ask for further pages.
-const unpagedBytesMax = 8 << 20
-
-var errLeaseKeysTooMany = status.Error(codes.ResourceExhausted,
-	"pontoon: the lease has more than 8 MiB of keys in one range: send the request to an upgraded node")
-
 // evaluateLeaseKeys lists a page of a lease's keys. It waits for locks, because a client may already have seen the
 // outcome of a transaction on these keys.
 func (p *Participant) evaluateLeaseKeys(r *Request, op *pontoonpb.LeaseKeysRequest) *Step {
@@ -212,12 +204,7 @@ func (p *Participant) evaluateLeaseKeys(r *Request, op *pontoonpb.LeaseKeysReque
 		return nil
 	}
 	reply := &pontoonpb.LeaseKeysReply{}
-	if op.Paged {
-		reply.Keys, reply.More = keys.In(span).Page(leasePageKeys.Get(), leasePageBytes)
-	} else if reply.Keys, reply.More = keys.In(span).Page(unpagedBytesMax/8, unpagedBytesMax); reply.More {
-		p.finish(r, nil, errLeaseKeysTooMany)
-		return nil
-	}
+	reply.Keys, reply.More = keys.In(span).Page(leasePageKeys.Get(), leasePageBytes)
 	return &Step{Reply: reply, Confirm: true}
 }
 
