@@ -58,9 +58,6 @@ type transaction struct {
 	// responseMax limits the response to a write, in bytes; 0: no limit.
 	responseMax int
 	memory      eval.Allowance // limits the memory of the response
-	// unobserved is set once a range on an earlier release has rejected a Prepare because its keys were too large to
-	// return. Later attempts only lock the keys, and read them separately: see large.go.
-	unobserved bool
 
 	pass       auth.Pass // the client's authorization; nil if the request has none
 	leaderless []byte    // a key of a participant that had no leader at the last attempt

@@ -32,9 +32,6 @@ func (t *transaction) canView() bool { return t.s.cfg.View != nil && t.op != nil
 
 // askToObserve adds to a Prepare the spans whose keys the range should return.
 func (a *attempt) askToObserve(req *pontoonpb.PrepareRequest, p *part) {
-	if a.unobserved {
-		return
-	}
 	if a.t.canView() || a.t.batch != nil && a.t.batch.readsSpan {
 		req.ObserveBytes = uint32(min(max(observeBytes/len(a.parts), observeBytesMin), observeBytesMax))
 	}

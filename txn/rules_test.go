@@ -93,8 +93,8 @@ func TestWound(t *testing.T) {
 	})
 }
 
-// TestEarlierReleaseRejectsLargePart: the next attempt asks only for locks, and the coordinator reads the keys itself.
-func TestEarlierReleaseRejectsLargePart(t *testing.T) {
+// TestLargePart: the range only locks the keys, and the coordinator reads them itself.
+func TestLargePart(t *testing.T) {
 	loaded(t, time.Millisecond, func(t *testing.T, w *world) {
 		w.mu.Lock()
 		w.faults.large = 1

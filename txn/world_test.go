@@ -74,7 +74,7 @@ type faults struct {
 	dieAt                         float64       // probability that a node dies at a point of an attempt
 	cutAt                         float64       // that it is cut off for a while there
 	cutFor                        time.Duration
-	large                         float64 // that a range finds a part too large to return, or, as an earlier release, to prepare
+	large                         float64 // that a range finds a part too large to return
 	restless                      bool    // leaders and bounds change
 	batches                       bool    // coordinators batch transactions, and send short lists
 }
@@ -349,8 +349,8 @@ func (w *world) handleLocked(key []byte, m proto.Message, done func(proto.Messag
 				return
 			}
 		}
-		if w.largeLocked(r) {
-			done(nil, status.Error(codes.ResourceExhausted, "an earlier release would read too much"))
+		if r.ObserveBytes == 0 && w.largeLocked(r) {
+			done(nil, status.Error(codes.ResourceExhausted, "the transaction would read too much"))
 			return
 		}
 		w.prepareLocked(r, done)
