@@ -128,17 +128,8 @@ func (c *Client) SetLabels(ctx context.Context, n ids.NodeID, labels map[string]
 	if len(labels) == 0 {
 		return nil
 	}
-	// Preview the change first. A placement leader of an earlier release would mistake the command for a change of the
-	// node's state; it is recognized by not confirming the preview.
 	set := &pontoonpb.SetNodeState{Node: uint64(n), Labels: labels}
-	p, err := c.Plan(ctx, &pontoonpb.PlanQuery{Suppose: set})
-	if err != nil {
-		return err
-	}
-	if p.GetFaultToleranceAfter() == nil {
-		return catalog.Unready(catalog.FeatureManualPlacement)
-	}
-	_, err = c.call(ctx, &pontoonpb.PlacementCall{Kind: &pontoonpb.PlacementCall_SetNodeState{SetNodeState: set}}, true)
+	_, err := c.call(ctx, &pontoonpb.PlacementCall{Kind: &pontoonpb.PlacementCall_SetNodeState{SetNodeState: set}}, true)
 	return err
 }
 
