@@ -52,7 +52,9 @@ func TestOlderPeerIsRejected(t *testing.T) {
 		l.verify(c.Nodes)
 
 		upgradeTwo()
-		c.stop(c.Nodes[2:])
+		if err := c.Nodes[2].Kill(); err != nil { // the first release can hang in a shutdown without a quorum
+			c.t.Fatal(err)
+		}
 		c.launch(c.Nodes[2:], c.last)
 		if err := c.Nodes[2].WaitReady(c.ctx); err == nil || c.Nodes[2].ExitCode() <= 0 || !strings.Contains(c.Nodes[2].LogTail(1), remedy) {
 			c.t.Errorf("the old node does not exit with the remedy: %v", err)
