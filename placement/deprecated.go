@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"github.com/pontoon-kv/pontoon/placement/balancer"
+	"github.com/pontoon-kv/pontoon/placement/sequencer"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
@@ -20,3 +21,8 @@ type carrierExecutor struct{ Carrier }
 func (c carrierExecutor) Execute(ctx context.Context, s balancer.Step, d *ids.Descriptor) ([]*ids.Descriptor, error) {
 	return c.Carry(ctx, s, d)
 }
+
+// ErrBehind is never returned.
+//
+// Deprecated: a split does not supersede the registration of its range.
+var ErrBehind = sequencer.ErrBehind //lint:ignore SA1019 both names must be the same error

@@ -1,5 +1,12 @@
 package sequencer
 
+import "errors"
+
+// ErrBehind is never returned.
+//
+// Deprecated: a split does not supersede the registration of its range.
+var ErrBehind = errors.New("a range split off this one has registered: join again at a newer generation")
+
 // WantsRead reports whether responses are waiting for a proof of leadership.
 //
 // Deprecated: use WantsProof.

@@ -16,14 +16,15 @@ type SessionID struct {
 	N           uint64
 }
 
-// Registration says that a node leads Range in Term, at Generation of the range's descriptor. A range that
-// came from a split also names its parent, and the generation that the parent had before the split. It does
-// so until the parent is known to have registered above that generation.
+// Registration says that a node leads Range in Term.
 type Registration struct {
-	Range            ids.RangeID
-	Term             uint64
-	Generation       ids.Generation
-	Parent           ids.RangeID
+	Range ids.RangeID
+	Term  uint64
+	// Deprecated: ignored. A leader serves nothing while it splits its range, so it needs no fence.
+	Generation ids.Generation
+	// Deprecated: ignored, like Generation.
+	Parent ids.RangeID
+	// Deprecated: ignored, like Generation.
 	ParentGeneration ids.Generation
 }
 
@@ -62,10 +63,11 @@ const (
 )
 
 // Standing tells a node that its registration as the leader of Range is superseded. The sequencer accepts only one with
-// at least this Term and Generation.
+// at least this Term.
 type Standing struct {
-	Range      ids.RangeID
-	Term       uint64
+	Range ids.RangeID
+	Term  uint64
+	// Deprecated: always 0.
 	Generation ids.Generation
 }
 
