@@ -28,14 +28,16 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// Stamp says what a proof still lacks; see multiraft.Stamp.
+// Stamp says what a proof still lacks.
 type Stamp struct {
-	Term   uint64
+	// Term is the sequencer's term in the placement group.
+	Term uint64
+	// Voters are replicas of the placement group. The vouch of any one of them completes the proof.
 	Voters []ids.ReplicaDesc
 }
 
 // Voucher returns the placement replica on a node that can complete the proof, or 0.
-func (s Stamp) Voucher(node ids.NodeID) ids.ReplicaID {
+func Voucher(s Stamp, node ids.NodeID) ids.ReplicaID {
 	for _, v := range s.Voters {
 		if v.Node == node {
 			return v.Replica
@@ -147,7 +149,7 @@ func (e *Entries[W]) Route(m *raftpb.Message, node ids.NodeID) (voter ids.Replic
 	wait := slices.ContainsFunc(e.parked, func(p *raftpb.Message) bool { return p.GetTo() == m.GetTo() })
 	if !wait && m.GetIndex()+uint64(len(m.GetEntries())) >= e.first() {
 		s := e.unproven[len(e.unproven)-1].stamp
-		voter, term = s.Voucher(node), s.Term
+		voter, term = Voucher(s, node), s.Term
 		wait = voter == 0 || !e.SameTerm(s.Term)
 	}
 	if wait {
