@@ -48,7 +48,7 @@ type Route struct {
 	// lookedUp is when the directory was last asked because all replicas were unreachable.
 	lookedUp atomic.Pointer[time.Time]
 	// hubUntil is the txnRouter.seq until which all transactions on the range go to the hub.
-	hubUntil atomic.Uint64
+	hubUntil atomic.Int64
 }
 
 // Readable reports whether a node has a replica of a range that can serve reads. A learner does not count: it

@@ -75,9 +75,9 @@ func (o *txnRouter) execute(ctx context.Context, m *Mutation, spans eval.Spans) 
 		where = o.enter(spans, seq, c.Pace().Interval() > 0)
 		defer o.leave(spans)
 		for i := 0; where == atHub && i < len(routes); i++ {
-			routes[i].hubUntil.Store(seq + txnsRemembered)
+			routes[i].sentToHub(seq)
 		}
-	case slices.ContainsFunc(routes, func(r *Route) bool { return seq < r.hubUntil.Load() }):
+	case slices.ContainsFunc(routes, func(r *Route) bool { return r.usesHub(seq) }):
 		where = atHub // its leader would compete with the hub for locks
 	}
 	resp := m.response()
@@ -101,6 +101,12 @@ func (o *txnRouter) execute(ctx context.Context, m *Mutation, spans eval.Spans) 
 	}
 	return m.Txner.Execute(ctx, m.Op, spans)
 }
+
+// sentToHub records that a transaction on the range went to the hub. Transactions may call it out of order.
+func (r *Route) sentToHub(seq uint64) { raise(&r.hubUntil, int64(seq+txnsRemembered)) }
+
+// usesHub reports whether a transaction on the range follows a recent one to the hub.
+func (r *Route) usesHub(seq uint64) bool { return int64(seq) < r.hubUntil.Load() }
 
 // routes appends the cached routes of a transaction's keys. Unknown leaders count as different ones.
 func (o *txnRouter) routes(into []*Route, spans eval.Spans) (_ []*Route, scattered bool) {

@@ -20,3 +20,13 @@ func TestLateTxnKeepsLoadRemembered(t *testing.T) {
 		t.Errorf("the next burst begins at coordinator %d, want the hub", got)
 	}
 }
+
+func TestLateTxnKeepsRangeAtHub(t *testing.T) {
+	const newest = 2 * txnsRemembered
+	var r Route
+	r.sentToHub(newest)
+	r.sentToHub(1)
+	if last := uint64(newest + txnsRemembered - 1); !r.usesHub(last) || r.usesHub(last+1) {
+		t.Errorf("the range uses the hub until transaction %d, want %d", r.hubUntil.Load(), last+1)
+	}
+}
