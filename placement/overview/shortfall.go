@@ -46,10 +46,7 @@ func Shortfall(now, then *balancer.Cluster) string {
 }
 
 func shortfallOf(then *balancer.Cluster) *space.Shortfall {
-	if split := balancer.SplitAtRules(then); len(split.Ranges) > len(then.Ranges) {
-		then = balancer.Outcome(split)
-	}
 	var p balancer.Planner
-	p.Plan(then)
+	p.Plan(afterRuleSplits(then))
 	return p.Work().Shortfall
 }

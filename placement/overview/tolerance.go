@@ -52,10 +52,7 @@ func overallTolerance(c *balancer.Cluster) *pontoonpb.FaultTolerance {
 // ForecastTolerance is like FaultTolerance for a balancer.Outcome. If some domain has to hold a quorum of a range, the
 // real plans may choose a different one than the forecast did, so no domain is then reported as safe to lose.
 func ForecastTolerance(c *balancer.Cluster) *pontoonpb.FaultTolerance {
-	if split := balancer.SplitAtRules(c); len(split.Ranges) > len(c.Ranges) {
-		c = balancer.Outcome(split) // a recent rule takes effect only after these splits
-	}
-	out := FaultTolerance(withDeferredMoves(c))
+	out := FaultTolerance(withDeferredMoves(afterRuleSplits(c)))
 	domains := slices.Clone(out.Domains)
 	for _, r := range out.Rules {
 		domains = append(domains, r.Tolerance.Domains...)
@@ -66,6 +63,14 @@ func ForecastTolerance(c *balancer.Cluster) *pontoonpb.FaultTolerance {
 		}
 	}
 	return out
+}
+
+// afterRuleSplits extends a forecast past the splits that a recent rule needs in order to take effect.
+func afterRuleSplits(c *balancer.Cluster) *balancer.Cluster {
+	if split := balancer.SplitAtRules(c); len(split.Ranges) > len(c.Ranges) {
+		return balancer.Outcome(split)
+	}
+	return c
 }
 
 // withDeferredMoves returns a forecast that also has each range as it will be once its moves have disk space. A rule

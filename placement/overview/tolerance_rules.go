@@ -94,23 +94,11 @@ func changesByRule(now, after []*pontoonpb.RuleTolerance) (lines []string) {
 		}
 	}
 	for _, g := range rule.Groups(prefixes, len(prefixes), func(i int) string {
-		return replicaLoss(toleranceAt(now, prefixes[i]), toleranceAt(after, prefixes[i]))
+		return rule.ReplicaLoss(toleranceAt(now, prefixes[i]), toleranceAt(after, prefixes[i]))
 	}) {
 		lines = append(lines, "Warning: "+g.Keys+" will have "+g.Text+".")
 	}
 	return lines
-}
-
-// replicaLoss describes how a command lowers the replicas of some keys, or returns "". Only the factor drops if their
-// ranges have not reached it yet, or keep surplus replicas for now.
-func replicaLoss(from, to *pontoonpb.RuleTolerance) string {
-	switch {
-	case to.GetReplicas() < from.GetReplicas():
-		return fmt.Sprintf("fewer replicas: %d now, %d afterwards", from.GetReplicas(), to.GetReplicas())
-	case to.GetFactor() < from.GetFactor():
-		return fmt.Sprintf("a lower replication factor: %d now, %d afterwards", from.GetFactor(), to.GetFactor())
-	}
-	return ""
 }
 
 // confiningRule returns a rule that should survive a failure, but allows fewer than three failure domains of a label.

@@ -50,7 +50,7 @@ func checkReplicasKept(preview *pontoonpb.PlanReply, leaving []uint64, settings 
 func keepsReplicas(preview *pontoonpb.PlanReply, prefix string) bool {
 	now, after := preview.GetFaultTolerance().GetRules(), preview.GetFaultToleranceAfter().GetRules()
 	i := slices.IndexFunc(now, func(r *pontoonpb.RuleTolerance) bool { return r.Prefix == prefix })
-	return i >= 0 && len(after) == len(now) && after[i].Replicas >= now[i].Replicas && after[i].Factor >= now[i].Factor
+	return i >= 0 && len(after) == len(now) && rule.ReplicaLoss(now[i], after[i]) == ""
 }
 
 // factorNote warns that removing a node lowers a replication factor that follows the members, since a
