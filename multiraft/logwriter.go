@@ -235,4 +235,4 @@ func (w *logWriter) unblock(a *appender) {
 
 // SyncLatency returns the median duration of recent syncs of the Raft log, or 0 if there were too few. Any
 // goroutine may call it.
-func (h *Host) SyncLatency() time.Duration { return h.cfg.Engine.IO.SyncLatency() }
+func (h *Host) SyncLatency() time.Duration { return h.cfg.Engine.IO.Latency().Sync }

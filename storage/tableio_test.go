@@ -32,7 +32,7 @@ func TestReadLatencyIgnoresHits(t *testing.T) {
 			for off := range 100 * every {
 				must(r.ReadAt(nil, off))
 			}
-			if got := e.IO.ReadLatency(); got != want || e.IO.Cold() != (want > 0) {
+			if got := e.IO.Latency().Read; got != want || e.IO.Cold() != (want > 0) {
 				t.Errorf("one slow read in %d: latency %v, expected %v; cold is %v", every, got, want, e.IO.Cold())
 			}
 		})

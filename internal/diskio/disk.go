@@ -109,24 +109,19 @@ func (d *Disk) Cold() bool {
 	return coldReads.Get() == 0 || until != 0 && (int64(time.Since(d.opened)) < until || !d.coldUntil.CompareAndSwap(until, 0))
 }
 
-// ReadLatency returns the median duration of recent reads that reached the device, or 0 if there were too few.
-func (d *Disk) ReadLatency() time.Duration {
-	if d == nil {
-		return 0
-	}
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	return d.mu.reads.median(time.Now())
-}
+// Latency is the median duration of recent reads that reached the device, and of recent synced commits. Each is 0 if
+// there were too few.
+type Latency struct{ Read, Sync time.Duration }
 
-// SyncLatency returns the median duration of recent synced commits, or 0 if there were too few.
-func (d *Disk) SyncLatency() time.Duration {
+// Latency returns the current medians.
+func (d *Disk) Latency() Latency {
 	if d == nil {
-		return 0
+		return Latency{}
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	return d.mu.syncs.median(time.Now())
+	now := time.Now()
+	return Latency{Read: d.mu.reads.median(now), Sync: d.mu.syncs.median(now)}
 }
 
 // latency samples the durations of one kind of operation.

@@ -86,7 +86,7 @@ func TestBudgetFollowsBandwidth(t *testing.T) {
 	for _, bandwidth := range []float64{60, 125, 1000} {
 		onVolume(t, bandwidth*mib, func(t *testing.T, v *volume) {
 			between(t, "MiB/s", v.run(10*time.Second, v.Begin(Snapshot))[0], bandwidth/2, bandwidth)
-			between(t, "sync latency in ms", 1000*v.SyncLatency().Seconds(), 2, 6)
+			between(t, "sync latency in ms", 1000*v.Latency().Sync.Seconds(), 2, 6)
 		})
 	}
 }
@@ -148,17 +148,17 @@ func TestColdAndLatencyExpire(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d := New()
 		for i := range samplesMin {
-			if d.Cold() != (i >= coldReads.Get()) || d.ReadLatency() != 0 {
-				t.Fatalf("after %d misses: cold is %v, latency %v", i, d.Cold(), d.ReadLatency())
+			if d.Cold() != (i >= coldReads.Get()) || d.Latency().Read != 0 {
+				t.Fatalf("after %d misses: cold is %v, latency %v", i, d.Cold(), d.Latency().Read)
 			}
 			d.ObserveRead(time.Millisecond)
 			time.Sleep(samplesApart)
 		}
-		if time.Sleep(coldFor); d.Cold() || d.ReadLatency() != time.Millisecond {
-			t.Errorf("after a pause: cold is %v, latency %v", d.Cold(), d.ReadLatency())
+		if time.Sleep(coldFor); d.Cold() || d.Latency().Read != time.Millisecond {
+			t.Errorf("after a pause: cold is %v, latency %v", d.Cold(), d.Latency().Read)
 		}
-		if time.Sleep(sampleAgeMax); d.ReadLatency() != 0 {
-			t.Errorf("latency %v from old samples", d.ReadLatency())
+		if time.Sleep(sampleAgeMax); d.Latency().Read != 0 {
+			t.Errorf("latency %v from old samples", d.Latency().Read)
 		}
 	})
 }

@@ -36,9 +36,9 @@ type activity struct {
 
 // Health returns the current measurements.
 func (d *Disk) Health() Health {
-	a, now := &d.activity, time.Since(d.opened)
+	a, now, median := &d.activity, time.Since(d.opened), d.Latency()
 	return Health{
-		Read: max(d.ReadLatency(), a.reading.stalled(now)), Sync: max(d.SyncLatency(), a.syncing.stalled(now)),
+		Read: max(median.Read, a.reading.stalled(now)), Sync: max(median.Sync, a.syncing.stalled(now)),
 		Ops: a.bytes.Load() / opBytes,
 	}
 }
