@@ -73,6 +73,8 @@ func (b *Batch) Len() int {
 
 // VersionBytes returns the size of the versions that ApplyWrites and Engine.DeleteSpan have written for the batch,
 // as View.KeySizes counts it.
+//
+// Deprecated: replicas store their sizes; see Track.
 func (b *Batch) VersionBytes() int64 { return b.versionBytes }
 
 // Commit makes the batch visible. With sync, the batch and everything committed before it are also durable.

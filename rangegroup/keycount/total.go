@@ -40,6 +40,8 @@ type delta struct {
 }
 
 // NewTotal returns the total of a span. The caller pins a view for Scan, and passes all later writes to Apply.
+//
+// Deprecated: replicas store their counts, and pass them to Counter.CountWithin.
 func NewTotal(span ids.Span) *Total { return &Total{span: span} }
 
 // Scan counts the keys in the view, until more returns false. newest is the greatest revision that the view is
