@@ -3,8 +3,8 @@ package placement
 import (
 	"context"
 
+	"github.com/pontoon-kv/pontoon/internal/revision/exchange"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
-	"github.com/pontoon-kv/pontoon/placement/sequencer"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
@@ -25,4 +25,4 @@ func (c carrierExecutor) Execute(ctx context.Context, s balancer.Step, d *ids.De
 // ErrBehind is never returned.
 //
 // Deprecated: a split does not supersede the registration of its range.
-var ErrBehind = sequencer.ErrBehind //lint:ignore SA1019 both names must be the same error
+var ErrBehind = exchange.ErrBehind

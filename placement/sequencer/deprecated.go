@@ -1,11 +1,11 @@
 package sequencer
 
-import "errors"
+import "github.com/pontoon-kv/pontoon/internal/revision/exchange"
 
 // ErrBehind is never returned.
 //
 // Deprecated: a split does not supersede the registration of its range.
-var ErrBehind = errors.New("a range split off this one has registered: join again at a newer generation")
+var ErrBehind = exchange.ErrBehind
 
 // WantsRead reports whether responses are waiting for a proof of leadership.
 //

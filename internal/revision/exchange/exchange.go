@@ -86,6 +86,8 @@ var (
 	// ErrSuperseded means that a leader of a higher term has registered. The caller's term is over, so it must stop
 	// serving.
 	ErrSuperseded = errors.New("a leader of a higher term has registered with the sequencer")
+	// ErrBehind is never returned. It is the value of two deprecated public names.
+	ErrBehind = errors.New("a range split off this one has registered: join again at a newer generation")
 	// ErrAuthOld means that a request was authorized with outdated users and roles. Authorize it again, then retry.
 	ErrAuthOld = errors.New("authorized by outdated users and roles")
 	// ErrSessionLost means that the session ended before the response arrived. The caller may retry.
