@@ -94,7 +94,7 @@ func (c *Config) fit(disk func() (free, total uint64, err error)) {
 	c.MemTableBytes = min(c.MemTableBytes, max(limit, memTableBytesMin))
 }
 
-// options returns Pebble's options, with the reason for each. docs/internals/storage.md has the measurements.
+// options returns Pebble's options, with the reason for each.
 func (e *Engine) options(cfg Config) *pebble.Options {
 	listener := e.eventListener()
 	fs, checks := vfs.WithDiskHealthChecks(e.disk, slowDiskAfter, nil, listener.DiskSlow)

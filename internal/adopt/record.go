@@ -121,7 +121,7 @@ const (
 	Aborting  Phase = "aborting"
 )
 
-// IsCut reports whether the keys belong to the destination for good.
+// IsCut reports whether the keys belong to the destination permanently.
 func (p Phase) IsCut() bool { return p == Opening || p == Done }
 
 // Record is the stored state of an adoption.
