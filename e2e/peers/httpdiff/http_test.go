@@ -27,7 +27,23 @@ func start(t *testing.T) (etcd, pontoon string) {
 	t.Helper()
 	theirs := embedded.Start(t, 128, func(c *embed.Config) { c.CORS = map[string]struct{}{site: {}} })
 	ours := single.Start(t, func(c *node.Config) { c.Origins = []string{site} })
+	awaitHealth(t, ours.ClientAddr())
 	return theirs.Clients[0].Addr().String(), ours.ClientAddr()
+}
+
+// awaitHealth waits for the first elections of the ranges. A node already accepts requests before them.
+func awaitHealth(t *testing.T, addr string) {
+	t.Helper()
+	for end := time.Now().Add(time.Minute); time.Now().Before(end); time.Sleep(10 * time.Millisecond) {
+		resp, err := http.Get("http://" + addr + "/health")
+		if err != nil {
+			t.Fatal(err)
+		}
+		if _ = resp.Body.Close(); resp.StatusCode == http.StatusOK {
+			return
+		}
+	}
+	t.Fatal("the node does not become healthy")
 }
 
 // request is one that curl could send. Its headers are written as "Name: value".
