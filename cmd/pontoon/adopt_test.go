@@ -23,6 +23,8 @@ func TestAdoptSnapshot(t *testing.T) {
 	r.does(0, "snapshot", "save", file)
 	start := []string{"adopt", "start", "b", "--from-snapshot", file, "--prefix=/a/", "--exclude=/a/s", "--as=/b/"}
 	r.says(`(?s)^\{.*"keys": 5,.*"dryRun": true`, 0, append(start, "--dry-run", "-o", "json")...)
+	r.says(`"/a/key" becomes "/bkey"`, 0, append(start, "--as=/b", "--dry-run")...)
+	r.says("no such keys", 0, "adopt", "start", "b", "--from-snapshot", file, "--prefix=/typo/", "--dry-run")
 	r.does(0, "quota", "set", "/small/", "--keys=4")
 	r.says("do not fit the quota", 1, append(start, "--as=/small/", "--yes")...)
 	r.says("No adoptions", 0, "adopt", "status")
@@ -30,6 +32,7 @@ func TestAdoptSnapshot(t *testing.T) {
 	r.says("other options", 1, append(start, "--as=/c/", "--yes")...)
 	r.says("still following", 1, "adopt", "forget", "b", "--yes")
 	r.says(`"phase": "done"`, 0, "adopt", "cut", "b", "--keep-history=0", "--max-pause=10m", "--yes", "-o", "json")
+	r.says("already cut", 0, "adopt", "cut", "b", "--yes")
 	r.says("already cut", 1, "adopt", "abort", "b", "--yes")
 	r.does(0, "adopt", "forget", "b", "--yes")
 	r.put("/b/6", "6")

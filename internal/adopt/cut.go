@@ -287,19 +287,14 @@ func (s *session) open(ctx context.Context) error {
 
 // rollBack returns a partial copy to its last whole revision, by copying from the destination's own history.
 func (s *session) rollBack(ctx context.Context, allowPartial bool) error {
-	const remedy = "--allow-partial opens it as it is"
-	whole := s.rec.Whole
-	switch {
-	case s.rec.Phase == Preparing || s.rec.Phase == Aborting:
-		return fmt.Errorf("the adoption %s is %s, and has no copy", s.rec.Name, s.rec.Phase)
-	case !s.rec.Partial():
-		return nil
-	case allowPartial:
+	if err := s.rec.CheckForce(allowPartial); err != nil || !s.rec.Partial() {
+		return err
+	}
+	if allowPartial {
 		s.rec.Whole = Point{}
 		return nil
-	case whole.Source == 0:
-		return fmt.Errorf("the copy of %s is incomplete: %s", s.rec.Name, remedy)
 	}
+	whole := s.rec.Whole
 	past := s.adopter.destination(s.rec.As)
 	past.revision, s.src = whole.Destination, past
 	s.events.reset(whole.Source)
@@ -311,7 +306,8 @@ func (s *session) rollBack(ctx context.Context, allowPartial bool) error {
 		err = s.copy(ctx, nil)
 	}
 	if compacted(err) {
-		return fmt.Errorf("the copy of %s mixes revisions %d to %d, and its history is compacted: %s", s.rec.Name, whole.Source, s.rec.Ahead, remedy)
+		return fmt.Errorf("the copy of %s mixes revisions %d to %d, and its history is compacted: %s",
+			s.rec.Name, whole.Source, s.rec.Ahead, partialRemedy)
 	}
 	return err
 }

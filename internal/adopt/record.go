@@ -180,6 +180,19 @@ func (r *Record) CheckAbort() error {
 	return nil
 }
 
+const partialRemedy = "--allow-partial opens it as it is"
+
+// CheckForce returns an error if a forced cut has no copy to open.
+func (r *Record) CheckForce(allowPartial bool) error {
+	switch {
+	case r.Phase == Preparing || r.Phase == Aborting:
+		return fmt.Errorf("the adoption %s is %s, and has no copy", r.Name, r.Phase)
+	case r.Whole.Source == 0 && !allowPartial:
+		return fmt.Errorf("the copy of %s is incomplete: %s", r.Name, partialRemedy)
+	}
+	return nil
+}
+
 // CheckForget returns an error if it is too early for Forget.
 func (r *Record) CheckForget() error {
 	if r.Phase != Done {

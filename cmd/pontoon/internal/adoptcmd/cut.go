@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
@@ -68,21 +69,19 @@ func checkCut(names []string, how adopt.CutOptions, stopped bool) error {
 }
 
 func (o *options) cut(ctx context.Context, cmd *cobra.Command, a *adopt.Adopter, names []string, how adopt.CutOptions) (*result, error) {
-	w := cmd.OutOrStdout()
+	w, done := cmd.OutOrStdout(), true
 	for _, name := range names {
 		rec, err := a.Get(ctx, name)
-		switch {
-		case err != nil:
-			return nil, err
-		case rec.Phase.IsCut() || rec.From.Snapshot != "":
-		case how.Force:
-			fmt.Fprintf(w, "Writes to %v after revision %d (%s) will be lost. Make sure that it stays down.\n", rec.From, rec.Whole.Source, age(rec.CaughtUp))
-		case how.StopSource:
-			fmt.Fprintf(w, "%v will reject all writes, in every prefix, until you run etcdctl alarm disarm.\n", rec.From)
-		case how.Quiet == 0:
-			return nil, &cli.UsageError{Err: errors.New("the source must be stopped: pass --stop-source or --writers-stopped")}
+		if err == nil {
+			err = previewCut(w, &rec, how)
 		}
-		fmt.Fprintf(w, "%q will be opened for writes, and this cluster compacted to revision %d.\n", rec.As, rec.Base)
+		if err != nil {
+			return nil, err
+		}
+		done = done && rec.Phase == adopt.Done
+	}
+	if done {
+		return describe(ctx, a, names...)
 	}
 	fmt.Fprintln(w, restartWarning)
 	if ok, err := o.change.Agreed(cmd); err != nil {
@@ -100,4 +99,29 @@ func (o *options) cut(ctx context.Context, cmd *cobra.Command, a *adopt.Adopter,
 	r.PauseSeconds = pause.Seconds()
 	r.text = fmt.Sprintf("Cut in %v. Stop all clients of the source, and then start them with the new endpoints.", pause.Round(time.Millisecond))
 	return r, err
+}
+
+// previewCut prints what a cut does to one adoption, or returns why it cannot succeed.
+func previewCut(w io.Writer, rec *adopt.Record, how adopt.CutOptions) error {
+	if how.Force && !rec.Phase.IsCut() {
+		if err := rec.CheckForce(how.AllowPartial); err != nil {
+			return err
+		}
+	}
+	switch {
+	case rec.Phase == adopt.Done:
+		fmt.Fprintf(w, "The adoption %s is already cut.\n", rec.Name)
+		return nil
+	case rec.Phase.IsCut() || rec.From.Snapshot != "":
+	case how.AllowPartial && rec.Partial():
+		fmt.Fprintf(w, "The copy of %v lacks keys or mixes revisions. Make sure that the source stays down.\n", rec.From)
+	case how.Force:
+		fmt.Fprintf(w, "Writes to %v after revision %d (%s) will be lost. Make sure that it stays down.\n", rec.From, rec.Whole.Source, age(rec.CaughtUp))
+	case how.StopSource:
+		fmt.Fprintf(w, "%v will reject all writes, in every prefix, until you run etcdctl alarm disarm.\n", rec.From)
+	case how.Quiet == 0:
+		return &cli.UsageError{Err: errors.New("the source must be stopped: pass --stop-source or --writers-stopped")}
+	}
+	fmt.Fprintf(w, "%q will be opened for writes, and this cluster compacted to revision %d.\n", rec.As, rec.Base)
+	return nil
 }

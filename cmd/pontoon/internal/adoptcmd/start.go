@@ -110,6 +110,12 @@ func plan(ctx context.Context, w io.Writer, conn *cli.Conn, a *adopt.Adopter, sp
 	fmt.Fprintf(w, "%s (%s) and %s will be copied from %q of %v to %q, which is read-only until the cut.\n",
 		humanize.GroupedCount(int(p.Keys), "key"), humanize.Bytes(uint64(p.Bytes)), humanize.GroupedCount(p.Leases, "lease"),
 		p.Prefix, p.From, p.As)
+	if p.Keys == 0 {
+		fmt.Fprintln(w, "Warning: the source has no such keys. Check --prefix and --exclude.")
+	}
+	if p.Prefix != "" && p.As != "" && strings.HasSuffix(p.Prefix, "/") != strings.HasSuffix(p.As, "/") {
+		fmt.Fprintf(w, "Warning: only one of the prefixes ends in a slash, so %q becomes %q.\n", p.Prefix+"key", p.As+"key")
+	}
 	if p.RaisesRevision {
 		fmt.Fprintf(w, "This cluster's revision will skip to %d, which cannot be undone.\n", p.BaseRevision)
 	}
