@@ -1,6 +1,7 @@
 package library
 
 import (
+	"cmp"
 	"context"
 	"flag"
 	"math"
@@ -24,8 +25,8 @@ const (
 	largeBytes = 200 << 20
 )
 
-// In the model, the input is the ID of an increment, or 0 for a read. An increment with an unknown outcome has no
-// output and never returns, so it can take effect at any later point, or after everything else.
+// In the model, the input is the ID of an increment, or 0 for a read. An increment with an unknown outcome never
+// returns, so it can take effect at any later point. settle supplies its output.
 var model = porcupine.Model{
 	Init: func() any { return State{} },
 	Step: func(state, input, output any) (bool, any) {
@@ -33,8 +34,37 @@ var model = porcupine.Model{
 		if id := input.(uint64); id != 0 {
 			s = State{Count: s.Count + 1, Last: id}
 		}
-		return output == nil || output == s, s
+		return output == s, s
 	},
+}
+
+// settle gives each increment with an unknown outcome the only effect that it needs to have, or drops it. Otherwise the
+// checker would try every subset of them. A count that no response shows goes to the earliest increment that none shows.
+func settle(ops []porcupine.Operation) (settled []porcupine.Operation) {
+	countOf, shown, highest := map[uint64]uint64{}, map[uint64]bool{}, uint64(0)
+	for _, op := range ops {
+		if s, ok := op.Output.(State); ok {
+			countOf[s.Last], shown[s.Count], highest = s.Count, true, max(highest, s.Count)
+		}
+	}
+	gap := uint64(0)
+	for _, op := range slices.SortedFunc(slices.Values(ops), func(a, b porcupine.Operation) int { return cmp.Compare(a.Call, b.Call) }) {
+		if id := op.Input.(uint64); op.Output == nil && id != 0 {
+			count, ok := countOf[id]
+			if !ok {
+				for gap++; shown[gap]; gap++ {
+				}
+				count = gap
+			}
+			if count <= highest {
+				op.Output = State{Count: count, Last: id}
+			}
+		}
+		if op.Output != nil {
+			settled = append(settled, op)
+		}
+	}
+	return settled
 }
 
 type history struct {
@@ -127,7 +157,7 @@ func TestLinearizable(t *testing.T) {
 		}
 	})
 	for g, ops := range h.ops[1:] {
-		if result := porcupine.CheckOperationsTimeout(model, ops, patience); result != porcupine.Ok {
+		if result := porcupine.CheckOperationsTimeout(model, settle(ops), patience); result != porcupine.Ok {
 			t.Fatalf("group %d: the history is %s: %+v", g+1, result, ops)
 		}
 	}
@@ -172,9 +202,22 @@ func TestModelRejectsAnomalies(t *testing.T) {
 		"stale read":      {Input: uint64(0), Output: State{}},
 		"lost write":      {Input: uint64(8), Output: State{Count: 1, Last: 8}},
 		"duplicate write": {Input: uint64(0), Output: State{Count: 2, Last: 7}},
+		"phantom write":   {Input: uint64(8), Output: State{Count: 3, Last: 8}},
 	} {
-		if second.Call, second.Return = 3, 4; porcupine.CheckOperations(model, []porcupine.Operation{first, second}) {
+		later := porcupine.Operation{Input: uint64(9), Call: 5, Return: math.MaxInt64}
+		if second.Call, second.Return = 3, 4; porcupine.CheckOperations(model, settle([]porcupine.Operation{first, second, later})) {
 			t.Errorf("the model accepts a %s", name)
 		}
+	}
+}
+
+func TestModelAcceptsManyUnknownOutcomes(t *testing.T) {
+	var ops []porcupine.Operation
+	for id := range int64(100) {
+		ops = append(ops, porcupine.Operation{Input: uint64(1 + id), Call: id, Return: math.MaxInt64})
+	}
+	ops = append(ops, porcupine.Operation{Input: uint64(0), Output: State{Count: 40, Last: 3}, Call: 100, Return: 101})
+	if result := porcupine.CheckOperationsTimeout(model, settle(ops), patience); result != porcupine.Ok {
+		t.Errorf("the history is %s", result)
 	}
 }
