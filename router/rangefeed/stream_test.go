@@ -18,7 +18,7 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// feedCalls lets a test see and change the feed calls that a node serves.
+// feedCalls lets a test see and change the feed calls that a node serves. No call may be in flight.
 func (n *fakeNode) feedCalls(see func(*pontoonpb.FeedCall)) {
 	n.Handlers[rangeclient.CallFeed] = func(from ids.NodeID, payload []byte, reply func([]byte, error)) {
 		var call pontoonpb.FeedCall
@@ -219,6 +219,11 @@ func (c *fakeCluster) subscribeToA1(t *testing.T, sink watch.Sink) watch.Subscri
 // TestFilterChanges: a change reports what was skipped before it, and one that arrives twice is rejected.
 func TestFilterChanges(t *testing.T) {
 	bubble(t, func(c *fakeCluster) {
+		c.nodes[1].feedCalls(func(call *pontoonpb.FeedCall) {
+			if call.Filter.GetAll() { // the last change below
+				call.Filter.Number--
+			}
+		})
 		sink := &fakeSink{}
 		sub := c.subscribeToA1(t, sink)
 		defer sub.Cancel()
@@ -235,11 +240,6 @@ func TestFilterChanges(t *testing.T) {
 		if events, _, _, _ := sink.state(); len(events) != 3 {
 			t.Errorf("%d events, want 3", len(events))
 		}
-		c.nodes[1].feedCalls(func(call *pontoonpb.FeedCall) {
-			if call.Filter != nil {
-				call.Filter.Number--
-			}
-		})
 		if _, err := sub.Filter(context.Background(), true, nil); err == nil {
 			t.Error("a repeated change was accepted")
 		}
