@@ -30,6 +30,7 @@ type Bootstrap = catalog.Bootstrap
 var (
 	ErrNeedProof   = sequencer.ErrNeedProof
 	ErrSuperseded  = sequencer.ErrSuperseded
+	ErrBehind      = sequencer.ErrBehind
 	ErrAuthOld     = sequencer.ErrAuthOld
 	ErrSessionLost = sequencer.ErrSessionLost
 	ErrNoSequencer = sequencer.ErrNoSequencer

@@ -3,7 +3,6 @@ package placement
 import (
 	"context"
 
-	"github.com/pontoon-kv/pontoon/internal/revision/exchange"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
@@ -21,8 +20,3 @@ type carrierExecutor struct{ Carrier }
 func (c carrierExecutor) Execute(ctx context.Context, s balancer.Step, d *ids.Descriptor) ([]*ids.Descriptor, error) {
 	return c.Carry(ctx, s, d)
 }
-
-// ErrBehind is never returned.
-//
-// Deprecated: a split does not supersede the registration of its range.
-var ErrBehind = exchange.ErrBehind

@@ -47,6 +47,9 @@ func TestActivity(t *testing.T) {
 			joins := []Join{{WantsActivity: true}, {Want: rng.IntN(3), Local: rng.IntN(8) > 0}, {Want: rng.IntN(2), Local: true}}
 			if rng.IntN(10) == 0 {
 				joins[2].Range, joins[2].Term, joins[2].Proven = 7, 1+term, xs[n].Known()
+			} else if rng.IntN(10) == 0 { // as after a merge, which brings another node's keys here in the same term
+				joins[2].Range, joins[2].Term, joins[2].Proven = 100+ids.RangeID(n), 1, xs[n].Known()
+				joins[2].Generation = ids.Generation(1 + term)
 			}
 			for _, j := range joins {
 				j.Auth = Internal

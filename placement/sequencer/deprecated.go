@@ -1,12 +1,5 @@
 package sequencer
 
-import "github.com/pontoon-kv/pontoon/internal/revision/exchange"
-
-// ErrBehind is never returned.
-//
-// Deprecated: a split does not supersede the registration of its range.
-var ErrBehind = exchange.ErrBehind
-
 // WantsRead reports whether responses are waiting for a proof of leadership.
 //
 // Deprecated: use WantsProof.

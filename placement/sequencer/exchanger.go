@@ -42,10 +42,10 @@ type Exchanger struct {
 
 	session *clientSession // nil between sessions
 	// registered has the last registration that was sent for each range. standings has, for each range whose
-	// registration the sequencer of the newest epoch has found superseded, the least term that it accepts. Within an
-	// epoch, standings only rise.
+	// registration the sequencer of the newest epoch has found superseded, the least term and generation that it
+	// accepts. Within an epoch, standings only rise.
 	registered map[ids.RangeID]held
-	standings  map[ids.RangeID]uint64
+	standings  map[ids.RangeID]Standing
 	raised     uint64 // counts the changes of standings; see Result.Standings
 
 	// State of the proofs that this node collects to show that the sequencer was not deposed; see unproven.go.
@@ -75,6 +75,7 @@ type clientSession struct {
 // held is a range leader's registration that was sent to the sequencer.
 type held struct {
 	session, epoch, term uint64
+	generation           ids.Generation
 }
 
 type waiting struct {
@@ -103,7 +104,7 @@ type Delivery struct {
 // NewExchanger returns the exchanger of one process of a node.
 func NewExchanger(node ids.NodeID, incarnation uint64) *Exchanger {
 	return &Exchanger{node: node, incarnation: incarnation, fresh: Fresh{Floor: -1},
-		registered: map[ids.RangeID]held{}, standings: map[ids.RangeID]uint64{}}
+		registered: map[ids.RangeID]held{}, standings: map[ids.RangeID]Standing{}}
 }
 
 // Known returns the newest sequencer epoch seen. A range leader's ReadIndex is valid for an epoch only if it began
@@ -271,20 +272,30 @@ func (x *Exchanger) admit(s *clientSession, j *Join, req *Request) error {
 	switch {
 	case sameEpoch && h.term > j.Term:
 		return ErrSuperseded // this node has registered a higher term itself
-	case h.session == s.id.N && h.term == j.Term:
-		return nil
+	case h.session == s.id.N && h.term == j.Term && h.generation >= j.Generation:
+		return nil // a new generation registers again, because a merge must end the activity's extension of claims
 	case j.Proven < s.epoch && !(sameEpoch && h.term == j.Term):
 		return ErrNeedProof
 	}
-	req.Registrations = append(req.Registrations, Registration{Range: j.Range, Term: j.Term})
-	x.registered[j.Range] = held{session: s.id.N, epoch: s.epoch, term: j.Term}
+	req.Registrations = append(
+		req.Registrations,
+		Registration{Range: j.Range, Term: j.Term, Generation: j.Generation,
+			Parent: j.Parent, ParentGeneration: j.ParentGeneration},
+	)
+	x.registered[j.Range] = held{session: s.id.N, epoch: s.epoch, term: j.Term, generation: j.Generation}
 	return nil
 }
 
-// standing returns an error if the sequencer has reported that the request's term is superseded.
+// standing returns an error if the sequencer has reported that the request's term or range generation is superseded.
 func (x *Exchanger) standing(j *Join) error {
-	if j.Term < x.standings[j.Range] {
+	st, ok := x.standings[j.Range]
+	switch {
+	case !ok:
+		return nil
+	case j.Term < st.Term:
 		return ErrSuperseded
+	case j.Generation < st.Generation:
+		return ErrBehind
 	}
 	return nil
 }
@@ -411,8 +422,9 @@ func (x *Exchanger) note(s *clientSession, a Answer) {
 	x.fresh.Keep = a.Fresh.Keep // answers are processed in their order
 	s.pacing = a.Pacing
 	for _, st := range a.Standings {
-		if st.Term > x.standings[st.Range] {
-			x.standings[st.Range] = st.Term
+		old := x.standings[st.Range]
+		x.standings[st.Range] = Standing{st.Range, max(st.Term, old.Term), max(st.Generation, old.Generation)}
+		if x.standings[st.Range] != old {
 			x.raised++
 		}
 	}

@@ -26,6 +26,7 @@ const Internal = exchange.Internal
 var (
 	ErrNeedProof   = exchange.ErrNeedProof
 	ErrSuperseded  = exchange.ErrSuperseded
+	ErrBehind      = exchange.ErrBehind
 	ErrAuthOld     = exchange.ErrAuthOld
 	ErrSessionLost = exchange.ErrSessionLost
 	ErrNoSequencer = exchange.ErrNoSequencer

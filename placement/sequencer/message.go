@@ -16,15 +16,14 @@ type SessionID struct {
 	N           uint64
 }
 
-// Registration says that a node leads Range in Term.
+// Registration says that a node leads Range in Term, at Generation of the range's descriptor. A range that
+// came from a split also names its parent, and the generation that the parent had before the split. It does
+// so until the parent is known to have registered above that generation.
 type Registration struct {
-	Range ids.RangeID
-	Term  uint64
-	// Deprecated: ignored. A leader serves nothing while it splits its range, so it needs no fence.
-	Generation ids.Generation
-	// Deprecated: ignored, like Generation.
-	Parent ids.RangeID
-	// Deprecated: ignored, like Generation.
+	Range            ids.RangeID
+	Term             uint64
+	Generation       ids.Generation
+	Parent           ids.RangeID
 	ParentGeneration ids.Generation
 }
 
@@ -63,11 +62,10 @@ const (
 )
 
 // Standing tells a node that its registration as the leader of Range is superseded. The sequencer accepts only one with
-// at least this Term.
+// at least this Term and Generation.
 type Standing struct {
-	Range ids.RangeID
-	Term  uint64
-	// Deprecated: always 0.
+	Range      ids.RangeID
+	Term       uint64
 	Generation ids.Generation
 }
 

@@ -135,6 +135,26 @@ func TestRareRules(t *testing.T) {
 			p.answers(0, 3, 2, 0) // the node's next session
 			return len(register(2, 5).Standings) == 0
 		}},
+		{"ignoreParent", func() bool {
+			p := newPair(1, 1)
+			p.lead(0, 1, true)
+			l, _ := p.take(0, 0)
+			p.commit(1, l, map[int]float64{0: 0})
+			ask := func(node ids.NodeID, seq uint64, g ...Registration) Answer {
+				p.m[0].Submit(0, Request{Session: SessionID{node, 1, 1}, Seq: seq, Ack: seq - 1, Epoch: 1, Registrations: g}, nil)
+				return p.m[0].Flush(0, nil)[0].Answer
+			}
+			p.answers(0, 2, 1, 0)
+			p.answers(0, 3, 1, 0)
+			ask(2, 1, Registration{Range: 7, Term: 5, Generation: 3})
+			ask(3, 1, Registration{Range: 8, Term: 6, Generation: 1, Parent: 7, ParentGeneration: 3})
+			behind := ask(2, 2)
+			again := ask(2, 3, Registration{Range: 7, Term: 5, Generation: 4})
+			if len(again.Standings) != 0 {
+				return true
+			}
+			return len(behind.Standings) == 0
+		}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			if c.broke() {

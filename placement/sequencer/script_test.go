@@ -30,7 +30,7 @@ func TestScripts(t *testing.T) {
 				default:
 					fmt.Fprintf(&b, "%v: epoch %d current %d", r.Tag, a.Epoch, a.Current)
 					for _, st := range a.Standings {
-						fmt.Fprintf(&b, " range %d needs term %d", st.Range, st.Term)
+						fmt.Fprintf(&b, " range %d needs term %d generation %d", st.Range, st.Term, st.Generation)
 					}
 					b.WriteString("\n")
 				}
@@ -100,7 +100,7 @@ func TestScripts(t *testing.T) {
 				r := Request{Session: SessionID{Node: ids.NodeID(arg("node", 1)), Incarnation: uint64(arg("inc", 1)), N: uint64(arg("session", 1))},
 					Seq: uint64(arg("seq", 0)), Epoch: uint64(arg("epoch", 1)), Ack: uint64(arg("ack", 0)), Wanted: arg("want", 0)}
 				if d.HasArg("range") {
-					r.Registrations = []Registration{{Range: ids.RangeID(arg("range", 0)), Term: uint64(arg("leads", 1))}}
+					r.Registrations = []Registration{{Range: ids.RangeID(arg("range", 0)), Term: uint64(arg("leads", 1)), Generation: ids.Generation(arg("gen", 1))}}
 				}
 				m.Submit(now, r, fmt.Sprintf("n%d/%d#%d", r.Session.Node, r.Session.N, r.Seq))
 				return flush()

@@ -15,9 +15,13 @@ type table struct {
 
 // entry is the registration of a range.
 type entry struct {
-	term   uint64     // the highest registered term
-	node   ids.NodeID // the node of holder, which leads in term
-	holder *session   // the session that registered term
+	term uint64 // the highest registered term
+	// generation is the lowest descriptor generation that is accepted. Once a range split off this one has registered,
+	// it excludes the generations before that split.
+	generation ids.Generation
+	registered ids.Generation // the generation that holder registered
+	node       ids.NodeID     // the node of holder, which leads in term
+	holder     *session       // the session that registered term
 }
 
 // session is a node's newest session.
@@ -28,7 +32,7 @@ type session struct {
 	promised uint64
 	// notices are the superseded registrations of this session, oldest first, until the node has acknowledged them.
 	// Answers share the slice, so its elements never change. A notice stays true after the node has registered again,
-	// because it only names the least term that is accepted.
+	// because it only names the least term and generation that are accepted.
 	notices []Standing
 	// The answer to request toldIn was the first to contain all of notices[:told].
 	told   int
@@ -62,24 +66,40 @@ func (t *table) open(cur *session, id SessionID) (*session, bool) {
 	return s, true
 }
 
-// register records a range's leader, unless its term is outdated. The session that loses out, this one or
+// register records a range's leader, unless its term or generation is outdated. The session that loses out, this one or
 // the range's previous one, gets a notice that its registration is superseded.
 func (t *table) register(s *session, r Registration) {
+	if r.Parent != 0 {
+		t.supersedeParent(r)
+	}
 	e := t.entry(r.Range)
 	switch {
-	case r.Term < e.term:
-		s.note(r.Range, e.term)
+	case r.Term < e.term, r.Generation < e.generation:
+		s.note(r.Range, e.term, e.generation)
 		return
 	case r.Term == e.term && e.node != 0 && e.node != s.id.Node:
 		// Two leaders in one term are impossible in Raft, so reject both.
-		s.note(r.Range, r.Term+1)
-		e.holder.note(r.Range, r.Term+1)
+		s.note(r.Range, r.Term+1, e.generation)
+		e.holder.note(r.Range, r.Term+1, e.generation)
 		return
 	}
 	if e.holder != nil && e.holder != s && r.Term > e.term {
-		e.holder.note(r.Range, r.Term)
+		e.holder.note(r.Range, r.Term, e.generation)
 	}
-	e.term, e.node, e.holder = r.Term, s.id.Node, s
+	e.term, e.registered, e.node, e.holder = r.Term, r.Generation, s.id.Node, s
+}
+
+// supersedeParent stops the leader of the parent range from serving the keys that were split off. That leader is
+// accepted again once its generation shows that it has applied the split.
+func (t *table) supersedeParent(child Registration) {
+	p := t.entry(child.Parent)
+	if p.generation > child.ParentGeneration {
+		return
+	}
+	p.generation = child.ParentGeneration + 1
+	if p.holder != nil && p.registered < p.generation {
+		p.holder.note(child.Parent, p.term, p.generation)
+	}
 }
 
 func (t *table) entry(r ids.RangeID) *entry {
@@ -91,8 +111,8 @@ func (t *table) entry(r ids.RangeID) *entry {
 	return e
 }
 
-func (s *session) note(r ids.RangeID, term uint64) {
-	s.notices = append(s.notices, Standing{Range: r, Term: term})
+func (s *session) note(r ids.RangeID, term uint64, gen ids.Generation) {
+	s.notices = append(s.notices, Standing{r, term, gen})
 }
 
 // standings returns the notices for the answer to req. It drops those that the node has processed. It takes

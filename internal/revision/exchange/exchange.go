@@ -26,10 +26,12 @@ type Join struct {
 	// learned of the epoch. If the session has a newer epoch in which (Range, Term) is not registered, Done gets
 	// ErrNeedProof.
 	Proven uint64
-	// Deprecated: ignored. A leader serves nothing while it splits its range, so it needs no fence.
-	Parent ids.RangeID
-	// Deprecated: ignored, like Parent.
-	ParentGeneration, Generation ids.Generation
+	// Parent is the range from which this one was split, and ParentGeneration is the generation that it had
+	// then. Both are zero once the parent is known to be registered above that generation. Generation is this
+	// range's own.
+	Parent           ids.RangeID
+	ParentGeneration ids.Generation
+	Generation       ids.Generation
 	// Auth is the oldest version of users and roles that authorized any request behind this Join, or Internal.
 	Auth uint64
 	// Proof says whether Done waits for the proof of an unproven response.
@@ -86,7 +88,8 @@ var (
 	// ErrSuperseded means that a leader of a higher term has registered. The caller's term is over, so it must stop
 	// serving.
 	ErrSuperseded = errors.New("a leader of a higher term has registered with the sequencer")
-	// ErrBehind is never returned. It is the value of two deprecated public names.
+	// ErrBehind means that a range that was split off this one has registered. Apply the split, then retry at the
+	// higher generation.
 	ErrBehind = errors.New("a range split off this one has registered: join again at a newer generation")
 	// ErrAuthOld means that a request was authorized with outdated users and roles. Authorize it again, then retry.
 	ErrAuthOld = errors.New("authorized by outdated users and roles")

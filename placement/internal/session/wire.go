@@ -24,7 +24,13 @@ func EncodeRequest(r *sequencer.Request) ([]byte, error) {
 	if len(r.Registrations) > 0 {
 		m.Registrations = make([]*pontoonpb.Registration, len(r.Registrations))
 		for i, g := range r.Registrations {
-			m.Registrations[i] = &pontoonpb.Registration{RangeId: uint64(g.Range), Term: g.Term}
+			m.Registrations[i] = &pontoonpb.Registration{
+				RangeId:          uint64(g.Range),
+				Term:             g.Term,
+				Generation:       uint64(g.Generation),
+				Parent:           uint64(g.Parent),
+				ParentGeneration: uint64(g.ParentGeneration),
+			}
 		}
 	}
 	return proto.Marshal(m)
@@ -42,7 +48,9 @@ func DecodeRequest(payload []byte) (sequencer.Request, error) {
 		AuthLeast: m.AuthLeast, OffersProof: m.OffersProof, Local: m.Local, WantsActivity: m.WantsActivity,
 	}
 	for _, g := range m.Registrations {
-		r.Registrations = append(r.Registrations, sequencer.Registration{Range: ids.RangeID(g.GetRangeId()), Term: g.GetTerm()})
+		r.Registrations = append(r.Registrations, sequencer.Registration{
+			Range: ids.RangeID(g.GetRangeId()), Term: g.GetTerm(), Generation: ids.Generation(g.GetGeneration()),
+			Parent: ids.RangeID(g.GetParent()), ParentGeneration: ids.Generation(g.GetParentGeneration())})
 	}
 	return r, nil
 }
@@ -63,7 +71,10 @@ func EncodeAnswer(a *sequencer.Answer) ([]byte, error) {
 		}
 	}
 	for _, s := range a.Standings {
-		m.Standings = append(m.Standings, &pontoonpb.Standing{RangeId: uint64(s.Range), Term: s.Term})
+		m.Standings = append(
+			m.Standings,
+			&pontoonpb.Standing{RangeId: uint64(s.Range), Term: s.Term, Generation: uint64(s.Generation)},
+		)
 	}
 	return proto.Marshal(m)
 }
@@ -100,7 +111,14 @@ func DecodeAnswer(payload []byte) (sequencer.Answer, error) {
 		}
 	}
 	for _, s := range m.Standings {
-		a.Standings = append(a.Standings, sequencer.Standing{Range: ids.RangeID(s.GetRangeId()), Term: s.GetTerm()})
+		a.Standings = append(
+			a.Standings,
+			sequencer.Standing{
+				Range:      ids.RangeID(s.GetRangeId()),
+				Term:       s.GetTerm(),
+				Generation: ids.Generation(s.GetGeneration()),
+			},
+		)
 	}
 	return a, nil
 }
