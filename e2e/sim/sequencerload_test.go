@@ -147,6 +147,7 @@ type lagWatcher struct{ events, previous, lag atomic.Int64 }
 
 func (w *sequencerWorld) watch(at int) *lagWatcher {
 	l, cl := &lagWatcher{}, w.Client(at, nil)
+	w.t.Cleanup(func() { _ = cl.Close() })
 	ch := cl.Watch(w.t.Context(), "w/", clientv3.WithPrefix(), clientv3.WithPrevKV(), clientv3.WithCreatedNotify())
 	<-ch
 	go func() {
