@@ -18,7 +18,7 @@ import (
 )
 
 // adopt uses the server's part of pontoon adopt during the faults: it skips revisions, keeps a prefix closed, and
-// shortens the TTL of a held lease.
+// shortens the TTL of a held lease, which must survive the revocations of another with its ID.
 func (r *swarmRun) adopt() {
 	const prefix, id, ttl = "adopted/", 0xad0b7, 1_000_000
 	r.mustPutSetting(gate.ClosedSetting+"swarm", closedPrefix(prefix))
@@ -31,8 +31,10 @@ func (r *swarmRun) adopt() {
 	})
 	released := false
 	r.every(5*time.Second, func(ctx context.Context, n *Node, rng *rand.Rand) {
-		if rng.IntN(2) == 0 {
+		if choice := rng.IntN(5); choice < 2 {
 			_ = r.putSetting(ctx, n, gate.RevisionSetting, fmt.Append(nil, r.w.seen()+1e11))
+		} else if choice == 2 {
+			_ = r.putSetting(ctx, n, gate.ReleaseSetting, revocationOf(id, gate.HeldTTLMin+1))
 		} else if !released {
 			released = r.putSetting(ctx, n, gate.ReleaseSetting, releaseOf(id, ttl)) == nil
 		} else if l, err := r.at(n).lease().LeaseTimeToLive(ctx, &pb.LeaseTimeToLiveRequest{ID: id}); err == nil && (l.GrantedTTL != ttl || l.TTL > ttl) {
@@ -41,6 +43,7 @@ func (r *swarmRun) adopt() {
 	})
 	r.atEnd = append(r.atEnd, func() {
 		r.expect(servedWithin, "the prefix is closed", func(ctx context.Context) error {
+			_ = r.putSetting(ctx, r.anyNode(), gate.ReleaseSetting, revocationOf(id, gate.HeldTTLMin))
 			_, _ = r.at(r.anyNode()).lease().LeaseRevoke(ctx, &pb.LeaseRevokeRequest{ID: id})
 			return wantClosed(r.at(r.anyNode()).kv().DeleteRange(ctx, &pb.DeleteRangeRequest{Key: []byte(prefix)}))
 		})
@@ -53,7 +56,12 @@ func closedPrefix(prefix string) []byte {
 }
 
 func releaseOf(id, ttl int64) []byte {
-	value, _ := json.Marshal(gate.Release{HeldTTL: gate.HeldTTLMin, TTLs: map[int64]int64{id: ttl}})
+	value, _ := json.Marshal(gate.Release{Leases: []gate.Hold{{ID: id, HeldTTL: gate.HeldTTLMin, TTL: ttl}}})
+	return value
+}
+
+func revocationOf(id, heldTTL int64) []byte {
+	value, _ := json.Marshal(gate.Release{Leases: []gate.Hold{{ID: id, HeldTTL: heldTTL}}, Revoke: true})
 	return value
 }
 
@@ -149,5 +157,12 @@ func TestReleaseHeldLeases(t *testing.T) {
 		expect(2, 600)
 		expect(3, gate.HeldTTLMin+1) // another adoption's
 		expect(4, 0)
+		for id := range int64(4) {
+			set(gate.ReleaseSetting, revocationOf(id+1, gate.HeldTTLMin))
+		}
+		expect(2, 600)
+		expect(3, gate.HeldTTLMin+1)
+		set(gate.ReleaseSetting, revocationOf(3, gate.HeldTTLMin+1))
+		expect(3, 0)
 	})
 }

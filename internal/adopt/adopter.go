@@ -105,15 +105,14 @@ func (a *Adopter) Follow(ctx context.Context, name string) error {
 }
 
 // retract undoes the unguarded requests that a superseded session may have made after the cut or the abort: closing the
-// prefix, and granting leases.
+// prefix, and holding leases. Those are left to expire, because a client may have begun to use one.
 func (s *session) retract(ctx context.Context) error {
 	if s.closing {
 		if err := s.adopter.set(ctx, gate.ClosedSetting+s.rec.Name, nil); err != nil {
 			return err
 		}
 	}
-	_, err := forLeases(ctx, s.leases.ids(), s.revoke)
-	return err
+	return s.releaseLeases(ctx, s.granting)
 }
 
 func (s *session) follow(ctx context.Context) error {
@@ -149,6 +148,9 @@ func (s *session) resume(ctx context.Context) error {
 		return err
 	}
 	if err := s.reopenSource(ctx); err != nil { // after an interrupted cut
+		return err
+	}
+	if err := s.finishRevoking(ctx); err != nil {
 		return err
 	}
 	if s.rec.Alarm = 0; s.rec.Phase == Preparing {

@@ -275,7 +275,7 @@ func settle(ctx context.Context, all []*session, forced bool, cause error) error
 
 // open completes a committed cut. The leases come first, because a client that saw a held TTL would not renew in time.
 func (s *session) open(ctx context.Context) error {
-	if err := s.releaseLeases(ctx); err != nil {
+	if err := s.releaseLeases(ctx, s.leases.ids()); err != nil {
 		return err
 	}
 	if err := s.adopter.set(ctx, gate.ClosedSetting+s.rec.Name, nil); err != nil {
@@ -287,7 +287,10 @@ func (s *session) open(ctx context.Context) error {
 
 // rollBack returns a partial copy to its last whole revision, by copying from the destination's own history.
 func (s *session) rollBack(ctx context.Context, allowPartial bool) error {
-	if err := s.rec.CheckForce(allowPartial); err != nil || !s.rec.Partial() {
+	if err := s.rec.CheckForce(allowPartial); err != nil {
+		return err
+	}
+	if err := s.finishRevoking(ctx); err != nil || !s.rec.Partial() {
 		return err
 	}
 	if allowPartial {

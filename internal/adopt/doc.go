@@ -17,6 +17,7 @@
 //     cut. So no revision that a client remembers from the source is valid in the destination.
 //   - Keys with leases are created one by one, in the source's order, so locks keep their holders and queues.
 //   - Leases have a TTL of over a century until the cut, so they need no running adopter.
+//   - That TTL changes whenever an ID is reused, and a revocation names it. So a delayed one hits no later lease.
 //   - The last revision is read after the source has rejected a write.
 //   - The source is reopened only after a takeover has shown that the cut did not commit, and no longer can.
 //

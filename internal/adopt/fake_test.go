@@ -194,8 +194,6 @@ func (f *fake) serve(req any) (proto.Message, error) {
 			return nil, rpctypes.ErrGRPCLeaseExist
 		}
 		f.leases[r.ID] = r.TTL
-	case *pb.LeaseRevokeRequest:
-		f.revoke(r.ID)
 	case *pb.LeaseTimeToLiveRequest:
 		return &pb.LeaseTimeToLiveResponse{GrantedTTL: f.leases[r.ID], Keys: f.attached(r.ID)}, nil
 	case *pb.LeaseLeasesRequest:
@@ -229,9 +227,11 @@ func (f *fake) set(name string, value []byte) {
 		f.revision = max(f.revision, gate.ParseRevision(value))
 	case gate.ReleaseSetting:
 		r, _ := gate.ParseRelease(value)
-		for id, ttl := range r.TTLs {
-			if f.leases[id] == r.HeldTTL {
-				f.leases[id] = max(ttl, 1)
+		for _, h := range r.Leases {
+			if held := f.leases[h.ID] == h.HeldTTL; held && r.Revoke {
+				f.revoke(h.ID)
+			} else if held {
+				f.leases[h.ID] = max(h.TTL, 1)
 			}
 		}
 	default:
@@ -239,12 +239,19 @@ func (f *fake) set(name string, value []byte) {
 	}
 }
 
+func revokes(req any) bool {
+	setting, _ := req.(*pontoonpb.SettingRecord)
+	r, err := gate.ParseRelease(setting.GetValue())
+	return err == nil && r.Revoke
+}
+
 var (
 	errLost   = status.Error(codes.Unavailable, "lost")
 	errKilled = errors.New("killed")
 )
 
-// link is a process's connection to a fake. It loses requests and responses, and delivers transactions late.
+// link is a process's connection to a fake. It loses requests and responses, and delivers transactions and
+// revocations late.
 type link struct {
 	*process
 	to *fake
@@ -268,7 +275,7 @@ func (l link) Invoke(ctx context.Context, _ string, req, resp any, _ ...grpc.Cal
 		return errLost
 	}
 	if w.fault() {
-		if _, ok := req.(*pb.TxnRequest); ok {
+		if isA[*pb.TxnRequest](req) || revokes(req) {
 			w.late = append(w.late, func() { _, _ = l.to.serve(req) })
 		}
 		return errLost

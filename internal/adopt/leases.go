@@ -3,47 +3,63 @@ package adopt
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
+	"math/rand/v2"
 	"slices"
 	"strconv"
 	"sync"
-	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 )
 
-const (
-	// leaseCallsMax limits the concurrent requests for leases. etcd has no request for several.
-	leaseCallsMax = 64
-	// revokeTimeout bounds one batch of revocations, so that the next session can wait for it.
-	revokeTimeout = 5 * time.Second
-)
+// leaseCallsMax limits the concurrent requests for leases. etcd has no request for several.
+const leaseCallsMax = 64
+
+// A held TTL identifies a lease. Its high bits are random, and the same for all of an adoption's leases. Its low bits are
+// a generation, which advances with each batch of revocations.
+const generations = 1 << 16
+
+func firstHeldTTL() int64 { return gate.HeldTTLMin + generations + rand.Int64N(gate.HeldTTLMin) }
+
+func nextHeldTTL(ttl int64) int64 { return ttl - ttl%generations + (ttl+1)%generations }
+
+func sameAdoption(a, b int64) bool { return a/generations == b/generations }
 
 // leaseTable lists the adoption's leases. A lease is listed before it is granted, so that an abort finds it.
 type leaseTable struct {
 	*store
-	ttls map[int64]int64 // as stored; 0 if the source's lease had already ended
-	held map[int64]bool  // this session has seen the lease in the destination
+	listed map[int64]gate.Hold // as stored
+	held   map[int64]bool      // this session has seen the lease in the destination
 }
 
-func (t *leaseTable) ids() []int64 { return slices.Sorted(maps.Keys(t.ttls)) }
+func (t *leaseTable) ids() []int64 { return slices.Sorted(maps.Keys(t.listed)) }
 
 func (t *leaseTable) keyOf(id int64) []byte { return t.key(strconv.AppendInt(nil, id, 16)) }
 
+// holds returns those of the leases that are listed.
+func (t *leaseTable) holds(ids []int64) (holds []gate.Hold) {
+	for _, id := range ids {
+		if h, ok := t.listed[id]; ok {
+			holds = append(holds, h)
+		}
+	}
+	return holds
+}
+
 func (s *session) loadLeases(ctx context.Context) error {
-	s.leases = leaseTable{s.adopter.destination(leasePrefix + s.rec.Name + "/"), map[int64]int64{}, map[int64]bool{}}
+	s.leases = leaseTable{s.adopter.destination(leasePrefix + s.rec.Name + "/"), map[int64]gate.Hold{}, map[int64]bool{}}
 	return s.leases.scan(ctx, []gate.Span{{}}, func(p *page) error {
 		for _, kv := range p.kvs {
-			id, badID := strconv.ParseInt(string(kv.Key), 16, 64)
-			ttl, badTTL := strconv.ParseInt(string(kv.Value), 10, 64)
-			if err := cmp.Or(badID, badTTL); err != nil {
+			var h gate.Hold
+			if err := json.Unmarshal(kv.Value, &h); err != nil {
 				return fmt.Errorf("failed to read %q: %w", s.leases.key(kv.Key), err)
 			}
-			s.leases.ttls[id] = ttl
+			s.leases.listed[h.ID] = h
 		}
 		return nil
 	})
@@ -69,29 +85,46 @@ func (s *session) holdLeases(ctx context.Context, ids []int64) error {
 	ids = slices.DeleteFunc(ids, func(id int64) bool { return id == 0 || s.leases.held[id] })
 	slices.Sort(ids)
 	ids = slices.Compact(ids)
-	unlisted := slices.DeleteFunc(slices.Clone(ids), func(id int64) bool { _, ok := s.leases.ttls[id]; return ok })
+	unlisted := slices.DeleteFunc(slices.Clone(ids), func(id int64) bool { _, ok := s.leases.listed[id]; return ok })
 	if _, err := s.storeTTLs(ctx, unlisted); err != nil {
 		return err
 	}
-	held, err := forLeases(ctx, ids, s.grant)
+	s.granting = append(s.granting, ids...)
+	ttls, err := forLeases(ctx, ids, s.grant)
 	if err != nil {
 		return err
 	}
+	var stale []gate.Hold // left by grants that arrived after their leases were dropped
 	for i, id := range ids {
-		if s.leases.held[id] = held[i]; !held[i] {
+		switch {
+		case ttls[i] == s.leases.listed[id].HeldTTL:
+			s.leases.held[id] = true
+		case sameAdoption(ttls[i], s.rec.HeldTTL):
+			stale = append(stale, gate.Hold{ID: id, HeldTTL: ttls[i]})
+		default:
 			return cmp.Or(s.commit(ctx), leaseConflict(id)) // it is no conflict if another session has cut meanwhile
 		}
 	}
-	return nil
+	if len(stale) == 0 {
+		return nil
+	}
+	if err := s.commit(ctx); err != nil { // proves that they are not a later session's
+		return err
+	}
+	if err := s.release(ctx, stale, true); err != nil {
+		return err
+	}
+	return s.holdLeases(ctx, ids)
 }
 
-func (s *session) grant(ctx context.Context, id int64) (held bool, err error) {
-	_, err = s.dst.LeaseGrant(ctx, &pb.LeaseGrantRequest{ID: id, TTL: s.rec.HeldTTL})
-	if !errors.Is(err, rpctypes.ErrGRPCLeaseExist) {
-		return true, err
+// grant returns the TTL that the lease has afterwards.
+func (s *session) grant(ctx context.Context, id int64) (int64, error) {
+	ttl := s.leases.listed[id].HeldTTL
+	_, err := s.dst.LeaseGrant(ctx, &pb.LeaseGrantRequest{ID: id, TTL: ttl})
+	if errors.Is(err, rpctypes.ErrGRPCLeaseExist) {
+		return s.dst.grantedTTL(ctx, id)
 	}
-	ttl, err := s.dst.grantedTTL(ctx, id)
-	return ttl == s.rec.HeldTTL, err
+	return ttl, err
 }
 
 func leaseConflict(id int64) error {
@@ -109,9 +142,14 @@ func (s *session) storeTTLs(ctx context.Context, ids []int64) (ended []int64, er
 		if ttls[i] == 0 {
 			ended = append(ended, id)
 		}
-		if old, ok := s.leases.ttls[id]; !ok || ttls[i] != 0 && ttls[i] != old {
-			s.leases.ttls[id] = ttls[i]
-			ops = append(ops, putOp(s.leases.keyOf(id), strconv.AppendInt(nil, ttls[i], 10), 0))
+		h, ok := s.leases.listed[id]
+		if !ok {
+			h = gate.Hold{ID: id, HeldTTL: s.rec.HeldTTL}
+		}
+		if !ok || ttls[i] != 0 && ttls[i] != h.TTL {
+			h.TTL = ttls[i]
+			s.leases.listed[id] = h
+			ops = append(ops, putOp(s.leases.keyOf(id), encode(h), 0))
 		}
 	}
 	return ended, s.write(ctx, ops)
@@ -147,57 +185,63 @@ func (s *session) syncLeases(ctx context.Context) error {
 }
 
 // dropLeases revokes and unlists those of the leases that have no keys. An abort revokes them all.
-//
-// A revocation cannot be guarded, and a late one would hit a lease whose ID the source has granted again. So the record
-// announces each batch, whose deadline starts before that. See takeOver for the other side.
 func (s *session) dropLeases(ctx context.Context, ids []int64) error {
-	for batch := range slices.Chunk(ids, 4*leaseCallsMax) {
-		bounded, cancel := context.WithTimeout(ctx, revokeTimeout)
-		s.rec.Revoking = true
-		var dropped []bool
-		err := s.commit(ctx)
-		if err == nil {
-			dropped, err = forLeases(bounded, batch, s.revoke)
-		}
-		if cancel(); err != nil {
+	for batch := range slices.Chunk(ids, gate.ReleaseMax) {
+		inUse, err := forLeases(ctx, batch, s.inUse)
+		if err != nil {
 			return err
 		}
-		s.rec.Revoking = false
-		var ops []*pb.RequestOp
+		s.rec.Revoking, s.rec.HeldTTL = nil, nextHeldTTL(s.rec.HeldTTL)
 		for i, id := range batch {
-			if dropped[i] {
-				delete(s.leases.ttls, id)
-				delete(s.leases.held, id)
-				ops = append(ops, deleteOp(s.leases.keyOf(id), nil))
+			if !inUse[i] {
+				s.rec.Revoking = append(s.rec.Revoking, id)
 			}
 		}
-		if err := s.write(ctx, ops); err != nil {
+		// The next session must not attach keys to these leases, because the revocation may still arrive.
+		if err := s.commit(ctx); err != nil {
+			return err
+		}
+		if err := s.finishRevoking(ctx); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// revoke ends a lease that is still held, unless it has keys to keep.
-func (s *session) revoke(ctx context.Context, id int64) (gone bool, err error) {
-	l, err := s.dst.LeaseTimeToLive(ctx, &pb.LeaseTimeToLiveRequest{ID: id, Keys: s.rec.Phase != Aborting})
-	if ours := l.GetGrantedTTL() == s.rec.HeldTTL; !ours || len(l.Keys) > 0 {
-		return !ours, err
+// inUse reports whether a lease is the adoption's, and has keys to keep.
+func (s *session) inUse(ctx context.Context, id int64) (bool, error) {
+	if s.rec.Phase == Aborting {
+		return false, nil
 	}
-	if _, err = s.dst.LeaseRevoke(ctx, &pb.LeaseRevokeRequest{ID: id}); errors.Is(err, rpctypes.ErrGRPCLeaseNotFound) {
-		err = nil
+	l, err := s.dst.LeaseTimeToLive(ctx, &pb.LeaseTimeToLiveRequest{ID: id, Keys: true})
+	return l.GetGrantedTTL() == s.leases.listed[id].HeldTTL && len(l.GetKeys()) > 0, err
+}
+
+// finishRevoking revokes and unlists the leases that this session or an earlier one has announced in the record. A
+// session must call it before it copies a key or cuts.
+func (s *session) finishRevoking(ctx context.Context) error {
+	if err := s.release(ctx, s.leases.holds(s.rec.Revoking), true); err != nil {
+		return err
 	}
-	return true, err
+	var ops []*pb.RequestOp
+	for _, id := range s.rec.Revoking {
+		delete(s.leases.listed, id)
+		delete(s.leases.held, id)
+		ops = append(ops, deleteOp(s.leases.keyOf(id), nil))
+	}
+	err := s.write(ctx, ops)
+	s.rec.Revoking = nil
+	return err
 }
 
 // releaseLeases starts the real TTLs.
-func (s *session) releaseLeases(ctx context.Context) error {
-	for ids := range slices.Chunk(s.leases.ids(), gate.ReleaseMax) {
-		r := gate.Release{HeldTTL: s.rec.HeldTTL, TTLs: map[int64]int64{}}
-		for _, id := range ids {
-			r.TTLs[id] = s.leases.ttls[id]
-		}
-		if err := s.adopter.set(ctx, gate.ReleaseSetting, encode(r)); err != nil {
+func (s *session) releaseLeases(ctx context.Context, ids []int64) error {
+	return s.release(ctx, s.leases.holds(ids), false)
+}
+
+func (s *session) release(ctx context.Context, holds []gate.Hold, revoke bool) error {
+	for batch := range slices.Chunk(holds, gate.ReleaseMax) {
+		if err := s.adopter.set(ctx, gate.ReleaseSetting, encode(gate.Release{Leases: batch, Revoke: revoke})); err != nil {
 			return err
 		}
 	}

@@ -249,7 +249,7 @@ func (w *world) check() {
 			w.failf("revisions of the source are valid after the cut: the floor is %d", w.dst.floor)
 		case !cut && !w.manual && !rec.Raised.IsZero() && !w.dst.closed[gate.ClosedSetting+spec.Name]:
 			w.failf("%s is open before the cut", spec.Name)
-		case !cut && slices.Min(append(slices.Collect(maps.Values(w.dst.leases)), gate.HeldTTLMin)) < gate.HeldTTLMin:
+		case !cut && rec.Name != "" && slices.Min(append(slices.Collect(maps.Values(w.dst.leases)), gate.HeldTTLMin)) < gate.HeldTTLMin:
 			w.failf("a lease can expire before the cut: %v", w.dst.leases)
 		}
 	}

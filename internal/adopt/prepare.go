@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"math/rand/v2"
 	"slices"
 	"strconv"
 	"time"
@@ -162,13 +161,13 @@ func (a *Adopter) checkVacant(ctx context.Context, spec *Spec) (revision int64, 
 // Create stores a new adoption. Follow does the work.
 func (a *Adopter) Create(ctx context.Context, p *Plan) error {
 	// An empty release has no effect, but fails if the user or the cluster could not complete an adoption.
-	if err := a.set(ctx, gate.ReleaseSetting, encode(gate.Release{HeldTTL: gate.HeldTTLMin})); err != nil {
+	if err := a.set(ctx, gate.ReleaseSetting, encode(gate.Release{})); err != nil {
 		return err
 	}
 	key, all := recordPrefix+p.Name, gate.Prefix(recordPrefix)
 	value := encode(&Record{
 		Spec: p.Spec, Phase: Preparing, ClusterID: p.clusterID, Base: p.BaseRevision, Total: p.Keys,
-		HeldTTL: gate.HeldTTLMin + rand.Int64N(gate.HeldTTLMin/2), Updated: time.Now(),
+		HeldTTL: firstHeldTTL(), Updated: time.Now(),
 	})
 	for {
 		revision, err := a.checkVacant(ctx, &p.Spec)

@@ -18,7 +18,7 @@ import (
 const (
 	recordPrefix = gate.StatePrefix + "record/"
 	ownerPrefix  = gate.StatePrefix + "owner/" // its mod revision is the fencing token of the current session
-	leasePrefix  = gate.StatePrefix + "lease/" // NAME/ID holds the real TTL of a lease
+	leasePrefix  = gate.StatePrefix + "lease/" // NAME/ID holds the gate.Hold of a lease
 )
 
 // Source says how to reach the source. It is stored, so it holds no secrets.
@@ -129,7 +129,7 @@ type Record struct {
 	Spec
 	Phase     Phase     `json:"phase"`
 	ClusterID uint64    `json:"clusterID"` // of the source
-	HeldTTL   int64     `json:"heldTTL"`   // of its leases until the cut; random, so that it also identifies them
+	HeldTTL   int64     `json:"heldTTL"`   // for the next leases to be listed; see generations
 	Base      int64     `json:"base"`      // the revision that separates the source's from the destination's
 	Raised    time.Time `json:"raised"`    // when the destination was seen above Base
 
@@ -152,7 +152,7 @@ type Record struct {
 	Alarm   uint64 `json:"alarm,omitempty"`   // member ID of the alarm that a cut may have raised in the source
 	Forced  bool   `json:"forced,omitempty"`
 
-	Revoking bool `json:"revoking,omitempty"` // revocations of ended leases may be in flight
+	Revoking []int64 `json:"revoking,omitempty"` // leases whose revocation may be in flight
 
 	// Owner and Previous make each write unique, so that a retry recognizes its first attempt.
 	Owner    int64     `json:"owner"`

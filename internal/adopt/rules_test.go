@@ -2,6 +2,7 @@ package adopt
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"fmt"
 	"strings"
@@ -216,12 +217,12 @@ func TestResumeClosesPrefixAgain(t *testing.T) {
 	})
 }
 
-func TestGrantDuringAbortLeavesNoLease(t *testing.T) {
+func TestGrantDuringAbortExpires(t *testing.T) {
 	following(t, func(w *world, src *fake) {
 		src.put("/r/x", "", 7)
 		w.interrupt(isA[*pb.LeaseGrantRequest], func() { w.must(w.adopter(unlimited).Abort(w.t.Context(), "a")) })
-		if w.wantError(w.adopter(unlimited).Follow(w.t.Context(), "a"), "was aborted"); len(w.dst.leases) > 0 {
-			w.failf("these leases are left: %v", w.dst.leases)
+		if w.wantError(w.adopter(unlimited).Follow(w.t.Context(), "a"), "was aborted"); w.dst.leases[7] >= gate.HeldTTLMin {
+			w.failf("a lease stays held: %v", w.dst.leases)
 		}
 	})
 }
@@ -244,23 +245,97 @@ func isA[T any](req any) bool {
 	return ok
 }
 
+func readsLeaseTable(req any) bool {
+	r, _ := req.(*pb.RangeRequest)
+	return bytes.HasPrefix(r.GetKey(), []byte(leasePrefix))
+}
+
+// killWhileRevoking kills an adopter whose revocation of lease 7 is in flight, and then reuses that ID in the source.
+func (w *world) killWhileRevoking(src *fake) {
+	src.leases[7] = 60
+	src.put("/r/x", "", 7)
+	w.follow(Following)
+	src.revoke(7)
+	w.before = func(_ link, req any) error {
+		if revokes(req) {
+			w.late = append(w.late, func() { _, _ = w.dst.serve(req) })
+			return errKilled
+		}
+		return nil
+	}
+	w.wantError(w.adopter(unlimited).Follow(w.t.Context(), "a"), errKilled.Error())
+	w.before, src.leases[7] = nil, 60
+	src.put("/r/x", "", 7)
+}
+
 func TestLateRevocationSparesRegrantedLease(t *testing.T) {
+	for _, beforeCut := range []bool{false, true} {
+		following(t, func(w *world, src *fake) {
+			if w.killWhileRevoking(src); beforeCut {
+				w.interrupt(commitsCut, func() { w.locked(w.late[0]) })
+			}
+			w.must(w.cut(unlimited, stopSource))
+			w.checkCut()
+		})
+	}
+}
+
+// An adopter stalls during its takeover, while another completes the announced revocation and holds the lease again.
+func TestStalledTakeoverSparesRegrantedLease(t *testing.T) {
+	following(t, func(w *world, src *fake) {
+		w.killWhileRevoking(src)
+		w.interrupt(readsLeaseTable, func() { w.follow(Following) })
+		if err := w.cut(unlimited, stopSource); !errors.Is(err, errSuperseded) || len(w.dst.attached(7)) != 1 {
+			w.failf("the stalled cut returns %v, and the lease has the keys %q", err, w.dst.attached(7))
+		}
+	})
+}
+
+// A grant arrives after its lease was dropped, and then the source reuses the ID.
+func TestLateGrantIsReplaced(t *testing.T) {
 	following(t, func(w *world, src *fake) {
 		src.leases[7] = 60
 		src.put("/r/x", "", 7)
 		w.follow(Following)
+		held := w.dst.leases[7]
 		src.revoke(7)
-		w.interrupt(func(req any) bool { r, _ := req.(*pb.LeaseRevokeRequest); return r.GetID() == 7 }, func() {
-			src.leases[7] = 60
-			src.put("/r/x", "", 7)
-			w.must(w.cut(unlimited, stopSource))
-		})
-		w.must(w.adopter(unlimited).Follow(w.t.Context(), "a"))
+		if w.followFor(time.Second); w.dst.leases[7] != 0 {
+			w.failf("the ended lease is not dropped")
+		}
+		w.dst.leases[7], src.leases[7] = held, 60
+		src.put("/r/x", "", 7)
+		w.must(w.cut(unlimited, stopSource))
 		w.checkCut()
 	})
 }
 
-func TestGrantDuringCutLeavesNoLease(t *testing.T) {
+// An adopter stalls in a grant, while another drops that lease and holds it again.
+func TestStalledGrantSparesRegrantedLease(t *testing.T) {
+	following(t, func(w *world, src *fake) {
+		src.leases[7] = 60
+		src.put("/r/x", "", 7)
+		w.interrupt(isA[*pb.LeaseGrantRequest], func() {
+			src.revoke(7)
+			w.followFor(time.Second)
+			src.leases[7] = 60
+			src.put("/r/x", "", 7)
+			w.followFor(time.Second)
+		})
+		if err := w.cut(unlimited, stopSource); !errors.Is(err, errSuperseded) || len(w.dst.attached(7)) != 1 {
+			w.failf("the stalled cut returns %v, and the lease has the keys %q", err, w.dst.attached(7))
+		}
+	})
+}
+
+func (w *world) followFor(d time.Duration) {
+	ctx, cancel := context.WithTimeout(w.t.Context(), d)
+	defer cancel()
+	if err := w.adopter(unlimited).Follow(ctx, "a"); ctx.Err() == nil {
+		w.t.Fatal(err)
+	}
+}
+
+func TestGrantDuringCutExpires(t *testing.T) {
 	following(t, func(w *world, src *fake) {
 		src.leases[7] = 60
 		src.put("/r/x", "", 7)
@@ -268,14 +343,15 @@ func TestGrantDuringCutLeavesNoLease(t *testing.T) {
 			src.revoke(7)
 			w.must(w.cut(unlimited, stopSource))
 		})
-		if w.must(w.adopter(unlimited).Follow(w.t.Context(), "a")); w.dst.leases[7] != 0 {
-			w.failf("the lease is left, with the TTL %d", w.dst.leases[7])
+		if w.must(w.adopter(unlimited).Follow(w.t.Context(), "a")); w.dst.leases[7] != 60 {
+			w.failf("the lease has the TTL %d, expected 60", w.dst.leases[7])
 		}
 	})
 }
 
 func TestSupersededAdopterLeavesPrefixOpen(t *testing.T) {
-	for _, stallsAt := range []func(any) bool{isA[*pb.RangeRequest], isA[*pontoonpb.SettingRecord]} {
+	readAfterTakeover := func(req any) bool { return isA[*pb.RangeRequest](req) && !readsLeaseTable(req) }
+	for _, stallsAt := range []func(any) bool{readAfterTakeover, isA[*pontoonpb.SettingRecord]} {
 		inWorld(t, 1, layouts[0], func(w *world) {
 			w.create()
 			w.interrupt(stallsAt, func() { w.must(w.adopter(unlimited).Abort(w.t.Context(), "a")) })

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
-	"github.com/pontoon-kv/pontoon/internal/clock"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/protobuf/proto"
@@ -45,7 +44,10 @@ type session struct {
 	leases  leaseTable
 
 	alarmInFlight bool // its activation got no response
-	closing       bool // the prefix was closed after the last commit, so perhaps by a session that was superseded
+
+	// These unguarded requests were sent after the last commit, so perhaps by a session that was already superseded.
+	closing  bool
+	granting []int64
 }
 
 // position is the progress of a copy or a comparison.
@@ -85,14 +87,14 @@ func (a *Adopter) takeOver(ctx context.Context, name string) (*session, error) {
 	} else if rec.Phase == Copying && rec.Cursor == nil {
 		s.rec.Keys = 0
 	}
+	if err := s.loadLeases(ctx); err != nil {
+		return nil, err
+	}
+	// The commit comes last, because it proves that the leases are not those of a later session.
 	if err := s.commit(ctx); err != nil {
 		return nil, err
 	}
-	if s.rec.Revoking {
-		clock.Sleep(ctx, 2*revokeTimeout) // the second half is for requests that were sent just before the deadline
-		s.rec.Revoking = false
-	}
-	return s, s.loadLeases(ctx)
+	return s, nil
 }
 
 func notFound(name string) error {
@@ -152,7 +154,7 @@ func commitAll(ctx context.Context, all []*session, ops []*pb.RequestOp) error {
 		revision = stored.ModRevision
 	}
 	for _, s := range all {
-		s.revision, s.closing = revision, false
+		s.revision, s.closing, s.granting = revision, false, nil
 	}
 	return nil
 }

@@ -2,6 +2,7 @@ package node
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"time"
 
@@ -83,7 +84,11 @@ func (s placementAdmin) PutSetting(ctx context.Context, name string, value []byt
 		if err != nil {
 			return setting.Invalid(err)
 		}
-		return s.n.frontend.leases.Shorten(ctx, r.HeldTTL, r.TTLs)
+		err = r.Execute(ctx, s.n.frontend.leases)
+		if ambiguous, ok := errors.AsType[*ids.AmbiguousError](err); ok {
+			return &ids.UnavailableError{Reason: ambiguous.Reason} // a release can be repeated
+		}
+		return err
 	}
 	if err := settingcheck.FromClient(name, value); err != nil {
 		return err

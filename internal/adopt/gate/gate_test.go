@@ -34,7 +34,7 @@ func TestAdmit(t *testing.T) {
 }
 
 func TestInvalidSettings(t *testing.T) {
-	_, ordinaryTTL := ParseRelease([]byte(`{"heldTTL":60}`))
+	_, ordinaryTTL := ParseRelease([]byte(`{"leases":[{"id":1,"heldTTL":60}]}`))
 	for i, err := range []error{
 		ordinaryTTL, CheckSetting(ClosedSetting+"x", []byte("{")),
 		CheckSetting(RevisionSetting, []byte("-1")), CheckSetting(RevisionSetting, []byte("9223372036854775807")),

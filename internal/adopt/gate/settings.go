@@ -21,28 +21,8 @@ const (
 	ReleaseSetting = SettingPrefix + "release-leases"
 )
 
-const (
-	// RevisionMax keeps revisions exact for clients that parse them as floating-point numbers.
-	RevisionMax = 1 << 52
-	// HeldTTLMin is the shortest TTL of a lease that waits for a cut, in seconds: 126 years.
-	HeldTTLMin = 4_000_000_000
-	// ReleaseMax limits the leases of one Release.
-	ReleaseMax = 1024
-)
-
-// Release gives leases their real TTLs. It skips those whose TTL is not HeldTTL, so it can be repeated.
-type Release struct {
-	HeldTTL int64           `json:"heldTTL"`
-	TTLs    map[int64]int64 `json:"ttls"` // by lease ID
-}
-
-// ParseRelease reads a value of ReleaseSetting.
-func ParseRelease(value []byte) (r Release, err error) {
-	if json.Unmarshal(value, &r) != nil || r.HeldTTL < HeldTTLMin || len(r.TTLs) > ReleaseMax {
-		return r, invalid(ReleaseSetting, value)
-	}
-	return r, nil
-}
+// RevisionMax keeps revisions exact for clients that parse them as floating-point numbers.
+const RevisionMax = 1 << 52
 
 // ParseRevision reads a value of RevisionSetting. It returns 0 if that is empty or invalid.
 func ParseRevision(value []byte) int64 {
