@@ -243,6 +243,15 @@ func TestFailedLearnerIsNotPromoted(t *testing.T) {
 	})
 }
 
+func TestUnreachableLearnerIsNamed(t *testing.T) {
+	simulate(t, 4, three, func(c *cluster, n []*testNode) {
+		c.net.Isolate(4)
+		err := n[1].AddReplica(c.within(10*time.Second), 1, 4)
+		c.is(err, context.DeadlineExceeded)
+		c.equal(strings.Contains(err.Error(), "node 4 has not caught up"), true)
+	})
+}
+
 func TestFailedVoterIsReplaced(t *testing.T) {
 	simulate(t, 3, three, func(c *cluster, n []*testNode) {
 		c.create(2, 3)

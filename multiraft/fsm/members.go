@@ -6,6 +6,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"sync/atomic"
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/multiraft"
@@ -20,7 +21,8 @@ func (n *Node) AddReplica(ctx context.Context, id GroupID, node NodeID) error {
 	if node == 0 || node != n.cfg.ID && n.cfg.Resolve(node) == "" {
 		return fmt.Errorf("fsm: invalid node %d: Config.Resolve has no address for it", node)
 	}
-	return n.reconfigure(ctx, id, func(g *multiraft.Group, healthOf map[ids.ReplicaID]health) (*step, error) {
+	var lagging atomic.Bool
+	err := n.reconfigure(ctx, id, func(g *multiraft.Group, healthOf map[ids.ReplicaID]health) (*step, error) {
 		r, exists := g.Descriptor().On(ids.NodeID(node))
 		switch behind, known := g.Behind(r.Replica); {
 		case !exists:
@@ -30,10 +32,16 @@ func (n *Node) AddReplica(ctx context.Context, id GroupID, node NodeID) error {
 		case healthOf[r.Replica] == stopped:
 			return nil, fmt.Errorf("fsm: the new replica of group %d has stopped: see the log of node %d, and call RemoveReplica", id, node)
 		case healthOf[r.Replica] != working || !known || behind > multiraft.PromoteBehindMax:
+			lagging.Store(true)
 			return nil, errUnfinished
 		}
 		return &step{Promote: []uint64{uint64(node)}}, nil
 	})
+	if err != nil && ctx.Err() != nil && lagging.Load() {
+		return fmt.Errorf("%w: node %d has not caught up with group %d; check that it runs at its address with the same "+
+			"Config.ClusterID and a new ID or its own data, and then retry or call RemoveReplica", err, node, id)
+	}
+	return err
 }
 
 // RemoveReplica removes a node from a group, unless it leads or the remaining voters would lack a working quorum.
