@@ -114,6 +114,25 @@ func TestKeyListsSkipValuesAndOldVersions(t *testing.T) {
 	})
 }
 
+// A small range is erased by point deletes, which the index does not see one by one.
+func TestErasedKeysLeaveIndex(t *testing.T) {
+	inBubble(t, func(t *testing.T, e *Engine) {
+		keysOnly := ScanOptions{WithoutValue: true}
+		for rev := range ids.Revision(5) {
+			writeKeys(t, e, 0, 1000, rev+1, make([]byte, 500))
+		}
+		scanWork(t, e, 5, keysOnly)
+		time.Sleep(time.Second)
+		if _, moves, _ := scanWork(t, e, 5, keysOnly); moves > 0 {
+			t.Fatalf("the index does not serve the scan, which took %d moves", moves)
+		}
+		check(t, e.EraseRange(5, 1, ids.Span{Start: benchKey(nil, 10), End: benchKey(nil, 20)}))
+		if keys, _, _ := scanWork(t, e, 5, keysOnly); keys != 990 {
+			t.Errorf("the scan finds %d keys, expected 990", keys)
+		}
+	})
+}
+
 // TestCollectedKeysLeaveTables: without any further write, the deletions of GC are compacted away.
 func TestCollectedKeysLeaveTables(t *testing.T) {
 	inBubble(t, func(t *testing.T, e *Engine) {
