@@ -35,6 +35,7 @@ func (n *Node) AddReplica(ctx context.Context, id GroupID, node NodeID) error {
 			lagging.Store(true)
 			return nil, errUnfinished
 		}
+		lagging.Store(false)
 		return &step{Promote: []uint64{uint64(node)}}, nil
 	})
 	if err != nil && ctx.Err() != nil && lagging.Load() {
