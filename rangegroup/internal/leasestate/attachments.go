@@ -75,10 +75,11 @@ func NewAttachments(s Service, pending func(ids.Span) Pending) *Attachments {
 // of returns the registrations of a lease, oldest first.
 func (t *Attachments) of(id int64) []*Registration { return t.regs[id] }
 
-// Registered returns the newest registration of a lease that covers all the spans, or nil.
+// Registered returns the newest registration of a lease that covers all the spans, or nil. Any registration covers the
+// zero span, which stands for no keys.
 func (t *Attachments) Registered(id int64, spans ...ids.Span) *Registration {
 	for _, g := range slices.Backward(t.of(id)) {
-		if !slices.ContainsFunc(spans, func(s ids.Span) bool { return !g.span.Covers(s) }) {
+		if !slices.ContainsFunc(spans, func(s ids.Span) bool { return s.Start != nil && !g.span.Covers(s) }) {
 			return g
 		}
 	}

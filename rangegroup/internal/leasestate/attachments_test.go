@@ -22,3 +22,13 @@ func TestSmallWritesCount(t *testing.T) {
 		t.Errorf("a write takes %d bytes, and counts as %d", takes, counts)
 	}
 }
+
+// Otherwise a Prepare that names a lease without writing a key would register its range over and over.
+func TestAnyRegistrationCoversNoKeys(t *testing.T) {
+	leases := NewAttachments(nil, nil)
+	g := &Registration{id: 1, span: ids.UserSpan([]byte("a"), nil)}
+	leases.Add(g)
+	if leases.Registered(1, ids.Span{}) != g || leases.Registered(2, ids.Span{}) != nil {
+		t.Error("the zero span must be covered for exactly the registered lease")
+	}
+}
