@@ -15,6 +15,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 )
@@ -23,6 +24,12 @@ import (
 // divides the run into jobs, and runs each in a child process. A panic then ends only its own job.
 
 var procsFlag = flag.Int("sim.procs", runtime.GOMAXPROCS(0), "processes that run simulations at once (1: only this one)")
+
+// A build with invariant checks retains about 100 MB for each seed of TestSwarm, so a long run replaces its processes.
+const (
+	processSeedsMax = 25
+	processTimeMax  = 30 * time.Second
+)
 
 // simJob is one repetition of a top-level test, with a share of its seeds.
 type simJob struct {
@@ -58,7 +65,7 @@ func planJobs() ([]simJob, error) {
 	var jobs []simJob
 	for test := range strings.FieldsSeq(string(list)) {
 		if !strings.HasPrefix(test, "Benchmark") {
-			jobs = append(jobs, shard(simJob{test, *seedFlag, *seedsFlag}, *procsFlag)...)
+			jobs = append(jobs, shard(simJob{test, *seedFlag, *seedsFlag}, max(*procsFlag, *seedsFlag/processSeedsMax))...)
 		}
 	}
 	return slices.Repeat(jobs, count), nil
@@ -91,7 +98,7 @@ func runJobs(jobs []simJob) (code int) {
 	for range *procsFlag {
 		workers.Go(func() {
 			for j := range queue {
-				out, err := j.run(ctx)
+				out, err := j.runFor(ctx, *forFlag)
 				if ctx.Err() != nil {
 					return
 				}
@@ -119,15 +126,26 @@ func runJobs(jobs []simJob) (code int) {
 // verdict matches the lines with which a test binary sums up its whole run.
 var verdict = regexp.MustCompile(`(?m)^\x16?(PASS|FAIL|testing: warning: no tests to run)\n`)
 
+// runFor runs the job once, and repeats TestSwarm until it fails or the time is over.
+func (j simJob) runFor(ctx context.Context, d time.Duration) (string, error) {
+	var all strings.Builder
+	for end := time.Now().Add(d); ; {
+		out, err := j.run(ctx, min(time.Until(end), processTimeMax))
+		if all.WriteString(out); err != nil || j.test != "TestSwarm" || time.Now().After(end) {
+			return all.String(), err
+		}
+	}
+}
+
 // run runs the job with the flags of this process, and returns its output.
-func (j simJob) run(ctx context.Context) (string, error) {
+func (j simJob) run(ctx context.Context, d time.Duration) (string, error) {
 	self, err := os.Executable()
 	if err != nil {
 		return "", err
 	}
 	args := slices.Concat(os.Args[1:len(os.Args)-flag.NArg()], []string{
 		"-sim.procs=1", "-test.count=1", "-test.testlogfile=", "-test.run=^" + j.test + "$",
-		fmt.Sprint("-sim.seed=", j.seed), fmt.Sprint("-sim.seeds=", j.seeds),
+		fmt.Sprint("-sim.seed=", j.seed), fmt.Sprint("-sim.seeds=", j.seeds), fmt.Sprint("-sim.for=", d),
 	})
 	cmd := exec.CommandContext(ctx, self, args...)
 	cmd.Env = append(os.Environ(), longtest.Env+"=1")

@@ -28,7 +28,7 @@ func TestMain(m *testing.M) {
 		fmt.Fprintln(os.Stderr, err)
 		os.Exit(2)
 	}
-	if len(jobs) > 1 {
+	if len(jobs) > 1 || len(jobs) == 1 && *forFlag > 0 {
 		os.Exit(runJobs(jobs))
 	}
 	if *logFlag {
