@@ -26,6 +26,15 @@ const generations = 1 << 16
 
 func firstHeldTTL() int64 { return gate.HeldTTLMin + generations + rand.Int64N(gate.HeldTTLMin) }
 
+// unusedHeldTTL returns ttl, or a higher one if another adoption has its high bits. Otherwise an adoption could take
+// the other's lease for a stale one of its own, and revoke it.
+func unusedHeldTTL(ttl int64, others []Record) int64 {
+	for slices.ContainsFunc(others, func(r Record) bool { return sameAdoption(ttl, r.HeldTTL) }) {
+		ttl += generations
+	}
+	return ttl
+}
+
 func nextHeldTTL(ttl int64) int64 { return ttl - ttl%generations + (ttl+1)%generations }
 
 func sameAdoption(a, b int64) bool { return a/generations == b/generations }

@@ -36,6 +36,7 @@ type Plan struct {
 	BaseRevision   int64 `json:"baseRevision"`
 	RaisesRevision bool  `json:"raisesRevision"`
 	clusterID      uint64
+	heldTTL        int64
 }
 
 // Plan reads the source, and checks that it can be adopted. It changes nothing.
@@ -60,7 +61,7 @@ func (a *Adopter) Plan(ctx context.Context, spec Spec) (*Plan, error) {
 	if err != nil {
 		return nil, err
 	}
-	p := &Plan{Spec: spec, clusterID: from.ClusterId, BaseRevision: (from.Revision/baseStep + 2) * baseStep}
+	p := &Plan{Spec: spec, clusterID: from.ClusterId, heldTTL: firstHeldTTL(), BaseRevision: (from.Revision/baseStep + 2) * baseStep}
 	switch p.RaisesRevision = to.Revision < p.BaseRevision; {
 	case from.ClusterId == to.ClusterId && before <= from.Revision && from.Revision <= to.Revision:
 		return nil, errors.New("the source and the destination are the same cluster: check --from and --endpoints")
@@ -165,15 +166,21 @@ func (a *Adopter) Create(ctx context.Context, p *Plan) error {
 		return err
 	}
 	key, all := recordPrefix+p.Name, gate.Prefix(recordPrefix)
-	value := encode(&Record{
+	rec := &Record{
 		Spec: p.Spec, Phase: Preparing, ClusterID: p.clusterID, Base: p.BaseRevision, Total: p.Keys,
-		HeldTTL: firstHeldTTL(), Updated: time.Now(),
-	})
+		HeldTTL: p.heldTTL, Updated: time.Now(),
+	}
 	for {
 		revision, err := a.checkVacant(ctx, &p.Spec)
 		if err != nil {
 			return err
 		}
+		others, err := a.List(ctx)
+		if err != nil {
+			return err
+		}
+		rec.HeldTTL = unusedHeldTTL(rec.HeldTTL, others)
+		value := encode(rec)
 		noneNewer := &pb.Compare{
 			Key: all.Start, RangeEnd: all.End, Target: pb.Compare_CREATE, Result: pb.Compare_LESS,
 			TargetUnion: &pb.Compare_CreateRevision{CreateRevision: revision + 1},

@@ -55,6 +55,19 @@ func TestPlanRejects(t *testing.T) {
 	}
 }
 
+func TestAdoptionsThatDrawTheSameHeldTTL(t *testing.T) {
+	following(t, func(w *world, src *fake) {
+		w.sources["b"] = src
+		p, err := w.adopter(unlimited).Plan(w.t.Context(), Spec{Name: "b", Prefix: "/other/", As: "/other/"})
+		w.must(err)
+		p.heldTTL = w.record("a").HeldTTL
+		w.must(w.adopter(unlimited).Create(w.t.Context(), p))
+		if a, b := w.record("a").HeldTTL, w.record("b").HeldTTL; sameAdoption(a, b) {
+			w.failf("the held TTLs %d and %d do not tell the adoptions apart", a, b)
+		}
+	})
+}
+
 func TestCutRejects(t *testing.T) {
 	for want, arrange := range map[string]func(w *world, src *fake){
 		"accepts writes despite": func(_ *world, src *fake) { src.ignoresAlarms = true },
