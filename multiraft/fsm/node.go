@@ -94,6 +94,7 @@ func (n *Node) start(connect func(grpcnet.Config) (network, error)) error {
 	net, err := connect(grpcnet.Config{
 		ClusterID: c.ClusterID, Self: ids.NodeID(c.ID), DiskID: disk, Incarnation: rand.Uint64(), CheckPeer: n.checkPeer,
 		Listener: c.Listener, ServerTLS: c.ServerTLS, ClientTLS: c.ClientTLS, LivenessTimeout: c.ElectionTimeout, Logger: c.Logger,
+		ClusterRemedy: "correct Config.ClusterID, or the address that Config.Resolve returns", AddressSetting: "address in Config.Resolve",
 		Resolve: func(id ids.NodeID) (string, bool) { addr := c.Resolve(NodeID(id)); return addr, addr != "" },
 	})
 	if err != nil {

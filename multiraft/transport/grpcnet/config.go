@@ -46,6 +46,9 @@ type Config struct {
 	OnRejected func(by ids.NodeID, err error)
 	// OnRefused is like OnRejected, but gets only the text. It is ignored if OnRejected is set.
 	OnRefused func(by ids.NodeID, reason string)
+	// ClusterRemedy ends the error about a peer of another cluster, and AddressSetting names what to correct if an
+	// address leads to the wrong node. The defaults name the flags of the Pontoon server.
+	ClusterRemedy, AddressSetting string
 	// ServerTLS makes Listener serve TLS, and needs ClientTLS. ClientTLS is for connections to nodes with
 	// TLS.
 	ServerTLS, ClientTLS *tls.Config
@@ -110,6 +113,10 @@ func (c *Config) check() error {
 	if c.PrepareDial == nil {
 		c.PrepareDial = func(base *tls.Config, conn net.Conn) (net.Conn, *tls.Config) { return conn, base }
 	}
+	c.ClusterRemedy = cmp.Or(c.ClusterRemedy, "if they belong together, clear the data directory of the new one, and start it "+
+		"with the same --initial-cluster, --initial-cluster-token, --initial-splits and --replicas, and the same --import if "+
+		"the cluster began with one; else correct the peer address that leads from one to the other")
+	c.AddressSetting = cmp.Or(c.AddressSetting, "--initial-advertise-peer-urls")
 	c.LivenessTimeout = cmp.Or(max(c.LivenessTimeout, 0), time.Second)
 	c.DialTimeout = cmp.Or(max(c.DialTimeout, 0), 2*time.Second)
 	c.BackoffMin = cmp.Or(max(c.BackoffMin, 0), 100*time.Millisecond)

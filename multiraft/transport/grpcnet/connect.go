@@ -243,19 +243,14 @@ func (t *Transport) judge(h *pontoonpb.Hello, want ids.NodeID) error {
 	from, to := ids.NodeID(h.GetNodeId()), ids.NodeID(h.GetToNodeId())
 	switch {
 	case h.GetClusterId() != t.cfg.ClusterID:
-		return rejection.Errorf(rejection.OtherCluster, "node %v"+rejection.OtherClusterText+"%x and node %v of cluster %x; "+
-			"if they belong together, clear the data directory of the new one, and start it with the same --initial-cluster, "+
-			"--initial-cluster-token, --initial-splits and --replicas, and the same --import if the cluster began with one; "+
-			"else correct the peer address that leads from one to the other",
-			from, h.GetClusterId(), t.cfg.Self, t.cfg.ClusterID)
+		return rejection.Errorf(rejection.OtherCluster, "node %v"+rejection.OtherClusterText+"%x and node %v of cluster %x; %s",
+			from, h.GetClusterId(), t.cfg.Self, t.cfg.ClusterID, t.cfg.ClusterRemedy)
 	case from == 0 || from == t.cfg.Self || (want != 0 && from != want):
 		return rejection.Errorf(rejection.Other,
-			"the address of node %v leads to node %v; correct its --initial-advertise-peer-urls",
-			want, from)
+			"the address of node %v leads to node %v; correct its %s", want, from, t.cfg.AddressSetting)
 	case to != t.cfg.Self:
 		return rejection.Errorf(rejection.Other,
-			"node %v dialed node %v but reached node %v; correct --initial-advertise-peer-urls of node %v",
-			from, to, t.cfg.Self, to)
+			"node %v dialed node %v but reached node %v; correct the %s of node %v", from, to, t.cfg.Self, t.cfg.AddressSetting, to)
 	}
 	if err := t.cfg.CheckPeer(from, h.GetDiskId()); err != nil {
 		return err

@@ -244,6 +244,8 @@ func TestRefusalsAreLoggedOnBothSides(t *testing.T) {
 	}{
 		{"another cluster", func(cfg *Config) { cfg.ClusterID = 5 }, "--initial-cluster"},
 		{"another node at the address", func(cfg *Config) { cfg.Self = 3 }, "--initial-advertise-peer-urls"},
+		{"another cluster, in a library", func(cfg *Config) { cfg.ClusterID, cfg.ClusterRemedy = 5, "set the ID" }, "set the ID"},
+		{"another node, in a library", func(cfg *Config) { cfg.Self, cfg.AddressSetting = 3, "DNS name" }, "DNS name"},
 		{"the dialled disk", func(cfg *Config) { cfg.DiskID = 66 }, "add the node again"},
 		{"the dialling disk", func(cfg *Config) {
 			cfg.CheckPeer = func(ids.NodeID, uint64) error { return errors.New("add the node again") }
