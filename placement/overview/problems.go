@@ -435,9 +435,17 @@ func (p *problems) margin() {
 	if p.of[lost].total == 0 && p.guarded.Nodes == 0 && !p.small {
 		p.add(KindNoMargin, &pontoonpb.Problem{
 			Text:   "no fault tolerance left: another node failure would lose quorum",
-			Remedy: "restart the unreachable nodes, or add a node",
+			Remedy: p.restartOrWait() + ", or add a node",
 		})
 	}
+}
+
+// restartOrWait returns the remedy for missing replicas. They are also missing while a cluster grows, with all nodes up.
+func (v *view) restartOrWait() string {
+	if slices.ContainsFunc(v.Cluster.Nodes, func(n balancer.Node) bool { return !n.Live && n.State != balancer.Gone }) {
+		return "restart the unreachable nodes"
+	}
+	return "wait until all ranges have their replicas"
 }
 
 // fullIn returns the time until a node's disk is full at its recent growth rate. known is false if there is no

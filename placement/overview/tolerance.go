@@ -177,7 +177,7 @@ func (v *view) domainWarnings() (out []*pontoonpb.Problem) {
 func (v *view) domainRemedy(d *pontoonpb.DomainTolerance) string {
 	switch confining := confiningRule(v.Cluster, d.Label); {
 	case v.of[fewer].total+v.of[lost].total > 0:
-		return "restart the unreachable nodes"
+		return v.restartOrWait()
 	case len(d.Fatal)+len(d.Tolerated) < 3:
 		return fmt.Sprintf("add nodes in a third %s; to accept the risk, remove %[1]s from the spreadBy setting", d.Label)
 	case v.domainsStaying(d.Label) < 3:
