@@ -18,7 +18,7 @@ import (
 )
 
 // adopt uses the server's part of pontoon adopt during the faults: it skips revisions, keeps a prefix closed, and
-// shortens the TTL of a held lease, which must survive the revocations of another with its ID.
+// shortens the TTL of a held lease, which must survive the revocations of another with its ID. Other held leases are revoked.
 func (r *swarmRun) adopt() {
 	const prefix, id, ttl = "adopted/", 0xad0b7, 1_000_000
 	r.mustPutSetting(gate.ClosedSetting+"swarm", closedPrefix(prefix))
@@ -41,12 +41,31 @@ func (r *swarmRun) adopt() {
 			r.errorf("the released lease is %v", l)
 		}
 	})
+	r.revokeHeldLeases(id + 1)
 	r.atEnd = append(r.atEnd, func() {
 		r.expect(servedWithin, "the prefix is closed", func(ctx context.Context) error {
-			_ = r.putSetting(ctx, r.anyNode(), gate.ReleaseSetting, revocationOf(id, gate.HeldTTLMin))
-			_, _ = r.at(r.anyNode()).lease().LeaseRevoke(ctx, &pb.LeaseRevokeRequest{ID: id})
+			for _, id := range []int64{id, id + 1} {
+				_, _ = r.at(r.anyNode()).lease().LeaseRevoke(ctx, &pb.LeaseRevokeRequest{ID: id})
+			}
 			return wantClosed(r.at(r.anyNode()).kv().DeleteRange(ctx, &pb.DeleteRangeRequest{Key: []byte(prefix)}))
 		})
+	})
+}
+
+// revokeHeldLeases grants and revokes one lease again and again, each time with the next held TTL, as an adoption does.
+func (r *swarmRun) revokeHeldLeases(id int64) {
+	ttl := int64(gate.HeldTTLMin)
+	r.every(5*time.Second, func(ctx context.Context, n *Node, _ *rand.Rand) {
+		ttl++
+		leases := r.at(n).lease()
+		_, _ = leases.LeaseGrant(ctx, &pb.LeaseGrantRequest{ID: id, TTL: ttl}) // an earlier one may still exist
+		held, err := leases.LeaseTimeToLive(ctx, &pb.LeaseTimeToLiveRequest{ID: id})
+		if err != nil || held.GrantedTTL == 0 || r.putSetting(ctx, n, gate.ReleaseSetting, revocationOf(id, held.GrantedTTL)) != nil {
+			return
+		}
+		if l, err := leases.LeaseTimeToLive(ctx, &pb.LeaseTimeToLiveRequest{ID: id}); err == nil && l.GrantedTTL == held.GrantedTTL {
+			r.errorf("the revoked lease is %v", l)
+		}
 	})
 }
 
