@@ -65,7 +65,7 @@ func planJobs() ([]simJob, error) {
 	var jobs []simJob
 	for test := range strings.FieldsSeq(string(list)) {
 		if !strings.HasPrefix(test, "Benchmark") {
-			jobs = append(jobs, shard(simJob{test, *seedFlag, *seedsFlag}, max(*procsFlag, *seedsFlag/processSeedsMax))...)
+			jobs = append(jobs, shard(simJob{test, *seedFlag, *seedsFlag}, max(*procsFlag, (*seedsFlag+processSeedsMax-1)/processSeedsMax))...)
 		}
 	}
 	return slices.Repeat(jobs, count), nil
