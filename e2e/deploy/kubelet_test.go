@@ -44,7 +44,9 @@ type kubelet struct {
 	exitsExpected atomic.Bool
 	// held has the names of pods that do not start yet, as if their volumes were still being attached.
 	held sync.Map
-	wg   sync.WaitGroup
+	// everReady has the names under which a pod has been ready.
+	everReady sync.Map
+	wg        sync.WaitGroup
 
 	// Owned by sync.
 	seen   map[string]bool // UIDs of pods and claims

@@ -136,6 +136,7 @@ func (p *pod) runProbes(ctx context.Context) error {
 		if is := was && !readiness.failed(ctx, p) || !was && p.probe(ctx, c.ReadinessProbe); is != was && ctx.Err() == nil {
 			readiness.failures = 0
 			p.served.Store(true)
+			p.k.everReady.Store(p.Name, true)
 			if err := p.report(corev1.PodRunning, is); err != nil {
 				return err
 			}

@@ -211,13 +211,15 @@ func (c *cluster) checkQuorum(stopping *pod) {
 	}
 	up := map[string]bool{}
 	for _, p := range c.kubelet.nodes() {
-		up[p.Name] = p.served.Load() && p.ctx.Err() == nil
+		// A new node becomes a voter only once it has caught up, which can be before its first probe.
+		_, restarted := c.kubelet.everReady.Load(p.Name)
+		up[p.Name] = (p.served.Load() || !restarted) && p.ctx.Err() == nil
 	}
 	var list struct {
 		Ranges []struct {
 			ID       uint64
 			Replicas []struct {
-				Node             string
+				Node, NodeID     string
 				Learner, Leaving bool
 			}
 		}
@@ -233,6 +235,9 @@ func (c *cluster) checkQuorum(stopping *pod) {
 		voters := map[bool][]string{}
 		for _, replica := range r.Replicas {
 			if !replica.Learner && !replica.Leaving {
+				if replica.Node == replica.NodeID { // the queried node has not yet learned the name of a new member
+					replica.Node = c.memberName(replica.NodeID)
+				}
 				voters[up[replica.Node]] = append(voters[up[replica.Node]], replica.Node)
 			}
 		}
@@ -241,4 +246,18 @@ func (c *cluster) checkQuorum(stopping *pod) {
 			return
 		}
 	}
+}
+
+// memberName returns the name of a member, or its ID if a linearizable list does not have it.
+func (c *cluster) memberName(id string) string {
+	ctx, cancel := context.WithTimeout(c.t.Context(), retryTimeout)
+	defer cancel()
+	if list, err := c.client().MemberList(ctx); err == nil {
+		for _, m := range list.Members {
+			if fmt.Sprintf("%x", m.ID) == id {
+				return m.Name
+			}
+		}
+	}
+	return id
 }
