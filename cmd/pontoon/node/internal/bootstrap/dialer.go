@@ -4,12 +4,14 @@ import (
 	"context"
 	"crypto/tls"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"net"
 	"net/http"
 	"net/url"
 	"strings"
+	"syscall"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/listener"
 	"github.com/pontoon-kv/pontoon/internal/peer/rejection"
@@ -69,10 +71,26 @@ func (d Dialer) Dial(addr string, opts ...grpc.DialOption) (*grpc.ClientConn, er
 		}
 		t = t.Clone()
 		t.NextProtos = []string{"h2"}
-		creds = tlsserve.DialCredentials(t, trust.Client)
+		creds = tlsserve.DialCredentials(t, func(c *tls.Config, conn net.Conn) (net.Conn, *tls.Config) {
+			conn, c = trust.Client(c, conn)
+			return alertConn{conn}, c
+		})
 	}
 	// The environment's proxy is ignored, as in package grpcnet.
 	return grpc.NewClient(addr, append(opts, grpc.WithTransportCredentials(creds), grpc.WithNoProxy())...)
+}
+
+// alertConn leaves it to Read to report that the peer has closed the connection. In TLS 1.3, a server rejects a
+// certificate after the client's handshake has ended. If a write failed first, the alert would stay unread, and a
+// running node that may have data would seem to be down.
+type alertConn struct{ net.Conn }
+
+func (c alertConn) Write(b []byte) (int, error) {
+	n, err := c.Conn.Write(b)
+	if errors.Is(err, syscall.EPIPE) || errors.Is(err, syscall.ECONNRESET) {
+		return len(b), nil
+	}
+	return n, err
 }
 
 // Diagnose replaces the error of a call to a peer address if an etcd listens there. gRPC only reports a protocol
