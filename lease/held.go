@@ -12,7 +12,7 @@ import (
 // affects neither a lease that is already in use, nor a later one with the same ID. Errors: those of Records.
 func (s *Service) Shorten(ctx context.Context, id, from, to int64) error {
 	return s.ifTTL(ctx, id, from, func(incarnation uint64) error {
-		_, err := s.writes.grant(ctx, &pontoonpb.GrantLeaseRequest{Id: id, Incarnation: incarnation, Ttl: max(to, s.minTTL)})
+		_, err := s.writes.grant(ctx, &pontoonpb.GrantLeaseRequest{Id: id, Incarnation: incarnation, Ttl: max(to, s.minTTL), ShortenOnly: true})
 		return err
 	})
 }

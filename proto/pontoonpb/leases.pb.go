@@ -270,6 +270,7 @@ type GrantLeaseRequest struct {
 	Id            int64                  `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
 	Incarnation   uint64                 `protobuf:"fixed64,2,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
 	Ttl           int64                  `protobuf:"varint,3,opt,name=ttl,proto3" json:"ttl,omitempty"`
+	ShortenOnly   bool                   `protobuf:"varint,4,opt,name=shorten_only,json=shortenOnly,proto3" json:"shorten_only,omitempty"` // lower the TTL of this incarnation, but do not grant it again if it has ended
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -323,6 +324,13 @@ func (x *GrantLeaseRequest) GetTtl() int64 {
 		return x.Ttl
 	}
 	return 0
+}
+
+func (x *GrantLeaseRequest) GetShortenOnly() bool {
+	if x != nil {
+		return x.ShortenOnly
+	}
+	return false
 }
 
 type GrantLeaseReply struct {
@@ -2194,11 +2202,12 @@ const file_leases_proto_rawDesc = "" +
 	"\x11LeaseRegistration\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x03R\x02id\x12 \n" +
 	"\vincarnation\x18\x02 \x01(\x06R\vincarnation\x12&\n" +
-	"\x04span\x18\x03 \x01(\v2\x12.pontoonpb.KeySpanR\x04span\"W\n" +
+	"\x04span\x18\x03 \x01(\v2\x12.pontoonpb.KeySpanR\x04span\"z\n" +
 	"\x11GrantLeaseRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x03R\x02id\x12 \n" +
 	"\vincarnation\x18\x02 \x01(\x06R\vincarnation\x12\x10\n" +
-	"\x03ttl\x18\x03 \x01(\x03R\x03ttl\"E\n" +
+	"\x03ttl\x18\x03 \x01(\x03R\x03ttl\x12!\n" +
+	"\fshorten_only\x18\x04 \x01(\bR\vshortenOnly\"E\n" +
 	"\x0fGrantLeaseReply\x12\x16\n" +
 	"\x06exists\x18\x01 \x01(\bR\x06exists\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x03R\brevision\"M\n" +

@@ -336,6 +336,9 @@ func (t *Records) grant(s *Step, op *pontoonpb.GrantLeaseRequest, now time.Durat
 		}
 		return
 	}
+	if op.ShortenOnly {
+		return
+	}
 	rec := &leaseRecord{id: op.Id, incarnation: op.Incarnation, ttl: op.Ttl, index: -1}
 	rec.extend(now)
 	s.record, s.Entry = &recordChange{rec: rec, grants: true}, true

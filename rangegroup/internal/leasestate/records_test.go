@@ -94,6 +94,14 @@ func TestExpiryModel(t *testing.T) {
 	}
 }
 
+func TestLateShorteningGrantsNothing(t *testing.T) {
+	table := NewRecords((&world{}).deps(), 2, 1)
+	s, err := table.Evaluate(&pontoonpb.GrantLeaseRequest{Id: 7, Incarnation: 1, Ttl: 60, ShortenOnly: true})
+	if err != nil || s.Entry || table.Len() != 0 {
+		t.Errorf("got %+v, %v and %d leases, expected no change", s, err, table.Len())
+	}
+}
+
 // TestRevocationVoidsRegistration lets a revocation pass at each stage of a registration.
 func TestRevocationVoidsRegistration(t *testing.T) {
 	for _, stage := range []string{"never", "in flight", "queued", "undone"} {
