@@ -15,6 +15,8 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 )
 
 // leaseCallsMax limits the concurrent requests for leases. etcd has no request for several.
@@ -35,7 +37,17 @@ func unusedHeldTTL(ttl int64, others []Record) int64 {
 	return ttl
 }
 
-func nextHeldTTL(ttl int64) int64 { return ttl - ttl%generations + (ttl+1)%generations }
+// nextHeldTTL advances the generation. Generations wrap around, so it skips those that are about to reach an old lease
+// that is being revoked: a late revocation would otherwise match the next lease with that ID.
+func nextHeldTTL(ttl int64, revoked []gate.Hold) int64 {
+	const margin = generations / gate.ReleaseMax / 2 // a batch cannot exclude all generations
+	for {
+		ttl += (ttl+1)%generations - ttl%generations
+		if !slices.ContainsFunc(revoked, func(h gate.Hold) bool { return (h.HeldTTL-ttl+generations)%generations < margin }) {
+			return ttl
+		}
+	}
+}
 
 func sameAdoption(a, b int64) bool { return a/generations == b/generations }
 
@@ -127,12 +139,17 @@ func (s *session) holdLeases(ctx context.Context, ids []int64) error {
 }
 
 // grant returns the TTL that the lease has afterwards.
-func (s *session) grant(ctx context.Context, id int64) (int64, error) {
-	ttl := s.leases.listed[id].HeldTTL
-	_, err := s.dst.LeaseGrant(ctx, &pb.LeaseGrantRequest{ID: id, TTL: ttl})
-	if errors.Is(err, rpctypes.ErrGRPCLeaseExist) {
-		return s.dst.grantedTTL(ctx, id)
-	}
+func (s *session) grant(ctx context.Context, id int64) (ttl int64, err error) {
+	err = persist(ctx, func() (err error) {
+		ttl = s.leases.listed[id].HeldTTL
+		if _, err = s.dst.LeaseGrant(ctx, &pb.LeaseGrantRequest{ID: id, TTL: ttl}); !errors.Is(err, rpctypes.ErrGRPCLeaseExist) {
+			return err
+		}
+		if ttl, err = s.dst.grantedTTL(ctx, id); err == nil && ttl == 0 {
+			return status.Errorf(codes.Aborted, "the destination is still revoking an earlier lease %016x", id)
+		}
+		return err
+	})
 	return ttl, err
 }
 
@@ -200,7 +217,7 @@ func (s *session) dropLeases(ctx context.Context, ids []int64) error {
 		if err != nil {
 			return err
 		}
-		s.rec.Revoking, s.rec.HeldTTL = nil, nextHeldTTL(s.rec.HeldTTL)
+		s.rec.Revoking, s.rec.HeldTTL = nil, nextHeldTTL(s.rec.HeldTTL, s.leases.holds(batch))
 		for i, id := range batch {
 			if !inUse[i] {
 				s.rec.Revoking = append(s.rec.Revoking, id)

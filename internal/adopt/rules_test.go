@@ -322,6 +322,33 @@ func TestLateGrantIsReplaced(t *testing.T) {
 	})
 }
 
+// A stale lease is in the way of a grant, and a late revocation removes it before the adopter has read its TTL.
+func TestVanishingLeaseIsNoConflict(t *testing.T) {
+	following(t, func(w *world, src *fake) {
+		w.dst.leases[7], src.leases[7] = w.record("a").HeldTTL, 60
+		src.put("/r/x", "", 7)
+		w.interrupt(isA[*pb.LeaseGrantRequest], func() {
+			w.interrupt(isA[*pb.LeaseTimeToLiveRequest], func() { w.locked(func() { w.dst.revoke(7) }) })
+		})
+		w.must(w.cut(unlimited, stopSource))
+		w.checkCut()
+	})
+}
+
+func TestGenerationSkipsRevokedLeases(t *testing.T) {
+	const first = gate.HeldTTLMin + generations - gate.HeldTTLMin%generations
+	for age := int64(0); age < generations; age++ {
+		old := gate.Hold{HeldTTL: first + 3}
+		ttl := nextHeldTTL(first+(3+age)%generations, []gate.Hold{old})
+		for range 10 {
+			if ttl == old.HeldTTL || !sameAdoption(ttl, first) {
+				t.Fatalf("a lease that is %d generations old is followed by the held TTL %d", age, ttl)
+			}
+			ttl = nextHeldTTL(ttl, nil)
+		}
+	}
+}
+
 // An adopter stalls in a grant, while another drops that lease and holds it again.
 func TestStalledGrantSparesRegrantedLease(t *testing.T) {
 	following(t, func(w *world, src *fake) {
