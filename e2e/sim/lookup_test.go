@@ -2,6 +2,7 @@ package sim
 
 import (
 	"context"
+	"slices"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -10,6 +11,7 @@ import (
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/protobuf/proto"
 )
 
@@ -65,5 +67,34 @@ func TestStaleRouteReadsFewDescriptors(t *testing.T) {
 		if n := received.Load(); n < 1 || n > 2 {
 			t.Errorf("the stale route cost %d descriptors, want its own and at most a neighbour's", n)
 		}
+	})
+}
+
+// TestStaleRouteToLostRange: a node misses a split, and then the left half loses quorum. The right half still serves it.
+func TestStaleRouteToLostRange(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		const key = "z"
+		c := New(t, Options{Seed: 1, Nodes: 5, Splits: -1, Configure: func(_ int, cfg *node.Config) {
+			cfg.Balance.Paused = map[string]bool{"repair": true, "replicas": true, "spread": true, "leaders": true, "finish": true, "merge": true}
+		}})
+		holders := c.holders(1, key)
+		others := slices.DeleteFunc([]int{1, 2, 3, 4, 5}, func(i int) bool { return slices.Contains(holders, i) })
+		survivor, reader := holders[2], others[1]
+		mustPut(t, c, reader, key, "before")
+		time.Sleep(5 * time.Second)
+		c.must(c.Split(survivor, "m"))
+		from, to := uint64(c.Node(holders[1]).id), uint64(c.Node(others[0]).id)
+		for _, step := range []*pontoonpb.ChangeReplicasRequest{{Add: to}, {Promote: []uint64{to}, Remove: []uint64{from}}} {
+			c.Eventually(10*time.Second, "the replica moves", func() error {
+				return errorOf(c.Node(survivor).Process().ChangeReplicas(t.Context(), []byte(key), step))
+			})
+		}
+		time.Sleep(time.Second)
+		c.Suspend(holders[0])
+		c.Suspend(holders[1])
+		defer c.Heal()
+		c.Eventually(20*time.Second, "the right half is read", func() error {
+			return errorOf(c.Node(reader).KV().Range(t.Context(), &pb.RangeRequest{Key: []byte(key)}))
+		})
 	})
 }

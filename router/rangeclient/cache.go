@@ -43,9 +43,9 @@ type Route struct {
 	local bool
 	// leader is the node that probably leads the range, or 0 if that is unknown. Responses and errors update it.
 	leader atomic.Uint64
-	// unreachable has a bit for each of desc.Replicas to which a request could not be sent.
-	unreachable atomic.Uint64
-	// lookedUp is when the directory was last asked because all replicas were unreachable.
+	// leaderless counts the attempts that have found no leader.
+	leaderless atomic.Uint64
+	// lookedUp is when the directory was last asked because of them.
 	lookedUp atomic.Pointer[time.Time]
 	// hubUntil is the txnRouter.seq until which all transactions on the range go to the hub.
 	hubUntil atomic.Int64

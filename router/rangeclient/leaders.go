@@ -70,6 +70,9 @@ func (lt *leaderTracker) handleError(err error, r *Route, asked ids.NodeID) (ret
 		if l := r.leader.Load(); l == 0 || l == uint64(asked) {
 			r.leader.CompareAndSwap(l, uint64(hint))
 		}
+		if hint == 0 {
+			lt.resolver.noteLeaderless(r)
+		}
 		return true, hint != 0
 	case errors.As(err, &wrongRange):
 		changed := lt.cache.learn(wrongRange.Descriptors)
@@ -84,13 +87,10 @@ func (lt *leaderTracker) handleError(err error, r *Route, asked ids.NodeID) (ret
 		return true, true // checkAgain has authorized the request again
 	case errors.Is(err, ErrNoRoute):
 		return true, false
-	case errors.Is(err, errNoLeader):
-		// The route may still name this node, which has lost its replica.
+	case errors.Is(err, errNoLeader), // the route may still name this node, which has lost its replica
+		asked != lt.self && asked != 0 && lt.sender.NotSent(err):
 		r.leader.CompareAndSwap(uint64(asked), 0)
-		return true, false
-	case asked != lt.self && asked != 0 && lt.sender.NotSent(err):
-		r.leader.CompareAndSwap(uint64(asked), 0)
-		lt.resolver.noteUnreachable(r, asked)
+		lt.resolver.noteLeaderless(r)
 		return true, false
 	}
 	return false, false

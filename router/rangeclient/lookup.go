@@ -28,8 +28,8 @@ var _ spanRanges = (*rangegroup.Host)(nil)
 const (
 	// lookupSpansMax limits the spans of a batch. Misses that do not fit wait for it anyway, and then retry.
 	lookupSpansMax = 4096
-	// unreachablePause limits the lookups for a range whose replicas are all unreachable, which may last for hours.
-	unreachablePause = time.Second
+	// leaderlessPause limits the lookups for a range without a reachable leader, which may last for hours.
+	leaderlessPause = time.Second
 	// warmUpTimeout limits the read of the whole directory, and is also the backoff after a failed one.
 	warmUpTimeout = time.Minute
 )
@@ -109,20 +109,14 @@ func (res *resolver) resolve(ctx context.Context, span ids.Span) error {
 	}
 }
 
-// noteUnreachable records that a request for a range could not be sent to a node. If that is true of all its
-// replicas, none of them can say that the range has moved, so only the directory can.
-func (res *resolver) noteUnreachable(r *Route, node ids.NodeID) {
-	i := slices.IndexFunc(r.desc.Replicas, func(d ids.ReplicaDesc) bool { return d.Node == node })
-	if i < 0 {
+// noteLeaderless records that an attempt to reach a range has not found a leader. Only a leader would say that the keys
+// have moved or were split off, so after as many attempts as there are replicas, the directory is asked.
+func (res *resolver) noteLeaderless(r *Route) {
+	if r.leaderless.Add(1)%uint64(len(r.desc.Replicas)) != 0 {
 		return
 	}
-	bit, all := uint64(1)<<i, uint64(1)<<len(r.desc.Replicas)-1
-	if r.unreachable.Or(bit)|bit != all {
-		return
-	}
-	r.unreachable.Store(0)
 	now, last := time.Now(), r.lookedUp.Load()
-	if (last == nil || now.Sub(*last) >= unreachablePause) && r.lookedUp.CompareAndSwap(last, &now) {
+	if (last == nil || now.Sub(*last) >= leaderlessPause) && r.lookedUp.CompareAndSwap(last, &now) {
 		res.joinLookup(func(l *lookup) { l.stale = append(l.stale, r.desc.Span) })
 	}
 }

@@ -217,19 +217,51 @@ func TestLeftBehindReplica(t *testing.T) {
 func TestUnreachableRanges(t *testing.T) {
 	withWarmCache(t, 100, nil, func(t *testing.T, c *resolver, dir *countingDirectory) {
 		for key := 10; key < 100; key += 10 {
-			c.noteUnreachable(c.cache.lookup(numberedKey(key)), 2)
+			c.noteLeaderless(c.cache.lookup(numberedKey(key)))
 			time.Sleep(2 * time.Millisecond)
 			expectMoved(t, c, key)
 		}
 		dir.calls.Store(0)
 		for range 250 {
-			c.noteUnreachable(c.cache.lookup(numberedKey(10)), 2)
+			c.noteLeaderless(c.cache.lookup(numberedKey(10)))
 			time.Sleep(10 * time.Millisecond)
 		}
 		if calls := dir.calls.Load(); calls != 3 {
 			t.Errorf("%d lookups in 2.5 s", calls)
 		}
 	})
+}
+
+// allAlive is a sender whose failure detector suspects no node.
+type allAlive struct{ Sender }
+
+func (allAlive) Alive(ids.NodeID) bool  { return true }
+func (allAlive) NotSent(err error) bool { return err == errNotSent }
+
+// A range has lost quorum after a split. Its last replica is reachable, but does not tell where the keys have gone.
+func TestKeysSplitOffLeaderlessRange(t *testing.T) {
+	const survivor, dead = 2, 3
+	for _, hint := range []ids.NodeID{0, dead} {
+		withWarmCache(t, 10, nil, func(t *testing.T, c *resolver, dir *countingDirectory) {
+			stale := numberedRange(3, 2, 0, 4)
+			stale.Replicas = []ids.ReplicaDesc{{Node: survivor, Replica: 1}, {Node: 4, Replica: 2}, {Node: dead, Replica: 3}}
+			c.cache.learn([]*ids.Descriptor{stale})
+			dir.ranges[0], dir.ranges[1] = numberedRange(3, 3, 0, 2), numberedRange(4, 3, 2, 4)
+			leaders := &leaderTracker{self: 1, sender: allAlive{}, cache: c.cache, resolver: c}
+			for attempt := 0; c.cache.lookup(numberedKey(2)).desc.ID != 4; attempt++ {
+				if attempt == 10 {
+					t.Fatalf("with the hint %v, the route is still stale", hint)
+				}
+				r, err := c.cache.lookup(numberedKey(2)), errNotSent
+				asked := leaders.of(r, attempt)
+				if asked == survivor {
+					err = &ids.NotLeaderError{Leader: hint}
+				}
+				leaders.handleError(err, r, asked)
+				time.Sleep(10 * time.Millisecond)
+			}
+		})
+	}
 }
 
 // failingOnce is a directory whose first whole read fails.
