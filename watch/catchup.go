@@ -159,7 +159,8 @@ func (c *catchUp) read(ctx context.Context, win *window) {
 // failed ends a window that could not be read. Its watchers try again, except those whose history is gone.
 func (c *catchUp) failed(win *window, err error) {
 	h := win.m.h
-	if win.series.wide() && (errors.Is(err, errTooWide) || errors.Is(err, errNoMemory)) {
+	// After a split, a wide read may fail in a range that its watchers do not need.
+	if win.series.wide() && (errors.Is(err, errTooWide) || errors.Is(err, errNoMemory) || win.m.isForeign()) {
 		h.chargeWide(win.m, 0, true)
 		h.resume(append(h.endWindow(win, nil), c))
 		return
@@ -227,6 +228,7 @@ func (c *catchUp) enter(m *fanIn) (ids.Revision, bool) {
 		c.credit(m)
 		if w.st.setState(w, joining) {
 			mu.joining = keep(mu.joining, c)
+			m.rehomeSoonLocked()
 		} else {
 			c.done()
 		}
@@ -267,6 +269,7 @@ func (c *catchUp) enter(m *fanIn) (ids.Revision, bool) {
 func (c *catchUp) parkLocked(m *fanIn, state watcherState) {
 	if c.w.st.setState(c.w, state) {
 		m.mu.parked = keep(m.mu.parked, c)
+		m.rehomeSoonLocked()
 	} else {
 		c.done()
 	}

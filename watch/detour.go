@@ -2,7 +2,6 @@ package watch
 
 import (
 	"context"
-	"slices"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/revision/deleting"
@@ -49,8 +48,7 @@ func (l *input) finalLocked(c Claim) ids.Revision {
 	return final
 }
 
-// divert moves the watchers that wait for a deletion of other keys to detours. Those that are reading history follow
-// once they have reached the frontier. It runs in the pool.
+// divert moves the watchers that wait for a deletion of other keys to detours. It runs in the pool.
 func (m *fanIn) divert(context.Context) {
 	m.mu.Lock()
 	m.mu.deletions.diverting = false
@@ -59,27 +57,7 @@ func (m *fanIn) divert(context.Context) {
 		m.mu.Unlock()
 		return
 	}
-	var movers []mover
-	leaves := func(w *watcher) bool {
-		mv, ok := m.detourLocked(w, locks)
-		if ok && w.st.setState(w, joining) {
-			movers = append(movers, mv)
-		}
-		return ok
-	}
-	for _, w := range m.mu.set.all() {
-		if leaves(w) {
-			m.mu.set.remove(w)
-			w.pos.Store(max(w.pos.Load(), int64(known.frontier)))
-		}
-	}
-	m.mu.parked = slices.DeleteFunc(m.mu.parked, func(c *catchUp) bool {
-		if !leaves(c.w) {
-			return false
-		}
-		c.done()
-		return true
-	})
+	movers := m.takeMoversLocked(func(w *watcher) (mover, bool) { return m.detourLocked(w, locks) })
 	m.mu.Unlock()
 	m.h.move(movers, known)
 }

@@ -410,23 +410,45 @@ func (m *fanIn) rehomeSoonLocked() {
 // rehome moves watchers to other fan-ins if a split or merge has changed the ranges that they need, or if their
 // detour is over. It runs in the pool.
 func (m *fanIn) rehome(context.Context) {
-	var movers []mover
 	current := m.h.src.Current()
 	m.mu.Lock()
 	known, all := m.knownLocked(), m.detourOverLocked()
 	m.mu.moving = false
-	for _, w := range m.mu.set.all() {
-		if descs := m.rangesLocked(w); descs != nil && (all || runOf(descs) != m.key.whole()) {
-			m.mu.set.remove(w)
-			w.pos.Store(max(w.pos.Load(), int64(known.frontier)))
-			if w.st.setState(w, joining) {
-				movers = append(movers, mover{w: w, descs: descs})
-			}
-		}
-	}
+	movers := m.takeMoversLocked(func(w *watcher) (mover, bool) {
+		descs := m.rangesLocked(w)
+		return mover{w: w, descs: descs}, descs != nil && (all || runOf(descs) != m.key.whole())
+	})
 	m.tendDetourLocked(current)
 	m.mu.Unlock()
 	m.h.move(movers, known)
+}
+
+// takeMoversLocked removes the watchers that have another destination. That includes those that wait for the fan-in,
+// because what holds it back may not concern them. Those that are reading history follow once they reach the frontier.
+func (m *fanIn) takeMoversLocked(destination func(*watcher) (mover, bool)) (movers []mover) {
+	leaves := func(w *watcher) bool {
+		mv, ok := destination(w)
+		if ok && w.st.setState(w, joining) {
+			movers = append(movers, mv)
+		}
+		return ok
+	}
+	for _, w := range m.mu.set.all() {
+		if leaves(w) {
+			m.mu.set.remove(w)
+			w.pos.Store(max(w.pos.Load(), m.frontier.Load()))
+		}
+	}
+	stopsWaiting := func(c *catchUp) bool {
+		if !leaves(c.w) {
+			return false
+		}
+		c.done()
+		return true
+	}
+	m.mu.joining = slices.DeleteFunc(m.mu.joining, stopsWaiting)
+	m.mu.parked = slices.DeleteFunc(m.mu.parked, stopsWaiting)
+	return movers
 }
 
 // knownLocked returns what a new fan-in can take over from this one.

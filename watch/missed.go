@@ -62,7 +62,8 @@ func (m *fanIn) missLocked(x missed) {
 	m.mu.ring.reset(m.at())
 	m.forgetWindows()
 	m.h.resume(m.mu.parked)
-	m.mu.parked = nil
+	m.h.resume(m.mu.joining) // or they could move to a fan-in that does not know of the events
+	m.mu.parked, m.mu.joining = nil, nil
 }
 
 // cancelMissed cancels a watcher that may have missed an event.
