@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
+	"github.com/pontoon-kv/pontoon/e2e/history"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -73,28 +74,58 @@ func TestStaleRouteReadsFewDescriptors(t *testing.T) {
 // TestStaleRouteToLostRange: a node misses a split, and then the left half loses quorum. The right half still serves it.
 func TestStaleRouteToLostRange(t *testing.T) {
 	bubble(t, func(t *testing.T) {
-		const key = "z"
-		c := New(t, Options{Seed: 1, Nodes: 5, Splits: -1, Configure: func(_ int, cfg *node.Config) {
-			cfg.Balance.Paused = map[string]bool{"repair": true, "replicas": true, "spread": true, "leaders": true, "finish": true, "merge": true}
-		}})
-		holders := c.holders(1, key)
-		others := slices.DeleteFunc([]int{1, 2, 3, 4, 5}, func(i int) bool { return slices.Contains(holders, i) })
+		c, holders, others := beforeSplit(t, 1)
 		survivor, reader := holders[2], others[1]
-		mustPut(t, c, reader, key, "before")
-		time.Sleep(5 * time.Second)
 		c.must(c.Split(survivor, "m"))
-		from, to := uint64(c.Node(holders[1]).id), uint64(c.Node(others[0]).id)
-		for _, step := range []*pontoonpb.ChangeReplicasRequest{{Add: to}, {Promote: []uint64{to}, Remove: []uint64{from}}} {
-			c.Eventually(10*time.Second, "the replica moves", func() error {
-				return errorOf(c.Node(survivor).Process().ChangeReplicas(t.Context(), []byte(key), step))
-			})
-		}
+		moveReplica(c, survivor, "z", holders[1], others[0])
 		time.Sleep(time.Second)
 		c.Suspend(holders[0])
 		c.Suspend(holders[1])
 		defer c.Heal()
 		c.Eventually(20*time.Second, "the right half is read", func() error {
-			return errorOf(c.Node(reader).KV().Range(t.Context(), &pb.RangeRequest{Key: []byte(key)}))
+			return errorOf(c.Node(reader).KV().Range(t.Context(), &pb.RangeRequest{Key: []byte("z")}))
 		})
 	})
+}
+
+// TestWatchThroughLostRange: the only surviving replica of the left half has missed the split, so it accepts
+// subscriptions to the keys of the right half. No leader is left to contradict it.
+func TestWatchThroughLostRange(t *testing.T) {
+	seeds(t, func(t *testing.T, seed uint64) {
+		c, holders, others := beforeSplit(t, seed)
+		survivor, leader := holders[2], holders[0]
+		c.Transfer(RangeID(0), leader)
+		time.Sleep(time.Second)
+		for _, i := range holders[:2] {
+			c.net.MuteRange(c.Node(i).id, c.Node(survivor).id, RangeID(0))
+		}
+		c.must(c.Split(leader, "m"))
+		moveReplica(c, leader, "z", survivor, others[0])
+		moveReplica(c, leader, "z", holders[1], others[1])
+		time.Sleep(time.Second)
+		c.Suspend(holders[0])
+		c.Suspend(holders[1])
+		defer c.Heal()
+		time.Sleep(10 * time.Second)
+		rev := mustPut(t, c, others[0], "z", "after")
+		for _, i := range []int{survivor, others[2]} {
+			watchOne(c, i, history.Span{Key: "z"}, rev).awaits(c, 10*time.Second, rev)
+		}
+	})
+}
+
+// beforeSplit returns a cluster with one user range that every node has a route to, the nodes with its replicas, and
+// the others.
+func beforeSplit(t *testing.T, seed uint64) (c *Cluster, holders, others []int) {
+	c = New(t, Options{Seed: seed, Nodes: 6, Splits: -1, Configure: func(_ int, cfg *node.Config) {
+		cfg.Balance.Paused = map[string]bool{"repair": true, "replicas": true, "spread": true, "leaders": true, "finish": true, "merge": true}
+	}})
+	holders = c.holders(1, "z")
+	for i := 1; i <= c.Size(); i++ {
+		if mustPut(t, c, i, "z", "before"); !slices.Contains(holders, i) {
+			others = append(others, i)
+		}
+	}
+	time.Sleep(5 * time.Second)
+	return c, holders, others
 }

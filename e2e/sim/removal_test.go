@@ -24,6 +24,17 @@ func removeReplica(ctx context.Context, c *Cluster, through int, key string, i i
 	return err
 }
 
+// moveReplica moves a replica of a key's range between two nodes.
+func moveReplica(c *Cluster, through int, key string, from, to int) {
+	c.t.Helper()
+	old, next := uint64(c.Node(from).id), uint64(c.Node(to).id)
+	for _, step := range []*pontoonpb.ChangeReplicasRequest{{Add: next}, {Promote: []uint64{next}, Remove: []uint64{old}}} {
+		c.Eventually(10*time.Second, "the replica moves", func() error {
+			return errorOf(c.Node(through).Process().ChangeReplicas(context.Background(), []byte(key), step))
+		})
+	}
+}
+
 // replicaGone returns an error while a node has a replica of a range, removed or not.
 func replicaGone(c *Cluster, r ids.RangeID, i int) error {
 	for _, s := range c.Node(i).Process().Statuses() {

@@ -135,13 +135,7 @@ func TestMovedFromFullDisk(t *testing.T) {
 			return nil
 		}
 		c.Eventually(10*time.Second, "puts are refused", func() error { return every(rpctypes.ErrGRPCNoSpace) })
-		from, to := uint64(c.Node(2).id), uint64(c.Node(4).id)
-		for _, step := range []*pontoonpb.ChangeReplicasRequest{{Add: to}, {Promote: []uint64{to}, Remove: []uint64{from}}} {
-			c.Eventually(10*time.Second, "the replica moves", func() error {
-				_, err := c.Node(1).Process().ChangeReplicas(ctx, key, step)
-				return err
-			})
-		}
+		moveReplica(c, 1, Key(0), 2, 4)
 		c.Eventually(time.Minute, "puts are taken", func() error { return every(nil) })
 	})
 }

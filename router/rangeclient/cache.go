@@ -128,6 +128,17 @@ func (c *cache) locate(into []*Route, span ids.Span) (routes []*Route, ok bool) 
 	return into, bytes.Compare(span.End, covered) <= 0
 }
 
+// successors returns the cached descriptors that are newer than d and overlap it.
+func (c *cache) successors(d *ids.Descriptor) (newer []*ids.Descriptor) {
+	overlapping(c.table.Load(), d.Span, func(r *Route) bool {
+		if r.desc.Generation > d.Generation {
+			newer = append(newer, r.desc)
+		}
+		return true
+	})
+	return newer
+}
+
 // gapsMax bounds the gaps that are looked up separately for one span.
 const gapsMax = 32
 

@@ -73,7 +73,10 @@ func (c *Client) claimed(cl *Claimed, claim rangegroup.Claim, err error, done fu
 	r, by := cl.route, cl.By
 	if err != nil {
 		c.HandleError(err, r, by)
-		if errors.Is(err, errExpired) || by != c.self && !isResponse(err) {
+		if newer := c.cache.successors(cl.Range); len(newer) > 0 {
+			// A leader would respond so, but the old range may have none, while its keys are served elsewhere.
+			err = &ids.WrongRangeError{Range: cl.Range.ID, Descriptors: newer}
+		} else if errors.Is(err, errExpired) || by != c.self && !isResponse(err) {
 			err = unreachable(r.desc.ID, by, err)
 		}
 	} else {

@@ -24,6 +24,7 @@ type allAliveBut struct {
 }
 
 func (s allAliveBut) Alive(n ids.NodeID) bool { return n != s.dead }
+func (allAliveBut) NotSent(err error) bool    { return err == errNotSent }
 
 // testTracker returns the tracker of a node, and the route of a range with replicas on nodes 1 to 3.
 func testTracker(self ids.NodeID, ranges Ranges) (*leaderTracker, *Route) {

@@ -232,12 +232,6 @@ func TestUnreachableRanges(t *testing.T) {
 	})
 }
 
-// allAlive is a sender whose failure detector suspects no node.
-type allAlive struct{ Sender }
-
-func (allAlive) Alive(ids.NodeID) bool  { return true }
-func (allAlive) NotSent(err error) bool { return err == errNotSent }
-
 // A range has lost quorum after a split. Its last replica is reachable, but does not tell where the keys have gone.
 func TestKeysSplitOffLeaderlessRange(t *testing.T) {
 	const survivor, dead = 2, 3
@@ -247,7 +241,7 @@ func TestKeysSplitOffLeaderlessRange(t *testing.T) {
 			stale.Replicas = []ids.ReplicaDesc{{Node: survivor, Replica: 1}, {Node: 4, Replica: 2}, {Node: dead, Replica: 3}}
 			c.cache.learn([]*ids.Descriptor{stale})
 			dir.ranges[0], dir.ranges[1] = numberedRange(3, 3, 0, 2), numberedRange(4, 3, 2, 4)
-			leaders := &leaderTracker{self: 1, sender: allAlive{}, cache: c.cache, resolver: c}
+			leaders := &leaderTracker{self: 1, sender: allAliveBut{}, cache: c.cache, resolver: c}
 			for attempt := 0; c.cache.lookup(numberedKey(2)).desc.ID != 4; attempt++ {
 				if attempt == 10 {
 					t.Fatalf("with the hint %v, the route is still stale", hint)
