@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -45,6 +46,10 @@ func (s *swarm) run(t *testing.T) {
 		threshold.Set("balancer.batchMin", 0)
 		threshold.Set("rangegroup.samplesPerPiece", 2)
 		threshold.Set("agent.sampleSeconds", 1)
+	}
+	if slices.Contains(s.episodes, "outage") && s.opt.Seed%2 == 1 { // a few stuck revocations must be able to take all slots
+		threshold.Set("lease.revokeConcurrencyDefault", 1)
+		threshold.Set("lease.slowMax", 1)
 	}
 	t.Cleanup(threshold.Reset)
 	t.Cleanup(r.ports.close)
