@@ -156,12 +156,6 @@ func newFanIn(h *Hub, key runKey, descs []*ids.Descriptor, s start) *fanIn {
 
 func (m *fanIn) at() ids.Revision { return ids.Revision(m.frontier.Load()) }
 
-func (m *fanIn) isForeign() bool {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	return m.mu.foreign
-}
-
 // deliveredUpTo reports whether the watcher has everything up to a revision, and nothing above the frontier.
 // If not, it returns the revision that the frontier has to reach for that. The caller holds the mu of the
 // watcher's stream.

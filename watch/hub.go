@@ -319,6 +319,7 @@ func (h *Hub) enter(mv mover, known start) error {
 	if !ok {
 		return nil
 	}
+	m.noteIfForeign(w)
 	c := h.newCatchUp(w)
 	if _, more := c.enter(m); more {
 		h.catchUps.submit(c.run)
@@ -399,6 +400,19 @@ func (m *fanIn) end() {
 // rehomeAfter is the time from a change of ranges until watchers move. Until then, their fan-in has more ranges than
 // they need. So they get the same events, a little later.
 const rehomeAfter = time.Second
+
+// noteIfForeign notices a new member that does not need all ranges, because it was located before they split.
+func (m *fanIn) noteIfForeign(w *watcher) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.mu.foreign = m.mu.foreign || len(m.inputsLocked(w.span())) < len(m.mu.inputs)
+}
+
+func (m *fanIn) isForeign() bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.mu.foreign
+}
 
 func (m *fanIn) rehomeSoonLocked() {
 	if (m.mu.foreign || m.key.detour) && !m.mu.moving {

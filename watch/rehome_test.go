@@ -75,6 +75,26 @@ func TestWaitingWatcherLeavesLostHalf(t *testing.T) {
 	})
 }
 
+// TestStaleWatcherLeavesLostHalf: a watcher that has missed a split enters a fan-in that was created after it.
+func TestStaleWatcherLeavesLostHalf(t *testing.T) {
+	src := &lostLeft{}
+	withSource(t, Config{}, src.over, func(s *service) {
+		src.stale.Store(s.c.ranges[0].desc)
+		s.c.split("m")
+		synctest.Wait()
+		s.create(&pb.WatchCreateRequest{Key: []byte("a"), RangeEnd: []byte{0}})
+		s.want("0 @1 created")
+		time.Sleep(time.Second)
+		s.create(&pb.WatchCreateRequest{Key: []byte("z")})
+		s.want("1 @1 created")
+		s.c.mu.Lock()
+		s.c.ranges[0].leaderless = true
+		s.c.mu.Unlock()
+		s.put("z", "1")
+		s.want("1 @2 z@2=1")
+	})
+}
+
 // TestHerdLeavesLostHalf: watchers that have missed a split share a fan-in over both halves. Reading their history does
 // not depend on the half that they do not watch.
 func TestHerdLeavesLostHalf(t *testing.T) {
