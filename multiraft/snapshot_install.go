@@ -39,14 +39,8 @@ func SnapshotRange(payload []byte) ids.RangeID {
 // must never have been removed. The snapshot may share keys only with replicas of ranges that its range has absorbed.
 func (h *Host) admitSnapshot(s *snapshot.Header) (install func(*storage.Import) error, err error) {
 	d := s.State.Descriptor
-	h.mu.RLock()
-	near := h.mu.byStart.Around(d.Span)
-	h.mu.RUnlock()
-	for _, g := range near {
-		other := g.Descriptor()
-		if g.r != d.ID && other.Span.Overlaps(d.Span) && (h.cfg.Displace == nil || !d.Outlives(other)) {
-			return nil, fmt.Errorf("it overlaps the replica of range %d", g.r)
-		}
+	if err := h.checkOverlap(d); err != nil {
+		return nil, err
 	}
 	if g := h.Group(d.ID); g != nil {
 		if g.replica != s.To {
@@ -65,6 +59,20 @@ func (h *Host) admitSnapshot(s *snapshot.Header) (install func(*storage.Import) 
 	}
 	sm, err := h.cfg.AcceptSnapshot(s.State)
 	return func(tables *storage.Import) error { return h.createReplica(s, tables, sm) }, err
+}
+
+// checkOverlap fails if a snapshot has keys of a replica that it cannot displace. It holds the lock throughout, so that it
+// sees the keys of a split in either the old range or the new one.
+func (h *Host) checkOverlap(d *ids.Descriptor) error {
+	h.mu.RLock()
+	defer h.mu.RUnlock()
+	for _, g := range h.mu.byStart.Around(d.Span) {
+		other := g.Descriptor()
+		if g.r != d.ID && other.Span.Overlaps(d.Span) && (h.cfg.Displace == nil || !d.Outlives(other)) {
+			return fmt.Errorf("it overlaps the replica of range %d", g.r)
+		}
+	}
+	return nil
 }
 
 // createReplica installs the snapshot of a range that has no replica here, and starts the replica.

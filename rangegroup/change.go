@@ -260,7 +260,6 @@ func (r *Replica) changedBy(g group, e *raftpb.Entry) error {
 	}
 	if o.ranges != nil {
 		r.publish()
-		g.SetDescriptor(r.desc)
 		r.frozenTimers = frozenTimers{}
 		if o.absorbed != nil {
 			r.host.finishAbsorbed(o.absorbed, r.desc)
@@ -277,6 +276,9 @@ func (r *Replica) changedBy(g group, e *raftpb.Entry) error {
 				return err
 			}
 		}
+		// Until now, the group has covered the keys of a new range. Otherwise a snapshot of that range could be admitted as
+		// a new replica, and overwrite the state of the one that was being opened.
+		g.SetDescriptor(r.desc)
 		r.host.described(leads, o.ranges...)
 	}
 	l := r.lead

@@ -3,6 +3,7 @@ package rangegroup
 import (
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/pontoon-kv/pontoon/multiraft"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -192,7 +193,11 @@ func (h *Host) Displace(d *ids.Descriptor) (gone []ids.RangeID, err error) {
 			return nil, err
 		}
 	}
-	return gone, nil
+	if len(gone) == 0 {
+		return nil, nil
+	}
+	born, err := h.Displace(d) // a replica may have applied a split before it stopped
+	return slices.Compact(slices.Sorted(slices.Values(append(gone, born...)))), err
 }
 
 func (h *Host) discard(r *Replica) error {

@@ -1,10 +1,12 @@
 package rangegroup
 
 import (
+	"slices"
 	"testing"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/rangegroup/logentry"
 	"github.com/pontoon-kv/pontoon/storage"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -70,6 +72,29 @@ func TestHeirGoesFirst(t *testing.T) {
 		}
 	case <-time.After(5 * time.Second):
 		t.Error("the snapshot waits for ever, and so does the end of the node")
+	}
+}
+
+// TestDisplaceSplittingReplica: an obsolete replica applies a split while a snapshot stops it. The snapshot has to
+// replace both halves.
+func TestDisplaceSplittingReplica(t *testing.T) {
+	w := newFeedWorld(t, 1)
+	w.storeLog()
+	w.h.register(w.r)
+	s, _, err := w.h.engine.Range(w.r.id)
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, s.Descriptor = splitAt(w.r.desc, &pontoonpb.SplitRequest{Key: ids.UserKey([]byte("m")), NewRange: 4})
+	w.h.stopGroup = func(id ids.RangeID) error {
+		if id != w.r.id {
+			return nil
+		}
+		return w.h.enter(expectedReplica(w.h, s))
+	}
+	gone, err := w.h.Displace(&ids.Descriptor{ID: 5, Generation: 9, Span: ids.UserSpace})
+	if want := []ids.RangeID{w.r.id, 4}; err != nil || !slices.Equal(gone, want) {
+		t.Errorf("displaced %v, %v; want %v", gone, err, want)
 	}
 }
 

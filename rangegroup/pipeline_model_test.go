@@ -116,6 +116,7 @@ type fakeGroup struct {
 	scheduled atomic.Bool // timers ask for a turn as well
 	transfers int
 	wakes     int
+	described func() // called by SetDescriptor
 }
 
 func (g *fakeGroup) Status() multiraft.Status     { return g.status }
@@ -126,7 +127,11 @@ func (g *fakeGroup) TellCommit(uint64)            {}
 func (g *fakeGroup) Installing() bool             { return false }
 func (g *fakeGroup) last() uint64                 { return g.first + uint64(len(g.log)) - 1 }
 
-func (g *fakeGroup) SetDescriptor(*ids.Descriptor) {}
+func (g *fakeGroup) SetDescriptor(*ids.Descriptor) {
+	if g.described != nil {
+		g.described()
+	}
+}
 
 // Later takes back the committed entries that were not applied.
 func (g *fakeGroup) Later(n int) { g.commit = g.applying + uint64(n) }

@@ -4,6 +4,8 @@ import (
 	"testing"
 	"testing/synctest"
 
+	"github.com/pontoon-kv/pontoon/multiraft"
+	"github.com/pontoon-kv/pontoon/multiraft/transport/simnet"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/rangegroup/pipeline"
@@ -30,6 +32,29 @@ func TestSplitWithUsedID(t *testing.T) {
 			}
 		}
 	})
+}
+
+// TestSplitKeepsKeysCovered: a snapshot is installed as a new replica if no Raft group has its keys. So the new range's
+// group has to exist before the old one gives them up.
+func TestSplitKeepsKeysCovered(t *testing.T) {
+	const born = 9
+	w := newMergeWorld(t)
+	l := w.left.leader()
+	network := simnet.New(simnet.Options{})
+	defer network.Close()
+	groups, err := multiraft.New(multiraft.Config{Node: 1, Engine: l.host.engine, Transport: network.Join(1, 1)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer groups.Close()
+	l.host.groups = groups
+	covered := true
+	l.g.described = func() { covered = covered && groups.Group(born) != nil }
+	split := w.ask(w.left, &pontoonpb.SplitRequest{Generation: uint64(l.desc.Generation), Key: ids.UserKey([]byte("b")), NewRange: born})
+	w.run(w.left)
+	if w.answered(split); !covered {
+		t.Error("the range shrank before the new one had a group")
+	}
 }
 
 // TestConfirmationBeforeSplit: a confirmation that was asked for before a Split was appended arrives after
