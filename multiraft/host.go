@@ -56,6 +56,8 @@ type Host struct {
 		started bool
 		closed  bool
 		random  *rand.Rand
+
+		reserved map[*reservation]struct{} // see snapshot_overlap.go
 	}
 	awake struct {
 		sync.Mutex
@@ -123,6 +125,7 @@ func New(cfg Config) (*Host, error) {
 	h.mu.random = rand.New(rand.NewPCG(seed, uint64(cfg.Node)))
 	h.mu.groups = make(map[ids.RangeID]*Group)
 	h.mu.peers = make(map[ids.NodeID]int)
+	h.mu.reserved = make(map[*reservation]struct{})
 	h.awake.groups = make(map[*Group]struct{})
 	h.ticks.Store(1)
 	h.turns = make([]activity, cfg.Workers)
@@ -194,6 +197,7 @@ func (h *Host) add(cfg GroupConfig, fresh bool) (*Group, error) {
 	}
 	if fresh {
 		g.fresh = &cfg.State
+		g.unsettled.Store(cfg.State.Descriptor)
 	}
 	h.mu.Lock()
 	switch {
@@ -297,6 +301,7 @@ func (h *Host) Remove(r ids.RangeID) error {
 	running := h.mu.started
 	if g != nil {
 		g.inbox.removing.Store(true) // before any worker can begin
+		defer h.reserveLocked(g)()   // its last turn may still apply a split
 	}
 	h.mu.Unlock()
 	if g == nil {

@@ -61,20 +61,6 @@ func (h *Host) admitSnapshot(s *snapshot.Header) (install func(*storage.Import) 
 	return func(tables *storage.Import) error { return h.createReplica(s, tables, sm) }, err
 }
 
-// checkOverlap fails if a snapshot has keys of a replica that it cannot displace. It holds the lock throughout, so that it
-// sees the keys of a split in either the old range or the new one.
-func (h *Host) checkOverlap(d *ids.Descriptor) error {
-	h.mu.RLock()
-	defer h.mu.RUnlock()
-	for _, g := range h.mu.byStart.Around(d.Span) {
-		other := g.Descriptor()
-		if g.r != d.ID && other.Span.Overlaps(d.Span) && (h.cfg.Displace == nil || !d.Outlives(other)) {
-			return fmt.Errorf("it overlaps the replica of range %d", g.r)
-		}
-	}
-	return nil
-}
-
 // createReplica installs the snapshot of a range that has no replica here, and starts the replica.
 func (h *Host) createReplica(s *snapshot.Header, tables *storage.Import, sm StateMachine) error {
 	state := s.State
@@ -84,7 +70,7 @@ func (h *Host) createReplica(s *snapshot.Header, tables *storage.Import, sm Stat
 	state.HardState = newHardState(s.Term, 0, state.Applied.Index)
 	state.Truncated = storage.EntryID{Term: state.Applied.Term, Index: state.Applied.Index}
 	state.Last = state.Applied.Index
-	if err := h.ingest(tables, state); err != nil {
+	if err := h.ingest(tables, state, true); err != nil {
 		return err
 	}
 	_, err := h.add(GroupConfig{State: state, StateMachine: sm}, true)
@@ -108,25 +94,34 @@ func (h *Host) restoreReplica(s *snapshot.Header, tables *storage.Import) error 
 	case <-h.ctx.Done():
 		return ErrClosed
 	}
-	err := h.ingest(tables, in.state)
+	err := h.ingest(tables, in.state, false)
 	if errors.Is(err, ErrClosed) {
 		return err // the replica itself is intact
 	}
-	g.appender.lost.Store(err != nil)
+	if g.appender.lost.Store(err != nil); err == nil {
+		g.unsettled.Store(in.state.Descriptor)
+	}
 	g.inbox.complete(completion{installed: in, err: err})
 	h.writer.unblock(&g.appender)
 	return err
 }
 
 // ingest stops the replicas that a snapshot displaces, and replaces their data and that of its own replica.
-func (h *Host) ingest(tables *storage.Import, s storage.RangeState) (err error) {
+// fresh means that it is a new replica.
+func (h *Host) ingest(tables *storage.Import, s storage.RangeState, fresh bool) (err error) {
 	var displaced []ids.RangeID
 	if h.cfg.Displace != nil {
+		defer h.reserveDisplaced(s.Descriptor)()
 		if displaced, err = h.cfg.Displace(s.Descriptor); err != nil {
 			return err
 		}
 		if h.ctx.Err() != nil {
 			return ErrClosed // the replicas may still be running, see Host.Remove
+		}
+	}
+	if fresh {
+		if err := h.checkNotStored(&s); err != nil {
+			return err
 		}
 	}
 	h.traceInstall(rafttrace.BeforeInstall, &s)
@@ -191,5 +186,11 @@ func (g *Group) restored(in *incomingSnapshot) {
 	g.status.Applied = s.Applied.Index
 	g.truncator.Restored()
 	g.SetDescriptor(s.Descriptor)
+	g.settle(s)
+}
+
+// settle tells the state machine of an installed snapshot.
+func (g *Group) settle(s storage.RangeState) {
 	g.guard.stateMachine(func() error { return g.sm.Restored(g, s) })
+	g.unsettled.Store(nil)
 }

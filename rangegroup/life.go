@@ -70,8 +70,24 @@ func (h *Host) Accept(s storage.RangeState) (multiraft.StateMachine, error) {
 		if r.id == s.Descriptor.ID || d.Span.Overlaps(s.Descriptor.Span) && !s.Descriptor.Outlives(d) {
 			return nil, fmt.Errorf("the replica of %v is still here", d)
 		}
+		if left := h.absorberOf(d); left != nil && d.Span.Overlaps(s.Descriptor.Span) && !s.Descriptor.Outlives(left) {
+			return nil, fmt.Errorf("the replica of %v has yet to absorb that of %v", left, d)
+		}
 	}
 	return machine{expectedReplica(h, s)}, nil
+}
+
+// absorberOf returns the descriptor of the local replica that may still need a frozen replica's data, or nil.
+func (h *Host) absorberOf(d *ids.Descriptor) *ids.Descriptor {
+	if d.Frozen == nil {
+		return nil
+	}
+	if r := h.replicas.Get(d.Frozen.Left); r != nil {
+		if left := r.shared.Load().desc; left.Generation <= d.Frozen.Generation {
+			return left
+		}
+	}
+	return nil
 }
 
 // settleIn adds a replica to the host when its snapshot has arrived.

@@ -2,6 +2,7 @@ package rangegroup
 
 import (
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -95,6 +96,30 @@ func TestDisplaceSplittingReplica(t *testing.T) {
 	gone, err := w.h.Displace(&ids.Descriptor{ID: 5, Generation: 9, Span: ids.UserSpace})
 	if want := []ids.RangeID{w.r.id, 4}; err != nil || !slices.Equal(gone, want) {
 		t.Errorf("displaced %v, %v; want %v", gone, err, want)
+	}
+}
+
+// TestSnapshotSparesFrozenReplica: elsewhere, the left range has absorbed the right one, and split at the same key. This
+// node's left replica will apply both entries, and needs the frozen replica for the first.
+func TestSnapshotSparesFrozenReplica(t *testing.T) {
+	w := newMergeWorld(t)
+	absorb := w.freeze()
+	r := w.right.replicas[1]
+	d := *r.desc
+	d.ID, d.Generation, d.Frozen = 9, d.Generation+2, nil
+	accept := func() error {
+		_, err := r.host.Accept(InitialState(&d, r.replica, r.conf))
+		return err
+	}
+	r.host.cfg.Node, _ = d.NodeOf(r.replica)
+	if err := accept(); err == nil || !strings.Contains(err.Error(), "has yet to absorb") {
+		t.Errorf("before the merge is applied: %v", err)
+	}
+	w.refuse(absorb.Generation)
+	w.run(w.left)
+	w.follow(w.left)
+	if err := accept(); err != nil {
+		t.Errorf("once the left replica cannot absorb it: %v", err)
 	}
 }
 

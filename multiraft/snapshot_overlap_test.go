@@ -1,0 +1,123 @@
+package multiraft
+
+import (
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/pontoon-kv/pontoon/multiraft/transport/simnet"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/storage"
+)
+
+// withOneRange runs f with a cluster whose first node accepts new replicas, and any displacement.
+func withOneRange(t *testing.T, f func(c *cluster, n *testNode, r ids.RangeID)) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, 3, 1, simnet.Options{Seed: 1, Delay: time.Millisecond})
+		defer c.close()
+		c.eventually(5*time.Second, "a leader", c.allLed)
+		n := c.nodes[0]
+		n.host.cfg.Displace = func(*ids.Descriptor) ([]ids.RangeID, error) { return nil, nil }
+		n.host.cfg.AcceptSnapshot = func(s storage.RangeState) (StateMachine, error) {
+			return &machine{c: c, node: n, r: s.Descriptor.ID, state: s}, nil
+		}
+		f(c, n, c.ranges[0])
+	})
+}
+
+// expectOverlap checks whether the snapshot of a newer range at the end of a span would be rejected.
+func (n *testNode) expectOverlap(when string, span ids.Span, want bool) {
+	n.c.t.Helper()
+	span.Start = ids.Next(span.Start)
+	if err := n.host.checkOverlap(&ids.Descriptor{ID: 77, Generation: 9, Span: span}); (err != nil) != want {
+		n.c.t.Errorf("%s: got %v, want a rejection: %v", when, err, want)
+	}
+}
+
+// TestKeysOfStoppingReplicaAreReserved: its last turn may apply a split, which creates a replica for some of them.
+func TestKeysOfStoppingReplicaAreReserved(t *testing.T) {
+	withOneRange(t, func(c *cluster, n *testNode, r ids.RangeID) {
+		removed := make(chan error)
+		n.inspect(r, func(*Group, *machine) {
+			go func() { removed <- n.host.Remove(r) }()
+			time.Sleep(time.Millisecond)
+			n.expectOverlap("during its last turn", c.span(r), true)
+		})
+		if err := <-removed; err != nil {
+			c.t.Fatal(err)
+		}
+		n.expectOverlap("afterwards", c.span(r), false)
+	})
+}
+
+// TestKeysOfDisplacedReplicaAreReserved: the installation deletes them, even where the snapshot has no keys.
+func TestKeysOfDisplacedReplicaAreReserved(t *testing.T) {
+	withOneRange(t, func(c *cluster, n *testNode, r ids.RangeID) {
+		const absorber = 50
+		span := c.span(r)
+		s := c.initial(absorber, 2)
+		s.Descriptor.Span, s.Descriptor.Generation = ids.Span{Start: c.span(r - 1).Start, End: ids.Next(span.Start)}, 5
+		n.host.cfg.Displace = func(*ids.Descriptor) ([]ids.RangeID, error) {
+			err := n.host.Remove(r)
+			n.expectOverlap("before the installation", span, true)
+			return []ids.RangeID{r}, err
+		}
+		if err := n.receive(s); err != nil {
+			c.t.Fatal(err)
+		}
+		n.expectOverlap("afterwards", span, false)
+	})
+}
+
+// TestKeysOfInstalledSnapshotAreReserved: a snapshot has extended a range, whose worker is too busy to notice.
+func TestKeysOfInstalledSnapshotAreReserved(t *testing.T) {
+	withOneRange(t, func(c *cluster, n *testNode, r ids.RangeID) {
+		s := c.initial(r, 2)
+		s.Descriptor.Span.End, s.Descriptor.Generation = c.span(r+1).End, 5
+		s.Applied, s.Truncated, s.Last = storage.Applied{Index: 100, Term: 20}, storage.EntryID{Index: 100, Term: 20}, 100
+		c.net.Isolate(n.id)
+		busy, resume := make(chan struct{}), make(chan struct{})
+		n.host.cfg.Displace = func(*ids.Descriptor) ([]ids.RangeID, error) {
+			go n.inspect(r, func(*Group, *machine) { close(busy); <-resume })
+			<-busy
+			return nil, nil
+		}
+		if err := n.receive(s); err != nil {
+			c.t.Fatal(err)
+		}
+		n.expectOverlap("before the group's next turn", c.span(r+1), true)
+		close(resume)
+		synctest.Wait()
+		if err := n.host.checkOverlap(&ids.Descriptor{ID: 77, Generation: 9, Span: ids.UserSpace}); err != nil {
+			c.t.Errorf("afterwards, it cannot be displaced: %v", err)
+		}
+	})
+}
+
+// TestSnapshotSparesStoredReplica: a replica that is about to be started keeps its vote and its log.
+func TestSnapshotSparesStoredReplica(t *testing.T) {
+	withOneRange(t, func(c *cluster, n *testNode, r ids.RangeID) {
+		if err := n.host.Remove(r); err != nil {
+			c.t.Fatal(err)
+		}
+		if err := n.receive(c.initial(r, 2)); err == nil || !strings.Contains(err.Error(), "stored") {
+			c.t.Errorf("got %v, want a rejection", err)
+		}
+	})
+}
+
+// receive sends the node a snapshot of an empty range, as if from the second node.
+func (n *testNode) receive(s storage.RangeState) error {
+	from := &testNode{c: n.c, id: 2, fs: vfs.NewMem()}
+	from.open()
+	defer from.engine.Close()
+	b := from.engine.NewBatch()
+	defer b.Close()
+	b.CreateRange(s)
+	if err := b.Commit(true); err != nil {
+		return err
+	}
+	return <-sendSnapshot(n.c.t.(*testing.T), from, n, s.Descriptor.ID, s.Applied.Term)
+}
