@@ -57,6 +57,9 @@ func (h *Host) admitSnapshot(s *snapshot.Header) (install func(*storage.Import) 
 	case h.cfg.AcceptSnapshot == nil:
 		return nil, errors.New("the range has no replica here")
 	}
+	if err := h.checkNotStored(d.ID, s.To); err != nil {
+		return nil, err
+	}
 	sm, err := h.cfg.AcceptSnapshot(s.State)
 	return func(tables *storage.Import) error { return h.createReplica(s, tables, sm) }, err
 }
@@ -119,8 +122,8 @@ func (h *Host) ingest(tables *storage.Import, s storage.RangeState, fresh bool) 
 			return ErrClosed // the replicas may still be running, see Host.Remove
 		}
 	}
-	if fresh {
-		if err := h.checkNotStored(&s); err != nil {
+	if fresh { // a split may have created the replica during the transfer
+		if err := h.checkNotStored(s.Descriptor.ID, s.Replica); err != nil {
 			return err
 		}
 	}

@@ -6,7 +6,6 @@ import (
 	"slices"
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
-	"github.com/pontoon-kv/pontoon/storage"
 )
 
 // Installing a snapshot overwrites all data in its span, so no other replica may have keys there, except those that it
@@ -63,9 +62,9 @@ func (h *Host) checkOverlap(d *ids.Descriptor) error {
 }
 
 // checkNotStored fails if the engine has a replica that has no group. It is about to be started, and may have voted.
-func (h *Host) checkNotStored(s *storage.RangeState) error {
-	own, stored, err := h.cfg.Engine.Range(s.Descriptor.ID)
-	if err == nil && stored && own.Replica == s.Replica {
+func (h *Host) checkNotStored(r ids.RangeID, replica ids.ReplicaID) error {
+	own, stored, err := h.cfg.Engine.Range(r)
+	if err == nil && stored && own.Replica == replica {
 		return errors.New("the replica is stored, but not running")
 	}
 	return err

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/pontoon-kv/pontoon/multiraft/internal/snapshot"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/simnet"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/storage"
@@ -99,13 +100,23 @@ func TestKeysOfInstalledSnapshotAreReserved(t *testing.T) {
 // TestSnapshotSparesStoredReplica: a replica that is about to be started keeps its vote and its log.
 func TestSnapshotSparesStoredReplica(t *testing.T) {
 	withOneRange(t, func(c *cluster, n *testNode, r ids.RangeID) {
-		if err := n.host.Remove(r); err != nil {
-			c.t.Fatal(err)
+		born := c.initial(r+1, n.id)
+		n.host.cfg.Displace = func(*ids.Descriptor) ([]ids.RangeID, error) { return nil, n.store(born) }
+		if err := n.receive(c.initial(r+1, 2)); err == nil || !strings.Contains(err.Error(), "stored") {
+			c.t.Errorf("stored during the transfer: got %v, want a rejection", err)
 		}
-		if err := n.receive(c.initial(r, 2)); err == nil || !strings.Contains(err.Error(), "stored") {
-			c.t.Errorf("got %v, want a rejection", err)
+		if _, err := n.host.admitSnapshot(&snapshot.Header{From: 2, To: born.Replica, State: born}); err == nil {
+			c.t.Error("stored before the transfer: the snapshot is admitted")
 		}
 	})
+}
+
+// store writes a replica's state to the node's engine, without starting it.
+func (n *testNode) store(s storage.RangeState) error {
+	b := n.engine.NewBatch()
+	defer b.Close()
+	b.CreateRange(s)
+	return b.Commit(true)
 }
 
 // receive sends the node a snapshot of an empty range, as if from the second node.
@@ -113,10 +124,7 @@ func (n *testNode) receive(s storage.RangeState) error {
 	from := &testNode{c: n.c, id: 2, fs: vfs.NewMem()}
 	from.open()
 	defer from.engine.Close()
-	b := from.engine.NewBatch()
-	defer b.Close()
-	b.CreateRange(s)
-	if err := b.Commit(true); err != nil {
+	if err := from.store(s); err != nil {
 		return err
 	}
 	return <-sendSnapshot(n.c.t.(*testing.T), from, n, s.Descriptor.ID, s.Applied.Term)

@@ -18,6 +18,7 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/wire"
 	"go.etcd.io/raft/v3/raftpb"
+	"go.uber.org/zap"
 	"google.golang.org/protobuf/proto"
 )
 
@@ -235,8 +236,13 @@ func (i *Import) closeTable() error {
 // tombstones. Every local replica whose span overlaps must be named. No other writes to these ranges may
 // happen meanwhile. After an error, the import is aborted.
 func (i *Import) Finish(s RangeState, destroy []ids.RangeID) error {
-	err := i.finish(s, destroy)
-	return errors.Join(err, i.Abort())
+	if err := i.finish(s, destroy); err != nil {
+		return errors.Join(err, i.Abort())
+	}
+	if err := i.Abort(); err != nil { // the caller must still start the replica, which is now stored
+		i.e.rare.Warn("failed to remove the files of an installed snapshot; they stay until the next start", zap.Error(err))
+	}
+	return nil
 }
 
 func (i *Import) finish(s RangeState, destroy []ids.RangeID) error {
