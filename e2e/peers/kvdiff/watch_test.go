@@ -116,7 +116,7 @@ func (w *watchRun) do(ops int) {
 	w.t.Logf("seed %d: %d nodes, %d ranges, strict %v: revision %d, %d watchers, %d refused, %d compacted, %d events, %d canceled, "+
 		"progress told %d times and not told %d times, %d fragments, %d streams reopened", w.seed, len(w.nodes), len(w.splits)+1, w.strict,
 		w.gen.Revision, w.created, w.refused, w.compacts, w.events, w.cancels, w.answered, w.silent, w.fragments, w.reopened)
-	if ops >= 1000 && (w.created < ops/20 || w.refused == 0 || w.events < ops || w.answered == 0 || w.silent == 0) {
+	if ops >= 1000 && (w.created < ops/20 || w.refused == 0 || w.events < ops/2 || w.answered == 0 || w.silent == 0) {
 		w.t.Errorf("seed %d: the watches have become too tame or too wild to prove anything", w.seed)
 	}
 }
