@@ -74,7 +74,7 @@ func (h *Host) Accept(s storage.RangeState) (multiraft.StateMachine, error) {
 		if r.id == s.Descriptor.ID || d.Span.Overlaps(s.Descriptor.Span) && !s.Descriptor.Outlives(d) {
 			return nil, fmt.Errorf("the replica of %v is still here", d)
 		}
-		if left := h.absorberOf(d); left != nil && d.Span.Overlaps(s.Descriptor.Span) && !s.Descriptor.Outlives(left) {
+		if left := absorberOf(d, h.replicas); left != nil && d.Span.Overlaps(s.Descriptor.Span) && !s.Descriptor.Outlives(left) {
 			return nil, fmt.Errorf("the replica of %v has yet to absorb that of %v", left, d)
 		}
 	}
@@ -82,11 +82,11 @@ func (h *Host) Accept(s storage.RangeState) (multiraft.StateMachine, error) {
 }
 
 // absorberOf returns the descriptor of the local replica that may still need a frozen replica's data, or nil.
-func (h *Host) absorberOf(d *ids.Descriptor) *ids.Descriptor {
+func absorberOf(d *ids.Descriptor, replicas *registry.Registry[*Replica]) *ids.Descriptor {
 	if d.Frozen == nil {
 		return nil
 	}
-	if r := h.replicas.Get(d.Frozen.Left); r != nil {
+	if r := replicas.Get(d.Frozen.Left); r != nil {
 		if left := r.shared.Load().desc; left.Generation <= d.Frozen.Generation {
 			return left
 		}
