@@ -99,6 +99,8 @@ func TestReplicaStops(t *testing.T) {
 				pauseRepair(c, other, false)
 				awaitTolerance(c, other, 1, "")
 				awaitReconciled(c, other, 10*time.Second)
+				// Status follows the leader, which applies the promotion one message before the followers learn of its commit.
+				time.Sleep(10 * time.Millisecond)
 				c.Kill(other)
 				time.Sleep(5 * time.Second)
 				mustPut(t, c, victim, "k", "2")
