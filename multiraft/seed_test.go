@@ -132,8 +132,11 @@ func TestSeedPrecedence(t *testing.T) {
 					s.c.net.Isolate(1)
 					time.Sleep(3 * time.Second)
 				}
-				_ = s.begin(2, tc.second) // rejected at least once, while the first snapshot ends
-				if err := s.begin(2, tc.second); (err == nil) != (tc.winner == 2) {
+				err := s.begin(2, tc.second)
+				if err != nil { // the first snapshot may still have been ending
+					err = s.begin(2, tc.second)
+				}
+				if (err == nil) != (tc.winner == 2) {
 					t.Fatalf("the second snapshot: %v", err)
 				}
 				if err := s.end(tc.winner); err != nil || s.n.host.Group(77) == nil {
