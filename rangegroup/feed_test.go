@@ -355,6 +355,29 @@ func TestFeedEnds(t *testing.T) {
 	}
 }
 
+// TestLeavingReplicaEndsFeeds: it may never get the entry that removes it, so its subscribers must move before that.
+func TestLeavingReplicaEndsFeeds(t *testing.T) {
+	for _, leaving := range []bool{false, true} {
+		w := newFeedWorld(t, 1)
+		s, _ := w.subscribe()
+		d := new(*w.r.desc)
+		d.Replicas = slices.Clone(d.Replicas)
+		for i := range d.Replicas {
+			d.Replicas[i].Leaving = leaving && d.Replicas[i].Replica == w.r.replica
+		}
+		w.r.desc, w.r.outcome = d, outcomeOfChange{ranges: []*ids.Descriptor{d}}
+		if err := w.r.changedBy(w.g, &raftpb.Entry{}); err != nil {
+			t.Fatal(err)
+		}
+		if (s.over != nil) != leaving {
+			t.Errorf("leaving is %v, but the subscription ended with %v", leaving, s.over)
+		}
+		if _, _, err := w.h.Subscribe(3, 1, &recorder{}); (err != nil) != leaving {
+			t.Errorf("leaving is %v, but a new subscription returned %v", leaving, err)
+		}
+	}
+}
+
 // TestFeedHistory: compacted history is not read as if it were complete, and a watch from exactly the floor
 // is legal.
 func TestFeedHistory(t *testing.T) {
