@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/breaker"
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -27,6 +28,8 @@ type Config struct {
 	// EarlyRevoke reports whether a revocation may be answered before its record is dropped, because no node
 	// shows a marked lease as alive. Nil: it may not.
 	EarlyRevoke func() bool
+	// Breakers are the circuit breakers that the services of a node share. Nil: the service has its own.
+	Breakers *breaker.Set
 	// Memory limits the lists of keys and of leases. Nil: no limit.
 	Memory *budget.Broker
 	// Batches reports whether all nodes accept several grants and registrations in one call. Nil: they do not.

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/auth"
+	"github.com/pontoon-kv/pontoon/internal/breaker"
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/revision/pace"
 	"github.com/pontoon-kv/pontoon/internal/threshold"
@@ -36,7 +37,7 @@ var (
 // while a goroutine runs pace for it.
 type expiredQueue struct {
 	id      ids.RangeID
-	stall   *stall
+	stall   *breaker.Stall
 	waiting []expiry // guarded by revocations.mu: oldest first, including some that have moved to another queue
 }
 
@@ -70,7 +71,7 @@ func (s *Service) Expired(in ids.RangeID, lease int64, incarnation uint64) {
 
 // park sets a marked lease aside until a stall is over. Its repeated reports are ignored meanwhile, so it takes
 // neither a slot nor a share of the rate. A lease is parked at most once, and needs less memory than its record.
-func (r *revocations) park(e expiry, st *stall) {
+func (r *revocations) park(e expiry, st *breaker.Stall) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	q := r.parked[st]
@@ -79,7 +80,7 @@ func (r *revocations) park(e expiry, st *stall) {
 		r.parked[st] = q
 		r.s.work.Start(func(ctx context.Context) {
 			select {
-			case <-st.over:
+			case <-st.Over():
 				r.pace(ctx, q)
 			case <-ctx.Done():
 			}
@@ -217,7 +218,7 @@ func (r *revocations) expire(ctx context.Context, q *expiredQueue, e expiry) {
 		// If the lease was marked already, this only completes what a client or an earlier attempt began.
 		e.report = e.report || !marked.Already
 		revision, err = r.endExpired(ctx, q, e.name, marked)
-		if st, stalled := errors.AsType[*stall](err); stalled {
+		if st, stalled := errors.AsType[*breaker.Stall](err); stalled {
 			r.park(e, st)
 			return
 		}
@@ -226,7 +227,7 @@ func (r *revocations) expire(ctx context.Context, q *expiredQueue, e expiry) {
 	if e.report && s.cfg.Expired != nil {
 		s.cfg.Expired(e.id, revision, err)
 	}
-	if _, stalled := errors.AsType[*stall](err); err != nil && !stalled && ctx.Err() == nil {
+	if _, stalled := errors.AsType[*breaker.Stall](err); err != nil && !stalled && ctx.Err() == nil {
 		s.log.Info("failed to revoke an expired lease; will retry", zap.Int64("lease", e.id), zap.Error(err))
 	}
 }

@@ -4,10 +4,10 @@ import (
 	"context"
 	"math"
 	"math/rand/v2"
+	"slices"
 	"sync"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
@@ -30,14 +30,14 @@ type generator struct {
 	until time.Time // guarded by mu: the end of the run
 }
 
-// next returns a random positive ID.
-func (g *generator) next(ctx context.Context, records Records) int64 {
+// next returns a random positive ID, preferably outside the ranges for which avoid returns true.
+func (g *generator) next(avoid func(id int64) bool) int64 {
 	g.mu.Lock()
 	base, running := g.base, g.left > 0 && time.Now().Before(g.until)
 	g.left--
 	g.mu.Unlock()
 	if !running {
-		base = drawRun(ctx, records)
+		base = drawRun(avoid)
 		g.mu.Lock()
 		g.base, g.left, g.until = base, runLength-1, time.Now().Add(runTime)
 		g.mu.Unlock()
@@ -45,36 +45,18 @@ func (g *generator) next(ctx context.Context, records Records) int64 {
 	return base + 1 + rand.Int64N(runMask)
 }
 
-// drawRun returns the high bits of a new run, preferably in a range that has quorum.
-func drawRun(ctx context.Context, records Records) (base int64) {
+// drawRun returns the high bits of a new run.
+func drawRun(avoid func(id int64) bool) (base int64) {
 	for range runDraws {
-		if base = rand.Int64N(math.MaxInt64) &^ runMask; !unavailable(ctx, records, base) {
+		if base = rand.Int64N(math.MaxInt64) &^ runMask; !avoid(base) {
 			break
 		}
 	}
 	return base
 }
 
-// unavailable reports whether the range of a lease is known to lack quorum.
-func unavailable(ctx context.Context, records Records, id int64) bool {
-	if _, ok := records.(optional.Liveness); !ok {
-		return false
-	}
-	ds, err := records.Locate(ctx, ids.LeaseRecordSpan(id))
-	return err == nil && lacksQuorum(records, ds[0]) // the grant reports the error
-}
-
-// lacksQuorum reports whether most voters of a range are known to be unreachable.
-func lacksQuorum(records Records, d *ids.Descriptor) bool {
-	nodes, ok := records.(optional.Liveness)
-	if !ok {
-		return false
-	}
-	alive := 0
-	for _, r := range d.Replicas {
-		if !r.Learner && !r.Leaving && nodes.Alive(r.Node) {
-			alive++
-		}
-	}
-	return 2*alive <= d.Voters()
+// unavailable reports whether the range of a lease seems to be stuck.
+func (s *Service) unavailable(ctx context.Context, id int64) bool {
+	ds, err := s.records.Locate(ctx, ids.LeaseRecordSpan(id))
+	return err == nil && slices.ContainsFunc(ds, s.cfg.Breakers.Suspect) // the grant reports the error
 }

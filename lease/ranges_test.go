@@ -75,7 +75,7 @@ func TestGeneratedIDs(t *testing.T) {
 		var perRange [ranges]int
 		changes, last := 0, int64(0)
 		for range count {
-			id := g.next(t.Context(), nil)
+			id := g.next(func(int64) bool { return false })
 			if id <= 0 {
 				t.Fatalf("generated %d", id)
 			}

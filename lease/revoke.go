@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/breaker"
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -36,10 +37,10 @@ type revocations struct {
 	slow  chan struct{} // a token for each slow one
 
 	mu      sync.Mutex
-	queues  map[ids.RangeID]*expiredQueue // guarded by mu
-	known   map[name]*expiredQueue        // guarded by mu: the queue of each expired lease; nil while it is being revoked
-	parked  map[*stall]*expiredQueue      // guarded by mu: the marked leases that wait for each stall
-	flights map[name]*flight              // guarded by mu
+	queues  map[ids.RangeID]*expiredQueue    // guarded by mu
+	known   map[name]*expiredQueue           // guarded by mu: the queue of each expired lease; nil while it is being revoked
+	parked  map[*breaker.Stall]*expiredQueue // guarded by mu: the marked leases that wait for each stall
+	flights map[name]*flight                 // guarded by mu
 }
 
 // flight is the deletion of the keys and of the record of a marked lease. Other requests to end the same
@@ -53,7 +54,7 @@ type flight struct {
 
 func (r *revocations) init(s *Service) {
 	r.s, r.slots, r.slow = s, make(chan struct{}, s.cfg.RevokeConcurrency), make(chan struct{}, slowMax.Get())
-	r.queues, r.parked = make(map[ids.RangeID]*expiredQueue), make(map[*stall]*expiredQueue)
+	r.queues, r.parked = make(map[ids.RangeID]*expiredQueue), make(map[*breaker.Stall]*expiredQueue)
 	r.known, r.flights = make(map[name]*expiredQueue), make(map[name]*flight)
 }
 

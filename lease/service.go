@@ -12,6 +12,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/breaker"
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/internal/retry"
@@ -76,7 +77,14 @@ func New(cfg Config, records Records, revoker Revoker) (*Service, error) {
 		cfg: cfg, records: records, revoker: revoker, log: cfg.Logger.Named("lease"), work: tasks.New(0),
 		minTTL: int64(math.Ceil((cfg.ElectionTimeout * 3 / 2).Seconds())),
 	}
-	s.stalls = stalls{s: s, probes: make(map[ids.RangeID]*stall)}
+	if cfg.Breakers == nil {
+		own := breaker.Config{Ranges: records, Timeout: cfg.Timeout, Tasks: s.work, Logger: s.log}
+		if nodes, ok := records.(optional.Liveness); ok {
+			own.Alive = nodes.Alive
+		}
+		s.cfg.Breakers = breaker.New(own)
+	}
+	s.stalls = stalls{s}
 	s.renewals.init(s)
 	s.writes.init(s)
 	s.ends.init(s)
@@ -109,7 +117,7 @@ func (s *Service) Grant(ctx context.Context, id, ttl int64) (Granted, error) {
 	for {
 		req := &pontoonpb.GrantLeaseRequest{Id: id, Ttl: max(ttl, s.minTTL), Incarnation: rand.Uint64()}
 		if !chosen {
-			req.Id = s.newIDs.next(ctx, s.records)
+			req.Id = s.newIDs.next(func(id int64) bool { return s.unavailable(ctx, id) })
 		}
 		reply, err := s.writes.grant(ctx, req)
 		switch {

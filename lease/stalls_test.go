@@ -25,8 +25,11 @@ type outage struct {
 }
 
 func (o *outage) service(t *testing.T, cfg Config) *Service {
-	s := o.world.service(t, cfg)
-	s.records, s.revoker = o, o
+	s, err := New(cfg, o, o)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = s.Close() })
 	return s
 }
 

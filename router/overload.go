@@ -49,8 +49,8 @@ func (rt *Router) notAdmitted(ctx context.Context, err error) error {
 	return rpctypes.ErrGRPCRequestTooManyRequests
 }
 
-// awaitMutation is awaitTurn for a mutation. Cross-range transactions share a lane, so those that need a range without
-// quorum move on to the lane of that range.
+// awaitMutation is awaitTurn for a mutation. Cross-range transactions share a lane, so those that need a stuck range
+// move on to the lane of that range.
 func (rt *Router) awaitMutation(ctx context.Context, m *rangeclient.Mutation, size int) (inflight.Ticket, error) {
 	var lane inflight.Lane
 	cost := mutationCost(m, size)
@@ -61,7 +61,7 @@ func (rt *Router) awaitMutation(ctx context.Context, m *rangeclient.Mutation, si
 	if err != nil || !lane.Scattered {
 		return t, err
 	}
-	if lane.Range = withoutQuorum(rt.client, slices.Concat(m.Spans.Writes, m.Spans.Reads)); lane.Range == 0 {
+	if lane.Range = stuckRange(rt.client, slices.Concat(m.Spans.Writes, m.Spans.Reads)); lane.Range == 0 {
 		return t, nil
 	}
 	t.Cancel()
@@ -149,15 +149,15 @@ func attachesLease(op any) bool {
 	return false
 }
 
-// withoutQuorum returns a range of the spans that has no majority of its voters on reachable nodes, or 0.
-func withoutQuorum(c *rangeclient.Client, spans []ids.Span) ids.RangeID {
+// stuckRange returns a range of the spans that seems to be stuck, or 0.
+func stuckRange(c *rangeclient.Client, spans []ids.Span) ids.RangeID {
 	for _, s := range spans {
 		for !s.Empty() {
 			d, _ := c.Cached(s.Start)
 			if d == nil {
 				break
 			}
-			if c.MayLackQuorum(d) {
+			if c.Breakers().Suspect(d) {
 				return d.ID
 			}
 			s.Start = d.Span.End

@@ -6,6 +6,7 @@ import (
 	"runtime"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/breaker"
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/diskread"
 	"github.com/pontoon-kv/pontoon/internal/peer/multicall"
@@ -32,6 +33,7 @@ type Client struct {
 	cache    *cache
 	resolver *resolver
 	leaders  *leaderTracker
+	breakers *breaker.Set
 	waiters  waiters
 	requests *requestLog
 	seen     *watermarks
@@ -43,6 +45,7 @@ type Client struct {
 	disk     diskread.Gate
 	served   *tasks.Group // reads for other nodes, and directory look-ups
 	forwards *tasks.Group // requests that this node coordinates for others
+	probes   *tasks.Group // of the breakers, at most one for each range
 }
 
 // New makes a client. It starts nothing: the first request does.
@@ -64,7 +67,10 @@ func New(cfg Config, deps Deps) (*Client, error) {
 		ranges: deps.Ranges, sender: deps.Sender, sequencer: deps.Sequencer,
 		metrics: newMetrics(cfg.Registerer), memory: deps.Memory, disk: deps.Disk,
 	}
-	c.served, c.forwards = tasks.New(servedMax), tasks.New(forwardsMax)
+	c.served, c.forwards, c.probes = tasks.New(servedMax), tasks.New(forwardsMax), tasks.New(0)
+	c.breakers = breaker.New(breaker.Config{
+		Ranges: c, Alive: c.Alive, MayBeLeaderless: c.MayBeLeaderless, Timeout: c.timeout, Tasks: c.probes, Logger: cfg.Logger,
+	})
 	c.txns, c.multi = &txnRouter{client: c, writers: map[string]int{}}, newMultiClient(c.sender)
 	c.cache, c.seen = newCache(cfg.Node), &watermarks{}
 	c.scans.mu.free = runtime.GOMAXPROCS(0)
@@ -96,6 +102,7 @@ const servedMax = 8192
 // Close fails the requests that still wait, and waits for the client's goroutines. Later requests fail.
 func (c *Client) Close() error {
 	c.forwards.Close()
+	c.probes.Close()
 	c.served.Close()
 	c.confirms.close()
 	return nil
@@ -103,6 +110,9 @@ func (c *Client) Close() error {
 
 // Node returns the id of this node.
 func (c *Client) Node() ids.NodeID { return c.self }
+
+// Breakers returns the circuit breakers of the ranges, which all services of the node share.
+func (c *Client) Breakers() *breaker.Set { return c.breakers }
 
 // Learn adds descriptors to the cache, if they are newer than what it has.
 func (c *Client) Learn(ds ...*ids.Descriptor) { c.cache.learn(ds) }

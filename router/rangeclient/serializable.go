@@ -108,15 +108,7 @@ func (c *Client) cutOff(span ids.Span) bool {
 
 // MayLackQuorum reports whether this node cannot reach a quorum of a range's voters. It is only a hint: the
 // descriptor may be stale, and other nodes may reach the voters.
-func (c *Client) MayLackQuorum(d *ids.Descriptor) bool {
-	connected := 0
-	for _, r := range d.Replicas {
-		if !r.Learner && !r.Leaving && c.Alive(r.Node) {
-			connected++
-		}
-	}
-	return connected <= d.Voters()/2
-}
+func (c *Client) MayLackQuorum(d *ids.Descriptor) bool { return c.breakers.LacksQuorum(d) }
 
 // exposed has, for each range, the greatest revision at which a client of this node has written or read its keys,
 // or received an event of them. Ranges may share a slot, which only makes reads without quorum stricter.

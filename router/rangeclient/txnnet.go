@@ -231,7 +231,7 @@ func (c *Client) NodeCall(
 func (c *Client) Alive(id ids.NodeID) bool { return id == c.self || c.sender.Alive(id) }
 
 // MayBeLeaderless reports whether the range of a key may have no leader: none is known, or the leader's node or half
-// of the replicas' nodes are unreachable. It asks no other node.
+// of the voters' nodes are unreachable. It asks no other node.
 func (c *Client) MayBeLeaderless(key []byte) bool {
 	r := c.cache.lookup(key)
 	if _, leader := c.Leader(key); r == nil || leader == 0 || !c.Alive(leader) {
@@ -242,13 +242,7 @@ func (c *Client) MayBeLeaderless(key []byte) bool {
 			return true
 		}
 	}
-	silent := 0
-	for _, replica := range r.desc.Replicas {
-		if !c.Alive(replica.Node) {
-			silent++
-		}
-	}
-	return 2*silent >= len(r.desc.Replicas)
+	return c.breakers.LacksQuorum(r.desc)
 }
 
 // Current implements txn.Net.

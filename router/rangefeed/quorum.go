@@ -6,10 +6,10 @@ import (
 	"github.com/pontoon-kv/pontoon/watch"
 )
 
-// MayLackQuorum tells the watch hub that a range may be unavailable: too few of its replicas are reachable, or its
-// feeds lack evidence of progress.
+// MayLackQuorum tells the watch hub that a range may be unavailable: its breaker suspects it, or its feeds lack
+// evidence of progress.
 func (s *Source) MayLackQuorum(d *ids.Descriptor) bool {
-	return s.client.MayLackQuorum(d) || s.monitor.overdue(d.ID)
+	return s.client.Breakers().Suspect(d) || s.monitor.overdue(d.ID)
 }
 
 // localClaims is implemented by Feeds that remember the claims of their replicas.

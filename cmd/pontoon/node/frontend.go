@@ -100,7 +100,7 @@ func (n *Node) openFrontend() (err error) {
 	f.leases, err = lease.New(lease.Config{
 		ElectionTimeout: c.ElectionTimeout, Timeout: timeout, Expired: n.leaseExpired, EarlyRevoke: n.revokesEarly,
 		Cover:  func(keys ids.Span) ids.Span { return n.users.Copy().Cover(keys) },
-		Logger: n.log, Registerer: c.Registerer, Batches: n.batchesLeases, Memory: n.memory,
+		Logger: n.log, Registerer: c.Registerer, Batches: n.batchesLeases, Memory: n.memory, Breakers: f.client.Breakers(),
 		NarrowLocks:        func() bool { return n.agent.InForce(catalog.FeatureLeaseLocks) },
 		MayCheckpoint:      func() bool { return n.agent.InForce(catalog.FeatureLeaseCheckpoints) },
 		CheckpointInterval: c.LeaseCheckpointInterval,
