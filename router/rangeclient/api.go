@@ -109,6 +109,9 @@ type Config struct {
 	Tracer Tracer
 	// ChunkBytes is the target size of the chunks of a stream (default: etcd's greatest request).
 	ChunkBytes int
+	// SequencerNode returns the node that runs the sequencer, or 0 if that is unknown. That node coordinates contended
+	// transactions. If it is nil, the leaders of their anchors do.
+	SequencerNode func() ids.NodeID
 	// OnDescriptor, if set, is called with each descriptor that enters the range cache. It must not block.
 	OnDescriptor func(*ids.Descriptor)
 	Logger       *zap.Logger

@@ -59,6 +59,9 @@ func New(cfg Config, deps Deps) (*Client, error) {
 	if cfg.Logger == nil {
 		cfg.Logger = zap.NewNop()
 	}
+	if cfg.SequencerNode == nil {
+		cfg.SequencerNode = func() ids.NodeID { return 0 }
+	}
 	if deps.Sender == nil {
 		deps.Sender = noSender{}
 	}

@@ -5,9 +5,8 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
-	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/breaker"
 	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -16,9 +15,9 @@ import (
 )
 
 // Transactions share a batch only at the same coordinator, while batches of different coordinators wait for and abort
-// one another. So under load or contention, all nodes forward to one of them, the hub. It is the leader of the first
-// user range, which they agree on without a protocol. Any node can coordinate any transaction, so disagreement only
-// costs throughput.
+// one another. So under load or contention, all nodes forward to one of them, the hub. It is the sequencer's node: all
+// nodes know it, and every commit needs it anyway, so it adds no node whose failure or distance would matter. Any node can
+// coordinate any transaction, so disagreement only costs throughput.
 
 // coordinator is where a transaction is sent.
 type coordinator uint8
@@ -46,15 +45,12 @@ const (
 	contendedShare = 0.01
 	// shedRounds is how many transactions each client sends before its node tries a busy hub again.
 	shedRounds = 64
-	// hubProbeEvery is the least interval between two searches for the hub.
-	hubProbeEvery = time.Second
 )
 
 // txnRouter chooses the coordinators for the transactions of this node's clients. A transaction is scattered if its
 // ranges have different leaders.
 type txnRouter struct {
 	client  *Client
-	probing atomic.Bool
 	serving atomic.Int64  // the memory of the requests that this node coordinates for others
 	seq     atomic.Uint64 // counts transactions; the …Until fields refer to it
 
@@ -70,6 +66,8 @@ func (o *txnRouter) execute(ctx context.Context, m *Mutation, spans eval.Spans) 
 	c, where, seq := o.client, atAnchor, o.seq.Add(1)
 	routes, scattered := o.routes(make([]*Route, 0, 16), spans)
 	switch {
+	case slices.ContainsFunc(routes, func(r *Route) bool { return c.breakers.Of(r.desc).State() >= breaker.Open }):
+		where = atClient // it has to wait, and must not count as load or contention meanwhile
 	case slices.ContainsFunc(spans.Writes, func(s ids.Span) bool { return !s.Single() }): // it is never batched
 	case scattered:
 		where = o.enter(spans, seq, c.Pace().Interval() > 0)
@@ -81,18 +79,16 @@ func (o *txnRouter) execute(ctx context.Context, m *Mutation, spans eval.Spans) 
 		where = atHub // its leader would compete with the hub for locks
 	}
 	resp := m.response()
-	if where == atHub {
+	if hub := c.cfg.SequencerNode(); where == atHub && hub != c.self {
+		toHub := func() (*Route, ids.NodeID) { return nil, hub }
 		var envelope pontoonpb.RangeReply
-		if done, err := c.forward(ctx, ids.UserSpace.Start, m.Kind, m.Op, resp, &envelope); done {
+		if done, err := c.forward(ctx, toHub, m.Kind, m.Op, resp, &envelope); done {
 			if !envelope.Spare && err == nil {
 				o.shed()
 			}
 			return resp, err
 		}
-		o.probeHub()
-		if _, hub := c.Leader(ids.UserSpace.Start); hub != c.self {
-			where = atAnchor
-		}
+		where = atAnchor
 	}
 	if where == atAnchor {
 		if done, err := c.Forward(ctx, spans.Anchor, m.Kind, m.Op, resp); done {
@@ -178,20 +174,4 @@ func (o *txnRouter) spare() bool {
 		limit *= hubFull
 	}
 	return o.serving.Load() < limit
-}
-
-// probeHub updates the route and the leader of the hub's range, which this node may never use otherwise. It runs in the
-// background, because that range may have no quorum.
-func (o *txnRouter) probeHub() {
-	probe := func(ctx context.Context) {
-		defer o.probing.Store(false)
-		timed, cancel := context.WithTimeout(ctx, o.client.timeout)
-		defer cancel()
-		noop := &pontoonpb.YieldRequest{Attempt: &pontoonpb.Attempt{Node: uint64(o.client.self)}}
-		_ = o.client.Step(timed, ids.UserSpace.Start, pontoonpb.RangeCall_YIELD, noop, &pontoonpb.YieldReply{}, true)
-		clock.Sleep(ctx, hubProbeEvery)
-	}
-	if o.probing.CompareAndSwap(false, true) && !o.client.served.Run(probe) {
-		o.probing.Store(false)
-	}
 }

@@ -64,9 +64,9 @@ func (cs *coordinators) round(t *testing.T, n *clienttest.Node, clients int, key
 	wg.Wait()
 }
 
-// The client's node has no replica of the hub's range, and never uses it.
 func TestChoiceOfCoordinator(t *testing.T) {
 	const hub, anchor, client = 1, 2, 5
+	var sequencer ids.NodeID
 	distinct := func(i int) []string { return []string{fmt.Sprint("g", i), fmt.Sprint("n", i)} }
 	hot := func(i int) []string { return []string{fmt.Sprint("g", i), "n"} }
 	together := func(i int) []string { return []string{fmt.Sprint("g", i), "u"} }
@@ -85,14 +85,17 @@ func TestChoiceOfCoordinator(t *testing.T) {
 		"busy hub":                 {1600, distinct, nil, client},
 		"busy hub and a hot key":   {1600, hot, nil, hub},
 		"the hub is down":          {20, hot, func(c *clienttest.Cluster) { c.Nodes[hub].Dead.Store(true) }, anchor},
-		"the hub moves":            {20, hot, func(c *clienttest.Cluster) { c.Lead(ids.FirstUserRange, 3) }, 3},
+		"the hub moves":            {20, hot, func(*clienttest.Cluster) { sequencer = 3 }, 3},
+		"an unused range moves":    {20, hot, func(c *clienttest.Cluster) { c.Lead(ids.FirstUserRange, 3) }, hub},
 	} {
 		t.Run(name, func(t *testing.T) {
 			clienttest.Run(t, 5, []string{"f", "m", "t"}, func(c *clienttest.Cluster) {
 				c.Move(ids.FirstUserRange+3, anchor, 3, 4)
 				c.Lead(ids.FirstUserRange+3, anchor)
 				var cs coordinators
+				sequencer = hub
 				for _, n := range c.Nodes {
+					n.Open(rangeclient.Config{SequencerNode: func() ids.NodeID { return sequencer }})
 					cs.install(n)
 				}
 				for _, key := range []string{"g", "n", "u"} {
