@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/breaker"
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/peer/multicall"
@@ -44,6 +45,8 @@ type Config struct {
 	View func(ctx context.Context, op proto.Message, spans []ids.Span, fn func(eval.Pager) error) error
 	// Steps is Net.Step for many ranges, with one call to each node. If it is nil, each range gets its own call.
 	Steps func(context.Context, multicall.Round)
+	// Breakers are the circuit breakers that the services of a node share. If it is nil, the service has its own.
+	Breakers *breaker.Set
 	// Memory limits the memory of responses; nil means no limit.
 	Memory *budget.Broker
 	// Step is a test hook. The goroutine that coordinates an attempt calls it at each Point… of the protocol. It may

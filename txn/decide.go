@@ -73,6 +73,9 @@ func (a *attempt) evaluate(prepare context.Context) (r eval.Result, retry *attem
 	if t.revoke != nil {
 		return a.revocation(), nil, nil
 	}
+	if t.batch != nil && !t.anchorHolds(prepare) {
+		return r, &attemptResult{err: errAnchorMoved, retry: true}, nil
+	}
 	if !a.findLeases() {
 		return r, &attemptResult{err: errLeaseGranted, retry: true, pause: true}, nil
 	}

@@ -28,6 +28,8 @@
 //
 //   - Commit or Finish is sent only when all participants are prepared. Before that, only the coordinator can
 //     decide, so it aborts by telling the participants.
+//   - The anchor of a batch is in a range of each member, or in one with the same voters. Transactions share a batch only
+//     if recent ones have linked their ranges.
 //   - After Commit the coordinator never aborts, because only the anchor decides then.
 //   - A Prepare whose outcome is unknown is never resent. The attempt is aborted, and the next one has a new ID.
 //   - An anchor that does not know an attempt may have deleted its committed outcome. So the client gets an
@@ -71,7 +73,9 @@
 //	execute.go   Execute: attempts until one succeeds, fails permanently or times out
 //	attempt.go   prepare and abort; decide.go: evaluate, commit, finish; resolve.go: spread and forget
 //	batcher.go   when transactions share an attempt; member.go: which; batch.go: how they are evaluated
-//	progress.go  finds the ranges that stall a batch; stalled.go and suspects.go keep them out of batches
+//	anchor.go    which range may decide a batch; cohort.go and slow.go keep unrelated transactions apart
+//	ranges.go    waits for stuck ranges
+//	progress.go  finds what else stalls a batch; obstacles.go keeps it out of batches
 //	layout.go    from a plan to participants, from effects to their ranges; observed.go: the state they showed
 //	large.go     transactions whose keys are too large for the replies to Prepare
 //	leases.go    leases that requests name, and revocations over several ranges

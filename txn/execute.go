@@ -33,6 +33,10 @@ type transaction struct {
 	seq    uint64
 	age    ids.Age
 
+	// ranges have its keys, and none was stuck when the breakers had opened trips times. See awaitRanges.
+	ranges []*ids.Descriptor
+	trips  uint64
+
 	// If the request names revisions, current and floor are fetched from the sequencer after it arrives.
 	current, floor ids.Revision
 	historic       historic
@@ -47,11 +51,11 @@ type transaction struct {
 
 	// batch is set if the transaction combines several others. Then there is no op.
 	batch *batch
-	// flight, if set, is the transaction's registration in the batcher. It blocks conflicting transactions there until
-	// the first attempt ends.
-	flight         *flight
-	stalled        []ids.Span // guarded by batcher.mu: see stalled.go
-	stalledForward bool       // it counts in Service.stalledForwards
+	// batcher is that of its cohort, unless it cannot be batched. flight, if set, blocks conflicting transactions there
+	// until the first attempt ends.
+	batcher *batcher
+	flight  *flight
+	stalled []ids.Span // guarded by batcher.mu: the obstacles at which it counts as waiting
 	// lockWait limits the wait for locks in one range. linger is how long its cleanup steps may wait for a shared
 	// log entry. Only batches set them.
 	lockWait, linger time.Duration
@@ -59,8 +63,7 @@ type transaction struct {
 	responseMax int
 	memory      eval.Allowance // limits the memory of the response
 
-	pass       auth.Pass // the client's authorization; nil if the request has none
-	leaderless []byte    // a key of a participant that had no leader at the last attempt
+	pass auth.Pass // the client's authorization; nil if the request has none
 
 	holds  atomic.Int32 // references to the admission slot: Execute, and each attempt's background work
 	timing timing
@@ -75,7 +78,13 @@ func (s *Service) Execute(ctx context.Context, op proto.Message, spans eval.Span
 	return s.ExecuteForwarded(ctx, op, spans, 0)
 }
 
-var errResponseTooLarge = &ids.UnavailableError{Reason: "the response is too large to forward"}
+var (
+	errResponseTooLarge = &ids.UnavailableError{Reason: "the response is too large to forward"}
+	errStalledForwards  = &ids.UnavailableError{Reason: "too many forwarded transactions wait outside batches"}
+)
+
+// forwarded reports whether the transaction's client is connected to another node.
+func (t *transaction) forwarded() bool { return t.responseMax > 0 }
 
 // tooLarge reports whether a transaction must not write, because its response could not be delivered.
 func (t *transaction) tooLarge(r *eval.Result) bool {
@@ -103,11 +112,6 @@ func (s *Service) ExecuteForwarded(
 	defer t.memory.Grant.Done() // the router charges the response's memory again
 	t.timing.begun = begun
 	t.attachments = eval.Attachments(op)
-	if err := t.admit(ctx, prepare); err != nil {
-		return nil, err
-	}
-	defer t.release()
-
 	resp, err := t.execute(ctx, prepare)
 	t.timing.took = time.Since(begun)
 	s.metrics.finish(t, err)
@@ -144,9 +148,16 @@ func (t *transaction) release() {
 }
 
 // execute runs the transaction in a batch, or else alone.
-func (t *transaction) execute(ctx, prepare context.Context) (proto.Message, error) {
-	defer t.unstall()
+func (t *transaction) execute(ctx, prepare context.Context) (_ proto.Message, err error) {
+	if err := t.awaitRanges(prepare, t.plan.Writes, t.plan.Reads); err != nil {
+		return nil, t.timeUp(ctx, err)
+	}
+	if err := t.admit(ctx, prepare); err != nil {
+		return nil, err
+	}
+	defer t.release()
 	got := t.takeTurn(ctx, prepare)
+	defer func() { t.batcher.leave(t, err) }()
 	if b := got.timing; b != nil {
 		g := &t.timing
 		g.prepare, g.decide, g.attempts, g.refused = b.prepare, b.decide, b.attempts, b.refused
@@ -155,10 +166,16 @@ func (t *transaction) execute(ctx, prepare context.Context) (proto.Message, erro
 	if !got.alone {
 		return got.resp, got.err
 	}
+	// No batcher sees whether a transaction that is never batched stalls.
+	if t.forwarded() && (t.batcher == nil || got.stalled != nil) {
+		defer t.s.stalledForwards.Add(-1)
+		if t.s.stalledForwards.Add(1) > stalledForwardsMax {
+			t.batcher.land(got.flight)
+			return nil, errStalledForwards
+		}
+	}
 	t.flight, t.expect = got.flight, expectations(t.op)
-	resp, err := t.run(ctx, prepare)
-	t.s.batcher.noteResult(t, err)
-	return resp, err
+	return t.run(ctx, prepare)
 }
 
 type attemptResult struct {
@@ -173,22 +190,22 @@ type attemptResult struct {
 	retry, pause bool
 	refused      bool // a range rejected it in favor of an older transaction
 	unmet        bool // a comparison failed in a range, so the request will most likely only read
-	// stalled lists the ranges that have no leader, have a stuck lock that the attempt needs, or delay its batch.
+	// stalled lists the ranges that have a stuck lock that a batch needs, or delay it otherwise.
 	stalled []ids.Span
 }
+
+// dissolves reports whether the members of a batch have to look at their ranges again before another attempt.
+func (e *attemptResult) dissolves() bool { return e.err == errRangeStuck || e.err == errAnchorMoved }
 
 // run retries until an attempt succeeds or fails permanently, or the prepare context is done.
 func (t *transaction) run(ctx, prepare context.Context) (proto.Message, error) {
 	for n := uint32(0); ; n++ {
 		t.timing.attempts++
 		e := t.try(ctx, prepare, n)
-		if e.stalled != nil {
-			t.setStalled(e.stalled)
+		if t.flight != nil && n == 0 && e.err == nil && !t.timing.waited {
+			t.batcher.measure(t.flight, time.Since(t.flight.begun))
 		}
-		if t.flight != nil && !t.flight.aside && n == 0 && e.err == nil && !t.timing.waited {
-			t.s.batcher.measure(time.Since(t.flight.begun), t.flight.patience)
-		}
-		t.s.batcher.land(t.flight)
+		t.batcher.land(t.flight)
 		if !e.retry || status.Code(e.err) == codes.PermissionDenied {
 			return e.resp, e.err
 		}
@@ -209,6 +226,9 @@ func (t *transaction) run(ctx, prepare context.Context) (proto.Message, error) {
 			if e.unmet {
 				t.expect = nil // it would write after all, so the next attempt waits for the locks
 			}
+		}
+		if err := t.awaitRanges(prepare, t.plan.Writes, t.plan.Reads); err != nil {
+			return nil, t.timeUp(ctx, err)
 		}
 		t.s.metrics.retries.Inc()
 		if n == 0 {
@@ -237,12 +257,6 @@ func (t *transaction) read(ctx context.Context) (proto.Message, error) {
 
 // try makes one attempt.
 func (t *transaction) try(ctx, prepare context.Context, n uint32) attemptResult {
-	if t.leaderless != nil {
-		if err := t.s.awaitLeader(prepare, t.leaderless); err != nil {
-			return attemptResult{err: err, retry: true, pause: true}
-		}
-		t.leaderless = nil
-	}
 	if t.plan.Named {
 		if err := t.confirm(prepare); err != nil {
 			return failedRead(err)

@@ -18,8 +18,8 @@ import (
 // writes reply. Others read reply only after they have learned, under attempt.mu or from the result channel, that the
 // part is prepared.
 type part struct {
-	within  ids.Span // the span of the whole range
-	span    ids.Span // the smallest span that holds its locks; it names the participant
+	desc    *ids.Descriptor // of its range
+	span    ids.Span        // the smallest span that holds its locks; it names the participant
 	locks   []*pontoonpb.TxnLock
 	observe []observe
 	attach  []int64    // leases to which the request may attach keys of this part
@@ -28,6 +28,7 @@ type part struct {
 	reply   pontoonpb.PrepareReply
 	effects *pontoonpb.Effects // the attempt's writes and deletes in this range; nil if none
 
+	took       time.Duration // from the start of the attempt until it was prepared
 	ended      bool          // the participant knows that the attempt has ended
 	state      partState     // guarded by attempt.mu
 	lagging    bool          // guarded by attempt.mu: its batch has stopped waiting for it
@@ -135,7 +136,7 @@ func (l *layout) learn(ctx context.Context, net Net, span ids.Span) error {
 			}
 			continue
 		}
-		l.ranges, l.parts = slices.Insert(l.ranges, i, d), slices.Insert(l.parts, i, &part{within: d.Span})
+		l.ranges, l.parts = slices.Insert(l.ranges, i, d), slices.Insert(l.parts, i, &part{desc: d})
 	}
 	return nil
 }

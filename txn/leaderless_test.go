@@ -2,14 +2,15 @@ package txn
 
 import (
 	"context"
+	"testing"
+	"testing/synctest"
+	"time"
+
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/rangegroup"
 	"google.golang.org/protobuf/proto"
-	"testing"
-	"testing/synctest"
-	"time"
 )
 
 // leaderless is a network in which the range behind m has no leader, so no step is ever sent there.
@@ -66,8 +67,15 @@ func (n asked) Step(
 	if string(key) >= string(ids.UserKey([]byte("m"))) {
 		return n.leaderless.Step(ctx, key, kind, req, reply, retry)
 	}
-	n.queries <- key
+	if kind == pontoonpb.RangeCall_QUERY {
+		n.queries <- key
+	}
 	return nil
+}
+
+// Locate gives each key a range of its own.
+func (asked) Locate(_ context.Context, key ids.Span) ([]*ids.Descriptor, error) {
+	return []*ids.Descriptor{{ID: ids.RangeID(ids.EtcdKey(key.Start)[0]), Span: key}}, nil
 }
 
 func (asked) Alive(ids.NodeID) bool { return true }

@@ -26,7 +26,7 @@ import (
 func (t *transaction) attach(parts []*part) {
 	for _, at := range t.attachments {
 		p := parts[sort.Search(len(parts)-1, func(i int) bool { return bytes.Compare(at.Key, parts[i].span.End) < 0 })]
-		key := ids.Span{Start: at.Key, End: ids.Next(at.Key)}
+		key := keySpan(at.Key)
 		if i := slices.Index(p.attach, at.Lease); i >= 0 {
 			p.leased[i] = hull([]ids.Span{p.leased[i], key})
 		} else {
@@ -89,7 +89,7 @@ func (s *Service) Revoke(
 		if e.refused {
 			s.metrics.conflicts.Inc()
 		}
-		if prepare.Err() != nil || !clock.Sleep(prepare, pause(n)) {
+		if prepare.Err() != nil || !clock.Sleep(prepare, pause(n)) || t.awaitRanges(prepare, spans) != nil {
 			return 0, 0, t.timeUp(ctx, e.err)
 		}
 	}

@@ -25,35 +25,52 @@ type member struct {
 	weight    int
 	readsSpan bool
 	turn      chan turn // capacity 1
-	probed    []int     // the spans in plan.Observe whose leaders it has waited for
+	track     *track    // guarded by batcher.mu
 }
 
-// turn is sent to a waiting member: either its result from a batch, or the order to run alone.
+// turn is sent to a waiting member: its result from a batch, or the order to run alone or to queue again.
 type turn struct {
 	attemptResult
 	alone  bool
+	again  bool    // its ranges may have changed or be stuck
 	flight *flight // if alone: the flight to end (land) after the first attempt; may be nil
 	timing *timing // the timings of the batch that executed the member
-	// leaderless, if set, is a key whose leader the member waits for before it queues again.
-	leaderless []byte
 }
 
 func failedTurn(err error) turn { return turn{attemptResult: attemptResult{err: err}} }
+
+// takeTurn returns once a batch has executed the transaction, or it has to run alone.
+func (t *transaction) takeTurn(ctx, prepare context.Context) turn {
+	for {
+		m := newMember(prepare, t)
+		if t.batcher = nil; m == nil {
+			return turn{alone: true}
+		}
+		t.batcher = t.s.batcherFor(t.ranges)
+		if got := t.batcher.await(ctx, m); !got.again {
+			return got
+		}
+		if err := t.awaitRanges(prepare, t.plan.Writes, t.plan.Reads); err != nil || prepare.Err() != nil {
+			return failedTurn(t.timeUp(ctx, err))
+		}
+	}
+}
 
 // newMember returns nil for a transaction that could make a batch large or slow.
 func newMember(prepare context.Context, t *transaction) *member {
 	p, leaders := &t.plan, t.s.leaders
 	wide := func(s ids.Span) bool { return !s.Single() }
-	crosses := func(s ids.Span) bool { within, _ := leaders.Leader(s.Start); return !within.Covers(s) }
+	crosses := func(s ids.Span) bool { d := rangeOf(t.ranges, s.Start); return d == nil || !d.Span.Covers(s) }
 	doubtful := func(a eval.Attachment) bool { return leaders.MayBeLeaderless(ids.LeaseKey(a.Lease)) }
-	if _, ok := t.op.(*pb.TxnRequest); !ok || !t.s.cfg.Batches() || t.anchor == nil || p.Named ||
+	if _, ok := t.op.(*pb.TxnRequest); !ok || !t.s.cfg.Batches() || len(p.Writes) == 0 || p.Named ||
 		slices.ContainsFunc(p.Writes, wide) || slices.ContainsFunc(t.attachments, doubtful) {
 		return nil
 	}
 	m := &member{t: t, prepare: prepare, readsSpan: slices.ContainsFunc(p.Reads, wide), turn: make(chan turn, 1)}
 	m.deadline, _ = prepare.Deadline()
 	m.weight = max(proto.Size(t.op), keyWeight*(len(p.Reads)+len(p.Writes)))
-	if m.weight > memberWeightMax || m.readsSpan && slices.ContainsFunc(p.Reads, crosses) {
+	if m.weight > memberWeightMax || rangeOf(t.ranges, t.anchor) == nil ||
+		slices.ContainsFunc(p.Writes, crosses) || slices.ContainsFunc(p.Reads, crosses) {
 		return nil
 	}
 	return m

@@ -170,7 +170,7 @@ func (t *transaction) logSlow(err error) {
 		zap.Uint64("transaction", t.seq),
 	}
 	if t.anchor != nil {
-		fields = append(fields, zap.String("anchor", spanString(ids.Span{Start: t.anchor, End: ids.Next(t.anchor)})))
+		fields = append(fields, zap.String("anchor", spanString(keySpan(t.anchor))))
 	}
 	if g.last != nil {
 		fields = append(fields, zap.NamedError("retried_after", g.last))

@@ -190,7 +190,7 @@ func attemptName(p *pontoonpb.PrepareRequest) string {
 
 // Locate implements Net. Its answer may be out of date.
 func (n *node) Locate(ctx context.Context, span ids.Span) ([]*ids.Descriptor, error) {
-	if n.w.unlocatable.Contains(span.Start) {
+	if n.w.unlocatable.Contains(span.Start) && !n.w.routeCached.Swap(false) {
 		if n.w.routeLost {
 			<-ctx.Done()
 		}
@@ -202,7 +202,11 @@ func (n *node) Locate(ctx context.Context, span ids.Span) ([]*ids.Descriptor, er
 	for i := range n.bounds {
 		_, s := owner(n.bounds, n.bounds[i])
 		if s.Overlaps(span) {
-			out = append(out, &ids.Descriptor{ID: ids.RangeID(i + 1), Span: s})
+			d := &ids.Descriptor{ID: ids.RangeID(i + 1), Span: s, Replicas: []ids.ReplicaDesc{{Node: 1}}}
+			if n.w.replicas != nil {
+				d.Replicas = n.w.replicas(i)
+			}
+			out = append(out, d)
 		}
 	}
 	return out, ctx.Err()

@@ -10,20 +10,12 @@ import (
 // Outlook says, for operators, what happens next to a transaction that holds locks in a range led by this
 // node.
 func (s *Service) Outlook(h *rangegroup.Held) string {
-	r := &s.recovery
-	r.recoveryMu.Lock()
-	unanswered := false
-	for _, reader := range []bool{false, true} {
-		st := r.blocked[blockedKey{h.Attempt, h.Range, reader}]
-		unanswered = unanswered || st != nil && st.unanswered
-	}
-	r.recoveryMu.Unlock()
 	left := (stuckAge - h.Age).Round(time.Second)
 	const asked = "the anchor range is being queried, and aborts it unless it has committed"
 	switch {
 	case h.Ending:
 		return "it is decided; the locks are released once the decision is applied here"
-	case unanswered:
+	case s.cfg.Breakers.Blocks(h.Anchor):
 		return "the anchor range is not responding; the locks are held until it does"
 	case s.peers.unreachableFor(h.Attempt.Node) > 0:
 		return "its coordinator is unreachable; " + asked

@@ -27,6 +27,10 @@ func (*unanswering) Step(
 	return errors.New("no leader")
 }
 
+func (*unanswering) Locate(context.Context, ids.Span) ([]*ids.Descriptor, error) {
+	return []*ids.Descriptor{{ID: 3, Span: ids.UserSpace}}, nil
+}
+
 func (n *unanswering) Alive(ids.NodeID) bool { return n.alive }
 
 // TestOutlook: operators are told what recovery will do.

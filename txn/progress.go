@@ -10,8 +10,8 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
-// A stalled range cannot be relied on to say so: its worker may be blocked, or it may run an earlier release. So the
-// coordinator of a batch detects stalls itself, from the responses that it gets anyway.
+// A batch must not wait for one range as long as a single transaction would. It gives up on a range that is silent after
+// the others have responded, or that keeps rejecting it. That range becomes an obstacle.
 
 // stallMargin is how much longer than a range the coordinator waits, so that a range's own report arrives first.
 const stallMargin = 500 * time.Millisecond
@@ -21,7 +21,7 @@ var errNoProgress = errors.New("the batch keeps failing")
 // progress records what the attempts of a batch have achieved.
 type progress struct {
 	failingSince time.Time
-	needed       []ids.Span // the ranges of the last attempt, or the spans without a route if it found none
+	needed       []ids.Span // the ranges of the last attempt
 
 	mu       sync.Mutex
 	prepared map[string]time.Time // guarded by mu: when a range last prepared, by its first key
@@ -32,42 +32,17 @@ func (t *transaction) stallAfter() time.Duration { return t.lockWait + stallMarg
 
 // layOut returns the parts of the next attempt. A batch waits only a limited time for routes.
 func (t *transaction) layOut(ctx context.Context) ([]*part, error) {
-	b := t.batch
-	if b == nil {
+	if t.batch == nil {
 		return layOut(ctx, t.s.net, &t.plan)
 	}
-	begun := time.Now()
 	ctx, cancel := context.WithTimeout(ctx, t.stallAfter())
 	defer cancel()
 	parts, err := layOut(ctx, t.s.net, &t.plan)
-	if err != nil {
-		b.needed = t.unrouted()
-		b.noteFailure(begun)
-		return nil, err
+	if err != nil || !t.anchorHolds(ctx) {
+		return nil, errAnchorMoved
 	}
-	b.needed = rangesOf(parts...)
+	t.batch.needed = rangesOf(parts...)
 	return parts, nil
-}
-
-// unrouted returns the spans around the keys of a batch that have no cached route. Their ranges are unknown, so each
-// span extends to the nearest ranges that the batch does know.
-func (t *transaction) unrouted() (gaps []ids.Span) {
-	from, open := ids.UserSpace.Start, false
-	for _, o := range t.plan.Observe { // all its keys, in order
-		known, _ := t.s.leaders.Leader(o.Span.Start)
-		if known.Empty() {
-			open = true
-			continue
-		}
-		if open {
-			gaps = append(gaps, ids.Span{Start: from, End: known.Start})
-		}
-		from, open = known.End, false
-	}
-	if open {
-		gaps = append(gaps, ids.Span{Start: from, End: ids.UserSpace.End})
-	}
-	return gaps
 }
 
 // lagTimer is called when a part has responded. It fires when the remaining parts of a batch count as stalled. The
@@ -79,13 +54,14 @@ func (a *attempt) lagTimer() <-chan time.Time {
 	return time.After(max(a.t.stallAfter(), 2*(a.s.cfg.Clock.Now()-a.begun)))
 }
 
-// markLagging marks and returns the parts that have not responded.
+// markLagging marks, probes and returns the parts that have not responded.
 func (a *attempt) markLagging() (parts []*part) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	for _, p := range a.parts {
 		if p.state == partAsked {
 			p.lagging = true
+			a.s.cfg.Breakers.Probe(p.desc)
 			parts = append(parts, p)
 		}
 	}
@@ -101,20 +77,14 @@ func (a *attempt) notePrepared(p *part, lagged bool) {
 	if lagged && !p.reply.Waited {
 		// The range was slow, not blocked by a lock. Record its latency so that the batch timeout grows. Otherwise
 		// every later batch would time out on it too.
-		a.s.batcher.measure(a.s.cfg.Clock.Now()-a.begun, a.t.lockWait)
+		a.t.batcher.measure(a.t.flight, a.s.cfg.Clock.Now()-a.begun)
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.prepared == nil {
 		b.prepared = map[string]time.Time{}
 	}
-	b.prepared[string(p.within.Start)] = time.Now()
-}
-
-func (p *progress) noteFailure(at time.Time) {
-	if p.failingSince.IsZero() {
-		p.failingSince = at
-	}
+	b.prepared[string(p.desc.Span.Start)] = time.Now()
 }
 
 // unprepared returns the needed ranges that have not prepared for some time.
@@ -132,11 +102,13 @@ func (p *progress) unprepared(d time.Duration) (spans []ids.Span) {
 // givesUp reports whether a batch should stop although its attempt is retryable. If so, it sets e.stalled to the
 // stalled ranges, or replaces e with a failure that had no effect.
 func (t *transaction) givesUp(e *attemptResult) bool {
-	if e.stalled != nil || e.err == errLargeSpan {
+	if e.stalled != nil || e.err == errLargeSpan || e.dissolves() {
 		return true
 	}
 	b := t.batch
-	b.noteFailure(time.Now())
+	if b.failingSince.IsZero() {
+		b.failingSince = time.Now()
+	}
 	if time.Since(b.failingSince) < t.stallAfter() {
 		return false
 	}
@@ -150,11 +122,11 @@ func (t *transaction) givesUp(e *attemptResult) bool {
 	return true
 }
 
-// blame returns what has stalled a batch. A range that has a leader may only be waiting to register a lease, so the
+// blame returns what has stalled a batch. A range may only be waiting to register a lease, so the
 // members with leases leave first.
 func (t *transaction) blame(stalled []ids.Span) []ids.Span {
 	for _, at := range t.attachments {
-		if t.leaderless == nil && slices.ContainsFunc(stalled, func(s ids.Span) bool { return s.Contains(at.Key) }) {
+		if slices.ContainsFunc(stalled, func(s ids.Span) bool { return s.Contains(at.Key) }) {
 			return []ids.Span{ids.LeaseSpan}
 		}
 	}

@@ -65,34 +65,47 @@ func besideStall(t *testing.T, w *world, n int) {
 	wg.Wait()
 }
 
-// inOneBatch runs two transactions on the first two ranges as a batch.
-func inOneBatch(t *testing.T, w *world) {
-	b := &w.nodes[1].svc.batcher
+// batcherOf returns node 1's batcher for the first two ranges.
+func batcherOf(w *world) *batcher {
+	return w.nodes[1].svc.batcherFor([]*ids.Descriptor{{ID: 1}, {ID: 2}})
+}
+
+// together holds up that batcher until the clients have queued their transactions, and waits for them.
+func together(w *world, clients ...func()) {
+	b := batcherOf(w)
 	addFlights := func(n int) {
 		b.mu.Lock()
 		defer b.mu.Unlock()
-		b.flights += n
+		b.fast.flights += n
 		b.scheduleLocked()
 	}
 	addFlights(flightsCrowd.Get())
 	var wg sync.WaitGroup
-	for i := range 2 {
-		wg.Go(func() {
-			if _, err := execute(t.Context(), w, 1, putKeys("v", fmt.Sprint("b", i), fmt.Sprint("q", i))); err != nil {
-				t.Error(err)
-			}
-		})
+	for _, client := range clients {
+		wg.Go(client)
 	}
 	synctest.Wait()
 	addFlights(-flightsCrowd.Get())
 	wg.Wait()
 }
 
+// inOneBatch runs two transactions on the first two ranges as a batch.
+func inOneBatch(t *testing.T, w *world) {
+	client := func(i int) func() {
+		return func() {
+			if _, err := execute(t.Context(), w, 1, putKeys("v", fmt.Sprint("b", i), fmt.Sprint("q", i))); err != nil {
+				t.Error(err)
+			}
+		}
+	}
+	together(w, client(0), client(1))
+}
+
 func typicalFlight(w *world) time.Duration {
-	b := &w.nodes[1].svc.batcher
+	b := batcherOf(w)
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return b.crowd.Typical()
+	return b.fast.crowd.Typical()
 }
 
 // However a range with a leader stalls, it delays the transactions of other ranges once, and they stay batched.
@@ -158,8 +171,30 @@ func TestStuckLocksInAllRanges(t *testing.T) {
 // If a batch keeps failing and no range can be named, its members run alone.
 func TestBatchWithoutProgress(t *testing.T) {
 	loaded(t, 50*time.Millisecond, func(t *testing.T, w *world) {
+		w.intercept = func(_ context.Context, _ []byte, req, reply proto.Message) (bool, error) {
+			commit, _ := req.(*pontoonpb.CommitRequest)
+			if commit.GetExtraRevisions() == 0 {
+				return false, nil
+			}
+			reply.(*pontoonpb.CommitReply).Outcome = pontoonpb.Outcome_OUTCOME_ABORTED
+			return true, nil
+		}
+		inOneBatch(t, w)
+	})
+}
+
+// A member whose route is evicted while it queues does not keep the others waiting for the lookup.
+func TestRouteLostWhileQueued(t *testing.T) {
+	loaded(t, time.Millisecond, func(t *testing.T, w *world) {
 		w.unlocatable = lastRange
-		besideStall(t, w, 1)
+		w.routeCached.Store(true)
+		w.routeLost = true
+		begun := time.Now()
+		together(w, func() { _, _ = execute(t.Context(), w, 1, putKeys("v", "a", "z")) }, func() {
+			if _, err := execute(t.Context(), w, 1, putBoth("v")); err != nil || time.Since(begun) > 2*time.Second {
+				t.Errorf("the other member took %v: %v", time.Since(begun), err)
+			}
+		})
 	})
 }
 
@@ -201,7 +236,9 @@ func TestSaturationIsNoStall(t *testing.T) {
 func TestPatience(t *testing.T) {
 	loaded(t, time.Millisecond, func(t *testing.T, w *world) {
 		failPrepares(w, neverAnswer)
-		_, _ = execute(t.Context(), w, 1, putKeys("v", "a", "z"))
+		ctx, cancel := context.WithTimeout(t.Context(), linkPeriod/2) // the batcher must still be the same
+		defer cancel()
+		_, _ = execute(ctx, w, 1, putKeys("v", "a", "z"))
 		if d := typicalFlight(w); d > 0 {
 			t.Errorf("a stalled flight has raised the typical duration to %v", d)
 		}

@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/breaker"
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/internal/tasks"
@@ -32,6 +33,9 @@ const (
 	// steps of a transaction that runs alone.
 	transactionsMax = 4096
 	fanOut          = 128
+	// stalledForwardsMax limits the transactions of other nodes that may wait here for stuck locks. The hub gets those
+	// of the whole cluster, which would take all its admission slots.
+	stalledForwardsMax = transactionsMax / 4
 	// closeGrace is how long Close lets attempts tell their participants the outcome.
 	closeGrace = 500 * time.Millisecond
 )
@@ -51,7 +55,7 @@ type Service struct {
 	stop    context.Context // canceled when Close starts, which aborts preparing attempts
 	halt    context.CancelFunc
 	peers   peers
-	batcher batcher
+	cohorts cohorts
 	forgets
 	recovery
 
@@ -101,10 +105,14 @@ func New(cfg Config, net Net, pusher Pusher) (*Service, error) {
 	if s.leaders, _ = net.(optional.LeaderCache); s.leaders == nil {
 		s.leaders = unknownLeaders{}
 	}
+	if cfg.Breakers == nil {
+		s.cfg.Breakers = breaker.New(breaker.Config{
+			Ranges: net, MayBeLeaderless: s.leaders.MayBeLeaderless, Timeout: cfg.Timeout, Tasks: s.work, Logger: s.log,
+		})
+	}
 	s.stop, s.halt = context.WithCancel(context.Background())
 	s.metrics = newMetrics(cfg.Registerer, s)
 	s.peers.init(s)
-	s.batcher.init(s)
 	s.recovery.init()
 	s.forgets.full = make(chan struct{}, 1)
 	return s, nil

@@ -92,6 +92,7 @@ func (n *Node) openFrontend() (err error) {
 		Node: n.id.Node, Incarnation: n.incarnation, SlowRequest: c.SlowRequest, Timeout: timeout,
 		Clock: c.Clock, Gone: n.peers.removed, Logger: n.log, Registerer: c.Registerer, Step: c.TxnStep,
 		Batches: n.batchesTxns, ShortLists: n.shortensLists, View: f.client.View, Steps: f.client.Steps, Memory: n.memory,
+		Breakers: f.client.Breakers(),
 	}, f.client, n.ranges)
 	if err != nil {
 		return err
