@@ -134,6 +134,8 @@ func (w *world) step(d *ids.Descriptor, req proto.Message) (proto.Message, error
 	rev := int64(w.current)
 	wrong := &ids.WrongRangeError{Range: d.ID, Descriptors: []*ids.Descriptor{d}}
 	switch m := req.(type) {
+	case *pontoonpb.ForgetRequest: // the probe of a breaker
+		return &pontoonpb.ForgetReply{}, nil
 	case *pontoonpb.GrantLeaseRequest:
 		if old := w.leases[m.Id]; old != nil && old.incarnation != m.Incarnation {
 			return &pontoonpb.GrantLeaseReply{Exists: true, Revision: rev}, nil

@@ -3,10 +3,10 @@ package rangegroup
 import (
 	"errors"
 	"testing"
+	"time"
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
-	"github.com/pontoon-kv/pontoon/proto/wire"
 	"google.golang.org/protobuf/proto"
 )
 
@@ -22,12 +22,19 @@ func TestPrepareCorrectsDescriptor(t *testing.T) {
 	}
 }
 
-// Circuit breakers probe a range with an empty span at its start. No lock may delay that.
-func TestEmptySpanWaitsForNoLock(t *testing.T) {
+// Circuit breakers probe a range with a Forget for no attempt. It must wait for uncommitted entries, but not for locks.
+func TestProbeWaitsOnlyForCommits(t *testing.T) {
 	w := newStepWorld(t)
-	start := w.ranges[0].leader().desc.Span.Start
-	lock := prepareOf(1, 1, true, "a")
-	lock.Locks = append(lock.Locks, &pontoonpb.TxnLock{Span: wire.SpanToProto(ids.Span{Start: start, End: ids.Next(start)}), Exclusive: true})
-	w.answered(w.begins(3, lock))
-	w.answered(w.begins(3, &pontoonpb.LeaseKeysRequest{Span: wire.SpanToProto(ids.Span{Start: start, End: start})}))
+	lock := w.start(3, prepareOf(1, 1, true, "a"))
+	w.ranges[0].leader().process()
+	probe := w.start(3, &pontoonpb.ForgetRequest{Anchor: ids.UserKey([]byte("a"))})
+	for range 3 {
+		w.ranges[0].leader().process()
+	}
+	if probe.answers > 0 {
+		t.Error("a range that commits nothing has responded to the probe")
+	}
+	w.later(100 * time.Millisecond)
+	w.answered(lock)
+	w.answered(probe)
 }

@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"google.golang.org/protobuf/proto"
@@ -128,6 +129,7 @@ func TestAnchorMovesBeforeCommit(t *testing.T) {
 
 // Applications on disjoint ranges share no batch, even on the same nodes, once no recent transaction links them.
 func TestCohortsComeApart(t *testing.T) {
+	longtest.Skip(t)
 	loaded(t, 400*time.Millisecond, func(t *testing.T, w *world) {
 		rangePerLetter(w)
 		linked := time.Now()
@@ -153,8 +155,9 @@ func TestCohortsComeApart(t *testing.T) {
 
 // A busy, distant range does not slow down transactions that avoid it, even if they share their other ranges.
 func TestSlowRangeDelaysOnlyItsUsers(t *testing.T) {
+	longtest.Skip(t)
 	const distance = 80 * time.Millisecond
-	for _, theirs := range []string{"gh", "ah"} {
+	for _, c := range []struct{ once, theirs string }{{"gh", "gh"}, {"ah", "gh"}, {"ah", "ah"}} {
 		loaded(t, time.Millisecond, func(t *testing.T, w *world) {
 			rangePerLetter(w)
 			w.intercept = func(_ context.Context, key []byte, _, _ proto.Message) (bool, error) {
@@ -163,13 +166,37 @@ func TestSlowRangeDelaysOnlyItsUsers(t *testing.T) {
 				}
 				return false, nil
 			}
+			putInRanges(t, w, 1, 1, func(int) string { return c.once })
 			var wg sync.WaitGroup
-			wg.Go(func() { putInRanges(t, w, 130, 8, func(int) string { return theirs }) })
-			time.Sleep(5 * distance)
+			wg.Go(func() { putInRanges(t, w, 130, 6, func(int) string { return c.theirs }) })
+			time.Sleep(2 * (lateStreak + 1) * distance) // a flight takes two steps
 			if took := putInRanges(t, w, 4, 20, func(int) string { return "ab" }); took[len(took)-1] > distance/4 {
-				t.Errorf("beside transactions on %s, one on ab took %v", theirs, took[len(took)-1])
+				t.Errorf("beside transactions on %+v, one on ab took %v", c, took[len(took)-1])
 			}
 			wg.Wait()
 		})
+	}
+}
+
+// Transactions that share a hot key stay batched if only some of them need a slow range.
+func TestHotKeyOnBothTracks(t *testing.T) {
+	const clients, each = 60, 8
+	steps := loaded(t, time.Millisecond, func(t *testing.T, w *world) {
+		w.slowTo = map[string]time.Duration{"1:z": 80 * time.Millisecond}
+		var wg sync.WaitGroup
+		for c := range clients {
+			wg.Go(func() {
+				for range each {
+					if _, err := execute(t.Context(), w, 1, putKeys("v", "hot", []string{"q", "z"}[c%2])); err != nil {
+						t.Error(err)
+					}
+					time.Sleep(time.Duration(w.roll(int(time.Millisecond))))
+				}
+			})
+		}
+		wg.Wait()
+	})
+	if n := steps[pontoonpb.RangeCall_COMMIT]; n > clients*each/10 {
+		t.Errorf("%d Commits for %d transactions", n, clients*each)
 	}
 }

@@ -134,7 +134,7 @@ func TestStalledTransactionsHoldNothing(t *testing.T) {
 		w.leaderless = lastRange
 		s := w.nodes[1].svc
 		var wg sync.WaitGroup
-		for i := range stalledForwardsMax + 50 {
+		for i := range unbatchedForwardsMax + 50 {
 			wg.Go(func() {
 				txn := putKeys("v", "hot", fmt.Sprint("z", i))
 				if _, err := s.ExecuteForwarded(t.Context(), txn, eval.TxnSpans(txn), 1<<20); !ids.Retryable(err) {
@@ -147,7 +147,7 @@ func TestStalledTransactionsHoldNothing(t *testing.T) {
 		if _, err := execute(t.Context(), w, 1, putKeys("v", "hot", "q")); err != nil || time.Since(begun) > 100*time.Millisecond {
 			t.Errorf("the hot key took %v: %v", time.Since(begun), err)
 		}
-		if n := len(s.slots); n > stalledForwardsMax+2 {
+		if n := len(s.slots); n > unbatchedForwardsMax+2 {
 			t.Errorf("%d admission slots are taken", n)
 		}
 		wg.Wait()
@@ -250,12 +250,16 @@ func TestUnbatchedForwardsAreLimited(t *testing.T) {
 	loaded(t, time.Millisecond, func(t *testing.T, w *world) {
 		s, txn := w.nodes[1].svc, putBoth("v")
 		s.cfg.Batches = func() bool { return false }
-		s.stalledForwards.Store(stalledForwardsMax)
+		s.unbatched.Store(unbatchedForwardsMax)
 		if _, err := s.ExecuteForwarded(t.Context(), txn, eval.TxnSpans(txn), 1<<20); !ids.Retryable(err) {
 			t.Errorf("error %v, want one without effect", err)
 		}
 		if _, err := execute(t.Context(), w, 1, txn); err != nil {
 			t.Errorf("the node's own client: %v", err)
+		}
+		s.unbatched.Store(unbatchedMax)
+		if _, err := execute(t.Context(), w, 1, txn); !ids.Retryable(err) {
+			t.Errorf("the node's own client, beyond its limit: error %v, want one without effect", err)
 		}
 	})
 }

@@ -53,9 +53,10 @@ type transaction struct {
 	batch *batch
 	// batcher is that of its cohort, unless it cannot be batched. flight, if set, blocks conflicting transactions there
 	// until the first attempt ends.
-	batcher *batcher
-	flight  *flight
-	stalled []ids.Span // guarded by batcher.mu: the obstacles at which it counts as waiting
+	batcher   *batcher
+	flight    *flight
+	stalled   []ids.Span // guarded by batcher.mu: the obstacles at which it counts as waiting
+	unbatched bool       // it counts in Service.unbatched
 	// lockWait limits the wait for locks in one range. linger is how long its cleanup steps may wait for a shared
 	// log entry. Only batches set them.
 	lockWait, linger time.Duration
@@ -80,7 +81,7 @@ func (s *Service) Execute(ctx context.Context, op proto.Message, spans eval.Span
 
 var (
 	errResponseTooLarge = &ids.UnavailableError{Reason: "the response is too large to forward"}
-	errStalledForwards  = &ids.UnavailableError{Reason: "too many forwarded transactions wait outside batches"}
+	errUnbatched        = &ids.UnavailableError{Reason: "too many transactions wait outside batches"}
 )
 
 // forwarded reports whether the transaction's client is connected to another node.
@@ -136,6 +137,17 @@ func (t *transaction) admit(ctx, prepare context.Context) error {
 	return nil
 }
 
+// countUnbatched counts a transaction that may wait long for a lock or a lease, because it needs an obstacle or no
+// batcher watches it. It returns false if there are too many.
+func (t *transaction) countUnbatched() bool {
+	if t.unbatched {
+		return true
+	}
+	t.unbatched = true
+	n := t.s.unbatched.Add(1)
+	return n <= unbatchedForwardsMax || n <= unbatchedMax && !t.forwarded()
+}
+
 // release drops one reference to the admission slot. The last one frees it.
 func (t *transaction) release() {
 	switch {
@@ -157,7 +169,11 @@ func (t *transaction) execute(ctx, prepare context.Context) (_ proto.Message, er
 	}
 	defer t.release()
 	got := t.takeTurn(ctx, prepare)
-	defer func() { t.batcher.leave(t, err) }()
+	defer func() {
+		if t.batcher.leave(t, err); t.unbatched {
+			t.s.unbatched.Add(-1)
+		}
+	}()
 	if b := got.timing; b != nil {
 		g := &t.timing
 		g.prepare, g.decide, g.attempts, g.refused = b.prepare, b.decide, b.attempts, b.refused
@@ -166,13 +182,9 @@ func (t *transaction) execute(ctx, prepare context.Context) (_ proto.Message, er
 	if !got.alone {
 		return got.resp, got.err
 	}
-	// No batcher sees whether a transaction that is never batched stalls.
-	if t.forwarded() && (t.batcher == nil || got.stalled != nil) {
-		defer t.s.stalledForwards.Add(-1)
-		if t.s.stalledForwards.Add(1) > stalledForwardsMax {
-			t.batcher.land(got.flight)
-			return nil, errStalledForwards
-		}
+	if (t.batcher == nil || got.stalled != nil) && !t.countUnbatched() {
+		t.batcher.land(got.flight)
+		return nil, errUnbatched
 	}
 	t.flight, t.expect = got.flight, expectations(t.op)
 	return t.run(ctx, prepare)

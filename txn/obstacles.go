@@ -93,7 +93,7 @@ func (b *batcher) leave(t *transaction, err error) {
 
 // evictLocked gives a member its turn if it might hold up a batch, and reports whether it has.
 func (b *batcher) evictLocked(m *member) bool {
-	if m.t.trips != b.s.cfg.Breakers.Trips() {
+	if m.t.mayBeStuck() {
 		m.turn <- turn{again: true}
 		return true
 	}

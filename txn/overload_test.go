@@ -88,7 +88,8 @@ func TestSlownessAddsNoSteps(t *testing.T) {
 		if n := steps[pontoonpb.RangeCall_PREPARE]; n > clients*each/8 {
 			t.Errorf("messages take up to %v: %d Prepares for %d transactions", delay, n, clients*each)
 		}
-		if steps[pontoonpb.RangeCall_YIELD]+steps[pontoonpb.RangeCall_LEASE_KEYS]+steps[pontoonpb.RangeCall_QUERY] > 0 ||
+		if steps[pontoonpb.RangeCall_YIELD]+steps[pontoonpb.RangeCall_QUERY] > 0 ||
+			steps[pontoonpb.RangeCall_FORGET] > steps[pontoonpb.RangeCall_COMMIT] || // a probe is a Forget
 			steps[pontoonpb.RangeCall_PREPARE] != 2*steps[pontoonpb.RangeCall_COMMIT] {
 			t.Errorf("messages take up to %v: steps beyond the protocol's: %v", delay, steps)
 		}

@@ -60,6 +60,13 @@ func (t *transaction) outlast(ctx context.Context, st *breaker.Stall) bool {
 	return false
 }
 
+// mayBeStuck reports whether a queued transaction has to call awaitRanges again.
+func (t *transaction) mayBeStuck() bool {
+	breakers, checked := t.s.cfg.Breakers, t.trips
+	t.trips = breakers.Trips()
+	return t.trips != checked && slices.ContainsFunc(t.ranges, func(d *ids.Descriptor) bool { return breakers.Check(d) != nil })
+}
+
 // locate returns the ranges of some spans, possibly with duplicates. It returns nil if one is unknown, and leaves it to
 // an attempt to report that.
 func (s *Service) locate(ctx context.Context, spans ...[]ids.Span) (ranges []*ids.Descriptor) {
@@ -78,9 +85,9 @@ func (s *Service) locate(ctx context.Context, spans ...[]ids.Span) (ranges []*id
 	return ranges
 }
 
-// probe has the breaker of a key's range find out whether that is stuck.
-func (s *Service) probe(ctx context.Context, key []byte) {
-	ds, _ := s.net.Locate(ctx, keySpan(key)) // without a route, there is nothing to probe
+// probe has the breakers find out whether the ranges of a span are stuck.
+func (s *Service) probe(ctx context.Context, span ids.Span) {
+	ds, _ := s.net.Locate(ctx, span) // without a route, there is nothing to probe
 	for _, d := range ds {
 		s.cfg.Breakers.Probe(d)
 	}

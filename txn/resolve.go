@@ -200,7 +200,7 @@ func (s *Service) forgetAll(work context.Context) {
 		}
 		s.work.Each(len(batch), forgetsAtOnce, func(i int) {
 			a := batch[i]
-			if !s.cfg.Breakers.Blocks(a.anchor) && s.sendForget(work, a.id, a.anchor, a.linger) == nil {
+			if !s.cfg.Breakers.Blocks(keySpan(a.anchor)) && s.sendForget(work, a.id, a.anchor, a.linger) == nil {
 				s.cfg.Step(PointForgotten, a.id)
 			}
 		})

@@ -33,9 +33,9 @@ const (
 	// steps of a transaction that runs alone.
 	transactionsMax = 4096
 	fanOut          = 128
-	// stalledForwardsMax limits the transactions of other nodes that may wait here for stuck locks. The hub gets those
-	// of the whole cluster, which would take all its admission slots.
-	stalledForwardsMax = transactionsMax / 4
+	// unbatchedMax keeps admission slots free while transactions wait outside batches, perhaps for a stuck lock. Forwarded
+	// ones are declined sooner, because the hub gets those of the whole cluster, and they can wait on their own nodes.
+	unbatchedMax, unbatchedForwardsMax = transactionsMax * 3 / 4, transactionsMax / 4
 	// closeGrace is how long Close lets attempts tell their participants the outcome.
 	closeGrace = 500 * time.Millisecond
 )
@@ -59,8 +59,8 @@ type Service struct {
 	forgets
 	recovery
 
-	preparing       atomic.Int64 // attempts being prepared, and aborts in progress
-	stalledForwards atomic.Int64 // see stalledForwardsMax
+	preparing atomic.Int64 // attempts being prepared, and aborts in progress
+	unbatched atomic.Int64 // see unbatchedMax
 
 	mu       sync.Mutex
 	seq      uint64                   // guarded by mu: sequence number of the last transaction

@@ -2,6 +2,7 @@ package txn
 
 import (
 	"maps"
+	"math"
 	"slices"
 	"time"
 
@@ -32,20 +33,32 @@ func (l lateRanges) observe(parts []*part) {
 	if slices.ContainsFunc(parts, func(p *part) bool { return p.reply.Waited }) {
 		return // waiting for a lock also delays the responses that share a call with it
 	}
-	now, limit := time.Now(), time.Duration(0)
+	now := time.Now()
 	maps.DeleteFunc(l, func(_ ids.RangeID, r lateness) bool { return now.Sub(r.at) > linkPeriod })
+	limit := l.firstLimit(parts)
 	for _, p := range parts {
-		r := l[p.desc.ID]
-		if limit > 0 { // otherwise no range was on time, and the last limit still applies
-			r.limit = limit
-		}
-		if r.limit > 0 && p.took > r.limit {
-			l[p.desc.ID] = lateness{r.streak + 1, r.limit, now}
+		if p.took > limit {
+			l[p.desc.ID] = lateness{l[p.desc.ID].streak + 1, limit, now}
 			continue
 		}
 		delete(l, p.desc.ID)
 		limit = lateFactor*p.took + lateMargin
 	}
+}
+
+// firstLimit returns the latency above which even the first response of an attempt is late. There is such a limit only
+// if at least half of the ranges were late before, so that all of them may be distant.
+func (l lateRanges) firstLimit(parts []*part) (limit time.Duration) {
+	late := 0
+	for _, p := range parts {
+		if r, ok := l[p.desc.ID]; ok {
+			late, limit = late+1, max(limit, r.limit)
+		}
+	}
+	if 2*late < len(parts) {
+		return math.MaxInt64
+	}
+	return limit
 }
 
 func (l lateRanges) slow(d *ids.Descriptor) bool { return l[d.ID].streak >= lateStreak }

@@ -378,8 +378,6 @@ func (w *world) handleLocked(key []byte, m proto.Message, done func(proto.Messag
 	case *pontoonpb.ForgetRequest:
 		w.forgetLocked(wire.AttemptFromProto(r.Attempt))
 		done(&pontoonpb.ForgetReply{}, nil)
-	case *pontoonpb.LeaseKeysRequest: // the probe of a breaker
-		done(&pontoonpb.LeaseKeysReply{}, nil)
 	case *pontoonpb.YieldRequest:
 		w.yieldLocked(wire.AttemptFromProto(r.Attempt), span)
 		done(&pontoonpb.YieldReply{}, nil)

@@ -153,15 +153,15 @@ func (s *Set) LacksQuorum(d *ids.Descriptor) bool {
 	return missing > 0 && len(d.Replicas) > 0
 }
 
-// Blocks reports whether the breaker of a key's range is open. It needs no route.
-func (s *Set) Blocks(key []byte) bool {
+// Blocks reports whether the breaker of a range in a span is open. It needs no route.
+func (s *Set) Blocks(span ids.Span) bool {
 	if s.open.Load() == 0 {
 		return false
 	}
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	for _, st := range s.stalls {
-		if st.State() >= Open && st.desc.Span.Contains(key) {
+		if st.State() >= Open && st.desc.Span.Overlaps(span) {
 			return true
 		}
 	}

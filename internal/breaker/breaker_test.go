@@ -64,7 +64,7 @@ func TestStates(t *testing.T) {
 				t.Fatalf("the state is %d, want %d", got, want)
 			}
 			open := want >= Open
-			if s.Suspect(d) != open || s.Blocks(d.Span.Start) != open || (s.Check(d) != nil) != open || s.Blocks(d.Span.End) {
+			if s.Suspect(d) != open || s.Blocks(d.Span) != open || (s.Check(d) != nil) != open || s.Blocks(ids.LeaseSpan) {
 				t.Errorf("in state %d, Suspect, Blocks and Check should report %v, and only for this range", want, open)
 			}
 		}
@@ -92,7 +92,7 @@ func TestUnreachableVoters(t *testing.T) {
 	withSilentRange(t, func(t *testing.T, s *Set, r *silentRange, d *ids.Descriptor) {
 		r.unreachable.Store(true)
 		st := s.Check(d)
-		if st == nil || s.Blocks(d.Span.Start) {
+		if st == nil || s.Blocks(d.Span) {
 			t.Fatal("want a probe, and no open breaker")
 		}
 		close(r.respond)
@@ -107,7 +107,7 @@ func TestSplitEndsStall(t *testing.T) {
 		<-st.Opened()
 		left.Span.End = ids.UserKey([]byte("m"))
 		r.desc.Store(&left)
-		if time.Sleep(2 * Interval); st.State() != Closed || s.Blocks(left.Span.End) {
+		if time.Sleep(2 * Interval); st.State() != Closed || s.Blocks(d.Span) {
 			t.Error("the stall has outlasted the split")
 		}
 	})

@@ -3,14 +3,11 @@ package breaker
 import (
 	"bytes"
 	"context"
-	"errors"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
-	"github.com/pontoon-kv/pontoon/proto/wire"
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"go.uber.org/zap"
 )
 
@@ -80,8 +77,8 @@ func (s *Set) end(st *Stall) {
 func (s *Set) probeUntilResponse(ctx context.Context, key []byte, failed chan<- error) {
 	for {
 		err := s.send(ctx, key)
-		if err == nil || ctx.Err() != nil || errors.Is(err, rpctypes.ErrGRPCRequestTooManyRequests) {
-			return // an overloaded range is not stuck: it rejects what it cannot serve
+		if err == nil || ctx.Err() != nil {
+			return
 		}
 		select {
 		case failed <- err:
@@ -93,15 +90,12 @@ func (s *Set) probeUntilResponse(ctx context.Context, key []byte, failed chan<- 
 	}
 }
 
-// send passes a request without effect through the pipeline of a key's range. The request names no key and no lease,
-// because one stuck lock must not open the breaker of its whole range.
+// send passes a request without effect through the pipeline of a key's range: a Forget for no attempt. Its response
+// follows the commit of the entries ahead of it. But it waits for no lock, and is accepted even if the range's queue is
+// full, so one stuck key does not open the breaker of its whole range.
 func (s *Set) send(ctx context.Context, key []byte) error {
 	ctx, cancel := context.WithTimeout(ctx, s.cfg.Timeout)
 	defer cancel()
-	if !ids.UserSpace.Contains(key) {
-		req := &pontoonpb.RenewLeasesRequest{}
-		return s.cfg.Ranges.Step(ctx, key, pontoonpb.RangeCall_RENEW_LEASES, req, &pontoonpb.RenewLeasesReply{}, true)
-	}
-	req := &pontoonpb.LeaseKeysRequest{Span: wire.SpanToProto(ids.Span{Start: key, End: key})}
-	return s.cfg.Ranges.Step(ctx, key, pontoonpb.RangeCall_LEASE_KEYS, req, &pontoonpb.LeaseKeysReply{}, true)
+	req := &pontoonpb.ForgetRequest{Anchor: key}
+	return s.cfg.Ranges.Step(ctx, key, pontoonpb.RangeCall_FORGET, req, &pontoonpb.ForgetReply{}, true)
 }

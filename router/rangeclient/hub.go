@@ -16,7 +16,7 @@ import (
 
 // Transactions share a batch only at the same coordinator, while batches of different coordinators wait for and abort
 // one another. So under load or contention, all nodes forward to one of them, the hub. It is the sequencer's node: all
-// nodes know it, and every commit needs it anyway, so it adds no node whose failure or distance would matter. Any node can
+// nodes know it, and every commit needs it anyway, so a transaction depends on no further node. Any node can
 // coordinate any transaction, so disagreement only costs throughput.
 
 // coordinator is where a transaction is sent.
@@ -65,17 +65,18 @@ type txnRouter struct {
 func (o *txnRouter) execute(ctx context.Context, m *Mutation, spans eval.Spans) (proto.Message, error) {
 	c, where, seq := o.client, atAnchor, o.seq.Add(1)
 	routes, scattered := o.routes(make([]*Route, 0, 16), spans)
+	follows := slices.ContainsFunc(routes, func(r *Route) bool { return r.usesHub(seq) })
 	switch {
 	case slices.ContainsFunc(routes, func(r *Route) bool { return c.breakers.Of(r.desc).State() >= breaker.Open }):
 		where = atClient // it has to wait, and must not count as load or contention meanwhile
 	case slices.ContainsFunc(spans.Writes, func(s ids.Span) bool { return !s.Single() }): // it is never batched
 	case scattered:
-		where = o.enter(spans, seq, c.Pace().Interval() > 0)
+		where = o.enter(spans, seq, c.Pace().Interval() > 0, follows)
 		defer o.leave(spans)
 		for i := 0; where == atHub && i < len(routes); i++ {
 			routes[i].sentToHub(seq)
 		}
-	case slices.ContainsFunc(routes, func(r *Route) bool { return r.usesHub(seq) }):
+	case follows:
 		where = atHub // its leader would compete with the hub for locks
 	}
 	resp := m.response()
@@ -120,13 +121,15 @@ func (o *txnRouter) routes(into []*Route, spans eval.Spans) (_ []*Route, scatter
 }
 
 // enter adds a scattered transaction and chooses its coordinator. distant means that a hop costs more than batching
-// saves.
-func (o *txnRouter) enter(spans eval.Spans, seq uint64, distant bool) coordinator {
+// saves. Contention then counts only if it concerns this transaction: it conflicts, or follows others on its ranges to
+// the hub.
+func (o *txnRouter) enter(spans eval.Spans, seq uint64, distant, follows bool) coordinator {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	written := func(s ids.Span) bool { return o.writers[string(s.Start)] > 0 }
 	o.conflicts -= o.conflicts / txnsRemembered
-	if slices.ContainsFunc(spans.Writes, written) || slices.ContainsFunc(spans.Reads, written) {
+	conflicts := slices.ContainsFunc(spans.Writes, written) || slices.ContainsFunc(spans.Reads, written)
+	if conflicts {
 		o.conflicts += 1.0 / txnsRemembered
 	}
 	for _, s := range spans.Writes {
@@ -136,7 +139,7 @@ func (o *txnRouter) enter(spans eval.Spans, seq uint64, distant bool) coordinato
 		o.crowdedUntil = max(o.crowdedUntil, seq+txnsRemembered) // transactions may enter out of order
 	}
 	switch {
-	case o.conflicts >= contendedShare:
+	case o.conflicts >= contendedShare && (!distant || conflicts || follows):
 		return atHub
 	case seq >= o.crowdedUntil:
 		return atAnchor
