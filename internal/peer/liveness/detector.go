@@ -10,6 +10,7 @@
 package liveness
 
 import (
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -34,7 +35,7 @@ type Detector struct {
 	wake    chan struct{} // capacity 1: a peer has exited
 
 	mu    sync.Mutex
-	peers []*Peer // guarded by mu; append-only
+	peers []*Peer // guarded by mu; elements are never overwritten
 }
 
 // New returns a detector. Run calls changed as soon as a peer is down, and within a tick when it is back. changed must
@@ -50,7 +51,7 @@ func (d *Detector) period() time.Duration { return max(d.timeout/ticksPerTimeout
 // Now returns how long this process has been running since New, excluding its pauses. It is never 0.
 func (d *Detector) Now() time.Duration { return max(1, d.awake.Now()) }
 
-// Add starts to track a peer. Call it once for each node.
+// Add starts to track a peer. Call it once for each node, or again after Peer.Forget.
 func (d *Detector) Add(n ids.NodeID) *Peer {
 	p := &Peer{detector: d, id: n}
 	d.mu.Lock()
@@ -102,6 +103,11 @@ func (d *Detector) check() (next time.Duration) {
 			p.reported = 0
 			d.changed(p.id, false)
 		}
+		if p.forgotten.Load() {
+			d.mu.Lock()
+			d.peers = slices.DeleteFunc(slices.Clone(d.peers), func(other *Peer) bool { return other == p })
+			d.mu.Unlock()
+		}
 	}
 	return next
 }
@@ -113,7 +119,12 @@ type Peer struct {
 	heard    atomic.Int64 // Detector.Now at the last frame
 	expired  atomic.Int64 // the value of heard when the peer was last declared down
 	reported int64        // the value of expired that Run has reported; 0 while the peer is alive
+
+	forgotten atomic.Bool
 }
+
+// Forget stops tracking the peer. If it has just gone down, Run still reports that.
+func (p *Peer) Forget() { p.forgotten.Store(true) }
 
 // Heard records a frame from the peer.
 func (p *Peer) Heard() { p.heard.Store(int64(p.detector.Now())) }

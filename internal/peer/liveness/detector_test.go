@@ -52,3 +52,15 @@ func TestOwnPauseIsNotSilence(t *testing.T) {
 		}
 	})
 }
+
+func TestForgottenPeerIsStillReportedDown(t *testing.T) {
+	reported := false
+	d := New(time.Hour, func(_ ids.NodeID, down bool) { reported = down })
+	p, other := d.Add(2), d.Add(3)
+	p.Heard()
+	p.Exited()
+	p.Forget()
+	if d.check(); !reported || len(d.peers) != 1 || d.peers[0] != other {
+		t.Errorf("reported: %v, peers: %v", reported, d.peers)
+	}
+}

@@ -34,9 +34,9 @@ type Config struct {
 	// Services, if set, registers further gRPC services on the server of Listener. It is called in Start,
 	// before the server runs.
 	Services func(grpc.ServiceRegistrar)
-	// Resolve returns the host:port at which a node listens now. It is called before every attempt to
-	// connect, and must not block. The transport does not connect to a node without an address, and omits it
-	// from the metrics.
+	// Resolve returns the host:port at which a node listens now. It is called often, also by the transport's
+	// callers, and must not block. The transport does not connect to a node without an address, omits it from the
+	// metrics, and forgets it once its streams have ended.
 	Resolve func(ids.NodeID) (addr string, ok bool)
 	// CheckPeer returns an error if a node with this disk id may not connect. The error has the reason and
 	// the remedy, for the logs of both nodes. CheckPeer must not block. nil accepts all nodes.

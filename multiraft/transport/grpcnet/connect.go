@@ -91,7 +91,7 @@ func (l *link) clientTLS() *tls.Config {
 // open makes a connection of its own and exchanges hellos over it.
 func (l *link) open(addr string, dial func(*stream, string) error) (*stream, error) {
 	t := l.p.t
-	ctx, cancel := context.WithCancelCause(t.ctx)
+	ctx, cancel := context.WithCancelCause(l.p.ctx)
 	timer := time.AfterFunc(t.cfg.DialTimeout, func() { cancel(errDialTimeout) })
 	s := &stream{ctx: ctx, cancel: cancel}
 	err := dial(s, addr)

@@ -1,6 +1,7 @@
 package grpcnet
 
 import (
+	"context"
 	"errors"
 	"slices"
 	"sync"
@@ -19,8 +20,10 @@ import (
 
 // peer is the record of one other node.
 type peer struct {
-	t  *Transport
-	id ids.NodeID
+	t      *Transport
+	id     ids.NodeID
+	ctx    context.Context // ends when the transport closes or forgets the node
+	cancel context.CancelFunc
 
 	liveness *liveness.Peer
 	links    [calls.NumClasses]atomic.Pointer[link]
@@ -115,9 +118,13 @@ func (p *peer) noteIncarnation(inc uint64) {
 
 // replaceInbound makes in the accepted stream of its class and ends the previous one. It waits until the
 // previous reader has delivered its last frame. So earlier messages of the node are never delivered after
-// later ones.
-func (p *peer) replaceInbound(in *inbound) {
+// later ones. It returns false if the record is no longer in use.
+func (p *peer) replaceInbound(in *inbound) bool {
 	p.mu.Lock()
+	if p.ctx.Err() != nil {
+		p.mu.Unlock()
+		return false
+	}
 	prev := p.mu.inbound[in.class]
 	p.mu.inbound[in.class] = in
 	p.mu.Unlock()
@@ -130,6 +137,7 @@ func (p *peer) replaceInbound(in *inbound) {
 			l.retrySoon()
 		}
 	}
+	return true
 }
 
 func (p *peer) dropInbound(in *inbound) {
@@ -148,10 +156,12 @@ func (p *peer) refusedUs(h *pontoonpb.Hello) {
 	}
 }
 
+const refusalLogEvery = time.Minute
+
 // logRefusal logs a refused stream, once a minute for the same reason. It reports whether it did.
 func (p *peer) logRefusal(msg, reason string) bool {
 	p.mu.Lock()
-	again := p.mu.refusal == msg+reason && time.Since(p.mu.refusalAt) < time.Minute
+	again := p.mu.refusal == msg+reason && time.Since(p.mu.refusalAt) < refusalLogEvery
 	if !again {
 		p.mu.refusal, p.mu.refusalAt = msg+reason, time.Now()
 	}

@@ -172,7 +172,7 @@ func (t *Transport) OnDown(f func(n ids.NodeID)) { t.onDown.Add(f) }
 
 // SendRaft implements transport.Transport.
 func (t *Transport) SendRaft(to ids.NodeID, msgs []*pontoonpb.RaftMessage) bool {
-	p := t.peer(to)
+	p := t.destination(to)
 	if p == nil {
 		return false
 	}
@@ -182,7 +182,7 @@ func (t *Transport) SendRaft(to ids.NodeID, msgs []*pontoonpb.RaftMessage) bool 
 
 // Go implements transport.Transport.
 func (t *Transport) Go(ctx context.Context, to ids.NodeID, m transport.Method, payload []byte, done func([]byte, error)) {
-	if p := t.peer(to); p != nil {
+	if p := t.destination(to); p != nil {
 		if p.down() && calls.FailsFast(m) {
 			t.finisher.Do(func() { done(nil, calls.ErrDown) })
 			return
@@ -194,52 +194,18 @@ func (t *Transport) Go(ctx context.Context, to ids.NodeID, m transport.Method, p
 			return
 		}
 	}
-	err := fmt.Errorf("%w: this transport is closed, not started, or is node %v itself", transport.ErrNotSent, to)
+	err := fmt.Errorf("%w: no address is known for node %v, it is this node, or the transport is not running", transport.ErrNotSent, to)
 	t.finisher.Do(func() { done(nil, err) })
 }
 
 // Alive implements transport.Transport.
 func (t *Transport) Alive(n ids.NodeID) bool {
-	p := t.peer(n)
+	p := t.destination(n)
 	if p == nil {
 		return false
 	}
 	p.link(calls.Raft)
 	return p.liveness.Alive()
-}
-
-// peer returns the record of another node, or nil if the transport does not run. The first call makes the
-// record.
-func (t *Transport) peer(n ids.NodeID) *peer {
-	t.mu.RLock()
-	p, running := t.mu.peers[n], t.mu.started && !t.mu.closed
-	t.mu.RUnlock()
-	if p != nil && running {
-		return p
-	}
-	if !running || n == t.cfg.Self || n == 0 {
-		return nil
-	}
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if t.mu.closed {
-		return nil
-	}
-	if p = t.mu.peers[n]; p == nil {
-		p = &peer{t: t, id: n, liveness: t.detector.Add(n), roundTrips: t.metrics.etcd.roundTripsTo(n)}
-		t.mu.peers[n] = p
-	}
-	return p
-}
-
-func (t *Transport) peers() []*peer {
-	t.mu.RLock()
-	defer t.mu.RUnlock()
-	ps := make([]*peer, 0, len(t.mu.peers))
-	for _, p := range t.mu.peers {
-		ps = append(ps, p)
-	}
-	return ps
 }
 
 // spawn runs f on a goroutine that Close waits for. After Close it does not run f and returns false.
@@ -272,7 +238,7 @@ func (t *Transport) pauseMax() time.Duration { return 3 * max(t.cfg.LivenessTime
 
 // Disconnect ends the streams that a node has opened to this one. New ones have to pass Config.CheckPeer.
 func (t *Transport) Disconnect(id ids.NodeID) {
-	p := t.peer(id)
+	p := t.lookup(id)
 	if p == nil {
 		return
 	}
@@ -285,7 +251,7 @@ func (t *Transport) Disconnect(id ids.NodeID) {
 	}
 }
 
-// watchLiveness runs the failure detector, sends pings, and closes streams that stay silent.
+// watchLiveness runs the failure detector, sends pings, closes streams that stay silent, and forgets removed nodes.
 func (t *Transport) watchLiveness() {
 	var measured time.Time
 	t.detector.Run(t.ctx.Done(), func(ping bool) {
@@ -299,6 +265,7 @@ func (t *Transport) watchLiveness() {
 			if measure && p.liveness.Alive() {
 				p.measure()
 			}
+			t.forgetIfRemoved(p)
 		}
 	})
 }
@@ -310,7 +277,7 @@ func (t *Transport) peerChanged(n ids.NodeID, down bool) {
 		return
 	}
 	t.finisher.Do(func() { t.onDown.Notify(n) })
-	if p := t.peer(n); p != nil && p.down() {
+	if p := t.lookup(n); p != nil && p.down() {
 		for c := range p.links {
 			if l := p.links[c].Load(); l != nil {
 				l.table.PeerDown()
