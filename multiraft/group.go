@@ -40,8 +40,6 @@ type Group struct {
 	// These are atomic.
 	leaderNode atomic.Uint64 // node of the leader, 0 if unknown
 	ticks      atomic.Bool   // see ScheduleTicks
-	// unsettled is the descriptor of an installed snapshot, until the state machine has been told.
-	unsettled atomic.Pointer[ids.Descriptor]
 
 	// These say which of their fields other goroutines may use.
 	inbox     inbox

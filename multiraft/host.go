@@ -57,7 +57,9 @@ type Host struct {
 		closed  bool
 		random  *rand.Rand
 
-		reserved map[*reservation]struct{} // see snapshot_overlap.go
+		// These keep snapshots away from keys that the groups' descriptors do not show; see snapshot_overlap.go.
+		reserved  map[*reservation]struct{}
+		installed map[ids.RangeID]*ids.Descriptor
 	}
 	awake struct {
 		sync.Mutex
@@ -126,6 +128,7 @@ func New(cfg Config) (*Host, error) {
 	h.mu.groups = make(map[ids.RangeID]*Group)
 	h.mu.peers = make(map[ids.NodeID]int)
 	h.mu.reserved = make(map[*reservation]struct{})
+	h.mu.installed = make(map[ids.RangeID]*ids.Descriptor)
 	h.awake.groups = make(map[*Group]struct{})
 	h.ticks.Store(1)
 	h.turns = make([]activity, cfg.Workers)
@@ -197,7 +200,6 @@ func (h *Host) add(cfg GroupConfig, fresh bool) (*Group, error) {
 	}
 	if fresh {
 		g.fresh = &cfg.State
-		g.unsettled.Store(cfg.State.Descriptor)
 	}
 	h.mu.Lock()
 	switch {
@@ -212,6 +214,9 @@ func (h *Host) add(cfg GroupConfig, fresh bool) (*Group, error) {
 		h.setAwake(g, true)
 		h.mu.groups[g.r] = g
 		h.mu.byStart.Add(g.Descriptor(), g)
+		if !fresh {
+			delete(h.mu.installed, g.r) // a reopened replica starts from the stored state
+		}
 	}
 	h.mu.Unlock()
 	if err != nil {

@@ -29,18 +29,9 @@ func newSeedTest(t *testing.T) *seedTest {
 	s.n.host.cfg.AcceptSnapshot = func(state storage.RangeState) (StateMachine, error) {
 		return &machine{c: c, node: s.n, r: 77, state: state, mine: make(map[uint64]string)}, nil
 	}
-	s.write(c.nodes[0], func(b *storage.Batch) { b.CreateRange(c.initial(77, 1)) })
+	c.nodes[0].store(func(b *storage.Batch) { b.CreateRange(c.initial(77, 1)) })
 	c.eventually(5*time.Second, "a connection", func() bool { return s.n.net.Alive(1) })
 	return s
-}
-
-func (s *seedTest) write(n *testNode, edit func(*storage.Batch)) {
-	b := n.engine.NewBatch()
-	defer b.Close()
-	edit(b)
-	if err := b.Commit(true); err != nil {
-		s.t.Fatal(err)
-	}
 }
 
 func (s *seedTest) call(from ids.NodeID, kind snapshot.Kind, body []byte) error {
@@ -90,7 +81,7 @@ func TestSeedNeverReplacesReplica(t *testing.T) {
 						}
 						send = func() error { return s.end(1) }
 					}
-					s.write(s.n, func(b *storage.Batch) {
+					s.n.store(func(b *storage.Batch) {
 						b.CreateRange(s.state)
 						b.SetHardState(77, newHardState(6, 2, 10))
 						if want == "removed" {

@@ -101,9 +101,7 @@ func (h *Host) restoreReplica(s *snapshot.Header, tables *storage.Import) error 
 	if errors.Is(err, ErrClosed) {
 		return err // the replica itself is intact
 	}
-	if g.appender.lost.Store(err != nil); err == nil {
-		g.unsettled.Store(in.state.Descriptor)
-	}
+	g.appender.lost.Store(err != nil)
 	g.inbox.complete(completion{installed: in, err: err})
 	h.writer.unblock(&g.appender)
 	return err
@@ -131,6 +129,7 @@ func (h *Host) ingest(tables *storage.Import, s storage.RangeState, fresh bool) 
 	if err := tables.Finish(s, displaced); err != nil {
 		return err
 	}
+	h.reserveInstalled(s.Descriptor)
 	h.traceInstall(rafttrace.AfterInstall, &s)
 	return nil
 }
@@ -195,5 +194,5 @@ func (g *Group) restored(in *incomingSnapshot) {
 // settle tells the state machine of an installed snapshot.
 func (g *Group) settle(s storage.RangeState) {
 	g.guard.stateMachine(func() error { return g.sm.Restored(g, s) })
-	g.unsettled.Store(nil)
+	g.host.releaseInstalled(s.Descriptor)
 }

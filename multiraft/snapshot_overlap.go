@@ -3,6 +3,7 @@ package multiraft
 import (
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -37,9 +38,43 @@ func (h *Host) reserveDisplaced(d *ids.Descriptor) (release func()) {
 	return h.reserveLocked(slices.DeleteFunc(h.mu.byStart.Around(d.Span), func(g *Group) bool { return !d.Outlives(g.Descriptor()) })...)
 }
 
+// reserveInstalled reserves the span of a snapshot that has just been ingested. Until then, the receiver has rejected
+// overlapping ones. The reservation ends when the state machine learns of the span, or when the replica is erased.
+//
+// It must outlast Host.Remove: the replica's owner then erases the stored span, which may be larger than the one that its
+// state machine knows.
+func (h *Host) reserveInstalled(d *ids.Descriptor) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.mu.installed[d.ID] = d
+}
+
+// releaseInstalled ends the reservation of a snapshot, unless a later snapshot of the range has replaced it.
+func (h *Host) releaseInstalled(d *ids.Descriptor) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if h.mu.installed[d.ID] == d {
+		delete(h.mu.installed, d.ID)
+	}
+}
+
+// releaseErased ends the reservations of snapshots whose replicas have been erased. Owners do not report that, but
+// the engine deletes a replica's state and its keys atomically.
+func (h *Host) releaseErased() {
+	h.mu.RLock()
+	installed := slices.Collect(maps.Values(h.mu.installed))
+	h.mu.RUnlock()
+	for _, d := range installed {
+		if _, stored, err := h.cfg.Engine.Range(d.ID); err == nil && !stored {
+			h.releaseInstalled(d)
+		}
+	}
+}
+
 // checkOverlap fails if a snapshot has keys that are reserved, or that belong to a replica that it cannot displace. It
 // holds the lock throughout, so that it sees the keys of a split in either the old range or the new one.
 func (h *Host) checkOverlap(d *ids.Descriptor) error {
+	h.releaseErased()
 	h.mu.RLock()
 	defer h.mu.RUnlock()
 	for r := range h.mu.reserved {
@@ -47,12 +82,14 @@ func (h *Host) checkOverlap(d *ids.Descriptor) error {
 			return errors.New("it overlaps a replica that is being removed")
 		}
 	}
+	for _, other := range h.mu.installed {
+		if other.ID != d.ID && other.Span.Overlaps(d.Span) {
+			return fmt.Errorf("it overlaps a snapshot of range %d that is being installed", other.ID)
+		}
+	}
 	for _, g := range h.mu.byStart.Around(d.Span) {
 		if g.r == d.ID {
 			continue
-		}
-		if next := g.unsettled.Load(); next != nil && next.Span.Overlaps(d.Span) {
-			return fmt.Errorf("it overlaps a snapshot of range %d that is being installed", g.r)
 		}
 		if other := g.Descriptor(); other.Span.Overlaps(d.Span) && (h.cfg.Displace == nil || !d.Outlives(other)) {
 			return fmt.Errorf("it overlaps the replica of range %d", g.r)

@@ -72,28 +72,116 @@ func TestKeysOfDisplacedReplicaAreReserved(t *testing.T) {
 	})
 }
 
+// extend installs a snapshot that adds the keys of range r+1 to range r. The group's worker is too busy to notice
+// until resume is called.
+func (n *testNode) extend(r ids.RangeID) (resume func()) {
+	c := n.c
+	s := c.initial(r, 2)
+	s.Descriptor.Span.End, s.Descriptor.Generation = c.span(r+1).End, 5
+	s.Applied, s.Truncated, s.Last = storage.Applied{Index: 100, Term: 20}, storage.EntryID{Index: 100, Term: 20}, 100
+	c.net.Isolate(n.id)
+	busy, resumed := make(chan struct{}), make(chan struct{})
+	n.host.cfg.Displace = func(*ids.Descriptor) ([]ids.RangeID, error) {
+		go n.inspect(r, func(*Group, *machine) { close(busy); <-resumed })
+		<-busy
+		return nil, nil
+	}
+	if err := n.receive(s); err != nil {
+		c.t.Fatal(err)
+	}
+	return func() { close(resumed); synctest.Wait() }
+}
+
+// expectDisplaceable checks whether a snapshot may displace all replicas, which only a reservation prevents.
+func (n *testNode) expectDisplaceable(when string, want bool) {
+	n.c.t.Helper()
+	if err := n.host.checkOverlap(&ids.Descriptor{ID: 77, Generation: 9, Span: ids.UserSpace}); (err == nil) != want {
+		n.c.t.Errorf("%s: got %v, want it admitted: %v", when, err, want)
+	}
+}
+
 // TestKeysOfInstalledSnapshotAreReserved: a snapshot has extended a range, whose worker is too busy to notice.
 func TestKeysOfInstalledSnapshotAreReserved(t *testing.T) {
 	withOneRange(t, func(c *cluster, n *testNode, r ids.RangeID) {
-		s := c.initial(r, 2)
-		s.Descriptor.Span.End, s.Descriptor.Generation = c.span(r+1).End, 5
-		s.Applied, s.Truncated, s.Last = storage.Applied{Index: 100, Term: 20}, storage.EntryID{Index: 100, Term: 20}, 100
-		c.net.Isolate(n.id)
-		busy, resume := make(chan struct{}), make(chan struct{})
-		n.host.cfg.Displace = func(*ids.Descriptor) ([]ids.RangeID, error) {
-			go n.inspect(r, func(*Group, *machine) { close(busy); <-resume })
-			<-busy
-			return nil, nil
-		}
-		if err := n.receive(s); err != nil {
+		resume := n.extend(r)
+		n.expectOverlap("before the group's next turn", c.span(r+1), true)
+		resume()
+		n.expectDisplaceable("afterwards", true)
+	})
+}
+
+// TestSnapshotWaitsForGrowingReplica: a snapshot extends a replica, which is removed before it learns of this. Its
+// owner will erase or reopen the extension too, so no other replica may be created there until then.
+func TestSnapshotWaitsForGrowingReplica(t *testing.T) {
+	for _, fate := range []string{"erased", "reopened"} {
+		withOneRange(t, func(c *cluster, n *testNode, r ids.RangeID) {
+			resume, removed := n.extend(r), make(chan error)
+			go func() { removed <- n.host.Remove(r) }()
+			synctest.Wait()
+			n.expectOverlap("while it stops", c.span(r+1), true)
+			resume()
+			if err := <-removed; err != nil {
+				c.t.Fatal(err)
+			}
+			n.expectOverlap("before it is "+fate, c.span(r+1), true)
+			s, _, err := n.engine.Range(r)
+			if err != nil {
+				c.t.Fatal(err)
+			}
+			if fate == "erased" {
+				err = n.engine.EraseRange(r, s.Replica, s.Descriptor.Span)
+			} else {
+				_, err = n.host.Add(GroupConfig{State: s, StateMachine: &machine{c: c, node: n, r: r, state: s}})
+			}
+			if err != nil {
+				c.t.Fatal(err)
+			}
+			n.expectDisplaceable("once it is "+fate, true)
+		})
+	}
+}
+
+// slowRestore is a state machine whose Restored waits for a channel.
+type slowRestore struct {
+	*machine
+	resume chan struct{}
+}
+
+func (m slowRestore) Restored(g *Group, s storage.RangeState) error {
+	<-m.resume
+	return m.machine.Restored(g, s)
+}
+
+// TestKeysOfNewReplicaAreReserved: its owner does not know of it before Restored, so Displace would miss it. The
+// receiver protects its keys during the ingest, and the reservation from then on.
+func TestKeysOfNewReplicaAreReserved(t *testing.T) {
+	withOneRange(t, func(c *cluster, n *testNode, r ids.RangeID) {
+		rival := snapshot.Header{From: 2, To: 1, Term: 5, State: c.initial(77, 1)}
+		rival.State.Descriptor.Span = c.span(r + 1)
+		begin, err := rival.Encode()
+		if err != nil {
 			c.t.Fatal(err)
 		}
-		n.expectOverlap("before the group's next turn", c.span(r+1), true)
+		resume, response := make(chan struct{}), make(chan error, 1)
+		n.host.cfg.AcceptSnapshot = func(s storage.RangeState) (StateMachine, error) {
+			return slowRestore{&machine{c: c, node: n, r: s.Descriptor.ID, state: s}, resume}, nil
+		}
+		n.host.cfg.Displace = func(*ids.Descriptor) ([]ids.RangeID, error) {
+			call := snapshot.Trailer{Range: 77, Session: 1, Kind: snapshot.Begin}.Append(begin)
+			n.host.HandleSnapshot(2, call, func(_ []byte, err error) { response <- err })
+			if err := <-response; err == nil || !strings.Contains(err.Error(), "overlap") {
+				c.t.Errorf("during the ingest: got %v, want a rejection", err)
+			}
+			return nil, nil
+		}
+		if err := n.receive(c.initial(r+1, 2)); err != nil {
+			c.t.Fatal(err)
+		}
+		synctest.Wait()
+		n.expectDisplaceable("during Restored", false)
 		close(resume)
 		synctest.Wait()
-		if err := n.host.checkOverlap(&ids.Descriptor{ID: 77, Generation: 9, Span: ids.UserSpace}); err != nil {
-			c.t.Errorf("afterwards, it cannot be displaced: %v", err)
-		}
+		n.expectDisplaceable("afterwards", true)
 	})
 }
 
@@ -101,7 +189,10 @@ func TestKeysOfInstalledSnapshotAreReserved(t *testing.T) {
 func TestSnapshotSparesStoredReplica(t *testing.T) {
 	withOneRange(t, func(c *cluster, n *testNode, r ids.RangeID) {
 		born := c.initial(r+1, n.id)
-		n.host.cfg.Displace = func(*ids.Descriptor) ([]ids.RangeID, error) { return nil, n.store(born) }
+		n.host.cfg.Displace = func(*ids.Descriptor) ([]ids.RangeID, error) {
+			n.store(func(b *storage.Batch) { b.CreateRange(born) })
+			return nil, nil
+		}
 		if err := n.receive(c.initial(r+1, 2)); err == nil || !strings.Contains(err.Error(), "stored") {
 			c.t.Errorf("stored during the transfer: got %v, want a rejection", err)
 		}
@@ -111,12 +202,14 @@ func TestSnapshotSparesStoredReplica(t *testing.T) {
 	})
 }
 
-// store writes a replica's state to the node's engine, without starting it.
-func (n *testNode) store(s storage.RangeState) error {
+// store commits a batch to the node's engine, without telling its host. Any goroutine may call it.
+func (n *testNode) store(edit func(*storage.Batch)) {
 	b := n.engine.NewBatch()
 	defer b.Close()
-	b.CreateRange(s)
-	return b.Commit(true)
+	edit(b)
+	if err := b.Commit(true); err != nil {
+		n.c.t.Error(err)
+	}
 }
 
 // receive sends the node a snapshot of an empty range, as if from the second node.
@@ -124,8 +217,6 @@ func (n *testNode) receive(s storage.RangeState) error {
 	from := &testNode{c: n.c, id: 2, fs: vfs.NewMem()}
 	from.open()
 	defer from.engine.Close()
-	if err := from.store(s); err != nil {
-		return err
-	}
+	from.store(func(b *storage.Batch) { b.CreateRange(s) })
 	return <-sendSnapshot(n.c.t.(*testing.T), from, n, s.Descriptor.ID, s.Applied.Term)
 }

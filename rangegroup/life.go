@@ -66,11 +66,7 @@ func (h *Host) Accept(s storage.RangeState) (multiraft.StateMachine, error) {
 		return nil, fmt.Errorf("%v has no replica %d on this node", s.Descriptor, s.Replica)
 	}
 	for _, r := range h.replicas.Around(s.Descriptor.Span) {
-		shared := r.shared.Load()
-		d := shared.desc
-		if shared.incoming.Overlaps(s.Descriptor.Span) {
-			return nil, fmt.Errorf("a snapshot of range %d is being installed", r.id)
-		}
+		d := r.shared.Load().desc
 		if r.id == s.Descriptor.ID || d.Span.Overlaps(s.Descriptor.Span) && !s.Descriptor.Outlives(d) {
 			return nil, fmt.Errorf("the replica of %v is still here", d)
 		}
@@ -190,7 +186,7 @@ func (h *Host) Displace(d *ids.Descriptor) (gone []ids.RangeID, err error) {
 		own := r.shared.Load().desc
 		switch {
 		case r.id == d.ID:
-			r.shared.Store(&shared{desc: own, gcFloor: r.shared.Load().gcFloor, replaced: true, incoming: d.Span})
+			r.shared.Store(&shared{desc: own, gcFloor: r.shared.Load().gcFloor, replaced: true})
 			continue
 		case !own.Span.Overlaps(d.Span):
 			continue

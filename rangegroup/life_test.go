@@ -123,27 +123,6 @@ func TestSnapshotSparesFrozenReplica(t *testing.T) {
 	}
 }
 
-// TestSnapshotWaitsForGrowingReplica: a snapshot extends a replica. If that is removed before it learns of this, the
-// extension is erased, so no other replica may be created there.
-func TestSnapshotWaitsForGrowingReplica(t *testing.T) {
-	w := newFeedWorld(t, 1)
-	whole := *w.r.desc
-	whole.Replicas = []ids.ReplicaDesc{{Node: w.h.cfg.Node, Replica: 1}}
-	left, right := splitAt(&whole, &pontoonpb.SplitRequest{Key: ids.UserKey([]byte("m")), NewRange: 4})
-	w.r.desc = left
-	w.r.publish()
-	w.h.register(w.r)
-	if _, err := w.h.Accept(InitialState(right, 1, w.r.conf)); err != nil {
-		t.Fatal(err)
-	}
-	if _, err := w.h.Displace(&whole); err != nil {
-		t.Fatal(err)
-	}
-	if _, err := w.h.Accept(InitialState(right, 1, w.r.conf)); err == nil {
-		t.Error("the snapshot is accepted")
-	}
-}
-
 // TestVainRequestWakes: the leader's replica is gone, its node is not, and the group sleeps. A client that
 // asks another replica is told of that leader again and again. So the group has to wake to find out.
 func TestVainRequestWakes(t *testing.T) {
