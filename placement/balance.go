@@ -201,6 +201,7 @@ func (s *Service) clusterOf(ranges []*ids.Descriptor) *balancer.Cluster {
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	for _, n := range nodes {
+		st.forgetIfRemovedLocked(now, n)
 		c.Nodes = append(c.Nodes, s.nodeLocked(now, n))
 	}
 	c.Latency = st.latencyLocked(c.Nodes)

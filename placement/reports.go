@@ -122,6 +122,16 @@ func (s *reports) heardLocked(now time.Duration, n catalog.Node) time.Duration {
 	return first.at
 }
 
+// forgetIfRemovedLocked drops the last report of a node that was removed and has stopped reporting. Only the time of
+// that report stays, for heardLocked.
+func (s *reports) forgetIfRemovedLocked(now time.Duration, n catalog.Node) {
+	if r := s.nodes[n.ID]; r != nil && n.State == pontoonpb.NodeState_NODE_GONE && now-r.heard >= silentAfter {
+		s.met[n.ID] = met{n.DiskID, r.heard}
+		delete(s.nodes, n.ID)
+		delete(s.led, n.ID)
+	}
+}
+
 // take stores a report. It returns whether the node's next report must be a full one.
 func (s *reports) take(now time.Duration, r *pontoonpb.NodeReport) (whole bool) {
 	s.mu.Lock()

@@ -180,3 +180,22 @@ func TestLeavingNodeIsAvoided(t *testing.T) {
 		t.Errorf("after its removal, %v are avoided, and later %v; want [2] and none", soon, later)
 	}
 }
+
+// TestReportOfRemovedNodeIsDropped: that of a node that is merely down stays.
+func TestReportOfRemovedNodeIsDropped(t *testing.T) {
+	now := clock.NewVirtual(1, 100*time.Hour)
+	s := &Service{cfg: Config{Node: 1, Clock: now}, log: zap.NewNop()}
+	s.mu.catalog = catalog.New(catalog.Bootstrap{Nodes: []catalog.Node{
+		{ID: 2, DiskID: 1}, {ID: 3, DiskID: 1, State: pontoonpb.NodeState_NODE_GONE},
+	}})
+	s.reports.forget()
+	s.warmedUp()
+	for _, node := range []uint64{2, 3} {
+		s.reports.take(now.Now()-time.Hour, &pontoonpb.NodeReport{Node: node, Whole: true})
+	}
+	for _, n := range s.cluster().Nodes {
+		if kept := s.reports.nodes[n.ID] != nil; kept != (n.ID == 2) || n.Silent < time.Hour {
+			t.Errorf("node %v: report kept: %v, silent for %v", n.ID, kept, n.Silent)
+		}
+	}
+}

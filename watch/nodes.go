@@ -23,6 +23,9 @@ import (
 const (
 	// nodeRetry is the pause after a node claim has failed, for example because the node runs an older release.
 	nodeRetry = time.Second
+	// nodeKept is how long a fan-in remembers a node that leads none of its ranges. Removed nodes must not accumulate,
+	// because the rounds are spaced by the number of nodes.
+	nodeKept = time.Minute
 )
 
 var (
@@ -44,6 +47,7 @@ type leaderNode struct {
 	invited bool                            // since that claim, the node has responded to a range's own request for a claim
 	quiet   bool                            // it has probably not written since
 	changed bool                            // its last claim listed a changed range
+	askedAt time.Time
 }
 
 func (n *leaderNode) wanted() bool { return len(n.ranges) > 0 || n.invited }
@@ -72,9 +76,13 @@ func (m *fanIn) askNodesLocked(need, to ids.Revision) (out []nodeRequest) {
 		return nil
 	}
 	for _, n := range mu.nodes {
+		if !n.wanted() && n.inFlight == 0 && time.Since(n.askedAt) > nodeKept {
+			delete(mu.nodes, n.id)
+		}
 		if !n.wanted() || n.v >= need && (n.v >= to || n.askedFor >= to) || !m.mayAskLocked(&n.requests, 0, to) {
 			continue
 		}
+		n.askedAt = time.Now()
 		req := nodeclaim.Request{Span: m.span, Since: n.cursor, Need: to}
 		if events := mu.waiting.events; len(events) > 0 && m.h.cfg.Pace.Interval() == 0 {
 			// The claim goes as far as it can anyway, and the oldest event must not wait for the newest. On a slow

@@ -414,3 +414,17 @@ func TestRequestsOverlap(t *testing.T) {
 		}
 	}, "m")
 }
+
+// TestUnusedNodesAreForgotten: a node stays while inputs are attached to it, or a response may still attach some.
+func TestUnusedNodesAreForgotten(t *testing.T) {
+	m := &fanIn{h: &Hub{}}
+	m.mu.nodes = map[ids.NodeID]*leaderNode{
+		1: {id: 1, askedAt: time.Now().Add(-2 * nodeKept)},
+		2: {id: 2, askedAt: time.Now()},
+		3: {id: 3, ranges: map[ids.RangeID]nodeclaim.Range{7: {}}},
+		4: {id: 4, requests: requests{inFlight: 1}},
+	}
+	if m.askNodesLocked(0, 0); len(m.mu.nodes) != 3 || m.mu.nodes[1] != nil {
+		t.Errorf("got %v, want all but node 1", m.mu.nodes)
+	}
+}
