@@ -27,7 +27,7 @@ func (r *Replica) readPart(
 		part, err = eval.ReadPart(view, span, at, q)
 		return part, nil, err
 	}
-	counter = r.host.counts.Counter(view, at, floor)
+	counter = r.host.counts.Counter(headerView{view}, at, floor)
 	part, err = eval.ReadPart(&countedView{view, r, stats, applied, counter}, span, at, q)
 	return part, counter, err
 }
@@ -67,22 +67,31 @@ func (v *countedView) Stored() (*rangestats.Table, error) {
 // Changes implements rangestats.View.
 func (v *countedView) Changes(span ids.Span, from, to ids.Revision, fn func(key []byte, keys int64)) error {
 	var failed error
-	lookedUp := false // the current record, which covers the versions that it has replaced
-	err := v.Versions(span, from, to, func(key []byte, ver *storage.Version) bool {
-		keys := rangestats.KeysAdded(ver.Tombstone, ver.Version)
-		if ver.Replaced && lookedUp {
-			return true
+	err := headerView{v.View}.Versions(span, from, to, func(key []byte, newest *storage.Version) bool {
+		was := 0 < newest.Create && newest.Create <= from
+		if !was {
+			_, was, failed = v.Get(key, from, storage.ScanOptions{KeysOnly: true})
 		}
-		if lookedUp = keys != 0 && !ver.Replaced && rangestats.MayMislead(key, ver.Op, ver.Lineage.Known()); lookedUp {
-			var wasLive bool
-			if _, wasLive, failed = v.Get(key, ver.Mod-1, storage.ScanOptions{WithoutValue: true}); wasLive != ver.Tombstone {
-				keys = 0
-			}
-		}
-		if keys != 0 {
-			fn(key, keys)
+		switch {
+		case was && newest.Tombstone:
+			fn(key, -1)
+		case !was && !newest.Tombstone:
+			fn(key, 1)
 		}
 		return failed == nil
 	})
 	return errors.Join(err, failed)
+}
+
+// headerView is a keycount.View that loads no separated values.
+type headerView struct{ *storage.View }
+
+// Versions passes only the newest version of each key, with the fields of a rangestats.Header.
+func (v headerView) Versions(span ids.Span, from, to ids.Revision, fn func([]byte, *storage.Version) bool) error {
+	var ver storage.Version
+	changes := rangestats.Changes{From: from, To: to, Each: func(key []byte, h rangestats.Header) bool {
+		ver = storage.Version{Mod: h.Mod, Create: h.Create, Tombstone: h.Tombstone}
+		return fn(key, &ver)
+	}}
+	return v.ScanStats(changes.In(span), func(int) error { return nil })
 }

@@ -269,7 +269,7 @@ func (w *statsWorld) read(r *Replica, span ids.Span, at ids.Revision, between fu
 	} else {
 		view := w.h.engine.View()
 		defer view.Close()
-		counted := countedView{view, r, r.stats.table.Load(), r.applied.Index, w.h.counts.Counter(view, at, w.floor)}
+		counted := countedView{view, r, r.stats.table.Load(), r.applied.Index, w.h.counts.Counter(headerView{view}, at, w.floor)}
 		between()
 		part.Count, err = counted.Count(span, at)
 	}

@@ -40,7 +40,7 @@ type keyIndex struct {
 	tickets  uint64   // the last one that was issued
 	inFlight []uint64 // rising
 	untidy   int      // tombstones and keys added since the last tidy
-	wanted   []ids.Span
+	wanted   []wantedSpan
 	fill     *indexFill // nil unless a segment is being read
 }
 
@@ -56,6 +56,9 @@ type segment struct {
 	skipped int // estimate of the obsolete records in the span that have no entry
 	bytes   int64
 	used    atomic.Int64 // Unix time of the last scan
+	// keysOnly is set if some entries have only their key and revision. The rest is stored with separated values,
+	// which indexing must not load on behalf of a count.
+	keysOnly bool
 }
 
 // indexEntry is the newest version of a key.
@@ -227,6 +230,7 @@ func (x *keyIndex) split(at int) {
 	right := &segment{
 		span:    ids.Span{Start: left.entries[half].key, End: left.span.End},
 		entries: slices.Clone(left.entries[half:]), since: left.since, ticket: left.ticket, skipped: left.skipped,
+		keysOnly: left.keysOnly,
 	}
 	right.used.Store(left.used.Load())
 	x.bytes -= left.bytes
@@ -249,6 +253,9 @@ func (x *keyIndex) next(sc *scan, span ids.Span, buf []indexEntry) (part ids.Spa
 			s = x.segments[to-1-n]
 		}
 		if sc.at < s.since || sc.v.settled < s.ticket || sc.need == needValues && !s.sparse() {
+			continue
+		}
+		if sc.need == needVersions && s.keysOnly {
 			continue
 		}
 		part = span.Intersect(s.span)

@@ -83,6 +83,40 @@ func TestScansSkipDeletedKeys(t *testing.T) {
 	}
 }
 
+// TestIndexingForCountsLoadsNoValues also checks that a later list of keys gets their versions, and has them indexed.
+func TestIndexingForCountsLoadsNoValues(t *testing.T) {
+	inBubble(t, func(t *testing.T, e *Engine) {
+		const live, size = 100, 16 << 10
+		check(t, e.SeparateValues())
+		writeKeys(t, e, 0, live, 1, incompressible(size))
+		writeKeys(t, e, live, 2000, 2, nil)
+		check(t, e.Compact(t.Context()))
+		before := e.Metrics().CacheBytes
+		scanWork(t, e, 2, ScanOptions{KeysOnly: true})
+		time.Sleep(time.Second)
+		keys, moves, _ := scanWork(t, e, 2, ScanOptions{KeysOnly: true})
+		if loaded := e.Metrics().CacheBytes - before; keys != live || moves > 0 || loaded > live*size/10 {
+			t.Errorf("a count of %d keys took %d moves, and %d bytes were loaded", keys, moves, loaded)
+		}
+		const all = 3 * segmentKeys // splits the segment
+		writeKeys(t, e, live, all, 3, []byte("v"))
+		for range 2 {
+			v := e.View()
+			check(t, v.Scan(ids.UserSpace, 3, ScanOptions{WithoutValue: true}, func(key []byte, ver *Version) bool {
+				if ver.Version != 1 {
+					t.Errorf("%q has version %d, want 1", key, ver.Version)
+				}
+				return !t.Failed()
+			}))
+			v.Close()
+			time.Sleep(time.Second)
+		}
+		if keys, moves, _ := scanWork(t, e, 3, ScanOptions{WithoutValue: true}); keys != all || moves > 0 {
+			t.Errorf("a list of %d keys took %d moves", keys, moves)
+		}
+	})
+}
+
 // TestKeyListsSkipValuesAndOldVersions also checks that the index stays within its limit, and frees memory.
 func TestKeyListsSkipValuesAndOldVersions(t *testing.T) {
 	inBubble(t, func(t *testing.T, e *Engine) {
@@ -187,7 +221,7 @@ func (w *indexWorld) step() {
 	case n < 80 && w.filling == nil:
 		w.filling = x.beginFill(randSpan(w.rnd))
 	case n < 80 && w.read == nil:
-		w.read = must(w.e.readSegment(w.t.Context(), w.filling.span))
+		w.read = must(w.e.readSegment(w.t.Context(), w.filling.span, need(w.rnd.IntN(3))))
 	case n < 80:
 		x.endFill(w.read, nil)
 		w.filling, w.read = nil, nil

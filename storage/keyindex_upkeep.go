@@ -43,12 +43,18 @@ func (f *indexFill) add(en indexEntry) {
 // much more per byte.
 func (x *keyIndex) denseLimit() int64 { return x.limit / 4 * 3 }
 
+// wantedSpan is a span that waits to be indexed, with the need of the scan that asked for it.
+type wantedSpan struct {
+	span ids.Span
+	need need
+}
+
 // wantIndexed has a span indexed in the background.
-func (e *Engine) wantIndexed(span ids.Span) {
+func (e *Engine) wantIndexed(span ids.Span, n need) {
 	x := e.index
 	x.mu.Lock()
 	if len(x.wanted) < wantedMax {
-		x.wanted = append(x.wanted, ids.Span{Start: bytes.Clone(span.Start), End: bytes.Clone(span.End)})
+		x.wanted = append(x.wanted, wantedSpan{ids.Span{Start: bytes.Clone(span.Start), End: bytes.Clone(span.End)}, n})
 	}
 	x.mu.Unlock()
 	e.wake(&e.filling)
@@ -61,15 +67,31 @@ func (e *Engine) fillIndex(ctx context.Context) {
 	wanted := x.wanted
 	x.wanted = nil
 	x.mu.Unlock()
-	for _, span := range wanted {
+	for _, w := range wanted {
+		span := w.span
+		if w.need == needVersions {
+			x.dropKeysOnly(span)
+		}
 		for f := x.beginFill(span); f != nil; f = x.beginFill(span) {
-			s, err := e.readSegment(ctx, f.span)
+			s, err := e.readSegment(ctx, f.span, w.need)
 			if span.Start = x.endFill(s, err); span.Start == nil {
 				break
 			}
 		}
 	}
 	e.wake(&e.tidying)
+}
+
+// dropKeysOnly forgets the segments in a span that lack versions, so that they are read again.
+func (x *keyIndex) dropKeysOnly(span ids.Span) {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	from, to := x.overlapping(span)
+	for i := to - 1; i >= from; i-- {
+		if s := x.segments[i]; s.keysOnly {
+			x.drop(s.span)
+		}
+	}
 }
 
 // beginFill starts to collect the writes to the first part of a span that is not indexed. It returns once all
@@ -97,7 +119,7 @@ func (x *keyIndex) beginFill(span ids.Span) *indexFill {
 }
 
 // readSegment reads the first segment of a span.
-func (e *Engine) readSegment(ctx context.Context, span ids.Span) (*segment, error) {
+func (e *Engine) readSegment(ctx context.Context, span ids.Span, want need) (*segment, error) {
 	v := e.View()
 	defer v.Close()
 	c, err := v.over(span)
@@ -114,10 +136,14 @@ func (e *Engine) readSegment(ctx context.Context, span ids.Span) (*segment, erro
 			s.span.End = bytes.Clone(key)
 			break
 		}
-		record, err := v.record(c.it)
-		if err == nil && n%segmentKeys == 0 {
-			err = ctx.Err()
+		if n%segmentKeys == 0 && ctx.Err() != nil {
+			return nil, ctx.Err()
 		}
+		if want == needKeys && attributeAt(c.it) != 0 {
+			s.entries, s.keysOnly = append(s.entries, indexEntry{key: bytes.Clone(key), mod: rev}), true
+			continue
+		}
+		record, err := v.record(c.it)
 		if err != nil {
 			return nil, err
 		}
@@ -205,9 +231,9 @@ func (s *segment) prune(settled uint64) {
 	s.measure()
 }
 
-// absorb appends the next segment, if the two are adjacent and small.
+// absorb appends the next segment, if the two are adjacent, small and of the same kind.
 func (s *segment) absorb(next *segment) bool {
-	if len(s.entries)+len(next.entries) > segmentKeys || !bytes.Equal(s.span.End, next.span.Start) {
+	if len(s.entries)+len(next.entries) > segmentKeys || s.keysOnly != next.keysOnly || !bytes.Equal(s.span.End, next.span.Start) {
 		return false
 	}
 	s.span.End, s.entries = next.span.End, append(s.entries, next.entries...)

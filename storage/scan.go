@@ -30,12 +30,7 @@ func (v *View) ScanMetered(
 	span ids.Span, at ids.Revision, opt ScanOptions,
 	skipped func(key []byte) (more bool), fn func(key []byte, ver *Version) (more bool),
 ) error {
-	sc := scan{v: v, at: at, reverse: opt.Reverse, need: needValues, fn: fn, skipped: skipped}
-	if opt.KeysOnly {
-		sc.need = needKeys
-	} else if opt.WithoutValue {
-		sc.need = needVersions
-	}
+	sc := scan{v: v, at: at, reverse: opt.Reverse, need: opt.need(), fn: fn, skipped: skipped}
 	return sc.run(span)
 }
 
@@ -64,6 +59,16 @@ const (
 	needVersions
 	needValues
 )
+
+func (o ScanOptions) need() need {
+	switch {
+	case o.KeysOnly:
+		return needKeys
+	case o.WithoutValue:
+		return needVersions
+	}
+	return needValues
+}
 
 // scan finds the newest version of each key at or below a revision, and passes those that are not tombstones
 // to fn. It takes what it can from the key index, and steps through the rest.
@@ -213,7 +218,7 @@ func (sc *scan) stepThrough(span ids.Span) (err error) {
 	case sc.stopped:
 		span.End = ids.Next(c.last)
 	}
-	sc.v.e.wantIndexed(span)
+	sc.v.e.wantIndexed(span, sc.need)
 	return nil
 }
 

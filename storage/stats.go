@@ -2,6 +2,7 @@ package storage
 
 import (
 	"encoding/binary"
+	"errors"
 
 	"github.com/pontoon-kv/pontoon/internal/rangestats"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -105,6 +106,9 @@ func (v *View) Stats(r ids.RangeID, span ids.Span) (*rangestats.Table, error) {
 
 // ScanStats passes the versions of a builder's span to it, until pace fails. It loads no separated value.
 func (v *View) ScanStats(to *rangestats.Builder, pace func(bytes int) error) error {
+	if to.Changes != nil {
+		return v.scanChanges(to.Span(), to.Changes, pace)
+	}
 	c, err := v.over(to.Span())
 	if err != nil {
 		return err
@@ -127,6 +131,40 @@ func (v *View) ScanStats(to *rangestats.Builder, pace func(bytes int) error) err
 		}
 	}
 	return v.e.wrap(c.it.Error())
+}
+
+// scanChanges is ScanStats for the keys that were written between two revisions.
+func (v *View) scanChanges(span ids.Span, c *rangestats.Changes, pace func(bytes int) error) (err error) {
+	if span = span.Intersect(ids.UserSpace); span.Empty() || c.To <= c.From {
+		return nil
+	}
+	it, err := v.filtered(span, c.From+1, c.To)
+	if err != nil {
+		return err
+	}
+	defer func() { err = v.e.wrap(errors.Join(err, it.Error(), it.Close())) }()
+	var seek []byte
+	for ok := it.First(); ok; {
+		key, rev, valid := splitVersionKey(it.Key())
+		switch {
+		case !valid:
+			return v.e.corrupt("bad version key %x", it.Key())
+		case rev > c.To:
+			seek = appendVersionKey(seek[:0], key, c.To)
+			ok = it.SeekGE(seek)
+			continue
+		case rev > c.From:
+			var ver Version
+			if err := errors.Join(v.decode(it, needKeys, &ver), pace(len(key))); err != nil {
+				return err
+			}
+			if !c.Each(key, rangestats.Header{Mod: rev, Create: ver.Create, Tombstone: ver.Tombstone}) {
+				return nil
+			}
+		}
+		ok = it.NextPrefix()
+	}
+	return nil
 }
 
 // Audit makes the next Hash of a range of user keys also compare its stored statistics with its versions.

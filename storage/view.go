@@ -155,12 +155,12 @@ func (v *View) Get(key []byte, at ids.Revision, opt ScanOptions) (ver Version, f
 		return Version{}, false, err
 	}
 	v.key = appendVersionKey(v.key[:0], key, at)
-	found, err = v.first(c.it, v.key, &ver)
+	found, err = v.first(c.it, v.key, opt.need(), &ver)
 	if err != nil || !found || ver.Tombstone {
 		return Version{}, false, err
 	}
 	ver.Lineage.Size = 0 // it may have a successor already
-	if opt.WithoutValue {
+	if opt.need() != needValues {
 		ver.Value = nil
 	} else {
 		ver.Value = append([]byte{}, ver.Value...)
@@ -186,7 +186,7 @@ func (v *View) Latest(key []byte) (ver Version, found bool, err error) {
 		return Version{}, false, err
 	}
 	v.key = appendPrefix(v.key[:0], key)
-	found, err = v.first(c.it, v.key, &ver)
+	found, err = v.first(c.it, v.key, needVersions, &ver)
 	ver.Value = nil
 	return ver, found, err
 }
@@ -198,7 +198,7 @@ func (v *View) LatestValue(key []byte) (ver Version, found bool, err error) {
 		return Version{}, false, err
 	}
 	v.key = appendPrefix(v.key[:0], key)
-	found, err = v.first(c.it, v.key, &ver)
+	found, err = v.first(c.it, v.key, needValues, &ver)
 	if found && !ver.Tombstone {
 		ver.Value = append([]byte{}, ver.Value...)
 	}
@@ -207,23 +207,33 @@ func (v *View) LatestValue(key []byte) (ver Version, found bool, err error) {
 
 // first decodes the first version at or after an engine key that has the key's prefix. The value aliases the
 // iterator's.
-func (v *View) first(it *pebble.Iterator, engineKey []byte, ver *Version) (bool, error) {
+func (v *View) first(it *pebble.Iterator, engineKey []byte, n need, ver *Version) (bool, error) {
 	if !it.SeekPrefixGE(engineKey) {
 		return false, v.e.wrap(it.Error())
 	}
-	_, rev, ok := splitVersionKey(it.Key())
+	err := v.decode(it, n, ver)
+	return err == nil, err
+}
+
+// decode decodes the iterator's version. With needKeys, a live version that is stored apart from its key gets only Mod.
+func (v *View) decode(it *pebble.Iterator, n need, ver *Version) error {
+	key, rev, ok := splitVersionKey(it.Key())
 	if !ok {
-		return false, v.e.corrupt("bad version key %x", it.Key())
+		return v.e.corrupt("bad version key %x", it.Key())
+	}
+	if n == needKeys && attributeAt(it) != 0 {
+		*ver = Version{Mod: rev}
+		return nil
 	}
 	record, err := v.record(it)
 	if err != nil {
-		return false, v.e.wrap(err)
+		return v.e.wrap(err)
 	}
 	if err := decodeVersion(record, rev, ver); err != nil {
-		return false, v.e.corrupt("%s: %w", ids.KeyString(engineKey), err)
+		return v.e.corrupt("%s: %w", ids.KeyString(key), err)
 	}
 	ver.Lineage.Size = uint32(len(record))
-	return true, nil
+	return nil
 }
 
 // exact returns the value of a key without versions. The caller owns it.

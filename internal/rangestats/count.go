@@ -137,7 +137,7 @@ func (h *history) changesAbove(buckets []*bucket, at ids.Revision) []int64 {
 type View interface {
 	// Stored returns the replica's table as it is stored in this state.
 	Stored() (*Table, error)
-	// Changes calls fn, in key order, for each version in (from, to] that creates (1) or deletes (-1) a key.
+	// Changes calls fn, in key order, for each key that is live only at to (1) or only at from (-1).
 	Changes(span ids.Span, from, to ids.Revision, fn func(key []byte, keys int64)) error
 }
 

@@ -92,13 +92,6 @@ func KeysAdded(tombstone bool, version int64) int64 {
 	return 0
 }
 
-// MayMislead reports whether a stored version may delete a key that was absent, or create one that was live. A restored
-// snapshot marks its revision with a tombstone of zero bytes. And before the feature "replaced", a transaction that
-// put and deleted one key stored only the second operation. Linked versions are newer than both.
-func MayMislead(key []byte, op uint32, linked bool) bool {
-	return !linked && (op > 0 || len(bytes.TrimLeft(ids.EtcdKey(key), "\x00")) == 0)
-}
-
 func (b *bucket) apply(w Write) {
 	b.Bytes += w.Bytes
 	switch {

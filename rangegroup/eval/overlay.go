@@ -136,11 +136,20 @@ func (e *evaluator) now(etcdKey []byte, withValue bool) (key []byte, v storage.V
 	return e.before(etcdKey, withValue)
 }
 
+// keyScanner is a State on an engine, where reading a key's version can load its value.
+type keyScanner interface {
+	// ScanKeys is ScanAt, or Scan at revision 0, but leaves the versions undefined.
+	ScanKeys(span ids.Span, at ids.Revision, fn func(key []byte, _ *storage.Version) bool) error
+}
+
 // stored scans the keys of a span that State has at a revision. At revision 0, it scans the current keys outside the
 // request's SpanDeletes. It may skip the keys that q filters out.
 func (e *evaluator) stored(span ids.Span, at ids.Revision, q Query, fn func([]byte, *storage.Version) bool) error {
 	p, paged := e.env.State.(*Paged)
+	keys, scansKeys := e.env.State.(keyScanner)
 	switch {
+	case scansKeys && q.CountOnly:
+		return keys.ScanKeys(span, at, fn)
 	case paged && at > 0:
 		return p.scan([]ids.Span{span}, at, q, fn)
 	case paged:

@@ -165,7 +165,7 @@ func readSpan(view Reader, span ids.Span, at ids.Revision, q Query) (Part, error
 }
 
 func readOne(view Reader, key []byte, at ids.Revision, q *Query) (Part, error) {
-	v, ok, err := view.Get(key, at, storage.ScanOptions{WithoutValue: !q.WithValue})
+	v, ok, err := view.Get(key, at, storage.ScanOptions{WithoutValue: !q.WithValue, KeysOnly: q.CountOnly})
 	if err != nil || !ok {
 		return Part{}, err
 	}

@@ -503,7 +503,7 @@ func (e *evaluator) read(r *pb.RangeRequest, q *Query) (Part, error) {
 	}
 	err := e.collect(&c, span, at)
 	if rest := (ids.Span{Start: ids.Next(c.lastKey), End: span.End}); err == nil && c.full {
-		err = e.scan(rest, at, Query{}, func([]byte, *storage.Version) bool {
+		err = e.scan(rest, at, Query{CountOnly: true}, func([]byte, *storage.Version) bool {
 			c.count++
 			return true
 		})

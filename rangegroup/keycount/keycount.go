@@ -16,11 +16,11 @@ package keycount
 
 import (
 	"bytes"
+	"cmp"
 	"slices"
 	"sort"
 	"sync"
 
-	"github.com/pontoon-kv/pontoon/internal/rangestats"
 	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/storage"
@@ -48,7 +48,8 @@ type View interface {
 	// Keys calls fn for each key that is live at a revision, in order, until fn returns false.
 	Keys(span ids.Span, at ids.Revision, fn func(key []byte) (more bool)) error
 	// Versions calls fn for every version in (from, to], until fn returns false. Keys are in order, and each
-	// key's versions are sorted from new to old.
+	// key's versions are sorted from new to old. A count uses only Tombstone and Create of the newest one, and
+	// Create may be 0 if it is unknown.
 	Versions(span ids.Span, from, to ids.Revision, fn func(key []byte, v *storage.Version) (more bool)) error
 }
 
@@ -204,21 +205,9 @@ func (c *Counter) update(old []run, span ids.Span, since ids.Revision) (runs []r
 			continue
 		}
 		now := run{keys: slices.Clone(r.keys[from : to+1]), before: make([]int64, to+1-from)}
-		left := (r.before[to] - r.before[from]) / changedShare
-		ch := changes{run: &now}
-		within := ids.Span{Start: now.start(), End: now.end()}
-		err := c.view.Versions(within, since, c.at, func(key []byte, v *storage.Version) bool {
-			ch.add(key, v)
-			left--
-			if (v.Tombstone || v.Create == v.Mod) && rangestats.MayMislead(key, v.Op, v.Lineage.Known()) {
-				left = -1 // it does not show whether the key was live, so the keys are counted again
-			}
-			return left >= 0
-		})
-		if err != nil || left < 0 {
+		if ok, err := c.diff(&now, since, (r.before[to]-r.before[from])/changedShare); !ok {
 			return nil, err
 		}
-		ch.settle()
 		more := int64(0)
 		for i := range now.before {
 			more += now.before[i]
@@ -255,34 +244,35 @@ func (r run) withoutGrown() (parts []run) {
 	return parts
 }
 
-// changes counts the keys that came and went between two notes. Its run has the difference at the later one.
-type changes struct {
-	run        *run
-	i          int    // the first note behind the key
-	key        []byte // whose changes are being read
-	live, were int64  // 1 if the key is there now; 1 if it was there before
-}
-
-// add takes a change of a key. The newest of them comes first.
-func (ch *changes) add(key []byte, v *storage.Version) {
-	if !bytes.Equal(key, ch.key) {
-		ch.settle()
-		for bytes.Compare(ch.run.keys[ch.i], key) <= 0 {
-			ch.i++
+// diff sets each note of a run to the number of keys that were added, less those deleted, between it and the previous
+// note since a revision. It returns false if that takes more than a number of reads.
+func (c *Counter) diff(r *run, since ids.Revision, reads int64) (ok bool, err error) {
+	var last []byte
+	var failed error
+	i := 0 // the first note above the key
+	err = c.view.Versions(ids.Span{Start: r.start(), End: r.end()}, since, c.at, func(key []byte, v *storage.Version) bool {
+		reads--
+		older := bytes.Equal(key, last)
+		if last = append(last[:0], key...); older || 0 < v.Create && v.Create <= since {
+			return reads >= 0
 		}
-		ch.key, ch.live = append(ch.key[:0], key...), 1
-		if v.Tombstone {
-			ch.live = 0
+		for bytes.Compare(r.keys[i], key) <= 0 {
+			i++
 		}
-	}
-	// Only a key that is there can be deleted. So the oldest change says whether the key was there.
-	ch.were = 1
-	if !v.Tombstone && v.Create == v.Mod {
-		ch.were = 0
-	}
+		if !v.Tombstone {
+			r.before[i]++
+		}
+		// The versions do not show whether the key was live: a restored history can delete an absent key.
+		reads--
+		failed = c.view.Keys(ids.Span{Start: key, End: ids.Next(key)}, since, func([]byte) bool {
+			r.before[i]--
+			return false
+		})
+		return reads >= 0 && failed == nil
+	})
+	err = cmp.Or(err, failed)
+	return reads >= 0 && err == nil, err
 }
-
-func (ch *changes) settle() { ch.run.before[ch.i] += ch.live - ch.were }
 
 // walk counts the keys of a span one by one.
 func (c *Counter) walk(span ids.Span) (n int64, err error) {

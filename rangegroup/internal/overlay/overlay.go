@@ -247,6 +247,17 @@ func (s *State) ScanAt(
 	return s.scanError(s.view.ScanMetered(span, at, opt.ScanOptions, opt.skipped, s.metered(fn)))
 }
 
+// ScanKeys is ScanAt, or Scan at revision 0, for counts. It loads no separated value, and leaves the versions undefined.
+func (s *State) ScanKeys(span ids.Span, at ids.Revision, fn func(key []byte, _ *storage.Version) bool) error {
+	opt := s.options(false, true)
+	opt.KeysOnly = true
+	each := func(key []byte, v *storage.Version) bool { return s.Charge(1, len(key)) && fn(key, v) }
+	if at == 0 {
+		return s.scanError(s.scan(span, opt, each))
+	}
+	return s.scanError(s.view.ScanMetered(span, at, opt.ScanOptions, opt.skipped, each))
+}
+
 // See is Scan for callers that retain the keys and versions. If metered is set, skipped tombstones count against the
 // request's budget; the caller charges for the keys that it gets.
 func (s *State) See(

@@ -113,25 +113,29 @@ func Plan(op proto.Message, all bool) *Set {
 }
 
 func (s *Set) addOp(op proto.Message, scans, all bool) {
-	add := func(key, end []byte, at int64, withValue bool) {
+	add := func(key, end []byte, at int64, n need) {
 		switch {
 		case len(end) == 0 && at <= 0:
-			s.addPoint(ids.UserKey(key), needOf(withValue))
+			s.addPoint(ids.UserKey(key), max(n, needVersions))
 		case scans:
-			s.addScan(ids.UserSpan(key, end), cmp.Or(ids.Revision(max(at, 0)), latest), needOf(withValue))
+			s.addScan(ids.UserSpan(key, end), cmp.Or(ids.Revision(max(at, 0)), latest), n)
 		default:
 			s.complete = false
 		}
 	}
 	switch op := op.(type) {
 	case *pb.PutRequest:
-		add(op.Key, nil, 0, op.PrevKv || op.IgnoreValue)
+		add(op.Key, nil, 0, needOf(op.PrevKv || op.IgnoreValue))
 	case *pb.DeleteRangeRequest:
-		add(op.Key, op.RangeEnd, 0, op.PrevKv)
+		add(op.Key, op.RangeEnd, 0, needOf(op.PrevKv))
 	case *pb.RangeRequest:
-		add(op.Key, op.RangeEnd, op.Revision, eval.PlanRange(op).WithValue)
+		n := needOf(eval.PlanRange(op).WithValue)
+		if op.CountOnly {
+			n = needKeys
+		}
+		add(op.Key, op.RangeEnd, op.Revision, n)
 	case *pb.Compare:
-		add(op.Key, op.RangeEnd, 0, op.Target == pb.Compare_VALUE)
+		add(op.Key, op.RangeEnd, 0, needOf(op.Target == pb.Compare_VALUE))
 	case *pb.TxnRequest:
 		for _, c := range op.GetCompare() {
 			s.addOp(c, scans, all)
