@@ -53,7 +53,8 @@ type Claim struct {
 	Index    uint64
 	// By is the node that made the claim; 0: unknown.
 	By ids.NodeID
-	// Deleting is set while the range applies large deletions. It claims more than Revision for the other keys.
+	// Deleting is set while the range has long-held locks, of large deletions or of slow transactions. It lists all
+	// locks, and claims more than Revision for the other keys.
 	Deleting *deleting.Claim
 	// Err says why there is no claim. The hub may ask again.
 	Err error

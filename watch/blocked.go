@@ -39,7 +39,7 @@ func (h *Hub) Stalled() (watchers int, longest time.Duration) {
 // failBlocked ends the streams that require a leader and that a range has blocked for too long, and counts the blocked
 // watchers of the others. It gets the stalls that its last call returned.
 func (h *Hub) failBlocked(last map[*fanIn]stall, now time.Time) (stalls map[*fanIn]stall) {
-	var blocked map[*fanIn]bool
+	var blocked map[*fanIn]func(*watcher) bool
 	var found blockage
 	for _, m := range h.runs() {
 		if !m.stalled() {
@@ -53,10 +53,10 @@ func (h *Hub) failBlocked(last map[*fanIn]stall, now time.Time) (stalls map[*fan
 			s.since = held // the range has a leader, however long the deletion takes
 		}
 		if stalls == nil {
-			stalls, blocked = map[*fanIn]stall{}, map[*fanIn]bool{}
+			stalls, blocked = map[*fanIn]stall{}, map[*fanIn]func(*watcher) bool{}
 		}
 		if stalls[m] = s; now.Sub(s.since) >= blockedAfter {
-			blocked[m] = true
+			blocked[m] = m.captives()
 			found.longest = max(found.longest, now.Sub(s.since))
 		}
 	}
@@ -102,12 +102,12 @@ func (st *stream) requiresLeader() bool {
 	return len(v) > 0 && v[0] == rpctypes.MetadataHasLeader
 }
 
-// watchersOf counts the stream's live watchers that belong to any of the fan-ins.
-func (st *stream) watchersOf(fanIns map[*fanIn]bool) (n int) {
+// watchersOf counts the stream's live watchers that are captives of any of the fan-ins.
+func (st *stream) watchersOf(fanIns map[*fanIn]func(*watcher) bool) (n int) {
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	for _, w := range st.mu.watchers {
-		if w.state < dead && fanIns[w.m] {
+		if captive := fanIns[w.m]; w.state < dead && captive != nil && captive(w) {
 			n++
 		}
 	}

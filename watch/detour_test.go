@@ -4,20 +4,18 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/internal/revision/deleting"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
 // beginDeletion commits the deletion of a key, which its range applies only when finish is called.
 func (s *service) beginDeletion(key string) (finish func()) {
-	c, o, addressed, left := s.c, op{key: key, del: true}, string(ids.UserKey([]byte(key))), 1
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.locked[addressed], c.deleting[addressed] = c.current, true
-	c.undecide++
-	c.current++
-	v := c.makeLocked(o, c.current, 0)
-	return func() { c.resolveOne(o, v, &left) }
+	return s.c.commitUnresolved(op{key: key, del: true}, deleting.Deletion)
+}
+
+// loseAnchor commits a put, of which the key's range learns only when finish is called.
+func (s *service) loseAnchor(key string) (finish func()) {
+	return s.c.commitUnresolved(op{key: key, value: "t"}, deleting.SlowTxn)
 }
 
 // TestDetour: watchers on both sides of a deletion continue, also if their fan-in has spilled. A watcher of all keys
@@ -87,5 +85,57 @@ func TestDeletionDoesNotHideLostLeader(t *testing.T) {
 		if n, _ := s.hub.Stalled(); n != 1 {
 			t.Errorf("%d watchers count as stalled, want 1", n)
 		}
+	})
+}
+
+// TestStuckLock: only the watchers of a locked key wait and count as stalled, and only from their own lock on.
+func TestStuckLock(t *testing.T) {
+	inBubble(t, Config{}, func(s *service) {
+		s.create(&pb.WatchCreateRequest{Key: []byte("m")})
+		s.want("0 @1 created")
+		finishM := s.loseAnchor("m")
+		s.put("x", "1")
+		finishX := s.loseAnchor("x")
+		s.put("a", "1")
+		s.create(&pb.WatchCreateRequest{Key: []byte("x"), StartRevision: 1})
+		s.want("1 @5 created")
+		s.want("1 @3 x@3=1")
+		for range 500 { // new watchers pass through the held fan-in
+			other := *s
+			other.fakeStream = openStream(s.srv, 16)
+			other.create(&pb.WatchCreateRequest{Key: []byte("a"), StartRevision: 1})
+			other.want("0 @5 created")
+			other.want("0 @5 a@5=1")
+			other.cancel()
+			if n, _ := s.hub.Stalled(); n > 2 {
+				t.Fatalf("%d watchers count as stalled", n)
+			}
+		}
+		if n, _ := s.hub.Stalled(); n == 0 {
+			t.Error("no watcher counts as stalled")
+		}
+		finishX()
+		s.wantEvents("1", "x@4=t")
+		finishM()
+		s.wantEvents("0", "m@2=t")
+	})
+}
+
+// TestProgressBesideStuckLock: an idle watcher gets progress, although only the notification makes it take a detour.
+func TestProgressBesideStuckLock(t *testing.T) {
+	delayed := func(c *fakeCluster) Source {
+		c.quick = false
+		return c
+	}
+	withSource(t, Config{ProgressInterval: 15 * time.Second}, delayed, func(s *service) {
+		s.create(&pb.WatchCreateRequest{Key: []byte("a"), ProgressNotify: true})
+		s.want("0 @1 created")
+		time.Sleep(time.Second)
+		s.loseAnchor("m")
+		s.want("0 @2")
+		s.want("0 @2")
+		time.Sleep(2 * detourLingers)
+		s.progress()
+		s.want("-1 @2")
 	})
 }

@@ -58,8 +58,8 @@
 //   - A feed from another node skips the events that nobody watches. A watcher becomes synced only above the
 //     revisions that were skipped before its span was added (filter.go).
 //   - A claim (V, i) counts once the feed has delivered index i.
-//   - A frontier is final only in the span of its fan-in, because a claim can leave out a large deletion. The watchers
-//     that such a deletion does not concern move to a narrower fan-in until it is over (detour.go).
+//   - A frontier is final only in the span of its fan-in, because a claim can leave out locked keys. The watchers
+//     that a long-held lock does not concern move to a narrower fan-in until it is released (detour.go).
 //   - A subscription first joins the feed, whose events go into the heap. It then reads all versions above
 //     the input's v, as of at least the index at which it joined. Until then v does not rise. An event that
 //     comes both ways is dropped: it is next to its copy in the heap, or at or below P.

@@ -28,8 +28,8 @@ type fakeCluster struct {
 	history  []*Event              // everything that was committed, by (rev, op)
 	// locked has the keys of undecided transactions, each with a revision that the transaction will exceed.
 	locked   map[string]ids.Revision
-	deleting map[string]bool // the locked keys that claims report as being deleted
-	ranges   []*fakeRange    // by span; the ranges as their leaders know them
+	longHeld map[string]deleting.Cause // the locked keys that claims report as held for long
+	ranges   []*fakeRange              // by span; the ranges as their leaders know them
 	nextID   ids.RangeID
 	changed  chan struct{} // closed, and made anew, when a replica has applied an entry
 	undecide int           // transactions that are not resolved everywhere
@@ -85,7 +85,7 @@ type fakeSub struct {
 func newFake(seed uint64, bounds ...string) *fakeCluster {
 	c := &fakeCluster{
 		rng: rand.New(rand.NewPCG(seed, 1)), current: 1, versions: map[string][]*version{}, locked: map[string]ids.Revision{},
-		deleting: map[string]bool{}, nextID: 3, changed: make(chan struct{}), stop: make(chan struct{}),
+		longHeld: map[string]deleting.Cause{}, nextID: 3, changed: make(chan struct{}), stop: make(chan struct{}),
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -163,22 +163,34 @@ func (r *fakeRange) resolvedLocked() ids.Revision {
 	return v
 }
 
-// deletingLocked is what the leader may claim outside of its deletions, or nil if it has none.
+// deletingLocked is the leader's claim with its locks, or nil if none is held for long.
 func (r *fakeRange) deletingLocked() *deleting.Claim {
-	claim := &deleting.Claim{Revision: r.c.current}
+	claim, listed := &deleting.Claim{Revision: r.c.current}, false
 	for k, p := range r.c.locked {
-		switch key := []byte(k); {
-		case !r.desc.Span.Contains(key):
-		case r.c.deleting[k]:
-			claim.Locks = append(claim.Locks, deleting.Lock{Span: ids.Span{Start: key, End: ids.Next(key)}, Final: p})
-		default:
-			claim.Revision = min(claim.Revision, p)
+		if key := []byte(k); r.desc.Span.Contains(key) {
+			cause, long := r.c.longHeld[k]
+			if listed = listed || long; !long {
+				cause = deleting.RecentTxn
+			}
+			claim.Locks = append(claim.Locks, deleting.Lock{Span: ids.Span{Start: key, End: ids.Next(key)}, Final: p, Cause: cause})
 		}
 	}
-	if len(claim.Locks) == 0 {
+	if !listed {
 		return nil
 	}
 	return claim
+}
+
+// commitUnresolved commits a write, but its range keeps the lock and applies it only when finish is called.
+func (c *fakeCluster) commitUnresolved(o op, cause deleting.Cause) (finish func()) {
+	key, left := string(ids.UserKey([]byte(o.key))), 1
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.locked[key], c.longHeld[key] = c.current, cause
+	c.undecide++
+	c.current++
+	v := c.makeLocked(o, c.current, 0)
+	return func() { c.resolveOne(o, v, &left) }
 }
 
 func (r *fakeRange) appendLocked(e *entry) {
@@ -284,7 +296,9 @@ func (c *fakeCluster) commit(ops []op) {
 	for i, o := range ops {
 		if !abort {
 			versions[i] = c.makeLocked(o, c.current+1, uint32(i))
-			c.deleting[string(ids.UserKey([]byte(o.key)))] = c.current%2 == 0
+			if c.current%2 == 0 {
+				c.longHeld[string(ids.UserKey([]byte(o.key)))] = deleting.Cause(c.rng.IntN(2))
+			}
 			wrote = wrote || versions[i] != nil
 		}
 	}
@@ -322,7 +336,7 @@ func (c *fakeCluster) resolveOne(o op, v *version, left *int) bool {
 		return false
 	}
 	delete(c.locked, key)
-	delete(c.deleting, key)
+	delete(c.longHeld, key)
 	e := &entry{}
 	if v != nil {
 		e.versions = []*version{v}

@@ -93,8 +93,8 @@ type fanInState struct {
 	interests map[interestKey]*interest // the spans of all members; see filter.go
 	skipped   ids.Revision              // the feeds of former inputs may have skipped events up to here
 
-	missed    missed
-	deletions deletions
+	missed  missed
+	detours detours
 
 	set      watcherSet
 	ring     ring
@@ -132,7 +132,7 @@ func newFanIn(h *Hub, key runKey, descs []*ids.Descriptor, s start) *fanIn {
 	m.mu.nodes = map[ids.NodeID]*leaderNode{}
 	m.mu.interests = map[interestKey]*interest{}
 	m.mu.window = pace.Window{Meter: h.cfg.Pace, Wake: func() { h.dirty(m) }}
-	m.mu.deletions.seen = time.Now()
+	m.mu.detours.needed = time.Now()
 	m.mu.started = frontier > 0
 	m.mu.resolveTo = h.src.Floor() // an earlier fan-in may have lost its watchers before it reached the floor
 	m.frontier.Store(int64(frontier))

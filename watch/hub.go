@@ -289,7 +289,7 @@ func (h *Hub) enter(mv mover, known start) error {
 	m, fresh := h.mu.fanIns[key], false
 	if m == nil {
 		if !known.span.Covers(key.span()) {
-			known = start{} // a deletion of the other keys may be incomplete below that frontier
+			known = start{} // a transaction may still write the other keys below that frontier
 		}
 		m, fresh = newFanIn(h, key, descs, known), true
 		h.mu.fanIns[key] = m

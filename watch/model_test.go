@@ -1,10 +1,12 @@
 package watch
 
 import (
+	"cmp"
 	"context"
 	"flag"
 	"fmt"
 	"io"
+	"math"
 	"math/rand/v2"
 	"strings"
 	"sync"
@@ -13,6 +15,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
+	"github.com/pontoon-kv/pontoon/internal/revision/deleting"
 	"github.com/pontoon-kv/pontoon/internal/revision/pace"
 	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -213,6 +216,7 @@ type model struct {
 	rights  *rights
 	gentle  bool
 	keys    int
+	kept    ids.Revision // if set, compactions stop here
 	wg      sync.WaitGroup
 	stop    chan struct{}
 }
@@ -522,9 +526,17 @@ func runModel(t testing.TB, o options) (faults []string) {
 		m.wg.Go(c.run)
 	}
 	regulate := m.regulate()
-	m.writeFor(o.duration)
+	m.writeFor(o.duration / 2)
+	stuck := m.key(rng) + "/stuck"
+	if o.gentle {
+		m.kept = m.c.Current() // the fake does not keep history for the watchers that wait
+	}
+	resolve := m.c.commitUnresolved(op{key: stuck, value: "t"}, deleting.SlowTxn)
+	m.writeFor(o.duration / 2)
 	m.endHarm()
 	regulate()
+	faults = m.awaitBystanders(stuck)
+	resolve()
 	if err := m.c.settle(); err != nil {
 		faults = append(faults, err.Error())
 	}
@@ -558,6 +570,25 @@ func runModel(t testing.TB, o options) (faults []string) {
 	m.c.close()
 	time.Sleep(time.Second) // for the goroutines that receive
 	return append(faults, m.verdict()...)
+}
+
+// awaitBystanders waits until no watcher lacks an event, except those of a key whose lock is stuck.
+func (m *model) awaitBystanders(stuck string) (faults []string) {
+	for range 60 {
+		time.Sleep(time.Second)
+		faults = nil
+		rows, _ := m.hub.Watching(math.MaxInt32)
+		for _, w := range rows {
+			span := ids.UserSpan(w.Key, w.RangeEnd)
+			if !span.Contains(ids.UserKey([]byte(stuck))) && len(m.c.expected(span, w.Revision+1, 0)) > 0 {
+				faults = append(faults, fmt.Sprintf("a watcher of %v waits at %d for the lock on %s", span, w.Revision, stuck))
+			}
+		}
+		if len(faults) == 0 {
+			break
+		}
+	}
+	return faults
 }
 
 func (m *model) verdict() (faults []string) {
@@ -627,7 +658,7 @@ func (m *model) writeFor(d time.Duration) {
 		m.c.merge(i)
 	})
 	worker(50, 3*time.Second, func(rng *rand.Rand) {
-		c := m.c.Current()
+		c := cmp.Or(m.kept, m.c.Current())
 		m.c.compact(max(1, c-ids.Revision(rng.Int64N(40))))
 	})
 	if !m.gentle {

@@ -163,6 +163,9 @@ func (st *stream) manualLocked(r *round, wants map[*fanIn]ids.Revision) (over bo
 // left.
 func (st *stream) periodicLocked(r *round, wants map[*fanIn]ids.Revision) (over bool) {
 	r.ws = slices.DeleteFunc(r.ws, func(w *watcher) bool {
+		if w.state == joining || w.state == catching {
+			return false // the round itself may have sent it on a detour
+		}
 		if w.state != synced || w.start > r.to || w.hold != nil {
 			return true
 		}

@@ -96,7 +96,9 @@ func (c *Client) Settle(ctx context.Context, cl *Claimed) (index uint64, ok bool
 	}
 	index, err := c.settle(ctx, cl.Range.ID, &cl.Claim, cl.By, spans, cl.Claim.Revision).wait(ctx)
 	if err != nil {
-		c.HandleError(err, cl.route, cl.By)
+		if !errors.Is(err, errExpired) { // a healthy leader waits as long as the anchor does
+			c.HandleError(err, cl.route, cl.By)
+		}
 		return 0, false
 	}
 	return max(cl.Claim.Index, index), true

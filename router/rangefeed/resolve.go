@@ -2,139 +2,190 @@ package rangefeed
 
 import (
 	"context"
-	"sync"
+	"slices"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/revision/deleting"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/rangegroup"
 	"github.com/pontoon-kv/pontoon/router/rangeclient"
 	"github.com/pontoon-kv/pontoon/watch"
 )
 
-// settleWait is how long a watcher's claim waits for an undecided transaction. After that it is answered with
-// the revision that is safe without the transaction.
-const settleWait = 100 * time.Millisecond
+// A claim for a whole range ends below the range's locks. Usually a Settle lifts that limit within a round trip to the
+// transactions' anchors, so claims that have nothing new wait for it. But an anchor may be slow or lost, and a large
+// deletion takes long. Then claims wait for nothing, and list their locks, so that watchers of other keys can proceed.
 
-// settling is a Settle in progress for watchers, which covers the transaction locks of a whole range.
-type settling struct {
-	safe    ids.Revision // the greatest revision that was reported to watchers meanwhile
-	waiters []*settleWaiter
+// slowKept is how long the claims of a range list their locks after one of them was last found to be slow.
+const slowKept = 5 * time.Second
+
+// settleWait returns how long a Settle may take before its locks count as slow. It allows for a network or CPUs that
+// slow down all transactions, because watchers would then gain nothing by avoiding some.
+func (s *Source) settleWait() time.Duration {
+	meter := s.client.Pace()
+	return 50*time.Millisecond + 4*meter.RoundTrip() + 32*meter.Linger()
 }
 
-// settleKey identifies the claims that can share a Settle. Another generation of the range may have other keys.
+// slowLocks identifies the slow locks of a range. A lock's commit-after bound is at least the revision of every earlier
+// claim, so later locks have greater bounds.
+type slowLocks struct {
+	below  ids.Revision // their bounds are below this revision
+	expiry *time.Timer
+}
+
+// settling is a Settle in progress for watchers.
+type settling struct {
+	safe    ids.Revision // the greatest revision that was reported to watchers meanwhile
+	waiters []settleWaiter
+}
+
+// settleKey identifies the claims that can share a Settle. Another generation of the range may have other keys. Slow
+// locks have a Settle of their own, because it may never end.
 type settleKey struct {
 	id         ids.RangeID
 	generation ids.Generation
+	cause      deleting.Cause
 }
 
-func settleKeyOf(c *rangeclient.Claimed) settleKey { return settleKey{c.Range.ID, c.Range.Generation} }
+func settleKeyOf(c *rangeclient.Claimed, cause deleting.Cause) settleKey {
+	return settleKey{c.Range.ID, c.Range.Generation, cause}
+}
 
 // settleWaiter is a watcher's request for a claim that waits for a Settle, because the revision below the locks is not
 // new.
 type settleWaiter struct {
 	safe watch.Claim
-	once sync.Once
 	done func(watch.Claim)
 }
 
-func (w *settleWaiter) answer(c watch.Claim) {
-	w.once.Do(func() {
-		if c.Revision < w.safe.Revision {
-			c = w.safe
-		}
-		w.done(c)
-	})
-}
-
-// Resolve implements watch.Source. The part of a claim below undecided transactions is answered at once. If
-// that part contains nothing new, the answer waits for the leader's Settle.
+// Resolve implements watch.Source.
 func (s *Source) Resolve(ranges []*ids.Descriptor, done func(watch.Claim)) {
 	s.hurry()
 	s.client.Claims(ranges, func(c *rangeclient.Claimed) { s.claimed(c, done) })
 }
 
 func (s *Source) claimed(c *rangeclient.Claimed, done func(watch.Claim)) {
-	id := c.Range.ID
 	if c.Err != nil {
 		done(s.withoutLeader(c.Range, c.Err))
 		return
 	}
 	s.monitor.observe(c)
-	c, deletions := withoutDeletions(c)
-	decided := c.Claim.Safe()
-	safe := withDeletions(watch.Claim{Range: id, Revision: decided, Index: c.Claim.Index, By: c.By}, deletions)
-	if decided == c.Claim.Revision {
+	safe := watch.Claim{Range: c.Range.ID, Revision: c.Claim.Safe(), Index: c.Claim.Index, By: c.By}
+	if safe.Revision == c.Claim.Revision {
 		done(safe)
 		return
 	}
 	s.mu.Lock()
-	st := s.mu.settling[settleKeyOf(c)]
-	begin := st == nil
-	if begin {
-		st = &settling{}
-		s.mu.settling[settleKeyOf(c)] = st
+	slow := s.mu.slow[c.Range.ID].below
+	locks := classify(c, slow)
+	st := s.settleLocked(c, locks, deleting.RecentTxn)
+	if s.settleLocked(c, locks, deleting.SlowTxn) != nil {
+		s.noteSlowLocked(c.Range.ID, slow)
 	}
-	var w *settleWaiter
-	if decided > st.safe {
-		st.safe = decided
-	} else {
-		w = &settleWaiter{safe: safe, done: done}
-		st.waiters = append(st.waiters, w)
+	switch {
+	case st == nil || slow > 0 || slices.ContainsFunc(locks, func(l deleting.Lock) bool { return l.Cause == deleting.Deletion }):
+		// This is the leader's claim with all its locks, which is what reads rely on. A later claim shows what the
+		// Settles have achieved.
+		safe.Deleting = &deleting.Claim{Revision: c.Claim.Revision, Locks: locks}
+	case safe.Revision > st.safe:
+		st.safe = safe.Revision
+	default:
+		st.waiters = append(st.waiters, settleWaiter{safe, done})
+		s.mu.Unlock()
+		return
 	}
 	s.mu.Unlock()
-	if w == nil {
-		done(safe)
-	} else {
-		time.AfterFunc(settleWait, func() { w.answer(w.safe) })
-	}
-	if begin && !s.tasks.Run(func(ctx context.Context) { s.settle(ctx, c, deletions, st) }) {
-		s.settled(settleKeyOf(c), st, watch.Claim{Range: id})
-	}
+	done(safe)
 }
 
-// withoutDeletions separates the locks of large deletions from a claim. A Settle would wait for their end.
-func withoutDeletions(c *rangeclient.Claimed) (_ *rangeclient.Claimed, deletions []deleting.Lock) {
-	if len(c.Claim.Locked) == 0 {
-		return c, nil
-	}
-	rest := *c
-	rest.Claim.Locked = nil
-	for _, l := range c.Claim.Locked {
+// classify returns the locks of a claim. Transactions count as slow if their bound is below a revision.
+func classify(c *rangeclient.Claimed, slow ids.Revision) []deleting.Lock {
+	locks := make([]deleting.Lock, len(c.Claim.Locked))
+	for i, l := range c.Claim.Locked {
+		locks[i] = deleting.Lock{Span: l.Span, Final: l.CommitAfter, Cause: deleting.RecentTxn}
 		if l.Deleting {
-			deletions = append(deletions, deleting.Lock{Span: l.Span, Final: l.CommitAfter})
-		} else {
-			rest.Claim.Locked = append(rest.Claim.Locked, l)
+			locks[i].Cause = deleting.Deletion
+		} else if l.CommitAfter < slow {
+			locks[i].Cause = deleting.SlowTxn
 		}
 	}
-	return &rest, deletions
+	return locks
 }
 
-// withDeletions turns a claim that holds only outside of some deletions into one for the whole range.
-func withDeletions(c watch.Claim, deletions []deleting.Lock) watch.Claim {
-	if len(deletions) > 0 {
-		c.Deleting = &deleting.Claim{Revision: c.Revision, Locks: deletions}
-		c.Revision = c.Deleting.Final(ids.UserSpace)
+// settleLocked returns the range's Settle for the locks with one cause, and starts it if necessary. It returns nil if
+// the claim has no such locks, or if the node is closing or overloaded.
+func (s *Source) settleLocked(c *rangeclient.Claimed, locks []deleting.Lock, cause deleting.Cause) *settling {
+	if !slices.ContainsFunc(locks, func(l deleting.Lock) bool { return l.Cause == cause }) {
+		return nil
 	}
-	return c
-}
-
-// settle asks the leader to resolve each lock that a claim lists, or to move it above the claim's revision.
-func (s *Source) settle(ctx context.Context, c *rangeclient.Claimed, deletions []deleting.Lock, st *settling) {
-	out := watch.Claim{Range: c.Range.ID}
-	if index, ok := s.client.Settle(ctx, c); ok {
-		out.Revision, out.Index = c.Claim.Revision, index
-		out = withDeletions(out, deletions)
+	key := settleKeyOf(c, cause)
+	if st := s.mu.settling[key]; st != nil {
+		return st
 	}
-	s.settled(settleKeyOf(c), st, out)
+	st := &settling{}
+	if !s.tasks.Run(func(ctx context.Context) { s.settle(ctx, *c, locks, key, st) }) {
+		return nil
+	}
+	s.mu.settling[key] = st
+	return st
 }
 
-// settled ends a Settle and answers its waiters. If the Settle has failed, c has revision 0.
-func (s *Source) settled(key settleKey, st *settling, c watch.Claim) {
+// settle asks the leader to resolve the locks with the key's cause, or to move them above the claim's revision.
+func (s *Source) settle(ctx context.Context, c rangeclient.Claimed, locks []deleting.Lock, key settleKey, st *settling) {
+	out := watch.Claim{Range: key.id, Revision: c.Claim.Revision}
+	c.Claim.Locked = nil
+	for _, l := range locks {
+		if l.Cause == key.cause {
+			c.Claim.Locked = append(c.Claim.Locked, rangegroup.LockedSpan{Span: l.Span, CommitAfter: l.Final})
+		} else {
+			out.Revision = min(out.Revision, l.Final) // the result is for the whole range
+		}
+	}
+	giveUp := func() { s.settled(key, st, watch.Claim{}, c.Claim.Revision) }
+	if key.cause == deleting.RecentTxn {
+		defer time.AfterFunc(s.settleWait(), giveUp).Stop()
+	}
+	var ok bool
+	if out.Index, ok = s.client.Settle(ctx, &c); !ok {
+		giveUp()
+		return
+	}
+	s.settled(key, st, out, 0)
+}
+
+// settled responds to the waiters of a Settle, unless that has happened already. If the Settle has failed or is overdue,
+// c is empty, and slow is the revision that it has not reached.
+func (s *Source) settled(key settleKey, st *settling, c watch.Claim, slow ids.Revision) {
 	s.mu.Lock()
-	delete(s.mu.settling, key)
-	waiters := st.waiters
-	s.mu.Unlock()
-	for _, w := range waiters {
-		w.answer(c)
+	if s.mu.settling[key] != st {
+		s.mu.Unlock()
+		return
 	}
+	delete(s.mu.settling, key)
+	if slow > 0 {
+		s.noteSlowLocked(key.id, slow)
+	}
+	s.mu.Unlock()
+	for _, w := range st.waiters {
+		if c.Revision > w.safe.Revision {
+			w.done(c)
+		} else {
+			w.done(w.safe)
+		}
+	}
+}
+
+// noteSlowLocked records for slowKept that a range's locks are slow if their bounds are below a revision.
+func (s *Source) noteSlowLocked(id ids.RangeID, below ids.Revision) {
+	slow := s.mu.slow[id]
+	if slow.below = max(slow.below, below); slow.expiry != nil {
+		slow.expiry.Reset(slowKept)
+	} else {
+		slow.expiry = time.AfterFunc(slowKept, func() {
+			s.mu.Lock()
+			defer s.mu.Unlock()
+			delete(s.mu.slow, id)
+		})
+	}
+	s.mu.slow[id] = slow
 }

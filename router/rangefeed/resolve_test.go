@@ -5,7 +5,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/revision/deleting"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/rangegroup"
 	"github.com/pontoon-kv/pontoon/router/rangeclient"
 	"github.com/pontoon-kv/pontoon/router/rangeclient/clienttest"
 	"github.com/pontoon-kv/pontoon/watch"
@@ -58,6 +60,65 @@ func TestClaimNamesRequestedSpan(t *testing.T) {
 		c.Split("a5")
 		if got := c.nodes[2].claim(t, whole); got.Err == nil || !got.Range.Span.Covers(whole.Span) {
 			t.Errorf("got %v, %v, want an error for %v", got.Range, got.Err, whole)
+		}
+	})
+}
+
+// TestClaimDuringDeletion: a deletion holds back its own keys, and the claim for the whole range, on which backups
+// rely. The Settle of another lock does not change that.
+func TestClaimDuringDeletion(t *testing.T) {
+	bubble(t, func(c *fakeCluster) {
+		n, deleted := c.nodes[1], ids.UserSpan([]byte("a1"), []byte("a2"))
+		first, second := ids.Revision(n.Put(t, "a", "1")), ids.Revision(n.Put(t, "a", "2"))
+		n.Put(t, "a", "3")
+		c.LockKey("a7", second, clienttest.Soon(10*time.Millisecond))
+		during, after := n.claim(t, c.Ranges()[0]), n.claim(t, c.Ranges()[0])
+		during.Claim.Locked = append(during.Claim.Locked, rangegroup.LockedSpan{Span: deleted, CommitAfter: first, Deleting: true})
+		resolve := func(cl *rangeclient.Claimed) watch.Claim {
+			got := make(chan watch.Claim, 1)
+			n.feeds.source.claimed(cl, func(c watch.Claim) { got <- c })
+			return <-got
+		}
+		got := resolve(during)
+		if got.Revision != first || got.Deleting.Final(deleted) != first || got.Deleting.Final(ids.UserSpan([]byte("a7"), nil)) != second {
+			t.Errorf("claims %d for the range, and %+v", got.Revision, got.Deleting)
+		}
+		resolve(after)
+		if got := resolve(after); got.Revision != second {
+			t.Errorf("a Settle that left out the deletion claims %d for the range, want %d", got.Revision, second)
+		}
+	})
+}
+
+// TestClaimWithStuckLock: once a Settle is overdue, claims cover the other keys without waiting, and later locks are
+// still settled.
+func TestClaimWithStuckLock(t *testing.T) {
+	bubble(t, func(c *fakeCluster) {
+		n, d, undecided := c.nodes[4], c.Ranges()[:1], make(chan struct{})
+		defer close(undecided)
+		n.claim(t, d[0])
+		bound := ids.Revision(n.Put(t, "a", "1"))
+		c.LockKey("a7", bound, undecided)
+		n.Put(t, "a", "2")
+		n.resolve(d)
+		n.resolve(d)
+		for range 20 {
+			c.LockKey("a3", 0, nil)
+			rev := ids.Revision(n.Put(t, "a", "3"))
+			claims, took := n.resolve(d)
+			got := claims[d[0].ID]
+			if got.Revision != bound || got.Deleting == nil || took > time.Millisecond {
+				t.Fatalf("got %+v after %v", got, took)
+			}
+			for key, want := range map[string]ids.Revision{"a": rev, "a3": rev - 1, "a7": bound} {
+				if final := got.Deleting.Final(ids.UserSpan([]byte(key), nil)); final != want {
+					t.Fatalf("%s is final up to %d, want %d", key, final, want)
+				}
+			}
+			if locks := got.Deleting.Locks; locks[0].Cause != deleting.SlowTxn || locks[1].Cause != deleting.RecentTxn {
+				t.Fatalf("got the locks %+v", locks)
+			}
+			time.Sleep(time.Second)
 		}
 	})
 }

@@ -388,11 +388,12 @@ func TestResolveMeetsLock(t *testing.T) {
 				n.resolve(d)
 				for range 5 {
 					got, took = n.resolve(d)
-					if cl := got[d[0].ID]; cl.Err != nil || cl.Revision != rev-1 || took > settleWait {
+					if cl := got[d[0].ID]; cl.Err != nil || cl.Revision != rev-1 || took > n.feeds.source.settleWait() {
 						t.Errorf("%+v after %v while nothing is decided", cl, took)
 					}
 				}
-				if n := len(c.Settles()); n != 2 {
+				time.Sleep(time.Millisecond)
+				if n := len(c.Settles()); n != 3 { // one more when the lock turns out to be slow
 					t.Errorf("%d settles", n)
 				}
 			})

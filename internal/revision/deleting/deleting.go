@@ -1,14 +1,31 @@
-// Package deleting describes the claim of a range that is applying large deletions. Such a deletion is committed, but
-// takes many log entries. Until the last one, the range as a whole is final only below the deletion's revision, while
-// its other keys move on.
+// Package deleting describes the claim of a range with long-held locks: those of large deletions, which take many log
+// entries, and those of transactions whose anchor is slow or has lost quorum. The range as a whole is final only below
+// these locks, while its other keys move on.
 package deleting
 
-import "github.com/pontoon-kv/pontoon/proto/ids"
+import (
+	"math"
 
-// Lock is a span in which a deletion may still write, at a revision above Final.
+	"github.com/pontoon-kv/pontoon/proto/ids"
+)
+
+// Cause says why a lock is held. It has no bearing on what is final.
+type Cause uint8
+
+const (
+	// Deletion is a committed deletion that the range is applying.
+	Deletion Cause = iota
+	// SlowTxn is a transaction whose anchor has not responded in time.
+	SlowTxn
+	// RecentTxn is any other transaction. It will probably end soon.
+	RecentTxn
+)
+
+// Lock is a span in which a transaction may still write, at a revision above Final.
 type Lock struct {
 	Span  ids.Span
 	Final ids.Revision
+	Cause Cause
 }
 
 // Claim says that all events up to Revision are final, except those under Locks.
@@ -28,18 +45,18 @@ func (c *Claim) Final(span ids.Span) ids.Revision {
 	return final
 }
 
-// Gap returns the widest part of outer that contains inner and overlaps no lock. It returns false if there is none.
-func Gap(locks []Lock, inner, outer ids.Span) (ids.Span, bool) {
+// Gap returns the widest part of outer that contains inner, and that the locks hold back no further than they hold back
+// inner. It returns false if that is all of outer.
+func Gap(locks []Lock, inner, outer ids.Span) (_ ids.Span, narrower bool) {
+	own := (&Claim{Revision: math.MaxInt64, Locks: locks}).Final(inner)
 	for _, l := range locks {
 		switch {
-		case !l.Span.Overlaps(outer):
-		case l.Span.Overlaps(inner):
-			return ids.Span{}, false
+		case l.Final >= own || !l.Span.Overlaps(outer):
 		case string(l.Span.End) <= string(inner.Start):
-			outer.Start = l.Span.End
+			outer.Start, narrower = l.Span.End, true
 		default:
-			outer.End = l.Span.Start
+			outer.End, narrower = l.Span.Start, true
 		}
 	}
-	return outer, true
+	return outer, narrower
 }

@@ -17,6 +17,10 @@ var lockedSpansMax = threshold.New("participant.lockedSpansMax", 256, 3)
 
 const lockedBytesMax = 64 << 10
 
+// overdueSpansMax replaces lockedSpansMax for overdue locks, which may stay until a lost range returns. Watchers of the
+// keys between two merged spans would have to wait as long.
+const overdueSpansMax = 4096
+
 // Settler is a Settle that waits. Its reader wants to read spans at a revision, so it waits until every transaction
 // that may write there has ended, or is known to get a greater revision.
 type Settler struct {
@@ -121,7 +125,7 @@ func (t *table) Locked(at ids.Revision) []LockedSpan {
 	if len(t.unsettled) == 0 {
 		return nil
 	}
-	var undecided, deleting []LockedSpan
+	var undecided, overdue, deleting []LockedSpan
 	for _, h := range t.unsettled {
 		switch {
 		case h.commitAfter >= at:
@@ -129,23 +133,27 @@ func (t *table) Locked(at ids.Revision) []LockedSpan {
 			for _, s := range h.spanDeletion.spans {
 				deleting = append(deleting, LockedSpan{Span: s, CommitAfter: h.commitAfter, Deleting: true})
 			}
+		case !h.reportedAt.IsZero():
+			for _, s := range h.spans {
+				overdue = append(overdue, LockedSpan{Span: s, CommitAfter: h.commitAfter})
+			}
 		default:
 			for _, s := range h.spans {
 				undecided = append(undecided, LockedSpan{Span: s, CommitAfter: h.commitAfter})
 			}
 		}
 	}
-	return append(fitLocked(undecided), fitLocked(deleting)...)
+	most := lockedSpansMax.Get()
+	return slices.Concat(fitLocked(undecided, most), fitLocked(overdue, overdueSpansMax), fitLocked(deleting, most))
 }
 
 // fitLocked sorts locks, and merges them until they fit into a claim.
-func fitLocked(out []LockedSpan) []LockedSpan {
+func fitLocked(out []LockedSpan, most int) []LockedSpan {
 	size := 0
 	for _, l := range out {
 		size += len(l.Span.Start) + len(l.Span.End)
 	}
 	slices.SortFunc(out, func(a, b LockedSpan) int { return bytes.Compare(a.Span.Start, b.Span.Start) })
-	most := lockedSpansMax.Get()
 	if size > lockedBytesMax {
 		most = max(1, min(most, len(out)*lockedBytesMax/size))
 	}

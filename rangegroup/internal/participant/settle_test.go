@@ -65,3 +65,19 @@ func TestClaimOfLongKeysFitsIntoMessages(t *testing.T) {
 		t.Errorf("a claim has %d bytes of locked spans, and leaves out %d keys", size, len(all))
 	}
 }
+
+// TestOverdueLocksAreExact: however many other locks there are, an overdue one holds back only its own keys.
+func TestOverdueLocksAreExact(t *testing.T) {
+	tab := newTable()
+	for i := range 2000 {
+		h := &preparedTxn{commitAfter: 20, spans: []ids.Span{ids.UserSpan(fmt.Appendf(nil, "%04d", i), nil)}}
+		if i%2 == 0 {
+			h.commitAfter, h.reportedAt = 10, time.Now()
+		}
+		tab.unsettled[ids.Attempt{Seq: uint64(i + 1)}] = h
+	}
+	exact := slices.DeleteFunc(tab.Locked(30), func(l LockedSpan) bool { return l.CommitAfter != 10 || !l.Span.Single() })
+	if len(exact) != 1000 {
+		t.Errorf("%d of 1000 overdue locks are listed exactly", len(exact))
+	}
+}
