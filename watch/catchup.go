@@ -14,7 +14,7 @@ import (
 
 // catchUp brings a watcher from its position to the frontier of its fan-in. Exactly one holder has
 // it at any moment: a task of the hub's catchUps, the list of watchers behind in its stream, the waiters of a
-// window, or the lists joining and parked of the fan-in. The holder owns the watcher's pos.
+// window, the lists joining and parked of the fan-in, or a mover. The holder owns the watcher's pos.
 type catchUp struct {
 	w         *watcher
 	begun     time.Time

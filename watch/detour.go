@@ -103,7 +103,7 @@ func (m *fanIn) detourLocked(w *watcher, locks []deleting.Lock) (mover, bool) {
 	key := runOf(descs)
 	gap = gap.Intersect(key.span())
 	key.from, key.to, key.detour = string(gap.Start), string(gap.End), true
-	return mover{w, descs, key}, true
+	return mover{descs: descs, key: key}, true
 }
 
 // detourOverLocked reports whether the fan-in is a detour that its watchers should leave.

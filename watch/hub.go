@@ -258,7 +258,7 @@ func (h *Hub) attach(ctx context.Context, w *watcher) error {
 			err = tiles(descs, span)
 		}
 		if err == nil {
-			return h.enter(mover{w: w, descs: descs}, start{})
+			return h.enter(mover{c: h.newCatchUp(w), descs: descs}, start{})
 		}
 		h.log.Debug("no ranges for a watcher yet", zap.Error(err))
 		if !clock.Sleep(ctx, backoff.Delay(try)) {
@@ -271,7 +271,7 @@ var errClosed = errors.New("watch: the hub is closed")
 
 // mover is a watcher on its way to a fan-in.
 type mover struct {
-	w     *watcher
+	c     *catchUp          // shows its position to Oldest meanwhile
 	descs []*ids.Descriptor // the ranges of its span
 	key   runKey            // set only for a detour
 }
@@ -279,11 +279,12 @@ type mover struct {
 // enter makes a watcher a member of the fan-in over ranges, and removes it from its old one, if any. A new
 // fan-in begins with what is known.
 func (h *Hub) enter(mv mover, known start) error {
-	w, descs := mv.w, mv.descs
+	c, w, descs := mv.c, mv.c.w, mv.descs
 	key := cmp.Or(mv.key, runOf(descs))
 	h.mu.Lock()
 	if h.mu.closed {
 		h.mu.Unlock()
+		c.done()
 		return errClosed
 	}
 	m, fresh := h.mu.fanIns[key], false
@@ -317,10 +318,10 @@ func (h *Hub) enter(mv mover, known start) error {
 		h.after(lingers, func() { h.endIdle(m) })
 	}
 	if !ok {
+		c.done()
 		return nil
 	}
 	m.noteIfForeign(w)
-	c := h.newCatchUp(w)
 	if _, more := c.enter(m); more {
 		h.catchUps.submit(c.run)
 	}
@@ -430,7 +431,7 @@ func (m *fanIn) rehome(context.Context) {
 	m.mu.moving = false
 	movers := m.takeMoversLocked(func(w *watcher) (mover, bool) {
 		descs := m.rangesLocked(w)
-		return mover{w: w, descs: descs}, descs != nil && (all || runOf(descs) != m.key.whole())
+		return mover{descs: descs}, descs != nil && (all || runOf(descs) != m.key.whole())
 	})
 	m.tendDetourLocked(current)
 	m.mu.Unlock()
@@ -443,6 +444,7 @@ func (m *fanIn) takeMoversLocked(destination func(*watcher) (mover, bool)) (move
 	leaves := func(w *watcher) bool {
 		mv, ok := destination(w)
 		if ok && w.st.setState(w, joining) {
+			mv.c = m.h.newCatchUp(w)
 			movers = append(movers, mv)
 		}
 		return ok

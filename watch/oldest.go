@@ -10,7 +10,10 @@ import (
 // if there are no watchers.
 func (h *Hub) Oldest() ids.Revision {
 	oldest := ids.Revision(math.MaxInt64)
-	for _, m := range h.runs() {
+	// At any moment, a watcher is synced or has a catch-up. While h.mu is held no fan-in is added, and frontiers only
+	// rise. So a watcher that the second loop misses is at or above a frontier that the first has seen.
+	h.mu.Lock()
+	for _, m := range h.mu.fanIns {
 		oldest = min(oldest, m.at())
 	}
 	h.slow.Lock()
@@ -18,6 +21,7 @@ func (h *Hub) Oldest() ids.Revision {
 		oldest = min(oldest, ids.Revision(c.w.pos.Load()))
 	}
 	h.slow.Unlock()
+	h.mu.Unlock()
 	// Streams come last, because events are queued before a position passes them.
 	h.eachStream(func(st *stream) { oldest = min(oldest, st.oldest()) })
 	return oldest

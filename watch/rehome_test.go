@@ -132,3 +132,29 @@ func TestMissedEventCancelsJoiningWatcher(t *testing.T) {
 		s.want("0 @0 canceled compacted 2")
 	}, "m")
 }
+
+// TestOldestSeesMovers: the history of a watcher is kept while it is between two fan-ins.
+func TestOldestSeesMovers(t *testing.T) {
+	for _, waiting := range []bool{true, false} {
+		src := &lostLeft{}
+		withSource(t, Config{}, src.over, func(s *service) {
+			s.put("other", "v")
+			src.lost.Store(waiting)
+			s.create(&pb.WatchCreateRequest{Key: []byte("a"), StartRevision: 2})
+			s.want("0 @2 created")
+			time.Sleep(time.Second)
+			before, m := s.hub.Oldest(), s.hub.runs()[0]
+			m.mu.Lock()
+			movers := m.takeMoversLocked(func(w *watcher) (mover, bool) { return mover{descs: m.rangesLocked(w)}, true })
+			m.mu.Unlock()
+			src.lost.Store(false)
+			s.put("a", "1")
+			time.Sleep(time.Second)
+			if got := s.hub.Oldest(); got != before {
+				t.Errorf("waiting %v: the oldest revision rose from %d to %d", waiting, before, got)
+			}
+			s.hub.move(movers, start{})
+			s.want("0 @3 a@3=1")
+		})
+	}
+}
