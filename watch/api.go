@@ -154,7 +154,7 @@ type Config struct {
 	HistoryBytes int64
 	// CatchUps is the number of passes over history that run at once (default 4). Workers is the number of
 	// goroutines that run fan-ins (default 4). Joins is the number of subscriptions that begin at once
-	// (default 256).
+	// (default 256). Slow passes and subscriptions do not keep another fan-in or range from running one.
 	CatchUps, Workers, Joins int
 	// ProgressInterval is the time between progress notifications of watchers that requested them (default 10
 	// min, at least 100 ms). Up to a tenth of it is added at random.

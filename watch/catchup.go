@@ -61,10 +61,13 @@ func (c *catchUp) done() {
 	h.slow.Unlock()
 }
 
+// schedule continues the catch-up on a worker. The stream must not be locked.
+func (c *catchUp) schedule() { c.w.st.h.catchUps.submit(c.w.st.fanInOf(c.w), c.run) }
+
 // resume continues catch-ups.
 func (h *Hub) resume(cs []*catchUp) {
 	for _, c := range cs {
-		h.catchUps.submit(c.run)
+		c.schedule()
 	}
 }
 
@@ -79,7 +82,7 @@ func (c *catchUp) run(ctx context.Context) {
 	}
 	h := m.h
 	if rest := time.Until(c.elastic.until); rest > 0 && c.within == nil && !m.withinReach(ids.Revision(w.pos.Load())) {
-		h.after(rest, func() { h.catchUps.submit(c.run) })
+		h.after(rest, c.schedule)
 		return
 	}
 	for {
@@ -151,7 +154,7 @@ func (c *catchUp) read(ctx context.Context, win *window) {
 	for _, o := range append(h.endWindow(win, cached), c) {
 		o.failures, o.starved, o.elastic = 0, time.Time{}, pause
 		if o.send(win, x) {
-			h.catchUps.submit(o.run)
+			o.schedule()
 		}
 	}
 }
@@ -222,7 +225,7 @@ func (c *catchUp) enter(m *fanIn) (ids.Revision, bool) {
 		c.done() // the hub is closing, or the watcher has left
 		return 0, false
 	case mu.missed.concerns(w):
-		m.h.catchUps.submit(func(context.Context) { c.cancelMissed() }) // asynchronous, because it takes the hub's mu
+		m.h.catchUps.submit(m, func(context.Context) { c.cancelMissed() }) // asynchronous, because it takes the hub's mu
 		return 0, false
 	case !mu.born:
 		c.credit(m)

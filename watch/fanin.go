@@ -245,7 +245,7 @@ func (m *fanIn) takeLocked(n news) {
 	}
 	if n.broken != nil {
 		m.retireLocked(l)
-		m.h.pool.submit(l.replace)
+		m.h.pool.submit(l.desc.ID, l.replace)
 	}
 }
 
@@ -255,7 +255,7 @@ func (m *fanIn) retireLocked(l *input) {
 	l.gone = true
 	l.detachLocked(l.node)
 	if f := l.feed; f != nil {
-		m.h.pool.submit(func(context.Context) { f.leave(l) })
+		m.h.pool.submit(l.desc.ID, func(context.Context) { f.leave(l) })
 	}
 }
 
@@ -365,7 +365,7 @@ func (m *fanIn) startReads(reads []*input) {
 		m.mu.Lock()
 		from, index := l.from, max(l.delivered, l.readIndex)
 		m.mu.Unlock()
-		m.h.pool.submit(func(ctx context.Context) { l.read(ctx, from, index) })
+		m.h.pool.submit(l.desc.ID, func(ctx context.Context) { l.read(ctx, from, index) })
 	}
 }
 

@@ -337,7 +337,7 @@ func (l *input) replace(ctx context.Context) {
 		l.failures++
 		d := backoff.Delay(l.failures)
 		m.mu.Unlock()
-		m.h.after(d, func() { m.h.pool.submit(l.replace) })
+		m.h.after(d, func() { m.h.pool.submit(l.desc.ID, l.replace) })
 		return
 	}
 	from := l.from
@@ -383,10 +383,10 @@ func (l *input) successors(ctx context.Context) ([]*ids.Descriptor, error) {
 // start begins the input: at once for the first try, else after d.
 func (l *input) start(d time.Duration) {
 	if l.failures <= 1 {
-		l.m.h.pool.submit(l.begin)
+		l.m.h.pool.submit(l.desc.ID, l.begin)
 		return
 	}
-	l.m.h.after(d, func() { l.m.h.pool.submit(l.begin) })
+	l.m.h.after(d, func() { l.m.h.pool.submit(l.desc.ID, l.begin) })
 }
 
 // tiles checks that ranges cover a span without gaps.

@@ -308,7 +308,7 @@ func (f *freed) resume() {
 	f.m.mu.Lock()
 	f.m.mu.set.remove(f.w)
 	f.m.mu.Unlock()
-	f.m.h.catchUps.submit(f.m.h.newCatchUp(f.next).run)
+	f.m.h.newCatchUp(f.next).schedule()
 }
 
 // endHolds ends the watches that were held for holdMax.

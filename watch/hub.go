@@ -323,7 +323,7 @@ func (h *Hub) enter(mv mover, known start) error {
 	}
 	m.noteIfForeign(w)
 	if _, more := c.enter(m); more {
-		h.catchUps.submit(c.run)
+		c.schedule()
 	}
 	return nil
 }
@@ -368,7 +368,7 @@ func (m *fanIn) begin() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for _, l := range m.mu.inputs {
-		m.h.pool.submit(l.begin)
+		m.h.pool.submit(l.desc.ID, l.begin)
 	}
 }
 
@@ -418,7 +418,7 @@ func (m *fanIn) isForeign() bool {
 func (m *fanIn) rehomeSoonLocked() {
 	if (m.mu.foreign || m.key.detour) && !m.mu.moving {
 		m.mu.moving = true
-		m.h.after(rehomeAfter, func() { m.h.pool.submit(m.rehome) })
+		m.h.after(rehomeAfter, func() { m.h.pool.submit(m, m.rehome) })
 	}
 }
 

@@ -142,3 +142,15 @@ func (m *fanIn) countLocked() {
 		m.h.cfg.Memory.Count(budget.Watches, n)
 	}
 }
+
+// yieldMemory drops the waiting events of a blocked fan-in if memory is short, so that the watchers of other ranges keep
+// their buffers. Its own watchers read the events from storage later, as after any spill.
+func (m *fanIn) yieldMemory() {
+	memory := m.h.cfg.Memory
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.mu.counted > 0 && memory.Limit() > 0 && !memory.Has(budget.Watches, memory.Most(budget.Watches)/2) {
+		m.spillLocked(m.mu.waiting.top)
+		m.countLocked()
+	}
+}

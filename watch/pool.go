@@ -1,8 +1,11 @@
 package watch
 
 import (
+	"container/list"
 	"context"
+	"slices"
 	"sync"
+	"time"
 )
 
 // runQueue has the fan-ins with work for a worker, each once.
@@ -47,44 +50,126 @@ func (q *runQueue) close() {
 	q.cond.Broadcast()
 }
 
-// pool runs tasks that may wait for disks and other nodes, in order of submission. It has goroutines only while it has
-// tasks, and at most a fixed number.
+// slowTask is how long a task may keep those of other owners from starting.
+const slowTask = 100 * time.Millisecond
+
+// pool runs tasks that may wait for disks and other nodes. Each task has an owner, such as a range or a fan-in. Owners
+// take turns, and the tasks of one start in order.
+//
+// A lost or distant range could occupy all slots. So for an owner with nothing running, slow tasks do not count against
+// the limit. That adds at most one goroutine per owner.
 type pool struct {
 	h    *Hub // owns the goroutines
 	most int
 
-	mu      sync.Mutex
-	tasks   []func(context.Context)
-	running int
-	closed  bool
+	mu         sync.Mutex
+	owners     map[any]*taskOwner
+	idle, busy list.List   // of *taskOwner: those with waiting tasks, without and with running ones
+	running    []time.Time // when the running tasks started, oldest first
+	starting   bool        // a new goroutine has yet to pick its task
+	timed      bool        // a timer fires when a task becomes slow
+	closed     bool
 }
 
-func (p *pool) submit(f func(context.Context)) {
+type taskOwner struct {
+	key     any
+	waiting []func(context.Context)
+	running int
+	place   *list.Element // in idle or busy, if tasks are waiting
+}
+
+// submit queues a task. The owner must be comparable.
+func (p *pool) submit(owner any, f func(context.Context)) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.tasks = append(p.tasks, f); p.running < p.most && !p.closed {
-		p.running++
+	o := p.owners[owner]
+	if o == nil {
+		if p.owners == nil {
+			p.owners = map[any]*taskOwner{}
+		}
+		o = &taskOwner{key: owner}
+		p.owners[owner] = o
+	}
+	if o.waiting = append(o.waiting, f); o.place == nil {
+		p.requeueLocked(o)
+	}
+	p.startLocked()
+}
+
+// requeueLocked puts an owner at the end of the list in which it now belongs, if any.
+func (p *pool) requeueLocked(o *taskOwner) {
+	if o.place != nil {
+		p.idle.Remove(o.place) // a list ignores the elements of others
+		p.busy.Remove(o.place)
+		o.place = nil
+	}
+	switch {
+	case len(o.waiting) > 0 && o.running == 0:
+		o.place = p.idle.PushBack(o)
+	case len(o.waiting) > 0:
+		o.place = p.busy.PushBack(o)
+	case o.running == 0:
+		delete(p.owners, o.key)
+	}
+}
+
+// startLocked adds a goroutine if a task may start. The goroutine picks the task, so that tasks start in order.
+func (p *pool) startLocked() {
+	if !p.starting && p.nextLocked() != nil {
+		p.starting = true
 		p.h.wg.Go(p.work)
 	}
 }
 
-// work runs tasks until none is left, or the pool is closed.
-func (p *pool) work() {
-	for {
-		p.mu.Lock()
-		if len(p.tasks) == 0 || p.closed {
-			p.running--
-			p.mu.Unlock()
-			return
-		}
-		f := p.tasks[0]
-		p.tasks[0] = nil
-		if p.tasks = p.tasks[1:]; len(p.tasks) == 0 {
-			p.tasks = nil
-		}
-		p.mu.Unlock()
-		f(p.h.ctx)
+// nextLocked returns the owner whose task may start now, or nil.
+func (p *pool) nextLocked() *taskOwner {
+	next, full := p.idle.Front(), len(p.running) >= p.most
+	if next == nil && !full {
+		next = p.busy.Front()
 	}
+	if next == nil || p.closed {
+		return nil
+	}
+	if full {
+		if wait := slowTask - time.Since(p.running[len(p.running)-p.most]); wait > 0 {
+			p.startAfterLocked(wait)
+			return nil
+		}
+	}
+	return next.Value.(*taskOwner)
+}
+
+func (p *pool) startAfterLocked(wait time.Duration) {
+	if p.timed {
+		return
+	}
+	p.timed = true
+	p.h.after(wait, func() {
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		p.timed = false
+		p.startLocked()
+	})
+}
+
+// work runs tasks until none may start.
+func (p *pool) work() {
+	p.mu.Lock()
+	p.starting = false
+	for o := p.nextLocked(); o != nil; o = p.nextLocked() {
+		run, begun := o.waiting[0], time.Now()
+		o.waiting[0] = nil
+		o.waiting, o.running, p.running = o.waiting[1:], o.running+1, append(p.running, begun)
+		p.requeueLocked(o)
+		p.startLocked()
+		p.mu.Unlock()
+		run(p.h.ctx)
+		p.mu.Lock()
+		i := slices.IndexFunc(p.running, begun.Equal)
+		o.running, p.running = o.running-1, slices.Delete(p.running, i, i+1)
+		p.requeueLocked(o)
+	}
+	p.mu.Unlock()
 }
 
 func (p *pool) close() {
