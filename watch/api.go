@@ -71,7 +71,8 @@ type RangeRead struct {
 // or ctx's. After a *ids.WrongRangeError the descriptor is out of date and the Source knows the new one: call
 // Locate again.
 type Source interface {
-	// Locate returns the ranges of a span in key order; together they cover it.
+	// Locate returns the ranges of a span in key order; together they cover it. If they are cached, it should return
+	// them even if ctx is done.
 	Locate(ctx context.Context, span ids.Span) ([]*ids.Descriptor, error)
 	// Subscribe delivers what the range applies from now on. It may call the sink before it returns.
 	Subscribe(ctx context.Context, d *ids.Descriptor, sink Sink) (Subscription, error)

@@ -106,10 +106,10 @@ func TestInputNeverGoesBack(t *testing.T) {
 		time.Sleep(time.Second)
 		right := s.c.ranges[1].desc
 		l := &input{m: &fanIn{h: s.hub}, desc: right, span: right.Span}
-		if descs, err := l.successors(context.Background()); err == nil {
+		if descs, err := l.successors(context.Background(), l.span); err == nil {
 			t.Errorf("%v succeeds %v", descs, right)
 		}
-		if descs, err := l.successors(context.Background()); err != nil || descs[0] != right {
+		if descs, err := l.successors(context.Background(), l.span); err != nil || descs[0] != right {
 			t.Errorf("the retry found %v, %v, want %v", descs, err, right)
 		}
 	})

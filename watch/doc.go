@@ -65,6 +65,7 @@
 //     comes both ways is dropped: it is next to its copy in the heap, or at or below P.
 //   - An input whose feed has ended is replaced by inputs for the ranges that now own its span, with its v. A
 //     watcher whose own run of ranges has changed by that moves to another fan-in one second later.
+//     Keys without a known range keep an ended input, which holds the frontier until they have one.
 //   - A range without a leader stops the frontier. If the fan-in then exceeds its bound, it drops its heap
 //     and notes the revision up to which it did. Until the frontier is there, its watchers read from storage
 //     what is final.
@@ -98,7 +99,7 @@
 // # Where to start reading
 //
 // Read api.go, then fanIn.step in fanin.go, which handles new events and releases final ones. After that:
-// feed.go (inputs of a fan-in), ask.go and nodes.go (claims of ranges and of nodes),
+// feed.go and locate.go (inputs of a fan-in), ask.go and nodes.go (claims of ranges and of nodes),
 // catchup.go and replay.go (watchers behind the frontier), stream.go and server.go (clients),
 // progress.go (bookmarks), hold.go (revoked permissions), hub.go (the life of fan-ins), late.go (which
 // watchers are behind).

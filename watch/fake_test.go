@@ -57,6 +57,7 @@ type fakeRange struct {
 	firstIndex uint64
 	dead       bool // absorbed by its left neighbour
 	leaderless bool
+	unlisted   bool         // Locate does not find it
 	gone       ids.Revision // the physical floor G
 
 	// These belong to the replica.
@@ -452,6 +453,24 @@ func (c *fakeCluster) endFeeds(r *fakeRange, jump bool) {
 func (c *fakeCluster) split(at string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	c.splitLocked(at)
+}
+
+// splitUnlisted is split, but the range of another key cannot be located until publish is called.
+func (c *fakeCluster) splitUnlisted(at, unlisted string) (publish func()) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.splitLocked(at)
+	r := c.rangeOf(string(ids.UserKey([]byte(unlisted))))
+	r.unlisted = true
+	return func() {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		r.unlisted = false
+	}
+}
+
+func (c *fakeCluster) splitLocked(at string) {
 	key := ids.UserKey([]byte(at))
 	r := c.rangeOf(string(key))
 	if string(r.desc.Span.Start) == string(key) || r.leaderless {
@@ -540,7 +559,7 @@ func (c *fakeCluster) collect(f ids.Revision) {
 }
 
 // Locate implements Source. It returns what this node knows, that is, what its replicas have applied.
-func (c *fakeCluster) Locate(ctx context.Context, span ids.Span) ([]*ids.Descriptor, error) {
+func (c *fakeCluster) Locate(_ context.Context, span ids.Span) ([]*ids.Descriptor, error) {
 	if d := c.delay(time.Millisecond); d > 0 {
 		time.Sleep(d)
 	}
@@ -548,14 +567,14 @@ func (c *fakeCluster) Locate(ctx context.Context, span ids.Span) ([]*ids.Descrip
 	defer c.mu.Unlock()
 	var out []*ids.Descriptor
 	for _, r := range c.ranges {
-		if r.known == nil || r.known != r.desc {
+		if r.known == nil || r.known != r.desc || r.unlisted && r.desc.Span.Overlaps(span) {
 			return nil, &ids.UnavailableError{Range: r.desc.ID, Reason: "not yet here"}
 		}
 		if r.desc.Span.Overlaps(span) {
 			out = append(out, r.desc)
 		}
 	}
-	return out, ctx.Err()
+	return out, nil
 }
 
 func (c *fakeCluster) find(d *ids.Descriptor) (*fakeRange, error) {

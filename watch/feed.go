@@ -323,63 +323,6 @@ func (l *input) noteLocked(v ids.Revision) {
 	l.raiseLocked()
 }
 
-// replace replaces an input whose feed has ended by inputs for the ranges that now own its span. It runs in
-// the pool.
-func (l *input) replace(ctx context.Context) {
-	m := l.m
-	descs, err := l.successors(ctx)
-	m.mu.Lock()
-	if m.mu.ended {
-		m.mu.Unlock()
-		return
-	}
-	if err != nil {
-		l.failures++
-		d := backoff.Delay(l.failures)
-		m.mu.Unlock()
-		m.h.after(d, func() { m.h.pool.submit(l.desc.ID, l.replace) })
-		return
-	}
-	from := l.from
-	if l.live {
-		from = l.v
-	}
-	inputs := make([]*input, len(descs))
-	for i, d := range descs {
-		inputs[i] = &input{
-			m: m, desc: d, span: d.Span.Intersect(l.span), v: l.v, from: from, failures: l.failures + 1,
-		}
-		if d.ID == l.desc.ID {
-			// v is valid only for a replica that has applied this index. For another range, the state at d's generation
-			// includes it.
-			inputs[i].delivered = l.delivered
-		}
-	}
-	m.swapLocked(l, inputs)
-	m.mu.Unlock()
-	m.h.metrics.resubscriptions.Inc()
-	for _, n := range inputs {
-		n.start(backoff.Delay(l.failures))
-	}
-}
-
-// successors returns the ranges that now own the input's span. They inherit its resolved revision, so they must not be
-// older than its range: a replica from before a split lacks what the other half has written since.
-func (l *input) successors(ctx context.Context) ([]*ids.Descriptor, error) {
-	src := l.m.h.src
-	descs, err := src.Locate(ctx, l.span)
-	if err != nil {
-		return nil, err
-	}
-	for i, d := range descs {
-		if d.Generation < l.desc.Generation {
-			src.Resolve(descs[i:i+1], func(Claim) {}) // the leader's rejection corrects the Source
-			return nil, &ids.WrongRangeError{Range: d.ID}
-		}
-	}
-	return descs, tiles(descs, l.span)
-}
-
 // start begins the input: at once for the first try, else after d.
 func (l *input) start(d time.Duration) {
 	if l.failures <= 1 {
@@ -387,19 +330,4 @@ func (l *input) start(d time.Duration) {
 		return
 	}
 	l.m.h.after(d, func() { l.m.h.pool.submit(l.desc.ID, l.begin) })
-}
-
-// tiles checks that ranges cover a span without gaps.
-func tiles(descs []*ids.Descriptor, span ids.Span) error {
-	at := span.Start
-	for i, d := range descs {
-		if i == 0 && string(d.Span.Start) > string(at) || i > 0 && string(d.Span.Start) != string(at) {
-			return errors.New("the ranges have gaps")
-		}
-		at = d.Span.End
-	}
-	if len(descs) == 0 || string(at) < string(span.End) {
-		return errors.New("the ranges do not cover the span")
-	}
-	return nil
 }

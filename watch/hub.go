@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
-	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/heat"
 	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/internal/sys/cpu"
@@ -248,27 +247,6 @@ func (h *Hub) after(d time.Duration, f func()) {
 	})
 }
 
-// attach makes a watcher a member of the fan-in for its run of ranges. It creates the fan-in if there is
-// none.
-func (h *Hub) attach(ctx context.Context, w *watcher) error {
-	for try := 0; ; try++ {
-		span := w.span()
-		descs, err := h.src.Locate(ctx, span)
-		if err == nil {
-			err = tiles(descs, span)
-		}
-		if err == nil {
-			return h.enter(mover{c: h.newCatchUp(w), descs: descs}, start{})
-		}
-		h.log.Debug("no ranges for a watcher yet", zap.Error(err))
-		if !clock.Sleep(ctx, backoff.Delay(try)) {
-			return ctx.Err()
-		}
-	}
-}
-
-var errClosed = errors.New("watch: the hub is closed")
-
 // mover is a watcher on its way to a fan-in.
 type mover struct {
 	c     *catchUp          // shows its position to Oldest meanwhile
@@ -278,14 +256,14 @@ type mover struct {
 
 // enter makes a watcher a member of the fan-in over ranges, and removes it from its old one, if any. A new
 // fan-in begins with what is known.
-func (h *Hub) enter(mv mover, known start) error {
+func (h *Hub) enter(mv mover, known start) {
 	c, w, descs := mv.c, mv.c.w, mv.descs
 	key := cmp.Or(mv.key, runOf(descs))
 	h.mu.Lock()
 	if h.mu.closed {
 		h.mu.Unlock()
 		c.done()
-		return errClosed
+		return
 	}
 	m, fresh := h.mu.fanIns[key], false
 	if m == nil {
@@ -319,13 +297,12 @@ func (h *Hub) enter(mv mover, known start) error {
 	}
 	if !ok {
 		c.done()
-		return nil
+		return
 	}
 	m.noteIfForeign(w)
 	if _, more := c.enter(m); more {
 		c.schedule()
 	}
-	return nil
 }
 
 // detach removes a watcher that is gone or dead from its fan-in.
@@ -479,9 +456,7 @@ func (m *fanIn) knownLocked() start {
 // move takes watchers to their new fan-ins.
 func (h *Hub) move(movers []mover, known start) {
 	for _, mv := range movers {
-		if h.enter(mv, known) != nil {
-			return
-		}
+		h.enter(mv, known)
 	}
 }
 

@@ -83,3 +83,33 @@ func TestBlockedFanInYieldsMemory(t *testing.T) {
 		s.awaitAll(all, 1, 0)
 	})
 }
+
+// TestHalfPublishedSplit: one half of a split cannot be located. Old and new watchers of the other half get their events,
+// on the same stream. The others miss nothing.
+func TestHalfPublishedSplit(t *testing.T) {
+	for lost, healthy := range map[string]string{"a": "z", "z": "a"} {
+		inBubble(t, Config{}, func(s *service) {
+			s.create(&pb.WatchCreateRequest{Key: []byte("a"), RangeEnd: []byte{0}})
+			s.want("0 @1 created")
+			s.create(&pb.WatchCreateRequest{Key: []byte(healthy)})
+			s.want("1 @1 created")
+			time.Sleep(time.Second)
+			publish := s.c.splitUnlisted("m", lost)
+			s.put(lost, "1")
+			s.put(healthy, "1")
+			s.want("1 @3 " + healthy + "@3=1")
+			s.create(&pb.WatchCreateRequest{Key: []byte(lost + "2")})
+			s.want("2 @3 created")
+			s.create(&pb.WatchCreateRequest{Key: []byte(healthy), StartRevision: 1})
+			s.want("3 @3 created")
+			s.want("3 @3 " + healthy + "@3=1")
+			s.wantNothing()
+			publish()
+			s.wantEvents("0", lost+"@2=1 "+healthy+"@3=1")
+			s.drop(0)
+			s.want("0 @3 canceled")
+			s.put(lost+"2", "1")
+			s.want("2 @4 " + lost + "2@4=1")
+		})
+	}
+}

@@ -662,6 +662,11 @@ func (m *model) writeFor(d time.Duration) {
 		m.c.compact(max(1, c-ids.Revision(rng.Int64N(40))))
 	})
 	if !m.gentle {
+		worker(61, time.Second, func(rng *rand.Rand) {
+			key := m.key(rng)
+			defer m.c.splitUnlisted(key+"x"[:rng.IntN(2)], key)()
+			time.Sleep(time.Duration(rng.Int64N(int64(4 * time.Second))))
+		})
 		worker(60, 2*time.Second, func(rng *rand.Rand) {
 			m.c.mu.Lock()
 			r := m.c.ranges[rng.IntN(len(m.c.ranges))]

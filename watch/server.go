@@ -265,7 +265,8 @@ func (st *stream) create(req *pb.WatchCreateRequest, x *exchange) error {
 		st.compact(w, floor)
 		return nil
 	}
-	return st.h.attach(st.ctx, w)
+	st.h.attach(w)
+	return nil
 }
 
 func newWatcher(st *stream, req *pb.WatchCreateRequest, span ids.Span) *watcher {

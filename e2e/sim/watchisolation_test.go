@@ -1,14 +1,21 @@
 package sim
 
 import (
+	"context"
+	"errors"
 	"slices"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
 	"github.com/pontoon-kv/pontoon/e2e/history"
 	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
+	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/pontoon-kv/pontoon/proto/wire"
+	"google.golang.org/protobuf/proto"
 )
 
 // withAnchorAside runs a test in which the keys that start with "m" are on nodes 5 to 7, and all others on nodes 1 to 3.
@@ -94,4 +101,75 @@ func TestWatchBesideDistantAnchor(t *testing.T) {
 			t.Error("the watcher waits for the anchor")
 		}
 	})
+}
+
+// unpublisher fails the directory updates for the range of a key, once that is set.
+type unpublisher struct {
+	node.PeerTransport
+	key *atomic.Pointer[string]
+}
+
+func (t unpublisher) Go(ctx context.Context, to ids.NodeID, m transport.Method, payload []byte, done func([]byte, error)) {
+	var call pontoonpb.PlacementCall
+	if key := t.key.Load(); key != nil && m == transport.MethodPlacement && proto.Unmarshal(payload, &call) == nil {
+		if d := call.GetUpdateRange(); d != nil && wire.DescriptorFromProto(d).Span.Contains(ids.UserKey([]byte(*key))) {
+			done(nil, errors.New("the update was lost"))
+			return
+		}
+	}
+	t.PeerTransport.Go(ctx, to, m, payload, done)
+}
+
+// TestHalfPublishedSplit: one half of a split loses all its replicas before the directory knows of it. A node that has
+// missed the split still serves the other half, to its existing watcher too.
+func TestHalfPublishedSplit(t *testing.T) {
+	longtest.Skip(t)
+	for lost, healthy := range map[string]string{"a": "z", "z": "a"} {
+		t.Run(lost, func(t *testing.T) {
+			seeds(t, func(t *testing.T, seed uint64) { testHalfPublishedSplit(t, seed, lost, healthy) })
+		})
+	}
+}
+
+func testHalfPublishedSplit(t *testing.T, seed uint64, lost, healthy string) {
+	const reader = 8
+	var unpublished atomic.Pointer[string]
+	c := New(t, Options{Seed: seed, Nodes: 8, Splits: -1, Drift: -1, Configure: func(i int, cfg *node.Config) {
+		manualPlacement(i, cfg)
+		cfg.Balance.Paused["repair"], cfg.Balance.Paused["finish"] = true, true
+		open := cfg.Transport
+		cfg.Transport = func(p node.TransportParams) (node.PeerTransport, error) {
+			t, err := open(p)
+			return unpublisher{t, &unpublished}, err
+		}
+	}})
+	r := &leaseRig{Cluster: c, ctx: t.Context()}
+	r.place(ids.UserSpace.Start, 5, 6, 7)
+	leadKeyOn(c, healthy, 7)
+	w, both := watchOne(c, reader, history.Span{Key: healthy}, 0), watchOne(c, reader, everything, 0)
+	w.awaits(c, 5*time.Second, mustPut(t, c, reader, healthy, "before"))
+	c.Isolate(reader)
+	unpublished.Store(&lost)
+	c.must(c.Split(7, "m"))
+	missed := mustPut(t, c, 7, lost, "v")
+	leadKeyOn(c, healthy, 7)
+	moveReplica(c, 7, healthy, 5, 1)
+	moveReplica(c, 7, healthy, 6, 2)
+	time.Sleep(time.Second)
+	c.Partition([]int{5}, []int{6}, []int{7})
+	time.Sleep(10 * time.Second)
+	c.Reconnect(reader)
+	c.Eventually(20*time.Second, "a transaction succeeds", func() error { return putAll(c, reader, healthy, healthy+"2") })
+	rev := mustPut(t, c, reader, healthy, "after")
+	if v, err := get(c, reader, healthy); v != "after" {
+		t.Errorf("got %q, %v", v, err)
+	}
+	w.awaits(c, 15*time.Second, rev)
+	watchOne(c, reader, history.Span{Key: healthy}, rev).awaits(c, time.Second, rev)
+	unpublished.Store(nil)
+	c.HealNetwork()
+	both.awaits(c, time.Minute, rev)
+	if got, _, _ := both.seen(); !slices.Contains(got, missed) || !slices.IsSorted(got) {
+		t.Errorf("the watcher of both halves got %v, which should include %d", got, missed)
+	}
 }
