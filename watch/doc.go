@@ -72,7 +72,8 @@
 //   - A new event at or below P, which only a range recovery causes, cancels the watchers of its key.
 //   - A cached window serves a watcher only if it covers the watcher's span and begins at or below its position.
 //     A fan-in that has missed events, or may have, drops its windows.
-//   - An event without Prev says nothing about its previous version, so that is fetched (previous.go).
+//   - An event without Prev says nothing about its previous version, so that is fetched (previous.go). If that
+//     takes too long, the stream's other watchers go first (postpone.go).
 //   - A watcher gets a revision in full, or is canceled before it (response.go, large.go).
 //   - Progress is a revision up to which the client has everything. It is never below anything that the
 //     client was sent.

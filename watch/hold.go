@@ -262,7 +262,7 @@ func (st *stream) apply(watchers []*watcher, refusals []error, refused bool, now
 	return held
 }
 
-// freed is a watcher that was held and is permitted again.
+// freed is a watcher that was held and is permitted again, or that is rewound.
 type freed struct {
 	w    *watcher
 	next *watcher // replaces w if some of its events were dropped
@@ -288,27 +288,42 @@ func (st *stream) freeLocked(w *watcher) freed {
 		}
 		return freed{w: w}
 	}
+	f := st.rewindLocked(w, r.lost)
+	f.c = r.c
+	return f
+}
+
+// rewindLocked makes a watcher get its events again from a revision on. The caller continues with handOver.
+func (st *stream) rewindLocked(w *watcher, from ids.Revision) freed {
 	// Responses still queued for w must not overtake the dropped ones. Replacing w with a new watcher discards them.
 	next := &watcher{
 		st: st, key: w.key, end: w.end, id: w.id, start: w.start, flags: w.flags, due: true, m: w.m, misses: w.misses,
 	}
-	next.pos.Store(int64(r.lost) - 1)
+	next.pos.Store(int64(from) - 1)
 	w.state, w.m = gone, nil
 	st.mu.watchers[w.id] = next
-	return freed{w: w, next: next, m: next.m, c: r.c}
+	return freed{w: w, next: next, m: next.m}
 }
 
 func (f *freed) resume() {
-	if f.next == nil {
-		return
+	if f.next != nil {
+		f.handOver().schedule()
 	}
+}
+
+// handOver takes w out of its fan-in, and returns the catch-up of next.
+func (f *freed) handOver() *catchUp {
+	h := f.m.h
+	c := h.newCatchUp(f.next)
+	h.mu.Lock() // w may be entering the fan-in, and next needs its membership to be complete
+	defer h.mu.Unlock()
 	if f.c != nil {
 		f.c.done()
 	}
 	f.m.mu.Lock()
 	f.m.mu.set.remove(f.w)
 	f.m.mu.Unlock()
-	f.m.h.newCatchUp(f.next).schedule()
+	return c
 }
 
 // endHolds ends the watches that were held for holdMax.

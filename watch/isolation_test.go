@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
+	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
@@ -17,7 +18,8 @@ import (
 type hanging struct {
 	Source
 	hang  atomic.Bool
-	reads atomic.Int32 // that hang
+	reads atomic.Int32  // that hang
+	delay time.Duration // of each read of a previous version
 }
 
 func (s *hanging) over(c *fakeCluster) Source {
@@ -41,6 +43,14 @@ func (s *hanging) Versions(
 		return err
 	}
 	return s.Source.Versions(ctx, d, span, from, to, index, fn)
+}
+
+func (s *hanging) Previous(ctx context.Context, d *ids.Descriptor, key []byte, rev ids.Revision) (*Event, error) {
+	clock.Sleep(ctx, s.delay)
+	if err := s.wait(ctx, key); err != nil {
+		return nil, err
+	}
+	return s.Source.Previous(ctx, d, key, rev)
 }
 
 // TestLostRangesLeaveWorkers: reads of lost ranges occupy all workers for history and for subscriptions. A watcher of
@@ -112,4 +122,48 @@ func TestHalfPublishedSplit(t *testing.T) {
 			s.want("2 @4 " + lost + "2@4=1")
 		})
 	}
+}
+
+// TestLostPreviousVersion: a watcher waits for a previous version from a lost range. Another on the same stream gets its
+// events. The first gets no later events and no progress meanwhile, and everything afterwards.
+func TestLostPreviousVersion(t *testing.T) {
+	src := &hanging{}
+	withSource(t, Config{}, src.over, func(s *service) {
+		s.put("a", "1")
+		s.create(&pb.WatchCreateRequest{Key: []byte("a"), RangeEnd: []byte("c"), PrevKv: true})
+		s.want("0 @2 created")
+		s.create(&pb.WatchCreateRequest{Key: []byte("x")})
+		s.want("1 @2 created")
+		time.Sleep(time.Second)
+		src.hang.Store(true)
+		for _, key := range []string{"a", "b", "x"} {
+			s.put(key, "2")
+			time.Sleep(100 * time.Millisecond)
+		}
+		s.progress()
+		time.Sleep(100 * time.Millisecond)
+		for range 2 { // as if the sender had queued the progress before it began to fetch
+			s.hub.eachStream((*stream).turn)
+			time.Sleep(100 * time.Millisecond)
+		}
+		s.want("1 @5 x@5=2")
+		s.wantNothing()
+		if oldest := s.hub.Oldest(); oldest != 2 {
+			t.Errorf("history is kept from %d, want 2", oldest)
+		}
+		src.hang.Store(false)
+		s.wantEvents("0", "a@3=2<1@2 b@4=2")
+	}, "m")
+}
+
+// TestSlowPreviousVersion: a watcher advances even if every fetch takes longer than its stream would wait.
+func TestSlowPreviousVersion(t *testing.T) {
+	src := &hanging{delay: 2 * fetchWait}
+	withSource(t, Config{}, src.over, func(s *service) {
+		s.put("a", "1")
+		s.create(&pb.WatchCreateRequest{Key: []byte("a"), PrevKv: true})
+		s.want("0 @2 created")
+		s.put("a", "2")
+		s.want("0 @3 a@3=2<1@2")
+	})
 }

@@ -257,9 +257,10 @@ type readAhead struct {
 	wg     sync.WaitGroup
 }
 
-// withPrev returns an event with its previous version, or a *CompactedError. rest are the later events of its response.
-func (st *stream) withPrev(w *watcher, e *released, rest []*released) (*mvccpb.Event, error) {
-	a := &st.ahead
+// withPrev returns an event with its previous version, a *CompactedError or an *overdueError. rest are the later events
+// of the response.
+func (r *response) withPrev(e *released, rest []*released) (*mvccpb.Event, error) {
+	st, w, a := r.st, r.it.w, &r.st.ahead
 	a.left--
 	if e.old && w.startsAtFloor(e.ev, st.h.src.Floor()) {
 		return &e.plain, nil
@@ -268,7 +269,7 @@ func (st *stream) withPrev(w *watcher, e *released, rest []*released) (*mvccpb.E
 		return ev, nil
 	}
 	begun := time.Now()
-	ev, err := e.fetch(st.ctx, st.h.src)
+	ev, err := r.fetch(e)
 	if compacted, ok := errors.AsType[*CompactedError](err); ok && w.startsAtFloor(e.ev, compacted.Floor) {
 		return &e.plain, nil // this node had not heard of the compaction
 	}

@@ -111,8 +111,8 @@ func (r *response) fill() error {
 
 func (r *response) add(e *released, rest []*released) (err error) {
 	ev := &e.plain
-	if w := r.it.w; w.flags&prevKV != 0 {
-		if ev, err = r.st.withPrev(w, e, rest); err != nil {
+	if r.it.w.flags&prevKV != 0 {
+		if ev, err = r.withPrev(e, rest); err != nil {
 			return err
 		}
 	}
@@ -175,7 +175,7 @@ func (r *response) send() error {
 	})
 }
 
-// failed cancels the watcher of a response that could not be built. An error ends the call.
+// failed postpones or cancels the watcher of a response that could not be built. An error ends the call.
 func (r *response) failed(err error) error {
 	st, w, rev := r.st, r.it.w, r.it.events[0].ev.Rev
 	switch {
@@ -183,6 +183,10 @@ func (r *response) failed(err error) error {
 		return st.ctx.Err()
 	case r.continued:
 		return errRestCompacted // fragments never wait for memory
+	}
+	if overdue, ok := errors.AsType[*overdueError](err); ok {
+		st.postpone(r.it, overdue.ev)
+		return nil
 	}
 	var compacted *CompactedError
 	if errors.As(err, &compacted) {

@@ -51,7 +51,8 @@ type watcher struct {
 	slot       int32 // its index in fanIn.gathers + 1, during a dispatch
 	in         bool  // it is in its fan-in's watcherSet
 
-	misses uint32 // Hub.misses at creation
+	misses    uint32       // Hub.misses at creation
+	extraWait atomic.Int32 // seconds that are added to fetchWait
 
 	flags  uint8
 	state  watcherState // guarded by st.mu

@@ -1,0 +1,76 @@
+package watch
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"go.etcd.io/etcd/api/v3/mvccpb"
+)
+
+// A stream sends its responses in order, so a previous version from a lost range would hold up all its watchers. Instead
+// the one watcher is postponed: its unsent responses are dropped, and it catches up from the first of them once the
+// version can be read.
+
+// fetchWait is how long a stream waits for a previous version. It exceeds the backlog that a cold disk may have.
+const fetchWait = 2 * time.Second
+
+// overdueError says that an event's previous version was not fetched in time.
+type overdueError struct{ ev *Event }
+
+func (*overdueError) Error() string { return "timed out fetching a previous version" }
+
+// fetch returns an event of the response with its previous version.
+func (r *response) fetch(e *released) (*mvccpb.Event, error) {
+	st, w := r.st, r.it.w
+	if r.continued {
+		return e.fetch(st.ctx, st.h.src) // nothing may come between the fragments of a revision
+	}
+	extra := time.Duration(w.extraWait.Load()) * time.Second
+	if st.overdue != nil && extra == 0 && st.overdue[st.fanInOf(w)] {
+		return nil, &overdueError{e.ev}
+	}
+	ctx, cancel := context.WithTimeout(st.ctx, fetchWait+extra)
+	defer cancel()
+	ev, err := e.fetch(ctx, st.h.src)
+	if err == nil || ctx.Err() == nil {
+		return ev, err
+	}
+	if st.overdue == nil {
+		st.overdue = map[*fanIn]bool{}
+	}
+	st.overdue[st.fanInOf(w)] = true
+	return nil, &overdueError{e.ev}
+}
+
+// postpone drops a response and all later ones of its watcher, until the previous version of ev can be read. The client
+// has all of the watcher's revisions before the response, and no part of any other, so the replay leaves no gap.
+func (st *stream) postpone(it *item, ev *Event) {
+	h, w, first := st.h, it.w, it.events[0].ev.Rev
+	var f freed
+	st.mu.Lock()
+	st.mu.holds++ // queued progress would take the client past the dropped events
+	switch {
+	case w.state >= dead:
+		w.cutOff = true
+	case w.hold != nil:
+		w.hold.lost = first // the end of the hold rewinds it
+	default:
+		f = st.rewindLocked(w, first)
+	}
+	st.mu.Unlock()
+	if f.next == nil {
+		return
+	}
+	c := f.handOver()
+	c.retry(&f.m.previous, 0, func(ctx context.Context) bool {
+		begun := time.Now()
+		if _, err := previousOnce(ctx, h.src, ev); err != nil && !errors.As(err, new(*CompactedError)) {
+			return false
+		}
+		// If the range is merely slow, the next fetch must not time out again.
+		c.w.extraWait.Store(int32(2 * time.Since(begun) / time.Second))
+		c.schedule()
+		return true
+	})
+}
