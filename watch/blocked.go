@@ -39,8 +39,12 @@ func (h *Hub) Stalled() (watchers int, longest time.Duration) {
 // failBlocked ends the streams that require a leader and that a range has blocked for too long, and counts the blocked
 // watchers of the others. It gets the stalls that its last call returned.
 func (h *Hub) failBlocked(last map[*fanIn]stall, now time.Time) (stalls map[*fanIn]stall) {
-	var blocked map[*fanIn]func(*watcher) bool
-	var found blockage
+	blocked := map[*fanIn]func(*watcher) bool{}
+	unlocated, longest := h.unlocated(now)
+	if len(unlocated) > 0 {
+		blocked[nil] = func(w *watcher) bool { return unlocated[w] }
+	}
+	found := blockage{longest: longest}
 	for _, m := range h.runs() {
 		if !m.stalled() {
 			continue
@@ -53,7 +57,7 @@ func (h *Hub) failBlocked(last map[*fanIn]stall, now time.Time) (stalls map[*fan
 			s.since = held // the range has a leader, however long the deletion takes
 		}
 		if stalls == nil {
-			stalls, blocked = map[*fanIn]stall{}, map[*fanIn]func(*watcher) bool{}
+			stalls = map[*fanIn]stall{}
 		}
 		if stalls[m] = s; now.Sub(s.since) >= blockedAfter {
 			blocked[m] = m.captives()
@@ -77,6 +81,19 @@ func (h *Hub) failBlocked(last map[*fanIn]stall, now time.Time) (stalls map[*fan
 	}
 	h.blockage.Store(&found)
 	return stalls
+}
+
+// unlocated returns the watchers whose ranges have been unknown for at least blockedAfter, and their longest wait.
+func (h *Hub) unlocated(now time.Time) (watchers map[*watcher]bool, longest time.Duration) {
+	h.slow.Lock()
+	defer h.slow.Unlock()
+	watchers = map[*watcher]bool{}
+	for c := range h.slow.catchUps {
+		if c.unlocated.Load() && now.Sub(c.begun) >= blockedAfter {
+			watchers[c.w], longest = true, max(longest, now.Sub(c.begun))
+		}
+	}
+	return watchers, longest
 }
 
 // stalled reports whether the fan-in is waiting for a range. If a range may have lost quorum or has no feed, it

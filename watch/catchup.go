@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
@@ -27,6 +28,7 @@ type catchUp struct {
 	starved   time.Time    // since when its next revision has lacked memory; zero: it has not
 	credited  bool         // it has added its share to sharing.credit
 	filtered  bool         // only the feeds' filters have kept it from being synced
+	unlocated atomic.Bool  // its ranges are unknown, so it has no fan-in yet
 }
 
 // The bounds of a window, in revisions. Its size adapts to how much history the last one had. Each pass, or read of one

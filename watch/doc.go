@@ -42,7 +42,7 @@
 //
 // Writers never wait for watchers. A feed appends to a bounded inbox; what does not fit is dropped and read
 // again later. The hub's workers run fan-ins that have something new, and do not block either. Subscribing
-// and reading history may block, so they run in two pools (pool.go). A stream has one goroutine that
+// and reading history may block, so they run in pools (pool.go). A stream has one goroutine that
 // sends and one that receives. Slow reads overlap on a bounded number of helpers (overlap.go).
 //
 // # Rules

@@ -33,6 +33,7 @@ type Hub struct {
 	run      runQueue
 	pool     pool
 	catchUps pool
+	retries  pool           // of watchers that wait for a route or a previous version, which can be very many
 	wg       sync.WaitGroup // workers, pools, timers
 	// watcherMemory is Config.Memory, except in tests whose buffers are too small for any watcher.
 	watcherMemory *budget.Broker
@@ -123,6 +124,7 @@ func New(cfg Config, src Source) (*Hub, error) {
 	h.largeRevisions, h.largeResponses = newAllowance(cfg.Memory), newAllowance(cfg.Memory)
 	h.run.init()
 	h.pool, h.catchUps = pool{h: h, most: cfg.Joins}, pool{h: h, most: cfg.CatchUps}
+	h.retries = pool{h: h, most: cfg.Joins}
 	h.metrics = newHubMetrics(h, cfg.Registerer)
 	return h, nil
 }
@@ -160,6 +162,7 @@ func (h *Hub) Close() error {
 	h.run.close()
 	h.pool.close()
 	h.catchUps.close()
+	h.retries.close()
 	h.wg.Wait()
 	for _, m := range fanIns {
 		m.end()

@@ -114,6 +114,10 @@ func TestHalfPublishedSplit(t *testing.T) {
 			s.want("3 @3 created")
 			s.want("3 @3 " + healthy + "@3=1")
 			s.wantNothing()
+			time.Sleep(2 * blockedAfter)
+			if n, _ := s.hub.Stalled(); n != 2 {
+				t.Errorf("%d watchers are stalled, want the old and the new one of the unknown half", n)
+			}
 			publish()
 			s.wantEvents("0", lost+"@2=1 "+healthy+"@3=1")
 			s.drop(0)

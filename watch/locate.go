@@ -45,18 +45,20 @@ func (h *Hub) attach(w *watcher) {
 			h.log.Debug("no ranges for a watcher yet", zap.Error(err))
 			return false
 		}
+		c.unlocated.Store(false)
 		h.enter(mover{c: c, descs: descs}, start{})
 		return true
 	}
 	if !try(cachedOnly()) {
+		c.unlocated.Store(true)
 		c.retry(interestOf(w), 0, try)
 	}
 }
 
-// retry runs try in the pool until it succeeds, and thereby takes over the catch-up, or until the watcher is gone.
+// retry runs try in the background until it succeeds, and thereby takes over the catch-up, or until the watcher is gone.
 func (c *catchUp) retry(owner any, failures int, try func(context.Context) bool) {
 	h := c.w.st.h
-	h.pool.submit(owner, func(ctx context.Context) {
+	h.retries.submit(owner, func(ctx context.Context) {
 		if !c.w.st.setState(c.w, joining) {
 			c.done()
 		} else if !try(ctx) {

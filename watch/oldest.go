@@ -11,19 +11,26 @@ import (
 func (h *Hub) Oldest() ids.Revision {
 	oldest := ids.Revision(math.MaxInt64)
 	// At any moment, a watcher is synced or has a catch-up. While h.mu is held no fan-in is added, and frontiers only
-	// rise. So a watcher that the second loop misses is at or above a frontier that the first has seen.
+	// rise. So a watcher that oldestCatchUp misses is at or above a frontier that the loop has seen.
 	h.mu.Lock()
 	for _, m := range h.mu.fanIns {
 		oldest = min(oldest, m.at())
 	}
+	oldest = min(oldest, h.oldestCatchUp())
+	h.mu.Unlock()
+	// Events are queued before a position passes them, and a postponed watcher has its catch-up before they are dropped.
+	h.eachStream(func(st *stream) { oldest = min(oldest, st.oldest()) })
+	return min(oldest, h.oldestCatchUp())
+}
+
+// oldestCatchUp returns the least position of the watchers that are not synced.
+func (h *Hub) oldestCatchUp() ids.Revision {
+	oldest := ids.Revision(math.MaxInt64)
 	h.slow.Lock()
+	defer h.slow.Unlock()
 	for c := range h.slow.catchUps {
 		oldest = min(oldest, ids.Revision(c.w.pos.Load()))
 	}
-	h.slow.Unlock()
-	h.mu.Unlock()
-	// Streams come last, because events are queued before a position passes them.
-	h.eachStream(func(st *stream) { oldest = min(oldest, st.oldest()) })
 	return oldest
 }
 

@@ -26,20 +26,20 @@ func (r *response) fetch(e *released) (*mvccpb.Event, error) {
 	if r.continued {
 		return e.fetch(st.ctx, st.h.src) // nothing may come between the fragments of a revision
 	}
-	extra := time.Duration(w.extraWait.Load()) * time.Second
-	if st.overdue != nil && extra == 0 && st.overdue[st.fanInOf(w)] {
+	wait := fetchWait + time.Duration(w.extraWait.Load())*time.Second
+	if st.overdue != nil && st.overdue[st.fanInOf(w)] >= wait {
 		return nil, &overdueError{e.ev}
 	}
-	ctx, cancel := context.WithTimeout(st.ctx, fetchWait+extra)
+	ctx, cancel := context.WithTimeout(st.ctx, wait)
 	defer cancel()
 	ev, err := e.fetch(ctx, st.h.src)
 	if err == nil || ctx.Err() == nil {
 		return ev, err
 	}
 	if st.overdue == nil {
-		st.overdue = map[*fanIn]bool{}
+		st.overdue = map[*fanIn]time.Duration{}
 	}
-	st.overdue[st.fanInOf(w)] = true
+	st.overdue[st.fanInOf(w)] = wait
 	return nil, &overdueError{e.ev}
 }
 

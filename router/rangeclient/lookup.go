@@ -96,6 +96,9 @@ func (res *resolver) resolve(ctx context.Context, span ids.Span) error {
 	if len(res.cache.gaps(span)) == 0 {
 		return nil
 	}
+	if err := ctx.Err(); err != nil {
+		return err // nobody would wait for the lookup
+	}
 	span = ids.Span{Start: bytes.Clone(span.Start), End: bytes.Clone(span.End)} // the lookup may outlive the request
 	l := res.joinLookup(func(l *lookup) { l.missed = append(l.missed, span) })
 	if l == nil {
