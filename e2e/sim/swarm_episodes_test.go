@@ -4,11 +4,9 @@ package sim
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"math/rand/v2"
 	"slices"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -59,50 +57,6 @@ func (r *swarmRun) takeOut(nodes []int) {
 	}
 }
 
-// outage takes out one node, or the quorum of a range or of the sequencer, for longer than any lease's TTL. Everything
-// that still has quorum must be served meanwhile.
-func (r *swarmRun) outage() {
-	defer r.pause()()
-	moved := r.scatter()
-	r.awaitSteps()
-	narrowed := r.on["leases"] && r.awaitSweep()
-	abandoned := slices.DeleteFunc(r.keptLeases(), func(*ledgerLease) bool { return r.rng.IntN(4) == 0 })
-	r.ledger.locked(func() {
-		for _, l := range abandoned {
-			l.kept = false
-		}
-	})
-	r.expect(repairedWithin, "the replicas are in place", r.caughtUp)
-	v := r.drawOutage(moved)
-	r.c.Logf("outage of the nodes %v, and the ranges %v", r.c.indexes(v.out), v.lost())
-	r.takeOut(r.c.indexes(v.out))
-	defer r.c.Heal()
-	var wg sync.WaitGroup
-	defer wg.Wait()
-	wg.Go(func() { time.Sleep((keptTTL + 5) * time.Second) })
-	if len(v.nodes()) == 0 {
-		return
-	}
-	n := oneOf(r.rng, v.nodes()...)
-	time.Sleep(2 * time.Second)
-	wg.Go(func() { r.checkOutageReported(v, n) })
-	if locks, _, _ := txnRecordsOn(r.ctx, v.nodes()); locks > 0 && !v.serves(ids.UserSpace) {
-		r.c.Logf("a transaction may be in doubt until its anchor returns, so its keys need not be served")
-		return
-	}
-	for _, l := range abandoned {
-		if v.servesLease(l.id, l.keys...) && (narrowed || v.serves(ids.UserSpace)) {
-			wg.Go(func() { r.awaitExpiry(n, l) })
-		}
-	}
-	r.paused.Store(r.rng.IntN(2) == 0) // requests that wait for a lost range must not hold up the others
-	rng := rand.New(rand.NewPCG(r.rng.Uint64(), 0))
-	wg.Go(func() { r.sendAtOnce(r.ctx, n, 8, requestSource{r, rng}.simpleTxn) })
-	time.Sleep(3 * time.Second)
-	r.checkServed(v)
-	r.checkLeaseServed(v, n)
-}
-
 // loseSequencer keeps the placement group without a leader, while all other ranges keep theirs.
 func (r *swarmRun) loseSequencer() {
 	for _, n := range r.c.all() {
@@ -150,26 +104,6 @@ func (r *swarmRun) absence() {
 	r.sleepUpTo(10 * time.Second)
 }
 
-// awaitSweep gives the lease records time to follow the last split. Until then, a lease may depend on both halves.
-// It returns false before an upgrade, when there is no sweep.
-func (r *swarmRun) awaitSweep() bool {
-	if r.on["upgrade"] {
-		if !r.upgraded.Load() {
-			return false
-		}
-		r.expect(repairedWithin, "the upgrade is finalized", func(ctx context.Context) error { return r.finishUpgrade(ctx, r.anyNode()) })
-	}
-	sameSpan := func(a, b *ids.Descriptor) bool { return a.Span.Covers(b.Span) && b.Span.Covers(a.Span) }
-	r.expect(repairedWithin, "idle ranges stop splitting and merging", func(context.Context) error {
-		before := r.c.raft.ranges()
-		if time.Sleep(4*time.Second + 400*r.opt.Delay); !slices.EqualFunc(before, r.c.raft.ranges(), sameSpan) {
-			return fmt.Errorf("the ranges %v have changed", before)
-		}
-		return nil
-	})
-	return true
-}
-
 // caughtUp returns nil if each voter runs, so that any majority of them is a quorum.
 func (r *swarmRun) caughtUp(context.Context) error {
 	for _, d := range r.c.raft.ranges() {
@@ -187,71 +121,6 @@ func (k *raftChecker) holds(n ids.NodeID, d *ids.Descriptor) bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	return k.groups[d.ID].held[n].generation >= d.Generation
-}
-
-// scatter splits a range and moves one half, so that keys which were neighbors can fail separately. It returns the
-// first key of that half.
-func (r *swarmRun) scatter() (key string) {
-	key = Key(r.rng.IntN(Keys))
-	_ = r.c.Split(r.anyNode().index, key)
-	if d := r.rangeAt(key); d != nil {
-		r.replace(d.ID, oneOf(r.rng, d.Replicas...).Node)
-	}
-	if r.on["lease-ranges"] {
-		at := r.rng.Int64()
-		_ = splitLeases(r.anyNode(), at)
-		if d := r.findRange(func(d *ids.Descriptor) bool { return string(d.Span.Start) == string(ids.LeaseKey(at)) }); d != nil {
-			r.replace(d.ID, oneOf(r.rng, d.Replicas...).Node)
-		}
-	}
-	return key
-}
-
-// drawOutage prefers an outage of a key's range that leaves the sequencer and other ranges available.
-func (r *swarmRun) drawOutage(key string) (v reachable) {
-	ranges := r.c.raft.ranges()
-	majority := func(d *ids.Descriptor) reachable {
-		nodes := replicaNodes(d)
-		r.rng.Shuffle(len(nodes), func(i, j int) { nodes[i], nodes[j] = nodes[j], nodes[i] })
-		return r.c.without(nodes[:(len(nodes)+1)/2]...)
-	}
-	switch r.rng.IntN(6) {
-	case 0:
-		return r.c.without(r.anyNode().id)
-	case 1:
-		return majority(ranges[0])
-	}
-	for try := range 20 {
-		d := r.rangeAt(key)
-		if d == nil || try >= 6 || r.rng.IntN(4) == 0 {
-			d = oneOf(r.rng, ranges[1:]...)
-		}
-		if v = majority(d); v.servesLease(r.rng.Int64(), Key(r.rng.IntN(Keys))) {
-			break
-		}
-	}
-	return v
-}
-
-// checkLeaseServed checks that a new lease, whose record and key have quorum, can be used and then expires.
-func (r *swarmRun) checkLeaseServed(v reachable, n *Node) {
-	var l *ledgerLease
-	r.paused.Store(true) // or other clients would attach keys in lost ranges
-	r.expect(servedWithin, "a new lease is served", func(ctx context.Context) (err error) {
-		l = nil
-		for range 20 {
-			if id, key := r.rng.Int64(), Key(r.rng.IntN(Keys)); r.on["leases"] && v.servesLease(id, key) {
-				if l, err = r.grant(ctx, n, id, shortTTL); err != nil {
-					return err
-				}
-				return errors.Join(r.send(ctx, n, r.newPut(key, id)).err, r.renewOnce(ctx, n, l))
-			}
-		}
-		return nil
-	})
-	if l != nil {
-		r.awaitExpiry(n, l)
-	}
 }
 
 // idle stops the clients, so that the ranges sleep, and then replaces replicas on a node that does not hear of it.

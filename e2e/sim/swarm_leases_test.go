@@ -239,9 +239,14 @@ func (r *swarmRun) renewKept(n *Node) {
 	}
 }
 
-// awaitExpiry waits until an abandoned lease has expired. The ledger checks that its keys are then gone.
-func (r *swarmRun) awaitExpiry(n *Node, l *ledgerLease) {
-	r.expect(time.Duration(l.ttl)*time.Second+servedWithin, fmt.Sprintf("the abandoned lease %x expires", l.id), func(ctx context.Context) error {
+// awaitExpiry waits until an abandoned lease has expired, for as long as that is possible. The ledger checks that its keys
+// are then gone. The limit allows for an election, which restarts the TTL.
+func (r *swarmRun) awaitExpiry(n *Node, l *ledgerLease, possible func() bool) {
+	time.Sleep(time.Duration(l.ttl) * time.Second)
+	r.expect(servedWithin, fmt.Sprintf("the abandoned lease %x expires", l.id), func(ctx context.Context) error {
+		if !possible() {
+			return nil
+		}
 		exists, err := r.timeToLive(ctx, n, l, false)
 		if exists {
 			return errors.New("it exists")

@@ -30,6 +30,7 @@ type ledger struct {
 	quotaPrefix string // the keys that a quota may reject; empty: none
 
 	mu       sync.Mutex
+	begun    []*ledgerEntry // guarded by mu; includes those in flight
 	requests []*ledgerEntry // guarded by mu; in the order in which they ended
 	leases   []*ledgerLease // guarded by mu, with their fields
 	listings []keyListing   // guarded by mu

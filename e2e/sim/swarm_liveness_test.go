@@ -51,9 +51,12 @@ type reachable struct {
 	c       *Cluster
 	out     []ids.NodeID
 	initial []*ids.Descriptor // the ranges when the nodes failed
+	doubt   *doubt            // nil: no key is in doubt
 }
 
-func (c *Cluster) without(out ...ids.NodeID) reachable { return reachable{c, out, c.raft.ranges()} }
+func (c *Cluster) without(out ...ids.NodeID) reachable {
+	return reachable{c, out, c.raft.ranges(), nil}
+}
 
 func (v reachable) nodes() []*Node {
 	return slices.DeleteFunc(v.c.staying(), func(n *Node) bool { return slices.Contains(v.out, n.id) })
@@ -82,9 +85,14 @@ func (v reachable) serves(span ids.Span) bool {
 	})
 }
 
+func (v reachable) hasSequencer() bool { return v.serves(ids.Span{}) }
+
+// servesKeys is serves for keys that must not be in doubt either.
 func (v reachable) servesKeys(s history.Span) bool {
-	return v.serves(ids.UserSpan([]byte(s.Key), []byte(s.End)))
+	return v.serves(addressed(s)) && (v.doubt == nil || !v.doubt.overlaps(v, addressed(s)))
 }
+
+func addressed(s history.Span) ids.Span { return ids.UserSpan([]byte(s.Key), []byte(s.End)) }
 
 func (v reachable) servesLease(id int64, keys ...string) bool {
 	return v.serves(ids.Span{Start: ids.LeaseKey(id), End: ids.Next(ids.LeaseKey(id))}) &&
@@ -104,24 +112,25 @@ func (v reachable) lost() (ranges []ids.RangeID) {
 // checkServed checks that each node serves each range with quorum, and that its lasting watchers get their events.
 func (r *swarmRun) checkServed(v reachable) {
 	var wg sync.WaitGroup
-	for _, keys := range r.keysByRange() {
-		span, writer := history.Span{Key: keys[0]}, oneOf(r.rng, v.nodes()...)
-		served := func(n *Node, what string, request func() any) (revision int64) {
-			r.expect(servedWithin, fmt.Sprintf("node %d %s %s", n.index, what, keys), func(ctx context.Context) error {
-				if !v.servesKeys(span) {
+	for _, all := range r.keysByRange() {
+		served := func(n *Node, what string, request func(keys []string) any) (keys []string, revision int64) {
+			r.expect(servedWithin, fmt.Sprintf("node %d %s %s", n.index, what, all), func(ctx context.Context) error {
+				keys = slices.DeleteFunc(slices.Clone(all), func(key string) bool { return !v.servesKeys(history.Span{Key: key}) })
+				if len(keys) == 0 {
 					return nil
 				}
-				e := r.send(ctx, n, request())
+				e := r.send(ctx, n, request(keys))
 				revision = e.revision
 				return e.err
 			})
-			return revision
+			return keys, revision
 		}
 		for _, n := range v.nodes() {
-			wg.Go(func() { served(n, "reads", func() any { return &pb.RangeRequest{Key: []byte(span.Key)} }) })
+			wg.Go(func() { served(n, "reads", func(keys []string) any { return &pb.RangeRequest{Key: []byte(keys[0])} }) })
 		}
+		writer := oneOf(r.rng, v.nodes()...)
 		wg.Go(func() {
-			revision := served(writer, "writes", func() any {
+			keys, revision := served(writer, "writes", func(keys []string) any {
 				txn := &pb.TxnRequest{}
 				for _, key := range keys {
 					txn.Success = append(txn.Success, asRequestOp(r.newPut(key, 0)))
@@ -174,8 +183,8 @@ func (r *swarmRun) checkOutageReported(v reachable, n *Node) {
 		if slices.Contains(lost, ids.PlacementRange) && r.at(n).probe(ctx, "/health") == nil {
 			return errors.New("it is healthy without a sequencer")
 		}
-		if !v.serves(ids.Span{}) {
-			return nil
+		if !v.hasSequencer() {
+			return nil // the leader of the placement group compiles the status
 		}
 		o, err := r.at(n).admin().Overview(ctx, &pontoonpb.OverviewRequest{})
 		if err != nil {

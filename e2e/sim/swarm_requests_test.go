@@ -57,6 +57,7 @@ func (r *swarmRun) beginRequest(n *Node, request any) *ledgerEntry {
 		interval: interval{began: time.Now(), seen: r.w.seen()}, node: n.index, compacted: r.w.compactDone.Load(),
 		req: &pb.TxnRequest{Success: []*pb.RequestOp{asRequestOp(request)}}, restarts: n.points.deaths.Load(),
 	}
+	r.ledger.locked(func() { r.ledger.begun = append(r.ledger.begun, e) })
 	for _, op := range leafOps(e.req) {
 		if put := op.GetRequestPut(); put != nil {
 			r.c.floors.begin(&history.Op{Value: string(put.Value)}, e.seen)
@@ -113,6 +114,43 @@ func (r *swarmRun) sendAtOnce(ctx context.Context, n *Node, count int, next func
 		wg.Go(func() { r.send(ctx, n, req) })
 	}
 	wg.Wait()
+}
+
+// crowd sends similar requests to several nodes at once: transactions that one coordinator can batch, or gets of one key.
+func (r *swarmRun) crowd(ctx context.Context, _ *Node, rng *rand.Rand) {
+	g := requestSource{r, rng}
+	txn := func() any {
+		return g.txn(func() any {
+			put, list := g.put(g.hotKey()), g.read()
+			list.Key, list.RangeEnd, list.Revision = put.Key, []byte(string(put.Key)+"0"), 0
+			return oneOf[any](rng, put, put, put, list, &pb.DeleteRangeRequest{Key: put.Key, PrevKv: g.oneIn(2)})
+		})
+	}
+	get := func() any {
+		read := g.read()
+		read.Key, read.RangeEnd = []byte(Key(25)), nil
+		return read
+	}
+	next := oneOf(rng, txn, txn, g.simpleTxn, get)
+	var wg sync.WaitGroup
+	for range 3 {
+		n := oneOf(rng, r.c.staying()...)
+		for range 5 {
+			req := next()
+			wg.Go(func() { r.send(ctx, n, req) })
+		}
+	}
+	wg.Wait()
+}
+
+// countPast counts a wide span at any revision since the last compaction.
+func (r *swarmRun) countPast(ctx context.Context, n *Node, rng *rand.Rand) {
+	req, floor := listAllKeys(), max(r.w.compactAsked.Load(), 1)
+	if rng.IntN(2) == 0 {
+		req.Key = []byte(swarmKey(rng.IntN(swarmKeys)))
+	}
+	req.CountOnly, req.Limit, req.Revision = rng.IntN(2) == 0, 1, floor+rng.Int64N(max(r.w.seen()-floor, 1))
+	r.send(ctx, n, req)
 }
 
 // paginate lists all keys in pages at one revision, as Kubernetes does.
@@ -213,7 +251,11 @@ func (g requestSource) put(key string) *pb.PutRequest {
 		r.IgnoreValue, r.Value = true, nil
 	case 2:
 		r.Value = append(r.Value, strings.Repeat(".", g.IntN(1500))...)
-	case 3, 4, 5, 6:
+	case 3:
+		if g.run.on["large-values"] {
+			r.Value = append(r.Value, strings.Repeat(".", 4200)...) // goes to a blob file
+		}
+	case 4, 5, 6, 7:
 		r.Lease = g.run.recentLease(g.Rand)
 	}
 	return r

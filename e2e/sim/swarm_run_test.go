@@ -33,6 +33,7 @@ type swarmRun struct {
 	// archiving is set during a recovery, which discards history without a grace period. The watchers' archive is
 	// then updated with every sync.
 	archiving atomic.Bool
+	destroyed atomic.Bool                        // destroyNodes has begun its recovery
 	txnStep   atomic.Pointer[func(point string)] // see atTxnSteps
 }
 
@@ -50,6 +51,11 @@ func (s *swarm) run(t *testing.T) {
 	if slices.Contains(s.episodes, "outage") && s.opt.Seed%2 == 1 { // a few stuck revocations must be able to take all slots
 		threshold.Set("lease.revokeConcurrencyDefault", 1)
 		threshold.Set("lease.slowMax", 1)
+	}
+	if s.on["shared-batches"] { // a few clients must be enough to share a coordinator and its batches
+		threshold.Set("rangeclient.txnsCrowd", 1)
+		threshold.Set("txn.flightsCrowd", 3)
+		threshold.Set("txn.batchWeight", 2<<20)
 	}
 	t.Cleanup(threshold.Reset)
 	t.Cleanup(r.ports.close)
@@ -82,6 +88,9 @@ func (s *swarm) run(t *testing.T) {
 	}
 	if s.on["lost-anchor"] && !t.Failed() {
 		r.loseAnchor()
+	}
+	if s.on["destruction"] && !t.Failed() {
+		r.destroyNodes()
 	}
 	t.Logf("%d requests, %d leases, revision %d; faults until %.0f s of %.0f s",
 		len(r.ledger.requests), len(r.ledger.leases), r.w.seen(), faulty.Seconds(), time.Since(r.c.start).Seconds())
@@ -136,7 +145,9 @@ func (r *swarmRun) startWorkloads() {
 		{"adoption", r.adopt},
 		{"counts", func() { r.counts(); r.every(3*time.Second, r.paginate) }},
 		{"bursts", func() { r.every(2*time.Second, r.burst) }},
-		{"compaction", func() { r.every(4*time.Second, r.compact) }},
+		{"crowds", func() { r.every(2*time.Second, r.crowd) }},
+		{"past-counts", func() { r.every(600*time.Millisecond, r.countPast) }},
+		{"compaction", func() { r.every(oneOf(r.rng, 2*time.Second, 4*time.Second, 4*time.Second), r.compact) }},
 		{"invalid-settings", func() { r.every(3*time.Second, r.putInvalidSetting) }},
 		{"inspection", func() { r.every(time.Second, r.inspect); r.every(time.Second, r.listTransactions) }},
 	} {

@@ -65,7 +65,8 @@ var (
 		{"backups", 0.1}, {"snapshots", 0.1}, {"inspection", 0.25}, {"membership", 0.2}, {"repair", 0.4}, {"recovery", 0.1},
 		{"small-buffers", 0.4}, {"long-timeout", 0.25}, {"saturation", 0.2}, {"wide", 0.15}, {"memory-limit", 0.5},
 		{"slow-coordinators", 0.3}, {"small-ranges", 0.1}, {"corruption", 0.05}, {"lost-anchor", 0.3}, {"bounce", 0.25},
-		{"no-sequencer", 0.25},
+		{"no-sequencer", 0.25}, {"crowds", 0.15}, {"past-counts", 0.25}, {"large-values", 0.3}, {"applications", 0.8},
+		{"destruction", 0.25}, {"shared-batches", 0.6},
 	}
 )
 
@@ -152,6 +153,12 @@ func (s *swarm) allows(feature string) bool {
 		return s.on["leases"]
 	case "lost-anchor":
 		return s.on["wide"] || s.opt.Nodes >= 5 && s.opt.Replicas == 3 && s.opt.Policy == node.LeadersSpread
+	case "applications":
+		return !s.on["small-ranges"] // each receipt would get a range
+	case "destruction":
+		return s.on["applications"] && !s.on["lost-anchor"]
+	case "shared-batches":
+		return s.on["applications"]
 	case "wide":
 		return s.on["watchers"]
 	case "long-timeout":
@@ -169,6 +176,7 @@ func (s *swarm) String() string {
 func (s *swarm) configure(i int, cfg *node.Config) {
 	watchConfig(s.on["small-buffers"])(i, cfg)
 	cfg.BcryptCost, cfg.AuthTokenTTL = 4, 3600
+	cfg.Labels = map[string]string{"node": fmt.Sprint(i)} // for placement rules
 	if s.memTable > 0 {
 		cfg.MemTableBytes, cfg.CacheBytes = uint64(s.memTable), s.cache
 	}
