@@ -208,7 +208,7 @@ func (c *checker) place() {
 func (c *checker) derive() {
 	for _, k := range c.keys {
 		if k.unplaced || len(k.maybeDeletes) > 0 {
-			continue
+			continue // a write that timed out may or may not count; CheckTimeline checks these versions
 		}
 		var create, version int64
 		for _, w := range k.known {
@@ -274,7 +274,7 @@ func (c *checker) checkRealTime() {
 	revs := map[*Op]int64{} // operations that have a place in the order
 	var ends []end
 	for _, o := range c.ops {
-		if o.Outcome == OK && o.Revision != 0 && !o.Serializable {
+		if o.Outcome == OK && o.Revision != 0 && !o.Serializable { // a serializable read may be stale
 			revs[o] = o.Revision
 			ends = append(ends, end{o.Ended, o.Revision, o})
 		}
@@ -349,7 +349,7 @@ func (c *checker) checkKV(o *Op, kv KV, at int64) {
 		c.report("exact", "key %q is from revision %d in a read at %d: it was written again at %d", kv.Key, kv.Mod, at,
 			newest.rev)(o, newest.op)
 	}
-	if kv.Version != 0 {
+	if kv.Version != 0 { // 0: the client did not record it
 		c.checkLife(o, k, kv, w)
 	}
 }
@@ -396,10 +396,12 @@ func (k *keyWrites) maybeDeleted(read *Op) bool {
 func (c *checker) checkCondition(o *Op, cond KV) {
 	k := c.keys[cond.Key]
 	if k == nil {
-		return // the key was never written
+		k = &keyWrites{} // the key was never written
 	}
 	w := k.newest(o.Revision - 1)
 	switch {
+	case cond.Mod != 0 && (w == nil || w.rev < cond.Mod) && !k.unplaced: // a put of unknown outcome may have any revision
+		c.report("condition", "key %q was not written at %d, but this was done at %d", cond.Key, cond.Mod, o.Revision)(o)
 	case w == nil:
 	case cond.Mod != 0 && (w.rev > cond.Mod || w.rev == cond.Mod && w.deletes()),
 		cond.Mod == 0 && !w.deletes() && !k.maybeDeleted(o):

@@ -81,6 +81,8 @@ func TestPlantedViolations(t *testing.T) {
 		{"later unknown delete does not", []Op{op(1, 2, Put, "a", "1", 2), read(3, 4, "a", 3), unknown(op(5, 6, Delete, "a", "", 0))}, "exact"},
 		{"cas", []Op{op(1, 2, Put, "a", "1", 2), cas(3, 4, "a", "2", 2, 3)}, ""},
 		{"cas over a write", []Op{op(1, 2, Put, "a", "1", 2), op(3, 6, Put, "a", "2", 3), cas(4, 5, "a", "3", 2, 4)}, "condition"},
+		{"cas on a revision that never was", []Op{op(1, 2, Put, "a", "1", 2), cas(3, 4, "a", "2", 3, 4)}, "condition"},
+		{"cas on an unknown write", []Op{unknown(op(1, 2, Put, "a", "1", 0)), cas(3, 4, "a", "2", 3, 4)}, ""},
 		{"cas creates", []Op{cas(1, 2, "a", "1", 0, 2)}, ""},
 		{"cas creates what exists", []Op{op(1, 2, Put, "a", "1", 2), cas(3, 4, "a", "2", 0, 3)}, "condition"},
 		{"cas creates after a delete", []Op{op(1, 2, Put, "a", "1", 2), op(3, 4, Delete, "a", "", 3), cas(5, 6, "a", "2", 0, 4)}, ""},

@@ -145,7 +145,7 @@ func CheckWatch(w *Watch, t *Timeline, end int64) *Violation {
 		}
 	}
 	if c.compacted || len(w.Calls) == 0 {
-		return nil
+		return nil // events are guaranteed only until their history is compacted
 	}
 	if c.next < len(c.want) && t.events[c.want[c.next]].Mod <= end {
 		return c.fault("reliable", "%v never came, the last position is %d", &t.events[c.want[c.next]], c.pos)
@@ -317,7 +317,7 @@ func (c *watchChecker) checkPrevious(got, want *Event, floor int64) *Violation {
 			return c.fault("exact", "%v has a previous version, %v, where none belongs", got, got.Prev)
 		}
 	case got.Prev == nil:
-		if got.Mod > floor {
+		if got.Mod > floor { // as in etcd, a compaction may have removed it
 			return c.fault("exact", "%v has no previous version; compacted at most at %d", got, floor)
 		}
 	case *got.Prev != *want.Prev:

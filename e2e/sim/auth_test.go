@@ -62,6 +62,7 @@ type worker struct {
 }
 
 // judge returns why a request may not have ended as it did, given the counts before and after it.
+// A change of permissions applies "once the call returns", so a request that overlaps one may end either way.
 func judge(before, after int64, err error) error {
 	refused := errors.Is(err, rpctypes.ErrGRPCPermissionDenied)
 	switch {

@@ -324,6 +324,7 @@ func (t *teller) count() error {
 	for _, kv := range found {
 		sum += t.account(kv).balance
 	}
+	// A serializable read "may be stale", and so precede the opening of the accounts.
 	if len(found) > 0 && sum != opening*len(t.accounts) || len(found) == 0 && !op.Serializable {
 		t.accuse("node %d: the sum is %d, not %d: %+v", t.node, sum, opening*len(t.accounts), op)
 	}

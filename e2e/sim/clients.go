@@ -301,6 +301,7 @@ func (cl *client) read(ctx context.Context, op *history.Op) ([]history.Op, error
 	if err != nil {
 		return nil, err
 	}
+	// Serializable reads observe a compaction only "a few round trips later".
 	if op.At != 0 && op.At < compacted && !op.Serializable {
 		cl.accuse("node %d: read at %d succeeds although %d was compacted before it", cl.node, op.At, compacted)
 	}
@@ -362,6 +363,7 @@ func same(err, want error) bool {
 }
 
 // outcome returns what an error proves.
+// Only a rejection proves anything: "a write that times out has an unknown outcome".
 func outcome(op *history.Op, err error) history.Outcome {
 	switch {
 	case err == nil:

@@ -44,7 +44,7 @@ func (c *Cluster) compareReplicasOf(through int, id ids.RangeID) {
 		resp, err := c.check(through, id)
 		switch {
 		case status.Code(err) == codes.NotFound:
-			return nil
+			return nil // merged; compareReplicas checks the range that has absorbed it
 		case err != nil:
 			return err
 		case resp.Verdict == pontoonpb.RangeCheckResponse_DIFFERENT:

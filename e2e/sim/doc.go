@@ -30,4 +30,6 @@
 // -sim.log to print the nodes' logs:
 //
 //	go run ./e2e/internal/simulate -run TestFaults -sim.seeds=50 -sim.duration=2m
+//
+// Where a check tolerates something, its comment says why. Quotations are from docs/develop/guarantees.md.
 package sim

@@ -16,8 +16,8 @@ import (
 )
 
 // checkGarbage examines a copy of each node's engine. Every link must name the version before it. If strict, no
-// replica may have a version that it claims to have collected; a range recovery can leave some. It returns the number
-// of links to a predecessor.
+// replica may have a version that it claims to have collected. After a range recovery it may, because a transaction can
+// then commit below the compaction. It returns the number of links to a predecessor.
 func (c *Cluster) checkGarbage(strict bool) (links int) {
 	for _, n := range c.staying() {
 		engine, err := storage.Open(storage.Config{

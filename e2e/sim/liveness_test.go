@@ -52,7 +52,7 @@ func TestLiveness(t *testing.T) {
 						out = append(out, second)
 					}
 				}
-				time.Sleep(10 * time.Second)
+				time.Sleep(10 * time.Second) // covers the pauses under "Failover"
 				var wg sync.WaitGroup
 				for i := 1; i <= c.Size(); i++ {
 					if !slices.Contains(out, i) {

@@ -85,7 +85,7 @@ func otherSequencer(c *Cluster, than int) (s int) {
 func TestDeposedLeaderAfterSequencerFailover(t *testing.T) {
 	longtest.Skip(t)
 	telling := 0
-	for k := range 6 {
+	for k := 0; k < 6 || telling == 0 && k < 100; k++ {
 		runSeed(t, max(*seedFlag, 1)+uint64(k), func(t *testing.T, seed uint64) {
 			c := New(t, Options{Seed: seed, Nodes: 5, Splits: 9, Policy: node.LeadersSpread, NoRelay: AllNodes})
 			s := c.Sequencer()
@@ -99,7 +99,9 @@ func TestDeposedLeaderAfterSequencerFailover(t *testing.T) {
 			}
 		})
 	}
-	t.Logf("%d of 6 runs had an old leader that reached the new sequencer", telling)
+	if telling == 0 {
+		t.Error("no run had an old leader that reached the new sequencer")
+	}
 }
 
 // deposed runs the schedule for a range and its leader. It returns 1 if the run tested something.

@@ -67,6 +67,7 @@ func (n *nemesis) awaitReplacement() {
 		case i < 0:
 			return
 		case ranges[i].Voters() < 3 || len(n.c.staying()) < n.c.Size() && time.Since(began) > ProgressWithin:
+			// Only a range with quorum can replace a replica, and a node that has left may have been another voter.
 			n.kill(s.node.index)()
 		case time.Since(began) > replacedWithin:
 			n.c.t.Errorf("seed %d: %v still has the stopped replica on node %d after %v", n.c.opt.Seed, ranges[i], s.node.index, replacedWithin)

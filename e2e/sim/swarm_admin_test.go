@@ -167,9 +167,11 @@ func (r *swarmRun) plausible(ctx context.Context, result any, other *Node) bool 
 	case *pb.AlarmResponse:
 		return len(resp.Alarms) == 0
 	case *pb.MemberListResponse:
+		// A node that joined may have done so after the response.
 		return other.index > r.opt.Nodes || slices.ContainsFunc(resp.Members, func(m *pb.Member) bool { return m.ID == uint64(other.id) })
 	case *pb.HashKVResponse:
 		again, err := r.at(other).maintenance().HashKV(ctx, &pb.HashKVRequest{Revision: resp.HashRevision})
+		// As in etcd, hashes are comparable only at the same compaction.
 		return err != nil || again.CompactRevision != resp.CompactRevision || again.Hash == resp.Hash
 	}
 	return true

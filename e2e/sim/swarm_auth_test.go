@@ -90,7 +90,7 @@ func (r *swarmRun) addTenant() string {
 func (r *swarmRun) guardLeases() {
 	token := r.addTenant()
 	r.every(1500*time.Millisecond, func(ctx context.Context, n *Node, rng *rand.Rand) {
-		expires, leases := time.Now().Add(shortTTL*time.Second*9/10), r.at(n).lease()
+		expires, leases := time.Now().Add(shortTTL*time.Second*95/100), r.at(n).lease()
 		l, err := leases.LeaseGrant(ctx, &pb.LeaseGrantRequest{TTL: shortTTL})
 		key := fmt.Sprint(oneOf(rng, "t/", "u/"), l.GetID())
 		if err != nil || errorOf(r.at(n).kv().Put(ctx, r.newPut(key, l.ID))) != nil {
@@ -100,7 +100,7 @@ func (r *swarmRun) guardLeases() {
 		check := func(what string, err error) {
 			valid := transient(err) || same(err, rpctypes.ErrGRPCLeaseNotFound) || !own && same(err, rpctypes.ErrGRPCPermissionDenied)
 			if err == nil {
-				valid = own || time.Now().After(expires)
+				valid = own || time.Now().After(expires) // an expired lease has no keys to protect
 			}
 			if !valid {
 				r.errorf("node %d answers the tenant's %s for the lease of %s with %v", n.index, what, key, err)

@@ -24,7 +24,7 @@ func (r *swarmRun) corruptReplica() {
 	d := r.rangeAt(key)
 	n := r.c.Node(oneOf(r.rng, r.c.votersOf(d)...))
 	if d.Voters() < 3 || n.leaves() {
-		return
+		return // it takes a majority of equal replicas to tell which one is corrupt
 	}
 	r.c.Logf("corrupt %v on node %d", d, n.index)
 	r.c.must(n.Stop())

@@ -63,7 +63,7 @@ func (r *swarmRun) loseSequencer() {
 		defer r.c.PartitionPlacement(n.index)()
 	}
 	time.Sleep(time.Second)
-	defer r.pause()()
+	defer r.pause()() // "all writes, linearizable reads and logins stop"; the renewals continue
 	time.Sleep((keptTTL + 3) * time.Second)
 	r.sleepUpTo(keptTTL * time.Second)
 }
@@ -81,6 +81,7 @@ func (r *swarmRun) stallLeader() {
 }
 
 // absence keeps a node away while others join, until all its replicas have been replaced.
+// The clients pause only to save CPU time: outage checks their requests.
 func (r *swarmRun) absence() {
 	defer r.pause()()
 	r.awaitSteps()
@@ -88,7 +89,7 @@ func (r *swarmRun) absence() {
 	absent := r.anyNode()
 	v := r.c.without(absent.id)
 	if !v.serves(ids.UserSpace) || !v.serves(ids.LeaseSpan) {
-		return
+		return // only a range with quorum can replace a replica
 	}
 	r.c.Kill(absent.index)
 	defer r.c.Heal()
@@ -105,6 +106,7 @@ func (r *swarmRun) absence() {
 }
 
 // caughtUp returns nil if each voter runs, so that any majority of them is a quorum.
+// Until a voter has applied its promotion, its range may need the leader: see "Replica moves" in docs/internals/protocols.md.
 func (r *swarmRun) caughtUp(context.Context) error {
 	for _, d := range r.c.raft.ranges() {
 		for _, i := range r.c.votersOf(d) {
@@ -283,6 +285,7 @@ func (r *swarmRun) bounce() {
 	}
 	r.c.must(n.Stop())
 	r.c.Restart(n.index)
+	// The read may time out instead, if the node cannot prove that its replica is recent enough.
 	if get := r.send(ctx, n, &pb.RangeRequest{Key: []byte(key), Serializable: true}); get.err == nil && get.revision < put.revision {
 		r.errorf("node %d has acknowledged revision %d, and reads at %d after a restart", n.index, put.revision, get.revision)
 	}

@@ -21,6 +21,7 @@ import (
 
 // loseQuorumAndRecover destroys a majority of some range's voters under load, and runs range recover. It waits
 // for a moment at which the survivors hold every committed entry, so the checkers need not tolerate any loss.
+// At any other moment, a forced recovery may lose acknowledged writes; destroyNodes checks whose.
 func (r *swarmRun) loseQuorumAndRecover() {
 	c, w, rng := r.c, r.w, r.rng
 	for range 20 {

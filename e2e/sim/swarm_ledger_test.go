@@ -84,9 +84,10 @@ func (l *ledgerLease) mustLive(at time.Time) bool {
 
 func (l *ledgerLease) goneBefore(at time.Time) bool { return !l.gone.IsZero() && l.gone.Before(at) }
 
-// extend records an acknowledged grant or renewal that was sent at some time. It allows for clock drift.
+// extend records an acknowledged grant or renewal that was sent at some time. Leases "never expire early", but by the
+// clocks of the nodes, which run up to 4% fast.
 func (l *ledgerLease) extend(sent time.Time) {
-	if until := sent.Add(time.Duration(l.ttl) * time.Second * 9 / 10); until.After(l.expires) {
+	if until := sent.Add(time.Duration(l.ttl) * time.Second * 95 / 100); until.After(l.expires) {
 		l.expires = until
 	}
 }
@@ -104,13 +105,14 @@ func (g *ledger) leaseLocked(id int64) *ledgerLease {
 	return nil
 }
 
-// unknownOutcome reports whether a request that failed may have taken effect.
+// unknownOutcome reports whether a request that failed may have taken effect: "a write that times out has an unknown outcome".
 func unknownOutcome(err error) bool {
 	code := status.Code(err)
 	return err != ErrDown && (code == codes.Unavailable || code == codes.DeadlineExceeded || code == codes.Canceled)
 }
 
 // transient reports whether a fault or overload explains an error.
+// A single request may always fail that way. checkServed checks that such errors end.
 func transient(err error) bool {
 	return unknownOutcome(err) || err == ErrDown || same(err, rpctypes.ErrGRPCRequestTooManyRequests)
 }
@@ -176,7 +178,8 @@ func (c *ledgerCheck) order(e *ledgerEntry) error {
 		}
 		return nil
 	}
-	// This much holds even without quorum.
+	// This is the weaker rule of "Serializable reads", which holds without quorum, but not across a crash. bounce and
+	// monotonic_test.go check the stronger one.
 	for _, w := range c.requests {
 		if w.wrote && w.node == e.node && w.restarts == e.restarts && w.ended.Before(e.began) && w.revision > e.revision &&
 			read != nil && read.Revision == 0 && len(modelState(c.m.writes[w.revision]).in(read.Key, read.RangeEnd)) > 0 {
@@ -228,7 +231,7 @@ func (c *ledgerCheck) justified(e *ledgerEntry) bool {
 		case same(e.err, rpctypes.ErrGRPCCompacted):
 			return at > 0 && at < e.compacting
 		case same(e.err, rpctypes.ErrGRPCFutureRev):
-			return at > e.seen || at > 0 && e.serializable()
+			return at > e.seen || at > 0 && e.serializable() // a stale snapshot may precede a revision from another node
 		case same(e.err, rpctypes.ErrGRPCLeaseNotFound):
 			return put.GetLease() != 0 && !c.leaseLocked(put.Lease).mustLive(e.ended)
 		case same(e.err, rpctypes.ErrGRPCNoSpace):

@@ -4,6 +4,7 @@ package sim
 // the test has injected, never from the cluster's own reports.
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -21,7 +22,7 @@ import (
 const (
 	// servedWithin limits the wait for anything that a client notices, once the faults have stopped changing.
 	servedWithin = ProgressWithin
-	// repairedWithin limits the wait for background work.
+	// repairedWithin limits the wait for background work. No guarantee bounds that, so the limit only detects a hang.
 	repairedWithin = 3 * time.Minute
 )
 
@@ -77,11 +78,19 @@ func (v reachable) spare(d *ids.Descriptor) (least, most int) {
 	return spare - changing, spare + changing
 }
 
-// serves reports whether the placement group and the ranges of a span certainly have quorum.
+// serves reports whether the placement group and the ranges of a span certainly have quorum: "a range is available while
+// a majority of its replicas is". A range that is frozen for a merge also needs its left neighbor, whose log decides it.
 func (v reachable) serves(span ids.Span) bool {
-	return len(v.out) == 0 || !slices.ContainsFunc(slices.Concat(v.initial, v.c.raft.ranges()), func(d *ids.Descriptor) bool {
+	if len(v.out) == 0 {
+		return true
+	}
+	ranges := slices.Concat(v.initial, v.c.raft.ranges())
+	return !slices.ContainsFunc(ranges, func(d *ids.Descriptor) bool {
 		least, _ := v.spare(d)
-		return (d.ID == ids.PlacementRange || d.Span.Overlaps(span)) && (least < 0 || d.Frozen != nil)
+		absorbs := func(o *ids.Descriptor) bool {
+			return o.Frozen != nil && o.Span.Overlaps(span) && bytes.Equal(o.Span.Start, d.Span.End)
+		}
+		return least < 0 && (d.ID == ids.PlacementRange || d.Span.Overlaps(span) || slices.ContainsFunc(ranges, absorbs))
 	})
 }
 
@@ -160,6 +169,7 @@ func (r *swarmRun) keysByRange() (groups [][]string) {
 }
 
 // watched returns nil if a put of some keys has reached all lasting watchers that can be served.
+// The other watchers stall and reconnect on purpose, so only checkHistory checks them.
 func (r *swarmRun) watched(v reachable, keys []string, revision int64) error {
 	for _, u := range r.watchers.streams {
 		s := u.status.Load()

@@ -70,6 +70,7 @@ func (s *sideLoads) errorf(format string, args ...any) {
 }
 
 // counts checks that a count equals the length of the list at its revision.
+// Either read may fail, because its ranges may lack quorum or be compacted meanwhile.
 func (s *sideLoads) counts() {
 	s.every(time.Second, func(ctx context.Context, n *Node, rng *rand.Rand) {
 		count, err := n.KV().Range(ctx, &pb.RangeRequest{

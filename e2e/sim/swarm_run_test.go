@@ -208,5 +208,5 @@ func (r *swarmRun) checkHistory() {
 		}
 	}
 	r.c.compareReplicas(r.anyNode().index)
-	r.c.checkGarbage(!r.on["recovery"])
+	r.c.checkGarbage(!r.w.recovered.Load())
 }

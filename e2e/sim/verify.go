@@ -16,7 +16,8 @@ import (
 )
 
 // ProgressWithin is the longest time after the last fault until a cluster serves every key on every node, in
-// virtual time. It allows for a few elections, one after the other.
+// virtual time. The longest pause under "Failover" is the 10 s after which an undecided transaction is aborted. The
+// rest allows for a few consecutive elections.
 const ProgressWithin = 15 * time.Second
 
 // Verdict is the result of Verify.
@@ -37,7 +38,7 @@ func (c *Cluster) Verify(w *Clients) Verdict {
 	v := Verdict{}
 	cl := w.client(c.Size() * 1000)
 	v.Recovery = c.awaitProgress(cl)
-	time.Sleep(time.Second)
+	time.Sleep(time.Second) // so that the history also has requests to the healed cluster
 	w.Stop()
 	v.Revision = c.replay(cl)
 	ops, _ := w.rec.Finish()

@@ -29,7 +29,7 @@ type WatchOptions struct {
 	// Stall is the longest time for which the clients of other than lasting streams sometimes read nothing (default 0).
 	Stall time.Duration
 	// Overtaken allows a compaction to cancel a watcher that is behind it, as a recovery may. That happens if recent
-	// history is compacted during a long outage.
+	// history is compacted during a long outage. Events have no gaps "unless the history is compacted".
 	Overtaken bool
 
 	// tamper changes the responses that a user gets, to test the checker.

@@ -278,7 +278,7 @@ func TestLeaderlessRange(t *testing.T) {
 		}})
 		dead, alive, down := quorumless(c)
 		if dead < 0 {
-			t.Skip("no two nodes take the quorum of a range and leave one to another")
+			t.Fatal("no two nodes take the quorum of a range and leave one to another")
 		}
 		at := 1
 		for at == down[0] || at == down[1] {

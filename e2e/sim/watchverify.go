@@ -201,6 +201,7 @@ func (ws *Watchers) judgeEvents(end int64) WatchVerdict {
 
 // checkStrictly checks guarantees beyond etcd's. A header never passes a later event. A compaction cancels no watcher
 // that has reached it, and takes the previous versions only from the revision at which a call starts.
+// A recovery may cancel any watcher of a rebuilt range, or of one in which a transaction then commits behind it.
 func (w *watcher) checkStrictly(recovered bool) *history.Violation {
 	for _, call := range w.Calls {
 		header := int64(0)

@@ -110,7 +110,7 @@ func TestCountsThroughFaults(t *testing.T) {
 				}
 				page, err := list(req)
 				if err != nil {
-					continue
+					continue // a range may lack quorum; the test fails if no read succeeds
 				}
 				if seen = page.Header.Revision; req.Revision == 0 {
 					req.Revision = seen
