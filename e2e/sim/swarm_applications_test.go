@@ -56,11 +56,21 @@ func (r *swarmRun) placeApplications(v reachable) {
 	}
 	factor := func(nodes int) int { return oneOf(r.rng, 1, min(nodes, 3)) }
 	rules := []rule.Rule{{Prefix: applicationRanges[0], Replicas: factor(len(v.out)), Require: failing}}
-	for _, prefix := range applicationRanges[1:] {
-		rules = append(rules, rule.Rule{Prefix: prefix, Replicas: factor(len(v.nodes())), Forbid: failing})
+	others := v.nodes()
+	r.rng.Shuffle(len(others), func(i, j int) { others[i], others[j] = others[j], others[i] })
+	for i, prefix := range applicationRanges[1:] {
+		set := rule.Rule{Prefix: prefix, Replicas: factor(len(others))}
+		for k := range set.Replicas {
+			set.Require = append(set.Require, fmt.Sprint("node=", others[(i+k)%len(others)].index))
+		}
+		set.Leaders = set.Require[:1] // transactions whose ranges have different leaders share a coordinator
+		rules = append(rules, set)
 	}
 	for _, set := range rules {
 		r.mustPutSetting(set.Setting(), set.Value())
+	}
+	for _, key := range slices.Concat(applicationRanges, []string{"m4"}) {
+		_ = r.c.Split(r.anyNode().index, key) // faster than placement, which splits a range once per round
 	}
 	r.expect(repairedWithin, "the applications' rules are met", func(context.Context) error {
 		for i, set := range rules {

@@ -59,15 +59,20 @@ func (r *swarmRun) loseAnchor() {
 			continue
 		}
 		// Both leaders of the anchor must reach the sequencer and the participant.
-		ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
-		_, _ = r.at(r.c.Node(max(r.c.Sequencer(), 1))).maintenance().MoveLeader(ctx, &pb.MoveLeaderRequest{TargetID: uint64(witness.id)})
-		cancel()
+		r.moveSequencer(witness)
 		r.c.Transfer(d.ID, survivor.index)
 		r.c.Transfer(participant.ID, witness.index)
 		time.Sleep(200 * time.Millisecond)
 		r.commitInDoubt(d, survivor, witness, v.out, anchor, other)
 		return
 	}
+}
+
+// moveSequencer has no effect unless the node is a voter of the placement group.
+func (r *swarmRun) moveSequencer(to *Node) {
+	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
+	_, _ = r.at(r.c.Node(max(r.c.Sequencer(), 1))).maintenance().MoveLeader(ctx, &pb.MoveLeaderRequest{TargetID: uint64(to.id)})
+	cancel()
 }
 
 func (r *swarmRun) commitInDoubt(d *ids.Descriptor, survivor, witness *Node, lost []ids.NodeID, anchor, other string) {

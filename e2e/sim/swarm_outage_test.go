@@ -4,6 +4,7 @@ package sim
 // group. outage checks its progress, and destroyNodes its durability.
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -59,20 +60,23 @@ func (r *swarmRun) outage() {
 }
 
 // prepareOutage chooses the nodes that will fail, and arranges the ranges. To save CPU time, the clients pause and the
-// network is fast meanwhile. swept is the result of awaitSweep.
+// network is fast meanwhile. swept are the ranges whose boundaries the lease records have had time to follow.
 func (r *swarmRun) prepareOutage(loads *sideLoads) (v reachable, apps []*application, swept []*ids.Descriptor) {
 	defer r.pause()()
 	r.c.slowAllLinks(100 * time.Microsecond)
 	defer r.c.Heal()
 	moved := r.scatter()
 	r.awaitSteps()
+	_ = r.c.Split(r.anyNode().index, applicationRanges[0]) // so that the last range of the workload is swept apart from them
 	finalized := r.finalize()
+	ranges, sweep := r.c.raft.ranges(), time.After(4*time.Second)
 	if v = r.drawOutage(moved); finalized && r.on["applications"] && v.hasSequencer() {
 		r.placeApplications(v)
 		apps = r.newApplications(v, loads)
 	}
 	if finalized && r.on["leases"] {
-		swept = r.awaitSweep()
+		<-sweep
+		swept = ranges
 	}
 	return v, apps, swept
 }
@@ -92,7 +96,10 @@ func (r *swarmRun) destroyNodes() {
 	r.placeApplications(v)
 	apps := r.newApplications(v, loads)
 	r.c.Heal()
-	v = r.failUnderLoad(v, apps, loads, r.c.lose)
+	v = r.failUnderLoad(v, apps, loads, func(nodes ...int) {
+		r.c.Partition(nodes) // their messages in flight are lost too
+		r.c.lose(nodes...)
+	})
 	time.Sleep(3 * time.Second)
 	if apps = slices.DeleteFunc(apps, func(a *application) bool { return !a.spared(v) }); len(apps) == 0 {
 		return // rebalancing has moved the placement group or the leases to these nodes
@@ -112,12 +119,19 @@ func (r *swarmRun) failUnderLoad(v reachable, apps []*application, loads *sideLo
 	failing := r.c.indexes(v.out)
 	r.expect(repairedWithin, "the replicas are in place", r.caughtUp)
 	if len(apps) > 0 {
-		// With a slow link, an outcome can reach the client and some participants, but not the others.
-		behind := oneOf(r.rng, v.nodes()...)
-		for _, i := range failing {
-			r.c.SlowLink(i, behind.index, 5*time.Millisecond+2*r.opt.Delay, 0)
+		gateway := r.c.Node(oneOf(r.rng, failing...))
+		if r.rng.IntN(4) > 0 { // the coordinator fails too, so only the anchors know the outcomes
+			r.moveSequencer(gateway)
 		}
-		acks, stop := contend(loads, apps, r.rng, r.c.Node(failing[0]), oneOf(r.rng, r.c.Node(failing[0]), r.anyNode()))
+		// With a slow link, an outcome can reach the client and some participants, but not the others.
+		behind := r.anyNode().index
+		if d := r.rangeAt(oneOf(r.rng, apps[1].prefixes...)); d != nil {
+			behind = cmp.Or(r.c.Leader(d.ID), behind)
+		}
+		for _, i := range failing {
+			r.c.SlowLink(i, behind, 5*time.Millisecond+2*r.opt.Delay, 0)
+		}
+		acks, stop := contend(loads, apps, r.rng, gateway, oneOf(r.rng, gateway, r.anyNode()))
 		for left := 4 + r.rng.IntN(8); (left > 0 || r.caughtUp(r.ctx) != nil) && !r.c.t.Failed(); left-- {
 			select {
 			case <-acks:
@@ -153,9 +167,9 @@ func checkSpared(v reachable, apps []*application, loads *sideLoads) []*applicat
 	})
 }
 
-// likelyCoordinator returns a node that probably coordinates the transactions of others.
+// likelyCoordinator usually returns the sequencer's node, which coordinates contended transactions.
 func (r *swarmRun) likelyCoordinator() ids.NodeID {
-	if i := oneOf(r.rng, r.c.Sequencer(), r.c.Sequencer(), r.c.Leader(ids.FirstUserRange), 0); i != 0 && !r.c.Node(i).leaves() {
+	if i := r.c.Sequencer(); i != 0 && !r.c.Node(i).leaves() && r.rng.IntN(4) > 0 {
 		return r.c.Node(i).id
 	}
 	return r.anyNode().id
@@ -193,13 +207,6 @@ func (r *swarmRun) finalize() bool {
 		r.expect(repairedWithin, "the upgrade is finalized", func(ctx context.Context) error { return r.finishUpgrade(ctx, r.anyNode()) })
 	}
 	return r.upgraded.Load() || !r.on["upgrade"]
-}
-
-// awaitSweep gives the lease records time to follow the last split, and returns the ranges that they then reflect.
-func (r *swarmRun) awaitSweep() []*ids.Descriptor {
-	ranges := r.c.raft.ranges()
-	time.Sleep(4 * time.Second)
-	return ranges
 }
 
 // abandonLeases stops renewing most of the kept leases, and returns these.

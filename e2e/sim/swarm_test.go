@@ -65,8 +65,8 @@ var (
 		{"backups", 0.1}, {"snapshots", 0.1}, {"inspection", 0.25}, {"membership", 0.2}, {"repair", 0.4}, {"recovery", 0.1},
 		{"small-buffers", 0.4}, {"long-timeout", 0.25}, {"saturation", 0.2}, {"wide", 0.15}, {"memory-limit", 0.5},
 		{"slow-coordinators", 0.3}, {"small-ranges", 0.1}, {"corruption", 0.05}, {"lost-anchor", 0.3}, {"bounce", 0.25},
-		{"no-sequencer", 0.25}, {"crowds", 0.15}, {"past-counts", 0.25}, {"large-values", 0.3}, {"applications", 0.8},
-		{"destruction", 0.25}, {"shared-batches", 0.6},
+		{"no-sequencer", 0.25}, {"crowds", 0.15}, {"past-counts", 0.25}, {"large-values", 0.3},
+		{"destruction", 0.2}, {"applications", 0.7},
 	}
 )
 
@@ -106,6 +106,9 @@ func drawSwarm(seed uint64) *swarm {
 	s.lowered = oneOf(rng, 0, 0.3, 0.6, 0.6, 1)
 	s.drawEpisodes(rng)
 	s.drawDisks(rng)
+	if (s.on["destruction"] || slices.Contains(s.episodes, "outage")) && rng.IntN(4) > 0 {
+		s.on["shared-batches"], s.names = true, append(s.names, "shared-batches")
+	}
 	return s
 }
 
@@ -129,6 +132,9 @@ func (s *swarm) drawEpisodes(rng *rand.Rand) {
 		s.opt.Delay, s.opt.Jitter = s.opt.Delay/5, s.opt.Jitter/5
 	}
 	s.episodes = oneOf(rng, []string{"storm", other}, []string{other, "storm"})
+	if s.on["destruction"] && other == "storm" {
+		s.episodes = s.episodes[:1] // destroyNodes takes the time of the second one
+	}
 	if s.on["upgrade"] {
 		s.episodes = slices.Insert(s.episodes, 1, "upgrade")
 	}
@@ -156,9 +162,7 @@ func (s *swarm) allows(feature string) bool {
 	case "applications":
 		return !s.on["small-ranges"] // each receipt would get a range
 	case "destruction":
-		return s.on["applications"] && !s.on["lost-anchor"]
-	case "shared-batches":
-		return s.on["applications"]
+		return s.allows("applications") && s.opt.Nodes >= 3 && !s.on["lost-anchor"]
 	case "wide":
 		return s.on["watchers"]
 	case "long-timeout":
