@@ -36,9 +36,7 @@ func (r *swarmRun) outage() {
 	wg.Go(func() { time.Sleep((keptTTL + 5) * time.Second) })
 	if len(v.nodes()) > 0 {
 		n := oneOf(r.rng, v.nodes()...)
-		for _, l := range r.abandonLeases() {
-			wg.Go(func() { r.awaitExpiry(n, l, func() bool { return v.canExpire(l, swept) }) })
-		}
+		abandoned := r.abandonLeases()
 		time.Sleep(2 * time.Second)
 		wg.Go(func() { r.checkOutageReported(v, n) })
 		rng := rand.New(rand.NewPCG(r.rng.Uint64(), 0))
@@ -46,6 +44,12 @@ func (r *swarmRun) outage() {
 		time.Sleep(3 * time.Second) // requests that wait for a lost range pile up, and must not hold up the others
 		apps = checkSpared(v, apps, loads)
 		r.checkServed(v)
+		// Leases "can expire late" while transactions keep locking their keys. And clients would attach keys in lost
+		// ranges to a new lease.
+		r.pause()
+		for _, l := range abandoned {
+			wg.Go(func() { r.awaitExpiry(n, l, func() bool { return v.canExpire(l, swept) }) })
+		}
 		r.checkLeaseServed(v, n)
 	}
 	wg.Wait()
@@ -250,7 +254,6 @@ func (r *swarmRun) scatter() (key string) {
 // checkLeaseServed checks that a new lease, whose record and key have quorum, can be used and then expires.
 func (r *swarmRun) checkLeaseServed(v reachable, n *Node) {
 	var l *ledgerLease
-	r.paused.Store(true) // or other clients would attach keys in lost ranges
 	r.expect(servedWithin, "a new lease is served", func(ctx context.Context) (err error) {
 		l = nil
 		for range 20 {
