@@ -279,7 +279,7 @@ func (s *store) secure() (url string, files transport.TLSInfo) {
 // TestAdoptSecurely uses TLS and auth on both sides. Until the cut, the adopter may only read its prefix of the source.
 func TestAdoptSecurely(t *testing.T) {
 	needReleases(t)
-	s := newStore(t).another("destination", "pontoon", 1)
+	s := newStore(t, nodes).another("destination", "pontoon", 1)
 	url, files := s.secure()
 	s.Nodes[0].Client = url
 	login := []string{"--user=root:secret", "--cacert=" + files.CertFile, "--cert=" + files.CertFile, "--key=" + files.KeyFile}

@@ -98,14 +98,15 @@ func (s *store) signingKey() string {
 func (s *store) apiserver(name, address string, args ...string) (api, *process) {
 	key, tokens := s.signingKey(), s.write("tokens", adminToken+",admin,1,system:masters\n")
 	host, port, _ := strings.Cut(address, ":")
-	p := s.run(name, s.daemon("kube-apiserver", append(args,
-		"--bind-address="+host, "--secure-port="+port, "--cert-dir="+name,
-		"--advertise-address="+host, "--endpoint-reconciler-type=none", // Endpoints cannot have a loopback address
-		"--service-cluster-ip-range=10.0.0.0/16", "--token-auth-file="+tokens, "--authorization-mode=RBAC",
-		"--service-account-issuer=https://kubernetes.default.svc", "--service-account-key-file="+key,
-		"--service-account-signing-key-file="+key,
+	p := s.run(name, s.daemon("kube-apiserver", append([]string{
+		"--bind-address=" + host, "--secure-port=" + port, "--cert-dir=" + name,
+		"--advertise-address=" + host, "--endpoint-reconciler-type=none", // Endpoints cannot have a loopback address
+		"--service-cluster-ip-range=10.0.0.0/16", "--token-auth-file=" + tokens, "--authorization-mode=RBAC",
+		"--service-account-issuer=https://kubernetes.default.svc", "--service-account-key-file=" + key,
+		"--service-account-signing-key-file=" + key,
 		// Compactions and lease expiries must happen during the test.
-		"--etcd-compaction-interval=40s", "--event-ttl=60s", "--lease-reuse-duration-seconds=20")...))
+		"--etcd-compaction-interval=40s", "--event-ttl=60s", "--lease-reuse-duration-seconds=20",
+	}, args...)...))
 	server := api("https://" + address)
 	s.await(name, 3*time.Minute, server.serves("/readyz"))
 	return server, p

@@ -188,7 +188,7 @@ func TestPatroni(t *testing.T) {
 // TestPatroniMigration replaces etcd in place under a running Patroni, which rejects a response whose Raft term is
 // lower than one that it has seen.
 func TestPatroniMigration(t *testing.T) {
-	s := newStore(t)
+	s := newStore(t, nodes)
 	skipUnlessPatroniComparesTerms(s)
 	for _, n := range s.Nodes {
 		n.Use("etcd")

@@ -36,11 +36,11 @@ type store struct {
 }
 
 // newStore prepares the nodes and starts none. Its directory is kept if the test fails.
-func newStore(t *testing.T, args ...string) *store {
+func newStore(t *testing.T, size int, args ...string) *store {
 	if !*enabled {
 		t.Skip("needs -applications.run; see .ci/applications")
 	}
-	dir, err := os.MkdirTemp("", "pontoon-"+t.Name()+"-")
+	dir, err := os.MkdirTemp("", "pontoon-"+strings.ReplaceAll(t.Name(), "/", "-")+"-")
 	must(t, err)
 	t.Cleanup(func() {
 		if t.Failed() {
@@ -54,7 +54,7 @@ func newStore(t *testing.T, args ...string) *store {
 		s.pontoon, err = proc.Build(t.TempDir())
 		must(t, err)
 	}
-	s.Cluster, err = proc.NewCluster(s.pontoon, dir, nodes, args...)
+	s.Cluster, err = proc.NewCluster(s.pontoon, dir, size, args...)
 	must(t, err)
 	t.Cleanup(s.Stop)
 	s.client, err = clientv3.New(clientv3.Config{Endpoints: s.Endpoints(), Logger: zap.NewNop()})
@@ -69,7 +69,7 @@ func layout(splits ...string) []string {
 
 // startStore starts a cluster whose ranges are split at the given keys.
 func startStore(t *testing.T, splits ...string) *store {
-	s := newStore(t, layout(splits...)...)
+	s := newStore(t, nodes, layout(splits...)...)
 	s.start()
 	s.configure("freeMin=0.001") // a node whose disk is nearly full would get no new replicas
 	s.awaitRanges(len(splits) + 1)
