@@ -39,8 +39,13 @@ func testTenantIsolation(t *testing.T, lost int) {
 	s.operate("backup", "create", backups)
 	blue.startLoad()
 	amber.startLoad()
-	blue.bank.awaitContention()
-	blue.checkServed("before the outage")
+	// A dependency on amber's ranges would last only for a moment of each Txn, so a single outage is likely to miss it.
+	for range 8 {
+		s.whileFrozen(lost, blue.bank.awaitContention)
+		amber.bank.awaitContention()
+	}
+	blue.checkServed("during brief outages")
+	amber.bank.transfers.takePause()
 
 	// These leases expire during the outage. Amber's cannot be revoked then, which must not hold up blue's.
 	amber.putLeased("abandoned", 4*time.Second)
@@ -124,15 +129,23 @@ func (s *store) awaitReplicas(what string, ok func(start string, holders []strin
 	})
 }
 
+// whileFrozen calls f while the last nodes are suspended.
+func (s *store) whileFrozen(count int, f func()) {
+	for _, n := range s.Nodes[len(s.Nodes)-count:] {
+		n.Pause()
+		defer n.Resume()
+	}
+	f()
+}
+
 // destroyLast kills some nodes at the same moment, and deletes their data.
 func (s *store) destroyLast(count int) {
 	keep := len(s.Nodes) - count
-	for _, n := range s.Nodes[keep:] {
-		n.Pause()
-	}
-	for _, n := range s.Nodes[keep:] {
-		must(s.t, cmp.Or(n.Kill(), os.RemoveAll(n.Dir)))
-	}
+	s.whileFrozen(count, func() {
+		for _, n := range s.Nodes[keep:] {
+			must(s.t, cmp.Or(n.Kill(), os.RemoveAll(n.Dir)))
+		}
+	})
 	s.Nodes = s.Nodes[:keep]
 }
 
