@@ -12,6 +12,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/retry"
+	"github.com/pontoon-kv/pontoon/internal/revision/undecided"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/storage/kvevent"
 	"go.uber.org/zap"
@@ -33,7 +34,8 @@ type Cluster interface {
 	// Locate returns the ranges of a span in key order; together they cover it.
 	Locate(ctx context.Context, span ids.Span) ([]*ids.Descriptor, error)
 	// Resolved waits until everything in a range at or below a revision is final. A replica that has applied
-	// the returned index of the range's log has all of it.
+	// the returned index of the range's log has all of it. If only locks are in the way, it may stop waiting and
+	// return an *undecided.Error.
 	Resolved(ctx context.Context, d *ids.Descriptor, at ids.Revision) (index uint64, err error)
 	// History calls fn for all versions in (floor, to] of a span within the range, and the last version of
 	// each key at or below floor, until fn returns false. They come in key order, each key's newest version
@@ -174,7 +176,7 @@ func (c *cut) readRange(
 	ctx context.Context, d *ids.Descriptor, span ids.Span, at *position, fn func(*kvevent.Event) error,
 ) error {
 	end := d.Span.Intersect(span).End
-	index, err := c.cluster.Resolved(ctx, d, c.at)
+	index, err := c.resolved(ctx, d, ids.Span{Start: at.start, End: end})
 	if err != nil {
 		return err
 	}
@@ -212,6 +214,20 @@ func (c *cut) readRange(
 		*at = position{start: end}
 	}
 	return nil
+}
+
+// resolved is Cluster.Resolved for a part of a range. It does not wait for the locks of other keys.
+func (c *cut) resolved(ctx context.Context, d *ids.Descriptor, span ids.Span) (uint64, error) {
+	for {
+		index, err := c.cluster.Resolved(ctx, d, c.at)
+		locked, ok := errors.AsType[*undecided.Error](err)
+		if !ok {
+			return index, err
+		}
+		if !locked.Span.Overlaps(span) {
+			return locked.Index, nil
+		}
+	}
 }
 
 // sinkError is an error of the reader of a cut, not of the cluster.

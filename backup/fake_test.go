@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/backup/etcdfile"
+	"github.com/pontoon-kv/pontoon/internal/revision/undecided"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/storage/kvevent"
 )
@@ -285,10 +286,18 @@ func (w *world) Resolved(_ context.Context, d *ids.Descriptor, at ids.Revision) 
 	if err != nil {
 		return 0, err
 	}
+	var stuck []byte
 	for _, v := range w.all {
-		if v.pending && v.Rev <= at && d.Span.Contains(v.Key) {
+		switch {
+		case !v.pending || v.Rev > at || !d.Span.Contains(v.Key):
+		case stuck == nil && w.rng.IntN(2) == 0:
+			stuck = v.Key
+		default:
 			w.resolve(v)
 		}
+	}
+	if stuck != nil {
+		return 0, &undecided.Error{Span: ids.Span{Start: stuck, End: ids.Next(stuck)}, Index: r.index}
 	}
 	return r.index, nil
 }

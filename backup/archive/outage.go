@@ -3,11 +3,13 @@ package archive
 import (
 	"bytes"
 	"context"
+	"errors"
 	"slices"
 	"sync"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/revision/undecided"
 	"github.com/pontoon-kv/pontoon/internal/tasks"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
@@ -43,7 +45,7 @@ func QuorumLost(ctx context.Context, o Options) bool {
 // probe finds out what cannot be read at the revision of the backup, and lists the leases of the ranges that
 // respond. gaps is nil as soon as everything has responded, or no range lacks quorum.
 //
-// A range with quorum can be unreadable, too, if it has a lock of a transaction that only a lost range can decide.
+// A part of a range with quorum is unreadable too, if it is locked by transactions that only a lost range can decide.
 func (r *run) probe(ctx context.Context) (gaps *Gaps, leases []Lease, err error) {
 	resolve := func(ctx context.Context, t task) error {
 		_, err := r.o.Cluster.Resolved(ctx, t.desc, r.Revision)
@@ -59,6 +61,7 @@ func (r *run) probe(ctx context.Context) (gaps *Gaps, leases []Lease, err error)
 		}
 		return err
 	}
+	r.writers = map[ids.RangeID]ids.NodeID{}
 	keys, records := []ids.Span{ids.UserSpace}, []ids.Span{ids.LeaseSpan}
 	for began := time.Now(); ; {
 		if keys, err = r.askRanges(ctx, keys, resolve); err != nil {
@@ -113,8 +116,11 @@ func (r *run) askRanges(
 	}
 	wg.Wait()
 	for i, t := range all {
+		if locked, ok := errors.AsType[*undecided.Error](errs[i]); ok {
+			t.span, r.writers[t.desc.ID] = t.span.Intersect(locked.Span), locked.Node
+		}
 		switch n := len(out); {
-		case errs[i] == nil:
+		case errs[i] == nil, t.span.Empty():
 		case n > 0 && bytes.Equal(out[n-1].End, t.span.Start):
 			out[n-1].End = t.span.End
 		default:

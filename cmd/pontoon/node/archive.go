@@ -95,7 +95,7 @@ func (v archiveView) MoveHold(
 func (f *frontend) openArchiver() *archiver {
 	n := f.n
 	a := &archiver{n: n, locations: map[string]*backupLocation{}}
-	a.cluster = archiveView{cutView{Source: f.source, placement: n.client}, n.data.IO}
+	a.cluster = archiveView{f.cutView(), n.data.IO}
 	a.ctx, a.cancel = context.WithCancel(auth.AsNode(context.Background()))
 	leasesIn := func(ctx context.Context, span ids.Span) (out []archive.Lease, err error) {
 		granted, err := f.leases.GrantsIn(ctx, span)

@@ -1,15 +1,19 @@
 package node
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
+	"errors"
 	"strconv"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/backup"
 	"github.com/pontoon-kv/pontoon/backup/etcdfile"
+	"github.com/pontoon-kv/pontoon/internal/revision/undecided"
 	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/router/rangeclient"
 	"github.com/pontoon-kv/pontoon/router/rangefeed"
 )
 
@@ -31,7 +35,7 @@ func (f *frontend) backupConfig() backup.Config {
 	n := f.n
 	return backup.Config{
 		FS: n.cfg.disk(), Dir: n.cfg.disk().PathJoin(n.cfg.DataDir, backupDir),
-		Cluster: cutView{Source: f.source, placement: n.client},
+		Cluster: f.cutView(),
 		Leases: func(ctx context.Context) (out []etcdfile.Lease, err error) {
 			granted, err := f.leases.Grants(ctx)
 			for _, l := range granted {
@@ -49,9 +53,58 @@ func (f *frontend) backupConfig() backup.Config {
 type cutView struct {
 	*rangefeed.Source
 	placement *placement.Client
+	ranges    *rangeclient.Client
+	node      ids.NodeID
 }
 
 var _ backup.Cluster = cutView{}
+
+func (f *frontend) cutView() cutView {
+	return cutView{Source: f.source, placement: f.n.client, ranges: f.client, node: f.n.id.Node}
+}
+
+// lockPatience is how long Resolved waits for transactions before it reports their locks.
+const lockPatience = time.Second
+
+func (v cutView) Resolved(ctx context.Context, d *ids.Descriptor, at ids.Revision) (uint64, error) {
+	for ctx.Err() == nil {
+		once, cancel := context.WithTimeout(ctx, lockPatience)
+		index, err := v.Source.Resolved(once, d, at)
+		if cancel(); !errors.Is(err, context.DeadlineExceeded) {
+			return index, err
+		}
+		claims := make(chan *rangeclient.Claimed, 1)
+		v.ranges.Claims([]*ids.Descriptor{d}, func(c *rangeclient.Claimed) { claims <- c })
+		select {
+		case c := <-claims:
+			if c.Err != nil || c.Claim.Safe() >= at {
+				return c.Claim.Index, c.Err
+			}
+			if c.Claim.Revision >= at {
+				return 0, &undecided.Error{Span: lockedSpan(c, at), Index: c.Claim.Index, Node: v.node}
+			}
+		case <-ctx.Done():
+		}
+	}
+	return 0, ctx.Err()
+}
+
+// lockedSpan returns the smallest span with all keys that a claim leaves undecided at a revision. The gaps between
+// locks are included, because a later claim may list the same locks merged.
+func lockedSpan(c *rangeclient.Claimed, at ids.Revision) (span ids.Span) {
+	for _, l := range c.Claim.Locked {
+		if l.CommitAfter >= at {
+			continue
+		}
+		if span.Start == nil || bytes.Compare(l.Span.Start, span.Start) < 0 {
+			span.Start = l.Span.Start
+		}
+		if bytes.Compare(l.Span.End, span.End) > 0 {
+			span.End = l.Span.End
+		}
+	}
+	return span
+}
 
 func (v cutView) PutHold(
 	ctx context.Context, id uint64, ttl time.Duration, note string,
