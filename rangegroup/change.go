@@ -31,6 +31,8 @@ import (
 const (
 	// changeWait is how long locks of transactions may hold up a change. New locks are refused meanwhile.
 	changeWait = 200 * time.Millisecond
+	// stuckLockAge is the age from which a lock is not expected to end within changeWait.
+	stuckLockAge = 10 * changeWait
 	// drainWait is how much longer a split waits for the batches in flight. They are slowest when it is needed most.
 	drainWait = 2 * time.Second
 	// changePoke is how often the leader checks whether a waiting change can proceed.
@@ -94,6 +96,9 @@ func (r *Replica) acceptChange(g group, p *pipeline.Proposal) {
 		return
 	}
 	moves, err := r.checkChange(g, p.Op)
+	if err == nil && moves && len(l.pipeline.Held(stuckLockAge)) > 0 {
+		err = errNotNow(r.id, "transactions hold locks") // draining would only stop the transactions on other keys
+	}
 	if err != nil {
 		r.finish(p, nil, err)
 		return

@@ -200,7 +200,11 @@ func (p *Participant) evaluateRevokeHere(env *eval.Env, r *Request, op *pontoonp
 func (p *Participant) evaluateLeaseKeys(r *Request, op *pontoonpb.LeaseKeysRequest) *Step {
 	keys, span := p.Leases.KeysOf(op.Id, op.Incarnation), wire.SpanFromProto(op.Span)
 	// The exclusive lock conflicts with requests that attach keys.
-	if p.stepWaits(r, []*pontoonpb.TxnLock{lockToProto(leaseLock(op.Id, true)), {Span: op.Span}}, keys) {
+	locks := []*pontoonpb.TxnLock{lockToProto(leaseLock(op.Id, true))}
+	if keys.Overlaps(span) { // the lock table would not narrow a span of one key
+		locks = append(locks, &pontoonpb.TxnLock{Span: op.Span})
+	}
+	if p.stepWaits(r, locks, keys) {
 		return nil
 	}
 	reply := &pontoonpb.LeaseKeysReply{}
