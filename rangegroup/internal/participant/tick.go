@@ -85,6 +85,13 @@ func (r *Request) waitExpired(now time.Time) bool {
 }
 
 func (p *Participant) checkSettlers(now time.Time) {
+	// Readers retry with a new Settle. Behind a stuck lock, the old ones would fill the range's inbox.
+	p.settlers = slices.DeleteFunc(p.settlers, func(s *Settler) bool {
+		if s.done = now.Sub(s.request.Arrived) >= lockWaitMax; s.done {
+			p.finish(s.request, nil, &ids.NotAppendedError{Range: p.id, Reason: "waited too long for a transaction's locks"})
+		}
+		return s.done
+	})
 	var blockers []*preparedTxn
 	var ats []ids.Revision // for each of blockers, the greatest revision that a reader waits for
 	for _, s := range p.settlers {
