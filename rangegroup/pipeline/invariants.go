@@ -35,7 +35,7 @@ func checkOverlay(o *overlay.Overlay, batches []*batch) error {
 	err := o.Check(func(yield func(*eval.Write, int64) bool) {
 		for _, b := range slices.Backward(batches) {
 			for _, it := range slices.Backward(b.items) {
-				for _, w := range slices.Backward(it.result.Writes) {
+				for _, w := range slices.Backward(it.overlaid()) {
 					if b.appended && (eval.IsPending(w.Version.Mod) || eval.IsPending(w.Version.Create)) {
 						unnumbered = fmt.Errorf("the appended write of %s has a provisional revision", ids.KeyString(w.Key))
 					}

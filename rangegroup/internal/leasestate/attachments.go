@@ -246,23 +246,29 @@ func (t *Attachments) Load(view *storage.View, d *ids.Descriptor) error {
 
 // LeaseKeys are the keys of one lease in a range, including unapplied writes. It implements locktable.LeaseKeys.
 type LeaseKeys struct {
-	table *Attachments
-	name  Name
+	table   *Attachments
+	name    Name
+	pending func(ids.Span) Pending
 }
 
 // KeysOf returns the keys of a lease. The result follows later changes of the table.
 func (t *Attachments) KeysOf(id int64, incarnation uint64) *LeaseKeys {
-	return &LeaseKeys{t, Name{ID: id, Incarnation: incarnation}}
+	return &LeaseKeys{t, Name{ID: id, Incarnation: incarnation}, t.pending}
+}
+
+// Applied returns the same keys without the unapplied writes, which each query would otherwise have to visit.
+func (k *LeaseKeys) Applied() *LeaseKeys {
+	return &LeaseKeys{k.table, k.name, func(ids.Span) Pending { return func(func(string, Name) bool) {} }}
 }
 
 // In returns the keys in a span.
 func (k *LeaseKeys) In(span ids.Span) Keys {
-	return k.table.keys.Keys(k.name, span, k.table.pending(span))
+	return k.table.keys.Keys(k.name, span, k.pending(span))
 }
 
 // Overlaps reports whether a span contains one of the keys. A deleted key counts until its tombstone is applied.
 func (k *LeaseKeys) Overlaps(span ids.Span) bool {
-	return k.table.keys.Overlaps(k.name, span, k.table.pending(span))
+	return k.table.keys.Overlaps(k.name, span, k.pending(span))
 }
 
 // NarrowsExclusive reports whether a revocation may leave the other keys of its span unlocked. It may only after an

@@ -52,7 +52,8 @@ func (p *Participant) beginSpanDeletion(h *preparedTxn, deletes []storage.SpanDe
 	h.commitAfter = max(h.commitAfter, deletes[0].At-1)
 	if name := h.record.Revoke; name != nil {
 		// The lease's keys were applied before its Prepare, and its lock keeps further ones from being attached.
-		h.spanDeletion.spans = p.Leases.KeysOf(name.Id, name.Incarnation).Cover(leaseCoverSpans)
+		keys := p.Leases.KeysOf(name.Id, name.Incarnation).Applied()
+		h.Only, h.spanDeletion.spans = keys, keys.Cover(leaseCoverSpans)
 	}
 }
 
@@ -176,6 +177,10 @@ func (p *Participant) deleteLeaseKeys(h *preparedTxn) *Step {
 	}
 	return s
 }
+
+// Piece reports whether the step is a piece of a large deletion, including the last. Its keys stay locked until it is
+// applied.
+func (s *Step) Piece() bool { return len(s.Deletes) > 0 || s.named != nil }
 
 // Partial reports whether the step deletes only one piece, so that its Resolve gets no response from this entry.
 func (s *Step) Partial() bool { return s.continues != nil }

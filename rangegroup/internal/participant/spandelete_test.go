@@ -6,6 +6,11 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/pontoon-kv/pontoon/proto/wire"
+	"github.com/pontoon-kv/pontoon/rangegroup/eval"
+	"github.com/pontoon-kv/pontoon/rangegroup/internal/leasestate"
+	"github.com/pontoon-kv/pontoon/rangegroup/internal/locktable"
 	"github.com/pontoon-kv/pontoon/rangegroup/internal/overlay"
 	"github.com/pontoon-kv/pontoon/storage"
 )
@@ -66,5 +71,40 @@ func TestDeletionsShareTheNode(t *testing.T) {
 		if got := pacer.charge(time.Hour, 10, 1.5); got != want {
 			t.Errorf("waits %v, want %v", got, want)
 		}
+	}
+}
+
+type narrowLocks struct{ leasestate.Service }
+
+func (narrowLocks) NarrowLocks() bool { return true }
+
+// TestRevocationPieces: checking the lock of a running revocation visits no pending write, and its keys stay locked
+// until they are deleted.
+func TestRevocationPieces(t *testing.T) {
+	w, visits := newWorld(t), 0
+	w.limits.DeletionPiece = 10
+	p := w.load()
+	p.Leases = leasestate.NewAttachments(narrowLocks{}, func(ids.Span) leasestate.Pending {
+		return func(func(string, leasestate.Name) bool) { visits++ }
+	})
+	for i := range 5 {
+		p.Leases.Applied(&eval.Write{Key: numberedKey(i), Version: storage.Version{Lease: 7}, Incarnation: 1})
+	}
+	attempt, lease, all := &pontoonpb.Attempt{Seq: 1}, &pontoonpb.LeaseName{Id: 7, Incarnation: 1}, wire.SpanToProto(ids.UserSpace)
+	w.run(p, &pontoonpb.PrepareRequest{Attempt: attempt, Revoke: lease, RevokeSpan: all}, false)
+	last := p.Evaluate(nil, nil, &Request{Request: leasestate.Request{Op: &pontoonpb.ResolveRequest{
+		Attempt: attempt, Commit: true, Revision: 2,
+		Effects: &pontoonpb.Effects{Deletes: []*pontoonpb.SpanDelete{{Span: all, Count: 5, Lease: lease}}},
+	}}})
+	blocked := func(from, to int) bool {
+		span := ids.Span{Start: numberedKey(from), End: numberedKey(to)}
+		return p.locks.Blocked(&locktable.Party{Locks: []locktable.Lock{{Span: span}}})
+	}
+	visits = 0
+	if own, others := blocked(4, 5), blocked(5, 9); !own || others || visits > 0 {
+		t.Errorf("its keys are locked: %v, others: %v; the pending writes were visited %d times", own, others, visits)
+	}
+	if p.Applied(last, nil); !p.LocksIdle() {
+		t.Error("locks remain after the last piece")
 	}
 }

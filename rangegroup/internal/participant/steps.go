@@ -114,8 +114,8 @@ func (t *table) do(s *Step) {
 	switch {
 	case s.prepares != nil:
 		t.hold(s.prepares)
-	case s.ends != nil && len(s.Deletes) > 0:
-		// The overlay cannot show deleted spans, so the locks stay until the deletion is applied.
+	case s.ends != nil && s.Piece():
+		// The overlay does not show a piece, so the locks stay until the deletion is applied.
 		s.ends.cleanup = true
 	case s.ends != nil:
 		t.release(s.ends)
@@ -139,7 +139,7 @@ func (t *table) undo(s *Step) {
 	switch {
 	case s.prepares != nil:
 		t.release(s.prepares)
-	case s.ends != nil && len(s.Deletes) > 0:
+	case s.ends != nil && s.Piece():
 		s.ends.cleanup = false
 	case s.ends != nil:
 		t.hold(s.ends)
@@ -540,10 +540,10 @@ func (p *Participant) Respond(s *Step) {
 // Applied releases the locks that had to stay until a step was applied, and continues its deletion. deleted has the
 // results of s.Deletes. It reports whether a lock has shrunk, so that readers may no longer be blocked.
 func (p *Participant) Applied(s *Step, deleted []storage.SpanDeleted) (shrunk bool) {
-	if s.ends != nil && len(s.Deletes) > 0 {
+	if s.ends != nil && s.Piece() {
 		p.release(s.ends)
 	}
-	if len(s.Deletes) > 0 || s.named != nil {
+	if s.Piece() {
 		p.pieceApplied(s, deleted)
 	}
 	return s.named != nil
