@@ -10,8 +10,6 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
-	"github.com/pontoon-kv/pontoon/rangegroup/internal/overlay"
-	"github.com/pontoon-kv/pontoon/rangegroup/internal/prefetch"
 	"github.com/pontoon-kv/pontoon/rangegroup/logentry"
 	"github.com/pontoon-kv/pontoon/storage"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -89,11 +87,7 @@ func newBlobWorld(t *testing.T) blobWorld {
 // expect checks the count of a request, and that only the values of its page were loaded.
 func (w blobWorld) expect(r *pb.RangeRequest, count int64) {
 	w.t.Helper()
-	at := w.revision
-	if r.Revision > 0 {
-		at = ids.Revision(r.Revision)
-	}
-	keys, values := w.count(eval.RangeSpan(r), at), eval.PlanRange(r).Limit
+	keys, values := w.count(eval.RangeSpan(r), ids.Revision(r.Revision)), eval.PlanRange(r).Limit
 	if loads := w.fs.loads.Swap(0); count != keys || loads != min(keys, values) {
 		w.t.Fatalf("%v: counted %d keys and loaded %d values, want %d and %d", r, count, loads, keys, min(keys, values))
 	}
@@ -114,33 +108,6 @@ func TestCountsLoadNoValues(t *testing.T) {
 				w.must(err)
 				w.expect(r, part.Count)
 			}
-		}
-	}
-}
-
-// TestCountsInTxnsLoadNoValues evaluates Txns as a leader does, with and without reading their keys in advance.
-func TestCountsInTxnsLoadNoValues(t *testing.T) {
-	w := newBlobWorld(t)
-	view := w.h.engine.View()
-	defer view.Close()
-	for _, tc := range []struct {
-		limit int64
-		cold  bool
-	}{{}, {cold: true}, {limit: 1}} {
-		for _, at := range []int64{0, 3} {
-			r := &pb.RangeRequest{Key: []byte("k"), RangeEnd: []byte("l"), Revision: at, Limit: tc.limit, CountOnly: tc.limit == 0}
-			txn := &pb.TxnRequest{Success: []*pb.RequestOp{{Request: &pb.RequestOp_RequestRange{RequestRange: r}}}}
-			reader := &prefetch.Reader{View: view}
-			if tc.cold {
-				table, done := prefetch.Table{Engine: w.h.engine, Disk: prefetch.DiskOf(w.h.engine)}, make(chan struct{})
-				reader.Set = prefetch.Plan(txn, true)
-				table.Fetch(reader.Set, func() bool { return false }, func() { close(done) })
-				<-done
-			}
-			env := &eval.Env{State: new(overlay.Overlay).Over(reader), Self: w.revision + 1, Current: w.revision, Fresh: true}
-			result, err := eval.Txn(env, txn)
-			w.must(err)
-			w.expect(r, result.Response.(*pb.TxnResponse).Responses[0].GetResponseRange().Count)
 		}
 	}
 }

@@ -2,6 +2,7 @@ package eval
 
 import (
 	"bytes"
+	"cmp"
 	"math"
 	"slices"
 
@@ -389,4 +390,10 @@ func (s viewState) Scan(span ids.Span, withValue bool, fn func([]byte, *storage.
 
 func (s viewState) ScanAt(span ids.Span, at ids.Revision, withValue bool, fn func([]byte, *storage.Version) bool) error {
 	return s.view.Scan(span, at, storage.ScanOptions{WithoutValue: !withValue}, fn)
+}
+
+var _ keyScanner = viewState{}
+
+func (s viewState) ScanKeys(span ids.Span, at ids.Revision, fn func([]byte, *storage.Version) bool) error {
+	return s.view.Scan(span, cmp.Or(at, s.at), storage.ScanOptions{KeysOnly: true}, fn)
 }
