@@ -26,10 +26,13 @@ var etcdctl = flag.String("compat.etcdctl", "", "path of etcdctl; without it, on
 const initialCluster = "n0=http://127.0.0.1:23800,n1=http://127.0.0.1:23801,n2=http://127.0.0.1:23802"
 
 // releaseFlags has the additional flags with which a release wrote its archives.
-var releaseFlags = map[string][]string{checkout.Release4: {"--feature-gates=LeaseCheckpoint=true"}}
+var releaseFlags = map[string][]string{
+	checkout.Release4: {"--feature-gates=LeaseCheckpoint=true"},
+	checkout.Release5: {"--feature-gates=LeaseCheckpoint=true"},
+}
 
 // backupRevisions has the revision of the last backup, for the archives that have later writes.
-var backupRevisions = map[string]string{checkout.Release4: "33"}
+var backupRevisions = map[string]string{checkout.Release4: "33", checkout.Release5: "200000000096"}
 
 // TestReleasedData starts the current code on each archive, and compares what etcdctl reads with what it read from
 // the release.
@@ -40,7 +43,8 @@ func TestReleasedData(t *testing.T) {
 		bin, err = proc.Build(t.TempDir())
 		must(t, err)
 	}
-	for _, release := range checkout.Releases() {
+	for i, release := range checkout.Releases() {
+		since := func(first string) bool { return i >= slices.Index(checkout.Releases(), first) }
 		for _, stop := range []string{"clean", "killed"} {
 			t.Run(release+"/"+stop, func(t *testing.T) {
 				archive := filepath.Join("testdata", release, stop+".tar.xz")
@@ -56,13 +60,24 @@ func TestReleasedData(t *testing.T) {
 					return // it had no users, quotas or backups
 				}
 				c.checkPermissionsAndQuota()
-				if release == checkout.Release4 {
+				if since(checkout.Release4) {
 					c.checkRules()
 					c.checkLeases()
 				}
+				backedUp := c.read("now.json")
+				if revision := backupRevisions[release]; revision != "" && stop == "clean" {
+					backedUp = c.run(*etcdctl, "get", "", "--from-key", "--rev", revision, "-w", "json")
+				}
+				if since(checkout.Release5) {
+					c.checkCounts("now.json")
+					c.checkCounts("past.json", "--rev", string(bytes.TrimSpace(c.read("past.rev"))))
+					c.checkQuotaUsage()
+					c.checkAdoption()
+					c.checkCompaction()
+				}
 				if stop == "clean" {
 					c.run(bin, "backup", "verify", filepath.Join(c.dir, "backup"))
-					c.restoreBackup(backupRevisions[release])
+					c.restoreBackup(backedUp)
 				}
 			})
 		}
@@ -126,11 +141,8 @@ type contents struct {
 
 // restoreBackup stops the cluster, and compares the release's data with a cluster that is restored from its backups.
 // There are more nodes than replicas, so each restores a part.
-func (c *cluster) restoreBackup(revision string) {
-	if revision != "" {
-		backedUp := c.run(*etcdctl, "get", "", "--from-key", "--rev", revision, "-w", "json")
-		must(c.t, os.WriteFile(filepath.Join(c.dir, "now.json"), backedUp, 0o600))
-	}
+func (c *cluster) restoreBackup(backedUp []byte) {
+	must(c.t, os.WriteFile(filepath.Join(c.dir, "now.json"), backedUp, 0o600))
 	c.Stop()
 	var err error
 	c.Cluster, err = proc.NewCluster(c.bin, c.t.TempDir(), 4, "--initial-splits", "k/3,m", "--replicas", "3",
@@ -204,6 +216,23 @@ func (c *cluster) checkLeases() {
 	if lease.Granted-lease.TTL < checkpointed {
 		c.t.Errorf("the checkpoint is lost: %d of %d s remain", lease.TTL, lease.Granted)
 	}
+}
+
+// checkAdoption checks that the adoption is still finished, and that its prefix accepts writes.
+func (c *cluster) checkAdoption() {
+	var got, want struct {
+		Adoptions []struct {
+			Name, Prefix, As, Phase string
+			IdenticalAt             int64
+		}
+	}
+	must(c.t, json.Unmarshal(c.run(c.bin, "adopt", "status", "-o", "json"), &got))
+	must(c.t, json.Unmarshal(c.read("adoptions.json"), &want))
+	if len(want.Adoptions) == 0 || !reflect.DeepEqual(got, want) {
+		c.t.Errorf("the adoptions differ:\n got %+v\nwant %+v", got, want)
+	}
+	c.run(*etcdctl, "put", "blue/new", "1")
+	c.run(*etcdctl, "del", "blue/new")
 }
 
 func (c *cluster) parse(text []byte) (out contents) {

@@ -17,4 +17,12 @@
 //
 //	rules.json  pontoon rule list -o json
 //	leases.txt  etcdctl lease list, sorted
+//
+// Those of 504b7af add stored range statistics, versions with links to their predecessors, read and connection quotas,
+// and a finished adoption into blue/:
+//
+//	quotas.json     pontoon quota list -o json
+//	adoptions.json  pontoon adopt status -o json
+//
+// Package multiraft/fsm has its own archives.
 package compat

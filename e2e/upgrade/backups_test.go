@@ -5,14 +5,15 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/pontoon-kv/pontoon/e2e/internal/checkout"
 	"github.com/pontoon-kv/pontoon/e2e/proc"
 )
 
 // TestRollingUpgrade is the rolling upgrade from the previous release. Old and new nodes write to one backup
 // location in turn, and it has to restore at every stage.
-func TestRollingUpgrade(t *testing.T) {
-	c := start(t, checkout.Latest, 3, func(c *cluster) string { return c.last })
+func TestRollingUpgrade(t *testing.T) { fromAcceptedPeers(t, rollingUpgrade) }
+
+func rollingUpgrade(t *testing.T, release string) {
+	c := start(t, release, 3, func(c *cluster) string { return c.last })
 	location := filepath.Join(t.TempDir(), "backups")
 	backUp := func(at []*proc.Node) {
 		c.try(at, "backup", "create", location)
@@ -25,7 +26,11 @@ func TestRollingUpgrade(t *testing.T) {
 		c.try(upgraded, "quota", "set", "/tenant/", "--keys", "1000")
 		c.try(upgraded, "range", "split", "k/load/3", "--yes")
 		c.try(upgraded, "range", "merge", "k", "--yes")
-		if len(upgraded) < len(c.Nodes) {
+		switch {
+		case len(upgraded) == len(c.Nodes):
+		case !c.gainsFeatures():
+			c.awaitFinishUpgrade(upgraded, "cannot finalize")
+		default:
 			out, err := c.pontoonAt(upgraded, "cluster", "finish-upgrade", "--yes")
 			if err == nil || !strings.Contains(out, "earlier release") {
 				t.Errorf("the upgrade was finalized although nodes run the last release: %v\n%s", err, out)

@@ -7,7 +7,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/pontoon-kv/pontoon/e2e/internal/checkout"
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
@@ -80,11 +79,13 @@ func (c *census) verify(stage string) {
 	}
 }
 
-// TestRollingUpgradeKeepsCounts: the last release opens data with stored statistics, and changes it without maintaining
-// them. A second upgrade must not trust what is left of them.
-func TestRollingUpgradeKeepsCounts(t *testing.T) {
+// TestRollingUpgradeKeepsCounts: 0.3.0 opens data with stored statistics, and changes it without maintaining
+// them. A second upgrade must not trust what is left of them. Later releases must maintain them as the current code does.
+func TestRollingUpgradeKeepsCounts(t *testing.T) { fromAcceptedPeers(t, rollingUpgradeKeepsCounts) }
+
+func rollingUpgradeKeepsCounts(t *testing.T, release string) {
 	c := &census{rng: rand.New(rand.NewPCG(1, 1)), live: make([]bool, censusKeys)}
-	c.cluster = startSplit(t, checkout.Latest, 3, func(c *cluster) string { return c.last }, []string{censusKey(censusKeys / 2)})
+	c.cluster = startSplit(t, release, 3, func(c *cluster) string { return c.last }, []string{censusKey(censusKeys / 2)})
 	c.churn(40)
 	for round, stage := range []struct{ name, bin string }{{"upgrade", c.now}, {"rollback", c.last}, {"second upgrade", c.now}} {
 		for i := range c.Nodes {

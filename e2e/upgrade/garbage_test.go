@@ -12,10 +12,10 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// TestGarbageOfBothFormats writes and compacts with the last release, after an upgrade, after a rollback and after
+// TestGarbageOfBothFormats writes and compacts with 0.3.0, after an upgrade, after a rollback and after
 // finish-upgrade. In the end the engine must have exactly one version of each live key.
 func TestGarbageOfBothFormats(t *testing.T) {
-	c := start(t, checkout.Latest, 1, func(c *cluster) string { return c.last })
+	c := start(t, checkout.Release4, 1, func(c *cluster) string { return c.last })
 	check := func(_ any, err error) {
 		if t.Helper(); err != nil {
 			t.Fatal(err)

@@ -83,7 +83,11 @@ func TestFullRestart(t *testing.T) {
 		c.finish()
 		c.checkFeatures(true)
 		l.write(c.Nodes, 50)
-		c.keptOut(c.Nodes[2])
+		if c.gainsFeatures() {
+			c.keptOut(c.Nodes[2])
+		} else {
+			c.restart(2, c.last)
+		}
 		c.well()
 		l.verify(c.Nodes)
 		c.equal()

@@ -61,6 +61,20 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
+// newestWithFewerFeatures is the newest release that lacks one of the features in placement/catalog/features.go.
+const newestWithFewerFeatures = checkout.Release4
+
+// gainsFeatures reports whether the upgrade has anything to finalize.
+func (c *cluster) gainsFeatures() bool {
+	return slices.Index(checkout.Releases(), c.release) <= slices.Index(checkout.Releases(), newestWithFewerFeatures)
+}
+
+// fromAcceptedPeers runs a test for each release that the handshake accepts. .ci/upgrade selects the subtests by name.
+func fromAcceptedPeers(t *testing.T, test func(t *testing.T, release string)) {
+	t.Run("latest", func(t *testing.T) { test(t, checkout.Latest) })
+	t.Run("0.3.0", func(t *testing.T) { test(t, checkout.Release4) })
+}
+
 // start builds a released commit and the current code, and starts nodes of one of them.
 func start(t *testing.T, commit string, nodes int, release func(c *cluster) string) *cluster {
 	t.Helper()
@@ -294,6 +308,10 @@ func (c *cluster) upgradeUnderLoad(mixed func(upgraded []*proc.Node), finish fun
 // finish finalizes the upgrade.
 func (c *cluster) finish() {
 	c.t.Helper()
+	if !c.gainsFeatures() {
+		c.awaitFinishUpgrade(c.Nodes, "Nothing to finalize")
+		return
+	}
 	if out := c.must("cluster", "status"); !strings.Contains(out, "finish-upgrade") {
 		c.t.Errorf("the status does not say what the upgrade waits for:\n%s", out)
 	}
@@ -309,6 +327,21 @@ func (c *cluster) finish() {
 	c.t.Log(c.must("cluster", "finish-upgrade", "--yes"))
 	if out := c.must("version", "--cluster"); strings.Contains(out, "upgrade") {
 		c.t.Errorf("the status after the end of the upgrade:\n%s", out)
+	}
+}
+
+// awaitFinishUpgrade repeats finish-upgrade until it prints want. Without new features, its answer depends on the
+// versions that the nodes report every 2 s.
+func (c *cluster) awaitFinishUpgrade(nodes []*proc.Node, want string) {
+	c.t.Helper()
+	for end := time.Now().Add(20 * time.Second); ; time.Sleep(200 * time.Millisecond) {
+		out, _ := c.pontoonAt(nodes, "cluster", "finish-upgrade", "--dry-run")
+		if strings.Contains(out, want) {
+			return
+		}
+		if time.Now().After(end) {
+			c.t.Fatalf("finish-upgrade does not print %q; after adding a feature, update newestWithFewerFeatures:\n%s", want, out)
+		}
 	}
 }
 
@@ -335,7 +368,7 @@ func (c *cluster) equal() {
 
 // TestNewCluster: a cluster that is new from this release needs no end of an upgrade.
 func TestNewCluster(t *testing.T) {
-	c := start(t, checkout.Latest, 1, func(c *cluster) string { return c.now })
+	c := start(t, newestWithFewerFeatures, 1, func(c *cluster) string { return c.now })
 	if out := c.must("cluster", "finish-upgrade"); !strings.Contains(out, "Nothing to finalize") {
 		t.Errorf("finish-upgrade says: %s", out)
 	}
