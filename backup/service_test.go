@@ -6,7 +6,6 @@ import (
 	"flag"
 	"fmt"
 	"maps"
-	"math/rand/v2"
 	"slices"
 	"testing"
 	"testing/synctest"
@@ -14,6 +13,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/pontoon-kv/pontoon/backup/etcdfile"
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"google.golang.org/grpc/codes"
@@ -22,7 +22,7 @@ import (
 )
 
 var (
-	seedFlag  = flag.Uint64("backup.seed", 0, "the first seed of a random test (default: random)")
+	seedFlag  = flag.Uint64("backup.seed", 0, "the first seed of a random test (default: derived from TEST_FIRST_SEED)")
 	seedsFlag = flag.Int("backup.seeds", 1500, "how many seeds a random test tries")
 )
 
@@ -32,7 +32,7 @@ func noMembers(context.Context) ([]etcdfile.Record, error) { return nil, nil }
 func TestSnapshotModel(t *testing.T) {
 	first := *seedFlag
 	if first == 0 {
-		first = rand.Uint64()
+		first = longtest.NextSeed(t)
 	}
 	problems, orphans := 0, 0
 	for i := range *seedsFlag {

@@ -5,15 +5,15 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"testing"
-	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/proto/callspb"
 )
 
 // TestRanges learns random ranges. The newest one that holds a key decides, unless a later one has overlapped
 // it: then nothing is known.
 func TestRanges(t *testing.T) {
-	seed := uint64(time.Now().UnixNano())
+	seed := longtest.NextSeed(t)
 	rng := rand.New(rand.NewPCG(seed, 0))
 	key := func(i int) []byte { return fmt.Appendf(nil, "%02d", i) }
 	const keys = 40

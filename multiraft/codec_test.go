@@ -3,8 +3,8 @@ package multiraft
 import (
 	"math/rand/v2"
 	"testing"
-	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"go.etcd.io/raft/v3/raftpb"
 	"google.golang.org/protobuf/proto"
 )
@@ -45,7 +45,7 @@ func randomMessage(rng *rand.Rand) *raftpb.Message {
 
 // TestCodecAgreesWithProtobuf compares this codec with that of the protobuf library, in both directions.
 func TestCodecAgreesWithProtobuf(t *testing.T) {
-	seed := uint64(time.Now().UnixNano())
+	seed := longtest.NextSeed(t)
 	rng := rand.New(rand.NewPCG(seed, 0))
 	for range 2000 {
 		m := randomMessage(rng)

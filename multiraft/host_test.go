@@ -79,7 +79,7 @@ func (c *cluster) asleep() (n int) {
 // TestCrashes kills nodes at random moments under load. In the end, all nodes must have the same data, with
 // every acknowledged entry.
 func TestCrashes(t *testing.T) {
-	seeds := []int64{1, 2, 3, time.Now().UnixNano()}
+	seeds := []int64{1, 2, 3, int64(longtest.NextSeed(t))}
 	if testing.Short() || !longtest.Enabled() {
 		seeds = seeds[:1]
 	}

@@ -16,7 +16,7 @@ import (
 )
 
 var (
-	diskSeed  = flag.Uint64("disk.seed", 0, "repeat the run of this seed (0: random)")
+	diskSeed  = flag.Uint64("disk.seed", 0, "repeat the run of this seed (default: derived from TEST_FIRST_SEED)")
 	diskSeeds = flag.Int("disk.seeds", 1, "how many runs of the random test of sick disks")
 )
 
@@ -113,7 +113,7 @@ func TestSickDisks(t *testing.T) {
 	for range *diskSeeds {
 		seed := *diskSeed
 		if seed == 0 {
-			seed = rand.Uint64()
+			seed = longtest.NextSeed(t)
 		}
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			t.Logf("repeat with -disk.seed=%d", seed)

@@ -133,7 +133,7 @@ func TestSnapshotCatchesUp(t *testing.T) {
 // TestSnapshotSurvivesFaults crashes sender and receiver at random moments of snapshots.
 func TestSnapshotSurvivesFaults(t *testing.T) {
 	longtest.Skip(t)
-	seed := time.Now().UnixNano()
+	seed := int64(longtest.NextSeed(t))
 	t.Logf("seed %d", seed)
 	synctest.Test(t, func(t *testing.T) {
 		c := newClusterWith(t, 3, 6,

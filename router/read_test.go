@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/router/rangeclient"
@@ -36,7 +37,7 @@ func (r *recorder) Send(resp *pb.RangeStreamResponse) error {
 // A stream returns a range in chunks. Together they equal the normal response, at one revision, whatever is
 // written meanwhile.
 func TestRangeStream(t *testing.T) {
-	seed := rand.Uint64()
+	seed := longtest.NextSeed(t)
 	rng := rand.New(rand.NewPCG(seed, 1))
 	bubble(t, 5, []string{"07", "08", "15", "22", "22x", "30"}, func(c *fakeCluster) {
 		c.Load(rng, 300)

@@ -334,7 +334,7 @@ func TestListInJSON(t *testing.T) {
 
 // TestListsAreSame compares lists over gRPC with those of a plain store, for random requests.
 func TestListsAreSame(t *testing.T) {
-	seed := rand.Uint64()
+	seed := longtest.NextSeed(t)
 	rng := rand.New(rand.NewPCG(seed, 1))
 	withConfig(t, Config{FirstReadBytes: 300}, 160*mib, func(n *served) {
 		n.c.Load(rng, 300)

@@ -5,21 +5,21 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"testing"
-	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"go.etcd.io/raft/v3/raftpb"
 	"google.golang.org/protobuf/proto"
 )
 
-var seedFlag = flag.Uint64("storage.seed", 0, "seed of random tests; 0 takes a new one")
+var seedFlag = flag.Uint64("storage.seed", 0, "seed of random tests (default: derived from TEST_FIRST_SEED)")
 
 // newRand returns a random source whose seed is printed if the test fails.
 func newRand(t testing.TB) *rand.Rand {
 	seed := *seedFlag
 	if seed == 0 {
-		seed = uint64(time.Now().UnixNano())
+		seed = longtest.NextSeed(t)
 	}
 	t.Cleanup(func() {
 		if t.Failed() {

@@ -714,7 +714,7 @@ func (m *model) transaction(rng *rand.Rand) {
 	m.c.transact(ops...)
 }
 
-func seeds() []uint64 {
+func seeds(t *testing.T) []uint64 {
 	if *seedFlag != 0 {
 		return []uint64{*seedFlag}
 	}
@@ -724,7 +724,7 @@ func seeds() []uint64 {
 	}
 	out := make([]uint64, n)
 	for i := range out {
-		out[i] = rand.Uint64()
+		out[i] = longtest.NextSeed(t)
 	}
 	return out
 }
@@ -741,7 +741,7 @@ func report(t *testing.T, faults []string) {
 }
 
 func TestModel(t *testing.T) {
-	for _, seed := range seeds() {
+	for _, seed := range seeds(t) {
 		for _, gentle := range []bool{false, true} {
 			t.Run(fmt.Sprintf("gentle=%v/seed=%d", gentle, seed), func(t *testing.T) {
 				t.Logf("repeat with -watch.seed=%d", seed)

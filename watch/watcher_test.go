@@ -6,12 +6,13 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
 // TestWatcherSet compares the set with a plain list.
 func TestWatcherSet(t *testing.T) {
-	seed := rand.Uint64()
+	seed := longtest.NextSeed(t)
 	t.Logf("seed %d", seed)
 	rng := rand.New(rand.NewPCG(seed, 0))
 	key := func() string { return fmt.Sprintf("%c%c", 'a'+rng.IntN(5), 'a'+rng.IntN(5)) }

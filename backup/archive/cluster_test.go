@@ -13,6 +13,7 @@ import (
 	"filippo.io/age"
 	"github.com/pontoon-kv/pontoon/backup/archive/store"
 	"github.com/pontoon-kv/pontoon/backup/archive/store/storetest"
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/storage/kvevent"
 	"go.uber.org/zap"
@@ -174,9 +175,9 @@ func flipLast(data []byte) []byte {
 }
 
 // firstSeed returns the seed of -archive.seed, or a random one.
-func firstSeed() uint64 {
+func firstSeed(t *testing.T) uint64 {
 	if *seedFlag != 0 {
 		return *seedFlag
 	}
-	return rand.Uint64() >> 1
+	return longtest.NextSeed(t)
 }

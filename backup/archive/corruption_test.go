@@ -113,7 +113,7 @@ func TestCorruption(t *testing.T) {
 	if testing.Short() {
 		t.Skip("restores 150 corrupt archives, which is slow under the race detector")
 	}
-	first := firstSeed()
+	first := firstSeed(t)
 	var exact, refused int
 	for seed := first; seed < first+uint64(*corruptionsFlag) && !t.Failed(); {
 		synctest.Test(t, func(t *testing.T) {

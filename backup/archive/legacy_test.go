@@ -75,7 +75,7 @@ func TestLegacyChainRestores(t *testing.T) {
 // TestLegacyManifestFlipped flips a bit in each byte of manifests that have no checksum.
 func TestLegacyManifestFlipped(t *testing.T) {
 	f, want := released(t)
-	seed := firstSeed()
+	seed := firstSeed(t)
 	for name, data := range f {
 		if !strings.HasPrefix(name, manifestsDir) {
 			continue

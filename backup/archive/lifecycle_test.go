@@ -24,7 +24,7 @@ var sequencesFlag = flag.Int("archive.sequences", 25, "how many sequences TestLi
 // and rolled-back clusters, storage errors and lost files. Every backup that reports success restores, and so
 // does every point in time that the archive offers.
 func TestLifecycle(t *testing.T) {
-	first := firstSeed()
+	first := firstSeed(t)
 	keys := []*age.X25519Identity{newIdentity(t), newIdentity(t)}
 	count := map[string]int{}
 	sequences := longtest.Pick(5, *sequencesFlag)

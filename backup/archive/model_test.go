@@ -23,7 +23,7 @@ import (
 )
 
 var (
-	seedFlag  = flag.Uint64("archive.seed", 0, "the first seed of the model (default: random)")
+	seedFlag  = flag.Uint64("archive.seed", 0, "the first seed of the model (default: derived from TEST_FIRST_SEED)")
 	seedsFlag = flag.Int("archive.seeds", 40, "how many seeds the model tries")
 )
 
@@ -34,7 +34,7 @@ type coverage struct{ backups, increments, whole, reads, refusals, damaged, resu
 // which die. A restore to any revision then gives what the cluster had, or an error. The same seed mostly,
 // but not always, gives the same schedule, because goroutines take turns.
 func TestModel(t *testing.T) {
-	first := firstSeed()
+	first := firstSeed(t)
 	var c coverage
 	for i := range longtest.Pick(6, *seedsFlag) {
 		seed := first + uint64(i)

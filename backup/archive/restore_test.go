@@ -328,7 +328,7 @@ type unindexed struct{ restore.Source }
 // TestSharesAddUp restores random chains of backups on all nodes of random clusters. Together the nodes must
 // have what a single node restores, which must be what the cluster had.
 func TestSharesAddUp(t *testing.T) {
-	first := firstSeed()
+	first := firstSeed(t)
 	for seed := first; seed < first+uint64(longtest.Pick(3, *restoresFlag)); seed++ {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
 			rng := rand.New(rand.NewPCG(seed, 3))
@@ -553,7 +553,7 @@ func TestSharesIgnoreDroppedHistory(t *testing.T) {
 
 // TestBadPieceFailsRestore: a missing piece fails all nodes, and a corrupt one those that need it.
 func TestBadPieceFailsRestore(t *testing.T) {
-	seed := firstSeed()
+	seed := firstSeed(t)
 	c := newLeasing(seed)
 	for i := range 200 {
 		c.put(i, 100, 0)

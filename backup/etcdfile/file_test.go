@@ -17,7 +17,7 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-var seedFlag = flag.Uint64("etcdfile.seed", 0, "repeat the run of this seed (0: random)")
+var seedFlag = flag.Uint64("etcdfile.seed", 0, "repeat the run of this seed (default: derived from TEST_FIRST_SEED)")
 
 type version struct {
 	r      Revision
@@ -78,7 +78,7 @@ func TestFileIsBolts(t *testing.T) {
 	for range 60 {
 		seed := *seedFlag
 		if seed == 0 {
-			seed = rand.Uint64()
+			seed = longtest.NextSeed(t)
 		}
 		if err := checkFile(t, seed); err != nil {
 			t.Fatalf("seed %d: %v", seed, err)

@@ -12,6 +12,7 @@ import (
 	"reflect"
 	"testing"
 
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"go.etcd.io/bbolt"
 )
@@ -21,7 +22,7 @@ func forSeeds(t *testing.T, n int, f func(rng *rand.Rand) error) {
 	for range n {
 		seed := *seedFlag
 		if seed == 0 {
-			seed = rand.Uint64()
+			seed = longtest.NextSeed(t)
 		}
 		if err := f(rand.New(rand.NewPCG(seed, 2))); err != nil {
 			t.Fatalf("-etcdfile.seed=%d: %v", seed, err)

@@ -12,9 +12,9 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/proto/wire"
@@ -24,10 +24,10 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-var seedFlag = flag.Uint64("restore.seed", 0, "repeat the run of this seed (0: random)")
+var seedFlag = flag.Uint64("restore.seed", 0, "repeat the run of this seed (default: derived from TEST_FIRST_SEED)")
 
 func newRand(t *testing.T) *rand.Rand {
-	seed := cmp.Or(*seedFlag, uint64(time.Now().UnixNano()))
+	seed := cmp.Or(*seedFlag, longtest.NextSeed(t))
 	t.Logf("-restore.seed=%d", seed)
 	return rand.New(rand.NewPCG(seed, 0))
 }

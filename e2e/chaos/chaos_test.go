@@ -22,7 +22,7 @@ var (
 	rate     = flag.Int("chaos.rate", 320, "operations per second of all clients, at most; 0: as many as they can")
 	wide     = flag.Bool("chaos.txns", true, "with transactions over ranges")
 	keep     = flag.String("chaos.history", "", "keep the history in this file")
-	seedFlag = flag.Uint64("chaos.seed", 0, "seed (default: from the clock)")
+	seedFlag = flag.Uint64("chaos.seed", 0, "seed (default: derived from TEST_FIRST_SEED)")
 )
 
 // steady is the time without faults before each kill.
@@ -35,7 +35,7 @@ func begin(t *testing.T) (seed uint64) {
 		t.Skip("real processes for a while; not with -short")
 	}
 	if seed = *seedFlag; seed == 0 {
-		seed = uint64(time.Now().UnixNano())
+		seed = longtest.NextSeed(t)
 	}
 	t.Logf("-chaos.seed=%d (it repeats the choices, not the timing)", seed)
 	return seed

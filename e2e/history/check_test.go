@@ -7,7 +7,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
+
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 )
 
 // op makes an operation that ran from began to ended.
@@ -195,7 +196,7 @@ func simulate(rng *rand.Rand, n int) []Op {
 // TestRandomHistories: Check finds nothing in correct histories. It nearly always finds an acknowledged write
 // that is missing in a read, or a revision that was changed.
 func TestRandomHistories(t *testing.T) {
-	seed := uint64(time.Now().UnixNano())
+	seed := longtest.NextSeed(t)
 	t.Logf("seed %d", seed)
 	rng := rand.New(rand.NewPCG(seed, 0))
 	planted, noticed := 0, 0

@@ -144,7 +144,7 @@ func (j simJob) run(ctx context.Context, d time.Duration) (string, error) {
 		return "", err
 	}
 	args := slices.Concat(os.Args[1:len(os.Args)-flag.NArg()], []string{
-		"-sim.procs=1", "-test.count=1", "-test.testlogfile=", "-test.run=^" + j.test + "$",
+		"-sim.procs=1", "-test.count=1", "-test.testlogfile=", "-test.run=^" + j.test + "$", fmt.Sprint("-sim.entropy=", entropy()),
 		fmt.Sprint("-sim.seed=", j.seed), fmt.Sprint("-sim.seeds=", j.seeds), fmt.Sprint("-sim.for=", d),
 	})
 	cmd := exec.CommandContext(ctx, self, args...)

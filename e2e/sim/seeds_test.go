@@ -35,6 +35,15 @@ func fixProtoText()
 // seedSources has a generator for each test, so that its seeds do not depend on which other tests share the process.
 var seedSources = map[string]*rand.PCG{}
 
+// entropy returns the number from which a process derives its seeds. It is fixed for a plain go test, and random for a
+// command that selects or repeats tests, which is a search for failures.
+func entropy() uint64 {
+	if longtest.Enabled() || *seedsFlag > 1 || *forFlag > 0 || testFlag("count") != "1" {
+		return cmp.Or(*entropyFlag, rand.Uint64())
+	}
+	return cmp.Or(*entropyFlag, 1+longtest.FirstSeed())
+}
+
 // nextSeed returns the seed of a test's k-th run.
 func nextSeed(t *testing.T, k int) uint64 {
 	if *seedFlag != 0 {
@@ -42,7 +51,7 @@ func nextSeed(t *testing.T, k int) uint64 {
 	}
 	name := t.Name()
 	if seedSources[name] == nil {
-		seedSources[name] = rand.NewPCG(cmp.Or(*entropyFlag, rand.Uint64()), uint64(crc32.ChecksumIEEE([]byte(name))))
+		seedSources[name] = rand.NewPCG(entropy(), uint64(crc32.ChecksumIEEE([]byte(name))))
 	}
 	return seedSources[name].Uint64() >> 1
 }

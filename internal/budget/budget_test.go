@@ -11,6 +11,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 )
 
 const mib = 1 << 20
@@ -364,7 +366,7 @@ var seed = flag.Uint64("budget.seed", 0, "repeats a random run")
 func TestModel(t *testing.T) {
 	s := *seed
 	if s == 0 {
-		s = rand.Uint64()
+		s = longtest.NextSeed(t)
 	}
 	t.Logf("-budget.seed=%d", s)
 	bubble(t, 160*mib, func(t *testing.T, b *Broker) {

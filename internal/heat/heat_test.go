@@ -14,7 +14,7 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 
-var seedFlag = flag.Uint64("heat.seed", 0, "repeat the run of this seed (0: random)")
+var seedFlag = flag.Uint64("heat.seed", 0, "repeat the run of this seed (default: derived from TEST_FIRST_SEED)")
 
 func TestMain(m *testing.M) {
 	flag.Parse()
@@ -24,7 +24,7 @@ func TestMain(m *testing.M) {
 func random(t testing.TB) *rand.Rand {
 	seed := *seedFlag
 	if seed == 0 {
-		seed = rand.Uint64()
+		seed = longtest.NextSeed(t)
 	}
 	t.Logf("-heat.seed=%d", seed)
 	return rand.New(rand.NewPCG(seed, 0))

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/placement/internal/copyset"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
@@ -241,7 +242,7 @@ func TestCopysetsAtRandom(t *testing.T) {
 	for run := range *runsFlag {
 		seed := *seedFlag
 		if seed == 0 {
-			seed = rand.Uint64()
+			seed = longtest.NextSeed(t)
 		} else if run > 0 {
 			return
 		}

@@ -5,11 +5,13 @@ import (
 	"math/rand/v2"
 	"slices"
 	"testing"
+
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 )
 
 // TestPlaces compares the tree with a search over all nodes.
 func TestPlaces(t *testing.T) {
-	seed := rand.Uint64()
+	seed := longtest.NextSeed(t)
 	rng := rand.New(rand.NewPCG(seed, 0))
 	for range 300 {
 		labels := []string{"region", "zone", "rack"}[:rng.IntN(4)]

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
@@ -27,7 +28,7 @@ func TestQuiet(t *testing.T) {
 		return
 	}
 	for range *runsFlag {
-		seed := rand.Uint64()
+		seed := longtest.NextSeed(t)
 		if err := newWorld(seed).live(); err != nil {
 			t.Fatalf("-balancer.seed=%d: %v", seed, err)
 		}

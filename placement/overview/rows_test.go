@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -80,7 +81,7 @@ set replicas=1`)
 
 // TestFirst compares with a sort of everything.
 func TestFirst(t *testing.T) {
-	seed := rand.Uint64()
+	seed := longtest.NextSeed(t)
 	t.Logf("seed %d", seed)
 	rng := rand.New(rand.NewPCG(seed, 0))
 	for range 1000 {

@@ -7,19 +7,18 @@ import (
 	"math/rand/v2"
 	"sort"
 	"testing"
-	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/storage"
 )
 
-var seedFlag = flag.Uint64("keycount.seed", 0, "seed of random tests; 0 takes a new one")
+var seedFlag = flag.Uint64("keycount.seed", 0, "seed of random tests (default: derived from TEST_FIRST_SEED)")
 
 func newRand(t *testing.T) *rand.Rand {
 	seed := *seedFlag
 	if seed == 0 {
-		seed = uint64(time.Now().UnixNano())
+		seed = longtest.NextSeed(t)
 	}
 	t.Cleanup(func() {
 		if t.Failed() {

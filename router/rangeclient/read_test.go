@@ -11,6 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/router/rangeclient"
@@ -143,7 +144,7 @@ func TestStuckConfirm(t *testing.T) {
 
 // Reads over many ranges, some without a local replica, return the same as one keyspace without ranges.
 func TestReadsOverRanges(t *testing.T) {
-	seed := rand.Uint64()
+	seed := longtest.NextSeed(t)
 	rng := rand.New(rand.NewPCG(seed, 1))
 	clienttest.Run(t, 5, []string{"07", "08", "15", "22", "22x", "30"}, func(c *clienttest.Cluster) {
 		c.Load(rng, 300)
@@ -243,7 +244,7 @@ func TestReadWaitsForApply(t *testing.T) {
 // Random clients on all nodes see one history: no read is older than a request that completed before the read
 // began.
 func TestReadsAreLinearizable(t *testing.T) {
-	seed := rand.Uint64()
+	seed := longtest.NextSeed(t)
 	clienttest.Run(t, 5, []string{"b", "c"}, func(c *clienttest.Cluster) {
 		c.Lag = 3 * time.Millisecond
 		for _, n := range c.Nodes {

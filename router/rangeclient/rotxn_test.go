@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
 	"github.com/pontoon-kv/pontoon/router/rangeclient"
@@ -77,7 +78,7 @@ func plain(resp *pb.TxnResponse) *pb.TxnResponse {
 // Read-only Txns over many ranges, some without a local replica, return the same as one keyspace without
 // ranges.
 func TestReadOnlyTxns(t *testing.T) {
-	seed := rand.Uint64()
+	seed := longtest.NextSeed(t)
 	rng := rand.New(rand.NewPCG(seed, 1))
 	clienttest.Run(t, 5, []string{"07", "08", "15", "22", "22x", "30"}, func(c *clienttest.Cluster) {
 		c.Load(rng, 300)

@@ -12,6 +12,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"google.golang.org/protobuf/proto"
@@ -114,7 +115,7 @@ func TestRedactRandomNames(t *testing.T) {
 		canary, canary, "/", ".", ":", "|", "=", " ", ",", `"`, `\`, "\n", "\xff", "(", ")", "7", "://", "@",
 		"/registry/", "/var/lib/pontoon", "/s", ".go:1", "KV/", "…",
 	}
-	seed := rand.Uint64()
+	seed := longtest.NextSeed(t)
 	rnd := rand.New(rand.NewPCG(seed, 0))
 	r := NewRedactor()
 	r.Keep = []string{"/var/lib/pontoon"}

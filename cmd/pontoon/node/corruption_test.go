@@ -16,13 +16,14 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/storage"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
 var (
 	corruptionCases = flag.Int("corruption.cases", 60, "number of cases of TestCorruptDataDirectory")
-	corruptionSeed  = flag.Uint64("corruption.seed", 0, "seed of TestCorruptDataDirectory; 0 takes a new one")
+	corruptionSeed  = flag.Uint64("corruption.seed", 0, "seed of TestCorruptDataDirectory (default: derived from TEST_FIRST_SEED)")
 )
 
 // image holds the files of a stopped node, by path.
@@ -211,7 +212,7 @@ func serveOnce(c Config, past int64) (state string, err error) {
 func TestCorruptDataDirectory(t *testing.T) {
 	seed := *corruptionSeed
 	if seed == 0 {
-		seed = rand.Uint64()
+		seed = longtest.NextSeed(t)
 	}
 	t.Logf("-corruption.seed=%d", seed)
 	rnd := rand.New(rand.NewPCG(seed, 0))

@@ -127,7 +127,7 @@ func (p *pods) startInAnyOrder(rng *rand.Rand, within time.Duration) {
 func TestSameFlags(t *testing.T) {
 	longtest.Skip(t)
 	for _, within := range []time.Duration{time.Second, 30 * time.Second, 5 * time.Minute} {
-		seed := rand.Uint64()
+		seed := longtest.NextSeed(t)
 		t.Logf("within %v: seed %d", within, seed)
 		synctest.Test(t, func(t *testing.T) {
 			rng := rand.New(rand.NewPCG(seed, 1))

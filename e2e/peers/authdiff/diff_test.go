@@ -23,12 +23,13 @@ import (
 
 	"github.com/pontoon-kv/pontoon/auth"
 	"github.com/pontoon-kv/pontoon/e2e/peers/embedded"
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 
 var (
 	opsFlag  = flag.Int("ops", 300000, "number of changes and checks")
-	seedFlag = flag.Uint64("seed", 0, "seed of the first round; 0 takes one from the clock")
+	seedFlag = flag.Uint64("seed", 0, "seed of the first round (default: derived from TEST_FIRST_SEED)")
 )
 
 // opsPerRound is how many operations a store gets until both sides begin afresh with the next seed.
@@ -37,7 +38,7 @@ const opsPerRound = 50000
 func TestSameAsEtcd(t *testing.T) {
 	seed := *seedFlag
 	if seed == 0 {
-		seed = uint64(time.Now().UnixNano())
+		seed = longtest.NextSeed(t)
 	}
 	ops := *opsFlag
 	if testing.Short() {

@@ -16,6 +16,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/e2e/peers/embedded"
 	"github.com/pontoon-kv/pontoon/e2e/peers/requests"
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval/evaltest"
@@ -23,7 +24,7 @@ import (
 
 var (
 	opsFlag  = flag.Int("ops", 10000, "number of requests")
-	seedFlag = flag.Uint64("seed", 0, "seed of the first round; 0 takes one from the clock")
+	seedFlag = flag.Uint64("seed", 0, "seed of the first round (default: derived from TEST_FIRST_SEED)")
 )
 
 // opsPerRound is how many requests a keyspace gets until both sides begin afresh with the next seed.
@@ -32,7 +33,7 @@ const opsPerRound = 25000
 func TestSameAsEtcd(t *testing.T) {
 	seed := *seedFlag
 	if seed == 0 {
-		seed = uint64(time.Now().UnixNano())
+		seed = longtest.NextSeed(t)
 	}
 	for left := *opsFlag; left > 0; left -= opsPerRound {
 		n := min(left, opsPerRound)

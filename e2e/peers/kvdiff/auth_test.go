@@ -22,6 +22,7 @@ import (
 	"github.com/pontoon-kv/pontoon/client"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
 	"github.com/pontoon-kv/pontoon/e2e/peers/embedded"
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 )
 
 var (
@@ -39,7 +40,7 @@ func TestAuthAsEtcd(t *testing.T) {
 	t.Parallel()
 	first := *seedFlag
 	if first == 0 {
-		first = uint64(time.Now().UnixNano())
+		first = longtest.NextSeed(t)
 	}
 	t.Logf("-kvdiff.seed=%d", first)
 	for k := range runs(*authSeedsFlag) {

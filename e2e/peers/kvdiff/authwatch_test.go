@@ -5,12 +5,12 @@ import (
 	"fmt"
 	"slices"
 	"testing"
-	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/server/v3/auth"
 
 	"github.com/pontoon-kv/pontoon/e2e/peers/embedded"
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 )
 
 var (
@@ -28,7 +28,7 @@ func TestWatchesWithAuth(t *testing.T) {
 	t.Parallel()
 	first := *seedFlag
 	if first == 0 {
-		first = uint64(time.Now().UnixNano())
+		first = longtest.NextSeed(t)
 	}
 	t.Logf("-kvdiff.seed=%d", first)
 	for k := range runs(*authWatchSeedsFlag) {

@@ -14,6 +14,7 @@ import (
 
 	etcdimport "github.com/pontoon-kv/pontoon/backup/restore"
 	"github.com/pontoon-kv/pontoon/e2e/peers/embedded"
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 )
 
 var backOpsFlag = flag.Int("kvdiff.back.ops", 3000, "number of requests to etcd in TestThereAndBack")
@@ -25,7 +26,7 @@ func TestThereAndBack(t *testing.T) {
 	t.Parallel()
 	seed := *seedFlag
 	if seed == 0 {
-		seed = uint64(time.Now().UnixNano())
+		seed = longtest.NextSeed(t)
 	}
 	t.Logf("-kvdiff.seed=%d", seed)
 	r := newRun(t, seed)

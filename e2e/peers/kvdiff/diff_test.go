@@ -22,10 +22,11 @@ import (
 	"github.com/pontoon-kv/pontoon/auth"
 	"github.com/pontoon-kv/pontoon/e2e/peers/embedded"
 	"github.com/pontoon-kv/pontoon/e2e/peers/requests"
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 )
 
 var (
-	seedFlag   = flag.Uint64("kvdiff.seed", 0, "the first seed; 0 takes one from the clock")
+	seedFlag   = flag.Uint64("kvdiff.seed", 0, "the first seed (default: derived from TEST_FIRST_SEED)")
 	seedsFlag  = flag.Int("kvdiff.seeds", 4, "how many runs, each with the next seed; as many at once as -parallel says")
 	opsFlag    = flag.Int("kvdiff.ops", 6000, "number of requests in each")
 	nodesFlag  = flag.Int("kvdiff.nodes", 0, "nodes of the cluster, with up to three replicas (0: one for three seeds of four, else three)")
@@ -42,7 +43,7 @@ func TestSameAsEtcd(t *testing.T) {
 	t.Parallel()
 	first := *seedFlag
 	if first == 0 {
-		first = uint64(time.Now().UnixNano())
+		first = longtest.NextSeed(t)
 	}
 	t.Logf("-kvdiff.seed=%d", first)
 	for k := range *seedsFlag {

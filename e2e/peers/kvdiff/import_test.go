@@ -18,6 +18,7 @@ import (
 	etcdimport "github.com/pontoon-kv/pontoon/backup/restore"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
 	"github.com/pontoon-kv/pontoon/e2e/peers/embedded"
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/simnet"
 )
 
@@ -33,7 +34,7 @@ func TestImport(t *testing.T) {
 	t.Parallel()
 	first := *seedFlag
 	if first == 0 {
-		first = uint64(time.Now().UnixNano())
+		first = longtest.NextSeed(t)
 	}
 	t.Logf("-kvdiff.seed=%d", first)
 	for k := range runs(*importSeedsFlag) {

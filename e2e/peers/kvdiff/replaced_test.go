@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"slices"
 	"testing"
-	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"google.golang.org/protobuf/proto"
@@ -21,7 +21,7 @@ func TestReplaced(t *testing.T) {
 	t.Parallel()
 	seed := *seedFlag
 	if seed == 0 {
-		seed = uint64(time.Now().UnixNano())
+		seed = longtest.NextSeed(t)
 	}
 	t.Logf("-kvdiff.seed=%d", seed)
 	for nodes, splits := range map[int][][]byte{1: nil, 3: {[]byte("b"), []byte("c")}} {

@@ -15,6 +15,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/pontoon-kv/pontoon/e2e/peers/embedded"
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 )
 
 // TestSnapshot makes a random history on both, takes a snapshot of the cluster, has etcd's own tool restore it, and
@@ -23,7 +24,7 @@ func TestSnapshot(t *testing.T) {
 	t.Parallel()
 	seed := *seedFlag
 	if seed == 0 {
-		seed = uint64(time.Now().UnixNano())
+		seed = longtest.NextSeed(t)
 	}
 	for k := range 2 {
 		r := newRun(t, seed+uint64(k)).start()

@@ -16,6 +16,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/pontoon-kv/pontoon/e2e/peers/embedded"
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 )
 
 var (
@@ -35,7 +36,7 @@ func TestWatchesAsEtcd(t *testing.T) {
 	t.Parallel()
 	first := *seedFlag
 	if first == 0 {
-		first = uint64(time.Now().UnixNano())
+		first = longtest.NextSeed(t)
 	}
 	t.Logf("-kvdiff.seed=%d", first)
 	for k := range runs(*watchSeedsFlag) {

@@ -8,6 +8,7 @@ import (
 	"unicode"
 	"unicode/utf8"
 
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
@@ -90,7 +91,7 @@ func TestText(t *testing.T) {
 // TestAnyBytes: whatever the bytes are, the words are printable and short, and the text of a key says exactly
 // which key it is.
 func TestAnyBytes(t *testing.T) {
-	seed := rand.Uint64()
+	seed := longtest.NextSeed(t)
 	t.Logf("seed %d", seed)
 	rng := rand.New(rand.NewPCG(seed, 0))
 	parts := []string{

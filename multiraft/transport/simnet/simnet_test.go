@@ -11,6 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/simnet"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/transporttest"
@@ -48,7 +49,7 @@ func TestConformance(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			transporttest.Run(t, synctest.Test, func(t *testing.T, l transporttest.Limits) transporttest.Network {
 				opt := opt
-				opt.Seed = time.Now().UnixNano()
+				opt.Seed = int64(longtest.NextSeed(t))
 				opt.LivenessTimeout = transporttest.LivenessTimeout
 				opt.QueueMessages, opt.CallsInFlight = l.RaftQueueMessages, l.CallsInFlight
 				return network{simnet.New(opt)}

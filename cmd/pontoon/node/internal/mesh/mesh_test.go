@@ -11,6 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/simnet"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -22,7 +23,7 @@ import (
 )
 
 var (
-	seedFlag  = flag.Uint64("mesh.seed", 0, "first seed of TestAtMostOnce (0: random)")
+	seedFlag  = flag.Uint64("mesh.seed", 0, "first seed of TestAtMostOnce (default: derived from TEST_FIRST_SEED)")
 	seedsFlag = flag.Int("mesh.seeds", 10, "number of runs of TestAtMostOnce")
 )
 
@@ -233,7 +234,7 @@ func TestAtMostOnce(t *testing.T) {
 	for k := range uint64(*seedsFlag) {
 		seed := *seedFlag + k
 		if *seedFlag == 0 {
-			seed = rand.Uint64()
+			seed = longtest.NextSeed(t)
 		}
 		synctest.Test(t, func(t *testing.T) { atMostOnce(t, seed) })
 		if t.Failed() {

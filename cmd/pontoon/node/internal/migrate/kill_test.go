@@ -18,6 +18,7 @@ import (
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/servercmd"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.uber.org/zap"
 	"google.golang.org/grpc"
@@ -26,7 +27,7 @@ import (
 
 var (
 	kills = flag.Int("kills", 6, "how often TestKill kills a member")
-	seed  = flag.Uint64("seed", 0, "seed of TestKill (default: random)")
+	seed  = flag.Uint64("seed", 0, "seed of TestKill (default: derived from TEST_FIRST_SEED)")
 )
 
 const childVariable = "PONTOON_TEST_MEMBER"
@@ -103,7 +104,7 @@ func (c *child) kill() {
 func TestKill(t *testing.T) {
 	t.Parallel()
 	if *seed == 0 {
-		*seed = rand.Uint64()
+		*seed = longtest.NextSeed(t)
 	}
 	t.Logf("-seed=%d", *seed)
 	rng, ms := rand.New(rand.NewPCG(*seed, 0)), machines(t, 3)
