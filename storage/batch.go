@@ -29,8 +29,8 @@ var pointDeletesMax = threshold.New("storage.pointDeletesMax", 1024, 16)
 // any method fails, Commit returns its first error.
 type Batch struct {
 	e     *Engine
-	pb    *pebble.Batch
-	apply pebble.Batch // holds foreign bytes during ApplyWrites; its buffer is never the batch's own
+	pb    any // see batchOf
+	apply any // a *pebble.Batch that holds foreign bytes during ApplyWrites; its buffer is never the batch's own
 	empty [writeHeaderLen]byte
 	err   error
 	key   []byte
@@ -44,12 +44,12 @@ type Batch struct {
 	stats   *rangestats.Table
 }
 
-var batchPool = sync.Pool{New: func() any { return new(Batch) }}
+var batchPool = sync.Pool{New: func() any { return &Batch{apply: new(pebble.Batch)} }}
 
 // NewBatch returns an empty batch, which must be closed.
 func (e *Engine) NewBatch() *Batch {
 	b := batchPool.Get().(*Batch)
-	b.e, b.pb, b.err, b.versions, b.versionBytes = e, e.db.NewBatch(), nil, false, 0
+	b.e, b.pb, b.err, b.versions, b.versionBytes = e, dbOf(e).NewBatch(), nil, false, 0
 	return b
 }
 
@@ -58,17 +58,17 @@ func (b *Batch) Close() {
 	if b.pb == nil {
 		return
 	}
-	_ = b.pb.Close() // fails only if closed twice
+	_ = batchOf(b).Close() // fails only if closed twice
 	b.e, b.pb, b.err, b.stats = nil, nil, nil, nil
 	batchPool.Put(b)
 }
 
 // Len returns the size of the batch in bytes, or 0 if it changes nothing.
 func (b *Batch) Len() int {
-	if b.pb.Empty() {
+	if batchOf(b).Empty() {
 		return 0
 	}
-	return b.pb.Len()
+	return batchOf(b).Len()
 }
 
 // VersionBytes returns the size of the versions that ApplyWrites and Engine.DeleteSpan have written for the batch,
@@ -88,13 +88,13 @@ func (b *Batch) Commit(sync bool) error {
 	if err := b.e.Err(); err != nil {
 		return err
 	}
-	if b.pb.Empty() && !sync {
+	if batchOf(b).Empty() && !sync {
 		return nil
 	}
 	if !b.versions {
 		return b.commit(sync)
 	}
-	ticket, untidy := b.e.index.begin(b.pb)
+	ticket, untidy := b.e.index.begin(b)
 	err := b.commit(sync)
 	if b.e.index.end(ticket, err); untidy {
 		b.e.wake(&b.e.tidying)
@@ -103,17 +103,17 @@ func (b *Batch) Commit(sync bool) error {
 }
 
 func (b *Batch) commit(sync bool) error {
-	b.e.written.Add(uint64(b.pb.Len()))
+	b.e.written.Add(uint64(batchOf(b).Len()))
 	if !sync {
 		start := time.Now()
-		err := b.e.guard(func() error { return b.pb.Commit(pebble.NoSync) })
+		err := b.e.guard(func() error { return batchOf(b).Commit(pebble.NoSync) })
 		if b.e.etcd != nil && err == nil {
 			b.e.etcd.observeCommit(time.Since(start))
 		}
 		return err
 	}
-	if b.pb.Empty() { // makes earlier commits durable
-		if err := b.pb.LogData(nil, nil); err != nil {
+	if batchOf(b).Empty() { // makes earlier commits durable
+		if err := batchOf(b).LogData(nil, nil); err != nil {
 			return err
 		}
 	}
@@ -121,7 +121,7 @@ func (b *Batch) commit(sync bool) error {
 		if b.e.delay != nil {
 			return b.writeSlowly()
 		}
-		return b.pb.Commit(pebble.Sync)
+		return batchOf(b).Commit(pebble.Sync)
 	}
 	var err error
 	if took := b.e.IO.TimeSync(func() { err = b.e.guard(write) }); err == nil {
@@ -133,7 +133,7 @@ func (b *Batch) commit(sync bool) error {
 // writeSlowly commits as on a slow disk. The file itself must not be slow, because Pebble syncs some files
 // while it holds locks. Virtual time stands still while a goroutine waits for a lock.
 func (b *Batch) writeSlowly() error {
-	if err := b.pb.Commit(pebble.NoSync); err != nil {
+	if err := batchOf(b).Commit(pebble.NoSync); err != nil {
 		return err
 	}
 	b.e.delay()
@@ -149,20 +149,20 @@ func (e *Engine) sync() error {
 
 func (b *Batch) set(key, value []byte) {
 	b.versions = b.versions || key[0] == classUser
-	if err := b.pb.Set(key, value, nil); err != nil && b.err == nil {
+	if err := batchOf(b).Set(key, value, nil); err != nil && b.err == nil {
 		b.err = err
 	}
 }
 
 func (b *Batch) delete(key []byte) {
-	if err := b.pb.Delete(key, nil); err != nil && b.err == nil {
+	if err := batchOf(b).Delete(key, nil); err != nil && b.err == nil {
 		b.err = err
 	}
 }
 
 func (b *Batch) deleteRange(start, end []byte) {
 	b.versions = b.versions || start[0] <= classUser
-	if err := b.pb.DeleteRange(start, end, nil); err != nil && b.err == nil {
+	if err := batchOf(b).DeleteRange(start, end, nil); err != nil && b.err == nil {
 		b.err = err
 	}
 }
@@ -247,7 +247,7 @@ func (b *Batch) Append(r ids.RangeID, ents []*raftpb.Entry, prevLast uint64) {
 		data := ent.GetData()
 		var head [1 + binary.MaxVarintLen64]byte
 		h := appendEntryHeader(head[:0], ent)
-		op := b.pb.SetDeferred(logKeyLen, len(h)+len(data))
+		op := batchOf(b).SetDeferred(logKeyLen, len(h)+len(data))
 		appendLogKey(op.Key[:0], r, ent.GetIndex())
 		copy(op.Value[copy(op.Value, h):], data)
 		if err := op.Finish(); err != nil {
@@ -342,7 +342,7 @@ func (e *Engine) EraseRange(r ids.RangeID, replica ids.ReplicaID, span ids.Span)
 		b.setTombstone(r, replica)
 		return b.commitReplacing(span)
 	}
-	b.pb.Reset()
+	batchOf(b).Reset()
 	b.RemoveRange(r, replica, span)
 	return b.Commit(true)
 }
@@ -350,7 +350,7 @@ func (e *Engine) EraseRange(r ids.RangeID, replica ids.ReplicaID, span ids.Span)
 // deleteFew deletes the engine's records within bounds one by one. It returns false if there are more than
 // pointDeletesMax. The batch must then be discarded.
 func (b *Batch) deleteFew(bounds []pebble.KeyRange) (few bool, err error) {
-	it, err := b.e.db.NewIter(nil)
+	it, err := dbOf(b.e).NewIter(nil)
 	if err != nil {
 		return false, b.e.wrap(err)
 	}
@@ -396,11 +396,12 @@ func (b *Batch) ApplyWrites(writeSet []byte) error {
 	if err := b.e.Format.admitWrites(writeSet); err != nil {
 		return err
 	}
-	if err := b.apply.SetRepr(writeSet); err != nil {
+	apply := b.apply.(*pebble.Batch)
+	if err := apply.SetRepr(writeSet); err != nil {
 		return err
 	}
 	b.versions = true
 	b.versionBytes += size
-	err = b.pb.Apply(&b.apply, nil)
-	return errors.Join(err, b.apply.SetRepr(b.empty[:])) // releases the caller's bytes
+	err = batchOf(b).Apply(apply, nil)
+	return errors.Join(err, apply.SetRepr(b.empty[:])) // releases the caller's bytes
 }

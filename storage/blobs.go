@@ -76,7 +76,7 @@ func recordAttribute(key []byte, _ int, record []byte) (pebble.ShortAttribute, e
 }
 
 // attributeAt returns the attribute of the iterator's record, without loading it. 0: unknown.
-func attributeAt(it *pebble.Iterator) pebble.ShortAttribute {
+func attributeAt(it iterator) pebble.ShortAttribute {
 	value := it.LazyValue()
 	a, _ := value.TryGetShortAttribute()
 	return a
@@ -84,7 +84,7 @@ func attributeAt(it *pebble.Iterator) pebble.ShortAttribute {
 
 // record loads the iterator's value. Pebble reports a corrupt block of a table to the engine, but not one of
 // a blob file.
-func (v *View) record(it *pebble.Iterator) ([]byte, error) {
+func (v *View) record(it iterator) ([]byte, error) {
 	record, err := it.ValueAndErr()
 	if err != nil && pebble.IsCorruptionError(err) {
 		v.e.fail(err)
@@ -105,12 +105,12 @@ func (f *blobFile) garbage() uint64 { return f.values - min(f.used, f.values) }
 // blobFiles lists the live blob files.
 func (e *Engine) blobFiles() (files []*blobFile, err error) {
 	// Only the debugging interface has them. An iterator keeps its result from being released.
-	version := e.db.DebugCurrentVersion()
-	pin, err := e.db.NewIter(nil)
+	version := dbOf(e).DebugCurrentVersion()
+	pin, err := dbOf(e).NewIter(nil)
 	if err != nil {
 		return nil, err
 	}
-	if version != e.db.DebugCurrentVersion() {
+	if version != dbOf(e).DebugCurrentVersion() {
 		_ = pin.Close() // it has read nothing
 		return e.blobFiles()
 	}
@@ -173,7 +173,7 @@ func (e *Engine) limitBlobGarbage(ctx context.Context) {
 		return
 	}
 	garbage, total := blobGarbage(e.db.Metrics())
-	if garbage <= max(total*blobGarbagePercent/100, int64(e.opts.MemTableSize)/4) {
+	if garbage <= max(total*blobGarbagePercent/100, int64(optionsOf(e).MemTableSize)/4) {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, reclaimTimeout)
@@ -255,7 +255,7 @@ func (e *Engine) rewrite(ctx context.Context, ranges []pebble.KeyRange) error {
 	b := e.NewBatch()
 	defer b.Close()
 	for _, r := range ranges {
-		b.fail(b.pb.RangeKeyDelete(r.Start, r.End, nil))
+		b.fail(batchOf(b).RangeKeyDelete(r.Start, r.End, nil))
 	}
 	if err := b.Commit(false); err != nil {
 		return err

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 
-	"github.com/cockroachdb/pebble/v2"
 	"github.com/pontoon-kv/pontoon/internal/diskio"
 	"github.com/pontoon-kv/pontoon/internal/revision/lineage"
 	"github.com/pontoon-kv/pontoon/internal/threshold"
@@ -58,7 +57,7 @@ func (c Collection) Run(ctx context.Context, e *Engine) (removed, lookups int64,
 	g.b.Close()
 	if err == nil {
 		e.freed.Add(g.weight)
-		_, err = e.flushDeletions(e.opts.MemTableSize)
+		_, err = e.flushDeletions(optionsOf(e).MemTableSize)
 	}
 	if g.removed > 0 {
 		e.wake(&e.purging)
@@ -82,7 +81,7 @@ func (e *Engine) GCSized(ctx context.Context, span ids.Span, from, to ids.Revisi
 type gc struct {
 	Collection
 	v  *View
-	it *pebble.Iterator // is reliable only for revisions in [From, To]
+	it iterator // is reliable only for revisions in [From, To]
 	b  *Batch
 
 	key     []byte // the current one
@@ -219,7 +218,7 @@ func (g *gc) sweep() error {
 // remove deletes a version of the current key. The size tells Pebble what a compaction would gain.
 func (g *gc) remove(rev ids.Revision, size int) {
 	g.scratch = appendVersionKey(g.scratch[:0], g.key, rev)
-	g.b.fail(g.b.pb.DeleteSized(g.scratch, uint32(size), nil))
+	g.b.fail(batchOf(g.b).DeleteSized(g.scratch, uint32(size), nil))
 	g.removed++
 	g.weight += uint64(max(len(g.scratch)+size, deletionWeight))
 	g.unpaced += len(g.scratch)
@@ -248,14 +247,14 @@ func (g *gc) pace(ctx context.Context) error {
 }
 
 // takeUncachedBytes returns what an iterator has read from files since the last call.
-func takeUncachedBytes(it *pebble.Iterator) int {
+func takeUncachedBytes(it iterator) int {
 	s := it.Stats().InternalStats
 	it.ResetStats()
 	return int(s.BlockBytes - s.BlockBytesInCache)
 }
 
 // recordLen returns the length of the iterator's record, without loading it.
-func recordLen(it *pebble.Iterator) int {
+func recordLen(it iterator) int {
 	value := it.LazyValue()
 	return value.Len()
 }

@@ -18,13 +18,13 @@ func (e *Engine) CopyTo(ctx context.Context, dir string) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, to.Close()) }()
-	it, err := e.db.NewIter(nil)
+	it, err := dbOf(e).NewIter(nil)
 	if err != nil {
 		return e.wrap(err)
 	}
 	defer func() { err = errors.Join(err, e.wrap(it.Close())) }()
 	for more := it.First(); more; {
-		b := to.db.NewBatch()
+		b := dbOf(to).NewBatch()
 		for ; more && err == nil && b.Len() < copyBatchBytes; more = it.Next() {
 			var value []byte
 			if value, err = it.ValueAndErr(); err == nil {

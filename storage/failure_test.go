@@ -93,7 +93,7 @@ func TestFatalfDoesNotReturn(t *testing.T) {
 	e := must(Open(cfg))
 	go func() {
 		defer close(returned)
-		e.opts.Logger.Fatalf("invariant: %v", syscall.EINVAL)
+		optionsOf(e).Logger.Fatalf("invariant: %v", syscall.EINVAL)
 	}()
 	if err := <-fatal; !errors.Is(err, syscall.EINVAL) {
 		t.Error(err)

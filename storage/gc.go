@@ -60,7 +60,7 @@ type forcedFlush struct {
 // writes, Pebble leaves a small table of deletions above large values for as long as its level is not full.
 func (e *Engine) purgeWhenIdle(ctx context.Context) {
 	for written := e.Written(); pause(ctx, idleAfter); written = e.Written() {
-		if e.Written()-written > e.opts.MemTableSize/idleMemTableShare {
+		if e.Written()-written > optionsOf(e).MemTableSize/idleMemTableShare {
 			continue
 		}
 		more, err := e.purge(ctx)
@@ -75,7 +75,7 @@ func (e *Engine) purgeWhenIdle(ctx context.Context) {
 
 // purge runs one round, and reports whether it found anything to do.
 func (e *Engine) purge(ctx context.Context) (found bool, err error) {
-	negligible := e.opts.MemTableSize / 4
+	negligible := optionsOf(e).MemTableSize / 4
 	if due, err := e.flushDeletions(negligible); due {
 		return true, err
 	}
@@ -130,7 +130,7 @@ func (e *Engine) noteErased(span ids.Span) {
 	e.mu.Lock()
 	e.mu.erased = append(e.mu.erased, dataKeys(span)[0])
 	e.mu.erasedBytes += size
-	worthwhile := e.mu.erasedBytes >= e.opts.MemTableSize/4
+	worthwhile := e.mu.erasedBytes >= optionsOf(e).MemTableSize/4
 	e.mu.Unlock()
 	if worthwhile {
 		e.wake(&e.freeing)

@@ -129,7 +129,7 @@ func TestCollectionsDoNotStallWrites(t *testing.T) {
 		began := time.Now()
 		for rev := ids.Revision(1); rev <= 10; rev++ {
 			put(t, e, "k", rev, []byte("v"))
-			e.freed.Add(e.opts.MemTableSize)
+			e.freed.Add(optionsOf(e).MemTableSize)
 			must(e.GC(t.Context(), ids.UserSpace, rev-1, rev))
 		}
 		if took := time.Since(began); took >= flushTime {

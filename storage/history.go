@@ -25,7 +25,7 @@ func (v *View) History(
 	if v.err != nil {
 		return v.err
 	}
-	it, err := v.cursors[0].it.Clone(pebble.CloneOptions{IterOptions: &pebble.IterOptions{
+	it, err := pinOf(v).Clone(pebble.CloneOptions{IterOptions: &pebble.IterOptions{
 		LowerBound: appendPrefix(nil, span.Start), UpperBound: appendPrefix(nil, span.End),
 	}})
 	if err != nil {
@@ -35,7 +35,7 @@ func (v *View) History(
 }
 
 func (v *View) history(
-	it *pebble.Iterator,
+	it iterator,
 	floor, to ids.Revision,
 	fn func(key []byte, ver *Version) (more bool),
 ) error {

@@ -215,8 +215,8 @@ func (i *Import) newTable() (*sstable.Writer, error) {
 		return nil, i.e.wrap(err)
 	}
 	i.paths = append(i.paths, path)
-	f = vfs.NewSyncingFile(newPacedTable(i.e, f, byImport), vfs.SyncingFileOptions{BytesPerSync: i.e.opts.BytesPerSync})
-	return sstable.NewWriter(objstorageprovider.NewFileWritable(f), i.e.opts.MakeWriterOptions(0, i.e.db.TableFormat())), nil
+	f = vfs.NewSyncingFile(newPacedTable(i.e, f, byImport), vfs.SyncingFileOptions{BytesPerSync: optionsOf(i.e).BytesPerSync})
+	return sstable.NewWriter(objstorageprovider.NewFileWritable(f), optionsOf(i.e).MakeWriterOptions(0, i.e.db.TableFormat())), nil
 }
 
 func (i *Import) closeTable() error {
@@ -304,7 +304,7 @@ func (i *Import) commitSmall(s *RangeState, gone []RangeState, cleared ids.Span)
 	if few, err := b.deleteFew(old); !few {
 		return false, err
 	}
-	set := func(k, value []byte) error { return b.pb.Set(k, value, nil) }
+	set := func(k, value []byte) error { return batchOf(b).Set(k, value, nil) }
 	err = errors.Join(eachRecord(i.small, set), eachRecord(i.keyed.Bytes(), set), i.writeNewState(s, set))
 	if err != nil {
 		return false, err
@@ -330,7 +330,7 @@ func (i *Import) ingest(s RangeState, gone []RangeState, cleared ids.Span) error
 	}
 	ticket := i.e.index.beginReplace(cleared)
 	err := i.e.guard(func() error {
-		_, err := i.e.db.IngestAndExcise(context.Background(), i.paths, nil, nil,
+		_, err := dbOf(i.e).IngestAndExcise(context.Background(), i.paths, nil, nil,
 			pebble.KeyRange{Start: appendPrefix(nil, cleared.Start), End: appendPrefix(nil, cleared.End)})
 		return err
 	})

@@ -122,14 +122,14 @@ func (x *keyIndex) overlapping(span ids.Span) (from, to int) {
 }
 
 // begin enters a batch that is about to be committed. The caller passes the ticket to end afterwards.
-func (x *keyIndex) begin(b *pebble.Batch) (ticket uint64, untidy bool) {
+func (x *keyIndex) begin(b *Batch) (ticket uint64, untidy bool) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	ticket = x.issue()
 	if len(x.segments) == 0 && x.fill == nil {
 		return ticket, false
 	}
-	for r := b.Reader(); ; {
+	for r := batchOf(b).Reader(); ; {
 		kind, k, value, ok, _ := r.Next() // the commit fails on the same error, and that empties the index
 		if !ok {
 			return ticket, x.untidy >= segmentKeys

@@ -249,7 +249,7 @@ func (w *indexWorld) commitSlowly() {
 	defer b.Close()
 	ws.PutVersion(key, &v)
 	check(w.t, b.ApplyWrites(ws.Bytes()))
-	ticket, _ := w.e.index.begin(b.pb)
+	ticket, _ := w.e.index.begin(b)
 	w.old.v.Close()
 	w.old = w.m.pin(w.e)
 	w.e.index.end(ticket, b.commit(false))

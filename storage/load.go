@@ -122,7 +122,7 @@ func (l *Load) add(into byte, key, value []byte) error {
 			return l.e.wrap(err)
 		}
 		l.paths = append(l.paths, path)
-		o := l.e.opts.MakeWriterOptions(loadLevel, l.e.db.TableFormat())
+		o := optionsOf(l.e).MakeWriterOptions(loadLevel, l.e.db.TableFormat())
 		t = &loadTable{w: sstable.NewWriter(objstorageprovider.NewFileWritable(f), o)}
 		l.open[into] = t
 	}

@@ -33,8 +33,8 @@ type Engine struct {
 
 	dir      string
 	fs       vfs.FS
-	opts     *pebble.Options
-	db       *pebble.DB
+	opts     any // see optionsOf
+	db       database
 	lock     *pebble.Lock
 	log      *zap.Logger
 	rare     *zap.Logger // for messages that repeat often
@@ -114,8 +114,8 @@ func Open(cfg Config) (*Engine, error) {
 	cfg.fit(e.DiskFree)
 	e.disk = newDisk(e, sums)
 	e.disk.reads = newReadHistogram(cfg.Name)
-	e.opts = e.options(cfg)
-	e.opts.Lock = lock
+	e.opts = newOptions(e, cfg)
+	optionsOf(e).Lock = lock
 	if err = e.openPebble(); err == nil {
 		err = e.start(creating)
 	}
@@ -145,10 +145,10 @@ func Open(cfg Config) (*Engine, error) {
 
 // openPebble opens Pebble, and records the checksums of tables that have none yet.
 func (e *Engine) openPebble() error {
-	if err := e.opts.Validate(); err != nil {
+	if err := optionsOf(e).Validate(); err != nil {
 		return fmt.Errorf("invalid storage options: %w", err)
 	}
-	opts := e.opts.Clone()
+	opts := optionsOf(e).Clone()
 	opts.Cache = newCache(opts.CacheSize, runtime.GOMAXPROCS(0))
 	defer opts.Cache.Unref()
 	var db *pebble.DB
@@ -161,7 +161,7 @@ func (e *Engine) openPebble() error {
 		db, err = pebble.Open(e.dir, opts)
 		return err
 	})
-	if returned {
+	if returned && db != nil {
 		e.db = db
 	}
 	if failed := e.Err(); failed != nil {

@@ -94,8 +94,8 @@ func (c *Config) fit(disk func() (free, total uint64, err error)) {
 	c.MemTableBytes = min(c.MemTableBytes, max(limit, memTableBytesMin))
 }
 
-// options returns Pebble's options, with the reason for each.
-func (e *Engine) options(cfg Config) *pebble.Options {
+// newOptions returns Pebble's options, with the reason for each.
+func newOptions(e *Engine, cfg Config) *pebble.Options {
 	listener := e.eventListener()
 	fs, checks := vfs.WithDiskHealthChecks(e.disk, slowDiskAfter, nil, listener.DiskSlow)
 	e.diskChecks = checks

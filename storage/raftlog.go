@@ -65,7 +65,7 @@ func (e *Engine) Entries(r ids.RangeID, lo, hi uint64, maxBytes uint64) ([]*raft
 }
 
 // readEntries reads consecutive entries from lo on. It returns none if lo itself is missing.
-func readEntries(it *pebble.Iterator, lo, hi, maxBytes uint64) ([]*raftpb.Entry, error) {
+func readEntries(it iterator, lo, hi, maxBytes uint64) ([]*raftpb.Entry, error) {
 	var (
 		ents []*raftpb.Entry
 		size uint64

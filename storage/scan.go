@@ -223,7 +223,7 @@ func (sc *scan) stepThrough(span ids.Span) (err error) {
 }
 
 // stepsOf returns how many records an iterator has stepped over, including those that GC has deleted.
-func stepsOf(it *pebble.Iterator) int {
+func stepsOf(it iterator) int {
 	s := it.Stats()
 	return s.ForwardStepCount[pebble.InternalIterCall] + s.ReverseStepCount[pebble.InternalIterCall]
 }
@@ -231,7 +231,7 @@ func stepsOf(it *pebble.Iterator) int {
 // wastedSteps returns the steps beyond what live keys take: one each, and one more to skip old versions.
 func wastedSteps(steps, live int) int { return steps - 2*live }
 
-func (sc *scan) forward(it *pebble.Iterator) error {
+func (sc *scan) forward(it iterator) error {
 	var seek []byte
 	steps := 0 // over versions newer than at, of the key the iterator is on
 	for ok := it.First(); ok; {
@@ -265,7 +265,7 @@ func (sc *scan) forward(it *pebble.Iterator) error {
 
 // backward reads each key's versions from the oldest to the newest. It keeps the last one at or below the
 // revision, and emits it when the iterator has left the key.
-func (sc *scan) backward(it *pebble.Iterator) error {
+func (sc *scan) backward(it iterator) error {
 	var r reverseKey
 	for ok := it.Last(); ok && !sc.stopped; {
 		var err error
@@ -287,7 +287,7 @@ type reverseKey struct {
 
 // collect starts at a key's oldest version and leaves the iterator before the key. ok is false at the end of
 // the span.
-func (r *reverseKey) collect(v *View, it *pebble.Iterator, at ids.Revision) (ok bool, err error) {
+func (r *reverseKey) collect(v *View, it iterator, at ids.Revision) (ok bool, err error) {
 	r.rev = 0
 	for steps := 0; ; steps++ {
 		key, rev, valid := splitVersionKey(it.Key())
@@ -317,7 +317,7 @@ func (r *reverseKey) collect(v *View, it *pebble.Iterator, at ids.Revision) (ok 
 }
 
 // jump seeks the relevant version instead of stepping to it.
-func (r *reverseKey) jump(v *View, it *pebble.Iterator, at ids.Revision) (ok bool, err error) {
+func (r *reverseKey) jump(v *View, it iterator, at ids.Revision) (ok bool, err error) {
 	r.seek = appendVersionKey(r.seek[:0], r.prefix[:len(r.prefix)-1], at)
 	if !it.SeekGE(r.seek) {
 		return false, v.lost(it, r.prefix)
@@ -335,7 +335,7 @@ func (r *reverseKey) jump(v *View, it *pebble.Iterator, at ids.Revision) (ok boo
 }
 
 // lost returns the error for a seek that does not find a version that was just there.
-func (v *View) lost(it *pebble.Iterator, key []byte) error {
+func (v *View) lost(it iterator, key []byte) error {
 	if err := it.Error(); err != nil {
 		return err
 	}

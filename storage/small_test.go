@@ -17,7 +17,7 @@ func anyImportPath(rnd *rand.Rand) int { return []int{0, 100, 1 << 30}[rnd.IntN(
 
 // rawRecords returns everything that an engine holds.
 func rawRecords(t *testing.T, e *Engine) (all []string) {
-	it := must(e.db.NewIter(nil))
+	it := must(dbOf(e).NewIter(nil))
 	for ok := it.First(); ok; ok = it.Next() {
 		all = append(all, fmt.Sprintf("%x=%x", it.Key(), must(it.ValueAndErr())))
 	}

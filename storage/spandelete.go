@@ -144,11 +144,11 @@ func (e *Engine) deleteSpan(d SpanDelete, last *Batch, chunk int) (out SpanDelet
 
 // absorb appends the content of another batch.
 func (b *Batch) absorb(o *Batch) error {
-	if o.err != nil || o.pb.Empty() {
+	if o.err != nil || batchOf(o).Empty() {
 		return o.err
 	}
 	b.versions = b.versions || o.versions
-	return b.pb.Apply(o.pb, nil)
+	return batchOf(b).Apply(batchOf(o), nil)
 }
 
 // newest calls fn for the newest version of each key of a span. Its arguments are valid only during the call.

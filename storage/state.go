@@ -70,16 +70,16 @@ func (e *Engine) Tombstone(r ids.RangeID) (ids.ReplicaID, error) {
 }
 
 // rangeIter iterates over the class by range id within bounds. nil means no bound.
-func (e *Engine) rangeIter(lower, upper []byte) (*pebble.Iterator, error) {
+func (e *Engine) rangeIter(lower, upper []byte) (iterator, error) {
 	if lower == nil {
 		lower, upper = []byte{classRangeID, 0}, []byte{classKeyed, 0}
 	}
-	it, err := e.db.NewIter(&pebble.IterOptions{LowerBound: lower, UpperBound: upper})
+	it, err := dbOf(e).NewIter(&pebble.IterOptions{LowerBound: lower, UpperBound: upper})
 	return it, e.wrap(err)
 }
 
 // readState reads and checks one replica. ok is false if there is only a tombstone or nothing.
-func (e *Engine) readState(it *pebble.Iterator, r ids.RangeID) (s RangeState, ok bool, err error) {
+func (e *Engine) readState(it iterator, r ids.RangeID) (s RangeState, ok bool, err error) {
 	var have [kindConfState + 1]bool
 	end := appendRangeKey(nil, r, kindLogEntry)
 	for valid := it.SeekGE(appendRangeKey(nil, r, kindTombstone+1)); valid && bytes.Compare(it.Key(), end) < 0; valid = it.Next() {
@@ -119,7 +119,7 @@ func (e *Engine) readState(it *pebble.Iterator, r ids.RangeID) (s RangeState, ok
 }
 
 // logBounds returns the indexes of the first and last entry in the log, 0 if it is empty.
-func (e *Engine) logBounds(it *pebble.Iterator, r ids.RangeID) (first, last uint64, err error) {
+func (e *Engine) logBounds(it iterator, r ids.RangeID) (first, last uint64, err error) {
 	index := func() (uint64, error) {
 		of, kind, i, ok := splitRangeKey(it.Key())
 		if ok && of == r && kind == kindLogEntry {

@@ -184,7 +184,7 @@ func TestFirstWAL(t *testing.T) {
 func TestRollbackAndUpgrade(t *testing.T) {
 	for how, f := range stoppedEngines(t) {
 		e := openTest(t, vfs.NewMem())
-		opts := e.opts.Clone()
+		opts := optionsOf(e).Clone()
 		check(t, e.Close())
 		opts.FS, opts.Lock, opts.EventListener, opts.Experimental.CompactionScheduler = f, nil, nil, nil
 		db := must(pebble.Open("data", opts))

@@ -25,7 +25,7 @@ type View struct {
 
 // cursor is an iterator and its use.
 type cursor struct {
-	it      *pebble.Iterator
+	it      iterator
 	busy    bool // a scan is using it
 	bounded bool // it has bounds, which point reads must lift
 	lower   []byte
@@ -61,7 +61,7 @@ func (e *Engine) View() *View {
 		return v
 	}
 	v.settled = e.index.settled.Load()
-	it, err := e.db.NewIter(&pebble.IterOptions{UseL6Filters: true})
+	it, err := dbOf(e).NewIter(&pebble.IterOptions{UseL6Filters: true})
 	v.err = e.wrap(err)
 	if v.err != nil {
 		return v
@@ -103,7 +103,7 @@ func (v *View) cursor() (*cursor, error) {
 			return c, nil
 		}
 	}
-	it, err := v.cursors[0].it.Clone(pebble.CloneOptions{})
+	it, err := pinOf(v).Clone(pebble.CloneOptions{})
 	if err != nil {
 		return nil, v.e.wrap(err)
 	}
@@ -207,7 +207,7 @@ func (v *View) LatestValue(key []byte) (ver Version, found bool, err error) {
 
 // first decodes the first version at or after an engine key that has the key's prefix. The value aliases the
 // iterator's.
-func (v *View) first(it *pebble.Iterator, engineKey []byte, n need, ver *Version) (bool, error) {
+func (v *View) first(it iterator, engineKey []byte, n need, ver *Version) (bool, error) {
 	if !it.SeekPrefixGE(engineKey) {
 		return false, v.e.wrap(it.Error())
 	}
@@ -216,7 +216,7 @@ func (v *View) first(it *pebble.Iterator, engineKey []byte, n need, ver *Version
 }
 
 // decode decodes the iterator's version. With needKeys, a live version that is stored apart from its key gets only Mod.
-func (v *View) decode(it *pebble.Iterator, n need, ver *Version) error {
+func (v *View) decode(it iterator, n need, ver *Version) error {
 	key, rev, ok := splitVersionKey(it.Key())
 	if !ok {
 		return v.e.corrupt("bad version key %x", it.Key())
@@ -367,7 +367,7 @@ func (v *View) VersionsOf(keys [][]byte, from, to ids.Revision, fn func(key []by
 	return v.e.wrap(errors.Join(err, it.Close()))
 }
 
-func (v *View) versions(it *pebble.Iterator, from, to ids.Revision, fn func(key []byte, ver *Version) (more bool)) error {
+func (v *View) versions(it iterator, from, to ids.Revision, fn func(key []byte, ver *Version) (more bool)) error {
 	var ver Version
 	var seek []byte
 	tooNew := 0 // versions in a row
@@ -410,13 +410,13 @@ const tooNewMax = 16
 
 // filtered opens an iterator over a span of user keys that skips blocks without revisions in [from, to]. It
 // may also return other revisions. It hides a deletion of a version only together with that version.
-func (v *View) filtered(span ids.Span, from, to ids.Revision) (*pebble.Iterator, error) {
+func (v *View) filtered(span ids.Span, from, to ids.Revision) (iterator, error) {
 	if v.err != nil {
 		return nil, v.err
 	}
 	filters := make([]pebble.BlockPropertyFilter, 1, 2)
 	filters[0] = cockroachkvs.NewMVCCTimeIntervalFilter(uint64(from), uint64(to))
-	it, err := v.cursors[0].it.Clone(pebble.CloneOptions{IterOptions: &pebble.IterOptions{
+	it, err := pinOf(v).Clone(pebble.CloneOptions{IterOptions: &pebble.IterOptions{
 		LowerBound: appendPrefix(nil, span.Start), UpperBound: appendPrefix(nil, span.End), PointKeyFilters: filters,
 	}})
 	return it, v.e.wrap(err)
