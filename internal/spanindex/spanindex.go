@@ -5,41 +5,44 @@ import (
 	"bytes"
 	"cmp"
 
+	"github.com/pontoon-kv/pontoon/internal/ordered"
 	"github.com/pontoon-kv/pontoon/proto/ids"
-	"github.com/tidwall/btree"
 )
 
 // Index orders replicas by their start key. A range's start key never changes, so the index changes only when a
 // replica is added or removed. The zero value is empty. Only calls to Around may run concurrently.
 type Index[T any] struct {
-	tree   *btree.BTreeG[entry[T]]
+	tree   ordered.Tree[entry]
 	starts map[ids.RangeID][]byte
 }
 
-type entry[T any] struct {
+type entry struct {
 	start   []byte
 	id      ids.RangeID
-	replica T
+	replica any // a T; the tree is not generic, so that only this package compiles it
+}
+
+//go:noinline
+func newTree() ordered.Tree[entry] {
+	return ordered.New(func(a, b entry) bool { return cmp.Or(bytes.Compare(a.start, b.start), cmp.Compare(a.id, b.id)) < 0 })
 }
 
 // Add adds the replica of a range, replacing an earlier one.
 func (x *Index[T]) Add(d *ids.Descriptor, replica T) {
 	if x.tree == nil {
 		x.starts = map[ids.RangeID][]byte{}
-		x.tree = btree.NewBTreeGOptions(func(a, b entry[T]) bool {
-			return cmp.Or(bytes.Compare(a.start, b.start), cmp.Compare(a.id, b.id)) < 0
-		}, btree.Options{NoLocks: true})
+		x.tree = newTree()
 	}
 	x.Remove(d.ID)
 	x.starts[d.ID] = d.Span.Start
-	x.tree.Set(entry[T]{d.Span.Start, d.ID, replica})
+	x.tree.Set(entry{d.Span.Start, d.ID, replica})
 }
 
 // Remove removes the replica of a range, if there is one.
 func (x *Index[T]) Remove(id ids.RangeID) {
 	if start, ok := x.starts[id]; ok {
 		delete(x.starts, id)
-		x.tree.Delete(entry[T]{start: start, id: id})
+		x.tree.Delete(entry{start: start, id: id})
 	}
 }
 
@@ -51,15 +54,15 @@ func (x *Index[T]) Around(span ids.Span) (replicas []T) {
 	if x.tree == nil {
 		return nil
 	}
-	first := entry[T]{start: span.Start} // ID 0 sorts before all replicas with this start
-	x.tree.Descend(first, func(e entry[T]) bool {
-		replicas = append(replicas, e.replica)
+	first := entry{start: span.Start} // ID 0 sorts before all replicas with this start
+	x.tree.Descend(first, func(e entry) bool {
+		replicas = append(replicas, e.replica.(T))
 		return false
 	})
-	x.tree.Ascend(first, func(e entry[T]) bool {
+	x.tree.Ascend(first, func(e entry) bool {
 		inside := bytes.Compare(e.start, span.End) < 0
 		if inside {
-			replicas = append(replicas, e.replica)
+			replicas = append(replicas, e.replica.(T))
 		}
 		return inside
 	})

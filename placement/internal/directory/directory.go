@@ -9,19 +9,19 @@ import (
 	"iter"
 	"slices"
 
+	"github.com/pontoon-kv/pontoon/internal/ordered"
 	"github.com/pontoon-kv/pontoon/proto/ids"
-	"github.com/tidwall/btree"
 )
 
 // Directory is a set of descriptors in copy-on-write B-trees. Lookups and updates take logarithmic time, plus
 // a step for each split that is only half reported. It is not safe for concurrent use, but see Snapshot.
 type Directory struct {
-	byID    *btree.BTreeG[*ids.Descriptor]
-	byStart *btree.BTreeG[*ids.Descriptor]
+	byID    ordered.Tree[*ids.Descriptor]
+	byStart ordered.Tree[*ids.Descriptor]
 	// wide has the descriptors that extend past the start of their successor in byStart. A search by start key
 	// would miss them.
-	wide   *btree.BTreeG[*ids.Descriptor]
-	byNode *btree.BTreeG[Replica]
+	wide   ordered.Tree[*ids.Descriptor]
+	byNode ordered.Tree[Replica]
 }
 
 // Replica is an entry of the index by node. It repeats parts of the descriptor, so that a scan follows no pointers.
@@ -38,12 +38,11 @@ func replicaBefore(a, b Replica) bool {
 
 // New returns an empty directory.
 func New() *Directory {
-	options := btree.Options{NoLocks: true}
 	return &Directory{
-		byID:    btree.NewBTreeGOptions(func(a, b *ids.Descriptor) bool { return a.ID < b.ID }, options),
-		byStart: btree.NewBTreeGOptions(startsBefore, options),
-		wide:    btree.NewBTreeGOptions(startsBefore, options),
-		byNode:  btree.NewBTreeGOptions(replicaBefore, options),
+		byID:    ordered.New(func(a, b *ids.Descriptor) bool { return a.ID < b.ID }),
+		byStart: ordered.New(startsBefore),
+		wide:    ordered.New(startsBefore),
+		byNode:  ordered.New(replicaBefore),
 	}
 }
 
@@ -54,7 +53,7 @@ func startsBefore(a, b *ids.Descriptor) bool {
 // Snapshot returns a copy in constant time. Taking it needs exclusive access to the directory. Reading it needs
 // no lock, even while the directory changes.
 func (t *Directory) Snapshot() *Directory {
-	return &Directory{byID: t.byID.Copy(), byStart: t.byStart.Copy(), wide: t.wide.Copy(), byNode: t.byNode.Copy()}
+	return &Directory{byID: ordered.Copy(t.byID), byStart: ordered.Copy(t.byStart), wide: ordered.Copy(t.wide), byNode: ordered.Copy(t.byNode)}
 }
 
 // Get returns the descriptor of a range, or nil.

@@ -9,8 +9,8 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/pontoon-kv/pontoon/internal/ordered"
 	"github.com/pontoon-kv/pontoon/proto/ids"
-	"github.com/tidwall/btree"
 )
 
 // model is the directory of earlier releases, which scans a map. Replicas of both kinds apply the same log, so
@@ -94,7 +94,7 @@ func TestAgainstModel(t *testing.T) {
 func TestLogarithmicCost(t *testing.T) {
 	cost := func(ranges int) (comparisons int) {
 		dir := New()
-		dir.byStart = btree.NewBTreeG(func(a, b *ids.Descriptor) bool { comparisons++; return startsBefore(a, b) })
+		dir.byStart = ordered.New(func(a, b *ids.Descriptor) bool { comparisons++; return startsBefore(a, b) })
 		for i := range ranges {
 			dir.Put(&ids.Descriptor{ID: ids.RangeID(i + 2), Generation: 1, Span: span(2*i, 2*i+2)})
 		}
