@@ -1,7 +1,7 @@
 # Habits. Everything here also works as plain go commands; see README.md.
 GO ?= go
 
-.PHONY: build test test-long ci ci-extended race lint vuln proto bench smoke chaos compare release manifests reference
+.PHONY: build test test-long ci ci-quick ci-extended race lint vuln proto bench smoke chaos compare release manifests reference
 
 build:            ## the binary, at bin/pontoon
 	$(GO) build -buildvcs=auto -o bin/pontoon ./cmd/pontoon
@@ -14,6 +14,9 @@ test-long:        ## also the long tests, with the full seed counts
 
 ci:               ## everything that a change must pass
 	.ci/run
+
+ci-quick:         ## lint and tests for the changed packages
+	.ci/run quick
 
 ci-extended:      ## the slow checks; a release needs .ci/run full
 	.ci/run extended
