@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/revision/pace"
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/simnet"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -177,6 +178,7 @@ func TestFirstEntryAfterRest(t *testing.T) {
 
 // TestRestWithLosses: a fifth of all messages is lost for ten minutes, and the leader stays.
 func TestRestWithLosses(t *testing.T) {
+	longtest.SkipUnlessRace(t)
 	synctest.Test(t, func(t *testing.T) {
 		c, r := sleepless(t, simnet.Options{Seed: 1, Delay: time.Millisecond}, func(*testNode) {})
 		defer c.close()

@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/storage/kvevent"
 )
@@ -74,6 +75,7 @@ func TestLegacyChainRestores(t *testing.T) {
 
 // TestLegacyManifestFlipped flips a bit in each byte of manifests that have no checksum.
 func TestLegacyManifestFlipped(t *testing.T) {
+	longtest.Skip(t)
 	f, want := released(t)
 	seed := firstSeed(t)
 	for name, data := range f {

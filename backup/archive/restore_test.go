@@ -328,6 +328,7 @@ type unindexed struct{ restore.Source }
 // TestSharesAddUp restores random chains of backups on all nodes of random clusters. Together the nodes must
 // have what a single node restores, which must be what the cluster had.
 func TestSharesAddUp(t *testing.T) {
+	longtest.Skip(t)
 	first := firstSeed(t)
 	for seed := first; seed < first+uint64(longtest.Pick(3, *restoresFlag)); seed++ {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
@@ -517,6 +518,7 @@ func TestHundredNodesReadTheirShares(t *testing.T) {
 // TestSharesIgnoreDroppedHistory: overwritten and deleted versions can be most of a chain. They are not restored,
 // so they must neither take up shares nor count in the check for free space.
 func TestSharesIgnoreDroppedHistory(t *testing.T) {
+	longtest.Skip(t)
 	const keys, size = 400, 500
 	c := newLeasing(1)
 	for i := range keys {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"testing"
 
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
@@ -25,6 +26,7 @@ func (c manyLeases) Write(ctx context.Context, n ids.NodeID, t *pontoonpb.Backup
 // TestSummariesAreBounded: a workload with many brief leases must not make manifests arbitrarily large. The keys of
 // the pieces without a summary keep their leases.
 func TestSummariesAreBounded(t *testing.T) {
+	longtest.Skip(t)
 	const leased, plain = 4, 4
 	c := newLeasing(1)
 	for i := range leased + plain {

@@ -23,6 +23,9 @@ var (
 
 func TestMain(m *testing.M) {
 	flag.Parse()
+	if err := selectDefaultTests(); err != nil {
+		panic(err)
+	}
 	jobs, err := planJobs()
 	if err != nil {
 		fmt.Fprintln(os.Stderr, err)

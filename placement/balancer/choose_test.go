@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
@@ -69,6 +70,7 @@ func TestChooser(t *testing.T) {
 
 // TestChooserRests: no constant load, and none that swings around a threshold, moves leaders to and fro.
 func TestChooserRests(t *testing.T) {
+	longtest.Skip(t)
 	for load := 0.0; load < 3; load += 0.05 {
 		if all := choices(2*time.Hour, func(time.Duration) float64 { return load }); len(all) > 1 {
 			t.Errorf("a constant load of %.2f: %v", load, all)

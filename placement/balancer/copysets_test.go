@@ -239,7 +239,7 @@ func zonesOf(pattern string, nodes int) string {
 // TestCopysetsAtRandom: random clusters grow, shrink and lose nodes, and placement leaders change halfway. They
 // always come to rest with balanced nodes and few pairs.
 func TestCopysetsAtRandom(t *testing.T) {
-	for run := range *runsFlag {
+	for run := range randomRuns() {
 		seed := *seedFlag
 		if seed == 0 {
 			seed = longtest.NextSeed(t)
@@ -320,6 +320,7 @@ func TestBalancedRingStays(t *testing.T) {
 
 // TestScatteredClusterConverges: a balanced cluster of an earlier release gets copysets, one copy per node at a time.
 func TestScatteredClusterConverges(t *testing.T) {
+	longtest.Skip(t)
 	f := newFarm(t, 1, zonesOf("-", 12), 1200, 3)
 	for i := range f.Ranges {
 		stride := 1 + i/12%5

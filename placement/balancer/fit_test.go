@@ -146,7 +146,7 @@ func TestFullNodesAreNotCalledDrained(t *testing.T) {
 // TestCommandsOnTightDisks gives a command to a cluster with little free space. No node becomes short of space. The
 // cluster comes to rest, and the command completes once the nodes get what the shortfall asks for.
 func TestCommandsOnTightDisks(t *testing.T) {
-	for seed := range longtest.Seeds(*runsFlag) {
+	for seed := range longtest.Seeds(randomRuns()) {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
 			nodes := 6 + 3*(seed%3)
 			d := newDisks(t, uint64(seed), zonesOf([]string{"-", "abc"}[seed%2], nodes), 6*nodes)

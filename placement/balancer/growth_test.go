@@ -4,16 +4,18 @@ import (
 	"fmt"
 	"testing"
 
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
 // TestGrowthAndRepair: nodes join one after the other while ranges move, and then three fail one by one. Each time,
 // the cluster comes to rest balanced and within its budget of node pairs.
 func TestGrowthAndRepair(t *testing.T) {
+	longtest.Skip(t)
 	for _, tc := range []struct {
 		nodes, ranges, seeds int
 		fatal                float64
-	}{{10, 60, *runsFlag, 0.47}, {20, 300, *runsFlag / 4, 0.25}, {100, 1000, *runsFlag / 50, 0.08}} {
+	}{{10, 60, randomRuns(), 0.47}, {20, 300, randomRuns() / 4, 0.25}, {100, 1000, randomRuns() / 50, 0.08}} {
 		for _, pattern := range []string{"-", "abc"} {
 			var worst [2]float64 // after growth, and after repairs
 			for seed := range max(tc.seeds, 1) {

@@ -17,6 +17,8 @@ var (
 	runsFlag = flag.Int("balancer.runs", 30, "how many random clusters to try")
 )
 
+func randomRuns() int { return longtest.Pick(3, *runsFlag) }
+
 // TestQuiet runs random clusters with random events. Every step must be safe by itself. No range ever loses
 // its quorum, because a node fails only while one may. When the events end, the plan becomes empty and stays
 // empty.
@@ -27,7 +29,7 @@ func TestQuiet(t *testing.T) {
 		}
 		return
 	}
-	for range *runsFlag {
+	for range randomRuns() {
 		seed := longtest.NextSeed(t)
 		if err := newWorld(seed).live(); err != nil {
 			t.Fatalf("-balancer.seed=%d: %v", seed, err)

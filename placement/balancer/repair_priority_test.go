@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
@@ -57,6 +58,7 @@ func (f *farm) short() (n int) {
 
 // Repairs go elsewhere if one live node never completes a snapshot.
 func TestRepairAvoidsStuckNode(t *testing.T) {
+	longtest.Skip(t)
 	f := newFarm(t, 1, "---------", 900, 3)
 	f.settle()
 	f.lose(0)

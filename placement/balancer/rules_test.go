@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/rule"
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/placement/internal/copyset"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
@@ -18,7 +19,7 @@ var ruleSeeds = flag.Uint64("balancer.ruleseeds", 200, "how many random clusters
 // TestRulesAtRandom changes the rules and the nodes of random clusters. No step may cost a replica that a range needs.
 // The plan must come to rest, also for a new placement leader, with every rule met that can be met.
 func TestRulesAtRandom(t *testing.T) {
-	first, last := uint64(1), *ruleSeeds
+	first, last := uint64(1), longtest.Pick(20, *ruleSeeds)
 	if *seedFlag != 0 {
 		first, last = *seedFlag, *seedFlag
 	}

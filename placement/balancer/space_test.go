@@ -85,7 +85,7 @@ func (d *disks) fillAndFree(n int) {
 // TestShortNodeSheds: a node sheds about as much as it must, gets it back when it has space again, and the cluster
 // comes to rest each time.
 func TestShortNodeSheds(t *testing.T) {
-	for seed := range longtest.Seeds(*runsFlag) {
+	for seed := range longtest.Seeds(randomRuns()) {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
 			pattern, nodes := []string{"-", "abc"}[seed%2], 6+seed%15
 			d := newDisks(t, uint64(seed), zonesOf(pattern, nodes), 12*nodes)
@@ -111,7 +111,7 @@ func TestLeaseRangeLeavesFirst(t *testing.T) {
 // TestLastResortShedding: without a spare node in its zone or rule, a node still sheds what it must, and no more. The
 // replicas return when it has space again, and the cluster comes to rest each time.
 func TestLastResortShedding(t *testing.T) {
-	for seed := range longtest.Seeds(*runsFlag) {
+	for seed := range longtest.Seeds(randomRuns()) {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) { shedAsLastResort(t, seed) })
 	}
 }

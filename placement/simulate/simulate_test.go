@@ -6,11 +6,14 @@ import (
 	"io"
 	"strings"
 	"testing"
+
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 )
 
 var bigFlag = flag.Bool("simulate.big", false, "run the scenario with a thousand nodes and a million ranges (minutes, 2 GiB)")
 
 func TestScenarios(t *testing.T) {
+	longtest.Skip(t)
 	for _, name := range Names() {
 		t.Run(name, func(t *testing.T) {
 			if name == "thousand-nodes" && !*bigFlag {
