@@ -10,7 +10,6 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/invariants"
 	"github.com/pontoon-kv/pontoon/proto/ids"
-	"github.com/tidwall/btree"
 )
 
 // cache maps keys to ranges. Lookups take no lock: they read an immutable B-tree. An update publishes a new tree,
@@ -26,14 +25,6 @@ type cache struct {
 	doubted map[ids.RangeID]*ids.Descriptor // guarded by mu
 	exposed exposed
 	learned func(*ids.Descriptor) // Config.OnDescriptor
-}
-
-// table holds routes by start key. They do not overlap, but may leave gaps.
-type table = btree.BTreeG[tableEntry]
-
-type tableEntry struct {
-	start []byte
-	route *Route
 }
 
 // Route is a cached range descriptor, with a hint about its leader.
@@ -59,9 +50,7 @@ func Readable(d *ids.Descriptor, node ids.NodeID) bool {
 }
 
 func newCache(self ids.NodeID) *cache {
-	c := &cache{self: self}
-	less := func(a, b tableEntry) bool { return bytes.Compare(a.start, b.start) < 0 }
-	c.draft = btree.NewBTreeGOptions(less, btree.Options{NoLocks: true, Degree: 16})
+	c := &cache{self: self, draft: newTable()}
 	c.table.Store(c.draft.Copy())
 	return c
 }

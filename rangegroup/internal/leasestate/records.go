@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/ordered"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/proto/wire"
@@ -32,7 +33,7 @@ type Records struct {
 	afterTerm uint64 // term of the log entry before this leader's first; 0 after a split or a merge
 	stopped   bool
 
-	records  btree.Map[int64, *leaseRecord]
+	records  ordered.Map[int64, *leaseRecord]
 	loadedIn ids.Generation // the range's generation when the records were loaded; 0 if there were none
 	handover handover
 	review   review
@@ -102,8 +103,10 @@ type recordChange struct {
 }
 
 // NewRecords returns the empty table of a range's leader in a term.
+//
+//go:noinline
 func NewRecords(d *Deps, id ids.RangeID, term uint64) *Records {
-	return &Records{deps: d, id: id, term: term}
+	return &Records{deps: d, id: id, term: term, records: new(btree.Map[int64, *leaseRecord])}
 }
 
 // Len returns the number of leases.
