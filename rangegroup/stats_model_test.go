@@ -12,6 +12,7 @@ import (
 	"testing"
 
 	"github.com/pontoon-kv/pontoon/internal/rangestats"
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -341,6 +342,7 @@ func (w *statsWorld) wantSum(span ids.Span, got rangestats.Sum, known bool) {
 
 // TestStatsModel: counts are exact whatever happens to a replica, and so are sizes after a replica check.
 func TestStatsModel(t *testing.T) {
+	longtest.SkipUnlessRace(t)
 	for seed := range *statsSeeds {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			w := newStatsWorld(t, seed)

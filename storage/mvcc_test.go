@@ -10,6 +10,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 )
 
 // mvccModel is a simple model of the engine's versions: every version of every key, newest first.
@@ -206,6 +207,7 @@ func (m mvccModel) compareSpan(rnd *rand.Rand, v *View, span ids.Span, at ids.Re
 // Every kind of read must agree with the model, and GC must leave exactly the versions that the design
 // defines.
 func TestReadsAgainstModel(t *testing.T) {
+	longtest.SkipUnlessRace(t)
 	rnd := newRand(t)
 	e := openTest(t, vfs.NewMem())
 	defer e.Close()

@@ -16,6 +16,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 	"github.com/pontoon-kv/pontoon/internal/sys/fsync"
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/storage/storagetest"
 )
 
@@ -100,6 +101,7 @@ func flipped(b []byte, at int) []byte {
 
 // TestSyncedTail flips, and truncates at, every byte of the last records, which Pebble takes for a torn write.
 func TestSyncedTail(t *testing.T) {
+	longtest.SkipUnlessRace(t)
 	for how, stopped := range stoppedEngines(t) {
 		for _, kind := range []func(string) bool{isWAL, isManifest} {
 			name, content := newest(stopped, kind)

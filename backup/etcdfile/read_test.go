@@ -165,6 +165,7 @@ func TestAuth(t *testing.T) {
 // TestDamage reads files that are cut short or have flipped bits. The reader may find no fault with a flipped
 // bit in a value. The checksum always does.
 func TestDamage(t *testing.T) {
+	longtest.Skip(t)
 	whole := snapshot(t, 1000)
 	found := 0
 	forSeeds(t, 800, func(rng *rand.Rand) error {

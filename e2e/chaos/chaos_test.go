@@ -41,8 +41,9 @@ func begin(t *testing.T) (seed uint64) {
 	return seed
 }
 
-// TestKillNodes is the one test of real processes that `go test ./...` runs, there with a single kill.
+// TestKillNodes kills nodes under load, and checks what their clients saw.
 func TestKillNodes(t *testing.T) {
+	longtest.Skip(t)
 	seed := begin(t)
 	rng := rand.New(rand.NewPCG(seed, 0))
 	c := startClusterAt(t, splits)
@@ -115,7 +116,7 @@ func start(t *testing.T, c *proc.Cluster) {
 
 // killLoop kills one node after the other. It returns the times, on the clients' clock.
 func killLoop(t *testing.T, rng *rand.Rand, c *proc.Cluster, cl *clients) (kills []time.Duration) {
-	for begin := time.Now(); time.Since(begin) < longtest.Pick(steady, *duration); {
+	for begin := time.Now(); time.Since(begin) < *duration; {
 		time.Sleep(steady)
 		n := c.Nodes[rng.IntN(len(c.Nodes))]
 		kills = append(kills, time.Since(cl.start))

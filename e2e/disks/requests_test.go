@@ -4,11 +4,13 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
 // TestReadsPerRequest counts the reads of all three replicas. The lower limits prove that the data is cold.
 func TestReadsPerRequest(t *testing.T) {
+	longtest.Skip(t)
 	counted(t, setup{}, func(c *cluster) {
 		const n = 200
 		expect := func(what string, least, most float64, f func()) {

@@ -3,10 +3,13 @@ package disks
 import (
 	"testing"
 	"time"
+
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 )
 
 // TestRestartUnderLoad: a node gets the writes that it has missed from the logs, even if it was their leader.
 func TestRestartUnderLoad(t *testing.T) {
+	longtest.Skip(t)
 	counted(t, setup{}, func(c *cluster) {
 		for _, pick := range []func() int{c.follower, c.Sequencer} {
 			c.shunned = pick()

@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
@@ -75,6 +76,7 @@ func TestTargetRestartAndSplit(t *testing.T) {
 
 // TestNoScansOfStoredData is the quick version of both targets. One bucket is up to an eighth of so small a store.
 func TestNoScansOfStoredData(t *testing.T) {
+	longtest.Skip(t)
 	counted(t, setup{}, func(c *cluster) {
 		c.restartAndSplit(20)
 		for _, p := range c.listUnderChurn() {

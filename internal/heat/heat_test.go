@@ -348,6 +348,7 @@ func TestComplete(t *testing.T) {
 
 // TestDamaged: a file with any damage is refused, and a whole one gives the same columns.
 func TestDamaged(t *testing.T) {
+	longtest.Skip(t)
 	rng := random(t)
 	r := &Ring{}
 	for i := range int64(3) {

@@ -76,6 +76,7 @@ var idFormats = map[string]func(*rand.Rand) string{
 // TestHotPrefixes: whatever the separators and IDs are, the hot one of several prefixes is reported exactly, with
 // its share, and nothing else looks hotter than it is.
 func TestHotPrefixes(t *testing.T) {
+	longtest.Skip(t)
 	rng := random(t)
 	for _, prefixes := range [][]string{
 		{"/vol\xfdA", "/vol\xfdC", "/vol\xfdK"}, // JuiceFS

@@ -10,6 +10,7 @@ import (
 
 	"github.com/cockroachdb/datadriven"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/spf13/cobra"
 	"go.etcd.io/etcd/client/pkg/v3/transport"
@@ -165,6 +166,7 @@ func TestClientVariables(t *testing.T) {
 
 // TestDecommissionRefused: if a replica has nowhere to go, the node stays in service unless --no-wait is given.
 func TestDecommissionRefused(t *testing.T) {
+	longtest.Skip(t)
 	f := newFakeCluster()
 	f.stranded, f.stuck = true, true
 	addr := f.serve(t)

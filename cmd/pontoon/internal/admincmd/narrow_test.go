@@ -10,6 +10,7 @@ import (
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cmdtest"
 	"github.com/pontoon-kv/pontoon/internal/testing/golden"
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 )
 
 // TestNarrowTables compares the widest tables on a terminal of 80 columns.
@@ -33,6 +34,7 @@ func TestNarrowTables(t *testing.T) {
 // TestCommandsFit plays the files of TestCommands on a terminal of 80 columns. Only formats for programs, and
 // the one with all columns, may be wider.
 func TestCommandsFit(t *testing.T) {
+	longtest.Skip(t)
 	datadriven.Walk(t, "testdata/commands", func(t *testing.T, path string) {
 		f := newFakeCluster()
 		addr := f.serve(t)

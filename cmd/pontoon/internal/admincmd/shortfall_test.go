@@ -4,6 +4,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 
@@ -18,6 +19,7 @@ func (f *fakeCluster) shortfallLocked(q *pontoonpb.PlanQuery, p *pontoonpb.PlanR
 }
 
 func TestDataMustFit(t *testing.T) {
+	longtest.Skip(t)
 	f := newFakeCluster()
 	f.shortfall = "not enough disk space"
 	addr := f.serve(t)

@@ -6,9 +6,12 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 )
 
 func TestSimulateCommand(t *testing.T) {
+	longtest.Skip(t)
 	file := func(name, text string) string {
 		path := filepath.Join(t.TempDir(), name)
 		if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
