@@ -9,10 +9,10 @@ import (
 )
 
 // Go compiles a generic type again in every package that can reach it through fields or method signatures, even
-// unexported ones. Pebble's DB, Batch, Iterator and Options lead to seconds' worth of such types, and most packages
-// reach Engine. So fields and methods hold those four only in interfaces. Plain functions can use them freely.
+// unexported ones. Pebble's DB, Batch, Iterator, Options and table writer lead to seconds' worth of such types, and most
+// packages reach Engine. So fields and methods hold them only in interfaces. Plain functions can use them freely.
 
-// database is a *pebble.DB. Use dbOf for the methods that return one of the four types.
+// database is a *pebble.DB. Use dbOf for the methods that return one of those types.
 type database interface {
 	Get(key []byte) ([]byte, io.Closer, error)
 	LogData(data []byte, opts *pebble.WriteOptions) error
@@ -46,6 +46,15 @@ type iterator interface {
 	Error() error
 	Close() error
 }
+
+// tableWriter is a *sstable.Writer.
+type tableWriter interface {
+	Set(key, value []byte) error
+	DeleteRange(start, end []byte) error
+	Close() error
+}
+
+func estimatedSize(w tableWriter) uint64 { return w.(*sstable.Writer).Raw().EstimatedSize() }
 
 func dbOf(e *Engine) *pebble.DB           { return e.db.(*pebble.DB) }
 func optionsOf(e *Engine) *pebble.Options { return e.opts.(*pebble.Options) }

@@ -42,9 +42,9 @@ type Import struct {
 	small    []byte
 	smallMax int
 
-	w       *sstable.Writer // for the table of the range's data; nil between two tables
-	keyed   *bytes.Buffer   // records of state by user key, kept until Finish: locks, outcomes, lease index
-	class   byte            // of the last record
+	w       tableWriter   // for the table of the range's data; nil between two tables
+	keyed   *bytes.Buffer // records of state by user key, kept until Finish: locks, outcomes, lease index
+	class   byte          // of the last record
 	records uint64
 	sum     uint32
 	ended   bool
@@ -190,7 +190,7 @@ func (i *Import) spill() error {
 }
 
 func (i *Import) setInTable(k, value []byte) error {
-	if i.w != nil && i.w.Raw().EstimatedSize() > ingestFileBytes {
+	if i.w != nil && estimatedSize(i.w) > ingestFileBytes {
 		if err := i.closeTable(); err != nil {
 			return err
 		}
@@ -205,7 +205,7 @@ func (i *Import) setInTable(k, value []byte) error {
 	return i.e.wrap(i.w.Set(k, value))
 }
 
-func (i *Import) newTable() (*sstable.Writer, error) {
+func (i *Import) newTable() (tableWriter, error) {
 	if err := i.e.fs.MkdirAll(i.dir, 0o700); err != nil {
 		return nil, i.e.wrap(err)
 	}

@@ -24,9 +24,16 @@ type Applied struct {
 type Set struct {
 	mu sync.Mutex
 	// steps has the keys at which the number of covering spans changes, and that number.
-	steps btree.Map[string, int]
+	steps any // hidden from importers, as package ordered explains; an interface would make lookups allocate
 	// keys counts the spans of one key. As steps, they would make each change of a span around them slow.
 	keys map[string]int
+}
+
+func stepsLocked(s *Set) *btree.Map[string, int] {
+	if s.steps == nil {
+		s.steps = new(btree.Map[string, int])
+	}
+	return s.steps.(*btree.Map[string, int])
 }
 
 // Apply makes a change.
@@ -49,21 +56,21 @@ func (s *Set) Apply(c Change) {
 		}
 		return
 	}
-	s.steps.Set(start, s.depthLocked(start))
-	s.steps.Set(end, s.depthLocked(end))
+	stepsLocked(s).Set(start, s.depthLocked(start))
+	stepsLocked(s).Set(end, s.depthLocked(end))
 	var inside []string
-	s.steps.Ascend(start, func(key string, _ int) bool {
+	stepsLocked(s).Ascend(start, func(key string, _ int) bool {
 		if key < end {
 			inside = append(inside, key)
 		}
 		return key < end
 	})
 	for _, key := range inside {
-		s.steps.Set(key, s.depthLocked(key)+delta)
+		stepsLocked(s).Set(key, s.depthLocked(key)+delta)
 	}
 	for _, key := range [...]string{start, end} {
-		if depth, _ := s.steps.Delete(key); depth != s.depthLocked(key) {
-			s.steps.Set(key, depth)
+		if depth, _ := stepsLocked(s).Delete(key); depth != s.depthLocked(key) {
+			stepsLocked(s).Set(key, depth)
 		}
 	}
 }
@@ -76,7 +83,7 @@ func (s *Set) Contains(key []byte) bool {
 }
 
 func (s *Set) depthLocked(key string) (depth int) {
-	s.steps.Descend(key, func(_ string, n int) bool {
+	stepsLocked(s).Descend(key, func(_ string, n int) bool {
 		depth = n
 		return false
 	})

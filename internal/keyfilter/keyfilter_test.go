@@ -30,8 +30,8 @@ func TestSet(t *testing.T) {
 			}
 			for k := range byte(keys) {
 				want := slices.ContainsFunc(spans, func(s ids.Span) bool { return s.Contains([]byte{k}) })
-				if set.Contains([]byte{k}) != want || set.steps.Len()+len(set.keys) > 2*len(spans) {
-					t.Fatalf("seed %d: key %d in %v: want %v; %d steps", seed, k, spans, want, set.steps.Len())
+				if set.Contains([]byte{k}) != want || stepsLocked(&set).Len()+len(set.keys) > 2*len(spans) {
+					t.Fatalf("seed %d: key %d in %v: want %v; %d steps", seed, k, spans, want, stepsLocked(&set).Len())
 				}
 			}
 		}

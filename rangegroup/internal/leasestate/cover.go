@@ -18,8 +18,8 @@ func (x *Index) cover(name Name, n int) []ids.Span {
 	if s == nil {
 		return nil
 	}
-	first, _ := s.Min()
-	last, _ := s.Max()
+	first, _ := treeOf(s).Min()
+	last, _ := treeOf(s).Max()
 	runs := []keyRun{newKeyRun(first, last)}
 	for len(runs) < n {
 		r := slices.MinFunc(runs, func(a, b keyRun) int { return cmp.Compare(a.common, b.common) })
@@ -28,8 +28,8 @@ func (x *Index) cover(name Name, n int) []ids.Span {
 		}
 		pivot := r.last[:r.common+1]
 		var below, above string
-		s.Descend(pivot, func(key string) bool { below = key; return key == pivot })
-		s.Ascend(pivot, func(key string) bool { above = key; return false })
+		treeOf(s).Descend(pivot, func(key string) bool { below = key; return key == pivot })
+		treeOf(s).Ascend(pivot, func(key string) bool { above = key; return false })
 		i := slices.Index(runs, r)
 		runs = slices.Replace(runs, i, i+1, newKeyRun(r.first, below), newKeyRun(above, r.last))
 	}

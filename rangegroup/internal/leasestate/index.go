@@ -26,8 +26,15 @@ type Index struct {
 
 type keySet struct {
 	incarnation uint64
-	btree.Set[string]
+	tree        any // hidden from importers, as package ordered explains; an interface would make lookups allocate
 }
+
+// noKeys is never changed.
+var noKeys = newKeySet(0)
+
+func newKeySet(incarnation uint64) *keySet { return &keySet{incarnation, new(btree.Set[string])} }
+
+func treeOf(s *keySet) *btree.Set[string] { return s.tree.(*btree.Set[string]) }
 
 // find returns the keys of a lease, or nil.
 func (x *Index) find(n Name) *keySet {
@@ -49,23 +56,23 @@ func (x *Index) Attach(n Name, key []byte) {
 		if x.leases == nil {
 			x.leases = make(map[int64][]*keySet)
 		}
-		s = &keySet{incarnation: n.Incarnation}
+		s = newKeySet(n.Incarnation)
 		x.leases[n.ID] = append(x.leases[n.ID], s)
 	}
-	s.Load(string(key))
+	treeOf(s).Load(string(key))
 }
 
 // Has reports whether a key is attached to a lease.
 func (x *Index) Has(n Name, key []byte) bool {
 	s := x.find(n)
-	return s != nil && s.Contains(string(key))
+	return s != nil && treeOf(s).Contains(string(key))
 }
 
 // Detach removes a key from every incarnation of a lease.
 func (x *Index) Detach(id int64, key []byte) {
 	sets := slices.DeleteFunc(x.leases[id], func(s *keySet) bool {
-		s.Delete(string(key))
-		return s.Len() == 0
+		treeOf(s).Delete(string(key))
+		return treeOf(s).Len() == 0
 	})
 	if len(sets) == 0 {
 		delete(x.leases, id)
@@ -90,13 +97,13 @@ type Keys struct {
 func (x *Index) Keys(n Name, span ids.Span, pending Pending) Keys {
 	k := Keys{span: span, applied: x.find(n)}
 	if k.applied == nil {
-		k.applied = &keySet{}
+		k.applied = noKeys
 	}
 	for key, to := range pending {
 		if to == (Name{ID: n.ID}) || !k.within(key) {
 			continue
 		}
-		switch was := k.applied.Contains(key); {
+		switch was := treeOf(k.applied).Contains(key); {
 		case to == n && !was:
 			k.added = append(k.added, key)
 		case to != n && was:
@@ -115,7 +122,7 @@ func (k Keys) within(key string) bool { return key >= string(k.span.Start) && ke
 // Overlaps reports whether a span has a key of a lease, either now or after the pending writes.
 func (x *Index) Overlaps(n Name, span ids.Span, pending Pending) (found bool) {
 	if s := x.find(n); s != nil {
-		s.Ascend(string(span.Start), func(key string) bool {
+		treeOf(s).Ascend(string(span.Start), func(key string) bool {
 			found = key < string(span.End)
 			return false
 		})
@@ -126,7 +133,7 @@ func (x *Index) Overlaps(n Name, span ids.Span, pending Pending) (found bool) {
 // all yields the keys in order.
 func (k Keys) all(yield func(string) bool) {
 	added, more := k.added, true
-	k.applied.Ascend(string(k.span.Start), func(key string) bool {
+	treeOf(k.applied).Ascend(string(k.span.Start), func(key string) bool {
 		if key >= string(k.span.End) {
 			return false
 		}
@@ -150,8 +157,8 @@ func (k Keys) bounds() (bounds ids.Span) {
 		}
 		return key == string(k.span.End)
 	}
-	k.applied.Ascend(string(k.span.Start), add)
-	k.applied.Descend(string(k.span.End), add)
+	treeOf(k.applied).Ascend(string(k.span.Start), add)
+	treeOf(k.applied).Descend(string(k.span.End), add)
 	for _, key := range k.added {
 		add(key)
 	}
@@ -160,9 +167,9 @@ func (k Keys) bounds() (bounds ids.Span) {
 
 // Count returns the number of keys. It visits them only if the lease also has keys outside the span.
 func (k Keys) Count() (n int64) {
-	first, _ := k.applied.Min()
-	if last, _ := k.applied.Max(); k.within(first) && k.within(last) {
-		return int64(k.applied.Len() + len(k.added) - len(k.removed))
+	first, _ := treeOf(k.applied).Min()
+	if last, _ := treeOf(k.applied).Max(); k.within(first) && k.within(last) {
+		return int64(treeOf(k.applied).Len() + len(k.added) - len(k.removed))
 	}
 	for range k.all {
 		n++
