@@ -443,7 +443,6 @@ var asNode = map[string]string{
 	"e2e/sim/services.go":                           "the simulated lease clients, which have no connection to authenticate",
 	"lease/permit.go":                               "looking up the record of a lease, for that",
 	"lease/expire.go":                               "ending leases that have expired",
-	"lease/stalls.go":                               "probes of unresponsive ranges",
 	"cmd/pontoon/node/internal/leasesweep/sweep.go": "the narrowing of lease spans",
 	"lease/timers.go":                               "handing over the timers of leases",
 	"router/guard/guard.go":                         "requests over the socket in the data directory",

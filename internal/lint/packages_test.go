@@ -31,7 +31,7 @@ var methodsAllowed = map[string]int{
 	"cmd/pontoon/node.Node": 151,
 	"placement.Service":     95,
 	"rangegroup.Replica":    102,
-	"storage.Engine":        83,
+	"storage.Engine":        82,
 }
 
 // TestMethodCounts counts the methods of a wrapper, which holds only a pointer to another type of its package, as that
