@@ -67,7 +67,7 @@ func (v *countedView) Stored() (*rangestats.Table, error) {
 // Changes implements rangestats.View.
 func (v *countedView) Changes(span ids.Span, from, to ids.Revision, fn func(key []byte, keys int64)) error {
 	var failed error
-	err := headerView{v.View}.Versions(span, from, to, func(key []byte, newest *storage.Version) bool {
+	err := v.ScanChanges(span, from, to, func(key []byte, newest *storage.Version) bool {
 		was := 0 < newest.Create && newest.Create <= from
 		if !was {
 			_, was, failed = v.Get(key, from, storage.ScanOptions{KeysOnly: true})
@@ -86,12 +86,7 @@ func (v *countedView) Changes(span ids.Span, from, to ids.Revision, fn func(key 
 // headerView is a keycount.View that loads no separated values.
 type headerView struct{ *storage.View }
 
-// Versions passes only the newest version of each key, with the fields of a rangestats.Header.
+// Versions passes only the newest version of each key, which is all that a count needs.
 func (v headerView) Versions(span ids.Span, from, to ids.Revision, fn func([]byte, *storage.Version) bool) error {
-	var ver storage.Version
-	changes := rangestats.Changes{From: from, To: to, Each: func(key []byte, h rangestats.Header) bool {
-		ver = storage.Version{Mod: h.Mod, Create: h.Create, Tombstone: h.Tombstone}
-		return fn(key, &ver)
-	}}
-	return v.ScanStats(changes.In(span), func(int) error { return nil })
+	return v.ScanChanges(span, from, to, fn)
 }

@@ -106,9 +106,6 @@ func (v *View) Stats(r ids.RangeID, span ids.Span) (*rangestats.Table, error) {
 
 // ScanStats passes the versions of a builder's span to it, until pace fails. It loads no separated value.
 func (v *View) ScanStats(to *rangestats.Builder, pace func(bytes int) error) error {
-	if to.Changes != nil {
-		return v.scanChanges(to.Span(), to.Changes, pace)
-	}
 	c, err := v.over(to.Span())
 	if err != nil {
 		return err
@@ -133,32 +130,34 @@ func (v *View) ScanStats(to *rangestats.Builder, pace func(bytes int) error) err
 	return v.e.wrap(c.it.Error())
 }
 
-// scanChanges is ScanStats for the keys that were written between two revisions.
-func (v *View) scanChanges(span ids.Span, c *rangestats.Changes, pace func(bytes int) error) (err error) {
-	if span = span.Intersect(ids.UserSpace); span.Empty() || c.To <= c.From {
+// ScanChanges calls fn, in key order and until it returns false, with each key's newest version in (from, to]. It loads
+// no separated value, so a live version that has one gets only Mod. The arguments of fn are valid only during the call.
+func (v *View) ScanChanges(span ids.Span, from, to ids.Revision, fn func(key []byte, newest *Version) bool) (err error) {
+	if span = span.Intersect(ids.UserSpace); span.Empty() || to <= from {
 		return nil
 	}
-	it, err := v.filtered(span, c.From+1, c.To)
+	it, err := v.filtered(span, from+1, to)
 	if err != nil {
 		return err
 	}
 	defer func() { err = v.e.wrap(errors.Join(err, it.Error(), it.Close())) }()
 	var seek []byte
+	var ver Version
 	for ok := it.First(); ok; {
 		key, rev, valid := splitVersionKey(it.Key())
 		switch {
 		case !valid:
 			return v.e.corrupt("bad version key %x", it.Key())
-		case rev > c.To:
-			seek = appendVersionKey(seek[:0], key, c.To)
+		case rev > to:
+			seek = appendVersionKey(seek[:0], key, to)
 			ok = it.SeekGE(seek)
 			continue
-		case rev > c.From:
-			var ver Version
-			if err := errors.Join(v.decode(it, needKeys, &ver), pace(len(key))); err != nil {
+		case rev > from:
+			ver = Version{}
+			if err := v.decode(it, needKeys, &ver); err != nil {
 				return err
 			}
-			if !c.Each(key, rangestats.Header{Mod: rev, Create: ver.Create, Tombstone: ver.Tombstone}) {
+			if !fn(key, &ver) {
 				return nil
 			}
 		}

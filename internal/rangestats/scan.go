@@ -22,8 +22,6 @@ const (
 
 // Builder makes buckets from all versions of a span.
 type Builder struct {
-	Changes *Changes // if set, it receives the keys instead of Add
-
 	span    ids.Span
 	buckets []*bucket
 	starts  [][]byte // of buckets that must follow
