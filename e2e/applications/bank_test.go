@@ -16,7 +16,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-const accounts, tellers = 4, 8
+const accounts, tellers = 4, 4
 
 // bank is a workload of contended cross-range Txns. Each moves one unit between two accounts and writes a receipt, so
 // the receipts determine the balances.
@@ -53,7 +53,7 @@ func startBank(s *store, client *clientv3.Client, prefix string) *bank {
 	s.t.Cleanup(watcher.Wait)
 	watcher.Go(func() { b.watch(s.t.Context(), cleared.Header.Revision+1) })
 	for range tellers {
-		b.stops = append(b.stops, s.repeat(5*time.Millisecond, b.transfer))
+		b.stops = append(b.stops, s.repeat(20*time.Millisecond, b.transfer))
 	}
 	return b
 }
@@ -178,7 +178,7 @@ func (b *bank) check() {
 
 // awaitContention waits for some more transfers and conflicts.
 func (b *bank) awaitContention() {
-	transfers, conflicts := b.transfers.count()+10, b.conflicts.Load()+10
+	transfers, conflicts := b.transfers.count()+5, b.conflicts.Load()+5
 	b.s.await("contended transfers in "+b.prefix, 3*pauseMax, func(context.Context) error {
 		if b.transfers.count() < transfers || b.conflicts.Load() < conflicts {
 			return fmt.Errorf("%d conflicts, %v", b.conflicts.Load(), &b.transfers)

@@ -40,8 +40,11 @@ func testTenantIsolation(t *testing.T, lost int) {
 	blue.startLoad()
 	amber.startLoad()
 	// A dependency on amber's ranges would last only for a moment of each Txn, so a single outage is likely to miss it.
-	for range 8 {
-		s.whileFrozen(lost, blue.bank.awaitContention)
+	for range 6 {
+		s.whileFrozen(lost, func() {
+			blue.bank.awaitContention()
+			blue.readPair()
+		})
 		amber.bank.awaitContention()
 	}
 	blue.checkServed("during brief outages")
@@ -76,6 +79,7 @@ func testTenantIsolation(t *testing.T, lost int) {
 	amber.checkData()
 	blue.checkServed("during the recovery")
 	blue.checkData()
+	blue.readPair()
 }
 
 // startTenantStore starts three nodes without a tenant, three for blue and three for amber, in this order.

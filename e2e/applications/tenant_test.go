@@ -14,6 +14,9 @@ import (
 // pauseMax allows for elections on a busy machine.
 const pauseMax = 8 * time.Second
 
+// pairWriters keeps enough Txns in progress that a coordinator also batches those that do not conflict.
+const pairWriters = 48
+
 // progress records the results of a repeated operation, and the longest time between two successes.
 type progress struct {
 	mu                sync.Mutex
@@ -70,11 +73,11 @@ type tenant struct {
 	server    *process
 	starts    int // of the apiserver
 
-	bank                     *bank
-	informer                 *informer
-	objects                  []string // acknowledged by the apiserver
-	creates, lists, renewals progress
-	stops                    []func()
+	bank                            *bank
+	informer                        *informer
+	objects                         []string // acknowledged by the apiserver
+	creates, lists, renewals, pairs progress
+	stops                           []func()
 }
 
 func newTenant(s *store, name string, endpoints []string) *tenant {
@@ -132,6 +135,9 @@ func (tn *tenant) startLoad() {
 		}),
 		s.repeat(interval, func(ctx context.Context, _ int) { tn.lists.record(tn.api.serves(configMapsPath + "?limit=5")(ctx)) }),
 	}
+	for range pairWriters {
+		tn.stops = append(tn.stops, s.repeat(time.Millisecond, tn.writePair))
+	}
 	// These outlast stopLoad, because checkData needs them.
 	in, server := tn.informer, tn.api
 	s.repeat(interval, func(ctx context.Context, _ int) { _ = in.watch(ctx, server) }) // it resumes or relists after an error
@@ -142,10 +148,33 @@ func (tn *tenant) startLoad() {
 	tn.bank.awaitContention()
 }
 
-func (tn *tenant) stopLoad() {
-	for _, stop := range tn.stops {
-		stop()
+// writePair writes two hot keys in different ranges.
+func (tn *tenant) writePair(ctx context.Context, _ int) {
+	_, err := tn.client.Txn(ctx).Then(clientv3.OpPut(tn.key("a"), ""), clientv3.OpPut(tn.key("z"), "")).Commit()
+	tn.pairs.record(err)
+}
+
+// readPair checks that both hot keys have every acknowledged write. Only a tenant that has lost no range may call it.
+func (tn *tenant) readPair() {
+	ctx, cancel := context.WithTimeout(tn.s.t.Context(), pauseMax)
+	defer cancel()
+	acknowledged := int64(tn.pairs.count())
+	resp, err := tn.client.Txn(ctx).Then(clientv3.OpGet(tn.key("a")), clientv3.OpGet(tn.key("z"))).Commit()
+	if err != nil {
+		tn.s.t.Fatalf("failed to read %s's hot keys: %v", tn.name, err)
 	}
+	a, z := resp.Responses[0].GetResponseRange().Kvs, resp.Responses[1].GetResponseRange().Kvs
+	if len(a) != 1 || len(z) != 1 || a[0].Version != z[0].Version || a[0].Version < acknowledged {
+		tn.s.t.Errorf("after %d acknowledged Txns, the hot keys are %v and %v", acknowledged, a, z)
+	}
+}
+
+func (tn *tenant) stopLoad() {
+	var wg sync.WaitGroup
+	for _, stop := range tn.stops {
+		wg.Go(stop)
+	}
+	wg.Wait()
 }
 
 // checkServed checks the pauses since its previous call.
@@ -158,6 +187,7 @@ func (tn *tenant) checkServed(phase string) {
 		report("%s, %s's %s paused for up to %v; so far, %v", phase, tn.name, what, longest, p)
 	}
 	check("Txns", &tn.bank.transfers)
+	check("hot keys", &tn.pairs)
 	check("events", &tn.bank.events)
 	check("creates", &tn.creates)
 	check("lists", &tn.lists)
