@@ -43,7 +43,7 @@
 //   - A client's revocation is answered when the keys are deleted. So no request shows a marked lease as alive:
 //     it waits until the record is gone.
 //   - Only one revocation of a lease runs on a node. Other requests to end the lease wait for it.
-//   - Work that waits for one range holds nothing that other ranges need: see stalls.go and limit.go.
+//   - Work that waits for one range holds nothing that other ranges need: see stalls.go and package batching.
 //   - A client may use a lease if it has permission for all keys of the lease. Permitted finds that out, mostly without
 //     listing the keys.
 //

@@ -2,7 +2,6 @@ package lease
 
 import (
 	"context"
-	"sync"
 
 	"github.com/pontoon-kv/pontoon/auth"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -39,7 +38,7 @@ func (s *Service) Cover(keys ids.Span) ids.Span {
 func (s *Service) Permitted(
 	ctx context.Context, id int64, check func(keys ids.Span) error,
 ) (reach *Reach, refusal, err error) {
-	r, err := s.lookups.join(ctx, id)
+	r, err := s.sharedLookup(ctx, id)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -105,65 +104,18 @@ func (s *Service) AllPermitted(ctx context.Context, check func(keys ids.Span) er
 	return refusal, err
 }
 
-// lookups are the records that are looked up for permissions. Many puts may name the same lease. Those that
-// wait at the same time share a call.
-type lookups struct {
-	s *Service
-
-	mu     sync.Mutex
-	leases map[int64]*lookup // guarded by mu: the lookup in flight for each lease
+// sharedLookup returns a lease's current record. Many puts may name the same lease, so concurrent callers share a call.
+func (s *Service) sharedLookup(ctx context.Context, id int64) (*pontoonpb.LookupLeaseReply, error) {
+	b, _ := s.lookups.Submit(id, 0, func(*pontoonpb.LookupLeaseReply) {})
+	if err := b.Wait(ctx); err != nil {
+		return nil, err
+	}
+	return &b.Data, nil
 }
 
-// lookup is a call, and the answer to the callers that wait for it.
-type lookup struct {
-	done  chan struct{} // closed at the end; then reply and err are set
-	reply *pontoonpb.LookupLeaseReply
-	err   error
-	next  *lookup // guarded by lookups.mu: begins after this one; nil: no caller needs it
-}
-
-func (l *lookups) init(s *Service) { l.s, l.leases = s, make(map[int64]*lookup) }
-
-// join returns a lease's record, from a lookup that begins after the call. Concurrent callers share that lookup.
-func (l *lookups) join(ctx context.Context, id int64) (*pontoonpb.LookupLeaseReply, error) {
-	mine := &lookup{done: make(chan struct{})}
-	l.mu.Lock()
-	switch now := l.leases[id]; {
-	case now == nil:
-		if !l.s.work.Run(func(ctx context.Context) { l.run(ctx, id, mine) }) {
-			l.mu.Unlock()
-			return nil, errClosing
-		}
-		l.leases[id] = mine
-	case now.next == nil:
-		now.next = mine
-	default:
-		mine = now.next
-	}
-	l.mu.Unlock()
-	select {
-	case <-mine.done:
-		return mine.reply, mine.err
-	case <-ctx.Done():
-		return nil, ctx.Err()
-	}
-}
-
-// run looks up a lease until no caller needs it.
-func (l *lookups) run(ctx context.Context, id int64, now *lookup) {
-	for now != nil {
-		within, cancel := context.WithTimeout(auth.AsNode(ctx), l.s.cfg.Timeout)
-		now.reply = &pontoonpb.LookupLeaseReply{}
-		req := &pontoonpb.LookupLeaseRequest{Id: id, AcceptPending: true}
-		now.err = l.s.records.Step(within, ids.LeaseKey(id), pontoonpb.RangeCall_LOOKUP_LEASE, req, now.reply, true)
-		cancel()
-		close(now.done)
-		l.mu.Lock()
-		if now = now.next; now == nil {
-			delete(l.leases, id)
-		} else {
-			l.leases[id] = now
-		}
-		l.mu.Unlock()
-	}
+func (s *Service) sendLookup(ctx context.Context, id int64, reply *pontoonpb.LookupLeaseReply) error {
+	ctx, cancel := context.WithTimeout(auth.AsNode(ctx), s.cfg.Timeout)
+	defer cancel()
+	req := &pontoonpb.LookupLeaseRequest{Id: id, AcceptPending: true}
+	return s.records.Step(ctx, ids.LeaseKey(id), pontoonpb.RangeCall_LOOKUP_LEASE, req, reply, true)
 }

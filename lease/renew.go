@@ -3,9 +3,10 @@ package lease
 import (
 	"context"
 	"errors"
-	"sync"
+	"slices"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/batching"
 	"github.com/pontoon-kv/pontoon/internal/retry"
 	"github.com/pontoon-kv/pontoon/internal/revision/pace"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -13,12 +14,10 @@ import (
 )
 
 const (
-	// renewBatchMax bounds the leases that one call renews, renewInFlight the calls under way to one range.
-	// Renewals that arrive meanwhile share the next call, so calls grow with the load. On a slow network, more
-	// calls begin at the pace of renewQueue.window.
+	// renewBatchMax limits the leases that one call renews. Renewals queue once a range has renewInFlight calls in flight.
 	renewBatchMax = 4096
 	renewInFlight = 4
-	// renewalsMax bounds the renewals for one range that are not answered yet.
+	// renewalsMax limits the renewals that are queued or in flight for one range.
 	renewalsMax = 1 << 17
 )
 
@@ -27,19 +26,8 @@ var revokingBackoff = retry.Backoff{Min: 5 * time.Millisecond, Max: 100 * time.M
 
 // renewer keeps leases alive, many with one call.
 type renewer struct {
-	s       *Service
-	pending rangeLimit
-
-	mu     sync.Mutex
-	queues map[ids.RangeID]*renewQueue // guarded by mu: those that are not empty
-}
-
-// renewQueue holds the renewals for one range. Range 0 stands for leases whose range is not known.
-type renewQueue struct {
-	id      ids.RangeID
-	waiting []*renewal  // guarded by renewer.mu
-	running int         // guarded by renewer.mu: calls under way
-	window  pace.Window // guarded by renewer.mu
+	s     *Service
+	queue *batching.Queue[ids.RangeID, []*renewal] // range 0 stands for leases whose range is not known
 }
 
 // renewal is one request to keep a lease alive. It belongs to the goroutine that works on it.
@@ -52,7 +40,11 @@ type renewal struct {
 }
 
 func (r *renewer) init(s *Service) {
-	r.s, r.queues = s, make(map[ids.RangeID]*renewQueue)
+	r.s = s
+	r.queue = batching.New(batching.Config[ids.RangeID, []*renewal]{
+		Send: batching.Blocking(s.work, r.send), Ended: r.ended, BatchRequests: renewBatchMax, Capacity: renewalsMax,
+		Meter: pace.Of(s.records), Overlap: batching.Paced(renewInFlight),
+	})
 }
 
 // KeepAlive gives a lease its whole time to live again. done is called exactly once, on another goroutine or
@@ -62,18 +54,11 @@ func (r *renewer) init(s *Service) {
 // If the lease is being revoked, done is called with 0 when it is gone, as in etcd. If that takes longer than
 // Config.Timeout, done gets an error.
 func (s *Service) KeepAlive(id int64, done func(ttl int64, err error)) {
-	r, owner := &s.renewals, s.records.Owner(ids.LeaseKey(id))
-	switch {
-	case !r.pending.acquire(owner, renewalsMax):
-		done(0, &ids.UnavailableError{Reason: "too many leases are being kept alive"})
-		return
-	case !s.work.Enter():
-		r.pending.release(owner)
+	if !s.work.Enter() {
 		done(0, errClosing)
 		return
 	}
-	r.submit(&renewal{id: id, giveUp: time.Now().Add(s.cfg.Timeout), done: func(ttl int64, err error) {
-		r.pending.release(owner)
+	s.renewals.submit(&renewal{id: id, giveUp: time.Now().Add(s.cfg.Timeout), done: func(ttl int64, err error) {
 		if err == nil && ttl > 0 {
 			s.metrics.renewed.Inc()
 		}
@@ -82,76 +67,17 @@ func (s *Service) KeepAlive(id int64, done func(ttl int64, err error)) {
 	}})
 }
 
-// submit queues renewals for the ranges that hold the records.
-func (r *renewer) submit(list ...*renewal) {
-	var start []*renewQueue
-	r.mu.Lock()
-	for _, w := range list {
-		id := r.s.records.Owner(ids.LeaseKey(w.id))
-		q := r.queues[id]
-		if q == nil {
-			q = &renewQueue{id: id}
-			q.window = pace.Window{Meter: pace.Of(r.s.records), Wake: func() { r.wake(q) }}
-			r.queues[id] = q
-		}
-		if q.waiting = append(q.waiting, w); len(q.waiting) == 1 && q.admit() {
-			start = append(start, q)
-		}
-	}
-	r.mu.Unlock()
-	for _, q := range start {
-		r.start(q)
+// submit queues a renewal for the range that holds its record.
+func (r *renewer) submit(w *renewal) {
+	owner := r.s.records.Owner(ids.LeaseKey(w.id))
+	if _, err := r.queue.Submit(owner, 0, func(batch *[]*renewal) { *batch = append(*batch, w) }); err != nil {
+		w.done(0, err)
 	}
 }
 
-// admit reports whether another call may begin, and counts it if so.
-func (q *renewQueue) admit() bool {
-	if q.running >= renewInFlight && !q.window.Open(q.running) {
-		return false
-	}
-	q.running++
-	q.window.Sent()
-	return true
-}
-
-// wake begins a paced call if renewals are still waiting.
-func (r *renewer) wake(q *renewQueue) {
-	r.mu.Lock()
-	admitted := len(q.waiting) > 0 && q.admit()
-	r.mu.Unlock()
-	if admitted {
-		r.start(q)
-	}
-}
-
-func (r *renewer) start(q *renewQueue) {
-	if !r.s.work.Run(func(ctx context.Context) { r.run(ctx, q) }) {
-		r.run(r.s.work.Context(), q) // fails them all: the context has ended
-	}
-}
-
-// run sends the renewals of a queue until it is empty.
-func (r *renewer) run(ctx context.Context, q *renewQueue) {
-	for {
-		r.mu.Lock()
-		batch := q.waiting
-		q.waiting = nil
-		if len(batch) > renewBatchMax {
-			batch, q.waiting = batch[:renewBatchMax:renewBatchMax], batch[renewBatchMax:]
-		}
-		if len(batch) == 0 {
-			if q.running--; q.running == 0 {
-				delete(r.queues, q.id)
-			}
-			r.mu.Unlock()
-			return
-		}
-		r.mu.Unlock()
-		r.send(ctx, batch)
-	}
-}
-
-func (r *renewer) send(ctx context.Context, batch []*renewal) {
+// send makes one call for a batch, and handles its results unless it fails.
+func (r *renewer) send(ctx context.Context, _ ids.RangeID, renewals *[]*renewal) error {
+	batch := *renewals
 	first := batch[0].giveUp
 	req := &pontoonpb.RenewLeasesRequest{Ids: make([]int64, len(batch))}
 	for i, w := range batch {
@@ -169,8 +95,7 @@ func (r *renewer) send(ctx context.Context, batch []*renewal) {
 		err = &ids.UnavailableError{Reason: "the response does not match the requested leases"}
 	}
 	if err != nil {
-		r.failed(batch, err, ctx.Err() == context.DeadlineExceeded)
-		return
+		return err
 	}
 	for i, w := range batch {
 		switch l := reply.Leases[i]; l.State {
@@ -183,24 +108,29 @@ func (r *renewer) send(ctx context.Context, batch []*renewal) {
 			w.done(0, nil)
 		}
 	}
+	return nil
 }
 
-// failed ends renewals with an error. Those that were sent to a range that does not hold all of the records are retried
-// instead. expired means that the oldest renewal has timed out; those that still have time are then retried too.
-func (r *renewer) failed(batch []*renewal, err error, expired bool) {
-	var wrong *ids.WrongRangeError
+// ended handles a failed call. Its renewals are retried if the range does not hold all of their records. The call has the
+// deadline of the oldest renewal, so after a timeout those that still have time are retried too.
+func (r *renewer) ended(batch *[]*renewal, err error) {
+	if err == nil {
+		return
+	}
 	now := time.Now()
-	var anew []*renewal
-	for _, w := range batch {
-		if errors.As(err, &wrong) || expired && now.Before(w.giveUp) {
+	_, split := errors.AsType[*ids.WrongRangeError](err)
+	expired := slices.ContainsFunc(*batch, func(w *renewal) bool { return !now.Before(w.giveUp) })
+	var retries []*renewal
+	for _, w := range *batch {
+		if split || expired && now.Before(w.giveUp) {
 			w.attempt++
-			anew = append(anew, w)
+			retries = append(retries, w)
 			continue
 		}
 		w.done(0, err)
 	}
-	if len(anew) > 0 {
-		r.later(backoff.Delay(anew[0].attempt-1), err, anew...)
+	if len(retries) > 0 {
+		r.later(backoff.Delay(retries[0].attempt-1), err, retries...)
 	}
 }
 
@@ -209,14 +139,12 @@ func (r *renewer) failed(batch []*renewal, err error, expired bool) {
 func (r *renewer) later(d time.Duration, err error, list ...*renewal) {
 	time.AfterFunc(d, func() {
 		now := time.Now()
-		var live []*renewal
 		for _, w := range list {
 			if r.s.work.Context().Err() != nil || now.After(w.giveUp) {
 				w.done(0, err)
 			} else {
-				live = append(live, w)
+				r.submit(w)
 			}
 		}
-		r.submit(live...)
 	})
 }

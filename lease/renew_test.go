@@ -20,8 +20,12 @@ func TestRenewalsArePaced(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const roundTrip = 80 * time.Millisecond
 		w := &pacedWorld{world: newWorld(t, nil)}
-		s := w.service(t, Config{})
-		s.records, w.delay = w, roundTrip
+		s, err := New(Config{}, w, w)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer s.Close()
+		w.delay = roundTrip
 		w.meter.Observe(2, roundTrip)
 		w.leases[1] = &record{name: name{1, 1}, ttl: 5}
 		for range 200 {

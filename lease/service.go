@@ -12,6 +12,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/batching"
 	"github.com/pontoon-kv/pontoon/internal/breaker"
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/optional"
@@ -51,9 +52,8 @@ type Service struct {
 	renewals renewer
 	writes   writer
 	ends     revocations
-	lookups  lookups
+	lookups  *batching.Queue[int64, pontoonpb.LookupLeaseReply] // by lease, for permission checks
 	stalls   stalls
-	asking   rangeLimit // the Register calls in progress
 }
 
 var (
@@ -88,7 +88,7 @@ func New(cfg Config, records Records, revoker Revoker) (*Service, error) {
 	s.renewals.init(s)
 	s.writes.init(s)
 	s.ends.init(s)
-	s.lookups.init(s)
+	s.lookups = batching.New(batching.Config[int64, pontoonpb.LookupLeaseReply]{Send: batching.Blocking(s.work, s.sendLookup)})
 	s.metrics = newMetrics(cfg.Registerer, s)
 	return s, nil
 }

@@ -125,7 +125,7 @@ func TestLimitsArePerLeaseRange(t *testing.T) {
 		for range renewalsMax {
 			s.KeepAlive(10, func(int64, error) {})
 		}
-		for range questionsMax {
+		for range writesMax {
 			s.Register(10, ids.UserSpace, func(pontoonpb.LeaseState, uint64, error) {})
 		}
 		results := make(chan error, 2)

@@ -32,7 +32,7 @@ func (w *world) batch(d *ids.Descriptor, m *pontoonpb.LeaseBatchRequest) (proto.
 	return r, nil
 }
 
-func batching() Config { return Config{Batches: func() bool { return true }} }
+func withBatches() Config { return Config{Batches: func() bool { return true }} }
 
 // grantAndRegister has clients grant and register leases concurrently, and checks that each gets its own answers.
 func grantAndRegister(t *testing.T, w *world, s *Service, clients, each int) {
@@ -65,7 +65,7 @@ func TestWritesShareCalls(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			w := newWorld(t, nil)
 			w.delay = delay
-			s := w.service(t, batching())
+			s := w.service(t, withBatches())
 			grantAndRegister(t, w, s, 200, 5)
 			if n := len(w.calls); n > 100 {
 				t.Errorf("%d calls of %v for 2,000 writes", n, delay)
@@ -80,7 +80,7 @@ func TestWritesShareCalls(t *testing.T) {
 func TestFewWritesDoNotQueue(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w, begun := newWorld(t, nil), time.Now()
-		grantAndRegister(t, w, w.service(t, batching()), 4, 5)
+		grantAndRegister(t, w, w.service(t, withBatches()), 4, 5)
 		if took := time.Since(begun); took != 10*w.delay {
 			t.Errorf("ten writes in a row took %v", took)
 		}
@@ -106,7 +106,7 @@ func (staleRoutes) Owner([]byte) ids.RangeID { return 2 }
 func TestBatchOverSplitRecords(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, []int64{50})
-		s, err := New(batching(), staleRoutes{w}, w)
+		s, err := New(withBatches(), staleRoutes{w}, w)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -119,7 +119,7 @@ func TestBatchOverSplitRecords(t *testing.T) {
 func TestQueuedWritesEnd(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, nil)
-		s := w.service(t, batching())
+		s := w.service(t, withBatches())
 		var wg sync.WaitGroup
 		burst := func(ctx context.Context) {
 			for range 100 {

@@ -6,6 +6,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/batching"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/proto/wire"
@@ -18,26 +19,44 @@ const (
 	// caller checks every livenessPause whether the node has become unreachable.
 	nodeCallTimeout = 2 * time.Second
 	livenessPause   = 100 * time.Millisecond
-	// woundsMax limits the wound notifications queued for one node. Dropping one is safe: ranges resend them while
-	// the conflict lasts.
-	woundsMax = 4096
+	// peerRequestsMax limits the requests in progress for one node. Dropping one is safe: ranges repeat them while the
+	// conflict lasts.
+	peerRequestsMax = 1 << 16
 )
 
-// peers calls the transaction services of other nodes. At most one call to each node is in flight. Requests that
-// arrive meanwhile are batched into the next one.
+// peers calls the transaction services of other nodes, in batches.
 type peers struct {
-	s  *Service
-	mu sync.Mutex
-	// nodes holds the nodes with a call in flight or about to start.
-	nodes map[ids.NodeID]*peer // guarded by mu
+	s     *Service
+	queue *batching.Queue[ids.NodeID, peerCall]
+	mu    sync.Mutex
 	// unreachableSince is when each node was first found unreachable, on the service's clock.
 	unreachableSince map[ids.NodeID]time.Duration // guarded by mu
 }
 
-// peer holds the requests queued for the next call to a node.
-type peer struct {
-	wounded map[ids.Attempt]struct{}
-	asked   map[ids.Attempt][]chan attemptStatus
+// peerCall is the content of one call to a node.
+type peerCall struct {
+	wounded, asked attemptSet
+	reply          *pontoonpb.TxnNodeReply
+}
+
+// attemptSet maps distinct attempts to their positions in a message.
+type attemptSet map[ids.Attempt]int
+
+func (s *attemptSet) add(a ids.Attempt) {
+	if *s == nil {
+		*s = attemptSet{}
+	}
+	if _, ok := (*s)[a]; !ok {
+		(*s)[a] = len(*s)
+	}
+}
+
+func (s attemptSet) toProto() []*pontoonpb.Attempt {
+	list := make([]*pontoonpb.Attempt, len(s))
+	for a, i := range s {
+		list[i] = wire.AttemptToProto(a)
+	}
+	return list
 }
 
 // attemptStatus is what a node reports about an attempt that it coordinates or has coordinated.
@@ -48,67 +67,19 @@ type attemptStatus struct {
 }
 
 func (p *peers) init(s *Service) {
-	p.s, p.nodes, p.unreachableSince = s, map[ids.NodeID]*peer{}, map[ids.NodeID]time.Duration{}
+	p.s, p.unreachableSince = s, map[ids.NodeID]time.Duration{}
+	p.queue = batching.New(batching.Config[ids.NodeID, peerCall]{Send: batching.Blocking(s.work, p.call), Capacity: peerRequestsMax})
 }
 
-// enqueue calls add with the peer of a node, and makes sure that a call will be sent.
-func (p *peers) enqueue(to ids.NodeID, add func(*peer)) bool {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	n := p.nodes[to]
-	if n == nil {
-		n = &peer{map[ids.Attempt]struct{}{}, map[ids.Attempt][]chan attemptStatus{}}
-		if !p.s.work.Run(func(work context.Context) { p.serve(work, to) }) {
-			return false
-		}
-		p.nodes[to] = n
-	}
-	add(n)
-	return true
-}
-
-// serve calls a node until nothing is queued for it.
-func (p *peers) serve(work context.Context, to ids.NodeID) {
-	for {
-		p.mu.Lock()
-		n := p.nodes[to]
-		if len(n.wounded) == 0 && len(n.asked) == 0 {
-			delete(p.nodes, to)
-			p.mu.Unlock()
-			return
-		}
-		p.nodes[to] = &peer{map[ids.Attempt]struct{}{}, map[ids.Attempt][]chan attemptStatus{}}
-		p.mu.Unlock()
-		p.call(work, to, n)
-	}
-}
-
-func (p *peers) call(work context.Context, to ids.NodeID, n *peer) {
+func (p *peers) call(work context.Context, to ids.NodeID, c *peerCall) (err error) {
 	ctx, cancel := context.WithTimeout(work, nodeCallTimeout)
 	defer cancel()
-	call := &pontoonpb.TxnNodeCall{}
-	for a := range n.wounded {
-		call.Wounded = append(call.Wounded, wire.AttemptToProto(a))
-	}
-	var asked []ids.Attempt
-	for a := range n.asked {
-		asked = append(asked, a)
-		call.Asked = append(call.Asked, wire.AttemptToProto(a))
-	}
 	p.s.metrics.nodeCalls.Inc()
-	reply, err := p.s.net.NodeCall(ctx, to, call)
-	if err == nil && len(reply.GetActive()) != len(asked) {
-		err = errors.New("txn: incomplete response from a node")
+	c.reply, err = p.s.net.NodeCall(ctx, to, &pontoonpb.TxnNodeCall{Wounded: c.wounded.toProto(), Asked: c.asked.toProto()})
+	if err == nil && len(c.reply.GetActive()) != len(c.asked) {
+		return errors.New("txn: incomplete response from a node")
 	}
-	for i, a := range asked {
-		got := attemptStatus{err: err}
-		if err == nil {
-			got.active, got.overdue = reply.Active[i], i < len(reply.Overdue) && reply.Overdue[i]
-		}
-		for _, ch := range n.asked[a] {
-			ch <- got // buffered, so this cannot block
-		}
-	}
+	return err
 }
 
 // ask asks the coordinator of an attempt whether it may still send steps of it.
@@ -116,16 +87,17 @@ func (p *peers) ask(ctx context.Context, a ids.Attempt) attemptStatus {
 	if a.Node == p.s.cfg.Node {
 		return p.s.statusOf(a)
 	}
-	ch := make(chan attemptStatus, 1)
-	if !p.enqueue(a.Node, func(n *peer) { n.asked[a] = append(n.asked[a], ch) }) {
-		return attemptStatus{err: context.Canceled}
-	}
+	b, _ := p.queue.Submit(a.Node, 0, func(c *peerCall) { c.asked.add(a) })
 	check := time.NewTicker(livenessPause)
 	defer check.Stop()
 	for {
 		select {
-		case got := <-ch:
-			return got
+		case <-b.Done():
+			if err := b.Wait(ctx); err != nil {
+				return attemptStatus{err: err}
+			}
+			i, reply := b.Data.asked[a], b.Data.reply
+			return attemptStatus{active: reply.Active[i], overdue: i < len(reply.Overdue) && reply.Overdue[i]}
 		case <-check.C:
 			if p.unreachableFor(a.Node) > 0 {
 				return attemptStatus{err: errUnreachable}
@@ -140,11 +112,7 @@ var errUnreachable = errors.New("txn: the coordinator's node is unreachable")
 
 // wound tells the coordinator of an attempt that an older transaction is waiting for its locks.
 func (p *peers) wound(a ids.Attempt) {
-	p.enqueue(a.Node, func(n *peer) {
-		if len(n.wounded) < woundsMax {
-			n.wounded[a] = struct{}{}
-		}
-	})
+	_, _ = p.queue.Submit(a.Node, 0, func(c *peerCall) { c.wounded.add(a) })
 }
 
 // unreachableFor returns how long a node has been unreachable, or 0 if it is alive. It samples liveness only when it

@@ -95,6 +95,7 @@ func New(cfg Config, deps Deps) (*Client, error) {
 		self: c.self, ranges: c.ranges, sender: c.sender, sequencer: c.sequencer, gets: gets,
 		ctx: c.served.Context(), calls: c.metrics.confirms, timeout: 2 * cfg.ElectionTimeout,
 	}
+	c.confirms.init()
 	return c, nil
 }
 

@@ -3,12 +3,10 @@ package rangeclient
 import (
 	"context"
 	"fmt"
-	"maps"
-	"slices"
-	"sync"
 	"sync/atomic"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/batching"
 	"github.com/pontoon-kv/pontoon/internal/revision/pace"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -29,31 +27,48 @@ type confirmer struct {
 	ctx       context.Context    // the parent of all calls
 	calls     prometheus.Counter // counts the calls for claims to other nodes
 	timeout   time.Duration      // per batch; readers retry until their own deadline
-	mu        struct {
-		sync.RWMutex
-		queues map[queueKey]*queue
-		closed bool
-	}
+
+	// Gets have their own queue, so that claims never wait for a replica or a disk. Neither needs a capacity: admission
+	// control limits the readers, and no batch stays for long.
+	claimQueue *batching.Queue[ids.NodeID, batch]
+	getQueue   *batching.Queue[ids.NodeID, batch]
 }
 
-// queueKey identifies a queue. Gets have their own, so that claims never wait for a replica or a disk.
-type queueKey struct {
-	node ids.NodeID
-	kind CallKind // CallConfirm or CallGets
+func (c *confirmer) init() {
+	c.claimQueue = batching.New(batching.Config[ids.NodeID, batch]{
+		Send: c.sendClaims, Ended: c.gets.readGets, Timeout: c.timeout, TimeoutErr: errExpired,
+		Meter: pace.Of(c.sequencer), Overlap: batching.Paced(1),
+	})
+	c.getQueue = batching.New(batching.Config[ids.NodeID, batch]{
+		Send: c.sendGets, Ended: c.gets.deliverGets, Timeout: c.timeout, TimeoutErr: errExpired,
+		BatchRequests: batchGetsMax, BatchBytes: batchBytesMax,
+		Meter: pace.Of(c.sequencer), CrowdSize: fewGets * fewGets, Overlap: c.gets.overlap, Returned: c.gets.returned,
+	})
+}
+
+func (c *confirmer) close() {
+	c.claimQueue.Close()
+	c.getQueue.Close()
 }
 
 // ticket identifies a reader's item in a batch.
 type ticket struct {
-	batch *batch // nil: the reader needs no claim
+	batch *claimsBatch // nil: the reader needs no claim
 	item  int
 	asked ids.NodeID
 }
 
 // join asks the leader of a range for a claim that is made after this call.
 func (c *confirmer) join(id ids.RangeID, gen ids.Generation, leader ids.NodeID) ticket {
-	q := c.queue(leader, CallConfirm)
-	t := q.add(confirmItem{id, gen})
-	q.pump()
+	t := c.add(confirmItem{id, gen}, leader)
+	t.batch.Flush()
+	return t
+}
+
+// add is join for a caller that flushes the batch itself.
+func (c *confirmer) add(it confirmItem, leader ids.NodeID) ticket {
+	t := ticket{asked: leader}
+	t.batch, _ = c.claimQueue.Add(leader, 1, 0, func(b *batch) { t.item = b.add(it) }) // wait returns the error
 	return t
 }
 
@@ -65,15 +80,13 @@ func (c *Client) askLeader(r *Route, attempt int) ticket {
 // askLeaders is askLeader for all ranges of a request, and appends the tickets. It sends nothing until all are
 // queued, so that each leader's node gets one call.
 func (c *Client) askLeaders(tickets []ticket, routes []*Route, attempt int) []ticket {
-	queues := make([]*queue, 0, 8)
+	first := len(tickets)
 	for _, r := range routes {
-		q := c.confirms.queue(c.leaders.of(r, attempt), CallConfirm)
-		tickets = append(tickets, q.add(confirmItem{r.desc.ID, r.desc.Generation}))
-		queues = append(queues, q)
+		tickets = append(tickets, c.confirms.add(confirmItem{r.desc.ID, r.desc.Generation}, c.leaders.of(r, attempt)))
 	}
 	c.confirms.prover().Together(func() {
-		for _, q := range queues {
-			q.pump()
+		for _, t := range tickets[first:] {
+			t.batch.Flush()
 		}
 	})
 	return tickets
@@ -85,32 +98,27 @@ func (c *Client) Pace() *pace.Meter { return pace.Of(c.sequencer) }
 // joinAll is like join for many ranges whose leaders are on one other node. All of them go into one batch.
 func (c *confirmer) joinAll(items []confirmItem, leader ids.NodeID) []ticket {
 	out := make([]ticket, len(items))
-	q := c.queue(leader, CallConfirm)
-	q.mu.Lock()
-	for i, it := range items {
-		out[i] = q.addLocked(it)
+	joined, _ := c.claimQueue.Add(leader, len(items), 0, func(b *batch) {
+		for i, it := range items {
+			out[i].item = b.add(it)
+		}
+	})
+	joined.Flush()
+	for i := range out {
+		out[i].batch, out[i].asked = joined, leader
 	}
-	q.mu.Unlock()
-	q.pump()
 	return out
 }
 
 // wait blocks until the batch has ended, and returns the claim.
 func (t ticket) wait(ctx context.Context) (rangegroup.Claim, error) {
-	b := t.batch
-	select {
-	case <-b.done:
-	default:
-		select {
-		case <-b.done:
-		case <-ctx.Done():
-			return rangegroup.Claim{}, ctx.Err()
-		}
+	if err := t.batch.Wait(ctx); err != nil {
+		return rangegroup.Claim{}, err
 	}
-	return b.claim(t.item)
+	return t.batch.Data.claims[t.item], t.batch.Data.errs[t.item]
 }
 
-// claim returns the claim for an item, once the batch has ended.
+// claim returns the claim for the item of a get, once the batch has ended.
 func (b *batch) claim(item int) (rangegroup.Claim, error) {
 	if b.err != nil {
 		return rangegroup.Claim{}, b.err
@@ -118,64 +126,32 @@ func (b *batch) claim(item int) (rangegroup.Claim, error) {
 	return b.claims[item], b.errs[item]
 }
 
-// queue returns the queue for one kind of call to a node. After close, it returns a closed one.
-func (c *confirmer) queue(node ids.NodeID, kind CallKind) *queue {
-	key := queueKey{node, kind}
-	c.mu.RLock()
-	q := c.mu.queues[key]
-	c.mu.RUnlock()
-	if q != nil {
-		return q
-	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if q = c.mu.queues[key]; q != nil {
-		return q
-	}
-	if c.mu.queues == nil {
-		c.mu.queues = make(map[queueKey]*queue)
-	}
-	q = &queue{confirmer: c, queueKey: key, timeout: c.timeout}
-	q.mu.window, q.mu.closed = pace.Window{Meter: pace.Of(c.sequencer), Wake: q.pump}, c.mu.closed
-	switch {
-	case kind == CallGets:
-		q.send, q.mu.crowd = q.sendGets, pace.Crowd{Meter: pace.Of(c.sequencer), Size: fewGets * fewGets}
-	case node == c.self:
-		q.send = q.confirmHere
-	default:
-		q.send = q.confirmThere
-	}
-	c.mu.queues[key] = q
-	return q
-}
-
-func (c *confirmer) close() {
-	c.mu.Lock()
-	c.mu.closed = true
-	queues := slices.Collect(maps.Values(c.mu.queues))
-	c.mu.Unlock()
-	for _, q := range queues {
-		q.close()
+func (c *confirmer) sendClaims(sent *claimsBatch) {
+	sent.Data.proof = c.prover().Offer()
+	if sent.To == c.self {
+		c.confirmHere(sent)
+	} else {
+		c.confirmThere(sent)
 	}
 }
 
 // confirmHere fetches a batch's claims from the leaders on this node.
-func (q *queue) confirmHere(b *batch) {
-	b.proof = q.confirmer.prover().Offer()
+func (c *confirmer) confirmHere(sent *claimsBatch) {
+	b := &sent.Data
 	var left atomic.Int64
 	left.Store(int64(len(b.items)))
-	claims, errs := make([]rangegroup.Claim, len(b.items)), make([]error, len(b.items))
+	b.claims, b.errs = make([]rangegroup.Claim, len(b.items)), make([]error, len(b.items))
 	done := func(i int, claim rangegroup.Claim, err error) {
-		if claims[i], errs[i] = claim, err; left.Add(-1) == 0 {
-			q.prove(b, claims, errs)
+		if b.claims[i], b.errs[i] = claim, err; left.Add(-1) == 0 {
+			c.prove(sent)
 		}
 	}
-	if r, ok := q.confirmer.ranges.(sharedRanges); ok {
+	if r, ok := c.ranges.(sharedRanges); ok {
 		r.ConfirmAllLocal(b.wireItems(), b.proof != nil, done)
 		return
 	}
 	for i, it := range b.items {
-		q.confirmer.confirmLocal(it, b.proof != nil, func(claim rangegroup.Claim, err error) { done(i, claim, err) })
+		c.confirmLocal(it, b.proof != nil, func(claim rangegroup.Claim, err error) { done(i, claim, err) })
 	}
 }
 
@@ -196,21 +172,19 @@ func (b *batch) wireItems() []*pontoonpb.ConfirmItem {
 }
 
 // confirmThere fetches a batch's claims from another node.
-func (q *queue) confirmThere(b *batch) {
-	c := q.confirmer
-	b.proof = c.prover().Offer()
+func (c *confirmer) confirmThere(sent *claimsBatch) {
+	b := &sent.Data
 	c.calls.Inc()
-	q.call(b, &pontoonpb.ConfirmCall{Items: b.wireItems(), OffersProof: b.proof != nil}, func(reply []byte, err error) {
+	call := &pontoonpb.ConfirmCall{Items: b.wireItems(), OffersProof: b.proof != nil}
+	c.call(sent.Context(c.ctx), sent.To, CallConfirm, call, func(reply []byte, err error) {
+		if err == nil {
+			b.claims, b.errs, err = c.decode(b.items, reply)
+		}
 		if err != nil {
-			q.finish(b, nil, nil, err)
+			sent.Finish(err)
 			return
 		}
-		claims, errs, err := c.decode(b.items, reply)
-		if err != nil {
-			q.finish(b, nil, nil, err)
-			return
-		}
-		q.prove(b, claims, errs)
+		c.prove(sent)
 	})
 }
 

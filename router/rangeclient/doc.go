@@ -75,7 +75,7 @@
 //	lookup.go        finds ranges; cache.go caches them; leaders.go finds their leaders, and decides about retries
 //	retry.go         the attempts of steps of transactions and leases, and of changes of ranges
 //	read.go          reads; confirm.go gets claims, settle.go resolves locks, serve.go reads for other nodes
-//	get.go           reads of one key; remoteget.go: on other nodes; queue.go batches them, and claims
+//	get.go           reads of one key; remoteget.go: on other nodes; batch.go batches them, and claims
 //	cold.go          reads of single keys that wait for the disk; scans.go: scans that wait for a CPU
 //	serializable.go  reads that need no leader; lagging.go: replicas that are behind; stream.go: large reads
 //	rotxn.go         a Txn over several ranges that only reads

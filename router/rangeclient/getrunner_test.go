@@ -41,7 +41,7 @@ func TestGetRunnerSkipsStalledReplica(t *testing.T) {
 		}
 		defer gr.tasks.Close()
 		begun := time.Now()
-		b := &batch{ended: begun, errs: make([]error, 2), claims: []rangegroup.Claim{{Revision: 20}, {Revision: 10, Floor: 5}}}
+		b := &batch{errs: make([]error, 2), claims: []rangegroup.Claim{{Revision: 20}, {Revision: 10, Floor: 5}}}
 		responses := make(chan *pb.RangeResponse, 2)
 		for _, id := range []ids.RangeID{stalled, healthy} {
 			g := &Get{
@@ -51,7 +51,7 @@ func TestGetRunnerSkipsStalledReplica(t *testing.T) {
 			g.item = b.add(g.of)
 			b.gets = append(b.gets, g)
 		}
-		gr.readGets(b)
+		gr.readGets(b, nil)
 		if resp := <-responses; resp.GetHeader().GetRevision() != 10 || time.Since(begun) != 0 {
 			t.Errorf("healthy replica: %v after %v", resp, time.Since(begun))
 		}

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/batching"
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/revision/pace"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -40,8 +41,6 @@ const (
 	fewGets = 8
 )
 
-func (gr *getRunner) few() bool { return gr.outstanding.Load() <= fewGets }
-
 // getThere puts a read into a batch of gets that has not been sent. It returns false if it cannot.
 func (c *confirmer) getThere(g *Get) bool {
 	if g.asked == c.self {
@@ -51,20 +50,11 @@ func (c *confirmer) getThere(g *Get) bool {
 	if err != nil {
 		return false
 	}
-	q := c.queue(g.asked, CallGets)
-	defer q.pump()
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	if q.mu.closed {
-		return false
-	}
-	b := q.nextLocked()
-	if len(b.gets) == batchGetsMax || b.bytes > 0 && b.bytes+len(request) > batchBytesMax {
-		b = q.openLocked()
-	}
-	g.item, b.gets = b.itemFor(g, request), append(b.gets, g)
-	c.gets.outstanding.Add(1)
-	return true
+	_, err = c.getQueue.Submit(g.asked, len(request), func(b *batch) {
+		g.item, b.gets = b.itemFor(g, request), append(b.gets, g)
+		c.gets.outstanding.Add(1)
+	})
+	return err == nil
 }
 
 // itemFor returns the index of the call item that serves a get, and adds one if necessary. Each get has passed its own
@@ -79,29 +69,36 @@ func (b *batch) itemFor(g *Get, request []byte) int {
 		}
 	}
 	b.calls = append(b.calls, &pontoonpb.GetItem{RangeId: id, Generation: gen, Auth: g.auth, Request: request})
-	b.bytes += len(request)
 	return len(b.calls) - 1
 }
 
 // sendGets sends a batch of gets.
-func (q *queue) sendGets(b *batch) {
-	q.call(b, &pontoonpb.GetsCall{Items: b.calls}, func(reply []byte, err error) {
+func (c *confirmer) sendGets(sent *getsBatch) {
+	b := &sent.Data
+	c.call(sent.Context(c.ctx), sent.To, CallGets, &pontoonpb.GetsCall{Items: b.calls}, func(reply []byte, err error) {
 		if err == nil {
 			b.reply, err = decodeGets(reply, len(b.calls))
 		}
-		q.finish(b, nil, nil, err)
+		sent.Finish(err)
 	})
 }
 
-// getsReturnedLocked adapts the queue to the load. A call costs a saturated node as much as several gets, so it asks for
+// overlap reports whether a batch should go ahead while others are in flight, to save latency. If gets wait for the
+// other node's CPU instead of the network, more calls would only slow it further.
+func (gr *getRunner) overlap(f *batching.Flow) bool {
+	n := int(gr.outstanding.Load())
+	return f.Calls < f.Crowd.Limit(n) && (n <= fewGets || f.Window.Open(f.Calls))
+}
+
+// returned adapts the queue to the load. A call costs a saturated node as much as several gets, so it asks for
 // fewer and larger ones. A lone client has nothing to batch, and is not delayed.
-func (q *queue) getsReturnedLocked(b *batch, took time.Duration) {
-	n, interval := int(q.confirmer.gets.outstanding.Load()), time.Duration(0)
+func (gr *getRunner) returned(f *batching.Flow, b *batch, took time.Duration) {
+	n, interval := int(gr.outstanding.Load()), time.Duration(0)
 	if n > 1 {
 		interval = time.Duration(b.reply.GetPacingUs()) * time.Microsecond
 	}
-	q.mu.crowd.Returned(took, n)
-	q.mu.window.Throttle(interval)
+	f.Crowd.Returned(took, n)
+	f.Window.Throttle(interval)
 }
 
 // PeerRestarted does nothing.
@@ -121,7 +118,8 @@ func decodeGets(reply []byte, gets int) (*pontoonpb.GetsReply, error) {
 }
 
 // deliverGets hands the results of a completed batch to its gets.
-func (gr *getRunner) deliverGets(b *batch) {
+func (gr *getRunner) deliverGets(b *batch, err error) {
+	b.ended, b.err = time.Now(), err
 	gr.outstanding.Add(-int64(len(b.gets)))
 	gr.runGets(b.gets, func(gets []*Get) {
 		for _, g := range gets {
@@ -180,11 +178,9 @@ func (c *Client) HandleGets(_ ids.NodeID, payload []byte, reply func([]byte, err
 		g.ctx, g.begun, g.asked = ctx, now, c.self
 		g.Done = func(resp *pb.RangeResponse) { s.done(i, resp, g.why.Load()) }
 	}
-	q := c.confirms.queue(c.self, CallConfirm)
-	if !q.addGets(gets...) {
-		failGets(gets, errClosed)
+	if err := c.confirms.getHere(c.self, gets...); err != nil {
+		failGets(gets, err)
 	}
-	q.pump()
 }
 
 func decodeGetsCall(payload []byte) ([]*Get, error) {

@@ -39,28 +39,29 @@ func (c *confirmer) confirmLocal(it confirmItem, unproven bool, done func(rangeg
 }
 
 // prove ends a batch once its claims are proven. Claims whose proof fails become errors.
-func (q *queue) prove(b *batch, claims []rangegroup.Claim, errs []error) {
+func (c *confirmer) prove(sent *claimsBatch) {
+	b, claims := &sent.Data, sent.Data.claims
 	i := slices.IndexFunc(claims, func(c rangegroup.Claim) bool { return c.Unproven != nil })
 	switch {
 	case i < 0:
-		q.finish(b, claims, errs, nil)
+		sent.Finish(nil)
 		return
 	case b.proof == nil:
-		q.finish(b, nil, nil, errors.New("malformed confirm reply: unexpected unproven claim"))
+		sent.Finish(errors.New("malformed confirm reply: unexpected unproven claim"))
 		return
 	}
 	a := claims[i].Unproven
-	q.confirmer.prover().Resume(b.proof, a).Then(func(proven bool) {
+	c.prover().Resume(b.proof, a).Then(func(proven bool) {
 		for i := range claims {
 			if !a.Equal(claims[i].Unproven) {
 				continue
 			}
 			if claims[i].Unproven = nil; !proven {
 				claims[i] = rangegroup.Claim{}
-				errs[i] = &ids.UnavailableError{Range: b.items[i].id, Reason: "failed to prove the sequencer's response"}
+				b.errs[i] = &ids.UnavailableError{Range: b.items[i].id, Reason: "failed to prove the sequencer's response"}
 			}
 		}
-		q.prove(b, claims, errs) // during a failover, the claims may come from several sequencers
+		c.prove(sent) // during a failover, the claims may come from several sequencers
 	})
 }
 

@@ -62,6 +62,7 @@ func TestReaderProvesClaims(t *testing.T) {
 				self: 1, ranges: &fakeNode{}, sender: leader, sequencer: sequencerWithProver{prover: prover},
 				gets: &getRunner{}, ctx: t.Context(), calls: &fakeCounter{}, timeout: time.Second,
 			}
+			confirms.init()
 			defer confirms.close()
 			claim, err := confirms.join(ids.FirstUserRange, 1, 2).wait(t.Context())
 			if (err == nil) != c.served || (claim.Revision == 49) != c.served || claim.Unproven != nil {

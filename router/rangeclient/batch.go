@@ -1,0 +1,77 @@
+package rangeclient
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/internal/batching"
+	"github.com/pontoon-kv/pontoon/internal/revision/vouch"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/pontoon-kv/pontoon/rangegroup"
+	"google.golang.org/protobuf/proto"
+)
+
+// Reads reach a node in batches. A reader only joins a batch that has not been sent yet. So the leader makes the claim
+// after the read started, which is what makes reads linearizable.
+
+var errClosed = batching.ErrClosed
+
+type (
+	claimsBatch = batching.Batch[ids.NodeID, batch]
+	getsBatch   = batching.Batch[ids.NodeID, batch]
+)
+
+// batch is the content of one call: requests for claims, or gets for the other node to serve.
+type batch struct {
+	// Guarded by the queue until the batch is sent, then fixed.
+	items []confirmItem
+	index map[confirmItem]int
+	gets  []*Get
+	calls []*pontoonpb.GetItem // instead of items: one for each distinct get
+
+	// Set by the call. They must not be read if the batch has failed.
+	proof  *vouch.Proof // started after all readers had joined; if nil, the leader obtains the proof
+	claims []rangegroup.Claim
+	errs   []error
+	reply  *pontoonpb.GetsReply
+
+	// Set for its gets when it has ended.
+	ended time.Time
+	err   error
+}
+
+// add returns the index of an item in a batch. Equal items share one index.
+func (b *batch) add(it confirmItem) int {
+	const few = 8
+	if b.index == nil {
+		if i := slices.Index(b.items, it); i >= 0 {
+			return i
+		}
+		if len(b.items) >= few {
+			b.index = make(map[confirmItem]int, 4*few)
+			for i, o := range b.items {
+				b.index[o] = i
+			}
+		}
+	}
+	if i, ok := b.index[it]; ok {
+		return i
+	}
+	b.items = append(b.items, it)
+	if b.index != nil {
+		b.index[it] = len(b.items) - 1
+	}
+	return len(b.items) - 1
+}
+
+// call sends a batch's message to a node.
+func (c *confirmer) call(ctx context.Context, to ids.NodeID, kind CallKind, m proto.Message, done func(reply []byte, err error)) {
+	payload, err := proto.Marshal(m)
+	if err != nil {
+		done(nil, err)
+		return
+	}
+	c.sender.Go(ctx, to, kind, payload, done)
+}
