@@ -652,6 +652,7 @@ type GetResult struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Response      []byte                 `protobuf:"bytes,1,opt,name=response,proto3" json:"response,omitempty"` // an etcdserverpb.RangeResponse
 	Error         *Error                 `protobuf:"bytes,2,opt,name=error,proto3" json:"error,omitempty"`
+	WaitUs        uint32                 `protobuf:"varint,3,opt,name=wait_us,json=waitUs,proto3" json:"wait_us,omitempty"` // how long the get waited for its replica to apply earlier writes
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -698,6 +699,13 @@ func (x *GetResult) GetError() *Error {
 		return x.Error
 	}
 	return nil
+}
+
+func (x *GetResult) GetWaitUs() uint32 {
+	if x != nil {
+		return x.WaitUs
+	}
+	return 0
 }
 
 // ConfirmCall asks a node for a fresh claim on each of the ranges that it leads.
@@ -1863,10 +1871,11 @@ const file_range_proto_rawDesc = "" +
 	"duplicates\"X\n" +
 	"\tGetsReply\x12.\n" +
 	"\aresults\x18\x01 \x03(\v2\x14.pontoonpb.GetResultR\aresults\x12\x1b\n" +
-	"\tpacing_us\x18\x02 \x01(\rR\bpacingUs\"O\n" +
+	"\tpacing_us\x18\x02 \x01(\rR\bpacingUs\"h\n" +
 	"\tGetResult\x12\x1a\n" +
 	"\bresponse\x18\x01 \x01(\fR\bresponse\x12&\n" +
-	"\x05error\x18\x02 \x01(\v2\x10.pontoonpb.ErrorR\x05error\"^\n" +
+	"\x05error\x18\x02 \x01(\v2\x10.pontoonpb.ErrorR\x05error\x12\x17\n" +
+	"\await_us\x18\x03 \x01(\rR\x06waitUs\"^\n" +
 	"\vConfirmCall\x12,\n" +
 	"\x05items\x18\x01 \x03(\v2\x16.pontoonpb.ConfirmItemR\x05items\x12!\n" +
 	"\foffers_proof\x18\x02 \x01(\bR\voffersProof\"H\n" +

@@ -20,7 +20,7 @@ var errClosed = batching.ErrClosed
 
 type (
 	claimsBatch = batching.Batch[ids.NodeID, batch]
-	getsBatch   = batching.Batch[ids.NodeID, batch]
+	getsBatch   = batching.Batch[getsKey, batch]
 )
 
 // batch is the content of one call: requests for claims, or gets for the other node to serve.

@@ -34,6 +34,8 @@ type Route struct {
 	local bool
 	// leader is the node that probably leads the range, or 0 if that is unknown. Responses and errors update it.
 	leader atomic.Uint64
+	// delay decides which other ranges share its batches of gets.
+	delay delayClass
 	// leaderless counts the attempts that have found no leader.
 	leaderless atomic.Uint64
 	// lookedUp is when the directory was last asked because of them.

@@ -31,7 +31,7 @@ type confirmer struct {
 	// Gets have their own queue, so that claims never wait for a replica or a disk. Neither needs a capacity: admission
 	// control limits the readers, and no batch stays for long.
 	claimQueue *batching.Queue[ids.NodeID, batch]
-	getQueue   *batching.Queue[ids.NodeID, batch]
+	getQueue   *batching.Queue[getsKey, batch]
 }
 
 func (c *confirmer) init() {
@@ -39,7 +39,7 @@ func (c *confirmer) init() {
 		Send: c.sendClaims, Ended: c.gets.readGets, Timeout: c.timeout, TimeoutErr: errExpired,
 		Meter: pace.Of(c.sequencer), Overlap: batching.Paced(1),
 	})
-	c.getQueue = batching.New(batching.Config[ids.NodeID, batch]{
+	c.getQueue = batching.New(batching.Config[getsKey, batch]{
 		Send: c.sendGets, Ended: c.gets.deliverGets, Timeout: c.timeout, TimeoutErr: errExpired,
 		BatchRequests: batchGetsMax, BatchBytes: batchBytesMax,
 		Meter: pace.Of(c.sequencer), CrowdSize: fewGets * fewGets, Overlap: c.gets.overlap, Returned: c.gets.returned,

@@ -27,7 +27,7 @@ import (
 //	getThere ─► queue ─► CallGets ─► HandleGets ─► claims ─► reads ─► one reply ─► deliverGets
 //
 // The reply waits for all its gets, so the other node declines any that would delay it or not fit. Read retries those
-// in separate calls.
+// in separate calls. Ranges that are merely slow get their own batches: see delayclass.go.
 //
 // Identical gets of a batch share one item, so a hot key costs its leader one read per batch, and the rest of the work
 // stays on the clients' nodes.
@@ -50,7 +50,7 @@ func (c *confirmer) getThere(g *Get) bool {
 	if err != nil {
 		return false
 	}
-	_, err = c.getQueue.Submit(g.asked, len(request), func(b *batch) {
+	_, err = c.getQueue.Submit(getsKey{g.asked, g.route.delay.at(g.begun)}, len(request), func(b *batch) {
 		g.item, b.gets = b.itemFor(g, request), append(b.gets, g)
 		c.gets.outstanding.Add(1)
 	})
@@ -75,7 +75,7 @@ func (b *batch) itemFor(g *Get, request []byte) int {
 // sendGets sends a batch of gets.
 func (c *confirmer) sendGets(sent *getsBatch) {
 	b := &sent.Data
-	c.call(sent.Context(c.ctx), sent.To, CallGets, &pontoonpb.GetsCall{Items: b.calls}, func(reply []byte, err error) {
+	c.call(sent.Context(c.ctx), sent.To.node, CallGets, &pontoonpb.GetsCall{Items: b.calls}, func(reply []byte, err error) {
 		if err == nil {
 			b.reply, err = decodeGets(reply, len(b.calls))
 		}
@@ -99,6 +99,7 @@ func (gr *getRunner) returned(f *batching.Flow, b *batch, took time.Duration) {
 	}
 	f.Crowd.Returned(took, n)
 	f.Window.Throttle(interval)
+	b.classify(took)
 }
 
 // PeerRestarted does nothing.
@@ -176,7 +177,7 @@ func (c *Client) HandleGets(_ ids.NodeID, payload []byte, reply func([]byte, err
 	now := time.Now()
 	for i, g := range gets {
 		g.ctx, g.begun, g.asked = ctx, now, c.self
-		g.Done = func(resp *pb.RangeResponse) { s.done(i, resp, g.why.Load()) }
+		g.Done = func(resp *pb.RangeResponse) { s.done(i, g, resp) }
 	}
 	if err := c.confirms.getHere(c.self, gets...); err != nil {
 		failGets(gets, err)
@@ -229,11 +230,11 @@ type servedGets struct {
 }
 
 // done takes a get's response, or the reason why it has none. The last one sends the reply.
-func (s *servedGets) done(i int, resp *pb.RangeResponse, why *error) {
+func (s *servedGets) done(i int, g *Get, resp *pb.RangeResponse) {
 	var response []byte
 	var err error
 	if resp == nil {
-		err = *why
+		err = *g.why.Load()
 	} else {
 		response, err = proto.Marshal(resp)
 	}
@@ -244,6 +245,7 @@ func (s *servedGets) done(i int, resp *pb.RangeResponse, why *error) {
 	}
 	s.mu.room -= len(response)
 	s.mu.results[i].Response, s.mu.results[i].Error = response, declined(err)
+	s.mu.results[i].WaitUs = uint32(g.waited.Microseconds())
 	s.mu.left--
 	last := s.mu.left == 0
 	s.mu.Unlock()
@@ -282,8 +284,13 @@ func (gr *getRunner) readForOthers(b *batch, gets []*Get) {
 		return
 	}
 	limit := min(gr.applies.Limit(max(b.ended.Sub(g.begun), pace.Of(gr.sequencer).RoundTrip())), gr.electionTimeout)
-	if gr.awaitApplied(id, index, limit) {
-		gr.applies.Observe(time.Since(begun))
+	applied := gr.awaitApplied(id, index, limit)
+	waited := time.Since(begun)
+	for _, g := range gets {
+		g.waited = waited
+	}
+	if applied {
+		gr.applies.Observe(waited)
 		gr.readEach(b, gets)
 		return
 	}
