@@ -172,6 +172,9 @@ func (s *kvServer) RangeStream(req *pb.RangeRequest, out pb.KV_RangeStreamServer
 	if err := rt.quotas.admit(ctx, req); err != nil {
 		return err
 	}
+	if err := s.awaitRanges(ctx, req); err != nil {
+		return err
+	}
 	g, err := rt.memory.Take(ctx, budget.Lists, rt.flowOf(ctx, req.Key), chunkBytes)
 	if err != nil {
 		return rt.refused(ctx, err)
@@ -189,6 +192,22 @@ func (s *kvServer) RangeStream(req *pb.RangeRequest, out pb.KV_RangeStreamServer
 		}
 		return out.Send(&pb.RangeStreamResponse{RangeResponse: chunk})
 	})
+}
+
+// awaitRanges keeps streams that wait for an unavailable range from taking all the memory for lists. Once that is getting
+// short, a stream first counts its keys, which needs the same ranges and little memory.
+func (s *kvServer) awaitRanges(ctx context.Context, req *pb.RangeRequest) error {
+	if memory := s.rt.memory; memory.Has(budget.Lists, memory.Most(budget.Lists)/2) {
+		return nil
+	}
+	count := &pb.RangeRequest{Key: req.Key, RangeEnd: req.RangeEnd, Revision: req.Revision, Serializable: req.Serializable, CountOnly: true}
+	turn, err := s.rt.awaitTurn(ctx, readCost(count), 0, func() inflight.Lane { return readLane(s.rt.client, count, 0) })
+	if err != nil {
+		return err
+	}
+	_, err = s.rt.small(ctx, count)
+	turn.Done(err)
+	return err
 }
 
 // Compact implements etcdserverpb.KVServer.
