@@ -115,6 +115,7 @@ func New(cfg Config, deps Deps) (*Router, error) {
 	rt.gate = inflight.New(inflight.Config{
 		// Heartbeats compete with admitted requests for the CPU, so these must finish well within an election timeout.
 		Target: max(cfg.ElectionTimeout, time.Second) / 2, WaitMax: rt.timeout,
+		GetBytes: readBytes, ScanBytes: 2 * int64(cfg.FirstReadBytes),
 		Client: guard.Address, User: rt.competingUser, Memory: rt.memory, Registerer: cfg.Registerer,
 	})
 	rt.catchUp.begun = time.Now()

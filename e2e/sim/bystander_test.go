@@ -101,13 +101,13 @@ func (r *bystanderRig) lead(a *keysAndLeases, leader int) {
 	})
 }
 
-// flood starts clients of the victim for each node and kind of request.
-func (r *bystanderRig) flood(clients int) (stop func()) {
+// flood starts clients of the victim for each node and each of some kinds of request.
+func (r *bystanderRig) flood(clients int, kinds []string) (stop func()) {
 	ctx, cancel := context.WithCancel(r.ctx)
 	var wg sync.WaitGroup
 	for range clients {
 		for _, i := range bystanderNodes {
-			for _, kind := range bystanderRequests {
+			for _, kind := range kinds {
 				wg.Go(func() {
 					for clock.Sleep(ctx, 20*time.Millisecond) {
 						_ = r.victim.request(ctx, r.Node(i), kind)
@@ -152,14 +152,14 @@ func (r *bystanderRig) latencies(over time.Duration) map[string]time.Duration {
 }
 
 // testBystander compares the bystander's latencies in an idle cluster with those while the victim floods its impaired ranges.
-func testBystander(t *testing.T, clients int, over time.Duration, impair func(*bystanderRig)) {
+func testBystander(t *testing.T, clients int, kinds []string, over time.Duration, impair func(*bystanderRig)) {
 	longtest.Skip(t)
 	seeds(t, func(t *testing.T, seed uint64) {
 		r := newBystanderRig(t, seed)
-		r.flood(1)() // caches the routes
+		r.flood(1, bystanderRequests)() // caches the routes
 		before := r.latencies(time.Second)
 		impair(r)
-		defer r.flood(clients)()
+		defer r.flood(clients, kinds)()
 		time.Sleep(300 * time.Millisecond)
 		for name, took := range r.latencies(over) {
 			report := t.Logf
@@ -177,23 +177,31 @@ func (r *bystanderRig) moveAway() {
 }
 
 func TestBystanderOfDistantFollowers(t *testing.T) {
-	testBystander(t, 20, time.Second, (*bystanderRig).moveAway)
+	testBystander(t, 20, bystanderRequests, time.Second, (*bystanderRig).moveAway)
 }
 
 func TestBystanderOfDistantLeader(t *testing.T) {
-	testBystander(t, 20, time.Second, func(r *bystanderRig) {
+	testBystander(t, 20, bystanderRequests, time.Second, func(r *bystanderRig) {
 		r.lead(r.victim, 6)
 		r.moveAway()
 	})
 }
 
 func TestBystanderOfSlowDisks(t *testing.T) {
-	testBystander(t, 20, time.Second, func(r *bystanderRig) {
+	testBystander(t, 20, bystanderRequests, time.Second, func(r *bystanderRig) {
 		r.SlowDisk(6, 80*time.Millisecond)
 		r.SlowDisk(7, 80*time.Millisecond)
 	})
 }
 
 func TestBystanderOfLostQuorum(t *testing.T) {
-	testBystander(t, 300, 8*time.Second, (*bystanderRig).failAside)
+	testBystander(t, 300, bystanderRequests, 8*time.Second, (*bystanderRig).failAside)
+}
+
+// TestBystanderOfWaitingGets has more gets wait than the memory for reads can hold.
+func TestBystanderOfWaitingGets(t *testing.T) {
+	testBystander(t, 2000, []string{"get"}, 5*time.Second, func(r *bystanderRig) {
+		r.failAside()
+		_ = r.victim.request(r.ctx, r.Node(3), "put") // an idle leader would keep serving reads
+	})
 }

@@ -46,6 +46,8 @@ type Config struct {
 	Target time.Duration
 	// WaitMax is how long a request may be queued.
 	WaitMax time.Duration
+	// GetBytes and ScanBytes are the memory that an admitted read of a key or of a span reserves.
+	GetBytes, ScanBytes int64
 	// Client names the party that a request belongs to. Each gets the same number of turns.
 	Client func(context.Context) string
 	// User names the user of a request, or returns "" if the cluster is not shared. It is called only under load.

@@ -4,6 +4,7 @@ import (
 	"container/list"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
@@ -42,6 +43,8 @@ type lane struct {
 	latency  time.Duration // the recent peak of successful requests, or an estimate if they all time out
 	served   time.Time     // when a request last succeeded
 	requests int           // queued or in flight
+	admitted int64         // requests in flight, of any age
+	reserves int64         // the memory for reads that each of them holds
 	base     *baseline     // nil unless it belongs to a heavy user
 
 	// flying is the cost in flight that was admitted in this period, and in the one before. Older requests do not
@@ -86,15 +89,33 @@ func newLane(g *Gate, key Lane) *lane {
 	if key.Local && key.Kind == 0 {
 		l.least *= localGetsFactor
 	}
+	switch {
+	case key.Kind&(Write|Large|Leased) != 0:
+	case key.Kind&Scan != 0:
+		l.reserves = g.cfg.ScanBytes
+	default:
+		l.reserves = g.cfg.GetBytes
+	}
 	return l
 }
 
 func (l *lane) inFlight() float64 { return float64(l.flying[0] + l.flying[1]) }
 
+// withinShare reports whether the lane holds less of the memory for reads than is still free. So lanes whose ranges stop
+// responding leave some for the others, however large their windows are. The fixed limit covers requests that are admitted
+// together, and have yet to reserve their memory.
+func (l *lane) withinShare() bool {
+	held, memory := l.admitted*l.reserves, l.gate.cfg.Memory
+	return held == 0 || held < memory.Most(budget.Reads)/2 && memory.Has(budget.Reads, held)
+}
+
 // admit starts a request if the window has room.
 func (l *lane) admit(t *Ticket, now time.Time) bool {
 	if now.Sub(l.aged) >= l.length {
 		l.flying, l.period, l.aged = [2]int64{0, l.flying[0]}, l.period+1, now
+	}
+	if !l.withinShare() {
+		return false
 	}
 	// The minimum window yields to short deadlines, and to very late responses, as when many nodes send to one.
 	// Lateness counts twice, because late requests also drop out of flying.
@@ -106,6 +127,7 @@ func (l *lane) admit(t *Ticket, now time.Time) bool {
 	}
 	l.window = max(l.window, l.inFlight())
 	l.flying[0] += t.cost
+	l.admitted++
 	t.begun, t.period = now, l.period
 	return true
 }
@@ -113,6 +135,7 @@ func (l *lane) admit(t *Ticket, now time.Time) bool {
 // finish adjusts the window by the latency of a request. Over one round trip it doubles if requests take no time, stays
 // if they take the target, and at worst halves. A quick failure proves no capacity, nor does a window that is mostly unused.
 func (l *lane) finish(t *Ticket, now time.Time, succeeded bool) {
+	l.admitted--
 	took := now.Sub(t.begun)
 	slack := 1 - took.Seconds()/t.target.Seconds()
 	if l.base != nil {
