@@ -179,7 +179,10 @@ func (a *application) checkServed(nodes []*Node) {
 	var wg sync.WaitGroup
 	for _, n := range nodes {
 		wg.Go(func() {
-			a.run.expect(servedWithin, fmt.Sprintf("node %d serves %v", n.index, a), func(ctx context.Context) error {
+			a.run.expect(servedWithin, fmt.Sprintf("node %d serves %v", n.index, a), func(context.Context) error {
+				// With lowered thresholds, a list takes many round trips.
+				ctx, cancel := context.WithTimeout(context.Background(), servedWithin/2)
+				defer cancel()
 				if err := a.audit(ctx, n); err != nil {
 					return err
 				}
