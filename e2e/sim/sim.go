@@ -224,7 +224,7 @@ func (c *Cluster) config(n *Node) *node.Config {
 	}
 	cfg.CPUs = func() (used, cpus float64) { return 0, 0 } // those of the test's process say nothing
 	trace := n.tracer()
-	cfg.RaftTrace, cfg.OnLogWrite = trace, n.checkLogWrite
+	cfg.RaftTrace, cfg.OnLogWrite = trace, n.logWriteChecker()
 	cfg.SyncDelay = func() {
 		trace(rafttrace.Event{Point: beforeSync})
 		n.syncs.wait()

@@ -29,7 +29,17 @@ func (f *floors) begin(op *history.Op, seen int64) {
 	}
 }
 
-// checkLogWrite is node.Config.OnLogWrite.
+// logWriteChecker returns node.Config.OnLogWrite for the node's next process. Like tracer, it ignores that process after
+// a crash, when its writes no longer reach the disk.
+func (n *Node) logWriteChecker() func(value []byte, revision ids.Revision) {
+	deaths := n.points.deaths.Load()
+	return func(value []byte, revision ids.Revision) {
+		if n.points.deaths.Load() == deaths || n.points.stopped.Load() == deaths+1 {
+			n.checkLogWrite(value, revision)
+		}
+	}
+}
+
 func (n *Node) checkLogWrite(value []byte, revision ids.Revision) {
 	if n.c.opt.CheckRaft {
 		if err := n.c.ceiling.use(revision); err != nil {
