@@ -7,18 +7,17 @@ import (
 	"math/rand/v2"
 	"slices"
 	"testing"
-	"time"
 
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"go.etcd.io/etcd/api/v3/mvccpb"
-	"google.golang.org/protobuf/proto"
-
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/proto/wire"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval/evaltest"
 	"github.com/pontoon-kv/pontoon/storage"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	"google.golang.org/protobuf/proto"
 )
 
 // TestPlanShowsEnough compares two evaluations of a request: one on the state that its plan shows of the
@@ -80,7 +79,7 @@ func contentsOf(store *evaltest.Store) func(ids.Span, ids.Revision) []*mvccpb.Ke
 }
 
 func compareEvaluations(t *testing.T, stateOf func(*generator, *evaltest.Store, *eval.Plan, []*part) countingState) {
-	seed := uint64(time.Now().UnixNano())
+	seed := longtest.NextSeed(t)
 	t.Logf("seed %d", seed)
 	g := generator{rand.New(rand.NewPCG(seed, 0))}
 	store := evaltest.New()

@@ -383,7 +383,7 @@ func TestSchedules(t *testing.T) {
 			seeds := []uint64{*seedFlag}
 			if *seedFlag == 0 {
 				seeds = nil
-				base := uint64(time.Now().UnixNano())
+				base := longtest.NextSeed(t)
 				for n := range longtest.Pick(4, *seedsFlag) {
 					seeds = append(seeds, base+n)
 				}
