@@ -16,7 +16,7 @@ func (s *Service) Outlook(h *rangegroup.Held) string {
 	case h.Ending:
 		return "it is decided; the locks are released once the decision is applied here"
 	case s.cfg.Breakers.Blocks(keySpan(h.Anchor)):
-		return "the anchor range is not responding; the locks are held until it does"
+		return "the anchor range is not responding; the locks are held until it does, or is recovered (see `pontoon cluster status`)"
 	case s.peers.unreachableFor(h.Attempt.Node) > 0:
 		return "its coordinator is unreachable; " + asked
 	case left > 0:

@@ -123,7 +123,7 @@ func printRecoveryPlan(w io.Writer, plan *pontoonpb.RecoveryReport) error {
 	for _, r := range plan.Ranges {
 		if d := wire.DescriptorFromProto(r.Range); d.ID != ids.PlacementRange && ids.UserSpace.Covers(d.Span) {
 			fmt.Fprintln(w, "Acknowledged writes may be lost, and cross-range transactions may be left partly applied.\n"+
-				"History will be compacted, so watchers of these ranges have to list again.")
+				"The history of all ranges will be compacted. Watchers of these ranges, and any that resume, have to list again.")
 			break
 		}
 	}
