@@ -39,6 +39,7 @@ func (l *input) finalLocked(c Claim) ids.Revision {
 		return c.Revision
 	}
 	m, d, now := l.m, &l.m.mu.detours, time.Now()
+	l.lockedAt = c.Deleting.Revision
 	for _, lock := range c.Deleting.Locks {
 		// Only a transaction at its edge keeps a detour. Otherwise one stuck lock would keep the detours around all
 		// others, and they would get ever narrower.
@@ -75,16 +76,12 @@ func (m *fanIn) divert(context.Context) {
 	m.h.move(movers, known)
 }
 
-// holdingLocked returns the long-held locks that still hold inputs back.
+// holdingLocked returns the long-held locks that still hold inputs back. A lock's own bound does not show that: an input
+// can be stuck above it, because of an entry just ahead of the Prepare, or a promise that only an earlier leader knew.
 func (m *fanIn) holdingLocked() (locks []deleting.Lock) {
 	for _, l := range m.mu.inputs {
-		if l.parked {
-			continue
-		}
-		for _, lock := range l.locks {
-			if lock.Final >= l.vp {
-				locks = append(locks, lock)
-			}
+		if !l.parked && l.vp < l.lockedAt {
+			locks = append(locks, l.locks...)
 		}
 	}
 	return locks

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/revision/deleting"
+	"github.com/pontoon-kv/pontoon/proto/ids"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
@@ -137,5 +138,21 @@ func TestProgressBesideStuckLock(t *testing.T) {
 		time.Sleep(2 * detourLingers)
 		s.progress()
 		s.want("-1 @2")
+	})
+}
+
+// TestStuckLockBelowFrontier: a new leader reports a lock with a lower bound than its predecessor has already claimed.
+func TestStuckLockBelowFrontier(t *testing.T) {
+	inBubble(t, Config{}, func(s *service) {
+		s.create(&pb.WatchCreateRequest{Key: []byte("a")})
+		s.want("0 @1 created")
+		s.put("a", "1")
+		s.want("0 @2 a@2=1")
+		s.loseAnchor("m")
+		s.c.mu.Lock()
+		s.c.locked[string(ids.UserKey([]byte("m")))] = 1
+		s.c.mu.Unlock()
+		s.put("a", "2")
+		s.want("0 @4 a@4=2")
 	})
 }

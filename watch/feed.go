@@ -183,7 +183,8 @@ type input struct {
 	doubted  bool         // the timer has fired: request another claim
 	appended ids.Revision // the greatest revision in an entry of the range that the node has appended
 
-	locks []deleting.Lock // the long-held locks in its span, as of its last claim
+	locks    []deleting.Lock // the long-held locks in its span, as of its last claim
+	lockedAt ids.Revision    // the revision that they kept that claim from reaching
 
 	node   *leaderNode     // the node whose node claims cover it; nil if it needs its own claims
 	listed nodeclaim.Range // its range's entry in that node's latest claims
