@@ -6,6 +6,7 @@ import (
 	"math/rand/v2"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -19,13 +20,19 @@ import (
 )
 
 // replicaStopper stops a replica at the end of its next turn, as a panic of the Raft library does.
-type replicaStopper struct{ doomed [6]atomic.Uint64 } // a range for each node
+type replicaStopper struct {
+	doomed [6]atomic.Uint64 // a range for each node
+	voters [6]sync.Map      // for each node, how many voters its replicas know of, by range
+}
 
 func (s *replicaStopper) configure(i int, cfg *node.Config) {
 	trace := cfg.RaftTrace
 	cfg.RaftTrace = func(e rafttrace.Event) {
 		if e.Point == rafttrace.BeforeSend && s.doomed[i].CompareAndSwap(uint64(e.Range.ID), 0) {
 			panic("injected replica failure")
+		}
+		if e.Point == rafttrace.BeforeSend {
+			s.voters[i].Store(e.Range.ID, e.Range.Voters())
 		}
 		if trace != nil {
 			trace(e)
@@ -100,7 +107,15 @@ func TestReplicaStops(t *testing.T) {
 				awaitTolerance(c, other, 1, "")
 				awaitReconciled(c, other, 10*time.Second)
 				// Status follows the leader, which applies the promotion one message before the followers learn of its commit.
-				time.Sleep(10 * time.Millisecond)
+				// "The range is unavailable" if the leader fails in between.
+				c.Eventually(time.Second, "the followers know of the promotion", func() error {
+					for i := 1; i <= c.Size(); i++ {
+						if n, _ := stopper.voters[i].Load(tc.r); n != c.Size() {
+							return fmt.Errorf("node %d knows of %v voters", i, n)
+						}
+					}
+					return nil
+				})
 				c.Kill(other)
 				time.Sleep(5 * time.Second)
 				mustPut(t, c, victim, "k", "2")
