@@ -89,6 +89,7 @@ func TestSimultaneousCandidates(t *testing.T) {
 		defer c.close()
 		r := c.ranges[0]
 		c.eventually(20*time.Second, "all sleep", func() bool { return c.asleep() == 3 })
+		time.Sleep(time.Second) // right after the nodes have started, the tie is not always broken
 		gone := c.leader(r)
 		term := gone.host.Group(r).Status().Term
 		if err := gone.host.Remove(r); err != nil {
