@@ -157,7 +157,7 @@ func TestCohortsComeApart(t *testing.T) {
 func TestSlowRangeDelaysOnlyItsUsers(t *testing.T) {
 	longtest.Skip(t)
 	const distance = 80 * time.Millisecond
-	for _, c := range []struct{ once, theirs string }{{"gh", "gh"}, {"ah", "gh"}, {"ah", "ah"}} {
+	for _, c := range []struct{ before, theirs string }{{"gh", "gh"}, {"ah", "gh"}, {"ah", "ah"}} {
 		loaded(t, time.Millisecond, func(t *testing.T, w *world) {
 			rangePerLetter(w)
 			w.intercept = func(_ context.Context, key []byte, _, _ proto.Message) (bool, error) {
@@ -166,7 +166,7 @@ func TestSlowRangeDelaysOnlyItsUsers(t *testing.T) {
 				}
 				return false, nil
 			}
-			putInRanges(t, w, 1, 1, func(int) string { return c.once })
+			putInRanges(t, w, 1, lateStreak, func(int) string { return c.before })
 			var wg sync.WaitGroup
 			wg.Go(func() { putInRanges(t, w, 130, 6, func(int) string { return c.theirs }) })
 			time.Sleep(2 * (lateStreak + 1) * distance) // a flight takes two steps

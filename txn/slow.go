@@ -47,15 +47,15 @@ func (l lateRanges) observe(parts []*part) {
 }
 
 // firstLimit returns the latency above which even the first response of an attempt is late. There is such a limit only
-// if at least half of the ranges were late before, so that all of them may be distant.
+// if at least half of the ranges are known to be slow, so that all of them may be distant.
 func (l lateRanges) firstLimit(parts []*part) (limit time.Duration) {
-	late := 0
+	slow := 0
 	for _, p := range parts {
-		if r, ok := l[p.desc.ID]; ok {
-			late, limit = late+1, max(limit, r.limit)
+		if l.slow(p.desc) {
+			slow, limit = slow+1, max(limit, l[p.desc.ID].limit)
 		}
 	}
-	if 2*late < len(parts) {
+	if 2*slow < len(parts) {
 		return math.MaxInt64
 	}
 	return limit
