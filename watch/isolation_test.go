@@ -162,7 +162,7 @@ func TestLostPreviousVersion(t *testing.T) {
 
 // TestSlowPreviousVersion: a watcher advances even if every fetch takes longer than its stream would wait.
 func TestSlowPreviousVersion(t *testing.T) {
-	src := &hanging{delay: 2 * fetchWait}
+	src := &hanging{delay: 2 * time.Duration(fetchWaitMs.Get()) * time.Millisecond}
 	withSource(t, Config{}, src.over, func(s *service) {
 		s.put("a", "1")
 		s.create(&pb.WatchCreateRequest{Key: []byte("a"), PrevKv: true})

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 )
 
@@ -12,8 +13,8 @@ import (
 // the one watcher is postponed: its unsent responses are dropped, and it catches up from the first of them once the
 // version can be read.
 
-// fetchWait is how long a stream waits for a previous version. It exceeds the backlog that a cold disk may have.
-const fetchWait = 2 * time.Second
+// fetchWaitMs is how long a stream waits for a previous version. It exceeds the backlog that a cold disk may have.
+var fetchWaitMs = threshold.New("watch.fetchWaitMs", 2000, 10)
 
 // overdueError says that an event's previous version was not fetched in time.
 type overdueError struct{ ev *Event }
@@ -26,8 +27,8 @@ func (r *response) fetch(e *released) (*mvccpb.Event, error) {
 	if r.continued {
 		return e.fetch(st.ctx, st.h.src) // nothing may come between the fragments of a revision
 	}
-	wait := fetchWait + time.Duration(w.extraWait.Load())*time.Second
-	if st.overdue != nil && st.overdue[st.fanInOf(w)] >= wait {
+	wait := time.Duration(fetchWaitMs.Get()+int(w.extraWait.Load())) * time.Millisecond
+	if st.overdue != nil && 2*st.overdue[st.fanInOf(w)] > wait {
 		return nil, &overdueError{e.ev}
 	}
 	ctx, cancel := context.WithTimeout(st.ctx, wait)
@@ -69,7 +70,7 @@ func (st *stream) postpone(it *item, ev *Event) {
 			return false
 		}
 		// If the range is merely slow, the next fetch must not time out again.
-		c.w.extraWait.Store(int32(2 * time.Since(begun) / time.Second))
+		c.w.extraWait.Store(int32(2 * time.Since(begun).Milliseconds()))
 		c.schedule()
 		return true
 	})

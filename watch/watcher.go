@@ -52,7 +52,7 @@ type watcher struct {
 	in         bool  // it is in its fan-in's watcherSet
 
 	misses    uint32       // Hub.misses at creation
-	extraWait atomic.Int32 // seconds that are added to fetchWait
+	extraWait atomic.Int32 // milliseconds that are added to fetchWaitMs
 
 	flags  uint8
 	state  watcherState // guarded by st.mu
