@@ -124,6 +124,9 @@ func (r *swarmRun) failUnderLoad(v reachable, apps []*application, loads *sideLo
 	r.expect(repairedWithin, "the replicas are in place", r.caughtUp)
 	if len(apps) > 0 {
 		gateway := r.c.Node(oneOf(r.rng, failing...))
+		if gateway.leaves() { // it exits once it is removed
+			gateway = r.anyNode()
+		}
 		if r.rng.IntN(4) > 0 { // the coordinator fails too, so only the anchors know the outcomes
 			r.moveSequencer(gateway)
 		}
