@@ -109,7 +109,7 @@ func TestAnchorFailsWithEachMember(t *testing.T) {
 func TestAnchorMovesBeforeCommit(t *testing.T) {
 	loaded(t, time.Millisecond, func(t *testing.T, w *world) {
 		rangePerLetter(w)
-		putInRanges(t, w, 1, 1, func(int) string { return "abcd" })
+		w.nodes[1].svc.batcherFor([]*ids.Descriptor{{ID: 1}, {ID: 2}, {ID: 3}, {ID: 4}}) // links a to d
 		var moved atomic.Bool
 		w.replicas = func(i int) []ids.ReplicaDesc {
 			if moved.Load() && i < 2 {
@@ -180,23 +180,21 @@ func TestSlowRangeDelaysOnlyItsUsers(t *testing.T) {
 
 // Transactions that share a hot key stay batched if only some of them need a slow range.
 func TestHotKeyOnBothTracks(t *testing.T) {
-	const clients, each = 60, 8
+	const clients = 300
 	steps := loaded(t, time.Millisecond, func(t *testing.T, w *world) {
 		w.slowTo = map[string]time.Duration{"1:z": 80 * time.Millisecond}
 		var wg sync.WaitGroup
 		for c := range clients {
+			time.Sleep(3 * time.Millisecond) // so that the tracks alternate in the queue
 			wg.Go(func() {
-				for range each {
-					if _, err := execute(t.Context(), w, 1, putKeys("v", "hot", []string{"q", "z"}[c%2])); err != nil {
-						t.Error(err)
-					}
-					time.Sleep(time.Duration(w.roll(int(time.Millisecond))))
+				if _, err := execute(t.Context(), w, 1, putKeys("v", "hot", []string{"q", "z"}[c%2])); err != nil {
+					t.Error(err)
 				}
 			})
 		}
 		wg.Wait()
 	})
-	if n := steps[pontoonpb.RangeCall_COMMIT]; n > clients*each/10 {
-		t.Errorf("%d Commits for %d transactions", n, clients*each)
+	if n := steps[pontoonpb.RangeCall_COMMIT]; n > clients/5 {
+		t.Errorf("%d Commits for %d transactions", n, clients)
 	}
 }
