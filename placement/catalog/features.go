@@ -55,6 +55,8 @@ const (
 	FeatureVersionLinks   = "version-links"
 
 	FeatureTenantQuotas = "tenant-quotas"
+
+	FeatureDiskChecks = "disk-checks"
 )
 
 type feature struct {
@@ -109,6 +111,8 @@ var features = []feature{
 	{FeatureVersionLinks, "faster garbage collection"},
 	// An earlier release would silently ignore them.
 	{FeatureTenantQuotas, "read and connection quotas, and more than 1,000 quotas"},
+	// 0.4.0 neither advances a disk's mark nor honors a refusal, and would serve from a replica whose table is damaged.
+	{FeatureDiskChecks, "refusal of rolled-back and copied disks, and repair of damaged tables"},
 }
 
 // The following is not gated, so an earlier release may find it in its data and in messages:
