@@ -112,10 +112,11 @@ func (s *Server) ServeOwner(l net.Listener) error {
 	return s.serve(guard.OwnerListener(l), func(l net.Listener) { _ = s.grpc.Serve(l) })
 }
 
-// holdOwner blocks calls on the data directory's socket until the node is ready, except those to the Recovery
-// service.
+// holdOwner blocks calls on the data directory's socket until the node is ready, except the overview and those to
+// the Recovery service.
 func (s *Server) holdOwner(ctx context.Context, method string) error {
-	if s.isReady() || !guard.FromOwner(ctx) || strings.HasPrefix(method, "/"+pontoonpb.Recovery_ServiceDesc.ServiceName+"/") {
+	if s.isReady() || !guard.FromOwner(ctx) || method == pontoonpb.Admin_Overview_FullMethodName ||
+		strings.HasPrefix(method, "/"+pontoonpb.Recovery_ServiceDesc.ServiceName+"/") {
 		return nil
 	}
 	select {

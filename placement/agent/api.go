@@ -68,6 +68,8 @@ type Deps struct {
 	MachineBusy func() float64
 	// Failed returns the stopped and the missing replicas of this node. nil: unknown.
 	Failed func() []*pontoonpb.FailedReplica
+	// Problems returns what the node has found wrong itself. nil: unknown.
+	Problems func() []*pontoonpb.NodeProblem
 }
 
 // RangeClient sends requests to the leaders of ranges, wherever they are. Keys are addressed keys.

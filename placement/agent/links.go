@@ -15,6 +15,9 @@ func (a *Agent) measurements(m *pontoonpb.NodeReport) {
 	if a.deps.Failed != nil {
 		m.Failed = a.deps.Failed()
 	}
+	if a.deps.Problems != nil {
+		m.Problems = a.deps.Problems()
+	}
 	if a.deps.Links != nil {
 		m.Links = a.deps.Links()
 	}

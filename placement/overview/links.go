@@ -66,11 +66,13 @@ func (p *problems) link(from ids.NodeID, l *pontoonpb.LinkReport, both bool) {
 	} else {
 		text += ", and no relay is available"
 	}
-	p.add(KindLink, &pontoonpb.Problem{
+	m := &pontoonpb.Problem{
 		Text: text, Node: uint64(from), SinceMs: l.BrokenMs,
 		Remedy: fmt.Sprintf("check firewalls and routes between the peer URLs of %s and %s", a, b),
 		Severe: l.Via == 0 && (p.held[ids.NodeID(l.Node)].leaders > 0 || both && p.held[from].leaders > 0),
-	})
+	}
+	explainLink(m, a, l.Error)
+	p.add(KindLink, m)
 }
 
 func (p *problems) slow(n ids.NodeID, why string) {

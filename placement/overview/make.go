@@ -52,6 +52,7 @@ func Make(s *State, h *History) *pontoonpb.OverviewResponse {
 	}
 	out.Rates = s.rates()
 	out.Verdict = v.verdict(out)
+	addWarnings(out, v.findings.warnings)
 	out.Fills, out.Speed = s.fills(out), speed(out.Rates)
 	if s.Leader != 0 && s.Listening {
 		out.Errors = append(out.Errors,
@@ -76,7 +77,7 @@ func (s *State) node(i int, h *standing) *pontoonpb.NodeOverview {
 	out.Moved, out.MovedInMs = part, rest.Milliseconds()
 	if n.Live {
 		out.Standing.SilentMs = 0
-		out.Slow, out.BrokenLinks = more.Slow, s.brokenLinks(n.ID)
+		out.Slow, out.BrokenLinks, out.Problems = more.Slow, s.brokenLinks(n.ID), more.Report.GetProblems()
 	}
 	if full, ok := fullIn(more.Report); ok {
 		out.FullInSeconds = int64(full.Seconds())
@@ -214,7 +215,7 @@ func (v *view) verdict(out *pontoonpb.OverviewResponse) string {
 	case v.Listening:
 		return "No problems so far; waiting for node reports."
 	}
-	return "All is well."
+	return allWell
 }
 
 func leaving(n balancer.Node) bool { return n.State == balancer.Leaving }

@@ -262,6 +262,7 @@ type view struct {
 	small bool
 	// progress is set by Make. It is nil if nothing is rebalancing.
 	progress *pontoonpb.Rebalancing
+	findings *reported
 }
 
 func (s *State) view() *view {
@@ -270,6 +271,7 @@ func (s *State) view() *view {
 		least, most := j.factors.Bounds()
 		s.found = &view{
 			State: s, census: j.census(), held: j.nodes, tolerance: t, guarded: t, mayFail: int(t.Nodes), small: most < 3,
+			findings: s.reported(),
 		}
 		if least < 3 && most >= 3 {
 			c := *s.Cluster
@@ -287,8 +289,8 @@ func (v *view) problems() []*pontoonpb.Problem {
 	p := &problems{view: v}
 	if v.Leader == 0 {
 		p.add(KindNoLeader, &pontoonpb.Problem{
-			Text:   "no placement leader: revisions cannot be assigned, so all writes are blocked",
-			Remedy: "restart the unreachable nodes", Severe: true,
+			Text:   "no placement leader is reachable: this node gets no revisions, so its writes are blocked",
+			Remedy: "restart or reconnect the unreachable nodes", Severe: true,
 		})
 	}
 	p.ranges()
@@ -299,7 +301,7 @@ func (v *view) problems() []*pontoonpb.Problem {
 	p.margin()
 	p.rules()
 	slices.SortStableFunc(p.all, byRank)
-	return p.all
+	return append(p.all, v.findings.problems...)
 }
 
 // problems accumulates the problems of a view.
@@ -369,12 +371,14 @@ func (p *problems) nodes() {
 			return m
 		}
 		switch {
+		case (n.Expected || more.unstarted()) && p.Leader == 0 && n.Live: // it runs, but cannot register without a leader
+			continue
 		case n.Expected:
 			one(KindExpected, name+" was added but has not started yet",
 				"start it with --join, or remove it with pontoon node decommission "+name+" --lost", false)
 			continue
 		case more.unstarted(): // a bootstrap member, which has replicas from the start
-			one(KindExpected, name+" has not started yet", "start it with the same --initial-cluster", false)
+			p.explainUnreachable(one(KindExpected, name+" has not started yet", "start it with the same --initial-cluster", false))
 			continue
 		case !n.Live:
 			if silent++; silent <= nodesNamed {
@@ -427,6 +431,7 @@ func (p *problems) silent(n *balancer.Node, more *Node) {
 	if more.Report != nil { // otherwise it may have joined only a moment ago
 		m.SinceMs = more.Silent.Milliseconds()
 	}
+	p.explainUnreachable(m)
 	p.add(KindSilent, m)
 }
 

@@ -18,7 +18,9 @@ var kindReference = []struct {
 }{
 	{"Problems that affect clients", [][2]string{
 		{KindSplit, "The cluster has [split](troubleshooting.md#a-split-cluster) in two"},
-		{KindNoLeader, "There is [no sequencer](troubleshooting.md#no-sequencer), so all writes fail"},
+		{KindNoLeader, "The responding node reaches [no sequencer](troubleshooting.md#no-sequencer), so its writes fail"},
+		{"placement-leader-unresponsive", "The placement leader is reachable, but its status does not arrive: it is overloaded, or a link drops large packets"},
+		{"node-starting", "The responding node waits for its cluster, and serves no clients yet"},
 		{KindNoMajority, "A range has [lost quorum](backup-and-disaster-recovery.md#quorum-loss)"},
 		{KindLeaderless, "A range has been [leaderless](troubleshooting.md#leaderless-ranges) for 5 s"},
 		{kindStalled, "Watchers [wait for an unavailable range](troubleshooting.md#stalled-watchers)"},
@@ -54,18 +56,20 @@ var kindReference = []struct {
 	}},
 }
 
+var problemType = regexp.MustCompile(`(pontoonpb|problem)\.Problem`)
+
 var kindLiteral = regexp.MustCompile(`[kK]ind\w*(?::| +=) +"([a-z]+-[a-z-]+)"`)
 
 // declaredKinds finds the kinds in the source, because several packages report problems.
 func declaredKinds(t *testing.T) map[string]bool {
 	kinds := map[string]bool{}
-	for _, dir := range []string{"..", "../../cmd/pontoon/node", "../../router"} {
+	for _, dir := range []string{"..", "../../cmd/pontoon/node", "../../router", "../../internal", "../../backup", "../../rangegroup"} {
 		err := filepath.WalkDir(dir, func(path string, _ fs.DirEntry, err error) error {
 			if err != nil || filepath.Ext(path) != ".go" || strings.HasSuffix(path, "_test.go") {
 				return err
 			}
 			text, err := os.ReadFile(path)
-			if strings.Contains(string(text), "pontoonpb.Problem") || filepath.Base(filepath.Dir(path)) == "overview" {
+			if problemType.Match(text) || filepath.Base(filepath.Dir(path)) == "overview" {
 				for _, m := range kindLiteral.FindAllSubmatch(text, -1) {
 					kinds[string(m[1])] = true
 				}

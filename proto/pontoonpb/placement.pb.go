@@ -2349,6 +2349,7 @@ type NodeReport struct {
 	Failed        []*FailedReplica       `protobuf:"bytes,70,rep,name=failed,proto3" json:"failed,omitempty"`                                // all of them, in every report
 	Disk          *DiskReport            `protobuf:"bytes,80,opt,name=disk,proto3" json:"disk,omitempty"`                                    // release 0.3 does not set it
 	QuotaDigest   uint64                 `protobuf:"fixed64,81,opt,name=quota_digest,json=quotaDigest,proto3" json:"quota_digest,omitempty"` // of the last PlacementReply
+	Problems      []*NodeProblem         `protobuf:"bytes,82,rep,name=problems,proto3" json:"problems,omitempty"`                            // all of them, in every report; 0.4.0 ignores them
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2551,6 +2552,114 @@ func (x *NodeReport) GetQuotaDigest() uint64 {
 	return 0
 }
 
+func (x *NodeReport) GetProblems() []*NodeProblem {
+	if x != nil {
+		return x.Problems
+	}
+	return nil
+}
+
+// NodeProblem is lasting trouble that a node has found itself.
+type NodeProblem struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Kind          string                 `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
+	Text          string                 `protobuf:"bytes,2,opt,name=text,proto3" json:"text,omitempty"` // without the node's name
+	Remedy        string                 `protobuf:"bytes,3,opt,name=remedy,proto3" json:"remedy,omitempty"`
+	Node          uint64                 `protobuf:"varint,4,opt,name=node,proto3" json:"node,omitempty"`                                        // the peer that has the problem; 0: the reporting node
+	Warning       bool                   `protobuf:"varint,5,opt,name=warning,proto3" json:"warning,omitempty"`                                  // the cluster is still healthy
+	Severe        bool                   `protobuf:"varint,6,opt,name=severe,proto3" json:"severe,omitempty"`                                    // clients notice it
+	BlocksRestart bool                   `protobuf:"varint,7,opt,name=blocks_restart,json=blocksRestart,proto3" json:"blocks_restart,omitempty"` // the node would not serve again after a restart
+	BlocksPeers   bool                   `protobuf:"varint,8,opt,name=blocks_peers,json=blocksPeers,proto3" json:"blocks_peers,omitempty"`       // a restarted peer could not connect to the node
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *NodeProblem) Reset() {
+	*x = NodeProblem{}
+	mi := &file_placement_proto_msgTypes[24]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *NodeProblem) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*NodeProblem) ProtoMessage() {}
+
+func (x *NodeProblem) ProtoReflect() protoreflect.Message {
+	mi := &file_placement_proto_msgTypes[24]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use NodeProblem.ProtoReflect.Descriptor instead.
+func (*NodeProblem) Descriptor() ([]byte, []int) {
+	return file_placement_proto_rawDescGZIP(), []int{24}
+}
+
+func (x *NodeProblem) GetKind() string {
+	if x != nil {
+		return x.Kind
+	}
+	return ""
+}
+
+func (x *NodeProblem) GetText() string {
+	if x != nil {
+		return x.Text
+	}
+	return ""
+}
+
+func (x *NodeProblem) GetRemedy() string {
+	if x != nil {
+		return x.Remedy
+	}
+	return ""
+}
+
+func (x *NodeProblem) GetNode() uint64 {
+	if x != nil {
+		return x.Node
+	}
+	return 0
+}
+
+func (x *NodeProblem) GetWarning() bool {
+	if x != nil {
+		return x.Warning
+	}
+	return false
+}
+
+func (x *NodeProblem) GetSevere() bool {
+	if x != nil {
+		return x.Severe
+	}
+	return false
+}
+
+func (x *NodeProblem) GetBlocksRestart() bool {
+	if x != nil {
+		return x.BlocksRestart
+	}
+	return false
+}
+
+func (x *NodeProblem) GetBlocksPeers() bool {
+	if x != nil {
+		return x.BlocksPeers
+	}
+	return false
+}
+
 // DiskReport complements NodeReport.sync_us.
 type DiskReport struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -2564,7 +2673,7 @@ type DiskReport struct {
 
 func (x *DiskReport) Reset() {
 	*x = DiskReport{}
-	mi := &file_placement_proto_msgTypes[24]
+	mi := &file_placement_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2576,7 +2685,7 @@ func (x *DiskReport) String() string {
 func (*DiskReport) ProtoMessage() {}
 
 func (x *DiskReport) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[24]
+	mi := &file_placement_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2589,7 +2698,7 @@ func (x *DiskReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiskReport.ProtoReflect.Descriptor instead.
 func (*DiskReport) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{24}
+	return file_placement_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *DiskReport) GetReadUs() int64 {
@@ -2633,7 +2742,7 @@ type FailedReplica struct {
 
 func (x *FailedReplica) Reset() {
 	*x = FailedReplica{}
-	mi := &file_placement_proto_msgTypes[25]
+	mi := &file_placement_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2645,7 +2754,7 @@ func (x *FailedReplica) String() string {
 func (*FailedReplica) ProtoMessage() {}
 
 func (x *FailedReplica) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[25]
+	mi := &file_placement_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2658,7 +2767,7 @@ func (x *FailedReplica) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FailedReplica.ProtoReflect.Descriptor instead.
 func (*FailedReplica) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{25}
+	return file_placement_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *FailedReplica) GetRangeId() uint64 {
@@ -2696,13 +2805,14 @@ type LinkReport struct {
 	RoundTripUs   int64                  `protobuf:"varint,2,opt,name=round_trip_us,json=roundTripUs,proto3" json:"round_trip_us,omitempty"` // 70th percentile of the recent probes; 0: unknown
 	BrokenMs      int64                  `protobuf:"varint,3,opt,name=broken_ms,json=brokenMs,proto3" json:"broken_ms,omitempty"`            // how long probes have failed; 0: they succeed, or have not failed for long
 	Via           uint64                 `protobuf:"varint,4,opt,name=via,proto3" json:"via,omitempty"`                                      // the node that relays around the broken link; 0: none
+	Error         string                 `protobuf:"bytes,5,opt,name=error,proto3" json:"error,omitempty"`                                   // why the last probe failed, such as a dial error or a rejection
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *LinkReport) Reset() {
 	*x = LinkReport{}
-	mi := &file_placement_proto_msgTypes[26]
+	mi := &file_placement_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2714,7 +2824,7 @@ func (x *LinkReport) String() string {
 func (*LinkReport) ProtoMessage() {}
 
 func (x *LinkReport) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[26]
+	mi := &file_placement_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2727,7 +2837,7 @@ func (x *LinkReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinkReport.ProtoReflect.Descriptor instead.
 func (*LinkReport) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{26}
+	return file_placement_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *LinkReport) GetNode() uint64 {
@@ -2758,6 +2868,13 @@ func (x *LinkReport) GetVia() uint64 {
 	return 0
 }
 
+func (x *LinkReport) GetError() string {
+	if x != nil {
+		return x.Error
+	}
+	return ""
+}
+
 // Rates are of the last seconds.
 type Rates struct {
 	state           protoimpl.MessageState `protogen:"open.v1"`
@@ -2776,7 +2893,7 @@ type Rates struct {
 
 func (x *Rates) Reset() {
 	*x = Rates{}
-	mi := &file_placement_proto_msgTypes[27]
+	mi := &file_placement_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2788,7 +2905,7 @@ func (x *Rates) String() string {
 func (*Rates) ProtoMessage() {}
 
 func (x *Rates) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[27]
+	mi := &file_placement_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2801,7 +2918,7 @@ func (x *Rates) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rates.ProtoReflect.Descriptor instead.
 func (*Rates) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{27}
+	return file_placement_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Rates) GetWrites() float64 {
@@ -2881,7 +2998,7 @@ type SnapshotProgress struct {
 
 func (x *SnapshotProgress) Reset() {
 	*x = SnapshotProgress{}
-	mi := &file_placement_proto_msgTypes[28]
+	mi := &file_placement_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2893,7 +3010,7 @@ func (x *SnapshotProgress) String() string {
 func (*SnapshotProgress) ProtoMessage() {}
 
 func (x *SnapshotProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[28]
+	mi := &file_placement_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2906,7 +3023,7 @@ func (x *SnapshotProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotProgress.ProtoReflect.Descriptor instead.
 func (*SnapshotProgress) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{28}
+	return file_placement_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *SnapshotProgress) GetRangeId() uint64 {
@@ -2959,7 +3076,7 @@ type QuotaDemand struct {
 
 func (x *QuotaDemand) Reset() {
 	*x = QuotaDemand{}
-	mi := &file_placement_proto_msgTypes[29]
+	mi := &file_placement_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2971,7 +3088,7 @@ func (x *QuotaDemand) String() string {
 func (*QuotaDemand) ProtoMessage() {}
 
 func (x *QuotaDemand) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[29]
+	mi := &file_placement_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2984,7 +3101,7 @@ func (x *QuotaDemand) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuotaDemand.ProtoReflect.Descriptor instead.
 func (*QuotaDemand) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{29}
+	return file_placement_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *QuotaDemand) GetQuota() string {
@@ -3041,7 +3158,7 @@ type QuotaUse struct {
 
 func (x *QuotaUse) Reset() {
 	*x = QuotaUse{}
-	mi := &file_placement_proto_msgTypes[30]
+	mi := &file_placement_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3053,7 +3170,7 @@ func (x *QuotaUse) String() string {
 func (*QuotaUse) ProtoMessage() {}
 
 func (x *QuotaUse) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[30]
+	mi := &file_placement_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3066,7 +3183,7 @@ func (x *QuotaUse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuotaUse.ProtoReflect.Descriptor instead.
 func (*QuotaUse) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{30}
+	return file_placement_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *QuotaUse) GetQuota() string {
@@ -3115,7 +3232,7 @@ type QuotaState struct {
 
 func (x *QuotaState) Reset() {
 	*x = QuotaState{}
-	mi := &file_placement_proto_msgTypes[31]
+	mi := &file_placement_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3127,7 +3244,7 @@ func (x *QuotaState) String() string {
 func (*QuotaState) ProtoMessage() {}
 
 func (x *QuotaState) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[31]
+	mi := &file_placement_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3140,7 +3257,7 @@ func (x *QuotaState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuotaState.ProtoReflect.Descriptor instead.
 func (*QuotaState) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{31}
+	return file_placement_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *QuotaState) GetQuota() string {
@@ -3272,7 +3389,7 @@ type RangeReport struct {
 
 func (x *RangeReport) Reset() {
 	*x = RangeReport{}
-	mi := &file_placement_proto_msgTypes[32]
+	mi := &file_placement_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3284,7 +3401,7 @@ func (x *RangeReport) String() string {
 func (*RangeReport) ProtoMessage() {}
 
 func (x *RangeReport) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[32]
+	mi := &file_placement_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3297,7 +3414,7 @@ func (x *RangeReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RangeReport.ProtoReflect.Descriptor instead.
 func (*RangeReport) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{32}
+	return file_placement_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *RangeReport) GetRangeId() uint64 {
@@ -3423,7 +3540,7 @@ type Division struct {
 
 func (x *Division) Reset() {
 	*x = Division{}
-	mi := &file_placement_proto_msgTypes[33]
+	mi := &file_placement_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3435,7 +3552,7 @@ func (x *Division) String() string {
 func (*Division) ProtoMessage() {}
 
 func (x *Division) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[33]
+	mi := &file_placement_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3448,7 +3565,7 @@ func (x *Division) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Division.ProtoReflect.Descriptor instead.
 func (*Division) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{33}
+	return file_placement_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Division) GetKeys() [][]byte {
@@ -3482,7 +3599,7 @@ type PlanQuery struct {
 
 func (x *PlanQuery) Reset() {
 	*x = PlanQuery{}
-	mi := &file_placement_proto_msgTypes[34]
+	mi := &file_placement_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3494,7 +3611,7 @@ func (x *PlanQuery) String() string {
 func (*PlanQuery) ProtoMessage() {}
 
 func (x *PlanQuery) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[34]
+	mi := &file_placement_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3507,7 +3624,7 @@ func (x *PlanQuery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanQuery.ProtoReflect.Descriptor instead.
 func (*PlanQuery) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{34}
+	return file_placement_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *PlanQuery) GetRangeId() uint64 {
@@ -3577,7 +3694,7 @@ type RuleQuery struct {
 
 func (x *RuleQuery) Reset() {
 	*x = RuleQuery{}
-	mi := &file_placement_proto_msgTypes[35]
+	mi := &file_placement_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3589,7 +3706,7 @@ func (x *RuleQuery) String() string {
 func (*RuleQuery) ProtoMessage() {}
 
 func (x *RuleQuery) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[35]
+	mi := &file_placement_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3602,7 +3719,7 @@ func (x *RuleQuery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RuleQuery.ProtoReflect.Descriptor instead.
 func (*RuleQuery) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{35}
+	return file_placement_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *RuleQuery) GetSuppose() []*SettingRecord {
@@ -3623,7 +3740,7 @@ type RuleReport struct {
 
 func (x *RuleReport) Reset() {
 	*x = RuleReport{}
-	mi := &file_placement_proto_msgTypes[36]
+	mi := &file_placement_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3635,7 +3752,7 @@ func (x *RuleReport) String() string {
 func (*RuleReport) ProtoMessage() {}
 
 func (x *RuleReport) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[36]
+	mi := &file_placement_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3648,7 +3765,7 @@ func (x *RuleReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RuleReport.ProtoReflect.Descriptor instead.
 func (*RuleReport) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{36}
+	return file_placement_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *RuleReport) GetRules() []*RuleStatus {
@@ -3695,7 +3812,7 @@ type RuleStatus struct {
 
 func (x *RuleStatus) Reset() {
 	*x = RuleStatus{}
-	mi := &file_placement_proto_msgTypes[37]
+	mi := &file_placement_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3707,7 +3824,7 @@ func (x *RuleStatus) String() string {
 func (*RuleStatus) ProtoMessage() {}
 
 func (x *RuleStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[37]
+	mi := &file_placement_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3720,7 +3837,7 @@ func (x *RuleStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RuleStatus.ProtoReflect.Descriptor instead.
 func (*RuleStatus) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{37}
+	return file_placement_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *RuleStatus) GetPrefix() string {
@@ -3851,7 +3968,7 @@ type PlanReply struct {
 
 func (x *PlanReply) Reset() {
 	*x = PlanReply{}
-	mi := &file_placement_proto_msgTypes[38]
+	mi := &file_placement_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3863,7 +3980,7 @@ func (x *PlanReply) String() string {
 func (*PlanReply) ProtoMessage() {}
 
 func (x *PlanReply) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[38]
+	mi := &file_placement_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3876,7 +3993,7 @@ func (x *PlanReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanReply.ProtoReflect.Descriptor instead.
 func (*PlanReply) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{38}
+	return file_placement_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *PlanReply) GetRules() *RuleReport {
@@ -4046,7 +4163,7 @@ type FaultTolerance struct {
 
 func (x *FaultTolerance) Reset() {
 	*x = FaultTolerance{}
-	mi := &file_placement_proto_msgTypes[39]
+	mi := &file_placement_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4058,7 +4175,7 @@ func (x *FaultTolerance) String() string {
 func (*FaultTolerance) ProtoMessage() {}
 
 func (x *FaultTolerance) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[39]
+	mi := &file_placement_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4071,7 +4188,7 @@ func (x *FaultTolerance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FaultTolerance.ProtoReflect.Descriptor instead.
 func (*FaultTolerance) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{39}
+	return file_placement_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *FaultTolerance) GetNodes() uint32 {
@@ -4115,7 +4232,7 @@ type RuleTolerance struct {
 
 func (x *RuleTolerance) Reset() {
 	*x = RuleTolerance{}
-	mi := &file_placement_proto_msgTypes[40]
+	mi := &file_placement_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4127,7 +4244,7 @@ func (x *RuleTolerance) String() string {
 func (*RuleTolerance) ProtoMessage() {}
 
 func (x *RuleTolerance) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[40]
+	mi := &file_placement_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4140,7 +4257,7 @@ func (x *RuleTolerance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RuleTolerance.ProtoReflect.Descriptor instead.
 func (*RuleTolerance) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{40}
+	return file_placement_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *RuleTolerance) GetPrefix() string {
@@ -4183,7 +4300,7 @@ type DomainTolerance struct {
 
 func (x *DomainTolerance) Reset() {
 	*x = DomainTolerance{}
-	mi := &file_placement_proto_msgTypes[41]
+	mi := &file_placement_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4195,7 +4312,7 @@ func (x *DomainTolerance) String() string {
 func (*DomainTolerance) ProtoMessage() {}
 
 func (x *DomainTolerance) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[41]
+	mi := &file_placement_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4208,7 +4325,7 @@ func (x *DomainTolerance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DomainTolerance.ProtoReflect.Descriptor instead.
 func (*DomainTolerance) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{41}
+	return file_placement_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *DomainTolerance) GetLabel() string {
@@ -4254,7 +4371,7 @@ type Rebalancing struct {
 
 func (x *Rebalancing) Reset() {
 	*x = Rebalancing{}
-	mi := &file_placement_proto_msgTypes[42]
+	mi := &file_placement_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4266,7 +4383,7 @@ func (x *Rebalancing) String() string {
 func (*Rebalancing) ProtoMessage() {}
 
 func (x *Rebalancing) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[42]
+	mi := &file_placement_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4279,7 +4396,7 @@ func (x *Rebalancing) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rebalancing.ProtoReflect.Descriptor instead.
 func (*Rebalancing) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{42}
+	return file_placement_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *Rebalancing) GetReplicasLeft() uint32 {
@@ -4386,7 +4503,7 @@ type PlanStep struct {
 
 func (x *PlanStep) Reset() {
 	*x = PlanStep{}
-	mi := &file_placement_proto_msgTypes[43]
+	mi := &file_placement_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4398,7 +4515,7 @@ func (x *PlanStep) String() string {
 func (*PlanStep) ProtoMessage() {}
 
 func (x *PlanStep) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[43]
+	mi := &file_placement_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4411,7 +4528,7 @@ func (x *PlanStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanStep.ProtoReflect.Descriptor instead.
 func (*PlanStep) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{43}
+	return file_placement_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *PlanStep) GetKind() string {
@@ -4519,7 +4636,7 @@ type NodeStanding struct {
 
 func (x *NodeStanding) Reset() {
 	*x = NodeStanding{}
-	mi := &file_placement_proto_msgTypes[44]
+	mi := &file_placement_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4531,7 +4648,7 @@ func (x *NodeStanding) String() string {
 func (*NodeStanding) ProtoMessage() {}
 
 func (x *NodeStanding) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[44]
+	mi := &file_placement_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4544,7 +4661,7 @@ func (x *NodeStanding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeStanding.ProtoReflect.Descriptor instead.
 func (*NodeStanding) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{44}
+	return file_placement_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *NodeStanding) GetNode() *NodeRecord {
@@ -4655,7 +4772,7 @@ type BookQuery struct {
 
 func (x *BookQuery) Reset() {
 	*x = BookQuery{}
-	mi := &file_placement_proto_msgTypes[45]
+	mi := &file_placement_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4667,7 +4784,7 @@ func (x *BookQuery) String() string {
 func (*BookQuery) ProtoMessage() {}
 
 func (x *BookQuery) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[45]
+	mi := &file_placement_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4680,7 +4797,7 @@ func (x *BookQuery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BookQuery.ProtoReflect.Descriptor instead.
 func (*BookQuery) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{45}
+	return file_placement_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *BookQuery) GetNodes() bool {
@@ -4801,7 +4918,7 @@ type ReplicaListing struct {
 
 func (x *ReplicaListing) Reset() {
 	*x = ReplicaListing{}
-	mi := &file_placement_proto_msgTypes[46]
+	mi := &file_placement_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4813,7 +4930,7 @@ func (x *ReplicaListing) String() string {
 func (*ReplicaListing) ProtoMessage() {}
 
 func (x *ReplicaListing) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[46]
+	mi := &file_placement_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4826,7 +4943,7 @@ func (x *ReplicaListing) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaListing.ProtoReflect.Descriptor instead.
 func (*ReplicaListing) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{46}
+	return file_placement_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *ReplicaListing) GetSame() bool {
@@ -4903,7 +5020,7 @@ type PlacementReply struct {
 
 func (x *PlacementReply) Reset() {
 	*x = PlacementReply{}
-	mi := &file_placement_proto_msgTypes[47]
+	mi := &file_placement_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4915,7 +5032,7 @@ func (x *PlacementReply) String() string {
 func (*PlacementReply) ProtoMessage() {}
 
 func (x *PlacementReply) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[47]
+	mi := &file_placement_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4928,7 +5045,7 @@ func (x *PlacementReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlacementReply.ProtoReflect.Descriptor instead.
 func (*PlacementReply) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{47}
+	return file_placement_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *PlacementReply) GetFirstRange() uint64 {
@@ -5197,7 +5314,7 @@ type GossipNotice struct {
 
 func (x *GossipNotice) Reset() {
 	*x = GossipNotice{}
-	mi := &file_placement_proto_msgTypes[48]
+	mi := &file_placement_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5209,7 +5326,7 @@ func (x *GossipNotice) String() string {
 func (*GossipNotice) ProtoMessage() {}
 
 func (x *GossipNotice) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[48]
+	mi := &file_placement_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5222,7 +5339,7 @@ func (x *GossipNotice) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GossipNotice.ProtoReflect.Descriptor instead.
 func (*GossipNotice) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{48}
+	return file_placement_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *GossipNotice) GetIncarnation() uint64 {
@@ -5454,7 +5571,7 @@ const file_placement_proto_rawDesc = "" +
 	"\x0efinish_upgrade\x18\x10 \x01(\v2\x18.pontoonpb.FinishUpgradeH\x00R\rfinishUpgrade\x12\x1c\n" +
 	"\boverview\x18\x14 \x01(\fH\x00R\boverview\x12\x18\n" +
 	"\x06ranges\x18\x15 \x01(\fH\x00R\x06rangesB\x06\n" +
-	"\x04kind\"\xb0\x06\n" +
+	"\x04kind\"\xe4\x06\n" +
 	"\n" +
 	"NodeReport\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12%\n" +
@@ -5483,7 +5600,17 @@ const file_placement_proto_rawDesc = "" +
 	"\fmachine_busy\x18= \x01(\x01R\vmachineBusy\x120\n" +
 	"\x06failed\x18F \x03(\v2\x18.pontoonpb.FailedReplicaR\x06failed\x12)\n" +
 	"\x04disk\x18P \x01(\v2\x15.pontoonpb.DiskReportR\x04disk\x12!\n" +
-	"\fquota_digest\x18Q \x01(\x06R\vquotaDigest\"e\n" +
+	"\fquota_digest\x18Q \x01(\x06R\vquotaDigest\x122\n" +
+	"\bproblems\x18R \x03(\v2\x16.pontoonpb.NodeProblemR\bproblems\"\xdd\x01\n" +
+	"\vNodeProblem\x12\x12\n" +
+	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x12\n" +
+	"\x04text\x18\x02 \x01(\tR\x04text\x12\x16\n" +
+	"\x06remedy\x18\x03 \x01(\tR\x06remedy\x12\x12\n" +
+	"\x04node\x18\x04 \x01(\x04R\x04node\x12\x18\n" +
+	"\awarning\x18\x05 \x01(\bR\awarning\x12\x16\n" +
+	"\x06severe\x18\x06 \x01(\bR\x06severe\x12%\n" +
+	"\x0eblocks_restart\x18\a \x01(\bR\rblocksRestart\x12!\n" +
+	"\fblocks_peers\x18\b \x01(\bR\vblocksPeers\"e\n" +
 	"\n" +
 	"DiskReport\x12\x17\n" +
 	"\aread_us\x18\x01 \x01(\x03R\x06readUs\x12\x10\n" +
@@ -5494,13 +5621,14 @@ const file_placement_proto_rawDesc = "" +
 	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x18\n" +
 	"\areplica\x18\x02 \x01(\x04R\areplica\x12\x18\n" +
 	"\astopped\x18\x03 \x01(\bR\astopped\x12\x19\n" +
-	"\bsince_ms\x18\x04 \x01(\x03R\asinceMs\"s\n" +
+	"\bsince_ms\x18\x04 \x01(\x03R\asinceMs\"\x89\x01\n" +
 	"\n" +
 	"LinkReport\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12\"\n" +
 	"\rround_trip_us\x18\x02 \x01(\x03R\vroundTripUs\x12\x1b\n" +
 	"\tbroken_ms\x18\x03 \x01(\x03R\bbrokenMs\x12\x10\n" +
-	"\x03via\x18\x04 \x01(\x04R\x03via\"\x9a\x02\n" +
+	"\x03via\x18\x04 \x01(\x04R\x03via\x12\x14\n" +
+	"\x05error\x18\x05 \x01(\tR\x05error\"\x9a\x02\n" +
 	"\x05Rates\x12\x16\n" +
 	"\x06writes\x18\x01 \x01(\x01R\x06writes\x12\x14\n" +
 	"\x05reads\x18\x02 \x01(\x01R\x05reads\x12\x16\n" +
@@ -5802,7 +5930,7 @@ func file_placement_proto_rawDescGZIP() []byte {
 }
 
 var file_placement_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_placement_proto_msgTypes = make([]protoimpl.MessageInfo, 53)
+var file_placement_proto_msgTypes = make([]protoimpl.MessageInfo, 54)
 var file_placement_proto_goTypes = []any{
 	(NodeState)(0),              // 0: pontoonpb.NodeState
 	(ExchangeAnswer_Refusal)(0), // 1: pontoonpb.ExchangeAnswer.Refusal
@@ -5830,42 +5958,43 @@ var file_placement_proto_goTypes = []any{
 	(*Standing)(nil),            // 23: pontoonpb.Standing
 	(*PlacementCall)(nil),       // 24: pontoonpb.PlacementCall
 	(*NodeReport)(nil),          // 25: pontoonpb.NodeReport
-	(*DiskReport)(nil),          // 26: pontoonpb.DiskReport
-	(*FailedReplica)(nil),       // 27: pontoonpb.FailedReplica
-	(*LinkReport)(nil),          // 28: pontoonpb.LinkReport
-	(*Rates)(nil),               // 29: pontoonpb.Rates
-	(*SnapshotProgress)(nil),    // 30: pontoonpb.SnapshotProgress
-	(*QuotaDemand)(nil),         // 31: pontoonpb.QuotaDemand
-	(*QuotaUse)(nil),            // 32: pontoonpb.QuotaUse
-	(*QuotaState)(nil),          // 33: pontoonpb.QuotaState
-	(*RangeReport)(nil),         // 34: pontoonpb.RangeReport
-	(*Division)(nil),            // 35: pontoonpb.Division
-	(*PlanQuery)(nil),           // 36: pontoonpb.PlanQuery
-	(*RuleQuery)(nil),           // 37: pontoonpb.RuleQuery
-	(*RuleReport)(nil),          // 38: pontoonpb.RuleReport
-	(*RuleStatus)(nil),          // 39: pontoonpb.RuleStatus
-	(*PlanReply)(nil),           // 40: pontoonpb.PlanReply
-	(*FaultTolerance)(nil),      // 41: pontoonpb.FaultTolerance
-	(*RuleTolerance)(nil),       // 42: pontoonpb.RuleTolerance
-	(*DomainTolerance)(nil),     // 43: pontoonpb.DomainTolerance
-	(*Rebalancing)(nil),         // 44: pontoonpb.Rebalancing
-	(*PlanStep)(nil),            // 45: pontoonpb.PlanStep
-	(*NodeStanding)(nil),        // 46: pontoonpb.NodeStanding
-	(*BookQuery)(nil),           // 47: pontoonpb.BookQuery
-	(*ReplicaListing)(nil),      // 48: pontoonpb.ReplicaListing
-	(*PlacementReply)(nil),      // 49: pontoonpb.PlacementReply
-	(*GossipNotice)(nil),        // 50: pontoonpb.GossipNotice
-	nil,                         // 51: pontoonpb.NodeRecord.LabelsEntry
-	nil,                         // 52: pontoonpb.SetNodeState.LabelsEntry
-	nil,                         // 53: pontoonpb.SequencerActivity.LastEntry
-	nil,                         // 54: pontoonpb.PlacementReply.DivideEntry
-	(*Descriptor)(nil),          // 55: pontoonpb.Descriptor
-	(*AuthCommand)(nil),         // 56: pontoonpb.AuthCommand
-	(*SequencerAuthority)(nil),  // 57: pontoonpb.SequencerAuthority
-	(*KeySpan)(nil),             // 58: pontoonpb.KeySpan
-	(*AuthDelta)(nil),           // 59: pontoonpb.AuthDelta
-	(*Error)(nil),               // 60: pontoonpb.Error
-	(*AuthChange)(nil),          // 61: pontoonpb.AuthChange
+	(*NodeProblem)(nil),         // 26: pontoonpb.NodeProblem
+	(*DiskReport)(nil),          // 27: pontoonpb.DiskReport
+	(*FailedReplica)(nil),       // 28: pontoonpb.FailedReplica
+	(*LinkReport)(nil),          // 29: pontoonpb.LinkReport
+	(*Rates)(nil),               // 30: pontoonpb.Rates
+	(*SnapshotProgress)(nil),    // 31: pontoonpb.SnapshotProgress
+	(*QuotaDemand)(nil),         // 32: pontoonpb.QuotaDemand
+	(*QuotaUse)(nil),            // 33: pontoonpb.QuotaUse
+	(*QuotaState)(nil),          // 34: pontoonpb.QuotaState
+	(*RangeReport)(nil),         // 35: pontoonpb.RangeReport
+	(*Division)(nil),            // 36: pontoonpb.Division
+	(*PlanQuery)(nil),           // 37: pontoonpb.PlanQuery
+	(*RuleQuery)(nil),           // 38: pontoonpb.RuleQuery
+	(*RuleReport)(nil),          // 39: pontoonpb.RuleReport
+	(*RuleStatus)(nil),          // 40: pontoonpb.RuleStatus
+	(*PlanReply)(nil),           // 41: pontoonpb.PlanReply
+	(*FaultTolerance)(nil),      // 42: pontoonpb.FaultTolerance
+	(*RuleTolerance)(nil),       // 43: pontoonpb.RuleTolerance
+	(*DomainTolerance)(nil),     // 44: pontoonpb.DomainTolerance
+	(*Rebalancing)(nil),         // 45: pontoonpb.Rebalancing
+	(*PlanStep)(nil),            // 46: pontoonpb.PlanStep
+	(*NodeStanding)(nil),        // 47: pontoonpb.NodeStanding
+	(*BookQuery)(nil),           // 48: pontoonpb.BookQuery
+	(*ReplicaListing)(nil),      // 49: pontoonpb.ReplicaListing
+	(*PlacementReply)(nil),      // 50: pontoonpb.PlacementReply
+	(*GossipNotice)(nil),        // 51: pontoonpb.GossipNotice
+	nil,                         // 52: pontoonpb.NodeRecord.LabelsEntry
+	nil,                         // 53: pontoonpb.SetNodeState.LabelsEntry
+	nil,                         // 54: pontoonpb.SequencerActivity.LastEntry
+	nil,                         // 55: pontoonpb.PlacementReply.DivideEntry
+	(*Descriptor)(nil),          // 56: pontoonpb.Descriptor
+	(*AuthCommand)(nil),         // 57: pontoonpb.AuthCommand
+	(*SequencerAuthority)(nil),  // 58: pontoonpb.SequencerAuthority
+	(*KeySpan)(nil),             // 59: pontoonpb.KeySpan
+	(*AuthDelta)(nil),           // 60: pontoonpb.AuthDelta
+	(*Error)(nil),               // 61: pontoonpb.Error
+	(*AuthChange)(nil),          // 62: pontoonpb.AuthChange
 }
 var file_placement_proto_depIdxs = []int32{
 	3,  // 0: pontoonpb.PlacementCommand.lease:type_name -> pontoonpb.SequencerLease
@@ -5873,7 +6002,7 @@ var file_placement_proto_depIdxs = []int32{
 	5,  // 2: pontoonpb.PlacementCommand.release:type_name -> pontoonpb.SequencerRelease
 	6,  // 3: pontoonpb.PlacementCommand.compact:type_name -> pontoonpb.CompactCommand
 	8,  // 4: pontoonpb.PlacementCommand.register_node:type_name -> pontoonpb.NodeRecord
-	55, // 5: pontoonpb.PlacementCommand.update_range:type_name -> pontoonpb.Descriptor
+	56, // 5: pontoonpb.PlacementCommand.update_range:type_name -> pontoonpb.Descriptor
 	7,  // 6: pontoonpb.PlacementCommand.allocate_ranges:type_name -> pontoonpb.AllocateRanges
 	16, // 7: pontoonpb.PlacementCommand.put_setting:type_name -> pontoonpb.SettingRecord
 	8,  // 8: pontoonpb.PlacementCommand.add_node:type_name -> pontoonpb.NodeRecord
@@ -5882,83 +6011,84 @@ var file_placement_proto_depIdxs = []int32{
 	11, // 11: pontoonpb.PlacementCommand.end_job:type_name -> pontoonpb.EndJob
 	12, // 12: pontoonpb.PlacementCommand.put_hold:type_name -> pontoonpb.HoldRecord
 	13, // 13: pontoonpb.PlacementCommand.end_hold:type_name -> pontoonpb.EndHold
-	56, // 14: pontoonpb.PlacementCommand.auth:type_name -> pontoonpb.AuthCommand
+	57, // 14: pontoonpb.PlacementCommand.auth:type_name -> pontoonpb.AuthCommand
 	14, // 15: pontoonpb.PlacementCommand.finish_upgrade:type_name -> pontoonpb.FinishUpgrade
-	51, // 16: pontoonpb.NodeRecord.labels:type_name -> pontoonpb.NodeRecord.LabelsEntry
+	52, // 16: pontoonpb.NodeRecord.labels:type_name -> pontoonpb.NodeRecord.LabelsEntry
 	0,  // 17: pontoonpb.NodeRecord.state:type_name -> pontoonpb.NodeState
 	0,  // 18: pontoonpb.SetNodeState.state:type_name -> pontoonpb.NodeState
-	52, // 19: pontoonpb.SetNodeState.labels:type_name -> pontoonpb.SetNodeState.LabelsEntry
+	53, // 19: pontoonpb.SetNodeState.labels:type_name -> pontoonpb.SetNodeState.LabelsEntry
 	12, // 20: pontoonpb.BookCounters.holds:type_name -> pontoonpb.HoldRecord
 	20, // 21: pontoonpb.ExchangeRequest.registrations:type_name -> pontoonpb.Registration
 	1,  // 22: pontoonpb.ExchangeAnswer.refusal:type_name -> pontoonpb.ExchangeAnswer.Refusal
 	23, // 23: pontoonpb.ExchangeAnswer.standings:type_name -> pontoonpb.Standing
-	57, // 24: pontoonpb.ExchangeAnswer.unproven:type_name -> pontoonpb.SequencerAuthority
+	58, // 24: pontoonpb.ExchangeAnswer.unproven:type_name -> pontoonpb.SequencerAuthority
 	22, // 25: pontoonpb.ExchangeAnswer.activity:type_name -> pontoonpb.SequencerActivity
-	53, // 26: pontoonpb.SequencerActivity.last:type_name -> pontoonpb.SequencerActivity.LastEntry
+	54, // 26: pontoonpb.SequencerActivity.last:type_name -> pontoonpb.SequencerActivity.LastEntry
 	6,  // 27: pontoonpb.PlacementCall.compact:type_name -> pontoonpb.CompactCommand
 	8,  // 28: pontoonpb.PlacementCall.register_node:type_name -> pontoonpb.NodeRecord
 	7,  // 29: pontoonpb.PlacementCall.allocate_ranges:type_name -> pontoonpb.AllocateRanges
 	16, // 30: pontoonpb.PlacementCall.put_setting:type_name -> pontoonpb.SettingRecord
-	55, // 31: pontoonpb.PlacementCall.update_range:type_name -> pontoonpb.Descriptor
-	47, // 32: pontoonpb.PlacementCall.query:type_name -> pontoonpb.BookQuery
+	56, // 31: pontoonpb.PlacementCall.update_range:type_name -> pontoonpb.Descriptor
+	48, // 32: pontoonpb.PlacementCall.query:type_name -> pontoonpb.BookQuery
 	25, // 33: pontoonpb.PlacementCall.report:type_name -> pontoonpb.NodeReport
 	8,  // 34: pontoonpb.PlacementCall.add_node:type_name -> pontoonpb.NodeRecord
 	9,  // 35: pontoonpb.PlacementCall.set_node_state:type_name -> pontoonpb.SetNodeState
 	10, // 36: pontoonpb.PlacementCall.put_job:type_name -> pontoonpb.JobRecord
 	11, // 37: pontoonpb.PlacementCall.end_job:type_name -> pontoonpb.EndJob
-	36, // 38: pontoonpb.PlacementCall.plan:type_name -> pontoonpb.PlanQuery
+	37, // 38: pontoonpb.PlacementCall.plan:type_name -> pontoonpb.PlanQuery
 	12, // 39: pontoonpb.PlacementCall.put_hold:type_name -> pontoonpb.HoldRecord
 	13, // 40: pontoonpb.PlacementCall.end_hold:type_name -> pontoonpb.EndHold
-	56, // 41: pontoonpb.PlacementCall.auth:type_name -> pontoonpb.AuthCommand
+	57, // 41: pontoonpb.PlacementCall.auth:type_name -> pontoonpb.AuthCommand
 	14, // 42: pontoonpb.PlacementCall.finish_upgrade:type_name -> pontoonpb.FinishUpgrade
-	34, // 43: pontoonpb.NodeReport.ranges:type_name -> pontoonpb.RangeReport
-	31, // 44: pontoonpb.NodeReport.quotas:type_name -> pontoonpb.QuotaDemand
-	29, // 45: pontoonpb.NodeReport.rates:type_name -> pontoonpb.Rates
-	30, // 46: pontoonpb.NodeReport.snapshots:type_name -> pontoonpb.SnapshotProgress
-	28, // 47: pontoonpb.NodeReport.links:type_name -> pontoonpb.LinkReport
-	27, // 48: pontoonpb.NodeReport.failed:type_name -> pontoonpb.FailedReplica
-	26, // 49: pontoonpb.NodeReport.disk:type_name -> pontoonpb.DiskReport
-	32, // 50: pontoonpb.RangeReport.quotas:type_name -> pontoonpb.QuotaUse
-	35, // 51: pontoonpb.RangeReport.division:type_name -> pontoonpb.Division
-	9,  // 52: pontoonpb.PlanQuery.suppose:type_name -> pontoonpb.SetNodeState
-	10, // 53: pontoonpb.PlanQuery.suppose_job:type_name -> pontoonpb.JobRecord
-	37, // 54: pontoonpb.PlanQuery.rules:type_name -> pontoonpb.RuleQuery
-	16, // 55: pontoonpb.PlanQuery.suppose_settings:type_name -> pontoonpb.SettingRecord
-	16, // 56: pontoonpb.RuleQuery.suppose:type_name -> pontoonpb.SettingRecord
-	39, // 57: pontoonpb.RuleReport.rules:type_name -> pontoonpb.RuleStatus
-	41, // 58: pontoonpb.RuleStatus.tolerance:type_name -> pontoonpb.FaultTolerance
-	38, // 59: pontoonpb.PlanReply.rules:type_name -> pontoonpb.RuleReport
-	45, // 60: pontoonpb.PlanReply.steps:type_name -> pontoonpb.PlanStep
-	45, // 61: pontoonpb.PlanReply.refusals:type_name -> pontoonpb.PlanStep
-	10, // 62: pontoonpb.PlanReply.jobs:type_name -> pontoonpb.JobRecord
-	46, // 63: pontoonpb.PlanReply.nodes:type_name -> pontoonpb.NodeStanding
-	45, // 64: pontoonpb.PlanReply.under_way:type_name -> pontoonpb.PlanStep
-	33, // 65: pontoonpb.PlanReply.quotas:type_name -> pontoonpb.QuotaState
-	45, // 66: pontoonpb.PlanReply.stuck:type_name -> pontoonpb.PlanStep
-	41, // 67: pontoonpb.PlanReply.fault_tolerance:type_name -> pontoonpb.FaultTolerance
-	41, // 68: pontoonpb.PlanReply.fault_tolerance_after:type_name -> pontoonpb.FaultTolerance
-	44, // 69: pontoonpb.PlanReply.rebalancing:type_name -> pontoonpb.Rebalancing
-	43, // 70: pontoonpb.FaultTolerance.domains:type_name -> pontoonpb.DomainTolerance
-	42, // 71: pontoonpb.FaultTolerance.rules:type_name -> pontoonpb.RuleTolerance
-	41, // 72: pontoonpb.RuleTolerance.tolerance:type_name -> pontoonpb.FaultTolerance
-	8,  // 73: pontoonpb.NodeStanding.node:type_name -> pontoonpb.NodeRecord
-	58, // 74: pontoonpb.BookQuery.spans:type_name -> pontoonpb.KeySpan
-	8,  // 75: pontoonpb.PlacementReply.nodes:type_name -> pontoonpb.NodeRecord
-	55, // 76: pontoonpb.PlacementReply.ranges:type_name -> pontoonpb.Descriptor
-	16, // 77: pontoonpb.PlacementReply.settings:type_name -> pontoonpb.SettingRecord
-	40, // 78: pontoonpb.PlacementReply.plan:type_name -> pontoonpb.PlanReply
-	10, // 79: pontoonpb.PlacementReply.jobs:type_name -> pontoonpb.JobRecord
-	59, // 80: pontoonpb.PlacementReply.auth:type_name -> pontoonpb.AuthDelta
-	60, // 81: pontoonpb.PlacementReply.auth_error:type_name -> pontoonpb.Error
-	61, // 82: pontoonpb.PlacementReply.auth_changes:type_name -> pontoonpb.AuthChange
-	33, // 83: pontoonpb.PlacementReply.quotas:type_name -> pontoonpb.QuotaState
-	48, // 84: pontoonpb.PlacementReply.listing:type_name -> pontoonpb.ReplicaListing
-	54, // 85: pontoonpb.PlacementReply.divide:type_name -> pontoonpb.PlacementReply.DivideEntry
-	86, // [86:86] is the sub-list for method output_type
-	86, // [86:86] is the sub-list for method input_type
-	86, // [86:86] is the sub-list for extension type_name
-	86, // [86:86] is the sub-list for extension extendee
-	0,  // [0:86] is the sub-list for field type_name
+	35, // 43: pontoonpb.NodeReport.ranges:type_name -> pontoonpb.RangeReport
+	32, // 44: pontoonpb.NodeReport.quotas:type_name -> pontoonpb.QuotaDemand
+	30, // 45: pontoonpb.NodeReport.rates:type_name -> pontoonpb.Rates
+	31, // 46: pontoonpb.NodeReport.snapshots:type_name -> pontoonpb.SnapshotProgress
+	29, // 47: pontoonpb.NodeReport.links:type_name -> pontoonpb.LinkReport
+	28, // 48: pontoonpb.NodeReport.failed:type_name -> pontoonpb.FailedReplica
+	27, // 49: pontoonpb.NodeReport.disk:type_name -> pontoonpb.DiskReport
+	26, // 50: pontoonpb.NodeReport.problems:type_name -> pontoonpb.NodeProblem
+	33, // 51: pontoonpb.RangeReport.quotas:type_name -> pontoonpb.QuotaUse
+	36, // 52: pontoonpb.RangeReport.division:type_name -> pontoonpb.Division
+	9,  // 53: pontoonpb.PlanQuery.suppose:type_name -> pontoonpb.SetNodeState
+	10, // 54: pontoonpb.PlanQuery.suppose_job:type_name -> pontoonpb.JobRecord
+	38, // 55: pontoonpb.PlanQuery.rules:type_name -> pontoonpb.RuleQuery
+	16, // 56: pontoonpb.PlanQuery.suppose_settings:type_name -> pontoonpb.SettingRecord
+	16, // 57: pontoonpb.RuleQuery.suppose:type_name -> pontoonpb.SettingRecord
+	40, // 58: pontoonpb.RuleReport.rules:type_name -> pontoonpb.RuleStatus
+	42, // 59: pontoonpb.RuleStatus.tolerance:type_name -> pontoonpb.FaultTolerance
+	39, // 60: pontoonpb.PlanReply.rules:type_name -> pontoonpb.RuleReport
+	46, // 61: pontoonpb.PlanReply.steps:type_name -> pontoonpb.PlanStep
+	46, // 62: pontoonpb.PlanReply.refusals:type_name -> pontoonpb.PlanStep
+	10, // 63: pontoonpb.PlanReply.jobs:type_name -> pontoonpb.JobRecord
+	47, // 64: pontoonpb.PlanReply.nodes:type_name -> pontoonpb.NodeStanding
+	46, // 65: pontoonpb.PlanReply.under_way:type_name -> pontoonpb.PlanStep
+	34, // 66: pontoonpb.PlanReply.quotas:type_name -> pontoonpb.QuotaState
+	46, // 67: pontoonpb.PlanReply.stuck:type_name -> pontoonpb.PlanStep
+	42, // 68: pontoonpb.PlanReply.fault_tolerance:type_name -> pontoonpb.FaultTolerance
+	42, // 69: pontoonpb.PlanReply.fault_tolerance_after:type_name -> pontoonpb.FaultTolerance
+	45, // 70: pontoonpb.PlanReply.rebalancing:type_name -> pontoonpb.Rebalancing
+	44, // 71: pontoonpb.FaultTolerance.domains:type_name -> pontoonpb.DomainTolerance
+	43, // 72: pontoonpb.FaultTolerance.rules:type_name -> pontoonpb.RuleTolerance
+	42, // 73: pontoonpb.RuleTolerance.tolerance:type_name -> pontoonpb.FaultTolerance
+	8,  // 74: pontoonpb.NodeStanding.node:type_name -> pontoonpb.NodeRecord
+	59, // 75: pontoonpb.BookQuery.spans:type_name -> pontoonpb.KeySpan
+	8,  // 76: pontoonpb.PlacementReply.nodes:type_name -> pontoonpb.NodeRecord
+	56, // 77: pontoonpb.PlacementReply.ranges:type_name -> pontoonpb.Descriptor
+	16, // 78: pontoonpb.PlacementReply.settings:type_name -> pontoonpb.SettingRecord
+	41, // 79: pontoonpb.PlacementReply.plan:type_name -> pontoonpb.PlanReply
+	10, // 80: pontoonpb.PlacementReply.jobs:type_name -> pontoonpb.JobRecord
+	60, // 81: pontoonpb.PlacementReply.auth:type_name -> pontoonpb.AuthDelta
+	61, // 82: pontoonpb.PlacementReply.auth_error:type_name -> pontoonpb.Error
+	62, // 83: pontoonpb.PlacementReply.auth_changes:type_name -> pontoonpb.AuthChange
+	34, // 84: pontoonpb.PlacementReply.quotas:type_name -> pontoonpb.QuotaState
+	49, // 85: pontoonpb.PlacementReply.listing:type_name -> pontoonpb.ReplicaListing
+	55, // 86: pontoonpb.PlacementReply.divide:type_name -> pontoonpb.PlacementReply.DivideEntry
+	87, // [87:87] is the sub-list for method output_type
+	87, // [87:87] is the sub-list for method input_type
+	87, // [87:87] is the sub-list for extension type_name
+	87, // [87:87] is the sub-list for extension extendee
+	0,  // [0:87] is the sub-list for field type_name
 }
 
 func init() { file_placement_proto_init() }
@@ -6013,7 +6143,7 @@ func file_placement_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_placement_proto_rawDesc), len(file_placement_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   53,
+			NumMessages:   54,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

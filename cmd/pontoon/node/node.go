@@ -19,6 +19,7 @@ import (
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/removal"
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/problem"
 	"github.com/pontoon-kv/pontoon/internal/quota"
 	"github.com/pontoon-kv/pontoon/internal/revision/pace"
 	"github.com/pontoon-kv/pontoon/internal/revision/vouch"
@@ -71,6 +72,7 @@ type Node struct {
 	agent           *agent.Agent
 	quotas          quota.Table
 	heat            *heatlog.Log
+	problems        problem.Board
 
 	peers       peers
 	removed     atomic.Bool // the cluster has removed this node
@@ -135,6 +137,7 @@ func New(cfg Config) (_ *Node, err error) {
 	n.run.ctx, n.run.cancel = context.WithCancel(auth.AsNode(context.Background()))
 	n.memory = budget.New(n.cfg.divideMemory(n.log).requests)
 	n.memory.Register(n.cfg.Registerer)
+	n.problems.Register(cfg.Registerer)
 	n.etcd = newEtcdMetrics(n.cfg.Registerer)
 	defer func() {
 		if err != nil {
@@ -368,7 +371,7 @@ func (n *Node) openAgent() {
 		Quotas: &n.quotas, CountWatchers: n.frontend.router.CountWatchers,
 		Adoptions: n.frontend.adoptions, Rates: n.frontend.router.Rates, Sending: n.groups.Sending, CPUs: cpus,
 		Links: n.net.Links, SyncLatency: n.groups.SyncLatency, QueueWait: n.groups.QueueWait, MachineBusy: machineBusy,
-		Failed: func() []*pontoonpb.FailedReplica { return failedReplicas(n) },
+		Failed: func() []*pontoonpb.FailedReplica { return failedReplicas(n) }, Problems: n.problems.List,
 	})
 }
 

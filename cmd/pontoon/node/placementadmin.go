@@ -4,9 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/backup/archive/job"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/bootstrap"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/settingcheck"
 	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
 	"github.com/pontoon-kv/pontoon/internal/clock"
@@ -118,7 +120,7 @@ func (s placementAdmin) Overview(ctx context.Context) (*pontoonpb.OverviewRespon
 	out, err := s.n.client.Overview(ctx)
 	if err == nil {
 		s.addSettings(ctx, out)
-		overview.Add(out, s.n.claims.Problems(s.n.id.Node, s.peerName)...)
+		s.addOwn(out)
 	}
 	return out, err
 }
@@ -136,12 +138,6 @@ func (s placementAdmin) Ranges(
 	ctx context.Context, r *pontoonpb.RangesRequest,
 ) (*pontoonpb.RangesResponse, error) {
 	return s.n.client.Ranges(ctx, r)
-}
-
-func (s placementAdmin) OverviewAlone() *pontoonpb.OverviewResponse {
-	out := overview.Make(s.knownAlone(), nil)
-	overview.Add(out, s.n.claims.Problems(s.n.id.Node, s.peerName)...)
-	return out
 }
 
 func (s placementAdmin) RangesAlone(r *pontoonpb.RangesRequest) (*pontoonpb.RangesResponse, error) {
@@ -178,10 +174,11 @@ func (s placementAdmin) knownAlone() *overview.State {
 	}
 	c := &balancer.Cluster{Now: n.cfg.Clock.Now(), Settings: n.cfg.balance()}
 	state := &overview.State{Cluster: c}
-	for _, m := range n.peers.known() {
+	for _, m := range s.knownNodes() {
+		founder := slices.ContainsFunc(n.id.Members, func(first bootstrap.Member) bool { return first.ID == m.ID })
 		c.Nodes = append(c.Nodes, balancer.Node{
 			ID: m.ID, Name: m.Name, Labels: m.Labels, State: balancer.NodeState(m.State),
-			Live: m.ID == n.id.Node || n.net.Alive(m.ID), Expected: m.DiskID == 0,
+			Live: m.ID == n.id.Node || n.net.Alive(m.ID), Expected: m.DiskID == 0 && !founder,
 		})
 		state.Nodes = append(state.Nodes, overview.Node{Record: catalog.NodeToProto(m)})
 	}

@@ -63,17 +63,26 @@ func (s *Service) Overview(
 		return nil, adminError(ctx, err)
 	case err != nil:
 		resp = o.OverviewAlone()
-		name := s.nodeName(ctx, s.deps.Node)
 		resp.Errors = append(resp.Errors,
-			"the placement leader is unreachable; showing only what "+name+" knows")
+			"no status from a placement leader; showing only what "+nameIn(resp, s.deps.Node)+" knows")
 	}
 	h := s.deps.Header()
 	resp.ClusterId, resp.Revision, resp.Node = h.ClusterId, h.Revision, h.MemberId
 	for _, m := range s.deps.Cluster.Alarms() {
-		name := s.nodeName(ctx, ids.NodeID(m.MemberID))
+		name := nameIn(resp, ids.NodeID(m.MemberID))
 		resp.Alarms = append(resp.Alarms, fmt.Sprintf("%v on %s", m.Alarm, name))
 	}
 	return resp, nil
+}
+
+// nameIn returns a node's name from an overview. Unlike nodeName, it works on a node that has never reached a quorum.
+func nameIn(o *pontoonpb.OverviewResponse, node ids.NodeID) string {
+	for _, n := range o.Nodes {
+		if r := n.GetStanding().GetNode(); r.GetId() == uint64(node) && r.GetName() != "" {
+			return r.Name
+		}
+	}
+	return node.String()
 }
 
 // Ranges implements pontoonpb.AdminServer. Without a placement leader, nothing is known of leaders and load.

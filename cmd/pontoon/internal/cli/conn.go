@@ -158,8 +158,8 @@ func (o *ConnOptions) WithConn(ctx context.Context, run func(ctx context.Context
 	defer func() { _ = cli.Close() }()
 	conn := PatientConn{cli.ActiveConnection(), o.Timeout}
 	a := &Conn{
-		GRPC:        conn,
-		AdminClient: pontoonpb.NewAdminClient(conn), Members: pb.NewClusterClient(conn),
+		GRPC: conn, Members: pb.NewClusterClient(conn),
+		AdminClient: startingAdmin{pontoonpb.NewAdminClient(conn), cli.ActiveConnection(), cfg.Endpoints, cfg.TLS},
 		Maintenance: pb.NewMaintenanceClient(conn), KV: pb.NewKVClient(conn),
 		Names: map[uint64]string{}, Gone: map[uint64]bool{},
 	}

@@ -171,6 +171,7 @@ export interface LinkReport {
   round_trip_us?: string
   broken_ms?: string
   via?: string
+  error?: string
 }
 
 export interface MemoryClass {
@@ -227,6 +228,18 @@ export interface NodeOverview {
   slow?: string
   broken_links?: LinkReport[]
   nearly_full?: boolean
+  problems?: NodeProblem[]
+}
+
+export interface NodeProblem {
+  kind?: string
+  text?: string
+  remedy?: string
+  node?: string
+  warning?: boolean
+  severe?: boolean
+  blocks_restart?: boolean
+  blocks_peers?: boolean
 }
 
 export interface NodeRecord {

@@ -3,12 +3,16 @@ package mesh
 import (
 	"cmp"
 	"context"
+	"errors"
 	"math/rand/v2"
+	"regexp"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/problem"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -42,11 +46,13 @@ type link struct {
 	bad, good  int       // consecutive rounds in which only a relay worked (bad), or the direct link did (good)
 	confirmed  bool      // bad has reached confirmRounds, and the link is still relayed
 	roundTrips []time.Duration
+	err        error // of the last direct probe
 }
 
 // probe is the outcome of one round for one node.
 type probe struct {
 	direct    bool
+	err       error // why direct is false
 	roundTrip time.Duration
 	relays    []relayProbe // those that worked, the fastest first
 }
@@ -93,6 +99,8 @@ func (m *Mesh) probeAll(ctx context.Context) map[ids.NodeID]*probe {
 			p.direct, p.roundTrip = err == nil || status.Code(err) == codes.Unimplemented, time.Since(began)
 			if p.direct {
 				m.pace.Observe(n, p.roundTrip)
+			} else {
+				p.err = err
 			}
 		})
 		for _, via := range m.relaysFor(n) {
@@ -165,6 +173,7 @@ func (m *Mesh) update(probes map[ids.NodeID]*probe) {
 }
 
 func (l *link) update(p *probe, now time.Time) {
+	l.err = p.err
 	switch {
 	case p.direct:
 		l.good, l.bad, l.lost = l.good+1, 0, time.Time{}
@@ -204,7 +213,7 @@ func (m *Mesh) Links() (out []*pontoonpb.LinkReport) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for n, l := range m.mu.links {
-		r := &pontoonpb.LinkReport{Node: uint64(n)}
+		r := &pontoonpb.LinkReport{Node: uint64(n), Error: describe(l.err)}
 		switch {
 		case l.confirmed:
 			r.BrokenMs, r.Via = time.Since(l.failing).Milliseconds(), uint64(l.route.via)
@@ -219,3 +228,18 @@ func (m *Mesh) Links() (out []*pontoonpb.LinkReport) {
 	slices.SortFunc(out, func(a, b *pontoonpb.LinkReport) int { return cmp.Compare(a.Node, b.Node) })
 	return out
 }
+
+// describe returns the error of a probe for operators. A transport fails calls with its last dial error or rejection.
+func describe(err error) string {
+	switch {
+	case err == nil:
+		return ""
+	case errors.Is(err, context.DeadlineExceeded):
+		return "no response"
+	}
+	text := strings.TrimPrefix(err.Error(), transport.ErrNotSent.Error()+": ")
+	return problem.Line(grpcNoise.ReplaceAllString(text, ""))
+}
+
+// grpcNoise matches what gRPC wraps around a dial error. Quotes go too, because viewers do not see quoted text.
+var grpcNoise = regexp.MustCompile(`rpc error: code = \w+ desc = |connection error: desc = |transport: (Error while dialing: )?|\\*"`)

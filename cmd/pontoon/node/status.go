@@ -1,0 +1,66 @@
+package node
+
+import (
+	"fmt"
+
+	"github.com/pontoon-kv/pontoon/placement"
+	"github.com/pontoon-kv/pontoon/placement/overview"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+)
+
+const (
+	kindStarting     = "node-starting"
+	kindUnresponsive = "placement-leader-unresponsive"
+)
+
+// addOwn adds what only the responding node knows to an overview.
+func (s placementAdmin) addOwn(out *pontoonpb.OverviewResponse) {
+	n := s.n
+	overview.Add(out, n.claims.Problems(n.id.Node, s.peerName)...)
+	overview.AddReported(out, n.id.Node, n.problems.List(), n.nameOf)
+	if !n.isReady() { // not on the board, or every ordinary start would be a problem until the next report
+		overview.Add(out, &pontoonpb.Problem{
+			Kind: kindStarting, Node: uint64(n.id.Node), Text: n.id.Name + " is starting, and serves no clients yet",
+			Remedy: "its log says what it is waiting for",
+		})
+	}
+}
+
+// OverviewAlone implements router.Overviews.
+func (s placementAdmin) OverviewAlone() *pontoonpb.OverviewResponse {
+	n, state := s.n, s.knownAlone()
+	for i := range state.Nodes {
+		if m := &state.Nodes[i]; m.Record.GetId() == uint64(n.id.Node) && m.Report == nil {
+			m.Report = &pontoonpb.NodeReport{Problems: n.problems.List(), Links: n.net.Links()}
+		}
+	}
+	out := overview.Make(state, nil)
+	// A leader whose status did not arrive may still assign revisions.
+	leader := clusterView(s).Raft().Leader
+	for _, p := range out.Problems {
+		if p.Kind == overview.KindNoLeader && leader != 0 && leader != n.id.Node && n.net.Alive(leader) {
+			p.Kind, p.Node = kindUnresponsive, uint64(leader)
+			p.Text = fmt.Sprintf("the placement leader %s is reachable from %s, but its status did not arrive in time",
+				n.nameOf(leader), n.nameOf(n.id.Node))
+			p.Remedy = "if this persists, check its load, and whether the network drops large packets (MTU)"
+		}
+	}
+	s.addOwn(out)
+	return out
+}
+
+// knownNodes returns the members as last read from the catalog, by this process or the previous one.
+func (s placementAdmin) knownNodes() []placement.NodeInfo {
+	nodes := s.n.peers.known()
+	if len(nodes) > 0 {
+		return nodes
+	}
+	saved := s.n.id.Peers
+	if len(saved) == 0 {
+		saved = s.n.id.Members
+	}
+	for _, m := range saved {
+		nodes = append(nodes, placement.NodeInfo{ID: m.ID, Name: m.Name, PeerURLs: m.PeerURLs, DiskID: m.DiskID})
+	}
+	return nodes
+}

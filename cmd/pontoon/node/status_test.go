@@ -1,0 +1,115 @@
+package node
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/internal/problem"
+	"github.com/pontoon-kv/pontoon/multiraft/transport"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+)
+
+// statusText returns the verdict, the problems and the warnings of a node's status.
+func statusText(t *testing.T, n *Node) string {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+	defer cancel()
+	o, err := n.Admin().Overview(ctx, &pontoonpb.OverviewRequest{})
+	if err != nil || ctx.Err() != nil {
+		t.Fatalf("status: %v, %v", err, ctx.Err())
+	}
+	text := o.Verdict
+	for _, p := range slices.Concat(o.Problems, o.Warnings) {
+		text += fmt.Sprintf("\n[%s] %s; %s", p.Kind, p.Text, p.Remedy)
+	}
+	return text
+}
+
+// statusHas waits for the next reports, and checks that the status has each text exactly once.
+func (m *machine) statusHas(texts ...string) {
+	m.t.Helper()
+	time.Sleep(5 * time.Second)
+	got := statusText(m.t, m.n)
+	for _, text := range texts {
+		if strings.Count(got, text) != 1 {
+			m.t.Errorf("expected %q once in the status of %s: %s", text, m.cfg.Name, got)
+		}
+	}
+}
+
+// TestOwnProblems: what a node finds reaches every node's status, and its own even without quorum and before it is ready.
+func TestOwnProblems(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ms := machines(t, 3)
+		ms[0].start()
+		ms[0].statusHas("n1 is starting")
+		ms[0].stop()
+		startAll(ms)
+		ms[1].n.problems.Set("a", problem.Problem{Kind: "a", Text: "worn", Remedy: "oil it", Warning: true})
+		ms[2].statusHas("No problems, but 1 warning.", "[a] n2: worn; oil it")
+		ms[1].n.problems.Set("a")
+		ms[2].statusHas("All is well.")
+
+		for _, m := range ms[:2] {
+			m.n.problems.Set("b", problem.Problem{Kind: "b", Text: "refused", Remedy: "replace it", Node: ms[2].n.ID()})
+		}
+		ms[2].stop()
+		ms[1].statusHas("[b] n3: refused", " (n1: ", "); replace it")
+		ms[0].stop()
+		ms[1].statusHas("[no-placement-leader]", "[b] n3: refused", "); restart the node")
+		ms[1].stop()
+		ms[1].start()
+		ms[1].n.problems.Set("c", problem.Problem{Kind: "c", Text: "waits"})
+		ms[1].statusHas("n2 is starting", "[c] n2: waits", "n3 unreachable")
+	})
+}
+
+// narrowLink loses large responses of the placement leader.
+type narrowLink struct {
+	PeerTransport
+	narrow <-chan struct{}
+}
+
+func (l narrowLink) Handle(m transport.Method, h transport.Handler) {
+	l.PeerTransport.Handle(m, func(from ids.NodeID, payload []byte, reply func([]byte, error)) {
+		h(from, payload, func(response []byte, err error) {
+			select {
+			case <-l.narrow:
+				if m == transport.MethodPlacement && len(response) > 500 {
+					return
+				}
+			default:
+			}
+			reply(response, err)
+		})
+	})
+}
+
+// TestStatusOverNarrowLink: a status that is too large for a link does not mean that writes are blocked.
+func TestStatusOverNarrowLink(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ms, narrow := machines(t, 3), make(chan struct{})
+		for _, m := range ms {
+			open := m.cfg.Transport
+			m.cfg.Transport = func(p TransportParams) (PeerTransport, error) {
+				direct, err := open(p)
+				return narrowLink{direct, narrow}, err
+			}
+		}
+		startAll(ms)
+		time.Sleep(5 * time.Second)
+		close(narrow)
+		m := ms[slices.IndexFunc(ms, func(m *machine) bool { return m.n.ID() != m.n.Sequencer() })]
+		m.statusHas("1 problem", "["+kindUnresponsive+"]", "large packets")
+		if _, err := m.n.KV().Put(t.Context(), &pb.PutRequest{Key: []byte("k")}); err != nil {
+			t.Error(err)
+		}
+	})
+}
