@@ -117,6 +117,12 @@ func (n *Node) disk() *vfs.MemFS {
 	return n.fs
 }
 
+func (n *Node) setDisk(fs *vfs.MemFS) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.fs = fs
+}
+
 // leaves reports whether the node is being removed from the cluster, or was removed.
 func (n *Node) leaves() bool {
 	n.mu.Lock()
@@ -219,15 +225,9 @@ func (n *Node) Stop() error {
 
 // Wipe replaces the disk of a node that is down by an empty one. putBack restores the old one.
 func (n *Node) Wipe() (putBack func()) {
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	old := n.fs
-	n.fs = vfs.NewCrashableMem()
-	return func() {
-		n.mu.Lock()
-		defer n.mu.Unlock()
-		n.fs = old
-	}
+	old := n.disk()
+	n.setDisk(vfs.NewCrashableMem())
+	return func() { n.setDisk(old) }
 }
 
 // Restart starts the next process on the node's disk. It does not wait until the process serves.

@@ -19,7 +19,7 @@ var swarmEpisodes = map[string]func(*swarmRun){
 	"storm": (*swarmRun).storm, "outage": (*swarmRun).outage, "idle": (*swarmRun).idle, "reshape": (*swarmRun).reshape,
 	"recovery": (*swarmRun).loseQuorumAndRecover, "upgrade": (*swarmRun).upgrade, "bounce": (*swarmRun).bounce,
 	"absence": (*swarmRun).absence, "no-sequencer": (*swarmRun).loseSequencer, "stuck-leader": (*swarmRun).stallLeader,
-	"slow-disk": (*swarmRun).slowDisk,
+	"slow-disk": (*swarmRun).slowDisk, "crashes": (*swarmRun).crashes,
 }
 
 // storm injects short, overlapping faults, and changes the ranges and the membership meanwhile.

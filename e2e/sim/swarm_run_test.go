@@ -73,8 +73,7 @@ func (s *swarm) run(t *testing.T) {
 	}
 	r.startWorkloads()
 	for _, name := range s.episodes {
-		r.c.Logf("episode: %s", name)
-		swarmEpisodes[name](r)
+		r.runEpisode(name)
 		if r.checkServed(r.c.without()); t.Failed() {
 			return
 		}

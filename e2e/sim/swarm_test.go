@@ -20,7 +20,13 @@ var forFlag = flag.Duration("sim.for", 0, "run fresh seeds of TestSwarm for this
 // throughout, liveness during outages and after each episode, and the history at the end. Start reading at swarm.run.
 func TestSwarm(t *testing.T) {
 	for end := time.Now().Add(*forFlag); ; {
-		seeds(t, func(t *testing.T, seed uint64) { drawSwarm(seed).run(t) })
+		seeds(t, func(t *testing.T, seed uint64) {
+			s, err := drawInMode(seed, *modeFlag)
+			if err != nil {
+				t.Fatal(err)
+			}
+			s.run(t)
+		})
 		if t.Failed() || time.Now().After(end) {
 			return
 		}
@@ -34,7 +40,7 @@ type swarm struct {
 	on       map[string]bool // the features in use
 	think    time.Duration
 	lowered  float64  // the share of the size thresholds that are lowered
-	episodes []string // see swarmEpisodes
+	episodes []string // see swarmEpisodes and swarmMishaps
 	names    []string // of the faults and features in use
 
 	memTable, cache int64 // bytes; 0: the defaults, which hold all data
