@@ -126,6 +126,7 @@ func (b *Batch) commit(sync bool) error {
 	var err error
 	if took := b.e.IO.TimeSync(func() { err = b.e.guard(write) }); err == nil {
 		b.e.observeSync(took)
+		b.e.Progress.noteSynced(b)
 	}
 	return err
 }

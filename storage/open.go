@@ -26,6 +26,9 @@ type Engine struct {
 	// Format says which kinds of records and files the directory may have.
 	Format *Format
 
+	// Progress says how far the directory's writes have come.
+	Progress Progress
+
 	// IO has the latency of the disk, and the budget for background work on it.
 	IO *diskio.Disk
 	// Reads runs the reads of requests while IO is cold.
@@ -117,6 +120,9 @@ func Open(cfg Config) (*Engine, error) {
 	e.opts = newOptions(e, cfg)
 	optionsOf(e).Lock = lock
 	if err = e.openPebble(); err == nil {
+		err = e.Progress.open(e)
+	}
+	if err == nil {
 		err = e.start(creating)
 	}
 	if err == nil && !cfg.loading {
