@@ -39,6 +39,7 @@ const (
 	MethodTokenClock                    // tokenclock: the time by which auth tokens expire, in both directions
 	MethodWriteLimits                   // throttle: the rates at which a node accepts writes
 	MethodSteps                         // multicall: pontoonpb.MultiCall with calls of MethodRange
+	MethodGreet                         // identity: pontoonpb.Greeting, in both directions
 )
 
 // These are the errors of Call. Errors that the callee returned are typed errors of ids or gRPC status errors
@@ -93,6 +94,17 @@ type Transport interface {
 	// Alive reports whether the node has sent anything within the liveness timeout, which is an election
 	// timeout. The first call for a node makes the transport keep a connection to it.
 	Alive(n ids.NodeID) bool
+}
+
+// Handshake lets a node examine the process at the other end of a new connection, before anything is delivered over
+// it and before it replaces an older connection. Both sides check, also if one of them rejects the other. The methods
+// do not block, and call only Alive on the transport.
+type Handshake interface {
+	// Greeting returns what this node says about itself to a peer.
+	Greeting(to ids.NodeID) []byte
+	// Check returns an error if the connection must be closed. greeting is empty if the peer sent none. dialed is
+	// set on the side that opened the connection.
+	Check(from ids.NodeID, greeting []byte, dialed bool) error
 }
 
 // Call is Go for callers that wait for the answer.

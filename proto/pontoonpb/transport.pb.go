@@ -34,6 +34,7 @@ const (
 	Rejection_FENCED        Rejection_Reason = 5 // a range recovery has declared the rejected node lost, perhaps without its quorum's consent
 	Rejection_SPLIT         Rejection_Reason = 6 // the rejected node calls the sender removed, but the sender's quorum still lists it
 	Rejection_NO_CLUSTER    Rejection_Reason = 7 // the sender has never been part of a running cluster: it waits to bootstrap or to join
+	Rejection_UNCHECKED     Rejection_Reason = 8 // the identity check of one of the two nodes has not finished; a retry may succeed
 )
 
 // Enum value maps for Rejection_Reason.
@@ -47,6 +48,7 @@ var (
 		5: "FENCED",
 		6: "SPLIT",
 		7: "NO_CLUSTER",
+		8: "UNCHECKED",
 	}
 	Rejection_Reason_value = map[string]int32{
 		"OTHER":         0,
@@ -57,6 +59,7 @@ var (
 		"FENCED":        5,
 		"SPLIT":         6,
 		"NO_CLUSTER":    7,
+		"UNCHECKED":     8,
 	}
 )
 
@@ -84,7 +87,7 @@ func (x Rejection_Reason) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Rejection_Reason.Descriptor instead.
 func (Rejection_Reason) EnumDescriptor() ([]byte, []int) {
-	return file_transport_proto_rawDescGZIP(), []int{2, 0}
+	return file_transport_proto_rawDescGZIP(), []int{6, 0}
 }
 
 type RelayedReply_Outcome int32
@@ -133,7 +136,7 @@ func (x RelayedReply_Outcome) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use RelayedReply_Outcome.Descriptor instead.
 func (RelayedReply_Outcome) EnumDescriptor() ([]byte, []int) {
-	return file_transport_proto_rawDescGZIP(), []int{7, 0}
+	return file_transport_proto_rawDescGZIP(), []int{11, 0}
 }
 
 type Frame struct {
@@ -219,6 +222,7 @@ type Hello struct {
 	PlainFrames   bool                   `protobuf:"varint,9,opt,name=plain_frames,json=plainFrames,proto3" json:"plain_frames,omitempty"` // the sender also accepts frames without gRPC
 	Rejection     *Rejection             `protobuf:"bytes,10,opt,name=rejection,proto3" json:"rejection,omitempty"`                        // with refused
 	Protocol      uint32                 `protobuf:"varint,11,opt,name=protocol,proto3" json:"protocol,omitempty"`                         // what the sender speaks, whatever its version says; 0 up to release 0.3.0
+	Greeting      []byte                 `protobuf:"bytes,12,opt,name=greeting,proto3" json:"greeting,omitempty"`                          // a Greeting; empty up to release 0.4.0
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -330,6 +334,347 @@ func (x *Hello) GetProtocol() uint32 {
 	return 0
 }
 
+func (x *Hello) GetGreeting() []byte {
+	if x != nil {
+		return x.Greeting
+	}
+	return nil
+}
+
+// Greeting is the input of the identity check (internal/peer/identity). Each side of a handshake sends one, and so do
+// the request and the response of MethodGreet.
+type Greeting struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Process   uint64                 `protobuf:"fixed64,1,opt,name=process,proto3" json:"process,omitempty"`              // random, drawn at each start
+	History   []*DiskMark            `protobuf:"bytes,2,rep,name=history,proto3" json:"history,omitempty"`                // the sender's recent starts, oldest first
+	Brief     bool                   `protobuf:"varint,3,opt,name=brief,proto3" json:"brief,omitempty"`                   // history has only the last start, because the receiver has checked the others
+	Active    bool                   `protobuf:"varint,4,opt,name=active,proto3" json:"active,omitempty"`                 // the process votes, and is the last start in history
+	Confirmed bool                   `protobuf:"varint,5,opt,name=confirmed,proto3" json:"confirmed,omitempty"`           // it has registered with a quorum
+	Enforcing bool                   `protobuf:"varint,6,opt,name=enforcing,proto3" json:"enforcing,omitempty"`           // it rejects the disks that fail the check, instead of only logging them
+	MovedTo   []string               `protobuf:"bytes,7,rep,name=moved_to,json=movedTo,proto3" json:"moved_to,omitempty"` // its peer URLs, while they are new and have not been admitted
+	Disk      uint64                 `protobuf:"fixed64,8,opt,name=disk,proto3" json:"disk,omitempty"`
+	// What the sender knows of the receiver.
+	Remembered    *DiskMark `protobuf:"bytes,9,opt,name=remembered,proto3" json:"remembered,omitempty"`
+	Accepted      uint64    `protobuf:"fixed64,10,opt,name=accepted,proto3" json:"accepted,omitempty"`  // the process that it takes for the receiving member
+	Welcome       bool      `protobuf:"varint,11,opt,name=welcome,proto3" json:"welcome,omitempty"`     // it has looked for another process at that member's address, and found none
+	Contested     bool      `protobuf:"varint,12,opt,name=contested,proto3" json:"contested,omitempty"` // another process claims to be that member
+	Listed        bool      `protobuf:"varint,13,opt,name=listed,proto3" json:"listed,omitempty"`       // its member list has the receiver's moved_to
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Greeting) Reset() {
+	*x = Greeting{}
+	mi := &file_transport_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Greeting) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Greeting) ProtoMessage() {}
+
+func (x *Greeting) ProtoReflect() protoreflect.Message {
+	mi := &file_transport_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Greeting.ProtoReflect.Descriptor instead.
+func (*Greeting) Descriptor() ([]byte, []int) {
+	return file_transport_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *Greeting) GetProcess() uint64 {
+	if x != nil {
+		return x.Process
+	}
+	return 0
+}
+
+func (x *Greeting) GetHistory() []*DiskMark {
+	if x != nil {
+		return x.History
+	}
+	return nil
+}
+
+func (x *Greeting) GetBrief() bool {
+	if x != nil {
+		return x.Brief
+	}
+	return false
+}
+
+func (x *Greeting) GetActive() bool {
+	if x != nil {
+		return x.Active
+	}
+	return false
+}
+
+func (x *Greeting) GetConfirmed() bool {
+	if x != nil {
+		return x.Confirmed
+	}
+	return false
+}
+
+func (x *Greeting) GetEnforcing() bool {
+	if x != nil {
+		return x.Enforcing
+	}
+	return false
+}
+
+func (x *Greeting) GetMovedTo() []string {
+	if x != nil {
+		return x.MovedTo
+	}
+	return nil
+}
+
+func (x *Greeting) GetDisk() uint64 {
+	if x != nil {
+		return x.Disk
+	}
+	return 0
+}
+
+func (x *Greeting) GetRemembered() *DiskMark {
+	if x != nil {
+		return x.Remembered
+	}
+	return nil
+}
+
+func (x *Greeting) GetAccepted() uint64 {
+	if x != nil {
+		return x.Accepted
+	}
+	return 0
+}
+
+func (x *Greeting) GetWelcome() bool {
+	if x != nil {
+		return x.Welcome
+	}
+	return false
+}
+
+func (x *Greeting) GetContested() bool {
+	if x != nil {
+		return x.Contested
+	}
+	return false
+}
+
+func (x *Greeting) GetListed() bool {
+	if x != nil {
+		return x.Listed
+	}
+	return false
+}
+
+// DiskMark says how far a data directory came during one start.
+type DiskMark struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Disk          uint64                 `protobuf:"fixed64,1,opt,name=disk,proto3" json:"disk,omitempty"`
+	Number        uint64                 `protobuf:"varint,2,opt,name=number,proto3" json:"number,omitempty"` // rises with each start
+	Process       uint64                 `protobuf:"fixed64,3,opt,name=process,proto3" json:"process,omitempty"`
+	Positions     []uint64               `protobuf:"varint,4,rep,packed,name=positions,proto3" json:"positions,omitempty"` // for each storage engine
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DiskMark) Reset() {
+	*x = DiskMark{}
+	mi := &file_transport_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DiskMark) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DiskMark) ProtoMessage() {}
+
+func (x *DiskMark) ProtoReflect() protoreflect.Message {
+	mi := &file_transport_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DiskMark.ProtoReflect.Descriptor instead.
+func (*DiskMark) Descriptor() ([]byte, []int) {
+	return file_transport_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *DiskMark) GetDisk() uint64 {
+	if x != nil {
+		return x.Disk
+	}
+	return 0
+}
+
+func (x *DiskMark) GetNumber() uint64 {
+	if x != nil {
+		return x.Number
+	}
+	return 0
+}
+
+func (x *DiskMark) GetProcess() uint64 {
+	if x != nil {
+		return x.Process
+	}
+	return 0
+}
+
+func (x *DiskMark) GetPositions() []uint64 {
+	if x != nil {
+		return x.Positions
+	}
+	return nil
+}
+
+// DiskHistory is a node's durable record of its own starts.
+type DiskHistory struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Starts        []*DiskMark            `protobuf:"bytes,1,rep,name=starts,proto3" json:"starts,omitempty"` // the last one has no positions until the next process opens the directory
+	Enforcing     bool                   `protobuf:"varint,2,opt,name=enforcing,proto3" json:"enforcing,omitempty"`
+	RefusedBy     uint64                 `protobuf:"varint,3,opt,name=refused_by,json=refusedBy,proto3" json:"refused_by,omitempty"` // the peer that has refused this directory
+	Refusal       string                 `protobuf:"bytes,4,opt,name=refusal,proto3" json:"refusal,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DiskHistory) Reset() {
+	*x = DiskHistory{}
+	mi := &file_transport_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DiskHistory) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DiskHistory) ProtoMessage() {}
+
+func (x *DiskHistory) ProtoReflect() protoreflect.Message {
+	mi := &file_transport_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DiskHistory.ProtoReflect.Descriptor instead.
+func (*DiskHistory) Descriptor() ([]byte, []int) {
+	return file_transport_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *DiskHistory) GetStarts() []*DiskMark {
+	if x != nil {
+		return x.Starts
+	}
+	return nil
+}
+
+func (x *DiskHistory) GetEnforcing() bool {
+	if x != nil {
+		return x.Enforcing
+	}
+	return false
+}
+
+func (x *DiskHistory) GetRefusedBy() uint64 {
+	if x != nil {
+		return x.RefusedBy
+	}
+	return 0
+}
+
+func (x *DiskHistory) GetRefusal() string {
+	if x != nil {
+		return x.Refusal
+	}
+	return ""
+}
+
+// PeerMarks has the newest mark that a node has seen of each peer.
+type PeerMarks struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Version       uint64                 `protobuf:"varint,1,opt,name=version,proto3" json:"version,omitempty"` // tells which of the two stored copies is newer
+	Marks         map[uint64]*DiskMark   `protobuf:"bytes,2,rep,name=marks,proto3" json:"marks,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PeerMarks) Reset() {
+	*x = PeerMarks{}
+	mi := &file_transport_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PeerMarks) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PeerMarks) ProtoMessage() {}
+
+func (x *PeerMarks) ProtoReflect() protoreflect.Message {
+	mi := &file_transport_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PeerMarks.ProtoReflect.Descriptor instead.
+func (*PeerMarks) Descriptor() ([]byte, []int) {
+	return file_transport_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *PeerMarks) GetVersion() uint64 {
+	if x != nil {
+		return x.Version
+	}
+	return 0
+}
+
+func (x *PeerMarks) GetMarks() map[uint64]*DiskMark {
+	if x != nil {
+		return x.Marks
+	}
+	return nil
+}
+
 // Rejection is the reason of an error that one node sends to another. Nodes act on it, and show the error's text to
 // operators. It is also a status detail of the errors of Door. Earlier releases do not send it.
 type Rejection struct {
@@ -346,7 +691,7 @@ type Rejection struct {
 
 func (x *Rejection) Reset() {
 	*x = Rejection{}
-	mi := &file_transport_proto_msgTypes[2]
+	mi := &file_transport_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -358,7 +703,7 @@ func (x *Rejection) String() string {
 func (*Rejection) ProtoMessage() {}
 
 func (x *Rejection) ProtoReflect() protoreflect.Message {
-	mi := &file_transport_proto_msgTypes[2]
+	mi := &file_transport_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -371,7 +716,7 @@ func (x *Rejection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rejection.ProtoReflect.Descriptor instead.
 func (*Rejection) Descriptor() ([]byte, []int) {
-	return file_transport_proto_rawDescGZIP(), []int{2}
+	return file_transport_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Rejection) GetReason() Rejection_Reason {
@@ -413,7 +758,7 @@ type RaftMessage struct {
 
 func (x *RaftMessage) Reset() {
 	*x = RaftMessage{}
-	mi := &file_transport_proto_msgTypes[3]
+	mi := &file_transport_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -425,7 +770,7 @@ func (x *RaftMessage) String() string {
 func (*RaftMessage) ProtoMessage() {}
 
 func (x *RaftMessage) ProtoReflect() protoreflect.Message {
-	mi := &file_transport_proto_msgTypes[3]
+	mi := &file_transport_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -438,7 +783,7 @@ func (x *RaftMessage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RaftMessage.ProtoReflect.Descriptor instead.
 func (*RaftMessage) Descriptor() ([]byte, []int) {
-	return file_transport_proto_rawDescGZIP(), []int{3}
+	return file_transport_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *RaftMessage) GetRangeId() uint64 {
@@ -473,7 +818,7 @@ type Call struct {
 
 func (x *Call) Reset() {
 	*x = Call{}
-	mi := &file_transport_proto_msgTypes[4]
+	mi := &file_transport_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -485,7 +830,7 @@ func (x *Call) String() string {
 func (*Call) ProtoMessage() {}
 
 func (x *Call) ProtoReflect() protoreflect.Message {
-	mi := &file_transport_proto_msgTypes[4]
+	mi := &file_transport_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -498,7 +843,7 @@ func (x *Call) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Call.ProtoReflect.Descriptor instead.
 func (*Call) Descriptor() ([]byte, []int) {
-	return file_transport_proto_rawDescGZIP(), []int{4}
+	return file_transport_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Call) GetId() uint64 {
@@ -533,7 +878,7 @@ type Reply struct {
 
 func (x *Reply) Reset() {
 	*x = Reply{}
-	mi := &file_transport_proto_msgTypes[5]
+	mi := &file_transport_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -545,7 +890,7 @@ func (x *Reply) String() string {
 func (*Reply) ProtoMessage() {}
 
 func (x *Reply) ProtoReflect() protoreflect.Message {
-	mi := &file_transport_proto_msgTypes[5]
+	mi := &file_transport_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -558,7 +903,7 @@ func (x *Reply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reply.ProtoReflect.Descriptor instead.
 func (*Reply) Descriptor() ([]byte, []int) {
-	return file_transport_proto_rawDescGZIP(), []int{5}
+	return file_transport_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Reply) GetId() uint64 {
@@ -600,7 +945,7 @@ type Relayed struct {
 
 func (x *Relayed) Reset() {
 	*x = Relayed{}
-	mi := &file_transport_proto_msgTypes[6]
+	mi := &file_transport_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -612,7 +957,7 @@ func (x *Relayed) String() string {
 func (*Relayed) ProtoMessage() {}
 
 func (x *Relayed) ProtoReflect() protoreflect.Message {
-	mi := &file_transport_proto_msgTypes[6]
+	mi := &file_transport_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -625,7 +970,7 @@ func (x *Relayed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Relayed.ProtoReflect.Descriptor instead.
 func (*Relayed) Descriptor() ([]byte, []int) {
-	return file_transport_proto_rawDescGZIP(), []int{6}
+	return file_transport_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Relayed) GetFrom() uint64 {
@@ -697,7 +1042,7 @@ type RelayedReply struct {
 
 func (x *RelayedReply) Reset() {
 	*x = RelayedReply{}
-	mi := &file_transport_proto_msgTypes[7]
+	mi := &file_transport_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -709,7 +1054,7 @@ func (x *RelayedReply) String() string {
 func (*RelayedReply) ProtoMessage() {}
 
 func (x *RelayedReply) ProtoReflect() protoreflect.Message {
-	mi := &file_transport_proto_msgTypes[7]
+	mi := &file_transport_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -722,7 +1067,7 @@ func (x *RelayedReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RelayedReply.ProtoReflect.Descriptor instead.
 func (*RelayedReply) Descriptor() ([]byte, []int) {
-	return file_transport_proto_rawDescGZIP(), []int{7}
+	return file_transport_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *RelayedReply) GetOutcome() RelayedReply_Outcome {
@@ -779,7 +1124,7 @@ type Error struct {
 
 func (x *Error) Reset() {
 	*x = Error{}
-	mi := &file_transport_proto_msgTypes[8]
+	mi := &file_transport_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -791,7 +1136,7 @@ func (x *Error) String() string {
 func (*Error) ProtoMessage() {}
 
 func (x *Error) ProtoReflect() protoreflect.Message {
-	mi := &file_transport_proto_msgTypes[8]
+	mi := &file_transport_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -804,7 +1149,7 @@ func (x *Error) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Error.ProtoReflect.Descriptor instead.
 func (*Error) Descriptor() ([]byte, []int) {
-	return file_transport_proto_rawDescGZIP(), []int{8}
+	return file_transport_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Error) GetKind() isError_Kind {
@@ -933,7 +1278,7 @@ type NotLeader struct {
 
 func (x *NotLeader) Reset() {
 	*x = NotLeader{}
-	mi := &file_transport_proto_msgTypes[9]
+	mi := &file_transport_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -945,7 +1290,7 @@ func (x *NotLeader) String() string {
 func (*NotLeader) ProtoMessage() {}
 
 func (x *NotLeader) ProtoReflect() protoreflect.Message {
-	mi := &file_transport_proto_msgTypes[9]
+	mi := &file_transport_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -958,7 +1303,7 @@ func (x *NotLeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NotLeader.ProtoReflect.Descriptor instead.
 func (*NotLeader) Descriptor() ([]byte, []int) {
-	return file_transport_proto_rawDescGZIP(), []int{9}
+	return file_transport_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *NotLeader) GetRangeId() uint64 {
@@ -985,7 +1330,7 @@ type WrongRange struct {
 
 func (x *WrongRange) Reset() {
 	*x = WrongRange{}
-	mi := &file_transport_proto_msgTypes[10]
+	mi := &file_transport_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -997,7 +1342,7 @@ func (x *WrongRange) String() string {
 func (*WrongRange) ProtoMessage() {}
 
 func (x *WrongRange) ProtoReflect() protoreflect.Message {
-	mi := &file_transport_proto_msgTypes[10]
+	mi := &file_transport_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1010,7 +1355,7 @@ func (x *WrongRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WrongRange.ProtoReflect.Descriptor instead.
 func (*WrongRange) Descriptor() ([]byte, []int) {
-	return file_transport_proto_rawDescGZIP(), []int{10}
+	return file_transport_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *WrongRange) GetRangeId() uint64 {
@@ -1037,7 +1382,7 @@ type NotAppended struct {
 
 func (x *NotAppended) Reset() {
 	*x = NotAppended{}
-	mi := &file_transport_proto_msgTypes[11]
+	mi := &file_transport_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1049,7 +1394,7 @@ func (x *NotAppended) String() string {
 func (*NotAppended) ProtoMessage() {}
 
 func (x *NotAppended) ProtoReflect() protoreflect.Message {
-	mi := &file_transport_proto_msgTypes[11]
+	mi := &file_transport_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1062,7 +1407,7 @@ func (x *NotAppended) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NotAppended.ProtoReflect.Descriptor instead.
 func (*NotAppended) Descriptor() ([]byte, []int) {
-	return file_transport_proto_rawDescGZIP(), []int{11}
+	return file_transport_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *NotAppended) GetRangeId() uint64 {
@@ -1089,7 +1434,7 @@ type Ambiguous struct {
 
 func (x *Ambiguous) Reset() {
 	*x = Ambiguous{}
-	mi := &file_transport_proto_msgTypes[12]
+	mi := &file_transport_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1101,7 +1446,7 @@ func (x *Ambiguous) String() string {
 func (*Ambiguous) ProtoMessage() {}
 
 func (x *Ambiguous) ProtoReflect() protoreflect.Message {
-	mi := &file_transport_proto_msgTypes[12]
+	mi := &file_transport_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1114,7 +1459,7 @@ func (x *Ambiguous) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Ambiguous.ProtoReflect.Descriptor instead.
 func (*Ambiguous) Descriptor() ([]byte, []int) {
-	return file_transport_proto_rawDescGZIP(), []int{12}
+	return file_transport_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Ambiguous) GetRangeId() uint64 {
@@ -1140,7 +1485,7 @@ type AuthOld struct {
 
 func (x *AuthOld) Reset() {
 	*x = AuthOld{}
-	mi := &file_transport_proto_msgTypes[13]
+	mi := &file_transport_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1152,7 +1497,7 @@ func (x *AuthOld) String() string {
 func (*AuthOld) ProtoMessage() {}
 
 func (x *AuthOld) ProtoReflect() protoreflect.Message {
-	mi := &file_transport_proto_msgTypes[13]
+	mi := &file_transport_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1165,7 +1510,7 @@ func (x *AuthOld) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuthOld.ProtoReflect.Descriptor instead.
 func (*AuthOld) Descriptor() ([]byte, []int) {
-	return file_transport_proto_rawDescGZIP(), []int{13}
+	return file_transport_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *AuthOld) GetVersion() uint64 {
@@ -1185,7 +1530,7 @@ type Unavailable struct {
 
 func (x *Unavailable) Reset() {
 	*x = Unavailable{}
-	mi := &file_transport_proto_msgTypes[14]
+	mi := &file_transport_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1197,7 +1542,7 @@ func (x *Unavailable) String() string {
 func (*Unavailable) ProtoMessage() {}
 
 func (x *Unavailable) ProtoReflect() protoreflect.Message {
-	mi := &file_transport_proto_msgTypes[14]
+	mi := &file_transport_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1210,7 +1555,7 @@ func (x *Unavailable) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Unavailable.ProtoReflect.Descriptor instead.
 func (*Unavailable) Descriptor() ([]byte, []int) {
-	return file_transport_proto_rawDescGZIP(), []int{14}
+	return file_transport_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Unavailable) GetRangeId() uint64 {
@@ -1239,7 +1584,7 @@ type Status struct {
 
 func (x *Status) Reset() {
 	*x = Status{}
-	mi := &file_transport_proto_msgTypes[15]
+	mi := &file_transport_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1251,7 +1596,7 @@ func (x *Status) String() string {
 func (*Status) ProtoMessage() {}
 
 func (x *Status) ProtoReflect() protoreflect.Message {
-	mi := &file_transport_proto_msgTypes[15]
+	mi := &file_transport_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1264,7 +1609,7 @@ func (x *Status) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Status.ProtoReflect.Descriptor instead.
 func (*Status) Descriptor() ([]byte, []int) {
-	return file_transport_proto_rawDescGZIP(), []int{15}
+	return file_transport_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Status) GetCode() uint32 {
@@ -1308,7 +1653,7 @@ type Descriptor struct {
 
 func (x *Descriptor) Reset() {
 	*x = Descriptor{}
-	mi := &file_transport_proto_msgTypes[16]
+	mi := &file_transport_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1320,7 +1665,7 @@ func (x *Descriptor) String() string {
 func (*Descriptor) ProtoMessage() {}
 
 func (x *Descriptor) ProtoReflect() protoreflect.Message {
-	mi := &file_transport_proto_msgTypes[16]
+	mi := &file_transport_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1333,7 +1678,7 @@ func (x *Descriptor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Descriptor.ProtoReflect.Descriptor instead.
 func (*Descriptor) Descriptor() ([]byte, []int) {
-	return file_transport_proto_rawDescGZIP(), []int{16}
+	return file_transport_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Descriptor) GetId() uint64 {
@@ -1431,7 +1776,7 @@ type Merge struct {
 
 func (x *Merge) Reset() {
 	*x = Merge{}
-	mi := &file_transport_proto_msgTypes[17]
+	mi := &file_transport_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1443,7 +1788,7 @@ func (x *Merge) String() string {
 func (*Merge) ProtoMessage() {}
 
 func (x *Merge) ProtoReflect() protoreflect.Message {
-	mi := &file_transport_proto_msgTypes[17]
+	mi := &file_transport_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1456,7 +1801,7 @@ func (x *Merge) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Merge.ProtoReflect.Descriptor instead.
 func (*Merge) Descriptor() ([]byte, []int) {
-	return file_transport_proto_rawDescGZIP(), []int{17}
+	return file_transport_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Merge) GetLeft() uint64 {
@@ -1485,7 +1830,7 @@ type ReplicaDescriptor struct {
 
 func (x *ReplicaDescriptor) Reset() {
 	*x = ReplicaDescriptor{}
-	mi := &file_transport_proto_msgTypes[18]
+	mi := &file_transport_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1497,7 +1842,7 @@ func (x *ReplicaDescriptor) String() string {
 func (*ReplicaDescriptor) ProtoMessage() {}
 
 func (x *ReplicaDescriptor) ProtoReflect() protoreflect.Message {
-	mi := &file_transport_proto_msgTypes[18]
+	mi := &file_transport_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1510,7 +1855,7 @@ func (x *ReplicaDescriptor) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaDescriptor.ProtoReflect.Descriptor instead.
 func (*ReplicaDescriptor) Descriptor() ([]byte, []int) {
-	return file_transport_proto_rawDescGZIP(), []int{18}
+	return file_transport_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *ReplicaDescriptor) GetNode() uint64 {
@@ -1554,7 +1899,7 @@ type SequencerAuthority struct {
 
 func (x *SequencerAuthority) Reset() {
 	*x = SequencerAuthority{}
-	mi := &file_transport_proto_msgTypes[19]
+	mi := &file_transport_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1566,7 +1911,7 @@ func (x *SequencerAuthority) String() string {
 func (*SequencerAuthority) ProtoMessage() {}
 
 func (x *SequencerAuthority) ProtoReflect() protoreflect.Message {
-	mi := &file_transport_proto_msgTypes[19]
+	mi := &file_transport_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1579,7 +1924,7 @@ func (x *SequencerAuthority) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SequencerAuthority.ProtoReflect.Descriptor instead.
 func (*SequencerAuthority) Descriptor() ([]byte, []int) {
-	return file_transport_proto_rawDescGZIP(), []int{19}
+	return file_transport_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *SequencerAuthority) GetTerm() uint64 {
@@ -1612,7 +1957,7 @@ const file_transport_proto_rawDesc = "" +
 	"\x04raft\x18\x01 \x03(\v2\x16.pontoonpb.RaftMessageR\x04raft\x12%\n" +
 	"\x05calls\x18\x02 \x03(\v2\x0f.pontoonpb.CallR\x05calls\x12*\n" +
 	"\areplies\x18\x03 \x03(\v2\x10.pontoonpb.ReplyR\areplies\x12&\n" +
-	"\x05hello\x18\x04 \x01(\v2\x10.pontoonpb.HelloR\x05hello\"\xd5\x02\n" +
+	"\x05hello\x18\x04 \x01(\v2\x10.pontoonpb.HelloR\x05hello\"\xf1\x02\n" +
 	"\x05Hello\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\x04R\tclusterId\x12\x17\n" +
@@ -1627,13 +1972,49 @@ const file_transport_proto_rawDesc = "" +
 	"\fplain_frames\x18\t \x01(\bR\vplainFrames\x122\n" +
 	"\trejection\x18\n" +
 	" \x01(\v2\x14.pontoonpb.RejectionR\trejection\x12\x1a\n" +
-	"\bprotocol\x18\v \x01(\rR\bprotocol\"\x8d\x02\n" +
+	"\bprotocol\x18\v \x01(\rR\bprotocol\x12\x1a\n" +
+	"\bgreeting\x18\f \x01(\fR\bgreeting\"\x8d\x03\n" +
+	"\bGreeting\x12\x18\n" +
+	"\aprocess\x18\x01 \x01(\x06R\aprocess\x12-\n" +
+	"\ahistory\x18\x02 \x03(\v2\x13.pontoonpb.DiskMarkR\ahistory\x12\x14\n" +
+	"\x05brief\x18\x03 \x01(\bR\x05brief\x12\x16\n" +
+	"\x06active\x18\x04 \x01(\bR\x06active\x12\x1c\n" +
+	"\tconfirmed\x18\x05 \x01(\bR\tconfirmed\x12\x1c\n" +
+	"\tenforcing\x18\x06 \x01(\bR\tenforcing\x12\x19\n" +
+	"\bmoved_to\x18\a \x03(\tR\amovedTo\x12\x12\n" +
+	"\x04disk\x18\b \x01(\x06R\x04disk\x123\n" +
+	"\n" +
+	"remembered\x18\t \x01(\v2\x13.pontoonpb.DiskMarkR\n" +
+	"remembered\x12\x1a\n" +
+	"\baccepted\x18\n" +
+	" \x01(\x06R\baccepted\x12\x18\n" +
+	"\awelcome\x18\v \x01(\bR\awelcome\x12\x1c\n" +
+	"\tcontested\x18\f \x01(\bR\tcontested\x12\x16\n" +
+	"\x06listed\x18\r \x01(\bR\x06listed\"n\n" +
+	"\bDiskMark\x12\x12\n" +
+	"\x04disk\x18\x01 \x01(\x06R\x04disk\x12\x16\n" +
+	"\x06number\x18\x02 \x01(\x04R\x06number\x12\x18\n" +
+	"\aprocess\x18\x03 \x01(\x06R\aprocess\x12\x1c\n" +
+	"\tpositions\x18\x04 \x03(\x04R\tpositions\"\x91\x01\n" +
+	"\vDiskHistory\x12+\n" +
+	"\x06starts\x18\x01 \x03(\v2\x13.pontoonpb.DiskMarkR\x06starts\x12\x1c\n" +
+	"\tenforcing\x18\x02 \x01(\bR\tenforcing\x12\x1d\n" +
+	"\n" +
+	"refused_by\x18\x03 \x01(\x04R\trefusedBy\x12\x18\n" +
+	"\arefusal\x18\x04 \x01(\tR\arefusal\"\xab\x01\n" +
+	"\tPeerMarks\x12\x18\n" +
+	"\aversion\x18\x01 \x01(\x04R\aversion\x125\n" +
+	"\x05marks\x18\x02 \x03(\v2\x1f.pontoonpb.PeerMarks.MarksEntryR\x05marks\x1aM\n" +
+	"\n" +
+	"MarksEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\x04R\x03key\x12)\n" +
+	"\x05value\x18\x02 \x01(\v2\x13.pontoonpb.DiskMarkR\x05value:\x028\x01\"\x9d\x02\n" +
 	"\tRejection\x123\n" +
 	"\x06reason\x18\x01 \x01(\x0e2\x1b.pontoonpb.Rejection.ReasonR\x06reason\x12\x16\n" +
 	"\x06member\x18\x02 \x01(\x04R\x06member\x12\x1f\n" +
 	"\vmember_name\x18\x03 \x01(\tR\n" +
 	"memberName\x12\x18\n" +
-	"\alineage\x18\x04 \x01(\x04R\alineage\"x\n" +
+	"\alineage\x18\x04 \x01(\x04R\alineage\"\x87\x01\n" +
 	"\x06Reason\x12\t\n" +
 	"\x05OTHER\x10\x00\x12\v\n" +
 	"\aREMOVED\x10\x01\x12\x0e\n" +
@@ -1645,7 +2026,8 @@ const file_transport_proto_rawDesc = "" +
 	"\x06FENCED\x10\x05\x12\t\n" +
 	"\x05SPLIT\x10\x06\x12\x0e\n" +
 	"\n" +
-	"NO_CLUSTER\x10\a\"a\n" +
+	"NO_CLUSTER\x10\a\x12\r\n" +
+	"\tUNCHECKED\x10\b\"a\n" +
 	"\vRaftMessage\x12\x19\n" +
 	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x1d\n" +
 	"\n" +
@@ -1761,60 +2143,70 @@ func file_transport_proto_rawDescGZIP() []byte {
 }
 
 var file_transport_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_transport_proto_msgTypes = make([]protoimpl.MessageInfo, 20)
+var file_transport_proto_msgTypes = make([]protoimpl.MessageInfo, 25)
 var file_transport_proto_goTypes = []any{
 	(Rejection_Reason)(0),      // 0: pontoonpb.Rejection.Reason
 	(RelayedReply_Outcome)(0),  // 1: pontoonpb.RelayedReply.Outcome
 	(*Frame)(nil),              // 2: pontoonpb.Frame
 	(*Hello)(nil),              // 3: pontoonpb.Hello
-	(*Rejection)(nil),          // 4: pontoonpb.Rejection
-	(*RaftMessage)(nil),        // 5: pontoonpb.RaftMessage
-	(*Call)(nil),               // 6: pontoonpb.Call
-	(*Reply)(nil),              // 7: pontoonpb.Reply
-	(*Relayed)(nil),            // 8: pontoonpb.Relayed
-	(*RelayedReply)(nil),       // 9: pontoonpb.RelayedReply
-	(*Error)(nil),              // 10: pontoonpb.Error
-	(*NotLeader)(nil),          // 11: pontoonpb.NotLeader
-	(*WrongRange)(nil),         // 12: pontoonpb.WrongRange
-	(*NotAppended)(nil),        // 13: pontoonpb.NotAppended
-	(*Ambiguous)(nil),          // 14: pontoonpb.Ambiguous
-	(*AuthOld)(nil),            // 15: pontoonpb.AuthOld
-	(*Unavailable)(nil),        // 16: pontoonpb.Unavailable
-	(*Status)(nil),             // 17: pontoonpb.Status
-	(*Descriptor)(nil),         // 18: pontoonpb.Descriptor
-	(*Merge)(nil),              // 19: pontoonpb.Merge
-	(*ReplicaDescriptor)(nil),  // 20: pontoonpb.ReplicaDescriptor
-	(*SequencerAuthority)(nil), // 21: pontoonpb.SequencerAuthority
+	(*Greeting)(nil),           // 4: pontoonpb.Greeting
+	(*DiskMark)(nil),           // 5: pontoonpb.DiskMark
+	(*DiskHistory)(nil),        // 6: pontoonpb.DiskHistory
+	(*PeerMarks)(nil),          // 7: pontoonpb.PeerMarks
+	(*Rejection)(nil),          // 8: pontoonpb.Rejection
+	(*RaftMessage)(nil),        // 9: pontoonpb.RaftMessage
+	(*Call)(nil),               // 10: pontoonpb.Call
+	(*Reply)(nil),              // 11: pontoonpb.Reply
+	(*Relayed)(nil),            // 12: pontoonpb.Relayed
+	(*RelayedReply)(nil),       // 13: pontoonpb.RelayedReply
+	(*Error)(nil),              // 14: pontoonpb.Error
+	(*NotLeader)(nil),          // 15: pontoonpb.NotLeader
+	(*WrongRange)(nil),         // 16: pontoonpb.WrongRange
+	(*NotAppended)(nil),        // 17: pontoonpb.NotAppended
+	(*Ambiguous)(nil),          // 18: pontoonpb.Ambiguous
+	(*AuthOld)(nil),            // 19: pontoonpb.AuthOld
+	(*Unavailable)(nil),        // 20: pontoonpb.Unavailable
+	(*Status)(nil),             // 21: pontoonpb.Status
+	(*Descriptor)(nil),         // 22: pontoonpb.Descriptor
+	(*Merge)(nil),              // 23: pontoonpb.Merge
+	(*ReplicaDescriptor)(nil),  // 24: pontoonpb.ReplicaDescriptor
+	(*SequencerAuthority)(nil), // 25: pontoonpb.SequencerAuthority
+	nil,                        // 26: pontoonpb.PeerMarks.MarksEntry
 }
 var file_transport_proto_depIdxs = []int32{
-	5,  // 0: pontoonpb.Frame.raft:type_name -> pontoonpb.RaftMessage
-	6,  // 1: pontoonpb.Frame.calls:type_name -> pontoonpb.Call
-	7,  // 2: pontoonpb.Frame.replies:type_name -> pontoonpb.Reply
+	9,  // 0: pontoonpb.Frame.raft:type_name -> pontoonpb.RaftMessage
+	10, // 1: pontoonpb.Frame.calls:type_name -> pontoonpb.Call
+	11, // 2: pontoonpb.Frame.replies:type_name -> pontoonpb.Reply
 	3,  // 3: pontoonpb.Frame.hello:type_name -> pontoonpb.Hello
-	4,  // 4: pontoonpb.Hello.rejection:type_name -> pontoonpb.Rejection
-	0,  // 5: pontoonpb.Rejection.reason:type_name -> pontoonpb.Rejection.Reason
-	10, // 6: pontoonpb.Reply.error:type_name -> pontoonpb.Error
-	5,  // 7: pontoonpb.Relayed.raft:type_name -> pontoonpb.RaftMessage
-	1,  // 8: pontoonpb.RelayedReply.outcome:type_name -> pontoonpb.RelayedReply.Outcome
-	10, // 9: pontoonpb.RelayedReply.error:type_name -> pontoonpb.Error
-	11, // 10: pontoonpb.Error.not_leader:type_name -> pontoonpb.NotLeader
-	12, // 11: pontoonpb.Error.wrong_range:type_name -> pontoonpb.WrongRange
-	13, // 12: pontoonpb.Error.not_appended:type_name -> pontoonpb.NotAppended
-	14, // 13: pontoonpb.Error.ambiguous:type_name -> pontoonpb.Ambiguous
-	16, // 14: pontoonpb.Error.unavailable:type_name -> pontoonpb.Unavailable
-	17, // 15: pontoonpb.Error.status:type_name -> pontoonpb.Status
-	15, // 16: pontoonpb.Error.auth_old:type_name -> pontoonpb.AuthOld
-	18, // 17: pontoonpb.WrongRange.descriptors:type_name -> pontoonpb.Descriptor
-	4,  // 18: pontoonpb.Status.rejection:type_name -> pontoonpb.Rejection
-	20, // 19: pontoonpb.Descriptor.replicas:type_name -> pontoonpb.ReplicaDescriptor
-	19, // 20: pontoonpb.Descriptor.frozen:type_name -> pontoonpb.Merge
-	2,  // 21: pontoonpb.Peer.Connect:input_type -> pontoonpb.Frame
-	2,  // 22: pontoonpb.Peer.Connect:output_type -> pontoonpb.Frame
-	22, // [22:23] is the sub-list for method output_type
-	21, // [21:22] is the sub-list for method input_type
-	21, // [21:21] is the sub-list for extension type_name
-	21, // [21:21] is the sub-list for extension extendee
-	0,  // [0:21] is the sub-list for field type_name
+	8,  // 4: pontoonpb.Hello.rejection:type_name -> pontoonpb.Rejection
+	5,  // 5: pontoonpb.Greeting.history:type_name -> pontoonpb.DiskMark
+	5,  // 6: pontoonpb.Greeting.remembered:type_name -> pontoonpb.DiskMark
+	5,  // 7: pontoonpb.DiskHistory.starts:type_name -> pontoonpb.DiskMark
+	26, // 8: pontoonpb.PeerMarks.marks:type_name -> pontoonpb.PeerMarks.MarksEntry
+	0,  // 9: pontoonpb.Rejection.reason:type_name -> pontoonpb.Rejection.Reason
+	14, // 10: pontoonpb.Reply.error:type_name -> pontoonpb.Error
+	9,  // 11: pontoonpb.Relayed.raft:type_name -> pontoonpb.RaftMessage
+	1,  // 12: pontoonpb.RelayedReply.outcome:type_name -> pontoonpb.RelayedReply.Outcome
+	14, // 13: pontoonpb.RelayedReply.error:type_name -> pontoonpb.Error
+	15, // 14: pontoonpb.Error.not_leader:type_name -> pontoonpb.NotLeader
+	16, // 15: pontoonpb.Error.wrong_range:type_name -> pontoonpb.WrongRange
+	17, // 16: pontoonpb.Error.not_appended:type_name -> pontoonpb.NotAppended
+	18, // 17: pontoonpb.Error.ambiguous:type_name -> pontoonpb.Ambiguous
+	20, // 18: pontoonpb.Error.unavailable:type_name -> pontoonpb.Unavailable
+	21, // 19: pontoonpb.Error.status:type_name -> pontoonpb.Status
+	19, // 20: pontoonpb.Error.auth_old:type_name -> pontoonpb.AuthOld
+	22, // 21: pontoonpb.WrongRange.descriptors:type_name -> pontoonpb.Descriptor
+	8,  // 22: pontoonpb.Status.rejection:type_name -> pontoonpb.Rejection
+	24, // 23: pontoonpb.Descriptor.replicas:type_name -> pontoonpb.ReplicaDescriptor
+	23, // 24: pontoonpb.Descriptor.frozen:type_name -> pontoonpb.Merge
+	5,  // 25: pontoonpb.PeerMarks.MarksEntry.value:type_name -> pontoonpb.DiskMark
+	2,  // 26: pontoonpb.Peer.Connect:input_type -> pontoonpb.Frame
+	2,  // 27: pontoonpb.Peer.Connect:output_type -> pontoonpb.Frame
+	27, // [27:28] is the sub-list for method output_type
+	26, // [26:27] is the sub-list for method input_type
+	26, // [26:26] is the sub-list for extension type_name
+	26, // [26:26] is the sub-list for extension extendee
+	0,  // [0:26] is the sub-list for field type_name
 }
 
 func init() { file_transport_proto_init() }
@@ -1822,7 +2214,7 @@ func file_transport_proto_init() {
 	if File_transport_proto != nil {
 		return
 	}
-	file_transport_proto_msgTypes[8].OneofWrappers = []any{
+	file_transport_proto_msgTypes[12].OneofWrappers = []any{
 		(*Error_NotLeader)(nil),
 		(*Error_WrongRange)(nil),
 		(*Error_NotAppended)(nil),
@@ -1837,7 +2229,7 @@ func file_transport_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_transport_proto_rawDesc), len(file_transport_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   20,
+			NumMessages:   25,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -68,6 +68,9 @@ type Config struct {
 	EtcdWALDir string
 	// ForceNewCluster drops all other members. For Pontoon's own data, it needs Injected.Salvage.
 	ForceNewCluster bool
+	// MovedFrom is the peer URL that this node had before AdvertisePeerURLs changed. It admits the new address
+	// without the placement quorum, for a cluster that moves as a whole. It has no effect once the move is complete.
+	MovedFrom string
 	// OwnerSocket says when the node creates OwnerSocketName. Empty means OwnerSocketAlways.
 	OwnerSocket string
 	// WaitWhenFenced makes a node that is rejected as removed when it starts wait for as long as its other peers
@@ -297,6 +300,11 @@ type TransportParams struct {
 	DiskID      uint64 // id of this data directory, made at its first start
 	Incarnation uint64 // number of this process; rises with each start
 	Resolve     func(ids.NodeID) (addr string, ok bool)
+	// Fallbacks returns the addresses to try when a peer does not respond at that of Resolve.
+	Fallbacks func(ids.NodeID) []string
+	// Handshake examines each new connection. A transport that ignores it still refuses rolled-back disks, but has
+	// to keep two processes of one member apart by itself.
+	Handshake transport.Handshake
 	// Secure reports whether a peer's address is one with TLS.
 	Secure func(ids.NodeID) bool
 	// CheckPeer refuses a peer whose disk id differs from the one by which the peer is known.

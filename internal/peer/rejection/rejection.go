@@ -27,6 +27,7 @@ const (
 	Fenced       = pontoonpb.Rejection_FENCED
 	Split        = pontoonpb.Rejection_SPLIT
 	NoCluster    = pontoonpb.Rejection_NO_CLUSTER
+	Unchecked    = pontoonpb.Rejection_UNCHECKED
 )
 
 // typed is deliberately not a gRPC status: a transport may wrap it in the error of a call that was never sent,

@@ -9,6 +9,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/revision/pace"
+	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/prometheus/client_golang/prometheus"
 	"go.uber.org/zap"
@@ -38,6 +39,11 @@ type Config struct {
 	// callers, and must not block. The transport does not connect to a node without an address, omits it from the
 	// metrics, and forgets it once its streams have ended.
 	Resolve func(ids.NodeID) (addr string, ok bool)
+	// Fallbacks, if set, returns the addresses to try when a node does not respond at that of Resolve. It must not
+	// block.
+	Fallbacks func(ids.NodeID) []string
+	// Handshake, if set, examines the peers that CheckPeer has accepted.
+	Handshake transport.Handshake
 	// CheckPeer returns an error if a node with this disk id may not connect. The error has the reason and
 	// the remedy, for the logs of both nodes. CheckPeer must not block. nil accepts all nodes.
 	CheckPeer func(node ids.NodeID, disk uint64) error

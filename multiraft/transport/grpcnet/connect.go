@@ -1,11 +1,13 @@
 package grpcnet
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
 	"fmt"
 	"net"
+	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -24,6 +26,8 @@ import (
 var (
 	errRestarted   = errors.New("the node was restarted")
 	errDialTimeout = errors.New("timed out while connecting")
+	// errUnchecked is normal after a fast restart, so it is neither logged nor followed by a long pause.
+	errUnchecked = errors.New("the peer is still connected to another process of this node")
 )
 
 // refusal is a reason for a refused connection that only an operator can resolve.
@@ -40,13 +44,33 @@ func isRefusal(err error) bool {
 // gRPC. Between two of them, gRPC must have connected.
 const plainTriesMax = 3
 
-// connect dials the node and exchanges hellos with it. It prefers plain frames. Once those have failed, gRPC
-// shows whether the node is reachable at all, for example through a proxy that passes only HTTP/2.
-func (l *link) connect() (*stream, error) {
-	addr, ok := l.p.t.cfg.Resolve(l.p.id)
+// connect tries the node's addresses in turn, starting with the one that worked last. It returns the first error.
+func (l *link) connect() (_ *stream, first error) {
+	cfg := &l.p.t.cfg
+	primary, ok := cfg.Resolve(l.p.id)
 	if !ok {
 		return nil, fmt.Errorf("no address is known for node %v", l.p.id)
 	}
+	addrs := []string{primary}
+	if cfg.Fallbacks != nil {
+		addrs = append(addrs, cfg.Fallbacks(l.p.id)...)
+	}
+	start := max(slices.Index(addrs, l.lastAddr), 0)
+	for _, addr := range slices.Concat(addrs[start:], addrs[:start]) {
+		s, err := l.connectTo(addr)
+		if err == nil || errors.Is(err, errUnchecked) {
+			l.lastAddr = addr
+			return s, err
+		}
+		first = cmp.Or(first, err)
+	}
+	l.asThis = !l.asThis
+	return nil, first
+}
+
+// connectTo dials an address and exchanges hellos. It prefers plain frames. Once those have failed, gRPC
+// shows whether the node is reachable at all, for example through a proxy that passes only HTTP/2.
+func (l *link) connectTo(addr string) (*stream, error) {
 	l.stats.dials.Add(1)
 	// The name in a certificate comes from host:port, which a socket file does not have. gRPC can be told a
 	// name.
@@ -67,7 +91,6 @@ func (l *link) connect() (*stream, error) {
 		}
 	}
 	if err != nil {
-		l.asThis = !l.asThis
 		return nil, fmt.Errorf("failed to connect to %s: %w", addr, err)
 	}
 	return s, nil
@@ -186,11 +209,15 @@ func (l *link) shakeHands(s *stream) error {
 	if s.plain {
 		l.plainTries = 0
 	}
+	err := t.judge(h, l.p.id) // also after a refusal: the greeting may show that this node's disk is at fault
+	if h.GetRejection().GetReason() == rejection.Unchecked {
+		return errUnchecked
+	}
 	if h.GetRefused() != "" {
 		l.p.refusedUs(h)
 		return &refusal{fmt.Sprintf("node %v: %s", l.p.id, h.GetRefused())}
 	}
-	if err := t.judge(h, l.p.id); err != nil {
+	if err != nil {
 		reason := err.Error()
 		l.p.logRefusal("rejected a connection from a peer", reason)
 		_ = sendHello(s, t.hello(l.p.id, l.class, err)) // the stream ends either way
@@ -231,6 +258,9 @@ func (t *Transport) hello(to ids.NodeID, c calls.Class, rejected error) *pontoon
 		PlainFrames: true,
 		Protocol:    protocol,
 	}
+	if t.cfg.Handshake != nil {
+		h.Greeting = t.cfg.Handshake.Greeting(to)
+	}
 	if rejected != nil {
 		h.Refused, h.Rejection = rejected.Error(), rejection.Of(rejected)
 	}
@@ -255,5 +285,8 @@ func (t *Transport) judge(h *pontoonpb.Hello, want ids.NodeID) error {
 	if err := t.cfg.CheckPeer(from, h.GetDiskId()); err != nil {
 		return err
 	}
-	return t.checkRelease(h)
+	if err := t.checkRelease(h); err != nil || t.cfg.Handshake == nil {
+		return err
+	}
+	return t.cfg.Handshake.Check(from, h.GetGreeting(), want != 0)
 }

@@ -1,11 +1,13 @@
 package simnet
 
 import (
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"sync"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/internal/calls"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
@@ -55,7 +57,7 @@ type weather struct {
 
 // Network is the in-memory network of one cluster. Its one lock guards everything in the package, unless a
 // comment says otherwise. No handler, callback or done function runs under the lock. The only exceptions are
-// the functions given to WithCheckPeer.
+// the functions given to WithCheckPeer and WithHandshake.
 type Network struct {
 	opt Options
 
@@ -89,6 +91,9 @@ func WithDisk(disk uint64) JoinOption { return func(d *Node) { d.disk = disk } }
 func WithCheckPeer(check func(node ids.NodeID, disk uint64) error) JoinOption {
 	return func(d *Node) { d.check = check }
 }
+
+// WithHandshake makes the node examine the peers whose disk IDs it has accepted.
+func WithHandshake(h transport.Handshake) JoinOption { return func(d *Node) { d.handshake = h } }
 
 // WithOnRejected sets a function that is called with the error of another node's check, when that node rejects
 // this one.
@@ -264,6 +269,9 @@ func (n *Network) connectLocked(from *Node, to ids.NodeID) (*connection, error) 
 		from.finisher.Do(func() { from.onRejected(to, err) })
 		return nil, fmt.Errorf("refused by node %v: %w", to, err)
 	}
+	if err := errors.Join(d.checkGreeting(from, false), from.checkGreeting(d, true)); err != nil {
+		return nil, fmt.Errorf("refused: %w", err)
+	}
 	c := &connection{from: from, to: d, heard: time.Now()}
 	for i := range c.tables {
 		c.tables[i] = calls.NewTable(calls.Limits{
@@ -274,6 +282,18 @@ func (n *Network) connectLocked(from *Node, to ids.NodeID) (*connection, error) 
 	d.pushHelloLocked(c, from)
 	from.pushHelloLocked(c, d)
 	return c, nil
+}
+
+// checkGreeting is d's half of a transport.Handshake.
+func (d *Node) checkGreeting(other *Node, dialed bool) error {
+	if d.handshake == nil {
+		return nil
+	}
+	var greeting []byte
+	if other.handshake != nil {
+		greeting = other.handshake.Greeting(d.id)
+	}
+	return d.handshake.Check(other.id, greeting, dialed)
 }
 
 // breakLocked closes a connection. Frames under way are either lost, or they arrive and their answers are

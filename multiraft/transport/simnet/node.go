@@ -29,6 +29,7 @@ type Node struct {
 	incarnation uint64
 	disk        uint64
 	check       func(ids.NodeID, uint64) error
+	handshake   transport.Handshake // may be nil
 	onRejected  func(ids.NodeID, error)
 	finisher    *calls.Finisher
 	detector    *liveness.Detector
