@@ -1,0 +1,142 @@
+package identity
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/multiraft/transport"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+// interval is how often a node announces a mark that has changed, and stores those that it has received. A rollback by
+// less than twice this time can go unnoticed.
+const interval = 200 * time.Millisecond
+
+// runAnnouncements greets the peers that have something to learn. Between idle, active nodes it sends nothing.
+func (g *Guard) runAnnouncements(ctx context.Context) {
+	started, ticker := time.Now(), clock.NewTicker(interval)
+	defer ticker.Stop()
+	for tick := true; ; {
+		if tick {
+			g.followCluster()
+		}
+		for _, id := range g.due(started, tick) {
+			g.call(ctx, id)
+		}
+		select {
+		case <-g.announce:
+			tick = false
+		case <-ticker.C:
+			ticker.Next()
+			tick = true
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// followCluster adds the records of new members, and deletes those of removed ones.
+func (g *Guard) followCluster() {
+	cluster := g.cfg.Cluster
+	if cluster == nil {
+		return
+	}
+	members, voters := cluster.Members(), cluster.Voters()
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.mu.voters = voters
+	for _, id := range members {
+		if id != g.cfg.Self {
+			g.peerLocked(id)
+		}
+	}
+	for id := range g.mu.peers {
+		if cluster.Removed(id) {
+			delete(g.mu.peers, id)
+			delete(g.mu.memory.Marks, uint64(id))
+			g.publishLocked()
+		}
+	}
+}
+
+// due advances the check, and returns the peers to call now.
+func (g *Guard) due(started time.Time, tick bool) (due []ids.NodeID) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.decideLocked(started)
+	if tick && g.mu.marksChanged {
+		wake(g.store)
+	}
+	mark := g.markLocked()
+	for id, p := range g.mu.peers {
+		outdated := !g.active.Load() || p.failed || !p.legacy && (!p.said.GetActive() || !reaches(p.told, mark))
+		if !p.calling && (p.urgent || tick && outdated) {
+			due = append(due, id)
+		}
+	}
+	slices.Sort(due)
+	return due
+}
+
+func (g *Guard) greetSoonLocked(p *peer) {
+	p.urgent = true
+	wake(g.announce)
+}
+
+// call exchanges greetings with whichever process responds at a member's address.
+func (g *Guard) call(ctx context.Context, to ids.NodeID) {
+	g.mu.Lock()
+	p, sent := g.peerLocked(to), g.greetingLocked(to, true)
+	p.urgent, p.calling, p.told = false, true, last(sent.History)
+	g.mu.Unlock()
+	ctx, cancel := context.WithTimeout(ctx, g.cfg.Timeout)
+	g.net.Go(ctx, to, transport.MethodGreet, encode(sent), func(response []byte, err error) {
+		cancel()
+		g.mu.Lock()
+		defer g.mu.Unlock()
+		g.calledLocked(to, p, sent, response, err)
+	})
+}
+
+func (g *Guard) calledLocked(to ids.NodeID, p *peer, sent *pontoonpb.Greeting, response []byte, err error) {
+	p.calling = false
+	if p.said != nil && p.said.Process != sent.Accepted { // the response may be from the previous process
+		g.greetSoonLocked(p)
+		return
+	}
+	if err == nil || status.Code(err) == codes.Unimplemented {
+		err = g.checkLocked(to, response, true, false)
+	}
+	p.tried, p.failed = true, err != nil
+	if err == nil && sent.Contested {
+		p.contested = false
+	}
+	if p.said != nil && !p.probed {
+		p.probed, p.urgent = true, true
+	}
+	if p.urgent || !g.active.Load() {
+		wake(g.announce)
+	}
+}
+
+// handleGreeting always responds with a greeting: the caller draws the same conclusions from it.
+func (g *Guard) handleGreeting(from ids.NodeID, greeting []byte, reply func([]byte, error)) {
+	g.mu.Lock()
+	// This very call makes the member look alive. Only a call in the other direction shows whether it was before.
+	p := g.peerLocked(from)
+	accepted := g.checkLocked(from, greeting, false, !p.failed) == nil
+	response := g.greetingLocked(from, accepted)
+	if accepted && p.conflict == 0 {
+		p.told = last(response.History) // if the response is lost, the peer calls again
+		if p.failed && !g.active.Load() {
+			g.greetSoonLocked(p)
+		}
+	}
+	g.mu.Unlock()
+	reply(encode(response), nil)
+}

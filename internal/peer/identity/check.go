@@ -1,0 +1,219 @@
+package identity
+
+import (
+	"time"
+
+	"github.com/pontoon-kv/pontoon/internal/peer/rejection"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"go.uber.org/zap"
+	"google.golang.org/protobuf/proto"
+)
+
+// Conflict is why a node and a peer exchange nothing.
+type Conflict int
+
+// The conflicts. 0 means that there is no conflict.
+const (
+	PeerBehind Conflict = iota + 1 // the peer's disk is older than this node remembers
+	Forked                         // the same, but a quorum has continued from that disk
+	SelfBehind                     // this node's disk is older than the peer remembers
+	Unadmitted                     // the node waits for its new address to be admitted
+)
+
+// peer is what this process knows of another member. Guard.mu guards it.
+type peer struct {
+	said   *pontoonpb.Greeting // the last greeting of the accepted process; nil if none is accepted
+	heard  time.Time           // when that arrived, unless the peer's opinion counts for nothing
+	legacy bool                // the peer's release has no marks
+	// probed is set once a call to the member's address has ended since the process was accepted.
+	probed    bool
+	contested bool // a second process was rejected, and the accepted one has not been told
+	// conflict is the last one found. blocked is set if the process at the member's address has it, not just one that
+	// dialed in.
+	conflict Conflict
+	blocked  bool
+
+	told    *pontoonpb.DiskMark // the last mark that it got
+	urgent  bool                // call it at once
+	calling bool
+	tried   bool // a call has ended
+	failed  bool // the last one failed
+}
+
+// welcomes reports whether a peer, which may be nil, agrees that this process is the member.
+func (p *peer) welcomes() bool {
+	return p != nil && !p.failed && !p.blocked && (p.legacy || p.said.GetWelcome() && p.said.MovedTo == nil)
+}
+
+func (g *Guard) peerLocked(id ids.NodeID) *peer {
+	p := g.mu.peers[id]
+	if p == nil {
+		p = &peer{}
+		g.mu.peers[id] = p
+		g.greetSoonLocked(p)
+	}
+	return p
+}
+
+// Conflicts returns the unresolved conflicts by peer. This node is included while it is Unadmitted.
+func (g *Guard) Conflicts() map[ids.NodeID]Conflict {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	found := map[ids.NodeID]Conflict{}
+	if g.mu.movedTo != nil {
+		found[g.cfg.Self] = Unadmitted
+	}
+	for id, p := range g.mu.peers {
+		if p.conflict != 0 && (p.blocked || p.failed) { // otherwise it was a copy of a member that works
+			found[id] = p.conflict
+		}
+	}
+	return found
+}
+
+// Greeting implements transport.Handshake.
+func (g *Guard) Greeting(to ids.NodeID) []byte {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return encode(g.greetingLocked(to, false))
+}
+
+// greetingLocked describes this process. If it is routine, a peer that has accepted the process gets only its last mark.
+func (g *Guard) greetingLocked(to ids.NodeID, routine bool) *pontoonpb.Greeting {
+	m := &pontoonpb.Greeting{
+		Process: g.process, Disk: g.cfg.DiskID, History: g.historyLocked(), Active: g.active.Load(), Confirmed: g.mu.confirmed,
+		Enforcing: g.mu.history.Enforcing, MovedTo: g.mu.movedTo, Remembered: g.mu.memory.Marks[uint64(to)],
+	}
+	p := g.mu.peers[to]
+	if p == nil || p.said == nil {
+		return m
+	}
+	m.Accepted, m.Welcome, m.Contested = p.said.Process, p.probed && !p.blocked, p.contested
+	m.Listed = p.said.MovedTo != nil && g.cfg.Cluster != nil && g.cfg.Cluster.Lists(to, p.said.MovedTo)
+	if routine && m.Active && p.said.Accepted == g.process && p.conflict == 0 {
+		m.History, m.Brief = m.History[len(m.History)-1:], true
+	}
+	return m
+}
+
+// Check implements transport.Handshake.
+func (g *Guard) Check(from ids.NodeID, greeting []byte, dialed bool) error {
+	responds := !dialed && g.net.Alive(from)
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.checkLocked(from, greeting, dialed, responds)
+}
+
+var errContested = rejection.Errorf(rejection.Unchecked, "another process of this member is still connected")
+
+// checkLocked is the identity check. dialed says that the greeting comes from the member's address. responds says that
+// the process which was accepted before may still be running.
+func (g *Guard) checkLocked(from ids.NodeID, greeting []byte, dialed, responds bool) error {
+	p := g.peerLocked(from)
+	defer g.changedLocked(from, p)
+	if len(greeting) == 0 {
+		return g.checkLegacyLocked(from, p)
+	}
+	m := &pontoonpb.Greeting{}
+	if err := proto.Unmarshal(greeting, m); err != nil {
+		return rejection.Errorf(rejection.Other, "malformed greeting: %v", err)
+	}
+	known := m.Process == p.said.GetProcess()
+	if m.Brief && !known {
+		p.told = nil // the next greeting makes it send its history
+		return errContested
+	}
+	if err := g.compareLocked(from, p, m, dialed); err != nil {
+		return err
+	}
+	switch {
+	case m.MovedTo != nil && g.mu.movedTo != nil && !g.blockingVotersLocked((*peer).welcomes):
+		return rejection.Errorf(rejection.Other, "both nodes have new addresses that the cluster has not admitted")
+	case !known && p.said != nil && responds && g.mu.history.Enforcing:
+		// After a restart, the call reaches the new process, which is then accepted as the one at the address.
+		if !p.contested {
+			p.contested = true
+			g.greetSoonLocked(p)
+		}
+		return errContested
+	}
+	g.acceptLocked(from, p, m, dialed)
+	return nil
+}
+
+// compareLocked compares each of the two disks with what the other remembers of it.
+func (g *Guard) compareLocked(from ids.NodeID, p *peer, m *pontoonpb.Greeting, dialed bool) error {
+	// Greetings overtake one another, so an accepted process is not judged again. It judges itself, by its live mark.
+	peerBehind := m.Process != p.said.GetProcess() && !descends(m.Disk, m.History, g.mu.memory.Marks[uint64(from)])
+	if peerBehind && !g.mu.history.Enforcing {
+		g.cfg.Logger.Error("a peer runs on an old copy of its data directory, which is refused only after "+
+			"`pontoon cluster finish-upgrade`: replace that member", zap.Stringer("node", from))
+		peerBehind = false
+	}
+	selfBehind := m.Enforcing && m.MovedTo == nil && !descends(g.cfg.DiskID, g.historyLocked(), m.Remembered)
+	if !peerBehind && !selfBehind {
+		return nil
+	}
+	conflict, behind, witness := PeerBehind, from, g.cfg.Self
+	switch {
+	case selfBehind:
+		conflict, behind, witness = SelfBehind, g.cfg.Self, from
+	case m.Confirmed && dialed || p.conflict == Forked:
+		conflict = Forked
+	}
+	if !dialed && p.conflict == 0 { // the next call shows whether the member itself says so, or only a copy
+		p.told = nil
+		if selfBehind {
+			p.heard = time.Now()
+		}
+	}
+	if dialed || !p.blocked {
+		p.conflict, p.blocked = conflict, dialed
+	}
+	refuses := func(p *peer) bool { return p.blocked && p.conflict == SelfBehind }
+	if selfBehind && dialed && (!g.mu.confirmed || g.blockingVotersLocked(refuses)) {
+		g.refuseLocked(from, g.name(from)+" has seen later writes of this member")
+	}
+	return rejection.Errorf(rejection.Other, "%s runs on an old copy of its data directory: %s has seen later writes of that member",
+		g.name(behind), g.name(witness))
+}
+
+// checkLegacyLocked handles a peer whose release has no marks. The snapshot of a machine also restores its program.
+func (g *Guard) checkLegacyLocked(from ids.NodeID, p *peer) error {
+	if g.cfg.Cluster != nil && g.mu.history.Enforcing && g.mu.memory.Marks[uint64(from)] != nil {
+		// OtherDisk is the reason on which those releases exit.
+		return rejection.Errorf(rejection.OtherDisk, "pontoon: the cluster upgrade is finished, and the release of %s is too old: "+
+			"start the node with the same release as the others", g.name(from))
+	}
+	p.said, p.legacy, p.conflict, p.blocked, p.failed = nil, true, 0, false, false
+	return nil
+}
+
+// acceptLocked takes the sender of a greeting for the member.
+func (g *Guard) acceptLocked(from ids.NodeID, p *peer, m *pontoonpb.Greeting, dialed bool) {
+	if m.Process != p.said.GetProcess() {
+		p.said, p.legacy, p.probed, p.contested = nil, false, dialed, false
+		p.conflict, p.blocked = 0, false
+		g.greetSoonLocked(p)
+	} else if dialed {
+		p.conflict, p.blocked = 0, false
+	}
+	if m.Accepted != g.process {
+		m.Welcome, m.Contested = false, false
+	}
+	if m.Active || !p.said.GetActive() { // else it was overtaken
+		p.said = m
+	}
+	if m.MovedTo == nil {
+		p.heard = time.Now()
+	}
+	// The history of a passive copy may have unsynced writes, which its original has not announced.
+	if marks, mark := g.mu.memory.Marks, last(m.History); m.Active && mark != nil && !reaches(marks[uint64(from)], mark) {
+		marks[uint64(from)], g.mu.marksChanged = mark, true
+	}
+	if m.Contested && g.active.Load() {
+		g.mu.historyChanged = true // any synced write leaves the copy behind
+		wake(g.store)
+	}
+}

@@ -1,0 +1,153 @@
+package identity
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/pontoon-kv/pontoon/internal/peer/liveness"
+	"github.com/pontoon-kv/pontoon/internal/peer/rejection"
+	"github.com/pontoon-kv/pontoon/internal/revision/pace"
+	"github.com/pontoon-kv/pontoon/internal/tasks"
+	"github.com/pontoon-kv/pontoon/multiraft/transport"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"google.golang.org/grpc/codes"
+)
+
+// Network is a transport with its life cycle.
+type Network interface {
+	transport.Transport
+	Start() error
+	Close() error
+}
+
+// Gate is a transport that carries nothing while this process is passive, and nothing to or from a peer with which it
+// has a conflict. The handshake alone cannot ensure that, because messages may be relayed.
+type Gate struct {
+	Network
+	guard *Guard
+	loops *tasks.Group
+}
+
+var (
+	_ liveness.Source = (*Gate)(nil)
+	_ pace.Source     = (*Gate)(nil)
+)
+
+// Wrap puts the guard in front of a transport that has not been started.
+func (g *Guard) Wrap(net Network) *Gate {
+	g.net = net
+	net.Handle(transport.MethodGreet, g.handleGreeting)
+	return &Gate{net, g, tasks.New(0)}
+}
+
+// Start starts the transport and the check.
+func (t *Gate) Start() error {
+	t.guard.followCluster()
+	if err := t.Network.Start(); err != nil {
+		return err
+	}
+	t.loops.Run(t.guard.runAnnouncements)
+	t.loops.Run(t.guard.runStore)
+	return nil
+}
+
+// Close stops both. The engines must still be open.
+func (t *Gate) Close() error {
+	defer t.loops.Close()
+	return t.Network.Close()
+}
+
+// OnDown implements liveness.Source.
+func (t *Gate) OnDown(f func(ids.NodeID)) { liveness.Subscribe(t.Network, f) }
+
+// Pace implements pace.Source.
+func (t *Gate) Pace() *pace.Meter { return pace.Of(t.Network) }
+
+// Alive implements transport.Transport.
+func (t *Gate) Alive(id ids.NodeID) bool {
+	_, excluded := (*t.guard.excluded.Load())[id]
+	return t.Network.Alive(id) && !excluded && t.guard.passes(id)
+}
+
+// SendRaft implements transport.Transport.
+func (t *Gate) SendRaft(to ids.NodeID, msgs []*pontoonpb.RaftMessage) bool {
+	return t.guard.passes(to) && t.Network.SendRaft(to, msgs)
+}
+
+// HandleRaft implements transport.Transport.
+func (t *Gate) HandleRaft(h transport.RaftHandler) {
+	t.Network.HandleRaft(func(from ids.NodeID, msgs []*pontoonpb.RaftMessage) {
+		if t.guard.passes(from) {
+			h(from, msgs)
+		}
+	})
+}
+
+var (
+	errUnchecked = rejection.Status(codes.Unavailable,
+		rejection.Errorf(rejection.Unchecked, "pontoon: a node has not passed the identity check"))
+	errNotSent = fmt.Errorf("%w: a node has not passed the identity check", transport.ErrNotSent)
+)
+
+// Go implements transport.Transport.
+func (t *Gate) Go(ctx context.Context, to ids.NodeID, m transport.Method, payload []byte, done func([]byte, error)) {
+	if !t.guard.passes(to) {
+		go done(nil, errNotSent)
+		return
+	}
+	t.Network.Go(ctx, to, m, payload, func(response []byte, err error) {
+		if err != nil && rejection.Is(err, rejection.Unchecked) {
+			err = errNotSent // no handler has seen the call, so it is safe to retry
+		}
+		done(response, err)
+	})
+}
+
+// Handle implements transport.Transport.
+func (t *Gate) Handle(m transport.Method, h transport.Handler) {
+	t.Network.Handle(m, func(from ids.NodeID, payload []byte, reply func([]byte, error)) {
+		if !t.guard.passes(from) {
+			reply(nil, errUnchecked)
+			return
+		}
+		h(from, payload, reply)
+	})
+}
+
+// passes reports whether a peer's traffic may pass the gate.
+func (g *Guard) passes(id ids.NodeID) bool {
+	if g.active.Load() {
+		return !(*g.excluded.Load())[id]
+	}
+	if g.cfg.Cluster == nil && id != g.cfg.Self { // this may be the only peer that can welcome the process
+		g.mu.Lock()
+		defer g.mu.Unlock()
+		g.peerLocked(id)
+	}
+	return false
+}
+
+func (p *peer) excluded() bool { return p.blocked || p.said != nil && !p.said.Active }
+
+// changedLocked acts on a change of a peer's record.
+func (g *Guard) changedLocked(id ids.NodeID, p *peer) {
+	if blocked, excluded := (*g.excluded.Load())[id]; excluded != p.excluded() || blocked != p.blocked {
+		g.publishLocked()
+	}
+	if !g.active.Load() {
+		wake(g.announce)
+	}
+}
+
+// publishLocked replaces the map that every message consults. It has the peers that do not count as alive: true for
+// those that are blocked, and false for passive ones, which hold back their traffic themselves.
+func (g *Guard) publishLocked() {
+	excluded := map[ids.NodeID]bool{}
+	for id, p := range g.mu.peers {
+		if p.excluded() {
+			excluded[id] = p.blocked
+		}
+	}
+	g.excluded.Store(&excluded)
+}
