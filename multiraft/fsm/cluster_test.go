@@ -108,7 +108,8 @@ func (n *testNode) open() error {
 			return j, nil
 		},
 	}, n.fs, func(c grpcnet.Config) (network, error) {
-		return n.c.net.Join(c.Self, c.Incarnation, simnet.WithDisk(c.DiskID), simnet.WithCheckPeer(c.CheckPeer)), nil
+		return n.c.net.Join(c.Self, c.Incarnation, simnet.WithDisk(c.DiskID), simnet.WithCheckPeer(c.CheckPeer),
+			simnet.WithOnRejected(c.OnRejected), simnet.WithHandshake(c.Handshake)), nil
 	})
 	if err == nil {
 		n.Node = node

@@ -7,11 +7,11 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"os"
-	"strconv"
 	"sync"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/pontoon-kv/pontoon/internal/peer/identity"
 	"github.com/pontoon-kv/pontoon/internal/tasks"
 	"github.com/pontoon-kv/pontoon/multiraft"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
@@ -35,11 +35,7 @@ type Node struct {
 	closed   sync.Once
 }
 
-type network interface {
-	transport.Transport
-	Start() error
-	Close() error
-}
+type network = identity.Network
 
 // Open starts a node, and restores the state machines of its replicas. A replica that fails to restore is logged and
 // stopped, and the others run.
@@ -82,17 +78,13 @@ func open(cfg Config, fs vfs.FS, connect func(grpcnet.Config) (network, error)) 
 
 func (n *Node) start(connect func(grpcnet.Config) (network, error)) error {
 	c := &n.cfg
-	want := fmt.Sprintf("node %d of cluster %d in format 1", c.ID, c.ClusterID)
-	if owner, err := n.remember("fsm/owner", want); err != nil || owner != want {
-		return cmp.Or(err, fmt.Errorf("it holds %s, expected %s: correct Dir, ID or ClusterID", owner, want))
-	}
-	stored, err := n.remember("fsm/disk", fmt.Sprint(rand.Uint64()))
-	disk, parseErr := strconv.ParseUint(stored, 10, 64)
-	if err := cmp.Or(err, parseErr); err != nil {
+	guard, disk, err := n.openGuard()
+	if err != nil {
 		return err
 	}
-	net, err := connect(grpcnet.Config{
+	direct, err := connect(grpcnet.Config{
 		ClusterID: c.ClusterID, Self: ids.NodeID(c.ID), DiskID: disk, Incarnation: rand.Uint64(), CheckPeer: n.checkPeer,
+		Handshake: guard, OnRejected: func(by ids.NodeID, err error) { refuseIfWiped(guard, by, err) },
 		Listener: c.Listener, ServerTLS: c.ServerTLS, ClientTLS: c.ClientTLS, LivenessTimeout: c.ElectionTimeout, Logger: c.Logger,
 		ClusterRemedy: "correct Config.ClusterID, or the address that Config.Resolve returns", AddressSetting: "address in Config.Resolve",
 		Resolve: func(id ids.NodeID) (string, bool) { addr := c.Resolve(NodeID(id)); return addr, addr != "" },
@@ -100,6 +92,7 @@ func (n *Node) start(connect func(grpcnet.Config) (network, error)) error {
 	if err != nil {
 		return err
 	}
+	net := guard.Wrap(direct)
 	n.net = net
 	n.host, err = multiraft.New(multiraft.Config{
 		Node: ids.NodeID(c.ID), Engine: n.engine, Transport: net, Logger: c.Logger, OnStuck: n.fail,
@@ -125,24 +118,10 @@ func (n *Node) start(connect func(grpcnet.Config) (network, error)) error {
 			return err
 		}
 	}
-	return errors.Join(net.Start(), n.host.Start())
-}
-
-// remember returns the first value that was ever stored under a name.
-func (n *Node) remember(name, value string) (string, error) {
-	if first, ok, err := n.engine.GetNodeValue(name); ok || err != nil {
-		return string(first), err
+	if err := n.startNetwork(guard); err != nil {
+		return err
 	}
-	return value, n.engine.SetNodeValue(name, []byte(value))
-}
-
-// checkPeer rejects a node that has lost its votes and its log. Only a peer's first handshake waits for a sync.
-func (n *Node) checkPeer(peer ids.NodeID, disk uint64) error {
-	first, err := n.remember(fmt.Sprintf("fsm/disk/%d", peer), fmt.Sprint(disk))
-	if err == nil && first != fmt.Sprint(disk) {
-		return fmt.Errorf("node %d has a new data directory: give it an unused ID, and add its replicas with AddReplica", peer)
-	}
-	return err
+	return n.host.Start()
 }
 
 func (n *Node) fail(err error) {
