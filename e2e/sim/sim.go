@@ -234,7 +234,7 @@ func (c *Cluster) config(n *Node) *node.Config {
 	cfg.Transport = func(p node.TransportParams) (node.PeerTransport, error) {
 		n.id = p.Self
 		direct := c.net.Join(p.Self, p.Incarnation, simnet.WithDisk(p.DiskID), simnet.WithCheckPeer(p.CheckPeer),
-			simnet.WithOnRejected(p.OnRejected))
+			simnet.WithOnRejected(p.OnRejected), simnet.WithHandshake(p.Handshake))
 		var peers node.PeerTransport = direct
 		if c.opt.CheckRaft {
 			peers = &auditedTransport{Node: direct, n: n, deaths: n.points.deaths.Load()}

@@ -36,7 +36,7 @@ func machines(t *testing.T, n int) []*machine {
 		c.Clock = clock.NewVirtual(1, time.Hour)
 		c.Transport = func(p TransportParams) (PeerTransport, error) {
 			return net.Join(p.Self, p.Incarnation, simnet.WithDisk(p.DiskID), simnet.WithCheckPeer(p.CheckPeer),
-				simnet.WithOnRejected(p.OnRejected)), nil
+				simnet.WithOnRejected(p.OnRejected), simnet.WithHandshake(p.Handshake)), nil
 		}
 		ms = append(ms, &machine{t: t, net: net, cfg: c})
 	}

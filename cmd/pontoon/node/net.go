@@ -34,7 +34,7 @@ func (n *Node) newGRPCTransport(p TransportParams) (PeerTransport, error) {
 		ClusterID: p.ClusterID, Self: p.Self, DiskID: p.DiskID, Incarnation: p.Incarnation,
 		Listener: listener.NewLimit(peers, n.log).On(listener.Join(c.PeerListeners), 0), Resolve: p.Resolve, CheckPeer: p.CheckPeer, OnRejected: p.OnRejected,
 		LivenessTimeout: p.LivenessTimeout, Version: c.Version, Logger: n.log, Registerer: c.Registerer,
-		Services: peerServices(n), Pace: &n.pace, Memory: n.memory,
+		Fallbacks: p.Fallbacks, Handshake: p.Handshake, Services: peerServices(n), Pace: &n.pace, Memory: n.memory,
 	}
 	l, ok := c.PeerListeners[0].(*Listener)
 	secure := ok && l.Secure()

@@ -19,6 +19,7 @@ import (
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/removal"
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/peer/identity"
 	"github.com/pontoon-kv/pontoon/internal/problem"
 	"github.com/pontoon-kv/pontoon/internal/quota"
 	"github.com/pontoon-kv/pontoon/internal/revision/pace"
@@ -55,7 +56,9 @@ type Node struct {
 	incarnation     uint64
 	data            *storage.Engine
 	placementEngine *storage.Engine
-	net             *mesh.Mesh
+	guard           *identity.Guard
+	mesh            *mesh.Mesh
+	net             *identity.Gate // the mesh, for the peers that the guard lets through
 	pace            pace.Meter
 	gossip          *gossip.Gossip
 	placementGroups *multiraft.Host // runs range 1 on placementEngine
@@ -194,15 +197,20 @@ func (n *Node) openTransport() (err error) {
 	for _, m := range append(slices.Clone(n.id.Members), n.id.Peers...) {
 		n.peers.set(m.ID, m.PeerURLs, 0)
 	}
+	n.registrar.hintAddresses()
+	if err := openGuard(n); err != nil {
+		return err
+	}
 	p := TransportParams{
 		ClusterID: n.id.WireID(), Self: n.id.Node, DiskID: n.id.DiskID, Incarnation: n.incarnation,
-		Resolve: n.peers.resolve, Secure: n.peers.secure, CheckPeer: n.checkPeer,
+		Resolve: n.peers.resolve, Fallbacks: n.peers.fallbacks, Secure: n.peers.secure, CheckPeer: n.checkPeer, Handshake: n.guard,
 		LivenessTimeout: n.cfg.ElectionTimeout, OnRejected: n.rejected,
 		OnRefused: func(by ids.NodeID, text string) { n.rejected(by, errors.New(text)) },
 	}
-	if n.net, err = n.newMesh(p); err != nil {
+	if n.mesh, err = n.newMesh(p); err != nil {
 		return err
 	}
+	n.net = n.guard.Wrap(n.mesh)
 	n.net.HandleRaft(func(from ids.NodeID, msgs []*pontoonpb.RaftMessage) {
 		if !n.pendingRaft.Add(from, msgs) {
 			n.handleRaft(from, msgs)
@@ -370,7 +378,7 @@ func (n *Node) openAgent() {
 		Transport: n.net, CheckRange: n.frontend.router.CheckRange, CorruptAlarms: router.CorruptAlarms,
 		Quotas: &n.quotas, CountWatchers: n.frontend.router.CountWatchers,
 		Adoptions: n.frontend.adoptions, Rates: n.frontend.router.Rates, Sending: n.groups.Sending, CPUs: cpus,
-		Links: n.net.Links, SyncLatency: n.groups.SyncLatency, QueueWait: n.groups.QueueWait, MachineBusy: machineBusy,
+		Links: n.mesh.Links, SyncLatency: n.groups.SyncLatency, QueueWait: n.groups.QueueWait, MachineBusy: machineBusy,
 		Failed: func() []*pontoonpb.FailedReplica { return failedReplicas(n) }, Problems: n.problems.List,
 	})
 }
@@ -400,7 +408,7 @@ func (n *Node) startServices() error {
 	n.spawn(n.frontend.recovery.Resume)
 	n.spawn(n.runQuarantine)
 	n.support.Run(gossiper{n}.run)
-	n.support.Run(n.net.Run)
+	n.support.Run(n.mesh.Run)
 	n.spawn(func(ctx context.Context) {
 		cpus := n.cfg.CPUs
 		if cpus == nil {

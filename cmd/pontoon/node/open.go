@@ -12,6 +12,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/bootstrap"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/migrate"
+	"github.com/pontoon-kv/pontoon/internal/peer/identity"
 	"github.com/pontoon-kv/pontoon/storage"
 	"go.uber.org/zap"
 )
@@ -316,6 +317,8 @@ func (e *engines) pair(established bool) error {
 	return e.data.SetNodeValue(pairName, want)
 }
 
-// Unpair lets a data engine start with any placement engine. It is for salvage, whose copies never rejoin
-// their cluster.
-func Unpair(data *storage.Engine) error { return data.SetNodeValue(pairName, nil) }
+// Unpair lets a data engine start with any placement engine and any peers. It is for salvage, whose copies never
+// rejoin their cluster.
+func Unpair(data *storage.Engine) error {
+	return errors.Join(data.SetNodeValue(pairName, nil), identity.Reset(data))
+}

@@ -3,14 +3,12 @@ package node
 import (
 	"context"
 	"maps"
-	"net/url"
 	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/recovery"
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/listener"
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/multiraft"
 	"github.com/pontoon-kv/pontoon/placement"
@@ -27,51 +25,11 @@ type peers struct {
 
 	mu        sync.Mutex
 	addr      map[ids.NodeID]peerAddr // guarded by mu
+	hints     map[ids.NodeID][]string // guarded by mu: hosts from the flags, until this process has registered
 	processes map[ids.NodeID]uint64   // guarded by mu: the newest incarnation seen running
 	nodes     []placement.NodeInfo    // guarded by mu: as last read from the catalog
 	gone      map[ids.NodeID]bool     // guarded by mu: permanently removed
 	placement []ids.NodeID            // guarded by mu: the placement voters as last read; nil: not read yet
-}
-
-// peerAddr is the address of a node in one of its incarnations.
-type peerAddr struct {
-	host        string // or a socket file, see listener.Address
-	secure      bool   // it has TLS
-	incarnation uint64
-}
-
-// set records the address of a node, unless a newer incarnation is known: the catalog and gossip report the same
-// address change at different times.
-func (p *peers) set(id ids.NodeID, urls []string, incarnation uint64) {
-	if len(urls) == 0 {
-		return
-	}
-	u, err := url.Parse(urls[0])
-	if err != nil {
-		return
-	}
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if p.addr == nil {
-		p.addr = make(map[ids.NodeID]peerAddr)
-	}
-	if incarnation >= p.addr[id].incarnation && !p.gone[id] {
-		p.addr[id] = peerAddr{listener.Address(*u), listener.Secure(*u), incarnation}
-	}
-}
-
-func (p *peers) resolve(id ids.NodeID) (string, bool) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	a, ok := p.addr[id]
-	return a.host, ok
-}
-
-// secure reports whether the address of a node is one with TLS.
-func (p *peers) secure(id ids.NodeID) bool {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return p.addr[id].secure
 }
 
 // newProcess reports whether this incarnation of a node is newer than all that were seen running. It records

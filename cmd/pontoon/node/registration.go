@@ -19,14 +19,14 @@ import (
 	"github.com/pontoon-kv/pontoon/placement/overview"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"go.uber.org/zap"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 )
 
 // registrar enters a node's process in the catalog, makes the node ready, and then follows the cluster's changes.
 type registrar struct {
 	n     *Node
 	moved bool // the flags give the node a different address than at its last start
+	// left has the node's previous peer URLs if it has kept none of their addresses. It may then be a copy.
+	left []string
 	// Both belong to runRegistration. unsaved: this start has changed the identity. registered: this process may
 	// already be in the catalog.
 	unsaved, registered bool
@@ -73,6 +73,9 @@ func (r *registrar) restart(id bootstrap.Identity) error {
 		id.Advertised = last
 	}
 	changed := !membership.SameURLs(flags, id.Advertised) && !membership.SameURLs(flags, urlStrings(standard.AdvertisePeerURLs))
+	if changed && len(last) > 0 && !membership.SharesURL(hostsOf(last), hostsOf(flags)) {
+		r.left = last
+	}
 	if changed || last == nil {
 		last = flags
 	}
@@ -117,8 +120,9 @@ func (r *registrar) register(ctx context.Context) error {
 		labels = membership.Labels(labels, m.Labels, last)
 		n.members.NoteStart(m.State)
 		if m.Incarnation > n.incarnation || m.Incarnation == n.incarnation && !r.registered {
-			return status.Errorf(codes.FailedPrecondition, "pontoon: %s is an old copy of the data directory of member %v %s, which has run %d times since: "+
-				"restore the latest copy, or replace the member", n.cfg.DataDir, n.id.Node, n.id.Name, m.Incarnation-n.incarnation+1)
+			// The catalog also knows the starts under 0.4.0, which have no marks.
+			n.guard.Refuse(n.id.Node, "the cluster has registered a later start of this member")
+			return ErrRolledBack
 		}
 		if !r.moved && len(m.PeerURLs) > 0 && !membership.SameURLs(m.PeerURLs, n.address.get()) {
 			n.log.Info("this node is registered with another address, which takes precedence over --initial-advertise-peer-urls",
@@ -162,6 +166,9 @@ func (r *registrar) record(ctx context.Context) (m placement.NodeInfo, err error
 // runRegistration registers this process in the catalog. After that it admits clients.
 func (r *registrar) runRegistration(ctx context.Context) {
 	n := r.n
+	if !r.awaitIdentity(ctx) {
+		return
+	}
 	logged := time.Now()
 	for {
 		attempt, cancel := context.WithTimeout(ctx, 5*time.Second)
@@ -175,13 +182,15 @@ func (r *registrar) runRegistration(ctx context.Context) {
 		cancel()
 		switch {
 		case err == nil:
+			n.guard.Confirm()
+			n.spawn(r.enforceIdentity)
 			r.tokenClock.Join(ctx)
 			n.spawn(r.tokenClock.Run)
 			n.spawn(r.admitClients)
 			n.spawn(r.runTwinCheck)
 			r.runNodes(ctx)
 			return
-		case ctx.Err() != nil:
+		case ctx.Err() != nil, errors.Is(err, ErrRolledBack):
 			return
 		case bootstrap.Permanent(err):
 			n.fail(rejectionError(err))
@@ -200,6 +209,9 @@ func (r *registrar) runRegistration(ctx context.Context) {
 // probably left over from an earlier one. The node still waits, since it may be the flag that is out of date.
 func (r *registrar) logWaiting(ctx context.Context, cause error) {
 	n := r.n
+	if r.logIdentityProblems() {
+		return
+	}
 	for _, addr := range n.cfg.Join {
 		attempt, cancel := context.WithTimeout(ctx, bootstrap.RequestTimeout)
 		m, err := n.cfg.dialer().Introduce(attempt, addr, &pontoonpb.IntroduceRequest{Name: n.id.Name, Member: uint64(n.id.Node)})
@@ -224,6 +236,7 @@ func (r *registrar) runNodes(ctx context.Context) {
 				n.peers.set(m.ID, m.PeerURLs, m.Incarnation)
 			}
 			n.peers.know(nodes)
+			n.peers.setHints(nil) // the flags may be years old
 			n.members.NoteNodes(nodes)
 			if err := r.followCluster(attempt, nodes); err != nil {
 				cancel()

@@ -31,7 +31,7 @@ func (s placementAdmin) OverviewAlone() *pontoonpb.OverviewResponse {
 	n, state := s.n, s.knownAlone()
 	for i := range state.Nodes {
 		if m := &state.Nodes[i]; m.Record.GetId() == uint64(n.id.Node) && m.Report == nil {
-			m.Report = &pontoonpb.NodeReport{Problems: n.problems.List(), Links: n.net.Links()}
+			m.Report = &pontoonpb.NodeReport{Problems: n.problems.List(), Links: n.mesh.Links()}
 		}
 	}
 	out := overview.Make(state, nil)

@@ -20,7 +20,7 @@ import (
 )
 
 // ErrRolledBack ends a node whose data directory lacks writes that the member has made.
-var ErrRolledBack = errors.New("the data directory is an old copy")
+var ErrRolledBack = errors.New("the data directory is an old copy, or was replaced")
 
 // Config configures a Guard. Its functions must not block.
 type Config struct {
