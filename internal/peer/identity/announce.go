@@ -28,6 +28,7 @@ func (g *Guard) runAnnouncements(ctx context.Context) {
 		for _, id := range g.due(started, tick) {
 			g.call(ctx, id)
 		}
+		g.reportActivated()
 		select {
 		case <-g.announce:
 			tick = false
@@ -74,7 +75,7 @@ func (g *Guard) due(started time.Time, tick bool) (due []ids.NodeID) {
 	}
 	mark := g.markLocked()
 	for id, p := range g.mu.peers {
-		outdated := !g.active.Load() || p.failed || !p.legacy && (!p.said.GetActive() || !reaches(p.told, mark))
+		outdated := !g.active.Load() || p.failed || p.conflict != 0 || !p.legacy && (!p.said.GetActive() || !reaches(p.told, mark))
 		if !p.calling && (p.urgent || tick && outdated) {
 			due = append(due, id)
 		}
@@ -118,6 +119,7 @@ func (g *Guard) calledLocked(to ids.NodeID, p *peer, sent *pontoonpb.Greeting, r
 	}
 	if p.said != nil && !p.probed {
 		p.probed, p.urgent = true, true
+		g.rememberLocked(to, p)
 	}
 	if p.urgent || !g.active.Load() {
 		wake(g.announce)

@@ -24,7 +24,7 @@ const (
 // peer is what this process knows of another member. Guard.mu guards it.
 type peer struct {
 	said   *pontoonpb.Greeting // the last greeting of the accepted process; nil if none is accepted
-	heard  time.Time           // when that arrived, unless the peer's opinion counts for nothing
+	valid  time.Time           // until when its opinion counts
 	legacy bool                // the peer's release has no marks
 	// probed is set once a call to the member's address has ended since the process was accepted.
 	probed    bool
@@ -34,6 +34,8 @@ type peer struct {
 	conflict Conflict
 	blocked  bool
 
+	incarnation uint64 // of a passive process, until Gate reports it
+
 	told    *pontoonpb.DiskMark // the last mark that it got
 	urgent  bool                // call it at once
 	calling bool
@@ -41,10 +43,12 @@ type peer struct {
 	failed  bool // the last one failed
 }
 
-// welcomes reports whether a peer, which may be nil, agrees that this process is the member.
-func (p *peer) welcomes() bool {
-	return p != nil && !p.failed && !p.blocked && (p.legacy || p.said.GetWelcome() && p.said.MovedTo == nil)
-}
+// responds reports whether the peer has just greeted this process. It may have no known address, if it joined or moved
+// while this node was down.
+func (p *peer) responds() bool { return time.Now().Before(p.valid) && !p.blocked }
+
+// welcomes reports whether the peer agrees that this process is the member.
+func (p *peer) welcomes() bool { return p.responds() && (p.legacy || p.said.GetWelcome()) }
 
 func (g *Guard) peerLocked(id ids.NodeID) *peer {
 	p := g.mu.peers[id]
@@ -99,17 +103,17 @@ func (g *Guard) greetingLocked(to ids.NodeID, routine bool) *pontoonpb.Greeting 
 
 // Check implements transport.Handshake.
 func (g *Guard) Check(from ids.NodeID, greeting []byte, dialed bool) error {
-	responds := !dialed && g.net.Alive(from)
+	occupied := !dialed && g.net.Alive(from)
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	return g.checkLocked(from, greeting, dialed, responds)
+	return g.checkLocked(from, greeting, dialed, occupied)
 }
 
 var errContested = rejection.Errorf(rejection.Unchecked, "another process of this member is still connected")
 
-// checkLocked is the identity check. dialed says that the greeting comes from the member's address. responds says that
+// checkLocked is the identity check. dialed says that the greeting comes from the member's address. occupied says that
 // the process which was accepted before may still be running.
-func (g *Guard) checkLocked(from ids.NodeID, greeting []byte, dialed, responds bool) error {
+func (g *Guard) checkLocked(from ids.NodeID, greeting []byte, dialed, occupied bool) error {
 	p := g.peerLocked(from)
 	defer g.changedLocked(from, p)
 	if len(greeting) == 0 {
@@ -130,7 +134,7 @@ func (g *Guard) checkLocked(from ids.NodeID, greeting []byte, dialed, responds b
 	switch {
 	case m.MovedTo != nil && g.mu.movedTo != nil && !g.blockingVotersLocked((*peer).welcomes):
 		return rejection.Errorf(rejection.Other, "both nodes have new addresses that the cluster has not admitted")
-	case !known && p.said != nil && responds && g.mu.history.Enforcing:
+	case !known && p.said != nil && occupied && g.mu.history.Enforcing:
 		// After a restart, the call reaches the new process, which is then accepted as the one at the address.
 		if !p.contested {
 			p.contested = true
@@ -157,22 +161,16 @@ func (g *Guard) compareLocked(from ids.NodeID, p *peer, m *pontoonpb.Greeting, d
 	}
 	conflict, behind, witness := PeerBehind, from, g.cfg.Self
 	switch {
-	case selfBehind:
+	case selfBehind && (dialed || !peerBehind):
 		conflict, behind, witness = SelfBehind, g.cfg.Self, from
 	case m.Confirmed && dialed || p.conflict == Forked:
 		conflict = Forked
-	}
-	if !dialed && p.conflict == 0 { // the next call shows whether the member itself says so, or only a copy
-		p.told = nil
-		if selfBehind {
-			p.heard = time.Now()
-		}
 	}
 	if dialed || !p.blocked {
 		p.conflict, p.blocked = conflict, dialed
 	}
 	refuses := func(p *peer) bool { return p.blocked && p.conflict == SelfBehind }
-	if selfBehind && dialed && (!g.mu.confirmed || g.blockingVotersLocked(refuses)) {
+	if !peerBehind && dialed && (!g.mu.confirmed || g.blockingVotersLocked(refuses)) {
 		g.refuseLocked(from, g.name(from)+" has seen later writes of this member")
 	}
 	return rejection.Errorf(rejection.Other, "%s runs on an old copy of its data directory: %s has seen later writes of that member",
@@ -187,14 +185,14 @@ func (g *Guard) checkLegacyLocked(from ids.NodeID, p *peer) error {
 			"start the node with the same release as the others", g.name(from))
 	}
 	p.said, p.legacy, p.conflict, p.blocked, p.failed = nil, true, 0, false, false
+	p.valid = time.Now().Add(2 * g.cfg.Timeout)
 	return nil
 }
 
 // acceptLocked takes the sender of a greeting for the member.
 func (g *Guard) acceptLocked(from ids.NodeID, p *peer, m *pontoonpb.Greeting, dialed bool) {
 	if m.Process != p.said.GetProcess() {
-		p.said, p.legacy, p.probed, p.contested = nil, false, dialed, false
-		p.conflict, p.blocked = 0, false
+		*p = peer{probed: dialed, calling: p.calling, tried: p.tried, failed: p.failed}
 		g.greetSoonLocked(p)
 	} else if dialed {
 		p.conflict, p.blocked = 0, false
@@ -206,14 +204,20 @@ func (g *Guard) acceptLocked(from ids.NodeID, p *peer, m *pontoonpb.Greeting, di
 		p.said = m
 	}
 	if m.MovedTo == nil {
-		p.heard = time.Now()
+		p.valid = time.Now().Add(2 * g.cfg.Timeout)
 	}
-	// The history of a passive copy may have unsynced writes, which its original has not announced.
-	if marks, mark := g.mu.memory.Marks, last(m.History); m.Active && mark != nil && !reaches(marks[uint64(from)], mark) {
-		marks[uint64(from)], g.mu.marksChanged = mark, true
-	}
+	g.rememberLocked(from, p)
 	if m.Contested && g.active.Load() {
 		g.mu.historyChanged = true // any synced write leaves the copy behind
 		wake(g.store)
+	}
+}
+
+// rememberLocked keeps the mark of the accepted process. The mark of a copy would get its original refused, so the
+// process must be active, and the only one that the probe has found.
+func (g *Guard) rememberLocked(id ids.NodeID, p *peer) {
+	marks, mark := g.mu.memory.Marks, last(p.said.GetHistory())
+	if mark != nil && p.said.Active && p.probed && !reaches(marks[uint64(id)], mark) {
+		marks[uint64(id)], g.mu.marksChanged = mark, true
 	}
 }

@@ -14,7 +14,8 @@
 //   - Two processes exchange nothing unless each disk descends from what the other remembers.
 //   - A process that fails this check records who refused it, and exits. Later starts stay passive until that peer
 //     accepts them: the others may be the very peers that lack the lost writes too.
-//   - Only the process that responds at a member's address can make a node exit. Anything can dial in.
+//   - Only the process that responds at a member's address can make a node exit, and only if its own disk passes.
+//     Anything can dial in.
 //   - While one process of a member responds, a second one is rejected. The first then makes a synced write, which
 //     turns the second into an older copy.
 //   - A process at a new address stays passive until a peer's member list has that address, or enough voters have

@@ -38,6 +38,8 @@ var (
 func (g *Guard) Wrap(net Network) *Gate {
 	g.net = net
 	net.Handle(transport.MethodGreet, g.handleGreeting)
+	net.OnIncarnation(g.restarted)
+	liveness.Subscribe(net, g.onDown.Notify)
 	return &Gate{net, g, tasks.New(0)}
 }
 
@@ -59,7 +61,12 @@ func (t *Gate) Close() error {
 }
 
 // OnDown implements liveness.Source.
-func (t *Gate) OnDown(f func(ids.NodeID)) { liveness.Subscribe(t.Network, f) }
+func (t *Gate) OnDown(f func(ids.NodeID)) { t.guard.onDown.Add(f) }
+
+// OnIncarnation implements transport.Transport, except that the first messages of a process may precede the call.
+func (t *Gate) OnIncarnation(f func(ids.NodeID, uint64)) {
+	t.guard.onIncarnation = append(t.guard.onIncarnation, f)
+}
 
 // Pace implements pace.Source.
 func (t *Gate) Pace() *pace.Meter { return pace.Of(t.Network) }
@@ -128,12 +135,44 @@ func (g *Guard) passes(id ids.NodeID) bool {
 	return false
 }
 
+// restarted handles a peer's new process. While that is passive, the member is down: it would miss the messages that
+// bring its replicas up to date, and it may be a copy that never becomes active.
+func (g *Guard) restarted(id ids.NodeID, incarnation uint64) {
+	g.mu.Lock()
+	p := g.peerLocked(id)
+	p.incarnation = incarnation
+	down := p.excluded()
+	g.mu.Unlock()
+	if down {
+		g.onDown.Notify(id)
+	}
+	g.reportActivated()
+}
+
+// reportActivated reports the new processes that have become active.
+func (g *Guard) reportActivated() {
+	activated := map[ids.NodeID]uint64{}
+	g.mu.Lock()
+	for id, p := range g.mu.peers {
+		if p.incarnation != 0 && !p.excluded() {
+			activated[id], p.incarnation = p.incarnation, 0
+		}
+	}
+	g.mu.Unlock()
+	for id, incarnation := range activated {
+		for _, f := range g.onIncarnation {
+			f(id, incarnation)
+		}
+	}
+}
+
 func (p *peer) excluded() bool { return p.blocked || p.said != nil && !p.said.Active }
 
 // changedLocked acts on a change of a peer's record.
 func (g *Guard) changedLocked(id ids.NodeID, p *peer) {
 	if blocked, excluded := (*g.excluded.Load())[id]; excluded != p.excluded() || blocked != p.blocked {
 		g.publishLocked()
+		wake(g.announce)
 	}
 	if !g.active.Load() {
 		wake(g.announce)

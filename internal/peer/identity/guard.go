@@ -11,6 +11,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/peer/liveness"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -60,6 +61,10 @@ type Guard struct {
 	cfg     Config
 	process uint64
 	net     transport.Transport // without the gate
+
+	// The callbacks of the Gate, which are set before it starts.
+	onIncarnation []func(ids.NodeID, uint64)
+	onDown        liveness.Subscribers
 
 	active   atomic.Bool                         // written under mu
 	excluded atomic.Pointer[map[ids.NodeID]bool] // see publishLocked
@@ -119,6 +124,7 @@ func (g *Guard) Enforce() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if !g.mu.history.Enforcing {
+		g.cfg.Logger.Info("enabled the identity check: rolled-back and copied disks are refused from now on")
 		g.mu.history.Enforcing, g.mu.historyChanged = true, true
 		wake(g.store)
 	}
@@ -141,7 +147,10 @@ func (g *Guard) Refuse(by ids.NodeID, reason string) {
 
 func (g *Guard) refuseLocked(by ids.NodeID, reason string) {
 	if !g.mu.Refused() {
-		g.mu.history.RefusedBy, g.mu.history.Refusal = uint64(by), strings.ToValidUTF8(reason, "?")
+		g.mu.history.Refusal = strings.ToValidUTF8(reason, "?")
+		if by != g.cfg.Self || g.mu.history.Enforcing { // else this may be an original that a copy has displaced
+			g.mu.history.RefusedBy = uint64(by)
+		}
 	}
 	if !g.mu.refused {
 		g.mu.refused, g.mu.historyChanged = true, true
@@ -158,16 +167,19 @@ func (g *Guard) decideLocked(started time.Time) {
 	if g.active.Load() || g.mu.refused {
 		return
 	}
-	if by := ids.NodeID(g.mu.history.RefusedBy); by != 0 && !g.mu.peers[by].welcomes() {
+	if by := ids.NodeID(g.mu.history.RefusedBy); by != 0 {
 		if time.Since(started) > refuserTimeouts*g.cfg.Timeout {
 			g.refuseLocked(by, g.mu.history.Refusal)
+			return
 		}
-		return
+		if p := g.mu.peers[by]; p == nil || p.failed || !p.welcomes() {
+			return
+		}
 	}
 	welcomed, listed := false, false
 	for _, p := range g.mu.peers {
-		undecided := !p.welcomes() && time.Since(p.heard) < 2*g.cfg.Timeout
-		if !p.tried || undecided || p.conflict == Forked && !g.mu.confirmed {
+		undecided := !p.tried || p.responds() && !p.welcomes()
+		if undecided || p.conflict == SelfBehind || p.conflict == Forked && !g.mu.confirmed {
 			return
 		}
 		welcomed, listed = welcomed || p.welcomes(), listed || p.welcomes() && p.said.GetListed()
