@@ -24,7 +24,7 @@ func TestRemovedNodeIsForgotten(t *testing.T) {
 		return addr, ok && !removed.Load()
 	}
 	cfg.CheckPeer = func(ids.NodeID, uint64) error {
-		if removed.Load() {
+		if removed.Load() && down.Load() { // a rejection of its last dial would keep the record for a minute
 			return rejection.Errorf(rejection.Removed, "removed")
 		}
 		return nil
