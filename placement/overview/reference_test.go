@@ -18,6 +18,7 @@ var kindReference = []struct {
 }{
 	{"Problems that affect clients", [][2]string{
 		{KindSplit, "The cluster has [split](troubleshooting.md#a-split-cluster) in two"},
+		{"forked-history", "The cluster has continued from [an old copy of a disk](troubleshooting.md#a-forked-history), and may lack writes"},
 		{KindNoLeader, "The responding node reaches [no sequencer](troubleshooting.md#no-sequencer), so its writes fail"},
 		{"placement-leader-unresponsive", "The placement leader is reachable, but its status does not arrive: it is overloaded, or a link drops large packets"},
 		{"node-starting", "The responding node waits for its cluster, and serves no clients yet"},
@@ -31,6 +32,8 @@ var kindReference = []struct {
 	}},
 	{"Other problems", [][2]string{
 		{KindSilent, "A node is unreachable"},
+		{"old-disk", "A node was started on [an old copy](troubleshooting.md#an-old-copy-of-a-disk) of its data directory"},
+		{"new-address", "The responding node waits for its [new peer address](scaling-and-membership.md#change-a-peer-address) to be admitted"},
 		{KindExpected, "A member has never started"},
 		{kindStopped, "A replica has [stopped](troubleshooting.md#a-stopped-replica)"},
 		{kindMissing, "A live node lacks one of its replicas"},
