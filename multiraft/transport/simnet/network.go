@@ -57,13 +57,13 @@ type weather struct {
 
 // Network is the in-memory network of one cluster. Its one lock guards everything in the package, unless a
 // comment says otherwise. No handler, callback or done function runs under the lock. The only exceptions are
-// the functions given to WithCheckPeer and WithHandshake.
+// the functions given to WithCheckPeer, WithHandshake and WithAddress.
 type Network struct {
 	opt Options
 
 	mu struct {
 		sync.Mutex
-		nodes    map[ids.NodeID]*Node // those that are up
+		nodes    map[endpoint]*Node // those that are up
 		weather  map[direction]*weather
 		isolated map[ids.NodeID]bool
 		dropRaft float64
@@ -74,7 +74,7 @@ type Network struct {
 func New(opt Options) *Network {
 	opt.setDefaults()
 	n := &Network{opt: opt}
-	n.mu.nodes = map[ids.NodeID]*Node{}
+	n.mu.nodes = map[endpoint]*Node{}
 	n.mu.weather = map[direction]*weather{}
 	n.mu.isolated = map[ids.NodeID]bool{}
 	n.mu.dropRaft = opt.DropRaft
@@ -182,26 +182,25 @@ func (n *Network) MuteRange(from, to ids.NodeID, r ids.RangeID) {
 	n.weatherLocked(from, to).muted = r
 }
 
-// Crash ends a node's process as kill -9 does. Its frames under way are lost. Calls to it fail with ErrLost,
+// Crash ends a node's processes as kill -9 does. Its frames under way are lost. Calls to it fail with ErrLost,
 // after the liveness timeout if the way back is cut. Its own calls fail too, so that their callers can end.
 //
 // Crash waits for the node's goroutines, so it must not be called from a handler or a done function. If the
 // node is not up, it does nothing.
 func (n *Network) Crash(id ids.NodeID) {
-	n.mu.Lock()
-	d := n.mu.nodes[id]
-	n.mu.Unlock()
-	if d != nil {
-		_ = d.Close()
-	}
+	n.crashIf(func(d *Node) bool { return d.id == id })
 }
 
 // Close crashes all nodes.
-func (n *Network) Close() {
+func (n *Network) Close() { n.crashIf(func(*Node) bool { return true }) }
+
+func (n *Network) crashIf(match func(*Node) bool) {
 	n.mu.Lock()
 	var nodes []*Node
 	for _, d := range n.mu.nodes {
-		nodes = append(nodes, d)
+		if match(d) {
+			nodes = append(nodes, d)
+		}
 	}
 	n.mu.Unlock()
 	for _, d := range nodes {
@@ -254,7 +253,7 @@ func (n *Network) connectLocked(from *Node, to ids.NodeID) (*connection, error) 
 	if c := from.out[to]; c != nil {
 		return c, nil
 	}
-	d := n.mu.nodes[to]
+	d := n.dialLocked(from, to)
 	switch {
 	case d == nil:
 		return nil, fmt.Errorf("node %v: connection refused", to)
@@ -306,6 +305,7 @@ func (n *Network) breakLocked(c *connection, cause string) {
 	c.vanished = c.vanished || n.weatherLocked(c.from.id, c.to.id).rng.IntN(2) == 0
 	if c.from.out[c.to.id] == c {
 		delete(c.from.out, c.to.id)
+		delete(c.from.dials, c.to.id)
 	}
 	for _, t := range c.tables {
 		t.Fail(cause, true)

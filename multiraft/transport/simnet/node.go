@@ -38,6 +38,8 @@ type Node struct {
 	group       replay.Group // of the process that joined
 
 	// These are set before Start.
+	address       string
+	resolve       func(ids.NodeID) []string
 	handlers      map[transport.Method]transport.Handler
 	raftHandler   transport.RaftHandler
 	onIncarnation []func(ids.NodeID, uint64)
@@ -48,6 +50,7 @@ type Node struct {
 	in         map[ids.NodeID]*link
 	out        map[ids.NodeID]*connection
 	met        map[ids.NodeID][]uint64 // incarnations
+	dials      map[ids.NodeID]int      // since the last connection broke
 
 	// Alive must not take the network's lock: check runs under it, and may wait for a lock that Alive's caller holds.
 	// So peersMu guards what Alive needs. It is taken after the network's lock, and up is written under both.
@@ -75,21 +78,22 @@ func newNode(n *Network, id ids.NodeID, incarnation uint64) *Node {
 		wanted:      map[ids.NodeID]bool{},
 		peers:       map[ids.NodeID]*liveness.Peer{},
 		met:         map[ids.NodeID][]uint64{},
+		dials:       map[ids.NodeID]int{},
 	}
 	d.detector = liveness.New(n.opt.LivenessTimeout, d.peerChanged)
 	return d
 }
 
 // Start makes the node reachable. The handlers must be set before. It fails while another process of the node
-// is up.
+// is up at the same address.
 func (d *Node) Start() error {
 	d.net.mu.Lock()
 	defer d.net.mu.Unlock()
-	if d.closed || d.up || d.net.mu.nodes[d.id] != nil {
+	if d.closed || d.up || d.net.mu.nodes[endpoint{d.id, d.address}] != nil {
 		return fmt.Errorf("simnet: node %v is up already, or was closed", d.id)
 	}
 	d.setUpLocked(true)
-	d.net.mu.nodes[d.id] = d
+	d.net.mu.nodes[endpoint{d.id, d.address}] = d
 	d.wg.Go(func() { d.detector.Run(d.stop, d.checkConnections) })
 	return nil
 }
@@ -104,7 +108,7 @@ func (d *Node) Close() error {
 	}
 	if d.up {
 		d.setUpLocked(false)
-		delete(n.mu.nodes, d.id)
+		delete(n.mu.nodes, endpoint{d.id, d.address})
 		for _, e := range n.mu.nodes {
 			if c := e.out[d.id]; c != nil && c.to == d {
 				c.vanished = true
