@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/pontoon-kv/pontoon/proto/ids"
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
 	"google.golang.org/protobuf/encoding/protowire"
@@ -103,6 +104,31 @@ const (
 
 	entryType, entryTerm, entryIndex, entryData protowire.Number = 1, 2, 3, 4
 )
+
+// MessageSender returns the replica that has sent an encoded message, or 0 if the message does not tell. leads is set
+// for plain appends and heartbeats. It does not allocate.
+func MessageSender(b []byte) (from ids.ReplicaID, leads bool) {
+	if isNote(b) {
+		n, _ := decodeNote(b)
+		return ids.ReplicaID(n.from), false
+	}
+	var head [fieldFrom + 1]uint64
+	for num := fieldType; num <= fieldFrom; num++ {
+		if len(b) == 0 || b[0] != byte(num)<<3 {
+			return 0, false
+		}
+		v, n := protowire.ConsumeVarint(b[1:])
+		if n < 0 {
+			return 0, false
+		}
+		head[num], b = v, b[1+n:]
+	}
+	typ := raftpb.MessageType(head[fieldType])
+	if typ == raftpb.MsgTransferLeader { // it names the future leader
+		return 0, false
+	}
+	return ids.ReplicaID(head[fieldFrom]), typ == raftpb.MsgApp || typ == raftpb.MsgHeartbeat
+}
 
 // encodeMessage does what proto.Marshal does, for the messages that are sent between nodes. It needs one
 // allocation and no reflection.

@@ -27,6 +27,9 @@ const (
 	// electionsMax bounds the elections that a host has in flight. One that takes more than half an election
 	// timeout no longer counts.
 	electionsMax = 256
+	// unreadyTimeouts is for how many election timeouts a replica that cannot apply entries leaves the election to
+	// the others. It cannot abstain forever, because it may be the only one with all committed entries.
+	unreadyTimeouts = 3
 )
 
 // elector starts a replica's campaigns, within the host's limit of elections in flight. It belongs to the worker that
@@ -50,6 +53,7 @@ type failover struct {
 	premature *raftpb.Message
 	orphaned  bool // the leader's node is down
 	yielding  bool // a better candidate is campaigning, so granted pre-votes are dropped until the next tick
+	waited    int  // ticks without a leader
 }
 
 // compete handles a rival's pre-vote. Of several candidates, only the one with the newest log and then the lowest ID
@@ -120,6 +124,14 @@ func (e *elector) leaderResigned(n note, term uint64) {
 		e.Schedule(0)
 		e.campaign()
 	}
+}
+
+// withholds reports whether an outgoing message is a pre-vote that has to wait.
+func (g *Group) withholds(m *raftpb.Message) bool {
+	if m.GetType() == raftpb.MsgPreVote && g.election.waited < unreadyTimeouts*g.host.electionTicks && g.host.cfg.Unready(g.r) {
+		return true
+	}
+	return g.election.queued(m)
 }
 
 // probeVoters tells the other voters that this replica is here, so that a sleeping leader sends it a heartbeat.

@@ -107,6 +107,9 @@ func New(cfg Config) (*Host, error) {
 	if cfg.Logger == nil {
 		cfg.Logger = zap.NewNop()
 	}
+	if cfg.Unready == nil {
+		cfg.Unready = func(ids.RangeID) bool { return false }
+	}
 	if cfg.Etcd == nil {
 		cfg.Etcd = NewEtcdMetrics(nil)
 	}

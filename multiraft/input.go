@@ -69,8 +69,8 @@ func (g *Group) handleMessage(in inMessage) (woken bool) {
 	if m.GetType() != raftpb.MsgTransferLeader && g.fromRemoved(m.GetFrom(), in.from) {
 		return false
 	}
-	if m.GetType() == raftpb.MsgTimeoutNow && g.host.hangs() {
-		return false // otherwise the new leader could not write either
+	if m.GetType() == raftpb.MsgTimeoutNow && (g.host.hangs() || g.host.cfg.Unready(g.r)) {
+		return false // the new leader could not serve requests
 	}
 	if len(m.GetEntries()) > 0 && m.GetType() == raftpb.MsgApp && g.toApply.full() {
 		g.host.metrics.droppedFull.Inc()

@@ -83,7 +83,7 @@ func (h *Host) createReplica(s *snapshot.Header, tables *storage.Import, sm Stat
 // restoreReplica installs the snapshot of a running replica if Raft accepts it.
 func (h *Host) restoreReplica(s *snapshot.Header, tables *storage.Import) error {
 	g := h.Group(s.State.Descriptor.ID)
-	if g == nil {
+	if g == nil || g.replica != s.To {
 		return errRemoved
 	}
 	in := &incomingSnapshot{msg: s.Message(), state: s.State, verdict: make(chan verdict, 1)}

@@ -41,6 +41,7 @@ func (g *Group) tickFollower() {
 			g.wakeLeader()
 		}
 	default:
+		t.waited++
 		search, campaign := t.TickWithoutLeader(g.status.Role == Learner, g.host.electionTicks)
 		if search {
 			g.probeVoters()

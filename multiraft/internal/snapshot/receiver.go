@@ -107,7 +107,7 @@ func (r *Receiver) forward(from ids.NodeID, t Trailer, c call) error {
 
 // begin starts the goroutine of a new snapshot.
 func (r *Receiver) begin(from ids.NodeID, t Trailer, c call) error {
-	header, err := decodeHeader(c.body)
+	header, err := DecodeHeader(c.body)
 	if err != nil || header.State.Descriptor.ID != t.Range {
 		return errors.Join(errMalformed, err)
 	}

@@ -48,13 +48,13 @@ func TestHeader(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	got, err := decodeHeader(b)
+	got, err := DecodeHeader(b)
 	if err != nil || got.State.Applied != h.State.Applied || got.From != 1 || got.To != 2 || got.Term != 8 ||
 		got.State.Descriptor.String() != h.State.Descriptor.String() || len(got.State.ConfState.GetVoters()) != 1 {
 		t.Fatalf("%+v became %+v, %v", h, got, err)
 	}
 	for n := range len(b) {
-		_, _ = decodeHeader(b[:n]) // must not panic
+		_, _ = DecodeHeader(b[:n]) // must not panic
 	}
 }
 

@@ -81,7 +81,8 @@ func (h *Header) Encode() ([]byte, error) {
 	return append(append(b, desc...), conf...), nil
 }
 
-func decodeHeader(b []byte) (h Header, err error) {
+// DecodeHeader is the inverse of Header.Encode.
+func DecodeHeader(b []byte) (h Header, err error) {
 	var v [8]uint64
 	for i := range v {
 		x, n := binary.Uvarint(b)
