@@ -24,6 +24,7 @@ const patience = 3 * time.Minute
 
 type process struct {
 	config serverConfig
+	binary string // "" for this one
 	cmd    *exec.Cmd
 	log    strings.Builder
 	client atomic.Pointer[rpc.Client]
@@ -41,7 +42,7 @@ func newCluster(t *testing.T, nodes fsm.NodeID, ownStore bool) *cluster {
 	c := &cluster{T: t, nodes: map[fsm.NodeID]*process{}}
 	t.Cleanup(c.proxies.Wait)
 	for id := fsm.NodeID(1); id <= nodes; id++ {
-		c.nodes[id] = &process{config: serverConfig{id, t.TempDir(), map[fsm.NodeID]string{}, ownStore}}
+		c.nodes[id] = &process{config: serverConfig{id, t.TempDir(), map[fsm.NodeID]string{}, ownStore, true}}
 	}
 	for id, p := range c.nodes {
 		for peer, to := range c.nodes {
@@ -60,7 +61,7 @@ func newCluster(t *testing.T, nodes fsm.NodeID, ownStore bool) *cluster {
 
 func (c *cluster) start(id fsm.NodeID) {
 	p := c.nodes[id]
-	p.cmd = exec.Command(must(os.Executable()))
+	p.cmd = exec.Command(cmp.Or(p.binary, must(os.Executable())))
 	p.cmd.Env, p.cmd.Stderr = append(os.Environ(), serverEnv+"="+string(must(json.Marshal(p.config)))), &p.log
 	conn := pipes{must(p.cmd.StdoutPipe()), must(p.cmd.StdinPipe())}
 	must(0, p.cmd.Start())

@@ -27,15 +27,29 @@ type GroupID uint64
 //
 // After a restart, or to catch up, a replica creates a new state machine, restores a snapshot and reapplies the later
 // commands. A state machine that implements [io.Closer] is closed before it is replaced, and when its replica is
-// removed or its node closed. Reads still in progress must then see its last state, or fail.
+// removed or its node closed. Reads still in progress must then see its last state, or fail. [Config.OnErase] tells
+// a removal from the other cases.
 type StateMachine interface {
 	// Apply executes a committed command, and returns the result for Propose. It must be deterministic, and must not
 	// modify or retain the command. It should be quick, because groups share workers. A panic ends the process.
+	// An error is a result like any other: to report a local failure, implement [IndexedStateMachine].
 	Apply(command []byte) (result any)
-	// Snapshot writes the entire state. The group's commands wait meanwhile. An error stops the replica.
+	// Snapshot writes the entire state. The group's commands wait meanwhile. An error fails CreateGroup; later
+	// errors are logged, and the call is retried.
 	Snapshot(w io.Writer) error
 	// Restore replaces the entire state with one that Snapshot wrote. An error stops the replica.
 	Restore(r io.Reader) error
+}
+
+// IndexedStateMachine is a StateMachine that learns the position of each command, and can report a local failure.
+type IndexedStateMachine interface {
+	StateMachine
+	// ApplyAt is called instead of Apply. index increases with every command of the group, with gaps. It is the same
+	// on every replica and after a restart, except that it is 0 if a command that version 0.4.0 stored is reapplied.
+	//
+	// err is for failures that other replicas may not have, such as an I/O error. It stops this replica, and the
+	// command is applied again after a restart. Report an invalid command in result, or it will stop all replicas.
+	ApplyAt(index uint64, command []byte) (result any, err error)
 }
 
 // Config configures a Node. The first five fields are required.
@@ -51,6 +65,10 @@ type Config struct {
 	// An error fails CreateGroup, or stops the replica.
 	NewStateMachine func(GroupID) (StateMachine, error)
 
+	// ConfirmGroups makes a group from CreateGroup wait until all initial members have confirmed the same members and
+	// the same output of Snapshot for the initial state. Set it on all nodes, once none runs version 0.4.0. It does not
+	// affect existing groups.
+	ConfirmGroups bool
 	// ClusterID keeps clusters apart: nodes connect only if theirs are equal. It cannot be changed.
 	ClusterID uint64
 	// ServerTLS and ClientTLS secure incoming and outgoing connections. Unless ServerTLS verifies client
@@ -61,6 +79,9 @@ type Config struct {
 	// OnFatal is called if the disk fails, or a write or Apply hangs for a minute. All requests fail from then on, and
 	// the process should exit. It must not block or call the Node.
 	OnFatal func(error)
+	// OnErase is called before a replica is erased, after its state machine is closed, so that the application can
+	// delete its own files. After a crash, the replica may be restored and erased again. It must not call the Node.
+	OnErase func(GroupID)
 	// Logger defaults to warnings and errors on standard error. Log messages call a group a range.
 	Logger *zap.Logger
 }
@@ -84,6 +105,12 @@ var (
 	ErrBusy = errors.New("fsm: too many requests in flight; retry later")
 	// ErrStopped means that this node's replica has failed. The log has the cause.
 	ErrStopped = errors.New("fsm: replica stopped; restart the node, or remove the replica and add it again")
+	// ErrUnconfirmed means that a new group waits for its initial members. The error says for which, and why.
+	ErrUnconfirmed = errors.New("fsm: the new group is not confirmed yet")
+	// ErrFenced means that RecoverGroup on another node has superseded this node's replica, which keeps its data.
+	ErrFenced = errors.New("fsm: the group was recovered without this replica; call DiscardReplica, and add it again")
+	// ErrReplicaExists means that RestoreGroup has found a replica of the group on this node.
+	ErrReplicaExists = errors.New("fsm: this node has or is receiving a replica of the group; use another ID, or call DiscardReplica")
 	// ErrClosed means that the node is closed, or has had a fatal error.
 	ErrClosed = errors.New("fsm: node is closed")
 )

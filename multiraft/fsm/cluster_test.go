@@ -5,6 +5,7 @@ import (
 	"errors"
 	"io"
 	"math/rand/v2"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -16,6 +17,7 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/storage/storagetest"
 	"go.uber.org/zap"
+	"go.uber.org/zap/zaptest/observer"
 )
 
 // A journal appends each command to its state, without trailing zeros, so that large commands cause small checkpoints.
@@ -23,6 +25,7 @@ type journal struct {
 	node   *testNode
 	state  atomic.Value
 	closed atomic.Bool
+	index  atomic.Uint64 // of the last command since Restore
 }
 
 func padded(command string, size int) string { return command + string(make([]byte, size)) }
@@ -36,6 +39,16 @@ func (j *journal) Apply(command []byte) any {
 	}
 	j.state.Store(j.String() + string(command[:n]))
 	return j.String()
+}
+
+func (j *journal) ApplyAt(index uint64, command []byte) (any, error) {
+	if j.node.failApply.Swap(false) {
+		return nil, io.ErrShortWrite
+	}
+	if last := j.index.Swap(index); index <= last && last != 0 {
+		j.node.c.Errorf("command %d follows command %d", index, last)
+	}
+	return j.Apply(command), nil
 }
 
 func (j *journal) Snapshot(w io.Writer) error {
@@ -71,6 +84,11 @@ type testNode struct {
 	machines   sync.Map                              // GroupID to the latest *journal
 	onSnapshot atomic.Pointer[func(io.Writer) error] // runs once
 	onRestore  atomic.Pointer[func() error]          // runs once
+	failApply  atomic.Bool                           // once
+	erasures   atomic.Int32
+	confirm    bool
+	initial    string                 // the state of a new journal
+	logs       *observer.ObservedLogs // since the last start
 }
 
 type cluster struct {
@@ -79,7 +97,8 @@ type cluster struct {
 	nodes []*testNode // by ID; the first is nil
 }
 
-// simulate runs a test in virtual time. Group 1 is on the given members, and the first one leads it.
+// simulate runs a test in virtual time. Group 1 is on the given members, and the first one leads it. Without members,
+// the test creates its own groups.
 func simulate(t *testing.T, nodes int, members []NodeID, test func(c *cluster, n []*testNode)) {
 	synctest.Test(t, func(t *testing.T) {
 		c := &cluster{T: t, net: simnet.New(simnet.Options{Delay: time.Millisecond}), nodes: []*testNode{nil}}
@@ -90,20 +109,26 @@ func simulate(t *testing.T, nodes int, members []NodeID, test func(c *cluster, n
 			defer func() { c.ok(n.Close()) }()
 			c.nodes = append(c.nodes, n)
 		}
-		c.create(1, members...)
+		if members != nil {
+			c.create(1, members...)
+		}
 		test(c, c.nodes)
 	})
 }
 
 func (n *testNode) open() error {
+	core, logs := observer.New(zap.WarnLevel)
+	n.logs = logs
 	node, err := open(Config{
-		ID: n.id, Dir: "data", Logger: zap.NewNop(),
+		ID: n.id, Dir: "data", Logger: zap.New(core), ConfirmGroups: n.confirm,
+		OnErase: func(GroupID) { n.erasures.Add(1) },
 		Resolve: func(id NodeID) string { return map[bool]string{true: "simulated"}[int(id) < len(n.c.nodes)] },
 		NewStateMachine: func(id GroupID) (StateMachine, error) {
 			if id == unknownGroup {
 				return nil, errors.New("unknown group")
 			}
 			j := &journal{node: n}
+			j.state.Store(n.initial)
 			n.machines.Store(id, j)
 			return j, nil
 		},
@@ -128,6 +153,35 @@ func (n *testNode) restart() {
 	n.c.Helper()
 	n.c.ok(n.Close())
 	n.c.ok(n.open())
+}
+
+func (n *testNode) wipe() {
+	n.fs = storagetest.NewCrashFS(nil)
+	n.restart()
+}
+
+func (n *testNode) logged(text string) bool { return n.logs.FilterMessageSnippet(text).Len() > 0 }
+
+func (n *testNode) propose(command string) error {
+	return errOf(n.Propose(n.c.within(10*time.Second), 1, []byte(command)))
+}
+
+func (c *cluster) confirmGroups() {
+	for _, n := range c.nodes[1:] {
+		n.confirm, n.cfg.ConfirmGroups = true, true
+	}
+}
+
+func (c *cluster) add(node NodeID) {
+	c.Helper()
+	c.onLeader(func(n *testNode) error { return n.AddReplica(c.within(time.Minute), 1, node) })
+}
+
+func (c *cluster) fails(err error, want string) {
+	c.Helper()
+	if err == nil || !strings.Contains(err.Error(), want) {
+		c.Fatalf("got error %v, want %q", err, want)
+	}
 }
 
 func (n *testNode) journal(id GroupID) *journal {

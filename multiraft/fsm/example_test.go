@@ -29,7 +29,7 @@ type setCommand struct{ Key, Value string }
 func (s *shard) Apply(command []byte) any {
 	var set setCommand
 	if err := json.Unmarshal(command, &set); err != nil {
-		return err
+		return err // every replica rejects the command, so this is an ordinary result
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -97,6 +97,7 @@ func Example() {
 			Listener:        listeners[id],
 			Resolve:         func(peer fsm.NodeID) string { return addrs[peer] },
 			NewStateMachine: newShard,
+			ConfirmGroups:   true,
 		}))
 		defer node.Close()
 		for group := fsm.GroupID(1); group <= shards; group++ {

@@ -3,109 +3,20 @@ package fsm
 import (
 	"context"
 	"errors"
-	"flag"
 	"fmt"
 	"io"
-	"math/rand/v2"
 	"strings"
-	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/multiraft"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/storage"
 	"github.com/pontoon-kv/pontoon/storage/storagetest"
 )
 
-var (
-	seeds = flag.Uint64("fsm.seeds", 5, "seeds of TestRandomFaults")
-	three = []NodeID{1, 2, 3}
-)
-
-// Every result must be a prefix of the final journal, and extend the results that preceded its request.
-func TestRandomFaults(t *testing.T) {
-	longtest.Skip(t)
-	for seed := range longtest.Seeds(*seeds) {
-		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
-			simulate(t, 4, three, func(c *cluster, nodes []*testNode) { randomFaults(c, nodes[1:], rand.New(rand.NewPCG(seed, 0))) })
-		})
-	}
-}
-
-func randomFaults(c *cluster, nodes []*testNode, rng *rand.Rand) {
-	var clients sync.WaitGroup
-	var mu sync.Mutex
-	var latest string
-	limits := map[string]int{} // how often each command may be applied
-	request := func(n *Node, command string, size int) {
-		mu.Lock()
-		before := latest
-		mu.Unlock()
-		var result any
-		var err error
-		if command == "" {
-			result, err = n.ReadBarrier(c.within(3*time.Second), 1)
-		} else {
-			result, err = n.Propose(c.within(3*time.Second), 1, []byte(padded(command, size)))
-		}
-		mu.Lock()
-		defer mu.Unlock()
-		if limits[command] = 0; err == nil || errors.Is(err, ErrOutcomeUnknown) {
-			limits[command] = 1
-		}
-		if got := fmt.Sprint(result); err == nil {
-			if strings.HasPrefix(got, latest) {
-				latest = got
-			}
-			if !strings.HasPrefix(got, before) || !strings.HasPrefix(latest, got) || !strings.HasSuffix(got, command) {
-				c.Errorf("request %q returned %q after %q", command, got, before)
-			}
-		}
-	}
-	c.net.SetDropRaft(0.02)
-	for step := range 60 {
-		target, fault := nodes[rng.IntN(len(nodes))], rng.IntN(9)
-		for _, n := range nodes {
-			node, size := n.Node, rng.IntN(chunkBytes)
-			for _, command := range []string{"", fmt.Sprintf("<%d.%da>", step, n.id), fmt.Sprintf("<%d.%db>", step, n.id)} {
-				clients.Go(func() { request(node, command, size) })
-			}
-			changes := []func(context.Context, GroupID, NodeID) error{node.AddReplica, node.AddReplica, node.RemoveReplica, node.TransferLeader}
-			if fault < len(changes) {
-				clients.Go(func() { _ = changes[fault](c.within(3*time.Second), 1, target.id) })
-			}
-		}
-		time.Sleep(time.Duration(rng.IntN(4000)) * time.Microsecond)
-		switch fault {
-		case 4:
-			target.powerCycle(rng.IntN(101), rng)
-		case 5:
-			c.net.Isolate(ids.NodeID(target.id))
-		case 6, 7:
-			c.net.HealAll()
-		}
-		time.Sleep(time.Millisecond << rng.IntN(12))
-	}
-	c.net.HealAll()
-	clients.Wait()
-	for _, target := range nodes {
-		c.onLeader(func(n *testNode) error { return n.AddReplica(c.within(time.Minute), 1, target.id) })
-	}
-	time.Sleep(10 * time.Second)
-	final := c.read(1)
-	c.equal(latest != "" && strings.HasPrefix(final, latest), true)
-	for command, limit := range limits {
-		if count := strings.Count(final, command); command != "" && count > limit {
-			c.Errorf("%s was applied %d times, want at most %d", command, count, limit)
-		}
-	}
-	for _, n := range nodes {
-		c.equal(n.journal(1).String(), final)
-	}
-}
+var three = []NodeID{1, 2, 3}
 
 func TestDeposedLeader(t *testing.T) {
 	simulate(t, 3, three, func(c *cluster, n []*testNode) {
@@ -178,14 +89,12 @@ func TestInterruptedCheckpoint(t *testing.T) {
 			return io.ErrShortWrite
 		}))
 		c.write(1, padded(large, tailBytesMin))
-		c.is(errOf(n[1].Propose(c.Context(), 1, []byte("d"))), ErrOutcomeUnknown)
-		c.is(errOf(n[1].Status(1)), ErrStopped)
-		c.is(errOf(n[1].ReadBarrier(c.Context(), 1)), io.ErrShortWrite)
+		c.write(1, "d")
 		for range 2 {
 			n[1].restart()
 			c.equal(c.read(1), large+"d")
 		}
-		c.equal(storedBytes(n[1]), 16+len(large)+len("\x01d"))
+		c.equal(storedBytes(n[1]), 16+len(large+"d"))
 	})
 }
 

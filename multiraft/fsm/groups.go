@@ -5,52 +5,23 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math"
 	"slices"
 
 	"github.com/pontoon-kv/pontoon/multiraft"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/storage"
-	"go.etcd.io/raft/v3/raftpb"
 	"go.uber.org/zap"
 )
 
-// CreateGroup bootstraps this node's replica of a new group. Call it on every initial member, with the same members:
-// different ones can split the group. The first member campaigns at once. If the node has, had or is receiving a replica
-// of the group, CreateGroup does nothing, so it is safe to call at every start. Concurrent calls share their fsyncs.
-func (n *Node) CreateGroup(id GroupID, members []NodeID) error {
-	s := storage.RangeState{ // the log starts out truncated, so that later replicas need a snapshot
-		Descriptor: &ids.Descriptor{ID: ids.RangeID(id), Span: spanOf(headKey(id)), Generation: 1},
-		ConfState:  raftpb.EnsureConfState(nil), HardState: &raftpb.HardState{Term: new(uint64(1)), Commit: new(uint64(1))},
-		Applied: storage.Applied{Index: 1, Term: 1}, Truncated: storage.EntryID{Index: 1, Term: 1}, Last: 1,
-	}
-	for i, node := range slices.Sorted(slices.Values(members)) {
-		s.Descriptor.Replicas = append(s.Descriptor.Replicas, ids.ReplicaDesc{Node: ids.NodeID(node), Replica: ids.ReplicaID(i + 1)})
-		s.ConfState.Voters = append(s.ConfState.Voters, uint64(i+1))
-	}
-	self, member := s.Descriptor.On(ids.NodeID(n.cfg.ID))
-	switch s.Replica = self.Replica; {
-	case id == 0 || id == math.MaxUint64:
-		return fmt.Errorf("fsm: invalid group ID %d: expected 1 to 2^64-2", id)
-	case !member || s.Descriptor.Validate() != nil:
-		return fmt.Errorf("fsm: invalid members %v: expected distinct, nonzero IDs that include %d", members, n.cfg.ID)
-	case !n.tasks.Enter():
-		return ErrClosed
-	}
-	defer n.tasks.Leave()
-	r := n.newReplica(s)
-	if _, exists := n.replicas.LoadOrStore(id, r); exists {
-		return r.close()
-	}
-	removed, err := n.engine.Tombstone(s.Descriptor.ID)
-	if err == nil && removed == 0 {
-		if err = r.store.create(s); err == nil {
-			r.loaded.Store(true)
-			return r.start(multiraft.GroupConfig{State: s, Born: true, Campaign: members[0] == n.cfg.ID})
+// Groups lists the groups with a replica on this node in ascending order, including those whose Status is an error.
+func (n *Node) Groups() (groups []GroupID) {
+	for id, r := range n.replicas.Range {
+		if r.(*replica).exists() {
+			groups = append(groups, id.(GroupID))
 		}
 	}
-	defer n.replicas.Delete(id)
-	return errors.Join(err, r.close())
+	slices.Sort(groups)
+	return groups
 }
 
 // Status describes a group. It fails if this node has no working replica of it.
@@ -75,41 +46,149 @@ func leaderOf(g *multiraft.Group) NodeID {
 	return NodeID(node)
 }
 
-func (n *Node) find(id GroupID) (*replica, *multiraft.Group, error) {
+// replica returns nil if the group has no entry.
+func (n *Node) replica(id GroupID) *replica {
 	entry, _ := n.replicas.Load(id)
-	if r, ok := entry.(*replica); ok && r.group.Load() != nil {
-		return r, r.group.Load(), context.Cause(r.ctx)
+	r, _ := entry.(*replica)
+	return r
+}
+
+// find returns a running replica, or the error for its requests.
+func (n *Node) find(id GroupID) (*replica, *multiraft.Group, error) {
+	r := n.replica(id)
+	if r == nil {
+		return nil, nil, cmp.Or(context.Cause(n.ctx), ErrNoReplica)
 	}
-	return nil, nil, cmp.Or(context.Cause(n.ctx), ErrNoReplica)
+	switch unconfirmed, g := r.unconfirmed.Load(), r.group.Load(); {
+	case g != nil || r.ctx.Err() != nil:
+		return r, g, context.Cause(r.ctx)
+	case unconfirmed != nil:
+		return r, nil, *unconfirmed
+	}
+	return r, nil, ErrNoReplica
+}
+
+// exclusively runs a function that creates, replaces or erases a group's replica, after any other has finished.
+func (n *Node) exclusively(ctx context.Context, id GroupID, change func() error) error {
+	if n.ctx.Err() != nil || !n.tasks.Enter() {
+		return context.Cause(n.ctx)
+	}
+	defer n.tasks.Leave()
+	done := make(chan struct{})
+	defer close(done)
+	for {
+		other, taken := n.changing.LoadOrStore(id, done)
+		if !taken {
+			defer n.changing.Delete(id)
+			return change()
+		}
+		select {
+		case <-other.(chan struct{}):
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		}
+	}
+}
+
+func (n *Node) loadReplicas() error {
+	states, err := n.engine.Ranges()
+	if err = cmp.Or(err, n.foundings.load(n.engine, tableFoundings), n.fences.load(n.engine, tableFences)); err != nil {
+		return err
+	}
+	for _, s := range states {
+		if err := n.openReplica(multiraft.GroupConfig{State: s}); err != nil {
+			return err
+		}
+	}
+	return n.resumeFoundings()
+}
+
+// openReplica starts a stored replica, unless it is fenced.
+func (n *Node) openReplica(cfg multiraft.GroupConfig) error {
+	r := n.newReplica(GroupID(cfg.State.Descriptor.ID))
+	r.stored.Store(&cfg.State)
+	n.replicas.Store(r.store.id, r)
+	if n.fenced(cfg.State.Descriptor) {
+		r.markFenced()
+		return nil
+	}
+	r.load()
+	return r.start(cfg)
 }
 
 // acceptSnapshot reserves a group for an incoming replica. The host does not report failed transfers, so the next one
 // takes over the reservation.
 func (n *Node) acceptSnapshot(s storage.RangeState) (multiraft.StateMachine, error) {
-	r := n.newReplica(s)
+	// In a confirmed group, every voter has had a replica, and a new one would forget what that has promised.
+	if self, listed := s.Descriptor.On(ids.NodeID(n.cfg.ID)); listed && !self.Learner && stampOf(s.Descriptor).confirmed() {
+		return nil, errors.New("the voter has lost its replica: call RemoveReplica")
+	}
+	r := n.newReplica(GroupID(s.Descriptor.ID))
 	r.incoming = true
 	if entry, exists := n.replicas.LoadOrStore(r.store.id, r); exists {
 		r.cancel(nil)
-		if r = entry.(*replica); !r.incoming || r.erasing.Load() {
+		if r = entry.(*replica); !r.incoming || r.exists() {
 			return nil, errors.New("the replica is being created or erased")
 		}
 	}
 	return r, nil
 }
 
-// erase deletes a replica that its group has removed.
-func (n *Node) erase(id ids.RangeID, removed ids.ReplicaID) {
-	r, g, _ := n.find(GroupID(id))
-	if r == nil || g.Status().Replica != removed || r.erasing.Swap(true) {
+// DiscardReplica erases this node's replica without asking its group. It is for one that is fenced, stopped, created by
+// mistake or about to be restored; use RemoveReplica otherwise. A group that still counts the replica loses its vote,
+// and commands that no other replica has are lost. It is idempotent.
+func (n *Node) DiscardReplica(id GroupID) error {
+	return n.exclusively(n.ctx, id, func() error {
+		switch r := n.replica(id); {
+		case r == nil:
+			return nil
+		case r.exists():
+			return n.erase(r, "DiscardReplica was called")
+		}
+		return fmt.Errorf("fsm: a replica of group %d is being received: retry, or restart the node if its sender is lost", id)
+	})
+}
+
+// removed erases a replica that its group has removed.
+func (n *Node) removed(id ids.RangeID, removed ids.ReplicaID) {
+	r := n.replica(GroupID(id))
+	if _, self := r.identity(); self != removed || r.erasing.Swap(true) {
 		return
 	}
 	n.tasks.Run(func(context.Context) {
-		if n.host.Remove(id) != nil {
-			return // the node is closing, and will learn of the removal again
+		err := n.exclusively(n.ctx, r.store.id, func() error {
+			if n.replica(r.store.id) != r {
+				return nil
+			}
+			return n.erase(r, "its group has removed it")
+		})
+		if err != nil && n.ctx.Err() == nil { // a closing node will learn of the removal again
+			r.log().Error("failed to clean up a removed replica", zap.Error(err))
 		}
-		if err := errors.Join(r.close(), n.engine.EraseRange(id, removed, g.Descriptor().Span)); err != nil {
-			n.cfg.Logger.Error("failed to clean up a removed replica", zap.Uint64("range", uint64(id)), zap.Error(err))
-		}
-		n.replicas.Delete(GroupID(id))
 	})
+}
+
+// erase is the only function that deletes a replica. It runs exclusively.
+func (n *Node) erase(r *replica, reason string) error {
+	id := r.store.id
+	erased, err := n.engine.Tombstone(ids.RangeID(id))
+	if err = cmp.Or(err, r.stop()); err != nil {
+		return err
+	}
+	r.log().Warn("erasing a replica", zap.String("reason", reason))
+	closeErr := r.close()
+	if n.cfg.OnErase != nil {
+		n.cfg.OnErase(id)
+	}
+	if r.unconfirmed.Load() != nil {
+		err = n.foundings.delete(id)
+	}
+	if _, self := r.identity(); err == nil {
+		err = n.engine.EraseRange(ids.RangeID(id), max(self, erased), spanOf(headKey(id)))
+	}
+	if err != nil {
+		return fmt.Errorf("fsm: failed to erase the replica of group %d: %w", id, err)
+	}
+	n.replicas.Delete(id)
+	return closeErr
 }

@@ -3,40 +3,59 @@ package fsm
 import (
 	"cmp"
 	"context"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"sync/atomic"
+	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/multiraft"
-	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"go.etcd.io/raft/v3/raftpb"
 )
 
 // AddReplica copies a group to a running node, and makes that node a voter once it has restored the state and caught up.
+// It succeeds only if the node then has a working replica, and fails if it has one of another group with this ID.
 // It is idempotent. An error may leave a learner: call it again, or call RemoveReplica.
 func (n *Node) AddReplica(ctx context.Context, id GroupID, node NodeID) error {
 	if node == 0 || node != n.cfg.ID && n.cfg.Resolve(node) == "" {
 		return fmt.Errorf("fsm: invalid node %d: Config.Resolve has no address for it", node)
 	}
 	var lagging atomic.Bool
-	err := n.reconfigure(ctx, id, func(g *multiraft.Group, healthOf map[ids.ReplicaID]health) (*step, error) {
-		r, exists := g.Descriptor().On(ids.NodeID(node))
-		switch behind, known := g.Behind(r.Replica); {
-		case !exists:
-			return &step{Add: uint64(node)}, nil
-		case !r.Learner:
-			return nil, nil
-		case healthOf[r.Replica] == stopped:
-			return nil, fmt.Errorf("fsm: the new replica of group %d has stopped: see the log of node %d, and call RemoveReplica", id, node)
-		case healthOf[r.Replica] != working || !known || behind > multiraft.PromoteBehindMax:
-			lagging.Store(true)
-			return nil, errUnfinished
+	heard := time.Now()
+	err := n.reconfigure(ctx, id, func(d *ids.Descriptor) planner {
+		r, exists := d.On(ids.NodeID(node))
+		voter := exists && !r.Learner
+		lagging.Store(true)
+		target := n.probe(ctx, node, id, query{Descriptor: d, Adding: !voter})
+		if !voter || target.Busy || target.health == working {
+			heard = time.Now()
 		}
-		lagging.Store(false)
-		return &step{Promote: []uint64{uint64(node)}}, nil
+		missing := time.Since(heard) > connectTimeouts*n.cfg.ElectionTimeout
+		return func(g *multiraft.Group) (*step, error) {
+			switch behind, known := g.Behind(r.Replica); {
+			case node == n.cfg.ID:
+				return nil, nil
+			case target.Conflict != "":
+				return nil, fmt.Errorf("fsm: failed to add node %d to group %d: %s", node, id, target.Conflict)
+			case target.health == stopped:
+				return nil, fmt.Errorf("fsm: the replica of group %d on node %d has stopped: see its log, and call RemoveReplica", id, node)
+			case missing:
+				return nil, fmt.Errorf("fsm: node %d is a voter of group %d, but is unreachable or lacks its replica: start it, "+
+					"or call RemoveReplica; a node that has lost its data needs a new ID", node, id)
+			case !exists && target.reached:
+				return &step{add: node, above: target.Erased}, nil
+			case r.Learner && r.Replica <= target.Erased: // the node will never accept this replica ID again
+				return &step{remove: node}, nil
+			case target.health != working || !known || behind > multiraft.PromoteBehindMax:
+				return nil, errUnfinished
+			case voter:
+				return nil, nil
+			}
+			lagging.Store(false)
+			return &step{promote: node}, nil
+		}
 	})
 	if err != nil && ctx.Err() != nil && lagging.Load() {
 		return fmt.Errorf("%w: node %d has not caught up with group %d; check that it runs at its address with the same "+
@@ -46,52 +65,74 @@ func (n *Node) AddReplica(ctx context.Context, id GroupID, node NodeID) error {
 }
 
 // RemoveReplica removes a node from a group, unless it leads or the remaining voters would lack a working quorum.
-// The node erases its replica when it learns of that; a stopped replica stays until it is added again. RemoveReplica is
-// idempotent, and may take effect despite an error.
+// The node erases its replica when it learns of that; a stopped replica stays until it is discarded or added again.
+// RemoveReplica is idempotent, and may take effect despite an error.
 func (n *Node) RemoveReplica(ctx context.Context, id GroupID, node NodeID) error {
-	return n.reconfigure(ctx, id, func(g *multiraft.Group, healthOf map[ids.ReplicaID]health) (*step, error) {
+	return n.reconfigure(ctx, id, func(d *ids.Descriptor) planner {
 		voters, usable := 0, 0
-		for _, r := range g.Descriptor().Replicas {
+		for _, r := range d.Replicas {
 			if !r.Learner && NodeID(r.Node) != node {
-				if voters++; healthOf[r.Replica] == working {
+				if voters++; n.probeMember(ctx, d, r).health == working {
 					usable++
 				}
 			}
 		}
-		switch _, exists := g.Descriptor().On(ids.NodeID(node)); {
-		case !exists:
-			return nil, nil
-		case node == n.cfg.ID:
-			return nil, fmt.Errorf("fsm: node %d leads group %d: call TransferLeader first", node, id)
-		case usable <= voters/2:
-			return nil, fmt.Errorf("fsm: group %d would lose quorum without node %d: remove failed replicas first", id, node)
+		return func(*multiraft.Group) (*step, error) {
+			switch _, exists := d.On(ids.NodeID(node)); {
+			case !exists:
+				return nil, nil
+			case node == n.cfg.ID:
+				return nil, fmt.Errorf("fsm: node %d leads group %d: call TransferLeader first", node, id)
+			case usable <= voters/2:
+				return nil, fmt.Errorf("fsm: group %d would lose quorum without node %d: remove failed replicas first", id, node)
+			}
+			return &step{remove: node}, nil
 		}
-		return &step{Remove: []uint64{uint64(node)}}, nil
 	})
 }
 
-type step = pontoonpb.ChangeReplicasRequest
+// A step changes one replica.
+type step struct {
+	add, promote, remove NodeID
+	above                ids.ReplicaID // an added replica gets a greater ID
+}
 
-// A planner runs on the group's worker, and returns the next step of a replica change, or nil if there is none.
-type planner func(*multiraft.Group, map[ids.ReplicaID]health) (*step, error)
+func (s *step) encode(g *multiraft.Group) (*raftpb.ConfChangeV2, error) {
+	request := &pontoonpb.ChangeReplicasRequest{Add: uint64(s.add)}
+	if s.promote != 0 {
+		request.Promote = []uint64{uint64(s.promote)}
+	} else if s.remove != 0 {
+		request.Remove = []uint64{uint64(s.remove)}
+	}
+	d := *g.Descriptor()
+	setOrigin(&d, stampOf(&d).Origin) // it cannot be derived from later members
+	d.NextReplica = max(d.NextReplica, s.above+1)
+	_, change, err := multiraft.PlanReplicas(&d, g.Status().Replica, request)
+	return change, err
+}
+
+// A planner runs on the group's worker, and returns the next step of a replica change, or nil if no step remains.
+type planner func(*multiraft.Group) (*step, error)
 
 var errUnfinished = errors.New("fsm: the replica change is unfinished")
 
-func (n *Node) reconfigure(ctx context.Context, id GroupID, plan planner) error {
+// reconfigure changes a group step by step. Before each step, survey asks the nodes for what its planner needs.
+func (n *Node) reconfigure(ctx context.Context, id GroupID, survey func(*ids.Descriptor) planner) error {
 	for {
-		_, g, err := n.find(id)
-		if err != nil {
-			return err
-		}
-		healthOf := map[ids.ReplicaID]health{}
 		// A deposed leader must not conclude from its stale members that there is nothing to do.
-		if _, err := n.ReadBarrier(ctx, id); err != nil {
+		_, barrierErr := n.ReadBarrier(ctx, id)
+		_, g, err := n.find(id)
+		if err = cmp.Or(barrierErr, err); err != nil {
 			return err
 		}
-		for _, r := range g.Descriptor().Replicas {
-			healthOf[r.Replica] = n.probe(ctx, id, r)
-		}
-		q := &request{plan: func(g *multiraft.Group) (*step, error) { return plan(g, healthOf) }}
+		d := g.Descriptor()
+		plan := survey(d)
+		q := &request{plan: func(g *multiraft.Group) (*step, error) {
+			if g.Descriptor() != d {
+				return nil, errUnfinished
+			}
+			return plan(g)
+		}}
 		if _, err := n.submit(ctx, id, q); err != errUnfinished {
 			return err
 		}
@@ -101,14 +142,20 @@ func (n *Node) reconfigure(ctx context.Context, id GroupID, plan planner) error 
 
 // TransferLeader hands a group's leadership to a voter, and waits until it leads. Proposals are rejected meanwhile.
 func (n *Node) TransferLeader(ctx context.Context, id GroupID, to NodeID) error {
-	_, barrierErr := n.ReadBarrier(ctx, id)
 	r, g, err := n.find(id)
-	if err = cmp.Or(barrierErr, err); err != nil || to == n.cfg.ID {
+	if err != nil {
+		return err
+	}
+	// A barrier would wait for the very Snapshot or Restore that the caller may want to get away from.
+	if !r.busy.Load() || g.Status().Role != multiraft.Leader || to == n.cfg.ID {
+		_, err = n.ReadBarrier(ctx, id)
+	}
+	if err != nil || to == n.cfg.ID {
 		return err
 	}
 	target, exists := g.Descriptor().On(ids.NodeID(to))
-	if !exists || target.Learner || n.probe(ctx, id, target) != working {
-		return fmt.Errorf("fsm: invalid node %d: expected a reachable voter of group %d", to, id)
+	if !exists || target.Learner || n.probeMember(ctx, g.Descriptor(), target).health != working {
+		return fmt.Errorf("fsm: invalid node %d: expected a reachable voter of group %d that can apply commands", to, id)
 	}
 	g.TransferLeader(target.Replica)
 	ctx, cancel := context.WithTimeout(ctx, 2*n.cfg.ElectionTimeout) // Raft gives up after one
@@ -120,41 +167,4 @@ func (n *Node) TransferLeader(ctx context.Context, id GroupID, to NodeID) error 
 		clock.Sleep(ctx, n.cfg.ElectionTimeout/100)
 	}
 	return nil
-}
-
-// health is the response to a probe. Raft's progress cannot replace it: a replica acknowledges entries while it restores,
-// and the leader of an idle group does not notice that one has stopped.
-type health byte
-
-const (
-	unavailable health = iota
-	working
-	stopped
-)
-
-func (n *Node) probe(ctx context.Context, id GroupID, r ids.ReplicaDesc) health {
-	if NodeID(r.Node) == n.cfg.ID {
-		return working
-	}
-	ctx, cancel := context.WithTimeout(ctx, n.cfg.ElectionTimeout)
-	defer cancel()
-	response, err := transport.Call(ctx, n.net, r.Node, transport.MethodNode, appendNumbers(nil, uint64(id), uint64(r.Replica)))
-	if err != nil || len(response) == 0 {
-		return unavailable
-	}
-	return health(response[0])
-}
-
-func (n *Node) handleProbe(_ ids.NodeID, payload []byte, reply func([]byte, error)) {
-	var probe struct{ Group, Replica uint64 }
-	_, malformed := binary.Decode(payload, binary.BigEndian, &probe)
-	h := unavailable
-	switch r, g, err := n.find(GroupID(probe.Group)); {
-	case g == nil || uint64(g.Status().Replica) != probe.Replica:
-	case errors.Is(err, ErrStopped):
-		h = stopped
-	case err == nil && r.loaded.Load():
-		h = working
-	}
-	reply([]byte{byte(h)}, malformed)
 }

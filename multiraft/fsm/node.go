@@ -30,9 +30,16 @@ type Node struct {
 	engine   *storage.Engine
 	net      network
 	host     *multiraft.Host
-	tasks    *tasks.Group // creations and removals of replicas
+	tasks    *tasks.Group // whatever uses the engine outside the host
 	replicas sync.Map     // GroupID to *replica; an entry owns the group's data, from creation to erasure
 	closed   sync.Once
+
+	connected chan struct{} // closed once the network has started
+	probes    *tasks.Group  // those being served
+	changing  sync.Map      // GroupID to a channel; see exclusively
+	notifying sync.Map      // the fenceNotice keys in flight
+	foundings table[founding]
+	fences    table[fence]
 }
 
 type network = identity.Network
@@ -62,7 +69,7 @@ func open(cfg Config, fs vfs.FS, connect func(grpcnet.Config) (network, error)) 
 	case cfg.Logger == nil:
 		cfg.Logger = zap.New(zapcore.NewCore(zapcore.NewConsoleEncoder(zap.NewDevelopmentEncoderConfig()), os.Stderr, zap.WarnLevel))
 	}
-	n := &Node{cfg: cfg, tasks: tasks.New(0)}
+	n := &Node{cfg: cfg, tasks: tasks.New(0), probes: tasks.New(probesMax), connected: make(chan struct{})}
 	n.ctx, n.cancel = context.WithCancelCause(context.Background())
 	var err error
 	// State machines serve the reads, so a small cache is enough.
@@ -95,32 +102,24 @@ func (n *Node) start(connect func(grpcnet.Config) (network, error)) error {
 	net := guard.Wrap(direct)
 	n.net = net
 	n.host, err = multiraft.New(multiraft.Config{
-		Node: ids.NodeID(c.ID), Engine: n.engine, Transport: net, Logger: c.Logger, OnStuck: n.fail,
+		Node: ids.NodeID(c.ID), Engine: n.engine, Transport: stamper{net, n}, Logger: c.Logger, OnStuck: n.fail,
 		HeartbeatInterval: c.ElectionTimeout / 10, ElectionTimeout: c.ElectionTimeout,
-		AcceptSnapshot: n.acceptSnapshot, OnRemoved: n.erase,
+		AcceptSnapshot: n.acceptSnapshot, OnRemoved: n.removed, Unready: n.unready,
 	})
 	if err != nil {
 		return err
 	}
-	net.HandleRaft(n.host.HandleRaft)
-	net.Handle(transport.MethodSnapshot, n.host.HandleSnapshot)
+	net.HandleRaft(n.handleRaft)
+	net.Handle(transport.MethodSnapshot, n.handleSnapshot)
 	net.Handle(transport.MethodNode, n.handleProbe)
-	net.OnIncarnation(func(peer ids.NodeID, _ uint64) { n.host.WakeNode(peer) })
-	states, err := n.engine.Ranges()
-	if err != nil {
+	net.OnIncarnation(func(peer ids.NodeID, _ uint64) { n.host.WakeNode(peer); n.announceFences(NodeID(peer)) })
+	if err := n.loadReplicas(); err != nil {
 		return err
-	}
-	for _, s := range states {
-		r := n.newReplica(s)
-		n.replicas.Store(r.store.id, r)
-		r.run("restore", r.store.load)
-		if err := r.start(multiraft.GroupConfig{State: s}); err != nil {
-			return err
-		}
 	}
 	if err := n.startNetwork(guard); err != nil {
 		return err
 	}
+	close(n.connected)
 	return n.host.Start()
 }
 
@@ -141,6 +140,7 @@ func (n *Node) Close() (err error) {
 		if n.host != nil {
 			err = errors.Join(err, n.host.Close())
 		}
+		n.probes.Close()
 		n.tasks.Close()
 		for _, r := range n.replicas.Range {
 			err = errors.Join(err, r.(*replica).close())

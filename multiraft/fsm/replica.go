@@ -1,13 +1,17 @@
 package fsm
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"strconv"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/pontoon-kv/pontoon/multiraft"
+	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/storage"
 	"go.etcd.io/raft/v3/raftpb"
 	"go.uber.org/zap"
@@ -20,8 +24,12 @@ type replica struct {
 	cancel   context.CancelCauseFunc
 	incoming bool // created for a snapshot
 
-	group        atomic.Pointer[multiraft.Group] // nil until it runs
-	loaded       atomic.Bool                     // its first state machine is ready
+	group        atomic.Pointer[multiraft.Group]    // nil until it runs
+	stored       atomic.Pointer[storage.RangeState] // as it was opened or received; set before group
+	unconfirmed  atomic.Pointer[error]              // why it waits for the other founders; nil if it does not
+	recheck      chan struct{}                      // makes it ask them again
+	ready        atomic.Bool                        // it has a state machine, and no job has held that for an election timeout
+	warned       atomic.Pointer[time.Time]          // of the last warning about another group's messages
 	erasing      atomic.Bool
 	pendingBytes atomic.Int64
 	mu           struct {
@@ -34,6 +42,8 @@ type replica struct {
 	job       sync.WaitGroup // a checkpoint or load, which would stall other groups if it ran on the worker
 	busy      atomic.Bool    // the job is running
 	stale     bool           // a snapshot has replaced the store's records
+	retryAt   time.Time      // no checkpoint starts earlier
+	failures  int            // of checkpoints, in a row
 	applied   uint64
 	proposals map[uint64][]*request // by log index
 	reads     map[string]*readBatch // by ReadIndex context
@@ -45,18 +55,58 @@ type readBatch struct {
 	index    uint64 // 0 until a quorum has confirmed the leader
 }
 
-func (n *Node) newReplica(s storage.RangeState) *replica {
-	r := &replica{node: n, applied: s.Applied.Index, proposals: map[uint64][]*request{}, reads: map[string]*readBatch{}}
+func (n *Node) newReplica(id GroupID) *replica {
+	r := &replica{node: n, recheck: make(chan struct{}, 1), proposals: map[uint64][]*request{}, reads: map[string]*readBatch{}}
 	r.ctx, r.cancel = context.WithCancelCause(n.ctx)
-	r.store = store{ctx: r.ctx, engine: n.engine, id: GroupID(s.Descriptor.ID), newMachine: n.cfg.NewStateMachine}
+	r.store = store{ctx: r.ctx, engine: n.engine, id: id, newMachine: n.cfg.NewStateMachine}
 	return r
 }
 
 func (r *replica) start(cfg multiraft.GroupConfig) error {
-	cfg.StateMachine = r
+	cfg.StateMachine, r.applied = r, cfg.State.Applied.Index
+	r.stored.Store(&cfg.State)
+	r.ready.Store(true)
+	r.unconfirmed.Store(nil)
 	g, err := r.node.host.Add(cfg)
 	r.group.Store(g)
 	return err
+}
+
+// descriptor returns nil unless the replica, which may be nil, is a member of a group.
+func (r *replica) descriptor() *ids.Descriptor {
+	d, _ := r.identity()
+	return d
+}
+
+// identity returns the descriptor, and this replica's ID.
+func (r *replica) identity() (*ids.Descriptor, ids.ReplicaID) {
+	if r == nil {
+		return nil, 0
+	}
+	switch g, s := r.group.Load(), r.stored.Load(); {
+	case g != nil:
+		return g.Descriptor(), s.Replica
+	case s != nil:
+		return s.Descriptor, s.Replica
+	}
+	return nil, 0
+}
+
+// exists is false for nil, and while the replica is only a reservation.
+func (r *replica) exists() bool {
+	return r != nil && (r.unconfirmed.Load() != nil || r.descriptor() != nil)
+}
+
+func (r *replica) log() *zap.Logger {
+	return r.node.cfg.Logger.With(zap.Uint64("range", uint64(r.store.id)))
+}
+
+// stop takes the replica from the host, if it runs there.
+func (r *replica) stop() error {
+	if errors.Is(r.node.host.Remove(ids.RangeID(r.store.id)), multiraft.ErrClosed) {
+		return ErrClosed
+	}
+	return nil
 }
 
 // close releases a replica that the host no longer runs.
@@ -120,7 +170,7 @@ func (r *replica) proposeChange(g *multiraft.Group, q *request) {
 	var change *raftpb.ConfChangeV2
 	step, err := q.plan(g)
 	if step != nil {
-		_, change, err = multiraft.PlanReplicas(g.Descriptor(), g.Status().Replica, step)
+		change, err = step.encode(g)
 	}
 	if step == nil || err != nil {
 		r.finish(nil, err, q)
@@ -174,10 +224,14 @@ func (r *replica) Apply(g *multiraft.Group, entries []*raftpb.Entry) error {
 	case busy || r.node.ctx.Err() != nil:
 	case r.ctx.Err() != nil:
 		return context.Cause(r.ctx)
-	case r.store.checkpointDue():
-		r.startJob(g, "snapshot", r.store.checkpoint)
+	case r.store.checkpointDue() && !time.Now().Before(r.retryAt):
+		r.startJob(g, "Snapshot", r.checkpoint)
 	default:
-		return r.apply(g, entries)
+		err := r.apply(g, entries)
+		if err != nil {
+			r.cancel(fmt.Errorf("%w: %w", ErrStopped, err))
+		}
+		return err
 	}
 	g.Later(0)
 	return nil
@@ -186,28 +240,27 @@ func (r *replica) Apply(g *multiraft.Group, entries []*raftpb.Entry) error {
 func (r *replica) apply(g *multiraft.Group, entries []*raftpb.Entry) error {
 	b := r.node.engine.NewBatch()
 	defer b.Close()
-	var commands []byte
 	d := g.Descriptor()
 	for _, e := range entries {
 		waiting := r.proposals[e.GetIndex()]
 		delete(r.proposals, e.GetIndex())
-		if e.GetType() == raftpb.EntryNormal {
-			commands = append(commands, e.GetData()...)
-			if err := r.store.execute(e.GetData(), func(result any) {
-				if len(waiting) > 0 {
-					r.finish(result, nil, waiting[0])
-					waiting = waiting[1:]
-				}
-			}); err != nil {
-				return err
-			}
-		} else {
+		if e.GetType() != raftpb.EntryNormal {
 			next, change, err := multiraft.ReadReplicas(d, e)
 			if err != nil {
 				return err
 			}
 			d = next
 			b.SetDescriptor(d.ID, d, g.ApplyConfChange(change))
+		} else if commands := e.GetData(); len(commands) > 0 {
+			err := r.store.execute(e.GetIndex(), commands, func(result any) {
+				if len(waiting) > 0 {
+					r.finish(result, nil, waiting[0])
+					waiting = waiting[1:]
+				}
+			})
+			if err = cmp.Or(err, put(b, r.store.extend(e.GetIndex(), commands), commands)); err != nil {
+				return err
+			}
 		}
 		r.finish(nil, errUnfinished, waiting...) // a replica change, which Raft may have replaced with an empty entry
 		r.applied = e.GetIndex()
@@ -215,7 +268,7 @@ func (r *replica) apply(g *multiraft.Group, entries []*raftpb.Entry) error {
 	r.finishReads()
 	b.SetApplied(d.ID, storage.Applied{Index: r.applied, Term: entries[len(entries)-1].GetTerm()})
 	reconfigured := d != g.Descriptor()
-	err := r.store.commit(b, commands, reconfigured)
+	err := b.Commit(reconfigured)
 	if err == nil && reconfigured {
 		g.SetDescriptor(d)
 	}
@@ -223,37 +276,9 @@ func (r *replica) apply(g *multiraft.Group, entries []*raftpb.Entry) error {
 }
 
 func (r *replica) Restored(g *multiraft.Group, s storage.RangeState) error {
+	r.stored.Store(&s)
 	r.group.Store(g)
 	r.applied, r.stale = s.Applied.Index, true
 	r.loadIfStale(g)
 	return nil
-}
-
-// loadIfStale starts to load a new snapshot unless a job is running. It reports whether a job has the store.
-func (r *replica) loadIfStale(g *multiraft.Group) (busy bool) {
-	if busy = r.busy.Load(); busy || !r.stale {
-		return busy
-	}
-	r.stale = false
-	r.startJob(g, "restore", r.store.load)
-	return true
-}
-
-func (r *replica) startJob(g *multiraft.Group, verb string, job func() error) {
-	r.busy.Store(true)
-	r.job.Go(func() {
-		r.run(verb, job)
-		r.busy.Store(false)
-		g.Schedule()
-	})
-}
-
-// run stops the replica if a job fails.
-func (r *replica) run(verb string, job func() error) {
-	if err := job(); err == nil {
-		r.loaded.Store(true)
-	} else if r.ctx.Err() == nil {
-		r.node.cfg.Logger.Error("failed to "+verb+" a state machine", zap.Uint64("range", uint64(r.store.id)), zap.Error(err))
-		r.cancel(fmt.Errorf("%w: failed to %s: %w", ErrStopped, verb, err))
-	}
 }

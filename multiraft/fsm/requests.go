@@ -5,8 +5,6 @@ import (
 	"context"
 	"encoding/binary"
 	"fmt"
-
-	"github.com/pontoon-kv/pontoon/multiraft"
 )
 
 // Propose commits a command, and returns the result of the leader's Apply. The command is then durable on a quorum.
@@ -32,7 +30,7 @@ type readResult struct{ machine StateMachine }
 // A request is a command, a replica change, or else a read barrier.
 type request struct {
 	command []byte // with a length prefix
-	plan    func(*multiraft.Group) (*step, error)
+	plan    planner
 	done    chan struct{} // closed once result and err are set
 	result  any
 	err     error

@@ -4,8 +4,11 @@ import (
 	"bufio"
 	"cmp"
 	"context"
+	"crypto/sha256"
 	"encoding/binary"
+	"encoding/hex"
 	"errors"
+	"fmt"
 	"io"
 	"slices"
 
@@ -18,14 +21,18 @@ const (
 	chunkBytes   = 64 << 10  // of a checkpoint, and the size at which a log entry takes no more commands
 	tailBytesMin = 256 << 10 // spares small states from constant checkpoints
 	recordBytes  = 256       // added to each record's size, to bound their number as well
+	commandBits  = 16        // of a command's position in its log entry, which chunkBytes bounds
 )
 
 var errCorrupt = errors.New("a stored record is missing or corrupt")
 
 // A store keeps a state machine recoverable from the group's span, which Raft snapshots carry. Numbers are big-endian:
 //
-//	group(8)                      the head: the current generation(8), and its number of chunks(8)
-//	group(8) generation(8) i(8)   the chunks of a checkpoint, then the tail: records of varint-prefixed commands
+//	group(8)                               the head: the current generation(8), and its number of chunks(8)
+//	group(8) generation(8) i(8)            the chunks of a checkpoint
+//	group(8) generation(8) i(8) index(8)   the tail: log entries, which consist of varint-prefixed commands
+//
+// Version 0.4.0 ignores the index, and writes tail records without one.
 //
 // No write needs a sync, because a crash keeps a prefix of them and the Raft log has the rest.
 type store struct {
@@ -54,45 +61,67 @@ func appendNumbers(b []byte, numbers ...uint64) []byte {
 
 func (s *store) key(numbers ...uint64) []byte { return appendNumbers(headKey(s.id), numbers...) }
 
-// create checkpoints the initial state, so that every load calls Restore. Otherwise a state machine that keeps its own
-// files would apply commands twice.
-func (s *store) create(state storage.RangeState) error {
+// create checkpoints the initial state, and returns its hash. Every load then calls Restore. Otherwise a state machine
+// that keeps its own files would apply commands twice.
+func (s *store) create() (seed, error) {
 	if err := s.replaceMachine(); err != nil {
-		return err
+		return seed{}, err
 	}
-	if err := s.checkpoint(); err != nil {
-		return err
-	}
-	b := s.engine.NewBatch()
-	defer b.Close()
-	b.CreateRange(state)
-	return b.Commit(true)
+	h := sha256.New()
+	err := s.writeGeneration(func(w io.Writer) error { return s.machine.Snapshot(io.MultiWriter(h, w)) })
+	return seed{Hash: hex.EncodeToString(h.Sum(nil)), Index: 1}, err
 }
 
-func (s *store) execute(commands []byte, report func(result any)) error {
-	for len(commands) > 0 {
+// unindexed adapts a state machine that has only Apply.
+type unindexed struct{ StateMachine }
+
+var _ IndexedStateMachine = unindexed{}
+
+func (m unindexed) ApplyAt(_ uint64, command []byte) (any, error) { return m.Apply(command), nil }
+
+// execute applies the commands of a log entry, whose index is 0 if it is unknown.
+func (s *store) execute(entry uint64, commands []byte, report func(result any)) error {
+	indexed, ok := s.machine.(IndexedStateMachine)
+	if !ok {
+		indexed = unindexed{s.machine}
+	}
+	for index := entry << commandBits; len(commands) > 0; index += min(entry, 1) {
 		command, n := protowire.ConsumeBytes(commands)
 		if n < 0 {
 			return errCorrupt
 		}
-		report(s.machine.Apply(slices.Clip(command)))
-		commands = commands[n:]
+		command, commands = slices.Clip(command), commands[n:]
+		result, err := indexed.ApplyAt(index, command)
+		if err != nil {
+			return fmt.Errorf("failed to apply command %d: %w", index, err)
+		}
+		report(result)
 	}
 	return nil
 }
 
-// commit commits a batch together with the next record, unless that is empty.
-func (s *store) commit(b *storage.Batch, record []byte, sync bool) error {
+// put adds a record to a batch.
+func put(b *storage.Batch, key, value []byte) error {
 	w := storage.NewWriteSet()
 	defer w.Release()
-	if len(record) > 0 {
-		w.PutSystem(s.key(s.generation, s.records), record)
-		s.count(record)
-	}
-	if err := b.ApplyWrites(w.Bytes()); err != nil {
+	w.PutSystem(key, value)
+	return b.ApplyWrites(w.Bytes())
+}
+
+// write stores a single record.
+func (s *store) write(key, value []byte) error {
+	b := s.engine.NewBatch()
+	defer b.Close()
+	if err := cmp.Or(context.Cause(s.ctx), put(b, key, value)); err != nil {
 		return err
 	}
-	return b.Commit(sync)
+	return b.Commit(false)
+}
+
+// extend counts a log entry as the next record of the tail, and returns its key.
+func (s *store) extend(entry uint64, commands []byte) []byte {
+	s.count(commands)
+	return s.key(s.generation, s.records-1, entry)
 }
 
 func (s *store) count(record []byte) {
@@ -103,31 +132,35 @@ func (s *store) count(record []byte) {
 // checkpointDue waits for a tail as large as the checkpoint, so the cost per command does not grow with the state.
 func (s *store) checkpointDue() bool { return s.tailBytes >= max(s.chunks*chunkBytes, tailBytesMin) }
 
-// checkpoint writes the next generation, and switches to it atomically. After an error, only load can be used.
-func (s *store) checkpoint() error {
+// writeGeneration writes a checkpoint, and switches to it atomically. If snapshot fails, the previous one stays in use.
+func (s *store) writeGeneration(snapshot func(io.Writer) error) error {
 	if err := s.setHead(s.generation + 1); err != nil { // drops what an interrupted checkpoint has left
 		return err
 	}
-	s.generation, s.records = s.generation+1, 0
-	w := bufio.NewWriterSize(s, chunkBytes) // Flush returns the write errors that Snapshot ignores
-	if err := cmp.Or(s.machine.Snapshot(w), w.Flush()); err != nil {
+	next := &chunkWriter{store: s}
+	w := bufio.NewWriterSize(next, chunkBytes) // Flush returns the write errors that Snapshot ignores
+	if err := cmp.Or(snapshot(w), w.Flush()); err != nil {
 		return err
 	}
-	s.chunks, s.tailBytes = s.records, 0
+	s.generation, s.chunks, s.records, s.tailBytes = s.generation+1, next.chunks, next.chunks, 0
 	return s.setHead(s.generation - 1)
 }
 
-// Write appends chunks to a checkpoint.
-func (s *store) Write(p []byte) (n int, err error) {
+// A chunkWriter writes the checkpoint of a store's next generation.
+type chunkWriter struct {
+	store  *store
+	chunks uint64
+}
+
+func (w *chunkWriter) Write(p []byte) (n int, err error) {
 	for chunk := range slices.Chunk(p, chunkBytes) {
-		b := s.engine.NewBatch()
-		err = cmp.Or(context.Cause(s.ctx), s.commit(b, chunk, false))
-		if b.Close(); err != nil {
-			break
+		if err := w.store.write(w.store.key(w.store.generation+1, w.chunks), chunk); err != nil {
+			return n, err
 		}
+		w.chunks++
 		n += len(chunk)
 	}
-	return n, err
+	return n, nil
 }
 
 // setHead writes the head and deletes another generation, in one batch.
@@ -146,20 +179,37 @@ func (s *store) setHead(drop uint64) error {
 func (s *store) load() error {
 	v := s.engine.View()
 	defer v.Close()
+	if err := cmp.Or(s.readHead(v), s.replaceMachine()); err != nil {
+		return err
+	}
+	r := &chunkReader{store: s, view: v}
+	if err := s.machine.Restore(r); err != nil || r.err != nil {
+		return cmp.Or(r.err, err)
+	}
+	return s.scanTail(v, func(entry uint64, commands []byte) error {
+		s.count(commands)
+		return s.execute(entry, commands, func(any) {})
+	})
+}
+
+func (s *store) readHead(v *storage.View) error {
 	head, _, err := v.GetSystem(s.key())
-	if err = cmp.Or(err, s.replaceMachine()); err != nil || len(head) != 16 {
+	if err != nil || len(head) != 16 {
 		return cmp.Or(err, errCorrupt)
 	}
 	s.generation, s.chunks = binary.BigEndian.Uint64(head), binary.BigEndian.Uint64(head[8:])
 	s.records, s.tailBytes = s.chunks, 0
-	r := &chunkReader{store: s, view: v}
-	if err = s.machine.Restore(r); err != nil || r.err != nil {
-		return cmp.Or(r.err, err)
-	}
+	return nil
+}
+
+func (s *store) scanTail(v *storage.View, visit func(entry uint64, commands []byte) error) (err error) {
 	tail := ids.Span{Start: s.key(s.generation, s.chunks), End: s.key(s.generation + 1)}
-	scanErr := v.ScanSystem(tail, func(_, record []byte) bool {
-		s.count(record)
-		err = cmp.Or(s.ctx.Err(), s.execute(record, func(any) {}))
+	scanErr := v.ScanSystem(tail, func(key, commands []byte) bool {
+		var entry uint64
+		if len(key) == len(tail.Start)+8 {
+			entry = binary.BigEndian.Uint64(key[len(tail.Start):])
+		}
+		err = cmp.Or(s.ctx.Err(), visit(entry, commands))
 		return err == nil
 	})
 	return cmp.Or(scanErr, err)

@@ -1,0 +1,147 @@
+package fsm
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/internal/retry"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"go.uber.org/zap"
+)
+
+// A founding is one initial member's durable proposal for a new group. Its replica has no Raft state, and so cannot
+// vote, until it has seen a matching proposal of every founder, or an agreement that includes its own.
+//
+// A founder that loses its disk proposes again with another nonce. If the group has ever had a quorum, some other
+// founder responds with an agreement that lacks this nonce. And the nonces make up the group's origin, so replicas
+// that have collected different ones ignore each other.
+type founding struct {
+	Members  []NodeID // sorted
+	Seed     seed
+	Nonce    uint64
+	Campaign bool
+	// Erased is the greatest replica ID that this founder has used under the group's ID; once agreed, that any has.
+	Erased ids.ReplicaID
+	// Nonces has those of all founders once they have agreed.
+	Nonces []uint64 `json:",omitempty"`
+}
+
+func (f *founding) agreed() bool { return f.Nonces != nil }
+
+func (f *founding) origin() (origin uint64) {
+	for _, nonce := range f.Nonces {
+		origin ^= nonce
+	}
+	return origin>>1 | 1
+}
+
+// resumeFoundings continues to wait for the groups that were unconfirmed when the node stopped.
+func (n *Node) resumeFoundings() error {
+	for id, f := range n.foundings.all {
+		if f.agreed() {
+			continue
+		}
+		switch erased, err := n.engine.Tombstone(ids.RangeID(id)); {
+		case err != nil:
+			return err
+		case n.replica(id) != nil || erased != f.Erased: // version 0.4.0 has created a replica during a rollback
+			if err := n.foundings.delete(id); err != nil {
+				return err
+			}
+		default:
+			r := n.newReplica(id)
+			n.replicas.Store(id, r)
+			r.load()
+			r.awaitFounders(f)
+		}
+	}
+	return nil
+}
+
+// awaitFounders starts the replica, in the background, once the founders agree.
+func (r *replica) awaitFounders(own *founding) {
+	n := r.node
+	r.unconfirmed.Store(new(fmt.Errorf("%w: waiting for nodes %v", ErrUnconfirmed, own.Members)))
+	n.tasks.Run(func(context.Context) {
+		agreement := r.pollFounders(own)
+		err := n.exclusively(r.ctx, r.store.id, func() error {
+			if r.ctx.Err() != nil {
+				return nil
+			}
+			return r.bootstrap(agreement)
+		})
+		if err != nil && r.ctx.Err() == nil {
+			r.log().Error("failed to start a confirmed group", zap.Error(err))
+			r.cancel(fmt.Errorf("%w: %w", ErrStopped, err))
+		}
+	})
+}
+
+// pollFounders returns the agreement, or nil once the replica's context has ended.
+func (r *replica) pollFounders(own *founding) *founding {
+	select {
+	case <-r.node.connected:
+	case <-r.ctx.Done():
+	}
+	timeout := r.node.cfg.ElectionTimeout
+	backoff, start, logged := retry.Backoff{Min: timeout / 20, Max: timeout}, time.Now(), ""
+	for delay := backoff.Min; r.ctx.Err() == nil; delay = backoff.Next(delay) {
+		agreement, err := r.askFounders(own)
+		if err == nil {
+			return agreement
+		}
+		r.unconfirmed.Store(new(fmt.Errorf("%w: %w", ErrUnconfirmed, err)))
+		if time.Since(start) > connectTimeouts*timeout && err.Error() != logged && r.ctx.Err() == nil {
+			logged = err.Error()
+			r.log().Warn("a new group is waiting for its initial members", zap.Error(err))
+		}
+		select {
+		case <-time.After(delay):
+		case <-r.recheck:
+		case <-r.ctx.Done():
+		}
+	}
+	return nil
+}
+
+// askFounders returns the agreement, or what prevents it.
+func (r *replica) askFounders(own *founding) (*founding, error) {
+	agreement := *own
+	var obstacles []error
+	for _, node := range own.Members {
+		p := r.node.probe(r.ctx, node, r.store.id, query{})
+		if f := p.Founding; f != nil && slices.Contains(f.Nonces, own.Nonce) {
+			agreement.Nonces, agreement.Erased = f.Nonces, f.Erased
+			return &agreement, nil
+		}
+		if err := own.check(p); err != nil {
+			obstacles = append(obstacles, fmt.Errorf("node %d %w", node, err))
+			continue
+		}
+		agreement.Nonces, agreement.Erased = append(agreement.Nonces, p.Founding.Nonce), max(agreement.Erased, p.Founding.Erased)
+	}
+	return &agreement, errors.Join(obstacles...)
+}
+
+// check returns why a founder's report does not confirm the proposal.
+func (f *founding) check(p report) error {
+	const remedy = "on the node that is wrong, call DiscardReplica and repeat the call"
+	switch theirs := p.Founding; {
+	case !p.reached:
+		return errors.New("is unreachable")
+	case !p.detailed:
+		return errors.New("runs version 0.4.0, which cannot confirm a group: upgrade it")
+	case p.Descriptor != nil:
+		return errors.New("has started the group without this replica: on its leader, call RemoveReplica and AddReplica for this node")
+	case theirs == nil || theirs.agreed():
+		return errors.New("has not created or restored the group")
+	case !slices.Equal(theirs.Members, f.Members):
+		return fmt.Errorf("has the members %v, expected %v: %s", theirs.Members, f.Members, remedy)
+	case theirs.Seed != f.Seed:
+		return errors.New("has a different initial state or backup: " + remedy)
+	}
+	return nil
+}
