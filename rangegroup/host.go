@@ -9,6 +9,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/heat"
+	"github.com/pontoon-kv/pontoon/internal/problem"
 	"github.com/pontoon-kv/pontoon/internal/quota"
 	"github.com/pontoon-kv/pontoon/internal/revision/nodeclaim"
 	"github.com/pontoon-kv/pontoon/internal/revision/pace"
@@ -62,6 +63,8 @@ type Deps struct {
 	// Doomed, if set, reports whether a range has lost quorum and a recovery has yet to rebuild it. Until then its
 	// replicas apply their logs, but take no requests as leaders. It is called for every request, and must not block.
 	Doomed func(d *ids.Descriptor) bool
+	// Problems, if set, gets the report of a range that is ahead of the sequencer.
+	Problems *problem.Board
 }
 
 // Led is the leader of a range with a replica on this node.
@@ -92,6 +95,7 @@ type Host struct {
 	collecting atomic.Int32 // number of calls that wait until compacted history is removed
 	oldestRead func(context.Context) ids.Revision
 	heat       *heat.Sampler
+	ahead      aheadReporter
 	gc         *collector
 	pipelines  *pipeline.Deps
 	counts     keycount.Counts
@@ -133,6 +137,7 @@ func New(cfg Config, deps Deps) (*Host, error) {
 	h.pipelines = pipeline.NewDeps(deps.Engine, deps.Sequencer, deps.Clock, deps.Metrics.pipeline, h.replicas.After)
 	h.pipelines.Logger = h.log
 	h.pipelines.Transactions, h.pipelines.Quotas, h.pipelines.Memory = deps.Transactions, deps.Quotas, deps.Memory
+	h.ahead.board = deps.Problems
 	h.gc = newCollector(h)
 	return h, nil
 }

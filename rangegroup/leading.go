@@ -130,7 +130,11 @@ func (r *Replica) fence(why error) {
 func (r *Replica) advance(g group) {
 	if l := r.serving(); l != nil && l.pipeline.Ready() {
 		l.hold(r)
+		l.pipeline.HighWater.Raise(max(r.applied.MaxRevision, r.claims.adopted()))
 		l.pipeline.Advance()
+		if l.pipeline.HighWater.Ahead() {
+			r.host.ahead.report(r)
+		}
 		r.load.leases.Store(int64(l.pipeline.LeaseRecords().Len()))
 		r.maybeTransfer(g, l)
 		r.maybeChange(g, l)

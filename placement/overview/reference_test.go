@@ -22,6 +22,7 @@ var kindReference = []struct {
 		{KindNoLeader, "The responding node reaches [no sequencer](troubleshooting.md#no-sequencer), so its writes fail"},
 		{"placement-leader-unresponsive", "The placement leader is reachable, but its status does not arrive: it is overloaded, or a link drops large packets"},
 		{"node-starting", "The responding node waits for its cluster, and serves no clients yet"},
+		{"range-ahead", "A range is ahead of the sequencer, as after a restore of [volume snapshots](backup-and-disaster-recovery.md#volume-snapshots)"},
 		{KindNoMajority, "A range has [lost quorum](backup-and-disaster-recovery.md#quorum-loss)"},
 		{KindLeaderless, "A range has been [leaderless](troubleshooting.md#leaderless-ranges) for 5 s"},
 		{kindStalled, "Watchers [wait for an unavailable range](troubleshooting.md#stalled-watchers)"},

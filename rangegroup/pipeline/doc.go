@@ -30,6 +30,7 @@
 //	fetch.go      requests whose keys are read off the worker, while the disk is cold
 //	exchange.go   exchanges with the sequencer, claims, log entries
 //	unproven.go   responses of the sequencer that arrive before their proofs
+//	ahead.go      responses that are below the range's own revisions
 //	steps.go      requests of cross-range transactions and leases
 //	services.go   claims, and what a pipeline needs from the sequencer, transaction and lease services
 //	invariants.go consistency checks, for test builds

@@ -64,6 +64,7 @@ type Exchanged struct {
 	waiters []*Confirmation // the readers that get a claim,
 	fresh   *Pipeline       // or the pipeline whose undecided request needs the current revision
 	answer  Answer
+	reached ids.Revision // Pipeline.HighWater when the exchange was requested
 }
 
 // Fail refuses the readers that would have been confirmed. The requests of a batch are answered when their

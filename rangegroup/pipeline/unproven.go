@@ -50,7 +50,8 @@ func (u *unproven) takeAnswers() {
 	for len(u.answers) > 0 {
 		j := u.answers[0]
 		proof := j.answer.Proof
-		if proof.State() == vouch.Pending && u.tooLow(j) {
+		if proof.State() == vouch.Pending && u.pl.registered && u.tooLow(j) {
+			u.pl.registered = false // the next response waits for its proof, which tells the two causes apart
 			proof.Fail()
 		}
 		switch state := proof.State(); {
@@ -66,12 +67,11 @@ func (u *unproven) takeAnswers() {
 	}
 }
 
-// tooLow reports whether an answer's revisions are not above one that was known when its batch requested them. Only a
-// deposed sequencer gives out such revisions, and its proof cannot succeed.
+// tooLow reports whether an answer's revisions are not above one that was known when its batch requested them. A
+// deposed sequencer gives out such revisions, and its proof cannot succeed. For another cause, see ahead.go.
 func (u *unproven) tooLow(j *Exchanged) bool {
 	first := j.answer.First
-	return first > 0 && (first <= u.pl.lastRev ||
-		slices.ContainsFunc(j.batch.items, func(it item) bool { return it.txn != nil && first <= it.txn.CommitAfter }))
+	return first > 0 && first <= u.pl.HighWater.bound(j.batch)
 }
 
 // usable reports whether an answer may be taken before its proof.
