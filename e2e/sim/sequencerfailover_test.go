@@ -122,17 +122,18 @@ func TestDeposedSleeperCannotRegister(t *testing.T) {
 			}
 			return nil
 		})
+		put(c.Leader(r), "new")
+		c.Kill(sequencer)
+		if _, leads := leadersOn(c.Node(old))[r]; !leads {
+			t.Fatal("the old leader has noticed that it is deposed, so the test shows nothing")
+		}
+		// Not earlier: its node records claims, and the first sequencer would have fenced it.
 		for _, n := range c.all() {
 			if n.index != old {
 				c.Mend(old, n.index)
 			}
 		}
-		put(c.Leader(r), "new")
-		c.Kill(sequencer)
 		time.Sleep(3 * time.Second)
-		if !leadersOn(c.Node(old))[r].asleep {
-			t.Fatal("the old leader has noticed that it is deposed, so the test shows nothing")
-		}
 		eventually("a get", func(ctx context.Context) error {
 			resp, err := c.Node(old).KV().Range(ctx, &pb.RangeRequest{Key: key})
 			if err == nil && string(resp.Kvs[0].Value) != "new" {

@@ -354,9 +354,10 @@ func (n *Node) openRanges() (err error) {
 				n.reconciler.Kick() // the replica may have stopped, or missed a replica change
 			}
 		},
-		Frozen: func(d *ids.Descriptor) { n.agent.Frozen(d) },
-		Doomed: func(d *ids.Descriptor) bool { return n.frontend.recovery.Doomed(d) },
-		Full:   func() bool { return n.agent.AnyFull() },
+		Frozen:   func(d *ids.Descriptor) { n.agent.Frozen(d) },
+		Problems: &n.problems,
+		Doomed:   func(d *ids.Descriptor) bool { return n.frontend.recovery.Doomed(d) },
+		Full:     func() bool { return n.agent.AnyFull() },
 
 		OldestRead: func(ctx context.Context) ids.Revision { return n.frontend.router.OldestRead(ctx) },
 	})
@@ -422,6 +423,7 @@ func (n *Node) startServices() error {
 	n.spawn(n.frontend.runLeaseSweeps)
 	n.spawn(n.frontend.pieces.keeper.Run)
 	n.spawn(n.heat.Run)
+	n.spawn(claimRecorder(n).Run)
 	return nil
 }
 

@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/pontoon-kv/pontoon/backup"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/claimfile"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/bootstrap"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/storage"
@@ -49,6 +50,12 @@ func Readmit(data *storage.Engine, placement ids.NodeID) error {
 	id.Removed, id.Placement, id.Peers = false, []ids.NodeID{placement}, nil
 	id.AddedAsVoter = false // salvage adds no replicas, so a new member would wait for its votes forever
 	return id.Save(data)
+}
+
+func claimRecorder(n *Node) *claimfile.Recorder {
+	return &claimfile.Recorder{
+		FS: n.cfg.disk(), Dir: n.cfg.EngineDir(), Incarnation: n.incarnation, Ranges: n.ranges, Sequencer: n.client, Logger: n.log,
+	}
 }
 
 // SalvageFunc passes a snapshot of the replicas in a stopped node's data directory to use. It works in scratch,
