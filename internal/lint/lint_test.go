@@ -39,7 +39,8 @@ var packages = map[string][]string{
 	"e2e": {
 		"client", "cmd/pontoon/node", "auth", "backup", "storage", "storage/kvevent", "multiraft/transport",
 		"rangegroup/eval",
-		"placement/balancer", // node.Node.Carry takes its steps
+		"cmd/pontoon/salvage", // simulations run it on disks in memory
+		"placement/balancer",  // node.Node.Carry takes its steps
 		"proto",
 	},
 	"router": {

@@ -11,8 +11,10 @@ import (
 	"syscall"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/claimfile"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/recovery"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
+	"github.com/pontoon-kv/pontoon/internal/peer/identity"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/storage"
 )
@@ -91,6 +93,20 @@ type copied struct {
 	origin     node.Origin
 	data, meta *storage.Engine // nil while closed; meta is the placement engine
 	damage     []string        // corruption that was found; the copy may lack acknowledged writes
+
+	// The state before any log was replayed; see inspect.
+	found    []*recovery.Replica
+	applied  []claimfile.Claim
+	recorded []claimfile.File
+	seen     ids.Revision // of the newest write
+	reused   ids.Revision // see recovery.DropReusedRevisions
+
+	marks    identity.Disk
+	unpaired bool // it has no placement engine, so it is behind its marks without having been rolled back
+	// rolledBack says that another node remembers a later state of this disk. Then imagedIn is the incarnation during
+	// which it was copied.
+	rolledBack bool
+	imagedIn   uint64
 }
 
 func (c *copied) unusable(err error) error {
@@ -180,6 +196,8 @@ func (c *copied) open() (err error) {
 	if c.data, err = c.openEngine(c.cfg.EngineDir()); err != nil {
 		return err
 	}
+	names, _ := c.cfg.FS.List(c.cfg.PlacementDir()) // openEngine reports the error
+	c.unpaired = len(names) == 0
 	c.meta, err = c.openEngine(c.cfg.PlacementDir())
 	if corrupt := new(storage.CorruptError); errors.As(err, &corrupt) { // the keys do not depend on it
 		c.noteDamage(c.cfg.PlacementDir(), fmt.Sprintf("left out: %v", corrupt.Cause))
@@ -188,6 +206,9 @@ func (c *copied) open() (err error) {
 		}
 	}
 	if err != nil {
+		return err
+	}
+	if c.marks, err = identity.Read(c.data, c.meta); err != nil {
 		return err
 	}
 	if err := node.Unpair(c.data); err != nil {

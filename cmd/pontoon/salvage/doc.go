@@ -6,6 +6,11 @@
 //
 //	directories ─► copies ─► log tails replayed ─► Survey ─► ranges rebuilt ─► nodes ─► snapshot file
 //
+// Directories from different moments, such as volume snapshots, would give a state that never existed. They are rewound
+// instead, to the newest revision up to which some directory provably has all writes of each key:
+//
+//	evidence (moments.go) ─► proofs (proofs.go) ─► one revision (rewind.go) ─► read from the copies (past.go)
+//
 // The directories themselves are never written to. Start with Save in salvage.go. copy.go makes the copies,
 // survey.go reports what each range lacks, and rebuild.go changes the copies.
 package salvage

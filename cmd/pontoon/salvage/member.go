@@ -12,7 +12,7 @@ import (
 
 // Member is a node.SalvageFunc: Save for the directory of one node that has a replica of every range.
 func Member(ctx context.Context, dir, scratch string, progress func(int64), use func(*backup.Snapshot) error) error {
-	return Save(ctx, Options{Dirs: []string{dir}, Scratch: scratch, Progress: progress, Confirm: complete}, use)
+	return Save(ctx, Options{Dirs: []string{dir}, Scratch: scratch, Progress: progress, Confirm: complete, Rewind: RewindNever}, use)
 }
 
 // lostListed limits the key ranges that an error lists.

@@ -23,6 +23,12 @@ import (
 // so this repeats until no survivor has one.
 func findSurvivors(ctx context.Context, copies []*copied) (*survivors, error) {
 	v := &survivors{copies: copies, catalog: catalog.NewLoader().Catalog()}
+	for _, c := range copies {
+		c.compareMarks(copies)
+		if err := c.inspect(); err != nil {
+			return nil, c.unusable(err)
+		}
+	}
 	for again := true; again; {
 		var all []*recovery.Replica
 		for _, c := range copies {

@@ -26,6 +26,7 @@ type Options struct {
 	Scratch string
 	// Partial accepts a Survey with Missing set.
 	Partial bool
+	Rewind  Rewind
 }
 
 // standstill is the time without progress after which salvage fails.
@@ -62,11 +63,20 @@ func Save(ctx context.Context, o Options, use func(*backup.Snapshot) error) (err
 	if err != nil {
 		return err
 	}
+	var past *pastState
+	if o.Rewind == RewindAlways || o.Rewind == RewindIfNeeded && s.Mixed != "" {
+		if past, err = v.rewind(ctx, s); err != nil {
+			return err
+		}
+	}
 	if err := o.Confirm(s); err != nil {
 		return err
 	}
 	if s.Missing != nil && !o.Partial {
 		return s.Missing
+	}
+	if past != nil {
+		return past.save(ctx, &o, use)
 	}
 	err = v.rebuild()
 	for _, c := range copies {

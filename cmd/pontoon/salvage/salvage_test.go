@@ -34,10 +34,16 @@ type cluster struct {
 	nodes []*node.Node
 }
 
-func start(t *testing.T, count int) *cluster {
+func start(t *testing.T, count int, configure ...func(*node.Config)) *cluster {
+	t.Helper()
+	return startOn(t, vfs.NewCrashableMem(), count, count, configure...)
+}
+
+// startOn starts the first nodes of a cluster on a disk.
+func startOn(t *testing.T, disk *vfs.MemFS, first, count int, configure ...func(*node.Config)) *cluster {
 	t.Helper()
 	t.Cleanup(func() { time.Sleep(10 * time.Second) }) // questions of the gossip wait for answers
-	c := &cluster{disk: vfs.NewCrashableMem(), net: simnet.New(simnet.Options{})}
+	c := &cluster{disk: disk, net: simnet.New(simnet.Options{})}
 	cfg := node.Default()
 	cfg.Replicas = 3 // so that most directories of a large cluster lack a given range
 	for i := range count {
@@ -45,7 +51,7 @@ func start(t *testing.T, count int) *cluster {
 			Name: fmt.Sprintf("n%d", i+1), PeerURLs: []string{fmt.Sprintf("http://10.0.0.%d:2380", i+1)},
 		})
 	}
-	for i, m := range cfg.InitialCluster {
+	for i, m := range cfg.InitialCluster[:first] {
 		cfg := cfg
 		u, err := url.Parse(m.PeerURLs[0])
 		if err != nil {
@@ -56,6 +62,9 @@ func start(t *testing.T, count int) *cluster {
 		cfg.FS, cfg.Headless, cfg.InitialSplits = c.disk, true, [][]byte{[]byte("k3"), []byte("k6")}
 		cfg.Transport = func(p node.TransportParams) (node.PeerTransport, error) {
 			return c.net.Join(p.Self, p.Incarnation, simnet.WithDisk(p.DiskID)), nil
+		}
+		for _, f := range configure {
+			f(&cfg)
 		}
 		n, err := node.New(cfg)
 		if err != nil {

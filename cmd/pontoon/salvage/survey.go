@@ -37,6 +37,10 @@ type Survey struct {
 	Missing error
 	// Damage describes the corrupt directories. Their replicas are read, but not counted as Found.
 	Damage []string
+	// Mixed is evidence that the directories are from different moments, or empty. A Whole range may then lack writes too.
+	Mixed string
+	// Rewound is set if the keys are saved as they were at one revision.
+	Rewound *Rewound
 }
 
 // survivors are the replicas in the copies.
@@ -68,7 +72,7 @@ func (v *survivors) count(r *recovery.Range) Range {
 
 // survey reports what each range lacks.
 func (v *survivors) survey() (*Survey, error) {
-	s := &Survey{}
+	s := &Survey{Mixed: v.differentMoments()}
 	for _, c := range v.copies {
 		s.Damage = append(s.Damage, c.damage...)
 	}

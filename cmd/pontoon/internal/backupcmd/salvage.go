@@ -18,13 +18,14 @@ import (
 	"go.uber.org/zap"
 )
 
+type salvageFlags struct {
+	out, scratch             string
+	partial, verbose, rewind bool
+	change                   cli.ChangeOptions
+}
+
 func newSalvageCommand() *cobra.Command {
-	var (
-		out     string
-		scratch string
-		partial bool
-		verbose bool
-	)
+	f := &salvageFlags{}
 	cmd := &cobra.Command{
 		Use:   "salvage DIR…",
 		Short: "Build a snapshot file from a stopped cluster's data directories",
@@ -34,7 +35,11 @@ The command reports which data may be missing, then writes the file. It does not
 on copies, which share large files with the originals when they are on the same file system.
 
 A range loses no acknowledged write if the directories contain a quorum of its replicas. If the lost nodes can
-still be started, start them instead. If the surviving nodes are still running, see pontoon range recover.`,
+still be started, start them instead. If the surviving nodes are still running, see pontoon range recover.
+
+Directories from different moments, such as volume snapshots of running nodes, are rewound: the file has the keys
+as they were at the newest revision up to which all ranges are complete. A small difference can go unnoticed, so
+pass --rewind for such directories.`,
 		Example: `  pontoon salvage /var/lib/pontoon --out rest.db
   pontoon import rest.db --bump-revision 1000000000 --mark-compacted …`,
 		Args: func(_ *cobra.Command, args []string) error {
@@ -43,60 +48,82 @@ still be started, start them instead. If the surviving nodes are still running, 
 			}
 			return nil
 		},
-		RunE: func(cmd *cobra.Command, args []string) error {
-			if out == "" {
-				return &cli.UsageError{Err: errors.New("--out is required: specify the snapshot file to write")}
-			}
-			if _, err := os.Stat(out); err == nil {
-				return fmt.Errorf("%s already exists: choose another path, or remove the file", out)
-			}
-			o := salvage.Options{Logger: zap.NewNop(), Scratch: scratch, Partial: partial}
-			for _, dir := range args {
-				o.Dirs = append(o.Dirs, filepath.Clean(dir))
-			}
-			if verbose {
-				log, err := zap.NewDevelopment()
-				if err != nil {
-					return err
-				}
-				o.Logger = log
-			}
-			p := cli.Progress{Out: cmd.ErrOrStderr(), Redraws: term.IsTerminal(cmd.ErrOrStderr())}
-			o.Progress = func(read int64) { p.Tell(cli.Stage{Text: "read " + humanize.Bytes(uint64(read))}) }
-			var users salvage.Range // the surviving replicas that have the users and roles
-			o.Confirm = func(s *salvage.Survey) error {
-				users = s.Placement
-				return printSurvey(cmd.OutOrStdout(), s, partial)
-			}
-			return salvage.Save(cmd.Context(), o, func(s *backup.Snapshot) error {
-				p.End()
-				if err := writeSnapshot(out, s); err != nil {
-					return err
-				}
-				size := humanize.Bytes(uint64(s.Size))
-				fmt.Fprintf(cmd.OutOrStdout(), "\n%s: revision %d, %s\n", out, s.Revision, size)
-				printUsers(cmd.OutOrStdout(), s, &users)
-				return nil
-			})
-		},
+		RunE: f.run,
 	}
-	cmd.Flags().StringVar(&out, "out", "", "path of the snapshot file to write")
-	cmd.Flags().StringVar(&scratch, "scratch-dir", "", "directory for the working copies (default: next to each DIR)")
-	cmd.Flags().BoolVar(&partial, "partial", false, "write the file even if some ranges have no replica in any DIR")
-	cmd.Flags().BoolVar(&verbose, "verbose", false, "print the logs of the temporary nodes that read the copies")
+	cmd.Flags().StringVar(&f.out, "out", "", "path of the snapshot file to write")
+	cmd.Flags().StringVar(&f.scratch, "scratch-dir", "", "directory for the working copies (default: next to each DIR)")
+	cmd.Flags().BoolVar(&f.partial, "partial", false, "write the file even if some ranges have no replica in any DIR")
+	cmd.Flags().BoolVar(&f.verbose, "verbose", false, "print the logs of the temporary nodes that read the copies")
+	cmd.Flags().BoolVar(&f.rewind, "rewind", false, "save the keys at one revision (default: if the DIRs are found to be from different moments)")
+	cmd.Flags().BoolVarP(&f.change.Yes, "yes", "y", false, "skip the confirmation prompt")
 	return cmd
 }
 
-// printSurvey says what may be missing. It returns an error if whole ranges are lost, unless that is
-// accepted.
-func printSurvey(w io.Writer, s *salvage.Survey, partial bool) error {
+func (f *salvageFlags) run(cmd *cobra.Command, args []string) error {
+	if f.out == "" {
+		return &cli.UsageError{Err: errors.New("--out is required: specify the snapshot file to write")}
+	}
+	if _, err := os.Stat(f.out); err == nil {
+		return fmt.Errorf("%s already exists: choose another path, or remove the file", f.out)
+	}
+	o := salvage.Options{Logger: zap.NewNop(), Scratch: f.scratch, Partial: f.partial}
+	if f.rewind {
+		o.Rewind = salvage.RewindAlways
+	} else if cmd.Flags().Changed("rewind") {
+		o.Rewind = salvage.RewindNever
+	}
+	for _, dir := range args {
+		o.Dirs = append(o.Dirs, filepath.Clean(dir))
+	}
+	if f.verbose {
+		log, err := zap.NewDevelopment()
+		if err != nil {
+			return err
+		}
+		o.Logger = log
+	}
+	p := cli.Progress{Out: cmd.ErrOrStderr(), Redraws: term.IsTerminal(cmd.ErrOrStderr())}
+	o.Progress = func(read int64) { p.Tell(cli.Stage{Text: "read " + humanize.Bytes(uint64(read))}) }
+	var survey *salvage.Survey
+	o.Confirm = func(s *salvage.Survey) error {
+		survey = s
+		return f.confirm(cmd, s)
+	}
+	return salvage.Save(cmd.Context(), o, func(s *backup.Snapshot) error {
+		p.End()
+		if err := writeSnapshot(f.out, s); err != nil {
+			return err
+		}
+		w := cmd.OutOrStdout()
+		fmt.Fprintf(w, "\n%s: revision %d, %s\n", f.out, s.Revision, humanize.Bytes(uint64(s.Size)))
+		if survey.Rewound == nil {
+			printUsers(w, s, &survey.Placement)
+			return nil
+		}
+		printUnversioned(w, s, survey.Rewound)
+		fmt.Fprintf(w, "Next, run pontoon snapshot restore %s on each member, with an empty data directory.\n", f.out)
+		return nil
+	})
+}
+
+// confirm prints the survey, and asks before a rewind that cannot be consistent.
+func (f *salvageFlags) confirm(cmd *cobra.Command, s *salvage.Survey) error {
+	err := printSurvey(cmd.OutOrStdout(), s, f.partial)
+	if err == nil && s.Rewound != nil && len(s.Rewound.Compacted) > 0 {
+		_, err = f.change.Agreed(cmd) // a refusal is an error
+	}
+	return err
+}
+
+// printRanges says what each range may lack if its newest writes are saved.
+func printRanges(w io.Writer, s *salvage.Survey) error {
 	t := term.NewTable(w, false, []string{
 		"RANGE", "FROM", "TO", "REPLICAS LEFT", "LAST CHANGE", "MAY BE MISSING", "UNDECIDED",
 	})
 	unsure := 0
 	for _, r := range s.Ranges {
 		missing := "nothing"
-		if !r.Whole() {
+		if !r.Whole() || s.Mixed != "" {
 			missing = fmt.Sprintf("changes after %d", r.Final)
 			unsure++
 		}
@@ -107,13 +134,30 @@ func printSurvey(w io.Writer, s *salvage.Survey, partial bool) error {
 		return err
 	}
 	switch {
+	case s.Mixed != "":
+		fmt.Fprintln(w, "\nWarning: without --rewind, the file has a state that may never have existed.")
 	case unsure == 0 && (len(s.Lost) > 0 || s.Missing != nil):
 		fmt.Fprintln(w)
 	case unsure == 0:
 		fmt.Fprintln(w, "\nEvery range has a quorum of replicas: nothing that was acknowledged is missing.")
+		fmt.Fprintln(w, "This assumes that the nodes had stopped. For volume snapshots of running nodes, pass --rewind.")
 	default:
 		const text = "\n%d of %s lost quorum. Changes after the revisions above may be missing.\n"
 		fmt.Fprintf(w, text, unsure, humanize.Count(len(s.Ranges), "range"))
+	}
+	return nil
+}
+
+// printSurvey says what may be missing. It returns an error if whole ranges are lost, unless that is
+// accepted.
+func printSurvey(w io.Writer, s *salvage.Survey, partial bool) error {
+	if s.Mixed != "" {
+		fmt.Fprintf(w, "The directories are from different moments: %s.\n", s.Mixed)
+	}
+	if s.Rewound != nil {
+		printRewind(w, s.Rewound)
+	} else if err := printRanges(w, s); err != nil {
+		return err
 	}
 	for _, damage := range s.Damage {
 		fmt.Fprintf(w, "Warning: %s. Its replicas are read, but do not count toward quorum.\n", damage)

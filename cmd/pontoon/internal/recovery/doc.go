@@ -9,7 +9,7 @@
 //
 //	replica.go      what is read from a replica
 //	plan.go         which replica of each range survives, and with which keys
-//	rewrite.go      the changes to a stopped replica
+//	rewrite.go      the changes to a stopped replica; reused.go drops entries that it cannot apply
 //	recreate.go     empty ranges for keys without a surviving replica
 //	coordinator.go  the steps, on the node that the operator called; survey.go finds the lost nodes
 //	locks.go        healthy ranges with locks whose anchors are rebuilt

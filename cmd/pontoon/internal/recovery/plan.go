@@ -40,8 +40,8 @@ func (r *Range) Quorum(up func(ids.NodeID) bool) bool {
 	return majority(n.Voters) && majority(n.Outgoing)
 }
 
-// has reports whether the replica that the newest descriptor lists for a node exists there.
-func (r *Range) has(node ids.NodeID) bool {
+// Has reports whether the replica that the newest descriptor lists for a node exists there.
+func (r *Range) Has(node ids.NodeID) bool {
 	want, _ := r.Newest.Desc.On(node)
 	return slices.ContainsFunc(r.Replicas, func(o *Replica) bool { return o.Node == node && o.ID == want.Replica })
 }

@@ -109,19 +109,25 @@ func Inspect(e *storage.Engine, id ids.RangeID) (c Content, err error) {
 		return c, err
 	}
 	// Writes arrive in revision order, except those of transactions that hold locks.
-	c.Final, c.Last = s.Applied.MaxRevision, s.Applied.MaxRevision
+	c.Last = s.Applied.MaxRevision
+	c.Final, c.Undecided, err = BelowLocks(view, span, c.Last)
+	leases, scanErr := scanLeases(view, span)
+	err = errors.Join(err, scanErr)
+	c.Leases = len(leases)
+	err = errors.Join(err, c.addLog(e, &s))
+	return c, err
+}
+
+// BelowLocks lowers a revision until no transaction with locks in a span can commit at or below it, and counts these transactions.
+func BelowLocks(view *storage.View, span ids.Span, rev ids.Revision) (_ ids.Revision, locks int, err error) {
 	var corrupt error
 	err = view.ScanKeyed(storage.KeyedLock, span, func(_, _, value []byte) bool {
 		var lock pontoonpb.PreparedRecord
 		corrupt = proto.Unmarshal(value, &lock)
-		c.Undecided, c.Final = c.Undecided+1, min(c.Final, ids.Revision(lock.Floor))
+		locks, rev = locks+1, min(rev, ids.Revision(lock.Floor))
 		return corrupt == nil
 	})
-	leases, scanErr := scanLeases(view, span)
-	err = errors.Join(err, corrupt, scanErr)
-	c.Leases = len(leases)
-	err = errors.Join(err, c.addLog(e, &s))
-	return c, err
+	return rev, locks, errors.Join(err, corrupt)
 }
 
 // addLog adds what the log proves. Entries after a pending split or merge say nothing about the present span.

@@ -22,7 +22,7 @@ const (
 	skip         = 1 << 20 // terms, generations, epochs, range ids, versions of settings
 	replicaSkip  = 1 << 10
 	indexSkip    = 1 << 32
-	revisionSkip = 1_000_000_000
+	RevisionSkip = 1_000_000_000
 )
 
 // Rebuilds returns how many recoveries have rebuilt a range.
@@ -83,7 +83,7 @@ func rebuildPlacement(e *storage.Engine, r *Replica, d *ids.Descriptor, seen cat
 	}
 	own := k.Counters()
 	records = append(records, k.Advance(catalog.Counters{
-		Epoch: own.Epoch + skip, Revision: max(own.Revision, seen.Revision) + revisionSkip, Floor: seen.Floor,
+		Epoch: own.Epoch + skip, Revision: max(own.Revision, seen.Revision) + RevisionSkip, Floor: seen.Floor,
 		NextRange: max(own.NextRange, seen.NextRange) + skip, Settings: own.Settings + skip,
 	})...)
 	listed := *d

@@ -46,7 +46,7 @@ func (v *survey) starved() (out []*Range) {
 	for _, g := range v.Ranges {
 		down := func(r ids.ReplicaDesc) bool { return !r.Learner && !v.up(r.Node) }
 		leads := func(r *Replica) bool { return slices.Contains(v.reports[r.Node].Leads, g.ID) }
-		if !g.Quorum(g.has) && g.Quorum(v.up) &&
+		if !g.Quorum(g.Has) && g.Quorum(v.up) &&
 			slices.ContainsFunc(g.Newest.Desc.Replicas, down) && !slices.ContainsFunc(g.Replicas, leads) {
 			out = append(out, g)
 		}

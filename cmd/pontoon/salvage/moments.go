@@ -1,0 +1,98 @@
+package salvage
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/recovery"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+)
+
+// differentMoments returns evidence that the directories are from different moments, or "". A rewind drops acknowledged
+// writes, so the evidence must be impossible after crashes, of any nodes at any times.
+func (v *survivors) differentMoments() string {
+	for _, c := range v.copies {
+		if c.reused > 0 {
+			return fmt.Sprintf("a log in %s goes back to revision %d", c.dir, c.reused)
+		}
+	}
+	var found []*recovery.Replica
+	for _, c := range v.copies {
+		found = append(found, c.found...)
+	}
+	plan := recovery.NewPlan(found)
+	groups := plan.Ranges
+	if plan.Placement != nil {
+		groups = append(groups, plan.Placement)
+	}
+	for _, r := range groups {
+		if c := v.rolledBackQuorum(r); c != nil {
+			return fmt.Sprintf("%s is older than another node remembers it", c.dir)
+		}
+		if c := v.lostCommit(r); c != nil {
+			return fmt.Sprintf("most replicas of range %d lack writes that are committed in %s", r.ID, c.dir)
+		}
+	}
+	if p := v.plan.Placement; p != nil {
+		if count := v.count(p); count.Whole() && v.newest() > max(v.catalog.Counters().Revision, 1) {
+			return fmt.Sprintf("revision %d is ahead of the sequencer", v.newest())
+		}
+	}
+	return ""
+}
+
+// compareMarks finds out whether the directory was rolled back, as the nodes do when they connect.
+func (c *copied) compareMarks(all []*copied) {
+	self := c.origin.Node
+	c.rolledBack, c.imagedIn = c.marks.Refused(), c.marks.LastStart()
+	if c.unpaired || len(c.damage) > 0 {
+		return
+	}
+	for _, other := range all {
+		if c.marks.Behind(self, c.origin.Disks[self], other.marks) {
+			c.rolledBack, c.imagedIn = true, min(c.imagedIn, c.marks.CopiedIn(self, other.marks))
+		}
+	}
+}
+
+// rolledBackQuorum returns a directory that was rolled back, if a range has no quorum without such directories.
+func (v *survivors) rolledBackQuorum(r *recovery.Range) *copied {
+	d := r.Newest.Desc
+	current := func(node ids.NodeID) bool { return v.trusted(node) && !v.on(node).rolledBack }
+	if r.VotersLeft(d, current) > d.Voters()/2 {
+		return nil
+	}
+	for _, c := range v.copies {
+		if _, member := d.On(c.origin.Node); member && c.rolledBack {
+			return c
+		}
+	}
+	return nil
+}
+
+// lostCommit returns a directory that has applied an entry which a majority of the voters lacks. The entry may have been
+// committed in the previous configuration, but its majorities overlap with those of this one.
+func (v *survivors) lostCommit(r *recovery.Range) *copied {
+	for _, ahead := range r.Replicas {
+		lack := 0
+		for _, o := range r.Replicas {
+			if v.trusted(o.Node) && slices.Contains(ahead.Voters, uint64(o.ID)) && o.Last.Index < ahead.Applied {
+				lack++
+			}
+		}
+		if len(ahead.Outgoing) == 0 && lack > len(ahead.Voters)/2 {
+			return v.on(ahead.Node)
+		}
+	}
+	return nil
+}
+
+// newest returns the revision of the newest write in any directory.
+func (v *survivors) newest() (rev ids.Revision) {
+	for _, r := range v.plan.Ranges {
+		for _, o := range r.Replicas {
+			rev = max(rev, o.MaxRevision)
+		}
+	}
+	return rev
+}

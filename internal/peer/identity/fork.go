@@ -1,0 +1,15 @@
+package identity
+
+import "github.com/pontoon-kv/pontoon/proto/ids"
+
+// CopiedIn returns the Config.Incarnation of the start during or after which a directory was copied, if it is Behind
+// another one. Its later starts have run on the copy.
+func (d Disk) CopiedIn(node ids.NodeID, other Disk) (incarnation uint64) {
+	mark := other.memory.Marks[uint64(node)]
+	for _, start := range d.history.Starts {
+		if start.Number < mark.GetNumber() || start.Process == mark.GetProcess() {
+			incarnation = start.Number
+		}
+	}
+	return incarnation
+}
