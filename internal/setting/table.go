@@ -66,7 +66,7 @@ var (
 		"size at which a range is split"}
 	MergeBytes = &Field{"mergeBytes", Size, 0, 1, 1 << 40, "splitBytes / 4",
 		"maximum combined size of two adjacent ranges to merge; at most half of splitBytes"}
-	SplitLoad = &Field{"splitLoad", Number, 10_000, 10, 1e9, "",
+	SplitLoad = &Field{"splitLoad", Number, 10_000, 10, 1e9, "not set",
 		"requests per second at which a range is split; if not set, saturation decides"}
 	MergeAfter = &Field{"mergeAfter", Duration, hour, second, forever, "",
 		"minimum time after a split before a range can be merged"}
@@ -77,7 +77,7 @@ var (
 	Tolerance = &Field{"tolerance", Number, 0.04, 0.001, 10, "",
 		"allowed imbalance in replica count, as a fraction of the mean"}
 	HotTolerance = &Field{"hotTolerance", Number, 0.3, 0.001, 10, "",
-		"allowed imbalance in write load, as a fraction of the mean"}
+		"allowed imbalance in read and write load, as a fraction of the mean"}
 	LeaderTolerance = &Field{"leaderTolerance", Number, 0.1, 0.001, 10, "",
 		"allowed imbalance in leader count, as a fraction of the mean"}
 	SpreadBy = &Field{"spreadBy", List, 0, 0, 0, "region,zone,rack,host",
