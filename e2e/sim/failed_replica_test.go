@@ -15,6 +15,7 @@ import (
 	"github.com/pontoon-kv/pontoon/auth"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
 	"github.com/pontoon-kv/pontoon/internal/rafttrace"
+	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
@@ -152,11 +153,28 @@ func TestRemovalCountsStoppedReplica(t *testing.T) {
 	})
 }
 
+// withoutMarks is a transport that hides the identity check, as that of 0.4.0 does.
+type withoutMarks struct{ node.PeerTransport }
+
+func (w withoutMarks) Handle(m transport.Method, h transport.Handler) {
+	if m != transport.MethodGreet {
+		w.PeerTransport.Handle(m, h)
+	}
+}
+
 // TestRevertedDiskLacksReplica: a volume snapshot predates a split. The leader of the new range believes that the node
-// has its whole log, so it never sends a snapshot.
+// has its whole log, so it never sends a snapshot. This is the second line of defense, for a rollback that no peer notices.
 func TestRevertedDiskLacksReplica(t *testing.T) {
 	seeds(t, func(t *testing.T, seed uint64) {
-		c := New(t, Options{Seed: seed, Splits: -1, Configure: func(_ int, cfg *node.Config) { cfg.Balance.RepairAfter = 20 * time.Second }})
+		c := New(t, Options{Seed: seed, Splits: -1, Configure: func(_ int, cfg *node.Config) {
+			cfg.Balance.RepairAfter = 20 * time.Second
+			open := cfg.Transport
+			cfg.Transport = func(p node.TransportParams) (node.PeerTransport, error) {
+				p.Handshake = nil
+				direct, err := open(p)
+				return withoutMarks{direct}, err
+			}
+		}})
 		time.Sleep(3 * time.Second)
 		leader := c.Leader(RangeID(0))
 		n := c.Node(leader%3 + 1)

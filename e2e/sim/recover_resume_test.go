@@ -136,6 +136,7 @@ func TestRecoverDoomsAllReplicas(t *testing.T) {
 				c.Restart(l)
 			}
 		}
+		time.Sleep(time.Second) // a restarted node is unreachable until its identity check has ended
 		if report := c.mustRecover(coordinator); !report.Interrupted || recoveredRange(report, key) == nil {
 			t.Fatalf("%s was not rebuilt: %v", key, report)
 		}

@@ -26,7 +26,7 @@ func (c *Cluster) splitAlarm(i int) error {
 		err = fmt.Errorf("node %d reports %v", i, p)
 	}
 	for _, p := range o.GetProblems() {
-		if strings.Contains(p.Text, "was declared lost") && !strings.Contains(p.Remedy, fmt.Sprintf("(ID %v)", ids.NodeID(p.Node))) {
+		if p.Kind == "cluster-split" && strings.Contains(p.Text, "was declared lost") && !strings.Contains(p.Remedy, fmt.Sprintf("(ID %v)", ids.NodeID(p.Node))) {
 			err = fmt.Errorf("the remedy could be taken for a replacement with the same name: %s", p.Remedy)
 		}
 	}
