@@ -72,6 +72,9 @@ func (g *Group) handleMessage(in inMessage) (woken bool) {
 	if m.GetType() == raftpb.MsgTimeoutNow && (g.host.hangs() || g.host.cfg.Unready(g.r)) {
 		return false // the new leader could not serve requests
 	}
+	if m.GetType() == raftpb.MsgTimeoutNow && g.snapshots.quarantined() {
+		return false // it could serve nothing
+	}
 	if len(m.GetEntries()) > 0 && m.GetType() == raftpb.MsgApp && g.toApply.full() {
 		g.host.metrics.droppedFull.Inc()
 		return true // the leader sends them again

@@ -56,6 +56,8 @@ func (s *snapshotSource) seed(to ids.ReplicaID) {
 	}
 }
 
+func (s *snapshotSource) quarantined() bool { return s.data != nil && s.data.Quarantined() }
+
 // job returns a job that is sent only if wanted still holds for the replica's status.
 func (s *snapshotSource) job(to ids.ReplicaID, wanted func(Status) bool) snapshot.Job {
 	return snapshot.Job{
@@ -67,7 +69,7 @@ func (s *snapshotSource) job(to ids.ReplicaID, wanted func(Status) bool) snapsho
 			return nil
 		},
 		Sound: func() error {
-			if s.data != nil && s.data.Quarantined() {
+			if s.quarantined() {
 				return errors.New("the replica is quarantined")
 			}
 			return nil

@@ -162,6 +162,9 @@ func (h *Host) Hash(ctx context.Context, id ids.RangeID, index uint64) (sum uint
 	if r == nil {
 		return 0, 0, &ids.WrongRangeError{Range: id}
 	}
+	if damaged(r) { // it may have stopped applying
+		return 0, r.replica, r.errQuarantined()
+	}
 	if err := r.waits.wait(ctx, index); err != nil {
 		return 0, r.replica, err
 	}

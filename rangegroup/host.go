@@ -139,6 +139,7 @@ func New(cfg Config, deps Deps) (*Host, error) {
 	h.pipelines.Transactions, h.pipelines.Quotas, h.pipelines.Memory = deps.Transactions, deps.Quotas, deps.Memory
 	h.ahead.board = deps.Problems
 	h.gc = newCollector(h)
+	h.engine.Damage.Notify(func() { quarantineDamaged(h) })
 	return h, nil
 }
 
@@ -305,11 +306,14 @@ func (h *Host) LocalClaim(id ids.RangeID) (Claim, bool) {
 }
 
 // WaitApplied returns once the local replica has applied index. It returns an error if the replica is gone or
-// ctx ends.
+// quarantined, or if ctx ends.
 func (h *Host) WaitApplied(ctx context.Context, id ids.RangeID, index uint64) error {
 	r := h.replicas.Get(id)
 	if r == nil {
 		return &ids.WrongRangeError{Range: id}
+	}
+	if r.quarantined.Load() {
+		return r.errQuarantined()
 	}
 	return r.waits.wait(ctx, index)
 }

@@ -42,6 +42,7 @@ func (h *Host) openSplitChild(s storage.RangeState, campaign bool) error {
 
 // enter adds a replica to the host.
 func (h *Host) enter(r *Replica) error {
+	defer quarantineIfDamaged(r) // quarantineDamaged may just have missed it
 	return h.replicas.Add(r.shared.Load().desc, r, func() {
 		h.gc.enqueue(r)
 		h.leadership(r, multiraft.Status{})

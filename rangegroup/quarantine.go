@@ -1,12 +1,21 @@
 package rangegroup
 
 import (
+	"slices"
+	"time"
+
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"go.uber.org/zap"
 )
 
 // A replica that is inconsistent with the majority is quarantined: it serves nothing until it is removed. The
 // quarantine is persisted, and follows the replica's keys through splits and merges.
+//
+// So is a replica with a corrupt block, for which the engine keeps the record (storage.Damage). Its log is intact, so it
+// still votes and acknowledges entries. One intact replica is therefore enough to serve the range, and to repair it.
+
+// abdicateEvery is how long a quarantined leader waits for a voter to take over, before it asks the next one.
+const abdicateEvery = 300 * time.Millisecond
 
 // Quarantine stops an inconsistent replica from serving. If it leads, it transfers the leadership. The caller must
 // arrange for the replica's removal.
@@ -34,6 +43,21 @@ func (h *Host) Quarantined() (out []*ids.Descriptor) {
 	return out
 }
 
+// quarantineDamaged quarantines the replicas that have a corrupt block.
+func quarantineDamaged(h *Host) {
+	for _, r := range h.replicas.All() {
+		quarantineIfDamaged(r)
+	}
+}
+
+func damaged(r *Replica) bool { return r.host.engine.Damage.Affects(r.shared.Load().desc.Span) }
+
+func quarantineIfDamaged(r *Replica) {
+	if damaged(r) {
+		r.quarantine()
+	}
+}
+
 // loadQuarantine restores a persisted quarantine. It is called before the replica starts.
 func (r *Replica) loadQuarantine() error {
 	stored, err := r.host.engine.Quarantined(r.id, r.replica)
@@ -48,7 +72,7 @@ func (r *Replica) quarantine() bool {
 	if r.quarantined.Swap(true) {
 		return false
 	}
-	r.log.Error("replica is inconsistent with the majority; it has stopped serving and will be replaced", zap.Uint64("replica", uint64(r.replica)))
+	r.log.Error("replica is corrupt, or inconsistent with the majority; it has stopped serving and will be replaced", zap.Uint64("replica", uint64(r.replica)))
 	r.host.counts.Forget()
 	turn, _ := r.inbox.push(event{run: func(r *Replica) {
 		r.feeds.end(r.errQuarantined(), r.applied.Index, false)
@@ -61,24 +85,37 @@ func (r *Replica) quarantine() bool {
 }
 
 func (r *Replica) errQuarantined() error {
-	return &ids.UnavailableError{Range: r.id, Reason: "the replica is inconsistent and is being replaced"}
+	return &ids.UnavailableError{Range: r.id, Reason: "the replica is corrupt or inconsistent, and is being replaced"}
 }
 
-// abdicate transfers the leadership to another voter whenever the quarantined replica leads.
+// abdicate makes a quarantined replica give up the leadership, if it has it. It may have to win an election first,
+// because only a leader can pass the longest log on.
 func (r *Replica) abdicate() {
-	if l := r.lead; l != nil && !l.fenced {
+	if r.lead == nil {
+		return
+	}
+	if !r.lead.fenced {
 		r.fence(r.notLeader())
 	}
-	if g := r.group.Load(); g != nil && r.lead != nil {
-		for _, d := range r.desc.Replicas {
-			if behind, ok := (*g).Behind(d.Replica); ok && behind == 0 && d.Replica != r.replica && !d.Learner && !d.Leaving {
-				(*g).TransferLeader(d.Replica)
-				break
-			}
+	r.lead.offer(r, 0)
+}
+
+// offer transfers the leadership to the other voters in turn until the term ends, because quarantined ones decline.
+func (l *lead) offer(r *Replica, attempt int) {
+	if r.lead == nil || r.lead.term != l.term {
+		return
+	}
+	if g := r.group.Load(); g != nil {
+		ready := slices.DeleteFunc(slices.Clone(r.desc.Replicas), func(d ids.ReplicaDesc) bool {
+			behind, ok := (*g).Behind(d.Replica)
+			return !ok || behind > 0 || d.Replica == r.replica || d.Learner || d.Leaving
+		})
+		if len(ready) > 0 {
+			(*g).TransferLeader(ready[attempt%len(ready)].Replica)
 		}
 	}
-	r.host.replicas.After(transferPause, func() {
-		if turn, _ := r.inbox.push(event{run: (*Replica).abdicate}); turn {
+	r.host.replicas.After(abdicateEvery, func() {
+		if turn, _ := r.inbox.push(event{run: func(r *Replica) { l.offer(r, attempt+1) }}); turn {
 			r.schedule()
 		}
 	})

@@ -147,7 +147,7 @@ func (s *scanner) run(ctx context.Context, disk *diskio.Disk) {
 			}
 			continue
 		}
-		if r.shared.Load().gone || r.halted.Load() || r.raft().Stopped {
+		if r.shared.Load().gone || r.halted.Load() || r.raft().Stopped || damaged(r) {
 			continue
 		}
 		if err := scanStats(ctx, r, disk, p); err != nil && ctx.Err() == nil {

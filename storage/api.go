@@ -29,8 +29,8 @@ type Config struct {
 	// MaxCompactions bounds concurrent compactions. The default is 2 to 16, by processors and cache size.
 	MaxCompactions int
 	// OnFatal is called at most once, when the engine can no longer make writes durable. The cause is a
-	// failed write or sync of the WAL or the manifest, or detected corruption. From then on every Commit
-	// and every new View fails.
+	// failed write or sync of the WAL or the manifest, or corruption that Damage does not cover. From then on every
+	// Commit and every new View fails.
 	//
 	// OnFatal may be called with Pebble's locks held. So it must not block and must not call the engine. The
 	// owner should close the engine.

@@ -338,7 +338,8 @@ func (e *Engine) EraseRange(r ids.RangeID, replica ids.ReplicaID, span ids.Span)
 	b := e.NewBatch()
 	defer b.Close()
 	defer e.noteErased(span)
-	// Range tombstones need no read. If the error was a corrupt block, the engine has failed, and so does the commit.
+	defer e.Damage.resume()
+	// Range tombstones need no read, so they also work after an error.
 	if few, _ := b.deleteFew(append(dataKeys(span), stateKeys(r))); few {
 		b.setTombstone(r, replica)
 		return b.commitReplacing(span)

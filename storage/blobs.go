@@ -5,7 +5,9 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"io"
 	"io/fs"
+	"math"
 	"slices"
 	"time"
 
@@ -52,7 +54,10 @@ func (e *Engine) separationPolicy() pebble.ValueSeparationPolicy {
 		Enabled: e.Format.has(formatBlobs), MinimumSize: blobValueBytes, MaxBlobReferenceDepth: blobDepthMax,
 		TargetGarbageRatio: 1, // Pebble never rewrites a blob file
 	}
-	if e.reclaims.Load() > 0 {
+	switch {
+	case e.Damage.pendingBlobs():
+		p.MaxBlobReferenceDepth = math.MaxInt // a compaction that copies no values cannot fail on them
+	case e.reclaims.Load() > 0:
 		p.MaxBlobReferenceDepth = 0 // every compaction copies its values
 	}
 	return p
@@ -87,7 +92,7 @@ func attributeAt(it iterator) pebble.ShortAttribute {
 func (v *View) record(it iterator) ([]byte, error) {
 	record, err := it.ValueAndErr()
 	if err != nil && pebble.IsCorruptionError(err) {
-		v.e.fail(err)
+		v.e.Damage.met(err)
 	}
 	return record, err
 }
@@ -102,17 +107,23 @@ type blobFile struct {
 
 func (f *blobFile) garbage() uint64 { return f.values - min(f.used, f.values) }
 
+// pinVersion returns the result of DB.DebugCurrentVersion, the only interface that lists blob files. Its type is
+// internal to Pebble. The files stay until pin is closed.
+func pinVersion[V comparable](e *Engine, current func() V) (version V, pin io.Closer, err error) {
+	for {
+		version = current()
+		if pin, err = dbOf(e).NewIter(nil); err != nil || version == current() {
+			return version, pin, err
+		}
+		_ = pin.Close() // it has read nothing
+	}
+}
+
 // blobFiles lists the live blob files.
 func (e *Engine) blobFiles() (files []*blobFile, err error) {
-	// Only the debugging interface has them. An iterator keeps its result from being released.
-	version := dbOf(e).DebugCurrentVersion()
-	pin, err := dbOf(e).NewIter(nil)
+	version, pin, err := pinVersion(e, dbOf(e).DebugCurrentVersion)
 	if err != nil {
 		return nil, err
-	}
-	if version != dbOf(e).DebugCurrentVersion() {
-		_ = pin.Close() // it has read nothing
-		return e.blobFiles()
 	}
 	byID := map[uint64]*blobFile{}
 	for m := range version.BlobFiles.All() {
@@ -169,7 +180,7 @@ func blobGarbage(m *pebble.Metrics) (garbage, total int64) {
 
 // limitBlobGarbage runs after compactions. Those that it causes make it run again, until little is unused.
 func (e *Engine) limitBlobGarbage(ctx context.Context) {
-	if !pause(ctx, reclaimDelay) {
+	if !pause(ctx, reclaimDelay) || e.Damage.pendingBlobs() {
 		return
 	}
 	garbage, total := blobGarbage(e.db.Metrics())

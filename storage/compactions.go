@@ -103,6 +103,16 @@ func (c *compactions) release() {
 	c.UpdateGetAllowedWithoutPermission()
 }
 
+// suspend lets another compaction take the place of one that has to wait.
+func (c *compactions) suspend() (resume func()) {
+	c.Done()
+	return func() {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		c.running++
+	}
+}
+
 // Started implements pebble.CompactionGrantHandle.
 func (c *compactions) Started() {}
 

@@ -62,7 +62,10 @@ func (e *Engine) prepareDir() (creating bool, w *sumsWriter, err error) {
 		creating, err = true, e.markCreating()
 	default:
 		if err = e.checkPebbleFormat(); err == nil {
-			s, err = verify(e.fs, e.dir)
+			err = e.Damage.load()
+		}
+		if err == nil {
+			s, err = verify(e.fs, e.dir, e.Damage.tolerate)
 		}
 	}
 	if err != nil {

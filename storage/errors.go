@@ -60,9 +60,11 @@ func (e *CorruptError) Error() string {
 		e.Dir, e.cause())
 }
 
-func (e *CorruptError) cause() string {
-	cause, _, _ := strings.Cut(e.Cause.Error(), "\n") // Pebble's second line is for programs
-	return cause
+func (e *CorruptError) cause() string { return firstLine(e.Cause) }
+
+func firstLine(err error) string {
+	line, _, _ := strings.Cut(err.Error(), "\n") // Pebble's second line is for programs
+	return line
 }
 
 func (e *CorruptError) Unwrap() error { return e.Cause }
@@ -78,6 +80,8 @@ func (e *Engine) wrap(err error) error {
 	switch {
 	case err == nil || errors.As(err, &damaged):
 		return err
+	case pebble.IsCorruptionError(err) && e.Damage.enabled.Load() && e.started.Load() && e.Err() == nil:
+		return damageError{&CorruptError{Dir: e.dir, Cause: err}}
 	case pebble.IsCorruptionError(err):
 		return &CorruptError{Dir: e.dir, Cause: err}
 	case errors.Is(err, syscall.ENOSPC):

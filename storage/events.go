@@ -48,18 +48,20 @@ func seldom(l *zap.Logger) *zap.Logger {
 }
 
 // eventListener logs events that are useful to an operator. Pebble retries failed flushes and compactions,
-// after a pause (see disk). Detected corruption is final, and so is a log that cannot be written.
+// after a pause (see disk). Corruption goes to Damage, and a log that cannot be written is final.
 func (e *Engine) eventListener() *pebble.EventListener {
 	return &pebble.EventListener{
 		BackgroundError: func(err error) {
 			if errors.Is(err, pebble.ErrCancelledCompaction) {
 				return // a snapshot has replaced its tables
 			}
-			e.disk.failed()
 			if pebble.IsCorruptionError(err) {
-				e.fail(err)
+				if e.Damage.met(err); e.Err() != nil {
+					e.disk.failed()
+				}
 				return
 			}
+			e.disk.failed()
 			e.rare.Error("storage engine background job failed; will retry", zap.Error(err))
 		},
 		FlushEnd: func(i pebble.FlushInfo) {
@@ -87,10 +89,7 @@ func (e *Engine) eventListener() *pebble.EventListener {
 				e.disk.sums.manifestSwitched()
 			}
 		},
-		DataCorruption: func(i pebble.DataCorruptionInfo) {
-			// i.String would add stack traces.
-			e.fail(&CorruptError{Dir: e.dir, Cause: fmt.Errorf("%s: %w", i.Path, i.Details)})
-		},
+		DataCorruption: e.Damage.metInTable,
 		DiskSlow: func(i pebble.DiskSlowInfo) {
 			e.rare.Warn("slow disk operation", zap.String("what", i.String()))
 		},

@@ -54,6 +54,9 @@ func (e *Engine) NewExport(r ids.RangeID) (*Export, error) {
 	if err == nil && !ok {
 		err = fmt.Errorf("storage: no replica of range %d to take a snapshot of", r)
 	}
+	if err == nil {
+		err = e.Damage.check(r, s.Descriptor.Span) // the block cache may hide it
+	}
 	if err != nil {
 		x.Close()
 		return nil, err

@@ -14,6 +14,7 @@ func (e *Engine) fail(err error) {
 	err = e.wrap(err)
 	if c := new(CorruptError); errors.As(err, &c) {
 		e.corruption.CompareAndSwap(nil, c)
+		err = c // a damageError would invite a retry
 	}
 	first := e.failed.CompareAndSwap(nil, &err)
 	e.markCorrupt()

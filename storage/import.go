@@ -9,7 +9,6 @@ import (
 	"hash/crc32"
 	"slices"
 
-	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/objstorage/objstorageprovider"
 	"github.com/cockroachdb/pebble/v2/sstable"
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -67,6 +66,9 @@ func (e *Engine) NewImport(r ids.RangeID, span ids.Span) (*Import, error) {
 	}
 	if span.Empty() {
 		return nil, fmt.Errorf("storage: import of range %d with empty span %v", r, span)
+	}
+	if err := e.Damage.check(r, span); err != nil {
+		return nil, err
 	}
 	i := &Import{e: e, r: r, span: span, keyed: new(bytes.Buffer), smallMax: smallSnapshotBytes.Get()}
 	i.stats = rangestats.NewBuilder(span)
@@ -255,6 +257,10 @@ func (i *Import) finish(s RangeState, destroy []ids.RangeID) error {
 	if d := dataSpan(s.Descriptor); !bytes.Equal(d.Start, i.span.Start) || !bytes.Equal(d.End, i.span.End) {
 		return i.malformed("span %v received for %v", i.span, s.Descriptor)
 	}
+	defer i.e.Damage.endInstall(i)
+	if err := i.e.Damage.beginInstall(i); err != nil {
+		return err
+	}
 	cleared := i.span
 	var gone []RangeState
 	own, had, err := i.e.Range(i.r)
@@ -328,10 +334,13 @@ func (i *Import) ingest(s RangeState, gone []RangeState, cleared ids.Span) error
 	if err := i.e.sync(); err != nil {
 		return err
 	}
+	excised := dataKeys(cleared)[0]
+	if err := i.e.Damage.checkEdges(excised); err != nil {
+		return err
+	}
 	ticket := i.e.index.beginReplace(cleared)
 	err := i.e.guard(func() error {
-		_, err := dbOf(i.e).IngestAndExcise(context.Background(), i.paths, nil, nil,
-			pebble.KeyRange{Start: appendPrefix(nil, cleared.Start), End: appendPrefix(nil, cleared.End)})
+		_, err := dbOf(i.e).IngestAndExcise(context.Background(), i.paths, nil, nil, excised)
 		return err
 	})
 	i.e.index.end(ticket, err)

@@ -251,6 +251,8 @@ func newCollector(e *Engine, name string) *collector {
 	add(gauge, "read_amplification", "Read amplification: tables that a read may have to search.", func(m *Metrics) float64 { return float64(m.ReadAmplification) })
 	add(gauge, "sync_p50_seconds", "Median duration of synced commits over the last minute.", func(m *Metrics) float64 { return m.SyncP50.Seconds() })
 	add(gauge, "sync_p99_seconds", "99th percentile duration of synced commits over the last minute.", func(m *Metrics) float64 { return m.SyncP99.Seconds() })
+	add(gauge, "corrupt_files", "Corrupt tables and blob files that await repair, or were found in the last 24 hours.",
+		func(*Metrics) float64 { return float64(len(e.Damage.Files())) })
 	return c
 }
 

@@ -28,6 +28,8 @@ type Engine struct {
 
 	// Progress says how far the directory's writes have come.
 	Progress Progress
+	// Damage tracks the corrupt blocks that the engine survives.
+	Damage *Damage
 
 	// IO has the latency of the disk, and the budget for background work on it.
 	IO *diskio.Disk
@@ -65,6 +67,7 @@ type Engine struct {
 	imports atomic.Uint64 // used in the names of imports' directories
 
 	flushing forcedFlush
+	started  atomic.Bool // Open has succeeded
 
 	failed     atomic.Pointer[error]        // set once, before onFatal is called
 	corruption atomic.Pointer[CorruptError] // the first one found while running
@@ -93,6 +96,7 @@ func Open(cfg Config) (*Engine, error) {
 	}
 	e.log = cfg.Logger.With(zap.String("engine", cfg.Name), zap.String("dir", cfg.Dir))
 	e.Format = &Format{e: e, raising: make(chan struct{}, 1)}
+	e.Damage = newDamage(e)
 	e.rare = seldom(e.log)
 	e.index = newKeyIndex(cfg.CacheBytes / indexCacheShare)
 	e.filling.run, e.tidying.run = e.fillIndex, e.tidyIndex
@@ -140,6 +144,8 @@ func Open(cfg Config) (*Engine, error) {
 	}
 	e.disk.opened.Store(true)
 	e.disk.tablesChanged()
+	e.started.Store(true)
+	e.Damage.resume()
 	e.compactions.release()
 	if !creating {
 		e.wake(&e.purging) // the last process may have stopped before it was idle
@@ -189,8 +195,11 @@ func (e *Engine) openPebble() error {
 	return e.wrap(err)
 }
 
-// start checks the format, and deletes files that a crash has left.
+// start locates known damage, checks the format, and deletes files that a crash has left.
 func (e *Engine) start(creating bool) error {
+	if err := e.Damage.scanReported(); err != nil {
+		return openError(e.dir, err)
+	}
 	v, ok, err := e.GetNodeValue(formatName)
 	switch {
 	case err != nil:
@@ -266,8 +275,13 @@ func (b *Batch) SetQuarantined(r ids.RangeID, replica ids.ReplicaID) {
 	b.set(b.key, strconv.AppendUint(nil, uint64(replica), 10))
 }
 
-// Quarantined reports whether SetQuarantined has recorded a replica.
+// Quarantined reports whether SetQuarantined has recorded a replica, or Damage affects it.
 func (e *Engine) Quarantined(r ids.RangeID, replica ids.ReplicaID) (bool, error) {
+	if e.Damage.pending() {
+		if s, ok, err := e.Range(r); err != nil || ok && e.Damage.Affects(s.Descriptor.Span) {
+			return err == nil, err
+		}
+	}
 	v, _, err := e.GetNodeValue(quarantineName(r))
 	return string(v) == strconv.FormatUint(uint64(replica), 10), err
 }

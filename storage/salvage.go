@@ -1,16 +1,11 @@
 package storage
 
 import (
-	"context"
 	"errors"
 	"io"
 	"io/fs"
 	"strings"
 
-	"github.com/cockroachdb/pebble/v2"
-	"github.com/cockroachdb/pebble/v2/cockroachkvs"
-	"github.com/cockroachdb/pebble/v2/sstable"
-	"github.com/cockroachdb/pebble/v2/sstable/blob"
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/pontoon-kv/pontoon/internal/sys/fsync"
 )
@@ -89,34 +84,4 @@ func (v *verifier) cutWALs() (cause, err error) {
 		}
 	}
 	return cause, nil
-}
-
-// failsOwnChecksums tells a damaged table, whose bad blocks no read can return, from a valid table that does
-// not belong here.
-func failsOwnChecksums(f vfs.FS, path string) bool {
-	file, err := f.Open(path)
-	if err != nil {
-		return false
-	}
-	readable, err := sstable.NewSimpleReadable(file)
-	if err == nil && isBlob(path) {
-		defer file.Close()
-		r, err := blob.NewFileReader(context.Background(), readable, blob.FileReaderOptions{})
-		if err == nil {
-			_, err = r.Layout() // the only method that reads every block
-		}
-		return pebble.IsCorruptionError(err)
-	}
-	var r *sstable.Reader
-	if err == nil {
-		r, err = sstable.NewReader(context.Background(), readable, sstable.ReaderOptions{
-			Comparer: &cockroachkvs.Comparer, KeySchemas: sstable.MakeKeySchemas(&cockroachkvs.KeySchema),
-		})
-	}
-	if err != nil {
-		_ = file.Close()
-		return pebble.IsCorruptionError(err)
-	}
-	defer r.Close()
-	return pebble.IsCorruptionError(r.ValidateBlockChecksums())
 }

@@ -38,7 +38,7 @@ func (e *Engine) markCorrupt() {
 type verifier struct {
 	fs  vfs.FS
 	dir string
-	// tolerateTable may be nil. It reports whether a table that fails its check can stay.
+	// tolerateTable reports whether a table that fails its check can stay.
 	tolerateTable func(name string) bool
 
 	// These are set by load.
@@ -49,8 +49,8 @@ type verifier struct {
 }
 
 // verify checks all files. It returns the checksums that still apply.
-func verify(f vfs.FS, dir string) (*sums, error) {
-	v := &verifier{fs: f, dir: dir}
+func verify(f vfs.FS, dir string, tolerateTable func(name string) bool) (*sums, error) {
+	v := &verifier{fs: f, dir: dir, tolerateTable: tolerateTable}
 	for _, check := range []func() error{v.checkMark, v.load, v.checkManifest, v.checkTables} {
 		if err := check(); err != nil {
 			return nil, err
@@ -198,7 +198,7 @@ func (v *verifier) checkTables() error {
 			delete(v.sums.tables, num)
 		case err != nil:
 			return err
-		case sum != v.sums.tables[num] && (v.tolerateTable == nil || !v.tolerateTable(name)):
+		case sum != v.sums.tables[num] && !v.tolerateTable(name):
 			return v.corrupt("%s has a checksum mismatch", name)
 		}
 	}

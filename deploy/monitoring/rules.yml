@@ -63,6 +63,14 @@ groups:
           summary: range replicas are inconsistent
           description: 'A replica on {{ $labels.instance }} was inconsistent with the majority of its range and was replaced.'
           runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/operate/troubleshooting.md#replicas-that-differ
+      - alert: PontoonTableCorrupt
+        expr: pontoon_storage_corrupt_files > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: a node has found a corrupt table
+          description: 'A table on {{ $labels.instance }} had a corrupt block. Check its disk, and that the replicas were replaced.'
+          runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/operate/troubleshooting.md#a-corrupt-table
       - alert: PontoonReplicaStopped
         expr: pontoon_raft_replicas_stopped > 0
         labels:

@@ -83,6 +83,21 @@ tests:
               summary: range replicas are inconsistent
               description: 'A replica on n1 was inconsistent with the majority of its range and was replaced.'
               runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/operate/troubleshooting.md#replicas-that-differ
+  - name: PontoonTableCorrupt
+    interval: 1m
+    input_series:
+      - series: 'pontoon_storage_corrupt_files{job="pontoon-etcd", instance="n1", engine="data"}'
+        values: 0x10 1x20
+    alert_rule_test:
+      - {alertname: PontoonTableCorrupt, eval_time: 9m}
+      - alertname: PontoonTableCorrupt
+        eval_time: 13m
+        exp_alerts:
+          - exp_labels: {instance: n1, job: pontoon-etcd, engine: data, severity: warning}
+            exp_annotations:
+              summary: a node has found a corrupt table
+              description: 'A table on n1 had a corrupt block. Check its disk, and that the replicas were replaced.'
+              runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/operate/troubleshooting.md#a-corrupt-table
   - name: PontoonReplicaStopped
     interval: 1m
     input_series:

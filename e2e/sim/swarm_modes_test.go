@@ -18,7 +18,9 @@ type mishap struct {
 	prepare func(*swarm) // adjusts the plan; may be nil
 }
 
-var swarmMishaps = []mishap{}
+var swarmMishaps = []mishap{
+	{name: "flipped-bits", run: (*swarmRun).flipBits},
+}
 
 // leanFeatures are those that cost little CPU time. The modes have no others, so that hundreds of seeds are affordable.
 var leanFeatures = map[string][]string{

@@ -11,7 +11,8 @@ import (
 
 // Quarantiner is a multiraft.StateMachine whose data may be found inconsistent with that of the other replicas.
 type Quarantiner interface {
-	// Quarantined reports whether the replica must not send snapshots. Any goroutine may call it.
+	// Quarantined reports whether the replica must neither send snapshots nor accept the leadership.
+	// Any goroutine may call it.
 	Quarantined() bool
 }
 

@@ -144,6 +144,9 @@ func (a *Agent) upgradeEngine() {
 	case a.InForce(catalog.FeatureBlobFiles):
 		err = a.engine.SeparateValues()
 	}
+	if err == nil && a.InForce(catalog.FeatureDiskChecks) {
+		err = a.engine.Damage.Enable()
+	}
 	if err != nil {
 		a.log.Warn("failed to upgrade the storage format; retrying with the next report", zap.Error(err))
 	}

@@ -36,6 +36,7 @@ var kindReference = []struct {
 		{"old-disk", "A node was started on [an old copy](troubleshooting.md#an-old-copy-of-a-disk) of its data directory"},
 		{"new-address", "The responding node waits for its [new peer address](scaling-and-membership.md#change-a-peer-address) to be admitted"},
 		{KindExpected, "A member has never started"},
+		{"replica-unreadable", "A replica has a [corrupt block](troubleshooting.md#a-corrupt-table), and awaits its replacement"},
 		{kindStopped, "A replica has [stopped](troubleshooting.md#a-stopped-replica)"},
 		{kindMissing, "A live node lacks one of its replicas"},
 		{KindFewReplicas, "A range is [under-replicated](troubleshooting.md#too-few-replicas)"},
@@ -51,6 +52,7 @@ var kindReference = []struct {
 	}},
 	{"Warnings and advice", [][2]string{
 		{kindDomainFatal, "Quorum [depends on one zone](cluster-health.md#fault-tolerance) or other failure domain"},
+		{"table-corrupt", "A node has found a [corrupt table](troubleshooting.md#a-corrupt-table) in the last 24 hours"},
 		{kindNearlyFull, "A disk or `--quota-backend-bytes` is 85% used, or has less than `freeMin` free"},
 		{kindShortOfSpace, "A node [sheds replicas](rebalancing.md#disk-space)"},
 		{kindShortfall, "A repair, decommission, rule or replication factor waits for disk space"},

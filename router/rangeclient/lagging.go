@@ -41,8 +41,9 @@ func (rd *reader) waitApplied(id ids.RangeID, index uint64) error {
 	rd.replicaCtx = deadlineContext{Context: &rd.ctx, at: time.Now().Add(timeout)}
 	defer rd.replicaCtx.release()
 	err := rd.client.ranges.WaitApplied(&rd.replicaCtx, id, index)
-	if _, missing := errors.AsType[*ids.WrongRangeError](err); missing {
-		// The route may be right all the same: a listed replica does not exist until its snapshot arrives.
+	if err != nil && ids.Retryable(err) {
+		// The route may be right all the same: a listed replica does not exist until its snapshot arrives, and a
+		// quarantined one serves nothing.
 		rd.lagging = append(rd.lagging, id)
 	}
 	if !IsContext(err) || rd.ctx.Err() != nil {

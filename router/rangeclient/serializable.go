@@ -60,7 +60,9 @@ func (rd *reader) serializable(attempt int) (*Route, ids.NodeID, error) {
 	failed, asked, err := rd.readAtClaims()
 	var unavailable *ids.UnavailableError
 	if err != nil && rd.req.Revision > 0 && errors.As(err, &unavailable) {
-		return nil, 0, rpctypes.ErrGRPCCompacted // the local replica has already removed this history
+		if st, _ := client.ranges.Status(unavailable.Range); ids.Revision(rd.req.Revision) < st.GCFloor {
+			return nil, 0, rpctypes.ErrGRPCCompacted // the local replica has already removed this history
+		}
 	}
 	return failed, asked, err
 }

@@ -231,21 +231,3 @@ func (cc claimChecker) refute(claims []removal.Claim) error {
 	}
 	return nil
 }
-
-// quarantineEvery is the time between two requests to remove a quarantined replica.
-const quarantineEvery = 30 * time.Second
-
-// runQuarantine has quarantined replicas removed, so that they are replaced. The check that finds one does so too, but
-// it may fail or be interrupted, and it does not know of the ranges that the replica splits into.
-func (n *Node) runQuarantine(ctx context.Context) {
-	for clock.Rest(ctx, quarantineEvery) {
-		for _, d := range n.ranges.Quarantined() {
-			attempt, cancel := context.WithTimeout(ctx, quorumTimeouts*n.cfg.ElectionTimeout)
-			_, err := n.frontend.client.ChangeRange(attempt, d.Span.Start,
-				&pontoonpb.ChangeReplicasRequest{Generation: uint64(d.Generation), Remove: []uint64{uint64(n.id.Node)}})
-			if cancel(); err != nil && ctx.Err() == nil {
-				n.log.Warn("failed to remove a quarantined replica; will retry", zap.Uint64("range", uint64(d.ID)), zap.Error(err))
-			}
-		}
-	}
-}

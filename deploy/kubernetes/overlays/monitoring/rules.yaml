@@ -74,6 +74,15 @@ spec:
       expr: increase(pontoon_range_corrupt_total[1h]) > 0
       labels:
         severity: critical
+    - alert: PontoonTableCorrupt
+      annotations:
+        description: A table on {{ $labels.instance }} had a corrupt block. Check its
+          disk, and that the replicas were replaced.
+        runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/operate/troubleshooting.md#a-corrupt-table
+        summary: a node has found a corrupt table
+      expr: pontoon_storage_corrupt_files > 0
+      labels:
+        severity: warning
     - alert: PontoonReplicaStopped
       annotations:
         description: A replica on {{ $labels.instance }} cannot read or apply its log,

@@ -1,0 +1,107 @@
+package node
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/problem"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/pontoon-kv/pontoon/proto/wire"
+	"go.uber.org/zap"
+)
+
+const (
+	// quarantineEvery is the least time between two requests to remove a quarantined replica.
+	quarantineEvery = 15 * time.Second
+	// handOverWithin is the time that a newly quarantined leader gets to pass the leadership on, before the first request.
+	handOverWithin = 2 * time.Second
+)
+
+const (
+	kindCorruptReplica = "replica-unreadable"
+	kindCorruptTable   = "table-corrupt"
+)
+
+// runQuarantine has quarantined replicas removed, so that they are replaced. The check that finds an inconsistent one does
+// so too, but it may fail or be interrupted, and it does not know of the ranges that the replica splits into.
+func (n *Node) runQuarantine(ctx context.Context) {
+	n.problems.Watch(func() []problem.Problem { return damageProblems(n) })
+	for rest := quarantineEvery; ; {
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(rest):
+		case <-n.data.Damage.Found():
+			clock.Sleep(ctx, handOverWithin)
+		}
+		began := time.Now()
+		for _, d := range n.ranges.Quarantined() {
+			if err := removeQuarantined(ctx, n, d); err != nil && ctx.Err() == nil {
+				n.log.Warn("failed to remove a quarantined replica; will retry", zap.Uint64("range", uint64(d.ID)), zap.Error(err))
+			}
+		}
+		rest = quarantineEvery + time.Since(began) // each attempt may read a whole range
+	}
+}
+
+// damageProblems reports the replicas that await repair. A warning remains afterwards, because a repair takes only seconds.
+func damageProblems(n *Node) []problem.Problem {
+	files := n.data.Damage.Files()
+	if len(files) == 0 {
+		return nil
+	}
+	found := []problem.Problem{{
+		Kind: kindCorruptTable, Warning: true, Text: "found a corrupt block in " + strings.Join(files, ", "),
+		Remedy: "check the disk, and replace the node if it happens again",
+	}}
+	var ranges []ids.RangeID
+	for _, d := range n.ranges.Quarantined() {
+		if n.data.Damage.Affects(d.Span) {
+			ranges = append(ranges, d.ID)
+		}
+	}
+	if len(ranges) == 0 {
+		return found
+	}
+	return append(found, problem.Problem{
+		Kind:   kindCorruptReplica,
+		Text:   fmt.Sprintf("the replica of range %d is corrupt and serves nothing (%d in total on this node)", slices.Min(ranges), len(ranges)),
+		Remedy: "it is replaced automatically if an intact replica is reachable; if this lasts, see the node's log",
+	})
+}
+
+func removeQuarantined(ctx context.Context, n *Node, d *ids.Descriptor) error {
+	if n.data.Damage.Affects(d.Span) {
+		if err := findIntactVoter(ctx, n, d.ID); err != nil {
+			return err
+		}
+	}
+	ctx, cancel := context.WithTimeout(ctx, quorumTimeouts*n.cfg.ElectionTimeout)
+	defer cancel()
+	_, err := n.frontend.client.ChangeRange(ctx, d.Span.Start,
+		&pontoonpb.ChangeReplicasRequest{Generation: uint64(d.Generation), Remove: []uint64{uint64(n.id.Node)}})
+	return err
+}
+
+// findIntactVoter returns nil once a voter has read all data of a range. The other replicas may have corrupt blocks that
+// nobody has met yet, and the local one may then have the last copy of those keys.
+func findIntactVoter(ctx context.Context, n *Node, id ids.RangeID) error {
+	check, err := n.CheckRange(ctx, id)
+	if err != nil {
+		return err
+	}
+	d := wire.DescriptorFromProto(check.Range)
+	if !slices.ContainsFunc(check.Replicas, func(h *pontoonpb.ReplicaHash) bool {
+		r, _ := d.On(ids.NodeID(h.Node))
+		return h.Error == "" && !r.Learner && !r.Leaving
+	}) {
+		return errors.New("no reachable voter can read all data of the range; start its other nodes, or restore a backup")
+	}
+	return nil
+}

@@ -1,0 +1,55 @@
+package sim
+
+import (
+	"context"
+	"testing/synctest"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/auth"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
+	"github.com/pontoon-kv/pontoon/storage/storagetest"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+)
+
+// blobFooterBytes is the end of a blob file, in which corruption stops the node.
+const blobFooterBytes = 38
+
+// flipBits corrupts any byte of a file with replicated data, and injects other faults during the repair. A run has so
+// few keys that one block holds most of a node's replicas.
+func (r *swarmRun) flipBits() {
+	r.sleepUpTo(2 * time.Second)
+	n := r.anyNode()
+	r.expect(repairedWithin, "the node has tables, and can repair them", func(ctx context.Context) error {
+		_, err := n.disk().Stat(n.dataDir() + "DAMAGE")
+		if err == nil {
+			_, err = call(auth.AsNode(ctx), n, func(ctx context.Context, p *node.Node) (*pb.DefragmentResponse, error) {
+				return p.Maintenance().Defragment(ctx, &pb.DefragmentRequest{})
+			})
+		}
+		return err
+	})
+	if r.rng.IntN(2) == 0 {
+		r.c.Kill(n.index)
+	}
+	synctest.Wait() // no file is being deleted
+	offset := -1
+	path := n.flipBit(func(content []byte) int {
+		if len(content) > blobFooterBytes && r.rng.IntN(3) > 0 {
+			offset = r.rng.IntN(len(content) - blobFooterBytes)
+		}
+		return offset
+	})
+	r.c.Heal()
+	r.c.Nemesis(4*time.Second, r.faults&^Stops) // an apply that meets the block stops a replica too
+	r.c.AwaitReady(ProgressWithin)
+	r.c.compareReplicas(r.anyNode().index)
+	r.awaitSteps()
+	r.expect(repairedWithin, "the replicas are in place", r.caughtUp)
+
+	// Later episodes may leave this node with the last replica, so a bit that nobody has read must not stay.
+	r.c.Kill(n.index)
+	if _, err := n.disk().Stat(path); path != "" && err == nil {
+		r.c.must(storagetest.Flip(n.disk(), path, offset))
+	}
+	r.c.Heal()
+}

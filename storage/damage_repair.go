@@ -1,0 +1,218 @@
+package storage
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"go.uber.org/zap"
+)
+
+// repairRetry is the pause after a step of a repair has failed.
+const repairRetry = time.Second
+
+// localKeys are the node's own records, and Raft's state and logs. No other replica has a copy of them.
+var localKeys = pebble.KeyRange{Start: []byte{classNode, 0}, End: []byte{classKeyed, 0}}
+
+// resume continues the repairs, if there are any. It is called whenever keys may have changed their owner.
+func (d *Damage) resume() {
+	if d.pending() {
+		d.e.wake(&d.repairing)
+	}
+}
+
+// repair takes all reported files as far as it can. It is the only writer of damagedFile.keys.
+func (d *Damage) repair(ctx context.Context) {
+	err := d.scanReported()
+	if errors.As(err, new(*CorruptError)) {
+		d.e.fail(err)
+		return
+	}
+	d.mu.Lock()
+	notify := d.notify
+	d.mu.Unlock()
+	if notify != nil {
+		notify()
+	}
+	if err = errors.Join(err, d.exciseUnowned(ctx)); err == nil {
+		err = d.save()
+	}
+	if d.finish() {
+		d.e.wake(&d.rewriting)
+	}
+	if err != nil && pause(ctx, repairRetry) {
+		d.e.rare.Warn("failed to repair a corrupt table; will retry", zap.Error(err))
+		d.e.wake(&d.repairing)
+	}
+}
+
+// scanReported locates the damage in the files with new reports. A *CorruptError means that it cannot be repaired.
+func (d *Damage) scanReported() error {
+	for _, name := range d.names(func(f *damagedFile) bool { return f.scanned < len(f.causes) }) {
+		d.mu.Lock()
+		f := d.files[name]
+		causes := f.causes
+		d.mu.Unlock()
+		keys, err := locateDamage(d.e, name)
+		if err == nil && len(keys) > 0 {
+			err = d.checkRepairable(name, keys)
+		}
+		if err != nil {
+			return err
+		}
+		d.mu.Lock()
+		f.scanned, f.keys = len(causes), keys
+		if len(keys) > 0 {
+			f.found = time.Now()
+		}
+		d.mu.Unlock()
+		if len(keys) > 0 {
+			d.e.log.Error("found a corrupt block; the replicas that it holds will be replaced; check the disk",
+				zap.String("file", name), zap.String("cause", causes[len(causes)-1]))
+			select {
+			case d.found <- struct{}{}:
+			default:
+			}
+		}
+	}
+	return nil
+}
+
+// checkRepairable returns a *CorruptError unless replacing replicas is the remedy for a file's damaged keys.
+func (d *Damage) checkRepairable(name string, keys []pebble.KeyRange) error {
+	if slices.ContainsFunc(keys, overlaps(localKeys)) {
+		return d.e.corrupt("%s has a checksum mismatch in Raft's state or log", name)
+	}
+	if others := d.Files(); len(others) >= damagedFilesMax && !slices.Contains(others, name) {
+		return d.e.corrupt("%s has a checksum mismatch, and so had %s", name, strings.Join(others, ", "))
+	}
+	states, err := d.e.Ranges()
+	for i := range states {
+		if desc := states[i].Descriptor; len(desc.Replicas) == 1 && holdsAny(dataSpan(desc), keys) {
+			return d.e.corrupt("%s has a checksum mismatch in the only replica of range %d", name, desc.ID)
+		}
+	}
+	return err
+}
+
+// exciseUnowned removes the damaged keys that belong to no replica. They are deleted already, but a compaction would
+// have to read them to drop them.
+func (d *Damage) exciseUnowned(ctx context.Context) error {
+	damaged := d.keys()
+	if len(damaged) == 0 {
+		return nil
+	}
+	// In this order: a snapshot that is not in the first list is either stored by now, or will find the damage.
+	d.mu.Lock()
+	owned := slices.Collect(maps.Values(d.installing))
+	d.mu.Unlock()
+	states, err := d.e.Ranges()
+	if err != nil {
+		return err
+	}
+	for i := range states {
+		owned = append(owned, dataSpan(states[i].Descriptor))
+	}
+	for _, keys := range damaged {
+		if !slices.ContainsFunc(owned, func(s ids.Span) bool { return holdsAny(s, []pebble.KeyRange{keys}) }) {
+			err = errors.Join(err, d.excise(ctx, keys))
+		}
+	}
+	return err
+}
+
+func (d *Damage) excise(ctx context.Context, keys pebble.KeyRange) error {
+	e := d.e
+	// The flush makes the removal of the replicas durable before the excision is.
+	if err := errors.Join(e.Flush(), d.checkEdges(keys)); err != nil {
+		return err
+	}
+	if err := e.guard(func() error { return dbOf(e).Excise(ctx, keys) }); err != nil {
+		return err
+	}
+	if err := e.Flush(); err != nil { // Pebble may have queued the excision behind a memtable
+		return err
+	}
+	d.mu.Lock()
+	for _, f := range d.files {
+		f.keys = slices.DeleteFunc(f.keys, overlaps(keys))
+	}
+	d.mu.Unlock()
+	e.log.Info("removed a corrupt block; its ranges can have replicas on this node again")
+	return nil
+}
+
+// finish releases whatever waits for files that need no more repair, and reports whether there were any.
+func (d *Damage) finish() (finished bool) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	for _, f := range d.files {
+		if f.pending() && f.scanned == len(f.causes) && len(f.keys) == 0 {
+			close(f.repaired)
+			f.repaired, f.causes, f.scanned, finished = nil, nil, 0, true
+		}
+	}
+	return finished
+}
+
+// rewrite compacts the intact rest of the repaired files, which deletes them. Nothing depends on its success.
+func (d *Damage) rewrite(ctx context.Context) {
+	if !pause(ctx, reclaimDelay) {
+		return
+	}
+	var tables []pebble.KeyRange
+	repaired := d.names(func(f *damagedFile) bool { return !f.pending() })
+	err := eachTable(d.e, func(t *liveTable) error {
+		if slices.ContainsFunc(repaired, t.uses) {
+			tables = append(tables, t.keys)
+		}
+		return nil
+	})
+	ctx, cancel := context.WithTimeout(ctx, reclaimTimeout)
+	defer cancel()
+	if err == nil {
+		err = d.e.rewrite(ctx, disjoint(tables))
+	}
+	if err != nil && ctx.Err() == nil {
+		d.e.rare.Warn("failed to delete a repaired table; it stays until a compaction reaches it", zap.Error(err))
+	}
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	maps.DeleteFunc(d.files, func(_ string, f *damagedFile) bool { return !f.pending() && !f.recent() })
+}
+
+// beginInstall rejects a snapshot of damaged keys, and keeps its span from being excised. endInstall must follow.
+func (d *Damage) beginInstall(i *Import) error {
+	d.mu.Lock()
+	d.installing[i] = i.span
+	d.mu.Unlock()
+	return d.check(i.r, i.span)
+}
+
+func (d *Damage) endInstall(i *Import) {
+	d.mu.Lock()
+	delete(d.installing, i)
+	d.mu.Unlock()
+	d.resume()
+}
+
+// checkEdges reads the blocks at which Pebble will cut tables to excise some keys, because corruption that it meets
+// there fails the engine; see metInTable.
+func (d *Damage) checkEdges(keys pebble.KeyRange) error {
+	if !d.enabled.Load() {
+		return nil
+	}
+	return eachTable(d.e, func(t *liveTable) error {
+		err := t.seekEdges(keys)
+		if isBadBlock(err) {
+			d.report(t.name, err)
+			return damageError{&CorruptError{Dir: d.e.dir, Cause: err}}
+		}
+		return err
+	})
+}
