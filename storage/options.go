@@ -10,6 +10,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/sstable"
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/pontoon-kv/pontoon/internal/diskio"
+	"github.com/pontoon-kv/pontoon/internal/sys/fdlimit"
 	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"go.uber.org/zap"
 )
@@ -118,7 +119,7 @@ func newOptions(e *Engine, cfg Config) *pebble.Options {
 		L0CompactionThreshold: 2,
 		L0StopWritesThreshold: diskio.StallDepth,
 		LBaseMaxBytes:         max(int64(baseLevelBytes.Get()), int64(cfg.MemTableBytes)),
-		MaxOpenFiles:          4096,
+		MaxOpenFiles:          int(fdlimit.Get().Tables),
 		CompactionConcurrencyRange: func() (int, int) {
 			return 1, cfg.MaxCompactions
 		},

@@ -7,31 +7,19 @@ import (
 	"sync/atomic"
 
 	"github.com/pontoon-kv/pontoon/internal/peer/tlsserve"
+	"github.com/pontoon-kv/pontoon/internal/sys/fdlimit"
 	"github.com/pontoon-kv/pontoon/internal/sys/rawio"
 	"go.uber.org/zap"
 )
 
-// Connections take file descriptors. If the engine gets none for its next log file, it ends the process. So
-// connections are limited: the engine keeps at least ownFiles descriptors, or half of a very low limit.
-const (
-	ownFiles    = 150     // as many as etcd reserves
-	ownFilesMax = 5000    // the engine never opens more
-	connsMax    = 1 << 20 // if the system has no limit
-	// MonitorConns are additional connections for the URLs that only serve monitoring. A node without free
-	// client connections must still be able to report that.
-	MonitorConns = 16
-)
+// MonitorConns are additional connections for the URLs that only serve monitoring. A node without free
+// client connections must still be able to report that.
+const MonitorConns = 16
 
 // ConnLimits returns how many connections clients and other nodes may have in this process.
-func ConnLimits() (clients, peers int64) { return connLimits(fileLimit()) }
-
-// connLimits returns how many connections clients and other nodes may have, if the process may open that many
-// files.
-func connLimits(files uint64) (clients, peers int64) {
-	n := int64(min(files, connsMax))
-	own := min(max(ownFiles, n/4), ownFilesMax, n/2)
-	peers = min(own/3, n/8)
-	return n - own, max(peers, 1)
+func ConnLimits() (clients, peers int64) {
+	s := fdlimit.Get()
+	return s.Clients, s.Peers
 }
 
 // Limit counts the connections of several listeners together.

@@ -10,16 +10,6 @@ import (
 	"go.uber.org/zap/zaptest/observer"
 )
 
-// TestConnLimits: the engine keeps file descriptors at every limit. Most of a large limit is for clients.
-func TestConnLimits(t *testing.T) {
-	for files, least := range map[uint64]int64{64: 32, 300: 150, 1024: 700, 1 << 16: 60_000, 1 << 63: 1_000_000} {
-		clients, peers := connLimits(files)
-		if own := int64(min(files, connsMax)) - clients - peers; clients < least || peers < 1 || own < min(int64(files/3), 100) {
-			t.Errorf("of %d files: %d for clients, %d for nodes", files, clients, peers)
-		}
-	}
-}
-
 // TestTooManyConnections: the third client is refused until another one disconnects. Monitoring can still
 // connect.
 func TestTooManyConnections(t *testing.T) {

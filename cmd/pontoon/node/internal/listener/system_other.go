@@ -4,7 +4,5 @@ package listener
 
 import "errors"
 
-func fileLimit() uint64 { return connsMax }
-
 // ReusePort fails: this system has no SO_REUSEPORT.
 func ReusePort(uintptr) error { return errors.ErrUnsupported }
