@@ -33,7 +33,8 @@ type conn struct {
 	nc     net.Conn
 	ctx    context.Context // carries the peer's identity, and ends with the connection
 	cancel context.CancelFunc
-	frames atomic.Uint64 // number of frames read so far
+	opened time.Time
+	heard  atomic.Int64 // when the client last sent anything, as a time.Duration since opened
 	sender *intake.Sender
 
 	// These belong to the reader.
@@ -66,7 +67,7 @@ type block struct {
 }
 
 func newConn(s *Server, nc net.Conn, info credentials.AuthInfo) *conn {
-	c := &conn{srv: s, nc: nc, r: reader{from: nc}, calls: map[uint32]*call{}}
+	c := &conn{srv: s, nc: nc, opened: time.Now(), r: reader{from: nc}, calls: map[uint32]*call{}}
 	c.changed.L, c.lanes, c.sender = &c.mu, map[laneKey]*lane{}, s.cfg.Intake.NewSender()
 	c.ctx, c.cancel = context.WithCancel(peer.NewContext(context.Background(), &peer.Peer{
 		Addr: nc.RemoteAddr(), LocalAddr: nc.LocalAddr(), AuthInfo: info,
@@ -140,7 +141,6 @@ func (c *conn) read() error {
 		if first && (f.kind != http2.FrameSettings || f.flags.Has(http2.FlagSettingsAck)) {
 			return breaks(http2.ErrCodeProtocol, "the first frame is not SETTINGS")
 		}
-		c.frames.Add(1)
 		if err := c.handle(f, b[frameHeader:]); err != nil {
 			return err
 		}
@@ -151,11 +151,16 @@ func (c *conn) read() error {
 // peek returns the next n bytes. Before it waits for the client, it has pending frames written, because the
 // client may be waiting for them.
 func (c *conn) peek(n int) ([]byte, error) {
-	if c.wakes && len(c.r.unread) < n {
+	if len(c.r.unread) >= n {
+		return c.r.peek(n)
+	}
+	if c.wakes {
 		c.wakes = false
 		c.flushLater() // the reader must not block in a write: the client may itself be blocked writing
 	}
-	return c.r.peek(n)
+	b, err := c.r.peek(n)
+	c.heard.Swap(int64(time.Since(c.opened))) // unlike Store, it also orders the reader after tests that inspect it
+	return b, err
 }
 
 // throttle blocks the reader while a client does not even read headers and control frames, or has canceled many calls

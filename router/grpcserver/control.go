@@ -198,27 +198,27 @@ func (p *pingPolicy) allow(least time.Duration, calls int, spoke bool, now time.
 	return p.strikes <= strikesMax
 }
 
-// keepAlive pings the client when it has been silent for long, and ends the connection if it stays silent.
+// keepAlive pings the client when it has been silent for Keepalive.Time, and ends the connection if it stays silent.
 func (c *conn) keepAlive() *time.Timer {
 	k := c.srv.cfg.Keepalive
-	var seen uint64
-	waits := false
+	var pinged time.Duration // since c.opened
 	var t *time.Timer
 	t = time.AfterFunc(math.MaxInt64, func() {
-		frames := c.frames.Load()
-		switch {
+		heard, now := time.Duration(c.heard.Load()), time.Since(c.opened)
+		switch waits := pinged > heard; {
 		case c.ctx.Err() != nil:
-		case frames != seen:
-			seen, waits = frames, false
-			t.Reset(k.Time)
-		case waits:
+		case waits && now-pinged >= k.Timeout:
 			c.fail(errors.New("keepalive ping timed out"))
+		case waits: // if the response arrives, the next ping may be due before the timeout
+			t.Reset(min(k.Time, k.Timeout-(now-pinged)))
+		case now-heard < k.Time:
+			t.Reset(k.Time - (now - heard))
 		default:
-			waits = true
+			pinged = now
 			c.mu.Lock()
 			c.out = appendPing(c.out, 0, make([]byte, 8))
 			c.mu.Unlock()
-			t.Reset(k.Timeout)
+			t.Reset(min(k.Time, k.Timeout))
 			c.flush()
 		}
 	})

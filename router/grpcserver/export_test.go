@@ -17,7 +17,7 @@ func (s *Server) Buffered() (bytes, calls int) {
 			}
 		}
 		c.mu.Unlock()
-		c.frames.Add(0) // orders these reads before the reader's next frame, for the race detector
+		c.heard.Add(0) // orders these reads before the reader's next frame, for the race detector
 	}
 	return bytes, calls
 }
