@@ -24,8 +24,8 @@ type trusts struct {
 	client, peer *tlsserve.Trust
 }
 
-func newTrust(info *tlsinfo.TLSInfo, log *zap.Logger) (*tlsserve.Trust, error) {
-	return tlsserve.NewTrust(info.TrustedCAFile, info.CRLFile, log)
+func newTrust(info *tlsinfo.TLSInfo, log *zap.Logger, ownFiles ...string) (*tlsserve.Trust, error) {
+	return tlsserve.NewTrust(info.TrustedCAFile, info.CRLFile, log, ownFiles...)
 }
 
 // clientListenerTLS returns the TLS configuration of the client, HTTP and metrics listeners.
@@ -48,7 +48,8 @@ func (c *Config) peerDialTLS(log *zap.Logger) (*tls.Config, *tlsserve.Trust, err
 	}
 	// A self-signed certificate encrypts, but other nodes cannot verify it.
 	base.InsecureSkipVerify = base.InsecureSkipVerify || c.PeerAutoTLS
-	trust, err := newTrust(&c.PeerTLS, log)
+	own := slices.DeleteFunc([]string{c.PeerTLS.CertFile, c.PeerTLS.ClientCertFile}, func(file string) bool { return file == "" })
+	trust, err := newTrust(&c.PeerTLS, log, own...)
 	return base, trust, err
 }
 

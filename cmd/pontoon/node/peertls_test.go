@@ -220,14 +220,22 @@ func TestPeerRevocationAndRotation(t *testing.T) {
 
 	next := newCA(t, "new", 30)
 	writeTLSFile(t, files.TrustedCAFile, next.text)
-	separated("CA removed")
 	writeTLSFile(t, n2.cfg.PeerTLS.TrustedCAFile, next.text)
-	for _, id := range []*identityFiles{id1, id2} {
-		renewed := next.node(id.cert.Subject.CommonName)
-		writeTLSFile(t, id.keyFile, checked(os.ReadFile(renewed.keyFile)))
-		writeTLSFile(t, id.file, renewed.text)
+	if err := n1.trust.peer.Enforce(); err == nil || !n1.trust.peer.CAs()[0].Equal(ca.cert) {
+		t.Fatalf("a CA file that arrives before the certificates must only cause a warning: %v", err)
 	}
+	awaitTLS(t, "the nodes stay connected", connected)
+	next.reissue(t, id1)
+	separated("CA removed")
+	next.reissue(t, id2)
 	awaitTLS(t, "the nodes connect with the new CA", connected)
+}
+
+// reissue replaces the files of a node's certificate.
+func (ca *identityFiles) reissue(t *testing.T, id *identityFiles) {
+	renewed := ca.node(id.cert.Subject.CommonName)
+	writeTLSFile(t, id.keyFile, checked(os.ReadFile(renewed.keyFile)))
+	writeTLSFile(t, id.file, renewed.text)
 }
 
 // TestBadCRL: a node does not start with a bad CRL, and a running one keeps the last good list.
@@ -299,7 +307,8 @@ func TestSerialNumberOfCA(t *testing.T) {
 // TestClientCARotation follows the documented procedure, and checks what the expiry metric is computed from.
 func TestClientCARotation(t *testing.T) {
 	old, next := newCA(t, "old", 1), newCA(t, "new", 3650)
-	c := secured(t, old, old.node("n1"))
+	own := old.node("n1")
+	c := secured(t, old, own)
 	n := start(t, c)
 	file := c.ClientTLS.TrustedCAFile
 	both := slices.Concat(next.text, old.text)
@@ -312,7 +321,9 @@ func TestClientCARotation(t *testing.T) {
 		{both[:len(both)-99], []*identityFiles{old, next}},
 		{next.text, []*identityFiles{next}},
 	} {
-		writeTLSFile(t, file, step.text)
+		if writeTLSFile(t, file, step.text); bytes.Equal(step.text, both) {
+			next.reissue(t, own)
+		}
 		for _, ca := range []*identityFiles{old, next} {
 			if _, err := handshake(t, n.ClientAddr(), "h2", ca.node("alice")); (err == nil) != slices.Contains(step.trusted, ca) {
 				t.Errorf("step %d, a client of %s: %v", i, ca.cert.Subject, err)

@@ -103,6 +103,16 @@ func (a *authorities) has(c *x509.Certificate) bool {
 	})
 }
 
+// verify checks a certificate, which is followed by its intermediates.
+func (a *authorities) verify(chain []*x509.Certificate) error {
+	o := x509.VerifyOptions{Roots: a.pool, Intermediates: x509.NewCertPool(), KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageAny}}
+	for _, c := range chain[1:] {
+		o.Intermediates.AddCert(c)
+	}
+	_, err := chain[0].Verify(o)
+	return err
+}
+
 // revocations is a parsed CRL file.
 type revocations struct {
 	text    []byte

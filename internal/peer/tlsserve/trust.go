@@ -27,6 +27,7 @@ const reloadEvery = 5 * time.Second
 // last valid content still applies.
 type Trust struct {
 	caFile, crlFile string
+	ownFiles        []string
 	log             *zap.Logger
 
 	cas     atomic.Pointer[authorities] // nil without a CA file
@@ -42,9 +43,10 @@ type credential struct {
 	chains [][]*x509.Certificate // none if it was not verified
 }
 
-// NewTrust loads the files. Either name may be empty.
-func NewTrust(caFile, crlFile string, log *zap.Logger) (*Trust, error) {
-	t := &Trust{caFile: caFile, crlFile: crlFile, log: Limited(log), conns: map[*rawConn]credential{}}
+// NewTrust loads the files. Either name may be empty. ownFiles are certificates of this node that others verify with
+// the same CAs. A new CA file takes effect only once it accepts them.
+func NewTrust(caFile, crlFile string, log *zap.Logger, ownFiles ...string) (*Trust, error) {
+	t := &Trust{caFile: caFile, crlFile: crlFile, ownFiles: ownFiles, log: Limited(log), conns: map[*rawConn]credential{}}
 	if err := t.reload(); err != nil {
 		return nil, err
 	}
@@ -74,8 +76,33 @@ func (t *Trust) reloadCAs() error {
 	if err != nil {
 		return fmt.Errorf("invalid CA file %s: %w", t.caFile, err)
 	}
+	if old != nil {
+		if err := t.checkOwn(old, next); err != nil {
+			return err
+		}
+	}
 	if t.cas.CompareAndSwap(old, next) && old != nil {
 		t.log.Info("reloaded the CA file", zap.String("file", t.caFile), zap.Int("certificates", len(next.certs)))
+	}
+	return nil
+}
+
+// checkOwn returns an error if a change of CAs would lock this node out. All nodes usually get the same file, so
+// enforcing it would close every connection in the cluster.
+func (t *Trust) checkOwn(old, next *authorities) error {
+	for _, file := range t.ownFiles {
+		var chain []*x509.Certificate
+		text, err := os.ReadFile(file)
+		if err == nil {
+			chain, err = ParseCertificates(text)
+		}
+		if err != nil {
+			return fmt.Errorf("failed to check %s against the new CA file %s: %w", file, t.caFile, err)
+		}
+		if err := next.verify(chain); err != nil && old.verify(chain) == nil {
+			return fmt.Errorf("the new CA file %s rejects this node's certificate %s: %w; "+
+				"list both the old and the new CA in it until all certificates are replaced", t.caFile, file, err)
+		}
 	}
 	return nil
 }
