@@ -37,7 +37,7 @@ type conn struct {
 	ready atomic.Bool
 	// These are guarded by nodes.mu.
 	stream *stream // nil: none takes calls
-	retry  int64   // when another stream may be opened, in Unix nanoseconds; never: not on this connection
+	retry  int64   // when another stream may be opened (see monotonic); never: not on this connection
 }
 
 // watchedConn is what the round robin uses. It sees which connections there are.

@@ -24,6 +24,11 @@ const (
 	never = math.MaxInt64
 )
 
+var processStart = time.Now()
+
+// monotonic returns a time in Unix nanoseconds, as if the wall clock had never stepped since the process started.
+func monotonic(t time.Time) int64 { return processStart.UnixNano() + int64(t.Sub(processStart)) }
+
 // nodes has the connections and streams of a grpc.ClientConn. It is its balancer: so it is made and closed
 // with it.
 type nodes struct {
@@ -34,7 +39,7 @@ type nodes struct {
 	ranges            ranges
 	streams           atomic.Pointer[[]*stream] // replaced under mu
 	next              atomic.Uint32             // for turns
-	explored          atomic.Int64              // before this time no stream is opened; Unix nanoseconds
+	explored          atomic.Int64              // before this time no stream is opened; see monotonic
 
 	mu      sync.Mutex
 	conns   map[balancer.SubConn]*conn // guarded by mu
@@ -76,7 +81,7 @@ func (n *nodes) choose(r *request, now time.Time) *stream {
 		r.leader = n.ranges.leader(r.key)
 	}
 	// Each node gets a stream, so that there is one when the leader changes or falls silent.
-	if now.UnixNano() >= n.explored.Load() {
+	if monotonic(now) >= n.explored.Load() {
 		n.explore(now)
 	}
 	all := *n.streams.Load()
@@ -99,12 +104,12 @@ func (n *nodes) choose(r *request, now time.Time) *stream {
 func (n *nodes) explore(now time.Time) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.explored.Store(now.Add(retryAfter).UnixNano())
+	n.explored.Store(monotonic(now.Add(retryAfter)))
 	if n.opening || n.closed {
 		return
 	}
 	for _, c := range n.conns {
-		if c.ready.Load() && (c.stream == nil || c.stream.full.Load()) && now.UnixNano() >= c.retry {
+		if c.ready.Load() && (c.stream == nil || c.stream.full.Load()) && monotonic(now) >= c.retry {
 			n.opening = true
 			n.wg.Go(func() { n.open(c) })
 			return
@@ -152,7 +157,7 @@ func (n *nodes) failed(c *conn, err error) {
 	defer n.mu.Unlock()
 	n.opening = false
 	n.explored.Store(0)
-	if c.retry = time.Now().Add(retryAfter).UnixNano(); status.Code(err) == codes.Unimplemented {
+	if c.retry = monotonic(time.Now().Add(retryAfter)); status.Code(err) == codes.Unimplemented {
 		c.retry = never
 	}
 }
@@ -164,7 +169,7 @@ func (n *nodes) remove(s *stream) {
 	if s.conn.stream != s {
 		return // that has been done
 	}
-	s.conn.stream, s.conn.retry = nil, time.Now().Add(retryAfter).UnixNano()
+	s.conn.stream, s.conn.retry = nil, monotonic(time.Now().Add(retryAfter))
 	left := without(*n.streams.Load(), s)
 	n.streams.Store(&left)
 }

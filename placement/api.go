@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/peer/walltime"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
@@ -53,6 +54,7 @@ type Config struct {
 	// Engine is the placement group's own small engine, prepared by InitEngine.
 	Engine *storage.Engine
 	Clock  clock.Clock
+	Wall   *walltime.Clock // for pins and events; nil: the machine's clock
 	// LeaseDuration is D (default 1 s, the election timeout). A new sequencer waits that long for a silent
 	// predecessor.
 	LeaseDuration time.Duration
@@ -82,6 +84,7 @@ type ClientConfig struct {
 	Nodes []ids.NodeID
 	// Local is this node's own placement replica, or nil.
 	Local *Service
+	Wall  *walltime.Clock // as in Config
 	// LeaseDuration is D, as in Config. An exchange without an answer for 2·D ends its session. A Join that
 	// finds no sequencer for 5·D fails.
 	LeaseDuration time.Duration

@@ -197,7 +197,7 @@ func (s *Service) clusterOf(ranges []*ids.Descriptor) *balancer.Cluster {
 		st.mu.Unlock()
 	}
 	st.markFailed(c)
-	applyPins(c, jobs, time.Now())
+	applyPins(c, jobs, s.cfg.Wall.Now())
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	for _, n := range nodes {

@@ -183,7 +183,7 @@ func (s *Service) describeNodes(c *balancer.Cluster, out *pontoonpb.PlanReply) {
 	out.Unfinished = s.mu.catalog.Unfinished()
 	s.mu.Unlock()
 	for _, j := range jobs {
-		if _, _, over := jobStep(c, j); over == "" { // a job that has ended is removed by the next plan
+		if _, _, over := jobStep(c, j, s.cfg.Wall.Agreed()); over == "" { // a job that has ended is removed by the next plan
 			out.Jobs = append(out.Jobs, catalog.JobToProto(j))
 		}
 	}

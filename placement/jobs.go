@@ -33,7 +33,7 @@ func (s *Service) jobSteps(c *balancer.Cluster) (steps []balancer.Step) {
 		claim(r)
 	}
 	for _, j := range jobs {
-		r, step, over := jobStep(c, j)
+		r, step, over := jobStep(c, j, s.cfg.Wall.Agreed())
 		if j.Kind == catalog.JobScatter {
 			ranges, _ := rangesIn(c, j.Span())
 			if repairsWait || slices.ContainsFunc(ranges, func(r *balancer.Range) bool { return losesVoter(c, r) }) {
@@ -59,7 +59,7 @@ func (s *Service) jobSteps(c *balancer.Cluster) (steps []balancer.Step) {
 			take(r, step)
 		}
 	}
-	for r, node := range applyPins(c, jobs, time.Now()) {
+	for r, node := range applyPins(c, jobs, s.cfg.Wall.Now()) {
 		if step := returnLeader(c, r, node); step != nil {
 			take(r, step)
 		}
@@ -91,7 +91,7 @@ func (s *Service) claimIfMoving(c *balancer.Cluster, id ids.RangeID) {
 	scatters := s.reports.scatters
 	s.reports.mu.Unlock()
 	for _, j := range jobs {
-		r, _, over := jobStep(c, j)
+		r, _, over := jobStep(c, j, s.cfg.Wall.Agreed())
 		if plan := scatters[j.ID]; plan != nil && plan.Moves[id] != nil {
 			r = rangeOf(c, id)
 		}
@@ -102,9 +102,10 @@ func (s *Service) claimIfMoving(c *balancer.Cluster, id ids.RangeID) {
 }
 
 // jobStep returns the next step of a move or a merge, and its range. If a job has ended, over is the reason.
-func jobStep(c *balancer.Cluster, j catalog.Job) (r *balancer.Range, step *balancer.Step, over string) {
+// agreed is the time, or zero if the nodes do not agree on it.
+func jobStep(c *balancer.Cluster, j catalog.Job, agreed time.Time) (r *balancer.Range, step *balancer.Step, over string) {
 	switch {
-	case j.IsPin() && !j.Until.After(time.Now()):
+	case j.IsPin() && !agreed.IsZero() && !pinHolds(j, agreed):
 		return nil, nil, "the pin has expired"
 	case j.Kind == catalog.JobPinLeader && (nodeOf(c, j.To) == nil || nodeOf(c, j.To).State == balancer.Gone):
 		return nil, nil, "the node has been removed"

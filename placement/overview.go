@@ -64,10 +64,9 @@ func (s *Service) look(c *balancer.Cluster, plan *balancer.Plan, work balancer.W
 	if history == nil {
 		return // this replica does not lead any more
 	}
-	now := time.Now()
 	state := s.known()
 	s.findings.find(state)
-	value := st.addEvents(c.Now, now, history.Update(state, now))
+	value := st.addEvents(c.Now, s.cfg.Wall.Agreed(), history.Update(state, s.cfg.Wall.Now()))
 	if value == nil {
 		return
 	}
@@ -227,7 +226,7 @@ func (s *Service) knownAs(current bool) *overview.State {
 		})
 	}
 	for _, j := range jobs {
-		if _, _, over := jobStep(&c, j); over == "" { // a job that has ended is removed by the next plan
+		if _, _, over := jobStep(&c, j, s.cfg.Wall.Agreed()); over == "" { // a job that has ended is removed by the next plan
 			out.Jobs = append(out.Jobs, catalog.JobToProto(j))
 		}
 	}

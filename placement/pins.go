@@ -8,6 +8,7 @@ import (
 	"sort"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/peer/walltime"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -35,13 +36,19 @@ func rangesIn(c *balancer.Cluster, span ids.Span) (ranges []*balancer.Range, nex
 	return ranges, next
 }
 
+// pinHolds reports whether a job is a pin that has not expired. One that was created in the future would last for as
+// long as its clock was ahead, so it counts as expired.
+func pinHolds(j catalog.Job, now time.Time) bool {
+	return j.Until.After(now) && !walltime.Ahead(j.Created, now)
+}
+
 // applyPins marks the pinned ranges of a snapshot, and returns the nodes on which leaders are pinned. Jobs are
 // sorted by age, so the newest of two overlapping pins wins.
 func applyPins(c *balancer.Cluster, jobs []catalog.Job, now time.Time) map[*balancer.Range]ids.NodeID {
 	leaders := map[*balancer.Range]ids.NodeID{}
 	short := func(r ids.ReplicaDesc) bool { return shortOfSpace(c, nodeOf(c, r.Node)) }
 	for _, j := range jobs {
-		if !j.Until.After(now) {
+		if !pinHolds(j, now) {
 			continue
 		}
 		ranges, next := rangesIn(c, j.Span())
@@ -103,7 +110,7 @@ func returnLeader(c *balancer.Cluster, r *balancer.Range, to ids.NodeID) *balanc
 func (c *Client) PinnedLeaders(ctx context.Context) (spans []ids.Span, err error) {
 	r, err := c.query(ctx, &pontoonpb.BookQuery{Jobs: true})
 	for _, m := range r.GetJobs() {
-		if j := catalog.JobFromProto(m); j.Kind == catalog.JobPinLeader && j.To == c.cfg.Node && j.Until.After(time.Now()) {
+		if j := catalog.JobFromProto(m); j.Kind == catalog.JobPinLeader && j.To == c.cfg.Node && pinHolds(j, c.cfg.Wall.Now()) {
 			spans = append(spans, j.Span())
 		}
 	}

@@ -66,12 +66,22 @@ func TestPins(t *testing.T) {
 	}
 }
 
+func TestPinsEndByTheAgreedTime(t *testing.T) {
+	now := time.Now()
+	pin := catalog.Job{Kind: catalog.JobKeepSplit, Created: now, Until: now.Add(time.Hour)}
+	for agreed, ends := range map[time.Time]bool{{}: false, now: false, pin.Until: true, now.Add(-time.Hour): true} {
+		if _, _, over := jobStep(lopsided(), pin, agreed); (over != "") != ends {
+			t.Errorf("at %v, a pin from %v ends with %q", agreed, now, over)
+		}
+	}
+}
+
 // TestLeaderPinEndsWithItsNode: the pin outlasts a decommission that may still be cancelled, but not the removal.
 func TestLeaderPinEndsWithItsNode(t *testing.T) {
 	c, pin := lopsided(), catalog.Job{Kind: catalog.JobPinLeader, To: 2, Until: time.Now().Add(time.Hour)}
 	for state, ends := range map[balancer.NodeState]bool{balancer.Leaving: false, balancer.Gone: true} {
 		c.Nodes[1].State = state
-		if _, _, over := jobStep(c, pin); (over != "") != ends {
+		if _, _, over := jobStep(c, pin, time.Now()); (over != "") != ends {
 			t.Errorf("the node is %v: the pin ends with %q", state, over)
 		}
 	}
@@ -81,11 +91,11 @@ func TestLeaderPinEndsWithItsNode(t *testing.T) {
 func TestMergeJobLeavesRepairsAlone(t *testing.T) {
 	c := lopsided()
 	job := catalog.Job{Kind: catalog.JobMerge, Range: 3, Other: 4}
-	if _, step, _ := jobStep(c, job); step == nil || step.Kind != balancer.Merge {
+	if _, step, _ := jobStep(c, job, time.Now()); step == nil || step.Kind != balancer.Merge {
 		t.Errorf("with all replicas live, the step is %v", step)
 	}
 	c.Nodes[2].Live, c.Nodes[2].Silent = false, time.Hour
-	if r, step, over := jobStep(c, job); r != nil || over != "" {
+	if r, step, over := jobStep(c, job, time.Now()); r != nil || over != "" {
 		t.Errorf("with a lost replica, the job holds the range for %v, or ends: %q", step, over)
 	}
 }
@@ -97,7 +107,7 @@ func TestMergeJobStopsAtRule(t *testing.T) {
 	if _, err := checkJob(c, job); err == nil {
 		t.Error("the job is accepted")
 	}
-	if _, step, over := jobStep(c, job); step != nil || over == "" {
+	if _, step, over := jobStep(c, job, time.Now()); step != nil || over == "" {
 		t.Errorf("the job goes on with %v", step)
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
@@ -77,7 +78,7 @@ func TestMoveJobMustFit(t *testing.T) {
 	if _, err := checkJob(c, job); err == nil || !strings.Contains(err.Error(), "free 224") {
 		t.Errorf("the job is checked with %v", err)
 	}
-	if _, step, over := jobStep(c, job); over == "" {
+	if _, step, over := jobStep(c, job, time.Now()); over == "" {
 		t.Errorf("the job continues with %v", step)
 	}
 }
@@ -88,7 +89,7 @@ func TestWaitingMoveYieldsToRepair(t *testing.T) {
 	c.Nodes[3].Reserved = c.Nodes[3].FreeBytes
 	for state, ends := range map[balancer.NodeState]bool{balancer.Draining: false, balancer.Gone: true} {
 		c.Nodes[2].State = state
-		if _, _, over := jobStep(c, job); (over != "") != ends {
+		if _, _, over := jobStep(c, job, time.Now()); (over != "") != ends {
 			t.Errorf("a voter is %v: the job ends with %q", state, over)
 		}
 	}

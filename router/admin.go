@@ -38,7 +38,7 @@ func (rt *Router) newAdmin(deps Deps) *admin.Service {
 		Node: rt.self, Timeout: rt.timeout, Tasks: rt.served, Logger: rt.log, Client: rt.client,
 		Directory: rt.dir, Replicas: rt.ranges, Cluster: adminCluster{rt.cluster}, Guard: rt.guard,
 		Placement: rt.placement, Watch: deps.Watch, Audit: rt.audit, Memory: rt.memory,
-		Heat: deps.Heat, Locks: deps.Locks, Process: deps.Process, SpanBytes: spanBytes,
+		Heat: deps.Heat, Wall: deps.Wall, Locks: deps.Locks, Process: deps.Process, SpanBytes: spanBytes,
 		Header: rt.header, ClusterError: rt.clusterError, FullNodes: rt.fullNodes,
 		PieceBytes: rt.cfg.FirstReadBytes, Usage: &rt.pace.users, Quotas: deps.Quotas,
 		Clients: func() []*pontoonpb.MemoryClient {

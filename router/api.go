@@ -9,6 +9,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/heat"
+	"github.com/pontoon-kv/pontoon/internal/peer/walltime"
 	"github.com/pontoon-kv/pontoon/internal/quota"
 	"github.com/pontoon-kv/pontoon/internal/throttle"
 	"github.com/pontoon-kv/pontoon/lease"
@@ -174,6 +175,7 @@ type Deps struct {
 	Quotas    *quota.Table      // nil: there are none
 	Throttle  *throttle.Gate    // nil: writes do not wait for disks
 	Heat      *heat.Ring        // nil: this node cannot tell which keys were busy
+	Wall      *walltime.Clock   // nil: the machine's clock
 	Locks     Locks             // nil: no transaction is shown
 	Process   Process           // nil: nothing is known of it
 

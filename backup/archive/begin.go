@@ -5,9 +5,9 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
-	"time"
 
 	"github.com/pontoon-kv/pontoon/backup/archive/store"
+	"github.com/pontoon-kv/pontoon/internal/peer/walltime"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"go.uber.org/zap"
 )
@@ -182,7 +182,7 @@ func (a *Archive) begin(ctx context.Context, o *Options, p *position, held ids.R
 	if r.Revision, r.Floor, err = o.Cluster.Confirm(ctx); err != nil {
 		return nil, err
 	}
-	r.Time = time.Now().UTC() // taken after Confirm, so the backup has nothing written later than Time
+	r.Time = o.Wall.Now().UTC() // taken after Confirm, so the backup has nothing written later than Time
 	if r.Base == 0 && held > 0 {
 		// History since the last backup is held, even if it is compacted. Without it, the points in time
 		// between that backup and the compaction floor would be lost.
@@ -235,7 +235,7 @@ func (r *run) resume(ctx context.Context, least ids.Revision) (*run, error) {
 	slices.Sort(names)
 	for _, name := range slices.Backward(names) {
 		old := &run{a: r.a, o: r.o, at: r.at, name: name}
-		if err := r.a.getJSON(ctx, name, old); err != nil || time.Since(old.Time) > runMax {
+		if err := r.a.getJSON(ctx, name, old); err != nil || walltime.Elapsed(old.Time, r.o.Wall.Now(), runMax) {
 			continue // it was finished meanwhile, or its pieces may be deleted
 		}
 		if old.Revision < least || !old.standsInFor(r) {

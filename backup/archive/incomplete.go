@@ -7,7 +7,6 @@ import (
 	"io"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/pontoon-kv/pontoon/backup/archive/store"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -64,7 +63,7 @@ func (a *Archive) RunIncomplete(ctx context.Context, o Options) (*Manifest, erro
 	if r.Revision, r.Floor, err = o.Cluster.Confirm(ctx); err != nil {
 		return nil, err
 	}
-	r.Time, r.Floor = time.Now().UTC(), max(r.Floor, 1)
+	r.Time, r.Floor = o.Wall.Now().UTC(), max(r.Floor, 1)
 	gaps, leases, err := r.probe(ctx)
 	if gaps == nil {
 		return nil, err

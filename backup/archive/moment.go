@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/peer/walltime"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
@@ -71,8 +72,11 @@ func (a *Archive) momentAt(
 	}
 	if after != nil {
 		for _, m := range after.Moments {
+			if m.Time.After(t) {
+				break // if a later revision has an earlier time, a clock was set back
+			}
 			later := m.Revision > at.Revision || in == before && !after.sameHistory(before)
-			if later && m.Time.After(at.Time) && !m.Time.After(t) {
+			if later && m.Time.After(at.Time) {
 				at, in = m, after
 			}
 		}
@@ -88,6 +92,55 @@ func (a *Archive) momentAt(
 // times in the manifests, because copying an archive changes those of the files. If damaged manifests lie
 // between the two, it also returns an error.
 func (a *Archive) around(ctx context.Context, refs []Ref, t time.Time) (before, after *Manifest, err error) {
+	before, after, err = a.bisect(ctx, refs, t)
+	if err != nil || len(refs) == 0 {
+		return before, after, err
+	}
+	if wrong, err := a.misdated(ctx, refs, before, after); err != nil || !wrong {
+		return before, after, err
+	}
+	return a.closest(ctx, refs, t)
+}
+
+// misdated looks for signs that a wrong clock has misled bisect, without reading all manifests.
+func (a *Archive) misdated(ctx context.Context, refs []Ref, before, after *Manifest) (bool, error) {
+	for i, r := range refs {
+		if i > 0 && walltime.Ahead(refs[i-1].Written, r.Written) ||
+			after != nil && compareRefs(r, after.ref()) == 0 && walltime.Ahead(after.Time, r.Written) {
+			return true, nil
+		}
+	}
+	var ends [2]*Manifest
+	for i, r := range []Ref{refs[0], refs[len(refs)-1]} {
+		var err error
+		if ends[i], err = a.Manifest(ctx, r); err != nil && !isDamaged(err) {
+			return false, err
+		}
+	}
+	reversed := func(a, b *Manifest) bool { return a != nil && b != nil && walltime.Ahead(a.Time, b.Time) }
+	return reversed(ends[0], before) || reversed(after, ends[1]), nil
+}
+
+// closest is around for backups whose times are out of order. It reads all manifests.
+func (a *Archive) closest(ctx context.Context, refs []Ref, t time.Time) (before, after *Manifest, err error) {
+	next := 0
+	for i, r := range refs {
+		m, err := a.Manifest(ctx, r)
+		if err != nil && !isDamaged(err) {
+			return nil, nil, err
+		}
+		if err == nil && !m.Time.After(t) && (before == nil || !m.Time.Before(before.Time)) {
+			before, next = m, i+1
+		}
+	}
+	if next < len(refs) {
+		after, err = a.Manifest(ctx, refs[next])
+	}
+	return before, after, err
+}
+
+// bisect is around for backups whose times are in order.
+func (a *Archive) bisect(ctx context.Context, refs []Ref, t time.Time) (before, after *Manifest, err error) {
 	for len(refs) > 0 {
 		var m *Manifest
 		i := 0

@@ -3,12 +3,14 @@ package archive
 import (
 	"bytes"
 	"context"
+	"fmt"
 	"slices"
 	"strconv"
 	"strings"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/backup/archive/store"
+	"github.com/pontoon-kv/pontoon/internal/peer/walltime"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
@@ -17,6 +19,8 @@ const (
 	readersFor = time.Hour
 	// leftAfter is the age at which a piece without a manifest belongs to no backup that may still finish.
 	leftAfter = 2 * runMax
+	// clockName is an empty file, which is written to read the store's clock.
+	clockName = droppedDir + "clock"
 )
 
 // Pruned says what Prune has done, or would do.
@@ -29,12 +33,29 @@ type Pruned struct {
 // Prune drops the backups that no restore to a point in time within the last keep needs. The last intact
 // backup before that window stays, with all later ones and all that they build on. The pieces are deleted an
 // hour later, by the next call.
+//
+// A backup must be old both by the caller's clock and by the store's, so that neither can delete it alone. A dry run
+// writes nothing, and so has to assume that they agree.
 func (a *Archive) Prune(ctx context.Context, keep time.Duration, dryRun bool) (p Pruned, err error) {
+	return a.PruneAt(ctx, time.Now(), keep, dryRun)
+}
+
+// PruneAt is Prune for a caller that knows the time better than its machine does.
+func (a *Archive) PruneAt(ctx context.Context, at time.Time, keep time.Duration, dryRun bool) (p Pruned, err error) {
+	now := clocks{caller: at, store: at}
+	if !dryRun {
+		if now.store, err = a.storeTime(ctx); err != nil {
+			return p, fmt.Errorf("failed to read the clock of the backup location: %w", err)
+		}
+	}
 	refs, err := a.Backups(ctx)
 	if err != nil {
 		return p, err
 	}
-	first, err := a.firstNeeded(ctx, refs, time.Now().Add(-keep))
+	first, err := a.lastExpired(ctx, refs, now, keep)
+	if err == nil && first > 0 {
+		first, err = a.firstNeeded(ctx, refs, first)
+	}
 	if err != nil {
 		return p, err
 	}
@@ -53,19 +74,52 @@ func (a *Archive) Prune(ctx context.Context, keep time.Duration, dryRun bool) (p
 			}
 		}
 	}
-	return p, a.sweep(ctx, refs[first:], &p, dryRun)
+	return p, a.sweep(ctx, refs[first:], now, &p, dryRun)
 }
 
-// firstNeeded returns the index of the oldest backup that restores to points in time since a time need.
-func (a *Archive) firstNeeded(ctx context.Context, refs []Ref, since time.Time) (int, error) {
-	// A backup is written after its point in time, so the one before the window has the window's start.
-	first := slices.IndexFunc(refs, func(r Ref) bool { return !r.Written.Before(since) })
-	if first < 0 {
-		first = len(refs)
+// clocks has the current time twice: the caller's is comparable with manifests, and the store's with files.
+type clocks struct{ caller, store time.Time }
+
+func (a *Archive) storeTime(ctx context.Context) (now time.Time, err error) {
+	if err := a.store.Put(ctx, clockName, bytes.NewReader(nil)); err != nil {
+		return now, err
 	}
-	if first = first - 1; first <= 0 {
-		return 0, nil
+	err = a.store.List(ctx, droppedDir, func(o store.Object) error {
+		if o.Name == clockName {
+			now = o.Modified
+		}
+		return nil
+	})
+	if err == nil && now.IsZero() {
+		err = fmt.Errorf("%s was written, but is not listed", clockName)
 	}
+	return now, err
+}
+
+// lastExpired returns the index of the last backup before the retention window, which has the window's start, or else
+// 0. A backup that is dated in the future neither starts the window, nor proves that those before it are old.
+func (a *Archive) lastExpired(ctx context.Context, refs []Ref, now clocks, keep time.Duration) (int, error) {
+	window := slices.IndexFunc(refs, func(r Ref) bool { return !walltime.Elapsed(r.Written, now.store, keep) })
+	if window < 0 {
+		window = len(refs)
+	}
+	for i := window - 1; i > 0; i-- {
+		if walltime.Ahead(refs[i].Written, now.store) {
+			continue
+		}
+		m, err := a.Manifest(ctx, refs[i])
+		if err != nil && !isDamaged(err) {
+			return 0, err
+		}
+		if err == nil && now.caller.Sub(m.Time) >= keep {
+			return i, nil
+		}
+	}
+	return 0, nil
+}
+
+// firstNeeded returns the index of the oldest backup that restores from refs[first] on need.
+func (a *Archive) firstNeeded(ctx context.Context, refs []Ref, first int) (int, error) {
 	// A backup that cannot be restored must not displace the last one that can.
 	for i := first; i >= 0; {
 		_, err := a.scrub(ctx, refs, refs[i], deepScrub)
@@ -104,7 +158,7 @@ func (a *Archive) firstNeeded(ctx context.Context, refs []Ref, since time.Time) 
 
 // sweeper decides which data files and notes are garbage.
 type sweeper struct {
-	now     time.Time
+	now     clocks
 	kept    map[ids.Revision]bool
 	dropped map[ids.Revision]time.Time // when the last backup of a revision was dropped
 	// Kept and dropped backups can share one revision, the oldest that is kept. used has the files of the
@@ -113,16 +167,21 @@ type sweeper struct {
 	used   map[string]bool
 }
 
+// mayBeRead reports whether a restore may still read a backup that was dropped at a time of the store's clock.
+func (s *sweeper) mayBeRead(dropped time.Time) bool {
+	return s.now.store.Sub(dropped).Abs() <= readersFor
+}
+
 func (s *sweeper) garbage(o store.Object) bool {
 	revision := revisionOf(o.Name)
 	mark, marked := s.dropped[revision]
-	abandoned := s.now.Sub(o.Modified) > leftAfter
+	abandoned := min(s.now.caller.Sub(o.Modified), s.now.store.Sub(o.Modified)) > leftAfter
 	switch {
 	case revision == 0:
 		return false
 	case !strings.HasPrefix(o.Name, dataDir) && (s.kept[revision] || !marked):
 		return abandoned
-	case marked && s.now.Sub(mark) <= readersFor:
+	case marked && s.mayBeRead(mark):
 		return false
 	case s.kept[revision]: // a newer file may be of another full backup that is in progress
 		return revision == s.oldest && !s.used[o.Name] && abandoned
@@ -131,12 +190,12 @@ func (s *sweeper) garbage(o store.Object) bool {
 }
 
 // sweep deletes the pieces of backups that were dropped an hour ago, and what was never finished.
-func (a *Archive) sweep(ctx context.Context, kept []Ref, p *Pruned, dryRun bool) error {
+func (a *Archive) sweep(ctx context.Context, kept []Ref, now clocks, p *Pruned, dryRun bool) error {
 	marks, err := a.refs(ctx, droppedDir)
 	if err != nil {
 		return err
 	}
-	s := &sweeper{now: time.Now(), kept: map[ids.Revision]bool{}, dropped: map[ids.Revision]time.Time{}}
+	s := &sweeper{now: now, kept: map[ids.Revision]bool{}, dropped: map[ids.Revision]time.Time{}}
 	for _, r := range kept {
 		s.kept[r.Revision] = true
 	}
@@ -146,7 +205,7 @@ func (a *Archive) sweep(ctx context.Context, kept []Ref, p *Pruned, dryRun bool)
 		}
 	}
 	for _, r := range p.Backups {
-		s.dropped[r.Revision] = s.now // a dry run has left no mark
+		s.dropped[r.Revision] = now.store // a dry run has left no mark
 	}
 	if s.oldest, s.used, err = a.oldestFiles(ctx, kept); err != nil {
 		return err
@@ -168,7 +227,7 @@ func (a *Archive) sweep(ctx context.Context, kept []Ref, p *Pruned, dryRun bool)
 		}
 	}
 	for _, m := range marks {
-		if s.now.Sub(m.Written) > readersFor && !dryRun {
+		if !s.mayBeRead(m.Written) && !dryRun {
 			if err := a.store.Delete(ctx, m.name(droppedDir)); err != nil {
 				return err
 			}

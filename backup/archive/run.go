@@ -11,6 +11,7 @@ import (
 	"github.com/pontoon-kv/pontoon/backup/archive/store"
 	"github.com/pontoon-kv/pontoon/backup/etcdfile"
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/peer/walltime"
 	"github.com/pontoon-kv/pontoon/internal/tasks"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"go.uber.org/zap"
@@ -46,6 +47,8 @@ type Options struct {
 	// without a renewal. 0: nothing is held, and the next backup is larger if the cluster is compacted.
 	Hold    uint64
 	HoldFor time.Duration
+	// Wall dates the backup. nil: the machine's clock.
+	Wall *walltime.Clock
 	// Progress may be nil. It is called from one goroutine at a time.
 	Progress func(Progress)
 	Logger   *zap.Logger

@@ -20,6 +20,7 @@ type mishap struct {
 
 var swarmMishaps = []mishap{
 	{name: "flipped-bits", run: (*swarmRun).flipBits},
+	{name: "clock-steps", run: (*swarmRun).stepClocks, prepare: prepareClockSteps},
 }
 
 // leanFeatures are those that cost little CPU time. The modes have no others, so that hundreds of seeds are affordable.

@@ -10,7 +10,6 @@ import (
 	"testing"
 	"time"
 
-	backups "github.com/pontoon-kv/pontoon/backup/archive"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
 	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -23,6 +22,7 @@ type swarmRun struct {
 	rng      *rand.Rand // belongs to the test's goroutine
 	ports    clientPorts
 	store    *failingStore // of backups
+	clocks   wallClocks
 	ledger   ledger
 	w        *Clients // has no clients of its own, but tells the watchers of revisions and compactions
 	watchers *Watchers
@@ -99,7 +99,7 @@ func (s *swarm) run(t *testing.T) {
 func (r *swarmRun) attach(i int, cfg *node.Config) {
 	r.configure(i, cfg)
 	r.ports.listen(i, cfg)
-	cfg.Archive = backups.New(r.store)
+	r.attachClock(i, cfg)
 	cfg.TxnStep = func(point string, _ ids.Attempt) {
 		if f := r.txnStep.Load(); f != nil {
 			(*f)(point)

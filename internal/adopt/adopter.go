@@ -156,7 +156,7 @@ func (s *session) resume(ctx context.Context) error {
 	if s.rec.Alarm = 0; s.rec.Phase == Preparing {
 		return s.prepare(ctx)
 	}
-	if s.rec.Phase == Following && time.Since(s.rec.CaughtUp) > patience {
+	if s.rec.Phase == Following && time.Since(s.rec.CaughtUp).Abs() > patience {
 		s.beginComparison() // either side may have been restored meanwhile, which causes no events
 	}
 	return s.keepClosed(ctx)

@@ -96,7 +96,7 @@ func approach(ctx context.Context, all []*session, o CutOptions) (err error) {
 
 // CompactionWait returns how long a cut would wait in order to keep the given history.
 func (a *Adopter) CompactionWait(ctx context.Context, r *Record, keep time.Duration) (time.Duration, error) {
-	left := keep - time.Since(r.Raised)
+	left := keep - max(time.Since(r.Raised), 0)
 	if left <= 0 {
 		return 0, nil
 	}

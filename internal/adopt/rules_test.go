@@ -220,6 +220,24 @@ func TestFailedCutReopensSourceWithoutDestination(t *testing.T) {
 	})
 }
 
+func TestFutureTimeDoesNotPostponeCompaction(t *testing.T) {
+	following(t, func(w *world, _ *fake) {
+		for range 2 {
+			s, err := w.adopter(unlimited).takeOver(w.t.Context(), "a")
+			if err != nil {
+				w.t.Fatal(err)
+			}
+			if s.close(); time.Until(s.rec.Raised) > 0 {
+				w.t.Fatalf("the wait begins at %v", s.rec.Raised)
+			}
+			s.rec.Raised = time.Now().Add(time.Hour) // for the next session
+			if err := s.commit(w.t.Context()); err != nil {
+				w.t.Fatal(err)
+			}
+		}
+	})
+}
+
 func TestResumeClosesPrefixAgain(t *testing.T) {
 	following(t, func(w *world, _ *fake) {
 		w.manual = true

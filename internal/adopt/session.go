@@ -75,6 +75,9 @@ func (a *Adopter) takeOver(ctx context.Context, name string) (*session, error) {
 		return nil, err
 	}
 	rec.Owner, rec.Yielded = resp.Header.Revision, false
+	if now := time.Now(); rec.Raised.After(now) { // a clock that was ahead must not postpone the cut
+		rec.Raised = now
+	}
 	s := &session{
 		adopter: a, rec: rec, revision: kv.ModRevision, spans: rec.spans(), dst: a.destination(rec.As),
 		changed: map[string]bool{}, scan: position{cursor: rec.Cursor},

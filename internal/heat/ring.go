@@ -68,6 +68,16 @@ func (r *Ring) Add(c Column) {
 	r.mu.columns = condense(append(columns, pack(&c, levels[0].buckets)), c.To)
 }
 
+// End returns when the newest column ends, if there is one.
+func (r *Ring) End() (unix int64, ok bool) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if n := len(r.mu.columns); n > 0 {
+		return r.mu.columns[n-1].to, true
+	}
+	return 0, false
+}
+
 // condense joins the columns that are so old that they share a slot, and drops those that are too old.
 func condense(columns []packed, now int64) []packed {
 	out := columns[:0]

@@ -172,7 +172,7 @@ func (h *History) continueFrom(s *State, now time.Time) {
 			delete(h.begun, key)
 			continue
 		}
-		h.begun[key] = begun{at: s.Cluster.Now - now.Sub(time.UnixMilli(e.TimeUnixMs)), recorded: true}
+		h.begun[key] = begun{at: s.Cluster.Now - max(now.Sub(time.UnixMilli(e.TimeUnixMs)), 0), recorded: true}
 	}
 }
 

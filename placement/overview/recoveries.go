@@ -17,8 +17,8 @@ const RecoveriesSetting = "events/recoveries"
 // allEvents returns the placement leader's events, and the recoveries that have not expired by the newest of them.
 func (s *State) allEvents() []*pontoonpb.Event {
 	var newest int64
-	for _, e := range s.Events {
-		newest = max(newest, e.TimeUnixMs)
+	if n := len(s.Events); n > 0 {
+		newest = s.Events[n-1].TimeUnixMs // not the greatest time, which may be from a clock that was ahead
 	}
 	expired := func(e *pontoonpb.Event) bool {
 		return time.UnixMilli(newest).Sub(time.UnixMilli(e.TimeUnixMs)) > eventsFor

@@ -57,6 +57,8 @@ var kindReference = []struct {
 		{kindShortOfSpace, "A node [sheds replicas](rebalancing.md#disk-space)"},
 		{kindShortfall, "A repair, decommission, rule or replication factor waits for disk space"},
 		{kindDisplaced, "Replicas are on nodes that their rule excludes, because no eligible node accepts them"},
+		{"clock-skew", "A node's [clock](troubleshooting.md#a-wrong-clock) is more than 10 s off"},
+		{"backup-misdated", "The last backup to a location is [dated in the future](troubleshooting.md#a-wrong-clock)"},
 		{kindLowFactor, "A higher [replication factor](rebalancing.md#how-many-replicas) would tolerate more failures"},
 		{kindPreferredZone, "No node of the [preferred zone](rebalancing.md#a-preferred-zone) can host the sequencer"},
 	}},

@@ -10,6 +10,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/backup/archive"
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/peer/walltime"
 	"github.com/pontoon-kv/pontoon/internal/tasks"
 	"go.uber.org/zap"
 )
@@ -25,6 +26,9 @@ const (
 )
 
 var errNoProgress = fmt.Errorf("the backup has made no progress for %v", progressTimeout)
+
+var errNoAgreedTime = errors.New("no majority of the nodes agrees on the time: " +
+	"synchronize their clocks, start those that are down, and upgrade those that run 0.4.0")
 
 // attempt is one try to make a backup.
 type attempt struct {
@@ -76,7 +80,7 @@ func (a *attempt) run(ctx context.Context) {
 		st.Request, st.RequestError = a.request.ID, st.Error
 	}
 	a.record(ctx, st)
-	if s := a.target.Schedule; err == nil && s != nil && s.Keep > 0 && time.Since(st.Pruned) >= pruneEvery {
+	if s := a.target.Schedule; err == nil && s != nil && s.Keep > 0 && walltime.Elapsed(st.Pruned, a.k.now(), pruneEvery) {
 		a.prune(ctx, s.Keep)
 	}
 }
@@ -89,7 +93,7 @@ func (a *attempt) options(now time.Time) archive.Options {
 	o.Hold, o.HoldFor, o.Moments = holdID(t.Location), k.holdFor(t), k.moments.after
 	o.Progress = func(p archive.Progress) { a.progress.Store(&p) }
 	if s := t.Schedule; s != nil {
-		o.Recipients, o.Full = s.Recipients, now.Sub(t.Status.LastFull) >= s.Full
+		o.Recipients, o.Full = s.Recipients, walltime.Elapsed(t.Status.LastFull, now, s.Full)
 		// An unencrypted schedule that works is not stopped by a single encrypted backup in between.
 		o.AllowPlaintext = s.Plaintext || len(s.Recipients) == 0 && t.Status.Last.Time.After(s.Since)
 	}
@@ -103,14 +107,14 @@ func (a *attempt) options(now time.Time) archive.Options {
 }
 
 func (a *attempt) backup(ctx context.Context) (r Result, err error) {
-	began := time.Now()
+	began, stopwatch := a.k.now(), time.Now()
 	o := a.options(began)
 	ctx, cancel := context.WithCancelCause(ctx)
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	defer cancel(nil)
 	wg.Go(func() { cancel(tasks.Protect(func() error { return a.follow(ctx) })) })
-	if holdExpired(a.primary, began) {
+	if a.k.holdExpired(a.primary) {
 		// The hold begins from scratch. Otherwise history would grow until a backup succeeds. If the call
 		// arrives late, it ends the hold of another node's backup.
 		once, cancel := context.WithTimeout(ctx, placementTimeout)
@@ -134,7 +138,7 @@ func (a *attempt) backup(ctx context.Context) (r Result, err error) {
 		return r, err
 	}
 	r = Result{
-		Revision: m.Revision, Base: m.Base, Time: began, Took: time.Since(began), Changed: m.Changed(),
+		Revision: m.Revision, Base: m.Base, Time: began, Took: time.Since(stopwatch), Changed: m.Changed(),
 		Bytes: m.Size(), Unchanged: true, Encrypted: len(o.Recipients) > 0,
 	}
 	if p := a.progress.Load(); p != nil {
@@ -166,7 +170,7 @@ func (a *attempt) follow(ctx context.Context) error {
 			st.Revision, st.Done, st.Total, st.Bytes = seen.Revision, seen.Done, seen.Total, seen.Bytes
 		}
 		if st.Done > 0 {
-			st.Advanced = advanced
+			st.Advanced = a.k.now().Add(-time.Since(advanced))
 		}
 		a.noteLoss(&st)
 		// A cancelled write could be applied after that of the result, and replace it.
@@ -189,12 +193,16 @@ func (a *attempt) record(ctx context.Context, st *Status) bool {
 // prune removes old backups. If it fails, as in a bucket that forbids deletes, the backup still counts.
 func (a *attempt) prune(ctx context.Context, keep time.Duration) {
 	var p archive.Pruned
+	now := a.k.cfg.Backup.Wall.Read()
 	err := tasks.Protect(func() error {
+		if !now.Agreed {
+			return errNoAgreedTime
+		}
 		ctx, cancel := context.WithTimeout(ctx, pruneTimeout)
 		defer cancel()
 		to, err := a.k.cfg.Open(a.target.Location)
 		if err == nil {
-			p, err = to.Prune(ctx, keep, false)
+			p, err = to.PruneAt(ctx, now.Time, keep, false)
 		}
 		return err
 	})
@@ -205,7 +213,7 @@ func (a *attempt) prune(ctx context.Context, keep time.Duration) {
 		a.log.Warn("failed to remove old backups", zap.Error(err), tasks.Stack(err))
 		st.PruneError = fmt.Sprintf("%s: %v", a.k.cfg.Node, err)
 	default:
-		st.Pruned, st.PruneError = time.Now(), ""
+		st.Pruned, st.PruneError = now.Time, ""
 		if len(p.Backups)+p.Objects > 0 {
 			a.log.Info("removed old backups", zap.Int("backups", len(p.Backups)), zap.Int("objects", p.Objects))
 		}

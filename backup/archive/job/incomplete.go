@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/backup/archive"
+	"github.com/pontoon-kv/pontoon/internal/peer/walltime"
 )
 
 // incompleteRest is how many times its own duration passes before an incomplete backup is repeated on a
@@ -51,7 +52,7 @@ func (a *attempt) runOrSaveRest(
 func (a *attempt) saveRest(ctx context.Context, to *archive.Archive, o archive.Options) error {
 	st := &a.target.Status
 	if last := st.Incomplete; a.request == nil && st.Error != "" &&
-		time.Since(last.Time) < max(a.primary.Schedule.Every, incompleteRest*last.Took) {
+		!walltime.Elapsed(last.Time, a.k.now(), max(a.primary.Schedule.Every, incompleteRest*last.Took)) {
 		if archive.QuorumLost(ctx, o) {
 			return errStillIncomplete
 		}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/backup/archive"
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/peer/walltime"
 	"github.com/pontoon-kv/pontoon/internal/retry"
 	"github.com/pontoon-kv/pontoon/internal/tasks"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -29,13 +30,15 @@ type Config struct {
 	// NoSpace reports whether a disk of the cluster is full. Then no history is held.
 	NoSpace func() bool
 	Open    func(location string) (*archive.Archive, error)
-	Backup  archive.Options // the options that are the same for all locations
+	Backup  archive.Options // the options that are the same for all locations; its Wall also times the schedules
 	Metrics *Metrics
 	Logger  *zap.Logger
 }
 
 const (
 	lookEvery = time.Second
+	// clocksWithin is how long a starting node waits to hear the clocks of the others, before it trusts its own.
+	clocksWithin = 5 * time.Second
 	// placementTimeout ends a call to placement while that has no leader.
 	placementTimeout = 5 * time.Second
 	// A failed backup is retried after a pause, which doubles from the first value to the second.
@@ -83,14 +86,19 @@ func New(cfg Config) *Keeper { return &Keeper{cfg: cfg, locations: map[string]*l
 func (k *Keeper) Run(ctx context.Context) {
 	defer k.wg.Wait()
 	tasks.Supervise(ctx, k.cfg.Logger, "backups", func(ctx context.Context) {
-		for clock.Rest(ctx, lookEvery) {
-			k.tick(ctx)
+		for began := time.Now(); clock.Rest(ctx, lookEvery); {
+			if time.Since(began) >= clocksWithin || k.cfg.Backup.Wall.Read().Agreed {
+				k.tick(ctx)
+			}
 		}
 	})
 }
 
+// now returns the time for all that is stored. Retries and renewals go by the monotonic clock of time.Now.
+func (k *Keeper) now() time.Time { return k.cfg.Backup.Wall.Now() }
+
 func (k *Keeper) tick(ctx context.Context) {
-	k.moments.look(time.Now(), k.cfg.Current())
+	k.moments.look(k.now(), k.cfg.Current())
 	// This precedes reading the settings, which therefore include the result of each finished attempt.
 	for _, l := range k.locations {
 		l.reap()
@@ -147,9 +155,9 @@ func (k *Keeper) resign() {
 
 // look begins a backup if one is due.
 func (k *Keeper) look(ctx context.Context, l *location, aliases []*Target) {
-	t, now := aliases[0], time.Now()
+	t, now := aliases[0], k.now()
 	k.cfg.Metrics.look(now, t)
-	k.hold(ctx, l, t, now)
+	k.hold(ctx, l, t, time.Now())
 	if s := t.Schedule; s != nil && !l.since.Equal(s.Since) { // an edited schedule may have fixed the cause of the failures
 		l.since, l.failures, l.retry = s.Since, 0, time.Time{}
 	}
@@ -168,8 +176,8 @@ func (k *Keeper) look(ctx context.Context, l *location, aliases []*Target) {
 	if t.Schedule == nil {
 		return
 	}
-	due := t.Status.Error != "" || now.Sub(t.Status.Last.Time) >= t.Schedule.Every
-	if due && !now.Before(l.retry) {
+	due := t.Status.Error != "" || walltime.Elapsed(t.Status.Last.Time, now, t.Schedule.Every)
+	if due && !time.Now().Before(l.retry) {
 		k.start(ctx, l, &attempt{primary: t, target: *t})
 	}
 }
@@ -210,8 +218,10 @@ func (k *Keeper) holdFor(t *Target) time.Duration {
 }
 
 // holdExpired reports whether backups have failed for so long that history is no longer held for them.
-func holdExpired(t *Target, now time.Time) bool {
-	return t.Schedule != nil && t.Late(now) > t.Schedule.HoldMax
+// A backup that only seems late, because a clock is or was wrong, keeps its history.
+func (k *Keeper) holdExpired(t *Target) bool {
+	now, tried := k.cfg.Backup.Wall.Read(), t.Status.Error != "" || t.Status.Running
+	return t.Schedule != nil && tried && now.Agreed && !t.misdated(now.Time) && t.Late(now.Time) > t.Schedule.HoldMax
 }
 
 // hold renews the hold for the next backup, also while backups run or fail. It ends the hold if the schedule
@@ -233,7 +243,7 @@ func (k *Keeper) hold(ctx context.Context, l *location, t *Target, now time.Time
 	case d == 0: // an earlier leader may have left a hold
 		l.renewed = now
 		err = cluster.EndHold(ctx, holdID(t.Location))
-	case !holdExpired(t, now):
+	case !k.holdExpired(t):
 		l.holding, l.renewed = t.Location, now
 		// A location that has never worked has nothing to build on, and must not pin history.
 		if !t.Status.Last.Time.IsZero() || !t.Status.Advanced.IsZero() {

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/backup/archive/store"
+	"github.com/pontoon-kv/pontoon/internal/peer/walltime"
 )
 
 // Settings are named after a location as it was spelled, and earlier releases did not normalize spellings.
@@ -63,14 +64,24 @@ func (t *Target) ID() string {
 	return hex.EncodeToString(sum[:4])
 }
 
-// Late returns for how long a scheduled backup has been due; 0 if none is.
+// misdated reports whether the last backup is dated in the future, so that its age is unknown.
+func (t *Target) misdated(now time.Time) bool { return walltime.Ahead(t.Status.Last.Time, now) }
+
+// Late returns for how long a scheduled backup has been due; 0 if none is. If a time in the future hides that, it
+// returns how far that time is ahead.
 func (t *Target) Late(now time.Time) time.Duration {
 	if t.Schedule == nil {
 		return 0
 	}
-	due := t.Status.Last.Time.Add(t.Schedule.Every)
-	if due.Before(t.Schedule.Since) {
-		due = t.Schedule.Since
+	last, since := t.Status.Last.Time, t.Schedule.Since // the latter is by the operator's clock
+	due := last.Add(t.Schedule.Every)
+	switch ahead := walltime.Ahead(since, now); {
+	case t.misdated(now):
+		return last.Sub(now)
+	case ahead && last.IsZero():
+		return since.Sub(now)
+	case !ahead && due.Before(since):
+		due = since
 	}
 	return max(now.Sub(due), 0)
 }
@@ -82,5 +93,5 @@ func (t *Target) Overdue(now time.Time) bool {
 		return false
 	}
 	grace := min(2*t.Schedule.Every, time.Hour)
-	return t.Late(now) > grace && !(t.Status.Running && now.Sub(t.Status.Advanced) < grace)
+	return t.Late(now) > grace && (!t.Status.Running || walltime.Elapsed(t.Status.Advanced, now, grace))
 }

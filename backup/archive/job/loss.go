@@ -36,7 +36,7 @@ func (a *attempt) detectLoss(ctx context.Context, to *archive.Archive) error {
 		a.log.Warn("earlier backups are gone from the location, so the next backup cannot build on them: "+
 			"check that it is mounted", zap.Int64("last-revision", int64(last.Revision)),
 			zap.Time("last-time", last.Time), zap.Int("remaining", len(refs)))
-		a.lost.Store(&Loss{Revision: last.Revision, Time: last.Time, Noticed: time.Now().UTC()})
+		a.lost.Store(&Loss{Revision: last.Revision, Time: last.Time, Noticed: a.k.now().UTC()})
 	case known.Time.Equal(last.Time) && refs[i].Written.Before(known.Noticed):
 		a.lost.Store(&Loss{}) // the location came back before any backup was written in its place
 	}

@@ -48,7 +48,9 @@ func (m *Metrics) look(now time.Time, t *Target) {
 		return
 	}
 	id := t.ID()
-	if last := t.Status.Last.Time; !last.IsZero() {
+	if t.misdated(now) { // a time in the future would silence the alerts on its age
+		m.success.WithLabelValues(id).Set(0)
+	} else if last := t.Status.Last.Time; !last.IsZero() {
 		m.success.WithLabelValues(id).Set(float64(last.UnixMilli()) / 1e3)
 	}
 	if t.Schedule == nil {
@@ -58,7 +60,7 @@ func (m *Metrics) look(now time.Time, t *Target) {
 		return
 	}
 	failed := 0.0
-	if t.Status.Error != "" {
+	if t.Status.Error != "" || t.misdated(now) {
 		failed = 1
 	}
 	m.late.WithLabelValues(id).Set(t.Late(now).Seconds())

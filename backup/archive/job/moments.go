@@ -10,6 +10,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/backup/archive"
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/peer/walltime"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"go.uber.org/zap"
 )
@@ -31,7 +32,7 @@ func (m *moments) look(now time.Time, current ids.Revision) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if n := len(m.list); n > 0 {
-		if last := m.list[n-1]; now.Sub(last.Time) < momentEvery || last.Revision >= current {
+		if last := m.list[n-1]; !walltime.Elapsed(last.Time, now, momentEvery) || last.Revision >= current {
 			return
 		}
 	}

@@ -212,7 +212,7 @@ func (p peerView) CutOff() (ids.NodeID, bool)         { return gossiper(p).cutOf
 // openHeat opens the node's history of hot keys and ranges. The services that it samples are created later.
 func openHeat(n *Node) *heatlog.Log {
 	return heatlog.Open(heatlog.Config{
-		FS: n.cfg.disk(), DataDir: n.cfg.DataDir, Logger: n.log, Current: n.client.Current,
+		FS: n.cfg.disk(), DataDir: n.cfg.DataDir, Logger: n.log, Current: n.client.Current, Wall: n.wall,
 		TakeLoads: func() []heat.Load { return append(n.ranges.TakeLoads(), n.frontend.hub.TakeLoad()) },
 		SpareBytes: func() int64 {
 			spare, _ := n.agent.SpareBytes()

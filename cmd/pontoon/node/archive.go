@@ -111,7 +111,7 @@ func (f *frontend) openArchiver() *archiver {
 		Current: n.client.Current, NoSpace: func() bool { return n.agent.AnyFull() }, Open: a.archive,
 		Backup: archive.Options{
 			Auth: n.users.Save, Settings: a.operatorSettings, Witness: backupWitness{n.client},
-			Cluster: a.cluster, Nodes: a, ClusterID: n.id.ClusterID,
+			Cluster: a.cluster, Nodes: a, ClusterID: n.id.ClusterID, Wall: n.wall,
 			Leases:   func(ctx context.Context) ([]archive.Lease, error) { return leasesIn(ctx, ids.LeaseSpan) },
 			LeasesIn: leasesIn,
 		},

@@ -243,6 +243,8 @@ type Injected struct {
 	// system is asked.
 	DiskFree func() (free, total uint64, err error)
 	Clock    clock.Clock // nil: the machine's clock
+	// WallClock returns the time of day, for backups, pins, events, heat and simple tokens. nil: time.Now.
+	WallClock func() time.Time
 	// CPUs returns how many CPUs the node has used since the last call, and how many it may use; 0: unknown.
 	// It may be called concurrently. If it is nil, the process is asked.
 	CPUs func() (used, cpus float64)

@@ -229,7 +229,7 @@ func (f *frontend) newRouter() (*router.Router, error) {
 		Client: f.client, Ranges: n.ranges, Directory: directory{n.client}, Cluster: clusterView{n},
 		Store: store{n}, Placement: placementAdmin{n}, Txner: f.txns, Leases: f.leases, Watch: f.hub,
 		Backup: f.backup, Auth: auth, Audit: n.audit, Quotas: &n.quotas, Memory: n.memory,
-		Heat: n.heat.History, Locks: locks{n}, Process: process{n}, Throttle: disks, Adoptions: f.adoptions,
+		Wall: n.wall, Heat: n.heat.History, Locks: locks{n}, Process: process{n}, Throttle: disks, Adoptions: f.adoptions,
 	})
 }
 

@@ -13,6 +13,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/peer/liveness"
 	"github.com/pontoon-kv/pontoon/internal/peer/rejection"
 	"github.com/pontoon-kv/pontoon/internal/peer/tlsserve"
+	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/grpcnet"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -119,7 +120,9 @@ func (n *Node) newMesh(p TransportParams) (*mesh.Mesh, error) {
 	m := mesh.New(calls, mesh.Config{
 		Self: p.Self, DiskID: p.DiskID, Incarnation: p.Incarnation, Nodes: n.peers.ids, CheckPeer: p.CheckPeer,
 		Timeout: p.LivenessTimeout, Pace: &n.pace, Logger: n.log.Named("mesh"), Registerer: n.cfg.Registerer,
+		OnPing: n.wall.Observe,
 	})
+	m.Handle(transport.MethodPing, n.wall.HandlePing)
 	calls.Listen(m)
 	liveness.Subscribe(direct, m.RouteLost)
 	return m, nil

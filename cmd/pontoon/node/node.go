@@ -20,6 +20,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/peer/identity"
+	"github.com/pontoon-kv/pontoon/internal/peer/walltime"
 	"github.com/pontoon-kv/pontoon/internal/problem"
 	"github.com/pontoon-kv/pontoon/internal/quota"
 	"github.com/pontoon-kv/pontoon/internal/revision/pace"
@@ -60,6 +61,7 @@ type Node struct {
 	mesh            *mesh.Mesh
 	net             *identity.Gate // the mesh, for the peers that the guard lets through
 	pace            pace.Meter
+	wall            *walltime.Clock
 	gossip          *gossip.Gossip
 	placementGroups *multiraft.Host // runs range 1 on placementEngine
 	placement       *placement.Service
@@ -150,6 +152,7 @@ func New(cfg Config) (_ *Node, err error) {
 	if err := n.openEngines(); err != nil {
 		return nil, err
 	}
+	n.wall = newWallClock(n)
 	if err := n.openTransport(); err != nil {
 		return nil, err
 	}
@@ -299,14 +302,14 @@ func (n *Node) openPlacement() (err error) {
 	n.net.Handle(transport.MethodProve, proveHandler(n))
 	n.placement, err = placement.New(placement.Config{
 		Node: n.id.Node, Engine: n.placementEngine, Clock: c.Clock, LeaseDuration: c.ElectionTimeout, Proof: proof,
-		Transport: n.net, Seen: gossiper{n}.seen, Executor: executor{n}, Balance: c.balance(),
+		Transport: n.net, Seen: gossiper{n}.seen, Executor: executor{n}, Balance: c.balance(), Wall: n.wall,
 		Logger: n.log, Registerer: c.Registerer,
 	})
 	if err != nil {
 		return err
 	}
 	n.client, err = placement.NewClient(placement.ClientConfig{
-		Node: n.id.Node, Incarnation: n.incarnation, Nodes: n.id.Placement, Local: n.placement,
+		Node: n.id.Node, Incarnation: n.incarnation, Nodes: n.id.Placement, Local: n.placement, Wall: n.wall,
 		LeaseDuration: c.ElectionTimeout, Transport: n.net, Logger: n.log, Registerer: c.Registerer,
 	})
 	if err != nil {

@@ -157,7 +157,7 @@ func (s placementAdmin) NoteSetting(ctx context.Context, name string, value []by
 	if err != nil {
 		return err
 	}
-	by := overview.PausedBy{User: user, Unix: time.Now().Unix()}
+	by := overview.PausedBy{User: user, Unix: s.n.wall.Now().Unix()}
 	noted := overview.NotePaused(all[overview.PausedSetting], set.Paused, by)
 	if noted == nil {
 		return nil
@@ -205,8 +205,9 @@ func (s placementAdmin) addSettings(ctx context.Context, out *pontoonpb.Overview
 		return
 	}
 	overview.Add(out, settingcheck.Problems(settings)...)
-	targets, now := job.Targets(settings), time.Now()
+	targets, now := job.Targets(settings), s.n.wall.Now()
 	overview.Add(out, backupProblems(targets, now)...)
+	out.Warnings = append(out.Warnings, misdatedBackups(targets, now)...)
 	out.Backups = backupOverview(targets, now)
 }
 

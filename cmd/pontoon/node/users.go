@@ -50,7 +50,7 @@ func (f *frontend) auth() (*router.Auth, error) {
 
 func newTokenClock(n *Node) (*tokenclock.Clock, error) {
 	return tokenclock.New(tokenclock.Deps{
-		Monotonic: n.cfg.Clock, Wall: time.Now, Store: n.data, Transport: n.net, Logger: n.log,
+		Monotonic: n.cfg.Clock, Wall: n.wall.Own, Store: n.data, Transport: n.net, Logger: n.log,
 		Enabled: func() bool { return n.users.Copy().Enabled() },
 		Voters: func() []ids.NodeID {
 			return slices.DeleteFunc(slices.Clone(n.placementVoters()), func(id ids.NodeID) bool { return id == n.id.Node || !n.net.Alive(id) })

@@ -200,7 +200,7 @@ func (s *Service) RangeTransfer(
 		}
 		s.sayTransfer(ctx, resp, ids.NodeID(r.To))
 	}
-	pin, check := newJob(jobPinLeader, d.Span), &pontoonpb.PlanReply{}
+	pin, check := newJob(s.deps.Wall.Now(), jobPinLeader, d.Span), &pontoonpb.PlanReply{}
 	pin.RangeId, pin.To = r.RangeId, r.To
 	if r.PinSeconds > 0 {
 		if check, err = s.checkJob(ctx, pin); err != nil {
@@ -259,7 +259,7 @@ func (s *Service) RangeMove(
 	})
 	after.Replicas = append(after.Replicas, ids.ReplicaDesc{Node: ids.NodeID(r.To), Replica: d.NewReplica()})
 	resp := changed(descs{d}, descs{&after})
-	job := newJob(jobMove, ids.Span{})
+	job := newJob(s.deps.Wall.Now(), jobMove, ids.Span{})
 	job.RangeId, job.From, job.To = r.RangeId, r.From, r.To
 	check, err := s.checkJob(ctx, job)
 	if err != nil {
@@ -271,7 +271,7 @@ func (s *Service) RangeMove(
 		}
 	}
 	s.sayMove(ctx, resp, r)
-	pin := newJob(jobPin, d.Span)
+	pin := newJob(s.deps.Wall.Now(), jobPin, d.Span)
 	pin.RangeId = r.RangeId
 	return resp, s.pin(ctx, resp, pin, check, r.PinSeconds, r.Preview)
 }

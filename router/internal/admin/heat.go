@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"context"
 	"slices"
-	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/heat"
 	"github.com/pontoon-kv/pontoon/internal/text/keynames"
@@ -22,7 +21,7 @@ const heatBytesMax = 8 << 20
 func (s *Service) Heat(
 	parent context.Context, r *pontoonpb.HeatRequest,
 ) (*pontoonpb.HeatResponse, error) {
-	r, err := heat.Complete(r, time.Now().Unix())
+	r, err := heat.Complete(r, s.deps.Wall.Now().Unix())
 	if err != nil {
 		return nil, status.Errorf(codes.InvalidArgument, "pontoon: %v", err)
 	}
@@ -68,7 +67,7 @@ func (s *Service) askHeat(
 
 // nodeHeat returns what this node has counted, or nil if it does not know such counts.
 func (s *Service) nodeHeat(ctx context.Context, r *pontoonpb.HeatRequest) *pontoonpb.HeatNode {
-	r, err := heat.Complete(r, time.Now().Unix())
+	r, err := heat.Complete(r, s.deps.Wall.Now().Unix())
 	if s.deps.Heat == nil || err != nil {
 		return nil
 	}

@@ -32,8 +32,8 @@ const pinMax = 366 * 24 * time.Hour
 var errUnfinished = status.Error(codes.FailedPrecondition,
 	"pontoon: this needs a job that is available only once the cluster upgrade is finished: see `pontoon cluster finish-upgrade`")
 
-func newJob(kind string, span ids.Span) *pontoonpb.JobRecord {
-	return &pontoonpb.JobRecord{Kind: kind, Start: span.Start, End: span.End, CreatedUnix: time.Now().Unix()}
+func newJob(now time.Time, kind string, span ids.Span) *pontoonpb.JobRecord {
+	return &pontoonpb.JobRecord{Kind: kind, Start: span.Start, End: span.End, CreatedUnix: now.Unix()}
 }
 
 func prefixSpan(prefix []byte) ids.Span {
@@ -154,7 +154,7 @@ func (s *Service) keepSplit(ctx context.Context, r *pontoonpb.RangeSplitRequest)
 	if r.Lease != 0 {
 		return nil, status.Error(codes.InvalidArgument, "pontoon: invalid request: keep_seconds needs a key prefix, not a lease ID")
 	}
-	pin := newJob(jobKeepSplit, prefixSpan(r.Key))
+	pin := newJob(s.deps.Wall.Now(), jobKeepSplit, prefixSpan(r.Key))
 	duration := expire(pin, r.KeepSeconds)
 	_, err = s.start(ctx, pin, r.Preview)
 	return []string{fmt.Sprintf("The ranges of the prefix %q stay split for %s.", r.Key, duration)}, err
@@ -166,7 +166,7 @@ func (s *Service) scatter(ctx context.Context, r *pontoonpb.RangeMoveRequest) (r
 		return nil, status.Error(codes.InvalidArgument, "pontoon: invalid request: expected a prefix to scatter or a replica to move, not both")
 	}
 	resp = &pontoonpb.RangeChangeResponse{}
-	if resp.Job, err = s.start(ctx, newJob(jobScatter, prefixSpan(r.ScatterPrefix)), r.Preview); err != nil {
+	if resp.Job, err = s.start(ctx, newJob(s.deps.Wall.Now(), jobScatter, prefixSpan(r.ScatterPrefix)), r.Preview); err != nil {
 		return nil, err
 	}
 	if r.Preview {
@@ -183,7 +183,7 @@ func (s *Service) scatter(ctx context.Context, r *pontoonpb.RangeMoveRequest) (r
 func (s *Service) prepareMerge(
 	ctx context.Context, r *pontoonpb.RangeMergeRequest, left, right *ids.Descriptor,
 ) (resp *pontoonpb.RangeChangeResponse, err error) {
-	job := newJob(jobMerge, ids.Span{})
+	job := newJob(s.deps.Wall.Now(), jobMerge, ids.Span{})
 	job.RangeId, job.Other = uint64(left.ID), uint64(right.ID)
 	check, err := s.checkJob(ctx, job)
 	if err != nil {

@@ -7,6 +7,7 @@ import (
 	"github.com/pontoon-kv/pontoon/audit"
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/heat"
+	"github.com/pontoon-kv/pontoon/internal/peer/walltime"
 	"github.com/pontoon-kv/pontoon/internal/quota"
 	"github.com/pontoon-kv/pontoon/internal/sys/cpu"
 	"github.com/pontoon-kv/pontoon/internal/tasks"
@@ -61,6 +62,7 @@ type Deps struct {
 	Audit     *audit.Log           // nil: nothing is recorded
 	Memory    *budget.Broker       // nil: memory has no limit
 	Heat      *heat.Ring           // nil: this node cannot tell which keys were busy
+	Wall      *walltime.Clock      // nil: the machine's clock
 	Locks     Locks                // nil: no transaction is shown
 	Process   Process              // nil: the process cannot be inspected
 	SpanBytes func(ids.Span) int64 // estimates a part of a local range; nil: unknown

@@ -96,7 +96,7 @@ func warnings(r *adopt.Record, wait time.Duration) (all []string) {
 	case r.Forced:
 		all = append(all, fmt.Sprintf("the cut was forced: writes to the source after revision %d are missing", r.Whole.Source))
 	case r.Phase == adopt.Done || r.Phase == adopt.Following && r.From.Snapshot != "":
-	case time.Since(r.Updated) > time.Minute:
+	case time.Since(r.Updated).Abs() > time.Minute:
 		all = append(all, "no adopter is running: resume with pontoon adopt start "+r.Name)
 	}
 	return all

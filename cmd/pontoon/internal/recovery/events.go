@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
 	"github.com/pontoon-kv/pontoon/placement/overview"
@@ -27,7 +26,7 @@ func (r *run) startEvent() *pontoonpb.Event {
 	if len(names) > 0 {
 		text += ": " + strings.Join(names, ", ") + " declared lost"
 	}
-	return &pontoonpb.Event{TimeUnixMs: time.Now().UnixMilli(), Kind: overview.EventRecovery, Text: text}
+	return &pontoonpb.Event{TimeUnixMs: r.s.cfg.Wall.Now().UnixMilli(), Kind: overview.EventRecovery, Text: text}
 }
 
 // endEvent describes what the recovery has done.
@@ -42,7 +41,7 @@ func (r *run) endEvent() *pontoonpb.Event {
 	if empty > 0 {
 		text += fmt.Sprintf(", %d recreated empty", empty)
 	}
-	return &pontoonpb.Event{TimeUnixMs: time.Now().UnixMilli(), Kind: overview.EventRecovery, Text: text, Ended: true}
+	return &pontoonpb.Event{TimeUnixMs: r.s.cfg.Wall.Now().UnixMilli(), Kind: overview.EventRecovery, Text: text, Ended: true}
 }
 
 // record adds an event to the log that `pontoon cluster events` shows, unless an earlier attempt has added it.
@@ -61,5 +60,5 @@ func (r *run) record(ctx context.Context, e *pontoonpb.Event) error {
 	if slices.ContainsFunc(events, func(o *pontoonpb.Event) bool { return proto.Equal(o, e) }) {
 		return nil
 	}
-	return client.PutSetting(ctx, overview.RecoveriesSetting, overview.AddEvents(events, []*pontoonpb.Event{e}, time.Now()))
+	return client.PutSetting(ctx, overview.RecoveriesSetting, overview.AddEvents(events, []*pontoonpb.Event{e}, r.s.cfg.Wall.Agreed()))
 }

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"sync/atomic"
 
+	"github.com/pontoon-kv/pontoon/internal/peer/walltime"
 	"github.com/pontoon-kv/pontoon/internal/tasks"
 	"github.com/pontoon-kv/pontoon/lease"
 	"github.com/pontoon-kv/pontoon/multiraft"
@@ -34,6 +35,7 @@ type Config struct {
 	Client          *placement.Client
 	Leases          *lease.Service
 	Revoker         lease.Revoker
+	Wall            *walltime.Clock
 	// Members returns the nodes as last read from the catalog, and AuthVersion the newest version of users and
 	// roles that the node has heard of. Neither may need the placement group.
 	Members     func() []Member

@@ -13,6 +13,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/heat"
+	"github.com/pontoon-kv/pontoon/internal/peer/walltime"
 	"github.com/pontoon-kv/pontoon/internal/sys/fsync"
 	"github.com/pontoon-kv/pontoon/internal/tasks"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -26,6 +27,10 @@ const (
 	heatSavedEvery = time.Hour
 	// heatFileMax limits the file that is loaded. A larger one cannot be a valid history.
 	heatFileMax = 64 << 20
+	// stepSeconds is the distance between two columns beyond which the clock may have stepped.
+	stepSeconds = 3600
+	// jitter is how early a timer may seem to fire, by a time that comes from other nodes.
+	jitter = time.Second
 )
 
 // Config has the parts of a node that a Log uses. The functions are first called by Run.
@@ -33,6 +38,7 @@ type Config struct {
 	FS      vfs.FS
 	DataDir string
 	Logger  *zap.Logger
+	Wall    *walltime.Clock
 	Current func() ids.Revision
 	// TakeLoads returns the requests since the last call.
 	TakeLoads func() []heat.Load
@@ -81,22 +87,24 @@ func readHeat(disk vfs.FS, path string) (*heat.Ring, error) {
 // Run makes a column at the end of each minute.
 func (k *Log) Run(ctx context.Context) {
 	saved := time.Now()
-	k.running, k.from, k.revision = true, saved.Unix(), k.cfg.Current()
+	k.running, k.from, k.revision = true, k.cfg.Wall.Now().Unix(), k.cfg.Current()
 	for {
-		now := time.Now()
-		if !clock.Sleep(ctx, now.Truncate(time.Minute).Add(time.Minute).Sub(now)) {
+		now := k.cfg.Wall.Now()
+		if !clock.Sleep(ctx, now.Add(jitter).Truncate(time.Minute).Add(time.Minute).Sub(now)) {
 			return
 		}
 		save := time.Since(saved) >= heatSavedEvery
 		if save {
 			saved = time.Now()
 		}
-		k.record(time.Now().Truncate(time.Minute), save)
+		end := k.cfg.Wall.Read()
+		end.Time = end.Time.Add(jitter).Truncate(time.Minute)
+		k.record(end, save)
 	}
 }
 
 // record ends the current column, and optionally saves the history. A panic costs only that column.
-func (k *Log) record(now time.Time, save bool) {
+func (k *Log) record(now walltime.Reading, save bool) {
 	err := tasks.Protect(func() error {
 		if k.fold(now); save {
 			k.save()
@@ -109,17 +117,23 @@ func (k *Log) record(now time.Time, save bool) {
 }
 
 // fold ends the current column.
-func (k *Log) fold(now time.Time) {
-	c := heat.Column{From: k.from, To: now.Unix(), Revision: int64(k.revision)}
+func (k *Log) fold(now walltime.Reading) {
+	c := heat.Column{From: k.from, To: now.Time.Unix(), Revision: int64(k.revision)}
+	if c.From > c.To || c.To-c.From > stepSeconds {
+		c.From = c.To - 60
+	}
 	c.Buckets = k.Sampler.Fold(k.cfg.TakeLoads())
-	k.History.Add(c)
+	// A column removes those that are later or too old, so only a majority of the clocks may make the history jump.
+	if last, ok := k.History.End(); now.Agreed || !ok || max(c.To-last, last-c.To) <= stepSeconds {
+		k.History.Add(c)
+	}
 	k.from, k.revision = c.To, k.cfg.Current()
 }
 
 // Close ends the last column and saves all. No more requests are served.
 func (k *Log) Close() {
 	if k.running {
-		k.record(time.Now(), true)
+		k.record(k.cfg.Wall.Read(), true)
 	}
 }
 

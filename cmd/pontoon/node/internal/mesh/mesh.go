@@ -48,7 +48,7 @@ type Direct interface {
 	Close() error
 }
 
-// Config configures a Mesh. Only Registerer is optional.
+// Config configures a Mesh. Pace, OnPing and Registerer are optional.
 type Config struct {
 	Self                ids.NodeID
 	DiskID, Incarnation uint64
@@ -58,6 +58,8 @@ type Config struct {
 	CheckPeer func(node ids.NodeID, disk uint64) error
 	// Timeout is how long a probe may take. It is raised to the probe interval.
 	Timeout time.Duration
+	// OnPing receives the response to each successful probe. It must not block.
+	OnPing func(from ids.NodeID, response []byte, roundTrip time.Duration)
 	// Pace receives the round trips that the mesh observes. If it is nil, the mesh uses its own meter.
 	Pace       *pace.Meter
 	Logger     *zap.Logger
@@ -104,6 +106,9 @@ type route struct {
 // New wraps a transport that has not been started.
 func New(direct Direct, cfg Config) *Mesh {
 	cfg.Timeout = max(cfg.Timeout, probeInterval)
+	if cfg.OnPing == nil {
+		cfg.OnPing = func(ids.NodeID, []byte, time.Duration) {}
+	}
 	m := &Mesh{Direct: direct, cfg: cfg, handlers: map[transport.Method]transport.Handler{}}
 	m.pace = cmp.Or(cfg.Pace, &pace.Meter{})
 	m.raftHandler = func(ids.NodeID, []*pontoonpb.RaftMessage) {}

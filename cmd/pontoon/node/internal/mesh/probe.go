@@ -93,12 +93,13 @@ func (m *Mesh) probeAll(ctx context.Context) map[ids.NodeID]*probe {
 		p, began := &probe{}, time.Now()
 		probes[n] = p
 		wg.Add(1)
-		m.Direct.Go(ctx, n, transport.MethodPing, nil, func(_ []byte, err error) {
+		m.Direct.Go(ctx, n, transport.MethodPing, nil, func(response []byte, err error) {
 			defer wg.Done()
 			// A transport without a handler for pings has responded too.
 			p.direct, p.roundTrip = err == nil || status.Code(err) == codes.Unimplemented, time.Since(began)
 			if p.direct {
 				m.pace.Observe(n, p.roundTrip)
+				m.cfg.OnPing(n, response, p.roundTrip)
 			} else {
 				p.err = err
 			}
@@ -112,6 +113,7 @@ func (m *Mesh) probeAll(ctx context.Context) map[ids.NodeID]*probe {
 					return
 				}
 				m.meet(n, reply.Incarnation)
+				m.cfg.OnPing(n, reply.Payload, time.Since(began))
 				mu.Lock()
 				defer mu.Unlock()
 				p.relays = append(p.relays, relayProbe{route{via, reply.DiskId}, time.Since(began)})

@@ -75,10 +75,10 @@ func (m *Mesh) deliver(msg *pontoonpb.Relayed, reply func([]byte, error)) {
 	case len(msg.Raft) > 0:
 		m.raftHandler(from, msg.Raft)
 		respond(nil, nil)
-	case method == transport.MethodPing:
-		respond(nil, nil)
 	case h != nil:
 		h(from, msg.Payload, respond)
+	case method == transport.MethodPing:
+		respond(nil, nil)
 	default:
 		respond(nil, status.Errorf(codes.Unimplemented, "this node has no method %d", method))
 	}
