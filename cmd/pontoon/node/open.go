@@ -101,6 +101,8 @@ func (n *Node) openFirst(e *engines) error {
 		if err := c.checkBootstrapping(); err != nil {
 			return err
 		}
+		c.advertiseOwnEntry()
+		urls = urlStrings(c.AdvertisePeerURLs)
 	}
 	if err := e.openPlacement(); err != nil {
 		return err

@@ -207,7 +207,7 @@ func (g gossiper) hintLeader() {
 func (g gossiper) notice() gossip.Notice {
 	m := gossip.Notice{
 		Incarnation: g.n.incarnation,
-		PeerURLs:    urlStrings(g.n.cfg.AdvertisePeerURLs), ClientURLs: urlStrings(g.n.cfg.AdvertiseClientURLs),
+		PeerURLs:    g.n.address.get(), ClientURLs: urlStrings(g.n.cfg.AdvertiseClientURLs),
 	}
 	if g.n.client == nil {
 		return m // New has not finished

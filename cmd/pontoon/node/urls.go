@@ -169,3 +169,23 @@ func addresses(ctx context.Context, resolve lookup, host string) ([]netip.Addr, 
 		}
 	}
 }
+
+// joinsAsListed reports whether the node joins without --initial-advertise-peer-urls, which etcd allows.
+func (c *Config) joinsAsListed() bool {
+	return c.InitialClusterState == ClusterExisting && slices.Equal(c.AdvertisePeerURLs, Default().AdvertisePeerURLs)
+}
+
+// advertiseOwnEntry takes the peer URLs of such a node from --initial-cluster. It is only for the first start, because
+// the member may have another address later.
+func (c *Config) advertiseOwnEntry() {
+	i := slices.IndexFunc(c.InitialCluster, func(m Member) bool { return m.Name == c.Name })
+	if i < 0 || !c.joinsAsListed() {
+		return
+	}
+	c.AdvertisePeerURLs = nil
+	for _, s := range c.InitialCluster[i].PeerURLs {
+		if u, err := url.Parse(s); err == nil { // checkCluster has rejected any other
+			c.AdvertisePeerURLs = append(c.AdvertisePeerURLs, *u)
+		}
+	}
+}

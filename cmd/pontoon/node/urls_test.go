@@ -8,6 +8,7 @@ import (
 	"net/url"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -15,6 +16,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/internal/testing/testport"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
 )
@@ -151,4 +153,29 @@ func peersOnSocketFiles(t *testing.T, scheme string) {
 		}
 	}
 	putOver(t, nodes[2].ClientAddr(), "k")
+}
+
+func TestJoinWithoutAdvertisedURL(t *testing.T) {
+	t.Parallel()
+	ca := newCA(t, "ca", 30)
+	n1, c := start(t, secured(t, ca, ca.node("n1"))), secured(t, ca, ca.node("n2"))
+	listed := urlStrings(c.AdvertisePeerURLs)
+	checked(n1.Cluster().MemberAdd(t.Context(), &pb.MemberAddRequest{PeerURLs: listed, IsLearner: true}))
+	c.InitialCluster, c.AdvertisePeerURLs = append(c.InitialCluster, n1.cfg.InitialCluster...), Default().AdvertisePeerURLs
+	if c.Validate() == nil {
+		t.Error("a new cluster does not need the flag")
+	}
+	c.InitialClusterState = ClusterExisting
+	for i := range 2 {
+		if i > 0 { // any port will do: the node only has to open
+			c.PeerListeners = secured(t, ca, ca.node("n2")).PeerListeners
+		}
+		n := checked(New(c))
+		if got := (gossiper{n}).notice().PeerURLs; !slices.Equal(got, listed) {
+			t.Errorf("start %d: the node advertises %v, want %v", i, got, listed)
+		}
+		if err := n.Close(); err != nil {
+			t.Fatal(err)
+		}
+	}
 }

@@ -163,6 +163,9 @@ func (c *Config) checkCluster() *ConfigError {
 		return invalid("initial-cluster", "does not list this node, --name=%q", c.Name).
 			Fix("add %s=%s, or set --name to this node's name in the list", c.Name, joinURLs(c.AdvertisePeerURLs))
 	}
+	if c.joinsAsListed() {
+		return nil
+	}
 	want := c.InitialCluster[self].PeerURLs
 	if err := c.advertises(want, net.DefaultResolver.LookupNetIP); err != nil {
 		return invalid("initial-cluster", "has %s=%s, but --initial-advertise-peer-urls is %s (%v)",
