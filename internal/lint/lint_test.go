@@ -93,6 +93,7 @@ var packages = map[string][]string{
 	"internal":  {"proto"},
 	"proto":     {},
 
+	"internal/peer/identity":     {"multiraft/transport", "storage", "proto"},
 	"placement/internal/session": {"placement/catalog", "placement/sequencer", "multiraft/transport", "proto"},
 
 	"multiraft/transport/framenet":      {},
@@ -262,7 +263,7 @@ func forbiddenImport(s *source, path string) string {
 		switch {
 		case from == "":
 			return "its package has no row in the import table"
-		case to == from, to == "internal":
+		case to == from, strings.HasPrefix(to, "internal"):
 			return ""
 		}
 		for _, allowed := range packages[from] {

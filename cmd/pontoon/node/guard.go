@@ -13,7 +13,6 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/peer/identity"
 	"github.com/pontoon-kv/pontoon/internal/problem"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
-	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/storage"
 	"go.uber.org/zap"
 )
@@ -41,7 +40,10 @@ const (
 func openGuard(n *Node) (err error) {
 	n.guard, err = identity.Open(identity.Config{
 		Self: n.id.Node, DiskID: n.id.DiskID, Incarnation: n.incarnation, Engines: []*storage.Engine{n.data, n.placementEngine},
-		Cluster: memberView{n}, MovedTo: n.registrar.unadmitted(), Timeout: n.cfg.ElectionTimeout,
+		Cluster: &identity.Cluster{
+			Members: n.peers.ids, Voters: n.placementVoters, Removed: n.peers.removed, Lists: n.peers.lists, Name: n.nameOf,
+		},
+		MovedTo: n.registrar.unadmitted(), Timeout: n.cfg.ElectionTimeout,
 		Remedy: oldDiskRemedy, Logger: n.log,
 		OnFatal: func(err error) { n.fail(fmt.Errorf("%s: %w", n.cfg.DataDir, err)) },
 	})
@@ -50,15 +52,6 @@ func openGuard(n *Node) (err error) {
 	}
 	return err
 }
-
-// memberView implements identity.Cluster.
-type memberView struct{ n *Node }
-
-func (v memberView) Members() []ids.NodeID                   { return v.n.peers.ids() }
-func (v memberView) Voters() []ids.NodeID                    { return v.n.placementVoters() }
-func (v memberView) Removed(id ids.NodeID) bool              { return v.n.peers.removed(id) }
-func (v memberView) Lists(id ids.NodeID, urls []string) bool { return v.n.peers.lists(id, urls) }
-func (v memberView) Name(id ids.NodeID) string               { return v.n.nameOf(id) }
 
 // unadmitted returns the node's peer URLs if the cluster has yet to admit them.
 func (r *registrar) unadmitted() []string {

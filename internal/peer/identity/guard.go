@@ -33,7 +33,7 @@ type Config struct {
 	Engines []*storage.Engine
 	// Cluster is the node's view of the membership. Without one, peers are those that the node talks to, and may
 	// run a release without marks.
-	Cluster Cluster
+	Cluster *Cluster
 	// MovedTo has the node's peer URLs if they are new, and no operator has admitted them.
 	MovedTo []string
 	// Timeout is how long a peer may take to respond.
@@ -45,15 +45,15 @@ type Config struct {
 }
 
 // Cluster is what a node knows of the members without asking another node.
-type Cluster interface {
+type Cluster struct {
 	// Members may include this node.
-	Members() []ids.NodeID
+	Members func() []ids.NodeID
 	// Voters are the members whose quorum decides on the membership.
-	Voters() []ids.NodeID
-	Removed(ids.NodeID) bool
+	Voters  func() []ids.NodeID
+	Removed func(ids.NodeID) bool
 	// Lists reports whether a member is registered at one of these peer URLs.
-	Lists(id ids.NodeID, urls []string) bool
-	Name(ids.NodeID) string
+	Lists func(id ids.NodeID, urls []string) bool
+	Name  func(ids.NodeID) string
 }
 
 // Guard is the identity check of one process. It runs while the transport of Wrap does.

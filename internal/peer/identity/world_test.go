@@ -31,13 +31,14 @@ type world struct {
 	relayed  bool       // the transport runs no handshake, as between the ends of a relay
 }
 
-func (w *world) Members() []ids.NodeID     { return w.members }
-func (w *world) Voters() []ids.NodeID      { return w.members[:3] }
-func (w *world) Removed(ids.NodeID) bool   { return false }
-func (w *world) Name(id ids.NodeID) string { return fmt.Sprint("n", uint64(id)) }
-func (w *world) Lists(_ ids.NodeID, urls []string) bool {
-	_, ok := w.listed.Load(urls[0])
-	return ok
+func (w *world) cluster() *Cluster {
+	return &Cluster{
+		Members: func() []ids.NodeID { return w.members },
+		Voters:  func() []ids.NodeID { return w.members[:3] },
+		Removed: func(ids.NodeID) bool { return false },
+		Name:    func(id ids.NodeID) string { return fmt.Sprint("n", uint64(id)) },
+		Lists:   func(_ ids.NodeID, urls []string) bool { _, ok := w.listed.Load(urls[0]); return ok },
+	}
 }
 
 // image has a file system for each engine, so that their WALs survive independently.
@@ -120,7 +121,7 @@ func start(machines ...*machine) {
 			p.engines = append(p.engines, e)
 		}
 		cfg := Config{
-			Self: m.id, DiskID: uint64(m.id), Engines: p.engines, Cluster: w, Timeout: time.Second, Logger: zap.NewNop(),
+			Self: m.id, DiskID: uint64(m.id), Engines: p.engines, Cluster: w.cluster(), Timeout: time.Second, Logger: zap.NewNop(),
 			OnFatal: func(err error) { p.fatal.Store(&err) },
 		}
 		if m.moved {
