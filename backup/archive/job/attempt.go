@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -81,7 +82,7 @@ func (a *attempt) run(ctx context.Context) {
 	}
 	a.record(ctx, st)
 	if s := a.target.Schedule; err == nil && s != nil && s.Keep > 0 && walltime.Elapsed(st.Pruned, a.k.now(), pruneEvery) {
-		a.prune(ctx, s.Keep)
+		a.prune(ctx, s)
 	}
 }
 
@@ -190,8 +191,21 @@ func (a *attempt) record(ctx context.Context, st *Status) bool {
 	return err == nil
 }
 
+// longestPause returns the longest time for which a backup was overdue, of those that ended within the retention period.
+// A node with no other clock to compare cannot tell such a pause from a step of its own, so it does not count as age.
+func longestPause(refs []archive.Ref, now time.Time, s *Schedule) (longest time.Duration) {
+	next := now
+	for _, r := range slices.Backward(refs) {
+		if now.Sub(next) < s.Keep {
+			longest = max(longest, next.Sub(r.Written)-s.Every)
+		}
+		next = r.Written
+	}
+	return longest
+}
+
 // prune removes old backups. If it fails, as in a bucket that forbids deletes, the backup still counts.
-func (a *attempt) prune(ctx context.Context, keep time.Duration) {
+func (a *attempt) prune(ctx context.Context, s *Schedule) {
 	var p archive.Pruned
 	now := a.k.cfg.Backup.Wall.Read()
 	err := tasks.Protect(func() error {
@@ -201,9 +215,18 @@ func (a *attempt) prune(ctx context.Context, keep time.Duration) {
 		ctx, cancel := context.WithTimeout(ctx, pruneTimeout)
 		defer cancel()
 		to, err := a.k.cfg.Open(a.target.Location)
-		if err == nil {
-			p, err = to.PruneAt(ctx, now.Time, keep, false)
+		if err != nil {
+			return err
 		}
+		keep := s.Keep
+		if now.Alone {
+			refs, err := to.Backups(ctx)
+			if err != nil {
+				return err
+			}
+			keep += longestPause(refs, now.Time, s)
+		}
+		p, err = to.PruneAt(ctx, now.Time, keep, false)
 		return err
 	})
 	switch st := &a.target.Status; {

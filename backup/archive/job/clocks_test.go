@@ -80,3 +80,31 @@ func TestNoSingleClockEndsTheHold(t *testing.T) {
 		}
 	}
 }
+
+// TestSingleClockStep: a single node shares its clock with a local directory, so to both, a step looks like a long outage.
+func TestSingleClockStep(t *testing.T) {
+	withKeeper(t, func(t *testing.T, c *cluster, _ *prometheus.Registry) {
+		c.mount("/a")
+		c.set(ScheduleSetting("/a", &Schedule{Every: 20 * time.Minute, Full: time.Minute, Keep: 2 * time.Hour}))
+		oldest := func() time.Time {
+			refs, err := c.at["/a"].Backups(t.Context())
+			if err != nil {
+				t.Fatal(err)
+			}
+			return refs[0].Written
+		}
+		time.Sleep(time.Hour)
+		first := oldest()
+		c.change(func() { c.leader = 2 })
+		time.Sleep(pruneEvery)
+		c.change(func() { c.leader = 1 })
+		time.Sleep(time.Minute)
+		if pruned := c.status().Pruned; time.Since(pruned) > time.Minute || !oldest().Equal(first) {
+			t.Errorf("after the prune at %v, the oldest backup is from %v, expected %v", pruned, oldest(), first)
+		}
+		time.Sleep(pruneEvery + 30*time.Minute)
+		if age := time.Since(oldest()); age > 3*time.Hour {
+			t.Errorf("the step still postpones pruning: the oldest backup is %v old", age)
+		}
+	})
+}

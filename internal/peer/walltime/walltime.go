@@ -88,13 +88,14 @@ type Reading struct {
 	Time     time.Time     // the majority's, or else this node's
 	Skew     time.Duration // how far this node's clock is ahead of Time
 	Agreed   bool          // there is a majority
+	Alone    bool          // the cluster has no other clock
 	Disputed bool          // there is no majority, and some of the known clocks disagree
 }
 
 // Read compares the clocks.
 func (c *Clock) Read() Reading {
 	if c == nil {
-		return Reading{Time: time.Now().Round(0), Agreed: true}
+		return Reading{Time: time.Now().Round(0), Agreed: true, Alone: true}
 	}
 	times, peers := c.peerTimes()
 	own, quorum := c.Own(), (peers+1)/2+1
@@ -105,7 +106,7 @@ func (c *Clock) Read() Reading {
 		switch first, median, last := times[0], times[(quorum-1)/2], times[quorum-1]; {
 		case Ahead(last, first):
 		case !own.Before(first) && !own.After(last):
-			return Reading{Time: own, Agreed: true}
+			return Reading{Time: own, Agreed: true, Alone: peers == 0}
 		default:
 			r = Reading{Time: median, Skew: own.Sub(median), Agreed: true}
 		}
