@@ -107,7 +107,11 @@ func (s *store) readBackup(backup io.Reader) (seed, error) {
 	}); err != nil {
 		return seed{}, err
 	}
-	index, err := readRecords(in, func(entry uint64, commands []byte) error { return s.write(s.extend(entry, commands), commands) })
+	index, err := readRecords(in, func(entry uint64, commands []byte) error {
+		var t tailRecord
+		t.add(entry, commands)
+		return s.write(s.extend(&t), commands)
+	})
 	if err != nil {
 		return seed{}, err
 	}

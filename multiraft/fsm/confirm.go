@@ -129,13 +129,17 @@ func (r *replica) askFounders(own *founding) (*founding, error) {
 // check returns why a founder's report does not confirm the proposal.
 func (f *founding) check(p report) error {
 	const remedy = "on the node that is wrong, call DiscardReplica and repeat the call"
+	const startOver = "call DiscardReplica on all members, and create the group under another ID"
 	switch theirs := p.Founding; {
 	case !p.reached:
 		return errors.New("is unreachable")
 	case !p.detailed:
 		return errors.New("runs version 0.4.0, which cannot confirm a group: upgrade it")
 	case p.Descriptor != nil:
-		return errors.New("has started the group without this replica: on its leader, call RemoveReplica and AddReplica for this node")
+		return errors.New("has started the group without this replica: on its leader, call RemoveReplica and AddReplica for this node; " +
+			"if that was a mistake, " + startOver)
+	case (theirs == nil || theirs.agreed()) && p.Erased != 0 && f.Seed.Index == 1:
+		return errors.New("has erased a replica with this ID, so CreateGroup does nothing there: " + startOver)
 	case theirs == nil || theirs.agreed():
 		return errors.New("has not created or restored the group")
 	case !slices.Equal(theirs.Members, f.Members):

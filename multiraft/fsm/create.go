@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"math"
@@ -22,6 +23,9 @@ import (
 func (n *Node) CreateGroup(id GroupID, members []NodeID) error {
 	if err := n.checkNewGroup(id, members); err != nil {
 		return err
+	}
+	if n.replica(id).exists() { // its erasure may be waiting for the state machine
+		return context.Cause(n.ctx)
 	}
 	return n.exclusively(n.ctx, id, func() error {
 		if erased, err := n.engine.Tombstone(ids.RangeID(id)); err != nil || erased != 0 {

@@ -147,6 +147,16 @@ func TestAddReplicaKeepsUsedTwin(t *testing.T) {
 	})
 }
 
+func TestUpgradedGroupKeepsUsedTwin(t *testing.T) {
+	simulate(t, 3, []NodeID{2, 1}, func(c *cluster, n []*testNode) {
+		c.ok(n[2].RemoveReplica(c.Context(), 1, 1))
+		c.forgetOrigin([]NodeID{2})
+		c.ok(n[3].CreateGroup(1, []NodeID{3}))
+		time.Sleep(5 * time.Second)
+		c.fails(n[2].AddReplica(c.within(time.Minute), 1, 3), "call DiscardReplica")
+	})
+}
+
 func TestCreateGroupWhileMemberIsDown(t *testing.T) {
 	simulate(t, 3, nil, func(c *cluster, n []*testNode) {
 		c.ok(errors.Join(n[3].Close(), n[1].CreateGroup(1, three), n[2].CreateGroup(1, three)))

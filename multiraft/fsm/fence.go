@@ -12,13 +12,15 @@ import (
 // A fence records that RecoverGroup has superseded the earlier epochs of a group. Their replicas cannot affect the
 // recovered group, but might form a quorum among themselves. So each node that has the fence passes it on to them.
 type fence struct {
-	Stamp   stamp    // of the recovered group
+	Stamp stamp // of the recovered group
+	// Epochs are the superseded ones. A recovery that this one did not know of is not among them: either may be in use.
+	Epochs  []uint64
 	Members []NodeID // before the recovery
 }
 
 // covers reports whether the fence, which may be nil, supersedes the replicas with a stamp.
 func (f *fence) covers(s stamp) bool {
-	return f != nil && f.Stamp.mayShareOrigin(s) && s.epoch() < f.Stamp.epoch()
+	return f != nil && f.Stamp.mayShareOrigin(s) && slices.Contains(f.Epochs, s.epoch())
 }
 
 func (n *Node) fenced(d *ids.Descriptor) bool { return n.fences.get(GroupID(d.ID)).covers(stampOf(d)) }

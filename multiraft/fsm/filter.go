@@ -74,6 +74,9 @@ func (n *Node) admit(from ids.NodeID, m *pontoonpb.RaftMessage) bool {
 	case !removed && !mayHave(d, from, sender, later):
 	case to > self && (removed || !mayHave(d, ids.NodeID(n.cfg.ID), to, later)):
 	default:
+		if leads && !r.led.Load() {
+			r.led.Store(true)
+		}
 		return to <= self || leads // a message for a successor erases this replica
 	}
 	r.warnUnrelated(from)

@@ -136,7 +136,7 @@ func (n *Node) acceptSnapshot(s storage.RangeState) (multiraft.StateMachine, err
 
 // DiscardReplica erases this node's replica without asking its group. It is for one that is fenced, stopped, created by
 // mistake or about to be restored; use RemoveReplica otherwise. A group that still counts the replica loses its vote,
-// and commands that no other replica has are lost. It is idempotent.
+// and commands that no other replica has are lost. It is idempotent, and waits for a running Snapshot or Restore.
 func (n *Node) DiscardReplica(id GroupID) error {
 	return n.exclusively(n.ctx, id, func() error {
 		switch r := n.replica(id); {

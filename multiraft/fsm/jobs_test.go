@@ -45,6 +45,17 @@ func TestEquallySlowSnapshotsKeepLeader(t *testing.T) {
 	})
 }
 
+func TestRemovalWaitsForSlowVoter(t *testing.T) {
+	simulate(t, 3, three, func(c *cluster, n []*testNode) {
+		c.write(1, padded("a", tailBytesMin))
+		time.Sleep(time.Second)
+		n[2].onSnapshot.Store(new(func(io.Writer) error { time.Sleep(3 * time.Second); return nil }))
+		c.write(1, "b")
+		time.Sleep(2 * time.Second)
+		c.ok(n[1].RemoveReplica(c.Context(), 1, 3))
+	})
+}
+
 func TestRestoringReplicaCampaignsLast(t *testing.T) {
 	for _, longestLog := range []bool{false, true} {
 		simulate(t, 4, []NodeID{1, 3, 4}, func(c *cluster, n []*testNode) {

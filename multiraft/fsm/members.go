@@ -69,11 +69,14 @@ func (n *Node) AddReplica(ctx context.Context, id GroupID, node NodeID) error {
 // RemoveReplica is idempotent, and may take effect despite an error.
 func (n *Node) RemoveReplica(ctx context.Context, id GroupID, node NodeID) error {
 	return n.reconfigure(ctx, id, func(d *ids.Descriptor) planner {
-		voters, usable := 0, 0
+		voters, usable, busy := 0, 0, 0
 		for _, r := range d.Replicas {
 			if !r.Learner && NodeID(r.Node) != node {
-				if voters++; n.probeMember(ctx, d, r).health == working {
+				voters++
+				if p := n.probeMember(ctx, d, r); p.health == working {
 					usable++
+				} else if p.Busy {
+					busy++
 				}
 			}
 		}
@@ -83,8 +86,10 @@ func (n *Node) RemoveReplica(ctx context.Context, id GroupID, node NodeID) error
 				return nil, nil
 			case node == n.cfg.ID:
 				return nil, fmt.Errorf("fsm: node %d leads group %d: call TransferLeader first", node, id)
-			case usable <= voters/2:
+			case usable+busy <= voters/2:
 				return nil, fmt.Errorf("fsm: group %d would lose quorum without node %d: remove failed replicas first", id, node)
+			case usable <= voters/2:
+				return nil, errUnfinished
 			}
 			return &step{remove: node}, nil
 		}

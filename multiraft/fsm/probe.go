@@ -154,6 +154,8 @@ func (n *Node) conflict(r *replica, q query) string {
 	case d == nil:
 	case !related(d, q.Descriptor), q.Adding && self >= q.Descriptor.NewReplica():
 		return "it has a replica of a different group with this ID, or one from before RecoverGroup" + remedy
+	case q.Adding && stampOf(d).Origin != stampOf(q.Descriptor).Origin: // one is unknown, which is too weak for an erasure
+		return "it has a replica that may belong to a different group with this ID" + remedy
 	}
 	return ""
 }

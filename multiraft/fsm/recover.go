@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"sync"
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
@@ -20,7 +21,8 @@ import (
 // leads. Acknowledged commands that never reached this node are lost, and all that did are applied. Call it on one node,
 // and then use AddReplica. It can be repeated after an error.
 //
-// It gives the other members five election timeouts to respond, and fails if they form a quorum or one has a newer log.
+// It gives the other members five election timeouts to respond, and fails if they form a quorum, one has a newer log,
+// or a leader is heard.
 // It cannot tell a lost node from a partitioned one: the old members fail with ErrFenced once they reach this node,
 // but until then a quorum of them can serve requests.
 func (n *Node) RecoverGroup(ctx context.Context, id GroupID) error {
@@ -34,10 +36,13 @@ func (n *Node) RecoverGroup(ctx context.Context, id GroupID) error {
 			return nil
 		}
 		reports := n.survey(ctx, d)
-		if err := cmp.Or(ctx.Err(), context.Cause(n.ctx), checkRecovery(d, n.cfg.ID, reports)); err != nil {
+		if err = cmp.Or(ctx.Err(), checkRecovery(d, n.cfg.ID, reports)); err == nil {
+			err = r.checkLeaderless(ctx, d)
+		}
+		if err = cmp.Or(context.Cause(n.ctx), err); err != nil {
 			return fmt.Errorf("fsm: failed to recover group %d: %w", id, err)
 		}
-		return n.takeOver(r, nextEpoch(d, reports))
+		return n.takeOver(r, knownEpochs(d, reports))
 	})
 	if err != nil {
 		return err
@@ -89,7 +94,7 @@ func checkRecovery(d *ids.Descriptor, self NodeID, reports []report) error {
 		case p.reached && !p.detailed:
 			return fmt.Errorf("node %d runs version 0.4.0, which cannot be fenced: upgrade or stop it", node)
 		case theirs == nil:
-		case stampOf(theirs).mayShareOrigin(stampOf(d)) && stampOf(theirs).epoch() > stampOf(d).epoch():
+		case p.Fence.covers(stampOf(d)) && p.Fence.Stamp.matches(stampOf(theirs)):
 			return fmt.Errorf("node %d has recovered it already: call DiscardReplica here, and AddReplica on its leader", node)
 		case !related(d, theirs):
 			return fmt.Errorf("node %d has a different group with this ID: call DiscardReplica where it was created by mistake", node)
@@ -100,19 +105,38 @@ func checkRecovery(d *ids.Descriptor, self NodeID, reports []report) error {
 	return nil
 }
 
-// nextEpoch exceeds all known epochs by a random amount, which keeps two recoveries in different partitions apart.
-func nextEpoch(d *ids.Descriptor, reports []report) uint64 {
-	epoch := stampOf(d).epoch()
+// checkLeaderless listens for a leader, which may be on a node that joined after descriptor d.
+func (r *replica) checkLeaderless(ctx context.Context, d *ids.Descriptor) error {
+	r.led.Store(false)
+	if g := r.group.Load(); g != nil && r.ctx.Err() == nil {
+		g.Wake()
+	}
+	switch {
+	case !clock.Sleep(ctx, 2*r.node.cfg.ElectionTimeout):
+		return ctx.Err()
+	case r.led.Load() || r.descriptor() != d:
+		return errors.New("it has a leader: retry only if requests keep failing")
+	case r.busy.Load():
+		return errors.New("a call of Snapshot or Restore is running on this node: retry, or restart the process if it hangs")
+	}
+	return nil
+}
+
+// knownEpochs returns the epochs of a group that the reachable members know, in ascending order.
+func knownEpochs(d *ids.Descriptor, reports []report) []uint64 {
+	own := stampOf(d)
+	epochs := []uint64{own.epoch()}
 	for _, p := range reports {
-		if p.Fence.covers(stampOf(d)) {
-			epoch = max(epoch, p.Fence.Stamp.epoch())
+		if f := p.Fence; f != nil && f.Stamp.mayShareOrigin(own) {
+			epochs = append(append(epochs, f.Epochs...), f.Stamp.epoch())
 		}
 	}
-	return epoch + 1 + rand.Uint64N(1<<16)
+	slices.Sort(epochs)
+	return slices.Compact(epochs)
 }
 
 // takeOver atomically turns a replica into the only voter of a new epoch. It runs exclusively.
-func (n *Node) takeOver(r *replica, epoch uint64) error {
+func (n *Node) takeOver(r *replica, superseded []uint64) error {
 	id := r.store.id
 	if err := r.stop(); err != nil {
 		return err
@@ -130,7 +154,8 @@ func (n *Node) takeOver(r *replica, epoch uint64) error {
 		return err
 	}
 	old := s.Descriptor
-	s.Replica = old.NewReplica() + 1<<epochShift // beyond those that the lost members may have assigned
+	epoch := slices.Max(superseded) + 1 + rand.Uint64N(1<<16) // keeps recoveries in different partitions apart
+	s.Replica = old.NewReplica() + 1<<epochShift              // beyond those that the lost members may have assigned
 	s.Descriptor = &ids.Descriptor{
 		ID: old.ID, Span: old.Span, Generation: ids.Generation(epoch << epochShift), NextReplica: s.Replica + 1,
 		Replicas: []ids.ReplicaDesc{{Node: ids.NodeID(n.cfg.ID), Replica: s.Replica}},
@@ -139,7 +164,7 @@ func (n *Node) takeOver(r *replica, epoch uint64) error {
 	s.ConfState = raftpb.EnsureConfState(&raftpb.ConfState{Voters: []uint64{uint64(s.Replica)}})
 	s.HardState = &raftpb.HardState{Term: new(s.HardState.GetTerm() + 1), Commit: new(s.Last)}
 	b.CreateRange(s) // leaves the log as it is
-	f := &fence{Stamp: stampOf(s.Descriptor)}
+	f := &fence{Stamp: stampOf(s.Descriptor), Epochs: superseded}
 	for _, member := range old.Replicas {
 		f.Members = append(f.Members, NodeID(member.Node))
 	}

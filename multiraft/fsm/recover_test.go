@@ -65,6 +65,33 @@ func TestRecoveryNeedsNewestLog(t *testing.T) {
 	})
 }
 
+func TestRecoveryHearsUnknownLeader(t *testing.T) {
+	simulate(t, 5, three, func(c *cluster, n []*testNode) {
+		c.ok(n[3].Close())
+		c.add(4)
+		c.add(5)
+		c.ok(n[1].TransferLeader(c.Context(), 1, 4))
+		for _, old := range n[1:3] {
+			c.onLeader(func(n *testNode) error { return n.RemoveReplica(c.Context(), 1, old.id) })
+		}
+		c.ok(errors.Join(n[1].Close(), n[2].Close(), n[3].open()))
+		c.fails(n[3].RecoverGroup(c.Context(), 1), "it has a leader")
+	})
+}
+
+func TestRivalRecoveriesDoNotFenceEachOther(t *testing.T) {
+	simulate(t, 2, []NodeID{1, 2}, func(c *cluster, n []*testNode) {
+		c.net.Isolate(1)
+		c.ok(errors.Join(n[1].RecoverGroup(c.Context(), 1), n[2].RecoverGroup(c.Context(), 1)))
+		c.net.HealAll()
+		time.Sleep(3 * time.Second)
+		n[1].announceFences(2)
+		n[2].announceFences(1)
+		time.Sleep(3 * time.Second)
+		c.ok(errors.Join(n[1].propose("a"), n[2].propose("b")))
+	})
+}
+
 func TestRecoverySkipsPendingReplicaChange(t *testing.T) {
 	simulate(t, 3, []NodeID{1, 2}, func(c *cluster, n []*testNode) {
 		c.net.Isolate(2)

@@ -1,7 +1,6 @@
 package fsm
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -30,6 +29,7 @@ type replica struct {
 	recheck      chan struct{}                      // makes it ask them again
 	ready        atomic.Bool                        // it has a state machine, and no job has held that for an election timeout
 	warned       atomic.Pointer[time.Time]          // of the last warning about another group's messages
+	led          atomic.Bool                        // a leader has sent a message; see checkLeaderless
 	erasing      atomic.Bool
 	pendingBytes atomic.Int64
 	mu           struct {
@@ -240,6 +240,7 @@ func (r *replica) Apply(g *multiraft.Group, entries []*raftpb.Entry) error {
 func (r *replica) apply(g *multiraft.Group, entries []*raftpb.Entry) error {
 	b := r.node.engine.NewBatch()
 	defer b.Close()
+	var tail tailRecord
 	d := g.Descriptor()
 	for _, e := range entries {
 		waiting := r.proposals[e.GetIndex()]
@@ -258,7 +259,10 @@ func (r *replica) apply(g *multiraft.Group, entries []*raftpb.Entry) error {
 					waiting = waiting[1:]
 				}
 			})
-			if err = cmp.Or(err, put(b, r.store.extend(e.GetIndex(), commands), commands)); err != nil {
+			if err == nil && tail.add(e.GetIndex(), commands) {
+				err = r.store.flush(b, &tail)
+			}
+			if err != nil {
 				return err
 			}
 		}
@@ -266,6 +270,9 @@ func (r *replica) apply(g *multiraft.Group, entries []*raftpb.Entry) error {
 		r.applied = e.GetIndex()
 	}
 	r.finishReads()
+	if err := r.store.flush(b, &tail); err != nil {
+		return err
+	}
 	b.SetApplied(d.ID, storage.Applied{Index: r.applied, Term: entries[len(entries)-1].GetTerm()})
 	reconfigured := d != g.Descriptor()
 	err := b.Commit(reconfigured)

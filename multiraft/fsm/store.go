@@ -2,6 +2,7 @@ package fsm
 
 import (
 	"bufio"
+	"bytes"
 	"cmp"
 	"context"
 	"crypto/sha256"
@@ -30,9 +31,9 @@ var errCorrupt = errors.New("a stored record is missing or corrupt")
 //
 //	group(8)                               the head: the current generation(8), and its number of chunks(8)
 //	group(8) generation(8) i(8)            the chunks of a checkpoint
-//	group(8) generation(8) i(8) index(8)   the tail: log entries, which consist of varint-prefixed commands
+//	group(8) generation(8) i(8) entries    the tail: records of varint-prefixed commands
 //
-// Version 0.4.0 ignores the index, and writes tail records without one.
+// entries has the index and length of each log entry in the record, as varints. Version 0.4.0 ignores and omits it.
 //
 // No write needs a sync, because a crash keeps a prefix of them and the Raft log has the rest.
 type store struct {
@@ -118,10 +119,29 @@ func (s *store) write(key, value []byte) error {
 	return b.Commit(false)
 }
 
-// extend counts a log entry as the next record of the tail, and returns its key.
-func (s *store) extend(entry uint64, commands []byte) []byte {
-	s.count(commands)
-	return s.key(s.generation, s.records-1, entry)
+// A tailRecord collects log entries.
+type tailRecord struct{ entries, commands []byte }
+
+// add reports whether the record's key is long enough to start another one.
+func (t *tailRecord) add(entry uint64, commands []byte) (full bool) {
+	t.entries = binary.AppendUvarint(binary.AppendUvarint(t.entries, entry), uint64(len(commands)))
+	t.commands = append(t.commands, commands...)
+	return len(t.entries) >= recordBytes
+}
+
+// extend counts a record as the next of the tail, and returns its key.
+func (s *store) extend(t *tailRecord) []byte {
+	s.count(t.commands)
+	return append(s.key(s.generation, s.records-1), t.entries...)
+}
+
+// flush moves a record to a batch, unless it is empty.
+func (s *store) flush(b *storage.Batch, t *tailRecord) (err error) {
+	if len(t.commands) > 0 {
+		err = put(b, s.extend(t), t.commands)
+	}
+	*t = tailRecord{}
+	return err
 }
 
 func (s *store) count(record []byte) {
@@ -187,7 +207,6 @@ func (s *store) load() error {
 		return cmp.Or(r.err, err)
 	}
 	return s.scanTail(v, func(entry uint64, commands []byte) error {
-		s.count(commands)
 		return s.execute(entry, commands, func(any) {})
 	})
 }
@@ -202,17 +221,33 @@ func (s *store) readHead(v *storage.View) error {
 	return nil
 }
 
+// scanTail counts the records of the tail, and visits their log entries.
 func (s *store) scanTail(v *storage.View, visit func(entry uint64, commands []byte) error) (err error) {
 	tail := ids.Span{Start: s.key(s.generation, s.chunks), End: s.key(s.generation + 1)}
 	scanErr := v.ScanSystem(tail, func(key, commands []byte) bool {
-		var entry uint64
-		if len(key) == len(tail.Start)+8 {
-			entry = binary.BigEndian.Uint64(key[len(tail.Start):])
-		}
-		err = cmp.Or(s.ctx.Err(), visit(entry, commands))
+		s.count(commands)
+		err = cmp.Or(s.ctx.Err(), tailRecord{key[len(tail.Start):], commands}.each(visit))
 		return err == nil
 	})
 	return cmp.Or(scanErr, err)
+}
+
+func (t tailRecord) each(visit func(entry uint64, commands []byte) error) error {
+	if len(t.entries) == 0 {
+		return visit(0, t.commands)
+	}
+	for r := bytes.NewReader(t.entries); r.Len() > 0; {
+		entry, entryErr := binary.ReadUvarint(r)
+		size, sizeErr := binary.ReadUvarint(r)
+		if entryErr != nil || sizeErr != nil || size > uint64(len(t.commands)) {
+			return errCorrupt
+		}
+		if err := visit(entry, t.commands[:size]); err != nil {
+			return err
+		}
+		t.commands = t.commands[size:]
+	}
+	return nil
 }
 
 func (s *store) replaceMachine() error {
