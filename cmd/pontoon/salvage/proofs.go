@@ -8,6 +8,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/claimfile"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/recovery"
+	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
@@ -93,6 +94,18 @@ func (v *survivors) pieces(ctx context.Context) (out []piece, err error) {
 		out = appendPieces(out, piece{from: c, unsure: restarted, inferred: true}, inferred[c], replicas)
 	}
 	return out, nil
+}
+
+// dropUndatedClaims drops the recorded claims if they may all date from after a restore, and reports whether there were any.
+// That is so for images of 0.4.0 on which a later release has run: they had no marks that could show the rollback.
+func (v *survivors) dropUndatedClaims() (dropped bool) {
+	if v.catalog.Has(catalog.FeatureDiskChecks) || slices.ContainsFunc(v.copies, func(c *copied) bool { return c.rolledBack }) {
+		return false
+	}
+	for _, c := range v.copies {
+		dropped, c.recorded = dropped || len(c.recorded) > 0, nil
+	}
+	return dropped
 }
 
 // restoredEpoch reports whether a node has become active on a directory that was rolled back. Such nodes may have formed

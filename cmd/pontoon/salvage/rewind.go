@@ -35,7 +35,7 @@ type Rewound struct {
 }
 
 const (
-	caveatRan = "nodes have been started on these directories since the restore, and their changes cannot be told from earlier ones; " +
+	caveatRan = "nodes may have run on these directories since the restore, and their changes cannot be told from earlier ones; " +
 		"if they served clients, salvage fresh copies of the volume snapshots"
 	caveatInferred = "some idle ranges have no recorded proof, as in directories of 0.4.0; " +
 		"a write that was in flight at that revision may be missing, as after a power failure"
@@ -99,12 +99,14 @@ func (in *interval) best(at ids.Revision) *piece {
 // No transaction has to be decided: every proof lies below the locks of its replica, so a transaction up to the revision is
 // applied in all pieces, whether or not its outcome is still stored. The same holds for the revocation of a lease.
 func (v *survivors) rewind(ctx context.Context, s *Survey) (*pastState, error) {
+	undated := v.dropUndatedClaims()
 	pieces, err := v.pieces(ctx)
 	if err != nil {
 		return nil, err
 	}
 	r, all := &Rewound{Revision: math.MaxInt64, Newest: v.newest()}, intervals(pieces)
 	s.Rewound, s.Lost = r, nil
+	r.warnIf(undated, caveatRan)
 	for _, in := range all {
 		if rev := in.complete(); rev > 0 && rev < r.Revision {
 			r.Revision, r.Oldest = rev, in.span

@@ -18,6 +18,7 @@ import (
 	"github.com/pontoon-kv/pontoon/auth"
 	"github.com/pontoon-kv/pontoon/backup/etcdfile"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
+	"github.com/pontoon-kv/pontoon/internal/peer/identity"
 	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/rangegroup/logentry"
@@ -236,6 +237,26 @@ func TestRewindAfterNodesRan(t *testing.T) {
 		s := m.salvage(t)
 		if o.check(t, s, early); len(s.Rewound.Caveats) > 0 {
 			t.Errorf("%+v", s.Rewound)
+		}
+	})
+}
+
+// Nodes have run on images without marks, so nothing shows which of their claims date from before the restore.
+func TestRewindIgnoresUndatedClaims(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m, _, _ := staggerThree(t, func(*cluster, *oracle) {})
+		m.editEngine(t, func(dir string, e *storage.Engine) {
+			must(t, errors.Join(m.FS.Remove(dir+"/CLAIMS-1"), identity.Reset(e)))
+		})
+		c := startOn(t, m.FS.(*vfs.MemFS), 2, 3)
+		time.Sleep(3 * time.Second)
+		c.close()
+		for _, dir := range m.Dirs { // like a catalog of 0.4.0, a missing one does not show that disks were checked
+			must(t, m.FS.RemoveAll(dir+"/placement"))
+		}
+		m.Rewind, m.Partial = RewindAlways, true
+		if r := m.salvage(t).Rewound; r.Revision == r.Newest || !slices.Contains(r.Caveats, caveatRan) {
+			t.Errorf("%+v", r)
 		}
 	})
 }
