@@ -35,6 +35,8 @@ type logs struct {
 
 	// tampered says that the test has changed a replica's data behind its back, so its statistics may be wrong.
 	tampered atomic.Bool
+	// genuine says that no disk has been rolled back or copied, so a node must not even log that suspicion.
+	genuine atomic.Bool
 }
 
 func newLogs(t testing.TB, seed uint64) *logs {
@@ -76,7 +78,8 @@ func (l *logs) add(node int, level zapcore.Level, at time.Time, text string) {
 	}
 	// Every replica check, including those of compareReplicas, compares the stored statistics with a scan.
 	wrongStats := strings.HasPrefix(text, "replica statistics differ") && !l.tampered.Load()
-	if (level >= zapcore.DPanicLevel || wrongStats) && l.violation == "" {
+	falseAlarm := l.genuine.Load() && strings.Contains(text, "an old copy")
+	if (level >= zapcore.DPanicLevel || wrongStats || falseAlarm) && l.violation == "" {
 		l.violation = line
 	}
 	if Verbose != zapcore.InvalidLevel && level >= Verbose {

@@ -11,8 +11,10 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/peer/identity"
 	"github.com/pontoon-kv/pontoon/internal/testing/diskmodel"
 	"github.com/pontoon-kv/pontoon/internal/testing/replay"
+	"github.com/pontoon-kv/pontoon/multiraft/transport/simnet"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -22,6 +24,7 @@ import (
 type Node struct {
 	c        *Cluster
 	index    int
+	member   int // differs from index in a copy, see newCopy
 	id       ids.NodeID
 	rate     float64 // of the clock
 	clock    *clock.Virtual
@@ -31,9 +34,12 @@ type Node struct {
 	promises *promises
 	// destroyed is set when the machine is lost permanently. Restart then does nothing.
 	destroyed atomic.Bool
+	transport atomic.Pointer[simnet.Node] // of the latest process
+	sentRaft  atomic.Bool                 // see copyTransport
 
 	mu        sync.Mutex
 	fs        *vfs.MemFS    // guarded by mu: the disk; after a crash, what is left of it
+	at        site          // guarded by mu
 	proc      *process      // guarded by mu: nil while down
 	suspended chan struct{} // guarded by mu: not nil while suspended, closed when it resumes
 	asleep    time.Time     // guarded by mu: the time at which it was suspended
@@ -100,7 +106,7 @@ func (n *Node) watch(p *process, mayFail bool) {
 	select {
 	case p.err = <-p.node.Err():
 		close(p.failed)
-		if n.process() == p && !mayFail && !n.leaves() {
+		if n.process() == p && !mayFail && !n.mayFailWith(p.err) {
 			n.c.t.Errorf("node %d failed: %v", n.index, p.err)
 		}
 		if n.process() == p && n.c.opt.ExitOnError {
@@ -109,6 +115,14 @@ func (n *Node) watch(p *process, mayFail bool) {
 		}
 	case <-p.dead:
 	}
+}
+
+// mayFailWith reports whether the test has given the node a reason for a fatal error. Only the disk of a copy may be refused.
+func (n *Node) mayFailWith(err error) bool {
+	if errors.Is(err, identity.ErrRolledBack) {
+		return n.isCopy()
+	}
+	return n.leaves()
 }
 
 func (n *Node) disk() *vfs.MemFS {
@@ -203,7 +217,7 @@ func (n *Node) crash(cfg vfs.CrashCloneCfg) {
 	n.resume() // a machine without power does not sleep
 	// Promises that left the process before it was marked dead are on the old disk, which is copied now. What
 	// the process does from here on reaches neither the network nor the copy.
-	n.c.net.Crash(n.id)
+	_ = n.transport.Load().Close() // never fails
 	n.c.mu.Lock()
 	cfg.RNG = rand.New(rand.NewPCG(n.c.mu.rng.Uint64(), 0))
 	n.c.mu.Unlock()
@@ -235,7 +249,7 @@ func (n *Node) Restart() {
 	if n.destroyed.Load() {
 		return
 	}
-	if err := n.boot(false); err != nil && !n.leaves() {
+	if err := n.boot(false); err != nil && !n.mayFailWith(err) {
 		n.c.t.Errorf("restarting node %d: %v", n.index, err)
 	}
 }

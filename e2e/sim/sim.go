@@ -52,6 +52,9 @@ type Options struct {
 	// NoRelay reports whether node i neither relays nor accepts relayed messages. nil: all nodes do.
 	NoRelay func(i int) bool
 
+	// Addresses makes a node reach its peers only at the addresses that it knows. By default, their IDs are enough.
+	Addresses bool
+
 	// CheckRaft checks Raft's safety properties on all replicas at all times, and audits the disks (durability.go). A
 	// test that discards committed entries on purpose, by a recovery or a replaced disk, cannot use it.
 	CheckRaft bool
@@ -130,10 +133,12 @@ type Cluster struct {
 	raftFailed sync.Once // one violation causes many more
 	moments    chan moment
 	nemeses    atomic.Uint64 // calls of Nemesis, each of which draws different faults
+	subnets    atomic.Int64  // calls of newSite
 
 	mu struct {
 		sync.Mutex
 		nodes    []*Node
+		copies   []*Node    // see newCopy
 		rng      *rand.Rand // decides what power failures leave on disks
 		clients  []*Clients
 		watchers []*Watchers
@@ -169,7 +174,7 @@ func New(t testing.TB, opt Options) *Cluster {
 func (c *Cluster) newNode(i int) *Node {
 	rng := rand.New(rand.NewPCG(c.opt.Seed, uint64(1000+i)))
 	n := &Node{
-		c: c, index: i, fs: vfs.NewCrashableMem(),
+		c: c, index: i, member: i, fs: vfs.NewCrashableMem(),
 		rate:     1 + max(c.opt.Drift, 0)*(2*rng.Float64()-1),
 		syncs:    syncs{mean: max(c.opt.Sync, 0), rng: rng},
 		promises: &promises{byReplica: map[replicaKey]promise{}},
@@ -195,18 +200,14 @@ func (c *Cluster) newNode(i int) *Node {
 // config returns the configuration of a node for its next start.
 func (c *Cluster) config(n *Node) *node.Config {
 	cfg := node.Default()
-	for i := range c.opt.Nodes {
-		u := peerURL(i + 1)
-		cfg.InitialCluster = append(cfg.InitialCluster, node.Member{Name: fmt.Sprintf("n%d", i+1), PeerURLs: []string{u}})
-	}
-	cfg.Name = fmt.Sprintf("n%d", n.index)
+	cfg.Name = fmt.Sprintf("n%d", n.member)
 	cfg.DataDir, cfg.Replicas = "/"+cfg.Name, max(c.opt.Replicas, 0)
-	cfg.AdvertisePeerURLs = parseURL(peerURL(n.index))
+	n.setAddresses(&cfg)
 	cfg.Introduce = c.door
-	if n.index > c.opt.Nodes {
-		cfg.InitialCluster, cfg.Join, cfg.Introduce = nil, []string{"10.0.0.1:2380"}, c.introduce
+	if n.member > c.opt.Nodes {
+		cfg.Introduce = c.introduce
 	}
-	cfg.AdvertiseClientURLs = parseURL(fmt.Sprintf("http://10.0.0.%d:2379", n.index))
+	cfg.AdvertiseClientURLs = parseURL(fmt.Sprintf("http://10.0.0.%d:2379", n.member))
 	for i := range max(c.opt.Splits, 0) {
 		cfg.InitialSplits = append(cfg.InitialSplits, []byte(Key((i+1)*Keys/(c.opt.Splits+1))))
 	}
@@ -224,26 +225,16 @@ func (c *Cluster) config(n *Node) *node.Config {
 	}
 	cfg.CPUs = func() (used, cpus float64) { return 0, 0 } // those of the test's process say nothing
 	trace := n.tracer()
-	cfg.RaftTrace, cfg.OnLogWrite = trace, n.logWriteChecker()
+	if !n.isCopy() {
+		cfg.RaftTrace, cfg.OnLogWrite = trace, n.logWriteChecker()
+	}
 	cfg.SyncDelay = func() {
 		trace(rafttrace.Event{Point: beforeSync})
 		n.syncs.wait()
 	}
 	cfg.Seed = int64(c.opt.Seed>>1) + int64(n.index)
 	cfg.Logger = c.logs.logger(n.index)
-	cfg.Transport = func(p node.TransportParams) (node.PeerTransport, error) {
-		n.id = p.Self
-		direct := c.net.Join(p.Self, p.Incarnation, simnet.WithDisk(p.DiskID), simnet.WithCheckPeer(p.CheckPeer),
-			simnet.WithOnRejected(p.OnRejected), simnet.WithHandshake(p.Handshake))
-		var peers node.PeerTransport = direct
-		if c.opt.CheckRaft {
-			peers = &auditedTransport{Node: direct, n: n, deaths: n.points.deaths.Load()}
-		}
-		if c.opt.NoRelay != nil && c.opt.NoRelay(n.index) {
-			return withoutRelay{peers}, nil
-		}
-		return peers, nil
-	}
+	cfg.Transport = n.connect
 	if c.opt.Configure != nil {
 		c.opt.Configure(n.index, &cfg)
 	}
@@ -265,7 +256,7 @@ func (w withoutRelay) Handle(m transport.Method, h transport.Handler) {
 // AllNodes is an Options.NoRelay for tests in which a cut link has to separate its two nodes.
 func AllNodes(int) bool { return true }
 
-func peerURL(i int) string { return fmt.Sprintf("http://10.0.0.%d:2380", i) }
+func peerURL(i int) string { return subnet(0).url(i) }
 
 func parseURL(s string) []url.URL {
 	u, err := url.Parse(s)
@@ -362,7 +353,7 @@ func (c *Cluster) close() {
 		c.t.Logf("sim: the replicas of the nodes that are up, at the end:\n%s", c.describe())
 	}
 	c.mu.Lock()
-	clients, watchers := c.mu.clients, c.mu.watchers
+	clients, watchers, copies := c.mu.clients, c.mu.watchers, c.mu.copies
 	c.mu.Unlock()
 	for _, w := range clients {
 		w.halt()
@@ -375,7 +366,7 @@ func (c *Cluster) close() {
 	for _, n := range c.all() {
 		n.resume()
 	}
-	for _, n := range c.all() {
+	for _, n := range slices.Concat(c.all(), copies) {
 		n.Kill()
 	}
 	for _, w := range clients {

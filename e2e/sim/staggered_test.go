@@ -31,7 +31,7 @@ func (s *volumeSet) add(t *testing.T, n *Node) {
 	n.mu.Lock()
 	image := n.fs.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: 100, RNG: rand.New(rand.NewPCG(0, 0))})
 	n.mu.Unlock()
-	dir := fmt.Sprintf("/n%d", n.Index())
+	dir := fmt.Sprintf("/n%d", n.member)
 	if _, err := vfs.Clone(image, s.fs, dir, dir); err != nil {
 		t.Fatal(err)
 	}

@@ -1,6 +1,8 @@
 package sim
 
 import (
+	"errors"
+	"fmt"
 	"math"
 	"math/rand/v2"
 	"sync"
@@ -9,16 +11,18 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/salvage"
 )
 
 // crashes has one, several or all nodes crash, and crash again while they start. None of that may look like a rollback.
 func (r *swarmRun) crashes() {
+	if r.rng.IntN(5) > 0 {
+		r.c.awaitDiskChecks()
+	}
 	r.c.Nemesis(*durationFlag/10, r.faults)
 	for range 3 {
 		r.sleepUpTo(1500 * time.Millisecond)
-		nodes := r.c.staying()
-		r.rng.Shuffle(len(nodes), func(i, j int) { nodes[i], nodes[j] = nodes[j], nodes[i] })
-		nodes = nodes[:oneOf(r.rng, 1, 1+r.rng.IntN(len(nodes)), len(nodes))]
+		nodes := r.someNodes()
 		apart := oneOf(r.rng, 0, 0, 600*time.Millisecond)
 		var wg sync.WaitGroup
 		for _, n := range nodes {
@@ -29,6 +33,28 @@ func (r *swarmRun) crashes() {
 			})
 		}
 		wg.Wait()
+	}
+	if r.rng.IntN(3) == 0 {
+		r.checkNotMixed()
+	}
+}
+
+// checkNotMixed checks that salvage would not take the disks for those of different moments, if all lost power now.
+func (r *swarmRun) checkNotMixed() {
+	surveyed := errors.New("surveyed")
+	opt := salvage.Options{FS: vfs.NewMem(), Confirm: func(s *salvage.Survey) error {
+		if s.Mixed != "" {
+			return errors.New(s.Mixed)
+		}
+		return surveyed
+	}}
+	for _, n := range r.c.staying() {
+		dir := fmt.Sprintf("/n%d", n.index)
+		r.c.must(errorOf(vfs.Clone(n.image(oneOf(r.rng, 0, 50, 100)), opt.FS, dir, dir)))
+		opt.Dirs = append(opt.Dirs, dir)
+	}
+	if err := salvage.Save(r.ctx, opt, nil); !errors.Is(err, surveyed) {
+		r.errorf("salvage after a power failure: %v", err)
 	}
 }
 

@@ -19,15 +19,19 @@ type mishap struct {
 }
 
 var swarmMishaps = []mishap{
+	{name: "rollback", run: (*swarmRun).rollBack, prepare: withAddresses},
+	{name: "clones", run: (*swarmRun).clone, prepare: withAddresses},
+	{name: "staggered-images", run: (*swarmRun).takeStaggeredImages, prepare: withAddresses},
+	{name: "new-addresses", run: (*swarmRun).changeAddresses, prepare: withAddresses},
 	{name: "flipped-bits", run: (*swarmRun).flipBits},
 	{name: "clock-steps", run: (*swarmRun).stepClocks, prepare: prepareClockSteps},
 }
 
-// leanFeatures are those that cost little CPU time. The modes have no others, so that hundreds of seeds are affordable.
-var leanFeatures = map[string][]string{
-	"crashes": {"upgrade", "long-timeout", "memory-limit"},
-	"mishaps": {"watchers", "compaction", "leases", "counts", "repair", "small-buffers", "long-timeout", "memory-limit"},
-}
+// The modes have only features that cost little CPU time, so that hundreds of seeds are affordable.
+var (
+	crashFeatures  = []string{"upgrade", "long-timeout", "memory-limit"}
+	mishapFeatures = []string{"watchers", "compaction", "leases", "bursts", "counts", "repair", "small-buffers", "long-timeout", "memory-limit"}
+)
 
 // drawInMode returns the plan of a seed for a value of -sim.mode.
 func drawInMode(seed uint64, mode string) (*swarm, error) {
@@ -36,21 +40,24 @@ func drawInMode(seed uint64, mode string) (*swarm, error) {
 	case "":
 		s := drawSwarm(seed)
 		// A mishap includes the faults of a storm, and takes its place.
-		if s.toleratesMishaps() && rng.IntN(3) == 0 && len(swarmMishaps) > 0 {
+		if s.toleratesMishaps() && seed%3 == 0 {
 			s.episodes[slices.Index(s.episodes, "storm")] = s.enable(oneOf(rng, swarmMishaps...))
 		}
 		return s, nil
 	case "crashes":
-		s := drawLean(seed, rng, leanFeatures["crashes"], Kills|PowerLoss|CrashPoints|Majority)
+		// Splits and moves are part of the load: they ingest tables, which are durable in another way than writes.
+		s := drawLean(seed, rng, crashFeatures, Kills|PowerLoss|CrashPoints|Majority|Targeted|Splits|Moves)
 		s.episodes = []string{"crashes"}
 		if s.on["upgrade"] {
 			s.episodes = append(s.episodes, "upgrade", "crashes")
 		}
 		return s, nil
 	}
-	s := drawLean(seed, rng, leanFeatures["mishaps"], ^slowVolumes)
+	s := drawLean(seed, rng, mishapFeatures, ^slowVolumes)
+	s.opt.Nodes += oneOf(rng, 0, 0, 2)
+	s.opt.Splits += oneOf(rng, 0, 2)
 	for _, i := range rng.Perm(len(swarmMishaps)) {
-		if m := swarmMishaps[i]; mode == m.name || mode == "mishaps" && (len(s.episodes) == 0 || rng.IntN(20) == 0) {
+		if m := swarmMishaps[i]; mode == m.name || mode == "mishaps" && (len(s.episodes) == 0 || rng.IntN(12) == 0) {
 			s.episodes = append(s.episodes, s.enable(m))
 		}
 	}
@@ -66,6 +73,7 @@ func drawLean(seed uint64, rng *rand.Rand, features []string, faults Faults) *sw
 	s := &swarm{opt: full.opt, faults: full.faults & faults, on: map[string]bool{}, think: 400 * time.Millisecond, lowered: full.lowered}
 	s.opt.Nodes, s.opt.Replicas, s.opt.Splits = oneOf(rng, 3, 3, 3, 4, 4, 5), 3, oneOf(rng, 1, 1, 2)
 	s.opt.Configure, s.opt.volume = s.configure, nil
+	s.memTable, s.cache = full.memTable, full.cache
 	for _, f := range swarmFaults {
 		if s.faults&f.kinds != 0 {
 			s.names = append(s.names, f.name)

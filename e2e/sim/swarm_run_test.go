@@ -30,6 +30,8 @@ type swarmRun struct {
 	atEnd  []func()                      // the last steps of workloads, after all faults
 	copies []func(events []string) error // compare backups and snapshots with the history
 
+	staggered []*Node // see takeStaggeredImages; the oldest first
+
 	// archiving is set during a recovery, which discards history without a grace period. The watchers' archive is
 	// then updated with every sync.
 	archiving atomic.Bool
@@ -67,6 +69,7 @@ func (s *swarm) run(t *testing.T) {
 	}
 	r.sideLoads = newSideLoads(New(t, opt))
 	defer r.stop()
+	r.c.logs.genuine.Store(true)
 	r.c.Logf("swarm: %v; thresholds: %v", s, lowered)
 	if s.on["upgrade"] {
 		r.c.unfinishUpgrade()
@@ -90,6 +93,9 @@ func (s *swarm) run(t *testing.T) {
 	}
 	if s.on["destruction"] && !t.Failed() {
 		r.destroyNodes()
+	}
+	if r.staggered != nil && !t.Failed() {
+		r.restoreStaggeredImages(t)
 	}
 	t.Logf("%d requests, %d leases, revision %d; faults until %.0f s of %.0f s",
 		len(r.ledger.requests), len(r.ledger.leases), r.w.seen(), faulty.Seconds(), time.Since(r.c.start).Seconds())
