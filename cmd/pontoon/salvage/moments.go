@@ -20,12 +20,7 @@ func (v *survivors) differentMoments() string {
 	for _, c := range v.copies {
 		found = append(found, c.found...)
 	}
-	plan := recovery.NewPlan(found)
-	groups := plan.Ranges
-	if plan.Placement != nil {
-		groups = append(groups, plan.Placement)
-	}
-	for _, r := range groups {
+	for _, r := range groups(recovery.NewPlan(found)) {
 		if c := v.rolledBackQuorum(r); c != nil {
 			return fmt.Sprintf("%s is older than another node remembers it", c.dir)
 		}
@@ -41,6 +36,17 @@ func (v *survivors) differentMoments() string {
 	return ""
 }
 
+// groups returns the ranges of a plan, and its placement group.
+func groups(p *recovery.Plan) []*recovery.Range {
+	if p.Placement == nil {
+		return p.Ranges
+	}
+	return append(slices.Clip(p.Ranges), p.Placement)
+}
+
+// current reports whether a node's directory has everything that the node has acknowledged.
+func (v *survivors) current(node ids.NodeID) bool { return v.trusted(node) && !v.on(node).rolledBack }
+
 // compareMarks finds out whether the directory was rolled back, as the nodes do when they connect.
 func (c *copied) compareMarks(all []*copied) {
 	self := c.origin.Node
@@ -55,11 +61,10 @@ func (c *copied) compareMarks(all []*copied) {
 	}
 }
 
-// rolledBackQuorum returns a directory that was rolled back, if a range has no quorum without such directories.
+// rolledBackQuorum returns a directory that was rolled back, unless every quorum of a range has a current one.
 func (v *survivors) rolledBackQuorum(r *recovery.Range) *copied {
 	d := r.Newest.Desc
-	current := func(node ids.NodeID) bool { return v.trusted(node) && !v.on(node).rolledBack }
-	if r.VotersLeft(d, current) > d.Voters()/2 {
+	if r.VotersLeft(d, v.current) >= (d.Voters()+1)/2 {
 		return nil
 	}
 	for _, c := range v.copies {
@@ -76,7 +81,7 @@ func (v *survivors) lostCommit(r *recovery.Range) *copied {
 	for _, ahead := range r.Replicas {
 		lack := 0
 		for _, o := range r.Replicas {
-			if v.trusted(o.Node) && slices.Contains(ahead.Voters, uint64(o.ID)) && o.Last.Index < ahead.Applied {
+			if v.current(o.Node) && slices.Contains(ahead.Voters, uint64(o.ID)) && o.Last.Index < ahead.Applied {
 				lack++
 			}
 		}

@@ -72,8 +72,10 @@ func (v *survivors) pieces(ctx context.Context) (out []piece, err error) {
 	if err != nil {
 		return nil, err
 	}
-	epoch, restarted := v.restoredEpoch()
+	epoch, ran := v.restoredEpoch()
+	misled := slices.ContainsFunc(groups(v.plan), func(r *recovery.Range) bool { return v.rolledBackQuorum(r) != nil })
 	for _, c := range v.copies {
+		restarted := ran && (misled || c.rolledBack) // an old minority cannot have misled the others
 		var recorded []claimfile.Claim
 		for _, f := range c.recorded {
 			if !restarted || f.FirstEpoch <= epoch && (!c.rolledBack || f.Incarnation <= c.imagedIn) {
@@ -169,9 +171,12 @@ func appendPieces(out []piece, p piece, claims []claimfile.Claim, sorted []*reco
 // its survivor has all that was committed by then. It may lack a write that was in flight, as after a power failure.
 func (v *survivors) infer() (map[*copied][]claimfile.Claim, error) {
 	out := map[*copied][]claimfile.Claim{}
+	recorded := func(node ids.NodeID) bool { // a file of an earlier epoch may predate a rollback to 0.4.0
+		files := v.on(node).recorded
+		return len(files) > 0 && files[len(files)-1].LastEpoch >= v.catalog.Counters().Epoch
+	}
 	for _, r := range v.plan.Ranges {
 		s := r.Survivor
-		recorded := func(node ids.NodeID) bool { return len(v.on(node).recorded) > 0 }
 		if !ids.UserSpace.Covers(r.Span) || r.Discarded != nil || r.VotersLeft(s.Desc, recorded) == s.Desc.Voters() {
 			continue
 		}

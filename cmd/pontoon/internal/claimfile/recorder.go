@@ -21,13 +21,15 @@ const (
 	// The pause between rounds grows with the replicas, so that their cost per second is bounded.
 	pauseMin        = 250 * time.Millisecond
 	pausePerReplica = time.Millisecond
+	// While the revision stands still, one in idleEvery rounds looks for new leaders, which have no claim yet.
+	idleEvery = 16
 	// batchMax limits the leaders that register at once after a failover of the sequencer.
 	batchMax = 64
 	// filesKept is how many starts keep their files. A start that never reaches the sequencer writes no file.
 	filesKept = 8
 )
 
-// Recorder keeps the file of a running node up to date. It does nothing while the cluster's revision stands still.
+// Recorder keeps the file of a running node up to date. In an idle cluster, it sends and writes nothing.
 type Recorder struct {
 	FS          vfs.FS
 	Dir         string // of the engine
@@ -44,9 +46,9 @@ type Recorder struct {
 func (r *Recorder) Run(ctx context.Context) {
 	var done ids.Revision // all leaders had claimed this revision in the last round
 	failing := false
-	for clock.Rest(ctx, pauseMin+time.Duration(len(r.file.Claims))*pausePerReplica) {
+	for round := 0; clock.Rest(ctx, pauseMin+time.Duration(len(r.file.Claims))*pausePerReplica); round++ {
 		epoch, current := r.Sequencer.Known(), r.Sequencer.Current()
-		if epoch == 0 || current == done {
+		if epoch == 0 || current == done && round%idleEvery != 0 {
 			continue
 		}
 		settled := r.confirm(ctx, current)
