@@ -32,6 +32,7 @@ type disk struct {
 	reads     prometheus.Histogram
 	opened    atomic.Bool // e.db is set
 	measuring job
+	presence  presence
 
 	mu      sync.Mutex
 	pause   time.Duration   // guarded by mu: after the last failure; 0 if a table was written since
@@ -48,7 +49,7 @@ const (
 
 func newDisk(e *Engine, sums *sumsWriter) *disk {
 	d := &disk{FS: e.fs, e: e, sums: sums, orphans: map[string]bool{}, closing: make(chan struct{})}
-	d.measuring.run = d.measureDepth
+	d.measuring.run, d.presence.run = d.measureDepth, d.watchPresence
 	e.IO.Device = d.device()
 	return d
 }
@@ -212,8 +213,10 @@ func (d *disk) createCritical(name string, create func() (vfs.File, error)) (_ v
 	switch {
 	case isWAL(name):
 		f.onSync = d.sums.walSynced
+		d.track(f, name)
 	case isManifest(name):
 		f.onSync = d.sums.manifestSynced
+		d.track(f, name)
 	}
 	return f, nil
 }
@@ -249,6 +252,7 @@ func (f *criticalFile) sync(op func() error) error {
 
 // Close implements vfs.File.
 func (f *criticalFile) Close() error {
+	f.d.presence.files.Delete(f)
 	if err := f.File.Close(); err != nil {
 		f.d.e.fail(err)
 	}

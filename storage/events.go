@@ -62,6 +62,7 @@ func (e *Engine) eventListener() *pebble.EventListener {
 				return
 			}
 			e.disk.failed()
+			e.Failures.Note(err)
 			e.rare.Error("storage engine background job failed; will retry", zap.Error(err))
 		},
 		FlushEnd: func(i pebble.FlushInfo) {

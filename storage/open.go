@@ -15,6 +15,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/pontoon-kv/pontoon/internal/diskio"
 	"github.com/pontoon-kv/pontoon/internal/diskread"
+	"github.com/pontoon-kv/pontoon/internal/problem"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/prometheus/client_golang/prometheus"
 	"go.uber.org/zap"
@@ -35,6 +36,8 @@ type Engine struct {
 	IO *diskio.Disk
 	// Reads runs the reads of requests while IO is cold.
 	Reads *diskread.Pool
+	// Failures has the errors of background work, such as flushes and compactions, which is retried.
+	Failures problem.Recurring
 
 	dir      string
 	fs       vfs.FS
@@ -147,6 +150,9 @@ func Open(cfg Config) (*Engine, error) {
 	e.started.Store(true)
 	e.Damage.resume()
 	e.compactions.release()
+	if cfg.OnFatal != nil { // offline tools acknowledge nothing
+		e.wake(&e.disk.presence.job)
+	}
 	if !creating {
 		e.wake(&e.purging) // the last process may have stopped before it was idle
 	}

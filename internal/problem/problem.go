@@ -67,6 +67,19 @@ func (b *Board) Watch(source func() []Problem) {
 	b.sources = append(b.sources, source)
 }
 
+// WatchError reports a problem while check returns an error, which is appended to its text. check must not block.
+func (b *Board) WatchError(check func() error, p Problem) {
+	b.Watch(func() []Problem {
+		err := check()
+		if err == nil {
+			return nil
+		}
+		found := p
+		found.Text += ": " + err.Error()
+		return []Problem{found}
+	})
+}
+
 // List returns the current problems, with warnings last.
 func (b *Board) List() (out []*pontoonpb.NodeProblem) {
 	b.mu.Lock()
