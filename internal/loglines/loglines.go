@@ -7,6 +7,8 @@ package loglines
 
 import (
 	"errors"
+	"fmt"
+	"io"
 	"strconv"
 	"sync"
 	"time"
@@ -31,10 +33,11 @@ type Lines struct {
 	kept  kept
 	mu    struct {
 		sync.Mutex
-		closed bool
-		counts map[line]*count
-		until  time.Time   // when the usual level is back; zero: it is the level
-		back   *time.Timer // makes that so
+		closed  bool
+		counts  map[line]*count
+		outputs map[string]*Output
+		until   time.Time   // when the usual level is back; zero: it is the level
+		back    *time.Timer // makes that so
 	}
 	timers sync.WaitGroup // functions of timers that were started and not stopped
 }
@@ -58,7 +61,7 @@ type count struct {
 // New returns Lines for a log of a certain level.
 func New(level zapcore.Level) *Lines {
 	l := &Lines{level: zap.NewAtomicLevelAt(level), usual: level}
-	l.mu.counts = map[line]*count{}
+	l.mu.counts, l.mu.outputs = map[line]*count{}, map[string]*Output{}
 	return l
 }
 
@@ -72,6 +75,26 @@ func (l *Lines) Wrap(c zapcore.Core) zapcore.Core {
 		kept: zapcore.NewCore(zapcore.NewJSONEncoder(keptForm), &l.kept, zapcore.DebugLevel),
 		l:    l,
 	}
+}
+
+// Output is NewOutput for a destination that Err reports on.
+func (l *Lines) Output(name string, w io.Writer, encoder zapcore.Encoder) *Output {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.mu.outputs[name] = NewOutput(w, encoder)
+	return l.mu.outputs[name]
+}
+
+// Err returns why lines do not reach one of the outputs, or nil.
+func (l *Lines) Err() error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for name, o := range l.mu.outputs {
+		if err := o.Err(); err != nil {
+			return fmt.Errorf("%s: %w", name, err)
+		}
+	}
+	return nil
 }
 
 // State returns the present level, the usual one, and in which time the usual one is back.

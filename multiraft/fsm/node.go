@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/pontoon-kv/pontoon/internal/loglines"
 	"github.com/pontoon-kv/pontoon/internal/peer/identity"
 	"github.com/pontoon-kv/pontoon/internal/tasks"
 	"github.com/pontoon-kv/pontoon/multiraft"
@@ -67,7 +68,8 @@ func open(cfg Config, fs vfs.FS, connect func(grpcnet.Config) (network, error)) 
 	case cfg.ElectionTimeout < 10*time.Millisecond:
 		return nil, fmt.Errorf("fsm: invalid ElectionTimeout %v: expected at least 10ms", cfg.ElectionTimeout)
 	case cfg.Logger == nil:
-		cfg.Logger = zap.New(zapcore.NewCore(zapcore.NewConsoleEncoder(zap.NewDevelopmentEncoderConfig()), os.Stderr, zap.WarnLevel))
+		encoder := zapcore.NewConsoleEncoder(zap.NewDevelopmentEncoderConfig())
+		cfg.Logger = zap.New(zapcore.NewCore(encoder, loglines.NewOutput(os.Stderr, encoder), zap.WarnLevel))
 	}
 	n := &Node{cfg: cfg, tasks: tasks.New(0), probes: tasks.New(probesMax), connected: make(chan struct{})}
 	n.ctx, n.cancel = context.WithCancelCause(context.Background())

@@ -11,6 +11,7 @@ import (
 	"syscall"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
+	"github.com/pontoon-kv/pontoon/internal/loglines"
 	"github.com/spf13/cobra"
 )
 
@@ -60,7 +61,10 @@ func Run(root *cobra.Command, args []string, stdin io.Reader, stdout, stderr io.
 		if strings.HasPrefix(text, "unknown command ") {
 			text = withSuggestions(text) + hintFor(args)
 		}
-		fmt.Fprintf(stderr, "pontoon: %s\n", text)
+		fmt.Fprintf(root.ErrOrStderr(), "pontoon: %s\n", text)
+		if queued, ok := root.ErrOrStderr().(*loglines.Output); ok {
+			_ = queued.Sync() // there is nowhere else to report to
+		}
 		var (
 			usage *UsageError
 			exit  *ExitError

@@ -2,11 +2,11 @@ package servercmd
 
 import (
 	"fmt"
+	"io"
 	"os"
 	"path/filepath"
 	"slices"
 
-	"github.com/DeRuina/timberjack"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/internal/loglines"
 	"github.com/spf13/pflag"
@@ -37,15 +37,19 @@ func (o *logOptions) register(fs *pflag.FlagSet) {
 // processLog is the log of this process.
 type processLog struct {
 	*zap.Logger
-	lines *loglines.Lines
-	close func() // closes the outputs
+	lines   *loglines.Lines
+	outputs []zapcore.WriteSyncer
+	closers []func()
 }
 
 // Close writes what is left.
 func (l *processLog) Close() {
 	l.lines.Close()
-	_ = l.Sync()
-	l.close()
+	for i, out := range l.outputs {
+		if out.Sync() == nil { // closing a blocked output would block too
+			l.closers[i]()
+		}
+	}
 }
 
 // open opens the log of the process. Its lines have etcd's form, so that tools for etcd's logs can read them.
@@ -64,37 +68,43 @@ func (o *logOptions) open() (*processLog, error) {
 	default:
 		return nil, fmt.Errorf("invalid --log-format %q: expected json or console", o.format)
 	}
-	plain, files := o.sortOutputs()
-	var rotated *timberjack.Logger
-	if o.rotate {
-		if rotated, err = o.rotator(files); err != nil {
-			return nil, err
-		}
-	} else {
-		plain = append(plain, files...)
-	}
-	out, closeOutputs, err := zap.Open(plain...)
+	l := &processLog{lines: loglines.New(level)}
+	err = o.openOutputs(func(name string, w io.Writer, closer func()) {
+		l.outputs, l.closers = append(l.outputs, l.lines.Output(name, w, encoder)), append(l.closers, closer)
+	})
 	if err != nil {
-		return nil, fmt.Errorf("--log-outputs: %w; specify stderr, stdout or a writable file", err)
-	}
-	if rotated != nil {
-		if err := tryFile(rotated.Filename); err != nil {
-			closeOutputs()
-			return nil, fmt.Errorf("--log-outputs: %w; specify a writable file", err)
-		}
-		out = zapcore.NewMultiWriteSyncer(out, zapcore.Lock(zapcore.AddSync(rotated)))
-		closePlain := closeOutputs
-		closeOutputs = func() { closePlain(); _ = rotated.Close() }
-	}
-	errs, _, err := zap.Open("stderr")
-	if err != nil {
-		closeOutputs()
+		l.Close()
 		return nil, err
 	}
-	lines := loglines.New(level)
-	lg := zap.New(lines.Wrap(zapcore.NewCore(encoder, out, lines.Level())),
-		zap.AddCaller(), zap.AddStacktrace(zapcore.ErrorLevel), zap.ErrorOutput(errs))
-	return &processLog{Logger: lg, lines: lines, close: closeOutputs}, nil
+	core := zapcore.NewCore(encoder, zapcore.NewMultiWriteSyncer(l.outputs...), l.lines.Level())
+	// zap syncs this after each failed line, which must not wait for a blocked stderr.
+	errs := zapcore.AddSync(struct{ io.Writer }{loglines.NewOutput(os.Stderr, nil)})
+	l.Logger = zap.New(l.lines.Wrap(core), zap.AddCaller(), zap.AddStacktrace(zapcore.ErrorLevel), zap.ErrorOutput(errs))
+	return l, nil
+}
+
+// openOutputs opens each destination separately, so that a blocked one does not hold up the others.
+func (o *logOptions) openOutputs(add func(name string, w io.Writer, closer func())) error {
+	plain, files := o.sortOutputs()
+	if o.rotate {
+		rotated, err := o.rotator(files)
+		if err != nil {
+			return err
+		}
+		if err := tryFile(rotated.Filename); err != nil {
+			return fmt.Errorf("--log-outputs: %w; specify a writable file", err)
+		}
+		add(rotated.Filename, rotated, func() { _ = rotated.Close() })
+		files = nil
+	}
+	for _, name := range slices.Concat(plain, files) {
+		w, closer, err := zap.Open(name)
+		if err != nil {
+			return fmt.Errorf("--log-outputs: %w; specify stderr, stdout or a writable file", err)
+		}
+		add(name, w, closer)
+	}
+	return nil
 }
 
 // tryFile reports whether a log file can be written. Without this check, log rotation would rename whatever is at the
