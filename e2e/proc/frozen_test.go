@@ -10,13 +10,15 @@ import (
 )
 
 // TestFrozen stops all nodes at once, again and again, as a busy host or one that takes snapshots of its
-// machines does. All nodes are away for the same time, so no leader may change.
+// machines does. All nodes are away for the same time, so no leader may change. Connections stay open too: with
+// expired certificates, they could not be replaced.
 func TestFrozen(t *testing.T) {
 	t.Parallel()
 	c, _ := start(t, binary(t), 3)
 	time.Sleep(2 * time.Second) // leaders gather
-	before := elections(t, c)
-	for _, d := range []time.Duration{700, 900, 1200, 2500} {
+	const lostStream = "lost the stream to a peer"
+	before, lost := elections(t, c), strings.Count(c.Nodes[0].LogTail(1000), lostStream)
+	for _, d := range []time.Duration{700, 900, 1200, 3500} {
 		for _, n := range c.Nodes {
 			n.Pause()
 		}
@@ -25,6 +27,9 @@ func TestFrozen(t *testing.T) {
 			n.Resume()
 		}
 		time.Sleep(1500 * time.Millisecond)
+	}
+	if log := c.Nodes[0].LogTail(1000); strings.Count(log, lostStream) > lost {
+		t.Errorf("a pause closed connections:\n%s", log)
 	}
 	if after := elections(t, c); after != before {
 		t.Errorf("%v elections although all nodes stood still together:\n%s", after-before, c.Nodes[0].LogTail(20))

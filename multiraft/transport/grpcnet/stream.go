@@ -6,6 +6,8 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"sync/atomic"
+	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/peer/tlsserve"
 	"github.com/pontoon-kv/pontoon/internal/sys/rawio"
@@ -41,7 +43,7 @@ func (s grpcFrames) receive(f *inFrame) error { return s.stream.RecvMsg(f) }
 // plainFrames is either end of a connection without gRPC.
 type plainFrames struct {
 	conn *framenet.Conn
-	met  bool // the other side's first frame has come
+	met  atomic.Bool // the other side's first frame has come
 }
 
 func newPlainFrames(conn net.Conn) *plainFrames { return &plainFrames{conn: framenet.New(conn)} }
@@ -56,14 +58,17 @@ const helloMax = 64 << 10
 
 func (s *plainFrames) receive(f *inFrame) error {
 	limit := frameRecvMax
-	if !s.met {
+	met := s.met.Load()
+	if !met {
 		limit = helloMax
 	}
 	b, err := s.conn.Receive(limit)
 	if err != nil {
 		return err
 	}
-	s.met = true
+	if !met {
+		s.met.Store(true)
+	}
 	if err := f.decode(b); err != nil {
 		return fmt.Errorf("malformed frame: %w", err)
 	}
@@ -139,11 +144,19 @@ func (p *port) Clone() credentials.TransportCredentials {
 	return &port{p.TransportCredentials.Clone(), p.t, p.log}
 }
 
+// greetingTimeout is how long an accepted connection has for its handshake, and again for its hello. The port has
+// a limited number of connections, which silent ones would use up. etcd waits as long.
+const greetingTimeout = 5 * time.Second
+
+// patience is greetingTimeout, unless peers are allowed more time to connect.
+func (p *port) patience() time.Duration { return max(greetingTimeout, p.t.cfg.DialTimeout) }
+
 // ServerHandshake implements credentials.TransportCredentials.
 func (p *port) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
-	// The transport's Close waits for this handshake. The other side may be silent for ever.
+	// The transport's Close waits for this handshake.
 	stop := context.AfterFunc(p.t.ctx, func() { _ = raw.Close() })
 	defer stop()
+	_ = raw.SetDeadline(time.Now().Add(p.patience())) // gRPC clears it after the HTTP/2 preface, or ErrConnDispatched
 	conn, info, err := p.TransportCredentials.ServerHandshake(raw)
 	if err != nil {
 		return conn, info, err
@@ -165,7 +178,13 @@ func (p *port) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthInfo, er
 
 // serve serves an accepted connection with plain frames.
 func (p *port) serve(raw, conn net.Conn) {
-	err := p.t.accept(p.t.ctx, newPlainFrames(conn), true)
+	s := newPlainFrames(conn)
+	defer time.AfterFunc(p.patience(), func() {
+		if !s.met.Load() {
+			_ = raw.Close()
+		}
+	}).Stop()
+	err := p.t.accept(p.t.ctx, s, true)
 	_ = raw.Close() // also ends the reader and the sender
 	if p.t.ctx.Err() == nil && !errors.Is(err, framenet.ErrClosed) {
 		p.log.Info("closed a peer connection",
