@@ -10,6 +10,7 @@ import (
 	"github.com/pontoon-kv/pontoon/router/guard"
 	"github.com/pontoon-kv/pontoon/router/internal/gateway"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 )
 
@@ -129,12 +130,20 @@ func (s *Server) holdOwner(ctx context.Context, method string) error {
 	}
 }
 
-func (s *Server) holdOwnerUnary(next grpc.UnaryServerInterceptor) grpc.UnaryServerInterceptor {
+// earlyUnary is holdOwner, and also restricts the JSON admin API. A starting node may not have read the users yet, and
+// then cannot know that auth is enabled. So it serves only the overview, without keys.
+func (s *Server) earlyUnary(next grpc.UnaryServerInterceptor) grpc.UnaryServerInterceptor {
 	return func(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
 		if err := s.holdOwner(ctx, info.FullMethod); err != nil {
 			return nil, err
 		}
-		return next(ctx, req, info, handler)
+		switch {
+		case s.isReady() || guard.FromOwner(ctx) || s.rt.guard.On():
+			return next(ctx, req, info, handler)
+		case info.FullMethod == pontoonpb.Admin_Overview_FullMethodName:
+			return guard.RedactResult(next(ctx, req, info, handler))
+		}
+		return nil, status.Error(codes.Unavailable, errStarting.Error())
 	}
 }
 

@@ -168,7 +168,7 @@ func NewServer(cfg ServerConfig, rt *Router) (*Server, error) {
 	if cfg.Trace != nil {
 		unary, stream = beforeUnary(unary, cfg.Trace), beforeStream(stream, cfg.TraceStream)
 	}
-	s.grpc = s.newGRPCGo(s.holdOwnerUnary(unary), s.holdOwnerStream(stream), seen)
+	s.grpc = s.newGRPCGo(s.earlyUnary(unary), s.holdOwnerStream(stream), seen)
 	s.direct = s.grpc
 	if !cfg.GRPCGo && len(cfg.Options) == 0 {
 		s.fast = s.newFast(in, unary, stream, seen)
@@ -239,7 +239,7 @@ func (s *Server) openHTTP() (err error) {
 	mux = http.NewServeMux()
 	s.handleOps(mux)
 	json := gateway.GatedJSON(s.unsent.Known(s.gateway), s.intake, s.rt.cfg.Limits.MaxRequestBytes)
-	mux.Handle(gateway.AdminPath, json) // operators need it most while the cluster is not ready
+	mux.Handle(gateway.AdminPath, json) // operators need the overview most while the node is not ready; see earlyUnary
 	v3 := s.conns.JSON(s.onceReady(gateway.WebSockets(s.rt.shutdown, s.stopTimeout(), json, s.track)))
 	mux.Handle("/v3/", v3)
 	// Clients from the time of etcd 3.3 use this path for the same API.

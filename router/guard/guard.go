@@ -88,7 +88,7 @@ func (g *Guard) Unary(ctx context.Context, r *Rule, req any, handle grpc.UnaryHa
 		return nil, err
 	}
 	if r.needs == viewer && KeysHidden(ctx) {
-		return redactResult(handle(ctx, req))
+		return RedactResult(handle(ctx, req))
 	}
 	return handle(ctx, req)
 }

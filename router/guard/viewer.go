@@ -55,8 +55,8 @@ const hidden = "(hidden)"
 // viewerSettings are the cluster settings that a viewer may see. Others name quota prefixes and users.
 var viewerSettings = []string{"balance", "leaders", "paused", "replication"}
 
-// redactResult returns the result of a call as a viewer may see it.
-func redactResult(resp any, err error) (any, error) {
+// RedactResult returns the result of a call as a viewer may see it.
+func RedactResult(resp any, err error) (any, error) {
 	if err != nil {
 		if s := status.Convert(err); redactText(s.Message()) != s.Message() {
 			err = status.Error(s.Code(), redactText(s.Message()))

@@ -32,7 +32,7 @@ func TestAdminReference(t *testing.T) {
 	page.Printf("# Admin API reference")
 	page.Printf("Every node serves these on its client URLs, and answers for the whole cluster. With " +
 		"[authentication](../deploy/tls-authentication-and-rbac.md) enabled, " +
-		"send a token in the `Authorization` header.")
+		"send a token in the `Authorization` header. A node that is not ready serves only the overview, to any client and without keys.")
 	page.Printf("## HTTP routes")
 	page.Table("Route", "Description")
 	for _, r := range httpRoutes {
