@@ -3,6 +3,7 @@ package audit
 import (
 	"cmp"
 	"context"
+	"errors"
 	"net"
 	"sync"
 	"sync/atomic"
@@ -51,11 +52,20 @@ type Log struct {
 
 	second atomic.Pointer[second] // of the newest lines
 	lost   atomic.Int64           // records that no line has counted yet
+	failed atomic.Pointer[error]  // see Err
 
 	lostTotal prometheus.Counter
 	cancel    context.CancelFunc
 	ended     <-chan struct{} // closed by Close
 	wg        sync.WaitGroup  // the writer
+}
+
+// Err returns the error of the last write to the files. A pause for lack of space does not count: disk usage is reported anyway.
+func (l *Log) Err() error {
+	if err := l.failed.Load(); err != nil && !errors.Is(*err, errNoSpace) {
+		return *err
+	}
+	return nil
 }
 
 // entry is a record on its way to the writer.

@@ -161,6 +161,7 @@ func (w *writer) tell(err error) {
 		w.missing = 0
 	}
 	w.stopped = err
+	w.log.failed.Store(&err)
 }
 
 // admit counts a refused call, and reports whether it gets a line.

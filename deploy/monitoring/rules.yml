@@ -163,6 +163,15 @@ groups:
           summary: certificate expires soon
           description: '{{ $labels.file }} on {{ $labels.instance }} expires in {{ $value | humanizeDuration }}.'
           runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/operate/troubleshooting.md#connections
+      - alert: PontoonNodeProblem
+        expr: pontoon_node_problems{level="problem"} > 0
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: a node reports a problem
+          description: Run pontoon cluster status on {{ $labels.instance }} for details.
+          runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/operate/troubleshooting.md#problems-that-a-node-reports
       - alert: PontoonBackupFailing
         expr: |-
           max by (cluster, namespace, job, archive) (pontoon_backup_late_seconds)

@@ -234,6 +234,23 @@ tests:
               summary: transaction is in doubt
               description: 'A transaction has held locks on n1 for 15s. Writes to its keys are blocked.'
               runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/operate/troubleshooting.md#transactions-in-doubt
+  - name: PontoonNodeProblem
+    interval: 1m
+    input_series:
+      - series: 'pontoon_node_problems{job="pontoon-etcd", instance="n1", level="problem"}'
+        values: 0x10 1x20
+      - series: 'pontoon_node_problems{job="pontoon-etcd", instance="n1", level="warning"}'
+        values: 1x30
+    alert_rule_test:
+      - {alertname: PontoonNodeProblem, eval_time: 14m}
+      - alertname: PontoonNodeProblem
+        eval_time: 17m
+        exp_alerts:
+          - exp_labels: {instance: n1, job: pontoon-etcd, level: problem, severity: critical}
+            exp_annotations:
+              summary: a node reports a problem
+              description: Run pontoon cluster status on n1 for details.
+              runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/operate/troubleshooting.md#problems-that-a-node-reports
   - name: PontoonCertificateExpires
     interval: 5m
     input_series:

@@ -12,6 +12,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/peer/tlsserve"
+	"github.com/pontoon-kv/pontoon/internal/problem"
 	"github.com/prometheus/client_golang/prometheus"
 	tlsinfo "go.etcd.io/etcd/client/pkg/v3/transport"
 	"go.uber.org/zap"
@@ -20,9 +21,9 @@ import (
 // An expired certificate stops a whole cluster at once. The logs then only say that the other side has ended
 // a handshake. So each node checks its own certificates, and warns before they expire.
 const (
-	// certificateEvery is how often the files are read for the metrics. certificateWarnEvery is how often a
+	// certificateEvery is how often the files are checked. certificateWarnEvery is how often a
 	// warning is logged again.
-	certificateEvery     = 10 * time.Second
+	certificateEvery     = 2 * time.Second
 	certificateWarnEvery = 12 * time.Hour
 	// certificateNotice is how long before its expiry a certificate should be renewed. For a certificate with
 	// a short lifetime it is the last fifth of that lifetime.
@@ -31,7 +32,7 @@ const (
 
 // runCertificates keeps the CA and CRL files in force, and warns of certificates that other nodes and clients
 // reject now or will reject soon.
-func (ts *trusts) runCertificates(ctx context.Context) {
+func (ts *trusts) runCertificates(ctx context.Context, board *problem.Board) {
 	ts.warnUnsafeTLS()
 	var wg sync.WaitGroup
 	defer wg.Wait()
@@ -49,9 +50,12 @@ func (ts *trusts) runCertificates(ctx context.Context) {
 	if len(files) == 0 {
 		return
 	}
-	warned := time.Time{}
+	warned, sides := time.Time{}, ts.sides()
 	for {
 		now := time.Now()
+		for _, s := range sides {
+			board.Set(s.name()+" TLS", s.problems(now)...)
+		}
 		warn := now.Sub(warned) >= certificateWarnEvery
 		for _, f := range files {
 			c, err := ts.firstToExpire(f)
@@ -138,9 +142,9 @@ func certificateFault(c *x509.Certificate, now time.Time) error {
 	notice := min(certificateNotice, c.NotAfter.Sub(c.NotBefore)/5)
 	switch at := c.NotAfter.Format(time.RFC3339); {
 	case now.Before(c.NotBefore):
-		return fmt.Errorf("not valid before %s: check the system clock", c.NotBefore.Format(time.RFC3339))
+		return fmt.Errorf("is not valid before %s", c.NotBefore.Format(time.RFC3339))
 	case now.After(c.NotAfter):
-		return fmt.Errorf("expired at %s, and is being rejected", at)
+		return fmt.Errorf("expired at %s", at)
 	case now.After(c.NotAfter.Add(-notice)):
 		return fmt.Errorf("expires at %s", at)
 	}

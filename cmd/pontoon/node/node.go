@@ -393,7 +393,7 @@ func (n *Node) Start(ctx context.Context) error {
 	if err := n.frontend.start(); err != nil {
 		return err
 	}
-	n.spawn(n.trust.runCertificates)
+	watchProblems(n)
 	if n.boot != nil {
 		return errors.Join(n.bootstrapCluster(), ctx.Err())
 	}

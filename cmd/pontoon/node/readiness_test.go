@@ -19,13 +19,15 @@ func (m *machine) listenInMemory() {
 }
 
 // probe sends a GET to that listener, with the usual timeout of a probe.
-func (m *machine) probe(path string) (code int, body string) {
+func (m *machine) probe(path string) (code int, body string) { return m.request(http.MethodGet, path) }
+
+func (m *machine) request(method, path string) (code int, body string) {
 	l := m.cfg.ClientListeners[0].(*bufconn.Listener)
 	client := http.Client{Timeout: 2 * time.Second, Transport: &http.Transport{
 		DisableKeepAlives: true,
 		DialContext:       func(ctx context.Context, _, _ string) (net.Conn, error) { return l.DialContext(ctx) },
 	}}
-	resp, err := client.Get("http://node" + path)
+	resp, err := client.Do(checked(http.NewRequest(method, "http://node"+path, nil)))
 	if err != nil {
 		return 0, err.Error()
 	}

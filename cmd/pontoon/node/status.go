@@ -1,17 +1,53 @@
 package node
 
 import (
+	"context"
 	"fmt"
 
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/listener"
+	"github.com/pontoon-kv/pontoon/internal/problem"
 	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/placement/overview"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/pontoon-kv/pontoon/storage"
 )
 
 const (
 	kindStarting     = "node-starting"
 	kindUnresponsive = "placement-leader-unresponsive"
+	kindStorage      = "storage-failing"
+	kindAudit        = "audit-stopped"
+	kindLog          = "log-blocked"
+	kindConnections  = "connections-exhausted"
 )
+
+// watchProblems reports the failures that a node survives, and checks its TLS files until it stops.
+func watchProblems(n *Node) {
+	for _, e := range []*storage.Engine{n.data, n.placementEngine} {
+		n.problems.WatchError(e.Failures.Err, problem.Problem{
+			Kind: kindStorage, Text: "the storage engine's background work keeps failing",
+			Remedy: "check the disk, its free space, and the permissions of --data-dir",
+		})
+	}
+	n.problems.WatchError(n.audit.Err, problem.Problem{
+		Kind: kindAudit, Text: "the last audit records were lost", Warning: true,
+		Remedy: "make " + n.cfg.AuditDir() + " writable; the next record clears this warning",
+	})
+	if n.cfg.Lines != nil {
+		n.problems.WatchError(n.cfg.Lines.Err, problem.Problem{
+			Kind: kindLog, Text: "failed to write the log", Warning: true,
+			Remedy: "check the program that reads it, or the disk of --log-outputs",
+		})
+	}
+	n.spawn(func(ctx context.Context) { n.trust.runCertificates(ctx, &n.problems) })
+}
+
+func watchConnections(n *Node, limit *listener.Limit) {
+	n.problems.WatchError(limit.Rejections.Err, problem.Problem{
+		Kind: kindConnections, Text: "new client connections are being closed", Severe: true,
+		Remedy: "raise the open file limit (ulimit -n, LimitNOFILE), or find the client that leaks connections",
+	})
+}
 
 // addOwn adds what only the responding node knows to an overview.
 func (s placementAdmin) addOwn(out *pontoonpb.OverviewResponse) {

@@ -2,17 +2,25 @@ package node
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"io/fs"
+	"net/http"
+	"path/filepath"
 	"slices"
 	"strings"
+	"sync/atomic"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 	"github.com/pontoon-kv/pontoon/internal/problem"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/pontoon-kv/pontoon/storage"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
@@ -112,4 +120,62 @@ func TestStatusOverNarrowLink(t *testing.T) {
 			t.Error(err)
 		}
 	})
+}
+
+// TestStartingNodeHidesKeys: a node that restarts without quorum cannot know whether auth is enabled.
+func TestStartingNodeHidesKeys(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ms := machines(t, 2)
+		for _, m := range ms {
+			m.cfg.InitialSplits = [][]byte{[]byte(secret)}
+		}
+		startAll(ms)
+		ms[0].stop()
+		ms[1].stop()
+		ms[0].listenInMemory()
+		ms[0].start()
+		for route, want := range map[string]int{"overview": http.StatusOK, "ranges": http.StatusServiceUnavailable} {
+			if code, body := ms[0].request(http.MethodPost, "/pontoon/v1/"+route); code != want || strings.Contains(body, secret) {
+				t.Errorf("%s: %d %s", route, code, body)
+			}
+		}
+	})
+}
+
+// TestSurvivedFailures: status shows failures of the disk that a node survives, until they end. The loss of an engine's
+// directory stops the node.
+func TestSurvivedFailures(t *testing.T) {
+	for _, engine := range []string{engineDir, placementDir} {
+		synctest.Test(t, func(t *testing.T) {
+			m := machines(t, 1)[0]
+			var failing atomic.Bool
+			m.cfg.FS = errorfs.Wrap(m.cfg.FS, errorfs.InjectorFunc(func(op errorfs.Op) error {
+				table := op.Kind == errorfs.OpCreate && strings.HasSuffix(op.Path, ".sst")
+				if failing.Load() && (table || strings.HasPrefix(op.Path, m.cfg.AuditDir())) {
+					return syscall.EACCES
+				}
+				return nil
+			}))
+			startAll([]*machine{m})
+			e := map[string]*storage.Engine{engineDir: m.n.data, placementDir: m.n.placementEngine}[engine]
+			for _, fails := range []bool{true, false} {
+				failing.Store(fails)
+				m.n.leaseExpired(1, 1, nil) // an audit record
+				go e.Flush()
+				time.Sleep(40 * time.Second)
+				got := statusText(t, m.n)
+				if strings.Contains(got, kindStorage) != fails || strings.Contains(got, kindAudit) != fails {
+					t.Errorf("%s, failing %v: %s", engine, fails, got)
+				}
+			}
+			if err := m.cfg.FS.RemoveAll(filepath.Join(m.cfg.DataDir, engine)); err != nil {
+				t.Fatal(err)
+			}
+			time.Sleep(2 * time.Second)
+			if stopped, err := len(m.n.Err()) > 0, m.n.Close(); !stopped || !errors.Is(err, fs.ErrNotExist) {
+				t.Errorf("without %s/: stopped %v, error %v", engine, stopped, err)
+			}
+			m.n = nil
+		})
+	}
 }

@@ -126,6 +126,9 @@ func (t *Trust) reloadCRL() error {
 	return nil
 }
 
+// FileError rereads the files, and returns why the content of one is not in force.
+func (t *Trust) FileError() error { return t.reload() }
+
 // Run enforces changes of the files on established connections until ctx ends.
 func (t *Trust) Run(ctx context.Context) {
 	if t.caFile == "" && t.crlFile == "" {

@@ -1,6 +1,7 @@
 package admincmd
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -134,6 +135,26 @@ func mayStop(ctx context.Context, a *cli.Conn, node uint64) (note string, err er
 	others := slices.DeleteFunc(s.draining, func(n uint64) bool { return n == node })
 	if together := s.lost(append(others, node)...); len(together) > len(s.lost()) {
 		note = fmt.Sprintf("Do not stop it at the same time as %s (also drained): without them, %s.", names(others), noMajority(together))
+	}
+	return note, nil
+}
+
+// mayRestart is mayStop, but also fails if the node would not come back.
+func mayRestart(ctx context.Context, a *cli.Conn, node uint64) (note string, err error) {
+	if note, err = mayStop(ctx, a, node); err != nil {
+		return "", err
+	}
+	o, err := a.Overview(ctx, &pontoonpb.OverviewRequest{})
+	if err != nil {
+		return "", err
+	}
+	for _, n := range o.Nodes {
+		reporter := n.GetStanding().GetNode().GetId()
+		for _, p := range n.Problems {
+			if of := cmp.Or(p.Node, reporter); p.BlocksPeers || p.BlocksRestart && of == node {
+				return "", fmt.Errorf("cannot restart %s safely: %s: %s; %s", a.NodeName(node), a.NodeName(of), p.Text, p.Remedy)
+			}
+		}
 	}
 	return note, nil
 }

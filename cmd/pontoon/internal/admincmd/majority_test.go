@@ -69,3 +69,31 @@ func TestMajorityWhileVotersChange(t *testing.T) {
 		t.Error("a majority with two of the four old voters")
 	}
 }
+
+// troubledNode is a cluster in which n2 reports a problem.
+type troubledNode struct {
+	*newerCluster
+	problem *pontoonpb.NodeProblem
+}
+
+func (c troubledNode) Overview(context.Context, *pontoonpb.OverviewRequest) (*pontoonpb.OverviewResponse, error) {
+	p, err := c.Plan(context.Background(), &pontoonpb.PlanQuery{})
+	return &pontoonpb.OverviewResponse{Nodes: []*pontoonpb.NodeOverview{
+		{Standing: p.GetNodes()[1], Problems: []*pontoonpb.NodeProblem{c.problem}},
+	}}, err
+}
+
+func TestDrainChecksRestart(t *testing.T) {
+	for refused, problem := range map[string]*pontoonpb.NodeProblem{
+		"": {Severe: true}, "n2": {BlocksRestart: true}, "n1 n2": {BlocksRestart: true, BlocksPeers: true},
+	} {
+		c := troubledNode{newNewerCluster(), problem}
+		addr := c.serveAs(t, c)
+		for _, node := range []string{"n1", "n2"} {
+			out := runLine(t, "node drain --dry-run "+node, addr)
+			if strings.Contains(out, "cannot restart "+node+" safely: n2: ") != strings.Contains(refused, node) {
+				t.Errorf("draining %s with the problem %v: %s", node, problem, out)
+			}
+		}
+	}
+}

@@ -295,7 +295,8 @@ func newNodeDrainCommand() *cobra.Command {
 		Long: `Move all leaders off a node and stop assigning new ones to it, so that it can be stopped without disrupting
 clients. Its replicas stay in place and up to date. Run pontoon node undrain to return it to service.
 
-If stopping the node would cost any range its quorum, nothing is changed and the exit code is 1.`,
+If stopping the node would cost any range its quorum, or if it could not rejoin, as with an expired certificate,
+nothing is changed and the exit code is 1.`,
 		Example:           "  pontoon node drain n2\n  pontoon node drain n2 --dry-run     # preview the effect on fault tolerance",
 		Args:              cli.OneArg(nodeArg),
 		ValidArgsFunction: cli.FirstArg(o.NodeNames()),
@@ -307,7 +308,7 @@ If stopping the node would cost any range its quorum, nothing is changed and the
 				}
 				name := a.NodeName(n.Node.Id)
 				if !o.NoWait { // with --no-wait, the command does not promise that the node may be stopped
-					if _, err := mayStop(ctx, a, n.Node.Id); err != nil {
+					if _, err := mayRestart(ctx, a, n.Node.Id); err != nil {
 						return fmt.Errorf("%w. Nothing was changed; use --no-wait to move the leaders anyway", err)
 					}
 				}
@@ -320,7 +321,7 @@ If stopping the node would cost any range its quorum, nothing is changed and the
 				if err := o.Await(ctx, cmd, func(ctx context.Context) (cli.Stage, error) { return drained(ctx, a, n) }); err != nil {
 					return err
 				}
-				note, err := mayStop(ctx, a, n.Node.Id) // other nodes may have stopped meanwhile
+				note, err := mayRestart(ctx, a, n.Node.Id) // other nodes may have stopped meanwhile
 				if err != nil {
 					return fmt.Errorf("%w. The node is drained; run pontoon node undrain %s to return it to service", err, name)
 				}

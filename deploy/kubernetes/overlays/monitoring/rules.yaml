@@ -184,6 +184,15 @@ spec:
       for: 1h
       labels:
         severity: critical
+    - alert: PontoonNodeProblem
+      annotations:
+        description: Run pontoon cluster status on {{ $labels.instance }} for details.
+        runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/operate/troubleshooting.md#problems-that-a-node-reports
+        summary: a node reports a problem
+      expr: pontoon_node_problems{level="problem"} > 0
+      for: 5m
+      labels:
+        severity: critical
     - alert: PontoonBackupFailing
       annotations:
         description: Backups of {{ $labels.job }} to location {{ $labels.archive }}

@@ -2,11 +2,13 @@
 package listener
 
 import (
+	"fmt"
 	"net"
 	"sync"
 	"sync/atomic"
 
 	"github.com/pontoon-kv/pontoon/internal/peer/tlsserve"
+	"github.com/pontoon-kv/pontoon/internal/problem"
 	"github.com/pontoon-kv/pontoon/internal/sys/fdlimit"
 	"github.com/pontoon-kv/pontoon/internal/sys/rawio"
 	"go.uber.org/zap"
@@ -24,6 +26,9 @@ func ConnLimits() (clients, peers int64) {
 
 // Limit counts the connections of several listeners together.
 type Limit struct {
+	// Rejections notes the connections that were closed at once.
+	Rejections problem.Recurring
+
 	max  int64
 	open atomic.Int64
 	log  *zap.Logger
@@ -56,6 +61,7 @@ func (l *limitedListener) Accept() (net.Conn, error) {
 			return &countedConn{Conn: rawio.Wrap(conn), limit: l.limit}, nil
 		}
 		l.limit.open.Add(-1)
+		l.limit.Rejections.Note(fmt.Errorf("all %d are in use", l.limit.max))
 		l.limit.log.Warn("too many connections; closed a new one: raise the open file limit (ulimit -n, LimitNOFILE), or find the client that leaks connections",
 			zap.Stringer("address", l.Addr()), zap.Stringer("remote-addr", conn.RemoteAddr()), zap.Int64("limit", l.max))
 		_ = conn.Close()

@@ -1,0 +1,137 @@
+package node
+
+import (
+	"crypto/tls"
+	"crypto/x509"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/listener"
+	"github.com/pontoon-kv/pontoon/internal/peer/tlsserve"
+	"github.com/pontoon-kv/pontoon/internal/problem"
+)
+
+const (
+	kindExpiring = "certificate-expiring"
+	kindExpired  = "certificate-expired"
+	kindTLSFile  = "tls-file-invalid"
+)
+
+// tlsSide checks the files of the client or the peer port. Open connections outlive their certificates, so trouble
+// would otherwise show only at the next restart or network outage, and then on all nodes at once.
+type tlsSide struct {
+	peer   bool
+	pairs  [][2]string // certificate and key files
+	caFile string
+	trust  *tlsserve.Trust
+	// unverified is set for automatic certificates, whose dates nobody checks.
+	unverified bool
+	// issued has the certificate files that once had their issuer in caFile. For others, peers must use another CA file.
+	issued map[string]bool
+}
+
+// sides returns the ports that use TLS.
+func (ts *trusts) sides() (out []*tlsSide) {
+	c := ts.cfg
+	if t := &c.ClientTLS; ts.client != nil {
+		out = append(out, &tlsSide{
+			pairs: [][2]string{{t.CertFile, t.KeyFile}}, caFile: t.TrustedCAFile, trust: ts.client,
+			unverified: c.ClientAutoTLS,
+		})
+	}
+	if t := &c.PeerTLS; ts.peer != nil && slices.ContainsFunc(c.ListenPeerURLs, listener.Secure) {
+		out = append(out, &tlsSide{
+			peer: true, pairs: slices.Compact([][2]string{{t.CertFile, t.KeyFile}, {t.ClientCertFile, t.ClientKeyFile}}),
+			caFile: t.TrustedCAFile, trust: ts.peer, unverified: c.PeerAutoTLS && t.TrustedCAFile == "", issued: map[string]bool{},
+		})
+	}
+	return out
+}
+
+func (s *tlsSide) name() string {
+	if s.peer {
+		return "peer"
+	}
+	return "client"
+}
+
+func (s *tlsSide) problems(now time.Time) (out []problem.Problem) {
+	invalid := func(inForce bool, format string, args ...any) {
+		out = append(out, problem.Problem{
+			Kind: kindTLSFile, Text: fmt.Sprintf(format, args...), Remedy: "correct the files before you restart the node",
+			Severe: inForce && !s.peer, BlocksRestart: true, BlocksPeers: inForce && s.peer,
+		})
+	}
+	if err := s.trust.FileError(); err != nil {
+		invalid(false, "the previous %s CAs or CRL are still in force: %v", s.name(), err)
+	}
+	cas := s.trust.CAs()
+	needed := cas // at least one of these must be valid
+	for _, pair := range s.pairs {
+		file := pair[0]
+		if file == "" {
+			continue
+		}
+		chain, err := loadChain(file, pair[1])
+		if err != nil {
+			invalid(true, "failed to load the %s certificate %s: %v", s.name(), file, err)
+			continue
+		}
+		out = append(out, s.expiry("certificate "+file, chain, !s.unverified, now)...)
+		if own := issuers(chain, cas); s.peer && len(own) > 0 {
+			needed, s.issued[file] = own, true
+		} else if s.issued[file] {
+			invalid(true, "the issuer of the peer certificate %s is not in %s", file, s.caFile)
+		}
+	}
+	if slices.ContainsFunc(needed, func(ca *x509.Certificate) bool { return validAt(ca, now) }) {
+		return append(out, s.expiry("CA in "+s.caFile, cas, false, now)...)
+	}
+	return append(out, s.expiry("CA in "+s.caFile, needed, true, now)...)
+}
+
+// expiry reports the worst of some certificates. One that is invalid is only a warning, unless it is essential.
+func (s *tlsSide) expiry(what string, certs []*x509.Certificate, essential bool, now time.Time) []problem.Problem {
+	if len(certs) == 0 {
+		return nil
+	}
+	worst := slices.MinFunc(certs, byExpiry)
+	p := problem.Problem{Kind: kindExpiring, Warning: true}
+	if i := slices.IndexFunc(certs, func(c *x509.Certificate) bool { return !validAt(c, now) }); i >= 0 && essential {
+		worst, p = certs[i], problem.Problem{Kind: kindExpired, Severe: !s.peer, BlocksRestart: true, BlocksPeers: s.peer}
+	}
+	fault := certificateFault(worst, now)
+	if fault == nil {
+		return nil
+	}
+	p.Text, p.Remedy = fmt.Sprintf("%s %s (%s) %v", s.name(), what, worst.Subject, fault), "replace it, which needs no restart"
+	if !p.Warning {
+		p.Text += ", so new connections fail"
+	}
+	if now.Before(worst.NotBefore) {
+		p.Remedy = "check the system clock"
+	}
+	return []problem.Problem{p}
+}
+
+func validAt(c *x509.Certificate, t time.Time) bool {
+	return !t.Before(c.NotBefore) && !t.After(c.NotAfter)
+}
+
+func loadChain(certFile, keyFile string) ([]*x509.Certificate, error) {
+	pair, err := tls.LoadX509KeyPair(certFile, keyFile)
+	if err != nil {
+		return nil, err
+	}
+	return x509.ParseCertificates(slices.Concat(pair.Certificate...))
+}
+
+// issuers returns the CAs that a chain leads to, whatever their dates.
+func issuers(chain, cas []*x509.Certificate) []*x509.Certificate {
+	return slices.DeleteFunc(slices.Clone(cas), func(ca *x509.Certificate) bool {
+		return !slices.ContainsFunc(chain, func(c *x509.Certificate) bool {
+			return c.Equal(ca) || slices.Equal(c.RawIssuer, ca.RawSubject) && c.CheckSignatureFrom(ca) == nil
+		})
+	})
+}
