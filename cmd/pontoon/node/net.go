@@ -47,7 +47,11 @@ func (n *Node) newGRPCTransport(p TransportParams) (PeerTransport, error) {
 	if listener.Secure(c.AdvertisePeerURLs[0]) == secure { // otherwise the schemes of other nodes' URLs may be wrong too
 		cfg.Secure = p.Secure
 	}
-	return grpcnet.New(cfg)
+	t, err := grpcnet.New(cfg)
+	if err == nil {
+		watchStalls(n, t)
+	}
+	return t, err
 }
 
 // setPeerTLS sets up TLS for outgoing connections, and for the listener if it is secure.

@@ -3,9 +3,11 @@ package node
 import (
 	"context"
 	"fmt"
+	"strings"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/listener"
 	"github.com/pontoon-kv/pontoon/internal/problem"
+	"github.com/pontoon-kv/pontoon/multiraft/transport/grpcnet"
 	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/placement/overview"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -19,6 +21,7 @@ const (
 	kindAudit        = "audit-stopped"
 	kindLog          = "log-blocked"
 	kindConnections  = "connections-exhausted"
+	kindStalling     = "link-stalling"
 )
 
 // watchProblems reports the failures that a node survives, and checks its TLS files until it stops.
@@ -46,6 +49,22 @@ func watchConnections(n *Node, limit *listener.Limit) {
 	n.problems.WatchError(limit.Rejections.Err, problem.Problem{
 		Kind: kindConnections, Text: "new client connections are being closed", Severe: true,
 		Remedy: "raise the open file limit (ulimit -n, LimitNOFILE), or find the client that leaks connections",
+	})
+}
+
+func watchStalls(n *Node, t *grpcnet.Transport) {
+	n.problems.Watch(func() []problem.Problem {
+		var names []string
+		for _, peer := range t.Stalling() {
+			names = append(names, n.nameOf(peer))
+		}
+		if names == nil {
+			return nil
+		}
+		return []problem.Problem{{
+			Kind: kindStalling, Text: "connections to " + strings.Join(names, ", ") + " open, but keep stalling", Warning: true,
+			Remedy: "check the network for packet loss, and whether it drops large packets (MTU)",
+		}}
 	})
 }
 

@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
+	"github.com/pontoon-kv/pontoon/audit"
 	"github.com/pontoon-kv/pontoon/internal/problem"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -148,6 +149,7 @@ func TestSurvivedFailures(t *testing.T) {
 	for _, engine := range []string{engineDir, placementDir} {
 		synctest.Test(t, func(t *testing.T) {
 			m := machines(t, 1)[0]
+			m.cfg.Audit = audit.Writes
 			var failing atomic.Bool
 			m.cfg.FS = errorfs.Wrap(m.cfg.FS, errorfs.InjectorFunc(func(op errorfs.Op) error {
 				table := op.Kind == errorfs.OpCreate && strings.HasSuffix(op.Path, ".sst")

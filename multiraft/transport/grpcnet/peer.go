@@ -10,6 +10,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/peer/liveness"
 	"github.com/pontoon-kv/pontoon/internal/peer/rejection"
+	"github.com/pontoon-kv/pontoon/internal/problem"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/internal/calls"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -28,6 +29,7 @@ type peer struct {
 	liveness *liveness.Peer
 	links    [calls.NumClasses]atomic.Pointer[link]
 	stats    [calls.NumClasses]linkStats
+	stalls   problem.Recurring // of outgoing streams, while the node was alive
 
 	heard     atomic.Bool // a frame has arrived since the last call of quiet
 	framesOut uint64      // at that call

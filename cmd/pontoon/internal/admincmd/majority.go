@@ -145,8 +145,13 @@ func mayRestart(ctx context.Context, a *cli.Conn, node uint64) (note string, err
 		return "", err
 	}
 	o, err := a.Overview(ctx, &pontoonpb.OverviewRequest{})
-	if err != nil {
+	switch {
+	case status.Code(err) == codes.Unimplemented: // such a release reports no problems either
+		return note, nil
+	case err != nil:
 		return "", err
+	case o.Leader == 0:
+		return "", errors.New("failed to read the problems of the nodes from the placement leader; see pontoon cluster status")
 	}
 	for _, n := range o.Nodes {
 		reporter := n.GetStanding().GetNode().GetId()

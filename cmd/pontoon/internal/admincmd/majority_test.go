@@ -78,7 +78,7 @@ type troubledNode struct {
 
 func (c troubledNode) Overview(context.Context, *pontoonpb.OverviewRequest) (*pontoonpb.OverviewResponse, error) {
 	p, err := c.Plan(context.Background(), &pontoonpb.PlanQuery{})
-	return &pontoonpb.OverviewResponse{Nodes: []*pontoonpb.NodeOverview{
+	return &pontoonpb.OverviewResponse{Leader: 1, Nodes: []*pontoonpb.NodeOverview{
 		{Standing: p.GetNodes()[1], Problems: []*pontoonpb.NodeProblem{c.problem}},
 	}}, err
 }
