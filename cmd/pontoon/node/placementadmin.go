@@ -120,7 +120,7 @@ func (s placementAdmin) Overview(ctx context.Context) (*pontoonpb.OverviewRespon
 	out, err := s.n.client.Overview(ctx)
 	if err == nil {
 		s.addSettings(ctx, out)
-		s.addOwn(out)
+		addOwn(s, out)
 	}
 	return out, err
 }
@@ -174,7 +174,7 @@ func (s placementAdmin) knownAlone() *overview.State {
 	}
 	c := &balancer.Cluster{Now: n.cfg.Clock.Now(), Settings: n.cfg.balance()}
 	state := &overview.State{Cluster: c}
-	for _, m := range s.knownNodes() {
+	for _, m := range knownNodes(n) {
 		founder := slices.ContainsFunc(n.id.Members, func(first bootstrap.Member) bool { return first.ID == m.ID })
 		c.Nodes = append(c.Nodes, balancer.Node{
 			ID: m.ID, Name: m.Name, Labels: m.Labels, State: balancer.NodeState(m.State),

@@ -69,7 +69,7 @@ func watchStalls(n *Node, t *grpcnet.Transport) {
 }
 
 // addOwn adds what only the responding node knows to an overview.
-func (s placementAdmin) addOwn(out *pontoonpb.OverviewResponse) {
+func addOwn(s placementAdmin, out *pontoonpb.OverviewResponse) {
 	n := s.n
 	overview.Add(out, n.claims.Problems(n.id.Node, s.peerName)...)
 	overview.AddReported(out, n.id.Node, n.problems.List(), n.nameOf)
@@ -100,19 +100,19 @@ func (s placementAdmin) OverviewAlone() *pontoonpb.OverviewResponse {
 			p.Remedy = "if this persists, check its load, and whether the network drops large packets (MTU)"
 		}
 	}
-	s.addOwn(out)
+	addOwn(s, out)
 	return out
 }
 
 // knownNodes returns the members as last read from the catalog, by this process or the previous one.
-func (s placementAdmin) knownNodes() []placement.NodeInfo {
-	nodes := s.n.peers.known()
+func knownNodes(n *Node) []placement.NodeInfo {
+	nodes := n.peers.known()
 	if len(nodes) > 0 {
 		return nodes
 	}
-	saved := s.n.id.Peers
+	saved := n.id.Peers
 	if len(saved) == 0 {
-		saved = s.n.id.Members
+		saved = n.id.Members
 	}
 	for _, m := range saved {
 		nodes = append(nodes, placement.NodeInfo{ID: m.ID, Name: m.Name, PeerURLs: m.PeerURLs, DiskID: m.DiskID})
