@@ -241,6 +241,8 @@ func TestAddReplicaReportsWipedVoter(t *testing.T) {
 	simulate(t, 3, three, func(c *cluster, n []*testNode) {
 		c.add(3)
 		c.write(1, "a")
+		c.ok(n[3].Close())
+		c.ok(n[1].AddReplica(c.Context(), 1, 3)) // as in 0.4.0
 		n[3].wipe()
 		c.fails(n[1].AddReplica(c.Context(), 1, 3), "needs a new ID")
 	})

@@ -67,8 +67,10 @@ func (n *Node) remember(name, value string) (string, error) {
 func (n *Node) checkPeer(peer ids.NodeID, disk uint64) error {
 	first, err := n.remember(fmt.Sprintf("fsm/disk/%d", peer), fmt.Sprint(disk))
 	if err == nil && first != fmt.Sprint(disk) {
+		n.wiped.Store(peer, nil)
 		return fmt.Errorf("node %d"+wipedText+": give it an unused ID, and add its replicas with AddReplica", peer)
 	}
+	n.wiped.Delete(peer)
 	return err
 }
 

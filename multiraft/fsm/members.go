@@ -16,8 +16,8 @@ import (
 )
 
 // AddReplica copies a group to a running node, and makes that node a voter once it has restored the state and caught up.
-// It succeeds only if the node then has a working replica, and fails if it has one of another group with this ID.
-// It is idempotent. An error may leave a learner: call it again, or call RemoveReplica.
+// It fails if the node has another group with this ID, or is a voter that is known to lack its replica; a voter that
+// is merely down is no error. It is idempotent. An error may leave a learner: call it again, or call RemoveReplica.
 func (n *Node) AddReplica(ctx context.Context, id GroupID, node NodeID) error {
 	if node == 0 || node != n.cfg.ID && n.cfg.Resolve(node) == "" {
 		return fmt.Errorf("fsm: invalid node %d: Config.Resolve has no address for it", node)
@@ -32,18 +32,19 @@ func (n *Node) AddReplica(ctx context.Context, id GroupID, node NodeID) error {
 		if !voter || target.Busy || target.health == working {
 			heard = time.Now()
 		}
-		missing := time.Since(heard) > connectTimeouts*n.cfg.ElectionTimeout
+		_, wiped := n.wiped.Load(ids.NodeID(node))
+		missing := voter && wiped || time.Since(heard) > connectTimeouts*n.cfg.ElectionTimeout
 		return func(g *multiraft.Group) (*step, error) {
 			switch behind, known := g.Behind(r.Replica); {
-			case node == n.cfg.ID:
+			case node == n.cfg.ID, voter && !target.reached && !wiped:
 				return nil, nil
 			case target.Conflict != "":
 				return nil, fmt.Errorf("fsm: failed to add node %d to group %d: %s", node, id, target.Conflict)
 			case target.health == stopped:
 				return nil, fmt.Errorf("fsm: the replica of group %d on node %d has stopped: see its log, and call RemoveReplica", id, node)
 			case missing:
-				return nil, fmt.Errorf("fsm: node %d is a voter of group %d, but is unreachable or lacks its replica: start it, "+
-					"or call RemoveReplica; a node that has lost its data needs a new ID", node, id)
+				return nil, fmt.Errorf("fsm: node %d is a voter of group %d, but lacks its replica: "+
+					"call RemoveReplica; a node that has lost its data needs a new ID", node, id)
 			case !exists && target.reached:
 				return &step{add: node, above: target.Erased}, nil
 			case r.Learner && r.Replica <= target.Erased: // the node will never accept this replica ID again

@@ -39,6 +39,7 @@ type Node struct {
 	probes    *tasks.Group  // those being served
 	changing  sync.Map      // GroupID to a channel; see exclusively
 	notifying sync.Map      // the fenceNotice keys in flight
+	wiped     sync.Map      // the ids.NodeID keys that last connected with another directory
 	foundings table[founding]
 	fences    table[fence]
 }
