@@ -35,7 +35,7 @@ var kindReference = []struct {
 	{"Other problems", [][2]string{
 		{KindSilent, "A node is unreachable"},
 		{"old-disk", "A node was started on [an old copy](troubleshooting.md#an-old-copy-of-a-disk) of its data directory"},
-		{"new-address", "The responding node waits for its [new peer address](scaling-and-membership.md#change-a-peer-address) to be admitted"},
+		{"new-address", "A node waits for its [new peer address](scaling-and-membership.md#change-a-peer-address) to be admitted"},
 		{KindExpected, "A member has never started"},
 		{"replica-unreadable", "A replica has a [corrupt block](troubleshooting.md#a-corrupt-table), and awaits its replacement"},
 		{kindStopped, "A replica has [stopped](troubleshooting.md#a-stopped-replica)"},
@@ -48,7 +48,7 @@ var kindReference = []struct {
 		{"storage-failing", "A node's flushes or compactions [keep failing](troubleshooting.md#problems-that-a-node-reports)"},
 		{KindFills, "A disk will be full within 3 days"},
 		{KindDrained, "A node has no leaders until you run `pontoon node undrain`"},
-		{kindRuleUnmet, "A [placement rule](rebalancing.md#placement-rules) cannot be met"},
+		{kindRuleUnmet, "A [placement rule](placement-rules.md) cannot be met"},
 		{"planner-failed", "The planner hit an internal error. Repairs and rebalancing stop while it recurs"},
 		{"setting-invalid", "A stored setting, quota, rule or backup schedule is invalid, and is ignored"},
 		{KindBackupFailed, "The last [backup](point-in-time-recovery.md#monitoring) failed or is incomplete"},

@@ -103,7 +103,8 @@ type Node struct {
 
 // ErrRemoved stops a node that was removed from its cluster, and fails every later start on its data directory. It does
 // not indicate a fault.
-var ErrRemoved = errors.New("this node was removed from the cluster; to rejoin as a new node, start it with an empty --data-dir and --join")
+var ErrRemoved = errors.New("this node was removed from the cluster; to rejoin as a new node, start it with an empty --data-dir and --join, " +
+	"or with --initial-cluster-state=existing after `etcdctl member add`")
 
 // ErrFenced stops a node that its peers reject as removed, usually after a range recovery, if it reaches no quorum that
 // could confirm that. It matches ErrRemoved, so test for it first: nothing is stored, the next start tries again, and
@@ -198,7 +199,9 @@ func (n *Node) label(group string) prometheus.Registerer {
 
 func (n *Node) openTransport() (err error) {
 	for _, m := range append(slices.Clone(n.id.Members), n.id.Peers...) {
-		n.peers.set(m.ID, m.PeerURLs, 0)
+		if !slices.Contains(n.id.Former, m.ID) {
+			n.peers.set(m.ID, m.PeerURLs, 0)
+		}
 	}
 	n.registrar.hintAddresses()
 	if err := openGuard(n); err != nil {

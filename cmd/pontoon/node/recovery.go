@@ -21,6 +21,7 @@ func (f *frontend) openRecovery() (err error) {
 		Self: n.id.Node, Data: n.data, Meta: n.placementEngine, Transport: n.net, Ranges: n.ranges,
 		Placement: n.placement, PlacementGroups: n.placementGroups, Client: n.client, Wall: n.wall,
 		Leases: f.leases, Revoker: f.txns, Members: n.lastKnownMembers, Sighted: n.claims.Sighted, Logger: n.log,
+		Obstacle:    n.registrar.recoveryObstacle,
 		AuthVersion: func() uint64 { return max(n.users.Heard(), n.users.Copy().Version()) },
 	})
 	return err

@@ -79,6 +79,7 @@ func addOwn(s placementAdmin, out *pontoonpb.OverviewResponse) {
 			Remedy: "its log says what it is waiting for",
 		})
 	}
+	correctRemedies(out)
 }
 
 // OverviewAlone implements router.Overviews.

@@ -24,7 +24,7 @@ const (
 // peer is what this process knows of another member. Guard.mu guards it.
 type peer struct {
 	said   *pontoonpb.Greeting // the last greeting of the accepted process; nil if none is accepted
-	valid  time.Time           // until when its opinion counts
+	valid  time.Time           // until when that greeting is current
 	legacy bool                // the peer's release has no marks
 	// probed is set once a call to the member's address has ended since the process was accepted.
 	probed    bool
@@ -47,8 +47,11 @@ type peer struct {
 // while this node was down.
 func (p *peer) responds() bool { return time.Now().Before(p.valid) && !p.blocked }
 
+// counts reports whether the peer's opinion matters.
+func (p *peer) counts() bool { return p.responds() && p.said.GetMovedTo() == nil }
+
 // welcomes reports whether the peer agrees that this process is the member.
-func (p *peer) welcomes() bool { return p.responds() && (p.legacy || p.said.GetWelcome()) }
+func (p *peer) welcomes() bool { return p.counts() && (p.legacy || p.said.GetWelcome()) }
 
 func (g *Guard) peerLocked(id ids.NodeID) *peer {
 	p := g.mu.peers[id]
@@ -71,6 +74,8 @@ func (g *Guard) Conflicts() map[ids.NodeID]Conflict {
 	for id, p := range g.mu.peers {
 		if p.conflict != 0 && (p.blocked || p.failed) { // otherwise it was a copy of a member that works
 			found[id] = p.conflict
+		} else if p.said.GetMovedTo() != nil && p.responds() {
+			found[id] = Unadmitted
 		}
 	}
 	return found
@@ -203,9 +208,7 @@ func (g *Guard) acceptLocked(from ids.NodeID, p *peer, m *pontoonpb.Greeting, di
 	if m.Active || !p.said.GetActive() { // else it was overtaken
 		p.said = m
 	}
-	if m.MovedTo == nil {
-		p.valid = time.Now().Add(2 * g.cfg.Timeout)
-	}
+	p.valid = time.Now().Add(2 * g.cfg.Timeout)
 	g.rememberLocked(from, p)
 	if m.Contested && g.active.Load() {
 		g.mu.historyChanged = true // any synced write leaves the copy behind

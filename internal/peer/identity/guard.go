@@ -178,7 +178,7 @@ func (g *Guard) decideLocked(started time.Time) {
 	}
 	welcomed, listed := false, false
 	for _, p := range g.mu.peers {
-		undecided := !p.tried || p.responds() && !p.welcomes()
+		undecided := !p.tried || p.counts() && !p.welcomes()
 		if undecided || p.conflict == SelfBehind || p.conflict == Forked && !g.mu.confirmed {
 			return
 		}

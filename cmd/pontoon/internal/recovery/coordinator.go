@@ -114,6 +114,9 @@ func (s *Service) prepare(ctx context.Context, req *pontoonpb.RecoveryRequest) (
 	if len(targets) == 0 && len(r.Gaps) == 0 && !r.unfinished {
 		return r, nil // unreachable nodes may return, or else are replaced by normal repair
 	}
+	if why := s.cfg.Obstacle(); why != "" && !r.unfinished {
+		return nil, errors.New(why)
+	}
 	for _, id := range r.unreachable {
 		r.report.Lost = append(r.report.Lost, r.node(id))
 	}

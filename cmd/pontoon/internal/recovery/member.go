@@ -42,7 +42,9 @@ type Config struct {
 	AuthVersion func() uint64
 	// Sighted returns the fenced nodes that have recently been in contact. The transport hides them.
 	Sighted func() []ids.NodeID
-	Logger  *zap.Logger
+	// Obstacle returns why the unreachable nodes must not be taken for lost, or "".
+	Obstacle func() string
+	Logger   *zap.Logger
 }
 
 // Member is a node of the cluster.
