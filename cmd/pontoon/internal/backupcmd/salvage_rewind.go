@@ -13,9 +13,9 @@ import (
 
 // printRewind says to which state the keys are rewound, and what may differ from it.
 func printRewind(w io.Writer, r *salvage.Rewound) {
-	fmt.Fprintf(w, "The keys are saved as they were at revision %d.\n", r.Revision)
+	fmt.Fprintf(w, "All keys are saved as they were at revision %d.\n", r.Revision)
 	if r.Newest > r.Revision {
-		fmt.Fprintf(w, "Later writes, up to revision %d, are dropped: the keys from %s to %s may lack some of theirs.\n",
+		fmt.Fprintf(w, "Later writes, up to revision %d, are dropped, because the keys from %s to %s are not known to have all of them.\n",
 			r.Newest, ids.KeyString(r.Oldest.Start), spanEnd(r.Oldest))
 	}
 	for _, caveat := range r.Caveats {
