@@ -224,7 +224,7 @@ func (l *link) shakeHands(s *stream) error {
 		_ = s.receive(&f)                               // until it has read this and closed, or time is up
 		return &refusal{reason}
 	}
-	s.incarnation, s.protocol = h.GetIncarnation(), h.GetProtocol()
+	s.incarnation = h.GetIncarnation()
 	l.p.noteHeard()
 	l.p.noteIncarnation(h.GetIncarnation())
 	return nil

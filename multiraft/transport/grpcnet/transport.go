@@ -6,7 +6,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/internal/peer/liveness"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
@@ -24,8 +23,6 @@ type Transport struct {
 	cfg      Config
 	log      *zap.Logger
 	detector *liveness.Detector
-	wall     func() time.Time
-	boot     clock.Clock
 	finisher *calls.Finisher
 	ctx      context.Context // ends with Close
 	cancel   context.CancelFunc
@@ -64,8 +61,6 @@ func New(cfg Config) (*Transport, error) {
 	t := &Transport{
 		cfg:         cfg,
 		log:         cfg.Logger.Named("transport"),
-		wall:        time.Now,
-		boot:        clock.Machine{},
 		finisher:    calls.NewFinisher(),
 		handlers:    map[transport.Method]transport.Handler{},
 		raftHandler: func(ids.NodeID, []*pontoonpb.RaftMessage) {},
@@ -221,20 +216,6 @@ func (t *Transport) spawn(f func()) bool {
 
 // clock returns how many nanoseconds this transport has been running. It never returns 0.
 func (t *Transport) clock() int64 { return t.detector.Now().Nanoseconds() }
-
-// pausedFor returns a value that grows only by the time for which the process does not run. Only the wall
-// clock can show that a hypervisor has paused the machine, but a step of that clock looks the same and would fail
-// the calls in flight. So it counts only if the peer sends no protocol number, and may not reject an open stream.
-func (t *Transport) pausedFor(s *stream) time.Duration {
-	if s.protocol > 0 {
-		return t.boot.Now() - time.Duration(t.clock())
-	}
-	return time.Duration(t.wall().UnixNano() - t.clock())
-}
-
-// pauseMax is the longest pause of this process that its outgoing streams survive. During a longer one, a recovery
-// may have declared the node lost. Only a handshake reveals that if the peer is of an earlier release.
-func (t *Transport) pauseMax() time.Duration { return 3 * max(t.cfg.LivenessTimeout, time.Second) }
 
 // Disconnect ends the streams that a node has opened to this one. New ones have to pass Config.CheckPeer.
 func (t *Transport) Disconnect(id ids.NodeID) {
