@@ -321,7 +321,9 @@ func (r *Replica) leadAnew(l *lead) error {
 		return nil
 	}
 	var err error
-	r.lead.pipeline, err = l.pipeline.Renew()
+	if r.lead.pipeline, err = l.pipeline.Renew(); metDamage(r, err) {
+		return nil
+	}
 	return err
 }
 

@@ -33,6 +33,7 @@ type lead struct {
 	noTransferBefore time.Time // set after a transfer that failed
 	change           *change   // the split, merge or replica change in progress, or nil
 	listing          listing
+	offering         bool // it is quarantined, and looks for a successor
 }
 
 // inDoubtMax limits how long a client waits for the outcome of a batch that was appended before its leader stepped

@@ -74,13 +74,27 @@ func (r *Replica) quarantine() bool {
 	}
 	r.log.Error("replica is corrupt, or inconsistent with the majority; it has stopped serving and will be replaced", zap.Uint64("replica", uint64(r.replica)))
 	r.host.counts.Forget()
-	turn, _ := r.inbox.push(event{run: func(r *Replica) {
-		r.feeds.end(r.errQuarantined(), r.applied.Index, false)
-		r.abdicate()
-	}})
+	turn, _ := r.inbox.push(event{run: withdraw})
 	if turn {
 		r.schedule()
 	}
+	return true
+}
+
+// withdraw ends the feeds and the leadership of a quarantined replica. It runs on the worker.
+func withdraw(r *Replica) {
+	r.feeds.end(r.errQuarantined(), r.applied.Index, false)
+	r.abdicate()
+}
+
+// metDamage reports whether the worker's read has failed on a corrupt block, and quarantines the replica at once if so. The
+// caller then skips its work, because an error would stop the replica, and the repair may need its vote.
+func metDamage(r *Replica, err error) bool {
+	if err == nil || !ids.Retryable(err) {
+		return false
+	}
+	r.quarantine()
+	withdraw(r)
 	return true
 }
 
@@ -91,12 +105,13 @@ func (r *Replica) errQuarantined() error {
 // abdicate makes a quarantined replica give up the leadership, if it has it. It may have to win an election first,
 // because only a leader can pass the longest log on.
 func (r *Replica) abdicate() {
-	if r.lead == nil {
+	if r.lead == nil || r.lead.offering {
 		return
 	}
 	if !r.lead.fenced {
 		r.fence(r.notLeader())
 	}
+	r.lead.offering = true
 	r.lead.offer(r, 0)
 }
 

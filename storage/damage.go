@@ -150,8 +150,8 @@ func (d *Damage) load() error {
 	}
 	d.enabled.Store(err == nil)
 	for name := range strings.FieldsSeq(string(list)) {
-		if isTable(name) {
-			d.tolerate(name)
+		if isTable(name) && d.tolerate(name) {
+			d.files[name].found = time.Now() // no other goroutine runs yet
 		}
 	}
 	return err

@@ -88,7 +88,10 @@ func (d *Damage) checkRepairable(name string, keys []pebble.KeyRange) error {
 	if slices.ContainsFunc(keys, overlaps(localKeys)) {
 		return d.e.corrupt("%s has a checksum mismatch in Raft's state or log", name)
 	}
-	if others := d.Files(); len(others) >= damagedFilesMax && !slices.Contains(others, name) {
+	switch others := d.Files(); {
+	case slices.Contains(others, name):
+		return nil // a recovery may have made its replica the only one, and with it all the intact ones here
+	case len(others) >= damagedFilesMax:
 		return d.e.corrupt("%s has a checksum mismatch, and so had %s", name, strings.Join(others, ", "))
 	}
 	states, err := d.e.Ranges()

@@ -258,6 +258,34 @@ func TestSnapshotMeetsDamage(t *testing.T) {
 	})
 }
 
+// TestDisplacedReplicaMeetsDamage: range 4 has absorbed range 5, whose obsolete replica must not hold up the repair.
+func TestDisplacedReplicaMeetsDamage(t *testing.T) {
+	withDamageWorld(t, 600, func(t *testing.T, w *damageWorld) {
+		must(w.corrupt(w.value(5, 20, 3), inValue))
+		merged := testState(4, userSpan("4", "6"))
+		for _, wantErr := range []bool{true, false} {
+			i := must(w.e.NewImport(4, merged.Descriptor.Span))
+			for _, chunk := range w.snapshots[4] {
+				check(t, i.Add(chunk))
+			}
+			if err := i.Finish(merged, []ids.RangeID{5}); (err != nil) != wantErr {
+				t.Fatalf("snapshot: %v", err)
+			}
+			synctest.Wait()
+		}
+	})
+}
+
+// TestDamagedSurvivor: the engine still opens after a recovery has made a damaged replica the only one.
+func TestDamagedSurvivor(t *testing.T) {
+	withDamageWorld(t, 600, func(t *testing.T, w *damageWorld) {
+		must(w.corrupt(w.value(5, 20, 3), inValue))
+		w.read(5)
+		commit(t, w.e, true, func(b *Batch) { b.CreateRange(testState(5, damageState(5).Descriptor.Span)) })
+		check(t, w.restart(func() {}))
+	})
+}
+
 func TestDamageBeyondRepair(t *testing.T) {
 	for want, prepare := range map[string]func(w *damageWorld) (value []byte){
 		"Raft's state or log": func(w *damageWorld) []byte {

@@ -236,13 +236,31 @@ func (i *Import) closeTable() error {
 //
 // destroy names replicas that are deleted in the same step, with their data beyond the span. They leave
 // tombstones. Every local replica whose span overlaps must be named. No other writes to these ranges may
-// happen meanwhile. After an error, the import is aborted.
+// happen meanwhile. After an error, the import is aborted. If the cause is Damage, they are deleted all the same.
 func (i *Import) Finish(s RangeState, destroy []ids.RangeID) error {
 	if err := i.finish(s, destroy); err != nil {
+		if ids.Retryable(err) {
+			err = errors.Join(err, i.eraseDisplaced(destroy))
+		}
 		return errors.Join(err, i.Abort())
 	}
 	if err := i.Abort(); err != nil { // the caller must still start the replica, which is now stored
 		i.e.rare.Warn("failed to remove the files of an installed snapshot; they stay until the next start", zap.Error(err))
+	}
+	return nil
+}
+
+// eraseDisplaced erases the obsolete replicas that a snapshot has failed to replace because of a corrupt block. The caller has
+// forgotten them, and they would keep the block from being excised.
+func (i *Import) eraseDisplaced(destroy []ids.RangeID) error {
+	for _, r := range destroy {
+		old, ok, err := i.e.Range(r)
+		if err == nil && ok && r != i.r {
+			err = i.e.EraseRange(r, old.Replica, old.Descriptor.Span)
+		}
+		if err != nil {
+			return err
+		}
 	}
 	return nil
 }

@@ -7,15 +7,21 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/auth"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
+	"github.com/pontoon-kv/pontoon/internal/rafttrace"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/pontoon-kv/pontoon/rangegroup/logentry"
 	"github.com/pontoon-kv/pontoon/storage"
 	"github.com/pontoon-kv/pontoon/storage/storagetest"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.etcd.io/raft/v3/raftpb"
 )
 
 func (n *Node) dataDir() string { return fmt.Sprintf("/n%d/data/", n.index) }
@@ -59,8 +65,14 @@ func (w *flipWorld) value(r, k int) []byte {
 	return b
 }
 
-func newFlipWorld(t *testing.T, seed uint64, nodes, valueBytes int) *flipWorld {
-	w := &flipWorld{size: valueBytes, Cluster: New(t, Options{Seed: seed, Nodes: nodes, Splits: 2, CheckRaft: true})}
+func newFlipWorld(t *testing.T, seed uint64, nodes, valueBytes int, observers ...func(node int, e rafttrace.Event)) *flipWorld {
+	configure := func(i int, cfg *node.Config) {
+		for _, observe := range observers {
+			trace := cfg.RaftTrace
+			cfg.RaftTrace = func(e rafttrace.Event) { observe(i, e); trace(e) }
+		}
+	}
+	w := &flipWorld{size: valueBytes, Cluster: New(t, Options{Seed: seed, Nodes: nodes, Splits: 2, CheckRaft: true, Configure: configure})}
 	time.Sleep(3 * time.Second)
 	for i := range 3 * flipKeys {
 		w.rev = mustPut(t, w.Cluster, 1, flipKey(i%3, i/3), string(w.value(i%3, i/3)))
@@ -170,6 +182,47 @@ func TestOneIntactReplica(t *testing.T) {
 			t.Errorf("got %q, %v", v, err)
 		}
 	})
+}
+
+// TestApplyMeetsFlippedBits: two replicas fail to delete a span. The repair needs their votes, and a watcher needs all events.
+func TestApplyMeetsFlippedBits(t *testing.T) {
+	for name, leads := range map[string]bool{"followers": false, "leader": true} {
+		t.Run(name, func(t *testing.T) {
+			seeds(t, func(t *testing.T, seed uint64) {
+				var victims [4]atomic.Bool
+				var w *flipWorld
+				w = newFlipWorld(t, seed, 3, 1000, func(i int, e rafttrace.Event) {
+					if e.Point == rafttrace.BeforeApply && e.Range.ID == RangeID(1) && slices.ContainsFunc(e.Entries, deletesSpan) &&
+						victims[i].Swap(false) {
+						w.flip(i, 1, 30)
+					}
+				})
+				first := w.Leader(RangeID(1))
+				if !leads {
+					first = first%3 + 1
+				}
+				victims[first].Store(true)
+				victims[first%3+1].Store(true)
+				cli := w.Client(first, nil)
+				defer cli.Close()
+				ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+				defer cancel()
+				events := cli.Watch(ctx, flipKey(1, flipKeys-1), clientv3.WithCreatedNotify())
+				<-events
+				time.Sleep(time.Second)
+				w.must(errorOf(cli.Delete(ctx, "k", clientv3.WithPrefix())))
+				if got := <-events; len(got.Events) != 1 || victims[first].Load() {
+					t.Fatalf("the watcher got %v; the flip is pending: %v", got, victims[first].Load())
+				}
+				w.compareReplicas(1)
+			})
+		})
+	}
+}
+
+func deletesSpan(e *raftpb.Entry) bool {
+	h, _, err := logentry.Decode(e.GetData())
+	return err == nil && len(h.Deletes) > 0
 }
 
 // TestCorruptReplicaKeepsQuorum: while another node is down, the replica has to stay. Its node reads from the intact one.

@@ -187,6 +187,9 @@ func (pl *Pipeline) Stop(why error) (inDoubt []*InDoubt) {
 	pl.window.Stop()
 	for _, b := range pl.batches {
 		pl.abandonDeletions(b)
+		if b.responded { // its entry has committed, but could not be applied
+			continue
+		}
 		if b.appended && b.entry {
 			inDoubt = append(inDoubt, &InDoubt{Term: pl.term, Index: b.index, Since: pl.deps.Now(), pl: pl, batch: b})
 			continue

@@ -77,10 +77,8 @@ func damageProblems(n *Node) []problem.Problem {
 }
 
 func removeQuarantined(ctx context.Context, n *Node, d *ids.Descriptor) error {
-	if n.data.Damage.Affects(d.Span) {
-		if err := findIntactVoter(ctx, n, d.ID); err != nil {
-			return err
-		}
+	if err := findIntactVoter(ctx, n, d.ID); err != nil {
+		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, quorumTimeouts*n.cfg.ElectionTimeout)
 	defer cancel()
@@ -95,6 +93,9 @@ func findIntactVoter(ctx context.Context, n *Node, id ids.RangeID) error {
 	check, err := n.CheckRange(ctx, id)
 	if err != nil {
 		return err
+	}
+	if check.Verdict == pontoonpb.RangeCheckResponse_DIFFERENT {
+		return errors.New("the other replicas are inconsistent; see pontoon range check")
 	}
 	d := wire.DescriptorFromProto(check.Range)
 	if !slices.ContainsFunc(check.Replicas, func(h *pontoonpb.ReplicaHash) bool {
