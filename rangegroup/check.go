@@ -162,6 +162,9 @@ func (h *Host) Hash(ctx context.Context, id ids.RangeID, index uint64) (sum uint
 	if r == nil {
 		return 0, 0, &ids.WrongRangeError{Range: id}
 	}
+	if r.quarantined.Load() { // it does not count as a copy, and may never reach the index
+		return 0, r.replica, r.errQuarantined()
+	}
 	if err := r.waits.wait(ctx, index); err != nil {
 		return 0, r.replica, err
 	}
@@ -171,9 +174,6 @@ func (h *Host) Hash(ctx context.Context, id ids.RangeID, index uint64) (sum uint
 	}
 	select {
 	case <-c.taken:
-		if r.quarantined.Load() { // it must count neither toward a majority nor as an intact copy
-			return 0, r.replica, r.errQuarantined()
-		}
 		return c.sum, r.replica, c.err
 	case <-ctx.Done():
 		return 0, r.replica, ctx.Err()

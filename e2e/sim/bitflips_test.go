@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -237,6 +238,23 @@ func TestCorruptReplicaKeepsQuorum(t *testing.T) {
 			w.read(leader, 1)
 			w.must(errorOf(put(w.Cluster, leader, flipKey(1, flipKeys), "x")))
 			time.Sleep(3 * time.Second)
+		}
+		w.Restart(3)
+		w.awaitRepair()
+	})
+}
+
+// TestCorruptReplicaLags: it has missed a split, and accepts no snapshot that would tell it.
+func TestCorruptReplicaLags(t *testing.T) {
+	catchUpBySnapshot(t)
+	seeds(t, func(t *testing.T, seed uint64) {
+		w := newFlipWorld(t, seed, 3, 1000)
+		w.Kill(3)
+		w.flip(3, 0, 0)
+		w.Eventually(ProgressWithin, "the split", func() error { return w.Split(1, flipKey(0, 30)) })
+		for range 15 {
+			mustPut(t, w.Cluster, 1, Key(0), strings.Repeat("x", 32<<10))
+			time.Sleep(time.Second)
 		}
 		w.Restart(3)
 		w.awaitRepair()

@@ -76,33 +76,39 @@ func damageProblems(n *Node) []problem.Problem {
 	})
 }
 
-func removeQuarantined(ctx context.Context, n *Node, d *ids.Descriptor) error {
-	if err := findIntactVoter(ctx, n, d.ID); err != nil {
+func removeQuarantined(ctx context.Context, n *Node, local *ids.Descriptor) error {
+	// The local descriptor may stay outdated, because a replica with a corrupt block accepts no snapshot.
+	d, err := findIntactVoter(ctx, n, local.ID)
+	if err != nil {
 		return err
+	}
+	own, _ := local.On(n.id.Node)
+	if _, listed := d.NodeOf(own.Replica); !listed {
+		return nil // the reconciler erases it
 	}
 	ctx, cancel := context.WithTimeout(ctx, quorumTimeouts*n.cfg.ElectionTimeout)
 	defer cancel()
-	_, err := n.frontend.client.ChangeRange(ctx, d.Span.Start,
+	_, err = n.frontend.client.ChangeRange(ctx, d.Span.Start,
 		&pontoonpb.ChangeReplicasRequest{Generation: uint64(d.Generation), Remove: []uint64{uint64(n.id.Node)}})
 	return err
 }
 
-// findIntactVoter returns nil once a voter has read all data of a range. The other replicas may have corrupt blocks that
-// nobody has met yet, and the local one may then have the last copy of those keys.
-func findIntactVoter(ctx context.Context, n *Node, id ids.RangeID) error {
+// findIntactVoter returns a range's descriptor once a voter has read all its data. The other replicas may have corrupt
+// blocks that nobody has met yet, and the local one may then have the last copy of those keys.
+func findIntactVoter(ctx context.Context, n *Node, id ids.RangeID) (*ids.Descriptor, error) {
 	check, err := n.CheckRange(ctx, id)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	if check.Verdict == pontoonpb.RangeCheckResponse_DIFFERENT {
-		return errors.New("the other replicas are inconsistent; see pontoon range check")
+		return nil, errors.New("the other replicas are inconsistent; see pontoon range check")
 	}
 	d := wire.DescriptorFromProto(check.Range)
 	if !slices.ContainsFunc(check.Replicas, func(h *pontoonpb.ReplicaHash) bool {
 		r, _ := d.On(ids.NodeID(h.Node))
 		return h.Error == "" && !r.Learner && !r.Leaving
 	}) {
-		return errors.New("no reachable voter can read all data of the range; start its other nodes, or restore a backup")
+		return nil, errors.New("no reachable voter can read all data of the range; start its other nodes, or restore a backup")
 	}
-	return nil
+	return d, nil
 }
