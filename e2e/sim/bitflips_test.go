@@ -17,6 +17,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/rafttrace"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/pontoon-kv/pontoon/rangegroup"
 	"github.com/pontoon-kv/pontoon/rangegroup/logentry"
 	"github.com/pontoon-kv/pontoon/storage"
 	"github.com/pontoon-kv/pontoon/storage/storagetest"
@@ -246,17 +247,21 @@ func TestCorruptReplicaKeepsQuorum(t *testing.T) {
 
 // TestCorruptReplicaLags: it has missed a split, and accepts no snapshot that would tell it.
 func TestCorruptReplicaLags(t *testing.T) {
-	catchUpBySnapshot(t)
 	seeds(t, func(t *testing.T, seed uint64) {
+		catchUpBySnapshot(t)
 		w := newFlipWorld(t, seed, 3, 1000)
 		w.Kill(3)
 		w.flip(3, 0, 0)
 		w.Eventually(ProgressWithin, "the split", func() error { return w.Split(1, flipKey(0, 30)) })
-		for range 15 {
-			mustPut(t, w.Cluster, 1, Key(0), strings.Repeat("x", 32<<10))
-			time.Sleep(time.Second)
+		for range 100 { // keeps the range awake until its log is truncated
+			mustPut(t, w.Cluster, 1, Key(0), strings.Repeat("x", 4<<10))
+			time.Sleep(50 * time.Millisecond)
 		}
 		w.Restart(3)
+		time.Sleep(time.Second)
+		if slices.ContainsFunc(w.Node(3).Process().Statuses(), func(s rangegroup.Status) bool { return s.Descriptor.ID > RangeID(2) }) {
+			t.Fatal("node 3 has applied the split")
+		}
 		w.awaitRepair()
 	})
 }
