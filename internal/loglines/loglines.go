@@ -13,6 +13,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/loglines/logqueue"
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
 )
@@ -35,7 +36,7 @@ type Lines struct {
 		sync.Mutex
 		closed  bool
 		counts  map[line]*count
-		outputs map[string]*Output
+		outputs map[string]*logqueue.Output
 		until   time.Time   // when the usual level is back; zero: it is the level
 		back    *time.Timer // makes that so
 	}
@@ -61,7 +62,7 @@ type count struct {
 // New returns Lines for a log of a certain level.
 func New(level zapcore.Level) *Lines {
 	l := &Lines{level: zap.NewAtomicLevelAt(level), usual: level}
-	l.mu.counts, l.mu.outputs = map[line]*count{}, map[string]*Output{}
+	l.mu.counts, l.mu.outputs = map[line]*count{}, map[string]*logqueue.Output{}
 	return l
 }
 
@@ -77,11 +78,11 @@ func (l *Lines) Wrap(c zapcore.Core) zapcore.Core {
 	}
 }
 
-// Output is NewOutput for a destination that Err reports on.
-func (l *Lines) Output(name string, w io.Writer, encoder zapcore.Encoder) *Output {
+// Output is logqueue.NewOutput for a destination that Err reports on.
+func (l *Lines) Output(name string, w io.Writer, encoder zapcore.Encoder) *logqueue.Output {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.mu.outputs[name] = NewOutput(w, encoder)
+	l.mu.outputs[name] = logqueue.NewOutput(w, encoder)
 	return l.mu.outputs[name]
 }
 

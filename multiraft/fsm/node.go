@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
-	"github.com/pontoon-kv/pontoon/internal/loglines"
+	"github.com/pontoon-kv/pontoon/internal/loglines/logqueue"
 	"github.com/pontoon-kv/pontoon/internal/peer/identity"
 	"github.com/pontoon-kv/pontoon/internal/tasks"
 	"github.com/pontoon-kv/pontoon/multiraft"
@@ -70,7 +70,7 @@ func open(cfg Config, fs vfs.FS, connect func(grpcnet.Config) (network, error)) 
 		return nil, fmt.Errorf("fsm: invalid ElectionTimeout %v: expected at least 10ms", cfg.ElectionTimeout)
 	case cfg.Logger == nil:
 		encoder := zapcore.NewConsoleEncoder(zap.NewDevelopmentEncoderConfig())
-		cfg.Logger = zap.New(zapcore.NewCore(encoder, loglines.NewOutput(os.Stderr, encoder), zap.WarnLevel))
+		cfg.Logger = zap.New(zapcore.NewCore(encoder, logqueue.NewOutput(os.Stderr, encoder), zap.WarnLevel))
 	}
 	n := &Node{cfg: cfg, tasks: tasks.New(0), probes: tasks.New(probesMax), connected: make(chan struct{})}
 	n.ctx, n.cancel = context.WithCancelCause(context.Background())

@@ -11,7 +11,7 @@ import (
 	"syscall"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
-	"github.com/pontoon-kv/pontoon/internal/loglines"
+	"github.com/pontoon-kv/pontoon/internal/loglines/logqueue"
 	"github.com/spf13/cobra"
 )
 
@@ -62,7 +62,7 @@ func Run(root *cobra.Command, args []string, stdin io.Reader, stdout, stderr io.
 			text = withSuggestions(text) + hintFor(args)
 		}
 		fmt.Fprintf(root.ErrOrStderr(), "pontoon: %s\n", text)
-		if queued, ok := root.ErrOrStderr().(*loglines.Output); ok {
+		if queued, ok := root.ErrOrStderr().(*logqueue.Output); ok {
 			_ = queued.Sync() // there is nowhere else to report to
 		}
 		var (

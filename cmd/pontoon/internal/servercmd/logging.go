@@ -9,6 +9,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/internal/loglines"
+	"github.com/pontoon-kv/pontoon/internal/loglines/logqueue"
 	"github.com/spf13/pflag"
 	"go.etcd.io/etcd/client/pkg/v3/logutil"
 	"go.uber.org/zap"
@@ -78,7 +79,7 @@ func (o *logOptions) open() (*processLog, error) {
 	}
 	core := zapcore.NewCore(encoder, zapcore.NewMultiWriteSyncer(l.outputs...), l.lines.Level())
 	// zap syncs this after each failed line, which must not wait for a blocked stderr.
-	errs := zapcore.AddSync(struct{ io.Writer }{loglines.NewOutput(os.Stderr, nil)})
+	errs := zapcore.AddSync(struct{ io.Writer }{logqueue.NewOutput(os.Stderr, nil)})
 	l.Logger = zap.New(l.lines.Wrap(core), zap.AddCaller(), zap.AddStacktrace(zapcore.ErrorLevel), zap.ErrorOutput(errs))
 	return l, nil
 }

@@ -19,7 +19,7 @@ import (
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
 	"github.com/pontoon-kv/pontoon/internal/clock"
-	"github.com/pontoon-kv/pontoon/internal/loglines"
+	"github.com/pontoon-kv/pontoon/internal/loglines/logqueue"
 	"github.com/spf13/cobra"
 	"go.uber.org/zap"
 )
@@ -51,7 +51,7 @@ and ignored with a warning. You can also set any flag through a PONTOON_ or ETCD
 				return cli.PrintVersion(cmd.OutOrStdout(), "text")
 			}
 			abortOnCrash()
-			cmd.Root().SetErr(loglines.NewOutput(cmd.ErrOrStderr(), nil)) // a node must exit even if nobody reads its last message
+			cmd.Root().SetErr(logqueue.NewOutput(cmd.ErrOrStderr(), nil)) // a node must exit even if nobody reads its last message
 			defer forceOnSecondSignal(cmd.Context(), cmd.ErrOrStderr(), "")()
 			err := runServer(cmd.Context(), o)
 			// The node has ended as requested, so a service manager must not restart it as after a failure.

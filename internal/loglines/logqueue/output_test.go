@@ -1,4 +1,4 @@
-package loglines
+package logqueue
 
 import (
 	"bytes"

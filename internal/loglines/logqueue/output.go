@@ -1,4 +1,5 @@
-package loglines
+// Package logqueue decouples a program from its log's destination. It depends only on zap, because multiraft/fsm uses it too.
+package logqueue
 
 import (
 	"bytes"
