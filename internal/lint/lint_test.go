@@ -38,7 +38,7 @@ var packages = map[string][]string{
 	"client": {"proto/callspb"}, // programs of others import it
 	"e2e": {
 		"client", "cmd/pontoon/node", "auth", "backup", "storage", "storage/kvevent", "multiraft/transport",
-		"rangegroup/eval",
+		"rangegroup/eval", "rangegroup/logentry",
 		"cmd/pontoon/salvage", // simulations run it on disks in memory
 		"placement/balancer",  // node.Node.Carry takes its steps
 		"proto",
