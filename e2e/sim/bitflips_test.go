@@ -17,7 +17,6 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/rafttrace"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
-	"github.com/pontoon-kv/pontoon/rangegroup"
 	"github.com/pontoon-kv/pontoon/rangegroup/logentry"
 	"github.com/pontoon-kv/pontoon/storage"
 	"github.com/pontoon-kv/pontoon/storage/storagetest"
@@ -259,8 +258,10 @@ func TestCorruptReplicaLags(t *testing.T) {
 		}
 		w.Restart(3)
 		time.Sleep(time.Second)
-		if slices.ContainsFunc(w.Node(3).Process().Statuses(), func(s rangegroup.Status) bool { return s.Descriptor.ID > RangeID(2) }) {
-			t.Fatal("node 3 has applied the split")
+		for _, s := range w.Node(3).Process().Statuses() {
+			if s.Descriptor.ID > RangeID(2) {
+				t.Fatal("node 3 has applied the split")
+			}
 		}
 		w.awaitRepair()
 	})

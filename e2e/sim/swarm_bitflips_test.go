@@ -7,6 +7,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/auth"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
+	"github.com/pontoon-kv/pontoon/internal/sys/fsync"
 	"github.com/pontoon-kv/pontoon/storage/storagetest"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
@@ -50,6 +51,9 @@ func (r *swarmRun) flipBits() {
 	r.c.Kill(n.index)
 	if _, err := n.disk().Stat(path); path != "" && err == nil {
 		r.c.must(storagetest.Flip(n.disk(), path, offset))
+		// If a power failure lost the table's checksum, the next start has recorded that of the flipped content.
+		r.c.must(n.disk().Remove(n.dataDir() + "000000.sums"))
+		r.c.must(fsync.Dir(n.disk(), n.dataDir()))
 	}
 	r.c.Heal()
 }
