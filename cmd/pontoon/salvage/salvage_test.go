@@ -42,6 +42,16 @@ func start(t *testing.T, count int, configure ...func(*node.Config)) *cluster {
 // startOn starts the first nodes of a cluster on a disk.
 func startOn(t *testing.T, disk *vfs.MemFS, first, count int, configure ...func(*node.Config)) *cluster {
 	t.Helper()
+	c := launch(t, disk, 0, first, count, configure...)
+	for _, n := range c.nodes {
+		<-n.Ready()
+	}
+	return c
+}
+
+// launch starts the nodes in [from, to) of a cluster on a disk, without waiting for a quorum.
+func launch(t *testing.T, disk *vfs.MemFS, from, to, count int, configure ...func(*node.Config)) *cluster {
+	t.Helper()
 	t.Cleanup(func() { time.Sleep(10 * time.Second) }) // questions of the gossip wait for answers
 	c := &cluster{disk: disk, net: simnet.New(simnet.Options{})}
 	cfg := node.Default()
@@ -51,13 +61,13 @@ func startOn(t *testing.T, disk *vfs.MemFS, first, count int, configure ...func(
 			Name: fmt.Sprintf("n%d", i+1), PeerURLs: []string{fmt.Sprintf("http://10.0.0.%d:2380", i+1)},
 		})
 	}
-	for i, m := range cfg.InitialCluster[:first] {
+	for i, m := range cfg.InitialCluster[from:to] {
 		cfg := cfg
 		u, err := url.Parse(m.PeerURLs[0])
 		if err != nil {
 			t.Fatal(err)
 		}
-		cfg.Name, cfg.DataDir, cfg.AdvertisePeerURLs = m.Name, dirOf(i), []url.URL{*u}
+		cfg.Name, cfg.DataDir, cfg.AdvertisePeerURLs = m.Name, dirOf(from+i), []url.URL{*u}
 		cfg.CacheBytes, cfg.MemTableBytes, cfg.Replicas = 1<<20, 1<<20, min(count, 3)
 		cfg.FS, cfg.Headless, cfg.InitialSplits = c.disk, true, [][]byte{[]byte("k3"), []byte("k6")}
 		cfg.Transport = func(p node.TransportParams) (node.PeerTransport, error) {
@@ -76,9 +86,6 @@ func startOn(t *testing.T, disk *vfs.MemFS, first, count int, configure ...func(
 		if err := n.Start(t.Context()); err != nil {
 			t.Fatal(err)
 		}
-	}
-	for _, n := range c.nodes {
-		<-n.Ready()
 	}
 	return c
 }
