@@ -107,6 +107,8 @@ type copied struct {
 	// which it was copied.
 	rolledBack bool
 	imagedIn   uint64
+	// misled says that the node has accepted a peer that ran on a rolled-back directory.
+	misled bool
 }
 
 func (c *copied) unusable(err error) error {

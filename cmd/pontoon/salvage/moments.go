@@ -47,7 +47,8 @@ func groups(p *recovery.Plan) []*recovery.Range {
 // current reports whether a node's directory has everything that the node has acknowledged.
 func (v *survivors) current(node ids.NodeID) bool { return v.trusted(node) && !v.on(node).rolledBack }
 
-// compareMarks finds out whether the directory was rolled back, as the nodes do when they connect.
+// compareMarks finds out whether the directory was rolled back, as the nodes do when they connect, and whom it
+// has misled since.
 func (c *copied) compareMarks(all []*copied) {
 	self := c.origin.Node
 	c.rolledBack, c.imagedIn = c.marks.Refused(), c.marks.LastStart()
@@ -59,12 +60,19 @@ func (c *copied) compareMarks(all []*copied) {
 			c.rolledBack, c.imagedIn = true, min(c.imagedIn, c.marks.CopiedIn(self, other.marks))
 		}
 	}
+	for _, other := range all {
+		if !c.marks.Behind(self, c.origin.Disks[self], other.marks) && c.marks.CopiedIn(self, other.marks) > c.imagedIn {
+			other.misled = true
+		}
+	}
 }
 
-// rolledBackQuorum returns a directory that was rolled back, unless every quorum of a range has a current one.
+// rolledBackQuorum returns a directory that was rolled back, unless every quorum of a range has a current one that was
+// not misled.
 func (v *survivors) rolledBackQuorum(r *recovery.Range) *copied {
 	d := r.Newest.Desc
-	if r.VotersLeft(d, v.current) >= (d.Voters()+1)/2 {
+	reliable := func(node ids.NodeID) bool { return v.current(node) && !v.on(node).misled }
+	if r.VotersLeft(d, reliable) >= (d.Voters()+1)/2 {
 		return nil
 	}
 	for _, c := range v.copies {

@@ -78,6 +78,9 @@ func (v *survivors) pieces(ctx context.Context) (out []piece, err error) {
 		restarted := ran && (misled || c.rolledBack) // an old minority cannot have misled the others
 		var recorded []claimfile.Claim
 		for _, f := range c.recorded {
+			if restarted && c.misled && f.LastEpoch > epoch {
+				continue // the node may have kept running through the restore
+			}
 			if !restarted || f.FirstEpoch <= epoch && (!c.rolledBack || f.Incarnation <= c.imagedIn) {
 				recorded = append(recorded, f.Claims...)
 			}

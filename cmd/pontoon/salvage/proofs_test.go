@@ -116,3 +116,62 @@ func TestOldClaimsDoNotPreventInference(t *testing.T) {
 		}
 	})
 }
+
+// An old image forms a quorum with a node that was down since, which then claims revisions whose writes it lacks.
+func TestOldDiskMisleadsLaggingFollower(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, m, o := start(t, 3), newImages(), &oracle{}
+		o.write(t, c.nodes[0], "k1", "k4", "k7")
+		time.Sleep(2 * time.Second)
+		must(t, c.nodes[1].Close())
+		m.take(t, c, 0, 1)
+		o.write(t, c.nodes[0], "k1", "k4", "k7")
+		time.Sleep(2 * time.Second)
+		c.close()
+		m.take(t, c, 2)
+
+		c = startOn(t, m.FS.(*vfs.MemFS), 2, 3)
+		time.Sleep(3 * time.Second)
+		d, err := c.nodes[0].RangeOf(t.Context(), []byte("k4"))
+		must(t, err)
+		c.nodes[0].Transfer(d.ID, c.nodes[1].ID())
+		time.Sleep(6 * time.Second)
+		c.close()
+		o.check(t, m.salvage(t), o.last-1)
+	})
+}
+
+// Here the follower is only partitioned, so a file from before the restore receives its later claims.
+func TestOldDiskMisleadsRunningFollower(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var restored node.Config
+		c, old, m, o := start(t, 3, func(cfg *node.Config) { restored = *cfg }), newImages(), newImages(), &oracle{}
+		o.write(t, c.nodes[0], "k1", "k4", "k7")
+		time.Sleep(2 * time.Second)
+		c.net.Isolate(c.nodes[1].ID())
+		time.Sleep(5 * time.Second)
+		o.write(t, c.nodes[0], "k1")
+		time.Sleep(15 * time.Second) // the connections break, so that no delayed greeting is newer than the image
+		old.take(t, c, 2)
+		o.write(t, c.nodes[0], "k1", "k4", "k7")
+		time.Sleep(2 * time.Second)
+		must(t, c.nodes[0].Close())
+		must(t, c.nodes[2].Close())
+
+		restored.FS = old.FS
+		n, err := node.New(restored)
+		must(t, err)
+		c.nodes[2] = n
+		c.net.Reconnect(c.nodes[1].ID())
+		must(t, n.Start(t.Context()))
+		time.Sleep(10 * time.Second)
+		d, err := n.RangeOf(t.Context(), []byte("k4"))
+		must(t, err)
+		n.Transfer(d.ID, c.nodes[1].ID())
+		time.Sleep(6 * time.Second)
+		c.close()
+		m.take(t, c, 0, 1)
+		m.take(t, &cluster{disk: old.FS.(*vfs.MemFS)}, 2)
+		o.check(t, m.salvage(t), o.last-1)
+	})
+}
