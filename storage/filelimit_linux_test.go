@@ -45,10 +45,10 @@ func TestOpenTablesFollowTheFileLimit(t *testing.T) {
 	fs := &readerCountFS{FS: vfs.NewMem()}
 	e := openTest(t, fs)
 	defer e.Close()
-	for i := range 200 { // tables that do not overlap are not merged
+	for i := range 200 { // tables that leave L0 one by one, and do not overlap, are not merged
 		key := fmt.Sprintf("k%03d", i)
 		put(t, e, key, ids.Revision(i+2), []byte("v"))
-		check(t, dbOf(e).Flush())
+		check(t, dbOf(e).Compact(t.Context(), appendPrefix(nil, ids.UserKey([]byte(key))), appendPrefix(nil, ids.UserSpace.End), false))
 	}
 	it := must(dbOf(e).NewIter(nil))
 	for ok := it.First(); ok; ok = it.Next() {
