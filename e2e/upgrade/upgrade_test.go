@@ -4,6 +4,7 @@ import (
 	"context"
 	"flag"
 	"fmt"
+	"math"
 	"os"
 	"os/exec"
 	"regexp"
@@ -284,6 +285,11 @@ func (c *cluster) upgradeUnderLoad(mixed func(upgraded []*proc.Node), finish fun
 	c.well()
 	finish()
 	c.equal()
+	for _, n := range c.Nodes { // before finalization, a false alarm is only logged
+		if strings.Contains(n.LogTail(math.MaxInt32), "an old copy") {
+			t.Errorf("%s has taken an intact disk for an old copy", n.Name)
+		}
+	}
 	report, err := run.Finish()
 	if err != nil {
 		t.Fatal(err)
