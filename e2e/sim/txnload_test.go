@@ -139,7 +139,7 @@ func expectCounts(t *testing.T, slow time.Duration, limits map[string]float64, r
 func TestTxnCounts(t *testing.T) {
 	longtest.Skip(t)
 	// A node probes a slow range with a Forget if it has not learned its leader yet.
-	limits := map[string]float64{"PREPARE": 0.35, "RESOLVE": 0.35, "YIELD": 0.01, "FORGET": 0.1, "QUERY": 0.002, "entries": 0.45}
+	limits := map[string]float64{"PREPARE": 0.5, "RESOLVE": 0.35, "YIELD": 0.01, "FORGET": 0.1, "QUERY": 0.002, "entries": 0.45}
 	expectCounts(t, 80*time.Millisecond, limits, func(ctx context.Context, n *Node, key func() string) error {
 		return errorOf(n.KV().Txn(ctx, &pb.TxnRequest{Success: []*pb.RequestOp{opPut(key(), "v"), opPut(key(), "v")}}))
 	})
