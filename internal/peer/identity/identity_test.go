@@ -193,7 +193,7 @@ func TestCrashLoop(t *testing.T) {
 		w.net.Isolate(1)
 		for range startsKept + 1 {
 			start(m[1])
-			<-m[1].guard.Settled()
+			m[1].awaitSettled()
 			m[1].write(0)
 			stop(m[1])
 		}
@@ -210,7 +210,7 @@ func TestLongAbsence(t *testing.T) {
 		for range startsKept + 1 {
 			stop(m[1])
 			start(m[1])
-			<-m[1].guard.Settled()
+			m[1].awaitSettled()
 		}
 		start(m[3])
 		w.expectConnected(m[1:]...)

@@ -169,6 +169,14 @@ func stop(machines ...*machine) {
 	}
 }
 
+func (m *machine) awaitSettled() {
+	select {
+	case <-m.guard.Settled():
+	case <-time.After(time.Minute):
+		m.w.Fatalf("n%d is %s", m.id, m.state())
+	}
+}
+
 func (m *machine) write(engine int) { m.w.ok(m.engines[engine].SetNodeValue("vote", nil)) }
 
 // rollBack stops the machine, and undoes one write of which the running peers have heard.
