@@ -122,7 +122,18 @@ func TestDeposedSleeperCannotRegister(t *testing.T) {
 			}
 			return nil
 		})
-		put(c.Leader(r), "new")
+		successor := c.Leader(r)
+		put(successor, "new")
+		// A later leader would register by itself, and so fence the old one.
+		muteAll := func(r ids.RangeID) {
+			for _, from := range c.all() {
+				for _, to := range c.all() {
+					c.net.MuteRange(from.id, to.id, r)
+				}
+			}
+		}
+		muteAll(r)
+		c.Kill(successor)
 		c.Kill(sequencer)
 		if _, leads := leadersOn(c.Node(old))[r]; !leads {
 			t.Fatal("the old leader has noticed that it is deposed, so the test shows nothing")
@@ -134,6 +145,7 @@ func TestDeposedSleeperCannotRegister(t *testing.T) {
 			}
 		}
 		time.Sleep(3 * time.Second)
+		defer time.AfterFunc(10*time.Second, func() { muteAll(0) }).Stop()
 		eventually("a get", func(ctx context.Context) error {
 			resp, err := c.Node(old).KV().Range(ctx, &pb.RangeRequest{Key: key})
 			if err == nil && string(resp.Kvs[0].Value) != "new" {
