@@ -28,7 +28,7 @@ var (
 
 const bankAccounts = 4
 
-// TestVolumeSnapshots takes images of the nodes one after the other, under a bank workload with locks. It restores them,
+// TestVolumeSnapshots takes images of the nodes one at a time, under a bank workload with locks. It restores them,
 // and does what the messages say. One run of the workload yields all sets of images.
 func TestVolumeSnapshots(t *testing.T) {
 	if *volumeRestores == 0 {

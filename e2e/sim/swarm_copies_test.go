@@ -171,7 +171,7 @@ func (r *swarmRun) clone() {
 	r.expect(servedWithin, "the members have kept their addresses", r.addressesListed)
 }
 
-// changeAddresses restarts members at new addresses: one after the other, or all at once.
+// changeAddresses restarts members at new addresses: one at a time, or all at once.
 func (r *swarmRun) changeAddresses() {
 	r.c.awaitDiskChecks()
 	r.shortStorm(r.faults)

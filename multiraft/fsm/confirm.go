@@ -12,13 +12,13 @@ import (
 	"go.uber.org/zap"
 )
 
-// A founding is one initial member's durable proposal for a new group. Its replica has no Raft state, and so cannot
+// A bootstrapRecord is one initial member's durable proposal for a new group. Its replica has no Raft state, and so cannot
 // vote, until it has seen a matching proposal of every founder, or an agreement that includes its own.
 //
 // A founder that loses its disk proposes again with another nonce. If the group has ever had a quorum, some other
 // founder responds with an agreement that lacks this nonce. And the nonces make up the group's origin, so replicas
 // that have collected different ones ignore each other.
-type founding struct {
+type bootstrapRecord struct {
 	Members  []NodeID // sorted
 	Seed     seed
 	Nonce    uint64
@@ -29,18 +29,18 @@ type founding struct {
 	Nonces []uint64 `json:",omitempty"`
 }
 
-func (f *founding) agreed() bool { return f.Nonces != nil }
+func (f *bootstrapRecord) agreed() bool { return f.Nonces != nil }
 
-func (f *founding) origin() (origin uint64) {
+func (f *bootstrapRecord) origin() (origin uint64) {
 	for _, nonce := range f.Nonces {
 		origin ^= nonce
 	}
 	return origin>>1 | 1
 }
 
-// resumeFoundings continues to wait for the groups that were unconfirmed when the node stopped.
-func (n *Node) resumeFoundings() error {
-	for id, f := range n.foundings.all {
+// resumeBootstraps continues to wait for the groups that were unconfirmed when the node stopped.
+func (n *Node) resumeBootstraps() error {
+	for id, f := range n.bootstrapRecords.all {
 		if f.agreed() {
 			continue
 		}
@@ -48,7 +48,7 @@ func (n *Node) resumeFoundings() error {
 		case err != nil:
 			return err
 		case n.replica(id) != nil || erased != f.Erased: // version 0.4.0 has created a replica during a rollback
-			if err := n.foundings.delete(id); err != nil {
+			if err := n.bootstrapRecords.delete(id); err != nil {
 				return err
 			}
 		default:
@@ -62,7 +62,7 @@ func (n *Node) resumeFoundings() error {
 }
 
 // awaitFounders starts the replica, in the background, once the founders agree.
-func (r *replica) awaitFounders(own *founding) {
+func (r *replica) awaitFounders(own *bootstrapRecord) {
 	n := r.node
 	r.unconfirmed.Store(new(fmt.Errorf("%w: waiting for nodes %v", ErrUnconfirmed, own.Members)))
 	n.tasks.Run(func(context.Context) {
@@ -81,7 +81,7 @@ func (r *replica) awaitFounders(own *founding) {
 }
 
 // pollFounders returns the agreement, or nil once the replica's context has ended.
-func (r *replica) pollFounders(own *founding) *founding {
+func (r *replica) pollFounders(own *bootstrapRecord) *bootstrapRecord {
 	select {
 	case <-r.node.connected:
 	case <-r.ctx.Done():
@@ -108,12 +108,12 @@ func (r *replica) pollFounders(own *founding) *founding {
 }
 
 // askFounders returns the agreement, or what prevents it.
-func (r *replica) askFounders(own *founding) (*founding, error) {
+func (r *replica) askFounders(own *bootstrapRecord) (*bootstrapRecord, error) {
 	agreement := *own
 	var obstacles []error
 	for _, node := range own.Members {
 		p := r.node.probe(r.ctx, node, r.store.id, query{})
-		if f := p.Founding; f != nil && slices.Contains(f.Nonces, own.Nonce) {
+		if f := p.BootstrapRecord; f != nil && slices.Contains(f.Nonces, own.Nonce) {
 			agreement.Nonces, agreement.Erased = f.Nonces, f.Erased
 			return &agreement, nil
 		}
@@ -121,16 +121,16 @@ func (r *replica) askFounders(own *founding) (*founding, error) {
 			obstacles = append(obstacles, fmt.Errorf("node %d %w", node, err))
 			continue
 		}
-		agreement.Nonces, agreement.Erased = append(agreement.Nonces, p.Founding.Nonce), max(agreement.Erased, p.Founding.Erased)
+		agreement.Nonces, agreement.Erased = append(agreement.Nonces, p.BootstrapRecord.Nonce), max(agreement.Erased, p.BootstrapRecord.Erased)
 	}
 	return &agreement, errors.Join(obstacles...)
 }
 
 // check returns why a founder's report does not confirm the proposal.
-func (f *founding) check(p report) error {
+func (f *bootstrapRecord) check(p report) error {
 	const remedy = "on the node that is wrong, call DiscardReplica and repeat the call"
 	const startOver = "call DiscardReplica on all members, and create the group under another ID"
-	switch theirs := p.Founding; {
+	switch theirs := p.BootstrapRecord; {
 	case !p.reached:
 		return errors.New("is unreachable")
 	case !p.detailed:

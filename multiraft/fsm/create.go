@@ -65,7 +65,7 @@ func (n *Node) create(id GroupID, members []NodeID, confirm bool, fill func(*sto
 		r.cancel(nil)
 		return ErrReplicaExists
 	}
-	f := &founding{Members: slices.Sorted(slices.Values(members)), Nonce: rand.Uint64(), Erased: erased, Campaign: members[0] == n.cfg.ID}
+	f := &bootstrapRecord{Members: slices.Sorted(slices.Values(members)), Nonce: rand.Uint64(), Erased: erased, Campaign: members[0] == n.cfg.ID}
 	if f.Seed, err = fill(&r.store); err != nil {
 		defer n.replicas.Delete(id)
 		return errors.Join(err, r.close(), n.engine.EraseRange(ids.RangeID(id), erased, spanOf(headKey(id))))
@@ -73,7 +73,7 @@ func (n *Node) create(id GroupID, members []NodeID, confirm bool, fill func(*sto
 	if !confirm {
 		return r.bootstrap(f)
 	}
-	if err := n.foundings.set(id, f); err != nil {
+	if err := n.bootstrapRecords.set(id, f); err != nil {
 		return err
 	}
 	r.awaitFounders(f)
@@ -81,7 +81,7 @@ func (n *Node) create(id GroupID, members []NodeID, confirm bool, fill func(*sto
 }
 
 // bootstrap stores the Raft state of a new replica, with the founders' agreement if there is one, and starts it.
-func (r *replica) bootstrap(f *founding) (err error) {
+func (r *replica) bootstrap(f *bootstrapRecord) (err error) {
 	n, id, index := r.node, r.store.id, f.Seed.Index
 	d := &ids.Descriptor{ID: ids.RangeID(id), Span: spanOf(headKey(id)), Generation: 1}
 	s := storage.RangeState{ // the log starts out truncated, so that later replicas need a snapshot
@@ -101,7 +101,7 @@ func (r *replica) bootstrap(f *founding) (err error) {
 	if f.agreed() {
 		setOrigin(d, f.origin())
 		b.CreateRange(s)
-		err = n.foundings.commit(b, id, f)
+		err = n.bootstrapRecords.commit(b, id, f)
 	} else {
 		setOrigin(d, stampOf(d).Origin)
 		b.CreateRange(s)

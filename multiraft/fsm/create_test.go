@@ -200,7 +200,7 @@ func TestFounderWithoutItsDataCannotRejoin(t *testing.T) {
 		c.confirmGroups()
 		c.create(1, three...)
 		c.add(3)
-		c.ok(errors.Join(n[3].DiscardReplica(1), n[3].foundings.delete(1), n[3].engine.EraseRange(1, 0, spanOf(headKey(1)))))
+		c.ok(errors.Join(n[3].DiscardReplica(1), n[3].bootstrapRecords.delete(1), n[3].engine.EraseRange(1, 0, spanOf(headKey(1)))))
 		c.ok(n[1].TransferLeader(c.Context(), 1, 2)) // a new leader offers it a snapshot
 		time.Sleep(10 * time.Second)
 		c.is(errOf(n[3].Status(1)), ErrNoReplica)

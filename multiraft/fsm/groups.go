@@ -92,7 +92,7 @@ func (n *Node) exclusively(ctx context.Context, id GroupID, change func() error)
 
 func (n *Node) loadReplicas() error {
 	states, err := n.engine.Ranges()
-	if err = cmp.Or(err, n.foundings.load(n.engine, tableFoundings), n.fences.load(n.engine, tableFences)); err != nil {
+	if err = cmp.Or(err, n.bootstrapRecords.load(n.engine, tableBootstrapRecords), n.fences.load(n.engine, tableFences)); err != nil {
 		return err
 	}
 	for _, s := range states {
@@ -100,7 +100,7 @@ func (n *Node) loadReplicas() error {
 			return err
 		}
 	}
-	return n.resumeFoundings()
+	return n.resumeBootstraps()
 }
 
 // openReplica starts a stored replica, unless it is fenced.
@@ -181,7 +181,7 @@ func (n *Node) erase(r *replica, reason string) error {
 		n.cfg.OnErase(id)
 	}
 	if r.unconfirmed.Load() != nil {
-		err = n.foundings.delete(id)
+		err = n.bootstrapRecords.delete(id)
 	}
 	if _, self := r.identity(); err == nil {
 		err = n.engine.EraseRange(ids.RangeID(id), max(self, erased), spanOf(headKey(id)))

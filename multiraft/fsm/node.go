@@ -35,13 +35,13 @@ type Node struct {
 	replicas sync.Map     // GroupID to *replica; an entry owns the group's data, from creation to erasure
 	closed   sync.Once
 
-	connected chan struct{} // closed once the network has started
-	probes    *tasks.Group  // those being served
-	changing  sync.Map      // GroupID to a channel; see exclusively
-	notifying sync.Map      // the fenceNotice keys in flight
-	wiped     sync.Map      // the ids.NodeID keys that last connected with another directory
-	foundings table[founding]
-	fences    table[fence]
+	connected        chan struct{} // closed once the network has started
+	probes           *tasks.Group  // those being served
+	changing         sync.Map      // GroupID to a channel; see exclusively
+	notifying        sync.Map      // the fenceNotice keys in flight
+	wiped            sync.Map      // the ids.NodeID keys that last connected with another directory
+	bootstrapRecords table[bootstrapRecord]
+	fences           table[fence]
 }
 
 type network = identity.Network

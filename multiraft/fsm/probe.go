@@ -39,13 +39,13 @@ type report struct {
 	reached, detailed bool // the node has responded, and with more than its health
 	health            health
 
-	Descriptor          *ids.Descriptor `json:",omitempty"` // nil without a replica
-	LastTerm, LastIndex uint64          // of its log
-	Busy                bool            // Snapshot or Restore is running
-	Erased              ids.ReplicaID   // the node accepts only greater replica IDs
-	Conflict            string          `json:",omitempty"` // why the node cannot serve the sender's group, and the remedy
-	Founding            *founding       `json:",omitempty"`
-	Fence               *fence          `json:",omitempty"`
+	Descriptor          *ids.Descriptor  `json:",omitempty"` // nil without a replica
+	LastTerm, LastIndex uint64           // of its log
+	Busy                bool             // Snapshot or Restore is running
+	Erased              ids.ReplicaID    // the node accepts only greater replica IDs
+	Conflict            string           `json:",omitempty"` // why the node cannot serve the sender's group, and the remedy
+	BootstrapRecord     *bootstrapRecord `json:",omitempty"`
+	Fence               *fence           `json:",omitempty"`
 }
 
 func (n *Node) probeMember(ctx context.Context, d *ids.Descriptor, member ids.ReplicaDesc) report {
@@ -119,7 +119,7 @@ func (n *Node) describe(id GroupID, wanted ids.ReplicaID, q query) (report, erro
 	d, self := r.identity()
 	p := report{
 		reached: true, detailed: true,
-		Descriptor: d, Conflict: n.conflict(r, q), Founding: n.foundings.get(id), Fence: n.fences.get(id),
+		Descriptor: d, Conflict: n.conflict(r, q), BootstrapRecord: n.bootstrapRecords.get(id), Fence: n.fences.get(id),
 	}
 	s, stored, stateErr := n.engine.Range(ids.RangeID(id))
 	erased, err := n.engine.Tombstone(ids.RangeID(id))
@@ -171,7 +171,7 @@ func (n *Node) makeRoom(id GroupID, leader NodeID, q query) error {
 	if g := r.group.Load(); g != nil {
 		_, peer := g.Descriptor().On(ids.NodeID(leader))
 		unused = peer && g.Status().Last == 1 && !stampOf(g.Descriptor()).confirmed()
-	} else if f := n.foundings.get(id); r.unconfirmed.Load() != nil && f != nil {
+	} else if f := n.bootstrapRecords.get(id); r.unconfirmed.Load() != nil && f != nil {
 		unused = slices.Contains(f.Members, leader) && f.Seed.Index == 1
 	}
 	if !unused {

@@ -18,7 +18,7 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
-var seeds = flag.Uint64("fsm.seeds", 5, "seeds of TestRandomFaults and TestRandomFounding")
+var seeds = flag.Uint64("fsm.seeds", 5, "seeds of TestRandomFaults and TestRandomBootstrap")
 
 // A history checks that every result is a prefix of the final journal, and extends those that preceded its request.
 type history struct {
@@ -218,7 +218,7 @@ func (h *history) converge(nodes []*testNode) string {
 }
 
 // Founders lose power at any point, and in half of the runs one also loses its replica or its disk.
-func TestRandomFounding(t *testing.T) {
+func TestRandomBootstrap(t *testing.T) {
 	eachSeed(t, 3, func(h *history, n []*testNode) {
 		h.confirmGroups()
 		lossy, wiped := h.rng.IntN(2) == 0, false

@@ -12,8 +12,8 @@ import (
 
 // The numbers of the tables are part of the data format.
 const (
-	tableFoundings = 1
-	tableFences    = 2
+	tableBootstrapRecords = 1
+	tableFences           = 2
 )
 
 // A table has at most one immutable record per group. Records are local to the node and outlive replicas, so they are
