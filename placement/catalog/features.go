@@ -57,6 +57,9 @@ const (
 	FeatureTenantQuotas = "tenant-quotas"
 
 	FeatureDiskChecks = "disk-checks"
+
+	FeatureNamespaces  = "namespaces"
+	FeatureLeaseOwners = "lease-owners"
 )
 
 type feature struct {
@@ -113,6 +116,10 @@ var features = []feature{
 	{FeatureTenantQuotas, "read and connection quotas, and more than 1,000 quotas"},
 	// 0.4.0 neither advances a disk's mark nor honors a refusal, and would serve from a replica whose table is damaged.
 	{FeatureDiskChecks, "refusal of rolled-back and copied disks, and repair of damaged tables"},
+	// 0.4.0 would serve a user's requests without adding its prefix.
+	{FeatureNamespaces, "namespaces"},
+	// 0.4.0 would drop a lease's owner, and ignore the quota.
+	{FeatureLeaseOwners, "lease owners and lease quotas"},
 }
 
 // The following is not gated, so an earlier release may find it in its data and in messages:
