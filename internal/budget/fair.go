@@ -2,10 +2,11 @@ package budget
 
 import (
 	"cmp"
-	"slices"
 	"time"
 
 	"github.com/cespare/xxhash/v2"
+
+	"github.com/pontoon-kv/pontoon/internal/fairqueue"
 )
 
 // Flow is where lists come from: a user, or the address of a client without one, and the first segments of
@@ -48,19 +49,19 @@ const (
 // line has the waiting requests of a class. Clients take turns by the bytes that they were served, however many flows
 // each has.
 type line struct {
-	clients []*fairQueue // none of them empty
-	clock   int64        // like fairQueue.clock
-	pass    int64        // counts the calls of wakeClassLocked
+	waiters fairqueue.Queue[*queue, *waiter]
+	clients map[string]*client // those with waiters
+	clock   int64              // like client.clock
+	pass    int64              // counts the calls of wakeClassLocked
 	backlog
 }
 
 // backlog measures waiting requests.
 type backlog struct{ requests, bytes int64 }
 
-// fairQueue has the waiting requests of one client. Each flow uses the emptier of two queues.
+// client counts the waiting requests of one client. Each flow uses the emptier of two queues.
 // The queues take turns like clients, so a flow with many or large lists delays its own, and hardly others.
-type fairQueue struct {
-	client string
+type client struct {
 	served int64
 	backlog
 	queues [queues]queue
@@ -70,10 +71,9 @@ type fairQueue struct {
 }
 
 type queue struct {
-	waiters []*waiter
-	bytes   int64 // of all waiters
-	served  int64
-	tried   int64 // the last line.pass in which its first request did not fit
+	bytes  int64 // of all waiters
+	served int64
+	tried  int64 // the last line.pass in which its first request did not fit
 }
 
 func (f *Flow) queue(seed byte) int {
@@ -86,31 +86,23 @@ func (f *Flow) queue(seed byte) int {
 	return int(d.Sum64() % queues)
 }
 
-// of returns the queue of a client, or nil.
-func (l *line) of(client string) *fairQueue {
-	for _, q := range l.clients {
-		if q.client == client {
-			return q
-		}
-	}
-	return nil
-}
-
 func (l *line) push(w *waiter) {
-	q := l.of(w.grant.flow.Client)
+	q := l.clients[w.grant.flow.Client]
 	if q == nil {
+		if l.clients == nil {
+			l.clients = map[string]*client{}
+		}
 		// At the clock itself, a steady arrival of new clients would starve those that have been served.
-		q = &fairQueue{client: w.grant.flow.Client, served: l.clock + min(w.bytes, joinBytes)}
-		l.clients = append(l.clients, q)
+		q = &client{served: l.clock + min(w.bytes, joinBytes)}
+		l.clients[w.grant.flow.Client] = q
 	}
 	a, b := &q.queues[w.grant.flow.queue(0)], &q.queues[w.grant.flow.queue(1)]
 	if w.grant.class == Lists && b.bytes < a.bytes { // other classes keep their order
 		a = b
 	}
-	if len(a.waiters) == 0 {
+	if l.waiters.Push(a, &w.entry, w).Len() == 1 {
 		a.served = max(a.served, q.clock)
 	}
-	a.waiters = append(a.waiters, w)
 	w.client, w.queue = q, a
 	l.count(w, 1)
 }
@@ -124,45 +116,27 @@ func (l *line) count(w *waiter, sign int64) {
 
 // remove returns false if the request has its memory already.
 func (l *line) remove(w *waiter) bool {
-	q := w.queue
-	switch at := slices.Index(q.waiters, w); {
-	case at < 0:
+	if !l.waiters.Remove(&w.entry) {
 		return false
-	case at == 0:
-		q.waiters[0], q.waiters = nil, q.waiters[1:]
-	default:
-		q.waiters = slices.Delete(q.waiters, at, at+1)
 	}
 	if l.count(w, -1); w.client.requests == 0 {
-		l.clients = slices.DeleteFunc(l.clients, func(c *fairQueue) bool { return c == w.client })
+		delete(l.clients, w.grant.flow.Client)
 	}
 	return true
 }
 
-func (l *line) each(f func(*waiter)) {
-	for _, q := range l.clients {
-		for i := range q.queues {
-			for _, w := range q.queues[i].waiters {
-				f(w)
-			}
-		}
-	}
-}
-
 // next returns the request whose turn it is, or nil. It skips the queues that were tried in this pass.
-func (l *line) next() (w *waiter) {
-	for _, q := range l.clients {
-		if w != nil && w.client.served <= q.served {
+func (l *line) next() (best *waiter) {
+	for f := range l.waiters.Flows() {
+		w := f.Front()
+		if w.queue.tried == l.pass {
 			continue
 		}
-		for i := range q.queues {
-			one := &q.queues[i]
-			if len(one.waiters) > 0 && one.tried != l.pass && (w == nil || w.client != q || one.served < w.queue.served) {
-				w = one.waiters[0]
-			}
+		if best == nil || w.client.served < best.client.served || w.client == best.client && w.queue.served < best.queue.served {
+			best = w
 		}
 	}
-	return w
+	return best
 }
 
 // wakeClassLocked grants memory in turns. If the next list does not fit, up to passedMax others are tried for a while.

@@ -4,6 +4,8 @@ import (
 	"context"
 	"slices"
 	"time"
+
+	"github.com/pontoon-kv/pontoon/internal/fairqueue"
 )
 
 // waiter is a request that waits for memory.
@@ -13,7 +15,8 @@ type waiter struct {
 	since time.Time
 	done  chan struct{}
 
-	client *fairQueue
+	entry  fairqueue.Entry[*queue, *waiter]
+	client *client
 	queue  *queue
 }
 
@@ -90,7 +93,7 @@ func (b *Broker) hopelessLocked(w *waiter) bool {
 			c == Writes && of.requests > 0 && float64(of.bytes+w.bytes) > times*float64(b.share(writesWaitingShare))
 	}
 	// Clients below their share may exceed the limits by half, so that a flood cannot lock them out.
-	q := l.of(w.grant.flow.Client)
+	q := l.clients[w.grant.flow.Client]
 	return exceeds(l.backlog, 1.5) || q != nil && exceeds(l.backlog, 1) && exceeds(q.backlog, 1/float64(len(l.clients)))
 }
 
@@ -193,11 +196,13 @@ func (b *Broker) Usage() (all []ClassUsage, flows []FlowUsage) {
 	for f, n := range b.mu.held {
 		of(f).Granted = n
 	}
-	b.mu.lines[Lists].each(func(w *waiter) {
-		u := of(w.grant.flow)
-		u.Waiting++
-		u.Oldest = max(u.Oldest, time.Since(w.since))
-	})
+	for f := range b.mu.lines[Lists].waiters.Flows() {
+		for w := range f.Values() {
+			u := of(w.grant.flow)
+			u.Waiting++
+			u.Oldest = max(u.Oldest, time.Since(w.since))
+		}
+	}
 	for _, u := range byFlow {
 		flows = append(flows, *u)
 	}

@@ -20,8 +20,8 @@ func (g Gate) Cold() bool { return g.IO.Cold() }
 func (p *Pool) Congested(f Flow) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	q := p.mu.flows[f]
-	return q != nil && q.backlog*len(p.mu.turns) >= 2*(depthMin+p.mu.extra)
+	q := p.mu.jobs.Flow(f)
+	return q != nil && int(q.Cost)*p.mu.jobs.NumFlows() >= 2*(depthMin+p.mu.extra)
 }
 
 type classKey struct{}

@@ -5,10 +5,10 @@ package diskread
 import (
 	"context"
 	"errors"
-	"slices"
 	"sync"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/fairqueue"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
@@ -58,9 +58,8 @@ type Pool struct {
 	readers sync.WaitGroup
 	mu      struct {
 		sync.Mutex
-		flows   map[Flow]*queue // those with reads that have not started
-		turns   []*queue        // the same, in the order of their turns
-		backlog int             // reads that have not started
+		jobs    fairqueue.Queue[Flow, *job] // those with reads that have not started
+		backlog int                         // reads that have not started
 		readers int
 		scans   int // readers whose turn is of the class Scans
 		extra   int // the depth above depthMin
@@ -70,13 +69,11 @@ type Pool struct {
 	}
 }
 
-type queue struct {
-	flow    Flow
-	jobs    []*job
-	backlog int
-}
+// queue has the jobs of a flow. Its Cost is its part of the backlog.
+type queue = fairqueue.Flow[Flow, *job]
 
 type job struct {
+	entry                fairqueue.Entry[Flow, *job]
 	read                 func(i int)
 	done                 func()
 	since                time.Time
@@ -88,12 +85,12 @@ type job struct {
 func (p *Pool) Overloaded(f Flow) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	q, limit := p.mu.flows[f], backlogRounds*(depthMin+p.mu.extra)
+	q, limit := p.mu.jobs.Flow(f), backlogRounds*(depthMin+p.mu.extra)
 	if q == nil {
 		return false
 	}
-	waited := time.Since(q.jobs[0].since)
-	return waited > waitMax || p.mu.backlog >= limit && q.backlog >= limit/len(p.mu.turns) && waited > burstMax
+	waited := time.Since(q.Front().since)
+	return waited > waitMax || p.mu.backlog >= limit && int(q.Cost) >= limit/p.mu.jobs.NumFlows() && waited > burstMax
 }
 
 // Go calls read for 0 … n-1 concurrently, and then done, unless that is nil. It does not block. Neither function may
@@ -108,16 +105,7 @@ func (p *Pool) Go(f Flow, n int, read func(i int), done func()) bool {
 	if p.mu.closed {
 		return false
 	}
-	q := p.mu.flows[f]
-	if q == nil {
-		if p.mu.flows == nil {
-			p.mu.flows = map[Flow]*queue{}
-		}
-		q = &queue{flow: f}
-		p.mu.flows[f], p.mu.turns = q, append(p.mu.turns, q)
-	}
-	q.jobs = append(q.jobs, j)
-	q.backlog += n
+	p.mu.jobs.Push(f, &j.entry, j).Cost += int64(n)
 	p.mu.backlog += n
 	p.addReadersLocked(n)
 	return true
@@ -164,7 +152,7 @@ func (p *Pool) run() {
 			began := time.Now()
 			j.read(i)
 			took := time.Since(began)
-			if p.finish(q.flow, j, took) && j.done != nil {
+			if p.finish(q.Key, j, took) && j.done != nil {
 				j.done()
 			}
 			if took > cachedMax {
@@ -178,39 +166,38 @@ func (p *Pool) run() {
 func (p *Pool) turn(last *queue) *queue {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if last != nil && last.flow.Class == Scans {
+	if last != nil && last.Key.Class == Scans {
 		p.mu.scans--
 	}
-	depth := depthMin + p.mu.extra
-	i := slices.IndexFunc(p.mu.turns, func(q *queue) bool { return q.flow.Class != Scans || p.mu.scans < depth/2 })
-	if i < 0 || p.mu.readers > depth {
-		p.mu.readers--
-		return nil
+	if depth := depthMin + p.mu.extra; p.mu.readers <= depth {
+		for q := range p.mu.jobs.Flows() {
+			if q.Key.Class == Scans {
+				if p.mu.scans >= depth/2 {
+					continue
+				}
+				p.mu.scans++
+			}
+			p.mu.jobs.EndTurn(q)
+			return q
+		}
 	}
-	q := p.mu.turns[i]
-	p.mu.turns = append(slices.Delete(p.mu.turns, i, i+1), q)
-	if q.flow.Class == Scans {
-		p.mu.scans++
-	}
-	return q
+	p.mu.readers--
+	return nil
 }
 
 // take returns the next read of a flow, or nil.
 func (p *Pool) take(q *queue) (_ *job, i int) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if q.backlog == 0 {
+	if q.Len() == 0 {
 		return nil, 0
 	}
-	j := q.jobs[0]
+	j := q.Front()
 	if j.started++; j.started == j.n {
-		q.jobs[0], q.jobs = nil, q.jobs[1:]
+		p.mu.jobs.Remove(&j.entry)
 	}
 	p.mu.backlog--
-	if q.backlog--; q.backlog == 0 {
-		delete(p.mu.flows, q.flow)
-		p.mu.turns = slices.DeleteFunc(p.mu.turns, func(o *queue) bool { return o == q })
-	}
+	q.Cost--
 	return j, j.started - 1
 }
 

@@ -52,7 +52,7 @@ func TestTurns(t *testing.T) {
 			t.Errorf("the turns were %v, want %v", got, want)
 		}
 		p.Done()
-		if p.free != 1 || p.waiting != 0 || len(p.order)+len(p.queues) != 0 {
+		if p.free != 1 || p.waiting.Len() != 0 {
 			t.Errorf("at rest: %+v", p)
 		}
 	})
@@ -79,8 +79,8 @@ func TestFullQueue(t *testing.T) {
 			p.Done()
 			<-out
 		}
-		if p.waiting != 0 {
-			t.Errorf("%d requests wait", p.waiting)
+		if p.waiting.Len() != 0 {
+			t.Errorf("%d requests wait", p.waiting.Len())
 		}
 	})
 }
@@ -93,7 +93,7 @@ func TestLeaveWhenGranted(t *testing.T) {
 	if p.free != 0 || len(w.result) != 1 {
 		t.Fatal("the slot was not given to the request")
 	}
-	p.leave("a", w)
+	p.leave(w)
 	if p.free != 1 {
 		t.Errorf("%d slots are free", p.free)
 	}

@@ -158,7 +158,7 @@ func (g *Gate) joinLocked(ctx context.Context, t *Ticket, key Lane) (admitted bo
 	if deadline, ok := ctx.Deadline(); ok { // the other half is for the queue, and for variance
 		t.target = min(t.target, max(deadline.Sub(now)/2, 1))
 	}
-	return l.turns.Len() == 0 && l.admit(t, now)
+	return l.waiting.Len() == 0 && l.admit(t, now)
 }
 
 // leaveLocked is the inverse of joinLocked. It clears the ticket.

@@ -1,10 +1,10 @@
 package inflight
 
 import (
-	"container/list"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
+	"github.com/pontoon-kv/pontoon/internal/fairqueue"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
@@ -54,17 +54,9 @@ type lane struct {
 	length time.Duration // of a period
 	aged   time.Time     // when the period began
 
-	queues map[string]*queue // by client
-	turns  list.List         // of *queue, none of them empty
-	timer  *time.Timer       // starts the next period while requests are queued
-}
-
-// queue has the waiting requests of one client in one lane.
-type queue struct {
-	client  string
-	waiters list.List     // of *Waiter, oldest first
-	bytes   int64         // includes the requests that were withdrawn
-	turn    *list.Element // of lane.turns
+	waiting     fairqueue.Queue[string, *Waiter] // by client
+	queuedBytes map[string]int64                 // by client; includes requests that have lost their turn, and wait to be rejected
+	timer       *time.Timer                      // starts the next period while requests are queued
 }
 
 // periodTargets is the length of a period, in multiples of the target latency.
@@ -75,7 +67,7 @@ const periodTargets = 2
 const localGetsFactor = 4
 
 func newLane(g *Gate, key Lane) *lane {
-	l := &lane{gate: g, target: g.cfg.Target, least: float64(lightLoad.Get()), served: time.Now(), queues: map[string]*queue{}}
+	l := &lane{gate: g, target: g.cfg.Target, least: float64(lightLoad.Get()), served: time.Now(), queuedBytes: map[string]int64{}}
 	if key.Scattered {
 		l.target *= 2 // they take two rounds
 	}
@@ -159,17 +151,17 @@ func (l *lane) finish(t *Ticket, now time.Time, succeeded bool) {
 
 // dispatch admits queued requests while there is room, one from each client in turn.
 func (l *lane) dispatch(now time.Time) {
-	for l.turns.Len() > 0 {
-		q := l.turns.Front().Value.(*queue)
-		w := q.waiters.Front().Value.(*Waiter)
+	for l.waiting.Len() > 0 {
+		f := l.waiting.Next()
+		w := f.Front()
 		if w.tooLate(now) {
-			l.withdraw(w)
+			l.waiting.Remove(&w.entry)
 			continue
 		}
 		if !l.admit(&w.ticket, now) {
 			return
 		}
-		l.turns.MoveToBack(q.turn)
+		l.waiting.EndTurn(f)
 		l.remove(w)
 		w.relaxTarget(now)
 		w.wakeLocked(nil)
@@ -177,44 +169,28 @@ func (l *lane) dispatch(now time.Time) {
 }
 
 func (l *lane) push(w *Waiter, client string) {
-	q := l.queues[client]
-	if q == nil {
-		q = &queue{client: client}
-		l.queues[client] = q
+	w.client, w.queued = client, true
+	l.waiting.Push(client, &w.entry, w)
+	if l.queuedBytes[client] == 0 {
 		l.gate.mu.queues++
 	}
-	if q.waiters.Len() == 0 {
-		q.turn = l.turns.PushBack(q)
-	}
-	w.queue, w.place = q, q.waiters.PushBack(w)
+	l.queuedBytes[client] += w.bytes
 	w.countLocked(w.bytes)
 	l.setTimer()
 }
 
-// withdraw gives up a request's turn. Its memory counts until it is removed.
-func (l *lane) withdraw(w *Waiter) {
-	q := w.queue
-	q.waiters.Remove(w.place)
-	if w.place = nil; q.waiters.Len() == 0 {
-		l.turns.Remove(q.turn)
-	}
-}
-
 func (l *lane) remove(w *Waiter) {
-	if w.place != nil {
-		l.withdraw(w)
-	}
-	q := w.queue
+	w.queued = false
+	l.waiting.Remove(&w.entry)
 	w.countLocked(-w.bytes)
-	w.queue = nil
-	if q.bytes == 0 {
-		delete(l.queues, q.client)
+	if l.queuedBytes[w.client] -= w.bytes; l.queuedBytes[w.client] == 0 {
+		delete(l.queuedBytes, w.client)
 		l.gate.mu.queues--
 	}
 }
 
 func (l *lane) setTimer() {
-	if l.timer != nil || l.turns.Len() == 0 {
+	if l.timer != nil || l.waiting.Len() == 0 {
 		return
 	}
 	l.timer = time.AfterFunc(l.length-time.Since(l.aged), func() {

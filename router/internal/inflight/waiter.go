@@ -1,12 +1,12 @@
 package inflight
 
 import (
-	"container/list"
 	"context"
 	"math/bits"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
+	"github.com/pontoon-kv/pontoon/internal/fairqueue"
 )
 
 const (
@@ -28,10 +28,11 @@ type Waiter struct {
 	// These are guarded by gate.mu until the waiter is woken.
 	ticket Ticket
 	err    error
-	queue  *queue        // nil unless it is queued
-	place  *list.Element // of queue.waiters; nil if it only waits to be rejected
-	since  time.Time     // when it was queued
-	timer  *time.Timer   // nil if it was never queued
+	client string
+	entry  fairqueue.Entry[string, *Waiter]
+	queued bool        // stays set while it only waits to be rejected
+	since  time.Time   // when it was queued
+	timer  *time.Timer // nil if it was never queued
 }
 
 // Admit waits until a request of size bytes may start. Its error is ErrFull, ErrLate or that of ctx.
@@ -70,7 +71,7 @@ func (w *Waiter) Enqueue(cost int64, key Lane) {
 		w.wakeLocked(nil)
 	case w.ctx.Err() != nil: // Ended may have been called already
 		w.wakeLocked(ErrLate)
-	case g.fullLocked(t.lane.queues[client], t.user):
+	case g.fullLocked(t.lane.queuedBytes[client], t.user):
 		w.wakeLocked(ErrFull)
 	default:
 		w.since = time.Now()
@@ -101,10 +102,10 @@ func (w *Waiter) rejectAfter() time.Duration {
 	return wait - time.Duration(w.since.Add(wait).UnixNano()%step)
 }
 
-// fullLocked reports whether a queue, which may be nil, must not grow. The last third of the memory is for queues below
+// fullLocked reports whether a queue of the given size must not grow. The last third of the memory is for queues below
 // their fair share, so that a flood cannot lock others out. Half of that is for users below theirs, because one may have
 // thousands of queues.
-func (g *Gate) fullLocked(q *queue, u *user) bool {
+func (g *Gate) fullLocked(bytes int64, u *user) bool {
 	most := min(g.cfg.Memory.Most(budget.Writes)/2, queuedBytesMax)
 	common := most / 3 * 2
 	if u != nil {
@@ -113,11 +114,10 @@ func (g *Gate) fullLocked(q *queue, u *user) bool {
 		}
 		most -= (most - common) / 2
 	}
-	return g.mu.queuedBytes >= most || g.mu.queuedBytes >= common && q != nil && q.bytes >= common/int64(g.mu.queues)
+	return g.mu.queuedBytes >= most || g.mu.queuedBytes >= common && bytes > 0 && bytes >= common/int64(g.mu.queues)
 }
 
 func (w *Waiter) countLocked(bytes int64) {
-	w.queue.bytes += bytes
 	w.gate.mu.queuedBytes += bytes
 	if u := w.ticket.user; u != nil {
 		switch u.queuedBytes += bytes; u.queuedBytes {
@@ -133,7 +133,7 @@ func (w *Waiter) countLocked(bytes int64) {
 func (w *Waiter) Ended() {
 	w.gate.mu.Lock()
 	defer w.gate.mu.Unlock()
-	if w.queue != nil {
+	if w.queued {
 		l := w.ticket.lane
 		l.remove(w)
 		w.wakeLocked(ErrLate)

@@ -17,11 +17,11 @@
 package intake
 
 import (
-	"slices"
 	"sync"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
+	"github.com/pontoon-kv/pontoon/internal/fairqueue"
 )
 
 // Free is the size up to which a body needs no admission here: the router's own admission comes soon enough.
@@ -53,11 +53,11 @@ type Gate struct {
 	backlogSoft, backlogHard int64
 
 	mu       sync.Mutex
-	reserved int64              // guarded by mu
-	backlog  int64              // guarded by mu
-	admitted map[*Body]struct{} // guarded by mu
-	turns    []*Sender          // guarded by mu: the round-robin queue of senders with waiting bodies
-	sweeping bool               // guarded by mu: a timer will call sweep
+	reserved int64                           // guarded by mu
+	backlog  int64                           // guarded by mu
+	admitted map[*Body]struct{}              // guarded by mu
+	waiting  fairqueue.Queue[*Sender, *Body] // guarded by mu
+	sweeping bool                            // guarded by mu: a timer will call sweep
 }
 
 // New returns the gate for a node's memory, or nil if that has no limit.
@@ -93,7 +93,6 @@ func (g *Gate) Window() uint32 {
 type Sender struct {
 	gate *Gate
 	// These are guarded by gate.mu.
-	waiting   []*Body
 	inTransit int64 // reserved for incomplete bodies
 	backlog   int64
 	progress  int64     // bytes received since the time in moved
@@ -124,6 +123,7 @@ type Body struct {
 	bytes  int64
 	notify func(admitted bool)
 	// These are guarded by gate.mu.
+	entry    fairqueue.Entry[*Sender, *Body]
 	state    state
 	received int64
 	backlog  int64
@@ -141,10 +141,7 @@ func (s *Sender) Announce(bytes int64, notify func(admitted bool)) (b *Body, adm
 	b = &Body{sender: s, bytes: bytes, notify: notify}
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if len(s.waiting) == 0 {
-		g.turns = append(g.turns, s)
-	}
-	s.waiting = append(s.waiting, b)
+	g.waiting.Push(s, &b.entry, b)
 	g.admit(b)
 	if b.state == waiting && !g.sweeping {
 		g.sweeping = true
@@ -169,7 +166,7 @@ func (b *Body) Receive(bytes int64) bool {
 		s.progress, s.moved = 0, b.moved
 	}
 	b.countBacklog()
-	fair := g.backlogSoft / int64(len(g.turns)+1)
+	fair := g.backlogSoft / int64(g.waiting.NumFlows()+1)
 	if b.backlog > 0 && (g.backlog > g.backlogHard || g.backlog > g.backlogSoft && s.backlog > fair) {
 		b.end()
 		g.admit(nil)
@@ -233,10 +230,7 @@ func (b *Body) end() {
 	s, g := b.sender, b.sender.gate
 	switch b.state {
 	case waiting:
-		s.waiting = slices.DeleteFunc(s.waiting, func(other *Body) bool { return other == b })
-		if len(s.waiting) == 0 {
-			g.turns = slices.DeleteFunc(g.turns, func(other *Sender) bool { return other == s })
-		}
+		g.waiting.Remove(&b.entry)
 	case inTransit:
 		s.inTransit -= b.bytes
 		fallthrough
@@ -251,25 +245,25 @@ func (b *Body) end() {
 	b.countBacklog()
 }
 
-// next returns the index in turns of the next sender to admit, or -1 if each is blocked by its own bodies in transit.
-func (g *Gate) next() int {
-	return slices.IndexFunc(g.turns, func(s *Sender) bool {
-		return s.inTransit == 0 || s.inTransit+s.waiting[0].bytes <= g.share/2
-	})
+// next returns the next body to admit, or nil if each sender is blocked by its own bodies in transit.
+func (g *Gate) next() *Body {
+	for f := range g.waiting.Flows() {
+		if s, b := f.Key, f.Front(); s.inTransit == 0 || s.inTransit+b.bytes <= g.share/2 {
+			return b
+		}
+	}
+	return nil
 }
 
 // admit admits bodies while there is memory. The caller of Announce is not notified of its own body.
 func (g *Gate) admit(announced *Body) {
-	for i := g.next(); i >= 0; i = g.next() {
-		s := g.turns[i]
-		b := s.waiting[0]
+	for b := g.next(); b != nil; b = g.next() {
+		s := b.sender
 		if g.reserved > 0 && g.reserved+b.bytes > g.share {
 			return
 		}
-		s.waiting[0], s.waiting = nil, s.waiting[1:]
-		if g.turns = slices.Delete(g.turns, i, i+1); len(s.waiting) > 0 {
-			g.turns = append(g.turns, s)
-		}
+		g.waiting.EndTurn(b.entry.Flow())
+		g.waiting.Remove(&b.entry)
 		b.state, b.moved = inTransit, time.Now()
 		if s.inTransit == 0 {
 			s.progress, s.moved = 0, b.moved
@@ -291,8 +285,8 @@ func (g *Gate) sweep() {
 	for b := range g.admitted {
 		s := b.sender
 		limit := stallAfter
-		if g.next() < 0 {
-			if limit = patience; len(s.waiting) == 0 {
+		if g.next() == nil {
+			if limit = patience; g.waiting.Flow(s) == nil {
 				continue // nobody needs its memory
 			}
 		}
@@ -309,14 +303,14 @@ func (g *Gate) sweep() {
 		}
 		g.admit(nil)
 	}
-	if g.sweeping = len(g.turns) > 0; g.sweeping {
+	if g.sweeping = g.waiting.Len() > 0; g.sweeping {
 		time.AfterFunc(sweepEvery, g.sweep)
 	}
 }
 
 func (g *Gate) evictAll(s *Sender) {
-	for _, b := range slices.Clone(s.waiting) {
-		b.evict()
+	for f := g.waiting.Flow(s); f != nil && f.Len() > 0; {
+		f.Front().evict()
 	}
 	for b := range g.admitted {
 		if b.sender == s && b.state == inTransit {
