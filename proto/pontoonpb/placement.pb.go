@@ -3591,6 +3591,8 @@ type PlanQuery struct {
 	SupposeJob      *JobRecord             `protobuf:"bytes,80,opt,name=suppose_job,json=supposeJob,proto3" json:"suppose_job,omitempty"`                // only check this job: the reply is an error, or has says and may_pin
 	Quotas          bool                   `protobuf:"varint,4,opt,name=quotas,proto3" json:"quotas,omitempty"`                                          // only the quotas, without a plan
 	AwaitNode       uint64                 `protobuf:"varint,10,opt,name=await_node,json=awaitNode,proto3" json:"await_node,omitempty"`                  // only the nodes, the jobs, and what is pending for this node; placement plans faster meanwhile
+	Starting        bool                   `protobuf:"varint,11,opt,name=starting,proto3" json:"starting,omitempty"`                                     // with await_node: the node itself asks, because it is not ready yet
+	Joined          bool                   `protobuf:"varint,12,opt,name=joined,proto3" json:"joined,omitempty"`                                         // with starting: it has just joined, possibly in place of an unreachable node
 	Rules           *RuleQuery             `protobuf:"bytes,50,opt,name=rules,proto3" json:"rules,omitempty"`                                            // only the placement rules, without a plan
 	SupposeSettings []*SettingRecord       `protobuf:"bytes,60,rep,name=suppose_settings,json=supposeSettings,proto3" json:"suppose_settings,omitempty"` // as if these rebalancing settings had been put
 	unknownFields   protoimpl.UnknownFields
@@ -3667,6 +3669,20 @@ func (x *PlanQuery) GetAwaitNode() uint64 {
 		return x.AwaitNode
 	}
 	return 0
+}
+
+func (x *PlanQuery) GetStarting() bool {
+	if x != nil {
+		return x.Starting
+	}
+	return false
+}
+
+func (x *PlanQuery) GetJoined() bool {
+	if x != nil {
+		return x.Joined
+	}
+	return false
 }
 
 func (x *PlanQuery) GetRules() *RuleQuery {
@@ -3956,6 +3972,7 @@ type PlanReply struct {
 	UnfinishedWhy       string                 `protobuf:"bytes,13,opt,name=unfinished_why,json=unfinishedWhy,proto3" json:"unfinished_why,omitempty"`                     // why the upgrade cannot be finished now; empty: it can
 	Pending             uint32                 `protobuf:"varint,30,opt,name=pending,proto3" json:"pending,omitempty"`                                                     // with await_node: ranges that lack the replicas that the node's membership implies
 	PendingReason       string                 `protobuf:"bytes,31,opt,name=pending_reason,json=pendingReason,proto3" json:"pending_reason,omitempty"`                     // what one of them waits for
+	Repairs             *Repairs               `protobuf:"bytes,32,opt,name=repairs,proto3" json:"repairs,omitempty"`                                                      // with starting; 0.4.0 does not set it
 	MayPin              bool                   `protobuf:"varint,80,opt,name=may_pin,json=mayPin,proto3" json:"may_pin,omitempty"`                                         // with suppose_job: a pin would keep the result in place
 	Says                []string               `protobuf:"bytes,20,rep,name=says,proto3" json:"says,omitempty"`                                                            // sentences that say what the supposed state would change
 	FaultTolerance      *FaultTolerance        `protobuf:"bytes,50,opt,name=fault_tolerance,json=faultTolerance,proto3" json:"fault_tolerance,omitempty"`                  // tolerance, with failure domains
@@ -4108,6 +4125,13 @@ func (x *PlanReply) GetPendingReason() string {
 	return ""
 }
 
+func (x *PlanReply) GetRepairs() *Repairs {
+	if x != nil {
+		return x.Repairs
+	}
+	return nil
+}
+
 func (x *PlanReply) GetMayPin() bool {
 	if x != nil {
 		return x.MayPin
@@ -4150,6 +4174,67 @@ func (x *PlanReply) GetShortfall() string {
 	return ""
 }
 
+// Repairs counts the under-replicated ranges that a starting node waits for.
+type Repairs struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Active        uint32                 `protobuf:"varint,1,opt,name=active,proto3" json:"active,omitempty"`                        // their repair is running or queued
+	Blocked       uint32                 `protobuf:"varint,2,opt,name=blocked,proto3" json:"blocked,omitempty"`                      // their repair cannot proceed now
+	SentBytes     uint64                 `protobuf:"varint,3,opt,name=sent_bytes,json=sentBytes,proto3" json:"sent_bytes,omitempty"` // of all snapshots in flight; it changes while any of them makes progress
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Repairs) Reset() {
+	*x = Repairs{}
+	mi := &file_placement_proto_msgTypes[40]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Repairs) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Repairs) ProtoMessage() {}
+
+func (x *Repairs) ProtoReflect() protoreflect.Message {
+	mi := &file_placement_proto_msgTypes[40]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Repairs.ProtoReflect.Descriptor instead.
+func (*Repairs) Descriptor() ([]byte, []int) {
+	return file_placement_proto_rawDescGZIP(), []int{40}
+}
+
+func (x *Repairs) GetActive() uint32 {
+	if x != nil {
+		return x.Active
+	}
+	return 0
+}
+
+func (x *Repairs) GetBlocked() uint32 {
+	if x != nil {
+		return x.Blocked
+	}
+	return 0
+}
+
+func (x *Repairs) GetSentBytes() uint64 {
+	if x != nil {
+		return x.SentBytes
+	}
+	return 0
+}
+
 // FaultTolerance says what may fail, beyond the nodes that are unreachable already, before some range loses quorum.
 type FaultTolerance struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -4163,7 +4248,7 @@ type FaultTolerance struct {
 
 func (x *FaultTolerance) Reset() {
 	*x = FaultTolerance{}
-	mi := &file_placement_proto_msgTypes[40]
+	mi := &file_placement_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4175,7 +4260,7 @@ func (x *FaultTolerance) String() string {
 func (*FaultTolerance) ProtoMessage() {}
 
 func (x *FaultTolerance) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[40]
+	mi := &file_placement_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4188,7 +4273,7 @@ func (x *FaultTolerance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FaultTolerance.ProtoReflect.Descriptor instead.
 func (*FaultTolerance) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{40}
+	return file_placement_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *FaultTolerance) GetNodes() uint32 {
@@ -4232,7 +4317,7 @@ type RuleTolerance struct {
 
 func (x *RuleTolerance) Reset() {
 	*x = RuleTolerance{}
-	mi := &file_placement_proto_msgTypes[41]
+	mi := &file_placement_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4244,7 +4329,7 @@ func (x *RuleTolerance) String() string {
 func (*RuleTolerance) ProtoMessage() {}
 
 func (x *RuleTolerance) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[41]
+	mi := &file_placement_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4257,7 +4342,7 @@ func (x *RuleTolerance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RuleTolerance.ProtoReflect.Descriptor instead.
 func (*RuleTolerance) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{41}
+	return file_placement_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *RuleTolerance) GetPrefix() string {
@@ -4300,7 +4385,7 @@ type DomainTolerance struct {
 
 func (x *DomainTolerance) Reset() {
 	*x = DomainTolerance{}
-	mi := &file_placement_proto_msgTypes[42]
+	mi := &file_placement_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4312,7 +4397,7 @@ func (x *DomainTolerance) String() string {
 func (*DomainTolerance) ProtoMessage() {}
 
 func (x *DomainTolerance) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[42]
+	mi := &file_placement_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4325,7 +4410,7 @@ func (x *DomainTolerance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DomainTolerance.ProtoReflect.Descriptor instead.
 func (*DomainTolerance) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{42}
+	return file_placement_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *DomainTolerance) GetLabel() string {
@@ -4371,7 +4456,7 @@ type Rebalancing struct {
 
 func (x *Rebalancing) Reset() {
 	*x = Rebalancing{}
-	mi := &file_placement_proto_msgTypes[43]
+	mi := &file_placement_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4383,7 +4468,7 @@ func (x *Rebalancing) String() string {
 func (*Rebalancing) ProtoMessage() {}
 
 func (x *Rebalancing) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[43]
+	mi := &file_placement_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4396,7 +4481,7 @@ func (x *Rebalancing) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rebalancing.ProtoReflect.Descriptor instead.
 func (*Rebalancing) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{43}
+	return file_placement_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *Rebalancing) GetReplicasLeft() uint32 {
@@ -4503,7 +4588,7 @@ type PlanStep struct {
 
 func (x *PlanStep) Reset() {
 	*x = PlanStep{}
-	mi := &file_placement_proto_msgTypes[44]
+	mi := &file_placement_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4515,7 +4600,7 @@ func (x *PlanStep) String() string {
 func (*PlanStep) ProtoMessage() {}
 
 func (x *PlanStep) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[44]
+	mi := &file_placement_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4528,7 +4613,7 @@ func (x *PlanStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanStep.ProtoReflect.Descriptor instead.
 func (*PlanStep) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{44}
+	return file_placement_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *PlanStep) GetKind() string {
@@ -4636,7 +4721,7 @@ type NodeStanding struct {
 
 func (x *NodeStanding) Reset() {
 	*x = NodeStanding{}
-	mi := &file_placement_proto_msgTypes[45]
+	mi := &file_placement_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4648,7 +4733,7 @@ func (x *NodeStanding) String() string {
 func (*NodeStanding) ProtoMessage() {}
 
 func (x *NodeStanding) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[45]
+	mi := &file_placement_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4661,7 +4746,7 @@ func (x *NodeStanding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeStanding.ProtoReflect.Descriptor instead.
 func (*NodeStanding) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{45}
+	return file_placement_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *NodeStanding) GetNode() *NodeRecord {
@@ -4772,7 +4857,7 @@ type BookQuery struct {
 
 func (x *BookQuery) Reset() {
 	*x = BookQuery{}
-	mi := &file_placement_proto_msgTypes[46]
+	mi := &file_placement_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4784,7 +4869,7 @@ func (x *BookQuery) String() string {
 func (*BookQuery) ProtoMessage() {}
 
 func (x *BookQuery) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[46]
+	mi := &file_placement_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4797,7 +4882,7 @@ func (x *BookQuery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BookQuery.ProtoReflect.Descriptor instead.
 func (*BookQuery) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{46}
+	return file_placement_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *BookQuery) GetNodes() bool {
@@ -4918,7 +5003,7 @@ type ReplicaListing struct {
 
 func (x *ReplicaListing) Reset() {
 	*x = ReplicaListing{}
-	mi := &file_placement_proto_msgTypes[47]
+	mi := &file_placement_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4930,7 +5015,7 @@ func (x *ReplicaListing) String() string {
 func (*ReplicaListing) ProtoMessage() {}
 
 func (x *ReplicaListing) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[47]
+	mi := &file_placement_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4943,7 +5028,7 @@ func (x *ReplicaListing) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaListing.ProtoReflect.Descriptor instead.
 func (*ReplicaListing) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{47}
+	return file_placement_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *ReplicaListing) GetSame() bool {
@@ -5020,7 +5105,7 @@ type PlacementReply struct {
 
 func (x *PlacementReply) Reset() {
 	*x = PlacementReply{}
-	mi := &file_placement_proto_msgTypes[48]
+	mi := &file_placement_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5032,7 +5117,7 @@ func (x *PlacementReply) String() string {
 func (*PlacementReply) ProtoMessage() {}
 
 func (x *PlacementReply) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[48]
+	mi := &file_placement_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5045,7 +5130,7 @@ func (x *PlacementReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlacementReply.ProtoReflect.Descriptor instead.
 func (*PlacementReply) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{48}
+	return file_placement_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *PlacementReply) GetFirstRange() uint64 {
@@ -5314,7 +5399,7 @@ type GossipNotice struct {
 
 func (x *GossipNotice) Reset() {
 	*x = GossipNotice{}
-	mi := &file_placement_proto_msgTypes[49]
+	mi := &file_placement_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5326,7 +5411,7 @@ func (x *GossipNotice) String() string {
 func (*GossipNotice) ProtoMessage() {}
 
 func (x *GossipNotice) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[49]
+	mi := &file_placement_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5339,7 +5424,7 @@ func (x *GossipNotice) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GossipNotice.ProtoReflect.Descriptor instead.
 func (*GossipNotice) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{49}
+	return file_placement_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *GossipNotice) GetIncarnation() uint64 {
@@ -5704,7 +5789,7 @@ const file_placement_proto_rawDesc = "" +
 	"\bdivision\x18\\ \x01(\v2\x13.pontoonpb.DivisionR\bdivision\":\n" +
 	"\bDivision\x12\x12\n" +
 	"\x04keys\x18\x01 \x03(\fR\x04keys\x12\x1a\n" +
-	"\bobstacle\x18\x02 \x01(\tR\bobstacle\"\xcc\x02\n" +
+	"\bobstacle\x18\x02 \x01(\tR\bobstacle\"\x80\x03\n" +
 	"\tPlanQuery\x12\x19\n" +
 	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\x04R\x04node\x121\n" +
@@ -5714,7 +5799,9 @@ const file_placement_proto_rawDesc = "" +
 	"\x06quotas\x18\x04 \x01(\bR\x06quotas\x12\x1d\n" +
 	"\n" +
 	"await_node\x18\n" +
-	" \x01(\x04R\tawaitNode\x12*\n" +
+	" \x01(\x04R\tawaitNode\x12\x1a\n" +
+	"\bstarting\x18\v \x01(\bR\bstarting\x12\x16\n" +
+	"\x06joined\x18\f \x01(\bR\x06joined\x12*\n" +
 	"\x05rules\x182 \x01(\v2\x14.pontoonpb.RuleQueryR\x05rules\x12C\n" +
 	"\x10suppose_settings\x18< \x03(\v2\x18.pontoonpb.SettingRecordR\x0fsupposeSettings\"?\n" +
 	"\tRuleQuery\x122\n" +
@@ -5740,7 +5827,7 @@ const file_placement_proto_rawDesc = "" +
 	"\rled_elsewhere\x18\v \x01(\rR\fledElsewhere\x12\x14\n" +
 	"\x05unmet\x18\f \x01(\tR\x05unmet\x12\x14\n" +
 	"\x05state\x18\r \x01(\tR\x05state\x127\n" +
-	"\ttolerance\x18\x0e \x01(\v2\x19.pontoonpb.FaultToleranceR\ttolerance\"\x9b\a\n" +
+	"\ttolerance\x18\x0e \x01(\v2\x19.pontoonpb.FaultToleranceR\ttolerance\"\xc9\a\n" +
 	"\tPlanReply\x12+\n" +
 	"\x05rules\x18F \x01(\v2\x15.pontoonpb.RuleReportR\x05rules\x12)\n" +
 	"\x05steps\x18\x01 \x03(\v2\x13.pontoonpb.PlanStepR\x05steps\x12/\n" +
@@ -5760,13 +5847,19 @@ const file_placement_proto_rawDesc = "" +
 	"unfinished\x12%\n" +
 	"\x0eunfinished_why\x18\r \x01(\tR\runfinishedWhy\x12\x18\n" +
 	"\apending\x18\x1e \x01(\rR\apending\x12%\n" +
-	"\x0epending_reason\x18\x1f \x01(\tR\rpendingReason\x12\x17\n" +
+	"\x0epending_reason\x18\x1f \x01(\tR\rpendingReason\x12,\n" +
+	"\arepairs\x18  \x01(\v2\x12.pontoonpb.RepairsR\arepairs\x12\x17\n" +
 	"\amay_pin\x18P \x01(\bR\x06mayPin\x12\x12\n" +
 	"\x04says\x18\x14 \x03(\tR\x04says\x12B\n" +
 	"\x0ffault_tolerance\x182 \x01(\v2\x19.pontoonpb.FaultToleranceR\x0efaultTolerance\x12M\n" +
 	"\x15fault_tolerance_after\x183 \x01(\v2\x19.pontoonpb.FaultToleranceR\x13faultToleranceAfter\x128\n" +
 	"\vrebalancing\x184 \x01(\v2\x16.pontoonpb.RebalancingR\vrebalancing\x12\x1c\n" +
-	"\tshortfall\x185 \x01(\tR\tshortfall\"\xa0\x01\n" +
+	"\tshortfall\x185 \x01(\tR\tshortfall\"Z\n" +
+	"\aRepairs\x12\x16\n" +
+	"\x06active\x18\x01 \x01(\rR\x06active\x12\x18\n" +
+	"\ablocked\x18\x02 \x01(\rR\ablocked\x12\x1d\n" +
+	"\n" +
+	"sent_bytes\x18\x03 \x01(\x04R\tsentBytes\"\xa0\x01\n" +
 	"\x0eFaultTolerance\x12\x14\n" +
 	"\x05nodes\x18\x01 \x01(\rR\x05nodes\x124\n" +
 	"\adomains\x18\x02 \x03(\v2\x1a.pontoonpb.DomainToleranceR\adomains\x12\x12\n" +
@@ -5930,7 +6023,7 @@ func file_placement_proto_rawDescGZIP() []byte {
 }
 
 var file_placement_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_placement_proto_msgTypes = make([]protoimpl.MessageInfo, 54)
+var file_placement_proto_msgTypes = make([]protoimpl.MessageInfo, 55)
 var file_placement_proto_goTypes = []any{
 	(NodeState)(0),              // 0: pontoonpb.NodeState
 	(ExchangeAnswer_Refusal)(0), // 1: pontoonpb.ExchangeAnswer.Refusal
@@ -5974,27 +6067,28 @@ var file_placement_proto_goTypes = []any{
 	(*RuleReport)(nil),          // 39: pontoonpb.RuleReport
 	(*RuleStatus)(nil),          // 40: pontoonpb.RuleStatus
 	(*PlanReply)(nil),           // 41: pontoonpb.PlanReply
-	(*FaultTolerance)(nil),      // 42: pontoonpb.FaultTolerance
-	(*RuleTolerance)(nil),       // 43: pontoonpb.RuleTolerance
-	(*DomainTolerance)(nil),     // 44: pontoonpb.DomainTolerance
-	(*Rebalancing)(nil),         // 45: pontoonpb.Rebalancing
-	(*PlanStep)(nil),            // 46: pontoonpb.PlanStep
-	(*NodeStanding)(nil),        // 47: pontoonpb.NodeStanding
-	(*BookQuery)(nil),           // 48: pontoonpb.BookQuery
-	(*ReplicaListing)(nil),      // 49: pontoonpb.ReplicaListing
-	(*PlacementReply)(nil),      // 50: pontoonpb.PlacementReply
-	(*GossipNotice)(nil),        // 51: pontoonpb.GossipNotice
-	nil,                         // 52: pontoonpb.NodeRecord.LabelsEntry
-	nil,                         // 53: pontoonpb.SetNodeState.LabelsEntry
-	nil,                         // 54: pontoonpb.SequencerActivity.LastEntry
-	nil,                         // 55: pontoonpb.PlacementReply.DivideEntry
-	(*Descriptor)(nil),          // 56: pontoonpb.Descriptor
-	(*AuthCommand)(nil),         // 57: pontoonpb.AuthCommand
-	(*SequencerAuthority)(nil),  // 58: pontoonpb.SequencerAuthority
-	(*KeySpan)(nil),             // 59: pontoonpb.KeySpan
-	(*AuthDelta)(nil),           // 60: pontoonpb.AuthDelta
-	(*Error)(nil),               // 61: pontoonpb.Error
-	(*AuthChange)(nil),          // 62: pontoonpb.AuthChange
+	(*Repairs)(nil),             // 42: pontoonpb.Repairs
+	(*FaultTolerance)(nil),      // 43: pontoonpb.FaultTolerance
+	(*RuleTolerance)(nil),       // 44: pontoonpb.RuleTolerance
+	(*DomainTolerance)(nil),     // 45: pontoonpb.DomainTolerance
+	(*Rebalancing)(nil),         // 46: pontoonpb.Rebalancing
+	(*PlanStep)(nil),            // 47: pontoonpb.PlanStep
+	(*NodeStanding)(nil),        // 48: pontoonpb.NodeStanding
+	(*BookQuery)(nil),           // 49: pontoonpb.BookQuery
+	(*ReplicaListing)(nil),      // 50: pontoonpb.ReplicaListing
+	(*PlacementReply)(nil),      // 51: pontoonpb.PlacementReply
+	(*GossipNotice)(nil),        // 52: pontoonpb.GossipNotice
+	nil,                         // 53: pontoonpb.NodeRecord.LabelsEntry
+	nil,                         // 54: pontoonpb.SetNodeState.LabelsEntry
+	nil,                         // 55: pontoonpb.SequencerActivity.LastEntry
+	nil,                         // 56: pontoonpb.PlacementReply.DivideEntry
+	(*Descriptor)(nil),          // 57: pontoonpb.Descriptor
+	(*AuthCommand)(nil),         // 58: pontoonpb.AuthCommand
+	(*SequencerAuthority)(nil),  // 59: pontoonpb.SequencerAuthority
+	(*KeySpan)(nil),             // 60: pontoonpb.KeySpan
+	(*AuthDelta)(nil),           // 61: pontoonpb.AuthDelta
+	(*Error)(nil),               // 62: pontoonpb.Error
+	(*AuthChange)(nil),          // 63: pontoonpb.AuthChange
 }
 var file_placement_proto_depIdxs = []int32{
 	3,  // 0: pontoonpb.PlacementCommand.lease:type_name -> pontoonpb.SequencerLease
@@ -6002,7 +6096,7 @@ var file_placement_proto_depIdxs = []int32{
 	5,  // 2: pontoonpb.PlacementCommand.release:type_name -> pontoonpb.SequencerRelease
 	6,  // 3: pontoonpb.PlacementCommand.compact:type_name -> pontoonpb.CompactCommand
 	8,  // 4: pontoonpb.PlacementCommand.register_node:type_name -> pontoonpb.NodeRecord
-	56, // 5: pontoonpb.PlacementCommand.update_range:type_name -> pontoonpb.Descriptor
+	57, // 5: pontoonpb.PlacementCommand.update_range:type_name -> pontoonpb.Descriptor
 	7,  // 6: pontoonpb.PlacementCommand.allocate_ranges:type_name -> pontoonpb.AllocateRanges
 	16, // 7: pontoonpb.PlacementCommand.put_setting:type_name -> pontoonpb.SettingRecord
 	8,  // 8: pontoonpb.PlacementCommand.add_node:type_name -> pontoonpb.NodeRecord
@@ -6011,25 +6105,25 @@ var file_placement_proto_depIdxs = []int32{
 	11, // 11: pontoonpb.PlacementCommand.end_job:type_name -> pontoonpb.EndJob
 	12, // 12: pontoonpb.PlacementCommand.put_hold:type_name -> pontoonpb.HoldRecord
 	13, // 13: pontoonpb.PlacementCommand.end_hold:type_name -> pontoonpb.EndHold
-	57, // 14: pontoonpb.PlacementCommand.auth:type_name -> pontoonpb.AuthCommand
+	58, // 14: pontoonpb.PlacementCommand.auth:type_name -> pontoonpb.AuthCommand
 	14, // 15: pontoonpb.PlacementCommand.finish_upgrade:type_name -> pontoonpb.FinishUpgrade
-	52, // 16: pontoonpb.NodeRecord.labels:type_name -> pontoonpb.NodeRecord.LabelsEntry
+	53, // 16: pontoonpb.NodeRecord.labels:type_name -> pontoonpb.NodeRecord.LabelsEntry
 	0,  // 17: pontoonpb.NodeRecord.state:type_name -> pontoonpb.NodeState
 	0,  // 18: pontoonpb.SetNodeState.state:type_name -> pontoonpb.NodeState
-	53, // 19: pontoonpb.SetNodeState.labels:type_name -> pontoonpb.SetNodeState.LabelsEntry
+	54, // 19: pontoonpb.SetNodeState.labels:type_name -> pontoonpb.SetNodeState.LabelsEntry
 	12, // 20: pontoonpb.BookCounters.holds:type_name -> pontoonpb.HoldRecord
 	20, // 21: pontoonpb.ExchangeRequest.registrations:type_name -> pontoonpb.Registration
 	1,  // 22: pontoonpb.ExchangeAnswer.refusal:type_name -> pontoonpb.ExchangeAnswer.Refusal
 	23, // 23: pontoonpb.ExchangeAnswer.standings:type_name -> pontoonpb.Standing
-	58, // 24: pontoonpb.ExchangeAnswer.unproven:type_name -> pontoonpb.SequencerAuthority
+	59, // 24: pontoonpb.ExchangeAnswer.unproven:type_name -> pontoonpb.SequencerAuthority
 	22, // 25: pontoonpb.ExchangeAnswer.activity:type_name -> pontoonpb.SequencerActivity
-	54, // 26: pontoonpb.SequencerActivity.last:type_name -> pontoonpb.SequencerActivity.LastEntry
+	55, // 26: pontoonpb.SequencerActivity.last:type_name -> pontoonpb.SequencerActivity.LastEntry
 	6,  // 27: pontoonpb.PlacementCall.compact:type_name -> pontoonpb.CompactCommand
 	8,  // 28: pontoonpb.PlacementCall.register_node:type_name -> pontoonpb.NodeRecord
 	7,  // 29: pontoonpb.PlacementCall.allocate_ranges:type_name -> pontoonpb.AllocateRanges
 	16, // 30: pontoonpb.PlacementCall.put_setting:type_name -> pontoonpb.SettingRecord
-	56, // 31: pontoonpb.PlacementCall.update_range:type_name -> pontoonpb.Descriptor
-	48, // 32: pontoonpb.PlacementCall.query:type_name -> pontoonpb.BookQuery
+	57, // 31: pontoonpb.PlacementCall.update_range:type_name -> pontoonpb.Descriptor
+	49, // 32: pontoonpb.PlacementCall.query:type_name -> pontoonpb.BookQuery
 	25, // 33: pontoonpb.PlacementCall.report:type_name -> pontoonpb.NodeReport
 	8,  // 34: pontoonpb.PlacementCall.add_node:type_name -> pontoonpb.NodeRecord
 	9,  // 35: pontoonpb.PlacementCall.set_node_state:type_name -> pontoonpb.SetNodeState
@@ -6038,7 +6132,7 @@ var file_placement_proto_depIdxs = []int32{
 	37, // 38: pontoonpb.PlacementCall.plan:type_name -> pontoonpb.PlanQuery
 	12, // 39: pontoonpb.PlacementCall.put_hold:type_name -> pontoonpb.HoldRecord
 	13, // 40: pontoonpb.PlacementCall.end_hold:type_name -> pontoonpb.EndHold
-	57, // 41: pontoonpb.PlacementCall.auth:type_name -> pontoonpb.AuthCommand
+	58, // 41: pontoonpb.PlacementCall.auth:type_name -> pontoonpb.AuthCommand
 	14, // 42: pontoonpb.PlacementCall.finish_upgrade:type_name -> pontoonpb.FinishUpgrade
 	35, // 43: pontoonpb.NodeReport.ranges:type_name -> pontoonpb.RangeReport
 	32, // 44: pontoonpb.NodeReport.quotas:type_name -> pontoonpb.QuotaDemand
@@ -6056,39 +6150,40 @@ var file_placement_proto_depIdxs = []int32{
 	16, // 56: pontoonpb.PlanQuery.suppose_settings:type_name -> pontoonpb.SettingRecord
 	16, // 57: pontoonpb.RuleQuery.suppose:type_name -> pontoonpb.SettingRecord
 	40, // 58: pontoonpb.RuleReport.rules:type_name -> pontoonpb.RuleStatus
-	42, // 59: pontoonpb.RuleStatus.tolerance:type_name -> pontoonpb.FaultTolerance
+	43, // 59: pontoonpb.RuleStatus.tolerance:type_name -> pontoonpb.FaultTolerance
 	39, // 60: pontoonpb.PlanReply.rules:type_name -> pontoonpb.RuleReport
-	46, // 61: pontoonpb.PlanReply.steps:type_name -> pontoonpb.PlanStep
-	46, // 62: pontoonpb.PlanReply.refusals:type_name -> pontoonpb.PlanStep
+	47, // 61: pontoonpb.PlanReply.steps:type_name -> pontoonpb.PlanStep
+	47, // 62: pontoonpb.PlanReply.refusals:type_name -> pontoonpb.PlanStep
 	10, // 63: pontoonpb.PlanReply.jobs:type_name -> pontoonpb.JobRecord
-	47, // 64: pontoonpb.PlanReply.nodes:type_name -> pontoonpb.NodeStanding
-	46, // 65: pontoonpb.PlanReply.under_way:type_name -> pontoonpb.PlanStep
+	48, // 64: pontoonpb.PlanReply.nodes:type_name -> pontoonpb.NodeStanding
+	47, // 65: pontoonpb.PlanReply.under_way:type_name -> pontoonpb.PlanStep
 	34, // 66: pontoonpb.PlanReply.quotas:type_name -> pontoonpb.QuotaState
-	46, // 67: pontoonpb.PlanReply.stuck:type_name -> pontoonpb.PlanStep
-	42, // 68: pontoonpb.PlanReply.fault_tolerance:type_name -> pontoonpb.FaultTolerance
-	42, // 69: pontoonpb.PlanReply.fault_tolerance_after:type_name -> pontoonpb.FaultTolerance
-	45, // 70: pontoonpb.PlanReply.rebalancing:type_name -> pontoonpb.Rebalancing
-	44, // 71: pontoonpb.FaultTolerance.domains:type_name -> pontoonpb.DomainTolerance
-	43, // 72: pontoonpb.FaultTolerance.rules:type_name -> pontoonpb.RuleTolerance
-	42, // 73: pontoonpb.RuleTolerance.tolerance:type_name -> pontoonpb.FaultTolerance
-	8,  // 74: pontoonpb.NodeStanding.node:type_name -> pontoonpb.NodeRecord
-	59, // 75: pontoonpb.BookQuery.spans:type_name -> pontoonpb.KeySpan
-	8,  // 76: pontoonpb.PlacementReply.nodes:type_name -> pontoonpb.NodeRecord
-	56, // 77: pontoonpb.PlacementReply.ranges:type_name -> pontoonpb.Descriptor
-	16, // 78: pontoonpb.PlacementReply.settings:type_name -> pontoonpb.SettingRecord
-	41, // 79: pontoonpb.PlacementReply.plan:type_name -> pontoonpb.PlanReply
-	10, // 80: pontoonpb.PlacementReply.jobs:type_name -> pontoonpb.JobRecord
-	60, // 81: pontoonpb.PlacementReply.auth:type_name -> pontoonpb.AuthDelta
-	61, // 82: pontoonpb.PlacementReply.auth_error:type_name -> pontoonpb.Error
-	62, // 83: pontoonpb.PlacementReply.auth_changes:type_name -> pontoonpb.AuthChange
-	34, // 84: pontoonpb.PlacementReply.quotas:type_name -> pontoonpb.QuotaState
-	49, // 85: pontoonpb.PlacementReply.listing:type_name -> pontoonpb.ReplicaListing
-	55, // 86: pontoonpb.PlacementReply.divide:type_name -> pontoonpb.PlacementReply.DivideEntry
-	87, // [87:87] is the sub-list for method output_type
-	87, // [87:87] is the sub-list for method input_type
-	87, // [87:87] is the sub-list for extension type_name
-	87, // [87:87] is the sub-list for extension extendee
-	0,  // [0:87] is the sub-list for field type_name
+	47, // 67: pontoonpb.PlanReply.stuck:type_name -> pontoonpb.PlanStep
+	42, // 68: pontoonpb.PlanReply.repairs:type_name -> pontoonpb.Repairs
+	43, // 69: pontoonpb.PlanReply.fault_tolerance:type_name -> pontoonpb.FaultTolerance
+	43, // 70: pontoonpb.PlanReply.fault_tolerance_after:type_name -> pontoonpb.FaultTolerance
+	46, // 71: pontoonpb.PlanReply.rebalancing:type_name -> pontoonpb.Rebalancing
+	45, // 72: pontoonpb.FaultTolerance.domains:type_name -> pontoonpb.DomainTolerance
+	44, // 73: pontoonpb.FaultTolerance.rules:type_name -> pontoonpb.RuleTolerance
+	43, // 74: pontoonpb.RuleTolerance.tolerance:type_name -> pontoonpb.FaultTolerance
+	8,  // 75: pontoonpb.NodeStanding.node:type_name -> pontoonpb.NodeRecord
+	60, // 76: pontoonpb.BookQuery.spans:type_name -> pontoonpb.KeySpan
+	8,  // 77: pontoonpb.PlacementReply.nodes:type_name -> pontoonpb.NodeRecord
+	57, // 78: pontoonpb.PlacementReply.ranges:type_name -> pontoonpb.Descriptor
+	16, // 79: pontoonpb.PlacementReply.settings:type_name -> pontoonpb.SettingRecord
+	41, // 80: pontoonpb.PlacementReply.plan:type_name -> pontoonpb.PlanReply
+	10, // 81: pontoonpb.PlacementReply.jobs:type_name -> pontoonpb.JobRecord
+	61, // 82: pontoonpb.PlacementReply.auth:type_name -> pontoonpb.AuthDelta
+	62, // 83: pontoonpb.PlacementReply.auth_error:type_name -> pontoonpb.Error
+	63, // 84: pontoonpb.PlacementReply.auth_changes:type_name -> pontoonpb.AuthChange
+	34, // 85: pontoonpb.PlacementReply.quotas:type_name -> pontoonpb.QuotaState
+	50, // 86: pontoonpb.PlacementReply.listing:type_name -> pontoonpb.ReplicaListing
+	56, // 87: pontoonpb.PlacementReply.divide:type_name -> pontoonpb.PlacementReply.DivideEntry
+	88, // [88:88] is the sub-list for method output_type
+	88, // [88:88] is the sub-list for method input_type
+	88, // [88:88] is the sub-list for extension type_name
+	88, // [88:88] is the sub-list for extension extendee
+	0,  // [0:88] is the sub-list for field type_name
 }
 
 func init() { file_placement_proto_init() }
@@ -6143,7 +6238,7 @@ func file_placement_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_placement_proto_rawDesc), len(file_placement_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   54,
+			NumMessages:   55,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
