@@ -6,6 +6,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/breaker"
 	"github.com/pontoon-kv/pontoon/internal/budget"
+	"github.com/pontoon-kv/pontoon/internal/leaseowner"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/prometheus/client_golang/prometheus"
@@ -83,6 +84,7 @@ type Revoker interface {
 type Granted struct {
 	ID, TTL  int64 // TTL is in seconds
 	Revision ids.Revision
+	Owner    leaseowner.Owner
 }
 
 // Status is a lease as its record's range sees it.

@@ -81,6 +81,7 @@ type LeaseRecord struct {
 	Ttl           int64                  `protobuf:"varint,3,opt,name=ttl,proto3" json:"ttl,omitempty"`               // seconds
 	Revoking      bool                   `protobuf:"varint,4,opt,name=revoking,proto3" json:"revoking,omitempty"`     // it takes no keys and is not kept alive any more
 	Checkpoint    int64                  `protobuf:"varint,5,opt,name=checkpoint,proto3" json:"checkpoint,omitempty"` // seconds that were left at the last checkpoint; 0: none since the last renewal
+	Owner         *LeaseOwner            `protobuf:"bytes,6,opt,name=owner,proto3" json:"owner,omitempty"`            // not set if it was granted without authentication, or before finish-upgrade
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -150,6 +151,127 @@ func (x *LeaseRecord) GetCheckpoint() int64 {
 	return 0
 }
 
+func (x *LeaseRecord) GetOwner() *LeaseOwner {
+	if x != nil {
+		return x.Owner
+	}
+	return nil
+}
+
+// LeaseOwner is the user that a lease was granted to, with its namespace at that time. Either may be empty.
+type LeaseOwner struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	User          string                 `protobuf:"bytes,1,opt,name=user,proto3" json:"user,omitempty"`
+	Namespace     []byte                 `protobuf:"bytes,2,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LeaseOwner) Reset() {
+	*x = LeaseOwner{}
+	mi := &file_leases_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LeaseOwner) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LeaseOwner) ProtoMessage() {}
+
+func (x *LeaseOwner) ProtoReflect() protoreflect.Message {
+	mi := &file_leases_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LeaseOwner.ProtoReflect.Descriptor instead.
+func (*LeaseOwner) Descriptor() ([]byte, []int) {
+	return file_leases_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *LeaseOwner) GetUser() string {
+	if x != nil {
+		return x.User
+	}
+	return ""
+}
+
+func (x *LeaseOwner) GetNamespace() []byte {
+	if x != nil {
+		return x.Namespace
+	}
+	return nil
+}
+
+// LeaseFilter selects leases by their owners. A request treats all others as missing. The empty filter selects all.
+type LeaseFilter struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	User          string                 `protobuf:"bytes,1,opt,name=user,proto3" json:"user,omitempty"` // empty: any
+	ByNamespace   bool                   `protobuf:"varint,2,opt,name=by_namespace,json=byNamespace,proto3" json:"by_namespace,omitempty"`
+	Namespace     []byte                 `protobuf:"bytes,3,opt,name=namespace,proto3" json:"namespace,omitempty"` // with by_namespace; empty selects the leases outside all namespaces
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LeaseFilter) Reset() {
+	*x = LeaseFilter{}
+	mi := &file_leases_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LeaseFilter) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LeaseFilter) ProtoMessage() {}
+
+func (x *LeaseFilter) ProtoReflect() protoreflect.Message {
+	mi := &file_leases_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LeaseFilter.ProtoReflect.Descriptor instead.
+func (*LeaseFilter) Descriptor() ([]byte, []int) {
+	return file_leases_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *LeaseFilter) GetUser() string {
+	if x != nil {
+		return x.User
+	}
+	return ""
+}
+
+func (x *LeaseFilter) GetByNamespace() bool {
+	if x != nil {
+		return x.ByNamespace
+	}
+	return false
+}
+
+func (x *LeaseFilter) GetNamespace() []byte {
+	if x != nil {
+		return x.Namespace
+	}
+	return nil
+}
+
 // LeaseKey is the value of an index entry: the key that it belongs to is attached to this lease.
 type LeaseKey struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -161,7 +283,7 @@ type LeaseKey struct {
 
 func (x *LeaseKey) Reset() {
 	*x = LeaseKey{}
-	mi := &file_leases_proto_msgTypes[1]
+	mi := &file_leases_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -173,7 +295,7 @@ func (x *LeaseKey) String() string {
 func (*LeaseKey) ProtoMessage() {}
 
 func (x *LeaseKey) ProtoReflect() protoreflect.Message {
-	mi := &file_leases_proto_msgTypes[1]
+	mi := &file_leases_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -186,7 +308,7 @@ func (x *LeaseKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeaseKey.ProtoReflect.Descriptor instead.
 func (*LeaseKey) Descriptor() ([]byte, []int) {
-	return file_leases_proto_rawDescGZIP(), []int{1}
+	return file_leases_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *LeaseKey) GetId() int64 {
@@ -216,7 +338,7 @@ type LeaseRegistration struct {
 
 func (x *LeaseRegistration) Reset() {
 	*x = LeaseRegistration{}
-	mi := &file_leases_proto_msgTypes[2]
+	mi := &file_leases_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -228,7 +350,7 @@ func (x *LeaseRegistration) String() string {
 func (*LeaseRegistration) ProtoMessage() {}
 
 func (x *LeaseRegistration) ProtoReflect() protoreflect.Message {
-	mi := &file_leases_proto_msgTypes[2]
+	mi := &file_leases_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -241,7 +363,7 @@ func (x *LeaseRegistration) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeaseRegistration.ProtoReflect.Descriptor instead.
 func (*LeaseRegistration) Descriptor() ([]byte, []int) {
-	return file_leases_proto_rawDescGZIP(), []int{2}
+	return file_leases_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *LeaseRegistration) GetId() int64 {
@@ -271,13 +393,14 @@ type GrantLeaseRequest struct {
 	Incarnation   uint64                 `protobuf:"fixed64,2,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
 	Ttl           int64                  `protobuf:"varint,3,opt,name=ttl,proto3" json:"ttl,omitempty"`
 	ShortenOnly   bool                   `protobuf:"varint,4,opt,name=shorten_only,json=shortenOnly,proto3" json:"shorten_only,omitempty"` // lower the TTL of this incarnation, but do not grant it again if it has ended
+	Owner         *LeaseOwner            `protobuf:"bytes,5,opt,name=owner,proto3" json:"owner,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *GrantLeaseRequest) Reset() {
 	*x = GrantLeaseRequest{}
-	mi := &file_leases_proto_msgTypes[3]
+	mi := &file_leases_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -289,7 +412,7 @@ func (x *GrantLeaseRequest) String() string {
 func (*GrantLeaseRequest) ProtoMessage() {}
 
 func (x *GrantLeaseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_leases_proto_msgTypes[3]
+	mi := &file_leases_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -302,7 +425,7 @@ func (x *GrantLeaseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GrantLeaseRequest.ProtoReflect.Descriptor instead.
 func (*GrantLeaseRequest) Descriptor() ([]byte, []int) {
-	return file_leases_proto_rawDescGZIP(), []int{3}
+	return file_leases_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *GrantLeaseRequest) GetId() int64 {
@@ -333,19 +456,27 @@ func (x *GrantLeaseRequest) GetShortenOnly() bool {
 	return false
 }
 
+func (x *GrantLeaseRequest) GetOwner() *LeaseOwner {
+	if x != nil {
+		return x.Owner
+	}
+	return nil
+}
+
 type GrantLeaseReply struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// exists: another lease has this id, and nothing was done. The same one, by its incarnation, was granted by an attempt whose
 	// answer was lost: that is no error.
 	Exists        bool  `protobuf:"varint,1,opt,name=exists,proto3" json:"exists,omitempty"`
 	Revision      int64 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
+	Quota         int64 `protobuf:"varint,3,opt,name=quota,proto3" json:"quota,omitempty"` // if set, nothing was done, because the owner has reached this limit
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *GrantLeaseReply) Reset() {
 	*x = GrantLeaseReply{}
-	mi := &file_leases_proto_msgTypes[4]
+	mi := &file_leases_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -357,7 +488,7 @@ func (x *GrantLeaseReply) String() string {
 func (*GrantLeaseReply) ProtoMessage() {}
 
 func (x *GrantLeaseReply) ProtoReflect() protoreflect.Message {
-	mi := &file_leases_proto_msgTypes[4]
+	mi := &file_leases_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -370,7 +501,7 @@ func (x *GrantLeaseReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GrantLeaseReply.ProtoReflect.Descriptor instead.
 func (*GrantLeaseReply) Descriptor() ([]byte, []int) {
-	return file_leases_proto_rawDescGZIP(), []int{4}
+	return file_leases_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *GrantLeaseReply) GetExists() bool {
@@ -387,6 +518,13 @@ func (x *GrantLeaseReply) GetRevision() int64 {
 	return 0
 }
 
+func (x *GrantLeaseReply) GetQuota() int64 {
+	if x != nil {
+		return x.Quota
+	}
+	return 0
+}
+
 // RegisterSpanRequest enters a span into the record of a lease, before a range attaches keys in it.
 type RegisterSpanRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -398,7 +536,7 @@ type RegisterSpanRequest struct {
 
 func (x *RegisterSpanRequest) Reset() {
 	*x = RegisterSpanRequest{}
-	mi := &file_leases_proto_msgTypes[5]
+	mi := &file_leases_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -410,7 +548,7 @@ func (x *RegisterSpanRequest) String() string {
 func (*RegisterSpanRequest) ProtoMessage() {}
 
 func (x *RegisterSpanRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_leases_proto_msgTypes[5]
+	mi := &file_leases_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -423,7 +561,7 @@ func (x *RegisterSpanRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegisterSpanRequest.ProtoReflect.Descriptor instead.
 func (*RegisterSpanRequest) Descriptor() ([]byte, []int) {
-	return file_leases_proto_rawDescGZIP(), []int{5}
+	return file_leases_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *RegisterSpanRequest) GetId() int64 {
@@ -450,7 +588,7 @@ type RegisterSpanReply struct {
 
 func (x *RegisterSpanReply) Reset() {
 	*x = RegisterSpanReply{}
-	mi := &file_leases_proto_msgTypes[6]
+	mi := &file_leases_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -462,7 +600,7 @@ func (x *RegisterSpanReply) String() string {
 func (*RegisterSpanReply) ProtoMessage() {}
 
 func (x *RegisterSpanReply) ProtoReflect() protoreflect.Message {
-	mi := &file_leases_proto_msgTypes[6]
+	mi := &file_leases_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -475,7 +613,7 @@ func (x *RegisterSpanReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RegisterSpanReply.ProtoReflect.Descriptor instead.
 func (*RegisterSpanReply) Descriptor() ([]byte, []int) {
-	return file_leases_proto_rawDescGZIP(), []int{6}
+	return file_leases_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *RegisterSpanReply) GetState() LeaseState {
@@ -503,7 +641,7 @@ type LeaseBatchRequest struct {
 
 func (x *LeaseBatchRequest) Reset() {
 	*x = LeaseBatchRequest{}
-	mi := &file_leases_proto_msgTypes[7]
+	mi := &file_leases_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -515,7 +653,7 @@ func (x *LeaseBatchRequest) String() string {
 func (*LeaseBatchRequest) ProtoMessage() {}
 
 func (x *LeaseBatchRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_leases_proto_msgTypes[7]
+	mi := &file_leases_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -528,7 +666,7 @@ func (x *LeaseBatchRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeaseBatchRequest.ProtoReflect.Descriptor instead.
 func (*LeaseBatchRequest) Descriptor() ([]byte, []int) {
-	return file_leases_proto_rawDescGZIP(), []int{7}
+	return file_leases_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *LeaseBatchRequest) GetGrants() []*GrantLeaseRequest {
@@ -556,7 +694,7 @@ type LeaseBatchReply struct {
 
 func (x *LeaseBatchReply) Reset() {
 	*x = LeaseBatchReply{}
-	mi := &file_leases_proto_msgTypes[8]
+	mi := &file_leases_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -568,7 +706,7 @@ func (x *LeaseBatchReply) String() string {
 func (*LeaseBatchReply) ProtoMessage() {}
 
 func (x *LeaseBatchReply) ProtoReflect() protoreflect.Message {
-	mi := &file_leases_proto_msgTypes[8]
+	mi := &file_leases_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -581,7 +719,7 @@ func (x *LeaseBatchReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeaseBatchReply.ProtoReflect.Descriptor instead.
 func (*LeaseBatchReply) Descriptor() ([]byte, []int) {
-	return file_leases_proto_rawDescGZIP(), []int{8}
+	return file_leases_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *LeaseBatchReply) GetGrants() []*GrantLeaseReply {
@@ -605,15 +743,16 @@ type MarkLeaseRequest struct {
 	Incarnation uint64                 `protobuf:"fixed64,2,opt,name=incarnation,proto3" json:"incarnation,omitempty"` // 0: whichever there is
 	Expired     bool                   `protobuf:"varint,3,opt,name=expired,proto3" json:"expired,omitempty"`          // only if its time is up
 	// checked: only if the record names no span that is not in one of these. For all keys in these, the client has permission.
-	Checked       bool       `protobuf:"varint,4,opt,name=checked,proto3" json:"checked,omitempty"`
-	Spans         []*KeySpan `protobuf:"bytes,5,rep,name=spans,proto3" json:"spans,omitempty"`
+	Checked       bool         `protobuf:"varint,4,opt,name=checked,proto3" json:"checked,omitempty"`
+	Spans         []*KeySpan   `protobuf:"bytes,5,rep,name=spans,proto3" json:"spans,omitempty"`
+	Filter        *LeaseFilter `protobuf:"bytes,6,opt,name=filter,proto3" json:"filter,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *MarkLeaseRequest) Reset() {
 	*x = MarkLeaseRequest{}
-	mi := &file_leases_proto_msgTypes[9]
+	mi := &file_leases_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -625,7 +764,7 @@ func (x *MarkLeaseRequest) String() string {
 func (*MarkLeaseRequest) ProtoMessage() {}
 
 func (x *MarkLeaseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_leases_proto_msgTypes[9]
+	mi := &file_leases_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -638,7 +777,7 @@ func (x *MarkLeaseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MarkLeaseRequest.ProtoReflect.Descriptor instead.
 func (*MarkLeaseRequest) Descriptor() ([]byte, []int) {
-	return file_leases_proto_rawDescGZIP(), []int{9}
+	return file_leases_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *MarkLeaseRequest) GetId() int64 {
@@ -676,6 +815,13 @@ func (x *MarkLeaseRequest) GetSpans() []*KeySpan {
 	return nil
 }
 
+func (x *MarkLeaseRequest) GetFilter() *LeaseFilter {
+	if x != nil {
+		return x.Filter
+	}
+	return nil
+}
+
 type MarkLeaseReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	State         LeaseState             `protobuf:"varint,1,opt,name=state,proto3,enum=pontoonpb.LeaseState" json:"state,omitempty"` // ALIVE: its time is not up
@@ -690,7 +836,7 @@ type MarkLeaseReply struct {
 
 func (x *MarkLeaseReply) Reset() {
 	*x = MarkLeaseReply{}
-	mi := &file_leases_proto_msgTypes[10]
+	mi := &file_leases_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -702,7 +848,7 @@ func (x *MarkLeaseReply) String() string {
 func (*MarkLeaseReply) ProtoMessage() {}
 
 func (x *MarkLeaseReply) ProtoReflect() protoreflect.Message {
-	mi := &file_leases_proto_msgTypes[10]
+	mi := &file_leases_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -715,7 +861,7 @@ func (x *MarkLeaseReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MarkLeaseReply.ProtoReflect.Descriptor instead.
 func (*MarkLeaseReply) Descriptor() ([]byte, []int) {
-	return file_leases_proto_rawDescGZIP(), []int{10}
+	return file_leases_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *MarkLeaseReply) GetState() LeaseState {
@@ -771,7 +917,7 @@ type DropLeaseRequest struct {
 
 func (x *DropLeaseRequest) Reset() {
 	*x = DropLeaseRequest{}
-	mi := &file_leases_proto_msgTypes[11]
+	mi := &file_leases_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -783,7 +929,7 @@ func (x *DropLeaseRequest) String() string {
 func (*DropLeaseRequest) ProtoMessage() {}
 
 func (x *DropLeaseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_leases_proto_msgTypes[11]
+	mi := &file_leases_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -796,7 +942,7 @@ func (x *DropLeaseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropLeaseRequest.ProtoReflect.Descriptor instead.
 func (*DropLeaseRequest) Descriptor() ([]byte, []int) {
-	return file_leases_proto_rawDescGZIP(), []int{11}
+	return file_leases_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *DropLeaseRequest) GetId() int64 {
@@ -822,7 +968,7 @@ type DropLeaseReply struct {
 
 func (x *DropLeaseReply) Reset() {
 	*x = DropLeaseReply{}
-	mi := &file_leases_proto_msgTypes[12]
+	mi := &file_leases_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -834,7 +980,7 @@ func (x *DropLeaseReply) String() string {
 func (*DropLeaseReply) ProtoMessage() {}
 
 func (x *DropLeaseReply) ProtoReflect() protoreflect.Message {
-	mi := &file_leases_proto_msgTypes[12]
+	mi := &file_leases_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -847,7 +993,7 @@ func (x *DropLeaseReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DropLeaseReply.ProtoReflect.Descriptor instead.
 func (*DropLeaseReply) Descriptor() ([]byte, []int) {
-	return file_leases_proto_rawDescGZIP(), []int{12}
+	return file_leases_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *DropLeaseReply) GetRevision() int64 {
@@ -861,13 +1007,14 @@ func (x *DropLeaseReply) GetRevision() int64 {
 type RenewLeasesRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Ids           []int64                `protobuf:"varint,1,rep,packed,name=ids,proto3" json:"ids,omitempty"`
+	Filters       []*LeaseFilter         `protobuf:"bytes,2,rep,name=filters,proto3" json:"filters,omitempty"` // empty, or one for each id
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *RenewLeasesRequest) Reset() {
 	*x = RenewLeasesRequest{}
-	mi := &file_leases_proto_msgTypes[13]
+	mi := &file_leases_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -879,7 +1026,7 @@ func (x *RenewLeasesRequest) String() string {
 func (*RenewLeasesRequest) ProtoMessage() {}
 
 func (x *RenewLeasesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_leases_proto_msgTypes[13]
+	mi := &file_leases_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -892,12 +1039,19 @@ func (x *RenewLeasesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewLeasesRequest.ProtoReflect.Descriptor instead.
 func (*RenewLeasesRequest) Descriptor() ([]byte, []int) {
-	return file_leases_proto_rawDescGZIP(), []int{13}
+	return file_leases_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *RenewLeasesRequest) GetIds() []int64 {
 	if x != nil {
 		return x.Ids
+	}
+	return nil
+}
+
+func (x *RenewLeasesRequest) GetFilters() []*LeaseFilter {
+	if x != nil {
+		return x.Filters
 	}
 	return nil
 }
@@ -912,7 +1066,7 @@ type RenewLeasesReply struct {
 
 func (x *RenewLeasesReply) Reset() {
 	*x = RenewLeasesReply{}
-	mi := &file_leases_proto_msgTypes[14]
+	mi := &file_leases_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -924,7 +1078,7 @@ func (x *RenewLeasesReply) String() string {
 func (*RenewLeasesReply) ProtoMessage() {}
 
 func (x *RenewLeasesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_leases_proto_msgTypes[14]
+	mi := &file_leases_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -937,7 +1091,7 @@ func (x *RenewLeasesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewLeasesReply.ProtoReflect.Descriptor instead.
 func (*RenewLeasesReply) Descriptor() ([]byte, []int) {
-	return file_leases_proto_rawDescGZIP(), []int{14}
+	return file_leases_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *RenewLeasesReply) GetLeases() []*RenewedLease {
@@ -964,7 +1118,7 @@ type RenewedLease struct {
 
 func (x *RenewedLease) Reset() {
 	*x = RenewedLease{}
-	mi := &file_leases_proto_msgTypes[15]
+	mi := &file_leases_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -976,7 +1130,7 @@ func (x *RenewedLease) String() string {
 func (*RenewedLease) ProtoMessage() {}
 
 func (x *RenewedLease) ProtoReflect() protoreflect.Message {
-	mi := &file_leases_proto_msgTypes[15]
+	mi := &file_leases_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -989,7 +1143,7 @@ func (x *RenewedLease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewedLease.ProtoReflect.Descriptor instead.
 func (*RenewedLease) Descriptor() ([]byte, []int) {
-	return file_leases_proto_rawDescGZIP(), []int{15}
+	return file_leases_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *RenewedLease) GetState() LeaseState {
@@ -1016,7 +1170,7 @@ type LookupLeaseRequest struct {
 
 func (x *LookupLeaseRequest) Reset() {
 	*x = LookupLeaseRequest{}
-	mi := &file_leases_proto_msgTypes[16]
+	mi := &file_leases_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1028,7 +1182,7 @@ func (x *LookupLeaseRequest) String() string {
 func (*LookupLeaseRequest) ProtoMessage() {}
 
 func (x *LookupLeaseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_leases_proto_msgTypes[16]
+	mi := &file_leases_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1041,7 +1195,7 @@ func (x *LookupLeaseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LookupLeaseRequest.ProtoReflect.Descriptor instead.
 func (*LookupLeaseRequest) Descriptor() ([]byte, []int) {
-	return file_leases_proto_rawDescGZIP(), []int{16}
+	return file_leases_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *LookupLeaseRequest) GetId() int64 {
@@ -1067,14 +1221,15 @@ type LookupLeaseReply struct {
 	Spans       []*KeySpan             `protobuf:"bytes,5,rep,name=spans,proto3" json:"spans,omitempty"`
 	Revision    int64                  `protobuf:"varint,6,opt,name=revision,proto3" json:"revision,omitempty"`
 	// timer_pending: the previous leader may still hand over the remaining time, so remaining_ms is not set.
-	TimerPending  bool `protobuf:"varint,7,opt,name=timer_pending,json=timerPending,proto3" json:"timer_pending,omitempty"`
+	TimerPending  bool        `protobuf:"varint,7,opt,name=timer_pending,json=timerPending,proto3" json:"timer_pending,omitempty"`
+	Owner         *LeaseOwner `protobuf:"bytes,8,opt,name=owner,proto3" json:"owner,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *LookupLeaseReply) Reset() {
 	*x = LookupLeaseReply{}
-	mi := &file_leases_proto_msgTypes[17]
+	mi := &file_leases_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1086,7 +1241,7 @@ func (x *LookupLeaseReply) String() string {
 func (*LookupLeaseReply) ProtoMessage() {}
 
 func (x *LookupLeaseReply) ProtoReflect() protoreflect.Message {
-	mi := &file_leases_proto_msgTypes[17]
+	mi := &file_leases_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1099,7 +1254,7 @@ func (x *LookupLeaseReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LookupLeaseReply.ProtoReflect.Descriptor instead.
 func (*LookupLeaseReply) Descriptor() ([]byte, []int) {
-	return file_leases_proto_rawDescGZIP(), []int{17}
+	return file_leases_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *LookupLeaseReply) GetState() LeaseState {
@@ -1151,18 +1306,27 @@ func (x *LookupLeaseReply) GetTimerPending() bool {
 	return false
 }
 
+func (x *LookupLeaseReply) GetOwner() *LeaseOwner {
+	if x != nil {
+		return x.Owner
+	}
+	return nil
+}
+
 type ListLeasesRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Span          *KeySpan               `protobuf:"bytes,1,opt,name=span,proto3" json:"span,omitempty"`    // of system keys, within one range
 	Limit         int64                  `protobuf:"varint,2,opt,name=limit,proto3" json:"limit,omitempty"` // of ids; 0: none
 	Spans         bool                   `protobuf:"varint,3,opt,name=spans,proto3" json:"spans,omitempty"` // the answer has them
+	Filter        *LeaseFilter           `protobuf:"bytes,4,opt,name=filter,proto3" json:"filter,omitempty"`
+	Owners        bool                   `protobuf:"varint,5,opt,name=owners,proto3" json:"owners,omitempty"` // the reply has them
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ListLeasesRequest) Reset() {
 	*x = ListLeasesRequest{}
-	mi := &file_leases_proto_msgTypes[18]
+	mi := &file_leases_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1174,7 +1338,7 @@ func (x *ListLeasesRequest) String() string {
 func (*ListLeasesRequest) ProtoMessage() {}
 
 func (x *ListLeasesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_leases_proto_msgTypes[18]
+	mi := &file_leases_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1187,7 +1351,7 @@ func (x *ListLeasesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListLeasesRequest.ProtoReflect.Descriptor instead.
 func (*ListLeasesRequest) Descriptor() ([]byte, []int) {
-	return file_leases_proto_rawDescGZIP(), []int{18}
+	return file_leases_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *ListLeasesRequest) GetSpan() *KeySpan {
@@ -1211,6 +1375,20 @@ func (x *ListLeasesRequest) GetSpans() bool {
 	return false
 }
 
+func (x *ListLeasesRequest) GetFilter() *LeaseFilter {
+	if x != nil {
+		return x.Filter
+	}
+	return nil
+}
+
+func (x *ListLeasesRequest) GetOwners() bool {
+	if x != nil {
+		return x.Owners
+	}
+	return false
+}
+
 type ListLeasesReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Ids           []int64                `protobuf:"varint,1,rep,packed,name=ids,proto3" json:"ids,omitempty"` // in key order
@@ -1220,13 +1398,14 @@ type ListLeasesReply struct {
 	Spans         []*KeySpan             `protobuf:"bytes,5,rep,name=spans,proto3" json:"spans,omitempty"`                                        // together they have all keys of these leases
 	Revoking      []int64                `protobuf:"varint,20,rep,packed,name=revoking,proto3" json:"revoking,omitempty"`                         // those of ids whose records are marked
 	RemainingNs   []int64                `protobuf:"varint,6,rep,packed,name=remaining_ns,json=remainingNs,proto3" json:"remaining_ns,omitempty"` // until expiry, one for each id; an older release sends none
+	Owners        []*LeaseOwner          `protobuf:"bytes,7,rep,name=owners,proto3" json:"owners,omitempty"`                                      // on request, one for each id; release 0.4.0 sends none
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ListLeasesReply) Reset() {
 	*x = ListLeasesReply{}
-	mi := &file_leases_proto_msgTypes[19]
+	mi := &file_leases_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1238,7 +1417,7 @@ func (x *ListLeasesReply) String() string {
 func (*ListLeasesReply) ProtoMessage() {}
 
 func (x *ListLeasesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_leases_proto_msgTypes[19]
+	mi := &file_leases_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1251,7 +1430,7 @@ func (x *ListLeasesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListLeasesReply.ProtoReflect.Descriptor instead.
 func (*ListLeasesReply) Descriptor() ([]byte, []int) {
-	return file_leases_proto_rawDescGZIP(), []int{19}
+	return file_leases_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *ListLeasesReply) GetIds() []int64 {
@@ -1303,6 +1482,13 @@ func (x *ListLeasesReply) GetRemainingNs() []int64 {
 	return nil
 }
 
+func (x *ListLeasesReply) GetOwners() []*LeaseOwner {
+	if x != nil {
+		return x.Owners
+	}
+	return nil
+}
+
 // LeaseTimersRequest passes the remaining TTLs of leases from a leader that has stopped serving them to the first leader that
 // serves them next. Any other leader ignores it.
 type LeaseTimersRequest struct {
@@ -1320,7 +1506,7 @@ type LeaseTimersRequest struct {
 
 func (x *LeaseTimersRequest) Reset() {
 	*x = LeaseTimersRequest{}
-	mi := &file_leases_proto_msgTypes[20]
+	mi := &file_leases_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1332,7 +1518,7 @@ func (x *LeaseTimersRequest) String() string {
 func (*LeaseTimersRequest) ProtoMessage() {}
 
 func (x *LeaseTimersRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_leases_proto_msgTypes[20]
+	mi := &file_leases_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1345,7 +1531,7 @@ func (x *LeaseTimersRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeaseTimersRequest.ProtoReflect.Descriptor instead.
 func (*LeaseTimersRequest) Descriptor() ([]byte, []int) {
-	return file_leases_proto_rawDescGZIP(), []int{20}
+	return file_leases_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *LeaseTimersRequest) GetRangeId() uint64 {
@@ -1405,7 +1591,7 @@ type LeaseTimersReply struct {
 
 func (x *LeaseTimersReply) Reset() {
 	*x = LeaseTimersReply{}
-	mi := &file_leases_proto_msgTypes[21]
+	mi := &file_leases_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1417,7 +1603,7 @@ func (x *LeaseTimersReply) String() string {
 func (*LeaseTimersReply) ProtoMessage() {}
 
 func (x *LeaseTimersReply) ProtoReflect() protoreflect.Message {
-	mi := &file_leases_proto_msgTypes[21]
+	mi := &file_leases_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1430,7 +1616,7 @@ func (x *LeaseTimersReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeaseTimersReply.ProtoReflect.Descriptor instead.
 func (*LeaseTimersReply) Descriptor() ([]byte, []int) {
-	return file_leases_proto_rawDescGZIP(), []int{21}
+	return file_leases_proto_rawDescGZIP(), []int{23}
 }
 
 // CheckpointLeasesRequest writes the remaining TTLs of leases to their records. A leader sends it only to itself.
@@ -1443,7 +1629,7 @@ type CheckpointLeasesRequest struct {
 
 func (x *CheckpointLeasesRequest) Reset() {
 	*x = CheckpointLeasesRequest{}
-	mi := &file_leases_proto_msgTypes[22]
+	mi := &file_leases_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1455,7 +1641,7 @@ func (x *CheckpointLeasesRequest) String() string {
 func (*CheckpointLeasesRequest) ProtoMessage() {}
 
 func (x *CheckpointLeasesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_leases_proto_msgTypes[22]
+	mi := &file_leases_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1468,7 +1654,7 @@ func (x *CheckpointLeasesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckpointLeasesRequest.ProtoReflect.Descriptor instead.
 func (*CheckpointLeasesRequest) Descriptor() ([]byte, []int) {
-	return file_leases_proto_rawDescGZIP(), []int{22}
+	return file_leases_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *CheckpointLeasesRequest) GetIds() []int64 {
@@ -1490,7 +1676,7 @@ type LeaseKeysRequest struct {
 
 func (x *LeaseKeysRequest) Reset() {
 	*x = LeaseKeysRequest{}
-	mi := &file_leases_proto_msgTypes[23]
+	mi := &file_leases_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1502,7 +1688,7 @@ func (x *LeaseKeysRequest) String() string {
 func (*LeaseKeysRequest) ProtoMessage() {}
 
 func (x *LeaseKeysRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_leases_proto_msgTypes[23]
+	mi := &file_leases_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1515,7 +1701,7 @@ func (x *LeaseKeysRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeaseKeysRequest.ProtoReflect.Descriptor instead.
 func (*LeaseKeysRequest) Descriptor() ([]byte, []int) {
-	return file_leases_proto_rawDescGZIP(), []int{23}
+	return file_leases_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *LeaseKeysRequest) GetId() int64 {
@@ -1557,7 +1743,7 @@ type LeaseKeysReply struct {
 
 func (x *LeaseKeysReply) Reset() {
 	*x = LeaseKeysReply{}
-	mi := &file_leases_proto_msgTypes[24]
+	mi := &file_leases_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1569,7 +1755,7 @@ func (x *LeaseKeysReply) String() string {
 func (*LeaseKeysReply) ProtoMessage() {}
 
 func (x *LeaseKeysReply) ProtoReflect() protoreflect.Message {
-	mi := &file_leases_proto_msgTypes[24]
+	mi := &file_leases_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1582,7 +1768,7 @@ func (x *LeaseKeysReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeaseKeysReply.ProtoReflect.Descriptor instead.
 func (*LeaseKeysReply) Descriptor() ([]byte, []int) {
-	return file_leases_proto_rawDescGZIP(), []int{24}
+	return file_leases_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *LeaseKeysReply) GetKeys() [][]byte {
@@ -1618,7 +1804,7 @@ type RevokeHereRequest struct {
 
 func (x *RevokeHereRequest) Reset() {
 	*x = RevokeHereRequest{}
-	mi := &file_leases_proto_msgTypes[25]
+	mi := &file_leases_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1630,7 +1816,7 @@ func (x *RevokeHereRequest) String() string {
 func (*RevokeHereRequest) ProtoMessage() {}
 
 func (x *RevokeHereRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_leases_proto_msgTypes[25]
+	mi := &file_leases_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1643,7 +1829,7 @@ func (x *RevokeHereRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeHereRequest.ProtoReflect.Descriptor instead.
 func (*RevokeHereRequest) Descriptor() ([]byte, []int) {
-	return file_leases_proto_rawDescGZIP(), []int{25}
+	return file_leases_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *RevokeHereRequest) GetId() int64 {
@@ -1678,7 +1864,7 @@ type RevokeHereReply struct {
 
 func (x *RevokeHereReply) Reset() {
 	*x = RevokeHereReply{}
-	mi := &file_leases_proto_msgTypes[26]
+	mi := &file_leases_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1690,7 +1876,7 @@ func (x *RevokeHereReply) String() string {
 func (*RevokeHereReply) ProtoMessage() {}
 
 func (x *RevokeHereReply) ProtoReflect() protoreflect.Message {
-	mi := &file_leases_proto_msgTypes[26]
+	mi := &file_leases_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1703,7 +1889,7 @@ func (x *RevokeHereReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeHereReply.ProtoReflect.Descriptor instead.
 func (*RevokeHereReply) Descriptor() ([]byte, []int) {
-	return file_leases_proto_rawDescGZIP(), []int{26}
+	return file_leases_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *RevokeHereReply) GetRevision() int64 {
@@ -1737,7 +1923,7 @@ type AttachRequest struct {
 
 func (x *AttachRequest) Reset() {
 	*x = AttachRequest{}
-	mi := &file_leases_proto_msgTypes[27]
+	mi := &file_leases_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1749,7 +1935,7 @@ func (x *AttachRequest) String() string {
 func (*AttachRequest) ProtoMessage() {}
 
 func (x *AttachRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_leases_proto_msgTypes[27]
+	mi := &file_leases_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1762,7 +1948,7 @@ func (x *AttachRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AttachRequest.ProtoReflect.Descriptor instead.
 func (*AttachRequest) Descriptor() ([]byte, []int) {
-	return file_leases_proto_rawDescGZIP(), []int{27}
+	return file_leases_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *AttachRequest) GetRegistration() *LeaseRegistration {
@@ -1782,7 +1968,7 @@ type LeaseSpansRequest struct {
 
 func (x *LeaseSpansRequest) Reset() {
 	*x = LeaseSpansRequest{}
-	mi := &file_leases_proto_msgTypes[28]
+	mi := &file_leases_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1794,7 +1980,7 @@ func (x *LeaseSpansRequest) String() string {
 func (*LeaseSpansRequest) ProtoMessage() {}
 
 func (x *LeaseSpansRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_leases_proto_msgTypes[28]
+	mi := &file_leases_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1807,7 +1993,7 @@ func (x *LeaseSpansRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeaseSpansRequest.ProtoReflect.Descriptor instead.
 func (*LeaseSpansRequest) Descriptor() ([]byte, []int) {
-	return file_leases_proto_rawDescGZIP(), []int{28}
+	return file_leases_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *LeaseSpansRequest) GetSpan() *KeySpan {
@@ -1828,7 +2014,7 @@ type LeaseSpansReply struct {
 
 func (x *LeaseSpansReply) Reset() {
 	*x = LeaseSpansReply{}
-	mi := &file_leases_proto_msgTypes[29]
+	mi := &file_leases_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1840,7 +2026,7 @@ func (x *LeaseSpansReply) String() string {
 func (*LeaseSpansReply) ProtoMessage() {}
 
 func (x *LeaseSpansReply) ProtoReflect() protoreflect.Message {
-	mi := &file_leases_proto_msgTypes[29]
+	mi := &file_leases_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1853,7 +2039,7 @@ func (x *LeaseSpansReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeaseSpansReply.ProtoReflect.Descriptor instead.
 func (*LeaseSpansReply) Descriptor() ([]byte, []int) {
-	return file_leases_proto_rawDescGZIP(), []int{29}
+	return file_leases_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *LeaseSpansReply) GetToken() uint64 {
@@ -1889,7 +2075,7 @@ type TrimLeasesRequest struct {
 
 func (x *TrimLeasesRequest) Reset() {
 	*x = TrimLeasesRequest{}
-	mi := &file_leases_proto_msgTypes[30]
+	mi := &file_leases_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1901,7 +2087,7 @@ func (x *TrimLeasesRequest) String() string {
 func (*TrimLeasesRequest) ProtoMessage() {}
 
 func (x *TrimLeasesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_leases_proto_msgTypes[30]
+	mi := &file_leases_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1914,7 +2100,7 @@ func (x *TrimLeasesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TrimLeasesRequest.ProtoReflect.Descriptor instead.
 func (*TrimLeasesRequest) Descriptor() ([]byte, []int) {
-	return file_leases_proto_rawDescGZIP(), []int{30}
+	return file_leases_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *TrimLeasesRequest) GetSpan() *KeySpan {
@@ -1947,7 +2133,7 @@ type TrimLeasesReply struct {
 
 func (x *TrimLeasesReply) Reset() {
 	*x = TrimLeasesReply{}
-	mi := &file_leases_proto_msgTypes[31]
+	mi := &file_leases_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1959,7 +2145,7 @@ func (x *TrimLeasesReply) String() string {
 func (*TrimLeasesReply) ProtoMessage() {}
 
 func (x *TrimLeasesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_leases_proto_msgTypes[31]
+	mi := &file_leases_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1972,7 +2158,7 @@ func (x *TrimLeasesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TrimLeasesReply.ProtoReflect.Descriptor instead.
 func (*TrimLeasesReply) Descriptor() ([]byte, []int) {
-	return file_leases_proto_rawDescGZIP(), []int{31}
+	return file_leases_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *TrimLeasesReply) GetLeases() []*TrimmedLease {
@@ -1992,7 +2178,7 @@ type TrimmedLease struct {
 
 func (x *TrimmedLease) Reset() {
 	*x = TrimmedLease{}
-	mi := &file_leases_proto_msgTypes[32]
+	mi := &file_leases_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2004,7 +2190,7 @@ func (x *TrimmedLease) String() string {
 func (*TrimmedLease) ProtoMessage() {}
 
 func (x *TrimmedLease) ProtoReflect() protoreflect.Message {
-	mi := &file_leases_proto_msgTypes[32]
+	mi := &file_leases_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2017,7 +2203,7 @@ func (x *TrimmedLease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TrimmedLease.ProtoReflect.Descriptor instead.
 func (*TrimmedLease) Descriptor() ([]byte, []int) {
-	return file_leases_proto_rawDescGZIP(), []int{32}
+	return file_leases_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *TrimmedLease) GetInUse() bool {
@@ -2046,7 +2232,7 @@ type NarrowLeasesRequest struct {
 
 func (x *NarrowLeasesRequest) Reset() {
 	*x = NarrowLeasesRequest{}
-	mi := &file_leases_proto_msgTypes[33]
+	mi := &file_leases_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2058,7 +2244,7 @@ func (x *NarrowLeasesRequest) String() string {
 func (*NarrowLeasesRequest) ProtoMessage() {}
 
 func (x *NarrowLeasesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_leases_proto_msgTypes[33]
+	mi := &file_leases_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2071,7 +2257,7 @@ func (x *NarrowLeasesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NarrowLeasesRequest.ProtoReflect.Descriptor instead.
 func (*NarrowLeasesRequest) Descriptor() ([]byte, []int) {
-	return file_leases_proto_rawDescGZIP(), []int{33}
+	return file_leases_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *NarrowLeasesRequest) GetSpan() *KeySpan {
@@ -2105,7 +2291,7 @@ type NarrowedSpan struct {
 
 func (x *NarrowedSpan) Reset() {
 	*x = NarrowedSpan{}
-	mi := &file_leases_proto_msgTypes[34]
+	mi := &file_leases_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2117,7 +2303,7 @@ func (x *NarrowedSpan) String() string {
 func (*NarrowedSpan) ProtoMessage() {}
 
 func (x *NarrowedSpan) ProtoReflect() protoreflect.Message {
-	mi := &file_leases_proto_msgTypes[34]
+	mi := &file_leases_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2130,7 +2316,7 @@ func (x *NarrowedSpan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NarrowedSpan.ProtoReflect.Descriptor instead.
 func (*NarrowedSpan) Descriptor() ([]byte, []int) {
-	return file_leases_proto_rawDescGZIP(), []int{34}
+	return file_leases_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *NarrowedSpan) GetFrom() *LeaseRegistration {
@@ -2155,7 +2341,7 @@ type NarrowLeasesReply struct {
 
 func (x *NarrowLeasesReply) Reset() {
 	*x = NarrowLeasesReply{}
-	mi := &file_leases_proto_msgTypes[35]
+	mi := &file_leases_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2167,7 +2353,7 @@ func (x *NarrowLeasesReply) String() string {
 func (*NarrowLeasesReply) ProtoMessage() {}
 
 func (x *NarrowLeasesReply) ProtoReflect() protoreflect.Message {
-	mi := &file_leases_proto_msgTypes[35]
+	mi := &file_leases_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2180,14 +2366,14 @@ func (x *NarrowLeasesReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NarrowLeasesReply.ProtoReflect.Descriptor instead.
 func (*NarrowLeasesReply) Descriptor() ([]byte, []int) {
-	return file_leases_proto_rawDescGZIP(), []int{35}
+	return file_leases_proto_rawDescGZIP(), []int{37}
 }
 
 var File_leases_proto protoreflect.FileDescriptor
 
 const file_leases_proto_rawDesc = "" +
 	"\n" +
-	"\fleases.proto\x12\tpontoonpb\x1a\ttxn.proto\"\x8d\x01\n" +
+	"\fleases.proto\x12\tpontoonpb\x1a\ttxn.proto\"\xba\x01\n" +
 	"\vLeaseRecord\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x03R\x02id\x12 \n" +
 	"\vincarnation\x18\x02 \x01(\x06R\vincarnation\x12\x10\n" +
@@ -2195,22 +2381,33 @@ const file_leases_proto_rawDesc = "" +
 	"\brevoking\x18\x04 \x01(\bR\brevoking\x12\x1e\n" +
 	"\n" +
 	"checkpoint\x18\x05 \x01(\x03R\n" +
-	"checkpoint\"<\n" +
+	"checkpoint\x12+\n" +
+	"\x05owner\x18\x06 \x01(\v2\x15.pontoonpb.LeaseOwnerR\x05owner\">\n" +
+	"\n" +
+	"LeaseOwner\x12\x12\n" +
+	"\x04user\x18\x01 \x01(\tR\x04user\x12\x1c\n" +
+	"\tnamespace\x18\x02 \x01(\fR\tnamespace\"b\n" +
+	"\vLeaseFilter\x12\x12\n" +
+	"\x04user\x18\x01 \x01(\tR\x04user\x12!\n" +
+	"\fby_namespace\x18\x02 \x01(\bR\vbyNamespace\x12\x1c\n" +
+	"\tnamespace\x18\x03 \x01(\fR\tnamespace\"<\n" +
 	"\bLeaseKey\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x03R\x02id\x12 \n" +
 	"\vincarnation\x18\x02 \x01(\x06R\vincarnation\"m\n" +
 	"\x11LeaseRegistration\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x03R\x02id\x12 \n" +
 	"\vincarnation\x18\x02 \x01(\x06R\vincarnation\x12&\n" +
-	"\x04span\x18\x03 \x01(\v2\x12.pontoonpb.KeySpanR\x04span\"z\n" +
+	"\x04span\x18\x03 \x01(\v2\x12.pontoonpb.KeySpanR\x04span\"\xa7\x01\n" +
 	"\x11GrantLeaseRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x03R\x02id\x12 \n" +
 	"\vincarnation\x18\x02 \x01(\x06R\vincarnation\x12\x10\n" +
 	"\x03ttl\x18\x03 \x01(\x03R\x03ttl\x12!\n" +
-	"\fshorten_only\x18\x04 \x01(\bR\vshortenOnly\"E\n" +
+	"\fshorten_only\x18\x04 \x01(\bR\vshortenOnly\x12+\n" +
+	"\x05owner\x18\x05 \x01(\v2\x15.pontoonpb.LeaseOwnerR\x05owner\"[\n" +
 	"\x0fGrantLeaseReply\x12\x16\n" +
 	"\x06exists\x18\x01 \x01(\bR\x06exists\x12\x1a\n" +
-	"\brevision\x18\x02 \x01(\x03R\brevision\"M\n" +
+	"\brevision\x18\x02 \x01(\x03R\brevision\x12\x14\n" +
+	"\x05quota\x18\x03 \x01(\x03R\x05quota\"M\n" +
 	"\x13RegisterSpanRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x03R\x02id\x12&\n" +
 	"\x04span\x18\x02 \x01(\v2\x12.pontoonpb.KeySpanR\x04span\"b\n" +
@@ -2222,13 +2419,14 @@ const file_leases_proto_rawDesc = "" +
 	"\rregistrations\x18\x02 \x03(\v2\x1e.pontoonpb.RegisterSpanRequestR\rregistrations\"\x89\x01\n" +
 	"\x0fLeaseBatchReply\x122\n" +
 	"\x06grants\x18\x01 \x03(\v2\x1a.pontoonpb.GrantLeaseReplyR\x06grants\x12B\n" +
-	"\rregistrations\x18\x02 \x03(\v2\x1c.pontoonpb.RegisterSpanReplyR\rregistrations\"\xa2\x01\n" +
+	"\rregistrations\x18\x02 \x03(\v2\x1c.pontoonpb.RegisterSpanReplyR\rregistrations\"\xd2\x01\n" +
 	"\x10MarkLeaseRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x03R\x02id\x12 \n" +
 	"\vincarnation\x18\x02 \x01(\x06R\vincarnation\x12\x18\n" +
 	"\aexpired\x18\x03 \x01(\bR\aexpired\x12\x18\n" +
 	"\achecked\x18\x04 \x01(\bR\achecked\x12(\n" +
-	"\x05spans\x18\x05 \x03(\v2\x12.pontoonpb.KeySpanR\x05spans\"\xd9\x01\n" +
+	"\x05spans\x18\x05 \x03(\v2\x12.pontoonpb.KeySpanR\x05spans\x12.\n" +
+	"\x06filter\x18\x06 \x01(\v2\x16.pontoonpb.LeaseFilterR\x06filter\"\xd9\x01\n" +
 	"\x0eMarkLeaseReply\x12+\n" +
 	"\x05state\x18\x01 \x01(\x0e2\x15.pontoonpb.LeaseStateR\x05state\x12 \n" +
 	"\vincarnation\x18\x02 \x01(\x06R\vincarnation\x12(\n" +
@@ -2240,9 +2438,10 @@ const file_leases_proto_rawDesc = "" +
 	"\x02id\x18\x01 \x01(\x03R\x02id\x12 \n" +
 	"\vincarnation\x18\x02 \x01(\x06R\vincarnation\",\n" +
 	"\x0eDropLeaseReply\x12\x1a\n" +
-	"\brevision\x18\x01 \x01(\x03R\brevision\"&\n" +
+	"\brevision\x18\x01 \x01(\x03R\brevision\"X\n" +
 	"\x12RenewLeasesRequest\x12\x10\n" +
-	"\x03ids\x18\x01 \x03(\x03R\x03ids\"_\n" +
+	"\x03ids\x18\x01 \x03(\x03R\x03ids\x120\n" +
+	"\afilters\x18\x02 \x03(\v2\x16.pontoonpb.LeaseFilterR\afilters\"_\n" +
 	"\x10RenewLeasesReply\x12/\n" +
 	"\x06leases\x18\x01 \x03(\v2\x17.pontoonpb.RenewedLeaseR\x06leases\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x03R\brevision\"M\n" +
@@ -2251,7 +2450,7 @@ const file_leases_proto_rawDesc = "" +
 	"\x03ttl\x18\x02 \x01(\x03R\x03ttl\"K\n" +
 	"\x12LookupLeaseRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x03R\x02id\x12%\n" +
-	"\x0eaccept_pending\x18\x02 \x01(\bR\racceptPending\"\x81\x02\n" +
+	"\x0eaccept_pending\x18\x02 \x01(\bR\racceptPending\"\xae\x02\n" +
 	"\x10LookupLeaseReply\x12+\n" +
 	"\x05state\x18\x01 \x01(\x0e2\x15.pontoonpb.LeaseStateR\x05state\x12 \n" +
 	"\vincarnation\x18\x02 \x01(\x06R\vincarnation\x12\x10\n" +
@@ -2259,11 +2458,14 @@ const file_leases_proto_rawDesc = "" +
 	"\fremaining_ms\x18\x04 \x01(\x03R\vremainingMs\x12(\n" +
 	"\x05spans\x18\x05 \x03(\v2\x12.pontoonpb.KeySpanR\x05spans\x12\x1a\n" +
 	"\brevision\x18\x06 \x01(\x03R\brevision\x12#\n" +
-	"\rtimer_pending\x18\a \x01(\bR\ftimerPending\"g\n" +
+	"\rtimer_pending\x18\a \x01(\bR\ftimerPending\x12+\n" +
+	"\x05owner\x18\b \x01(\v2\x15.pontoonpb.LeaseOwnerR\x05owner\"\xaf\x01\n" +
 	"\x11ListLeasesRequest\x12&\n" +
 	"\x04span\x18\x01 \x01(\v2\x12.pontoonpb.KeySpanR\x04span\x12\x14\n" +
 	"\x05limit\x18\x02 \x01(\x03R\x05limit\x12\x14\n" +
-	"\x05spans\x18\x03 \x01(\bR\x05spans\"\xd0\x01\n" +
+	"\x05spans\x18\x03 \x01(\bR\x05spans\x12.\n" +
+	"\x06filter\x18\x04 \x01(\v2\x16.pontoonpb.LeaseFilterR\x06filter\x12\x16\n" +
+	"\x06owners\x18\x05 \x01(\bR\x06owners\"\xff\x01\n" +
 	"\x0fListLeasesReply\x12\x10\n" +
 	"\x03ids\x18\x01 \x03(\x03R\x03ids\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x03R\brevision\x12\x12\n" +
@@ -2271,7 +2473,8 @@ const file_leases_proto_rawDesc = "" +
 	"\x04ttls\x18\x04 \x03(\x03R\x04ttls\x12(\n" +
 	"\x05spans\x18\x05 \x03(\v2\x12.pontoonpb.KeySpanR\x05spans\x12\x1a\n" +
 	"\brevoking\x18\x14 \x03(\x03R\brevoking\x12!\n" +
-	"\fremaining_ns\x18\x06 \x03(\x03R\vremainingNs\"\xdb\x01\n" +
+	"\fremaining_ns\x18\x06 \x03(\x03R\vremainingNs\x12-\n" +
+	"\x06owners\x18\a \x03(\v2\x15.pontoonpb.LeaseOwnerR\x06owners\"\xdb\x01\n" +
 	"\x12LeaseTimersRequest\x12\x19\n" +
 	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x12\n" +
 	"\x04term\x18\x02 \x01(\x04R\x04term\x12\x1d\n" +
@@ -2348,82 +2551,91 @@ func file_leases_proto_rawDescGZIP() []byte {
 }
 
 var file_leases_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_leases_proto_msgTypes = make([]protoimpl.MessageInfo, 36)
+var file_leases_proto_msgTypes = make([]protoimpl.MessageInfo, 38)
 var file_leases_proto_goTypes = []any{
 	(LeaseState)(0),                 // 0: pontoonpb.LeaseState
 	(*LeaseRecord)(nil),             // 1: pontoonpb.LeaseRecord
-	(*LeaseKey)(nil),                // 2: pontoonpb.LeaseKey
-	(*LeaseRegistration)(nil),       // 3: pontoonpb.LeaseRegistration
-	(*GrantLeaseRequest)(nil),       // 4: pontoonpb.GrantLeaseRequest
-	(*GrantLeaseReply)(nil),         // 5: pontoonpb.GrantLeaseReply
-	(*RegisterSpanRequest)(nil),     // 6: pontoonpb.RegisterSpanRequest
-	(*RegisterSpanReply)(nil),       // 7: pontoonpb.RegisterSpanReply
-	(*LeaseBatchRequest)(nil),       // 8: pontoonpb.LeaseBatchRequest
-	(*LeaseBatchReply)(nil),         // 9: pontoonpb.LeaseBatchReply
-	(*MarkLeaseRequest)(nil),        // 10: pontoonpb.MarkLeaseRequest
-	(*MarkLeaseReply)(nil),          // 11: pontoonpb.MarkLeaseReply
-	(*DropLeaseRequest)(nil),        // 12: pontoonpb.DropLeaseRequest
-	(*DropLeaseReply)(nil),          // 13: pontoonpb.DropLeaseReply
-	(*RenewLeasesRequest)(nil),      // 14: pontoonpb.RenewLeasesRequest
-	(*RenewLeasesReply)(nil),        // 15: pontoonpb.RenewLeasesReply
-	(*RenewedLease)(nil),            // 16: pontoonpb.RenewedLease
-	(*LookupLeaseRequest)(nil),      // 17: pontoonpb.LookupLeaseRequest
-	(*LookupLeaseReply)(nil),        // 18: pontoonpb.LookupLeaseReply
-	(*ListLeasesRequest)(nil),       // 19: pontoonpb.ListLeasesRequest
-	(*ListLeasesReply)(nil),         // 20: pontoonpb.ListLeasesReply
-	(*LeaseTimersRequest)(nil),      // 21: pontoonpb.LeaseTimersRequest
-	(*LeaseTimersReply)(nil),        // 22: pontoonpb.LeaseTimersReply
-	(*CheckpointLeasesRequest)(nil), // 23: pontoonpb.CheckpointLeasesRequest
-	(*LeaseKeysRequest)(nil),        // 24: pontoonpb.LeaseKeysRequest
-	(*LeaseKeysReply)(nil),          // 25: pontoonpb.LeaseKeysReply
-	(*RevokeHereRequest)(nil),       // 26: pontoonpb.RevokeHereRequest
-	(*RevokeHereReply)(nil),         // 27: pontoonpb.RevokeHereReply
-	(*AttachRequest)(nil),           // 28: pontoonpb.AttachRequest
-	(*LeaseSpansRequest)(nil),       // 29: pontoonpb.LeaseSpansRequest
-	(*LeaseSpansReply)(nil),         // 30: pontoonpb.LeaseSpansReply
-	(*TrimLeasesRequest)(nil),       // 31: pontoonpb.TrimLeasesRequest
-	(*TrimLeasesReply)(nil),         // 32: pontoonpb.TrimLeasesReply
-	(*TrimmedLease)(nil),            // 33: pontoonpb.TrimmedLease
-	(*NarrowLeasesRequest)(nil),     // 34: pontoonpb.NarrowLeasesRequest
-	(*NarrowedSpan)(nil),            // 35: pontoonpb.NarrowedSpan
-	(*NarrowLeasesReply)(nil),       // 36: pontoonpb.NarrowLeasesReply
-	(*KeySpan)(nil),                 // 37: pontoonpb.KeySpan
+	(*LeaseOwner)(nil),              // 2: pontoonpb.LeaseOwner
+	(*LeaseFilter)(nil),             // 3: pontoonpb.LeaseFilter
+	(*LeaseKey)(nil),                // 4: pontoonpb.LeaseKey
+	(*LeaseRegistration)(nil),       // 5: pontoonpb.LeaseRegistration
+	(*GrantLeaseRequest)(nil),       // 6: pontoonpb.GrantLeaseRequest
+	(*GrantLeaseReply)(nil),         // 7: pontoonpb.GrantLeaseReply
+	(*RegisterSpanRequest)(nil),     // 8: pontoonpb.RegisterSpanRequest
+	(*RegisterSpanReply)(nil),       // 9: pontoonpb.RegisterSpanReply
+	(*LeaseBatchRequest)(nil),       // 10: pontoonpb.LeaseBatchRequest
+	(*LeaseBatchReply)(nil),         // 11: pontoonpb.LeaseBatchReply
+	(*MarkLeaseRequest)(nil),        // 12: pontoonpb.MarkLeaseRequest
+	(*MarkLeaseReply)(nil),          // 13: pontoonpb.MarkLeaseReply
+	(*DropLeaseRequest)(nil),        // 14: pontoonpb.DropLeaseRequest
+	(*DropLeaseReply)(nil),          // 15: pontoonpb.DropLeaseReply
+	(*RenewLeasesRequest)(nil),      // 16: pontoonpb.RenewLeasesRequest
+	(*RenewLeasesReply)(nil),        // 17: pontoonpb.RenewLeasesReply
+	(*RenewedLease)(nil),            // 18: pontoonpb.RenewedLease
+	(*LookupLeaseRequest)(nil),      // 19: pontoonpb.LookupLeaseRequest
+	(*LookupLeaseReply)(nil),        // 20: pontoonpb.LookupLeaseReply
+	(*ListLeasesRequest)(nil),       // 21: pontoonpb.ListLeasesRequest
+	(*ListLeasesReply)(nil),         // 22: pontoonpb.ListLeasesReply
+	(*LeaseTimersRequest)(nil),      // 23: pontoonpb.LeaseTimersRequest
+	(*LeaseTimersReply)(nil),        // 24: pontoonpb.LeaseTimersReply
+	(*CheckpointLeasesRequest)(nil), // 25: pontoonpb.CheckpointLeasesRequest
+	(*LeaseKeysRequest)(nil),        // 26: pontoonpb.LeaseKeysRequest
+	(*LeaseKeysReply)(nil),          // 27: pontoonpb.LeaseKeysReply
+	(*RevokeHereRequest)(nil),       // 28: pontoonpb.RevokeHereRequest
+	(*RevokeHereReply)(nil),         // 29: pontoonpb.RevokeHereReply
+	(*AttachRequest)(nil),           // 30: pontoonpb.AttachRequest
+	(*LeaseSpansRequest)(nil),       // 31: pontoonpb.LeaseSpansRequest
+	(*LeaseSpansReply)(nil),         // 32: pontoonpb.LeaseSpansReply
+	(*TrimLeasesRequest)(nil),       // 33: pontoonpb.TrimLeasesRequest
+	(*TrimLeasesReply)(nil),         // 34: pontoonpb.TrimLeasesReply
+	(*TrimmedLease)(nil),            // 35: pontoonpb.TrimmedLease
+	(*NarrowLeasesRequest)(nil),     // 36: pontoonpb.NarrowLeasesRequest
+	(*NarrowedSpan)(nil),            // 37: pontoonpb.NarrowedSpan
+	(*NarrowLeasesReply)(nil),       // 38: pontoonpb.NarrowLeasesReply
+	(*KeySpan)(nil),                 // 39: pontoonpb.KeySpan
 }
 var file_leases_proto_depIdxs = []int32{
-	37, // 0: pontoonpb.LeaseRegistration.span:type_name -> pontoonpb.KeySpan
-	37, // 1: pontoonpb.RegisterSpanRequest.span:type_name -> pontoonpb.KeySpan
-	0,  // 2: pontoonpb.RegisterSpanReply.state:type_name -> pontoonpb.LeaseState
-	4,  // 3: pontoonpb.LeaseBatchRequest.grants:type_name -> pontoonpb.GrantLeaseRequest
-	6,  // 4: pontoonpb.LeaseBatchRequest.registrations:type_name -> pontoonpb.RegisterSpanRequest
-	5,  // 5: pontoonpb.LeaseBatchReply.grants:type_name -> pontoonpb.GrantLeaseReply
-	7,  // 6: pontoonpb.LeaseBatchReply.registrations:type_name -> pontoonpb.RegisterSpanReply
-	37, // 7: pontoonpb.MarkLeaseRequest.spans:type_name -> pontoonpb.KeySpan
-	0,  // 8: pontoonpb.MarkLeaseReply.state:type_name -> pontoonpb.LeaseState
-	37, // 9: pontoonpb.MarkLeaseReply.spans:type_name -> pontoonpb.KeySpan
-	16, // 10: pontoonpb.RenewLeasesReply.leases:type_name -> pontoonpb.RenewedLease
-	0,  // 11: pontoonpb.RenewedLease.state:type_name -> pontoonpb.LeaseState
-	0,  // 12: pontoonpb.LookupLeaseReply.state:type_name -> pontoonpb.LeaseState
-	37, // 13: pontoonpb.LookupLeaseReply.spans:type_name -> pontoonpb.KeySpan
-	37, // 14: pontoonpb.ListLeasesRequest.span:type_name -> pontoonpb.KeySpan
-	37, // 15: pontoonpb.ListLeasesReply.spans:type_name -> pontoonpb.KeySpan
-	37, // 16: pontoonpb.LeaseKeysRequest.span:type_name -> pontoonpb.KeySpan
-	37, // 17: pontoonpb.RevokeHereRequest.span:type_name -> pontoonpb.KeySpan
-	3,  // 18: pontoonpb.AttachRequest.registration:type_name -> pontoonpb.LeaseRegistration
-	37, // 19: pontoonpb.LeaseSpansRequest.span:type_name -> pontoonpb.KeySpan
-	3,  // 20: pontoonpb.LeaseSpansReply.spans:type_name -> pontoonpb.LeaseRegistration
-	37, // 21: pontoonpb.TrimLeasesRequest.span:type_name -> pontoonpb.KeySpan
-	3,  // 22: pontoonpb.TrimLeasesRequest.leases:type_name -> pontoonpb.LeaseRegistration
-	33, // 23: pontoonpb.TrimLeasesReply.leases:type_name -> pontoonpb.TrimmedLease
-	37, // 24: pontoonpb.TrimmedLease.keys:type_name -> pontoonpb.KeySpan
-	37, // 25: pontoonpb.NarrowLeasesRequest.span:type_name -> pontoonpb.KeySpan
-	35, // 26: pontoonpb.NarrowLeasesRequest.spans:type_name -> pontoonpb.NarrowedSpan
-	3,  // 27: pontoonpb.NarrowedSpan.from:type_name -> pontoonpb.LeaseRegistration
-	37, // 28: pontoonpb.NarrowedSpan.to:type_name -> pontoonpb.KeySpan
-	29, // [29:29] is the sub-list for method output_type
-	29, // [29:29] is the sub-list for method input_type
-	29, // [29:29] is the sub-list for extension type_name
-	29, // [29:29] is the sub-list for extension extendee
-	0,  // [0:29] is the sub-list for field type_name
+	2,  // 0: pontoonpb.LeaseRecord.owner:type_name -> pontoonpb.LeaseOwner
+	39, // 1: pontoonpb.LeaseRegistration.span:type_name -> pontoonpb.KeySpan
+	2,  // 2: pontoonpb.GrantLeaseRequest.owner:type_name -> pontoonpb.LeaseOwner
+	39, // 3: pontoonpb.RegisterSpanRequest.span:type_name -> pontoonpb.KeySpan
+	0,  // 4: pontoonpb.RegisterSpanReply.state:type_name -> pontoonpb.LeaseState
+	6,  // 5: pontoonpb.LeaseBatchRequest.grants:type_name -> pontoonpb.GrantLeaseRequest
+	8,  // 6: pontoonpb.LeaseBatchRequest.registrations:type_name -> pontoonpb.RegisterSpanRequest
+	7,  // 7: pontoonpb.LeaseBatchReply.grants:type_name -> pontoonpb.GrantLeaseReply
+	9,  // 8: pontoonpb.LeaseBatchReply.registrations:type_name -> pontoonpb.RegisterSpanReply
+	39, // 9: pontoonpb.MarkLeaseRequest.spans:type_name -> pontoonpb.KeySpan
+	3,  // 10: pontoonpb.MarkLeaseRequest.filter:type_name -> pontoonpb.LeaseFilter
+	0,  // 11: pontoonpb.MarkLeaseReply.state:type_name -> pontoonpb.LeaseState
+	39, // 12: pontoonpb.MarkLeaseReply.spans:type_name -> pontoonpb.KeySpan
+	3,  // 13: pontoonpb.RenewLeasesRequest.filters:type_name -> pontoonpb.LeaseFilter
+	18, // 14: pontoonpb.RenewLeasesReply.leases:type_name -> pontoonpb.RenewedLease
+	0,  // 15: pontoonpb.RenewedLease.state:type_name -> pontoonpb.LeaseState
+	0,  // 16: pontoonpb.LookupLeaseReply.state:type_name -> pontoonpb.LeaseState
+	39, // 17: pontoonpb.LookupLeaseReply.spans:type_name -> pontoonpb.KeySpan
+	2,  // 18: pontoonpb.LookupLeaseReply.owner:type_name -> pontoonpb.LeaseOwner
+	39, // 19: pontoonpb.ListLeasesRequest.span:type_name -> pontoonpb.KeySpan
+	3,  // 20: pontoonpb.ListLeasesRequest.filter:type_name -> pontoonpb.LeaseFilter
+	39, // 21: pontoonpb.ListLeasesReply.spans:type_name -> pontoonpb.KeySpan
+	2,  // 22: pontoonpb.ListLeasesReply.owners:type_name -> pontoonpb.LeaseOwner
+	39, // 23: pontoonpb.LeaseKeysRequest.span:type_name -> pontoonpb.KeySpan
+	39, // 24: pontoonpb.RevokeHereRequest.span:type_name -> pontoonpb.KeySpan
+	5,  // 25: pontoonpb.AttachRequest.registration:type_name -> pontoonpb.LeaseRegistration
+	39, // 26: pontoonpb.LeaseSpansRequest.span:type_name -> pontoonpb.KeySpan
+	5,  // 27: pontoonpb.LeaseSpansReply.spans:type_name -> pontoonpb.LeaseRegistration
+	39, // 28: pontoonpb.TrimLeasesRequest.span:type_name -> pontoonpb.KeySpan
+	5,  // 29: pontoonpb.TrimLeasesRequest.leases:type_name -> pontoonpb.LeaseRegistration
+	35, // 30: pontoonpb.TrimLeasesReply.leases:type_name -> pontoonpb.TrimmedLease
+	39, // 31: pontoonpb.TrimmedLease.keys:type_name -> pontoonpb.KeySpan
+	39, // 32: pontoonpb.NarrowLeasesRequest.span:type_name -> pontoonpb.KeySpan
+	37, // 33: pontoonpb.NarrowLeasesRequest.spans:type_name -> pontoonpb.NarrowedSpan
+	5,  // 34: pontoonpb.NarrowedSpan.from:type_name -> pontoonpb.LeaseRegistration
+	39, // 35: pontoonpb.NarrowedSpan.to:type_name -> pontoonpb.KeySpan
+	36, // [36:36] is the sub-list for method output_type
+	36, // [36:36] is the sub-list for method input_type
+	36, // [36:36] is the sub-list for extension type_name
+	36, // [36:36] is the sub-list for extension extendee
+	0,  // [0:36] is the sub-list for field type_name
 }
 
 func init() { file_leases_proto_init() }
@@ -2438,7 +2650,7 @@ func file_leases_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_leases_proto_rawDesc), len(file_leases_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   36,
+			NumMessages:   38,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

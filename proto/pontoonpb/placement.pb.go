@@ -3152,6 +3152,7 @@ type QuotaUse struct {
 	Quota         string                 `protobuf:"bytes,1,opt,name=quota,proto3" json:"quota,omitempty"`
 	Bytes         uint64                 `protobuf:"varint,2,opt,name=bytes,proto3" json:"bytes,omitempty"`
 	Keys          uint64                 `protobuf:"varint,3,opt,name=keys,proto3" json:"keys,omitempty"`
+	Leases        uint64                 `protobuf:"varint,4,opt,name=leases,proto3" json:"leases,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3207,6 +3208,13 @@ func (x *QuotaUse) GetKeys() uint64 {
 	return 0
 }
 
+func (x *QuotaUse) GetLeases() uint64 {
+	if x != nil {
+		return x.Leases
+	}
+	return 0
+}
+
 // QuotaState is a quota and what the cluster uses of it.
 type QuotaState struct {
 	state             protoimpl.MessageState `protogen:"open.v1"`
@@ -3226,6 +3234,8 @@ type QuotaState struct {
 	ReadShare            float64 `protobuf:"fixed64,13,opt,name=read_share,json=readShare,proto3" json:"read_share,omitempty"`
 	Connections          int64   `protobuf:"varint,14,opt,name=connections,proto3" json:"connections,omitempty"`
 	ConnectionsElsewhere int64   `protobuf:"varint,15,opt,name=connections_elsewhere,json=connectionsElsewhere,proto3" json:"connections_elsewhere,omitempty"`
+	Leases               int64   `protobuf:"varint,16,opt,name=leases,proto3" json:"leases,omitempty"`
+	RangeLeases          []int64 `protobuf:"varint,17,rep,packed,name=range_leases,json=rangeLeases,proto3" json:"range_leases,omitempty"` // empty, or one for each of PlacementReply.lease_ranges
 	unknownFields        protoimpl.UnknownFields
 	sizeCache            protoimpl.SizeCache
 }
@@ -3363,6 +3373,20 @@ func (x *QuotaState) GetConnectionsElsewhere() int64 {
 		return x.ConnectionsElsewhere
 	}
 	return 0
+}
+
+func (x *QuotaState) GetLeases() int64 {
+	if x != nil {
+		return x.Leases
+	}
+	return 0
+}
+
+func (x *QuotaState) GetRangeLeases() []int64 {
+	if x != nil {
+		return x.RangeLeases
+	}
+	return nil
 }
 
 type RangeReport struct {
@@ -5096,9 +5120,10 @@ type PlacementReply struct {
 	SplitLoadDefault bool                   `protobuf:"varint,91,opt,name=split_load_default,json=splitLoadDefault,proto3" json:"split_load_default,omitempty"`                              // of a report: no operator has set split_load
 	// Of a report: identifies all quotas and their limits. If the report had the same digest, quotas has no limits and omits
 	// idle quotas. Release 0.3 does not set it.
-	QuotaDigest   uint64 `protobuf:"fixed64,92,opt,name=quota_digest,json=quotaDigest,proto3" json:"quota_digest,omitempty"`
-	QuotaNodes    uint32 `protobuf:"varint,93,opt,name=quota_nodes,json=quotaNodes,proto3" json:"quota_nodes,omitempty"` // among which the rates of an idle quota are divided
-	Shown         []byte `protobuf:"bytes,40,opt,name=shown,proto3" json:"shown,omitempty"`                              // OverviewResponse or RangesResponse
+	QuotaDigest   uint64   `protobuf:"fixed64,92,opt,name=quota_digest,json=quotaDigest,proto3" json:"quota_digest,omitempty"`
+	QuotaNodes    uint32   `protobuf:"varint,93,opt,name=quota_nodes,json=quotaNodes,proto3" json:"quota_nodes,omitempty"`    // among which the rates of an idle quota are divided
+	Shown         []byte   `protobuf:"bytes,40,opt,name=shown,proto3" json:"shown,omitempty"`                                 // OverviewResponse or RangesResponse
+	LeaseRanges   [][]byte `protobuf:"bytes,110,rep,name=lease_ranges,json=leaseRanges,proto3" json:"lease_ranges,omitempty"` // of a report, with lease quotas: the start keys of the lease ranges, in order
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5381,6 +5406,13 @@ func (x *PlacementReply) GetQuotaNodes() uint32 {
 func (x *PlacementReply) GetShown() []byte {
 	if x != nil {
 		return x.Shown
+	}
+	return nil
+}
+
+func (x *PlacementReply) GetLeaseRanges() [][]byte {
+	if x != nil {
+		return x.LeaseRanges
 	}
 	return nil
 }
@@ -5740,11 +5772,12 @@ const file_placement_proto_rawDesc = "" +
 	"\bwatchers\x18\x03 \x01(\x03R\bwatchers\x12\x12\n" +
 	"\x04full\x18\x04 \x01(\rR\x04full\x12\x14\n" +
 	"\x05reads\x18\x05 \x01(\x01R\x05reads\x12 \n" +
-	"\vconnections\x18\x06 \x01(\x03R\vconnections\"J\n" +
+	"\vconnections\x18\x06 \x01(\x03R\vconnections\"b\n" +
 	"\bQuotaUse\x12\x14\n" +
 	"\x05quota\x18\x01 \x01(\tR\x05quota\x12\x14\n" +
 	"\x05bytes\x18\x02 \x01(\x04R\x05bytes\x12\x12\n" +
-	"\x04keys\x18\x03 \x01(\x04R\x04keys\"\xb4\x03\n" +
+	"\x04keys\x18\x03 \x01(\x04R\x04keys\x12\x16\n" +
+	"\x06leases\x18\x04 \x01(\x04R\x06leases\"\xef\x03\n" +
 	"\n" +
 	"QuotaState\x12\x14\n" +
 	"\x05quota\x18\x01 \x01(\tR\x05quota\x12\x16\n" +
@@ -5764,7 +5797,9 @@ const file_placement_proto_rawDesc = "" +
 	"\n" +
 	"read_share\x18\r \x01(\x01R\treadShare\x12 \n" +
 	"\vconnections\x18\x0e \x01(\x03R\vconnections\x123\n" +
-	"\x15connections_elsewhere\x18\x0f \x01(\x03R\x14connectionsElsewhere\"\xdc\x03\n" +
+	"\x15connections_elsewhere\x18\x0f \x01(\x03R\x14connectionsElsewhere\x12\x16\n" +
+	"\x06leases\x18\x10 \x01(\x03R\x06leases\x12!\n" +
+	"\frange_leases\x18\x11 \x03(\x03R\vrangeLeases\"\xdc\x03\n" +
 	"\vRangeReport\x12\x19\n" +
 	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x12\n" +
 	"\x04term\x18\x02 \x01(\x04R\x04term\x12\x1e\n" +
@@ -5944,7 +5979,7 @@ const file_placement_proto_rawDesc = "" +
 	"\x04same\x18\x01 \x01(\bR\x04same\x12\x16\n" +
 	"\x06ranges\x18\x02 \x03(\x04R\x06ranges\x12 \n" +
 	"\vgenerations\x18\x03 \x03(\x04R\vgenerations\x12\x16\n" +
-	"\x06voters\x18\x04 \x03(\x04R\x06voters\"\xb2\n" +
+	"\x06voters\x18\x04 \x03(\x04R\x06voters\"\xd5\n" +
 	"\n" +
 	"\x0ePlacementReply\x12\x1f\n" +
 	"\vfirst_range\x18\x01 \x01(\x04R\n" +
@@ -5992,7 +6027,8 @@ const file_placement_proto_rawDesc = "" +
 	"\fquota_digest\x18\\ \x01(\x06R\vquotaDigest\x12\x1f\n" +
 	"\vquota_nodes\x18] \x01(\rR\n" +
 	"quotaNodes\x12\x14\n" +
-	"\x05shown\x18( \x01(\fR\x05shown\x1a9\n" +
+	"\x05shown\x18( \x01(\fR\x05shown\x12!\n" +
+	"\flease_ranges\x18n \x03(\fR\vleaseRanges\x1a9\n" +
 	"\vDivideEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\x04R\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\rR\x05value:\x028\x01\"\xa7\x01\n" +
