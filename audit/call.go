@@ -110,6 +110,8 @@ var levels = map[string]Level{
 
 	"Recovery/RecoveryPlan": Off,
 
+	"Namespaces/NamespaceList": Off,
+
 	"Calls/Carry": Off, // the calls that it carries are recorded
 
 	"Health/Check": Off,

@@ -108,6 +108,11 @@ func (s *subject) describeAuth(req any) bool {
 		s.say("user", r.User, "role", r.Role)
 	case *pb.AuthUserRevokeRoleRequest:
 		s.say("user", r.Name, "role", r.Role)
+	case *pontoonpb.NamespaceSetRequest:
+		s.say("user", r.User)
+		s.add(r.Prefix, keynames.EndOf(r.Prefix))
+	case *pontoonpb.NamespaceRemoveRequest:
+		s.say("user", r.User)
 	case *pb.AuthRoleAddRequest:
 		s.say("role", r.Name)
 	case *pb.AuthRoleGetRequest:

@@ -53,6 +53,10 @@ func (s *State) plan(c *pontoonpb.AuthCommand) (*edit, proto.Message, error) {
 	case "RoleRevokePermission":
 		response := &pb.AuthRoleRevokePermissionResponse{}
 		return run(s, c, &pb.AuthRoleRevokePermissionRequest{}, response, s.roleRevoke)
+	case "NamespaceSet":
+		return run(s, c, &pontoonpb.NamespaceSetRequest{}, &pontoonpb.NamespaceChangeResponse{}, s.namespaceSet)
+	case "NamespaceRemove":
+		return run(s, c, &pontoonpb.NamespaceRemoveRequest{}, &pontoonpb.NamespaceChangeResponse{}, s.namespaceRemove)
 	}
 	return nil, nil, status.Errorf(codes.Unimplemented,
 		"pontoon: unknown auth command %q: upgrade this node", cut(c.GetMethod(), textMax))
@@ -100,6 +104,10 @@ func (s *State) enable(tokenKey []byte) (*edit, error) {
 func (s *State) disable(*pb.AuthDisableRequest) (*edit, error) {
 	if !s.Enabled() {
 		return nil, nil
+	}
+	if u := s.firstNamespaced(func(*pontoonpb.AuthUser) bool { return true }); u != nil {
+		return nil, status.Errorf(codes.FailedPrecondition, "pontoon: cannot disable authentication while user %q has a "+
+			"namespace: see `pontoon namespace list`, and remove each with `pontoon namespace remove`", cut(u.GetName(), textMax))
 	}
 	return &edit{state: func(next *pontoonpb.AuthState) { next.Enabled, next.TokenKey = false, nil }}, nil
 }
@@ -158,6 +166,10 @@ func (s *State) userGrantRole(r *pb.AuthUserGrantRoleRequest) (*edit, error) {
 	}
 	if r.GetRole() != rootName && r.GetRole() != ViewerRole && s.roles[r.GetRole()] == nil {
 		return nil, rpctypes.ErrGRPCRoleNotFound
+	}
+	if len(u.GetNamespace()) > 0 && clusterWide(r.GetRole()) {
+		return nil, status.Errorf(codes.FailedPrecondition, "pontoon: cannot grant role %s to user %q, who has a namespace: "+
+			"use another user, or run `pontoon namespace remove` first", r.GetRole(), cut(u.GetName(), textMax))
 	}
 	i, has := slices.BinarySearch(u.GetRoles(), r.GetRole())
 	if has {
@@ -289,7 +301,7 @@ func decodeHash(password, hashed string) ([]byte, error) {
 func withRoles(u *pontoonpb.AuthUser, roles []string) *pontoonpb.AuthUser {
 	return &pontoonpb.AuthUser{
 		Name: u.GetName(), Password: u.GetPassword(), NoPassword: u.GetNoPassword(), Since: u.GetSince(),
-		Roles: roles,
+		Namespace: u.GetNamespace(), Roles: roles,
 	}
 }
 

@@ -19,7 +19,7 @@ const accessMax = 64 << 20
 type Identity struct {
 	User string
 	// Since is the auth revision at which the client proved to be the user. If the user was deleted or got
-	// another password later, the identity is over.
+	// another password or namespace later, the identity is over.
 	Since uint64
 }
 

@@ -193,7 +193,7 @@ func userWeight(u *pontoonpb.AuthUser) int {
 	if u == nil {
 		return 0
 	}
-	n := 256 + len(u.GetName()) + len(u.GetPassword())
+	n := 256 + len(u.GetName()) + len(u.GetPassword()) + len(u.GetNamespace())
 	for _, r := range u.GetRoles() {
 		n += 16 + len(r)
 	}

@@ -272,7 +272,9 @@ func changeAuth[R proto.Message](
 		return none, rt.clusterError(ctx, err)
 	}
 	m := resp.ProtoReflect()
-	m.Set(m.Descriptor().Fields().ByName("header"), protoreflect.ValueOfMessage(rt.header().ProtoReflect()))
+	if header := m.Descriptor().Fields().ByName("header"); header != nil {
+		m.Set(header, protoreflect.ValueOfMessage(rt.header().ProtoReflect()))
+	}
 	return resp, nil
 }
 

@@ -177,6 +177,7 @@ func (rt *Router) Register(s grpc.ServiceRegistrar) {
 	pb.RegisterWatchServer(s, rt.watch)
 	pb.RegisterLeaseServer(s, rt.Lease())
 	pontoonpb.RegisterAdminServer(s, rt.Admin())
+	pontoonpb.RegisterNamespacesServer(s, namespaceServer{rt: rt})
 	pontoonpb.RegisterUsageServer(s, admin.Usage(rt.admin))
 	var recovery pontoonpb.RecoveryServer = pontoonpb.UnimplementedRecoveryServer{}
 	if p, ok := rt.placement.(optional.Recoverer); ok {

@@ -19,6 +19,9 @@ func (k *Catalog) changeAuth(c *pontoonpb.AuthCommand) (Result, []Record) {
 	if !k.Has(FeatureViewer) && k.auth.GrantsViewer(c) {
 		return Result{Err: Unready(FeatureViewer)}, nil
 	}
+	if m := c.GetMethod(); !k.Has(FeatureNamespaces) && (m == "NamespaceSet" || m == "NamespaceRemove") {
+		return Result{Err: Unready(FeatureNamespaces)}, nil
+	}
 	r, changed := k.auth.Apply(c)
 	records := make([]Record, 0, len(changed))
 	for _, m := range changed {

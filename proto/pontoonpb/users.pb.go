@@ -27,8 +27,8 @@ const (
 type AuthCommand struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Caller        *AuthCaller            `protobuf:"bytes,1,opt,name=caller,proto3" json:"caller,omitempty"`
-	Method        string                 `protobuf:"bytes,2,opt,name=method,proto3" json:"method,omitempty"`                     // of etcd's Auth service, such as "UserAdd"
-	Request       []byte                 `protobuf:"bytes,3,opt,name=request,proto3" json:"request,omitempty"`                   // the method's request, an etcdserverpb message; it has the hash of a password, never the password
+	Method        string                 `protobuf:"bytes,2,opt,name=method,proto3" json:"method,omitempty"`                     // of etcd's Auth service, such as "UserAdd", or of Namespaces
+	Request       []byte                 `protobuf:"bytes,3,opt,name=request,proto3" json:"request,omitempty"`                   // the method's request; it has the hash of a password, never the password
 	TokenKey      []byte                 `protobuf:"bytes,4,opt,name=token_key,json=tokenKey,proto3" json:"token_key,omitempty"` // of AuthEnable: the new key of simple tokens
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -344,9 +344,10 @@ type AuthUser struct {
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	Password      []byte                 `protobuf:"bytes,2,opt,name=password,proto3" json:"password,omitempty"` // bcrypt's hash
 	NoPassword    bool                   `protobuf:"varint,3,opt,name=no_password,json=noPassword,proto3" json:"no_password,omitempty"`
-	Roles         []string               `protobuf:"bytes,4,rep,name=roles,proto3" json:"roles,omitempty"`      // sorted
-	Since         uint64                 `protobuf:"varint,5,opt,name=since,proto3" json:"since,omitempty"`     // version at which it got this password; tokens of earlier ones do not count
-	Changed       uint64                 `protobuf:"varint,6,opt,name=changed,proto3" json:"changed,omitempty"` // version of its last change
+	Roles         []string               `protobuf:"bytes,4,rep,name=roles,proto3" json:"roles,omitempty"`         // sorted
+	Since         uint64                 `protobuf:"varint,5,opt,name=since,proto3" json:"since,omitempty"`        // version at which it got this password and namespace; tokens of earlier ones do not count
+	Changed       uint64                 `protobuf:"varint,6,opt,name=changed,proto3" json:"changed,omitempty"`    // version of its last change
+	Namespace     []byte                 `protobuf:"bytes,7,opt,name=namespace,proto3" json:"namespace,omitempty"` // prefix that the server adds to its keys; empty: none
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -421,6 +422,13 @@ func (x *AuthUser) GetChanged() uint64 {
 		return x.Changed
 	}
 	return 0
+}
+
+func (x *AuthUser) GetNamespace() []byte {
+	if x != nil {
+		return x.Namespace
+	}
+	return nil
 }
 
 type AuthRole struct {
@@ -667,7 +675,7 @@ const file_users_proto_rawDesc = "" +
 	"\x04user\x18\x03 \x01(\tR\x04user\x12\x18\n" +
 	"\aaddress\x18\x04 \x01(\tR\aaddress\x12\x16\n" +
 	"\x06method\x18\x05 \x01(\tR\x06method\x12\x14\n" +
-	"\x05names\x18\x06 \x03(\tR\x05names\"\xa1\x01\n" +
+	"\x05names\x18\x06 \x03(\tR\x05names\"\xbf\x01\n" +
 	"\bAuthUser\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
 	"\bpassword\x18\x02 \x01(\fR\bpassword\x12\x1f\n" +
@@ -675,7 +683,8 @@ const file_users_proto_rawDesc = "" +
 	"noPassword\x12\x14\n" +
 	"\x05roles\x18\x04 \x03(\tR\x05roles\x12\x14\n" +
 	"\x05since\x18\x05 \x01(\x04R\x05since\x12\x18\n" +
-	"\achanged\x18\x06 \x01(\x04R\achanged\"u\n" +
+	"\achanged\x18\x06 \x01(\x04R\achanged\x12\x1c\n" +
+	"\tnamespace\x18\a \x01(\fR\tnamespace\"u\n" +
 	"\bAuthRole\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12;\n" +
 	"\vpermissions\x18\x02 \x03(\v2\x19.pontoonpb.AuthPermissionR\vpermissions\x12\x18\n" +

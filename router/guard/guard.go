@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -110,7 +111,7 @@ func (g *Guard) PermitNow(ctx context.Context, r *Rule, req any) (context.Contex
 	}
 	p := &pass{g: g, rule: r, req: req}
 	p.ctx.Context, p.ctx.Pass = ctx, p
-	p.version.Store(c.Version())
+	p.permitted(&by)
 	return &p.ctx, true
 }
 
@@ -141,6 +142,18 @@ type pass struct {
 	version atomic.Uint64
 	leased  atomic.Pointer[leased] // nil: the request names no lease
 	viewer  atomic.Bool            // it is permitted only by auth.ViewerRole
+
+	mu sync.Mutex
+	by auth.Identity // guarded by mu: the client
+	at *auth.Copy    // guarded by mu: the copy that permitted the request last
+}
+
+// permitted records a successful check.
+func (p *pass) permitted(c *client) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.by, p.at = c.Identity, c.copy
+	p.version.Store(c.copy.Version())
 }
 
 // Version implements auth.Pass.
@@ -199,7 +212,7 @@ func (p *pass) try(ctx context.Context, c *auth.Copy) (refusal, err error) {
 		p.leased.Store(may)
 	}
 	if refusal == nil && err == nil {
-		p.version.Store(c.Version())
+		p.permitted(&by)
 	}
 	return refusal, err
 }

@@ -130,6 +130,10 @@ var rules = map[string]*Rule{
 	pontoonpb.Recovery_RecoveryPlan_FullMethodName: {root, nil},
 	pontoonpb.Recovery_RangeRecover_FullMethodName: {root, nil},
 
+	pontoonpb.Namespaces_NamespaceSet_FullMethodName:    {root, nil},
+	pontoonpb.Namespaces_NamespaceRemove_FullMethodName: {root, nil},
+	pontoonpb.Namespaces_NamespaceList_FullMethodName:   {root, nil},
+
 	callspb.Calls_Carry_FullMethodName: {open, nil}, // each call that it carries has its own rule
 
 	healthpb.Health_Check_FullMethodName: {open, nil},

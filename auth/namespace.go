@@ -1,0 +1,103 @@
+package auth
+
+import (
+	"bytes"
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+// A user's namespace is a prefix that the router adds to the user's keys. State keeps these invariants:
+//
+//   - Any two namespaces are equal or disjoint, so that no tenant contains another.
+//   - No user with a namespace has a role that sees the whole cluster.
+//   - Namespaces exist only while auth is on. Without it clients are anonymous, and tenants would share their keys.
+
+// namespaceMax is the length of the longest namespace. Like sizeMax, it must be the same on all replicas.
+const namespaceMax = 1024
+
+func clusterWide(role string) bool { return role == rootName || role == ViewerRole }
+
+func (s *State) namespaceSet(r *pontoonpb.NamespaceSetRequest) (*edit, error) {
+	if err := s.checkNamespace(r.GetUser(), r.GetPrefix()); err != nil {
+		return nil, err
+	}
+	return s.changeNamespace(s.users[r.GetUser()], r.GetPrefix()), nil
+}
+
+func (s *State) namespaceRemove(r *pontoonpb.NamespaceRemoveRequest) (*edit, error) {
+	u := s.users[r.GetUser()]
+	if u == nil {
+		return nil, rpctypes.ErrGRPCUserNotFound
+	}
+	return s.changeNamespace(u, nil), nil
+}
+
+// changeNamespace revokes the user's tokens, and moves the fence so that no request takes effect in the old namespace.
+func (s *State) changeNamespace(old *pontoonpb.AuthUser, prefix []byte) *edit {
+	if bytes.Equal(old.GetNamespace(), prefix) {
+		return nil
+	}
+	u := withRoles(old, old.GetRoles())
+	u.Namespace, u.Since = prefix, s.nextRevision()
+	return &edit{users: []*pontoonpb.AuthUser{u}, takes: true, names: []string{u.GetName(), quoteKey(prefix)}}
+}
+
+// checkNamespace returns why a user cannot have a namespace, or nil.
+func (s *State) checkNamespace(user string, prefix []byte) error {
+	u := s.users[user]
+	switch {
+	case len(prefix) == 0 || len(prefix) > namespaceMax:
+		return status.Errorf(codes.InvalidArgument, "pontoon: invalid namespace of %d bytes: expected 1 to %d", len(prefix), namespaceMax)
+	case u == nil:
+		return rpctypes.ErrGRPCUserNotFound
+	case !s.Enabled():
+		return status.Error(codes.FailedPrecondition, "pontoon: namespaces require authentication: run `etcdctl auth enable` first")
+	}
+	if i := slices.IndexFunc(u.GetRoles(), clusterWide); i >= 0 {
+		return status.Errorf(codes.FailedPrecondition, "pontoon: user %q cannot have a namespace, because it has role %s: "+
+			"use another user, or revoke the role", cut(user, textMax), u.GetRoles()[i])
+	}
+	other := s.firstNamespaced(func(other *pontoonpb.AuthUser) bool {
+		return other != u && nested(prefix, other.GetNamespace())
+	})
+	if other != nil {
+		return status.Errorf(codes.FailedPrecondition, "pontoon: namespace %s overlaps namespace %s of user %q: "+
+			"choose the same prefix or a disjoint one", quoteKey(prefix), quoteKey(other.GetNamespace()), cut(other.GetName(), textMax))
+	}
+	return nil
+}
+
+// nested reports whether one prefix is a proper prefix of the other.
+func nested(a, b []byte) bool { return bytes.HasPrefix(a, b) != bytes.HasPrefix(b, a) }
+
+func quoteKey(key []byte) string { return strconv.Quote(cut(string(key), keyMax)) }
+
+// firstNamespaced returns the first user by name that has a namespace and matches, or nil.
+func (s *State) firstNamespaced(match func(*pontoonpb.AuthUser) bool) (first *pontoonpb.AuthUser) {
+	for name, u := range s.users {
+		if len(u.GetNamespace()) > 0 && (first == nil || name < first.GetName()) && match(u) {
+			first = u
+		}
+	}
+	return first
+}
+
+// RestoreNamespaces sets namespaces, by user name, in a state that FromEtcd has just returned. After an error, the state
+// must be discarded.
+func (s *State) RestoreNamespaces(prefixes map[string][]byte) error {
+	for _, user := range slices.Sorted(maps.Keys(prefixes)) {
+		if err := s.checkNamespace(user, prefixes[user]); err != nil {
+			return fmt.Errorf("failed to restore the namespace of user %q: %w", cut(user, textMax), err)
+		}
+		s.users[user].Namespace = prefixes[user]
+		s.size += len(prefixes[user])
+	}
+	return nil
+}

@@ -1,0 +1,31 @@
+package guard
+
+import (
+	"context"
+
+	"github.com/pontoon-kv/pontoon/auth"
+)
+
+// Caller is the client of a request, at the version of users and roles that permitted the request.
+type Caller struct {
+	User      string
+	Namespace []byte // empty: none; must not be modified
+	// Root is set for the root role, for the node itself and its owner, and for every client while auth is off.
+	Root bool
+}
+
+// CallerOf returns the client of a request that has passed Guard.Checked.
+func CallerOf(ctx context.Context) Caller {
+	p, ok := auth.PassOf(ctx).(*pass)
+	if !ok {
+		return Caller{Root: true}
+	}
+	p.mu.Lock()
+	c := client{Identity: p.by, copy: p.at}
+	p.mu.Unlock()
+	return c.caller()
+}
+
+func (c *client) caller() Caller {
+	return Caller{User: c.User, Namespace: c.copy.User(c.User).GetNamespace(), Root: c.copy.CheckRoot(c.Identity) == nil}
+}
