@@ -60,6 +60,7 @@ const (
 
 	FeatureNamespaces  = "namespaces"
 	FeatureLeaseOwners = "lease-owners"
+	FeatureFences      = "fences"
 )
 
 type feature struct {
@@ -120,6 +121,8 @@ var features = []feature{
 	{FeatureNamespaces, "namespaces"},
 	// 0.4.0 would drop a lease's owner, and ignore the quota.
 	{FeatureLeaseOwners, "lease owners and lease quotas"},
+	// 0.4.0 would accept writes to a prefix that has moved to another cluster.
+	{FeatureFences, "being the source of pontoon adopt cut --stop-source"},
 }
 
 // The following is not gated, so an earlier release may find it in its data and in messages:
