@@ -33,6 +33,16 @@ var dryRuns = []struct {
 	{"range merge g0", 1, "placement rule"},
 	{"rule remove m", 0, "will be removed"},
 	{"rule remove m", 1, "no rule"},
+	{"quota set /q/ --bytes 10Gi --keys 010", 0, "limited to 10.0 GiB, 10 keys"},
+	{"quota set /q/ --keys -1", 2, "quota set --help"},
+	{"quota remove /q/", 0, "quota for"},
+	{"quota remove /q/", 1, "has no quota"},
+	{"backup schedule DIR-scheduled --every 1h", 0, "every 1h"},
+	{"backup schedule DIR-scheduled --off", 0, "Existing backups are kept"},
+	{"backup schedule DIR-scheduled --off", 1, "no schedule"},
+	{"node log n1 error", 0, "error"},
+	{"node log n1 loud", 1, "invalid log level"},
+	{"node log n1 debug --for 25h", 1, "at most 24h"},
 	{"job cancel 1", 0, "pin-leader"},
 	{"job cancel 1", 1, "not found"},
 	{"node label n1 zone=a", 0, "will be zone=a"},
@@ -72,10 +82,7 @@ func TestDryRun(t *testing.T) {
 		if out := r.does(tc.code, append(args, "--dry-run")...); !strings.Contains(out, tc.says) {
 			t.Errorf("pontoon %s --dry-run does not say %q:\n%s", tc.args, tc.says, out)
 		}
-		if args[1] != "prune" { // it never asks
-			args = append(args, "--yes")
-		}
-		if out := r.does(tc.code, args...); !strings.Contains(out, tc.says) {
+		if out := r.does(tc.code, append(args, "--yes")...); !strings.Contains(out, tc.says) {
 			t.Errorf("pontoon %s does not say %q:\n%s", tc.args, tc.says, out)
 		}
 	}

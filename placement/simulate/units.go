@@ -4,9 +4,10 @@ import (
 	"encoding/json"
 	"fmt"
 	"math/rand/v2"
-	"strconv"
 	"strings"
 	"time"
+
+	"github.com/pontoon-kv/pontoon/internal/text/quantity"
 )
 
 // Duration is a duration in the form "90s" or "1h30m".
@@ -39,26 +40,19 @@ func (d Duration) String() string {
 // Amount is a number with an optional unit: 3, 0.5, 64MiB, 5%.
 type Amount float64
 
-var units = []struct {
-	name string
-	size float64
-}{{"KiB", 1 << 10}, {"MiB", 1 << 20}, {"GiB", 1 << 30}, {"TiB", 1 << 40}, {"%", 0.01}}
-
 // UnmarshalJSON reads the text form.
 func (a *Amount) UnmarshalJSON(b []byte) error { return a.parse(strings.Trim(string(b), `"`)) }
 
 func (a *Amount) parse(text string) error {
-	number, size := strings.TrimSpace(text), 1.0
-	for _, u := range units {
-		if rest, ok := strings.CutSuffix(number, u.name); ok {
-			number, size = strings.TrimSpace(rest), u.size
-		}
-	}
-	v, err := strconv.ParseFloat(number, 64)
-	if err != nil || v < 0 {
+	number, percent := strings.CutSuffix(strings.TrimSpace(text), "%")
+	v, ok := quantity.Parse(number)
+	if !ok {
 		return fmt.Errorf("invalid amount %q: expected a value such as 3, 64MiB or 5%%", text)
 	}
-	*a = Amount(v * size)
+	if percent {
+		v *= 0.01
+	}
+	*a = Amount(v)
 	return nil
 }
 

@@ -8,13 +8,13 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/bundle"
+	"github.com/pontoon-kv/pontoon/internal/loglines"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/rangegroup"
 	"github.com/pontoon-kv/pontoon/router"
 	"github.com/pontoon-kv/pontoon/storage"
 	"github.com/prometheus/common/expfmt"
 	"go.uber.org/zap"
-	"go.uber.org/zap/zapcore"
 )
 
 // locks are the locks of transactions in ranges that this node leads.
@@ -33,22 +33,16 @@ type process struct{ n *Node }
 
 var _ router.Process = process{}
 
-// logForMax bounds the time for which a log level changes. Then it ends by itself.
-const logForMax = 24 * time.Hour
-
 func (p process) Log(r *pontoonpb.NodeLogRequest) (*pontoonpb.NodeLogResponse, error) {
 	lines := p.n.cfg.Lines
 	if lines == nil {
 		return nil, errors.New("this node has no log of its own")
 	}
 	if r.Level != "" {
-		level, err := zapcore.ParseLevel(r.Level)
-		if err != nil || level > zapcore.ErrorLevel {
-			return nil, fmt.Errorf("invalid log level %q: expected debug, info, warn or error", r.Level)
-		}
 		d := time.Duration(r.ForMs) * time.Millisecond
-		if d <= 0 || d > logForMax {
-			return nil, fmt.Errorf("invalid log level duration: expected at most %v, got %v", logForMax, d)
+		level, err := loglines.ParseOverride(r.Level, d)
+		if err != nil {
+			return nil, err
 		}
 		if err := lines.SetFor(level, d); err != nil {
 			return nil, err

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
+	"github.com/pontoon-kv/pontoon/internal/loglines"
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/spf13/cobra"
@@ -15,8 +16,9 @@ import (
 
 func newNodeLogCommand() *cobra.Command {
 	var (
-		o   cli.ViewOptions
-		dur time.Duration
+		o      cli.ViewOptions
+		dur    time.Duration
+		dryRun bool
 	)
 	cmd := &cobra.Command{
 		Use:   "log NODE [LEVEL]",
@@ -46,6 +48,9 @@ expires, the node reverts to its --log-level.`,
 				if err != nil {
 					return nil, err
 				}
+				if dryRun && r.Level != "" {
+					return previewLogLevel(ctx, a, id, r.Level, dur)
+				}
 				r.Node = id
 				resp, err := a.NodeLog(ctx, r)
 				r.Level = "" // --watch only shows the level, and must not set it again
@@ -57,8 +62,22 @@ expires, the node reverts to its --log-level.`,
 		},
 	}
 	o.Register(cmd)
+	cli.RegisterUnprompted(cmd, &dryRun)
 	cmd.Flags().DurationVar(&dur, "for", 10*time.Minute, "how long the new log level applies, up to 24h")
 	return cmd
+}
+
+func previewLogLevel(ctx context.Context, a *cli.Conn, node uint64, name string, d time.Duration) (cli.Answer, error) {
+	now, err := a.NodeLog(ctx, &pontoonpb.NodeLogRequest{Node: node})
+	if err != nil {
+		return nil, err
+	}
+	level, err := loglines.ParseOverride(name, d)
+	if err != nil {
+		return nil, err
+	}
+	text := fmt.Sprintf("The log level of %s will be %v for %s, then %s.", a.NodeName(node), level, humanize.Duration(d), now.Usual)
+	return &cli.Lines{Lines: []string{text, cli.DryRunNotice}}, nil
 }
 
 // logLevel is the output of node log.

@@ -58,6 +58,7 @@ func newQuotaSetCommand() *cobra.Command {
 		user, bytes            string
 		keys, writes, watchers int64
 		reads, connections     int64
+		dryRun                 bool
 	)
 	cmd := &cobra.Command{
 		Use:   "set [PREFIX]",
@@ -98,19 +99,12 @@ removes a limit.`,
 						*to.limit = to.value
 					}
 				}
-				if err := q.Check(); err != nil {
-					return &cli.UsageError{Err: fmt.Errorf("%w; see pontoon quota set --help", err)}
-				}
-				set := &pontoonpb.SettingRecord{Name: q.Setting(), Value: q.Value()}
-				if _, err := a.SettingPut(ctx, set); err != nil {
-					return err
-				}
-				fmt.Fprintf(cmd.OutOrStdout(), "%s is limited to %s.\n", &q, cli.LimitsText(&q.Limits))
-				return nil
+				return putQuota(ctx, cmd.OutOrStdout(), a, &q, dryRun)
 			})
 		},
 	}
 	o.Register(cmd.Flags())
+	cli.RegisterUnprompted(cmd, &dryRun)
 	fs := cmd.Flags()
 	fs.StringVar(&user, "for-user", "", "limit this user instead of a prefix; not with --bytes or --keys")
 	fs.StringVar(&bytes, "bytes", "", "maximum size of keys and values, with uncompacted history, such as 10GiB")
@@ -122,10 +116,26 @@ removes a limit.`,
 	return cmd
 }
 
+func putQuota(ctx context.Context, out io.Writer, a *cli.Conn, q *quota.Quota, dryRun bool) error {
+	if err := q.Check(); err != nil {
+		return &cli.UsageError{Err: fmt.Errorf("%w; see pontoon quota set --help", err)}
+	}
+	if err := a.PutSetting(ctx, &pontoonpb.SettingRecord{Name: q.Setting(), Value: q.Value()}, dryRun); err != nil {
+		return err
+	}
+	if dryRun {
+		fmt.Fprintf(out, "%s will be limited to %s.\n%s\n", q, cli.LimitsText(&q.Limits), cli.DryRunNotice)
+		return nil
+	}
+	fmt.Fprintf(out, "%s is limited to %s.\n", q, cli.LimitsText(&q.Limits))
+	return nil
+}
+
 func newQuotaRemoveCommand() *cobra.Command {
 	var (
-		o    cli.ConnOptions
-		user string
+		o      cli.ConnOptions
+		user   string
+		dryRun bool
 	)
 	cmd := &cobra.Command{
 		Use:               "remove [PREFIX]",
@@ -146,8 +156,12 @@ func newQuotaRemoveCommand() *cobra.Command {
 				if !ok {
 					return fmt.Errorf("%s has no quota; see pontoon quota list", &q)
 				}
-				if _, err := a.SettingPut(ctx, &pontoonpb.SettingRecord{Name: old.Setting()}); err != nil {
+				if err := a.PutSetting(ctx, &pontoonpb.SettingRecord{Name: old.Setting()}, dryRun); err != nil {
 					return err
+				}
+				if dryRun {
+					fmt.Fprintf(cmd.OutOrStdout(), "The quota for %s will be removed.\n%s\n", &old, cli.DryRunNotice)
+					return nil
 				}
 				fmt.Fprintf(cmd.OutOrStdout(), "Removed the quota for %s.\n", &old)
 				return nil
@@ -155,6 +169,7 @@ func newQuotaRemoveCommand() *cobra.Command {
 		},
 	}
 	o.Register(cmd.Flags())
+	cli.RegisterUnprompted(cmd, &dryRun)
 	cmd.Flags().StringVar(&user, "for-user", "", "remove this user's limits instead of a prefix's")
 	return cmd
 }

@@ -264,5 +264,6 @@ with --keep prunes automatically.`,
 	}
 	cmd.Flags().Var(cli.DaysValue{To: &keep}, "keep", "retention period: how far back a restore must remain possible, such as 30d")
 	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "show what would be deleted without deleting anything")
+	cli.AcceptYes(cmd)
 	return cmd
 }

@@ -24,8 +24,9 @@ import (
 // scheduleOptions are the flags of backup schedule.
 type scheduleOptions struct {
 	cli.ViewOptions
-	named job.Schedule // has the defaults for the flags that are not given
-	off   bool
+	named  job.Schedule // has the defaults for the flags that are not given
+	off    bool
+	dryRun bool
 }
 
 // scheduleFlags are the flags that set a field of a schedule.
@@ -54,6 +55,7 @@ The cluster retains the history that the next backup needs, even across compacti
 		RunE: o.run,
 	}
 	o.Register(cmd)
+	cli.RegisterUnprompted(cmd, &o.dryRun)
 	fs, s := cmd.Flags(), &o.named
 	fs.Var(cli.DaysValue{To: &s.Every}, "every", "interval between backups, and so the most data that losing the cluster can cost")
 	fs.Var(cli.DaysValue{To: &s.Full}, "full", "interval between full backups")
@@ -69,8 +71,8 @@ func (o *scheduleOptions) run(cmd *cobra.Command, args []string) error {
 	edits := slices.DeleteFunc(slices.Clone(scheduleFlags), func(f string) bool { return !cmd.Flags().Changed(f) })
 	switch {
 	case len(args) == 0 && len(edits) == 0 && o.off && o.named.Name != "":
-		return o.WithConn(cmd.Context(), func(ctx context.Context, a *cli.Conn) error {
-			return unscheduleNamed(ctx, cmd.OutOrStdout(), a, o.named.Name, "")
+		return o.change(cmd, func(ctx context.Context, a *cli.Conn) error {
+			return o.unscheduleNamed(ctx, cmd.OutOrStdout(), a, o.named.Name, "")
 		})
 	case o.off && o.named.Name != "":
 		return &cli.UsageError{Err: errors.New("--off with --name takes no location and no other flags of the schedule")}
@@ -86,7 +88,7 @@ func (o *scheduleOptions) run(cmd *cobra.Command, args []string) error {
 	if err := checkEncryption(cmd, o.named.Recipients, o.named.Plaintext); err != nil {
 		return err
 	}
-	return o.WithConn(cmd.Context(), func(ctx context.Context, a *cli.Conn) error {
+	return o.change(cmd, func(ctx context.Context, a *cli.Conn) error {
 		all, err := getTargets(ctx, a)
 		if err != nil {
 			return err
@@ -95,7 +97,7 @@ func (o *scheduleOptions) run(cmd *cobra.Command, args []string) error {
 			if len(edits) > 0 {
 				fmt.Fprintf(cmd.ErrOrStderr(), "warning: --off ignores --%s\n", strings.Join(edits, ", --"))
 			}
-			return unschedule(ctx, cmd.OutOrStdout(), a, all, location)
+			return o.unschedule(ctx, cmd.OutOrStdout(), a, all, location)
 		}
 		aliases := job.Aliases(all, location)
 		s, err := o.edited(cmd.Flags(), aliases)
@@ -106,18 +108,27 @@ func (o *scheduleOptions) run(cmd *cobra.Command, args []string) error {
 		if err := vetLocation(ctx, a, cmd.ErrOrStderr(), location, aliases); err != nil {
 			return err
 		}
-		if _, err := a.SettingPut(ctx, job.ScheduleSetting(location, s)); err != nil {
+		if err := a.PutSetting(ctx, job.ScheduleSetting(location, s), o.dryRun); err != nil {
 			return err
 		}
-		if err := removeSchedules(ctx, a, aliases, location); err != nil {
+		if err := o.removeSchedules(ctx, a, aliases, location); err != nil {
 			return err
 		}
 		fmt.Fprintf(cmd.OutOrStdout(), "Backups to %s: %s.\n", location, ScheduleText(s))
 		if o.named.Name == "" {
 			return nil
 		}
-		return unscheduleNamed(ctx, cmd.OutOrStdout(), a, o.named.Name, location)
+		return o.unscheduleNamed(ctx, cmd.OutOrStdout(), a, o.named.Name, location)
 	})
+}
+
+// change connects to the cluster, and makes or previews a change of schedules.
+func (o *scheduleOptions) change(cmd *cobra.Command, run func(context.Context, *cli.Conn) error) error {
+	err := o.WithConn(cmd.Context(), run)
+	if err == nil && o.dryRun {
+		fmt.Fprintln(cmd.OutOrStdout(), cli.DryRunNotice)
+	}
+	return err
 }
 
 // ownerTimeout limits the check of a location, which this machine may have no access to.
@@ -214,20 +225,20 @@ func spelling(location string, aliases []*job.Target) string {
 }
 
 // removeSchedules removes the schedules of all aliases except one.
-func removeSchedules(ctx context.Context, a *cli.Conn, aliases []*job.Target, except string) error {
+func (o *scheduleOptions) removeSchedules(ctx context.Context, a *cli.Conn, aliases []*job.Target, except string) error {
 	// The schedule in effect goes last, so that no unencrypted one takes its place meanwhile.
 	for _, t := range slices.Backward(aliases) {
 		if t.Schedule == nil || t.Location == except {
 			continue
 		}
-		if _, err := a.SettingPut(ctx, job.ScheduleSetting(t.Location, nil)); err != nil {
+		if err := a.PutSetting(ctx, job.ScheduleSetting(t.Location, nil), o.dryRun); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func unschedule(ctx context.Context, out io.Writer, a *cli.Conn, all []*job.Target, location string) error {
+func (o *scheduleOptions) unschedule(ctx context.Context, out io.Writer, a *cli.Conn, all []*job.Target, location string) error {
 	aliases := job.Aliases(all, location)
 	if len(aliases) == 0 || aliases[0].Schedule == nil {
 		var others []string
@@ -240,8 +251,12 @@ func unschedule(ctx context.Context, out io.Writer, a *cli.Conn, all []*job.Targ
 		return fmt.Errorf("no schedule for %s; schedules exist for %s",
 			location, strings.Join(others, ", "))
 	}
-	if err := removeSchedules(ctx, a, aliases, ""); err != nil {
+	if err := o.removeSchedules(ctx, a, aliases, ""); err != nil {
 		return err
+	}
+	if o.dryRun {
+		fmt.Fprintf(out, "The schedule for %s will be removed. Existing backups are kept.\n", location)
+		return nil
 	}
 	fmt.Fprintf(out, "Removed the schedule for %s. Existing backups are kept.\n", location)
 	return nil
@@ -249,19 +264,19 @@ func unschedule(ctx context.Context, out io.Writer, a *cli.Conn, all []*job.Targ
 
 // unscheduleNamed removes the schedules that have a name, except that of one location. There may be none, so that a
 // deployment tool can repeat the command.
-func unscheduleNamed(ctx context.Context, out io.Writer, a *cli.Conn, name, except string) error {
+func (o *scheduleOptions) unscheduleNamed(ctx context.Context, out io.Writer, a *cli.Conn, name, except string) error {
 	all, err := getTargets(ctx, a)
 	if err != nil {
 		return err
 	}
 	named := slices.DeleteFunc(job.Scheduled(all), func(t *job.Target) bool {
-		return t.Schedule.Name != name || t.Location == except
+		return t.Schedule.Name != name || except != "" && store.Identity(t.Location) == store.Identity(except)
 	})
 	if len(named) == 0 && except == "" {
 		fmt.Fprintf(out, "No schedule is named %s.\n", name)
 	}
 	for _, t := range named {
-		if err := unschedule(ctx, out, a, all, t.Location); err != nil {
+		if err := o.unschedule(ctx, out, a, all, t.Location); err != nil {
 			return err
 		}
 	}

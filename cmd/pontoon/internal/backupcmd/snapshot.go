@@ -69,6 +69,7 @@ the same FILE within ten minutes to resume.`,
 		},
 	}
 	o.admin.Register(cmd.Flags())
+	cli.AcceptYes(cmd)
 	cmd.Flags().StringVar(&rate, "rate", "", "maximum download rate per second, such as 20MiB (default: no limit)")
 	return cmd
 }

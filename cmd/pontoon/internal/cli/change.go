@@ -44,11 +44,37 @@ func (o *ChangeOptions) RegisterWithOutput(cmd *cobra.Command, view *ViewOptions
 func (o *ChangeOptions) registerChange(cmd *cobra.Command, waits bool) {
 	fs := cmd.Flags()
 	fs.BoolVarP(&o.Yes, "yes", "y", false, "skip the confirmation prompt")
-	fs.BoolVar(&o.DryRun, "dry-run", false, "show what would happen without changing anything")
+	fs.BoolVar(&o.DryRun, "dry-run", false, dryRunUsage)
 	if waits {
 		fs.BoolVar(&o.NoWait, "no-wait", false, "start the operation and exit without waiting for it to finish")
 	}
 }
+
+const dryRunUsage = "show what would happen without changing anything"
+
+// AcceptYes adds --yes to a command that never prompts, so that scripts can pass it to every change.
+func AcceptYes(cmd *cobra.Command) {
+	cmd.Flags().BoolP("yes", "y", false, "no effect: this command does not prompt for confirmation")
+}
+
+// RegisterUnprompted adds --yes and --dry-run to a command that changes the cluster without a prompt.
+func RegisterUnprompted(cmd *cobra.Command, dryRun *bool) {
+	AcceptYes(cmd)
+	cmd.Flags().BoolVar(dryRun, "dry-run", false, dryRunUsage)
+}
+
+// PutSetting stores a cluster setting. In a dry run, the cluster only checks it.
+func (a *Conn) PutSetting(ctx context.Context, set *pontoonpb.SettingRecord, dryRun bool) (err error) {
+	if dryRun {
+		_, err = a.QueryPlan(ctx, &pontoonpb.PlanQuery{SupposeSettings: []*pontoonpb.SettingRecord{set}})
+	} else {
+		_, err = a.SettingPut(ctx, set)
+	}
+	return err
+}
+
+// DryRunNotice is the last line of a dry run.
+const DryRunNotice = "Dry run: nothing was changed."
 
 // Agreed asks the user to confirm the change that was just described.
 func (o *ChangeOptions) Agreed(cmd *cobra.Command) (bool, error) {
@@ -57,7 +83,7 @@ func (o *ChangeOptions) Agreed(cmd *cobra.Command) (bool, error) {
 		if err := o.mayChange(cmd.Context()); err != nil {
 			return false, err
 		}
-		fmt.Fprintln(cmd.OutOrStdout(), "Dry run: nothing was changed.")
+		fmt.Fprintln(cmd.OutOrStdout(), DryRunNotice)
 		return false, nil
 	case o.Yes:
 		return true, nil

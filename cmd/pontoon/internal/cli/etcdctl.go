@@ -44,6 +44,8 @@ func (o *etcdctlOptions) register(fs *pflag.FlagSet) {
 	own.DurationVar(&o.pingTimeout, "keepalive-timeout", 6*time.Second, "timeout for the response to a keepalive ping")
 	own.IntVar(&o.sendMax, "max-request-bytes", 0, "maximum request size in bytes")
 	own.IntVar(&o.receiveMax, "max-recv-bytes", 0, "maximum response size in bytes")
+	AcceptUnits(own, "max-request-bytes")
+	AcceptUnits(own, "max-recv-bytes")
 	own.StringVar(&o.token, "auth-jwt-token", "", "JWT to authenticate with instead of --user")
 	own.Var(notValue{&o.secure}, "insecure-transport", "connect without TLS unless another flag requires it")
 	own.BoolVar(&o.debug, "debug", false, "log connection activity")

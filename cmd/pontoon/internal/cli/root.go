@@ -33,6 +33,7 @@ replicated by its own Raft group. etcd clients (etcdctl, clientv3, kube-apiserve
 	root.SetFlagErrorFunc(func(c *cobra.Command, err error) error { return flagError(c, err) })
 	root.AddCommand(commands...)
 	groupCommands(root)
+	useDecimalFlags(root)
 	return root
 }
 

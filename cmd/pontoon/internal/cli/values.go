@@ -2,7 +2,6 @@ package cli
 
 import (
 	"fmt"
-	"strconv"
 	"strings"
 	"time"
 )
@@ -33,21 +32,6 @@ func (v DaysValue) Set(text string) (err error) {
 }
 
 func (v DaysValue) Type() string { return "duration" }
-
-// ParseSize reads a number of bytes, with or without a unit.
-func ParseSize(text string) (uint64, error) {
-	number, unit := strings.TrimSpace(text), uint64(1)
-	for i, u := range []string{"KiB", "MiB", "GiB", "TiB"} {
-		if rest, ok := strings.CutSuffix(number, u); ok {
-			number, unit = strings.TrimSpace(rest), 1<<(10*(i+1))
-		}
-	}
-	f, err := strconv.ParseFloat(number, 64)
-	if err != nil || !(f > 0) || f*float64(unit) >= 1<<63 {
-		return 0, fmt.Errorf("invalid size %q: expected a value such as 64MiB", text)
-	}
-	return uint64(f * float64(unit)), nil
-}
 
 // ListValue is a comma-separated list of words.
 type ListValue struct{ To *[]string }

@@ -11,7 +11,6 @@ import (
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
 	"github.com/pontoon-kv/pontoon/router"
-	"github.com/spf13/pflag"
 )
 
 // Flag value types that pflag lacks. Each writes directly into its configuration field.
@@ -63,31 +62,6 @@ func (v sizeValue) String() string {
 	}
 	return strconv.FormatInt(*v.to, 10)
 }
-
-// unitValue lets an integer flag also take a size with a unit.
-type unitValue struct{ pflag.Value }
-
-// acceptUnits makes a flag a unitValue, and shows its default in MiB if that is exact.
-func acceptUnits(fs *pflag.FlagSet, name string) {
-	f := fs.Lookup(name)
-	f.Value = unitValue{f.Value}
-	if n, _ := strconv.ParseInt(f.DefValue, 10, 64); n > 0 && n%(1<<20) == 0 {
-		f.DefValue = strconv.FormatInt(n>>20, 10) + "MiB"
-	}
-}
-
-func (v unitValue) Set(s string) error {
-	if _, err := strconv.ParseInt(s, 0, 64); err == nil {
-		return v.Value.Set(s)
-	}
-	n, err := cli.ParseSize(s)
-	if err != nil {
-		return err
-	}
-	return v.Value.Set(strconv.FormatUint(n, 10))
-}
-
-func (v unitValue) Type() string { return "bytes" }
 
 // millisValue is a number of milliseconds, the form of etcd's heartbeat and election times.
 type millisValue struct{ to *time.Duration }

@@ -123,6 +123,7 @@ directory, so the server ignores its own --initial-cluster flags.`,
 func (o *serverOptions) addImportFlags(cmd *cobra.Command) {
 	o.flags.VisitAll(func(f *pflag.Flag) { f.Hidden = f.Hidden || !slices.Contains(importHelp, f.Name) })
 	cmd.Flags().AddFlagSet(o.flags)
+	cli.AcceptYes(cmd)
 }
 
 // importOffline imports a source without starting the node.

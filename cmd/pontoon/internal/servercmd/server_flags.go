@@ -70,6 +70,7 @@ func newServerOptions() *serverOptions {
 		}
 	}
 	o.flags.VisitAll(func(f *pflag.Flag) {
+		_ = o.flags.SetAnnotation(f.Name, cli.ServerFlag, nil) // fails only for an unknown flag
 		if f.Value = (&tidyValue{Value: f.Value}); f.DefValue == "[]" {
 			f.DefValue = "" // help omits empty defaults only for pflag's own list types
 		}
@@ -151,16 +152,18 @@ func (o *serverOptions) limitFlags(fs *pflag.FlagSet) {
 	fs.UintVar(&c.MaxLearners, "max-learners", c.MaxLearners,
 		"maximum number of learner (non-voting) members")
 	fs.UintVar(&c.MaxRequestBytes, "max-request-bytes", c.MaxRequestBytes, "maximum size of a client request, in bytes")
+	cli.AcceptUnits(fs, "max-request-bytes")
 	fs.Uint32Var(&c.MaxConcurrentStreams, "max-concurrent-streams", c.MaxConcurrentStreams, "maximum concurrent streams per client connection")
 	fs.DurationVar(&c.WatchProgressInterval, "watch-progress-notify-interval", c.WatchProgressInterval, "interval between progress notifications "+
 		"to watchers that request them")
 	fs.Int64Var(&c.WatchBufferBytes, "watch-buffer-bytes", c.WatchBufferBytes, "maximum size of events buffered for watchers, such as 64MiB")
-	acceptUnits(fs, "watch-buffer-bytes")
+	cli.AcceptUnits(fs, "watch-buffer-bytes")
 	fs.Var(sizeValue{&c.MemoryLimit}, "memory-limit",
 		"memory limit of this node, such as 4GiB; requests that would exceed it are queued or rejected (0: no limit; "+
 			"default: 75% of the machine's or container's memory)")
 	fs.Int64Var(&c.QuotaBytes, "quota-backend-bytes", c.QuotaBytes, "data size in bytes at which this node rejects "+
 		"writes (0: limited only by the disk)")
+	cli.AcceptUnits(fs, "quota-backend-bytes")
 	fs.StringVar(&o.compaction.retention, "auto-compaction-retention", "0",
 		"history to retain: hours or a duration such as 30m in periodic mode, a revision count in revision mode (0: no auto-compaction)")
 	fs.StringVar(&o.compaction.mode, "auto-compaction-mode", node.CompactPeriodic,
@@ -254,10 +257,10 @@ func (o *serverOptions) engineFlags(fs *pflag.FlagSet) {
 	c := &o.cfg
 	fs.Int64Var(&c.CacheBytes, "engine-cache-bytes", c.CacheBytes,
 		"size of the storage engine's block cache including memtables, such as 8GiB; the default grows with a --memory-limit above 16GiB")
-	acceptUnits(fs, "engine-cache-bytes")
+	cli.AcceptUnits(fs, "engine-cache-bytes")
 	fs.Uint64Var(&c.MemTableBytes, "engine-memtable-bytes", c.MemTableBytes,
 		"size of each storage engine memtable, such as 128MiB; the default grows with the block cache")
-	acceptUnits(fs, "engine-memtable-bytes")
+	cli.AcceptUnits(fs, "engine-memtable-bytes")
 	fs.IntVar(&c.Compactions, "engine-compactions", 0,
 		"maximum concurrent storage engine compactions (0: 2 to 16, based on CPUs and cache size)")
 	fs.Var(sizeValue{&c.SnapshotBytesPerSecond}, "snapshot-rate",

@@ -1,0 +1,64 @@
+package main
+
+import (
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+)
+
+// leafCommands returns the commands below c that have no subcommands.
+func leafCommands(c *cobra.Command) (leaves []*cobra.Command) {
+	if !c.HasSubCommands() {
+		return []*cobra.Command{c}
+	}
+	for _, sub := range c.Commands() {
+		leaves = append(leaves, leafCommands(sub)...)
+	}
+	return leaves
+}
+
+// TestChangesTakeYes: a command counts as a change to the cluster unless it is listed here.
+func TestChangesTakeYes(t *testing.T) {
+	noChanges := strings.Fields(`audit check console dev events explain heat hot list memory plan server show simulate slow
+		status top transactions verify version watchers`)
+	createFiles := []string{"backup create", "debug bundle", "import", "salvage", "snapshot restore", "snapshot save"}
+	for _, c := range leafCommands(newRootCommand()) {
+		if slices.Contains(noChanges, c.Name()) {
+			continue
+		}
+		flags := []string{"--yes", "-y"}
+		if !slices.Contains(createFiles, strings.TrimPrefix(c.CommandPath(), "pontoon ")) {
+			flags = append(flags, "--dry-run")
+		}
+		if err := c.ParseFlags(flags); err != nil {
+			t.Errorf("%s: %v", c.CommandPath(), err)
+		}
+	}
+}
+
+// TestNumericFlags: every size takes Kubernetes' units, and every count is decimal.
+func TestNumericFlags(t *testing.T) {
+	for _, c := range leafCommands(newRootCommand()) {
+		c.Flags().VisitAll(func(f *pflag.Flag) {
+			text, want, integer := "010", "10", strings.Contains(f.Value.Type(), "int")
+			switch _, server := f.Annotations[cli.ServerFlag]; {
+			case f.Value.Type() == "bytes", integer && strings.HasSuffix(f.Name, "bytes"):
+				text, want = "2Mi", "2097152"
+			case !integer:
+				return
+			case server:
+				want = "8" // as in etcd
+			}
+			if err := f.Value.Set(text); err != nil || f.Value.String() != want {
+				t.Errorf("%s --%s=%s: got %s, %v; want %s", c.CommandPath(), f.Name, text, f.Value, err, want)
+			}
+			if err := f.Value.Set("1,000"); err == nil || !strings.Contains(err.Error(), "expected") {
+				t.Errorf("%s --%s=1,000: %v", c.CommandPath(), f.Name, err)
+			}
+		})
+	}
+}
