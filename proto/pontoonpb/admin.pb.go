@@ -2445,6 +2445,8 @@ type SnapshotSaveRequest struct {
 	Offset         int64                  `protobuf:"varint,2,opt,name=offset,proto3" json:"offset,omitempty"`                                         // of the first byte that is wanted
 	BytesPerSecond int64                  `protobuf:"varint,3,opt,name=bytes_per_second,json=bytesPerSecond,proto3" json:"bytes_per_second,omitempty"` // 0: no limit
 	AllowStale     bool                   `protobuf:"varint,4,opt,name=allow_stale,json=allowStale,proto3" json:"allow_stale,omitempty"`               // if quorum is lost, save this node's own replicas
+	Prefix         []byte                 `protobuf:"bytes,5,opt,name=prefix,proto3" json:"prefix,omitempty"`                                          // save only these keys and their leases
+	Namespace      bool                   `protobuf:"varint,6,opt,name=namespace,proto3" json:"namespace,omitempty"`                                   // the prefix is a namespace, and is removed from the keys
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -2507,6 +2509,20 @@ func (x *SnapshotSaveRequest) GetAllowStale() bool {
 	return false
 }
 
+func (x *SnapshotSaveRequest) GetPrefix() []byte {
+	if x != nil {
+		return x.Prefix
+	}
+	return nil
+}
+
+func (x *SnapshotSaveRequest) GetNamespace() bool {
+	if x != nil {
+		return x.Namespace
+	}
+	return false
+}
+
 // SnapshotSaveResponse says how far the snapshot is, or has a part of the file.
 type SnapshotSaveResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -2515,6 +2531,7 @@ type SnapshotSaveResponse struct {
 	Revision      int64                  `protobuf:"varint,3,opt,name=revision,proto3" json:"revision,omitempty"`
 	Size          int64                  `protobuf:"varint,4,opt,name=size,proto3" json:"size,omitempty"` // of the file, with its checksum
 	Data          []byte                 `protobuf:"bytes,5,opt,name=data,proto3" json:"data,omitempty"`
+	Contents      *SnapshotContents      `protobuf:"bytes,6,opt,name=contents,proto3" json:"contents,omitempty"` // sent with id; 0.4.0 omits it, and ignores the request's prefix
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2582,6 +2599,74 @@ func (x *SnapshotSaveResponse) GetData() []byte {
 		return x.Data
 	}
 	return nil
+}
+
+func (x *SnapshotSaveResponse) GetContents() *SnapshotContents {
+	if x != nil {
+		return x.Contents
+	}
+	return nil
+}
+
+// SnapshotContents counts what a snapshot has.
+type SnapshotContents struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Keys          int64                  `protobuf:"varint,1,opt,name=keys,proto3" json:"keys,omitempty"`
+	Leases        int64                  `protobuf:"varint,2,opt,name=leases,proto3" json:"leases,omitempty"`
+	Namespaces    int64                  `protobuf:"varint,3,opt,name=namespaces,proto3" json:"namespaces,omitempty"` // with a prefix: those that overlap it
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SnapshotContents) Reset() {
+	*x = SnapshotContents{}
+	mi := &file_admin_proto_msgTypes[33]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SnapshotContents) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SnapshotContents) ProtoMessage() {}
+
+func (x *SnapshotContents) ProtoReflect() protoreflect.Message {
+	mi := &file_admin_proto_msgTypes[33]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SnapshotContents.ProtoReflect.Descriptor instead.
+func (*SnapshotContents) Descriptor() ([]byte, []int) {
+	return file_admin_proto_rawDescGZIP(), []int{33}
+}
+
+func (x *SnapshotContents) GetKeys() int64 {
+	if x != nil {
+		return x.Keys
+	}
+	return 0
+}
+
+func (x *SnapshotContents) GetLeases() int64 {
+	if x != nil {
+		return x.Leases
+	}
+	return 0
+}
+
+func (x *SnapshotContents) GetNamespaces() int64 {
+	if x != nil {
+		return x.Namespaces
+	}
+	return 0
 }
 
 var File_admin_proto protoreflect.FileDescriptor
@@ -2800,20 +2885,29 @@ const file_admin_proto_rawDesc = "" +
 	"\tSpanSizes\x12\x16\n" +
 	"\x06starts\x18\x01 \x03(\fR\x06starts\x12\x12\n" +
 	"\x04ends\x18\x02 \x03(\fR\x04ends\x12\x14\n" +
-	"\x05bytes\x18\x03 \x03(\x03R\x05bytes\"\x90\x01\n" +
+	"\x05bytes\x18\x03 \x03(\x03R\x05bytes\"\xc6\x01\n" +
 	"\x13SnapshotSaveRequest\x12\x16\n" +
 	"\x06resume\x18\x01 \x01(\x04R\x06resume\x12\x16\n" +
 	"\x06offset\x18\x02 \x01(\x03R\x06offset\x12(\n" +
 	"\x10bytes_per_second\x18\x03 \x01(\x03R\x0ebytesPerSecond\x12\x1f\n" +
 	"\vallow_stale\x18\x04 \x01(\bR\n" +
-	"allowStale\"\x89\x01\n" +
+	"allowStale\x12\x16\n" +
+	"\x06prefix\x18\x05 \x01(\fR\x06prefix\x12\x1c\n" +
+	"\tnamespace\x18\x06 \x01(\bR\tnamespace\"\xc2\x01\n" +
 	"\x14SnapshotSaveResponse\x12\x1d\n" +
 	"\n" +
 	"read_bytes\x18\x01 \x01(\x03R\treadBytes\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\x04R\x02id\x12\x1a\n" +
 	"\brevision\x18\x03 \x01(\x03R\brevision\x12\x12\n" +
 	"\x04size\x18\x04 \x01(\x03R\x04size\x12\x12\n" +
-	"\x04data\x18\x05 \x01(\fR\x04data2\xc8\r\n" +
+	"\x04data\x18\x05 \x01(\fR\x04data\x127\n" +
+	"\bcontents\x18\x06 \x01(\v2\x1b.pontoonpb.SnapshotContentsR\bcontents\"^\n" +
+	"\x10SnapshotContents\x12\x12\n" +
+	"\x04keys\x18\x01 \x01(\x03R\x04keys\x12\x16\n" +
+	"\x06leases\x18\x02 \x01(\x03R\x06leases\x12\x1e\n" +
+	"\n" +
+	"namespaces\x18\x03 \x01(\x03R\n" +
+	"namespaces2\xc8\r\n" +
 	"\x05Admin\x12H\n" +
 	"\tRangeList\x12\x1b.pontoonpb.RangeListRequest\x1a\x1c.pontoonpb.RangeListResponse\"\x00\x12H\n" +
 	"\tRangeShow\x12\x1b.pontoonpb.RangeShowRequest\x1a\x1c.pontoonpb.RangeShowResponse\"\x00\x12L\n" +
@@ -2858,7 +2952,7 @@ func file_admin_proto_rawDescGZIP() []byte {
 }
 
 var file_admin_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 33)
+var file_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 34)
 var file_admin_proto_goTypes = []any{
 	(RangeCheckResponse_Verdict)(0), // 0: pontoonpb.RangeCheckResponse.Verdict
 	(*MemoryRequest)(nil),           // 1: pontoonpb.MemoryRequest
@@ -2894,31 +2988,32 @@ var file_admin_proto_goTypes = []any{
 	(*SpanSizes)(nil),               // 31: pontoonpb.SpanSizes
 	(*SnapshotSaveRequest)(nil),     // 32: pontoonpb.SnapshotSaveRequest
 	(*SnapshotSaveResponse)(nil),    // 33: pontoonpb.SnapshotSaveResponse
-	(*Descriptor)(nil),              // 34: pontoonpb.Descriptor
-	(*SettingRecord)(nil),           // 35: pontoonpb.SettingRecord
-	(*HeatRequest)(nil),             // 36: pontoonpb.HeatRequest
-	(*ActivityRequest)(nil),         // 37: pontoonpb.ActivityRequest
-	(*NodeLogRequest)(nil),          // 38: pontoonpb.NodeLogRequest
-	(*NodeDebugRequest)(nil),        // 39: pontoonpb.NodeDebugRequest
-	(*HeatNode)(nil),                // 40: pontoonpb.HeatNode
-	(*SlowResponse)(nil),            // 41: pontoonpb.SlowResponse
-	(*WatchersResponse)(nil),        // 42: pontoonpb.WatchersResponse
-	(*TransactionsResponse)(nil),    // 43: pontoonpb.TransactionsResponse
-	(*NodeLogResponse)(nil),         // 44: pontoonpb.NodeLogResponse
-	(*NodeDebugResponse)(nil),       // 45: pontoonpb.NodeDebugResponse
-	(*UserUsageResponse)(nil),       // 46: pontoonpb.UserUsageResponse
-	(*PlanQuery)(nil),               // 47: pontoonpb.PlanQuery
-	(*SetNodeState)(nil),            // 48: pontoonpb.SetNodeState
-	(*EndJob)(nil),                  // 49: pontoonpb.EndJob
-	(*FinishUpgrade)(nil),           // 50: pontoonpb.FinishUpgrade
-	(*OverviewRequest)(nil),         // 51: pontoonpb.OverviewRequest
-	(*RangesRequest)(nil),           // 52: pontoonpb.RangesRequest
-	(*KeysRequest)(nil),             // 53: pontoonpb.KeysRequest
-	(*PlanReply)(nil),               // 54: pontoonpb.PlanReply
-	(*OverviewResponse)(nil),        // 55: pontoonpb.OverviewResponse
-	(*RangesResponse)(nil),          // 56: pontoonpb.RangesResponse
-	(*KeysResponse)(nil),            // 57: pontoonpb.KeysResponse
-	(*HeatResponse)(nil),            // 58: pontoonpb.HeatResponse
+	(*SnapshotContents)(nil),        // 34: pontoonpb.SnapshotContents
+	(*Descriptor)(nil),              // 35: pontoonpb.Descriptor
+	(*SettingRecord)(nil),           // 36: pontoonpb.SettingRecord
+	(*HeatRequest)(nil),             // 37: pontoonpb.HeatRequest
+	(*ActivityRequest)(nil),         // 38: pontoonpb.ActivityRequest
+	(*NodeLogRequest)(nil),          // 39: pontoonpb.NodeLogRequest
+	(*NodeDebugRequest)(nil),        // 40: pontoonpb.NodeDebugRequest
+	(*HeatNode)(nil),                // 41: pontoonpb.HeatNode
+	(*SlowResponse)(nil),            // 42: pontoonpb.SlowResponse
+	(*WatchersResponse)(nil),        // 43: pontoonpb.WatchersResponse
+	(*TransactionsResponse)(nil),    // 44: pontoonpb.TransactionsResponse
+	(*NodeLogResponse)(nil),         // 45: pontoonpb.NodeLogResponse
+	(*NodeDebugResponse)(nil),       // 46: pontoonpb.NodeDebugResponse
+	(*UserUsageResponse)(nil),       // 47: pontoonpb.UserUsageResponse
+	(*PlanQuery)(nil),               // 48: pontoonpb.PlanQuery
+	(*SetNodeState)(nil),            // 49: pontoonpb.SetNodeState
+	(*EndJob)(nil),                  // 50: pontoonpb.EndJob
+	(*FinishUpgrade)(nil),           // 51: pontoonpb.FinishUpgrade
+	(*OverviewRequest)(nil),         // 52: pontoonpb.OverviewRequest
+	(*RangesRequest)(nil),           // 53: pontoonpb.RangesRequest
+	(*KeysRequest)(nil),             // 54: pontoonpb.KeysRequest
+	(*PlanReply)(nil),               // 55: pontoonpb.PlanReply
+	(*OverviewResponse)(nil),        // 56: pontoonpb.OverviewResponse
+	(*RangesResponse)(nil),          // 57: pontoonpb.RangesResponse
+	(*KeysResponse)(nil),            // 58: pontoonpb.KeysResponse
+	(*HeatResponse)(nil),            // 59: pontoonpb.HeatResponse
 }
 var file_admin_proto_depIdxs = []int32{
 	3,  // 0: pontoonpb.MemoryResponse.nodes:type_name -> pontoonpb.NodeMemory
@@ -2926,96 +3021,97 @@ var file_admin_proto_depIdxs = []int32{
 	6,  // 2: pontoonpb.NodeMemory.lists:type_name -> pontoonpb.MemoryFlow
 	7,  // 3: pontoonpb.NodeMemory.clients:type_name -> pontoonpb.MemoryClient
 	4,  // 4: pontoonpb.NodeMemory.process:type_name -> pontoonpb.ProcessUsage
-	34, // 5: pontoonpb.RangeChangeResponse.before:type_name -> pontoonpb.Descriptor
-	34, // 6: pontoonpb.RangeChangeResponse.after:type_name -> pontoonpb.Descriptor
-	34, // 7: pontoonpb.RangeCheckResponse.range:type_name -> pontoonpb.Descriptor
+	35, // 5: pontoonpb.RangeChangeResponse.before:type_name -> pontoonpb.Descriptor
+	35, // 6: pontoonpb.RangeChangeResponse.after:type_name -> pontoonpb.Descriptor
+	35, // 7: pontoonpb.RangeCheckResponse.range:type_name -> pontoonpb.Descriptor
 	17, // 8: pontoonpb.RangeCheckResponse.replicas:type_name -> pontoonpb.ReplicaHash
 	0,  // 9: pontoonpb.RangeCheckResponse.verdict:type_name -> pontoonpb.RangeCheckResponse.Verdict
-	35, // 10: pontoonpb.SettingsResponse.settings:type_name -> pontoonpb.SettingRecord
+	36, // 10: pontoonpb.SettingsResponse.settings:type_name -> pontoonpb.SettingRecord
 	25, // 11: pontoonpb.RangeListResponse.ranges:type_name -> pontoonpb.RangeInfo
 	25, // 12: pontoonpb.RangeShowResponse.range:type_name -> pontoonpb.RangeInfo
-	34, // 13: pontoonpb.RangeInfo.range:type_name -> pontoonpb.Descriptor
+	35, // 13: pontoonpb.RangeInfo.range:type_name -> pontoonpb.Descriptor
 	26, // 14: pontoonpb.RangeInfo.load:type_name -> pontoonpb.RangeLoad
 	27, // 15: pontoonpb.RangeInfo.replicas:type_name -> pontoonpb.ReplicaStatus
-	34, // 16: pontoonpb.ReplicaStatus.range:type_name -> pontoonpb.Descriptor
+	35, // 16: pontoonpb.ReplicaStatus.range:type_name -> pontoonpb.Descriptor
 	26, // 17: pontoonpb.ReplicaStatus.load:type_name -> pontoonpb.RangeLoad
 	29, // 18: pontoonpb.NodeStatusRequest.hash:type_name -> pontoonpb.HashQuery
 	8,  // 19: pontoonpb.NodeStatusRequest.audit:type_name -> pontoonpb.AuditRequest
-	36, // 20: pontoonpb.NodeStatusRequest.heat:type_name -> pontoonpb.HeatRequest
-	37, // 21: pontoonpb.NodeStatusRequest.slow:type_name -> pontoonpb.ActivityRequest
-	37, // 22: pontoonpb.NodeStatusRequest.watchers:type_name -> pontoonpb.ActivityRequest
-	37, // 23: pontoonpb.NodeStatusRequest.transactions:type_name -> pontoonpb.ActivityRequest
+	37, // 20: pontoonpb.NodeStatusRequest.heat:type_name -> pontoonpb.HeatRequest
+	38, // 21: pontoonpb.NodeStatusRequest.slow:type_name -> pontoonpb.ActivityRequest
+	38, // 22: pontoonpb.NodeStatusRequest.watchers:type_name -> pontoonpb.ActivityRequest
+	38, // 23: pontoonpb.NodeStatusRequest.transactions:type_name -> pontoonpb.ActivityRequest
 	31, // 24: pontoonpb.NodeStatusRequest.sizes:type_name -> pontoonpb.SpanSizes
-	38, // 25: pontoonpb.NodeStatusRequest.log:type_name -> pontoonpb.NodeLogRequest
-	39, // 26: pontoonpb.NodeStatusRequest.debug:type_name -> pontoonpb.NodeDebugRequest
-	37, // 27: pontoonpb.NodeStatusRequest.users:type_name -> pontoonpb.ActivityRequest
+	39, // 25: pontoonpb.NodeStatusRequest.log:type_name -> pontoonpb.NodeLogRequest
+	40, // 26: pontoonpb.NodeStatusRequest.debug:type_name -> pontoonpb.NodeDebugRequest
+	38, // 27: pontoonpb.NodeStatusRequest.users:type_name -> pontoonpb.ActivityRequest
 	27, // 28: pontoonpb.NodeStatusResponse.replicas:type_name -> pontoonpb.ReplicaStatus
 	17, // 29: pontoonpb.NodeStatusResponse.hash:type_name -> pontoonpb.ReplicaHash
 	9,  // 30: pontoonpb.NodeStatusResponse.audit:type_name -> pontoonpb.AuditResponse
 	3,  // 31: pontoonpb.NodeStatusResponse.memory:type_name -> pontoonpb.NodeMemory
-	40, // 32: pontoonpb.NodeStatusResponse.heat:type_name -> pontoonpb.HeatNode
-	41, // 33: pontoonpb.NodeStatusResponse.slow:type_name -> pontoonpb.SlowResponse
-	42, // 34: pontoonpb.NodeStatusResponse.watchers:type_name -> pontoonpb.WatchersResponse
-	43, // 35: pontoonpb.NodeStatusResponse.transactions:type_name -> pontoonpb.TransactionsResponse
+	41, // 32: pontoonpb.NodeStatusResponse.heat:type_name -> pontoonpb.HeatNode
+	42, // 33: pontoonpb.NodeStatusResponse.slow:type_name -> pontoonpb.SlowResponse
+	43, // 34: pontoonpb.NodeStatusResponse.watchers:type_name -> pontoonpb.WatchersResponse
+	44, // 35: pontoonpb.NodeStatusResponse.transactions:type_name -> pontoonpb.TransactionsResponse
 	31, // 36: pontoonpb.NodeStatusResponse.sizes:type_name -> pontoonpb.SpanSizes
-	44, // 37: pontoonpb.NodeStatusResponse.log:type_name -> pontoonpb.NodeLogResponse
-	45, // 38: pontoonpb.NodeStatusResponse.debug:type_name -> pontoonpb.NodeDebugResponse
-	46, // 39: pontoonpb.NodeStatusResponse.users:type_name -> pontoonpb.UserUsageResponse
-	21, // 40: pontoonpb.Admin.RangeList:input_type -> pontoonpb.RangeListRequest
-	23, // 41: pontoonpb.Admin.RangeShow:input_type -> pontoonpb.RangeShowRequest
-	10, // 42: pontoonpb.Admin.RangeSplit:input_type -> pontoonpb.RangeSplitRequest
-	11, // 43: pontoonpb.Admin.RangeMerge:input_type -> pontoonpb.RangeMergeRequest
-	12, // 44: pontoonpb.Admin.RangeTransfer:input_type -> pontoonpb.RangeTransferRequest
-	13, // 45: pontoonpb.Admin.RangeMove:input_type -> pontoonpb.RangeMoveRequest
-	15, // 46: pontoonpb.Admin.RangeCheck:input_type -> pontoonpb.RangeCheckRequest
-	32, // 47: pontoonpb.Admin.SnapshotSave:input_type -> pontoonpb.SnapshotSaveRequest
-	47, // 48: pontoonpb.Admin.Plan:input_type -> pontoonpb.PlanQuery
-	48, // 49: pontoonpb.Admin.NodeState:input_type -> pontoonpb.SetNodeState
-	49, // 50: pontoonpb.Admin.JobEnd:input_type -> pontoonpb.EndJob
-	19, // 51: pontoonpb.Admin.Settings:input_type -> pontoonpb.SettingsRequest
-	35, // 52: pontoonpb.Admin.SettingPut:input_type -> pontoonpb.SettingRecord
-	50, // 53: pontoonpb.Admin.FinishUpgrade:input_type -> pontoonpb.FinishUpgrade
-	8,  // 54: pontoonpb.Admin.Audit:input_type -> pontoonpb.AuditRequest
-	1,  // 55: pontoonpb.Admin.Memory:input_type -> pontoonpb.MemoryRequest
-	51, // 56: pontoonpb.Admin.Overview:input_type -> pontoonpb.OverviewRequest
-	52, // 57: pontoonpb.Admin.Ranges:input_type -> pontoonpb.RangesRequest
-	53, // 58: pontoonpb.Admin.Keys:input_type -> pontoonpb.KeysRequest
-	36, // 59: pontoonpb.Admin.Heat:input_type -> pontoonpb.HeatRequest
-	37, // 60: pontoonpb.Admin.Slow:input_type -> pontoonpb.ActivityRequest
-	37, // 61: pontoonpb.Admin.Watchers:input_type -> pontoonpb.ActivityRequest
-	37, // 62: pontoonpb.Admin.Transactions:input_type -> pontoonpb.ActivityRequest
-	38, // 63: pontoonpb.Admin.NodeLog:input_type -> pontoonpb.NodeLogRequest
-	39, // 64: pontoonpb.Admin.NodeDebug:input_type -> pontoonpb.NodeDebugRequest
-	22, // 65: pontoonpb.Admin.RangeList:output_type -> pontoonpb.RangeListResponse
-	24, // 66: pontoonpb.Admin.RangeShow:output_type -> pontoonpb.RangeShowResponse
-	14, // 67: pontoonpb.Admin.RangeSplit:output_type -> pontoonpb.RangeChangeResponse
-	14, // 68: pontoonpb.Admin.RangeMerge:output_type -> pontoonpb.RangeChangeResponse
-	14, // 69: pontoonpb.Admin.RangeTransfer:output_type -> pontoonpb.RangeChangeResponse
-	14, // 70: pontoonpb.Admin.RangeMove:output_type -> pontoonpb.RangeChangeResponse
-	16, // 71: pontoonpb.Admin.RangeCheck:output_type -> pontoonpb.RangeCheckResponse
-	33, // 72: pontoonpb.Admin.SnapshotSave:output_type -> pontoonpb.SnapshotSaveResponse
-	54, // 73: pontoonpb.Admin.Plan:output_type -> pontoonpb.PlanReply
-	18, // 74: pontoonpb.Admin.NodeState:output_type -> pontoonpb.Recorded
-	18, // 75: pontoonpb.Admin.JobEnd:output_type -> pontoonpb.Recorded
-	20, // 76: pontoonpb.Admin.Settings:output_type -> pontoonpb.SettingsResponse
-	18, // 77: pontoonpb.Admin.SettingPut:output_type -> pontoonpb.Recorded
-	18, // 78: pontoonpb.Admin.FinishUpgrade:output_type -> pontoonpb.Recorded
-	9,  // 79: pontoonpb.Admin.Audit:output_type -> pontoonpb.AuditResponse
-	2,  // 80: pontoonpb.Admin.Memory:output_type -> pontoonpb.MemoryResponse
-	55, // 81: pontoonpb.Admin.Overview:output_type -> pontoonpb.OverviewResponse
-	56, // 82: pontoonpb.Admin.Ranges:output_type -> pontoonpb.RangesResponse
-	57, // 83: pontoonpb.Admin.Keys:output_type -> pontoonpb.KeysResponse
-	58, // 84: pontoonpb.Admin.Heat:output_type -> pontoonpb.HeatResponse
-	41, // 85: pontoonpb.Admin.Slow:output_type -> pontoonpb.SlowResponse
-	42, // 86: pontoonpb.Admin.Watchers:output_type -> pontoonpb.WatchersResponse
-	43, // 87: pontoonpb.Admin.Transactions:output_type -> pontoonpb.TransactionsResponse
-	44, // 88: pontoonpb.Admin.NodeLog:output_type -> pontoonpb.NodeLogResponse
-	45, // 89: pontoonpb.Admin.NodeDebug:output_type -> pontoonpb.NodeDebugResponse
-	65, // [65:90] is the sub-list for method output_type
-	40, // [40:65] is the sub-list for method input_type
-	40, // [40:40] is the sub-list for extension type_name
-	40, // [40:40] is the sub-list for extension extendee
-	0,  // [0:40] is the sub-list for field type_name
+	45, // 37: pontoonpb.NodeStatusResponse.log:type_name -> pontoonpb.NodeLogResponse
+	46, // 38: pontoonpb.NodeStatusResponse.debug:type_name -> pontoonpb.NodeDebugResponse
+	47, // 39: pontoonpb.NodeStatusResponse.users:type_name -> pontoonpb.UserUsageResponse
+	34, // 40: pontoonpb.SnapshotSaveResponse.contents:type_name -> pontoonpb.SnapshotContents
+	21, // 41: pontoonpb.Admin.RangeList:input_type -> pontoonpb.RangeListRequest
+	23, // 42: pontoonpb.Admin.RangeShow:input_type -> pontoonpb.RangeShowRequest
+	10, // 43: pontoonpb.Admin.RangeSplit:input_type -> pontoonpb.RangeSplitRequest
+	11, // 44: pontoonpb.Admin.RangeMerge:input_type -> pontoonpb.RangeMergeRequest
+	12, // 45: pontoonpb.Admin.RangeTransfer:input_type -> pontoonpb.RangeTransferRequest
+	13, // 46: pontoonpb.Admin.RangeMove:input_type -> pontoonpb.RangeMoveRequest
+	15, // 47: pontoonpb.Admin.RangeCheck:input_type -> pontoonpb.RangeCheckRequest
+	32, // 48: pontoonpb.Admin.SnapshotSave:input_type -> pontoonpb.SnapshotSaveRequest
+	48, // 49: pontoonpb.Admin.Plan:input_type -> pontoonpb.PlanQuery
+	49, // 50: pontoonpb.Admin.NodeState:input_type -> pontoonpb.SetNodeState
+	50, // 51: pontoonpb.Admin.JobEnd:input_type -> pontoonpb.EndJob
+	19, // 52: pontoonpb.Admin.Settings:input_type -> pontoonpb.SettingsRequest
+	36, // 53: pontoonpb.Admin.SettingPut:input_type -> pontoonpb.SettingRecord
+	51, // 54: pontoonpb.Admin.FinishUpgrade:input_type -> pontoonpb.FinishUpgrade
+	8,  // 55: pontoonpb.Admin.Audit:input_type -> pontoonpb.AuditRequest
+	1,  // 56: pontoonpb.Admin.Memory:input_type -> pontoonpb.MemoryRequest
+	52, // 57: pontoonpb.Admin.Overview:input_type -> pontoonpb.OverviewRequest
+	53, // 58: pontoonpb.Admin.Ranges:input_type -> pontoonpb.RangesRequest
+	54, // 59: pontoonpb.Admin.Keys:input_type -> pontoonpb.KeysRequest
+	37, // 60: pontoonpb.Admin.Heat:input_type -> pontoonpb.HeatRequest
+	38, // 61: pontoonpb.Admin.Slow:input_type -> pontoonpb.ActivityRequest
+	38, // 62: pontoonpb.Admin.Watchers:input_type -> pontoonpb.ActivityRequest
+	38, // 63: pontoonpb.Admin.Transactions:input_type -> pontoonpb.ActivityRequest
+	39, // 64: pontoonpb.Admin.NodeLog:input_type -> pontoonpb.NodeLogRequest
+	40, // 65: pontoonpb.Admin.NodeDebug:input_type -> pontoonpb.NodeDebugRequest
+	22, // 66: pontoonpb.Admin.RangeList:output_type -> pontoonpb.RangeListResponse
+	24, // 67: pontoonpb.Admin.RangeShow:output_type -> pontoonpb.RangeShowResponse
+	14, // 68: pontoonpb.Admin.RangeSplit:output_type -> pontoonpb.RangeChangeResponse
+	14, // 69: pontoonpb.Admin.RangeMerge:output_type -> pontoonpb.RangeChangeResponse
+	14, // 70: pontoonpb.Admin.RangeTransfer:output_type -> pontoonpb.RangeChangeResponse
+	14, // 71: pontoonpb.Admin.RangeMove:output_type -> pontoonpb.RangeChangeResponse
+	16, // 72: pontoonpb.Admin.RangeCheck:output_type -> pontoonpb.RangeCheckResponse
+	33, // 73: pontoonpb.Admin.SnapshotSave:output_type -> pontoonpb.SnapshotSaveResponse
+	55, // 74: pontoonpb.Admin.Plan:output_type -> pontoonpb.PlanReply
+	18, // 75: pontoonpb.Admin.NodeState:output_type -> pontoonpb.Recorded
+	18, // 76: pontoonpb.Admin.JobEnd:output_type -> pontoonpb.Recorded
+	20, // 77: pontoonpb.Admin.Settings:output_type -> pontoonpb.SettingsResponse
+	18, // 78: pontoonpb.Admin.SettingPut:output_type -> pontoonpb.Recorded
+	18, // 79: pontoonpb.Admin.FinishUpgrade:output_type -> pontoonpb.Recorded
+	9,  // 80: pontoonpb.Admin.Audit:output_type -> pontoonpb.AuditResponse
+	2,  // 81: pontoonpb.Admin.Memory:output_type -> pontoonpb.MemoryResponse
+	56, // 82: pontoonpb.Admin.Overview:output_type -> pontoonpb.OverviewResponse
+	57, // 83: pontoonpb.Admin.Ranges:output_type -> pontoonpb.RangesResponse
+	58, // 84: pontoonpb.Admin.Keys:output_type -> pontoonpb.KeysResponse
+	59, // 85: pontoonpb.Admin.Heat:output_type -> pontoonpb.HeatResponse
+	42, // 86: pontoonpb.Admin.Slow:output_type -> pontoonpb.SlowResponse
+	43, // 87: pontoonpb.Admin.Watchers:output_type -> pontoonpb.WatchersResponse
+	44, // 88: pontoonpb.Admin.Transactions:output_type -> pontoonpb.TransactionsResponse
+	45, // 89: pontoonpb.Admin.NodeLog:output_type -> pontoonpb.NodeLogResponse
+	46, // 90: pontoonpb.Admin.NodeDebug:output_type -> pontoonpb.NodeDebugResponse
+	66, // [66:91] is the sub-list for method output_type
+	41, // [41:66] is the sub-list for method input_type
+	41, // [41:41] is the sub-list for extension type_name
+	41, // [41:41] is the sub-list for extension extendee
+	0,  // [0:41] is the sub-list for field type_name
 }
 
 func init() { file_admin_proto_init() }
@@ -3034,7 +3130,7 @@ func file_admin_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_admin_proto_rawDesc), len(file_admin_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   33,
+			NumMessages:   34,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
