@@ -3063,13 +3063,16 @@ func (x *SnapshotProgress) GetSinceMs() int64 {
 
 // QuotaDemand is what the clients of a node ask of a quota.
 type QuotaDemand struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Quota         string                 `protobuf:"bytes,1,opt,name=quota,proto3" json:"quota,omitempty"`     // name of the setting
-	Writes        float64                `protobuf:"fixed64,2,opt,name=writes,proto3" json:"writes,omitempty"` // per second, with those that were refused
-	Watchers      int64                  `protobuf:"varint,3,opt,name=watchers,proto3" json:"watchers,omitempty"`
-	Full          uint32                 `protobuf:"varint,4,opt,name=full,proto3" json:"full,omitempty"`    // as in QuotaState: what the node was told last
-	Reads         float64                `protobuf:"fixed64,5,opt,name=reads,proto3" json:"reads,omitempty"` // like writes
-	Connections   int64                  `protobuf:"varint,6,opt,name=connections,proto3" json:"connections,omitempty"`
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	Quota       string                 `protobuf:"bytes,1,opt,name=quota,proto3" json:"quota,omitempty"`     // name of the setting
+	Writes      float64                `protobuf:"fixed64,2,opt,name=writes,proto3" json:"writes,omitempty"` // per second, with those that were refused
+	Watchers    int64                  `protobuf:"varint,3,opt,name=watchers,proto3" json:"watchers,omitempty"`
+	Full        uint32                 `protobuf:"varint,4,opt,name=full,proto3" json:"full,omitempty"`    // as in QuotaState: what the node was told last
+	Reads       float64                `protobuf:"fixed64,5,opt,name=reads,proto3" json:"reads,omitempty"` // like writes
+	Connections int64                  `protobuf:"varint,6,opt,name=connections,proto3" json:"connections,omitempty"`
+	// Requests have recently exceeded the node's share of the rate, so its clients may want more than they have asked.
+	WritesLimited bool `protobuf:"varint,7,opt,name=writes_limited,json=writesLimited,proto3" json:"writes_limited,omitempty"`
+	ReadsLimited  bool `protobuf:"varint,8,opt,name=reads_limited,json=readsLimited,proto3" json:"reads_limited,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3144,6 +3147,20 @@ func (x *QuotaDemand) GetConnections() int64 {
 		return x.Connections
 	}
 	return 0
+}
+
+func (x *QuotaDemand) GetWritesLimited() bool {
+	if x != nil {
+		return x.WritesLimited
+	}
+	return false
+}
+
+func (x *QuotaDemand) GetReadsLimited() bool {
+	if x != nil {
+		return x.ReadsLimited
+	}
+	return false
 }
 
 // QuotaUse is what a range has of a quota.
@@ -5765,14 +5782,16 @@ const file_placement_proto_rawDesc = "" +
 	"done_bytes\x18\x03 \x01(\x04R\tdoneBytes\x12\x1f\n" +
 	"\vtotal_bytes\x18\x04 \x01(\x04R\n" +
 	"totalBytes\x12\x19\n" +
-	"\bsince_ms\x18\x05 \x01(\x03R\asinceMs\"\xa3\x01\n" +
+	"\bsince_ms\x18\x05 \x01(\x03R\asinceMs\"\xef\x01\n" +
 	"\vQuotaDemand\x12\x14\n" +
 	"\x05quota\x18\x01 \x01(\tR\x05quota\x12\x16\n" +
 	"\x06writes\x18\x02 \x01(\x01R\x06writes\x12\x1a\n" +
 	"\bwatchers\x18\x03 \x01(\x03R\bwatchers\x12\x12\n" +
 	"\x04full\x18\x04 \x01(\rR\x04full\x12\x14\n" +
 	"\x05reads\x18\x05 \x01(\x01R\x05reads\x12 \n" +
-	"\vconnections\x18\x06 \x01(\x03R\vconnections\"b\n" +
+	"\vconnections\x18\x06 \x01(\x03R\vconnections\x12%\n" +
+	"\x0ewrites_limited\x18\a \x01(\bR\rwritesLimited\x12#\n" +
+	"\rreads_limited\x18\b \x01(\bR\freadsLimited\"b\n" +
 	"\bQuotaUse\x12\x14\n" +
 	"\x05quota\x18\x01 \x01(\tR\x05quota\x12\x14\n" +
 	"\x05bytes\x18\x02 \x01(\x04R\x05bytes\x12\x12\n" +
