@@ -2,6 +2,7 @@ package deploy
 
 import (
 	"bytes"
+	"context"
 	"crypto/rand"
 	"crypto/rsa"
 	"crypto/tls"
@@ -36,7 +37,7 @@ const kubeconfig = `{"apiVersion": "v1", "kind": "Config", "current-context": "c
 func startControlPlane(t *testing.T, image string) *controlPlane {
 	// The apiserver signs its own certificate.
 	transport := &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}, ForceAttemptHTTP2: true}
-	c := &controlPlane{t, t.TempDir(), &http.Client{Transport: transport, Timeout: time.Minute}}
+	c := &controlPlane{t, t.TempDir(), &http.Client{Transport: transport}}
 	key, err := rsa.GenerateKey(rand.Reader, 2048)
 	if err != nil {
 		t.Fatal(err)
@@ -52,10 +53,10 @@ func startControlPlane(t *testing.T, image string) *controlPlane {
 	c.start("kube-apiserver", "--etcd-servers=http://127.0.0.1:2379", "--cert-dir=certs", "--bind-address=127.0.0.1",
 		"--advertise-address=127.0.0.1", "--endpoint-reconciler-type=none", "--token-auth-file=tokens",
 		"--service-account-key-file=key", "--service-account-signing-key-file=key", "--service-account-issuer=test",
-		"--service-cluster-ip-range=10.0.0.0/24", "--disable-admission-plugins=ServiceAccount,TaintNodesByCondition")
+		"--service-cluster-ip-range=10.0.0.0/24", "--authorization-mode=RBAC", "--disable-admission-plugins=TaintNodesByCondition")
 	c.await("readyz check passed", "get", "--raw", "/readyz?verbose")
 	c.start("kube-controller-manager", "--kubeconfig=kubeconfig",
-		"--controllers=statefulset,job,disruption,garbagecollector,persistentvolume-binder,pvc-protection",
+		"--controllers=statefulset,job,disruption,garbagecollector,persistentvolume-binder,pvc-protection,namespace,serviceaccount",
 		"--use-service-account-credentials", "--leader-elect=false", "--secure-port=0")
 	return c
 }
@@ -78,7 +79,7 @@ func (c *controlPlane) start(name string, args ...string) {
 // run runs a client of the control plane.
 func (c *controlPlane) run(name string, args ...string) (string, error) {
 	cmd := exec.CommandContext(c.t.Context(), name, args...)
-	cmd.Env = []string{"HOME=" + c.dir, "KUBECONFIG=" + filepath.Join(c.dir, "kubeconfig")}
+	cmd.Env = []string{"PATH=" + os.Getenv("PATH"), "HOME=" + c.dir, "KUBECONFIG=" + filepath.Join(c.dir, "kubeconfig")}
 	out, err := cmd.CombinedOutput()
 	return string(out), err
 }
@@ -111,15 +112,30 @@ var errGone = errors.New("the object is gone")
 
 // request calls the apiserver directly, which is far cheaper than kubectl. in and out may be nil.
 func (c *controlPlane) request(method, path string, in, out any) error {
+	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
+	defer cancel()
+	body, err := c.open(ctx, method, path, in)
+	if err != nil {
+		return err
+	}
+	defer body.Close()
+	if out == nil {
+		return nil
+	}
+	return json.NewDecoder(body).Decode(out)
+}
+
+// open returns the body of a successful response.
+func (c *controlPlane) open(ctx context.Context, method, path string, in any) (io.ReadCloser, error) {
 	var body bytes.Buffer
 	if in != nil {
 		if err := json.NewEncoder(&body).Encode(in); err != nil {
-			return err
+			return nil, err
 		}
 	}
-	req, err := http.NewRequest(method, "https://127.0.0.1:6443"+path, &body)
+	req, err := http.NewRequestWithContext(ctx, method, "https://127.0.0.1:6443"+path, &body)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	req.Header.Set("Authorization", "Bearer secret")
 	req.Header.Set("Content-Type", "application/json")
@@ -128,19 +144,17 @@ func (c *controlPlane) request(method, path string, in, out any) error {
 	}
 	resp, err := c.client.Do(req)
 	if err != nil {
-		return err
+		return nil, err
+	}
+	if resp.StatusCode < http.StatusBadRequest {
+		return resp.Body, nil
 	}
 	defer resp.Body.Close()
-	text, err := io.ReadAll(resp.Body)
-	switch {
-	case resp.StatusCode == http.StatusNotFound, resp.StatusCode == http.StatusConflict:
-		return fmt.Errorf("%s %s: %w: %s", method, path, errGone, text)
-	case resp.StatusCode >= http.StatusBadRequest:
-		return fmt.Errorf("%s %s: %s", method, path, text)
-	case err != nil, out == nil:
-		return err
+	text, _ := io.ReadAll(resp.Body) // only for the message
+	if resp.StatusCode == http.StatusNotFound || resp.StatusCode == http.StatusConflict {
+		return nil, fmt.Errorf("%s %s: %w: %s", method, path, errGone, text)
 	}
-	return json.Unmarshal(text, out)
+	return nil, fmt.Errorf("%s %s: %s", method, path, text)
 }
 
 func (c *controlPlane) get(path string, out any) error {

@@ -58,7 +58,7 @@ func (k *kubelet) answer(m *dnsmessage.Message) {
 func (k *kubelet) resolve(name string) (ips []netip.Addr) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	for _, s := range k.services {
+	for _, s := range k.services.list() {
 		selector := labels.SelectorFromValidatedSet(s.Spec.Selector)
 		for _, p := range k.pods {
 			named := name == s.Name+"."+s.Namespace+".svc" ||

@@ -29,6 +29,8 @@ const (
 	zones           = "abc"
 	machinesPerZone = 6
 	pollInterval    = 400 * time.Millisecond
+	// missingTag is the tag of an image that cannot be pulled.
+	missingTag = "missing"
 )
 
 // kubelet runs the pods of all machines as processes, and provisions zonal volumes. It does not enforce network
@@ -44,17 +46,20 @@ type kubelet struct {
 	exitsExpected atomic.Bool
 	// held has the names of pods that do not start yet, as if their volumes were still being attached.
 	held sync.Map
-	// everReady has the names under which a pod has been ready.
+	// everReady has the IDs of the nodes that have been ready.
 	everReady sync.Map
 	wg        sync.WaitGroup
+
+	claims   *mirror[*corev1.PersistentVolumeClaim]
+	specs    *mirror[*corev1.Pod]
+	services *mirror[*corev1.Service]
 
 	// Owned by sync.
 	seen   map[string]bool // UIDs of pods and claims
 	lastIP netip.Addr
 
-	mu       sync.Mutex
-	pods     map[string]*pod  // by name; guarded by mu
-	services []corev1.Service // guarded by mu
+	mu   sync.Mutex
+	pods map[string]*pod // by name; guarded by mu
 }
 
 func must(t *testing.T, err error) {
@@ -78,6 +83,9 @@ func startKubelet(t *testing.T, api *controlPlane, beforeStop func(*pod)) *kubel
 	k := &kubelet{
 		t: t, api: api, dir: t.TempDir(), logs: filepath.Join(cmp.Or(*logsDir, t.TempDir()), t.Name()), beforeStop: beforeStop,
 		seen: map[string]bool{}, lastIP: netip.MustParseAddr("127.1.0.0"), pods: map[string]*pod{},
+		claims:   startMirror[*corev1.PersistentVolumeClaim](api, namespacePath+"persistentvolumeclaims"),
+		specs:    startMirror[*corev1.Pod](api, namespacePath+"pods"),
+		services: startMirror[*corev1.Service](api, namespacePath+"services"),
 	}
 	must(t, os.RemoveAll(k.logs))
 	must(t, os.MkdirAll(k.logs, 0o755))
@@ -102,7 +110,7 @@ func startKubelet(t *testing.T, api *controlPlane, beforeStop func(*pod)) *kubel
 	}
 	k.startDNS()
 	k.wg.Go(func() {
-		for sleep(t.Context(), pollInterval) {
+		for sleep(t.Context(), pollInterval/4) {
 			if err := k.sync(); err != nil {
 				t.Errorf("kubelet: %v", err)
 			}
@@ -120,40 +128,30 @@ func machines() (names []string) {
 	return names
 }
 
-// addImage provides the files of the image with a tag. The tag "" stands for all others.
+// addImage provides the files of the image with a tag. The tag "" stands for all others but missingTag.
 func (k *kubelet) addImage(tag, files string) { must(k.t, copyImage(files, k.image(tag))) }
 
 func (k *kubelet) image(tag string) string { return filepath.Join(k.dir, "image-"+tag) }
 
 func (k *kubelet) sync() error {
-	var (
-		claims   corev1.PersistentVolumeClaimList
-		pods     corev1.PodList
-		services corev1.ServiceList
-	)
-	for kind, list := range map[string]any{"persistentvolumeclaims": &claims, "pods": &pods, "services": &services} {
-		if err := k.api.get(namespacePath+kind+"?resourceVersion=0", list); err != nil {
-			return err
-		}
-	}
 	var errs error
-	for _, claim := range claims.Items {
+	for _, claim := range k.claims.list() {
 		if machine := claim.Annotations["volume.kubernetes.io/selected-node"]; machine != "" && !k.seen[string(claim.UID)] {
 			k.seen[string(claim.UID)] = true
-			errs = errors.Join(errs, k.provision(&claim, machine[:1]))
+			errs = errors.Join(errs, k.provision(claim, machine[:1]))
 		}
 	}
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	k.services = services.Items
-	for _, item := range pods.Items {
+	specs := k.specs.list()
+	for _, item := range specs {
 		if _, held := k.held.Load(item.Name); !held && item.Spec.NodeName != "" && !k.seen[string(item.UID)] && k.pods[item.Name] == nil {
 			k.seen[string(item.UID)] = true
-			k.startLocked(&item)
+			k.startLocked(item)
 		}
 	}
 	for _, p := range k.pods {
-		if !slices.ContainsFunc(pods.Items, func(item corev1.Pod) bool { return item.UID == p.UID && item.DeletionTimestamp == nil }) {
+		if !slices.ContainsFunc(specs, func(item *corev1.Pod) bool { return item.UID == p.UID && item.DeletionTimestamp == nil }) {
 			p.delete()
 		}
 	}

@@ -44,7 +44,7 @@ func alone(t *testing.T) (image string, here bool) {
 		image = buildImage(t)
 	}
 	cmd := exec.CommandContext(
-		t.Context(), os.Args[0], "-test.run=^"+t.Name()+"$", "-test.v", "-image="+image,
+		t.Context(), os.Args[0], "-test.run=^"+strings.ReplaceAll(t.Name(), "/", "$/^")+"$", "-test.v", "-image="+image,
 	)
 	flag.Visit(func(f *flag.Flag) {
 		if f.Name != "image" && !strings.HasPrefix(f.Name, "test.") {

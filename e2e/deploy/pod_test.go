@@ -16,6 +16,7 @@ import (
 	"syscall"
 	"time"
 
+	authenticationv1 "k8s.io/api/authentication/v1"
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 )
@@ -41,7 +42,9 @@ type pod struct {
 
 	process atomic.Pointer[os.Process]
 	ready   atomic.Bool
-	served  atomic.Bool // the current process has been ready
+	served  atomic.Bool   // the current process has been ready
+	running atomic.Bool   // it has started, and has not been told to stop
+	id      atomic.Uint64 // of its node; see nodeID
 }
 
 func (p *pod) container() *corev1.Container { return &p.Spec.Containers[0] }
@@ -57,7 +60,7 @@ func (p *pod) run() error {
 	if c := p.container(); len(p.Spec.Containers) > 1 || p.Spec.InitContainers != nil || c.Command != nil || c.Lifecycle != nil {
 		return errors.New("the test's kubelet supports only one container, without command or lifecycle")
 	}
-	if err := errors.Join(p.mount(), p.resolveEnv()); err != nil {
+	if err := p.prepare(); err != nil {
 		return err
 	}
 	for p.readySince = metav1.Now(); p.ctx.Err() == nil; p.restarts++ {
@@ -75,6 +78,26 @@ func (p *pod) run() error {
 	return p.update(http.MethodDelete, "", metav1.DeleteOptions{GracePeriodSeconds: new(int64(0)), Preconditions: &metav1.Preconditions{UID: &p.UID}})
 }
 
+// prepare keeps the pod pending until its image and the objects that it refers to exist, or until it is deleted.
+func (p *pod) prepare() error {
+	for {
+		err := errors.Join(p.mount(), p.resolveEnv())
+		if !errors.Is(err, errGone) {
+			return err
+		}
+		if p.state.Waiting == nil {
+			p.k.t.Logf("%s is pending: %v", p.Name, err)
+			p.state.Waiting = &corev1.ContainerStateWaiting{Reason: "ContainerCreating", Message: err.Error()}
+			if err := p.report(corev1.PodPending, false); err != nil {
+				return err
+			}
+		}
+		if !sleep(p.ctx, 2*time.Second) {
+			return p.report(corev1.PodFailed, false)
+		}
+	}
+}
+
 // runContainer runs the process once.
 func (p *pod) runContainer() error {
 	log, err := os.OpenFile(filepath.Join(p.k.logs, p.Name), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
@@ -88,6 +111,8 @@ func (p *pod) runContainer() error {
 		return err
 	}
 	p.process.Store(cmd.Process)
+	p.id.Store(0)
+	p.running.Store(true)
 	exited := make(chan struct{})
 	running, stop := context.WithCancel(p.ctx)
 	defer stop()
@@ -101,6 +126,7 @@ func (p *pod) runContainer() error {
 	if p.ctx.Err() != nil && !p.isJob() && p.k.t.Context().Err() == nil {
 		p.k.beforeStop(p)
 	}
+	p.running.Store(false)
 	p.served.Store(false)
 	p.signal(syscall.SIGTERM)
 	grace := time.AfterFunc(time.Duration(*p.Spec.TerminationGracePeriodSeconds)*time.Second, func() { p.signal(syscall.SIGKILL) })
@@ -136,7 +162,7 @@ func (p *pod) runProbes(ctx context.Context) error {
 		if is := was && !readiness.failed(ctx, p) || !was && p.probe(ctx, c.ReadinessProbe); is != was && ctx.Err() == nil {
 			readiness.failures = 0
 			p.served.Store(true)
-			p.k.everReady.Store(p.Name, true)
+			p.k.everReady.Store(p.nodeID(), true)
 			if err := p.report(corev1.PodRunning, is); err != nil {
 				return err
 			}
@@ -207,11 +233,18 @@ func (p *pod) update(method, subresource string, body any) error {
 // mount creates the root directory, with the image's files and the volumes.
 func (p *pod) mount() error {
 	name := p.container().Image
-	image := p.k.image(name[strings.LastIndex(name, ":")+1:])
+	tag := name[strings.LastIndex(name, ":")+1:]
+	if tag == missingTag {
+		return fmt.Errorf("failed to pull %s: %w", name, errGone)
+	}
+	image := p.k.image(tag)
 	if _, err := os.Stat(image); err != nil {
 		image = p.k.image("")
 	}
-	err := copyImage(image, p.root)
+	_, err := os.Stat(p.root)
+	if err != nil { // the first attempt
+		err = copyImage(image, p.root)
+	}
 	for _, m := range p.container().VolumeMounts {
 		v := p.Spec.Volumes[slices.IndexFunc(p.Spec.Volumes, func(v corev1.Volume) bool { return v.Name == m.Name })]
 		target := filepath.Join(p.root, m.MountPath)
@@ -230,6 +263,8 @@ func (p *pod) mountVolume(v *corev1.Volume, target string) error {
 			return err
 		}
 		return syscall.Mount(filepath.Join(p.k.dir, string(claim.UID)), target, "", syscall.MS_BIND, "")
+	case v.Projected != nil && v.Projected.Sources[0].ServiceAccountToken != nil:
+		return p.mountToken(target)
 	case v.Secret != nil:
 		var secret corev1.Secret
 		err := p.k.api.get(namespacePath+"secrets/"+v.Secret.SecretName, &secret)
@@ -241,6 +276,22 @@ func (p *pod) mountVolume(v *corev1.Volume, target string) error {
 	return fmt.Errorf("the test's kubelet does not support the type of volume %s", v.Name)
 }
 
+// mountToken writes the files with which the pod calls the apiserver. The token is never renewed.
+func (p *pod) mountToken(target string) error {
+	token := authenticationv1.TokenRequest{Spec: authenticationv1.TokenRequestSpec{
+		ExpirationSeconds: new(int64(24 * 60 * 60)),
+		BoundObjectRef:    &authenticationv1.BoundObjectReference{APIVersion: "v1", Kind: "Pod", Name: p.Name, UID: p.UID},
+	}}
+	if err := p.k.api.request(http.MethodPost, namespacePath+"serviceaccounts/"+p.Spec.ServiceAccountName+"/token", token, &token); err != nil {
+		return err
+	}
+	ca, err := os.ReadFile(filepath.Join(p.k.api.dir, "certs/apiserver.crt"))
+	for name, text := range map[string]string{"token": token.Status.Token, "ca.crt": string(ca), "namespace": p.Namespace} {
+		err = errors.Join(err, os.WriteFile(filepath.Join(target, name), []byte(text), 0o644))
+	}
+	return err
+}
+
 var (
 	// reference is a reference to an earlier variable.
 	reference = regexp.MustCompile(`\$\((\w+)\)`)
@@ -249,6 +300,7 @@ var (
 )
 
 func (p *pod) resolveEnv() (err error) {
+	p.env = []string{"KUBERNETES_SERVICE_HOST=127.0.0.1", "KUBERNETES_SERVICE_PORT=6443"}
 	values, fields := map[string]string{}, map[string]string{
 		"metadata.name": p.Name, "metadata.namespace": p.Namespace,
 		"metadata.labels['topology.kubernetes.io/zone']": p.Spec.NodeName[:1], // as since Kubernetes 1.35
@@ -264,9 +316,10 @@ func (p *pod) resolveEnv() (err error) {
 		if from.ConfigMapRef == nil {
 			return errors.New("the test's kubelet supports envFrom only for ConfigMaps")
 		}
-		var config corev1.ConfigMap
-		err = errors.Join(err, p.k.api.get(namespacePath+"configmaps/"+from.ConfigMapRef.Name, &config))
-		for name, value := range config.Data {
+		data, failure := p.configMap(from.ConfigMapRef.Name, from.ConfigMapRef.Optional)
+		err = errors.Join(err, failure)
+		for name, value := range data {
+			values[name] = value
 			p.env = append(p.env, name+"="+value)
 		}
 	}
@@ -283,6 +336,15 @@ func (p *pod) resolveEnv() (err error) {
 		p.env = append(p.env, v.Name+"="+everywhere.ReplaceAllString(value, "://"+p.ip.String()+":$1"))
 	}
 	return err
+}
+
+func (p *pod) configMap(name string, optional *bool) (map[string]string, error) {
+	var config corev1.ConfigMap
+	err := p.k.api.get(namespacePath+"configmaps/"+name, &config)
+	if errors.Is(err, errGone) && optional != nil && *optional {
+		return nil, nil
+	}
+	return config.Data, err
 }
 
 func (p *pod) command(ctx context.Context, name string, args ...string) *exec.Cmd {

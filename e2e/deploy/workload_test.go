@@ -24,18 +24,20 @@ const (
 	retryTimeout = 30 * time.Second
 )
 
-// workload has writers that put new keys into 16 ranges in turn and read them back, and a watcher of those keys.
+// workload has writers that put keys into 16 ranges in turn and read them back, and a watcher of those keys. Each key
+// is put twice, so that half of the events have a previous value.
 type workload struct {
 	c      *cluster
 	client *clientv3.Client // reads and watches; each writer has its own, usually to another pod
 	prefix string
+	pause  time.Duration // between the puts of a writer
 
 	stopWriters, stopWatcher func()           // they wait
 	watched                  map[int64]string // owned by the watcher
 	watchedUpTo              atomic.Int64
 
 	mu      sync.Mutex       // held by writers for the fields below
-	written map[string]int64 // revisions of acknowledged puts
+	written map[int64]string // the keys of acknowledged puts, by revision
 	slowest time.Duration
 }
 
@@ -62,9 +64,13 @@ func (c *cluster) client() *clientv3.Client {
 
 // startWorkload also turns on checkQuorum.
 func (c *cluster) startWorkload(prefix string) *workload {
+	return c.startPacedWorkload(prefix, 100*time.Millisecond)
+}
+
+func (c *cluster) startPacedWorkload(prefix string, pause time.Duration) *workload {
 	c.pontoon("range", "presplit", prefix, "--ranges=16", "--alphabet=hex", "--yes")
 	c.available.Store(true)
-	w := &workload{c: c, client: c.client(), prefix: prefix, written: map[string]int64{}, watched: map[int64]string{}}
+	w := &workload{c: c, client: c.client(), prefix: prefix, pause: pause, written: map[int64]string{}, watched: map[int64]string{}}
 	first, err := w.put(w.client, prefix)
 	must(c.t, err)
 	start := func(n int, run func(context.Context, int)) (stop func()) {
@@ -86,8 +92,8 @@ func (c *cluster) startWorkload(prefix string) *workload {
 }
 
 func (w *workload) write(ctx context.Context, client *clientv3.Client, writer int) {
-	for i := writer; sleep(ctx, 100*time.Millisecond); i++ {
-		if _, err := w.put(client, fmt.Sprintf("%s%x/%d/%d", w.prefix, i%16, writer, i)); err != nil && w.c.t.Context().Err() == nil {
+	for i := writer; sleep(ctx, w.pause); i++ {
+		if _, err := w.put(client, fmt.Sprintf("%s%x/%d/%d", w.prefix, i%16, writer, i/32)); err != nil && w.c.t.Context().Err() == nil {
 			w.c.t.Error(err)
 			return
 		}
@@ -106,7 +112,10 @@ func (w *workload) put(client *clientv3.Client, key string) (revision int64, err
 		return 0, err
 	}
 	w.mu.Lock()
-	w.written[key] = revision
+	if other, ok := w.written[revision]; ok {
+		w.c.t.Errorf("the puts of %s and %s both have revision %d", other, key, revision)
+	}
+	w.written[revision] = key
 	w.mu.Unlock()
 	return revision, w.retry("get "+key, func(ctx context.Context) error {
 		r, err := w.client.Get(ctx, key)
@@ -148,10 +157,15 @@ func retryable(err error) bool {
 
 func (w *workload) watch(ctx context.Context, from int64) {
 	var err error
+	previous := map[string]int64{}
 	for r := range w.client.Watch(ctx, w.prefix, clientv3.WithPrefix(), clientv3.WithRev(from), clientv3.WithPrevKV()) {
 		err = r.Err()
 		for _, e := range r.Events {
-			w.watched[e.Kv.ModRevision] = string(e.Kv.Key)
+			key := string(e.Kv.Key)
+			if got := e.PrevKv.GetModRevision(); got != previous[key] && e.Kv.ModRevision != from {
+				w.c.t.Errorf("the event of %s at revision %d has the previous revision %d, want %d", key, e.Kv.ModRevision, got, previous[key])
+			}
+			w.watched[e.Kv.ModRevision], previous[key] = key, e.Kv.ModRevision
 			if last := w.watchedUpTo.Swap(e.Kv.ModRevision); last >= e.Kv.ModRevision {
 				w.c.t.Errorf("the watcher got revision %d after %d", e.Kv.ModRevision, last)
 			}
@@ -173,7 +187,7 @@ func (w *workload) finish() {
 	})
 	w.stopWatcher()
 	c.available.Store(false)
-	for key, revision := range w.written {
+	for revision, key := range w.written {
 		if w.watched[revision] != key {
 			c.t.Fatalf("the watcher missed the put of %s at revision %d", key, revision)
 		}
@@ -184,9 +198,9 @@ func (w *workload) finish() {
 
 func (w *workload) checkStored() {
 	stored := w.c.list(w.prefix)
-	for key := range w.written {
+	for _, key := range w.written {
 		if stored[key] != key {
-			w.c.t.Fatalf("%s is lost; %d of %d keys are stored", key, len(stored), len(w.written))
+			w.c.t.Fatalf("%s is lost; %d keys are stored after %d puts", key, len(stored), len(w.written))
 		}
 	}
 }
@@ -201,63 +215,4 @@ func (c *cluster) list(prefix string) map[string]string {
 		values[string(kv.Key)] = string(kv.Value)
 	}
 	return values
-}
-
-// checkQuorum fails the test if a range has no quorum without a pod that is about to stop. Pods restart so quickly
-// here that the writers would not notice.
-func (c *cluster) checkQuorum(stopping *pod) {
-	if !c.available.Load() {
-		return
-	}
-	up := map[string]bool{}
-	for _, p := range c.kubelet.nodes() {
-		// A new node becomes a voter only once it has caught up, which can be before its first probe.
-		_, restarted := c.kubelet.everReady.Load(p.Name)
-		up[p.Name] = (p.served.Load() || !restarted) && p.ctx.Err() == nil
-	}
-	var list struct {
-		Ranges []struct {
-			ID       uint64
-			Replicas []struct {
-				Node, NodeID     string
-				Learner, Leaving bool
-			}
-		}
-	}
-	for began := time.Now(); len(list.Ranges) == 0 && sleep(c.t.Context(), 50*time.Millisecond); {
-		// The command also fails if a replica does not respond, but then it lists the ranges.
-		if err := c.query(&list, "range", "list"); len(list.Ranges) == 0 && time.Since(began) > retryTimeout {
-			c.t.Errorf("failed to list the ranges before %s stops: %v", stopping.Name, err)
-			return
-		}
-	}
-	for _, r := range list.Ranges {
-		voters := map[bool][]string{}
-		for _, replica := range r.Replicas {
-			if !replica.Learner && !replica.Leaving {
-				if replica.Node == replica.NodeID { // the queried node has not yet learned the name of a new member
-					replica.Node = c.memberName(replica.NodeID)
-				}
-				voters[up[replica.Node]] = append(voters[up[replica.Node]], replica.Node)
-			}
-		}
-		if len(voters[true]) <= len(voters[false]) {
-			c.t.Errorf("range %d has no quorum once %s stops: %v are up, and %v are not", r.ID, stopping.Name, voters[true], voters[false])
-			return
-		}
-	}
-}
-
-// memberName returns the name of a member, or its ID if a linearizable list does not have it.
-func (c *cluster) memberName(id string) string {
-	ctx, cancel := context.WithTimeout(c.t.Context(), retryTimeout)
-	defer cancel()
-	if list, err := c.client().MemberList(ctx); err == nil {
-		for _, m := range list.Members {
-			if fmt.Sprintf("%x", m.ID) == id {
-				return m.Name
-			}
-		}
-	}
-	return id
 }
