@@ -40,6 +40,8 @@ type Copy struct {
 	state *pontoonpb.AuthState
 	users map[string]*user
 	roles *roles
+
+	namespaces bool // some user has one
 }
 
 // user is a user of a copy, with what checks need.
@@ -96,6 +98,9 @@ func (c *Copy) user(name string) *user {
 
 // Shared reports whether auth is on, with at least two users besides root.
 func (c *Copy) Shared() bool { return c.Enabled() && len(c.users) > 2 }
+
+// HasNamespaces reports whether any user has a namespace.
+func (c *Copy) HasNamespaces() bool { return c != nil && c.namespaces }
 
 // Users returns all users, by name.
 func (c *Copy) Users() []*pontoonpb.AuthUser {
@@ -205,6 +210,9 @@ func (c *Copy) With(d *pontoonpb.AuthDelta) *Copy {
 	}
 	for _, u := range d.GetUsers() {
 		next.users[u.GetName()] = &user{AuthUser: u, root: hasRoot(u), set: setName(u.GetRoles())}
+	}
+	for _, u := range next.users {
+		next.namespaces = next.namespaces || len(u.GetNamespace()) > 0
 	}
 	next.roles = next.roles.with(d)
 	return next

@@ -19,8 +19,9 @@ import (
 //   - No user with a namespace has a role that sees the whole cluster.
 //   - Namespaces exist only while auth is on. Without it clients are anonymous, and tenants would share their keys.
 
-// namespaceMax is the length of the longest namespace. Like sizeMax, it must be the same on all replicas.
-const namespaceMax = 1024
+// namespaceMax is the length of the longest namespace, which limits how much translation can enlarge a request. Like
+// sizeMax, it must be the same on all replicas.
+const namespaceMax = 128
 
 func clusterWide(role string) bool { return role == rootName || role == ViewerRole }
 

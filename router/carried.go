@@ -2,7 +2,9 @@ package router
 
 import (
 	"bytes"
+	"context"
 
+	"github.com/pontoon-kv/pontoon/auth"
 	"github.com/pontoon-kv/pontoon/proto/callspb"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/router/carry"
@@ -13,7 +15,7 @@ import (
 // newCarry makes the service for package client. Its calls pass the interceptors of a unary call.
 func (s *Server) newCarry(unary grpc.UnaryServerInterceptor) *carry.Server {
 	c := carry.New(carry.Config{
-		Unary: unary, Codec: sendbuf.NewCodec(), Node: uint64(s.rt.self), Locate: s.rt.locate,
+		Unary: unary, Codec: sendbuf.NewCodec(), Node: uint64(s.rt.self), LocateCall: s.rt.locate,
 		Shutdown: s.rt.shutdown, MaxCalls: int(s.cfg.MaxConcurrentStreams), MaxBytes: s.memoryShare(16),
 		Intake: s.intake,
 	})
@@ -24,9 +26,10 @@ func (s *Server) newCarry(unary grpc.UnaryServerInterceptor) *carry.Server {
 // locate returns the range of a request and its leader, if that is not the node that the client has named.
 //
 // Range boundaries reveal keys. So the client only learns the bounds within the span in which it has the same
-// permissions as for the key of its request, which was permitted.
-func (rt *Router) locate(req any, leader uint64) *callspb.Range {
-	key := callspb.KeyOf(req)
+// permissions as for the key of its request, and a bound outside its namespace is left open.
+func (rt *Router) locate(ctx context.Context, req any, leader uint64) *callspb.Range {
+	prefix := rt.guard.Namespace(ctx)
+	key := prefix.Key(callspb.KeyOf(req))
 	if len(key) == 0 {
 		return nil
 	}
@@ -35,10 +38,15 @@ func (rt *Router) locate(req any, leader uint64) *callspb.Range {
 	if leads == 0 || uint64(leads) == leader {
 		return nil
 	}
-	span = span.Intersect(rt.auth.Store.Copy().Cover(one))
-	r := &callspb.Range{Start: ids.EtcdKey(span.Start), Leader: uint64(leads)}
+	users := rt.auth.Store.Copy()
+	access := users.Access(auth.Identity{User: rt.guard.User(ctx), Since: auth.Certified})
+	if access.Check(auth.Need{Key: key}) != nil && access.Check(auth.Need{Write: true, Key: key}) != nil {
+		return nil // the request was permitted in another namespace
+	}
+	span = span.Intersect(users.Cover(one))
+	r := &callspb.Range{Start: prefix.Strip(ids.EtcdKey(span.Start)), Leader: uint64(leads)}
 	if !bytes.Equal(span.End, ids.UserSpace.End) {
-		r.End = ids.EtcdKey(span.End)
+		r.End = prefix.Strip(ids.EtcdKey(span.End))
 	}
 	return r
 }

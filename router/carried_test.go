@@ -171,7 +171,7 @@ func TestLocate(t *testing.T) {
 		t.Errorf("a client that may use only [a,c): %s", got)
 	}
 	rt := g.node.router
-	if rt.locate(put("b", "1"), 1) != nil || rt.locate(&pb.LeaseGrantRequest{}, 0) != nil {
+	if rt.locate(t.Context(), put("b", "1"), 1) != nil || rt.locate(t.Context(), &pb.LeaseGrantRequest{}, 0) != nil {
 		t.Error("a client is told what it knows, or the range of no key")
 	}
 }

@@ -26,10 +26,9 @@ type clientKV struct {
 func passed[Q, R any](
 	ctx context.Context, rt *Router, method string, req Q, serve func(context.Context, Q) (R, error),
 ) (R, error) {
-	resp, err := rt.guard.Unary(ctx, guard.RuleOf(method), req, func(
-		ctx context.Context, _ any,
-	) (any, error) {
-		return serve(ctx, req)
+	t := rt.translate(ctx, req)
+	resp, err := rt.serveTranslated(ctx, method, guard.RuleOf(method), &t, func(ctx context.Context, full any) (any, error) {
+		return serve(ctx, full.(Q))
 	})
 	if err != nil {
 		var none R

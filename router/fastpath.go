@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
+	"github.com/pontoon-kv/pontoon/internal/namespace"
 	"github.com/pontoon-kv/pontoon/router/grpcserver"
 	"github.com/pontoon-kv/pontoon/router/internal/inflight"
 	"github.com/pontoon-kv/pontoon/router/internal/sendbuf"
@@ -67,12 +68,14 @@ type fastPathCall struct {
 	ctx       context.Context // the call's context, with the result of authorization
 	metrics   *methodMetrics
 	client    *versionCounters
-	req       proto.Message
+	req       proto.Message   // with full keys
 	user      string          // for the audit log
 	turn      inflight.Ticket // held until the response, so that a retry does not queue again
 	admission admission
 	begun     time.Time
 	finished  atomic.Bool // set by the leader's response or by cancellation, whichever comes first
+
+	namespaced bool // ctx is bound to a namespace
 }
 
 // prepare runs the checks that the interceptors run before a handler. It returns false if the call must take the slow
@@ -85,11 +88,13 @@ func (f *fastPathMethod) prepare(c *fastPathCall, call grpcserver.Waiting, req p
 	if c.client, err = f.in.check(call, f.name); err != nil {
 		return false
 	}
-	c.fastPathMethod, c.call, c.metrics, c.req, c.begun = f, call, m, req, time.Now()
+	t := f.in.rt.translate(call, req)
+	c.fastPathMethod, c.call, c.metrics, c.req, c.begun = f, call, m, t.full.(proto.Message), time.Now()
+	c.namespaced = len(t.prefix) > 0
 	if m.audited {
 		c.user = f.in.rt.guard.User(call) // the user may be deleted before the call ends
 	}
-	c.ctx, ok = f.in.rt.guard.PermitNow(call, m.rule, req)
+	c.ctx, ok = f.in.rt.guard.PermitNow(t.bind(call), m.rule, t.full)
 	return ok
 }
 
@@ -133,6 +138,9 @@ func (c *fastPathCall) end(resp any, err error) {
 	if c.metrics.audited || err != nil {
 		c.in.rt.record(c.call, c.name, c.user, c.req, resp, err)
 	}
+	if c.namespaced {
+		resp, err = namespace.Of(c.ctx).Result(resp, err)
+	}
 	c.respond(resp, err)
 }
 
@@ -152,9 +160,11 @@ func (c *fastPathCall) recoverPanic() {
 	}
 }
 
-// retry serves a request on the slow path after an attempt that had no effect. It blocks, so it needs a goroutine.
+// retry serves a request on the slow path after an attempt that had no effect. It blocks, so it needs a goroutine. serve
+// gets c.req, unless the client's namespace has changed.
 func (c *fastPathCall) retry(l *latencies, serve func(ctx context.Context, req any) (any, error)) {
-	resp, err := c.in.serve(c.call, c.req, c.name, c.begun, serve)
+	t := translation{prefix: namespace.Of(c.ctx), original: namespace.Original(c.ctx, c.req), full: c.req}
+	resp, err := c.in.serve(c.call, t, c.name, c.begun, serve)
 	if err == nil {
 		l.observe(time.Since(c.begun))
 	}

@@ -29,7 +29,7 @@ func (f fastPathReads) begin(call grpcserver.Waiting, req proto.Message) bool {
 		return false
 	}
 	rd := &fastPathRead{}
-	if !f.prepare(&rd.fastPathCall, call, req) || !rt.quotas.admitNow(rd.ctx, r) {
+	if !f.prepare(&rd.fastPathCall, call, req) || !rt.quotas.admitNow(rd.ctx, rd.req) {
 		return false
 	}
 	var ok bool

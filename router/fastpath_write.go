@@ -17,10 +17,13 @@ import (
 // fastPathWrites is the fast path of Put or Txn.
 type fastPathWrites struct {
 	*fastPathMethod
-	mutation func(req proto.Message, l eval.Limits) (m rangeclient.Mutation, size int, err error)
+	mutation mutationFunc
 }
 
-func putMutation(req proto.Message, l eval.Limits) (m rangeclient.Mutation, size int, err error) {
+// mutationFunc validates a write request, and converts it.
+type mutationFunc func(ctx context.Context, req proto.Message, l eval.Limits) (m rangeclient.Mutation, size int, err error)
+
+func putMutation(_ context.Context, req proto.Message, l eval.Limits) (m rangeclient.Mutation, size int, err error) {
 	r := req.(*pb.PutRequest)
 	if err = eval.CheckPut(r, l); err != nil {
 		return m, 0, err
@@ -28,9 +31,9 @@ func putMutation(req proto.Message, l eval.Limits) (m rangeclient.Mutation, size
 	return rangeclient.PutMutation(r), len(r.Key) + len(r.Value), nil
 }
 
-func txnMutation(req proto.Message, l eval.Limits) (m rangeclient.Mutation, size int, err error) {
+func txnMutation(ctx context.Context, req proto.Message, l eval.Limits) (m rangeclient.Mutation, size int, err error) {
 	r := req.(*pb.TxnRequest)
-	if err = eval.CheckTxn(r, l); err != nil {
+	if err = checkTxn(ctx, r, l); err != nil {
 		return m, 0, err
 	}
 	return rangeclient.TxnMutation(r), proto.Size(r), nil
@@ -39,6 +42,7 @@ func txnMutation(req proto.Message, l eval.Limits) (m rangeclient.Mutation, size
 // fastPathWrite is a write whose first attempt is in flight.
 type fastPathWrite struct {
 	fastPathCall
+	convert  mutationFunc
 	size     int
 	mutation rangeclient.Mutation
 	first    rangeclient.First
@@ -47,7 +51,7 @@ type fastPathWrite struct {
 
 // begin implements grpcserver.Quick.
 func (f fastPathWrites) begin(call grpcserver.Waiting, req proto.Message) bool {
-	w := &fastPathWrite{}
+	w := &fastPathWrite{convert: f.mutation}
 	if !f.prepare(w, call, req) {
 		return false
 	}
@@ -98,7 +102,7 @@ func (f fastPathWrites) prepare(w *fastPathWrite, call grpcserver.Waiting, req p
 		return false
 	}
 	var err error
-	if w.mutation, w.size, err = f.mutation(req, rt.cfg.Limits); err != nil {
+	if w.mutation, w.size, err = f.mutation(w.ctx, w.req, rt.cfg.Limits); err != nil {
 		return false
 	}
 	w.mutation.Txner = rt.txner
@@ -179,7 +183,15 @@ func (w *fastPathWrite) failed(err error) {
 
 // slowPath serves the write as the KV service does. first is its failed attempt, or nil.
 func (w *fastPathWrite) slowPath(first *rangeclient.First) {
-	w.retry(&w.in.rt.pace.writes, func(ctx context.Context, _ any) (any, error) {
+	w.retry(&w.in.rt.pace.writes, func(ctx context.Context, req any) (any, error) {
+		if req != any(w.req) { // translated again, so w.mutation has the wrong keys
+			w.turn.Cancel()
+			m, size, err := w.convert(ctx, req.(proto.Message), w.in.rt.cfg.Limits)
+			if err != nil {
+				return nil, err
+			}
+			return w.in.rt.write(ctx, &m, size)
+		}
 		m := w.mutation
 		m.First, first = first, nil
 		return w.in.rt.write(ctx, &m, w.size)

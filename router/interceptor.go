@@ -20,8 +20,8 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// interceptor handles every call first: it checks the metadata, lets the guard decide whether the client may
-// make the call, counts it, and catches panics.
+// interceptor handles every call first: it checks the metadata, applies the client's namespace, lets the guard decide
+// whether the client may make the call, counts it, and catches panics.
 type interceptor struct {
 	rt      *Router
 	log     *zap.Logger
@@ -82,12 +82,12 @@ func (in *interceptor) method(kind, full string) (*methodMetrics, error) {
 func (in *interceptor) unary(
 	ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler,
 ) (any, error) {
-	return in.serve(ctx, req, info.FullMethod, time.Now(), handler)
+	return in.serve(ctx, in.rt.translate(ctx, req), info.FullMethod, time.Now(), handler)
 }
 
 // serve handles a unary call that has begun at a time.
 func (in *interceptor) serve(
-	ctx context.Context, req any, method string, begun time.Time, handler grpc.UnaryHandler,
+	ctx context.Context, t translation, method string, begun time.Time, handler grpc.UnaryHandler,
 ) (resp any, err error) {
 	m, err := in.method("unary", method)
 	if err != nil {
@@ -102,21 +102,21 @@ func (in *interceptor) serve(
 		if p := recover(); p != nil {
 			resp, err = nil, in.panicked(method, p)
 		}
-		if in.countUnary(m, begun, resp, err); proposalFailed(req, err) {
+		if in.countUnary(m, begun, resp, err); proposalFailed(t.full, err) {
 			in.metrics.failed.Inc()
 		}
-		in.attribute(ctx, req, resp, err)
-		in.rt.record(ctx, method, user, req, resp, err)
+		in.attribute(ctx, t.full, resp, err)
+		in.rt.record(ctx, method, user, t.prefix.ForAudit(t.full), t.prefix.ForAudit(resp), err)
 	}()
 	client, err := in.check(ctx, method)
 	if err != nil {
 		return nil, err
 	}
 	client.unary.Inc()
-	if in.rt.cluster.Learner() && !learnerServes(method, req) && in.rt.stillLearner(ctx) {
+	if in.rt.cluster.Learner() && !learnerServes(method, t.full) && in.rt.stillLearner(ctx) {
 		return nil, rpctypes.ErrGRPCNotSupportedForLearner
 	}
-	return in.rt.guard.Unary(ctx, m.rule, req, handler)
+	return in.rt.serveTranslated(ctx, method, m.rule, &t, handler)
 }
 
 func (in *interceptor) stream(
@@ -127,7 +127,7 @@ func (in *interceptor) stream(
 		return err
 	}
 	m.started.Inc()
-	begun := time.Now()
+	begun, prefix := time.Now(), in.rt.guard.Namespace(ss.Context())
 	ss = &meteredStream{ss, m, in}
 	kept := &recorded{ServerStream: ss, audited: m.audited}
 	if !info.IsClientStream {
@@ -139,7 +139,7 @@ func (in *interceptor) stream(
 		}
 		in.count(m, begun, err)
 		in.attribute(ss.Context(), kept.req, nil, err)
-		in.rt.record(ss.Context(), info.FullMethod, "", kept.req, kept.resp, err)
+		in.rt.record(ss.Context(), info.FullMethod, "", prefix.ForAudit(kept.req), kept.resp, err)
 	}()
 	client, err := in.check(ss.Context(), info.FullMethod)
 	if client != nil { // etcd also counts the streams that it rejects for lack of a leader
@@ -153,7 +153,9 @@ func (in *interceptor) stream(
 	}
 	handle := func(ss grpc.ServerStream) error {
 		return in.conns.Stream(ss, info.FullMethod, func(ss grpc.ServerStream) error {
-			return handler(srv, in.rt.guard.Stream(ss, m.rule, !info.IsClientStream))
+			return in.rt.streamTranslated(ss, info.FullMethod, prefix, func(ss grpc.ServerStream) error {
+				return handler(srv, in.rt.guard.Stream(ss, m.rule, !info.IsClientStream))
+			})
 		})
 	}
 	if wantsLeader(ss.Context()) {

@@ -40,7 +40,7 @@ func (s *kvServer) DeleteRange(ctx context.Context, r *pb.DeleteRangeRequest) (*
 
 // Txn implements etcdserverpb.KVServer.
 func (s *kvServer) Txn(ctx context.Context, r *pb.TxnRequest) (*pb.TxnResponse, error) {
-	if err := eval.CheckTxn(r, s.rt.cfg.Limits); err != nil {
+	if err := checkTxn(ctx, r, s.rt.cfg.Limits); err != nil {
 		return nil, err
 	}
 	m := rangeclient.TxnMutation(r)

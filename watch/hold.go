@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/namespace"
 	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -210,6 +211,9 @@ func (r *recheck) stream(st *stream) {
 			err := access.Permit(r.key, w.rangeEnd(&r.end))
 			r.refusals = append(r.refusals, err)
 			refused = refused || err != nil
+			if errors.Is(err, namespace.ErrChanged) {
+				st.fail(namespace.ErrWatchesEnded)
+			}
 		}
 		r.held = st.apply(watchers, r.refusals, refused, r.now) || r.held
 	})

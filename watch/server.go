@@ -8,6 +8,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/namespace"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -226,6 +227,12 @@ func (st *stream) create(req *pb.WatchCreateRequest, x *exchange) error {
 			ctx = st.identified()
 		}
 		if err := g.Permit(ctx, key, end); err != nil {
+			if errors.Is(err, namespace.ErrChanged) {
+				if watches {
+					return namespace.ErrWatchesEnded
+				}
+				return err // nothing would be resumed, so the client may retry on a new stream
+			}
 			if unidentified(err) && watches {
 				return errUnidentified
 			}

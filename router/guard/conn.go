@@ -6,6 +6,7 @@ import (
 	"net"
 
 	"github.com/pontoon-kv/pontoon/auth"
+	"github.com/pontoon-kv/pontoon/internal/namespace"
 	"github.com/pontoon-kv/pontoon/internal/peer/tlsserve"
 	"github.com/pontoon-kv/pontoon/router/internal/sniff"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -56,7 +57,12 @@ func TLSInfo(c *tlsserve.Conn) credentials.TLSInfo {
 // connections must not be able to, whatever metadata they send. So it is the connection that counts, and not the name
 // of the metadata key.
 
-const recipeKey = "pontoon-client-bin"
+const (
+	recipeKey = "pontoon-client-bin"
+	// recipeNamespaceKey has the namespace in which a recipe began, if any. All of its calls must use that one: a campaign that
+	// continued in another would see no rivals.
+	recipeNamespaceKey = "pontoon-namespace-bin"
+)
 
 // recipeConn is the server's end of that connection.
 type recipeConn struct{ net.Conn }
@@ -84,6 +90,14 @@ func FromRecipe(ctx context.Context) bool {
 // client has no identity. A wrong token is passed on. So the first of these calls refuses it, and does that
 // after it has checked its request, as in etcd.
 func (g *Guard) RecipeMetadata(ctx context.Context) metadata.MD {
+	md := g.recipeIdentity(ctx)
+	if prefix := namespace.Of(ctx); len(prefix) > 0 {
+		return metadata.Join(md, metadata.Pairs(recipeNamespaceKey, string(prefix)))
+	}
+	return md
+}
+
+func (g *Guard) recipeIdentity(ctx context.Context) metadata.MD {
 	id, err := g.Identify(ctx)
 	if err != nil {
 		token, _ := tokenOf(ctx)

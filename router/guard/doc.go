@@ -12,6 +12,7 @@
 //     users and roles that was answered before the request came.
 //   - A permitted request has an auth.Pass in its context. While auth is on, services refuse a request
 //     without one.
+//   - Requests arrive with full keys. One that was not translated with its user's current namespace is refused.
 //
 // # Where to start reading
 //

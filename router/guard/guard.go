@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/auth"
+	"github.com/pontoon-kv/pontoon/internal/namespace"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
 	"github.com/pontoon-kv/pontoon/router/rangeclient"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -104,7 +105,7 @@ func (g *Guard) PermitNow(ctx context.Context, r *Rule, req any) (context.Contex
 	if FromOwner(ctx) || r.needs != request {
 		return nil, false
 	}
-	id, refusal := g.identify(ctx, c)
+	id, refusal := g.identifyBound(ctx, c)
 	by := client{Identity: id, copy: c}
 	if refusal != nil || by.may(req) != nil || len(by.leases) > 0 {
 		return nil, false
@@ -173,7 +174,7 @@ func (p *pass) Renew(ctx context.Context, version uint64) error {
 		return err
 	}
 	if p.rule.check != nil {
-		if err := p.rule.check(p.req, p.g.cfg.Limits); err != nil {
+		if err := p.rule.check(namespace.Original(p.ctx.Context, p.req), p.g.cfg.Limits); err != nil {
 			return err
 		}
 	}
@@ -187,7 +188,7 @@ func (p *pass) Renew(ctx context.Context, version uint64) error {
 // try checks the request against a copy of the users and roles. refusal is etcd's error if the copy denies the request,
 // and err is set if the check itself failed.
 func (p *pass) try(ctx context.Context, c *auth.Copy) (refusal, err error) {
-	id, refusal := p.g.identify(p.ctx.Context, c)
+	id, refusal := p.g.identifyBound(p.ctx.Context, c)
 	if refusal != nil {
 		return refusal, nil
 	}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/auth"
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/namespace"
 )
 
 // watchPause is the time before a watch asks for the newest copy again.
@@ -20,7 +21,7 @@ func (g *Guard) On() bool { return g.cfg.Store.Copy().Enabled() }
 // would show that the copy of the users was old. So the caller first makes an exchange that begins after the
 // request came, and PermitWatch waits for the copy that it named.
 func (g *Guard) PermitWatch(ctx context.Context, key, end []byte) error {
-	if !g.On() || IsNode(ctx) || FromOwner(ctx) {
+	if !g.On() && len(namespace.Of(ctx)) == 0 || IsNode(ctx) || FromOwner(ctx) {
 		return nil
 	}
 	copies := [...]func(context.Context) (*auth.Copy, error){
@@ -36,7 +37,7 @@ func (g *Guard) PermitWatch(ctx context.Context, key, end []byte) error {
 			}
 			c, err = next(ctx)
 		}
-		id, err := g.identify(ctx, c)
+		id, err := g.identifyBound(ctx, c)
 		if err == nil {
 			err = c.Check(id, auth.Need{Key: key, End: end})
 		}
@@ -74,16 +75,19 @@ func (w *Watcher) Context() context.Context { return context.WithValue(w.ctx, wa
 // Access returns what the client may watch now. It does not block.
 func (w *Watcher) Access() Watched {
 	c := w.g.cfg.Store.Copy()
-	if !c.Enabled() || IsNode(w.ctx) || FromOwner(w.ctx) {
+	if !c.Enabled() && len(namespace.Of(w.ctx)) == 0 || IsNode(w.ctx) || FromOwner(w.ctx) {
 		return Watched{auth.Everything()}
 	}
 	id, ok := w.identity(c)
 	if !ok {
 		var err error
-		if id, err = w.g.identify(w.ctx, c); err != nil {
+		if id, err = w.g.identifyBound(w.ctx, c); err != nil {
 			return Watched{auth.Refused(err)}
 		}
 		w.login.Store(&login{id, c.User(id.User).GetPassword()})
+	}
+	if err := checkBound(w.ctx, c, id); err != nil {
+		return Watched{auth.Refused(err)}
 	}
 	return Watched{c.Access(id)}
 }

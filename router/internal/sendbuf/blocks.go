@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
+	"github.com/pontoon-kv/pontoon/internal/namespace"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -79,7 +80,7 @@ func (l *List) Add(kvs []*mvccpb.KeyValue) error {
 			size += eval.KVSize(kvs[n])
 			n++
 		}
-		data, err := l.answer.marshal(&pb.RangeResponse{Kvs: kvs[:n]})
+		data, err := l.encode(kvs[:n])
 		if err != nil {
 			return err
 		}
@@ -90,6 +91,11 @@ func (l *List) Add(kvs []*mvccpb.KeyValue) error {
 		kvs = kvs[n:]
 	}
 	return nil
+}
+
+// encode translates the keys itself, because blocks bypass the interceptor.
+func (l *List) encode(kvs []*mvccpb.KeyValue) (*[]byte, error) {
+	return l.answer.marshal(&pb.RangeResponse{Kvs: namespace.Of(l.ctx).KeyValues(kvs)})
 }
 
 func (l *List) buffers() mem.BufferSlice {
@@ -130,7 +136,7 @@ func (b *block) again() *[]byte {
 		Key: b.first, RangeEnd: b.end, Revision: l.revision.Load(), KeysOnly: l.keysOnly,
 	})
 	if err == nil {
-		data, err := l.answer.marshal(&pb.RangeResponse{Kvs: resp.Kvs})
+		data, err := l.encode(resp.Kvs)
 		if err == nil && len(*data) == b.size {
 			l.answer.held.dropped(-int64(cap(*data)))
 			return data
