@@ -50,6 +50,16 @@ func (s *State) changeNamespace(old *pontoonpb.AuthUser, prefix []byte) *edit {
 	return &edit{users: []*pontoonpb.AuthUser{u}, takes: true, names: []string{u.GetName(), quoteKey(prefix)}}
 }
 
+// CheckNamespace returns the error with which the state would reject a user's namespace, or nil.
+func (c *Copy) CheckNamespace(user string, prefix []byte) error {
+	s := NewState()
+	s.state.Enabled = c.Enabled()
+	for _, u := range c.Users() {
+		s.users[u.GetName()] = u
+	}
+	return s.checkNamespace(user, prefix)
+}
+
 // checkNamespace returns why a user cannot have a namespace, or nil.
 func (s *State) checkNamespace(user string, prefix []byte) error {
 	u := s.users[user]

@@ -17,7 +17,15 @@ type namespaceServer struct {
 
 // NamespaceSet implements pontoonpb.NamespacesServer.
 func (s namespaceServer) NamespaceSet(ctx context.Context, r *pontoonpb.NamespaceSetRequest) (*pontoonpb.NamespaceChangeResponse, error) {
-	return changeAuth(ctx, s.rt, "NamespaceSet", r, &pontoonpb.NamespaceChangeResponse{})
+	resp := &pontoonpb.NamespaceChangeResponse{}
+	if !r.GetPreview() {
+		return changeAuth(ctx, s.rt, "NamespaceSet", r, resp)
+	}
+	c, err := (&authServer{rt: s.rt}).copy(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return resp, c.CheckNamespace(r.GetUser(), r.GetPrefix())
 }
 
 // NamespaceRemove implements pontoonpb.NamespacesServer.

@@ -27,6 +27,7 @@ type NamespaceSetRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	User          string                 `protobuf:"bytes,1,opt,name=user,proto3" json:"user,omitempty"`
 	Prefix        []byte                 `protobuf:"bytes,2,opt,name=prefix,proto3" json:"prefix,omitempty"`
+	Preview       bool                   `protobuf:"varint,3,opt,name=preview,proto3" json:"preview,omitempty"` // only check the request
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -73,6 +74,13 @@ func (x *NamespaceSetRequest) GetPrefix() []byte {
 		return x.Prefix
 	}
 	return nil
+}
+
+func (x *NamespaceSetRequest) GetPreview() bool {
+	if x != nil {
+		return x.Preview
+	}
+	return false
 }
 
 type NamespaceRemoveRequest struct {
@@ -307,10 +315,11 @@ var File_namespaces_proto protoreflect.FileDescriptor
 
 const file_namespaces_proto_rawDesc = "" +
 	"\n" +
-	"\x10namespaces.proto\x12\tpontoonpb\"A\n" +
+	"\x10namespaces.proto\x12\tpontoonpb\"[\n" +
 	"\x13NamespaceSetRequest\x12\x12\n" +
 	"\x04user\x18\x01 \x01(\tR\x04user\x12\x16\n" +
-	"\x06prefix\x18\x02 \x01(\fR\x06prefix\",\n" +
+	"\x06prefix\x18\x02 \x01(\fR\x06prefix\x12\x18\n" +
+	"\apreview\x18\x03 \x01(\bR\apreview\",\n" +
 	"\x16NamespaceRemoveRequest\x12\x12\n" +
 	"\x04user\x18\x01 \x01(\tR\x04user\"\x19\n" +
 	"\x17NamespaceChangeResponse\"*\n" +
