@@ -65,6 +65,7 @@ var kindReference = []struct {
 		{"backup-misdated", "The last backup to a location is [dated in the future](troubleshooting.md#a-wrong-clock)"},
 		{"certificate-expiring", "A [certificate or CA](troubleshooting.md#certificates) expires soon, or one that the node does not depend on has expired"},
 		{"link-stalling", "Connections between live nodes [keep stalling](troubleshooting.md#a-broken-link)"},
+		{"members-unpublished", "A node cannot [tell Kubernetes](../deploy/kubernetes.md#which-pods-are-protected) which pods hold replicas"},
 		{"audit-stopped", "A node cannot write its [audit log](audit-log.md)"},
 		{"log-blocked", "A node [cannot write its log](troubleshooting.md#a-blocked-log)"},
 		{kindLowFactor, "A higher [replication factor](rebalancing.md#how-many-replicas) would tolerate more failures"},

@@ -156,6 +156,8 @@ type Bootstrapping struct {
 	Join []string
 	// BootstrapExpect is how many of the addresses in Join must respond before the nodes of InitialCluster bootstrap.
 	BootstrapExpect int
+	// PublishMembers is the name of the Helm chart's objects on which the node lists the pods that hold replicas.
+	PublishMembers string
 	// InitialSplits are the user keys at which the user space is split at bootstrap, in strictly ascending
 	// order. n keys make n+1 ranges.
 	InitialSplits [][]byte

@@ -63,6 +63,7 @@ func (n *Node) AddMember(ctx context.Context, name string, peerURLs []string) (p
 func newJoinService(n *Node) *bootstrap.JoinService {
 	return &bootstrap.JoinService{
 		Self: n.id, Catalog: n.client, Alive: n.net.Alive, DefaultName: Default().Name,
+		BeforeAdd:       func(ctx context.Context, peerURLs []string) error { return announce(ctx, n, peerURLs) },
 		PlacementVoters: func(ctx context.Context) ([]ids.NodeID, error) { return n.peers.lookupPlacement(ctx, n.client) },
 	}
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/authcache"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/bootstrap"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/heatlog"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/kube"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/membership"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/mesh"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/reconcile"
@@ -68,6 +69,7 @@ type Node struct {
 	client          *placement.Client
 	members         *membership.Manager
 	joins           *bootstrap.JoinService
+	publisher       *kube.Publisher // may be nil
 	users           *authcache.Cache
 	groups          *multiraft.Host
 	ranges          *rangegroup.Host
@@ -318,6 +320,7 @@ func (n *Node) openPlacement() (err error) {
 	if err != nil {
 		return err
 	}
+	n.publisher = newPublisher(n)
 	n.joins = newJoinService(n)
 	n.members = newMembers(n)
 	n.users = newUsers(n)

@@ -188,6 +188,7 @@ func (r *registrar) runRegistration(ctx context.Context) {
 			n.spawn(r.tokenClock.Run)
 			n.spawn(r.admitClients)
 			n.spawn(r.runTwinCheck)
+			n.spawn(func(ctx context.Context) { runPublisher(ctx, n) })
 			r.runNodes(ctx)
 			return
 		case ctx.Err() != nil, errors.Is(err, ErrRolledBack):

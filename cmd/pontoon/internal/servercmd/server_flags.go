@@ -135,6 +135,8 @@ func (o *serverOptions) clusterFlags(fs *pflag.FlagSet) {
 		"with their disks")
 	fs.StringVar(&o.removedFile, "removed-file", "", "with --join and --initial-cluster: a removed node creates this `file` "+
 		"and exits with 4, and does not rejoin while it exists")
+	fs.StringVar(&c.PublishMembers, "publish-members", "", "in Kubernetes: list the pods that hold replicas on the Helm "+
+		"chart's objects with this `name`")
 	fs.DurationVar(&c.Balance.RepairAfter, "repair-after", 5*time.Minute, "how long a node can be unreachable before its "+
 		"replicas are replaced")
 	fs.Var(labelsValue{&c.Labels}, "node-labels", "locality labels to spread replicas across, such as region=eu,zone=a,rack=7")

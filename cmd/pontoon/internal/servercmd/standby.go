@@ -17,7 +17,7 @@ import (
 // standByText tells operators what became of a node.
 const standByText = "this node was removed from the cluster: stop it, or restart it to join as a new node"
 
-// exitRemoved appears in a pod's status, where the chart's scale-in policy takes it as proof that the node has no replicas.
+// exitRemoved appears in a pod's status, where it tells a decommissioned node from one that has failed.
 const exitRemoved = 4
 
 // retire ends a node that was removed, but would join again at its next start. The process exits only if

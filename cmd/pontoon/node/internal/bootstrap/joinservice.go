@@ -39,6 +39,8 @@ type JoinService struct {
 	Alive func(ids.NodeID) bool
 	// PlacementVoters looks up the voters of the placement group.
 	PlacementVoters func(context.Context) ([]ids.NodeID, error)
+	// BeforeAdd, unless it is nil, must succeed before a joining node is added.
+	BeforeAdd func(ctx context.Context, peerURLs []string) error
 	// DefaultName is the name of nodes without --name, which several may share.
 	DefaultName string
 }
@@ -106,6 +108,11 @@ func (s *JoinService) Admit(ctx context.Context, req *pontoonpb.IntroduceRequest
 		}
 		if err := s.checkName(name, nodes); err != nil {
 			return nil, err
+		}
+		if s.BeforeAdd != nil {
+			if err := s.BeforeAdd(ctx, req.GetPeerUrls()); err != nil {
+				return nil, err
+			}
 		}
 		var labels map[string]string
 		if !req.GetDeclared() {

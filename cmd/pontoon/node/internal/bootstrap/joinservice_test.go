@@ -7,6 +7,8 @@ import (
 	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 )
 
 // memoryCatalog is a Catalog that always has a quorum.
@@ -35,6 +37,7 @@ func TestJoin(t *testing.T) {
 		"with --join":    {name: "n3", url: "http://n3", join: true, members: 3},
 		"without --join": {name: "n3", url: "http://n3", want: "add it first"},
 		"name in use":    {name: "n1", url: "http://n3", join: true, want: "n1"},
+		"unannounced":    {name: "n4", url: "http://n4", join: true, want: "not announced"},
 		"lost disk":      {name: "n1", url: "http://n1", join: true, want: "and data already"},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -43,6 +46,12 @@ func TestJoin(t *testing.T) {
 				Catalog: &memoryCatalog{[]placement.NodeInfo{
 					{ID: 1, Name: "n1", PeerURLs: []string{"http://n1"}, DiskID: 5}, {ID: 2, PeerURLs: []string{"http://n2"}},
 				}},
+				BeforeAdd: func(_ context.Context, peerURLs []string) error {
+					if peerURLs[0] == "http://n4" {
+						return status.Error(codes.PermissionDenied, "not announced")
+					}
+					return nil
+				},
 				PlacementVoters: func(context.Context) ([]ids.NodeID, error) { return []ids.NodeID{1}, nil },
 			}
 			c := &Config{Name: tc.name, PeerURLs: []string{tc.url}, InitialCluster: []Member{{Name: "peer", PeerURLs: []string{"http://n1"}}}}
