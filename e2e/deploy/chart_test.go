@@ -7,6 +7,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"reflect"
 	"slices"
 	"strings"
 	"testing"
@@ -17,6 +18,8 @@ import (
 	appsv1 "k8s.io/api/apps/v1"
 	batchv1 "k8s.io/api/batch/v1"
 	corev1 "k8s.io/api/core/v1"
+	policyv1 "k8s.io/api/policy/v1"
+	rbacv1 "k8s.io/api/rbac/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 )
 
@@ -124,13 +127,13 @@ func TestChartPools(t *testing.T) {
 	for _, set := range find[*appsv1.StatefulSet](objects) {
 		checkNames(t, objects, set)
 		spec, _ := json.Marshal(set.Spec)
-		got[set.Name] = fmt.Sprintf("%q %s", variables(t, set), spec)
+		got[set.Name] = fmt.Sprintf("%q %s %v", variables(t, set), spec, find[*corev1.ConfigMap](objects)[0].Data)
 	}
 	for name, wants := range map[string][]string{
 		"pontoon-a":      {`"ZONE=a"`, `"values":["a"]`, `"replicas":2`, `"storage":"100Gi"`, `LABELS=zone=$(ZONE)"`},
 		"pontoon-events": {`"ZONE="`, `,role=events"`, `"replicas":3`, `"storage":"20Gi"`, `"cpu":"4"`},
 	} {
-		for _, want := range append(wants, "CLUSTER=pontoon-a-0=", ", pontoon-b-0=", ", pontoon-c-0=") {
+		for _, want := range append(wants, "CLUSTER:pontoon-a-0=", ", pontoon-b-0=", ", pontoon-c-0=") {
 			if !strings.Contains(got[name], want) {
 				t.Errorf("%s has no %s: %s", name, want, got[name])
 			}
@@ -138,6 +141,49 @@ func TestChartPools(t *testing.T) {
 	}
 	if len(got) != 4 {
 		t.Errorf("got %d sets, want 4", len(got))
+	}
+}
+
+// TestChartKeepsPods: other pools and the policies are not part of a pool's pods, so they cause no rollout.
+func TestChartKeepsPods(t *testing.T) {
+	pods := func(values string) corev1.PodTemplateSpec {
+		sets := find[*appsv1.StatefulSet](render(t, "--set=pools.z.replicaCount=3,"+values))
+		return sets[len(sets)-1].Spec.Template
+	}
+	want := pods("replicaCount=3")
+	for _, values := range []string{"replicaCount=0,pools.a.replicaCount=1", "admissionPolicy.enabled=false"} {
+		if got := pods(values); !reflect.DeepEqual(got, want) {
+			t.Errorf("%s: got %v\nwant %v", values, &got, &want)
+		}
+	}
+}
+
+func TestChartReplacesDefaults(t *testing.T) {
+	objects := render(t, "--set=podSecurityContext.runAsNonRoot=true,securityContext.privileged=false,backup.location=s3://b",
+		"--set=nodeSelector.disk=nvme,pools.a.replicaCount=1,pools.a.nodeSelector.role=events,pools.b.replicaCount=1",
+		"--set-json=pools.b.nodeSelector={}")
+	pods := []corev1.PodSpec{find[*batchv1.Job](objects)[0].Spec.Template.Spec}
+	for _, set := range find[*appsv1.StatefulSet](objects) {
+		pods = append(pods, set.Spec.Template.Spec)
+	}
+	for i, selector := range []string{`{"disk":"nvme"}`, `{"disk":"nvme"}`, `{"role":"events"}`, `null`} {
+		got, _ := json.Marshal([]any{pods[i].SecurityContext, pods[i].Containers[0].SecurityContext, pods[i].NodeSelector})
+		if want := `[{"runAsNonRoot":true},{"privileged":false},` + selector + `]`; string(got) != want {
+			t.Errorf("pod %d: got %s, want %s", i, got, want)
+		}
+	}
+}
+
+// TestChartWithoutMembers: where no node will set the disruption budget, the chart does.
+func TestChartWithoutMembers(t *testing.T) {
+	for _, values := range []string{"image.tag=0.4.0", "publishMembers.enabled=false", "admissionPolicy.enabled=false"} {
+		objects := render(t, "--set", values)
+		if budget := find[*policyv1.PodDisruptionBudget](objects)[0].Spec; budget.MaxUnavailable.String() != "1" {
+			t.Errorf("%s: got %v", values, &budget)
+		}
+		if len(find[*rbacv1.Role](objects)) > 0 {
+			t.Errorf("%s: the pods get permissions", values)
+		}
 	}
 }
 

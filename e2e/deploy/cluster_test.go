@@ -257,7 +257,7 @@ func (c *cluster) scale(n int) {
 		}
 	}
 	if c.rendered && len(leaving) > 0 {
-		c.rejects(values, "is still in the cluster")
+		c.rejects(values, "would be lost")
 		c.drain(leaving[:2]...) // they must return
 		c.decommission(staying[0], leaving...)
 		c.eventually(func() error { return c.apply(values) })
@@ -324,8 +324,9 @@ func (c *cluster) uninstall() {
 	c.t.Helper()
 	c.available.Store(false)
 	if c.rendered { // like Helm, Argo CD keeps the objects that ask for it
-		c.api.must("delete", "statefulsets,services,poddisruptionbudgets,networkpolicies", "--all")
-		c.api.must("delete", "validatingadmissionpolicybindings,validatingadmissionpolicies", "pontoon-scale-in", "pontoon-restart")
+		c.api.must("delete", "services", "pontoon-peers", "pontoon")
+		c.api.must("delete", "statefulsets,poddisruptionbudgets,networkpolicies,roles,rolebindings", "--all")
+		c.api.must("delete", "validatingadmissionpolicybindings,validatingadmissionpolicies", "pontoon-restart")
 		c.values = nil
 	} else {
 		_, err := c.run("helm", "uninstall", "pontoon")
@@ -340,8 +341,12 @@ func (c *cluster) reinstall(values string) {
 	c.t.Helper()
 	c.uninstall()
 	tooFew, _ := c.size(3)
+	reason := "would have no pod"
+	if c.rendered {
+		reason = "would be lost"
+	}
 	for _, wrong := range slices.Compact([]string{"replicaCount=3", tooFew}) {
-		c.rejects(wrong, "would have no pod")
+		c.rejects(wrong, reason)
 		c.check(c.rolledOut(0))
 	}
 	size, _ := c.size(6)

@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// These tests set the status of pods themselves, to reach states that real nodes pass only briefly.
+// These tests set the status of pods and the list of members themselves, to reach states that real nodes pass only briefly.
 
 const asController = "--as=system:serviceaccount:kube-system:statefulset-controller"
 
@@ -40,6 +40,23 @@ func (c *controlPlane) upgrade(want, values string, flags ...string) {
 	c.helm(want, append([]string{"upgrade", "--install", "pontoon", chart, "--reuse-values", "--no-hooks", "--set", values}, flags...)...)
 }
 
+// publish lists the members, as the nodes do.
+func (c *controlPlane) publish(members string) {
+	c.t.Helper()
+	c.must("annotate", "--overwrite", "services,statefulsets", "--selector=pontoon-members=published", "pontoon-members="+members)
+}
+
+// follow runs the kubectl command with which a denial ends.
+func (c *controlPlane) follow(denial string) {
+	c.t.Helper()
+	_, command, found := strings.Cut(denial, ": kubectl -n ")
+	if !found {
+		c.t.Fatalf("no remedy in %s", denial)
+	}
+	command, _, _ = strings.Cut(command, "\n")
+	c.must(strings.Fields("-n " + strings.ReplaceAll(command, "'", ""))...)
+}
+
 // bind gives pods volumes in the zone a, and makes them ready.
 func (c *controlPlane) bind(pods ...string) {
 	c.t.Helper()
@@ -69,14 +86,13 @@ func TestPolicyOrdersPools(t *testing.T) {
 	}
 	c.upgrade(deployed, "replicaCount=0,pools.a.replicaCount=2,pools.b.replicaCount=1,pools.c.replicaCount=1")
 	c.bind("pontoon-a-0", "pontoon-a-1", "pontoon-b-0", "pontoon-c-0")
-	c.await("pontoon-c-0 is still in the cluster", "scale", "statefulset/pontoon-c", "--replicas=0", "--dry-run=server")
-	c.upgrade("pontoon-c-0 is still in the cluster", "pools.c.replicaCount=0")
-	c.must("get", "statefulset/pontoon-c")
-	c.await("3", "get", "pdb/pontoon", "-o=jsonpath={.spec.minAvailable}")
-	c.await("as spare", "scale", "statefulset/pontoon-c", "--replicas=2", "--dry-run=server")
+	c.publish("pontoon-a-0,pontoon-a-1,pontoon-b-0,pontoon-c-0")
+	c.await("would be lost: pontoon-c-0.", "scale", "statefulset/pontoon-c", "--replicas=0", "--dry-run=server")
+	c.await("would be lost: pontoon-c-0.", "delete", "statefulset/pontoon-c", "--dry-run=server")
 	c.upgrade("cannot change pools.a.zone", "pools.a.zone=b")
 	c.upgrade("fewer than 3 of the current nodes", "pools.a.replicaCount=0,pools.b.replicaCount=3")
 	c.setReady("pontoon-c-0", "False")
+	c.publish("pontoon-a-0,pontoon-a-1,pontoon-b-0")
 	c.upgrade(deployed, "pools.c.replicaCount=0")
 	c.must("delete", "pod", "pontoon-c-0", "--ignore-not-found")
 
@@ -93,10 +109,13 @@ func TestPolicyOrdersPools(t *testing.T) {
 	c.setReady("pontoon-a-0", "True")
 	c.awaitUpdated("[1][1][1]")
 
-	// A pool whose only pod is gone still counts for the disruption budget.
-	budget := []string{"get", "pdb/pontoon", "-o=jsonpath={.status.currentHealthy} of {.status.expectedPods}, {.status.disruptionsAllowed} spare"}
-	c.must("delete", "statefulset/pontoon-b")
-	c.await("2 of 2, 0 spare", budget...)
+	// A member that is down holds up the other pools, and a pod without replicas does not.
+	restart := []string{"delete", "pod", "pontoon-a-0", "--dry-run=server", asController}
+	c.must("patch", "statefulset/pontoon-a", "-p", fmt.Sprintf(partition, 2))
+	c.must("set", "env", "statefulset/pontoon-a", "V=2")
+	c.await("another Pontoon pod is not ready", restart...)
+	c.publish("pontoon-a-0,pontoon-a-1")
+	c.await("deleted", restart...)
 }
 
 // TestHelmChecks: Helm rejects values that would abandon a volume, and removes what a cleared value had set up.
@@ -107,6 +126,7 @@ func TestHelmChecks(t *testing.T) {
 	}
 	c.upgrade(deployed, "replicaCount=6,size.disk=1.5Gi,backup.location=s3://b,backup.recipients={age1a}")
 	c.bind("pontoon-0", "pontoon-1", "pontoon-2", "pontoon-3", "pontoon-4") // the last pod finds no machine
+	c.publish("pontoon-0,pontoon-1,pontoon-2,pontoon-3,pontoon-4")
 	for values, want := range map[string]string{
 		"fullnameOverride=store": "set fullnameOverride=pontoon",
 		"size.disk=2Gi":          "resize its claims",
@@ -124,14 +144,15 @@ func TestHelmChecks(t *testing.T) {
 	}
 	c.upgrade(`"--no-encryption"]`, "backup.every=1m", "--set-json=backup.recipients=[]", "--dry-run=server", "--no-hooks=false")
 	c.setReady("pontoon-4", "False")
+	c.publish("pontoon-0,pontoon-1,pontoon-2,pontoon-3")
 	c.upgrade(deployed, "replicaCount=4")
-	c.upgrade("pontoon-3 is still in the cluster", "replicaCount=3")
+	c.upgrade("would be lost: pontoon-3.", "replicaCount=3")
 
 	c.helm("uninstalled", "uninstall", "pontoon")
 	c.must("delete", "pods", "--all")
 	c.upgrade("the claims data-pontoon-3 would have no pod", "replicaCount=3")
 	c.upgrade("cannot change tls.enabled", "replicaCount=4,tls.enabled=true")
-	c.must("patch", "configmap/pontoon-nodes", "-p", `{"data":{"backups":null}}`) // nothing runs jobs here
+	c.must("patch", "configmap/pontoon-settings", "-p", `{"data":{"backups":null}}`) // nothing runs jobs here
 	c.upgrade(deployed, "replicaCount=4")
 
 	c.upgrade(deployed, "admissionPolicy.enabled=false", "--no-hooks=false")
@@ -144,7 +165,8 @@ func TestHelmChecks(t *testing.T) {
 	// The apiserver may have stopped watching StatefulSets now.
 	c.upgrade(deployed, "admissionPolicy.enabled=true")
 	c.setReady("pontoon-3", "True")
-	c.await("still in the cluster", scaleIn...)
+	c.publish("pontoon-0,pontoon-1,pontoon-2,pontoon-3")
+	c.await("would be lost", scaleIn...)
 	c.await("another Pontoon pod is not ready", "delete", "pod", "pontoon-3", "--dry-run=server", asController)
 	for i := range 3 {
 		c.setReady(fmt.Sprint("pontoon-", i), "True")

@@ -17,6 +17,7 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	networkingv1 "k8s.io/api/networking/v1"
 	policyv1 "k8s.io/api/policy/v1"
+	rbacv1 "k8s.io/api/rbac/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"sigs.k8s.io/kustomize/api/krusty"
 	"sigs.k8s.io/kustomize/kyaml/filesys"
@@ -30,12 +31,16 @@ var types = map[string]func() any{
 	"v1 ConfigMap":                            func() any { return &corev1.ConfigMap{} },
 	"v1 Namespace":                            func() any { return &corev1.Namespace{} },
 	"v1 Service":                              func() any { return &corev1.Service{} },
+	"v1 ServiceAccount":                       func() any { return &corev1.ServiceAccount{} },
 	"policy/v1 PodDisruptionBudget":           func() any { return &policyv1.PodDisruptionBudget{} },
 	"networking.k8s.io/v1 NetworkPolicy":      func() any { return &networkingv1.NetworkPolicy{} },
 	"cert-manager.io/v1 Issuer":               func() any { return &certmanagerv1.Issuer{} },
 	"cert-manager.io/v1 Certificate":          func() any { return &certmanagerv1.Certificate{} },
 	"monitoring.coreos.com/v1 PodMonitor":     func() any { return &monitoringv1.PodMonitor{} },
 	"monitoring.coreos.com/v1 PrometheusRule": func() any { return &monitoringv1.PrometheusRule{} },
+
+	"rbac.authorization.k8s.io/v1 Role":        func() any { return &rbacv1.Role{} },
+	"rbac.authorization.k8s.io/v1 RoleBinding": func() any { return &rbacv1.RoleBinding{} },
 
 	"admissionregistration.k8s.io/v1 ValidatingAdmissionPolicy":        func() any { return &admissionv1.ValidatingAdmissionPolicy{} },
 	"admissionregistration.k8s.io/v1 ValidatingAdmissionPolicyBinding": func() any { return &admissionv1.ValidatingAdmissionPolicyBinding{} },
@@ -110,7 +115,13 @@ func TestManifests(t *testing.T) {
 			set := find[*appsv1.StatefulSet](objects)[0]
 			checkNames(t, objects, set)
 			want := find[*appsv1.StatefulSet](render(t, "--set", values+",image.repository=pontoon,image.tag=latest"))[0]
-			if !reflect.DeepEqual(set.Spec, want.Spec) {
+			// The chart has this variable in a ConfigMap.
+			env := &set.Spec.Template.Spec.Containers[0].Env
+			i := slices.IndexFunc(*env, func(v corev1.EnvVar) bool { return v.Name == "PONTOON_INITIAL_CLUSTER" })
+			if i < 0 {
+				t.Fatal("no pods are listed for the bootstrap")
+			}
+			if *env = slices.Delete(*env, i, i+1); !reflect.DeepEqual(set.Spec, want.Spec) {
 				t.Errorf("got %v\nwant %v", &set.Spec, &want.Spec)
 			}
 		})

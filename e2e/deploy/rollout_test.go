@@ -23,7 +23,7 @@ func (c *controlPlane) awaitUpdated(want string) {
 }
 
 // TestRollout: a rollout waits while a pod is down, both before it starts and halfway, and then completes. A
-// scale-in is rejected until its node has left the cluster.
+// scale-in is rejected until its node has left the cluster. Nothing holds up the deletion of the namespace.
 func TestRollout(t *testing.T) {
 	needPrograms(t, "kube-apiserver", "kube-controller-manager", "kubectl")
 	image, here := alone(t)
@@ -57,52 +57,37 @@ func TestRollout(t *testing.T) {
 	c.setReady("pontoon-0", "True")
 	c.awaitUpdated("[1][1][1]")
 
-	checkScaleIn(c, removed, running /* it hangs */, crashed, waiting)
-	c.must("scale", "statefulset", "pontoon", "--replicas=2") // pontoon-1 is still down
-	c.await("NotFound", "get", "pod", "pontoon-2")
+	checkScaleIn(c)
 
 	c.must("scale", "statefulset", "pontoon", "--replicas=0") // a full stop
 	c.await("NotFound", "get", "pod", "pontoon-0")
 
-	c.must("set", "env", "statefulset/pontoon", "PONTOON_REMOVED_FILE-") // as with 0.3.0
 	c.must("scale", "statefulset", "pontoon", "--replicas=3")
-	c.setReady("pontoon-2", "True")
-	checkScaleIn(c, running, restarted, waiting, `"ready":true,`+running /* its machine has failed */)
-	c.setReady("pontoon-0", "False") // as without quorum
-	c.await("while pontoon-0 is not ready", "scale", "statefulset/pontoon", "--replicas=2", "--dry-run=server")
+	c.setReady("pontoon-0", "True")
+	c.must("delete", "namespace", "pontoon", "--timeout=90s")
 }
 
-// Statuses of a container. setReady dates its changes between the two starts.
-const (
-	running   = `"state":{"running":{"startedAt":"2019-01-01T00:00:00Z"}}`
-	restarted = `"state":{"running":{"startedAt":"2021-01-01T00:00:00Z"}}`
-	waiting   = `"state":{"waiting":{}}`
-	crashed   = restarted + `,"lastState":{"terminated":{"exitCode":1}}`
-	removed   = restarted + `,"lastState":{"terminated":{"exitCode":4}}`
-)
+// checkScaleIn starts with three pods, of which pontoon-1 is pending, and removes the last.
+func checkScaleIn(c *controlPlane) {
+	scale := func(replicas int) []string {
+		return []string{"scale", "statefulset/pontoon", fmt.Sprint("--replicas=", replicas), "--dry-run=server"}
+	}
+	remove := []string{"delete", "statefulset/pontoon", "--dry-run=server"}
+	c.await("has not published", remove...)
+	denial, _ := c.run("kubectl", scale(2)...)
+	c.follow(denial)
+	c.await("scaled", scale(2)...)
+	c.await("has not published", scale(1)...)
 
-// checkScaleIn tries to remove pontoon-2 with several statuses, and leaves it decommissioned.
-func checkScaleIn(c *controlPlane, decommissioned string, failures ...string) {
-	const denied = "pontoon-2 is still in the cluster"
-	scale := func(want string, replicas int) {
-		c.t.Helper()
-		c.await(want, "scale", "statefulset/pontoon", fmt.Sprint("--replicas=", replicas), "--dry-run=server")
-	}
-	container := func(status string) {
-		c.must("patch", "pod/pontoon-2", "--subresource=status", "--type=merge", "-p",
-			`{"status":{"containerStatuses":[{"name":"pontoon",`+status+`}]}}`)
-	}
-	scale(denied, 2)
-	c.await(denied, "patch", "statefulset/pontoon", "-p", `{"spec":{"replicas":2}}`)
+	c.publish("pontoon-0,pontoon-1,pontoon-2")
+	c.await("would be lost: pontoon-2.", scale(2)...)
+	c.await("would be lost: pontoon-2.", "patch", "statefulset/pontoon", "-p", `{"spec":{"replicas":2}}`)
+	c.await("would be lost: pontoon-0 pontoon-1 pontoon-2.", remove...)
+	c.must(append(remove, "--cascade=orphan")...)
+
 	c.setReady("pontoon-2", "False")
-	for _, status := range failures {
-		container(status)
-		scale(denied, 2)
-		container(decommissioned)
-		scale("scaled", 2)
-	}
-
-	scale("pontoon-1 is still in the cluster", 1) // it is pending
-	c.must("label", "pod/pontoon-1", "pontoon-decommissioned=true")
-	scale("scaled", 1)
+	c.publish("pontoon-0,pontoon-1")
+	c.await("would be lost: pontoon-1.", scale(1)...)
+	c.must("scale", "statefulset", "pontoon", "--replicas=2")
+	c.await("NotFound", "get", "pod", "pontoon-2")
 }

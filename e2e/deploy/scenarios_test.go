@@ -5,6 +5,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -107,14 +108,6 @@ func testScaling(t *testing.T, pools, rendered bool) {
 	c.scale(3)
 	load := c.startWorkload("/load/")
 	scaleOutAndIn(c)
-	if rendered { // only Helm knows which volumes are those of decommissioned nodes
-		_, all := c.size(9)
-		for _, name := range all {
-			if c.kubelet.pod(name) == nil {
-				c.api.must("delete", "persistentvolumeclaim", "data-"+name)
-			}
-		}
-	}
 	c.reinstall(backupVolume)
 	load.finish()
 }
@@ -129,9 +122,11 @@ func TestClusterSmallPools(t *testing.T) {
 	c.scale(3)
 	load := c.startWorkload("/load/")
 	c.drain("pontoon-a-0", "pontoon-b-0")
+	before := c.kubelet.nodes()
 	c.deploy(5, "pools.0.replicaCount=1,pools.1.replicaCount=1")
 	c.checkThreeReplicas()
 	c.deploy(3, "pools.0.replicaCount=0,pools.1.replicaCount=0")
+	c.check(expect(slices.Equal(c.kubelet.nodes(), before), "a change of pools has restarted other pods"))
 	load.finish()
 }
 

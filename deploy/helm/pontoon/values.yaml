@@ -4,7 +4,7 @@
 # With those of the pools, there must be at least 3.
 replicaCount: 3
 
-# More nodes, in one StatefulSet per pool. size, config, nodeSelector and tolerations default to the top-level values.
+# More nodes, in one StatefulSet per pool. size and config are merged with the top-level values; nodeSelector and tolerations replace them.
 pools: {}
 #  events:
 #    replicaCount: 3
@@ -94,6 +94,15 @@ networkPolicy:
 # Keeps rollouts and scale-in from losing quorum. The policies are cluster-scoped.
 admissionPolicy:
   enabled: true
+
+# The nodes tell Kubernetes which pods hold replicas. Disable it if they cannot reach its API; then every pod counts.
+publishMembers:
+  enabled: true
+
+# Each replaces the chart's security context. For OpenShift, which assigns the user and the group:
+#   podSecurityContext: {runAsNonRoot: true, fsGroupChangePolicy: OnRootMismatch, seccompProfile: {type: RuntimeDefault}}
+podSecurityContext: {}
+securityContext: {}
 
 commonLabels: {}
 extraEnv: []

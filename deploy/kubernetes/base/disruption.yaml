@@ -6,12 +6,9 @@ metadata:
   labels:
     app.kubernetes.io/instance: pontoon
     app.kubernetes.io/name: pontoon
-  annotations:
-    # For the scale-in policy.
-    replicas.pontoon: "3"
+    pontoon-members: published
 spec:
-  # One pod at a time, regardless of their number: a range's three replicas can be on any of them.
-  maxUnavailable: 1
+  # The nodes set minAvailable to all members but one. Until then, no ready pod can be evicted.
   # A pod that is not ready must not keep its machine from being drained.
   unhealthyPodEvictionPolicy: AlwaysAllow
   selector:

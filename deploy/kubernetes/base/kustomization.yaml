@@ -6,6 +6,7 @@ resources:
 - namespace.yaml
 - statefulset.yaml
 - services.yaml
+- rbac.yaml
 - disruption.yaml
 - rollout.yaml
 - scale-in-policy.yaml

@@ -20,6 +20,7 @@ metadata:
   labels:
     app.kubernetes.io/instance: pontoon
     app.kubernetes.io/name: pontoon
+    pontoon-members: published
 spec:
   clusterIP: None
   # Pods must resolve each other before they can become ready.
@@ -28,3 +29,14 @@ spec:
   ports:
   - {name: peer, port: 2380, targetPort: peer}
   - {name: client, port: 2379, targetPort: client}
+---
+# Keeps the list of members for a reinstall. Unlike ConfigMaps, kube-apiserver always watches Services; see rollout.yaml.
+apiVersion: v1
+kind: Service
+metadata:
+  name: pontoon-members
+  labels:
+    app.kubernetes.io/instance: pontoon
+    app.kubernetes.io/name: pontoon
+    pontoon-members: published
+spec: {clusterIP: None}

@@ -22,14 +22,6 @@ of a name stays. It keeps the place of the first, unless it is a flag: a variabl
 {{- range $label, $value := .set.labels }}
 {{- if $value }}{{ $labels = append $labels (printf "%s=%s" $label $value) }}{{ end }}
 {{- end }}
-{{- /* In a restore all pods bootstrap, so that each imports only its share. */}}
-{{- $restore := and ($values.restore).location $values.restore }}
-{{- $members := list }}
-{{- range $i, $pod := include "pontoon.pods" .root | fromJsonArray }}
-{{- if or (lt $i 3) $restore }}
-{{- $members = append $members (printf "%s=$(SCHEME)://%[1]s.%s-peers.$(POD_NAMESPACE).svc:2380" $pod $name) }}
-{{- end }}
-{{- end }}
 - name: POD_NAME
   valueFrom: {fieldRef: {fieldPath: metadata.name}}
 - name: POD_NAMESPACE
@@ -48,8 +40,9 @@ of a name stays. It keeps the place of the first, unless it is a flag: a variabl
 - {name: PONTOON_REMOVED_FILE, value: /run/pontoon/removed}
 {{- end }}
 - {name: PONTOON_NODE_LABELS, value: {{ join "," $labels | quote }}}
-# These pods bootstrap the cluster. All others join it, and so does a pod whose node was decommissioned.
-- {name: PONTOON_INITIAL_CLUSTER, value: {{ join ", " $members | quote }}}
+{{- if include "pontoon.account" .root }}
+- {name: PONTOON_PUBLISH_MEMBERS, value: {{ quote $name }}}
+{{- end }}
 - {name: PONTOON_JOIN, value: "$(SCHEME)://{{ $name }}-peers.$(POD_NAMESPACE).svc:2380"}
 - {name: PONTOON_LISTEN_PEER_URLS, value: "$(SCHEME)://:2380"}
 - name: PONTOON_INITIAL_ADVERTISE_PEER_URLS
@@ -59,31 +52,24 @@ of a name stays. It keeps the place of the first, unless it is a flag: a variabl
   value: $(SCHEME)://$(POD_NAME).{{ $name }}-peers.$(POD_NAMESPACE).svc:2379
 - {name: PONTOON_LISTEN_METRICS_URLS, value: "http://:2381"}
 {{- if $values.tls.enabled }}
-- {name: PONTOON_CERT_FILE, value: /tls/clients/tls.crt}
-- {name: PONTOON_KEY_FILE, value: /tls/clients/tls.key}
-- {name: PONTOON_TRUSTED_CA_FILE, value: /tls/clients/ca.crt}
-- {name: PONTOON_CLIENT_CERT_AUTH, value: "true"}
-- {name: PONTOON_PEER_CERT_FILE, value: /tls/peers/tls.crt}
-- {name: PONTOON_PEER_KEY_FILE, value: /tls/peers/tls.key}
-- {name: PONTOON_PEER_TRUSTED_CA_FILE, value: /tls/peers/ca.crt}
-- {name: PONTOON_PEER_CLIENT_CERT_AUTH, value: "true"}
+{{- range $prefix, $dir := dict "PONTOON" "/tls/clients" "PONTOON_PEER" "/tls/peers" }}
+- {name: {{ $prefix }}_CERT_FILE, value: {{ $dir }}/tls.crt}
+- {name: {{ $prefix }}_KEY_FILE, value: {{ $dir }}/tls.key}
+- {name: {{ $prefix }}_TRUSTED_CA_FILE, value: {{ $dir }}/ca.crt}
+- {name: {{ $prefix }}_CLIENT_CERT_AUTH, value: "true"}
+{{- end }}
 - {name: PONTOON_PEER_CERT_ALLOWED_CN, value: pontoon-peer}
 # The common name identifies nodes. Checking addresses too would reject a new pod until DNS has its IP.
 - {name: PONTOON_PEER_SKIP_CLIENT_SAN_VERIFICATION, value: "true"}
 # For pontoon and etcdctl, when they run in the pod.
 {{ include "pontoon.clientTLS" . }}
 {{- end }}
-{{- with $restore }}
+{{- with and ($values.restore).location $values.restore }}
 - {name: PONTOON_IMPORT, value: {{ quote .location }}}
 {{- range $variable, $value := dict "IMPORT_AT" .at "IMPORT_REVISION" .revision "REPLICAS" .replicas "IMPORT_IDENTITY" (and .identitySecret "/restore/identity") }}
 {{- with $value }}
 - {name: PONTOON_{{ $variable }}, value: {{ include "pontoon.text" . }}}
 {{- end }}
-{{- end }}
-{{- else }}
-{{- if lt (int $values.replicaCount) 3 }}
-# A new pool can change which pods are listed, and by default each listed node that joins raises the replication factor.
-- {name: PONTOON_REPLICAS, value: "3"}
 {{- end }}
 {{- end }}
 {{- range $flag, $value := omit $config "node-labels" }}

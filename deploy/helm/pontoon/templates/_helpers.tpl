@@ -1,16 +1,17 @@
 {{/* helm upgrade --reuse-values ignores new defaults, so the values that 0.3.0 lacks may be missing. */}}
 
-{{- define "pontoon.image" -}}
-{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}
-{{- end }}
-
-{{/* Not empty if image.tag pins the previous release, which lacks some flags. */}}
+{{/* Not empty if image.tag pins 0.3.0, which lacks some flags. */}}
 {{- define "pontoon.oldImage" -}}
 {{ regexFind "^v?0[.]3[.]" (.Values.image.tag | default "") }}
 {{- end }}
 
 {{- define "pontoon.scheme" -}}
 {{ ternary "https" "http" .Values.tls.enabled }}
+{{- end }}
+
+{{/* A pod's URL without a port. It takes a list of the chart's context and the pod's name. */}}
+{{- define "pontoon.url" -}}
+{{ include "pontoon.scheme" (first .) }}://{{ last . }}.{{ include "pontoon.fullname" (first .) }}-peers.{{ (first .).Release.Namespace }}.svc
 {{- end }}
 
 {{/* A scalar as a quoted string. quote alone would print 8589934592 as 8.589934592e+09. */}}
@@ -28,8 +29,7 @@
 {{- define "pontoon.podSettings" -}}
 # Otherwise a Service named pontoon sets PONTOON_PORT and others, which look like settings.
 enableServiceLinks: false
-automountServiceAccountToken: false
-securityContext:
+securityContext:{{ with .podSecurityContext }} {{ toJson . }}{{ else }}
   runAsNonRoot: true
   runAsUser: 65532
   runAsGroup: 65532
@@ -37,6 +37,7 @@ securityContext:
   fsGroup: 65532
   fsGroupChangePolicy: OnRootMismatch
   seccompProfile: {type: RuntimeDefault}
+{{- end }}
 {{- with .image.pullSecrets }}
 imagePullSecrets:
 {{- range . }}
@@ -51,12 +52,37 @@ imagePullSecrets:
 {{- end }}
 
 {{- define "pontoon.containerSettings" -}}
-securityContext:
+image: {{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}
+securityContext:{{ with .Values.securityContext }} {{ toJson . }}{{ else }}
   allowPrivilegeEscalation: false
   readOnlyRootFilesystem: true
   capabilities: {drop: [ALL]}
+{{- end }}
 # `kubectl describe pod` shows why the container failed.
 terminationMessagePolicy: FallbackToLogsOnError
+{{- end }}
+
+{{/* The mounts of a pod's only container, followed by the pod's volumes. It takes a dict with root, and node or backups. */}}
+{{- define "pontoon.volumes" -}}
+{{- $values := .root.Values }}
+{{- $volumes := dict "/tmp" (dict "name" "tmp" "emptyDir" dict) }}
+{{- range $use := and $values.tls.enabled (list "clients" (and .node "peers") | compact) | default list }}
+{{- $secret := dict "secretName" (printf "%s-%s" (include "pontoon.fullname" $.root) $use) "defaultMode" 0440 }}
+{{- $_ := set $volumes (print "/tls/" $use) (dict "name" (print "tls-" $use) "secret" $secret) }}
+{{- end }}
+{{- with and (or .node .backups) $values.backup.volumeClaim }}
+{{- $_ := set $volumes "/mnt/backups" (dict "name" "backups" "persistentVolumeClaim" (dict "claimName" .)) }}
+{{- end }}
+{{- with and .node ($values.restore).location $values.restore.identitySecret }}
+{{- $_ := set $volumes "/restore" (dict "name" "restore" "secret" (dict "secretName" . "defaultMode" 0440)) }}
+{{- end }}
+{{- range $path, $volume := $volumes }}
+  - {name: {{ .name }}, mountPath: {{ $path }}{{ if .secret }}, readOnly: true{{ end }}}
+{{- end }}
+volumes:
+{{- range $volumes }}
+{{ list . | toYaml }}
+{{- end }}
 {{- end }}
 
 {{/* A quantity in a form that can be compared. Kubernetes stores 1.5Gi as 1536Mi. */}}

@@ -9,18 +9,15 @@ A hook that runs a pontoon command against the cluster. It takes a dict with:
   backup   the values "backup", if the command reads the backup location
 */}}
 {{- define "pontoon.job" -}}
-{{- $name := include "pontoon.fullname" .root }}
 {{- $values := .root.Values }}
-{{- $backup := .backup | default dict }}
 {{- $endpoints := list }}
 {{- range slice .pods 0 (min 3 (len .pods)) }}
-{{- $host := printf "%s.%s-peers.%s.svc" . $name $.root.Release.Namespace }}
-{{- $endpoints = append $endpoints (printf "%s://%s:2379" (include "pontoon.scheme" $.root) $host) }}
+{{- $endpoints = append $endpoints (print (include "pontoon.url" (list $.root .)) ":2379") }}
 {{- end -}}
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: {{ printf "%s-%s" $name .name | trunc 63 }}
+  name: {{ printf "%s-%s" (include "pontoon.fullname" .root) .name | trunc 63 }}
   labels: {{- include "pontoon.labels" .root | nindent 4 }}
   annotations:
     helm.sh/hook: {{ .hook }}
@@ -38,10 +35,10 @@ spec:
       labels: {{ merge (dict "pontoon-client" "true") (omit (include "pontoon.podLabels" .root | fromJson) "app.kubernetes.io/name") | toJson }}
     spec:
       {{- include "pontoon.podSettings" $values | nindent 6 }}
+      automountServiceAccountToken: false
       restartPolicy: Never
       containers:
       - name: pontoon
-        image: {{ include "pontoon.image" .root }}
         args: {{ toJson .args }}
         env:
         - {name: PONTOON_ENDPOINTS, value: {{ join "," $endpoints | quote }}}
@@ -53,31 +50,13 @@ spec:
         - name: PONTOON_PASSWORD
           valueFrom: {secretKeyRef: {name: {{ quote . }}, key: password}}
         {{- end }}
-        {{- with $backup.credentialsSecret }}
+        {{- with (.backup).credentialsSecret }}
         envFrom:
         - secretRef: {name: {{ quote . }}}
         {{- end }}
         resources:
           requests: {cpu: 100m, memory: 256Mi}
           limits: {memory: 256Mi}
-        {{- include "pontoon.containerSettings" . | nindent 8 }}
-        volumeMounts:
-        - {name: tmp, mountPath: /tmp}
-        {{- if $values.tls.enabled }}
-        - {name: tls-clients, mountPath: /tls/clients, readOnly: true}
-        {{- end }}
-        {{- if $backup.volumeClaim }}
-        - {name: backups, mountPath: /mnt/backups}
-        {{- end }}
-      volumes:
-      - name: tmp
-        emptyDir: {}
-      {{- if $values.tls.enabled }}
-      - name: tls-clients
-        secret: {secretName: {{ $name }}-clients, defaultMode: 0440}
-      {{- end }}
-      {{- with $backup.volumeClaim }}
-      - name: backups
-        persistentVolumeClaim: {claimName: {{ quote . }}}
-      {{- end }}
+        {{- include "pontoon.containerSettings" .root | nindent 8 }}
+        volumeMounts: {{- include "pontoon.volumes" (dict "root" .root "backups" .backup) | trimPrefix "\n" | nindent 6 }}
 {{- end }}

@@ -17,10 +17,10 @@ also where the chart cannot look at the cluster. A dependency gets Helm's usual 
 
 {{/* Not empty if this chart has a cluster, or its volumes, under the name of the release. 0.3.0 named dependencies so. */}}
 {{- define "pontoon.namedAfterRelease" -}}
-{{- $record := lookup "v1" "ConfigMap" .Release.Namespace (print .Release.Name "-nodes") }}
+{{- $record := include "pontoon.record" (list . .Release.Name) | fromJson }}
 {{- $set := lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name }}
 {{- if $record }}
-{{- if eq (dig "data" "chart" "" $record) .Chart.Name }}true{{ end }}
+{{- if eq $record.chart .Chart.Name }}true{{ end }}
 {{- else if $set }}
 {{- if eq (first $set.spec.template.spec.containers).name "pontoon" }}true{{ end }}
 {{- else }}
@@ -44,6 +44,13 @@ name: with the chart's name, a release called pontoon would select the pods of e
   "app.kubernetes.io/managed-by" .Release.Service
   "app.kubernetes.io/version" (.Chart.AppVersion | replace "+" "_")
   "helm.sh/chart" (printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" | trunc 63 | trimAll "-._")) | toYaml }}
+{{- end }}
+
+{{/* An object's name and labels. It takes a list of the chart's context, the name's suffix, and optionally more labels. */}}
+{{- define "pontoon.metadata" -}}
+metadata:
+  name: {{ include "pontoon.fullname" (first .) }}{{ index . 1 }}
+  labels: {{- mergeOverwrite (include "pontoon.labels" (first .) | fromYaml) (slice . 2 | first | default dict) | toYaml | nindent 4 }}
 {{- end }}
 
 {{/* Without the versions, so that a new chart alone restarts nothing. */}}

@@ -23,31 +23,15 @@ kind: ValidatingAdmissionPolicy
 metadata: {{- toYaml $metadata | nindent 2 }}
 {{- end }}
 
-{{/*
-The same for a policy that helm uninstall keeps: apart from pods, kube-apiserver 1.34 stops watching a kind for good once
-no policy has it as parameters. That also keeps an upgrade from deleting the policy, unless it is replaced by a hook.
-*/}}
-{{- define "pontoon.keptPolicy" -}}
-{{- $annotations := dict "helm.sh/resource-policy" "keep" }}
-{{- if not .root.Values.admissionPolicy.enabled }}
-{{- $annotations = dict "helm.sh/hook" "post-install,post-upgrade,post-rollback" "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" }}
-{{- end }}
-{{- include "pontoon.policy" (set . "annotations" $annotations) }}
-{{- end }}
-
-{{/* CEL: whether the given pod is ready, and not being deleted. */}}
-{{- define "pontoon.isServing" -}}
-!has({{ . }}.metadata.deletionTimestamp) && {{ . }}.status.?conditions.orValue([]).exists(c, c.type == 'Ready' && c.status == 'True')
-{{- end }}
-
-{{/* CEL: whether the request comes from the StatefulSet controller. */}}
-{{- define "pontoon.byController" -}}
-request.userInfo.username in ['system:serviceaccount:kube-system:statefulset-controller', 'system:kube-controller-manager']
-{{- end }}
-
-{{/* Not empty if an earlier revision has left the rollout policy. Other releases may lack the permission to look. */}}
-{{- define "pontoon.policyRemains" -}}
+{{/* The kept policies and bindings to delete, as a JSON list. A release that never had any may lack the permission to look. */}}
+{{- define "pontoon.unwantedPolicies" -}}
+{{- $found := list }}
 {{- if (include "pontoon.live" . | fromJson).record.policy }}
-{{- if lookup "admissionregistration.k8s.io/v1" "ValidatingAdmissionPolicyBinding" "" (print (include "pontoon.globalName" .) "-rollout") }}true{{ end }}
+{{- range $suffix := ternary (list "-reinstall") (list "-reinstall" "-rollout" "-scale-in") .Values.admissionPolicy.enabled }}
+{{- range list "ValidatingAdmissionPolicy" "ValidatingAdmissionPolicyBinding" }}
+{{- $found = append $found (lookup "admissionregistration.k8s.io/v1" . "" (print (include "pontoon.globalName" $) $suffix)) }}
 {{- end }}
+{{- end }}
+{{- end }}
+{{- compact $found | toJson }}
 {{- end }}

@@ -7,7 +7,8 @@ ones. The top-level replicaCount is the pool without a name.
 {{- $sets := dict }}
 {{- range $pool, $own := merge (dict "" (pick .Values "replicaCount")) (.Values.pools | default dict) }}
 {{- if and $own (int $own.replicaCount) }}
-{{- $set := mergeOverwrite (pick $.Values "size" "config" "nodeSelector" "tolerations" | deepCopy) $own }}
+{{- $set := mergeOverwrite (pick $.Values "size" "config" "tolerations" | deepCopy) $own }}
+{{- $_ := set $set "nodeSelector" (dig "nodeSelector" $.Values.nodeSelector $own) }}
 {{- $_ := set $set "pool" $pool }}
 {{- $_ := set $set "zones" (list $own.zone | compact | default $.Values.zones.names) }}
 {{- $_ := set $sets (list $name $pool | compact | join "-") $set }}
@@ -34,25 +35,25 @@ different zones, and are the last to be scaled in.
 {{- toJson $pods }}
 {{- end }}
 
-{{/*
-Not empty if the disruption budget needs the number of pods. For maxUnavailable, Kubernetes finds the StatefulSets through
-their pods, so it allows another eviction while the only pod of a pool is gone. The scale-in policy keeps the number right.
-*/}}
-{{- define "pontoon.fixedBudget" -}}
-{{- range include "pontoon.sets" . | fromJson }}
-{{- if and $.Values.admissionPolicy.enabled (eq (int .replicaCount) 1) }}true{{ end }}
+{{/* The data of settings.yaml, as JSON. It takes a list of the chart's context and a full name. 0.4.0 has it in NAME-nodes. */}}
+{{- define "pontoon.record" -}}
+{{- $record := dict }}
+{{- range list "-settings" "-nodes" }}
+{{- $data := lookup "v1" "ConfigMap" (first $).Release.Namespace (print (last $) .) | dig "data" dict }}
+{{- if and $data.chart $data.scheme }}{{ $record = $data }}{{ end }}
 {{- end }}
+{{- toJson $record }}
 {{- end }}
 
 {{/*
 What Kubernetes has of this cluster, as JSON.
   visible  false under helm template, where everything else is empty
-  record   the data of record.yaml
+  record   the data of settings.yaml
   sets     the StatefulSets, by name
   pods     the names of their pods
-  claims   the claims that have a volume, by pod: set, uid and volume
-  leaving  the pods that the values remove, and that have a volume
-  unused   those that never got one, for lack of machines for example, and so have not joined
+  claims   the claims that have a volume, by pod: set and volume
+  listed   the members, if the nodes have published them
+  members  those, or else the pods with a volume
 */}}
 {{- define "pontoon.live" -}}
 {{- $name := include "pontoon.fullname" . }}
@@ -60,7 +61,7 @@ What Kubernetes has of this cluster, as JSON.
 {{- $pods := list }}
 {{- range $set := (lookup "apps/v1" "StatefulSet" .Release.Namespace "").items }}
 {{- if eq (dig "serviceName" "" .spec) (print $name "-peers") }}
-{{- $_ := set $sets .metadata.name (pick . "spec" "status") }}
+{{- $_ := set $sets .metadata.name . }}
 {{- /* status.replicas includes surplus pods that rollout.yaml has kept. */}}
 {{- range until (max .spec.replicas .status.replicas | int) }}
 {{- $pods = append $pods (printf "%s-%d" $set.metadata.name .) }}
@@ -77,17 +78,13 @@ What Kubernetes has of this cluster, as JSON.
 {{- /* Claims that were created by hand have no labels. */}}
 {{- $ours := or (eq $set $name) (hasKey $sets $set) (hasKey $wanted $set) (eq (dig "labels" "app.kubernetes.io/name" "" .metadata) $name) }}
 {{- if and $ours (regexMatch "^data-.+-[0-9]+$" .metadata.name) (ne .status.phase "Pending") }}
-{{- $_ := set $claims $pod (dict "set" $set "uid" .metadata.uid "volume" .spec.volumeName) }}
+{{- $_ := set $claims $pod (dict "set" $set "volume" .spec.volumeName) }}
 {{- end }}
 {{- end }}
 
-{{- $live := dict "visible" (not (empty $list)) "sets" $sets "pods" $pods "claims" $claims "leaving" list "unused" list }}
-{{- $staying := include "pontoon.pods" . | fromJsonArray }}
-{{- range $pods }}
-{{- if not (has . $staying) }}
-{{- $kind := ternary "leaving" "unused" (hasKey $claims .) }}
-{{- $_ := set $live $kind (append (get $live $kind) .) }}
-{{- end }}
-{{- end }}
-{{- set $live "record" (lookup "v1" "ConfigMap" .Release.Namespace (print $name "-nodes") | dig "data" dict) | toJson }}
+{{- $service := lookup "v1" "Service" .Release.Namespace (print $name "-peers") | default (lookup "v1" "Service" .Release.Namespace (print $name "-members")) }}
+{{- $listed := dig "metadata" "annotations" "pontoon-members" "" $service | splitList "," | compact }}
+{{- if ne (dig "metadata" "labels" "pontoon-members" "" $service) "published" }}{{ $listed = list }}{{ end }}
+{{- dict "visible" (not (empty $list)) "record" (include "pontoon.record" (list . $name) | fromJson) "sets" $sets "pods" $pods
+  "claims" $claims "listed" $listed "members" ($listed | default (keys $claims)) | toJson }}
 {{- end }}

@@ -3,17 +3,13 @@
 # A CA for this namespace only. Unless tls.clientIssuer is set, it also issues the certificates of clients.
 apiVersion: cert-manager.io/v1
 kind: Issuer
-metadata:
-  name: {{ $name }}-self-signed
-  labels: {{- include "pontoon.labels" . | nindent 4 }}
+{{ include "pontoon.metadata" (list . "-self-signed") }}
 spec:
   selfSigned: {}
 ---
 apiVersion: cert-manager.io/v1
 kind: Certificate
-metadata:
-  name: {{ $name }}-ca
-  labels: {{- include "pontoon.labels" . | nindent 4 }}
+{{ include "pontoon.metadata" (list . "-ca") }}
 spec:
   isCA: true
   commonName: {{ $name }}-ca
@@ -25,18 +21,14 @@ spec:
 ---
 apiVersion: cert-manager.io/v1
 kind: Issuer
-metadata:
-  name: {{ $name }}-ca
-  labels: {{- include "pontoon.labels" . | nindent 4 }}
+{{ include "pontoon.metadata" (list . "-ca") }}
 spec:
   ca: {secretName: {{ $name }}-ca}
 ---
 # The server certificate. Commands run in a pod use it as a client certificate, so it needs both usages.
 apiVersion: cert-manager.io/v1
 kind: Certificate
-metadata:
-  name: {{ $name }}-clients
-  labels: {{- include "pontoon.labels" . | nindent 4 }}
+{{ include "pontoon.metadata" (list . "-clients") }}
 spec:
   secretName: {{ $name }}-clients
   dnsNames:
@@ -51,19 +43,13 @@ spec:
   ipAddresses: [127.0.0.1]
   usages: [digital signature, key encipherment, server auth, client auth]
   privateKey: {algorithm: ECDSA, size: 256, rotationPolicy: Always}
-  {{- with .Values.tls.clientIssuer }}
-  issuerRef: {{ toJson . }}
-  {{- else }}
-  issuerRef: {kind: Issuer, name: {{ $name }}-ca}
-  {{- end }}
+  issuerRef: {{ .Values.tls.clientIssuer | default (dict "kind" "Issuer" "name" (print $name "-ca")) | toJson }}
 ---
 # Nodes are servers and clients of each other. They accept only certificates with this common name, because
 # the same CA issues client certificates.
 apiVersion: cert-manager.io/v1
 kind: Certificate
-metadata:
-  name: {{ $name }}-peers
-  labels: {{- include "pontoon.labels" . | nindent 4 }}
+{{ include "pontoon.metadata" (list . "-peers") }}
 spec:
   secretName: {{ $name }}-peers
   commonName: pontoon-peer

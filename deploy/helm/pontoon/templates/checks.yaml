@@ -12,7 +12,7 @@
 {{- range (lookup "apps/v1" "StatefulSet" .Release.Namespace "").items }}
 {{- $old := dig "serviceName" "" .spec | trimSuffix "-peers" }}
 {{- if and (ne $old $name) (eq (dig "annotations" "meta.helm.sh/release-name" "" .metadata) $.Release.Name) (eq (first .spec.template.spec.containers).name "pontoon") }}
-{{- if eq (lookup "v1" "ConfigMap" $.Release.Namespace (print $old "-nodes") | dig "data" "chart" $.Chart.Name) $.Chart.Name }}
+{{- if eq (include "pontoon.record" (list $ $old) | fromJson | dig "chart" $.Chart.Name) $.Chart.Name }}
 {{- fail (printf "cannot rename the cluster to %s, because its volumes have the old name: set fullnameOverride=%s" $name $old) }}
 {{- end }}
 {{- end }}
@@ -34,12 +34,14 @@
 {{- fail (printf "invalid name %s: expected at most 52 characters; shorten the pool's name, or set fullnameOverride" $setName) }}
 {{- end }}
 {{- with get $live.sets $setName }}
-{{- if ne (get .spec.selector.matchLabels "pontoon-zone") (get $set "zone") }}
+{{- $hasMembers := toJson $live.members | regexMatch (printf `"%s-[0-9]+"` $setName) }}
+{{- if and $hasMembers (ne (get .spec.selector.matchLabels "pontoon-zone") (get $set "zone")) }}
 {{- fail (printf "cannot change pools.%s.zone, because volumes cannot move: add another pool, then remove this one" $set.pool) }}
 {{- end }}
 {{- $claim := (first .spec.volumeClaimTemplates).spec }}
 {{- if ne (get $claim "storageClassName") (get $set.size "storageClass") }}
-{{- fail (printf "cannot change size.storageClass of %s: add a pool with the new class, then scale this one to 0" $setName) }}
+{{- $remedy := ternary "add a pool with the new class, then scale this one to 0" "delete that StatefulSet and its claims first" $hasMembers }}
+{{- fail (printf "cannot change size.storageClass of %s: %s" $setName $remedy) }}
 {{- end }}
 {{- if ne (include "pontoon.megabytes" $claim.resources.requests.storage) (include "pontoon.megabytes" $set.size.disk) }}
 {{- fail (printf "cannot change size.disk of %s: resize its claims, run kubectl delete statefulset %[1]s --cascade=orphan, and upgrade again" $setName) }}
@@ -53,17 +55,14 @@
 {{- $running := get $live.sets .set | default dict }}
 {{- if has $pod $pods }}
 {{- $zones := (get $sets .set).zones }}
-{{- $before := dig "spec" "template" "spec" "affinity" "nodeAffinity" dict $running | toJson }}
-{{- $unchanged := and (has $pod $live.pods) (contains (toJson $zones) $before) }}
-{{- if and $zones (not $unchanged) }}
-{{- $volumeZones := include "pontoon.volumeZones" (dict "root" $ "volume" .volume) | fromJsonArray }}
+{{- $unchanged := and (has $pod $live.pods) (contains (toJson $zones) (dig "spec" "template" "spec" "affinity" dict $running | toJson)) }}
+{{- $volumeZones := include "pontoon.volumeZones" (dict "root" $ "volume" (and $zones (not $unchanged) .volume)) | fromJsonArray }}
 {{- $reachable := empty $volumeZones }}
 {{- range $zones }}{{ $reachable = or $reachable (has . $volumeZones) }}{{ end }}
 {{- if not $reachable }}
 {{- fail (printf "%s could not reach its volume in zone %s: allow that zone, or delete the claim data-%[1]s if its node was decommissioned" $pod (join ", " $volumeZones)) }}
 {{- end }}
-{{- end }}
-{{- else if not (or (dig "spec" "replicas" 0 $running) (eq (get $live.record (print "retired." $pod)) .uid)) }}
+{{- else if and (has $pod $live.members) (not (dig "spec" "replicas" 0 $running)) (or $live.listed (not $live.pods)) }}
 {{- $abandoned = append $abandoned (print "data-" $pod) }}
 {{- end }}
 {{- end }}
@@ -82,12 +81,10 @@
 {{- end }}
 {{- end }}
 
-{{- if and $live.sets $live.record.restore (not (.Values.restore).location) }}
 {{- $ready := 0 }}
 {{- range $live.sets }}{{ $ready = add $ready .status.readyReplicas }}{{ end }}
-{{- if not $ready }}
+{{- if and $live.sets (not $ready) $live.record.restore (not (.Values.restore).location) }}
 {{- fail "cannot clear restore.location while no pod is ready, because the cluster could start empty: see the pods' logs" }}
-{{- end }}
 {{- end }}
 
 {{- with and (.Values.restore).location .Values.restore }}

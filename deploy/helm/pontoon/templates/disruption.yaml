@@ -1,20 +1,12 @@
+{{- $published := include "pontoon.published" . }}
+{{- /* Under the same name, helm rollback would add maxUnavailable to the nodes' minAvailable, and fail. kubectl apply cannot rename. */}}
+{{- $suffix := and $published (include "pontoon.live" . | fromJson).visible "-members" | default "" -}}
 apiVersion: policy/v1
 kind: PodDisruptionBudget
-metadata:
-  name: {{ include "pontoon.fullname" . }}
-  labels: {{- include "pontoon.labels" . | nindent 4 }}
-  annotations:
-    # For the scale-in policy.
-    {{- range $name, $set := include "pontoon.sets" . | fromJson }}
-    replicas.{{ $name }}: "{{ int $set.replicaCount }}"
-    {{- end }}
-    {{- with (include "pontoon.live" . | fromJson).unused }}
-    pontoon-unused-pods: {{ join "," . }}
-    {{- end }}
+{{ include "pontoon.metadata" (list . $suffix (include "pontoon.membersLabel" . | fromYaml)) }}
 spec:
-  # One pod at a time, regardless of their number: a range's three replicas can be on any of them.
-  {{- if include "pontoon.fixedBudget" . }}
-  minAvailable: {{ sub (include "pontoon.pods" . | fromJsonArray | len) 1 }}
+  {{- if $published }}
+  # The nodes set minAvailable to all members but one. Until then, no ready pod can be evicted.
   {{- else }}
   maxUnavailable: 1
   {{- end }}

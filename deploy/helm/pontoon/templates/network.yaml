@@ -1,9 +1,7 @@
 {{- if .Values.networkPolicy.enabled }}
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
-metadata:
-  name: {{ include "pontoon.fullname" . }}
-  labels: {{- include "pontoon.labels" . | nindent 4 }}
+{{ include "pontoon.metadata" (list . "") }}
 spec:
   podSelector:
     matchLabels: {{ include "pontoon.selector" . }}

@@ -1,7 +1,10 @@
+{{- $serving := "!has(%[1]s.metadata.deletionTimestamp) && %[1]s.status.?conditions.orValue([]).exists(c, c.type == 'Ready' && c.status == 'True')" }}
+{{- $byController := "request.userInfo.username in ['system:serviceaccount:kube-system:statefulset-controller', 'system:kube-controller-manager']" }}
 {{- $denied := "another Pontoon pod is not ready, so restarting this one could lose quorum; repair or delete that pod first" }}
-{{- if or .Values.admissionPolicy.enabled (include "pontoon.policyRemains" .) }}
-{{ include "pontoon.keptPolicy" (dict "root" . "name" "rollout") }}
-# Makes a rollout wait while any pod is down. The StatefulSet controller waits only for the pods that it has already
+{{- if .Values.admissionPolicy.enabled }}
+{{- /* helm uninstall keeps it: kube-apiserver 1.34 permanently stops watching most kinds once no policy has them as parameters. */}}
+{{ include "pontoon.policy" (dict "root" . "name" "rollout" "annotations" (dict "helm.sh/resource-policy" "keep")) }}
+# Makes a rollout wait while any member is down. The StatefulSet controller waits only for the pods that it has already
 # updated, and ignores disruption budgets. It retries a deletion that this policy denies, so it continues by itself.
 spec:
   paramKind: {apiVersion: apps/v1, kind: StatefulSet}
@@ -12,12 +15,12 @@ spec:
     - {apiGroups: [""], apiVersions: [v1], resources: [pods], operations: [DELETE]}
   matchConditions:
   - name: serving
-    expression: {{ include "pontoon.isServing" "oldObject" | quote }}
+    expression: {{ printf $serving "oldObject" | quote }}
   - name: not-stopping
     expression: params.spec.replicas > 0 && !has(params.metadata.deletionTimestamp)
   variables:
   - name: controller
-    expression: {{ include "pontoon.byController" . | quote }}
+    expression: {{ quote $byController }}
   # The apiserver's copy of the StatefulSet is from the moment at which this policy was last removed.
   - name: stale
     expression: >-
@@ -31,16 +34,21 @@ spec:
     expression: params.status.?observedGeneration.orValue(0) == params.metadata.generation
   - name: outdated
     expression: params.status.?updateRevision.orValue('') != oldObject.metadata.labels[?'controller-revision-hash'].orValue('')
+  - name: members
+    expression: >- {{- include "pontoon.members" . | nindent 6 }}
   - name: allReady
+    expression: "[params.spec.replicas, params.status.replicas].all(n, params.status.?readyReplicas.orValue(0) >= n)"
+  - name: membersReady
     expression: >-
-      [params.spec.replicas, params.status.replicas].all(n, params.status.?readyReplicas.orValue(0) >= n)
+      size(variables.members) == 0 ? variables.allReady : params.status.?readyReplicas.orValue(0) >=
+      size(variables.members.filter(m, m.substring(0, m.lastIndexOf('-')) == params.metadata.name))
   validations:
-  # The set was scaled in before the scale-in policy existed, or the node has joined again since.
+  # The set was scaled in without a list of members.
   - expression: "!variables.own || int(oldObject.metadata.name.substring(params.metadata.name.size() + 1)) < params.spec.replicas"
     reason: Forbidden
     message: this Pontoon node is still in the cluster; run pontoon node decommission for it, or scale up again
   # Outside a rollout, an operator may delete any pod.
-  - expression: "!variables.own || variables.allReady || !variables.controller && variables.observed && !variables.outdated"
+  - expression: "variables.membersReady || variables.stale || !variables.controller && (!variables.own || variables.observed && !variables.outdated)"
     reason: Forbidden
     message: {{ $denied }}
   {{- if gt (include "pontoon.sets" . | fromJson | len) 1 }}
@@ -48,20 +56,18 @@ spec:
     reason: Forbidden
     message: kube-apiserver has outdated StatefulSets because this policy was once removed; restart it, or delete the pods one at a time
   # Each pool has its own rollout, and all could find the cluster healthy at the same moment. So a pool first shows its
-  # rollout in its status, and then waits for the pools whose names come before its own.
+  # rollout in its status, and then waits for the pools whose names come before its own. One with an unready pod gives up its turn.
   - expression: >-
-      !variables.controller || variables.observed && variables.allReady && (variables.own ? variables.outdated :
-      params.status.?updatedReplicas.orValue(0) >= params.spec.replicas ||
+      !variables.controller || variables.observed && (variables.own ? variables.allReady && variables.outdated :
+      !variables.allReady || params.status.?updatedReplicas.orValue(0) >= params.spec.replicas ||
       oldObject.metadata.?ownerReferences.orValue([]).exists(o, o.name < params.metadata.name))
     reason: Forbidden
-    messageExpression: "'Pontoon pools restart one at a time; waiting for the pods of ' + params.metadata.name"
+    messageExpression: "'Pontoon pools restart one at a time; waiting for the pods of ' + params.metadata.name + ': repair or delete any that stay unready'"
   {{- end }}
-{{- end }}
-{{- if .Values.admissionPolicy.enabled }}
 ---
 {{ include "pontoon.policy" (dict "root" . "name" "restart") }}
 # The status of a StatefulSet counts missing pods, but takes one that has just been evicted for ready. So a rollout
-# also looks at the pods themselves.
+# also waits for pods that are stopping, and for those of its own set, unless the exit code 4 shows a decommission.
 spec:
   paramKind: {apiVersion: v1, kind: Pod}
   matchConstraints:
@@ -71,13 +77,16 @@ spec:
     - {apiGroups: [""], apiVersions: [v1], resources: [pods], operations: [DELETE]}
   matchConditions:
   - name: controller
-    expression: {{ include "pontoon.byController" . | quote }}
+    expression: {{ quote $byController }}
   - name: serving
-    expression: {{ include "pontoon.isServing" "oldObject" | quote }}
+    expression: {{ printf $serving "oldObject" | quote }}
   - name: nodes
     expression: "[oldObject, params].all(p, p.spec.?subdomain.orValue('').contains('-peers'))"
   validations:
-  - expression: {{ include "pontoon.isServing" "params" | quote }}
+  - expression: >-
+      {{ printf $serving "params" }} ||
+      !has(params.metadata.deletionTimestamp) && params.metadata.?generateName != oldObject.metadata.?generateName ||
+      params.status.?containerStatuses.orValue([]).exists(s, s.name == 'pontoon' && s.?lastState.terminated.exitCode.orValue(0) == 4)
     reason: Forbidden
     message: {{ $denied }}
 {{- end }}

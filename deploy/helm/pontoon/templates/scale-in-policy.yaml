@@ -1,63 +1,56 @@
 {{- if .Values.admissionPolicy.enabled }}
-{{ include "pontoon.policy" (dict "root" . "name" "scale-in") }}
-# Rejects a scale-in until its nodes are decommissioned. Protecting their pods afterwards would not be enough: nothing
-# recreates a surplus pod, and the disruption budget counts it as spare.
+{{- $name := include "pontoon.fullname" . }}
+{{ include "pontoon.policy" (dict "root" . "name" "scale-in" "annotations" (dict "helm.sh/resource-policy" "keep")) }}
+# No StatefulSet shrinks, is deleted or is created in a way that leaves a member without its pod. The nodes list the members
+# on two Services. That of the peers guards a running cluster, and an uninstall deletes it first. The other guards a reinstall.
 spec:
-  paramKind: {apiVersion: v1, kind: Pod}
+  paramKind: {apiVersion: v1, kind: Service}
   matchConstraints:
     resourceRules:
-    - {apiGroups: [apps], apiVersions: [v1], resources: [statefulsets, statefulsets/scale], operations: [UPDATE]}
-    - {apiGroups: [""], apiVersions: [v1], resources: [configmaps], resourceNames: [{{ include "pontoon.fullname" . }}-nodes], operations: [UPDATE]}
-    - {apiGroups: [policy], apiVersions: [v1], resources: [poddisruptionbudgets], resourceNames: [{{ include "pontoon.fullname" . }}], operations: [UPDATE]}
+    - {apiGroups: [apps], apiVersions: [v1], resources: [statefulsets, statefulsets/scale], operations: [CREATE, UPDATE, DELETE]}
   matchConditions:
-  - name: node
-    expression: params.spec.?subdomain.orValue('').contains('-peers')
-  - name: not-a-relative-budget
-    expression: request.kind.kind != 'PodDisruptionBudget' || has(dyn(object).spec.minAvailable)
-  {{- if eq (include "pontoon.sets" . | fromJson | len) 1 }}
-  - name: not-a-full-stop
-    expression: request.resource.resource != 'statefulsets' || dyn(object).spec.?replicas.orValue(0) > 0
-  {{- end }}
+  - name: guarded
+    expression: "'pontoon-members' in params.metadata.labels && params.metadata.name == '{{ $name }}' + (oldObject == null ? '-members' : '-peers')"
+  - name: not-orphaning
+    expression: dyn(request).?options.propagationPolicy.orValue('') != 'Orphan'
   variables:
-  - name: set
-    expression: params.metadata.name.substring(0, params.metadata.name.lastIndexOf('-'))
-  - name: ordinal
-    expression: int(params.metadata.name.substring(params.metadata.name.lastIndexOf('-') + 1))
-  # The size of the pod's set before and after the request.
-  - name: sizes
+  - name: members
+    expression: >- {{- include "pontoon.members" . | nindent 6 }}
+  - name: before
+    expression: "oldObject == null ? 0 : int(oldObject.spec.?replicas.orValue(0))"
+  - name: after
+    expression: "object == null ? 0 : int(object.spec.?replicas.orValue(0))"
+  - name: pools
+    expression: object.metadata.?annotations[?'pontoon-pools'].orValue('').split(',')
+  - name: lost
     expression: >-
-      [dyn(oldObject), dyn(object)].map(o,
-      request.kind.kind == 'ConfigMap' ? int(o.?data[?('replicas.' + variables.set)].orValue('0')) :
-      request.kind.kind == 'PodDisruptionBudget' ? int(o.metadata.?annotations[?('replicas.' + variables.set)].orValue('0')) :
-      request.name == variables.set ? int(o.spec.?replicas.orValue(0)) : 0)
-  # A decommissioned node exits once with 4. One of 0.3.0 only stops being ready while it runs, as does one that hangs.
-  - name: exits
-    expression: params.spec.containers.exists(c, c.?env.orValue([]).exists(e, e.name == 'PONTOON_REMOVED_FILE'))
-  - name: standingBy
+      oldObject == null && !(request.name in variables.pools) ? [] : variables.members.filter(m,
+      m.substring(0, m.lastIndexOf('-')) != request.name ? oldObject == null && !(m.substring(0, m.lastIndexOf('-')) in variables.pools) :
+      [int(m.substring(m.lastIndexOf('-') + 1))].all(i, i >= variables.after && (oldObject == null || i < variables.before)))
+  # The namespace is being deleted, or the only StatefulSet is scaled to 0.
+  - name: fullStop
     expression: >-
-      params.status.phase == 'Running' && !has(params.metadata.deletionTimestamp) &&
-      params.status.?conditions.orValue([]).exists(c, c.type == 'Ready' && c.status == 'False' &&
-      params.status.?containerStatuses.orValue([]).all(s, s.name != 'pontoon' || (variables.exits ?
-      s.?state.terminated.exitCode.orValue(0) == 4 || s.?lastState.terminated.exitCode.orValue(0) == 4 :
-      !s.ready && has(s.state.running) && s.state.running.startedAt < c.lastTransitionTime)))
-  # An operator says so, or Helm has found that the pod never had a volume.
-  - name: empty
-    expression: >-
-      params.metadata.labels[?'pontoon-decommissioned'].orValue('') == 'true' || params.status.phase == 'Pending' &&
-      params.metadata.name in object.metadata.?annotations[?'pontoon-unused-pods'].orValue('').split(',')
+      has(namespaceObject.metadata.deletionTimestamp)
+      {{- if eq (include "pontoon.sets" . | fromJson | len) 1 }} ||
+      request.operation == 'UPDATE' && variables.after == 0 && size(variables.lost) == size(variables.members)
+      {{- end }}
   validations:
-  - expression: variables.ordinal < variables.sizes[1] || variables.ordinal >= variables.sizes[0] || variables.standingBy || variables.empty
+  - expression: size(variables.lost) == 0 || variables.fullStop
     reason: Forbidden
     messageExpression: >-
-      'the Pontoon node ' + params.metadata.name + ' is still in the cluster; run pontoon node decommission for all nodes that leave, ' +
-      'and retry. If it was removed with --lost or never joined, label its pod pontoon-decommissioned=true'
-  {{- if include "pontoon.fixedBudget" . }}
-  - expression: request.kind.kind != 'Scale' || variables.sizes[1] <= variables.sizes[0]
+      'Pontoon pods that hold replicas would be lost: ' + variables.lost.join(' ') + '. Keep them in the values, or ' + (oldObject == null ?
+      'if their volumes are gone' : 'run: pontoon node decommission ' + variables.lost.join(' ') +
+      ' --yes (with --lost if they have failed permanently), and retry. To remove the whole cluster') +
+      ', first run: kubectl -n ' + request.namespace + ' delete service ' + params.metadata.name
+  # Without a list, every pod counts. A Scale has only the selector by which to recognize its StatefulSet.
+  - expression: >-
+      size(variables.members) > 0 || variables.after >= variables.before || variables.fullStop ||
+      (request.kind.kind == 'Scale' ? !('app.kubernetes.io/name={{ $name }}' in dyn(oldObject).status.selector.split(',')) :
+      oldObject.spec.?serviceName.orValue('') != params.metadata.name) ||
+      params.metadata.?annotations[?('shrink.' + request.name)].orValue('') == string(variables.before) + '-to-' + string(variables.after)
     reason: Forbidden
-    message: the disruption budget would count the new Pontoon pods as spare; change replicaCount in the chart's values instead
-  {{- end }}
-  # Without quorum, every node of 0.3.0 looks decommissioned.
-  - expression: variables.ordinal > 0 || variables.sizes[1] == 0 || variables.sizes[1] >= variables.sizes[0] || !variables.standingBy
-    reason: Forbidden
-    messageExpression: "'cannot scale in while ' + params.metadata.name + ' is not ready; see pontoon cluster status'"
+    messageExpression: >-
+      'Pontoon has not published which pods hold replicas. Decommission the nodes that leave, unless they never joined, and retry after: ' +
+      'kubectl -n ' + request.namespace + ' annotate --overwrite service {{ $name }}-peers shrink.' + request.name + '=' +
+      string(variables.before) + '-to-' + string(variables.after)
 {{- end }}

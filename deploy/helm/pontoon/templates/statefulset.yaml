@@ -2,7 +2,7 @@
 {{- $selector := include "pontoon.selector" . }}
 {{- $live := include "pontoon.live" . | fromJson }}
 {{- $sets := include "pontoon.sets" . | fromJson }}
-{{- $identity := and (.Values.restore).location .Values.restore.identitySecret }}
+{{- $account := include "pontoon.account" . }}
 {{- range $setName, $set := $sets }}
 {{- /* With the zone in the immutable selector, no tool can move a pool away from its volumes. */}}
 {{- $own := fromYaml $selector }}
@@ -11,21 +11,13 @@
 ---
 apiVersion: apps/v1
 kind: StatefulSet
-metadata:
-  name: {{ $setName }}
-  labels: {{- include "pontoon.labels" $ | nindent 4 }}
-  annotations:
-    # Argo CD must not delete a pool whose removal the scale-in policy rejects.
-    argocd.argoproj.io/sync-options: PruneLast=true
-    {{- if not $.Values.admissionPolicy.enabled }}
-    pontoon-admission-policy: disabled
-    {{- else if not $live.visible }}
-    # Has the reinstall policy look for volumes that these sets leave out.
-    pontoon-sets: {{ keys $sets | sortAlpha | join "," }}
-    {{- end }}
-    {{- with $live.unused }}
-    pontoon-unused-pods: {{ join "," . }}
-    {{- end }}
+{{ include "pontoon.metadata" (list $ (trimPrefix $name $setName) (include "pontoon.membersLabel" $ | fromYaml)) }}
+  {{- if not $.Values.admissionPolicy.enabled }}
+  annotations: {pontoon-admission-policy: disabled}
+  {{- else if not $live.visible }}
+  # Helm cannot see the volumes, so the scale-in policy checks that these StatefulSets leave out no member.
+  annotations: {pontoon-pools: {{ keys $sets | sortAlpha | join "," | quote }}}
+  {{- end }}
 spec:
   replicas: {{ int .replicaCount }}
   serviceName: {{ $name }}-peers
@@ -43,7 +35,9 @@ spec:
       annotations: {{ toJson . }}
       {{- end }}
     spec:
-      {{- include "pontoon.podSettings" (merge (omit $.Values "nodeSelector" "tolerations") (pick . "nodeSelector" "tolerations")) | nindent 6 }}
+      {{- $settings := merge (dict "serviceAccountName" $account) (pick . "nodeSelector" "tolerations") (omit $.Values "nodeSelector" "tolerations") }}
+      {{- include "pontoon.podSettings" $settings | nindent 6 }}
+      automountServiceAccountToken: {{ not (empty $account) }}
       # Time to transfer leadership before shutdown.
       terminationGracePeriodSeconds: 60
       affinity:
@@ -62,12 +56,8 @@ spec:
             labelSelector:
               matchLabels: {{ $selector }}
           {{- end }}
-          {{- if or $.Values.zones.required (not $.Values.onePodPerMachine) }}
           preferredDuringSchedulingIgnoredDuringExecution:
-          {{- end }}
-          {{- if not $.Values.onePodPerMachine }}
           - {weight: 100, podAffinityTerm: {topologyKey: kubernetes.io/hostname, labelSelector: {matchLabels: {{ $selector }}}}}
-          {{- end }}
           {{- if $.Values.zones.required }}
           - {weight: 100, podAffinityTerm: {topologyKey: topology.kubernetes.io/zone, labelSelector: {matchLabels: {{ toJson $own }}}}}
           {{- end }}
@@ -91,13 +81,12 @@ spec:
         {{- end }}
       containers:
       - name: pontoon
-        image: {{ include "pontoon.image" $ }}
         args: [server]
         # Each flag can be set as a variable, which patches and `kubectl set env` can change one by one.
         env:
         {{- include "pontoon.env" (dict "root" $ "set" $set) | trim | nindent 8 }}
         envFrom:
-        - configMapRef: {name: {{ $name }}-nodes, optional: true}
+        - configMapRef: {name: {{ $name }}-settings, optional: true}
         {{- with $.Values.backup.credentialsSecret }}
         - secretRef: {name: {{ quote . }}}
         {{- end }}
@@ -127,41 +116,13 @@ spec:
           # never throttled in the middle of a heartbeat.
           requests: {cpu: {{ quote .size.cpu }}, memory: {{ .size.memory }}}
           limits: {memory: {{ .size.memory }}}
-        {{- include "pontoon.containerSettings" . | nindent 8 }}
+        {{- include "pontoon.containerSettings" $ | nindent 8 }}
         volumeMounts:
         - {name: data, mountPath: /var/lib/pontoon}
         - {name: run, mountPath: /run/pontoon}
-        - {name: tmp, mountPath: /tmp}
-        {{- if $.Values.tls.enabled }}
-        - {name: tls-clients, mountPath: /tls/clients, readOnly: true}
-        - {name: tls-peers, mountPath: /tls/peers, readOnly: true}
-        {{- end }}
-        {{- if $.Values.backup.volumeClaim }}
-        - {name: backups, mountPath: /mnt/backups}
-        {{- end }}
-        {{- if $identity }}
-        - {name: restore, mountPath: /restore, readOnly: true}
-        {{- end }}
-      volumes:
+      {{- include "pontoon.volumes" (dict "root" $ "node" true) | trimPrefix "\n" | nindent 6 }}
       # Keeps a decommissioned node from joining again for as long as its pod exists.
-      - name: run
-        emptyDir: {}
-      - name: tmp
-        emptyDir: {}
-      {{- if $.Values.tls.enabled }}
-      - name: tls-clients
-        secret: {secretName: {{ $name }}-clients, defaultMode: 0440}
-      - name: tls-peers
-        secret: {secretName: {{ $name }}-peers, defaultMode: 0440}
-      {{- end }}
-      {{- with $.Values.backup.volumeClaim }}
-      - name: backups
-        persistentVolumeClaim: {claimName: {{ quote . }}}
-      {{- end }}
-      {{- with $identity }}
-      - name: restore
-        secret: {secretName: {{ quote . }}, defaultMode: 0440}
-      {{- end }}
+      - {name: run, emptyDir: {}}
   volumeClaimTemplates:
   - metadata:
       name: data

@@ -1,8 +1,8 @@
 # Generated from deploy/helm/pontoon. Do not edit: run `make manifests`.
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
+# This names the job. Rules and dashboards for etcd look for jobs with etcd in their names.
 metadata:
-  # The job's name. Rules and dashboards for etcd look for jobs with etcd in their names.
   name: pontoon-etcd
   labels:
     app.kubernetes.io/instance: pontoon

@@ -34,7 +34,7 @@ spec:
   ipAddresses: [127.0.0.1]
   usages: [digital signature, key encipherment, server auth, client auth]
   privateKey: {algorithm: ECDSA, size: 256, rotationPolicy: Always}
-  issuerRef: {kind: Issuer, name: pontoon-ca}
+  issuerRef: {"kind":"Issuer","name":"pontoon-ca"}
 ---
 # Nodes are servers and clients of each other. They accept only certificates with this common name, because
 # the same CA issues client certificates.

@@ -6,11 +6,9 @@ metadata:
   labels:
     app.kubernetes.io/instance: pontoon
     app.kubernetes.io/name: pontoon
-  annotations:
-    # Argo CD must not delete a pool whose removal the scale-in policy rejects.
-    argocd.argoproj.io/sync-options: PruneLast=true
-    # Has the reinstall policy look for volumes that these sets leave out.
-    pontoon-sets: pontoon
+    pontoon-members: published
+  # Helm cannot see the volumes, so the scale-in policy checks that these StatefulSets leave out no member.
+  annotations: {pontoon-pools: "pontoon"}
 spec:
   replicas: 3
   serviceName: pontoon-peers
@@ -30,7 +28,6 @@ spec:
     spec:
       # Otherwise a Service named pontoon sets PONTOON_PORT and others, which look like settings.
       enableServiceLinks: false
-      automountServiceAccountToken: false
       securityContext:
         runAsNonRoot: true
         runAsUser: 65532
@@ -39,6 +36,8 @@ spec:
         fsGroup: 65532
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
+      serviceAccountName: "pontoon-nodes"
+      automountServiceAccountToken: true
       # Time to transfer leadership before shutdown.
       terminationGracePeriodSeconds: 60
       affinity:
@@ -48,6 +47,8 @@ spec:
           - topologyKey: kubernetes.io/hostname
             labelSelector:
               matchLabels: {app.kubernetes.io/name: pontoon}
+          preferredDuringSchedulingIgnoredDuringExecution:
+          - {weight: 100, podAffinityTerm: {topologyKey: kubernetes.io/hostname, labelSelector: {matchLabels: {app.kubernetes.io/name: pontoon}}}}
       topologySpreadConstraints:
       - topologyKey: topology.kubernetes.io/zone
         maxSkew: 1
@@ -60,7 +61,6 @@ spec:
           - {key: pontoon-pool, operator: DoesNotExist}
       containers:
       - name: pontoon
-        image: pontoon:latest
         args: [server]
         # Each flag can be set as a variable, which patches and `kubectl set env` can change one by one.
         env:
@@ -86,9 +86,8 @@ spec:
           value: /run/pontoon/removed
         - name: PONTOON_NODE_LABELS
           value: zone=$(ZONE)
-        - name: PONTOON_INITIAL_CLUSTER
-          value: pontoon-0=$(SCHEME)://pontoon-0.pontoon-peers.$(POD_NAMESPACE).svc:2380,
-            pontoon-1=$(SCHEME)://pontoon-1.pontoon-peers.$(POD_NAMESPACE).svc:2380, pontoon-2=$(SCHEME)://pontoon-2.pontoon-peers.$(POD_NAMESPACE).svc:2380
+        - name: PONTOON_PUBLISH_MEMBERS
+          value: pontoon
         - name: PONTOON_JOIN
           value: $(SCHEME)://pontoon-peers.$(POD_NAMESPACE).svc:2380
         - name: PONTOON_LISTEN_PEER_URLS
@@ -127,8 +126,10 @@ spec:
           value: /tls/clients/tls.crt
         - name: ETCDCTL_KEY
           value: /tls/clients/tls.key
+        - name: PONTOON_INITIAL_CLUSTER
+          value: pontoon-0=$(SCHEME)://pontoon-0.pontoon-peers.$(POD_NAMESPACE).svc:2380,pontoon-1=$(SCHEME)://pontoon-1.pontoon-peers.$(POD_NAMESPACE).svc:2380,pontoon-2=$(SCHEME)://pontoon-2.pontoon-peers.$(POD_NAMESPACE).svc:2380
         envFrom:
-        - configMapRef: {name: pontoon-nodes, optional: true}
+        - configMapRef: {name: pontoon-settings, optional: true}
         ports:
         - {name: client, containerPort: 2379}
         - {name: peer, containerPort: 2380}
@@ -155,6 +156,7 @@ spec:
           # never throttled in the middle of a heartbeat.
           requests: {cpu: "1", memory: 2Gi}
           limits: {memory: 2Gi}
+        image: pontoon:latest
         securityContext:
           allowPrivilegeEscalation: false
           readOnlyRootFilesystem: true
@@ -164,19 +166,22 @@ spec:
         volumeMounts:
         - {name: data, mountPath: /var/lib/pontoon}
         - {name: run, mountPath: /run/pontoon}
-        - {name: tmp, mountPath: /tmp}
         - {name: tls-clients, mountPath: /tls/clients, readOnly: true}
         - {name: tls-peers, mountPath: /tls/peers, readOnly: true}
+        - {name: tmp, mountPath: /tmp}
       volumes:
-      # Keeps a decommissioned node from joining again for as long as its pod exists.
-      - name: run
-        emptyDir: {}
-      - name: tmp
-        emptyDir: {}
       - name: tls-clients
-        secret: {secretName: pontoon-clients, defaultMode: 0440}
+        secret:
+          defaultMode: 288
+          secretName: pontoon-clients
       - name: tls-peers
-        secret: {secretName: pontoon-peers, defaultMode: 0440}
+        secret:
+          defaultMode: 288
+          secretName: pontoon-peers
+      - emptyDir: {}
+        name: tmp
+      # Keeps a decommissioned node from joining again for as long as its pod exists.
+      - {name: run, emptyDir: {}}
   volumeClaimTemplates:
   - metadata:
       name: data
