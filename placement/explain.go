@@ -55,8 +55,8 @@ func (s *Service) explain(q *pontoonpb.PlanQuery) (*pontoonpb.PlanReply, error) 
 	if q.GetRules() != nil {
 		return s.ruleReport(q.Rules)
 	}
-	if node := q.GetAwaitNode(); node != 0 {
-		return s.pending(ids.NodeID(node)), nil
+	if q.GetAwaitNode() != 0 {
+		return s.pending(q), nil
 	}
 	c := s.cluster()
 	margin := balancer.Tolerance(c)

@@ -34,11 +34,16 @@ func followMembersCommand() *pontoonpb.PlacementCommand {
 const awaitedFor = 2 * planHurry
 
 // pending answers a caller that waits for a node's replicas.
-func (s *Service) pending(node ids.NodeID) *pontoonpb.PlanReply {
-	s.awaited(s.cfg.Clock.Now() + awaitedFor)
-	c := s.cluster()
+func (s *Service) pending(q *pontoonpb.PlanQuery) *pontoonpb.PlanReply {
+	c, node := s.cluster(), ids.NodeID(q.GetAwaitNode())
 	ranges, reason := balancer.Pending(c, node)
 	out := &pontoonpb.PlanReply{Pending: uint32(ranges), PendingReason: reason}
+	if q.GetStarting() {
+		out.Repairs = s.reports.repairsFor(*c, node, q.GetJoined())
+	}
+	if ranges > 0 || !q.GetStarting() {
+		s.awaited(s.cfg.Clock.Now() + awaitedFor)
+	}
 	s.describeNodes(c, out)
 	return out
 }

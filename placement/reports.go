@@ -32,7 +32,8 @@ type reports struct {
 
 	started map[ids.NodeID]release // guarded by mu: the release that each node has registered with
 
-	awaited time.Duration // guarded by mu: until this time, a caller waits for a member's replicas
+	awaited time.Duration                // guarded by mu: until this time, a caller waits for a member's replicas
+	unready map[ids.NodeID]time.Duration // guarded by mu: the starting nodes that wait for repairs, and when each last asked
 
 	ended outcomes // guarded by mu
 
@@ -92,7 +93,7 @@ type doing struct {
 func (s *reports) forget() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.since = 0
+	s.since, s.unready = 0, map[ids.NodeID]time.Duration{}
 	s.nodes, s.met = map[ids.NodeID]*nodeReport{}, map[ids.NodeID]met{}
 	s.ranges, s.started = map[ids.RangeID]*rangeReport{}, map[ids.NodeID]release{}
 	s.led = map[ids.NodeID]map[ids.RangeID]*rangeReport{}

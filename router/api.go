@@ -179,6 +179,9 @@ type Deps struct {
 	Locks     Locks             // nil: no transaction is shown
 	Process   Process           // nil: nothing is known of it
 
+	// CaughtUp, if set, returns an error until the node is first ready after its start.
+	CaughtUp func(context.Context) error
+
 	// Deprecated: use Placement, which takes precedence.
 	Steering PlacementAdmin
 }

@@ -99,10 +99,11 @@ func (s *Server) reachesSequencer(ctx context.Context) error {
 var errStarting = errors.New("the node is starting: waiting for quorum")
 
 func (s *Server) caughtUp(ctx context.Context) error {
-	if !s.isReady() { // there may be no replicas yet, and so none that are behind
+	err := s.rt.caughtUp(ctx)
+	if err == nil && !s.isReady() {
 		return errStarting
 	}
-	return s.rt.caughtUp(ctx)
+	return err
 }
 
 // notDrained takes a node that is about to be stopped out of load balancers. It still serves its clients.

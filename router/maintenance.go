@@ -59,12 +59,10 @@ func (s *maintenanceServer) Status(ctx context.Context, _ *pb.StatusRequest) (*p
 }
 
 // logIndex stands in for the index of etcd's single Raft log, which scripts compare across members and use as
-// an upper bound of the revision. As in etcd, every write and every election raises it. A member whose replicas
-// are still catching up after its start reports less than the others.
+// an upper bound of the revision. As in etcd, every write and every election raises it. A member that is
+// not yet ready after its start reports less than the others.
 func (rt *Router) logIndex(ctx context.Context, h *pb.ResponseHeader) uint64 {
 	index := uint64(max(h.Revision, int64(rt.cluster.Current()))) + h.RaftTerm
-	ctx, cancel := context.WithTimeout(ctx, catchUpEvery) // a status must not wait for an unreachable leader
-	defer cancel()
 	if index > 0 && rt.caughtUp(ctx) != nil {
 		index--
 	}

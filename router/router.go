@@ -60,8 +60,8 @@ type Router struct {
 	log        *zap.Logger
 	overloaded prometheus.Counter
 
-	catchUp catchUp
-	full    struct {
+	caughtUp func(context.Context) error
+	full     struct {
 		sync.Mutex
 		said map[ids.NodeID]time.Time // when a node last reported that it is full
 	}
@@ -118,7 +118,9 @@ func New(cfg Config, deps Deps) (*Router, error) {
 		GetBytes: readBytes, ScanBytes: 2 * int64(cfg.FirstReadBytes),
 		Client: guard.Address, User: rt.competingUser, Memory: rt.memory, Registerer: cfg.Registerer,
 	})
-	rt.catchUp.begun = time.Now()
+	if rt.caughtUp = deps.CaughtUp; rt.caughtUp == nil {
+		rt.caughtUp = func(context.Context) error { return nil }
+	}
 	rt.sizes.least = 2 * int64(cfg.FirstReadBytes)
 	if store, ok := deps.Store.(optional.SpanSizer); ok {
 		rt.sizes.span = store.SpanBytes

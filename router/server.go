@@ -209,11 +209,6 @@ func NewServer(cfg ServerConfig, rt *Router) (*Server, error) {
 	if s.trust != nil {
 		s.wg.Go(func() { s.trust.Run(rt.shutdown) })
 	}
-	s.wg.Go(func() {
-		if s.awaitReady() {
-			followCatchUp(rt.shutdown, rt)
-		}
-	})
 	return s, nil
 }
 

@@ -21,7 +21,6 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/peer/tlsserve"
 	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
-	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/rangegroup"
 	"github.com/prometheus/client_golang/prometheus"
 	dto "github.com/prometheus/client_model/go"
@@ -454,42 +453,6 @@ func testProbes(t *testing.T) {
 	r.node.NoSequencer.Store(false)
 	r.node.stuck.Store(true)
 	expect("a disk that hangs", map[string]int{"/livez": 503, "/readyz": 503, "/health?serializable=true": 503})
-}
-
-// TestCaughtUp: after its start a node is behind until it has applied what its leaders had committed then.
-func TestCaughtUp(t *testing.T) {
-	c := newFakeCluster(t, 3)
-	defer c.close()
-	n, leader, r := c.nodes[2], c.nodes[1], ids.FirstUserRange
-	expect := func(when string, ok bool) {
-		t.Helper()
-		if err := n.router.caughtUp(t.Context()); (err == nil) != ok {
-			t.Errorf("%s: %v", when, err)
-		}
-	}
-	leader.Apply(10)
-	expect("behind its leader", false)
-	leader.Apply(100)
-	n.Apply(10)
-	expect("at what the leader had", true)
-	leader.Apply(200)
-	expect("behind again", true)
-
-	n.open(t, Config{})
-	c.Lead(r, 0)
-	expect("no leader yet", false)
-	n.router.catchUp.begun = time.Now().Add(-leaderTimeout - time.Second)
-	expect("no leader for long", true)
-
-	n.open(t, Config{})
-	n.router.catchUp.begun = time.Now().Add(-leaderTimeout - time.Second)
-	expect("no leader yet after a slow start", false)
-
-	n.open(t, Config{})
-	c.Lead(r, 1)
-	expect("restarted", false)
-	n.router.catchUp.begun = time.Now().Add(-catchUpTimeout - time.Second)
-	expect("behind for long", true)
 }
 
 // TestOneSecurePort: a port with TLS answers clients that can speak HTTP/2, such as curl, browsers and

@@ -10,8 +10,8 @@ import (
 
 var modeFlag = flag.String("sim.mode", "", "run short seeds of TestSwarm with only `crashes`, with any of the mishaps, or with the mishap of this name")
 
-// mishap is an episode in which a disk, an address or a clock is not what its node believes. A run with a mishap has
-// at least three replicas of each range, and no pending upgrade.
+// mishap is an episode in which a disk, an address or a clock is not what its node believes, or a tool does not wait.
+// A run with a mishap has at least three replicas of each range, and no pending upgrade.
 type mishap struct {
 	name    string // also a key of swarm.on
 	run     func(*swarmRun)
@@ -25,6 +25,7 @@ var swarmMishaps = []mishap{
 	{name: "new-addresses", run: (*swarmRun).changeAddresses, prepare: withAddresses},
 	{name: "flipped-bits", run: (*swarmRun).flipBits},
 	{name: "clock-steps", run: (*swarmRun).stepClocks, prepare: prepareClockSteps},
+	{name: "rollout", run: (*swarmRun).rollOut},
 }
 
 // The modes have only features that cost little CPU time, so that hundreds of seeds are affordable.

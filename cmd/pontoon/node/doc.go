@@ -52,7 +52,8 @@
 //	open.go          opens the data directory; rejoin.go handles that of a removed node
 //	bootstrap.go     creates a cluster, and join.go serves joining nodes, both with internal/bootstrap
 //	discovery.go     reads the initial cluster from DNS
-//	registration.go  the node's entry in the catalog, and when it becomes ready
+//	registration.go  the node's entry in the catalog
+//	readiness.go     when it serves clients, and when it reports that it is ready
 //	import.go        imports a history, and migrate.go an etcd's member/, both with internal/migrate
 //	salvage.go       access to the node's own data after quorum is lost; recovery.go handles fences
 //	frontend.go      the services for clients; listen.go has their listeners

@@ -230,6 +230,7 @@ func (f *frontend) newRouter() (*router.Router, error) {
 		Store: store{n}, Placement: placementAdmin{n}, Txner: f.txns, Leases: f.leases, Watch: f.hub,
 		Backup: f.backup, Auth: auth, Audit: n.audit, Quotas: &n.quotas, Memory: n.memory,
 		Wall: n.wall, Heat: n.heat.History, Locks: locks{n}, Process: process{n}, Throttle: disks, Adoptions: f.adoptions,
+		CaughtUp: n.registrar.gate.Check,
 	})
 }
 

@@ -16,6 +16,7 @@ import (
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/kube"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/membership"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/mesh"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/readiness"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/reconcile"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/removal"
 	"github.com/pontoon-kv/pontoon/internal/budget"
@@ -139,7 +140,7 @@ func New(cfg Config) (_ *Node, err error) {
 		cfg.Registerer, cfg.Gatherer = reg, reg
 	}
 	n := &Node{cfg: cfg, log: cfg.Logger, ready: make(chan struct{}), failed: make(chan error, 1), support: tasks.New(0)}
-	n.registrar, n.claimed = registrar{n: n}, make(chan struct{}, 1)
+	n.registrar, n.claimed = registrar{n: n, gate: readiness.New()}, make(chan struct{}, 1)
 	n.claims.Register(cfg.Registerer)
 	n.trust = trusts{cfg: &n.cfg, log: n.log, metrics: newCertificateMetrics(cfg.Registerer)}
 	n.run.ctx, n.run.cancel = context.WithCancel(auth.AsNode(context.Background()))

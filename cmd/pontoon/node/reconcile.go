@@ -11,12 +11,16 @@ import (
 // newReconciler connects the reconciler to the node's replicas. The frontend is created later.
 func newReconciler(n *Node) *reconcile.Reconciler {
 	return reconcile.New(reconcile.Config{
-		Replicas:   reconcile.Hosts{Ranges: n.ranges, Placement: n.placement, PlacementGroups: n.placementGroups},
+		Replicas:   replicaHosts(n),
 		Directory:  n.client,
 		Learn:      func(ds ...*ids.Descriptor) { n.frontend.client.Learn(ds...) },
 		Recovering: func() bool { return n.frontend.recovery.Unfinished() },
 		Logger:     n.log,
 	})
+}
+
+func replicaHosts(n *Node) reconcile.Hosts {
+	return reconcile.Hosts{Ranges: n.ranges, Placement: n.placement, PlacementGroups: n.placementGroups}
 }
 
 // failedReplicas returns the replicas that placement should replace. A disk error stops replicas too, but the node

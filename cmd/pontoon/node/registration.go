@@ -11,6 +11,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/bootstrap"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/membership"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/readiness"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/tokenclock"
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/placement"
@@ -23,8 +24,10 @@ import (
 
 // registrar enters a node's process in the catalog, makes the node ready, and then follows the cluster's changes.
 type registrar struct {
-	n     *Node
-	moved bool // the flags give the node a different address than at its last start
+	n         *Node
+	gate      *readiness.Gate
+	restarted bool // the data directory had an identity at this start
+	moved     bool // the flags give the node a different address than at its last start
 	// left has the node's previous peer URLs if it has kept none of their addresses. It may then be a copy.
 	left []string
 	// Both belong to runRegistration. unsaved: this start has changed the identity. registered: this process may
@@ -86,7 +89,7 @@ func (r *registrar) restart(id bootstrap.Identity) error {
 	}
 	id.Advertised = flags
 	r.moved, r.unsaved = changed, changed || was.Name != id.Name || !membership.SameURLs(was.Advertised, flags)
-	n.id, n.known = id, id
+	n.id, n.known, r.restarted = id, id, true
 	return nil
 }
 
@@ -287,51 +290,6 @@ func (r *registrar) followCluster(ctx context.Context, nodes []placement.NodeInf
 	}
 	n.known = id
 	return id.Save(n.data)
-}
-
-// In etcd, a member that serves has all data and a vote, and operators act on that: once the third member is
-// healthy, they stop the first. So a new member admits clients, and a promotion returns, only when every
-// range has the voters that the membership implies.
-
-// replicatedName is the key of a node-local value that says that a new member has finished waiting.
-const replicatedName = "replicated"
-
-// admitClients makes a registered node ready, a new member only once it holds its replicas.
-func (r *registrar) admitClients(ctx context.Context) {
-	if err := r.awaitFirstReplicas(ctx); err != nil {
-		if ctx.Err() == nil {
-			r.n.fail(err)
-		}
-		return
-	}
-	close(r.n.ready)
-	r.logAdvice(ctx)
-}
-
-// awaitFirstReplicas waits until the replicas of a new voting member are voters. The wait resumes after a restart. Once
-// it is over, later starts do not wait, because a cluster that has lost nodes needs this one to serve.
-func (r *registrar) awaitFirstReplicas(ctx context.Context) error {
-	n := r.n
-	if !n.id.AddedAsVoter {
-		return nil
-	}
-	if _, done, err := n.data.GetNodeValue(replicatedName); done || err != nil {
-		return err
-	}
-	logged := time.Now()
-	_, ok := n.members.AwaitPending(ctx, n.id.Node, func(p *pontoonpb.PlanReply) bool {
-		if p.GetPending() > 0 && time.Since(logged) >= bootstrap.LogInterval {
-			logged = time.Now()
-			n.log.Warn("this new member will serve clients once it has received its replicas",
-				zap.Uint32("pending-ranges", p.GetPending()), zap.String("reason", p.GetPendingReason()))
-		}
-		// A leader that has not applied the registration yet does not count this member.
-		return p.GetPending() == 0 && membership.StandingOf(p, n.id.Node).GetNode().GetDiskId() != 0
-	})
-	if !ok {
-		return ctx.Err()
-	}
-	return n.data.SetNodeValue(replicatedName, []byte{1})
 }
 
 // logAdvice warns if the cluster tolerates fewer failures than an etcd cluster of its size. Nodes that have

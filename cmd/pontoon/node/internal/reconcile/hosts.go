@@ -15,7 +15,11 @@ type Hosts struct {
 }
 
 func newReplica(d *ids.Descriptor, s multiraft.Status) Replica {
-	return Replica{Desc: d, ID: s.Replica, Stopped: s.Stopped}
+	r := Replica{Desc: d, ID: s.Replica, Stopped: s.Stopped, Applied: s.Applied}
+	if d != nil {
+		r.Leader, _ = d.NodeOf(s.Leader)
+	}
+	return r
 }
 
 // All implements Replicas.

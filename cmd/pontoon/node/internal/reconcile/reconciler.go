@@ -32,6 +32,8 @@ type Replica struct {
 	Desc    *ids.Descriptor
 	ID      ids.ReplicaID
 	Stopped bool
+	Leader  ids.NodeID // 0 if unknown
+	Applied uint64
 }
 
 // Replicas are the replicas on this node, including that of the placement group. Hosts implements it.
