@@ -40,6 +40,10 @@ func (s *Service) call(c *pontoonpb.PlacementCall, done func(*pontoonpb.Placemen
 		done(s.report(r))
 		return
 	}
+	if err := s.requireFeatures(catalog.Required(c)); err != nil {
+		done(nil, err)
+		return
+	}
 	if q := c.GetPlan(); q != nil {
 		s.servePlan(q, done)
 		return

@@ -145,14 +145,6 @@ func (c *Client) EndJob(ctx context.Context, id uint64) error {
 	return err
 }
 
-// FinishUpgrade enables the features of this release. From then on, no node of an earlier release can rejoin. It fails
-// (FailedPrecondition) if a node is unreachable, or runs an earlier release.
-func (c *Client) FinishUpgrade(ctx context.Context) error {
-	_, err := c.call(ctx, &pontoonpb.PlacementCall{Kind: &pontoonpb.PlacementCall_FinishUpgrade{
-		FinishUpgrade: &pontoonpb.FinishUpgrade{}}}, true)
-	return err
-}
-
 // Plan returns what the placement leader would do, and why.
 func (c *Client) Plan(ctx context.Context, q *pontoonpb.PlanQuery) (*pontoonpb.PlanReply, error) {
 	r, err := c.call(ctx, &pontoonpb.PlacementCall{Kind: &pontoonpb.PlacementCall_Plan{Plan: q}}, true)
@@ -183,6 +175,9 @@ func (c *Client) query(ctx context.Context, q *pontoonpb.BookQuery) (*pontoonpb.
 // leads the group. It repeats the call until ctx ends. If the outcome is unknown, it repeats only calls that
 // are idempotent.
 func (c *Client) call(ctx context.Context, call *pontoonpb.PlacementCall, repeatable bool) (*pontoonpb.PlacementReply, error) {
+	if err := c.RequireFeatures(ctx, catalog.Required(call)...); err != nil {
+		return nil, err
+	}
 	payload, err := proto.Marshal(call)
 	if err != nil {
 		return nil, err

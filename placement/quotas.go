@@ -49,10 +49,10 @@ type listedQuota struct {
 	span  ids.Span
 }
 
-// needsTenantQuotas reports whether release 0.3 would ignore a new setting, or a part of it.
+// needsTenantQuotas reports whether a new quota is one more than 0.3.0 enforces.
 func needsTenantQuotas(set *pontoonpb.SettingRecord, stored map[string][]byte) bool {
-	q, ok, _ := quota.Parse(set.GetName(), set.GetValue())
-	return ok && (q.Reads > 0 || q.Connections > 0 || len(stored[set.GetName()]) == 0 && quota.Count(stored) >= quota.MaxBeforeUpgrade)
+	_, ok, _ := quota.Parse(set.GetName(), set.GetValue())
+	return ok && len(stored[set.GetName()]) == 0 && quota.Count(stored) >= quota.MaxBeforeUpgrade
 }
 
 // follow reads the settings, if they have changed. It returns those that cannot be read.

@@ -207,7 +207,6 @@ func TestQuotasThatNeedTheUpgrade(t *testing.T) {
 		want        bool
 	}{
 		{"1", `{"writes":2}`, false}, {"1", "", false}, {"new", `{"writes":2}`, true},
-		{"1", `{"reads":2}`, true}, {"1", `{"connections":2}`, true},
 	} {
 		if needsTenantQuotas(&pontoonpb.SettingRecord{Name: "quota/user/" + c.user, Value: []byte(c.value)}, many) != c.want {
 			t.Errorf("%+v", c)

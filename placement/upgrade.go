@@ -57,6 +57,19 @@ func (s *reports) releaseLocked(n catalog.Node) (r release, known bool) {
 	return r, known
 }
 
+// requireFeatures is Client.RequireFeatures for the calls that a node of an older release has passed on unchecked.
+func (s *Service) requireFeatures(features []string) error {
+	if len(features) == 0 {
+		return nil
+	}
+	if !s.leads() { // a follower may not know yet that the upgrade is finished
+		return s.notLeader()
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return catalog.Check(features, s.mu.catalog.InForce())
+}
+
 // mayFinish returns an error if an upgrade cannot be finished now.
 func (s *Service) mayFinish() error {
 	if !s.leads() {

@@ -19,7 +19,7 @@ func (k *Catalog) changeAuth(c *pontoonpb.AuthCommand) (Result, []Record) {
 	if !k.Has(FeatureViewer) && k.auth.GrantsViewer(c) {
 		return Result{Err: Unready(FeatureViewer)}, nil
 	}
-	if m := c.GetMethod(); !k.Has(FeatureNamespaces) && (m == "NamespaceSet" || m == "NamespaceRemove") {
+	if !k.Has(FeatureNamespaces) && changesNamespace(c) {
 		return Result{Err: Unready(FeatureNamespaces)}, nil
 	}
 	r, changed := k.auth.Apply(c)

@@ -193,7 +193,7 @@ func (k *Catalog) needs(name string) error {
 // Unready returns the error for using a feature before the upgrade is finished.
 func Unready(name string) error {
 	return status.Errorf(codes.FailedPrecondition,
-		"pontoon: the cluster upgrade is not finished, which is required for %s: see "+
+		"pontoon: not available until the cluster upgrade is finished: %s; upgrade all nodes, and then run "+
 			"`pontoon cluster finish-upgrade`", featureWords([]string{name}))
 }
 

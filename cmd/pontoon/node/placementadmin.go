@@ -11,7 +11,6 @@ import (
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/bootstrap"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/settingcheck"
 	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
-	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/internal/setting"
 	"github.com/pontoon-kv/pontoon/placement"
@@ -51,18 +50,8 @@ func (s placementAdmin) CheckRemoval(ctx context.Context, node ids.NodeID) error
 	return s.n.members.CheckRemoval(ctx, node)
 }
 
-// featuresKnownWithin is how long a node may take to learn the enabled features, after its start or finish-upgrade.
-const featuresKnownWithin = 3 * time.Second
-
 func (s placementAdmin) CheckLeaseSplit(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, featuresKnownWithin)
-	defer cancel()
-	for !s.n.agent.InForce(catalog.FeatureLeaseRanges) {
-		if !clock.Sleep(ctx, 50*time.Millisecond) {
-			return catalog.Unready(catalog.FeatureLeaseRanges)
-		}
-	}
-	return nil
+	return s.n.client.RequireFeatures(ctx, catalog.FeatureLeaseRanges)
 }
 
 func (s placementAdmin) PutJob(ctx context.Context, j *pontoonpb.JobRecord) (uint64, error) {

@@ -68,17 +68,15 @@ func finishUpgrade(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command
 	if err != nil {
 		return err
 	}
-	out, v, behind := cmd.OutOrStdout(), newUpgradeView(a, p), a.NodesBehind(p)
+	out, v := cmd.OutOrStdout(), newUpgradeView(a, p)
 	switch {
-	case len(v.Unfinished) == 0 && len(behind) > 0: // the leader is one of them, and knows only its own features
-		return fmt.Errorf("cannot finalize the upgrade yet: an earlier release runs on %s; upgrade all nodes first", strings.Join(behind, ", "))
+	case p.UnfinishedWhy != "":
+		return fmt.Errorf("cannot finalize the upgrade yet: %s", a.WithNames(ctx, p.UnfinishedWhy))
 	case len(v.Unfinished) == 0 && len(v.Versions) > 1:
 		return fmt.Errorf("cannot finalize the upgrade yet: the nodes run %s; upgrade all nodes first", v.versionText())
 	case len(v.Unfinished) == 0:
 		fmt.Fprintln(out, "Nothing to finalize: all features of this release are already enabled.")
 		return nil
-	case p.UnfinishedWhy != "":
-		return fmt.Errorf("cannot finalize the upgrade yet: %s", a.WithNames(ctx, p.UnfinishedWhy))
 	}
 	fmt.Fprintf(out, "All nodes run %s.\n", v.versionText())
 	fmt.Fprintf(out, "These features will be enabled: %s.\n", strings.Join(v.Unfinished, ", "))

@@ -95,8 +95,7 @@ func plan(ctx context.Context, w io.Writer, conn *cli.Conn, a *adopt.Adopter, sp
 	if err != nil {
 		return nil, fmt.Errorf("destination: %s", cli.Plain(err))
 	}
-	// A placement leader of an earlier release reports nothing as unfinished.
-	if len(cluster.Unfinished) > 0 || len(conn.NodesBehind(cluster)) > 0 {
+	if len(cluster.Unfinished) > 0 || cluster.UnfinishedWhy != "" {
 		return nil, errors.New("the destination is not fully upgraded to this release: see pontoon cluster finish-upgrade")
 	}
 	p, err := a.Plan(ctx, spec)

@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
-	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/spf13/pflag"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -290,19 +289,10 @@ func (a *Conn) QueryPlan(ctx context.Context, q *pontoonpb.PlanQuery) (*pontoonp
 		id := n.GetNode().GetId()
 		a.Names[id], a.Gone[id] = n.GetNode().GetName(), n.GetNode().GetState() == pontoonpb.NodeState_NODE_GONE
 	}
-	return p, unanswered(err)
-}
-
-// NodesBehind names the nodes that have registered without some features of this command's release.
-func (a *Conn) NodesBehind(p *pontoonpb.PlanReply) (names []string) {
-	for _, n := range p.GetNodes() {
-		r := n.GetNode()
-		if r.GetState() != pontoonpb.NodeState_NODE_GONE && r.GetDiskId() != 0 && !catalog.KnowsAll(r.GetFeatures()) {
-			names = append(names, a.NodeName(r.GetId()))
-		}
+	if err != nil {
+		return nil, unanswered(err)
 	}
-	slices.Sort(names)
-	return names
+	return p, a.correctForOldLeader(q, p)
 }
 
 // NodeName returns a node's name for the output, or its id if it has none.
