@@ -46,7 +46,8 @@ func TestOldLeaderGetsNoNewFeature(t *testing.T) {
 			"fence":            put("adopt/closed/moved.a", "{}"),
 			"labels":           func() error { return c.SetLabels(ctx, 1, map[string]string{"zone": "a"}) },
 			"namespace": func() error {
-				_, err := c.ChangeAuth(ctx, &pontoonpb.AuthCommand{Method: "NamespaceSet"})
+				set := &pontoonpb.PlacementCall_Auth{Auth: &pontoonpb.AuthCommand{Method: "NamespaceSet"}}
+				_, err := c.call(ctx, &pontoonpb.PlacementCall{Kind: set}, false)
 				return err
 			},
 			"preview": func() error {

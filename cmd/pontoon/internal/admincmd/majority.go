@@ -8,8 +8,10 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
+	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/inventory"
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
@@ -71,6 +73,53 @@ func takeSurvey(ctx context.Context, a *cli.Conn) (*survey, error) {
 	return s, nil
 }
 
+// A healthy follower reaches its leader's commit index within lagChecks checks, which are lagPause apart.
+const (
+	lagChecks = 6
+	lagPause  = 500 * time.Millisecond
+)
+
+// dropLagging removes the replicas that do not soon have what was committed at the time of the survey, and returns their
+// nodes. Such a replica responds, but cannot acknowledge a write, which is also why its node is not ready after a start.
+func (s *survey) dropLagging(ctx context.Context, a *cli.Conn) (nodes []uint64, err error) {
+	type replica struct{ rangeID, node uint64 }
+	goals := map[replica]uint64{}
+	for _, r := range s.ranges {
+		var commit uint64
+		for _, rep := range r.Replicas {
+			commit = max(commit, rep.CommitIndex)
+		}
+		for _, rep := range r.Replicas {
+			if rep.LastIndex < commit {
+				goals[replica{r.GetRange().GetId(), rep.Node}] = commit
+			}
+		}
+	}
+	for check := 0; len(goals) > 0 && check < lagChecks && clock.Sleep(ctx, lagPause); check++ {
+		list, err := a.RangeList(ctx, &pontoonpb.RangeListRequest{})
+		if err != nil {
+			return nil, err
+		}
+		for _, r := range list.Ranges {
+			for _, rep := range r.Replicas {
+				if key := (replica{r.GetRange().GetId(), rep.Node}); rep.LastIndex >= goals[key] {
+					delete(goals, key)
+				}
+			}
+		}
+	}
+	for _, r := range s.ranges {
+		r.Replicas = slices.DeleteFunc(r.Replicas, func(rep *pontoonpb.ReplicaStatus) bool {
+			_, lags := goals[replica{r.GetRange().GetId(), rep.Node}]
+			if lags && !slices.Contains(nodes, rep.Node) {
+				nodes = append(nodes, rep.Node)
+			}
+			return lags
+		})
+	}
+	return nodes, ctx.Err()
+}
+
 // lost returns the ranges that have no majority if these nodes stop as well.
 func (s *survey) lost(away ...uint64) (out []uint64) {
 	for _, r := range s.ranges {
@@ -82,9 +131,8 @@ func (s *survey) lost(away ...uint64) (out []uint64) {
 	return out
 }
 
-// takenAway returns the ranges that lose their majority when a node stops.
-func (s *survey) takenAway(node uint64) []uint64 {
-	before := s.lost()
+// takenAway returns the ranges that lose their majority when a node stops, except those that had none before.
+func (s *survey) takenAway(node uint64, before []uint64) []uint64 {
 	return slices.DeleteFunc(s.lost(node), func(r uint64) bool { return slices.Contains(before, r) })
 }
 
@@ -117,6 +165,11 @@ func mayStop(ctx context.Context, a *cli.Conn, node uint64) (note string, err er
 	if err != nil {
 		return "", err
 	}
+	before := s.lost()
+	lagging, err := s.dropLagging(ctx, a)
+	if err != nil {
+		return "", err
+	}
 	names := func(nodes []uint64) string {
 		out := make([]string, len(nodes))
 		for i, n := range nodes {
@@ -125,10 +178,13 @@ func mayStop(ctx context.Context, a *cli.Conn, node uint64) (note string, err er
 		slices.Sort(out)
 		return strings.Join(out, ", ")
 	}
-	if lost := s.takenAway(node); len(lost) > 0 {
+	if lost := s.takenAway(node, before); len(lost) > 0 {
 		text := fmt.Sprintf("cannot stop %s safely: without it, %s (%s)", a.NodeName(node), noMajority(lost), someIDs(lost))
 		if others := slices.DeleteFunc(s.silent, func(n uint64) bool { return n == node }); len(others) > 0 {
 			text += "; restart these nodes first: " + names(others)
+		}
+		if len(lagging) > 0 {
+			text += "; wait until these nodes have caught up: " + names(lagging)
 		}
 		return "", errors.New(text)
 	}

@@ -4,6 +4,8 @@ import (
 	"context"
 	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -49,6 +51,37 @@ func TestMayStopCountsFailedReplicas(t *testing.T) {
 			t.Errorf("range %d, stopping the failed replica: %v", id, err)
 		}
 	}
+}
+
+// laggingOnNode3 is a cluster whose replica on node 3 lacks committed entries until a given time.
+type laggingOnNode3 struct {
+	stoppedOnNode3
+	until time.Time
+}
+
+func (l laggingOnNode3) RangeList(context.Context, *pontoonpb.RangeListRequest, ...grpc.CallOption) (*pontoonpb.RangeListResponse, error) {
+	info := l.info(7)
+	for _, rep := range info.Replicas {
+		if rep.CommitIndex, rep.LastIndex = 100, 100; rep.Node == 3 && time.Now().Before(l.until) {
+			rep.CommitIndex, rep.LastIndex = 1, 1
+		}
+	}
+	return &pontoonpb.RangeListResponse{Ranges: []*pontoonpb.RangeInfo{info}}, nil
+}
+
+func TestMayStopCountsLaggingReplicas(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		for _, tc := range []struct {
+			lag  time.Duration
+			node uint64
+			safe bool
+		}{{time.Second, 2, true}, {time.Minute, 2, false}, {time.Minute, 3, true}} {
+			a := &cli.Conn{AdminClient: laggingOnNode3{until: time.Now().Add(tc.lag)}, Names: map[uint64]string{}, Gone: map[uint64]bool{}}
+			if _, err := mayStop(t.Context(), a, tc.node); (err == nil) != tc.safe {
+				t.Errorf("%+v: %v", tc, err)
+			}
+		}
+	})
 }
 
 // TestMajorityWhileVotersChange: node 5 replaces node 4, and nodes 3 and 4 are down. Of the new voters three
