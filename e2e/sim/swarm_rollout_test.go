@@ -18,6 +18,9 @@ func (r *swarmRun) rollOut() {
 	nodes := r.c.staying()
 	replaced := r.rng.IntN(4)
 	for step, i := range r.rng.Perm(len(nodes))[:3] {
+		if r.c.t.Failed() {
+			return
+		}
 		n := nodes[i]
 		if step == replaced {
 			r.replaceDisk(n)
@@ -74,14 +77,14 @@ func (r *swarmRun) awaitSafeReadiness(n *Node, committed map[ids.RangeID]uint64)
 	}
 }
 
-// toleratesStop returns nil if every range keeps its quorum without any one node. The replicas of the started node
+// toleratesStop returns nil if every range keeps its quorum without any one node. The data replicas of the started node
 // count only if they have what was committed before its start.
 func (r *swarmRun) toleratesStop(started *Node, committed map[ids.RangeID]uint64) error {
 	for _, d := range r.c.raft.ranges() {
 		voters := r.c.votersOf(d)
 		usable := slices.DeleteFunc(slices.Clone(voters), func(i int) bool {
 			n := r.c.Node(i)
-			return !n.Up() || n == started && r.c.raft.lastIndex(n.id, d.ID) < committed[d.ID]
+			return !n.Up() || n == started && d.ID != ids.PlacementRange && n.appliedIndex(d.ID) < committed[d.ID]
 		})
 		if len(usable)-1 <= len(voters)/2 {
 			return fmt.Errorf("%v has only the usable voters %v", d, usable)
@@ -100,8 +103,12 @@ func (k *raftChecker) committedIndexes() map[ids.RangeID]uint64 {
 	return indexes
 }
 
-func (k *raftChecker) lastIndex(n ids.NodeID, id ids.RangeID) uint64 {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	return k.groups[id].held[n].last.index
+// appliedIndex returns 0 if the node has no replica of the range.
+func (n *Node) appliedIndex(id ids.RangeID) uint64 {
+	for _, s := range n.Process().Statuses() {
+		if s.Descriptor.ID == id {
+			return s.Raft.Applied
+		}
+	}
+	return 0
 }
