@@ -26,7 +26,7 @@ const namespaceMax = 128
 func clusterWide(role string) bool { return role == rootName || role == ViewerRole }
 
 func (s *State) namespaceSet(r *pontoonpb.NamespaceSetRequest) (*edit, error) {
-	if err := s.checkNamespace(r.GetUser(), r.GetPrefix()); err != nil {
+	if err := s.checkNamespace(r.GetUser(), r.GetPrefix()); err != nil || r.GetPreview() {
 		return nil, err
 	}
 	return s.changeNamespace(s.users[r.GetUser()], r.GetPrefix()), nil
@@ -48,16 +48,6 @@ func (s *State) changeNamespace(old *pontoonpb.AuthUser, prefix []byte) *edit {
 	u := withRoles(old, old.GetRoles())
 	u.Namespace, u.Since = prefix, s.nextRevision()
 	return &edit{users: []*pontoonpb.AuthUser{u}, takes: true, names: []string{u.GetName(), quoteKey(prefix)}}
-}
-
-// CheckNamespace returns the error with which the state would reject a user's namespace, or nil.
-func (c *Copy) CheckNamespace(user string, prefix []byte) error {
-	s := NewState()
-	s.state.Enabled = c.Enabled()
-	for _, u := range c.Users() {
-		s.users[u.GetName()] = u
-	}
-	return s.checkNamespace(user, prefix)
 }
 
 // checkNamespace returns why a user cannot have a namespace, or nil.

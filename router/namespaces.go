@@ -17,15 +17,7 @@ type namespaceServer struct {
 
 // NamespaceSet implements pontoonpb.NamespacesServer.
 func (s namespaceServer) NamespaceSet(ctx context.Context, r *pontoonpb.NamespaceSetRequest) (*pontoonpb.NamespaceChangeResponse, error) {
-	resp := &pontoonpb.NamespaceChangeResponse{}
-	if !r.GetPreview() {
-		return changeAuth(ctx, s.rt, "NamespaceSet", r, resp)
-	}
-	c, err := (&authServer{rt: s.rt}).copy(ctx)
-	if err != nil {
-		return nil, err
-	}
-	return resp, c.CheckNamespace(r.GetUser(), r.GetPrefix())
+	return changeAuth(ctx, s.rt, "NamespaceSet", r, &pontoonpb.NamespaceChangeResponse{})
 }
 
 // NamespaceRemove implements pontoonpb.NamespacesServer.

@@ -22,12 +22,13 @@ var viewerMay = map[string]bool{
 	// These reveal keys or users.
 	"Admin/Keys": false, "Admin/Heat": false, "Admin/Slow": false, "Admin/Watchers": false,
 	"Admin/Transactions": false, "Admin/Audit": false, "Admin/NodeDebug": false, "Admin/SnapshotSave": false,
-	"Recovery/RecoveryPlan": false, "Usage/UserUsage": false,
+	"Recovery/RecoveryPlan": false, "Usage/UserUsage": false, "Namespaces/NamespaceList": false,
 
 	// These change something.
 	"Admin/RangeSplit": false, "Admin/RangeMerge": false, "Admin/RangeTransfer": false, "Admin/RangeMove": false,
 	"Admin/RangeCheck": false, "Admin/NodeState": false, "Admin/NodeLog": false, "Admin/JobEnd": false,
 	"Admin/SettingPut": false, "Admin/FinishUpgrade": false, "Recovery/RangeRecover": false,
+	"Namespaces/NamespaceSet": false, "Namespaces/NamespaceRemove": false,
 }
 
 // TestViewer calls every method as a viewer and as a user without roles. The role must make a difference

@@ -1,12 +1,14 @@
 package catalog
 
 import (
+	"errors"
 	"testing"
 
 	"github.com/pontoon-kv/pontoon/auth"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"go.etcd.io/etcd/api/v3/authpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/protobuf/proto"
 )
 
@@ -50,6 +52,20 @@ func TestViewerNeedsUpgrade(t *testing.T) {
 	}
 	k.finishUpgrade(Features())
 	if r, _ := changeUsers(t, k, "UserGrantRole", grant); r.Err != nil {
+		t.Errorf("after the upgrade: %v", r.Err)
+	}
+}
+
+// TestNamespacesNeedUpgrade: 0.4.0 would serve the user without translating its keys.
+func TestNamespacesNeedUpgrade(t *testing.T) {
+	k := New(Bootstrap{})
+	k.finishUpgrade([]string{FeatureAuth})
+	set := &pontoonpb.NamespaceSetRequest{User: "nobody", Prefix: []byte("/n/")}
+	if r, _ := changeUsers(t, k, "NamespaceSet", set); !errors.Is(r.Err, Unready(FeatureNamespaces)) {
+		t.Errorf("during the upgrade: %v", r.Err)
+	}
+	k.finishUpgrade(Features())
+	if r, _ := changeUsers(t, k, "NamespaceSet", set); !errors.Is(r.Err, rpctypes.ErrGRPCUserNotFound) {
 		t.Errorf("after the upgrade: %v", r.Err)
 	}
 }
