@@ -40,6 +40,8 @@ var dryRuns = []struct {
 	{"backup schedule DIR-scheduled --every 1h", 0, "every 1h"},
 	{"backup schedule DIR-scheduled --off", 0, "Existing backups are kept"},
 	{"backup schedule DIR-scheduled --off", 1, "no schedule"},
+	{"namespace set nobody /n/", 1, "user name not found"},
+	{"namespace remove nobody", 1, "user name not found"},
 	{"node log n1 error", 0, "error"},
 	{"node log n1 loud", 1, "invalid log level"},
 	{"node log n1 debug --for 25h", 1, "at most 24h"},

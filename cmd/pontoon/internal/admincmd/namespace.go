@@ -1,0 +1,193 @@
+package admincmd
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"io"
+	"strconv"
+
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/spf13/cobra"
+)
+
+func newNamespaceCommand() *cobra.Command {
+	return cli.NewNoun(&cobra.Command{
+		Use:   "namespace",
+		Short: "Manage the key namespaces of users",
+		Long: `Manage namespaces. A namespace is a prefix that the server adds to a user's keys and removes from its
+responses, so that tenants can use the same keys. Roles, quotas, rules and backups use the full keys.`,
+	}, newNamespaceListCommand(), newNamespaceSetCommand(), newNamespaceRemoveCommand())
+}
+
+func newNamespaceSetCommand() *cobra.Command {
+	var o cli.ChangeOptions
+	cmd := &cobra.Command{
+		Use:   "set USER PREFIX",
+		Short: "Give a user a namespace",
+		Long: `Give a user a namespace. This revokes the user's tokens and ends its streams. It moves no keys, and grants
+no permissions. Users may share a namespace, but one namespace cannot contain another.`,
+		Example:           "  pontoon namespace set blue /blue/",
+		ValidArgsFunction: cli.NoFile,
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if len(args) != 2 || args[0] == "" {
+				return &cli.UsageError{Err: fmt.Errorf("expected a user and a prefix, but got %q", args)}
+			}
+			prefix, err := cli.ParseKey(args[1])
+			if err != nil {
+				return &cli.UsageError{Err: err}
+			}
+			return o.WithConn(cmd.Context(), func(ctx context.Context, a *cli.Conn) error {
+				return setNamespace(ctx, cmd, &o, pontoonpb.NewNamespacesClient(a.GRPC), args[0], prefix)
+			})
+		},
+	}
+	o.Register(cmd, false)
+	return cmd
+}
+
+func setNamespace(
+	ctx context.Context, cmd *cobra.Command, o *cli.ChangeOptions, api pontoonpb.NamespacesClient, user string, prefix []byte,
+) error {
+	out := cmd.OutOrStdout()
+	if _, err := api.NamespaceSet(ctx, &pontoonpb.NamespaceSetRequest{User: user, Prefix: prefix, Preview: true}); err != nil {
+		return err
+	}
+	all, err := api.NamespaceList(ctx, &pontoonpb.NamespaceListRequest{})
+	if err != nil {
+		return err
+	}
+	var old []byte
+	var sharers []string
+	for _, n := range all.GetNamespaces() {
+		if n.GetUser() == user {
+			old = n.GetPrefix()
+		} else if bytes.Equal(n.GetPrefix(), prefix) {
+			sharers = append(sharers, n.GetUser())
+		}
+	}
+	if bytes.Equal(old, prefix) {
+		fmt.Fprintf(out, "User %s already has the namespace %q.\n", user, prefix)
+		return nil
+	}
+	fmt.Fprintf(out, "User %s will see only the keys under %q, without that prefix. Its tokens and streams will end.\n", user, prefix)
+	if len(old) > 0 {
+		fmt.Fprintf(out, "The keys and leases of its current namespace %q will not be moved.\n", old)
+	}
+	for _, other := range sharers {
+		fmt.Fprintf(out, "It will share the namespace with user %s.\n", other)
+	}
+	if ok, err := o.Agreed(cmd); !ok {
+		return err
+	}
+	if _, err := api.NamespaceSet(ctx, &pontoonpb.NamespaceSetRequest{User: user, Prefix: prefix}); err != nil {
+		return err
+	}
+	fmt.Fprintf(out, "User %s has the namespace %q.\n", user, prefix)
+	// The change is made, so a failure to give advice must not fail the command.
+	if n, _ := namespaceOf(ctx, api, user); n != nil && !n.GetPermitted() {
+		fmt.Fprintf(out, "Its roles do not cover the whole namespace. To allow that, run:\n"+
+			"  etcdctl role grant-permission ROLE readwrite --prefix=true %q\n", prefix)
+	}
+	return nil
+}
+
+// namespaceOf returns a user's namespace, or nil.
+func namespaceOf(ctx context.Context, api pontoonpb.NamespacesClient, user string) (*pontoonpb.UserNamespace, error) {
+	resp, err := api.NamespaceList(ctx, &pontoonpb.NamespaceListRequest{User: user})
+	for _, n := range resp.GetNamespaces() {
+		if n.GetUser() == user {
+			return n, nil
+		}
+	}
+	return nil, err
+}
+
+func newNamespaceRemoveCommand() *cobra.Command {
+	var o cli.ChangeOptions
+	cmd := &cobra.Command{
+		Use:   "remove USER",
+		Short: "Remove a user's namespace",
+		Long: `Remove a user's namespace, so that it uses full keys and only its roles confine it. This revokes the user's
+tokens and ends its streams. It deletes no keys.`,
+		Example:           "  pontoon namespace remove blue",
+		Args:              cli.OneArg("a user"),
+		ValidArgsFunction: cli.NoFile,
+		RunE: func(cmd *cobra.Command, args []string) error {
+			return o.WithConn(cmd.Context(), func(ctx context.Context, a *cli.Conn) error {
+				api, user, out := pontoonpb.NewNamespacesClient(a.GRPC), args[0], cmd.OutOrStdout()
+				n, err := namespaceOf(ctx, api, user)
+				if err != nil {
+					return err
+				}
+				if n == nil {
+					return fmt.Errorf("user %q has no namespace; see pontoon namespace list", user)
+				}
+				fmt.Fprintf(out, "User %s will use full keys, and reach all that its roles permit. Its tokens and streams will end.\n"+
+					"The keys and leases of the namespace %q will stay.\n", user, n.GetPrefix())
+				if ok, err := o.Agreed(cmd); !ok {
+					return err
+				}
+				if _, err := api.NamespaceRemove(ctx, &pontoonpb.NamespaceRemoveRequest{User: user}); err != nil {
+					return err
+				}
+				fmt.Fprintf(out, "Removed the namespace of user %s.\n", user)
+				return nil
+			})
+		},
+	}
+	o.Register(cmd, false)
+	return cmd
+}
+
+func newNamespaceListCommand() *cobra.Command {
+	var o cli.ViewOptions
+	cmd := &cobra.Command{
+		Use:               "list",
+		Short:             "List the users that have a namespace",
+		Example:           "  pontoon namespace list",
+		Args:              cli.NoArgs,
+		ValidArgsFunction: cli.NoFile,
+		RunE:              func(cmd *cobra.Command, _ []string) error { return o.Show(cmd, showNamespaces) },
+	}
+	o.Register(cmd)
+	return cmd
+}
+
+// namespaceTable is the output of namespace list.
+type namespaceTable struct {
+	Namespaces []namespaceView `json:"namespaces"`
+}
+
+type namespaceView struct {
+	User      string `json:"user"`
+	Prefix    string `json:"prefix"` // with Go's escapes, as namespace set reads it
+	Permitted bool   `json:"permitted"`
+}
+
+func showNamespaces(ctx context.Context, a *cli.Conn) (cli.Answer, error) {
+	resp, err := pontoonpb.NewNamespacesClient(a.GRPC).NamespaceList(ctx, &pontoonpb.NamespaceListRequest{})
+	if err != nil {
+		return nil, err
+	}
+	out := &namespaceTable{Namespaces: []namespaceView{}}
+	for _, n := range resp.GetNamespaces() {
+		quoted := strconv.Quote(string(n.GetPrefix()))
+		out.Namespaces = append(out.Namespaces, namespaceView{n.GetUser(), quoted[1 : len(quoted)-1], n.GetPermitted()})
+	}
+	return out, nil
+}
+
+func (l *namespaceTable) Print(w io.Writer, wide bool) error {
+	t := term.NewTable(w, wide, []string{"USER", "NAMESPACE", "ACCESS"})
+	for _, n := range l.Namespaces {
+		access := "limited by roles"
+		if n.Permitted {
+			access = "full"
+		}
+		t.Row(n.User, n.Prefix, access)
+	}
+	return t.End()
+}
