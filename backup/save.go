@@ -4,12 +4,18 @@ import (
 	"bytes"
 	"context"
 	"io"
+	"maps"
 	"slices"
 
 	"github.com/pontoon-kv/pontoon/backup/etcdfile"
+	"github.com/pontoon-kv/pontoon/backup/internal/tenant"
 	"github.com/pontoon-kv/pontoon/internal/diskio"
+	"github.com/pontoon-kv/pontoon/internal/leaseowner"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/storage/kvevent"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 )
 
 // orphanTTL is the time to live in seconds of a lease that a key names and that is gone. Without a record,
@@ -25,21 +31,33 @@ type Snapshot struct {
 	Size     int64        // of the file
 	Versions int
 	Auth     etcdfile.Auth
+	Contents *pontoonpb.SnapshotContents
 
+	scope   Scope
 	disk    *diskio.Disk
 	sorted  *sorter
 	buckets []etcdfile.Bucket
 	layout  etcdfile.Layout
 }
 
-// save reads a cut into a sorter. progress is called with the bytes that were read.
-func (s *Service) save(
-	ctx context.Context, c *cut, sorted *sorter, progress func(read int64),
-) (*Snapshot, error) {
-	collect := collector{sorted: sorted, attached: make(map[int64]struct{}), blank: []byte{0}}
+// save reads a cut into a sorter.
+func (s *Service) save(ctx context.Context, c *cut, sorted *sorter, o *Options) (_ *Snapshot, err error) {
+	var auth etcdfile.Auth
+	if s.cfg.Auth != nil {
+		if auth, err = s.cfg.Auth(ctx); err != nil {
+			return nil, err
+		}
+	}
+	collect := collector{sorted: sorted, scope: o.Scope, namespaces: auth.Namespaces(), attached: tenant.Leases{}, blank: []byte{0}}
+	namespaces, err := o.Scope.overlapping(collect.namespaces)
+	if err != nil {
+		return nil, err
+	}
 	job := beginJob(s.cfg.IO)
-	err := c.read(ctx, func(ev *kvevent.Event) error {
-		progress(sorted.bytes)
+	err = c.readSpan(ctx, o.Scope.Span(), func(ev *kvevent.Event) error {
+		if o.Progress != nil {
+			o.Progress(sorted.bytes)
+		}
 		if err := job.Pace(ctx, len(ev.Key)+len(ev.Value)); err != nil {
 			return err
 		}
@@ -51,23 +69,27 @@ func (s *Service) save(
 	if err != nil {
 		return nil, err
 	}
+	if !o.Scope.whole() && collect.last == 0 && namespaces == 0 {
+		return nil, status.Errorf(codes.InvalidArgument, "pontoon: no key or namespace has the prefix %q: check its spelling", o.Scope.Prefix)
+	}
 	// A lease that is granted later than this has no key in the cut.
 	records, err := s.cfg.Leases(ctx)
 	if err != nil {
 		return nil, err
 	}
 	meta := etcdfile.Meta{Floor: c.floor, Leases: withOrphans(records, collect.attached)}
-	if meta.Members, err = s.cfg.Members(ctx); err != nil {
-		return nil, err
-	}
-	if s.cfg.Auth != nil {
-		if meta.Auth, err = s.cfg.Auth(ctx); err != nil {
+	if o.Scope.whole() {
+		meta.Auth = auth
+		if meta.Members, err = s.cfg.Members(ctx); err != nil {
 			return nil, err
 		}
+	} else {
+		meta.Leases = o.Scope.leases(meta.Leases, collect.attached)
 	}
 	snap := &Snapshot{
 		ID: c.hold, Revision: c.at, Floor: c.floor, Versions: sorted.records,
-		Auth: meta.Auth, disk: s.cfg.IO, sorted: sorted, buckets: meta.Buckets(),
+		Contents: &pontoonpb.SnapshotContents{Keys: collect.keys, Leases: int64(len(meta.Leases)), Namespaces: namespaces},
+		Auth:     meta.Auth, scope: o.Scope, disk: s.cfg.IO, sorted: sorted, buckets: meta.Buckets(),
 	}
 	if snap.layout, err = etcdfile.Measure(snap.buckets, sorted.lengths); err != nil {
 		return nil, err
@@ -77,12 +99,13 @@ func (s *Service) save(
 }
 
 // withOrphans adds the leases that only keys know: they were revoked after the cut's revision.
-func withOrphans(records []etcdfile.Lease, attached map[int64]struct{}) []etcdfile.Lease {
+func withOrphans(records []etcdfile.Lease, attached tenant.Leases) []etcdfile.Lease {
+	attached = maps.Clone(attached)
 	for _, l := range records {
 		delete(attached, l.ID)
 	}
 	for id := range attached {
-		records = append(records, etcdfile.Lease{ID: id, TTL: orphanTTL})
+		records = append(records, etcdfile.Lease{ID: id, TTL: orphanTTL, Owner: leaseowner.Owner{Namespace: attached[id]}})
 	}
 	slices.SortFunc(records, func(a, b etcdfile.Lease) int { return bytes.Compare(a.Key(), b.Key()) })
 	return records
@@ -101,24 +124,33 @@ func (s *Snapshot) Hash() (uint32, error) { return etcdfile.Hash(s.buckets, s.so
 // collector turns the events of a cut into etcd's records. Events come in key order, each key's newest
 // version first.
 type collector struct {
-	sorted   *sorter
-	key      []byte             // of the last event
-	attached map[int64]struct{} // leases of keys that live at the cut's revision
-	last     ids.Revision       // greatest revision of a version
+	sorted     *sorter
+	scope      Scope
+	namespaces []string
+	keys       int64         // that live at the cut's revision
+	key        []byte        // of the last event
+	attached   tenant.Leases // leases of keys that live at the cut's revision
+	last       ids.Revision  // greatest revision of a version
 	// blank is a key that does not live at the cut's revision: as many zero bytes as it takes.
 	blank []byte
 }
 
 func (c *collector) add(ev *kvevent.Event) error {
 	if live := !ev.Tombstone && !bytes.Equal(c.key, ev.Key); live {
+		c.keys++
 		if ev.Lease != 0 {
-			c.attached[ev.Lease] = struct{}{}
+			c.attached.Attach(ev.Lease, ids.EtcdKey(ev.Key), c.namespaces)
 		}
 		if bytes.Equal(ids.EtcdKey(ev.Key), c.blank) {
 			c.blank = append(c.blank, 0) // the next longer one follows in key order, if it exists
 		}
 	}
 	c.key, c.last = ev.Key, max(c.last, ev.Rev)
+	if c.scope.Namespace {
+		stripped := *ev
+		stripped.Key = ids.UserKey(ids.EtcdKey(ev.Key)[len(c.scope.Prefix):])
+		ev = &stripped
+	}
 	return c.sorted.add(recordOf(ev))
 }
 
@@ -129,6 +161,9 @@ func (c *collector) finish(at ids.Revision) error {
 		return nil
 	}
 	kv := etcdfile.KeyValue{Key: c.blank}
+	if !c.scope.whole() {
+		kv.Key = nil // a tenant's watchers resume from before this revision, and no watch covers the empty key
+	}
 	return c.sorted.add(etcdfile.Revision{Main: at, Tombstone: true}, kv.Append)
 }
 

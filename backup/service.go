@@ -133,6 +133,7 @@ func (s *Service) enough(need, free int64) error {
 
 // Options say how a snapshot is made.
 type Options struct {
+	Scope Scope
 	// Resume is the id of a snapshot whose reader was cut off; 0: a new snapshot.
 	Resume uint64
 	// Keep keeps the snapshot for a while if its reader fails, so that it can be resumed.
@@ -140,14 +141,14 @@ type Options struct {
 	// Progress may be called often, with the bytes that were read of the cluster.
 	Progress func(read int64)
 	// AllowStale falls back to Config.Local, if there is one, when quorum is lost. Such a snapshot may lack
-	// acknowledged writes, and cannot be resumed.
+	// acknowledged writes, and cannot be resumed. It does not apply with a Scope.
 	AllowStale bool
 }
 
 // keptFor is how long a snapshot waits for its reader to come back.
 const keptFor = 10 * time.Minute
 
-// Snapshot makes a snapshot of the whole cluster and passes it to use. Snapshots are made one after the
+// Snapshot makes a snapshot of the cluster and passes it to use. Snapshots are made one after the
 // other. A snapshot contains everything that was acknowledged before its turn came.
 func (s *Service) Snapshot(ctx context.Context, o Options, use func(*Snapshot) error) error {
 	select {
@@ -160,7 +161,7 @@ func (s *Service) Snapshot(ctx context.Context, o Options, use func(*Snapshot) e
 	if k := s.kept; k != nil {
 		s.kept = nil
 		k.end()
-		if snap = k.snap; snap.ID != o.Resume {
+		if snap = k.snap; snap.ID != o.Resume || snap.scope != o.Scope {
 			s.drop(snap)
 			snap = nil
 		}
@@ -170,12 +171,12 @@ func (s *Service) Snapshot(ctx context.Context, o Options, use func(*Snapshot) e
 			return status.Errorf(codes.FailedPrecondition,
 				"pontoon: snapshot %x is no longer available: start a new one", o.Resume)
 		}
-		local := o.AllowStale && s.cfg.Local != nil
+		local := o.AllowStale && o.Scope.whole() && s.cfg.Local != nil
 		if local && !s.hasQuorum(ctx) {
 			return s.local(ctx, o.Progress, use)
 		}
 		var err error
-		if snap, err = s.make(ctx, o.Progress); local && NoQuorum(err) {
+		if snap, err = s.make(ctx, &o); local && NoQuorum(err) {
 			return s.local(ctx, o.Progress, use)
 		} else if err != nil {
 			return err
@@ -214,8 +215,8 @@ func (s *Service) drop(snap *Snapshot) {
 }
 
 // make reads the cluster into sorted runs. The caller holds the saving semaphore.
-func (s *Service) make(ctx context.Context, progress func(int64)) (*Snapshot, error) {
-	if s.cfg.Space != nil {
+func (s *Service) make(ctx context.Context, o *Options) (*Snapshot, error) {
+	if s.cfg.Space != nil && o.Scope.whole() { // a tenant's size is unknown here, but the sorter checks before each spill
 		free, data := s.cfg.Space()
 		if err := s.enough(data, free); err != nil {
 			return nil, err
@@ -225,10 +226,7 @@ func (s *Service) make(ctx context.Context, progress func(int64)) (*Snapshot, er
 	if err != nil {
 		return nil, err
 	}
-	if progress == nil {
-		progress = func(int64) {}
-	}
-	snap, err := s.read(ctx, sorted, progress)
+	snap, err := s.read(ctx, sorted, o)
 	if err != nil {
 		return nil, errors.Join(err, sorted.close())
 	}
@@ -236,14 +234,14 @@ func (s *Service) make(ctx context.Context, progress func(int64)) (*Snapshot, er
 }
 
 // read reads the cluster. Its history is held only while ranges are read.
-func (s *Service) read(ctx context.Context, sorted *sorter, progress func(int64)) (*Snapshot, error) {
+func (s *Service) read(ctx context.Context, sorted *sorter, o *Options) (*Snapshot, error) {
 	c, err := openCut(ctx, s.cfg.Cluster, s.cfg.Logger, "a snapshot")
 	if err != nil {
 		return nil, err
 	}
 	defer c.close()
 	begun := time.Now()
-	snap, err := s.save(ctx, c, sorted, progress)
+	snap, err := s.save(ctx, c, sorted, o)
 	s.metrics.did(phaseRead, begun, sorted.bytes)
 	return snap, heldTooShort(err)
 }

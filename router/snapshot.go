@@ -104,6 +104,9 @@ func (s *adminServer) SnapshotSave(
 	if r.Offset < 0 || r.BytesPerSecond < 0 || r.Offset > 0 && r.Resume == 0 {
 		return status.Error(codes.InvalidArgument, "pontoon: an offset is valid only when resuming a snapshot")
 	}
+	if r.Namespace && len(r.Prefix) == 0 {
+		return status.Error(codes.InvalidArgument, "pontoon: invalid namespace: expected a prefix")
+	}
 	ctx := stream.Context()
 	read := make(chan int64, 1)
 	waiting := repeat(ctx, progressEvery, func() error {
@@ -121,10 +124,11 @@ func (s *adminServer) SnapshotSave(
 		default:
 		}
 	}}
+	o.Scope = backup.Scope{Prefix: string(r.Prefix), Namespace: r.Namespace}
 	err := s.rt.backup.Snapshot(ctx, o, func(snap *backup.Snapshot) error {
 		waiting.stop()
 		err := stream.Send(&pontoonpb.SnapshotSaveResponse{
-			Id: snap.ID, Revision: int64(snap.Revision), Size: snap.Size,
+			Id: snap.ID, Revision: int64(snap.Revision), Size: snap.Size, Contents: snap.Contents,
 		})
 		if err != nil {
 			return err

@@ -173,10 +173,11 @@ func TestIncompleteBackupKeepsLeases(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		keys, a := newOutage()
 		keys.lost = nil
-		c := &leaseOutage{outage: keys, leases: []Lease{{0x01, 100}, {0x02, 100}, {0x11, 200}, {0x21, 300}}}
+		lease := func(id, ttl int64) Lease { return Lease{ID: id, TTL: ttl} }
+		c := &leaseOutage{outage: keys, leases: []Lease{lease(0x01, 100), lease(0x02, 100), lease(0x11, 200), lease(0x21, 300)}}
 		save(t, a, c.options())
-		c.leases = []Lease{{0x01, 100}, {0x03, 400}, {0x11, 200}, {0x12, 500}, {0x21, 300}, {0x22, 600}}
-		want := []Lease{{0x01, 100}, {0x03, 400}, {0x11, 200}, {0x21, 300}, {0x22, 600}}
+		c.leases = []Lease{lease(0x01, 100), lease(0x03, 400), lease(0x11, 200), lease(0x12, 500), lease(0x21, 300), lease(0x22, 600)}
+		want := []Lease{lease(0x01, 100), lease(0x03, 400), lease(0x11, 200), lease(0x21, 300), lease(0x22, 600)}
 		for _, step := range []struct {
 			lost []int64
 			gaps string

@@ -2,9 +2,13 @@ package archive
 
 import (
 	"context"
+	"maps"
 	"slices"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/backup/internal/tenant"
+	"github.com/pontoon-kv/pontoon/backup/restore"
+	"github.com/pontoon-kv/pontoon/internal/leaseowner"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"go.uber.org/zap"
 )
@@ -139,4 +143,42 @@ func (p *Point) eachAttachment(fn func(layer int, id int64, span ids.Span)) (ok 
 		}
 	}
 	return true
+}
+
+// addOrphans gives the leases that only keys name the namespace of those keys, so that their tenant can renew them. The
+// nodes that write the lease records may not read these keys otherwise, so all nodes read the pieces that have them.
+func (h *History) addOrphans(ctx context.Context) error {
+	p, namespaces := h.point, h.header.Auth.Namespaces()
+	if len(namespaces) == 0 {
+		return nil
+	}
+	listed, orphans := leaseSet(p.Leases), map[int64]bool{}
+	h.Attachments(func(id int64, _ ids.Span) { orphans[id] = !listed[id] })
+	attached := tenant.Leases{}
+	for _, l := range p.within(ids.UserSpace) {
+		s := &layerStream{a: h.a, ctx: ctx, to: p.Revision}
+		for _, part := range l {
+			wanted := false
+			if summary, ok := part.piece.summary(); ok {
+				summary.eachLease(func(id int64, _ attachment) { wanted = wanted || orphans[id] })
+			}
+			if wanted {
+				s.parts = append(s.parts, part)
+			}
+		}
+		ev, err := s.next()
+		for ; ev != nil; ev, err = s.next() {
+			if orphans[ev.Lease] {
+				attached.Attach(ev.Lease, ids.EtcdKey(ev.Key), namespaces)
+			}
+		}
+		if s.close(); err != nil {
+			return err
+		}
+	}
+	for _, id := range slices.Sorted(maps.Keys(attached)) {
+		owner := leaseowner.Owner{Namespace: attached[id]}
+		h.header.Leases = append(h.header.Leases, restore.Lease{ID: id, TTL: orphanTTL, Owner: owner})
+	}
+	return nil
 }

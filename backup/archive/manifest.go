@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/backup/archive/store"
+	"github.com/pontoon-kv/pontoon/internal/leaseowner"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
@@ -101,8 +102,9 @@ type Moment struct {
 
 // Lease is a lease with its granted time to live in seconds.
 type Lease struct {
-	ID  int64 `json:"id,string"` // as text, because many readers of JSON round large numbers
-	TTL int64 `json:"ttl"`
+	ID    int64            `json:"id,string"` // as text, because many readers of JSON round large numbers
+	TTL   int64            `json:"ttl"`
+	Owner leaseowner.Owner `json:"owner,omitzero"`
 }
 
 func (p *Piece) span() ids.Span { return ids.Span{Start: p.Start, End: p.End} }

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"math/rand/v2"
+	"slices"
 
 	"filippo.io/age"
 	"github.com/pontoon-kv/pontoon/backup/etcdfile"
@@ -15,6 +16,13 @@ import (
 
 // Users and roles have no revisions of the store, and no history. Each backup has them as they were when it
 // was finished, in an object beside its pieces.
+
+// namespacesMarker names an empty, and thus invalid, user in files that have namespaces. Release 0.4.0 would skip the users
+// with namespaces; this makes its import fail with the name instead. With a new manifest format, its `backup verify` would
+// mark intact backups as corrupt.
+const namespacesMarker = "namespaces (need Pontoon 0.5.0 or later)"
+
+func isMarker(r etcdfile.Record) bool { return len(r.Value) == 0 && string(r.Key) == namespacesMarker }
 
 // saveUsers writes the users and roles for a backup. If nothing has changed, it returns those of base, which
 // may be nil.
@@ -28,6 +36,9 @@ func (a *Archive) saveUsers(ctx context.Context, o *Options, m, base *Manifest) 
 	}
 	if base != nil && base.Users != nil && base.Users.describes(&auth) {
 		return base.Users, nil
+	}
+	if len(auth.Namespaced) > 0 {
+		auth.Users = append(slices.Clip(auth.Users), etcdfile.Record{Key: []byte(namespacesMarker)})
 	}
 	data, err := json.Marshal(auth)
 	if err != nil {
@@ -134,5 +145,6 @@ func (a *Archive) authOf(ctx context.Context, m *Manifest) (auth etcdfile.Auth, 
 	if err = a.readFile(ctx, u.file(), &auth); err == nil && !u.describes(&auth) {
 		err = &DamagedError{Object: u.Name, Cause: errors.New("its auth revision differs from the manifest")}
 	}
+	auth.Users = slices.DeleteFunc(auth.Users, isMarker)
 	return auth, err
 }

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"io"
 	"reflect"
+	"slices"
 	"testing"
 
 	"filippo.io/age"
@@ -124,5 +125,49 @@ func TestEncryptedUsers(t *testing.T) {
 	save(t, a, o)
 	if n := readable(); n != 1 { // the search finds what it looks for
 		t.Errorf("%d files without encryption show a hash", n)
+	}
+}
+
+// TestOrphansGetNamespaces restores a revision between two backups, with leases that neither of them lists.
+func TestOrphansGetNamespaces(t *testing.T) {
+	c := newLeasing(1)
+	c.put(0, 10, 0)
+	c.backUp(t, false)
+	inside, outside, both := c.grant(), c.grant(), c.grant()
+	for key, id := range map[int]int64{10: inside, 20: outside, 1: both, 11: both} {
+		c.put(key, 10, id)
+	}
+	at := c.at
+	for _, id := range slices.Clone(c.leases) {
+		c.revoke(id)
+	}
+	c.backUp(t, false)
+	auth := etcdfile.Auth{Enabled: true, Namespaced: []etcdfile.NamespacedUser{{Namespace: []byte("k00001")}}}
+	h, err := c.a.Restore(t.Context(), prepare(t, c.a, at, BumpDefault).point, BumpDefault, auth)
+	if err != nil {
+		t.Fatal(err)
+	}
+	records := ring{nodes: 3, replicas: 1}.restore(t, h, 0).records
+	for id, want := range map[int64]string{inside: "k00001", outside: "", both: ""} {
+		if r := records[id]; r == nil || string(r.GetOwner().GetNamespace()) != want {
+			t.Errorf("lease %x is %v, want namespace %q", id, r, want)
+		}
+	}
+}
+
+// TestNamespacesMarker checks that only a reader without namespaces, like 0.4.0, finds an invalid user.
+func TestNamespacesMarker(t *testing.T) {
+	w, a, o := quiet(t)
+	w.put("a", "1", 0)
+	want := usersAt(2)
+	want.Namespaced = []etcdfile.NamespacedUser{{User: want.Users[0], Namespace: []byte{0xff}}}
+	o.Auth = func(context.Context) (etcdfile.Auth, error) { return want, nil }
+	m := save(t, a, o)
+	var old struct{ Users []etcdfile.Record }
+	if err := a.readFile(t.Context(), m.Users.file(), &old); err != nil || !slices.ContainsFunc(old.Users, isMarker) {
+		t.Errorf("0.4.0 reads %q: %v", old.Users, err)
+	}
+	if got, err := a.authOf(t.Context(), m); err != nil || !reflect.DeepEqual(got, want) {
+		t.Errorf("got %+v, want %+v: %v", got, want, err)
 	}
 }

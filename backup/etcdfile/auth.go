@@ -13,6 +13,8 @@ type Auth struct {
 	// Users and Roles are authpb.User and authpb.Role, under their names. Users have the hashes of passwords.
 	Users []Record `json:"users,omitempty"`
 	Roles []Record `json:"roles,omitempty"`
+	// Namespaced are the users with a namespace. They are not in Users.
+	Namespaced []NamespacedUser `json:"namespaced,omitempty"`
 }
 
 // IsZero reports whether nothing was ever changed.
@@ -34,7 +36,7 @@ func (a *Auth) buckets() []Bucket {
 	if a.Enabled {
 		enabled[0] = 1
 	}
-	return []Bucket{
+	buckets := []Bucket{
 		{authBucket, []Record{
 			{[]byte(enabledKey), enabled},
 			{[]byte(authRevisionKey), binary.BigEndian.AppendUint64(nil, max(a.Revision, 1))},
@@ -42,6 +44,10 @@ func (a *Auth) buckets() []Bucket {
 		{usersBucket, a.Users},
 		{rolesBucket, a.Roles},
 	}
+	if len(a.Namespaced) > 0 {
+		buckets = append(buckets, Bucket{namespacesBucket, a.namespacedRecords()})
+	}
+	return buckets
 }
 
 // auth reads the users and roles.

@@ -66,6 +66,9 @@ func (f *File) Content() (*Content, error) {
 	if err == nil {
 		c.Auth, err = f.auth()
 	}
+	if err == nil {
+		err = f.readNamespaces(c)
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -162,8 +165,8 @@ func (f *File) Versions(fn func(r Revision, kv *KeyValue, record []byte) error) 
 		if !ok {
 			return damaged("invalid revision %x", key)
 		}
-		if len(value) == 0 && !r.Tombstone {
-			return nil // `etcdutl snapshot restore --bump-revision` raises the revision with an empty record
+		if len(value) == 0 {
+			return nil // `etcdutl snapshot restore --bump-revision` and a tenant's snapshot raise the revision with an empty record
 		}
 		if !kv.parse(value) || !r.Tombstone && (kv.Create <= 0 || kv.Create > r.Main || kv.Version <= 0) {
 			return damaged("failed to decode the key at revision %d", r.Main)
@@ -207,12 +210,16 @@ func (kv *KeyValue) parse(record []byte) bool {
 }
 
 func parseLease(record []byte) (l Lease, err error) {
-	ok := protoscan.Fields(record, func(field protowire.Number, n uint64, _ []byte) {
+	ok := protoscan.Fields(record, func(field protowire.Number, n uint64, b []byte) {
 		switch field {
 		case 1:
 			l.ID = int64(n)
 		case 2:
 			l.TTL = int64(n)
+		case fieldOwnerUser:
+			l.Owner.User = string(b)
+		case fieldOwnerNamespace:
+			l.Owner.Namespace = string(b)
 		}
 	})
 	if !ok || l.ID == 0 {

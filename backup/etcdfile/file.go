@@ -111,7 +111,7 @@ func build(p *pages, buckets []Bucket, versions func(*tree) error) (root uint64,
 	for _, c := range children {
 		value := make([]byte, 16)
 		binary.LittleEndian.PutUint64(value, c.root)
-		if err := t.add(bucketFlag, []byte(c.name), value, len(value)); err != nil {
+		if err := t.add(flagsOf(c.name), []byte(c.name), value, len(value)); err != nil {
 			return 0, err
 		}
 	}

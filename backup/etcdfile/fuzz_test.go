@@ -63,7 +63,7 @@ func smallDatabase(f *testing.F) []byte {
 	}
 	var size int64
 	err = db.Update(func(tx *bbolt.Tx) error {
-		for _, b := range append((&Meta{Floor: 2, Leases: []Lease{{1, 5}}}).Buckets(), keys) {
+		for _, b := range append((&Meta{Floor: 2, Leases: []Lease{{ID: 1, TTL: 5}}}).Buckets(), keys) {
 			bucket, err := tx.CreateBucket([]byte(b.Name))
 			for i := 0; i < len(b.Records) && err == nil; i++ {
 				err = bucket.Put(b.Records[i].Key, b.Records[i].Value)

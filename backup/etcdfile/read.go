@@ -57,7 +57,7 @@ func Open(in io.ReaderAt, size int64) (*File, error) {
 		return nil, damaged("the file is truncated: it has %d bytes, expected %d", size, need)
 	}
 	err := f.walk(bucket{root: f.root}, func(flags uint32, key, value []byte) error {
-		if flags != bucketFlag || len(value) < 16 {
+		if flags != bucketFlag && flags != flagsOf(string(key)) || len(value) < 16 {
 			return damaged("invalid record %q in the bucket list", key)
 		}
 		b := bucket{root: binary.LittleEndian.Uint64(value)}

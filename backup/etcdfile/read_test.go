@@ -12,6 +12,7 @@ import (
 	"reflect"
 	"testing"
 
+	"github.com/pontoon-kv/pontoon/internal/leaseowner"
 	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"go.etcd.io/bbolt"
@@ -203,5 +204,24 @@ func TestDamage(t *testing.T) {
 		if _, _, err := readAll(file); err == nil {
 			t.Errorf("%s: no error", name)
 		}
+	}
+}
+
+// TestNamespaces reads namespaces and lease owners back, unless an etcd has changed the users in between.
+func TestNamespaces(t *testing.T) {
+	m := Meta{
+		Auth:   Auth{Enabled: true, Revision: 9, Namespaced: []NamespacedUser{{Record{[]byte("a"), []byte("1")}, []byte("\xff/")}}},
+		Leases: []Lease{{ID: 7, TTL: 60, Owner: leaseowner.Owner{User: "a", Namespace: "\xff/"}}},
+	}
+	buckets := m.Buckets()
+	c, _, err := readAll(write(t, nil, buckets))
+	if err != nil || !reflect.DeepEqual(c.Auth, m.Auth) || !reflect.DeepEqual(c.Leases, m.Leases) {
+		t.Errorf("got %+v, want %+v: %v", c, m, err)
+	}
+	m.Auth.Revision++
+	buckets[0] = m.Buckets()[0]
+	c, _, err = readAll(write(t, nil, buckets))
+	if err != nil || c.Auth.Namespaced != nil || c.Leases[0].Owner.Namespace != "" {
+		t.Errorf("after a change in etcd: %+v: %v", c, err)
 	}
 }

@@ -3,6 +3,7 @@ package etcdfile
 import (
 	"encoding/binary"
 
+	"github.com/pontoon-kv/pontoon/internal/leaseowner"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"google.golang.org/protobuf/encoding/protowire"
 )
@@ -72,16 +73,24 @@ func appendInt(dst []byte, field protowire.Number, v int64) []byte {
 }
 
 // Lease is a lease as etcd stores it, with its time to live in seconds.
-type Lease struct{ ID, TTL int64 }
+type Lease struct {
+	ID, TTL int64
+	Owner   leaseowner.Owner
+}
+
+// Pontoon adds these fields to etcd's lease record. etcd ignores them.
+const (
+	fieldOwnerUser      = 1000
+	fieldOwnerNamespace = 1001
+)
 
 // Key returns the key of the lease in etcd's lease bucket.
 func (l Lease) Key() []byte { return binary.BigEndian.AppendUint64(nil, uint64(l.ID)) }
 
 func (l Lease) record() Record {
-	return Record{
-		Key:   l.Key(),
-		Value: appendInt(appendInt(nil, 1, l.ID), 2, l.TTL),
-	}
+	value := appendInt(appendInt(nil, 1, l.ID), 2, l.TTL)
+	value = appendBytes(value, fieldOwnerUser, []byte(l.Owner.User))
+	return Record{l.Key(), appendBytes(value, fieldOwnerNamespace, []byte(l.Owner.Namespace))}
 }
 
 // Meta is what a file says about itself.

@@ -10,6 +10,7 @@ import (
 	"slices"
 	"sort"
 
+	"github.com/pontoon-kv/pontoon/internal/leaseowner"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/proto/wire"
@@ -34,6 +35,7 @@ type leases struct {
 type lease struct {
 	id, ttl     int64
 	incarnation uint64
+	owner       leaseowner.Owner
 	here        bool       // the lease is in leases.used
 	spans       []ids.Span // in key order
 }
@@ -42,6 +44,9 @@ func newLeases(h *Header) *leases {
 	l := &leases{history: h.ID, orphanTTL: h.OrphanTTL, all: make(map[int64]*lease, len(h.Leases))}
 	for _, from := range h.Leases {
 		l.grant(from.ID, from.TTL)
+		if !h.Auth.IsZero() { // owners are dropped with the users
+			l.all[from.ID].owner = from.Owner
+		}
 	}
 	return l
 }
@@ -130,7 +135,7 @@ func (l *leases) endRange(load *storage.Load, span ids.Span, write bool) error {
 func (l *leases) write(load *storage.Load) error {
 	for _, id := range slices.Sorted(maps.Keys(l.all)) { // IDs sort as the keys of their records do
 		le := l.all[id]
-		record := marshal(&pontoonpb.LeaseRecord{Id: id, Incarnation: le.incarnation, Ttl: le.ttl})
+		record := marshal(&pontoonpb.LeaseRecord{Id: id, Incarnation: le.incarnation, Ttl: le.ttl, Owner: le.owner.Proto()})
 		if err := load.AddSystem(ids.LeaseKey(id), record); err != nil {
 			return err
 		}

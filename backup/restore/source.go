@@ -2,8 +2,10 @@ package restore
 
 import (
 	"context"
+	"fmt"
 
 	"github.com/pontoon-kv/pontoon/backup/etcdfile"
+	"github.com/pontoon-kv/pontoon/internal/leaseowner"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/storage"
 )
@@ -62,7 +64,18 @@ type Header struct {
 }
 
 // Lease is a lease with its time to live in seconds.
-type Lease struct{ ID, TTL int64 }
+type Lease struct {
+	ID, TTL int64
+	Owner   leaseowner.Owner `json:",omitzero"`
+}
+
+// String is hashed into Header.ID, on which nodes of different releases must agree. Without an owner, it is as in 0.4.0.
+func (l Lease) String() string {
+	if l.Owner == (leaseowner.Owner{}) {
+		return fmt.Sprintf("{%d %d}", l.ID, l.TTL)
+	}
+	return fmt.Sprintf("{%d %d %q %q}", l.ID, l.TTL, l.Owner.User, l.Owner.Namespace)
+}
 
 // Version is a version of a key. Key is etcd's, without the leading keyspace byte.
 type Version struct {

@@ -100,7 +100,7 @@ func (f *frontend) openArchiver() *archiver {
 	leasesIn := func(ctx context.Context, span ids.Span) (out []archive.Lease, err error) {
 		granted, err := f.leases.GrantsIn(ctx, span)
 		for _, l := range granted {
-			out = append(out, archive.Lease{ID: l.ID, TTL: l.TTL})
+			out = append(out, archive.Lease{ID: l.ID, TTL: l.TTL, Owner: l.Owner})
 		}
 		return out, err
 	}

@@ -39,7 +39,7 @@ func (f *frontend) backupConfig() backup.Config {
 		Leases: func(ctx context.Context) (out []etcdfile.Lease, err error) {
 			granted, err := f.leases.Grants(ctx)
 			for _, l := range granted {
-				out = append(out, etcdfile.Lease{ID: l.ID, TTL: l.TTL})
+				out = append(out, etcdfile.Lease{ID: l.ID, TTL: l.TTL, Owner: l.Owner})
 			}
 			return out, err
 		},

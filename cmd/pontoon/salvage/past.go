@@ -13,6 +13,7 @@ import (
 	"github.com/pontoon-kv/pontoon/backup/etcdfile"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/etcddir"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/recovery"
+	"github.com/pontoon-kv/pontoon/internal/leaseowner"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/storage"
@@ -132,7 +133,7 @@ func (c *copied) eachLease(span ids.Span, fn func(etcdfile.Lease)) error {
 		if id, start, ok := ids.ParseLeaseKey(key); ok && start == nil {
 			var record pontoonpb.LeaseRecord
 			if corrupt = proto.Unmarshal(value, &record); corrupt == nil {
-				fn(etcdfile.Lease{ID: id, TTL: record.Ttl})
+				fn(etcdfile.Lease{ID: id, TTL: record.Ttl, Owner: leaseowner.FromProto(record.Owner)})
 			}
 		}
 		return corrupt == nil

@@ -24,13 +24,12 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/spf13/cobra"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
-	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
 // restoreOptions are the flags of backup restore.
 type restoreOptions struct {
 	cli.ChangeOptions
-	prefix    string
+	scope     backup.Scope
 	output    string
 	at        string
 	revision  int64
@@ -43,28 +42,25 @@ func newBackupRestoreCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "restore LOCATION (--prefix PREFIX | --output FILE)",
 		Short: "Restore keys to a point in time, or export a backup as a snapshot file",
-		Long: `With --prefix, restore the keys with that prefix in the running cluster. The command shows the changes and
+		Long: `With only --prefix, restore the keys with that prefix in the running cluster. The command shows the changes and
 asks for confirmation. It skips keys that have a lease or that are modified during the restore. Keys that did not
 exist at the restore point are deleted only with --delete.
 
 With --output, write the entire store to a snapshot file, from which pontoon import or etcdutl can create a new
 cluster. Pass --bump-revision 1000000000 --mark-compacted to those commands, so that clients that have seen later
-revisions resynchronize.`,
+revisions resynchronize. Add --prefix or --namespace to write only one tenant's keys and leases, without users
+or roles.`,
 		Example: `  pontoon backup restore /mnt/backups --prefix /app/ --at 21:30 --dry-run
-  pontoon backup restore /mnt/backups --at "2026-12-18 21:30" --output all.db`,
+  pontoon backup restore /mnt/backups --at "2026-12-18 21:30" --output all.db
+  pontoon backup restore /mnt/backups --namespace /blue/ --output blue.db`,
 		Args: cli.OneArg(archiveArg),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if cmd.Flags().Changed("prefix") == (o.output != "") {
-				return &cli.UsageError{Err: errors.New("specify either --prefix (restore to the running cluster) or " +
-					"--output (write a snapshot file)")}
-			}
-			if o.deletions && o.output != "" {
-				return &cli.UsageError{Err: errors.New("--delete applies only to --prefix: remove it")}
+			if err := o.parseTarget(cmd); err != nil {
+				return err
 			}
 			if err := o.checkPointInTime(cmd); err != nil {
 				return err
 			}
-			o.prefix = cli.ParseKeyOrLiteral(cmd.ErrOrStderr(), o.prefix)
 			a, err := OpenArchive(args[0], o.identity)
 			if err != nil {
 				return err
@@ -80,7 +76,8 @@ revisions resynchronize.`,
 	o.Register(cmd, false)
 	o.KeysOnly = true
 	fs := cmd.Flags()
-	fs.StringVar(&o.prefix, "prefix", "", "restore keys with this prefix in the running cluster (empty: all keys)")
+	fs.StringVar(&o.scope.Prefix, "prefix", "", "restore only the keys with this prefix (empty: all keys, in the running cluster)")
+	fs.String("namespace", "", "with --output: like --prefix, but remove the prefix from the keys")
 	fs.StringVar(&o.output, "output", "", "write a snapshot file to this path instead of restoring to the cluster")
 	fs.StringVar(&o.at, "at", "",
 		"point in time to restore: 21:30, \"2026-12-18 21:30\", or 5m for five minutes ago (default: the latest backup)")
@@ -88,6 +85,26 @@ revisions resynchronize.`,
 	fs.StringVar(&o.identity, "identity", "", "path to the age identity file that decrypts the backups")
 	fs.BoolVar(&o.deletions, "delete", false, "delete keys that did not exist at the restore point")
 	return cmd
+}
+
+// parseTarget checks the flags that say which keys are restored, and where.
+func (o *restoreOptions) parseTarget(cmd *cobra.Command) (err error) {
+	switch {
+	case o.output != "" && o.deletions:
+		return &cli.UsageError{Err: errors.New("--delete applies only to --prefix without --output: remove it")}
+	case o.output != "":
+		o.scope, err = parseScope(cmd)
+		return err
+	case cmd.Flags().Changed("output"): // an unset shell variable must not turn an export into a restore
+		return &cli.UsageError{Err: errors.New(`invalid --output "": expected the snapshot file to write`)}
+	case cmd.Flags().Changed("namespace"):
+		return &cli.UsageError{Err: errors.New("--namespace requires --output: to restore a namespace in place, pass it as --prefix")}
+	case !cmd.Flags().Changed("prefix"):
+		return &cli.UsageError{Err: errors.New("specify either --prefix (restore to the running cluster) or " +
+			"--output (write a snapshot file)")}
+	}
+	o.scope.Prefix = cli.ParseKeyOrLiteral(cmd.ErrOrStderr(), o.scope.Prefix)
+	return nil
 }
 
 // checkPointInTime rejects values that would silently select the last backup, such as an unset shell variable.
@@ -118,10 +135,7 @@ func (o *restoreOptions) point(cmd *cobra.Command, a *archive.Archive, span ids.
 func (o *restoreOptions) putBack(
 	ctx context.Context, cmd *cobra.Command, a *archive.Archive, c *cli.Conn,
 ) error {
-	span := ids.UserSpace
-	if o.prefix != "" {
-		span = ids.UserSpan([]byte(o.prefix), []byte(clientv3.GetPrefixRangeEnd(o.prefix)))
-	}
+	span := o.scope.Span()
 	p, err := o.point(cmd, a, span)
 	if err != nil {
 		return err
@@ -242,7 +256,7 @@ func past(
 	return s, remove, err
 }
 
-// writeFile writes everything to a snapshot file.
+// writeFile writes a snapshot file.
 func (o *restoreOptions) writeFile(cmd *cobra.Command, a *archive.Archive) (err error) {
 	if _, err := os.Stat(o.output); err == nil {
 		return fmt.Errorf("%s already exists: choose another path", o.output)
@@ -250,7 +264,7 @@ func (o *restoreOptions) writeFile(cmd *cobra.Command, a *archive.Archive) (err 
 	if dir, err := os.Stat(filepath.Dir(o.output)); err != nil || !dir.IsDir() {
 		return fmt.Errorf("%s is not a directory: create it, or choose another path", filepath.Dir(o.output))
 	}
-	p, err := o.point(cmd, a, ids.UserSpace)
+	p, err := o.point(cmd, a, o.scope.Span())
 	if err != nil {
 		return err
 	}
@@ -265,12 +279,13 @@ func (o *restoreOptions) writeFile(cmd *cobra.Command, a *archive.Archive) (err 
 		return nil
 	}
 	bar := cli.Progress{Out: cmd.ErrOrStderr(), Redraws: term.IsTerminal(cmd.ErrOrStderr())}
-	opt := backup.Options{Progress: func(read int64) {
+	opt := backup.Options{Scope: o.scope, Progress: func(read int64) {
 		bar.Tell(cli.Stage{Text: "read " + humanize.Bytes(uint64(read))})
 	}}
 	var size int64
+	var contents *pontoonpb.SnapshotContents
 	err = s.Snapshot(cmd.Context(), opt, func(snap *backup.Snapshot) error {
-		size = snap.Size
+		size, contents = snap.Size, snap.Contents
 		return writeSnapshot(o.output, snap)
 	})
 	bar.End()
@@ -278,6 +293,7 @@ func (o *restoreOptions) writeFile(cmd *cobra.Command, a *archive.Archive) (err 
 		return err
 	}
 	fmt.Fprintf(cmd.OutOrStdout(), "%s: revision %d, %s\n", o.output, p.Revision, humanize.Bytes(uint64(size)))
+	printContents(cmd, o.scope, contents)
 	fmt.Fprintf(cmd.OutOrStdout(), "A snapshot file does not contain %s.\n", AllSettings)
 	return nil
 }

@@ -96,6 +96,7 @@ func (f *salvageFlags) run(cmd *cobra.Command, args []string) error {
 		}
 		w := cmd.OutOrStdout()
 		fmt.Fprintf(w, "\n%s: revision %d, %s\n", f.out, s.Revision, humanize.Bytes(uint64(s.Size)))
+		printContents(cmd, backup.Scope{}, s.Contents)
 		if survey.Rewound == nil {
 			printUsers(w, s, &survey.Placement)
 			return nil

@@ -45,13 +45,20 @@ func newSnapshotSaveCommand() *cobra.Command {
 		Short: "Save a consistent snapshot of all keys and their history",
 		Long: `Save a snapshot in the format of etcdctl snapshot save, which etcd and etcdutl can also read.
 
+With --prefix or --namespace, the file has only one tenant's keys and leases, and no users or roles. Restore it
+with etcdutl, or copy it into a running cluster with pontoon adopt start --from-snapshot.
+
 The download resumes automatically after a connection failure. If the command is interrupted, run it again with
 the same FILE within ten minutes to resume.`,
 		Example: `  pontoon snapshot save backup.db
-  pontoon snapshot save backup.db --rate 20MiB     # limit to 20 MiB/s`,
+  pontoon snapshot save backup.db --rate 20MiB     # limit to 20 MiB/s
+  pontoon snapshot save blue.db --namespace /blue/`,
 		Args: cli.OneArg("the snapshot file to write"),
-		RunE: func(cmd *cobra.Command, args []string) error {
+		RunE: func(cmd *cobra.Command, args []string) (err error) {
 			o.path = args[0]
+			if o.scope, err = parseScope(cmd); err != nil {
+				return err
+			}
 			if rate != "" {
 				n, err := cli.ParseSize(rate)
 				if err != nil {
@@ -65,11 +72,14 @@ the same FILE within ten minutes to resume.`,
 			}
 			size := humanize.Bytes(uint64(o.size))
 			fmt.Fprintf(cmd.OutOrStdout(), "%s: revision %d, %s\n", o.path, o.revision, size)
+			printContents(cmd, o.scope, o.contents)
 			return nil
 		},
 	}
 	o.admin.Register(cmd.Flags())
 	cli.AcceptYes(cmd)
+	cmd.Flags().String("prefix", "", "save only the keys with this prefix, and their leases")
+	cmd.Flags().String("namespace", "", "like --prefix, but remove the prefix from the keys")
 	cmd.Flags().StringVar(&rate, "rate", "", "maximum download rate per second, such as 20MiB (default: no limit)")
 	return cmd
 }
@@ -78,12 +88,14 @@ the same FILE within ten minutes to resume.`,
 type saveOptions struct {
 	admin    cli.ConnOptions
 	path     string
+	scope    backup.Scope
 	rate     int64
 	progress cli.Progress
 
 	id       uint64 // of the snapshot; 0: unknown
 	revision int64
 	size     int64
+	contents *pontoonpb.SnapshotContents
 	got      int64
 	// noQuorum says that a node has reported the loss of quorum. stale then accepts a node's own replicas.
 	noQuorum, stale bool
@@ -139,7 +151,7 @@ func (o *saveOptions) save(ctx context.Context) error {
 			if err := o.startAnew(); err != nil {
 				return err
 			}
-		case o.id == 0 && o.noQuorum && !o.stale:
+		case o.id == 0 && o.noQuorum && !o.stale && o.scope.Prefix == "":
 			fmt.Fprintln(o.progress.Out, "warning: quorum is lost; saving one node's replicas, which may lack the latest writes")
 			o.stale = true
 		case o.id == 0 || time.Since(heard) > cli.DeafFor:
@@ -161,6 +173,7 @@ type snapshotGoneError struct{ error }
 func (o *saveOptions) receive(ctx context.Context, a *cli.Conn) error {
 	stream, err := a.SnapshotSave(ctx, &pontoonpb.SnapshotSaveRequest{
 		Resume: o.id, Offset: o.got, BytesPerSecond: o.rate, AllowStale: o.stale,
+		Prefix: []byte(o.scope.Prefix), Namespace: o.scope.Namespace,
 	})
 	for err == nil {
 		var m *pontoonpb.SnapshotSaveResponse
@@ -182,8 +195,10 @@ func (o *saveOptions) receive(ctx context.Context, a *cli.Conn) error {
 
 func (o *saveOptions) take(m *pontoonpb.SnapshotSaveResponse) error {
 	switch {
+	case m.Id != 0 && m.Contents == nil && o.scope.Prefix != "":
+		return errors.New("this node would save all tenants, because it runs release 0.4.0 or older: pass an upgraded one in --endpoints")
 	case m.Id != 0:
-		o.revision, o.size = m.Revision, m.Size
+		o.revision, o.size, o.contents = m.Revision, m.Size, m.Contents
 		if o.id == m.Id {
 			return nil
 		}
@@ -269,5 +284,9 @@ func UsersText(a *etcdfile.Auth) string {
 	if len(a.Users)+len(a.Roles) == 0 {
 		return ""
 	}
-	return humanize.Count(len(a.Users), "user") + " and " + humanize.Count(len(a.Roles), "role")
+	users := humanize.Count(len(a.Users)+len(a.Namespaced), "user")
+	if n := len(a.Namespaces()); n > 0 {
+		users += ", " + humanize.Count(n, "namespace")
+	}
+	return users + " and " + humanize.Count(len(a.Roles), "role")
 }

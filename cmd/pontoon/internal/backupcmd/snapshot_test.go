@@ -127,3 +127,21 @@ func TestSnapshotSave(t *testing.T) {
 		t.Error(out)
 	}
 }
+
+// TestExportFailsClosed tries the ways in which one tenant's file could get all keys. The node ignores prefixes, like 0.4.0.
+func TestExportFailsClosed(t *testing.T) {
+	node, dir := (&snapshotNode{}).serve(t), t.TempDir()
+	for line, want := range map[string]string{
+		"snapshot save FILE --prefix=a":               "would save all tenants",
+		"snapshot save FILE --namespace=":             "invalid --namespace",
+		"snapshot save FILE --prefix=a --namespace=a": "mutually exclusive",
+		"backup restore b --output=FILE --prefix=":    "invalid --prefix",
+		"backup restore b --output= --prefix=a":       "invalid --output",
+		"backup restore b --namespace=a":              "requires --output",
+	} {
+		out := runLine(strings.Replace(line, "FILE", filepath.Join(dir, "a.db"), 1), node)
+		if files, _ := os.ReadDir(dir); !strings.Contains(out, want) || len(files) > 0 {
+			t.Errorf("%s wrote %v, and printed %q; want %q", line, files, out, want)
+		}
+	}
+}

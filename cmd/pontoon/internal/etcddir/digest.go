@@ -34,6 +34,10 @@ func (d *Digest) Add(v *restore.Version) {
 
 // Sum returns the digest of the versions together with their header.
 func (d *Digest) Sum(h *restore.Header) [32]byte {
-	return sha256.Sum256(fmt.Appendf(nil, "%d %d %d %d %t %d %x %x", d.versions.Sum64(), int64(h.Revision),
-		int64(h.Floor), h.Leases, h.Auth.Enabled, h.Auth.Revision, h.Auth.Users, h.Auth.Roles))
+	text := fmt.Appendf(nil, "%d %d %d %v %t %d %x %x", d.versions.Sum64(), int64(h.Revision),
+		int64(h.Floor), h.Leases, h.Auth.Enabled, h.Auth.Revision, h.Auth.Users, h.Auth.Roles)
+	for _, u := range h.Auth.Namespaced {
+		text = fmt.Appendf(text, " %x", u)
+	}
+	return sha256.Sum256(text)
 }

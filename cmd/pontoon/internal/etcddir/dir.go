@@ -251,10 +251,18 @@ func (d *Dir) load(ctx context.Context, db *etcdfile.File, progress func(done, t
 	}
 	d.header = restore.Header{Revision: s.revision, Floor: s.floor, Bytes: d.size}
 	for _, id := range slices.Sorted(maps.Keys(s.leases)) {
-		d.header.Leases = append(d.header.Leases, restore.Lease{ID: id, TTL: s.leases[id]})
+		d.header.Leases = append(d.header.Leases, s.leases[id])
 	}
 	if d.header.Auth, err = SaveUsers(s.users.copy); err != nil {
 		return err
+	}
+	// A directory from `etcdutl snapshot restore` can have Pontoon's namespaces. They are valid until etcd changes a user or role.
+	if d.header.Auth.Revision == d.Content.Auth.Revision {
+		d.header.Auth.Namespaced = d.Content.Auth.Namespaced
+	} else {
+		for i := range d.header.Leases {
+			d.header.Leases[i].Owner.Namespace = ""
+		}
 	}
 	d.header.ID = digest.Sum(&d.header)
 	return nil

@@ -32,7 +32,7 @@ type store struct {
 	release  string // the cluster version, which is that of the oldest member
 
 	keys            map[string]*restore.Version // live ones
-	leases          map[int64]int64             // TTLs
+	leases          map[int64]restore.Lease
 	alarms          map[alarm]bool
 	users           users
 	revision, floor ids.Revision
@@ -49,11 +49,11 @@ type alarm struct {
 func newStore(c *etcdfile.Content, db *etcdfile.File, entries []*raftpb.Entry) (s *store, err error) {
 	s = &store{
 		first: c.Applied + 1, release: c.Release, revision: revisionOf(c), floor: max(c.Finished, c.Scheduled),
-		keys: map[string]*restore.Version{}, leases: map[int64]int64{}, alarms: map[alarm]bool{},
+		keys: map[string]*restore.Version{}, leases: map[int64]restore.Lease{}, alarms: map[alarm]bool{},
 		touched: touched{keys: map[string]bool{}, leases: map[int64]bool{}},
 	}
 	for _, l := range c.Leases {
-		s.leases[l.ID] = l.TTL
+		s.leases[l.ID] = restore.Lease(l)
 	}
 	for _, e := range entries {
 		r, err := etcdwal.Request(e)
@@ -214,7 +214,7 @@ func (s *store) apply(r *pb.InternalRaftRequest) error {
 	case r.LeaseGrant != nil:
 		g := r.LeaseGrant
 		if _, exists := s.leases[g.ID]; !exists && g.ID != 0 && g.TTL <= leaseTTLMax {
-			s.leases[g.ID] = max(g.TTL, leaseTTLMin)
+			s.leases[g.ID] = restore.Lease{ID: g.ID, TTL: max(g.TTL, leaseTTLMin)}
 		}
 	case r.LeaseRevoke != nil:
 		s.delete(s.attached(r.LeaseRevoke.ID))

@@ -25,8 +25,14 @@ func ambiguous(what string) error { return fmt.Errorf("%s: %w", what, errAmbiguo
 func SaveUsers(c *auth.Copy) (out etcdfile.Auth, err error) {
 	out.Enabled, out.Revision = c.Enabled(), c.Revision()
 	for _, m := range c.Users() {
-		if out.Users, err = appendRecord(out.Users, m.GetName(), auth.UserToEtcd(m)); err != nil {
+		r, err := appendRecord(nil, m.GetName(), auth.UserToEtcd(m))
+		switch {
+		case err != nil:
 			return out, err
+		case len(m.GetNamespace()) > 0:
+			out.Namespaced = append(out.Namespaced, etcdfile.NamespacedUser{User: r[0], Namespace: m.GetNamespace()})
+		default:
+			out.Users = append(out.Users, r[0])
 		}
 	}
 	for _, m := range c.Roles() {
@@ -47,11 +53,20 @@ func LoadUsers(saved etcdfile.Auth) (*auth.State, error) {
 	if saved.IsZero() {
 		return nil, nil
 	}
+	namespaces := map[string][]byte{}
+	saved.Users = slices.Clip(saved.Users)
+	for _, u := range saved.Namespaced {
+		saved.Users, namespaces[string(u.User.Key)] = append(saved.Users, u.User), u.Namespace
+	}
 	users, roles, err := parseUsers(saved)
 	if err != nil {
 		return nil, err
 	}
-	return auth.FromEtcd(saved.Enabled, saved.Revision, users, roles)
+	state, err := auth.FromEtcd(saved.Enabled, saved.Revision, users, roles)
+	if err != nil {
+		return nil, err
+	}
+	return state, state.RestoreNamespaces(namespaces)
 }
 
 func parseUsers(saved etcdfile.Auth) (users []*authpb.User, roles []*authpb.Role, err error) {

@@ -102,7 +102,8 @@ func (t *Target) importStaged(ctx context.Context, staging string, from restore.
 	if err == nil {
 		h := from.Header()
 		t.Logger.Info("imported the data", zap.Int64("revision", int64(h.Revision)), zap.Int64("keys", r.Keys),
-			zap.Int64("leases", r.Leases), zap.Int("users", len(h.Auth.Users)), zap.Int("ranges", len(r.Cuts)+1))
+			zap.Int64("leases", r.Leases), zap.Int("users", len(h.Auth.Users)+len(h.Auth.Namespaced)),
+			zap.Int("ranges", len(r.Cuts)+1))
 	}
 	return err
 }

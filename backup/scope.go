@@ -1,0 +1,63 @@
+package backup
+
+import (
+	"strings"
+
+	"github.com/pontoon-kv/pontoon/backup/etcdfile"
+	"github.com/pontoon-kv/pontoon/backup/internal/tenant"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+// Scope limits a snapshot to one tenant's keys and leases. Such a file can be handed to the tenant: it has no users, roles,
+// members or lease owners. The zero value is the whole cluster.
+type Scope struct {
+	Prefix string
+	// Namespace removes the prefix from the keys.
+	Namespace bool
+}
+
+func (s Scope) whole() bool { return s.Prefix == "" }
+
+// Span returns the keys in the scope.
+func (s Scope) Span() ids.Span {
+	if s.whole() {
+		return ids.UserSpace
+	}
+	start, end := ids.UserKey([]byte(s.Prefix)), ids.UserKey([]byte(s.Prefix))
+	for end[len(end)-1] == 0xff { // at the latest, this stops at the keyspace byte
+		end = end[:len(end)-1]
+	}
+	end[len(end)-1]++
+	if s.Namespace {
+		start = ids.Next(start) // the prefix itself would become the empty key, which etcd does not allow
+	}
+	return ids.Span{Start: start, End: end}
+}
+
+// overlapping counts the namespaces that share keys with the scope. A mistyped namespace, such as one without its last
+// slash, is an error: the file would have wrong keys, and perhaps those of other tenants.
+func (s Scope) overlapping(namespaces []string) (n int64, err error) {
+	for _, namespace := range namespaces {
+		if !strings.HasPrefix(namespace, s.Prefix) && !strings.HasPrefix(s.Prefix, namespace) {
+			continue
+		}
+		if s.Namespace && namespace != s.Prefix {
+			return 0, status.Errorf(codes.InvalidArgument,
+				"pontoon: invalid namespace %q: it overlaps namespace %q; see `pontoon namespace list`", s.Prefix, namespace)
+		}
+		n++
+	}
+	return n, nil
+}
+
+// leases returns the leases that have keys in the scope, or that belong to a namespace within it.
+func (s Scope) leases(all []etcdfile.Lease, attached tenant.Leases) (out []etcdfile.Lease) {
+	for _, l := range all {
+		if _, ok := attached[l.ID]; ok || strings.HasPrefix(l.Owner.Namespace, s.Prefix) {
+			out = append(out, etcdfile.Lease{ID: l.ID, TTL: l.TTL})
+		}
+	}
+	return out
+}

@@ -1,0 +1,46 @@
+package backupcmd
+
+import (
+	"errors"
+	"fmt"
+
+	"github.com/pontoon-kv/pontoon/backup"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
+	"github.com/pontoon-kv/pontoon/internal/text/humanize"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/spf13/cobra"
+)
+
+// parseScope reads --prefix and --namespace for a snapshot file. An empty value is rejected, or an unset shell variable
+// would put all tenants into one tenant's file.
+func parseScope(cmd *cobra.Command) (s backup.Scope, err error) {
+	for _, name := range []string{"prefix", "namespace"} {
+		switch f := cmd.Flags().Lookup(name); {
+		case !f.Changed:
+		case s.Prefix != "":
+			return s, &cli.UsageError{Err: errors.New("--prefix and --namespace are mutually exclusive")}
+		case f.Value.String() == "":
+			return s, &cli.UsageError{Err: fmt.Errorf(`invalid --%s "": expected a key prefix; omit the flag to save all keys`, name)}
+		default:
+			s = backup.Scope{Prefix: cli.ParseKeyOrLiteral(cmd.ErrOrStderr(), f.Value.String()), Namespace: name == "namespace"}
+		}
+	}
+	return s, nil
+}
+
+// printContents says what a restore of a snapshot file would lack. c is nil if a node of release 0.4.0 made the file.
+func printContents(cmd *cobra.Command, s backup.Scope, c *pontoonpb.SnapshotContents) {
+	if s.Prefix != "" {
+		fmt.Fprintf(cmd.OutOrStdout(), "%s and %s. The file has no users or roles, so authentication is off after a restore.\n",
+			humanize.Count(int(c.GetKeys()), "key"), humanize.Count(int(c.GetLeases()), "lease"))
+	}
+	switch namespaces := humanize.Count(int(c.GetNamespaces()), "namespace"); {
+	case c.GetNamespaces() == 0 || s.Namespace:
+	case s.Prefix == "":
+		fmt.Fprintf(cmd.ErrOrStderr(), "note: the file has %s, which etcd would drop, users included; "+
+			"to move a tenant to etcd, use pontoon snapshot save --namespace\n", namespaces)
+	default:
+		fmt.Fprintf(cmd.ErrOrStderr(), "warning: the file drops %s, and has the full keys; "+
+			"to save the keys as a tenant sees them, use --namespace\n", namespaces)
+	}
+}
