@@ -13,8 +13,8 @@ import (
 )
 
 const (
-	// BumpDefault is how far ahead of the restored revision a new cluster begins. The old cluster may have
-	// been at later revisions than its last backup, and clients remember them.
+	// BumpDefault is a bump that covers the writes since a backup, whose revisions clients remember. pontoon import
+	// adds 10¹² instead, which also covers the jump of pontoon adopt.
 	BumpDefault = 1_000_000_000
 	// orphanTTL is the time to live in seconds of a lease that a key names and that no backup has. Without a
 	// record, nothing would ever delete the key.

@@ -47,7 +47,7 @@ asks for confirmation. It skips keys that have a lease or that are modified duri
 exist at the restore point are deleted only with --delete.
 
 With --output, write the entire store to a snapshot file, from which pontoon import or etcdutl can create a new
-cluster. Pass --bump-revision 1000000000 --mark-compacted to those commands, so that clients that have seen later
+cluster. Pass --bump-revision 1000000000000 --mark-compacted to those commands, so that clients that have seen later
 revisions resynchronize. Add --prefix or --namespace to write only one tenant's keys and leases, without users
 or roles.`,
 		Example: `  pontoon backup restore /mnt/backups --prefix /app/ --at 21:30 --dry-run

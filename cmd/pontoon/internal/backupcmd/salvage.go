@@ -41,7 +41,7 @@ Directories from different moments, such as volume snapshots of running nodes, a
 as they were at the newest revision up to which all ranges are complete. A small difference can go unnoticed, so
 pass --rewind for such directories.`,
 		Example: `  pontoon salvage /var/lib/pontoon --out rest.db
-  pontoon import rest.db --bump-revision 1000000000 --mark-compacted …`,
+  pontoon import rest.db --bump-revision 1000000000000 --mark-compacted …`,
 		Args: func(_ *cobra.Command, args []string) error {
 			if len(args) == 0 {
 				return &cli.UsageError{Err: errors.New("expected the data directories of the surviving nodes")}

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/revision/jump"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -22,7 +23,7 @@ const (
 	skip         = 1 << 20 // terms, generations, epochs, range ids, versions of settings
 	replicaSkip  = 1 << 10
 	indexSkip    = 1 << 32
-	RevisionSkip = 1_000_000_000
+	RevisionSkip = jump.Restore
 )
 
 // Rebuilds returns how many recoveries have rebuilt a range.

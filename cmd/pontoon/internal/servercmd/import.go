@@ -109,7 +109,7 @@ Run this command for every member, with the same file and --initial-cluster. The
 directory, so the server ignores its own --initial-cluster flags.`,
 		Example: `  pontoon snapshot restore backup.db --name n1 --data-dir /var/lib/pontoon \
     --initial-cluster n1=http://n1:2380,n2=http://n2:2380,n3=http://n3:2380 \
-    --bump-revision 1000000000 --mark-compacted`,
+    --bump-revision 1000000000000 --mark-compacted`,
 		Args: cli.OneArg("the snapshot file"),
 		RunE: func(cmd *cobra.Command, args []string) error { return o.importOffline(cmd, args[0], pastOptions{}) },
 	}
