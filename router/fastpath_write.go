@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
 	"github.com/pontoon-kv/pontoon/router/grpcserver"
@@ -98,7 +99,7 @@ func (f fastPathWrites) prepare(w *fastPathWrite, call grpcserver.Waiting, req p
 		}
 	}()
 	rt := f.in.rt
-	if !f.fastPathMethod.prepare(&w.fastPathCall, call, req) {
+	if gate.FromAdopter(req) || !f.fastPathMethod.prepare(&w.fastPathCall, call, req) {
 		return false
 	}
 	var err error
@@ -153,6 +154,10 @@ func (w *fastPathWrite) done(resp proto.Message, err error) {
 func (w *fastPathWrite) written(resp proto.Message) {
 	rt := w.in.rt
 	w.first.Succeeded(resp)
+	if err := rt.adoptions.Acknowledge(w.mutation.Op); err != nil {
+		w.call.Run(func() { w.end(nil, err) })
+		return
+	}
 	rt.fill(headerOf(resp))
 	w.succeed(resp, &rt.pace.writes)
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
@@ -40,9 +41,21 @@ func (s *kvServer) DeleteRange(ctx context.Context, r *pb.DeleteRangeRequest) (*
 
 // Txn implements etcdserverpb.KVServer.
 func (s *kvServer) Txn(ctx context.Context, r *pb.TxnRequest) (*pb.TxnResponse, error) {
-	if err := checkTxn(ctx, r, s.rt.cfg.Limits); err != nil {
+	limits, adopter := s.rt.cfg.Limits, gate.FromAdopter(r)
+	if adopter {
+		limits.MaxRequestBytes += gate.RecordBytesMax
+	}
+	if err := checkTxn(ctx, r, limits); err != nil {
 		return nil, err
 	}
+	if adopter {
+		return gate.Commit(ctx, r, s.txn)
+	}
+	return s.txn(ctx, r)
+}
+
+// txn serves a request that has passed the checks.
+func (s *kvServer) txn(ctx context.Context, r *pb.TxnRequest) (*pb.TxnResponse, error) {
 	m := rangeclient.TxnMutation(r)
 	return as[*pb.TxnResponse](s.rt.write(ctx, &m, proto.Size(r)))
 }
@@ -58,6 +71,9 @@ func as[T proto.Message](resp proto.Message, err error) (out T, _ error) {
 // write serves a write of the given size that has passed the checks.
 func (rt *Router) write(ctx context.Context, m *rangeclient.Mutation, size int) (proto.Message, error) {
 	resp, err := rt.mutate(ctx, m, size)
+	if err == nil {
+		err = rt.adoptions.Acknowledge(m.Op)
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -101,7 +117,7 @@ func (rt *Router) mutate(ctx context.Context, m *rangeclient.Mutation, size int)
 	return rt.client.Write(ctx, m)
 }
 
-// checkOpen rejects a write to a prefix that is being adopted.
+// checkOpen rejects a write to a prefix that is being adopted, or has moved away.
 func (rt *Router) checkOpen(ctx context.Context, op proto.Message) error {
 	if rt.adoptions.AdmitNow(op) {
 		return nil

@@ -272,6 +272,23 @@ tests:
               summary: certificate expires soon
               description: 'server.crt on n1 expires in 6d 22h 21m 0s.'
               runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/operate/troubleshooting.md#connections
+  - name: PontoonAdoptionBehind
+    interval: 1m
+    input_series:
+      - series: 'pontoon_adoption_behind{job="pontoon-etcd", instance="n1", adoption="blue"}'
+        values: 0x3 1x9
+      - series: 'pontoon_adoption_behind{job="pontoon-etcd", instance="n1", adoption="green"}'
+        values: 0x13
+    alert_rule_test:
+      - {alertname: PontoonAdoptionBehind, eval_time: 7m}
+      - alertname: PontoonAdoptionBehind
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {job: pontoon-etcd, adoption: blue, severity: warning}
+            exp_annotations:
+              summary: an adoption does not follow its source
+              description: Run pontoon adopt status blue on pontoon-etcd for details.
+              runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/deploy/adopting-etcd.md#standbys
   - name: PontoonBackupFailing
     interval: 5m
     input_series:

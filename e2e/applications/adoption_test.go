@@ -236,7 +236,7 @@ func TestAdoptUnderFaults(t *testing.T) {
 				time.Sleep(rand.N(2 * time.Second))
 				s.restart(victim)
 			}
-			if s.awaitIdentical(name, adopter); release == "pontoon" {
+			if s.awaitIdentical(name, adopter); release == "3.5" {
 				stop()
 				s.cut(name, "--writers-stopped")
 			} else {
@@ -316,11 +316,12 @@ func TestAdoptAfterFailures(t *testing.T) {
 			src.churn(t.Context(), i)
 		}
 		s.awaitIdentical(name, s.adopt(name, src, "--as="+name))
-		unstoppable := s.another(name+"-other", "pontoon", 1)
+		unstoppable := s.another(name+"-other", "pontoon", 3)
 		unstoppable.start()
 		s.awaitIdentical("z"+name, s.adopt("z"+name, unstoppable, "--as=z"+name))
+		must(t, unstoppable.Nodes[2].Kill()) // it cannot confirm a fence
 		_, err := s.admin(t.Context(), "adopt", "cut", name, "z"+name, "--stop-source", "--keep-history=0", "--yes")
-		if err == nil || !strings.Contains(err.Error(), "nothing was cut: failed to raise the alarm") {
+		if err == nil || !strings.Contains(err.Error(), "nothing was cut: failed to stop the source") {
 			t.Fatalf("the cut returns %v", err)
 		}
 		src.fill("/reopened/", 300)

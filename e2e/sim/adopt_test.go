@@ -5,10 +5,12 @@ import (
 	"encoding/json"
 	"fmt"
 	"math/rand/v2"
+	"strings"
 	"sync"
 	"testing"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/adopt"
 	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -42,6 +44,7 @@ func (r *swarmRun) adopt() {
 		}
 	})
 	r.revokeHeldLeases(id + 1)
+	r.fenceAndCreate()
 	r.atEnd = append(r.atEnd, func() {
 		r.expect(servedWithin, "the prefix is closed", func(ctx context.Context) error {
 			for _, id := range []int64{id, id + 1} {
@@ -183,5 +186,61 @@ func TestReleaseHeldLeases(t *testing.T) {
 		expect(3, gate.HeldTTLMin+1)
 		set(gate.ReleaseSetting, revocationOf(3, gate.HeldTTLMin+1))
 		expect(3, 0)
+	})
+}
+
+func TestFenceOfMovedPrefix(t *testing.T) {
+	adopting(t, func(c *Cluster, at func(int) endpoint, set func(string, []byte)) {
+		ctx, put := c.t.Context(), &pb.PutRequest{Key: []byte("moved/1/")}
+		time.Sleep(3 * time.Second)
+		if wrong, err := fenceUnderWriters(ctx, at(4), []endpoint{at(1), at(2), at(3), at(4)}, 1); wrong != "" || err != nil {
+			c.t.Fatal(wrong, err)
+		}
+		c.must(wantClosed(at(1).kv().Put(ctx, put)))
+		set(gate.FenceSetting+"1", nil)
+		c.must(errorOf(at(1).kv().Put(ctx, put)))
+		c.PowerOff(4)
+		time.Sleep(10 * time.Second)
+		if _, err := at(1).admin().SettingPut(ctx, fenceOf("2", "moved/")); !strings.Contains(fmt.Sprint(err), "has not confirmed") {
+			c.t.Errorf("a fence without a node returns %v", err)
+		}
+	})
+}
+
+func TestAdopterTransactions(t *testing.T) {
+	adopting(t, func(c *Cluster, at func(int) endpoint, set func(string, []byte)) {
+		set(gate.ClosedSetting+"a", closedPrefix("adopted/"))
+		time.Sleep(3 * time.Second)
+		for i := 1; i <= 4; i++ {
+			c.SlowDisk(i, 10*time.Millisecond)
+		}
+		var took [3]time.Duration
+		for round, keys := range []int{1, 1, 60} { // the first fills the caches
+			began := time.Now()
+			if wrong, err := createInSeries(c.t.Context(), at(4), round, keys); wrong != "" || err != nil {
+				c.t.Fatal(wrong, err)
+			}
+			took[round] = time.Since(began)
+		}
+		if c.t.Log("the series take", took); took[2] > 10*took[1] {
+			c.t.Error("the steps of a series are not pipelined")
+		}
+		largest := []*pb.RequestOp{adopterPut(gate.StatePrefix+"test", make([]byte, 30<<10)), adopterPut("adopted/large", make([]byte, 3<<19))}
+		c.must(errorOf(at(4).kv().Txn(c.t.Context(), &pb.TxnRequest{Success: largest})))
+	})
+}
+
+func TestStandbyBehindIsProblem(t *testing.T) {
+	adopting(t, func(c *Cluster, at func(int) endpoint, set func(string, []byte)) {
+		rec, _ := json.Marshal(adopt.Record{Spec: adopt.Spec{Name: "a"}, Phase: adopt.Following, CaughtUp: time.Now(), Updated: time.Now()})
+		c.must(errorOf(at(4).kv().Put(c.t.Context(), &pb.PutRequest{Key: []byte(adopt.RecordPrefix + "a"), Value: rec})))
+		set(gate.ClosedSetting+"a", closedPrefix("a/"))
+		for _, want := range []bool{false, true} {
+			time.Sleep(35 * time.Second)
+			o, err := at(4).admin().Overview(c.t.Context(), &pontoonpb.OverviewRequest{})
+			if c.must(err); strings.Contains(fmt.Sprint(o.Problems), "adoption-behind") != want {
+				c.t.Errorf("the problems are %v, expected the adoption: %v", o.Problems, want)
+			}
+		}
 	})
 }

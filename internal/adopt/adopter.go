@@ -16,15 +16,13 @@ import (
 const (
 	// followInterval is the pause between steps once all keys are compared.
 	followInterval = 100 * time.Millisecond
-	// leaseSyncInterval is long, because each time costs the source one request per lease.
+	// leaseSyncInterval is long, because each time costs the source a request per lease, or a list of all.
 	leaseSyncInterval = time.Minute
 )
 
 // Adopter runs the adoptions of one destination. All its functions must be set, and its connections must time out calls.
 type Adopter struct {
 	Destination grpc.ClientConnInterface
-	// PutSetting changes a setting of the destination.
-	PutSetting func(ctx context.Context, name string, value []byte) error
 	// Dial connects to a source. It is called repeatedly, and its owner closes the connections.
 	Dial func(ctx context.Context, spec *Spec) (grpc.ClientConnInterface, error)
 	// Rate limits the scans of the source, in bytes per second. 0 is no limit.
@@ -40,11 +38,22 @@ func (a *Adopter) destination(prefix string) *store {
 func (a *Adopter) source(ctx context.Context, spec *Spec) (*store, error) {
 	conn, err := a.Dial(ctx, spec)
 	src := newStore(conn, "source of "+spec.Name, spec.Prefix)
+	if spec.From.Snapshot == "" {
+		src.paging = sampled
+	}
 	return src, src.conn.blame(err)
 }
 
-func (a *Adopter) set(ctx context.Context, name string, value []byte) error {
-	return a.destination("").conn.blame(persist(ctx, func() error { return a.PutSetting(ctx, name, value) }))
+// pacedScan scans a source within the rate.
+func (a *Adopter) pacedScan(ctx context.Context, src *store, spans []gate.Span, visit func(*page) error) error {
+	began, read := time.Now(), int64(0)
+	return src.scan(ctx, spans, func(p *page) error {
+		if err := visit(p); err != nil {
+			return err
+		}
+		read += p.bytes + p.wasted
+		return a.pace(ctx, began, read)
+	})
 }
 
 // pace waits until the bytes that were read since a time are within the rate.
@@ -57,9 +66,9 @@ func (a *Adopter) pace(ctx context.Context, since time.Time, bytes int64) error 
 
 // List returns all adoptions, by name.
 func (a *Adopter) List(ctx context.Context) (all []Record, err error) {
-	err = a.destination(recordPrefix).scan(ctx, []gate.Span{{}}, func(p *page) error {
+	err = a.destination(RecordPrefix).scan(ctx, []gate.Span{{}}, func(p *page) error {
 		for _, kv := range p.kvs {
-			rec, err := decodeRecord(kv)
+			rec, err := DecodeRecord(kv)
 			if err != nil {
 				return err
 			}
@@ -72,11 +81,18 @@ func (a *Adopter) List(ctx context.Context) (all []Record, err error) {
 
 // Get returns one adoption, or ErrNotFound.
 func (a *Adopter) Get(ctx context.Context, name string) (Record, error) {
-	kvs, err := a.destination(recordPrefix).get(ctx, []string{name}, 0)
+	rec, _, err := a.lookup(ctx, name)
+	return rec, err
+}
+
+// lookup is Get, and also returns the revision of the last sign of life of a session.
+func (a *Adopter) lookup(ctx context.Context, name string) (rec Record, alive int64, _ error) {
+	kvs, err := a.destination("").get(ctx, []string{RecordPrefix + name, alivePrefix + name}, 0)
 	if err != nil || kvs[0] == nil {
-		return Record{}, cmp.Or(err, notFound(name))
+		return rec, 0, cmp.Or(err, notFound(name))
 	}
-	return decodeRecord(kvs[0])
+	rec, err = DecodeRecord(kvs[0])
+	return rec, max(kvs[0].ModRevision, kvs[1].GetModRevision()), err
 }
 
 // Follow copies, compares and follows the source until the adoption is cut, or a snapshot until it is compared. It
@@ -88,11 +104,16 @@ func (a *Adopter) Follow(ctx context.Context, name string) error {
 		if err == nil {
 			owner, err = s.rec.Owner, s.follow(ctx)
 			s.close()
+			s.storeError(ctx, err)
 		}
 		if ctx.Err() != nil || !transient(err) && !errors.Is(err, errSuperseded) {
 			return err
 		}
-		a.Notice(fmt.Sprintf("%s: waiting: %v", name, err))
+		if errors.Is(err, errSuperseded) {
+			a.Notice(name + ": standing by while a cut or another command runs")
+		} else {
+			a.Notice(fmt.Sprintf("%s: retrying: %v", name, err))
+		}
 		switch done, err := a.standBy(ctx, name, owner); {
 		case errors.Is(err, ErrNotFound) && s != nil:
 			return errors.Join(fmt.Errorf("the adoption %s was aborted", name), s.retract(ctx))
@@ -108,7 +129,7 @@ func (a *Adopter) Follow(ctx context.Context, name string) error {
 // prefix, and holding leases. Those are left to expire, because a client may have begun to use one.
 func (s *session) retract(ctx context.Context) error {
 	if s.closing {
-		if err := s.adopter.set(ctx, gate.ClosedSetting+s.rec.Name, nil); err != nil {
+		if err := s.dst.set(ctx, gate.ClosedSetting+s.rec.Name, nil); err != nil {
 			return err
 		}
 	}
@@ -116,6 +137,7 @@ func (s *session) retract(ctx context.Context) error {
 }
 
 func (s *session) follow(ctx context.Context) error {
+	defer s.keepAlive(ctx)()
 	if s.rec.Phase.IsCut() {
 		return s.open(ctx)
 	}
@@ -153,10 +175,13 @@ func (s *session) resume(ctx context.Context) error {
 	if err := s.finishRevoking(ctx); err != nil {
 		return err
 	}
-	if s.rec.Alarm = 0; s.rec.Phase == Preparing {
+	if s.rec.Alarm, s.rec.Fenced = 0, false; s.rec.Phase == Preparing {
 		return s.prepare(ctx)
 	}
-	if s.rec.Phase == Following && time.Since(s.rec.CaughtUp).Abs() > patience {
+	if err := s.rec.checkHistory(); err != nil {
+		return err
+	}
+	if s.rec.Phase != Copying {
 		s.beginComparison() // either side may have been restored meanwhile, which causes no events
 	}
 	return s.keepClosed(ctx)
@@ -166,12 +191,12 @@ func (s *session) resume(ctx context.Context) error {
 func (a *Adopter) standBy(ctx context.Context, name string, owner int64) (done bool, err error) {
 	var seen int64
 	for active := time.Now(); clock.Sleep(ctx, heartbeat); {
-		switch rec, err := a.Get(ctx, name); {
+		switch rec, alive, err := a.lookup(ctx, name); {
 		case transient(err):
 		case err != nil || rec.Phase == Done:
 			return true, err
-		case rec.Previous != seen:
-			seen, active = rec.Previous, time.Now()
+		case alive != seen:
+			seen, active = alive, time.Now()
 		case rec.Yielded || rec.Owner == owner || time.Since(active) > patience:
 			return false, nil
 		}
@@ -179,24 +204,45 @@ func (a *Adopter) standBy(ctx context.Context, name string, owner int64) (done b
 	return true, ctx.Err()
 }
 
-// Abort deletes the copy with its leases, and reopens the prefix. It fails once the adoption is cut.
+// CheckAbort returns an error if clients may be using the prefix.
+func (a *Adopter) CheckAbort(ctx context.Context, r *Record) error {
+	_, err := a.checkAbort(ctx, r)
+	return err
+}
+
+func (a *Adopter) checkAbort(ctx context.Context, r *Record) (exposed bool, err error) {
+	if r.Phase.IsCut() {
+		return false, fmt.Errorf("the adoption %s is already cut, so its keys may be in use: pontoon adopt forget removes its record", r.Name)
+	}
+	if exposed, err = a.exposed(ctx, r); exposed && r.Phase != Aborting {
+		err = r.errExposed()
+	}
+	return exposed, err
+}
+
+// Abort deletes the copy with its leases, and reopens the prefix. It deletes nothing from a prefix that is open.
 func (a *Adopter) Abort(ctx context.Context, name string) error {
 	s, err := a.takeOver(ctx, name)
 	if err != nil {
 		return err
 	}
-	if err := s.rec.CheckAbort(); err != nil {
+	defer s.keepAlive(ctx)()
+	exposed, err := a.checkAbort(ctx, &s.rec)
+	if err != nil {
 		return err
 	}
 	if err := s.reopenSource(ctx); err != nil {
-		a.Notice(fmt.Sprintf("%s: the source may still reject writes; run etcdctl alarm disarm there: %v", name, err))
+		a.Notice(fmt.Sprintf("%s: the source may still reject writes; run %s there: %v", name, s.rec.ReopenCommand(), err))
 	}
 	s.rec.Phase, s.rec.Compared, s.rec.Whole = Aborting, Point{}, Point{}
-	if !s.rec.Raised.IsZero() {
-		err := s.dst.scan(ctx, s.spans, func(p *page) error { return s.commit(ctx, deleteOp(s.dst.bounds(p.Span))) })
-		if err != nil {
-			return err
-		}
+	if exposed { // an interrupted abort cannot be cut instead
+		a.Notice(name + ": keeping the keys, because their prefix accepts writes")
+		err = s.releaseLeases(ctx, s.leases.ids())
+	} else if !s.rec.Raised.IsZero() {
+		err = s.dst.with(namesOnly).scan(ctx, s.spans, func(p *page) error { return s.commit(ctx, deleteOp(s.dst.bounds(p.Span))) })
+	}
+	if err != nil {
+		return err
 	}
 	s.rec.Raised = time.Time{} // once the prefix is open, a repeated abort must not delete the keys of others
 	if err := s.commit(ctx); err != nil {
@@ -222,13 +268,15 @@ func (a *Adopter) Forget(ctx context.Context, name string) error {
 
 func (s *session) remove(ctx context.Context) error {
 	name := s.rec.Name
-	if err := s.adopter.set(ctx, gate.ClosedSetting+name, nil); err != nil {
+	if err := s.dst.set(ctx, gate.ClosedSetting+name, nil); err != nil {
 		return err
 	}
 	resp, err := s.dst.Txn(ctx, &pb.TxnRequest{
 		Compare: s.guards(),
-		Success: []*pb.RequestOp{deleteOp([]byte(recordPrefix+name), nil), deleteOp([]byte(ownerPrefix+name), nil)},
-		Failure: []*pb.RequestOp{getOp(recordPrefix+name, 0)},
+		Success: []*pb.RequestOp{
+			deleteOp([]byte(RecordPrefix+name), nil), deleteOp([]byte(ownerPrefix+name), nil), deleteOp([]byte(alivePrefix+name), nil),
+		},
+		Failure: []*pb.RequestOp{getOp(RecordPrefix+name, 0)},
 	})
 	if err == nil && !resp.Succeeded && found(resp.Responses[0]) != nil {
 		return errSuperseded

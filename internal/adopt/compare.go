@@ -24,22 +24,26 @@ func (s *session) diff(
 ) error {
 	rest := p.kvs
 	return s.dst.scan(ctx, []gate.Span{p.Span}, func(have *page) error {
-		want := map[string]*mvccpb.KeyValue{}
+		want, got := map[string]*mvccpb.KeyValue{}, map[string]*mvccpb.KeyValue{}
 		for ; len(rest) > 0 && have.Contains(rest[0].Key); rest = rest[1:] {
 			want[string(rest[0].Key)] = rest[0]
 		}
 		for _, kv := range have.kvs {
-			if key := string(kv.Key); want[key] == nil {
+			key := string(kv.Key)
+			if got[key] = kv; want[key] == nil {
 				want[key] = nil
-			} else if equal(want[key], kv) {
-				delete(want, key)
 			}
 		}
+		maps.DeleteFunc(want, func(key string, kv *mvccpb.KeyValue) bool { return equal(kv, got[key]) })
 		if len(want) == 0 {
 			return nil
 		}
 		return report(want)
 	})
+}
+
+func firstKey(kvs map[string]*mvccpb.KeyValue) string {
+	return slices.Min(slices.Collect(maps.Keys(kvs)))
 }
 
 // beginComparison starts a comparison of all keys.
@@ -48,9 +52,9 @@ func (s *session) beginComparison() {
 	clear(s.changed)
 }
 
-func (s *session) noteChange(key []byte) {
+func (s *session) noteChange(key []byte, size int64) {
 	if s.rec.Phase != Copying && len(s.changed) < changedMax && s.adopts(key) {
-		s.changed[string(key)] = true
+		s.changed[string(key)] = size
 	}
 }
 
@@ -69,14 +73,14 @@ func (s *session) compare(ctx context.Context, p *page) error {
 	}
 	if s.rec.Phase == Comparing && !s.scan.done {
 		err := s.diff(ctx, p, same, func(kvs map[string]*mvccpb.KeyValue) error {
-			return s.differs(ctx, slices.Min(slices.Collect(maps.Keys(kvs))))
+			return s.differs(ctx, firstKey(kvs))
 		})
 		if err != nil {
 			return err
 		}
 		s.advance(p)
 	}
-	err := inBatches(slices.Sorted(maps.Keys(s.changed)), 2*branchOps, func(keys []string) error { return s.compareKeys(ctx, keys) })
+	err := s.compareChanged(ctx)
 	switch {
 	case compacted(err): // the next step compares the rest at a newer revision
 		return nil
@@ -99,13 +103,31 @@ func (s *session) auditDestination(ctx context.Context) error {
 		s.audit.reset(h.Revision)
 	}
 	for s.audit.revision < h.Revision {
-		events, err := s.audit.next(ctx, h.Revision)
+		var events []*mvccpb.Event
+		err := persist(ctx, func() (err error) { events, err = s.audit.next(ctx, h.Revision); return err })
 		if err != nil {
 			return err
 		}
 		for _, e := range events {
-			s.noteChange(e.Kv.Key)
+			if _, known := s.changed[string(e.Kv.Key)]; !known {
+				s.noteChange(e.Kv.Key, pageBytes/blindValues)
+			}
 		}
+	}
+	return nil
+}
+
+// compareChanged compares the changed keys, about a page at a time.
+func (s *session) compareChanged(ctx context.Context) error {
+	for keys := slices.Sorted(maps.Keys(s.changed)); len(keys) > 0; {
+		n := 0
+		for total := int64(0); n < min(len(keys), pageKeysMax) && total < s.src.roundBytes; n++ {
+			total += s.changed[keys[n]]
+		}
+		if err := s.compareKeys(ctx, keys[:n]); err != nil {
+			return err
+		}
+		keys = keys[n:]
 	}
 	return nil
 }
@@ -130,10 +152,16 @@ func (s *session) compareKeys(ctx context.Context, keys []string) error {
 
 // differs records a difference, and returns the error that ends the command: somebody should find out its cause.
 func (s *session) differs(ctx context.Context, key string) error {
+	if s.rec.Phase != Copying { // the source may have been replaced during this step
+		if _, err := s.nextEvents(ctx, s.events.revision); err != nil {
+			return err
+		}
+	}
 	problem := fmt.Sprintf("the key %.200q differs from the source at revision %d", s.rec.As+key, s.events.revision)
 	s.rec.Whole = Point{}
-	if err := s.beginCopy(ctx, problem); err != nil {
+	if err := s.beginCopy(ctx, problem, 0); err != nil {
 		return err
 	}
-	return fmt.Errorf("%s: check who else writes it, and run pontoon adopt start %s to repair the copy", problem, s.rec.Name)
+	return fmt.Errorf("%s: check who else writes it and whether the source was restored, and run pontoon adopt start %s to overwrite the copy",
+		problem, s.rec.Name)
 }

@@ -2,7 +2,7 @@ package adopt
 
 import (
 	"context"
-	"fmt"
+	"errors"
 	"maps"
 	"slices"
 	"time"
@@ -10,14 +10,31 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 )
 
 // heartbeat is how often the record of an idle adoption is written.
 const heartbeat = time.Second
 
 // step catches up with the source's current revision, and copies or compares one page.
-func (s *session) step(ctx context.Context) (err error) {
+func (s *session) step(ctx context.Context) error {
+	interrupted := func(err error) bool {
+		return errors.Is(err, errWatchBroken) || errors.Is(err, rpctypes.ErrGRPCFutureRev)
+	}
+	err := persistWhile(ctx, interrupted, func() error { return s.tryStep(ctx) })
+	if compacted(err) {
+		return s.skipGap(ctx)
+	}
+	return err
+}
+
+func (s *session) tryStep(ctx context.Context) (err error) {
 	began, before, p := time.Now(), s.rec, &page{}
+	if s.events.watch == nil && s.rec.From.Snapshot == "" {
+		if err := s.watchSource(ctx); err != nil {
+			return err
+		}
+	}
 	if s.rec.Phase == Following || s.scan.done {
 		p.header, err = s.src.header(ctx, 0)
 	} else {
@@ -26,16 +43,16 @@ func (s *session) step(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	if err := s.checkSource(p.header); err != nil {
+	if err := s.checkSource(ctx, p.header); err != nil {
 		return err
 	}
-	if err := s.catchUp(ctx, p.header.Revision); compacted(err) {
-		const why = "the source has compacted changes that were not copied yet"
-		s.adopter.Notice(s.rec.Name + ": checking all keys again, because " + why)
-		s.changes++
-		return s.beginCopy(ctx, why)
-	} else if err != nil {
+	read := time.Now()
+	if err := s.catchUp(ctx, p.header.Revision); err != nil {
 		return err
+	}
+	s.backlog = time.Since(read)
+	for _, kv := range p.kvs {
+		s.rec.Witness.note(kv)
 	}
 	if s.rec.Phase == Copying {
 		err = s.copy(ctx, p)
@@ -45,7 +62,7 @@ func (s *session) step(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	if !s.rec.Partial() {
+	if s.rec.Error = ""; s.rec.Phase != Copying && !s.rec.Partial() {
 		s.rec.CaughtUp = began
 	}
 	if s.rec.Phase != before.Phase || s.rec.Previous != before.Previous || time.Since(s.rec.Updated) >= heartbeat {
@@ -54,29 +71,21 @@ func (s *session) step(ctx context.Context) (err error) {
 		}
 	}
 	s.adopter.Progress(s.rec)
-	return s.adopter.pace(ctx, began, p.bytes)
+	return s.adopter.pace(ctx, began, p.bytes+p.wasted)
 }
 
-func (s *session) checkSource(h *pb.ResponseHeader) error {
-	const remedy = "abort the adoption, and start it again"
-	switch seen := max(s.events.revision, s.rec.Ahead); {
-	case h.ClusterId != s.rec.ClusterID:
-		return fmt.Errorf("the source has the ID %x, expected %x: correct its address, or %s", h.ClusterId, s.rec.ClusterID, remedy)
-	case h.Revision < seen:
-		return fmt.Errorf("the source went back from revision %d to %d: %s", seen, h.Revision, remedy)
-	case h.Revision+1 >= s.rec.Base:
-		return fmt.Errorf("the source has reached revision %d, where those of the copy begin: %s", s.rec.Base, remedy)
-	}
-	return nil
-}
-
-// beginCopy starts over at the first key. Keys that are already correct are not written again, unless they are ordered.
-func (s *session) beginCopy(ctx context.Context, why string) error {
+// beginCopy starts over at the first key. Keys that are already correct are not written again, unless they are ordered
+// and were created after the trusted revision.
+func (s *session) beginCopy(ctx context.Context, why string, trusted int64) error {
 	s.rec.Phase, s.rec.Problem, s.rec.Cursor, s.rec.Keys, s.rec.Compared = Copying, why, nil, 0, Point{}
-	s.scan, s.queue = position{}, creationQueue{}
+	s.rec.Trusted, s.scan, s.queue = trusted, position{}, creationQueue{}
+	s.events.close()
 	s.audit.close()
 	return s.commit(ctx)
 }
+
+// atFirstKey reports whether a copy has not passed any key, and so needs no events.
+func (s *session) atFirstKey() bool { return s.rec.Phase == Copying && !s.scan.passed(nil) }
 
 func (s *session) adopts(key []byte) bool {
 	return slices.ContainsFunc(s.spans, func(span gate.Span) bool { return span.Contains(key) })
@@ -85,23 +94,26 @@ func (s *session) adopts(key []byte) bool {
 // catchUp applies the source's changes up to a revision. Of several changes to a key, it writes only the last.
 func (s *session) catchUp(ctx context.Context, target int64) error {
 	copying := s.rec.Phase == Copying
-	if copying && !s.scan.passed(nil) {
+	if s.atFirstKey() {
 		s.events.reset(target)
+		s.rec.Witness = Witness{} // the skipped events may have changed it
+		return nil
 	}
-	for s.events.revision < target {
+	for more := true; more; more = s.events.revision < target {
 		from := s.events.revision
-		events, err := s.events.next(ctx, target)
+		events, err := s.nextEvents(ctx, target)
 		if err != nil {
 			return err
 		}
 		last := map[string]*mvccpb.KeyValue{}
 		for _, e := range events {
+			s.rec.Witness.note(e.Kv)
 			if key := e.Kv.Key; s.adopts(key) && (!copying || s.scan.passed(key)) {
 				if last[string(key)] = e.Kv; e.Type == mvccpb.DELETE {
 					last[string(key)] = nil
 				}
 				s.changes++
-				s.noteChange(key)
+				s.noteChange(key, size(e.Kv))
 			}
 		}
 		if err := s.apply(ctx, last, from); err != nil {
@@ -140,11 +152,15 @@ func (s *session) apply(ctx context.Context, kvs map[string]*mvccpb.KeyValue, cr
 				return err
 			}
 			leases = append(leases, kv.Lease)
+			s.leases.touch(kv.Lease)
 		}
 		ops = append(ops, op)
 	}
 	if err := s.holdLeases(ctx, leases); err != nil || len(ops) == 0 {
 		return err
+	}
+	if !s.rec.Partial() { // a forced cut returns to this revision, and the stored one may be long compacted
+		s.rec.Whole.Destination = max(s.revision, s.created)
 	}
 	s.rec.Ahead = max(s.rec.Ahead, s.events.revision)
 	return s.write(ctx, ops)
@@ -154,7 +170,7 @@ func (s *session) apply(ctx context.Context, kvs map[string]*mvccpb.KeyValue, cr
 // that the watch does not fall behind.
 func (s *session) copy(ctx context.Context, p *page) error {
 	if s.scan.done {
-		if err := s.createQueued(ctx, pageKeysMax.Get()/4+s.queue.added); err != nil || len(s.queue.kvs) > 0 {
+		if err := s.createQueued(ctx, pageKeysMax/4+s.queue.added); err != nil || len(s.queue.kvs) > 0 {
 			return err
 		}
 		s.rec.Ahead = s.events.revision
@@ -165,8 +181,21 @@ func (s *session) copy(ctx context.Context, p *page) error {
 	if err := s.claim(ctx, p.Span); err != nil {
 		return err
 	}
-	keep := func(want, have *mvccpb.KeyValue) bool { return same(want, have) && !ordered(want) }
-	if err := s.diff(ctx, p, keep, func(kvs map[string]*mvccpb.KeyValue) error { return s.apply(ctx, kvs, 0) }); err != nil {
+	var lost *mvccpb.KeyValue // putting it back would rank it last
+	keep := func(want, have *mvccpb.KeyValue) bool {
+		trusted := want.GetCreateRevision() <= s.rec.Trusted
+		if have == nil && trusted {
+			lost = want
+		}
+		return same(want, have) && (trusted || !ordered(want))
+	}
+	err := s.diff(ctx, p, keep, func(kvs map[string]*mvccpb.KeyValue) error {
+		if lost != nil {
+			return s.differs(ctx, string(lost.Key))
+		}
+		return s.apply(ctx, kvs, s.rec.Trusted)
+	})
+	if err != nil {
 		return err
 	}
 	s.queue.added = 0
@@ -203,6 +232,6 @@ func (s *session) advance(p *page) {
 // checkpoint notes that all keys have all changes that the feed has returned.
 func (s *session) checkpoint() {
 	if s.rec.Applied = s.events.revision; s.rec.Applied >= s.rec.Ahead {
-		s.rec.Whole = Point{s.rec.Applied, s.revision}
+		s.rec.Whole = Point{s.rec.Applied, max(s.revision, s.created)}
 	}
 }

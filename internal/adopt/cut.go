@@ -5,20 +5,18 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"slices"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 )
 
 // CutOptions say how to cut.
 type CutOptions struct {
-	// StopSource stops all writes to the source with its CORRUPT alarm. Otherwise the operator has stopped the writers,
-	// and the cut fails if an adopted key changes within Quiet.
+	// StopSource stops an etcd with its CORRUPT alarm, and a Pontoon's prefix with a fence. Otherwise the operator has
+	// stopped the writers, and the cut fails if an adopted key changes within Quiet.
 	StopSource bool
 	Quiet      time.Duration
 	// Force opens the copy at its last whole revision, without the source. With AllowPartial, it opens it as it is.
@@ -39,6 +37,7 @@ func (a *Adopter) Cut(ctx context.Context, names []string, o CutOptions) (pause 
 			return 0, err
 		}
 		defer s.close()
+		defer s.keepAlive(ctx)()
 		if all = append(all, s); !s.rec.Phase.IsCut() {
 			uncut = append(uncut, s)
 		}
@@ -62,36 +61,65 @@ func (a *Adopter) Cut(ctx context.Context, names []string, o CutOptions) (pause 
 		if err := s.open(ctx); err != nil {
 			return 0, fmt.Errorf("the cut is committed, but failed to open the prefix: %w; repeat the command", err)
 		}
+		pause = s.opened.Sub(stopped)
 	}
-	return time.Since(stopped), nil
+	return pause, nil
 }
 
 // approach does all that is possible while the sources still serve.
-func approach(ctx context.Context, all []*session, o CutOptions) (err error) {
+func approach(ctx context.Context, all []*session, o CutOptions) error {
+	if o.Force {
+		return approachByForce(ctx, all, o)
+	}
 	for _, s := range all {
-		if o.Force {
-			err = s.rollBack(ctx, o.AllowPartial)
-		} else {
-			err = s.resume(ctx)
+		if err := s.resume(ctx); err != nil {
+			return err
+		}
+	}
+	follow := func() error { return converge(ctx, all, o.MaxPause) }
+	if err := follow(); err != nil {
+		return err
+	}
+	for _, s := range all {
+		if err := s.rebase(ctx); err != nil {
+			return err
+		}
+	}
+	for _, s := range all {
+		if err := s.compact(ctx, o.KeepHistory, follow); err != nil {
+			return err
+		}
+	}
+	if err := synchronize(ctx, all, o.MaxPause); err != nil || !o.StopSource {
+		return err
+	}
+	return rehearse(ctx, all, o.MaxPause)
+}
+
+func approachByForce(ctx context.Context, all []*session, o CutOptions) error {
+	for _, s := range all {
+		exposed, err := s.adopter.exposed(ctx, &s.rec) // then its keys belong to its clients
+		if err == nil {
+			err = s.rollBack(ctx, o.AllowPartial || exposed)
+		}
+		if err == nil && !exposed {
+			err = s.rebase(ctx)
 		}
 		if err != nil {
 			return err
 		}
 	}
 	for _, s := range all {
-		if err := s.compact(ctx, o.KeepHistory, func() error {
-			if o.Force {
-				return commitAll(ctx, all, nil)
-			}
-			return converge(ctx, all)
-		}); err != nil {
+		if err := s.compact(ctx, o.KeepHistory, func() error { return s.commit(ctx) }); err != nil {
 			return err
 		}
 	}
-	if o.Force {
-		return nil
+	for _, s := range all { // last, because a source may return during the wait
+		if err := s.adopter.CheckLost(ctx, &s.rec); err != nil {
+			return err
+		}
 	}
-	return synchronize(ctx, all)
+	return nil
 }
 
 // CompactionWait returns how long a cut would wait in order to keep the given history.
@@ -130,33 +158,6 @@ func (s *session) compact(ctx context.Context, keep time.Duration, meanwhile fun
 	}
 }
 
-// converge steps until all copies are identical to their sources, at revisions that were read after the call.
-func converge(ctx context.Context, all []*session) error {
-	for {
-		for _, s := range all {
-			if err := s.step(ctx); err != nil {
-				return err
-			}
-		}
-		if !slices.ContainsFunc(all, func(s *session) bool { return !s.identical() }) {
-			return nil
-		}
-	}
-}
-
-// synchronize is converge for both keys and leases.
-func synchronize(ctx context.Context, all []*session) error {
-	if err := converge(ctx, all); err != nil {
-		return err
-	}
-	for _, s := range all {
-		if err := s.syncLeases(ctx); err != nil {
-			return err
-		}
-	}
-	return converge(ctx, all)
-}
-
 // decide stops the sources, applies the rest, and commits the cut.
 func decide(ctx context.Context, all []*session, o CutOptions) error {
 	if !o.Force {
@@ -169,7 +170,8 @@ func decide(ctx context.Context, all []*session, o CutOptions) error {
 			s.rec.Compared = Point{} // the copy may have changed since
 		}
 	}
-	return commitAll(ctx, all, nil)
+	_, err := commitAll(ctx, all, nil)
+	return err
 }
 
 func drain(ctx context.Context, all []*session, o CutOptions) (err error) {
@@ -180,12 +182,9 @@ func drain(ctx context.Context, all []*session, o CutOptions) (err error) {
 			err = s.stopSource(ctx)
 		}
 	}
-	for left := o.Quiet; left > 0 && err == nil; left -= heartbeat {
-		clock.Sleep(ctx, min(left, heartbeat))
-		err = commitAll(ctx, all, nil) // a waiting adopter takes over from a silent owner
-	}
 	if err == nil {
-		err = synchronize(ctx, all)
+		clock.Sleep(ctx, o.Quiet)
+		err = synchronize(ctx, all, o.MaxPause)
 	}
 	if err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded) {
 		return fmt.Errorf("failed to finish within --max-pause: %w", err)
@@ -193,45 +192,8 @@ func drain(ctx context.Context, all []*session, o CutOptions) (err error) {
 	if i := slices.IndexFunc(all, func(s *session) bool { return s.changes > 0 }); i >= 0 && !o.StopSource {
 		return fmt.Errorf("the source of %s is still changing: stop its writers, or try again if a lease expired", all[i].rec.Name)
 	}
-	return err
-}
-
-// stopSource raises an alarm for a member that does not exist. Each cut has its own, so that clearing it, however late,
-// affects neither a later cut nor a real alarm.
-func (s *session) stopSource(ctx context.Context) error {
-	s.rec.Alarm = rand.Uint64() | 1
-	if err := s.commit(ctx); err != nil {
-		return err
-	}
-	if _, err := s.alarm(ctx, pb.AlarmRequest_ACTIVATE); err != nil {
-		if s.alarmInFlight = transient(err); s.alarmInFlight {
-			return fmt.Errorf("the alarm may still be raised; if the source rejects writes, run etcdctl alarm disarm there: %w", err)
-		}
-		return fmt.Errorf("failed to raise the alarm, which needs etcd and its root role (otherwise use --writers-stopped): %w", err)
-	}
-	key, _ := s.src.bounds(gate.Span{})
-	if _, err := s.src.Txn(ctx, probe(key, nil)); !errors.Is(err, rpctypes.ErrGRPCCorrupt) {
-		return cmp.Or(err, errors.New("the source accepts writes despite its alarm: stop its writers, and use --writers-stopped"))
-	}
-	return nil
-}
-
-func (s *session) alarm(ctx context.Context, action pb.AlarmRequest_AlarmAction) (*pb.AlarmResponse, error) {
-	return pb.NewMaintenanceClient(s.src.conn).Alarm(ctx, &pb.AlarmRequest{Action: action, MemberID: s.rec.Alarm, Alarm: pb.AlarmType_CORRUPT})
-}
-
-// reopenSource clears the recorded alarm, whose cut must be unable to commit.
-func (s *session) reopenSource(ctx context.Context) error {
-	if s.rec.Alarm == 0 {
-		return nil
-	}
-	if err := s.connect(ctx); err != nil {
-		return err
-	}
-	// A source that has refused to raise the alarm also refuses to clear it.
-	resp, err := s.alarm(ctx, pb.AlarmRequest_GET)
-	if slices.ContainsFunc(resp.GetAlarms(), func(a *pb.AlarmMember) bool { return a.MemberID == s.rec.Alarm }) {
-		_, err = s.alarm(ctx, pb.AlarmRequest_DEACTIVATE)
+	if i := slices.IndexFunc(all, func(s *session) bool { return s.rec.Highest+1 >= s.rec.Base }); i >= 0 {
+		return fmt.Errorf("the source of %s has jumped to revision %d during the cut: repeat the command", all[i].rec.Name, all[i].rec.Highest)
 	}
 	return err
 }
@@ -255,7 +217,7 @@ func settle(ctx context.Context, all []*session, forced bool, cause error) error
 		}
 		if committed = false; err == nil && !forced {
 			if err = s.reopenSource(ctx); err == nil && next.rec.Alarm == s.rec.Alarm && !s.alarmInFlight {
-				next.rec.Alarm = 0
+				next.rec.Alarm, next.rec.Fenced = 0, false
 			}
 		}
 		if err == nil {
@@ -278,10 +240,10 @@ func (s *session) open(ctx context.Context) error {
 	if err := s.releaseLeases(ctx, s.leases.ids()); err != nil {
 		return err
 	}
-	if err := s.adopter.set(ctx, gate.ClosedSetting+s.rec.Name, nil); err != nil {
+	if err := s.dst.set(ctx, gate.ClosedSetting+s.rec.Name, nil); err != nil {
 		return err
 	}
-	s.rec.Phase = Done
+	s.rec.Phase, s.rec.Error, s.opened = Done, "", time.Now()
 	return s.commit(ctx, deleteOp(s.leases.bounds(gate.Span{})))
 }
 
@@ -298,10 +260,10 @@ func (s *session) rollBack(ctx context.Context, allowPartial bool) error {
 		return nil
 	}
 	whole := s.rec.Whole
-	past := s.adopter.destination(s.rec.As)
+	past := s.dst.with(sampled)
 	past.revision, s.src = whole.Destination, past
 	s.events.reset(whole.Source)
-	err := s.beginCopy(ctx, "a forced cut has rolled back a partly applied revision")
+	err := s.beginCopy(ctx, "a forced cut has rolled back a partly applied revision", 0)
 	if err == nil {
 		err = past.scan(ctx, s.spans, func(p *page) error { return s.copy(ctx, p) })
 	}

@@ -6,20 +6,23 @@
 //	         history was compacted, or a key differs
 //
 // Each step reads a page of the source at its current revision, applies the watch events up to that revision to the keys
-// that are already copied, and then copies or compares the page. So no read needs old history. After the first full
-// comparison, every key that changes on either side is compared again, which leaves the cut almost nothing to do.
+// that are already copied, and then copies or compares the page. So no read needs old history. After a full
+// comparison, every key that changes on either side is compared again, which leaves the pause almost nothing to do.
 //
 // # Rules
 //
 //   - Every write is a transaction that also writes the Record, guarded by its previous revision and by the owner key.
 //     So a delayed request or a superseded adopter changes nothing.
-//   - All copies are above Record.Base, the source stays below it, and the destination is compacted to it before the
-//     cut. So no revision that a client remembers from the source is valid in the destination.
-//   - Keys with leases are created one by one, in the source's order, so locks keep their holders and queues.
+//   - A copy is identical only if all its keys were compared while one watch of the source lasted.
+//   - At the cut, all copies are above Record.Base, the source is below it, and the destination is compacted to it.
+//     So no revision that a client remembers from the source is valid in the destination.
+//   - Keys with leases are created in the source's order, so locks keep their holders and queues.
 //   - Leases have a TTL of over a century until the cut, so they need no running adopter.
 //   - That TTL changes whenever an ID is reused, and a revocation names it. So a delayed one hits no later lease.
+//   - The source is stopped only after a rehearsal of the pause.
 //   - The last revision is read after the source has rejected a write.
 //   - The source is reopened only after a takeover has shown that the cut did not commit, and no longer can.
 //
-// Start with adopter.go. session.go has the guarded writes, copy.go the step, and cut.go the cut.
+// Start with adopter.go. session.go has the guarded writes, copy.go the step, page.go the reads, history.go the checks
+// for a restored source, and cut.go the cut.
 package adopt

@@ -33,12 +33,21 @@ type fake struct {
 	version         string
 	ignoresAlarms   bool
 	down            bool
+	pontoon         bool // it has fences instead of alarms
+	noSeries        bool // like 0.4.0
+	full            bool
+	delay           time.Duration // added to each round trip
+	restores        int
+	owners          map[int64]*pontoonpb.LeaseOwner
+	walked          int           // counts the keys of requested spans
+	loaded          map[int64]int // bytes of values that reads have loaded, by millisecond
 }
 
 func newFake(id uint64) *fake {
 	return &fake{
 		id: id, revision: 1, live: map[string]*mvccpb.KeyValue{}, leases: map[int64]int64{}, alarms: map[uint64]bool{},
 		closed: map[string]bool{}, opsMax: 128, version: "3.7.0",
+		owners: map[int64]*pontoonpb.LeaseOwner{}, loaded: map[int64]int{},
 	}
 }
 
@@ -46,7 +55,26 @@ func (f *fake) header() *pb.ResponseHeader {
 	return &pb.ResponseHeader{ClusterId: f.id, Revision: f.revision}
 }
 
-func (f *fake) stopped() bool { return len(f.alarms) > 0 && !f.ignoresAlarms }
+func (f *fake) stopped() bool {
+	return len(f.alarms) > 0 && !f.ignoresAlarms || f.pontoon && f.anyClosed()
+}
+
+// backup returns a function that restores the keys and leases, which breaks all watches.
+func (f *fake) backup() (restore func()) {
+	revision, floor, log, live, leases := f.revision, f.floor, slices.Clone(f.log), maps.Clone(f.live), maps.Clone(f.leases)
+	return func() {
+		f.revision, f.floor, f.log, f.live, f.leases = revision, floor, log, live, leases
+		f.restores++
+		clear(f.alarms)
+		clear(f.closed)
+	}
+}
+
+// erase replaces the store with an empty one that has the same ID.
+func (f *fake) erase() {
+	f.revision, f.floor, f.log, f.live, f.leases = 1, 0, nil, map[string]*mvccpb.KeyValue{}, map[int64]int64{}
+	f.restores++
+}
 
 func (f *fake) anyClosed() bool { return slices.Contains(slices.Collect(maps.Values(f.closed)), true) }
 
@@ -60,6 +88,9 @@ func within(key, start, end []byte) bool {
 // at returns keys at a revision, even a compacted one.
 func (f *fake) at(revision int64, start, end []byte) (kvs []*mvccpb.KeyValue) {
 	state := f.live
+	if kv := state[string(start)]; len(end) == 0 && (revision == 0 || kv != nil && kv.ModRevision <= revision) {
+		return slices.DeleteFunc([]*mvccpb.KeyValue{kv}, func(kv *mvccpb.KeyValue) bool { return kv == nil })
+	}
 	if revision != 0 && revision != f.revision {
 		state = map[string]*mvccpb.KeyValue{}
 		for _, e := range f.log {
@@ -84,8 +115,18 @@ func (f *fake) read(r *pb.RangeRequest) (*pb.RangeResponse, error) {
 		return nil, rpctypes.ErrGRPCFutureRev
 	}
 	resp := &pb.RangeResponse{Header: f.header(), Kvs: f.at(r.Revision, r.Key, r.RangeEnd)}
+	resp.Count = int64(len(resp.Kvs))
+	f.walked += len(resp.Kvs)
 	if resp.More = r.Limit > 0 && len(resp.Kvs) > int(r.Limit); resp.More {
 		resp.Kvs = resp.Kvs[:r.Limit]
+	}
+	for i, kv := range resp.Kvs {
+		if !r.KeysOnly || f.version < "3.7" {
+			f.loaded[time.Now().UnixMilli()] += len(kv.Value)
+		}
+		if r.KeysOnly {
+			resp.Kvs[i] = &mvccpb.KeyValue{Key: kv.Key}
+		}
 	}
 	return resp, nil
 }
@@ -94,41 +135,60 @@ func (f *fake) holds(c *pb.Compare) bool {
 	var have int64
 	for _, kv := range f.at(0, c.Key, c.RangeEnd) {
 		if have = max(have, kv.CreateRevision); c.Target == pb.Compare_MOD {
-			have = kv.ModRevision
+			have = max(have, kv.ModRevision)
 		}
 	}
 	results := []pb.Compare_CompareResult{pb.Compare_LESS, pb.Compare_EQUAL, pb.Compare_GREATER}
 	return c.Result == results[1+cmp.Compare(have, c.GetModRevision()+c.GetCreateRevision())]
 }
 
+func (f *fake) admit(r *pb.TxnRequest) error {
+	switch {
+	case len(r.Success) == 0 || r.Success[0].GetRequestRange() != nil || gate.FromAdopter(r):
+	case bytes.HasPrefix(r.Success[0].GetRequestDeleteRange().GetKey(), []byte(gate.StatePrefix)):
+	case f.full && r.Success[0].GetRequestPut() != nil:
+		return rpctypes.ErrGRPCNoSpace
+	case f.anyClosed():
+		return status.Error(codes.FailedPrecondition, "closed")
+	case f.stopped():
+		return rpctypes.ErrGRPCCorrupt
+	}
+	return nil
+}
+
+// opsOf counts as etcd's --max-txn-ops does.
+func opsOf(r *pb.TxnRequest) (nested int) {
+	for _, op := range r.GetSuccess() {
+		nested = max(nested, opsOf(op.GetRequestTxn()))
+	}
+	return len(r.GetSuccess()) + nested
+}
+
+func (f *fake) branch(r *pb.TxnRequest) (ops []*pb.RequestOp, succeeded bool) {
+	if slices.ContainsFunc(r.GetCompare(), func(c *pb.Compare) bool { return !f.holds(c) }) {
+		return r.Failure, false
+	}
+	return r.GetSuccess(), true
+}
+
 func (f *fake) txn(r *pb.TxnRequest) (*pb.TxnResponse, error) {
-	if len(r.Success) > f.opsMax {
+	if opsOf(r) > f.opsMax {
 		return nil, rpctypes.ErrGRPCTooManyOps
 	} else if proto.Size(r) > 3<<19 {
 		return nil, rpctypes.ErrGRPCRequestTooLarge
-	} else if f.stopped() && r.Success[0].GetRequestRange() == nil {
-		return nil, rpctypes.ErrGRPCCorrupt
 	}
-	if put := r.Success[0].GetRequestPut(); put != nil && !bytes.HasPrefix(put.Key, []byte(gate.StatePrefix)) && f.anyClosed() {
-		return nil, status.Error(codes.FailedPrecondition, "closed")
-	}
-	resp, ops := &pb.TxnResponse{Succeeded: true}, r.Success
-	if slices.ContainsFunc(r.Compare, func(c *pb.Compare) bool { return !f.holds(c) }) {
-		resp.Succeeded, ops = false, r.Failure
-	}
+	ops, succeeded := f.branch(r)
+	resp, all := &pb.TxnResponse{Succeeded: succeeded}, slices.Clone(ops)
 	for _, op := range ops {
-		nested := op.GetRequestTxn().GetSuccess()
-		if len(r.Success)+len(nested) > f.opsMax {
-			return nil, rpctypes.ErrGRPCTooManyOps
-		}
-		ops = slices.Concat(ops, nested)
+		nested, _ := f.branch(op.GetRequestTxn())
+		all = append(all, nested...)
 	}
-	for _, op := range ops {
+	for _, op := range all {
 		if id := op.GetRequestPut().GetLease(); id != 0 && f.leases[id] == 0 {
 			return nil, rpctypes.ErrGRPCLeaseNotFound
 		}
 	}
-	f.write(ops...)
+	f.write(all...)
 	for _, op := range ops {
 		out := &pb.ResponseOp_ResponseRange{}
 		if get := op.GetRequestRange(); get != nil {
@@ -186,7 +246,26 @@ func (f *fake) serve(req any) (proto.Message, error) {
 	case *pb.RangeRequest:
 		return f.read(r)
 	case *pb.TxnRequest:
+		if gate.FromAdopter(r) && !f.noSeries {
+			return gate.Commit(context.Background(), r, func(_ context.Context, step *pb.TxnRequest) (*pb.TxnResponse, error) { return f.txn(step) })
+		}
+		if err := f.admit(r); err != nil {
+			return nil, err
+		}
 		return f.txn(r)
+	case *pb.LeaseRevokeRequest:
+		f.revoke(r.ID)
+	case *pontoonpb.OwnedLease:
+		f.owners[r.Id] = r.Owner
+		return f.serve(&pb.LeaseGrantRequest{ID: r.Id, TTL: r.Ttl})
+	case *pontoonpb.SettingsRequest:
+		resp := &pontoonpb.SettingsResponse{}
+		for name, closed := range f.closed {
+			if closed {
+				resp.Settings = append(resp.Settings, &pontoonpb.SettingRecord{Name: name, Value: []byte("[]")})
+			}
+		}
+		return resp, nil
 	case *pb.CompactionRequest:
 		f.floor = max(f.floor, r.Revision)
 	case *pb.LeaseGrantRequest:
@@ -195,7 +274,11 @@ func (f *fake) serve(req any) (proto.Message, error) {
 		}
 		f.leases[r.ID] = r.TTL
 	case *pb.LeaseTimeToLiveRequest:
-		return &pb.LeaseTimeToLiveResponse{GrantedTTL: f.leases[r.ID], Keys: f.attached(r.ID)}, nil
+		resp := &pb.LeaseTimeToLiveResponse{GrantedTTL: f.leases[r.ID]}
+		if r.Keys && resp.GrantedTTL != 0 {
+			resp.Keys = f.attached(r.ID)
+		}
+		return resp, nil
 	case *pb.LeaseLeasesRequest:
 		resp := &pb.LeaseLeasesResponse{}
 		for id := range f.leases {
@@ -205,7 +288,9 @@ func (f *fake) serve(req any) (proto.Message, error) {
 	case *pb.StatusRequest:
 		return &pb.StatusResponse{Version: f.version}, nil
 	case *pb.AlarmRequest:
-		if r.Action == pb.AlarmRequest_ACTIVATE {
+		if r.Action == pb.AlarmRequest_ACTIVATE && f.pontoon {
+			return nil, status.Error(codes.Unimplemented, "no alarms")
+		} else if r.Action == pb.AlarmRequest_ACTIVATE {
 			f.alarms[r.MemberID] = true
 		} else if r.Action == pb.AlarmRequest_DEACTIVATE {
 			delete(f.alarms, r.MemberID)
@@ -259,7 +344,7 @@ type link struct {
 
 func (l link) Invoke(ctx context.Context, _ string, req, resp any, _ ...grpc.CallOption) error {
 	w := l.world
-	time.Sleep(w.latency(req))
+	time.Sleep(w.latency(req) + l.to.delay)
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.before != nil {
@@ -301,6 +386,7 @@ type fakeWatch struct {
 	ctx      context.Context
 	requests chan *pb.WatchRequest
 	watcher  *pb.WatchCreateRequest
+	restores int
 	out      []*pb.WatchResponse
 }
 
@@ -315,7 +401,10 @@ func (s *fakeWatch) RecvMsg(m any) error {
 		case <-s.ctx.Done():
 			return s.ctx.Err()
 		case req := <-s.requests:
-			time.Sleep(time.Millisecond + time.Duration(s.to.id))
+			time.Sleep(time.Millisecond + time.Duration(s.to.id) + s.to.delay)
+			for len(s.requests) > 0 { // they were in flight at the same time
+				<-s.requests
+			}
 			s.world.locked(func() { s.respond(req) })
 		}
 	}
@@ -331,6 +420,11 @@ func (s *fakeWatch) respond(req *pb.WatchRequest) {
 	f := s.to
 	if create := req.GetCreateRequest(); create != nil {
 		s.watcher, s.out = create, append(s.out, &pb.WatchResponse{Header: f.header(), Created: true})
+		s.restores = f.restores
+	}
+	if s.restores != f.restores {
+		s.out = append(s.out, nil)
+		return
 	}
 	if s.watcher.StartRevision < f.floor {
 		s.out = append(s.out, &pb.WatchResponse{Header: f.header(), Canceled: true, CompactRevision: f.floor})

@@ -10,7 +10,6 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
-	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 )
@@ -25,6 +24,7 @@ const (
 // feed reads the changes of a store in whole revisions.
 type feed struct {
 	store    *store
+	confirms bool            // next waits for a new response, which shows that the watch is unbroken
 	revision int64           // all events up to it were returned
 	received int64           // all events up to it were returned, or are in the buffer
 	buffer   []*mvccpb.Event // in revision order
@@ -35,7 +35,7 @@ type feed struct {
 // reset makes the feed continue after a revision.
 func (f *feed) reset(revision int64) {
 	f.close()
-	*f = feed{store: f.store, revision: revision, received: revision}
+	*f = feed{store: f.store, confirms: f.confirms, revision: revision, received: revision}
 }
 
 func (f *feed) close() {
@@ -47,16 +47,11 @@ func (f *feed) close() {
 	}
 }
 
-// next advances f.revision toward the target, and returns the events in between: about a page at most.
+// next advances f.revision toward the target, and returns the events in between: about a page at most. After an
+// error, the next call opens another watch.
 func (f *feed) next(ctx context.Context, target int64) ([]*mvccpb.Event, error) {
-	err := persist(ctx, func() error {
-		err := f.fill(ctx, target)
-		if err != nil {
-			f.close()
-		}
-		return err
-	})
-	if err != nil {
+	if err := f.fill(ctx, target); err != nil {
+		f.close()
 		return nil, f.store.conn.blame(err)
 	}
 	f.revision = min(f.received, target)
@@ -78,7 +73,11 @@ func (f *feed) fill(ctx context.Context, target int64) error {
 	ask := time.NewTimer(0)
 	defer ask.Stop()
 	var fragments []*mvccpb.Event
-	for advanced := time.Now(); f.received < target && f.bytes < pageBytes; {
+	needed := 0 // responses
+	if f.confirms {
+		needed = len(f.watch.responses) + 1
+	}
+	for advanced := time.Now(); fragments != nil || f.bytes < pageBytes && (f.received < target || needed > 0); {
 		select {
 		case <-ctx.Done():
 			return ctx.Err()
@@ -89,7 +88,7 @@ func (f *feed) fill(ctx context.Context, target int64) error {
 			f.watch.requestProgress()
 			ask.Reset(progressInterval)
 		case resp, ok := <-f.watch.responses:
-			switch {
+			switch needed--; {
 			case !ok:
 				return f.watch.err
 			case resp.CompactRevision != 0:
@@ -143,7 +142,7 @@ func startWatch(ctx context.Context, s *store, revision int64) *watch {
 }
 
 func (w *watch) run(ctx context.Context, s *store) error {
-	stream, err := pb.NewWatchClient(s.conn).Watch(ctx, grpc.MaxCallRecvMsgSize(responseBytesMax))
+	stream, err := pb.NewWatchClient(s.conn).Watch(ctx, responseLimit)
 	if err != nil {
 		return err
 	}

@@ -10,9 +10,10 @@ import (
 	"math/rand/v2"
 	"slices"
 	"strconv"
-	"sync"
 
 	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
+	"github.com/pontoon-kv/pontoon/internal/leaseowner"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/codes"
@@ -20,7 +21,9 @@ import (
 )
 
 // leaseCallsMax limits the concurrent requests for leases. etcd has no request for several.
-const leaseCallsMax = 64
+var leaseCallsMax = 256 // tests lower it
+
+const releaseCallsMax = 8
 
 // A held TTL identifies a lease. Its high bits are random, and the same for all of an adoption's leases. Its low bits are
 // a generation, which advances with each batch of revocations.
@@ -56,6 +59,16 @@ type leaseTable struct {
 	*store
 	listed map[int64]gate.Hold // as stored
 	held   map[int64]bool      // this session has seen the lease in the destination
+
+	// If current, only the touched leases can have keys and another TTL than the listed one; see syncLeases.
+	current bool
+	touched map[int64]bool
+}
+
+func (t *leaseTable) touch(id int64) {
+	if _, ok := t.listed[id]; ok {
+		t.touched[id] = true
+	}
 }
 
 func (t *leaseTable) ids() []int64 { return slices.Sorted(maps.Keys(t.listed)) }
@@ -73,7 +86,11 @@ func (t *leaseTable) holds(ids []int64) (holds []gate.Hold) {
 }
 
 func (s *session) loadLeases(ctx context.Context) error {
-	s.leases = leaseTable{s.adopter.destination(leasePrefix + s.rec.Name + "/"), map[int64]gate.Hold{}, map[int64]bool{}}
+	s.leases = leaseTable{
+		store:  s.adopter.destination(leasePrefix + s.rec.Name + "/"),
+		listed: map[int64]gate.Hold{}, held: map[int64]bool{}, touched: map[int64]bool{},
+	}
+	s.leases.pageKeys = pageKeysMax
 	return s.leases.scan(ctx, []gate.Span{{}}, func(p *page) error {
 		for _, kv := range p.kvs {
 			var h gate.Hold
@@ -86,19 +103,8 @@ func (s *session) loadLeases(ctx context.Context) error {
 	})
 }
 
-// forLeases calls f concurrently, and returns its results in the order of the IDs.
 func forLeases[T any](ctx context.Context, ids []int64, f func(context.Context, int64) (T, error)) ([]T, error) {
-	results, errs := make([]T, len(ids)), make([]error, min(len(ids), leaseCallsMax))
-	var wg sync.WaitGroup
-	for worker := range errs {
-		wg.Go(func() {
-			for i := worker; i < len(ids) && errs[worker] == nil; i += len(errs) {
-				results[i], errs[worker] = f(ctx, ids[i])
-			}
-		})
-	}
-	wg.Wait()
-	return results, cmp.Or(errs...)
+	return concurrently(ctx, ids, leaseCallsMax, f)
 }
 
 // holdLeases makes sure that leases exist in the destination.
@@ -142,7 +148,7 @@ func (s *session) holdLeases(ctx context.Context, ids []int64) error {
 func (s *session) grant(ctx context.Context, id int64) (ttl int64, err error) {
 	err = persist(ctx, func() (err error) {
 		ttl = s.leases.listed[id].HeldTTL
-		if _, err = s.dst.LeaseGrant(ctx, &pb.LeaseGrantRequest{ID: id, TTL: ttl}); !errors.Is(err, rpctypes.ErrGRPCLeaseExist) {
+		if err = s.sendGrant(ctx, id, ttl); !errors.Is(err, rpctypes.ErrGRPCLeaseExist) {
 			return err
 		}
 		if ttl, err = s.dst.grantedTTL(ctx, id); err == nil && ttl == 0 {
@@ -153,8 +159,14 @@ func (s *session) grant(ctx context.Context, id int64) (ttl int64, err error) {
 	return ttl, err
 }
 
-func leaseConflict(id int64) error {
-	return fmt.Errorf("the destination already has a lease %016x: revoke it on one side, or adopt all its keys under one name", id)
+func (s *session) sendGrant(ctx context.Context, id, ttl int64) (err error) {
+	if s.rec.User == "" {
+		_, err = s.dst.LeaseGrant(ctx, &pb.LeaseGrantRequest{ID: id, TTL: ttl})
+		return err
+	}
+	owner := leaseowner.Owner{User: s.rec.User, Namespace: s.rec.Namespace}
+	_, err = pontoonpb.NewLeaseOwnersClient(s.dst.conn).GrantOwned(ctx, &pontoonpb.OwnedLease{Id: id, Ttl: ttl, Owner: owner.Proto()})
+	return err
 }
 
 // storeTTLs lists leases with their current TTLs in the source, and returns those that have ended there.
@@ -181,33 +193,37 @@ func (s *session) storeTTLs(ctx context.Context, ids []int64) (ended []int64, er
 	return ended, s.write(ctx, ops)
 }
 
-// unattachedLeases returns the leases that are adopted even without keys. Those of a shared source have no known owner.
-func unattachedLeases(ctx context.Context, spec *Spec, src *store) (ids []int64, err error) {
-	if spec.Prefix != "" || len(spec.Exclude) > 0 {
-		return nil, nil
-	}
-	resp, err := src.LeaseLeases(ctx, &pb.LeaseLeasesRequest{})
-	for _, l := range resp.GetLeases() {
-		ids = append(ids, l.ID)
-	}
-	return ids, err
-}
+// adoptsAllLeases reports whether leases are adopted even without keys. Those of a shared source have no known owner.
+func (s *Spec) adoptsAllLeases() bool { return s.Prefix == "" && len(s.Exclude) == 0 }
 
 // syncLeases applies the changes that cause no events: leases without keys come and go, and an ID can be granted again
 // with another TTL. It must follow a step in the phase Following.
-func (s *session) syncLeases(ctx context.Context) error {
-	ended, err := s.storeTTLs(ctx, s.leases.ids())
+//
+// If reading all TTLs takes several round trips, it is done once per watch. After that, only those leases are read that
+// the source does not list, or that a put has named: a lease that is granted again has lost its keys.
+func (s *session) syncLeases(ctx context.Context) (err error) {
+	var live []int64
+	ids, all := s.leases.ids(), s.rec.adoptsAllLeases()
+	incremental := s.leases.current && len(ids) > leaseCallsMax
+	if all || incremental {
+		live, err = s.src.leaseIDs(ctx)
+		if refused := codeOf(err) == codes.PermissionDenied || tooLarge(err); err != nil && (all || !refused) {
+			return err
+		}
+	}
+	ended, err := s.storeTTLs(ctx, slices.DeleteFunc(ids, func(id int64) bool {
+		_, listed := slices.BinarySearch(live, id)
+		return incremental && listed && !s.leases.touched[id]
+	}))
 	if err != nil {
 		return err
 	}
-	if err := s.dropLeases(ctx, ended); err != nil {
+	clear(s.leases.touched)
+	s.leases.current = true
+	if err := s.dropLeases(ctx, ended); err != nil || !all {
 		return err
 	}
-	ids, err := unattachedLeases(ctx, &s.rec.Spec, s.src)
-	if err != nil {
-		return err
-	}
-	return s.holdLeases(ctx, ids)
+	return s.holdLeases(ctx, live)
 }
 
 // dropLeases revokes and unlists those of the leases that have no keys. An abort revokes them all.
@@ -266,10 +282,9 @@ func (s *session) releaseLeases(ctx context.Context, ids []int64) error {
 }
 
 func (s *session) release(ctx context.Context, holds []gate.Hold, revoke bool) error {
-	for batch := range slices.Chunk(holds, gate.ReleaseMax) {
-		if err := s.adopter.set(ctx, gate.ReleaseSetting, encode(gate.Release{Leases: batch, Revoke: revoke})); err != nil {
-			return err
-		}
-	}
-	return nil
+	batches := slices.Collect(slices.Chunk(holds, gate.ReleaseMax))
+	_, err := concurrently(ctx, batches, releaseCallsMax, func(ctx context.Context, batch []gate.Hold) (any, error) {
+		return nil, s.dst.set(ctx, gate.ReleaseSetting, encode(gate.Release{Leases: batch, Revoke: revoke}))
+	})
+	return err
 }

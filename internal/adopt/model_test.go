@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"maps"
 	"math/rand/v2"
+	"path"
 	"slices"
 	"strings"
 	"sync"
@@ -16,8 +17,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
 	"github.com/pontoon-kv/pontoon/internal/clock"
-	"github.com/pontoon-kv/pontoon/internal/threshold"
-	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/pontoon-kv/pontoon/internal/revision/jump"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
 )
@@ -30,19 +30,21 @@ var stopSource = CutOptions{StopSource: true, KeepHistory: keepHistory, MaxPause
 
 // world has a destination and its sources. It checks the rules after every request.
 type world struct {
-	t     *testing.T
-	specs []Spec
+	t           *testing.T
+	specs       []Spec
+	normalSizes func()
 
-	mu      sync.Mutex
-	rng     *rand.Rand
-	dst     *fake
-	sources map[string]*fake
-	faults  float64
-	late    []func()
-	before  func(link, any) error // may fail a request
-	checked map[string]Record
-	raised  time.Time
-	manual  bool // the test stops the writers, or changes the destination
+	mu        sync.Mutex
+	rng       *rand.Rand
+	dst       *fake
+	sources   map[string]*fake
+	faults    float64
+	late      []func()
+	before    func(link, any) error // may fail a request
+	checked   map[string]Record
+	raised    time.Time
+	manual    bool // the test stops the writers, or changes the destination
+	unchecked bool // the test checks only the result
 }
 
 // process is one run of a command. It is killed after a number of requests.
@@ -54,15 +56,20 @@ type process struct {
 const unlimited = 1 << 30
 
 func inWorld(t *testing.T, seed int, specs []Spec, test func(*world)) {
-	threshold.Set("adopt.pageKeysMax", 8)
-	defer threshold.Reset()
+	defer func(keys, calls int) { pageKeysMax, leaseCallsMax = keys, calls }(pageKeysMax, leaseCallsMax)
+	normalKeys, normalCalls := pageKeysMax, leaseCallsMax
+	if pageKeysMax = 8; !specs[0].adoptsAllLeases() { // otherwise the TTLs of leases without keys could be stale
+		leaseCallsMax = 6
+	}
 	synctest.Test(t, func(t *testing.T) {
 		w := &world{
 			t: t, specs: specs, rng: rand.New(rand.NewPCG(uint64(seed), 0)), dst: newFake(1),
 			sources: map[string]*fake{}, checked: map[string]Record{},
+			normalSizes: func() { pageKeysMax, leaseCallsMax = normalKeys, normalCalls },
 		}
 		for i, spec := range specs {
 			w.sources[spec.Name] = newFake(uint64(i + 2))
+			w.sources[spec.Name].put(spec.Prefix+"~", "is never deleted", 0)
 			for range 80 {
 				w.change(w.sources[spec.Name])
 			}
@@ -103,9 +110,6 @@ func (w *world) adopter(calls int) *Adopter {
 	p := &process{w, calls}
 	return &Adopter{
 		Destination: link{p, w.dst}, Progress: func(Record) {}, Notice: func(string) {},
-		PutSetting: func(ctx context.Context, name string, value []byte) error {
-			return link{p, w.dst}.Invoke(ctx, "", &pontoonpb.SettingRecord{Name: name, Value: value}, nil)
-		},
 		Dial: func(_ context.Context, spec *Spec) (grpc.ClientConnInterface, error) {
 			return link{p, w.sources[spec.Name]}, nil
 		},
@@ -121,7 +125,7 @@ func (w *world) create() {
 }
 
 func (w *world) cut(calls int, o CutOptions) error {
-	ctx, cancel := context.WithTimeout(w.t.Context(), time.Minute)
+	ctx, cancel := context.WithTimeout(w.t.Context(), 10*time.Minute)
 	defer cancel()
 	_, err := w.adopter(calls).Cut(ctx, slices.Collect(maps.Keys(w.sources)), o)
 	return err
@@ -157,7 +161,7 @@ func (w *world) change(f *fake) {
 		}
 		f.write(ops...)
 	default:
-		f.write(deleteOp([]byte(dir), gate.Prefix(dir).End))
+		f.write(deleteOp([]byte(dir), []byte(dir+"~")))
 	}
 }
 
@@ -187,8 +191,8 @@ func (w *world) load() (stop func()) {
 }
 
 func (w *world) record(name string) (rec Record) {
-	if kv := w.dst.live[recordPrefix+name]; kv != nil {
-		rec, _ = decodeRecord(kv)
+	if kv := w.dst.live[RecordPrefix+name]; kv != nil {
+		rec, _ = DecodeRecord(kv)
 	}
 	return rec
 }
@@ -199,15 +203,15 @@ func (w *world) failf(format string, args ...any) {
 	}
 }
 
-// contents lists the adopted keys of one side, and then the lock keys in the order of their creation.
+// contents lists the adopted keys of one side, and then each lock's keys in the order of their creation.
 func contents(f *fake, spec *Spec, prefix string, revision int64) (lines []string) {
-	locks := map[int64]string{}
+	locks := map[string]string{}
 	for _, kv := range f.at(revision, nil, []byte{0}) {
 		key, ok := strings.CutPrefix(string(kv.Key), prefix)
 		excluded := func(p string) bool { return strings.HasPrefix(spec.Prefix+key, p) }
 		if ok && !strings.HasPrefix(key, gate.StatePrefix) && !slices.ContainsFunc(spec.Exclude, excluded) {
 			if lines = append(lines, fmt.Sprintf("%s=%q@%d", key, kv.Value, kv.Lease)); strings.Contains(key, "lock/") {
-				locks[kv.CreateRevision] = key
+				locks[fmt.Sprintf("%s %020d", path.Dir(key), kv.CreateRevision)] = key
 			}
 		}
 	}
@@ -225,7 +229,10 @@ func (w *world) checkSame(what string, spec *Spec, at Point) {
 }
 
 func (w *world) check() {
-	if w.raised.IsZero() && w.dst.revision >= baseStep {
+	if w.unchecked {
+		return
+	}
+	if w.raised.IsZero() && w.dst.revision >= jump.Adoption {
 		w.raised = time.Now()
 	}
 	if w.dst.floor > 0 && time.Since(w.raised) < keepHistory {
@@ -275,7 +282,7 @@ func (w *world) checkCut() {
 			}
 		}
 		for key, kv := range w.dst.live {
-			if !strings.HasPrefix(key, gate.StatePrefix) && kv.CreateRevision <= rec.Base {
+			if !strings.HasPrefix(key, gate.StatePrefix) && kv.ModRevision <= rec.Base {
 				w.failf("%s has a revision of the source: %v", key, kv)
 			}
 		}
@@ -293,9 +300,9 @@ func (w *world) compete(cuts bool) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	for range 10 {
-		name, calls, cutting := w.specs[w.draw(len(w.specs))].Name, w.draw(250), cuts && w.draw(3) == 0
+		name, calls, cutting := w.specs[w.draw(len(w.specs))].Name, w.draw(400), cuts && w.draw(3) == 0
 		o := stopSource
-		o.MaxPause = time.Duration(w.draw(100)) * time.Millisecond
+		o.MaxPause = time.Duration(w.draw(300)) * time.Millisecond
 		wg.Go(func() {
 			ctx, cancel := context.WithTimeout(w.t.Context(), 5*time.Second)
 			defer cancel()
@@ -305,7 +312,7 @@ func (w *world) compete(cuts bool) {
 			} else {
 				err = w.adopter(calls).Follow(ctx, name)
 			}
-			if err != nil && !transient(err) && !errors.Is(err, errKilled) && !errors.Is(err, errSuperseded) {
+			if err != nil && !transient(err) && !errors.Is(err, errKilled) && !errors.Is(err, errSuperseded) && !errors.Is(err, errTooSlow) {
 				w.failf("a command fails: %v", err)
 			}
 		})
@@ -313,14 +320,20 @@ func (w *world) compete(cuts bool) {
 	}
 }
 
-// TestModel runs the adopter under load, compactions, lost and late messages, crashes and competing commands.
+// TestModel runs the adopter under load, compactions, lost and late messages, crashes and competing commands. Sources
+// can be slow, full, restored or replaced, and the destination restored.
 func TestModel(t *testing.T) {
 	for seed := range *modelSeeds {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
 			inWorld(t, seed, layouts[seed%len(layouts)], func(w *world) {
 				w.faults, w.dst.opsMax = []float64{0, 0.01, 0.04}[w.draw(3)], []int{3, 6, 128}[w.draw(3)]
+				w.vary()
 				w.create()
-				if seed%4 != 0 {
+				if seed%7 >= 4 {
+					w.follow(Following)
+					[]func(){w.restoreSource, w.replaceSource, w.restoreDestination}[seed%7-4]()
+				}
+				if seed%4 != 0 && seed%7 < 4 {
 					w.follow(Copying)
 					time.Sleep(keepHistory)
 				}
@@ -334,13 +347,65 @@ func TestModel(t *testing.T) {
 					w.abortAll()
 					return
 				}
-				w.locked(func() { w.sources["a"].down = o.Force })
-				_ = w.cut(w.draw(100), o)
+				for _, src := range w.sources {
+					w.locked(func() { src.down = o.Force })
+				}
+				_ = w.cut(w.draw(300), o)
 				w.must(w.retry(func() error { return w.cut(unlimited, o) }))
 				stop()
 				w.checkCut()
 			})
 		})
+	}
+}
+
+// vary draws the kinds of the stores.
+func (w *world) vary() {
+	w.dst.noSeries = w.draw(4) == 0
+	for _, spec := range w.specs {
+		src := w.sources[spec.Name]
+		src.full, src.pontoon = w.draw(3) == 0, w.draw(3) == 0
+		src.version, src.delay = []string{"3.5.20", "3.7.0"}[w.draw(2)], time.Duration(w.draw(3)/2)*10*time.Millisecond
+	}
+}
+
+func (w *world) restoreSource() { w.rewriteHistory(w.sources["a"].backup()) }
+func (w *world) replaceSource() { w.rewriteHistory(w.sources["a"].erase) }
+
+// rewriteHistory makes a source lose a copied put, and pass its old revision. The copy must stay until it is given up.
+func (w *world) rewriteHistory(lose func()) {
+	src, spec := w.sources["a"], &w.specs[0]
+	old := spec.Prefix + "~"
+	src.put(old, "undone", 0)
+	w.follow(Following)
+	seen, copied := src.revision, contents(w.dst, spec, spec.As, 0)
+	lose()
+	if src.live[old] == nil {
+		src.put(old, "new", 0)
+	}
+	for src.revision <= seen {
+		w.change(src)
+	}
+	src.floor = int64(w.draw(2)) * src.revision
+	w.wantError(w.cut(unlimited, stopSource), "--recopy")
+	if !slices.Equal(copied, contents(w.dst, spec, spec.As, 0)) {
+		w.failf("the copy is overwritten")
+	}
+	w.must(w.adopter(unlimited).Recopy(w.t.Context(), "a"))
+}
+
+// restoreDestination goes back to an earlier copy, and derives the settings as an import does.
+func (w *world) restoreDestination() {
+	restore, stop := w.dst.backup(), w.load()
+	w.compete(false)
+	stop()
+	time.Sleep(keepHistory)
+	restore()
+	w.dst.revision += jump.Restore
+	w.dst.floor, w.late = w.dst.revision, nil
+	for _, spec := range w.specs {
+		rec := w.record(spec.Name)
+		w.dst.set(rec.ClosedSetting())
 	}
 }
 

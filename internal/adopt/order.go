@@ -8,18 +8,22 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 )
 
 // ordered reports whether a key may be part of a lock or an election, which rank keys by their create revisions. Each
-// such key costs a transaction. Kubernetes has leases on all its Events, but never reads a create revision.
+// such key may cost a transaction. Kubernetes has leases on all its Events, but never reads a create revision.
 func ordered(kv *mvccpb.KeyValue) bool {
 	return kv.Lease != 0 && !bytes.HasPrefix(kv.Value, []byte("k8s\x00")) && !bytes.HasPrefix(kv.Value, []byte("k8s:enc:"))
 }
 
 const (
-	queueBytesMax  = 1 << 30
+	queueBytesMax = 1 << 30
+	// These keep a series within etcd's default for --max-txn-ops, which applies to the sum of its levels.
+	stepKeysMax    = 16
+	stepsMax       = 92
 	queuedOverhead = 200 // bytes of memory for a key, besides its name and value
 )
 
@@ -53,17 +57,64 @@ func (q *creationQueue) remove(key string) bool {
 	return ok
 }
 
-// createQueued creates up to n of the oldest queued keys, each at its own revision.
+// createQueued creates up to n of the oldest queued keys, each after its older rivals.
 func (s *session) createQueued(ctx context.Context, n int) error {
 	kvs := slices.SortedFunc(maps.Values(s.queue.kvs), func(a, b *mvccpb.KeyValue) int {
 		return cmp.Or(cmp.Compare(a.CreateRevision, b.CreateRevision), bytes.Compare(a.Key, b.Key))
 	})
 	s.queue.added = 0
-	for _, kv := range kvs[:min(n, len(kvs))] {
-		if err := s.write(ctx, []*pb.RequestOp{putOp(s.dst.key(kv.Key), kv.Value, kv.Lease)}); err != nil {
-			return err
+	kvs = kvs[:min(n, len(kvs))]
+	for batch := txnOpsMax; len(kvs) > 0; {
+		batch = min(batch, len(kvs))
+		created, err := s.create(ctx, kvs[:batch])
+		if batch > 1 && tooLarge(err) {
+			batch /= 2
+			continue
+		} else if err != nil {
+			return withRemedy(err)
 		}
-		s.queue.remove(string(kv.Key))
+		for _, kv := range kvs[:created] {
+			s.queue.remove(string(kv.Key))
+		}
+		kvs, batch = kvs[created:], 2*created
 	}
 	return nil
+}
+
+// create creates some of the first keys with one request, and returns how many. It may have created more, but a
+// repeated put does not change their order.
+func (s *session) create(ctx context.Context, kvs []*mvccpb.KeyValue) (created int, _ error) {
+	var steps [][]*pb.RequestOp
+	for len(kvs) > 0 && len(steps) < stepsMax {
+		var ops []*pb.RequestOp
+		for i, kv := range kvs[:min(len(kvs), stepKeysMax)] {
+			if slices.ContainsFunc(kvs[:i], func(older *mvccpb.KeyValue) bool { return rivals(older.Key, kv.Key) }) {
+				break
+			}
+			ops = append(ops, putOp(s.dst.key(kv.Key), kv.Value, kv.Lease))
+		}
+		steps, kvs = append(steps, ops), kvs[len(ops):]
+	}
+	if created = len(steps[0]); len(steps) == 1 {
+		return created, s.commit(ctx, steps[0]...)
+	}
+	resp, err := commitAll(ctx, []*session{s}, append(steps[0], gate.Series(steps[1:])))
+	if err != nil {
+		return 0, err
+	}
+	for i, step := range gate.StepsDone(resp) {
+		created, s.created = created+len(steps[1+i]), step.GetResponseTxn().GetHeader().GetRevision()
+	}
+	return created, nil
+}
+
+// rivals reports whether one lock may rank two keys. A lock ranks all keys below its directory.
+func rivals(a, b []byte) bool {
+	return bytes.HasPrefix(a, lockDir(b)) || bytes.HasPrefix(b, lockDir(a))
+}
+
+// lockDir returns the parent of a key, without the subdirectories of etcd's RWMutex.
+func lockDir(key []byte) []byte {
+	dir := key[:bytes.LastIndexByte(key, '/')+1]
+	return bytes.TrimSuffix(bytes.TrimSuffix(dir, []byte("read/")), []byte("write/"))
 }

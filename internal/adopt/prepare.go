@@ -7,20 +7,15 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strconv"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/revision/jump"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 )
 
 const (
-	// baseStep is the least headroom above the source's revision: 115 days at 10,000 writes per second. Bases are
-	// multiples of it, so that later adoptions usually need neither a skip nor a compaction.
-	baseStep = 100_000_000_000
 	// closeDelay lets every connected node learn that the prefix is closed. They report every two seconds.
 	closeDelay = 3 * time.Second
 	// recordBytes is an upper estimate of what a transaction needs besides its data, the spec and the cursor.
@@ -35,6 +30,8 @@ type Plan struct {
 	Leases         int   `json:"leases"`
 	BaseRevision   int64 `json:"baseRevision"`
 	RaisesRevision bool  `json:"raisesRevision"`
+	ReplacedLeases int   `json:"replacedLeases,omitempty"` // see findLeftovers
+	leftovers      []int64
 	clusterID      uint64
 	heldTTL        int64
 }
@@ -61,14 +58,12 @@ func (a *Adopter) Plan(ctx context.Context, spec Spec) (*Plan, error) {
 	if err != nil {
 		return nil, err
 	}
-	p := &Plan{Spec: spec, clusterID: from.ClusterId, heldTTL: firstHeldTTL(), BaseRevision: (from.Revision/baseStep + 2) * baseStep}
-	switch p.RaisesRevision = to.Revision < p.BaseRevision; {
-	case from.ClusterId == to.ClusterId && before <= from.Revision && from.Revision <= to.Revision:
+	p := &Plan{Spec: spec, clusterID: from.ClusterId, heldTTL: firstHeldTTL(), BaseRevision: jump.Base(min(from.Revision, gate.RevisionMax))}
+	p.RaisesRevision = to.Revision < p.BaseRevision
+	if from.ClusterId == to.ClusterId && before <= from.Revision && from.Revision <= to.Revision {
 		return nil, errors.New("the source and the destination are the same cluster: check --from and --endpoints")
-	case from.Revision > gate.RevisionMax-2*baseStep:
-		return nil, fmt.Errorf("the source's revision %d is too high to adopt: migrate it in place", from.Revision)
 	}
-	if err := checkVersion(ctx, src); err != nil {
+	if err := cmp.Or(checkBase(p.BaseRevision), checkVersion(ctx, src)); err != nil {
 		return nil, err
 	}
 	return p, a.survey(ctx, p, src, dst)
@@ -76,31 +71,28 @@ func (a *Adopter) Plan(ctx context.Context, spec Spec) (*Plan, error) {
 
 // checkVersion rejects the releases of etcd whose progress notifications can overtake events.
 func checkVersion(ctx context.Context, src *store) error {
-	resp, err := pb.NewMaintenanceClient(src.conn).Status(ctx, &pb.StatusRequest{})
-	if code := status.Code(err); code == codes.PermissionDenied || code == codes.Unimplemented {
-		return nil // a recent release, or a snapshot
-	}
-	var minor, patch int
-	if n, _ := fmt.Sscanf(resp.GetVersion(), "3.%d.%d", &minor, &patch); n == 2 &&
-		(minor < 4 || minor == 4 && patch < 31 || minor == 5 && patch < 13) {
-		return fmt.Errorf("etcd %s does not report the progress of watches reliably: upgrade it to at least 3.4.31 or "+
-			"3.5.13, or use --from-snapshot", resp.Version)
+	minor, patch, err := src.version(ctx)
+	if minor > 0 && minor < 4 || minor == 4 && patch < 31 || minor == 5 && patch < 13 {
+		return fmt.Errorf("etcd 3.%d.%d does not report the progress of watches reliably: upgrade it to at least 3.4.31 or "+
+			"3.5.13, or use --from-snapshot", minor, patch)
 	}
 	return err
 }
 
 // survey counts the source's keys, and checks that the destination accepts their sizes and leases.
-func (a *Adopter) survey(ctx context.Context, p *Plan, src, dst *store) error {
-	ids, err := unattachedLeases(ctx, &p.Spec, src)
-	if err != nil {
-		return err
+func (a *Adopter) survey(ctx context.Context, p *Plan, src, dst *store) (err error) {
+	var ids []int64
+	if p.adoptsAllLeases() {
+		if ids, err = src.leaseIDs(ctx); err != nil {
+			return err
+		}
 	}
-	leases, began := map[int64]bool{}, time.Now()
+	leases := map[int64]bool{}
 	for _, id := range ids {
 		leases[id] = true
 	}
 	var largest, queued int64
-	err = src.scan(ctx, p.spans(), func(page *page) error {
+	err = a.pacedScan(ctx, src, p.spans(), func(page *page) error {
 		for _, kv := range page.kvs {
 			if err := p.checkKey(kv); err != nil {
 				return err
@@ -113,23 +105,22 @@ func (a *Adopter) survey(ctx context.Context, p *Plan, src, dst *store) error {
 			return errQueueFull
 		}
 		a.Progress(Record{Spec: p.Spec, Phase: Preparing, Keys: p.Keys})
-		return a.pace(ctx, began, p.Bytes)
+		return nil
 	})
 	if err != nil {
 		return err
 	}
 	largest += int64(recordBytes + len(encode(p.Spec)))
-	if _, err := dst.Txn(ctx, probe([]byte(recordPrefix+p.Name), make([]byte, largest))); tooLarge(err) {
+	key := []byte(RecordPrefix + p.Name)
+	if _, err := dst.Txn(ctx, probe(key, putOp(key, make([]byte, largest), 0))); tooLarge(err) {
 		return fmt.Errorf("%w: raise its --max-request-bytes to at least %d", err, largest+recordBytes)
 	} else if err != nil {
 		return err
 	}
 	delete(leases, 0)
 	ids, p.Leases = slices.Sorted(maps.Keys(leases)), len(leases)
-	ttls, err := forLeases(ctx, ids, dst.grantedTTL)
-	if i := slices.IndexFunc(ttls, func(ttl int64) bool { return ttl != 0 }); i >= 0 {
-		return leaseConflict(ids[i])
-	}
+	p.leftovers, err = findLeftovers(ctx, src, dst, ids)
+	p.ReplacedLeases = len(p.leftovers)
 	return err
 }
 
@@ -162,10 +153,13 @@ func (a *Adopter) checkVacant(ctx context.Context, spec *Spec) (revision int64, 
 // Create stores a new adoption. Follow does the work.
 func (a *Adopter) Create(ctx context.Context, p *Plan) error {
 	// An empty release has no effect, but fails if the user or the cluster could not complete an adoption.
-	if err := a.set(ctx, gate.ReleaseSetting, encode(gate.Release{})); err != nil {
+	if err := a.destination("").set(ctx, gate.ReleaseSetting, encode(gate.Release{})); err != nil {
 		return err
 	}
-	key, all := recordPrefix+p.Name, gate.Prefix(recordPrefix)
+	if err := a.revokeLeftovers(ctx, p); err != nil {
+		return err
+	}
+	key, all := RecordPrefix+p.Name, gate.Prefix(RecordPrefix)
 	rec := &Record{
 		Spec: p.Spec, Phase: Preparing, ClusterID: p.clusterID, Base: p.BaseRevision, Total: p.Keys,
 		HeldTTL: p.heldTTL, Updated: time.Now(),
@@ -186,7 +180,7 @@ func (a *Adopter) Create(ctx context.Context, p *Plan) error {
 			TargetUnion: &pb.Compare_CreateRevision{CreateRevision: revision + 1},
 		}
 		resp, err := a.destination("").Txn(ctx, &pb.TxnRequest{
-			Compare: []*pb.Compare{modified(key, pb.Compare_EQUAL, 0), noneNewer},
+			Compare: []*pb.Compare{gate.Modified(key, pb.Compare_EQUAL, 0), noneNewer},
 			Success: []*pb.RequestOp{putOp([]byte(key), value, 0)}, Failure: []*pb.RequestOp{getOp(key, 0)},
 		})
 		if err != nil || resp.Succeeded || slices.Equal(found(resp.Responses[0]).GetValue(), value) {
@@ -198,44 +192,16 @@ func (a *Adopter) Create(ctx context.Context, p *Plan) error {
 	}
 }
 
-// keepClosed closes the prefix again if the destination was restored without its settings.
-func (s *session) keepClosed(ctx context.Context) error {
-	key, _ := s.dst.bounds(s.spans[0])
-	if _, err := s.dst.Txn(ctx, probe(key, nil)); status.Code(err) == codes.FailedPrecondition {
-		return nil
-	} else if err != nil {
-		return err
-	}
-	return s.closePrefix(ctx)
-}
-
-func (s *session) closePrefix(ctx context.Context) error {
-	if err := s.commit(ctx); err != nil { // fails if it is open because another session has cut or aborted
-		return err
-	}
-	s.closing = true
-	return s.adopter.set(ctx, gate.ClosedSetting+s.rec.Name, encode(s.rec.targets()))
-}
-
 // prepare closes the prefix and raises the revision.
 func (s *session) prepare(ctx context.Context) error {
-	a := s.adopter
 	if err := s.closePrefix(ctx); err != nil {
 		return err
 	}
 	clock.Sleep(ctx, closeDelay)
-	if _, err := a.checkVacant(ctx, &s.rec.Spec); err != nil {
+	if _, err := s.adopter.checkVacant(ctx, &s.rec.Spec); err != nil {
 		return cmp.Or(s.commit(ctx), fmt.Errorf("%w; pontoon adopt abort %s reopens the prefix, and keeps its keys", err, s.rec.Name))
 	}
-	err := persist(ctx, func() error {
-		h, err := s.dst.header(ctx, 0)
-		if err != nil || h.Revision >= s.rec.Base {
-			return err
-		}
-		err = a.set(ctx, gate.RevisionSetting, strconv.AppendInt(nil, s.rec.Base, 10))
-		return cmp.Or(err, status.Error(codes.Unavailable, "the destination has not raised its revision"))
-	})
-	if err != nil {
+	if err := s.raise(ctx, s.rec.Base); err != nil {
 		return err
 	}
 	s.rec.Phase, s.rec.Raised = Copying, time.Now()

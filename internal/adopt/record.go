@@ -16,8 +16,9 @@ import (
 
 // An adoption's keys in the destination are these prefixes, followed by its name.
 const (
-	recordPrefix = gate.StatePrefix + "record/"
+	RecordPrefix = gate.StatePrefix + "record/"
 	ownerPrefix  = gate.StatePrefix + "owner/" // its mod revision is the fencing token of the current session
+	alivePrefix  = gate.StatePrefix + "alive/" // is put regularly while that session lasts
 	leasePrefix  = gate.StatePrefix + "lease/" // NAME/ID holds the gate.Hold of a lease
 )
 
@@ -29,6 +30,8 @@ type Source struct {
 	Cert      string   `json:"cert,omitempty"`
 	Key       string   `json:"key,omitempty"`
 	User      string   `json:"user,omitempty"`
+	// NewLeaseIDs renumbers the leases of a snapshot, so that a clone can exist beside its original.
+	NewLeaseIDs bool `json:"newLeaseIDs,omitempty"`
 }
 
 func (s Source) String() string { return s.Snapshot + strings.Join(s.Endpoints, ",") }
@@ -41,6 +44,9 @@ type Spec struct {
 	As             string   `json:"as"`                // replaces Prefix
 	Exclude        []string `json:"exclude,omitempty"` // prefixes of source keys
 	AllowEncrypted bool     `json:"allowEncrypted,omitempty"`
+	// User owns the leases in the destination. If it has a Namespace, As begins with that.
+	User      string `json:"user,omitempty"`
+	Namespace string `json:"namespace,omitempty"`
 }
 
 var validName = regexp.MustCompile(`^[a-z0-9][a-z0-9-]{0,62}$`)
@@ -50,7 +56,7 @@ func (s *Spec) Check() error {
 	if !validName.MatchString(s.Name) {
 		return fmt.Errorf("invalid name %q: expected up to 63 lowercase letters, digits and hyphens", s.Name)
 	}
-	for _, p := range append([]string{s.Prefix, s.As}, s.Exclude...) {
+	for _, p := range append([]string{s.Prefix, s.As, s.Namespace}, s.Exclude...) {
 		if !utf8.ValidString(p) || strings.HasPrefix(p, gate.StatePrefix) {
 			return fmt.Errorf("invalid prefix %q: expected UTF-8 that does not begin with %s", p, gate.StatePrefix)
 		}
@@ -87,10 +93,12 @@ func (s *Spec) spans() (spans []gate.Span) {
 }
 
 // targets returns the adopted keys as the destination names them.
-func (s *Spec) targets() []gate.Span {
+func (s *Spec) targets() []gate.Span { return s.spansUnder(s.As) }
+
+func (s *Spec) spansUnder(prefix string) []gate.Span {
 	spans := s.spans()
 	for i := range spans {
-		spans[i] = absolute(s.As, spans[i])
+		spans[i] = absolute(prefix, spans[i])
 	}
 	return spans
 }
@@ -98,11 +106,11 @@ func (s *Spec) targets() []gate.Span {
 // checkKey returns an error if a key would not survive the change of its prefix.
 func (s *Spec) checkKey(kv *mvccpb.KeyValue) error {
 	switch {
-	case s.As == "" && len(kv.Key) == 0:
+	case s.As == s.Namespace && len(kv.Key) == 0:
 		return fmt.Errorf("the key %q would become empty: choose another --as", s.Prefix)
-	case s.As != s.Prefix && !s.AllowEncrypted && bytes.HasPrefix(kv.Value, []byte("k8s:enc:")):
+	case s.As != s.Namespace+s.Prefix && !s.AllowEncrypted && bytes.HasPrefix(kv.Value, []byte("k8s:enc:")):
 		return fmt.Errorf("the value of %q is encrypted by Kubernetes, which may not decrypt it under another key: keep "+
-			"the prefix, decrypt the data first, or pass --allow-encrypted", s.Prefix+string(kv.Key))
+			"the prefix, if necessary in a namespace (--for-user), or pass --allow-encrypted", s.Prefix+string(kv.Key))
 	}
 	return nil
 }
@@ -142,6 +150,12 @@ type Record struct {
 	Compared Point     `json:"compared"`
 	CaughtUp time.Time `json:"caughtUp"` // Whole has all that the source had acknowledged by then
 
+	// While copying, the keys that the source created up to Trusted already exist, in the right order.
+	Trusted  int64   `json:"trusted,omitempty"`
+	Highest  int64   `json:"highest,omitempty"` // revision that the source was seen at, in any of its histories
+	Witness  Witness `json:"witness,omitzero"`
+	Diverged string  `json:"diverged,omitempty"` // the evidence that the source has another history than the copy
+
 	// Until Covered, no copy has written a key at or above Unwritten.
 	Unwritten []byte `json:"unwritten,omitempty"`
 	Covered   bool   `json:"covered,omitempty"`
@@ -150,6 +164,8 @@ type Record struct {
 	Total   int64  `json:"total"`             // found by the last complete scan
 	Problem string `json:"problem,omitempty"` // why the copy is being repeated
 	Alarm   uint64 `json:"alarm,omitempty"`   // member ID of the alarm that a cut may have raised in the source
+	Fenced  bool   `json:"fenced,omitempty"`  // the source is a Pontoon, and Alarm names a gate.Fence
+	Error   string `json:"error,omitempty"`   // why the last session has ended, until a step succeeds
 	Forced  bool   `json:"forced,omitempty"`
 
 	Revoking []int64 `json:"revoking,omitempty"` // leases whose revocation may be in flight
@@ -169,15 +185,7 @@ type Point struct {
 
 // Partial reports whether the copy may mix several revisions of the source.
 func (r *Record) Partial() bool {
-	return r.Phase == Copying || r.Whole.Source == 0 || r.Ahead > r.Whole.Source
-}
-
-// CheckAbort returns an error if it is too late for Abort.
-func (r *Record) CheckAbort() error {
-	if r.Phase.IsCut() {
-		return fmt.Errorf("the adoption %s is already cut, so its keys may be in use: pontoon adopt forget removes its record", r.Name)
-	}
-	return nil
+	return r.Phase == Copying && r.Trusted == 0 || r.Whole.Source == 0 || r.Ahead > r.Whole.Source
 }
 
 const partialRemedy = "--allow-partial opens it as it is"
@@ -201,13 +209,15 @@ func (r *Record) CheckForget() error {
 	return nil
 }
 
-func decodeRecord(kv *mvccpb.KeyValue) (r Record, err error) {
+// DecodeRecord reads a key that begins with RecordPrefix.
+func DecodeRecord(kv *mvccpb.KeyValue) (r Record, err error) {
 	if err = json.Unmarshal(kv.Value, &r); err == nil {
 		err = r.Check()
 	}
 	if err != nil {
 		return r, fmt.Errorf("failed to read the adoption record %q: %w", kv.Key, err)
 	}
+	r.Highest = max(r.Highest, r.Applied, r.Ahead) // 0.4.0 does not store it
 	return r, nil
 }
 

@@ -1,10 +1,12 @@
 package adopt
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
@@ -23,14 +25,18 @@ const (
 	responseBytesMax = 64 << 20
 )
 
+var responseLimit = grpc.MaxCallRecvMsgSize(responseBytesMax)
+
 var backoff = retry.Backoff{Min: 10 * time.Millisecond, Max: 500 * time.Millisecond}
 
 // persist repeats an idempotent call while its error is transient.
-func persist(ctx context.Context, call func() error) error {
+func persist(ctx context.Context, call func() error) error { return persistWhile(ctx, transient, call) }
+
+func persistWhile(ctx context.Context, retriable func(error) bool, call func() error) error {
 	began := time.Now()
 	for attempt := 0; ; attempt++ {
 		err := call()
-		if !transient(err) || time.Since(began) > patience || !clock.Sleep(ctx, backoff.Delay(attempt)) {
+		if !retriable(err) || time.Since(began) > patience || !clock.Sleep(ctx, backoff.Delay(attempt)) {
 			return err
 		}
 	}
@@ -44,7 +50,7 @@ type retryingConn struct {
 
 func (c retryingConn) Invoke(ctx context.Context, method string, req, resp any, _ ...grpc.CallOption) error {
 	return c.blame(persist(ctx, func() error {
-		return c.ClientConnInterface.Invoke(ctx, method, req, resp, grpc.MaxCallRecvMsgSize(responseBytesMax))
+		return c.ClientConnInterface.Invoke(ctx, method, req, resp, responseLimit)
 	}))
 }
 
@@ -66,12 +72,15 @@ func (e *requestError) Error() string {
 }
 func (e *requestError) Unwrap() error { return e.err }
 
-func transient(err error) bool {
-	code := status.Code(err)
+func codeOf(err error) codes.Code {
 	if login, ok := errors.AsType[rpctypes.EtcdError](err); ok { // from the client's renewal of its token
-		code = login.Code()
+		return login.Code()
 	}
-	switch code {
+	return status.Code(err)
+}
+
+func transient(err error) bool {
+	switch codeOf(err) {
 	case codes.Unavailable, codes.DeadlineExceeded, codes.Canceled, codes.Aborted:
 		return true
 	case codes.Unknown: // etcd passes these on without a code
@@ -102,4 +111,19 @@ func inBatches[T any](items []T, size int, send func([]T) error) error {
 		}
 	}
 	return nil
+}
+
+// concurrently makes up to limit calls of f at once, and returns their results in the order of the items.
+func concurrently[T, R any](ctx context.Context, items []T, limit int, f func(context.Context, T) (R, error)) ([]R, error) {
+	results, errs := make([]R, len(items)), make([]error, min(len(items), limit))
+	var wg sync.WaitGroup
+	for worker := range errs {
+		wg.Go(func() {
+			for i := worker; i < len(items) && errs[worker] == nil; i += len(errs) {
+				results[i], errs[worker] = f(ctx, items[i])
+			}
+		})
+	}
+	wg.Wait()
+	return results, cmp.Or(errs...)
 }

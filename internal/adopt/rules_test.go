@@ -33,7 +33,7 @@ func following(t *testing.T, test func(w *world, src *fake)) {
 
 func commitsCut(req any) bool {
 	txn, ok := req.(*pb.TxnRequest)
-	return ok && bytes.Contains(txn.Success[0].GetRequestPut().GetValue(), []byte(Opening))
+	return ok && len(txn.Success) > 0 && bytes.Contains(txn.Success[0].GetRequestPut().GetValue(), []byte(Opening))
 }
 
 func TestPlanRejects(t *testing.T) {
@@ -73,9 +73,11 @@ func TestCutRejects(t *testing.T) {
 		"accepts writes despite": func(_ *world, src *fake) { src.ignoresAlarms = true },
 		"has the ID":             func(_ *world, src *fake) { src.id++ },
 		"went back":              func(_ *world, src *fake) { src.revision-- },
-		"has reached revision":   func(w *world, src *fake) { src.revision = w.record("a").Base },
-		"already has a lease":    func(w *world, src *fake) { src.put("/r/x", "", 7); w.dst.leases[7] = gate.HeldTTLMin },
-		"--allow-encrypted":      func(_ *world, src *fake) { src.put("/r/x", "k8s:enc:aesgcm:v1:", 0) },
+		"has jumped": func(w *world, src *fake) {
+			w.interrupt(isA[*pb.AlarmRequest], func() { w.locked(func() { src.revision = w.record("a").Base }) })
+		},
+		"already has a lease": func(w *world, src *fake) { src.put("/r/x", "", 7); w.dst.leases[7] = gate.HeldTTLMin },
+		"--allow-encrypted":   func(_ *world, src *fake) { src.put("/r/x", "k8s:enc:aesgcm:v1:", 0) },
 	} {
 		following(t, func(w *world, src *fake) {
 			arrange(w, src)
@@ -136,18 +138,21 @@ func TestAmbiguousCut(t *testing.T) {
 	}
 }
 
-// The cut is killed at every third request, while the source writes before each. The follower then either
+// The cut is killed at every third request of its pause, while the source writes before each. The follower then either
 // completes it, or reopens the source.
 func TestCrashDuringCut(t *testing.T) {
 	for calls, done := 0, false; !done && !t.Failed(); calls += 3 {
 		following(t, func(w *world, src *fake) {
-			w.before = func(l link, _ any) error {
+			w.before = func(l link, req any) error {
+				if r, _ := req.(*pb.AlarmRequest); r.GetAction() == pb.AlarmRequest_ACTIVATE {
+					l.calls = calls
+				}
 				if !src.stopped() {
 					src.put("/r/counter", fmt.Sprint(l.calls), 0)
 				}
 				return nil
 			}
-			if done = w.cut(calls, stopSource) == nil; w.record("a").Phase.IsCut() {
+			if done = w.cut(unlimited, stopSource) == nil; w.record("a").Phase.IsCut() {
 				w.must(w.adopter(unlimited).Follow(w.t.Context(), "a"))
 				w.checkCut()
 				w.wantError(w.adopter(unlimited).Abort(w.t.Context(), "a"), "already cut")
@@ -158,7 +163,7 @@ func TestCrashDuringCut(t *testing.T) {
 	}
 }
 
-func TestCutCostDoesNotGrowWithData(t *testing.T) {
+func TestPauseDoesNotGrowWithData(t *testing.T) {
 	var requests [2]int
 	for i, keys := range []int{0, 300} {
 		following(t, func(w *world, src *fake) {
@@ -166,12 +171,17 @@ func TestCutCostDoesNotGrowWithData(t *testing.T) {
 				src.put(fmt.Sprint("/r/many/", k), "", 0)
 			}
 			w.follow(Following)
-			w.before = func(link, any) error { requests[i]++; return nil }
+			w.before = func(link, any) error {
+				if src.stopped() {
+					requests[i]++
+				}
+				return nil
+			}
 			w.must(w.cut(unlimited, stopSource))
 		})
 	}
 	if requests[1] > requests[0] {
-		t.Errorf("the cuts take %v requests", requests)
+		t.Errorf("the pauses take %v requests", requests)
 	}
 }
 
@@ -444,4 +454,53 @@ func TestLongQuietPeriod(t *testing.T) {
 		w.must(w.cut(unlimited, CutOptions{Quiet: patience * 3 / 2, MaxPause: time.Second}))
 		w.must(<-followed)
 	})
+}
+
+// A takeover, or the next commit after a timeout, ends a series that the server is still working on. A step that
+// overtakes its predecessor is repeated.
+func TestSeriesIsGuarded(t *testing.T) {
+	for meanwhile, want := range map[string]int{ownerPrefix: 1, RecordPrefix: 1, "other": 2} {
+		inWorld(t, 1, layouts[0], func(w *world) {
+			f, first := w.dst, putOp([]byte("a"), nil, 0)
+			txn := &pb.TxnRequest{
+				Compare: new(session).guards(),
+				Success: []*pb.RequestOp{putOp([]byte(RecordPrefix), nil, 0), gate.Series([][]*pb.RequestOp{{first}, {putOp([]byte("b"), nil, 0)}})},
+			}
+			resp, err := gate.Commit(w.t.Context(), txn, func(_ context.Context, step *pb.TxnRequest) (*pb.TxnResponse, error) {
+				if step.Success[0] == first {
+					time.Sleep(10 * time.Millisecond)
+				}
+				w.mu.Lock()
+				defer w.mu.Unlock()
+				if f.live["a"] != nil {
+					f.put(meanwhile, "", 0)
+				}
+				return f.txn(step)
+			})
+			w.must(err)
+			if kvs := f.at(0, []byte("a"), []byte("c")); len(gate.StepsDone(resp)) != want || len(kvs) != want || kvs[0].CreateRevision > kvs[want-1].CreateRevision {
+				w.failf("with a write of %s, the series returns %v, and creates %v", meanwhile, resp, kvs)
+			}
+		})
+	}
+}
+
+func TestFullAndFencedSources(t *testing.T) {
+	for _, pontoon := range []bool{false, true} {
+		following(t, func(w *world, src *fake) {
+			src.full, src.pontoon = true, pontoon
+			w.before = func(_ link, req any) error {
+				if commitsCut(req) {
+					return errKilled
+				}
+				return nil
+			}
+			if w.wantError(w.cut(unlimited, stopSource), errKilled.Error()); src.stopped() {
+				w.failf("the source stays stopped")
+			}
+			w.before = nil
+			w.must(w.cut(unlimited, stopSource))
+			w.checkCut()
+		})
+	}
 }

@@ -6,9 +6,11 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
+	"github.com/pontoon-kv/pontoon/internal/clock"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/protobuf/proto"
@@ -31,7 +33,9 @@ const (
 type session struct {
 	adopter  *Adopter
 	rec      Record
-	revision int64 // of the stored record
+	stored   Record
+	revision int64 // of stored
+	created  int64 // revision of the last step of a series
 	spans    []gate.Span
 	src, dst *store // src is nil until connect
 
@@ -39,9 +43,11 @@ type session struct {
 	audit   feed // of the destination
 	scan    position
 	queue   creationQueue
-	changed map[string]bool // keys that must be compared again
-	changes int             // counts the source's events
+	changed map[string]int64 // keys that must be compared again, with their sizes in the source
+	changes int              // counts the source's events
 	leases  leaseTable
+	backlog time.Duration // how long the last step took to apply the source's events
+	opened  time.Time
 
 	alarmInFlight bool // its activation got no response
 
@@ -61,8 +67,8 @@ func (p position) passed(key []byte) bool { return p.done || bytes.Compare(key, 
 // takeOver starts a session. No write of an earlier one succeeds after it.
 func (a *Adopter) takeOver(ctx context.Context, name string) (*session, error) {
 	resp, err := a.destination("").Txn(ctx, &pb.TxnRequest{
-		Compare: []*pb.Compare{modified(recordPrefix+name, pb.Compare_GREATER, 0)},
-		Success: []*pb.RequestOp{putOp([]byte(ownerPrefix+name), nil, 0), getOp(recordPrefix+name, 0)},
+		Compare: []*pb.Compare{gate.Modified(RecordPrefix+name, pb.Compare_GREATER, 0)},
+		Success: []*pb.RequestOp{putOp([]byte(ownerPrefix+name), nil, 0), getOp(RecordPrefix+name, 0)},
 	})
 	if err != nil {
 		return nil, err
@@ -70,7 +76,7 @@ func (a *Adopter) takeOver(ctx context.Context, name string) (*session, error) {
 		return nil, notFound(name)
 	}
 	kv := found(resp.Responses[1])
-	rec, err := decodeRecord(kv)
+	rec, err := DecodeRecord(kv)
 	if err != nil {
 		return nil, err
 	}
@@ -80,14 +86,11 @@ func (a *Adopter) takeOver(ctx context.Context, name string) (*session, error) {
 	}
 	s := &session{
 		adopter: a, rec: rec, revision: kv.ModRevision, spans: rec.spans(), dst: a.destination(rec.As),
-		changed: map[string]bool{}, scan: position{cursor: rec.Cursor},
+		changed: map[string]int64{}, scan: position{cursor: rec.Cursor},
 	}
-	s.audit.store = s.dst
+	s.audit.store, s.events.confirms = s.dst, true
 	s.events.reset(rec.Applied)
-	s.audit.reset(rec.Compared.Destination)
-	if rec.Phase == Comparing {
-		s.beginComparison()
-	} else if rec.Phase == Copying && rec.Cursor == nil {
+	if rec.Phase == Copying && rec.Cursor == nil {
 		s.rec.Keys = 0
 	}
 	if err := s.loadLeases(ctx); err != nil {
@@ -114,7 +117,25 @@ func (s *session) connect(ctx context.Context) (err error) {
 	if err != nil || h.ClusterId == s.rec.ClusterID {
 		return err
 	}
-	return s.checkSource(h)
+	return s.checkSource(ctx, h)
+}
+
+const aliveInterval = patience / 6
+
+// keepAlive keeps a waiting adopter from taking over, however long the session goes without a commit.
+func (s *session) keepAlive(ctx context.Context) (stop func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	dst, txn := s.dst, &pb.TxnRequest{
+		Compare: []*pb.Compare{gate.Modified(ownerPrefix+s.rec.Name, pb.Compare_EQUAL, s.rec.Owner)},
+		Success: []*pb.RequestOp{putOp([]byte(alivePrefix+s.rec.Name), nil, 0)},
+	}
+	var wg sync.WaitGroup
+	wg.Go(func() {
+		for clock.Sleep(ctx, aliveInterval) {
+			_, _ = dst.Txn(ctx, txn) // a takeover is always safe
+		}
+	})
+	return func() { cancel(); wg.Wait() }
 }
 
 func (s *session) close() {
@@ -124,42 +145,43 @@ func (s *session) close() {
 
 func (s *session) guards() []*pb.Compare {
 	return []*pb.Compare{
-		modified(ownerPrefix+s.rec.Name, pb.Compare_EQUAL, s.rec.Owner),
-		modified(recordPrefix+s.rec.Name, pb.Compare_EQUAL, s.revision),
+		gate.Modified(ownerPrefix+s.rec.Name, pb.Compare_EQUAL, s.rec.Owner),
+		gate.Modified(RecordPrefix+s.rec.Name, pb.Compare_EQUAL, s.revision),
 	}
 }
 
 // commit stores the record, atomically with the operations.
 func (s *session) commit(ctx context.Context, ops ...*pb.RequestOp) error {
-	return commitAll(ctx, []*session{s}, ops)
+	_, err := commitAll(ctx, []*session{s}, ops)
+	return err
 }
 
-func commitAll(ctx context.Context, all []*session, ops []*pb.RequestOp) error {
-	txn := &pb.TxnRequest{Failure: []*pb.RequestOp{getOp(recordPrefix+all[0].rec.Name, 0)}}
+func commitAll(ctx context.Context, all []*session, ops []*pb.RequestOp) (*pb.TxnResponse, error) {
+	txn := &pb.TxnRequest{Failure: []*pb.RequestOp{getOp(RecordPrefix+all[0].rec.Name, 0)}}
 	for _, s := range all {
 		s.rec.Previous, s.rec.Updated = s.revision, time.Now()
 		txn.Compare = append(txn.Compare, s.guards()...)
-		txn.Success = append(txn.Success, putOp([]byte(recordPrefix+s.rec.Name), encode(&s.rec), 0))
+		txn.Success = append(txn.Success, putOp([]byte(RecordPrefix+s.rec.Name), encode(&s.rec), 0))
 	}
 	if txn.Success = append(txn.Success, nest(ops)...); len(ops) > 1 && proto.Size(txn) > txnBytesMax {
-		return rpctypes.ErrGRPCRequestTooLarge
+		return nil, rpctypes.ErrGRPCRequestTooLarge
 	}
 	resp, err := all[0].dst.Txn(ctx, txn)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	revision := resp.Header.Revision
 	if !resp.Succeeded {
 		stored := found(resp.Responses[0])
 		if !bytes.Equal(stored.GetValue(), txn.Success[0].GetRequestPut().Value) {
-			return errSuperseded
+			return nil, errSuperseded
 		}
 		revision = stored.ModRevision
 	}
 	for _, s := range all {
-		s.revision, s.closing, s.granting = revision, false, nil
+		s.stored, s.revision, s.closing, s.granting = s.rec, revision, false, nil
 	}
-	return nil
+	return resp, nil
 }
 
 // nest groups operations into nested transactions, which multiplies --max-txn-ops. Only one guarded transaction can
@@ -169,14 +191,18 @@ func nest(ops []*pb.RequestOp) (groups []*pb.RequestOp) {
 		return ops
 	}
 	for group := range slices.Chunk(ops, branchOps) {
-		groups = append(groups, &pb.RequestOp{Request: &pb.RequestOp_RequestTxn{RequestTxn: &pb.TxnRequest{Success: group}}})
+		groups = append(groups, gate.TxnOp(&pb.TxnRequest{Success: group}))
 	}
 	return groups
 }
 
 // write commits operations on distinct keys, in as many transactions as they need.
 func (s *session) write(ctx context.Context, ops []*pb.RequestOp) error {
-	err := inBatches(ops, txnOpsMax, func(batch []*pb.RequestOp) error { return s.commit(ctx, batch...) })
+	return withRemedy(inBatches(ops, txnOpsMax, func(batch []*pb.RequestOp) error { return s.commit(ctx, batch...) }))
+}
+
+// withRemedy explains the error of a write.
+func withRemedy(err error) error {
 	switch {
 	case errors.Is(err, rpctypes.ErrGRPCNoSpace):
 		return fmt.Errorf("%w: raise the quota or add disk space, and repeat the command", err)

@@ -1,35 +1,47 @@
 package adopt
 
 import (
-	"bytes"
 	"context"
+	"fmt"
 	"slices"
 
 	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
-	"github.com/pontoon-kv/pontoon/internal/threshold"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 )
-
-// Pages grow toward pageBytes, because etcd walks the index of all remaining keys for each one.
-const pageBytes = 4 << 20
-
-var pageKeysMax = threshold.New("adopt.pageKeysMax", 8192, 4)
 
 // store is a prefix of the source or the destination. Its own methods take and return keys without the prefix.
 type store struct {
 	pb.KVClient
 	pb.LeaseClient
 	conn     retryingConn
+	once     pb.KVClient // does not retry
 	prefix   string
 	revision int64 // of pages; 0: the current one
-	pageKeys int64
+	paging   paging
+
+	// These adapt to the store and its data; see page.go.
+	pageKeys, namesMax, depth, txnGets int
+	roundBytes                         int64
 }
 
 func newStore(conn grpc.ClientConnInterface, side, prefix string) *store {
 	c := retryingConn{conn, side}
-	return &store{KVClient: pb.NewKVClient(c), LeaseClient: pb.NewLeaseClient(c), conn: c, prefix: prefix, pageKeys: 4}
+	return &store{
+		KVClient: pb.NewKVClient(c), LeaseClient: pb.NewLeaseClient(c), conn: c, once: pb.NewKVClient(conn), prefix: prefix,
+		pageKeys: blindValues, txnGets: 2 * branchOps, roundBytes: pageBytes,
+	}
+}
+
+// with returns a copy that reads its pages in another way.
+func (s *store) with(p paging) *store {
+	c := *s
+	c.paging = p
+	return &c
 }
 
 func absolute(prefix string, s gate.Span) gate.Span {
@@ -62,66 +74,34 @@ func (s *store) header(ctx context.Context, revision int64) (*pb.ResponseHeader,
 	return resp.GetHeader(), err
 }
 
-// page has all keys of its span.
-type page struct {
-	gate.Span
-	header *pb.ResponseHeader
-	kvs    []*mvccpb.KeyValue
-	bytes  int64
+// version returns the release of etcd 3. It is 0 for a snapshot, and if a recent release hides it from this user.
+func (s *store) version(ctx context.Context) (minor, patch int, _ error) {
+	resp, err := pb.NewMaintenanceClient(s.conn).Status(ctx, &pb.StatusRequest{})
+	if code := status.Code(err); code == codes.PermissionDenied || code == codes.Unimplemented {
+		return 0, 0, nil
+	}
+	_, _ = fmt.Sscanf(resp.GetVersion(), "3.%d.%d", &minor, &patch)
+	return minor, patch, err
 }
 
-// page reads the next keys at or after the cursor. One of the spans must end after it.
-func (s *store) page(ctx context.Context, spans []gate.Span, cursor []byte) (*page, error) {
-	p := &page{Span: spans[slices.IndexFunc(spans, func(s gate.Span) bool { return s.EndsAfter(cursor) })]}
-	if p.Contains(cursor) {
-		p.Start = cursor
-	}
-	key, end := s.bounds(p.Span)
-	resp, err := s.Range(ctx, &pb.RangeRequest{Key: key, RangeEnd: end, Limit: s.pageKeys, Revision: s.revision})
-	if tooLarge(err) && s.pageKeys > 1 {
-		s.pageKeys = max(s.pageKeys/16, 1)
-		return s.page(ctx, spans, cursor)
-	} else if err != nil {
-		return nil, err
-	}
-	p.header, p.kvs = resp.Header, resp.Kvs
-	for _, kv := range p.kvs {
-		p.bytes += size(kv)
-		kv.Key = kv.Key[len(s.prefix):]
-	}
-	if n := int64(len(p.kvs)); resp.More && n > 0 {
-		p.End = append(slices.Clip(p.kvs[n-1].Key), 0)
-		s.pageKeys = max(1, min(2*n, n*pageBytes/p.bytes, int64(pageKeysMax.Get())))
-	}
-	return p, nil
+// set changes a cluster setting of a Pontoon.
+func (s *store) set(ctx context.Context, name string, value []byte) error {
+	_, err := pontoonpb.NewAdminClient(s.conn).SettingPut(ctx, &pontoonpb.SettingRecord{Name: name, Value: value})
+	return err
 }
 
-// scan visits all pages of the spans.
-func (s *store) scan(ctx context.Context, spans []gate.Span, visit func(*page) error) error {
-	for cursor := []byte(nil); ; {
-		p, err := s.page(ctx, spans, cursor)
-		if err != nil {
-			return err
-		}
-		if err := visit(p); err != nil || bytes.Equal(p.End, spans[len(spans)-1].End) {
-			return err
-		}
-		cursor = p.End
-	}
+func (s *store) hasSetting(ctx context.Context, name string) (bool, error) {
+	resp, err := pontoonpb.NewAdminClient(s.conn).Settings(ctx, &pontoonpb.SettingsRequest{})
+	return slices.ContainsFunc(resp.GetSettings(), func(r *pontoonpb.SettingRecord) bool { return r.Name == name && len(r.Value) > 0 }), err
 }
 
-// get reads keys at a revision. The result has nil for each missing one.
-func (s *store) get(ctx context.Context, keys []string, revision int64) ([]*mvccpb.KeyValue, error) {
-	txn := &pb.TxnRequest{}
-	for _, key := range keys {
-		txn.Success = append(txn.Success, getOp(s.prefix+key, revision))
+func (s *store) leaseIDs(ctx context.Context) (ids []int64, _ error) {
+	resp, err := s.LeaseLeases(ctx, &pb.LeaseLeasesRequest{})
+	for _, l := range resp.GetLeases() {
+		ids = append(ids, l.ID)
 	}
-	resp, err := s.Txn(ctx, txn)
-	kvs := make([]*mvccpb.KeyValue, len(keys))
-	for i, r := range resp.GetResponses() {
-		kvs[i] = found(r)
-	}
-	return kvs, err
+	slices.Sort(ids)
+	return ids, err
 }
 
 // grantedTTL returns the TTL of a lease, or 0 if it does not exist.
@@ -151,11 +131,7 @@ func deleteOp(key, end []byte) *pb.RequestOp {
 	return &pb.RequestOp{Request: &pb.RequestOp_RequestDeleteRange{RequestDeleteRange: &pb.DeleteRangeRequest{Key: key, RangeEnd: end}}}
 }
 
-func modified(key string, result pb.Compare_CompareResult, revision int64) *pb.Compare {
-	return &pb.Compare{Key: []byte(key), Target: pb.Compare_MOD, Result: result, TargetUnion: &pb.Compare_ModRevision{ModRevision: revision}}
-}
-
-// probe returns a transaction that is checked like a put, but never has an effect.
-func probe(key, value []byte) *pb.TxnRequest {
-	return &pb.TxnRequest{Compare: []*pb.Compare{modified(string(key), pb.Compare_LESS, 0)}, Success: []*pb.RequestOp{putOp(key, value, 0)}}
+// probe returns a transaction that is checked like a write to a key, but never has an effect.
+func probe(key []byte, write *pb.RequestOp) *pb.TxnRequest {
+	return &pb.TxnRequest{Compare: []*pb.Compare{gate.Modified(string(key), pb.Compare_LESS, 0)}, Success: []*pb.RequestOp{write}}
 }

@@ -27,7 +27,7 @@ func Required(c *pontoonpb.PlacementCall) (features []string) {
 		q, isQuota, _ := quota.Parse(set.GetName(), set.GetValue())
 		need(FeatureTenantQuotas, isQuota && (q.Reads > 0 || q.Connections > 0))
 		need(FeatureRules, rule.IsChange(set.GetName()))
-		need(FeatureFences, strings.HasPrefix(set.GetName(), gate.ClosedSetting+"moved.") && len(set.GetValue()) > 0)
+		need(FeatureFences, strings.HasPrefix(set.GetName(), gate.FenceSetting) && len(set.GetValue()) > 0)
 	}
 	need(FeatureManualPlacement, len(c.GetSetNodeState().GetLabels()) > 0 || len(preview.GetSuppose().GetLabels()) > 0)
 	need(FeatureNamespaces, changesNamespace(c.GetAuth()))

@@ -53,6 +53,7 @@ var kindReference = []struct {
 		{"setting-invalid", "A stored setting, quota, rule or backup schedule is invalid, and is ignored"},
 		{KindBackupFailed, "The last [backup](point-in-time-recovery.md#monitoring) failed or is incomplete"},
 		{KindBackupOverdue, "A scheduled backup makes no progress"},
+		{"adoption-behind", "An [adoption](../deploy/adopting-etcd.md#standbys) has failed, has stalled, or is over a minute behind its source"},
 	}},
 	{"Warnings and advice", [][2]string{
 		{kindDomainFatal, "Quorum [depends on one zone](cluster-health.md#fault-tolerance) or other failure domain"},

@@ -15,6 +15,7 @@ import (
 	"github.com/pontoon-kv/pontoon/backup"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/console"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/recovery"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/adoptions"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/compactor"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/goaway"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/leasesweep"
@@ -47,6 +48,8 @@ type frontend struct {
 	n         *Node
 	router    *router.Router
 	adoptions *gate.Gate
+	fences    *adoptions.Fences
+	standbys  *adoptions.Monitor
 	client    *rangeclient.Client // sends requests to ranges
 	txns      *txn.Service
 	leases    *lease.Service
@@ -218,7 +221,7 @@ func (f *frontend) newRouter() (*router.Router, error) {
 		},
 	})
 	n.net.Handle(transport.MethodWriteLimits, disks.Handle)
-	f.adoptions = gate.New(n.client.Settings)
+	f.openAdoptions()
 	return router.New(router.Config{
 		ClusterID: n.id.ClusterID, Node: n.id.Node,
 		Limits:          eval.Limits{MaxTxnOps: int(c.MaxTxnOps), MaxRequestBytes: int(c.MaxRequestBytes)},

@@ -84,7 +84,10 @@ func (s placementAdmin) PutSetting(ctx context.Context, name string, value []byt
 	if err := settingcheck.FromClient(name, value); err != nil {
 		return err
 	}
-	return s.n.PutSetting(ctx, name, value)
+	if err := s.n.PutSetting(ctx, name, value); err != nil {
+		return err
+	}
+	return s.n.frontend.confirmFence(ctx, name, value)
 }
 
 func (s placementAdmin) FinishUpgrade(ctx context.Context) error {

@@ -1,5 +1,5 @@
 // Package gate is the server's part of an adoption: the settings that the adopter writes, and the check that keeps other
-// writers out of a prefix until the cut.
+// writers out of a prefix until the cut, and out of a source's prefix after it.
 package gate
 
 import (
@@ -14,6 +14,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 )
@@ -35,8 +36,20 @@ type Gate struct {
 }
 
 type closure struct {
-	adoption string
-	spans    []Span
+	setting string
+	Fence
+	moved bool // the keys have left this cluster; otherwise they are arriving
+}
+
+func (c *closure) parse(setting string, value []byte) (ok bool) {
+	if c.setting, c.moved = setting, strings.HasPrefix(setting, FenceSetting); c.moved {
+		return json.Unmarshal(value, &c.Fence) == nil
+	}
+	return strings.HasPrefix(setting, ClosedSetting) && json.Unmarshal(value, &c.Spans) == nil
+}
+
+func (c *closure) covers(request any) bool {
+	return slices.ContainsFunc(c.Spans, func(s Span) bool { return writes(request, s) })
 }
 
 // New returns a gate that gets the cluster's settings from fetch.
@@ -44,22 +57,42 @@ func New(fetch func(context.Context) (map[string][]byte, error)) *Gate {
 	return &Gate{fetch: fetch, fetching: make(chan struct{}, 1)}
 }
 
-// Update replaces the closed spans with those in the settings.
+// Update replaces the closed spans with those in the settings. They may be stale, so only a fetch removes a fence.
 func (g *Gate) Update(records []*pontoonpb.SettingRecord) {
-	if g != nil {
-		settings := map[string][]byte{}
-		for _, r := range records {
-			settings[r.Name] = r.Value
-		}
-		g.closed.Store(new(parse(settings)))
+	if g == nil {
+		return
 	}
+	settings := map[string][]byte{}
+	for _, r := range records {
+		settings[r.Name] = r.Value
+	}
+	old, closed := g.closed.Load(), parse(settings)
+	for _, c := range g.known() {
+		if c.moved && settings[c.setting] == nil {
+			closed = append(closed, c)
+		}
+	}
+	g.closed.CompareAndSwap(old, &closed)
+}
+
+func (g *Gate) known() []closure {
+	if g != nil {
+		if closed := g.closed.Load(); closed != nil {
+			return *closed
+		}
+	}
+	return nil
+}
+
+// Adopting reports whether this cluster is known to be the destination of an adoption that is not cut.
+func (g *Gate) Adopting() bool {
+	return slices.ContainsFunc(g.known(), func(c closure) bool { return !c.moved })
 }
 
 func parse(settings map[string][]byte) (closed []closure) {
 	for setting, value := range settings {
-		var spans []Span
-		if name, ok := strings.CutPrefix(setting, ClosedSetting); ok && json.Unmarshal(value, &spans) == nil {
-			closed = append(closed, closure{name, spans})
+		if c := (closure{}); c.parse(setting, value) {
+			closed = append(closed, c)
 		}
 	}
 	return closed
@@ -79,6 +112,9 @@ func (g *Gate) AdmitNow(request any) bool {
 
 // Admit returns an error if a request may write a closed key, according to settings that were fetched after the call.
 func (g *Gate) Admit(ctx context.Context, request any) error {
+	if ctx.Value(inSeries{}) != nil {
+		return nil
+	}
 	before := g.fetches.Load()
 	select {
 	case g.fetching <- struct{}{}:
@@ -102,18 +138,37 @@ func (g *Gate) Admit(ctx context.Context, request any) error {
 	return check(g.fetched.closed, request)
 }
 
-func check(closed []closure, request any) error {
-	for _, c := range closed {
-		if slices.ContainsFunc(c.spans, func(s Span) bool { return writes(request, s) }) && !fromAdopter(request) {
-			return status.Errorf(codes.FailedPrecondition,
-				"pontoon: the key is being adopted, and is read-only until `pontoon adopt cut %s`", c.adoption)
+// Refresh returns once the gate enforces all fences that were stored before the call.
+func (g *Gate) Refresh(ctx context.Context) error { return g.Admit(ctx, nil) }
+
+// Acknowledge returns an ambiguous error if the keys of a completed write were fenced since its admission. The cut may
+// have read its last revision before that write.
+func (g *Gate) Acknowledge(request any) error {
+	for _, c := range g.known() {
+		if c.moved && c.covers(request) {
+			return rpctypes.ErrGRPCTimeout
 		}
 	}
 	return nil
 }
 
-// fromAdopter recognizes the adopter's transactions by the write of its record, for which a tenant has no permission.
-func fromAdopter(request any) bool {
+func check(closed []closure, request any) error {
+	for _, c := range closed {
+		switch {
+		case !c.covers(request):
+		case c.moved:
+			return status.Errorf(codes.FailedPrecondition,
+				"pontoon: the key has moved to another cluster, and is read-only here until `%s`", ReopenCommand(c.setting))
+		case !FromAdopter(request):
+			return status.Errorf(codes.FailedPrecondition,
+				"pontoon: the key is being adopted, and is read-only until `pontoon adopt cut %s`", c.setting[len(ClosedSetting):])
+		}
+	}
+	return nil
+}
+
+// FromAdopter recognizes the adopter's transactions by the write of its record, for which a tenant has no permission.
+func FromAdopter(request any) bool {
 	txn, _ := request.(*pb.TxnRequest)
 	return len(txn.GetSuccess()) > 0 && bytes.HasPrefix(txn.Success[0].GetRequestPut().GetKey(), []byte(StatePrefix))
 }

@@ -1,7 +1,6 @@
 package gate
 
 import (
-	"encoding/json"
 	"fmt"
 	"strconv"
 	"strings"
@@ -15,11 +14,21 @@ const (
 	SettingPrefix = "adopt/"
 	// ClosedSetting, followed by an adoption's name, holds its closed spans as JSON.
 	ClosedSetting = SettingPrefix + "closed/"
+	// FenceSetting, followed by a name for one cut, holds a Fence. Storing it succeeds only once all nodes enforce it.
+	FenceSetting = ClosedSetting + "moved."
 	// RevisionSetting holds a decimal revision, to which the sequencer skips if it is behind.
 	RevisionSetting = SettingPrefix + "min-revision"
 	// ReleaseSetting takes a Release as JSON. It is executed, and not stored.
 	ReleaseSetting = SettingPrefix + "release-leases"
 )
+
+// Fence closes the keys that another cluster has adopted from this one. 0.4.0 rejects its JSON as invalid.
+type Fence struct {
+	Spans []Span `json:"spans"`
+}
+
+// ReopenCommand returns the command that removes the setting of a Fence.
+func ReopenCommand(setting string) string { return "pontoon cluster settings " + setting + "=" }
 
 // RevisionMax keeps revisions exact for clients that parse them as floating-point numbers.
 const RevisionMax = 1 << 52
@@ -38,7 +47,7 @@ func ParseRevision(value []byte) int64 {
 // CheckSetting returns an error if a stored setting of an adoption is unusable.
 func CheckSetting(name string, value []byte) error {
 	if name == RevisionSetting && ParseRevision(value) == 0 ||
-		strings.HasPrefix(name, ClosedSetting) && json.Unmarshal(value, new([]Span)) != nil {
+		strings.HasPrefix(name, ClosedSetting) && !new(closure).parse(name, value) {
 		return invalid(name, value)
 	}
 	return nil

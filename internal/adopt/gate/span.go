@@ -8,9 +8,12 @@ type Span struct {
 	End   []byte `json:"end,omitempty"`
 }
 
-// Prefix returns the keys that begin with a prefix, which must be UTF-8 and so cannot end in 0xff.
+// Prefix returns the keys that begin with a prefix.
 func Prefix(prefix string) Span {
 	end := []byte(prefix)
+	for len(end) > 0 && end[len(end)-1] == 0xff {
+		end = end[:len(end)-1]
+	}
 	if len(end) > 0 {
 		end[len(end)-1]++
 	}

@@ -10,7 +10,6 @@ import (
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/internal/adopt"
 	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
-	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/spf13/cobra"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc/status"
@@ -35,6 +34,7 @@ type options struct {
 	view    cli.ViewOptions
 	sources sources
 	rate    string
+	recopy  bool
 }
 
 func (o *options) register(cmd *cobra.Command) {
@@ -83,10 +83,7 @@ func (o *options) run(cmd *cobra.Command, do func(context.Context, *cli.Conn, *a
 // newAdopter first makes a request without retries, so that a wrong address or user fails at once.
 func newAdopter(ctx context.Context, conn *cli.Conn) (*adopt.Adopter, error) {
 	_, err := conn.KV.Range(ctx, &pb.RangeRequest{Key: []byte(gate.StatePrefix)})
-	return &adopt.Adopter{Destination: conn.GRPC, PutSetting: func(ctx context.Context, name string, value []byte) error {
-		_, err := conn.SettingPut(ctx, &pontoonpb.SettingRecord{Name: name, Value: value})
-		return err
-	}}, err
+	return &adopt.Adopter{Destination: conn.GRPC}, err
 }
 
 func newAbortCommand() *cobra.Command {
@@ -97,8 +94,8 @@ func newAbortCommand() *cobra.Command {
 		Long:    "Cancel an adoption that is not cut: delete its keys and leases from this cluster, and reopen the prefix.",
 		Example: "  pontoon adopt abort blue",
 	}
-	o.registerRemoval(cmd, "The keys that were copied to %q will be deleted. The source keeps its data.\n",
-		(*adopt.Record).CheckAbort, (*adopt.Adopter).Abort)
+	o.registerRemoval(cmd, "The keys that were copied to %q will be deleted. Nothing is copied back, so make sure that the source still exists.\n",
+		(*adopt.Adopter).CheckAbort, (*adopt.Adopter).Abort)
 	o.sources.register(cmd.Flags())
 	return cmd
 }
@@ -111,19 +108,21 @@ func newForgetCommand() *cobra.Command {
 		Long:    "Remove the record of a completed adoption, so that its name can be used again. The adopted keys stay.",
 		Example: "  pontoon adopt forget blue",
 	}
-	o.registerRemoval(cmd, "The record will be removed. The keys in %q stay.\n", (*adopt.Record).CheckForget, (*adopt.Adopter).Forget)
+	check := func(_ *adopt.Adopter, _ context.Context, r *adopt.Record) error { return r.CheckForget() }
+	o.registerRemoval(cmd, "The record will be removed. The keys in %q stay.\n", check, (*adopt.Adopter).Forget)
 	return cmd
 }
 
 func (o *options) registerRemoval(
-	cmd *cobra.Command, preview string, check func(*adopt.Record) error, remove func(*adopt.Adopter, context.Context, string) error,
+	cmd *cobra.Command, preview string, check func(*adopt.Adopter, context.Context, *adopt.Record) error,
+	remove func(*adopt.Adopter, context.Context, string) error,
 ) {
 	o.register(cmd)
 	cmd.Args = cli.OneArg("the adoption's name")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		return o.run(cmd, func(ctx context.Context, _ *cli.Conn, a *adopt.Adopter) (*result, error) {
 			rec, err := a.Get(ctx, args[0])
-			if err = cmp.Or(err, check(&rec)); err != nil {
+			if err = cmp.Or(err, check(a, ctx, &rec)); err != nil {
 				return nil, err
 			}
 			fmt.Fprintf(cmd.OutOrStdout(), preview, rec.As)

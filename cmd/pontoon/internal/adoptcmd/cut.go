@@ -24,8 +24,9 @@ func newCutCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "cut NAME…",
 		Short: "Apply the source's last changes and open the prefix",
-		Long: `Stop the source, apply and compare its last changes, start the leases' TTLs, and open the prefix for writes.
-Several adoptions are cut together or not at all. A failed cut reopens the source, and an interrupted one can be repeated.`,
+		Long: `Compare all keys and rehearse the pause. Then stop the source, apply and compare its last changes, start the leases'
+TTLs, and open the prefix for writes. Several adoptions are cut together or not at all.
+A failed cut reopens the source, and an interrupted one can be repeated.`,
 		Example: "  pontoon adopt cut blue blue-events --stop-source\n  pontoon adopt cut green --writers-stopped",
 		RunE: func(cmd *cobra.Command, names []string) error {
 			if err := checkCut(names, how, stopped); err != nil {
@@ -37,20 +38,20 @@ Several adoptions are cut together or not at all. A failed cut reopens the sourc
 			if !stopped {
 				how.Quiet = 0
 			}
-			return o.run(cmd, func(ctx context.Context, _ *cli.Conn, a *adopt.Adopter) (*result, error) {
-				return o.cut(ctx, cmd, a, names, how)
+			return o.run(cmd, func(ctx context.Context, conn *cli.Conn, a *adopt.Adopter) (*result, error) {
+				return o.cut(ctx, cmd, conn, a, names, how)
 			})
 		},
 	}
 	o.registerCopy(cmd)
 	fs := cmd.Flags()
-	fs.BoolVar(&how.StopSource, "stop-source", false, "stop all writes to the source etcd, in every prefix, with its CORRUPT alarm")
+	fs.BoolVar(&how.StopSource, "stop-source", false, "stop writes to the source: to all keys of an etcd, or to the adopted keys of a Pontoon")
 	fs.BoolVar(&stopped, "writers-stopped", false, "you have stopped the source's writers, or revoked their permission")
 	fs.DurationVar(&how.Quiet, "quiet-period", time.Second, "with --writers-stopped, how long no adopted key may change")
 	fs.BoolVar(&how.Force, "force", false, "the source is lost: open the copy at its last whole revision")
 	fs.BoolVar(&how.AllowPartial, "allow-partial", false, "with --force, open the copy even if it is incomplete or mixes revisions")
 	fs.DurationVar(&how.KeepHistory, "keep-history", defaultHistory, "history that this cluster's other clients need; the cut waits for it")
-	fs.DurationVar(&how.MaxPause, "max-pause", 10*time.Second, "give up and reopen the source after this time")
+	fs.DurationVar(&how.MaxPause, "max-pause", 10*time.Second, "give up and reopen the source after this time; the rehearsal may take half of it")
 	return cmd
 }
 
@@ -68,17 +69,25 @@ func checkCut(names []string, how adopt.CutOptions, stopped bool) error {
 	return nil
 }
 
-func (o *options) cut(ctx context.Context, cmd *cobra.Command, a *adopt.Adopter, names []string, how adopt.CutOptions) (*result, error) {
+func (o *options) cut(
+	ctx context.Context, cmd *cobra.Command, conn *cli.Conn, a *adopt.Adopter, names []string, how adopt.CutOptions,
+) (*result, error) {
 	w, done := cmd.OutOrStdout(), true
 	for _, name := range names {
 		rec, err := a.Get(ctx, name)
-		if err == nil {
+		if err == nil && how.Force {
+			err = a.CheckLost(ctx, &rec)
+		}
+		if rec.From = o.sources.effective(rec.From); err == nil {
 			err = previewCut(w, &rec, how)
 		}
 		if err != nil {
 			return nil, err
 		}
-		done = done && rec.Phase == adopt.Done
+		if rec.Phase != adopt.Done {
+			done = false
+			warnAboutNamespace(ctx, w, conn, &rec.Spec)
+		}
 	}
 	if done {
 		return describe(ctx, a, names...)
@@ -118,10 +127,13 @@ func previewCut(w io.Writer, rec *adopt.Record, how adopt.CutOptions) error {
 	case how.Force:
 		fmt.Fprintf(w, "Writes to %v after revision %d (%s) will be lost. Make sure that it stays down.\n", rec.From, rec.Whole.Source, age(rec.CaughtUp))
 	case how.StopSource:
-		fmt.Fprintf(w, "%v will reject all writes, in every prefix, until you run etcdctl alarm disarm.\n", rec.From)
+		fmt.Fprintf(w, "%v will reject writes: in every prefix if it is an etcd, and to the adopted keys if it is a Pontoon.\n", rec.From)
 	case how.Quiet == 0:
 		return &cli.UsageError{Err: errors.New("the source must be stopped: pass --stop-source or --writers-stopped")}
 	}
-	fmt.Fprintf(w, "%q will be opened for writes, and this cluster compacted to revision %d.\n", rec.As, rec.Base)
+	if rec.BaseAtCut() != rec.Base {
+		fmt.Fprintln(w, adopt.JumpWarning(rec.BaseAtCut()))
+	}
+	fmt.Fprintf(w, "%q will be opened for writes, and this cluster compacted to revision %d.\n", rec.As, rec.BaseAtCut())
 	return nil
 }

@@ -28,3 +28,10 @@ func TestPreviewOfForcedCut(t *testing.T) {
 		}
 	}
 }
+
+func TestFlagsOverrideStoredSource(t *testing.T) {
+	s := sources{flags: adopt.Source{Endpoints: []string{"new:2379"}}}
+	if got := s.effective(adopt.Source{Endpoints: []string{"old:2379"}, User: "u"}); got.String() != "new:2379" || got.User != "u" {
+		t.Errorf("the source is %#v", got)
+	}
+}

@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"cmp"
 	"context"
+	"crypto/sha256"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -14,6 +15,7 @@ import (
 	"strings"
 
 	"github.com/pontoon-kv/pontoon/backup/etcdfile"
+	"github.com/pontoon-kv/pontoon/internal/adopt"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"google.golang.org/grpc"
@@ -29,22 +31,27 @@ type snapshot struct {
 	keys   []string // sorted
 	index  map[string]storedValue
 	ttls   map[int64]int64
+	mask   int64 // renumbers the leases
 }
 
 type storedValue struct{ offset, size, created, lease int64 }
 
-func openSnapshot(ctx context.Context, path, prefix string) (*snapshot, error) {
+func openSnapshot(ctx context.Context, path string, spec *adopt.Spec) (*snapshot, error) {
 	in, err := os.Open(path)
 	if err != nil {
 		return nil, err
 	}
 	defer func() { _ = in.Close() }()
 	s := &snapshot{index: map[string]storedValue{}, ttls: map[int64]int64{}}
+	if spec.From.NewLeaseIDs {
+		sum := sha256.Sum256([]byte(spec.Name + " " + spec.As))
+		s.mask = int64(binary.BigEndian.Uint64(sum[:]) >> 1)
+	}
 	if s.values, err = os.CreateTemp("", "pontoon-adopt-"); err != nil {
 		return nil, err
 	}
 	_ = os.Remove(s.values.Name()) // where an open file cannot be removed, Close does it
-	if err := s.load(ctx, in, prefix); err != nil {
+	if err := s.load(ctx, in, spec.Prefix); err != nil {
 		_ = s.Close()
 		return nil, fmt.Errorf("failed to read %s: %w", path, err)
 	}
@@ -71,14 +78,14 @@ func (s *snapshot) load(ctx context.Context, in *os.File, prefix string) error {
 	// The checksum stands in for the cluster ID, so that an adoption cannot be resumed with another file.
 	s.header = &pb.ResponseHeader{ClusterId: binary.BigEndian.Uint64(sum.SHA256[:]), Revision: int64(max(content.Last, content.Scheduled, 1))}
 	for _, l := range content.Leases {
-		s.ttls[l.ID] = l.TTL
+		s.ttls[s.leaseID(l.ID)] = l.TTL
 	}
 	out, offset := bufio.NewWriter(s.values), int64(0)
 	err = file.Versions(func(r etcdfile.Revision, kv *etcdfile.KeyValue, _ []byte) (err error) {
 		if key := string(kv.Key); r.Tombstone {
 			delete(s.index, key)
 		} else if strings.HasPrefix(key, prefix) {
-			s.index[key] = storedValue{offset, int64(len(kv.Value)), int64(kv.Create), kv.Lease}
+			s.index[key] = storedValue{offset, int64(len(kv.Value)), int64(kv.Create), s.leaseID(kv.Lease)}
 			offset += int64(len(kv.Value))
 			_, err = out.Write(kv.Value)
 		}
@@ -86,6 +93,13 @@ func (s *snapshot) load(ctx context.Context, in *os.File, prefix string) error {
 	})
 	s.keys = slices.Sorted(maps.Keys(s.index))
 	return cmp.Or(err, out.Flush())
+}
+
+func (s *snapshot) leaseID(id int64) int64 {
+	if id == 0 || id == s.mask { // 0 means no lease
+		return id
+	}
+	return id ^ s.mask
 }
 
 func (s *snapshot) Close() error { return errors.Join(s.values.Close(), os.RemoveAll(s.values.Name())) }

@@ -47,6 +47,9 @@ func (s *sources) check() (err error) {
 	if len(f.Endpoints) > 0 && f.Snapshot != "" {
 		return errors.New("expected either --from or --from-snapshot")
 	}
+	if f.NewLeaseIDs && f.Snapshot == "" {
+		return errors.New("--new-lease-ids requires --from-snapshot")
+	}
 	f.User, s.password, _ = strings.Cut(f.User, ":")
 	for _, path := range []*string{&f.Snapshot, &f.CACert, &f.Cert, &f.Key} {
 		if *path != "" && err == nil {
@@ -56,6 +59,19 @@ func (s *sources) check() (err error) {
 	return err
 }
 
+// effective returns a stored source with the overrides of the flags.
+func (s *sources) effective(from adopt.Source) adopt.Source {
+	f := s.flags
+	if from.Snapshot != "" {
+		from.Snapshot = cmp.Or(f.Snapshot, from.Snapshot)
+	} else if len(f.Endpoints) > 0 {
+		from.Endpoints = f.Endpoints
+	}
+	from.CACert, from.Cert, from.Key = cmp.Or(f.CACert, from.CACert), cmp.Or(f.Cert, from.Cert), cmp.Or(f.Key, from.Key)
+	from.User = cmp.Or(f.User, from.User)
+	return from
+}
+
 func (s *sources) dial(ctx context.Context, spec *adopt.Spec) (grpc.ClientConnInterface, error) {
 	if conn := s.conns[spec.Name]; conn != nil {
 		return conn, nil
@@ -63,7 +79,7 @@ func (s *sources) dial(ctx context.Context, spec *adopt.Spec) (grpc.ClientConnIn
 		s.conns = map[string]grpc.ClientConnInterface{}
 	}
 	if spec.From.Snapshot != "" {
-		file, err := openSnapshot(ctx, cmp.Or(s.flags.Snapshot, spec.From.Snapshot), spec.Prefix)
+		file, err := openSnapshot(ctx, s.effective(spec.From).Snapshot, spec)
 		if err != nil {
 			return nil, err
 		}
@@ -80,21 +96,16 @@ func (s *sources) dial(ctx context.Context, spec *adopt.Spec) (grpc.ClientConnIn
 }
 
 func (s *sources) newClient(spec *adopt.Spec) (_ *clientv3.Client, err error) {
-	f, stored := s.flags, spec.From
+	from := s.effective(spec.From)
 	cfg := clientv3.Config{
-		Endpoints: stored.Endpoints, Username: cmp.Or(f.User, stored.User), Logger: zap.NewNop(),
+		Endpoints: from.Endpoints, Username: from.User, Logger: zap.NewNop(),
 		DialTimeout: s.timeout, DialKeepAliveTime: 10 * time.Second, DialKeepAliveTimeout: s.timeout,
-	}
-	if len(f.Endpoints) > 0 {
-		cfg.Endpoints = f.Endpoints
 	}
 	own := passwordVariable + "_" + strings.ToUpper(strings.ReplaceAll(spec.Name, "-", "_"))
 	if cfg.Password = cmp.Or(s.password, os.Getenv(own), os.Getenv(passwordVariable)); cfg.Username != "" && cfg.Password == "" {
 		return nil, fmt.Errorf("the user %s needs a password: set %s or %s", cfg.Username, passwordVariable, own)
 	}
-	files := transport.TLSInfo{
-		TrustedCAFile: cmp.Or(f.CACert, stored.CACert), CertFile: cmp.Or(f.Cert, stored.Cert), KeyFile: cmp.Or(f.Key, stored.Key),
-	}
+	files := transport.TLSInfo{TrustedCAFile: from.CACert, CertFile: from.Cert, KeyFile: from.Key}
 	if files.TrustedCAFile != "" || !files.Empty() {
 		if cfg.TLS, err = files.ClientConfig(); err != nil {
 			return nil, fmt.Errorf("failed to load --from-cacert, --from-cert or --from-key: %w", err)

@@ -31,6 +31,7 @@ func newStartCommand() *cobra.Command {
 		Long: `Copy a source into an empty prefix, compare the copy, and follow the source's changes. The source is only read.
 The command runs until the adoption is cut, or until a snapshot is compared. To resume it, repeat it or give only the name.`,
 		Example: `  pontoon adopt start blue --from old:2379 --prefix /registry/ --as /blue/
+  pontoon adopt start red --from old:2379 --prefix /registry/ --for-user red
   pontoon adopt start green --from-snapshot green.db --as /green --dry-run`,
 		Args: cli.OneArg("a name for the adoption"),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -49,6 +50,9 @@ The command runs until the adoption is cut, or until a snapshot is compared. To 
 	fs := cmd.Flags()
 	fs.StringVar(&spec.Prefix, "prefix", "", "adopt only the source's keys with this prefix")
 	fs.StringVar(&spec.As, "as", "", "prefix that replaces --prefix in this cluster (default: the same)")
+	fs.StringVar(&spec.User, "for-user", "", "user who gets the leases; if it has a namespace, --as is relative to that")
+	fs.BoolVar(&o.sources.flags.NewLeaseIDs, "new-lease-ids", false, "renumber the leases of a snapshot, to clone a tenant of this cluster")
+	fs.BoolVar(&o.recopy, "recopy", false, "overwrite the copy although the source was restored or replaced")
 	fs.StringArrayVar(&spec.Exclude, "exclude", nil, "skip the source's keys with this prefix (repeatable)")
 	fs.BoolVar(&spec.AllowEncrypted, "allow-encrypted", false, "change the prefix even of values that Kubernetes has encrypted")
 	return cmd
@@ -56,6 +60,9 @@ The command runs until the adoption is cut, or until a snapshot is compared. To 
 
 func (o *options) start(ctx context.Context, cmd *cobra.Command, conn *cli.Conn, a *adopt.Adopter, spec adopt.Spec) (*result, error) {
 	spec.From = o.sources.flags
+	if err := resolveNamespace(ctx, conn, &spec); err != nil {
+		return nil, err
+	}
 	rec, err := a.Get(ctx, spec.Name)
 	described := slices.ContainsFunc([]string{"prefix", "as", "exclude"}, cmd.Flags().Changed)
 	switch {
@@ -75,9 +82,19 @@ func (o *options) start(ctx context.Context, cmd *cobra.Command, conn *cli.Conn,
 	case err != nil:
 		return nil, err
 	case described && (rec.Prefix != spec.Prefix || rec.As != spec.As || !slices.Equal(rec.Exclude, spec.Exclude)),
-		spec.AllowEncrypted && !rec.AllowEncrypted,
+		spec.AllowEncrypted && !rec.AllowEncrypted, spec.From.NewLeaseIDs && !rec.From.NewLeaseIDs,
+		cmd.Flags().Changed("for-user") && spec.User != rec.User,
 		rec.Phase.IsCut() && spec.From.String() != "" && spec.From.String() != rec.From.String():
 		return nil, fmt.Errorf("the adoption %s already exists with other options: choose another name, or abort or forget it", spec.Name)
+	case o.recopy && rec.Diverged != "" && !rec.Phase.IsCut():
+		fmt.Fprintf(cmd.OutOrStdout(), "%q will be overwritten with the present keys of %v. Writes that only the copy has will be lost.\n",
+			rec.As, o.sources.effective(rec.From))
+		if ok, err := o.change.Agreed(cmd); !ok {
+			return &result{}, err
+		}
+		if err := a.Recopy(ctx, spec.Name); err != nil {
+			return nil, err
+		}
 	case o.change.DryRun:
 		return describe(ctx, a, spec.Name)
 	case rec.Phase == adopt.Done:
@@ -109,14 +126,22 @@ func plan(ctx context.Context, w io.Writer, conn *cli.Conn, a *adopt.Adopter, sp
 	fmt.Fprintf(w, "%s (%s) and %s will be copied from %q of %v to %q, which is read-only until the cut.\n",
 		humanize.GroupedCount(int(p.Keys), "key"), humanize.Bytes(uint64(p.Bytes)), humanize.GroupedCount(p.Leases, "lease"),
 		p.Prefix, p.From, p.As)
+	if p.User != "" {
+		fmt.Fprintf(w, "The user %s will own the leases, and see the keys under %q.\n", p.User, p.As[len(p.Namespace):])
+		warnAboutNamespace(ctx, w, conn, &p.Spec)
+	}
+	if p.ReplacedLeases > 0 {
+		fmt.Fprintf(w, "%s of this cluster with the source's IDs and TTLs but without keys, as left by an earlier copy, will be revoked and replaced.\n",
+			humanize.GroupedCount(p.ReplacedLeases, "lease"))
+	}
 	if p.Keys == 0 {
 		fmt.Fprintln(w, "Warning: the source has no such keys. Check --prefix and --exclude.")
 	}
-	if p.Prefix != "" && p.As != "" && strings.HasSuffix(p.Prefix, "/") != strings.HasSuffix(p.As, "/") {
+	if p.Prefix != "" && p.As != p.Namespace && strings.HasSuffix(p.Prefix, "/") != strings.HasSuffix(p.As, "/") {
 		fmt.Fprintf(w, "Warning: only one of the prefixes ends in a slash, so %q becomes %q.\n", p.Prefix+"key", p.As+"key")
 	}
 	if p.RaisesRevision {
-		fmt.Fprintf(w, "This cluster's revision will skip to %d, which cannot be undone.\n", p.BaseRevision)
+		fmt.Fprintln(w, adopt.JumpWarning(p.BaseRevision))
 	}
 	fmt.Fprintln(w, "History, versions, the revisions of keys, users and roles are not copied.\n"+restartWarning)
 	return p, nil

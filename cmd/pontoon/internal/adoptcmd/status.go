@@ -49,13 +49,15 @@ type result struct {
 
 type adoption struct {
 	adopt.Spec
-	Phase       adopt.Phase `json:"phase"`
-	ScannedKeys int64       `json:"scannedKeys"`
-	TotalKeys   int64       `json:"totalKeys"`
-	Revision    int64       `json:"revision"` // the last one of the source that was applied completely
-	CaughtUp    time.Time   `json:"caughtUp,omitzero"`
-	IdenticalAt int64       `json:"identicalAt,omitempty"`
-	Warnings    []string    `json:"warnings,omitempty"`
+	Phase        adopt.Phase `json:"phase"`
+	ScannedKeys  int64       `json:"scannedKeys"`
+	TotalKeys    int64       `json:"totalKeys"`
+	Revision     int64       `json:"revision"` // the last one of the source that was applied completely
+	CaughtUp     time.Time   `json:"caughtUp,omitzero"`
+	IdenticalAt  int64       `json:"identicalAt,omitempty"`
+	Behind       bool        `json:"behind,omitempty"`
+	ReopenSource string      `json:"reopenSource,omitempty"` // the command that undoes --stop-source
+	Warnings     []string    `json:"warnings,omitempty"`
 }
 
 // describe returns the named adoptions, or all.
@@ -73,10 +75,17 @@ func describe(ctx context.Context, a *adopt.Adopter, names ...string) (r *result
 	for _, rec := range records {
 		wait, failed := a.CompactionWait(ctx, &rec, defaultHistory)
 		err = cmp.Or(err, failed)
-		r.Adoptions = append(r.Adoptions, adoption{
+		row := adoption{
 			Spec: rec.Spec, Phase: rec.Phase, ScannedKeys: rec.Keys, TotalKeys: rec.Total, Revision: rec.Whole.Source,
 			CaughtUp: rec.CaughtUp, IdenticalAt: rec.Compared.Source, Warnings: warnings(&rec, wait),
-		})
+		}
+		if text, remedy := rec.Trouble(time.Now()); text != "" {
+			row.Behind, row.Warnings = true, append(row.Warnings, text+"; "+remedy)
+		}
+		if rec.Alarm != 0 && rec.Phase == adopt.Done {
+			row.ReopenSource = rec.ReopenCommand()
+		}
+		r.Adoptions = append(r.Adoptions, row)
 	}
 	return r, err
 }
@@ -95,9 +104,6 @@ func warnings(r *adopt.Record, wait time.Duration) (all []string) {
 		all = append(all, "the cut was forced on a partial copy")
 	case r.Forced:
 		all = append(all, fmt.Sprintf("the cut was forced: writes to the source after revision %d are missing", r.Whole.Source))
-	case r.Phase == adopt.Done || r.Phase == adopt.Following && r.From.Snapshot != "":
-	case time.Since(r.Updated).Abs() > time.Minute:
-		all = append(all, "no adopter is running: resume with pontoon adopt start "+r.Name)
 	}
 	return all
 }
@@ -115,7 +121,11 @@ func (r *result) Print(w io.Writer, wide bool) (err error) {
 	if len(r.Adoptions) > 0 {
 		t := term.NewTable(w, wide, []string{"NAME", "PREFIX", "PHASE", "KEYS SCANNED", "CAUGHT UP", "COMPARISON"}, "SOURCE")
 		for _, a := range r.Adoptions {
-			t.Row(a.Name, strconv.Quote(a.As), string(a.Phase), scanned(a.ScannedKeys, a.TotalKeys), age(a.CaughtUp), verdict(a.IdenticalAt), a.From.String())
+			caughtUp := age(a.CaughtUp)
+			if a.Phase.IsCut() {
+				caughtUp = "-"
+			}
+			t.Row(a.Name, strconv.Quote(a.As), string(a.Phase), scanned(a.ScannedKeys, a.TotalKeys), caughtUp, verdict(a.IdenticalAt), a.From.String())
 		}
 		err = t.End()
 	}

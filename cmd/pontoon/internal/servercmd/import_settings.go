@@ -11,6 +11,7 @@ import (
 	"github.com/pontoon-kv/pontoon/backup/archive"
 	"github.com/pontoon-kv/pontoon/backup/archive/job"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/backupcmd"
+	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
 	"github.com/pontoon-kv/pontoon/internal/quota"
 	"github.com/pontoon-kv/pontoon/internal/rule"
 	"github.com/pontoon-kv/pontoon/internal/setting"
@@ -45,7 +46,10 @@ func (s *pastSource) restoreSettings(
 			// The new cluster has another history, so it must not write to the same location.
 			s.omit("the backup schedule for %s (%s): schedule backups to a new location",
 				t[0].Location, backupcmd.ScheduleText(t[0].Schedule))
-		} else if name != setting.Balance {
+		} else if strings.HasPrefix(name, gate.FenceSetting) && gate.CheckSetting(name, all[name]) == nil {
+			restored[name] = all[name]
+			s.restored = append(s.restored, name+", which closes keys that have moved to another cluster")
+		} else if name != setting.Balance && !strings.HasPrefix(name, gate.SettingPrefix) { // those follow from the keys
 			s.omit("the cluster setting %q", name)
 		}
 	}

@@ -172,6 +172,15 @@ groups:
           summary: a node reports a problem
           description: Run pontoon cluster status on {{ $labels.instance }} for details.
           runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/operate/troubleshooting.md#problems-that-a-node-reports
+      - alert: PontoonAdoptionBehind
+        expr: max by (cluster, namespace, job, adoption) (pontoon_adoption_behind) == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: an adoption does not follow its source
+          description: Run pontoon adopt status {{ $labels.adoption }} on {{ $labels.job }} for details.
+          runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/deploy/adopting-etcd.md#standbys
       - alert: PontoonBackupFailing
         expr: |-
           max by (cluster, namespace, job, archive) (pontoon_backup_late_seconds)

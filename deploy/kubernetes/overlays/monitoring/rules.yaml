@@ -193,6 +193,17 @@ spec:
       for: 5m
       labels:
         severity: critical
+    - alert: PontoonAdoptionBehind
+      annotations:
+        description: Run pontoon adopt status {{ $labels.adoption }} on {{ $labels.job
+          }} for details.
+        runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/deploy/adopting-etcd.md#standbys
+        summary: an adoption does not follow its source
+      expr: max by (cluster, namespace, job, adoption) (pontoon_adoption_behind) ==
+        1
+      for: 5m
+      labels:
+        severity: warning
     - alert: PontoonBackupFailing
       annotations:
         description: Backups of {{ $labels.job }} to location {{ $labels.archive }}

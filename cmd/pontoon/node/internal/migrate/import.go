@@ -14,6 +14,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/pontoon-kv/pontoon/backup/restore"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/etcddir"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/adoptions"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/bootstrap"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/flagerr"
 	"github.com/pontoon-kv/pontoon/storage"
@@ -49,6 +50,7 @@ func (t *Target) Import(
 	if inherited == nil || inherited.Chosen == nil {
 		shares = plan.Shares()
 	}
+	closed, from := adoptions.NewRestore(from)
 	result, err := restore.Run(ctx, restore.Options{
 		Source: from, Scratch: filepath.Join(t.DataDir, ImportDir), Splits: t.Splits, Progress: progress, Shares: shares,
 		Engine: storage.Config{
@@ -57,9 +59,13 @@ func (t *Target) Import(
 		},
 		Has: plan.HasShare, HasSystem: plan.HasShare(0),
 		Finish: func(r *restore.Result) ([]storage.RangeState, map[string][]byte, error) {
+			settings, err := closed.Settings(ctx, t.tempDir())
+			if err != nil {
+				return nil, nil, err
+			}
 			record := &bootstrap.History{
 				ID: h.ID[:], Revision: h.Revision, Floor: h.Floor, Cuts: r.Cuts, Auth: h.Auth,
-				Settings: h.Settings, Inherited: inherited, Shares: r.Shares, Term: termAfter(inherited),
+				Settings: settings, Inherited: inherited, Shares: r.Shares, Term: termAfter(inherited),
 			}
 			final, err := record.Finish(&t.Config, plan)
 			if err != nil {
@@ -71,6 +77,14 @@ func (t *Target) Import(
 		},
 	})
 	return result, OpenError(t.DataDir, err)
+}
+
+// tempDir returns a directory of the machine's file system for the files of an import, or "" for the system's.
+func (t *Target) tempDir() string {
+	if t.FS != nil && t.FS != vfs.Default {
+		return ""
+	}
+	return filepath.Join(t.DataDir, ImportDir)
 }
 
 // importCacheBytes is enough for an engine that is written once, from front to back.

@@ -1,0 +1,37 @@
+package node
+
+import (
+	"context"
+	"strings"
+
+	"github.com/pontoon-kv/pontoon/auth"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/adoptions"
+	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+)
+
+func (f *frontend) openAdoptions() {
+	n := f.n
+	f.adoptions = gate.New(n.client.Settings)
+	f.fences = adoptions.NewFences(n.id.Node, n.net, f.adoptions)
+	f.standbys = &adoptions.Monitor{
+		Active: func() bool { return f.adoptions.Adopting() && n.Sequencer() == n.id.Node },
+		Range: func(ctx context.Context, r *pb.RangeRequest) (*pb.RangeResponse, error) {
+			return n.KV().Range(auth.AsNode(ctx), r)
+		},
+		Now: n.wall.Now, Board: &n.problems,
+	}
+	n.cfg.Registerer.MustRegister(f.standbys)
+}
+
+// confirmFence waits until all nodes enforce a stored setting, if that is a gate.Fence.
+func (f *frontend) confirmFence(ctx context.Context, name string, value []byte) error {
+	if !strings.HasPrefix(name, gate.FenceSetting) || len(value) == 0 {
+		return nil
+	}
+	nodes, err := f.n.client.Nodes(ctx)
+	if err != nil {
+		return err
+	}
+	return f.fences.Confirm(ctx, nodes)
+}

@@ -1,0 +1,97 @@
+package sim
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+)
+
+// fenceAndCreate fences a prefix under writers, and creates keys in a series, during the faults.
+func (r *swarmRun) fenceAndCreate() {
+	round := 0
+	r.every(10*time.Second, func(ctx context.Context, n *Node, _ *rand.Rand) {
+		round++
+		if wrong, _ := createInSeries(ctx, r.at(n), round, 3); wrong != "" {
+			r.errorf("%s", wrong)
+		}
+		var writers []endpoint
+		for _, writer := range r.c.staying() {
+			writers = append(writers, r.at(writer))
+		}
+		if wrong, _ := fenceUnderWriters(ctx, r.at(n), writers, round); wrong != "" {
+			r.errorf("%s", wrong)
+		}
+	})
+}
+
+// fenceUnderWriters checks that a read after a confirmed fence sees every put that is ever acknowledged.
+func fenceUnderWriters(ctx context.Context, at endpoint, writers []endpoint, round int) (wrong string, _ error) {
+	key, acked := fmt.Sprintf("moved/%d/", round), make([]int64, len(writers))
+	var wg sync.WaitGroup
+	for i, w := range writers {
+		wg.Go(func() {
+			for range 10 {
+				resp, err := w.kv().Put(ctx, &pb.PutRequest{Key: []byte(key)})
+				if err != nil {
+					return
+				}
+				acked[i] = resp.Header.Revision
+				time.Sleep(30 * time.Millisecond)
+			}
+		})
+	}
+	var last *pb.RangeResponse
+	_, err := at.admin().SettingPut(ctx, fenceOf(fmt.Sprint(round), key))
+	if err == nil {
+		last, err = at.kv().Range(ctx, &pb.RangeRequest{Key: []byte(key)})
+	}
+	if wg.Wait(); err == nil && slices.Max(acked) > last.Header.Revision {
+		wrong = fmt.Sprintf("puts at %v are acknowledged, but the fence was confirmed at %d", acked, last.Header.Revision)
+	}
+	return wrong, err
+}
+
+func fenceOf(name, prefix string) *pontoonpb.SettingRecord {
+	value, _ := json.Marshal(gate.Fence{Spans: []gate.Span{gate.Prefix(prefix)}})
+	return &pontoonpb.SettingRecord{Name: gate.FenceSetting + name, Value: value}
+}
+
+func adopterPut(key string, value []byte) *pb.RequestOp {
+	return &pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: &pb.PutRequest{Key: []byte(key), Value: value}}}
+}
+
+// createInSeries checks that the keys of a series appear in order, and at least those that its response reports.
+func createInSeries(ctx context.Context, at endpoint, round, keys int) (wrong string, _ error) {
+	prefix, steps := fmt.Sprintf("adopted/%d/", round), make([][]*pb.RequestOp, keys)
+	for i := range steps {
+		steps[i] = append(steps[i], adopterPut(fmt.Sprintf("%s%02d", prefix, i), nil))
+	}
+	resp, err := at.kv().Txn(ctx, &pb.TxnRequest{Success: []*pb.RequestOp{adopterPut(gate.StatePrefix+"test", nil), gate.Series(steps)}})
+	if err != nil {
+		return "", err
+	}
+	got, err := at.kv().Range(ctx, &pb.RangeRequest{Key: []byte(prefix), RangeEnd: gate.Prefix(prefix).End})
+	if err != nil {
+		return "", err
+	}
+	done, before := len(gate.StepsDone(resp)), resp.Header.Revision
+	ok := len(got.Kvs) >= done
+	for i, kv := range got.Kvs {
+		ok, before = ok && string(kv.Key) == fmt.Sprintf("%s%02d", prefix, i) && kv.CreateRevision > before, kv.CreateRevision
+	}
+	if !ok {
+		wrong = fmt.Sprintf("a series reports %d steps, and has created %v", done, got.Kvs)
+	}
+	if done < len(steps) {
+		err = fmt.Errorf("the series ends after %d steps", done)
+	}
+	return wrong, err
+}
