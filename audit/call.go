@@ -72,6 +72,10 @@ var levels = map[string]Level{
 	"Lease/LeaseLeases":     Off,
 	LeaseExpired:            Writes,
 
+	"LeaseOwners/GrantOwned":  Writes,
+	"LeaseOwners/RevokeOwned": Writes,
+	"LeaseOwners/ListOwned":   Off,
+
 	"Lock/Lock":         Writes,
 	"Lock/Unlock":       Writes,
 	"Election/Campaign": Writes,

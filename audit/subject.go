@@ -2,6 +2,7 @@ package audit
 
 import (
 	"bytes"
+	"cmp"
 	"fmt"
 	"net/url"
 	"strconv"
@@ -64,6 +65,11 @@ func (s *subject) describeLease(req, resp any) bool {
 			id = granted.ID
 		}
 		s.say("lease", leaseText(id), "ttl", strconv.FormatInt(r.TTL, 10))
+	case *pontoonpb.OwnedLease:
+		granted, _ := resp.(*pontoonpb.OwnedLease)
+		s.say("lease", leaseText(cmp.Or(granted.GetId(), r.Id)), "ttl", strconv.FormatInt(r.Ttl, 10), "owner", r.Owner.GetUser())
+	case *pontoonpb.RevokeOwnedRequest:
+		s.say("lease", leaseText(r.Id))
 	case *pb.LeaseRevokeRequest:
 		s.say("lease", leaseText(r.ID))
 	case *pb.LeaseTimeToLiveRequest:

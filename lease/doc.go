@@ -44,6 +44,7 @@
 //     it waits until the record is gone.
 //   - Only one revocation of a lease runs on a node. Other requests to end the lease wait for it.
 //   - Work that waits for one range holds nothing that other ranges need: see stalls.go and package batching.
+//   - If a context has a leaseowner.Filter, the leases of other owners are missing for that call.
 //   - A client may use a lease if it has permission for all keys of the lease. Permitted finds that out, mostly without
 //     listing the keys.
 //

@@ -9,6 +9,8 @@ import (
 	"github.com/pontoon-kv/pontoon/auth"
 	"github.com/pontoon-kv/pontoon/internal/breaker"
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/fairqueue"
+	"github.com/pontoon-kv/pontoon/internal/leaseowner"
 	"github.com/pontoon-kv/pontoon/internal/revision/pace"
 	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -19,8 +21,10 @@ import (
 
 const (
 	// expiredMax bounds the expired leases of one range that wait here to be revoked. A lease above the limit is
-	// dropped: the leader of its record's range reports it again.
-	expiredMax = 1 << 16
+	// dropped: the leader of its record's range reports it again. A tenant may always have expiredReserve, so that
+	// another's backlog does not keep it out of the queue.
+	expiredMax     = 1 << 16
+	expiredReserve = 1 << 10
 	// If a revocation takes longer than slowAfter, its ranges are probed, and it stops counting against
 	// RevokeConcurrency. At most slowMax revocations are exempt at a time.
 	slowAfter = 250 * time.Millisecond
@@ -36,19 +40,51 @@ var (
 // expiredQueue holds the expired leases of one lease range, or those that are parked until a stall is over. It exists
 // while a goroutine runs pace for it.
 type expiredQueue struct {
-	id      ids.RangeID
-	stall   *breaker.Stall
-	waiting []expiry // guarded by revocations.mu: oldest first, including some that have moved to another queue
+	id    ids.RangeID
+	stall *breaker.Stall
+	// waiting is guarded by revocations.mu. It has each tenant's leases, oldest first, including some that have moved to
+	// another queue.
+	waiting fairqueue.Queue[leaseowner.Owner, *queuedExpiry]
+}
+
+type queuedExpiry struct {
+	expiry
+	entry fairqueue.Entry[leaseowner.Owner, *queuedExpiry]
+}
+
+func (q *expiredQueue) push(e expiry) {
+	queued := &queuedExpiry{expiry: e}
+	q.waiting.Push(e.tenant, &queued.entry, queued)
+}
+
+// pop removes the oldest lease of the tenant whose turn it is.
+func (q *expiredQueue) pop() expiry {
+	f := q.waiting.Next()
+	queued := f.Front()
+	q.waiting.Remove(&queued.entry)
+	q.waiting.EndTurn(f)
+	return queued.expiry
+}
+
+func (q *expiredQueue) accepts(tenant leaseowner.Owner) bool {
+	f := q.waiting.Flow(tenant)
+	return q.waiting.Len() < expiredMax || f == nil || f.Len() < expiredReserve
 }
 
 // expiry is a lease in an expiredQueue.
 type expiry struct {
 	name
+	tenant leaseowner.Owner
 	report bool // this node has marked it, and has yet to call Config.Expired
 }
 
 // Expired implements rangegroup.Leases: a lease has expired, or its revocation was begun and has not ended.
 func (s *Service) Expired(in ids.RangeID, lease int64, incarnation uint64) {
+	s.ExpiredOf(in, lease, incarnation, leaseowner.Owner{})
+}
+
+// ExpiredOf is Expired for a lease with an owner. The tenants with expired leases take turns.
+func (s *Service) ExpiredOf(in ids.RangeID, lease int64, incarnation uint64, owner leaseowner.Owner) {
 	r, n := &s.ends, name{lease, incarnation}
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -64,8 +100,9 @@ func (s *Service) Expired(in ids.RangeID, lease int64, incarnation uint64) {
 		}
 		r.queues[in] = q
 	}
-	if len(q.waiting) < expiredMax {
-		r.known[n], q.waiting = q, append(q.waiting, expiry{name: n})
+	if tenant := owner.Tenant(); q.accepts(tenant) {
+		r.known[n] = q
+		q.push(expiry{name: n, tenant: tenant})
 	}
 }
 
@@ -86,7 +123,8 @@ func (r *revocations) park(e expiry, st *breaker.Stall) {
 			}
 		})
 	}
-	r.known[e.name], q.waiting = q, append(q.waiting, e)
+	r.known[e.name] = q
+	q.push(e)
 }
 
 // pace begins the revocations of a range's expired leases. RevokeRate and RevokeConcurrency limit them, so that
@@ -122,7 +160,7 @@ func (r *revocations) pace(ctx context.Context, q *expiredQueue) {
 	}
 }
 
-// next removes the oldest waiting lease of a queue, and returns it with the pause before the one after it. If
+// next removes the next waiting lease of a queue, and returns it with the pause before the one after it. If
 // none waits, it removes the queue.
 func (r *revocations) next(q *expiredQueue) (e expiry, pause time.Duration, ok bool) {
 	r.mu.Lock()
@@ -131,8 +169,8 @@ func (r *revocations) next(q *expiredQueue) (e expiry, pause time.Duration, ok b
 	if saturated := pace.Of(r.s.records).Linger() > 0; saturated {
 		pause *= time.Duration(max(len(r.queues), 1)) // clients need the CPUs, so all ranges share one rate
 	}
-	for len(q.waiting) > 0 {
-		if e, q.waiting = q.waiting[0], q.waiting[1:]; r.known[e.name] == q {
+	for q.waiting.Len() > 0 {
+		if e = q.pop(); r.known[e.name] == q {
 			r.known[e.name] = nil
 			return e, pause, true
 		}
@@ -150,20 +188,19 @@ func (r *revocations) next(q *expiredQueue) (e expiry, pause time.Duration, ok b
 func (r *revocations) abandon(q *expiredQueue) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	for _, e := range q.waiting {
-		if r.known[e.name] == q {
+	for q.waiting.Len() > 0 {
+		if e := q.pop(); r.known[e.name] == q {
 			delete(r.known, e.name)
 		}
 	}
-	q.waiting = nil
 }
 
 func (r *revocations) waitingLocked() (n int) {
 	for _, q := range r.queues {
-		n += len(q.waiting)
+		n += q.waiting.Len()
 	}
 	for _, q := range r.parked {
-		n += len(q.waiting)
+		n += q.waiting.Len()
 	}
 	return n
 }

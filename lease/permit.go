@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"github.com/pontoon-kv/pontoon/auth"
+	"github.com/pontoon-kv/pontoon/internal/leaseowner"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/proto/wire"
@@ -20,6 +21,17 @@ import (
 type Reach struct {
 	incarnation uint64
 	spans       []*pontoonpb.KeySpan
+}
+
+// Incarnation returns that of the lease that was checked, or 0 if it was missing.
+func (r *Reach) Incarnation() uint64 { return r.incarnation }
+
+// visible replaces a record that the request's filter hides by that of a missing lease.
+func visible(ctx context.Context, r *pontoonpb.LookupLeaseReply) *pontoonpb.LookupLeaseReply {
+	if leaseowner.FromProto(r.Owner).Matches(leaseowner.FilterOf(ctx)) {
+		return r
+	}
+	return &pontoonpb.LookupLeaseReply{Revision: r.Revision}
 }
 
 // Cover implements rangegroup.Leases.
@@ -83,7 +95,7 @@ var errTooMany = status.Errorf(codes.ResourceExhausted,
 func (s *Service) AllPermitted(ctx context.Context, check func(keys ids.Span) error) (refusal, err error) {
 	var list []int64
 	mixed := false
-	err = s.list(ctx, ids.LeaseSpan, true, func(r *pontoonpb.ListLeasesReply) error {
+	err = s.list(ctx, ids.LeaseSpan, listed{spans: true}, func(r *pontoonpb.ListLeasesReply) error {
 		list = append(list, r.Ids...)
 		for _, span := range r.Spans {
 			mixed = mixed || check(wire.SpanFromProto(span)) != nil
@@ -110,7 +122,7 @@ func (s *Service) sharedLookup(ctx context.Context, id int64) (*pontoonpb.Lookup
 	if err := b.Wait(ctx); err != nil {
 		return nil, err
 	}
-	return &b.Data, nil
+	return visible(ctx, &b.Data), nil
 }
 
 func (s *Service) sendLookup(ctx context.Context, id int64, reply *pontoonpb.LookupLeaseReply) error {

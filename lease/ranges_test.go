@@ -1,11 +1,13 @@
 package lease
 
 import (
+	"fmt"
 	"math"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/leaseowner"
 	"github.com/pontoon-kv/pontoon/internal/revision/pace"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -88,6 +90,26 @@ func TestGeneratedIDs(t *testing.T) {
 			if n < count/ranges*2/3 || changes > count/runLength {
 				t.Fatalf("IDs per range: %v, with %d changes of range", perRange, changes)
 			}
+		}
+	})
+}
+
+// TestExpiryTakesTurns: a lease does not wait for the backlog of another namespace, even if that has many users and
+// fills the queue.
+func TestExpiryTakesTurns(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t, nil)
+		s := w.service(t, Config{RevokeRate: 100})
+		w.leases[1] = &record{name: name{1, 1}, expired: true}
+		for id := range int64(expiredMax + 1000) {
+			s.ExpiredOf(2, 2+id, 1, leaseowner.Owner{User: fmt.Sprint(id % 1000), Namespace: "/blue/"})
+		}
+		s.ExpiredOf(2, 1, 1, leaseowner.Owner{User: "green"})
+		pass(500 * time.Millisecond)
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		if len(w.leases) != 0 {
+			t.Error("the other tenant's lease still exists")
 		}
 	})
 }

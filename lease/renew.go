@@ -1,12 +1,14 @@
 package lease
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/batching"
+	"github.com/pontoon-kv/pontoon/internal/leaseowner"
 	"github.com/pontoon-kv/pontoon/internal/retry"
 	"github.com/pontoon-kv/pontoon/internal/revision/pace"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -17,6 +19,8 @@ const (
 	// renewBatchMax limits the leases that one call renews. Renewals queue once a range has renewInFlight calls in flight.
 	renewBatchMax = 4096
 	renewInFlight = 4
+	// renewBytesMax limits the namespaces in the filters of one call.
+	renewBytesMax = 256 << 10
 	// renewalsMax limits the renewals that are queued or in flight for one range.
 	renewalsMax = 1 << 17
 )
@@ -33,6 +37,7 @@ type renewer struct {
 // renewal is one request to keep a lease alive. It belongs to the goroutine that works on it.
 type renewal struct {
 	id      int64
+	filter  leaseowner.Filter
 	giveUp  time.Time
 	attempt int
 	again   time.Duration // the last backoff while it waited for a revocation to end
@@ -42,7 +47,7 @@ type renewal struct {
 func (r *renewer) init(s *Service) {
 	r.s = s
 	r.queue = batching.New(batching.Config[ids.RangeID, []*renewal]{
-		Send: batching.Blocking(s.work, r.send), Ended: r.ended, BatchRequests: renewBatchMax, Capacity: renewalsMax,
+		Send: batching.Blocking(s.work, r.send), Ended: r.ended, BatchRequests: renewBatchMax, BatchBytes: renewBytesMax, Capacity: renewalsMax,
 		Meter: pace.Of(s.records), Overlap: batching.Paced(renewInFlight),
 	})
 }
@@ -54,11 +59,16 @@ func (r *renewer) init(s *Service) {
 // If the lease is being revoked, done is called with 0 when it is gone, as in etcd. If that takes longer than
 // Config.Timeout, done gets an error.
 func (s *Service) KeepAlive(id int64, done func(ttl int64, err error)) {
+	s.KeepAliveIf(nil, id, done)
+}
+
+// KeepAliveIf is KeepAlive for a client that sees only the leases that a filter selects.
+func (s *Service) KeepAliveIf(filter leaseowner.Filter, id int64, done func(ttl int64, err error)) {
 	if !s.work.Enter() {
 		done(0, errClosing)
 		return
 	}
-	s.renewals.submit(&renewal{id: id, giveUp: time.Now().Add(s.cfg.Timeout), done: func(ttl int64, err error) {
+	s.renewals.submit(&renewal{id: id, filter: filter, giveUp: time.Now().Add(s.cfg.Timeout), done: func(ttl int64, err error) {
 		if err == nil && ttl > 0 {
 			s.metrics.renewed.Inc()
 		}
@@ -70,7 +80,7 @@ func (s *Service) KeepAlive(id int64, done func(ttl int64, err error)) {
 // submit queues a renewal for the range that holds its record.
 func (r *renewer) submit(w *renewal) {
 	owner := r.s.records.Owner(ids.LeaseKey(w.id))
-	if _, err := r.queue.Submit(owner, 0, func(batch *[]*renewal) { *batch = append(*batch, w) }); err != nil {
+	if _, err := r.queue.Submit(owner, len(w.filter.GetNamespace()), func(batch *[]*renewal) { *batch = append(*batch, w) }); err != nil {
 		w.done(0, err)
 	}
 }
@@ -84,6 +94,12 @@ func (r *renewer) send(ctx context.Context, _ ids.RangeID, renewals *[]*renewal)
 		req.Ids[i] = w.id
 		if w.giveUp.Before(first) {
 			first = w.giveUp
+		}
+	}
+	if slices.ContainsFunc(batch, func(w *renewal) bool { return w.filter != nil }) {
+		all := &pontoonpb.LeaseFilter{}
+		for _, w := range batch {
+			req.Filters = append(req.Filters, cmp.Or(w.filter, all))
 		}
 	}
 	r.s.metrics.batch.Observe(float64(len(batch)))

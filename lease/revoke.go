@@ -9,6 +9,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/breaker"
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/leaseowner"
 	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -74,7 +75,7 @@ var ErrChanged = errors.New("lease: the lease may have keys that were not checke
 // RevokeWithin is Revoke for a client whose permission was checked. If the lease may have keys elsewhere by
 // now, nothing happens, and the error is ErrChanged.
 func (s *Service) RevokeWithin(ctx context.Context, id int64, checked *Reach) (ids.Revision, error) {
-	req := &pontoonpb.MarkLeaseRequest{Id: id}
+	req := &pontoonpb.MarkLeaseRequest{Id: id, Filter: leaseowner.FilterOf(ctx)}
 	if checked != nil {
 		req.Incarnation, req.Checked, req.Spans = checked.incarnation, true, checked.spans
 	}

@@ -15,6 +15,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/batching"
 	"github.com/pontoon-kv/pontoon/internal/breaker"
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/leaseowner"
 	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/internal/retry"
 	"github.com/pontoon-kv/pontoon/internal/tasks"
@@ -23,6 +24,8 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/wire"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"go.uber.org/zap"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 )
 
 const (
@@ -110,12 +113,18 @@ var errClosing = &ids.UnavailableError{Reason: "shutting down"}
 // raised to the shortest possible. Errors: etcd's for a lease that exists and for a ttl that is too long;
 // those of Records.
 func (s *Service) Grant(ctx context.Context, id, ttl int64) (Granted, error) {
+	return s.GrantTo(ctx, leaseowner.Owner{}, id, ttl)
+}
+
+// GrantTo is Grant for an owner, and also fails if its quota is used up. All nodes must know of owners.
+func (s *Service) GrantTo(ctx context.Context, owner leaseowner.Owner, id, ttl int64) (Granted, error) {
+	ctx = leaseowner.WithFilter(ctx, nil) // a hidden lease occupies its ID too
 	if ttl > ttlMax {
 		return Granted{}, rpctypes.ErrGRPCLeaseTTLTooLarge
 	}
 	chosen := id != 0
 	for {
-		req := &pontoonpb.GrantLeaseRequest{Id: id, Ttl: max(ttl, s.minTTL), Incarnation: rand.Uint64()}
+		req := &pontoonpb.GrantLeaseRequest{Id: id, Ttl: max(ttl, s.minTTL), Incarnation: rand.Uint64(), Owner: owner.Proto()}
 		if !chosen {
 			req.Id = s.newIDs.next(func(id int64) bool { return s.unavailable(ctx, id) })
 		}
@@ -123,9 +132,12 @@ func (s *Service) Grant(ctx context.Context, id, ttl int64) (Granted, error) {
 		switch {
 		case err != nil:
 			return Granted{}, err
+		case reply.Quota > 0:
+			return Granted{}, status.Errorf(codes.ResourceExhausted, "pontoon: user %q has reached its quota of %d leases: "+
+				"revoke some, or raise it with pontoon quota set", owner.User, reply.Quota)
 		case !reply.Exists:
 			s.metrics.granted.Inc()
-			return Granted{ID: req.Id, TTL: req.Ttl, Revision: ids.Revision(reply.Revision)}, nil
+			return Granted{ID: req.Id, TTL: req.Ttl, Revision: ids.Revision(reply.Revision), Owner: owner}, nil
 		case chosen:
 			if old, err := s.lookup(ctx, id); err != nil || old.State != pontoonpb.LeaseState_LEASE_UNKNOWN {
 				return Granted{}, cmp.Or(err, rpctypes.ErrGRPCLeaseExist)
@@ -176,6 +188,7 @@ func (s *Service) lookup(ctx context.Context, id int64) (*pontoonpb.LookupLeaseR
 		r := &pontoonpb.LookupLeaseReply{}
 		req := &pontoonpb.LookupLeaseRequest{Id: id, AcceptPending: true}
 		err := s.records.Step(ctx, ids.LeaseKey(id), pontoonpb.RangeCall_LOOKUP_LEASE, req, r, true)
+		r = visible(ctx, r)
 		if err != nil || r.State != pontoonpb.LeaseState_LEASE_REVOKING {
 			return r, err
 		}
@@ -325,7 +338,7 @@ func (s *Service) Leases(ctx context.Context) (list []int64, revision ids.Revisi
 	var revoking []int64
 	began, memory := time.Now(), &listing{memory: s.cfg.Memory}
 	defer memory.done()
-	err = s.list(ctx, ids.LeaseSpan, false, func(r *pontoonpb.ListLeasesReply) error {
+	err = s.list(ctx, ids.LeaseSpan, listed{}, func(r *pontoonpb.ListLeasesReply) error {
 		now := time.Since(began)
 		for i, id := range r.Ids {
 			e := expiring{id, now}
@@ -356,7 +369,24 @@ func (s *Service) Grants(ctx context.Context) (list []Granted, err error) {
 
 // GrantsIn is Grants for the leases whose records are in a span. It needs only the ranges of that span.
 func (s *Service) GrantsIn(ctx context.Context, span ids.Span) (list []Granted, err error) {
-	err = s.list(ctx, span.Intersect(ids.LeaseSpan), false, func(r *pontoonpb.ListLeasesReply) error {
+	return s.grants(ctx, span, math.MaxInt)
+}
+
+// GrantsAfter returns a page of Grants: the first if id is 0, and otherwise the one that follows that lease. It is empty
+// only at the end.
+func (s *Service) GrantsAfter(ctx context.Context, id int64) ([]Granted, error) {
+	span := ids.LeaseSpan
+	if id != 0 {
+		span.Start = ids.LeaseRecordSpan(id).End
+	}
+	return s.grants(ctx, span, 1)
+}
+
+var errEnough = errors.New("enough leases are listed")
+
+// grants lists the leases in a span of records. It reads no further page once it has enough.
+func (s *Service) grants(ctx context.Context, span ids.Span, enough int) (list []Granted, err error) {
+	err = s.list(ctx, span.Intersect(ids.LeaseSpan), listed{owners: true}, func(r *pontoonpb.ListLeasesReply) error {
 		if len(r.Ttls) != len(r.Ids) {
 			return fmt.Errorf("invalid lease list: expected %d TTLs, got %d", len(r.Ids), len(r.Ttls))
 		}
@@ -366,19 +396,37 @@ func (s *Service) GrantsIn(ctx context.Context, span ids.Span) (list []Granted, 
 		gone, _ := s.awaitEnds(wait, r.Revoking)
 		for i, id := range r.Ids {
 			if !gone[id] {
-				list = append(list, Granted{ID: id, TTL: r.Ttls[i]})
+				list = append(list, Granted{ID: id, TTL: r.Ttls[i], Owner: ownerAt(r, i)})
 			}
+		}
+		if len(list) >= enough {
+			return errEnough
 		}
 		return nil
 	})
+	if errors.Is(err, errEnough) {
+		return list, nil
+	}
 	return list, err
 }
 
-// list calls f for each page of the leases whose records are in a span. The pages have spans if that is set.
-func (s *Service) list(ctx context.Context, records ids.Span, spans bool, f func(*pontoonpb.ListLeasesReply) error) error {
+func ownerAt(r *pontoonpb.ListLeasesReply, i int) leaseowner.Owner {
+	if i >= len(r.Owners) { // release 0.4.0
+		return leaseowner.Owner{}
+	}
+	return leaseowner.FromProto(r.Owners[i])
+}
+
+// listed says what the pages of a list have besides IDs and TTLs.
+type listed struct{ spans, owners bool }
+
+// list calls f for each page of the leases whose records are in a span.
+func (s *Service) list(ctx context.Context, records ids.Span, with listed, f func(*pontoonpb.ListLeasesReply) error) error {
 	return s.overRanges(ctx, records, func(part ids.Span) (ids.Span, error) {
 		var reply pontoonpb.ListLeasesReply
-		req := &pontoonpb.ListLeasesRequest{Span: wire.SpanToProto(part), Limit: listPage, Spans: spans}
+		req := &pontoonpb.ListLeasesRequest{
+			Span: wire.SpanToProto(part), Limit: listPage, Spans: with.spans, Owners: with.owners, Filter: leaseowner.FilterOf(ctx),
+		}
 		if err := s.records.Step(ctx, part.Start, pontoonpb.RangeCall_LIST_LEASES, req, &reply, true); err != nil {
 			return part, err
 		}

@@ -10,10 +10,11 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"google.golang.org/protobuf/proto"
 )
 
 const (
-	// These limit the writes of one call, and the bytes of their spans.
+	// These limit the writes of one call, and the bytes of their spans and owners.
 	writeBatchMax = 2048
 	writeBytesMax = 256 << 10
 	// These limit the writes in progress for one range. Each one that is sent alone takes a goroutine.
@@ -90,7 +91,8 @@ func (r *writer) submit(w *write) {
 	}
 	owner, span := r.s.records.Owner(ids.LeaseKey(w.id)), w.register.GetSpan()
 	add := func(batch *[]*write) { *batch = append(*batch, w) }
-	if _, err := queue.Submit(owner, len(span.GetStart())+len(span.GetEnd()), add); err != nil {
+	size := len(span.GetStart()) + len(span.GetEnd()) + proto.Size(w.grant.GetOwner())
+	if _, err := queue.Submit(owner, size, add); err != nil {
 		w.done(w, err)
 	}
 }

@@ -43,6 +43,7 @@ func TestOldLeaderGetsNoNewFeature(t *testing.T) {
 		for name, change := range map[string]func() error{
 			"read quota":       put("quota/user/a", `{"reads":2}`),
 			"connection quota": put("quota/user/a", `{"connections":2}`),
+			"lease quota":      put("quota/user/a", `{"leases":2}`),
 			"fence":            put("adopt/closed/moved.a", "{}"),
 			"labels":           func() error { return c.SetLabels(ctx, 1, map[string]string{"zone": "a"}) },
 			"namespace": func() error {

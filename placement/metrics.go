@@ -47,7 +47,7 @@ func (m *serviceMetrics) Describe(ch chan<- *prometheus.Desc) {
 	for _, d := range []*prometheus.Desc{
 		descServing, descEpoch, descLease, descIssued, descServed, descRefused, descCeilings, descSuperseded, descSessions,
 		descRegistered, descFloor, descHold, descHoldAge, descQuota, descRanges, descNodes, descMayFail, descPaused,
-		descFatalPairs,
+		descFatalPairs, descQuotaBytes, descQuotaKeys, descQuotaLeases,
 	} {
 		ch <- d
 	}
@@ -77,9 +77,7 @@ func (m *serviceMetrics) Collect(ch chan<- prometheus.Metric) {
 		ch <- prometheus.MustNewConstMetric(descHoldAge, prometheus.GaugeValue, ages[i].Seconds(), labels...)
 	}
 	if s.leads() {
-		for id, used := range s.reports.quotaUse() {
-			ch <- prometheus.MustNewConstMetric(descQuota, prometheus.GaugeValue, used, id)
-		}
+		collectQuotas(ch, s.reports.quotaUse())
 		s.findings.collect(ch)
 	}
 	gauge := func(d *prometheus.Desc, v float64) { ch <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, v) }

@@ -251,6 +251,7 @@ func (s *Service) fillState(out *overview.State, nodes []catalog.Node) {
 	}
 	out.Leaderless, out.Behind, out.Broken = st.seen.leaderless, st.seen.behind, st.fitness.broken
 	out.Work, out.Done = st.seen.work, st.seen.done
+	out.FullQuotas = st.quotas.full()
 	out.Plan, out.Begun = st.ended.withHeld(st.plan), map[ids.RangeID]overview.Doing{}
 	for id, d := range st.seen.begun {
 		d.For = now - d.For

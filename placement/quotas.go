@@ -1,6 +1,7 @@
 package placement
 
 import (
+	"bytes"
 	"cmp"
 	"fmt"
 	"hash/fnv"
@@ -24,9 +25,6 @@ const (
 	// quotaSlack is how far changes of existing keys may exceed the bytes. Kubernetes changes an object
 	// before it deletes it.
 	quotaSlack = 1.1
-	// quotaFloor is the share of the writes that nodes have in equal parts, whatever their clients ask.
-	// Without it, the first writes of a node would wait for its next report.
-	quotaFloor = 0.1
 )
 
 // quotas is what the placement leader knows of quotas. It is kept in memory only. What is used up is learnt
@@ -39,6 +37,8 @@ type quotas struct {
 	states  map[string]*pontoonpb.QuotaState        // by setting
 	added   time.Duration                           // when the states were added up
 	summed  map[ids.NodeID][]*pontoonpb.QuotaDemand // what they include
+
+	leaseRanges [][]byte // the start keys of the ranges in QuotaState.RangeLeases
 }
 
 // listedQuota is a quota, with what is too costly to derive every second.
@@ -123,6 +123,7 @@ func (s *reports) addUpLocked(now time.Duration, k *catalog.Catalog, listening b
 	}
 	q.idKey = idKey
 	counted := map[string]bool{}
+	var leaseRanges []*ids.Descriptor
 	for id, r := range s.ranges {
 		d := k.Range(id)
 		if d == nil {
@@ -131,11 +132,14 @@ func (s *reports) addUpLocked(now time.Duration, k *catalog.Catalog, listening b
 		// A range that has changed since may have given keys to another one, which reports them, too.
 		if r.report.GetQuotasUnknown() || uint64(d.Generation) > r.report.GetGeneration() {
 			for i := range q.list {
-				if l := &q.list[i]; l.Measured() && l.span.Overlaps(d.Span) {
+				if l := &q.list[i]; l.Measured() && l.span.Overlaps(d.Span) || !l.Measured() && d.Span.Overlaps(ids.LeaseSpan) {
 					sums[l.name].Counting = true
 				}
 			}
 			continue
+		}
+		if d.Span.Overlaps(ids.LeaseSpan) {
+			leaseRanges = append(leaseRanges, d)
 		}
 		for _, u := range r.report.GetQuotas() {
 			if sum := sums[u.GetQuota()]; sum != nil {
@@ -145,6 +149,7 @@ func (s *reports) addUpLocked(now time.Duration, k *catalog.Catalog, listening b
 			}
 		}
 	}
+	s.addUpLeasesLocked(leaseRanges, sums)
 	told := map[string]uint32{} // what nodes were told by the last leader
 	q.summed = map[ids.NodeID][]*pontoonpb.QuotaDemand{}
 	for id, n := range s.nodes {
@@ -176,6 +181,28 @@ func (s *reports) addUpLocked(now time.Duration, k *catalog.Catalog, listening b
 	}
 }
 
+// addUpLeasesLocked adds up the reports of lease ranges. If there are several, each needs the counts of the others.
+func (s *reports) addUpLeasesLocked(ranges []*ids.Descriptor, sums map[string]*pontoonpb.QuotaState) {
+	q := &s.quotas
+	for i := range q.list {
+		if l := &q.list[i]; l.Leases > 0 && len(ranges) > 1 {
+			sums[l.name].RangeLeases = make([]int64, len(ranges))
+		}
+	}
+	slices.SortFunc(ranges, func(a, b *ids.Descriptor) int { return bytes.Compare(a.Span.Start, b.Span.Start) })
+	q.leaseRanges = nil
+	for i, d := range ranges {
+		q.leaseRanges = append(q.leaseRanges, d.Span.Start)
+		for _, u := range s.ranges[d.ID].report.GetQuotas() {
+			if sum := sums[u.GetQuota()]; sum != nil {
+				if sum.Leases += int64(u.GetLeases()); sum.RangeLeases != nil {
+					sum.RangeLeases[i] = int64(u.GetLeases())
+				}
+			}
+		}
+	}
+}
+
 // levelOf returns how far a quota is used up, if it was so far before. While some ranges are not counted, the
 // sum is too small, and nothing ends.
 func levelOf(q *quota.Quota, was quota.Level, use *pontoonpb.QuotaState) quota.Level {
@@ -204,7 +231,7 @@ func share(used float64, limit int64) float64 {
 func usedRatio(q *quota.Quota, s *pontoonpb.QuotaState) float64 {
 	return max(share(float64(s.GetBytes()), q.Bytes), share(float64(s.GetKeys()), q.Keys),
 		share(s.GetWrites(), q.Writes), share(float64(s.GetWatchers()), q.Watchers),
-		share(s.GetReads(), q.Reads), share(float64(s.GetConnections()), q.Connections))
+		share(s.GetReads(), q.Reads), share(float64(s.GetConnections()), q.Connections), share(float64(s.GetLeases()), q.Leases))
 }
 
 // shareQuotas adds the states to the reply to a report, with what the node may take of them: its part of the rates, by
@@ -218,23 +245,30 @@ func (s *reports) shareQuotas(r *pontoonpb.NodeReport, now time.Duration, states
 			live++
 		}
 	}
-	own := map[string]*pontoonpb.QuotaDemand{}
-	for _, d := range s.quotas.summed[ids.NodeID(r.GetNode())] {
-		own[d.GetQuota()] = d
-	}
+	own := byQuota(s.quotas.summed[ids.NodeID(r.GetNode())])
 	live = max(live, 1)
-	reply.QuotaDigest, reply.QuotaNodes = s.quotas.digest, uint32(live)
+	reply.QuotaDigest, reply.LeaseRanges = s.quotas.digest, s.quotas.leaseRanges
+	reply.QuotaNodes = uint32(live)
+	latest, rivals := byQuota(r.GetQuotas()), s.rivalsLocked(now, r)
 	known := r.GetQuotaDigest() == reply.QuotaDigest
 	for i := range s.quotas.list {
 		q, st := &s.quotas.list[i], states[i]
-		if known && q.Idle(st) {
+		if known && q.Idle(st) && latest[q.name] == nil {
 			continue
 		}
 		d := own[q.name]
+		shareOf := func(limit int64, sum float64, kind rateKind) float64 {
+			asked, limited := kind(latest[q.name])
+			if limited {
+				return borrowedShare(float64(limit), asked, rivals[q.name], kind)
+			}
+			summed, _ := kind(d)
+			return rateShare(float64(limit), asked, sum-summed+asked, live)
+		}
 		out := &pontoonpb.QuotaState{
-			Quota: st.Quota, Bytes: st.Bytes, Full: st.Full,
-			WriteShare:           rateShare(float64(q.Writes), d.GetWrites(), st.Writes, live),
-			ReadShare:            rateShare(float64(q.Reads), d.GetReads(), st.Reads, live),
+			Quota: st.Quota, Bytes: st.Bytes, Full: st.Full, RangeLeases: st.RangeLeases,
+			WriteShare:           shareOf(q.Writes, st.Writes, writeRate),
+			ReadShare:            shareOf(q.Reads, st.Reads, readRate),
 			WatchersElsewhere:    max(st.Watchers-d.GetWatchers(), 0),
 			ConnectionsElsewhere: max(st.Connections-d.GetConnections(), 0),
 		}
@@ -245,25 +279,31 @@ func (s *reports) shareQuotas(r *pontoonpb.NodeReport, now time.Duration, states
 	}
 }
 
-// rateShare returns the part of a limit that one of some nodes gets. What is asked is given, if all of it
-// fits, and the rest is divided equally. Otherwise it is given in proportion to what is asked.
-func rateShare(limit, asked, askedByAll float64, nodes int) float64 {
-	asked = min(asked, askedByAll)
-	if askedByAll <= limit {
-		return asked + (limit-askedByAll)/float64(nodes)
-	}
-	return quotaFloor*limit/float64(nodes) + (1-quotaFloor)*limit*asked/askedByAll
+// quotaSample is what metrics show of a quota.
+type quotaSample struct {
+	quota.Quota
+	state *pontoonpb.QuotaState
 }
 
-// quotaUse returns how much of each quota is used, by its opaque ID. Only the placement leader knows that.
-func (s *reports) quotaUse() map[string]float64 {
+// quotaUse returns the quotas with their usage. Only the placement leader knows that.
+func (s *reports) quotaUse() (out []quotaSample) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	out := map[string]float64{}
 	for i := range s.quotas.list {
 		q := &s.quotas.list[i]
 		if st := s.quotas.states[q.name]; st != nil {
-			out[st.GetId()] = usedRatio(&q.Quota, st)
+			out = append(out, quotaSample{q.Quota, st})
+		}
+	}
+	return out
+}
+
+// full returns the IDs of the quotas that reject new keys or leases.
+func (q *quotas) full() (out []string) {
+	for i := range q.list {
+		l := &q.list[i]
+		if st := q.states[l.name]; st.GetFull() > 0 || l.Leases > 0 && st.GetLeases() >= l.Leases {
+			out = append(out, st.GetId())
 		}
 	}
 	return out

@@ -6,6 +6,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/leaseowner"
 	"github.com/pontoon-kv/pontoon/internal/revision/vouch"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -50,6 +51,7 @@ func (h *Host) HandleRange(
 			Range: ids.RangeID(call.RangeId), Generation: ids.Generation(
 				call.Generation,
 			), Op: op, Remote: true, Auth: call.Auth, timeout: time.Duration(call.TimeoutMs) * time.Millisecond,
+			Context: leaseowner.WithPins(context.Background(), call.LeasePins),
 		}, func(resp proto.Message, err error) { replyMessage(resp, err, reply) })
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/heat"
+	"github.com/pontoon-kv/pontoon/internal/leaseowner"
 	"github.com/pontoon-kv/pontoon/internal/problem"
 	"github.com/pontoon-kv/pontoon/internal/quota"
 	"github.com/pontoon-kv/pontoon/internal/revision/nodeclaim"
@@ -150,6 +151,9 @@ func (h *Host) SetTransactions(t Transactions) { h.pipelines.Transactions = t }
 // SetLeases sets the node's lease service. It must be called before Add.
 func (h *Host) SetLeases(l Leases) { h.pipelines.Leases = l }
 
+// SetLeaseExpiry sets a function that is called instead of Leases.Expired. It must be called before Add.
+func (h *Host) SetLeaseExpiry(f leaseowner.Expiry) { h.pipelines.LeaseExpiry = f }
+
 // RaiseCommitAfter raises the commit-after bound of an undecided attempt to floor. The attempt's anchor said
 // so: the transaction's revision will be greater than floor. Readers at or below floor need not wait for it
 // any more.
@@ -230,6 +234,7 @@ type Request struct {
 	// Auth is the version of users and roles that authorized the request, for kinds with request.Kind.Permitted.
 	Auth uint64
 	// Context, if set, ends when the client has gone. The request is then dropped, unless it has been evaluated.
+	// It also carries the leaseowner.Pins of a Put or Txn.
 	Context context.Context
 
 	timeout time.Duration // see pipeline.Proposal

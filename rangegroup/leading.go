@@ -65,6 +65,7 @@ func (r *Replica) stopLeading(why error) {
 	r.lead = nil
 	l.unlist(r)
 	r.load.leases.Store(0)
+	r.load.leasesByUser.Store(nil)
 	if c := l.change; c != nil && c.index != 0 {
 		r.finish(c.p, nil, &ids.AmbiguousError{Range: r.id, Reason: "the leader changed before the range change was applied"})
 	} else if c != nil {
@@ -137,6 +138,7 @@ func (r *Replica) advance(g group) {
 			r.host.ahead.report(r)
 		}
 		r.load.leases.Store(int64(l.pipeline.LeaseRecords().Len()))
+		r.load.leasesByUser.Store(l.pipeline.LeaseRecords().Counts())
 		r.maybeTransfer(g, l)
 		r.maybeChange(g, l)
 	}

@@ -11,7 +11,7 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 
-// quotaAccounts has an account for each byte quota that a replica reports.
+// quotaAccounts has an account for each prefix quota that a replica reports.
 type quotaAccounts struct {
 	sync.Mutex
 	table   *rangestats.Table // a snapshot or a merge brings history of unknown age, so the accounts start over
@@ -25,6 +25,13 @@ func (h *Host) QuotaUses(id ids.RangeID) (uses []*pontoonpb.QuotaUse, known bool
 	r, quotas := h.replicas.Get(id), h.pipelines.Quotas
 	if r == nil {
 		return nil, true
+	}
+	if r.shared.Load().desc.Span.Overlaps(ids.LeaseSpan) {
+		counts := r.load.leasesByUser.Load()
+		if counts == nil {
+			return nil, false
+		}
+		return quotas.LeaseUses(counts.All()), quotas.Told()
 	}
 	t, told := r.stats.table.Load(), quotas.Told()
 	if t == nil {
@@ -55,16 +62,11 @@ func (h *Host) QuotaUses(id ids.RangeID) (uses []*pontoonpb.QuotaUse, known bool
 	}
 	accounts.table, accounts.span, accounts.byQuota = t, span, make(map[string]rangestats.Account, len(old))
 	for i, m := range measured {
-		use := &pontoonpb.QuotaUse{Quota: m.Setting}
-		if m.Keys {
-			use.Keys = uint64(max(sums[i].Keys, 0))
-		}
-		if m.Bytes {
-			account := old[m.Setting]
-			use.Bytes = uint64(account.Charge(sums[i], revisions))
-			accounts.byQuota[m.Setting] = account
-		}
-		uses = append(uses, use)
+		account := old[m.Setting]
+		uses = append(uses, &pontoonpb.QuotaUse{
+			Quota: m.Setting, Keys: uint64(max(sums[i].Keys, 0)), Bytes: uint64(account.Charge(sums[i], revisions)),
+		})
+		accounts.byQuota[m.Setting] = account
 	}
 	return uses, told
 }

@@ -6,6 +6,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/heat"
 	"github.com/pontoon-kv/pontoon/multiraft"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/rangegroup/internal/leasestate"
 )
 
 // Status is one replica as its node sees it.
@@ -29,7 +30,8 @@ type load struct {
 	work, readBytes           atomic.Int64
 	maxRevision               atomic.Int64
 	leases                    atomic.Int64
-	collected                 atomic.Int64 // up to which floor versions were removed
+	leasesByUser              atomic.Pointer[leasestate.Counts] // nil unless it is a serving leader
+	collected                 atomic.Int64                      // up to which floor versions were removed
 }
 
 // Status returns one local replica's status.

@@ -79,7 +79,7 @@ func (s *leaseServer) renew(ctx context.Context, id int64, done func(*pb.LeaseKe
 		done(&pb.LeaseKeepAliveResponse{Header: header, ID: id, TTL: ttl}, nil)
 	}
 	if s.rt.guard.MayKeepAlive(ctx, id) {
-		s.rt.leases.KeepAlive(id, end)
+		s.rt.keepAlive(ctx, id, end)
 		return
 	}
 	scheduled := s.rt.renewalChecks.Run(s.rt.client.Owner(ids.LeaseKey(id)), func() {
@@ -87,11 +87,22 @@ func (s *leaseServer) renew(ctx context.Context, id int64, done func(*pb.LeaseKe
 			end(0, err)
 			return
 		}
-		s.rt.leases.KeepAlive(id, end)
+		s.rt.keepAlive(ctx, id, end)
 	})
 	if !scheduled {
 		end(0, context.Canceled)
 	}
+}
+
+// keepAlive renews a lease if the client sees it. The range of the record decides that, because the guard's permission is
+// cached, and another tenant may have granted the ID since.
+func (rt *Router) keepAlive(ctx context.Context, id int64, done func(ttl int64, err error)) {
+	filter, err := rt.guard.VisibleLeases(ctx)
+	if err != nil {
+		done(0, err)
+		return
+	}
+	rt.leases.KeepAliveIf(filter, id, done)
 }
 
 func (s *leaseServer) permitRenewal(ctx context.Context, id int64) error {
@@ -144,7 +155,7 @@ func (h *leaseHold) run() {
 		listed := h.listed
 		h.mu.Unlock()
 		if slices.ContainsFunc(listed, h.leaderless) {
-			h.rt.leases.KeepAlive(h.id, func(int64, error) {})
+			h.rt.keepAlive(h.ctx, h.id, func(int64, error) {})
 		}
 	}
 }

@@ -6,6 +6,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/auth"
 	"github.com/pontoon-kv/pontoon/internal/budget"
+	"github.com/pontoon-kv/pontoon/internal/leaseowner"
 	"github.com/pontoon-kv/pontoon/lease"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/router/guard"
@@ -34,6 +35,13 @@ func (s *leaseServer) begin(
 	if rt.leases == nil {
 		return nil, nil, nil, errNoLeases
 	}
+	filter, err := rt.guard.VisibleLeases(ctx)
+	if err != nil {
+		return nil, nil, nil, err
+	}
+	if filter != nil {
+		ctx = leaseowner.WithFilter(ctx, filter)
+	}
 	cost := int64(1)
 	if kind&inflight.Scan != 0 {
 		cost = scanCost
@@ -58,7 +66,22 @@ func (s *leaseServer) begin(
 }
 
 // LeaseGrant implements etcdserverpb.LeaseServer.
-func (s *leaseServer) LeaseGrant(ctx context.Context, r *pb.LeaseGrantRequest) (_ *pb.LeaseGrantResponse, err error) {
+func (s *leaseServer) LeaseGrant(ctx context.Context, r *pb.LeaseGrantRequest) (*pb.LeaseGrantResponse, error) {
+	// Grants are batched without their auth versions, so no range would notice that the owner's namespace is outdated.
+	if p, heard := auth.PassOf(ctx), s.rt.auth.Store.Heard(); p != nil && p.Version() < heard {
+		if err := p.Renew(ctx, heard); err != nil {
+			return nil, err
+		}
+	}
+	var owner leaseowner.Owner
+	// A namespace proves that the upgrade is finished, even if this node has not heard of that yet.
+	if c := guard.CallerOf(ctx); len(c.Namespace) > 0 || c.User != "" && s.rt.checkLeaseOwners(ctx) == nil {
+		owner = leaseowner.Owner{User: c.User, Namespace: string(c.Namespace)}
+	}
+	return s.grant(ctx, owner, r)
+}
+
+func (s *leaseServer) grant(ctx context.Context, owner leaseowner.Owner, r *pb.LeaseGrantRequest) (_ *pb.LeaseGrantResponse, err error) {
 	ctx, leases, end, err := s.begin(ctx, r.ID, inflight.Write)
 	if err != nil {
 		return nil, err
@@ -67,7 +90,7 @@ func (s *leaseServer) LeaseGrant(ctx context.Context, r *pb.LeaseGrantRequest) (
 	if err := s.rt.checkSpace(ctx, r); err != nil {
 		return nil, err
 	}
-	g, err := leases.Grant(ctx, r.ID, r.TTL)
+	g, err := leases.GrantTo(ctx, owner, r.ID, r.TTL)
 	if err != nil {
 		return nil, rangeclient.TxnError(ctx, err)
 	}

@@ -65,8 +65,9 @@ type Router struct {
 		sync.Mutex
 		said map[ids.NodeID]time.Time // when a node last reported that it is full
 	}
-	served        *tasks.Group // the status of this node's replicas, for other nodes
-	streams       *tasks.Group // receivers of streams that keep leases alive
+	served        *tasks.Group               // the status of this node's replicas, for other nodes
+	leaseOwners   func(context.Context) bool // see Deps
+	streams       *tasks.Group               // receivers of streams that keep leases alive
 	renewalChecks *keepalive.Checks
 	shutdown      context.Context // ends when the node shuts down
 	endCalls      context.CancelFunc
@@ -99,7 +100,7 @@ func New(cfg Config, deps Deps) (*Router, error) {
 		client: deps.Client, cfg: cfg, self: cfg.Node, timeout: 5*time.Second + 2*cfg.ElectionTimeout,
 		ranges: deps.Ranges, dir: deps.Directory, cluster: deps.Cluster, store: deps.Store,
 		placement: deps.Placement, txner: deps.Txner, leases: deps.Leases, watch: watchServer{},
-		backup: deps.Backup, audit: deps.Audit, throttle: deps.Throttle, adoptions: deps.Adoptions,
+		backup: deps.Backup, audit: deps.Audit, throttle: deps.Throttle, adoptions: deps.Adoptions, leaseOwners: deps.LeaseOwners,
 		log: cfg.Logger, overloaded: newOverloaded(cfg.Registerer),
 		memory: deps.Memory, limited: tlsserve.Limited(cfg.Logger),
 	}
@@ -178,6 +179,7 @@ func (rt *Router) Register(s grpc.ServiceRegistrar) {
 	pb.RegisterAuthServer(s, rt.Auth())
 	pb.RegisterWatchServer(s, rt.watch)
 	pb.RegisterLeaseServer(s, rt.Lease())
+	pontoonpb.RegisterLeaseOwnersServer(s, &leaseOwnerServer{leases: leaseServer{rt: rt}})
 	pontoonpb.RegisterAdminServer(s, rt.Admin())
 	pontoonpb.RegisterNamespacesServer(s, namespaceServer{rt: rt})
 	pontoonpb.RegisterUsageServer(s, admin.Usage(rt.admin))

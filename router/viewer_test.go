@@ -20,11 +20,13 @@ var viewerMay = map[string]bool{
 	"Admin/RangeShow": true, "Admin/Settings": true, "Admin/Memory": true,
 
 	// These reveal keys or users.
-	"Admin/Keys": false, "Admin/Heat": false, "Admin/Slow": false, "Admin/Watchers": false,
+	"LeaseOwners/ListOwned": false,
+	"Admin/Keys":            false, "Admin/Heat": false, "Admin/Slow": false, "Admin/Watchers": false,
 	"Admin/Transactions": false, "Admin/Audit": false, "Admin/NodeDebug": false, "Admin/SnapshotSave": false,
 	"Recovery/RecoveryPlan": false, "Usage/UserUsage": false, "Namespaces/NamespaceList": false,
 
 	// These change something.
+	"LeaseOwners/GrantOwned": false, "LeaseOwners/RevokeOwned": false,
 	"Admin/RangeSplit": false, "Admin/RangeMerge": false, "Admin/RangeTransfer": false, "Admin/RangeMove": false,
 	"Admin/RangeCheck": false, "Admin/NodeState": false, "Admin/NodeLog": false, "Admin/JobEnd": false,
 	"Admin/SettingPut": false, "Admin/FinishUpgrade": false, "Recovery/RangeRecover": false,

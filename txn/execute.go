@@ -11,6 +11,7 @@ import (
 	"github.com/pontoon-kv/pontoon/auth"
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/leaseowner"
 	"github.com/pontoon-kv/pontoon/internal/quota"
 	"github.com/pontoon-kv/pontoon/internal/retry"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -46,6 +47,9 @@ type transaction struct {
 	// participants of the last attempt reported.
 	attachments []eval.Attachment
 	absent      []int64
+	// attached has the incarnations of the other leases, and pins those that the client may use.
+	attached []*pontoonpb.LeaseName
+	pins     leaseowner.Pins
 	// revoke is the lease to revoke. If it is set, there is no op and no plan.
 	revoke *pontoonpb.LeaseName
 
@@ -112,7 +116,8 @@ func (s *Service) ExecuteForwarded(
 	}
 	defer t.memory.Grant.Done() // the router charges the response's memory again
 	t.timing.begun = begun
-	t.attachments = eval.Attachments(op)
+	t.pins = leaseowner.PinsOf(ctx)
+	t.attachments = slices.DeleteFunc(eval.Attachments(op), func(a eval.Attachment) bool { return t.pins.Hides(a.Lease) })
 	resp, err := t.execute(ctx, prepare)
 	t.timing.took = time.Since(begun)
 	s.metrics.finish(t, err)
@@ -343,11 +348,11 @@ func (t *transaction) evaluate(seen eval.State, full []quota.Full, current ids.R
 	t.memory.Reuse()
 	env := &eval.Env{
 		State: seen, Self: self, Current: current, Floor: t.floor, Fresh: true,
-		LeaseExists: func(id int64) bool { return !slices.Contains(t.absent, id) },
+		LeaseExists: func(id int64) bool { return t.leaseExists(id, t.pins) },
 		Full:        full, Memory: &t.memory, ResponseMax: t.responseMax, Historic: t.historic.answer,
 	}
 	if t.batch != nil {
-		return t.batch.evaluate(*env, seen.(*observed))
+		return t.batch.evaluate(*env, seen.(*observed), t.leaseExists)
 	}
 	switch r := t.op.(type) {
 	case *pb.TxnRequest:

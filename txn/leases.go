@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/leaseowner"
 	"github.com/pontoon-kv/pontoon/internal/peer/multicall"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -40,8 +41,9 @@ var errLeaseGranted = errors.New("a lease was granted or revoked between two par
 // findLeases collects from the participants which leases do not exist. It returns false if they disagree.
 func (a *attempt) findLeases() (agreed bool) {
 	var exist []int64
-	a.t.absent = nil
+	a.t.absent, a.t.attached = nil, nil
 	for _, p := range a.parts {
+		a.t.attached = append(a.t.attached, p.reply.GetAttached()...)
 		for _, id := range p.attach {
 			if slices.Contains(p.reply.NoLease, id) {
 				a.t.absent = append(a.t.absent, id)
@@ -51,6 +53,12 @@ func (a *attempt) findLeases() (agreed bool) {
 		}
 	}
 	return !slices.ContainsFunc(exist, func(id int64) bool { return slices.Contains(a.t.absent, id) })
+}
+
+// leaseExists reports whether a request with the given pins may attach keys to a lease in the current attempt.
+func (t *transaction) leaseExists(id int64, pins leaseowner.Pins) bool {
+	replaced := func(n *pontoonpb.LeaseName) bool { return n.Id == id && !pins.Allows(id, n.Incarnation) }
+	return !slices.Contains(t.absent, id) && !pins.Hides(id) && !slices.ContainsFunc(t.attached, replaced)
 }
 
 func leaseString(id int64) string { return fmt.Sprintf("%016x", uint64(id)) }

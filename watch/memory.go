@@ -32,23 +32,28 @@ func requestMemory(req *pb.WatchRequest) int64 {
 	return watcherBytes + 2*int64(len(c.Key)+len(c.RangeEnd)) + 4*int64(len(c.Filters))
 }
 
-// reserve takes the memory for a request that was just received. It returns the request to queue. No stream may be
-// locked, because it may evict the watchers of another.
+// reserve takes the memory for a request that was just received. It returns the request to queue.
 func (st *stream) reserve(req *pb.WatchRequest) *pb.WatchRequest {
-	if n := requestMemory(req); n > 0 && st.memory.Take(n) != nil {
+	if n := requestMemory(req); n > 0 && st.memory.Reserve(n) != nil {
 		return unaffordable
 	}
 	return req
 }
 
-// handled releases the memory of a request. A watcher that it has created has its own.
+// handled releases the memory of a request. A watcher that it has created has its own, and only now evicts
+// others, so that a refused request evicts none. No stream may be locked.
 func (st *stream) handled(req *pb.WatchRequest) {
 	st.memory.Count(-requestMemory(req))
 	st.mu.Lock()
 	owed := st.mu.owed
+	w := st.mu.creating
+	created := w != nil && w.state < dead
 	st.mu.creating, st.mu.owed = nil, 0
 	st.mu.Unlock()
 	st.shed(owed)
+	if created {
+		st.memory.MakeRoom(w.memory())
+	}
 }
 
 // shed cancels watchers to release bytes for a user that has fewer.

@@ -134,3 +134,30 @@ func TestUsersShareWatchers(t *testing.T) {
 		}
 	}, "m")
 }
+
+// TestRefusedWatchEvictsNone: on a full node, only a watcher that is created takes the place of another.
+func TestRefusedWatchEvictsNone(t *testing.T) {
+	inBubble(t, Config{Memory: budget.New(1 << 20)}, func(s *service) {
+		open := func(user string) *fakeStream {
+			return openStreamOf(budget.WithParty(context.Background(), budget.Party{User: user}), s.srv, 0)
+		}
+		created := func(st *fakeStream, key string, id, from int64) bool {
+			st.create(&pb.WatchCreateRequest{Key: []byte(key), RangeEnd: []byte(strings.Repeat("b", 10<<10)), WatchId: id, StartRevision: from})
+			time.Sleep(time.Second)
+			return !(<-st.resps).Canceled
+		}
+		flood, quiet := open("flood"), open("quiet")
+		defer func() { flood.cancel(); quiet.cancel(); <-flood.ended; <-quiet.ended }()
+		for room := created(quiet, "a", 7, 0); room; {
+			room = created(flood, "a", 0, 0)
+		}
+		if created(quiet, "z", 0, 0) || created(quiet, "a", 7, 0) || created(quiet, "a", 0, -1) {
+			t.Error("an invalid watcher was created")
+		}
+		select {
+		case resp := <-flood.resps:
+			t.Errorf("a refused request caused %v", resp)
+		default:
+		}
+	}, "m")
+}

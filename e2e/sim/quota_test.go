@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -222,6 +224,39 @@ func TestQuotaReads(t *testing.T) {
 		limited, other, writes := reads("/a/"), reads("/b/"), rate(func(i int) error { return (&tenant{c, "/a/"}).put(1, i) })
 		if limited < 10 || limited > 25 || other < 100 || writes < 50 {
 			t.Errorf("per second: %.0f limited reads, %.0f other reads, %.0f writes", limited, other, writes)
+		}
+	})
+}
+
+// TestRateOfNewClients: clients that wait for each response get the whole rate within half a second, on one node or on
+// all. They exceed it only briefly.
+func TestRateOfNewClients(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		const limit = 40
+		c := New(t, Options{Seed: 1, Nodes: 4, Splits: -1})
+		c.setQuota(quota.Quota{Prefix: "/a/", Limits: quota.Limits{Reads: limit}})
+		for _, nodes := range []int{1, 4} {
+			time.Sleep(8 * time.Second)
+			var served atomic.Int64
+			var wg sync.WaitGroup
+			ctx, stop := context.WithCancel(t.Context())
+			for i := range nodes {
+				wg.Go(func() {
+					for errorOf(c.Node(4-i).KV().Range(ctx, &pb.RangeRequest{Key: []byte("/a/")})) == nil {
+						served.Add(1)
+					}
+				})
+			}
+			time.Sleep(500 * time.Millisecond)
+			for i, most := range []float64{2.2, 1.3, 1.2, 1.2} {
+				served.Store(0)
+				time.Sleep(2 * time.Second)
+				if rate := float64(served.Load()) / 2; rate < 0.9*limit || rate > most*limit {
+					t.Errorf("%d nodes serve %v a second after %d s, at a limit of %d", nodes, rate, 2*i, limit)
+				}
+			}
+			stop()
+			wg.Wait()
 		}
 	})
 }

@@ -87,8 +87,7 @@ func (r *swarmRun) addTenant() string {
 }
 
 // guardLeases checks that a tenant may use a lease exactly if the lease's key is the tenant's.
-func (r *swarmRun) guardLeases() {
-	token := r.addTenant()
+func (r *swarmRun) guardLeases(token string) {
 	r.every(1500*time.Millisecond, func(ctx context.Context, n *Node, rng *rand.Rand) {
 		expires, leases := time.Now().Add(shortTTL*time.Second*95/100), r.at(n).lease()
 		l, err := leases.LeaseGrant(ctx, &pb.LeaseGrantRequest{TTL: shortTTL})

@@ -133,7 +133,9 @@ func (r *swarmRun) startWorkloads() {
 	r.w = r.c.StartClients(ClientOptions{Clients: -1, Compact: r.on["compaction"]})
 	if r.on["auth"] {
 		r.watchGuarded(r.revocations())
-		r.guardLeases()
+		tenant := r.addTenant()
+		r.guardLeases(tenant)
+		defer r.ownLeases(tenant) // last, so that the other loops keep their random sources
 	}
 	watch := WatchOptions{Streams: -1}
 	if r.on["watchers"] {

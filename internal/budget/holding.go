@@ -59,7 +59,7 @@ type Holding struct {
 }
 
 // NewHolding returns an empty holding, which the caller must close. evict must release at least so many of its bytes
-// soon, and must not block. It runs within the Take of another holding.
+// soon, and must not block. It runs within the Take or MakeRoom of another holding.
 func (b *Broker) NewHolding(c Class, p Party, evict func(bytes int64)) *Holding {
 	if b == nil {
 		return nil
@@ -72,21 +72,49 @@ func (b *Broker) NewHolding(c Class, p Party, evict func(bytes int64)) *Holding 
 }
 
 // Take reserves bytes without waiting. Its error is a *RefusedError.
-func (h *Holding) Take(bytes int64) error {
+func (h *Holding) Take(bytes int64) error { return h.take(bytes, true) }
+
+// Reserve is Take for a request that may yet be refused for another reason. It overdraws the class instead of evicting.
+// The caller must then release the bytes, or call MakeRoom.
+func (h *Holding) Reserve(bytes int64) error { return h.take(bytes, false) }
+
+func (h *Holding) take(bytes int64, evict bool) error {
 	if h == nil {
 		return nil
 	}
 	h.ledger.Lock()
-	victims, ok := h.takeLocked(bytes)
+	var victims []victim
+	donor, ok := h.donorLocked(bytes)
+	if donor != nil && evict {
+		victims = donor.reclaim(bytes)
+	}
+	if ok {
+		h.countLocked(bytes)
+	}
 	h.ledger.Unlock()
 	if !ok {
 		return h.broker.refuse(&waiter{grant: Grant{class: h.class}, bytes: bytes, since: time.Now()})
 	}
+	h.evictAll(victims)
+	return nil
+}
+
+// MakeRoom evicts up to so many bytes of a larger party, if the class is overdrawn.
+func (h *Holding) MakeRoom(bytes int64) {
+	var victims []victim
+	h.update(func() {
+		if donor, _ := h.donorLocked(0); donor != nil && donor.kept-bytes >= h.account.kept {
+			victims = donor.reclaim(bytes)
+		}
+	})
+	h.evictAll(victims)
+}
+
+func (h *Holding) evictAll(victims []victim) {
 	for _, v := range victims {
 		h.broker.used[h.class].refused.Add(1)
 		v.holding.evict(v.bytes)
 	}
-	return nil
 }
 
 type victim struct {
@@ -94,7 +122,8 @@ type victim struct {
 	bytes   int64
 }
 
-func (h *Holding) takeLocked(bytes int64) (victims []victim, ok bool) {
+// donorLocked reports whether the holding may grow, and at whose expense if the class is full.
+func (h *Holding) donorLocked(bytes int64) (donor *account, ok bool) {
 	b := h.broker
 	if h.account == nil {
 		return nil, false
@@ -115,10 +144,9 @@ func (h *Holding) takeLocked(bytes int64) (victims []victim, ok bool) {
 		if largest.kept-bytes < h.account.kept+bytes { // the two would evict each other in turn
 			return nil, false
 		}
-		victims = largest.reclaim(bytes)
+		donor = largest
 	}
-	h.countLocked(bytes)
-	return victims, true
+	return donor, true
 }
 
 // reclaim picks the newest holdings, because the older ones predate a leak or a flood.

@@ -18,8 +18,12 @@ type bucket struct {
 	rate   float64   // guarded by mu: operations per second
 	tokens float64   // guarded by mu: negative while operations wait
 	at     time.Time // guarded by mu: when tokens was last refilled
-	asked  float64   // guarded by mu: operations requested since the last call of demand, even if rejected
-	since  time.Time // guarded by mu: when demand was last called
+	asked  float64   // guarded by mu: operations requested in the current window of demand, even if rejected
+	since  time.Time // guarded by mu: when that window began
+
+	limited    bool    // guarded by mu: noteLimited was called in that window
+	wasLimited bool    // guarded by mu: or in the previous one
+	lastRate   float64 // guarded by mu: the demand of the previous window
 }
 
 func (b *bucket) setRate(now time.Time, rate float64) {
@@ -77,11 +81,26 @@ func (b *bucket) giveBack(n int) {
 	b.tokens += float64(n)
 }
 
-// demand returns how many operations a second were asked for since the last call.
-func (b *bucket) demand(now time.Time) float64 {
+// demand returns how many operations a second were asked for recently, and whether any had to wait or was rejected. Reports
+// can follow each other quickly, so a window lasts at least a second, and until then the previous one counts too.
+func (b *bucket) demand(now time.Time) (rate float64, limited bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	passed, asked := now.Sub(b.since).Seconds(), b.asked
-	b.since, b.asked = now, 0
-	return asked / max(passed, 1)
+	if passed := now.Sub(b.since).Seconds(); passed >= 1 {
+		b.lastRate, b.wasLimited = b.asked/passed, b.limited
+		b.since, b.asked, b.limited = now, 0, false
+	}
+	return max(b.lastRate, b.asked), b.wasLimited || b.limited
+}
+
+// noteLimited records that an operation had to wait or was rejected. It returns true if demand has not said so already.
+func (b *bucket) noteLimited(now time.Time) (news bool) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	news, b.limited = !b.limited && !b.wasLimited, true
+	if news { // the quiet time before would hide that the whole share is in use, and others would borrow it
+		b.since, b.lastRate = now, b.rate
+		b.asked = min(b.asked, max(1, -b.tokens))
+	}
+	return news
 }

@@ -22,6 +22,7 @@ type Limits struct {
 	Watchers    int64 `json:"watchers,omitempty"`    // at once
 	Reads       int64 `json:"reads,omitempty"`       // gets and lists per second
 	Connections int64 `json:"connections,omitempty"` // at once
+	Leases      int64 `json:"leases,omitempty"`      // at once
 }
 
 // Quota is the limits of a prefix of etcd keys, or of a user.
@@ -76,14 +77,16 @@ func (q *Quota) Check() error {
 		return errors.New("invalid quota: expected either a key prefix or a user")
 	case !utf8.ValidString(q.Prefix + q.User):
 		return fmt.Errorf("invalid quota name %q: expected UTF-8", q.Prefix+q.User)
-	case l.Bytes < 0 || l.Keys < 0 || l.Writes < 0 || l.Watchers < 0 || l.Reads < 0 || l.Connections < 0:
+	case l.Bytes < 0 || l.Keys < 0 || l.Writes < 0 || l.Watchers < 0 || l.Reads < 0 || l.Connections < 0 || l.Leases < 0:
 		return errors.New("invalid limit: expected a positive number, or 0 to remove it")
 	case *l == Limits{}:
 		return errors.New("a quota needs a limit")
 	case q.User != "" && (l.Bytes > 0 || l.Keys > 0):
-		return errors.New("byte and key limits apply only to a prefix; a user can have read, write, watcher and connection limits")
+		return errors.New("byte and key limits apply only to a prefix; a user can have read, write, watcher, connection and lease limits")
 	case q.User == "" && l.Connections > 0:
 		return errors.New("a connection limit applies only to a user")
+	case q.User == "" && l.Leases > 0:
+		return errors.New("a lease limit applies only to a user")
 	}
 	return nil
 }
@@ -117,8 +120,8 @@ func Count(settings map[string][]byte) (n int) {
 	return n
 }
 
-// Measured reports whether the quota limits what ranges have to count.
-func (q *Quota) Measured() bool { return q.Bytes > 0 || q.Keys > 0 }
+// Measured reports whether ranges count the bytes and keys under the quota. Metrics show them even without a limit.
+func (q *Quota) Measured() bool { return q.User == "" }
 
 // Span returns the addressed keys that begin with the quota's prefix.
 func (q *Quota) Span() ids.Span {

@@ -21,6 +21,8 @@ type Table struct {
 	mu   sync.Mutex           // held by Update
 	told atomic.Bool          // Update has been called
 
+	newlyLimited atomic.Bool // since the last call of Demand
+
 	connections connections
 }
 
@@ -32,9 +34,9 @@ type view struct {
 	users    map[string]*entry
 	settings map[string]*entry
 	full     []Full     // flattened
-	measured []Measured // in the order of their spans' starts
-	ancestry Index      // maps a key to the indexes in measured of its prefixes
+	measured []Measured // the prefixes, in the order of entries
 	reads    bool       // some quota limits reads
+	leases   leaseCounts
 }
 
 // entry is one quota.
@@ -51,11 +53,10 @@ type usage struct {
 	watchers      atomic.Int64 // on this node: the last count, plus those created since
 }
 
-// Measured is a quota on bytes or keys, whose usage range leaders must measure.
+// Measured is a prefix quota, whose bytes and keys range leaders must measure.
 type Measured struct {
-	Setting     string
-	Span        ids.Span // of addressed keys
-	Bytes, Keys bool     // which of them is limited
+	Setting string
+	Span    ids.Span // of addressed keys
 }
 
 // Digest returns the value for NodeReport.QuotaDigest.
@@ -68,7 +69,8 @@ func (t *Table) Digest() uint64 {
 
 // Idle reports whether nodes need not hear of a quota's state.
 func (q *Quota) Idle(s *pontoonpb.QuotaState) bool {
-	return s.Writes == 0 && s.Reads == 0 && s.Watchers == 0 && s.Connections == 0 && s.Full == 0 && !q.nearlyUsed(s)
+	return s.Writes == 0 && s.Reads == 0 && s.Watchers == 0 && s.Connections == 0 && s.Full == 0 &&
+		(s.Leases == 0 || len(s.RangeLeases) == 0) && !q.nearlyUsed(s)
 }
 
 // Update takes the placement leader's reply to a report that had the current Digest.
@@ -108,6 +110,7 @@ func (t *Table) Update(reply *pontoonpb.PlacementReply) {
 		}
 	}
 	v.full = Flatten(full)
+	v.leases = leaseCounts{reply.LeaseRanges, states}
 	t.view.Store(&v)
 }
 
@@ -133,19 +136,16 @@ func newView(reply *pontoonpb.PlacementReply, old map[string]*entry) view {
 		}
 		return bytes.Compare([]byte(a.Prefix), []byte(b.Prefix))
 	})
-	var prefixes, measured []string
+	var prefixes []string
 	for _, e := range v.entries {
 		if e.User != "" {
 			v.users[e.User] = e
 			continue
 		}
 		prefixes = append(prefixes, e.Prefix)
-		if e.Measured() {
-			measured = append(measured, e.Prefix)
-			v.measured = append(v.measured, Measured{e.setting, e.Span(), e.Bytes > 0, e.Keys > 0})
-		}
+		v.measured = append(v.measured, Measured{e.setting, e.Span()})
 	}
-	v.prefixes, v.ancestry = NewIndex(prefixes), NewIndex(measured)
+	v.prefixes = NewIndex(prefixes)
 	return v
 }
 
@@ -177,13 +177,13 @@ func (t *Table) Full(span ids.Span) []Full {
 	return Within(v.full, span)
 }
 
-// Measured returns the byte and key quotas that overlap a range's span.
+// Measured returns the prefix quotas that overlap a range's span.
 func (t *Table) Measured(span ids.Span) (in []Measured) {
 	v := t.load()
 	if v == nil || len(v.measured) == 0 || !ids.UserSpace.Covers(span) {
 		return nil
 	}
-	v.ancestry.Each(ids.EtcdKey(span.Start), func(i int) { in = append(in, v.measured[i]) })
+	v.prefixes.Each(ids.EtcdKey(span.Start), func(i int) { in = append(in, v.measured[i]) })
 	from, found := slices.BinarySearchFunc(v.measured, span.Start, func(m Measured, k []byte) int {
 		return bytes.Compare(m.Span.Start, k)
 	})
@@ -271,6 +271,9 @@ func (t *Table) Admit(ctx context.Context, r Request) error {
 	}
 	for i, s := range shares {
 		wait, ok := s.b.take(now, s.n)
+		if (wait > 0 || !ok) && s.b.noteLimited(now) {
+			t.newlyLimited.Store(true)
+		}
 		if !ok {
 			giveBack(shares[:i])
 			return rpctypes.ErrGRPCRequestTooManyRequests
@@ -356,6 +359,9 @@ func (t *Table) CountWatchers(each func(count func(key []byte, user func() strin
 	}
 }
 
+// NewlyLimited reports whether this node's share of a rate has begun to limit its clients, so that it should report early.
+func (t *Table) NewlyLimited() bool { return t.Any() && t.newlyLimited.Load() }
+
 // Demand returns this node's use of the quotas, without unused ones, for its report to the placement leader.
 // Call it once per report.
 func (t *Table) Demand() (out []*pontoonpb.QuotaDemand) {
@@ -363,9 +369,12 @@ func (t *Table) Demand() (out []*pontoonpb.QuotaDemand) {
 	if v == nil {
 		return nil
 	}
+	t.newlyLimited.Store(false)
 	now, connections := time.Now(), t.Connections()
 	for _, e := range v.entries {
-		reads, writes, watchers, full := e.reads.demand(now), e.writes.demand(now), e.watchers.Load(), e.state.Load().GetFull()
+		reads, readsLimited := e.reads.demand(now)
+		writes, writesLimited := e.writes.demand(now)
+		watchers, full := e.watchers.Load(), e.state.Load().GetFull()
 		var open int64
 		if e.Connections > 0 {
 			open = connections[e.User]
@@ -373,6 +382,7 @@ func (t *Table) Demand() (out []*pontoonpb.QuotaDemand) {
 		if reads > 0 || writes > 0 || watchers > 0 || open > 0 || full > 0 {
 			out = append(out, &pontoonpb.QuotaDemand{
 				Quota: e.setting, Reads: reads, Writes: writes, Watchers: watchers, Connections: open, Full: full,
+				ReadsLimited: readsLimited, WritesLimited: writesLimited,
 			})
 		}
 	}

@@ -32,7 +32,7 @@ func (a *Agent) quotaDemand() []*pontoonpb.QuotaDemand {
 func (o *observed) measureQuotas(h *rangegroup.Host, id ids.RangeID) (news bool) {
 	uses, known := h.QuotaUses(id)
 	news = known == o.quotasUnknown || !slices.EqualFunc(uses, o.quotas, func(a, b *pontoonpb.QuotaUse) bool {
-		return a.Quota == b.Quota && a.Keys == b.Keys && a.Bytes == b.Bytes
+		return a.Quota == b.Quota && a.Keys == b.Keys && a.Bytes == b.Bytes && a.Leases == b.Leases
 	})
 	o.quotas, o.quotasUnknown = uses, !known
 	return news

@@ -28,6 +28,7 @@ type reporter struct {
 	a       *Agent
 	seen    map[ids.RangeID]*observed
 	seeding bool      // the next report is early only because ranges are being moved
+	limited bool      // or only because the node needs a larger share of a rate quota
 	scanned time.Time // when a report last visited all ranges led here
 	filling bool      // the last report came early because of heavy writes
 	// Above this size and this load, the placement leader wants to know where a range can be split.
@@ -142,7 +143,9 @@ func (r *reporter) report(whole bool) *pontoonpb.NodeReport {
 }
 
 // partial reports whether the next report may leave out the ranges that are not being moved.
-func (r *reporter) partial() bool { return r.seeding && time.Since(r.scanned) < reportEvery }
+func (r *reporter) partial() bool {
+	return (r.seeding || r.limited) && time.Since(r.scanned) < reportEvery
+}
 
 // smoothed is a rate without its jitter. A busy range responds in bursts, so consecutive seconds differ by more than
 // the balancer tolerates, and a saturated cluster would move replicas because of that.

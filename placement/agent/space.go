@@ -104,7 +104,8 @@ func (a *Agent) CheckSpace() {
 func (r *reporter) awaitReport(ctx context.Context) bool {
 	const looks = 10
 	a := r.a
-	r.seeding = false
+	interrupted := r.limited // that report must not postpone the regular one
+	r.seeding, r.limited = false, false
 	enough := uint64(math.MaxUint64)
 	if a.cfg.QuotaBytes > 0 {
 		enough = uint64(a.cfg.QuotaBytes) / 32
@@ -129,6 +130,9 @@ func (r *reporter) awaitReport(ctx context.Context) bool {
 		}
 		if r.seeding = a.seeding.Load() > 0; r.seeding {
 			a.seeding.Add(-1)
+			return true
+		}
+		if r.limited = a.deps.Quotas.NewlyLimited(); r.limited || interrupted && time.Since(r.scanned) >= reportEvery {
 			return true
 		}
 	}

@@ -26,6 +26,7 @@ func Required(c *pontoonpb.PlacementCall) (features []string) {
 	for _, set := range settings {
 		q, isQuota, _ := quota.Parse(set.GetName(), set.GetValue())
 		need(FeatureTenantQuotas, isQuota && (q.Reads > 0 || q.Connections > 0))
+		need(FeatureLeaseOwners, isQuota && q.Leases > 0)
 		need(FeatureRules, rule.IsChange(set.GetName()))
 		need(FeatureFences, strings.HasPrefix(set.GetName(), gate.FenceSetting) && len(set.GetValue()) > 0)
 	}

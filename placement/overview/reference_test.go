@@ -60,6 +60,7 @@ var kindReference = []struct {
 		{"not-ready", "A started node waits for its replicas or for a repair before it [reports that it is ready](cluster-health.md#readiness-after-a-start)"},
 		{"table-corrupt", "A node has found a [corrupt table](troubleshooting.md#a-corrupt-table) in the last 24 hours"},
 		{kindNearlyFull, "A disk or `--quota-backend-bytes` is 85% used, or has less than `freeMin` free"},
+		{kindQuotaFull, "A [quota](quotas-and-rate-limits.md) rejects new keys or leases"},
 		{kindShortOfSpace, "A node [sheds replicas](rebalancing.md#disk-space)"},
 		{kindShortfall, "A repair, decommission, rule or replication factor waits for disk space"},
 		{kindDisplaced, "Replicas are on nodes that their rule excludes, because no eligible node accepts them"},

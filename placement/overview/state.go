@@ -44,6 +44,8 @@ type State struct {
 	Jobs     []*pontoonpb.JobRecord
 	Settings map[string][]byte
 	Events   []*pontoonpb.Event // the oldest first
+	// FullQuotas has the IDs of the quotas that reject new keys or leases. Their names could reveal keys to a viewer.
+	FullQuotas []string
 	// Broken has the broken links of each node to the others.
 	Broken map[ids.NodeID][]*pontoonpb.LinkReport
 	// Unfinished says that an upgrade is not finished, see catalog.Unfinished.

@@ -88,7 +88,7 @@ func (s *State) shedding(n *balancer.Node) (text string) {
 
 // warnings returns what needs attention although the cluster is healthy.
 func (s *State) warnings() []*pontoonpb.Problem {
-	out := s.shortages()
+	out := append(s.shortages(), s.fullQuotas()...)
 	if s.Plan != nil && s.Plan.Health.Displaced > 0 {
 		out = slices.Insert(out, 0, &pontoonpb.Problem{
 			Kind: kindDisplaced, RangesTotal: uint32(s.Plan.Health.Displaced),

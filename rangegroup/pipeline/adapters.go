@@ -3,6 +3,7 @@ package pipeline
 import (
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/leaseowner"
 	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -75,10 +76,16 @@ func (s leaseService) Register(lease int64, span ids.Span, done func(pontoonpb.L
 func (s leaseService) RetryPause() time.Duration    { return s.d.RetryPause }
 func (s leaseService) Cover(keys ids.Span) ids.Span { return s.d.Leases.Cover(keys) }
 
-func (s leaseService) Expired(r ids.RangeID, lease int64, incarnation uint64) {
-	if s.d.Leases != nil {
+func (s leaseService) Expired(r ids.RangeID, lease int64, incarnation uint64, owner leaseowner.Owner) {
+	if s.d.LeaseExpiry != nil {
+		s.d.LeaseExpiry(r, lease, incarnation, owner)
+	} else if s.d.Leases != nil {
 		s.d.Leases.Expired(r, lease, incarnation)
 	}
+}
+
+func (s leaseService) Quota(user string, span ids.Span) (limit, elsewhere int64) {
+	return s.d.Quotas.Leases(user, span)
 }
 
 func (s leaseService) NarrowLocks() bool {

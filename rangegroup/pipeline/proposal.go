@@ -25,7 +25,7 @@ type Proposal struct {
 	// needs no permission.
 	Auth uint64
 	Done func(proto.Message, error)
-	// Context, if set, ends when the client has gone.
+	// Context, if set, ends when the client has gone. It carries the request's leaseowner.Pins.
 	Context context.Context
 	// Timeout, if positive, is how long after Arrived the client of another node gives up.
 	Timeout time.Duration

@@ -3,6 +3,7 @@ package pipeline
 import (
 	"slices"
 
+	"github.com/pontoon-kv/pontoon/internal/leaseowner"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/proto/wire"
@@ -170,15 +171,19 @@ func (pl *Pipeline) abandonDeletions(b *batch) {
 
 // leaseNames collects the leases that the evaluation of a request relies on. It is reused for each request of a batch.
 type leaseNames struct {
-	deps  *Deps
-	p     *Proposal
-	named []int64
+	leases *leasestate.Attachments
+	deps   *Deps
+	p      *Proposal
+	named  []int64
 }
 
 // exists is eval.Env.LeaseExists. It assumes that a lease exists unless the request has learned otherwise, so the
 // result only counts if the range is registered with every named lease.
 func (x *leaseNames) exists(id int64) bool {
 	if r := x.p.request; x.deps.Leases == nil || r != nil && slices.Contains(r.Absent(), id) {
+		return false
+	}
+	if ctx := x.p.Context; ctx != nil && x.leases.Excludes(leaseowner.PinsOf(ctx), id) {
 		return false
 	}
 	if !slices.Contains(x.named, id) {

@@ -92,7 +92,7 @@ func (g *Guard) Unary(ctx context.Context, r *Rule, req any, handle grpc.UnaryHa
 	if r.needs == viewer && KeysHidden(ctx) {
 		return RedactResult(handle(ctx, req))
 	}
-	return handle(ctx, req)
+	return handlePinned(ctx, req, handle)
 }
 
 // PermitNow returns a context with which a request may be passed on to its service, if that is clear without
@@ -170,7 +170,8 @@ func (p *pass) Renew(ctx context.Context, version uint64) error {
 		}
 	}
 	refusal, err := p.try(ctx, c)
-	if err != nil || refusal == nil {
+	// An outdated copy may hide a lease, just as it may deny a request.
+	if err != nil || refusal == nil && !p.leased.Load().missing() {
 		return err
 	}
 	if p.rule.check != nil {
@@ -209,8 +210,9 @@ func (p *pass) try(ctx context.Context, c *auth.Copy) (refusal, err error) {
 	}
 	if refusal == nil && len(by.leases) > 0 {
 		var may *leased
-		may, refusal, err = by.mayLeases(ctx, p.g.cfg.Leases)
-		p.leased.Store(may)
+		if may, refusal, err = by.mayLeases(ctx, p.g.cfg.Leases, p.leased.Load()); may != nil {
+			p.leased.Store(may)
+		}
 	}
 	if refusal == nil && err == nil {
 		p.permitted(&by)

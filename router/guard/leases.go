@@ -2,13 +2,18 @@ package guard
 
 import (
 	"context"
+	"errors"
 	"maps"
 	"sync"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/auth"
+	"github.com/pontoon-kv/pontoon/internal/leaseowner"
+	"github.com/pontoon-kv/pontoon/lease"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc"
 )
 
 // Leases checks permissions for the keys of leases.
@@ -31,32 +36,94 @@ type leaseNeed struct {
 }
 
 // mayLeases checks the permissions for leases. It returns etcd's error if the client lacks one, and another
-// one if that could not be found out.
-func (c *client) mayLeases(ctx context.Context, leases Leases) (may *leased, refusal, err error) {
+// one if that could not be found out. earlier is the result of the request's previous check, or nil.
+func (c *client) mayLeases(ctx context.Context, leases Leases, earlier *leased) (may *leased, refusal, err error) {
 	access := c.copy.Access(c.Identity)
 	if c.copy.CheckRoot(c.Identity) == nil {
 		return &leased{access: access}, nil, nil
 	}
-	ctx = auth.AsNode(ctx)
-	var reach any
+	may = &leased{access: access, pins: leaseowner.Pins{}}
+	// If the client has just lost the root role, the request is in flight without a filter, so all leases need the check.
+	if earlier == nil || earlier.filter != nil {
+		may.filter = c.caller().leases()
+	}
+	ctx = leaseowner.WithFilter(auth.AsNode(ctx), may.filter)
 	for _, need := range c.leases {
 		check := func(keys ids.Span) error { return access.Check(auth.NeedOf(need.write, keys)) }
 		if need.all {
 			refusal, err = leases.AllPermitted(ctx, check)
 		} else {
-			reach, refusal, err = leases.Permitted(ctx, need.id, check)
+			may.reach, refusal, err = leases.Permitted(ctx, need.id, check)
+			if found, ok := may.reach.(*lease.Reach); ok && found != nil {
+				may.pins[need.id] = found.Incarnation()
+			}
 		}
 		if refusal != nil || err != nil {
 			return nil, refusal, err
 		}
 	}
-	return &leased{access, reach}, nil, nil
+	return may, nil, nil
 }
 
 // leased is what was checked for the leases of a request.
 type leased struct {
 	access auth.Access
 	reach  any // of the last lease
+	filter leaseowner.Filter
+	pins   leaseowner.Pins
+}
+
+// missing reports whether a lease was not found.
+func (l *leased) missing() bool {
+	if l != nil {
+		for id := range l.pins {
+			if l.pins.Hides(id) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// leases selects the leases that the caller sees.
+func (c Caller) leases() leaseowner.Filter {
+	if c.Root {
+		return nil
+	}
+	return leaseowner.InNamespace(string(c.Namespace))
+}
+
+// VisibleLeases selects the leases that a client sees: all for root, and otherwise those of its own namespace. The error is
+// etcd's.
+func (g *Guard) VisibleLeases(ctx context.Context) (leaseowner.Filter, error) {
+	c := g.cfg.Store.Copy()
+	if _, checked := auth.PassOf(ctx).(*pass); checked || IsNode(ctx) || !c.Enabled() || FromOwner(ctx) {
+		return CallerOf(ctx).leases(), nil
+	}
+	id, err := g.identifyBound(ctx, c) // a keep-alive stream
+	return (&client{Identity: id, copy: c}).caller().leases(), err
+}
+
+// handlePinned passes on a permitted request, which may attach keys only to the leases that were checked.
+func handlePinned(ctx context.Context, req any, handle grpc.UnaryHandler) (any, error) {
+	p, ok := auth.PassOf(ctx).(*pass)
+	if !ok || p.leased.Load() == nil {
+		return handle(ctx, req)
+	}
+	for {
+		pins := p.leased.Load().pins
+		resp, err := handle(leaseowner.WithPins(ctx, pins), req)
+		if _, txn := req.(*pb.TxnRequest); !txn || !errors.Is(err, rpctypes.ErrGRPCLeaseNotFound) {
+			return resp, err
+		}
+		// The comparisons may have seen writes that followed a new grant of the lease, so the error could be outdated.
+		if err := p.Renew(ctx, 0); err != nil {
+			return nil, err
+		}
+		if maps.Equal(pins, p.leased.Load().pins) {
+			return resp, err
+		}
+	}
 }
 
 // Reach returns where the lease of a request could have keys when the request was permitted. The service then

@@ -130,6 +130,10 @@ var rules = map[string]*Rule{
 	pontoonpb.Recovery_RecoveryPlan_FullMethodName: {root, nil},
 	pontoonpb.Recovery_RangeRecover_FullMethodName: {root, nil},
 
+	pontoonpb.LeaseOwners_GrantOwned_FullMethodName:  {root, nil},
+	pontoonpb.LeaseOwners_ListOwned_FullMethodName:   {root, nil},
+	pontoonpb.LeaseOwners_RevokeOwned_FullMethodName: {root, nil},
+
 	pontoonpb.Namespaces_NamespaceSet_FullMethodName:    {root, nil},
 	pontoonpb.Namespaces_NamespaceRemove_FullMethodName: {root, nil},
 	pontoonpb.Namespaces_NamespaceList_FullMethodName:   {root, nil},

@@ -3,6 +3,7 @@ package rangeclient
 import (
 	"fmt"
 
+	"github.com/pontoon-kv/pontoon/internal/leaseowner"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"google.golang.org/protobuf/encoding/protowire"
@@ -40,6 +41,7 @@ type callPart struct {
 	bytes     int    // see readLimit
 	timeoutMs uint64 // how much longer the client waits; 0: unknown
 	trace     []byte // nil: the request is not traced
+	pins      leaseowner.Pins
 }
 
 // encodeCall marshals a pontoonpb.RangeCall.
@@ -83,6 +85,9 @@ func encodeCall(
 	b = protowire.AppendTag(b, callRequest, protowire.BytesType)
 	b = protowire.AppendVarint(b, uint64(size))
 	b, err := proto.MarshalOptions{UseCachedSize: true}.MarshalAppend(b, op)
+	if err == nil && len(part.pins) > 0 { // concatenated messages are merged
+		b, err = proto.MarshalOptions{}.MarshalAppend(b, &pontoonpb.RangeCall{LeasePins: part.pins})
+	}
 	if err != nil {
 		return nil, fmt.Errorf("failed to marshal a request: %w", err)
 	}

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/leaseowner"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/rangegroup"
@@ -156,7 +157,7 @@ func (c *Client) attempt(
 		}, w.message)
 		return w.wait(ctx)
 	}
-	part := callPart{auth: permittedBy(ctx), trace: c.requests.traceOf(ctx), timeoutMs: millisLeft(ctx)}
+	part := callPart{auth: permittedBy(ctx), trace: c.requests.traceOf(ctx), timeoutMs: millisLeft(ctx), pins: leaseowner.PinsOf(ctx)}
 	call, err := encodeCall(r.desc, m.Kind, m.Op, part)
 	if err != nil {
 		return answer{err: status.Error(codes.Internal, err.Error())}, false

@@ -134,6 +134,7 @@ func (n *Node) openFrontend() (err error) {
 	n.users.Replaced = f.hub.PermissionsChanged
 	n.ranges.SetTransactions(f.txns)
 	n.ranges.SetLeases(f.leases)
+	n.ranges.SetLeaseExpiry(f.leases.ExpiredOf)
 	f.handlePeers()
 	f.pieces, f.compactor = f.openArchiver(), f.newCompactor()
 	return nil
@@ -233,7 +234,8 @@ func (f *frontend) newRouter() (*router.Router, error) {
 		Store: store{n}, Placement: placementAdmin{n}, Txner: f.txns, Leases: f.leases, Watch: f.hub,
 		Backup: f.backup, Auth: auth, Audit: n.audit, Quotas: &n.quotas, Memory: n.memory,
 		Wall: n.wall, Heat: n.heat.History, Locks: locks{n}, Process: process{n}, Throttle: disks, Adoptions: f.adoptions,
-		CaughtUp: n.registrar.gate.Check,
+		CaughtUp:    n.registrar.gate.Check,
+		LeaseOwners: n.keepsLeaseOwners,
 	})
 }
 
@@ -430,3 +432,14 @@ func (n *Node) batchesTxns() bool   { return n.agent.InForce(catalog.FeatureTxnB
 func (n *Node) shortensLists() bool { return n.agent.InForce(catalog.FeatureTxnShortLists) }
 func (n *Node) batchesLeases() bool { return n.agent.InForce(catalog.FeatureLeaseBatches) }
 func (n *Node) revokesEarly() bool  { return n.agent.InForce(catalog.FeatureEarlyRevoke) }
+
+// keepsLeaseOwners asks the placement leader until the reply to the node's first report has brought the features and the
+// quotas. Otherwise the leases that clients grant just after a restart would have no owner.
+func (n *Node) keepsLeaseOwners(ctx context.Context) bool {
+	if n.quotas.Told() {
+		return n.agent.InForce(catalog.FeatureLeaseOwners)
+	}
+	ctx, cancel := context.WithTimeout(ctx, 3*n.cfg.ElectionTimeout)
+	defer cancel()
+	return n.client.RequireFeatures(ctx, catalog.FeatureLeaseOwners) == nil
+}

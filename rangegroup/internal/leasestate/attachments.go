@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/pontoon-kv/pontoon/internal/leaseowner"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/proto/wire"
@@ -84,6 +85,22 @@ func (t *Attachments) Registered(id int64, spans ...ids.Span) *Registration {
 		}
 	}
 	return nil
+}
+
+// Excludes reports whether a request's pins rule out a lease, as far as the range knows it. Without a registration, the
+// request waits for one, and is checked again.
+func (t *Attachments) Excludes(pins leaseowner.Pins, id int64) bool {
+	return pins.Hides(id) || slices.ContainsFunc(t.of(id), func(g *Registration) bool { return !pins.Allows(id, g.incarnation) })
+}
+
+// Names returns the incarnations of a lease that the range is registered with.
+func (t *Attachments) Names(id int64) (out []*pontoonpb.LeaseName) {
+	for _, g := range t.of(id) {
+		if len(out) == 0 || out[len(out)-1].Incarnation != g.incarnation {
+			out = append(out, &pontoonpb.LeaseName{Id: id, Incarnation: g.incarnation})
+		}
+	}
+	return out
 }
 
 // Registrations returns the registrations of exactly this incarnation of a lease.

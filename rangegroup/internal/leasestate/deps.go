@@ -3,6 +3,7 @@ package leasestate
 import (
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/leaseowner"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"google.golang.org/protobuf/proto"
@@ -70,7 +71,9 @@ type Service interface {
 	// Cover returns the span to register for some keys.
 	Cover(keys ids.Span) ids.Span
 	// Expired reports a lease that has to be revoked, repeatedly until its record is gone.
-	Expired(r ids.RangeID, lease int64, incarnation uint64)
+	Expired(r ids.RangeID, lease int64, incarnation uint64, owner leaseowner.Owner)
+	// Quota returns a user's lease quota, or 0 if it has none, and how many leases it has outside a span of records.
+	Quota(user string, span ids.Span) (limit, elsewhere int64)
 	// NarrowLocks reports whether other keys of a span may be written while a lease's keys there are deleted.
 	NarrowLocks() bool
 	// CheckpointInterval returns the time between checkpoints of a lease, or 0 for none. It does not change.

@@ -100,7 +100,7 @@ func (t *Records) Tick() {
 		} else {
 			reported++
 			rec.due = now + reportInterval
-			t.deps.Service.Expired(t.id, rec.id, rec.incarnation)
+			t.deps.Service.Expired(t.id, rec.id, rec.incarnation, rec.owner)
 		}
 		heap.Fix(&t.queue, 0)
 	}

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/leaseowner"
 	"github.com/pontoon-kv/pontoon/internal/ordered"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -37,6 +38,7 @@ type Records struct {
 	loadedIn ids.Generation // the range's generation when the records were loaded; 0 if there were none
 	handover handover
 	review   review
+	counts   Counts
 	expiry
 }
 
@@ -44,6 +46,7 @@ type Records struct {
 type leaseRecord struct {
 	id          int64
 	incarnation uint64
+	owner       leaseowner.Owner
 	ttl         int64 // seconds
 	revoking    bool
 	spans       []ids.Span    // in key order of their starts
@@ -121,16 +124,26 @@ func (t *Records) find(id int64, incarnation uint64) *leaseRecord {
 	return rec
 }
 
+// visible is find for a request that sees only some leases.
+func (t *Records) visible(id int64, incarnation uint64, f leaseowner.Filter) *leaseRecord {
+	if rec := t.find(id, incarnation); rec != nil && rec.owner.Matches(f) {
+		return rec
+	}
+	return nil
+}
+
 func (t *Records) do(c *recordChange) {
 	switch {
 	case c.grants:
 		t.records.Set(c.rec.id, c.rec)
+		t.counts.add(c.rec.owner.User, 1)
 		t.startTimer(c.rec)
 	case c.drops:
 		t.records.Delete(c.rec.id)
 		t.stopTimer(c.rec)
 	case c.marks:
 		c.rec.revoking = true
+		t.counts.add(c.rec.owner.User, -1)
 		// The node that marks a record usually completes the revocation too, so wait before reporting the lease.
 		t.checkAt(c.rec, c.markedAt+reportInterval)
 	case c.setsSpans:
@@ -145,12 +158,14 @@ func (t *Records) undo(c *recordChange) {
 	switch {
 	case c.grants:
 		t.records.Delete(c.rec.id)
+		t.counts.add(c.rec.owner.User, -1)
 		t.stopTimer(c.rec)
 	case c.drops:
 		t.records.Set(c.rec.id, c.rec)
 		t.startTimer(c.rec)
 	case c.marks:
 		c.rec.revoking = false
+		t.counts.add(c.rec.owner.User, 1)
 		t.checkAt(c.rec, c.rec.deadline)
 	case c.setsSpans:
 		c.rec.spans = c.before
@@ -176,6 +191,7 @@ func (c *recordChange) write(ws *storage.WriteSet) {
 	case c.grants, c.marks, c.checkpoints:
 		ws.PutSystem(ids.LeaseKey(rec.id), mustMarshal(&pontoonpb.LeaseRecord{
 			Id: rec.id, Incarnation: rec.incarnation, Ttl: cmp.Or(c.ttl, rec.ttl), Revoking: c.marks, Checkpoint: c.to,
+			Owner: rec.owner.Proto(),
 		}))
 	case c.drops:
 		for _, s := range rec.spans {
@@ -255,8 +271,14 @@ func (t *Records) Undo(s *Step) {
 	}
 }
 
-// Size returns what the step adds to its log entry beyond its request: the spans of a deleted record.
+// Size returns what the step adds to its log entry beyond its request: the spans of a deleted record, and the owners of
+// rewritten ones.
 func (s *Step) Size() (n int) {
+	for _, c := range s.records {
+		if c.checkpoints {
+			n += len(c.rec.owner.User) + len(c.rec.owner.Namespace)
+		}
+	}
 	if c := s.record; c != nil && c.drops {
 		for _, span := range c.rec.spans {
 			n += len(span.Start) + 32
@@ -342,7 +364,10 @@ func (t *Records) grant(s *Step, op *pontoonpb.GrantLeaseRequest, now time.Durat
 	if op.ShortenOnly {
 		return
 	}
-	rec := &leaseRecord{id: op.Id, incarnation: op.Incarnation, ttl: op.Ttl, index: -1}
+	if reply.Quota = t.reachedQuota(op.Owner.GetUser()); reply.Quota > 0 {
+		return
+	}
+	rec := &leaseRecord{id: op.Id, incarnation: op.Incarnation, owner: leaseowner.FromProto(op.Owner), ttl: op.Ttl, index: -1}
 	rec.extend(now)
 	s.record, s.Entry = &recordChange{rec: rec, grants: true}, true
 	s.renews = []*leaseRecord{rec}
@@ -369,7 +394,7 @@ func (t *Records) register(s *Step, op *pontoonpb.RegisterSpanRequest) {
 
 // mark begins a revocation, and responds with the spans that may have keys of the lease.
 func (t *Records) mark(s *Step, op *pontoonpb.MarkLeaseRequest, now time.Duration) {
-	rec := t.find(op.Id, op.Incarnation)
+	rec := t.visible(op.Id, op.Incarnation, op.Filter)
 	reply := &pontoonpb.MarkLeaseReply{State: rec.state()}
 	s.Reply, s.Confirm = reply, true
 	if rec == nil {
@@ -393,8 +418,12 @@ func (t *Records) mark(s *Step, op *pontoonpb.MarkLeaseRequest, now time.Duratio
 // node then retries until the lease is gone.
 func (t *Records) renew(s *Step, op *pontoonpb.RenewLeasesRequest, now time.Duration) {
 	reply := &pontoonpb.RenewLeasesReply{}
-	for _, id := range op.Ids {
-		rec := t.find(id, 0)
+	for i, id := range op.Ids {
+		var filter leaseowner.Filter
+		if i < len(op.Filters) {
+			filter = op.Filters[i]
+		}
+		rec := t.visible(id, 0, filter)
 		renewed := &pontoonpb.RenewedLease{State: rec.state()}
 		switch {
 		case rec == nil || rec.revoking:
@@ -431,6 +460,7 @@ func (t *Records) lookup(op *pontoonpb.LookupLeaseRequest, now time.Duration) *p
 		return reply
 	}
 	reply.Incarnation, reply.Ttl, reply.Spans = rec.incarnation, rec.ttl, wire.SpansToProto(rec.spans)
+	reply.Owner = rec.owner.Proto()
 	if reply.TimerPending = op.AcceptPending && rec.awaited && !rec.promised && t.AwaitsTimers(); reply.TimerPending {
 		return reply
 	}
@@ -455,16 +485,19 @@ func (t *Records) ascend(span ids.Span, f func(id int64, rec *leaseRecord) bool)
 	})
 }
 
-// listSpanBytes is the size of spans at which a page ends early.
+// listSpanBytes is the size of spans and owners at which a page ends early.
 const listSpanBytes = 1 << 20
 
-// list returns one page. Its cost depends on the size of the page, not of the table.
+// list returns one page. Without a filter, its cost depends on the size of the page, not of the table.
 func (t *Records) list(op *pontoonpb.ListLeasesRequest, now time.Duration) *pontoonpb.ListLeasesReply {
 	span, limit := wire.SpanFromProto(op.Span), op.Limit
 	reply := &pontoonpb.ListLeasesReply{}
 	var spans []ids.Span
 	size := 0
 	t.ascend(span, func(id int64, rec *leaseRecord) bool {
+		if !rec.owner.Matches(op.Filter) {
+			return true
+		}
 		if reply.More = limit > 0 && (int64(len(reply.Ids)) == limit || size >= listSpanBytes); reply.More {
 			return false
 		}
@@ -472,6 +505,10 @@ func (t *Records) list(op *pontoonpb.ListLeasesRequest, now time.Duration) *pont
 		reply.RemainingNs = append(reply.RemainingNs, int64(t.remaining(rec, now)))
 		if rec.revoking {
 			reply.Revoking = append(reply.Revoking, id)
+		}
+		if op.Owners {
+			reply.Owners = append(reply.Owners, cmp.Or(rec.owner.Proto(), &pontoonpb.LeaseOwner{}))
+			size += len(rec.owner.User) + len(rec.owner.Namespace)
 		}
 		if op.Spans {
 			for _, s := range rec.spans {
@@ -503,6 +540,7 @@ func (t *Records) Load(view *storage.View, d *ids.Descriptor) error {
 	if span.Empty() {
 		return nil
 	}
+	t.counts = Counts{} // an earlier call may have failed halfway
 	var bad error
 	err := view.ScanSystem(span, func(key, value []byte) bool {
 		bad = t.load(key, value)
@@ -532,10 +570,13 @@ func (t *Records) load(key, value []byte) error {
 		}
 		loaded := &leaseRecord{
 			id: id, incarnation: rec.Incarnation, ttl: rec.Ttl, revoking: rec.Revoking, checkpoint: rec.Checkpoint,
-			awaited: true, index: -1,
+			owner: leaseowner.FromProto(rec.Owner), awaited: true, index: -1,
 		}
 		loaded.spent = loaded.duration() - loaded.limit()
 		t.records.Load(id, loaded)
+		if !loaded.revoking {
+			t.counts.add(loaded.owner.User, 1)
+		}
 		return nil
 	}
 	span := &pontoonpb.KeySpan{}

@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/leaseowner"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/prometheus/client_golang/prometheus"
@@ -25,17 +26,17 @@ type world struct {
 
 func (w *world) deps() *Deps { return &Deps{Queue: w, Worker: w, Clock: w, Service: w} }
 
-func (w *world) Descriptor() *ids.Descriptor               { return &ids.Descriptor{ID: 3, Span: ids.UserSpace} }
-func (w *world) Cover(ids.Span) ids.Span                   { return ids.UserSpace }
-func (w *world) Paused() bool                              { return w.paused }
-func (w *world) Post(f func())                             { f() }
-func (w *world) Turn(time.Duration)                        {}
-func (w *world) Now() time.Time                            { return time.Unix(1, 0).Add(w.now) }
-func (w *world) Monotonic() time.Duration                  { return w.now }
-func (w *world) After(time.Duration, func())               {}
-func (w *world) CheckpointInterval() time.Duration         { return 0 }
-func (w *world) Expired(_ ids.RangeID, id int64, _ uint64) { w.expired[id] = true }
-func (w *world) Push(r *Request)                           { w.queued = append(w.queued, r) }
+func (w *world) Descriptor() *ids.Descriptor                                   { return &ids.Descriptor{ID: 3, Span: ids.UserSpace} }
+func (w *world) Cover(ids.Span) ids.Span                                       { return ids.UserSpace }
+func (w *world) Paused() bool                                                  { return w.paused }
+func (w *world) Post(f func())                                                 { f() }
+func (w *world) Turn(time.Duration)                                            {}
+func (w *world) Now() time.Time                                                { return time.Unix(1, 0).Add(w.now) }
+func (w *world) Monotonic() time.Duration                                      { return w.now }
+func (w *world) After(time.Duration, func())                                   {}
+func (w *world) CheckpointInterval() time.Duration                             { return 0 }
+func (w *world) Expired(_ ids.RangeID, id int64, _ uint64, _ leaseowner.Owner) { w.expired[id] = true }
+func (w *world) Push(r *Request)                                               { w.queued = append(w.queued, r) }
 
 func (w *world) PushInternal(op proto.Message) *Request {
 	w.Push(&Request{Op: op})

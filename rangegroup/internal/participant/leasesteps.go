@@ -74,9 +74,10 @@ func (p *Participant) evaluateAttach(r *Request, op *pontoonpb.AttachRequest) *S
 
 // leasePart is the part of a Prepare that concerns leases, after its evaluation.
 type leasePart struct {
-	absent  []int64                // leases to attach keys to that do not exist
-	revoked *pontoonpb.Observation // the keys to delete
-	locks   []*pontoonpb.TxnLock   // on leases and on those keys
+	absent   []int64                // leases to attach keys to that do not exist
+	attached []*pontoonpb.LeaseName // those that exist
+	revoked  *pontoonpb.Observation // the keys to delete
+	locks    []*pontoonpb.TxnLock   // on leases and on those keys
 }
 
 // evaluateLeasePart evaluates the part of a Prepare that concerns leases. If ok is false, the Prepare waits
@@ -111,6 +112,7 @@ func (p *Participant) evaluateLeasePart(
 			continue
 		}
 		part.locks = append(part.locks, lockToProto(leaseLock(id, false)))
+		part.attached = append(part.attached, p.Leases.Names(id)...)
 	}
 	if len(missing) > 0 {
 		p.AwaitLeases(r, missing, spans...)

@@ -211,7 +211,7 @@ func (p *Participant) evaluatePrepare(env *eval.Env, state *overlay.State, r *Re
 	}
 	s.Reply = &pontoonpb.PrepareReply{
 		Token: h.record.Token, Floor: h.record.Floor, Observations: seen, Current: current, Waited: r.waited,
-		NoLease: part.absent, Revoked: part.revoked, Full: fullWithin(env.Full, op.Locks),
+		NoLease: part.absent, Attached: part.attached, Revoked: part.revoked, Full: fullWithin(env.Full, op.Locks),
 	}
 	return s
 }

@@ -13,6 +13,8 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/spf13/cobra"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 )
 
 func newQuotaCommand() *cobra.Command {
@@ -54,11 +56,10 @@ func storedQuota(all map[string]quota.Quota, q quota.Quota, args []string) (quot
 
 func newQuotaSetCommand() *cobra.Command {
 	var (
-		o                      cli.ConnOptions
-		user, bytes            string
-		keys, writes, watchers int64
-		reads, connections     int64
-		dryRun                 bool
+		o           cli.ConnOptions
+		user, bytes string
+		limits      quota.Limits
+		dryRun      bool
 	)
 	cmd := &cobra.Command{
 		Use:   "set [PREFIX]",
@@ -66,7 +67,7 @@ func newQuotaSetCommand() *cobra.Command {
 		Long: `Set the limits of a key prefix or a user. Limits that you do not specify are unchanged. A value of 0
 removes a limit.`,
 		Example: `  pontoon quota set /tenant-a/ --bytes 10GiB --keys 1000000 --writes 500
-  pontoon quota set --for-user alice --writes 100 --reads 1000 --connections 200`,
+  pontoon quota set --for-user alice --writes 100 --reads 1000 --connections 200 --leases 1000`,
 		ValidArgsFunction: cli.NoFile,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			q, err := quotaOf(cmd, args, user)
@@ -91,14 +92,16 @@ removes a limit.`,
 					limit *int64
 					value int64
 				}{
-					"bytes": {&q.Bytes, int64(size)}, "keys": {&q.Keys, keys},
-					"writes": {&q.Writes, writes}, "watchers": {&q.Watchers, watchers},
-					"reads": {&q.Reads, reads}, "connections": {&q.Connections, connections},
+					"bytes": {&q.Bytes, int64(size)}, "keys": {&q.Keys, limits.Keys},
+					"writes": {&q.Writes, limits.Writes}, "watchers": {&q.Watchers, limits.Watchers},
+					"reads": {&q.Reads, limits.Reads}, "connections": {&q.Connections, limits.Connections},
+					"leases": {&q.Leases, limits.Leases},
 				} {
 					if cmd.Flags().Changed(name) {
 						*to.limit = to.value
 					}
 				}
+				warnOfUnknownUser(ctx, cmd.ErrOrStderr(), a, user)
 				return putQuota(ctx, cmd.OutOrStdout(), a, &q, dryRun)
 			})
 		},
@@ -108,12 +111,25 @@ removes a limit.`,
 	fs := cmd.Flags()
 	fs.StringVar(&user, "for-user", "", "limit this user instead of a prefix; not with --bytes or --keys")
 	fs.StringVar(&bytes, "bytes", "", "maximum size of keys and values, with uncompacted history, such as 10GiB")
-	fs.Int64Var(&keys, "keys", 0, "maximum number of keys")
-	fs.Int64Var(&writes, "writes", 0, "maximum puts and deletes per second")
-	fs.Int64Var(&watchers, "watchers", 0, "maximum concurrent watchers")
-	fs.Int64Var(&reads, "reads", 0, "maximum gets and lists per second")
-	fs.Int64Var(&connections, "connections", 0, "maximum connections of a user, to all nodes together")
+	fs.Int64Var(&limits.Keys, "keys", 0, "maximum number of keys")
+	fs.Int64Var(&limits.Writes, "writes", 0, "maximum puts and deletes per second")
+	fs.Int64Var(&limits.Watchers, "watchers", 0, "maximum concurrent watchers")
+	fs.Int64Var(&limits.Reads, "reads", 0, "maximum gets and lists per second")
+	fs.Int64Var(&limits.Connections, "connections", 0, "maximum connections of a user, to all nodes together")
+	fs.Int64Var(&limits.Leases, "leases", 0, "maximum number of leases of a user")
 	return cmd
+}
+
+// warnOfUnknownUser catches a typo. That is no error, because a quota may precede its user, and also limits a certificate
+// whose user was deleted.
+func warnOfUnknownUser(ctx context.Context, w io.Writer, a *cli.Conn, user string) {
+	if user == "" {
+		return
+	}
+	_, err := pb.NewAuthClient(a.GRPC).UserGet(ctx, &pb.AuthUserGetRequest{Name: user})
+	if errors.Is(err, rpctypes.ErrGRPCUserNotFound) {
+		fmt.Fprintf(w, "warning: user %q does not exist; see etcdctl user list\n", user)
+	}
 }
 
 func putQuota(ctx context.Context, out io.Writer, a *cli.Conn, q *quota.Quota, dryRun bool) error {
@@ -238,9 +254,12 @@ func showQuotas(ctx context.Context, a *cli.Conn) (cli.Answer, error) {
 			ID: s.GetId(), Prefix: q.Prefix, User: q.User, Limits: q.Limits, name: q.String(),
 			Used: quota.Limits{
 				Bytes: int64(s.GetBytes()), Keys: int64(s.GetKeys()), Writes: int64(s.GetWrites() + 0.5), Watchers: s.GetWatchers(),
-				Reads: int64(s.GetReads() + 0.5), Connections: s.GetConnections(),
+				Reads: int64(s.GetReads() + 0.5), Connections: s.GetConnections(), Leases: s.GetLeases(),
 			},
 			State: quotaStates[quota.Level(s.GetFull())],
+		}
+		if q.Leases > 0 && s.GetLeases() >= q.Leases {
+			v.State = "full: no new leases"
 		}
 		if s.GetCounting() {
 			v.State += ", counting"
@@ -255,6 +274,10 @@ func (l *quotaTable) Print(w io.Writer, wide bool) error {
 	more := slices.ContainsFunc(l.Quotas, func(q quotaView) bool { return q.Limits.Reads > 0 || q.Limits.Connections > 0 })
 	if more {
 		heads = append(heads, "READS/S", "CONNECTIONS")
+	}
+	leases := slices.ContainsFunc(l.Quotas, func(q quotaView) bool { return q.Limits.Leases > 0 })
+	if leases {
+		heads = append(heads, "LEASES")
 	}
 	t := term.NewTable(w, wide, append(heads, "STATE", "ID"))
 	size := func(n int64) string { return humanize.Bytes(uint64(n)) }
@@ -272,6 +295,9 @@ func (l *quotaTable) Print(w io.Writer, wide bool) error {
 		}
 		if more {
 			row = append(row, of(q.Used.Reads, q.Limits.Reads, number), of(q.Used.Connections, q.Limits.Connections, number))
+		}
+		if leases {
+			row = append(row, of(q.Used.Leases, q.Limits.Leases, number))
 		}
 		t.Row(append(row, q.State, cli.OrNone(q.ID))...)
 	}

@@ -1,0 +1,185 @@
+package admincmd
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"strconv"
+	"sync/atomic"
+
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
+	"github.com/pontoon-kv/pontoon/internal/leaseowner"
+	"github.com/pontoon-kv/pontoon/internal/tasks"
+	"github.com/pontoon-kv/pontoon/internal/text/humanize"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/spf13/cobra"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+)
+
+// revokesAtOnce leaves room for the requests of other tenants.
+const revokesAtOnce = 32
+
+func newLeasesCommand() *cobra.Command {
+	return cli.NewNoun(&cobra.Command{
+		Use:   "leases",
+		Short: "Count and revoke the leases of tenants",
+		Long: `Count and revoke leases by their owners. A lease belongs to the user that granted it, and to that user's
+namespace. For a single lease, use etcdctl lease.`,
+	}, newLeasesListCommand(), newLeasesRevokeCommand())
+}
+
+// leasePages passes the leases that a filter selects to f.
+func leasePages(ctx context.Context, a *cli.Conn, filter leaseowner.Filter, f func([]*pontoonpb.OwnedLease) error) error {
+	req := &pontoonpb.ListOwnedRequest{Filter: filter}
+	for {
+		resp, err := pontoonpb.NewLeaseOwnersClient(a.GRPC).ListOwned(ctx, req)
+		if err != nil || len(resp.Leases) == 0 {
+			return err
+		}
+		if err := f(resp.Leases); err != nil {
+			return err
+		}
+		req.After = resp.Leases[len(resp.Leases)-1].Id
+	}
+}
+
+func newLeasesListCommand() *cobra.Command {
+	var o cli.ViewOptions
+	cmd := &cobra.Command{
+		Use:               "list",
+		Short:             "Count the leases of each owner",
+		Example:           "  pontoon leases list",
+		Args:              cli.NoArgs,
+		ValidArgsFunction: cli.NoFile,
+		RunE:              func(cmd *cobra.Command, _ []string) error { return o.Show(cmd, showLeases) },
+	}
+	o.Register(cmd)
+	return cmd
+}
+
+// leaseTable is the output of leases list.
+type leaseTable struct {
+	Owners []leaseOwnerView `json:"owners"`
+}
+
+type leaseOwnerView struct {
+	User      string `json:"user,omitempty"`
+	Namespace string `json:"namespace,omitempty"`
+	Leases    int    `json:"leases"`
+}
+
+func showLeases(ctx context.Context, a *cli.Conn) (cli.Answer, error) {
+	counts := map[leaseowner.Owner]int{}
+	err := leasePages(ctx, a, nil, func(page []*pontoonpb.OwnedLease) error {
+		for _, l := range page {
+			counts[leaseowner.FromProto(l.Owner)]++
+		}
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	out := &leaseTable{Owners: []leaseOwnerView{}}
+	for o, n := range counts {
+		out.Owners = append(out.Owners, leaseOwnerView{o.User, escapedKey(o.Namespace), n})
+	}
+	slices.SortFunc(out.Owners, func(a, b leaseOwnerView) int {
+		return cmp.Or(b.Leases-a.Leases, cmp.Compare(a.User, b.User), cmp.Compare(a.Namespace, b.Namespace))
+	})
+	return out, nil
+}
+
+// escapedKey returns a key as cli.ParseKey reads it.
+func escapedKey(key string) string {
+	quoted := strconv.Quote(key)
+	return quoted[1 : len(quoted)-1]
+}
+
+func (l *leaseTable) Print(w io.Writer, wide bool) error {
+	t := term.NewTable(w, wide, []string{"USER", "NAMESPACE", "LEASES"})
+	for _, o := range l.Owners {
+		t.Row(cli.OrNone(o.User), cli.OrNone(o.Namespace), strconv.Itoa(o.Leases))
+	}
+	return t.End()
+}
+
+func newLeasesRevokeCommand() *cobra.Command {
+	var (
+		o               cli.ChangeOptions
+		user, namespace string
+	)
+	cmd := &cobra.Command{
+		Use:   "revoke",
+		Short: "Revoke all leases of a user or namespace",
+		Long: `Revoke all leases of a user or a namespace, and delete their keys. It also works after the user was
+deleted. Stop the tenant's clients first, or they may grant new leases.`,
+		Example:           "  pontoon leases revoke --for-user alice\n  pontoon leases revoke --namespace /tenant-a/",
+		Args:              cli.NoArgs,
+		ValidArgsFunction: cli.NoFile,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			prefix, err := cli.ParseKey(namespace)
+			if err == nil && (user == "") == (len(prefix) == 0) {
+				err = errors.New("specify either --for-user or --namespace")
+			}
+			if err != nil {
+				return &cli.UsageError{Err: err}
+			}
+			filter, whose := leaseowner.InNamespace(string(prefix)), fmt.Sprintf("namespace %q", prefix)
+			if user != "" {
+				filter, whose = &pontoonpb.LeaseFilter{User: user}, fmt.Sprintf("user %q", user)
+			}
+			return o.WithConn(cmd.Context(), func(ctx context.Context, a *cli.Conn) error {
+				return revokeLeases(ctx, cmd, &o, a, filter, whose)
+			})
+		},
+	}
+	o.Register(cmd, false)
+	cmd.Flags().StringVar(&user, "for-user", "", "revoke the leases that this user has granted")
+	cmd.Flags().StringVar(&namespace, "namespace", "", "revoke the leases of the namespace with this prefix")
+	return cmd
+}
+
+func revokeLeases(ctx context.Context, cmd *cobra.Command, o *cli.ChangeOptions, a *cli.Conn, filter leaseowner.Filter, whose string) error {
+	var all []int64
+	err := leasePages(ctx, a, filter, func(page []*pontoonpb.OwnedLease) error {
+		for _, l := range page {
+			all = append(all, l.Id)
+		}
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	out := cmd.OutOrStdout()
+	if len(all) == 0 {
+		fmt.Fprintf(out, "Nothing to revoke: %s has no leases.\n", whose)
+		return nil
+	}
+	fmt.Fprintf(out, "%s of %s will be revoked, and the attached keys deleted.\n", humanize.GroupedCount(len(all), "lease"), whose)
+	if ok, err := o.Agreed(cmd); !ok {
+		return err
+	}
+	ctx, fail := context.WithCancelCause(ctx)
+	defer fail(nil)
+	work := tasks.New(0)
+	defer work.Close()
+	var revoked atomic.Int64
+	work.Each(len(all), revokesAtOnce, func(i int) {
+		_, err := pontoonpb.NewLeaseOwnersClient(a.GRPC).RevokeOwned(ctx, &pontoonpb.RevokeOwnedRequest{Id: all[i], Filter: filter})
+		if err == nil {
+			revoked.Add(1)
+		} else if !errors.Is(err, rpctypes.ErrGRPCLeaseNotFound) {
+			fail(err)
+		}
+	})
+	done := humanize.GroupedCount(int(revoked.Load()), "lease")
+	if err := context.Cause(ctx); err != nil {
+		return fmt.Errorf("failed after revoking %s: %w; run the command again", done, err)
+	}
+	fmt.Fprintf(out, "Revoked %s.\n", done)
+	return nil
+}
