@@ -109,6 +109,9 @@ func runDev(ctx context.Context, out io.Writer, o *devOptions) (err error) {
 	select {
 	case <-ctx.Done():
 		fmt.Fprintln(out, "\nStopping (Ctrl-C again to force) …")
+		if log.Level() == zap.WarnLevel { // each node would warn that the others are gone
+			return log.lines.SetFor(zap.ErrorLevel, devReadyTimeout)
+		}
 		return nil
 	case err := <-c.failed:
 		return err
@@ -199,7 +202,7 @@ func newDevCluster(o *devOptions, dir string, log *processLog) (c *devCluster, e
 		if err != nil {
 			return c, err
 		}
-		cfg.Logger, cfg.Lines, cfg.Version = log.With(zap.String("node", cfg.Name)), log.lines, cli.FullVersion()
+		cfg.Logger, cfg.Lines, cfg.Version = log.With(zap.String("local-node", cfg.Name)), log.lines, cli.FullVersion()
 		members[i] = node.Member{Name: cfg.Name, PeerURLs: []string{cfg.AdvertisePeerURLs[0].String()}}
 		c.cfgs = append(c.cfgs, cfg)
 	}

@@ -80,7 +80,8 @@ func (o *logOptions) open() (*processLog, error) {
 	core := zapcore.NewCore(encoder, zapcore.NewMultiWriteSyncer(l.outputs...), l.lines.Level())
 	// zap syncs this after each failed line, which must not wait for a blocked stderr.
 	errs := zapcore.AddSync(struct{ io.Writer }{logqueue.NewOutput(os.Stderr, nil)})
-	l.Logger = zap.New(l.lines.Wrap(core), zap.AddCaller(), zap.AddStacktrace(zapcore.ErrorLevel), zap.ErrorOutput(errs))
+	// An error is for the operator, and a stack trace would make it look like a crash. Recovered panics log their own.
+	l.Logger = zap.New(l.lines.Wrap(core), zap.AddCaller(), zap.AddStacktrace(zapcore.DPanicLevel), zap.ErrorOutput(errs))
 	return l, nil
 }
 

@@ -100,3 +100,16 @@ func TestRotationRemovesOlderNames(t *testing.T) {
 		}
 	}
 }
+
+func TestErrorsHaveNoStackTrace(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "log")
+	log, err := (&logOptions{level: "info", format: "json", outputs: []string{path}}).open()
+	if err != nil {
+		t.Fatal(err)
+	}
+	log.Error("rejected a connection from a peer")
+	log.Close()
+	if text, err := os.ReadFile(path); !strings.Contains(string(text), "rejected") || strings.Contains(string(text), "stacktrace") {
+		t.Errorf("got %s, %v", text, err)
+	}
+}
