@@ -190,14 +190,17 @@ func changesVoters(c *balancer.Cluster, plan *balancer.Plan) bool {
 }
 
 // knownAs implements known. If current is set, it takes a new snapshot of the ranges while their voters change, because
-// the last plan's would overstate the fault tolerance.
+// the last plan's would overstate the fault tolerance. It also takes one after a split or a merge.
 func (s *Service) knownAs(current bool) *overview.State {
 	now, leads := s.cfg.Clock.Now(), s.leads()
 	st := &s.reports
 	st.mu.Lock()
 	last, plan := st.seen.cluster, st.plan
 	st.mu.Unlock()
-	if last == nil || !leads || current && changesVoters(last, plan) {
+	s.mu.Lock()
+	ranges := s.mu.catalog.Directory().Len()
+	s.mu.Unlock()
+	if last == nil || !leads || current && (ranges != len(last.Ranges) || changesVoters(last, plan)) {
 		last = s.cluster()
 	}
 	c := *last
@@ -333,7 +336,7 @@ func (s *Service) show(c *pontoonpb.PlacementCall) (shown []byte, ok bool, err e
 // putInWords adds the human-readable parts to a plan reply: descriptions of its steps, the replicas that are receiving
 // data, the progress, and the effects of a previewed change.
 func (s *Service) putInWords(q *pontoonpb.PlanQuery, out *pontoonpb.PlanReply) {
-	state := s.known()
+	state := s.knownAs(q.GetSuppose() != nil)
 	for _, steps := range [][]*pontoonpb.PlanStep{out.Steps, out.UnderWay} {
 		for _, p := range steps {
 			p.Text = state.StepText(p)

@@ -45,7 +45,7 @@ func TestRuleCommands(t *testing.T) {
 	r.says(`"applied": true`, 0, "rule", "set", "--file", rules, "--yes", "-o", "json")
 	r.says(`(?s)"/a/" +1 \(default\) +role=events .* cannot be met.*warning: .*add or label nodes`, 0, "rule", "list")
 	r.says(`the placement rule for "/a/" cannot be met`, 3, "cluster", "status")
-	r.says(`"/a/", other keys \(1 replica\): no node failures`, 3, "cluster", "status")
+	r.says(`Tolerates  no node failures\nDisks`, 3, "cluster", "status")
 	r.says(`inherits nothing from the rule for "/a/"`, 0, "rule", "set", "/a/b/", "--dry-run")
 	r.says(`1 replica now, 1 afterwards`, 0, "cluster", "settings", "replication=", "--dry-run")
 	r.says(`already has these rules`, 0, "rule", "set", "--file", file(r.does(0, "rule", "list", "-o", "yaml")))

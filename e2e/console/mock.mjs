@@ -82,7 +82,7 @@ export const overview = {
   sequencer: id(0),
   problems: [
     {
-      text: 'range 7 has had no leader for 14s: nothing can be written to Pods a…k',
+      text: 'range 7 has had no leader for 14s: nothing can be written to keys from "/registry/pods/a" to "/registry/pods/k"',
       kind: 'range-no-leader',
       ranges: ['7'],
       ranges_total: 1,

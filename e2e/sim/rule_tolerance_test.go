@@ -10,11 +10,18 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 
-var ruleHeading = regexp.MustCompile(`^For (.*) \(\d+ replicas? now, (\d+) afterwards\):$`)
+var (
+	allKeysLine = regexp.MustCompile(`^All keys have \d+ replicas? now, (\d+) afterwards\.$`)
+	ruleHeading = regexp.MustCompile(`^For (.*) \(\d+ replicas? now, (\d+) afterwards\):$`)
+)
 
 // rulePromisesIn reads what a preview says about the keys of each rule.
 func (w *world) rulePromisesIn(lines []string) (promised []*pontoonpb.RuleTolerance) {
 	for i, line := range lines {
+		if all := allKeysLine.FindStringSubmatch(line); all != nil {
+			replicas, _ := strconv.Atoi(all[1])
+			return []*pontoonpb.RuleTolerance{{Replicas: uint32(replicas), Tolerance: w.promiseIn(lines[:i])}}
+		}
 		heading := ruleHeading.FindStringSubmatch(line)
 		if heading == nil {
 			continue
@@ -24,7 +31,7 @@ func (w *world) rulePromisesIn(lines []string) (promised []*pontoonpb.RuleTolera
 			body = append(body, strings.TrimSpace(lines[j]))
 		}
 		replicas, _ := strconv.Atoi(heading[2])
-		for name := range strings.SplitSeq(heading[1], ", ") {
+		for name := range strings.SplitSeq(strings.Replace(heading[1], " and ", ", ", 1), ", ") {
 			prefix, _ := strconv.Unquote(name) // empty for the other keys
 			promised = append(promised, &pontoonpb.RuleTolerance{Prefix: prefix, Replicas: uint32(replicas), Tolerance: w.promiseIn(body)})
 		}

@@ -4,14 +4,18 @@ import (
 	"fmt"
 	"slices"
 	"strconv"
-	"strings"
+
+	"github.com/dustin/go-humanize/english"
 )
 
 // Group is the prefixes that share a description.
 type Group struct {
-	Keys string // such as `"/a/", "/b/", 7 more prefixes`
+	Keys string // such as `"/a/", "/b/" and 7 more prefixes`
 	Text string
 }
+
+// otherKeys names the empty prefix.
+const otherKeys = "all other keys"
 
 // Groups combines the prefixes of all rules by their descriptions, so that a report stays short with many tenants.
 // It names up to limit prefixes per group, and skips empty descriptions.
@@ -22,10 +26,8 @@ func Groups(prefixes []string, limit int, describe func(i int) string) (groups [
 		switch {
 		case text == "":
 			continue
-		case prefix == "" && len(prefixes) == 1:
-			name = "all keys"
 		case prefix == "":
-			name = "other keys"
+			name = otherKeys
 		}
 		if names[text] == nil {
 			groups = append(groups, Group{Text: text})
@@ -34,13 +36,16 @@ func Groups(prefixes []string, limit int, describe func(i int) string) (groups [
 	}
 	for i, g := range groups {
 		list := names[g.Text]
+		if len(list) == len(prefixes) && list[0] == otherKeys {
+			list = []string{"all keys"}
+		}
 		if more := len(list) - limit; more > 1 {
 			list = append(list[:limit], fmt.Sprintf("%d more prefixes", more))
 		}
-		if list[0] == "other keys" { // it reads better last
+		if list[0] == otherKeys { // it reads better last
 			list = slices.Concat(list[1:], list[:1])
 		}
-		groups[i].Keys = strings.Join(list, ", ")
+		groups[i].Keys = english.WordSeries(list, "and")
 	}
 	return groups
 }

@@ -48,21 +48,9 @@ func (v *view) coming() (out []*pontoonpb.Coming) {
 		switch {
 		case !counts(n) || h.replicas == 0:
 		case !n.Live:
-			out = append(out, v.replacement(n, more, h))
+			out = append(out, v.replacements(n, more, h)...)
 		case n.State == balancer.Leaving:
-			_, rest := more.moved(h.replicas, v.progress)
-			last := "last replica"
-			if h.replicas > 1 {
-				last = "last " + humanize.GroupedCount(h.replicas, "replica")
-			}
-			when := ""
-			if v.Work.Shortfall != nil {
-				when, rest = ", provided that they have disk space", 0
-			}
-			out = append(out, &pontoonpb.Coming{
-				Text:    fmt.Sprintf("%s will move its %s to other nodes and leave the cluster%s", v.name(n.ID), last, when),
-				TakesMs: rest.Milliseconds(), Node: uint64(n.ID),
-			})
+			out = append(out, v.departure(n, more, h))
 		}
 	}
 	if v.Plan != nil && v.Plan.Waiting > 0 {
@@ -88,43 +76,27 @@ func ComingText(c *pontoonpb.Coming) string {
 	return text
 }
 
-// replacement says when the replicas of a silent node are replaced, or why they are not.
-func (v *view) replacement(n *balancer.Node, more *Node, h *standing) *pontoonpb.Coming {
-	set := v.Cluster.Settings.Effective()
-	name, node := v.name(n.ID), uint64(n.ID)
-	present, silent := 0, 0
-	for i := range v.Cluster.Nodes {
-		if o := &v.Cluster.Nodes[i]; counts(o) {
-			present++
-			silent += b2i(!o.Live)
-		}
-	}
-	never := func(why string) *pontoonpb.Coming {
-		return &pontoonpb.Coming{Text: "the replicas on " + name + " will not be replaced: " + why, Node: node}
-	}
-	least, most := v.Cluster.Factors().Bounds()
-	switch {
-	case set.Paused[balancer.Repair]:
-		return never("repair is paused")
-	case silent*2 > present:
-		return never("most nodes are unreachable")
-	case present-silent < least:
-		return never("no other node can host them")
-	}
-	after := set.RepairAfter
-	if n.State == balancer.Leaving {
-		after = balancer.LeftAfter
+// departure says when a node's decommission completes, or what it depends on.
+func (v *view) departure(n *balancer.Node, more *Node, h *standing) *pontoonpb.Coming {
+	last := "last replica"
+	if h.replicas > 1 {
+		last = "last " + humanize.GroupedCount(h.replicas, "replica")
 	}
 	c := &pontoonpb.Coming{
-		Text: "the replicas on " + name + " will be replaced", Node: node,
-		InMs:    max(after-more.Silent, 0).Milliseconds(),
-		TakesMs: v.copying(h.replicas, h.bytes).Milliseconds(),
+		Text: fmt.Sprintf("%s will move its %s to other nodes and leave the cluster", v.name(n.ID), last), Node: uint64(n.ID),
 	}
-	if present-silent < most {
-		c.Text += " where a range does not already use all other nodes"
-	}
-	if n.Silent == 0 && more.Silent > 0 {
-		c.Text += ", unless other nodes can still reach it"
+	switch paused := v.Cluster.Settings.Paused; {
+	case paused[balancer.Decommission] || paused[balancer.Finish]:
+		c.Text += ", once you run pontoon balance resume"
+	case h.repairs.noQuorum > 0:
+		c.Text += ", once its ranges have quorum"
+	case v.Work.Shortfall != nil:
+		c.Text += ", provided that they have disk space"
+	case v.progress.GetBlocked():
+		c.Text += ", but rebalancing is blocked"
+	default:
+		_, rest := more.moved(h.replicas, v.progress)
+		c.TakesMs = rest.Milliseconds()
 	}
 	return c
 }

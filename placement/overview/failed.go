@@ -42,7 +42,7 @@ func (p *problems) failed(node ids.NodeID) {
 			return
 		}
 		if p.Cluster.Settings.Paused[balancer.Repair] {
-			remedy = "repair is paused; run pontoon balance resume"
+			remedy = resumeRemedy
 		}
 		ranges := "range"
 		if of.total > 1 {

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
@@ -62,11 +61,13 @@ type judge struct {
 	s       *State
 	nodes   map[ids.NodeID]*standing
 	factors balancer.Factors
+	hosts   int // nodes that accept replicas
 }
 
 // standing is the state of a node that matters to its ranges' health.
 type standing struct {
 	live, gone bool
+	accepts    bool // new replicas
 	silent     time.Duration
 	holding
 }
@@ -78,14 +79,16 @@ type holding struct {
 	bytes             uint64
 	writes, reads     float64
 	stopped, missing  failedReplicas
+	repairs           repairForecast
 }
 
 func (s *State) newJudge() *judge {
 	j := &judge{s: s, nodes: make(map[ids.NodeID]*standing, len(s.Cluster.Nodes))}
 	for i := range s.Cluster.Nodes {
 		n := &s.Cluster.Nodes[i]
-		gone := n.State == balancer.Gone
-		j.nodes[n.ID] = &standing{live: n.Live && !gone, gone: gone, silent: s.Nodes[i].Silent}
+		gone, accepts := n.State == balancer.Gone, s.acceptsReplicas(n)
+		j.nodes[n.ID] = &standing{live: n.Live && !gone, gone: gone, accepts: accepts, silent: s.Nodes[i].Silent}
+		j.hosts += b2i(accepts)
 	}
 	j.factors = s.Cluster.Factors()
 	return j
@@ -174,30 +177,16 @@ func (t trouble) text(missing time.Duration) string {
 
 // census groups the ranges by their trouble.
 type census struct {
-	of [lost + 1]group
+	of         [lost + 1]group
+	cannotGrow int // under-replicated ranges of which no node can host another replica
 }
 
 // group counts ranges, and lists the first few.
 type group struct {
 	ranges []uint64
 	total  int
-	first  []*ids.Descriptor // at most spansNamed
-	since  time.Duration     // the longest time without a leader
-}
-
-// spansNamed limits the ranges whose keys a problem names.
-const spansNamed = 3
-
-// keys formats the key spans of the first ranges.
-func (g *group) keys() string {
-	words := make([]string, len(g.first))
-	for i, d := range g.first {
-		words[i] = What(d)
-	}
-	if more := g.total - len(g.first); more > 0 {
-		words = append(words, humanize.GroupedCount(more, "more range"))
-	}
-	return strings.Join(words, "; ")
+	keys   keySpans
+	since  time.Duration // the longest time without a leader
 }
 
 // census makes a single pass over all ranges, because cache misses dominate its cost in large clusters.
@@ -210,13 +199,14 @@ func (j *judge) census() *census {
 		if t == fine {
 			continue
 		}
+		hosts := j.hostsFor(r)
+		j.forecastRepair(r, t, hosts)
+		c.cannotGrow += b2i(t == few && hosts == 0)
 		g := &c.of[t]
 		if g.total++; g.total <= rangesNamed {
 			g.ranges = append(g.ranges, uint64(r.Desc.ID))
 		}
-		if len(g.first) < spansNamed {
-			g.first = append(g.first, r.Desc)
-		}
+		g.keys.add(r.Desc)
 		g.since = max(g.since, missing)
 	}
 	return c
@@ -317,7 +307,7 @@ func (p *problems) add(kind string, m *pontoonpb.Problem) {
 
 // ranges adds the problems of ranges.
 func (p *problems) ranges() {
-	const saves = "restart the unreachable nodes or, if they are permanently lost, run pontoon range recover"
+	saves := p.downRemedy() + " or, if they are permanently lost, run pontoon range recover"
 	add := func(t trouble, kind, remedy, one, many string) {
 		g := &p.of[t]
 		if g.total == 0 {
@@ -325,10 +315,10 @@ func (p *problems) ranges() {
 		}
 		text := fmt.Sprintf(one, g.ranges[0])
 		if g.total > 1 {
-			text = fmt.Sprintf(many, humanize.Number(g.total)) + ": " + some(g.ranges, g.total)
+			text = fmt.Sprintf(many, humanize.Number(g.total)) + " (" + some(g.ranges, g.total) + ")"
 		}
-		if t == lost || t == leaderless && g.total == 1 {
-			text += ": nothing can be written to " + g.keys()
+		if t >= leaderless { // these words tell the redaction for viewers and debug bundles that keys follow
+			text += ": nothing can be written to " + g.keys.String()
 		}
 		p.add(kind, &pontoonpb.Problem{
 			Text: text, Remedy: remedy, Ranges: g.ranges, RangesTotal: uint32(g.total),
@@ -340,7 +330,7 @@ func (p *problems) ranges() {
 		"%s ranges have lost quorum")
 	add(leaderless, KindLeaderless, "run pontoon range explain to find the cause",
 		"range %d has had no leader for "+since, "%s ranges have no leader, the longest for "+since)
-	add(few, KindFewReplicas, "", "range %d is under-replicated", "%s ranges are under-replicated")
+	add(few, KindFewReplicas, p.repairRemedy(), "range %d is under-replicated", "%s ranges are under-replicated")
 	add(behind, KindBehind, "", "range %d has a lagging replica",
 		"%s ranges have lagging replicas")
 }
@@ -438,19 +428,15 @@ func (p *problems) silent(n *balancer.Node, more *Node) {
 // margin adds the problem that no node failure is tolerated, unless the cluster is too small to tolerate one anyway.
 func (p *problems) margin() {
 	if p.of[lost].total == 0 && p.guarded.Nodes == 0 && !p.small {
+		remedy := p.replicasRemedy()
+		if remedy != waitRemedy && !p.Cluster.Settings.Paused[balancer.Repair] {
+			remedy += ", or add a node"
+		}
 		p.add(KindNoMargin, &pontoonpb.Problem{
 			Text:   "no fault tolerance left: another node failure would lose quorum",
-			Remedy: p.restartOrWait() + ", or add a node",
+			Remedy: remedy,
 		})
 	}
-}
-
-// restartOrWait returns the remedy for missing replicas. They are also missing while a cluster grows, with all nodes up.
-func (v *view) restartOrWait() string {
-	if slices.ContainsFunc(v.Cluster.Nodes, func(n balancer.Node) bool { return !n.Live && n.State != balancer.Gone }) {
-		return "restart the unreachable nodes"
-	}
-	return "wait until all ranges have their replicas"
 }
 
 // fullIn returns the time until a node's disk is full at its recent growth rate. known is false if there is no

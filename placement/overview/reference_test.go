@@ -89,7 +89,7 @@ func declaredKinds(t *testing.T) map[string]bool {
 				return err
 			}
 			text, err := os.ReadFile(path)
-			if problemType.Match(text) || filepath.Base(filepath.Dir(path)) == "overview" {
+			if pkg := filepath.Base(filepath.Dir(path)); problemType.Match(text) || pkg == "overview" || pkg == "problem" {
 				for _, m := range kindLiteral.FindAllSubmatch(text, -1) {
 					kinds[string(m[1])] = true
 				}

@@ -66,6 +66,7 @@ func AddReported(out *pontoonpb.OverviewResponse, self ids.NodeID, found []*pont
 	r.add(uint64(self), found, name)
 	Add(out, r.problems...)
 	addWarnings(out, r.warnings)
+	applyOutageRemedy(out.Problems)
 	for _, n := range out.Nodes {
 		if n.GetStanding().GetNode().GetId() == uint64(self) {
 			n.Problems = found

@@ -20,10 +20,33 @@ const ruleRemedy = "add or label nodes, or change the rule with pontoon rule set
 // Rules returns the placement rules of a cluster, how far it complies with them, and what their keys tolerate.
 func Rules(c *balancer.Cluster) *pontoonpb.RuleReport {
 	out, tolerance := compliance(c), toleranceByRule(c)
+	noQuorum, weakened := outagesByRule(c)
 	for _, r := range out.Rules {
 		r.Tolerance = toleranceAt(tolerance, r.Prefix).Tolerance
+		switch {
+		case noQuorum[r.Prefix] > 0:
+			r.State = humanize.GroupedCount(noQuorum[r.Prefix], "range") + " without quorum"
+		case weakened[r.Prefix] > 0 && r.Unmet == "" && r.Pending == 0:
+			r.State = humanize.GroupedCount(weakened[r.Prefix], "range") + " under-replicated"
+		}
 	}
 	return out
+}
+
+// outagesByRule counts, by the prefix of their rule, the ranges without quorum and those with an unavailable voter. The
+// planner regards such a voter as well placed until it is due for repair.
+func outagesByRule(c *balancer.Cluster) (noQuorum, weakened map[string]int) {
+	noQuorum, weakened = map[string]int{}, map[string]int{}
+	j := (&State{Cluster: c, Nodes: make([]Node, len(c.Nodes))}).newJudge()
+	for i := range c.Ranges {
+		r := &c.Ranges[i]
+		if of := c.Settings.Rules.Of(r.Desc); of != nil && r.Desc.ID != ids.PlacementRange {
+			t, _ := j.look(r, j.spare(r))
+			noQuorum[of.Prefix] += b2i(t == lost)
+			weakened[of.Prefix] += b2i(t == few || t == fewer)
+		}
+	}
+	return noQuorum, weakened
 }
 
 func compliance(c *balancer.Cluster) *pontoonpb.RuleReport {
@@ -76,6 +99,9 @@ func PreviewRules(now *balancer.Cluster, rules *rule.Set) *pontoonpb.RuleReport 
 	} else {
 		say("%s (about %s) will be added, and %s removed. Rebalancing may move more.",
 			humanize.GroupedCount(copies, "replica"), humanize.Bytes(bytes), humanize.Number(removals))
+	}
+	if slices.ContainsFunc(balancer.Rules(now), func(s balancer.RuleState) bool { return s.Pending > 0 && s.Unmet == "" }) {
+		say("These numbers include what remains to be done for the existing rules; see pontoon rule list.")
 	}
 	out.Effects = slices.Concat(out.Effects, ToleranceChange(FaultTolerance(now), ForecastTolerance(then)), RuleWarnings(&c),
 		spareWarnings(&c, out), labelWarnings(now, rules))

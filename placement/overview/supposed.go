@@ -63,8 +63,27 @@ func Supposed(s *State, want *pontoonpb.SetNodeState, reply *pontoonpb.PlanReply
 	default:
 		say("%s (%v) will return to service.", name, was)
 	}
-	lines = append(lines, ToleranceChange(reply.FaultTolerance, reply.FaultToleranceAfter)...)
+	if state == balancer.Draining {
+		lines = append(lines, s.whileStopped(ids.NodeID(want.Node))...)
+	} else {
+		lines = append(lines, ToleranceChange(reply.FaultTolerance, reply.FaultToleranceAfter)...)
+	}
 	return append(lines, s.obstacles(servedBy[state], reply)...)
+}
+
+// whileStopped previews the stop that follows a drain. The drain itself does not change the fault tolerance.
+func (s *State) whileStopped(node ids.NodeID) []string {
+	then, when := *s.Cluster, "while "+s.name(node)+" is stopped"
+	then.Nodes = slices.Clone(then.Nodes)
+	for i := range then.Nodes {
+		n := &then.Nodes[i]
+		n.Live = n.Live && n.ID != node
+	}
+	lines := overallChange(s.view().tolerance, overallTolerance(&then), when)
+	if lost := balancer.Tolerance(&then).Lost; lost > 0 {
+		lines = append(lines, fmt.Sprintf("Warning: %s will have no quorum %s.", humanize.GroupedCount(lost, "range"), when))
+	}
+	return lines
 }
 
 // pauseWarnings returns a preview's sentences about the paused schedulers that a command would wait for.

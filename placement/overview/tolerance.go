@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/dustin/go-humanize/english"
 	"github.com/pontoon-kv/pontoon/internal/rule"
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
@@ -106,15 +107,15 @@ func toleranceText(t *pontoonpb.FaultTolerance) string {
 			fatal = append(fatal, fatalText(d))
 		}
 	}
-	text, or, not := humanize.GroupedCount(int(t.Nodes), "node failure"), ", or", ", but not"
+	text, or, not := humanize.GroupedCount(int(t.Nodes), "node failure"), ", or", ", but not the loss of %s"
 	if t.Nodes == 0 {
-		text, or, not = "no node failures", ", except", ", nor"
+		text, or, not = "no node failures", ", except", "; the loss of %s would also cost quorum"
 	}
 	if len(safe) > 0 {
-		text += or + " the loss of any one " + strings.Join(safe, " or ")
+		text += or + " the loss of any one " + english.WordSeries(safe, "or")
 	}
 	if len(fatal) > 0 {
-		text += not + " the loss of " + strings.Join(fatal, ", or of ")
+		text += fmt.Sprintf(not, strings.Join(fatal, ", or of "))
 	}
 	return text
 }
@@ -125,16 +126,17 @@ func fatalText(d *pontoonpb.DomainTolerance) string {
 	if more := len(d.Fatal) - most; more > 1 {
 		return fmt.Sprintf("%s %s or %d others", d.Label, strings.Join(d.Fatal[:most], ", "), more)
 	}
-	return d.Label + " " + strings.Join(d.Fatal, " or ")
+	return d.Label + " " + english.WordSeries(d.Fatal, "or")
 }
 
 // ToleranceChange compares the fault tolerance and the replicas before and after a command, for its preview.
 func ToleranceChange(now, after *pontoonpb.FaultTolerance) []string {
-	return append(overallChange(now, after), changesByRule(now.GetRules(), after.GetRules())...)
+	return slices.Concat(overallChange(now, after, "afterwards"), changesByRule(now.GetRules(), after.GetRules()))
 }
 
-func overallChange(now, after *pontoonpb.FaultTolerance) []string {
-	lines := []string{fmt.Sprintf("Node failures tolerated: %d now, %d afterwards.", now.GetNodes(), after.GetNodes())}
+// overallChange compares two tolerances. when says when the second one applies.
+func overallChange(now, after *pontoonpb.FaultTolerance, when string) []string {
+	lines := []string{fmt.Sprintf("Node failures tolerated: %d now, %d %s.", now.GetNodes(), after.GetNodes(), when)}
 	answer := func(d *pontoonpb.DomainTolerance) string {
 		if len(d.GetFatal()) == 0 && len(d.GetTolerated()) > 0 {
 			return "yes"
@@ -148,8 +150,8 @@ func overallChange(now, after *pontoonpb.FaultTolerance) []string {
 		}
 		told = append(told, d.Label)
 		then := domainsOf(after, d.Label)
-		line := fmt.Sprintf("Loss of any one %s tolerated: %s now, %s afterwards", d.Label,
-			answer(domainsOf(now, d.Label)), answer(then))
+		line := fmt.Sprintf("Loss of any one %s tolerated: %s now, %s %s", d.Label,
+			answer(domainsOf(now, d.Label)), answer(then), when)
 		if len(then.GetFatal()) > 0 {
 			line += " (quorum will depend on " + fatalText(then) + ")"
 		}
@@ -161,7 +163,7 @@ func overallChange(now, after *pontoonpb.FaultTolerance) []string {
 // domainWarnings names the failure domains on which quorum depends. They are warnings rather than problems, because a
 // cluster in two zones cannot avoid them.
 func (v *view) domainWarnings() (out []*pontoonpb.Problem) {
-	if v.small {
+	if v.small || v.of[lost].total > 0 { // a quorum that is lost depends on no zone
 		return nil
 	}
 	for _, d := range v.guarded.Domains {
@@ -176,8 +178,8 @@ func (v *view) domainWarnings() (out []*pontoonpb.Problem) {
 
 func (v *view) domainRemedy(d *pontoonpb.DomainTolerance) string {
 	switch confining := confiningRule(v.Cluster, d.Label); {
-	case v.of[fewer].total+v.of[lost].total > 0:
-		return v.restartOrWait()
+	case v.of[fewer].total > 0:
+		return v.replicasRemedy()
 	case len(d.Fatal)+len(d.Tolerated) < 3:
 		return fmt.Sprintf("add nodes in a third %s; to accept the risk, remove %[1]s from the spreadBy setting", d.Label)
 	case v.domainsStaying(d.Label) < 3:
@@ -186,12 +188,21 @@ func (v *view) domainRemedy(d *pontoonpb.DomainTolerance) string {
 		return fmt.Sprintf("the rule for %v has no eligible node in a third %s: %s", confining, d.Label, ruleRemedy)
 	case v.Work.Shortfall != nil || !v.Work.Active && v.lacksSpaceOutside(d):
 		return diskRemedy
-	case v.Work.Replicas > 0:
+	case v.of[few].total > 0:
+		return v.replicasRemedy()
+	case v.Listening:
+		return "wait until all nodes have reported to the new placement leader"
+	case v.Work.Replicas > 0 || slices.ContainsFunc(v.Cluster.Ranges, replacesVoter):
 		return "wait until rebalancing has finished"
 	case slices.ContainsFunc(v.Cluster.Settings.Rules.All(), func(r *rule.Rule) bool { return len(r.Require)+len(r.Forbid) > 0 }):
 		return fmt.Sprintf("pontoon rule list shows which keys depend on this %s: %s", d.Label, ruleRemedy)
 	}
 	return fmt.Sprintf("add nodes outside this %s, or lower the replicas or placementReplicas setting", d.Label)
+}
+
+// replacesVoter reports whether a range is in a joint configuration, in which it briefly tolerates less.
+func replacesVoter(r balancer.Range) bool {
+	return slices.ContainsFunc(r.Desc.Replicas, func(d ids.ReplicaDesc) bool { return d.Leaving })
 }
 
 // domainsStaying counts the failure domains of a label that remain once the leaving nodes are gone.

@@ -84,21 +84,51 @@ func changesByRule(now, after []*pontoonpb.RuleTolerance) (lines []string) {
 		prefixes = append(prefixes, r.Prefix)
 	}
 	slices.Sort(prefixes)
-	if prefixes = slices.Compact(prefixes); len(prefixes) > 1 {
-		for _, g := range rule.Groups(prefixes, prefixesNamed, func(i int) string {
-			from, to := toleranceAt(now, prefixes[i]), toleranceAt(after, prefixes[i])
-			return fmt.Sprintf("(%s now, %d afterwards):\n  %s", humanize.Count(from.GetReplicas(), "replica"), to.GetReplicas(),
-				strings.Join(overallChange(from.GetTolerance(), to.GetTolerance()), "\n  "))
-		}) {
+	prefixes = slices.Compact(prefixes)
+	groups := func(limit int, describe func(from, to *pontoonpb.RuleTolerance) string) []rule.Group {
+		return rule.Groups(prefixes, limit, func(i int) string {
+			return describe(toleranceAt(now, prefixes[i]), toleranceAt(after, prefixes[i]))
+		})
+	}
+	if changes := groups(prefixesNamed, ruleChange); len(changes) > 1 {
+		for _, g := range changes {
 			lines = append(lines, strings.Split("For "+g.Keys+" "+g.Text, "\n")...)
 		}
+	} else if len(prefixes) > 1 { // their tolerance is the overall one
+		lines = append(lines, "All keys have "+replicaChange(toleranceAt(now, ""), toleranceAt(after, ""))+".")
 	}
-	for _, g := range rule.Groups(prefixes, len(prefixes), func(i int) string {
-		return rule.ReplicaLoss(toleranceAt(now, prefixes[i]), toleranceAt(after, prefixes[i]))
-	}) {
+	for _, g := range groups(prefixesNamed, earlierLoss) {
+		lines = append(lines, "Because of an earlier change, "+g.Keys+" will have "+g.Text+" with or without this command.")
+	}
+	for _, g := range groups(len(prefixes), newLoss) {
 		lines = append(lines, "Warning: "+g.Keys+" will have "+g.Text+".")
 	}
 	return lines
+}
+
+func replicaChange(from, to *pontoonpb.RuleTolerance) string {
+	return fmt.Sprintf("%s now, %d afterwards", humanize.Count(from.GetReplicas(), "replica"), to.GetReplicas())
+}
+
+func ruleChange(from, to *pontoonpb.RuleTolerance) string {
+	lines := overallChange(from.GetTolerance(), to.GetTolerance(), "afterwards")
+	return "(" + replicaChange(from, to) + "):\n  " + strings.Join(lines, "\n  ")
+}
+
+// earlierLoss returns the replicas that remain if keys only lose those above their present factor. Otherwise it returns "".
+func earlierLoss(from, to *pontoonpb.RuleTolerance) string {
+	if left := to.GetReplicas(); left < from.GetReplicas() && left == from.GetFactor() && left == to.GetFactor() {
+		return humanize.Count(left, "replica")
+	}
+	return ""
+}
+
+// newLoss describes the loss of replicas that the previewed command causes, or returns "".
+func newLoss(from, to *pontoonpb.RuleTolerance) string {
+	if earlierLoss(from, to) != "" {
+		return ""
+	}
+	return rule.ReplicaLoss(from, to)
 }
 
 // confiningRule returns a rule that should survive a failure, but allows fewer than three failure domains of a label.

@@ -32,13 +32,13 @@ func TestWeakRuleHidesNoLoss(t *testing.T) {
 	got := strings.Join(ToleranceChange(now, ForecastTolerance(balancer.Outcome(c))), "\n")
 	const want = `Node failures tolerated: 0 now, 0 afterwards.
 Loss of any one zone tolerated: no now, no afterwards (quorum will depend on zone a or b).
-For other keys (5 replicas now, 3 afterwards):
+For all other keys (5 replicas now, 3 afterwards):
   Node failures tolerated: 2 now, 1 afterwards.
   Loss of any one zone tolerated: yes now, no afterwards (quorum will depend on zone a).
 For "c" (1 replica now, 1 afterwards):
   Node failures tolerated: 0 now, 0 afterwards.
   Loss of any one zone tolerated: no now, no afterwards (quorum will depend on zone a or b).
-Warning: other keys will have fewer replicas: 5 now, 3 afterwards.`
+Warning: all other keys will have fewer replicas: 5 now, 3 afterwards.`
 	if got != want {
 		t.Errorf("got\n%s", got)
 	}
@@ -67,7 +67,7 @@ func TestRulePreviewWarnings(t *testing.T) {
 	with := func(r rule.Rule) []*rule.Rule { return append(old, &r) }
 	for want, rules := range map[string][]*rule.Rule{
 		`"e" will have fewer replicas: 5 now, 3 afterwards`:    with(rule.Rule{Prefix: "e", Leaders: []string{"zone=b"}}),
-		`other keys will have fewer replicas: 5 now, 3`:        old[1:],
+		`all other keys will have fewer replicas: 5 now, 3`:    old[1:],
 		`"e" will have a lower replication factor: 5 now, 3`:   with(rule.Rule{Prefix: "e", Require: []string{"zone=c"}}),
 		`no node has the label zome=a, which the rule for "c"`: with(rule.Rule{Prefix: "c", Forbid: []string{"zome=a"}}),
 		"": with(rule.Rule{Prefix: "cc", Replicas: 1}),
@@ -104,5 +104,28 @@ func TestZoneWarningNamesRule(t *testing.T) {
 	s.Cluster.Settings.Rules = rule.NewSet(&rule.Rule{Prefix: "c", Require: []string{"zone=a"}})
 	if got := fmt.Sprint(Make(s, nil).Warnings); !strings.Contains(got, "pontoon rule list shows") {
 		t.Errorf("got %v", got)
+	}
+}
+
+func TestPreviewSeparatesEarlierChanges(t *testing.T) {
+	c := parseState(t, "n1\nn2\nn3\nrange 3 - c n1* n2 n3\nrange 4 c d n1* n2 n3\nrange 5 d max n1* n2 n3\nsingle c").Cluster
+	rules := rule.NewSet(append(c.Settings.Rules.All(), &rule.Rule{Prefix: "e"})...)
+	got := strings.Join(PreviewRules(c, rules).Effects, "\n")
+	for _, want := range []string{`earlier change, "c" will have 1 replica`, "for the existing rules", `For "e" and all other keys (3`} {
+		if !strings.Contains(got, want) || strings.Contains(got, "Warning") {
+			t.Errorf("expected %q and no warning in\n%s", want, got)
+		}
+	}
+}
+
+func TestRuleIsNotMetByUnreachableNodes(t *testing.T) {
+	for nodes, want := range map[string]string{
+		"n2\nn3": "met", "n2\nn3 silent=9s": "1 range under-replicated", "n2 silent=9s\nn3 silent=9s": "1 range without quorum",
+	} {
+		c := parseState(t, "n1\n"+nodes+"\nrange 3 c d n1* n2 n3").Cluster
+		c.Settings.Rules = rule.NewSet(&rule.Rule{Prefix: "c", Replicas: 3})
+		if got := Rules(c).Rules[0].State; got != want {
+			t.Errorf("%q: got %q, want %q", nodes, got, want)
+		}
 	}
 }

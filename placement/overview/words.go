@@ -2,10 +2,10 @@ package overview
 
 import (
 	"fmt"
-	"slices"
 	"strconv"
 	"strings"
 
+	"github.com/dustin/go-humanize/english"
 	"github.com/pontoon-kv/pontoon/internal/text/keynames"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -25,14 +25,26 @@ func some(ranges []uint64, total int) string {
 	return strings.Join(parts, ", ")
 }
 
-// listed joins names with commas, and the last one with "and".
-func listed(names []string) string {
-	if len(names) < 2 {
-		return strings.Join(names, "")
+func listed(names []string) string { return english.WordSeries(names, "and") }
+
+// impactAfter has, by kind, the words in a problem's text that introduce what it affects. The impact is no field of
+// pontoonpb.Problem because it names keys, which a node of 0.4.0 would forward to viewers unredacted.
+var impactAfter = map[string]string{
+	KindNoLeader: ": ", KindNoMajority: ": ", KindLeaderless: ": ", KindSilent: ": ", KindNoMargin: ": ", KindLink: ": ",
+	KindFull: ", so ", KindSlow: "; ",
+}
+
+// Parts splits a problem's text into what happened, why, and what it affects. The last two may be empty.
+func Parts(p *pontoonpb.Problem) (what, cause, impact string) {
+	what = p.Text
+	if p.Kind == KindSilent || p.Kind == KindLink || p.Kind == KindExpected { // see explainLink
+		what, cause, _ = strings.Cut(what, " (")
+		cause = strings.TrimSuffix(cause, ")")
 	}
-	names = slices.Clone(names)
-	last := len(names) - 1
-	return strings.Join(names[:last], ", ") + " and " + names[last]
+	if words, ok := impactAfter[p.Kind]; ok {
+		what, impact, _ = strings.Cut(what, words)
+	}
+	return what, cause, impact
 }
 
 // What describes the keys of a range for operators.

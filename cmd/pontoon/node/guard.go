@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"slices"
 	"strings"
 	"time"
 
@@ -14,8 +13,6 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/peer/identity"
 	"github.com/pontoon-kv/pontoon/internal/problem"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
-	"github.com/pontoon-kv/pontoon/placement/overview"
-	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/storage"
 	"go.uber.org/zap"
 )
@@ -24,24 +21,12 @@ import (
 // the copy of a running member. The data is kept, and later starts fail too.
 var ErrRolledBack = identity.ErrRolledBack
 
-// The problems that the identity check finds.
-const (
-	kindOldDisk    = "old-disk"
-	kindForked     = "forked-history"
-	kindNewAddress = "new-address"
-)
-
 const (
 	replaceRemedy = "attach the member's newest disk, or replace the member: `etcdctl member remove`, `etcdctl member add`, " +
 		"and a start with an empty --data-dir"
-	salvageRemedy = "stop all nodes and run `pontoon salvage --rewind` on all data directories"
 	// refusedRemedy is for the refused node, which cannot ask the cluster which case applies.
 	refusedRemedy = "if the member runs elsewhere, delete this copy. If the cluster works without it, " + replaceRemedy +
-		". Otherwise, as after a restore of volume snapshots, " + salvageRemedy
-	forkRemedy = "stop all nodes and run `pontoon salvage` on the data directories that have the writes you need; or, to keep " +
-		"the state that is being served, replace the members that refuse it"
-	moveRemedy = "start any nodes that are down. If most nodes have moved, restart each with --moved-from set to its own old " +
-		"peer URL, and with the new URLs in --initial-cluster"
+		". Otherwise, as after a restore of volume snapshots, " + problem.SalvageRemedy
 )
 
 // openGuard starts the identity check of this process.
@@ -81,19 +66,19 @@ func (r *registrar) identityProblems() (out []problem.Problem) {
 		var p problem.Problem
 		switch conflict {
 		case identity.PeerBehind:
-			p = problem.Problem{Kind: kindOldDisk, Node: peer, Remedy: replaceRemedy,
+			p = problem.Problem{Kind: problem.KindOldDisk, Node: peer, Remedy: replaceRemedy,
 				Text: "it was started on an old copy of its data directory, and is refused"}
 			if !n.client.Served() {
-				p.Remedy = outageRemedies[kindOldDisk]
+				p.Remedy = problem.OutageRemedy(problem.KindOldDisk)
 			}
 		case identity.Forked:
-			p = problem.Problem{Kind: kindForked, Node: peer, Remedy: forkRemedy, Severe: true,
+			p = problem.Problem{Kind: problem.KindForked, Node: peer, Remedy: problem.ForkRemedy, Severe: true,
 				Text: "the cluster has continued from an old copy of its data directory, and may lack writes that " + n.id.Name + " has"}
 		case identity.SelfBehind:
-			p = problem.Problem{Kind: kindForked, Remedy: forkRemedy, Severe: true, BlocksRestart: true,
+			p = problem.Problem{Kind: problem.KindForked, Remedy: problem.ForkRemedy, Severe: true, BlocksRestart: true,
 				Text: "it runs on an old copy of its data directory, and " + n.nameOf(peer) + " refuses it; acknowledged writes may be missing"}
 		case identity.Unadmitted:
-			p = problem.Problem{Kind: kindNewAddress, Node: peer, Remedy: moveRemedy,
+			p = problem.Problem{Kind: problem.KindNewAddress, Node: peer, Remedy: problem.MoveRemedy,
 				Text: "it has a new peer address, and does not vote until the other nodes have admitted that"}
 			if peer == n.id.Node {
 				p.Node, p.Remedy = 0, p.Remedy+"; "+n.id.Name+" needs --moved-from="+r.left[0]
@@ -107,37 +92,12 @@ func (r *registrar) identityProblems() (out []problem.Problem) {
 	return out
 }
 
-// outageRemedies has what to do if ranges lack quorum because nodes have not passed the identity check. The usual advice,
-// a restart or a range recovery, would not help, or would combine disks from different moments.
-var outageRemedies = map[string]string{
-	kindOldDisk:    "start the missing nodes with their newest disks; or, as after a restore of volume snapshots, " + salvageRemedy,
-	kindForked:     forkRemedy,
-	kindNewAddress: moveRemedy,
-}
-
-// correctRemedies applies outageRemedies to a status.
-func correctRemedies(out *pontoonpb.OverviewResponse) {
-	outage := func(p *pontoonpb.Problem) bool {
-		return p.Kind == overview.KindNoMajority || p.Kind == overview.KindNoLeader
-	}
-	cause := slices.IndexFunc(out.Problems, func(p *pontoonpb.Problem) bool { return outageRemedies[p.Kind] != "" })
-	if cause < 0 || !slices.ContainsFunc(out.Problems, outage) {
-		return
-	}
-	remedy := outageRemedies[out.Problems[cause].Kind]
-	for _, p := range out.Problems {
-		if outage(p) || p.Kind == overview.KindSilent || p.Kind == kindOldDisk {
-			p.Remedy, remedy = remedy, "see above"
-		}
-	}
-}
-
 // recoveryObstacle says why a range recovery is the wrong tool, or returns "".
 func (r *registrar) recoveryObstacle() string {
 	for _, p := range r.identityProblems() {
-		if p.Kind != kindForked { // the side that is kept may need a recovery
+		if p.Kind != problem.KindForked { // the side that is kept may need a recovery
 			return fmt.Sprintf("%s: %s; %s. To give up that member instead, stop it and restart %s",
-				r.n.nameOf(cmp.Or(p.Node, r.n.id.Node)), p.Text, outageRemedies[p.Kind], r.n.id.Name)
+				r.n.nameOf(cmp.Or(p.Node, r.n.id.Node)), p.Text, problem.OutageRemedy(p.Kind), r.n.id.Name)
 		}
 	}
 	return ""

@@ -15,7 +15,6 @@ import (
 )
 
 const (
-	kindStarting     = "node-starting"
 	kindUnresponsive = "placement-leader-unresponsive"
 	kindStorage      = "storage-failing"
 	kindAudit        = "audit-stopped"
@@ -75,11 +74,10 @@ func addOwn(s placementAdmin, out *pontoonpb.OverviewResponse) {
 	overview.AddReported(out, n.id.Node, n.problems.List(), n.nameOf)
 	if !n.isReady() { // not on the board, or every ordinary start would be a problem until the next report
 		overview.Add(out, &pontoonpb.Problem{
-			Kind: kindStarting, Node: uint64(n.id.Node), Text: n.id.Name + " is starting, and serves no clients yet",
+			Kind: problem.KindStarting, Node: uint64(n.id.Node), Text: n.id.Name + " is starting, and serves no clients yet",
 			Remedy: "its log says what it is waiting for",
 		})
 	}
-	correctRemedies(out)
 }
 
 // OverviewAlone implements router.Overviews.

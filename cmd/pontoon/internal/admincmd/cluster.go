@@ -91,9 +91,8 @@ type clusterView struct {
 
 	ByRule []ruleToleranceView `json:"toleranceByRule,omitempty"`
 
-	verdict  string // the server's last line, if there is no problem
-	survives string
-	pauses   []string // descriptions of the paused schedulers, with who paused them and when
+	source *pontoonpb.OverviewResponse
+	pauses []string // descriptions of the paused schedulers, with who paused them and when
 }
 
 // leadersView describes where range leaders are placed.
@@ -155,7 +154,7 @@ func newClusterView(a *cli.Conn, o *pontoonpb.OverviewResponse) *clusterView {
 		Jobs: runningJobs(o.Jobs), Paused: []string{}, Problems: []string{},
 		Disks: o.Fills, FullSeconds: o.FullInSeconds, Speed: o.Speed, Versions: map[string]string{},
 		Missing: o.Errors, Domains: newDomainViews(o.FaultTolerance), Rebalancing: newRebalancingView(o.Rebalancing),
-		ByRule: newRuleToleranceViews(o.FaultTolerance), verdict: o.Verdict, survives: o.Survives,
+		ByRule: newRuleToleranceViews(o.FaultTolerance), source: o,
 	}
 	if o.NodePairs > 0 {
 		v.FatalPairs = &pairsView{o.FatalPairs, o.NodePairs, float64(o.FatalPairs) / float64(o.NodePairs)}
@@ -224,15 +223,16 @@ func (v *clusterView) Warnings() []string { return v.Missing }
 
 func (v *clusterView) Print(w io.Writer, wide bool) error {
 	p := page{w: w}
-	p.entry("Cluster", fmt.Sprintf("%s, at revision %d", v.ClusterID, v.Revision))
+	p.entry("Cluster", v.ClusterID+", "+v.revisionText())
 	p.entry("Sequencer", v.Sequencer)
 	p.entry("Nodes", fmt.Sprintf("%d, %d live%s", v.Nodes, *v.Live, v.versionText()))
-	p.entry("Ranges", fmt.Sprint(*v.Ranges))
+	p.entry("Ranges", v.rangesText())
 	if v.Leaders != nil {
 		p.entry("Leaders", v.Leaders.text)
 	}
-	p.tolerance(v.survives, v.ByRule, wide)
-	if f := v.FatalPairs; f != nil && 0 < f.Count && f.Count < f.Of { // otherwise the count adds nothing to the line above
+	p.tolerance(v.source.Survives, v.ByRule, wide)
+	// The pairs matter only if two failures are the first that can stop a range, and their count assumes that all nodes are up.
+	if f := v.FatalPairs; f != nil && *v.Tolerance == 1 && v.Nodes > 3 && *v.Live == v.Nodes {
 		p.entry("Copysets", fmt.Sprintf("%d of %d node pairs (%.0f%%) would stop a range if lost together",
 			f.Count, f.Of, 100*f.Share))
 	}
@@ -252,20 +252,34 @@ func (v *clusterView) Print(w io.Writer, wide bool) error {
 	for _, text := range v.Next {
 		p.entry("Next", text)
 	}
-	for _, text := range v.Advice {
-		p.entry("Advice", text)
+	for _, found := range v.source.Advice {
+		p.problem("Advice", found)
 	}
 	fmt.Fprintln(w)
 	if len(v.Problems) == 0 {
-		fmt.Fprintln(w, v.verdict)
+		fmt.Fprintln(w, v.source.Verdict)
 	}
-	for _, text := range v.Problems {
-		p.entry("PROBLEM", text)
+	for _, found := range v.source.Problems {
+		p.problem("PROBLEM", found)
 	}
-	for _, text := range v.Cautions {
-		p.entry("WARNING", text)
+	for _, found := range v.source.Warnings {
+		p.problem("WARNING", found)
 	}
 	return p.err
+}
+
+func (v *clusterView) revisionText() string {
+	if v.source.Leader == 0 { // the node's own revision may be old, and is 1 after a restart
+		return "revision unknown"
+	}
+	return fmt.Sprintf("at revision %d", v.Revision)
+}
+
+func (v *clusterView) rangesText() string {
+	if *v.Ranges == 0 {
+		return "unknown"
+	}
+	return fmt.Sprintf("%d, including the placement group", *v.Ranges) // which range list omits
 }
 
 // versionText returns the versions of the nodes. An upgrade that has stopped half-way shows here.
@@ -300,6 +314,17 @@ const entryIndent = 11
 func (p *page) entry(name, text string) {
 	if _, err := fmt.Fprintf(p.w, "%-*s%s\n", entryIndent, name, term.Printable(text)); err != nil {
 		p.err = err
+	}
+}
+
+// problem prints what happened, why, what it affects and what to do, each on its own line.
+func (p *page) problem(name string, found *pontoonpb.Problem) {
+	what, cause, impact := overview.Parts(found)
+	p.entry(name, what)
+	for _, line := range [][2]string{{"  Cause", cause}, {"  Impact", impact}, {"  Remedy", found.Remedy}} {
+		if line[1] != "" {
+			p.entry(line[0], line[1])
+		}
 	}
 }
 

@@ -137,6 +137,19 @@ func TestDiskWarning(t *testing.T) {
 	}
 }
 
+func TestStatusHeader(t *testing.T) {
+	for want, change := range map[string]func(*overview.State){
+		"Cluster    ff, revision unknown\n": func(s *overview.State) { s.Leader = 0 },
+		"Copysets   5 of 6 node pairs":      func(s *overview.State) { s.Cluster.Nodes[2].Live = true },
+	} {
+		c := newNewerCluster()
+		change(c.state)
+		if got := runLine(t, "cluster status", c.serveAs(t, c)); !strings.Contains(got, want) {
+			t.Errorf("expected %q in\n%s", want, got)
+		}
+	}
+}
+
 // TestNarrow: on a terminal of 80 columns nothing is longer, and no word is lost.
 func TestNarrow(t *testing.T) {
 	c := newNewerCluster()

@@ -29,9 +29,6 @@ func newRuleToleranceViews(t *pontoonpb.FaultTolerance) (out []ruleToleranceView
 // tolerance prints what the whole cluster tolerates, and below it what the keys of each rule do.
 func (p *page) tolerance(overall string, rules []ruleToleranceView, wide bool) {
 	p.entry("Tolerates", overall)
-	if len(rules) < 2 {
-		return
-	}
 	prefixes, named := make([]string, len(rules)), 3
 	for i, r := range rules {
 		prefixes[i] = r.Prefix
@@ -39,9 +36,13 @@ func (p *page) tolerance(overall string, rules []ruleToleranceView, wide bool) {
 	if wide {
 		named = len(rules)
 	}
-	for _, g := range rule.Groups(prefixes, named, func(i int) string {
+	groups := rule.Groups(prefixes, named, func(i int) string {
 		return fmt.Sprintf("(%s): %s", humanize.Count(rules[i].Replicas, "replica"), rules[i].text)
-	}) {
+	})
+	if len(groups) < 2 { // it would repeat the line above
+		return
+	}
+	for _, g := range groups {
 		p.entry("", g.Keys+" "+g.Text)
 	}
 }

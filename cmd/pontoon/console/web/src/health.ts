@@ -48,7 +48,7 @@ export function cpuUsed(now: ProcessUsage, earlier: ProcessUsage | undefined): n
   return Math.max(0, num(now.cpu_ms) - num(since.cpu_ms)) / Math.max(1, num(now.uptime_ms) - num(since.uptime_ms))
 }
 
-export const ruleTone = (r: RuleStatus): Tone => (r.unmet ? 'bad' : r.pending || r.led_elsewhere ? 'warn' : 'good')
+export const ruleTone = (r: RuleStatus): Tone => (r.unmet ? 'bad' : r.state === 'met' ? 'good' : 'warn')
 
 /** Says whether the cluster survives the loss of a zone, rack or other failure domain. */
 export function domainText({ label, fatal = [], tolerated = [] }: DomainTolerance): string {

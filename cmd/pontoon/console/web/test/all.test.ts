@@ -216,10 +216,6 @@ test('the loss of a zone is tolerated only if no zone is fatal', () => {
 })
 
 test('a rule is green only if it is met in full', () => {
-  assert.deepEqual([{}, { pending: 1 }, { led_elsewhere: 1 }, { unmet: 'no nodes' }].map(ruleTone), [
-    'good',
-    'warn',
-    'warn',
-    'bad',
-  ])
+  const states = ['met', '1 range pending', '1 range under-replicated'].map((state) => ({ state }))
+  assert.deepEqual([...states, { unmet: 'no nodes' }].map(ruleTone), ['good', 'warn', 'warn', 'bad'])
 })

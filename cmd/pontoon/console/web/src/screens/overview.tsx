@@ -80,7 +80,7 @@ function Health({ data, stale }: { data: Data; stale: boolean }) {
           <span class={versions.length > 1 ? 'warn' : undefined}>
             {versions.length > 1 ? 'Mixed versions' : 'Version'} {versions.join(', ') || 'unknown'}
           </span>
-          <span>Revision {count(data.revision)}</span>
+          <span>Revision {num(data.leader) > 0 ? count(data.revision) : 'unknown'}</span>
           <span>
             {num(data.leader) > 0
               ? `Placement leader ${nodeName(data.leader)}`
