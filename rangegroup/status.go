@@ -72,6 +72,8 @@ func (r *Replica) status() Status {
 type Usage struct {
 	Bytes uint64 // see DataSize
 	Keys  int64  // live keys at the newest resolved revision; exact
+	// Stored says that Keys comes from the statistics, so it is set even if no count was requested.
+	Stored bool
 }
 
 // Size returns an estimate of the disk space that a local replica takes. It leaves out what is only in memory
@@ -96,14 +98,17 @@ func (h *Host) Usage(id ids.RangeID, countKeys bool) (_ Usage, err error) {
 	}
 	span := r.shared.Load().desc.Span
 	u := Usage{Bytes: h.DataSize(id).Bytes}
-	if !countKeys || !ids.UserSpace.Covers(span) {
+	if !ids.UserSpace.Covers(span) {
 		return u, nil
 	}
 	if t := r.stats.table.Load(); t != nil {
 		if total, known := t.Total(); known {
-			u.Keys = total.Keys
+			u.Keys, u.Stored = total.Keys, true
 			return u, nil
 		}
+	}
+	if !countKeys {
+		return u, nil
 	}
 	view := h.engine.View()
 	defer view.Close()

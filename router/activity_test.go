@@ -85,7 +85,7 @@ func withNodes(t *testing.T, f func(t *testing.T, c *fakeCluster)) {
 }
 
 // unheard are the errors of a question to all nodes.
-const unheard = "[node n3 returned an error: its version does not know node n4 did not respond in time]"
+const unheard = "[node n3 runs a release that cannot report this; upgrade it node n4 did not respond in time]"
 
 // TestSlow: any node knows the slow requests of all, the newest first, and which nodes have not answered.
 func TestSlow(t *testing.T) {

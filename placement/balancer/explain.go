@@ -8,6 +8,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/rule"
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
+	"github.com/pontoon-kv/pontoon/internal/text/keynames"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
@@ -21,7 +22,11 @@ func Explain(c *Cluster, id ids.RangeID) []string {
 		return []string{fmt.Sprintf("range %d not found", id)}
 	}
 	g := p.queue.groupOf(i)
-	lines := []string{fmt.Sprintf("%v: %d of %d voters, %d live", g.r.Desc, len(g.voters), g.target, g.live)}
+	keys := "the placement group"
+	if id != ids.PlacementRange {
+		keys = keynames.Between(g.r.Desc.Span.Start, g.r.Desc.Span.End)
+	}
+	lines := []string{fmt.Sprintf("range %d (%s): %d of %d voters, %d live", id, keys, len(g.voters), g.target, g.live)}
 	for _, s := range p.survey.replicasOf(i) {
 		lines = append(lines, "on "+p.describe(s.node(), g, s.learner()))
 	}
@@ -97,7 +102,7 @@ func ExplainNode(c *Cluster, id ids.NodeID) []string {
 	}
 	a := &p.ledger.nodes[n]
 	lines := []string{
-		fmt.Sprintf("%s (%s) %s: %s", a.title(), p.ledger.locality(n), a.availability(), humanize.Count(a.replicas, "replica")),
+		fmt.Sprintf("%s %s: %s", p.ledger.located(n), a.availability(), humanize.Count(a.replicas, "replica")),
 	}
 	lines = append(lines, p.ledger.levels(n)...)
 	if a.ineligible != "" {
@@ -141,7 +146,7 @@ func (p *Planner) describe(n int32, g *group, learner bool) string {
 	if p.ledger.little[byBytes] {
 		fill = level[byCount]
 	}
-	return fmt.Sprintf("%s (%s): %s; the node %s, at %s of the mean", a.title(), p.ledger.locality(n), role, a.availability(), percent(fill))
+	return fmt.Sprintf("%s: %s; the node %s, and holds %s of its fair share", p.ledger.located(n), role, a.availability(), percent(fill))
 }
 
 // amongPeers returns a node's levels relative to its peers: the nodes that can keep voters, and that the same
@@ -170,26 +175,21 @@ func (l *ledger) amongPeers(n int32) (level [measures]float64, peers int) {
 	return level, peers * b2i(apart)
 }
 
-// levels compares a node with the mean, for each measure that is large enough to be balanced.
-func (l *ledger) levels(n int32) []string {
+// levels compares a node with its fair share, for each measure that is large enough to be balanced.
+func (l *ledger) levels(n int32) (lines []string) {
 	level, peers := l.amongPeers(n)
-	text := "including moves in progress, it has " + percent(level[byCount]) + " of the mean in replicas"
 	if peers > 0 {
-		text = fmt.Sprintf("among the nodes that the same placement rules allow (%d), and %s", peers, text)
+		lines = append(lines, fmt.Sprintf("it is compared with the nodes that the same placement rules allow (%d)", peers))
 	}
-	var little []string
-	for _, m := range []int{byBytes, byWrites} {
-		if l.little[m] {
-			little = append(little, measureNames[m])
-			continue
+	tooLittle := [measures]string{byBytes: "holds too little data", byWrites: "has too little load"}
+	for m, name := range measureNames {
+		if m != byCount && l.little[m] {
+			lines = append(lines, name+": ignored by rebalancing, because the cluster "+tooLittle[m])
+		} else {
+			lines = append(lines, name+": "+percent(level[m])+" of its fair share, including moves in progress")
 		}
-		text += fmt.Sprintf(", %s in %s", percent(level[m]), measureNames[m])
 	}
-	text += fmt.Sprintf(", and leads %.0f of the ranges", l.nodes[n].led)
-	if little == nil {
-		return []string{text}
-	}
-	return []string{text, "the cluster has too few " + strings.Join(little, " and ") + " to rebalance by"}
+	return append(lines, fmt.Sprintf("leaders: %.0f", l.nodes[n].led))
 }
 
 // availability extends stateText with how long the node has been unreachable.
@@ -209,8 +209,8 @@ func (a *account) availability() string {
 
 func percent(share float64) string { return fmt.Sprintf("%.0f%%", 100*share) }
 
-// locality lists those labels of a node that replicas are spread over.
-func (l *ledger) locality(n int32) string {
+// located returns a node's name, with those of its labels that replicas are spread over.
+func (l *ledger) located(n int32) string {
 	var parts []string
 	for _, label := range l.set.SpreadBy {
 		if v := l.nodes[n].Labels[label]; v != "" {
@@ -218,9 +218,9 @@ func (l *ledger) locality(n int32) string {
 		}
 	}
 	if parts == nil {
-		return "no labels"
+		return l.nodes[n].title()
 	}
-	return strings.Join(parts, ", ")
+	return l.nodes[n].title() + " (" + strings.Join(parts, ", ") + ")"
 }
 
 func (p *Planner) describeSpread(g *group) string {

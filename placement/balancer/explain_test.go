@@ -55,8 +55,9 @@ func TestExplain(t *testing.T) {
 		{ExplainNode(c, nodeID("d")), []string{"d (zone 3) is up: 0 replicas", "receiving 100 snapshots", "repair queued (range 10): the"}},
 		{ExplainNode(c, nodeID("c")), []string{"not eligible for new replicas: it is unreachable"}},
 		{ExplainNode(c, 99), []string{"node 63 not found"}},
-		{ExplainNode(c, nodeID("b")), []string{"it has 167% of the mean in replicas, and leads 1 of the ranges\nthe cluster has too few bytes and requests to rebalance by"}},
-		{Explain(c, 10), []string{"the node is up, at 167% of the mean"}},
+		{ExplainNode(c, nodeID("b")), []string{"replicas: 167% of its fair share", "bytes: ignored by rebalancing", "leaders: 1"}},
+		{Explain(c, 10), []string{"the node is up, and holds 167% of its fair share"}},
+		{Explain(parseCluster(t, "a b c", "a* b c"), 10), []string{"on a: leader"}},
 	} {
 		all := strings.Join(tc.got, "\n")
 		for _, w := range tc.want {

@@ -271,8 +271,8 @@ func TestExplainFullNode(t *testing.T) {
 	c.Nodes[0].Full, c.Nodes[0].Unfit = true, "is short of disk space"
 	all := strings.Join(append(ExplainNode(c, nodeID("a")), Explain(c, 10)...), "\n")
 	for _, want := range []string{
-		"a (zone 1) is full: 2 replicas", "its disk is full", "rules allow (3), and including moves in progress, it has 100%",
-		"the node is full, at 100%", "the replica stays on a, which is full, because no other node can take the range",
+		"a (zone 1) is full: 2 replicas", "its disk is full", "rules allow (3)", "replicas: 100%",
+		"the node is full, and holds 100%", "the replica stays on a, which is full, because no other node can take the range",
 	} {
 		if !strings.Contains(all, want) {
 			t.Errorf("no %q in\n%s", want, all)

@@ -43,6 +43,28 @@ func Range(s ids.Span) string {
 	return span(s.Start[1:], end[1:])
 }
 
+// Bounds returns the exact bounds of a range, which are addressed keys.
+func Bounds(start, end []byte) (from, to string) {
+	from, to = ids.KeyString(start), "max"
+	if bytes.Equal(start, ids.SystemSpan.Start) {
+		from = "lease:min"
+	}
+	switch {
+	case len(start) == 0:
+	case len(end) > 0 && start[0] == end[0]:
+		to = ids.KeyString(end)
+	case start[0] == ids.SpaceSystem:
+		to = "lease:max"
+	}
+	return from, to
+}
+
+// Between returns Bounds as "FROM to TO".
+func Between(start, end []byte) string {
+	from, to := Bounds(start, end)
+	return from + " to " + to
+}
+
 // leases returns a label for a lease range, with the IDs as etcdctl prints them.
 func leases(s ids.Span) string {
 	words := "leases"

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 
+	"github.com/pontoon-kv/pontoon/internal/text/keynames"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/proto/wire"
@@ -19,11 +20,7 @@ func say(resp *pontoonpb.RangeChangeResponse, format string, args ...any) {
 
 // spanText returns the bounds of a range. "max" is the end of its space.
 func spanText(d *pontoonpb.Descriptor) string {
-	end := "max"
-	if len(d.Start) > 0 && len(d.End) > 0 && d.Start[0] == d.End[0] {
-		end = ids.KeyString(d.End)
-	}
-	return "from " + ids.KeyString(d.Start) + " to " + end
+	return "from " + keynames.Between(d.Start, d.End)
 }
 
 func saySplit(resp *pontoonpb.RangeChangeResponse, key []byte, preview bool) {

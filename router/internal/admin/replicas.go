@@ -30,7 +30,7 @@ func (l *localReplicas) status(st rangegroup.Status, countKeys bool) *pontoonpb.
 	count := countKeys && st.Leader == l.node
 	if u, err := l.replicas.Usage(st.Descriptor.ID, count); err == nil {
 		p.SizeBytes = u.Bytes
-		if count {
+		if count || u.Stored {
 			p.Keys = u.Keys
 		}
 	}

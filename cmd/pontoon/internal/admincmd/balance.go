@@ -37,7 +37,7 @@ func newBalancePlanCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:               "plan",
 		Short:             "List rebalancing steps that are in progress, planned or blocked",
-		Example:           "  pontoon balance plan\n  pontoon balance plan --watch",
+		Example:           "  pontoon balance plan --watch\n  pontoon balance plan -o wide     # every scheduler's reasons for each range",
 		Args:              cli.NoArgs,
 		ValidArgsFunction: cli.NoFile,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -174,14 +174,18 @@ func (p *planView) Print(w io.Writer, wide bool) error {
 	head := page{w: w}
 	head.tolerance(cmp.Or(p.tolerates, humanize.Count(p.Tolerance, "node failure")), p.ByRule, wide)
 	p.Rebalancing.print(&head)
+	next, held := p.Steps, p.Refusals
+	if !wide {
+		next, held = p.oncePerRange()
+	}
 	for _, part := range []struct {
 		title string
 		steps []stepView
 		more  int
 	}{
-		{"In progress", p.UnderWay, 0}, {"Next", p.Steps, 0}, {notNow, p.Refusals, int(p.MoreRefusals)},
+		{"In progress", p.UnderWay, 0}, {"Next", next, 0}, {notNow, held, int(p.MoreRefusals)},
 	} {
-		if len(part.steps) == 0 {
+		if len(part.steps)+part.more == 0 {
 			text := "none"
 			if part.title == "Next" && p.Rebalancing != nil {
 				text = p.Rebalancing.whyNoSteps()
@@ -208,6 +212,26 @@ func (p *planView) Print(w io.Writer, wide bool) error {
 		}
 	}
 	return nil
+}
+
+// oncePerRange returns the next steps, and one refusal for each range that has none. Several schedulers may consider a
+// range, and the refusal of the most urgent one comes first. A copy in progress keeps its refusal, which says why it is stuck.
+func (p *planView) oncePerRange() (next, held []stepView) {
+	next = slices.DeleteFunc(slices.Clone(p.Steps), func(s stepView) bool { // planned, but held back for disk space
+		return s.To != "" && slices.ContainsFunc(p.Refusals, func(r stepView) bool {
+			return r.Range == s.Range && r.Scheduler == s.Scheduler && r.To == s.To
+		})
+	})
+	listed := map[uint64]bool{}
+	for _, s := range next {
+		listed[s.Range] = true
+	}
+	for _, r := range p.Refusals {
+		if r.Range == 0 || !listed[r.Range] {
+			held, listed[r.Range] = append(held, r), true
+		}
+	}
+	return next, held
 }
 
 func printRefusals(w io.Writer, wide bool, refusals []stepView) error {

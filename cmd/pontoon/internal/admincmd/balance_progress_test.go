@@ -1,6 +1,7 @@
 package admincmd
 
 import (
+	"slices"
 	"strings"
 	"testing"
 
@@ -27,5 +28,16 @@ func TestPinsAreNotInFlight(t *testing.T) {
 	var out strings.Builder
 	if err := newClusterView(&cli.Conn{}, o).Print(&out, false); err != nil || !strings.Contains(out.String(), "0 steps, 1 job\n") {
 		t.Errorf("got %q, %v, want one job in flight", out.String(), err)
+	}
+}
+
+func TestPlanListsRangesOnce(t *testing.T) {
+	p := planView{
+		UnderWay: []stepView{{Range: 3}},
+		Steps:    []stepView{{Range: 4, To: "n1"}, {Range: 5, To: "n1"}},
+		Refusals: []stepView{{Range: 5, To: "n1"}, {Range: 6}, {To: "n1"}, {To: "n2"}, {Range: 3}, {Range: 4, To: "n2"}, {Range: 6}},
+	}
+	if next, held := p.oncePerRange(); !slices.Equal(next, p.Steps[:1]) || !slices.Equal(held, p.Refusals[:5]) {
+		t.Errorf("next %v, held %v", next, held)
 	}
 }

@@ -371,7 +371,7 @@ func (f *fakeCluster) Plan(_ context.Context, q *pontoonpb.PlanQuery) (*pontoonp
 		{Kind: "merge", RangeId: 3, Other: 4, Scheduler: "merge", Reason: "both are small"},
 		{Kind: "promote", RangeId: 4, Node: 13, Remove: 11, Scheduler: "finish", Reason: "the copy is complete"},
 	}
-	p.Refusals = append(p.Refusals, &pontoonpb.PlanStep{RangeId: 4, Node: 12, Scheduler: "replicas", Reason: "its disk is full"})
+	p.Refusals = append(p.Refusals, &pontoonpb.PlanStep{RangeId: 2, Node: 12, Scheduler: "replicas", Reason: "its disk is full"})
 	p.MoreRefusals = 2
 	f.work()
 	return p, nil

@@ -77,9 +77,10 @@ func decommissions(a *cli.Conn, p *pontoonpb.PlanReply) (jobs []jobView) {
 	return jobs
 }
 
-// awaitJob waits until a job has ended, for whatever reason.
+// awaitJob waits until a job has ended. The cluster does not record how, so stage then gets nil and checks the outcome.
 func awaitJob(
-	ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, a *cli.Conn, id uint64, stage func(*pontoonpb.JobRecord) cli.Stage,
+	ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, a *cli.Conn, id uint64,
+	stage func(*pontoonpb.JobRecord) (cli.Stage, error),
 ) error {
 	err := o.Await(ctx, cmd, func(ctx context.Context) (cli.Stage, error) {
 		p, err := a.QueryPlan(ctx, &pontoonpb.PlanQuery{})
@@ -87,9 +88,9 @@ func awaitJob(
 			return cli.Stage{}, err
 		}
 		if i := slices.IndexFunc(p.Jobs, func(j *pontoonpb.JobRecord) bool { return j.Id == id }); i >= 0 {
-			return stage(p.Jobs[i]), nil
+			return stage(p.Jobs[i])
 		}
-		return cli.Stage{Share: 1, Text: "the job has ended", Done: true}, nil
+		return stage(nil)
 	})
 	if err != nil {
 		return fmt.Errorf("job %d: %w", id, err)

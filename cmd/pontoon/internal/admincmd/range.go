@@ -11,6 +11,7 @@ import (
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
+	"github.com/pontoon-kv/pontoon/internal/text/keynames"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/spf13/cobra"
@@ -63,7 +64,7 @@ func newRangeListCommand() *cobra.Command {
 	o.Register(cmd)
 	cmd.Flags().StringVar(&from, "from", "", "list only ranges that contain keys at or after this key")
 	cmd.Flags().StringVar(&to, "to", "", "list only ranges that contain keys before this key")
-	cmd.Flags().BoolVar(&req.CountKeys, "count", false, "count live keys")
+	cmd.Flags().BoolVar(&req.CountKeys, "count", false, "scan ranges whose number of keys is not stored yet")
 	user := cmd.Flags().Lookup("user")
 	user.Value, user.NoOptDefVal = &userOrSpace{&o.Login, &req.UserOnly}, "true"
 	user.Usage = "user to authenticate as: NAME or NAME:PASSWORD; with no value, omit the lease ranges"
@@ -129,7 +130,7 @@ func newRangeShowCommand() *cobra.Command {
 		},
 	}
 	o.Register(cmd)
-	cmd.Flags().BoolVar(&count, "count", false, "count live keys")
+	cmd.Flags().BoolVar(&count, "count", false, "scan ranges whose number of keys is not stored yet")
 	cmd.Flags().BoolVar(&lease, "lease", false, "RANGE is a lease ID in hexadecimal: show the range that has its record")
 	return cmd
 }
@@ -236,6 +237,8 @@ type rangeView struct {
 	WriteBytes       int64         `json:"writeBytes"`
 	ReadBytes        int64         `json:"readBytes"`
 	Replicas         []replicaView `json:"replicas"`
+
+	from, to string // for tables
 }
 
 type replicaView struct {
@@ -263,6 +266,7 @@ func newRangeView(a *cli.Conn, r *pontoonpb.RangeInfo) rangeView {
 		AppliedRevision: r.GetAppliedRevision(), ResolvedRevision: r.GetResolvedRevision(), GCFloor: r.GetGcFloor(),
 		Writes: load.GetWrites(), Reads: load.GetReads(), WriteBytes: load.GetWriteBytes(), ReadBytes: load.GetReadBytes(),
 	}
+	out.from, out.to = keynames.Bounds(d.GetStart(), d.GetEnd())
 	if start := d.GetStart(); len(start) > 0 {
 		out.FromKey = start[1:]
 		if start[0] == ids.SpaceSystem {
@@ -342,7 +346,7 @@ func (l *rangeTable) Print(w io.Writer, wide bool) error {
 		"GENERATION", "TERM", "HISTORY FROM", "WRITTEN", "READ")
 	t.Spare = []string{"RESOLVED", "APPLIED", "READS", "WRITES"}
 	for _, r := range l.Ranges {
-		t.Row(r.ID, r.From, r.To, r.Leader, r.nodes(), humanize.Bytes(r.SizeBytes), r.keysText(), r.AppliedRevision,
+		t.Row(r.ID, r.from, r.to, r.Leader, r.nodes(), humanize.Bytes(r.SizeBytes), r.keysText(), r.AppliedRevision,
 			r.ResolvedRevision, r.Writes, r.Reads, r.Generation, r.Term, r.GCFloor,
 			humanize.Bytes(uint64(r.WriteBytes)), humanize.Bytes(uint64(r.ReadBytes)))
 	}
@@ -358,16 +362,20 @@ type rangeDetail struct {
 func (r *rangeDetail) Warnings() []string { return r.Errors }
 
 func (r *rangeDetail) Print(w io.Writer, wide bool) error {
-	span := fmt.Sprintf("from %s to %s", r.From, r.To)
+	span := fmt.Sprintf("from %s to %s", r.from, r.to)
 	if r.ID == uint64(ids.PlacementRange) {
 		span = "no keys: the placement group tracks nodes and ranges, and assigns revisions"
+	}
+	size := humanize.Bytes(r.SizeBytes)
+	if r.Keys != nil {
+		size += ", " + humanize.Count(int(*r.Keys), "key")
 	}
 	err := term.Facts(w,
 		"Range", strconv.FormatUint(r.ID, 10),
 		"Span", span,
 		"Generation", strconv.FormatUint(r.Generation, 10),
 		"Leader", fmt.Sprintf("%s, term %d", r.Leader, r.Term),
-		"Size", fmt.Sprintf("%s, keys %s", humanize.Bytes(r.SizeBytes), r.keysText()),
+		"Size", size,
 		"Revisions", fmt.Sprintf("applied %d, resolved %d, history from %d", r.AppliedRevision, r.ResolvedRevision, r.GCFloor),
 		"Load", fmt.Sprintf("%d writes (%s), %d reads (%s) since the replicas were opened",
 			r.Writes, humanize.Bytes(uint64(r.WriteBytes)), r.Reads, humanize.Bytes(uint64(r.ReadBytes))))

@@ -11,6 +11,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/text/keynames"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/spf13/cobra"
@@ -96,7 +97,7 @@ func splitRange(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, a
 		if ids.SystemSpan.Contains(d.Start) {
 			what = "leases"
 		}
-		fmt.Fprintf(out, "Range %d holds the %s from %s to %s.\n", d.Id, what, ids.KeyString(d.Start), cli.EndText(d))
+		fmt.Fprintf(out, "Range %d holds the %s from %s.\n", d.Id, what, keynames.Between(d.Start, d.End))
 	}
 	return err
 }
@@ -158,21 +159,24 @@ func mergeRange(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, a
 		printLines(out, resp.Lines...)
 		return nil
 	}
-	err = awaitJob(ctx, o, cmd, a, resp.Job, func(*pontoonpb.JobRecord) cli.Stage {
-		return cli.Stage{Text: fmt.Sprintf("moving range %d to the nodes of range %d", right.Id, left.Id)}
+	var whole *pontoonpb.Descriptor
+	err = awaitJob(ctx, o, cmd, a, resp.Job, func(j *pontoonpb.JobRecord) (cli.Stage, error) {
+		if j != nil {
+			return cli.Stage{Text: fmt.Sprintf("moving range %d to the nodes of range %d", right.Id, left.Id)}, nil
+		}
+		now, err := a.RangeShow(ctx, &pontoonpb.RangeShowRequest{RangeId: id})
+		if err != nil {
+			return cli.Stage{}, err
+		}
+		if whole = now.GetRange().GetRange(); bytes.Compare(whole.GetEnd(), right.Start) <= 0 {
+			return cli.Stage{}, fmt.Errorf("it ended without merging the ranges; see pontoon range explain %d", right.Id)
+		}
+		return cli.Stage{Share: 1, Text: "merged", Done: true}, nil
 	})
 	if err != nil {
 		return err
 	}
-	now, err := a.RangeShow(ctx, &pontoonpb.RangeShowRequest{RangeId: id})
-	if err != nil {
-		return err
-	}
-	whole := now.GetRange().GetRange()
-	if bytes.Compare(whole.GetEnd(), right.Start) <= 0 {
-		return fmt.Errorf("job %d ended without merging the ranges; see pontoon range explain %d", resp.Job, right.Id)
-	}
-	fmt.Fprintf(out, "Range %d now spans %s to %s.\n", whole.Id, ids.KeyString(whole.Start), cli.EndText(whole))
+	fmt.Fprintf(out, "Range %d now spans %s.\n", whole.Id, keynames.Between(whole.Start, whole.End))
 	return nil
 }
 

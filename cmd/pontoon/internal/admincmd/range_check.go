@@ -24,7 +24,8 @@ func newRangeCheckCommand() *cobra.Command {
 arguments, check all ranges. Nodes also run this check slowly in the background. A replica that is inconsistent
 with the majority stops serving and is replaced; until then, etcdctl alarm list shows its node.
 
-The exit code is 1 if replicas are inconsistent, and 3 if none are but some could not be checked.`,
+The exit code is 1 if replicas are inconsistent, and 3 if none are but some could not be checked. The
+verdict of such a range is unknown.`,
 		Example: `  pontoon range check
   pontoon range check 3 /registry/pods/default/web`,
 		ValidArgsFunction: o.RangeIDs(),
@@ -114,6 +115,8 @@ func checkRange(ctx context.Context, a *cli.Conn, args []string) (*checkTable, e
 			c := checkedReplica{Replica: h.Replica, Node: a.NodeName(h.Node), Odd: h.Odd, Error: h.Error}
 			if h.Error == "" {
 				c.Hash = fmt.Sprintf("%016x", h.Hash)
+			} else if r.Verdict == "same" { // the server compares only the replicas that have a hash
+				r.Verdict = "unknown"
 			}
 			r.Replicas = append(r.Replicas, c)
 		}

@@ -181,11 +181,14 @@ func scatterPrefix(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command
 		return nil
 	}
 	most := uint32(0)
-	err = awaitJob(ctx, o, cmd, a, resp.Job, func(j *pontoonpb.JobRecord) cli.Stage {
-		if most = max(most, j.Pending); most == 0 {
-			return cli.Stage{Text: "choosing nodes"}
+	err = awaitJob(ctx, o, cmd, a, resp.Job, func(j *pontoonpb.JobRecord) (cli.Stage, error) {
+		if j == nil {
+			return cli.Stage{Share: 1, Text: "no moves are left", Done: true}, nil
 		}
-		return leftOver(j.Pending, most, "range", "to move")
+		if most = max(most, j.Pending); most == 0 {
+			return cli.Stage{Text: "choosing nodes"}, nil
+		}
+		return leftOver(j.Pending, most, "range", "to move"), nil
 	})
 	if err != nil {
 		return err
@@ -204,7 +207,11 @@ func scatterPrefix(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command
 	if len(counts) == 0 {
 		return errors.New("failed to find the ranges of the prefix; see pontoon range list")
 	}
-	fmt.Fprintf(cmd.OutOrStdout(), "The prefix %q has %s on %s, with %d to %d replicas on each.\n", prefix,
-		humanize.Count(len(list.Ranges), "range"), humanize.Count(len(counts), "node"), counts[0], counts[len(counts)-1])
+	each := humanize.Count(slices.Max(counts), "replica")
+	if counts[0] < slices.Max(counts) {
+		each = fmt.Sprintf("%d to %s", counts[0], each)
+	}
+	fmt.Fprintf(cmd.OutOrStdout(), "The prefix %q has %s on %s, with %s on each node.\n", prefix,
+		humanize.Count(len(list.Ranges), "range"), humanize.Count(len(counts), "node"), each)
 	return nil
 }

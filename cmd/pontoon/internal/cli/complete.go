@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/internal/text/keynames"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/spf13/cobra"
 )
@@ -66,7 +66,7 @@ func (o *ConnOptions) RangeIDs() completer {
 		}
 		for _, r := range resp.Ranges {
 			d := r.GetRange()
-			words = append(words, fmt.Sprintf("%d\tfrom %s to %s", d.GetId(), ids.KeyString(d.GetStart()), EndText(d)))
+			words = append(words, fmt.Sprintf("%d\tfrom %s", d.GetId(), keynames.Between(d.GetStart(), d.GetEnd())))
 		}
 		return words
 	})

@@ -156,9 +156,9 @@ func (o *ConnOptions) WithConn(ctx context.Context, run func(ctx context.Context
 	}
 	defer func() { _ = cli.Close() }()
 	conn := PatientConn{cli.ActiveConnection(), o.Timeout}
+	admin := startingAdmin{pontoonpb.NewAdminClient(conn), cli.ActiveConnection(), cfg.Endpoints, cfg.TLS}
 	a := &Conn{
-		GRPC: conn, Members: pb.NewClusterClient(conn),
-		AdminClient: startingAdmin{pontoonpb.NewAdminClient(conn), cli.ActiveConnection(), cfg.Endpoints, cfg.TLS},
+		GRPC: conn, Members: pb.NewClusterClient(conn), AdminClient: admin,
 		Maintenance: pb.NewMaintenanceClient(conn), KV: pb.NewKVClient(conn),
 		Names: map[uint64]string{}, Gone: map[uint64]bool{},
 	}
@@ -171,6 +171,9 @@ func (o *ConnOptions) WithConn(ctx context.Context, run func(ctx context.Context
 		return &ExitError{ExitInterrupted, errors.New("interrupted")}
 	}
 	if err != nil && isStatus(err) {
+		if starting := admin.whyUnanswered(ctx); starting != nil {
+			return starting
+		}
 		return o.explained(ctx, a, err)
 	}
 	return err

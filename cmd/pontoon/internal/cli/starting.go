@@ -3,12 +3,15 @@ package cli
 import (
 	"context"
 	"crypto/tls"
+	"fmt"
 	"io"
 	"net/http"
 	"strings"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/problem"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/connectivity"
@@ -26,8 +29,10 @@ type startingAdmin struct {
 
 const (
 	// startingAfter is how long gRPC may take to find a node that is ready.
-	startingAfter    = time.Second
-	overviewBytesMax = 64 << 20
+	startingAfter = time.Second
+	// startingProbeTimeout leaves a node the two seconds for which it waits for a placement leader.
+	startingProbeTimeout = 3 * time.Second
+	overviewBytesMax     = 64 << 20
 )
 
 // Overview implements pontoonpb.AdminClient.
@@ -55,6 +60,24 @@ func (a startingAdmin) Overview(
 		}
 	}
 	return resp, err
+}
+
+// whyUnanswered returns an error with the remedy if a command got no connection because a node is starting, or else nil.
+func (a startingAdmin) whyUnanswered(ctx context.Context) error {
+	if a.conn.GetState() == connectivity.Ready {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, startingProbeTimeout)
+	defer cancel()
+	for _, endpoint := range a.endpoints {
+		for _, p := range a.overviewJSON(ctx, endpoint).GetProblems() {
+			if p.Kind == problem.KindStarting {
+				return fmt.Errorf("%s: %s; pontoon cluster status shows what it waits for. If quorum is permanently lost, "+
+					"run pontoon range recover on that node with --endpoints unix://DATA-DIR/%s", endpoint, p.Text, node.OwnerSocketName)
+			}
+		}
+	}
+	return nil
 }
 
 // overviewJSON returns nil after any failure, because the error of the gRPC call is the one to show.
