@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/dustin/go-humanize/english"
 	"github.com/pontoon-kv/pontoon/internal/rule"
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
 	"github.com/pontoon-kv/pontoon/internal/text/keynames"
@@ -232,7 +233,7 @@ func (p *Planner) describeSpread(g *group) string {
 	case cost > 0:
 		return "its voters are spread as widely as the nodes allow"
 	}
-	return "no two of its voters share a " + strings.Join(p.set.SpreadBy, " or ")
+	return "no two of its voters share a " + english.WordSeries(p.set.SpreadBy, "or")
 }
 
 // sentence returns a step as text, with the nodes' names.

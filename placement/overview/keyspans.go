@@ -36,10 +36,10 @@ func (k *keySpans) add(d *ids.Descriptor) {
 	}
 }
 
-// String completes "nothing can be written to".
-func (k *keySpans) String() string {
+// impact says what the loss of these ranges means for clients.
+func (k *keySpans) impact() string {
 	if k.placement { // every write needs a revision from it
-		return "any key or lease"
+		return "no key or lease can be written"
 	}
 	var parts []string
 	if k.leases {
@@ -51,7 +51,8 @@ func (k *keySpans) String() string {
 	if k.more > 0 {
 		parts = append(parts, "the keys of "+humanize.GroupedCount(k.more, "more range"))
 	}
-	return english.WordSeries(parts, "or")
+	// These words tell the redaction for viewers and debug bundles that keys follow.
+	return "nothing can be written to " + english.WordSeries(parts, "or")
 }
 
 func spanText(s ids.Span) string {

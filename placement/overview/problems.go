@@ -317,8 +317,8 @@ func (p *problems) ranges() {
 		if g.total > 1 {
 			text = fmt.Sprintf(many, humanize.Number(g.total)) + " (" + some(g.ranges, g.total) + ")"
 		}
-		if t >= leaderless { // these words tell the redaction for viewers and debug bundles that keys follow
-			text += ": nothing can be written to " + g.keys.String()
+		if t >= leaderless {
+			text += ": " + g.keys.impact()
 		}
 		p.add(kind, &pontoonpb.Problem{
 			Text: text, Remedy: remedy, Ranges: g.ranges, RangesTotal: uint32(g.total),

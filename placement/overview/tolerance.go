@@ -47,6 +47,9 @@ func overallTolerance(c *balancer.Cluster) *pontoonpb.FaultTolerance {
 		}
 	}
 	out.Text = toleranceText(out)
+	if m.Lost > 0 {
+		out.Text = "no node failures; quorum is already lost"
+	}
 	return out
 }
 

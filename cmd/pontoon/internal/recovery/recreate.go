@@ -28,7 +28,7 @@ func (r *run) checkGaps(gaps []ids.Span) error {
 	var names []string
 	for _, gap := range gaps {
 		if !slices.ContainsFunc(r.abandoned, func(s ids.Span) bool { return s.Covers(gap) }) {
-			names = append(names, keynames.Range(gap))
+			names = append(names, keynames.Between(gap.Start, gap.End))
 		}
 	}
 	if len(names) == 0 {
@@ -39,7 +39,7 @@ func (r *run) checkGaps(gaps []ids.Span) error {
 		names = append(names[:shown], fmt.Sprintf("%d more spans", len(names)-shown))
 	}
 	return refuse("no replica is reachable for %s: start a node that has one, or pass --recreate-empty to give up "+
-		"these keys permanently (add --dry-run first: it lists them, and warns if the unreachable nodes may still be serving)", strings.Join(names, "; "))
+		"these keys permanently (add --dry-run first: it lists them, and warns if the unreachable nodes may still be serving)", strings.Join(names, ", "))
 }
 
 // describeGap is the line of the report for keys without a replica. id is 0 until the range exists.
