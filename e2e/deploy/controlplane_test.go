@@ -53,7 +53,8 @@ func startControlPlane(t *testing.T, image string) *controlPlane {
 	c.start("kube-apiserver", "--etcd-servers=http://127.0.0.1:2379", "--cert-dir=certs", "--bind-address=127.0.0.1",
 		"--advertise-address=127.0.0.1", "--endpoint-reconciler-type=none", "--token-auth-file=tokens",
 		"--service-account-key-file=key", "--service-account-signing-key-file=key", "--service-account-issuer=test",
-		"--service-cluster-ip-range=10.0.0.0/24", "--authorization-mode=RBAC", "--disable-admission-plugins=TaintNodesByCondition")
+		"--service-cluster-ip-range=10.0.0.0/24", "--authorization-mode=RBAC", "--enable-priority-and-fairness=false",
+		"--disable-admission-plugins=TaintNodesByCondition")
 	c.await("readyz check passed", "get", "--raw", "/readyz?verbose")
 	c.start("kube-controller-manager", "--kubeconfig=kubeconfig",
 		"--controllers=statefulset,job,disruption,garbagecollector,persistentvolume-binder,pvc-protection,namespace,serviceaccount",
@@ -79,7 +80,7 @@ func (c *controlPlane) start(name string, args ...string) {
 // run runs a client of the control plane.
 func (c *controlPlane) run(name string, args ...string) (string, error) {
 	cmd := exec.CommandContext(c.t.Context(), name, args...)
-	cmd.Env = []string{"PATH=" + os.Getenv("PATH"), "HOME=" + c.dir, "KUBECONFIG=" + filepath.Join(c.dir, "kubeconfig")}
+	cmd.Env = []string{"GOGC=400", "PATH=" + os.Getenv("PATH"), "HOME=" + c.dir, "KUBECONFIG=" + filepath.Join(c.dir, "kubeconfig")}
 	out, err := cmd.CombinedOutput()
 	return string(out), err
 }

@@ -11,6 +11,8 @@
 //
 //	scenarios_test.go  what operators do, and what fails meanwhile
 //	cluster_test.go    the steps of the scenarios
-//	workload_test.go   the clients and the quorum check that judge them
+//	workload_test.go   the clients that judge them, with quorum_test.go
 //	kubelet_test.go    replaces the kubelets and the volume provisioner, with pod_test.go and dns_test.go
+//
+// TestSeededLifecycle, in lifecycle_test.go, runs on the same setup, and draws its steps from lifecycle_steps_test.go.
 package deploy
