@@ -42,14 +42,14 @@ func (s *Service) pending(q *pontoonpb.PlanQuery) *pontoonpb.PlanReply {
 		out.Repairs = s.reports.repairsFor(*c, node, q.GetJoined())
 	}
 	if ranges > 0 || !q.GetStarting() {
-		s.awaited(s.cfg.Clock.Now() + awaitedFor)
+		s.reports.hurryUntil(s.cfg.Clock.Now() + awaitedFor)
 	}
 	s.describeNodes(c, out)
 	return out
 }
 
-func (s *Service) awaited(until time.Duration) {
-	s.reports.mu.Lock()
-	defer s.reports.mu.Unlock()
-	s.reports.awaited = until
+func (s *reports) hurryUntil(until time.Duration) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.awaited = until
 }
