@@ -45,7 +45,7 @@ func LimitsText(l *quota.Limits) string {
 	add(l.Reads, fmt.Sprintf("%d reads per second", l.Reads))
 	add(l.Watchers, fmt.Sprintf("%d watchers", l.Watchers))
 	add(l.Connections, fmt.Sprintf("%d connections", l.Connections))
-	add(l.Leases, fmt.Sprintf("%d leases", l.Leases))
+	add(l.Leases, humanize.Count(int(l.Leases), "lease"))
 	return strings.Join(parts, ", ")
 }
 
