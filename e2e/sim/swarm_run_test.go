@@ -165,6 +165,9 @@ func (r *swarmRun) startWorkloads() {
 	for range 4 {
 		r.every(2*r.think, r.request)
 	}
+	if r.on["auth"] {
+		r.moveNamespaces()
+	}
 }
 
 // checkConverges checks that the faults have left nothing behind.

@@ -21,7 +21,7 @@ import (
 )
 
 // start runs a node until the test ends.
-func start(t *testing.T, c Config) *Node {
+func start(t testing.TB, c Config) *Node {
 	t.Helper()
 	n, err := New(c)
 	if err != nil {

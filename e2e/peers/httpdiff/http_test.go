@@ -26,7 +26,7 @@ const site = "https://tool.example"
 func start(t *testing.T) (etcd, pontoon string) {
 	t.Helper()
 	theirs := embedded.Start(t, 128, func(c *embed.Config) { c.CORS = map[string]struct{}{site: {}} })
-	ours := single.Start(t, func(c *node.Config) { c.Origins = []string{site} })
+	ours := single.Start(t, func(c *node.Config) { c.Origins, c.BcryptCost = []string{site}, 4 })
 	awaitHealth(t, ours.ClientAddr())
 	return theirs.Clients[0].Addr().String(), ours.ClientAddr()
 }
@@ -150,18 +150,23 @@ var requests = []request{
 // TestHTTP sends the same requests to both servers.
 func TestHTTP(t *testing.T) {
 	etcd, pontoon := start(t)
-	client := &http.Client{
-		Transport:     &http.Transport{DisableCompression: true},
-		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
-		Timeout:       time.Minute,
-	}
-	defer client.CloseIdleConnections()
+	client := newClient(t)
 	for _, r := range requests {
 		want, got := r.send(t, client, etcd), r.send(t, client, pontoon)
 		if same := want == got; same == r.differs {
 			t.Errorf("%s %s %q %.200s (differs: %v)\netcd:    %s\nPontoon: %s", r.method, r.path, r.headers, r.body, r.differs, want, got)
 		}
 	}
+}
+
+func newClient(t *testing.T) *http.Client {
+	client := &http.Client{
+		Transport:     &http.Transport{DisableCompression: true},
+		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
+		Timeout:       time.Minute,
+	}
+	t.Cleanup(client.CloseIdleConnections)
+	return client
 }
 
 func (r *request) send(t *testing.T, client *http.Client, addr string) string {

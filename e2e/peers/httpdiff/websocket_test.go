@@ -37,10 +37,15 @@ func TestWebSocket(t *testing.T) {
 			t.Fatal(got)
 		}
 	}
+	compareDialogues(t, [2]string{etcd, pontoon}, [2]string{"token", "token"})
+}
+
+// compareDialogues takes the addresses and tokens of etcd and of Pontoon.
+func compareDialogues(t *testing.T, addrs, tokens [2]string) {
 	for i, d := range dialogues {
 		var logs [2]string
-		for k, addr := range []string{etcd, pontoon} {
-			h := http.Header{"Sec-WebSocket-Protocol": {"Bearer, token"}, "Origin": {site}}
+		for k, addr := range addrs {
+			h := http.Header{"Sec-WebSocket-Protocol": {"Bearer, " + tokens[k]}, "Origin": {site}}
 			c, resp, err := websocket.DefaultDialer.DialContext(t.Context(), "ws://"+addr+d.path, h)
 			if err != nil {
 				t.Fatalf("%s at %s: %v", d.path, addr, err)

@@ -73,7 +73,8 @@ type run struct {
 	nodes   []embedded.Services // of the cluster
 	splits  [][]byte
 	leases  leases
-	users   *users // nil: there are none, and requests are made within the process
+	users   *users  // nil: there are none, and requests are made within the process
+	tenant  *tenant // nil: the cluster's client has no namespace
 
 	recent    []*call
 	compacted int64
@@ -159,7 +160,7 @@ func (r *run) request() proto.Message {
 			req.Revision--
 		}
 		return req
-	case g.One(200):
+	case g.One(200) && r.tenant == nil:
 		req := &pb.HashKVRequest{Revision: max(0, g.Near())} // etcd sums up nothing before revision 0
 		if r.noted[req.Revision] {
 			req.Revision = 0 // etcd answers with what it noted when it compacted, as of the compaction before
@@ -215,6 +216,9 @@ func (r *run) step(n int, req proto.Message) {
 	ask := r.inProcess
 	if r.users != nil {
 		c.by, ask = r.users.by, r.users.ask
+	}
+	if r.tenant != nil {
+		ask = r.tenant.ask
 	}
 	c.began = time.Now()
 	c.etcd.resp, c.etcd.err = ask(ctx, c, 0)

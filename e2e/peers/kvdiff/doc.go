@@ -9,7 +9,7 @@
 // TestLockAndElection uses etcd's Lock and Election services on both. TestJSON talks to both as clients without gRPC do.
 //
 // TestAuthAsEtcd and TestWatchesWithAuth do the same with users, roles and permissions that change, over gRPC
-// and JSON. TestAuthFlows has etcd's own scenarios for them.
+// and JSON. TestAuthFlows has etcd's own scenarios for them. TestNamespaceAsEtcd compares a namespace with a whole etcd.
 //
 // It is a test only; see diff_test.go, lease_test.go, watch_test.go, lock_test.go, auth_test.go and
 // authflows_test.go. Neither side syncs: etcd is told not to, and the nodes' disks are in memory.
@@ -18,5 +18,6 @@
 //	go test ./kvdiff -kvdiff.seeds 10 -kvdiff.ops 100000 -timeout 1h # long
 //	go test ./kvdiff -run TestWatches -kvdiff.watch.seeds 12 -kvdiff.watch.ops 6000 -timeout 1h
 //	go test ./kvdiff -run TestAuthAsEtcd -kvdiff.auth.seeds 12 -kvdiff.auth.ops 45000 -timeout 3h
+//	go test ./kvdiff -run TestNamespace -kvdiff.namespace.seeds 12 -kvdiff.namespace.ops 6000 -timeout 1h
 //	go test ./kvdiff -kvdiff.seed 42                                # again what failed
 package kvdiff

@@ -52,6 +52,10 @@ type party struct {
 	vote   epb.ElectionClient
 }
 
+func newParty(conn *grpc.ClientConn) *party {
+	return &party{pb.NewKVClient(conn), pb.NewLeaseClient(conn), lpb.NewLockClient(conn), epb.NewElectionClient(conn)}
+}
+
 func newParties(t *testing.T, nodes int, users bool) *parties {
 	p := &parties{t: t, users: users}
 	addrs := []string{embedded.Start(t, 128).Clients[0].Addr().String()}
@@ -79,7 +83,7 @@ func newParties(t *testing.T, nodes int, users bool) *parties {
 			t.Fatal(err)
 		}
 		t.Cleanup(func() { _ = conn.Close() })
-		p.all = append(p.all, &party{pb.NewKVClient(conn), pb.NewLeaseClient(conn), lpb.NewLockClient(conn), epb.NewElectionClient(conn)})
+		p.all = append(p.all, newParty(conn))
 	}
 	return p
 }

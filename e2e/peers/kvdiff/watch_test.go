@@ -180,9 +180,12 @@ func (w *watchRun) settle() { time.Sleep(etcdSyncs - time.Since(w.young)) }
 
 func (w *watchRun) open() {
 	p := &watchPair{node: w.gen.IntN(len(w.nodes)), watchers: map[int64]*watched{}, named: map[int]bool{}}
-	if w.users == nil {
+	switch {
+	case w.tenant != nil:
+		p.etcd, p.ours = openWatch(w.t, &watchOver{client: w.tenant.etcd}), openWatch(w.t, &watchOver{client: w.tenant.nodes[p.node]})
+	case w.users == nil:
 		p.etcd, p.ours = openWatch(w.t, w.etcd), openWatch(w.t, w.nodes[p.node])
-	} else {
+	default:
 		w.openByUser(p)
 	}
 	w.streams = append(w.streams, p)
