@@ -54,6 +54,11 @@ func (r *swarmRun) replaceDisk(n *Node) {
 	})
 	r.checkServed(r.c.without(n.id))
 	if i := r.c.Join(); i != 0 {
+		if r.rng.IntN(3) == 0 {
+			r.c.AwaitReady(servedWithin) // it serves, but may still be empty
+			r.c.Kill(i)
+			r.c.Restart(i)
+		}
 		r.awaitSafeReadiness(r.c.Node(i), nil)
 	}
 	<-removed

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"bytes"
 	"context"
 	"slices"
 
@@ -13,8 +14,9 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// replicatedName is the key of a node-local value that says that a new member has been ready once. Its later starts
-// serve clients immediately, because a cluster that has lost nodes needs it.
+// replicatedName is the key of a node-local value that is 1 once a new node has been ready. Its later starts are
+// ordinary, because a cluster that has lost nodes needs it. A node that has added itself stores 0 until then, which
+// tells it from one that joined under 0.4.0.
 const replicatedName = "replicated"
 
 // admitClients lets a registered node serve clients, and waits at its readiness gate. A new member serves only
@@ -34,26 +36,32 @@ func (r *registrar) admitClients(ctx context.Context) {
 		Self: n.id.Node, Start: start, Placement: n.client, Problems: &n.problems, Logger: n.log,
 		Node: gatedNode{self: n.id.Node, hosts: replicaHosts(n), agent: n.agent, client: n.frontend.client},
 	})
-	if !ready || start != readiness.NewMember {
+	if !ready || start == readiness.Ordinary {
 		return
 	}
 	if err := n.data.SetNodeValue(replicatedName, []byte{1}); err != nil {
 		n.fail(err)
 		return
 	}
-	close(n.ready)
+	if start == readiness.NewMember {
+		close(n.ready)
+	}
 }
 
 func (r *registrar) kindOfStart() (readiness.Start, error) {
 	n := r.n
-	_, served, err := n.data.GetNodeValue(replicatedName)
+	value, stored, err := n.data.GetNodeValue(replicatedName)
 	switch {
-	case n.id.AddedAsVoter && !served:
-		return readiness.NewMember, err
+	case err != nil:
+		return 0, err
+	case n.id.AddedAsVoter && !stored:
+		return readiness.NewMember, nil
 	case n.id.Joined && !r.restarted:
-		return readiness.Joined, err
+		return readiness.Joined, n.data.SetNodeValue(replicatedName, []byte{0})
+	case bytes.Equal(value, []byte{0}):
+		return readiness.Joined, nil
 	}
-	return readiness.Ordinary, err
+	return readiness.Ordinary, nil
 }
 
 // gatedNode implements readiness.Node.

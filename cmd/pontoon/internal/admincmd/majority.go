@@ -63,10 +63,15 @@ func takeSurvey(ctx context.Context, a *cli.Conn) (*survey, error) {
 		return nil, err
 	}
 	info := placement.GetRange()
+	responses := info.GetReplicas()
 	info.Replicas = nil // placement knows best which of its nodes are live
 	for _, d := range info.GetRange().GetReplicas() {
 		if health.Works(ids.PlacementRange, ids.NodeID(d.Node)) {
-			info.Replicas = append(info.Replicas, &pontoonpb.ReplicaStatus{Node: d.Node, Replica: d.Replica})
+			rep := &pontoonpb.ReplicaStatus{Node: d.Node, Replica: d.Replica}
+			if i := slices.IndexFunc(responses, func(r *pontoonpb.ReplicaStatus) bool { return r.Node == d.Node }); i >= 0 {
+				rep = responses[i]
+			}
+			info.Replicas = append(info.Replicas, rep)
 		}
 	}
 	s.ranges = append(s.ranges, info)
@@ -96,17 +101,21 @@ func (s *survey) dropLagging(ctx context.Context, a *cli.Conn) (nodes []uint64, 
 		}
 	}
 	for check := 0; len(goals) > 0 && check < lagChecks && clock.Sleep(ctx, lagPause); check++ {
-		list, err := a.RangeList(ctx, &pontoonpb.RangeListRequest{})
+		again, err := takeSurvey(ctx, a)
 		if err != nil {
 			return nil, err
 		}
-		for _, r := range list.Ranges {
-			for _, rep := range r.Replicas {
-				if key := (replica{r.GetRange().GetId(), rep.Node}); rep.LastIndex >= goals[key] {
-					delete(goals, key)
+		unmet := map[replica]uint64{} // without the replicas that a merge or a move has removed
+		for _, r := range again.ranges {
+			for _, d := range r.GetRange().GetReplicas() {
+				key := replica{r.GetRange().GetId(), d.Node}
+				reached := func(rep *pontoonpb.ReplicaStatus) bool { return rep.Node == d.Node && rep.LastIndex >= goals[key] }
+				if goals[key] > 0 && !slices.ContainsFunc(r.Replicas, reached) {
+					unmet[key] = goals[key]
 				}
 			}
 		}
+		goals = unmet
 	}
 	for _, r := range s.ranges {
 		r.Replicas = slices.DeleteFunc(r.Replicas, func(rep *pontoonpb.ReplicaStatus) bool {
@@ -133,7 +142,7 @@ func (s *survey) lost(away ...uint64) (out []uint64) {
 
 // takenAway returns the ranges that lose their majority when a node stops, except those that had none before.
 func (s *survey) takenAway(node uint64, before []uint64) []uint64 {
-	return slices.DeleteFunc(s.lost(node), func(r uint64) bool { return slices.Contains(before, r) })
+	return slices.DeleteFunc(s.needing(node), func(r uint64) bool { return slices.Contains(before, r) })
 }
 
 // needing returns the ranges that have a replica on a node, and no majority without it.

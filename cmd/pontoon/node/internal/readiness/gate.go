@@ -53,7 +53,7 @@ type Start int
 const (
 	// Ordinary is a restart, or the bootstrap of a cluster.
 	Ordinary Start = iota
-	// Joined is the first start of a node that has added itself. It may be the replacement of a node that nobody has
+	// Joined is a start of a node that has added itself, and has never been ready. It may replace a node that nobody has
 	// removed, so it also waits until unreachable voters have returned or been replaced.
 	Joined
 	// NewMember is a start of a voting member that was added with etcd's API, and has never served. In etcd, such a
@@ -150,6 +150,9 @@ type repairs struct {
 	sentBytes       uint64
 	// unseen is set while the leader does not count this node as a target. Its other figures may then be too low.
 	unseen bool
+	// downMs is how long members have been unreachable, for a node that has Joined. Their repair starts only after a
+	// delay, so its growth counts as progress.
+	downMs int64
 	// memberWait is what a NewMember still waits for.
 	memberWait string
 }
@@ -247,6 +250,11 @@ func (w *waiter) askPlacement(ctx context.Context) (repairs, error) {
 	r := repairs{
 		active: int(p.Repairs.GetActive()), blocked: int(p.Repairs.GetBlocked()), sentBytes: p.Repairs.GetSentBytes(),
 		unseen: start != Ordinary && !self.GetLive(),
+	}
+	for _, n := range p.Nodes {
+		if start == Joined && r.active > 0 && n.Replicas > 0 && n.GetNode().GetState() < pontoonpb.NodeState_NODE_LEAVING {
+			r.downMs += n.SilentMs
+		}
 	}
 	switch {
 	case start == NewMember && p.Pending > 0:

@@ -24,7 +24,7 @@ type state struct {
 	behind, missing, learner, stopped bool // the local replica
 	leaderless, full, unseen          bool
 	active, blocked                   uint32
-	copying                           bool
+	copying, memberDown               bool
 	pending                           string
 	oldLeader                         bool
 	err                               error
@@ -55,6 +55,9 @@ func (c cluster) Plan(context.Context, *pontoonpb.PlanQuery) (*pontoonpb.PlanRep
 	}
 	if s.copying {
 		p.Repairs.SentBytes = c.seconds()
+	}
+	if s.memberDown {
+		p.Nodes = append(p.Nodes, &pontoonpb.NodeStanding{Replicas: 1, SilentMs: time.Since(c.began).Milliseconds()})
 	}
 	if s.pending != "" {
 		p.Pending, p.PendingReason = 1, s.pending
@@ -117,6 +120,7 @@ func TestGate(t *testing.T) {
 		{"slow repair", Ordinary, state{active: 1, blocked: 1, copying: true}, healedAfter},
 		{"no placement quorum", Ordinary, state{err: errors.New("no leader")}, healedAfter},
 		{"stalled replica", Ordinary, state{behind: true}, stallTimeout},
+		{"long repairAfter", Joined, state{active: 1, memberDown: true}, healedAfter},
 		{"stalled repair", Joined, state{active: 1}, stallTimeout},
 		{"unknown to placement", Joined, state{unseen: true}, stallTimeout},
 		{"blocked repair", Joined, state{blocked: 1, copying: true}, blockedGrace},
