@@ -54,8 +54,8 @@ func TestPauseOverSlowLink(t *testing.T) {
 		stop()
 		w.must(err)
 		w.t.Log("the pause takes", pause)
-		if w.checkSame("cut", &w.specs[0], Point{}); pause > 2*time.Second {
-			w.failf("expected at most 2s")
+		if w.checkSame("cut", &w.specs[0], Point{}); pause > 2*time.Second || w.dst.stalls > 10 {
+			w.failf("expected at most 2s, and few steps that wait for a lease, but there are %d", w.dst.stalls)
 		}
 	})
 }

@@ -36,7 +36,9 @@ type fake struct {
 	pontoon         bool // it has fences instead of alarms
 	noSeries        bool // like 0.4.0
 	full            bool
-	delay           time.Duration // added to each round trip
+	delay           time.Duration  // added to each round trip
+	registered      map[int64]bool // leases that have had a key
+	stalls          int            // steps of series that had to register a lease
 	restores        int
 	owners          map[int64]*pontoonpb.LeaseOwner
 	walked          int           // counts the keys of requested spans
@@ -47,7 +49,7 @@ func newFake(id uint64) *fake {
 	return &fake{
 		id: id, revision: 1, live: map[string]*mvccpb.KeyValue{}, leases: map[int64]int64{}, alarms: map[uint64]bool{},
 		closed: map[string]bool{}, opsMax: 128, version: "3.7.0",
-		owners: map[int64]*pontoonpb.LeaseOwner{}, loaded: map[int64]int{},
+		owners: map[int64]*pontoonpb.LeaseOwner{}, registered: map[int64]bool{}, loaded: map[int64]int{},
 	}
 }
 
@@ -207,6 +209,7 @@ func (f *fake) write(ops ...*pb.RequestOp) {
 	next := f.revision + 1
 	for _, op := range ops {
 		if p := op.GetRequestPut(); p != nil {
+			f.registered[p.Lease] = true
 			created := cmp.Or(f.live[string(p.Key)].GetCreateRevision(), next)
 			kv := &mvccpb.KeyValue{Key: p.Key, Value: p.Value, Lease: p.Lease, CreateRevision: created, ModRevision: next}
 			f.live[string(p.Key)], f.log, f.revision = kv, append(f.log, &mvccpb.Event{Kv: kv}), next
@@ -247,7 +250,12 @@ func (f *fake) serve(req any) (proto.Message, error) {
 		return f.read(r)
 	case *pb.TxnRequest:
 		if gate.FromAdopter(r) && !f.noSeries {
-			return gate.Commit(context.Background(), r, func(_ context.Context, step *pb.TxnRequest) (*pb.TxnResponse, error) { return f.txn(step) })
+			return gate.Commit(context.Background(), r, func(_ context.Context, step *pb.TxnRequest) (*pb.TxnResponse, error) {
+				if id := step.Success[0].GetRequestPut().GetLease(); id != 0 && !f.registered[id] {
+					f.stalls++
+				}
+				return f.txn(step)
+			})
 		}
 		if err := f.admit(r); err != nil {
 			return nil, err

@@ -63,8 +63,38 @@ func (s *session) createQueued(ctx context.Context, n int) error {
 		return cmp.Or(cmp.Compare(a.CreateRevision, b.CreateRevision), bytes.Compare(a.Key, b.Key))
 	})
 	s.queue.added = 0
-	kvs = kvs[:min(n, len(kvs))]
-	for batch := txnOpsMax; len(kvs) > 0; {
+	for part := range slices.Chunk(kvs[:min(n, len(kvs))], txnOpsMax) {
+		if err := s.registerLeases(ctx, part); err != nil {
+			return err
+		}
+		if err := s.createInOrder(ctx, part); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// registerLeases puts and deletes one key of each lease. A range must register with a lease before it attaches the first
+// key. In a series, the next step would overtake each one that waits for that, and nothing would be pipelined.
+func (s *session) registerLeases(ctx context.Context, kvs []*mvccpb.KeyValue) error {
+	var puts, deletes []*pb.RequestOp
+	seen := map[int64]bool{}
+	for _, kv := range kvs {
+		if key := s.dst.key(kv.Key); !seen[kv.Lease] {
+			seen[kv.Lease], puts, deletes = true, append(puts, putOp(key, kv.Value, kv.Lease)), append(deletes, deleteOp(key, nil))
+		}
+	}
+	if len(puts) <= 2 { // it would cost more commits than it saves
+		return nil
+	}
+	if err := s.write(ctx, puts); err != nil {
+		return err
+	}
+	return s.write(ctx, deletes)
+}
+
+func (s *session) createInOrder(ctx context.Context, kvs []*mvccpb.KeyValue) error {
+	for batch := len(kvs); len(kvs) > 0; {
 		batch = min(batch, len(kvs))
 		created, err := s.create(ctx, kvs[:batch])
 		if batch > 1 && tooLarge(err) {

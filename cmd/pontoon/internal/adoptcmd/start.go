@@ -60,10 +60,12 @@ The command runs until the adoption is cut, or until a snapshot is compared. To 
 
 func (o *options) start(ctx context.Context, cmd *cobra.Command, conn *cli.Conn, a *adopt.Adopter, spec adopt.Spec) (*result, error) {
 	spec.From = o.sources.flags
-	if err := resolveNamespace(ctx, conn, &spec); err != nil {
-		return nil, err
-	}
 	rec, err := a.Get(ctx, spec.Name)
+	if spec.User != "" || errors.Is(err, adopt.ErrNotFound) { // resuming must also work during a rolling upgrade
+		if err := resolveNamespace(ctx, conn, &spec); err != nil {
+			return nil, err
+		}
+	}
 	described := slices.ContainsFunc([]string{"prefix", "as", "exclude"}, cmd.Flags().Changed)
 	switch {
 	case errors.Is(err, adopt.ErrNotFound) && spec.From.String() == "":
