@@ -172,18 +172,17 @@ type Deps struct {
 	Auth      *Auth             // nil: there are no users, and none can be added
 	Memory    *budget.Broker    // nil: requests may take any memory
 	Adoptions *gate.Gate        // nil: no prefix is closed
-
-	// LeaseOwners reports whether all nodes keep the owners of leases. Nil: they do not.
-	LeaseOwners func(context.Context) bool
-	Quotas      *quota.Table    // nil: there are none
-	Throttle    *throttle.Gate  // nil: writes do not wait for disks
-	Heat        *heat.Ring      // nil: this node cannot tell which keys were busy
-	Wall        *walltime.Clock // nil: the machine's clock
-	Locks       Locks           // nil: no transaction is shown
-	Process     Process         // nil: nothing is known of it
+	Quotas    *quota.Table      // nil: there are none
+	Throttle  *throttle.Gate    // nil: writes do not wait for disks
+	Heat      *heat.Ring        // nil: this node cannot tell which keys were busy
+	Wall      *walltime.Clock   // nil: the machine's clock
+	Locks     Locks             // nil: no transaction is shown
+	Process   Process           // nil: nothing is known of it
 
 	// CaughtUp, if set, returns an error until the node is first ready after its start.
 	CaughtUp func(context.Context) error
+	// LeaseOwners fails with FailedPrecondition unless all nodes keep the owners of leases. Nil: they do not.
+	LeaseOwners func(context.Context) error
 
 	// Deprecated: use Placement, which takes precedence.
 	Steering PlacementAdmin

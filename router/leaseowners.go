@@ -4,8 +4,8 @@ import (
 	"context"
 
 	"github.com/pontoon-kv/pontoon/internal/leaseowner"
-	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/pontoon-kv/pontoon/router/guard"
 	"github.com/pontoon-kv/pontoon/router/internal/inflight"
 	"github.com/pontoon-kv/pontoon/router/rangeclient"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -25,10 +25,28 @@ type leaseOwnerServer struct {
 
 // checkLeaseOwners fails while a node may run release 0.4.0, which drops owners and ignores filters.
 func (rt *Router) checkLeaseOwners(ctx context.Context) error {
-	if rt.leaseOwners == nil || !rt.leaseOwners(ctx) {
-		return catalog.Unready(catalog.FeatureLeaseOwners)
+	if rt.leaseOwners == nil {
+		return status.Error(codes.FailedPrecondition, "pontoon: this server does not store the owners of leases")
 	}
-	return nil
+	err := rt.leaseOwners(ctx)
+	if err != nil && status.Code(err) != codes.FailedPrecondition {
+		return rt.clusterError(ctx, err)
+	}
+	return err
+}
+
+// ownerOfGrant returns the owner of the lease that the caller grants. It is empty until the upgrade is finished.
+func (s *leaseServer) ownerOfGrant(ctx context.Context) (leaseowner.Owner, error) {
+	c := guard.CallerOf(ctx)
+	owner := leaseowner.Owner{User: c.User, Namespace: string(c.Namespace)}
+	if c.User == "" || len(c.Namespace) > 0 { // a namespace proves that the upgrade is finished
+		return owner, nil
+	}
+	err := s.rt.checkLeaseOwners(ctx)
+	if status.Code(err) == codes.FailedPrecondition {
+		return leaseowner.Owner{}, nil
+	}
+	return owner, err
 }
 
 // usable returns an error if a request has an owner or a filter that the cluster cannot handle.

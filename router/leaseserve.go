@@ -73,10 +73,9 @@ func (s *leaseServer) LeaseGrant(ctx context.Context, r *pb.LeaseGrantRequest) (
 			return nil, err
 		}
 	}
-	var owner leaseowner.Owner
-	// A namespace proves that the upgrade is finished, even if this node has not heard of that yet.
-	if c := guard.CallerOf(ctx); len(c.Namespace) > 0 || c.User != "" && s.rt.checkLeaseOwners(ctx) == nil {
-		owner = leaseowner.Owner{User: c.User, Namespace: string(c.Namespace)}
+	owner, err := s.ownerOfGrant(ctx)
+	if err != nil {
+		return nil, err
 	}
 	return s.grant(ctx, owner, r)
 }

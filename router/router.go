@@ -65,9 +65,9 @@ type Router struct {
 		sync.Mutex
 		said map[ids.NodeID]time.Time // when a node last reported that it is full
 	}
-	served        *tasks.Group               // the status of this node's replicas, for other nodes
-	leaseOwners   func(context.Context) bool // see Deps
-	streams       *tasks.Group               // receivers of streams that keep leases alive
+	served        *tasks.Group                // the status of this node's replicas, for other nodes
+	leaseOwners   func(context.Context) error // see Deps
+	streams       *tasks.Group                // receivers of streams that keep leases alive
 	renewalChecks *keepalive.Checks
 	shutdown      context.Context // ends when the node shuts down
 	endCalls      context.CancelFunc

@@ -235,7 +235,7 @@ func (f *frontend) newRouter() (*router.Router, error) {
 		Backup: f.backup, Auth: auth, Audit: n.audit, Quotas: &n.quotas, Memory: n.memory,
 		Wall: n.wall, Heat: n.heat.History, Locks: locks{n}, Process: process{n}, Throttle: disks, Adoptions: f.adoptions,
 		CaughtUp:    n.registrar.gate.Check,
-		LeaseOwners: n.keepsLeaseOwners,
+		LeaseOwners: leaseOwnersCheck(n),
 	})
 }
 
@@ -433,13 +433,18 @@ func (n *Node) shortensLists() bool { return n.agent.InForce(catalog.FeatureTxnS
 func (n *Node) batchesLeases() bool { return n.agent.InForce(catalog.FeatureLeaseBatches) }
 func (n *Node) revokesEarly() bool  { return n.agent.InForce(catalog.FeatureEarlyRevoke) }
 
-// keepsLeaseOwners asks the placement leader until the reply to the node's first report has brought the features and the
-// quotas. Otherwise the leases that clients grant just after a restart would have no owner.
-func (n *Node) keepsLeaseOwners(ctx context.Context) bool {
-	if n.quotas.Told() {
-		return n.agent.InForce(catalog.FeatureLeaseOwners)
+// leaseOwnersCheck returns router.Deps.LeaseOwners. It asks the placement leader until the reply to the node's first
+// report has brought the features. Otherwise the leases that clients grant just after a restart would have no owner.
+func leaseOwnersCheck(n *Node) func(context.Context) error {
+	return func(ctx context.Context) error {
+		switch told := n.quotas.Told(); {
+		case n.agent.InForce(catalog.FeatureLeaseOwners):
+			return nil
+		case told:
+			return catalog.Unready(catalog.FeatureLeaseOwners)
+		}
+		ctx, cancel := context.WithTimeout(ctx, 3*n.cfg.ElectionTimeout)
+		defer cancel()
+		return n.client.RequireFeatures(ctx, catalog.FeatureLeaseOwners)
 	}
-	ctx, cancel := context.WithTimeout(ctx, 3*n.cfg.ElectionTimeout)
-	defer cancel()
-	return n.client.RequireFeatures(ctx, catalog.FeatureLeaseOwners) == nil
 }
