@@ -11,6 +11,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/fairqueue"
 	"github.com/pontoon-kv/pontoon/internal/leaseowner"
+	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/internal/revision/pace"
 	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -82,6 +83,8 @@ type expiry struct {
 func (s *Service) Expired(in ids.RangeID, lease int64, incarnation uint64) {
 	s.ExpiredOf(in, lease, incarnation, leaseowner.Owner{})
 }
+
+var _ optional.OwnedExpirer = (*Service)(nil)
 
 // ExpiredOf is Expired for a lease with an owner. The tenants with expired leases take turns.
 func (s *Service) ExpiredOf(in ids.RangeID, lease int64, incarnation uint64, owner leaseowner.Owner) {

@@ -9,7 +9,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/heat"
-	"github.com/pontoon-kv/pontoon/internal/leaseowner"
+	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/internal/problem"
 	"github.com/pontoon-kv/pontoon/internal/quota"
 	"github.com/pontoon-kv/pontoon/internal/revision/nodeclaim"
@@ -149,10 +149,12 @@ func New(cfg Config, deps Deps) (*Host, error) {
 func (h *Host) SetTransactions(t Transactions) { h.pipelines.Transactions = t }
 
 // SetLeases sets the node's lease service. It must be called before Add.
-func (h *Host) SetLeases(l Leases) { h.pipelines.Leases = l }
-
-// SetLeaseExpiry sets a function that is called instead of Leases.Expired. It must be called before Add.
-func (h *Host) SetLeaseExpiry(f leaseowner.Expiry) { h.pipelines.LeaseExpiry = f }
+func (h *Host) SetLeases(l Leases) {
+	h.pipelines.Leases = l
+	if owned, ok := l.(optional.OwnedExpirer); ok {
+		h.pipelines.LeaseExpiry = owned.ExpiredOf
+	}
+}
 
 // RaiseCommitAfter raises the commit-after bound of an undecided attempt to floor. The attempt's anchor said
 // so: the transaction's revision will be greater than floor. Readers at or below floor need not wait for it

@@ -50,7 +50,7 @@ var packages = map[string][]string{
 	},
 	"router/carry":       {"router/internal/intake", "proto"},
 	"router/grpcserver":  {"router/internal/intake"},
-	"router/guard":       {"router/rangeclient", "router/internal/sniff", "auth", "rangegroup/eval", "proto"},
+	"router/guard":       {"router/rangeclient", "router/internal/sniff", "auth", "lease", "rangegroup/eval", "proto"},
 	"router/rangefeed":   {"router/rangeclient", "auth", "rangegroup", "watch", "proto"},
 	"router/rangeclient": {"auth", "rangegroup", "proto"},
 
@@ -440,6 +440,7 @@ func forbiddenCall(s *source, call *ast.CallExpr) string {
 // asNode lists the files that make requests as the node itself, with those requests. They need no permission,
 // whatever a client has asked for. So each new place is a decision.
 var asNode = map[string]string{
+	"cmd/pontoon/node/adoptions.go":                 "reading the records of adoptions, to report standbys that are behind",
 	"cmd/pontoon/node/archive.go":                   "scheduled backups",
 	"cmd/pontoon/node/node.go":                      "the node's own work, such as automatic compaction",
 	"e2e/sim/services.go":                           "the simulated lease clients, which have no connection to authenticate",

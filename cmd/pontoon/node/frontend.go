@@ -134,7 +134,6 @@ func (n *Node) openFrontend() (err error) {
 	n.users.Replaced = f.hub.PermissionsChanged
 	n.ranges.SetTransactions(f.txns)
 	n.ranges.SetLeases(f.leases)
-	n.ranges.SetLeaseExpiry(f.leases.ExpiredOf)
 	f.handlePeers()
 	f.pieces, f.compactor = f.openArchiver(), f.newCompactor()
 	return nil
