@@ -41,7 +41,7 @@ func TestNamespaceCommands(t *testing.T) {
 		{"remove blue --yes", 1, "has no namespace"},
 		{"set blue /blue/ --yes", 0, `has the namespace "/blue/".\n$`},
 		{"set blue /blue/", 0, "already has"},
-		{"set root /root/ --dry-run", 1, "role root"},
+		{"set root /r/ --dry-run", 1, "role root"},
 		{"set green /blue/x/ --dry-run", 1, "overlaps"},
 		{"set green /blue/ --yes", 0, "(?s)share the namespace with user blue.*grant-permission"},
 		{`set green \xff/ --yes`, 0, "will not be moved"},
