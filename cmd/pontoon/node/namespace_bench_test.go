@@ -18,6 +18,8 @@ import (
 func BenchmarkNamespace(b *testing.B) {
 	const prefix, clients, requests = "/tenants/blue/", 50, 20
 	w := startTenancy(b, nil, func(*Config) {})
+	w.anonymous = b.Context() // a long run would exceed the deadline for tests
+	w.root = w.login("root")
 	putOp := func(key []byte) *pb.PutRequest { return &pb.PutRequest{Key: key, Value: make([]byte, 256)} }
 	put := func(key []byte) { checked(w.kv.Put(w.tenant, putOp(key))) }
 	cpuTime := func() int64 {
