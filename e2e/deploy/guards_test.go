@@ -188,7 +188,7 @@ func TestPolicyKeepsOldDependency(t *testing.T) {
 		return file
 	}
 	rendered := func(chart, template string) string {
-		text, err := helmTemplate(t, chart, "shop", "--show-only", template)
+		text, err := helmTemplate(t, chart, "shop", "--set=image.tag=0.3.0", "--show-only", template)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -83,6 +83,7 @@ func checkScaleIn(c *controlPlane) {
 	c.await("would be lost: pontoon-2.", scale(2)...)
 	c.await("would be lost: pontoon-2.", "patch", "statefulset/pontoon", "-p", `{"spec":{"replicas":2}}`)
 	c.await("would be lost: pontoon-0 pontoon-1 pontoon-2.", remove...)
+	c.await("would be lost", "delete", "--raw=/apis/apps/v1/namespaces/pontoon/statefulsets?dryRun=All")
 	c.must(append(remove, "--cascade=orphan")...)
 
 	c.setReady("pontoon-2", "False")

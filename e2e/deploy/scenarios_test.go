@@ -78,6 +78,9 @@ func TestClusterMigration(t *testing.T) {
 	c.pools = true
 	pools, _ := c.size(3)
 	c.deploy(6, pools+",replicaCount=3")
+	denial, _ := c.run("helm", "rollback", "pontoon", "1")
+	c.check(expect(strings.Contains(denial, "lacks Pontoon pods"), "a rollback may delete the pools: %s", denial))
+	c.settle(6)
 	c.scale(3)
 	load.finish()
 }

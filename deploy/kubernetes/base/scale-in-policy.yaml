@@ -13,6 +13,7 @@ spec:
   matchConstraints:
     resourceRules:
     - {apiGroups: [apps], apiVersions: [v1], resources: [statefulsets, statefulsets/scale], operations: [CREATE, UPDATE, DELETE]}
+    - {apiGroups: [policy], apiVersions: [v1], resources: [poddisruptionbudgets], resourceNames: [pontoon], operations: [CREATE]}
   matchConditions:
   - name: guarded
     expression: "'pontoon-members' in params.metadata.labels && params.metadata.name == 'pontoon' + (oldObject == null ? '-members' : '-peers')"
@@ -23,16 +24,18 @@ spec:
     expression: >-
       params.metadata.labels[?'pontoon-members'].orValue('') != 'published' ? [] :
       params.metadata.?annotations[?'pontoon-members'].orValue('').split(',').filter(m, m.matches('-[0-9]+$'))
+  - name: set
+    expression: "oldObject == null ? request.name : oldObject.metadata.name"
   - name: before
-    expression: "oldObject == null ? 0 : int(oldObject.spec.?replicas.orValue(0))"
+    expression: "oldObject == null ? 0 : int(dyn(oldObject).spec.?replicas.orValue(0))"
   - name: after
-    expression: "object == null ? 0 : int(object.spec.?replicas.orValue(0))"
+    expression: "object == null ? 0 : int(dyn(object).spec.?replicas.orValue(0))"
   - name: pools
     expression: object.metadata.?annotations[?'pontoon-pools'].orValue('').split(',')
   - name: lost
     expression: >-
-      oldObject == null && !(request.name in variables.pools) ? [] : variables.members.filter(m,
-      m.substring(0, m.lastIndexOf('-')) != request.name ? oldObject == null && !(m.substring(0, m.lastIndexOf('-')) in variables.pools) :
+      oldObject == null && !(variables.set in variables.pools) ? [] : variables.members.filter(m,
+      m.substring(0, m.lastIndexOf('-')) != variables.set ? oldObject == null && !(m.substring(0, m.lastIndexOf('-')) in variables.pools) :
       [int(m.substring(m.lastIndexOf('-') + 1))].all(i, i >= variables.after && (oldObject == null || i < variables.before)))
   # The namespace is being deleted, or the only StatefulSet is scaled to 0.
   - name: fullStop
@@ -47,16 +50,23 @@ spec:
       'if their volumes are gone' : 'run: pontoon node decommission ' + variables.lost.join(' ') +
       ' --yes (with --lost if they have failed permanently), and retry. To remove the whole cluster') +
       ', first run: kubectl -n ' + request.namespace + ' delete service ' + params.metadata.name
+  # A rollback to 0.4.0 replaces this policy before it deletes pools. But it first creates a budget that has its counts.
+  - expression: >-
+      request.kind.kind != 'PodDisruptionBudget' || !object.metadata.?annotations.orValue({}).exists(a, a.startsWith('replicas.')) ||
+      variables.members.all(m, int(m.substring(m.lastIndexOf('-') + 1)) <
+      int(object.metadata.annotations[?('replicas.' + m.substring(0, m.lastIndexOf('-')))].orValue('0')))
+    reason: Forbidden
+    message: this revision lacks Pontoon pods that hold replicas; first upgrade with the current chart to its replicaCount and pools
   # Without a list, every pod counts. A Scale has only the selector by which to recognize its StatefulSet.
   - expression: >-
       size(variables.members) > 0 || variables.after >= variables.before || variables.fullStop ||
       (request.kind.kind == 'Scale' ? !('app.kubernetes.io/name=pontoon' in dyn(oldObject).status.selector.split(',')) :
-      oldObject.spec.?serviceName.orValue('') != params.metadata.name) ||
-      params.metadata.?annotations[?('shrink.' + request.name)].orValue('') == string(variables.before) + '-to-' + string(variables.after)
+      dyn(oldObject).spec.?serviceName.orValue('') != params.metadata.name) ||
+      params.metadata.?annotations[?('shrink.' + variables.set)].orValue('') == string(variables.before) + '-to-' + string(variables.after)
     reason: Forbidden
     messageExpression: >-
       'Pontoon has not published which pods hold replicas. Decommission the nodes that leave, unless they never joined, and retry after: ' +
-      'kubectl -n ' + request.namespace + ' annotate --overwrite service pontoon-peers shrink.' + request.name + '=' +
+      'kubectl -n ' + request.namespace + ' annotate --overwrite service pontoon-peers shrink.' + variables.set + '=' +
       string(variables.before) + '-to-' + string(variables.after)
 ---
 apiVersion: admissionregistration.k8s.io/v1

@@ -25,6 +25,11 @@
 {{- end }}
 {{- end }}
 
+{{- /* A failed upgrade can also leave the budget under its other name, and a pod with two cannot be evicted. */}}
+{{- with lookup "policy/v1" "PodDisruptionBudget" .Release.Namespace (print $name (ternary "-members" "" (empty (include "pontoon.published" .)))) }}
+{{- include "pontoon.delete" (list "post-upgrade" .) }}
+{{- end }}
+
 {{- /* Helm does not delete kept objects: those that only 0.4.0 has, and disabled policies. */}}
 {{- with lookup "v1" "ConfigMap" .Release.Namespace (print $name "-nodes") }}
 {{- if (.data).scheme }}{{ include "pontoon.delete" (list "pre-install,pre-upgrade" .) }}{{ end }}
