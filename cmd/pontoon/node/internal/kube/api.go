@@ -69,7 +69,7 @@ var (
 
 type metadata struct {
 	Name              string            `json:"name,omitempty"`
-	ResourceVersion   string            `json:"resourceVersion"`
+	ResourceVersion   string            `json:"resourceVersion,omitempty"`
 	Annotations       map[string]string `json:"annotations"`
 	DeletionTimestamp string            `json:"deletionTimestamp,omitempty"`
 }

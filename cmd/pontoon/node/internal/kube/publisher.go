@@ -11,8 +11,10 @@ package kube
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"maps"
+	"math/rand/v2"
 	"net/http"
 	"net/url"
 	"slices"
@@ -29,14 +31,18 @@ import (
 const (
 	// membersKey is the annotation with the members, separated by commas. As a label, it marks the objects that get it.
 	membersKey = "pontoon-members"
-	// joiningKey is the annotation with members that the catalog may still lack, as POD=EXPIRY in Unix seconds.
-	joiningKey = "pontoon-joining"
-	// joiningFor covers a join request, which has 5 s, and the skew between clocks.
-	joiningFor = 15 * time.Second
+	// joiningPrefix and a pod's name are an annotation of the peers' Service, for a member that the catalog may still lack.
+	// Its value is the expiry in Unix seconds. With a key each, pods that join together do not conflict.
+	joiningPrefix = "joining.pontoon/"
+	// joiningMin must be left of an entry when a node is added. It covers the request, which has 5 s, and clock skew.
+	joiningMin = 10 * time.Second
+	// joiningFor is longer, so that a repeated request can use the entry that the last one has written.
+	joiningFor = 2 * joiningMin
 
 	leaderInterval = 2 * time.Second
 	// followerInterval is for the other nodes, in case the leader cannot publish or runs 0.4.0.
 	followerInterval = 15 * time.Second
+	conflictBackoff  = 200 * time.Millisecond
 	publishTimeout   = 10 * time.Second
 )
 
@@ -106,37 +112,46 @@ type object struct {
 	Spec     struct{ MinAvailable any }
 }
 
-func (o *object) list(key string) []string {
-	return strings.FieldsFunc(o.Metadata.Annotations[key], func(r rune) bool { return r == ',' })
+// joining reports whether a pod has an entry that lasts for more than d.
+func (o *object) joining(name string, d time.Duration) bool {
+	expiry, err := strconv.ParseInt(o.Metadata.Annotations[joiningPrefix+name], 10, 64)
+	return err == nil && expiry > time.Now().Add(d).Unix()
 }
 
-// publish updates all objects, and adds the joiner unless that is empty. wanted is false if no object asks for the list.
+var errConflict = errors.New("the Kubernetes objects keep changing")
+
+// publish updates all objects, and adds the joiner unless that is empty. wanted is false if the chart does not ask for the list.
 func (p *Publisher) publish(ctx context.Context, joiner string) (wanted bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, publishTimeout)
 	defer cancel()
-	joining := map[string]int64{}
-	if joiner != "" {
-		joining[joiner] = time.Now().Add(joiningFor).Unix()
-	}
 	for {
 		objects, err := p.objects(ctx)
-		if err != nil || len(objects) == 0 {
+		if err != nil || !slices.ContainsFunc(objects, p.isPeers) {
 			return err != nil, err
 		}
-		err = p.update(ctx, objects, maps.Clone(joining))
-		if !hasStatus(err, http.StatusConflict) && !hasStatus(err, http.StatusNotFound) {
+		if joiner != "" && !slices.ContainsFunc(objects, func(o object) bool { return o.joining(joiner, joiningMin) }) {
+			entry := map[string]string{joiningPrefix + joiner: fmt.Sprint(time.Now().Add(joiningFor).Unix())}
+			if err := p.API.patch(ctx, services, p.Name+"-peers", map[string]any{"metadata": metadata{Annotations: entry}}); err != nil {
+				return true, err
+			}
+		} else if err = p.update(ctx, objects); !errors.Is(err, errConflict) || !clock.Sleep(ctx, rand.N(conflictBackoff)) {
 			return true, err
 		}
 	}
 }
 
+func (p *Publisher) isPeers(o object) bool {
+	return o.resource == services && o.Metadata.Name == p.Name+"-peers"
+}
+
+// objects reads the Services last, so that they have the entry of every joiner that another object lists.
 func (p *Publisher) objects(ctx context.Context) (all []object, err error) {
 	query := "?labelSelector=" + url.QueryEscape("app.kubernetes.io/name="+p.Name+","+membersKey+"=published")
-	for _, r := range []resource{services, budgets, statefulSets} {
+	for _, r := range []resource{budgets, statefulSets, services} {
 		var list struct{ Items []object }
 		err := p.API.get(ctx, r, query, &list)
 		// Without its policies the chart grants no permissions. It keeps the flag, so that no pod has to restart.
-		if r == services && hasStatus(err, http.StatusForbidden) {
+		if r == budgets && hasStatus(err, http.StatusForbidden) {
 			return nil, nil
 		}
 		if err != nil {
@@ -150,39 +165,42 @@ func (p *Publisher) objects(ctx context.Context) (all []object, err error) {
 	return all, nil
 }
 
-func (p *Publisher) update(ctx context.Context, objects []object, joining map[string]int64) error {
-	var listed, entries []string
+// update continues after a conflict, so that a busy object does not hold up the others.
+func (p *Publisher) update(ctx context.Context, objects []object) (conflict error) {
+	var listed, joining []string
+	annotations := map[string]any{}
 	for _, o := range objects {
-		listed = append(listed, o.list(membersKey)...)
-		for _, entry := range o.list(joiningKey) {
-			name, text, _ := strings.Cut(entry, "=")
-			if expiry, err := strconv.ParseInt(text, 10, 64); err == nil && expiry > time.Now().Unix() {
-				joining[name] = max(joining[name], expiry)
+		listed = append(listed, strings.FieldsFunc(o.Metadata.Annotations[membersKey], func(r rune) bool { return r == ',' })...)
+		for key := range o.Metadata.Annotations {
+			if name, ok := strings.CutPrefix(key, joiningPrefix); ok && o.joining(name, 0) {
+				joining = append(joining, name)
+			} else if ok {
+				annotations[key] = nil // the next patch deletes it
 			}
 		}
 	}
-	for name, expiry := range joining {
-		entries = append(entries, fmt.Sprintf("%s=%d", name, expiry))
-	}
-	members, err := p.members(ctx, sorted(listed), slices.Collect(maps.Keys(joining)))
+	members, err := p.members(ctx, sorted(listed), joining)
 	if err != nil {
 		return err
 	}
-	want := map[string]string{membersKey: strings.Join(members, ","), joiningKey: strings.Join(sorted(entries), ",")}
+	annotations[membersKey] = strings.Join(members, ",")
 	// One member may be down at a time, because a range can be on any three. Two members need each other.
 	minAvailable := float64(max(len(members)-1, 2))
 	for _, o := range objects {
-		patch := map[string]any{"metadata": metadata{ResourceVersion: o.Metadata.ResourceVersion, Annotations: want}}
-		if has := o.Metadata.Annotations; o.resource == budgets && o.Spec.MinAvailable != minAvailable {
+		patch := map[string]any{"metadata": map[string]any{"resourceVersion": o.Metadata.ResourceVersion, "annotations": annotations}}
+		if o.resource == budgets && o.Spec.MinAvailable != minAvailable {
 			patch["spec"] = map[string]any{"minAvailable": minAvailable}
-		} else if has[membersKey] == want[membersKey] && has[joiningKey] == want[joiningKey] {
+		} else if o.Metadata.Annotations[membersKey] == annotations[membersKey] {
 			continue
 		}
-		if err := p.API.patch(ctx, o.resource, o.Metadata.Name, patch); err != nil {
+		err := p.API.patch(ctx, o.resource, o.Metadata.Name, patch)
+		if hasStatus(err, http.StatusConflict) || hasStatus(err, http.StatusNotFound) {
+			conflict = errConflict
+		} else if err != nil {
 			return err
 		}
 	}
-	return nil
+	return conflict
 }
 
 // members returns the pods that are joining or in the catalog, and the listed ones that must still count.

@@ -5,15 +5,18 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"net/http"
 	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"strings"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -29,6 +32,8 @@ type fake struct {
 	noQuorum   error
 	afterNodes func() // runs once, after the next read of the nodes
 
+	latency time.Duration
+	mu      sync.Mutex         // serializes requests
 	stored  map[string]*object // one of each resource
 	pods    map[string]string  // their statuses
 	failure int                // the status of all responses
@@ -46,7 +51,7 @@ func withFake(t *testing.T, test func(*fake)) {
 	synctest.Test(t, func(t *testing.T) {
 		f := &fake{
 			t: t, voters: []ids.NodeID{0, 1, 2}, pods: map[string]string{"p-4": "{}"},
-			stored: map[string]*object{services.name: {}, statefulSets.name: {}, budgets.name: {}},
+			stored: map[string]*object{services.name: {Metadata: metadata{Name: "p-peers"}}, statefulSets.name: {}, budgets.name: {}},
 		}
 		f.Publisher = &Publisher{API: &API{"https://api", "ns", token, &http.Client{Transport: f}}, Name: "p", Catalog: f}
 		for i := range 4 {
@@ -77,6 +82,11 @@ func (f *fake) Directory(context.Context) ([]*ids.Descriptor, error) {
 }
 
 func (f *fake) RoundTrip(req *http.Request) (_ *http.Response, err error) {
+	if !clock.Sleep(req.Context(), f.latency) {
+		return nil, req.Context().Err()
+	}
+	f.mu.Lock()
+	defer f.mu.Unlock()
 	_, path, _ := strings.Cut(req.URL.Path, "/namespaces/ns/")
 	kind, name, _ := strings.Cut(path, "/")
 	w, o := httptest.NewRecorder(), f.stored[kind]
@@ -90,7 +100,7 @@ func (f *fake) RoundTrip(req *http.Request) (_ *http.Response, err error) {
 	case req.Method == http.MethodGet:
 		err = json.NewEncoder(w).Encode(map[string]any{"items": []*object{o}})
 	default:
-		patched := object{Spec: o.Spec}
+		patched := object{Spec: o.Spec, Metadata: metadata{Name: o.Metadata.Name, Annotations: maps.Clone(o.Metadata.Annotations)}}
 		err = json.NewDecoder(req.Body).Decode(&patched)
 		if v := patched.Metadata.ResourceVersion; v != "" && v != o.Metadata.ResourceVersion {
 			w.WriteHeader(http.StatusConflict)
@@ -141,6 +151,31 @@ func TestJoiningPodIsListed(t *testing.T) {
 		f.announce(4, false)
 		f.failure = http.StatusForbidden
 		f.announce(4, true)
+	})
+}
+
+// TestJoinsWithSlowAPI: many pods join at once, although no attempt has the time to patch all objects.
+func TestJoinsWithSlowAPI(t *testing.T) {
+	withFake(t, func(f *fake) {
+		const first, count = 10, 10
+		for i := range count {
+			f.pods[fmt.Sprint("p-", first+i)] = "{}"
+		}
+		f.latency = 900 * time.Millisecond
+		var wg sync.WaitGroup
+		for i := range count {
+			wg.Go(func() {
+				for range 12 {
+					ctx, cancel := context.WithTimeout(f.t.Context(), 5*time.Second)
+					err := f.Announce(ctx, urlOf(first+i))
+					if cancel(); err == nil {
+						return
+					}
+				}
+				f.t.Errorf("p-%d cannot join", first+i)
+			})
+		}
+		wg.Wait()
 	})
 }
 
