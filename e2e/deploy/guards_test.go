@@ -145,6 +145,10 @@ func TestHelmChecks(t *testing.T) {
 	c.upgrade(`"--no-encryption"]`, "backup.every=1m", "--set-json=backup.recipients=[]", "--dry-run=server", "--no-hooks=false")
 	c.setReady("pontoon-4", "False")
 	c.publish("pontoon-0,pontoon-1,pontoon-2,pontoon-3")
+	c.must("patch", "pod/pontoon-4", "--subresource=status", "-p",
+		`{"status":{"containerStatuses":[{"name":"pontoon","lastState":{"terminated":{"exitCode":4}}}]}}`)
+	c.upgrade("delete pod pontoon-4", "replicaCount=5", "--dry-run=server")
+	c.upgrade("pending-upgrade", "config.leader-policy=spread", "--dry-run=server")
 	c.upgrade(deployed, "replicaCount=4")
 	c.upgrade("would be lost: pontoon-3.", "replicaCount=3")
 

@@ -73,10 +73,10 @@ spec:
     resourceRules:
     - {apiGroups: [""], apiVersions: [v1], resources: [pods], operations: [DELETE]}
   matchConditions:
-  - name: controller
-    expression: "request.userInfo.username in ['system:serviceaccount:kube-system:statefulset-controller', 'system:kube-controller-manager']"
   - name: serving
     expression: "!has(oldObject.metadata.deletionTimestamp) && oldObject.status.?conditions.orValue([]).exists(c, c.type == 'Ready' && c.status == 'True')"
+  - name: controller
+    expression: "request.userInfo.username in ['system:serviceaccount:kube-system:statefulset-controller', 'system:kube-controller-manager']"
   - name: nodes
     expression: "[oldObject, params].all(p, p.spec.?subdomain.orValue('').contains('-peers'))"
   validations:

@@ -15,8 +15,6 @@ spec:
   # The first pod cannot become ready without quorum, so pods must start in parallel.
   # A rollout then does not wait for other pods that are down; rollout.yaml makes it wait.
   podManagementPolicy: Parallel
-  # If the set is scaled down before its nodes were decommissioned, their data is still needed.
-  persistentVolumeClaimRetentionPolicy: {whenScaled: Retain, whenDeleted: Retain}
   selector:
     matchLabels:
       app.kubernetes.io/name: pontoon

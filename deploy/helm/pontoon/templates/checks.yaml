@@ -70,6 +70,22 @@
 {{- fail (printf "the claims %s would have no pod, but may hold replicas: use the previous replicaCount and pools and scale in afterwards, or delete the claims whose nodes were decommissioned" (join ", " .)) }}
 {{- end }}
 
+{{- /* A decommissioned node has exited with 4, and rejoins only in a new pod. A new image or setting gives it one. */}}
+{{- $removed := list }}
+{{- range $name, $claim := $live.claims }}
+{{- $pod := and (has $name $pods) (has $name $live.pods) (lookup "v1" "Pod" $.Release.Namespace $name) | default dict }}
+{{- if toJson ($pod.status).containerStatuses | contains `"exitCode":4,` }}
+{{- $same := contains (include "pontoon.containerSettings" $ | fromYaml).image (toJson $pod.spec) }}
+{{- range include "pontoon.env" (dict "root" $ "set" (get $sets .set)) | fromYamlArray }}
+{{- $same = and $same (or (not .value) (contains (toJson .) (toJson $pod.spec))) }}
+{{- end }}
+{{- if $same }}{{ $removed = append $removed $name }}{{ end }}
+{{- end }}
+{{- end }}
+{{- with join " " $removed }}
+{{- fail (printf "decommissioned pods would stay unready: %s; remove them from the values, or upgrade again after: kubectl -n %s delete pod %[1]s" . $.Release.Namespace) }}
+{{- end }}
+
 {{- $first := slice $pods 0 3 }}
 {{- if and $live.claims (not $live.pods) (not (pick $live.claims (index $first 0) (index $first 1) (index $first 2))) }}
 {{- fail (printf "%s have no volumes and would start an empty cluster, but %s still have theirs: use the previous pools, or delete those claims" (join ", " $first) (keys $live.claims | sortAlpha | join ", ")) }}

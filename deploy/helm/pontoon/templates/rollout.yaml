@@ -8,14 +8,16 @@
 # updated, and ignores disruption budgets. It retries a deletion that this policy denies, so it continues by itself.
 spec:
   paramKind: {apiVersion: apps/v1, kind: StatefulSet}
+  {{- block "pontoon.podDeletions" (list . $serving) }}
   matchConstraints:
     objectSelector:
-      matchLabels: {{ include "pontoon.selector" . }}
+      matchLabels: {{ include "pontoon.selector" (first .) }}
     resourceRules:
     - {apiGroups: [""], apiVersions: [v1], resources: [pods], operations: [DELETE]}
   matchConditions:
   - name: serving
-    expression: {{ printf $serving "oldObject" | quote }}
+    expression: {{ printf (last .) "oldObject" | quote }}
+  {{- end }}
   - name: not-stopping
     expression: params.spec.replicas > 0 && !has(params.metadata.deletionTimestamp)
   variables:
@@ -70,16 +72,9 @@ spec:
 # also waits for pods that are stopping, and for those of its own set, unless the exit code 4 shows a decommission.
 spec:
   paramKind: {apiVersion: v1, kind: Pod}
-  matchConstraints:
-    objectSelector:
-      matchLabels: {{ include "pontoon.selector" . }}
-    resourceRules:
-    - {apiGroups: [""], apiVersions: [v1], resources: [pods], operations: [DELETE]}
-  matchConditions:
+  {{- include "pontoon.podDeletions" (list . $serving) }}
   - name: controller
     expression: {{ quote $byController }}
-  - name: serving
-    expression: {{ printf $serving "oldObject" | quote }}
   - name: nodes
     expression: "[oldObject, params].all(p, p.spec.?subdomain.orValue('').contains('-peers'))"
   validations:
