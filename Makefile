@@ -50,7 +50,7 @@ smoke:            ## the real etcdctl against pontoon dev
 compare:          ## side by side with etcd under its own benchmark
 	cd e2e/peers && $(GO) run ./speed load
 
-release:          ## archives, Debian packages, the Helm chart and an SBOM, in dist/
+release:          ## archives, Debian packages, the image, the Helm chart and an SBOM, in dist/
 	deploy/release
 
 manifests:        ## regenerate deploy/kubernetes from the Helm chart (needs Helm)

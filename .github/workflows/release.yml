@@ -8,38 +8,43 @@ permissions:
   contents: read
 
 jobs:
+  # This takes seconds, and the checks take hours.
+  version:
+    runs-on: ubuntu-24.04
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - run: deploy/release check
   checks:
+    needs: version
     uses: ./.github/workflows/nightly.yml
+  # Uploads the files that the stage "release" has built and tested, with the tools that it has used.
   publish:
     needs: checks
     runs-on: ubuntu-24.04
+    container:
+      image: golang:1.26-bookworm
     permissions:
       contents: write
       packages: write
     steps:
       - uses: actions/checkout@v5
         with:
-          fetch-depth: 0
           persist-credentials: false
-      - uses: actions/setup-go@v6
-        with:
-          go-version: "1.26"
-          check-latest: true
-          cache: false
+      - run: git config --global --add safe.directory '*'
       - uses: mamba-org/setup-micromamba@v2
         with:
+          micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
-      - name: Install the versions that the checks have used
-        shell: bash
-        run: |
-          # shellcheck disable=SC1091
-          source .ci/tools
-          need goreleaser helm
-      - uses: docker/login-action@v3
+      - run: .ci/run --tools release
+      - uses: actions/download-artifact@v4
         with:
-          registry: ghcr.io
-          username: ${{ github.actor }}
-          password: ${{ secrets.GITHUB_TOKEN }}
-      - run: deploy/release publish
+          name: dist
+          path: dist
+      - run: deploy/release publish ghcr.io/pontoon-kv
         env:
-          GITHUB_TOKEN: ${{ secrets.GITHUB_TOKEN }}
+          GH_REPO: ${{ github.repository }}
+          GH_TOKEN: ${{ secrets.GITHUB_TOKEN }}
+          REGISTRY_USER: ${{ github.actor }}
+          REGISTRY_PASSWORD: ${{ secrets.GITHUB_TOKEN }}

@@ -46,6 +46,15 @@ jobs:
           STAGE: ${{ inputs.stage }}
           CI_BASE: ${{ inputs.base }}
           CI_FULL: ${{ inputs.full && '1' || '' }}
+      - name: Keep the tested files for publishing
+        if: inputs.stage == 'release' && github.ref_type == 'tag'
+        uses: actions/upload-artifact@v4
+        with:
+          name: dist
+          path: dist
+          if-no-files-found: error
+          compression-level: 0
+          overwrite: true # if the job is repeated
       - name: Keep the inputs that failed a fuzz target
         if: failure() && inputs.stage == 'fuzz'
         uses: actions/upload-artifact@v4

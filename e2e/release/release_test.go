@@ -6,7 +6,6 @@ import (
 	"bytes"
 	"context"
 	"debug/buildinfo"
-	"debug/elf"
 	"encoding/json"
 	"flag"
 	"io"
@@ -17,6 +16,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -38,12 +38,70 @@ func artifact(t *testing.T, pattern string) string {
 	return files[0]
 }
 
-// run runs a command in a directory, with additional environment variables, and returns its output.
-func run(t *testing.T, dir string, env []string, args ...string) string {
+// releaseVersion returns the version in the names of the release's files.
+func releaseVersion(t *testing.T) string {
 	t.Helper()
+	return strings.TrimSuffix(strings.TrimPrefix(filepath.Base(artifact(t, "pontoon-*.tgz")), "pontoon-"), ".tgz")
+}
+
+func check(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+func readFile(t *testing.T, path ...string) []byte {
+	t.Helper()
+	data, err := os.ReadFile(filepath.Join(path...))
+	check(t, err)
+	return data
+}
+
+// command prepares a command in a directory, with additional environment variables.
+func command(t *testing.T, dir string, env []string, args ...string) *exec.Cmd {
 	cmd := exec.CommandContext(t.Context(), args[0], args[1:]...)
 	cmd.Dir, cmd.Env = dir, append(os.Environ(), env...)
-	out, err := cmd.CombinedOutput()
+	return cmd
+}
+
+// serve runs a server until the test ends, and waits until a URL answers with status 200.
+func serve(t *testing.T, url string, args ...string) {
+	t.Helper()
+	var log bytes.Buffer
+	cmd := command(t, t.TempDir(), nil, args...)
+	cmd.Stdout, cmd.Stderr, cmd.WaitDelay = &log, &log, time.Minute
+	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGTERM) } // buildah passes it on
+	check(t, cmd.Start())
+	exited := make(chan struct{})
+	go func() { _ = cmd.Wait(); close(exited) }()
+	t.Cleanup(func() {
+		if <-exited; t.Failed() {
+			t.Logf("%s:\n%s", cmd, &log)
+		}
+	})
+	client := http.Client{Timeout: 10 * time.Second}
+	for timeout := time.After(3 * time.Minute); ; {
+		if resp, err := client.Get(url); err == nil {
+			_ = resp.Body.Close()
+			if resp.StatusCode == http.StatusOK {
+				return
+			}
+		}
+		select {
+		case <-exited:
+			t.Fatalf("%s has exited: %v", args[0], cmd.ProcessState)
+		case <-timeout:
+			t.Fatalf("%s is not ready", url)
+		case <-time.After(200 * time.Millisecond):
+		}
+	}
+}
+
+// run runs a command that must succeed, and returns its output.
+func run(t *testing.T, dir string, env []string, args ...string) string {
+	t.Helper()
+	out, err := command(t, dir, env, args...).CombinedOutput()
 	if err != nil {
 		t.Fatalf("%s: %v\n%s", strings.Join(args, " "), err, out)
 	}
@@ -55,11 +113,13 @@ func TestChecksums(t *testing.T) {
 	verified := run(t, *distFlag, nil, "sha256sum", "--check", sums)
 	for _, pattern := range []string{
 		"*linux_amd64.tar.gz", "*linux_arm64.tar.gz", "*darwin_arm64.tar.gz", "*windows_amd64.zip", "*amd64.deb", "*arm64.deb",
-		"pontoon-*.tgz", "sbom.cdx.json",
+		"*_image.tar", "pontoon-*.tgz", "sbom.cdx.json",
 	} {
-		if name := filepath.Base(artifact(t, pattern)); !strings.Contains(verified, name+": OK") {
-			t.Errorf("%s has no checksum", name)
-		}
+		t.Run(pattern, func(t *testing.T) {
+			if name := filepath.Base(artifact(t, pattern)); !strings.Contains(verified, name+": OK") {
+				t.Errorf("%s has no checksum", name)
+			}
+		})
 	}
 }
 
@@ -126,34 +186,12 @@ func unpack(t *testing.T, archive string) fs.FS {
 
 // TestChart: the packaged chart has the monitoring files, which are links in the source, and uses the release's image.
 func TestChart(t *testing.T) {
-	chart := artifact(t, "pontoon-*.tgz")
-	version := strings.TrimSuffix(strings.TrimPrefix(filepath.Base(chart), "pontoon-"), ".tgz")
+	chart, version := artifact(t, "pontoon-*.tgz"), releaseVersion(t)
 	out := run(t, t.TempDir(), nil, "helm", "template", "pontoon", chart, "--kube-version=1.30.0", "--set=monitoring.enabled=true")
 	for _, want := range []string{"alert: PontoonNoSequencer", "image: ghcr.io/pontoon-kv/pontoon:" + version + "\n"} {
 		if !strings.Contains(out, want) {
 			t.Errorf("no %q in:\n%s", want, out)
 		}
-	}
-}
-
-// TestImages: the programs of both images run on their architecture. They must be static, because the images have no
-// C library.
-func TestImages(t *testing.T) {
-	for arch, runner := range map[string]string{"amd64": "env", "arm64": "qemu-aarch64"} {
-		t.Run(arch, func(t *testing.T) {
-			for _, name := range []string{"pontoon", "etcdctl"} {
-				bin := artifact(t, filepath.Join("image", arch, "out", "root", "usr/local/bin", name))
-				run(t, t.TempDir(), nil, runner, bin, "version")
-				file, err := elf.Open(bin)
-				if err != nil {
-					t.Fatal(err)
-				}
-				if file.Section(".interp") != nil {
-					t.Errorf("%s is linked dynamically", name)
-				}
-				_ = file.Close()
-			}
-		})
 	}
 }
 
@@ -179,6 +217,24 @@ func TestDebianPackage(t *testing.T) {
 		t.Errorf("the package has version %s, and its binary says:\n%s", version, got)
 	}
 	checkDev(t, bin)
+
+	dropIn := readFile(t, root, "usr/share/pontoon/etcd.service.d/pontoon.conf")
+	if !bytes.Contains(dropIn, []byte("\nExecStart="+strings.TrimPrefix(bin, root)+" server\n")) {
+		t.Errorf("the drop-in for etcd.service does not run the package's binary:\n%s", dropIn)
+	}
+}
+
+// TestNeedrestart evaluates the package's exception as needrestart does, after a default entry that must survive it.
+func TestNeedrestart(t *testing.T) {
+	deb, root := artifact(t, "*amd64.deb"), t.TempDir()
+	run(t, root, nil, "dpkg-deb", "--extract", deb, root)
+	script := `use strict; my %nrconf = (blacklist => [qr(^/usr/bin/sudo$)]);` +
+		string(readFile(t, root, "etc/needrestart/conf.d/pontoon.conf")) +
+		`for my $exe (@ARGV) { print "$exe " if grep { $exe =~ /$_/ } @{$nrconf{blacklist}} }`
+	got := run(t, root, nil, "perl", "-e", script, "/usr/bin/etcd", "/usr/bin/pontoon", "/usr/bin/sudo")
+	if want := "/usr/bin/pontoon /usr/bin/sudo"; got != want {
+		t.Errorf("needrestart ignores %q, want %q", got, want)
+	}
 }
 
 // TestGoInstall installs the commit that is checked out, with the checkout standing in for its public URL.
