@@ -205,15 +205,24 @@ func (l *lifecycle) insist(command ...string) string {
 		case fieldConflict.MatchString(out) && !slices.Contains(command, "--force-conflicts"):
 			command = append(command, "--force-conflicts")
 		case decommission != nil && tried[decommission[1]].IsZero():
-			l.step("  pontoon %s", decommission[1])
-			l.check(l.administer(strings.Fields(decommission[1])...))
+			l.removeNodes(strings.Fields(decommission[1]))
 			tried[decommission[1]] = time.Now()
 		case decommission != nil && time.Since(tried[decommission[1]]) < time.Minute:
-			time.Sleep(5 * time.Second) // Kubernetes learns of a decommission with a delay
+			time.Sleep(5 * time.Second) // the nodes publish the members with a delay
 		default:
 			l.check(err)
 		}
 	}
+}
+
+// removeNodes runs a decommission, and waits until Kubernetes shows it, because the chart sees nothing else.
+func (l *lifecycle) removeNodes(args []string) {
+	l.step("  pontoon %s", strings.Join(args, " "))
+	l.check(l.administer(args...))
+	l.eventually(func() error {
+		ready := slices.ContainsFunc(l.kubelet.nodes(), func(p *pod) bool { return p.isReady() && slices.Contains(args, p.Name) })
+		return expect(!ready, "a decommissioned pod is still ready")
+	})
 }
 
 // administer runs pontoon in a ready pod that its arguments do not name.
