@@ -184,7 +184,10 @@ func (s *session) resume(ctx context.Context) error {
 	if s.rec.Phase != Copying {
 		s.beginComparison() // either side may have been restored meanwhile, which causes no events
 	}
-	return s.keepClosed(ctx)
+	if err := s.adopter.checkClosed(ctx, &s.rec); err != nil {
+		return cmp.Or(s.commit(ctx), err) // another session may have cut or aborted
+	}
+	return nil
 }
 
 // standBy waits until the adoption is done, or no other session works on it.
@@ -206,18 +209,10 @@ func (a *Adopter) standBy(ctx context.Context, name string, owner int64) (done b
 
 // CheckAbort returns an error if clients may be using the prefix.
 func (a *Adopter) CheckAbort(ctx context.Context, r *Record) error {
-	_, err := a.checkAbort(ctx, r)
-	return err
-}
-
-func (a *Adopter) checkAbort(ctx context.Context, r *Record) (exposed bool, err error) {
 	if r.Phase.IsCut() {
-		return false, fmt.Errorf("the adoption %s is already cut, so its keys may be in use: pontoon adopt forget removes its record", r.Name)
+		return fmt.Errorf("the adoption %s is already cut, so its keys may be in use: pontoon adopt forget removes its record", r.Name)
 	}
-	if exposed, err = a.exposed(ctx, r); exposed && r.Phase != Aborting {
-		err = r.errExposed()
-	}
-	return exposed, err
+	return a.checkClosed(ctx, r)
 }
 
 // Abort deletes the copy with its leases, and reopens the prefix. It deletes nothing from a prefix that is open.
@@ -227,18 +222,14 @@ func (a *Adopter) Abort(ctx context.Context, name string) error {
 		return err
 	}
 	defer s.keepAlive(ctx)()
-	exposed, err := a.checkAbort(ctx, &s.rec)
-	if err != nil {
+	if err := a.CheckAbort(ctx, &s.rec); err != nil {
 		return err
 	}
 	if err := s.reopenSource(ctx); err != nil {
 		a.Notice(fmt.Sprintf("%s: the source may still reject writes; run %s there: %v", name, s.rec.ReopenCommand(), err))
 	}
 	s.rec.Phase, s.rec.Compared, s.rec.Whole = Aborting, Point{}, Point{}
-	if exposed { // an interrupted abort cannot be cut instead
-		a.Notice(name + ": keeping the keys, because their prefix accepts writes")
-		err = s.releaseLeases(ctx, s.leases.ids())
-	} else if !s.rec.Raised.IsZero() {
+	if !s.rec.Raised.IsZero() {
 		err = s.dst.with(namesOnly).scan(ctx, s.spans, func(p *page) error { return s.commit(ctx, deleteOp(s.dst.bounds(p.Span))) })
 	}
 	if err != nil {
@@ -254,13 +245,27 @@ func (a *Adopter) Abort(ctx context.Context, name string) error {
 	return s.remove(ctx)
 }
 
-// Forget removes the record of a completed adoption, which frees its name.
+// CheckForget returns an error while the prefix is closed, or about to be.
+func (a *Adopter) CheckForget(ctx context.Context, r *Record) error {
+	if exposed, err := a.exposed(ctx, r); err != nil || exposed || r.Phase == Done {
+		return err
+	}
+	return fmt.Errorf("the adoption %s is still %s: cut or abort it", r.Name, r.Phase)
+}
+
+// Forget removes the record of an adoption whose prefix is open, which frees its name.
 func (a *Adopter) Forget(ctx context.Context, name string) error {
 	s, err := a.takeOver(ctx, name)
 	if err != nil {
 		return err
 	}
-	if err := s.rec.CheckForget(); err != nil {
+	if err := a.CheckForget(ctx, &s.rec); err != nil {
+		return err
+	}
+	if err := s.releaseLeases(ctx, s.leases.ids()); err != nil { // those of an exposed prefix
+		return err
+	}
+	if err := s.commit(ctx, deleteOp(s.leases.bounds(gate.Span{}))); err != nil {
 		return err
 	}
 	return s.remove(ctx)

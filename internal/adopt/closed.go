@@ -1,12 +1,10 @@
 package adopt
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 
 	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
 // ClosedSetting returns the setting that keeps other writers out of the prefix. The value is nil unless the prefix
@@ -28,27 +26,16 @@ func (a *Adopter) exposed(ctx context.Context, r *Record) (bool, error) {
 	return err == nil && !closed, err
 }
 
-func (r *Record) errExposed() error {
-	return fmt.Errorf("the prefix %q accepts writes, so it may be in use: pontoon adopt cut %s --force keeps its keys, and ends the adoption",
-		r.As, r.Name)
-}
-
-// keepClosed closes an exposed prefix again, unless clients may have put keys there.
-func (s *session) keepClosed(ctx context.Context) error {
-	if exposed, err := s.adopter.exposed(ctx, &s.rec); !exposed {
+// checkClosed returns an error if the prefix is exposed. It is never closed again: nothing tells whether clients use it.
+func (a *Adopter) checkClosed(ctx context.Context, r *Record) error {
+	if exposed, err := a.exposed(ctx, r); !exposed {
 		return err
 	}
-	for _, span := range s.spans {
-		unchanged := gate.Modified("", pb.Compare_LESS, s.rec.Whole.Destination+1)
-		unchanged.Key, unchanged.RangeEnd = s.dst.bounds(span)
-		resp, err := s.dst.Txn(ctx, &pb.TxnRequest{Compare: []*pb.Compare{unchanged}})
-		if err != nil {
-			return err
-		} else if !resp.Succeeded {
-			return cmp.Or(s.commit(ctx), s.rec.errExposed())
-		}
+	remedy := fmt.Sprintf("pontoon adopt forget %s ends the adoption and keeps the keys, which you must delete before you start again", r.Name)
+	if !r.Partial() {
+		remedy += fmt.Sprintf("; if the clients have moved here, run pontoon adopt cut %s --force instead", r.Name)
 	}
-	return s.closePrefix(ctx)
+	return fmt.Errorf("the prefix %q accepts writes, so it may be in use: %s", r.As, remedy)
 }
 
 func (s *session) closePrefix(ctx context.Context) error {

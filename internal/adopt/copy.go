@@ -22,8 +22,11 @@ func (s *session) step(ctx context.Context) error {
 		return errors.Is(err, errWatchBroken) || errors.Is(err, rpctypes.ErrGRPCFutureRev)
 	}
 	err := persistWhile(ctx, interrupted, func() error { return s.tryStep(ctx) })
-	if compacted(err) {
-		return s.skipGap(ctx)
+	switch {
+	case compacted(err):
+		return s.skipGap(ctx, "the source has compacted changes that were not copied yet")
+	case errors.Is(err, errLongGap):
+		return s.skipGap(ctx, err.Error())
 	}
 	return err
 }
@@ -135,28 +138,28 @@ func (s *session) catchUp(ctx context.Context, target int64) error {
 }
 
 // apply writes keys as of s.events.revision; nil deletes one. Ordered keys that were created after the given revision
-// are deleted and queued instead, because only a new key gets a new create revision.
+// are queued instead.
 func (s *session) apply(ctx context.Context, kvs map[string]*mvccpb.KeyValue, createdAfter int64) error {
 	var ops []*pb.RequestOp
 	var leases []int64
 	for _, key := range slices.Sorted(maps.Keys(kvs)) {
 		kv, queued := kvs[key], s.queue.remove(key)
-		op := deleteOp(s.dst.key([]byte(key)), nil)
-		if kv != nil {
-			if err := s.rec.checkKey(kv); err != nil {
-				return err
-			}
-			if !ordered(kv) || !queued && kv.CreateRevision <= createdAfter {
-				op = putOp(s.dst.key(kv.Key), kv.Value, kv.Lease)
-			} else if err := s.queue.add(kv); err != nil {
-				return err
-			}
-			leases = append(leases, kv.Lease)
-			s.leases.touch(kv.Lease)
+		if kv == nil {
+			ops = append(ops, deleteOp(s.dst.key([]byte(key)), nil))
+			continue
 		}
-		ops = append(ops, op)
+		if err := s.rec.checkKey(kv); err != nil {
+			return err
+		}
+		if !ordered(kv) || !queued && kv.CreateRevision <= createdAfter {
+			ops = append(ops, putOp(s.dst.key(kv.Key), kv.Value, kv.Lease))
+		} else if err := s.queue.add(kv); err != nil {
+			return err
+		}
+		leases = append(leases, kv.Lease)
+		s.leases.touch(kv.Lease)
 	}
-	if err := s.holdLeases(ctx, leases); err != nil || len(ops) == 0 {
+	if err := s.holdLeases(ctx, leases); err != nil || len(kvs) == 0 {
 		return err
 	}
 	if !s.rec.Partial() { // a forced cut returns to this revision, and the stored one may be long compacted

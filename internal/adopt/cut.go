@@ -177,6 +177,7 @@ func decide(ctx context.Context, all []*session, o CutOptions) error {
 func drain(ctx context.Context, all []*session, o CutOptions) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, o.MaxPause+o.Quiet)
 	defer cancel()
+	err = checkBelowBase(all)
 	for _, s := range all {
 		if s.changes = 0; o.StopSource && s.rec.From.Snapshot == "" && err == nil {
 			err = s.stopSource(ctx)
@@ -186,16 +187,27 @@ func drain(ctx context.Context, all []*session, o CutOptions) (err error) {
 		clock.Sleep(ctx, o.Quiet)
 		err = synchronize(ctx, all, o.MaxPause)
 	}
+	for _, s := range all {
+		if s.rec.Alarm != 0 && err == nil { // somebody may have reopened it since
+			err = s.checkStopped(ctx)
+		}
+	}
 	if err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded) {
 		return fmt.Errorf("failed to finish within --max-pause: %w", err)
 	}
 	if i := slices.IndexFunc(all, func(s *session) bool { return s.changes > 0 }); i >= 0 && !o.StopSource {
 		return fmt.Errorf("the source of %s is still changing: stop its writers, or try again if a lease expired", all[i].rec.Name)
 	}
-	if i := slices.IndexFunc(all, func(s *session) bool { return s.rec.Highest+1 >= s.rec.Base }); i >= 0 {
-		return fmt.Errorf("the source of %s has jumped to revision %d during the cut: repeat the command", all[i].rec.Name, all[i].rec.Highest)
+	return cmp.Or(err, checkBelowBase(all))
+}
+
+func checkBelowBase(all []*session) error {
+	for _, s := range all {
+		if s.rec.Highest+1 >= s.rec.Base {
+			return fmt.Errorf("the source of %s has jumped to revision %d during the cut: repeat the command", s.rec.Name, s.rec.Highest)
+		}
 	}
-	return err
+	return nil
 }
 
 // settle finds out whether a cut has committed despite an error, and replaces the sessions if so. Otherwise it reopens the

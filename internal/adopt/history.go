@@ -42,10 +42,20 @@ func (w *Witness) note(kv *mvccpb.KeyValue) {
 	}
 }
 
+// replayMax limits the revisions that a complete copy asks a watch to replay, because etcd loads them all at once.
+const replayMax = 10_000
+
+var errLongGap = errors.New("replaying the missed changes could exhaust the source's memory")
+
 // watchSource opens the source's watch. Nothing that was verified before it counts.
 func (s *session) watchSource(ctx context.Context) (err error) {
 	if s.leases.current = false; s.rec.Phase != Copying {
 		s.beginComparison()
+		if h, err := s.src.header(ctx, 0); err != nil {
+			return err
+		} else if h.Revision-s.events.revision > replayMax {
+			return cmp.Or(s.checkWitness(ctx), errLongGap)
+		}
 	}
 	if s.events.reset(s.events.revision); !s.atFirstKey() {
 		if _, err = s.nextEvents(ctx, s.events.revision); err != nil && !compacted(err) {
@@ -100,9 +110,8 @@ func (s *session) checkSource(ctx context.Context, h *pb.ResponseHeader) error {
 	return nil
 }
 
-// skipGap copies all keys again, because the source has compacted changes that the copy lacks.
-func (s *session) skipGap(ctx context.Context) error {
-	const why = "the source has compacted changes that were not copied yet"
+// skipGap copies all keys again, instead of applying the changes that the copy lacks.
+func (s *session) skipGap(ctx context.Context, why string) error {
 	s.adopter.Notice(s.rec.Name + ": checking all keys again, because " + why)
 	s.changes++
 	trusted := s.rec.Whole.Source

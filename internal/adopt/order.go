@@ -29,7 +29,7 @@ const (
 
 var errQueueFull = errors.New("the keys with leases need more than 1 GiB of memory: adopt smaller prefixes, and cut them together")
 
-// creationQueue holds the ordered keys that the destination lacks, until all that precede them are known.
+// creationQueue holds the ordered keys that must be created, until all that precede them are known.
 type creationQueue struct {
 	kvs   map[string]*mvccpb.KeyValue
 	bytes int64
@@ -63,42 +63,17 @@ func (s *session) createQueued(ctx context.Context, n int) error {
 		return cmp.Or(cmp.Compare(a.CreateRevision, b.CreateRevision), bytes.Compare(a.Key, b.Key))
 	})
 	s.queue.added = 0
-	for part := range slices.Chunk(kvs[:min(n, len(kvs))], txnOpsMax) {
-		if err := s.registerLeases(ctx, part); err != nil {
-			return err
+	kvs = kvs[:min(n, len(kvs))]
+	for batch := txnOpsMax; len(kvs) > 0; {
+		batch = min(batch, len(kvs), cmp.Or(s.seriesKeysMax, batch))
+		for i, total := 0, int64(0); i < batch; i++ { // a rejected request would have vacated its keys in vain
+			if total += size(kvs[i]); total > txnBytesMax/2 {
+				batch = max(i, 1)
+			}
 		}
-		if err := s.createInOrder(ctx, part); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// registerLeases puts and deletes one key of each lease. A range must register with a lease before it attaches the first
-// key. In a series, the next step would overtake each one that waits for that, and nothing would be pipelined.
-func (s *session) registerLeases(ctx context.Context, kvs []*mvccpb.KeyValue) error {
-	var puts, deletes []*pb.RequestOp
-	seen := map[int64]bool{}
-	for _, kv := range kvs {
-		if key := s.dst.key(kv.Key); !seen[kv.Lease] {
-			seen[kv.Lease], puts, deletes = true, append(puts, putOp(key, kv.Value, kv.Lease)), append(deletes, deleteOp(key, nil))
-		}
-	}
-	if len(puts) <= 2 { // it would cost more commits than it saves
-		return nil
-	}
-	if err := s.write(ctx, puts); err != nil {
-		return err
-	}
-	return s.write(ctx, deletes)
-}
-
-func (s *session) createInOrder(ctx context.Context, kvs []*mvccpb.KeyValue) error {
-	for batch := len(kvs); len(kvs) > 0; {
-		batch = min(batch, len(kvs))
 		created, err := s.create(ctx, kvs[:batch])
 		if batch > 1 && tooLarge(err) {
-			batch /= 2
+			s.seriesKeysMax = batch / 2
 			continue
 		} else if err != nil {
 			return withRemedy(err)
@@ -111,10 +86,11 @@ func (s *session) createInOrder(ctx context.Context, kvs []*mvccpb.KeyValue) err
 	return nil
 }
 
-// create creates some of the first keys with one request, and returns how many. It may have created more, but a
-// repeated put does not change their order.
+// create creates some of the first keys with one request, and returns how many. It may have created more, which the
+// next call replaces.
 func (s *session) create(ctx context.Context, kvs []*mvccpb.KeyValue) (created int, _ error) {
 	var steps [][]*pb.RequestOp
+	all := kvs
 	for len(kvs) > 0 && len(steps) < stepsMax {
 		var ops []*pb.RequestOp
 		for i, kv := range kvs[:min(len(kvs), stepKeysMax)] {
@@ -124,6 +100,9 @@ func (s *session) create(ctx context.Context, kvs []*mvccpb.KeyValue) (created i
 			ops = append(ops, putOp(s.dst.key(kv.Key), kv.Value, kv.Lease))
 		}
 		steps, kvs = append(steps, ops), kvs[len(ops):]
+	}
+	if err := s.vacate(ctx, all[:len(all)-len(kvs)], len(steps) > 2); err != nil {
+		return 0, err
 	}
 	if created = len(steps[0]); len(steps) == 1 {
 		return created, s.commit(ctx, steps[0]...)
@@ -136,6 +115,26 @@ func (s *session) create(ctx context.Context, kvs []*mvccpb.KeyValue) (created i
 		created, s.created = created+len(steps[1+i]), step.GetResponseTxn().GetHeader().GetRevision()
 	}
 	return created, nil
+}
+
+// vacate deletes keys, because only a new key gets a new create revision. It comes right before their creation, so that
+// an interrupted copy lacks few of them.
+//
+// With register, it first puts one key of each lease. A range must register with a lease before it attaches a key, and
+// soon drops an unused registration. In a series, each step that waits for one would be overtaken by the next.
+func (s *session) vacate(ctx context.Context, kvs []*mvccpb.KeyValue, register bool) error {
+	var puts, deletes []*pb.RequestOp
+	seen := map[int64]bool{}
+	for _, kv := range kvs {
+		key := s.dst.key(kv.Key)
+		if deletes = append(deletes, deleteOp(key, nil)); register && !seen[kv.Lease] {
+			seen[kv.Lease], puts = true, append(puts, putOp(key, kv.Value, kv.Lease))
+		}
+	}
+	if err := s.write(ctx, puts); err != nil {
+		return err
+	}
+	return s.write(ctx, deletes)
 }
 
 // rivals reports whether one lock may rank two keys. A lock ranks all keys below its directory.

@@ -175,6 +175,9 @@ type Record struct {
 	Previous int64     `json:"previous"`
 	Updated  time.Time `json:"updated"`
 	Yielded  bool      `json:"yielded,omitempty"` // the owner has stopped, so another need not wait
+
+	// 0.4.0 matches JSON names without case, and so reports this text as an invalid name.
+	Needs string `json:"NAME,omitempty"`
 }
 
 // Point is a pair of revisions at which both sides have the same keys.
@@ -201,12 +204,12 @@ func (r *Record) CheckForce(allowPartial bool) error {
 	return nil
 }
 
-// CheckForget returns an error if it is too early for Forget.
-func (r *Record) CheckForget() error {
-	if r.Phase != Done {
-		return fmt.Errorf("the adoption %s is still %s: cut or abort it", r.Name, r.Phase)
+// encode makes 0.4.0 reject a record whose new fields it must not drop.
+func (r *Record) encode() []byte {
+	if r.Needs = ""; r.Phase != Done && (r.Fenced || r.Diverged != "" || r.User != "" || r.From.NewLeaseIDs) {
+		r.Needs = "this adoption needs a pontoon newer than 0.4.0"
 	}
-	return nil
+	return encode(r)
 }
 
 // DecodeRecord reads a key that begins with RecordPrefix.

@@ -248,13 +248,20 @@ func TestFutureTimeDoesNotPostponeCompaction(t *testing.T) {
 	})
 }
 
-func TestResumeClosesPrefixAgain(t *testing.T) {
-	following(t, func(w *world, _ *fake) {
-		w.manual = true
-		clear(w.dst.closed)
-		if w.follow(Following); !w.dst.anyClosed() {
-			w.failf("the prefix stays open")
-		}
+func TestSourceIsReopenedDuringPause(t *testing.T) {
+	following(t, func(w *world, src *fake) {
+		w.interrupt(func(req any) bool { return src.stopped() && isA[*pb.RangeRequest](req) }, func() { w.locked(func() { clear(src.alarms) }) })
+		w.wantError(w.cut(unlimited, stopSource), "accepts writes")
+	})
+}
+
+func TestJumpBeforePauseLeavesSourceAlone(t *testing.T) {
+	following(t, func(w *world, src *fake) {
+		w.interrupt(isA[*pb.CompactionRequest], func() {
+			w.locked(func() { src.revision = w.record("a").Base })
+			w.interrupt(isA[*pb.AlarmRequest], func() { w.failf("the source is stopped") })
+		})
+		w.wantError(w.cut(unlimited, stopSource), "has jumped")
 	})
 }
 

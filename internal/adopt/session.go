@@ -49,6 +49,8 @@ type session struct {
 	backlog time.Duration // how long the last step took to apply the source's events
 	opened  time.Time
 
+	seriesKeysMax int // set once the destination's limits have rejected a series
+
 	alarmInFlight bool // its activation got no response
 
 	// These unguarded requests were sent after the last commit, so perhaps by a session that was already superseded.
@@ -161,7 +163,7 @@ func commitAll(ctx context.Context, all []*session, ops []*pb.RequestOp) (*pb.Tx
 	for _, s := range all {
 		s.rec.Previous, s.rec.Updated = s.revision, time.Now()
 		txn.Compare = append(txn.Compare, s.guards()...)
-		txn.Success = append(txn.Success, putOp([]byte(RecordPrefix+s.rec.Name), encode(&s.rec), 0))
+		txn.Success = append(txn.Success, putOp([]byte(RecordPrefix+s.rec.Name), s.rec.encode(), 0))
 	}
 	if txn.Success = append(txn.Success, nest(ops)...); len(ops) > 1 && proto.Size(txn) > txnBytesMax {
 		return nil, rpctypes.ErrGRPCRequestTooLarge

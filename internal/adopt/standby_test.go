@@ -1,7 +1,9 @@
 package adopt
 
 import (
+	"cmp"
 	"context"
+	"encoding/json"
 	"fmt"
 	"maps"
 	"slices"
@@ -12,6 +14,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
 	"github.com/pontoon-kv/pontoon/internal/revision/jump"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
 )
 
 // background runs the adopter until wait is called, which returns its error if it has ended by itself.
@@ -218,5 +221,56 @@ func TestNamespace(t *testing.T) {
 				w.failf("lease %d belongs to %v", id, o)
 			}
 		}
+	})
+}
+
+func TestExposedPartialCopyCanBeForgotten(t *testing.T) {
+	inWorld(t, 1, layouts[0], func(w *world) {
+		w.create()
+		w.follow(Copying)
+		w.unchecked = true
+		clear(w.dst.closed)
+		a, keys := w.adopter(1000), len(w.dst.at(0, []byte("/"), []byte("0")))
+		w.wantError(a.Follow(w.t.Context(), "a"), "adopt forget")
+		w.must(a.Forget(w.t.Context(), "a"))
+		if len(w.dst.live) != keys || slices.Max(slices.Collect(maps.Values(w.dst.leases))) >= gate.HeldTTLMin {
+			w.failf("the destination has %v and %v", w.dst.live, w.dst.leases)
+		}
+	})
+}
+
+func TestRelease04RejectsNewState(t *testing.T) {
+	for i, r := range []Record{{}, {Fenced: true, Phase: Done}, {Fenced: true}, {Diverged: "x"}, {Spec: Spec{User: "u"}}} {
+		r.Name = "a"
+		var old Spec
+		_, err := DecodeRecord(&mvccpb.KeyValue{Value: r.encode()})
+		if err = cmp.Or(err, json.Unmarshal(r.encode(), &old)); err != nil || (old.Check() == nil) != (i < 2) {
+			t.Errorf("record %d: %v; 0.4.0 reads the name %q", i, err, old.Name)
+		}
+	}
+}
+
+func TestCompactionDuringRollbackKeepsLeasedKeys(t *testing.T) {
+	following(t, func(w *world, src *fake) {
+		rec := w.record("a")
+		rec.Ahead++
+		w.dst.put(RecordPrefix+"a", string(rec.encode()), 0)
+		src.down = true
+		w.interrupt(func(req any) bool {
+			r, _ := req.(*pb.RangeRequest)
+			return r.GetRevision() != 0 && string(r.Key) > "/blue/z"
+		}, func() { compactAll(w.dst) })
+		w.wantError(w.cut(unlimited, CutOptions{Force: true}), "--allow-partial")
+		w.checkSame("left", &w.specs[0], Point{})
+	})
+}
+
+func TestLongGapIsNotReplayed(t *testing.T) {
+	following(t, func(w *world, src *fake) {
+		src.put("/r/x", "", 0)
+		src.revision += replayMax
+		w.follow(Copying)
+		w.must(w.cut(unlimited, stopSource))
+		w.checkCut()
 	})
 }

@@ -40,8 +40,12 @@ func (s *session) stopSource(ctx context.Context) error {
 		return fmt.Errorf("failed to stop the source, which needs the root role of etcd or of a Pontoon newer than 0.4.0 "+
 			"(otherwise use --writers-stopped): %w", err)
 	}
+	return s.checkStopped(ctx)
+}
+
+func (s *session) checkStopped(ctx context.Context) error {
 	key, _ := s.src.bounds(s.spans[0])
-	_, err = s.src.Txn(ctx, probe(key, deleteOp(key, nil))) // a full source would reject a put for lack of space
+	_, err := s.src.Txn(ctx, probe(key, deleteOp(key, nil))) // a full source would reject a put for lack of space
 	if errors.Is(err, rpctypes.ErrGRPCCorrupt) || s.rec.Fenced && status.Code(err) == codes.FailedPrecondition {
 		return nil
 	}

@@ -15,7 +15,7 @@ func (f *frontend) openAdoptions() {
 	f.adoptions = gate.New(n.client.Settings)
 	f.fences = adoptions.NewFences(n.id.Node, n.net, f.adoptions)
 	f.standbys = &adoptions.Monitor{
-		Active: func() bool { return f.adoptions.Adopting() && n.Sequencer() == n.id.Node },
+		Leads: func() bool { return n.Sequencer() == n.id.Node }, Adopting: f.adoptions.Adopting,
 		Range: func(ctx context.Context, r *pb.RangeRequest) (*pb.RangeResponse, error) {
 			return n.KV().Range(auth.AsNode(ctx), r)
 		},

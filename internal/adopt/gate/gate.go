@@ -19,13 +19,16 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-const fetchInterval = 100 * time.Millisecond
+const (
+	fetchInterval     = 100 * time.Millisecond
+	firstFetchTimeout = 500 * time.Millisecond
+)
 
 // Gate rejects writes to closed spans. A node learns that a span is closed with its next report to the placement
 // leader, and asks again before each rejection, so that a span opens at once. A nil Gate admits everything.
 type Gate struct {
 	fetch    func(context.Context) (map[string][]byte, error)
-	closed   atomic.Pointer[[]closure] // nil until the first update
+	closed   atomic.Pointer[[]closure] // nil until the first fetch
 	fetching chan struct{}             // a semaphore: rejected writers must not flood the placement leader
 	fetchAt  time.Time                 // when the next may begin; guarded by fetching
 	fetches  atomic.Uint64             // how many have begun
@@ -60,6 +63,12 @@ func New(fetch func(context.Context) (map[string][]byte, error)) *Gate {
 // Update replaces the closed spans with those in the settings. They may be stale, so only a fetch removes a fence.
 func (g *Gate) Update(records []*pontoonpb.SettingRecord) {
 	if g == nil {
+		return
+	}
+	if g.closed.Load() == nil { // the previous process may have confirmed a fence
+		ctx, cancel := context.WithTimeout(context.Background(), firstFetchTimeout)
+		defer cancel()
+		_ = g.Refresh(ctx) // until one succeeds, writes fetch too
 		return
 	}
 	settings := map[string][]byte{}

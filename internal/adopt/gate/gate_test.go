@@ -49,10 +49,9 @@ func TestFence(t *testing.T) {
 	fence, _ := json.Marshal(Fence{[]Span{Prefix("b")}})
 	settings, put := map[string][]byte{FenceSetting + "x": fence}, &pb.PutRequest{Key: []byte("b")}
 	g := New(func(context.Context) (map[string][]byte, error) { return settings, nil })
-	if err := g.Refresh(t.Context()); err != nil {
-		t.Fatal(err)
+	for range 2 {
+		g.Update(nil) // a report from before the fence
 	}
-	g.Update(nil) // a report from before the fence
 	if g.AdmitNow(put) || g.Acknowledge(put) == nil || g.Acknowledge(&pb.PutRequest{Key: []byte("c")}) != nil {
 		t.Error("the fence does not cover exactly its keys")
 	}

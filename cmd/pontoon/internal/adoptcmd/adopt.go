@@ -108,8 +108,7 @@ func newForgetCommand() *cobra.Command {
 		Long:    "Remove the record of a completed adoption, so that its name can be used again. The adopted keys stay.",
 		Example: "  pontoon adopt forget blue",
 	}
-	check := func(_ *adopt.Adopter, _ context.Context, r *adopt.Record) error { return r.CheckForget() }
-	o.registerRemoval(cmd, "The record will be removed. The keys in %q stay.\n", check, (*adopt.Adopter).Forget)
+	o.registerRemoval(cmd, "The record will be removed. The keys in %q stay.\n", (*adopt.Adopter).CheckForget, (*adopt.Adopter).Forget)
 	return cmd
 }
 
@@ -126,6 +125,9 @@ func (o *options) registerRemoval(
 				return nil, err
 			}
 			fmt.Fprintf(cmd.OutOrStdout(), preview, rec.As)
+			if rec.Diverged != "" && !rec.Phase.IsCut() {
+				fmt.Fprintln(cmd.OutOrStdout(), "Warning: the source was restored or replaced, so only this copy may have the latest writes.")
+			}
 			if ok, err := o.change.Agreed(cmd); !ok {
 				return &result{}, err
 			}

@@ -28,11 +28,11 @@ const (
 
 // Monitor reports the adoptions that need an operator.
 type Monitor struct {
-	// Active reports whether this node is the one to report, and there is an adoption.
-	Active func() bool
-	Range  func(context.Context, *pb.RangeRequest) (*pb.RangeResponse, error)
-	Now    func() time.Time
-	Board  *problem.Board
+	// Leads reports whether this node is the one to report, and Adopting whether a prefix is closed for an adoption.
+	Leads, Adopting func() bool
+	Range           func(context.Context, *pb.RangeRequest) (*pb.RangeResponse, error)
+	Now             func() time.Time
+	Board           *problem.Board
 
 	mu      sync.Mutex
 	records []adopt.Record // those that are not done; guarded by mu
@@ -48,8 +48,15 @@ var (
 // Run reads the records until ctx ends. If that fails, the last ones keep aging.
 func (m *Monitor) Run(ctx context.Context) {
 	m.Board.Watch(m.problems)
-	for clock.Sleep(ctx, pollInterval) {
-		if records, err := m.read(ctx); err == nil {
+	// Without adoptions, it reads only once: a restore by 0.4.0 leaves records whose prefixes are not closed.
+	for none := false; clock.Sleep(ctx, pollInterval); {
+		var records []adopt.Record
+		var err error
+		if m.Leads() && (!none || m.Adopting()) {
+			records, err = m.read(ctx)
+			none = err == nil && len(records) == 0
+		}
+		if err == nil {
 			m.mu.Lock()
 			m.records = records
 			m.mu.Unlock()
@@ -59,7 +66,7 @@ func (m *Monitor) Run(ctx context.Context) {
 
 func (m *Monitor) read(ctx context.Context) (records []adopt.Record, _ error) {
 	span := gate.Prefix(adopt.RecordPrefix)
-	for more := m.Active(); more && len(records) < seriesMax; {
+	for more := true; more && len(records) < seriesMax; {
 		resp, err := m.Range(ctx, &pb.RangeRequest{Key: span.Start, RangeEnd: span.End, Limit: pageRecords})
 		if err != nil {
 			return nil, err
