@@ -4,13 +4,11 @@ import (
 	"bytes"
 	"context"
 	"io"
-	"maps"
 	"slices"
 
 	"github.com/pontoon-kv/pontoon/backup/etcdfile"
 	"github.com/pontoon-kv/pontoon/backup/internal/tenant"
 	"github.com/pontoon-kv/pontoon/internal/diskio"
-	"github.com/pontoon-kv/pontoon/internal/leaseowner"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/storage/kvevent"
@@ -98,15 +96,10 @@ func (s *Service) save(ctx context.Context, c *cut, sorted *sorter, o *Options) 
 	return snap, nil
 }
 
-// withOrphans adds the leases that only keys know: they were revoked after the cut's revision.
+// withOrphans adds the leases that only keys know: they were revoked after the cut's revision, and their IDs may
+// have been granted again.
 func withOrphans(records []etcdfile.Lease, attached tenant.Leases) []etcdfile.Lease {
-	attached = maps.Clone(attached)
-	for _, l := range records {
-		delete(attached, l.ID)
-	}
-	for id := range attached {
-		records = append(records, etcdfile.Lease{ID: id, TTL: orphanTTL, Owner: leaseowner.Owner{Namespace: attached[id]}})
-	}
+	records = attached.Resolve(records, orphanTTL)
 	slices.SortFunc(records, func(a, b etcdfile.Lease) int { return bytes.Compare(a.Key(), b.Key()) })
 	return records
 }

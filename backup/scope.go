@@ -49,6 +49,10 @@ func (s Scope) overlapping(namespaces []string) (n int64, err error) {
 		}
 		n++
 	}
+	if n > 1 && !s.whole() {
+		return 0, status.Errorf(codes.InvalidArgument,
+			"pontoon: invalid prefix %q: it spans %d namespaces; export one at a time, as `pontoon namespace list` spells it", s.Prefix, n)
+	}
 	return n, nil
 }
 

@@ -137,3 +137,19 @@ func TestScopeIsNeverWidened(t *testing.T) {
 		expect(codes.Unavailable, Options{AllowStale: true, Scope: Scope{Prefix: "b/"}})
 	})
 }
+
+func TestScopeSpansOneNamespace(t *testing.T) {
+	for prefix, want := range map[string]codes.Code{"": codes.OK, "/blue/": codes.OK, "/blue": codes.InvalidArgument} {
+		if _, err := (Scope{Prefix: prefix}).overlapping([]string{"/blue/", "/blue2/"}); status.Code(err) != want {
+			t.Errorf("prefix %q: got %v, want %v", prefix, err, want)
+		}
+	}
+}
+
+func TestReusedLeaseIDInSnapshot(t *testing.T) {
+	green := etcdfile.Lease{ID: 7, TTL: 5, Owner: leaseowner.Owner{User: "green", Namespace: "/green/"}}
+	want := []etcdfile.Lease{{ID: 7, TTL: orphanTTL, Owner: leaseowner.Owner{Namespace: "/blue/"}}}
+	if got := withOrphans([]etcdfile.Lease{green}, map[int64]string{7: "/blue/"}); !slices.Equal(got, want) {
+		t.Errorf("got %v, want %v", got, want)
+	}
+}

@@ -31,7 +31,7 @@ type History struct {
 var _ restore.Indexed = (*History)(nil)
 
 // Restore prepares the restore of a new cluster from a point for all keys. It checks that the pieces exist, but
-// reads only those that addOrphans needs: each node reads and verifies its own.
+// reads only those that leaseNamespaces needs: each node reads and verifies its own.
 //
 // The cluster begins bump revisions ahead of the point, without history. With bump 0 it keeps its revisions and
 // its history; only the last backup allows that, because clients have seen later revisions than those of
@@ -66,11 +66,12 @@ func (a *Archive) Restore(
 			return nil, err
 		}
 	}
-	for _, l := range p.Leases {
-		h.header.Leases = append(h.header.Leases, restore.Lease(l))
-	}
-	if err := h.addOrphans(ctx); err != nil {
+	attached, err := h.leaseNamespaces(ctx)
+	if err != nil {
 		return nil, err
+	}
+	for _, l := range attached.Resolve(p.leaseRecords(), orphanTTL) {
+		h.header.Leases = append(h.header.Leases, restore.Lease(l))
 	}
 	for _, e := range h.Extents(nil) {
 		h.header.Bytes += e.Read

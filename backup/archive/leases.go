@@ -1,14 +1,15 @@
 package archive
 
 import (
+	"bytes"
 	"context"
-	"maps"
 	"slices"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/backup"
+	"github.com/pontoon-kv/pontoon/backup/etcdfile"
 	"github.com/pontoon-kv/pontoon/backup/internal/tenant"
 	"github.com/pontoon-kv/pontoon/backup/restore"
-	"github.com/pontoon-kv/pontoon/internal/leaseowner"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"go.uber.org/zap"
 )
@@ -44,9 +45,12 @@ func (r *run) listLeases(ctx context.Context, m *Manifest) (err error) {
 		return err
 	}
 	m.LeasesComplete = true
-	listed := leaseSet(m.Leases)
+	listed := map[Lease]bool{} // not by ID, which another owner may have reused
+	for _, l := range m.Leases {
+		listed[l] = true
+	}
 	for _, l := range r.prior {
-		if !listed[l.ID] {
+		if !listed[l] {
 			m.EndedLeases = append(m.EndedLeases, l)
 		}
 	}
@@ -103,7 +107,7 @@ func leaseSet(lists ...[]Lease) map[int64]bool {
 func (p *Point) addLeases(m *Manifest) {
 	// Between two backups, either of them may have a lease of the revision.
 	if len(p.layers) == 0 || len(p.layers) == 1 && p.Revision < p.top.Revision {
-		p.Leases = append(p.Leases, m.Leases...)
+		p.Leases = slices.Concat(p.Leases, m.Leases, m.EndedLeases)
 	}
 	if p.surviving == nil && m.LeasesComplete && m.Revision <= p.Revision {
 		p.surviving, p.survivingFrom = leaseSet(m.Leases, m.EndedLeases), len(p.layers)+1
@@ -145,40 +149,64 @@ func (p *Point) eachAttachment(fn func(layer int, id int64, span ids.Span)) (ok 
 	return true
 }
 
-// addOrphans gives the leases that only keys name the namespace of those keys, so that their tenant can renew them. The
-// nodes that write the lease records may not read these keys otherwise, so all nodes read the pieces that have them.
-func (h *History) addOrphans(ctx context.Context) error {
-	p, namespaces := h.point, h.header.Auth.Namespaces()
+func (p *Point) leaseRecords() (out []etcdfile.Lease) {
+	for _, l := range p.records {
+		out = append(out, etcdfile.Lease(l))
+	}
+	return out
+}
+
+// leaseNamespaces returns the namespace of the live keys of each lease whose owner is in doubt. The nodes that write the
+// lease records may not read these keys otherwise, so all nodes read the pieces that have them.
+func (h *History) leaseNamespaces(ctx context.Context) (tenant.Leases, error) {
+	attached, namespaces := tenant.Leases{}, h.header.Auth.Namespaces()
 	if len(namespaces) == 0 {
-		return nil
+		return attached, nil
 	}
-	listed, orphans := leaseSet(p.Leases), map[int64]bool{}
-	h.Attachments(func(id int64, _ ids.Span) { orphans[id] = !listed[id] })
-	attached := tenant.Leases{}
-	for _, l := range p.within(ids.UserSpace) {
-		s := &layerStream{a: h.a, ctx: ctx, to: p.Revision}
-		for _, part := range l {
-			wanted := false
-			if summary, ok := part.piece.summary(); ok {
-				summary.eachLease(func(id int64, _ attachment) { wanted = wanted || orphans[id] })
+	doubtful, spans := h.doubtfulLeases()
+	var last []byte
+	for _, span := range spans {
+		err := h.read(ctx, span, h.point.Revision, "", func(v *restore.Version) error {
+			if live := !v.Tombstone && !bytes.Equal(v.Key, last); live && doubtful[v.Lease] {
+				attached.Attach(v.Lease, v.Key, namespaces)
 			}
-			if wanted {
-				s.parts = append(s.parts, part)
-			}
-		}
-		ev, err := s.next()
-		for ; ev != nil; ev, err = s.next() {
-			if orphans[ev.Lease] {
-				attached.Attach(ev.Lease, ids.EtcdKey(ev.Key), namespaces)
-			}
-		}
-		if s.close(); err != nil {
-			return err
+			last = append(last[:0], v.Key...)
+			return nil
+		})
+		if err != nil {
+			return nil, err
 		}
 	}
-	for _, id := range slices.Sorted(maps.Keys(attached)) {
-		owner := leaseowner.Owner{Namespace: attached[id]}
-		h.header.Leases = append(h.header.Leases, restore.Lease{ID: id, TTL: orphanTTL, Owner: owner})
+	return attached, nil
+}
+
+// doubtfulLeases returns the leases that have no record or several, or that may have keys outside the namespace of their
+// record. The spans are disjoint, and have all their keys.
+func (h *History) doubtfulLeases() (doubtful map[int64]bool, spans []ids.Span) {
+	doubtful = map[int64]bool{}
+	homes := map[int64]ids.Span{}
+	for _, l := range h.point.records {
+		_, doubtful[l.ID] = homes[l.ID]
+		homes[l.ID] = backup.Scope{Prefix: l.Owner.Namespace}.Span()
 	}
-	return nil
+	h.Attachments(func(id int64, span ids.Span) {
+		if home, ok := homes[id]; !ok || !home.Contains(span.Start) || bytes.Compare(span.End, home.End) > 0 {
+			doubtful[id] = true
+		}
+	})
+	var parts []ids.Span
+	h.Attachments(func(id int64, span ids.Span) {
+		if doubtful[id] {
+			parts = append(parts, span)
+		}
+	})
+	slices.SortFunc(parts, func(a, b ids.Span) int { return bytes.Compare(a.Start, b.Start) })
+	for _, part := range parts {
+		if n := len(spans); n == 0 || bytes.Compare(spans[n-1].End, part.Start) < 0 {
+			spans = append(spans, part)
+		} else if bytes.Compare(spans[n-1].End, part.End) < 0 {
+			spans[n-1].End = part.End
+		}
+	}
+	return doubtful, spans
 }

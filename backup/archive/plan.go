@@ -28,6 +28,9 @@ type Point struct {
 	// Gaps is nil unless the point is of an incomplete backup. The missing keys read as if they did not exist.
 	Gaps *Gaps
 
+	// records is Leases, but has an ID once for each namespace that it was listed in, newest first.
+	records []Lease
+
 	layers []layer   // newest first
 	top    *Manifest // the newest backup of the layers
 	// surviving has all leases that still have keys in layers[survivingFrom:]. nil means unknown.
@@ -200,6 +203,9 @@ func (a *Archive) point(
 	}
 	p.suspect, p.Gaps = p.suspect || !a.canDecrypt(p.top), p.top.Gaps
 	slices.SortStableFunc(p.Leases, func(a, b Lease) int { return cmp.Compare(a.ID, b.ID) })
+	p.records = slices.CompactFunc(slices.Clone(p.Leases), func(a, b Lease) bool {
+		return a.ID == b.ID && a.Owner.Namespace == b.Owner.Namespace
+	})
 	p.Leases = slices.CompactFunc(p.Leases, func(a, b Lease) bool { return a.ID == b.ID })
 	return p, nil
 }

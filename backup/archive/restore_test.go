@@ -18,6 +18,7 @@ import (
 	"github.com/pontoon-kv/pontoon/backup/archive/store"
 	"github.com/pontoon-kv/pontoon/backup/etcdfile"
 	"github.com/pontoon-kv/pontoon/backup/restore"
+	"github.com/pontoon-kv/pontoon/internal/leaseowner"
 	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -34,6 +35,7 @@ type leasing struct {
 	*cluster
 	live   map[string]*version
 	leases []int64
+	owner  leaseowner.Owner // of all leases
 	// oldWriters drops the summaries of pieces, as earlier releases do.
 	oldWriters bool
 	// listing is called before each listing of the leases, and may be nil.
@@ -132,7 +134,7 @@ func (c *leasing) backUp(t *testing.T, full bool) *Manifest {
 			c.listing()
 		}
 		for _, id := range c.leases {
-			out = append(out, Lease{ID: id, TTL: grantedTTL})
+			out = append(out, Lease{ID: id, TTL: grantedTTL, Owner: c.owner})
 		}
 		return out, nil
 	}
@@ -416,7 +418,7 @@ func TestEndedLeasesStayEnded(t *testing.T) {
 			}
 		}
 		last := c.backUp(t, false)
-		alive := map[int64]int64{lease[4]: orphanTTL, lease[5]: grantedTTL, lease[6]: grantedTTL, lease[7]: grantedTTL}
+		alive := map[int64]int64{lease[4]: grantedTTL, lease[5]: grantedTTL, lease[6]: grantedTTL, lease[7]: grantedTTL}
 		earlier := maps.Clone(alive) // between two backups, the leases of both count
 		maps.Copy(earlier, map[int64]int64{brief: orphanTTL, lease[2]: grantedTTL, lease[3]: grantedTTL, lease[4]: grantedTTL})
 		for _, r := range []ring{{nodes: 1, replicas: 1}, {nodes: 5, replicas: 1, rangeBytes: 4 << 10}} {

@@ -36,12 +36,9 @@ func (p Past) Confirm(context.Context) (current, floor ids.Revision, err error) 
 	return p.Point.Revision, p.floor(), nil
 }
 
-// Leases returns the leases for a snapshot.
+// Leases returns the leases for a snapshot. An ID that several namespaces have used is repeated, newest first.
 func (p Past) Leases(context.Context) (out []etcdfile.Lease, err error) {
-	for _, l := range p.Point.Leases {
-		out = append(out, etcdfile.Lease(l))
-	}
-	return out, nil
+	return p.Point.leaseRecords(), nil
 }
 
 // Auth returns the users and roles for a snapshot.

@@ -13,6 +13,7 @@ import (
 	"filippo.io/age"
 	"github.com/pontoon-kv/pontoon/backup/archive/store"
 	"github.com/pontoon-kv/pontoon/backup/etcdfile"
+	"github.com/pontoon-kv/pontoon/internal/leaseowner"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
@@ -169,5 +170,40 @@ func TestNamespacesMarker(t *testing.T) {
 	}
 	if got, err := a.authOf(t.Context(), m); err != nil || !reflect.DeepEqual(got, want) {
 		t.Errorf("got %+v, want %+v: %v", got, want, err)
+	}
+}
+
+// TestReusedLeaseID restores revisions before and after a lease ID has passed from one tenant to another.
+func TestReusedLeaseID(t *testing.T) {
+	for _, listed := range []bool{true, false} {
+		blue, green := leaseowner.Owner{Namespace: "k00001"}, leaseowner.Owner{User: "green", Namespace: "k00002"}
+		c := newLeasing(1)
+		c.put(0, 10, 0)
+		c.backUp(t, false)
+		id := c.grant()
+		c.put(10, 10, id)
+		if listed {
+			blue.User = "blue"
+			c.owner = blue
+			c.backUp(t, false)
+		}
+		c.put(0, 10, 0)
+		before := c.at
+		c.revoke(id)
+		c.leases, c.owner = []int64{id}, green
+		c.put(20, 10, id)
+		after := c.at
+		c.put(0, 10, 0)
+		c.backUp(t, false)
+		users := []etcdfile.NamespacedUser{{Namespace: []byte(blue.Namespace)}, {Namespace: []byte(green.Namespace)}}
+		for at, want := range map[ids.Revision]leaseowner.Owner{before: blue, after: green} {
+			h, err := c.a.Restore(t.Context(), prepare(t, c.a, at, BumpDefault).point, BumpDefault, etcdfile.Auth{Namespaced: users})
+			if err != nil {
+				t.Fatal(err)
+			}
+			if got := h.Header().Leases; len(got) != 1 || got[0].Owner != want {
+				t.Errorf("listed %v, revision %d: got %v, want owner %v", listed, at, got, want)
+			}
+		}
 	}
 }
