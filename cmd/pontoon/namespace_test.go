@@ -38,6 +38,7 @@ func TestNamespaceCommands(t *testing.T) {
 		{"set blue", 2, "a user and a prefix"},
 		{"set blue /blue/", 2, "pass --yes"},
 		{"set blue /blue/ --dry-run", 0, "nothing was changed"},
+		{"set blue /blue/ --dry-run", 0, "(?s)unable to renew its existing leases.*Leases affected: 0,"},
 		{"remove blue --yes", 1, "has no namespace"},
 		{"set blue /blue/ --yes", 0, `has the namespace "/blue/".\n$`},
 		{"set blue /blue/", 0, "already has"},

@@ -40,7 +40,7 @@ no permissions. Users may share a namespace, but one namespace cannot contain an
 				return &cli.UsageError{Err: err}
 			}
 			return o.WithConn(cmd.Context(), func(ctx context.Context, a *cli.Conn) error {
-				return setNamespace(ctx, cmd, &o, pontoonpb.NewNamespacesClient(a.GRPC), args[0], prefix)
+				return setNamespace(ctx, cmd, &o, a, args[0], prefix)
 			})
 		},
 	}
@@ -48,10 +48,8 @@ no permissions. Users may share a namespace, but one namespace cannot contain an
 	return cmd
 }
 
-func setNamespace(
-	ctx context.Context, cmd *cobra.Command, o *cli.ChangeOptions, api pontoonpb.NamespacesClient, user string, prefix []byte,
-) error {
-	out := cmd.OutOrStdout()
+func setNamespace(ctx context.Context, cmd *cobra.Command, o *cli.ChangeOptions, a *cli.Conn, user string, prefix []byte) error {
+	api, out := pontoonpb.NewNamespacesClient(a.GRPC), cmd.OutOrStdout()
 	if _, err := api.NamespaceSet(ctx, &pontoonpb.NamespaceSetRequest{User: user, Prefix: prefix, Preview: true}); err != nil {
 		return err
 	}
@@ -76,6 +74,7 @@ func setNamespace(
 	if len(old) > 0 {
 		fmt.Fprintf(out, "The keys and leases of its current namespace %q will not be moved.\n", old)
 	}
+	warnOfLeases(ctx, out, a, user, old)
 	for _, other := range sharers {
 		fmt.Fprintf(out, "It will share the namespace with user %s.\n", other)
 	}
@@ -92,6 +91,21 @@ func setNamespace(
 			"  etcdctl role grant-permission ROLE readwrite --prefix=true %q\n", prefix)
 	}
 	return nil
+}
+
+// warnOfLeases describes what happens to the leases that a user leaves behind in its current namespace, which may be empty.
+func warnOfLeases(ctx context.Context, out io.Writer, a *cli.Conn, user string, current []byte) {
+	fmt.Fprintln(out, "It will be unable to renew its existing leases. When they expire, their keys will be deleted.")
+	count, filter := 0, &pontoonpb.LeaseFilter{User: user, ByNamespace: true, Namespace: current}
+	err := leasePages(ctx, a, filter, func(page []*pontoonpb.OwnedLease) error {
+		count += len(page)
+		return nil
+	})
+	if err != nil {
+		fmt.Fprintf(out, "Failed to count its leases: %v\n", err)
+		return
+	}
+	fmt.Fprintf(out, "Leases affected: %d, plus any that it uses but does not own.\n", count)
 }
 
 // namespaceOf returns a user's namespace, or nil.
