@@ -43,7 +43,7 @@ func (st *stream) reserve(req *pb.WatchRequest) *pb.WatchRequest {
 // handled releases the memory of a request. A watcher that it has created has its own, and only now evicts
 // others, so that a refused request evicts none. No stream may be locked.
 func (st *stream) handled(req *pb.WatchRequest) {
-	st.memory.Count(-requestMemory(req))
+	st.memory.Release(requestMemory(req))
 	st.mu.Lock()
 	owed := st.mu.owed
 	w := st.mu.creating

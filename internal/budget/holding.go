@@ -36,6 +36,7 @@ const overdraft = 8
 type ledger struct {
 	sync.Mutex
 	accounts map[Party]*account
+	pending  int64 // the sum of Holding.pending
 }
 
 type account struct {
@@ -56,6 +57,7 @@ type Holding struct {
 	place   *list.Element
 	bytes   int64
 	kept    int64 // the part of bytes that evict has not been asked for
+	pending int64 // the part of bytes that awaits Release
 }
 
 // NewHolding returns an empty holding, which the caller must close. evict must release at least so many of its bytes
@@ -75,8 +77,21 @@ func (b *Broker) NewHolding(c Class, p Party, evict func(bytes int64)) *Holding 
 func (h *Holding) Take(bytes int64) error { return h.take(bytes, true) }
 
 // Reserve is Take for a request that may yet be refused for another reason. It overdraws the class instead of evicting.
-// The caller must then release the bytes, or call MakeRoom.
+// The caller must Release the bytes, and then call MakeRoom for any that it has counted in their place.
 func (h *Holding) Reserve(bytes int64) error { return h.take(bytes, false) }
+
+// Release undoes Reserve.
+func (h *Holding) Release(bytes int64) {
+	h.update(func() {
+		h.addPendingLocked(-bytes)
+		h.countLocked(-bytes)
+	})
+}
+
+func (h *Holding) addPendingLocked(bytes int64) {
+	h.pending += bytes
+	h.ledger.pending += bytes
+}
 
 func (h *Holding) take(bytes int64, evict bool) error {
 	if h == nil {
@@ -90,6 +105,9 @@ func (h *Holding) take(bytes int64, evict bool) error {
 	}
 	if ok {
 		h.countLocked(bytes)
+		if !evict {
+			h.addPendingLocked(bytes)
+		}
 	}
 	h.ledger.Unlock()
 	if !ok {
@@ -99,10 +117,14 @@ func (h *Holding) take(bytes int64, evict bool) error {
 	return nil
 }
 
-// MakeRoom evicts up to so many bytes of a larger party, if the class is overdrawn.
+// MakeRoom evicts up to so many bytes of a larger party, if the class is overdrawn. Reservations do not count, because
+// their requests may yet be refused.
 func (h *Holding) MakeRoom(bytes int64) {
 	var victims []victim
 	h.update(func() {
+		if h.broker.Has(h.class, -h.ledger.pending) {
+			return
+		}
 		if donor, _ := h.donorLocked(0); donor != nil && donor.kept-bytes >= h.account.kept {
 			victims = donor.reclaim(bytes)
 		}
@@ -175,6 +197,7 @@ func (h *Holding) Move(p Party) {
 // Close releases all bytes. Take then fails, and the other methods do nothing.
 func (h *Holding) Close() {
 	h.update(func() {
+		h.addPendingLocked(-h.pending)
 		h.countLocked(-h.bytes)
 		h.leaveLocked()
 	})

@@ -99,3 +99,25 @@ func TestVitalStreamsWithoutAuth(t *testing.T) {
 		t.Errorf("vital streams do not get half of the overdraft: %v", err)
 	}
 }
+
+func TestPendingOverdraftEvictsNone(t *testing.T) {
+	b, evicted := New(256*mib), int64(0)
+	open := func(user string) *Holding {
+		return b.NewHolding(Watchers, Party{User: user}, func(n int64) { evicted += n })
+	}
+	large, small, refused := open("large"), open("small"), open("refused")
+	large.Count(b.Most(Watchers) - 100)
+	small.Count(100)
+	if err := refused.Reserve(200); err != nil {
+		t.Fatal(err)
+	}
+	if small.MakeRoom(100); evicted != 0 {
+		t.Fatalf("a holding that fitted evicted %d bytes", evicted)
+	}
+	refused.Release(100)
+	refused.Close()
+	small.Count(100)
+	if small.MakeRoom(100); evicted != 100 {
+		t.Errorf("an overdraft of 100 bytes evicted %d", evicted)
+	}
+}
