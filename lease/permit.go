@@ -21,10 +21,14 @@ import (
 type Reach struct {
 	incarnation uint64
 	spans       []*pontoonpb.KeySpan
+	hidden      bool
 }
 
 // Incarnation returns that of the lease that was checked, or 0 if it was missing.
 func (r *Reach) Incarnation() uint64 { return r.incarnation }
+
+// Hidden reports whether the lease exists, but the request's filter hid it.
+func (r *Reach) Hidden() bool { return r.hidden }
 
 // visible replaces a record that the request's filter hides by that of a missing lease.
 func visible(ctx context.Context, r *pontoonpb.LookupLeaseReply) *pontoonpb.LookupLeaseReply {
@@ -50,12 +54,13 @@ func (s *Service) Cover(keys ids.Span) ids.Span {
 func (s *Service) Permitted(
 	ctx context.Context, id int64, check func(keys ids.Span) error,
 ) (reach *Reach, refusal, err error) {
-	r, err := s.sharedLookup(ctx, id)
+	record, err := s.sharedLookup(ctx, id)
 	if err != nil {
 		return nil, nil, err
 	}
+	r := visible(ctx, record)
 	refusal, err = s.permitted(ctx, id, r, check)
-	return &Reach{r.Incarnation, r.Spans}, refusal, err
+	return &Reach{r.Incarnation, r.Spans, r.Incarnation != record.Incarnation}, refusal, err
 }
 
 func (s *Service) permitted(
@@ -122,7 +127,7 @@ func (s *Service) sharedLookup(ctx context.Context, id int64) (*pontoonpb.Lookup
 	if err := b.Wait(ctx); err != nil {
 		return nil, err
 	}
-	return visible(ctx, &b.Data), nil
+	return &b.Data, nil
 }
 
 func (s *Service) sendLookup(ctx context.Context, id int64, reply *pontoonpb.LookupLeaseReply) error {

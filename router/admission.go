@@ -1,11 +1,13 @@
 package router
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"net"
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
+	"github.com/pontoon-kv/pontoon/internal/namespace"
 	"github.com/pontoon-kv/pontoon/internal/throttle"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -144,5 +146,5 @@ func (rt *Router) flowOf(ctx context.Context, key []byte) budget.Flow {
 			client = host
 		}
 	}
-	return budget.FlowOf(client, key)
+	return budget.FlowOf(client, bytes.TrimPrefix(key, namespace.Of(ctx)))
 }

@@ -67,12 +67,6 @@ func (s *leaseServer) begin(
 
 // LeaseGrant implements etcdserverpb.LeaseServer.
 func (s *leaseServer) LeaseGrant(ctx context.Context, r *pb.LeaseGrantRequest) (*pb.LeaseGrantResponse, error) {
-	// Grants are batched without their auth versions, so no range would notice that the owner's namespace is outdated.
-	if p, heard := auth.PassOf(ctx), s.rt.auth.Store.Heard(); p != nil && p.Version() < heard {
-		if err := p.Renew(ctx, heard); err != nil {
-			return nil, err
-		}
-	}
 	owner, err := s.ownerOfGrant(ctx)
 	if err != nil {
 		return nil, err

@@ -12,6 +12,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/namespace"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
 	"github.com/pontoon-kv/pontoon/router/rangeclient"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -128,10 +129,24 @@ func (g *Guard) permit(ctx context.Context, r *Rule, req any) (context.Context, 
 	}
 	p := &pass{g: g, rule: r, req: req}
 	p.ctx.Context, p.ctx.Pass = ctx, p
-	if err := p.Renew(ctx, 0); err != nil {
+	if err := p.Renew(ctx, g.minVersion(ctx, req)); err != nil {
 		return nil, err
 	}
 	return &p.ctx, nil
+}
+
+// minVersion returns the oldest auth version that may permit a request. Ranges cannot be relied on to notice that the
+// namespace of a lease request is outdated, so these wait for every change that the node has heard of.
+func (g *Guard) minVersion(ctx context.Context, req any) uint64 {
+	switch req.(type) {
+	case *pb.LeaseGrantRequest, *pb.LeaseTimeToLiveRequest, *pb.LeaseLeasesRequest:
+		return g.cfg.Store.Heard()
+	case *pb.LeaseKeepAliveRequest:
+		if len(namespace.Of(ctx)) > 0 { // other clients must not risk their leases by waiting for the placement group
+			return g.cfg.Store.Heard()
+		}
+	}
+	return 0
 }
 
 // pass is a permitted request.
@@ -171,7 +186,7 @@ func (p *pass) Renew(ctx context.Context, version uint64) error {
 	}
 	refusal, err := p.try(ctx, c)
 	// An outdated copy may hide a lease, just as it may deny a request.
-	if err != nil || refusal == nil && !p.leased.Load().missing() {
+	if err != nil || refusal == nil && !p.leased.Load().hides() {
 		return err
 	}
 	if p.rule.check != nil {

@@ -28,6 +28,14 @@ type Leases interface {
 	AllPermitted(ctx context.Context, check func(keys ids.Span) error) (refusal, err error)
 }
 
+// foundLease is what the guard needs of a lease.Reach.
+type foundLease interface {
+	Incarnation() uint64
+	Hidden() bool
+}
+
+var _ foundLease = (*lease.Reach)(nil)
+
 // leaseNeed is the permission to read or write all keys of a lease.
 type leaseNeed struct {
 	id    int64
@@ -54,8 +62,9 @@ func (c *client) mayLeases(ctx context.Context, leases Leases, earlier *leased) 
 			refusal, err = leases.AllPermitted(ctx, check)
 		} else {
 			may.reach, refusal, err = leases.Permitted(ctx, need.id, check)
-			if found, ok := may.reach.(*lease.Reach); ok && found != nil {
+			if found, ok := may.reach.(foundLease); ok {
 				may.pins[need.id] = found.Incarnation()
+				may.hidden = may.hidden || found.Hidden()
 			}
 		}
 		if refusal != nil || err != nil {
@@ -71,19 +80,11 @@ type leased struct {
 	reach  any // of the last lease
 	filter leaseowner.Filter
 	pins   leaseowner.Pins
+	hidden bool
 }
 
-// missing reports whether a lease was not found.
-func (l *leased) missing() bool {
-	if l != nil {
-		for id := range l.pins {
-			if l.pins.Hides(id) {
-				return true
-			}
-		}
-	}
-	return false
-}
+// hides reports whether the filter hid a lease that exists.
+func (l *leased) hides() bool { return l != nil && l.hidden }
 
 // leases selects the leases that the caller sees.
 func (c Caller) leases() leaseowner.Filter {

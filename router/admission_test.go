@@ -1,0 +1,17 @@
+package router
+
+import (
+	"testing"
+
+	"github.com/pontoon-kv/pontoon/internal/namespace"
+	"github.com/pontoon-kv/pontoon/router/guard"
+)
+
+func TestFlowIgnoresNamespace(t *testing.T) {
+	rt := &Router{guard: guard.New(guard.Config{Store: noUsers{}})}
+	defer rt.guard.Close()
+	blue, key := namespace.Prefix("/blue/"), []byte("/registry/pods/a")
+	if got, want := rt.flowOf(blue.Bind(t.Context(), nil), blue.Key(key)), rt.flowOf(t.Context(), key); got != want {
+		t.Errorf("got %v, want %v", got, want)
+	}
+}
