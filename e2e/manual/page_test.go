@@ -31,6 +31,7 @@ var pages = []string{
 	"docs/operate/finding-hot-spots.md",
 	"docs/deploy/migrating-from-etcd.md",
 	"docs/deploy/adopting-etcd.md",
+	"docs/operate/exporting-a-tenant.md",
 	"docs/deploy/installation.md",
 	"docs/deploy/kubernetes.md",
 	"docs/operate/maintenance.md",
