@@ -24,6 +24,8 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/spf13/cobra"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 )
 
 // restoreOptions are the flags of backup restore.
@@ -289,7 +291,9 @@ func (o *restoreOptions) writeFile(cmd *cobra.Command, a *archive.Archive) (err 
 		return writeSnapshot(o.output, snap)
 	})
 	bar.End()
-	if err != nil {
+	if status.Code(err) == codes.InvalidArgument {
+		return errors.New(cli.Plain(err))
+	} else if err != nil {
 		return err
 	}
 	fmt.Fprintf(cmd.OutOrStdout(), "%s: revision %d, %s\n", o.output, p.Revision, humanize.Bytes(uint64(size)))

@@ -187,6 +187,8 @@ func (o *saveOptions) receive(ctx context.Context, a *cli.Conn) error {
 		return nil
 	case code == codes.FailedPrecondition && o.id != 0:
 		return &snapshotGoneError{err}
+	case code == codes.InvalidArgument:
+		return errors.New(cli.Plain(err))
 	case code == codes.Unavailable && ctx.Err() == nil:
 		return fmt.Errorf("%w: %s", errCutOff, cli.Plain(err))
 	}
