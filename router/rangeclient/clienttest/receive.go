@@ -102,6 +102,6 @@ func (n *Node) receiveRange(_ ids.NodeID, payload []byte, reply func([]byte, err
 	op := request.Of(call.Kind).New()
 	n.decode(call.Request, op)
 	n.Submit(rangegroup.Request{
-		Range: ids.RangeID(call.RangeId), Generation: ids.Generation(call.Generation), Op: op,
+		Range: ids.RangeID(call.RangeId), Generation: ids.Generation(call.Generation), Op: op, Auth: call.Auth,
 	}, answer)
 }
