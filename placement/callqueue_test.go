@@ -22,9 +22,9 @@ func TestPreviewsAreBounded(t *testing.T) {
 		s.call(&pontoonpb.PlacementCall{Kind: &pontoonpb.PlacementCall_Plan{Plan: q}}, func(_ *pontoonpb.PlacementReply, err error) { answer <- err })
 		return <-answer
 	}
-	rules := []*pontoonpb.SettingRecord{{Name: "rule/a"}}
+	settings := []*pontoonpb.SettingRecord{{Name: BalanceSetting}}
 	previews := []*pontoonpb.PlanQuery{
-		{Suppose: &pontoonpb.SetNodeState{Node: 1}}, {SupposeSettings: rules}, {Rules: &pontoonpb.RuleQuery{Suppose: rules}},
+		{Suppose: &pontoonpb.SetNodeState{Node: 1}}, {SupposeSettings: settings}, {Rules: &pontoonpb.RuleQuery{Suppose: settings}},
 	}
 	for _, q := range append(previews, &pontoonpb.PlanQuery{}) {
 		if err := ask(q); errors.Is(err, errPreviewsBusy) != slices.Contains(previews, q) {
