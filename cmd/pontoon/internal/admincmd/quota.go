@@ -67,7 +67,8 @@ func newQuotaSetCommand() *cobra.Command {
 		Long: `Set the limits of a key prefix or a user. Limits that you do not specify are unchanged. A value of 0
 removes a limit.`,
 		Example: `  pontoon quota set /tenant-a/ --bytes 10GiB --keys 1000000 --writes 500
-  pontoon quota set --for-user alice --writes 100 --reads 1000 --connections 200 --leases 1000`,
+  pontoon quota set --for-user alice --writes 100 --reads 1000 --connections 200
+  pontoon quota set --for-user alice --leases 1000`,
 		ValidArgsFunction: cli.NoFile,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			q, err := quotaOf(cmd, args, user)

@@ -333,6 +333,7 @@ export interface PlanReply {
   unfinished_why?: string
   pending?: number
   pending_reason?: string
+  repairs?: Repairs
   may_pin?: boolean
   says?: string[]
   fault_tolerance?: FaultTolerance
@@ -390,6 +391,8 @@ export interface QuotaState {
   read_share?: number
   connections?: string
   connections_elsewhere?: string
+  leases?: string
+  range_leases?: string[]
 }
 
 export interface RangeChangeResponse {
@@ -473,6 +476,12 @@ export interface Rebalancing {
   waits_for?: string[]
   blocked?: boolean
   text?: string
+}
+
+export interface Repairs {
+  active?: number
+  blocked?: number
+  sent_bytes?: string
 }
 
 export interface ReplicaDescriptor {
