@@ -206,7 +206,7 @@ func (v *view) verdict(out *pontoonpb.OverviewResponse) string {
 		return "No problems, but some replicas are on nodes that their rule excludes."
 	case v.Work.Shortfall != nil:
 		return "No problems, but some replicas cannot move for lack of disk space."
-	case len(out.Warnings) > 0:
+	case slices.ContainsFunc(out.Warnings, aboutDiskUsage):
 		return "No problems, but a disk is nearly full."
 	case v.progress.GetBlocked():
 		return "No problems, but rebalancing is blocked."

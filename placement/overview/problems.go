@@ -365,7 +365,7 @@ func (p *problems) nodes() {
 			continue
 		case n.Expected:
 			one(KindExpected, name+" was added but has not started yet",
-				"start it with --join, or remove it with pontoon node decommission "+name+" --lost", false)
+				"start it with --initial-cluster-state=existing or --join, or remove it with pontoon node decommission "+name+" --lost", false)
 			continue
 		case more.unstarted(): // a bootstrap member, which has replicas from the start
 			p.explainUnreachable(one(KindExpected, name+" has not started yet", "start it with the same --initial-cluster", false))

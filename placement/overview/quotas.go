@@ -26,6 +26,6 @@ func (s *State) fullQuotas() []*pontoonpb.Problem {
 	return []*pontoonpb.Problem{{
 		Kind:   kindQuotaFull,
 		Text:   fmt.Sprintf("new keys or leases are rejected by %s: %s", humanize.GroupedCount(n, "full quota"), list),
-		Remedy: "see pontoon quota list; raise the limit, revoke leases, or delete keys and compact, because history counts as bytes",
+		Remedy: "see pontoon quota list; raise the limit that was reached, or reduce that usage (bytes include history until it is compacted)",
 	}}
 }

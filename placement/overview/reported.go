@@ -78,8 +78,8 @@ const allWell = "All is well."
 
 // addWarnings appends warnings to an overview, and corrects its verdict.
 func addWarnings(out *pontoonpb.OverviewResponse, warnings []*pontoonpb.Problem) {
-	if out.Warnings = append(out.Warnings, warnings...); out.Verdict == allWell && len(warnings) > 0 {
-		out.Verdict = "No problems, but " + humanize.GroupedCount(len(warnings), "warning") + "."
+	if out.Warnings = append(out.Warnings, warnings...); out.Verdict == allWell && len(out.Warnings) > 0 {
+		out.Verdict = "No problems, but " + humanize.GroupedCount(len(out.Warnings), "warning") + "."
 	}
 }
 

@@ -17,6 +17,10 @@ const (
 	kindShortOfSpace = "disk-short-of-space"
 )
 
+func aboutDiskUsage(w *pontoonpb.Problem) bool {
+	return w.Kind == kindNearlyFull || w.Kind == kindShortOfSpace
+}
+
 // kindDisplaced warns of replicas on nodes that their rule excludes.
 const kindDisplaced = "rule-displaced"
 

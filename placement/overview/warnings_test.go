@@ -42,6 +42,14 @@ func TestDiskWarning(t *testing.T) {
 	}
 }
 
+func TestVerdictOfFullQuota(t *testing.T) {
+	s := parseState(t, "n1\nn2\nn3\nrange 3 a z n1* n2 n3")
+	s.FullQuotas = []string{"1"}
+	if got, want := Make(s, nil).Verdict, "No problems, but 1 warning."; got != want {
+		t.Errorf("verdict %q, want %q", got, want)
+	}
+}
+
 // lackingSpace returns a planned state in which n1 has so many percent of its disk free.
 func lackingSpace(t *testing.T, text string, free uint64) *State {
 	s := parseState(t, text)
