@@ -49,6 +49,9 @@ func (a *Adopter) Cut(ctx context.Context, names []string, o CutOptions) (pause 
 	if err == nil && len(uncut) > 0 {
 		err = decide(ctx, uncut, o)
 	}
+	if err != nil && errors.Is(ctx.Err(), context.Canceled) {
+		err = errors.New("interrupted") // the request that happened to be canceled is not the cause
+	}
 	// An interruption must not leave both sides closed.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 2*patience)
 	defer cancel()

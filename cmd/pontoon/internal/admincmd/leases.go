@@ -156,7 +156,7 @@ func revokeLeases(ctx context.Context, cmd *cobra.Command, o *cli.ChangeOptions,
 	}
 	out := cmd.OutOrStdout()
 	if len(all) == 0 {
-		fmt.Fprintf(out, "Nothing to revoke: %s has no leases.\n", whose)
+		fmt.Fprintf(out, "Nothing to revoke: %s has no leases; see pontoon leases list.\n", whose)
 		return nil
 	}
 	fmt.Fprintf(out, "%s of %s will be revoked, and the attached keys deleted.\n", humanize.GroupedCount(len(all), "lease"), whose)

@@ -128,6 +128,7 @@ func previewCut(w io.Writer, rec *adopt.Record, how adopt.CutOptions) error {
 		fmt.Fprintf(w, "Writes to %v after revision %d (%s) will be lost. Make sure that it stays down.\n", rec.From, rec.Whole.Source, age(rec.CaughtUp))
 	case how.StopSource:
 		fmt.Fprintf(w, "%v will reject writes: in every prefix if it is an etcd, and to the adopted keys if it is a Pontoon.\n", rec.From)
+		fmt.Fprintln(w, `Clients of an etcd will see the error "corrupt cluster", although its data is intact.`)
 	case how.Quiet == 0:
 		return &cli.UsageError{Err: errors.New("the source must be stopped: pass --stop-source or --writers-stopped")}
 	}
