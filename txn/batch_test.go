@@ -37,7 +37,7 @@ func TestBatchEqualsSerial(t *testing.T) {
 		plan, current := mergePlans(b.members), store.Revision()
 		seen, err := newObserved(g.parts(store, &plan), plan.Blind)
 		if err == nil {
-			_, err = b.evaluate(eval.Env{State: seen, Current: current, Floor: -1}, seen)
+			_, err = b.evaluate(eval.Env{State: seen, Current: current, Floor: -1}, seen, new(transaction).leaseExists)
 		}
 		if err != nil {
 			t.Fatal(err)
