@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/leaseowner"
 	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -37,7 +38,7 @@ func TestBatchEqualsSerial(t *testing.T) {
 		plan, current := mergePlans(b.members), store.Revision()
 		seen, err := newObserved(g.parts(store, &plan), plan.Blind)
 		if err == nil {
-			_, err = b.evaluate(eval.Env{State: seen, Current: current, Floor: -1}, seen, new(transaction).leaseExists)
+			_, err = b.evaluate(eval.Env{State: seen, Current: current, Floor: -1}, seen, func(int64, leaseowner.Pins) bool { return false })
 		}
 		if err != nil {
 			t.Fatal(err)
