@@ -179,10 +179,10 @@ type Deps struct {
 	Locks     Locks             // nil: no transaction is shown
 	Process   Process           // nil: nothing is known of it
 
-	// CaughtUp, if set, returns an error until the node is first ready after its start.
-	CaughtUp func(context.Context) error
+	// CaughtUp, if set, fails until the node is first ready after its start.
+	CaughtUp interface{ Check(context.Context) error }
 	// LeaseOwners fails with FailedPrecondition unless all nodes keep the owners of leases. Nil: they do not.
-	LeaseOwners func(context.Context) error
+	LeaseOwners interface{ Check(context.Context) error }
 
 	// Deprecated: use Placement, which takes precedence.
 	Steering PlacementAdmin

@@ -23,11 +23,10 @@ type leaseOwnerServer struct {
 	leases leaseServer
 }
 
+var errNoLeaseOwners = status.Error(codes.FailedPrecondition, "pontoon: this server does not store the owners of leases")
+
 // checkLeaseOwners fails while a node may run release 0.4.0, which drops owners and ignores filters.
 func (rt *Router) checkLeaseOwners(ctx context.Context) error {
-	if rt.leaseOwners == nil {
-		return status.Error(codes.FailedPrecondition, "pontoon: this server does not store the owners of leases")
-	}
 	err := rt.leaseOwners(ctx)
 	if err != nil && status.Code(err) != codes.FailedPrecondition {
 		return rt.clusterError(ctx, err)

@@ -80,6 +80,14 @@ type Router struct {
 	inFlightBytes atomic.Int64
 }
 
+// checkOr returns an optional check of Deps, or else one with a fixed result.
+func checkOr(c interface{ Check(context.Context) error }, result error) func(context.Context) error {
+	if c == nil {
+		return func(context.Context) error { return result }
+	}
+	return c.Check
+}
+
 // New checks the configuration. It starts nothing: the first request does.
 func New(cfg Config, deps Deps) (*Router, error) {
 	if cfg.Node == 0 || deps.Ranges == nil || deps.Directory == nil || deps.Cluster == nil {
@@ -100,7 +108,7 @@ func New(cfg Config, deps Deps) (*Router, error) {
 		client: deps.Client, cfg: cfg, self: cfg.Node, timeout: 5*time.Second + 2*cfg.ElectionTimeout,
 		ranges: deps.Ranges, dir: deps.Directory, cluster: deps.Cluster, store: deps.Store,
 		placement: deps.Placement, txner: deps.Txner, leases: deps.Leases, watch: watchServer{},
-		backup: deps.Backup, audit: deps.Audit, throttle: deps.Throttle, adoptions: deps.Adoptions, leaseOwners: deps.LeaseOwners,
+		backup: deps.Backup, audit: deps.Audit, throttle: deps.Throttle, adoptions: deps.Adoptions,
 		log: cfg.Logger, overloaded: newOverloaded(cfg.Registerer),
 		memory: deps.Memory, limited: tlsserve.Limited(cfg.Logger),
 	}
@@ -119,9 +127,7 @@ func New(cfg Config, deps Deps) (*Router, error) {
 		GetBytes: readBytes, ScanBytes: 2 * int64(cfg.FirstReadBytes),
 		Client: guard.Address, User: rt.competingUser, Memory: rt.memory, Registerer: cfg.Registerer,
 	})
-	if rt.caughtUp = deps.CaughtUp; rt.caughtUp == nil {
-		rt.caughtUp = func(context.Context) error { return nil }
-	}
+	rt.caughtUp, rt.leaseOwners = checkOr(deps.CaughtUp, nil), checkOr(deps.LeaseOwners, errNoLeaseOwners)
 	rt.sizes.least = 2 * int64(cfg.FirstReadBytes)
 	if store, ok := deps.Store.(optional.SpanSizer); ok {
 		rt.sizes.span = store.SpanBytes

@@ -233,8 +233,8 @@ func (f *frontend) newRouter() (*router.Router, error) {
 		Store: store{n}, Placement: placementAdmin{n}, Txner: f.txns, Leases: f.leases, Watch: f.hub,
 		Backup: f.backup, Auth: auth, Audit: n.audit, Quotas: &n.quotas, Memory: n.memory,
 		Wall: n.wall, Heat: n.heat.History, Locks: locks{n}, Process: process{n}, Throttle: disks, Adoptions: f.adoptions,
-		CaughtUp:    n.registrar.gate.Check,
-		LeaseOwners: leaseOwnersCheck(n),
+		CaughtUp:    n.registrar.gate,
+		LeaseOwners: featureCheck{n, catalog.FeatureLeaseOwners},
 	})
 }
 
@@ -432,18 +432,21 @@ func (n *Node) shortensLists() bool { return n.agent.InForce(catalog.FeatureTxnS
 func (n *Node) batchesLeases() bool { return n.agent.InForce(catalog.FeatureLeaseBatches) }
 func (n *Node) revokesEarly() bool  { return n.agent.InForce(catalog.FeatureEarlyRevoke) }
 
-// leaseOwnersCheck returns router.Deps.LeaseOwners. It asks the placement leader until the reply to the node's first
-// report has brought the features. Otherwise the leases that clients grant just after a restart would have no owner.
-func leaseOwnersCheck(n *Node) func(context.Context) error {
-	return func(ctx context.Context) error {
-		switch told := n.quotas.Told(); {
-		case n.agent.InForce(catalog.FeatureLeaseOwners):
-			return nil
-		case told:
-			return catalog.Unready(catalog.FeatureLeaseOwners)
-		}
-		ctx, cancel := context.WithTimeout(ctx, 3*n.cfg.ElectionTimeout)
-		defer cancel()
-		return n.client.RequireFeatures(ctx, catalog.FeatureLeaseOwners)
+// featureCheck is for a feature that must not count as disabled just after a restart, when the node has yet to learn of it.
+type featureCheck struct {
+	n       *Node
+	feature string
+}
+
+// Check asks the placement leader until the reply to the node's first report has brought the features and the quotas.
+func (c featureCheck) Check(ctx context.Context) error {
+	switch told := c.n.quotas.Told(); {
+	case c.n.agent.InForce(c.feature):
+		return nil
+	case told:
+		return catalog.Unready(c.feature)
 	}
+	ctx, cancel := context.WithTimeout(ctx, 3*c.n.cfg.ElectionTimeout)
+	defer cancel()
+	return c.n.client.RequireFeatures(ctx, c.feature)
 }
