@@ -135,6 +135,7 @@ func TestHelmChecks(t *testing.T) {
 		"zones.names={b,c}":      "could not reach its volume in zone a",
 		"zones.names={a,b}":      "pending-upgrade",
 		"zones.required=true":    "whenUnsatisfiable: ScheduleAnyway",
+		"serviceAccountName=x":   `{kind: ServiceAccount, name: "pontoon-nodes"}`,
 		"backup.location=":       `"--name=helm","--off"]`,
 		"replicaCount=3":         `"--yes","pontoon-3","pontoon-4","--linger`,
 

@@ -62,6 +62,7 @@ func TestRollout(t *testing.T) {
 	c.must("scale", "statefulset", "pontoon", "--replicas=0") // a full stop
 	c.await("NotFound", "get", "pod", "pontoon-0")
 
+	c.await("would be lost: pontoon-1.", "scale", "statefulset/pontoon", "--replicas=1", "--dry-run=server")
 	c.must("scale", "statefulset", "pontoon", "--replicas=3")
 	c.setReady("pontoon-0", "True")
 	c.must("delete", "namespace", "pontoon", "--timeout=90s")

@@ -9,7 +9,6 @@ metadata:
     pontoon-members: published
 spec:
   # The nodes set minAvailable to all members but one. Until then, no ready pod can be evicted.
-  # A pod that is not ready must not keep its machine from being drained.
-  unhealthyPodEvictionPolicy: AlwaysAllow
+  unhealthyPodEvictionPolicy: IfHealthyBudget # a pod that is not ready may still vote
   selector:
     matchLabels: {app.kubernetes.io/name: pontoon}

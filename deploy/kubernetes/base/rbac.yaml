@@ -32,5 +32,5 @@ metadata:
     app.kubernetes.io/instance: pontoon
     app.kubernetes.io/name: pontoon
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: pontoon-nodes}
-subjects:
+subjects: # running pods keep their account until they restart
 - {kind: ServiceAccount, name: "pontoon-nodes"}

@@ -54,7 +54,7 @@ spec:
   # Outside a rollout, an operator may delete any pod.
   - expression: "variables.membersReady || variables.stale || !variables.controller && (!variables.own || variables.observed && !variables.outdated)"
     reason: Forbidden
-    message: another Pontoon pod is not ready, so restarting this one could lose quorum; repair or delete that pod first
+    message: another Pontoon pod is not ready, so restarting this one could lose quorum; repair or delete that pod first, or lower replicaCount if it never started
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
@@ -85,7 +85,7 @@ spec:
       !has(params.metadata.deletionTimestamp) && params.metadata.?generateName != oldObject.metadata.?generateName ||
       params.status.?containerStatuses.orValue([]).exists(s, s.name == 'pontoon' && s.?lastState.terminated.exitCode.orValue(0) == 4)
     reason: Forbidden
-    message: another Pontoon pod is not ready, so restarting this one could lose quorum; repair or delete that pod first
+    message: another Pontoon pod is not ready, so restarting this one could lose quorum; repair or delete that pod first, or lower replicaCount if it never started
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding

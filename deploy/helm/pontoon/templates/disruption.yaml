@@ -10,7 +10,6 @@ spec:
   {{- else }}
   maxUnavailable: 1
   {{- end }}
-  # A pod that is not ready must not keep its machine from being drained.
-  unhealthyPodEvictionPolicy: AlwaysAllow
+  unhealthyPodEvictionPolicy: IfHealthyBudget # a pod that is not ready may still vote
   selector:
     matchLabels: {{ include "pontoon.selector" . }}

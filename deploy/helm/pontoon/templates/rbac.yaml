@@ -25,6 +25,10 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 {{ include "pontoon.metadata" (list . "-nodes") }}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $name }}-nodes}
-subjects:
-- {kind: ServiceAccount, name: {{ include "pontoon.account" . | quote }}}
+subjects: # running pods keep their account until they restart
+{{- $accounts := list (include "pontoon.account" .) }}
+{{- range (include "pontoon.live" . | fromJson).sets }}{{ $accounts = append $accounts .spec.template.spec.serviceAccountName }}{{ end }}
+{{- range compact $accounts | uniq }}
+- {kind: ServiceAccount, name: {{ quote . }}}
+{{- end }}
 {{- end }}

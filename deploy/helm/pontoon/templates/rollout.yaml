@@ -1,6 +1,6 @@
 {{- $serving := "!has(%[1]s.metadata.deletionTimestamp) && %[1]s.status.?conditions.orValue([]).exists(c, c.type == 'Ready' && c.status == 'True')" }}
 {{- $byController := "request.userInfo.username in ['system:serviceaccount:kube-system:statefulset-controller', 'system:kube-controller-manager']" }}
-{{- $denied := "another Pontoon pod is not ready, so restarting this one could lose quorum; repair or delete that pod first" }}
+{{- $denied := "another Pontoon pod is not ready, so restarting this one could lose quorum; repair or delete that pod first, or lower replicaCount if it never started" }}
 {{- if .Values.admissionPolicy.enabled }}
 {{- /* helm uninstall keeps it: kube-apiserver 1.34 permanently stops watching most kinds once no policy has them as parameters. */}}
 {{ include "pontoon.policy" (dict "root" . "name" "rollout" "annotations" (dict "helm.sh/resource-policy" "keep")) }}
@@ -64,7 +64,7 @@ spec:
       !variables.allReady || params.status.?updatedReplicas.orValue(0) >= params.spec.replicas ||
       oldObject.metadata.?ownerReferences.orValue([]).exists(o, o.name < params.metadata.name))
     reason: Forbidden
-    messageExpression: "'Pontoon pools restart one at a time; waiting for the pods of ' + params.metadata.name + ': repair or delete any that stay unready'"
+    messageExpression: "'Pontoon pools restart one at a time; waiting for the pods of ' + params.metadata.name + ': repair or delete unready ones, or lower its replicaCount'"
   {{- end }}
 ---
 {{ include "pontoon.policy" (dict "root" . "name" "restart") }}

@@ -29,7 +29,7 @@ spec:
     expression: >-
       oldObject == null && !(variables.set in variables.pools) ? [] : variables.members.filter(m,
       m.substring(0, m.lastIndexOf('-')) != variables.set ? oldObject == null && !(m.substring(0, m.lastIndexOf('-')) in variables.pools) :
-      [int(m.substring(m.lastIndexOf('-') + 1))].all(i, i >= variables.after && (oldObject == null || i < variables.before)))
+      [int(m.substring(m.lastIndexOf('-') + 1))].all(i, i >= variables.after && (i < variables.before || variables.before == 0 && variables.after > 0)))
   # The namespace is being deleted, or the only StatefulSet is scaled to 0.
   - name: fullStop
     expression: >-
@@ -43,8 +43,8 @@ spec:
     messageExpression: >-
       'Pontoon pods that hold replicas would be lost: ' + variables.lost.join(' ') + '. Keep them in the values, or ' + (oldObject == null ?
       'if their volumes are gone' : 'run: pontoon node decommission ' + variables.lost.join(' ') +
-      ' --yes (with --lost if they have failed permanently), and retry. To remove the whole cluster') +
-      ', first run: kubectl -n ' + request.namespace + ' delete service ' + params.metadata.name
+      ' --yes (with --lost if they have failed permanently), and retry. A lost node counts until it is replaced, so add one if needed. ' +
+      'To remove the whole cluster') + ', first run: kubectl -n ' + request.namespace + ' delete service ' + params.metadata.name
   # A rollback to 0.4.0 replaces this policy before it deletes pools. But it first creates a budget that has its counts.
   - expression: >-
       request.kind.kind != 'PodDisruptionBudget' || !object.metadata.?annotations.orValue({}).exists(a, a.startsWith('replicas.')) ||

@@ -122,13 +122,11 @@ spec:
       # Keeps a decommissioned node from joining again for as long as its pod exists.
       - {name: run, emptyDir: {}}
   volumeClaimTemplates:
-  - metadata:
-      name: data
+  - metadata: {name: data}
     spec:
       accessModes: [ReadWriteOnce]
       {{- with .size.storageClass }}
       storageClassName: {{ quote . }}
       {{- end }}
-      resources:
-        requests: {storage: {{ .size.disk }}}
+      resources: {requests: {storage: {{ .size.disk }}}}
 {{- end }}

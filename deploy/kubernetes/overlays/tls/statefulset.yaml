@@ -181,9 +181,7 @@ spec:
       # Keeps a decommissioned node from joining again for as long as its pod exists.
       - {name: run, emptyDir: {}}
   volumeClaimTemplates:
-  - metadata:
-      name: data
+  - metadata: {name: data}
     spec:
       accessModes: [ReadWriteOnce]
-      resources:
-        requests: {storage: 10Gi}
+      resources: {requests: {storage: 10Gi}}
