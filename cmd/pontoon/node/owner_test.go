@@ -30,7 +30,7 @@ func testOwner(t *testing.T, when string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer os.RemoveAll(dir)
+	t.Cleanup(func() { _ = os.RemoveAll(dir) })
 	free := []url.URL{{Scheme: "http", Host: "127.0.0.1:0"}}
 	c := Default()
 	c.DataDir, c.CacheBytes, c.MemTableBytes, c.BcryptCost = dir, 1<<20, 1<<20, 4
@@ -87,7 +87,7 @@ func TestOwnerRecoversBeforeReady(t *testing.T) {
 	longtest.Skip(t)
 	dir, err := os.MkdirTemp("", "owner")
 	noError(t, err)
-	defer os.RemoveAll(dir)
+	t.Cleanup(func() { _ = os.RemoveAll(dir) })
 	ms := machines(t, 3)
 	for _, m := range ms {
 		m.cfg.HeartbeatInterval, m.cfg.ElectionTimeout = 30*time.Millisecond, 300*time.Millisecond
