@@ -229,7 +229,7 @@ func (r *registrar) logWaiting(ctx context.Context, cause error) {
 	n.log.Warn("waiting for the cluster: check that a quorum of the placement nodes is running", zap.Error(cause))
 }
 
-// runNodes keeps the addresses of the other nodes up to date.
+// runNodes keeps the addresses and zones of the other nodes up to date.
 func (r *registrar) runNodes(ctx context.Context) {
 	n := r.n
 	for {
@@ -240,6 +240,7 @@ func (r *registrar) runNodes(ctx context.Context) {
 				n.peers.set(m.ID, m.PeerURLs, m.Incarnation)
 			}
 			n.peers.know(nodes)
+			n.pace.SetNear(membership.SameZone(nodes, n.id.Node)...)
 			n.peers.setHints(nil) // the flags may be years old
 			n.members.NoteNodes(nodes)
 			if err := r.followCluster(attempt, nodes); err != nil {

@@ -39,12 +39,14 @@ const (
 )
 
 // Meter estimates a node's network round trip. It uses the lowest recent sample of each peer, because an
-// average would grow with the load. Of all peers it takes the median, which is the distance to a quorum.
+// average would grow with the load. Of all peers it takes the median, which is the distance to a quorum. It also
+// knows which peers are in the node's zone.
 //
 // The zero value is ready for use, and is safe for concurrent use. A nil Meter never paces.
 type Meter struct {
 	roundTrip atomic.Int64
 	linger    atomic.Int64
+	near      atomic.Pointer[map[ids.NodeID]bool] // replaced, never changed
 
 	mu struct {
 		sync.Mutex

@@ -3,7 +3,9 @@ package membership
 import (
 	"encoding/json"
 	"maps"
+	"slices"
 
+	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
@@ -38,4 +40,20 @@ func Labels(flag, recorded map[string]string, last []byte) map[string]string {
 func EncodeLabels(flag map[string]string) []byte {
 	value, _ := json.Marshal(flag) // strings always have a JSON form, and the keys are sorted
 	return value
+}
+
+// SameZone returns the nodes that have the same region and zone labels as self, or nil if self has neither. The region
+// matters because some clouds reuse the names of zones.
+func SameZone(nodes []placement.NodeInfo, self ids.NodeID) (same []ids.NodeID) {
+	zoneOf := func(m placement.NodeInfo) [2]string { return [2]string{m.Labels["region"], m.Labels["zone"]} }
+	i := slices.IndexFunc(nodes, func(m placement.NodeInfo) bool { return m.ID == self })
+	if i < 0 || zoneOf(nodes[i]) == [2]string{} {
+		return nil
+	}
+	for _, m := range nodes {
+		if zoneOf(m) == zoneOf(nodes[i]) {
+			same = append(same, m.ID)
+		}
+	}
+	return same
 }
