@@ -207,7 +207,12 @@ type RangeCall struct {
 	// because it lowers the limit when it asks for the next piece.
 	Top bool `protobuf:"varint,15,opt,name=top,proto3" json:"top,omitempty"`
 	// PUT and TXN only: by lease ID, the only incarnation that the request may attach keys to, or 0 for none.
-	LeasePins     map[int64]uint64 `protobuf:"bytes,16,rep,name=lease_pins,json=leasePins,proto3" json:"lease_pins,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"fixed64,2,opt,name=value"`
+	LeasePins map[int64]uint64 `protobuf:"bytes,16,rep,name=lease_pins,json=leasePins,proto3" json:"lease_pins,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"fixed64,2,opt,name=value"`
+	// RANGE only: the caller has chosen a follower, and will turn to this node if the read fails. See GetsCall.leader.
+	Leader uint64 `protobuf:"varint,17,opt,name=leader,proto3" json:"leader,omitempty"`
+	// RANGE only: if not 0, a replica that has applied this index can read the part at read_revision without a claim.
+	// The caller has checked the permission.
+	Index         uint64 `protobuf:"varint,18,opt,name=index,proto3" json:"index,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -354,6 +359,20 @@ func (x *RangeCall) GetLeasePins() map[int64]uint64 {
 	return nil
 }
 
+func (x *RangeCall) GetLeader() uint64 {
+	if x != nil {
+		return x.Leader
+	}
+	return 0
+}
+
+func (x *RangeCall) GetIndex() uint64 {
+	if x != nil {
+		return x.Index
+	}
+	return 0
+}
+
 // CountPart is a span within one range. A replica that has applied index has all its events up to the call's revision.
 type CountPart struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -428,6 +447,7 @@ type RangeReply struct {
 	Response      []byte                 `protobuf:"bytes,1,opt,name=response,proto3" json:"response,omitempty"`
 	AuthFence     uint64                 `protobuf:"varint,2,opt,name=auth_fence,json=authFence,proto3" json:"auth_fence,omitempty"` // of a read: that of the claim, see ConfirmResult
 	Spare         bool                   `protobuf:"varint,3,opt,name=spare,proto3" json:"spare,omitempty"`                          // of a forwarded request: the coordinator has the capacity for more
+	PacingUs      uint32                 `protobuf:"varint,4,opt,name=pacing_us,json=pacingUs,proto3" json:"pacing_us,omitempty"`    // of a read: as in GetsReply
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -483,10 +503,19 @@ func (x *RangeReply) GetSpare() bool {
 	return false
 }
 
-// GetsCall has linearizable reads of single keys, for ranges that the callee probably leads.
+func (x *RangeReply) GetPacingUs() uint32 {
+	if x != nil {
+		return x.PacingUs
+	}
+	return 0
+}
+
+// GetsCall has linearizable reads of single keys, for ranges that probably have the same leader.
 type GetsCall struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Items         []*GetItem             `protobuf:"bytes,1,rep,name=items,proto3" json:"items,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Items []*GetItem             `protobuf:"bytes,1,rep,name=items,proto3" json:"items,omitempty"`
+	// The node to ask for the claims; 0 means the receiver. Release 0.4.0 ignores it, and responds that it does not lead.
+	Leader        uint64 `protobuf:"varint,2,opt,name=leader,proto3" json:"leader,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -526,6 +555,13 @@ func (x *GetsCall) GetItems() []*GetItem {
 		return x.Items
 	}
 	return nil
+}
+
+func (x *GetsCall) GetLeader() uint64 {
+	if x != nil {
+		return x.Leader
+	}
+	return 0
 }
 
 type GetItem struct {
@@ -774,6 +810,7 @@ type ConfirmItem struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	RangeId       uint64                 `protobuf:"varint,1,opt,name=range_id,json=rangeId,proto3" json:"range_id,omitempty"`
 	Generation    uint64                 `protobuf:"varint,2,opt,name=generation,proto3" json:"generation,omitempty"`
+	Reads         uint32                 `protobuf:"varint,3,opt,name=reads,proto3" json:"reads,omitempty"` // reads that a follower serves with this claim for nodes without a replica; only for statistics
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -818,6 +855,13 @@ func (x *ConfirmItem) GetRangeId() uint64 {
 func (x *ConfirmItem) GetGeneration() uint64 {
 	if x != nil {
 		return x.Generation
+	}
+	return 0
+}
+
+func (x *ConfirmItem) GetReads() uint32 {
+	if x != nil {
+		return x.Reads
 	}
 	return 0
 }
@@ -1785,7 +1829,7 @@ var File_range_proto protoreflect.FileDescriptor
 
 const file_range_proto_rawDesc = "" +
 	"\n" +
-	"\vrange.proto\x12\tpontoonpb\x1a\x0ftransport.proto\"\xc4\b\n" +
+	"\vrange.proto\x12\tpontoonpb\x1a\x0ftransport.proto\"\xf2\b\n" +
 	"\tRangeCall\x12\x19\n" +
 	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x1e\n" +
 	"\n" +
@@ -1808,7 +1852,9 @@ const file_range_proto_rawDesc = "" +
 	"timeout_ms\x18\x0e \x01(\x04R\ttimeoutMs\x12\x10\n" +
 	"\x03top\x18\x0f \x01(\bR\x03top\x12B\n" +
 	"\n" +
-	"lease_pins\x18\x10 \x03(\v2#.pontoonpb.RangeCall.LeasePinsEntryR\tleasePins\x1a<\n" +
+	"lease_pins\x18\x10 \x03(\v2#.pontoonpb.RangeCall.LeasePinsEntryR\tleasePins\x12\x16\n" +
+	"\x06leader\x18\x11 \x01(\x04R\x06leader\x12\x14\n" +
+	"\x05index\x18\x12 \x01(\x04R\x05index\x1a<\n" +
 	"\x0eLeasePinsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\x03R\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\x06R\x05value:\x028\x01\"\x8d\x04\n" +
@@ -1864,15 +1910,17 @@ const file_range_proto_rawDesc = "" +
 	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x14\n" +
 	"\x05start\x18\x02 \x01(\fR\x05start\x12\x10\n" +
 	"\x03end\x18\x03 \x01(\fR\x03end\x12\x14\n" +
-	"\x05index\x18\x04 \x01(\x04R\x05index\"]\n" +
+	"\x05index\x18\x04 \x01(\x04R\x05index\"z\n" +
 	"\n" +
 	"RangeReply\x12\x1a\n" +
 	"\bresponse\x18\x01 \x01(\fR\bresponse\x12\x1d\n" +
 	"\n" +
 	"auth_fence\x18\x02 \x01(\x04R\tauthFence\x12\x14\n" +
-	"\x05spare\x18\x03 \x01(\bR\x05spare\"4\n" +
+	"\x05spare\x18\x03 \x01(\bR\x05spare\x12\x1b\n" +
+	"\tpacing_us\x18\x04 \x01(\rR\bpacingUs\"L\n" +
 	"\bGetsCall\x12(\n" +
-	"\x05items\x18\x01 \x03(\v2\x12.pontoonpb.GetItemR\x05items\"\x92\x01\n" +
+	"\x05items\x18\x01 \x03(\v2\x12.pontoonpb.GetItemR\x05items\x12\x16\n" +
+	"\x06leader\x18\x02 \x01(\x04R\x06leader\"\x92\x01\n" +
 	"\aGetItem\x12\x19\n" +
 	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x1e\n" +
 	"\n" +
@@ -1892,12 +1940,13 @@ const file_range_proto_rawDesc = "" +
 	"\await_us\x18\x03 \x01(\rR\x06waitUs\"^\n" +
 	"\vConfirmCall\x12,\n" +
 	"\x05items\x18\x01 \x03(\v2\x16.pontoonpb.ConfirmItemR\x05items\x12!\n" +
-	"\foffers_proof\x18\x02 \x01(\bR\voffersProof\"H\n" +
+	"\foffers_proof\x18\x02 \x01(\bR\voffersProof\"^\n" +
 	"\vConfirmItem\x12\x19\n" +
 	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x1e\n" +
 	"\n" +
 	"generation\x18\x02 \x01(\x04R\n" +
-	"generation\"\x83\x01\n" +
+	"generation\x12\x14\n" +
+	"\x05reads\x18\x03 \x01(\rR\x05reads\"\x83\x01\n" +
 	"\fConfirmReply\x122\n" +
 	"\aresults\x18\x01 \x03(\v2\x18.pontoonpb.ConfirmResultR\aresults\x12?\n" +
 	"\vauthorities\x18\x02 \x03(\v2\x1d.pontoonpb.SequencerAuthorityR\vauthorities\"\x89\x02\n" +
