@@ -76,9 +76,8 @@ func (e *Engine) corrupt(format string, args ...any) error {
 
 // wrap converts an error of Pebble into a type of this package, if there is one for it.
 func (e *Engine) wrap(err error) error {
-	var damaged *CorruptError
-	switch {
-	case err == nil || errors.As(err, &damaged):
+	switch _, damaged := errors.AsType[*CorruptError](err); {
+	case err == nil || damaged:
 		return err
 	case pebble.IsCorruptionError(err) && e.Damage.enabled.Load() && e.started.Load() && e.Err() == nil:
 		return damageError{&CorruptError{Dir: e.dir, Cause: err}}

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"hash/crc32"
+	"slices"
 
 	"github.com/cespare/xxhash/v2"
 	"github.com/pontoon-kv/pontoon/internal/rangestats"
@@ -159,6 +160,8 @@ func (x *Export) add(k, value []byte) error {
 	}
 	if len(x.chunk) == 0 {
 		x.chunk = append(make([]byte, 0, min(chunkBytesMax, 64<<10)+need), chunkData)
+	} else if len(x.chunk)+need > cap(x.chunk) { // append would copy it a dozen times on the way
+		x.chunk = slices.Grow(x.chunk, chunkBytesMax-len(x.chunk))
 	}
 	x.chunk = binary.AppendUvarint(x.chunk, uint64(len(k)))
 	x.chunk = append(x.chunk, k...)
