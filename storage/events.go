@@ -81,8 +81,6 @@ func (e *Engine) eventListener() *pebble.EventListener {
 		WALCreated: func(i pebble.WALCreateInfo) {
 			if i.Err != nil {
 				e.halt(i.Err) // Pebble would panic below a deferred unlock of a mutex that it does not hold
-			} else if e.disk.opened.Load() {
-				e.wake(&e.warming)
 			}
 		},
 		ManifestCreated: func(i pebble.ManifestCreateInfo) {

@@ -9,22 +9,45 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
-// A new engine's reads search at most two memtables, and these still grow to their full size.
+// A new engine flushes its small memtables early only for the sake of reads, and they still grow to their full size.
 func TestSmallMemTablesAreFlushed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		cfg, value := testConfig(vfs.NewMem()), make([]byte, 32<<10)
 		cfg.MemTableBytes = 16 << 20
 		e := must(Open(cfg))
 		defer e.Close()
-		for i := range int(cfg.MemTableBytes) / len(value) {
-			put(t, e, fmt.Sprint(i), ids.Revision(i+1), value)
+		var rev ids.Revision
+		write := func(bytes int) {
+			for range bytes / len(value) {
+				rev++
+				put(t, e, fmt.Sprint(rev), rev, value)
+			}
 			synctest.Wait()
-			if n := e.db.Metrics().MemTable.Count; n > 2 {
-				t.Fatalf("%d memtables after %d puts", n, i+1)
+		}
+		read := func(checks int) {
+			v := e.View()
+			defer v.Close()
+			for range checks {
+				for range checkEveryReads {
+					if _, _, err := v.Latest(ids.UserKey([]byte("1"))); err != nil {
+						t.Fatal(err)
+					}
+				}
+				synctest.Wait()
 			}
 		}
-		if m := e.db.Metrics(); m.MemTable.Size < cfg.MemTableBytes || m.Flush.Count > 4 {
-			t.Errorf("%d bytes of memtables after %d flushes", m.MemTable.Size, m.Flush.Count)
+		write(3 << 20)
+		read(1)
+		if m := e.db.Metrics(); m.MemTable.Count < 4 || m.Flush.Count > 0 {
+			t.Fatalf("after few reads: %d memtables and %d flushes", m.MemTable.Count, m.Flush.Count)
+		}
+		read(10)
+		if m := e.db.Metrics(); m.MemTable.Count > 1 || m.Flush.Count != 1 {
+			t.Fatalf("after many reads: %d memtables and %d flushes", m.MemTable.Count, m.Flush.Count)
+		}
+		write(16 << 20)
+		if read(1); !e.warmUp.over.Load() {
+			t.Errorf("the memtables have only %d bytes", e.db.Metrics().MemTable.Size)
 		}
 	})
 }

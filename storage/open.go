@@ -61,8 +61,9 @@ type Engine struct {
 	index       *keyIndex
 	reclaims    atomic.Int32 // calls that need compactions to copy separated values
 
-	jobs                                                    sync.WaitGroup
-	filling, tidying, reclaiming, purging, freeing, warming job
+	jobs                                           sync.WaitGroup
+	filling, tidying, reclaiming, purging, freeing job
+	warmUp                                         warmUp
 
 	syncs   syncWindow
 	written atomic.Uint64 // bytes of all batches committed
@@ -104,7 +105,7 @@ func Open(cfg Config) (*Engine, error) {
 	e.index = newKeyIndex(cfg.CacheBytes / indexCacheShare)
 	e.filling.run, e.tidying.run = e.fillIndex, e.tidyIndex
 	e.reclaiming.run, e.purging.run, e.freeing.run = e.limitBlobGarbage, e.purgeWhenIdle, e.freeErased
-	e.warming.run = func(ctx context.Context) { flushSmallMemTables(ctx, e) }
+	e.warmUp.run = func(ctx context.Context) { e.warmUp.flushIfDue(ctx, e) }
 	e.working, e.stopWork = context.WithCancel(context.Background())
 	if cfg.Dir == "" {
 		return nil, errors.New("storage: no data directory given")

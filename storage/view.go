@@ -98,6 +98,7 @@ func (v *View) cursor() (*cursor, error) {
 	if v.e == nil {
 		return nil, errViewClosed
 	}
+	v.e.warmUp.countRead(v.e)
 	for _, c := range v.cursors {
 		if !c.busy {
 			return c, nil
