@@ -1,15 +1,14 @@
 package lint
 
 import (
-	"cmp"
 	"go/ast"
 	"strings"
 	"testing"
 )
 
 const (
-	// methodsMax limits the methods of a type.
-	methodsMax = 80
+	// fieldsMax limits the private state of a struct.
+	fieldsMax = 35
 	// mainLinesMax limits package main of pontoon, which only assembles the commands.
 	mainLinesMax = 200
 )
@@ -26,60 +25,56 @@ func TestMainSize(t *testing.T) {
 	}
 }
 
-// methodsAllowed has the types that exceed methodsMax. Their numbers may only shrink, and no type may be added.
-var methodsAllowed = map[string]int{
-	"cmd/pontoon/node.Node": 151,
-	"placement.Service":     95,
-	"rangegroup.Replica":    102,
-	"storage.Engine":        82,
+// fieldsAllowed has the structs that exceed fieldsMax. Their numbers may only shrink, and no struct may be added.
+var fieldsAllowed = map[string]int{
+	"cmd/pontoon/node.Node": 50,
+	"multiraft.Host":        40,
+	"router.Router":         40,
+	"storage.Engine":        42,
 }
 
-// TestMethodCounts counts the methods of a wrapper, which holds only a pointer to another type of its package, as that
-// type's: they share all its state, so moving a method there makes nothing simpler.
-func TestMethodCounts(t *testing.T) {
-	methods, wrapped := map[string]int{}, map[string]string{}
+// TestFieldCounts keeps the product's types from owning ever more state.
+func TestFieldCounts(t *testing.T) {
+	fields := map[string]int{}
 	for _, s := range sources(t) {
-		if s.test {
+		if s.test || strings.HasPrefix(s.dir(), "e2e/") {
 			continue
 		}
 		for n := range ast.Preorder(s.ast) {
-			switch n := n.(type) {
-			case *ast.FuncDecl:
-				if n.Recv != nil {
-					methods[s.dir()+"."+receiverName(n.Recv)]++
-				}
-			case *ast.TypeSpec:
-				if inner := wrappedType(n); inner != "" {
-					wrapped[s.dir()+"."+n.Name.Name] = s.dir() + "." + inner
-				}
+			if spec, ok := n.(*ast.TypeSpec); ok {
+				name := s.dir() + "." + spec.Name.Name
+				fields[name] = max(fields[name], privateFields(spec.Type)) // each platform may declare it
 			}
 		}
 	}
-	total := map[string]int{}
-	for name, n := range methods {
-		total[cmp.Or(wrapped[name], name)] += n
-	}
-	for name, n := range total {
-		if limit := max(methodsMax, methodsAllowed[name]); n > limit {
-			t.Errorf("%s and its wrappers have %d methods, the limit is %d: give the new work a type with its own state",
-				name, n, limit)
+	for name, n := range fields {
+		if limit := max(fieldsMax, fieldsAllowed[name]); n > limit {
+			t.Errorf("%s has %d fields, the limit is %d: move related fields and their methods to a type of their own", name, n, limit)
 		}
 	}
-	for name, allowed := range methodsAllowed {
-		if total[name] < allowed {
-			t.Errorf("%s is down to %d methods: lower or delete its entry in methodsAllowed", name, total[name])
+	for name, allowed := range fieldsAllowed {
+		if fields[name] < allowed {
+			t.Errorf("%s is down to %d fields: lower or delete its entry in fieldsAllowed", name, fields[name])
 		}
 	}
 }
 
-// wrappedType returns T for a struct whose only field is a *T of the same package.
-func wrappedType(spec *ast.TypeSpec) string {
-	s, ok := spec.Type.(*ast.StructType)
-	if !ok || s.Fields.NumFields() != 1 {
-		return ""
+// privateFields counts the unexported and embedded fields of a struct. Exported ones are options or results, not state.
+// An anonymous struct has no methods, so its fields count as its owner's.
+func privateFields(typ ast.Expr) (n int) {
+	s, ok := typ.(*ast.StructType)
+	if !ok {
+		return 0
 	}
-	if _, ok := s.Fields.List[0].Type.(*ast.StarExpr); !ok {
-		return ""
+	for _, field := range s.Fields.List {
+		if len(field.Names) == 0 {
+			n++
+		}
+		for _, name := range field.Names {
+			if !name.IsExported() {
+				n += max(1, privateFields(field.Type))
+			}
+		}
 	}
-	return receiverName(s.Fields)
+	return n
 }
