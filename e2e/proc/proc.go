@@ -108,7 +108,10 @@ func (c *Cluster) newNode(i int) (*Node, error) {
 }
 
 // Join starts one more node, which joins the running cluster.
-func (c *Cluster) Join() (*Node, error) {
+func (c *Cluster) Join() (*Node, error) { return c.JoinWith() }
+
+// JoinWith is Join with more flags for the new node.
+func (c *Cluster) JoinWith(flags ...string) (*Node, error) {
 	n, err := c.newNode(len(c.Nodes) + 1)
 	if err != nil {
 		return nil, err
@@ -121,6 +124,7 @@ func (c *Cluster) Join() (*Node, error) {
 		}
 		n.args = append(n.args, c.args[i])
 	}
+	n.AddFlags(flags...)
 	c.Nodes = append(c.Nodes, n)
 	return n, n.Start()
 }

@@ -5,9 +5,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"os"
-	"os/exec"
 	"path/filepath"
-	"strings"
 	"sync"
 	"time"
 
@@ -101,14 +99,4 @@ func (b *bench) peakMemory(nodes []*proc.Node) (peak float64) {
 		peak = max(peak, must(procField(n, "status", "VmHWM"))/1024)
 	}
 	return peak
-}
-
-// command runs a command of the CLI against the first node, and waits for it.
-func (b *bench) command(args ...string) {
-	ctx, cancel := context.WithTimeout(b.ctx, 2*time.Hour)
-	defer cancel()
-	cmd := exec.CommandContext(ctx, must(b.o.program("pontoon")), append(args, "--endpoints", b.Nodes[0].Client)...)
-	if out, err := cmd.CombinedOutput(); err != nil {
-		abort(fmt.Errorf("pontoon %s: %w\n%s", strings.Join(args, " "), err, out))
-	}
 }

@@ -22,7 +22,7 @@ import (
 // cluster is a running cluster of one store.
 type cluster struct {
 	*proc.Cluster
-	dir       string
+	bin, dir  string
 	clients   []*clientv3.Client // one for each initial node
 	stopLinks func()
 }
@@ -46,7 +46,7 @@ func (o *options) launch(name, store string, nodes int, flags []string) (*cluste
 	case "old":
 		args = append(args, strings.Fields(o.oldFlags)...)
 	}
-	c := &cluster{dir: filepath.Join(o.dir, name+".data"), stopLinks: func() {}} // o.dir also has the binaries
+	c := &cluster{bin: bin, dir: filepath.Join(o.dir, name+".data"), stopLinks: func() {}} // o.dir also has the binaries
 	err = os.MkdirAll(c.dir, 0o700)
 	if err == nil {
 		c.Cluster, err = proc.NewCluster(bin, c.dir, nodes, args...)
@@ -57,11 +57,44 @@ func (o *options) launch(name, store string, nodes int, flags []string) (*cluste
 	if err != nil {
 		return nil, err
 	}
+	for i, n := range c.Nodes {
+		n.AddFlags(o.zoneFlags(store, i)...)
+	}
 	if err := c.connect(); err != nil {
 		c.Stop()
 		return nil, err
 	}
+	if store != "etcd" && o.settings != "" {
+		c.command(append([]string{"balance", "settings", "--yes"}, strings.Fields(o.settings)...)...)
+	}
 	return c, nil
+}
+
+// command runs a command of Pontoon's CLI against the first node, and returns its output.
+func (c *cluster) command(args ...string) []byte {
+	return runCommand(c.bin, append(args, "--endpoints", c.Nodes[0].Client)...)
+}
+
+// runCommand returns the output of a program. It ends the run if the program fails.
+func runCommand(bin string, args ...string) []byte {
+	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Hour)
+	defer cancel()
+	var stderr strings.Builder
+	cmd := exec.CommandContext(ctx, bin, args...)
+	cmd.Stderr = &stderr
+	out, err := cmd.Output()
+	if err != nil {
+		abort(fmt.Errorf("failed to run %v: %w\n%s%s", cmd, err, out, &stderr))
+	}
+	return out
+}
+
+// zoneFlags returns the flags that put the i-th node of a store into its zone.
+func (o *options) zoneFlags(store string, i int) []string {
+	if o.zones == 0 || store == "etcd" {
+		return nil
+	}
+	return []string{"--node-labels", fmt.Sprint("zone=z", i%o.zones+1)}
 }
 
 // shardFlags returns the flags that give a store the ranges and replicas of a run.

@@ -44,12 +44,12 @@ func watches(o *options) (figures []*figure, err error) {
 
 // liveWatchers finds the peak rate of watched updates on throttled nodes, and measures delivery at half of it.
 func (o *options) liveWatchers(groups cgroups, ranges int) []*figure {
-	t := must(o.startThrottled(groups, setup{"pontoon", o.nodes, ranges}, o.nodes))
+	t := must(o.startThrottled(groups, setup{store: "pontoon", nodes: o.nodes, ranges: ranges}, o.nodes))
 	defer t.stop()
 	watched := newAudience(kubeWatchers, loadPrefix)
 	puts, watchers := watched[0], watched[0].watchers
 	t.preload(max(o.keys, lateRevisions), func(i int) string { return o.distribution.key(i % o.keys) }, puts.put)
-	updates := job{puts.put, o.distribution.among(o.keys), watched}
+	updates := job{request: puts.put, key: o.distribution.among(o.keys), watched: watched}
 	watched.start(t.cluster)
 	for _, w := range watchers {
 		defer w.stop()

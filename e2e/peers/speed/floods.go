@@ -91,7 +91,7 @@ func floods(o *options) (figures []*figure, err error) {
 // floodsOn runs the floods on a new cluster. It returns figures with only side A.
 func (o *options) floodsOn(store string, groups cgroups) (figures []*figure) {
 	must(o.program(store))
-	defer o.limitThreads()()
+	defer limitThreads(o.quota)()
 	flags := chartMemory
 	if store == "etcd" {
 		flags = nil
@@ -100,7 +100,7 @@ func (o *options) floodsOn(store string, groups cgroups) (figures []*figure) {
 	c := must(o.start(store, store, o.members(store), o.spread(o.tenants, tenantPrefix), flags...))
 	defer c.Stop()
 	b := &bench{cluster: c, o: o, store: store, ctx: context.Background()}
-	t := &throttled{bench: b, name: store, groups: groups}
+	t := &throttled{bench: b, name: store, groups: groups, quota: o.quota}
 	release := sync.OnceFunc(t.releaseGroups)
 	beforeAbort.Store(&release)
 	defer release()

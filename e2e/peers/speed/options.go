@@ -19,6 +19,8 @@ type options struct {
 	rounds   int
 	nodes    int // the largest of nodeCounts
 	replicas int
+	zones    int
+	settings string
 	size     int
 	value    int
 	rtt      time.Duration
@@ -51,6 +53,7 @@ type options struct {
 	wait, rest, election    time.Duration
 	fresh, offPeak          bool
 	overload, skipEtcd      bool
+	reuse, skipSameCPU      bool
 
 	dir string // for data and binaries
 
@@ -115,6 +118,8 @@ func parseFlags(m mode, args []string) (*options, error) {
 	fs.IntVar(&o.rounds, "rounds", m.rounds, "rounds, each with every store")
 	fs.Var(&o.nodeCounts, "nodes", "`number` of nodes of each cluster; scale: several, separated by commas")
 	fs.IntVar(&o.replicas, "replicas", o.replicas, "Pontoon's replication factor, and the number of etcd members; 0: as -nodes")
+	fs.IntVar(&o.zones, "zones", 0, "label Pontoon's nodes in turn with this `number` of zones: zone=z1, zone=z2 and so on")
+	fs.StringVar(&o.settings, "settings", "", "Pontoon's cluster `settings`, separated by spaces, such as preferredZone=z1")
 	fs.DurationVar(&o.rtt, "rtt", 0, "round-trip time to add between nodes")
 	fs.IntVar(&o.size, "size", o.size, "keys, versions or Kubernetes nodes, in the modes that name it")
 	fs.IntVar(&o.value, "value", o.value, "capacity, cold: `bytes` of each value")
@@ -149,9 +154,11 @@ func parseFlags(m mode, args []string) (*options, error) {
 	fs.DurationVar(&o.rest, "rest", 20*time.Second, "scale, watches: stop waiting once placement has not changed for this long")
 	fs.DurationVar(&o.election, "election", o.election, "scale, watches: election timeout of every store; 0: its default")
 	fs.BoolVar(&o.fresh, "fresh", false, "scale: start new clusters for each workload, instead of each family of workloads")
+	fs.BoolVar(&o.reuse, "reuse", false, "scale: save time by measuring all families on the clusters that grew under the first workload")
 	fs.BoolVar(&o.offPeak, "off-peak", false, "scale: measure the fewest callers on the cluster that grew under the most")
 	fs.BoolVar(&o.overload, "overload", false, "scale: also give the largest cluster ten times the callers that saturate it")
 	fs.BoolVar(&o.skipEtcd, "skip-etcd", false, "scale: do not measure etcd")
+	fs.BoolVar(&o.skipSameCPU, "skip-same-cpu", false, "scale: do not measure -replicas nodes with the total CPU of the largest cluster")
 	fs.StringVar(&o.profile, "profile", "", "scale: count frames and syncs, and save CPU profiles, metrics and logs in this `directory`")
 	_ = fs.Parse(args)
 	if o.quick {
@@ -178,7 +185,8 @@ func (o *options) validate(mode string) error {
 		{"ranges", "one number in this mode", mode == "watches" || len(o.rangeCounts) == 1},
 		{"ranges", "at most 5000, whose split keys fit on a command line", mode == "dormant" || slices.Max(o.rangeCounts) <= 5000},
 		{"size", "1000 or more", o.size >= 1000},
-		{"value", "0 or more", o.value >= 0},
+		{"value or -zones", "0 or more", min(o.value, o.zones) >= 0},
+		{"reuse", "no -fresh", !o.reuse || !o.fresh},
 		{"rtt, -time, -warm, -wait, -rest or -election", "0 or more", min(o.rtt, o.time, o.warm, o.wait, o.rest, o.election) >= 0},
 		{"rtt", "-ranges above 1 in this mode, because joining nodes get no delay", !scale || o.rtt == 0 || o.rangeCounts[0] > 1},
 		{"load-time", "0 or more", o.loadTime >= 0},

@@ -21,6 +21,7 @@ const (
 type setup struct {
 	store         string
 	nodes, ranges int
+	cpuOf         int // its nodes divide the quotas of this many; 0: each has one quota
 }
 
 func (s setup) String() string {
@@ -30,6 +31,9 @@ func (s setup) String() string {
 		return s.store
 	case "old":
 		name += " of -old"
+	}
+	if s.cpuOf > 0 {
+		name += fmt.Sprint(" on the CPU of ", s.cpuOf)
 	}
 	if s.ranges > 1 {
 		name += fmt.Sprintf(" with %d ranges", s.ranges)
@@ -48,12 +52,13 @@ type comparison struct {
 func newComparison(o *options, samples matrix) *comparison {
 	c := &comparison{o: o, samples: samples}
 	for _, nodes := range o.nodeCounts {
-		c.ours = append(c.ours, setup{"pontoon", nodes, o.rangeCounts[0]})
+		c.ours = append(c.ours, setup{store: "pontoon", nodes: nodes, ranges: o.rangeCounts[0]})
 	}
 	return c
 }
 
-// scale compares clusters that have grown under load with the cluster that they started as, and with etcd.
+// scale compares clusters that have grown under load with the cluster that they started as, and with etcd. The
+// largest is also compared with a few large nodes that have the same CPU in total.
 func scale(o *options) ([]*figure, error) { return newComparison(o, matrix{}).run() }
 
 // contention compares transactions that conflict across many ranges with etcd's.
@@ -61,8 +66,15 @@ func contention(o *options) ([]*figure, error) {
 	return (&comparison{o: o, ours: []setup{manyRanges, manyNodes}, samples: matrix{}}).run()
 }
 
-func (c *comparison) etcd() setup    { return setup{"etcd", c.o.replicas, 1} }
+func (c *comparison) etcd() setup    { return setup{store: "etcd", nodes: c.o.replicas, ranges: 1} }
 func (c *comparison) largest() setup { return c.ours[len(c.ours)-1] }
+
+// sameCPU returns the cluster with one node per replica and the total CPU of the largest cluster.
+func (c *comparison) sameCPU() setup {
+	s := c.largest()
+	s.nodes, s.cpuOf = c.o.replicas, s.nodes
+	return s
+}
 
 // isBaseline reports whether a cluster is judged at its best number of callers, instead of the highest.
 func (c *comparison) isBaseline(s setup) bool { return s.nodes == c.o.replicas }
@@ -75,7 +87,7 @@ func (c *comparison) setups() (all []setup) {
 	}
 	for _, s := range c.ours {
 		if all = append(all, s); c.o.old != "" {
-			all = append(all, setup{"old", s.nodes, s.ranges})
+			all = append(all, setup{store: "old", nodes: s.nodes, ranges: s.ranges})
 		}
 	}
 	return all
@@ -85,7 +97,7 @@ func (c *comparison) setups() (all []setup) {
 func (o *options) families() (all [][]scaleWork, err error) {
 	var names []string
 	for _, family := range scaleFamilies {
-		first := true
+		first := !o.reuse || len(all) == 0 || family[0].moving()
 		for _, w := range family {
 			if names = append(names, w.name); !o.selected(w.name) {
 				continue
@@ -120,6 +132,9 @@ func (c *comparison) run() ([]*figure, error) {
 				for _, levels := range c.clusters(s, family) {
 					c.runFamily(groups, s, family, levels, round)
 				}
+				if s == c.largest() {
+					c.runSameCPU(groups, family, round)
+				}
 			}
 			_ = c.o.write(c.figures()) // for an interrupted run; the final write reports errors
 		}
@@ -143,6 +158,32 @@ func (c *comparison) runEtcd(groups cgroups, family []scaleWork, round int) {
 	}
 }
 
+// runSameCPU repeats the largest cluster's measurements with the most callers on the sameCPU cluster. The largest one took
+// writes while it grew, and more data slows a store, so each measurement waits for as many writes.
+func (c *comparison) runSameCPU(groups cgroups, family []scaleWork, round int) {
+	o, s := c.o, c.sameCPU()
+	if o.skipSameCPU || o.quota == 0 || s.cpuOf == s.nodes || family[0].moving() {
+		return
+	}
+	t, jobs := o.startFamily(groups, s, family)
+	defer t.stop()
+	callers := slices.Max(o.callers)
+	for i, w := range family {
+		j, writes, filled := jobs[i], c.samples[cell{c.largest(), w.name, callers}][round].writes, true
+		got := t.run(w.name, j, t.phase(j, callers), func() {
+			if !j.readOnly {
+				filled = await(2*max(o.wait, waitMax), func() bool { return t.writes.Load() >= writes })
+			} else if i == 0 {
+				t.settle(time.Now())
+			}
+		})
+		if !filled {
+			got.fault = cmp.Or(got.fault, fmt.Sprintf("it took only %d of %d writes in time", got.writes, writes))
+		}
+		c.samples.add(cell{s, w.name, callers}, got)
+	}
+}
+
 // clusters returns the numbers of callers to measure, grouped by the cluster that they share. Automatic splits depend on
 // the load, so the fewest callers get a cluster of their own.
 func (c *comparison) clusters(s setup, family []scaleWork) []counts {
@@ -158,21 +199,27 @@ func (c *comparison) clusters(s setup, family []scaleWork) []counts {
 	}
 }
 
-// runFamily measures workloads on one new cluster. The most callers come first, so that placement sees a steady load
-// until they are done.
-func (c *comparison) runFamily(groups cgroups, s setup, family []scaleWork, levels counts, round int) {
-	o, initial := c.o, s.nodes
+// startFamily starts and preloads the initial nodes of a cluster, and returns a job for each workload.
+func (o *options) startFamily(groups cgroups, s setup, family []scaleWork) (t *throttled, jobs []job) {
+	initial := s.nodes
 	if s.ranges == 1 {
 		initial = o.replicas
 	}
-	t := must(o.startThrottled(groups, s, initial))
-	defer t.stop()
+	t = must(o.startThrottled(groups, s, initial))
 	t.preload(o.keys, o.distribution.key, putRequest)
 	t.throttle()
-	var jobs []job
 	for _, w := range family {
 		jobs = append(jobs, w.start(o))
 	}
+	return t, jobs
+}
+
+// runFamily measures workloads on one new cluster. The most callers come first, so that placement sees a steady load
+// until they are done.
+func (c *comparison) runFamily(groups cgroups, s setup, family []scaleWork, levels counts, round int) {
+	o := c.o
+	t, jobs := o.startFamily(groups, s, family)
+	defer t.stop()
 	most := slices.Max(levels)
 	for _, callers := range slices.Backward(levels) {
 		for i, w := range family {

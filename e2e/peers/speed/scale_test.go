@@ -16,7 +16,11 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-var etcdSetup, smallSetup, largeSetup = setup{"etcd", 3, 1}, setup{"pontoon", 3, 1}, setup{"pontoon", 12, 1}
+var (
+	etcdSetup  = setup{store: "etcd", nodes: 3, ranges: 1}
+	smallSetup = setup{store: "pontoon", nodes: 3, ranges: 1}
+	largeSetup = setup{store: "pontoon", nodes: 12, ranges: 1}
+)
 
 // goodMatrix returns three rounds in which every goal is just reached.
 func goodMatrix() matrix {
@@ -81,6 +85,17 @@ func TestScaleVerdicts(t *testing.T) {
 		err := judge(&out, newComparison(scaleOptions(t), m).figures(), false)
 		if (err == nil) != (tc.want == "") || !strings.Contains(out.String(), tc.want) {
 			t.Errorf("%s: %v, want %q in:\n%s", tc.name, err, tc.want, &out)
+		}
+	}
+}
+
+func TestSameCPUVerdict(t *testing.T) {
+	for rate, passes := range map[float64]bool{740: false, 760: true} {
+		c := newComparison(scaleOptions(t, "-nodes", "9", "-callers", "1500"), matrix{})
+		c.samples.add(cell{c.largest(), "put", 1500}, sample{perSecond: rate})
+		c.samples.add(cell{c.sameCPU(), "put", 1500}, sample{perSecond: 1000})
+		if err := judge(io.Discard, c.figures(), false); (err == nil) != passes {
+			t.Errorf("%.0f puts/s against 1000: %v", rate, err)
 		}
 	}
 }

@@ -15,13 +15,19 @@ const (
 	saturated    = 0.9  // the share of its peak at which a cluster is saturated
 )
 
-var manyNodes, manyRanges = setup{"pontoon", 6, 120}, setup{"pontoon", 3, 1000}
+var manyNodes, manyRanges = setup{store: "pontoon", nodes: 6, ranges: 120}, setup{store: "pontoon", nodes: 3, ranges: 1000}
 
 // contentionGoals are multiples of etcd's rate, without a quota.
 var contentionGoals = map[cell]float64{
 	{manyNodes, "txn-skew", 300}: 0.6, {manyNodes, "batch-skew", 300}: 0.9,
 	{manyRanges, "txn-skew", 300}: 0.5, {manyRanges, "batch-skew", 300}: 0.6,
 }
+
+// sameCPUGoals are shares of the rate of three nodes with the same CPU in total. They hold for up to sameCPUNodes nodes
+// that are saturated.
+var sameCPUGoals = map[string]float64{"put": 0.75, "update-skew": 0.65, "watched": 0.65, "get-skew": 0.6, "hot": 0.85}
+
+const sameCPUNodes, sameCPUCallers = 9, 1500
 
 // cell is a workload on a cluster with a number of callers.
 type cell struct {
@@ -92,6 +98,7 @@ func (c *comparison) figures() (all []*figure) {
 			}
 			return cell{s, w.name, most}
 		})...)
+		all = append(all, c.sameCPUFigure(cell{c.largest(), w.name, most}))
 		if few < most {
 			all = append(all, c.panel(w, fmt.Sprint(few, " callers"), func(s setup) cell { return cell{s, w.name, few} })...)
 		}
@@ -100,6 +107,18 @@ func (c *comparison) figures() (all []*figure) {
 	moved := c.compare(cell{c.largest(), "moved", most}, cell{c.largest(), "spot", most}, movedGoal)
 	moved.Name = fmt.Sprintf("a hot spot on %v: after / before it moved", c.largest())
 	return slices.DeleteFunc(slices.Concat(all, []*figure{moved}, c.rests), func(f *figure) bool { return len(f.A) == 0 })
+}
+
+// sameCPUFigure shows what it costs to divide the same CPU among more nodes.
+func (c *comparison) sameCPUFigure(many cell) *figure {
+	few := cell{c.sameCPU(), many.work, many.callers}
+	f := c.compare(many, few, 0)
+	if many.nodes <= sameCPUNodes && many.callers >= sameCPUCallers && many.ranges == 1 && few.nodes == scaleReplicas {
+		f.Goal = sameCPUGoals[many.work]
+	}
+	writes := func(s sample) float64 { return float64(s.writes) }
+	f.Note += fmt.Sprintf("; after %.0f and %.0f writes", c.samples.median(many, writes), c.samples.median(few, writes))
+	return f
 }
 
 // panel compares each of our clusters with etcd, the smallest one and -old. at chooses the callers of a cluster.
@@ -112,11 +131,11 @@ func (c *comparison) panel(w scaleWork, title string, at func(setup) cell) (all 
 		if w.title != "" {
 			f.Scale = &scalePoint{c.conditions(len(f.A)), title, w.title, s.nodes}
 		}
-		all = append(all, f, c.compare(at(s), at(setup{"old", s.nodes, s.ranges}), oldGoal))
+		all = append(all, f, c.compare(at(s), at(setup{store: "old", nodes: s.nodes, ranges: s.ranges}), oldGoal))
 		if c.isBaseline(s) {
 			continue
 		}
-		f = c.compare(at(s), at(setup{s.store, c.o.replicas, s.ranges}), 0)
+		f = c.compare(at(s), at(setup{store: s.store, nodes: c.o.replicas, ranges: s.ranges}), 0)
 		if s.nodes == goalNodes && s.ranges == 1 && c.o.replicas == scaleReplicas && c.o.quota > 0 {
 			f.Goal = map[int]float64{fewCallers: fewGoal, manyCallers: w.goal}[at(s).callers]
 		}
@@ -135,6 +154,9 @@ func (c *comparison) conditions(rounds int) string {
 	}
 	if c.o.distribution.skewed {
 		splits += ", " + c.o.distributionName + " keys"
+	}
+	if c.o.zones > 0 {
+		splits += fmt.Sprintf(", %d zones", c.o.zones)
 	}
 	runs := fmt.Sprintf("median of %d rounds", rounds)
 	if rounds == 1 {

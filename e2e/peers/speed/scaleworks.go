@@ -21,9 +21,10 @@ type scaleWork struct {
 
 // job is what the callers of a workload do on one cluster.
 type job struct {
-	request func(*caller) error
-	key     func() string
-	watched audience
+	request  func(*caller) error
+	key      func() string
+	watched  audience
+	readOnly bool
 }
 
 // scaleFamilies groups the workloads by the placement that they need. Waiting for placement takes most of a run, so a
@@ -40,7 +41,7 @@ var scaleFamilies = [][]scaleWork{{
 	{"get-skew", "", 2, onPreloaded(getRequest)},
 	{"update-skew", "", 2, onAllKeys(updateRequest)},
 	{"watched-skew", "", 2, watchedJob},
-	{"hot", "Get of one key", 2.5, func(d distribution, _ int) job { return job{request: getRequest, key: d.among(1)} }},
+	{"hot", "Get of one key", 2.5, func(d distribution, _ int) job { return onPreloaded(getRequest)(d, 1) }},
 	{"tail", "", 0, risingJob},
 }, {
 	{"tenants", "100 tenants", 2.5, tenantsJob},
@@ -69,12 +70,14 @@ func onAllKeys(request func(*caller) error) func(distribution, int) job {
 
 // onPreloaded is for reads. On all keys, a faster store would find more values, because it has written more.
 func onPreloaded(request func(*caller) error) func(distribution, int) job {
-	return func(d distribution, preloaded int) job { return job{request: request, key: d.among(preloaded)} }
+	return func(d distribution, preloaded int) job {
+		return job{request: request, key: d.among(preloaded), readOnly: true}
+	}
 }
 
 func watchedJob(d distribution, preloaded int) job {
 	watched := newAudience(kubeWatchers, loadPrefix)
-	return job{watched[0].put, d.among(preloaded), watched}
+	return job{request: watched[0].put, key: d.among(preloaded), watched: watched}
 }
 
 // risingJob puts keys in ascending order, after all others.

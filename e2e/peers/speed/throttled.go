@@ -8,6 +8,7 @@ import (
 	"os"
 	"runtime/debug"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/e2e/proc"
@@ -21,6 +22,8 @@ type throttled struct {
 	*bench
 	name    string // of the store and its size, for messages
 	groups  cgroups
+	quota   float64            // of each node, in percent of a core
+	writes  atomic.Int64       // successful requests of the jobs that write
 	conns   []*clientv3.Client // two for each node
 	traffic *traffic
 	stop    func()
@@ -36,11 +39,11 @@ func (o *options) prepareQuotas() (cgroups, error) {
 }
 
 // limitThreads gives new nodes the GOMAXPROCS that Go would choose if they started under the quota.
-func (o *options) limitThreads() (restore func()) {
+func limitThreads(quota float64) (restore func()) {
 	const threads = "GOMAXPROCS"
 	before := os.Getenv(threads)
-	if o.quota > 0 {
-		check(os.Setenv(threads, fmt.Sprint(max(2, math.Ceil(o.quota/100)))))
+	if quota > 0 {
+		check(os.Setenv(threads, fmt.Sprint(max(2, math.Ceil(quota/100)))))
 	}
 	return func() { check(os.Setenv(threads, before)) }
 }
@@ -48,7 +51,8 @@ func (o *options) limitThreads() (restore func()) {
 // startThrottled starts the first nodes of a cluster. Their quotas do not apply yet, so that it can be filled quickly.
 func (o *options) startThrottled(groups cgroups, s setup, nodes int) (*throttled, error) {
 	must(o.program(s.store))
-	defer o.limitThreads()()
+	quota := o.quota * float64(cmp.Or(s.cpuOf, s.nodes)) / float64(s.nodes)
+	defer limitThreads(quota)()
 	var flags []string
 	if s.ranges > 1 || nodes != scaleReplicas {
 		flags = o.shardFlags(s.store, evenSplits(loadSpan, s.ranges, loadKey))
@@ -68,7 +72,7 @@ func (o *options) startThrottled(groups cgroups, s setup, nodes int) (*throttled
 	}
 	t := &throttled{
 		bench: &bench{cluster: c, o: o, store: s.store, ctx: context.Background()},
-		name:  s.String(), groups: groups, traffic: newTraffic(),
+		name:  s.String(), groups: groups, quota: quota, traffic: newTraffic(),
 	}
 	for i := range 2 * nodes {
 		t.conns = append(t.conns, c.dial(i))
@@ -93,7 +97,7 @@ func (t *throttled) logf(format string, args ...any) {
 
 // releaseGroups kills the nodes and removes their cgroups.
 func (t *throttled) releaseGroups() {
-	if t.o.quota == 0 {
+	if t.quota == 0 {
 		return
 	}
 	parallel(len(t.Nodes), len(t.Nodes), func(i int) {
@@ -112,17 +116,17 @@ func (t *throttled) throttle() {
 }
 
 func (t *throttled) limit(n *proc.Node) {
-	if t.o.quota > 0 {
-		check(t.groups.limit(n.PID(), t.o.quota))
+	if t.quota > 0 {
+		check(t.groups.limit(n.PID(), t.quota))
 	}
 }
 
 // growTo joins nodes, which start under their quota. Later phases use them too.
 func (t *throttled) growTo(nodes int) {
-	defer t.o.limitThreads()()
+	defer limitThreads(t.quota)()
 	first := len(t.Nodes)
 	for len(t.Nodes) < nodes {
-		t.limit(must(t.Join()))
+		t.limit(must(t.JoinWith(t.o.zoneFlags(t.store, len(t.Nodes))...)))
 	}
 	ctx, cancel := context.WithTimeout(t.ctx, max(t.o.wait, waitMax))
 	defer cancel()
@@ -134,13 +138,21 @@ func (t *throttled) growTo(nodes int) {
 
 // phase returns a phase whose callers are spread over all nodes.
 func (t *throttled) phase(j job, callers int) *phase {
-	return &phase{request: j.request, key: j.key, callers: callers, conns: t.conns}
+	request := func(c *caller) error {
+		err := j.request(c)
+		if err == nil && !j.readOnly {
+			t.writes.Add(1)
+		}
+		return err
+	}
+	return &phase{request: request, key: j.key, callers: callers, conns: t.conns}
 }
 
 // sample is one measurement.
 type sample struct {
 	perSecond float64 // requests that succeeded
 	failed    float64 // share of all requests
+	writes    int64   // that the cluster had taken before
 	usage
 	fault string // a wrong result, or a disruption
 }
@@ -156,6 +168,7 @@ func (o *options) window() time.Duration {
 // measure returns the goodput of the current phase. If watchers fall behind, only the share that they receive counts.
 func (t *throttled) measure(work string, p *phase, watched audience) (s sample) {
 	defer t.profile(work, p)()
+	s.writes = t.writes.Load()
 	woken := wakeUps(t.cluster)
 	done, failed := p.done.Load(), p.failed.Load()
 	written, delivered := watched.progress()
@@ -218,7 +231,7 @@ func (t *throttled) observe(wait func()) (u usage, seconds float64) {
 	wait()
 	seconds = time.Since(began).Seconds()
 	for i, now := range t.cpuTimes() {
-		used := (now - before[i]).Seconds() / seconds / cmp.Or(t.o.quota/100, 1)
+		used := (now - before[i]).Seconds() / seconds / cmp.Or(t.quota/100, 1)
 		u.busiest, u.mean = max(u.busiest, used), u.mean+used/float64(len(before))
 	}
 	busyNow, totalNow := machineTicks()
