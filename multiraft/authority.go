@@ -17,7 +17,6 @@ type authority struct {
 	promised   atomic.Uint64                   // greatest term of any vote or message; set before it is sent
 	electorate atomic.Pointer[vouch.Authority] // nil unless this replica leads; replaced, never changed
 	stopped    atomic.Bool                     // the replica may have lost promises, so it must not vouch
-	quickest   atomic.Int32                    // index into electorate.Others; see Group.Prove
 }
 
 // update publishes the voters that can prove this replica's leadership. It publishes none unless the replica leads

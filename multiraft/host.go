@@ -16,6 +16,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/internal/peer/liveness"
 	"github.com/pontoon-kv/pontoon/internal/revision/pace"
+	"github.com/pontoon-kv/pontoon/internal/revision/vouch"
 	"github.com/pontoon-kv/pontoon/internal/spanindex"
 	"github.com/pontoon-kv/pontoon/multiraft/internal/pacing"
 	"github.com/pontoon-kv/pontoon/multiraft/internal/quiesce"
@@ -43,6 +44,7 @@ type Host struct {
 	log           *zap.Logger
 	metrics       *metrics
 	pace          *pace.Meter // of the transport; may be nil
+	vouches       *vouch.Collector
 	writer        *logWriter
 	sender        *snapshot.Sender
 	receiver      *snapshot.Receiver
@@ -114,6 +116,7 @@ func New(cfg Config) (*Host, error) {
 		cfg.Etcd = NewEtcdMetrics(nil)
 	}
 	h := &Host{cfg: cfg, log: cfg.Logger, pace: pace.Of(cfg.Transport)}
+	h.vouches = vouch.NewCollector(h.pace, proveTimeout)
 	h.metrics = newMetrics(cfg.HeartbeatInterval)
 	h.electionTicks = int(cfg.ElectionTimeout / cfg.HeartbeatInterval)
 	if o := cfg.TickWith; o != nil && o.cfg.HeartbeatInterval != cfg.HeartbeatInterval {

@@ -2,7 +2,6 @@ package multiraft
 
 import (
 	"encoding/binary"
-	"sync"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/revision/vouch"
@@ -21,13 +20,8 @@ import (
 // vote. Raft's ReadIndex proves the same with heartbeats to all voters and a turn of the group at each of
 // them.
 
-// proveHedge is how long the first voters may take before the others are asked as well. After proveTimeout
-// the proof fails. On a saturated node every call is slow, so the hedge waits hedgeLingers lingers longer.
-const (
-	proveHedge   = 2 * time.Millisecond
-	hedgeLingers = 4
-	proveTimeout = 500 * time.Millisecond
-)
+// proveTimeout is how long a proof waits for a majority.
+const proveTimeout = 500 * time.Millisecond
 
 // Prove finds out whether this replica, the leader in a term, was still the newest leader at some moment
 // after the call. ok is false if it was not, or if that is unknown. ReadIndex takes longer, but gives an
@@ -40,95 +34,17 @@ func (g *Group) Prove(term uint64, done func(ok bool)) (ok, known bool) {
 	if e == nil || e.Term != term {
 		return false, true
 	}
-	p := &proof{g: g, e: e, first: int(g.authority.quickest.Load()), done: done}
-	p.missing, p.open = (len(e.Others)+1)/2, len(e.Others)
-	if p.missing == 0 {
+	if len(e.Others) == 0 {
 		return true, true
 	}
-	p.mu.Lock()
-	p.timer = time.AfterFunc(proveHedge+hedgeLingers*g.host.pace.Linger(), p.late)
-	p.mu.Unlock()
-	p.ask((len(e.Others) + 1) / 2)
+	g.host.vouches.Collect(vouch.NewProof(e), g.askPromise, func(proven bool) {
+		done(proven && g.authority.promised.Load() == term)
+	})
 	return false, false
 }
 
-// proof is one question to a majority.
-type proof struct {
-	g     *Group
-	e     *vouch.Authority
-	first int // the voter that is asked first, because it answered last time
-	done  func(bool)
-
-	mu      sync.Mutex
-	timer   *time.Timer // guarded by mu
-	hedged  bool        // guarded by mu: proveHedge is over
-	asked   int         // guarded by mu: number of voters that were asked, in order
-	missing int         // guarded by mu: confirmations that are still needed
-	open    int         // guarded by mu: answers that may still come
-	over    bool        // guarded by mu
-}
-
-// ask sends the question to further voters, until upTo of them have it.
-func (p *proof) ask(upTo int) {
-	p.mu.Lock()
-	from := p.asked
-	p.asked = max(from, upTo)
-	p.mu.Unlock()
-	for i := from; i < upTo; i++ {
-		at := (p.first + i) % len(p.e.Others)
-		h := p.g.host
-		AskPromise(h.ctx, h.cfg.Transport, p.g.r, p.e.Others[at], func(promised uint64, err error) {
-			p.answered(at, err == nil && promised <= p.e.Term)
-		})
-	}
-}
-
-// answered counts a voter's answer.
-func (p *proof) answered(at int, vouches bool) {
-	p.mu.Lock()
-	p.open--
-	if vouches {
-		p.missing--
-	}
-	proven, possible := p.missing <= 0, p.missing <= p.open
-	p.mu.Unlock()
-	switch {
-	case proven:
-		p.g.authority.quickest.Store(int32(at))
-		p.end(true)
-	case !possible:
-		p.end(false)
-	case !vouches:
-		p.ask(len(p.e.Others))
-	}
-}
-
-// late is the timer's function. The first time, it asks all other voters. The second time, the proof fails.
-func (p *proof) late() {
-	p.mu.Lock()
-	again := !p.hedged && !p.over
-	p.hedged = true
-	if again {
-		p.timer.Reset(proveTimeout)
-	}
-	p.mu.Unlock()
-	if !again {
-		p.end(false)
-		return
-	}
-	p.ask(len(p.e.Others))
-}
-
-func (p *proof) end(proven bool) {
-	p.mu.Lock()
-	over := p.over
-	p.over = true
-	p.timer.Stop()
-	p.mu.Unlock()
-	if over {
-		return
-	}
-	p.done(proven && p.g.authority.promised.Load() == p.e.Term)
+func (g *Group) askPromise(v vouch.Voter, done func(term uint64, err error)) {
+	AskPromise(g.host.ctx, g.host.cfg.Transport, g.r, v, done)
 }
 
 // HandleProve answers another node's question of MethodProve.

@@ -100,6 +100,8 @@ func TestEarlyEntries(t *testing.T) {
 					c.SlowLink(1, 2, roundTrip/50, 0)
 					c.SlowLink(2, 1, roundTrip/50, 0)
 				}
+				time.Sleep(time.Second) // the next proof then probes all voters, and finds the nearest
+				mustPut(t, c, 1, Key(0), "probes")
 				time.Sleep(roundTrip * 5)
 				before, began := counter("early_proposals_total"), time.Now()
 				_, err := c.Node(1).KV().Put(context.Background(), &pb.PutRequest{Key: []byte(Key(0))})

@@ -11,7 +11,8 @@
 // A later sequencer has the votes of a majority, and each of them promised its term before voting. So a
 // majority of vouches, all read after a request began, shows that no later sequencer had been elected by then.
 //
-// A Proof counts vouches, and a Prover collects them. docs/internals/sequencer.md has the rules for using them.
+// A Proof counts vouches, a Collector chooses which voters to ask, and a Prover shares proofs among a node's requests.
+// docs/internals/sequencer.md has the rules for using them.
 package vouch
 
 import (

@@ -153,15 +153,15 @@ func (p *Proof) Completers() []Voter {
 	if p.State() != Pending {
 		return nil
 	}
-	voters, missing := p.open()
+	voters, missing := p.open(nil)
 	if missing != 1 {
 		return nil
 	}
 	return voters
 }
 
-// open returns the voters that have not been counted, and how many of them must vouch.
-func (p *Proof) open() (voters []Voter, missing int) {
+// open appends the voters that have not been counted, and returns how many of them must vouch.
+func (p *Proof) open(voters []Voter) (_ []Voter, missing int) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for i, v := range p.authority.Others {

@@ -21,8 +21,7 @@ type Config struct {
 	// Promise returns this node's placement replica and the greatest Raft term that it has promised (entered). ok is
 	// false if there is no replica.
 	Promise func() (replica ids.ReplicaID, term uint64, ok bool)
-	// Ask gets the same from a voter on another node. It calls done exactly once.
-	Ask     func(v Voter, done func(term uint64, err error))
+	Ask     AskFunc
 	Timeout time.Duration // after which a proof fails
 	Pace    *pace.Meter
 }
@@ -30,9 +29,10 @@ type Config struct {
 // Prover collects the proofs of one node. Requests share a proof until it starts. One proof is in flight at a
 // time, or more at the pace of a slow network.
 type Prover struct {
-	cfg    Config
-	latest atomic.Pointer[Authority]
-	held   atomic.Int32
+	cfg       Config
+	collector *Collector
+	latest    atomic.Pointer[Authority]
+	held      atomic.Int32
 
 	mu struct {
 		sync.Mutex
@@ -47,7 +47,7 @@ type Prover struct {
 
 // NewProver returns a prover. It has no goroutine.
 func NewProver(cfg Config) *Prover {
-	p := &Prover{cfg: cfg}
+	p := &Prover{cfg: cfg, collector: NewCollector(cfg.Pace, cfg.Timeout)}
 	p.mu.window = pace.Window{Meter: cfg.Pace, Wake: p.start}
 	return p
 }
@@ -154,16 +154,13 @@ func (p *Prover) Start() {
 
 func (p *Prover) start() {
 	for proof := p.next(); proof != nil; proof = p.next() {
-		timer := time.AfterFunc(p.cfg.Timeout, proof.Fail)
-		proof.Then(func(proven bool) {
-			timer.Stop()
-			p.ended(proof, proven)
-		})
 		p.vouchLocally(proof)
-		voters, _ := proof.open()
-		for _, v := range voters {
-			p.ask(proof, v)
+		for _, v := range proof.authority.Others {
+			if v.Node == p.cfg.Self {
+				proof.Deny(v.Replica) // no effect if it has vouched; otherwise this node has lost that replica
+			}
 		}
+		p.collector.Collect(proof, p.cfg.Ask, func(proven bool) { p.ended(proof, proven) })
 	}
 }
 
@@ -185,22 +182,6 @@ func (p *Prover) next() *Proof {
 		}
 	}
 	return nil
-}
-
-func (p *Prover) ask(proof *Proof, v Voter) {
-	switch {
-	case proof.State() != Pending:
-	case v.Node == p.cfg.Self:
-		proof.Deny(v.Replica) // this node no longer has that replica
-	default:
-		p.cfg.Ask(v, func(term uint64, err error) {
-			if err != nil {
-				proof.Deny(v.Replica)
-				return
-			}
-			proof.Promised(v.Replica, term)
-		})
-	}
 }
 
 // ended removes a proof from the window. A success also covers the proofs that started before it.

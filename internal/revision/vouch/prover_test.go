@@ -119,7 +119,7 @@ func TestPacedProofs(t *testing.T) {
 		time.Sleep(roundTrip / 8)
 		synctest.Wait()
 		third := b.Offer()
-		if first != same || len(b.calls) != 6 {
+		if first != same || len(b.calls) != 4 {
 			t.Fatalf("%d calls, want two proofs in flight", len(b.calls))
 		}
 		if b.Resume(first, authority(3)) == first {

@@ -4,6 +4,7 @@ import (
 	"reflect"
 	"testing"
 
+	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
@@ -23,6 +24,21 @@ func TestLabels(t *testing.T) {
 	} {
 		if got := Labels(tc.flag, tc.recorded, EncodeLabels(tc.last)); !reflect.DeepEqual(got, tc.want) {
 			t.Errorf("%s: got %v, want %v", name, got, tc.want)
+		}
+	}
+}
+
+func TestSameZone(t *testing.T) {
+	var nodes []placement.NodeInfo
+	for i, labels := range []map[string]string{
+		{"region": "eu", "zone": "1", "rack": "a"}, {"region": "eu", "zone": "1", "rack": "b"},
+		{"region": "eu", "zone": "2"}, {"region": "us", "zone": "1"}, {"rack": "a"}, nil,
+	} {
+		nodes = append(nodes, placement.NodeInfo{ID: ids.NodeID(i + 1), Labels: labels})
+	}
+	for self, want := range map[ids.NodeID][]ids.NodeID{1: {1, 2}, 3: {3}, 4: {4}, 5: nil, 6: nil, 7: nil} {
+		if got := SameZone(nodes, self); !reflect.DeepEqual(got, want) {
+			t.Errorf("node %v: got %v, want %v", self, got, want)
 		}
 	}
 }
