@@ -174,6 +174,16 @@ func TestChartReplacesDefaults(t *testing.T) {
 	}
 }
 
+// TestChartTrafficDistribution: the value applies only to the Service for clients.
+func TestChartTrafficDistribution(t *testing.T) {
+	for _, s := range find[*corev1.Service](render(t, "--set=trafficDistribution=PreferClose")) {
+		got := s.Spec.TrafficDistribution
+		if set := got != nil && *got == "PreferClose"; set != (s.Spec.ClusterIP != corev1.ClusterIPNone) {
+			t.Errorf("%s: got %v", s.Name, &s.Spec)
+		}
+	}
+}
+
 // TestChartWithoutMembers: where no node will set the disruption budget, the chart does.
 func TestChartWithoutMembers(t *testing.T) {
 	for _, values := range []string{"image.tag=0.4.0", "publishMembers.enabled=false", "admissionPolicy.enabled=false"} {
@@ -233,6 +243,7 @@ func TestChartRejectsInvalidValues(t *testing.T) {
 	for values, want := range map[string]string{
 		"replicaCount=2":               "replicaCount",
 		"replicas=5":                   "replicas",
+		"trafficDistribution=Local":    "trafficDistribution",
 		"size.memory=2m":               "memory",
 		"backup.every=daily":           "every",
 		"backup.location=/tmp":         "location",

@@ -35,6 +35,9 @@ zones:
   # Use only these zones.
   names: []
 
+# PreferClose sends clients to a pod in their own zone if one is ready. Needs Kubernetes 1.31; since 1.34 also named PreferSameZone.
+trafficDistribution: ""
+
 # Set to false only for a test cluster with fewer machines than pods.
 onePodPerMachine: true
 

@@ -4,6 +4,9 @@ kind: Service
 {{ include "pontoon.metadata" (list . "") }}
 spec:
   selector: {{ include "pontoon.selector" . }}
+  {{- with .Values.trafficDistribution }}
+  trafficDistribution: {{ . }}
+  {{- end }}
   ports:
   - {name: client, port: 2379, targetPort: client}
 ---
