@@ -92,9 +92,14 @@ type Host struct {
 	loops    sync.WaitGroup // ticker and snapshot sender
 	workers  sync.WaitGroup
 	writing  sync.WaitGroup
-	lived    sync.Map  // has the ids.NodeID of each peer that the ticker has seen alive since its last nodeDown
-	ticked   []*Group  // belongs to the ticker: empty, for the next tick
-	tickedAt time.Time // belongs to the ticker: the time of the last tick
+	lived    sync.Map // has the ids.NodeID of each peer that the ticker has seen alive since its last nodeDown
+	lastTick lastTick // belongs to the ticker
+}
+
+// lastTick is what one tick leaves for the next.
+type lastTick struct {
+	at     time.Time
+	groups []*Group // an empty buffer
 }
 
 // New checks the configuration and makes a host. The host does nothing before Start.
@@ -442,7 +447,7 @@ func (h *Host) tick() {
 	h.elections.Tick()
 	h.watchNodes()
 	h.watchStalls()
-	groups := h.ticked[:0]
+	groups := h.lastTick.groups[:0]
 	h.awake.Lock()
 	for g := range h.awake.groups {
 		groups = append(groups, g)
@@ -454,7 +459,7 @@ func (h *Host) tick() {
 		g.inbox.raise(evTick)
 	}
 	clear(groups)
-	h.ticked = groups
+	h.lastTick.groups = groups
 }
 
 // nodeDown starts elections for the groups that an unreachable node has led.

@@ -58,8 +58,8 @@ const lateAfter = 2
 // countLate counts a late tick, if one of the ticked groups is led here.
 func (h *Host) countLate(groups []*Group) {
 	now := time.Now()
-	late := !h.tickedAt.IsZero() && now.Sub(h.tickedAt) > lateAfter*h.cfg.HeartbeatInterval
-	h.tickedAt = now
+	late := !h.lastTick.at.IsZero() && now.Sub(h.lastTick.at) > lateAfter*h.cfg.HeartbeatInterval
+	h.lastTick.at = now
 	led := func(g *Group) bool { return ids.NodeID(g.leaderNode.Load()) == h.cfg.Node }
 	if late && slices.ContainsFunc(groups, led) {
 		h.cfg.Etcd.lateHeartbeats.Add(1)
