@@ -182,7 +182,7 @@ func (l *ledger) levels(n int32) (lines []string) {
 	if peers > 0 {
 		lines = append(lines, fmt.Sprintf("it is compared with the nodes that the same placement rules allow (%d)", peers))
 	}
-	tooLittle := [measures]string{byBytes: "holds too little data", byWrites: "has too little load"}
+	tooLittle := [measures]string{byBytes: "holds too little data", byLoad: "has too little load"}
 	for m, name := range measureNames {
 		if m != byCount && l.little[m] {
 			lines = append(lines, name+": ignored by rebalancing, because the cluster "+tooLittle[m])

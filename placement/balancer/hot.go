@@ -27,7 +27,7 @@ func (l *ledger) hotSize() float64 { return min(hotSizeMin, hotterBy/l.mean[byCo
 // Balancing by size does not undo such a move, because it never moves a hot range to nodes with more writes.
 func (p *Planner) balanceWrites() {
 	hot := &hotNodes{now: p.c.Now, before: p.c.HotSince}
-	p.even(balance{measure: byWrites, tolerance: p.set.HotTolerance, sizeMin: p.ledger.hotSize(), hot: hot})
+	p.even(balance{measure: byLoad, tolerance: p.set.HotTolerance, sizeMin: p.ledger.hotSize(), hot: hot})
 	p.draft.plan.HotSince = hot.since
 }
 

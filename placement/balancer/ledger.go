@@ -26,7 +26,7 @@ const (
 const (
 	byCount = iota
 	byBytes
-	byWrites
+	byLoad
 	measures
 )
 
@@ -227,7 +227,7 @@ func (l *ledger) hold(n int32, r *Range, sign float64) {
 	a := &l.nodes[n]
 	a.held[byCount] += sign
 	a.held[byBytes] += sign * float64(r.Bytes)
-	a.held[byWrites] += sign * r.replicaLoad()
+	a.held[byLoad] += sign * r.replicaLoad()
 }
 
 // setMeans computes the means. They have lower bounds, because differences in a nearly empty or idle cluster
@@ -303,7 +303,7 @@ func (l *ledger) inertia(r *Range) float64 {
 // because the data was already copied, and an undone move might begin again.
 func (l *ledger) slack(r *Range) (sum float64) {
 	sizes := l.sizes(r)
-	for _, size := range sizes[:byWrites] {
+	for _, size := range sizes[:byLoad] {
 		sum += size * 4 * (l.set.Tolerance + size)
 	}
 	return sum
@@ -311,7 +311,7 @@ func (l *ledger) slack(r *Range) (sum float64) {
 
 // sizes returns what a replica of the range adds to a node of mean capacity, for each measure.
 func (l *ledger) sizes(r *Range) [measures]float64 {
-	return [measures]float64{1 / l.mean[byCount], float64(r.Bytes) / l.mean[byBytes], r.replicaLoad() / l.mean[byWrites]}
+	return [measures]float64{1 / l.mean[byCount], float64(r.Bytes) / l.mean[byBytes], r.replicaLoad() / l.mean[byLoad]}
 }
 
 // caughtUp reports whether the replica on a node is live and up to date, as its leader reports.

@@ -63,7 +63,7 @@ func (b *balance) run() {
 	var sources []int32
 	for n := range b.ledger.nodes {
 		if b.ledger.nodes[n].condition == healthy && b.pool.quota[n] > 0 && len(b.targets(int32(n), 1)) > 0 &&
-			(b.measure != byWrites || b.staysHot(int32(n))) {
+			(b.measure != byLoad || b.staysHot(int32(n))) {
 			sources = append(sources, int32(n))
 		}
 	}
@@ -115,14 +115,14 @@ func (b *balance) sample() {
 	seen := make([]int, len(b.ledger.nodes))
 	for at, f := range b.survey.marks {
 		i := int32(at)
-		if b.measure == byWrites && b.survey.newPiece(i) {
+		if b.measure == byLoad && b.survey.newPiece(i) {
 			f &^= fresh
 		}
 		if b.survey.pools[i] != b.pool || f&^fresh != 0 || f != 0 && b.queue.goals[i] == nil {
 			continue
 		}
 		var buf [8]int32
-		hot := b.measure == byWrites && b.size(i) >= b.sizeMin
+		hot := b.measure == byLoad && b.size(i) >= b.sizeMin
 		for _, n := range b.queue.finalNodes(i, buf[:0]) {
 			if hot || seen[n]%(b.pool.placed[n]/sampleMax+1) == 0 {
 				b.samples[n] = append(b.samples[n], i)
@@ -232,13 +232,13 @@ func (b *balance) considerNewSets(best *exchange, from int32, own []candidate) {
 // consider replaces the best exchange by another one if that is allowed and worth more.
 func (b *balance) consider(best *exchange, e exchange) {
 	shifted := b.ledger.sizes(&b.survey.ranges[e.i])
-	hot, copies := shifted[byWrites] >= b.ledger.hotSize(), len(e.to)-copyset.Overlap(e.home, e.to)
+	hot, copies := shifted[byLoad] >= b.ledger.hotSize(), len(e.to)-copyset.Overlap(e.home, e.to)
 	if e.back >= 0 {
 		back := b.ledger.sizes(&b.survey.ranges[e.back])
-		if b.measure == byWrites && shifted[byWrites] < hotterBy*back[byWrites] {
+		if b.measure == byLoad && shifted[byLoad] < hotterBy*back[byLoad] {
 			return
 		}
-		hot, copies = hot || back[byWrites] >= b.ledger.hotSize(), 2*copies
+		hot, copies = hot || back[byLoad] >= b.ledger.hotSize(), 2*copies
 		for m := range shifted {
 			shifted[m] -= back[m]
 		}
@@ -252,7 +252,7 @@ func (b *balance) consider(best *exchange, e exchange) {
 	}
 	switch {
 	case e.worth <= best.worth:
-	case b.measure == byBytes && hot && b.gain(&e, byWrites, shifted[byWrites], 1) < 0: // it would unbalance writes
+	case b.measure == byBytes && hot && b.gain(&e, byLoad, shifted[byLoad], 1) < 0: // it would unbalance the load
 	case !b.queue.admits(e.i, e.to, false) || b.pool.cost(e.to) > b.pool.cost(e.home):
 	case e.back >= 0 && (!b.queue.admits(e.back, e.home, false) || b.pool.cost(e.to) < b.pool.cost(e.home)):
 	case e.back < 0 && !(b.keepsCounts(e.home, e.to, -1) && b.keepsCounts(e.to, e.home, 1)):

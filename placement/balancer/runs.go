@@ -24,14 +24,14 @@ const joinGainMin = 1.0 / 3
 // aboveAverage reports whether a range has clearly more load than the average one.
 func (l *ledger) aboveAverage(r *Range) bool {
 	sizes := l.sizes(r)
-	return sizes[byWrites] >= hotterBy*sizes[byCount]
+	return sizes[byLoad] >= hotterBy*sizes[byCount]
 }
 
 // apart reports whether a new layout separates a range from its neighbors: on an operator's request, or because one run of
 // its kind would make its nodes hot.
 func (l *layout) apart(r *Range) bool {
 	sizes := l.ledger.sizes(r)
-	return r.Scattered || l.ledger.aboveAverage(r) && runMax*(sizes[byWrites]-sizes[byCount]) >= l.set.HotTolerance
+	return r.Scattered || l.ledger.aboveAverage(r) && runMax*(sizes[byLoad]-sizes[byCount]) >= l.set.HotTolerance
 }
 
 // inRuns returns a pool's ranges in the order in which they fill the sets of a new layout. Long runs come first, so a set
@@ -192,7 +192,7 @@ func (a *assignment) regroup(o *pool, move Move) {
 // join completes a problem with the ranges and copysets of a pool, and queues its moves.
 func (l *layout) join(o *pool, move Move, problem runs.Problem) {
 	problem.Ranges, problem.Places, problem.Nodes = o.ranges, l.sets, o.sets
-	problem.Measures = []runs.Measure{l.measureOf(o, byBytes, l.set.Tolerance), l.measureOf(o, byWrites, l.set.HotTolerance)}
+	problem.Measures = []runs.Measure{l.measureOf(o, byBytes, l.set.Tolerance), l.measureOf(o, byLoad, l.set.HotTolerance)}
 	for _, m := range problem.Join(math.MaxInt) {
 		l.sets[m.Range] = m.Place
 		l.queue.redirect(m.Range, l.ledger.newGoal(move, o.sets[m.Place]))
@@ -202,7 +202,7 @@ func (l *layout) join(o *pool, move Move, problem runs.Problem) {
 // joinState says whether range i may join a run. It has to wait after a split, and after it has moved.
 func (p *Planner) joinState(i int32, movedAt, wait time.Duration) runs.State {
 	switch r := &p.ranges[i]; {
-	case r.Scattered || r.Pinned || p.ledger.heavy(r) || p.ledger.sizes(r)[byWrites] >= hotSizeMin:
+	case r.Scattered || r.Pinned || p.ledger.heavy(r) || p.ledger.sizes(r)[byLoad] >= hotSizeMin:
 		return runs.Fixed
 	case p.survey.marks[i]&^fresh != 0 || p.queue.goals[i] != nil || r.Unmeasured || p.c.Now-max(movedAt, r.SplitAt) < wait:
 		return runs.Cooling

@@ -310,7 +310,7 @@ func (s *survey) voterToReplace(i int32, voters []int32, learner int32) int32 {
 			out, least, most = v, cost, relief
 		}
 	}
-	if out < 0 || !joins && least == now && s.ledger.relief(r, out, byWrites) < s.ledger.relief(r, learner, byWrites)-s.ledger.slack(r) {
+	if out < 0 || !joins && least == now && s.ledger.relief(r, out, byLoad) < s.ledger.relief(r, learner, byLoad)-s.ledger.slack(r) {
 		return learner
 	}
 	return out
