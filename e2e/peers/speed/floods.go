@@ -79,22 +79,26 @@ func floods(o *options) (figures []*figure, err error) {
 		return nil, err
 	}
 	for range o.rounds {
-		round, base := o.floodsOn("pontoon", groups), o.floodsOn(o.baseline(), groups)
-		for i, f := range round {
-			f.B = base[i].A
+		round := o.floodsOn("pontoon", groups)
+		if !o.skipEtcd {
+			for i, base := range o.floodsOn(o.baseline(), groups) {
+				round[i].B = base.A
+			}
 		}
 		figures = mergeRound(figures, round)
 	}
 	return figures, nil
 }
 
-// floodsOn runs the floods on a new cluster. It returns figures with only side A.
+// floodsOn runs the floods on a new cluster. Side B of each latency is the normal one.
 func (o *options) floodsOn(store string, groups cgroups) (figures []*figure) {
 	must(o.program(store))
 	defer limitThreads(o.quota)()
 	flags := chartMemory
 	if store == "etcd" {
 		flags = nil
+	} else if o.profile != "" {
+		flags = append([]string{"--enable-pprof"}, flags...)
 	}
 	// The flooder shares its first range with the last of the other tenants.
 	c := must(o.start(store, store, o.members(store), o.spread(o.tenants, tenantPrefix), flags...))
@@ -116,23 +120,26 @@ func (o *options) floodsOn(store string, groups cgroups) (figures []*figure) {
 	defer others.stop()
 	t.throttle()
 	length := o.duration(30 * time.Second)
-	phase := func(name string, during func()) {
-		p99 := &figure{Name: name + ": p99 of the others", Unit: "ms", Less: true, A: []float64{others.measure(floodPause, during)}}
+	measure := func(name string, during func()) {
+		defer t.profile(name, &phase{callers: o.clients})()
+		p99 := &figure{Name: name + ": p99 of the others", Unit: "ms", Less: true}
+		used, _ := t.observe(func() { p99.A = []float64{others.measure(floodPause, during)} })
 		figures = append(figures, p99, others.judge(name))
-		slowdown := p99.A[0] / figures[0].A[0]
-		if t.logf("%s: p99 is %.1f ms", name, p99.A[0]); slowdown > floodSlowdownMax {
+		p99.B = []float64{figures[0].A[0]}
+		slowdown := p99.A[0] / p99.B[0]
+		if t.logf("%s: p99 is %.1f ms; %v", name, p99.A[0], used); slowdown > floodSlowdownMax {
 			p99.Invalid = fmt.Sprintf("%.1f times the normal p99, and the goal is %d", slowdown, floodSlowdownMax)
 		}
 	}
 	others.measure(floodPause, func() { time.Sleep(length / 2) }) // warm-up
-	phase("normal", func() { time.Sleep(length) })
+	measure("normal", func() { time.Sleep(length) })
 	for _, k := range floodKinds {
 		if o.selected(k.name) {
-			phase(k.name, func() { t.logf("%s: %s", k.name, f.flood(k.send, length)) })
+			measure(k.name, func() { t.logf("%s: %s", k.name, f.flood(k.send, length)) })
 		}
 	}
 	if o.selected("deletion") {
-		phase("deletion", func() { f.remove(length) })
+		measure("deletion", func() { f.remove(length) })
 	}
 	return figures
 }
