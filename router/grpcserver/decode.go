@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -24,6 +25,10 @@ const (
 	headersMax = 1 << 20
 	// blocksMax bounds what the decoder remembers of blocks that it has seen.
 	blocksMax = 32
+	// timedMax bounds the heads with a timeout that it remembers. One client rarely alternates between more methods.
+	timedMax = 4
+
+	timeoutHeader = "grpc-timeout"
 )
 
 // head is what the headers of a request say. It is never changed, because calls may share it.
@@ -37,6 +42,7 @@ type head struct {
 	ctx        context.Context // has the client and its metadata
 	refusal    *refusal        // why there is no call; nil: there is one
 	reset      http2.ErrCode   // if not 0, the stream is reset instead
+	size       int             // of the fields, counted like headersMax
 }
 
 // refusal is the answer to a request that is not for a handler.
@@ -53,10 +59,18 @@ type headerDecoder struct {
 	// blocks has heads by their encoded blocks. A client that repeats a call sends the same few bytes, each
 	// of which is an index into the table of headers. Any other block may change that table.
 	blocks map[string]*head
+	// timed has the latest heads with a timeout. Their blocks never repeat, because each call has a different one.
+	timed []timedHead
 
 	// The rest is of the block that is being read.
 	fields []hpack.HeaderField
 	size   int
+}
+
+// timedHead is a head with the fields that it was made of.
+type timedHead struct {
+	*head
+	fields []hpack.HeaderField
 }
 
 func newHeaderDecoder(srv *Server, ctx context.Context) *headerDecoder {
@@ -82,7 +96,11 @@ func (d *headerDecoder) read(block []byte) (*head, error) {
 	if err := d.hpack.Close(); err != nil {
 		return nil, undecodable(err)
 	}
-	h := d.head()
+	h := d.repeated()
+	if h == nil {
+		h = d.head()
+		d.remember(h)
+	}
 	if !indexed(block) {
 		clear(d.blocks)
 	} else if len(d.blocks) < blocksMax {
@@ -90,6 +108,37 @@ func (d *headerDecoder) read(block []byte) (*head, error) {
 	}
 	clear(d.fields)
 	return h, nil
+}
+
+// repeated returns the head of fields that differ from those of a recent call only in a valid timeout, or nil. The calls
+// share their metadata.
+func (d *headerDecoder) repeated() *head {
+	if d.size > tableDefault {
+		return nil
+	}
+	var timeout time.Duration
+	same := func(old, f hpack.HeaderField) bool {
+		if old.Name != timeoutHeader || f.Name != timeoutHeader {
+			return old == f
+		}
+		var err error
+		timeout, err = parseTimeout(f.Value)
+		return err == nil
+	}
+	for _, old := range d.timed {
+		if slices.EqualFunc(old.fields, d.fields, same) {
+			h := *old.head
+			h.timeout, h.size = timeout, d.size
+			return &h
+		}
+	}
+	return nil
+}
+
+func (d *headerDecoder) remember(h *head) {
+	if h.timeout >= 0 && h.refusal == nil && h.reset == 0 && d.size <= tableDefault {
+		d.timed = slices.Insert(d.timed[:min(len(d.timed), timedMax-1)], 0, timedHead{h, slices.Clone(d.fields)})
+	}
 }
 
 func undecodable(err error) error {
@@ -118,7 +167,7 @@ type request struct {
 
 // head makes a head of the fields. The order of the checks is that of gRPC's own server.
 func (d *headerDecoder) head() *head {
-	h := &head{timeout: -1, length: -1}
+	h := &head{timeout: -1, length: -1, size: d.size}
 	if d.size > headersMax {
 		h.reset = http2.ErrCodeFrameSize
 		return h
@@ -153,7 +202,7 @@ func (h *head) add(r *request, f hpack.HeaderField) (err error) {
 		if r.kind = v; !isGRPC(v) {
 			return nil
 		}
-	case "grpc-timeout":
+	case timeoutHeader:
 		if h.timeout, err = parseTimeout(v); err != nil {
 			return fmt.Errorf("malformed grpc-timeout: %w", err)
 		}
@@ -275,15 +324,17 @@ func isGRPC(kind string) bool {
 	return ok && (rest == "" || rest[0] == '+' || rest[0] == ';')
 }
 
+var timeoutUnits = [256]time.Duration{
+	'H': time.Hour, 'M': time.Minute, 'S': time.Second,
+	'm': time.Millisecond, 'u': time.Microsecond, 'n': time.Nanosecond,
+}
+
 // parseTimeout reads a number of at most eight digits and its unit.
 func parseTimeout(v string) (time.Duration, error) {
 	if len(v) < 2 || len(v) > 9 {
 		return 0, fmt.Errorf("transport: timeout string has a wrong length: %q", v)
 	}
-	unit := map[byte]time.Duration{
-		'H': time.Hour, 'M': time.Minute, 'S': time.Second,
-		'm': time.Millisecond, 'u': time.Microsecond, 'n': time.Nanosecond,
-	}[v[len(v)-1]]
+	unit := timeoutUnits[v[len(v)-1]]
 	if unit == 0 {
 		return 0, fmt.Errorf("transport: timeout unit is not recognized: %q", v)
 	}
