@@ -13,6 +13,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/quota"
+	"github.com/pontoon-kv/pontoon/internal/sys/cpu"
 	"github.com/pontoon-kv/pontoon/proto/callspb"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/router/guard/guardtest"
@@ -206,5 +207,37 @@ func TestEvictionEndsBlockedStream(t *testing.T) {
 		if time.Sleep(5 * time.Second); !n.memory.Has(budget.Streams, 0) {
 			n.t.Error("streams still exceed their share")
 		}
+	})
+}
+
+// TestNewClientsArePaced: all clients share an address, as behind a proxy.
+func TestNewClientsArePaced(t *testing.T) {
+	defer cpu.Simulate(nil)
+	withUsers(t, func(n *shared) {
+		check := func(ctx context.Context, what, user string, clients int, paced bool) {
+			begun := time.Now()
+			for range clients {
+				c := n.dial()
+				if _, err := pb.NewAuthClient(c).Authenticate(ctx, &pb.AuthenticateRequest{Name: user, Password: user}); err != nil {
+					n.t.Errorf("%s: %v", what, err)
+				}
+				_ = c.Close()
+				synctest.Wait()
+			}
+			if took := time.Since(begun); took > 0 != paced {
+				n.t.Errorf("%s: %d logins took %v", what, clients, took)
+			}
+		}
+		expired, _ := n.login("flood")
+		time.Sleep(time.Hour)
+		ctx := n.t.Context()
+		cpu.Simulate(func() (used, cpus float64) { return 1, 1 })
+		check(ctx, "a flood", "flood", 70, true)
+		check(expired, "clients of that user that reconnect", "flood", 5, false)
+		check(ctx, "another user's apiserver", "quiet", 61, false)
+		check(ctx, "root", "root", 70, false)
+		cpu.Simulate(func() (used, cpus float64) { return 0, 1 })
+		time.Sleep(5 * time.Second)
+		check(ctx, "an unsaturated node", "flood", 70, false)
 	})
 }

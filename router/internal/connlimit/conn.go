@@ -121,6 +121,12 @@ func (c *conn) claim(user string) error {
 	return nil
 }
 
+func (c *conn) provisional() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return !c.mu.admitted
+}
+
 func (c *conn) expire() {
 	if c.claim("") != nil {
 		c.close("rejected a client connection for lack of memory")

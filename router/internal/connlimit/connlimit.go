@@ -3,6 +3,8 @@
 // A connection belongs to its host until a certificate or a call names its user. So one that finds no memory is served
 // provisionally for a moment. It stays if its user can evict a connection of a larger one. Otherwise its calls fail
 // with the reason, except for the vital ones: keep-alives, probes, logins and administration.
+//
+// New connections also cost CPU time, so a saturated node slows down a user that keeps starting clients: see login.go.
 package connlimit
 
 import (
@@ -58,12 +60,16 @@ type Limiter struct {
 	log         *zap.Logger
 	slots       *turns.Slots // for provisional connections
 	provisional atomic.Int32
+	arrivals    arrivals
 }
 
 // New makes a limiter. It logs every rejection, so log must be rate-limited.
 func New(memory *budget.Broker, quotas *quota.Table, g *guard.Guard, log *zap.Logger) *Limiter {
 	slots := min(max(memory.Most(budget.Connections)/provisionalShare/connBytes, provisionalMin), provisionalMax)
-	return &Limiter{memory: memory, quotas: quotas, guard: g, log: log, slots: turns.New(int(slots))}
+	return &Limiter{
+		memory: memory, quotas: quotas, guard: g, log: log, slots: turns.New(int(slots)),
+		arrivals: arrivals{refilled: map[string]time.Time{}},
+	}
 }
 
 // vital reports whether a method is served even to a user that has used up its share.
@@ -94,13 +100,6 @@ func (l *Limiter) Call(ctx context.Context, method string) error {
 		return cmp.Or(invalid, err) // the former makes the client log in again, which may admit it
 	}
 	return nil
-}
-
-// LoggedIn charges the connection of a successful login to its user.
-func LoggedIn(ctx context.Context, user string) {
-	if c := connOf(ctx); c != nil {
-		_ = c.claim(user) // the next call reports it
-	}
 }
 
 // JSON is Call for etcd's JSON API, whose calls reach the services over a shared connection.
