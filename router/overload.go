@@ -2,10 +2,12 @@ package router
 
 import (
 	"context"
+	"errors"
 	"slices"
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/router/internal/inflight"
+	"github.com/pontoon-kv/pontoon/router/internal/intake"
 	"github.com/pontoon-kv/pontoon/router/rangeclient"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -44,8 +46,13 @@ func (rt *Router) notAdmitted(ctx context.Context, err error) error {
 		return rangeclient.TimeoutError(ctx, err)
 	}
 	rt.overloaded.Inc()
-	rt.limited.Warn("rejected a request because its range is overloaded or unavailable; "+
-		"check cluster status, then send fewer requests or add nodes", zap.Error(err))
+	if line := rt.limited.Check(zap.WarnLevel, "rejected a request because its range is overloaded or unavailable; "+
+		"check cluster status, then send fewer requests or add nodes"); line != nil {
+		line.Write(zap.Error(err))
+	}
+	if errors.Is(err, inflight.ErrFull) {
+		return intake.FullError{}
+	}
 	return rpctypes.ErrGRPCRequestTooManyRequests
 }
 

@@ -7,7 +7,9 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/router/internal/inflight"
+	"github.com/pontoon-kv/pontoon/router/internal/intake"
 	"github.com/pontoon-kv/pontoon/router/rangeclient"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -128,5 +130,44 @@ func TestRangeStreamQueues(t *testing.T) {
 			})
 		}
 		wg.Wait()
+	})
+}
+
+// TestRejectionsAreCheap: a call that is queued and then rejected needs no timer or goroutine of its own. Those that find
+// the queue full get an error that the transport delays.
+func TestRejectionsAreCheap(t *testing.T) {
+	fastPathBubble(t, func(t *testing.T, c *fakeCluster) {
+		n, req := c.nodes[4], get("k")
+		n.memory = budget.New(64 << 20)
+		begin := fastPathCalls(t, n, Config{})[pb.KV_Range_FullMethodName].Begin
+		n.get(t, req)
+		defer fillLane(n.router, readLane(n.Client, req, 0))()
+		calls, full := make([]*waitingCall, 2000), 0
+		for i := range calls {
+			calls[i] = newCall(t.Context(), t)
+		}
+		reject := func(calls []*waitingCall) {
+			ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
+			defer cancel()
+			for _, call := range calls {
+				call.Context = ctx
+				begin(call, req)
+			}
+			for _, call := range calls {
+				if err := (<-call.answers).err; err == (intake.FullError{}) {
+					full++
+				} else if err != rpctypes.ErrGRPCRequestTooManyRequests {
+					t.Fatalf("got %v, want a rejection", err)
+				}
+			}
+			synctest.Wait()
+		}
+		const queued = 200
+		if each := testing.AllocsPerRun(2, func() { reject(calls[:queued]) }) / queued; each >= 12 || full > 0 {
+			t.Errorf("%.1f allocations per rejection, and the queue was full %d times", each, full)
+		}
+		if reject(calls); full == 0 {
+			t.Error("no call found the queue full")
+		}
 	})
 }

@@ -10,6 +10,7 @@
 //
 // Memory is bounded whatever windows a client chooses and however slowly it reads or sends: see inflow.go for
 // requests, lanes.go for unary responses, and output.go for streams. fastpath.go serves calls without a goroutine.
+// pushback.go slows down clients whose calls are rejected.
 //
 // Requests that are not gRPC go to Config.HTTP, so clients that offer only HTTP/2 can make those too.
 //

@@ -139,8 +139,8 @@ func appendStatus(b []byte, st *status.Status, trailer metadata.MD) []byte {
 	if text := st.Message(); text != "" {
 		b = appendField(b, "grpc-message", percent(text))
 	}
-	if p := st.Proto(); len(p.GetDetails()) > 0 {
-		if text, err := proto.Marshal(p); err == nil {
+	if len(st.Details()) > 0 {
+		if text, err := proto.Marshal(st.Proto()); err == nil {
 			b = appendField(b, details, base64.RawStdEncoding.EncodeToString(text))
 			trailer = trailer.Copy()
 			delete(trailer, details)

@@ -94,7 +94,9 @@ func (c *conn) enqueued(s *call, bytes int) {
 // answer appends the answer of a unary call to the output.
 func (c *conn) answer(s *call, resp any, err error) {
 	if err != nil {
-		c.finish(s, nil, statusOf(err))
+		if !c.pushBack(s, err) {
+			c.finish(s, nil, statusOf(err))
+		}
 		return
 	}
 	if m, ok := resp.(proto.Message); ok && s.head.compressor == nil {

@@ -41,7 +41,7 @@ type Config struct {
 	// Intake admits requests by their announced length, and may make StreamWindow smaller; nil: no limit.
 	Intake *intake.Gate
 	// UnsentBytes limits the responses that wait for clients: those to each kind of unary call on a
-	// connection. All streams of the server together get a quarter as much. 0: 16 MiB.
+	// connection. All streams of the server together get a quarter as much, and so do delayed rejections. 0: 16 MiB.
 	UnsentBytes int
 	// IsList reports whether a request may have a very large response. Such calls are a kind of their own.
 	IsList func(req any) bool
@@ -71,6 +71,7 @@ type Server struct {
 	// Each call begins with a receive window of initialWindow. A stream with many requests then gets streamWindow.
 	initialWindow, streamWindow uint32
 	streamed                    atomic.Int64 // bytes in the outboxes of streams
+	delayed                     atomic.Int64 // bytes of the calls whose rejection is delayed
 
 	mu        sync.Mutex
 	closed    bool          // guarded by mu: no connection is accepted any more

@@ -26,6 +26,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
+	"github.com/pontoon-kv/pontoon/internal/fairqueue"
 	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/prometheus/client_golang/prometheus"
 )
@@ -58,10 +59,11 @@ type Config struct {
 
 // Gate admits the requests of one node's clients. It is safe for concurrent use.
 type Gate struct {
-	cfg    Config
-	queued prometheus.Gauge
-	load   atomic.Int64 // the cost of all requests, queued or in flight
-	users  users
+	cfg     Config
+	queued  prometheus.Gauge
+	load    atomic.Int64 // the cost of all requests, queued or in flight
+	users   users
+	created time.Time
 
 	mu struct {
 		sync.Mutex
@@ -70,18 +72,20 @@ type Gate struct {
 		queues      int
 		queuedUsers int
 		queuedBytes int64
-		woken       []*Waiter // their callbacks are due
+		woken       []*Waiter                               // their callbacks are due
+		expiring    fairqueue.Queue[time.Duration, *Waiter] // by when they are rejected, since created
+		timers      map[time.Duration]bool                  // the times for which expire is scheduled
 		sweptAt     time.Time
 	}
 }
 
 // New returns a gate.
 func New(cfg Config) *Gate {
-	g := &Gate{cfg: cfg, queued: prometheus.NewGauge(prometheus.GaugeOpts{
+	g := &Gate{cfg: cfg, created: time.Now(), queued: prometheus.NewGauge(prometheus.GaugeOpts{
 		Name: "pontoon_router_queued_requests",
 		Help: "Requests that wait for admission because their ranges are overloaded or unavailable.",
 	})}
-	g.mu.lanes = map[Lane]*lane{}
+	g.mu.lanes, g.mu.timers = map[Lane]*lane{}, map[time.Duration]bool{}
 	if cfg.Registerer != nil {
 		cfg.Registerer.MustRegister(g.queued)
 	}

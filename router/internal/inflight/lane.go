@@ -181,6 +181,7 @@ func (l *lane) push(w *Waiter, client string) {
 
 func (l *lane) remove(w *Waiter) {
 	w.queued = false
+	l.gate.mu.expiring.Remove(&w.expiry)
 	l.waiting.Remove(&w.entry)
 	w.countLocked(-w.bytes)
 	if l.queuedBytes[w.client] -= w.bytes; l.queuedBytes[w.client] == 0 {

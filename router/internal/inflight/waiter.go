@@ -30,9 +30,9 @@ type Waiter struct {
 	err    error
 	client string
 	entry  fairqueue.Entry[string, *Waiter]
-	queued bool        // stays set while it only waits to be rejected
-	since  time.Time   // when it was queued
-	timer  *time.Timer // nil if it was never queued
+	queued bool      // stays set while it only waits to be rejected
+	since  time.Time // when it was queued; zero if it never was
+	expiry fairqueue.Entry[time.Duration, *Waiter]
 }
 
 // Admit waits until a request of size bytes may start. Its error is ErrFull, ErrLate or that of ctx.
@@ -78,7 +78,22 @@ func (w *Waiter) Enqueue(cost int64, key Lane) {
 		t.lane.push(w, client)
 		g.queued.Inc()
 		g.cfg.Memory.Count(budget.Writes, w.bytes)
-		w.timer = time.AfterFunc(w.rejectAfter(), w.Ended)
+		at := w.rejectAt()
+		if g.mu.expiring.Push(at, &w.expiry, w); !g.mu.timers[at] {
+			g.mu.timers[at] = true
+			time.AfterFunc(at-w.since.Sub(g.created), func() { g.expire(at) })
+		}
+	}
+}
+
+// expire rejects the requests whose rejectAt has come.
+func (g *Gate) expire(at time.Duration) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	delete(g.mu.timers, at)
+	now := time.Now()
+	for f := g.mu.expiring.Flow(at); f != nil; f = g.mu.expiring.Flow(at) {
+		f.Front().rejectLocked(now)
 	}
 }
 
@@ -90,16 +105,16 @@ func (w *Waiter) tooLate(now time.Time) bool {
 	return ok && deadline.Sub(now) < min(reserve, deadline.Sub(w.since)/4*3)
 }
 
-// rejectAfter returns how long the request is held if it gets no turn: until the error can just reach the client. An
+// rejectAt returns when the request is rejected if it gets no turn: when the error can just reach the client. An
 // earlier error would cause an earlier retry, so the load would rise with the latency. The time is rounded, so that
-// rejections share wake-ups and writes.
-func (w *Waiter) rejectAfter() time.Duration {
+// rejections share timers, wake-ups and writes.
+func (w *Waiter) rejectAt() time.Duration {
 	wait := w.gate.cfg.WaitMax
 	if deadline, ok := w.ctx.Deadline(); ok {
 		wait = min(wait, max(0, deadline.Sub(w.since)/10*9))
 	}
-	step := int64(1) << bits.Len64(uint64(wait/64))
-	return wait - time.Duration(w.since.Add(wait).UnixNano()%step)
+	step := time.Duration(1) << bits.Len64(uint64(wait/64))
+	return (w.since.Sub(w.gate.created) + wait).Truncate(step)
 }
 
 // fullLocked reports whether a queue of the given size must not grow. The last third of the memory is for queues below
@@ -134,11 +149,15 @@ func (w *Waiter) Ended() {
 	w.gate.mu.Lock()
 	defer w.gate.mu.Unlock()
 	if w.queued {
-		l := w.ticket.lane
-		l.remove(w)
-		w.wakeLocked(ErrLate)
-		l.dispatch(time.Now())
+		w.rejectLocked(time.Now())
 	}
+}
+
+func (w *Waiter) rejectLocked(now time.Time) {
+	l := w.ticket.lane
+	l.remove(w)
+	w.wakeLocked(ErrLate)
+	l.dispatch(now)
 }
 
 // relaxTarget allows a request more latency the longer it has waited, which evens out the queues of lanes and nodes that
@@ -177,8 +196,7 @@ func (g *Gate) resume() {
 
 // result releases a waiter that has been woken.
 func (w *Waiter) result() (Ticket, error) {
-	if w.timer != nil {
-		w.timer.Stop()
+	if !w.since.IsZero() {
 		w.gate.queued.Dec()
 		w.gate.cfg.Memory.Count(budget.Writes, -w.bytes)
 	}
