@@ -120,6 +120,7 @@ func (o *options) floodsOn(store string, groups cgroups) (figures []*figure) {
 	defer others.stop()
 	t.throttle()
 	length := o.duration(30 * time.Second)
+	o.time = length // for the profiles
 	measure := func(name string, during func()) {
 		defer t.profile(name, &phase{callers: o.clients})()
 		p99 := &figure{Name: name + ": p99 of the others", Unit: "ms", Less: true}

@@ -156,9 +156,11 @@ func (t *throttled) profile(work string, p *phase) (finish func()) {
 		frames := func(class string) float64 {
 			return each("pontoon_transport_frames_total", `"out"`, strconv.Quote(class))
 		}
-		t.logf("per request: %.2f Raft, %.2f call and %.2f bulk frames, %.2f log syncs, %.2f exchanges; mean linger %.1f ms",
-			frames("raft"), frames("calls"), frames("bulk"), each("pontoon_raft_log_sync_duration_seconds_count"),
-			each("pontoon_exchange_sent_total"), 1000*sumOf(after, "pontoon_linger_seconds")/float64(len(after)))
+		if p.request != nil { // floods do not count their requests here
+			t.logf("per request: %.2f Raft, %.2f call and %.2f bulk frames, %.2f log syncs, %.2f exchanges; mean linger %.1f ms",
+				frames("raft"), frames("calls"), frames("bulk"), each("pontoon_raft_log_sync_duration_seconds_count"),
+				each("pontoon_exchange_sent_total"), 1000*sumOf(after, "pontoon_linger_seconds")/float64(len(after)))
+		}
 		dir := filepath.Join(t.o.profile, fmt.Sprintf("%s-%d-%s-%d", t.store, len(t.Nodes), work, p.callers))
 		check(os.MkdirAll(dir, 0o755))
 		for i, n := range t.Nodes {

@@ -157,9 +157,9 @@ func parseFlags(m mode, args []string) (*options, error) {
 	fs.BoolVar(&o.reuse, "reuse", false, "scale: save time by measuring all families on the clusters that grew under the first workload")
 	fs.BoolVar(&o.offPeak, "off-peak", false, "scale: measure the fewest callers on the cluster that grew under the most")
 	fs.BoolVar(&o.overload, "overload", false, "scale: also give the largest cluster ten times the callers that saturate it")
-	fs.BoolVar(&o.skipEtcd, "skip-etcd", false, "scale: do not measure etcd")
+	fs.BoolVar(&o.skipEtcd, "skip-etcd", false, "scale, floods: do not measure etcd")
 	fs.BoolVar(&o.skipSameCPU, "skip-same-cpu", false, "scale: do not measure -replicas nodes with the total CPU of the largest cluster")
-	fs.StringVar(&o.profile, "profile", "", "scale: count frames and syncs, and save CPU profiles, metrics and logs in this `directory`")
+	fs.StringVar(&o.profile, "profile", "", "scale, floods: save CPU profiles, metrics and logs in this `directory`; scale: also count frames and syncs")
 	_ = fs.Parse(args)
 	if o.quick {
 		o.rounds = 2
