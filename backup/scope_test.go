@@ -9,6 +9,7 @@ import (
 	"strings"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/pontoon-kv/pontoon/backup/etcdfile"
@@ -30,6 +31,11 @@ func (c neighborsDown) Resolved(ctx context.Context, d *ids.Descriptor, at ids.R
 		return 0, &ids.UnavailableError{Range: d.ID, Reason: "no leader"}
 	}
 	return c.world.Resolved(ctx, d, at)
+}
+
+// PutHold leaves the world alone: a snapshot that waits for a range renews its hold from another goroutine.
+func (neighborsDown) PutHold(context.Context, uint64, time.Duration, string) (ids.Revision, error) {
+	return 1, nil
 }
 
 // tenants returns a service for a cluster with a namespace, and a neighbor "A". All that must stay out of the namespace's
