@@ -17,6 +17,9 @@ import (
 // less than twice this time can go unnoticed.
 const interval = 200 * time.Millisecond
 
+// pollLate is how long a node waits for a peer's next call before it announces its mark itself.
+const pollLate = interval * 3 / 2
+
 // runAnnouncements greets the peers that have something to learn. Between idle, active nodes it sends nothing.
 func (g *Guard) runAnnouncements(ctx context.Context) {
 	started, ticker := time.Now(), clock.NewTicker(interval)
@@ -75,7 +78,8 @@ func (g *Guard) due(started time.Time, tick bool) (due []ids.NodeID) {
 	}
 	mark := g.markLocked()
 	for id, p := range g.mu.peers {
-		outdated := !g.active.Load() || p.failed || p.conflict != 0 || !p.legacy && (!p.said.GetActive() || !reaches(p.told, mark))
+		news := p.poll || !reaches(p.told, mark) && time.Since(p.polled) > pollLate
+		outdated := !g.active.Load() || p.failed || p.conflict != 0 || !p.legacy && (!p.said.GetActive() || news)
 		if !p.calling && (p.urgent || tick && outdated) {
 			due = append(due, id)
 		}
@@ -93,7 +97,7 @@ func (g *Guard) greetSoonLocked(p *peer) {
 func (g *Guard) call(ctx context.Context, to ids.NodeID) {
 	g.mu.Lock()
 	p, sent := g.peerLocked(to), g.greetingLocked(to, true)
-	p.urgent, p.calling, p.told = false, true, last(sent.History)
+	p.urgent, p.poll, p.calling, p.told = false, false, true, last(sent.History)
 	g.mu.Unlock()
 	ctx, cancel := context.WithTimeout(ctx, g.cfg.Timeout)
 	g.net.Go(ctx, to, transport.MethodGreet, encode(sent), func(response []byte, err error) {
@@ -134,6 +138,10 @@ func (g *Guard) handleGreeting(from ids.NodeID, greeting []byte, reply func([]by
 	accepted := g.checkLocked(from, greeting, false, !p.failed) == nil
 	response := g.greetingLocked(from, accepted)
 	if accepted && p.conflict == 0 {
+		p.polled = time.Time{}
+		if from < g.cfg.Self && !reaches(p.told, last(response.History)) {
+			p.polled = time.Now()
+		}
 		p.told = last(response.History) // if the response is lost, the peer calls again
 		if p.failed && !g.active.Load() {
 			g.greetSoonLocked(p)

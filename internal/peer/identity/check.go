@@ -41,6 +41,10 @@ type peer struct {
 	calling bool
 	tried   bool // a call has ended
 	failed  bool // the last one failed
+
+	// A call carries the marks of both nodes. So while they change, only the node with the lower ID calls.
+	poll   bool      // on that node: the peer's mark has advanced since the last call
+	polled time.Time // on the other: the time of its last response, if that had a new mark
 }
 
 // responds reports whether the peer has just greeted this process. It may have no known address, if it joined or moved
@@ -222,5 +226,6 @@ func (g *Guard) rememberLocked(id ids.NodeID, p *peer) {
 	marks, mark := g.mu.memory.Marks, last(p.said.GetHistory())
 	if mark != nil && p.said.Active && p.probed && !reaches(marks[uint64(id)], mark) {
 		marks[uint64(id)], g.mu.marksChanged = mark, true
+		p.poll = g.cfg.Self < id
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"flag"
 	"fmt"
+	"sync"
 	"testing"
 	"time"
 
@@ -304,6 +305,45 @@ func TestCost(t *testing.T) {
 			if due := idle.guard.due(time.Now(), true); len(due) > 0 {
 				w.Errorf("idle n%d still calls %v", idle.id, due)
 			}
+		}
+	})
+}
+
+// Two nodes need one call per interval, and each learns of the other's write within an interval and a round trip,
+// whichever of them stops writing.
+func TestOneCallPerPair(t *testing.T) {
+	simulate(t, 1, 3, func(w *world, m []*machine) {
+		const pairs, roundTrip = 3, 45 * time.Millisecond
+		var checks sync.WaitGroup
+		defer checks.Wait()
+		write := func(writer *machine) {
+			writer.write(0)
+			writer.guard.mu.Lock()
+			mark := writer.guard.markLocked()
+			writer.guard.mu.Unlock()
+			checks.Go(func() {
+				time.Sleep(interval + roundTrip)
+				for _, peer := range m[1:] {
+					peer.guard.mu.Lock()
+					if peer != writer && !reaches(peer.guard.mu.memory.Marks[uint64(writer.id)], mark) {
+						w.Errorf("n%d has not heard of a write of n%d", peer.id, writer.id)
+					}
+					peer.guard.mu.Unlock()
+				}
+			})
+		}
+		w.calls.Store(0)
+		begun := time.Now()
+		for i := range 150 {
+			write(m[1+i%3])
+			time.Sleep(interval / 10)
+		}
+		if calls, intervals := w.calls.Load(), int64(time.Since(begun)/interval); calls > pairs*(intervals+3) {
+			w.Errorf("%d calls in %d intervals", calls, intervals)
+		}
+		for range 100 {
+			write(m[1+w.rng.IntN(3)])
+			time.Sleep(time.Duration(w.rng.Int64N(int64(interval))))
 		}
 	})
 }

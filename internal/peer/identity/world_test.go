@@ -1,6 +1,7 @@
 package identity
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"math/rand/v2"
@@ -29,6 +30,18 @@ type world struct {
 	machines []*machine // the originals by ID, after a nil; then the copies
 	listed   sync.Map   // the new addresses that the member list has
 	relayed  bool       // the transport runs no handshake, as between the ends of a relay
+	calls    atomic.Int64
+}
+
+// counted counts the calls of a transport.
+type counted struct {
+	*simnet.Node
+	calls *atomic.Int64
+}
+
+func (c counted) Go(ctx context.Context, to ids.NodeID, m transport.Method, payload []byte, done func([]byte, error)) {
+	c.calls.Add(1)
+	c.Node.Go(ctx, to, m, payload, done)
 }
 
 func (w *world) cluster() *Cluster {
@@ -135,7 +148,7 @@ func start(machines ...*machine) {
 		if !w.relayed {
 			options = append(options, simnet.WithHandshake(p.guard))
 		}
-		p.gate = p.guard.Wrap(w.net.Join(m.id, p.guard.process, options...))
+		p.gate = p.guard.Wrap(counted{w.net.Join(m.id, p.guard.process, options...), &w.calls})
 		p.gate.HandleRaft(func(ids.NodeID, []*pontoonpb.RaftMessage) { p.votes.Add(1) })
 		p.gate.Handle(transport.MethodNode, func(_ ids.NodeID, _ []byte, reply func([]byte, error)) { reply(nil, nil) })
 		p.gate.OnIncarnation(func(ids.NodeID, uint64) { p.met.Add(1) })
