@@ -59,6 +59,9 @@ type txnRouter struct {
 	writers                 map[string]int // how many of them write each key
 	conflicts               float64        // moving average of the share that use a key which another one writes
 	crowdedUntil, shedUntil uint64
+	// hubRoom is how many more than txnsCrowd may be at the hub. It doubles with each round, like TCP's slow start. Only a
+	// response says that the hub is busy, and by then a burst of all nodes would have queued there.
+	hubRoom, atHub int
 }
 
 // execute runs a transaction at its coordinator. If that declines, the anchor's leader is next, and then this node.
@@ -71,8 +74,14 @@ func (o *txnRouter) execute(ctx context.Context, m *Mutation, spans eval.Spans) 
 		where = atClient // it has to wait, and must not count as load or contention meanwhile
 	case slices.ContainsFunc(spans.Writes, func(s ids.Span) bool { return !s.Single() }): // it is never batched
 	case scattered:
-		where = o.enter(spans, seq, c.Pace().Interval() > 0, follows)
-		defer o.leave(spans)
+		distant := c.Pace().Interval() > 0
+		where = o.enter(spans, seq, distant, follows)
+		defer o.leave(spans, where)
+		// A batch needs an anchor on the same nodes as a range of each member. So batches are largest if a node
+		// coordinates only transactions of whose ranges it has a replica.
+		if where == atClient && !distant && !slices.ContainsFunc(routes, func(r *Route) bool { return r.local }) {
+			where = atAnchor
+		}
 		for i := 0; where == atHub && i < len(routes); i++ {
 			routes[i].sentToHub(seq)
 		}
@@ -80,12 +89,14 @@ func (o *txnRouter) execute(ctx context.Context, m *Mutation, spans eval.Spans) 
 		where = atHub // its leader would compete with the hub for locks
 	}
 	resp := m.response()
-	if hub := c.cfg.SequencerNode(); where == atHub && hub != c.self {
+	if hub := c.cfg.SequencerNode(); where == atHub && hub == c.self {
+		o.hubResponded(o.spare())
+	} else if where == atHub {
 		toHub := func() (*Route, ids.NodeID) { return nil, hub }
 		var envelope pontoonpb.RangeReply
 		if done, err := c.forward(ctx, toHub, m.Kind, m.Op, resp, &envelope); done {
-			if !envelope.Spare && err == nil {
-				o.shed()
+			if err == nil {
+				o.hubResponded(envelope.Spare)
 			}
 			return resp, err
 		}
@@ -140,20 +151,22 @@ func (o *txnRouter) enter(spans eval.Spans, seq uint64, distant, follows bool) c
 	}
 	switch {
 	case o.conflicts >= contendedShare && (!distant || conflicts || follows):
-		return atHub
 	case seq >= o.crowdedUntil:
 		return atAnchor
-	case seq < o.shedUntil || distant:
+	case seq < o.shedUntil || distant || o.atHub >= txnsCrowd.Get()+o.hubRoom:
 		return atClient
 	}
+	o.atHub++
 	return atHub
 }
 
 // leave is the inverse of enter.
-func (o *txnRouter) leave(spans eval.Spans) {
+func (o *txnRouter) leave(spans eval.Spans, where coordinator) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	o.n--
+	if o.n--; where == atHub {
+		o.atHub--
+	}
 	for _, s := range spans.Writes {
 		if n := o.writers[string(s.Start)]; n > 1 {
 			o.writers[string(s.Start)] = n - 1
@@ -163,11 +176,16 @@ func (o *txnRouter) leave(spans eval.Spans) {
 	}
 }
 
-// shed keeps uncontended transactions away from the hub for a while.
-func (o *txnRouter) shed() {
+// hubResponded admits one more transaction to a hub with spare capacity. Otherwise it keeps uncontended ones away for a
+// while.
+func (o *txnRouter) hubResponded(spare bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	o.shedUntil = max(o.shedUntil, o.seq.Load()+uint64(shedRounds*o.n))
+	if !spare {
+		o.hubRoom, o.shedUntil = 0, max(o.shedUntil, o.seq.Load()+uint64(shedRounds*o.n))
+	} else if o.hubRoom < o.n {
+		o.hubRoom++
+	}
 }
 
 // spare reports whether this node, as the hub, should also get uncontended transactions.

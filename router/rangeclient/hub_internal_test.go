@@ -11,11 +11,12 @@ import (
 func TestLateTxnKeepsLoadRemembered(t *testing.T) {
 	const burst = 2 * txnsRemembered
 	var o txnRouter
+	var chosen []coordinator
 	for i := range uint64(burst) {
-		o.enter(eval.Spans{}, (i+1)%burst, false, false)
+		chosen = append(chosen, o.enter(eval.Spans{}, (i+1)%burst, false, false))
 	}
-	for range burst {
-		o.leave(eval.Spans{})
+	for _, where := range chosen {
+		o.leave(eval.Spans{}, where)
 	}
 	if got := o.enter(eval.Spans{}, burst, false, false); got != atHub {
 		t.Errorf("the next burst begins at coordinator %d, want the hub", got)

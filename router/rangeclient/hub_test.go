@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"maps"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -82,8 +83,9 @@ func TestChoiceOfCoordinator(t *testing.T) {
 		"load":                     {20, distinct, nil, hub},
 		"one leader":               {20, together, nil, anchor},
 		"one leader for some":      {20, mixed, nil, hub},
-		"busy hub":                 {1600, distinct, nil, client},
-		"busy hub and a hot key":   {1600, hot, nil, hub},
+		"busy hub":                 {400, distinct, nil, client},
+		"busy hub and no replica":  {400, distinct, nil, anchor},
+		"busy hub and a hot key":   {400, hot, nil, hub},
 		"the hub is down":          {20, hot, func(c *clienttest.Cluster) { c.Nodes[hub].Dead.Store(true) }, anchor},
 		"the hub moves":            {20, hot, func(*clienttest.Cluster) { sequencer = 3 }, 3},
 		"an unused range moves":    {20, hot, func(c *clienttest.Cluster) { c.Lead(ids.FirstUserRange, 3) }, hub},
@@ -92,6 +94,13 @@ func TestChoiceOfCoordinator(t *testing.T) {
 			clienttest.Run(t, 5, []string{"f", "m", "t"}, func(c *clienttest.Cluster) {
 				c.Move(ids.FirstUserRange+3, anchor, 3, 4)
 				c.Lead(ids.FirstUserRange+3, anchor)
+				if strings.HasSuffix(name, "no replica") {
+					c.Move(ids.FirstUserRange+2, 3, 4, anchor)
+				}
+				busy := strings.HasPrefix(name, "busy")
+				if busy {
+					c.Nodes[hub].Meter.Adjust(1, time.Second)
+				}
 				var cs coordinators
 				sequencer = hub
 				for _, n := range c.Nodes {
@@ -101,11 +110,15 @@ func TestChoiceOfCoordinator(t *testing.T) {
 				for _, key := range []string{"g", "n", "u"} {
 					learnLeader(t, c.Nodes[client], key)
 				}
-				for i := range 4 {
-					if i == 3 && tc.change != nil {
+				const rounds = 8
+				for i := range rounds {
+					if i == rounds-1 && tc.change != nil {
 						tc.change(c)
 					}
 					cs.round(t, c.Nodes[client], tc.clients, tc.keys)
+					if busy && tc.want != hub && i == 0 && cs.executed[hub] > 8 {
+						t.Errorf("%d transactions went to the hub before it had responded", cs.executed[hub])
+					}
 				}
 				if !maps.Equal(cs.executed, map[ids.NodeID]int{tc.want: tc.clients}) {
 					t.Errorf("transactions by coordinator: %v, want all at node %v", cs.executed, tc.want)
