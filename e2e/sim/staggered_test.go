@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"reflect"
-	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -25,7 +24,6 @@ import (
 type volumeSet struct {
 	fs   *vfs.MemFS
 	dirs []string
-	led  []ids.Span // by a node at the moment of its image
 }
 
 // add takes the image of a node, as a volume snapshot of a frozen file system does.
@@ -38,13 +36,6 @@ func (s *volumeSet) add(t *testing.T, n *Node) {
 		t.Fatal(err)
 	}
 	s.dirs = append(s.dirs, dir)
-	if p := n.Process(); p != nil {
-		for _, st := range p.Statuses() {
-			if st.Leader == n.id {
-				s.led = append(s.led, st.Descriptor.Span)
-			}
-		}
-	}
 }
 
 // rewind salvages the images, and returns the keys in the file. It checks that they have their leases.
@@ -148,9 +139,7 @@ func TestRewindStaggeredVolumes(t *testing.T) {
 					}
 				}
 			}
-			// Only a leader records how far an idle range is complete, and a leader that moves can be in no image.
-			imaged := slices.ContainsFunc(s.led, func(led ids.Span) bool { return led.Covers(r.Oldest) })
-			if !reflect.DeepEqual(got, want) || imaged && int64(r.Revision) < early.Header.Revision {
+			if !reflect.DeepEqual(got, want) || int64(r.Revision) < early.Header.Revision {
 				t.Errorf("%+v, want revision %d or later:\n got %v\nwant %v", r, early.Header.Revision, got, want)
 			}
 		}

@@ -10,6 +10,7 @@ import (
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/claimfile"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/bootstrap"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/router/rangeclient"
 	"github.com/pontoon-kv/pontoon/storage"
 	"go.uber.org/zap"
 )
@@ -55,6 +56,7 @@ func Readmit(data *storage.Engine, placement ids.NodeID) error {
 func claimRecorder(n *Node) *claimfile.Recorder {
 	return &claimfile.Recorder{
 		FS: n.cfg.disk(), Dir: n.cfg.EngineDir(), Incarnation: n.incarnation, Ranges: n.ranges, Sequencer: n.client, Logger: n.log,
+		AskLeaders: func(ranges []*ids.Descriptor) { n.frontend.client.Claims(ranges, func(*rangeclient.Claimed) {}) },
 	}
 }
 

@@ -98,6 +98,34 @@ func TestMovedIdleRangeKeepsProof(t *testing.T) {
 	})
 }
 
+// The followers of an idle range are imaged first, and its leader's node only after it has lost its replica.
+func TestIdleRangeWithoutImageOfLeader(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, m, o := start(t, 4), newImages(), &oracle{}
+		time.Sleep(5 * time.Second) // the leaders settle
+		o.write(t, c.nodes[0], "k4")
+		o.write(t, c.nodes[0], "k1")
+		time.Sleep(4 * time.Second)
+		idle := func(s rangegroup.Status) bool { return s.Descriptor.Span.Contains(ids.UserKey([]byte("k4"))) }
+		leader := slices.IndexFunc(c.nodes, func(n *node.Node) bool {
+			return slices.ContainsFunc(n.Statuses(), func(s rangegroup.Status) bool { return idle(s) && s.Leader == n.ID() })
+		})
+		m.take(t, c, (leader+1)%4, (leader+2)%4, (leader+3)%4)
+		must(t, c.nodes[0].SetNodeState(t.Context(), c.nodes[leader].ID(), pontoonpb.NodeState_NODE_LEAVING))
+		time.Sleep(15 * time.Second)
+		if slices.ContainsFunc(c.nodes[leader].Statuses(), idle) {
+			t.Error("the replica has not moved")
+		}
+		m.take(t, c, leader)
+		c.close()
+		m.Rewind = RewindAlways
+		s := m.salvage(t)
+		if o.check(t, s, o.last); len(s.Rewound.Caveats) > 0 {
+			t.Errorf("%+v", s.Rewound)
+		}
+	})
+}
+
 // The last start has recorded no claims, as after a rollback to 0.4.0, but the file of an earlier start is still there.
 func TestOldClaimsDoNotPreventInference(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

@@ -7,6 +7,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/rangegroup"
 )
 
 func span(from, to string) ids.Span { return ids.Span{Start: []byte(from), End: []byte(to)} }
@@ -50,5 +51,29 @@ func TestSplitKeepsClaim(t *testing.T) {
 	}
 	if c := f.best(Claim{Span: span("a", "z"), Revision: 12}); c.Revision != 12 {
 		t.Errorf("after a merge: %+v", c)
+	}
+}
+
+// No request succeeds here, so the counts are upper limits.
+func TestFollowersAskOncePerPeriod(t *testing.T) {
+	const idle, busy, leaderless, added = 1, 2, 3, 4
+	const periods = 4
+	var f followers
+	asked := map[ids.RangeID]int{}
+	for current := range ids.Revision((1 + periods) * followerRounds) {
+		replicas := []rangegroup.Status{
+			{Descriptor: &ids.Descriptor{ID: idle}, Leader: 1},
+			{Descriptor: &ids.Descriptor{ID: busy}, Leader: 1, Resolved: current},
+			{Descriptor: &ids.Descriptor{ID: leaderless}},
+		}
+		if current > periods*followerRounds {
+			replicas = append(replicas, rangegroup.Status{Descriptor: &ids.Descriptor{ID: added}, Leader: 1})
+		}
+		for _, d := range f.due(replicas, current+1) {
+			asked[d.ID]++
+		}
+	}
+	if want := (map[ids.RangeID]int{idle: periods, added: 1}); !reflect.DeepEqual(asked, want) {
+		t.Errorf("requests by range: %v, want %v", asked, want)
 	}
 }

@@ -21,7 +21,7 @@ const (
 	// The pause between rounds grows with the replicas, so that their cost per second is bounded.
 	pauseMin        = 250 * time.Millisecond
 	pausePerReplica = time.Millisecond
-	// While the revision stands still, one in idleEvery rounds looks for new leaders, which have no claim yet.
+	// While the revision stands still, one in idleEvery rounds looks for new replicas, which have no claim yet.
 	idleEvery = 16
 	// batchMax limits the leaders that register at once after a failover of the sequencer.
 	batchMax = 64
@@ -37,43 +37,44 @@ type Recorder struct {
 	Ranges      *rangegroup.Host
 	Sequencer   rangegroup.Sequencer
 	Logger      *zap.Logger
+	// AskLeaders requests claims from the leaders of ranges, without waiting. The local replicas keep them.
+	AskLeaders func([]*ids.Descriptor)
 
-	file    File
-	written []byte
+	followers followers
+	file      File
+	written   []byte
 }
 
 // Run records claims until ctx ends.
 func (r *Recorder) Run(ctx context.Context) {
-	var done ids.Revision // all leaders had claimed this revision in the last round
+	var done ids.Revision // all replicas had claimed this revision in the last round
 	failing := false
 	for round := 0; clock.Rest(ctx, pauseMin+time.Duration(len(r.file.Claims))*pausePerReplica); round++ {
 		epoch, current := r.Sequencer.Known(), r.Sequencer.Current()
 		if epoch == 0 || current == done && round%idleEvery != 0 {
 			continue
 		}
-		settled := r.confirm(ctx, current)
+		behind := slices.DeleteFunc(r.Ranges.Statuses(), func(s rangegroup.Status) bool {
+			return !ids.UserSpace.Covers(s.Descriptor.Span) || s.Resolved == current
+		})
+		r.AskLeaders(r.followers.due(behind, current))
+		r.confirm(ctx, behind)
 		err := r.write(epoch, r.collect())
 		if err != nil && !failing {
 			r.Logger.Warn("failed to record claims; a salvage of volume snapshots would go back further", zap.Error(err))
 		}
-		if failing = err != nil; settled && !failing {
+		if done, failing = 0, err != nil; len(behind) == 0 && !failing {
 			done = current
 		}
 	}
 }
 
-// confirm asks the local leaders for claims. That wakes no sleeping range. It reports whether all ranges have leaders, and
-// the local ones had claimed the current revision already.
-func (r *Recorder) confirm(ctx context.Context, current ids.Revision) (settled bool) {
+// confirm asks the leaders among some local replicas for claims. That wakes no sleeping range.
+func (r *Recorder) confirm(ctx context.Context, replicas []rangegroup.Status) {
 	var items []*pontoonpb.ConfirmItem
-	settled = true
-	for _, s := range r.Ranges.Statuses() {
-		switch d := s.Descriptor; {
-		case !ids.UserSpace.Covers(d.Span) || s.Resolved == current:
-		case s.Raft.Role == multiraft.Leader:
+	for _, s := range replicas {
+		if d := s.Descriptor; s.Raft.Role == multiraft.Leader {
 			items = append(items, &pontoonpb.ConfirmItem{RangeId: uint64(d.ID), Generation: uint64(d.Generation)})
-		case s.Leader == 0:
-			settled = false
 		}
 	}
 	for batch := range slices.Chunk(items, batchMax) {
@@ -84,11 +85,10 @@ func (r *Recorder) confirm(ctx context.Context, current ids.Revision) (settled b
 			select {
 			case <-ended:
 			case <-ctx.Done():
-				return false
+				return
 			}
 		}
 	}
-	return settled && len(items) == 0
 }
 
 // collect returns the newest claims of the local replicas of user keys, in key order.

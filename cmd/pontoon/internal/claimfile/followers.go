@@ -1,0 +1,43 @@
+package claimfile
+
+import (
+	"github.com/pontoon-kv/pontoon/multiraft"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/rangegroup"
+)
+
+// followerRounds is the period in which followers renew their claims. Unlike those of leaders, they cost a call to each
+// leader's node, and matter only if no disk image has the leader's replica, as when that was moved.
+const followerRounds = 8
+
+// followers decides which local followers ask their leaders for claims. The zero value is ready for use.
+type followers struct {
+	rounds   int
+	previous ids.Revision // the current revision of the last round
+	// target is what all followers should have claimed in this period. It is a round old, so that busy ranges reach
+	// it through their logs.
+	target ids.Revision
+	asked  map[request]bool // in this period
+}
+
+// request identifies a request for a claim. If it fails, only a different one is worth sending at once.
+type request struct {
+	id         ids.RangeID
+	generation ids.Generation
+	leader     ids.NodeID
+}
+
+// due begins a round, and returns the ranges to ask for. A new replica does not wait for the next period.
+func (f *followers) due(replicas []rangegroup.Status, current ids.Revision) (ranges []*ids.Descriptor) {
+	if f.rounds%followerRounds == 0 {
+		f.target, f.asked = f.previous, map[request]bool{}
+	}
+	f.rounds, f.previous = f.rounds+1, current
+	for _, s := range replicas {
+		req := request{s.Descriptor.ID, s.Descriptor.Generation, s.Leader}
+		if s.Raft.Role != multiraft.Leader && s.Leader != 0 && s.Resolved < f.target && !f.asked[req] {
+			f.asked[req], ranges = true, append(ranges, s.Descriptor)
+		}
+	}
+	return ranges
+}
