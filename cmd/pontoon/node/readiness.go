@@ -1,7 +1,6 @@
 package node
 
 import (
-	"bytes"
 	"context"
 	"slices"
 
@@ -14,9 +13,8 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// replicatedName is the key of a node-local value that is 1 once a new node has been ready. Its later starts are
-// ordinary, because a cluster that has lost nodes needs it. A node that has added itself stores 0 until then, which
-// tells it from one that joined under 0.4.0.
+// replicatedName is the key of a node-local value that exists once a new node has been ready. Its later starts are
+// ordinary, because a cluster that has lost nodes needs it.
 const replicatedName = "replicated"
 
 // admitClients lets a registered node serve clients, and waits at its readiness gate. A new member serves only
@@ -50,15 +48,13 @@ func (r *registrar) admitClients(ctx context.Context) {
 
 func (r *registrar) kindOfStart() (readiness.Start, error) {
 	n := r.n
-	value, stored, err := n.data.GetNodeValue(replicatedName)
+	_, wasReady, err := n.data.GetNodeValue(replicatedName)
 	switch {
 	case err != nil:
 		return 0, err
-	case n.id.AddedAsVoter && !stored:
+	case n.id.AddedAsVoter && !wasReady:
 		return readiness.NewMember, nil
-	case n.id.Joined && !r.restarted:
-		return readiness.Joined, n.data.SetNodeValue(replicatedName, []byte{0})
-	case bytes.Equal(value, []byte{0}):
+	case n.id.AwaitsRepairs && !wasReady:
 		return readiness.Joined, nil
 	}
 	return readiness.Ordinary, nil

@@ -70,3 +70,31 @@ func TestReadyWithRangeLost(t *testing.T) {
 		check("after a restart of n3")
 	})
 }
+
+// A node joins to replace an unreachable one, and stops before it has registered. Its next start must still wait for the
+// repair. Once it has been ready, it must not.
+func TestJoinedNodeStopsBeforeRegistering(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g := newGrowing(t, 3, 4, 0)
+		startAll(g.ms[:3])
+		g.ms[2].stop()
+		time.Sleep(10 * time.Second)
+		m := g.ms[3]
+		m.cfg.InitialCluster, m.cfg.InitialClusterState, m.cfg.Join = nil, ClusterNew, []string{"10.0.0.1:2380"}
+		m.n = checked(New(*m.cfg))
+		restart := func() { m.stop(); m.listenInMemory(); m.start() }
+		want := func(when string, want int) {
+			time.Sleep(15 * time.Second)
+			if code, body := m.probe("/readyz"); code != want {
+				t.Errorf("%s: /readyz returns %d, want %d: %s", when, code, want, body)
+			}
+		}
+		restart()
+		want("without n3", http.StatusServiceUnavailable)
+		g.ms[2].start()
+		want("with n3", http.StatusOK)
+		g.ms[2].stop()
+		restart()
+		want("at a later start without n3", http.StatusOK)
+	})
+}

@@ -24,10 +24,9 @@ import (
 
 // registrar enters a node's process in the catalog, makes the node ready, and then follows the cluster's changes.
 type registrar struct {
-	n         *Node
-	gate      *readiness.Gate
-	restarted bool // the data directory had an identity at this start
-	moved     bool // the flags give the node a different address than at its last start
+	n     *Node
+	gate  *readiness.Gate
+	moved bool // the flags give the node a different address than at its last start
 	// left has the node's previous peer URLs if it has kept none of their addresses. It may then be a copy.
 	left []string
 	// Both belong to runRegistration. unsaved: this start has changed the identity. registered: this process may
@@ -89,7 +88,7 @@ func (r *registrar) restart(id bootstrap.Identity) error {
 	}
 	id.Advertised = flags
 	r.moved, r.unsaved = changed, changed || was.Name != id.Name || !membership.SameURLs(was.Advertised, flags)
-	n.id, n.known, r.restarted = id, id, true
+	n.id, n.known = id, id
 	return nil
 }
 

@@ -34,6 +34,9 @@ type Identity struct {
 	Removed bool `json:"removed,omitempty"`
 	// AddedAsVoter is set if the node joined as a declared voting member, which waits for its replicas before it serves.
 	AddedAsVoter bool `json:"added_as_voter,omitempty"`
+	// AwaitsRepairs is set if the node joined in any other way, and so waits for repairs before it is first ready.
+	// 0.4.0 does not set it, so nodes that joined under that release do not count as new after an upgrade.
+	AwaitsRepairs bool `json:"awaits_repairs,omitempty"`
 	// Layout is that of the cluster's Plan.
 	Layout uint64 `json:"layout,omitempty"`
 }

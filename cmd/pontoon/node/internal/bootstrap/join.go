@@ -90,6 +90,7 @@ func joinedIdentity(c *Config, m *pontoonpb.Introduction) Identity {
 			id.AddedAsVoter = !ids.IsLearner(r.GetLabels()) && r.GetLabels()[ids.JoinedLabel] == ""
 		}
 	}
+	id.AwaitsRepairs = !id.AddedAsVoter
 	for _, p := range m.GetPlacement() {
 		id.Placement = append(id.Placement, ids.NodeID(p))
 	}
