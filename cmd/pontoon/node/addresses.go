@@ -3,7 +3,6 @@ package node
 import (
 	"net/url"
 	"slices"
-	"strings"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/listener"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/membership"
@@ -19,10 +18,8 @@ type peerAddr struct {
 
 // hostsOf returns the addresses to dial for peer URLs. As in --join, the scheme is optional.
 func hostsOf(urls []string) (hosts []string) {
-	for _, host := range urls {
-		if u, err := url.Parse(host); err == nil && strings.Contains(host, ":/") {
-			host = listener.Address(*u)
-		}
+	for _, u := range urls {
+		host, _ := listener.ParsePeer(u, false)
 		hosts = append(hosts, host)
 	}
 	return hosts

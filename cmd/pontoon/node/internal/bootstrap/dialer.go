@@ -9,7 +9,6 @@ import (
 	"io"
 	"net"
 	"net/http"
-	"net/url"
 	"strings"
 	"syscall"
 
@@ -52,18 +51,10 @@ func (d Dialer) Introduce(
 	return m, d.Diagnose(ctx, addr, err)
 }
 
-// hostOf returns host and port of a peer address, or its socket file, and whether it uses TLS.
-func (d Dialer) hostOf(addr string) (host string, secure bool) {
-	if u, err := url.Parse(addr); err == nil && u.Host+u.Path != "" && strings.Contains(addr, "://") {
-		return listener.Address(*u), listener.Secure(*u)
-	}
-	return addr, d.Secure
-}
-
 // Dial connects to a peer address.
 func (d Dialer) Dial(addr string, opts ...grpc.DialOption) (*grpc.ClientConn, error) {
 	creds := insecure.NewCredentials()
-	addr, secure := d.hostOf(addr)
+	addr, secure := listener.ParsePeer(addr, d.Secure)
 	if secure {
 		t, trust, err := d.TLS()
 		if err != nil {
@@ -116,7 +107,7 @@ func (d Dialer) Diagnose(ctx context.Context, addr string, err error) error {
 
 // etcdVersion returns the version that an etcd reports on its peer port, or "".
 func (d Dialer) etcdVersion(ctx context.Context, addr string) string {
-	host, secure := d.hostOf(addr)
+	host, secure := listener.ParsePeer(addr, d.Secure)
 	t, scheme := &http.Transport{DisableKeepAlives: true}, "http://"
 	if file, ok := strings.CutPrefix(host, listener.SocketPrefix); ok {
 		host = "localhost"

@@ -28,7 +28,7 @@ func (d Dialer) endpoints(ctx context.Context, addrs []string) []endpoint {
 	ctx, cancel := context.WithTimeout(ctx, RequestTimeout)
 	defer cancel()
 	return slices.Concat(concurrently(addrs, func(addr string) (out []endpoint) {
-		target, _ := d.hostOf(addr)
+		target, _ := listener.ParsePeer(addr, d.Secure)
 		host, port, err := net.SplitHostPort(target)
 		if d.LookupHost != nil && err == nil && !strings.HasPrefix(target, listener.SocketPrefix) {
 			ips, _ := d.LookupHost(ctx, host) // the request to the unresolved name reports the error
