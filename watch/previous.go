@@ -1,7 +1,6 @@
 package watch
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"sync"
@@ -11,6 +10,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/diskread"
+	"github.com/pontoon-kv/pontoon/internal/keyspan"
 	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"go.etcd.io/etcd/api/v3/mvccpb"
@@ -28,7 +28,7 @@ type previousDemand struct {
 func (d *previousDemand) add(w *watcher) {
 	if w.flags&prevKV != 0 {
 		d.watchers++
-		span := hull(d.span(), w.span())
+		span := keyspan.Hull(d.span(), w.span())
 		d.hull.Store(&span)
 	}
 }
@@ -48,23 +48,6 @@ func (d *previousDemand) span() ids.Span {
 	return ids.Span{}
 }
 
-// hull returns the least span that covers two others.
-func hull(a, b ids.Span) ids.Span {
-	switch {
-	case a.Empty():
-		return b
-	case b.Empty():
-		return a
-	}
-	if bytes.Compare(b.Start, a.Start) < 0 {
-		a.Start = b.Start
-	}
-	if bytes.Compare(b.End, a.End) > 0 {
-		a.End = b.End
-	}
-	return a
-}
-
 // PreviousSpan tells the Source for which keys it should supply previous versions.
 func (f *feed) PreviousSpan() (span ids.Span) {
 	f.mu.Lock()
@@ -73,7 +56,7 @@ func (f *feed) PreviousSpan() (span ids.Span) {
 		span = l.m.previous.span()
 	}
 	for _, l := range f.mu.inputs {
-		span = hull(span, l.m.previous.span())
+		span = keyspan.Hull(span, l.m.previous.span())
 	}
 	return span
 }

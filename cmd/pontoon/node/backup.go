@@ -1,7 +1,6 @@
 package node
 
 import (
-	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
@@ -10,6 +9,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/backup"
 	"github.com/pontoon-kv/pontoon/backup/etcdfile"
+	"github.com/pontoon-kv/pontoon/internal/keyspan"
 	"github.com/pontoon-kv/pontoon/internal/revision/undecided"
 	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -93,14 +93,8 @@ func (v cutView) Resolved(ctx context.Context, d *ids.Descriptor, at ids.Revisio
 // locks are included, because a later claim may list the same locks merged.
 func lockedSpan(c *rangeclient.Claimed, at ids.Revision) (span ids.Span) {
 	for _, l := range c.Claim.Locked {
-		if l.CommitAfter >= at {
-			continue
-		}
-		if span.Start == nil || bytes.Compare(l.Span.Start, span.Start) < 0 {
-			span.Start = l.Span.Start
-		}
-		if bytes.Compare(l.Span.End, span.End) > 0 {
-			span.End = l.Span.End
+		if l.CommitAfter < at {
+			span = keyspan.Hull(span, l.Span)
 		}
 	}
 	return span

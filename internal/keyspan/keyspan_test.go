@@ -1,0 +1,21 @@
+package keyspan
+
+import (
+	"reflect"
+	"testing"
+
+	"github.com/pontoon-kv/pontoon/proto/ids"
+)
+
+func TestHull(t *testing.T) {
+	span := func(from, to string) ids.Span { return ids.Span{Start: []byte(from), End: []byte(to)} }
+	for _, spans := range [][]ids.Span{
+		{span("b", "y"), span("c", "d")},
+		{span("x", "y"), span("b", "c")},
+		{{}, span("b", "c"), {}, span("x", "y"), {}},
+	} {
+		if got := Hull(spans...); !reflect.DeepEqual(got, span("b", "y")) {
+			t.Errorf("the hull of %v is %v", spans, got)
+		}
+	}
+}
