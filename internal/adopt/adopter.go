@@ -26,9 +26,11 @@ type Adopter struct {
 	// Dial connects to a source. It is called repeatedly, and its owner closes the connections.
 	Dial func(ctx context.Context, spec *Spec) (grpc.ClientConnInterface, error)
 	// Rate limits the scans of the source, in bytes per second. 0 is no limit.
-	Rate     int64
-	Progress func(Record)
-	Notice   func(string)
+	Rate int64
+	// AcceptDeletions deletes keys from a complete copy even if the source may have lost them in a restore.
+	AcceptDeletions bool
+	Progress        func(Record)
+	Notice          func(string)
 }
 
 func (a *Adopter) destination(prefix string) *store {
@@ -186,6 +188,9 @@ func (s *session) resume(ctx context.Context) error {
 	}
 	if err := s.adopter.checkClosed(ctx, &s.rec); err != nil {
 		return cmp.Or(s.commit(ctx), err) // another session may have cut or aborted
+	}
+	if s.atFirstKey() && s.rec.Trusted != 0 { // no watch resumes, so nothing else would notice a gap
+		return s.checkOldKeys(ctx, s.rec.Trusted)
 	}
 	return nil
 }

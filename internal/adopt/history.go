@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"hash/crc32"
 
+	"github.com/pontoon-kv/pontoon/internal/text/humanize"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -41,6 +42,13 @@ func (w *Witness) note(kv *mvccpb.KeyValue) {
 		w.Until = cmp.Or(w.Until, kv.ModRevision-1)
 	}
 }
+
+func (w *Witness) matches(kv *mvccpb.KeyValue) bool {
+	return kv != nil && kv.ModRevision == w.Revision && crc32.ChecksumIEEE(kv.Value) == w.Sum
+}
+
+// lastSeen returns the newest revision that is known to have the put, given that of the last event.
+func (w *Witness) lastSeen(applied int64) int64 { return cmp.Or(w.Until, max(w.Revision, applied)) }
 
 // replayMax limits the revisions that a complete copy asks a watch to replay, because etcd loads them all at once.
 const replayMax = 10_000
@@ -85,14 +93,14 @@ func (s *session) checkWitness(ctx context.Context) error {
 	if w.Revision == 0 {
 		return nil
 	}
-	revision := cmp.Or(w.Until, max(w.Revision, s.events.revision))
+	revision := w.lastSeen(s.events.revision)
 	switch kvs, err := s.src.get(ctx, []string{string(w.Key)}, revision); {
 	case compacted(err):
 	case errors.Is(err, rpctypes.ErrGRPCFutureRev):
 		return s.diverged(ctx, "it went back behind revision %d", revision)
 	case err != nil:
 		return err
-	case kvs[0].GetModRevision() != w.Revision || crc32.ChecksumIEEE(kvs[0].Value) != w.Sum:
+	case !w.matches(kvs[0]):
 		return s.diverged(ctx, "it lacks the put of %.200q at revision %d", s.src.key(w.Key), w.Revision)
 	}
 	return nil
@@ -129,7 +137,11 @@ func (s *session) skipGap(ctx context.Context, why string) error {
 // checkOldKeys checks that the copy has what the source claims to have had at a revision. It changes no key.
 func (s *session) checkOldKeys(ctx context.Context, revision int64) error {
 	var survivors, permanent bool
+	var missing missingKeys
 	plausible := func(want, have *mvccpb.KeyValue) bool {
+		if want == nil {
+			missing.add(have)
+		}
 		if permanent = permanent || have != nil && have.Lease == 0; want == nil || want.CreateRevision > revision {
 			return true
 		}
@@ -141,10 +153,63 @@ func (s *session) checkOldKeys(ctx context.Context, revision int64) error {
 			return s.diverged(ctx, "its key %.200q differs from the copy of revision %d", s.rec.Prefix+firstKey(kvs), revision)
 		})
 	})
-	if err == nil && permanent && !survivors {
+	if err != nil {
+		return err
+	}
+	if permanent && !survivors {
 		return s.diverged(ctx, "it has lost all keys of revision %d", revision)
 	}
-	return err
+	return s.checkDeletions(ctx, missing)
+}
+
+// missingKeys describes the keys that only the copy has.
+type missingKeys struct {
+	count     int
+	permanent int    // those without a lease
+	first     string // of the permanent ones
+}
+
+func (m *missingKeys) add(kv *mvccpb.KeyValue) {
+	if m.count++; kv.Lease != 0 {
+		return
+	}
+	if m.permanent++; m.permanent == 1 || string(kv.Key) < m.first {
+		m.first = string(kv.Key)
+	}
+}
+
+// checkDeletions decides whether to delete keys whose deletion no watch has reported. Without its history, a source that
+// has lost keys in a restore can look exactly like one that has deleted them, so only the witness or the operator can
+// tell. Keys with leases are expected to disappear.
+func (s *session) checkDeletions(ctx context.Context, m missingKeys) error {
+	if m.count == 0 {
+		return nil
+	}
+	if ok, err := s.provesNoLoss(ctx); ok || err != nil {
+		return err
+	}
+	if m.permanent > 0 && !s.adopter.AcceptDeletions {
+		return fmt.Errorf("the source lacks %s of the copy, such as %.100q, and its history cannot rule out a restore: repeat the command "+
+			"with --accept-deletions, or shut the source down and open the copy with pontoon adopt cut %s --force",
+			humanize.GroupedCount(m.permanent, "key"), s.rec.Prefix+m.first, s.rec.Name)
+	}
+	s.adopter.Notice(fmt.Sprintf("%s: deleting %s (%d with leases) that the source has deleted, or lost in a restore",
+		s.rec.Name, humanize.GroupedCount(m.count, "key"), m.count-m.permanent))
+	return nil
+}
+
+// provesNoLoss reports whether the source still has the copy's newest put, in its history or as a current key.
+func (s *session) provesNoLoss(ctx context.Context) (bool, error) {
+	w := s.rec.Witness
+	if w.Revision == 0 || s.rec.Phase == Copying { // the keys that a copy has not reached may be newer than its witness
+		return false, nil
+	}
+	key := []string{string(w.Key)}
+	kvs, err := s.src.get(ctx, key, w.lastSeen(s.events.revision))
+	if compacted(err) {
+		kvs, err = s.src.get(ctx, key, 0)
+	}
+	return err == nil && w.matches(kvs[0]), err
 }
 
 // diverged stops the adoption until the operator has chosen between the two histories.

@@ -45,6 +45,7 @@ type world struct {
 	raised    time.Time
 	manual    bool // the test stops the writers, or changes the destination
 	unchecked bool // the test checks only the result
+	compacts  bool // the sources compact deletions before they are copied
 }
 
 // process is one run of a command. It is killed after a number of requests.
@@ -109,7 +110,7 @@ func (w *world) must(err error) {
 func (w *world) adopter(calls int) *Adopter {
 	p := &process{w, calls}
 	return &Adopter{
-		Destination: link{p, w.dst}, Progress: func(Record) {}, Notice: func(string) {},
+		Destination: link{p, w.dst}, Progress: func(Record) {}, Notice: func(string) {}, AcceptDeletions: w.compacts,
 		Dial: func(_ context.Context, spec *Spec) (grpc.ClientConnInterface, error) {
 			return link{p, w.sources[spec.Name]}, nil
 		},
@@ -167,6 +168,7 @@ func (w *world) change(f *fake) {
 
 // load runs the clients of all stores, and delivers late requests.
 func (w *world) load() (stop func()) {
+	w.compacts = true
 	ctx, cancel := context.WithCancel(w.t.Context())
 	var wg sync.WaitGroup
 	wg.Go(func() {

@@ -100,6 +100,65 @@ func TestRecopyDoesNotFollowAnotherHistory(t *testing.T) {
 	}
 }
 
+// The source is restored as with --bump-revision --mark-compacted, and loses only a new key.
+func TestLostKeyIsNotTakenForDeleted(t *testing.T) {
+	for _, recopying := range []bool{false, true} {
+		following(t, func(w *world, src *fake) {
+			restore := src.backup()
+			src.put("/r/zz", "", 0)
+			if w.follow(Following); recopying {
+				compactAll(src)
+				w.follow(Copying)
+				rec := w.record("a")
+				rec.Cursor, rec.Witness = nil, Witness{} // as if it had stopped within its first page
+				rec.Witness.note(&mvccpb.KeyValue{Key: []byte("~"), CreateRevision: 2, ModRevision: 2, Value: src.live["/r/~"].Value})
+				w.dst.put(RecordPrefix+"a", string(rec.encode()), 0)
+			}
+			restore()
+			src.revision += 1000
+			compactAll(src)
+			w.wantError(w.background()(), `lacks 1 key of the copy, such as "/r/zz"`)
+			w.wantTrouble("--accept-deletions")
+			w.wantError(w.cut(unlimited, stopSource), "--accept-deletions")
+			src.down = true
+			if w.must(w.cut(unlimited, CutOptions{Force: true})); w.dst.live["/blue/zz"] == nil {
+				w.failf("the copy has lost the key too")
+			}
+		})
+	}
+}
+
+func TestDeletionDuringGap(t *testing.T) {
+	for name, tc := range map[string]struct {
+		lease                              int64
+		witness, history, accept, reported bool
+	}{
+		"the newest put is current":        {witness: true},
+		"the newest put is in the history": {history: true},
+		"the operator agrees":              {accept: true, reported: true},
+		"the key has a lease":              {lease: 7, reported: true},
+	} {
+		following(t, func(w *world, src *fake) {
+			src.leases[7] = 60
+			if src.put("/r/x", "", tc.lease); tc.witness {
+				src.put("/r/y", "", 0)
+			}
+			w.follow(Following)
+			src.write(deleteOp([]byte("/r/x"), nil))
+			if src.revision += replayMax; !tc.history {
+				compactAll(src)
+			}
+			a, notices := w.adopter(unlimited), ""
+			a.AcceptDeletions, a.Notice = tc.accept, func(text string) { notices += text }
+			_, err := a.Cut(w.t.Context(), []string{"a"}, stopSource)
+			if err != nil || strings.Contains(notices, "deleting 1 key") != tc.reported {
+				w.failf("%s: %v; notices: %s", name, err, notices)
+			}
+			w.checkCut()
+		})
+	}
+}
+
 func TestChangeOfCopyAfterComparison(t *testing.T) {
 	following(t, func(w *world, _ *fake) {
 		w.manual = true

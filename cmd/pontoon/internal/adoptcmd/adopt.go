@@ -34,7 +34,8 @@ type options struct {
 	view    cli.ViewOptions
 	sources sources
 	rate    string
-	recopy  bool
+
+	recopy, acceptDeletions bool
 }
 
 func (o *options) register(cmd *cobra.Command) {
@@ -46,6 +47,7 @@ func (o *options) registerCopy(cmd *cobra.Command) {
 	o.register(cmd)
 	o.sources.register(cmd.Flags())
 	cmd.Flags().StringVar(&o.rate, "rate", defaultRate, "bytes per second at which the source is scanned")
+	cmd.Flags().BoolVar(&o.acceptDeletions, "accept-deletions", false, "delete keys that the source lacks even if a restore may have lost them")
 }
 
 const defaultRate = "32MiB"
@@ -68,6 +70,7 @@ func (o *options) run(cmd *cobra.Command, do func(context.Context, *cli.Conn, *a
 		}
 		o.sources.timeout = o.change.Timeout
 		a.Dial, a.Rate, a.Progress = o.sources.dial, int64(rate), progressTo(errs)
+		a.AcceptDeletions = o.acceptDeletions
 		a.Notice = func(text string) { fmt.Fprintln(errs, text) }
 		r, err := do(ctx, conn, a)
 		if _, isStatus := status.FromError(err); err != nil && isStatus {
