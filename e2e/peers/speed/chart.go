@@ -12,17 +12,17 @@ const (
 	chartText = "#768390"
 	chartEtcd = "#98a1ab"
 
-	barWidth, barGap, groupGap = 28, 3, 24
+	barWidth, barGap, groupGap = 62, 4, 44
 	chartMargin                = 12
-	headHeight                 = 52
-	panelHeight, plotHeight    = 250, 150
-	chartWidthMin              = 640 // for the captions
+	chartHeight, plotHeight    = 350, 180
+	chartBaseline              = 240
+	chartWidthMin              = 680 // for the captions
 )
 
 // scalePoint says where a figure belongs in the chart.
 type scalePoint struct {
 	Conditions string // the chart's caption
-	Panel      string
+	Panel      string // its second line, about the callers
 	Work       string // its title
 	Nodes      int
 }
@@ -43,42 +43,36 @@ func groupBy(figures []*figure, key func(*scalePoint) string) (groups [][]*figur
 	return groups
 }
 
-// chart draws the figures of the scale mode as an SVG image. It has a panel for many callers and one for few, each with
-// a group of bars for each workload.
+// chart draws the figures of the scale mode as an SVG image. It has a group of bars for each workload.
 func chart(figures []*figure) ([]byte, error) {
 	panels := groupBy(figures, func(p *scalePoint) string { return p.Panel })
 	if len(panels) == 0 {
 		return nil, errors.New("failed to draw the chart: expected results of the scale mode")
 	}
+	figures = panels[0] // files of version 0.4.0 have a second panel
 	highest, invalid := 1.0, false
 	for _, f := range figures {
-		if ratio, _ := f.ratio(); f.Scale != nil {
-			highest, invalid = max(highest, ratio), invalid || f.Invalid != ""
-		}
+		ratio, _ := f.ratio()
+		highest, invalid = max(highest, ratio), invalid || f.Invalid != ""
 	}
-	work := func(p *scalePoint) string { return p.Work }
-	groups := groupBy(panels[0], work)
+	groups := groupBy(figures, func(p *scalePoint) string { return p.Work })
 	groupWidth := (len(groups[0])+1)*(barWidth+barGap) - barGap
-	step := max(groupWidth, 90) + groupGap // a workload's title must fit
-	width, height := max(chartWidthMin, 2*chartMargin+len(groups)*step-groupGap), headHeight+len(panels)*panelHeight+20
+	step := groupWidth + groupGap
+	width := max(chartWidthMin, 2*chartMargin+len(groups)*step-groupGap)
 	const title = "Throughput by number of Pontoon nodes, as a multiple of etcd's"
 
 	c := &canvas{perUnit: plotHeight / highest}
 	fmt.Fprintf(c, `<svg xmlns="http://www.w3.org/2000/svg" width="%d" height="%d" viewBox="0 0 %[1]d %[2]d" role="img" `+
 		`font-family="-apple-system, 'Segoe UI', Helvetica, Arial, sans-serif" font-size="12" fill="%s">`+"\n<title>%s</title>\n",
-		width, height, chartText, title)
+		width, chartHeight, chartText, title)
 	c.text(chartMargin, 22, `font-size="16" font-weight="600"`, title)
-	c.text(chartMargin, 42, "", panels[0][0].Scale.Conditions)
-	for i, panel := range panels {
-		top := headHeight + i*panelHeight
-		c.text(chartMargin, top+22, `font-size="14" font-weight="600"`, panel[0].Scale.Panel)
-		c.baseline = top + 50 + plotHeight
-		for j, group := range groupBy(panel, work) {
-			c.group(chartMargin+j*step+(step-groupGap-groupWidth)/2, groupWidth, group)
-		}
+	for i, group := range groups {
+		c.group(chartMargin+i*step, groupWidth, group)
 	}
+	c.text(chartMargin, chartHeight-40, "", figures[0].Scale.Conditions)
+	c.text(chartMargin, chartHeight-23, "", figures[0].Scale.Panel)
 	if invalid {
-		c.text(chartMargin, height-6, "", "* Does not count: a check failed")
+		c.text(chartMargin, chartHeight-6, "", "* Does not count: a check failed")
 	}
 	c.WriteString("</svg>\n")
 	return []byte(c.String()), nil
@@ -87,8 +81,7 @@ func chart(figures []*figure) ([]byte, error) {
 // canvas collects the elements of a chart.
 type canvas struct {
 	strings.Builder
-	perUnit  float64 // the height of etcd's bar
-	baseline int     // of the current panel
+	perUnit float64 // the height of etcd's bar
 }
 
 const centered = `text-anchor="middle"`
@@ -99,24 +92,24 @@ func (c *canvas) text(x, y int, attributes, text string) {
 
 // group draws one workload: etcd's bar, and then a bar for each node count.
 func (c *canvas) group(x, width int, figures []*figure) {
-	c.bar(x, 1, fmt.Sprintf(`fill="%s"`, chartEtcd), "1", "etcd")
+	c.bar(x, 1, fmt.Sprintf(`fill="%s"`, chartEtcd), "1×", "etcd")
 	for i, f := range figures {
 		ratio, _ := f.ratio()
 		deep := float64(i+1) / float64(len(figures)) // more nodes, deeper blue
 		paint := fmt.Sprintf(`fill="#%02x%02x%02x"`, int(160-129*deep), int(205-94*deep), int(250-15*deep))
-		label := fmt.Sprintf("%.1f", ratio)
+		label := fmt.Sprintf("%.1f×", ratio)
 		if f.Invalid != "" {
 			paint, label = paint+` fill-opacity="0.35"`, label+"*"
 		}
-		c.bar(x+(i+1)*(barWidth+barGap), ratio, paint, label, fmt.Sprint(f.Scale.Nodes))
+		c.bar(x+(i+1)*(barWidth+barGap), ratio, paint, label, fmt.Sprint(f.Scale.Nodes, " nodes"))
 	}
-	fmt.Fprintf(c, `<path d="M%d %d.5h%d" stroke="%s"/>`+"\n", x, c.baseline, width, chartText)
-	c.text(x+width/2, c.baseline+40, centered+` font-size="13" font-weight="600"`, figures[0].Scale.Work)
+	fmt.Fprintf(c, `<path d="M%d %d.5h%d" stroke="%s"/>`+"\n", x, chartBaseline, width, chartText)
+	c.text(x+width/2, chartBaseline+40, centered+` font-size="13" font-weight="600"`, figures[0].Scale.Work)
 }
 
 func (c *canvas) bar(x int, ratio float64, paint, above, below string) {
 	height := int(ratio*c.perUnit + 0.5)
-	fmt.Fprintf(c, `<rect x="%d" y="%d" width="%d" height="%d" %s/>`+"\n", x, c.baseline-height, barWidth, height, paint)
-	c.text(x+barWidth/2, c.baseline-height-6, centered+` font-size="13" font-weight="600"`, above)
-	c.text(x+barWidth/2, c.baseline+17, centered, below)
+	fmt.Fprintf(c, `<rect x="%d" y="%d" width="%d" height="%d" %s/>`+"\n", x, chartBaseline-height, barWidth, height, paint)
+	c.text(x+barWidth/2, chartBaseline-height-6, centered+` font-size="13" font-weight="600"`, above)
+	c.text(x+barWidth/2, chartBaseline+17, centered, below)
 }

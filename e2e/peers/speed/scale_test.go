@@ -116,8 +116,8 @@ func TestChartFromSavedFigures(t *testing.T) {
 	noError(t, err)
 	noError(t, xml.Unmarshal(text, &image))
 	texts := strings.Join(image.Texts, "|")
-	if len(image.Bars) != 3*strings.Count(texts, "|etcd|") ||
-		!strings.Contains(texts, "|2.0|3|4.0*|12|Put|") || !strings.Contains(texts, "|2.0|3|1.8|12|Get|") {
+	if len(image.Bars) != 9 ||
+		!strings.Contains(texts, "|2.0×|3 nodes|4.0×*|12 nodes|Puts|") || !strings.Contains(texts, "|4.0×|12 nodes|Gets|") {
 		t.Errorf("the chart has %d bars, and the texts %s", len(image.Bars), texts)
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"strings"
 )
 
 const (
@@ -91,8 +92,9 @@ func (c *comparison) figures() (all []*figure) {
 			continue
 		}
 		rounds := len(c.samples[cell{c.largest(), w.name, most}])
-		panel := fmt.Sprintf("%d callers; etcd and %d nodes at their best of %v callers", most, c.o.replicas, &c.o.callers)
-		all = append(all, c.panel(w, panel, func(s setup) cell {
+		caption := fmt.Sprintf("%d callers; etcd and %d nodes at their best of %s callers",
+			most, c.o.replicas, strings.ReplaceAll(c.o.callers.String(), ",", ", "))
+		all = append(all, c.bySize(w, caption, func(s setup) cell {
 			if c.isBaseline(s) {
 				return c.best(s, w.name, rounds)
 			}
@@ -100,7 +102,7 @@ func (c *comparison) figures() (all []*figure) {
 		})...)
 		all = append(all, c.sameCPUFigure(cell{c.largest(), w.name, most}))
 		if few < most {
-			all = append(all, c.panel(w, fmt.Sprint(few, " callers"), func(s setup) cell { return cell{s, w.name, few} })...)
+			all = append(all, c.bySize(w, "", func(s setup) cell { return cell{s, w.name, few} })...)
 		}
 		all = append(all, c.compare(cell{c.largest(), w.name, overloaded}, c.best(c.largest(), w.name, rounds), overloadGoal))
 	}
@@ -121,15 +123,16 @@ func (c *comparison) sameCPUFigure(many cell) *figure {
 	return f
 }
 
-// panel compares each of our clusters with etcd, the smallest one and -old. at chooses the callers of a cluster.
-func (c *comparison) panel(w scaleWork, title string, at func(setup) cell) (all []*figure) {
+// bySize compares each of our clusters with etcd, the smallest one and -old. at chooses the callers of a cluster.
+// Only figures with a caption appear in the chart.
+func (c *comparison) bySize(w scaleWork, caption string, at func(setup) cell) (all []*figure) {
 	for _, s := range c.ours {
 		f := c.compare(at(s), at(c.etcd()), 0)
 		if c.o.quota == 0 {
 			f.Goal = contentionGoals[at(s)]
 		}
-		if w.title != "" {
-			f.Scale = &scalePoint{c.conditions(len(f.A)), title, w.title, s.nodes}
+		if w.title != "" && caption != "" {
+			f.Scale = &scalePoint{c.conditions(len(f.A)), caption, w.title, s.nodes}
 		}
 		all = append(all, f, c.compare(at(s), at(setup{store: "old", nodes: s.nodes, ranges: s.ranges}), oldGoal))
 		if c.isBaseline(s) {

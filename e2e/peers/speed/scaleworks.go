@@ -30,24 +30,24 @@ type job struct {
 // scaleFamilies groups the workloads by the placement that they need. Waiting for placement takes most of a run, so a
 // family shares a cluster, which grows under its first workload.
 var scaleFamilies = [][]scaleWork{{
-	{"put", "Put", 2, onAllKeys(putRequest)},
-	{"get", "Get", 2, onPreloaded(getRequest)},
+	{"put", "Puts", 2, onAllKeys(putRequest)},
+	{"get", "Gets", 2, onPreloaded(getRequest)},
 	{"update", "", 2, onAllKeys(updateRequest)},
-	{"watched", "Watched update", 2, watchedJob},
+	{"watched", "Watched updates", 2, watchedJob},
 	{"page", "", 0, onPreloaded(pageRequest)},
 	{"lease", "", 0, onAllKeys(leaseRequest)},
 }, {
-	{"put-skew", "Skewed put", 2, onAllKeys(putRequest)},
+	{"put-skew", "", 2, onAllKeys(putRequest)},
 	{"get-skew", "", 2, onPreloaded(getRequest)},
 	{"update-skew", "", 2, onAllKeys(updateRequest)},
 	{"watched-skew", "", 2, watchedJob},
-	{"hot", "Get of one key", 2.5, func(d distribution, _ int) job { return onPreloaded(getRequest)(d, 1) }},
+	{"hot", "", 2.5, func(d distribution, _ int) job { return onPreloaded(getRequest)(d, 1) }},
 	{"tail", "", 0, risingJob},
 }, {
-	{"tenants", "100 tenants", 2.5, tenantsJob},
+	{"tenants", "", 2.5, tenantsJob},
 }, {
-	{"txn", "Txn of 2 keys", 1, onAllKeys(txnRequest)},
-	{"batch", "Txn of 16 keys", 1, onAllKeys(batchRequest)},
+	{"txn", "", 1, onAllKeys(txnRequest)},
+	{"batch", "", 1, onAllKeys(batchRequest)},
 	{"txn-skew", "", 0, onAllKeys(txnRequest)},
 	{"batch-skew", "", 0, onAllKeys(batchRequest)},
 }, {
