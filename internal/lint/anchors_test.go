@@ -35,6 +35,22 @@ var releasedLinks = []string{
 	"nodes.md#changing-the-cluster",
 	"upgrade.md#finish",
 	"scheduled-backups.md#monitoring",
+	"operate/point-in-time-recovery.md#monitoring",
+	"operate/rolling-upgrades-and-rollback.md#finish",
+	"operate/scaling-and-membership.md#changing-the-cluster",
+	"operate/troubleshooting.md#a-cluster-without-a-sequencer",
+	"operate/troubleshooting.md#a-full-node",
+	"operate/troubleshooting.md#a-slow-disk",
+	"operate/troubleshooting.md#a-split-cluster",
+	"operate/troubleshooting.md#a-stopped-replica",
+	"operate/troubleshooting.md#connections",
+	"operate/troubleshooting.md#late-leases",
+	"operate/troubleshooting.md#late-watchers",
+	"operate/troubleshooting.md#ranges-without-a-leader",
+	"operate/troubleshooting.md#replicas-that-differ",
+	"operate/troubleshooting.md#stalled-watchers",
+	"operate/troubleshooting.md#too-few-replicas",
+	"operate/troubleshooting.md#transactions-in-doubt",
 }
 
 // anchors returns the anchors of a Markdown page, as GitHub derives them.
@@ -99,5 +115,31 @@ func TestAnchors(t *testing.T) {
 	for _, link := range releasedLinks {
 		page, anchor, _ := strings.Cut(link, "#")
 		check("a released alert rule", filepath.Join("docs", page), anchor)
+	}
+}
+
+var testLink = regexp.MustCompile(`\[(Test[A-Z]\w*)\]\(([^)]+)\)`)
+
+// TestLinkedTests checks that the tests that the manual cites as evidence are in the files that it links to.
+func TestLinkedTests(t *testing.T) {
+	links := 0
+	walk(t, func(path string) {
+		if filepath.Ext(path) != ".md" {
+			return
+		}
+		text, err := os.ReadFile(path)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, m := range testLink.FindAllStringSubmatch(string(text), -1) {
+			links++
+			code, _ := os.ReadFile(filepath.Join(filepath.Dir(path), m[2])) // a missing file has no tests
+			if !strings.Contains(string(code), "\nfunc "+m[1]+"(") {
+				t.Errorf("%s cites %s, which is not in %s", path, m[1], m[2])
+			}
+		}
+	})
+	if links == 0 {
+		t.Error("found no links to tests")
 	}
 }
