@@ -171,7 +171,7 @@ func TestSleeps(t *testing.T) {
 	})
 }
 
-// TestQuickRestart restarts the node of sleeping leaders before any other node notices (schedule 24a).
+// TestQuickRestart restarts the node of sleeping leaders before any other node notices.
 func TestQuickRestart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 3, 30, simnet.Options{Seed: 1, Delay: time.Millisecond})
@@ -186,7 +186,7 @@ func TestQuickRestart(t *testing.T) {
 }
 
 // TestDeafLeader cuts the connections from a sleeping leader's node to the others. They hear nothing and
-// replace the leader. The leader still hears them (schedule 24d).
+// replace the leader. The leader still hears them.
 func TestDeafLeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 3, 1, simnet.Options{Seed: 1, Delay: time.Millisecond})
@@ -208,8 +208,7 @@ func TestDeafLeader(t *testing.T) {
 	})
 }
 
-// TestFalseSuspicion: one follower believes that the leader's node is dead. It must not depose a live leader
-// (schedule 24c).
+// TestFalseSuspicion: one follower believes that the leader's node is dead. It must not depose a live leader.
 func TestFalseSuspicion(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 3, 30, simnet.Options{Seed: 1, Delay: time.Millisecond})

@@ -26,7 +26,7 @@ func (m *machine) answered(context string) bool {
 	return slices.ContainsFunc(m.answers, func(r ReadState) bool { return r.Context == context })
 }
 
-// TestReadIndex plays the difficult cases of schedule 3.
+// TestReadIndex: only a leader that reaches a quorum gets a read index, even if it slept or a heartbeat is lost.
 func TestReadIndex(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 3, 1, simnet.Options{Seed: 1, Delay: time.Millisecond})

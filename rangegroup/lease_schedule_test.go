@@ -32,9 +32,9 @@ func leaseEffects(key string, lease, prev int64) *pontoonpb.Effects {
 	return e
 }
 
-// TestSchedule40: a transaction that will attach a key holds up the revocation of the lease, which then finds
+// TestRevocationWaitsForAttach: a transaction that will attach a key holds up the revocation of the lease, which then finds
 // the key. The transaction has its registration before it takes locks.
-func TestSchedule40(t *testing.T) {
+func TestRevocationWaitsForAttach(t *testing.T) {
 	w := newLeaseWorld(t)
 	w.grants(7, 1, 60)
 	w.hold = true
@@ -77,9 +77,9 @@ func TestSchedule40(t *testing.T) {
 	}
 }
 
-// TestSchedule41: an answer that comes after a revocation has passed is void, and so is an answer to an
+// TestLateLeaseRegistration: an answer that comes after a revocation has passed is void, and so is an answer to an
 // earlier term.
-func TestSchedule41(t *testing.T) {
+func TestLateLeaseRegistration(t *testing.T) {
 	w := newLeaseWorld(t)
 	w.grants(7, 1, 60)
 	w.hold = true
@@ -109,8 +109,8 @@ func TestSchedule41(t *testing.T) {
 
 }
 
-// TestSchedule41Queued: the registration is also void if the revocation passes while it is in the queue.
-func TestSchedule41Queued(t *testing.T) {
+// TestLateLeaseRegistrationQueued: the registration is also void if the revocation passes while it is in the queue.
+func TestLateLeaseRegistrationQueued(t *testing.T) {
 	w := newLeaseWorld(t)
 	w.grants(7, 1, 60)
 	w.hold = true
@@ -128,8 +128,8 @@ func TestSchedule41Queued(t *testing.T) {
 	}
 }
 
-// TestSchedule42: the index follows the key from lease to lease.
-func TestSchedule42(t *testing.T) {
+// TestLeaseIndexFollowsKey: the index follows the key from lease to lease.
+func TestLeaseIndexFollowsKey(t *testing.T) {
 	w := newLeaseWorld(t)
 	w.grants(7, 1, 60)
 	w.grants(8, 2, 60)
@@ -173,8 +173,8 @@ func TestSchedule42(t *testing.T) {
 	}
 }
 
-// TestScheduleP4: a revocation holds up nothing but its own keys. In one range, it is one entry.
-func TestScheduleP4(t *testing.T) {
+// TestRevocationBlocksOnlyItsKeys: a revocation holds up nothing but its own keys. In one range, it is one entry.
+func TestRevocationBlocksOnlyItsKeys(t *testing.T) {
 	w := newLeaseWorld(t)
 	w.grants(7, 1, 60)
 	for i := range 20 {
@@ -236,8 +236,8 @@ func TestScheduleP4(t *testing.T) {
 	}
 }
 
-// TestScheduleP5: a range registers the first key of a lease, and then the prefix of its keys.
-func TestScheduleP5(t *testing.T) {
+// TestLeaseRegistersKeyThenPrefix: a range registers the first key of a lease, and then the prefix of its keys.
+func TestLeaseRegistersKeyThenPrefix(t *testing.T) {
 	w := newLeaseWorld(t)
 	w.grants(7, 1, 60)
 	g := w.sys.leader().g

@@ -265,8 +265,8 @@ func TestLeaseSpans(t *testing.T) {
 	}
 }
 
-// TestSchedule12: a late revocation of one incarnation of a lease does nothing to the next one.
-func TestSchedule12(t *testing.T) {
+// TestLateRevocationSparesNextLease: a late revocation of one incarnation of a lease does nothing to the next one.
+func TestLateRevocationSparesNextLease(t *testing.T) {
 	w := newLeaseWorld(t)
 	w.grants(7, 1, 60)
 	w.do(3, leasePutOf("a", 7))
@@ -293,9 +293,9 @@ func TestSchedule12(t *testing.T) {
 	}
 }
 
-// TestSchedule12Marked: a new leader finds the mark, reports it, and knows the spans. Meanwhile the lease
+// TestNewLeaderFindsRevocationMark: a new leader finds the mark, reports it, and knows the spans. Meanwhile the lease
 // takes no keys and no keep-alive.
-func TestSchedule12Marked(t *testing.T) {
+func TestNewLeaderFindsRevocationMark(t *testing.T) {
 	w := newLeaseWorld(t)
 	w.grants(7, 1, 60)
 	w.do(3, leasePutOf("a", 7))
@@ -322,9 +322,9 @@ func TestSchedule12Marked(t *testing.T) {
 	}
 }
 
-// TestSchedule13a: a deposed leader of the records promises nothing, and the new one's timers begin when it
+// TestDeposedLeaseLeader: a deposed leader of the records promises nothing, and the new one's timers begin when it
 // is registered.
-func TestSchedule13a(t *testing.T) {
+func TestDeposedLeaseLeader(t *testing.T) {
 	w := newLeaseWorld(t)
 	var wrong []string
 	w.grants(7, 1, 5)
@@ -362,9 +362,9 @@ func TestSchedule13a(t *testing.T) {
 	}
 }
 
-// TestSchedule13b: a new leader of an idle range with leases registers by itself, so that they expire. It
+// TestIdleLeaseLeaderRegisters: a new leader of an idle range with leases registers by itself, so that they expire. It
 // does not sleep before that.
-func TestSchedule13b(t *testing.T) {
+func TestIdleLeaseLeaderRegisters(t *testing.T) {
 	w := newLeaseWorld(t)
 	w.grants(7, 1, 5)
 	w.grants(8, 2, 7)
@@ -412,9 +412,9 @@ func TestLeaseClockJump(t *testing.T) {
 	}
 }
 
-// TestSchedule14: the next request sees a granted lease, before anything is applied. What is not committed is
+// TestGrantIsVisibleBeforeApply: the next request sees a granted lease, before anything is applied. What is not committed is
 // not told to clients.
-func TestSchedule14(t *testing.T) {
+func TestGrantIsVisibleBeforeApply(t *testing.T) {
 	w := newLeaseWorld(t)
 	sys := w.sys.leader()
 	turn := func() {

@@ -17,7 +17,7 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// The schedules in which a merge goes wrong if a rule is left out (design 8 #2), step by step. Range 3
+// The schedules in which a merge goes wrong if a rule is left out, step by step. Range 3
 // [min,m) absorbs range 4 [m,max). Node 1 leads the left one, node 2 the right one. Each test decides which
 // entries are committed, and where they are applied.
 

@@ -168,7 +168,7 @@ func TestOutdatedRangeJoinsNewFeed(t *testing.T) {
 	}, "b")
 }
 
-// TestMovedWatchSurvivesCompaction is schedule 15 for a watcher that moves to another fan-in while its old
+// TestMovedWatchSurvivesCompaction is TestIdleWatchSurvivesCompaction for a watcher that moves to another fan-in while its old
 // fan-in still resolves up to the floor.
 func TestMovedWatchSurvivesCompaction(t *testing.T) {
 	inBubble(t, Config{}, func(s *service) {

@@ -375,7 +375,7 @@ func TestPermit(t *testing.T) {
 	})
 }
 
-// TestIdleWatchSurvivesCompaction is schedule 15 of the design: a range is idle for long, history is removed,
+// TestIdleWatchSurvivesCompaction: a range is idle for long, history is removed,
 // and then its feed ends.
 func TestIdleWatchSurvivesCompaction(t *testing.T) {
 	inBubble(t, Config{}, func(s *service) {
@@ -396,7 +396,7 @@ func TestIdleWatchSurvivesCompaction(t *testing.T) {
 	}, "m")
 }
 
-// TestLeaderlessRange is schedule 54: a range has no leader. The memory does not grow with the writes to
+// TestLeaderlessRange: a range has no leader. The memory does not grow with the writes to
 // other ranges, and no event is lost.
 func TestLeaderlessRange(t *testing.T) {
 	inBubble(t, Config{FanInBytes: 20000}, func(s *service) {

@@ -43,7 +43,7 @@ func TestFaultsAtAnySize(t *testing.T) {
 }
 
 // TestHotKeys has many clients write and read two keys at once, through elections. So reads and writes of a
-// key share exchanges (schedule 5 of the design's review), and conditions meet pending revisions.
+// key share exchanges, and conditions meet pending revisions.
 func TestHotKeys(t *testing.T) {
 	longtest.Skip(t)
 	seeds(t, func(t *testing.T, seed uint64) {
@@ -55,8 +55,7 @@ func TestHotKeys(t *testing.T) {
 }
 
 // TestSessions breaks the connections between the sequencer and single nodes that lead ranges, again and
-// again. So sessions end while answers are under way, and the same process begins new ones in the same epoch
-// (schedule 4).
+// again. So sessions end while answers are under way, and the same process begins new ones in the same epoch.
 func TestSessions(t *testing.T) {
 	longtest.Skip(t)
 	seeds(t, func(t *testing.T, seed uint64) {
@@ -86,8 +85,8 @@ func TestSessions(t *testing.T) {
 	})
 }
 
-// TestBrokenConnections: a put is handed to a connection that then breaks. It is applied at most once
-// (schedule 37). The answers of the leaders' node are held back until the connections to it are closed.
+// TestBrokenConnections: a put is handed to a connection that then breaks. It is applied at most once.
+// The answers of the leaders' node are held back until the connections to it are closed.
 func TestBrokenConnections(t *testing.T) {
 	longtest.Skip(t)
 	seeds(t, func(t *testing.T, seed uint64) {

@@ -79,7 +79,7 @@ func otherSequencer(c *Cluster, than int) (s int) {
 	return s
 }
 
-// TestDeposedLeaderAfterSequencerFailover is schedule 3. A leader that never registered is cut off from its
+// TestDeposedLeaderAfterSequencerFailover: a leader that never registered is cut off from its
 // peers. A newer leader is elected and registers. Then the sequencer fails over to a node that knows nothing
 // of this. The old leader reaches the new sequencer, and must not read.
 func TestDeposedLeaderAfterSequencerFailover(t *testing.T) {
@@ -131,7 +131,7 @@ func deposed(t *testing.T, c *Cluster, r, old, s int) int {
 	return told
 }
 
-// TestSuspendedSequencer is schedule 21. The sequencer's machine sleeps, and another sequencer takes over.
+// TestSuspendedSequencer: the sequencer's machine sleeps, and another sequencer takes over.
 // Then the first one wakes up with its old lease and sessions.
 func TestSuspendedSequencer(t *testing.T) {
 	longtest.Skip(t)
@@ -184,7 +184,7 @@ func TestClockJumpOfSequencer(t *testing.T) {
 	})
 }
 
-// TestFastRestart is schedule 24a. The node that leads all ranges is killed, and is back before any node
+// TestFastRestart: the node that leads all ranges is killed, and is back before any node
 // regards it as dead. Meanwhile the groups sleep, and there are no requests. All ranges must soon have a
 // leader again, by themselves.
 func TestFastRestart(t *testing.T) {
@@ -246,7 +246,7 @@ func TestLeadersNodeDies(t *testing.T) {
 	})
 }
 
-// TestCutOffFromSequencer is schedule 25. A leader's node has its quorums but not the sequencer. It must hand
+// TestCutOffFromSequencer: a leader's node has its quorums but not the sequencer. It must hand
 // its leaderships to nodes that reach the sequencer, and these keep them for a while.
 //
 // The test has no transactions over several ranges. A transaction of the node that is cut off cannot reach
@@ -294,7 +294,7 @@ func TestCutOffFromSequencer(t *testing.T) {
 	}
 }
 
-// TestDenseAcrossCleanRestart is schedule 27. After clean restarts, revisions continue without a gap: on one
+// TestDenseAcrossCleanRestart: after clean restarts, revisions continue without a gap: on one
 // node that is stopped and started, and on three that are restarted one after the other.
 func TestDenseAcrossCleanRestart(t *testing.T) {
 	for _, nodes := range []int{1, 3} {

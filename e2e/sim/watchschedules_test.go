@@ -115,7 +115,7 @@ func versions(c *Cluster, i int, key string) (n int) {
 
 var everything = history.Span{Key: "\x00", End: everythingEnd}
 
-// TestIdleWatchSurvivesCompaction is schedule 15. A range is idle for long, and a watcher of it has missed
+// TestIdleWatchSurvivesCompaction: a range is idle for long, and a watcher of it has missed
 // nothing. History is compacted and removed, and the range's leader moves or dies. The watcher must not be
 // canceled.
 func TestIdleWatchSurvivesCompaction(t *testing.T) {
@@ -181,7 +181,7 @@ func TestIdleWatchSurvivesCompaction(t *testing.T) {
 	}
 }
 
-// TestCoordinatorStallsWatches is P6 of the design's review. A transaction over several ranges is undecided,
+// TestCoordinatorStallsWatches: a transaction over several ranges is undecided,
 // because its coordinator hangs or is dead. Watchers of its ranges still get what other clients write.
 func TestCoordinatorStallsWatches(t *testing.T) {
 	longtest.Skip(t)
@@ -264,7 +264,7 @@ func metric(t *testing.T, reg *prometheus.Registry, name string) float64 {
 	return 0
 }
 
-// TestLeaderlessRange is schedule 54. One range has no leader while the others get many megabytes. A watcher
+// TestLeaderlessRange: one range has no leader while the others get many megabytes. A watcher
 // of all ranges gets nothing meanwhile, needs a bounded amount of memory, and gets everything afterwards.
 // Watchers of single ranges continue.
 func TestLeaderlessRange(t *testing.T) {

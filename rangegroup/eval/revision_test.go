@@ -23,7 +23,7 @@ func pending(t *testing.T) (*evaltest.Store, *eval.Env) {
 	return s, &eval.Env{State: s, Self: eval.Pending(1000), Current: 2, Floor: -1}
 }
 
-// Schedule 33: a pending revision is above every `current` seen, and unequal to all numbers up to that. If
+// A pending revision is above every `current` seen, and unequal to all numbers up to that. If
 // this does not decide a comparison, the result is not guessed.
 func TestUndecided(t *testing.T) {
 	compare := func(result pb.Compare_CompareResult, key string, rev int64) *pb.Compare {
