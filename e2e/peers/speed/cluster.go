@@ -70,23 +70,14 @@ func (o *options) launch(name, store string, nodes int, flags []string) (*cluste
 	return c, nil
 }
 
-// command runs a command of Pontoon's CLI against the first node, and returns its output.
-func (c *cluster) command(args ...string) []byte {
-	return runCommand(c.bin, append(args, "--endpoints", c.Nodes[0].Client)...)
-}
-
-// runCommand returns the output of a program. It ends the run if the program fails.
-func runCommand(bin string, args ...string) []byte {
+// command runs a command of Pontoon's CLI against the first node. It ends the run if the command fails.
+func (c *cluster) command(args ...string) {
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Hour)
 	defer cancel()
-	var stderr strings.Builder
-	cmd := exec.CommandContext(ctx, bin, args...)
-	cmd.Stderr = &stderr
-	out, err := cmd.Output()
-	if err != nil {
-		abort(fmt.Errorf("failed to run %v: %w\n%s%s", cmd, err, out, &stderr))
+	cmd := exec.CommandContext(ctx, c.bin, append(args, "--endpoints", c.Nodes[0].Client)...)
+	if out, err := cmd.CombinedOutput(); err != nil {
+		abort(fmt.Errorf("pontoon %s: %w\n%s", strings.Join(args, " "), err, out))
 	}
-	return out
 }
 
 // zoneFlags returns the flags that put the i-th node of a store into its zone.

@@ -14,6 +14,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/e2e/proc"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
@@ -103,19 +104,21 @@ func (t *throttled) slowNodes() (reasons []string) {
 	return reasons
 }
 
-// fetch returns each node's response to an HTTP request.
-func (t *throttled) fetch(path string) [][]byte {
-	bodies := make([][]byte, len(t.Nodes))
-	client := http.Client{Timeout: waitMax + t.o.time}
+// fetchAll returns each node's response to an HTTP request.
+func fetchAll(nodes []*proc.Node, path string, timeout time.Duration) [][]byte {
+	bodies := make([][]byte, len(nodes))
+	client := http.Client{Timeout: timeout}
 	parallel(len(bodies), len(bodies), func(i int) {
-		resp := must(client.Get(t.Nodes[i].Client + path))
+		resp := must(client.Get(nodes[i].Client + path))
 		defer func() { _ = resp.Body.Close() }()
 		if bodies[i] = must(io.ReadAll(resp.Body)); resp.StatusCode != http.StatusOK {
-			abort(fmt.Errorf("failed to get %s from %s: %s", path, t.Nodes[i].Name, resp.Status))
+			abort(fmt.Errorf("failed to get %s from %s: %s", path, nodes[i].Name, resp.Status))
 		}
 	})
 	return bodies
 }
+
+func (t *throttled) fetch(path string) [][]byte { return fetchAll(t.Nodes, path, waitMax+t.o.time) }
 
 func (t *throttled) scrape() [][]byte { return t.fetch("/metrics") }
 
@@ -131,6 +134,22 @@ func sumOf(scraped [][]byte, metric string, labels ...string) (sum float64) {
 		}
 	}
 	return sum
+}
+
+// saveState saves what explains a leak in a subdirectory of -profile.
+func (o *options) saveState(name string, nodes []*proc.Node) {
+	if o.profile == "" {
+		return
+	}
+	dir := filepath.Join(o.profile, name)
+	check(os.MkdirAll(dir, 0o755))
+	for suffix, path := range map[string]string{
+		".goroutines": "/debug/pprof/goroutine?debug=1", ".heap": "/debug/pprof/heap", ".metrics": "/metrics",
+	} {
+		for i, body := range fetchAll(nodes, path, waitMax) {
+			check(os.WriteFile(filepath.Join(dir, nodes[i].Name+suffix), body, 0o644))
+		}
+	}
 }
 
 // profile starts the recording of -profile, which takes some of the nodes' quota. finish logs the fixed costs per

@@ -38,7 +38,7 @@ type options struct {
 	together bool
 
 	conns    int           // of client
-	tenants  int           // of tenants and floods
+	tenants  int           // of tenants, floods and soak
 	loadTime time.Duration // of cold
 
 	// of scale and watches
@@ -106,6 +106,8 @@ func defaults(m mode) *options {
 		o.clients = 1000
 	case "cold":
 		o.size, o.value, o.clients = 100_000_000, 100, 16
+	case "soak":
+		o.tenants = 4
 	case "grow":
 		o.size = 2_000_000
 	}
@@ -125,7 +127,7 @@ func parseFlags(m mode, args []string) (*options, error) {
 	fs.IntVar(&o.value, "value", o.value, "capacity, cold: `bytes` of each value")
 	fs.DurationVar(&o.loadTime, "load-time", 0, "cold: stop loading after this time, even with fewer than -size keys")
 	fs.DurationVar(&o.time, "time", 0,
-		"length of the load of kube (default 15s), overload (1m), tenants and each of floods (30s), cold (15m) and soak (1h), "+
+		"length of the load of kube (default 15s), overload (1m), tenants and each of floods (30s), cold (15m) and each of soak (1h), "+
 			"and of each measurement of scale and watches (4s to 8s)")
 	fs.StringVar(&o.json, "json", "", "also write the figures to this `file`")
 	fs.StringVar(&o.from, "from", "", "measure nothing, and take the figures from this `file` of -json")
@@ -135,14 +137,14 @@ func parseFlags(m mode, args []string) (*options, error) {
 	fs.StringVar(&o.old, "old", "", "another pontoon `file` to compare with, in the place of etcd; scale: in addition")
 	fs.StringVar(&o.oldFlags, "old-flags", "", "more `flags` for its nodes")
 	fs.StringVar(&o.only, "only", o.only,
-		"load, overload, floods, scale, watches: only these `workloads`, separated by commas; official: those with this word")
+		"load, overload, floods, scale, watches, soak: only these `workloads`, separated by commas; official: those with this word")
 	fs.BoolVar(&o.quick, "quick", false, "two short rounds; fail only far below the goals")
 	fs.BoolVar(&o.together, "together", false, "load, rate, ranges: run both sides at once, so that they share the noise")
 	fs.Var(&o.rangeCounts, "ranges", "scale, dormant: `number` of initial ranges; watches: several, separated by commas")
 	fs.Float64Var(&o.quota, "quota", o.quota, "scale, watches, floods: `percent` of a core for each node of every store; 0: no limit")
 	fs.IntVar(&o.clients, "clients", o.clients, "watches: concurrent callers for each node; client, floods: in total; cold: of gets, and of updates")
 	fs.IntVar(&o.conns, "conns", 4, "client: etcd clients that the callers share, each connected to every node")
-	fs.IntVar(&o.tenants, "tenants", o.tenants, "tenants, floods: `number` of well-behaved tenants")
+	fs.IntVar(&o.tenants, "tenants", o.tenants, "tenants, floods, soak: `number` of well-behaved tenants")
 	fs.IntVar(&o.keys, "keys", 5000, "scale, watches: preloaded keys, which are read, or updated under watchers")
 	fs.StringVar(&o.distributionName, "distribution", "uniform",
 		"scale, watches: how keys are drawn: uniform, zipf (popular keys are scattered) or hotspot (they are adjacent)")
@@ -159,7 +161,8 @@ func parseFlags(m mode, args []string) (*options, error) {
 	fs.BoolVar(&o.overload, "overload", false, "scale: also give the largest cluster ten times the callers that saturate it")
 	fs.BoolVar(&o.skipEtcd, "skip-etcd", false, "scale, floods: do not measure etcd")
 	fs.BoolVar(&o.skipSameCPU, "skip-same-cpu", false, "scale: do not measure -replicas nodes with the total CPU of the largest cluster")
-	fs.StringVar(&o.profile, "profile", "", "scale, floods: save CPU profiles, metrics and logs in this `directory`; scale: also count frames and syncs")
+	fs.StringVar(&o.profile, "profile", "", "scale, floods: save CPU profiles, metrics and logs in this `directory`; "+
+		"scale: also count frames and syncs; soak: save goroutines, heaps and metrics of aging")
 	_ = fs.Parse(args)
 	if o.quick {
 		o.rounds = 2

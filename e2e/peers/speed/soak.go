@@ -14,9 +14,20 @@ import (
 // soakSamples is the number of intervals into which a soak is divided.
 const soakSamples = 60
 
-// soak runs a control plane on Pontoon at half its peak rate. It compares the last quarter of the run with the
-// quarter before, so anything that keeps growing misses its goal.
+// soak runs two long workloads, one after the other.
 func soak(o *options) (figures []*figure, err error) {
+	if err = o.checkOnly("kube", "aging"); err == nil && o.selected("kube") {
+		figures, err = soakKube(o)
+	}
+	if err == nil && o.selected("aging") {
+		figures = append(figures, soakAging(o)...)
+	}
+	return figures, err
+}
+
+// soakKube runs a control plane on Pontoon at half its peak rate. It compares the last quarter of the run with the
+// quarter before, so anything that keeps growing misses its goal.
+func soakKube(o *options) (figures []*figure, err error) {
 	figures = []*figure{
 		{Name: "disk use of a node", Unit: "MiB", Goal: 1.1}, {Name: "memory of a node", Unit: "MiB", Goal: 1.1},
 		{Name: "ranges", Goal: 1.1}, {Name: "p99", Unit: "ms", Goal: 1.25},
