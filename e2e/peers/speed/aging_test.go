@@ -31,6 +31,14 @@ func TestTrendVerdicts(t *testing.T) {
 	}
 }
 
+func TestIdleWorkersDoNotCount(t *testing.T) {
+	const worker = "#\t0x2\trouter/grpcserver.(*Server).run.func1+0x10\tserver.go:258\n\n"
+	profile := "goroutine profile: total 81\n78 @ 0x2\n" + worker + "3 @ 0x1 0x2\n#\t0x1\trouter.handler+0x10\tkv.go:1\n" + worker
+	if got := countGoroutines([]byte(profile)); got != 3 {
+		t.Errorf("got %v goroutines, want 3", got)
+	}
+}
+
 func TestOneFailedCheckFailsTheSoak(t *testing.T) {
 	var checks tally
 	checks.add("tenants", errors.New("a planted failure"))

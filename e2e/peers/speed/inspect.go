@@ -144,7 +144,7 @@ func (o *options) saveState(name string, nodes []*proc.Node) {
 	dir := filepath.Join(o.profile, name)
 	check(os.MkdirAll(dir, 0o755))
 	for suffix, path := range map[string]string{
-		".goroutines": "/debug/pprof/goroutine?debug=1", ".heap": "/debug/pprof/heap", ".metrics": "/metrics",
+		".goroutines": goroutinesPath, ".heap": "/debug/pprof/heap", ".metrics": "/metrics",
 	} {
 		for i, body := range fetchAll(nodes, path, waitMax) {
 			check(os.WriteFile(filepath.Join(dir, nodes[i].Name+suffix), body, 0o644))

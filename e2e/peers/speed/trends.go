@@ -3,7 +3,9 @@ package main
 import (
 	"fmt"
 	"os"
+	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/pontoon-kv/pontoon/e2e/proc"
@@ -42,11 +44,27 @@ func (t *trends) addNodes(owner string, nodes []*proc.Node) {
 			series++
 		}
 	}
-	t.add(owner, "goroutines", "", sumOf(scraped, "go_goroutines"))
+	t.add(owner, "goroutines", "", countGoroutines(slices.Concat(fetchAll(nodes, goroutinesPath, waitMax)...)))
 	t.add(owner, "heap", "MiB", sumOf(scraped, "go_memstats_heap_alloc_bytes")/(1<<20))
 	t.add(owner, "descriptors", "", sumOf(scraped, "process_open_fds"))
 	t.add(owner, "metric series", "", series)
 	t.addDisks(owner, nodes)
+}
+
+const goroutinesPath = "/debug/pprof/goroutine?debug=1"
+
+// goroutineGroup matches the number of goroutines with one stack, and its innermost frame.
+var goroutineGroup = regexp.MustCompile(`(?m)^(\d+) @.*\n(.*)`)
+
+// countGoroutines counts the goroutines in profiles. It omits the gRPC server's idle workers, whose number follows the
+// latest burst of requests. A worker that is stuck in a handler counts.
+func countGoroutines(profiles []byte) (n float64) {
+	for _, m := range goroutineGroup.FindAllStringSubmatch(string(profiles), -1) {
+		if !strings.Contains(m[2], "grpcserver.(*Server).run.") {
+			n += must(strconv.ParseFloat(m[1], 64))
+		}
+	}
+	return n
 }
 
 func (t *trends) addDisks(owner string, nodes []*proc.Node) {
