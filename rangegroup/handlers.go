@@ -36,7 +36,7 @@ func (h *Host) HandleRange(
 			h.handleAwaitFrozen(&call, reply)
 			return
 		case call.Kind == pontoonpb.RangeCall_RANGE:
-			read(&call, func(r *pb.RangeResponse, err error) { replyMessage(r, err, reply) })
+			read(&call, func(r *pb.RangeResponse, err error) { replyPaced(r, h.pipelines.Pace.Linger(), err, reply) })
 			return
 		case kind == nil:
 			reply(nil, status.Errorf(codes.Unimplemented, "range call of unknown kind %d", call.Kind))
@@ -61,6 +61,11 @@ func malformed(what string, err error) error {
 }
 
 func replyMessage(resp proto.Message, err error, reply func([]byte, error)) {
+	replyPaced(resp, 0, err, reply)
+}
+
+// replyPaced also tells the caller how saturated this node is.
+func replyPaced(resp proto.Message, linger time.Duration, err error, reply func([]byte, error)) {
 	if err != nil {
 		reply(nil, err)
 		return
@@ -70,7 +75,7 @@ func replyMessage(resp proto.Message, err error, reply func([]byte, error)) {
 		reply(nil, status.Errorf(codes.Internal, "failed to marshal a response: %v", err))
 		return
 	}
-	out, err := proto.Marshal(&pontoonpb.RangeReply{Response: body})
+	out, err := proto.Marshal(&pontoonpb.RangeReply{Response: body, PacingUs: uint32(linger.Microseconds())})
 	reply(out, err)
 }
 

@@ -3,6 +3,7 @@ package rangegroup
 import (
 	"sync/atomic"
 
+	"github.com/pontoon-kv/pontoon/internal/cost"
 	"github.com/pontoon-kv/pontoon/internal/heat"
 	"github.com/pontoon-kv/pontoon/multiraft"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -32,6 +33,9 @@ type load struct {
 	leases                    atomic.Int64
 	leasesByUser              atomic.Pointer[leasestate.Counts] // nil unless it is a serving leader
 	collected                 atomic.Int64                      // up to which floor versions were removed
+	// diverted counts the reads that followers have served in this leader's place. Only leaders report to placement, which
+	// would otherwise take a busy range for idle. Heat is collected from all replicas, so it leaves them out.
+	diverted atomic.Int64
 }
 
 // Status returns one local replica's status.
@@ -61,6 +65,8 @@ func (r *Replica) status() Status {
 		Writes:      r.load.writes.Load(), Reads: r.load.reads.Load(), Work: r.load.work.Load(),
 		WriteBytes: r.load.writeBytes.Load(), ReadBytes: r.load.readBytes.Load(), Leases: r.load.leases.Load(),
 	}
+	diverted := r.load.diverted.Load()
+	st.Reads, st.Work = st.Reads+diverted, st.Work+diverted*cost.Request
 	st.Leader, _ = s.desc.NodeOf(st.Raft.Leader)
 	if c, ok := r.claims.newest(); ok {
 		st.Resolved = c.Revision

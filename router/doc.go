@@ -28,17 +28,8 @@
 //	                         │                                                                          │
 //	connection's output ◄────┴───────────────────────────────── end: metrics, audit record ◄────────────┘
 //
-// Under overload, a request first waits for its turn, also without a goroutine.
-//
-// A request takes the slow path, with a goroutine and the interceptors, if
-//
-//   - it is sampled for tracing,
-//   - it would have to wait for memory, for a quota, or for its connection's unsent responses,
-//   - it is invalid or not permitted, or names a lease while auth is enabled,
-//   - its range is not cached, or it is a get and the leader runs a release that cannot serve batches of gets,
-//   - it is a write and an alarm is active, or the node is a learner,
-//   - it is not a plain call to package grpcserver, but arrives as JSON, multiplexed (package carry) or through
-//     grpc-go.
+// Under overload, a request first waits for its turn, also without a goroutine. "The fast path" in
+// docs/internals/protocols.md lists the requests that take the slow path, with a goroutine and the interceptors.
 //
 // # Setup and shutdown
 //

@@ -74,6 +74,7 @@ func drawLean(seed uint64, rng *rand.Rand, features []string, faults Faults) *sw
 	s := &swarm{opt: full.opt, faults: full.faults & faults, on: map[string]bool{}, think: 400 * time.Millisecond, lowered: full.lowered}
 	s.opt.Nodes, s.opt.Replicas, s.opt.Splits = oneOf(rng, 3, 3, 3, 4, 4, 5), 3, oneOf(rng, 1, 1, 2)
 	s.opt.Configure, s.opt.volume = s.configure, nil
+	s.drawZones()
 	s.memTable, s.cache = full.memTable, full.cache
 	for _, f := range swarmFaults {
 		if s.faults&f.kinds != 0 {

@@ -24,6 +24,7 @@ type swarmRun struct {
 	store    *failingStore // of backups
 	clocks   wallClocks
 	ledger   ledger
+	zones    followerUse
 	w        *Clients // has no clients of its own, but tells the watchers of revisions and compactions
 	watchers *Watchers
 
@@ -69,6 +70,9 @@ func (s *swarm) run(t *testing.T) {
 	}
 	r.sideLoads = newSideLoads(New(t, opt))
 	defer r.stop()
+	if r.zones.cluster.Store(r.c); s.on["zones"] {
+		defer r.zones.report(t)
+	}
 	r.c.logs.genuine.Store(true)
 	r.c.Logf("swarm: %v; thresholds: %v", s, lowered)
 	if s.on["upgrade"] {
@@ -104,6 +108,9 @@ func (s *swarm) run(t *testing.T) {
 // attach configures a node, and connects it to the run.
 func (r *swarmRun) attach(i int, cfg *node.Config) {
 	r.configure(i, cfg)
+	if r.on["zones"] {
+		r.zones.attach(i, cfg)
+	}
 	r.ports.listen(i, cfg)
 	r.attachClock(i, cfg)
 	cfg.TxnStep = func(point string, _ ids.Attempt) {

@@ -93,6 +93,7 @@ func drawSwarm(seed uint64) *swarm {
 		Proof:    oneOf(rng, node.ProofQuorum, node.ProofQuorum, node.ProofQuorum, node.ProofLease),
 	}
 	s.opt.Replicas, s.opt.Jitter = min(s.opt.Replicas, s.opt.Nodes), s.opt.Delay/oneOf[time.Duration](rng, 1, 4, 10)
+	s.drawZones()
 	for _, f := range swarmFaults {
 		if rng.Float64() < f.odds {
 			s.faults, s.names = s.faults|f.kinds, append(s.names, f.name)

@@ -1,7 +1,6 @@
 package rangeclient
 
 import (
-	"context"
 	"slices"
 	"time"
 
@@ -10,7 +9,6 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/rangegroup"
-	"google.golang.org/protobuf/proto"
 )
 
 // Reads reach a node in batches. A reader only joins a batch that has not been sent yet. So the leader makes the claim
@@ -29,7 +27,9 @@ type batch struct {
 	items []confirmItem
 	index map[confirmItem]int
 	gets  []*Get
-	calls []*pontoonpb.GetItem // instead of items: one for each distinct get
+	calls getItems // instead of items
+	// diverted has ConfirmItem.Reads for a prefix of the items.
+	diverted []uint32
 
 	// Set by the call. They must not be read if the batch has failed.
 	proof  *vouch.Proof // started after all readers had joined; if nil, the leader obtains the proof
@@ -66,12 +66,8 @@ func (b *batch) add(it confirmItem) int {
 	return len(b.items) - 1
 }
 
-// call sends a batch's message to a node.
-func (c *confirmer) call(ctx context.Context, to ids.NodeID, kind CallKind, m proto.Message, done func(reply []byte, err error)) {
-	payload, err := proto.Marshal(m)
-	if err != nil {
-		done(nil, err)
-		return
-	}
-	c.sender.Go(ctx, to, kind, payload, done)
+// countDiverted tells the leader of an item about a read that a follower serves in its place.
+func (b *batch) countDiverted(item int) {
+	b.diverted = append(b.diverted, make([]uint32, len(b.items)-len(b.diverted))...)
+	b.diverted[item]++
 }

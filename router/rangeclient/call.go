@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/router/internal/replicas"
 	"google.golang.org/protobuf/proto"
 )
 
@@ -30,6 +31,7 @@ func (c *Client) Go(
 // CallAny calls one other node with a replica of a range after the other, until one answers or says that the
 // route is wrong. It returns the node that was called last. The call must be idempotent: a node that cannot
 // be reached yields an ids.UnavailableError, and does not hide the error of a node that did respond.
+// A replica in this node's zone is called first.
 func (c *Client) CallAny(
 	ctx context.Context, r *Route, kind CallKind, req, reply proto.Message,
 ) (node ids.NodeID, err error) {
@@ -44,16 +46,22 @@ func (c *Client) Call(ctx context.Context, to ids.NodeID, kind CallKind, req, re
 	if err != nil {
 		return err
 	}
+	b, err := c.roundTrip(ctx, to, kind, payload)
+	if err != nil {
+		return err
+	}
+	return proto.Unmarshal(b, reply)
+}
+
+// roundTrip is Call for encoded messages.
+func (c *Client) roundTrip(ctx context.Context, to ids.NodeID, kind CallKind, payload []byte) ([]byte, error) {
 	ch := make(chan answer, 1)
 	c.sender.Go(ctx, to, kind, payload, func(b []byte, err error) { ch <- answer{bytes: b, err: err} })
 	select {
 	case a := <-ch:
-		if a.err != nil {
-			return a.err
-		}
-		return proto.Unmarshal(a.bytes, reply)
+		return a.bytes, a.err
 	case <-ctx.Done():
-		return ctx.Err()
+		return nil, ctx.Err()
 	}
 }
 
@@ -61,6 +69,14 @@ func (c *Client) Call(ctx context.Context, to ids.NodeID, kind CallKind, req, re
 func (c *Client) TryReplicas(
 	ctx context.Context, r *Route, try func(context.Context, ids.NodeID) error,
 ) (node ids.NodeID, err error) {
+	if at := c.Replicas().Nearest(r.desc, c.leaders.of(r, 0)); at.Follower() {
+		if c.tryFollower(ctx, r, at, try) {
+			return at.Node, nil
+		}
+		if ctx.Err() != nil {
+			return at.Node, ctx.Err()
+		}
+	}
 	err = &ids.UnavailableError{Range: r.desc.ID, Reason: "no other node has a replica"}
 	responded := false
 	for _, node = range c.candidates(r) {
@@ -86,6 +102,19 @@ func (c *Client) TryReplicas(
 	return node, err
 }
 
+// tryFollower reports whether a follower has served a call.
+func (c *Client) tryFollower(ctx context.Context, r *Route, at replicas.Choice, try func(context.Context, ids.NodeID) error) bool {
+	ctx, cancel := context.WithTimeout(ctx, c.CallTimeout())
+	defer cancel()
+	defer c.Replicas().Supervise(r.desc, at, cancel).End()
+	if try(ctx, at.Node) != nil {
+		c.Replicas().Suspect(r.desc, at)
+		return false
+	}
+	c.metrics.served(at)
+	return true
+}
+
 // isResponse reports whether the error of a call came from the other node, rather than from the transport or
 // a timeout.
 func isResponse(err error) bool { return ids.Retryable(err) || IsStatus(err) }
@@ -99,13 +128,16 @@ func unreachable(id ids.RangeID, node ids.NodeID, cause error) error {
 // CallTimeout is how long a node may take to answer before the next one is asked.
 func (c *Client) CallTimeout() time.Duration { return c.confirms.timeout }
 
-// candidates returns the other nodes with replicas of a range: first the leader's, then those that are alive.
+// candidates returns the other nodes with replicas of a range: first the leader's, then those that are alive
+// and not suspended.
 func (c *Client) candidates(r *Route) []ids.NodeID {
 	var out, dead []ids.NodeID
 	leader := c.leaders.of(r, rand.IntN(len(r.desc.Replicas)))
 	for _, rep := range r.desc.Replicas {
 		switch {
 		case rep.Node == c.self:
+		case c.Replicas().Suspended(replicas.Choice{Node: rep.Node, Leader: c.leaders.of(r, 0)}):
+			dead = append(dead, rep.Node)
 		case rep.Node == leader:
 			out = slices.Insert(out, 0, leader)
 		case c.sender.Alive(rep.Node):

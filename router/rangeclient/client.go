@@ -13,6 +13,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/tasks"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
+	"github.com/pontoon-kv/pontoon/router/internal/replicas"
 	"github.com/prometheus/client_golang/prometheus"
 	"go.uber.org/zap"
 )
@@ -45,7 +46,7 @@ type Client struct {
 	disk     diskread.Gate
 	served   *tasks.Group // reads for other nodes, and directory look-ups
 	forwards *tasks.Group // requests that this node coordinates for others
-	probes   *tasks.Group // of the breakers, at most one for each range
+	probes   *tasks.Group // of the breakers and of followers: at most one for each range, or pair of nodes
 }
 
 // New makes a client. It starts nothing: the first request does.
@@ -82,6 +83,7 @@ func New(cfg Config, deps Deps) (*Client, error) {
 		cache: c.cache, dir: deps.Directory, ranges: c.ranges, tasks: c.served, timeout: c.timeout, log: cfg.Logger,
 	}
 	c.leaders = &leaderTracker{self: c.self, ranges: c.ranges, sender: c.sender, cache: c.cache, resolver: c.resolver}
+	c.leaders.replicas = c.newChooser()
 	c.requests = &requestLog{
 		self: c.self, threshold: cfg.SlowRequest, caller: cfg.Caller, tracer: cfg.Tracer, log: cfg.Logger,
 		slowCount: c.metrics.slow,
@@ -89,7 +91,7 @@ func New(cfg Config, deps Deps) (*Client, error) {
 	gets := &getRunner{
 		self: c.self, ranges: c.ranges, sequencer: c.sequencer, tasks: c.served, disk: c.disk, memory: c.memory,
 		electionTimeout: cfg.ElectionTimeout, timeout: c.timeout,
-		cache: c.cache, leaders: c.leaders, seen: c.seen, requests: c.requests,
+		cache: c.cache, leaders: c.leaders, seen: c.seen, requests: c.requests, metrics: c.metrics,
 	}
 	c.confirms = &confirmer{
 		self: c.self, ranges: c.ranges, sender: c.sender, sequencer: c.sequencer, gets: gets,
@@ -137,6 +139,14 @@ func (c *Client) Known() int64 { return max(c.seen.revision.Load(), int64(c.sequ
 // metrics measure the work between requests and ranges.
 type metrics struct {
 	retries, confirms, settles, slow prometheus.Counter
+	followerReads, suspensions       prometheus.Counter
+}
+
+// served counts a read that another node has served.
+func (m *metrics) served(at replicas.Choice) {
+	if at.Follower() {
+		m.followerReads.Inc()
+	}
 }
 
 func newMetrics(reg prometheus.Registerer) *metrics {
@@ -153,9 +163,13 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		settles: counter("settles_total",
 			"Times that a read waited for undecided transactions, counted once per range."),
 		slow: counter("slow_requests_total", "Requests that took longer than the slow-request threshold."),
+		followerReads: counter("follower_reads_total",
+			"Gets, parts of lists, pages of history and feed subscriptions that a follower on another node served instead of the leader."),
+		suspensions: counter("follower_suspensions_total",
+			"Times that this node stopped reading at a follower because it failed, or was much slower than its leader."),
 	}
 	if reg != nil {
-		reg.MustRegister(m.retries, m.confirms, m.settles, m.slow)
+		reg.MustRegister(m.retries, m.confirms, m.settles, m.slow, m.followerReads, m.suspensions)
 	}
 	return m
 }

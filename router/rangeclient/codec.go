@@ -2,6 +2,7 @@ package rangeclient
 
 import (
 	"fmt"
+	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/leaseowner"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -28,7 +29,10 @@ const (
 	callTrace      protowire.Number = 12
 	callTimeout    protowire.Number = 14
 	callTop        protowire.Number = 15
+	callLeader     protowire.Number = 17
+	callIndex      protowire.Number = 18
 	replyResponse  protowire.Number = 1
+	replyPacing    protowire.Number = 4
 )
 
 // callPart selects the part of a read that a call asks for. Without at, span and skipCount, it is a whole
@@ -41,6 +45,8 @@ type callPart struct {
 	bytes     int    // see readLimit
 	timeoutMs uint64 // how much longer the client waits; 0: unknown
 	trace     []byte // nil: the request is not traced
+	leader    uint64 // see leaderFor
+	index     uint64 // see indexFor; only followers need it
 	pins      leaseowner.Pins
 }
 
@@ -79,6 +85,10 @@ func encodeCall(
 	if part.auth != 0 {
 		uint(callAuth, part.auth)
 	}
+	if part.leader != 0 {
+		uint(callLeader, part.leader)
+		uint(callIndex, part.index)
+	}
 	if part.timeoutMs != 0 {
 		uint(callTimeout, part.timeoutMs)
 	}
@@ -96,23 +106,36 @@ func encodeCall(
 
 // decodeReply unmarshals the response in a pontoonpb.RangeReply.
 func decodeReply(payload []byte, resp proto.Message) error {
+	field, err := replyField(payload, replyResponse, protowire.BytesType)
+	if field == nil {
+		return err // an empty response has no bytes
+	}
+	body, _ := protowire.ConsumeBytes(field)
+	return proto.Unmarshal(body, resp)
+}
+
+// decodePacing returns the pacing in a pontoonpb.RangeReply, or 0.
+func decodePacing(payload []byte) time.Duration {
+	field, _ := replyField(payload, replyPacing, protowire.VarintType)
+	us, _ := protowire.ConsumeVarint(field)
+	return time.Duration(uint32(us)) * time.Microsecond
+}
+
+// replyField returns the encoded value of a field of a pontoonpb.RangeReply, or nil.
+func replyField(payload []byte, number protowire.Number, kind protowire.Type) ([]byte, error) {
 	for len(payload) > 0 {
 		num, typ, n := protowire.ConsumeTag(payload)
+		if n >= 0 {
+			payload = payload[n:]
+			n = protowire.ConsumeFieldValue(num, typ, payload)
+		}
 		if n < 0 {
-			return fmt.Errorf("malformed range reply: %w", protowire.ParseError(n))
+			return nil, fmt.Errorf("malformed range reply: %w", protowire.ParseError(n))
 		}
-		payload = payload[n:]
-		if num == replyResponse && typ == protowire.BytesType {
-			body, n := protowire.ConsumeBytes(payload)
-			if n < 0 {
-				return fmt.Errorf("malformed range reply: %w", protowire.ParseError(n))
-			}
-			return proto.Unmarshal(body, resp)
-		}
-		if n = protowire.ConsumeFieldValue(num, typ, payload); n < 0 {
-			return fmt.Errorf("malformed range reply: %w", protowire.ParseError(n))
+		if num == number && typ == kind {
+			return payload[:n], nil
 		}
 		payload = payload[n:]
 	}
-	return nil // an empty response has no bytes
+	return nil, nil
 }

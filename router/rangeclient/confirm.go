@@ -60,15 +60,20 @@ type ticket struct {
 
 // join asks the leader of a range for a claim that is made after this call.
 func (c *confirmer) join(id ids.RangeID, gen ids.Generation, leader ids.NodeID) ticket {
-	t := c.add(confirmItem{id, gen}, leader)
+	t := c.add(confirmItem{id, gen}, leader, false)
 	t.batch.Flush()
 	return t
 }
 
-// add is join for a caller that flushes the batch itself.
-func (c *confirmer) add(it confirmItem, leader ids.NodeID) ticket {
+// add is join for a caller that flushes the batch itself. diverted means that the claim is for a read which a
+// follower serves instead of the leader.
+func (c *confirmer) add(it confirmItem, leader ids.NodeID, diverted bool) ticket {
 	t := ticket{asked: leader}
-	t.batch, _ = c.claimQueue.Add(leader, 1, 0, func(b *batch) { t.item = b.add(it) }) // wait returns the error
+	t.batch, _ = c.claimQueue.Add(leader, 1, 0, func(b *batch) { // wait returns the error
+		if t.item = b.add(it); diverted {
+			b.countDiverted(t.item)
+		}
+	})
 	return t
 }
 
@@ -82,7 +87,9 @@ func (c *Client) askLeader(r *Route, attempt int) ticket {
 func (c *Client) askLeaders(tickets []ticket, routes []*Route, attempt int) []ticket {
 	first := len(tickets)
 	for _, r := range routes {
-		tickets = append(tickets, c.confirms.add(confirmItem{r.desc.ID, r.desc.Generation}, c.leaders.of(r, attempt)))
+		leader := c.leaders.of(r, attempt)
+		diverted := !r.local && attempt == 0 && c.Replicas().ForRead(r.desc, leader).Follower()
+		tickets = append(tickets, c.confirms.add(confirmItem{r.desc.ID, r.desc.Generation}, leader, diverted))
 	}
 	c.confirms.prover().Together(func() {
 		for _, t := range tickets[first:] {
@@ -168,6 +175,9 @@ func (b *batch) wireItems() []*pontoonpb.ConfirmItem {
 		items[i].RangeId, items[i].Generation = uint64(it.id), uint64(it.gen)
 		out[i] = &items[i]
 	}
+	for i, n := range b.diverted {
+		items[i].Reads = n
+	}
 	return out
 }
 
@@ -175,8 +185,12 @@ func (b *batch) wireItems() []*pontoonpb.ConfirmItem {
 func (c *confirmer) confirmThere(sent *claimsBatch) {
 	b := &sent.Data
 	c.calls.Inc()
-	call := &pontoonpb.ConfirmCall{Items: b.wireItems(), OffersProof: b.proof != nil}
-	c.call(sent.Context(c.ctx), sent.To, CallConfirm, call, func(reply []byte, err error) {
+	call, err := proto.Marshal(&pontoonpb.ConfirmCall{Items: b.wireItems(), OffersProof: b.proof != nil})
+	if err != nil {
+		sent.Finish(err)
+		return
+	}
+	c.sender.Go(sent.Context(c.ctx), sent.To, CallConfirm, call, func(reply []byte, err error) {
 		if err == nil {
 			b.claims, b.errs, err = c.decode(b.items, reply)
 		}

@@ -5,16 +5,17 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
-	"github.com/pontoon-kv/pontoon/internal/peer/liveness"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
+	"github.com/pontoon-kv/pontoon/router/internal/replicas"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/protobuf/proto"
 )
 
 // A count, or a page of a list, needs only the number of keys of most of its ranges. For those without a local
-// replica, each other node gets one call and returns their sum. Only the parts that the page's keys come from are
+// replica, each other node gets one call (a follower, one for each leader) and
+// returns their sum. Only the parts that the page's keys come from are
 // read one by one. If a node fails to count, or runs an older release, all parts are read one by one. A slow
 // node is waited for, because more calls would only slow it further.
 
@@ -33,16 +34,16 @@ type remoteCounts struct {
 func (c *remoteCounts) has(i int) bool { return c.counted != nil && c.counted[i] }
 
 // countable returns, by node, the parts that their claims allow any replica to count at once.
-func (rd *reader) countable(at ids.Revision) (byNode map[ids.NodeID][]int, parts int) {
+func (rd *reader) countable(at ids.Revision) (byNode map[replicas.Choice][]int, parts int) {
 	for i, r := range rd.routes {
 		if rd.here(r) || rd.claims[i].Safe() < at {
 			continue
 		}
-		if node := rd.client.leaders.of(r, rd.t.attempts); node != rd.client.self {
+		if choice := rd.choose(r, rd.guess); choice.Node != rd.client.self {
 			if byNode == nil {
-				byNode = map[ids.NodeID][]int{}
+				byNode = map[replicas.Choice][]int{}
 			}
-			byNode[node] = append(byNode[node], i)
+			byNode[choice] = append(byNode[choice], i)
 			parts++
 		}
 	}
@@ -62,8 +63,8 @@ func (c *remoteCounts) ask(rd *reader, at ids.Revision) {
 	ctx, c.cancel = context.WithCancel(rd.ctx.real())
 	c.counted, c.answers, c.calls = make([]bool, len(rd.routes)), make(chan answer, len(byNode)), len(byNode)
 	answers := c.answers
-	for node, parts := range byNode {
-		call := &pontoonpb.RangeCall{Kind: pontoonpb.RangeCall_RANGE, ReadRevision: int64(at)}
+	for choice, parts := range byNode {
+		call := &pontoonpb.RangeCall{Kind: pontoonpb.RangeCall_RANGE, ReadRevision: int64(at), Leader: leaderFor(choice)}
 		for _, i := range parts {
 			span := rd.sub(i)
 			c.counted[i] = true
@@ -76,7 +77,7 @@ func (c *remoteCounts) ask(rd *reader, at ids.Revision) {
 			answers <- answer{err: err}
 			continue
 		}
-		rd.client.sender.Go(liveness.Interruptible(ctx), node, CallRange, payload,
+		rd.client.sendRead(ctx, rd.routes[parts[0]], choice, payload,
 			func(b []byte, err error) { answers <- answer{bytes: b, err: err} })
 	}
 }

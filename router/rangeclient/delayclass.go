@@ -5,7 +5,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/router/internal/replicas"
 )
 
 // A get waits for the writes that its range has in flight, and a reply waits for all its gets. So a range that commits
@@ -22,8 +22,8 @@ const (
 
 // getsKey identifies the gets that may share a batch.
 type getsKey struct {
-	node  ids.NodeID
-	class int
+	replicas.Choice // a follower gets separate batches for each leader, so that no get waits for another range's leader
+	class           int
 }
 
 // delayClass is the order of magnitude of a range's recent waits. In class n, they are at least 4ⁿ times as long as the

@@ -35,7 +35,8 @@
 // some of the keys, the read first sends a Settle to the leader.
 //
 // A linearizable read of one key begins as a Get, which needs no goroutine of its own. Gets of ranges without a
-// replica here share one call to their leaders' node.
+// replica here share one call to another node. Package replicas chooses that node for all reads: the leader, a follower in
+// this node's zone, or a follower of a saturated leader.
 //
 // # Setup and shutdown
 //
@@ -63,8 +64,8 @@
 //   - The range cache is only a hint. Every call names the generation of its range, and the range rejects it if the
 //     keys have moved.
 //   - A read uses only claims that were asked for after it arrived. Serializable reads may use older ones.
-//   - Slowness adds no calls. A wait is abandoned only if it is much longer than comparable ones, or after two
-//     election timeouts.
+//   - Slowness adds no calls, except for occasional checks of followers. A wait is abandoned only if it is much longer
+//     than comparable ones, or after two election timeouts.
 //   - The revision of a response is at least what clients of this node have seen. A serializable read without
 //     quorum is the exception: it only includes what they have seen of its own ranges.
 //
@@ -76,6 +77,7 @@
 //	retry.go         the attempts of steps of transactions and leases, and of changes of ranges
 //	read.go          reads; confirm.go gets claims, settle.go resolves locks, serve.go reads for other nodes
 //	get.go           reads of one key; remoteget.go: on other nodes; batch.go batches them, and claims
+//	followers.go     reads at the followers of other nodes, and the fallback to the leader
 //	cold.go          reads of single keys that wait for the disk; scans.go: scans that wait for a CPU
 //	serializable.go  reads that need no leader; lagging.go: replicas that are behind; stream.go: large reads
 //	rotxn.go         a Txn over several ranges that only reads

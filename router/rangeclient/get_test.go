@@ -139,7 +139,11 @@ func TestSaturatedNodePacesGets(t *testing.T) {
 			paced   bool
 		}{{6, 1, true}, {1, 1, false}, {6, 1, true}, {6, 0, false}} {
 			for range 10 {
-				leader.Meter.Adjust(phase.use, linger)
+				for _, replica := range c.Nodes { // otherwise a follower would take the gets
+					if replica != n {
+						replica.Meter.Adjust(phase.use, linger)
+					}
+				}
 			}
 			before, began := n.Calls(rangeclient.CallGets), time.Now()
 			var wg sync.WaitGroup

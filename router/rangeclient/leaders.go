@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/router/internal/replicas"
 )
 
 // leaderTracker chooses the node that a request for a range is sent to, and corrects routes from the errors that
@@ -16,6 +17,7 @@ type leaderTracker struct {
 	sender   Sender
 	cache    *cache
 	resolver *resolver
+	replicas *replicas.Chooser
 	avoided  atomic.Pointer[[]ids.NodeID] // see Client.Avoid
 }
 
@@ -37,16 +39,21 @@ func (lt *leaderTracker) of(r *Route, attempt int) ids.NodeID {
 // guess returns a different replica of a range for each attempt, in turn. The first round skips nodes that are avoided
 // or unreachable.
 func (lt *leaderTracker) guess(r *Route, attempt int) ids.NodeID {
-	replicas := r.desc.Replicas
-	if avoided := lt.avoided.Load(); attempt < len(replicas) {
-		for i := range replicas {
-			n := replicas[(attempt+i)%len(replicas)].Node
-			if (avoided == nil || !slices.Contains(*avoided, n)) && (n == lt.self || lt.sender.Alive(n)) {
+	all := r.desc.Replicas
+	if attempt < len(all) {
+		for i := range all {
+			if n := all[(attempt+i)%len(all)].Node; lt.usable(n) {
 				return n
 			}
 		}
 	}
-	return replicas[attempt%len(replicas)].Node
+	return all[attempt%len(all)].Node
+}
+
+// usable reports whether a node is reachable and not avoided.
+func (lt *leaderTracker) usable(n ids.NodeID) bool {
+	avoided := lt.avoided.Load()
+	return (avoided == nil || !slices.Contains(*avoided, n)) && (n == lt.self || lt.sender.Alive(n))
 }
 
 // handleError updates the cache from the error that a node returned for a range. If retry is set, the request had no
@@ -62,6 +69,8 @@ func (lt *leaderTracker) handleError(err error, r *Route, asked ids.NodeID) (ret
 	switch {
 	case r == nil: // the request has not been sent: the range is unknown, or the directory could not be read
 		return ids.Retryable(err) || !IsContext(err), false
+	case errors.Is(err, errFollower):
+		return true, true
 	case errors.As(err, &notLeader):
 		hint := notLeader.Leader
 		if hint == asked {

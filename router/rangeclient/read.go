@@ -8,11 +8,10 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/invariants"
-	"github.com/pontoon-kv/pontoon/internal/peer/liveness"
 	"github.com/pontoon-kv/pontoon/proto/ids"
-	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/rangegroup"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
+	"github.com/pontoon-kv/pontoon/router/internal/replicas"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/protobuf/proto"
@@ -29,6 +28,7 @@ type reader struct {
 
 	reported   ids.Revision // the highest revision that this node had shown to clients when the read began
 	localTries int          // attempts of a serializable read with local claims
+	guess      int          // selects the probable leader of a range without a hint; see leaderTracker.of
 
 	routes  []*Route
 	tickets []ticket
@@ -112,8 +112,12 @@ func (c *Client) read(
 // that its error comes from.
 func (rd *reader) untilDone(try func(attempt int) (*Route, ids.NodeID, error)) error {
 	for attempt := 0; ; attempt++ {
+		rd.guess = attempt
 		r, asked, err := try(attempt)
 		if err == nil {
+			if left, ok := errors.AsType[*abandonedError](rd.t.why); ok {
+				rd.client.Replicas().NoteRetry(left.route.desc, left.at, time.Since(rd.t.sent))
+			}
 			return nil
 		}
 		if refusal := checkAgain(&rd.ctx, err); refusal != nil {
@@ -138,6 +142,9 @@ func (rd *reader) untilDone(try func(attempt int) (*Route, ids.NodeID, error)) e
 			return TimeoutError(rd.ctx.Context, err)
 		}
 		rd.t.retrying(err)
+		if errors.Is(err, errFollower) {
+			attempt-- // the guess of the leader has not been disproved, and the next one may be that follower
+		}
 	}
 }
 
@@ -201,9 +208,7 @@ func (rd *reader) readParts(at ids.Revision) (*Route, ids.NodeID, error) {
 	remote := remoteParts{at: at, ahead: partsAhead, counting: rd.q.CountOnly}
 	remote.counts.ask(rd, at)
 	defer remote.counts.stop()
-	if failed, asked, err := remote.ask(rd); err != nil {
-		return failed, asked, err
-	}
+	remote.ask(rd)
 	rd.beginSettles(at)
 	q := rd.q
 	for k := range n {
@@ -233,9 +238,7 @@ func (rd *reader) readParts(at ids.Revision) (*Route, ids.NodeID, error) {
 			}
 		}
 		remote.counting = q.CountOnly
-		if failed, asked, err := remote.ask(rd); err != nil {
-			return failed, asked, err
-		}
+		remote.ask(rd)
 	}
 	if !remote.counts.addTo(rd) {
 		rd.countsFailed = true
@@ -275,7 +278,7 @@ func (rd *reader) sub(i int) ids.Span {
 // remoteParts are the parts that other nodes read.
 type remoteParts struct {
 	answers map[int]chan answer
-	asked   map[int]ids.NodeID
+	asked   map[int]replicas.Choice
 	at      ids.Revision
 	next    int // in reading order, earlier parts are local or already requested
 
@@ -285,7 +288,7 @@ type remoteParts struct {
 }
 
 // ask requests the parts without a local replica: all of them, or as many as the read's memory limit allows.
-func (p *remoteParts) ask(rd *reader) (failed *Route, asked ids.NodeID, err error) {
+func (p *remoteParts) ask(rd *reader) {
 	for n := len(rd.routes); p.next < n && len(p.answers) < rd.limit.ahead(n); p.next++ {
 		i := p.next
 		if rd.q.Reverse {
@@ -299,26 +302,15 @@ func (p *remoteParts) ask(rd *reader) (failed *Route, asked ids.NodeID, err erro
 			break
 		}
 		if p.answers == nil {
-			p.answers, p.asked = make(map[int]chan answer), make(map[int]ids.NodeID)
+			p.answers, p.asked = make(map[int]chan answer), make(map[int]replicas.Choice)
 		}
-		node := rd.client.leaders.of(r, rd.t.attempts)
-		if node == rd.client.self {
-			return r, node, errNoLeader // there is no local replica, so the other replicas are asked in turn
-		}
-		call, err := encodeCall(r.desc, pontoonpb.RangeCall_RANGE, rd.req, callPart{
-			auth: permittedBy(&rd.ctx), trace: rd.client.requests.traceOf(&rd.ctx), at: p.at, span: rd.sub(i),
-			skipCount: rd.q.SkipCount || p.counts.has(i),
-			bytes:     rd.limit.remoteBytes(), timeoutMs: millisLeft(&rd.ctx),
-		})
-		if err != nil {
-			return r, node, err
-		}
-		ch := make(chan answer, 1)
-		p.answers[i], p.asked[i] = ch, node
-		rd.client.sender.Go(liveness.Interruptible(rd.ctx.real()), node, CallRange, call,
-			func(b []byte, err error) { ch <- answer{bytes: b, err: err} })
+		ch, span := make(chan answer, 1), rd.sub(i)
+		p.answers[i], p.asked[i] = ch, rd.choose(r, rd.guess)
+		rd.client.askReplica(&rd.ctx, r, p.asked[i], rd.req, callPart{
+			at: p.at, span: span, index: indexFor(&rd.claims[i], span, p.at),
+			skipCount: rd.q.SkipCount || p.counts.has(i), bytes: rd.limit.remoteBytes(),
+		}, func(b []byte, err error) { ch <- answer{bytes: b, err: err} })
 	}
-	return nil, 0, nil
 }
 
 // take waits for a part and stores it.
@@ -328,32 +320,32 @@ func (p *remoteParts) take(rd *reader, i int) (asked ids.NodeID, err error) {
 		return 0, nil
 	}
 	begun := time.Now()
-	defer func() { rd.t.remote.add(time.Since(begun), rd.routes[i], p.asked[i]) }()
+	defer func() { rd.t.remote.add(time.Since(begun), rd.routes[i], p.asked[i].Node) }()
 	select {
 	case a := <-p.answers[i]:
 		delete(p.answers, i)
 		if a.err != nil {
-			return p.asked[i], a.err
+			return p.asked[i].Node, a.err
 		}
 		var resp pb.RangeResponse
 		if err := decodeReply(a.bytes, &resp); err != nil {
-			return p.asked[i], err
+			return p.asked[i].Node, err
 		}
 		r := rd.routes[i]
 		if err := rd.readRest(&rd.ctx, r, p.asked[i], rd.req, rd.sub(i), p.at, &resp); err != nil {
-			return p.asked[i], err
+			return p.asked[i].Node, err
 		}
 		rd.parts[i] = eval.Part{KVs: resp.Kvs, Count: resp.Count}
 		if p.counts.has(i) {
 			rd.parts[i].Count, p.ahead = 0, min(2*p.ahead, len(rd.routes))
 		}
-		return p.asked[i], nil
+		return p.asked[i].Node, nil
 	case <-rd.ctx.Done():
-		return p.asked[i], rd.ctx.Err()
+		return p.asked[i].Node, rd.ctx.Err()
 	}
 }
 
-// forward sends a single-range read to another node: the range's leader, or any replica if the read is serializable.
+// forward sends a single-range read to another node.
 // That node does not know which revisions this node's clients have seen. If its response is too old for them, forward
 // repeats the read as a linearizable one.
 func (rd *reader) forward(attempt int) (*Route, ids.NodeID, error) {
@@ -371,14 +363,10 @@ func (rd *reader) forward(attempt int) (*Route, ids.NodeID, error) {
 // ask sends a single-range read to another node.
 func (rd *reader) ask(req *pb.RangeRequest, attempt int) (*Route, ids.NodeID, error) {
 	client, r, ctx := rd.client, rd.routes[0], &rd.ctx
-	node := client.leaders.of(r, attempt)
-	if node == client.self {
-		// The local replica is gone or never existed, so the other replicas are asked in turn.
-		return r, node, errNoLeader
-	}
-	begun := time.Now()
+	choice := rd.choose(r, attempt)
+	node, begun := choice.Node, time.Now()
 	rd.limit.have, rd.limit.keys = 0, 0
-	resp, err := client.readThere(ctx, r, node, req, callPart{bytes: rd.limit.remoteBytes()})
+	resp, err := client.readThere(ctx, r, choice, req, callPart{bytes: rd.limit.remoteBytes()})
 	rd.t.remote.add(time.Since(begun), r, node)
 	if err != nil {
 		return r, node, err
@@ -387,7 +375,7 @@ func (rd *reader) ask(req *pb.RangeRequest, attempt int) (*Route, ids.NodeID, er
 	if req.Revision > 0 {
 		at = ids.Revision(req.Revision)
 	}
-	if err := rd.readRest(ctx, r, node, req, rd.span, at, resp); err != nil {
+	if err := rd.readRest(ctx, r, choice, req, rd.span, at, resp); err != nil {
 		return r, node, err
 	}
 	rd.limit.add(resp.Kvs)
@@ -398,16 +386,10 @@ func (rd *reader) ask(req *pb.RangeRequest, attempt int) (*Route, ids.NodeID, er
 
 // readThere has another node read a range, or a part of it, and waits for the response.
 func (c *Client) readThere(
-	ctx *deadlineContext, r *Route, node ids.NodeID, req *pb.RangeRequest, part callPart,
+	ctx *deadlineContext, r *Route, at replicas.Choice, req *pb.RangeRequest, part callPart,
 ) (*pb.RangeResponse, error) {
-	part.auth, part.trace, part.timeoutMs = permittedBy(ctx), c.requests.traceOf(ctx), millisLeft(ctx)
-	call, err := encodeCall(r.desc, pontoonpb.RangeCall_RANGE, req, part)
-	if err != nil {
-		return nil, err
-	}
 	ch := make(chan answer, 1)
-	c.sender.Go(liveness.Interruptible(ctx.real()), node, CallRange, call,
-		func(b []byte, err error) { ch <- answer{bytes: b, err: err} })
+	c.askReplica(ctx, r, at, req, part, func(b []byte, err error) { ch <- answer{bytes: b, err: err} })
 	var a answer
 	select {
 	case a = <-ch:

@@ -6,6 +6,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
+	"github.com/pontoon-kv/pontoon/router/internal/replicas"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"google.golang.org/protobuf/proto"
@@ -108,7 +109,7 @@ func (rd *reader) selectTop(part, next *eval.Part) {
 // readRest fetches from another node the keys that did not fit into its first response, at the same revision. It
 // stops once the read's limit is exceeded.
 func (rd *reader) readRest(
-	ctx *deadlineContext, r *Route, node ids.NodeID, req *pb.RangeRequest, span ids.Span, at ids.Revision,
+	ctx *deadlineContext, r *Route, from replicas.Choice, req *pb.RangeRequest, span ids.Span, at ids.Revision,
 	resp *pb.RangeResponse,
 ) error {
 	l, keysMax := &rd.limit, eval.PlanRange(req).Limit
@@ -123,7 +124,7 @@ func (rd *reader) readRest(
 			next.Limit = max(1, req.Limit-int64(len(resp.Kvs)))
 		}
 		span.Start = ids.Next(ids.UserKey(last[len(last)-1].Key))
-		more, err := rd.client.readThere(ctx, r, node, next, callPart{at: at, span: span, skipCount: true})
+		more, err := rd.client.readThere(ctx, r, from, next, callPart{at: at, span: span, skipCount: true})
 		if err != nil {
 			return err
 		}

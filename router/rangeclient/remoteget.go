@@ -2,9 +2,11 @@ package rangeclient
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"hash/maphash"
 	"sync"
 	"time"
 
@@ -21,7 +23,7 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// Gets of ranges without a local replica share one call to their leaders' node. That node serves them like gets
+// Gets of ranges without a local replica share one call to the chosen replicas' node. That node serves them like gets
 // of its own clients, and they share its batches of claims.
 //
 //	getThere ─► queue ─► CallGets ─► HandleGets ─► claims ─► reads ─► one reply ─► deliverGets
@@ -43,41 +45,61 @@ const (
 
 // getThere puts a read into a batch of gets that has not been sent. It returns false if it cannot.
 func (c *confirmer) getThere(g *Get) bool {
-	if g.asked == c.self {
+	if g.asked.Node == c.self {
 		return false // the route is outdated
 	}
-	request, err := proto.Marshal(g.req)
-	if err != nil {
-		return false
-	}
-	_, err = c.getQueue.Submit(getsKey{g.asked, g.route.delay.at(g.begun)}, len(request), func(b *batch) {
-		g.item, b.gets = b.itemFor(g, request), append(b.gets, g)
+	_, err := c.getQueue.Submit(getsKey{g.asked, g.route.delay.at(g.begun)}, proto.Size(g.req), func(b *batch) {
+		g.item, b.gets = b.calls.itemFor(g), append(b.gets, g)
 		c.gets.outstanding.Add(1)
 	})
 	return err == nil
 }
 
+// getItems has one item for each distinct get of a batch. The items share their allocations.
+type getItems struct {
+	items    []*pontoonpb.GetItem
+	hashes   []uint64 // of their requests
+	requests []byte
+	spare    []pontoonpb.GetItem
+}
+
+var requestSeed = maphash.MakeSeed()
+
 // itemFor returns the index of the call item that serves a get, and adds one if necessary. Each get has passed its own
 // permission check, and the leader only verifies that the version of that check is current. So gets of different users
 // can share an item, but gets of different versions cannot.
-func (b *batch) itemFor(g *Get, request []byte) int {
-	id, gen := uint64(g.of.id), uint64(g.of.gen)
-	for i, it := range b.calls {
-		if it.RangeId == id && it.Generation == gen && it.Auth == g.auth && bytes.Equal(it.Request, request) {
+func (c *getItems) itemFor(g *Get) int {
+	// A RangeRequest has no field that can fail to marshal.
+	encoded, _ := proto.MarshalOptions{UseCachedSize: true}.MarshalAppend(c.requests, g.req)
+	request := encoded[len(c.requests):]
+	id, gen, hash := uint64(g.of.id), uint64(g.of.gen), maphash.Bytes(requestSeed, request)
+	for i, it := range c.items {
+		if c.hashes[i] == hash && it.RangeId == id && it.Generation == gen && it.Auth == g.auth && bytes.Equal(it.Request, request) {
 			it.Duplicates++
+			c.requests = encoded[:len(c.requests)]
 			return i
 		}
 	}
-	b.calls = append(b.calls, &pontoonpb.GetItem{RangeId: id, Generation: gen, Auth: g.auth, Request: request})
-	return len(b.calls) - 1
+	if len(c.spare) == 0 {
+		c.spare = make([]pontoonpb.GetItem, 1+len(c.items)/2)
+	}
+	it := &c.spare[0]
+	it.RangeId, it.Generation, it.Auth, it.Request = id, gen, g.auth, request
+	c.items, c.hashes, c.requests, c.spare = append(c.items, it), append(c.hashes, hash), encoded, c.spare[1:]
+	return len(c.items) - 1
 }
 
 // sendGets sends a batch of gets.
 func (c *confirmer) sendGets(sent *getsBatch) {
 	b := &sent.Data
-	c.call(sent.Context(c.ctx), sent.To.node, CallGets, &pontoonpb.GetsCall{Items: b.calls}, func(reply []byte, err error) {
+	call, err := proto.Marshal(&pontoonpb.GetsCall{Items: b.calls.items, Leader: leaderFor(sent.To.Choice)})
+	if err != nil {
+		sent.Finish(err)
+		return
+	}
+	c.gets.leaders.send(sent.Context(c.ctx), b.gets[0].route, sent.To.Choice, CallGets, call, func(reply []byte, err error) {
 		if err == nil {
-			b.reply, err = decodeGets(reply, len(b.calls))
+			b.reply, err = decodeGets(reply, len(b.calls.items))
 		}
 		sent.Finish(err)
 	})
@@ -122,19 +144,25 @@ func decodeGets(reply []byte, gets int) (*pontoonpb.GetsReply, error) {
 func (gr *getRunner) deliverGets(b *batch, err error) {
 	b.ended, b.err = time.Now(), err
 	gr.outstanding.Add(-int64(len(b.gets)))
+	if err == nil {
+		gr.leaders.replicas.NoteLoad(b.gets[0].asked.Node, time.Duration(b.reply.PacingUs)*time.Microsecond)
+	}
 	gr.runGets(b.gets, func(gets []*Get) {
 		for _, g := range gets {
 			resp, err := b.response(g.item)
 			if err == nil {
 				err = g.ctx.Err() // if its client has canceled, Read has already logged the request
+			} else if g.asked.Follower() {
+				err = gr.leaders.handleFollowerError(err, g.route, g.asked)
 			}
 			if err != nil {
-				gr.leaders.handleReadError(err, g.route, g.asked)
+				gr.leaders.handleReadError(err, g.route, g.asked.Leader)
 				g.fail(err)
 				continue
 			}
 			var t timing
-			t.remote.add(b.ended.Sub(g.begun), g.route, g.asked)
+			t.remote.add(b.ended.Sub(g.begun), g.route, g.asked.Node)
+			gr.metrics.served(g.asked)
 			g.succeed(gr, resp, &t)
 		}
 	})
@@ -149,8 +177,13 @@ func (b *batch) response(item int) (*pb.RangeResponse, error) {
 	if result.GetError() != nil {
 		return nil, wire.ErrorFromProto(result.GetError())
 	}
-	resp := &pb.RangeResponse{}
-	if err := proto.Unmarshal(result.GetResponse(), resp); err != nil || resp.Header == nil {
+	both := &struct {
+		resp   pb.RangeResponse
+		header pb.ResponseHeader
+	}{}
+	resp := &both.resp
+	resp.Header = &both.header
+	if err := (proto.UnmarshalOptions{Merge: true}).Unmarshal(result.GetResponse(), resp); err != nil || resp.Header.Revision == 0 {
 		return nil, errors.New("malformed gets reply: invalid response")
 	}
 	return resp, nil
@@ -163,7 +196,8 @@ func (c *Client) HandleGets(_ ids.NodeID, payload []byte, reply func([]byte, err
 		reply(nil, errNoRoom)
 		return
 	}
-	gets, err := decodeGetsCall(payload)
+	var call pontoonpb.GetsCall
+	gets, err := decodeGetsCall(payload, &call)
 	if err != nil {
 		grant.Done()
 		reply(nil, status.Errorf(codes.InvalidArgument, "malformed gets call: %v", err))
@@ -176,17 +210,16 @@ func (c *Client) HandleGets(_ ids.NodeID, payload []byte, reply func([]byte, err
 	s.skipRest = cancel
 	now := time.Now()
 	for i, g := range gets {
-		g.ctx, g.begun, g.asked = ctx, now, c.self
+		g.ctx, g.begun = ctx, now
 		g.Done = func(resp *pb.RangeResponse) { s.done(i, g, resp) }
 	}
-	if err := c.confirms.getHere(c.self, gets...); err != nil {
+	if err := c.confirms.getHere(cmp.Or(ids.NodeID(call.Leader), c.self), gets...); err != nil {
 		failGets(gets, err)
 	}
 }
 
-func decodeGetsCall(payload []byte) ([]*Get, error) {
-	var call pontoonpb.GetsCall
-	if err := proto.Unmarshal(payload, &call); err != nil {
+func decodeGetsCall(payload []byte, call *pontoonpb.GetsCall) ([]*Get, error) {
+	if err := proto.Unmarshal(payload, call); err != nil {
 		return nil, err
 	}
 	if len(call.Items) == 0 {

@@ -13,10 +13,8 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
-	"github.com/pontoon-kv/pontoon/internal/peer/liveness"
 	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
-	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
@@ -197,11 +195,16 @@ func (x *roTxn) catchUp() error {
 
 // routeOf returns the range of a key of the txn.
 func (x *roTxn) routeOf(key []byte) *Route {
-	i := sort.Search(len(x.routes), func(i int) bool { return bytes.Compare(key, x.routes[i].desc.Span.Start) < 0 }) - 1
+	i := x.position(key)
 	if i >= 0 && bytes.Compare(key, x.routes[i].desc.Span.End) < 0 {
 		return x.routes[i]
 	}
 	return nil
+}
+
+// position returns the index of the last route that starts at or before a key, or -1.
+func (x *roTxn) position(key []byte) int {
+	return sort.Search(len(x.routes), func(i int) bool { return bytes.Compare(key, x.routes[i].desc.Span.Start) < 0 }) - 1
 }
 
 // earlyBytes limits the prefetched responses that one Txn keeps.
@@ -257,21 +260,10 @@ func (x *roTxn) askOther(r *Route, s ids.Span, at ids.Revision, q eval.Query, ro
 		// This asks for the lease without the value; see serveRead.
 		req.RangeEnd, req.KeysOnly, req.SortTarget = nil, true, pb.RangeRequest_VALUE
 	}
-	o := &otherRead{asked: x.client.leaders.of(r, x.t.attempts), values: !req.KeysOnly, answer: make(chan answer, 1)}
-	if o.asked == x.client.self {
-		// The local replica is gone or never existed, so the other replicas are asked in turn.
-		o.answer <- answer{err: errNoLeader}
-		return o
-	}
-	call, err := encodeCall(r.desc, pontoonpb.RangeCall_RANGE, req,
-		callPart{
-			auth: permittedBy(&x.ctx), trace: x.client.requests.traceOf(&x.ctx), at: at, span: s, skipCount: true,
-		})
-	if err != nil {
-		o.answer <- answer{err: err}
-		return o
-	}
-	x.client.sender.Go(liveness.Interruptible(x.ctx.real()), o.asked, CallRange, call, func(b []byte, err error) {
+	choice := x.choose(r, x.guess)
+	o := &otherRead{asked: choice.Node, values: !req.KeysOnly, answer: make(chan answer, 1)}
+	part := callPart{at: at, span: s, skipCount: true, index: indexFor(&x.claims[x.position(s.Start)], s, at)}
+	x.client.askReplica(&x.ctx, r, choice, req, part, func(b []byte, err error) {
 		if size := int64(len(b)); room != nil && err == nil && room.Add(-size) < 0 {
 			room.Add(size)
 			b, err = nil, errNotKept

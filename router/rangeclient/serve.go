@@ -48,7 +48,7 @@ func (c *Client) serveRead(ctx context.Context, call *pontoonpb.RangeCall) (*pb.
 	if len(call.Start) > 0 {
 		span = ids.Span{Start: call.Start, End: call.End}
 	}
-	sv := served{client: c, id: id, gen: ids.Generation(call.Generation)}
+	sv := served{client: c, id: id, gen: ids.Generation(call.Generation), leader: ids.NodeID(call.Leader), index: call.Index}
 	sv.serializable = req.Serializable && at == 0
 	if err := sv.takeClaim(ctx, at); err != nil {
 		return nil, err
@@ -169,7 +169,9 @@ type served struct {
 	client       *Client
 	id           ids.RangeID
 	gen          ids.Generation
-	serializable bool // the claim may have any age
+	serializable bool       // the claim may have any age
+	leader       ids.NodeID // if not 0, the caller has chosen this node as a follower, and can turn to that leader instead
+	index        uint64     // of the caller's own claim, or 0
 
 	claim rangegroup.Claim
 	asked ids.NodeID // the node that made the claim
@@ -184,7 +186,11 @@ func (sv *served) takeClaim(ctx context.Context, at ids.Revision) error {
 		sv.claim, sv.asked = local, client.self
 		return nil
 	}
-	sv.asked = client.self
+	if at > 0 && sv.index > 0 {
+		sv.claim = rangegroup.Claim{Revision: at, Index: sv.index, Fence: local.Fence}
+		return client.ranges.WaitApplied(ctx, sv.id, sv.index)
+	}
+	sv.asked = cmp.Or(sv.leader, client.self)
 	if st, found := client.ranges.Status(sv.id); found && st.Leader != 0 && (sv.serializable || at > 0) {
 		sv.asked = st.Leader
 	}
@@ -194,7 +200,9 @@ func (sv *served) takeClaim(ctx context.Context, at ids.Revision) error {
 		wait, cancel = context.WithTimeout(ctx, freshBudget)
 		defer cancel()
 	}
-	claim, err := client.confirms.join(sv.id, sv.gen, sv.asked).wait(wait)
+	t := client.confirms.add(confirmItem{sv.id, sv.gen}, sv.asked, sv.leader != 0)
+	t.batch.Flush()
+	claim, err := t.wait(wait)
 	if err == nil {
 		err = client.ranges.WaitApplied(wait, sv.id, claim.Index)
 	}
@@ -204,7 +212,7 @@ func (sv *served) takeClaim(ctx context.Context, at ids.Revision) error {
 		return nil
 	case err == nil:
 		return &ids.UnavailableError{Range: sv.id, Reason: "the claim is older than the revision to read at"}
-	case sv.serializable && ok:
+	case sv.serializable && ok && sv.leader == 0:
 		sv.claim = local
 		return nil
 	}

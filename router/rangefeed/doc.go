@@ -2,8 +2,8 @@
 // to clients. Backups also read the history of ranges through this package. The name comes from CockroachDB.
 //
 // A Source subscribes to the feed of a range, and reads the range's history. It uses the local replica if there is
-// one that is not lagging, and otherwise another node's. It also fetches claims, which tell up to which revision a
-// range's events are complete, like resolved timestamps.
+// one that is not lagging, and otherwise another node's, in its own zone if possible (package replicas). It also fetches
+// claims, which tell up to which revision a range's events are complete, like resolved timestamps.
 //
 //	Hub of package watch
 //	  ├─ Subscribe ──┬─ replica here ─────► localFeed ◄── rangegroup

@@ -3,6 +3,7 @@ package rangefeed
 import (
 	"bytes"
 	"context"
+	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -238,17 +239,11 @@ func (in *inStream) tellClosed(subscription uint64) {
 	}
 }
 
-// movable returns the feeds that are older than stay, and the time of the last response.
-func (in *inStream) movable(stay time.Duration) (feeds []*remoteFeed, heard time.Time) {
-	now := time.Now()
+// list returns the feeds, and the time of the last response.
+func (in *inStream) list() (feeds []*remoteFeed, heard time.Time) {
 	in.mu.Lock()
 	defer in.mu.Unlock()
-	for _, f := range in.mu.feeds {
-		if now.Sub(f.opened) > stay {
-			feeds = append(feeds, f)
-		}
-	}
-	return feeds, in.mu.heard
+	return slices.Collect(maps.Values(in.mu.feeds)), in.mu.heard
 }
 
 // opened notes the index at which a feed begins.

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/router/internal/replicas"
 	"github.com/pontoon-kv/pontoon/router/rangeclient"
 )
 
@@ -109,8 +110,8 @@ func (m *monitor) observe(c *rangeclient.Claimed) {
 	}
 }
 
-// probed handles the response to a probe.
-func (m *monitor) probed(c *rangeclient.Claimed) {
+// probed handles the response to a probe. It returns the feeds that are late.
+func (m *monitor) probed(c *rangeclient.Claimed) []failure {
 	if c.Err == nil {
 		m.observe(c)
 	}
@@ -118,17 +119,29 @@ func (m *monitor) probed(c *rangeclient.Claimed) {
 	defer m.mu.Unlock()
 	r := m.ranges[c.Range.ID]
 	if r == nil {
-		return
+		return nil
 	}
 	r.probing = false
 	var wrong *ids.WrongRangeError
 	if !errors.As(c.Err, &wrong) {
-		return
+		return r.late(time.Now())
 	}
 	for _, f := range r.feeds {
 		// An error without descriptors has evicted the route. A new subscription looks it up again.
 		f.obsolete = f.obsolete || len(wrong.Descriptors) == 0 || slices.ContainsFunc(wrong.Descriptors, f.supersededBy)
 	}
+	return nil
+}
+
+// late returns the feeds from other nodes' followers that lack a claimed index. The entry may just be in flight, so that
+// is only a reason to compare the follower with its leader.
+func (r *monitoredRange) late(now time.Time) (late []failure) {
+	for _, f := range r.feeds {
+		if f.stream != nil && f.target.leader != f.node && f.refresh(now) && f.target.leader != 0 {
+			late = append(late, failure{feed: f, leader: f.target.leader})
+		}
+	}
+	return late
 }
 
 // supersededBy reports whether a descriptor shows that the feed should have ended, because its range has split or
@@ -160,6 +173,7 @@ func (r *monitoredRange) waited(f *monitoredFeed, now time.Time) time.Duration {
 // findings are the result of one check of all feeds.
 type findings struct {
 	failed     []failure
+	late       []failure   // see monitoredRange.late
 	slow       []*inStream // streams whose feeds may only have held back their positions
 	probes     []*ids.Descriptor
 	unanswered bool // an earlier probe has brought no claim
@@ -184,6 +198,7 @@ func (m *monitor) check(mayLackQuorum func(*ids.Descriptor) bool) (out findings)
 			delete(m.ranges, id)
 			continue
 		}
+		out.late = append(out.late, r.late(now)...)
 		suspect := !r.unanswered.IsZero()
 		out.unanswered = out.unanswered || suspect
 		for _, f := range r.feeds {
@@ -251,12 +266,19 @@ func (s *Source) checkProgress() {
 		}
 		x.feed.end(x.why)
 	}
+	s.suspect(found.late)
 	for _, in := range found.slow {
 		in.hurry()
 	}
-	s.client.Claims(found.probes, s.monitor.probed)
+	s.client.Claims(found.probes, func(c *rangeclient.Claimed) { s.suspect(s.monitor.probed(c)) })
 	if found.unanswered {
 		s.tasks.Run(s.checkSequencer)
+	}
+}
+
+func (s *Source) suspect(late []failure) {
+	for _, x := range late {
+		s.client.Replicas().Suspect(x.feed.desc, replicas.Choice{Node: x.feed.node, Leader: x.leader})
 	}
 }
 

@@ -6,9 +6,9 @@ import (
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/pontoon-kv/pontoon/router/internal/replicas"
 	"github.com/pontoon-kv/pontoon/router/rangeclient"
 	"github.com/pontoon-kv/pontoon/watch"
-	"google.golang.org/protobuf/proto"
 )
 
 // A watcher may span a thousand ranges, of which most have little history to read. So the reads for one node travel
@@ -24,18 +24,18 @@ const (
 )
 
 // HistoryNode returns the other node that should serve the history of a range, or 0 if the range should be read on its
-// own. The leader is preferred, because it is the least likely to lag.
+// own. It is the one that a feed would use.
 func (s *Source) HistoryNode(d *ids.Descriptor) ids.NodeID {
 	if s.serves(d) {
 		return 0
 	}
 	usable := func(n ids.NodeID) bool { return n != s.self && rangeclient.Readable(d, n) && s.client.Alive(n) }
 	if _, leader := s.client.Leader(d.Span.Start); usable(leader) {
-		return leader
+		return s.client.Replicas().Nearest(d, leader).Node
 	}
 	for _, r := range d.Replicas {
 		if usable(r.Node) {
-			return r.Node
+			return s.client.Replicas().Nearest(d, r.Node).Node
 		}
 	}
 	return 0
@@ -60,7 +60,7 @@ func (s *Source) VersionsAt(
 			asks = append(asks, pastToProto(&past, previous))
 			bytes += len(r.Span.Start) + len(r.Span.End)
 		}
-		pages := s.callBatch(ctx, node, asks)
+		pages := s.callBatch(ctx, node, reads[0].Range, asks)
 		if len(pages) == 0 || len(pages) > len(asks) {
 			break
 		}
@@ -82,29 +82,20 @@ func (s *Source) VersionsAt(
 	return append(left, reads...), nil
 }
 
-// callBatch returns a node's responses to a prefix of asks, or none if the call fails.
-func (s *Source) callBatch(ctx context.Context, node ids.NodeID, asks []*pontoonpb.FeedVersions) []*pontoonpb.FeedHistory {
-	payload, err := proto.Marshal(&pontoonpb.FeedCall{VersionsBatch: &pontoonpb.FeedVersionsBatch{Reads: asks}})
-	if err != nil {
-		return nil
-	}
+// callBatch returns a node's responses to a prefix of asks, or none if the call fails. first is the range of the first one.
+func (s *Source) callBatch(
+	ctx context.Context, node ids.NodeID, first *ids.Descriptor, asks []*pontoonpb.FeedVersions,
+) []*pontoonpb.FeedHistory {
 	ctx, cancel := context.WithTimeout(ctx, s.client.CallTimeout())
 	defer cancel()
-	answered := make(chan []byte, 1)
-	s.client.Go(ctx, node, rangeclient.CallFeed, payload, func(b []byte, err error) {
-		if err != nil {
-			b = nil
-		}
-		answered <- b
-	})
-	select {
-	case b := <-answered:
-		if reply := (&pontoonpb.FeedReply{}); proto.Unmarshal(b, reply) == nil {
-			return reply.Histories
-		}
-	case <-ctx.Done():
+	if _, leader := s.client.Leader(first.Span.Start); leader != node {
+		defer s.client.Replicas().Supervise(first, replicas.Choice{Node: node, Leader: leader}, cancel).End()
 	}
-	return nil
+	call, reply := &pontoonpb.FeedCall{VersionsBatch: &pontoonpb.FeedVersionsBatch{Reads: asks}}, &pontoonpb.FeedReply{}
+	if s.client.Call(ctx, node, rangeclient.CallFeed, call, reply) != nil {
+		return nil
+	}
+	return reply.Histories
 }
 
 // serveBatch serves the reads of a batch in order, until the response is full or has taken too long.
