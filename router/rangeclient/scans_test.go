@@ -60,3 +60,34 @@ func TestListOfManyRangesQueuesOnce(t *testing.T) {
 		}
 	})
 }
+
+func TestOverdueScansYieldTheirSlot(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, begun := &scanSlots{}, time.Now()
+		s.mu.free = 1
+		var wg sync.WaitGroup
+		for i, want := range []time.Duration{0, scanHold, 3 * scanHold, 6 * scanHold} {
+			wg.Go(func() {
+				_ = s.run(t.Context(), begun, func() {
+					if got := time.Since(begun); got != want {
+						t.Errorf("scan %d started after %v, want %v", i, got, want)
+					}
+					time.Sleep(time.Minute)
+				})
+			})
+			synctest.Wait()
+		}
+		if wg.Wait(); s.mu.free != 1 {
+			t.Errorf("%d slots are free at the end", s.mu.free)
+		}
+	})
+}
+
+// A list takes a slot for each of its ranges, of which there may be thousands.
+func TestFreeScanSlotAllocatesNothing(t *testing.T) {
+	s := &scanSlots{}
+	s.mu.free = 1
+	if n := testing.AllocsPerRun(1000, func() { _ = s.run(t.Context(), time.Time{}, func() {}) }); n > 0 {
+		t.Errorf("%v allocations per scan", n)
+	}
+}
