@@ -7,8 +7,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/peer/replicas"
 	"github.com/pontoon-kv/pontoon/proto/ids"
-	"github.com/pontoon-kv/pontoon/router/internal/replicas"
 	"google.golang.org/protobuf/proto"
 )
 

@@ -10,10 +10,10 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/diskread"
 	"github.com/pontoon-kv/pontoon/internal/peer/multicall"
+	"github.com/pontoon-kv/pontoon/internal/peer/replicas"
 	"github.com/pontoon-kv/pontoon/internal/tasks"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
-	"github.com/pontoon-kv/pontoon/router/internal/replicas"
 	"github.com/prometheus/client_golang/prometheus"
 	"go.uber.org/zap"
 )

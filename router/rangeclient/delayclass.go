@@ -5,7 +5,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/router/internal/replicas"
+	"github.com/pontoon-kv/pontoon/internal/peer/replicas"
 )
 
 // A get waits for the writes that its range has in flight, and a reply waits for all its gets. So a range that commits

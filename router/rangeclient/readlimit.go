@@ -4,9 +4,9 @@ import (
 	"context"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/peer/replicas"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
-	"github.com/pontoon-kv/pontoon/router/internal/replicas"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"google.golang.org/protobuf/proto"

@@ -8,8 +8,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/peer/replicas"
 	"github.com/pontoon-kv/pontoon/proto/ids"
-	"github.com/pontoon-kv/pontoon/router/internal/replicas"
 	"github.com/pontoon-kv/pontoon/router/rangeclient"
 )
 
