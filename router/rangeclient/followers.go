@@ -38,7 +38,7 @@ func (c *Client) Replicas() *replicas.Chooser { return c.leaders.replicas }
 func (c *Client) newChooser() *replicas.Chooser {
 	return replicas.New(replicas.Config{
 		Self: c.self, Meter: c.Pace(), Usable: c.leaders.usable, Probe: c.probeReplica, Tasks: c.probes,
-		CallLimit: c.cfg.ElectionTimeout,
+		CallLimit: c.cfg.ElectionTimeout, Sequencer: c.cfg.SequencerNode,
 		OnSuspend: func(d *ids.Descriptor, at replicas.Choice) {
 			c.metrics.suspensions.Inc()
 			c.cfg.Logger.Info("a follower is slow or failing; reading from its leader until it recovers",

@@ -39,6 +39,8 @@ type Config struct {
 	CallLimit time.Duration
 	// Usable reports whether another node is reachable, and is neither draining nor known to be slow.
 	Usable func(ids.NodeID) bool
+	// Sequencer returns the node that runs the sequencer, or 0.
+	Sequencer func() ids.NodeID
 	// Probe has a node serve a linearizable read of no keys. It must have a timeout, and return when ctx ends.
 	Probe func(ctx context.Context, d *ids.Descriptor, at Choice) Result
 	// OnSuspend is called when a follower is suspended because of a range.

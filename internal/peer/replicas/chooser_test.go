@@ -11,15 +11,16 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
-// Node 1 leads. Only 2 and 3 are fit to serve in its place, because 6 is unusable.
+// Node 1 leads. Only 2 and 3 are fit to serve in its place, because 6 is unusable, and 7 runs the sequencer.
 var desc = &ids.Descriptor{Replicas: []ids.ReplicaDesc{
-	{Node: 1}, {Node: 2}, {Node: 3}, {Node: 4, Learner: true}, {Node: 5, Leaving: true}, {Node: 6},
+	{Node: 1}, {Node: 2}, {Node: 3}, {Node: 4, Learner: true}, {Node: 5, Leaving: true}, {Node: 6}, {Node: 7},
 }}
 
 func newChooser(t *testing.T, self ids.NodeID, zone ...ids.NodeID) *Chooser {
 	cfg := Config{
 		Self: self, Meter: &pace.Meter{}, Tasks: tasks.New(0), Usable: func(n ids.NodeID) bool { return n != 6 },
 		Probe:     func(context.Context, *ids.Descriptor, Choice) Result { return Served },
+		Sequencer: func() ids.NodeID { return 7 },
 		OnSuspend: func(*ids.Descriptor, Choice) {},
 	}
 	cfg.Meter.SetNear(zone...)

@@ -58,7 +58,8 @@ func (c *Chooser) ForRead(d *ids.Descriptor, leader ids.NodeID) Choice {
 	// same reason, the nodes that rank the leader highest stay with it.
 	second := leader
 	if !first.Follower() {
-		second = c.favorite(d, leader, func(n ids.NodeID) bool { return c.rank(n) > c.rank(leader) })
+		sequencer := c.cfg.Sequencer() // every request needs its CPU
+		second = c.favorite(d, leader, func(n ids.NodeID) bool { return n != sequencer && c.rank(n) > c.rank(leader) })
 	}
 	if second == 0 || busierFactor*c.linger(second) >= linger {
 		return first
