@@ -127,11 +127,12 @@ func readLane(c *rangeclient.Client, r *pb.RangeRequest, kind inflight.Kind) inf
 
 // spanLane returns the lane of a span by the cached ranges, and whether it crosses a boundary.
 func spanLane(c *rangeclient.Client, s ids.Span) (lane inflight.Lane, crosses bool) {
-	first, _ := c.Cached(s.Start)
+	first, leader := c.Cached(s.Start)
 	if first == nil {
 		return lane, false
 	}
 	lane.Range, lane.Local = first.ID, rangeclient.Readable(first, c.Node())
+	lane.Bottleneck = leader == c.Node() && c.Pace().Linger() > 0
 	if s.Empty() || first.Span.Covers(s) {
 		return lane, false
 	}

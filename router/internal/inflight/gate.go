@@ -103,6 +103,8 @@ type Ticket struct {
 	user   *user // nil: unknown
 	heavy  bool  // the user was, when the request arrived
 	probe  bool  // it measures lane.base
+
+	bottleneck bool // it is a get, and Lane.Bottleneck was set
 }
 
 // count returns the ticket of a new request, and whether it can bypass the lanes.
@@ -150,6 +152,7 @@ func (g *Gate) joinLocked(ctx context.Context, t *Ticket, key Lane) (admitted bo
 	if t.heavy {
 		key.heavy = t.user
 	}
+	t.bottleneck, key.Bottleneck = key.Bottleneck && key.Kind == 0, false
 	l := g.mu.lanes[key]
 	if l == nil {
 		l = newLane(g, key)

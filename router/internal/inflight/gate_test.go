@@ -66,6 +66,7 @@ func (w *world) gate(memory int64) *Gate {
 type load struct {
 	client  string
 	on      ids.RangeID
+	leads   bool // the gate is on the saturated leader
 	cost    int64
 	timeout time.Duration // 0: none
 	latency func() time.Duration
@@ -106,7 +107,7 @@ func (l *load) send(ctx context.Context, g *Gate) {
 		ctx, cancel = context.WithTimeout(ctx, l.timeout)
 		defer cancel()
 	}
-	ticket, err := g.Admit(ctx, l.cost, 0, func() Lane { return Lane{Range: l.on} })
+	ticket, err := g.Admit(ctx, l.cost, 0, func() Lane { return Lane{Range: l.on, Local: l.leads, Bottleneck: l.leads} })
 	switch {
 	case errors.Is(err, ErrFull):
 		l.full.Add(1)
@@ -311,6 +312,18 @@ func TestNearNodeStarvesNoOther(t *testing.T) {
 		time.Sleep(20 * time.Second)
 		if n, f := near.served.Load(), far.served.Load(); n > 3*f || far.late.Load() > 0 {
 			t.Errorf("served %d near and %d far requests, and rejected %d", n, f, far.late.Load())
+		}
+	})
+}
+
+// TestLeadersOwnGetsLeaveShortQueue: the claims of other nodes wait in that queue.
+func TestLeadersOwnGetsLeaveShortQueue(t *testing.T) {
+	simulate(t, func(t *testing.T, w *world) {
+		server := serial(10 * time.Millisecond)
+		l := w.start(w.gate(0), 200, &load{leads: true, cost: 16, latency: server})
+		time.Sleep(10 * time.Second)
+		if served, backlog := l.served.Load(), server(); served < 990 || backlog > target/2 {
+			t.Errorf("served %d of 1000 gets, with a backlog of %v", served, backlog)
 		}
 	})
 }

@@ -18,6 +18,8 @@ type Lane struct {
 	Scattered bool
 	// Local says that this node has a replica of Range.
 	Local bool
+	// Bottleneck says that this node leads Range, and is saturated. It does not select a different lane.
+	Bottleneck bool
 
 	heavy *user // nil for the lane that all other users share
 }
@@ -66,6 +68,10 @@ const periodTargets = 2
 // holding them back does not relieve a slow leader, and they take a fraction of a write's CPU time here.
 const localGetsFactor = 4
 
+// bottleneckShare divides the target of a saturated leader's own gets, while their window exceeds a light load. The reads of
+// all other nodes wait behind them, so at the full target, those nodes would keep to their minimum windows and stay idle.
+const bottleneckShare = 4
+
 func newLane(g *Gate, key Lane) *lane {
 	l := &lane{gate: g, target: g.cfg.Target, least: float64(lightLoad.Get()), served: time.Now(), queuedBytes: map[string]int64{}}
 	if key.Scattered {
@@ -113,6 +119,9 @@ func (l *lane) admit(t *Ticket, now time.Time) bool {
 	// Lateness counts twice, because late requests also drop out of flying.
 	late := max(1, l.latency.Seconds()/(periodTargets*l.target).Seconds())
 	least := l.least / float64(l.gate.mu.busy) * t.target.Seconds() / l.target.Seconds() / (late * late)
+	if t.bottleneck {
+		least = min(least, float64(lightLoad.Get()))
+	}
 	t.probe = l.probing(now)
 	if l.inFlight() >= least && (t.probe || l.inFlight() >= l.window) {
 		return false
@@ -130,6 +139,9 @@ func (l *lane) finish(t *Ticket, now time.Time, succeeded bool) {
 	l.admitted--
 	took := now.Sub(t.begun)
 	slack := 1 - took.Seconds()/t.target.Seconds()
+	if t.bottleneck && l.window > float64(lightLoad.Get()) {
+		slack = min(slack, 1-bottleneckShare*took.Seconds()/l.target.Seconds())
+	}
 	if l.base != nil {
 		slack = min(slack, l.heavySlack(t, now, succeeded))
 	}
