@@ -186,9 +186,6 @@ func (s *store) queueForLock(ctx context.Context, lock string) error {
 	return err
 }
 
-// acceptDeletions is needed under churn, which compacts its deletions at once.
-const acceptDeletions = "--accept-deletions"
-
 // churn makes one change. Errors do not matter, because the final state is read from the source.
 func (s *store) churn(ctx context.Context, i int) {
 	key := fmt.Sprintf("/app/k/%07d", rand.IntN(6000))
@@ -220,7 +217,7 @@ func TestAdoptUnderFaults(t *testing.T) {
 			src.start()
 			src.fill("/app/k/", 5000)
 			stop := src.repeat(10*time.Millisecond, src.churn)
-			start := func() *process { return s.adopt(name, src, "--prefix=/app/", "--as="+as, "--rate=256KiB", acceptDeletions) }
+			start := func() *process { return s.adopt(name, src, "--prefix=/app/", "--as="+as, "--rate=256KiB") }
 			adopter := start()
 			time.Sleep(5 * time.Second) // about when the copy begins
 			for _, fault := range rand.Perm(3 * *faultRounds) {
@@ -241,9 +238,9 @@ func TestAdoptUnderFaults(t *testing.T) {
 			}
 			if s.awaitIdentical(name, adopter); release == "3.5" {
 				stop()
-				s.cut(name, "--writers-stopped", acceptDeletions)
+				s.cut(name, "--writers-stopped")
 			} else {
-				s.cut(name, "--stop-source", acceptDeletions)
+				s.cut(name, "--stop-source")
 				stop()
 			}
 			checkEqual(t, s.contents(as), src.contents("/app/"))
@@ -293,12 +290,12 @@ func TestAdoptSecurely(t *testing.T) {
 		src.fill("/app/k/", 300)
 		stop := src.repeat(10*time.Millisecond, src.churn)
 		adopter := s.adopt(name, src, append(login, "--prefix=/app/", "--as="+name, "--from="+url, "--from-user=reader:secret",
-			"--from-cacert="+files.CertFile, "--from-cert="+files.CertFile, "--from-key="+files.KeyFile, acceptDeletions)...)
+			"--from-cacert="+files.CertFile, "--from-cert="+files.CertFile, "--from-key="+files.KeyFile)...)
 		s.awaitIdentical(name, adopter, login...)
 		must(t, src.Nodes[0].Kill()) // it forgets its tokens
 		src.restart(src.Nodes[0])
 		s.awaitIdentical(name, adopter, login...)
-		s.cut(append(login, name, "--stop-source", "--from-user=root:secret", acceptDeletions)...)
+		s.cut(append(login, name, "--stop-source", "--from-user=root:secret")...)
 		stop()
 		checkEqual(t, s.contents(name), src.contents("/app/"))
 	}

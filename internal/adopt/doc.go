@@ -15,7 +15,7 @@
 //     So a delayed request or a superseded adopter changes nothing.
 //   - A copy is identical only if all its keys were compared while one watch of the source lasted.
 //   - After a gap in that watch, a complete copy loses a key without a lease only if the source proves that it has
-//     lost no put, or the operator agrees.
+//     lost no put, or Adopter.AcceptDeletions is set.
 //   - At the cut, all copies are above Record.Base, the source is below it, and the destination is compacted to it.
 //     So no revision that a client remembers from the source is valid in the destination.
 //   - Keys with leases are created in the source's order, so locks keep their holders and queues.

@@ -193,8 +193,9 @@ func (s *session) checkDeletions(ctx context.Context, m missingKeys) error {
 			"with --accept-deletions, or shut the source down and open the copy with pontoon adopt cut %s --force",
 			humanize.GroupedCount(m.permanent, "key"), s.rec.Prefix+m.first, s.rec.Name)
 	}
-	s.adopter.Notice(fmt.Sprintf("%s: deleting %s (%d with leases) that the source has deleted, or lost in a restore",
-		s.rec.Name, humanize.GroupedCount(m.count, "key"), m.count-m.permanent))
+	s.adopter.Notice(fmt.Sprintf("%s: deleting %s (%d with leases) that the source has deleted, or lost in a restore; "+
+		"revision %d of the copy has them until it is compacted",
+		s.rec.Name, humanize.GroupedCount(m.count, "key"), m.count-m.permanent, s.revision))
 	return nil
 }
 

@@ -47,7 +47,8 @@ func (o *options) registerCopy(cmd *cobra.Command) {
 	o.register(cmd)
 	o.sources.register(cmd.Flags())
 	cmd.Flags().StringVar(&o.rate, "rate", defaultRate, "bytes per second at which the source is scanned")
-	cmd.Flags().BoolVar(&o.acceptDeletions, "accept-deletions", false, "delete keys that the source lacks even if a restore may have lost them")
+	cmd.Flags().BoolVar(&o.acceptDeletions, "accept-deletions", true,
+		"delete keys that the source lacks even if a restore may have lost them; if false, stop instead")
 }
 
 const defaultRate = "32MiB"
