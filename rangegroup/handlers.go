@@ -16,6 +16,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
 )
 
@@ -70,13 +71,18 @@ func replyPaced(resp proto.Message, linger time.Duration, err error, reply func(
 		reply(nil, err)
 		return
 	}
-	body, err := proto.Marshal(resp)
+	const responseField, pacingField = 1, 4 // of pontoonpb.RangeReply, which is written by hand to save a copy
+	size := proto.Size(resp)
+	out := protowire.AppendTag(make([]byte, 0, size+16), responseField, protowire.BytesType)
+	out, err = proto.MarshalOptions{UseCachedSize: true}.MarshalAppend(protowire.AppendVarint(out, uint64(size)), resp)
 	if err != nil {
 		reply(nil, status.Errorf(codes.Internal, "failed to marshal a response: %v", err))
 		return
 	}
-	out, err := proto.Marshal(&pontoonpb.RangeReply{Response: body, PacingUs: uint32(linger.Microseconds())})
-	reply(out, err)
+	if linger > 0 {
+		out = protowire.AppendVarint(protowire.AppendTag(out, pacingField, protowire.VarintType), uint64(linger.Microseconds()))
+	}
+	reply(out, nil)
 }
 
 // HandleConfirm serves transport.MethodConfirm: fresh claims for many ranges at once.

@@ -52,11 +52,12 @@ func (v *clientVersions) of(version string) *versionCounters {
 	}
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	if known = maps.Clone(*v.known.Load()); len(known) >= versionsMax {
-		return known[unknownVersion]
+	grown := maps.Clone(*v.known.Load()) // a variable of its own, because it escapes to the heap
+	if len(grown) >= versionsMax {
+		return grown[unknownVersion]
 	}
 	version = strings.Clone(version)
-	known[version] = v.counters(version)
-	v.known.Store(&known)
-	return known[version]
+	grown[version] = v.counters(version)
+	v.known.Store(&grown)
+	return grown[version]
 }

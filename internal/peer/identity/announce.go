@@ -14,7 +14,7 @@ import (
 )
 
 // interval is how often a node announces a mark that has changed, and stores those that it has received. A rollback by
-// less than twice this time can go unnoticed.
+// less than twice this time can go unnoticed, or by more if a call is lost or late.
 const interval = 200 * time.Millisecond
 
 // pollLate is how long a node waits for a peer's next call before it announces its mark itself.
