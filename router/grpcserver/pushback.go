@@ -31,6 +31,9 @@ func (c *conn) pushBack(s *call, err error) bool {
 		return false
 	}
 	s.answered() // drops the last reference to the request
+	c.mu.Lock()
+	c.leaveLane(s) // or the calls behind it would wait too
+	c.mu.Unlock()
 	time.AfterFunc(delay, func() {
 		c.finish(s, nil, statusOf(err))
 		srv.delayed.Add(-bytes)
