@@ -70,12 +70,18 @@ func (c *Client) TryReplicas(
 	ctx context.Context, r *Route, try func(context.Context, ids.NodeID) error,
 ) (node ids.NodeID, err error) {
 	if at := c.Replicas().Nearest(r.desc, c.leaders.of(r, 0)); at.Follower() {
-		if c.tryFollower(ctx, r, at, try) {
+		served, abandoned := c.tryFollower(ctx, r, at, try)
+		if served {
 			return at.Node, nil
 		}
 		if ctx.Err() != nil {
 			return at.Node, ctx.Err()
 		}
+		defer func(begun time.Time) {
+			if abandoned && err == nil && node != at.Node {
+				c.Replicas().NoteRetry(r.desc, at, time.Since(begun))
+			}
+		}(time.Now())
 	}
 	err = &ids.UnavailableError{Range: r.desc.ID, Reason: "no other node has a replica"}
 	responded := false
@@ -102,17 +108,19 @@ func (c *Client) TryReplicas(
 	return node, err
 }
 
-// tryFollower reports whether a follower has served a call.
-func (c *Client) tryFollower(ctx context.Context, r *Route, at replicas.Choice, try func(context.Context, ids.NodeID) error) bool {
+// tryFollower reports whether a follower has served a call, or has taken too long.
+func (c *Client) tryFollower(
+	ctx context.Context, r *Route, at replicas.Choice, try func(context.Context, ids.NodeID) error,
+) (served, abandoned bool) {
 	ctx, cancel := context.WithTimeout(ctx, c.CallTimeout())
 	defer cancel()
-	defer c.Replicas().Supervise(r.desc, at, cancel).End()
-	if try(ctx, at.Node) != nil {
+	call := c.Replicas().Supervise(r.desc, at, cancel)
+	if served = try(ctx, at.Node) == nil; served {
+		c.metrics.served(at)
+	} else {
 		c.Replicas().Suspect(r.desc, at)
-		return false
 	}
-	c.metrics.served(at)
-	return true
+	return served, !call.End()
 }
 
 // isResponse reports whether the error of a call came from the other node, rather than from the transport or

@@ -2,6 +2,7 @@ package rangeclient
 
 import (
 	"context"
+	"errors"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
@@ -98,6 +99,10 @@ func (c *remoteCounts) addTo(rd *reader) bool {
 	for range c.calls {
 		select {
 		case a := <-c.answers:
+			if errors.Is(a.err, errFollower) { // the leaders count instead
+				rd.t.attempts++
+				rd.t.retrying(a.err)
+			}
 			var resp pb.RangeResponse
 			if a.err != nil || decodeReply(a.bytes, &resp) != nil {
 				return false

@@ -185,7 +185,7 @@ func TestFollowerThatPassesItsChecks(t *testing.T) {
 		n, req, begun := newZonedNode(c), fromA("z"), time.Now()
 		c.Nodes[followerNode].Stalled, req.CountOnly = rangeOfA+1, true
 		n.Put(t, "b", "b")
-		if resp := n.Get(t, req); resp.Count != 1 || time.Since(begun) > 2*time.Second {
+		if resp := n.Get(t, req); resp.Count != 1 || time.Since(begun) > time.Second {
 			t.Errorf("got %v after %v", resp, time.Since(begun))
 		}
 	})
@@ -205,6 +205,23 @@ func TestHangingFollowerIsSuspended(t *testing.T) {
 		}
 		if plainRead(fromA("b")).expect(t, n, "a", time.Second); !n.suspended() {
 			t.Error("the follower is in use")
+		}
+	})
+}
+
+// Otherwise every page of a watcher's history would wait for it first.
+func TestFollowerWithHangingHistoryIsSuspended(t *testing.T) {
+	runGets(t, func(c *clienttest.Cluster) {
+		n := newZonedNode(c)
+		d, _ := n.Client.Cached(ids.UserKey([]byte("a")))
+		_, err := n.Client.TryReplicas(context.Background(), n.Client.RouteOf(d), func(ctx context.Context, node ids.NodeID) error {
+			if node == followerNode {
+				<-ctx.Done()
+			}
+			return ctx.Err()
+		})
+		if err != nil || !n.suspended() {
+			t.Errorf("error %v, suspended: %v", err, n.suspended())
 		}
 	})
 }
