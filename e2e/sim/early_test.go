@@ -54,6 +54,7 @@ func deposeAndPropose(t *testing.T) (elected bool) {
 		c, counter := newEarlyCluster(t, Options{
 			Delay: roundTrip / 2, Configure: func(i int, cfg *node.Config) { cfg.Registerer = regs[i] },
 		})
+		time.Sleep(5 * time.Second) // until all followers have claims, since asking for them would reveal the successor
 		c.Transfer(RangeID(2), 2)
 		c.Transfer(RangeID(3), 3)
 		time.Sleep(10 * roundTrip)
