@@ -2,11 +2,14 @@ package sim
 
 import (
 	"context"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
 	"github.com/pontoon-kv/pontoon/e2e/history"
+	"github.com/pontoon-kv/pontoon/multiraft/transport"
+	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/prometheus/client_golang/prometheus"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
@@ -48,16 +51,36 @@ func TestDeposedSequencerProposesEarly(t *testing.T) {
 	t.Error("no successor was ever elected in time")
 }
 
+// withoutClaims drops requests for claims while silent is set. Idle followers send them in the background.
+type withoutClaims struct {
+	node.PeerTransport
+	silent *atomic.Bool
+}
+
+func (t withoutClaims) Go(ctx context.Context, to ids.NodeID, m transport.Method, payload []byte, done func([]byte, error)) {
+	if m == transport.MethodConfirm && t.silent.Load() {
+		go done(nil, transport.ErrNotSent)
+		return
+	}
+	t.PeerTransport.Go(ctx, to, m, payload, done)
+}
+
 func deposeAndPropose(t *testing.T) (elected bool) {
 	bubble(t, func(t *testing.T) {
 		regs := map[int]*prometheus.Registry{2: prometheus.NewRegistry(), 3: prometheus.NewRegistry()}
-		c, counter := newEarlyCluster(t, Options{
-			Delay: roundTrip / 2, Configure: func(i int, cfg *node.Config) { cfg.Registerer = regs[i] },
-		})
+		var silent atomic.Bool
+		c, counter := newEarlyCluster(t, Options{Delay: roundTrip / 2, Configure: func(i int, cfg *node.Config) {
+			open := cfg.Transport
+			cfg.Registerer, cfg.Transport = regs[i], func(p node.TransportParams) (node.PeerTransport, error) {
+				t, err := open(p)
+				return withoutClaims{t, &silent}, err
+			}
+		}})
 		time.Sleep(5 * time.Second) // until all followers have claims, since asking for them would reveal the successor
 		c.Transfer(RangeID(2), 2)
 		c.Transfer(RangeID(3), 3)
 		time.Sleep(10 * roundTrip)
+		silent.Store(true)
 		heal := c.PartitionPlacement(1)
 		// Node 1 must send no request meanwhile: its failed proof would reveal the successor.
 		time.Sleep(2500 * time.Millisecond)
@@ -78,6 +101,7 @@ func deposeAndPropose(t *testing.T) (elected bool) {
 		if counter("reloads_total") != 1 {
 			t.Errorf("%v reloads, expected 1", counter("reloads_total"))
 		}
+		silent.Store(false)
 		heal()
 	})
 	return elected
