@@ -155,7 +155,8 @@ func (c *Chooser) doesWorse(ctx context.Context, d *ids.Descriptor, at Choice) (
 	begun := time.Now()
 	wg.Go(func() { follower = c.cfg.Probe(ctx, d, at) })
 	leader := c.cfg.Probe(ctx, d, Leader(at.Leader))
-	defer time.AfterFunc(pace.PatienceMin+slowerFactor*time.Since(begun), cancel).Stop()
+	late := time.AfterFunc(pace.PatienceMin+slowerFactor*time.Since(begun), cancel)
+	defer late.Stop()
 	if wg.Wait(); leader == Served {
 		took = time.Since(begun)
 	}
