@@ -45,6 +45,10 @@ func (s *swarm) run(t *testing.T) {
 	r.ports.byNode = map[int]clientPort{}
 	lowered := threshold.Lower(rand.New(rand.NewPCG(s.opt.Seed, 37)), s.lowered)
 	threshold.Set("node.engineBytesMin", tinyEngineBytes)
+	if slices.Contains(s.episodes, "outage") {
+		// "More than about 1,000 expired leases with locked keys delay the expiry of others". An outage expects no such delay.
+		threshold.Set("lease.slowMax", 1024)
+	}
 	if s.on["saturation"] { // a light load must be enough to divide ranges
 		threshold.Set("balancer.capacityMin", 1)
 		threshold.Set("balancer.batchMin", 0)
