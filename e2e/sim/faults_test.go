@@ -55,7 +55,7 @@ func TestHotKeys(t *testing.T) {
 }
 
 // TestSessions breaks the connections between the sequencer and single nodes that lead ranges, again and
-// again. So sessions end while answers are under way, and the same process begins new ones in the same epoch.
+// again. So sessions end while responses are in flight, and the same process begins new ones in the same epoch.
 func TestSessions(t *testing.T) {
 	longtest.Skip(t)
 	seeds(t, func(t *testing.T, seed uint64) {

@@ -15,10 +15,9 @@ import (
 )
 
 // A count, or a page of a list, needs only the number of keys of most of its ranges. For those without a local
-// replica, each other node gets one call (a follower, one for each leader) and
-// returns their sum. Only the parts that the page's keys come from are
-// read one by one. If a node fails to count, or runs an older release, all parts are read one by one. A slow
-// node is waited for, because more calls would only slow it further.
+// replica, each other node gets one call and returns their sum. A follower gets one call for each leader. Only the parts
+// that the page's keys come from are read one by one. If a node fails to count, all parts are read one by one. A slow
+// leader is waited for, because more calls would only slow it further.
 
 // partsAhead is how many remote parts a page requests before it knows how many keys they have. The number doubles
 // with each part that did not fill the page.

@@ -14,7 +14,7 @@ import (
 // soakSamples is the number of intervals into which a soak is divided.
 const soakSamples = 60
 
-// soak runs two long workloads, one after the other.
+// soak runs two long workloads sequentially.
 func soak(o *options) (figures []*figure, err error) {
 	if err = o.checkOnly("kube", "aging"); err == nil && o.selected("kube") {
 		figures, err = soakKube(o)

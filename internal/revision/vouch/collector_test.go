@@ -41,7 +41,7 @@ type tally struct {
 	longest time.Duration
 }
 
-// prove runs proofs one after the other.
+// prove runs proofs sequentially.
 func (n *network) prove(proofs int, respond func(ids.NodeID) response) tally {
 	type call struct {
 		node ids.NodeID
