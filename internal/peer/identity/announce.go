@@ -118,6 +118,9 @@ func (g *Guard) calledLocked(to ids.NodeID, p *peer, sent *pontoonpb.Greeting, r
 		err = g.checkLocked(to, response, true, false)
 	}
 	p.tried, p.failed = true, err != nil
+	if err == nil && g.cfg.Self < to && p.noteResponse(p.said) {
+		p.poll = true
+	}
 	if err == nil && sent.Contested {
 		p.contested = false
 	}
@@ -139,7 +142,7 @@ func (g *Guard) handleGreeting(from ids.NodeID, greeting []byte, reply func([]by
 	response := g.greetingLocked(from, accepted)
 	if accepted && p.conflict == 0 {
 		p.polled = time.Time{}
-		if from < g.cfg.Self && !reaches(p.told, last(response.History)) {
+		if from < g.cfg.Self && p.noteResponse(response) {
 			p.polled = time.Now()
 		}
 		p.told = last(response.History) // if the response is lost, the peer calls again

@@ -45,6 +45,16 @@ type peer struct {
 	// A call carries the marks of both nodes. So while they change, only the node with the lower ID calls.
 	poll   bool      // on that node: the peer's mark has advanced since the last call
 	polled time.Time // on the other: the time of its last response, if that had a new mark
+	// responded is the mark in that response. Both nodes compare the next response with it, and so agree on who calls,
+	// even if their calls cross. That is common, because the timers of all nodes fire together.
+	responded *pontoonpb.DiskMark
+}
+
+// noteResponse records a response to the node with the lower ID, and reports whether it has a new mark.
+func (p *peer) noteResponse(m *pontoonpb.Greeting) bool {
+	before := p.responded
+	p.responded = last(m.GetHistory())
+	return p.responded != nil && !reaches(before, p.responded)
 }
 
 // responds reports whether the peer has just greeted this process. It may have no known address, if it joined or moved
