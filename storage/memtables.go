@@ -7,8 +7,8 @@ import (
 
 const (
 	// bytesPerSearch is roughly how many bytes of a memtable can be flushed and compacted in the time that it takes to
-	// search one.
-	bytesPerSearch = 64
+	// search one. A search misses the CPU cache at most levels of the skip list, and half of the bytes are still unused.
+	bytesPerSearch = 512
 	// checkEveryReads keeps Pebble's metrics, which are slow to collect, off the path of most reads.
 	checkEveryReads = 4096
 )

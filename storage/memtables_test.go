@@ -37,9 +37,8 @@ func TestSmallMemTablesAreFlushed(t *testing.T) {
 			}
 		}
 		write(3 << 20)
-		read(1)
 		if m := e.db.Metrics(); m.MemTable.Count < 4 || m.Flush.Count > 0 {
-			t.Fatalf("after few reads: %d memtables and %d flushes", m.MemTable.Count, m.Flush.Count)
+			t.Fatalf("without reads: %d memtables and %d flushes", m.MemTable.Count, m.Flush.Count)
 		}
 		read(10)
 		if m := e.db.Metrics(); m.MemTable.Count > 1 || m.Flush.Count != 1 {
