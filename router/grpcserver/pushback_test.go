@@ -3,6 +3,7 @@ package grpcserver_test
 import (
 	"context"
 	"errors"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -13,6 +14,7 @@ import (
 	"github.com/pontoon-kv/pontoon/router/internal/intake"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"golang.org/x/net/http2"
 	"google.golang.org/grpc"
 )
 
@@ -77,6 +79,38 @@ func TestPushBackDelaysNothingElse(t *testing.T) {
 			}
 		})
 	}
+}
+
+// TestPushBackFreesItsLane: a lane releases only a few calls at a time, and a delayed rejection must not count as one.
+func TestPushBackFreesItsLane(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const unread, rejected = 16, 20
+		cfg := config()
+		cfg.UnsentBytes = mib
+		cfg.Unary = func(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
+			if string(req.(*pb.RangeRequest).Key) == "bytes:0" {
+				return nil, intake.FullError{}
+			}
+			return handler(ctx, req)
+		}
+		c := serveNetwork(t, grpcserver.New(cfg)).raw(link{}, http2.Setting{ID: http2.SettingInitialWindowSize, Val: 100})
+		last := uint32(0)
+		for i, key := range slices.Concat(
+			slices.Repeat([]string{"bytes:200000"}, unread), slices.Repeat([]string{"bytes:0"}, rejected), []string{"bytes:10"},
+		) {
+			last = uint32(2*i + 1)
+			c.call(last, key)
+			synctest.Wait()
+		}
+		begun := time.Now()
+		for i := range uint32(unread) {
+			c.ok(c.fr.WriteRSTStream(2*i+1, http2.ErrCodeCancel))
+		}
+		if a, err := c.read(last); err != nil || a.get("grpc-status") != "0" || time.Since(begun) > 0 {
+			t.Errorf("the call behind the rejected ones took %v: %+v, %v", time.Since(begun), a, err)
+		}
+		time.Sleep(2 * time.Second) // until they have ended
+	})
 }
 
 func watchAndGet(ctx context.Context, c *grpc.ClientConn) error {
