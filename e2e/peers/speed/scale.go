@@ -277,7 +277,13 @@ func (t *throttled) run(work string, j job, p *phase, wait func()) sample {
 		t.traffic.begin(t.phase(j, min(p.callers, fewCallers)), 0) // an overloaded node may reject watchers
 		j.watched.start(t.cluster)
 	}
-	if t.traffic.begin(p, t.o.warm); wait != nil {
+	created := time.Now()
+	t.traffic.begin(p, t.o.warm)
+	// On saturated nodes, a new watcher can take longer to start than the measurement lasts.
+	if j.watched != nil && await(lateMax, j.watched.receiving) {
+		t.logf("%s: all watchers had an event within %.1f s", work, time.Since(created).Seconds())
+	}
+	if wait != nil {
 		wait()
 	}
 	s := t.measure(work, p, j.watched)

@@ -110,6 +110,18 @@ func (a audience) progress() (written, delivered int) {
 	return written, delivered
 }
 
+// receiving reports whether every watcher has had an event.
+func (a audience) receiving() bool {
+	for _, p := range a {
+		for _, w := range p.watchers {
+			if n, _ := w.progress(); n == 0 {
+				return false
+			}
+		}
+	}
+	return true
+}
+
 // stop stops the watchers, and returns the first wrong or missing event.
 func (a audience) stop() (err error) {
 	for _, p := range a {
