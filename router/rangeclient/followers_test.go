@@ -249,6 +249,10 @@ func TestRandomReadsStayInZone(t *testing.T) {
 			req := clienttest.RandomRange(rng, int64(c.Current()))
 			want := c.Do(proto.Clone(req))
 			got, err := n.Client.Read(context.Background(), req)
+			if want.Err != nil && len(req.RangeEnd) == 0 { // a batch declines a get that fails, so the leader gives the error
+				synctest.Wait()
+				n.distant.Store(0)
+			}
 			if (err == nil) != (want.Err == nil) || err == nil && !proto.Equal(got, want.Response) || n.distant.Load() > 0 {
 				t.Errorf("seed %d, %v: got %v, error %v, %d distant reads; want %v", seed, req, got, err, n.distant.Load(), want.Response)
 				return
