@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/pontoon-kv/pontoon/internal/problem"
+	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 
@@ -18,6 +19,20 @@ func TestNoRestartOfRefusedNode(t *testing.T) {
 		AddReported(o, 1, found, s.name)
 		if got := show(o); !strings.Contains(got, want) || strings.Contains(got, "restart") {
 			t.Errorf("expected %q and no restart in\n%s", want, got)
+		}
+	}
+}
+
+// A node's report can be older than the removal.
+func TestNoFindingsAboutRemovedMember(t *testing.T) {
+	s := parseState(t, "n1\nn2\nn3 silent=9s\nn4\nrange 3 - max n1* n2 n4")
+	s.Nodes[0].Report.Problems = []*pontoonpb.NodeProblem{{Kind: problem.KindOldDisk, Node: 3, Text: "it is refused"}}
+	for _, removed := range []bool{false, true} {
+		if removed {
+			s.Cluster.Nodes[2].State = balancer.Gone
+		}
+		if got := show(Make(s, nil)); strings.Contains(got, "it is refused") == removed {
+			t.Errorf("removed=%t:\n%s", removed, got)
 		}
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
+	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
@@ -45,12 +46,16 @@ func (r *reported) add(reporter uint64, found []*pontoonpb.NodeProblem, name fun
 	}
 }
 
-// reported returns the findings of the live nodes. Those of an unreachable node may be out of date.
+// reported returns the findings of the live nodes. Those of an unreachable node may be out of date. So are those about a
+// removed member, and they would be mistaken for problems of a replacement with the same name.
 func (s *State) reported() *reported {
 	r := newReported()
+	aboutRemoved := func(p *pontoonpb.NodeProblem) bool {
+		return slices.ContainsFunc(s.Cluster.Nodes, func(n balancer.Node) bool { return uint64(n.ID) == p.Node && n.State == balancer.Gone })
+	}
 	for i := range s.Cluster.Nodes {
 		if n := &s.Cluster.Nodes[i]; n.Live && counts(n) {
-			r.add(uint64(n.ID), s.Nodes[i].Report.GetProblems(), s.name)
+			r.add(uint64(n.ID), slices.DeleteFunc(slices.Clone(s.Nodes[i].Report.GetProblems()), aboutRemoved), s.name)
 		}
 	}
 	return r
