@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"math/rand/v2"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -111,6 +112,9 @@ func (o *options) floodsOn(store string, groups cgroups) (figures []*figure) {
 
 	f := &flooder{bench: b, name: tenantName(o.tenants), prefix: tenantPrefix(o.tenants)}
 	b.fill(o.size, func(i int) clientv3.Op { return clientv3.OpPut(f.key(i), value(o.value)) })
+	if store != "etcd" && o.limits != "" {
+		c.command(append([]string{"quota", "set", f.prefix, "--yes"}, strings.Fields(o.limits)...)...)
+	}
 	b.addTenants(o.tenants + 1)
 	for i := range c.Nodes {
 		f.conns = append(f.conns, must(b.login(b.ctx, f.name, i, 1)))

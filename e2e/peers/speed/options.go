@@ -21,6 +21,7 @@ type options struct {
 	replicas int
 	zones    int
 	settings string
+	limits   string
 	size     int
 	value    int
 	rtt      time.Duration
@@ -121,6 +122,7 @@ func parseFlags(m mode, args []string) (*options, error) {
 	fs.Var(&o.nodeCounts, "nodes", "`number` of nodes of each cluster; scale: several, separated by commas")
 	fs.IntVar(&o.replicas, "replicas", o.replicas, "Pontoon's replication factor, and the number of etcd members; 0: as -nodes")
 	fs.IntVar(&o.zones, "zones", 0, "label Pontoon's nodes in turn with this `number` of zones: zone=z1, zone=z2 and so on")
+	fs.StringVar(&o.limits, "limits", "", "floods: give the flooding tenant a quota with these `flags`, such as --writes=100")
 	fs.StringVar(&o.settings, "settings", "", "Pontoon's cluster `settings`, separated by spaces, such as preferredZone=z1")
 	fs.DurationVar(&o.rtt, "rtt", 0, "round-trip time to add between nodes")
 	fs.IntVar(&o.size, "size", o.size, "keys, versions or Kubernetes nodes, in the modes that name it")
