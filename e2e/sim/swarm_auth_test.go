@@ -86,6 +86,13 @@ func (r *swarmRun) addTenant() string {
 	return token.Load().(string)
 }
 
+// startClient logs the tenant in on a new connection. A saturated node may delay that, but must not deny it.
+func (r *swarmRun) startClient(ctx context.Context, n *Node, _ *rand.Rand) {
+	if err := r.at(n).logIn(ctx, &pb.AuthenticateRequest{Name: "tenant", Password: "p"}); err != nil && !transient(err) {
+		r.errorf("a new client of node %d failed to log in: %v", n.index, err)
+	}
+}
+
 // guardLeases checks that a tenant may use a lease exactly if the lease's key is the tenant's.
 func (r *swarmRun) guardLeases(token string) {
 	r.every(1500*time.Millisecond, func(ctx context.Context, n *Node, rng *rand.Rand) {

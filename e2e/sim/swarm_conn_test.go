@@ -34,9 +34,7 @@ type clientPort struct {
 	conn     *grpc.ClientConn
 }
 
-// listen opens the port for the next process of node i.
-func (ps *clientPorts) listen(i int, cfg *node.Config) {
-	l := bufconn.Listen(16 << 10)
+func dialPort(l *bufconn.Listener) clientPort {
 	conn, err := grpc.NewClient("passthrough:///localhost", grpc.WithTransportCredentials(insecure.NewCredentials()),
 		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return l.DialContext(ctx) }),
 		grpc.WithDisableRetry(), grpc.WithStaticStreamWindowSize(1<<20), grpc.WithStaticConnWindowSize(1<<20),
@@ -46,11 +44,17 @@ func (ps *clientPorts) listen(i int, cfg *node.Config) {
 	if err != nil {
 		panic(err) // the options are valid
 	}
+	return clientPort{l, conn}
+}
+
+// listen opens the port for the next process of node i.
+func (ps *clientPorts) listen(i int, cfg *node.Config) {
+	port := dialPort(bufconn.Listen(16 << 10))
 	cfg.Headless, cfg.Gateway, cfg.Console, cfg.OwnerSocket = false, false, false, node.OwnerSocketNever
-	cfg.ClientListeners = []net.Listener{l}
+	cfg.ClientListeners = []net.Listener{port.listener}
 	ps.mu.Lock()
 	old := ps.byNode[i]
-	ps.byNode[i] = clientPort{l, conn}
+	ps.byNode[i] = port
 	ps.mu.Unlock()
 	old.close()
 }
@@ -130,6 +134,15 @@ func (e endpoint) keepAliveOnce(ctx context.Context, id int64) (*pb.LeaseKeepAli
 		_ = stream.Send(&pb.LeaseKeepAliveRequest{ID: id}) // Recv returns the error
 		return stream.Recv()
 	})
+}
+
+// logIn authenticates as a new client does: on a connection of its own, and without a token.
+func (e endpoint) logIn(ctx context.Context, req *pb.AuthenticateRequest) error {
+	return errorOf(atPort(ctx, e, func(ctx context.Context, p clientPort) (*pb.AuthenticateResponse, error) {
+		own := dialPort(p.listener)
+		defer own.close()
+		return pb.NewAuthClient(own.conn).Authenticate(metadata.NewOutgoingContext(ctx, nil), req)
+	}))
 }
 
 // probe returns nil if an HTTP probe such as /health succeeds.

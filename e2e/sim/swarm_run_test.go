@@ -178,6 +178,7 @@ func (r *swarmRun) startWorkloads() {
 	}
 	if r.on["auth"] {
 		r.moveNamespaces()
+		r.every(4*time.Second, r.startClient)
 	}
 }
 

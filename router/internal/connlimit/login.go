@@ -9,15 +9,17 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/sys/cpu"
+	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"go.uber.org/zap"
 	"google.golang.org/grpc/metadata"
 )
 
+// clientBurst is how many clients a user may start at once on a saturated node. A kube-apiserver has about as many.
+var clientBurst = threshold.New("connlimit.clientBurst", 64, 0)
+
 const (
-	// On a saturated node, a user may start clientBurst clients at once, about as many as a kube-apiserver has, and then one
-	// per clientInterval and CPU. With TLS, their handshakes take a few percent of that CPU.
-	clientBurst    = 64
+	// After the burst, it may start one per clientInterval and CPU. With TLS, their handshakes take a few percent of that CPU.
 	clientInterval = 40 * time.Millisecond
 	// loginDelayMax is also how long the node counts as saturated afterwards, because the delays themselves relieve it.
 	loginDelayMax = 2 * grace
@@ -74,7 +76,7 @@ func (a *arrivals) reserve(user string, limit time.Duration) time.Duration {
 	}
 	interval := clientInterval / time.Duration(runtime.GOMAXPROCS(0))
 	refilled := a.refilled[user].Add(interval)
-	delay := refilled.Sub(now) - clientBurst*interval
+	delay := refilled.Sub(now) - time.Duration(clientBurst.Get())*interval
 	if delay > limit { // it is not charged, so the delays end soon after a flood
 		return limit
 	}

@@ -7,14 +7,14 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/fairqueue"
+	"github.com/pontoon-kv/pontoon/internal/threshold"
 )
 
-const (
-	// waiterBytes is the memory of a queued request besides its keys and values.
-	waiterBytes = 16 << 10
-	// queuedBytesMax bounds the queues of a node that has no memory limit, or a large one.
-	queuedBytesMax = 2 << 30
-)
+// waiterBytes is the memory of a queued request besides its keys and values.
+const waiterBytes = 16 << 10
+
+// queuedKiBMax bounds the queues of a node that has no memory limit, or a large one.
+var queuedKiBMax = threshold.New("inflight.queuedKiBMax", 2<<20, 128)
 
 // Waiter is a request that waits for admission. It needs no goroutine, which would cost a third as much as a get.
 type Waiter struct {
@@ -121,7 +121,7 @@ func (w *Waiter) rejectAt() time.Duration {
 // their fair share, so that a flood cannot lock others out. Half of that is for users below theirs, because one may have
 // thousands of queues.
 func (g *Gate) fullLocked(bytes int64, u *user) bool {
-	most := min(g.cfg.Memory.Most(budget.Writes)/2, queuedBytesMax)
+	most := min(g.cfg.Memory.Most(budget.Writes)/2, int64(queuedKiBMax.Get())<<10)
 	common := most / 3 * 2
 	if u != nil {
 		if u.queuedBytes*int64(g.mu.queuedUsers+1) < common {
