@@ -25,9 +25,9 @@ func TestNoRestartOfRefusedNode(t *testing.T) {
 
 // A node's report can be older than the removal.
 func TestNoFindingsAboutRemovedMember(t *testing.T) {
-	s := parseState(t, "n1\nn2\nn3 silent=9s\nn4\nrange 3 - max n1* n2 n4")
-	s.Nodes[0].Report.Problems = []*pontoonpb.NodeProblem{{Kind: problem.KindOldDisk, Node: 3, Text: "it is refused"}}
 	for _, removed := range []bool{false, true} {
+		s := parseState(t, "n1\nn2\nn3 silent=9s\nn4\nrange 3 - max n1* n2 n4")
+		s.Nodes[0].Report.Problems = []*pontoonpb.NodeProblem{{Kind: problem.KindOldDisk, Node: 3, Text: "it is refused"}}
 		if removed {
 			s.Cluster.Nodes[2].State = balancer.Gone
 		}
