@@ -17,28 +17,24 @@ import (
 func (c *Cluster) compareReplicas(through int) {
 	c.t.Helper()
 	checked := map[ids.RangeID]ids.Generation{}
-	for c.compareChanged(through, checked) { // ranges may still split and merge meanwhile
-	}
-}
-
-// compareChanged checks the ranges that are newer than their entries in checked, and reports whether there were any.
-func (c *Cluster) compareChanged(through int, checked map[ids.RangeID]ids.Generation) bool {
-	c.t.Helper()
-	var changed []*ids.Descriptor
-	c.Eventually(ProgressWithin, "the directory", func() error {
-		changed = nil
-		return c.eachRange(through, func(d *ids.Descriptor) error {
-			if d.ID != ids.PlacementRange && checked[d.ID] < d.Generation {
-				changed = append(changed, d)
-			}
-			return nil
+	for again := true; again; { // ranges may still split and merge meanwhile
+		again = false
+		var all []*ids.Descriptor
+		c.Eventually(ProgressWithin, "the directory", func() error {
+			all = nil
+			return c.eachRange(through, func(d *ids.Descriptor) error {
+				if d.ID != ids.PlacementRange && checked[d.ID] < d.Generation {
+					all = append(all, d)
+				}
+				return nil
+			})
 		})
-	})
-	for _, d := range changed {
-		c.compareReplicasOf(through, d.ID)
-		checked[d.ID] = d.Generation
+		for _, d := range all {
+			again = true
+			c.compareReplicasOf(through, d.ID)
+			checked[d.ID] = d.Generation
+		}
 	}
-	return len(changed) > 0
 }
 
 // compareReplicasOf checks one range, unless it no longer exists.

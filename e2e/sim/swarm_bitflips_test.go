@@ -8,7 +8,6 @@ import (
 	"github.com/pontoon-kv/pontoon/auth"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
 	"github.com/pontoon-kv/pontoon/internal/sys/fsync"
-	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/storage/storagetest"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
@@ -44,8 +43,8 @@ func (r *swarmRun) flipBits() {
 	r.c.Heal()
 	r.c.Nemesis(4*time.Second, r.faults&^Stops) // an apply that meets the block stops a replica too
 	r.c.AwaitReady(ProgressWithin)
-	// One pass reads every block. Under load, ranges can split and move faster than further passes would check them.
-	r.c.compareChanged(r.anyNode().index, map[ids.RangeID]ids.Generation{})
+	defer r.pause()() // under load, small ranges change faster than they are compared, and some step is always running
+	r.c.compareReplicas(r.anyNode().index)
 	r.awaitSteps()
 	r.expect(repairedWithin, "the replicas are in place", r.caughtUp)
 
