@@ -63,18 +63,19 @@ func (f *Fences) refresh(ctx context.Context, node ids.NodeID) error {
 	return err
 }
 
-// Confirm succeeds once no node acknowledges a write behind a stored fence. An unreachable node may still serve clients.
+// Confirm succeeds once no node acknowledges a write behind a stored fence. An unreachable node may still serve clients,
+// and so does a removed one until it learns of its removal.
 func (f *Fences) Confirm(ctx context.Context, nodes []catalog.Node) error {
 	errs := make([]error, len(nodes))
 	var wg sync.WaitGroup
 	for i, n := range nodes {
-		if n.DiskID == 0 || n.State == pontoonpb.NodeState_NODE_GONE {
+		if n.DiskID == 0 || n.State == pontoonpb.NodeState_NODE_GONE && n.ID != f.self && !f.net.Alive(n.ID) {
 			continue
 		}
 		wg.Go(func() {
 			if err := f.refresh(ctx, n.ID); err != nil {
 				errs[i] = status.Errorf(codes.FailedPrecondition,
-					"pontoon: node %s has not confirmed that the prefix is closed (%v): start or remove that node, and try again", n.Name, err)
+					"pontoon: node %s has not confirmed that the prefix is closed (%v): start that node, or stop and remove it, and try again", n.Name, err)
 			}
 		})
 	}
