@@ -33,7 +33,7 @@ func (s *Service) call(c *pontoonpb.PlacementCall, done func(*pontoonpb.Placemen
 		return
 	}
 	if q := c.GetQuery(); q != nil {
-		done(s.query(q), nil)
+		s.serveQuery(q, done)
 		return
 	}
 	if r := c.GetReport(); r != nil {

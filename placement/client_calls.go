@@ -36,9 +36,12 @@ func (c *Client) Compact(ctx context.Context, rev ids.Revision) error {
 	return err
 }
 
-// Nodes returns the nodes of the cluster, by id.
+// Nodes returns the nodes of the cluster, by id. They may be stale: see CurrentNodes.
 func (c *Client) Nodes(ctx context.Context) ([]NodeInfo, error) {
-	r, err := c.query(ctx, &pontoonpb.BookQuery{Nodes: true})
+	return c.decodeNodes(c.query(ctx, &pontoonpb.BookQuery{Nodes: true}))
+}
+
+func (c *Client) decodeNodes(r *pontoonpb.PlacementReply, err error) ([]NodeInfo, error) {
 	if err != nil {
 		return nil, err
 	}
@@ -97,9 +100,12 @@ func (c *Client) PutSetting(ctx context.Context, name string, value []byte) erro
 	return err
 }
 
-// Settings returns all settings.
+// Settings returns all settings. They may be stale: see CurrentSettings.
 func (c *Client) Settings(ctx context.Context) (map[string][]byte, error) {
-	r, err := c.query(ctx, &pontoonpb.BookQuery{Settings: true})
+	return decodeSettings(c.query(ctx, &pontoonpb.BookQuery{Settings: true}))
+}
+
+func decodeSettings(r *pontoonpb.PlacementReply, err error) (map[string][]byte, error) {
 	if err != nil {
 		return nil, err
 	}

@@ -20,9 +20,15 @@ const pageBytes = 256 << 10
 // Directory returns the ranges that the placement group knows, by id. They are hints: a newer generation
 // found elsewhere is always right. A large directory is read in pages, which may be from different moments.
 func (c *Client) Directory(ctx context.Context) ([]*ids.Descriptor, error) {
+	return readDirectory(ctx, c.query)
+}
+
+func readDirectory(
+	ctx context.Context, query func(context.Context, *pontoonpb.BookQuery) (*pontoonpb.PlacementReply, error),
+) ([]*ids.Descriptor, error) {
 	var all []*ids.Descriptor
 	for from := uint64(1); ; {
-		r, err := c.query(ctx, &pontoonpb.BookQuery{Ranges: true, From: from})
+		r, err := query(ctx, &pontoonpb.BookQuery{Ranges: true, From: from})
 		if err != nil {
 			return nil, err
 		}

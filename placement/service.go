@@ -68,6 +68,7 @@ type Service struct {
 	state   storage.RangeState
 	term    uint64
 	waiters map[uint64]waiter // by log index
+	reads   pendingReads
 
 	ctx    context.Context // ends with Close
 	cancel context.CancelFunc
@@ -75,10 +76,11 @@ type Service struct {
 	steps  sync.WaitGroup // rebalancing steps in flight
 }
 
-// proposal is a command from a caller that waits to be proposed, or a change of the group's own replicas.
+// proposal is a command from a caller that waits to be proposed, a change of the group's own replicas, or a linearizable read.
 type proposal struct {
 	command  *pontoonpb.PlacementCommand
 	replicas *pontoonpb.ChangeReplicasRequest
+	read     bool
 	done     func(catalog.Result)
 }
 
@@ -136,6 +138,7 @@ func New(cfg Config) (*Service, error) {
 		cfg.Executor = carrierExecutor{cfg.Carrier}
 	}
 	s := &Service{cfg: cfg, log: cfg.Logger, waiters: map[uint64]waiter{}}
+	s.reads.waiting = map[string]func(catalog.Result){}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	if err := s.load(); err != nil {
 		return nil, err
@@ -247,11 +250,14 @@ func (s *Service) abandon() {
 	s.failWaiters()
 }
 
-// failWaiters fails the calls that wait for entries of an ended term. Their outcome is unknown here.
+// failWaiters fails the calls that wait for an ended term. The outcome of their entries is unknown here.
 func (s *Service) failWaiters() {
 	for index, w := range s.waiters {
 		delete(s.waiters, index)
 		w.done(catalog.Result{Err: errUnknown})
+	}
+	for id := range s.reads.waiting {
+		s.reads.finish(id, s.notLeader())
 	}
 }
 

@@ -73,6 +73,10 @@ func (s stateMachine) Process(g *multiraft.Group) bool {
 }
 
 func (s stateMachine) proposeOne(g *multiraft.Group, p proposal) {
+	if p.read {
+		s.beginRead(g, p.done)
+		return
+	}
 	if p.replicas != nil {
 		s.proposeReplicas(g, p)
 		return
@@ -116,10 +120,11 @@ func (s stateMachine) proposeReplicas(g *multiraft.Group, p proposal) {
 	s.waiters[index] = waiter{term: s.term, replicas: true, done: p.done}
 }
 
-// ReadState releases the responses that were computed before the ReadIndex began.
+// ReadState releases a query, or the sequencer's responses that were computed before the ReadIndex began.
 func (s stateMachine) ReadState(_ *multiraft.Group, r multiraft.ReadState) {
 	n, err := strconv.ParseUint(r.Context, 10, 64)
 	if err != nil {
+		s.reads.finish(r.Context, nil)
 		return
 	}
 	s.seq.with(func(m *sequencer.Machine) { m.Proven(n) })

@@ -7,11 +7,15 @@ import (
 	"math/rand/v2"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
 	"github.com/pontoon-kv/pontoon/internal/adopt"
 	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
+	"github.com/pontoon-kv/pontoon/multiraft/transport"
+	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -204,6 +208,54 @@ func TestFenceOfMovedPrefix(t *testing.T) {
 		if _, err := at(1).admin().SettingPut(ctx, fenceOf("2", "moved/")); !strings.Contains(fmt.Sprint(err), "has not confirmed") {
 			c.t.Errorf("a fence without a node returns %v", err)
 		}
+	})
+}
+
+// withoutCatalog is a transport whose calls to the catalog fail while its node's index is in victim.
+type withoutCatalog struct {
+	node.PeerTransport
+	index  int64
+	victim *atomic.Int64
+}
+
+func (t withoutCatalog) Go(ctx context.Context, to ids.NodeID, m transport.Method, payload []byte, done func([]byte, error)) {
+	if m == transport.MethodPlacement && t.victim.Load() == t.index {
+		done(nil, transport.ErrNotSent)
+		return
+	}
+	t.PeerTransport.Go(ctx, to, m, payload, done)
+}
+
+// A node that can read only its own, stale copy of the catalog would confirm a fence that it does not know. The cut
+// would then lose the writes that it acknowledges.
+func TestStaleCatalogConfirmsNoFence(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		var victim atomic.Int64
+		ports := &clientPorts{byNode: map[int]clientPort{}}
+		t.Cleanup(ports.close)
+		c := New(t, Options{Seed: 1, Nodes: 3, Configure: func(i int, cfg *node.Config) {
+			ports.listen(i, cfg)
+			open := cfg.Transport
+			cfg.Transport = func(p node.TransportParams) (node.PeerTransport, error) {
+				inner, err := open(p)
+				return withoutCatalog{inner, int64(i), &victim}, err
+			}
+		}})
+		time.Sleep(3 * time.Second)
+		leader, stale := endpoint{c.Node(c.Sequencer()), ports}, endpoint{c.Node(c.Sequencer()%3 + 1), ports}
+		c.net.MuteRange(leader.n.id, stale.n.id, ids.PlacementRange)
+		victim.Store(int64(stale.n.index))
+		if _, err := leader.admin().SettingPut(t.Context(), fenceOf("1", "moved/")); !strings.Contains(fmt.Sprint(err), "has not confirmed") {
+			t.Errorf("the fence returns %v", err)
+		}
+		for _, linearizable := range []bool{false, true} {
+			if _, err := stale.admin().Settings(t.Context(), &pontoonpb.SettingsRequest{Linearizable: linearizable}); (err != nil) != linearizable {
+				t.Errorf("a read of the settings with linearizable=%t returns %v", linearizable, err)
+			}
+		}
+		victim.Store(0)
+		c.must(errorOf(leader.admin().SettingPut(t.Context(), fenceOf("1", "moved/"))))
+		c.must(wantClosed(stale.kv().Put(t.Context(), &pb.PutRequest{Key: []byte("moved/1")})))
 	})
 }
 

@@ -91,7 +91,7 @@ func (s *store) set(ctx context.Context, name string, value []byte) error {
 }
 
 func (s *store) hasSetting(ctx context.Context, name string) (bool, error) {
-	resp, err := pontoonpb.NewAdminClient(s.conn).Settings(ctx, &pontoonpb.SettingsRequest{})
+	resp, err := pontoonpb.NewAdminClient(s.conn).Settings(ctx, &pontoonpb.SettingsRequest{Linearizable: true})
 	return slices.ContainsFunc(resp.GetSettings(), func(r *pontoonpb.SettingRecord) bool { return r.Name == name && len(r.Value) > 0 }), err
 }
 

@@ -47,3 +47,9 @@ type RemovalChecker interface {
 type Recoverer interface {
 	Recovery() pontoonpb.RecoveryServer
 }
+
+// CurrentSettings is a router.PlacementAdmin whose Settings may be stale.
+type CurrentSettings interface {
+	// CurrentSettings is Settings as a linearizable read.
+	CurrentSettings(ctx context.Context) (map[string][]byte, error)
+}

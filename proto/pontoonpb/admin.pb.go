@@ -1301,7 +1301,9 @@ func (*Recorded) Descriptor() ([]byte, []int) {
 }
 
 type SettingsRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Without this, the call needs no quorum, but the settings may be stale. Set it before acting on them. 0.4.0 ignores it.
+	Linearizable  bool `protobuf:"varint,1,opt,name=linearizable,proto3" json:"linearizable,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1334,6 +1336,13 @@ func (x *SettingsRequest) ProtoReflect() protoreflect.Message {
 // Deprecated: Use SettingsRequest.ProtoReflect.Descriptor instead.
 func (*SettingsRequest) Descriptor() ([]byte, []int) {
 	return file_admin_proto_rawDescGZIP(), []int{18}
+}
+
+func (x *SettingsRequest) GetLinearizable() bool {
+	if x != nil {
+		return x.Linearizable
+	}
+	return false
 }
 
 type SettingsResponse struct {
@@ -2774,8 +2783,9 @@ const file_admin_proto_rawDesc = "" +
 	"\x05error\x18\x04 \x01(\tR\x05error\x12\x10\n" +
 	"\x03odd\x18\x05 \x01(\bR\x03odd\"\n" +
 	"\n" +
-	"\bRecorded\"\x11\n" +
-	"\x0fSettingsRequest\"H\n" +
+	"\bRecorded\"5\n" +
+	"\x0fSettingsRequest\x12\"\n" +
+	"\flinearizable\x18\x01 \x01(\bR\flinearizable\"H\n" +
 	"\x10SettingsResponse\x124\n" +
 	"\bsettings\x18\x01 \x03(\v2\x18.pontoonpb.SettingRecordR\bsettings\"}\n" +
 	"\x10RangeListRequest\x12\x10\n" +

@@ -4892,6 +4892,7 @@ type BookQuery struct {
 	Spans          []*KeySpan             `protobuf:"bytes,13,rep,name=spans,proto3" json:"spans,omitempty"`                                           // the ranges that overlap one of these, or end at its start
 	ReplicasOn     uint64                 `protobuf:"varint,14,opt,name=replicas_on,json=replicasOn,proto3" json:"replicas_on,omitempty"`              // the replicas of this node
 	ReplicasDigest uint64                 `protobuf:"fixed64,15,opt,name=replicas_digest,json=replicasDigest,proto3" json:"replicas_digest,omitempty"` // with replicas_on: the inventory.Digest of those that the node has
+	Linearizable   bool                   `protobuf:"varint,16,opt,name=linearizable,proto3" json:"linearizable,omitempty"`                            // only the leader responds, after a ReadIndex; 0.4.0 ignores this
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -5029,6 +5030,13 @@ func (x *BookQuery) GetReplicasDigest() uint64 {
 		return x.ReplicasDigest
 	}
 	return 0
+}
+
+func (x *BookQuery) GetLinearizable() bool {
+	if x != nil {
+		return x.Linearizable
+	}
+	return false
 }
 
 // ReplicaListing has the replicas that the directory lists on one node, as parallel lists.
@@ -5974,7 +5982,7 @@ const file_placement_proto_rawDesc = "" +
 	"\x05reads\x18\n" +
 	" \x01(\x01R\x05reads\x12\x18\n" +
 	"\aversion\x18\v \x01(\tR\aversion\x12#\n" +
-	"\rfailed_ranges\x18\f \x03(\x04R\ffailedRanges\"\xb0\x03\n" +
+	"\rfailed_ranges\x18\f \x03(\x04R\ffailedRanges\"\xd4\x03\n" +
 	"\tBookQuery\x12\x14\n" +
 	"\x05nodes\x18\x01 \x01(\bR\x05nodes\x12\x16\n" +
 	"\x06ranges\x18\x02 \x01(\bR\x06ranges\x12\x1a\n" +
@@ -5993,7 +6001,8 @@ const file_placement_proto_rawDesc = "" +
 	"\x05spans\x18\r \x03(\v2\x12.pontoonpb.KeySpanR\x05spans\x12\x1f\n" +
 	"\vreplicas_on\x18\x0e \x01(\x04R\n" +
 	"replicasOn\x12'\n" +
-	"\x0freplicas_digest\x18\x0f \x01(\x06R\x0ereplicasDigest\"v\n" +
+	"\x0freplicas_digest\x18\x0f \x01(\x06R\x0ereplicasDigest\x12\"\n" +
+	"\flinearizable\x18\x10 \x01(\bR\flinearizable\"v\n" +
 	"\x0eReplicaListing\x12\x12\n" +
 	"\x04same\x18\x01 \x01(\bR\x04same\x12\x16\n" +
 	"\x06ranges\x18\x02 \x03(\x04R\x06ranges\x12 \n" +

@@ -75,17 +75,13 @@ var (
 )
 
 func (c clusterView) Members(ctx context.Context, linearizable bool) ([]router.Member, error) {
+	nodes, read := c.n.peers.known(), c.n.client.Nodes
 	if linearizable {
-		// Any replica of the placement group may serve the read below. Confirm makes the client use one that has
-		// applied every change that completed before the call.
-		if _, _, err := c.n.client.Confirm(ctx); err != nil {
-			return nil, err
-		}
+		read = c.n.client.CurrentNodes
 	}
-	nodes := c.n.peers.known()
 	if linearizable || len(nodes) == 0 {
 		var err error
-		if nodes, err = c.n.client.Nodes(ctx); err != nil {
+		if nodes, err = read(ctx); err != nil {
 			return nil, err
 		}
 		c.n.peers.know(nodes)

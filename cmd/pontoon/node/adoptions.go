@@ -12,7 +12,7 @@ import (
 
 func (f *frontend) openAdoptions() {
 	n := f.n
-	f.adoptions = gate.New(n.client.Settings)
+	f.adoptions = gate.New(n.client.CurrentSettings)
 	f.fences = adoptions.NewFences(n.id.Node, n.net, f.adoptions)
 	f.standbys = &adoptions.Monitor{
 		Leads: func() bool { return n.Sequencer() == n.id.Node }, Adopting: f.adoptions.Adopting,
@@ -29,7 +29,7 @@ func (f *frontend) confirmFence(ctx context.Context, name string, value []byte) 
 	if !strings.HasPrefix(name, gate.FenceSetting) || len(value) == 0 {
 		return nil
 	}
-	nodes, err := f.n.client.Nodes(ctx)
+	nodes, err := f.n.client.CurrentNodes(ctx)
 	if err != nil {
 		return err
 	}

@@ -311,9 +311,14 @@ type backupWitness struct{ *placement.Client }
 
 var _ archive.Witness = backupWitness{}
 
+// Settings implements archive.Witness. A stale token would make the cluster look like a fork of itself.
+func (w backupWitness) Settings(ctx context.Context) (map[string][]byte, error) {
+	return w.CurrentSettings(ctx)
+}
+
 // Disks implements archive.Witness. The catalog keeps the records of removed nodes.
 func (w backupWitness) Disks(ctx context.Context) (disks []uint64, err error) {
-	nodes, err := w.Nodes(ctx)
+	nodes, err := w.CurrentNodes(ctx)
 	for _, n := range nodes {
 		disks = append(disks, n.DiskID)
 	}
@@ -323,7 +328,7 @@ func (w backupWitness) Disks(ctx context.Context) (disks []uint64, err error) {
 // operatorSettings returns the settings that a backup saves: those that operators have made. The others are
 // state that the cluster keeps for itself, and that means nothing to a restored one.
 func (a *archiver) operatorSettings(ctx context.Context) (map[string][]byte, error) {
-	all, err := a.n.client.Settings(ctx)
+	all, err := a.n.client.CurrentSettings(ctx)
 	maps.DeleteFunc(all, func(name string, value []byte) bool {
 		switch name {
 		case overview.EventsSetting, overview.RecoveriesSetting, overview.PausedSetting,

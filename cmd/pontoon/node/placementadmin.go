@@ -63,7 +63,16 @@ func (s placementAdmin) EndJob(ctx context.Context, id uint64) error {
 }
 
 func (s placementAdmin) Settings(ctx context.Context) (map[string][]byte, error) {
-	all, err := s.n.client.Settings(ctx)
+	return withoutEvents(s.n.client.Settings(ctx))
+}
+
+var _ optional.CurrentSettings = placementAdmin{}
+
+func (s placementAdmin) CurrentSettings(ctx context.Context) (map[string][]byte, error) {
+	return withoutEvents(s.n.client.CurrentSettings(ctx))
+}
+
+func withoutEvents(all map[string][]byte, err error) (map[string][]byte, error) {
 	delete(all, overview.EventsSetting) // Overview shows both
 	delete(all, overview.RecoveriesSetting)
 	return all, err
@@ -145,7 +154,7 @@ func (s placementAdmin) NoteSetting(ctx context.Context, name string, value []by
 	if err != nil {
 		return err
 	}
-	all, err := s.n.client.Settings(ctx)
+	all, err := s.n.client.CurrentSettings(ctx)
 	if err != nil {
 		return err
 	}

@@ -154,11 +154,7 @@ func (r *registrar) register(ctx context.Context) error {
 
 // record returns this node's entry in the catalog, from a linearizable read.
 func (r *registrar) record(ctx context.Context) (m placement.NodeInfo, err error) {
-	// Without this, the response may come from this node's own copy, which is as old as its last stop.
-	if _, _, err := r.n.client.Confirm(ctx); err != nil {
-		return m, err
-	}
-	nodes, err := r.n.client.Nodes(ctx)
+	nodes, err := r.n.client.CurrentNodes(ctx)
 	if i := slices.IndexFunc(nodes, func(m placement.NodeInfo) bool { return m.ID == r.n.id.Node }); i >= 0 {
 		m = nodes[i]
 	}

@@ -21,7 +21,7 @@ import (
 
 const (
 	fetchInterval     = 100 * time.Millisecond
-	firstFetchTimeout = 500 * time.Millisecond
+	firstFetchTimeout = 2 * time.Second // four round trips, which delay the node's next report
 )
 
 // Gate rejects writes to closed spans. A node learns that a span is closed with its next report to the placement
@@ -55,7 +55,7 @@ func (c *closure) covers(request any) bool {
 	return slices.ContainsFunc(c.Spans, func(s Span) bool { return writes(request, s) })
 }
 
-// New returns a gate that gets the cluster's settings from fetch.
+// New returns a gate that gets the cluster's settings from fetch, which must be a linearizable read.
 func New(fetch func(context.Context) (map[string][]byte, error)) *Gate {
 	return &Gate{fetch: fetch, fetching: make(chan struct{}, 1)}
 }

@@ -294,9 +294,13 @@ func (s *Service) JobEnd(ctx context.Context, r *pontoonpb.EndJob) (*pontoonpb.R
 }
 
 // Settings implements pontoonpb.AdminServer.
-func (s *Service) Settings(ctx context.Context, _ *pontoonpb.SettingsRequest) (*pontoonpb.SettingsResponse, error) {
+func (s *Service) Settings(ctx context.Context, r *pontoonpb.SettingsRequest) (*pontoonpb.SettingsResponse, error) {
 	return askPlacement(ctx, s, func(ctx context.Context, p PlacementAdmin) (*pontoonpb.SettingsResponse, error) {
-		all, err := p.Settings(ctx)
+		read := p.Settings
+		if c, ok := p.(optional.CurrentSettings); ok && r.GetLinearizable() {
+			read = c.CurrentSettings
+		}
+		all, err := read(ctx)
 		resp := &pontoonpb.SettingsResponse{}
 		for name, value := range all {
 			resp.Settings = append(resp.Settings, &pontoonpb.SettingRecord{Name: name, Value: value})

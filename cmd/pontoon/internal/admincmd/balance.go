@@ -315,7 +315,7 @@ func newPauseCommand(cmd *cobra.Command, paused bool) *cobra.Command {
 			args = slices.DeleteFunc(schedulerNames(), func(name string) bool { return paused && name == "finish" })
 		}
 		return o.WithConn(cmd.Context(), func(ctx context.Context, a *cli.Conn) error {
-			r, err := getReplication(ctx, a)
+			r, err := getReplication(ctx, a, cli.ToChange)
 			if err != nil {
 				return err
 			}
@@ -372,7 +372,7 @@ func newBalanceSettingsCommand() *cobra.Command {
 			set = append(set, args...)
 			if len(set) == 0 {
 				return o.Show(cmd, func(ctx context.Context, a *cli.Conn) (cli.Answer, error) {
-					r, err := getReplication(ctx, a)
+					r, err := getReplication(ctx, a, cli.ToShow)
 					return r.table(), err
 				})
 			}
@@ -391,7 +391,7 @@ func newBalanceSettingsCommand() *cobra.Command {
 }
 
 func changeBalance(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, a *cli.Conn, changes []string, force bool) error {
-	set, err := getReplication(ctx, a)
+	set, err := getReplication(ctx, a, cli.ToChange)
 	if err != nil {
 		return err
 	}
@@ -434,9 +434,9 @@ func changeBalance(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command
 	return nil
 }
 
-func getReplication(ctx context.Context, a *cli.Conn) (replication, error) {
+func getReplication(ctx context.Context, a *cli.Conn, why cli.Purpose) (replication, error) {
 	r := replication{set: settingsOfBalance{}}
-	resp, err := a.Settings(ctx, &pontoonpb.SettingsRequest{})
+	resp, err := a.Settings(ctx, why.Request())
 	if err != nil {
 		return r, err
 	}

@@ -193,7 +193,7 @@ func newQuotaRemoveCommand() *cobra.Command {
 
 // getQuotas returns the cluster's quotas, by the names of the settings that store them.
 func getQuotas(ctx context.Context, a *cli.Conn) (map[string]quota.Quota, error) {
-	resp, err := a.Settings(ctx, &pontoonpb.SettingsRequest{})
+	resp, err := a.Settings(ctx, cli.ToChange.Request())
 	if err != nil {
 		return nil, err
 	}

@@ -15,7 +15,6 @@ import (
 	"github.com/pontoon-kv/pontoon/backup/archive/store"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
-	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/spf13/cobra"
 )
 
@@ -130,7 +129,7 @@ const unheardMax = 30 * time.Second
 func createBackup(
 	ctx context.Context, cmd *cobra.Command, a *cli.Conn, o *cli.ChangeOptions, location string, ask job.Request,
 ) error {
-	all, err := getTargets(ctx, a)
+	all, err := getTargets(ctx, a, cli.ToChange)
 	if err != nil {
 		return err
 	}
@@ -179,7 +178,7 @@ func (w *backupWait) submit(ctx context.Context, t *job.Target) error {
 
 func (w *backupWait) look(ctx context.Context) (cli.Stage, error) {
 	s := cli.Stage{Text: "waiting for the cluster"}
-	all, err := getTargets(ctx, w.a)
+	all, err := getTargets(ctx, w.a, cli.ToShow)
 	if err != nil {
 		return s, err
 	}
@@ -230,14 +229,14 @@ func lossText(l *job.Loss) string {
 }
 
 // getTargets returns what the cluster knows of its backups.
-func getTargets(ctx context.Context, a *cli.Conn) ([]*job.Target, error) {
-	settings, err := settingValues(ctx, a)
+func getTargets(ctx context.Context, a *cli.Conn, why cli.Purpose) ([]*job.Target, error) {
+	settings, err := settingValues(ctx, a, why)
 	return job.Targets(settings), err
 }
 
 // settingValues returns the cluster's settings by name.
-func settingValues(ctx context.Context, a *cli.Conn) (map[string][]byte, error) {
-	r, err := a.Settings(ctx, &pontoonpb.SettingsRequest{})
+func settingValues(ctx context.Context, a *cli.Conn, why cli.Purpose) (map[string][]byte, error) {
+	r, err := a.Settings(ctx, why.Request())
 	settings := map[string][]byte{}
 	for _, s := range r.GetSettings() {
 		settings[s.Name] = s.Value

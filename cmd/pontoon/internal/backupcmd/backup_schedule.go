@@ -89,7 +89,7 @@ func (o *scheduleOptions) run(cmd *cobra.Command, args []string) error {
 		return err
 	}
 	return o.change(cmd, func(ctx context.Context, a *cli.Conn) error {
-		all, err := getTargets(ctx, a)
+		all, err := getTargets(ctx, a, cli.ToChange)
 		if err != nil {
 			return err
 		}
@@ -173,7 +173,7 @@ func checkOwner(ctx context.Context, a *cli.Conn, location string) error {
 	if err != nil {
 		return err
 	}
-	settings, err := settingValues(ctx, a)
+	settings, err := settingValues(ctx, a, cli.ToChange)
 	if err != nil {
 		return err
 	}
@@ -265,7 +265,7 @@ func (o *scheduleOptions) unschedule(ctx context.Context, out io.Writer, a *cli.
 // unscheduleNamed removes the schedules that have a name, except that of one location. There may be none, so that a
 // deployment tool can repeat the command.
 func (o *scheduleOptions) unscheduleNamed(ctx context.Context, out io.Writer, a *cli.Conn, name, except string) error {
-	all, err := getTargets(ctx, a)
+	all, err := getTargets(ctx, a, cli.ToChange)
 	if err != nil {
 		return err
 	}
@@ -313,7 +313,7 @@ type scheduleView struct {
 }
 
 func showSchedules(ctx context.Context, a *cli.Conn) (cli.Answer, error) {
-	all, err := getTargets(ctx, a)
+	all, err := getTargets(ctx, a, cli.ToShow)
 	out := &scheduleTable{Schedules: []scheduleView{}}
 	for _, t := range job.Scheduled(all) {
 		out.Schedules = append(out.Schedules, scheduleView{

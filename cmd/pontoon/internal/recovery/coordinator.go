@@ -497,7 +497,7 @@ func (r *run) restartBackups(ctx context.Context, confirmed map[ids.NodeID]*resp
 			ended[h.ID] = true
 		}
 	}
-	settings, err := client.Settings(ctx)
+	settings, err := client.CurrentSettings(ctx)
 	for name, value := range settings {
 		if strings.HasPrefix(name, backupChains) && len(value) > 0 {
 			err = errors.Join(err, client.PutSetting(ctx, name, nil))

@@ -49,10 +49,7 @@ func (r *run) record(ctx context.Context, e *pontoonpb.Event) error {
 	ctx, cancel := context.WithTimeout(ctx, surveyTimeout)
 	defer cancel()
 	client := r.s.cfg.Client
-	if _, _, err := client.Confirm(ctx); err != nil { // else a stale copy of the catalog may respond
-		return err
-	}
-	settings, err := client.Settings(ctx)
+	settings, err := client.CurrentSettings(ctx)
 	if err != nil {
 		return err
 	}

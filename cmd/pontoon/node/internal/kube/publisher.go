@@ -48,9 +48,8 @@ const (
 
 // Catalog is the part of placement.Client that a Publisher uses.
 type Catalog interface {
-	Confirm(context.Context) (current, floor ids.Revision, err error)
-	Nodes(context.Context) ([]placement.NodeInfo, error)
-	Directory(context.Context) ([]*ids.Descriptor, error)
+	CurrentNodes(context.Context) ([]placement.NodeInfo, error)
+	CurrentDirectory(context.Context) ([]*ids.Descriptor, error)
 }
 
 // Publisher keeps the list of members current. It is safe for concurrent use.
@@ -205,12 +204,9 @@ func (p *Publisher) update(ctx context.Context, objects []object) (conflict erro
 
 // members returns the pods that are joining or in the catalog, and the listed ones that must still count.
 func (p *Publisher) members(ctx context.Context, listed, joining []string) ([]string, error) {
-	if _, _, err := p.Catalog.Confirm(ctx); err != nil {
-		return nil, fmt.Errorf("failed to reach a quorum: %w", err)
-	}
-	nodes, err := p.Catalog.Nodes(ctx)
+	nodes, err := p.Catalog.CurrentNodes(ctx)
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("failed to reach a quorum: %w", err)
 	}
 	members, podOf := joining, map[ids.NodeID]string{}
 	for _, n := range nodes {
@@ -222,7 +218,7 @@ func (p *Publisher) members(ctx context.Context, listed, joining []string) ([]st
 	if len(removed) == 0 {
 		return sorted(members), nil
 	}
-	ranges, err := p.Catalog.Directory(ctx)
+	ranges, err := p.Catalog.CurrentDirectory(ctx)
 	if err != nil {
 		return nil, err
 	}

@@ -63,17 +63,15 @@ func withFake(t *testing.T, test func(*fake)) {
 	})
 }
 
-func (f *fake) Confirm(context.Context) (_, _ ids.Revision, _ error) { return 0, 0, f.noQuorum }
-
-func (f *fake) Nodes(context.Context) ([]placement.NodeInfo, error) {
+func (f *fake) CurrentNodes(context.Context) ([]placement.NodeInfo, error) {
 	if after := f.afterNodes; after != nil {
 		f.afterNodes = nil
 		defer after()
 	}
-	return f.nodes, nil
+	return f.nodes, f.noQuorum
 }
 
-func (f *fake) Directory(context.Context) ([]*ids.Descriptor, error) {
+func (f *fake) CurrentDirectory(context.Context) ([]*ids.Descriptor, error) {
 	d := &ids.Descriptor{}
 	for _, n := range f.voters {
 		d.Replicas = append(d.Replicas, ids.ReplicaDesc{Node: n})

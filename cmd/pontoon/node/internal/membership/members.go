@@ -153,7 +153,7 @@ func StandingOf(p *pontoonpb.PlanReply, id ids.NodeID) *pontoonpb.NodeStanding {
 func (mg *Manager) removeSilent(ctx context.Context, p *pontoonpb.PlanReply, m *pontoonpb.NodeStanding) error {
 	id := ids.NodeID(m.GetNode().GetId())
 	for began := time.Now(); ; {
-		ds, err := mg.cfg.Client.Directory(ctx)
+		ds, err := mg.cfg.Client.CurrentDirectory(ctx)
 		if err != nil {
 			return err
 		}
@@ -245,10 +245,7 @@ func memberName(m *pontoonpb.NodeStanding) string {
 // them when it restarts.
 func (mg *Manager) UpdateMember(ctx context.Context, id ids.NodeID, peerURLs []string) error {
 	for {
-		if _, _, err := mg.cfg.Client.Confirm(ctx); err != nil {
-			return err
-		}
-		nodes, err := mg.cfg.Client.Nodes(ctx)
+		nodes, err := mg.cfg.Client.CurrentNodes(ctx)
 		if err != nil {
 			return err
 		}
@@ -322,7 +319,7 @@ func (mg *Manager) CheckRemoval(ctx context.Context, node ids.NodeID) error {
 		if err != nil || StandingOf(p, node) == nil {
 			return err
 		}
-		ds, err := mg.cfg.Client.Directory(ctx)
+		ds, err := mg.cfg.Client.CurrentDirectory(ctx)
 		if err != nil {
 			return err
 		}

@@ -114,10 +114,7 @@ func (mg *Manager) seat(ctx context.Context, to placement.NodeInfo, from ids.Nod
 
 // currentNodes returns the members of the cluster, not older than the call.
 func (mg *Manager) currentNodes(ctx context.Context) ([]placement.NodeInfo, error) {
-	if _, _, err := mg.cfg.Client.Confirm(ctx); err != nil {
-		return nil, err
-	}
-	nodes, err := mg.cfg.Client.Nodes(ctx)
+	nodes, err := mg.cfg.Client.CurrentNodes(ctx)
 	return slices.DeleteFunc(slices.Clone(nodes), func(m placement.NodeInfo) bool {
 		return m.State == pontoonpb.NodeState_NODE_GONE
 	}), err

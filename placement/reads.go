@@ -1,0 +1,78 @@
+package placement
+
+import (
+	"context"
+	"strconv"
+
+	"github.com/pontoon-kv/pontoon/multiraft"
+	"github.com/pontoon-kv/pontoon/placement/catalog"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+)
+
+// This file has the linearizable reads of the catalog. Any replica serves the other queries, so they work without a
+// quorum, but can be arbitrarily stale.
+
+// CurrentNodes is Nodes as a linearizable read.
+func (c *Client) CurrentNodes(ctx context.Context) ([]NodeInfo, error) {
+	return c.decodeNodes(c.queryCurrent(ctx, &pontoonpb.BookQuery{Nodes: true}))
+}
+
+// CurrentSettings is Settings as a linearizable read.
+func (c *Client) CurrentSettings(ctx context.Context) (map[string][]byte, error) {
+	return decodeSettings(c.queryCurrent(ctx, &pontoonpb.BookQuery{Settings: true}))
+}
+
+// CurrentDirectory is Directory with a linearizable read of each page.
+func (c *Client) CurrentDirectory(ctx context.Context) ([]*ids.Descriptor, error) {
+	return readDirectory(ctx, c.queryCurrent)
+}
+
+func (c *Client) queryCurrent(ctx context.Context, q *pontoonpb.BookQuery) (*pontoonpb.PlacementReply, error) {
+	// A replica of 0.4.0 ignores the flag, so find the leader first. The query then goes there, unless it has just failed.
+	if _, _, err := c.Confirm(ctx); err != nil {
+		return nil, err
+	}
+	q.Linearizable = true
+	return c.query(ctx, q)
+}
+
+func (s *Service) serveQuery(q *pontoonpb.BookQuery, done func(*pontoonpb.PlacementReply, error)) {
+	if !q.Linearizable {
+		done(s.query(q), nil)
+		return
+	}
+	s.enqueue(proposal{read: true, done: func(r catalog.Result) {
+		if r.Err != nil {
+			done(nil, r.Err)
+			return
+		}
+		done(s.query(q), nil)
+	}})
+}
+
+// pendingReads are the queries that wait for a ReadIndex. The group's worker owns them.
+type pendingReads struct {
+	begun   uint64
+	waiting map[string]func(catalog.Result) // by the context of the ReadIndex
+}
+
+// beginRead calls done once this replica's catalog has every change that was acknowledged before. A leader acknowledges its
+// own changes after it has applied them, and has applied those of its predecessors once it has applied an entry of its term.
+func (s stateMachine) beginRead(g *multiraft.Group, done func(catalog.Result)) {
+	s.reads.begun++
+	id := "query " + strconv.FormatUint(s.reads.begun, 10) // the sequencer uses plain numbers
+	if s.state.Applied.Term != s.term || len(s.reads.waiting) >= proposalsMax || g.ReadIndex(id) != nil {
+		done(catalog.Result{Err: s.notLeader()})
+		return
+	}
+	s.reads.waiting[id] = done
+}
+
+// finish ends the read with this context, if there is one.
+func (r *pendingReads) finish(id string, err error) {
+	if done := r.waiting[id]; done != nil {
+		delete(r.waiting, id)
+		done(catalog.Result{Err: err})
+	}
+}
