@@ -5,6 +5,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/quota"
 	"github.com/pontoon-kv/pontoon/router/guard"
+	"github.com/pontoon-kv/pontoon/router/internal/intake"
 	"github.com/pontoon-kv/pontoon/router/rangeclient"
 	"github.com/pontoon-kv/pontoon/watch"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -25,10 +26,13 @@ func (q *quotas) admit(ctx context.Context, op proto.Message) error {
 		return nil
 	}
 	err := q.table.Admit(ctx, q.request(ctx, op))
-	if rangeclient.IsContext(err) {
+	switch {
+	case rangeclient.IsContext(err):
 		return rangeclient.TimeoutError(ctx, err)
+	case err != nil: // the quota's queue is full, and callers that retry at once would saturate the node
+		return intake.FullError{}
 	}
-	return err
+	return nil
 }
 
 // admitNow admits a request if no quota makes it wait. Otherwise it counts nothing.

@@ -2,12 +2,15 @@ package router
 
 import (
 	"context"
+	"errors"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/quota"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/router/guard/guardtest"
+	"github.com/pontoon-kv/pontoon/router/internal/intake"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -112,4 +115,25 @@ func TestRevokedTokenTakesNoConnectionQuota(t *testing.T) {
 	if code := codeOfGet(alice, g.conn); code == codes.OK || g.node.quotas.Connections()["alice"] > 0 {
 		t.Errorf("a get returns %v, and these connections count: %v", code, g.node.quotas.Connections())
 	}
+}
+
+// The gRPC server delays this kind of rejection.
+func TestRateLimitPushesBack(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		limit, q := quota.Quota{Prefix: "a", Limits: quota.Limits{Writes: 1}}, quotas{table: &quota.Table{}}
+		q.table.Update(&pontoonpb.PlacementReply{Quotas: []*pontoonpb.QuotaState{{Quota: limit.Setting(), Limits: limit.Value(), WriteShare: 1}}})
+		results := make(chan error, 10)
+		for range cap(results) {
+			go func() { results <- q.admit(t.Context(), put("a", "v")) }()
+		}
+		rejected := 0
+		for range cap(results) {
+			if _, full := errors.AsType[intake.FullError](<-results); full {
+				rejected++
+			}
+		}
+		if rejected == 0 || rejected == cap(results) {
+			t.Errorf("%d of %d writes got a delayed rejection", rejected, cap(results))
+		}
+	})
 }
