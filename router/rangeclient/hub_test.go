@@ -31,7 +31,8 @@ func (f txnerFunc) Execute(context.Context, proto.Message, eval.Spans) (proto.Me
 
 func (cs *coordinators) install(n *clienttest.Node) {
 	execute := txnerFunc(func() (proto.Message, error) {
-		time.Sleep(10 * time.Millisecond)
+		// The hub's window grows only up to the transactions in progress, so the nodes must respond in a fixed order.
+		time.Sleep(time.Duration(10+n.ID) * time.Millisecond)
 		cs.mu.Lock()
 		defer cs.mu.Unlock()
 		cs.executed[n.ID]++
