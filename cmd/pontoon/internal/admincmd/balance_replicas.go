@@ -145,7 +145,7 @@ func mustFit(w io.Writer, shortfall string, force bool) error {
 
 // printFactors prints the cluster's replication factor before and after a change, and the rules that override it.
 func printFactors(ctx context.Context, a *cli.Conn, w io.Writer, now, after int) error {
-	values, err := storedSettings(ctx, a)
+	values, err := a.SettingValues(ctx, cli.ToShow)
 	if err != nil {
 		return err
 	}

@@ -110,16 +110,6 @@ func setCluster(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, a
 	return nil
 }
 
-// storedSettings returns the values of the cluster's settings by name.
-func storedSettings(ctx context.Context, a *cli.Conn) (map[string][]byte, error) {
-	resp, err := a.Settings(ctx, &pontoonpb.SettingsRequest{})
-	values := map[string][]byte{}
-	for _, s := range resp.GetSettings() {
-		values[s.Name] = s.Value
-	}
-	return values, err
-}
-
 // ownSettings matches the names of the settings that Pontoon reads.
 var ownSettings = regexp.MustCompile(
 	`^(balance|replication|leaders|paused|events|events/recoveries|rules)$|^(quota/(prefix|user)|backup/[a-z]+|rule)/`)

@@ -172,7 +172,7 @@ func (r *removal) decommission(ctx context.Context, o *cli.ChangeOptions, cmd *c
 	if err != nil {
 		return err
 	}
-	settings, err := storedSettings(ctx, r.a)
+	settings, err := r.a.SettingValues(ctx, cli.ToShow)
 	if err != nil {
 		return err
 	}

@@ -230,16 +230,6 @@ func lossText(l *job.Loss) string {
 
 // getTargets returns what the cluster knows of its backups.
 func getTargets(ctx context.Context, a *cli.Conn, why cli.Purpose) ([]*job.Target, error) {
-	settings, err := settingValues(ctx, a, why)
+	settings, err := a.SettingValues(ctx, why)
 	return job.Targets(settings), err
-}
-
-// settingValues returns the cluster's settings by name.
-func settingValues(ctx context.Context, a *cli.Conn, why cli.Purpose) (map[string][]byte, error) {
-	r, err := a.Settings(ctx, why.Request())
-	settings := map[string][]byte{}
-	for _, s := range r.GetSettings() {
-		settings[s.Name] = s.Value
-	}
-	return settings, err
 }

@@ -173,7 +173,7 @@ func checkOwner(ctx context.Context, a *cli.Conn, location string) error {
 	if err != nil {
 		return err
 	}
-	settings, err := settingValues(ctx, a, cli.ToChange)
+	settings, err := a.SettingValues(ctx, cli.ToChange)
 	if err != nil {
 		return err
 	}
