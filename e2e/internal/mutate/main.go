@@ -1,12 +1,15 @@
 // Mutate applies the patches of .ci/mutants. Unlike git apply, it ignores comments, spacing and line numbers, so a patch
 // keeps applying until the code that it replaces changes. Run it in the repository's root:
 //
-//	mutate PATCH...       checks that the patches apply
-//	mutate -o DIR PATCH   writes the patched files to DIR, with an overlay.json for go build
+//	mutate PATCH...          checks that the patches apply
+//	mutate -o DIR PATCH...   writes overlays for go build, and prints each patch after the directory of its overlay.json
+//
+// Patches that change only function bodies share the overlay in DIR/combined, and take effect when TEST_MUTANT names them.
 package main
 
 import (
 	"encoding/json"
+	"errors"
 	"flag"
 	"fmt"
 	"os"
@@ -14,32 +17,53 @@ import (
 )
 
 func main() {
-	dir := flag.String("o", "", "write the patched files and overlay.json to this `directory`")
+	dir := flag.String("o", "", "write the overlays to this `directory`")
 	flag.Parse()
-	if flag.NArg() == 0 || *dir != "" && flag.NArg() > 1 {
-		fmt.Fprintln(os.Stderr, "usage: mutate PATCH... | mutate -o DIR PATCH")
+	if flag.NArg() == 0 {
+		fmt.Fprintln(os.Stderr, "usage: mutate [-o DIR] PATCH...")
 		os.Exit(2)
 	}
-	status := 0
-	for _, patch := range flag.Args() {
-		if err := run(patch, *dir); err != nil {
-			fmt.Fprintf(os.Stderr, "%s does not apply: %v\n", patch, err)
-			status = 1
-		}
+	if err := run(flag.Args(), *dir); err != nil {
+		fmt.Fprintln(os.Stderr, err)
+		os.Exit(1)
 	}
-	os.Exit(status)
 }
 
-func run(patch, dir string) error {
+func run(patches []string, dir string) error {
+	c := &combination{root: os.DirFS("."), files: map[string]*goFile{}}
+	combined := filepath.Join(dir, "combined")
+	var errs []error
+	for i, patch := range patches {
+		files, added, err := load(c, patch)
+		switch {
+		case err != nil:
+			errs = append(errs, fmt.Errorf("%s does not apply: %w", patch, err))
+		case dir == "":
+		case added:
+			fmt.Println(combined, patch)
+		default:
+			own := filepath.Join(dir, fmt.Sprint(i))
+			errs = append(errs, writeOverlay(own, files))
+			fmt.Println(own, patch)
+		}
+	}
+	if dir != "" {
+		errs = append(errs, writeOverlay(combined, c.texts()))
+	}
+	return errors.Join(errs...)
+}
+
+// load returns the files that a patch changes, and adds them to c if possible.
+func load(c *combination, patch string) (files map[string]string, added bool, err error) {
 	text, err := os.ReadFile(patch)
 	if err != nil {
-		return err
+		return nil, false, err
 	}
-	files, err := applyPatch(os.DirFS("."), string(text))
-	if err != nil || dir == "" {
-		return err
+	if files, err = applyPatch(c.root, string(text)); err != nil {
+		return nil, false, err
 	}
-	return writeOverlay(dir, files)
+	added, err = c.add(patch, files)
+	return files, added, err
 }
 
 func writeOverlay(dir string, files map[string]string) error {
