@@ -1,6 +1,7 @@
 package monitoring
 
 import (
+	"encoding/json"
 	"flag"
 	"maps"
 	"slices"
@@ -10,6 +11,8 @@ import (
 
 	"github.com/pontoon-kv/pontoon/backup/archive/job"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
+	"github.com/pontoon-kv/pontoon/internal/adopt"
+	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
 )
 
 var within = flag.Duration("monitoring.within", time.Minute, "how long the alerts of a fault may take")
@@ -78,9 +81,14 @@ func TestRulesOnCluster(t *testing.T) {
 	nodes := startCluster(t, 3, func(cfg *node.Config) { cfg.InitialSplits = [][]byte{[]byte("m")} })
 	load := startLoad(t, nodes...)
 	scheduleBackups(t, nodes[0])
+	setAdoption(t, nodes[0], adopt.Following)
 	a.p = startPrometheus(t, nodes)
 	a.awaitData(recordings)
 	a.expect("at rest")
+	setAdoption(t, nodes[0], adopt.Opening)
+	a.expect("a cut is incomplete", "PontoonAdoptionBehind", "PontoonNodeProblem")
+	setAdoption(t, nodes[0], adopt.Done)
+	a.expect("the adoption is done")
 	load.stop()
 	a.await("all requests to be answered", `sum(etcd_server_proposals_pending) == 0`)
 	a.await("all entries to be applied",
@@ -131,6 +139,21 @@ func scheduleBackups(t *testing.T, n *testNode) {
 		Since: time.Now(), Every: time.Hour, Full: time.Hour, HoldMax: time.Hour,
 	})
 	if err := n.node.PutSetting(t.Context(), s.Name, s.Value); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// setAdoption records an adoption that no adopter works on. Its source is a snapshot, so the copy cannot fall behind.
+func setAdoption(t *testing.T, n *testNode, phase adopt.Phase) {
+	t.Helper()
+	c := newClient(t, n)
+	defer func() { _ = c.Close() }()
+	record, _ := json.Marshal(adopt.Record{Spec: adopt.Spec{Name: "a", From: adopt.Source{Snapshot: "a.db"}}, Phase: phase})
+	if _, err := c.Put(t.Context(), adopt.RecordPrefix+"a", string(record)); err != nil {
+		t.Fatal(err)
+	}
+	closed, _ := json.Marshal([]gate.Span{gate.Prefix("adopted/")})
+	if err := n.node.PutSetting(t.Context(), gate.ClosedSetting+"a", closed); err != nil {
 		t.Fatal(err)
 	}
 }
