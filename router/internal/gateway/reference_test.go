@@ -32,7 +32,8 @@ func TestAdminReference(t *testing.T) {
 	page.Printf("# Admin API reference")
 	page.Printf("Every node serves these on its client URLs, and answers for the whole cluster. With " +
 		"[authentication](../deploy/tls-authentication-and-rbac.md) enabled, " +
-		"send a token in the `Authorization` header. A node that is not ready serves only the overview, to any client and without keys.")
+		"send a token in the `Authorization` header. A starting node serves only the overview, to any client and without keys, " +
+		"unless it already knows that authentication is enabled.")
 	page.Printf("## HTTP routes")
 	page.Table("Route", "Description")
 	for _, r := range httpRoutes {
