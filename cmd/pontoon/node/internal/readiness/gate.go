@@ -150,6 +150,8 @@ type repairs struct {
 	sentBytes       uint64
 	// unseen is set while the leader does not count this node as a target. Its other figures may then be too low.
 	unseen bool
+	// unconfirmed is set if a member that the leader counts as live has not responded to a node that has Joined.
+	unconfirmed bool
 	// downMs is how long members have been unreachable, for a node that has Joined. Their repair starts only after a
 	// delay, so its growth counts as progress.
 	downMs int64
@@ -201,6 +203,8 @@ func (w *waiter) activeWork() string {
 		return "waiting for " + humanize.Count(w.lag.behind, "replica") + " to catch up"
 	case w.repairs.unseen:
 		return "waiting for the placement leader to connect to this node"
+	case w.repairs.unconfirmed:
+		return "waiting for a response from every live member"
 	case w.repairs.active == 0:
 		return ""
 	}
@@ -262,5 +266,19 @@ func (w *waiter) askPlacement(ctx context.Context) (repairs, error) {
 	case start == Joined && p.Repairs == nil && strings.HasSuffix(p.PendingReason, "is being replicated"):
 		r.active = int(p.Pending) // a leader of 0.4.0 or earlier, which gives another reason if the work is blocked
 	}
+	r.unconfirmed = start == Joined && r.active == 0 && !w.liveMembersRespond(ctx, p.Nodes)
 	return r, nil
+}
+
+// liveMembersRespond checks the placement leader's view, because a replacement can start before the failure of its
+// predecessor is detected.
+func (w *waiter) liveMembersRespond(ctx context.Context, nodes []*pontoonpb.NodeStanding) bool {
+	ask := map[ids.NodeID][]uint64{}
+	for _, n := range nodes {
+		if id := ids.NodeID(n.GetNode().GetId()); n.Live && id != w.cfg.Self && n.GetNode().GetState() != pontoonpb.NodeState_NODE_GONE {
+			ask[id] = []uint64{uint64(ids.PlacementRange)} // an empty list would select all ranges
+		}
+	}
+	_, err := w.replicas.askLeaders(ctx, ask)
+	return err == nil
 }

@@ -15,8 +15,8 @@ import (
 )
 
 const (
-	self, peer ids.NodeID  = 1, 2
-	theRange   ids.RangeID = 7
+	self, peer, third ids.NodeID  = 1, 2, 3
+	theRange          ids.RangeID = 7
 )
 
 // state is a cluster with one range, whose commit index rises from 100. The zero value is healthy.
@@ -24,7 +24,7 @@ type state struct {
 	behind, missing, learner, stopped bool // the local replica
 	leaderless, full, unseen          bool
 	active, blocked                   uint32
-	copying, memberDown               bool
+	copying, memberDown, undetected   bool
 	pending                           string
 	oldLeader                         bool
 	err                               error
@@ -59,6 +59,7 @@ func (c cluster) Plan(context.Context, *pontoonpb.PlanQuery) (*pontoonpb.PlanRep
 	if s.memberDown {
 		p.Nodes = append(p.Nodes, &pontoonpb.NodeStanding{Replicas: 1, SilentMs: time.Since(c.began).Milliseconds()})
 	}
+	p.Nodes = append(p.Nodes, &pontoonpb.NodeStanding{Node: &pontoonpb.NodeRecord{Id: uint64(third)}, Live: true})
 	if s.pending != "" {
 		p.Pending, p.PendingReason = 1, s.pending
 	}
@@ -98,7 +99,10 @@ func (c cluster) Replicas() []reconcile.Replica {
 	return []reconcile.Replica{own}
 }
 
-func (c cluster) PeerReplicas(context.Context, ids.NodeID, []uint64) ([]*pontoonpb.ReplicaStatus, error) {
+func (c cluster) PeerReplicas(_ context.Context, node ids.NodeID, _ []uint64) ([]*pontoonpb.ReplicaStatus, error) {
+	if node == third && c.now().undetected {
+		return nil, errors.New("no response")
+	}
 	s := &pontoonpb.ReplicaStatus{Range: &pontoonpb.Descriptor{Id: uint64(theRange)}, Node: uint64(peer), CommitIndex: 100 + c.seconds()}
 	if !c.now().leaderless {
 		s.Leader = s.Node
@@ -123,6 +127,8 @@ func TestGate(t *testing.T) {
 		{"long repairAfter", Joined, state{active: 1, memberDown: true}, healedAfter},
 		{"stalled repair", Joined, state{active: 1}, stallTimeout},
 		{"unknown to placement", Joined, state{unseen: true}, stallTimeout},
+		{"undetected failure", Joined, state{undetected: true}, stallTimeout},
+		{"restart beside an undetected failure", Ordinary, state{undetected: true}, 0},
 		{"blocked repair", Joined, state{blocked: 1, copying: true}, blockedGrace},
 		{"no quorum", Ordinary, state{leaderless: true}, blockedGrace},
 		{"missing without quorum", Ordinary, state{missing: true, leaderless: true}, blockedGrace},
