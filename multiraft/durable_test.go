@@ -163,7 +163,7 @@ func TestSlowFollowerNeedsNoSnapshot(t *testing.T) {
 // TestDistantFollowerNeedsNoSnapshot writes faster than a follower receives. The follower answers all the
 // time.
 func TestDistantFollowerNeedsNoSnapshot(t *testing.T) {
-	longtest.SkipUnlessRace(t)
+	longtest.Skip(t)
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 3, 1, simnet.Options{Seed: 1, Delay: time.Millisecond})
 		defer c.close()

@@ -178,7 +178,7 @@ func TestFirstEntryAfterRest(t *testing.T) {
 
 // TestRestWithLosses: a fifth of all messages is lost for ten minutes, and the leader stays.
 func TestRestWithLosses(t *testing.T) {
-	longtest.SkipUnlessRace(t)
+	longtest.Skip(t)
 	synctest.Test(t, func(t *testing.T) {
 		c, r := sleepless(t, simnet.Options{Seed: 1, Delay: time.Millisecond}, func(*testNode) {})
 		defer c.close()

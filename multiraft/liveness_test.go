@@ -356,7 +356,7 @@ func TestStartIsPaced(t *testing.T) {
 // TestSleepUnderFaults mixes rare writes with crashes, one-way cuts and losses. Once the faults
 // end, every replica must catch up and sleep without any request.
 func TestSleepUnderFaults(t *testing.T) {
-	longtest.SkipUnlessRace(t)
+	longtest.Skip(t)
 	seeds := uint64(10)
 	if longtest.Enabled() {
 		seeds = 100

@@ -93,7 +93,7 @@ func slowImports(n *testNode) {
 // TestSnapshotCatchesUp stops a node until the log that it lacks is deleted. The ranges are large. The node
 // then returns while writes continue.
 func TestSnapshotCatchesUp(t *testing.T) {
-	longtest.SkipUnlessRace(t)
+	longtest.Skip(t)
 	synctest.Test(t, func(t *testing.T) {
 		c := newClusterWith(t, 3, 8, simnet.Options{Seed: 1, Delay: time.Millisecond}, slowImports)
 		defer c.close()

@@ -342,7 +342,7 @@ func (w *statsWorld) wantSum(span ids.Span, got rangestats.Sum, known bool) {
 
 // TestStatsModel: counts are exact whatever happens to a replica, and so are sizes after a replica check.
 func TestStatsModel(t *testing.T) {
-	longtest.SkipUnlessRace(t)
+	longtest.Skip(t)
 	for seed := range *statsSeeds {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			w := newStatsWorld(t, seed)

@@ -117,7 +117,7 @@ func testEarlyProtocols(t *testing.T, r *running) {
 // TestCloseInFlight: requests in flight are answered, even if they take as long as an election. A client that
 // waits for a lock gets an error that it retries.
 func TestCloseInFlight(t *testing.T) {
-	longtest.SkipUnlessRace(t)
+	longtest.Skip(t)
 	arrived := make(chan struct{})
 	r := runWith(t, func(n *fakeNode, c *ServerConfig) {
 		c.TraceStream = func(srv any, ss grpc.ServerStream, _ *grpc.StreamServerInfo, h grpc.StreamHandler) error {

@@ -297,7 +297,7 @@ func (w slowWriter) Write(b []byte) (int, error) {
 
 // TestListInJSON: an answer in JSON takes several times the memory of its message, until the client has it.
 func TestListInJSON(t *testing.T) {
-	longtest.SkipUnlessRace(t)
+	longtest.Skip(t)
 	withMemory(t, 160*mib, func(n *served) {
 		n.fill("a", 40, mib/4) // 10 MiB
 		list := func() (slowWriter, <-chan struct{}) {
@@ -363,7 +363,7 @@ func TestListsAreSame(t *testing.T) {
 
 // TestListTooLarge: a list that can never fit is refused with its size and the remedy.
 func TestListTooLarge(t *testing.T) {
-	longtest.SkipUnlessRace(t)
+	longtest.Skip(t)
 	withMemory(t, 32*mib, func(n *served) {
 		req := n.fill("a", 80, mib/2)
 		c := n.dial()

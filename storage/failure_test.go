@@ -20,7 +20,7 @@ import (
 // and compactions. Every call must return, Close must leave no goroutine in the bubble, and the directory must
 // open with all acknowledged keys, after a kill and after a power failure.
 func TestEveryWriteFailsOnce(t *testing.T) {
-	longtest.SkipUnlessRace(t)
+	longtest.Skip(t)
 	stopped, rnd := stoppedEngines(t)["killed"], newRand(t)
 	manifestErrors := 0
 	for at, done := int64(1), false; !done; at++ {

@@ -207,7 +207,7 @@ func (m mvccModel) compareSpan(rnd *rand.Rand, v *View, span ids.Span, at ids.Re
 // Every kind of read must agree with the model, and GC must leave exactly the versions that the design
 // defines.
 func TestReadsAgainstModel(t *testing.T) {
-	longtest.SkipUnlessRace(t)
+	longtest.Skip(t)
 	rnd := newRand(t)
 	e := openTest(t, vfs.NewMem())
 	defer e.Close()

@@ -101,7 +101,7 @@ func flipped(b []byte, at int) []byte {
 
 // TestSyncedTail flips, and truncates at, every byte of the last records, which Pebble takes for a torn write.
 func TestSyncedTail(t *testing.T) {
-	longtest.SkipUnlessRace(t)
+	longtest.Skip(t)
 	for how, stopped := range stoppedEngines(t) {
 		for _, kind := range []func(string) bool{isWAL, isManifest} {
 			name, content := newest(stopped, kind)

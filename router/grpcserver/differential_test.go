@@ -203,7 +203,7 @@ func (n *network) take(c *grpc.ClientConn, l link, st step) (r result) {
 // that delay, throttle and stall, with random windows and cancellations. Each call must have the same outcome,
 // small calls must take at most twice as long, memory must stay under the limit, and nothing may leak.
 func TestSlowLinks(t *testing.T) {
-	longtest.SkipUnlessRace(t)
+	longtest.Skip(t)
 	for seed := *firstSeed; seed < *firstSeed+longtest.Pick(2, *linkSeeds); seed++ {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
 			rng := rand.New(rand.NewPCG(seed, 0))

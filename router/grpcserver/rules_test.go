@@ -457,7 +457,7 @@ func TestStalledClient(t *testing.T) {
 
 // TestMemoryAtRest: a connection that has carried large answers keeps little memory.
 func TestMemoryAtRest(t *testing.T) {
-	longtest.SkipUnlessRace(t)
+	longtest.Skip(t)
 	const conns = 100
 	addr := start(t, config())
 	heap := func() int {

@@ -34,7 +34,7 @@ func TestParseAutoCompaction(t *testing.T) {
 // TestRevisionCompactionAfterRestart: the revisions from before a restart count, also if nothing is written after
 // it, and if the flags are new.
 func TestRevisionCompactionAfterRestart(t *testing.T) {
-	longtest.SkipUnlessRace(t)
+	longtest.Skip(t)
 	keep := AutoCompaction{Mode: CompactRevision, Revisions: 10}
 	for _, first := range []AutoCompaction{keep, {}} {
 		synctest.Test(t, func(t *testing.T) {

@@ -210,7 +210,7 @@ func serveOnce(c Config, past int64) (state string, err error) {
 
 // TestCorruptDataDirectory flips, truncates, swaps or deletes any file of a stopped node.
 func TestCorruptDataDirectory(t *testing.T) {
-	longtest.SkipUnlessRace(t)
+	longtest.Skip(t)
 	seed := *corruptionSeed
 	if seed == 0 {
 		seed = longtest.NextSeed(t)

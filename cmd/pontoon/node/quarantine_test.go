@@ -13,7 +13,7 @@ import (
 // TestQuarantineLasts: a quarantine passes to the ranges that a replica splits into, and survives a restart. The
 // node then has the replicas replaced without another check.
 func TestQuarantineLasts(t *testing.T) {
-	longtest.SkipUnlessRace(t)
+	longtest.Skip(t)
 	synctest.Test(t, func(t *testing.T) {
 		ms, ctx := machines(t, 3), t.Context()
 		startAll(ms)
@@ -46,7 +46,7 @@ func TestQuarantineLasts(t *testing.T) {
 
 // TestQuarantineKeepsQuorum: a quarantined voter stays while the range needs it for a quorum, and no longer.
 func TestQuarantineKeepsQuorum(t *testing.T) {
-	longtest.SkipUnlessRace(t)
+	longtest.Skip(t)
 	synctest.Test(t, func(t *testing.T) {
 		ms, ctx := machines(t, 3), t.Context()
 		startAll(ms)

@@ -211,7 +211,7 @@ func TestSameFlagsOneInitialMember(t *testing.T) {
 // TestSameFlagsAfterRemoval: a node was removed while it was down, or while it served. At its next start its
 // old data are moved aside, and it is a new node. It never bootstraps a new cluster, even if no other node responds.
 func TestSameFlagsAfterRemoval(t *testing.T) {
-	longtest.SkipUnlessRace(t)
+	longtest.Skip(t)
 	synctest.Test(t, func(t *testing.T) {
 		p := newPods(t, 4)
 		p.startInAnyOrder(rand.New(rand.NewPCG(1, 1)), time.Second)

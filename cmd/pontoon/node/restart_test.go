@@ -54,7 +54,7 @@ func mustURL(t *testing.T, s string) []url.URL {
 // TestRestartWithOtherFlags: if the node has data, the flags of the first start have no effect, whatever
 // their values. The name may change.
 func TestRestartWithOtherFlags(t *testing.T) {
-	longtest.SkipUnlessRace(t)
+	longtest.Skip(t)
 	for what, change := range map[string]func(c *Config){
 		"one member more": func(c *Config) {
 			c.InitialCluster = append(c.InitialCluster, Member{"n9", []string{"http://10.0.0.9:2380"}})

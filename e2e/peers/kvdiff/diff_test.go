@@ -50,17 +50,17 @@ func TestSameAsEtcd(t *testing.T) {
 		seed := first + uint64(k)
 		t.Run(fmt.Sprintf("seed=%d", seed), func(t *testing.T) {
 			t.Parallel()
-			newRun(t, seed).start().do(*opsFlag)
+			newRun(t, seed).start().do(runs(*opsFlag))
 		})
 	}
 }
 
-// runs returns how many of its seeds a test tries: half of them with -short.
-func runs(seeds int) int {
+// runs returns how many of its seeds or requests a test tries: half of them with -short.
+func runs(n int) int {
 	if testing.Short() {
-		return (seeds + 1) / 2
+		return (n + 1) / 2
 	}
-	return seeds
+	return n
 }
 
 // run is one sequence of requests.

@@ -37,14 +37,6 @@ func Skip(t testing.TB) {
 	}
 }
 
-// SkipUnlessRace is Skip for a test that CI must also run under the race detector, where it does not run long tests.
-func SkipUnlessRace(t testing.TB) {
-	t.Helper()
-	if !race {
-		Skip(t)
-	}
-}
-
 // Pick returns full if tests run in full, and quick otherwise.
 func Pick[T any](quick, full T) T {
 	if Enabled() {

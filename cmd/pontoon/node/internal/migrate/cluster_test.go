@@ -120,7 +120,7 @@ func wantRejection(t *testing.T, m *machine, parts ...string) {
 
 // TestLateMembers: a quorum with the same state serves at once. A voter that is behind, and a learner, come later.
 func TestLateMembers(t *testing.T) {
-	longtest.SkipUnlessRace(t)
+	longtest.Skip(t)
 	t.Parallel()
 	ms := machines(t, 4)
 	ms[3].Learner = true

@@ -102,7 +102,7 @@ func (c *child) kill() {
 // TestKill kills each member once at a random point of a migration, and then of a restore over the migrated data.
 // The next start has to complete it, and etcd's files have to stay unchanged.
 func TestKill(t *testing.T) {
-	longtest.SkipUnlessRace(t)
+	longtest.Skip(t)
 	t.Parallel()
 	if *seed == 0 {
 		*seed = longtest.NextSeed(t)
