@@ -130,7 +130,7 @@ func (m *fanIn) ask(a asking) {
 }
 
 // askRanges requests one claim per range, and returns the requests that cannot share it. After a merge, several inputs
-// have the same range, and each learns of its next split separately. A claim for one generation says nothing about
+// may have the same range, and each learns of its next split separately. A claim for one generation says nothing about
 // the keys of another.
 func (m *fanIn) askRanges(all []request) (rest []request) {
 	byRange := make(map[ids.RangeID][]request, len(all))

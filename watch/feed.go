@@ -144,7 +144,7 @@ func (f *feed) Ended(err error) {
 // Batches go into the fan-in's heap of waiting events from the first state on. The resolved revision v rises only in
 // the last state, because nothing may be missing below it.
 type input struct {
-	// These are set at creation.
+	// These do not change once it has started.
 	m    *fanIn
 	desc *ids.Descriptor
 	span ids.Span // the part of the range that lies in the span of the fan-in

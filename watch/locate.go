@@ -96,6 +96,7 @@ func (l *input) replace(ctx context.Context) {
 		if n.gone {
 			m.h.pool.submit(n.desc.ID, n.replace)
 		} else {
+			n.absorbNeighborsLocked()
 			n.start(backoff.Delay(l.failures))
 		}
 	}
@@ -113,6 +114,39 @@ func (l *input) heirLocked(d *ids.Descriptor, span ids.Span) *input {
 		heir.delivered = l.delivered
 	}
 	return heir
+}
+
+// absorbNeighborsLocked extends an input that has not started over the adjacent inputs whose keys its range now owns.
+// Otherwise a fan-in would keep an input for every split that it has seen, even after the ranges have merged again.
+func (l *input) absorbNeighborsLocked() {
+	m := l.m
+	for old := l.absorbableLocked(); old != nil; old = l.absorbableLocked() {
+		m.retireLocked(old)
+		heir := old.heirLocked(l.desc, old.span)
+		l.v = min(l.v, heir.v)
+		l.from = min(l.from, heir.from)
+		l.delivered = max(l.delivered, heir.delivered)
+		if string(old.span.Start) < string(l.span.Start) {
+			l.span.Start = old.span.Start
+		} else {
+			l.span.End = old.span.End
+		}
+		m.mu.byV.fix(l)
+		m.swapLocked(old, nil)
+	}
+}
+
+// absorbableLocked returns an adjacent input whose successor is this input's range, or nil. One that has ended is already
+// being replaced, and its heir will absorb this input instead.
+func (l *input) absorbableLocked() *input {
+	inputs := l.m.inputsLocked(l.desc.Span)
+	i := slices.Index(inputs, l)
+	for _, n := range inputs[max(i-1, 0):min(i+2, len(inputs))] {
+		if n != l && !n.gone && l.desc.Span.Covers(n.span) && n.desc.Generation <= l.desc.Generation {
+			return n
+		}
+	}
+	return nil
 }
 
 // remainderLocked returns an ended input for keys that have no successor yet, if there are any. It holds the frontier
