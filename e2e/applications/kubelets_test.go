@@ -30,13 +30,13 @@ type kubelets struct{ api }
 
 // run returns when ctx ends.
 func (k kubelets) run(ctx context.Context) {
+	var wg sync.WaitGroup
+	defer wg.Wait()
 	for i := range machines {
 		k.insist(ctx, http.MethodPost, "/api/v1/nodes", fmt.Sprintf(nodeJSON, i))
 		k.insist(ctx, http.MethodPost, nodeLeases, fmt.Sprintf(nodeLeaseJSON, i))
+		wg.Go(func() { k.renewLease(ctx, i) })
 	}
-	var wg sync.WaitGroup
-	defer wg.Wait()
-	wg.Go(func() { k.renewLeases(ctx) })
 	work := make(chan pod, 4**pods) // large enough that the apiserver does not end the watch as too slow
 	defer close(work)
 	for range podWorkers {
@@ -51,8 +51,9 @@ func (k kubelets) run(ctx context.Context) {
 	}
 }
 
-func (k kubelets) renewLeases(ctx context.Context) {
-	for i := 0; pause(ctx, renewPeriod/machines); i = (i + 1) % machines {
+// renewLease does not wait for other nodes: on a busy machine, a round of all of them would outlast their grace period.
+func (k kubelets) renewLease(ctx context.Context, i int) {
+	for pause(ctx, renewPeriod) {
 		now := time.Now().UTC().Format("2006-01-02T15:04:05.000000Z")
 		k.insist(ctx, http.MethodPatch, fmt.Sprint(nodeLeases, "/node-", i), fmt.Sprintf(`{"spec": {"renewTime": %q}}`, now))
 	}
