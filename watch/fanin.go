@@ -269,6 +269,11 @@ func (m *fanIn) swapLocked(old *input, inputs []*input) {
 	for _, l := range inputs {
 		m.mu.byV.add(l)
 	}
+	if !m.wideLocked() {
+		for _, n := range m.mu.nodes {
+			m.forgetLocked(n)
+		}
+	}
 	same := len(inputs) == 1 && string(inputs[0].desc.Span.Start) == string(old.desc.Span.Start) &&
 		string(inputs[0].desc.Span.End) == string(old.desc.Span.End)
 	m.mu.foreign = m.mu.foreign || !same

@@ -73,3 +73,21 @@ func TestAbsorbNeighbor(t *testing.T) {
 		})
 	}
 }
+
+// TestMergesEndNodeClaims: the events of a single range need no claim.
+func TestMergesEndNodeClaims(t *testing.T) {
+	overNodes(t, 6, func(s *service, c *nodeCluster) {
+		for range 5 {
+			c.merge(0)
+			time.Sleep(time.Second)
+			s.putAndAwait("a")
+		}
+		c.set(func() { c.calls = 0 })
+		s.putAndAwait("a")
+		c.set(func() {
+			if c.calls > 0 {
+				t.Errorf("an event took %d node claims", c.calls)
+			}
+		})
+	})
+}

@@ -118,9 +118,12 @@ func (m *fanIn) askNode(r nodeRequest) {
 	})
 }
 
+// wideLocked reports whether the fan-in has enough inputs for node claims. Merges can make it narrow again.
+func (m *fanIn) wideLocked() bool { return len(m.mu.inputs) >= nodeClaimsFrom.Get() }
+
 // inviteLocked notes that a node has made a claim for an input, so that its node claims take over.
 func (m *fanIn) inviteLocked(l *input, id ids.NodeID) {
-	if _, ok := m.h.src.(optional.NodeClaimSource); !ok || id == 0 || len(m.mu.inputs) < nodeClaimsFrom.Get() {
+	if _, ok := m.h.src.(optional.NodeClaimSource); !ok || id == 0 || !m.wideLocked() {
 		return
 	}
 	n := m.mu.nodes[id]
@@ -138,7 +141,7 @@ func (m *fanIn) inviteLocked(l *input, id ids.NodeID) {
 func (m *fanIn) nodeAnsweredLocked(r nodeRequest) {
 	n, c := r.node, r.claim
 	n.inFlight--
-	if c == nil {
+	if c == nil || !m.wideLocked() {
 		m.forgetLocked(n)
 		n.restLocked(m, nodeRetry)
 		return
