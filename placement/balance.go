@@ -81,6 +81,7 @@ func (s *Service) runBalance(ctx context.Context, g *multiraft.Group) {
 			began := time.Now()
 			s.judgeNodes()
 			c := s.cluster()
+			s.reports.forgetMerged(c)
 			s.reports.followCopies(c)
 			s.chooseLeaders(&chooser, c)
 			steps := s.jobSteps(c)

@@ -1,6 +1,7 @@
 package placement
 
 import (
+	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -131,6 +132,24 @@ func (s *reports) forgetIfRemovedLocked(now time.Duration, n catalog.Node) {
 		delete(s.nodes, n.ID)
 		delete(s.led, n.ID)
 	}
+}
+
+// forgetMerged drops what is known of the ranges that a snapshot of the whole cluster lacks. The new half of a split may
+// not be published yet, so a range stays while a node leads it, and so does a recent mark.
+func (s *reports) forgetMerged(c *balancer.Cluster) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if n := len(c.Ranges); max(len(s.ranges), len(s.marks)) <= n+n/8 {
+		return // too few for a pass over all ranges
+	}
+	listed := make(map[ids.RangeID]bool, len(c.Ranges))
+	for i := range c.Ranges {
+		listed[c.Ranges[i].Desc.ID] = true
+	}
+	maps.DeleteFunc(s.ranges, func(id ids.RangeID, r *rangeReport) bool { return !listed[id] && s.led[r.leader][id] == nil })
+	maps.DeleteFunc(s.marks, func(id ids.RangeID, m mark) bool {
+		return !listed[id] && s.ranges[id] == nil && c.Now-max(m.changed, m.split) > describedWithin
+	})
 }
 
 // take stores a report. It returns whether the node's next report must be a full one.

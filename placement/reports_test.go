@@ -1,6 +1,9 @@
 package placement
 
 import (
+	"fmt"
+	"maps"
+	"slices"
 	"testing"
 	"time"
 
@@ -197,5 +200,19 @@ func TestReportOfRemovedNodeIsDropped(t *testing.T) {
 		if kept := s.reports.nodes[n.ID] != nil; kept != (n.ID == 2) || n.Silent < time.Hour {
 			t.Errorf("node %v: report kept: %v, silent for %v", n.ID, kept, n.Silent)
 		}
+	}
+}
+
+// TestReportsOfMergedRangesAreDropped: range 3 has no leader, 4 was merged, 5 is not published yet, and 6 was just split off.
+func TestReportsOfMergedRangesAreDropped(t *testing.T) {
+	var s reports
+	s.forget()
+	s.take(0, &pontoonpb.NodeReport{Node: 1, Whole: true, Ranges: []*pontoonpb.RangeReport{{RangeId: 3}, {RangeId: 4}, {RangeId: 5}}})
+	s.take(0, &pontoonpb.NodeReport{Node: 1, Left: []uint64{3, 4}})
+	s.note(0, true, 3, 4, 5)
+	s.note(time.Hour, true, 6)
+	s.forgetMerged(&balancer.Cluster{Now: time.Hour, Ranges: []balancer.Range{{Desc: &ids.Descriptor{ID: 3}}}})
+	if got := fmt.Sprint(slices.Sorted(maps.Keys(s.ranges)), slices.Sorted(maps.Keys(s.marks))); got != "[3 5] [3 5 6]" {
+		t.Errorf("the reports and marks of %s are left", got)
 	}
 }
