@@ -204,7 +204,7 @@ func (w *waiter) activeWork() string {
 	case w.repairs.unseen:
 		return "waiting for the placement leader to connect to this node"
 	case w.repairs.unconfirmed:
-		return "waiting for a response from every live member"
+		return "waiting for a response from every live member: check the connections to their peer URLs"
 	case w.repairs.active == 0:
 		return ""
 	}
@@ -266,7 +266,10 @@ func (w *waiter) askPlacement(ctx context.Context) (repairs, error) {
 	case start == Joined && p.Repairs == nil && strings.HasSuffix(p.PendingReason, "is being replicated"):
 		r.active = int(p.Pending) // a leader of 0.4.0 or earlier, which gives another reason if the work is blocked
 	}
-	r.unconfirmed = start == Joined && r.active == 0 && !w.liveMembersRespond(ctx, p.Nodes)
+	r.unconfirmed = start == Joined && r.active == 0 && w.lag.behind == 0 && !w.liveMembersRespond(ctx, p.Nodes)
+	if r.unconfirmed && w.lag.blocked == 0 {
+		r.sentBytes = 0 // rebalancing is no progress toward a response
+	}
 	return r, nil
 }
 

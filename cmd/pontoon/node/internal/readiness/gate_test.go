@@ -127,7 +127,7 @@ func TestGate(t *testing.T) {
 		{"long repairAfter", Joined, state{active: 1, memberDown: true}, healedAfter},
 		{"stalled repair", Joined, state{active: 1}, stallTimeout},
 		{"unknown to placement", Joined, state{unseen: true}, stallTimeout},
-		{"undetected failure", Joined, state{undetected: true}, stallTimeout},
+		{"undetected failure", Joined, state{undetected: true, copying: true}, stallTimeout},
 		{"restart beside an undetected failure", Ordinary, state{undetected: true}, 0},
 		{"blocked repair", Joined, state{blocked: 1, copying: true}, blockedGrace},
 		{"no quorum", Ordinary, state{leaderless: true}, blockedGrace},
