@@ -270,10 +270,16 @@ func TestLockedGetLeavesItsBatch(t *testing.T) {
 func TestStalledReplicaSparesItsBatch(t *testing.T) {
 	for id, first := range map[ids.NodeID]time.Duration{leaderNode: 0, outsideNode: pace.PatienceMin} {
 		runGets(t, func(c *clienttest.Cluster) {
-			n := c.Nodes[id]
 			c.Nodes[leaderNode].Stalled = rangeOfA
-			for _, limit := range []time.Duration{first, 0} {
-				begun := time.Now()
+			nodes := []ids.NodeID{id, id}
+			if id == outsideNode {
+				nodes = append(nodes, outsideNode+1) // it has not yet learned to give the range its own batches
+			}
+			for i, id := range nodes {
+				n, begun, limit := c.Nodes[id], time.Now(), time.Duration(0)
+				if i == 0 {
+					limit = first
+				}
 				stalled := func() {
 					ctx, cancel := context.WithTimeout(context.Background(), 200*time.Millisecond)
 					defer cancel()
