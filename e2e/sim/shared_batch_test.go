@@ -54,12 +54,14 @@ func TestTxnSurvivesLossOfOtherRanges(t *testing.T) {
 
 func loseOtherRanges(t *testing.T, linkingClients int) {
 	withLeaseRig(t, func(t *testing.T, r *leaseRig) {
-		r.carve("y", 3, 1, 2)
-		r.carve("x", 2, 1, 3)
-		r.carve("b", 7, 5, 6)
+		hub := r.Sequencer() // it would prefer a range that it leads as the anchor
+		x, y := hub%3+1, (hub+1)%3+1
+		r.carve("y", y, x, 6-x-y)
+		r.carve("x", x, y, 6-x-y)
+		r.carve("b", 6, 5, 7) // with one leader, the transactions on a and b would not meet the others at the hub
 		r.carve("", 7, 5, 6)
 		for i := 5; i <= 7; i++ {
-			r.SlowLink(i, 3, 20*time.Millisecond, 0)
+			r.SlowLink(i, y, 20*time.Millisecond, 0)
 		}
 		var last int64
 		due, acked := time.Now().Add(300*time.Millisecond), make(chan struct{}, 1)
@@ -71,6 +73,7 @@ func loseOtherRanges(t *testing.T, linkingClients int) {
 			}
 		})
 		<-acked
+		time.Sleep(time.Duration(r.opt.Seed%5) * time.Millisecond) // the next attempt is at any of its steps
 		r.Partition([]int{5, 6, 7})
 		stop()
 		stopLinking()
