@@ -4,6 +4,7 @@ import (
 	"context"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
@@ -27,6 +28,14 @@ func TestHistoryWithoutMemory(t *testing.T) {
 		time.Sleep(time.Second)
 		s.put("x", "live")
 		s.want("1 @3 x@3=live")
+		// A blocked worker would delay only its own fan-in, because the other gets a spare one.
+		ran := make(chan struct{}, 2)
+		for _, m := range s.hub.runs() {
+			s.hub.catchUps.submit(m, func(context.Context) { ran <- struct{}{} })
+		}
+		if synctest.Wait(); len(ran) != 2 {
+			t.Errorf("%d of 2 fan-ins can continue their catch-ups", len(ran))
+		}
 		cfg.Memory.Count(budget.CatchUps, -all)
 		s.wantEvents("0", "a@2=old")
 	}, "m")
