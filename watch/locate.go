@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/keyspan"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"go.uber.org/zap"
 )
@@ -126,11 +127,7 @@ func (l *input) absorbNeighborsLocked() {
 		l.v = min(l.v, heir.v)
 		l.from = min(l.from, heir.from)
 		l.delivered = max(l.delivered, heir.delivered)
-		if string(old.span.Start) < string(l.span.Start) {
-			l.span.Start = old.span.Start
-		} else {
-			l.span.End = old.span.End
-		}
+		l.span = keyspan.Hull(l.span, old.span)
 		m.mu.byV.fix(l)
 		m.swapLocked(old, nil)
 	}
