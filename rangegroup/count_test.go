@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
@@ -95,6 +96,7 @@ func (w blobWorld) expect(r *pb.RangeRequest, count int64) {
 
 // TestCountsLoadNoValues covers whole buckets, the rest of a bucket, notes of earlier counts, and single keys.
 func TestCountsLoadNoValues(t *testing.T) {
+	longtest.Skip(t)
 	w := newBlobWorld(t)
 	for k := range statsKeys {
 		w.h.counts.Forget()

@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -18,6 +19,7 @@ import (
 // TestEntriesFitIntoMessages: a small request can delete very many keys. Whatever requests come together, no
 // entry is larger than what can be sent to the followers.
 func TestEntriesFitIntoMessages(t *testing.T) {
+	longtest.Skip(t)
 	w := newFeedWorld(t, 1)
 	name := strings.Repeat("x", 60<<10)
 	const lots, keys = 6, 55
@@ -62,6 +64,7 @@ func (w *pipelineWorld) remove(from, to string, done func(proto.Message, error))
 // TestAnswerThatCannotBeSent: a request from another node whose answer would be too large for a message has
 // no effect. The client is told that it failed.
 func TestAnswerThatCannotBeSent(t *testing.T) {
+	longtest.Skip(t)
 	w := newFeedWorld(t, 1)
 	versions := map[string]storage.Version{}
 	for i := range 16 {

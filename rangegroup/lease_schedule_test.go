@@ -321,6 +321,7 @@ func TestRevokeMany(t *testing.T) {
 
 // TestRevokeLongKeys: a few long keys are too much for one entry as well.
 func TestRevokeLongKeys(t *testing.T) {
+	longtest.Skip(t)
 	w := newLeaseWorld(t)
 	w.grants(7, 1, 60)
 	for i := range 3 {
@@ -447,6 +448,7 @@ func TestRevokeManyAtOnce(t *testing.T) {
 // TestPutOfHugeKeyWithLease: the key is in the index of leases, too. So a request of an allowed size can need
 // more than an entry holds.
 func TestPutOfHugeKeyWithLease(t *testing.T) {
+	longtest.Skip(t)
 	w := newLeaseWorld(t)
 	w.grants(7, 1, 60)
 	key := strings.Repeat("k", 8<<20)

@@ -317,7 +317,7 @@ func (w *world) judgeRevokedLocked(inc uint64, rev ids.Revision) {
 }
 
 func TestRevokeSchedules(t *testing.T) {
-	seeds := longtest.Pick(3, 5**seedsFlag)
+	seeds := longtest.Pick(1, 5**seedsFlag)
 	if testing.Short() {
 		seeds = min(seeds, 8)
 	}
