@@ -255,6 +255,18 @@ func TestSourceIsReopenedDuringPause(t *testing.T) {
 	})
 }
 
+func TestTakeoverDuringPauseIsNotBlamedOnSource(t *testing.T) {
+	following(t, func(w *world, src *fake) {
+		w.interrupt(func(req any) bool { return src.stopped() && isA[*pb.TxnRequest](req) }, func() {
+			s, err := w.adopter(unlimited).takeOver(w.t.Context(), "a")
+			w.must(err)
+			defer s.close()
+			w.must(s.reopenSource(w.t.Context()))
+		})
+		w.wantError(w.cut(unlimited, stopSource), "nothing was cut: "+errSuperseded.Error())
+	})
+}
+
 func TestJumpBeforePauseLeavesSourceAlone(t *testing.T) {
 	following(t, func(w *world, src *fake) {
 		w.interrupt(isA[*pb.CompactionRequest], func() {

@@ -49,6 +49,9 @@ func (s *session) checkStopped(ctx context.Context) error {
 	if errors.Is(err, rpctypes.ErrGRPCCorrupt) || s.rec.Fenced && status.Code(err) == codes.FailedPrecondition {
 		return nil
 	}
+	if err == nil {
+		err = s.commit(ctx) // fails if another command has taken over, which also reopens the source
+	}
 	return cmp.Or(err, errors.New("the source accepts writes despite its alarm: stop its writers, and use --writers-stopped"))
 }
 
