@@ -67,9 +67,10 @@ func (v *countedView) Stored() (*rangestats.Table, error) {
 // Changes implements rangestats.View.
 func (v *countedView) Changes(span ids.Span, from, to ids.Revision, fn func(key []byte, keys int64)) error {
 	var failed error
-	err := v.ScanChanges(span, from, to, func(key []byte, newest *storage.Version) bool {
-		was := 0 < newest.Create && newest.Create <= from
-		if !was {
+	old := func(rev ids.Revision) bool { return 0 < rev && rev <= from }
+	err := v.ScanChanges(span, from, to, func(key []byte, newest *storage.Version, added bool) bool {
+		was := old(newest.Create) || old(newest.Lineage.Prev)
+		if !was && !added { // on cold data, each lookup is a disk read
 			_, was, failed = v.Get(key, from, storage.ScanOptions{KeysOnly: true})
 		}
 		switch {
@@ -88,5 +89,5 @@ type headerView struct{ *storage.View }
 
 // Versions passes only the newest version of each key, which is all that a count needs.
 func (v headerView) Versions(span ids.Span, from, to ids.Revision, fn func([]byte, *storage.Version) bool) error {
-	return v.ScanChanges(span, from, to, fn)
+	return v.ScanChanges(span, from, to, func(key []byte, newest *storage.Version, _ bool) bool { return fn(key, newest) })
 }

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"testing"
 
+	"github.com/pontoon-kv/pontoon/internal/revision/lineage"
 	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
@@ -86,6 +87,41 @@ func TestCountBeforeMisleadingVersions(t *testing.T) {
 		w.scanAll(w.replicas[0])
 		if part, err := w.h.Read(t.Context(), 3, ids.UserSpace, 2, eval.Query{CountOnly: true}); err != nil || part.Count != 1 {
 			t.Errorf("%q: %d keys, want 1: %v", key, part.Count, err)
+		}
+	}
+}
+
+// TestCountBeforeLinkedVersions: links replace lookups, whatever has happened to a key since the revision.
+func TestCountBeforeLinkedVersions(t *testing.T) {
+	const last = 8
+	w, ws := newStatsWorld(t, 1), storage.NewWriteSet()
+	var want [last + 1]int64
+	for k := range 500 {
+		var old storage.Version
+		for at := ids.Revision(2); at <= last; at++ {
+			v, live := storage.Version{Mod: at, Create: at, Version: 1}, old.Version > 0
+			v.Lineage.Link = lineage.First()
+			if live {
+				if v.Create, v.Version = old.Create, old.Version+1; w.rng.Intn(2) == 0 {
+					v = storage.Version{Mod: at, Tombstone: true}
+				}
+				v.Lineage.Link = lineage.Link{Prev: old.Mod, PrevSize: 1, Unbroken: old.Lineage.Unbroken}
+			}
+			if w.rng.Intn(8) == 0 {
+				v.Lineage.Link = lineage.Link{}
+			}
+			if w.rng.Intn(2) == 0 {
+				ws.PutVersion(statsKey(k), &v)
+				old = v
+			}
+			want[at] += min(old.Version, 1)
+		}
+	}
+	w.commit(func(b *storage.Batch) { w.must(b.ApplyWrites(ws.Bytes())) })
+	w.scanAll(w.replicas[0])
+	for at := ids.Revision(2); at <= last; at++ {
+		if part, err := w.h.Read(t.Context(), 3, ids.UserSpace, at, eval.Query{CountOnly: true}); err != nil || part.Count != want[at] {
+			t.Errorf("revision %d: %d keys, want %d: %v", at, part.Count, want[at], err)
 		}
 	}
 }

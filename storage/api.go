@@ -93,7 +93,7 @@ type Version struct {
 	// that it puts, and the reverse. Only the history has such versions, and no read of a revision.
 	Replaced bool
 	Value    []byte
-	// Lineage is for garbage collection. A write may have a link only if Format.Links allows it.
+	// Lineage saves lookups in garbage collection and counts. A write may have a link only if Format.Links allows it.
 	Lineage lineage.Info
 }
 

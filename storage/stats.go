@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"bytes"
 	"encoding/binary"
 	"errors"
 
@@ -131,8 +132,9 @@ func (v *View) ScanStats(to *rangestats.Builder, pace func(bytes int) error) err
 }
 
 // ScanChanges calls fn, in key order and until it returns false, with each key's newest version in (from, to]. It loads
-// no separated value, so a live version that has one gets only Mod. The arguments of fn are valid only during the call.
-func (v *View) ScanChanges(span ids.Span, from, to ids.Revision, fn func(key []byte, newest *Version) bool) (err error) {
+// no separated value, so a live version that has one gets only Mod. added is set if the versions prove that the key was
+// not live at from. Value is always nil. The arguments of fn are valid only during the call.
+func (v *View) ScanChanges(span ids.Span, from, to ids.Revision, fn func(key []byte, newest *Version, added bool) bool) (err error) {
 	if span = span.Intersect(ids.UserSpace); span.Empty() || to <= from {
 		return nil
 	}
@@ -141,27 +143,37 @@ func (v *View) ScanChanges(span ids.Span, from, to ids.Revision, fn func(key []b
 		return err
 	}
 	defer func() { err = v.e.wrap(errors.Join(err, it.Error(), it.Close())) }()
-	var seek []byte
+	var seek, key []byte
 	var ver Version
 	for ok := it.First(); ok; {
-		key, rev, valid := splitVersionKey(it.Key())
+		found, rev, valid := splitVersionKey(it.Key())
 		switch {
 		case !valid:
 			return v.e.corrupt("bad version key %x", it.Key())
+		case rev <= from || bytes.Equal(found, key):
+			ok = it.NextPrefix()
+			continue
 		case rev > to:
-			seek = appendVersionKey(seek[:0], key, to)
+			seek = appendVersionKey(seek[:0], found, to)
 			ok = it.SeekGE(seek)
 			continue
-		case rev > from:
-			ver = Version{}
-			if err := v.decode(it, needKeys, &ver); err != nil {
-				return err
-			}
-			if !fn(key, &ver) {
-				return nil
+		}
+		if err := v.decode(it, needKeys, &ver); err != nil {
+			return err
+		}
+		key, ver.Value = append(key[:0], found...), nil
+		// Without a link, the first version may have replaced a live one in the same transaction.
+		added := ver.Create > from && ver.Lineage.Unbroken
+		if added { // unless an earlier incarnation of the key was deleted after from
+			seek = appendVersionKey(seek[:0], key, ver.Create-1)
+			if ok = it.SeekGE(seek); ok {
+				found, rev, _ = splitVersionKey(it.Key())
+				added = rev <= from || !bytes.Equal(found, key)
 			}
 		}
-		ok = it.NextPrefix()
+		if it.Error() != nil || !fn(key, &ver, added) {
+			break
+		}
 	}
 	return nil
 }

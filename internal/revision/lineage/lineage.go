@@ -1,11 +1,11 @@
 // Package lineage links a version of a key to the one before it, so that garbage collection can delete that one
-// without reading it.
+// without reading it, and a count at a past revision can tell whether the key was live.
 package lineage
 
 import "github.com/pontoon-kv/pontoon/proto/ids"
 
 // Link describes the predecessor of a version or tombstone. The zero Link means that it is unknown, which is always
-// safe: garbage collection then looks it up.
+// safe: it is then looked up.
 type Link struct {
 	Prev     ids.Revision // 0 if the version creates its key
 	PrevSize uint32       // length of the predecessor's record
