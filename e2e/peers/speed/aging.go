@@ -79,8 +79,8 @@ func soakAging(o *options) []*figure {
 	a.restart(a.members)
 	stopTenants()
 	a.checks.add("checks of the standby", a.cutStandby())
-	a.asRoot("range", "check")
-	a.asRoot("backup", "verify", a.backups)
+	a.checks.add("checks of the replicas", a.checkReplicas())
+	a.checks.add("checks of the backups", a.tryCommand("backup", "verify", a.backups, "--user", rootLogin))
 	return append(use.figures(), a.checks.figures...)
 }
 
@@ -145,6 +145,17 @@ func (a *aging) withExtraNode(f func()) {
 	a.asRoot("node", "decommission", n.Name, "--yes")
 	check(n.Kill())
 	check(os.RemoveAll(n.Dir))
+}
+
+// checkReplicas repeats range check until it has compared all replicas, which it cannot while a range moves or merges.
+func (a *aging) checkReplicas() (err error) {
+	const exitIncomplete = 3
+	await(time.Minute, func() bool {
+		err = a.tryCommand("range", "check", "--user", rootLogin)
+		exit, ok := errors.AsType[*exec.ExitError](err)
+		return !ok || exit.ExitCode() != exitIncomplete
+	})
+	return err
 }
 
 // checkRestore restores the current revision from the backups into a new cluster, and compares the keys.

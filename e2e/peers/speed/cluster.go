@@ -71,13 +71,16 @@ func (o *options) launch(name, store string, nodes int, flags []string) (*cluste
 }
 
 // command runs a command of Pontoon's CLI against the first node. It ends the run if the command fails.
-func (c *cluster) command(args ...string) {
+func (c *cluster) command(args ...string) { check(c.tryCommand(args...)) }
+
+func (c *cluster) tryCommand(args ...string) error {
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Hour)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, c.bin, append(args, "--endpoints", c.Nodes[0].Client)...)
 	if out, err := cmd.CombinedOutput(); err != nil {
-		abort(fmt.Errorf("pontoon %s: %w\n%s", strings.Join(args, " "), err, out))
+		return fmt.Errorf("pontoon %s: %w\n%s", strings.Join(args, " "), err, out)
 	}
+	return nil
 }
 
 // zoneFlags returns the flags that put the i-th node of a store into its zone.

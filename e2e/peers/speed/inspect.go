@@ -7,6 +7,7 @@ import (
 	"maps"
 	"net/http"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -149,6 +150,10 @@ func (o *options) saveState(name string, nodes []*proc.Node) {
 		for i, body := range fetchAll(nodes, path, waitMax) {
 			check(os.WriteFile(filepath.Join(dir, nodes[i].Name+suffix), body, 0o644))
 		}
+	}
+	for _, n := range nodes {
+		listing, _ := exec.Command("ls", "-lR", n.Dir).CombinedOutput() // it fails if a file vanishes meanwhile
+		check(os.WriteFile(filepath.Join(dir, n.Name+".files"), listing, 0o644))
 	}
 }
 

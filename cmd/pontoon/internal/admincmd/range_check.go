@@ -25,7 +25,7 @@ arguments, check all ranges. Nodes also run this check slowly in the background.
 with the majority stops serving and is replaced; until then, etcdctl alarm list shows its node.
 
 The exit code is 1 if replicas are inconsistent, and 3 if none are but some could not be checked. The
-verdict of such a range is unknown.`,
+verdict of such a range is unknown. If it was moving or merging, repeat the command.`,
 		Example: `  pontoon range check
   pontoon range check 3 /registry/pods/default/web`,
 		ValidArgsFunction: o.RangeIDs(),
