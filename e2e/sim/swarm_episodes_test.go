@@ -63,7 +63,12 @@ func (r *swarmRun) loseSequencer() {
 		defer r.c.PartitionPlacement(n.index)()
 	}
 	time.Sleep(time.Second)
-	defer r.pause()() // "all writes, linearizable reads and logins stop"; the renewals continue
+	defer r.pause()() // "all writes, linearizable reads and logins stop"
+	// Even an unanswered renewal extends its lease. Without any, only the stopped timers keep the leases alive.
+	if time.Sleep(2 * time.Second); r.opt.Seed%3 != 0 && r.c.raft.ranges()[0].Voters() > 1 {
+		r.unrenewed.Store(true)
+		defer r.unrenewed.Store(false)
+	}
 	time.Sleep((keptTTL + 3) * time.Second)
 	r.sleepUpTo(keptTTL * time.Second)
 }

@@ -1,7 +1,7 @@
 package sim
 
 // This file has the lease workload of TestSwarm. Short leases get keys from the key-value workload, and are then revoked
-// or abandoned. Kept leases are renewed without pause, and must survive every fault.
+// or abandoned. Kept leases are renewed whenever that is possible, and must survive every fault.
 
 import (
 	"context"
@@ -212,7 +212,8 @@ func (r *swarmRun) renewKept(n *Node) {
 	}
 	unanswered := map[int64][]time.Time{} // guarded by the ledger's lock
 	r.wg.Go(func() {
-		for wait := time.Duration(0); clock.Sleep(ctx, wait); wait = keptTTL * time.Second / 4 {
+		defer cancel()
+		for wait := time.Duration(0); clock.Sleep(ctx, wait) && !r.unrenewed.Load(); wait = keptTTL * time.Second / 4 {
 			for _, l := range r.keptLeases() {
 				r.ledger.locked(func() { unanswered[l.id] = append(unanswered[l.id], time.Now()) })
 				_ = stream.Send(&pb.LeaseKeepAliveRequest{ID: l.id}) // Recv returns the error

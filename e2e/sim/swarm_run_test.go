@@ -37,6 +37,7 @@ type swarmRun struct {
 	// then updated with every sync.
 	archiving atomic.Bool
 	destroyed atomic.Bool                        // destroyNodes has begun its recovery
+	unrenewed atomic.Bool                        // the holders of the kept leases are disconnected
 	txnStep   atomic.Pointer[func(point string)] // see atTxnSteps
 }
 
