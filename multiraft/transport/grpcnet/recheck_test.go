@@ -1,6 +1,7 @@
 package grpcnet
 
 import (
+	"context"
 	"errors"
 	"sync/atomic"
 	"testing"
@@ -30,5 +31,18 @@ func TestStreamIsCheckedAgain(t *testing.T) {
 	b.Disconnect(1)
 	if _, err := transport.Call(t.Context(), a, 2, transport.MethodNode, nil); err == nil {
 		t.Error("a call on the old stream succeeded")
+	}
+}
+
+// A busy sender notices the end of its stream late, so it must find no response that is newer than that.
+func TestNoResponseAfterDisconnect(t *testing.T) {
+	n := newNetwork(transporttest.Limits{})
+	in := &inbound{t: n.join(t, n.config(t, 1, 1))}
+	in.ctx, in.cancel = context.WithCancelCause(t.Context())
+	in.queue(outReply{id: 1})
+	in.kill("disconnected")
+	in.queue(outReply{id: 2})
+	if got := in.takeReplies(nil); len(got) != 1 || got[0].id != 1 {
+		t.Errorf("the sender finds %v, want only the first response", got)
 	}
 }

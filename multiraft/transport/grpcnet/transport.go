@@ -217,7 +217,8 @@ func (t *Transport) spawn(f func()) bool {
 // clock returns how many nanoseconds this transport has been running. It never returns 0.
 func (t *Transport) clock() int64 { return t.detector.Now().Nanoseconds() }
 
-// Disconnect ends the streams that a node has opened to this one. New ones have to pass Config.CheckPeer.
+// Disconnect ends the streams that a node has opened to this one, so it gets no later response to a pending call. New
+// streams have to pass Config.CheckPeer.
 func (t *Transport) Disconnect(id ids.NodeID) {
 	p := t.lookup(id)
 	if p == nil {

@@ -155,6 +155,17 @@ func (d *Node) Alive(to ids.NodeID) bool {
 	return d.peer(to).Alive()
 }
 
+// Disconnect breaks the connection that a node has opened to this one. A new one has to pass the checks again.
+func (d *Node) Disconnect(id ids.NodeID) {
+	d.net.mu.Lock()
+	defer d.net.mu.Unlock()
+	for _, from := range d.net.mu.nodes {
+		if c := from.out[d.id]; from.id == id && c != nil && c.to == d {
+			d.net.breakLocked(c, "the node is no longer accepted")
+		}
+	}
+}
+
 func (d *Node) setUpLocked(up bool) {
 	d.peersMu.Lock()
 	defer d.peersMu.Unlock()

@@ -7,6 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/mesh"
 	"github.com/pontoon-kv/pontoon/internal/peer/rejection"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/simnet"
@@ -23,7 +24,8 @@ func TestGateStopsOpenConnection(t *testing.T) {
 		var delivered atomic.Int32
 		gates := map[ids.NodeID]*Gate{}
 		for _, id := range []ids.NodeID{1, 2} {
-			g := NewGate(net.Join(id, 1), func(peer ids.NodeID) bool { return peer == 2 && fenced.Load() },
+			withoutDisconnect := struct{ mesh.Direct }{net.Join(id, 1)}
+			g := NewGate(withoutDisconnect, func(peer ids.NodeID) bool { return peer == 2 && fenced.Load() },
 				func(ids.NodeID) error { return rejection.Errorf(rejection.Fenced, "lost") },
 				func(ids.NodeID, error) { told.Store(true) })
 			g.HandleRaft(func(ids.NodeID, []*pontoonpb.RaftMessage) { delivered.Add(1) })
