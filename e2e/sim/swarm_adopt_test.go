@@ -23,8 +23,10 @@ func (r *swarmRun) fenceAndCreate() {
 			r.errorf("%s", wrong)
 		}
 		var writers []endpoint
-		for _, writer := range r.c.staying() {
-			writers = append(writers, r.at(writer))
+		for _, writer := range r.c.all() {
+			if writer.Up() || !writer.leaves() { // a removed node may not know it yet
+				writers = append(writers, r.at(writer))
+			}
 		}
 		if wrong, _ := fenceUnderWriters(ctx, r.at(n), writers, round); wrong != "" {
 			r.errorf("%s", wrong)

@@ -13,7 +13,7 @@ import (
 func (f *frontend) openAdoptions() {
 	n := f.n
 	f.adoptions = gate.New(n.client.CurrentSettings)
-	f.fences = adoptions.NewFences(n.id.Node, n.net, f.adoptions)
+	f.fences = adoptions.NewFences(n.id.Node, n.net, f.adoptions, n.peers.excluded.Add)
 	f.standbys = &adoptions.Monitor{
 		Leads: func() bool { return n.Sequencer() == n.id.Node }, Adopting: f.adoptions.Adopting,
 		Range: func(ctx context.Context, r *pb.RangeRequest) (*pb.RangeResponse, error) {

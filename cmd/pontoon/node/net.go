@@ -2,6 +2,7 @@ package node
 
 import (
 	"crypto/tls"
+	"errors"
 	"fmt"
 	"slices"
 
@@ -120,6 +121,9 @@ func (n *Node) newMesh(p TransportParams) (*mesh.Mesh, error) {
 	if err != nil {
 		return nil, err
 	}
+	if n.peers.excluded, err = removal.OpenExclusions(n.data, direct); err != nil {
+		return nil, errors.Join(err, direct.Close())
+	}
 	calls := goaway.New(removal.NewGate(direct, n.separated, n.rejectSeparated, n.rejected))
 	m := mesh.New(calls, mesh.Config{
 		Self: p.Self, DiskID: p.DiskID, Incarnation: p.Incarnation, Nodes: n.peers.ids, CheckPeer: p.CheckPeer,
@@ -149,8 +153,13 @@ func (n *Node) checkPeer(peer ids.NodeID, disk uint64) error {
 		return nil
 	}
 	err := claimChecker{n}.withLineage(n.client.CheckPeer(peer, disk))
-	if err == nil && slices.Contains(n.id.Former, peer) { // this process has not read the catalog yet
-		return rejection.Errorf(rejection.Other, "pontoon: node %v is no longer a member of the cluster of node %v", peer, n.id.Node)
+	if err == nil && (slices.Contains(n.id.Former, peer) || n.peers.excluded.Has(peer)) { // this node has no current catalog
+		return rejectFormer(peer, n.id.Node)
 	}
 	return err
+}
+
+// rejectFormer returns the error for a removed peer. Unlike the catalog's rejection, it does not make the peer exit.
+func rejectFormer(peer, self ids.NodeID) error {
+	return rejection.Errorf(rejection.Other, "pontoon: node %v is no longer a member of the cluster of node %v", peer, self)
 }

@@ -432,7 +432,7 @@ func (n *Node) startServices() error {
 	n.spawn(n.frontend.runAutoCompaction)
 	n.spawn(n.frontend.runLeaseSweeps)
 	n.spawn(n.frontend.pieces.keeper.Run)
-	n.spawn(n.frontend.fences.Run)
+	n.support.Run(n.frontend.fences.Run)
 	n.spawn(n.frontend.standbys.Run)
 	n.spawn(n.heat.Run)
 	n.spawn(claimRecorder(n).Run)

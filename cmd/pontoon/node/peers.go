@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/recovery"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/removal"
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/multiraft"
 	"github.com/pontoon-kv/pontoon/placement"
@@ -22,6 +23,7 @@ import (
 // peers has the addresses and states of the other nodes, as far as this node knows them.
 type peers struct {
 	rebuilds atomic.Uint64 // identity.Rebuilds as last read
+	excluded *removal.Exclusions
 
 	mu        sync.Mutex
 	addr      map[ids.NodeID]peerAddr // guarded by mu

@@ -64,13 +64,18 @@ func (n *Node) checkFenced(peer ids.NodeID) error {
 	return rejection.Errorf(rejection.Fenced, "pontoon: node %v was declared lost "+rejection.FencedText, peer)
 }
 
-// separated reports whether the cluster has split in two, and a peer is on the other side.
-func (n *Node) separated(peer ids.NodeID) bool { return n.fenced(peer) || n.claims.Separated(peer) }
+// separated reports whether a peer is excluded, or on the other side of a cluster that has split in two.
+func (n *Node) separated(peer ids.NodeID) bool {
+	return n.fenced(peer) || n.claims.Separated(peer) || n.peers.excluded.Has(peer)
+}
 
-// rejectSeparated returns the error for a peer on the other side of a split.
+// rejectSeparated returns the error for a separated peer.
 func (n *Node) rejectSeparated(peer ids.NodeID) error {
 	if err := n.checkFenced(peer); err != nil {
 		return err
+	}
+	if n.peers.excluded.Has(peer) && !n.claims.Separated(peer) {
+		return rejectFormer(peer, n.id.Node)
 	}
 	return rejection.Errorf(rejection.Split, "pontoon: the cluster has split: node %v rejects node %v as removed", peer, n.id.Node)
 }

@@ -9,6 +9,7 @@ import (
 	"github.com/pontoon-kv/pontoon/backup"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/claimfile"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/bootstrap"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/removal"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/router/rangeclient"
 	"github.com/pontoon-kv/pontoon/storage"
@@ -41,8 +42,8 @@ func OriginOf(data *storage.Engine) (Origin, error) {
 	return o, err
 }
 
-// Readmit changes a copy of a node's data engine so that the node starts even if it was removed, and looks for
-// the placement group on the given node. Salvage runs nodes on such copies.
+// Readmit changes a copy of a node's data engine so that the node starts even if it was removed, accepts removed peers,
+// and looks for the placement group on the given node. Salvage runs nodes on such copies.
 func Readmit(data *storage.Engine, placement ids.NodeID) error {
 	id, _, err := bootstrap.LoadIdentity(data)
 	if err != nil {
@@ -50,7 +51,7 @@ func Readmit(data *storage.Engine, placement ids.NodeID) error {
 	}
 	id.Removed, id.Placement, id.Peers = false, []ids.NodeID{placement}, nil
 	id.AddedAsVoter = false // salvage adds no replicas, so a new member would wait for its votes forever
-	return id.Save(data)
+	return errors.Join(id.Save(data), removal.ClearExclusions(data))
 }
 
 func claimRecorder(n *Node) *claimfile.Recorder {

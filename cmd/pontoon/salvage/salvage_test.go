@@ -3,6 +3,7 @@ package salvage
 import (
 	"bytes"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -21,6 +22,7 @@ import (
 	"github.com/pontoon-kv/pontoon/backup"
 	"github.com/pontoon-kv/pontoon/backup/etcdfile"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
+	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/simnet"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -347,7 +349,7 @@ func TestTwoClusters(t *testing.T) {
 	})
 }
 
-// TestRemovedNode: the disk of a node that was removed adds no vote, and is no obstacle.
+// TestRemovedNode: the disk of a node that was removed adds no vote, and is no obstacle, even if a cut has excluded it.
 func TestRemovedNode(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := start(t, 3)
@@ -355,6 +357,10 @@ func TestRemovedNode(t *testing.T) {
 		_ = c.nodes[2].Close()
 		time.Sleep(5 * time.Second)
 		if err := c.nodes[0].SetNodeState(t.Context(), c.nodes[2].ID(), pontoonpb.NodeState_NODE_GONE); err != nil {
+			t.Fatal(err)
+		}
+		fence, _ := json.Marshal(gate.Fence{Spans: []gate.Span{gate.Prefix("moved/")}})
+		if _, err := c.nodes[0].Admin().SettingPut(t.Context(), &pontoonpb.SettingRecord{Name: gate.FenceSetting + "1", Value: fence}); err != nil {
 			t.Fatal(err)
 		}
 		c.put(t, "k", "late value")

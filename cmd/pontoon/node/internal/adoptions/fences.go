@@ -3,6 +3,7 @@ package adoptions
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 	"sync"
 	"time"
 
@@ -25,57 +26,106 @@ type Fences struct {
 	self     ids.NodeID
 	net      transport.Transport
 	gate     *gate.Gate
-	requests chan func([]byte, error)
+	exclude  func([]ids.NodeID) error
+	requests chan request
 }
 
-// NewFences handles transport.MethodFence. Run serves its calls.
-func NewFences(self ids.NodeID, net transport.Transport, g *gate.Gate) *Fences {
-	f := &Fences{self: self, net: net, gate: g, requests: make(chan func([]byte, error), requestsMax)}
-	net.Handle(transport.MethodFence, func(_ ids.NodeID, _ []byte, reply func([]byte, error)) {
-		select {
-		case f.requests <- reply:
-		default:
-			reply(nil, &ids.UnavailableError{Reason: "confirming other fences"})
-		}
-	})
+// request asks a node to enforce the stored fences.
+type request struct {
+	Exclude []ids.NodeID `json:"exclude"` // the removed nodes that cannot be asked
+	reply   func([]byte, error)
+}
+
+// NewFences handles transport.MethodFence. Run serves its calls. exclude must cut this node off from others permanently.
+func NewFences(self ids.NodeID, net transport.Transport, g *gate.Gate, exclude func([]ids.NodeID) error) *Fences {
+	f := &Fences{self: self, net: net, gate: g, exclude: exclude, requests: make(chan request, requestsMax)}
+	net.Handle(transport.MethodFence, f.handle)
 	return f
+}
+
+func (f *Fences) handle(_ ids.NodeID, payload []byte, reply func([]byte, error)) {
+	r := request{reply: reply}
+	if err := json.Unmarshal(payload, &r); err != nil {
+		reply(nil, status.Errorf(codes.InvalidArgument, "pontoon: malformed fence request: %v", err))
+		return
+	}
+	select {
+	case f.requests <- r:
+	default:
+		reply(nil, &ids.UnavailableError{Reason: "confirming other fences"})
+	}
 }
 
 // Run returns when ctx ends.
 func (f *Fences) Run(ctx context.Context) {
 	for {
 		select {
-		case reply := <-f.requests:
-			reply(nil, f.refresh(ctx, f.self))
+		case r := <-f.requests:
+			r.reply(nil, f.enforce(ctx, r))
 		case <-ctx.Done():
 			return
 		}
 	}
 }
 
-func (f *Fences) refresh(ctx context.Context, node ids.NodeID) error {
+func (f *Fences) enforce(ctx context.Context, r request) error {
+	if err := f.exclude(r.Exclude); err != nil {
+		return err
+	}
 	ctx, cancel := context.WithTimeout(ctx, confirmTimeout)
 	defer cancel()
-	if node == f.self {
-		return f.gate.Refresh(ctx)
-	}
-	_, err := transport.Call(ctx, f.net, node, transport.MethodFence, nil)
-	return err
+	return f.gate.Refresh(ctx)
 }
 
-// Confirm succeeds once no node acknowledges a write behind a stored fence. An unreachable node may still serve clients,
-// and so does a removed one until it learns of its removal.
+// ask sends a request to a node, which may be this one.
+func (f *Fences) ask(ctx context.Context, node ids.NodeID, r request) error {
+	payload, err := json.Marshal(r)
+	if err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, confirmTimeout)
+	defer cancel()
+	if node != f.self {
+		_, err := transport.Call(ctx, f.net, node, transport.MethodFence, payload)
+		return err
+	}
+	done := make(chan error, 1)
+	f.handle(node, payload, func(_ []byte, err error) { done <- err })
+	select {
+	case err := <-done:
+		return err
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+// Confirm succeeds once no node acknowledges a write behind a stored fence. An unreachable member may still serve clients,
+// so it must confirm. So may a removed node, which usually never returns: if it is unreachable, all others exclude it.
 func (f *Fences) Confirm(ctx context.Context, nodes []catalog.Node) error {
-	errs := make([]error, len(nodes))
-	var wg sync.WaitGroup
-	for i, n := range nodes {
-		if n.DiskID == 0 || n.State == pontoonpb.NodeState_NODE_GONE && n.ID != f.self && !f.net.Alive(n.ID) {
-			continue
+	var r request
+	var asked, unstarted []catalog.Node
+	for _, n := range nodes {
+		switch removed := n.State == pontoonpb.NodeState_NODE_GONE; {
+		case n.DiskID == 0 && removed:
+		case n.DiskID == 0:
+			unstarted = append(unstarted, n)
+		case removed && n.ID != f.self && !f.net.Alive(n.ID):
+			r.Exclude = append(r.Exclude, n.ID)
+		default:
+			asked = append(asked, n)
 		}
+	}
+	if len(r.Exclude) > 0 { // a removed node may know their addresses, unlike those of later members
+		asked = append(asked, unstarted...)
+	}
+	errs := make([]error, len(asked))
+	var wg sync.WaitGroup
+	for i, n := range asked {
 		wg.Go(func() {
-			if err := f.refresh(ctx, n.ID); err != nil {
+			if err := f.ask(ctx, n.ID, r); err != nil {
 				errs[i] = status.Errorf(codes.FailedPrecondition,
-					"pontoon: node %s has not confirmed that the prefix is closed (%v): start that node, or stop and remove it, and try again", n.Name, err)
+					"pontoon: node %s has not confirmed that the prefix is closed (%v): start or remove that node, and try again",
+					cmp.Or(n.Name, n.ID.String()), err)
 			}
 		})
 	}

@@ -31,3 +31,15 @@ func TestRemovedNodeConfirmsWhileItRuns(t *testing.T) {
 		}
 	}
 }
+
+func TestUnstartedMemberMustExcludeToo(t *testing.T) {
+	f := &Fences{self: 1, net: failingPeers{}}
+	nodes := []catalog.Node{{ID: 2}, {ID: 3, State: pontoonpb.NodeState_NODE_GONE}}
+	if err := f.Confirm(t.Context(), nodes); err != nil {
+		t.Errorf("no removed node has ever run: %v", err)
+	}
+	nodes[1].DiskID = 3
+	if err := f.Confirm(t.Context(), nodes); err == nil {
+		t.Error("the fence is confirmed, although node 2 would serve node 3")
+	}
+}

@@ -1,4 +1,4 @@
-// Package removal decides what a node does when peers reject it as removed.
+// Package removal cuts off removed peers, and decides what a node does when peers reject it as removed.
 //
 // A peer's word is only a claim. If an operator recovers one side of a network partition, that side considers the
 // other one removed, although the other one may have the quorum and acknowledged writes. So the node asks the

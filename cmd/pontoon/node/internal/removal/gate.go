@@ -23,9 +23,9 @@ type Gate struct {
 	rejected  func(by ids.NodeID, err error)
 }
 
-// NewGate wraps a transport that has not been started. separated reports whether a disaster recovery or a disputed
-// removal has separated a peer from this node, and reject returns the error for such a peer's calls. rejected is called
-// when a peer returns such an error. None of them may block.
+// NewGate wraps a transport that has not been started. separated reports whether a disaster recovery, a disputed
+// removal or an exclusion has separated a peer from this node, and reject returns the error for such a peer's calls.
+// rejected is called when a peer returns such an error. None of them may block.
 func NewGate(
 	t mesh.Direct, separated func(ids.NodeID) bool, reject func(ids.NodeID) error, rejected func(ids.NodeID, error),
 ) *Gate {
@@ -39,7 +39,7 @@ func (g *Gate) Handle(m transport.Method, h transport.Handler) {
 	g.Direct.Handle(m, func(from ids.NodeID, payload []byte, reply func([]byte, error)) {
 		if g.separated(from) {
 			reply(nil, rejection.Status(codes.Unavailable, g.reject(from)))
-			g.disconnect(from)
+			disconnect(g.Direct, from)
 			return
 		}
 		h(from, payload, reply)
@@ -50,7 +50,7 @@ func (g *Gate) Handle(m transport.Method, h transport.Handler) {
 func (g *Gate) HandleRaft(h transport.RaftHandler) {
 	g.Direct.HandleRaft(func(from ids.NodeID, msgs []*pontoonpb.RaftMessage) {
 		if g.separated(from) {
-			g.disconnect(from)
+			disconnect(g.Direct, from)
 			return
 		}
 		h(from, msgs)
@@ -59,8 +59,8 @@ func (g *Gate) HandleRaft(h transport.RaftHandler) {
 
 // disconnect ends a peer's connections if the transport can. A peer of an earlier release would otherwise consider
 // this node alive, and elect no new leaders for its ranges.
-func (g *Gate) disconnect(peer ids.NodeID) {
-	if t, ok := g.Direct.(optional.Disconnecter); ok {
+func disconnect(net transport.Transport, peer ids.NodeID) {
+	if t, ok := net.(optional.Disconnecter); ok {
 		t.Disconnect(peer)
 	}
 }
