@@ -65,7 +65,8 @@ func factorNote(nodes []*pontoonpb.NodeStanding, set *pontoonpb.SetNodeState) st
 		n := balancer.Node{State: balancer.NodeState(s.GetNode().GetState()), Labels: s.GetNode().GetLabels()}
 		now.Nodes = append(now.Nodes, n)
 		if s.GetNode().GetId() == set.GetNode() || slices.Contains(set.GetOthers(), s.GetNode().GetId()) {
-			names, n.Labels = append(names, s.GetNode().GetName()), map[string]string{ids.JoinedLabel: "true"}
+			names = append(names, cmp.Or(s.GetNode().GetName(), ids.NodeID(s.GetNode().GetId()).String()))
+			n.Labels = map[string]string{ids.JoinedLabel: "true"}
 		}
 		replaced.Nodes = append(replaced.Nodes, n)
 	}

@@ -56,6 +56,7 @@ func TestFactorNote(t *testing.T) {
 	}{
 		{5, 1, gone, "factor to 4"},
 		{4, 1, pontoonpb.NodeState_NODE_LEAVING, "factor to 3"},
+		{5, 2, gone, "2 is one of 5"},
 		{5, 1, draining, ""},
 		{5, 7, gone, ""},
 		{3, 1, gone, ""},
@@ -63,7 +64,7 @@ func TestFactorNote(t *testing.T) {
 	} {
 		var nodes []*pontoonpb.NodeStanding
 		for id := uint64(1); id <= 7; id++ {
-			n := &pontoonpb.NodeRecord{Id: id, Name: "n"}
+			n := &pontoonpb.NodeRecord{Id: id} // a member has no name until it starts
 			if id > tc.members {
 				n.Labels = map[string]string{ids.JoinedLabel: "true"}
 			}
