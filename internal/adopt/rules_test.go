@@ -12,6 +12,8 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 )
 
 func (w *world) wantError(err error, text string) {
@@ -520,6 +522,21 @@ func TestFullAndFencedSources(t *testing.T) {
 			w.before = nil
 			w.must(w.cut(unlimited, stopSource))
 			w.checkCut()
+		})
+	}
+}
+
+func TestRejectedFenceNamesItsCause(t *testing.T) {
+	for code, want := range map[codes.Code]string{codes.FailedPrecondition: "failed to stop the source: ", codes.PermissionDenied: "root role"} {
+		following(t, func(w *world, src *fake) {
+			src.pontoon = true
+			w.before = func(_ link, req any) error {
+				if r, ok := req.(*pontoonpb.SettingRecord); ok && strings.HasPrefix(r.Name, gate.FenceSetting) && len(r.Value) > 0 {
+					return status.Error(code, "rejected")
+				}
+				return nil
+			}
+			w.wantError(w.cut(unlimited, stopSource), want)
 		})
 	}
 }

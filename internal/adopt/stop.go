@@ -34,9 +34,12 @@ func (s *session) stopSource(ctx context.Context) error {
 		}
 		err = s.src.set(ctx, s.rec.fence(), encode(gate.Fence{Spans: s.rec.spansUnder(s.rec.Prefix)}))
 	}
-	if s.alarmInFlight = transient(err); s.alarmInFlight {
+	switch s.alarmInFlight = transient(err); {
+	case s.alarmInFlight:
 		return fmt.Errorf("the source may still get stopped; if it rejects writes, run %s there: %w", s.rec.ReopenCommand(), err)
-	} else if err != nil {
+	case s.rec.Fenced && status.Code(err) == codes.FailedPrecondition: // the source names the remedy
+		return fmt.Errorf("failed to stop the source: %w", err)
+	case err != nil:
 		return fmt.Errorf("failed to stop the source, which needs the root role of etcd or of a Pontoon newer than 0.4.0 "+
 			"(otherwise use --writers-stopped): %w", err)
 	}

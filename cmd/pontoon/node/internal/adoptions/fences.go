@@ -123,12 +123,19 @@ func (f *Fences) Confirm(ctx context.Context, nodes []catalog.Node) error {
 	for i, n := range asked {
 		wg.Go(func() {
 			if err := f.ask(ctx, n.ID, r); err != nil {
-				errs[i] = status.Errorf(codes.FailedPrecondition,
-					"pontoon: node %s has not confirmed that the prefix is closed (%v): start or remove that node, and try again",
-					cmp.Or(n.Name, n.ID.String()), err)
+				errs[i] = unconfirmed(n, err)
 			}
 		})
 	}
 	wg.Wait()
 	return cmp.Or(errs...)
+}
+
+func unconfirmed(n catalog.Node, err error) error {
+	cause := err.Error()
+	if n.DiskID == 0 {
+		cause = "it was added, but has never started"
+	}
+	return status.Errorf(codes.FailedPrecondition, "pontoon: node %s has not confirmed that the prefix is closed (%s): "+
+		"start it, or remove it from this source with `pontoon node decommission %[1]s --lost`, and try again", cmp.Or(n.Name, n.ID.String()), cause)
 }

@@ -2,6 +2,7 @@ package adoptions
 
 import (
 	"context"
+	"strings"
 	"testing"
 
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
@@ -39,7 +40,7 @@ func TestUnstartedMemberMustExcludeToo(t *testing.T) {
 		t.Errorf("no removed node has ever run: %v", err)
 	}
 	nodes[1].DiskID = 3
-	if err := f.Confirm(t.Context(), nodes); err == nil {
-		t.Error("the fence is confirmed, although node 2 would serve node 3")
+	if err := f.Confirm(t.Context(), nodes); err == nil || !strings.Contains(err.Error(), "never started") {
+		t.Errorf("node 2 would serve node 3, but the fence returns %v", err)
 	}
 }
