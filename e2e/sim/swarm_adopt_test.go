@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
+	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
@@ -32,6 +33,45 @@ func (r *swarmRun) fenceAndCreate() {
 			r.errorf("%s", wrong)
 		}
 	})
+}
+
+// removeLiveNode removes a node that is only partitioned, and fences a prefix. The node then first reaches the peers that
+// cannot tell it of its removal.
+func (r *swarmRun) removeLiveNode() {
+	const key = "moved/away"
+	r.shortStorm(r.faults)
+	r.expect(repairedWithin, "every range can lose a node", func(context.Context) error { return r.toleratesStop(nil, nil) })
+	n := r.anyNode()
+	r.expect(servedWithin, "the node caches the route", func(ctx context.Context) error {
+		return errorOf(r.at(n).kv().Range(ctx, &pb.RangeRequest{Key: []byte(key)}))
+	})
+	r.c.mayEnd(n.index)
+	r.c.Partition([]int{n.index})
+	r.expect(repairedWithin, "the member is removed", func(context.Context) error {
+		return r.c.trySetState(r.anyNode().index, n.index, pontoonpb.NodeState_NODE_GONE)
+	})
+	r.expect(repairedWithin, "the prefix is fenced", func(ctx context.Context) error {
+		return errorOf(r.at(r.anyNode()).admin().SettingPut(ctx, fenceOf("away", key)))
+	})
+	for _, d := range r.c.raft.ranges() {
+		for _, peer := range r.c.staying() {
+			if _, hasReplica := d.On(peer.id); d.ID == ids.PlacementRange && !hasReplica {
+				r.c.Mend(n.index, peer.index)
+				r.c.Mend(peer.index, n.index)
+			}
+		}
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
+	defer cancel()
+	if resp, err := r.at(n).kv().Put(ctx, &pb.PutRequest{Key: []byte(key)}); err == nil {
+		r.errorf("the removed node acknowledges a put behind the fence, at revision %d", resp.Header.Revision)
+	}
+	r.c.HealNetwork()
+	r.checkServed(r.c.without(n.id))
+	r.c.lose(n.index)
+	n.destroyed.Store(true)
+	r.c.Join()
+	r.expect(repairedWithin, "its replicas are replaced", r.caughtUp)
 }
 
 // fenceUnderWriters checks that a read after a confirmed fence sees every put that is ever acknowledged.

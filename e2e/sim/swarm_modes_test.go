@@ -26,6 +26,7 @@ var swarmMishaps = []mishap{
 	{name: "flipped-bits", run: (*swarmRun).flipBits},
 	{name: "clock-steps", run: (*swarmRun).stepClocks, prepare: prepareClockSteps},
 	{name: "rollout", run: (*swarmRun).rollOut},
+	{name: "live-removal", run: (*swarmRun).removeLiveNode},
 }
 
 // The modes have only features that cost little CPU time, so that hundreds of seeds are affordable.
