@@ -290,8 +290,7 @@ type Injected struct {
 	Headless bool
 }
 
-// PeerTransport is a transport that the node also starts and closes. It should have a Disconnect method like that of
-// grpcnet.Transport. Otherwise a removed node can still acknowledge a write that is pending during pontoon adopt cut.
+// PeerTransport is a transport that the node also starts and closes.
 type PeerTransport interface {
 	transport.Transport
 	Start() error

@@ -99,14 +99,14 @@ func (f *Fences) ask(ctx context.Context, node ids.NodeID, r request) error {
 	}
 }
 
-// Confirm succeeds once no node acknowledges a write behind a stored fence. An unreachable member may still serve clients,
-// so it must confirm. So may a removed node, which usually never returns: if it is unreachable, all others exclude it.
+// Confirm succeeds once no node acknowledges a write behind a stored fence. An unreachable node may still serve clients,
+// so all members must confirm. A removed node usually never returns, so if it is unreachable, the others exclude it instead.
 func (f *Fences) Confirm(ctx context.Context, nodes []catalog.Node) error {
 	var r request
 	var asked, unstarted []catalog.Node
 	for _, n := range nodes {
 		switch removed := n.State == pontoonpb.NodeState_NODE_GONE; {
-		case n.DiskID == 0 && removed:
+		case n.DiskID == 0 && removed: // it can never serve
 		case n.DiskID == 0:
 			unstarted = append(unstarted, n)
 		case removed && n.ID != f.self && !f.net.Alive(n.ID):

@@ -5,6 +5,7 @@ import (
 	"testing"
 	"testing/synctest"
 
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/mesh"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/simnet"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -53,19 +54,25 @@ func TestExclusionsAreDurable(t *testing.T) {
 }
 
 func TestExclusionDropsPendingResponses(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		net := simnet.New(simnet.Options{})
-		defer net.Close()
-		member, removed := net.Join(1, 1), net.Join(2, 1)
-		e := mustOpen(t, &oneValue{}, member)
-		member.Handle(transport.MethodRange, func(from ids.NodeID, _ []byte, reply func([]byte, error)) {
-			reply(nil, e.Add([]ids.NodeID{from}))
+	for _, disconnects := range []bool{true, false} {
+		synctest.Test(t, func(t *testing.T) {
+			net := simnet.New(simnet.Options{})
+			defer net.Close()
+			var direct mesh.Direct = net.Join(1, 1)
+			if !disconnects {
+				direct = struct{ mesh.Direct }{direct}
+			}
+			e := mustOpen(t, &oneValue{}, direct)
+			member, removed := NewGate(direct, e.Has, nil, nil), net.Join(2, 1)
+			member.Handle(transport.MethodRange, func(from ids.NodeID, _ []byte, reply func([]byte, error)) {
+				reply(nil, e.Add([]ids.NodeID{from}))
+			})
+			if err := errors.Join(member.Start(), removed.Start()); err != nil {
+				t.Fatal(err)
+			}
+			if _, err := transport.Call(t.Context(), removed, 1, transport.MethodRange, nil); err == nil || !e.Has(2) {
+				t.Errorf("disconnects=%t: the call returns %v; excluded: %t", disconnects, err, e.Has(2))
+			}
 		})
-		if err := errors.Join(member.Start(), removed.Start()); err != nil {
-			t.Fatal(err)
-		}
-		if _, err := transport.Call(t.Context(), removed, 1, transport.MethodRange, nil); err == nil || !e.Has(2) {
-			t.Errorf("the call returns %v; excluded: %t", err, e.Has(2))
-		}
-	})
+	}
 }

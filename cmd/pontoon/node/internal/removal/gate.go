@@ -36,6 +36,9 @@ func NewGate(
 
 // Handle implements transport.Transport.
 func (g *Gate) Handle(m transport.Method, h transport.Handler) {
+	if _, ok := g.Direct.(optional.Disconnecter); !ok {
+		h = g.withholdLateResponses(h)
+	}
 	g.Direct.Handle(m, func(from ids.NodeID, payload []byte, reply func([]byte, error)) {
 		if g.separated(from) {
 			reply(nil, rejection.Status(codes.Unavailable, g.reject(from)))
@@ -44,6 +47,19 @@ func (g *Gate) Handle(m transport.Method, h transport.Handler) {
 		}
 		h(from, payload, reply)
 	})
+}
+
+// withholdLateResponses fails the calls whose callers were separated meanwhile. It costs an allocation per call, so it is
+// only for transports that cannot disconnect.
+func (g *Gate) withholdLateResponses(h transport.Handler) transport.Handler {
+	return func(from ids.NodeID, payload []byte, reply func([]byte, error)) {
+		h(from, payload, func(response []byte, err error) {
+			if g.separated(from) {
+				response, err = nil, &ids.AmbiguousError{Reason: "the caller is no longer a member"}
+			}
+			reply(response, err)
+		})
+	}
 }
 
 // HandleRaft implements transport.Transport.
