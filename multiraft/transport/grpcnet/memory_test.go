@@ -9,7 +9,7 @@ import (
 // TestQueuedRepliesTakeMemory: large replies hold memory of pieces until they are sent, or their stream ends.
 func TestQueuedRepliesTakeMemory(t *testing.T) {
 	memory := budget.New(16 << 20)
-	in := &inbound{t: &Transport{cfg: Config{ReplyQueueBytes: 1 << 30}}}
+	in := &inbound{ctx: t.Context(), t: &Transport{cfg: Config{ReplyQueueBytes: 1 << 30}}}
 	in.mu.memory = memory.Hold(budget.Pieces, budget.Flow{}, 0)
 	for range 2 {
 		in.queue(outReply{payload: make([]byte, 1<<20)})
