@@ -14,15 +14,8 @@ import (
 
 var errAnchorMoved = errors.New("the ranges of a batch have changed")
 
-// failTogether reports whether two ranges lose quorum with the same nodes: they are the same range, or have the same
-// voters and neither is about to change them.
-func failTogether(a, b *ids.Descriptor) bool {
-	differs := func(r ids.ReplicaDesc) bool {
-		twin, ok := b.On(r.Node)
-		return !ok || r.Learner || r.Leaving || twin.Learner || twin.Leaving
-	}
-	return a.ID == b.ID || len(a.Replicas) > 0 && len(a.Replicas) == len(b.Replicas) && !slices.ContainsFunc(a.Replicas, differs)
-}
+// failTogether reports whether two ranges are always lost together. Equal voters are not enough, because replicas move.
+func failTogether(a, b *ids.Descriptor) bool { return a.ID == b.ID }
 
 // mayAnchor reports whether a range may decide a transaction on other ranges.
 func mayAnchor(anchor *ids.Descriptor, ranges []*ids.Descriptor) bool {
