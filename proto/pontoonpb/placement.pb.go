@@ -123,7 +123,7 @@ func (x ExchangeAnswer_Refusal) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ExchangeAnswer_Refusal.Descriptor instead.
 func (ExchangeAnswer_Refusal) EnumDescriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{19, 0}
+	return file_placement_proto_rawDescGZIP(), []int{20, 0}
 }
 
 // PlacementCommand is one entry of the placement group's log.
@@ -147,6 +147,7 @@ type PlacementCommand struct {
 	//	*PlacementCommand_EndHold
 	//	*PlacementCommand_Auth
 	//	*PlacementCommand_FinishUpgrade
+	//	*PlacementCommand_Decide
 	Kind          isPlacementCommand_Kind `protobuf_oneof:"kind"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -333,6 +334,15 @@ func (x *PlacementCommand) GetFinishUpgrade() *FinishUpgrade {
 	return nil
 }
 
+func (x *PlacementCommand) GetDecide() *DecisionCommand {
+	if x != nil {
+		if x, ok := x.Kind.(*PlacementCommand_Decide); ok {
+			return x.Decide
+		}
+	}
+	return nil
+}
+
 type isPlacementCommand_Kind interface {
 	isPlacementCommand_Kind()
 }
@@ -401,6 +411,10 @@ type PlacementCommand_FinishUpgrade struct {
 	FinishUpgrade *FinishUpgrade `protobuf:"bytes,16,opt,name=finish_upgrade,json=finishUpgrade,proto3,oneof"`
 }
 
+type PlacementCommand_Decide struct {
+	Decide *DecisionCommand `protobuf:"bytes,17,opt,name=decide,proto3,oneof"`
+}
+
 func (*PlacementCommand_Lease) isPlacementCommand_Kind() {}
 
 func (*PlacementCommand_Ceiling) isPlacementCommand_Kind() {}
@@ -432,6 +446,8 @@ func (*PlacementCommand_EndHold) isPlacementCommand_Kind() {}
 func (*PlacementCommand_Auth) isPlacementCommand_Kind() {}
 
 func (*PlacementCommand_FinishUpgrade) isPlacementCommand_Kind() {}
+
+func (*PlacementCommand_Decide) isPlacementCommand_Kind() {}
 
 // SequencerLease makes its holder the sequencer of an epoch, or renews that.
 type SequencerLease struct {
@@ -1481,11 +1497,12 @@ type ExchangeRequest struct {
 	Registrations []*Registration        `protobuf:"bytes,8,rep,name=registrations,proto3" json:"registrations,omitempty"`
 	// Versions of users and roles, see AuthState: from now on the session asks for nothing that was permitted by a version
 	// below auth_promise, and auth_least is the least version by which something in this request was permitted.
-	AuthPromise   uint64 `protobuf:"varint,9,opt,name=auth_promise,json=authPromise,proto3" json:"auth_promise,omitempty"`
-	AuthLeast     uint64 `protobuf:"varint,10,opt,name=auth_least,json=authLeast,proto3" json:"auth_least,omitempty"`
-	OffersProof   bool   `protobuf:"varint,11,opt,name=offers_proof,json=offersProof,proto3" json:"offers_proof,omitempty"` // the response may be unproven
-	Local         bool   `protobuf:"varint,12,opt,name=local,proto3" json:"local,omitempty"`                                // no cross-range transaction uses the wanted revisions
-	WantsActivity bool   `protobuf:"varint,13,opt,name=wants_activity,json=wantsActivity,proto3" json:"wants_activity,omitempty"`
+	AuthPromise   uint64               `protobuf:"varint,9,opt,name=auth_promise,json=authPromise,proto3" json:"auth_promise,omitempty"`
+	AuthLeast     uint64               `protobuf:"varint,10,opt,name=auth_least,json=authLeast,proto3" json:"auth_least,omitempty"`
+	OffersProof   bool                 `protobuf:"varint,11,opt,name=offers_proof,json=offersProof,proto3" json:"offers_proof,omitempty"` // the response may be unproven
+	Local         bool                 `protobuf:"varint,12,opt,name=local,proto3" json:"local,omitempty"`                                // no cross-range transaction uses the wanted revisions
+	WantsActivity bool                 `protobuf:"varint,13,opt,name=wants_activity,json=wantsActivity,proto3" json:"wants_activity,omitempty"`
+	Conditions    []*ExchangeCondition `protobuf:"bytes,14,rep,name=conditions,proto3" json:"conditions,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1611,6 +1628,66 @@ func (x *ExchangeRequest) GetWantsActivity() bool {
 	return false
 }
 
+func (x *ExchangeRequest) GetConditions() []*ExchangeCondition {
+	if x != nil {
+		return x.Conditions
+	}
+	return nil
+}
+
+// ExchangeCondition makes some of the wanted revisions depend on volatile locks.
+type ExchangeCondition struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Wanted        int64                  `protobuf:"varint,1,opt,name=wanted,proto3" json:"wanted,omitempty"`
+	Holders       []*LockHolder          `protobuf:"bytes,2,rep,name=holders,proto3" json:"holders,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ExchangeCondition) Reset() {
+	*x = ExchangeCondition{}
+	mi := &file_placement_proto_msgTypes[18]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ExchangeCondition) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ExchangeCondition) ProtoMessage() {}
+
+func (x *ExchangeCondition) ProtoReflect() protoreflect.Message {
+	mi := &file_placement_proto_msgTypes[18]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ExchangeCondition.ProtoReflect.Descriptor instead.
+func (*ExchangeCondition) Descriptor() ([]byte, []int) {
+	return file_placement_proto_rawDescGZIP(), []int{18}
+}
+
+func (x *ExchangeCondition) GetWanted() int64 {
+	if x != nil {
+		return x.Wanted
+	}
+	return 0
+}
+
+func (x *ExchangeCondition) GetHolders() []*LockHolder {
+	if x != nil {
+		return x.Holders
+	}
+	return nil
+}
+
 type Registration struct {
 	state            protoimpl.MessageState `protogen:"open.v1"`
 	RangeId          uint64                 `protobuf:"varint,1,opt,name=range_id,json=rangeId,proto3" json:"range_id,omitempty"`
@@ -1624,7 +1701,7 @@ type Registration struct {
 
 func (x *Registration) Reset() {
 	*x = Registration{}
-	mi := &file_placement_proto_msgTypes[18]
+	mi := &file_placement_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1636,7 +1713,7 @@ func (x *Registration) String() string {
 func (*Registration) ProtoMessage() {}
 
 func (x *Registration) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[18]
+	mi := &file_placement_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1649,7 +1726,7 @@ func (x *Registration) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Registration.ProtoReflect.Descriptor instead.
 func (*Registration) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{18}
+	return file_placement_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Registration) GetRangeId() uint64 {
@@ -1707,13 +1784,14 @@ type ExchangeAnswer struct {
 	EarlyEntries    bool                   `protobuf:"varint,16,opt,name=early_entries,json=earlyEntries,proto3" json:"early_entries,omitempty"`    // leaders may replicate entries during the proof
 	Activity        *SequencerActivity     `protobuf:"bytes,17,opt,name=activity,proto3" json:"activity,omitempty"`                                 // on request
 	Term            uint64                 `protobuf:"varint,18,opt,name=term,proto3" json:"term,omitempty"`                                        // of the placement group; only in the answer that opens a session
+	Lapsed          []bool                 `protobuf:"varint,19,rep,packed,name=lapsed,proto3" json:"lapsed,omitempty"`                             // for each condition: it has failed, and its revisions were not given out
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
 
 func (x *ExchangeAnswer) Reset() {
 	*x = ExchangeAnswer{}
-	mi := &file_placement_proto_msgTypes[19]
+	mi := &file_placement_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1725,7 +1803,7 @@ func (x *ExchangeAnswer) String() string {
 func (*ExchangeAnswer) ProtoMessage() {}
 
 func (x *ExchangeAnswer) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[19]
+	mi := &file_placement_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1738,7 +1816,7 @@ func (x *ExchangeAnswer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExchangeAnswer.ProtoReflect.Descriptor instead.
 func (*ExchangeAnswer) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{19}
+	return file_placement_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *ExchangeAnswer) GetRefusal() ExchangeAnswer_Refusal {
@@ -1867,6 +1945,13 @@ func (x *ExchangeAnswer) GetTerm() uint64 {
 	return 0
 }
 
+func (x *ExchangeAnswer) GetLapsed() []bool {
+	if x != nil {
+		return x.Lapsed
+	}
+	return nil
+}
+
 // SequencerActivity is a nodeclaim.Activity, as of the answer's current revision.
 type SequencerActivity struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1878,7 +1963,7 @@ type SequencerActivity struct {
 
 func (x *SequencerActivity) Reset() {
 	*x = SequencerActivity{}
-	mi := &file_placement_proto_msgTypes[20]
+	mi := &file_placement_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1890,7 +1975,7 @@ func (x *SequencerActivity) String() string {
 func (*SequencerActivity) ProtoMessage() {}
 
 func (x *SequencerActivity) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[20]
+	mi := &file_placement_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1903,7 +1988,7 @@ func (x *SequencerActivity) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SequencerActivity.ProtoReflect.Descriptor instead.
 func (*SequencerActivity) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{20}
+	return file_placement_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *SequencerActivity) GetBarrier() int64 {
@@ -1933,7 +2018,7 @@ type Standing struct {
 
 func (x *Standing) Reset() {
 	*x = Standing{}
-	mi := &file_placement_proto_msgTypes[21]
+	mi := &file_placement_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1945,7 +2030,7 @@ func (x *Standing) String() string {
 func (*Standing) ProtoMessage() {}
 
 func (x *Standing) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[21]
+	mi := &file_placement_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1958,7 +2043,7 @@ func (x *Standing) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Standing.ProtoReflect.Descriptor instead.
 func (*Standing) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{21}
+	return file_placement_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Standing) GetRangeId() uint64 {
@@ -2003,6 +2088,7 @@ type PlacementCall struct {
 	//	*PlacementCall_EndHold
 	//	*PlacementCall_Auth
 	//	*PlacementCall_FinishUpgrade
+	//	*PlacementCall_Decide
 	//	*PlacementCall_Overview
 	//	*PlacementCall_Ranges
 	Kind          isPlacementCall_Kind `protobuf_oneof:"kind"`
@@ -2012,7 +2098,7 @@ type PlacementCall struct {
 
 func (x *PlacementCall) Reset() {
 	*x = PlacementCall{}
-	mi := &file_placement_proto_msgTypes[22]
+	mi := &file_placement_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2024,7 +2110,7 @@ func (x *PlacementCall) String() string {
 func (*PlacementCall) ProtoMessage() {}
 
 func (x *PlacementCall) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[22]
+	mi := &file_placement_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2037,7 +2123,7 @@ func (x *PlacementCall) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlacementCall.ProtoReflect.Descriptor instead.
 func (*PlacementCall) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{22}
+	return file_placement_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *PlacementCall) GetKind() isPlacementCall_Kind {
@@ -2191,6 +2277,15 @@ func (x *PlacementCall) GetFinishUpgrade() *FinishUpgrade {
 	return nil
 }
 
+func (x *PlacementCall) GetDecide() *DecideCall {
+	if x != nil {
+		if x, ok := x.Kind.(*PlacementCall_Decide); ok {
+			return x.Decide
+		}
+	}
+	return nil
+}
+
 func (x *PlacementCall) GetOverview() []byte {
 	if x != nil {
 		if x, ok := x.Kind.(*PlacementCall_Overview); ok {
@@ -2277,6 +2372,10 @@ type PlacementCall_FinishUpgrade struct {
 	FinishUpgrade *FinishUpgrade `protobuf:"bytes,16,opt,name=finish_upgrade,json=finishUpgrade,proto3,oneof"`
 }
 
+type PlacementCall_Decide struct {
+	Decide *DecideCall `protobuf:"bytes,17,opt,name=decide,proto3,oneof"`
+}
+
 type PlacementCall_Overview struct {
 	Overview []byte `protobuf:"bytes,20,opt,name=overview,proto3,oneof"` // OverviewRequest
 }
@@ -2317,6 +2416,8 @@ func (*PlacementCall_Auth) isPlacementCall_Kind() {}
 
 func (*PlacementCall_FinishUpgrade) isPlacementCall_Kind() {}
 
+func (*PlacementCall_Decide) isPlacementCall_Kind() {}
+
 func (*PlacementCall_Overview) isPlacementCall_Kind() {}
 
 func (*PlacementCall_Ranges) isPlacementCall_Kind() {}
@@ -2356,7 +2457,7 @@ type NodeReport struct {
 
 func (x *NodeReport) Reset() {
 	*x = NodeReport{}
-	mi := &file_placement_proto_msgTypes[23]
+	mi := &file_placement_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2368,7 +2469,7 @@ func (x *NodeReport) String() string {
 func (*NodeReport) ProtoMessage() {}
 
 func (x *NodeReport) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[23]
+	mi := &file_placement_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2381,7 +2482,7 @@ func (x *NodeReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeReport.ProtoReflect.Descriptor instead.
 func (*NodeReport) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{23}
+	return file_placement_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *NodeReport) GetNode() uint64 {
@@ -2576,7 +2677,7 @@ type NodeProblem struct {
 
 func (x *NodeProblem) Reset() {
 	*x = NodeProblem{}
-	mi := &file_placement_proto_msgTypes[24]
+	mi := &file_placement_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2588,7 +2689,7 @@ func (x *NodeProblem) String() string {
 func (*NodeProblem) ProtoMessage() {}
 
 func (x *NodeProblem) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[24]
+	mi := &file_placement_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2601,7 +2702,7 @@ func (x *NodeProblem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeProblem.ProtoReflect.Descriptor instead.
 func (*NodeProblem) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{24}
+	return file_placement_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *NodeProblem) GetKind() string {
@@ -2673,7 +2774,7 @@ type DiskReport struct {
 
 func (x *DiskReport) Reset() {
 	*x = DiskReport{}
-	mi := &file_placement_proto_msgTypes[25]
+	mi := &file_placement_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2685,7 +2786,7 @@ func (x *DiskReport) String() string {
 func (*DiskReport) ProtoMessage() {}
 
 func (x *DiskReport) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[25]
+	mi := &file_placement_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2698,7 +2799,7 @@ func (x *DiskReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiskReport.ProtoReflect.Descriptor instead.
 func (*DiskReport) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{25}
+	return file_placement_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *DiskReport) GetReadUs() int64 {
@@ -2742,7 +2843,7 @@ type FailedReplica struct {
 
 func (x *FailedReplica) Reset() {
 	*x = FailedReplica{}
-	mi := &file_placement_proto_msgTypes[26]
+	mi := &file_placement_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2754,7 +2855,7 @@ func (x *FailedReplica) String() string {
 func (*FailedReplica) ProtoMessage() {}
 
 func (x *FailedReplica) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[26]
+	mi := &file_placement_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2767,7 +2868,7 @@ func (x *FailedReplica) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FailedReplica.ProtoReflect.Descriptor instead.
 func (*FailedReplica) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{26}
+	return file_placement_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *FailedReplica) GetRangeId() uint64 {
@@ -2812,7 +2913,7 @@ type LinkReport struct {
 
 func (x *LinkReport) Reset() {
 	*x = LinkReport{}
-	mi := &file_placement_proto_msgTypes[27]
+	mi := &file_placement_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2824,7 +2925,7 @@ func (x *LinkReport) String() string {
 func (*LinkReport) ProtoMessage() {}
 
 func (x *LinkReport) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[27]
+	mi := &file_placement_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2837,7 +2938,7 @@ func (x *LinkReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinkReport.ProtoReflect.Descriptor instead.
 func (*LinkReport) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{27}
+	return file_placement_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *LinkReport) GetNode() uint64 {
@@ -2893,7 +2994,7 @@ type Rates struct {
 
 func (x *Rates) Reset() {
 	*x = Rates{}
-	mi := &file_placement_proto_msgTypes[28]
+	mi := &file_placement_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2905,7 +3006,7 @@ func (x *Rates) String() string {
 func (*Rates) ProtoMessage() {}
 
 func (x *Rates) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[28]
+	mi := &file_placement_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2918,7 +3019,7 @@ func (x *Rates) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rates.ProtoReflect.Descriptor instead.
 func (*Rates) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{28}
+	return file_placement_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Rates) GetWrites() float64 {
@@ -2998,7 +3099,7 @@ type SnapshotProgress struct {
 
 func (x *SnapshotProgress) Reset() {
 	*x = SnapshotProgress{}
-	mi := &file_placement_proto_msgTypes[29]
+	mi := &file_placement_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3010,7 +3111,7 @@ func (x *SnapshotProgress) String() string {
 func (*SnapshotProgress) ProtoMessage() {}
 
 func (x *SnapshotProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[29]
+	mi := &file_placement_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3023,7 +3124,7 @@ func (x *SnapshotProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotProgress.ProtoReflect.Descriptor instead.
 func (*SnapshotProgress) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{29}
+	return file_placement_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *SnapshotProgress) GetRangeId() uint64 {
@@ -3079,7 +3180,7 @@ type QuotaDemand struct {
 
 func (x *QuotaDemand) Reset() {
 	*x = QuotaDemand{}
-	mi := &file_placement_proto_msgTypes[30]
+	mi := &file_placement_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3091,7 +3192,7 @@ func (x *QuotaDemand) String() string {
 func (*QuotaDemand) ProtoMessage() {}
 
 func (x *QuotaDemand) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[30]
+	mi := &file_placement_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3104,7 +3205,7 @@ func (x *QuotaDemand) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuotaDemand.ProtoReflect.Descriptor instead.
 func (*QuotaDemand) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{30}
+	return file_placement_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *QuotaDemand) GetQuota() string {
@@ -3176,7 +3277,7 @@ type QuotaUse struct {
 
 func (x *QuotaUse) Reset() {
 	*x = QuotaUse{}
-	mi := &file_placement_proto_msgTypes[31]
+	mi := &file_placement_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3188,7 +3289,7 @@ func (x *QuotaUse) String() string {
 func (*QuotaUse) ProtoMessage() {}
 
 func (x *QuotaUse) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[31]
+	mi := &file_placement_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3201,7 +3302,7 @@ func (x *QuotaUse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuotaUse.ProtoReflect.Descriptor instead.
 func (*QuotaUse) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{31}
+	return file_placement_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *QuotaUse) GetQuota() string {
@@ -3259,7 +3360,7 @@ type QuotaState struct {
 
 func (x *QuotaState) Reset() {
 	*x = QuotaState{}
-	mi := &file_placement_proto_msgTypes[32]
+	mi := &file_placement_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3271,7 +3372,7 @@ func (x *QuotaState) String() string {
 func (*QuotaState) ProtoMessage() {}
 
 func (x *QuotaState) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[32]
+	mi := &file_placement_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3284,7 +3385,7 @@ func (x *QuotaState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuotaState.ProtoReflect.Descriptor instead.
 func (*QuotaState) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{32}
+	return file_placement_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *QuotaState) GetQuota() string {
@@ -3430,7 +3531,7 @@ type RangeReport struct {
 
 func (x *RangeReport) Reset() {
 	*x = RangeReport{}
-	mi := &file_placement_proto_msgTypes[33]
+	mi := &file_placement_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3442,7 +3543,7 @@ func (x *RangeReport) String() string {
 func (*RangeReport) ProtoMessage() {}
 
 func (x *RangeReport) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[33]
+	mi := &file_placement_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3455,7 +3556,7 @@ func (x *RangeReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RangeReport.ProtoReflect.Descriptor instead.
 func (*RangeReport) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{33}
+	return file_placement_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *RangeReport) GetRangeId() uint64 {
@@ -3581,7 +3682,7 @@ type Division struct {
 
 func (x *Division) Reset() {
 	*x = Division{}
-	mi := &file_placement_proto_msgTypes[34]
+	mi := &file_placement_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3593,7 +3694,7 @@ func (x *Division) String() string {
 func (*Division) ProtoMessage() {}
 
 func (x *Division) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[34]
+	mi := &file_placement_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3606,7 +3707,7 @@ func (x *Division) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Division.ProtoReflect.Descriptor instead.
 func (*Division) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{34}
+	return file_placement_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Division) GetKeys() [][]byte {
@@ -3642,7 +3743,7 @@ type PlanQuery struct {
 
 func (x *PlanQuery) Reset() {
 	*x = PlanQuery{}
-	mi := &file_placement_proto_msgTypes[35]
+	mi := &file_placement_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3654,7 +3755,7 @@ func (x *PlanQuery) String() string {
 func (*PlanQuery) ProtoMessage() {}
 
 func (x *PlanQuery) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[35]
+	mi := &file_placement_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3667,7 +3768,7 @@ func (x *PlanQuery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanQuery.ProtoReflect.Descriptor instead.
 func (*PlanQuery) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{35}
+	return file_placement_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *PlanQuery) GetRangeId() uint64 {
@@ -3751,7 +3852,7 @@ type RuleQuery struct {
 
 func (x *RuleQuery) Reset() {
 	*x = RuleQuery{}
-	mi := &file_placement_proto_msgTypes[36]
+	mi := &file_placement_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3763,7 +3864,7 @@ func (x *RuleQuery) String() string {
 func (*RuleQuery) ProtoMessage() {}
 
 func (x *RuleQuery) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[36]
+	mi := &file_placement_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3776,7 +3877,7 @@ func (x *RuleQuery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RuleQuery.ProtoReflect.Descriptor instead.
 func (*RuleQuery) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{36}
+	return file_placement_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *RuleQuery) GetSuppose() []*SettingRecord {
@@ -3797,7 +3898,7 @@ type RuleReport struct {
 
 func (x *RuleReport) Reset() {
 	*x = RuleReport{}
-	mi := &file_placement_proto_msgTypes[37]
+	mi := &file_placement_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3809,7 +3910,7 @@ func (x *RuleReport) String() string {
 func (*RuleReport) ProtoMessage() {}
 
 func (x *RuleReport) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[37]
+	mi := &file_placement_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3822,7 +3923,7 @@ func (x *RuleReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RuleReport.ProtoReflect.Descriptor instead.
 func (*RuleReport) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{37}
+	return file_placement_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *RuleReport) GetRules() []*RuleStatus {
@@ -3869,7 +3970,7 @@ type RuleStatus struct {
 
 func (x *RuleStatus) Reset() {
 	*x = RuleStatus{}
-	mi := &file_placement_proto_msgTypes[38]
+	mi := &file_placement_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3881,7 +3982,7 @@ func (x *RuleStatus) String() string {
 func (*RuleStatus) ProtoMessage() {}
 
 func (x *RuleStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[38]
+	mi := &file_placement_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3894,7 +3995,7 @@ func (x *RuleStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RuleStatus.ProtoReflect.Descriptor instead.
 func (*RuleStatus) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{38}
+	return file_placement_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *RuleStatus) GetPrefix() string {
@@ -4026,7 +4127,7 @@ type PlanReply struct {
 
 func (x *PlanReply) Reset() {
 	*x = PlanReply{}
-	mi := &file_placement_proto_msgTypes[39]
+	mi := &file_placement_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4038,7 +4139,7 @@ func (x *PlanReply) String() string {
 func (*PlanReply) ProtoMessage() {}
 
 func (x *PlanReply) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[39]
+	mi := &file_placement_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4051,7 +4152,7 @@ func (x *PlanReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanReply.ProtoReflect.Descriptor instead.
 func (*PlanReply) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{39}
+	return file_placement_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *PlanReply) GetRules() *RuleReport {
@@ -4227,7 +4328,7 @@ type Repairs struct {
 
 func (x *Repairs) Reset() {
 	*x = Repairs{}
-	mi := &file_placement_proto_msgTypes[40]
+	mi := &file_placement_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4239,7 +4340,7 @@ func (x *Repairs) String() string {
 func (*Repairs) ProtoMessage() {}
 
 func (x *Repairs) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[40]
+	mi := &file_placement_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4252,7 +4353,7 @@ func (x *Repairs) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Repairs.ProtoReflect.Descriptor instead.
 func (*Repairs) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{40}
+	return file_placement_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *Repairs) GetActive() uint32 {
@@ -4289,7 +4390,7 @@ type FaultTolerance struct {
 
 func (x *FaultTolerance) Reset() {
 	*x = FaultTolerance{}
-	mi := &file_placement_proto_msgTypes[41]
+	mi := &file_placement_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4301,7 +4402,7 @@ func (x *FaultTolerance) String() string {
 func (*FaultTolerance) ProtoMessage() {}
 
 func (x *FaultTolerance) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[41]
+	mi := &file_placement_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4314,7 +4415,7 @@ func (x *FaultTolerance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FaultTolerance.ProtoReflect.Descriptor instead.
 func (*FaultTolerance) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{41}
+	return file_placement_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *FaultTolerance) GetNodes() uint32 {
@@ -4358,7 +4459,7 @@ type RuleTolerance struct {
 
 func (x *RuleTolerance) Reset() {
 	*x = RuleTolerance{}
-	mi := &file_placement_proto_msgTypes[42]
+	mi := &file_placement_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4370,7 +4471,7 @@ func (x *RuleTolerance) String() string {
 func (*RuleTolerance) ProtoMessage() {}
 
 func (x *RuleTolerance) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[42]
+	mi := &file_placement_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4383,7 +4484,7 @@ func (x *RuleTolerance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RuleTolerance.ProtoReflect.Descriptor instead.
 func (*RuleTolerance) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{42}
+	return file_placement_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *RuleTolerance) GetPrefix() string {
@@ -4426,7 +4527,7 @@ type DomainTolerance struct {
 
 func (x *DomainTolerance) Reset() {
 	*x = DomainTolerance{}
-	mi := &file_placement_proto_msgTypes[43]
+	mi := &file_placement_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4438,7 +4539,7 @@ func (x *DomainTolerance) String() string {
 func (*DomainTolerance) ProtoMessage() {}
 
 func (x *DomainTolerance) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[43]
+	mi := &file_placement_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4451,7 +4552,7 @@ func (x *DomainTolerance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DomainTolerance.ProtoReflect.Descriptor instead.
 func (*DomainTolerance) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{43}
+	return file_placement_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *DomainTolerance) GetLabel() string {
@@ -4497,7 +4598,7 @@ type Rebalancing struct {
 
 func (x *Rebalancing) Reset() {
 	*x = Rebalancing{}
-	mi := &file_placement_proto_msgTypes[44]
+	mi := &file_placement_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4509,7 +4610,7 @@ func (x *Rebalancing) String() string {
 func (*Rebalancing) ProtoMessage() {}
 
 func (x *Rebalancing) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[44]
+	mi := &file_placement_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4522,7 +4623,7 @@ func (x *Rebalancing) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rebalancing.ProtoReflect.Descriptor instead.
 func (*Rebalancing) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{44}
+	return file_placement_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *Rebalancing) GetReplicasLeft() uint32 {
@@ -4629,7 +4730,7 @@ type PlanStep struct {
 
 func (x *PlanStep) Reset() {
 	*x = PlanStep{}
-	mi := &file_placement_proto_msgTypes[45]
+	mi := &file_placement_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4641,7 +4742,7 @@ func (x *PlanStep) String() string {
 func (*PlanStep) ProtoMessage() {}
 
 func (x *PlanStep) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[45]
+	mi := &file_placement_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4654,7 +4755,7 @@ func (x *PlanStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanStep.ProtoReflect.Descriptor instead.
 func (*PlanStep) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{45}
+	return file_placement_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *PlanStep) GetKind() string {
@@ -4762,7 +4863,7 @@ type NodeStanding struct {
 
 func (x *NodeStanding) Reset() {
 	*x = NodeStanding{}
-	mi := &file_placement_proto_msgTypes[46]
+	mi := &file_placement_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4774,7 +4875,7 @@ func (x *NodeStanding) String() string {
 func (*NodeStanding) ProtoMessage() {}
 
 func (x *NodeStanding) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[46]
+	mi := &file_placement_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4787,7 +4888,7 @@ func (x *NodeStanding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeStanding.ProtoReflect.Descriptor instead.
 func (*NodeStanding) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{46}
+	return file_placement_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *NodeStanding) GetNode() *NodeRecord {
@@ -4899,7 +5000,7 @@ type BookQuery struct {
 
 func (x *BookQuery) Reset() {
 	*x = BookQuery{}
-	mi := &file_placement_proto_msgTypes[47]
+	mi := &file_placement_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4911,7 +5012,7 @@ func (x *BookQuery) String() string {
 func (*BookQuery) ProtoMessage() {}
 
 func (x *BookQuery) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[47]
+	mi := &file_placement_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4924,7 +5025,7 @@ func (x *BookQuery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BookQuery.ProtoReflect.Descriptor instead.
 func (*BookQuery) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{47}
+	return file_placement_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *BookQuery) GetNodes() bool {
@@ -5052,7 +5153,7 @@ type ReplicaListing struct {
 
 func (x *ReplicaListing) Reset() {
 	*x = ReplicaListing{}
-	mi := &file_placement_proto_msgTypes[48]
+	mi := &file_placement_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5064,7 +5165,7 @@ func (x *ReplicaListing) String() string {
 func (*ReplicaListing) ProtoMessage() {}
 
 func (x *ReplicaListing) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[48]
+	mi := &file_placement_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5077,7 +5178,7 @@ func (x *ReplicaListing) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaListing.ProtoReflect.Descriptor instead.
 func (*ReplicaListing) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{48}
+	return file_placement_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *ReplicaListing) GetSame() bool {
@@ -5145,17 +5246,18 @@ type PlacementReply struct {
 	SplitLoadDefault bool                   `protobuf:"varint,91,opt,name=split_load_default,json=splitLoadDefault,proto3" json:"split_load_default,omitempty"`                              // of a report: no operator has set split_load
 	// Of a report: identifies all quotas and their limits. If the report had the same digest, quotas has no limits and omits
 	// idle quotas. Release 0.3 does not set it.
-	QuotaDigest   uint64   `protobuf:"fixed64,92,opt,name=quota_digest,json=quotaDigest,proto3" json:"quota_digest,omitempty"`
-	QuotaNodes    uint32   `protobuf:"varint,93,opt,name=quota_nodes,json=quotaNodes,proto3" json:"quota_nodes,omitempty"`    // among which the rates of an idle quota are divided
-	Shown         []byte   `protobuf:"bytes,40,opt,name=shown,proto3" json:"shown,omitempty"`                                 // OverviewResponse or RangesResponse
-	LeaseRanges   [][]byte `protobuf:"bytes,110,rep,name=lease_ranges,json=leaseRanges,proto3" json:"lease_ranges,omitempty"` // of a report, with lease quotas: the start keys of the lease ranges, in order
+	QuotaDigest   uint64       `protobuf:"fixed64,92,opt,name=quota_digest,json=quotaDigest,proto3" json:"quota_digest,omitempty"`
+	QuotaNodes    uint32       `protobuf:"varint,93,opt,name=quota_nodes,json=quotaNodes,proto3" json:"quota_nodes,omitempty"`    // among which the rates of an idle quota are divided
+	Shown         []byte       `protobuf:"bytes,40,opt,name=shown,proto3" json:"shown,omitempty"`                                 // OverviewResponse or RangesResponse
+	LeaseRanges   [][]byte     `protobuf:"bytes,110,rep,name=lease_ranges,json=leaseRanges,proto3" json:"lease_ranges,omitempty"` // of a report, with lease quotas: the start keys of the lease ranges, in order
+	Decided       *DecideReply `protobuf:"bytes,120,opt,name=decided,proto3" json:"decided,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *PlacementReply) Reset() {
 	*x = PlacementReply{}
-	mi := &file_placement_proto_msgTypes[49]
+	mi := &file_placement_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5167,7 +5269,7 @@ func (x *PlacementReply) String() string {
 func (*PlacementReply) ProtoMessage() {}
 
 func (x *PlacementReply) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[49]
+	mi := &file_placement_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5180,7 +5282,7 @@ func (x *PlacementReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlacementReply.ProtoReflect.Descriptor instead.
 func (*PlacementReply) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{49}
+	return file_placement_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *PlacementReply) GetFirstRange() uint64 {
@@ -5442,6 +5544,13 @@ func (x *PlacementReply) GetLeaseRanges() [][]byte {
 	return nil
 }
 
+func (x *PlacementReply) GetDecided() *DecideReply {
+	if x != nil {
+		return x.Decided
+	}
+	return nil
+}
+
 // GossipNotice is what a node says of itself in gossip, where it may take 512 bytes.
 type GossipNotice struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -5456,7 +5565,7 @@ type GossipNotice struct {
 
 func (x *GossipNotice) Reset() {
 	*x = GossipNotice{}
-	mi := &file_placement_proto_msgTypes[50]
+	mi := &file_placement_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5468,7 +5577,7 @@ func (x *GossipNotice) String() string {
 func (*GossipNotice) ProtoMessage() {}
 
 func (x *GossipNotice) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[50]
+	mi := &file_placement_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5481,7 +5590,7 @@ func (x *GossipNotice) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GossipNotice.ProtoReflect.Descriptor instead.
 func (*GossipNotice) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{50}
+	return file_placement_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *GossipNotice) GetIncarnation() uint64 {
@@ -5523,7 +5632,7 @@ var File_placement_proto protoreflect.FileDescriptor
 
 const file_placement_proto_rawDesc = "" +
 	"\n" +
-	"\x0fplacement.proto\x12\tpontoonpb\x1a\vusers.proto\x1a\x0ftransport.proto\x1a\ttxn.proto\"\x99\a\n" +
+	"\x0fplacement.proto\x12\tpontoonpb\x1a\vusers.proto\x1a\x0ftransport.proto\x1a\ttxn.proto\"\xcf\a\n" +
 	"\x10PlacementCommand\x121\n" +
 	"\x05lease\x18\x01 \x01(\v2\x19.pontoonpb.SequencerLeaseH\x00R\x05lease\x123\n" +
 	"\aceiling\x18\x02 \x01(\v2\x17.pontoonpb.RaiseCeilingH\x00R\aceiling\x127\n" +
@@ -5542,7 +5651,8 @@ const file_placement_proto_rawDesc = "" +
 	"\bput_hold\x18\r \x01(\v2\x15.pontoonpb.HoldRecordH\x00R\aputHold\x12/\n" +
 	"\bend_hold\x18\x0e \x01(\v2\x12.pontoonpb.EndHoldH\x00R\aendHold\x12,\n" +
 	"\x04auth\x18\x0f \x01(\v2\x16.pontoonpb.AuthCommandH\x00R\x04auth\x12A\n" +
-	"\x0efinish_upgrade\x18\x10 \x01(\v2\x18.pontoonpb.FinishUpgradeH\x00R\rfinishUpgradeB\x06\n" +
+	"\x0efinish_upgrade\x18\x10 \x01(\v2\x18.pontoonpb.FinishUpgradeH\x00R\rfinishUpgrade\x124\n" +
+	"\x06decide\x18\x11 \x01(\v2\x1a.pontoonpb.DecisionCommandH\x00R\x06decideB\x06\n" +
 	"\x04kind\"\x80\x01\n" +
 	"\x0eSequencerLease\x12\x14\n" +
 	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x12\x16\n" +
@@ -5630,7 +5740,7 @@ const file_placement_proto_rawDesc = "" +
 	"next_range\x18\x02 \x01(\x04R\tnextRange\x12)\n" +
 	"\x10settings_version\x18\x03 \x01(\x04R\x0fsettingsVersion\x12\x19\n" +
 	"\bnext_job\x18\x04 \x01(\x04R\anextJob\x12+\n" +
-	"\x05holds\x18\x05 \x03(\v2\x15.pontoonpb.HoldRecordR\x05holds\"\x94\x03\n" +
+	"\x05holds\x18\x05 \x03(\v2\x15.pontoonpb.HoldRecordR\x05holds\"\xd2\x03\n" +
 	"\x0fExchangeRequest\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12 \n" +
 	"\vincarnation\x18\x02 \x01(\x04R\vincarnation\x12\x18\n" +
@@ -5646,7 +5756,13 @@ const file_placement_proto_rawDesc = "" +
 	" \x01(\x04R\tauthLeast\x12!\n" +
 	"\foffers_proof\x18\v \x01(\bR\voffersProof\x12\x14\n" +
 	"\x05local\x18\f \x01(\bR\x05local\x12%\n" +
-	"\x0ewants_activity\x18\r \x01(\bR\rwantsActivity\"\xa2\x01\n" +
+	"\x0ewants_activity\x18\r \x01(\bR\rwantsActivity\x12<\n" +
+	"\n" +
+	"conditions\x18\x0e \x03(\v2\x1c.pontoonpb.ExchangeConditionR\n" +
+	"conditions\"\\\n" +
+	"\x11ExchangeCondition\x12\x16\n" +
+	"\x06wanted\x18\x01 \x01(\x03R\x06wanted\x12/\n" +
+	"\aholders\x18\x02 \x03(\v2\x15.pontoonpb.LockHolderR\aholders\"\xa2\x01\n" +
 	"\fRegistration\x12\x19\n" +
 	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x12\n" +
 	"\x04term\x18\x02 \x01(\x04R\x04term\x12\x1e\n" +
@@ -5654,7 +5770,7 @@ const file_placement_proto_rawDesc = "" +
 	"generation\x18\x03 \x01(\x04R\n" +
 	"generation\x12\x16\n" +
 	"\x06parent\x18\x04 \x01(\x04R\x06parent\x12+\n" +
-	"\x11parent_generation\x18\x05 \x01(\x04R\x10parentGeneration\"\xc6\x05\n" +
+	"\x11parent_generation\x18\x05 \x01(\x04R\x10parentGeneration\"\xde\x05\n" +
 	"\x0eExchangeAnswer\x12;\n" +
 	"\arefusal\x18\x01 \x01(\x0e2!.pontoonpb.ExchangeAnswer.RefusalR\arefusal\x12\x16\n" +
 	"\x06leader\x18\x02 \x01(\x04R\x06leader\x12\x14\n" +
@@ -5675,7 +5791,8 @@ const file_placement_proto_rawDesc = "" +
 	"\bunproven\x18\x0f \x01(\v2\x1d.pontoonpb.SequencerAuthorityR\bunproven\x12#\n" +
 	"\rearly_entries\x18\x10 \x01(\bR\fearlyEntries\x128\n" +
 	"\bactivity\x18\x11 \x01(\v2\x1c.pontoonpb.SequencerActivityR\bactivity\x12\x12\n" +
-	"\x04term\x18\x12 \x01(\x04R\x04term\"3\n" +
+	"\x04term\x18\x12 \x01(\x04R\x04term\x12\x16\n" +
+	"\x06lapsed\x18\x13 \x03(\bR\x06lapsed\"3\n" +
 	"\aRefusal\x12\b\n" +
 	"\x04NONE\x10\x00\x12\x11\n" +
 	"\rNOT_SEQUENCER\x10\x01\x12\v\n" +
@@ -5691,7 +5808,7 @@ const file_placement_proto_rawDesc = "" +
 	"\x04term\x18\x02 \x01(\x04R\x04term\x12\x1e\n" +
 	"\n" +
 	"generation\x18\x03 \x01(\x04R\n" +
-	"generation\"\xb8\a\n" +
+	"generation\"\xe9\a\n" +
 	"\rPlacementCall\x125\n" +
 	"\acompact\x18\x01 \x01(\v2\x19.pontoonpb.CompactCommandH\x00R\acompact\x12<\n" +
 	"\rregister_node\x18\x02 \x01(\v2\x15.pontoonpb.NodeRecordH\x00R\fregisterNode\x12D\n" +
@@ -5710,7 +5827,8 @@ const file_placement_proto_rawDesc = "" +
 	"\bput_hold\x18\r \x01(\v2\x15.pontoonpb.HoldRecordH\x00R\aputHold\x12/\n" +
 	"\bend_hold\x18\x0e \x01(\v2\x12.pontoonpb.EndHoldH\x00R\aendHold\x12,\n" +
 	"\x04auth\x18\x0f \x01(\v2\x16.pontoonpb.AuthCommandH\x00R\x04auth\x12A\n" +
-	"\x0efinish_upgrade\x18\x10 \x01(\v2\x18.pontoonpb.FinishUpgradeH\x00R\rfinishUpgrade\x12\x1c\n" +
+	"\x0efinish_upgrade\x18\x10 \x01(\v2\x18.pontoonpb.FinishUpgradeH\x00R\rfinishUpgrade\x12/\n" +
+	"\x06decide\x18\x11 \x01(\v2\x15.pontoonpb.DecideCallH\x00R\x06decide\x12\x1c\n" +
 	"\boverview\x18\x14 \x01(\fH\x00R\boverview\x12\x18\n" +
 	"\x06ranges\x18\x15 \x01(\fH\x00R\x06rangesB\x06\n" +
 	"\x04kind\"\xe4\x06\n" +
@@ -6007,8 +6125,7 @@ const file_placement_proto_rawDesc = "" +
 	"\x04same\x18\x01 \x01(\bR\x04same\x12\x16\n" +
 	"\x06ranges\x18\x02 \x03(\x04R\x06ranges\x12 \n" +
 	"\vgenerations\x18\x03 \x03(\x04R\vgenerations\x12\x16\n" +
-	"\x06voters\x18\x04 \x03(\x04R\x06voters\"\xd5\n" +
-	"\n" +
+	"\x06voters\x18\x04 \x03(\x04R\x06voters\"\x87\v\n" +
 	"\x0ePlacementReply\x12\x1f\n" +
 	"\vfirst_range\x18\x01 \x01(\x04R\n" +
 	"firstRange\x12+\n" +
@@ -6056,7 +6173,8 @@ const file_placement_proto_rawDesc = "" +
 	"\vquota_nodes\x18] \x01(\rR\n" +
 	"quotaNodes\x12\x14\n" +
 	"\x05shown\x18( \x01(\fR\x05shown\x12!\n" +
-	"\flease_ranges\x18n \x03(\fR\vleaseRanges\x1a9\n" +
+	"\flease_ranges\x18n \x03(\fR\vleaseRanges\x120\n" +
+	"\adecided\x18x \x01(\v2\x16.pontoonpb.DecideReplyR\adecided\x1a9\n" +
 	"\vDivideEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\x04R\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\rR\x05value:\x028\x01\"\xa7\x01\n" +
@@ -6087,7 +6205,7 @@ func file_placement_proto_rawDescGZIP() []byte {
 }
 
 var file_placement_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_placement_proto_msgTypes = make([]protoimpl.MessageInfo, 55)
+var file_placement_proto_msgTypes = make([]protoimpl.MessageInfo, 56)
 var file_placement_proto_goTypes = []any{
 	(NodeState)(0),              // 0: pontoonpb.NodeState
 	(ExchangeAnswer_Refusal)(0), // 1: pontoonpb.ExchangeAnswer.Refusal
@@ -6109,50 +6227,55 @@ var file_placement_proto_goTypes = []any{
 	(*SequencerState)(nil),      // 17: pontoonpb.SequencerState
 	(*BookCounters)(nil),        // 18: pontoonpb.BookCounters
 	(*ExchangeRequest)(nil),     // 19: pontoonpb.ExchangeRequest
-	(*Registration)(nil),        // 20: pontoonpb.Registration
-	(*ExchangeAnswer)(nil),      // 21: pontoonpb.ExchangeAnswer
-	(*SequencerActivity)(nil),   // 22: pontoonpb.SequencerActivity
-	(*Standing)(nil),            // 23: pontoonpb.Standing
-	(*PlacementCall)(nil),       // 24: pontoonpb.PlacementCall
-	(*NodeReport)(nil),          // 25: pontoonpb.NodeReport
-	(*NodeProblem)(nil),         // 26: pontoonpb.NodeProblem
-	(*DiskReport)(nil),          // 27: pontoonpb.DiskReport
-	(*FailedReplica)(nil),       // 28: pontoonpb.FailedReplica
-	(*LinkReport)(nil),          // 29: pontoonpb.LinkReport
-	(*Rates)(nil),               // 30: pontoonpb.Rates
-	(*SnapshotProgress)(nil),    // 31: pontoonpb.SnapshotProgress
-	(*QuotaDemand)(nil),         // 32: pontoonpb.QuotaDemand
-	(*QuotaUse)(nil),            // 33: pontoonpb.QuotaUse
-	(*QuotaState)(nil),          // 34: pontoonpb.QuotaState
-	(*RangeReport)(nil),         // 35: pontoonpb.RangeReport
-	(*Division)(nil),            // 36: pontoonpb.Division
-	(*PlanQuery)(nil),           // 37: pontoonpb.PlanQuery
-	(*RuleQuery)(nil),           // 38: pontoonpb.RuleQuery
-	(*RuleReport)(nil),          // 39: pontoonpb.RuleReport
-	(*RuleStatus)(nil),          // 40: pontoonpb.RuleStatus
-	(*PlanReply)(nil),           // 41: pontoonpb.PlanReply
-	(*Repairs)(nil),             // 42: pontoonpb.Repairs
-	(*FaultTolerance)(nil),      // 43: pontoonpb.FaultTolerance
-	(*RuleTolerance)(nil),       // 44: pontoonpb.RuleTolerance
-	(*DomainTolerance)(nil),     // 45: pontoonpb.DomainTolerance
-	(*Rebalancing)(nil),         // 46: pontoonpb.Rebalancing
-	(*PlanStep)(nil),            // 47: pontoonpb.PlanStep
-	(*NodeStanding)(nil),        // 48: pontoonpb.NodeStanding
-	(*BookQuery)(nil),           // 49: pontoonpb.BookQuery
-	(*ReplicaListing)(nil),      // 50: pontoonpb.ReplicaListing
-	(*PlacementReply)(nil),      // 51: pontoonpb.PlacementReply
-	(*GossipNotice)(nil),        // 52: pontoonpb.GossipNotice
-	nil,                         // 53: pontoonpb.NodeRecord.LabelsEntry
-	nil,                         // 54: pontoonpb.SetNodeState.LabelsEntry
-	nil,                         // 55: pontoonpb.SequencerActivity.LastEntry
-	nil,                         // 56: pontoonpb.PlacementReply.DivideEntry
-	(*Descriptor)(nil),          // 57: pontoonpb.Descriptor
-	(*AuthCommand)(nil),         // 58: pontoonpb.AuthCommand
-	(*SequencerAuthority)(nil),  // 59: pontoonpb.SequencerAuthority
-	(*KeySpan)(nil),             // 60: pontoonpb.KeySpan
-	(*AuthDelta)(nil),           // 61: pontoonpb.AuthDelta
-	(*Error)(nil),               // 62: pontoonpb.Error
-	(*AuthChange)(nil),          // 63: pontoonpb.AuthChange
+	(*ExchangeCondition)(nil),   // 20: pontoonpb.ExchangeCondition
+	(*Registration)(nil),        // 21: pontoonpb.Registration
+	(*ExchangeAnswer)(nil),      // 22: pontoonpb.ExchangeAnswer
+	(*SequencerActivity)(nil),   // 23: pontoonpb.SequencerActivity
+	(*Standing)(nil),            // 24: pontoonpb.Standing
+	(*PlacementCall)(nil),       // 25: pontoonpb.PlacementCall
+	(*NodeReport)(nil),          // 26: pontoonpb.NodeReport
+	(*NodeProblem)(nil),         // 27: pontoonpb.NodeProblem
+	(*DiskReport)(nil),          // 28: pontoonpb.DiskReport
+	(*FailedReplica)(nil),       // 29: pontoonpb.FailedReplica
+	(*LinkReport)(nil),          // 30: pontoonpb.LinkReport
+	(*Rates)(nil),               // 31: pontoonpb.Rates
+	(*SnapshotProgress)(nil),    // 32: pontoonpb.SnapshotProgress
+	(*QuotaDemand)(nil),         // 33: pontoonpb.QuotaDemand
+	(*QuotaUse)(nil),            // 34: pontoonpb.QuotaUse
+	(*QuotaState)(nil),          // 35: pontoonpb.QuotaState
+	(*RangeReport)(nil),         // 36: pontoonpb.RangeReport
+	(*Division)(nil),            // 37: pontoonpb.Division
+	(*PlanQuery)(nil),           // 38: pontoonpb.PlanQuery
+	(*RuleQuery)(nil),           // 39: pontoonpb.RuleQuery
+	(*RuleReport)(nil),          // 40: pontoonpb.RuleReport
+	(*RuleStatus)(nil),          // 41: pontoonpb.RuleStatus
+	(*PlanReply)(nil),           // 42: pontoonpb.PlanReply
+	(*Repairs)(nil),             // 43: pontoonpb.Repairs
+	(*FaultTolerance)(nil),      // 44: pontoonpb.FaultTolerance
+	(*RuleTolerance)(nil),       // 45: pontoonpb.RuleTolerance
+	(*DomainTolerance)(nil),     // 46: pontoonpb.DomainTolerance
+	(*Rebalancing)(nil),         // 47: pontoonpb.Rebalancing
+	(*PlanStep)(nil),            // 48: pontoonpb.PlanStep
+	(*NodeStanding)(nil),        // 49: pontoonpb.NodeStanding
+	(*BookQuery)(nil),           // 50: pontoonpb.BookQuery
+	(*ReplicaListing)(nil),      // 51: pontoonpb.ReplicaListing
+	(*PlacementReply)(nil),      // 52: pontoonpb.PlacementReply
+	(*GossipNotice)(nil),        // 53: pontoonpb.GossipNotice
+	nil,                         // 54: pontoonpb.NodeRecord.LabelsEntry
+	nil,                         // 55: pontoonpb.SetNodeState.LabelsEntry
+	nil,                         // 56: pontoonpb.SequencerActivity.LastEntry
+	nil,                         // 57: pontoonpb.PlacementReply.DivideEntry
+	(*Descriptor)(nil),          // 58: pontoonpb.Descriptor
+	(*AuthCommand)(nil),         // 59: pontoonpb.AuthCommand
+	(*DecisionCommand)(nil),     // 60: pontoonpb.DecisionCommand
+	(*LockHolder)(nil),          // 61: pontoonpb.LockHolder
+	(*SequencerAuthority)(nil),  // 62: pontoonpb.SequencerAuthority
+	(*DecideCall)(nil),          // 63: pontoonpb.DecideCall
+	(*KeySpan)(nil),             // 64: pontoonpb.KeySpan
+	(*AuthDelta)(nil),           // 65: pontoonpb.AuthDelta
+	(*Error)(nil),               // 66: pontoonpb.Error
+	(*AuthChange)(nil),          // 67: pontoonpb.AuthChange
+	(*DecideReply)(nil),         // 68: pontoonpb.DecideReply
 }
 var file_placement_proto_depIdxs = []int32{
 	3,  // 0: pontoonpb.PlacementCommand.lease:type_name -> pontoonpb.SequencerLease
@@ -6160,7 +6283,7 @@ var file_placement_proto_depIdxs = []int32{
 	5,  // 2: pontoonpb.PlacementCommand.release:type_name -> pontoonpb.SequencerRelease
 	6,  // 3: pontoonpb.PlacementCommand.compact:type_name -> pontoonpb.CompactCommand
 	8,  // 4: pontoonpb.PlacementCommand.register_node:type_name -> pontoonpb.NodeRecord
-	57, // 5: pontoonpb.PlacementCommand.update_range:type_name -> pontoonpb.Descriptor
+	58, // 5: pontoonpb.PlacementCommand.update_range:type_name -> pontoonpb.Descriptor
 	7,  // 6: pontoonpb.PlacementCommand.allocate_ranges:type_name -> pontoonpb.AllocateRanges
 	16, // 7: pontoonpb.PlacementCommand.put_setting:type_name -> pontoonpb.SettingRecord
 	8,  // 8: pontoonpb.PlacementCommand.add_node:type_name -> pontoonpb.NodeRecord
@@ -6169,85 +6292,90 @@ var file_placement_proto_depIdxs = []int32{
 	11, // 11: pontoonpb.PlacementCommand.end_job:type_name -> pontoonpb.EndJob
 	12, // 12: pontoonpb.PlacementCommand.put_hold:type_name -> pontoonpb.HoldRecord
 	13, // 13: pontoonpb.PlacementCommand.end_hold:type_name -> pontoonpb.EndHold
-	58, // 14: pontoonpb.PlacementCommand.auth:type_name -> pontoonpb.AuthCommand
+	59, // 14: pontoonpb.PlacementCommand.auth:type_name -> pontoonpb.AuthCommand
 	14, // 15: pontoonpb.PlacementCommand.finish_upgrade:type_name -> pontoonpb.FinishUpgrade
-	53, // 16: pontoonpb.NodeRecord.labels:type_name -> pontoonpb.NodeRecord.LabelsEntry
-	0,  // 17: pontoonpb.NodeRecord.state:type_name -> pontoonpb.NodeState
-	0,  // 18: pontoonpb.SetNodeState.state:type_name -> pontoonpb.NodeState
-	54, // 19: pontoonpb.SetNodeState.labels:type_name -> pontoonpb.SetNodeState.LabelsEntry
-	12, // 20: pontoonpb.BookCounters.holds:type_name -> pontoonpb.HoldRecord
-	20, // 21: pontoonpb.ExchangeRequest.registrations:type_name -> pontoonpb.Registration
-	1,  // 22: pontoonpb.ExchangeAnswer.refusal:type_name -> pontoonpb.ExchangeAnswer.Refusal
-	23, // 23: pontoonpb.ExchangeAnswer.standings:type_name -> pontoonpb.Standing
-	59, // 24: pontoonpb.ExchangeAnswer.unproven:type_name -> pontoonpb.SequencerAuthority
-	22, // 25: pontoonpb.ExchangeAnswer.activity:type_name -> pontoonpb.SequencerActivity
-	55, // 26: pontoonpb.SequencerActivity.last:type_name -> pontoonpb.SequencerActivity.LastEntry
-	6,  // 27: pontoonpb.PlacementCall.compact:type_name -> pontoonpb.CompactCommand
-	8,  // 28: pontoonpb.PlacementCall.register_node:type_name -> pontoonpb.NodeRecord
-	7,  // 29: pontoonpb.PlacementCall.allocate_ranges:type_name -> pontoonpb.AllocateRanges
-	16, // 30: pontoonpb.PlacementCall.put_setting:type_name -> pontoonpb.SettingRecord
-	57, // 31: pontoonpb.PlacementCall.update_range:type_name -> pontoonpb.Descriptor
-	49, // 32: pontoonpb.PlacementCall.query:type_name -> pontoonpb.BookQuery
-	25, // 33: pontoonpb.PlacementCall.report:type_name -> pontoonpb.NodeReport
-	8,  // 34: pontoonpb.PlacementCall.add_node:type_name -> pontoonpb.NodeRecord
-	9,  // 35: pontoonpb.PlacementCall.set_node_state:type_name -> pontoonpb.SetNodeState
-	10, // 36: pontoonpb.PlacementCall.put_job:type_name -> pontoonpb.JobRecord
-	11, // 37: pontoonpb.PlacementCall.end_job:type_name -> pontoonpb.EndJob
-	37, // 38: pontoonpb.PlacementCall.plan:type_name -> pontoonpb.PlanQuery
-	12, // 39: pontoonpb.PlacementCall.put_hold:type_name -> pontoonpb.HoldRecord
-	13, // 40: pontoonpb.PlacementCall.end_hold:type_name -> pontoonpb.EndHold
-	58, // 41: pontoonpb.PlacementCall.auth:type_name -> pontoonpb.AuthCommand
-	14, // 42: pontoonpb.PlacementCall.finish_upgrade:type_name -> pontoonpb.FinishUpgrade
-	35, // 43: pontoonpb.NodeReport.ranges:type_name -> pontoonpb.RangeReport
-	32, // 44: pontoonpb.NodeReport.quotas:type_name -> pontoonpb.QuotaDemand
-	30, // 45: pontoonpb.NodeReport.rates:type_name -> pontoonpb.Rates
-	31, // 46: pontoonpb.NodeReport.snapshots:type_name -> pontoonpb.SnapshotProgress
-	29, // 47: pontoonpb.NodeReport.links:type_name -> pontoonpb.LinkReport
-	28, // 48: pontoonpb.NodeReport.failed:type_name -> pontoonpb.FailedReplica
-	27, // 49: pontoonpb.NodeReport.disk:type_name -> pontoonpb.DiskReport
-	26, // 50: pontoonpb.NodeReport.problems:type_name -> pontoonpb.NodeProblem
-	33, // 51: pontoonpb.RangeReport.quotas:type_name -> pontoonpb.QuotaUse
-	36, // 52: pontoonpb.RangeReport.division:type_name -> pontoonpb.Division
-	9,  // 53: pontoonpb.PlanQuery.suppose:type_name -> pontoonpb.SetNodeState
-	10, // 54: pontoonpb.PlanQuery.suppose_job:type_name -> pontoonpb.JobRecord
-	38, // 55: pontoonpb.PlanQuery.rules:type_name -> pontoonpb.RuleQuery
-	16, // 56: pontoonpb.PlanQuery.suppose_settings:type_name -> pontoonpb.SettingRecord
-	16, // 57: pontoonpb.RuleQuery.suppose:type_name -> pontoonpb.SettingRecord
-	40, // 58: pontoonpb.RuleReport.rules:type_name -> pontoonpb.RuleStatus
-	43, // 59: pontoonpb.RuleStatus.tolerance:type_name -> pontoonpb.FaultTolerance
-	39, // 60: pontoonpb.PlanReply.rules:type_name -> pontoonpb.RuleReport
-	47, // 61: pontoonpb.PlanReply.steps:type_name -> pontoonpb.PlanStep
-	47, // 62: pontoonpb.PlanReply.refusals:type_name -> pontoonpb.PlanStep
-	10, // 63: pontoonpb.PlanReply.jobs:type_name -> pontoonpb.JobRecord
-	48, // 64: pontoonpb.PlanReply.nodes:type_name -> pontoonpb.NodeStanding
-	47, // 65: pontoonpb.PlanReply.under_way:type_name -> pontoonpb.PlanStep
-	34, // 66: pontoonpb.PlanReply.quotas:type_name -> pontoonpb.QuotaState
-	47, // 67: pontoonpb.PlanReply.stuck:type_name -> pontoonpb.PlanStep
-	42, // 68: pontoonpb.PlanReply.repairs:type_name -> pontoonpb.Repairs
-	43, // 69: pontoonpb.PlanReply.fault_tolerance:type_name -> pontoonpb.FaultTolerance
-	43, // 70: pontoonpb.PlanReply.fault_tolerance_after:type_name -> pontoonpb.FaultTolerance
-	46, // 71: pontoonpb.PlanReply.rebalancing:type_name -> pontoonpb.Rebalancing
-	45, // 72: pontoonpb.FaultTolerance.domains:type_name -> pontoonpb.DomainTolerance
-	44, // 73: pontoonpb.FaultTolerance.rules:type_name -> pontoonpb.RuleTolerance
-	43, // 74: pontoonpb.RuleTolerance.tolerance:type_name -> pontoonpb.FaultTolerance
-	8,  // 75: pontoonpb.NodeStanding.node:type_name -> pontoonpb.NodeRecord
-	60, // 76: pontoonpb.BookQuery.spans:type_name -> pontoonpb.KeySpan
-	8,  // 77: pontoonpb.PlacementReply.nodes:type_name -> pontoonpb.NodeRecord
-	57, // 78: pontoonpb.PlacementReply.ranges:type_name -> pontoonpb.Descriptor
-	16, // 79: pontoonpb.PlacementReply.settings:type_name -> pontoonpb.SettingRecord
-	41, // 80: pontoonpb.PlacementReply.plan:type_name -> pontoonpb.PlanReply
-	10, // 81: pontoonpb.PlacementReply.jobs:type_name -> pontoonpb.JobRecord
-	61, // 82: pontoonpb.PlacementReply.auth:type_name -> pontoonpb.AuthDelta
-	62, // 83: pontoonpb.PlacementReply.auth_error:type_name -> pontoonpb.Error
-	63, // 84: pontoonpb.PlacementReply.auth_changes:type_name -> pontoonpb.AuthChange
-	34, // 85: pontoonpb.PlacementReply.quotas:type_name -> pontoonpb.QuotaState
-	50, // 86: pontoonpb.PlacementReply.listing:type_name -> pontoonpb.ReplicaListing
-	56, // 87: pontoonpb.PlacementReply.divide:type_name -> pontoonpb.PlacementReply.DivideEntry
-	88, // [88:88] is the sub-list for method output_type
-	88, // [88:88] is the sub-list for method input_type
-	88, // [88:88] is the sub-list for extension type_name
-	88, // [88:88] is the sub-list for extension extendee
-	0,  // [0:88] is the sub-list for field type_name
+	60, // 16: pontoonpb.PlacementCommand.decide:type_name -> pontoonpb.DecisionCommand
+	54, // 17: pontoonpb.NodeRecord.labels:type_name -> pontoonpb.NodeRecord.LabelsEntry
+	0,  // 18: pontoonpb.NodeRecord.state:type_name -> pontoonpb.NodeState
+	0,  // 19: pontoonpb.SetNodeState.state:type_name -> pontoonpb.NodeState
+	55, // 20: pontoonpb.SetNodeState.labels:type_name -> pontoonpb.SetNodeState.LabelsEntry
+	12, // 21: pontoonpb.BookCounters.holds:type_name -> pontoonpb.HoldRecord
+	21, // 22: pontoonpb.ExchangeRequest.registrations:type_name -> pontoonpb.Registration
+	20, // 23: pontoonpb.ExchangeRequest.conditions:type_name -> pontoonpb.ExchangeCondition
+	61, // 24: pontoonpb.ExchangeCondition.holders:type_name -> pontoonpb.LockHolder
+	1,  // 25: pontoonpb.ExchangeAnswer.refusal:type_name -> pontoonpb.ExchangeAnswer.Refusal
+	24, // 26: pontoonpb.ExchangeAnswer.standings:type_name -> pontoonpb.Standing
+	62, // 27: pontoonpb.ExchangeAnswer.unproven:type_name -> pontoonpb.SequencerAuthority
+	23, // 28: pontoonpb.ExchangeAnswer.activity:type_name -> pontoonpb.SequencerActivity
+	56, // 29: pontoonpb.SequencerActivity.last:type_name -> pontoonpb.SequencerActivity.LastEntry
+	6,  // 30: pontoonpb.PlacementCall.compact:type_name -> pontoonpb.CompactCommand
+	8,  // 31: pontoonpb.PlacementCall.register_node:type_name -> pontoonpb.NodeRecord
+	7,  // 32: pontoonpb.PlacementCall.allocate_ranges:type_name -> pontoonpb.AllocateRanges
+	16, // 33: pontoonpb.PlacementCall.put_setting:type_name -> pontoonpb.SettingRecord
+	58, // 34: pontoonpb.PlacementCall.update_range:type_name -> pontoonpb.Descriptor
+	50, // 35: pontoonpb.PlacementCall.query:type_name -> pontoonpb.BookQuery
+	26, // 36: pontoonpb.PlacementCall.report:type_name -> pontoonpb.NodeReport
+	8,  // 37: pontoonpb.PlacementCall.add_node:type_name -> pontoonpb.NodeRecord
+	9,  // 38: pontoonpb.PlacementCall.set_node_state:type_name -> pontoonpb.SetNodeState
+	10, // 39: pontoonpb.PlacementCall.put_job:type_name -> pontoonpb.JobRecord
+	11, // 40: pontoonpb.PlacementCall.end_job:type_name -> pontoonpb.EndJob
+	38, // 41: pontoonpb.PlacementCall.plan:type_name -> pontoonpb.PlanQuery
+	12, // 42: pontoonpb.PlacementCall.put_hold:type_name -> pontoonpb.HoldRecord
+	13, // 43: pontoonpb.PlacementCall.end_hold:type_name -> pontoonpb.EndHold
+	59, // 44: pontoonpb.PlacementCall.auth:type_name -> pontoonpb.AuthCommand
+	14, // 45: pontoonpb.PlacementCall.finish_upgrade:type_name -> pontoonpb.FinishUpgrade
+	63, // 46: pontoonpb.PlacementCall.decide:type_name -> pontoonpb.DecideCall
+	36, // 47: pontoonpb.NodeReport.ranges:type_name -> pontoonpb.RangeReport
+	33, // 48: pontoonpb.NodeReport.quotas:type_name -> pontoonpb.QuotaDemand
+	31, // 49: pontoonpb.NodeReport.rates:type_name -> pontoonpb.Rates
+	32, // 50: pontoonpb.NodeReport.snapshots:type_name -> pontoonpb.SnapshotProgress
+	30, // 51: pontoonpb.NodeReport.links:type_name -> pontoonpb.LinkReport
+	29, // 52: pontoonpb.NodeReport.failed:type_name -> pontoonpb.FailedReplica
+	28, // 53: pontoonpb.NodeReport.disk:type_name -> pontoonpb.DiskReport
+	27, // 54: pontoonpb.NodeReport.problems:type_name -> pontoonpb.NodeProblem
+	34, // 55: pontoonpb.RangeReport.quotas:type_name -> pontoonpb.QuotaUse
+	37, // 56: pontoonpb.RangeReport.division:type_name -> pontoonpb.Division
+	9,  // 57: pontoonpb.PlanQuery.suppose:type_name -> pontoonpb.SetNodeState
+	10, // 58: pontoonpb.PlanQuery.suppose_job:type_name -> pontoonpb.JobRecord
+	39, // 59: pontoonpb.PlanQuery.rules:type_name -> pontoonpb.RuleQuery
+	16, // 60: pontoonpb.PlanQuery.suppose_settings:type_name -> pontoonpb.SettingRecord
+	16, // 61: pontoonpb.RuleQuery.suppose:type_name -> pontoonpb.SettingRecord
+	41, // 62: pontoonpb.RuleReport.rules:type_name -> pontoonpb.RuleStatus
+	44, // 63: pontoonpb.RuleStatus.tolerance:type_name -> pontoonpb.FaultTolerance
+	40, // 64: pontoonpb.PlanReply.rules:type_name -> pontoonpb.RuleReport
+	48, // 65: pontoonpb.PlanReply.steps:type_name -> pontoonpb.PlanStep
+	48, // 66: pontoonpb.PlanReply.refusals:type_name -> pontoonpb.PlanStep
+	10, // 67: pontoonpb.PlanReply.jobs:type_name -> pontoonpb.JobRecord
+	49, // 68: pontoonpb.PlanReply.nodes:type_name -> pontoonpb.NodeStanding
+	48, // 69: pontoonpb.PlanReply.under_way:type_name -> pontoonpb.PlanStep
+	35, // 70: pontoonpb.PlanReply.quotas:type_name -> pontoonpb.QuotaState
+	48, // 71: pontoonpb.PlanReply.stuck:type_name -> pontoonpb.PlanStep
+	43, // 72: pontoonpb.PlanReply.repairs:type_name -> pontoonpb.Repairs
+	44, // 73: pontoonpb.PlanReply.fault_tolerance:type_name -> pontoonpb.FaultTolerance
+	44, // 74: pontoonpb.PlanReply.fault_tolerance_after:type_name -> pontoonpb.FaultTolerance
+	47, // 75: pontoonpb.PlanReply.rebalancing:type_name -> pontoonpb.Rebalancing
+	46, // 76: pontoonpb.FaultTolerance.domains:type_name -> pontoonpb.DomainTolerance
+	45, // 77: pontoonpb.FaultTolerance.rules:type_name -> pontoonpb.RuleTolerance
+	44, // 78: pontoonpb.RuleTolerance.tolerance:type_name -> pontoonpb.FaultTolerance
+	8,  // 79: pontoonpb.NodeStanding.node:type_name -> pontoonpb.NodeRecord
+	64, // 80: pontoonpb.BookQuery.spans:type_name -> pontoonpb.KeySpan
+	8,  // 81: pontoonpb.PlacementReply.nodes:type_name -> pontoonpb.NodeRecord
+	58, // 82: pontoonpb.PlacementReply.ranges:type_name -> pontoonpb.Descriptor
+	16, // 83: pontoonpb.PlacementReply.settings:type_name -> pontoonpb.SettingRecord
+	42, // 84: pontoonpb.PlacementReply.plan:type_name -> pontoonpb.PlanReply
+	10, // 85: pontoonpb.PlacementReply.jobs:type_name -> pontoonpb.JobRecord
+	65, // 86: pontoonpb.PlacementReply.auth:type_name -> pontoonpb.AuthDelta
+	66, // 87: pontoonpb.PlacementReply.auth_error:type_name -> pontoonpb.Error
+	67, // 88: pontoonpb.PlacementReply.auth_changes:type_name -> pontoonpb.AuthChange
+	35, // 89: pontoonpb.PlacementReply.quotas:type_name -> pontoonpb.QuotaState
+	51, // 90: pontoonpb.PlacementReply.listing:type_name -> pontoonpb.ReplicaListing
+	57, // 91: pontoonpb.PlacementReply.divide:type_name -> pontoonpb.PlacementReply.DivideEntry
+	68, // 92: pontoonpb.PlacementReply.decided:type_name -> pontoonpb.DecideReply
+	93, // [93:93] is the sub-list for method output_type
+	93, // [93:93] is the sub-list for method input_type
+	93, // [93:93] is the sub-list for extension type_name
+	93, // [93:93] is the sub-list for extension extendee
+	0,  // [0:93] is the sub-list for field type_name
 }
 
 func init() { file_placement_proto_init() }
@@ -6275,8 +6403,9 @@ func file_placement_proto_init() {
 		(*PlacementCommand_EndHold)(nil),
 		(*PlacementCommand_Auth)(nil),
 		(*PlacementCommand_FinishUpgrade)(nil),
+		(*PlacementCommand_Decide)(nil),
 	}
-	file_placement_proto_msgTypes[22].OneofWrappers = []any{
+	file_placement_proto_msgTypes[23].OneofWrappers = []any{
 		(*PlacementCall_Compact)(nil),
 		(*PlacementCall_RegisterNode)(nil),
 		(*PlacementCall_AllocateRanges)(nil),
@@ -6293,6 +6422,7 @@ func file_placement_proto_init() {
 		(*PlacementCall_EndHold)(nil),
 		(*PlacementCall_Auth)(nil),
 		(*PlacementCall_FinishUpgrade)(nil),
+		(*PlacementCall_Decide)(nil),
 		(*PlacementCall_Overview)(nil),
 		(*PlacementCall_Ranges)(nil),
 	}
@@ -6302,7 +6432,7 @@ func file_placement_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_placement_proto_rawDesc), len(file_placement_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   55,
+			NumMessages:   56,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

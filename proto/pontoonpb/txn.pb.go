@@ -574,7 +574,11 @@ type PrepareRequest struct {
 	ObserveBytes uint32 `protobuf:"varint,12,opt,name=observe_bytes,json=observeBytes,proto3" json:"observe_bytes,omitempty"`
 	// attach_spans has a span around the keys of each lease in attach. Without it, and in release 0.3.0, each lease is
 	// registered for all exclusive locks.
-	AttachSpans   []*KeySpan `protobuf:"bytes,13,rep,name=attach_spans,json=attachSpans,proto3" json:"attach_spans,omitempty"`
+	AttachSpans []*KeySpan `protobuf:"bytes,13,rep,name=attach_spans,json=attachSpans,proto3" json:"attach_spans,omitempty"`
+	// volatile keeps the locks only in the leader's memory. It is for the anchor's range, and for ranges that are only read.
+	Volatile bool `protobuf:"varint,14,opt,name=volatile,proto3" json:"volatile,omitempty"`
+	// staged are values that the transaction may write here. They are stored with the locks; see TxnWrite.staged.
+	Staged        [][]byte `protobuf:"bytes,15,rep,name=staged,proto3" json:"staged,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -700,6 +704,81 @@ func (x *PrepareRequest) GetAttachSpans() []*KeySpan {
 	return nil
 }
 
+func (x *PrepareRequest) GetVolatile() bool {
+	if x != nil {
+		return x.Volatile
+	}
+	return false
+}
+
+func (x *PrepareRequest) GetStaged() [][]byte {
+	if x != nil {
+		return x.Staged
+	}
+	return nil
+}
+
+// LockHolder is a range leader with volatile locks. They hold until the sequencer's epoch ends or a later term registers.
+type LockHolder struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	RangeId       uint64                 `protobuf:"varint,1,opt,name=range_id,json=rangeId,proto3" json:"range_id,omitempty"`
+	Term          uint64                 `protobuf:"varint,2,opt,name=term,proto3" json:"term,omitempty"`
+	Epoch         uint64                 `protobuf:"varint,3,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LockHolder) Reset() {
+	*x = LockHolder{}
+	mi := &file_txn_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LockHolder) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LockHolder) ProtoMessage() {}
+
+func (x *LockHolder) ProtoReflect() protoreflect.Message {
+	mi := &file_txn_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LockHolder.ProtoReflect.Descriptor instead.
+func (*LockHolder) Descriptor() ([]byte, []int) {
+	return file_txn_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *LockHolder) GetRangeId() uint64 {
+	if x != nil {
+		return x.RangeId
+	}
+	return 0
+}
+
+func (x *LockHolder) GetTerm() uint64 {
+	if x != nil {
+		return x.Term
+	}
+	return 0
+}
+
+func (x *LockHolder) GetEpoch() uint64 {
+	if x != nil {
+		return x.Epoch
+	}
+	return 0
+}
+
 // LeaseName names a lease for good.
 type LeaseName struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -711,7 +790,7 @@ type LeaseName struct {
 
 func (x *LeaseName) Reset() {
 	*x = LeaseName{}
-	mi := &file_txn_proto_msgTypes[8]
+	mi := &file_txn_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -723,7 +802,7 @@ func (x *LeaseName) String() string {
 func (*LeaseName) ProtoMessage() {}
 
 func (x *LeaseName) ProtoReflect() protoreflect.Message {
-	mi := &file_txn_proto_msgTypes[8]
+	mi := &file_txn_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -736,7 +815,7 @@ func (x *LeaseName) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LeaseName.ProtoReflect.Descriptor instead.
 func (*LeaseName) Descriptor() ([]byte, []int) {
-	return file_txn_proto_rawDescGZIP(), []int{8}
+	return file_txn_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *LeaseName) GetId() int64 {
@@ -772,13 +851,14 @@ type PrepareReply struct {
 	Full          []*FullSpan  `protobuf:"bytes,11,rep,name=full,proto3" json:"full,omitempty"`         // what is locked exclusively of the prefixes whose quota is used up
 	Stuck         bool         `protobuf:"varint,12,opt,name=stuck,proto3" json:"stuck,omitempty"`      // with refused: lock_wait_ms has elapsed
 	Attached      []*LeaseName `protobuf:"bytes,13,rep,name=attached,proto3" json:"attached,omitempty"` // those of attach that exist; release 0.4.0 does not set it
+	Holder        *LockHolder  `protobuf:"bytes,14,opt,name=holder,proto3" json:"holder,omitempty"`     // set for volatile locks outside the anchor's range
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *PrepareReply) Reset() {
 	*x = PrepareReply{}
-	mi := &file_txn_proto_msgTypes[9]
+	mi := &file_txn_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -790,7 +870,7 @@ func (x *PrepareReply) String() string {
 func (*PrepareReply) ProtoMessage() {}
 
 func (x *PrepareReply) ProtoReflect() protoreflect.Message {
-	mi := &file_txn_proto_msgTypes[9]
+	mi := &file_txn_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -803,7 +883,7 @@ func (x *PrepareReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PrepareReply.ProtoReflect.Descriptor instead.
 func (*PrepareReply) Descriptor() ([]byte, []int) {
-	return file_txn_proto_rawDescGZIP(), []int{9}
+	return file_txn_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *PrepareReply) GetRefused() bool {
@@ -897,6 +977,13 @@ func (x *PrepareReply) GetAttached() []*LeaseName {
 	return nil
 }
 
+func (x *PrepareReply) GetHolder() *LockHolder {
+	if x != nil {
+		return x.Holder
+	}
+	return nil
+}
+
 // FullSpan is a prefix whose quota is used up: no new keys, and no changes either if so said.
 type FullSpan struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -908,7 +995,7 @@ type FullSpan struct {
 
 func (x *FullSpan) Reset() {
 	*x = FullSpan{}
-	mi := &file_txn_proto_msgTypes[10]
+	mi := &file_txn_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -920,7 +1007,7 @@ func (x *FullSpan) String() string {
 func (*FullSpan) ProtoMessage() {}
 
 func (x *FullSpan) ProtoReflect() protoreflect.Message {
-	mi := &file_txn_proto_msgTypes[10]
+	mi := &file_txn_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -933,7 +1020,7 @@ func (x *FullSpan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FullSpan.ProtoReflect.Descriptor instead.
 func (*FullSpan) Descriptor() ([]byte, []int) {
-	return file_txn_proto_rawDescGZIP(), []int{10}
+	return file_txn_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *FullSpan) GetSpan() *KeySpan {
@@ -965,13 +1052,14 @@ type TxnWrite struct {
 	// An attempt that carries a batch of transactions takes consecutive revisions. These count from its first one.
 	ModOffset     uint32 `protobuf:"varint,10,opt,name=mod_offset,json=modOffset,proto3" json:"mod_offset,omitempty"`
 	CreateOffset  uint32 `protobuf:"varint,11,opt,name=create_offset,json=createOffset,proto3" json:"create_offset,omitempty"` // if create is 0
+	Staged        uint32 `protobuf:"varint,12,opt,name=staged,proto3" json:"staged,omitempty"`                                 // replaces value: its position in PrepareRequest.staged, counted from 1
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *TxnWrite) Reset() {
 	*x = TxnWrite{}
-	mi := &file_txn_proto_msgTypes[11]
+	mi := &file_txn_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -983,7 +1071,7 @@ func (x *TxnWrite) String() string {
 func (*TxnWrite) ProtoMessage() {}
 
 func (x *TxnWrite) ProtoReflect() protoreflect.Message {
-	mi := &file_txn_proto_msgTypes[11]
+	mi := &file_txn_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -996,7 +1084,7 @@ func (x *TxnWrite) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TxnWrite.ProtoReflect.Descriptor instead.
 func (*TxnWrite) Descriptor() ([]byte, []int) {
-	return file_txn_proto_rawDescGZIP(), []int{11}
+	return file_txn_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *TxnWrite) GetKey() []byte {
@@ -1076,6 +1164,13 @@ func (x *TxnWrite) GetCreateOffset() uint32 {
 	return 0
 }
 
+func (x *TxnWrite) GetStaged() uint32 {
+	if x != nil {
+		return x.Staged
+	}
+	return 0
+}
+
 // SpanDelete deletes whatever lives in a span, which is locked; the ordinals of its operations begin at op.
 type SpanDelete struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1089,7 +1184,7 @@ type SpanDelete struct {
 
 func (x *SpanDelete) Reset() {
 	*x = SpanDelete{}
-	mi := &file_txn_proto_msgTypes[12]
+	mi := &file_txn_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1101,7 +1196,7 @@ func (x *SpanDelete) String() string {
 func (*SpanDelete) ProtoMessage() {}
 
 func (x *SpanDelete) ProtoReflect() protoreflect.Message {
-	mi := &file_txn_proto_msgTypes[12]
+	mi := &file_txn_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1114,7 +1209,7 @@ func (x *SpanDelete) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SpanDelete.ProtoReflect.Descriptor instead.
 func (*SpanDelete) Descriptor() ([]byte, []int) {
-	return file_txn_proto_rawDescGZIP(), []int{12}
+	return file_txn_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *SpanDelete) GetSpan() *KeySpan {
@@ -1157,7 +1252,7 @@ type Effects struct {
 
 func (x *Effects) Reset() {
 	*x = Effects{}
-	mi := &file_txn_proto_msgTypes[13]
+	mi := &file_txn_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1169,7 +1264,7 @@ func (x *Effects) String() string {
 func (*Effects) ProtoMessage() {}
 
 func (x *Effects) ProtoReflect() protoreflect.Message {
-	mi := &file_txn_proto_msgTypes[13]
+	mi := &file_txn_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1182,7 +1277,7 @@ func (x *Effects) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Effects.ProtoReflect.Descriptor instead.
 func (*Effects) Descriptor() ([]byte, []int) {
-	return file_txn_proto_rawDescGZIP(), []int{13}
+	return file_txn_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Effects) GetSpan() *KeySpan {
@@ -1216,13 +1311,15 @@ type CommitRequest struct {
 	Participants   []*KeySpan             `protobuf:"bytes,5,rep,name=participants,proto3" json:"participants,omitempty"`
 	Effects        []*Effects             `protobuf:"bytes,6,rep,name=effects,proto3" json:"effects,omitempty"`                                      // of all participants, the anchor's own among them
 	ExtraRevisions uint32                 `protobuf:"varint,7,opt,name=extra_revisions,json=extraRevisions,proto3" json:"extra_revisions,omitempty"` // of a batch: how many revisions follow the first
+	Holders        []*LockHolder          `protobuf:"bytes,8,rep,name=holders,proto3" json:"holders,omitempty"`                                      // the attempt aborts unless all of them still hold their locks
+	Shared         bool                   `protobuf:"varint,9,opt,name=shared,proto3" json:"shared,omitempty"`                                       // see OutcomeRecord
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
 
 func (x *CommitRequest) Reset() {
 	*x = CommitRequest{}
-	mi := &file_txn_proto_msgTypes[14]
+	mi := &file_txn_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1234,7 +1331,7 @@ func (x *CommitRequest) String() string {
 func (*CommitRequest) ProtoMessage() {}
 
 func (x *CommitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_txn_proto_msgTypes[14]
+	mi := &file_txn_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1247,7 +1344,7 @@ func (x *CommitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommitRequest.ProtoReflect.Descriptor instead.
 func (*CommitRequest) Descriptor() ([]byte, []int) {
-	return file_txn_proto_rawDescGZIP(), []int{14}
+	return file_txn_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *CommitRequest) GetAttempt() *Attempt {
@@ -1299,17 +1396,32 @@ func (x *CommitRequest) GetExtraRevisions() uint32 {
 	return 0
 }
 
+func (x *CommitRequest) GetHolders() []*LockHolder {
+	if x != nil {
+		return x.Holders
+	}
+	return nil
+}
+
+func (x *CommitRequest) GetShared() bool {
+	if x != nil {
+		return x.Shared
+	}
+	return false
+}
+
 type CommitReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Outcome       Outcome                `protobuf:"varint,1,opt,name=outcome,proto3,enum=pontoonpb.Outcome" json:"outcome,omitempty"` // committed, aborted or unknown
 	Revision      int64                  `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
+	Generation    uint64                 `protobuf:"varint,3,opt,name=generation,proto3" json:"generation,omitempty"` // with unknown: of the anchor's range, which shows whether a recovery has rebuilt it
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *CommitReply) Reset() {
 	*x = CommitReply{}
-	mi := &file_txn_proto_msgTypes[15]
+	mi := &file_txn_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1321,7 +1433,7 @@ func (x *CommitReply) String() string {
 func (*CommitReply) ProtoMessage() {}
 
 func (x *CommitReply) ProtoReflect() protoreflect.Message {
-	mi := &file_txn_proto_msgTypes[15]
+	mi := &file_txn_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1334,7 +1446,7 @@ func (x *CommitReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommitReply.ProtoReflect.Descriptor instead.
 func (*CommitReply) Descriptor() ([]byte, []int) {
-	return file_txn_proto_rawDescGZIP(), []int{15}
+	return file_txn_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *CommitReply) GetOutcome() Outcome {
@@ -1351,6 +1463,13 @@ func (x *CommitReply) GetRevision() int64 {
 	return 0
 }
 
+func (x *CommitReply) GetGeneration() uint64 {
+	if x != nil {
+		return x.Generation
+	}
+	return 0
+}
+
 // FinishRequest to the anchor ends an attempt that changes nothing: the state it saw is that of the revision in the reply.
 type FinishRequest struct {
 	state        protoimpl.MessageState `protogen:"open.v1"`
@@ -1359,14 +1478,15 @@ type FinishRequest struct {
 	Token        uint64                 `protobuf:"varint,3,opt,name=token,proto3" json:"token,omitempty"`
 	Participants []*KeySpan             `protobuf:"bytes,4,rep,name=participants,proto3" json:"participants,omitempty"`
 	// drop_lease: the attempt revokes a lease of which no range holds a key. The anchor's registrations of it go.
-	DropLease     bool `protobuf:"varint,5,opt,name=drop_lease,json=dropLease,proto3" json:"drop_lease,omitempty"`
+	DropLease     bool          `protobuf:"varint,5,opt,name=drop_lease,json=dropLease,proto3" json:"drop_lease,omitempty"`
+	Holders       []*LockHolder `protobuf:"bytes,6,rep,name=holders,proto3" json:"holders,omitempty"` // as in CommitRequest
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *FinishRequest) Reset() {
 	*x = FinishRequest{}
-	mi := &file_txn_proto_msgTypes[16]
+	mi := &file_txn_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1378,7 +1498,7 @@ func (x *FinishRequest) String() string {
 func (*FinishRequest) ProtoMessage() {}
 
 func (x *FinishRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_txn_proto_msgTypes[16]
+	mi := &file_txn_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1391,7 +1511,7 @@ func (x *FinishRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishRequest.ProtoReflect.Descriptor instead.
 func (*FinishRequest) Descriptor() ([]byte, []int) {
-	return file_txn_proto_rawDescGZIP(), []int{16}
+	return file_txn_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *FinishRequest) GetAttempt() *Attempt {
@@ -1429,6 +1549,13 @@ func (x *FinishRequest) GetDropLease() bool {
 	return false
 }
 
+func (x *FinishRequest) GetHolders() []*LockHolder {
+	if x != nil {
+		return x.Holders
+	}
+	return nil
+}
+
 type FinishReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Outcome       Outcome                `protobuf:"varint,1,opt,name=outcome,proto3,enum=pontoonpb.Outcome" json:"outcome,omitempty"` // aborted with a revision: it was undecided until then; aborted without, or unknown: try again
@@ -1439,7 +1566,7 @@ type FinishReply struct {
 
 func (x *FinishReply) Reset() {
 	*x = FinishReply{}
-	mi := &file_txn_proto_msgTypes[17]
+	mi := &file_txn_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1451,7 +1578,7 @@ func (x *FinishReply) String() string {
 func (*FinishReply) ProtoMessage() {}
 
 func (x *FinishReply) ProtoReflect() protoreflect.Message {
-	mi := &file_txn_proto_msgTypes[17]
+	mi := &file_txn_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1464,7 +1591,7 @@ func (x *FinishReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishReply.ProtoReflect.Descriptor instead.
 func (*FinishReply) Descriptor() ([]byte, []int) {
-	return file_txn_proto_rawDescGZIP(), []int{17}
+	return file_txn_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *FinishReply) GetOutcome() Outcome {
@@ -1498,7 +1625,7 @@ type ResolveRequest struct {
 
 func (x *ResolveRequest) Reset() {
 	*x = ResolveRequest{}
-	mi := &file_txn_proto_msgTypes[18]
+	mi := &file_txn_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1510,7 +1637,7 @@ func (x *ResolveRequest) String() string {
 func (*ResolveRequest) ProtoMessage() {}
 
 func (x *ResolveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_txn_proto_msgTypes[18]
+	mi := &file_txn_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1523,7 +1650,7 @@ func (x *ResolveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResolveRequest.ProtoReflect.Descriptor instead.
 func (*ResolveRequest) Descriptor() ([]byte, []int) {
-	return file_txn_proto_rawDescGZIP(), []int{18}
+	return file_txn_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *ResolveRequest) GetAttempt() *Attempt {
@@ -1584,7 +1711,7 @@ type ResolveReply struct {
 
 func (x *ResolveReply) Reset() {
 	*x = ResolveReply{}
-	mi := &file_txn_proto_msgTypes[19]
+	mi := &file_txn_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1596,7 +1723,7 @@ func (x *ResolveReply) String() string {
 func (*ResolveReply) ProtoMessage() {}
 
 func (x *ResolveReply) ProtoReflect() protoreflect.Message {
-	mi := &file_txn_proto_msgTypes[19]
+	mi := &file_txn_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1609,7 +1736,7 @@ func (x *ResolveReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResolveReply.ProtoReflect.Descriptor instead.
 func (*ResolveReply) Descriptor() ([]byte, []int) {
-	return file_txn_proto_rawDescGZIP(), []int{19}
+	return file_txn_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *ResolveReply) GetDropped() bool {
@@ -1625,16 +1752,17 @@ type QueryRequest struct {
 	Attempt       *Attempt               `protobuf:"bytes,1,opt,name=attempt,proto3" json:"attempt,omitempty"`
 	Anchor        []byte                 `protobuf:"bytes,2,opt,name=anchor,proto3" json:"anchor,omitempty"`
 	Participants  []*KeySpan             `protobuf:"bytes,3,rep,name=participants,proto3" json:"participants,omitempty"`
-	Span          *KeySpan               `protobuf:"bytes,4,opt,name=span,proto3" json:"span,omitempty"`    // whose effects the asker needs
-	At            int64                  `protobuf:"varint,5,opt,name=at,proto3" json:"at,omitempty"`       // it would help to know that the transaction's revision will be greater than this
-	Abort         bool                   `protobuf:"varint,6,opt,name=abort,proto3" json:"abort,omitempty"` // the lock is past its deadline: decide
+	Span          *KeySpan               `protobuf:"bytes,4,opt,name=span,proto3" json:"span,omitempty"`          // whose effects the asker needs
+	At            int64                  `protobuf:"varint,5,opt,name=at,proto3" json:"at,omitempty"`             // it would help to know that the transaction's revision will be greater than this
+	Abort         bool                   `protobuf:"varint,6,opt,name=abort,proto3" json:"abort,omitempty"`       // the lock is past its deadline: decide
+	Resolved      bool                   `protobuf:"varint,7,opt,name=resolved,proto3" json:"resolved,omitempty"` // all participants have the outcome, which is only kept for the coordinator
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *QueryRequest) Reset() {
 	*x = QueryRequest{}
-	mi := &file_txn_proto_msgTypes[20]
+	mi := &file_txn_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1646,7 +1774,7 @@ func (x *QueryRequest) String() string {
 func (*QueryRequest) ProtoMessage() {}
 
 func (x *QueryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_txn_proto_msgTypes[20]
+	mi := &file_txn_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1659,7 +1787,7 @@ func (x *QueryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryRequest.ProtoReflect.Descriptor instead.
 func (*QueryRequest) Descriptor() ([]byte, []int) {
-	return file_txn_proto_rawDescGZIP(), []int{20}
+	return file_txn_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *QueryRequest) GetAttempt() *Attempt {
@@ -1704,6 +1832,13 @@ func (x *QueryRequest) GetAbort() bool {
 	return false
 }
 
+func (x *QueryRequest) GetResolved() bool {
+	if x != nil {
+		return x.Resolved
+	}
+	return false
+}
+
 type QueryReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Outcome       Outcome                `protobuf:"varint,1,opt,name=outcome,proto3,enum=pontoonpb.Outcome" json:"outcome,omitempty"`
@@ -1715,7 +1850,7 @@ type QueryReply struct {
 
 func (x *QueryReply) Reset() {
 	*x = QueryReply{}
-	mi := &file_txn_proto_msgTypes[21]
+	mi := &file_txn_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1727,7 +1862,7 @@ func (x *QueryReply) String() string {
 func (*QueryReply) ProtoMessage() {}
 
 func (x *QueryReply) ProtoReflect() protoreflect.Message {
-	mi := &file_txn_proto_msgTypes[21]
+	mi := &file_txn_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1740,7 +1875,7 @@ func (x *QueryReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryReply.ProtoReflect.Descriptor instead.
 func (*QueryReply) Descriptor() ([]byte, []int) {
-	return file_txn_proto_rawDescGZIP(), []int{21}
+	return file_txn_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *QueryReply) GetOutcome() Outcome {
@@ -1776,7 +1911,7 @@ type ForgetRequest struct {
 
 func (x *ForgetRequest) Reset() {
 	*x = ForgetRequest{}
-	mi := &file_txn_proto_msgTypes[22]
+	mi := &file_txn_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1788,7 +1923,7 @@ func (x *ForgetRequest) String() string {
 func (*ForgetRequest) ProtoMessage() {}
 
 func (x *ForgetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_txn_proto_msgTypes[22]
+	mi := &file_txn_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1801,7 +1936,7 @@ func (x *ForgetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForgetRequest.ProtoReflect.Descriptor instead.
 func (*ForgetRequest) Descriptor() ([]byte, []int) {
-	return file_txn_proto_rawDescGZIP(), []int{22}
+	return file_txn_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *ForgetRequest) GetAttempt() *Attempt {
@@ -1833,7 +1968,7 @@ type ForgetReply struct {
 
 func (x *ForgetReply) Reset() {
 	*x = ForgetReply{}
-	mi := &file_txn_proto_msgTypes[23]
+	mi := &file_txn_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1845,7 +1980,7 @@ func (x *ForgetReply) String() string {
 func (*ForgetReply) ProtoMessage() {}
 
 func (x *ForgetReply) ProtoReflect() protoreflect.Message {
-	mi := &file_txn_proto_msgTypes[23]
+	mi := &file_txn_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1858,7 +1993,7 @@ func (x *ForgetReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForgetReply.ProtoReflect.Descriptor instead.
 func (*ForgetReply) Descriptor() ([]byte, []int) {
-	return file_txn_proto_rawDescGZIP(), []int{23}
+	return file_txn_proto_rawDescGZIP(), []int{24}
 }
 
 // SettleRequest waits until no undecided transaction can change the spans at or below a revision.
@@ -1872,7 +2007,7 @@ type SettleRequest struct {
 
 func (x *SettleRequest) Reset() {
 	*x = SettleRequest{}
-	mi := &file_txn_proto_msgTypes[24]
+	mi := &file_txn_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1884,7 +2019,7 @@ func (x *SettleRequest) String() string {
 func (*SettleRequest) ProtoMessage() {}
 
 func (x *SettleRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_txn_proto_msgTypes[24]
+	mi := &file_txn_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1897,7 +2032,7 @@ func (x *SettleRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettleRequest.ProtoReflect.Descriptor instead.
 func (*SettleRequest) Descriptor() ([]byte, []int) {
-	return file_txn_proto_rawDescGZIP(), []int{24}
+	return file_txn_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *SettleRequest) GetSpans() []*KeySpan {
@@ -1924,7 +2059,7 @@ type SettleReply struct {
 
 func (x *SettleReply) Reset() {
 	*x = SettleReply{}
-	mi := &file_txn_proto_msgTypes[25]
+	mi := &file_txn_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1936,7 +2071,7 @@ func (x *SettleReply) String() string {
 func (*SettleReply) ProtoMessage() {}
 
 func (x *SettleReply) ProtoReflect() protoreflect.Message {
-	mi := &file_txn_proto_msgTypes[25]
+	mi := &file_txn_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1949,7 +2084,7 @@ func (x *SettleReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettleReply.ProtoReflect.Descriptor instead.
 func (*SettleReply) Descriptor() ([]byte, []int) {
-	return file_txn_proto_rawDescGZIP(), []int{25}
+	return file_txn_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *SettleReply) GetIndex() uint64 {
@@ -1969,7 +2104,7 @@ type YieldRequest struct {
 
 func (x *YieldRequest) Reset() {
 	*x = YieldRequest{}
-	mi := &file_txn_proto_msgTypes[26]
+	mi := &file_txn_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1981,7 +2116,7 @@ func (x *YieldRequest) String() string {
 func (*YieldRequest) ProtoMessage() {}
 
 func (x *YieldRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_txn_proto_msgTypes[26]
+	mi := &file_txn_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1994,7 +2129,7 @@ func (x *YieldRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use YieldRequest.ProtoReflect.Descriptor instead.
 func (*YieldRequest) Descriptor() ([]byte, []int) {
-	return file_txn_proto_rawDescGZIP(), []int{26}
+	return file_txn_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *YieldRequest) GetAttempt() *Attempt {
@@ -2012,7 +2147,7 @@ type YieldReply struct {
 
 func (x *YieldReply) Reset() {
 	*x = YieldReply{}
-	mi := &file_txn_proto_msgTypes[27]
+	mi := &file_txn_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2024,7 +2159,7 @@ func (x *YieldReply) String() string {
 func (*YieldReply) ProtoMessage() {}
 
 func (x *YieldReply) ProtoReflect() protoreflect.Message {
-	mi := &file_txn_proto_msgTypes[27]
+	mi := &file_txn_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2037,7 +2172,7 @@ func (x *YieldReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use YieldReply.ProtoReflect.Descriptor instead.
 func (*YieldReply) Descriptor() ([]byte, []int) {
-	return file_txn_proto_rawDescGZIP(), []int{27}
+	return file_txn_proto_rawDescGZIP(), []int{28}
 }
 
 // TxnNodeCall goes to a node rather than to a range: to the coordinator of an attempt.
@@ -2051,7 +2186,7 @@ type TxnNodeCall struct {
 
 func (x *TxnNodeCall) Reset() {
 	*x = TxnNodeCall{}
-	mi := &file_txn_proto_msgTypes[28]
+	mi := &file_txn_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2063,7 +2198,7 @@ func (x *TxnNodeCall) String() string {
 func (*TxnNodeCall) ProtoMessage() {}
 
 func (x *TxnNodeCall) ProtoReflect() protoreflect.Message {
-	mi := &file_txn_proto_msgTypes[28]
+	mi := &file_txn_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2076,7 +2211,7 @@ func (x *TxnNodeCall) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TxnNodeCall.ProtoReflect.Descriptor instead.
 func (*TxnNodeCall) Descriptor() ([]byte, []int) {
-	return file_txn_proto_rawDescGZIP(), []int{28}
+	return file_txn_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *TxnNodeCall) GetWounded() []*Attempt {
@@ -2103,7 +2238,7 @@ type TxnNodeReply struct {
 
 func (x *TxnNodeReply) Reset() {
 	*x = TxnNodeReply{}
-	mi := &file_txn_proto_msgTypes[29]
+	mi := &file_txn_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2115,7 +2250,7 @@ func (x *TxnNodeReply) String() string {
 func (*TxnNodeReply) ProtoMessage() {}
 
 func (x *TxnNodeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_txn_proto_msgTypes[29]
+	mi := &file_txn_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2128,7 +2263,7 @@ func (x *TxnNodeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TxnNodeReply.ProtoReflect.Descriptor instead.
 func (*TxnNodeReply) Descriptor() ([]byte, []int) {
-	return file_txn_proto_rawDescGZIP(), []int{29}
+	return file_txn_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *TxnNodeReply) GetActive() []bool {
@@ -2158,13 +2293,14 @@ type PreparedRecord struct {
 	// A revocation's: the end of a committed one drops the range's registrations of the lease.
 	Revoke        *LeaseName `protobuf:"bytes,8,opt,name=revoke,proto3" json:"revoke,omitempty"`
 	RevokeSpan    *KeySpan   `protobuf:"bytes,9,opt,name=revoke_span,json=revokeSpan,proto3" json:"revoke_span,omitempty"`
+	Staged        [][]byte   `protobuf:"bytes,10,rep,name=staged,proto3" json:"staged,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *PreparedRecord) Reset() {
 	*x = PreparedRecord{}
-	mi := &file_txn_proto_msgTypes[30]
+	mi := &file_txn_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2176,7 +2312,7 @@ func (x *PreparedRecord) String() string {
 func (*PreparedRecord) ProtoMessage() {}
 
 func (x *PreparedRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_txn_proto_msgTypes[30]
+	mi := &file_txn_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2189,7 +2325,7 @@ func (x *PreparedRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PreparedRecord.ProtoReflect.Descriptor instead.
 func (*PreparedRecord) Descriptor() ([]byte, []int) {
-	return file_txn_proto_rawDescGZIP(), []int{30}
+	return file_txn_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *PreparedRecord) GetAttempt() *Attempt {
@@ -2255,22 +2391,32 @@ func (x *PreparedRecord) GetRevokeSpan() *KeySpan {
 	return nil
 }
 
+func (x *PreparedRecord) GetStaged() [][]byte {
+	if x != nil {
+		return x.Staged
+	}
+	return nil
+}
+
 // OutcomeRecord is the anchor's replicated state from the decision until it is forgotten.
 type OutcomeRecord struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Attempt       *Attempt               `protobuf:"bytes,1,opt,name=attempt,proto3" json:"attempt,omitempty"`
-	Anchor        []byte                 `protobuf:"bytes,2,opt,name=anchor,proto3" json:"anchor,omitempty"`
-	Committed     bool                   `protobuf:"varint,3,opt,name=committed,proto3" json:"committed,omitempty"`
-	Revision      int64                  `protobuf:"varint,4,opt,name=revision,proto3" json:"revision,omitempty"`
-	Participants  []*KeySpan             `protobuf:"bytes,5,rep,name=participants,proto3" json:"participants,omitempty"`
-	Effects       []*Effects             `protobuf:"bytes,6,rep,name=effects,proto3" json:"effects,omitempty"`
+	state        protoimpl.MessageState `protogen:"open.v1"`
+	Attempt      *Attempt               `protobuf:"bytes,1,opt,name=attempt,proto3" json:"attempt,omitempty"`
+	Anchor       []byte                 `protobuf:"bytes,2,opt,name=anchor,proto3" json:"anchor,omitempty"`
+	Committed    bool                   `protobuf:"varint,3,opt,name=committed,proto3" json:"committed,omitempty"`
+	Revision     int64                  `protobuf:"varint,4,opt,name=revision,proto3" json:"revision,omitempty"`
+	Participants []*KeySpan             `protobuf:"bytes,5,rep,name=participants,proto3" json:"participants,omitempty"`
+	Effects      []*Effects             `protobuf:"bytes,6,rep,name=effects,proto3" json:"effects,omitempty"`
+	// shared marks a batch. Its range must not split before it is resolved, or the outcome might end up in a range that has no
+	// key of some member.
+	Shared        bool `protobuf:"varint,7,opt,name=shared,proto3" json:"shared,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *OutcomeRecord) Reset() {
 	*x = OutcomeRecord{}
-	mi := &file_txn_proto_msgTypes[31]
+	mi := &file_txn_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2282,7 +2428,7 @@ func (x *OutcomeRecord) String() string {
 func (*OutcomeRecord) ProtoMessage() {}
 
 func (x *OutcomeRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_txn_proto_msgTypes[31]
+	mi := &file_txn_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2295,7 +2441,7 @@ func (x *OutcomeRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OutcomeRecord.ProtoReflect.Descriptor instead.
 func (*OutcomeRecord) Descriptor() ([]byte, []int) {
-	return file_txn_proto_rawDescGZIP(), []int{31}
+	return file_txn_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *OutcomeRecord) GetAttempt() *Attempt {
@@ -2340,6 +2486,342 @@ func (x *OutcomeRecord) GetEffects() []*Effects {
 	return nil
 }
 
+func (x *OutcomeRecord) GetShared() bool {
+	if x != nil {
+		return x.Shared
+	}
+	return false
+}
+
+// DecideCall is a step of an attempt that the placement group decides. Exactly one request is set.
+type DecideCall struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Open          *OpenRequest           `protobuf:"bytes,1,opt,name=open,proto3" json:"open,omitempty"`
+	Commit        *CommitRequest         `protobuf:"bytes,2,opt,name=commit,proto3" json:"commit,omitempty"`
+	Finish        *FinishRequest         `protobuf:"bytes,3,opt,name=finish,proto3" json:"finish,omitempty"`
+	Query         *QueryRequest          `protobuf:"bytes,4,opt,name=query,proto3" json:"query,omitempty"`
+	Forget        *ForgetRequest         `protobuf:"bytes,5,opt,name=forget,proto3" json:"forget,omitempty"`
+	Auth          uint64                 `protobuf:"varint,6,opt,name=auth,proto3" json:"auth,omitempty"` // the version of users and roles that permitted a Commit or Finish
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DecideCall) Reset() {
+	*x = DecideCall{}
+	mi := &file_txn_proto_msgTypes[33]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DecideCall) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DecideCall) ProtoMessage() {}
+
+func (x *DecideCall) ProtoReflect() protoreflect.Message {
+	mi := &file_txn_proto_msgTypes[33]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DecideCall.ProtoReflect.Descriptor instead.
+func (*DecideCall) Descriptor() ([]byte, []int) {
+	return file_txn_proto_rawDescGZIP(), []int{33}
+}
+
+func (x *DecideCall) GetOpen() *OpenRequest {
+	if x != nil {
+		return x.Open
+	}
+	return nil
+}
+
+func (x *DecideCall) GetCommit() *CommitRequest {
+	if x != nil {
+		return x.Commit
+	}
+	return nil
+}
+
+func (x *DecideCall) GetFinish() *FinishRequest {
+	if x != nil {
+		return x.Finish
+	}
+	return nil
+}
+
+func (x *DecideCall) GetQuery() *QueryRequest {
+	if x != nil {
+		return x.Query
+	}
+	return nil
+}
+
+func (x *DecideCall) GetForget() *ForgetRequest {
+	if x != nil {
+		return x.Forget
+	}
+	return nil
+}
+
+func (x *DecideCall) GetAuth() uint64 {
+	if x != nil {
+		return x.Auth
+	}
+	return 0
+}
+
+// OpenRequest announces an attempt to the placement leader, before any range is prepared. It must not be resent.
+type OpenRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Attempt       *Attempt               `protobuf:"bytes,1,opt,name=attempt,proto3" json:"attempt,omitempty"`
+	Writes        []*KeySpan             `protobuf:"bytes,2,rep,name=writes,proto3" json:"writes,omitempty"` // spans around the keys that it may write
+	Bytes         uint32                 `protobuf:"varint,3,opt,name=bytes,proto3" json:"bytes,omitempty"`  // the expected size of its outcome
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *OpenRequest) Reset() {
+	*x = OpenRequest{}
+	mi := &file_txn_proto_msgTypes[34]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *OpenRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*OpenRequest) ProtoMessage() {}
+
+func (x *OpenRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_txn_proto_msgTypes[34]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use OpenRequest.ProtoReflect.Descriptor instead.
+func (*OpenRequest) Descriptor() ([]byte, []int) {
+	return file_txn_proto_rawDescGZIP(), []int{34}
+}
+
+func (x *OpenRequest) GetAttempt() *Attempt {
+	if x != nil {
+		return x.Attempt
+	}
+	return nil
+}
+
+func (x *OpenRequest) GetWrites() []*KeySpan {
+	if x != nil {
+		return x.Writes
+	}
+	return nil
+}
+
+func (x *OpenRequest) GetBytes() uint32 {
+	if x != nil {
+		return x.Bytes
+	}
+	return 0
+}
+
+// DecideReply has the fields of the request's usual reply. An attempt was opened if its outcome is undecided.
+type DecideReply struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Outcome       Outcome                `protobuf:"varint,1,opt,name=outcome,proto3,enum=pontoonpb.Outcome" json:"outcome,omitempty"`
+	Revision      int64                  `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
+	Effects       *Effects               `protobuf:"bytes,3,opt,name=effects,proto3" json:"effects,omitempty"`
+	Generation    uint64                 `protobuf:"varint,4,opt,name=generation,proto3" json:"generation,omitempty"` // of the placement group
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DecideReply) Reset() {
+	*x = DecideReply{}
+	mi := &file_txn_proto_msgTypes[35]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DecideReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DecideReply) ProtoMessage() {}
+
+func (x *DecideReply) ProtoReflect() protoreflect.Message {
+	mi := &file_txn_proto_msgTypes[35]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DecideReply.ProtoReflect.Descriptor instead.
+func (*DecideReply) Descriptor() ([]byte, []int) {
+	return file_txn_proto_rawDescGZIP(), []int{35}
+}
+
+func (x *DecideReply) GetOutcome() Outcome {
+	if x != nil {
+		return x.Outcome
+	}
+	return Outcome_OUTCOME_UNKNOWN
+}
+
+func (x *DecideReply) GetRevision() int64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+func (x *DecideReply) GetEffects() *Effects {
+	if x != nil {
+		return x.Effects
+	}
+	return nil
+}
+
+func (x *DecideReply) GetGeneration() uint64 {
+	if x != nil {
+		return x.Generation
+	}
+	return 0
+}
+
+// Decision is a committed attempt in the placement group's catalog.
+type Decision struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Attempt       *Attempt               `protobuf:"bytes,1,opt,name=attempt,proto3" json:"attempt,omitempty"`
+	Revision      int64                  `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
+	Commit        []byte                 `protobuf:"bytes,3,opt,name=commit,proto3" json:"commit,omitempty"` // the CommitRequest, which followers need not decode
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Decision) Reset() {
+	*x = Decision{}
+	mi := &file_txn_proto_msgTypes[36]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Decision) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Decision) ProtoMessage() {}
+
+func (x *Decision) ProtoReflect() protoreflect.Message {
+	mi := &file_txn_proto_msgTypes[36]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Decision.ProtoReflect.Descriptor instead.
+func (*Decision) Descriptor() ([]byte, []int) {
+	return file_txn_proto_rawDescGZIP(), []int{36}
+}
+
+func (x *Decision) GetAttempt() *Attempt {
+	if x != nil {
+		return x.Attempt
+	}
+	return nil
+}
+
+func (x *Decision) GetRevision() int64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+func (x *Decision) GetCommit() []byte {
+	if x != nil {
+		return x.Commit
+	}
+	return nil
+}
+
+// DecisionCommand changes the decisions in the catalog.
+type DecisionCommand struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Committed     *Decision              `protobuf:"bytes,1,opt,name=committed,proto3" json:"committed,omitempty"`
+	Forgotten     []*Attempt             `protobuf:"bytes,2,rep,name=forgotten,proto3" json:"forgotten,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *DecisionCommand) Reset() {
+	*x = DecisionCommand{}
+	mi := &file_txn_proto_msgTypes[37]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *DecisionCommand) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*DecisionCommand) ProtoMessage() {}
+
+func (x *DecisionCommand) ProtoReflect() protoreflect.Message {
+	mi := &file_txn_proto_msgTypes[37]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use DecisionCommand.ProtoReflect.Descriptor instead.
+func (*DecisionCommand) Descriptor() ([]byte, []int) {
+	return file_txn_proto_rawDescGZIP(), []int{37}
+}
+
+func (x *DecisionCommand) GetCommitted() *Decision {
+	if x != nil {
+		return x.Committed
+	}
+	return nil
+}
+
+func (x *DecisionCommand) GetForgotten() []*Attempt {
+	if x != nil {
+		return x.Forgotten
+	}
+	return nil
+}
+
 var File_txn_proto protoreflect.FileDescriptor
 
 const file_txn_proto_rawDesc = "" +
@@ -2377,7 +2859,7 @@ const file_txn_proto_rawDesc = "" +
 	"\x05value\x18\x06 \x01(\fR\x05value\"P\n" +
 	"\vObservation\x12+\n" +
 	"\arecords\x18\x01 \x03(\v2\x11.pontoonpb.RecordR\arecords\x12\x14\n" +
-	"\x05count\x18\x02 \x01(\x03R\x05count\"\x99\x04\n" +
+	"\x05count\x18\x02 \x01(\x03R\x05count\"\xcd\x04\n" +
 	"\x0ePrepareRequest\x12,\n" +
 	"\aattempt\x18\x01 \x01(\v2\x12.pontoonpb.AttemptR\aattempt\x12 \n" +
 	"\x03age\x18\x02 \x01(\v2\x0e.pontoonpb.AgeR\x03age\x12\x16\n" +
@@ -2394,10 +2876,17 @@ const file_txn_proto_rawDesc = "" +
 	"\flock_wait_ms\x18\v \x01(\rR\n" +
 	"lockWaitMs\x12#\n" +
 	"\robserve_bytes\x18\f \x01(\rR\fobserveBytes\x125\n" +
-	"\fattach_spans\x18\r \x03(\v2\x12.pontoonpb.KeySpanR\vattachSpans\"=\n" +
+	"\fattach_spans\x18\r \x03(\v2\x12.pontoonpb.KeySpanR\vattachSpans\x12\x1a\n" +
+	"\bvolatile\x18\x0e \x01(\bR\bvolatile\x12\x16\n" +
+	"\x06staged\x18\x0f \x03(\fR\x06staged\"Q\n" +
+	"\n" +
+	"LockHolder\x12\x19\n" +
+	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x12\n" +
+	"\x04term\x18\x02 \x01(\x04R\x04term\x12\x14\n" +
+	"\x05epoch\x18\x03 \x01(\x04R\x05epoch\"=\n" +
 	"\tLeaseName\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x03R\x02id\x12 \n" +
-	"\vincarnation\x18\x02 \x01(\x06R\vincarnation\"\xae\x03\n" +
+	"\vincarnation\x18\x02 \x01(\x06R\vincarnation\"\xdd\x03\n" +
 	"\fPrepareReply\x12\x18\n" +
 	"\arefused\x18\x01 \x01(\bR\arefused\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x14\n" +
@@ -2412,11 +2901,12 @@ const file_txn_proto_rawDesc = "" +
 	" \x01(\v2\x16.pontoonpb.ObservationR\arevoked\x12'\n" +
 	"\x04full\x18\v \x03(\v2\x13.pontoonpb.FullSpanR\x04full\x12\x14\n" +
 	"\x05stuck\x18\f \x01(\bR\x05stuck\x120\n" +
-	"\battached\x18\r \x03(\v2\x14.pontoonpb.LeaseNameR\battached\"Q\n" +
+	"\battached\x18\r \x03(\v2\x14.pontoonpb.LeaseNameR\battached\x12-\n" +
+	"\x06holder\x18\x0e \x01(\v2\x15.pontoonpb.LockHolderR\x06holder\"Q\n" +
 	"\bFullSpan\x12&\n" +
 	"\x04span\x18\x01 \x01(\v2\x12.pontoonpb.KeySpanR\x04span\x12\x1d\n" +
 	"\n" +
-	"no_changes\x18\x02 \x01(\bR\tnoChanges\"\xa7\x02\n" +
+	"no_changes\x18\x02 \x01(\bR\tnoChanges\"\xbf\x02\n" +
 	"\bTxnWrite\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x16\n" +
 	"\x06create\x18\x02 \x01(\x03R\x06create\x12\x18\n" +
@@ -2431,7 +2921,8 @@ const file_txn_proto_rawDesc = "" +
 	"\n" +
 	"mod_offset\x18\n" +
 	" \x01(\rR\tmodOffset\x12#\n" +
-	"\rcreate_offset\x18\v \x01(\rR\fcreateOffset\"\x86\x01\n" +
+	"\rcreate_offset\x18\v \x01(\rR\fcreateOffset\x12\x16\n" +
+	"\x06staged\x18\f \x01(\rR\x06staged\"\x86\x01\n" +
 	"\n" +
 	"SpanDelete\x12&\n" +
 	"\x04span\x18\x01 \x01(\v2\x12.pontoonpb.KeySpanR\x04span\x12\x0e\n" +
@@ -2441,7 +2932,7 @@ const file_txn_proto_rawDesc = "" +
 	"\aEffects\x12&\n" +
 	"\x04span\x18\x01 \x01(\v2\x12.pontoonpb.KeySpanR\x04span\x12+\n" +
 	"\x06writes\x18\x02 \x03(\v2\x13.pontoonpb.TxnWriteR\x06writes\x12/\n" +
-	"\adeletes\x18\x03 \x03(\v2\x15.pontoonpb.SpanDeleteR\adeletes\"\x90\x02\n" +
+	"\adeletes\x18\x03 \x03(\v2\x15.pontoonpb.SpanDeleteR\adeletes\"\xd9\x02\n" +
 	"\rCommitRequest\x12,\n" +
 	"\aattempt\x18\x01 \x01(\v2\x12.pontoonpb.AttemptR\aattempt\x12\x16\n" +
 	"\x06anchor\x18\x02 \x01(\fR\x06anchor\x12\x14\n" +
@@ -2449,17 +2940,23 @@ const file_txn_proto_rawDesc = "" +
 	"\x05floor\x18\x04 \x01(\x03R\x05floor\x126\n" +
 	"\fparticipants\x18\x05 \x03(\v2\x12.pontoonpb.KeySpanR\fparticipants\x12,\n" +
 	"\aeffects\x18\x06 \x03(\v2\x12.pontoonpb.EffectsR\aeffects\x12'\n" +
-	"\x0fextra_revisions\x18\a \x01(\rR\x0eextraRevisions\"W\n" +
+	"\x0fextra_revisions\x18\a \x01(\rR\x0eextraRevisions\x12/\n" +
+	"\aholders\x18\b \x03(\v2\x15.pontoonpb.LockHolderR\aholders\x12\x16\n" +
+	"\x06shared\x18\t \x01(\bR\x06shared\"w\n" +
 	"\vCommitReply\x12,\n" +
 	"\aoutcome\x18\x01 \x01(\x0e2\x12.pontoonpb.OutcomeR\aoutcome\x12\x1a\n" +
-	"\brevision\x18\x02 \x01(\x03R\brevision\"\xc2\x01\n" +
+	"\brevision\x18\x02 \x01(\x03R\brevision\x12\x1e\n" +
+	"\n" +
+	"generation\x18\x03 \x01(\x04R\n" +
+	"generation\"\xf3\x01\n" +
 	"\rFinishRequest\x12,\n" +
 	"\aattempt\x18\x01 \x01(\v2\x12.pontoonpb.AttemptR\aattempt\x12\x16\n" +
 	"\x06anchor\x18\x02 \x01(\fR\x06anchor\x12\x14\n" +
 	"\x05token\x18\x03 \x01(\x04R\x05token\x126\n" +
 	"\fparticipants\x18\x04 \x03(\v2\x12.pontoonpb.KeySpanR\fparticipants\x12\x1d\n" +
 	"\n" +
-	"drop_lease\x18\x05 \x01(\bR\tdropLease\"W\n" +
+	"drop_lease\x18\x05 \x01(\bR\tdropLease\x12/\n" +
+	"\aholders\x18\x06 \x03(\v2\x15.pontoonpb.LockHolderR\aholders\"W\n" +
 	"\vFinishReply\x12,\n" +
 	"\aoutcome\x18\x01 \x01(\x0e2\x12.pontoonpb.OutcomeR\aoutcome\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x03R\brevision\"\x84\x02\n" +
@@ -2473,14 +2970,15 @@ const file_txn_proto_rawDesc = "" +
 	"drop_lease\x18\x06 \x01(\bR\tdropLease\x12\x1b\n" +
 	"\tlinger_ms\x18\a \x01(\rR\blingerMs\"(\n" +
 	"\fResolveReply\x12\x18\n" +
-	"\adropped\x18\x01 \x01(\bR\adropped\"\xda\x01\n" +
+	"\adropped\x18\x01 \x01(\bR\adropped\"\xf6\x01\n" +
 	"\fQueryRequest\x12,\n" +
 	"\aattempt\x18\x01 \x01(\v2\x12.pontoonpb.AttemptR\aattempt\x12\x16\n" +
 	"\x06anchor\x18\x02 \x01(\fR\x06anchor\x126\n" +
 	"\fparticipants\x18\x03 \x03(\v2\x12.pontoonpb.KeySpanR\fparticipants\x12&\n" +
 	"\x04span\x18\x04 \x01(\v2\x12.pontoonpb.KeySpanR\x04span\x12\x0e\n" +
 	"\x02at\x18\x05 \x01(\x03R\x02at\x12\x14\n" +
-	"\x05abort\x18\x06 \x01(\bR\x05abort\"\x84\x01\n" +
+	"\x05abort\x18\x06 \x01(\bR\x05abort\x12\x1a\n" +
+	"\bresolved\x18\a \x01(\bR\bresolved\"\x84\x01\n" +
 	"\n" +
 	"QueryReply\x12,\n" +
 	"\aoutcome\x18\x01 \x01(\x0e2\x12.pontoonpb.OutcomeR\aoutcome\x12\x1a\n" +
@@ -2505,7 +3003,7 @@ const file_txn_proto_rawDesc = "" +
 	"\x05asked\x18\x02 \x03(\v2\x12.pontoonpb.AttemptR\x05asked\"@\n" +
 	"\fTxnNodeReply\x12\x16\n" +
 	"\x06active\x18\x01 \x03(\bR\x06active\x12\x18\n" +
-	"\aoverdue\x18\x02 \x03(\bR\aoverdue\"\xe9\x02\n" +
+	"\aoverdue\x18\x02 \x03(\bR\aoverdue\"\x81\x03\n" +
 	"\x0ePreparedRecord\x12,\n" +
 	"\aattempt\x18\x01 \x01(\v2\x12.pontoonpb.AttemptR\aattempt\x12 \n" +
 	"\x03age\x18\x02 \x01(\v2\x0e.pontoonpb.AgeR\x03age\x12\x16\n" +
@@ -2516,14 +3014,43 @@ const file_txn_proto_rawDesc = "" +
 	"\x05floor\x18\a \x01(\x03R\x05floor\x12,\n" +
 	"\x06revoke\x18\b \x01(\v2\x14.pontoonpb.LeaseNameR\x06revoke\x123\n" +
 	"\vrevoke_span\x18\t \x01(\v2\x12.pontoonpb.KeySpanR\n" +
-	"revokeSpan\"\xf5\x01\n" +
+	"revokeSpan\x12\x16\n" +
+	"\x06staged\x18\n" +
+	" \x03(\fR\x06staged\"\x8d\x02\n" +
 	"\rOutcomeRecord\x12,\n" +
 	"\aattempt\x18\x01 \x01(\v2\x12.pontoonpb.AttemptR\aattempt\x12\x16\n" +
 	"\x06anchor\x18\x02 \x01(\fR\x06anchor\x12\x1c\n" +
 	"\tcommitted\x18\x03 \x01(\bR\tcommitted\x12\x1a\n" +
 	"\brevision\x18\x04 \x01(\x03R\brevision\x126\n" +
 	"\fparticipants\x18\x05 \x03(\v2\x12.pontoonpb.KeySpanR\fparticipants\x12,\n" +
-	"\aeffects\x18\x06 \x03(\v2\x12.pontoonpb.EffectsR\aeffects*a\n" +
+	"\aeffects\x18\x06 \x03(\v2\x12.pontoonpb.EffectsR\aeffects\x12\x16\n" +
+	"\x06shared\x18\a \x01(\bR\x06shared\"\x91\x02\n" +
+	"\n" +
+	"DecideCall\x12*\n" +
+	"\x04open\x18\x01 \x01(\v2\x16.pontoonpb.OpenRequestR\x04open\x120\n" +
+	"\x06commit\x18\x02 \x01(\v2\x18.pontoonpb.CommitRequestR\x06commit\x120\n" +
+	"\x06finish\x18\x03 \x01(\v2\x18.pontoonpb.FinishRequestR\x06finish\x12-\n" +
+	"\x05query\x18\x04 \x01(\v2\x17.pontoonpb.QueryRequestR\x05query\x120\n" +
+	"\x06forget\x18\x05 \x01(\v2\x18.pontoonpb.ForgetRequestR\x06forget\x12\x12\n" +
+	"\x04auth\x18\x06 \x01(\x04R\x04auth\"}\n" +
+	"\vOpenRequest\x12,\n" +
+	"\aattempt\x18\x01 \x01(\v2\x12.pontoonpb.AttemptR\aattempt\x12*\n" +
+	"\x06writes\x18\x02 \x03(\v2\x12.pontoonpb.KeySpanR\x06writes\x12\x14\n" +
+	"\x05bytes\x18\x03 \x01(\rR\x05bytes\"\xa5\x01\n" +
+	"\vDecideReply\x12,\n" +
+	"\aoutcome\x18\x01 \x01(\x0e2\x12.pontoonpb.OutcomeR\aoutcome\x12\x1a\n" +
+	"\brevision\x18\x02 \x01(\x03R\brevision\x12,\n" +
+	"\aeffects\x18\x03 \x01(\v2\x12.pontoonpb.EffectsR\aeffects\x12\x1e\n" +
+	"\n" +
+	"generation\x18\x04 \x01(\x04R\n" +
+	"generation\"l\n" +
+	"\bDecision\x12,\n" +
+	"\aattempt\x18\x01 \x01(\v2\x12.pontoonpb.AttemptR\aattempt\x12\x1a\n" +
+	"\brevision\x18\x02 \x01(\x03R\brevision\x12\x16\n" +
+	"\x06commit\x18\x03 \x01(\fR\x06commit\"v\n" +
+	"\x0fDecisionCommand\x121\n" +
+	"\tcommitted\x18\x01 \x01(\v2\x13.pontoonpb.DecisionR\tcommitted\x120\n" +
+	"\tforgotten\x18\x02 \x03(\v2\x12.pontoonpb.AttemptR\tforgotten*a\n" +
 	"\aOutcome\x12\x13\n" +
 	"\x0fOUTCOME_UNKNOWN\x10\x00\x12\x15\n" +
 	"\x11OUTCOME_UNDECIDED\x10\x01\x12\x15\n" +
@@ -2543,42 +3070,48 @@ func file_txn_proto_rawDescGZIP() []byte {
 }
 
 var file_txn_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_txn_proto_msgTypes = make([]protoimpl.MessageInfo, 32)
+var file_txn_proto_msgTypes = make([]protoimpl.MessageInfo, 38)
 var file_txn_proto_goTypes = []any{
-	(Outcome)(0),           // 0: pontoonpb.Outcome
-	(Observe_Want)(0),      // 1: pontoonpb.Observe.Want
-	(*Attempt)(nil),        // 2: pontoonpb.Attempt
-	(*Age)(nil),            // 3: pontoonpb.Age
-	(*KeySpan)(nil),        // 4: pontoonpb.KeySpan
-	(*TxnLock)(nil),        // 5: pontoonpb.TxnLock
-	(*Observe)(nil),        // 6: pontoonpb.Observe
-	(*Record)(nil),         // 7: pontoonpb.Record
-	(*Observation)(nil),    // 8: pontoonpb.Observation
-	(*PrepareRequest)(nil), // 9: pontoonpb.PrepareRequest
-	(*LeaseName)(nil),      // 10: pontoonpb.LeaseName
-	(*PrepareReply)(nil),   // 11: pontoonpb.PrepareReply
-	(*FullSpan)(nil),       // 12: pontoonpb.FullSpan
-	(*TxnWrite)(nil),       // 13: pontoonpb.TxnWrite
-	(*SpanDelete)(nil),     // 14: pontoonpb.SpanDelete
-	(*Effects)(nil),        // 15: pontoonpb.Effects
-	(*CommitRequest)(nil),  // 16: pontoonpb.CommitRequest
-	(*CommitReply)(nil),    // 17: pontoonpb.CommitReply
-	(*FinishRequest)(nil),  // 18: pontoonpb.FinishRequest
-	(*FinishReply)(nil),    // 19: pontoonpb.FinishReply
-	(*ResolveRequest)(nil), // 20: pontoonpb.ResolveRequest
-	(*ResolveReply)(nil),   // 21: pontoonpb.ResolveReply
-	(*QueryRequest)(nil),   // 22: pontoonpb.QueryRequest
-	(*QueryReply)(nil),     // 23: pontoonpb.QueryReply
-	(*ForgetRequest)(nil),  // 24: pontoonpb.ForgetRequest
-	(*ForgetReply)(nil),    // 25: pontoonpb.ForgetReply
-	(*SettleRequest)(nil),  // 26: pontoonpb.SettleRequest
-	(*SettleReply)(nil),    // 27: pontoonpb.SettleReply
-	(*YieldRequest)(nil),   // 28: pontoonpb.YieldRequest
-	(*YieldReply)(nil),     // 29: pontoonpb.YieldReply
-	(*TxnNodeCall)(nil),    // 30: pontoonpb.TxnNodeCall
-	(*TxnNodeReply)(nil),   // 31: pontoonpb.TxnNodeReply
-	(*PreparedRecord)(nil), // 32: pontoonpb.PreparedRecord
-	(*OutcomeRecord)(nil),  // 33: pontoonpb.OutcomeRecord
+	(Outcome)(0),            // 0: pontoonpb.Outcome
+	(Observe_Want)(0),       // 1: pontoonpb.Observe.Want
+	(*Attempt)(nil),         // 2: pontoonpb.Attempt
+	(*Age)(nil),             // 3: pontoonpb.Age
+	(*KeySpan)(nil),         // 4: pontoonpb.KeySpan
+	(*TxnLock)(nil),         // 5: pontoonpb.TxnLock
+	(*Observe)(nil),         // 6: pontoonpb.Observe
+	(*Record)(nil),          // 7: pontoonpb.Record
+	(*Observation)(nil),     // 8: pontoonpb.Observation
+	(*PrepareRequest)(nil),  // 9: pontoonpb.PrepareRequest
+	(*LockHolder)(nil),      // 10: pontoonpb.LockHolder
+	(*LeaseName)(nil),       // 11: pontoonpb.LeaseName
+	(*PrepareReply)(nil),    // 12: pontoonpb.PrepareReply
+	(*FullSpan)(nil),        // 13: pontoonpb.FullSpan
+	(*TxnWrite)(nil),        // 14: pontoonpb.TxnWrite
+	(*SpanDelete)(nil),      // 15: pontoonpb.SpanDelete
+	(*Effects)(nil),         // 16: pontoonpb.Effects
+	(*CommitRequest)(nil),   // 17: pontoonpb.CommitRequest
+	(*CommitReply)(nil),     // 18: pontoonpb.CommitReply
+	(*FinishRequest)(nil),   // 19: pontoonpb.FinishRequest
+	(*FinishReply)(nil),     // 20: pontoonpb.FinishReply
+	(*ResolveRequest)(nil),  // 21: pontoonpb.ResolveRequest
+	(*ResolveReply)(nil),    // 22: pontoonpb.ResolveReply
+	(*QueryRequest)(nil),    // 23: pontoonpb.QueryRequest
+	(*QueryReply)(nil),      // 24: pontoonpb.QueryReply
+	(*ForgetRequest)(nil),   // 25: pontoonpb.ForgetRequest
+	(*ForgetReply)(nil),     // 26: pontoonpb.ForgetReply
+	(*SettleRequest)(nil),   // 27: pontoonpb.SettleRequest
+	(*SettleReply)(nil),     // 28: pontoonpb.SettleReply
+	(*YieldRequest)(nil),    // 29: pontoonpb.YieldRequest
+	(*YieldReply)(nil),      // 30: pontoonpb.YieldReply
+	(*TxnNodeCall)(nil),     // 31: pontoonpb.TxnNodeCall
+	(*TxnNodeReply)(nil),    // 32: pontoonpb.TxnNodeReply
+	(*PreparedRecord)(nil),  // 33: pontoonpb.PreparedRecord
+	(*OutcomeRecord)(nil),   // 34: pontoonpb.OutcomeRecord
+	(*DecideCall)(nil),      // 35: pontoonpb.DecideCall
+	(*OpenRequest)(nil),     // 36: pontoonpb.OpenRequest
+	(*DecideReply)(nil),     // 37: pontoonpb.DecideReply
+	(*Decision)(nil),        // 38: pontoonpb.Decision
+	(*DecisionCommand)(nil), // 39: pontoonpb.DecisionCommand
 }
 var file_txn_proto_depIdxs = []int32{
 	4,  // 0: pontoonpb.TxnLock.span:type_name -> pontoonpb.KeySpan
@@ -2590,53 +3123,68 @@ var file_txn_proto_depIdxs = []int32{
 	4,  // 6: pontoonpb.PrepareRequest.participants:type_name -> pontoonpb.KeySpan
 	5,  // 7: pontoonpb.PrepareRequest.locks:type_name -> pontoonpb.TxnLock
 	6,  // 8: pontoonpb.PrepareRequest.observe:type_name -> pontoonpb.Observe
-	10, // 9: pontoonpb.PrepareRequest.revoke:type_name -> pontoonpb.LeaseName
+	11, // 9: pontoonpb.PrepareRequest.revoke:type_name -> pontoonpb.LeaseName
 	4,  // 10: pontoonpb.PrepareRequest.revoke_span:type_name -> pontoonpb.KeySpan
 	4,  // 11: pontoonpb.PrepareRequest.attach_spans:type_name -> pontoonpb.KeySpan
 	8,  // 12: pontoonpb.PrepareReply.observations:type_name -> pontoonpb.Observation
 	8,  // 13: pontoonpb.PrepareReply.revoked:type_name -> pontoonpb.Observation
-	12, // 14: pontoonpb.PrepareReply.full:type_name -> pontoonpb.FullSpan
-	10, // 15: pontoonpb.PrepareReply.attached:type_name -> pontoonpb.LeaseName
-	4,  // 16: pontoonpb.FullSpan.span:type_name -> pontoonpb.KeySpan
-	4,  // 17: pontoonpb.SpanDelete.span:type_name -> pontoonpb.KeySpan
-	10, // 18: pontoonpb.SpanDelete.lease:type_name -> pontoonpb.LeaseName
-	4,  // 19: pontoonpb.Effects.span:type_name -> pontoonpb.KeySpan
-	13, // 20: pontoonpb.Effects.writes:type_name -> pontoonpb.TxnWrite
-	14, // 21: pontoonpb.Effects.deletes:type_name -> pontoonpb.SpanDelete
-	2,  // 22: pontoonpb.CommitRequest.attempt:type_name -> pontoonpb.Attempt
-	4,  // 23: pontoonpb.CommitRequest.participants:type_name -> pontoonpb.KeySpan
-	15, // 24: pontoonpb.CommitRequest.effects:type_name -> pontoonpb.Effects
-	0,  // 25: pontoonpb.CommitReply.outcome:type_name -> pontoonpb.Outcome
-	2,  // 26: pontoonpb.FinishRequest.attempt:type_name -> pontoonpb.Attempt
-	4,  // 27: pontoonpb.FinishRequest.participants:type_name -> pontoonpb.KeySpan
-	0,  // 28: pontoonpb.FinishReply.outcome:type_name -> pontoonpb.Outcome
-	2,  // 29: pontoonpb.ResolveRequest.attempt:type_name -> pontoonpb.Attempt
-	4,  // 30: pontoonpb.ResolveRequest.span:type_name -> pontoonpb.KeySpan
-	15, // 31: pontoonpb.ResolveRequest.effects:type_name -> pontoonpb.Effects
-	2,  // 32: pontoonpb.QueryRequest.attempt:type_name -> pontoonpb.Attempt
-	4,  // 33: pontoonpb.QueryRequest.participants:type_name -> pontoonpb.KeySpan
-	4,  // 34: pontoonpb.QueryRequest.span:type_name -> pontoonpb.KeySpan
-	0,  // 35: pontoonpb.QueryReply.outcome:type_name -> pontoonpb.Outcome
-	15, // 36: pontoonpb.QueryReply.effects:type_name -> pontoonpb.Effects
-	2,  // 37: pontoonpb.ForgetRequest.attempt:type_name -> pontoonpb.Attempt
-	4,  // 38: pontoonpb.SettleRequest.spans:type_name -> pontoonpb.KeySpan
-	2,  // 39: pontoonpb.YieldRequest.attempt:type_name -> pontoonpb.Attempt
-	2,  // 40: pontoonpb.TxnNodeCall.wounded:type_name -> pontoonpb.Attempt
-	2,  // 41: pontoonpb.TxnNodeCall.asked:type_name -> pontoonpb.Attempt
-	2,  // 42: pontoonpb.PreparedRecord.attempt:type_name -> pontoonpb.Attempt
-	3,  // 43: pontoonpb.PreparedRecord.age:type_name -> pontoonpb.Age
-	4,  // 44: pontoonpb.PreparedRecord.participants:type_name -> pontoonpb.KeySpan
-	5,  // 45: pontoonpb.PreparedRecord.locks:type_name -> pontoonpb.TxnLock
-	10, // 46: pontoonpb.PreparedRecord.revoke:type_name -> pontoonpb.LeaseName
-	4,  // 47: pontoonpb.PreparedRecord.revoke_span:type_name -> pontoonpb.KeySpan
-	2,  // 48: pontoonpb.OutcomeRecord.attempt:type_name -> pontoonpb.Attempt
-	4,  // 49: pontoonpb.OutcomeRecord.participants:type_name -> pontoonpb.KeySpan
-	15, // 50: pontoonpb.OutcomeRecord.effects:type_name -> pontoonpb.Effects
-	51, // [51:51] is the sub-list for method output_type
-	51, // [51:51] is the sub-list for method input_type
-	51, // [51:51] is the sub-list for extension type_name
-	51, // [51:51] is the sub-list for extension extendee
-	0,  // [0:51] is the sub-list for field type_name
+	13, // 14: pontoonpb.PrepareReply.full:type_name -> pontoonpb.FullSpan
+	11, // 15: pontoonpb.PrepareReply.attached:type_name -> pontoonpb.LeaseName
+	10, // 16: pontoonpb.PrepareReply.holder:type_name -> pontoonpb.LockHolder
+	4,  // 17: pontoonpb.FullSpan.span:type_name -> pontoonpb.KeySpan
+	4,  // 18: pontoonpb.SpanDelete.span:type_name -> pontoonpb.KeySpan
+	11, // 19: pontoonpb.SpanDelete.lease:type_name -> pontoonpb.LeaseName
+	4,  // 20: pontoonpb.Effects.span:type_name -> pontoonpb.KeySpan
+	14, // 21: pontoonpb.Effects.writes:type_name -> pontoonpb.TxnWrite
+	15, // 22: pontoonpb.Effects.deletes:type_name -> pontoonpb.SpanDelete
+	2,  // 23: pontoonpb.CommitRequest.attempt:type_name -> pontoonpb.Attempt
+	4,  // 24: pontoonpb.CommitRequest.participants:type_name -> pontoonpb.KeySpan
+	16, // 25: pontoonpb.CommitRequest.effects:type_name -> pontoonpb.Effects
+	10, // 26: pontoonpb.CommitRequest.holders:type_name -> pontoonpb.LockHolder
+	0,  // 27: pontoonpb.CommitReply.outcome:type_name -> pontoonpb.Outcome
+	2,  // 28: pontoonpb.FinishRequest.attempt:type_name -> pontoonpb.Attempt
+	4,  // 29: pontoonpb.FinishRequest.participants:type_name -> pontoonpb.KeySpan
+	10, // 30: pontoonpb.FinishRequest.holders:type_name -> pontoonpb.LockHolder
+	0,  // 31: pontoonpb.FinishReply.outcome:type_name -> pontoonpb.Outcome
+	2,  // 32: pontoonpb.ResolveRequest.attempt:type_name -> pontoonpb.Attempt
+	4,  // 33: pontoonpb.ResolveRequest.span:type_name -> pontoonpb.KeySpan
+	16, // 34: pontoonpb.ResolveRequest.effects:type_name -> pontoonpb.Effects
+	2,  // 35: pontoonpb.QueryRequest.attempt:type_name -> pontoonpb.Attempt
+	4,  // 36: pontoonpb.QueryRequest.participants:type_name -> pontoonpb.KeySpan
+	4,  // 37: pontoonpb.QueryRequest.span:type_name -> pontoonpb.KeySpan
+	0,  // 38: pontoonpb.QueryReply.outcome:type_name -> pontoonpb.Outcome
+	16, // 39: pontoonpb.QueryReply.effects:type_name -> pontoonpb.Effects
+	2,  // 40: pontoonpb.ForgetRequest.attempt:type_name -> pontoonpb.Attempt
+	4,  // 41: pontoonpb.SettleRequest.spans:type_name -> pontoonpb.KeySpan
+	2,  // 42: pontoonpb.YieldRequest.attempt:type_name -> pontoonpb.Attempt
+	2,  // 43: pontoonpb.TxnNodeCall.wounded:type_name -> pontoonpb.Attempt
+	2,  // 44: pontoonpb.TxnNodeCall.asked:type_name -> pontoonpb.Attempt
+	2,  // 45: pontoonpb.PreparedRecord.attempt:type_name -> pontoonpb.Attempt
+	3,  // 46: pontoonpb.PreparedRecord.age:type_name -> pontoonpb.Age
+	4,  // 47: pontoonpb.PreparedRecord.participants:type_name -> pontoonpb.KeySpan
+	5,  // 48: pontoonpb.PreparedRecord.locks:type_name -> pontoonpb.TxnLock
+	11, // 49: pontoonpb.PreparedRecord.revoke:type_name -> pontoonpb.LeaseName
+	4,  // 50: pontoonpb.PreparedRecord.revoke_span:type_name -> pontoonpb.KeySpan
+	2,  // 51: pontoonpb.OutcomeRecord.attempt:type_name -> pontoonpb.Attempt
+	4,  // 52: pontoonpb.OutcomeRecord.participants:type_name -> pontoonpb.KeySpan
+	16, // 53: pontoonpb.OutcomeRecord.effects:type_name -> pontoonpb.Effects
+	36, // 54: pontoonpb.DecideCall.open:type_name -> pontoonpb.OpenRequest
+	17, // 55: pontoonpb.DecideCall.commit:type_name -> pontoonpb.CommitRequest
+	19, // 56: pontoonpb.DecideCall.finish:type_name -> pontoonpb.FinishRequest
+	23, // 57: pontoonpb.DecideCall.query:type_name -> pontoonpb.QueryRequest
+	25, // 58: pontoonpb.DecideCall.forget:type_name -> pontoonpb.ForgetRequest
+	2,  // 59: pontoonpb.OpenRequest.attempt:type_name -> pontoonpb.Attempt
+	4,  // 60: pontoonpb.OpenRequest.writes:type_name -> pontoonpb.KeySpan
+	0,  // 61: pontoonpb.DecideReply.outcome:type_name -> pontoonpb.Outcome
+	16, // 62: pontoonpb.DecideReply.effects:type_name -> pontoonpb.Effects
+	2,  // 63: pontoonpb.Decision.attempt:type_name -> pontoonpb.Attempt
+	38, // 64: pontoonpb.DecisionCommand.committed:type_name -> pontoonpb.Decision
+	2,  // 65: pontoonpb.DecisionCommand.forgotten:type_name -> pontoonpb.Attempt
+	66, // [66:66] is the sub-list for method output_type
+	66, // [66:66] is the sub-list for method input_type
+	66, // [66:66] is the sub-list for extension type_name
+	66, // [66:66] is the sub-list for extension extendee
+	0,  // [0:66] is the sub-list for field type_name
 }
 
 func init() { file_txn_proto_init() }
@@ -2650,7 +3198,7 @@ func file_txn_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_txn_proto_rawDesc), len(file_txn_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   32,
+			NumMessages:   38,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

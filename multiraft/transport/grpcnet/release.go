@@ -11,7 +11,7 @@ import (
 
 // protocol is the number in this release's hellos. Raise it in each release that changes what nodes send one another,
 // so that a later one can reject it. A greater number is accepted: the newer node decides.
-const protocol = 2
+const protocol = 3
 
 // unsupported lists the releases whose hellos differ from those of 0.3.0 only in the version.
 var unsupported = []struct{ version, commit string }{{"0.1.0-dev", "9a48ee3"}, {"0.2.0", "daeb9e6"}}
