@@ -3,6 +3,7 @@ package sequencer
 import (
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/revision/exchange"
 	"github.com/pontoon-kv/pontoon/internal/revision/pace"
 	"github.com/pontoon-kv/pontoon/internal/revision/vouch"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -237,6 +238,9 @@ func (x *Exchanger) next(keepAlive bool, limit int) (Request, bool) {
 		}
 		e.joins = append(e.joins, w.Join)
 		e.wanted += int64(w.Want)
+		if len(w.Holders) > 0 {
+			req.Conditions = append(req.Conditions, exchange.Condition{Wanted: int64(w.Want), Holders: w.Holders})
+		}
 		req.AuthLeast = min(req.AuthLeast, w.Auth)
 		req.Local = req.Local && (w.Local || w.Want == 0)
 		req.WantsActivity = req.WantsActivity || w.WantsActivity
@@ -370,9 +374,17 @@ func (x *Exchanger) processAnswered(s *clientSession) {
 func (x *Exchanger) process(s *clientSession, e *roundTrip) {
 	x.note(s, e.answer)
 	s.ack = e.seq
-	first := e.answer.Current + 1
+	first, lapsed := e.answer.Current+1, e.answer.Lapsed
 	for i := range e.joins {
 		j := &e.joins[i]
+		if len(j.Holders) > 0 && len(lapsed) > 0 {
+			if lapsed[0] {
+				j.Want = 0
+			} else {
+				j.Holders = nil // they are verified
+			}
+			lapsed = lapsed[1:]
+		}
 		if j.Want > 0 {
 			x.deliver(s, j, e, first)
 			first += ids.Revision(j.Want)
@@ -402,8 +414,12 @@ func (x *Exchanger) deliver(s *clientSession, j *Join, e *roundTrip, first ids.R
 		x.fail(*j, ErrAuthOld)
 		return
 	}
+	if len(j.Holders) > 0 {
+		x.fail(*j, exchange.ErrLapsed)
+		return
+	}
 	x.emit(j, Result{
-		Session: s.id.N, Current: a.Current, First: first, Floor: x.fresh.Floor, Keep: x.fresh.Keep,
+		Session: s.id.N, Epoch: s.epoch, Current: a.Current, First: first, Floor: x.fresh.Floor, Keep: x.fresh.Keep,
 		Fence: a.AuthFence, Proof: e.proof, Standings: x.raised, EarlyEntries: x.fresh.EarlyEntries,
 		Activity: a.Activity,
 	})

@@ -42,12 +42,13 @@ const (
 
 // ceilingAsk holds the last ceiling that was proposed, and the rate at which revisions are issued.
 type ceilingAsk struct {
-	asked  ids.Revision // the highest ceiling proposed in this epoch
-	at     time.Duration
-	issued int64 // revisions given out since rateAt
-	rateAt time.Duration
-	rate   int64 // revisions a second, in the last window
-	block  int64 // the step of the last proposal
+	asked    ids.Revision // the highest ceiling proposed in this epoch
+	at       time.Duration
+	issued   int64 // revisions given out since rateAt
+	rateAt   time.Duration
+	rate     int64        // revisions a second, in the last window
+	block    int64        // the step of the last proposal
+	demanded ids.Revision // the highest revision that Allocate could not give out
 }
 
 // proofs numbers the proofs of leadership, for Config.Quorum. Answers computed now need the next proof that
@@ -200,7 +201,7 @@ func (m *Machine) low() ids.Revision {
 }
 
 func (m *Machine) needed() ids.Revision {
-	n := m.counter
+	n := max(m.counter, m.ceiling.demanded)
 	for i := range m.queue {
 		n += ids.Revision(m.queue[i].req.Wanted)
 	}

@@ -1,8 +1,10 @@
 package sequencer
 
 import (
+	"slices"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/revision/exchange"
 	"github.com/pontoon-kv/pontoon/internal/revision/pace"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
@@ -51,7 +53,7 @@ type Machine struct {
 	phase      phase
 	epoch      uint64
 	counter    ids.Revision // the greatest revision given out; never above state.Ceiling
-	exposed    ids.Revision // the counter after the last unproven response
+	exposed    ids.Revision // the counter after the last unproven response or Allocate
 	leaseFrom  time.Duration
 	leaseAsked time.Duration // when a lease was last proposed
 	ceiling    ceilingAsk
@@ -192,11 +194,14 @@ func (m *Machine) compute(now time.Duration, q *queued) {
 	// AuthPromise applies only to later exchanges, so it is recorded after this one was checked against the fence.
 	s.promised = max(s.promised, q.req.AuthPromise)
 	m.stats.Exchanges++
+	for _, c := range q.req.Conditions {
+		lapsed := m.lapsed(c.Holders)
+		if a.Lapsed = append(a.Lapsed, lapsed); lapsed {
+			q.req.Wanted = max(0, q.req.Wanted-c.Wanted)
+		}
+	}
 	if !a.AuthOld {
-		m.counter += ids.Revision(q.req.Wanted)
-		m.activity.allocated(&q.req, m.counter)
-		m.ceiling.issued += q.req.Wanted
-		m.stats.Revisions += uint64(q.req.Wanted)
+		m.issue(&q.req)
 	}
 	m.stats.Standings += uint64(len(a.Standings))
 	proof := m.proofs.next()
@@ -204,6 +209,22 @@ func (m *Machine) compute(now time.Duration, q *queued) {
 		a.Unproven, proof, m.exposed = q.req.Vouched, 0, m.counter
 	}
 	m.computed = append(m.computed, computed{Reply{q.tag, a}, m.epoch, proof})
+}
+
+// issue gives out the revisions that a request wants.
+func (m *Machine) issue(req *Request) {
+	m.counter += ids.Revision(req.Wanted)
+	m.activity.allocated(req, m.counter)
+	m.ceiling.issued += req.Wanted
+	m.stats.Revisions += uint64(req.Wanted)
+}
+
+// lapsed reports whether one of the holders of volatile locks may have a successor.
+func (m *Machine) lapsed(holders []exchange.Holder) bool {
+	return slices.ContainsFunc(holders, func(h exchange.Holder) bool {
+		e := m.table.ranges[h.Range]
+		return h.Epoch != m.epoch || e == nil || e.term != h.Term
+	})
 }
 
 // leavesProofTo reports whether a request gets an unproven response. An opening request never does, so a node

@@ -3,6 +3,7 @@ package sequencer
 import (
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/revision/exchange"
 	"github.com/pontoon-kv/pontoon/internal/revision/nodeclaim"
 	"github.com/pontoon-kv/pontoon/internal/revision/vouch"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -37,6 +38,8 @@ type Request struct {
 	Wanted  int64
 	// Registrations are processed before the revisions of the same exchange are given out.
 	Registrations []Registration
+	// Conditions cover some of the Wanted revisions.
+	Conditions []exchange.Condition
 	// AuthLeast is the oldest version of users and roles that authorized anything in this request. AuthPromise is the
 	// node's guarantee that AuthLeast is at least this in all later requests.
 	AuthLeast, AuthPromise uint64
@@ -78,6 +81,8 @@ type Answer struct {
 	// Current is the greatest revision given out before this answer. The answer's own revisions are Current+1
 	// … Current+Wanted.
 	Current ids.Revision
+	// Lapsed says which of the request's conditions have failed. Their revisions do not count as Wanted.
+	Lapsed []bool
 	// Standings names every superseded registration of the session. It is read atomically with Current. Each standing
 	// is repeated until the node has acknowledged an answer that contained it. The slice is shared and must not be
 	// changed.

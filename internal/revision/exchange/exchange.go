@@ -20,6 +20,8 @@ type Join struct {
 	Want int
 	// Local says that the revisions will be used only in this range, and so not by a cross-range transaction.
 	Local bool
+	// Holders must all still have their locks, or Done gets ErrLapsed.
+	Holders []Holder
 	// WantsActivity asks for Result.Activity.
 	WantsActivity bool
 	// Proven is the greatest epoch for which the leader has confirmed its term, by a ReadIndex that began after it
@@ -63,6 +65,7 @@ const (
 type Result struct {
 	Err     error
 	Session uint64 // rises with each session of this process
+	Epoch   uint64 // of that session
 	Current ids.Revision
 	First   ids.Revision // 0 if no revision was requested
 	Floor   ids.Revision // the compaction revision as of the exchange; -1 before the first compaction
@@ -101,6 +104,8 @@ var (
 		Range:  ids.PlacementRange,
 		Reason: "no sequencer is reachable",
 	}
+	// ErrCeiling means that the sequencer has to raise its ceiling first. An exchange waits for that instead.
+	ErrCeiling = errors.New("the sequencer has reached its ceiling")
 	// ErrClosed means that the client was closed.
 	ErrClosed error = &ids.UnavailableError{
 		Range:  ids.PlacementRange,

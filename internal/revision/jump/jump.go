@@ -7,6 +7,8 @@ const (
 	Adoption = 100_000_000_000
 	// Restore is what a restore, a salvage or a recovery of the placement group adds to the last known revision.
 	Restore = 10 * Adoption
+	// Rebuild is what a recovery adds to the generation and the term of a range.
+	Rebuild = 1 << 20
 )
 
 // Base returns the revision at which the copy of a source begins. It is rounded, so that later adoptions usually need

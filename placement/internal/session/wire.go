@@ -3,6 +3,7 @@ package session
 import (
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/revision/exchange"
 	"github.com/pontoon-kv/pontoon/internal/revision/nodeclaim"
 	"github.com/pontoon-kv/pontoon/internal/revision/vouch"
 	"github.com/pontoon-kv/pontoon/placement/sequencer"
@@ -33,6 +34,13 @@ func EncodeRequest(r *sequencer.Request) ([]byte, error) {
 			}
 		}
 	}
+	for _, c := range r.Conditions {
+		condition := &pontoonpb.ExchangeCondition{Wanted: c.Wanted}
+		for _, h := range c.Holders {
+			condition.Holders = append(condition.Holders, h.ToProto())
+		}
+		m.Conditions = append(m.Conditions, condition)
+	}
 	return proto.Marshal(m)
 }
 
@@ -52,6 +60,9 @@ func DecodeRequest(payload []byte) (sequencer.Request, error) {
 			Range: ids.RangeID(g.GetRangeId()), Term: g.GetTerm(), Generation: ids.Generation(g.GetGeneration()),
 			Parent: ids.RangeID(g.GetParent()), ParentGeneration: ids.Generation(g.GetParentGeneration())})
 	}
+	for _, c := range m.Conditions {
+		r.Conditions = append(r.Conditions, exchange.Condition{Wanted: c.GetWanted(), Holders: exchange.HoldersFromProto(c.GetHolders())})
+	}
 	return r, nil
 }
 
@@ -61,7 +72,7 @@ func EncodeAnswer(a *sequencer.Answer) ([]byte, error) {
 		Refusal: pontoonpb.ExchangeAnswer_Refusal(a.Refusal), Leader: uint64(a.Leader), Epoch: a.Epoch, Term: a.Term, Current: int64(a.Current),
 		Floor: int64(a.Fresh.Floor), AuthRevision: a.Fresh.AuthRevision, SettingsVersion: a.Fresh.SettingsVersion,
 		PacingUs: uint32(a.Pacing / time.Microsecond), Keep: int64(a.Fresh.Keep),
-		AuthFence: a.AuthFence, AuthOld: a.AuthOld, AuthVersion: a.Fresh.AuthVersion,
+		AuthFence: a.AuthFence, AuthOld: a.AuthOld, AuthVersion: a.Fresh.AuthVersion, Lapsed: a.Lapsed,
 		KeepsReplaced: a.Fresh.KeepsReplaced, EarlyEntries: a.Fresh.EarlyEntries, Unproven: a.Unproven.ToProto(),
 	}
 	if a.Activity != nil {
@@ -98,7 +109,7 @@ func DecodeAnswer(payload []byte) (sequencer.Answer, error) {
 			KeepsReplaced:   m.KeepsReplaced,
 			EarlyEntries:    m.EarlyEntries,
 		},
-		AuthFence: m.AuthFence, AuthOld: m.AuthOld, Unproven: unproven,
+		AuthFence: m.AuthFence, AuthOld: m.AuthOld, Unproven: unproven, Lapsed: m.Lapsed,
 		// The encoding keeps whole microseconds. Timers are no more precise.
 		Pacing: time.Duration(m.PacingUs) * time.Microsecond,
 	}

@@ -20,7 +20,7 @@ import (
 // the sequencer their terms, routers their generations, feeds their log indexes, clients their revisions. So
 // a rebuild skips far more of each than a survivor can lag behind.
 const (
-	skip         = 1 << 20 // terms, generations, epochs, range ids, versions of settings
+	skip         = jump.Rebuild // terms, generations, epochs, range ids, versions of settings
 	replicaSkip  = 1 << 10
 	indexSkip    = 1 << 32
 	RevisionSkip = jump.Restore

@@ -1,0 +1,27 @@
+package sequencer
+
+import (
+	"github.com/pontoon-kv/pontoon/internal/revision/exchange"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+)
+
+// Allocate gives out the revisions after current for a transaction that the placement group itself decides. It does not
+// prove that this machine is the only sequencer. The caller does that by committing an entry in the same term.
+//
+// After exchange.ErrCeiling, the next Tick raises the ceiling.
+func (m *Machine) Allocate(c exchange.Condition, auth uint64) (current ids.Revision, _ error) {
+	switch current = m.counter; {
+	case m.phase != phaseServing:
+		return 0, ErrNoSequencer
+	case auth < m.fence.version:
+		return 0, &ids.AuthOldError{Version: m.fence.version}
+	case m.lapsed(c.Holders):
+		return 0, exchange.ErrLapsed
+	case current+ids.Revision(c.Wanted) > m.state.Ceiling:
+		m.ceiling.demanded = max(m.ceiling.demanded, current+ids.Revision(c.Wanted))
+		return 0, exchange.ErrCeiling
+	}
+	m.issue(&Request{Wanted: c.Wanted})
+	m.exposed = m.counter
+	return current, nil
+}
