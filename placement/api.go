@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/decider"
 	"github.com/pontoon-kv/pontoon/internal/peer/walltime"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
@@ -64,6 +65,8 @@ type Config struct {
 	// Seen reports whether other nodes have heard from a node. It must not block. nil: no other node is
 	// asked.
 	Seen func(ids.NodeID) bool
+	// Unforgotten passes an outcome to the recovery of transactions. It must not block, and may be nil.
+	Unforgotten func(decider.Unforgotten)
 	// Executor executes the steps that the balance plans while this replica leads. nil: nothing is planned.
 	// Balance has the values of settings that the operator has not set.
 	Executor   Executor

@@ -36,6 +36,10 @@ func (s *Service) call(c *pontoonpb.PlacementCall, done func(*pontoonpb.Placemen
 		s.serveQuery(q, done)
 		return
 	}
+	if step := c.GetDecide(); step != nil {
+		s.decide(step, done)
+		return
+	}
 	if r := c.GetReport(); r != nil {
 		done(s.report(r))
 		return

@@ -184,10 +184,6 @@ func (c *Client) call(ctx context.Context, call *pontoonpb.PlacementCall, repeat
 	if err := c.RequireFeatures(ctx, catalog.Required(call)...); err != nil {
 		return nil, err
 	}
-	payload, err := proto.Marshal(call)
-	if err != nil {
-		return nil, err
-	}
 	if repeatable {
 		ctx = liveness.Interruptible(ctx)
 	}
@@ -196,7 +192,7 @@ func (c *Client) call(ctx context.Context, call *pontoonpb.PlacementCall, repeat
 		if to == 0 || to == c.cfg.Node && !c.local() {
 			to = c.session.Candidate(attempt)
 		}
-		r, err := c.callOne(ctx, to, call, payload)
+		r, err := c.callOne(ctx, to, call)
 		var notLeader *ids.NotLeaderError
 		var ambiguous *ids.AmbiguousError
 		switch {
@@ -224,12 +220,16 @@ func (c *Client) call(ctx context.Context, call *pontoonpb.PlacementCall, repeat
 	}
 }
 
-func (c *Client) callOne(ctx context.Context, to ids.NodeID, call *pontoonpb.PlacementCall, payload []byte) (*pontoonpb.PlacementReply, error) {
+func (c *Client) callOne(ctx context.Context, to ids.NodeID, call *pontoonpb.PlacementCall) (*pontoonpb.PlacementReply, error) {
 	if to == c.cfg.Node && c.local() {
 		return c.callLocal(ctx, call)
 	}
 	if c.cfg.Transport == nil || to == c.cfg.Node {
 		return nil, transport.ErrNotSent
+	}
+	payload, err := proto.Marshal(call)
+	if err != nil {
+		return nil, err
 	}
 	// A node that hangs must not use up the caller's time.
 	ctx, cancel := context.WithTimeout(ctx, 2*c.cfg.LeaseDuration)

@@ -24,6 +24,7 @@
 //	client.go        Client.Join; internal/session finds the sequencer and sends the exchanges
 //	exchange.go      exchangeServer: how the sequencer responds, and how it proves that it leads
 //	service.go       the replica; statemachine.go applies its log; calls.go serves calls to the catalog
+//	decisions.go     the batches of cross-range transactions that the group decides
 //	balance.go       plans and their steps; reports.go has the reports of the nodes; explain.go shows plans
 //
 // Package agent is the half of placement that every node has: it makes the reports and executes the steps.

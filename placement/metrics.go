@@ -28,6 +28,8 @@ var (
 		"Revision above which history is retained for a reader, even if compacted.", holdLabels, nil)
 	descHoldAge = prometheus.NewDesc("pontoon_hold_age_seconds",
 		"Age of a history hold as seen by the placement leader, or 0 on other nodes.", holdLabels, nil)
+	descDecisions = prometheus.NewDesc("pontoon_txn_placement_bytes",
+		"Size of the transaction batches that the placement leader is deciding or still stores, or 0 on other nodes.", nil, nil)
 	descQuota = prometheus.NewDesc("pontoon_quota_used_ratio",
 		"Fraction of a quota in use, by its most used limit. Reported only by the placement leader. "+
 			"The label is the ID in pontoon quota list.",
@@ -47,7 +49,7 @@ func (m *serviceMetrics) Describe(ch chan<- *prometheus.Desc) {
 	for _, d := range []*prometheus.Desc{
 		descServing, descEpoch, descLease, descIssued, descServed, descRefused, descCeilings, descSuperseded, descSessions,
 		descRegistered, descFloor, descHold, descHoldAge, descQuota, descRanges, descNodes, descMayFail, descPaused,
-		descFatalPairs, descQuotaBytes, descQuotaKeys, descQuotaLeases,
+		descFatalPairs, descQuotaBytes, descQuotaKeys, descQuotaLeases, descDecisions,
 	} {
 		ch <- d
 	}
@@ -99,4 +101,5 @@ func (m *serviceMetrics) Collect(ch chan<- prometheus.Metric) {
 	gauge(descSessions, float64(sessions))
 	gauge(descRegistered, float64(registered))
 	gauge(descFloor, float64(floor))
+	gauge(descDecisions, float64(s.decisions.stored.Load()))
 }

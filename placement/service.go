@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/decider"
 	"github.com/pontoon-kv/pontoon/multiraft"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
@@ -60,9 +61,10 @@ type Service struct {
 		logged    uint64 // the newest epoch whose start was logged
 		closed    bool
 	}
-	reports  reports
-	findings findings
-	session  atomic.Pointer[session.Session] // of this node's client, if it has one
+	reports   reports
+	findings  findings
+	decisions decisions
+	session   atomic.Pointer[session.Session] // of this node's client, if it has one
 
 	// The group's worker owns these.
 	state   storage.RangeState
@@ -76,11 +78,13 @@ type Service struct {
 	steps  sync.WaitGroup // rebalancing steps in flight
 }
 
-// proposal is a command from a caller that waits to be proposed, a change of the group's own replicas, or a linearizable read.
+// proposal is a command from a caller that waits to be proposed, a change of the group's own replicas, a linearizable read,
+// or a step of a transaction.
 type proposal struct {
 	command  *pontoonpb.PlacementCommand
 	replicas *pontoonpb.ChangeReplicasRequest
 	read     bool
+	step     *decider.Request
 	done     func(catalog.Result)
 }
 
@@ -252,6 +256,7 @@ func (s *Service) abandon() {
 
 // failWaiters fails the calls that wait for an ended term. The outcome of their entries is unknown here.
 func (s *Service) failWaiters() {
+	s.decisions.stop(s.notLeader())
 	for index, w := range s.waiters {
 		delete(s.waiters, index)
 		w.done(catalog.Result{Err: errUnknown})

@@ -34,6 +34,7 @@ var errNoEffect = status.Error(codes.InvalidArgument, "pontoon: failed to encode
 
 // Process proposes the commands of the sequencer and of callers. It also starts a ReadIndex if responses wait for one.
 func (s stateMachine) Process(g *multiraft.Group) bool {
+	s.tickDecisions(g)
 	s.mu.Lock()
 	now := s.cfg.Clock.Now() // read before proposing: the sequencer's lease runs from this time
 	var commands []sequencer.Command
@@ -73,6 +74,10 @@ func (s stateMachine) Process(g *multiraft.Group) bool {
 }
 
 func (s stateMachine) proposeOne(g *multiraft.Group, p proposal) {
+	if p.step != nil {
+		s.serveStep(g, p.step)
+		return
+	}
 	if p.read {
 		s.beginRead(g, p.done)
 		return
@@ -244,7 +249,7 @@ func (s stateMachine) Apply(g *multiraft.Group, entries []*raftpb.Entry) error {
 		}
 	}
 	s.seq.flush()
-	if again {
+	if again || s.decisions.stalled() {
 		g.Schedule()
 	}
 	return nil

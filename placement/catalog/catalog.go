@@ -73,6 +73,7 @@ type Catalog struct {
 	jobs            map[uint64]Job
 	nextJob         uint64
 	holds           map[uint64]Hold
+	decisions       map[ids.Attempt]*pontoonpb.Decision
 	auth            *auth.State
 	inForce         []string // the enabled features; see features.go
 	// rules caches the rules among the settings, if rulesRead is set.
@@ -107,6 +108,7 @@ func empty() *Catalog {
 		ranges:    directory.New(),
 		jobs:      map[uint64]Job{},
 		holds:     map[uint64]Hold{},
+		decisions: map[ids.Attempt]*pontoonpb.Decision{},
 		auth:      auth.NewState(),
 		nextJob:   1,
 	}
@@ -215,6 +217,8 @@ func (k *Catalog) Apply(c *pontoonpb.PlacementCommand) (Result, []Record) {
 		return k.endHold(c.EndHold.GetId())
 	case *pontoonpb.PlacementCommand_Auth:
 		return k.changeAuth(c.Auth)
+	case *pontoonpb.PlacementCommand_Decide:
+		return Result{}, k.decide(c.Decide)
 	case *pontoonpb.PlacementCommand_FinishUpgrade:
 		return k.finishUpgrade(c.FinishUpgrade.GetFeatures())
 	}

@@ -61,6 +61,8 @@ const (
 	FeatureNamespaces  = "namespaces"
 	FeatureLeaseOwners = "lease-owners"
 	FeatureFences      = "fences"
+
+	FeatureTxnDecisions = "txn-decisions"
 )
 
 type feature struct {
@@ -123,6 +125,8 @@ var features = []feature{
 	{FeatureLeaseOwners, "lease owners and lease quotas"},
 	// 0.4.0 would accept writes to a prefix that has moved to another cluster.
 	{FeatureFences, "being the source of pontoon adopt cut --stop-source"},
+	// 0.5.0 cannot read outcomes in the catalog or staged values, and its sequencer would not check volatile locks.
+	{FeatureTxnDecisions, "cheaper cross-range transactions"},
 }
 
 // The following is not gated, so an earlier release may find it in its data and in messages:

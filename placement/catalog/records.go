@@ -18,6 +18,7 @@ import (
 //
 //	a …        users and roles    see auth.Record
 //	c          BookCounters       floor, next range id, settings version, next job, holds
+//	d <id>     Decision           by ids.Attempt
 //	f          FeatureState       an earlier release refuses a data directory with this record
 //	j <id>     JobRecord
 //	n <id>     NodeRecord         ids are 8 bytes, big-endian
@@ -32,6 +33,7 @@ type Record struct{ Key, Value []byte }
 const (
 	kindAuth      = 'a'
 	kindCounters  = 'c'
+	kindDecision  = 'd'
 	kindFeatures  = 'f'
 	kindJob       = 'j'
 	kindNode      = 'n'
@@ -100,6 +102,9 @@ func (k *Catalog) Records() []Record {
 	for _, j := range k.Jobs() {
 		out = append(out, jobRecord(j))
 	}
+	for _, d := range k.decisions {
+		out = append(out, decisionRecord(d))
+	}
 	for name, value := range k.settings {
 		out = append(out, settingRecord(&pontoonpb.SettingRecord{Name: name, Value: value}))
 	}
@@ -155,6 +160,8 @@ func (l *Loader) add(kind byte, value []byte) error {
 		for _, h := range m.Holds {
 			k.holds[h.Id] = HoldFromProto(h)
 		}
+	case kindDecision:
+		return k.loadDecision(value)
 	case kindFeatures:
 		var m pontoonpb.FeatureState
 		if err := proto.Unmarshal(value, &m); err != nil {
