@@ -52,7 +52,7 @@ type change struct {
 func (c *change) expired(now time.Time, pl *pipeline.Pipeline) bool {
 	if _, splits := c.p.Op.(*pontoonpb.SplitRequest); splits && now.After(c.by) {
 		_, locked := pl.Hold()
-		return locked || now.After(c.by.Add(drainWait))
+		return locked || len(pl.Held(0)) > 0 || now.After(c.by.Add(drainWait))
 	}
 	return now.After(c.by)
 }
@@ -96,7 +96,7 @@ func (r *Replica) acceptChange(g group, p *pipeline.Proposal) {
 		return
 	}
 	moves, err := r.checkChange(g, p.Op)
-	if err == nil && moves && len(l.pipeline.Held(stuckLockAge)) > 0 {
+	if err == nil && moves && l.pipeline.Stuck(stuckLockAge) {
 		err = errNotNow(r.id, "transactions hold locks") // draining would only stop the transactions on other keys
 	}
 	if err != nil {

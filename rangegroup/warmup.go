@@ -35,7 +35,7 @@ func (w *warmup) waits(r *Replica, entries []*raftpb.Entry) bool {
 	l, span := r.lead, r.desc.Span
 	loads := l != nil && l.pipeline != nil && entries[len(entries)-1].GetTerm() == l.term &&
 		(!l.pipeline.Ready() || l.change != nil && l.change.moves && l.change.index == first.GetIndex())
-	if !loads && len(deletes) == 0 {
+	if !loads && len(deletes) == 0 && !hasStaged(first) {
 		return false
 	}
 	read := func(int) {
@@ -43,6 +43,9 @@ func (w *warmup) waits(r *Replica, entries []*raftpb.Entry) bool {
 		defer view.Close()
 		for _, d := range deletes {
 			view.WarmDelete(d)
+		}
+		if hasStaged(first) {
+			_, _ = logentry.Expand(first.GetData(), stagedIn(view))
 		}
 		if loads {
 			warmLeaderState(view, span)

@@ -28,10 +28,12 @@ const (
 	// Check makes every replica take a hash of its state at this index; see rangegroup/check.go. Its second
 	// byte is 1 if no request waits for the hash.
 	Check Kind = 6
+	// StagedSteps is LeaseSteps whose write set lacks values that are in lock records. See Expand.
+	StagedSteps Kind = 7
 )
 
 // Steps reports whether the entry carries steps.
-func (k Kind) Steps() bool { return k == Steps || k == LeaseSteps }
+func (k Kind) Steps() bool { return k == Steps || k == LeaseSteps || k == StagedSteps }
 
 // Header is what precedes the write set in an entry:
 //
@@ -42,6 +44,11 @@ func (k Kind) Steps() bool { return k == Steps || k == LeaseSteps }
 //	txnFirst (uvarint) | txnLast (uvarint) | number of deletes (uvarint) | deletes | write set
 //	delete: revision, ordinal, limit, length of start, start, length of end, end
 //	        and for LeaseSteps: lease, incarnation (0, 0 for all keys)
+//
+// StagedSteps has the deletes of LeaseSteps, and then:
+//
+//	number of values (uvarint) | values
+//	value: offset, size, index, length of lock, lock, length of attempt, attempt
 //
 // The write set is the batch that evaluation built, so that a follower applies it without encoding it again.
 type Header struct {
@@ -58,6 +65,8 @@ type Header struct {
 	TxnFirst, TxnLast ids.Revision
 	// Deletes are spans whose keys the entry deletes when it is applied.
 	Deletes []storage.SpanDelete
+	// Staged are the values that are cut out of the write set, in order.
+	Staged []StagedValue
 }
 
 // Size is at least the length of the header.
@@ -65,6 +74,9 @@ func (h *Header) Size() int {
 	n := 1 + 6*binary.MaxVarintLen64
 	for i := range h.Deletes {
 		n += 7*binary.MaxVarintLen64 + len(h.Deletes[i].Span.Start) + len(h.Deletes[i].Span.End)
+	}
+	if len(h.Staged) > 0 {
+		n += len(appendStaged(nil, h.Staged))
 	}
 	return n
 }
@@ -89,10 +101,13 @@ func (h Header) Append(dst []byte) []byte {
 		dst = append(dst, d.Span.Start...)
 		dst = binary.AppendUvarint(dst, uint64(len(d.Span.End)))
 		dst = append(dst, d.Span.End...)
-		if h.Kind == LeaseSteps {
+		if h.Kind != Steps {
 			dst = binary.AppendUvarint(dst, uint64(d.Lease))
 			dst = binary.AppendUvarint(dst, d.Incarnation)
 		}
+	}
+	if h.Kind == StagedSteps {
+		dst = appendStaged(dst, h.Staged)
 	}
 	return dst
 }
@@ -103,7 +118,7 @@ func Decode(data []byte) (h Header, writes []byte, err error) {
 		return h, nil, fmt.Errorf("entry without a kind")
 	}
 	h.Kind = Kind(data[0])
-	if h.Kind < Writes || h.Kind > LeaseSteps {
+	if h.Kind != Writes && h.Kind != Floor && !h.Kind.Steps() {
 		return h, nil, fmt.Errorf("entry of unknown kind %d: written by a newer version", data[0])
 	}
 	d := decoder{rest: data[1:]}
@@ -114,11 +129,14 @@ func Decode(data []byte) (h Header, writes []byte, err error) {
 			del := storage.SpanDelete{
 				At: d.revision(), Op: uint32(d.uvarint()), Limit: int64(d.revision()), Span: ids.Span{Start: d.bytes(), End: d.bytes()},
 			}
-			if h.Kind == LeaseSteps {
+			if h.Kind != Steps {
 				del.Lease, del.Incarnation = int64(d.uvarint()), d.uvarint()
 			}
 			h.Deletes = append(h.Deletes, del)
 		}
+	}
+	if h.Kind == StagedSteps {
+		h.Staged = d.staged()
 	}
 	if d.damaged {
 		return h, nil, fmt.Errorf("entry header is corrupt")

@@ -75,13 +75,17 @@ func (pl *Pipeline) Renew() (*Pipeline, error) {
 	return next, err
 }
 
-// Submit takes a request. Settles, Yields and some Queries bypass the queue.
+// Submit takes a request. Settles, Yields, and some Queries and Forgets bypass the queue.
 func (pl *Pipeline) Submit(p *Proposal) {
 	switch op := p.Op.(type) {
 	case *pontoonpb.SettleRequest:
 		pl.acceptSettle(p, op)
 	case *pontoonpb.YieldRequest:
 		pl.yield(p, op)
+	case *pontoonpb.ForgetRequest:
+		if !pl.deferForget(p, op) {
+			pl.queue.add(p)
+		}
 	case *pontoonpb.QueryRequest:
 		if pl.txns.Decidable(op) {
 			pl.queue.add(p)

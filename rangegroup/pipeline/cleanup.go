@@ -4,11 +4,48 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/pontoon-kv/pontoon/proto/wire"
 )
 
 // lingerMax limits the delay that a coordinator can request. It is well below the 2 s after which a lock is reported
 // as expired, so that this does not happen while its Resolve waits.
 const lingerMax = 500 * time.Millisecond
+
+// cleanup has the state of the steps that wait to share a log entry.
+type cleanup struct {
+	timerAt time.Time   // when the timer for the steps in the queue schedules the worker
+	forgets []*Proposal // acknowledged already, oldest first
+}
+
+// deferForget acknowledges a Forget at once, and keeps it for the range's next entry. If it is lost with this leader,
+// recovery deletes the outcome. deferForget returns false if the Forget has to be queued instead.
+func (pl *Pipeline) deferForget(p *Proposal, op *pontoonpb.ForgetRequest) bool {
+	if pl.deps.CleanupDelay == 0 || !pl.txns.MayDeferForget(wire.AttemptFromProto(op.Attempt)) {
+		return false
+	}
+	pl.queue.finish(p, &pontoonpb.ForgetReply{}, nil)
+	pl.cleanup.forgets = append(pl.cleanup.forgets, pl.queue.newInternal(op))
+	return true
+}
+
+// addForgets adds the deferred Forgets to a batch that needs an entry anyway.
+func (pl *Pipeline) addForgets(b *batch) {
+	if !b.entry {
+		return
+	}
+	for _, p := range pl.cleanup.forgets {
+		pl.admit(b, &item{p: p, txn: pl.txns.Evaluate(nil, nil, p.waitable())})
+	}
+	pl.cleanup.forgets = nil
+}
+
+// queueForgets gives the deferred Forgets an entry of their own if the range is idle. It needs no timer, because the
+// participant schedules the worker while it has outcomes.
+func (pl *Pipeline) queueForgets() {
+	if f := pl.cleanup.forgets; len(f) > 0 && pl.deps.Now().Sub(f[0].Arrived) >= lingerMax {
+		pl.queue.items, pl.cleanup.forgets = append(pl.queue.items, f...), nil
+	}
+}
 
 // delaysCleanup reports whether the queue holds only cleanup steps (Resolve and Forget) that are waiting to share the
 // entry of another request. If so, a timer ends that wait. They do not wait while they may block a reader, a request
@@ -30,8 +67,8 @@ func (pl *Pipeline) delaysCleanup() bool {
 	if !now.Before(due) {
 		return false
 	}
-	if pl.cleanupAt.Before(now) || due.Before(pl.cleanupAt) {
-		pl.cleanupAt = due
+	if pl.cleanup.timerAt.Before(now) || due.Before(pl.cleanup.timerAt) {
+		pl.cleanup.timerAt = due
 		pl.owner.Turn(due.Sub(now) + time.Microsecond)
 	}
 	return true

@@ -20,3 +20,6 @@ func (pl *Pipeline) Held(least time.Duration) (out []Held) {
 	}
 	return out
 }
+
+// Stuck reports whether a transaction has kept the range's bounds from changing for at least some time.
+func (pl *Pipeline) Stuck(least time.Duration) bool { return pl.txns.Stuck(least) }

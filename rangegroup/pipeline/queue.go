@@ -52,6 +52,13 @@ func (q *queue) finish(p *Proposal, resp proto.Message, err error) {
 	}
 }
 
+// newInternal returns a proposal that no client waits for.
+func (q *queue) newInternal(op proto.Message) *Proposal {
+	p := q.deps.NewProposal(op, q.owner.Descriptor().Generation, false, nil)
+	p.internal = true
+	return p
+}
+
 func (q *queue) Push(r *leasestate.Request) {
 	p := proposalOf(r)
 	p.Arrived = r.Arrived // a span deletion restarts the deadline for each piece
@@ -59,8 +66,7 @@ func (q *queue) Push(r *leasestate.Request) {
 }
 
 func (q *queue) PushInternal(op proto.Message) *leasestate.Request {
-	p := q.deps.NewProposal(op, q.owner.Descriptor().Generation, false, nil)
-	p.internal = true
+	p := q.newInternal(op)
 	q.add(p)
 	return &p.waitable().Request
 }

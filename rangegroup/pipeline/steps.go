@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/pontoon-kv/pontoon/internal/leaseowner"
+	"github.com/pontoon-kv/pontoon/internal/revision/exchange"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/proto/wire"
@@ -61,6 +62,41 @@ func (b *batch) txnSteps(list []*participant.Step) []*participant.Step {
 		}
 	}
 	return list
+}
+
+// openSteps returns the participant's steps in the batches that are not appended.
+func (pl *Pipeline) openSteps() (steps []*participant.Step) {
+	for _, b := range pl.batches {
+		if !b.appended {
+			steps = b.txnSteps(steps)
+		}
+	}
+	return steps
+}
+
+// holders returns the volatile locks that the newest batch depends on. That includes those of the open batches ahead of it:
+// it is undone with them, and its revisions would then be skipped.
+func (pl *Pipeline) holders() (holders []exchange.Holder) {
+	for _, s := range pl.openSteps() {
+		for _, h := range s.Holders {
+			if !slices.Contains(holders, h) {
+				holders = append(holders, h)
+			}
+		}
+	}
+	return holders
+}
+
+// lapse aborts the open attempts that depend on volatile locks, after the sequencer has rejected those of a batch.
+func (pl *Pipeline) lapse(b *batch) {
+	if !contains(pl.batches, b) {
+		return // it was undone already
+	}
+	for _, s := range pl.openSteps() {
+		s.Lapse()
+	}
+	pl.flush()
+	pl.owner.Turn(0)
 }
 
 // capByTxns lowers the resolved revision of a batch that is about to be appended, so that it passes no undecided

@@ -255,7 +255,12 @@ func (c *Config) logCheck() func(ids.RangeID, []*raftpb.Entry) {
 	}
 	return func(_ ids.RangeID, entries []*raftpb.Entry) {
 		for _, e := range entries {
-			_, writes, err := logentry.Decode(e.GetData())
+			// Staged values are not in the entry, so zeros stand in for them.
+			data := e.GetData()
+			if len(data) > 0 && logentry.Kind(data[0]) == logentry.StagedSteps {
+				data, _ = logentry.Expand(data, func(v logentry.StagedValue) ([]byte, error) { return make([]byte, v.Size), nil })
+			}
+			_, writes, err := logentry.Decode(data)
 			if err != nil || e.GetType() != raftpb.EntryNormal {
 				continue // an entry of another kind
 			}

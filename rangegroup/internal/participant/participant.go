@@ -120,7 +120,7 @@ type Request struct {
 	since     time.Time // when it first had to wait
 	woundedAt time.Time // when it last wounded the holders that block it
 	yields    bool      // set on a Prepare that is to be rejected instead of waiting for locks
-	aborted   bool      // set on a Prepare that the end of its attempt has overtaken
+	aborted   bool      // set on a Prepare that the end of its attempt has overtaken, and by Step.Lapse
 	drives    bool      // set on a Resolve that may drive a span deletion; another takes over if it is dropped
 }
 

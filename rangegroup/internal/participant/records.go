@@ -37,6 +37,7 @@ type preparedTxn struct {
 	since       time.Time    // when this leader first saw it
 	reportedAt  time.Time    // when it was last reported as expired
 	links       links
+	volatile    bool // its locks are not logged; see volatile.go
 	// cleanup is set once it is decided here, if its locks have to stay until that is applied.
 	cleanup      bool
 	spanDeletion *spanDeletion // its span deletion, if one is in progress
@@ -53,6 +54,8 @@ type outcome struct {
 	// committed says that the outcome's entry is committed. Until then it may be lost with this leader, and
 	// no request may act on it.
 	committed bool
+	inherited bool // it was loaded from the engine
+	resolved  bool // recovery has told all participants
 }
 
 func newTable() table {
@@ -67,9 +70,34 @@ func (t *table) Quiet() bool {
 	return len(t.prepared) == 0 && len(t.outcomes) == 0 && len(t.unsettled) == 0 && t.locks.Idle()
 }
 
-// Unlocked reports whether no transaction holds locks here, and none caps claims any more.
+// Unlocked reports whether the range's bounds may change: no transaction holds locks here or caps claims, and no batch
+// that it has decided is unresolved.
 func (t *table) Unlocked() bool {
-	return len(t.prepared) == 0 && len(t.unsettled) == 0
+	return len(t.prepared) == 0 && len(t.unsettled) == 0 && !t.hasUnresolvedBatch(func(*outcome) bool { return true })
+}
+
+// Stuck reports whether something that keeps the range from being Unlocked has lasted for at least some time.
+func (p *Participant) Stuck(least time.Duration) bool {
+	old := func(o *outcome) bool { return o.inherited || p.Clock.Now().Sub(o.since) >= least }
+	return len(p.Held(least)) > 0 || p.hasUnresolvedBatch(old)
+}
+
+// hasUnresolvedBatch reports whether participants may still need a matching outcome of a batch. After a split, it could be
+// in a range that has no key of some member.
+func (t *table) hasUnresolvedBatch(matches func(*outcome) bool) bool {
+	for _, o := range t.outcomes {
+		if o.record.Shared && !o.resolved && matches(o) {
+			return true
+		}
+	}
+	return false
+}
+
+// MayDeferForget reports whether an attempt has an outcome whose deletion nothing waits for. One that was reported to
+// recovery may belong to a range that sleeps.
+func (t *table) MayDeferForget(a ids.Attempt) bool {
+	o := t.outcomes[a]
+	return o != nil && !o.record.Shared && o.reportedAt.IsZero()
 }
 
 // Dormant reports whether the table has only outcomes whose coordinators have been unreachable for a long time. These
@@ -182,7 +210,7 @@ func (p *Participant) Load(view *storage.View) error {
 		if err := proto.Unmarshal(value, rec); err != nil {
 			return unreadable("outcome", key, err)
 		}
-		o := &outcome{attempt: wire.AttemptFromProto(rec.Attempt), record: rec, since: now, committed: true}
+		o := &outcome{attempt: wire.AttemptFromProto(rec.Attempt), record: rec, since: now, committed: true, inherited: true}
 		loaded.outcomes[o.attempt] = o
 		return true
 	})
@@ -248,22 +276,4 @@ func later(r ids.Revision, n uint32) ids.Revision {
 		return r + (eval.Pending(uint64(n)) - eval.Pending(0))
 	}
 	return r + ids.Revision(n)
-}
-
-// effectsFor returns the effects of an outcome within a span.
-func effectsFor(effects []*pontoonpb.Effects, span ids.Span) *pontoonpb.Effects {
-	out := &pontoonpb.Effects{Span: wire.SpanToProto(span)}
-	for _, e := range effects {
-		for _, w := range e.Writes {
-			if span.Contains(w.Key) {
-				out.Writes = append(out.Writes, w)
-			}
-		}
-		for _, d := range e.Deletes {
-			if span.Covers(wire.SpanFromProto(d.Span)) {
-				out.Deletes = append(out.Deletes, d)
-			}
-		}
-	}
-	return out
 }

@@ -4,7 +4,9 @@ import (
 	"fmt"
 	"math/rand/v2"
 
+	"github.com/pontoon-kv/pontoon/internal/decider"
 	"github.com/pontoon-kv/pontoon/internal/quota"
+	"github.com/pontoon-kv/pontoon/internal/revision/exchange"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/proto/wire"
@@ -33,7 +35,11 @@ type Step struct {
 	CommitAfter ids.Revision // a Commit's revision must be greater
 	Deletes     []storage.SpanDelete
 
+	Holders     []exchange.Holder // the sequencer has to check them for a Commit or Finish
+	NamesHolder bool              // the response needs Revisions.Holder
+
 	request  *Request
+	staged   []uint32 // see unstage
 	prepares *preparedTxn
 	ends     *preparedTxn
 	decides  *outcome // the outcome that it creates
@@ -66,9 +72,9 @@ func (p *Participant) Evaluate(env *eval.Env, state *overlay.State, r *Request) 
 	case *pontoonpb.PrepareRequest:
 		s = p.evaluatePrepare(env, state, r, op)
 	case *pontoonpb.CommitRequest:
-		s = p.evaluateCommit(env, op)
+		s = p.evaluateCommit(env, r, op)
 	case *pontoonpb.FinishRequest:
-		s = p.evaluateFinish(op)
+		s = p.evaluateFinish(r, op)
 	case *pontoonpb.ResolveRequest:
 		s = p.evaluateResolve(state, r, op)
 	case *pontoonpb.QueryRequest:
@@ -165,7 +171,7 @@ func (p *Participant) evaluatePrepare(env *eval.Env, state *overlay.State, r *Re
 	if h != nil && h.cleanup || h == nil && (p.unsettled[a] != nil || r.aborted) {
 		return reject("it is decided")
 	}
-	if h != nil && !h.covers(op) {
+	if h != nil && (h.volatile || !h.covers(op)) {
 		return reject("it has locks of what was another range") // the attempt prepared in two ranges that have since merged
 	}
 	if h == nil {
@@ -195,6 +201,14 @@ func (p *Participant) evaluatePrepare(env *eval.Env, state *overlay.State, r *Re
 		p.finish(r, nil, err)
 		return nil
 	}
+	s := p.lock(env, op, h, &part, links)
+	reply := s.Reply.(*pontoonpb.PrepareReply)
+	reply.Observations, reply.Waited = seen, r.waited
+	return s
+}
+
+// lock returns the step of a Prepare that nothing blocks. h is set if the attempt has its locks already.
+func (p *Participant) lock(env *eval.Env, op *pontoonpb.PrepareRequest, h *preparedTxn, part *leasePart, links links) *Step {
 	s := &Step{}
 	// env.Current may be older than the newest claim. The commit-after bound must not be, because a reader at
 	// that claim does not wait for this transaction.
@@ -203,14 +217,16 @@ func (p *Participant) evaluatePrepare(env *eval.Env, state *overlay.State, r *Re
 		h = newPrepared(&pontoonpb.PreparedRecord{
 			Attempt: op.Attempt, Age: op.Age, Anchor: op.Anchor, Participants: op.Participants,
 			Locks: part.with(op.Locks), Token: newToken(), Floor: current,
-			Revoke: op.Revoke, RevokeSpan: op.RevokeSpan,
+			Revoke: op.Revoke, RevokeSpan: op.RevokeSpan, Staged: op.Staged,
 		}, p.Clock.Now())
 		h.Only, h.links = p.revokedKeys(op.Revoke), links
-		s.prepares, s.Entry = h, true
+		if s.prepares, s.Entry = h, true; op.Volatile {
+			s.makeVolatile(op.Anchor)
+		}
 		p.Metrics.Prepared.Inc()
 	}
 	s.Reply = &pontoonpb.PrepareReply{
-		Token: h.record.Token, Floor: h.record.Floor, Observations: seen, Current: current, Waited: r.waited,
+		Token: h.record.Token, Floor: h.record.Floor, Current: current,
 		NoLease: part.absent, Attached: part.attached, Revoked: part.revoked, Full: fullWithin(env.Full, op.Locks),
 	}
 	return s
@@ -272,72 +288,6 @@ func unmet(env *eval.Env, op *pontoonpb.PrepareRequest) (bool, error) {
 	return eval.Unmet(env, list)
 }
 
-// reportOutcome returns a step that responds with the outcome of an attempt, or nil if there is none.
-func (t *table) reportOutcome(a ids.Attempt, reply proto.Message) *Step {
-	if o := t.outcomes[a]; o != nil {
-		return &Step{Reply: reply, reports: o}
-	}
-	return nil
-}
-
-// unknownStep responds that nothing is known of an attempt. It needs a log entry, which proves that no newer leader
-// knows more.
-func unknownStep(reply proto.Message) *Step { return &Step{Reply: reply, Entry: true} }
-
-func (p *Participant) evaluateCommit(env *eval.Env, op *pontoonpb.CommitRequest) *Step {
-	a := wire.AttemptFromProto(op.Attempt)
-	reply := &pontoonpb.CommitReply{}
-	if s := p.reportOutcome(a, reply); s != nil {
-		return s
-	}
-	h := p.prepared[a]
-	if h == nil || h.record.Token != op.Token {
-		return unknownStep(reply)
-	}
-	writes, deletes, elsewhere := effectsWithin(op.Effects, p.span(), env.Self)
-	p.Leases.SetTxnIncarnations(writes, h.locksLease)
-	if len(deletes) > 0 {
-		// This entry commits the transaction. Its span deletions may need several entries, so a Resolve applies the
-		// effects, as in the other ranges.
-		writes, elsewhere, h = nil, op.Effects, nil
-	} else {
-		h.link(writes)
-	}
-	s := &Step{
-		Result: eval.Result{Writes: writes, Mutates: true}, Extra: int(op.ExtraRevisions),
-		Reply: reply, Entry: true, ends: h, drops: p.revokesHere(h), CommitAfter: ids.Revision(op.Floor),
-		decides: &outcome{attempt: a, since: p.Clock.Now(), record: &pontoonpb.OutcomeRecord{
-			Attempt: op.Attempt, Anchor: op.Anchor, Committed: true, Participants: op.Participants, Effects: elsewhere,
-		}},
-	}
-	s.reports = s.decides
-	return s
-}
-
-func (p *Participant) evaluateFinish(op *pontoonpb.FinishRequest) *Step {
-	a := wire.AttemptFromProto(op.Attempt)
-	reply := &pontoonpb.FinishReply{}
-	if s := p.reportOutcome(a, reply); s != nil {
-		return s
-	}
-	h := p.prepared[a]
-	if h == nil || h.record.Token != op.Token {
-		return unknownStep(reply)
-	}
-	s := &Step{Reply: reply, Entry: true, Confirm: true, ends: h, decides: p.abortedOutcome(op.Attempt, op.Anchor, op.Participants)}
-	if op.DropLease {
-		s.drops = p.revokesHere(h)
-	}
-	s.reports = s.decides
-	return s
-}
-
-func (p *Participant) abortedOutcome(a *pontoonpb.Attempt, anchor []byte, participants []*pontoonpb.KeySpan) *outcome {
-	return &outcome{attempt: wire.AttemptFromProto(a), since: p.Clock.Now(), record: &pontoonpb.OutcomeRecord{
-		Attempt: a, Anchor: anchor, Participants: participants,
-	}}
-}
-
 // evaluateResolve applies a transaction's outcome to this range, and releases its locks.
 func (p *Participant) evaluateResolve(state *overlay.State, r *Request, op *pontoonpb.ResolveRequest) *Step {
 	a := wire.AttemptFromProto(op.Attempt)
@@ -349,6 +299,8 @@ func (p *Participant) evaluateResolve(state *overlay.State, r *Request, op *pont
 		// An abort needs no proof: if its outcome was forgotten, the attempt counts as aborted all the same.
 		// For a commit, the entry proves that it took effect here before.
 		return &Step{Reply: reply, Entry: op.Commit}
+	case h.volatile:
+		return &Step{Reply: reply, ends: h} // if it has committed, it has only read here
 	case !op.Commit:
 		s := &Step{Reply: reply, Entry: true, ends: h}
 		if reply.Dropped = op.DropLease; reply.Dropped {
@@ -363,10 +315,17 @@ func (p *Participant) evaluateResolve(state *overlay.State, r *Request, op *pont
 		effects = append(effects, op.Effects)
 	}
 	writes, deletes, _ := effectsWithin(effects, p.span(), rev)
+	staged, err := h.unstage(writes, op.Effects, p.span())
+	if err != nil {
+		p.finish(r, nil, err)
+		return nil
+	}
 	p.Leases.SetTxnIncarnations(writes, h.locksLease)
 	if len(deletes) == 0 {
 		h.link(writes)
-		return &Step{Reply: reply, Entry: true, Result: eval.Result{Writes: writes}, Fixed: rev, ends: h, drops: p.revokesHere(h)}
+		return &Step{
+			Reply: reply, Entry: true, Result: eval.Result{Writes: writes}, Fixed: rev, ends: h, drops: p.revokesHere(h), staged: staged,
+		}
 	}
 	s := p.evaluateSpanDeletion(state, r, h, writes, deletes)
 	if s != nil {
@@ -392,30 +351,12 @@ func (p *Participant) checkBound(h *preparedTxn, rev ids.Revision) {
 		zap.Int64("revision", int64(rev)), zap.Int64("commit_after", int64(h.commitAfter)))
 }
 
-// evaluateQuery responds with the outcome of an attempt. If there is none, it aborts the attempt.
-func (p *Participant) evaluateQuery(op *pontoonpb.QueryRequest) *Step {
-	a := wire.AttemptFromProto(op.Attempt)
-	reply := &pontoonpb.QueryReply{}
-	s := p.reportOutcome(a, reply)
-	if s == nil {
-		participants := op.Participants
-		h := p.prepared[a]
-		if h != nil && len(h.record.Participants) > 0 {
-			participants = h.record.Participants
-		}
-		p.abortWaiting(a)
-		s = &Step{Reply: reply, Entry: true, ends: h, decides: p.abortedOutcome(op.Attempt, op.Anchor, participants)}
-		s.reports = s.decides
-	}
-	s.queried = wire.SpanFromProto(op.Span)
-	return s
-}
-
 // Revisions are what a step learns when its batch gets its revisions.
 type Revisions struct {
-	Own       ids.Revision // of the step, if it mutates
-	Exchanged ids.Revision // the sequencer's current revision, if the batch had an exchange
-	Latest    ids.Revision // Exchanged, or that of the last mutation ahead of the step if that is greater
+	Own       ids.Revision    // of the step, if it mutates
+	Exchanged ids.Revision    // the sequencer's current revision, if the batch had an exchange
+	Latest    ids.Revision    // Exchanged, or that of the last mutation ahead of the step if that is greater
+	Holder    exchange.Holder // this leader, as it was last registered
 }
 
 // Number completes a step's response and its records. final maps a provisional revision to the real one.
@@ -435,6 +376,9 @@ func (s *Step) Number(revs Revisions, final func(ids.Revision) ids.Revision) {
 	switch reply := s.Reply.(type) {
 	case *pontoonpb.PrepareReply:
 		patchObservations(reply.Observations, final)
+		if s.NamesHolder {
+			reply.Holder = revs.Holder.ToProto()
+		}
 	case *pontoonpb.CommitReply:
 		reply.Outcome, reply.Revision = s.reports.verdict()
 	case *pontoonpb.FinishReply:
@@ -442,7 +386,7 @@ func (s *Step) Number(revs Revisions, final func(ids.Revision) ids.Revision) {
 	case *pontoonpb.QueryReply:
 		reply.Outcome, reply.Revision = s.reports.verdict()
 		if s.reports.record.Committed {
-			reply.Effects = effectsFor(s.reports.record.Effects, s.queried)
+			reply.Effects = decider.EffectsFor(s.reports.record.Effects, s.queried)
 		}
 	case *pontoonpb.RevokeHereReply:
 		if reply.Revision = int64(revs.Latest); s.Result.Mutates {
@@ -479,10 +423,10 @@ func patchObservations(seen []*pontoonpb.Observation, rev func(ids.Revision) ids
 
 // Write adds the records that a step changes to its entry.
 func (s *Step) Write(ws *storage.WriteSet) {
-	if h := s.prepares; h != nil {
+	if h := s.prepares; h.logged() {
 		putRecord(ws, storage.KeyedLock, h.at(), h.Attempt, h.record)
 	}
-	if h := s.ends; h != nil {
+	if h := s.ends; h.logged() {
 		ws.DeleteKeyed(storage.KeyedLock, h.at(), h.Attempt.Append(nil))
 	}
 	if o := s.decides; o != nil {
@@ -501,7 +445,7 @@ func (s *Step) Write(ws *storage.WriteSet) {
 
 // Appended updates which transactions cap claims when a step is appended.
 func (t *table) Appended(s *Step) {
-	if h := s.prepares; h != nil {
+	if h := s.prepares; h.logged() {
 		t.unsettled[h.Attempt] = h
 	}
 	if h := s.ends; h != nil && s.Fixed == 0 {
