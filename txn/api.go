@@ -39,6 +39,10 @@ type Config struct {
 	// ShortLists reports whether all nodes accept a Prepare that lists only its own participant. The anchor always
 	// gets the full list. nil means false.
 	ShortLists func() bool
+	// Decisions reports whether all nodes support volatile locks, staged values and Decide. nil means false.
+	Decisions func() bool
+	// Decide sends a step to the placement group; see package decider. It retries like Net.Step. Decisions requires it.
+	Decide func(context.Context, *pontoonpb.DecideCall) (*pontoonpb.DecideReply, error)
 	// View calls fn with a linearizable view of the spans of op, and calls it again if a read fails. It returns fn's
 	// last error, or its own. It serves transactions that read too much data for the Prepare responses. If View is
 	// nil, those fail.

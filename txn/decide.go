@@ -9,6 +9,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/auth"
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/revision/jump"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/proto/wire"
@@ -55,6 +56,7 @@ func (a *attempt) decide(ctx, prepare context.Context) attemptResult {
 		if commit {
 			phase = "commit"
 		}
+		a.t.logsLocks = a.t.logsLocks || e.err == errOvertaken
 		a.t.timing.decide += time.Since(begun)
 		s.metrics.phase(phase, begun)
 		return e
@@ -72,9 +74,6 @@ func (a *attempt) evaluate(prepare context.Context) (r eval.Result, retry *attem
 	t := a.t
 	if t.revoke != nil {
 		return a.revocation(), nil, nil
-	}
-	if t.batch != nil && !t.anchorHolds(prepare) {
-		return r, &attemptResult{err: errAnchorMoved, retry: true}, nil
 	}
 	if !a.findLeases() {
 		return r, &attemptResult{err: errLeaseGranted, retry: true, pause: true}, nil
@@ -162,8 +161,8 @@ var errWritesTooMuch = status.Error(codes.ResourceExhausted, "pontoon: the trans
 func (a *attempt) commit(work context.Context, r *eval.Result, ended chan<- attemptResult) {
 	s := a.s
 	req := &pontoonpb.CommitRequest{
-		Attempt: wire.AttemptToProto(a.id), Anchor: a.t.anchor, Token: a.anchor.reply.Token,
-		Participants: a.spans,
+		Attempt: wire.AttemptToProto(a.id), Anchor: a.t.anchor, Token: a.token(), Holders: a.holders(),
+		Participants: a.spans, Shared: a.t.batch != nil,
 	}
 	if n := len(r.Writes); n > 0 {
 		req.ExtraRevisions = uint32(offset(r.Writes[n-1].Version.Mod))
@@ -171,6 +170,7 @@ func (a *attempt) commit(work context.Context, r *eval.Result, ended chan<- atte
 	for _, p := range a.parts {
 		req.Floor = max(req.Floor, p.reply.Floor)
 		if p.effects != nil {
+			p.referToStaged()
 			req.Effects = append(req.Effects, p.effects)
 		}
 	}
@@ -190,7 +190,7 @@ func (a *attempt) commit(work context.Context, r *eval.Result, ended chan<- atte
 		a.giveUp(err, ended)
 		return
 	}
-	switch reply.Outcome {
+	switch a.outcomeOf(&reply) {
 	case pontoonpb.Outcome_OUTCOME_COMMITTED:
 		a.step(PointCommitted)
 		if reply.Revision <= req.Floor {
@@ -199,21 +199,32 @@ func (a *attempt) commit(work context.Context, r *eval.Result, ended chan<- atte
 		}
 		patch(r, ids.Revision(reply.Revision))
 		ended <- attemptResult{resp: r.Response, revision: ids.Revision(reply.Revision), deleted: a.revoked()}
-		a.spread(work, true, ids.Revision(reply.Revision), len(a.anchor.effects.GetDeletes()) > 0)
+		a.spread(work, true, ids.Revision(reply.Revision), a.anchor != nil && len(a.anchor.effects.GetDeletes()) > 0)
 	case pontoonpb.Outcome_OUTCOME_ABORTED:
-		// Recovery aborted the attempt first, and some participants may not know yet. But a response that took too
-		// long cannot be trusted: the attempt may have committed, recovery may have deleted that outcome, and the
-		// response may be to a later retry of the Commit.
+		// Some participants may not know yet. But a response that took too long cannot be trusted: the attempt may have
+		// committed, recovery may have deleted that outcome, and the response may be to a later retry of the Commit.
 		if s.cfg.Clock.Now()-sent > attemptLifeMax {
 			a.giveUp(errors.New("aborted, perhaps after it was committed and forgotten"), ended)
 			return
 		}
 		s.metrics.overtaken.Inc()
-		ended <- attemptResult{err: errors.New("aborted by recovery"), retry: true, pause: true}
+		ended <- attemptResult{err: errOvertaken, retry: true, pause: true}
 		a.spread(work, false, 0, true)
 	default:
 		a.giveUp(fmt.Errorf("the anchor says %v", reply.Outcome), ended)
 	}
+}
+
+var errOvertaken = errors.New("aborted by recovery or by a leader change")
+
+// outcomeOf interprets the response to a Commit. An anchor that had the attempt only in memory forgets it with its leader,
+// and can then never commit it. It would still have the outcome of an earlier Commit, unless a recovery has rebuilt it.
+func (a *attempt) outcomeOf(reply *pontoonpb.CommitReply) pontoonpb.Outcome {
+	rebuilt := reply.Generation/jump.Rebuild != uint64(a.generation)/jump.Rebuild
+	if reply.Outcome == pontoonpb.Outcome_OUTCOME_UNKNOWN && (a.anchor == nil || a.anchor.volatile) && !rebuilt {
+		return pontoonpb.Outcome_OUTCOME_ABORTED
+	}
+	return reply.Outcome
 }
 
 // errRefusedInDoubt means that a retried Commit was denied permission. The earlier, lost Commit may have succeeded.
@@ -223,7 +234,7 @@ var errRefusedInDoubt = errors.New("the permission changed after a Commit was lo
 func (a *attempt) forceOutcome(work context.Context, outcome *pontoonpb.CommitReply) error {
 	req := &pontoonpb.QueryRequest{
 		Attempt: wire.AttemptToProto(a.id), Anchor: a.t.anchor, Participants: a.spans,
-		Span: wire.SpanToProto(a.anchor.span), Abort: true,
+		Span: wire.SpanToProto(keySpan(a.t.anchor)), Abort: true,
 	}
 	var reply pontoonpb.QueryReply
 	err := a.askAnchor(work, pontoonpb.RangeCall_QUERY, req, &reply)
@@ -244,7 +255,7 @@ func (a *attempt) giveUp(err error, ended chan<- attemptResult) {
 func (a *attempt) finish(work context.Context, r *eval.Result, refusal error, ended chan<- attemptResult) {
 	s := a.s
 	req := &pontoonpb.FinishRequest{
-		Attempt: wire.AttemptToProto(a.id), Anchor: a.t.anchor, Token: a.anchor.reply.Token,
+		Attempt: wire.AttemptToProto(a.id), Anchor: a.t.anchor, Token: a.token(), Holders: a.holders(),
 		Participants: a.spans, DropLease: a.t.revoke != nil,
 	}
 	a.step(PointBeforeFinish)
@@ -269,7 +280,7 @@ func (a *attempt) finish(work context.Context, r *eval.Result, refusal error, en
 	case reply.Outcome == pontoonpb.Outcome_OUTCOME_UNKNOWN || reply.Revision == 0:
 		overtaken = true
 		s.metrics.overtaken.Inc()
-		ended <- attemptResult{err: errors.New("aborted by recovery"), retry: true, pause: true}
+		ended <- attemptResult{err: errOvertaken, retry: true, pause: true}
 	case a.t.revoke != nil:
 		a.step(PointFinished)
 		ended <- a.dropLease(work, ids.Revision(reply.Revision))
@@ -307,7 +318,7 @@ func (a *attempt) askAnchor(
 		ctx = auth.WithPass(ctx, a.t.pass)
 	}
 	for n, lost := uint32(0), false; ; n++ {
-		err := a.s.net.Step(ctx, a.t.anchor, kind, req, reply, true)
+		err := a.s.stepAnchor(ctx, a.t.anchor, kind, req, reply)
 		refused := errors.As(err, new(*auth.RefusedError))
 		if refused && lost && kind == pontoonpb.RangeCall_COMMIT {
 			return errRefusedInDoubt

@@ -30,7 +30,7 @@ type transaction struct {
 	s      *Service
 	op     proto.Message
 	plan   eval.Plan
-	anchor []byte // an addressed key: it includes the keyspace byte
+	anchor []byte // an addressed key, which includes the keyspace byte, or decider.Anchor
 	seq    uint64
 	age    ids.Age
 
@@ -64,6 +64,8 @@ type transaction struct {
 	// lockWait limits the wait for locks in one range. linger is how long its cleanup steps may wait for a shared
 	// log entry. Only batches set them.
 	lockWait, linger time.Duration
+	// logsLocks is set once the anchor has aborted an attempt, perhaps because volatile locks were not enough.
+	logsLocks bool
 	// responseMax limits the response to a write, in bytes; 0: no limit.
 	responseMax int
 	memory      eval.Allowance // limits the memory of the response
@@ -299,6 +301,9 @@ func (t *transaction) attempt(ctx, prepare context.Context, n uint32, parts []*p
 			ids.KeyString(t.anchor))}
 	}
 	begun := time.Now()
+	if a.anchor == nil && !a.open(prepare) {
+		return attemptResult{err: errDeclined, retry: true}
+	}
 	e, ok := a.prepare(prepare)
 	t.timing.prepare += time.Since(begun)
 	t.s.metrics.phase("prepare", begun)

@@ -18,12 +18,14 @@ import (
 // writes reply. Others read reply only after they have learned, under attempt.mu or from the result channel, that the
 // part is prepared.
 type part struct {
-	desc    *ids.Descriptor // of its range
-	span    ids.Span        // the smallest span that holds its locks; it names the participant
-	locks   []*pontoonpb.TxnLock
-	observe []observe
-	attach  []int64    // leases to which the request may attach keys of this part
-	leased  []ids.Span // for each of them, a span around those keys
+	desc     *ids.Descriptor // of its range
+	span     ids.Span        // the smallest span that holds its locks; it names the participant
+	locks    []*pontoonpb.TxnLock
+	observe  []observe
+	staged   [][]byte   // see staged.go
+	volatile bool       // its range need not log the locks
+	attach   []int64    // leases to which the request may attach keys of this part
+	leased   []ids.Span // for each of them, a span around those keys
 
 	reply   pontoonpb.PrepareReply
 	effects *pontoonpb.Effects // the attempt's writes and deletes in this range; nil if none
@@ -34,6 +36,14 @@ type part struct {
 	lagging    bool          // guarded by attempt.mu: its batch has stopped waiting for it
 	yielding   bool          // guarded by attempt.mu: a Yield is under way
 	yieldAgain time.Duration // guarded by attempt.mu: no Yield before this time of the service's clock
+}
+
+// writes reports whether the attempt may write keys of the part.
+func (p *part) writes() bool { return slices.ContainsFunc(p.locks, (*pontoonpb.TxnLock).GetExclusive) }
+
+// deletesSpans reports whether it may write more than single keys.
+func (p *part) deletesSpans() bool {
+	return slices.ContainsFunc(p.locks, func(l *pontoonpb.TxnLock) bool { return l.Exclusive && !wire.SpanFromProto(l.Span).Single() })
 }
 
 // observe is a piece of a plan that lies in one range.
@@ -141,15 +151,17 @@ func (l *layout) learn(ctx context.Context, net Net, span ids.Span) error {
 	return nil
 }
 
+// partOf returns the part that has a key, or nil.
+func partOf(parts []*part, key []byte) *part {
+	i := sort.Search(len(parts), func(i int) bool { return bytes.Compare(key, parts[i].span.End) < 0 })
+	if i == len(parts) || !parts[i].span.Contains(key) {
+		return nil
+	}
+	return parts[i]
+}
+
 // placeEffects splits the effects of a request at the bounds of the parts.
 func placeEffects(parts []*part, seen eval.Counter, r *eval.Result) error {
-	at := func(key []byte) (*part, int) {
-		i := sort.Search(len(parts), func(i int) bool { return bytes.Compare(key, parts[i].span.End) < 0 })
-		if i == len(parts) || !parts[i].span.Contains(key) {
-			return nil, i
-		}
-		return parts[i], i
-	}
 	effects := func(p *part) *pontoonpb.Effects {
 		if p.effects == nil {
 			p.effects = &pontoonpb.Effects{Span: wire.SpanToProto(p.span)}
@@ -158,7 +170,7 @@ func placeEffects(parts []*part, seen eval.Counter, r *eval.Result) error {
 	}
 	for i := range r.Writes {
 		w := &r.Writes[i]
-		p, _ := at(w.Key)
+		p := partOf(parts, w.Key)
 		if p == nil {
 			return fmt.Errorf("a write of %s, which no participant holds", ids.KeyString(w.Key))
 		}
@@ -168,7 +180,7 @@ func placeEffects(parts []*part, seen eval.Counter, r *eval.Result) error {
 	for _, d := range r.SpanDeletes {
 		op := d.Op
 		for rest := d.Span; !rest.Empty(); {
-			p, _ := at(rest.Start)
+			p := partOf(parts, rest.Start)
 			if p == nil {
 				return fmt.Errorf("a delete of %v, which no participant holds", rest)
 			}

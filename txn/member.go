@@ -24,6 +24,7 @@ type member struct {
 	deadline  time.Time       // of prepare
 	weight    int
 	readsSpan bool
+	declined  bool      // guarded by batcher.mu: the placement group will not decide it
 	turn      chan turn // capacity 1
 	track     *track    // guarded by batcher.mu
 }

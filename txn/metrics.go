@@ -16,7 +16,7 @@ import (
 // metrics count the results of transactions.
 type metrics struct {
 	ranges, batched                                         prometheus.Histogram
-	outcomes, recoveries                                    *prometheus.CounterVec
+	outcomes, recoveries, placed                            *prometheus.CounterVec
 	phases                                                  *prometheus.HistogramVec
 	conflicts, retries, retried, waited, overtaken, aborted prometheus.Counter
 	unmet                                                   prometheus.Counter
@@ -49,11 +49,12 @@ func newMetrics(reg prometheus.Registerer, s *Service) *metrics {
 		}, []string{"phase"}),
 		outcomes:   vec("transactions_total", "Transactions, by the outcome returned to the client."),
 		recoveries: vec("recoveries_total", "Anchor responses about blocking attempts, and outcomes propagated for other coordinators."),
+		placed:     vec("placement_batches_total", "Batches that the placement group was asked to decide: accepted or declined."),
 		conflicts:  counter("conflicts_total", "Attempts rejected by a range, in favor of an older transaction or because it is not accepting locks."),
 		retries:    counter("retries_total", "Transaction retries."),
 		retried:    counter("retried_total", "Transactions that took more than one attempt."),
 		waited:     counter("waited_total", "Transactions that waited for another transaction's locks."),
-		overtaken:  counter("overtaken_total", "Attempts already aborted by recovery when their coordinator requested a decision."),
+		overtaken:  counter("overtaken_total", "Attempts already aborted by recovery or a leader change when their coordinator requested a decision."),
 		unmet:      counter("unmet_total", "Transactions whose comparisons failed and that were read without locks."),
 		aborted:    counter("aborted_total", "Attempts aborted by their coordinator."),
 		unresolved: counter("unresolved_total", "Participants that were not notified of an outcome and were left to recovery."),
@@ -68,7 +69,7 @@ func newMetrics(reg prometheus.Registerer, s *Service) *metrics {
 	}
 	if reg != nil {
 		reg.MustRegister(m.ranges, m.phases, m.outcomes, m.recoveries, m.conflicts, m.retries, m.retried, m.waited, m.overtaken, m.unmet,
-			m.aborted, m.unresolved, m.wounds, m.queries, m.nodeCalls, m.slowOne, m.spreading, m.batched,
+			m.aborted, m.unresolved, m.wounds, m.queries, m.nodeCalls, m.slowOne, m.spreading, m.batched, m.placed,
 			prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 				Namespace: namespace, Subsystem: subsystem, Name: "active_attempts",
 				Help: "Attempts coordinated by this node that are in flight, until the last participant responds.",

@@ -119,8 +119,8 @@ func (b *batcher) setAsideLocked(m *member) bool {
 	return true
 }
 
-// regroup ends a batch that had no effect, because it stalled, read too much or timed out. Members that can still
-// succeed in a batch go back to the head of the queue.
+// regroup ends a batch that had no effect, because it stalled, read too much, timed out or was declined. Members that can
+// still succeed in a batch go back to the head of the queue.
 func (b *batcher) regroup(f *flight, e attemptResult) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -132,6 +132,7 @@ func (b *batcher) regroup(f *flight, e attemptResult) {
 	younger := b.queue
 	b.queue = nil
 	for _, m := range f.members {
+		m.declined = m.declined || e.err == errDeclined
 		switch {
 		case m.prepare.Err() != nil || b.s.stop.Err() != nil || time.Until(m.deadline) <= 0:
 			b.obstacles.addFailure(m.t, e.stalled)

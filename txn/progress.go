@@ -38,7 +38,7 @@ func (t *transaction) layOut(ctx context.Context) ([]*part, error) {
 	ctx, cancel := context.WithTimeout(ctx, t.stallAfter())
 	defer cancel()
 	parts, err := layOut(ctx, t.s.net, &t.plan)
-	if err != nil || !t.anchorHolds(ctx) {
+	if err != nil || !t.anchorHolds(parts) {
 		return nil, errAnchorMoved
 	}
 	t.batch.needed = rangesOf(parts...)
@@ -102,7 +102,7 @@ func (p *progress) unprepared(d time.Duration) (spans []ids.Span) {
 // givesUp reports whether a batch should stop although its attempt is retryable. If so, it sets e.stalled to the
 // stalled ranges, or replaces e with a failure that had no effect.
 func (t *transaction) givesUp(e *attemptResult) bool {
-	if e.stalled != nil || e.err == errLargeSpan || e.dissolves() {
+	if e.stalled != nil || e.err == errLargeSpan || e.err == errDeclined || e.dissolves() {
 		return true
 	}
 	b := t.batch

@@ -1,11 +1,8 @@
 package txn
 
 import (
-	"cmp"
 	"context"
 	"errors"
-	"slices"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -127,102 +124,27 @@ func (a *attempt) spread(work context.Context, commit bool, revision ids.Revisio
 	}
 	s.metrics.phase("resolve", begun)
 	a.step(PointResolvedAll)
-	s.forget(a)
+	a.forget(work)
 }
 
-// Deleting ("forgetting") an outcome is not urgent. It is done in batches, so that the anchors' ranges can share log
-// entries.
-const (
-	forgetDelay = 100 * time.Millisecond
-	forgetBatch = 512
-	// forgetsMax limits the queued outcomes. Recovery deletes those that do not fit.
-	forgetsMax    = 8192
-	forgetsAtOnce = 64
-	forgetTimeout = 5 * time.Second
-)
+// forgetTimeout limits a Forget. After that, recovery deletes the outcome.
+const forgetTimeout = 5 * time.Second
 
-// forgets holds the attempts that all participants have resolved.
-type forgets struct {
-	forgetMu sync.Mutex
-	waiting  []resolved    // guarded by forgetMu
-	running  bool          // guarded by forgetMu: a goroutine will take them
-	full     chan struct{} // signaled when forgetBatch are waiting
-}
-
-// resolved is what remains of an attempt that all participants have resolved.
-type resolved struct {
-	id            ids.Attempt
-	anchor        []byte
-	begun, linger time.Duration
-}
-
-// forget queues an attempt's outcome for deletion at the anchor. The caller must be counted in s.work.
-func (s *Service) forget(a *attempt) {
-	f := &s.forgets
-	f.forgetMu.Lock()
-	defer f.forgetMu.Unlock()
-	if len(f.waiting) >= forgetsMax {
-		s.release(a)
-		return
+// forget has the anchor delete the outcome, which all participants have resolved.
+func (a *attempt) forget(work context.Context) {
+	s, id := a.s, a.id
+	s.retire(id)
+	if !s.cfg.Breakers.Blocks(keySpan(a.t.anchor)) && s.sendForget(work, id, a.t.anchor, a.t.linger) == nil {
+		a.step(PointForgotten)
 	}
-	s.retire(a.id)
-	f.waiting = append(f.waiting, resolved{a.id, a.t.anchor, a.begun, a.t.linger})
-	if len(f.waiting) >= forgetBatch {
-		select {
-		case f.full <- struct{}{}:
-		default:
-		}
-	}
-	if !f.running {
-		f.running = true
-		s.work.Start(s.forgetAll)
-	}
-}
-
-// forgetAll sends Forget for the queued attempts until none is left.
-func (s *Service) forgetAll(work context.Context) {
-	f := &s.forgets
-	for {
-		t := time.NewTimer(forgetDelay)
-		select {
-		case <-t.C:
-		case <-f.full:
-		case <-work.Done():
-		}
-		t.Stop()
-		f.forgetMu.Lock()
-		batch := f.waiting
-		f.waiting = nil
-		f.running = len(batch) > 0
-		f.forgetMu.Unlock()
-		if len(batch) == 0 {
-			return
-		}
-		s.work.Each(len(batch), forgetsAtOnce, func(i int) {
-			a := batch[i]
-			if !s.cfg.Breakers.Blocks(keySpan(a.anchor)) && s.sendForget(work, a.id, a.anchor, a.linger) == nil {
-				s.cfg.Step(PointForgotten, a.id)
-			}
-		})
-		s.work.Start(func(work context.Context) { s.releaseAfterGrace(work, batch) })
-	}
-}
-
-// releaseAfterGrace keeps each forgotten attempt active for as long again as it took. Status requests for it may
-// still be in flight, and are as slow as its steps were. If they found no attempt, recovery would repeat its cleanup.
-func (s *Service) releaseAfterGrace(work context.Context, batch []resolved) {
-	slices.SortFunc(batch, func(a, b resolved) int { return cmp.Compare(b.begun, a.begun) })
-	forgotten := s.cfg.Clock.Now()
-	for _, a := range batch {
-		grace := min(forgotten-a.begun, 2*nodeCallTimeout)
-		clock.Sleep(work, forgotten+grace-s.cfg.Clock.Now())
-		s.releaseID(a.id)
-	}
+	// The attempt stays active for as long again as it took. Status requests for it may still be in flight, and are as slow
+	// as its steps were. If they found no attempt, recovery would repeat its cleanup.
+	time.AfterFunc(min(s.cfg.Clock.Now()-a.begun, 2*nodeCallTimeout), func() { s.releaseID(id) })
 }
 
 func (s *Service) sendForget(ctx context.Context, a ids.Attempt, anchor []byte, linger time.Duration) error {
 	ctx, cancel := context.WithTimeout(ctx, forgetTimeout)
 	defer cancel()
 	req := &pontoonpb.ForgetRequest{Attempt: wire.AttemptToProto(a), Anchor: anchor, LingerMs: millis(linger)}
-	return s.net.Step(ctx, anchor, pontoonpb.RangeCall_FORGET, req, &pontoonpb.ForgetReply{}, true)
+	return s.stepAnchor(ctx, anchor, pontoonpb.RangeCall_FORGET, req, &pontoonpb.ForgetReply{})
 }

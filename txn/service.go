@@ -56,7 +56,6 @@ type Service struct {
 	halt    context.CancelFunc
 	peers   peers
 	cohorts cohorts
-	forgets
 	recovery
 
 	preparing atomic.Int64 // attempts being prepared, and aborts in progress
@@ -98,6 +97,9 @@ func New(cfg Config, net Net, pusher Pusher) (*Service, error) {
 	if cfg.ShortLists == nil {
 		cfg.ShortLists = func() bool { return false }
 	}
+	if cfg.Decisions == nil {
+		cfg.Decisions = func() bool { return false }
+	}
 	s := &Service{
 		cfg: cfg, net: net, pusher: pusher, log: cfg.Logger.Named("txn"), work: tasks.New(0),
 		slots: make(chan struct{}, transactionsMax), attempts: map[ids.Attempt]*attempt{},
@@ -114,7 +116,6 @@ func New(cfg Config, net Net, pusher Pusher) (*Service, error) {
 	s.metrics = newMetrics(cfg.Registerer, s)
 	s.peers.init(s)
 	s.recovery.init()
-	s.forgets.full = make(chan struct{}, 1)
 	return s, nil
 }
 

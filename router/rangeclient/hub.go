@@ -74,14 +74,8 @@ func (o *txnRouter) execute(ctx context.Context, m *Mutation, spans eval.Spans) 
 		where = atClient // it has to wait, and must not count as load or contention meanwhile
 	case slices.ContainsFunc(spans.Writes, func(s ids.Span) bool { return !s.Single() }): // it is never batched
 	case scattered:
-		distant := c.Pace().Interval() > 0
-		where = o.enter(spans, seq, distant, follows)
+		where = o.enter(spans, seq, c.Pace().Interval() > 0, follows)
 		defer o.leave(spans, where)
-		// A batch needs an anchor on the same nodes as a range of each member. So batches are largest if a node
-		// coordinates only transactions of whose ranges it has a replica.
-		if where == atClient && !distant && !slices.ContainsFunc(routes, func(r *Route) bool { return r.local }) {
-			where = atAnchor
-		}
 		for i := 0; where == atHub && i < len(routes); i++ {
 			routes[i].sentToHub(seq)
 		}

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/auth"
+	"github.com/pontoon-kv/pontoon/internal/decider"
 	"github.com/pontoon-kv/pontoon/internal/peer/liveness"
 	"github.com/pontoon-kv/pontoon/internal/peer/multicall"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -262,8 +263,11 @@ func (c *Client) Range(ctx context.Context, r *pb.RangeRequest) (*pb.RangeRespon
 	return c.Read(ctx, r)
 }
 
-// Owner implements lease.Records.
+// Owner implements lease.Records. It also names the range that decides the transactions with an anchor.
 func (c *Client) Owner(key []byte) ids.RangeID {
+	if decider.Decides(key) {
+		return ids.PlacementRange
+	}
 	if r := c.cache.lookup(key); r != nil {
 		return r.desc.ID
 	}

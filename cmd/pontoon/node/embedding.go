@@ -96,7 +96,7 @@ func (n *Node) TxnRecords() (locks, outcomes int, err error) {
 	if err := v.ScanKeyed(storage.KeyedOutcome, ids.UserSpace, count(&outcomes)); err != nil {
 		return 0, 0, err
 	}
-	return locks, outcomes, nil
+	return locks, outcomes + n.placement.Outcomes(), nil
 }
 
 // Versions calls fn for every version of every user key in this node's engine. Keys come in order, and the

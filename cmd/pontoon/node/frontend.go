@@ -23,6 +23,7 @@ import (
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/tracing"
 	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
 	"github.com/pontoon-kv/pontoon/internal/cmdline"
+	"github.com/pontoon-kv/pontoon/internal/decider"
 	"github.com/pontoon-kv/pontoon/internal/diskread"
 	"github.com/pontoon-kv/pontoon/internal/peer/multicall"
 	"github.com/pontoon-kv/pontoon/internal/throttle"
@@ -31,6 +32,7 @@ import (
 	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/pontoon-kv/pontoon/rangegroup"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
 	"github.com/pontoon-kv/pontoon/router"
 	"github.com/pontoon-kv/pontoon/router/rangeclient"
@@ -95,7 +97,7 @@ func (n *Node) openFrontend() (err error) {
 		Node: n.id.Node, Incarnation: n.incarnation, SlowRequest: c.SlowRequest, Timeout: timeout,
 		Clock: c.Clock, Gone: n.peers.removed, Logger: n.log, Registerer: c.Registerer, Step: c.TxnStep,
 		Batches: n.batchesTxns, ShortLists: n.shortensLists, View: f.client.View, Steps: f.client.Steps, Memory: n.memory,
-		Breakers: f.client.Breakers(),
+		Breakers: f.client.Breakers(), Decisions: n.decidesTxns, Decide: n.client.Decide,
 	}, f.client, n.ranges)
 	if err != nil {
 		return err
@@ -429,8 +431,17 @@ func (f *frontend) forwardHandler() transport.Handler {
 
 func (n *Node) batchesTxns() bool   { return n.agent.InForce(catalog.FeatureTxnBatches) }
 func (n *Node) shortensLists() bool { return n.agent.InForce(catalog.FeatureTxnShortLists) }
+func (n *Node) decidesTxns() bool   { return n.agent.InForce(catalog.FeatureTxnDecisions) }
 func (n *Node) batchesLeases() bool { return n.agent.InForce(catalog.FeatureLeaseBatches) }
 func (n *Node) revokesEarly() bool  { return n.agent.InForce(catalog.FeatureEarlyRevoke) }
+
+// recoverDecision has the transaction service propagate an outcome that the placement group stores.
+func (n *Node) recoverDecision(u decider.Unforgotten) {
+	n.frontend.txns.Unforgotten(rangegroup.Unforgotten{
+		Range: ids.PlacementRange, Attempt: u.Attempt, Anchor: decider.Anchor, Committed: true, Revision: u.Revision,
+		Participants: u.Participants, Age: u.Age,
+	})
+}
 
 // featureCheck is for a feature that must not count as disabled just after a restart, when the node has yet to learn of it.
 type featureCheck struct {

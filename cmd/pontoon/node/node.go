@@ -309,7 +309,7 @@ func (n *Node) openPlacement() (err error) {
 	n.placement, err = placement.New(placement.Config{
 		Node: n.id.Node, Engine: n.placementEngine, Clock: c.Clock, LeaseDuration: c.ElectionTimeout, Proof: proof,
 		Transport: n.net, Seen: gossiper{n}.seen, Executor: executor{n}, Balance: c.balance(), Wall: n.wall,
-		Logger: n.log, Registerer: c.Registerer,
+		Unforgotten: n.recoverDecision, Logger: n.log, Registerer: c.Registerer,
 	})
 	if err != nil {
 		return err
