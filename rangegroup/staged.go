@@ -1,6 +1,7 @@
 package rangegroup
 
 import (
+	"cmp"
 	"fmt"
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -8,6 +9,7 @@ import (
 	"github.com/pontoon-kv/pontoon/rangegroup/logentry"
 	"github.com/pontoon-kv/pontoon/storage"
 	"go.etcd.io/raft/v3/raftpb"
+	"go.uber.org/zap"
 	"google.golang.org/protobuf/proto"
 )
 
@@ -18,8 +20,8 @@ func hasStaged(e *raftpb.Entry) bool {
 
 // expandStaged returns the entries with the staged values of the first one filled in. The log's own entries do not change.
 //
-// A replica with a damaged table may have lost the values. It then applies an empty entry, and is quarantined in the same
-// write batch. It still votes until it is replaced.
+// A replica with a damaged table may have lost some. It then applies the other writes, and is quarantined in the same write
+// batch. It still votes until it is replaced.
 func (r *Replica) expandStaged(b *storage.Batch, entries []*raftpb.Entry) ([]*raftpb.Entry, error) {
 	e := entries[0]
 	if !hasStaged(e) {
@@ -27,34 +29,38 @@ func (r *Replica) expandStaged(b *storage.Batch, entries []*raftpb.Entry) ([]*ra
 	}
 	view := r.host.engine.View()
 	defer view.Close()
-	data, err := logentry.Expand(e.GetData(), stagedIn(view))
-	if metDamage(r, err) || err != nil && r.quarantined.Load() {
-		b.SetQuarantined(r.id, r.replica)
-	} else if err != nil {
+	values := &stagedReader{view: view}
+	data, missing, err := logentry.Expand(e.GetData(), values.load)
+	if !metDamage(r, values.err) {
+		err = cmp.Or(err, values.err)
+	}
+	if err != nil {
 		return nil, fmt.Errorf("range %d: entry %d (term %d): %w", r.id, e.GetIndex(), e.GetTerm(), err)
+	}
+	if missing > 0 {
+		r.log.Warn("the replica has lost values that a transaction has staged", zap.Int("values", missing))
+		metDamage(r, r.errQuarantined())
+		b.SetQuarantined(r.id, r.replica)
 	}
 	return append([]*raftpb.Entry{{Term: e.Term, Index: e.Index, Type: e.Type, Data: data}}, entries[1:]...), nil
 }
 
-// stagedIn returns a function that loads staged values. It reads each lock record once, because the values of one attempt
-// are adjacent in an entry.
-func stagedIn(view *storage.View) func(logentry.StagedValue) ([]byte, error) {
-	var loaded ids.Attempt
-	var record pontoonpb.PreparedRecord
-	return func(v logentry.StagedValue) ([]byte, error) {
-		if v.Attempt != loaded {
-			stored, _, err := view.GetKeyed(storage.KeyedLock, v.Lock, v.Attempt.Append(nil))
-			if err == nil {
-				err = proto.Unmarshal(stored, &record)
-			}
-			if err != nil {
-				return nil, err
-			}
-			loaded = v.Attempt
-		}
-		if v.Index >= uint64(len(record.Staged)) {
-			return nil, fmt.Errorf("staged value %d of transaction %v is missing", v.Index, v.Attempt)
-		}
-		return record.Staged[v.Index], nil
+// stagedReader reads each lock record once, because the values of one attempt are adjacent in an entry.
+type stagedReader struct {
+	view    *storage.View
+	attempt ids.Attempt
+	record  pontoonpb.PreparedRecord
+	err     error // the first one
+}
+
+// load returns a staged value, or nil.
+func (s *stagedReader) load(v logentry.StagedValue) []byte {
+	if v.Attempt != s.attempt {
+		stored, _, err := s.view.GetKeyed(storage.KeyedLock, v.Lock, v.Attempt.Append(nil))
+		s.attempt, s.err = v.Attempt, cmp.Or(s.err, err, proto.Unmarshal(stored, &s.record))
 	}
+	if v.Index >= uint64(len(s.record.Staged)) {
+		return nil
+	}
+	return s.record.Staged[v.Index]
 }

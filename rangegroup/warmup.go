@@ -45,7 +45,7 @@ func (w *warmup) waits(r *Replica, entries []*raftpb.Entry) bool {
 			view.WarmDelete(d)
 		}
 		if hasStaged(first) {
-			_, _ = logentry.Expand(first.GetData(), stagedIn(view))
+			_, _, _ = logentry.Expand(first.GetData(), (&stagedReader{view: view}).load)
 		}
 		if loads {
 			warmLeaderState(view, span)

@@ -48,7 +48,7 @@ func (k Kind) Steps() bool { return k == Steps || k == LeaseSteps || k == Staged
 // StagedSteps has the deletes of LeaseSteps, and then:
 //
 //	number of values (uvarint) | values
-//	value: offset, size, index, length of lock, lock, length of attempt, attempt
+//	value: offset, size, head, index, length of lock, lock, length of attempt, attempt
 //
 // The write set is the batch that evaluation built, so that a follower applies it without encoding it again.
 type Header struct {

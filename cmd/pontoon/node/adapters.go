@@ -258,7 +258,7 @@ func (c *Config) logCheck() func(ids.RangeID, []*raftpb.Entry) {
 			// Staged values are not in the entry, so zeros stand in for them.
 			data := e.GetData()
 			if len(data) > 0 && logentry.Kind(data[0]) == logentry.StagedSteps {
-				data, _ = logentry.Expand(data, func(v logentry.StagedValue) ([]byte, error) { return make([]byte, v.Size), nil })
+				data, _, _ = logentry.Expand(data, func(v logentry.StagedValue) []byte { return make([]byte, v.Size) })
 			}
 			_, writes, err := logentry.Decode(data)
 			if err != nil || e.GetType() != raftpb.EntryNormal {
