@@ -51,8 +51,9 @@ type change struct {
 
 func (c *change) expired(now time.Time, pl *pipeline.Pipeline) bool {
 	if _, splits := c.p.Op.(*pontoonpb.SplitRequest); splits && now.After(c.by) {
+		// The outcome of a batch gets more time than a lock, because its Resolves may linger in other ranges.
 		_, locked := pl.Hold()
-		return locked || len(pl.Held(0)) > 0 || now.After(c.by.Add(drainWait))
+		return locked || len(pl.Held(0)) > 0 || pl.Stuck(stuckLockAge/2) || now.After(c.by.Add(drainWait))
 	}
 	return now.After(c.by)
 }

@@ -28,6 +28,7 @@ type Participant struct {
 	table
 	settlers []*Settler
 	serial   uint64    // orders the single-range requests that wait for locks
+	quorumAt time.Time // see NoteQuorum
 	checkAt  time.Time // when Tick next has work
 	timerAt  time.Time // when the pending timer schedules the worker
 }

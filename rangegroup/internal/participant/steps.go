@@ -221,7 +221,7 @@ func (p *Participant) lock(env *eval.Env, op *pontoonpb.PrepareRequest, h *prepa
 		}, p.Clock.Now())
 		h.Only, h.links = p.revokedKeys(op.Revoke), links
 		if s.prepares, s.Entry = h, true; op.Volatile {
-			s.makeVolatile(op.Anchor)
+			p.makeVolatile(s, op.Anchor)
 		}
 		p.Metrics.Prepared.Inc()
 	}

@@ -2,6 +2,7 @@ package participant
 
 import (
 	"slices"
+	"time"
 
 	"github.com/pontoon-kv/pontoon/rangegroup/internal/locktable"
 )
@@ -13,12 +14,21 @@ import (
 //   - In the anchor's range, Commit and Finish find no token.
 //   - In a range that is only read, the sequencer finds that the leader has a successor. See exchange.Holder.
 
+// quorumTrust is how long after a commit a leader assumes that it still has a quorum. A coordinator waits as long before it
+// suspects a range.
+const quorumTrust = 500 * time.Millisecond
+
+// NoteQuorum reports that an entry of this leader has been committed.
+func (p *Participant) NoteQuorum() { p.quorumAt = p.Clock.Now() }
+
 // makeVolatile keeps the locks of a Prepare out of the log.
-func (s *Step) makeVolatile(anchor []byte) {
+func (p *Participant) makeVolatile(s *Step, anchor []byte) {
 	// Readers need not wait for it, because its writes here get their revision in the pipeline, as a put does.
 	s.prepares.volatile, s.prepares.spans = true, nil
-	s.Entry = false
-	s.NamesHolder = !slices.ContainsFunc(s.prepares.Locks, func(l locktable.Lock) bool { return l.Span.Contains(anchor) })
+	decides := slices.ContainsFunc(s.prepares.Locks, func(l locktable.Lock) bool { return l.Span.Contains(anchor) })
+	// A Commit at an anchor without quorum would leave the other ranges' keys locked. An idle leader may not have noticed
+	// the loss, so it commits an empty entry first.
+	s.Entry, s.NamesHolder = decides && p.Clock.Now().Sub(p.quorumAt) > quorumTrust, !decides
 }
 
 // logged reports whether a transaction, which may be nil, has a lock record.
