@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/decider"
 	"github.com/pontoon-kv/pontoon/internal/revision/exchange"
 	"github.com/pontoon-kv/pontoon/internal/rule"
@@ -96,6 +97,17 @@ func (d *decisions) stop(why error) {
 	}
 	d.leader = nil
 	d.stored.Store(0)
+}
+
+// drainDecisions precedes the release of the sequencer, which then skips no revision. It takes one proof of leadership.
+func (s *Service) drainDecisions(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, s.cfg.LeaseDuration/2)
+	defer cancel()
+	for drained := false; ; {
+		if s.seq.with(func(m *sequencer.Machine) { drained = m.Drain() }); drained || !clock.Sleep(ctx, time.Millisecond) {
+			return
+		}
+	}
 }
 
 // decidingGroup implements decider.Group.

@@ -463,6 +463,7 @@ const keepFor = 10
 // stopSequencer ends the epoch of this node's sequencer cleanly. stopped is false if this node is not the
 // sequencer.
 func (s *Service) stopSequencer(ctx context.Context) (stopped bool, err error) {
+	s.drainDecisions(ctx)
 	var c sequencer.Command
 	s.seq.with(func(m *sequencer.Machine) { c, stopped = m.Release() })
 	s.seq.flush()

@@ -56,6 +56,9 @@ func (a *attempt) decide(ctx, prepare context.Context) attemptResult {
 		if commit {
 			phase = "commit"
 		}
+		if e.err == errOvertaken && a.t.logsLocks && a.anchor == nil {
+			e.err = errDeclined // it has happened twice, so the outcome is probably larger than announced
+		}
 		a.t.logsLocks = a.t.logsLocks || e.err == errOvertaken
 		a.t.timing.decide += time.Since(begun)
 		s.metrics.phase(phase, begun)

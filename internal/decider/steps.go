@@ -39,7 +39,9 @@ func (l *Leader) Serve(r Request) {
 		if r.Query != nil {
 			reply.Effects = EffectsFor(a.commit.Effects, wire.SpanFromProto(r.Query.Span))
 		}
-		r.Done(reply, nil)
+		if r.Done(reply, nil); r.Query.GetResolved() {
+			l.dropEffects(a)
+		}
 	case a == nil && r.Open != nil:
 		l.open(r)
 	case (a == nil || r.Finish != nil) && !r.confirmed:
@@ -120,12 +122,24 @@ func (l *Leader) commit(a *attempt, r Request) {
 	})
 }
 
+// dropEffects shrinks an outcome that is only kept for its coordinator, which may never return.
+func (l *Leader) dropEffects(a *attempt) {
+	if len(a.commit.Participants) == 0 {
+		return
+	}
+	l.remove(a)
+	a.commit = &pontoonpb.CommitRequest{}
+	l.add(a, committed, 0)
+	// If this entry is lost, the next leader reports the outcome again.
+	l.propose(&pontoonpb.Decision{Attempt: wire.AttemptToProto(a.id), Revision: int64(a.revision)}, func(error) {})
+}
+
 // forget deletes an attempt, which may be nil. One that is still open has been aborted by its coordinator.
 func (l *Leader) forget(a *attempt) {
 	if a == nil {
 		return
 	}
 	if l.remove(a); a.state == committed {
-		l.forgotten = append(l.forgotten, a.commit.Attempt)
+		l.forgotten = append(l.forgotten, wire.AttemptToProto(a.id))
 	}
 }

@@ -1,6 +1,8 @@
 package sequencer
 
 import (
+	"slices"
+
 	"github.com/pontoon-kv/pontoon/internal/revision/exchange"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
@@ -11,7 +13,7 @@ import (
 // After exchange.ErrCeiling, the next Tick raises the ceiling.
 func (m *Machine) Allocate(c exchange.Condition, auth uint64) (current ids.Revision, _ error) {
 	switch current = m.counter; {
-	case m.phase != phaseServing:
+	case m.phase != phaseServing, m.draining:
 		return 0, ErrNoSequencer
 	case auth < m.fence.version:
 		return 0, &ids.AuthOldError{Version: m.fence.version}
@@ -22,6 +24,13 @@ func (m *Machine) Allocate(c exchange.Condition, auth uint64) (current ids.Revis
 		return 0, exchange.ErrCeiling
 	}
 	m.issue(&Request{Wanted: c.Wanted})
-	m.exposed = m.counter
+	m.exposed, m.allocated = m.counter, m.counter
 	return current, nil
+}
+
+// Drain makes Allocate fail for the rest of the epoch. It reports whether all answers that Allocate has overtaken were
+// sent. Release could not take their revisions back, and would skip them.
+func (m *Machine) Drain() (drained bool) {
+	m.draining = m.phase == phaseServing
+	return !slices.ContainsFunc(m.computed, func(c computed) bool { return c.Answer.Refusal == Served && c.Answer.Current < m.allocated })
 }

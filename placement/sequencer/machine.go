@@ -54,6 +54,8 @@ type Machine struct {
 	epoch      uint64
 	counter    ids.Revision // the greatest revision given out; never above state.Ceiling
 	exposed    ids.Revision // the counter after the last unproven response or Allocate
+	allocated  ids.Revision // the counter after the last Allocate
+	draining   bool         // see Drain
 	leaseFrom  time.Duration
 	leaseAsked time.Duration // when a lease was last proposed
 	ceiling    ceilingAsk
@@ -118,7 +120,7 @@ func (m *Machine) Changed(leading bool, term uint64) {
 
 // stop ends serving at once. Queued requests and unsent answers become rejections.
 func (m *Machine) stop(next phase) {
-	m.phase = next
+	m.phase, m.draining = next, false
 	m.ceiling = ceilingAsk{}
 	for i := range m.computed {
 		m.computed[i].Answer = Answer{Refusal: NotSequencer}
