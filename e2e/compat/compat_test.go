@@ -29,6 +29,7 @@ const initialCluster = "n0=http://127.0.0.1:23800,n1=http://127.0.0.1:23801,n2=h
 var releaseFlags = map[string][]string{
 	checkout.Release4: {"--feature-gates=LeaseCheckpoint=true"},
 	checkout.Release5: {"--feature-gates=LeaseCheckpoint=true"},
+	checkout.Release6: {"--feature-gates=LeaseCheckpoint=true"},
 }
 
 // backupRevisions has the revision of the last backup, for the archives that have later writes.
@@ -53,7 +54,11 @@ func TestReleasedData(t *testing.T) {
 				if bin == "" {
 					t.Skip("needs -compat.etcdctl")
 				}
-				c := open(t, bin, archive, releaseFlags[release])
+				c := newCluster(t, bin, archive, releaseFlags[release])
+				must(t, c.Start(c.ctx))
+				if since(checkout.Release6) && stop == "killed" {
+					c.checkInFlightTxns()
+				}
 				c.compareData("now.json", "past.json", "lease.json")
 				c.run(*etcdctl, "put", "after/upgrade", "1")
 				if release == checkout.Release1 {
@@ -75,11 +80,22 @@ func TestReleasedData(t *testing.T) {
 					c.checkAdoption()
 					c.checkCompaction()
 				}
+				if since(checkout.Release6) {
+					c.checkNamespaces()
+					c.checkLeaseOwners()
+					c.checkRejected(c.user, "has moved to another cluster", "put", "left/b", "1")
+				}
 				if stop == "clean" {
 					c.run(bin, "backup", "verify", filepath.Join(c.dir, "backup"))
 					c.restoreBackup(backedUp)
+					if since(checkout.Release6) {
+						c.checkNamespaces()
+					}
 				}
 			})
+		}
+		if bin != "" && since(checkout.Release6) {
+			t.Run(release+"/old disk", func(t *testing.T) { checkOldDiskIsRefused(t, bin, release) })
 		}
 	}
 }
@@ -94,13 +110,12 @@ type cluster struct {
 	user string // name:password, or empty
 }
 
-func open(t *testing.T, bin, archive string, flags []string) *cluster {
+// newCluster unpacks an archive, and does not start its nodes.
+func newCluster(t *testing.T, bin, archive string, flags []string) *cluster {
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	t.Cleanup(cancel)
 	c := &cluster{t: t, ctx: ctx, bin: bin, dir: t.TempDir()}
-	if out, err := exec.Command("tar", "-C", c.dir, "-xJf", archive).CombinedOutput(); err != nil {
-		t.Fatalf("failed to unpack %s: %v\n%s", archive, err, out)
-	}
+	c.unpack(archive)
 	if user, err := os.ReadFile(filepath.Join(c.dir, "user")); err == nil {
 		c.user = strings.TrimSpace(string(user))
 	}
@@ -123,8 +138,14 @@ func open(t *testing.T, bin, archive string, flags []string) *cluster {
 			}
 		}
 	})
-	must(t, c.Start(ctx))
 	return c
+}
+
+// unpack extracts the named members of an archive, or all of them.
+func (c *cluster) unpack(archive string, members ...string) {
+	if out, err := exec.Command("tar", append([]string{"-C", c.dir, "-xJf", archive}, members...)...).CombinedOutput(); err != nil {
+		c.t.Fatalf("failed to unpack %s: %v\n%s", archive, err, out)
+	}
 }
 
 // contents is the part of etcdctl's JSON that does not change with time: keys and their count, or a lease and its keys.
@@ -176,8 +197,14 @@ func (c *cluster) checkPermissionsAndQuota() {
 	if _, err := c.runAs(reader, *etcdctl, "get", "k/1"); err != nil {
 		c.t.Error(err)
 	}
-	if _, err := c.runAs(reader, *etcdctl, "get", "big"); err == nil || !strings.Contains(err.Error(), "permission denied") {
-		c.t.Errorf("reading outside of k/: got %v, want permission denied", err)
+	c.checkRejected(reader, "permission denied", "get", "big")
+}
+
+// checkRejected runs an etcdctl command that has to fail for the given reason.
+func (c *cluster) checkRejected(user, reason string, args ...string) {
+	c.t.Helper()
+	if _, err := c.runAs(user, *etcdctl, args...); err == nil || !strings.Contains(err.Error(), reason) {
+		c.t.Errorf("etcdctl %s: got %v, want %q", strings.Join(args, " "), err, reason)
 	}
 }
 

@@ -24,5 +24,13 @@
 //	quotas.json     pontoon quota list -o json
 //	adoptions.json  pontoon adopt status -o json
 //
+// Those of 4d33b2f add namespaces, leases with owners, a full lease quota for the user "green", a fence on left/, and
+// identity marks. clean.tar.xz is a later state of the cluster in killed.tar.xz, which has cross-range transactions in flight:
+//
+//	namespaces.json  pontoon namespace list -o json
+//	owners.json      pontoon leases list -o json
+//	tenant.json      all keys, as "green" sees them
+//	flights.json     each writer's keys, which now.json lacks, and its last acknowledged value (only in killed.tar.xz)
+//
 // Package multiraft/fsm has its own archives.
 package compat

@@ -33,7 +33,7 @@ func (c *cluster) checkQuotaUsage() {
 		Quotas []struct {
 			Prefix, User string
 			Limits       map[string]int64
-			Used         struct{ Keys int64 }
+			Used         struct{ Keys, Leases int64 }
 		}
 	}
 	var want list
