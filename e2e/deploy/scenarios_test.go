@@ -13,21 +13,21 @@ import (
 	"sigs.k8s.io/yaml"
 )
 
-// startReleased is startCluster with three pods of the latest release, installed from its chart.
-func startReleased(t *testing.T) *cluster {
-	if *releasedDir == "" {
-		cannot(t, "needs -released; see .ci/chart")
+// startReleased is startCluster with three pods of a release, installed from its chart.
+func startReleased(t *testing.T, dir string) *cluster {
+	if dir == "" {
+		cannot(t, "needs -released and -released-0.4; see .ci/chart")
 	}
 	c := startCluster(t)
 	if c == nil {
 		return nil
 	}
-	c.chart = filepath.Join(*releasedDir, "deploy/helm/pontoon")
+	c.chart = filepath.Join(dir, "deploy/helm/pontoon")
 	var released struct{ AppVersion string }
 	text, err := os.ReadFile(filepath.Join(c.chart, "Chart.yaml"))
 	must(t, err)
 	must(t, yaml.Unmarshal(text, &released))
-	c.kubelet.addImage(released.AppVersion, filepath.Join(*releasedDir, "image", "root"))
+	c.kubelet.addImage(released.AppVersion, filepath.Join(dir, "image", "root"))
 	c.deploy(3, "zones.required=true,"+backupVolume)
 	c.check(expect(strings.Contains(c.pontoon("version"), released.AppVersion), "the pods do not run the release"))
 	c.chart = chart
@@ -36,7 +36,7 @@ func startReleased(t *testing.T) *cluster {
 
 // TestClusterLifecycle takes a cluster from the latest release to a restore.
 func TestClusterLifecycle(t *testing.T) {
-	c := startReleased(t)
+	c := startReleased(t, *releasedDir)
 	if c == nil {
 		return
 	}
@@ -44,7 +44,7 @@ func TestClusterLifecycle(t *testing.T) {
 
 	claims := func() string { return c.api.must("get", "persistentvolumeclaims", "-o=jsonpath={..uid}") }
 	before := claims()
-	c.deploy(3, "image.tag=current")
+	upgradeWithRollback(c)
 	c.check(expect(claims() == before, "the upgrade has changed the volumes"))
 	c.pontoon("cluster", "finish-upgrade", "--yes")
 
@@ -62,19 +62,15 @@ func TestClusterLifecycle(t *testing.T) {
 	c.checkThreeReplicas()
 }
 
-// TestClusterMigration rolls an upgrade back, repeats it, and replaces all pods by pools.
+// TestClusterMigration rolls an upgrade back, repeats it, and replaces all pods by pools. It starts from 0.4.0,
+// whose chart needs its own guard against rollbacks.
 func TestClusterMigration(t *testing.T) {
-	c := startReleased(t)
+	c := startReleased(t, *legacyDir)
 	if c == nil {
 		return
 	}
 	load := c.startWorkload("/load/")
-	c.deploy(3, "image.tag=current")
-	_, err := c.run("helm", "rollback", "pontoon")
-	c.check(err)
-	c.settle(3)
-	c.step("rolled back")
-	c.deploy(3, "image.tag=current")
+	upgradeWithRollback(c)
 	c.pools = true
 	pools, _ := c.size(3)
 	c.deploy(6, pools+",replicaCount=3")
@@ -83,6 +79,16 @@ func TestClusterMigration(t *testing.T) {
 	c.settle(6)
 	c.scale(3)
 	load.finish()
+}
+
+// upgradeWithRollback upgrades three pods, rolls them back, and upgrades them again.
+func upgradeWithRollback(c *cluster) {
+	c.deploy(3, "image.tag=current")
+	_, err := c.run("helm", "rollback", "pontoon")
+	c.check(err)
+	c.settle(3)
+	c.step("rolled back")
+	c.deploy(3, "image.tag=current")
 }
 
 // scaleOutAndIn starts with three pods. The last step reuses the volumes of removed nodes.
