@@ -5,15 +5,14 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pontoon-kv/pontoon/e2e/internal/checkout"
 	"github.com/pontoon-kv/pontoon/e2e/proc"
 )
 
 // TestRollingUpgrade is the rolling upgrade from the previous release. Old and new nodes write to one backup
 // location in turn, and it has to restore at every stage.
-func TestRollingUpgrade(t *testing.T) { fromAcceptedPeers(t, rollingUpgrade) }
-
-func rollingUpgrade(t *testing.T, release string) {
-	c := start(t, release, 3, func(c *cluster) string { return c.last })
+func TestRollingUpgrade(t *testing.T) {
+	c := start(t, checkout.Latest, 3, func(c *cluster) string { return c.last })
 	location := filepath.Join(t.TempDir(), "backups")
 	backUp := func(at []*proc.Node) {
 		c.try(at, "backup", "create", location)

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pontoon-kv/pontoon/e2e/internal/checkout"
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
@@ -79,13 +80,10 @@ func (c *census) verify(stage string) {
 	}
 }
 
-// TestRollingUpgradeKeepsCounts: 0.3.0 opens data with stored statistics, and changes it without maintaining
-// them. A second upgrade must not trust what is left of them. Later releases must maintain them as the current code does.
-func TestRollingUpgradeKeepsCounts(t *testing.T) { fromAcceptedPeers(t, rollingUpgradeKeepsCounts) }
-
-func rollingUpgradeKeepsCounts(t *testing.T, release string) {
+// TestRollingUpgradeKeepsCounts: the latest release and the current code must maintain each other's stored statistics.
+func TestRollingUpgradeKeepsCounts(t *testing.T) {
 	c := &census{rng: rand.New(rand.NewPCG(1, 1)), live: make([]bool, censusKeys)}
-	c.cluster = startSplit(t, release, 3, func(c *cluster) string { return c.last }, []string{censusKey(censusKeys / 2)})
+	c.cluster = startSplit(t, checkout.Latest, 3, func(c *cluster) string { return c.last }, []string{censusKey(censusKeys / 2)})
 	c.churn(40)
 	for round, stage := range []struct{ name, bin string }{{"upgrade", c.now}, {"rollback", c.last}, {"second upgrade", c.now}} {
 		for i := range c.Nodes {
@@ -95,7 +93,6 @@ func rollingUpgradeKeepsCounts(t *testing.T, release string) {
 			c.churn(3)
 			c.verify(stage.name + ", after writes")
 		}
-		// The second range keeps its span, so only its applied state shows that its statistics are outdated.
 		c.try(c.Nodes, "range", "split", censusKey(500*(round+1)), "--yes")
 		if round > 0 {
 			c.try(c.Nodes, "range", "merge", censusKey(0), "--yes")

@@ -1,7 +1,7 @@
 // Package upgrade upgrades clusters of processes to the current code. The releases are built from the repository's
 // history.
 //
-// From 0.3.0 and later, the upgrade is rolling and under load, and is also rolled back. upgrade_test.go has the
+// From the latest release, the upgrade is rolling and under load, and is also rolled back. upgrade_test.go has the
 // steps of docs/operate/rolling-upgrades-and-rollback.md, and load.go the clients that must not notice them.
 // watchers.go adds a prev_kv watcher for each node. Older releases need a full restart: see older_test.go.
 package upgrade

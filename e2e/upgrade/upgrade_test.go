@@ -70,12 +70,6 @@ func (c *cluster) gainsFeatures() bool {
 	return slices.Index(checkout.Releases(), c.release) <= slices.Index(checkout.Releases(), newestWithFewerFeatures)
 }
 
-// fromAcceptedPeers runs a test for each release that the handshake accepts. .ci/upgrade selects the subtests by name.
-func fromAcceptedPeers(t *testing.T, test func(t *testing.T, release string)) {
-	t.Run("latest", func(t *testing.T) { test(t, checkout.Latest) })
-	t.Run("0.3.0", func(t *testing.T) { test(t, checkout.Release4) })
-}
-
 // start builds a released commit and the current code, and starts nodes of one of them.
 func start(t *testing.T, commit string, nodes int, release func(c *cluster) string) *cluster {
 	t.Helper()

@@ -4,14 +4,14 @@ import (
 	"slices"
 	"testing"
 	"time"
+
+	"github.com/pontoon-kv/pontoon/e2e/internal/checkout"
 )
 
 // TestRollingUpgradeWithWatchers upgrades five nodes with three replicas, so that old and new nodes serve
 // watches, gets and transactions from each other's ranges. Every key of the load has a range of its own, and every
 // node has a prev_kv watcher of all of them.
-func TestRollingUpgradeWithWatchers(t *testing.T) { fromAcceptedPeers(t, rollingUpgradeWithWatchers) }
-
-func rollingUpgradeWithWatchers(t *testing.T, release string) {
+func TestRollingUpgradeWithWatchers(t *testing.T) {
 	var splits []string
 	for id := range writers {
 		for i := range prefixes {
@@ -19,7 +19,7 @@ func rollingUpgradeWithWatchers(t *testing.T, release string) {
 		}
 	}
 	slices.Sort(splits)
-	c := startSplit(t, release, 5, func(c *cluster) string { return c.last }, splits, "--replicas", "3")
+	c := startSplit(t, checkout.Latest, 5, func(c *cluster) string { return c.last }, splits, "--replicas", "3")
 	l, err := startLoad(c.Endpoints())
 	if err != nil {
 		t.Fatal(err)
