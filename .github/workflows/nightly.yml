@@ -23,6 +23,8 @@ jobs:
           persist-credentials: false
       - id: list
         run: echo "stages=$(.ci/run --list | jq --raw-input --null-input --compact-output '[inputs]')" >> "$GITHUB_OUTPUT"
+        env:
+          CI_FULL: ${{ github.ref_type == 'tag' && '1' || '' }}
   # .ci/run extended, with a job for each stage: together they could exceed a job's time limit.
   extended:
     needs: list
