@@ -3,5 +3,6 @@
 //
 // From the latest release, the upgrade is rolling and under load, and is also rolled back. upgrade_test.go has the
 // steps of docs/operate/rolling-upgrades-and-rollback.md, and load.go the clients that must not notice them.
-// watchers.go adds a prev_kv watcher for each node. Older releases need a full restart: see older_test.go.
+// watchers.go adds a prev_kv watcher for each node, and bank_test.go batches of cross-range transactions.
+// Older releases need a full restart: see older_test.go.
 package upgrade

@@ -253,7 +253,7 @@ func (c *cluster) startRecipes() *recipes.Run {
 	return run
 }
 
-// upgradeUnderLoad upgrades two of three nodes, rolls them back, and then upgrades all, while clients must
+// upgradeUnderLoad upgrades all nodes, rolls them back, and upgrades them again, while clients must
 // notice nothing. It calls mixed with the upgraded nodes after each stage, and finish at the end.
 func (c *cluster) upgradeUnderLoad(mixed func(upgraded []*proc.Node), finish func()) {
 	t := c.t
@@ -264,13 +264,20 @@ func (c *cluster) upgradeUnderLoad(mixed func(upgraded []*proc.Node), finish fun
 	if *etcdctl != "" {
 		l.writing.Go(func() { l.runEtcdctl(*etcdctl) })
 	}
-	run := c.startRecipes()
-	c.move(0, c.now)
-	mixed(c.Nodes[:1])
-	c.move(1, c.now)
-	mixed(c.Nodes[:2])
-	c.move(1, c.last)
-	c.move(0, c.last)
+	run, bank := c.startRecipes(), c.startBank(l)
+	bank.awaitBatches()
+	// One old node could hold all leaders, so only a complete upgrade ensures that the current code leads before the rollback.
+	for i := range c.Nodes {
+		c.move(i, c.now)
+		bank.awaitBatches()
+		if i < len(c.Nodes)-1 {
+			mixed(c.Nodes[:i+1])
+		}
+	}
+	for i := range slices.Backward(c.Nodes) {
+		c.move(i, c.last)
+		bank.awaitBatches()
+	}
 	for i := range c.Nodes {
 		c.restart(i, c.now) // without drain
 		c.well()
@@ -278,6 +285,7 @@ func (c *cluster) upgradeUnderLoad(mixed func(upgraded []*proc.Node), finish fun
 	mixed(c.Nodes)
 	c.well()
 	finish()
+	bank.awaitBatches()
 	c.equal()
 	for _, n := range c.Nodes { // before finalization, a false alarm is only logged
 		if strings.Contains(n.LogTail(math.MaxInt32), "an old copy") {

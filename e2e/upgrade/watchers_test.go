@@ -24,6 +24,7 @@ func TestRollingUpgradeWithWatchers(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	bank := c.startBank(l)
 	var watchers []*nodeWatcher
 	for _, n := range c.Nodes {
 		w, err := l.watchAt(n.Name, n.Client)
@@ -36,6 +37,7 @@ func TestRollingUpgradeWithWatchers(t *testing.T) {
 	// Watchers must make progress while the releases are mixed, and not only once all nodes are upgraded.
 	keepUp := func() {
 		t.Helper()
+		bank.awaitBatches()
 		const revisions = 100
 		target := l.newest() + revisions
 		for end := time.Now().Add(2 * repeatFor); l.newest() < target; time.Sleep(5 * pause) {
