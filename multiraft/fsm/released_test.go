@@ -46,11 +46,12 @@ func checkArchive(t *testing.T, name string) {
 	var groups map[GroupID]struct {
 		State  string
 		Voters []NodeID
+		Fenced NodeID
 	}
 	text, err := fs.ReadFile(archive, "groups.json")
 	c.ok(err)
 	c.ok(json.Unmarshal(text, &groups))
-	c.equal(len(groups), 4)
+	c.equal(len(groups) >= 4, true) // since 0.5.0, there is also a recovered one
 
 	c.ok(c.nodes[3].CreateGroup(2, []NodeID{1, 2, 3})) // must not revive the removed replica
 	for id, want := range groups {
@@ -61,6 +62,10 @@ func checkArchive(t *testing.T, name string) {
 	for _, n := range c.nodes[1:] {
 		n.restart()
 		for id, want := range groups {
+			if n.id == want.Fenced {
+				c.is(errOf(n.Propose(c.Context(), id, []byte("x"))), ErrFenced)
+				continue
+			}
 			status, err := n.Status(id)
 			if !slices.Contains(want.Voters, n.id) {
 				c.is(err, ErrNoReplica)

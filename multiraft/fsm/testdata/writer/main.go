@@ -29,6 +29,7 @@ func (j *journal) Restore(r io.Reader) error  { _, err := j.ReadFrom(r); return 
 type group struct {
 	State  string
 	Voters []fsm.NodeID
+	Fenced fsm.NodeID `json:",omitempty"`
 }
 
 var (
@@ -56,7 +57,13 @@ func main() {
 
 	create(4, 1, 3, 4) // only the initial checkpoint
 
-	check(nodes[2].Close()) // it has to catch up from the others' logs
+	create(5, 1, 2) // recovered while node 2 is down, so only node 1's data can fence it
+	write(5, 10, 0)
+
+	check(nodes[2].Close())     // it has to catch up from the others' logs
+	time.Sleep(5 * time.Second) // for the leader of group 5 to step down
+	check(nodes[1].RecoverGroup(ctx, 5))
+	groups[5].Voters, groups[5].Fenced = []fsm.NodeID{1}, 2
 	for id := range groups {
 		write(id, 10, 0)
 	}
@@ -80,7 +87,7 @@ func start(count fsm.NodeID) {
 	}
 	for id, l := range listeners {
 		n, err := fsm.Open(fsm.Config{
-			ID: id, Dir: fmt.Sprint("n", id), Listener: l,
+			ID: id, Dir: fmt.Sprint("n", id), Listener: l, ConfirmGroups: true,
 			Resolve:         func(id fsm.NodeID) string { return listeners[id].Addr().String() },
 			NewStateMachine: func(fsm.GroupID) (fsm.StateMachine, error) { return &journal{}, nil },
 		})
