@@ -60,6 +60,8 @@ func (n *simSeqNode) exchange(k int) {
 		switch {
 		case j.Term < n.s.registered[j.Range]:
 			a.Err = exchange.ErrSuperseded
+		case slices.ContainsFunc(j.Holders, func(h exchange.Holder) bool { return h.Term != n.s.registered[h.Range] }):
+			a.Err = exchange.ErrLapsed
 		default:
 			n.s.registered[j.Range] = j.Term
 			if j.Want > 0 {

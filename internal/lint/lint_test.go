@@ -73,7 +73,7 @@ var packages = map[string][]string{
 
 	"rangegroup/internal/participant": {
 		"rangegroup/internal/overlay", "rangegroup/internal/leasestate", "rangegroup/internal/locktable", "rangegroup/eval",
-		"rangegroup/internal/prefetch", "multiraft/transport", "storage", "proto",
+		"rangegroup/internal/prefetch", "rangegroup/logentry", "multiraft/transport", "storage", "proto",
 	},
 	"rangegroup/internal/prefetch":   {"rangegroup/internal/overlay", "rangegroup/eval", "storage", "proto"},
 	"rangegroup/internal/overlay":    {"rangegroup/internal/leasestate", "rangegroup/eval", "multiraft/transport", "storage", "proto"},

@@ -13,6 +13,7 @@ package participant
 import (
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/revision/exchange"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/rangegroup/internal/leasestate"
 	"github.com/pontoon-kv/pontoon/rangegroup/internal/locktable"
@@ -24,6 +25,9 @@ import (
 // Participant holds the transactions, lock waiters and blocked readers of one leader.
 type Participant struct {
 	Deps
+	// Holder is this leader as of its last successful exchange. The pipeline sets it.
+	Holder exchange.Holder
+
 	id ids.RangeID
 	table
 	settlers []*Settler
