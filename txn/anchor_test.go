@@ -3,7 +3,6 @@ package txn
 import (
 	"context"
 	"fmt"
-	"math/rand/v2"
 	"slices"
 	"strings"
 	"sync"
@@ -11,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/revision/jump"
 	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -71,60 +71,77 @@ func onCommit(w *world, f func(anchor rune, member string)) {
 	}
 }
 
-// Whatever the placement, each member has a range with the anchor's voters. A range with a learner equals no other.
-func TestAnchorFailsWithEachMember(t *testing.T) {
-	var foreign atomic.Int64
-	for seed := *seedFlag; seed < *seedFlag+5; seed++ {
-		rng := rand.New(rand.NewPCG(seed, 0))
-		layouts := [][]ids.ReplicaDesc{{{Node: 1}, {Node: 2}, {Node: 3}}, {{Node: 1}, {Node: 2}, {Node: 4}}, {{Node: 1}}, {{Node: 1}, {Node: 2, Learner: true}}}
-		const moving = 3
-		var layoutOf [len(letters)]int
-		for i := range layoutOf {
-			layoutOf[i] = rng.IntN(len(layouts))
+// expectOwnAnchors fails the test if a range decides a transaction that has no key there.
+func expectOwnAnchors(t *testing.T, w *world) {
+	onCommit(w, func(anchor rune, member string) {
+		if !strings.ContainsRune(member, anchor) {
+			t.Errorf("range %c decides a transaction on %s", anchor, member)
 		}
-		loaded(t, 5*time.Millisecond, func(t *testing.T, w *world) {
-			rangePerLetter(w)
-			w.replicas = func(i int) []ids.ReplicaDesc { return layouts[layoutOf[i]] }
-			onCommit(w, func(anchor rune, member string) {
-				if strings.ContainsRune(member, anchor) {
-					return
-				}
-				foreign.Add(1)
-				if l := layoutOf[anchor-'a']; l == moving || !strings.ContainsFunc(member, func(r rune) bool { return layoutOf[r-'a'] == l }) {
-					t.Errorf("seed %d: range %c decides a transaction on %s; the layouts are %v", seed, anchor, member, layoutOf)
-				}
-			})
-			putInRanges(t, w, 40, 3, func(int) string {
+	})
+}
+
+// declineBatches gives node 1 a placement group without room, and counts the batches that are offered to it.
+func declineBatches(w *world) *atomic.Int64 {
+	offered, cfg := new(atomic.Int64), &w.nodes[1].svc.cfg
+	cfg.Decisions = func() bool { return true }
+	cfg.Decide = func(context.Context, *pontoonpb.DecideCall) (*pontoonpb.DecideReply, error) {
+		offered.Add(1)
+		return &pontoonpb.DecideReply{Outcome: pontoonpb.Outcome_OUTCOME_ABORTED}, nil
+	}
+	return offered
+}
+
+// Without the placement group, transactions still share batches, but only with an anchor in a range of each.
+func TestAnchorIsInEachMember(t *testing.T) {
+	const clients, each = 40, 3
+	for _, upgraded := range []bool{false, true} {
+		steps := loaded(t, 5*time.Millisecond, func(t *testing.T, w *world) {
+			if rangePerLetter(w); upgraded {
+				declineBatches(w)
+			}
+			expectOwnAnchors(t, w)
+			putInRanges(t, w, clients, each, func(int) string {
 				i := w.roll(len(letters))
 				return string([]byte{letters[i], letters[(i+1+w.roll(len(letters)-1))%len(letters)]})
 			})
 		})
-	}
-	if foreign.Load() == 0 {
-		t.Error("transactions on ranges with the same voters never shared an anchor")
+		if n := steps[pontoonpb.RangeCall_COMMIT]; n > clients*each/2 {
+			t.Errorf("upgraded is %t: %d Commits for %d transactions", upgraded, n, clients*each)
+		}
 	}
 }
 
-// The coordinator learns only from the Prepares of a batch that its ranges no longer have the same voters.
-func TestAnchorMovesBeforeCommit(t *testing.T) {
+// The coordinator learns only from the Prepares of a batch that the common range of its members has split.
+func TestAnchorSplitsBeforePrepare(t *testing.T) {
 	loaded(t, time.Millisecond, func(t *testing.T, w *world) {
 		rangePerLetter(w)
-		w.nodes[1].svc.batcherFor([]*ids.Descriptor{{ID: 1}, {ID: 2}, {ID: 3}, {ID: 4}}) // links a to d
-		var moved atomic.Bool
-		w.replicas = func(i int) []ids.ReplicaDesc {
-			if moved.Load() && i < 2 {
-				return []ids.ReplicaDesc{{Node: 2}}
-			}
-			return []ids.ReplicaDesc{{Node: 1}}
-		}
-		at(1, PointPreparedAll, func() { moved.Store(true) })(&w.nodes[1].svc.cfg)
-		onCommit(w, func(anchor rune, member string) {
-			if !strings.ContainsRune(member, anchor) {
-				t.Errorf("range %c decides a transaction on %s", anchor, member)
-			}
-		})
-		together(w, func() { putInRanges(t, w, 2, 1, func(c int) string { return []string{"ab", "cd"}[c] }) })
+		w.mu.Lock()
+		w.nodes[1].bounds = slices.Delete(slices.Clone(w.bounds), 1, 2) // a and b seem to be one range
+		w.mu.Unlock()
+		expectOwnAnchors(t, w)
+		together(w, func() { putInRanges(t, w, 2, 1, func(c int) string { return []string{"ac", "bd"}[c] }) })
 	})
+}
+
+// An anchor that does not know an attempt with volatile locks has aborted it, unless it may have lost the outcome.
+func TestUnknownAttempt(t *testing.T) {
+	const aborted, unknown = pontoonpb.Outcome_OUTCOME_ABORTED, pontoonpb.Outcome_OUTCOME_UNKNOWN
+	for name, c := range map[string]struct {
+		anchor     *part
+		generation uint64
+		want       pontoonpb.Outcome
+	}{
+		"volatile locks":          {&part{volatile: true}, 9, aborted},
+		"placement group":         {nil, 9, aborted},
+		"logged locks":            {&part{}, 9, unknown},
+		"rebuilt range":           {&part{volatile: true}, 9 + jump.Rebuild, unknown},
+		"rebuilt placement group": {nil, 9 + jump.Rebuild, unknown},
+	} {
+		a := &attempt{anchor: c.anchor, generation: 7}
+		if got := a.outcomeOf(&pontoonpb.CommitReply{Generation: c.generation}); got != c.want {
+			t.Errorf("%s: got %v, want %v", name, got, c.want)
+		}
+	}
 }
 
 // Applications on disjoint ranges share no batch, even on the same nodes, once no recent transaction links them.
@@ -132,23 +149,16 @@ func TestCohortsComeApart(t *testing.T) {
 	longtest.Skip(t)
 	loaded(t, 400*time.Millisecond, func(t *testing.T, w *world) {
 		rangePerLetter(w)
-		linked := time.Now()
-		var early, late atomic.Int64
-		onCommit(w, func(anchor rune, member string) {
-			switch {
-			case strings.ContainsRune(member, anchor):
-			case time.Since(linked) < 3*linkPeriod:
-				early.Add(1)
-			default:
-				late.Add(1)
+		linked, offered := time.Now(), declineBatches(w)
+		mixedUntil := func(end time.Duration) int64 {
+			for time.Since(linked) < end {
+				putInRanges(t, w, 16, 1, func(c int) string { return []string{"ab", "cd"}[c%2] })
 			}
-		})
-		putInRanges(t, w, 1, 1, func(int) string { return "bc" })
-		for time.Since(linked) < 4*linkPeriod {
-			putInRanges(t, w, 16, 1, func(c int) string { return []string{"ab", "cd"}[c%2] })
+			return offered.Swap(0)
 		}
-		if early.Load() == 0 || late.Load() > 0 {
-			t.Errorf("the other application decided %d writes while they were linked, and %d later", early.Load(), late.Load())
+		putInRanges(t, w, 1, 1, func(int) string { return "bc" })
+		if early, late := mixedUntil(3*linkPeriod), mixedUntil(4*linkPeriod); early == 0 || late > 0 {
+			t.Errorf("the applications formed %d batches together while they were linked, and %d later", early, late)
 		}
 	})
 }

@@ -203,9 +203,6 @@ func (n *node) Locate(ctx context.Context, span ids.Span) ([]*ids.Descriptor, er
 		_, s := owner(n.bounds, n.bounds[i])
 		if s.Overlaps(span) {
 			d := &ids.Descriptor{ID: ids.RangeID(i + 1), Span: s, Replicas: []ids.ReplicaDesc{{Node: 1}}}
-			if n.w.replicas != nil {
-				d.Replicas = n.w.replicas(i)
-			}
 			out = append(out, d)
 		}
 	}

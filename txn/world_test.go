@@ -37,15 +37,14 @@ type world struct {
 	forgetCommit bool
 	// abortForgotten makes that take 12 s. Then another node asks for an abort.
 	abortForgotten bool
-	configure      func(*Config)                 // the first incarnation of a node
-	race           *race                         // nil: comparisons follow the state
-	leases         *worldLeases                  // nil: there are no leases
-	noReaders      bool                          // no reader waits for a lock
-	leaderless     ids.Span                      // no step is ever sent to these keys
-	unlocatable    ids.Span                      // Locate fails for these keys
-	routeLost      bool                          // it blocks instead, and no route is cached for them
-	replicas       func(i int) []ids.ReplicaDesc // of the i-th range; nil: all are on node 1
-	routeCached    atomic.Bool                   // Locate finds the unlocatable keys once more
+	configure      func(*Config) // the first incarnation of a node
+	race           *race         // nil: comparisons follow the state
+	leases         *worldLeases  // nil: there are no leases
+	noReaders      bool          // no reader waits for a lock
+	leaderless     ids.Span      // no step is ever sent to these keys
+	unlocatable    ids.Span      // Locate fails for these keys
+	routeLost      bool          // it blocks instead, and no route is cached for them
+	routeCached    atomic.Bool   // Locate finds the unlocatable keys once more
 	// intercept sees each step before it is sent. If it returns true, the step ends with its error.
 	intercept func(ctx context.Context, key []byte, req, reply proto.Message) (bool, error)
 

@@ -1,0 +1,167 @@
+package sim
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
+	"github.com/pontoon-kv/pontoon/internal/rule"
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+)
+
+// costRig has six nodes, three replicas, and a range for each Key.
+type costRig struct {
+	*Cluster
+	gauges gauges
+}
+
+func newCostRig(t *testing.T) *costRig {
+	r := &costRig{}
+	r.Cluster = New(t, Options{
+		Seed: 1, Nodes: 6, Splits: Keys - 1, Policy: node.LeadersSpread, Delay: 50 * time.Microsecond, Jitter: 50 * time.Microsecond,
+		Configure: func(i int, cfg *node.Config) {
+			r.gauges.configure(i, cfg)
+			manualPlacement(i, cfg)
+			cfg.Labels = map[string]string{"name": fmt.Sprint(i)}
+		},
+	})
+	time.Sleep(5 * time.Second)
+	return r
+}
+
+// txnShape is a Txn that has one new key in each of its ranges. It compares all of them, and puts the first ones.
+type txnShape struct{ ranges, written, valueBytes int }
+
+func (s txnShape) request(rng *rand.Rand) *pb.TxnRequest {
+	req := &pb.TxnRequest{}
+	for i, k := range rng.Perm(Keys)[:s.ranges] {
+		key := fmt.Sprint(Key(k), "/", rng.Uint64())
+		req.Compare = append(req.Compare, &pb.Compare{Key: []byte(key), Target: pb.Compare_MOD})
+		if i < s.written {
+			req.Success = append(req.Success, opPut(key, strings.Repeat("v", s.valueBytes)))
+		}
+	}
+	return req
+}
+
+// cost runs n transactions through all nodes, and returns the increase of a metric for each.
+func (r *costRig) cost(t *testing.T, metric string, shape txnShape, callers, n int) float64 {
+	before := r.gauges.sum(t, metric)
+	var wg sync.WaitGroup
+	var sent, latency atomic.Int64
+	for c := range callers {
+		wg.Go(func() {
+			for rng := rand.New(rand.NewPCG(uint64(time.Now().UnixNano()), uint64(c))); sent.Add(1) <= int64(n); {
+				begun := time.Now()
+				if resp, err := r.Node(c%r.Size()+1).KV().Txn(t.Context(), shape.request(rng)); !resp.GetSucceeded() {
+					t.Errorf("%+v has not succeeded: %v", shape, err)
+				}
+				latency.Add(int64(time.Since(begun)))
+			}
+		})
+	}
+	wg.Wait()
+	r.awaitNoRecords(t, 5*time.Second)
+	cost := (r.gauges.sum(t, metric) - before) / float64(n)
+	t.Logf("%+v, %d callers: %.2f of %s, mean latency %v", shape, callers, cost, metric, time.Duration(latency.Load()/int64(n)))
+	return cost
+}
+
+// A Txn logs one entry at its anchor, two in each other range that it writes, and none where it only compares. The limits
+// leave room for the first Prepare and the last Forget of each range.
+func TestTxnEntries(t *testing.T) {
+	longtest.Skip(t)
+	bubble(t, func(t *testing.T) {
+		r := newCostRig(t)
+		for _, c := range []struct {
+			shape   txnShape
+			callers int
+			limit   float64
+		}{
+			{txnShape{2, 1, 100}, 1, 1.3}, {txnShape{2, 2, 100}, 1, 3.3}, {txnShape{4, 2, 100}, 1, 3.3},
+			{txnShape{2, 2, 100}, 16, 3.3}, {txnShape{4, 2, 100}, 16, 3.3}, {txnShape{4, 2, 100}, 200, 1.3},
+		} {
+			if got := r.cost(t, "pontoon_raft_proposals_total", c.shape, c.callers, 300+3*c.callers); got > c.limit {
+				t.Errorf("%+v, %d callers: %.2f entries per Txn, want at most %v", c.shape, c.callers, got, c.limit)
+			}
+		}
+	})
+}
+
+// A large value is written three times by each of its replicas: to the log, the lock record and the key. Without staging,
+// the log and the outcome at the anchor would make that four.
+func TestLargeValuesAreReplicatedOnce(t *testing.T) {
+	longtest.Skip(t)
+	bubble(t, func(t *testing.T) {
+		shape := txnShape{20, 20, 10_000}
+		written := newCostRig(t).cost(t, "pontoon_storage_wal_written_bytes_total", shape, 4, 20)
+		if copies := written / float64(3*shape.written*shape.valueBytes); copies < 2 || copies > 3.4 {
+			t.Errorf("each replica writes a value %.2f times, want about 3", copies)
+		}
+	})
+}
+
+// placedBytes returns the most that the placement leader stores while many transactions run.
+func (r *costRig) placedBytes(t *testing.T) (most float64) {
+	ctx, stop := context.WithCancel(t.Context())
+	var wg sync.WaitGroup
+	wg.Go(func() {
+		for i := 0; ctx.Err() == nil && i < 8; i++ {
+			time.Sleep(5 * time.Millisecond)
+			most = max(most, r.gauges.sum(t, "pontoon_txn_placement_bytes"))
+		}
+	})
+	r.cost(t, "pontoon_raft_proposals_total", txnShape{2, 2, 100}, 30, 300)
+	stop()
+	wg.Wait()
+	return most
+}
+
+// Values never reach a placement replica on a node that their placement rule excludes.
+func TestRuleKeepsBatchesOutOfPlacementGroup(t *testing.T) {
+	longtest.Skip(t)
+	bubble(t, func(t *testing.T) {
+		r := newCostRig(t)
+		for _, excluded := range []int{99, r.Sequencer()} {
+			forbid := rule.Rule{Prefix: "k", Replicas: 3, Forbid: []string{fmt.Sprint("name=", excluded)}}
+			r.must(r.Node(1).Process().PutSetting(t.Context(), forbid.Setting(), forbid.Value()))
+			if got := r.placedBytes(t); (got > 0) != (excluded == 99) {
+				t.Errorf("the rule excludes node %d, and the placement group has %v bytes", excluded, got)
+			}
+		}
+	})
+}
+
+// Graceful changes of leaders lose volatile locks and open attempts. No client notices, and no revision is skipped.
+func TestTxnsThroughLeaderTransfers(t *testing.T) {
+	longtest.Skip(t)
+	bubble(t, func(t *testing.T) {
+		r := newCostRig(t)
+		const n = 400
+		for _, callers := range []int{5, 30} {
+			before := mustPut(t, r.Cluster, 1, "first", "")
+			var wg sync.WaitGroup
+			for k := range Keys {
+				wg.Go(func() {
+					id, nodes := RangeID(k), r.holders(1, Key(k))
+					time.Sleep(time.Duration(3*k) * time.Millisecond)
+					r.Transfer(id, nodes[(slices.Index(nodes, r.Leader(id))+1)%len(nodes)])
+				})
+			}
+			if r.cost(t, "pontoon_txn_overtaken_total", txnShape{4, 2, 100}, callers, n) == 0 {
+				t.Errorf("%d callers: no attempt has lost its locks", callers)
+			}
+			if wg.Wait(); mustPut(t, r.Cluster, 1, "last", "") != before+n+1 {
+				t.Errorf("%d callers: revisions were skipped, or a Txn was applied twice", callers)
+			}
+		}
+	})
+}
