@@ -11,6 +11,7 @@ package throttle
 import (
 	"context"
 	"errors"
+	"math"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -30,8 +31,12 @@ var bulkBytes = threshold.New("throttle.bulkBytes", 32<<10, keyBytes)
 const (
 	// keyBytes is the cost of a key besides its size, so that a batch of small keys is a bulk write too.
 	keyBytes = 256
-	// waitMax leaves a write time to finish before a typical client gives up.
+	// waitMax is how far ahead turns are booked. It leaves a write time to finish before a typical client gives up.
 	waitMax = 4 * time.Second
+	// A bulk write without a turn asks again, because the limits will have changed by a later one. It may book further ahead
+	// by 1/seniority of the time that it has waited, so that newer writes cannot starve it.
+	askEvery  = waitMax / 4
+	seniority = 4
 	// Waiting writes of each kind may hold this fraction of the memory for writes. Each takes waiterBytes and its size.
 	waitingShare = 4
 	waiterBytes  = 16 << 10
@@ -122,15 +127,29 @@ func (g *Gate) Admit(ctx context.Context, spans []ids.Span, size int) error {
 	grant := g.deps.Memory.Hold(budget.Writes, budget.Flow{}, held)
 	defer grant.Done()
 	patience := waitMax
+	if k == bulk { // bulk loaders seldom retry, and no limit is zero
+		patience = math.MaxInt64
+	}
 	if deadline, ok := ctx.Deadline(); ok { // a write that times out would waste its turn
 		patience = min(patience, max(time.Until(deadline)/2, 0))
 	}
-	wait := g.reserve(k, spans, cost, patience)
-	if wait > patience {
-		return ErrOverloaded
+	for waited := time.Duration(0); ; waited += askEvery {
+		ahead := min(waitMax+waited/seniority, patience-waited)
+		switch wait := g.reserve(k, spans, cost, ahead); {
+		case wait <= ahead:
+			return g.sleep(ctx, k, wait)
+		case wait > patience-waited:
+			return ErrOverloaded
+		}
+		if err := g.sleep(ctx, k, askEvery); err != nil {
+			return err
+		}
 	}
-	g.delayed.WithLabelValues(kindNames[k]).Add(wait.Seconds())
-	clock.Sleep(ctx, wait)
+}
+
+func (g *Gate) sleep(ctx context.Context, k kind, d time.Duration) error {
+	g.delayed.WithLabelValues(kindNames[k]).Add(d.Seconds())
+	clock.Sleep(ctx, d)
 	return ctx.Err()
 }
 

@@ -125,9 +125,11 @@ func TestExcessIsRejectedAtOnce(t *testing.T) {
 		}
 		var admitted atomic.Int64
 		var wg sync.WaitGroup
+		ctx, cancel := context.WithTimeout(t.Context(), 2*waitMax)
+		defer cancel()
 		for range 20 {
 			wg.Go(func() {
-				if err := g.Admit(t.Context(), oneKey, 1<<20); err == nil {
+				if err := g.Admit(ctx, oneKey, 1<<20); err == nil {
 					admitted.Add(1)
 				} else if !errors.Is(err, ErrOverloaded) || time.Since(began) > 0 {
 					t.Errorf("%v after %v", err, time.Since(began))
@@ -136,6 +138,31 @@ func TestExcessIsRejectedAtOnce(t *testing.T) {
 		}
 		if wg.Wait(); admitted.Load() != 4 || g.waiting[bulk].Load() != 0 {
 			t.Errorf("admitted %d writes, and %d bytes still wait", admitted.Load(), g.waiting[bulk].Load())
+		}
+	})
+}
+
+// TestBulkWritesWaitForTheDisks: the callers have five times as much in flight as can be booked, and none starves.
+func TestBulkWritesWaitForTheDisks(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const callers, rounds = 20, 5
+		g, began := newCluster(16).gates[1], time.Now() // 1 MiB/s
+		g.Clear(oneKey, 1<<20)                          // polls the limit
+		var wg sync.WaitGroup
+		for range callers {
+			wg.Go(func() {
+				for range rounds {
+					sent := time.Now()
+					if err := g.Admit(t.Context(), oneKey, 1<<20); err != nil || time.Since(sent) > 2*callers*time.Second {
+						t.Errorf("%v after %v", err, time.Since(sent))
+						return
+					}
+				}
+			})
+		}
+		wg.Wait()
+		if rate := callers * rounds / time.Since(began).Seconds(); rate < 0.9 || rate > 1.1 {
+			t.Errorf("admitted %.2f MiB/s, expected 1", rate)
 		}
 	})
 }
