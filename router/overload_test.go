@@ -18,11 +18,8 @@ import (
 
 // fillLane leaves no room in a lane until release is called.
 func fillLane(rt *Router, lane inflight.Lane) (release func()) {
-	var tickets [2]inflight.Ticket // the first one only ends the light load
-	for i := range tickets {
-		tickets[i], _ = rt.gate.TryAdmit(context.Background(), 1000, func() inflight.Lane { return lane })
-	}
-	return func() { tickets[0].Cancel(); tickets[1].Cancel() }
+	ticket, _ := rt.gate.TryAdmit(context.Background(), 2000, func() inflight.Lane { return lane })
+	return ticket.Cancel
 }
 
 func TestFastPathQueues(t *testing.T) {

@@ -124,7 +124,7 @@ func New(cfg Config, deps Deps) (*Router, error) {
 	rt.gate = inflight.New(inflight.Config{
 		// Heartbeats compete with admitted requests for the CPU, so these must finish well within an election timeout.
 		Target: max(cfg.ElectionTimeout, time.Second) / 2, WaitMax: rt.timeout,
-		GetBytes: readBytes, ScanBytes: 2 * int64(cfg.FirstReadBytes),
+		GetBytes: readBytes, ScanBytes: 2 * int64(cfg.FirstReadBytes), WriteBytes: writeCopies * costBytes,
 		Client: guard.Address, User: rt.competingUser, Memory: rt.memory, Registerer: cfg.Registerer,
 	})
 	rt.caughtUp, rt.leaseOwners = checkOr(deps.CaughtUp, nil), checkOr(deps.LeaseOwners, errNoLeaseOwners)

@@ -246,6 +246,14 @@ func (b *Broker) Has(c Class, bytes int64) bool {
 	return b == nil || b.fits(c, b.used[c].granted.Load()+bytes, bytes)
 }
 
+// FreeForWrites returns how much more writes could reserve now. They have no share of their own, so all classes count.
+func (b *Broker) FreeForWrites() int64 {
+	if b.Limit() == 0 {
+		return math.MaxInt64
+	}
+	return b.Most(Writes) - b.common()
+}
+
 // Count charges bytes that are already in use, even beyond the limit. A negative number releases them.
 func (b *Broker) Count(c Class, bytes int64) {
 	if b == nil {

@@ -45,10 +45,12 @@ var (
 type Config struct {
 	// Target is the latency that admitted requests should have under overload.
 	Target time.Duration
-	// WaitMax is how long a request may be queued.
+	// WaitMax is how long a request may be queued. Large writes may wait longer: see Waiter.rejectAt.
 	WaitMax time.Duration
 	// GetBytes and ScanBytes are the memory that an admitted read of a key or of a span reserves.
 	GetBytes, ScanBytes int64
+	// WriteBytes is about the most memory that an admitted large write reserves for each unit of its cost.
+	WriteBytes int64
 	// Client names the party that a request belongs to. Each gets the same number of turns.
 	Client func(context.Context) string
 	// User names the user of a request, or returns "" if the cluster is not shared. It is called only under load.
@@ -115,8 +117,12 @@ func (g *Gate) count(ctx context.Context, cost int64) (t Ticket, light bool) {
 		t.user = g.userOf(ctx)
 		t.heavy = t.user != nil && t.user.load.Add(cost)-cost >= heavyLoad()
 	}
-	return t, !t.heavy && load < int64(lightLoad.Get())
+	return t, !t.heavy && load < int64(lightLoad.Get()) && !t.oversized()
 }
+
+// oversized reports whether a request exceeds a light load by itself. One too many on each node can then make all of them
+// time out, so it never bypasses its lane, and has to fit into the window as a whole.
+func (t *Ticket) oversized() bool { return t.cost > int64(lightLoad.Get()) }
 
 // uncount is the inverse of count. It clears the ticket.
 func (t *Ticket) uncount() {
@@ -162,6 +168,9 @@ func (g *Gate) joinLocked(ctx context.Context, t *Ticket, key Lane) (admitted bo
 		g.mu.busy++
 	}
 	t.lane, t.target = l, l.target
+	if key.Scattered && l.bulk && t.oversized() {
+		t.target /= 2 // it gains nothing from waiting for a batch, and needs the time for a second attempt
+	}
 	if deadline, ok := ctx.Deadline(); ok { // the other half is for the queue, and for variance
 		t.target = min(t.target, max(deadline.Sub(now)/2, 1))
 	}

@@ -247,7 +247,7 @@ func TestBlockedRequestsLeaveTheWindow(t *testing.T) {
 func TestIdleLanesAreDeleted(t *testing.T) {
 	simulate(t, func(t *testing.T, w *world) {
 		g := w.gate(0)
-		heavy, _ := g.TryAdmit(w.ctx, 1000, nil)
+		heavy, _ := g.TryAdmit(w.ctx, int64(lightLoad.Get()), nil)
 		defer heavy.Cancel()
 		for id := range ids.RangeID(100) {
 			ticket, _ := g.TryAdmit(w.ctx, 1, func() Lane { return Lane{Range: id} })

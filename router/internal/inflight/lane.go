@@ -47,14 +47,16 @@ type lane struct {
 	requests int           // queued or in flight
 	admitted int64         // requests in flight, of any age
 	reserves int64         // the memory for reads that each of them holds
+	bulk     bool          // its requests are large writes
 	base     *baseline     // nil unless it belongs to a heavy user
 
 	// flying is the cost in flight that was admitted in this period, and in the one before. Older requests do not
 	// count: they are probably blocked, as by a lock, and must not block the lane in turn.
-	flying [2]int64
-	period int
-	length time.Duration // of a period
-	aged   time.Time     // when the period began
+	flying    [2]int64
+	period    int
+	length    time.Duration // of a period
+	lengthMin time.Duration
+	aged      time.Time // when the period began
 
 	waiting     fairqueue.Queue[string, *Waiter] // by client
 	queuedBytes map[string]int64                 // by client; includes requests that have lost their turn, and wait to be rejected
@@ -77,7 +79,8 @@ func newLane(g *Gate, key Lane) *lane {
 	if key.Scattered {
 		l.target *= 2 // they take two rounds
 	}
-	l.length = periodTargets * l.target
+	l.lengthMin = periodTargets * l.target
+	l.length, l.bulk = l.lengthMin, key.Kind&(Write|Large) == Write|Large
 	if key.Scattered && key.Kind&Write != 0 {
 		l.target *= 2 // they also wait for the batch ahead; a longer period would let a failed range block the lane for longer
 	}
@@ -101,9 +104,14 @@ func (l *lane) inFlight() float64 { return float64(l.flying[0] + l.flying[1]) }
 
 // withinShare reports whether the lane holds less of the memory for reads than is still free. So lanes whose ranges stop
 // responding leave some for the others, however large their windows are. The fixed limit covers requests that are admitted
-// together, and have yet to reserve their memory.
+// together, and have yet to reserve their memory. Large writes are limited likewise, because they can wait here for
+// much longer, and in greater numbers, than for the memory itself.
 func (l *lane) withinShare() bool {
 	held, memory := l.admitted*l.reserves, l.gate.cfg.Memory
+	if l.bulk {
+		held = int64(l.inFlight()) * l.gate.cfg.WriteBytes
+		return held == 0 || held < memory.FreeForWrites()
+	}
 	return held == 0 || held < memory.Most(budget.Reads)/2 && memory.Has(budget.Reads, held)
 }
 
@@ -123,7 +131,8 @@ func (l *lane) admit(t *Ticket, now time.Time) bool {
 		least = min(least, float64(lightLoad.Get()))
 	}
 	t.probe = l.probing(now)
-	if l.inFlight() >= least && (t.probe || l.inFlight() >= l.window) {
+	room := l.window - l.inFlight()
+	if l.inFlight() >= least && (t.probe || room <= 0 || t.oversized() && room < float64(t.cost)) {
 		return false
 	}
 	l.window = max(l.window, l.inFlight())
@@ -153,6 +162,10 @@ func (l *lane) finish(t *Ticket, now time.Time, succeeded bool) {
 		// If it fell at once, all nodes would reopen their minimum windows together, and flood the range again.
 		decayed := time.Duration(float64(l.latency) * (1 - now.Sub(l.served).Seconds()/l.gate.cfg.WaitMax.Seconds()))
 		l.latency, l.served = max(took, decayed), now
+		if l.bulk {
+			// One from each node can take longer than a period. If they counted as blocked, more would start until all time out.
+			l.length = max(l.lengthMin, took)
+		}
 	} else if took > t.target {
 		l.latency = max(l.latency, min(now.Sub(l.served), l.gate.cfg.WaitMax))
 	}

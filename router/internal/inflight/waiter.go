@@ -78,11 +78,15 @@ func (w *Waiter) Enqueue(cost int64, key Lane) {
 		t.lane.push(w, client)
 		g.queued.Inc()
 		g.cfg.Memory.Count(budget.Writes, w.bytes)
-		at := w.rejectAt()
-		if g.mu.expiring.Push(at, &w.expiry, w); !g.mu.timers[at] {
-			g.mu.timers[at] = true
-			time.AfterFunc(at-w.since.Sub(g.created), func() { g.expire(at) })
-		}
+		w.expireAtLocked(w.rejectAt(), w.since)
+	}
+}
+
+func (w *Waiter) expireAtLocked(at time.Duration, now time.Time) {
+	g := w.gate
+	if g.mu.expiring.Push(at, &w.expiry, w); !g.mu.timers[at] {
+		g.mu.timers[at] = true
+		time.AfterFunc(at-now.Sub(g.created), func() { g.expire(at) })
 	}
 }
 
@@ -93,7 +97,13 @@ func (g *Gate) expire(at time.Duration) {
 	delete(g.mu.timers, at)
 	now := time.Now()
 	for f := g.mu.expiring.Flow(at); f != nil; f = g.mu.expiring.Flow(at) {
-		f.Front().rejectLocked(now)
+		w := f.Front()
+		if later := w.rejectAt(); later > at {
+			g.mu.expiring.Remove(&w.expiry)
+			w.expireAtLocked(later, now)
+		} else {
+			w.rejectLocked(now)
+		}
 	}
 }
 
@@ -108,12 +118,18 @@ func (w *Waiter) tooLate(now time.Time) bool {
 // rejectAt returns when the request is rejected if it gets no turn: when the error can just reach the client. An
 // earlier error would cause an earlier retry, so the load would rise with the latency. The time is rounded, so that
 // rejections share timers, wake-ups and writes.
+//
+// A large write waits for as long as its lane makes progress. A few dozen of them are many seconds of work, which is a
+// burst and not an overload, and bulk loaders seldom retry.
 func (w *Waiter) rejectAt() time.Duration {
 	wait := w.gate.cfg.WaitMax
+	if l := w.ticket.lane; l.bulk { // the window may hold only one, whose timeout must not fail the whole queue
+		wait = max(wait, l.served.Sub(w.since)+2*wait)
+	}
 	if deadline, ok := w.ctx.Deadline(); ok {
 		wait = min(wait, max(0, deadline.Sub(w.since)/10*9))
 	}
-	step := time.Duration(1) << bits.Len64(uint64(wait/64))
+	step := time.Duration(1) << bits.Len64(uint64(min(wait, w.gate.cfg.WaitMax)/64))
 	return (w.since.Sub(w.gate.created) + wait).Truncate(step)
 }
 
@@ -164,7 +180,7 @@ func (w *Waiter) rejectLocked(now time.Time) {
 // share a bottleneck. With one target for all, the window with the lowest latency would grow until it starves the others.
 func (w *Waiter) relaxTarget(now time.Time) {
 	cfg, t := &w.gate.cfg, &w.ticket
-	relaxed := t.target + time.Duration(float64(cfg.Target)*now.Sub(w.since).Seconds()/cfg.WaitMax.Seconds())
+	relaxed := t.target + time.Duration(float64(cfg.Target)*min(1, now.Sub(w.since).Seconds()/cfg.WaitMax.Seconds()))
 	if deadline, ok := w.ctx.Deadline(); ok {
 		relaxed = min(relaxed, deadline.Sub(now)/2)
 	}
