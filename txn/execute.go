@@ -256,10 +256,15 @@ func (t *transaction) run(ctx, prepare context.Context) (proto.Message, error) {
 	}
 }
 
+// readShare divides a transaction's timeout into that of a read between two attempts.
+const readShare = 8
+
 // read executes, without locks, a request that most likely takes a read-only branch. Both results are nil if it would
 // write. A write that a range has seen may not have its revision yet, and is invisible to reads until then, so read
-// tries up to three times.
+// tries up to three times. It is only a shortcut, and slow with many keys, so it leaves time for the next attempt.
 func (t *transaction) read(ctx context.Context) (proto.Message, error) {
+	ctx, cancel := context.WithTimeout(ctx, t.s.cfg.Timeout/readShare)
+	defer cancel()
 	for looks := 0; ; looks++ {
 		resp, ok, err := t.s.net.ReadTxn(ctx, t.op.(*pb.TxnRequest))
 		switch {

@@ -1,6 +1,7 @@
 package txn
 
 import (
+	"context"
 	"errors"
 	"sync/atomic"
 	"testing"
@@ -18,6 +19,7 @@ import (
 type race struct {
 	resp        *pb.TxnResponse // what ReadTxn answers; nil: that the transaction would write
 	err         error
+	slow        bool // ReadTxn takes all the time that it gets
 	told, reads atomic.Int32
 	compared    atomic.Int32 // comparisons that came with a Prepare
 }
@@ -32,11 +34,14 @@ func (c *race) lost(p *pontoonpb.PrepareRequest, reply proto.Message) bool {
 	return true
 }
 
-func (c *race) read() (*pb.TxnResponse, bool, error) {
+func (c *race) read(ctx context.Context) (*pb.TxnResponse, bool, error) {
 	if c == nil {
 		return nil, false, nil
 	}
-	c.reads.Add(1)
+	if c.reads.Add(1); c.slow {
+		<-ctx.Done()
+		return nil, false, ctx.Err()
+	}
 	return c.resp, c.resp != nil, c.err
 }
 
@@ -76,7 +81,7 @@ func TestUnmet(t *testing.T) {
 // A range may report a failed comparison although the read finds that the transaction would write, or fails.
 // Then the transaction locks and decides. It does not alternate between the two until its time is up.
 func TestUnmetByChance(t *testing.T) {
-	for name, c := range map[string]*race{"would write": {}, "unreadable": {err: &ids.UnavailableError{}}} {
+	for name, c := range map[string]*race{"would write": {}, "unreadable": {err: &ids.UnavailableError{}}, "slow": {slow: true}} {
 		t.Run(name, func(t *testing.T) {
 			quiet(t, nil, func(t *testing.T, w *world) {
 				w.race = c

@@ -304,8 +304,8 @@ func (n *node) view(ctx context.Context, _ proto.Message, _ []ids.Span, fn func(
 }
 
 // ReadTxn implements Net.
-func (n *node) ReadTxn(context.Context, *pb.TxnRequest) (*pb.TxnResponse, bool, error) {
-	return n.w.race.read()
+func (n *node) ReadTxn(ctx context.Context, _ *pb.TxnRequest) (*pb.TxnResponse, bool, error) {
+	return n.w.race.read(ctx)
 }
 
 // RaiseCommitAfter implements Pusher.
