@@ -41,7 +41,7 @@ var modes = []mode{
 	{"distance", "latency of each kind of request; use it with -rtt", 3, distance.mode},
 	{"kube", "the writes and watches of a Kubernetes cluster with -size nodes", 3, kube.mode},
 	{"wide", "puts, lists and watches of a prefix with 1,000 ranges", 3, wide.mode},
-	{"files", "cross-range transactions of a file system's metadata", 3, files.mode},
+	{"apps", "the requests of JuiceFS and other metadata stores on six nodes, unsplit and split", 3, apps},
 	{"sessions", "short-lived leases and a contended lock", 3, sessions.mode},
 	{"biglease", "puts while a lease of twice -size keys is listed and revoked", 3, bigLease.mode},
 	{"queue", "reads behind -size deleted keys", 3, queue.mode},

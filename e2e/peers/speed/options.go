@@ -92,6 +92,9 @@ func defaults(m mode) *options {
 		o.nodeCounts, o.replicas, o.rangeCounts = counts{3, 12}, scaleReplicas, counts{1}
 	case "contention":
 		o.replicas, o.quota, o.callers, o.only = scaleReplicas, 0, counts{300}, "txn-skew,batch-skew"
+	case "apps":
+		o.nodeCounts, o.replicas, o.rangeCounts = counts{6}, scaleReplicas, counts{1, 24}
+		o.callers, o.size, o.value = counts{1, 16, 200}, 48_000, 100
 	case "overload":
 		o.nodeCounts, o.replicas = counts{6}, scaleReplicas
 	case "tenants":
@@ -125,12 +128,12 @@ func parseFlags(m mode, args []string) (*options, error) {
 	fs.StringVar(&o.limits, "limits", "", "floods: give the flooding tenant a quota with these `flags`, such as --writes=100")
 	fs.StringVar(&o.settings, "settings", "", "Pontoon's cluster `settings`, separated by spaces, such as preferredZone=z1")
 	fs.DurationVar(&o.rtt, "rtt", 0, "round-trip time to add between nodes")
-	fs.IntVar(&o.size, "size", o.size, "keys, versions or Kubernetes nodes, in the modes that name it")
-	fs.IntVar(&o.value, "value", o.value, "capacity, cold: `bytes` of each value")
+	fs.IntVar(&o.size, "size", o.size, "keys, versions or Kubernetes nodes, in apps and the modes that name it")
+	fs.IntVar(&o.value, "value", o.value, "apps, capacity, cold: `bytes` of each value")
 	fs.DurationVar(&o.loadTime, "load-time", 0, "cold: stop loading after this time, even with fewer than -size keys")
 	fs.DurationVar(&o.time, "time", 0,
 		"length of the load of kube (default 15s), overload (1m), tenants and each of floods (30s), cold (15m) and each of soak (1h), "+
-			"and of each measurement of scale and watches (4s to 8s)")
+			"and of each measurement of apps (3s), scale and watches (4s to 8s)")
 	fs.StringVar(&o.json, "json", "", "also write the figures to this `file`")
 	fs.StringVar(&o.from, "from", "", "measure nothing, and take the figures from this `file` of -json")
 	fs.StringVar(&o.bin, "bin", "", "pontoon `file` to judge (default: built from here)")
@@ -139,10 +142,10 @@ func parseFlags(m mode, args []string) (*options, error) {
 	fs.StringVar(&o.old, "old", "", "another pontoon `file` to compare with, in the place of etcd; scale: in addition")
 	fs.StringVar(&o.oldFlags, "old-flags", "", "more `flags` for its nodes")
 	fs.StringVar(&o.only, "only", o.only,
-		"load, overload, floods, scale, watches, soak: only these `workloads`, separated by commas; official: those with this word")
+		"apps, load, overload, floods, scale, watches, soak: only these `workloads`, separated by commas; official: those with this word")
 	fs.BoolVar(&o.quick, "quick", false, "two short rounds; fail only far below the goals")
 	fs.BoolVar(&o.together, "together", false, "load, rate, ranges: run both sides at once, so that they share the noise")
-	fs.Var(&o.rangeCounts, "ranges", "scale, dormant: `number` of initial ranges; watches: several, separated by commas")
+	fs.Var(&o.rangeCounts, "ranges", "scale, dormant: `number` of initial ranges; apps, watches: several, separated by commas")
 	fs.Float64Var(&o.quota, "quota", o.quota, "scale, watches, floods: `percent` of a core for each node of every store; 0: no limit")
 	fs.IntVar(&o.clients, "clients", o.clients, "watches: concurrent callers for each node; client, floods: in total; cold: of gets, and of updates")
 	fs.IntVar(&o.conns, "conns", 4, "client: etcd clients that the callers share, each connected to every node")
@@ -150,10 +153,10 @@ func parseFlags(m mode, args []string) (*options, error) {
 	fs.IntVar(&o.keys, "keys", 5000, "scale, watches: preloaded keys, which are read, or updated under watchers")
 	fs.StringVar(&o.distributionName, "distribution", "uniform",
 		"scale, watches: how keys are drawn: uniform, zipf (popular keys are scattered) or hotspot (they are adjacent)")
-	fs.DurationVar(&o.warm, "warm", 1500*time.Millisecond, "scale, watches: the least warm-up of each workload")
+	fs.DurationVar(&o.warm, "warm", 1500*time.Millisecond, "apps, scale, watches: the least warm-up of each workload")
 	fs.IntVar(&o.watchers, "watchers", 50_000, "watches: watchers that resume at once")
 	fs.StringVar(&o.svg, "svg", "", "scale: also draw a chart into this `file`")
-	fs.Var(&o.callers, "callers", "scale: `numbers` of concurrent callers in total, separated by commas")
+	fs.Var(&o.callers, "callers", "apps, scale: `numbers` of concurrent callers in total, separated by commas")
 	fs.DurationVar(&o.wait, "wait", waitMax, "scale, watches: the longest wait for placement, from the first join on")
 	fs.DurationVar(&o.rest, "rest", 20*time.Second, "scale, watches: stop waiting once placement has not changed for this long")
 	fs.DurationVar(&o.election, "election", o.election, "scale, watches: election timeout of every store; 0: its default")
@@ -187,7 +190,8 @@ func (o *options) validate(mode string) error {
 		{"nodes", "one number in this mode", scale || len(o.nodeCounts) == 1},
 		{"replicas", "at most -nodes, and for scale 1 or more", o.replicas <= o.nodeCounts[0] && (o.replicas > 0 || o.replicas == 0 && !scale)},
 		{"replicas", "3 in this mode", mode != "contention" || o.replicas == scaleReplicas},
-		{"ranges", "one number in this mode", mode == "watches" || len(o.rangeCounts) == 1},
+		{"ranges", "one number in this mode", mode == "watches" || mode == "apps" || len(o.rangeCounts) == 1},
+		{"ranges", "at most -size in this mode", mode != "apps" || slices.Max(o.rangeCounts) <= o.size},
 		{"ranges", "at most 5000, whose split keys fit on a command line", mode == "dormant" || slices.Max(o.rangeCounts) <= 5000},
 		{"size", "1000 or more", o.size >= 1000},
 		{"value or -zones", "0 or more", min(o.value, o.zones) >= 0},

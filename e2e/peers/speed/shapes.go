@@ -75,28 +75,6 @@ var objects = workload{splits: "o/2,o/4,o/6,o/8", spread: spreadOver("o/%03d"), 
 	b.load("random get", 0, 64, 30_000, func(i int) { must(b.client(i).Get(b.ctx, key(rand.IntN(b.o.size)))) })
 }}
 
-// files writes as a file system's metadata service does, with transactions that cross ranges.
-var files = workload{splits: "d/4,e,i/4,j", spread: spreadOver("d/%03d", "i/%03d"), run: func(b *bench) {
-	b.load("create", 1, 200, b.o.size/5, func(i int) {
-		dir := rand.IntN(1000)
-		entry := fmt.Sprintf("d/%03d/%d", dir, i)
-		must(b.client(i).Txn(b.ctx).If(clientv3.Compare(clientv3.CreateRevision(entry), "=", 0)).Then(
-			clientv3.OpPut(entry, value(16)),
-			clientv3.OpPut(fmt.Sprint("i/", i, "f"), value(128)),
-			clientv3.OpPut(fmt.Sprintf("i/%03d", dir), value(128)),
-		).Commit())
-	})
-	must(b.client(0).Put(b.ctx, "leader", "me"))
-	b.load("guarded put", 1, 200, b.o.size/5, func(i int) {
-		must(b.client(i).Txn(b.ctx).If(clientv3.Compare(clientv3.Value("leader"), "=", "me")).
-			Then(clientv3.OpPut(fmt.Sprint("d/", i), value(128))).Commit())
-	})
-	b.load("all write one shared key", 2.5, 50, b.o.size/50, func(i int) {
-		must(b.client(i).Txn(b.ctx).
-			Then(clientv3.OpPut("stamp", "x"), clientv3.OpPut(fmt.Sprint("d/", i), value(128))).Commit())
-	})
-}}
-
 // sessions registers services and takes locks, each with a lease of its own.
 var sessions = workload{splits: "s/3,s/6", spread: spreadOver("s/%d"), run: func(b *bench) {
 	b.load("grant, put, revoke", 0, 200, b.o.size/10, func(i int) {
