@@ -241,3 +241,23 @@ func DecodeWrites(writeSet []byte, fn func(key []byte, v *Version) error) error 
 		}
 	}
 }
+
+// DecodeKeyed calls fn for each value of a kind that PutKeyed has added to a write set. The value aliases writeSet.
+func DecodeKeyed(writeSet []byte, kind byte, fn func(value []byte) error) error {
+	if len(writeSet) == 0 {
+		return nil
+	}
+	r, err := readWrites(writeSet)
+	if err != nil {
+		return err
+	}
+	for {
+		del, k, value, ok, err := r.next()
+		if ok && !del && bytes.HasPrefix(k, []byte{classKeyed, kind}) {
+			err = fn(value)
+		}
+		if err != nil || !ok {
+			return err
+		}
+	}
+}

@@ -75,6 +75,9 @@ func (c *Cluster) recoverWith(
 		for _, lost := range plan.Lost {
 			req.Lost = append(req.Lost, lost.Id)
 		}
+		for _, b := range plan.InDoubt {
+			req.AcceptInDoubt = append(req.AcceptInDoubt, b.Id)
+		}
 		return n.Recovery().RangeRecover(ctx, req)
 	})
 }

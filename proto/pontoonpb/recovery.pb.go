@@ -30,6 +30,8 @@ type RecoveryRequest struct {
 	Lost []uint64 `protobuf:"varint,1,rep,packed,name=lost,proto3" json:"lost,omitempty"`
 	// Replace keys without a surviving replica by empty ranges. Without it, such keys make both calls fail.
 	RecreateEmpty bool `protobuf:"varint,2,opt,name=recreate_empty,json=recreateEmpty,proto3" json:"recreate_empty,omitempty"`
+	// The IDs of the batches in doubt that the operator confirmed. RangeRecover fails if it finds any other.
+	AcceptInDoubt []string `protobuf:"bytes,3,rep,name=accept_in_doubt,json=acceptInDoubt,proto3" json:"accept_in_doubt,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -78,6 +80,13 @@ func (x *RecoveryRequest) GetRecreateEmpty() bool {
 	return false
 }
 
+func (x *RecoveryRequest) GetAcceptInDoubt() []string {
+	if x != nil {
+		return x.AcceptInDoubt
+	}
+	return nil
+}
+
 type RecoveryReport struct {
 	state        protoimpl.MessageState `protogen:"open.v1"`
 	Lost         []*RecoveryNode        `protobuf:"bytes,1,rep,name=lost,proto3" json:"lost,omitempty"`
@@ -86,7 +95,8 @@ type RecoveryReport struct {
 	Compacted    int64                  `protobuf:"varint,4,opt,name=compacted,proto3" json:"compacted,omitempty"`                           // RangeRecover: the revision at which history was compacted, or 0
 	OrphanedKeys int64                  `protobuf:"varint,5,opt,name=orphaned_keys,json=orphanedKeys,proto3" json:"orphaned_keys,omitempty"` // RangeRecover: keys that were deleted because their lease no longer exists
 	// The lost nodes are a quorum of the placement group. If they still run behind a partition, they keep serving.
-	LostHaveQuorum bool `protobuf:"varint,6,opt,name=lost_have_quorum,json=lostHaveQuorum,proto3" json:"lost_have_quorum,omitempty"`
+	LostHaveQuorum bool            `protobuf:"varint,6,opt,name=lost_have_quorum,json=lostHaveQuorum,proto3" json:"lost_have_quorum,omitempty"`
+	InDoubt        []*BatchInDoubt `protobuf:"bytes,7,rep,name=in_doubt,json=inDoubt,proto3" json:"in_doubt,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -163,6 +173,84 @@ func (x *RecoveryReport) GetLostHaveQuorum() bool {
 	return false
 }
 
+func (x *RecoveryReport) GetInDoubt() []*BatchInDoubt {
+	if x != nil {
+		return x.InDoubt
+	}
+	return nil
+}
+
+// BatchInDoubt is a batch of transactions that holds locks, and whose outcome the placement group may have lost. A rebuild of
+// that group may leave it partly applied.
+type BatchInDoubt struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Id        string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	Keys      []*KeySpan             `protobuf:"bytes,2,rep,name=keys,proto3" json:"keys,omitempty"`            // locked for writing
+	Truncated bool                   `protobuf:"varint,3,opt,name=truncated,proto3" json:"truncated,omitempty"` // the report is full, so some spans in keys stand for several locks
+	// The survivor has its commit, but in an entry that the lost replicas may have discarded. Otherwise the batch aborts.
+	Commits       bool `protobuf:"varint,4,opt,name=commits,proto3" json:"commits,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *BatchInDoubt) Reset() {
+	*x = BatchInDoubt{}
+	mi := &file_recovery_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *BatchInDoubt) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*BatchInDoubt) ProtoMessage() {}
+
+func (x *BatchInDoubt) ProtoReflect() protoreflect.Message {
+	mi := &file_recovery_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use BatchInDoubt.ProtoReflect.Descriptor instead.
+func (*BatchInDoubt) Descriptor() ([]byte, []int) {
+	return file_recovery_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *BatchInDoubt) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *BatchInDoubt) GetKeys() []*KeySpan {
+	if x != nil {
+		return x.Keys
+	}
+	return nil
+}
+
+func (x *BatchInDoubt) GetTruncated() bool {
+	if x != nil {
+		return x.Truncated
+	}
+	return false
+}
+
+func (x *BatchInDoubt) GetCommits() bool {
+	if x != nil {
+		return x.Commits
+	}
+	return false
+}
+
 type RecoveryNode struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Id            uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
@@ -173,7 +261,7 @@ type RecoveryNode struct {
 
 func (x *RecoveryNode) Reset() {
 	*x = RecoveryNode{}
-	mi := &file_recovery_proto_msgTypes[2]
+	mi := &file_recovery_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -185,7 +273,7 @@ func (x *RecoveryNode) String() string {
 func (*RecoveryNode) ProtoMessage() {}
 
 func (x *RecoveryNode) ProtoReflect() protoreflect.Message {
-	mi := &file_recovery_proto_msgTypes[2]
+	mi := &file_recovery_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -198,7 +286,7 @@ func (x *RecoveryNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoveryNode.ProtoReflect.Descriptor instead.
 func (*RecoveryNode) Descriptor() ([]byte, []int) {
-	return file_recovery_proto_rawDescGZIP(), []int{2}
+	return file_recovery_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *RecoveryNode) GetId() uint64 {
@@ -234,7 +322,7 @@ type RecoveredRange struct {
 
 func (x *RecoveredRange) Reset() {
 	*x = RecoveredRange{}
-	mi := &file_recovery_proto_msgTypes[3]
+	mi := &file_recovery_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -246,7 +334,7 @@ func (x *RecoveredRange) String() string {
 func (*RecoveredRange) ProtoMessage() {}
 
 func (x *RecoveredRange) ProtoReflect() protoreflect.Message {
-	mi := &file_recovery_proto_msgTypes[3]
+	mi := &file_recovery_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -259,7 +347,7 @@ func (x *RecoveredRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RecoveredRange.ProtoReflect.Descriptor instead.
 func (*RecoveredRange) Descriptor() ([]byte, []int) {
-	return file_recovery_proto_rawDescGZIP(), []int{3}
+	return file_recovery_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *RecoveredRange) GetRange() *Descriptor {
@@ -343,17 +431,24 @@ var File_recovery_proto protoreflect.FileDescriptor
 
 const file_recovery_proto_rawDesc = "" +
 	"\n" +
-	"\x0erecovery.proto\x12\tpontoonpb\x1a\x0ftransport.proto\"L\n" +
+	"\x0erecovery.proto\x12\tpontoonpb\x1a\x0ftransport.proto\x1a\ttxn.proto\"t\n" +
 	"\x0fRecoveryRequest\x12\x12\n" +
 	"\x04lost\x18\x01 \x03(\x04R\x04lost\x12%\n" +
-	"\x0erecreate_empty\x18\x02 \x01(\bR\rrecreateEmpty\"\xff\x01\n" +
+	"\x0erecreate_empty\x18\x02 \x01(\bR\rrecreateEmpty\x12&\n" +
+	"\x0faccept_in_doubt\x18\x03 \x03(\tR\racceptInDoubt\"\xb3\x02\n" +
 	"\x0eRecoveryReport\x12+\n" +
 	"\x04lost\x18\x01 \x03(\v2\x17.pontoonpb.RecoveryNodeR\x04lost\x121\n" +
 	"\x06ranges\x18\x02 \x03(\v2\x19.pontoonpb.RecoveredRangeR\x06ranges\x12 \n" +
 	"\vinterrupted\x18\x03 \x01(\bR\vinterrupted\x12\x1c\n" +
 	"\tcompacted\x18\x04 \x01(\x03R\tcompacted\x12#\n" +
 	"\rorphaned_keys\x18\x05 \x01(\x03R\forphanedKeys\x12(\n" +
-	"\x10lost_have_quorum\x18\x06 \x01(\bR\x0elostHaveQuorum\"2\n" +
+	"\x10lost_have_quorum\x18\x06 \x01(\bR\x0elostHaveQuorum\x122\n" +
+	"\bin_doubt\x18\a \x03(\v2\x17.pontoonpb.BatchInDoubtR\ainDoubt\"~\n" +
+	"\fBatchInDoubt\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12&\n" +
+	"\x04keys\x18\x02 \x03(\v2\x12.pontoonpb.KeySpanR\x04keys\x12\x1c\n" +
+	"\ttruncated\x18\x03 \x01(\bR\ttruncated\x12\x18\n" +
+	"\acommits\x18\x04 \x01(\bR\acommits\"2\n" +
 	"\fRecoveryNode\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\"\xa0\x03\n" +
@@ -387,29 +482,33 @@ func file_recovery_proto_rawDescGZIP() []byte {
 	return file_recovery_proto_rawDescData
 }
 
-var file_recovery_proto_msgTypes = make([]protoimpl.MessageInfo, 4)
+var file_recovery_proto_msgTypes = make([]protoimpl.MessageInfo, 5)
 var file_recovery_proto_goTypes = []any{
 	(*RecoveryRequest)(nil), // 0: pontoonpb.RecoveryRequest
 	(*RecoveryReport)(nil),  // 1: pontoonpb.RecoveryReport
-	(*RecoveryNode)(nil),    // 2: pontoonpb.RecoveryNode
-	(*RecoveredRange)(nil),  // 3: pontoonpb.RecoveredRange
-	(*Descriptor)(nil),      // 4: pontoonpb.Descriptor
+	(*BatchInDoubt)(nil),    // 2: pontoonpb.BatchInDoubt
+	(*RecoveryNode)(nil),    // 3: pontoonpb.RecoveryNode
+	(*RecoveredRange)(nil),  // 4: pontoonpb.RecoveredRange
+	(*KeySpan)(nil),         // 5: pontoonpb.KeySpan
+	(*Descriptor)(nil),      // 6: pontoonpb.Descriptor
 }
 var file_recovery_proto_depIdxs = []int32{
-	2, // 0: pontoonpb.RecoveryReport.lost:type_name -> pontoonpb.RecoveryNode
-	3, // 1: pontoonpb.RecoveryReport.ranges:type_name -> pontoonpb.RecoveredRange
-	4, // 2: pontoonpb.RecoveredRange.range:type_name -> pontoonpb.Descriptor
-	2, // 3: pontoonpb.RecoveredRange.survivor:type_name -> pontoonpb.RecoveryNode
-	2, // 4: pontoonpb.RecoveredRange.discarded:type_name -> pontoonpb.RecoveryNode
-	0, // 5: pontoonpb.Recovery.RecoveryPlan:input_type -> pontoonpb.RecoveryRequest
-	0, // 6: pontoonpb.Recovery.RangeRecover:input_type -> pontoonpb.RecoveryRequest
-	1, // 7: pontoonpb.Recovery.RecoveryPlan:output_type -> pontoonpb.RecoveryReport
-	1, // 8: pontoonpb.Recovery.RangeRecover:output_type -> pontoonpb.RecoveryReport
-	7, // [7:9] is the sub-list for method output_type
-	5, // [5:7] is the sub-list for method input_type
-	5, // [5:5] is the sub-list for extension type_name
-	5, // [5:5] is the sub-list for extension extendee
-	0, // [0:5] is the sub-list for field type_name
+	3, // 0: pontoonpb.RecoveryReport.lost:type_name -> pontoonpb.RecoveryNode
+	4, // 1: pontoonpb.RecoveryReport.ranges:type_name -> pontoonpb.RecoveredRange
+	2, // 2: pontoonpb.RecoveryReport.in_doubt:type_name -> pontoonpb.BatchInDoubt
+	5, // 3: pontoonpb.BatchInDoubt.keys:type_name -> pontoonpb.KeySpan
+	6, // 4: pontoonpb.RecoveredRange.range:type_name -> pontoonpb.Descriptor
+	3, // 5: pontoonpb.RecoveredRange.survivor:type_name -> pontoonpb.RecoveryNode
+	3, // 6: pontoonpb.RecoveredRange.discarded:type_name -> pontoonpb.RecoveryNode
+	0, // 7: pontoonpb.Recovery.RecoveryPlan:input_type -> pontoonpb.RecoveryRequest
+	0, // 8: pontoonpb.Recovery.RangeRecover:input_type -> pontoonpb.RecoveryRequest
+	1, // 9: pontoonpb.Recovery.RecoveryPlan:output_type -> pontoonpb.RecoveryReport
+	1, // 10: pontoonpb.Recovery.RangeRecover:output_type -> pontoonpb.RecoveryReport
+	9, // [9:11] is the sub-list for method output_type
+	7, // [7:9] is the sub-list for method input_type
+	7, // [7:7] is the sub-list for extension type_name
+	7, // [7:7] is the sub-list for extension extendee
+	0, // [0:7] is the sub-list for field type_name
 }
 
 func init() { file_recovery_proto_init() }
@@ -418,13 +517,14 @@ func file_recovery_proto_init() {
 		return
 	}
 	file_transport_proto_init()
+	file_txn_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_recovery_proto_rawDesc), len(file_recovery_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   4,
+			NumMessages:   5,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/pontoon-kv/pontoon/backup"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/indoubt"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
@@ -40,6 +41,16 @@ func complete(s *Survey) error {
 		return fmt.Errorf("this member has no replica of %s; %s", strings.Join(missing, ", "), remedy)
 	case len(s.Damage) > 0:
 		return fmt.Errorf("%s; %s", strings.Join(s.Damage, "; "), remedy)
+	case len(s.InDoubt) > 0: // those commands can ask for consent
+		var keys []string
+		for _, b := range s.InDoubt {
+			keys = append(keys, indoubt.Keys(b)...)
+		}
+		if len(keys) > lostListed {
+			keys = append(keys[:lostListed], "and more")
+		}
+		return fmt.Errorf("this member does not know the outcome of transactions on %s, and may leave them partly applied; %s",
+			strings.Join(keys, ", "), remedy)
 	}
 	return nil
 }

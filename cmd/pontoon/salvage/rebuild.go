@@ -15,6 +15,7 @@ import (
 	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/rangegroup"
 	"github.com/pontoon-kv/pontoon/storage"
 )
@@ -110,7 +111,7 @@ func (c *copied) replay(ctx context.Context, tails []*recovery.Replica) (err err
 
 // rebuild turns the copies into a cluster in which each range has one replica. The first copy gets a new
 // placement group, and an empty range for each gap. The new catalog has no settings, so that the copies run no
-// scheduled backups.
+// scheduled backups. It keeps the decisions, from which the copies resolve their locks.
 func (v *survivors) rebuild() error {
 	home, counters := v.copies[0], v.catalog.Counters()
 	boot := placement.Bootstrap{Auth: v.catalog.Auth()}
@@ -146,7 +147,7 @@ func (v *survivors) rebuild() error {
 	if err := b.Commit(true); err != nil {
 		return err
 	}
-	return home.createPlacement(boot, counters)
+	return home.createPlacement(boot, counters, v.catalog.Decisions())
 }
 
 // keepOnly deletes the placement replica of a copy, and the replicas that are not survivors. It returns the
@@ -172,16 +173,24 @@ func (c *copied) keepOnly(keep map[ids.RangeID]ids.NodeID) (last ids.RangeID, er
 	return last, nil
 }
 
-func (c *copied) createPlacement(boot placement.Bootstrap, counters catalog.Counters) error {
+func (c *copied) createPlacement(boot placement.Bootstrap, counters catalog.Counters, decisions map[ids.Attempt]*pontoonpb.Decision) error {
 	s := recovery.SoleVoter(ids.PlacementRange, ids.Span{}, c.origin.Node)
 	boot.Ranges = append(slices.Clip(boot.Ranges), s.Descriptor)
 	if err := placement.InitEngine(c.meta, s, boot); err != nil {
 		return err
 	}
 	counters.Epoch = max(counters.Epoch, 1)
+	k := catalog.New(boot)
+	records := k.Advance(counters)
+	for _, d := range decisions {
+		_, added := k.Apply(&pontoonpb.PlacementCommand{
+			Kind: &pontoonpb.PlacementCommand_Decide{Decide: &pontoonpb.DecisionCommand{Committed: d}},
+		})
+		records = append(records, added...)
+	}
 	b := c.meta.NewBatch()
 	defer b.Close()
-	if err := recovery.WriteRecords(b, catalog.New(boot).Advance(counters)); err != nil {
+	if err := recovery.WriteRecords(b, records); err != nil {
 		return err
 	}
 	return b.Commit(true)

@@ -65,9 +65,12 @@ func Save(ctx context.Context, o Options, use func(*backup.Snapshot) error) (err
 	}
 	var past *pastState
 	if o.Rewind == RewindAlways || o.Rewind == RewindIfNeeded && s.Mixed != "" {
-		if past, err = v.rewind(ctx, s); err != nil {
-			return err
-		}
+		past, err = v.rewind(ctx, s)
+	} else {
+		s.InDoubt, err = v.inDoubt(s)
+	}
+	if err != nil {
+		return err
 	}
 	if err := o.Confirm(s); err != nil {
 		return err

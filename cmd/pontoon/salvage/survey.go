@@ -4,6 +4,7 @@ import (
 	"errors"
 	"slices"
 
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/indoubt"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/recovery"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -41,6 +42,9 @@ type Survey struct {
 	Mixed string
 	// Rewound is set if the keys are saved as they were at one revision.
 	Rewound *Rewound
+	// InDoubt are the batches of transactions that may be saved in part, because the placement group may have lost their
+	// outcomes. Options.Confirm accepts that by returning nil. A rewind has none: it stays below all locks.
+	InDoubt []*pontoonpb.BatchInDoubt
 }
 
 // survivors are the replicas in the copies.
@@ -104,6 +108,29 @@ func (v *survivors) survey() (*Survey, error) {
 		s.Placement = v.count(v.plan.Placement)
 	}
 	return s, nil
+}
+
+// inDoubt returns the value of s.InDoubt.
+func (v *survivors) inDoubt(s *Survey) (all []*pontoonpb.BatchInDoubt, err error) {
+	var outcomes recovery.Outcomes
+	if p := v.plan.Placement; p != nil {
+		if s.Mixed == "" && (s.Placement.Whole() || p.SawAllCommits(v.trusted)) {
+			return nil, nil
+		}
+		c := v.on(p.Survivor.Node)
+		if outcomes, err = recovery.ReadOutcomes(c.meta, v.catalog); err != nil {
+			return nil, c.unusable(err)
+		}
+	}
+	for _, r := range v.plan.Ranges {
+		c := v.on(r.Survivor.Node)
+		parts, err := outcomes.InDoubt(c.data, r.ID)
+		if err != nil {
+			return nil, c.unusable(err)
+		}
+		all = append(all, parts...)
+	}
+	return indoubt.Merge(all), nil
 }
 
 var (

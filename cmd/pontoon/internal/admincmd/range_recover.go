@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/indoubt"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
 	"github.com/pontoon-kv/pontoon/placement/overview"
@@ -77,6 +78,7 @@ func recoverRanges(
 	for _, n := range plan.Lost {
 		req.Lost = append(req.Lost, n.Id)
 	}
+	req.AcceptInDoubt = indoubt.IDs(plan.InDoubt)
 	done, err := c.RangeRecover(ctx, req)
 	if err != nil {
 		return err
@@ -85,6 +87,7 @@ func recoverRanges(
 	if err := printRecovered(out, done.Ranges); err != nil {
 		return err
 	}
+	fmt.Fprint(out, indoubt.Warning(done.InDoubt))
 	if done.Compacted > 0 {
 		fmt.Fprintf(out, "History is compacted at revision %d.\n", done.Compacted)
 	}
@@ -106,6 +109,7 @@ func printRecoveryPlan(w io.Writer, plan *pontoonpb.RecoveryReport) error {
 	if err := printRecovered(w, plan.Ranges); err != nil {
 		return err
 	}
+	fmt.Fprint(w, indoubt.Warning(plan.InDoubt))
 	var names []string
 	for _, n := range plan.Lost {
 		names = append(names, term.Printable(n.Name))

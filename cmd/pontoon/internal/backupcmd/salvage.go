@@ -10,6 +10,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/backup"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/indoubt"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/salvage"
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
@@ -107,10 +108,10 @@ func (f *salvageFlags) run(cmd *cobra.Command, args []string) error {
 	})
 }
 
-// confirm prints the survey, and asks before a rewind that cannot be consistent.
+// confirm prints the survey, and asks before a rewind that cannot be consistent, or if transactions are in doubt.
 func (f *salvageFlags) confirm(cmd *cobra.Command, s *salvage.Survey) error {
 	err := printSurvey(cmd.OutOrStdout(), s, f.partial)
-	if err == nil && s.Rewound != nil && len(s.Rewound.Compacted) > 0 {
+	if err == nil && (len(s.InDoubt) > 0 || s.Rewound != nil && len(s.Rewound.Compacted) > 0) {
 		_, err = f.change.Agreed(cmd) // a refusal is an error
 	}
 	return err
@@ -127,6 +128,8 @@ func printRanges(w io.Writer, s *salvage.Survey) error {
 		if !r.Whole() || s.Mixed != "" {
 			missing = fmt.Sprintf("changes after %d", r.Final)
 			unsure++
+		} else if r.Open > 0 && len(s.InDoubt) > 0 {
+			missing = "undecided writes"
 		}
 		left := fmt.Sprintf("%d of %d", r.Found, r.Votes)
 		t.Row(r.ID, ids.KeyString(r.Span.Start), spanEnd(r.Span), left, r.Last, missing, r.Open)
@@ -137,7 +140,7 @@ func printRanges(w io.Writer, s *salvage.Survey) error {
 	switch {
 	case s.Mixed != "":
 		fmt.Fprintln(w, "\nWarning: without --rewind, the file has a state that may never have existed.")
-	case unsure == 0 && (len(s.Lost) > 0 || s.Missing != nil):
+	case unsure == 0 && (len(s.Lost) > 0 || len(s.InDoubt) > 0 || s.Missing != nil):
 		fmt.Fprintln(w)
 	case unsure == 0:
 		fmt.Fprintln(w, "\nEvery range has a quorum of replicas: nothing that was acknowledged is missing.")
@@ -175,6 +178,7 @@ func printSurvey(w io.Writer, s *salvage.Survey, partial bool) error {
 			fmt.Fprintf(w, "Warning: %s.\n", line)
 		}
 	}
+	fmt.Fprint(w, indoubt.Warning(s.InDoubt))
 	if (len(s.Lost) > 0 || s.Missing != nil) && !partial {
 		return errors.New("some ranges have no surviving replica: add the directories of other nodes, or pass --partial")
 	}

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/indoubt"
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/placement/sequencer"
@@ -60,6 +61,9 @@ func (s *Service) RangeRecover(ctx context.Context, req *pontoonpb.RecoveryReque
 	if err == nil {
 		err = r.checkConfirmed(req.GetLost())
 	}
+	if err == nil && r.placementLost() {
+		err = checkAccepted(r.report.InDoubt, req.GetAcceptInDoubt())
+	}
 	if err != nil {
 		return nil, asStatus(err, "failed to plan the recovery: %s; nothing was changed")
 	}
@@ -105,6 +109,7 @@ func (s *Service) prepare(ctx context.Context, req *pontoonpb.RecoveryRequest) (
 	r.abandoned = r.Gaps // only the gaps that the operator has seen in the plan
 	r.report = &pontoonpb.RecoveryReport{
 		Interrupted:    r.unfinished,
+		InDoubt:        r.accepted,
 		LostHaveQuorum: r.Placement.Quorum(func(n ids.NodeID) bool { return slices.Contains(r.unreachable, n) }),
 	}
 	targets := r.targets()
@@ -124,6 +129,9 @@ func (s *Service) prepare(ctx context.Context, req *pontoonpb.RecoveryRequest) (
 	r.report.Ranges, err = r.describe(ctx, targets)
 	for _, gap := range r.Gaps {
 		r.report.Ranges = append(r.report.Ranges, describeGap(0, gap))
+	}
+	if err == nil && r.placementLost() {
+		r.report.InDoubt, err = r.inDoubt(ctx)
 	}
 	return r, err
 }
@@ -280,7 +288,7 @@ func (r *run) execute(ctx context.Context) error {
 		zap.Stringers("lost-nodes", lost), zap.Int("ranges", len(r.report.Ranges)))
 	started := r.startEvent()
 	r.ballot = r.survey.ballot + 1
-	if _, err := r.onAll(ctx, request{Step: stepFence, Lost: lost}); err != nil {
+	if _, err := r.onAll(ctx, request{Step: stepFence, Lost: lost, InDoubt: r.report.InDoubt}); err != nil {
 		return err
 	}
 	r.report.Ranges = nil // drop the planned ranges; the report lists those that are actually rebuilt
@@ -325,6 +333,13 @@ func (r *run) rebuild(ctx context.Context, ranges []*Range) error {
 func (r *run) recoverPlacement(ctx context.Context) error {
 	if err := r.refresh(ctx); err != nil || !r.placementLost() {
 		return err
+	}
+	if err := r.recheckInDoubt(ctx); err != nil {
+		return err
+	}
+	for _, b := range r.report.InDoubt {
+		r.s.cfg.Logger.Warn("rebuilding the placement group may leave a batch of transactions partly applied",
+			zap.String("batch", b.Id), zap.Bool("commits", b.Commits), zap.Strings("keys", indoubt.Keys(b)))
 	}
 	return r.rebuild(ctx, []*Range{r.Placement})
 }

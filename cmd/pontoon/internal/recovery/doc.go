@@ -13,6 +13,7 @@
 //	recreate.go     empty ranges for keys without a surviving replica
 //	coordinator.go  the steps, on the node that the operator called; survey.go finds the lost nodes
 //	locks.go        healthy ranges with locks whose anchors are rebuilt
+//	outcomes.go     batches whose outcomes the placement group may have lost
 //	resume.go       what a restarted node does by itself about an interrupted recovery
 //	member.go       each node's part of the steps; fence.go has its durable state
 package recovery

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 )
@@ -25,6 +26,9 @@ type fence struct {
 	// Doomed has the ranges that an unfinished recovery must rebuild, because it makes their survivors, on any node,
 	// apply log entries that may not be committed.
 	Doomed []doom `json:"doomed,omitempty"`
+	// InDoubt has the batches that the operator of an unfinished recovery has accepted. Their locks go once the placement
+	// group is rebuilt, so a resumed recovery could not list them otherwise.
+	InDoubt []*pontoonpb.BatchInDoubt `json:"inDoubt,omitempty"`
 }
 
 // doom marks a range that was found without quorum. Once its survivor has applied its unapplied log entries (its tail),
@@ -97,12 +101,12 @@ var errSuperseded = status.Error(codes.FailedPrecondition,
 	"pontoon: another recovery has started: wait for it, then run pontoon range recover again")
 
 // raiseFence accepts a ballot and fences the lost nodes.
-func (s *Service) raiseFence(ballot uint64, lost []ids.NodeID) error {
+func (s *Service) raiseFence(ballot uint64, lost []ids.NodeID, inDoubt []*pontoonpb.BatchInDoubt) error {
 	old := s.fence.Load()
 	if ballot <= old.Ballot {
 		return errSuperseded
 	}
 	all := slices.Concat(old.Lost, lost)
 	slices.Sort(all)
-	return s.saveFence(fence{Ballot: ballot, Lost: slices.Compact(all), Unfinished: true, Doomed: old.Doomed})
+	return s.saveFence(fence{Ballot: ballot, Lost: slices.Compact(all), Unfinished: true, Doomed: old.Doomed, InDoubt: inDoubt})
 }

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"sync/atomic"
 
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/indoubt"
 	"github.com/pontoon-kv/pontoon/internal/peer/walltime"
 	"github.com/pontoon-kv/pontoon/internal/tasks"
 	"github.com/pontoon-kv/pontoon/lease"
@@ -107,6 +108,11 @@ type request struct {
 	Doomed  []doom           // used by the step replay
 	Seen    catalog.Counters // used by the steps confirm, rebuild and create
 	Spans   []ids.Span       // used by the steps confirm and leases
+
+	InDoubt []*pontoonpb.BatchInDoubt // used by the step fence
+	// The step inspect compares the locks of these ranges with the outcomes.
+	LocksOf  []ids.RangeID
+	Outcomes Outcomes
 }
 
 type target struct {
@@ -130,6 +136,9 @@ type response struct {
 	Deleted     int64                   // set by the step leases
 	Holds       []catalog.Hold          // set by the step confirm
 	Locked      []ids.RangeID           // set by the step confirm, as is Leads
+	// Set by the step inspect.
+	Outcomes Outcomes
+	InDoubt  []*pontoonpb.BatchInDoubt
 }
 
 func (s *Service) handle(from ids.NodeID, payload []byte, reply func([]byte, error)) {
@@ -161,7 +170,7 @@ func (s *Service) execute(ctx context.Context, req *request) (*response, error) 
 	case stepSurvey:
 		return s.report()
 	case stepInspect:
-		return s.inspect(req.Targets)
+		return s.inspect(req)
 	case stepConfirm:
 		return s.confirm(ctx, req)
 	case stepLeases:
@@ -179,7 +188,7 @@ func (s *Service) execute(ctx context.Context, req *request) (*response, error) 
 
 func (s *Service) change(ctx context.Context, req *request) error {
 	if req.Step == stepFence {
-		return s.raiseFence(req.Ballot, req.Lost)
+		return s.raiseFence(req.Ballot, req.Lost, req.InDoubt)
 	}
 	f := *s.fence.Load()
 	if req.Ballot != f.Ballot {
@@ -206,7 +215,7 @@ func (s *Service) change(ctx context.Context, req *request) error {
 		}
 		return nil
 	case stepFinish:
-		f.Unfinished, f.Doomed = false, nil
+		f.Unfinished, f.Doomed, f.InDoubt = false, nil, nil
 		return s.saveFence(f)
 	}
 	return status.Errorf(codes.Unimplemented, "unknown recovery step %q", req.Step)
@@ -256,9 +265,17 @@ func (s *Service) confirm(ctx context.Context, req *request) (*response, error) 
 	return &response{Holds: k.Holds()}, nil
 }
 
-func (s *Service) inspect(targets []target) (resp *response, err error) {
+func (s *Service) inspect(req *request) (resp *response, err error) {
 	resp = &response{Contents: map[ids.RangeID]Content{}}
-	for _, t := range targets {
+	for _, id := range req.LocksOf {
+		parts, err := req.Outcomes.InDoubt(s.cfg.Data, id)
+		if err != nil {
+			return nil, err
+		}
+		resp.InDoubt = append(resp.InDoubt, parts...)
+	}
+	resp.InDoubt = indoubt.Merge(resp.InDoubt)
+	for _, t := range req.Targets {
 		if id := t.Replica.Desc.ID; id != ids.PlacementRange {
 			if resp.Contents[id], err = Inspect(s.cfg.Data, id); err != nil {
 				return nil, err
@@ -267,6 +284,9 @@ func (s *Service) inspect(targets []target) (resp *response, err error) {
 		}
 		k, _, err := ReadCatalog(s.cfg.Meta)
 		if err != nil {
+			return nil, err
+		}
+		if resp.Outcomes, err = ReadOutcomes(s.cfg.Meta, k); err != nil {
 			return nil, err
 		}
 		resp.AuthVersion = k.Auth().Version()

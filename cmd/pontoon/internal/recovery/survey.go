@@ -13,6 +13,7 @@ import (
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 )
@@ -30,7 +31,8 @@ type survey struct {
 	unreachable []ids.NodeID          // members that are not removed
 	ballot      uint64
 	unfinished  bool
-	replayed    []doom // the ranges that any unfinished recovery must rebuild
+	replayed    []doom                    // the ranges that any unfinished recovery must rebuild
+	accepted    []*pontoonpb.BatchInDoubt // fence.InDoubt of the highest ballot
 	seen        catalog.Counters
 	authVersion uint64
 }
@@ -152,6 +154,9 @@ func (s *Service) survey(ctx context.Context) (*survey, error) {
 
 func (v *survey) add(from ids.NodeID, r *response) {
 	v.reports[from] = r
+	if r.Fence.Ballot > v.ballot || r.Fence.Ballot == v.ballot && r.Fence.Unfinished {
+		v.accepted = r.Fence.InDoubt
+	}
 	v.ballot, v.unfinished = max(v.ballot, r.Fence.Ballot), v.unfinished || r.Fence.Unfinished
 	v.replayed = append(v.replayed, r.Fence.Doomed...)
 	v.authVersion = max(v.authVersion, r.AuthVersion)
