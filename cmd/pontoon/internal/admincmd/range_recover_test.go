@@ -2,6 +2,7 @@ package admincmd
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"strings"
 	"testing"
@@ -28,10 +29,14 @@ func (f *fakeRecovery) RecoveryPlan(context.Context, *pontoonpb.RecoveryRequest,
 			Empty: true,
 		}},
 		LostHaveQuorum: true,
+		InDoubt:        []*pontoonpb.BatchInDoubt{{Id: "b1"}},
 	}, nil
 }
 
 func (f *fakeRecovery) RangeRecover(ctx context.Context, r *pontoonpb.RecoveryRequest, _ ...grpc.CallOption) (*pontoonpb.RecoveryReport, error) {
+	if !slices.Contains(r.AcceptInDoubt, "b1") {
+		return nil, errors.New("the batch in doubt was not accepted")
+	}
 	f.fenced = r.Lost
 	return f.RecoveryPlan(ctx, r)
 }
@@ -55,7 +60,7 @@ func TestRecoverAsks(t *testing.T) {
 		}
 		for _, want := range []string{
 			"1 of 3", "writes after revision 61", "removed permanently: n6, n7", "may be lost", "everything", "splits in two",
-			`"/b/" to "/c/"`,
+			`"/b/" to "/c/"`, "b1 aborts",
 		} {
 			if !strings.Contains(out.String(), want) {
 				t.Errorf("%+v: no %q in:\n%s", tc, want, out.String())
