@@ -29,7 +29,8 @@ const (
 )
 
 var (
-	// txnsCrowd is the number of scattered transactions in progress from which a node counts as under load.
+	// txnsCrowd is the number of scattered transactions in progress from which a node can form batches by itself.
+	// The hub has those of all nodes, so two are enough to go there.
 	txnsCrowd = threshold.New("rangeclient.txnsCrowd", 8, 1)
 	// hubBytes is the memory of forwarded requests from which a saturated hub has enough of them for several
 	// coordinators: about 170 small transactions. With hubFull times as much, its batches cannot grow any more.
@@ -140,7 +141,7 @@ func (o *txnRouter) enter(spans eval.Spans, seq uint64, distant, follows bool) c
 	for _, s := range spans.Writes {
 		o.writers[string(s.Start)]++
 	}
-	if o.n++; o.n >= txnsCrowd.Get() {
+	if o.n++; o.n >= txnsCrowd.Get() || o.n > 1 && !distant {
 		o.crowdedUntil = max(o.crowdedUntil, seq+txnsRemembered) // transactions may enter out of order
 	}
 	switch {

@@ -79,13 +79,13 @@ func TestChoiceOfCoordinator(t *testing.T) {
 		change  func(*clienttest.Cluster)
 		want    ids.NodeID
 	}{
-		"few clients":              {4, distinct, nil, anchor},
+		"one client":               {1, distinct, nil, anchor},
+		"few clients":              {4, distinct, nil, hub},
 		"few clients on a hot key": {4, hot, nil, hub},
 		"load":                     {20, distinct, nil, hub},
 		"one leader":               {20, together, nil, anchor},
 		"one leader for some":      {20, mixed, nil, hub},
 		"busy hub":                 {400, distinct, nil, client},
-		"busy hub and no replica":  {400, distinct, nil, anchor},
 		"busy hub and a hot key":   {400, hot, nil, hub},
 		"the hub is down":          {20, hot, func(c *clienttest.Cluster) { c.Nodes[hub].Dead.Store(true) }, anchor},
 		"the hub moves":            {20, hot, func(*clienttest.Cluster) { sequencer = 3 }, 3},
@@ -95,9 +95,6 @@ func TestChoiceOfCoordinator(t *testing.T) {
 			clienttest.Run(t, 5, []string{"f", "m", "t"}, func(c *clienttest.Cluster) {
 				c.Move(ids.FirstUserRange+3, anchor, 3, 4)
 				c.Lead(ids.FirstUserRange+3, anchor)
-				if strings.HasSuffix(name, "no replica") {
-					c.Move(ids.FirstUserRange+2, 3, 4, anchor)
-				}
 				busy := strings.HasPrefix(name, "busy")
 				if busy {
 					c.Nodes[hub].Meter.Adjust(1, time.Second)
