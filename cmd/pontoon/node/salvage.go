@@ -8,6 +8,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/backup"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/claimfile"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/indoubt"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/bootstrap"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/removal"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -83,6 +84,6 @@ func localSnapshot(n *Node) func(context.Context, string, func(int64), func(*bac
 		if err := n.placementEngine.CopyTo(ctx, source.PlacementDir()); err != nil {
 			return err
 		}
-		return n.cfg.Salvage(ctx, source.DataDir, filepath.Join(dir, "scratch"), progress, use)
+		return n.cfg.Salvage(indoubt.WithConsent(ctx, n.log), source.DataDir, filepath.Join(dir, "scratch"), progress, use)
 	}
 }

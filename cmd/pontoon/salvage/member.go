@@ -13,13 +13,14 @@ import (
 
 // Member is a node.SalvageFunc: Save for the directory of one node that has a replica of every range.
 func Member(ctx context.Context, dir, scratch string, progress func(int64), use func(*backup.Snapshot) error) error {
-	return Save(ctx, Options{Dirs: []string{dir}, Scratch: scratch, Progress: progress, Confirm: complete, Rewind: RewindNever}, use)
+	confirm := func(s *Survey) error { return complete(ctx, s) }
+	return Save(ctx, Options{Dirs: []string{dir}, Scratch: scratch, Progress: progress, Confirm: confirm, Rewind: RewindNever}, use)
 }
 
 // lostListed limits the key ranges that an error lists.
 const lostListed = 5
 
-func complete(s *Survey) error {
+func complete(ctx context.Context, s *Survey) error {
 	var missing []string
 	if s.Placement.ID == 0 {
 		missing = append(missing, "the placement group")
@@ -41,7 +42,7 @@ func complete(s *Survey) error {
 		return fmt.Errorf("this member has no replica of %s; %s", strings.Join(missing, ", "), remedy)
 	case len(s.Damage) > 0:
 		return fmt.Errorf("%s; %s", strings.Join(s.Damage, "; "), remedy)
-	case len(s.InDoubt) > 0: // those commands can ask for consent
+	case len(s.InDoubt) > 0 && !indoubt.Accept(ctx, s.InDoubt): // those commands can ask for consent
 		var keys []string
 		for _, b := range s.InDoubt {
 			keys = append(keys, indoubt.Keys(b)...)

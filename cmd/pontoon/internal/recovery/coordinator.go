@@ -337,10 +337,7 @@ func (r *run) recoverPlacement(ctx context.Context) error {
 	if err := r.recheckInDoubt(ctx); err != nil {
 		return err
 	}
-	for _, b := range r.report.InDoubt {
-		r.s.cfg.Logger.Warn("rebuilding the placement group may leave a batch of transactions partly applied",
-			zap.String("batch", b.Id), zap.Bool("commits", b.Commits), zap.Strings("keys", indoubt.Keys(b)))
-	}
+	indoubt.Log(r.s.cfg.Logger, r.report.InDoubt)
 	return r.rebuild(ctx, []*Range{r.Placement})
 }
 

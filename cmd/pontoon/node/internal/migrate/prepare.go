@@ -13,6 +13,7 @@ import (
 	"github.com/pontoon-kv/pontoon/backup"
 	"github.com/pontoon-kv/pontoon/backup/restore"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/etcddir"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/indoubt"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/bootstrap"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/flagerr"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -157,6 +158,7 @@ func (d *DataDir) salvageOwn(ctx context.Context, staging string) (file string, 
 		return "", err
 	}
 	file = filepath.Join(staging, "snapshot.db")
+	ctx = indoubt.WithConsent(ctx, d.Logger)
 	return file, d.Salvage(ctx, source, filepath.Join(staging, "scratch"), nil, func(s *backup.Snapshot) error {
 		f, err := os.OpenFile(file, os.O_CREATE|os.O_WRONLY, 0o600)
 		if err != nil {
