@@ -208,3 +208,23 @@ func TestHotKeyOnBothTracks(t *testing.T) {
 		t.Errorf("%d Commits for %d transactions", n, clients)
 	}
 }
+
+// The anchor's range learns which outcomes belong to batches, because it must not split those off their members' keys.
+func TestBatchOutcomeIsShared(t *testing.T) {
+	for _, members := range []int{1, 2} {
+		loaded(t, time.Millisecond, func(t *testing.T, w *world) {
+			rangePerLetter(w)
+			var shared atomic.Bool
+			w.intercept = func(_ context.Context, _ []byte, req, _ proto.Message) (bool, error) {
+				if commit, ok := req.(*pontoonpb.CommitRequest); ok {
+					shared.Store(commit.Shared)
+				}
+				return false, nil
+			}
+			together(w, func() { putInRanges(t, w, members, 1, func(int) string { return "ab" }) })
+			if shared.Load() != (members > 1) {
+				t.Errorf("%d members: shared is %t", members, shared.Load())
+			}
+		})
+	}
+}
