@@ -10,7 +10,7 @@
 //	client        coordinator             anchor's range          other ranges
 //	  │  Execute       │                         │                      │
 //	  ├───────────────▶│ plan, lay out, age      │                      │
-//	  │                ├─ Prepare ──────────────▶│─────────────────────▶│  lock, read, replicate Prepared
+//	  │                ├─ Prepare ──────────────▶│─────────────────────▶│  lock, read
 //	  │                │◀──────── token, commit after, state of keys ───┤
 //	  │                │ evaluate                │                      │
 //	  │                ├─ Commit {effects} ─────▶│ one revision r, one  │
@@ -19,7 +19,8 @@
 //	  │                ├─ Resolve {r, effects} ─────────────────────────▶  apply, unlock
 //	  │                ├─ Forget ───────────────▶│                      │
 //
-// The anchor is the first key that the request may write. Its range decides the transaction.
+// The anchor is the first key that the request may write. Its range decides the transaction. That range, and those that are
+// only read, usually keep their locks in memory. The others log theirs.
 //
 // A request that writes nothing, or that fails with an etcd error such as "key not found", ends with Finish instead
 // of Commit. The anchor then confirms that all reads under the locks were current at one revision, and aborts.
@@ -28,12 +29,12 @@
 //
 //   - Commit or Finish is sent only when all participants are prepared. Before that, only the coordinator can
 //     decide, so it aborts by telling the participants.
-//   - The anchor of a batch is in a range of each member, or in one with the same voters. Transactions share a batch only
-//     if recent ones have linked their ranges.
+//   - The anchor of a batch is in a range of each member, or is the placement group (package decider). Transactions share
+//     a batch only if recent ones have linked their ranges.
 //   - After Commit the coordinator never aborts, because only the anchor decides then.
 //   - A Prepare whose outcome is unknown is never resent. The attempt is aborted, and the next one has a new ID.
-//   - An anchor that does not know an attempt may have deleted its committed outcome. So the client gets an
-//     *ids.AmbiguousError, and nothing is retried.
+//   - An anchor that does not know an attempt has aborted it, if it had the attempt only in memory and was not rebuilt.
+//     Otherwise it may have lost the outcome, so the client gets an *ids.AmbiguousError, and nothing is retried.
 //   - An outcome is deleted (Forget) once all participants have resolved it and the coordinator will send no more
 //     steps of the attempt.
 //   - An unreachable coordinator may be on a paused machine, so no timeout applies to it. Its outcomes are kept until
@@ -74,6 +75,8 @@
 //	attempt.go   prepare and abort; decide.go: evaluate, commit, finish; resolve.go: spread and forget
 //	batcher.go   when transactions share an attempt; member.go: which; batch.go: how they are evaluated
 //	anchor.go    which range may decide a batch; cohort.go and slow.go keep unrelated transactions apart
+//	placement.go batches that the placement group decides
+//	staged.go    large values that travel with the Prepares
 //	ranges.go    waits for stuck ranges
 //	progress.go  finds what else stalls a batch; obstacles.go keeps it out of batches
 //	layout.go    from a plan to participants, from effects to their ranges; observed.go: the state they showed
