@@ -51,11 +51,11 @@ func prefixSpan(prefix string) history.Span {
 // placeApplications creates applicationRanges with placement rules, and waits until these are met.
 func (r *swarmRun) placeApplications(v reachable) {
 	var failing []string
-	for _, i := range r.c.indexes(v.out) {
-		failing = append(failing, fmt.Sprint("node=", i))
+	for _, n := range v.failing() {
+		failing = append(failing, fmt.Sprint("node=", n.index))
 	}
 	factor := func(nodes int) int { return oneOf(r.rng, 1, min(nodes, 3)) }
-	rules := []rule.Rule{{Prefix: applicationRanges[0], Replicas: factor(len(v.out)), Require: failing}}
+	rules := []rule.Rule{{Prefix: applicationRanges[0], Replicas: factor(len(failing)), Require: failing}}
 	others := v.nodes()
 	r.rng.Shuffle(len(others), func(i, j int) { others[i], others[j] = others[j], others[i] })
 	for i, prefix := range applicationRanges[1:] {

@@ -63,6 +63,11 @@ func (v reachable) nodes() []*Node {
 	return slices.DeleteFunc(v.c.staying(), func(n *Node) bool { return slices.Contains(v.out, n.id) })
 }
 
+// failing returns the nodes that are out of reach, except those that are being decommissioned.
+func (v reachable) failing() []*Node {
+	return slices.DeleteFunc(v.c.staying(), func(n *Node) bool { return !slices.Contains(v.out, n.id) })
+}
+
 // spare returns how many more voters a range can lose: at least, and at most. They differ during a replica change.
 func (v reachable) spare(d *ids.Descriptor) (least, most int) {
 	voters, changing := 0, 0
@@ -200,7 +205,7 @@ func (r *swarmRun) checkOutageReported(v reachable, n *Node) {
 		if err != nil {
 			return err
 		}
-		silent := slices.DeleteFunc(r.c.staying(), func(n *Node) bool { return !slices.Contains(v.out, n.id) })
+		silent := v.failing()
 		for _, p := range o.Problems {
 			silent = slices.DeleteFunc(silent, func(n *Node) bool { return p.Node == uint64(n.id) })
 			lost = slices.DeleteFunc(lost, func(id ids.RangeID) bool { return p.Severe && slices.Contains(p.Ranges, uint64(id)) })

@@ -74,7 +74,7 @@ func (r *swarmRun) prepareOutage(loads *sideLoads) (v reachable, apps []*applica
 	_ = r.c.Split(r.anyNode().index, applicationRanges[0]) // so that the last range of the workload is swept apart from them
 	finalized := r.finalize()
 	ranges, sweep := r.c.raft.ranges(), time.After(4*time.Second)
-	if v = r.drawOutage(moved); finalized && r.on["applications"] && v.hasSequencer() {
+	if v = r.drawOutage(moved); finalized && r.on["applications"] && v.hasSequencer() && len(v.failing()) > 0 {
 		r.placeApplications(v)
 		apps = r.newApplications(v, loads)
 	}
