@@ -303,11 +303,11 @@ func (d *doubt) overlaps(v reachable, span ids.Span) bool {
 	return slices.ContainsFunc(d.spans, span.Overlaps)
 }
 
-// scan returns the keys that are both locked with a lost anchor, and named by a request that names a lost range. So a
-// lock excuses nothing if its transaction merely shares a batch with such a request.
+// scan returns the keys that are both locked with a lost anchor, and named by a request that names the anchor's range.
+// So a lock excuses nothing if its transaction merely shares a batch with such a request, or has a range on the same nodes.
 func (d *doubt) scan(v reachable) (spans []ids.Span) {
 	lost := func(s ids.Span) bool { return !v.serves(s) }
-	var named []ids.Span
+	var requests [][]ids.Span
 	d.run.ledger.locked(func() {
 		for _, e := range d.run.ledger.begun {
 			if e.began.Before(d.from) || e.began.After(d.to) {
@@ -315,7 +315,7 @@ func (d *doubt) scan(v reachable) (spans []ids.Span) {
 			}
 			s := eval.TxnSpans(e.req)
 			if all := slices.Concat(s.Reads, s.Writes); s.Anchor != nil && slices.ContainsFunc(all, lost) {
-				named = append(named, all...)
+				requests = append(requests, all)
 			}
 		}
 	})
@@ -324,6 +324,7 @@ func (d *doubt) scan(v reachable) (spans []ids.Span) {
 			if !lost(ids.Span{Start: record.Anchor, End: ids.Next(record.Anchor)}) {
 				continue
 			}
+			named := v.namedWith(record.Anchor, requests)
 			for _, lock := range record.Locks {
 				locked := wire.SpanFromProto(lock.Span)
 				if record.Revoke != nil { // a revocation is never batched
@@ -339,6 +340,17 @@ func (d *doubt) scan(v reachable) (spans []ids.Span) {
 	}
 	d.run.c.Logf("in doubt: %v", spans)
 	return spans
+}
+
+// namedWith returns the spans of the requests that name the range of a key.
+func (v reachable) namedWith(key []byte, requests [][]ids.Span) (named []ids.Span) {
+	ranges := slices.Concat(v.initial, v.c.raft.ranges())
+	for _, spans := range requests {
+		if slices.ContainsFunc(ranges, func(d *ids.Descriptor) bool { return d.Span.Contains(key) && slices.ContainsFunc(spans, d.Span.Overlaps) }) {
+			named = append(named, spans...)
+		}
+	}
+	return named
 }
 
 // storedLocks reads the lock records from a copy of a node's disk.
