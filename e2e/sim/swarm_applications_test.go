@@ -9,6 +9,7 @@ import (
 	"maps"
 	"math/rand/v2"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -33,6 +34,7 @@ type application struct {
 	run      *swarmRun
 	prefixes []string
 	lease    int64 // of the receipts; 0: none
+	padding  int   // of the value of "hot", so that it is staged
 	watchers []*applicationWatcher
 	// nearLocks is set if the application shares a range with one whose transactions may be left in doubt.
 	nearLocks bool
@@ -123,7 +125,8 @@ func (a *application) spared(v reachable) bool {
 func (a *application) write(ctx context.Context, n *Node) error {
 	txn, receipt := &pb.TxnRequest{}, fmt.Sprint(a.run.w.values.Add(1))
 	for _, prefix := range a.prefixes {
-		txn.Success = append(txn.Success, opPut(prefix+"hot", receipt), asRequestOp(&pb.PutRequest{Key: []byte(prefix + receipt), Lease: a.lease}))
+		hot := opPut(prefix+"hot", receipt+strings.Repeat(".", a.padding))
+		txn.Success = append(txn.Success, hot, asRequestOp(&pb.PutRequest{Key: []byte(prefix + receipt), Lease: a.lease}))
 	}
 	resp, err := a.run.at(n).kv().Txn(ctx, txn)
 	if err == nil {

@@ -86,7 +86,7 @@ func (r *swarmRun) commitInDoubt(d *ids.Descriptor, survivor, witness *Node, los
 			c.net.Cut(id, survivor.id)
 		}
 	})
-	defer r.atTxnSteps(func(point string) {
+	defer r.atTxnSteps(func(point string, _ ids.Attempt) {
 		if point == "before-commit" {
 			depose()
 		}

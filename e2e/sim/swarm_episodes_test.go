@@ -20,6 +20,7 @@ var swarmEpisodes = map[string]func(*swarmRun){
 	"recovery": (*swarmRun).loseQuorumAndRecover, "upgrade": (*swarmRun).upgrade, "bounce": (*swarmRun).bounce,
 	"absence": (*swarmRun).absence, "no-sequencer": (*swarmRun).loseSequencer, "stuck-leader": (*swarmRun).stallLeader,
 	"slow-disk": (*swarmRun).slowDisk, "crashes": (*swarmRun).crashes,
+	"range-outages": (*swarmRun).rangeOutages, "comparisons": (*swarmRun).overtakeComparisons,
 }
 
 // storm injects short, overlapping faults, and changes the ranges and the membership meanwhile.
@@ -32,7 +33,7 @@ func (r *swarmRun) storm() {
 	}
 	if r.on["slow-coordinators"] {
 		var steps atomic.Uint64
-		defer r.atTxnSteps(func(string) {
+		defer r.atTxnSteps(func(string, ids.Attempt) {
 			if rng := rand.New(rand.NewPCG(r.opt.Seed, steps.Add(1))); rng.IntN(25) == 0 {
 				time.Sleep(oneOf(rng, 20*time.Millisecond, 300*time.Millisecond, 300*time.Millisecond, 3*time.Second))
 			}

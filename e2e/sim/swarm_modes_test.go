@@ -8,7 +8,8 @@ import (
 	"time"
 )
 
-var modeFlag = flag.String("sim.mode", "", "run short seeds of TestSwarm with only `crashes`, with any of the mishaps, or with the mishap of this name")
+var modeFlag = flag.String("sim.mode", "",
+	"run short seeds of TestSwarm with only `crashes` or transactions, with any of the mishaps, or with the mishap of this name")
 
 // mishap is an episode in which a disk, an address or a clock is not what its node believes, or a tool does not wait.
 // A run with a mishap has at least three replicas of each range, and no pending upgrade.
@@ -45,6 +46,11 @@ func drawInMode(seed uint64, mode string) (*swarm, error) {
 		if s.toleratesMishaps() && seed%3 == 0 {
 			s.episodes[slices.Index(s.episodes, "storm")] = s.enable(oneOf(rng, swarmMishaps...))
 		}
+		s.drawTransactions(0.15)
+		return s, nil
+	case "transactions":
+		s := drawLean(seed, rng, mishapFeatures, ^slowVolumes)
+		s.drawTransactions(1)
 		return s, nil
 	case "crashes":
 		// Splits and moves are part of the load: they ingest tables, which are durable in another way than writes.
@@ -64,7 +70,7 @@ func drawInMode(seed uint64, mode string) (*swarm, error) {
 		}
 	}
 	if len(s.episodes) == 0 {
-		return nil, fmt.Errorf("invalid -sim.mode %q: expected crashes, mishaps, or a name in swarmMishaps", mode)
+		return nil, fmt.Errorf("invalid -sim.mode %q: expected crashes, transactions, mishaps, or a name in swarmMishaps", mode)
 	}
 	return s, nil
 }

@@ -108,6 +108,12 @@ func (r *swarmRun) destroyNodes() {
 	if apps = slices.DeleteFunc(apps, func(a *application) bool { return !a.spared(v) }); len(apps) == 0 {
 		return // rebalancing has moved the placement group or the leases to these nodes
 	}
+	r.forceRecovery()
+	checkSpared(r.c.without(), apps, loads)
+}
+
+// forceRecovery runs range recover, and accepts any loss.
+func (r *swarmRun) forceRecovery() {
 	r.c.raftFailed.Do(func() {}) // a forced recovery may discard committed entries
 	r.destroyed.Store(true)
 	r.expect(time.Minute, "range recover", func(context.Context) error {
@@ -115,7 +121,6 @@ func (r *swarmRun) destroyNodes() {
 		r.c.Logf("range recover: %v, %v", report, err)
 		return err
 	})
-	checkSpared(r.c.without(), apps, loads)
 }
 
 // failUnderLoad calls fail with the nodes that v lacks, while transactions are in flight. It returns what is left.
@@ -346,7 +351,9 @@ func (d *doubt) scan(v reachable) (spans []ids.Span) {
 func (v reachable) namedWith(key []byte, requests [][]ids.Span) (named []ids.Span) {
 	ranges := slices.Concat(v.initial, v.c.raft.ranges())
 	for _, spans := range requests {
-		if slices.ContainsFunc(ranges, func(d *ids.Descriptor) bool { return d.Span.Contains(key) && slices.ContainsFunc(spans, d.Span.Overlaps) }) {
+		if slices.ContainsFunc(ranges, func(d *ids.Descriptor) bool {
+			return d.Span.Contains(key) && slices.ContainsFunc(spans, d.Span.Overlaps)
+		}) {
 			named = append(named, spans...)
 		}
 	}

@@ -36,35 +36,15 @@ type swarmRun struct {
 	// archiving is set during a recovery, which discards history without a grace period. The watchers' archive is
 	// then updated with every sync.
 	archiving atomic.Bool
-	destroyed atomic.Bool                        // destroyNodes has begun its recovery
-	unrenewed atomic.Bool                        // the holders of the kept leases are disconnected
-	txnStep   atomic.Pointer[func(point string)] // see atTxnSteps
+	destroyed atomic.Bool                               // destroyNodes has begun its recovery
+	unrenewed atomic.Bool                               // the holders of the kept leases are disconnected
+	txnStep   atomic.Pointer[func(string, ids.Attempt)] // see atTxnSteps
 }
 
 func (s *swarm) run(t *testing.T) {
 	r := &swarmRun{swarm: s, rng: rand.New(rand.NewPCG(s.opt.Seed, 35)), store: newFailingStore()}
 	r.ports.byNode = map[int]clientPort{}
-	lowered := threshold.Lower(rand.New(rand.NewPCG(s.opt.Seed, 37)), s.lowered)
-	threshold.Set("node.engineBytesMin", tinyEngineBytes)
-	if slices.Contains(s.episodes, "outage") {
-		// "More than about 1,000 expired leases with locked keys delay the expiry of others". An outage expects no such delay.
-		threshold.Set("lease.slowMax", 1024)
-	}
-	if s.on["saturation"] { // a light load must be enough to divide ranges
-		threshold.Set("balancer.capacityMin", 1)
-		threshold.Set("balancer.batchMin", 0)
-		threshold.Set("rangegroup.samplesPerPiece", 2)
-		threshold.Set("agent.sampleSeconds", 1)
-	}
-	if slices.Contains(s.episodes, "outage") && s.opt.Seed%2 == 1 { // a few stuck revocations must be able to take all slots
-		threshold.Set("lease.revokeConcurrencyDefault", 1)
-		threshold.Set("lease.slowMax", 1)
-	}
-	if s.on["shared-batches"] { // a few clients must be enough to share a coordinator and its batches
-		threshold.Set("rangeclient.txnsCrowd", 1)
-		threshold.Set("txn.flightsCrowd", 3)
-		threshold.Set("txn.batchWeight", 2<<20)
-	}
+	lowered := s.setThresholds()
 	t.Cleanup(threshold.Reset)
 	t.Cleanup(r.ports.close)
 	t.Log(s)
@@ -103,11 +83,40 @@ func (s *swarm) run(t *testing.T) {
 	if s.on["destruction"] && !t.Failed() {
 		r.destroyNodes()
 	}
+	if s.on["lost-neighbor"] && !t.Failed() {
+		r.loseNeighbor()
+	}
 	if r.staggered != nil && !t.Failed() {
 		r.restoreStaggeredImages(t)
 	}
 	t.Logf("%d requests, %d leases, revision %d; faults until %.0f s of %.0f s",
 		len(r.ledger.requests), len(r.ledger.leases), r.w.seen(), faulty.Seconds(), time.Since(r.c.start).Seconds())
+}
+
+// setThresholds returns the thresholds that it has lowered at random.
+func (s *swarm) setThresholds() (lowered []string) {
+	lowered = threshold.Lower(rand.New(rand.NewPCG(s.opt.Seed, 37)), s.lowered)
+	threshold.Set("node.engineBytesMin", tinyEngineBytes)
+	if slices.Contains(s.episodes, "outage") {
+		// "More than about 1,000 expired leases with locked keys delay the expiry of others". An outage expects no such delay.
+		threshold.Set("lease.slowMax", 1024)
+	}
+	if s.on["saturation"] { // a light load must be enough to divide ranges
+		threshold.Set("balancer.capacityMin", 1)
+		threshold.Set("balancer.batchMin", 0)
+		threshold.Set("rangegroup.samplesPerPiece", 2)
+		threshold.Set("agent.sampleSeconds", 1)
+	}
+	if slices.Contains(s.episodes, "outage") && s.opt.Seed%2 == 1 { // a few stuck revocations must be able to take all slots
+		threshold.Set("lease.revokeConcurrencyDefault", 1)
+		threshold.Set("lease.slowMax", 1)
+	}
+	if s.on["shared-batches"] { // a few clients must be enough to share a coordinator and its batches
+		threshold.Set("rangeclient.txnsCrowd", 1)
+		threshold.Set("txn.flightsCrowd", 3)
+		threshold.Set("txn.batchWeight", 2<<20)
+	}
+	return lowered
 }
 
 // attach configures a node, and connects it to the run.
@@ -118,9 +127,9 @@ func (r *swarmRun) attach(i int, cfg *node.Config) {
 	}
 	r.ports.listen(i, cfg)
 	r.attachClock(i, cfg)
-	cfg.TxnStep = func(point string, _ ids.Attempt) {
+	cfg.TxnStep = func(point string, id ids.Attempt) {
 		if f := r.txnStep.Load(); f != nil {
-			(*f)(point)
+			(*f)(point, id)
 		}
 	}
 	wait := cfg.SyncDelay
@@ -133,7 +142,7 @@ func (r *swarmRun) attach(i int, cfg *node.Config) {
 }
 
 // atTxnSteps has all coordinators call f between the steps of a transaction, until stop is called.
-func (r *swarmRun) atTxnSteps(f func(point string)) (stop func()) {
+func (r *swarmRun) atTxnSteps(f func(point string, id ids.Attempt)) (stop func()) {
 	r.txnStep.Store(&f)
 	return func() { r.txnStep.Store(nil) }
 }
@@ -165,6 +174,7 @@ func (r *swarmRun) startWorkloads() {
 		{"counts", func() { r.counts(); r.every(3*time.Second, r.paginate) }},
 		{"bursts", func() { r.every(2*time.Second, r.burst) }},
 		{"crowds", func() { r.every(2*time.Second, r.crowd) }},
+		{"chains", func() { r.every(2*time.Second, r.chain) }},
 		{"past-counts", func() { r.every(600*time.Millisecond, r.countPast) }},
 		{"compaction", func() { r.every(oneOf(r.rng, 2*time.Second, 4*time.Second, 4*time.Second), r.compact) }},
 		{"invalid-settings", func() { r.every(3*time.Second, r.putInvalidSetting) }},
