@@ -17,6 +17,7 @@ import (
 	"github.com/pontoon-kv/pontoon/e2e/history"
 	"github.com/pontoon-kv/pontoon/internal/rule"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -38,6 +39,8 @@ type application struct {
 	watchers []*applicationWatcher
 	// nearLocks is set if the application shares a range with one whose transactions may be left in doubt.
 	nearLocks bool
+	// inDoubt are the batches that a recovery of the placement group has listed. They may be partly applied.
+	inDoubt []*pontoonpb.BatchInDoubt
 
 	mu     sync.Mutex
 	acked  map[string]int64 // guarded by mu: the revisions of acknowledged transactions, by receipt
@@ -161,20 +164,39 @@ func (a *application) list(ctx context.Context, n *Node) (byPrefix []map[string]
 
 // audit fails the test if an acknowledged transaction is missing, or any is half applied. It returns the error of its read.
 func (a *application) audit(ctx context.Context, n *Node) error {
-	a.mu.Lock()
-	acked := maps.Clone(a.acked)
-	a.mu.Unlock()
+	acked := a.acknowledged()
 	byPrefix, err := a.list(ctx, n)
-	for _, want := range append([]map[string]int64{acked}, byPrefix...) {
+	if loss := a.checkWrites(acked, byPrefix, a.inDoubt); loss != nil {
+		a.run.errorf("%v", loss)
+	}
+	return err
+}
+
+func (a *application) acknowledged() map[string]int64 {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return maps.Clone(a.acked)
+}
+
+// checkWrites returns an error if a prefix lacks a write that was acknowledged or that another prefix has, unless its
+// key is in doubt.
+func (a *application) checkWrites(acked map[string]int64, byPrefix []map[string]int64, inDoubt []*pontoonpb.BatchInDoubt) error {
+	want := map[string]int64{}
+	for _, have := range byPrefix {
+		for name, revision := range have {
+			want[name] = max(want[name], revision)
+		}
+	}
+	maps.Copy(want, acked)
+	for i, have := range byPrefix {
 		for name, revision := range want {
-			if i := slices.IndexFunc(byPrefix, func(have map[string]int64) bool { return have[name] != revision }); i >= 0 {
-				a.run.errorf("%v has lost a write: %s%s is at revision %d instead of %d; acknowledged: %v",
-					a, a.prefixes[i], name, byPrefix[i][name], revision, acked[name] != 0)
-				return nil
+			if key := a.prefixes[i] + name; have[name] > revision || have[name] < revision && !listsKey(inDoubt, key) {
+				return fmt.Errorf("%v has lost a write: %s is at revision %d instead of %d; acknowledged: %v",
+					a, key, have[name], revision, acked[name] != 0)
 			}
 		}
 	}
-	return err
+	return nil
 }
 
 // checkServed checks the application's reads and writes through some nodes, and its watchers.

@@ -112,15 +112,17 @@ func (r *swarmRun) destroyNodes() {
 	checkSpared(r.c.without(), apps, loads)
 }
 
-// forceRecovery runs range recover, and accepts any loss.
-func (r *swarmRun) forceRecovery() {
+// forceRecovery runs range recover, and accepts any loss. It returns the batches that the report lists.
+func (r *swarmRun) forceRecovery() (inDoubt []*pontoonpb.BatchInDoubt) {
 	r.c.raftFailed.Do(func() {}) // a forced recovery may discard committed entries
 	r.destroyed.Store(true)
 	r.expect(time.Minute, "range recover", func(context.Context) error {
 		report, err := r.c.recoverWith(context.Background(), r.anyNode().index, &pontoonpb.RecoveryRequest{RecreateEmpty: true})
 		r.c.Logf("range recover: %v, %v", report, err)
+		inDoubt = report.GetInDoubt()
 		return err
 	})
+	return inDoubt
 }
 
 // failUnderLoad calls fail with the nodes that v lacks, while transactions are in flight. It returns what is left.

@@ -86,6 +86,9 @@ func (s *swarm) run(t *testing.T) {
 	if s.on["lost-neighbor"] && !t.Failed() {
 		r.loseNeighbor()
 	}
+	if s.on["lost-placement"] && !t.Failed() {
+		r.losePlacement(t)
+	}
 	if r.staggered != nil && !t.Failed() {
 		r.restoreStaggeredImages(t)
 	}

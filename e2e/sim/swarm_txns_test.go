@@ -40,7 +40,7 @@ func (s *swarm) drawTransactions(odds float64) {
 		}
 	}
 	if rng.Float64() < 2*odds && s.opt.Nodes >= 3 && !s.on["destruction"] && !s.on["lost-anchor"] {
-		enable("lost-neighbor")
+		enable(oneOf(rng, "lost-neighbor", "lost-placement"))
 	}
 }
 
