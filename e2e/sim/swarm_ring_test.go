@@ -44,12 +44,16 @@ func (r *swarmRun) interruptBatch(loads *sideLoads, apps []*application, point s
 	coordinator, release := r.holdAttempt(point, 3+r.rng.IntN(3), func() { _, stop = contend(loads, apps, r.rng, r.anyNode()) })
 	stop()
 	fail()
-	release()
-	if crash && coordinator != nil && !coordinator.leaves() {
-		r.sleepUpTo(4 * r.opt.Delay) // clients and participants may or may not learn the outcome
-		r.c.Kill(coordinator.index)
-		r.c.Restart(coordinator.index)
+	if !crash || coordinator == nil || coordinator.leaves() {
+		release()
+		return
 	}
+	// The next step may reach nobody, or some of the clients and participants.
+	delay := oneOf(r.rng, 0, time.Duration(r.rng.Int64N(int64(4*r.opt.Delay))))
+	time.AfterFunc(time.Microsecond, release)
+	time.Sleep(delay)
+	r.c.Kill(coordinator.index)
+	r.c.Restart(coordinator.index)
 }
 
 // failRange takes the quorum of one range while its nodes keep running. If its replicas stop, heal restarts their nodes.
