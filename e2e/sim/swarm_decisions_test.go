@@ -39,7 +39,7 @@ func (r *swarmRun) losePlacement(t *testing.T) {
 	defer loads.stop()
 	r.moveSequencer(r.c.Node(doomed[0]))
 	r.evacuateRing(out)
-	r.c.Heal()
+	r.c.slowAllLinks(ringDelay)
 	catchUp := func() {}
 	if r.rng.IntN(3) > 0 {
 		catchUp = r.c.PartitionPlacement(survivors...)

@@ -16,6 +16,8 @@ import (
 const (
 	ringSize   = 4
 	ringPrefix = "n"
+	// ringDelay is short, because a distant coordinator runs many small batches, which rarely mix applications.
+	ringDelay = 100 * time.Microsecond
 )
 
 // ringKey returns the first key of a range of the ring, or with half 1, its middle.
@@ -49,7 +51,7 @@ func (r *swarmRun) interruptBatch(loads *sideLoads, apps []*application, point s
 		return
 	}
 	// The next step may reach nobody, or some of the clients and participants.
-	delay := oneOf(r.rng, 0, time.Duration(r.rng.Int64N(int64(4*r.opt.Delay))))
+	delay := oneOf(r.rng, 0, time.Duration(r.rng.Int64N(int64(2*r.opt.Sync+4*ringDelay))))
 	time.AfterFunc(time.Microsecond, release)
 	time.Sleep(delay)
 	r.c.Kill(coordinator.index)
@@ -99,6 +101,8 @@ func (a *application) uses(span ids.Span) bool {
 func (r *swarmRun) rangeOutages() {
 	defer r.pause()()
 	r.awaitSteps()
+	r.c.slowAllLinks(ringDelay)
+	defer r.c.Heal()
 	loads, apps, restarts := newSideLoads(r.c), r.newRing(), r.rng.IntN(2) == 0
 	defer loads.stop()
 	for _, a := range apps {
@@ -106,7 +110,7 @@ func (r *swarmRun) rangeOutages() {
 			a.watch(loads, r.anyNode(), oneOf(r.rng, a.prefixes...))
 		}
 	}
-	for _, i := range r.rng.Perm(ringSize)[:3] {
+	for _, i := range r.rng.Perm(ringSize) {
 		var heal func()
 		d := r.ringRange(ringKey(i, 0))
 		point := oneOf(r.rng, txn.PointPreparedSome, txn.PointBeforeCommit, txn.PointBeforeCommit, txn.PointCommitted)
@@ -131,7 +135,7 @@ func (r *swarmRun) rangeOutages() {
 func (r *swarmRun) loseNeighbor() {
 	loads, apps := newSideLoads(r.c), r.newRing()
 	defer loads.stop()
-	r.c.Heal()
+	r.c.slowAllLinks(ringDelay)
 	order := r.rng.Perm(ringSize)
 	late, moved := r.ringRange(ringKey(order[0], 0)), ringKey(order[1], r.rng.IntN(2))
 	doomed := r.c.Node(oneOf(r.rng, r.c.votersOf(r.ringRange(moved))...))
