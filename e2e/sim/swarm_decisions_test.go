@@ -18,7 +18,6 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/proto/wire"
-	"github.com/pontoon-kv/pontoon/txn"
 )
 
 // losePlacement destroys a majority of the placement group while it decides batches, and the survivors may lag. It then
@@ -45,7 +44,7 @@ func (r *swarmRun) losePlacement(t *testing.T) {
 		catchUp = r.c.PartitionPlacement(survivors...)
 	}
 	// A coordinator on a survivor would go on to resolve the batch, so it crashes too.
-	point := oneOf(r.rng, txn.PointBeforeCommit, txn.PointCommitted, txn.PointCommitted, txn.PointResolvedSome)
+	point := oneOf(r.rng, "before-commit", "committed", "committed", "resolved-some")
 	r.interruptBatch(loads, apps, point, r.rng.IntN(4) > 0, func() { r.c.Partition(doomed) })
 	r.c.lose(doomed...)
 	catchUp()

@@ -10,7 +10,6 @@ import (
 
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/proto/ids"
-	"github.com/pontoon-kv/pontoon/txn"
 )
 
 const (
@@ -113,7 +112,7 @@ func (r *swarmRun) rangeOutages() {
 	for _, i := range r.rng.Perm(ringSize) {
 		var heal func()
 		d := r.ringRange(ringKey(i, 0))
-		point := oneOf(r.rng, txn.PointPreparedSome, txn.PointBeforeCommit, txn.PointBeforeCommit, txn.PointCommitted)
+		point := oneOf(r.rng, "prepared-some", "before-commit", "before-commit", "committed")
 		r.interruptBatch(loads, apps, point, restarts && r.rng.IntN(2) == 0, func() { heal = r.failRange(d, restarts && r.rng.IntN(2) == 0) })
 		for _, a := range apps {
 			if !a.uses(d.Span) {
@@ -148,7 +147,7 @@ func (r *swarmRun) loseNeighbor() {
 	if r.rng.IntN(3) == 0 { // their batches have a common range
 		active = slices.DeleteFunc(slices.Clone(apps), func(a *application) bool { return !users(a) })
 	}
-	point := oneOf(r.rng, txn.PointBeforeCommit, txn.PointCommitted, txn.PointCommitted)
+	point := oneOf(r.rng, "before-commit", "committed", "committed")
 	r.interruptBatch(loads, active, point, true, func() { heal = r.failRange(late, r.rng.IntN(3) > 0) })
 	time.Sleep(3 * time.Second)
 	if len(active) < len(apps) || r.rng.IntN(3) == 0 {

@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
-	"github.com/pontoon-kv/pontoon/txn"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
@@ -117,9 +116,9 @@ func (r *swarmRun) overtakeComparison(compared string, written []string) {
 	defer cancel()
 	gateway := r.anyNode()
 	revision := r.send(ctx, gateway, r.newPut(compared, 0)).revision
-	point, op := txn.PointBeforeCommit, func(key string) *pb.RequestOp { return asRequestOp(r.newPut(key, 0)) }
+	point, op := "before-commit", func(key string) *pb.RequestOp { return asRequestOp(r.newPut(key, 0)) }
 	if r.rng.IntN(3) == 0 {
-		point, op = txn.PointBeforeFinish, deleteAbsent
+		point, op = "before-finish", deleteAbsent
 	}
 	var clients sync.WaitGroup
 	defer clients.Wait()

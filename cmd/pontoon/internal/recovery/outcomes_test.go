@@ -1,7 +1,6 @@
 package recovery
 
 import (
-	"bytes"
 	"slices"
 	"testing"
 
@@ -24,7 +23,8 @@ func TestLocksInTail(t *testing.T) {
 	}
 	defer e.Close()
 	w, other, staged := storage.NewWriteSet(), ids.UserKey([]byte("other")), []byte("staged")
-	w.PutVersion(other, &storage.Version{Mod: 2, Create: 2, Version: 1, Value: staged})
+	var h logentry.Header
+	h.PutStaged(w, other, &storage.Version{Mod: 2, Create: 2, Version: 1, Value: staged}, logentry.StagedValue{})
 	lock := func(name string, anchor []byte, exclusive bool) {
 		span := &pontoonpb.KeySpan{Start: ids.UserKey([]byte(name)), End: ids.UserKey([]byte(name + "\x00"))}
 		record, _ := proto.Marshal(&pontoonpb.PreparedRecord{Anchor: anchor, Locks: []*pontoonpb.TxnLock{{Span: span, Exclusive: exclusive}}})
@@ -33,7 +33,6 @@ func TestLocksInTail(t *testing.T) {
 	lock("written", decider.Anchor, true)
 	lock("read", decider.Anchor, false)
 	lock("decided by a range", other, true)
-	h := logentry.Header{Staged: []logentry.StagedValue{{Offset: uint64(bytes.Index(w.Bytes(), staged)), Size: uint64(len(staged))}}}
 
 	s, b := SoleVoter(3, ids.UserSpace, 1), e.NewBatch()
 	defer b.Close()
