@@ -176,7 +176,10 @@ func TestSlowRangeDelaysOnlyItsUsers(t *testing.T) {
 				}
 				return false, nil
 			}
-			putInRanges(t, w, 1, lateStreak, func(int) string { return c.before })
+			for range lateStreak {
+				putInRanges(t, w, 1, 1, func(int) string { return c.before })
+				time.Sleep(2 * distance) // until it is resolved: a wait for its locks would not count as lateness
+			}
 			var wg sync.WaitGroup
 			wg.Go(func() { putInRanges(t, w, 130, 6, func(int) string { return c.theirs }) })
 			time.Sleep(2 * (lateStreak + 1) * distance) // a flight takes two steps
