@@ -9,11 +9,13 @@ import (
 	"slices"
 	"strings"
 	"syscall"
+	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/claimfile"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/recovery"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
+	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/peer/identity"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/storage"
@@ -133,6 +135,7 @@ func (o *Options) copyAll() (copies []*copied, err error) {
 		}
 		c := &copied{dir: dir, cfg: node.Default()}
 		c.cfg.FS, c.cfg.Logger, c.cfg.Headless, c.cfg.CacheBytes = o.FS, o.Logger, true, engineCacheBytes
+		c.cfg.Clock = clock.NewVirtual(1, time.Hour) // the copies share one process, and simulations replay with Go's time
 		if c.cfg.DataDir, err = o.scratchFor(i); err != nil {
 			return copies, err
 		}
