@@ -14,6 +14,8 @@ import (
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
 	"github.com/pontoon-kv/pontoon/internal/rule"
 	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
+	"github.com/pontoon-kv/pontoon/multiraft/transport"
+	"github.com/pontoon-kv/pontoon/proto/ids"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
@@ -21,6 +23,20 @@ import (
 type costRig struct {
 	*Cluster
 	gauges gauges
+	calls  [256]atomic.Int64 // between nodes, by transport.Method
+}
+
+// methodCounter is the transport of a node of a costRig.
+type methodCounter struct {
+	node.PeerTransport
+	rig *costRig
+}
+
+func (c methodCounter) Handle(m transport.Method, h transport.Handler) {
+	c.PeerTransport.Handle(m, func(from ids.NodeID, payload []byte, reply func([]byte, error)) {
+		c.rig.calls[m].Add(1)
+		h(from, payload, reply)
+	})
 }
 
 func newCostRig(t *testing.T) *costRig {
@@ -30,6 +46,11 @@ func newCostRig(t *testing.T) *costRig {
 		Configure: func(i int, cfg *node.Config) {
 			r.gauges.configure(i, cfg)
 			manualPlacement(i, cfg)
+			open := cfg.Transport
+			cfg.Transport = func(p node.TransportParams) (node.PeerTransport, error) {
+				inner, err := open(p)
+				return methodCounter{inner, r}, err
+			}
 			cfg.Labels = map[string]string{"name": fmt.Sprint(i)}
 		},
 	})
@@ -87,10 +108,34 @@ func TestTxnEntries(t *testing.T) {
 			limit   float64
 		}{
 			{txnShape{2, 1, 100}, 1, 1.3}, {txnShape{2, 2, 100}, 1, 3.3}, {txnShape{4, 2, 100}, 1, 3.3},
-			{txnShape{2, 2, 100}, 16, 3.3}, {txnShape{4, 2, 100}, 16, 3.3}, {txnShape{4, 2, 100}, 200, 1.3},
+			{txnShape{2, 2, 100}, 16, 2.6}, {txnShape{4, 2, 100}, 16, 2.6}, {txnShape{4, 2, 100}, 200, 1},
 		} {
 			if got := r.cost(t, "pontoon_raft_proposals_total", c.shape, c.callers, 300+3*c.callers); got > c.limit {
 				t.Errorf("%+v, %d callers: %.2f entries per Txn, want at most %v", c.shape, c.callers, got, c.limit)
+			}
+		}
+	})
+}
+
+// A lone Txn on two ranges is forwarded once, calls the other range twice, and takes one exchange with its proof.
+func TestTxnCalls(t *testing.T) {
+	longtest.Skip(t)
+	bubble(t, func(t *testing.T) {
+		const n = 300
+		r := newCostRig(t)
+		for range 2 { // the first round finds the leaders
+			for m := range r.calls {
+				r.calls[m].Store(0)
+			}
+			r.cost(t, "pontoon_raft_proposals_total", txnShape{2, 2, 100}, 1, n)
+		}
+		for m, limit := range map[transport.Method]float64{
+			transport.MethodForward: 1, transport.MethodRange: 2, transport.MethodExchange: 1.2, transport.MethodProve: 2.4,
+			transport.MethodPlacement: 0.1, transport.MethodTxn: 0,
+		} {
+			got := float64(r.calls[m].Load()) / n
+			if t.Logf("method %v: %.2f calls per Txn", m, got); got > limit {
+				t.Errorf("method %v: want at most %v", m, limit)
 			}
 		}
 	})
