@@ -327,7 +327,7 @@ func (d *doubt) scan(v reachable) (spans []ids.Span) {
 		}
 	})
 	for _, n := range v.nodes() {
-		for _, record := range d.run.storedLocks(n) {
+		for _, record := range append(d.run.storedLocks(n), d.run.heldLocks(n)...) {
 			if !lost(ids.Span{Start: record.Anchor, End: ids.Next(record.Anchor)}) {
 				continue
 			}
@@ -360,6 +360,20 @@ func (v reachable) namedWith(key []byte, requests [][]ids.Span) (named []ids.Spa
 		}
 	}
 	return named
+}
+
+// heldLocks returns the locks of a node's leaders, which include the volatile ones.
+func (r *swarmRun) heldLocks(n *Node) (records []*pontoonpb.PreparedRecord) {
+	ctx, cancel := context.WithTimeout(r.ctx, time.Second)
+	defer cancel()
+	if p := n.Process(); p != nil {
+		p.TxnLocks(ctx, func(anchor []byte, locked []ids.Span) {
+			for _, s := range locked {
+				records = append(records, &pontoonpb.PreparedRecord{Anchor: anchor, Locks: []*pontoonpb.TxnLock{{Span: wire.SpanToProto(s)}}})
+			}
+		})
+	}
+	return records
 }
 
 // storedLocks reads the lock records from a copy of a node's disk.

@@ -99,6 +99,15 @@ func (n *Node) TxnRecords() (locks, outcomes int, err error) {
 	return locks, outcomes + n.placement.Outcomes(), nil
 }
 
+// TxnLocks calls fn for each transaction that holds locks in a range that this node leads, with addressed keys. Unlike
+// TxnRecords, it sees the locks that exist only in memory.
+func (n *Node) TxnLocks(ctx context.Context, fn func(anchor []byte, locked []ids.Span)) {
+	held, _ := n.ranges.Held(ctx, 0)
+	for _, h := range held {
+		fn(h.Anchor, h.Spans)
+	}
+}
+
 // Versions calls fn for every version of every user key in this node's engine. Keys come in order, and the
 // newest version of a key comes first. op is the position of the event within its revision. For a deletion,
 // only key and mod revision are set.
