@@ -67,6 +67,8 @@ func newMetrics(reg prometheus.Registerer, s *Service) *metrics {
 			Help: "Decided attempts whose participants have not all resolved yet.",
 		}),
 	}
+	m.placed.WithLabelValues("accepted") // exported as 0 from the start
+	m.placed.WithLabelValues("declined")
 	if reg != nil {
 		reg.MustRegister(m.ranges, m.phases, m.outcomes, m.recoveries, m.conflicts, m.retries, m.retried, m.waited, m.overtaken, m.unmet,
 			m.aborted, m.unresolved, m.wounds, m.queries, m.nodeCalls, m.slowOne, m.spreading, m.batched, m.placed,

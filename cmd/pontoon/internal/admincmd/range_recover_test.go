@@ -60,7 +60,7 @@ func TestRecoverAsks(t *testing.T) {
 		}
 		for _, want := range []string{
 			"1 of 3", "writes after revision 61", "removed permanently: n6, n7", "may be lost", "everything", "splits in two",
-			`"/b/" to "/c/"`, "b1 aborts",
+			`"/b/" to "/c/"`, "b1 has no known outcome",
 		} {
 			if !strings.Contains(out.String(), want) {
 				t.Errorf("%+v: no %q in:\n%s", tc, want, out.String())

@@ -21,7 +21,7 @@ func TestSalvageAsksInDoubt(t *testing.T) {
 			s.InDoubt = []*pontoonpb.BatchInDoubt{{Id: "b1"}}
 		}
 		err := f.confirm(cmd, s)
-		listed, reassured := strings.Contains(out.String(), "b1 aborts"), strings.Contains(out.String(), "nothing that was acknowledged")
+		listed, reassured := strings.Contains(out.String(), "b1 has no known outcome"), strings.Contains(out.String(), "nothing that was acknowledged")
 		if (err != nil) != tc.fails || listed != tc.doubt || reassured == tc.doubt {
 			t.Errorf("%+v: error %v after:\n%s", tc, err, out.String())
 		}

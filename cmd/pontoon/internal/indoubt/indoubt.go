@@ -80,13 +80,14 @@ func Warning(list []*pontoonpb.BatchInDoubt) string {
 		return ""
 	}
 	var w strings.Builder
-	w.WriteString("WARNING: the placement group may have lost the outcome of these transactions, so they may be left partly applied.\n")
+	w.WriteString("WARNING: these batches of transactions were in flight, and may be left partly applied. Only their locked keys\n" +
+		"are listed. Read those, and the keys that were written together with them, before you repeat a write.\n")
 	for _, b := range list {
-		fate := "aborts, but may have been acknowledged"
+		fate := "has no known outcome, and may have been acknowledged"
 		if b.Commits {
 			fate = "commits, but may have been aborted in other ranges"
 		}
-		fmt.Fprintf(&w, "Batch %s %s. Check these keys:\n  %s\n", b.Id, fate, strings.Join(Keys(b), "\n  "))
+		fmt.Fprintf(&w, "Batch %s %s:\n  %s\n", b.Id, fate, strings.Join(Keys(b), "\n  "))
 	}
 	return w.String()
 }
