@@ -140,6 +140,9 @@ func TestCommitsOnce(t *testing.T) {
 	first := g.send(commitOf(1, 1))
 	g.wait(2 * openMax)
 	retry, reader, recovery := g.send(commitOf(1, 1)), g.send(query(false)), g.send(query(true))
+	for _, confirm := range g.pending[1:] { // a ReadIndex does not wait for the entry
+		confirm(nil)
+	}
 	g.check("", new(*first+*retry+*reader+*recovery))
 	g.settle(nil)
 	g.check("COMMITTED 11", first)
