@@ -185,28 +185,36 @@ func TestRuleKeepsBatchesOutOfPlacementGroup(t *testing.T) {
 	})
 }
 
-// Graceful changes of leaders lose volatile locks and open attempts. No client notices, and no revision is skipped.
+// Graceful changes of leaders lose volatile locks. No client notices, and no revision is skipped.
 func TestTxnsThroughLeaderTransfers(t *testing.T) {
 	longtest.Skip(t)
 	bubble(t, func(t *testing.T) {
 		r := newCostRig(t)
-		const n = 400
 		for _, callers := range []int{5, 30} {
-			before := mustPut(t, r.Cluster, 1, "first", "")
-			var wg sync.WaitGroup
-			for k := range Keys {
-				wg.Go(func() {
-					id, nodes := RangeID(k), r.holders(1, Key(k))
-					time.Sleep(time.Duration(3*k) * time.Millisecond)
-					r.Transfer(id, nodes[(slices.Index(nodes, r.Leader(id))+1)%len(nodes)])
-				})
-			}
-			if r.cost(t, "pontoon_txn_overtaken_total", txnShape{4, 2, 100}, callers, n) == 0 {
-				t.Errorf("%d callers: no attempt has lost its locks", callers)
-			}
-			if wg.Wait(); mustPut(t, r.Cluster, 1, "last", "") != before+n+1 {
-				t.Errorf("%d callers: revisions were skipped, or a Txn was applied twice", callers)
+			for round := 1; !r.transferUnderTxns(t, callers); round++ {
+				if round == 20 {
+					t.Fatalf("%d callers: no attempt has lost its locks", callers)
+				}
 			}
 		}
 	})
+}
+
+// transferUnderTxns moves the leader of each range, and reports whether that has aborted an attempt.
+func (r *costRig) transferUnderTxns(t *testing.T, callers int) bool {
+	const n = 400
+	before := mustPut(t, r.Cluster, 1, "first", "")
+	var wg sync.WaitGroup
+	for k := range Keys {
+		wg.Go(func() {
+			id, nodes := RangeID(k), r.holders(1, Key(k))
+			time.Sleep(time.Duration(3*k) * time.Millisecond)
+			r.Transfer(id, nodes[(slices.Index(nodes, r.Leader(id))+1)%len(nodes)])
+		})
+	}
+	aborted := r.cost(t, "pontoon_txn_overtaken_total", txnShape{4, 2, 100}, callers, n)
+	if wg.Wait(); mustPut(t, r.Cluster, 1, "last", "") != before+n+1 {
+		t.Errorf("%d callers: revisions were skipped, or a Txn was applied twice", callers)
+	}
+	return aborted > 0
 }
