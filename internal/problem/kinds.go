@@ -15,8 +15,8 @@ const (
 	SalvageRemedy = "stop all nodes and run `pontoon salvage --rewind` on all data directories"
 	ForkRemedy    = "stop all nodes and run `pontoon salvage` on the data directories that have the writes you need; or, to keep " +
 		"the state that is being served, replace the members that refuse it"
-	MoveRemedy = "start any nodes that are down. If most nodes have moved, restart each with --moved-from set to its own old " +
-		"peer URL, and with the new URLs in --initial-cluster"
+	MoveRemedy = "start any nodes that are down. Or make sure that the moved nodes no longer run at their old addresses, and restart " +
+		"each with --moved-from set to its own old peer URL, and with the new URLs in --initial-cluster"
 )
 
 // OutageRemedy returns what to do if ranges lack quorum because of a problem of this kind, or "" if the usual advice

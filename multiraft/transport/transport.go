@@ -108,6 +108,13 @@ type Handshake interface {
 	Check(from ids.NodeID, greeting []byte, dialed bool) error
 }
 
+// AddressHandshake is a Handshake that wants to know where a peer was found. A transport that has addresses calls
+// CheckDialed instead of Check on the side that opened the connection. After an error, it tries the next address.
+type AddressHandshake interface {
+	Handshake
+	CheckDialed(from ids.NodeID, greeting []byte, address string) error
+}
+
 // Call is Go for callers that wait for the answer.
 func Call(ctx context.Context, t Transport, to ids.NodeID, m Method, payload []byte) ([]byte, error) {
 	type answer struct {

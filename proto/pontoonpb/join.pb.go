@@ -117,8 +117,9 @@ type Introduction struct {
 	ClusterId     uint64                 `protobuf:"varint,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
 	Node          uint64                 `protobuf:"varint,2,opt,name=node,proto3" json:"node,omitempty"`
 	Nodes         []*NodeRecord          `protobuf:"bytes,3,rep,name=nodes,proto3" json:"nodes,omitempty"`
-	Placement     []uint64               `protobuf:"varint,4,rep,packed,name=placement,proto3" json:"placement,omitempty"` // nodes of the placement group
-	Layout        uint64                 `protobuf:"varint,10,opt,name=layout,proto3" json:"layout,omitempty"`             // see Bootstrap.layout in package node; cluster_id includes it
+	Placement     []uint64               `protobuf:"varint,4,rep,packed,name=placement,proto3" json:"placement,omitempty"`              // nodes of the placement group
+	Layout        uint64                 `protobuf:"varint,10,opt,name=layout,proto3" json:"layout,omitempty"`                          // see Bootstrap.layout in package node; cluster_id includes it
+	MemberList    []byte                 `protobuf:"bytes,11,opt,name=member_list,json=memberList,proto3" json:"member_list,omitempty"` // as nodes store it; 0.5.0 sends none
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -188,6 +189,13 @@ func (x *Introduction) GetLayout() uint64 {
 	return 0
 }
 
+func (x *Introduction) GetMemberList() []byte {
+	if x != nil {
+		return x.MemberList
+	}
+	return nil
+}
+
 var File_join_proto protoreflect.FileDescriptor
 
 const file_join_proto_rawDesc = "" +
@@ -201,7 +209,7 @@ const file_join_proto_rawDesc = "" +
 	"\bdeclared\x18\n" +
 	" \x01(\bR\bdeclared\x12\x16\n" +
 	"\x06member\x18\v \x01(\x04R\x06member\x12\x12\n" +
-	"\x04disk\x18\f \x01(\x04R\x04disk\"\xa4\x01\n" +
+	"\x04disk\x18\f \x01(\x04R\x04disk\"\xc5\x01\n" +
 	"\fIntroduction\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\x04R\tclusterId\x12\x12\n" +
@@ -209,7 +217,9 @@ const file_join_proto_rawDesc = "" +
 	"\x05nodes\x18\x03 \x03(\v2\x15.pontoonpb.NodeRecordR\x05nodes\x12\x1c\n" +
 	"\tplacement\x18\x04 \x03(\x04R\tplacement\x12\x16\n" +
 	"\x06layout\x18\n" +
-	" \x01(\x04R\x06layout2K\n" +
+	" \x01(\x04R\x06layout\x12\x1f\n" +
+	"\vmember_list\x18\v \x01(\fR\n" +
+	"memberList2K\n" +
 	"\x04Door\x12C\n" +
 	"\tIntroduce\x12\x1b.pontoonpb.IntroduceRequest\x1a\x17.pontoonpb.Introduction\"\x00B/Z-github.com/pontoon-kv/pontoon/proto/pontoonpbb\x06proto3"
 

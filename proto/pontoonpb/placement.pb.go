@@ -5239,6 +5239,7 @@ type PlacementReply struct {
 	Evicted          []uint64               `protobuf:"varint,51,rep,packed,name=evicted,proto3" json:"evicted,omitempty"`                                                                   // of a report: nodes that are unfit to lead, and no longer do
 	ProbeDisk        bool                   `protobuf:"varint,52,opt,name=probe_disk,json=probeDisk,proto3" json:"probe_disk,omitempty"`                                                     // of a report: the node should measure its disk even without requests
 	Features         []string               `protobuf:"bytes,60,rep,name=features,proto3" json:"features,omitempty"`                                                                         // of a report: those in force
+	MembersIndex     uint64                 `protobuf:"varint,61,opt,name=members_index,json=membersIndex,proto3" json:"members_index,omitempty"`                                            // of a query for nodes: see placement.Membership; 0.5.0 does not set it
 	SpansDone        uint32                 `protobuf:"varint,70,opt,name=spans_done,json=spansDone,proto3" json:"spans_done,omitempty"`                                                     // of a query for spans: how many are answered completely
 	ResumeKey        []byte                 `protobuf:"bytes,71,opt,name=resume_key,json=resumeKey,proto3" json:"resume_key,omitempty"`                                                      // and where to go on in the next one. An earlier release sets neither
 	Listing          *ReplicaListing        `protobuf:"bytes,80,opt,name=listing,proto3" json:"listing,omitempty"`                                                                           // of a query for replicas_on; release 0.3 does not set it
@@ -5479,6 +5480,13 @@ func (x *PlacementReply) GetFeatures() []string {
 		return x.Features
 	}
 	return nil
+}
+
+func (x *PlacementReply) GetMembersIndex() uint64 {
+	if x != nil {
+		return x.MembersIndex
+	}
+	return 0
 }
 
 func (x *PlacementReply) GetSpansDone() uint32 {
@@ -6125,7 +6133,7 @@ const file_placement_proto_rawDesc = "" +
 	"\x04same\x18\x01 \x01(\bR\x04same\x12\x16\n" +
 	"\x06ranges\x18\x02 \x03(\x04R\x06ranges\x12 \n" +
 	"\vgenerations\x18\x03 \x03(\x04R\vgenerations\x12\x16\n" +
-	"\x06voters\x18\x04 \x03(\x04R\x06voters\"\x87\v\n" +
+	"\x06voters\x18\x04 \x03(\x04R\x06voters\"\xac\v\n" +
 	"\x0ePlacementReply\x12\x1f\n" +
 	"\vfirst_range\x18\x01 \x01(\x04R\n" +
 	"firstRange\x12+\n" +
@@ -6161,7 +6169,8 @@ const file_placement_proto_rawDesc = "" +
 	"\aevicted\x183 \x03(\x04R\aevicted\x12\x1d\n" +
 	"\n" +
 	"probe_disk\x184 \x01(\bR\tprobeDisk\x12\x1a\n" +
-	"\bfeatures\x18< \x03(\tR\bfeatures\x12\x1d\n" +
+	"\bfeatures\x18< \x03(\tR\bfeatures\x12#\n" +
+	"\rmembers_index\x18= \x01(\x04R\fmembersIndex\x12\x1d\n" +
 	"\n" +
 	"spans_done\x18F \x01(\rR\tspansDone\x12\x1d\n" +
 	"\n" +

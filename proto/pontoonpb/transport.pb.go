@@ -353,12 +353,17 @@ type Greeting struct {
 	Enforcing bool                   `protobuf:"varint,6,opt,name=enforcing,proto3" json:"enforcing,omitempty"`           // it rejects the disks that fail the check, instead of only logging them
 	MovedTo   []string               `protobuf:"bytes,7,rep,name=moved_to,json=movedTo,proto3" json:"moved_to,omitempty"` // its peer URLs, while they are new and have not been admitted
 	Disk      uint64                 `protobuf:"fixed64,8,opt,name=disk,proto3" json:"disk,omitempty"`
+	// The member list. 0.5.0 sets none of these.
+	ListIndex uint64 `protobuf:"varint,15,opt,name=list_index,json=listIndex,proto3" json:"list_index,omitempty"` // of the sender's list
+	WantsList bool   `protobuf:"varint,16,opt,name=wants_list,json=wantsList,proto3" json:"wants_list,omitempty"` // in a request: the receiver has announced a newer one
+	List      []byte `protobuf:"bytes,17,opt,name=list,proto3" json:"list,omitempty"`                             // in the response to such a request
 	// What the sender knows of the receiver.
 	Remembered    *DiskMark `protobuf:"bytes,9,opt,name=remembered,proto3" json:"remembered,omitempty"`
 	Accepted      uint64    `protobuf:"fixed64,10,opt,name=accepted,proto3" json:"accepted,omitempty"`  // the process that it takes for the receiving member
 	Welcome       bool      `protobuf:"varint,11,opt,name=welcome,proto3" json:"welcome,omitempty"`     // it has looked for another process at that member's address, and found none
 	Contested     bool      `protobuf:"varint,12,opt,name=contested,proto3" json:"contested,omitempty"` // another process claims to be that member
 	Listed        bool      `protobuf:"varint,13,opt,name=listed,proto3" json:"listed,omitempty"`       // its member list has the receiver's moved_to
+	Reached       uint64    `protobuf:"fixed64,14,opt,name=reached,proto3" json:"reached,omitempty"`    // the process with a moved_to that has responded at the member's registered address
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -449,6 +454,27 @@ func (x *Greeting) GetDisk() uint64 {
 	return 0
 }
 
+func (x *Greeting) GetListIndex() uint64 {
+	if x != nil {
+		return x.ListIndex
+	}
+	return 0
+}
+
+func (x *Greeting) GetWantsList() bool {
+	if x != nil {
+		return x.WantsList
+	}
+	return false
+}
+
+func (x *Greeting) GetList() []byte {
+	if x != nil {
+		return x.List
+	}
+	return nil
+}
+
 func (x *Greeting) GetRemembered() *DiskMark {
 	if x != nil {
 		return x.Remembered
@@ -482,6 +508,13 @@ func (x *Greeting) GetListed() bool {
 		return x.Listed
 	}
 	return false
+}
+
+func (x *Greeting) GetReached() uint64 {
+	if x != nil {
+		return x.Reached
+	}
+	return 0
 }
 
 // DiskMark says how far a data directory came during one start.
@@ -1973,7 +2006,7 @@ const file_transport_proto_rawDesc = "" +
 	"\trejection\x18\n" +
 	" \x01(\v2\x14.pontoonpb.RejectionR\trejection\x12\x1a\n" +
 	"\bprotocol\x18\v \x01(\rR\bprotocol\x12\x1a\n" +
-	"\bgreeting\x18\f \x01(\fR\bgreeting\"\x8d\x03\n" +
+	"\bgreeting\x18\f \x01(\fR\bgreeting\"\xf9\x03\n" +
 	"\bGreeting\x12\x18\n" +
 	"\aprocess\x18\x01 \x01(\x06R\aprocess\x12-\n" +
 	"\ahistory\x18\x02 \x03(\v2\x13.pontoonpb.DiskMarkR\ahistory\x12\x14\n" +
@@ -1982,7 +2015,12 @@ const file_transport_proto_rawDesc = "" +
 	"\tconfirmed\x18\x05 \x01(\bR\tconfirmed\x12\x1c\n" +
 	"\tenforcing\x18\x06 \x01(\bR\tenforcing\x12\x19\n" +
 	"\bmoved_to\x18\a \x03(\tR\amovedTo\x12\x12\n" +
-	"\x04disk\x18\b \x01(\x06R\x04disk\x123\n" +
+	"\x04disk\x18\b \x01(\x06R\x04disk\x12\x1d\n" +
+	"\n" +
+	"list_index\x18\x0f \x01(\x04R\tlistIndex\x12\x1d\n" +
+	"\n" +
+	"wants_list\x18\x10 \x01(\bR\twantsList\x12\x12\n" +
+	"\x04list\x18\x11 \x01(\fR\x04list\x123\n" +
 	"\n" +
 	"remembered\x18\t \x01(\v2\x13.pontoonpb.DiskMarkR\n" +
 	"remembered\x12\x1a\n" +
@@ -1990,7 +2028,8 @@ const file_transport_proto_rawDesc = "" +
 	" \x01(\x06R\baccepted\x12\x18\n" +
 	"\awelcome\x18\v \x01(\bR\awelcome\x12\x1c\n" +
 	"\tcontested\x18\f \x01(\bR\tcontested\x12\x16\n" +
-	"\x06listed\x18\r \x01(\bR\x06listed\"n\n" +
+	"\x06listed\x18\r \x01(\bR\x06listed\x12\x18\n" +
+	"\areached\x18\x0e \x01(\x06R\areached\"n\n" +
 	"\bDiskMark\x12\x12\n" +
 	"\x04disk\x18\x01 \x01(\x06R\x04disk\x12\x16\n" +
 	"\x06number\x18\x02 \x01(\x04R\x06number\x12\x18\n" +

@@ -34,6 +34,8 @@ type peer struct {
 	conflict Conflict
 	blocked  bool
 
+	reached uint64 // the process with new URLs that has responded at the member's registered address
+
 	incarnation uint64 // of a passive process, until Gate reports it
 
 	told    *pontoonpb.DiskMark // the last mark that it got
@@ -109,7 +111,10 @@ func (g *Guard) greetingLocked(to ids.NodeID, routine bool) *pontoonpb.Greeting 
 		Enforcing: g.mu.history.Enforcing, MovedTo: g.mu.movedTo, Remembered: g.mu.memory.Marks[uint64(to)],
 	}
 	p := g.mu.peers[to]
-	if p == nil || p.said == nil {
+	if p == nil {
+		return m
+	}
+	if m.Reached = p.reached; p.said == nil {
 		return m
 	}
 	m.Accepted, m.Welcome, m.Contested = p.said.Process, p.probed && !p.blocked, p.contested
@@ -128,7 +133,24 @@ func (g *Guard) Check(from ids.NodeID, greeting []byte, dialed bool) error {
 	return g.checkLocked(from, greeting, dialed, occupied)
 }
 
-var errContested = rejection.Errorf(rejection.Unchecked, "another process of this member is still connected")
+// CheckDialed implements transport.AddressHandshake. Only a peer can tell that new URLs lead to the old socket: on a
+// cloned machine, the old host name often resolves to the clone.
+func (g *Guard) CheckDialed(from ids.NodeID, greeting []byte, address string) error {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if m := (&pontoonpb.Greeting{}); proto.Unmarshal(greeting, m) == nil && m.MovedTo != nil && g.cfg.Cluster != nil {
+		if !g.cfg.Cluster.Lists(from, []string{address}) {
+			return errUnadmitted // this connection would keep the transport from trying the registered address
+		}
+		g.peerLocked(from).reached = m.Process
+	}
+	return g.checkLocked(from, greeting, true, false)
+}
+
+var (
+	errContested  = rejection.Errorf(rejection.Unchecked, "another process of this member is still connected")
+	errUnadmitted = rejection.Errorf(rejection.Unchecked, "the node has a new address that the cluster has not admitted")
+)
 
 // checkLocked is the identity check. dialed says that the greeting comes from the member's address. occupied says that
 // the process which was accepted before may still be running.
@@ -142,6 +164,12 @@ func (g *Guard) checkLocked(from ids.NodeID, greeting []byte, dialed, occupied b
 	if err := proto.Unmarshal(greeting, m); err != nil {
 		return rejection.Errorf(rejection.Other, "malformed greeting: %v", err)
 	}
+	if m.Reached == g.process {
+		g.mu.movedTo = nil
+	}
+	if m.Process == p.reached {
+		m.MovedTo = nil
+	}
 	known := m.Process == p.said.GetProcess()
 	if m.Brief && !known {
 		p.told = nil // the next greeting makes it send its history
@@ -152,7 +180,7 @@ func (g *Guard) checkLocked(from ids.NodeID, greeting []byte, dialed, occupied b
 	}
 	switch {
 	case m.MovedTo != nil && g.mu.movedTo != nil && !g.blockingVotersLocked((*peer).welcomes):
-		return rejection.Errorf(rejection.Other, "both nodes have new addresses that the cluster has not admitted")
+		return errUnadmitted
 	case !known && p.said != nil && occupied && g.mu.history.Enforcing:
 		// After a restart, the call reaches the new process, which is then accepted as the one at the address.
 		if !p.contested {
@@ -211,7 +239,7 @@ func (g *Guard) checkLegacyLocked(from ids.NodeID, p *peer) error {
 // acceptLocked takes the sender of a greeting for the member.
 func (g *Guard) acceptLocked(from ids.NodeID, p *peer, m *pontoonpb.Greeting, dialed bool) {
 	if m.Process != p.said.GetProcess() {
-		*p = peer{probed: dialed, calling: p.calling, tried: p.tried, failed: p.failed}
+		*p = peer{probed: dialed, reached: p.reached, calling: p.calling, tried: p.tried, failed: p.failed}
 		g.greetSoonLocked(p)
 	} else if dialed {
 		p.conflict, p.blocked = 0, false

@@ -18,6 +18,7 @@
 //     Anything can dial in.
 //   - While one process of a member responds, a second one is rejected. The first then makes a synced write, which
 //     turns the second into an older copy.
+//   - A process that responds to a peer at its registered address has not moved, whatever it advertises.
 //   - A process at a new address stays passive until a peer's member list has that address, or enough voters have
 //     welcomed it to leave no quorum for its original. Until then, its memory and its welcome count for nothing.
 //   - A process that a quorum has confirmed exits only if enough voters refuse it to leave it no quorum. Otherwise the

@@ -86,7 +86,7 @@ type Guard struct {
 	}
 }
 
-var _ transport.Handshake = (*Guard)(nil)
+var _ transport.AddressHandshake = (*Guard)(nil)
 
 // Open reads the state of a directory whose engines were just opened.
 func Open(cfg Config) (*Guard, error) {

@@ -271,9 +271,30 @@ func TestListedMove(t *testing.T) {
 	simulate(t, 1, 3, func(w *world, m []*machine) {
 		stop(m[1], m[2])
 		c := m[1].clone(true)
-		w.listed.Store(c.site, true)
+		w.listed.Store(c.site+".example", true)
 		start(c)
 		w.expect(active, c)
+	})
+}
+
+// TestNewNames: new URLs for the same sockets need no admission, even while a member is down.
+func TestNewNames(t *testing.T) {
+	eachSeed(t, 3, func(w *world, m []*machine) {
+		stop(m[1:]...)
+		m[1].moved, m[2].moved = true, w.rng.IntN(2) == 0
+		start(m[1], m[2])
+		w.expectConnected(m[1], m[2])
+	})
+}
+
+// TestFlagsAdmitNoCopy: a minority finds a copy at an address from its flags. The two would form a second quorum.
+func TestFlagsAdmitNoCopy(t *testing.T) {
+	simulate(t, 1, 3, func(w *world, m []*machine) {
+		stop(m[1:]...)
+		c := m[1].clone(true)
+		m[3].looks = []string{home, c.site}
+		start(c, m[3])
+		w.expect(passive, c)
 	})
 }
 

@@ -50,7 +50,7 @@ func (w *world) cluster() *Cluster {
 		Voters:  func() []ids.NodeID { return w.members[:3] },
 		Removed: func(ids.NodeID) bool { return false },
 		Name:    func(id ids.NodeID) string { return fmt.Sprint("n", uint64(id)) },
-		Lists:   func(_ ids.NodeID, urls []string) bool { _, ok := w.listed.Load(urls[0]); return ok },
+		Lists:   func(_ ids.NodeID, urls []string) bool { _, ok := w.listed.Load(urls[0]); return ok || urls[0] == home },
 	}
 }
 
@@ -138,7 +138,7 @@ func start(machines ...*machine) {
 			OnFatal: func(err error) { p.fatal.Store(&err) },
 		}
 		if m.moved {
-			cfg.MovedTo = []string{m.site}
+			cfg.MovedTo = []string{m.site + ".example"}
 		}
 		var err error
 		p.guard, err = Open(cfg)

@@ -14,6 +14,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/peer/rejection"
 	"github.com/pontoon-kv/pontoon/internal/peer/tlsserve"
+	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/internal/calls"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -119,7 +120,7 @@ func (l *link) open(addr string, dial func(*stream, string) error) (*stream, err
 	s := &stream{ctx: ctx, cancel: cancel}
 	err := dial(s, addr)
 	if err == nil {
-		err = l.shakeHands(s)
+		err = l.shakeHands(s, addr)
 	}
 	if !timer.Stop() && err == nil {
 		err = errDialTimeout
@@ -193,7 +194,7 @@ func (l *link) dial(ctx context.Context, addr string) (net.Conn, error) {
 
 // shakeHands exchanges hellos. No call may be sent before the other hello has arrived. Until then, gRPC may
 // repeat sent messages on another connection by itself.
-func (l *link) shakeHands(s *stream) error {
+func (l *link) shakeHands(s *stream, addr string) error {
 	t := l.p.t
 	if err := sendHello(s, t.hello(l.p.id, l.class, nil)); err != nil {
 		return err
@@ -209,7 +210,10 @@ func (l *link) shakeHands(s *stream) error {
 	if s.plain {
 		l.plainTries = 0
 	}
-	err := t.judge(h, l.p.id) // also after a refusal: the greeting may show that this node's disk is at fault
+	err := t.judge(h, l.p.id, addr) // also after a refusal: the greeting may show that this node's disk is at fault
+	if rejection.Is(err, rejection.Unchecked) && (h.GetRefused() == "" || h.GetRejection().GetReason() == rejection.Unchecked) {
+		return errors.New(err.Error()) // not a refusal: another address, or the next attempt, may succeed
+	}
 	if h.GetRejection().GetReason() == rejection.Unchecked {
 		return errUnchecked
 	}
@@ -268,8 +272,8 @@ func (t *Transport) hello(to ids.NodeID, c calls.Class, rejected error) *pontoon
 }
 
 // judge returns why the sender of a hello is refused, and what to do about it. nil accepts it.
-// want is the node that was dialled, or 0 if the other node has dialled.
-func (t *Transport) judge(h *pontoonpb.Hello, want ids.NodeID) error {
+// want is the node that was dialed at addr, or 0 if the other node has dialed.
+func (t *Transport) judge(h *pontoonpb.Hello, want ids.NodeID, addr string) error {
 	from, to := ids.NodeID(h.GetNodeId()), ids.NodeID(h.GetToNodeId())
 	switch {
 	case h.GetClusterId() != t.cfg.ClusterID:
@@ -287,6 +291,9 @@ func (t *Transport) judge(h *pontoonpb.Hello, want ids.NodeID) error {
 	}
 	if err := t.checkRelease(h); err != nil || t.cfg.Handshake == nil {
 		return err
+	}
+	if a, ok := t.cfg.Handshake.(transport.AddressHandshake); ok && want != 0 {
+		return a.CheckDialed(from, h.GetGreeting(), addr)
 	}
 	return t.cfg.Handshake.Check(from, h.GetGreeting(), want != 0)
 }

@@ -87,7 +87,7 @@ func TestOlderReleases(t *testing.T) {
 		own.command = !tc.embeds
 		err := own.judge(&pontoonpb.Hello{
 			ClusterId: cfg.ClusterID, NodeId: 2, ToNodeId: 1, Version: tc.peer, Protocol: tc.protocol, PlainFrames: !tc.grpcOnly,
-		}, 0)
+		}, 0, "")
 		if (err != nil) != tc.rejected {
 			t.Errorf("%+v: got %v", tc, err)
 		}

@@ -292,6 +292,9 @@ func (d *Node) checkGreeting(other *Node, dialed bool) error {
 	if other.handshake != nil {
 		greeting = other.handshake.Greeting(d.id)
 	}
+	if a, ok := d.handshake.(transport.AddressHandshake); ok && dialed && other.address != "" {
+		return a.CheckDialed(other.id, greeting, other.address)
+	}
 	return d.handshake.Check(other.id, greeting, dialed)
 }
 
