@@ -65,6 +65,8 @@ type Config struct {
 	// Seen reports whether other nodes have heard from a node. It must not block. nil: no other node is
 	// asked.
 	Seen func(ids.NodeID) bool
+	// OnMembership is called when Service.StaleMembership may have changed. It must not block, and may be nil.
+	OnMembership func()
 	// Unforgotten passes an outcome to the recovery of transactions. It must not block, and may be nil.
 	Unforgotten func(decider.Unforgotten)
 	// Executor executes the steps that the balance plans while this replica leads. nil: nothing is planned.

@@ -168,6 +168,9 @@ func commandOf(c *pontoonpb.PlacementCall) *pontoonpb.PlacementCommand {
 func (s *Service) query(q *pontoonpb.BookQuery) *pontoonpb.PlacementReply {
 	s.mu.Lock()
 	m, dir := queryCatalog(s.mu.catalog, q), s.mu.catalog.Directory()
+	if q.GetNodes() {
+		m.MembersIndex = s.mu.membersIndex
+	}
 	s.mu.Unlock()
 	queryRanges(dir, q, m)
 	return m

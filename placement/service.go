@@ -60,6 +60,8 @@ type Service struct {
 		holds     map[uint64]holdWatch
 		logged    uint64 // the newest epoch whose start was logged
 		closed    bool
+
+		membersIndex uint64 // see Membership.Index
 	}
 	reports   reports
 	findings  findings
@@ -178,6 +180,7 @@ func (s *Service) load() error {
 	}
 	s.mu.catalog = b
 	s.setVotersLocked(s.state.Descriptor.Replicas)
+	s.membershipChangedLocked(s.state.Applied.Index)
 	return nil
 }
 
@@ -185,6 +188,7 @@ func (s *Service) load() error {
 func (s *Service) replaceLocked(k *catalog.Catalog, voters []ids.ReplicaDesc) {
 	s.mu.catalog = k
 	s.setVotersLocked(voters)
+	s.membershipChangedLocked(s.state.Applied.Index)
 	state, fresh := k.Sequencer(), s.freshLocked()
 	s.seq.with(func(m *sequencer.Machine) { m.Restored(s.cfg.Clock.Now(), state, fresh) })
 }

@@ -292,6 +292,7 @@ func (s stateMachine) applyLocked(
 		}
 		s.state.ConfState, s.state.Descriptor = g.ApplyConfChange(cc), d
 		s.setVotersLocked(d.Replicas)
+		s.membershipChangedLocked(e.GetIndex())
 		batch.SetDescriptor(ids.PlacementRange, d, s.state.ConfState)
 		// The directory lists the group like any other range, but without the span that it has on this
 		// engine.
@@ -315,6 +316,9 @@ func (s stateMachine) applyLocked(
 			} else {
 				w.PutSystem(r.Key, r.Value)
 			}
+		}
+		if len(records) > 0 && (c.GetRegisterNode() != nil || c.GetAddNode() != nil || c.GetSetNodeState() != nil) {
+			s.membershipChangedLocked(e.GetIndex())
 		}
 		if sc, ok := catalog.SequencerCommand(c); ok {
 			lease = sc.Lease

@@ -102,6 +102,7 @@ var packages = map[string][]string{
 	"cmd/pontoon/node/internal/tracing": {"proto"},
 	"cmd/pontoon/node/internal/bootstrap": {
 		"cmd/pontoon/node/internal/flagerr", "cmd/pontoon/node/internal/listener", "cmd/pontoon/node/internal/membership",
+		"cmd/pontoon/node/internal/memberlist",
 		"cmd/pontoon/internal/etcddir", "backup/etcdfile", "rangegroup", "placement", "multiraft/transport", "storage", "proto",
 	},
 	"cmd/pontoon/node/internal/mesh": {"multiraft/transport", "proto"},

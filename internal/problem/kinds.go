@@ -6,6 +6,7 @@ const KindStarting = "node-starting"
 // The kinds that the identity check reports. They change the remedies of other problems.
 const (
 	KindOldDisk    = "old-disk"
+	KindAwaited    = "refusal-pending"
 	KindForked     = "forked-history"
 	KindNewAddress = "new-address"
 )

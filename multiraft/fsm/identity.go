@@ -43,7 +43,7 @@ func (n *Node) openGuard() (guard *identity.Guard, disk uint64, err error) {
 // startNetwork connects to the peers. A directory that was refused waits for their decision, because a group with a
 // single member would serve without them.
 func (n *Node) startNetwork(guard *identity.Guard) error {
-	refused := guard.Refused()
+	refused := guard.RefusedBy() != 0
 	if err := n.net.Start(); err != nil || !refused {
 		return err
 	}

@@ -40,7 +40,7 @@ const (
 	MethodWriteLimits                   // throttle: the rates at which a node accepts writes
 	MethodSteps                         // multicall: pontoonpb.MultiCall with calls of MethodRange
 	MethodGreet                         // identity: pontoonpb.Greeting, in both directions
-	MethodFence                         // adoptions: read the closed prefixes again, and exclude the listed nodes
+	MethodFence                         // adoptions: read the closed prefixes again, and reject the removed nodes
 )
 
 // These are the errors of Call. Errors that the callee returned are typed errors of ids or gRPC status errors

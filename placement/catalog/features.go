@@ -63,6 +63,7 @@ const (
 	FeatureFences      = "fences"
 
 	FeatureTxnDecisions = "txn-decisions"
+	FeatureMemberList   = "member-list"
 )
 
 type feature struct {
@@ -127,6 +128,8 @@ var features = []feature{
 	{FeatureFences, "being the source of pontoon adopt cut --stop-source"},
 	// 0.5.0 cannot read outcomes in the catalog or staged values, and its sequencer would not check volatile locks.
 	{FeatureTxnDecisions, "cheaper cross-range transactions"},
+	// 0.5.0 passes on no member list, so the other nodes have to poll the catalog.
+	{FeatureMemberList, "member lists without polling"},
 }
 
 // The following is not gated, so an earlier release may find it in its data and in messages:

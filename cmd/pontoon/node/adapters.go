@@ -3,6 +3,7 @@ package node
 import (
 	"context"
 	"errors"
+	"slices"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/heatlog"
 	"github.com/pontoon-kv/pontoon/internal/heat"
@@ -11,7 +12,6 @@ import (
 	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/placement/sequencer"
 	"github.com/pontoon-kv/pontoon/proto/ids"
-	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/rangegroup"
 	"github.com/pontoon-kv/pontoon/rangegroup/logentry"
 	"github.com/pontoon-kv/pontoon/router"
@@ -75,22 +75,16 @@ var (
 )
 
 func (c clusterView) Members(ctx context.Context, linearizable bool) ([]router.Member, error) {
-	nodes, read := c.n.peers.known(), c.n.client.Nodes
+	l := c.n.peers.List()
 	if linearizable {
-		read = c.n.client.CurrentNodes
-	}
-	if linearizable || len(nodes) == 0 {
 		var err error
-		if nodes, err = read(ctx); err != nil {
+		if l, err = c.n.peers.Refresh(ctx); err != nil {
 			return nil, err
 		}
-		c.n.peers.know(nodes)
 	}
-	out := make([]router.Member, 0, len(nodes))
-	for _, m := range nodes {
-		if m.State != pontoonpb.NodeState_NODE_GONE {
-			out = append(out, member(m))
-		}
+	var out []router.Member
+	for _, m := range l.Members() {
+		out = append(out, member(m))
 	}
 	return out, nil
 }
@@ -138,7 +132,7 @@ func (c clusterView) Raft() router.RaftStatus {
 		term = s.Term
 	}
 	leader, _ := g.ReplicaNode(s.Leader)
-	if leader == 0 && (s.Stopped || c.n.peers.outsidePlacement(c.n.id.Node)) {
+	if leader == 0 && (s.Stopped || !slices.Contains(c.n.peers.voters(), c.n.id.Node)) {
 		leader = client.Leader() // this replica will never hear from a leader again
 	}
 	return router.RaftStatus{Leader: leader, Term: client.NoteTerm(term), Commit: s.Commit, Applied: s.Applied}

@@ -1,18 +1,17 @@
 package node
 
 import (
-	"net/url"
 	"slices"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/listener"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/membership"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 
 // peerAddr has the addresses of a node in one of its incarnations.
 type peerAddr struct {
-	hosts       []string // or socket files, see listener.Address
-	secure      bool     // the first has TLS
+	urls        []string
 	incarnation uint64
 }
 
@@ -25,41 +24,44 @@ func hostsOf(urls []string) (hosts []string) {
 	return hosts
 }
 
-// set records the addresses of a node, unless a newer incarnation is known: the catalog and gossip report the same
-// address change at different times.
-func (p *peers) set(id ids.NodeID, urls []string, incarnation uint64) {
-	if len(urls) == 0 {
-		return
-	}
-	u, err := url.Parse(urls[0])
-	if err != nil {
-		return
-	}
+// noteGossip records the addresses that a process has gossiped, unless a newer one is known.
+func (p *peers) noteGossip(id ids.NodeID, urls []string, incarnation uint64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.addr == nil {
-		p.addr = make(map[ids.NodeID]peerAddr)
+	if p.gossiped == nil {
+		p.gossiped = make(map[ids.NodeID]peerAddr)
 	}
-	if incarnation >= p.addr[id].incarnation && !p.gone[id] {
-		p.addr[id] = peerAddr{hostsOf(urls), listener.Secure(*u), incarnation}
+	if len(urls) > 0 && incarnation >= p.gossiped[id].incarnation {
+		p.gossiped[id] = peerAddr{urls, incarnation}
 	}
 }
 
-func (p *peers) resolve(id ids.NodeID) (string, bool) {
+// urls returns the peer URLs of a node: those in the member list, unless a later process has gossiped its own. A removed
+// node has none.
+func (p *peers) urls(id ids.NodeID) []string {
+	m := p.List().Node(id)
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if a, ok := p.addr[id]; ok {
-		return a.hosts[0], true
+	if a := p.gossiped[id]; a.incarnation > m.Incarnation && m.State != pontoonpb.NodeState_NODE_GONE {
+		return a.urls
+	}
+	return m.PeerURLs
+}
+
+func (p *peers) resolve(id ids.NodeID) (string, bool) {
+	if hosts := hostsOf(p.urls(id)); len(hosts) > 0 {
+		return hosts[0], true
 	}
 	return "", false
 }
 
 // fallbacks returns a node's other advertised addresses, and then those from the flags.
 func (p *peers) fallbacks(id ids.NodeID) []string {
+	advertised := hostsOf(p.urls(id))
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	var hosts []string
-	for _, host := range slices.Concat(p.addr[id].hosts, p.hints[id]) {
+	for _, host := range slices.Concat(advertised, p.hints[id]) {
 		if !slices.Contains(hosts, host) {
 			hosts = append(hosts, host)
 		}
@@ -68,17 +70,16 @@ func (p *peers) fallbacks(id ids.NodeID) []string {
 }
 
 // secure reports whether the address of a node is one with TLS.
-func (p *peers) secure(id ids.NodeID) bool {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return p.addr[id].secure
+func (p *peers) secure(id ids.NodeID) (secure bool) {
+	if urls := p.urls(id); len(urls) > 0 {
+		_, secure = listener.ParsePeer(urls[0], false)
+	}
+	return secure
 }
 
 // lists reports whether the cluster knows a node at one of these URLs.
 func (p *peers) lists(id ids.NodeID, urls []string) bool {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return membership.SharesURL(p.addr[id].hosts, hostsOf(urls))
+	return membership.SharesURL(hostsOf(p.urls(id)), hostsOf(urls))
 }
 
 func (p *peers) setHints(hints map[ids.NodeID][]string) {
@@ -91,7 +92,7 @@ func (p *peers) setHints(hints map[ids.NodeID][]string) {
 // --join does not say which member is at an address, so it is tried only in a move that an operator has announced.
 func (r *registrar) hintAddresses() {
 	n, hints := r.n, map[ids.NodeID][]string{}
-	for _, m := range slices.Concat(n.id.Members, n.id.Peers) {
+	for _, m := range n.peers.List().Members() {
 		if i := slices.IndexFunc(n.cfg.InitialCluster, func(listed Member) bool { return listed.Name == m.Name }); i >= 0 {
 			hints[m.ID] = hostsOf(n.cfg.InitialCluster[i].PeerURLs)
 		} else if r.operatorAdmits() {

@@ -7,13 +7,19 @@ import (
 	"github.com/pontoon-kv/pontoon/auth"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/adoptions"
 	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
+	"github.com/pontoon-kv/pontoon/placement/catalog"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
 func (f *frontend) openAdoptions() {
 	n := f.n
 	f.adoptions = gate.New(n.client.CurrentSettings)
-	f.fences = adoptions.NewFences(n.id.Node, n.net, f.adoptions, n.peers.excluded.Add)
+	f.fences = adoptions.NewFences(n.id.Node, n.net, f.adoptions, func(ctx context.Context) error {
+		if _, err := n.peers.Refresh(ctx); err != nil {
+			return err
+		}
+		return n.peers.Fence(ctx, nil)
+	})
 	f.standbys = &adoptions.Monitor{
 		Leads: func() bool { return n.Sequencer() == n.id.Node }, Adopting: f.adoptions.Adopting,
 		Range: func(ctx context.Context, r *pb.RangeRequest) (*pb.RangeResponse, error) {
@@ -33,5 +39,5 @@ func (f *frontend) confirmFence(ctx context.Context, name string, value []byte) 
 	if err != nil {
 		return err
 	}
-	return f.fences.Confirm(ctx, nodes)
+	return f.fences.Confirm(ctx, nodes, f.n.agent.InForce(catalog.FeatureMemberList))
 }

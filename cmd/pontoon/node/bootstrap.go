@@ -91,7 +91,7 @@ func (n *Node) bootstrapCluster() error {
 		if err := n.boot.Commit(); err != nil {
 			return err
 		}
-		n.saved = true
+		n.registrar.stored.Store(&n.id)
 		return n.startServices()
 	}
 	if !n.boot.Plan.HasPeers() {

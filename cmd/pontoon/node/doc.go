@@ -55,10 +55,11 @@
 //	registration.go  the node's entry in the catalog
 //	readiness.go     when it serves clients, and when it reports that it is ready
 //	import.go        imports a history, and migrate.go an etcd's member/, both with internal/migrate
-//	salvage.go       access to the node's own data after quorum is lost; recovery.go handles fences
+//	salvage.go       access to the node's own data after quorum is lost; recovery.go connects range recovery
 //	frontend.go      the services for clients; listen.go has their listeners
 //	net.go           the transport to other nodes; peertls.go and certificates.go have TLS
-//	peers.go         what the node knows of the others, from the catalog and from gossip
+//	peers.go         what the node knows of the others, from the member list and from gossip
+//	memberlist.go    stores and follows that list; removal.go rejects peers, and handles their rejections
 //	members.go       etcd's changes of members, which internal/membership implements
 //	backup.go        snapshots; archive.go has the node's part in scheduled backups
 //	embedding.go     splits, merges and inspection of ranges, for programs that run a node

@@ -95,7 +95,7 @@ func (n *Node) openFrontend() (err error) {
 	}
 	f.txns, err = txn.New(txn.Config{
 		Node: n.id.Node, Incarnation: n.incarnation, SlowRequest: c.SlowRequest, Timeout: timeout,
-		Clock: c.Clock, Gone: n.peers.removed, Logger: n.log, Registerer: c.Registerer, Step: c.TxnStep,
+		Clock: c.Clock, Gone: n.peers.Rejects, Logger: n.log, Registerer: c.Registerer, Step: c.TxnStep,
 		Batches: n.batchesTxns, ShortLists: n.shortensLists, View: f.client.View, Steps: f.client.Steps, Memory: n.memory,
 		Breakers: f.client.Breakers(), Decisions: n.decidesTxns, Decide: n.client.Decide,
 	}, f.client, n.ranges)

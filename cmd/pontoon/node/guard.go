@@ -26,7 +26,8 @@ const (
 		"and a start with an empty --data-dir"
 	// refusedRemedy is for the refused node, which cannot ask the cluster which case applies.
 	refusedRemedy = "if the member runs elsewhere, delete this copy. If the cluster works without it, " + replaceRemedy +
-		". Otherwise, as after a restore of volume snapshots, " + problem.SalvageRemedy
+		". If the cluster has continued from this directory, stop the member that refuses it, start this node again, and " +
+		"follow its log. Otherwise, as after a restore of volume snapshots, " + problem.SalvageRemedy
 )
 
 // openGuard starts the identity check of this process.
@@ -34,7 +35,8 @@ func openGuard(n *Node) (err error) {
 	n.guard, err = identity.Open(identity.Config{
 		Self: n.id.Node, DiskID: n.id.DiskID, Incarnation: n.incarnation, Engines: []*storage.Engine{n.data, n.placementEngine},
 		Cluster: &identity.Cluster{
-			Members: n.peers.ids, Voters: n.placementVoters, Removed: n.peers.removed, Lists: n.peers.lists, Name: n.nameOf,
+			Members: n.peers.ids, Voters: n.peers.voters, Removed: n.peers.Rejects, Lists: n.peers.lists, Name: n.nameOf,
+			List: n.peers.Keeper, Separated: n.separated, Reject: n.rejectSeparated, Rejected: n.rejected,
 		},
 		MovedTo: n.registrar.unadmitted(), Timeout: n.cfg.ElectionTimeout,
 		Remedy: refusedRemedy, Logger: n.log,
@@ -77,6 +79,12 @@ func (r *registrar) identityProblems() (out []problem.Problem) {
 		case identity.SelfBehind:
 			p = problem.Problem{Kind: problem.KindForked, Remedy: problem.ForkRemedy, Severe: true, BlocksRestart: true,
 				Text: "it runs on an old copy of its data directory, and " + n.nameOf(peer) + " refuses it; acknowledged writes may be missing"}
+		case identity.Awaited:
+			name := n.nameOf(peer)
+			p = problem.Problem{Kind: problem.KindAwaited,
+				Text: "it waits for " + name + ", which has refused its data directory as an old copy",
+				Remedy: replaceRemedy + ". Or give up the writes that only " + name + " has: `pontoon node decommission " + name +
+					" --lost`, or `pontoon range recover` if there is no quorum"}
 		case identity.Unadmitted:
 			p = problem.Problem{Kind: problem.KindNewAddress, Node: peer, Remedy: problem.MoveRemedy,
 				Text: "it has a new peer address, and does not vote until the other nodes have admitted that"}
@@ -95,7 +103,7 @@ func (r *registrar) identityProblems() (out []problem.Problem) {
 // recoveryObstacle says why a range recovery is the wrong tool, or returns "".
 func (r *registrar) recoveryObstacle() string {
 	for _, p := range r.identityProblems() {
-		if p.Kind != problem.KindForked { // the side that is kept may need a recovery
+		if p.Kind != problem.KindForked && p.Kind != problem.KindAwaited { // the side that is kept may need a recovery
 			return fmt.Sprintf("%s: %s; %s. To give up that member instead, stop it and restart %s",
 				r.n.nameOf(cmp.Or(p.Node, r.n.id.Node)), p.Text, problem.OutageRemedy(p.Kind), r.n.id.Name)
 		}

@@ -51,6 +51,9 @@ func (n *Node) Introduce(ctx context.Context, req *pontoonpb.IntroduceRequest) (
 	} else {
 		m, err = n.joins.Admit(ctx, req)
 	}
+	if err == nil {
+		m.MemberList = n.peers.Encoded() // Admit has just refreshed it
+	}
 	n.auditPeer(audit.Call{Method: audit.MemberJoin, Request: req, Response: m, Err: err}, from, cert)
 	return m, rejection.Response(err)
 }
@@ -64,7 +67,7 @@ func newJoinService(n *Node) *bootstrap.JoinService {
 	return &bootstrap.JoinService{
 		Self: n.id, Catalog: n.client, Alive: n.net.Alive, DefaultName: Default().Name,
 		BeforeAdd:       func(ctx context.Context, peerURLs []string) error { return announce(ctx, n, peerURLs) },
-		PlacementVoters: func(ctx context.Context) ([]ids.NodeID, error) { return n.peers.lookupPlacement(ctx, n.client) },
+		PlacementVoters: n.peers.currentVoters,
 	}
 }
 

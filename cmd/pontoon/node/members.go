@@ -17,8 +17,8 @@ func newMembers(n *Node) *membership.Manager {
 	return membership.New(membership.Config{
 		Self: n.id.Node, Client: n.client, MaxLearners: n.cfg.MaxLearners, HeartbeatInterval: n.cfg.HeartbeatInterval,
 		NewID:   func() ids.NodeID { return ids.NodeID(bootstrap.RandomID()) },
-		Removed: n.removed.Load, Alive: n.net.Alive, SetAddress: n.peers.set, Logger: n.log,
-		PlacementNodes: n.joins.PlacementVoters, TransferTo: n.placement.TransferTo,
+		Removed: n.removed.Load, Alive: n.net.Alive, Logger: n.log,
+		PlacementNodes: n.peers.currentVoters, TransferTo: n.placement.TransferTo,
 		Leader: func() ids.NodeID { return clusterView{n}.Raft().Leader },
 	})
 }
@@ -43,7 +43,11 @@ func (n *Node) RemoveMember(ctx context.Context, id ids.NodeID) error {
 // UpdateMember gives a member other peer URLs. The other nodes use them from now on, and the member keeps
 // them when it restarts.
 func (n *Node) UpdateMember(ctx context.Context, id ids.NodeID, peerURLs []string) error {
-	return n.members.UpdateMember(ctx, id, peerURLs)
+	if err := n.members.UpdateMember(ctx, id, peerURLs); err != nil {
+		return err
+	}
+	_, err := n.peers.Refresh(ctx)
+	return err
 }
 
 // MoveLeader hands the leadership of the placement group, and with it the sequencer, from this node to

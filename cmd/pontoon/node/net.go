@@ -2,21 +2,18 @@ package node
 
 import (
 	"crypto/tls"
-	"errors"
 	"fmt"
-	"slices"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/bootstrap"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/goaway"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/listener"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/mesh"
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/removal"
+	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/internal/peer/liveness"
 	"github.com/pontoon-kv/pontoon/internal/peer/rejection"
 	"github.com/pontoon-kv/pontoon/internal/peer/tlsserve"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/grpcnet"
-	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"go.uber.org/zap"
 )
@@ -93,10 +90,15 @@ func rejectionError(reason error) error {
 // it with another disk, or by confirming that it was removed (see package removal).
 func (n *Node) rejected(by ids.NodeID, reason error) {
 	kind := rejection.Of(reason).GetReason()
+	switch kind {
+	case rejection.Removed, rejection.Fenced, rejection.Split, rejection.OtherDisk:
+		n.guard.RejectedBy(by)
+	}
 	switch {
 	case n.pendingRaft.Holding(): // Bootstrapper.Wait decides, and there is no data to lose
 		n.rejectedBy.Record(by, reason)
-	case n.checkFenced(by) != nil, kind == rejection.Split: // the peer is not part of this node's cluster
+	case n.peers.Rejects(by), kind == rejection.Split: // the peer is not part of this node's cluster
+		n.sight(by)
 	case kind == rejection.Removed, kind == rejection.Fenced:
 		n.claimedRemoved(by, rejection.Of(reason))
 	// This node bootstrapped alone, with no peers to probe, but the nodes that joined later know another disk.
@@ -121,10 +123,11 @@ func (n *Node) newMesh(p TransportParams) (*mesh.Mesh, error) {
 	if err != nil {
 		return nil, err
 	}
-	if n.peers.excluded, err = removal.OpenExclusions(n.data, direct); err != nil {
-		return nil, errors.Join(err, direct.Close())
+	n.disconnect = func(ids.NodeID) {}
+	if t, ok := direct.(optional.Disconnecter); ok {
+		n.disconnect = t.Disconnect
 	}
-	calls := goaway.New(removal.NewGate(direct, n.separated, n.rejectSeparated, n.rejected))
+	calls := goaway.New(direct)
 	m := mesh.New(calls, mesh.Config{
 		Self: p.Self, DiskID: p.DiskID, Incarnation: p.Incarnation, Nodes: n.peers.ids, CheckPeer: p.CheckPeer,
 		Timeout: p.LivenessTimeout, Pace: &n.pace, Logger: n.log.Named("mesh"), Registerer: n.cfg.Registerer,
@@ -134,32 +137,4 @@ func (n *Node) newMesh(p TransportParams) (*mesh.Mesh, error) {
 	calls.Listen(m)
 	liveness.Subscribe(direct, m.RouteLost)
 	return m, nil
-}
-
-// checkPeer rejects a peer that is fenced or removed, or has another disk than this node or the catalog knows.
-func (n *Node) checkPeer(peer ids.NodeID, disk uint64) error {
-	if err := n.checkFenced(peer); err != nil {
-		return err
-	}
-	if n.claims.Refuted(peer) {
-		return n.rejectSeparated(peer)
-	}
-	for _, m := range n.id.Peers { // as known when this process started; a node never changes its disk
-		if m.ID == peer && m.DiskID != 0 && m.DiskID != disk {
-			return catalog.DiskError(peer, m.Name, m.DiskID, disk)
-		}
-	}
-	if n.client == nil {
-		return nil
-	}
-	err := claimChecker{n}.withLineage(n.client.CheckPeer(peer, disk))
-	if err == nil && (slices.Contains(n.id.Former, peer) || n.peers.excluded.Has(peer)) { // this node has no current catalog
-		return rejectFormer(peer, n.id.Node)
-	}
-	return err
-}
-
-// rejectFormer returns the error for a removed peer. Unlike the catalog's rejection, it does not make the peer exit.
-func rejectFormer(peer, self ids.NodeID) error {
-	return rejection.Errorf(rejection.Other, "pontoon: node %v is no longer a member of the cluster of node %v", peer, self)
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"sync"
 	"sync/atomic"
 
@@ -47,12 +46,10 @@ import (
 // Node is one running node. Its services are listed in the order in which they start. They stop in reverse
 // order.
 type Node struct {
-	cfg   Config
-	log   *zap.Logger
-	id    bootstrap.Identity
-	known bootstrap.Identity      // the identity as it is saved; belongs to runNodes
-	boot  *bootstrap.Bootstrapper // nil unless this start creates the cluster
-	saved bool                    // the identity is in the data directory; set before the first loop runs
+	cfg  Config
+	log  *zap.Logger
+	id   bootstrap.Identity
+	boot *bootstrap.Bootstrapper // nil unless this start creates the cluster
 
 	memory          *budget.Broker // the memory budget of requests
 	etcd            etcdMetrics
@@ -60,6 +57,7 @@ type Node struct {
 	data            *storage.Engine
 	placementEngine *storage.Engine
 	guard           *identity.Guard
+	disconnect      func(ids.NodeID) // does nothing if the transport cannot
 	mesh            *mesh.Mesh
 	net             *identity.Gate // the mesh, for the peers that the guard lets through
 	pace            pace.Meter
@@ -156,6 +154,9 @@ func New(cfg Config) (_ *Node, err error) {
 	if err := n.openEngines(); err != nil {
 		return nil, err
 	}
+	if err := openMemberList(n); err != nil {
+		return nil, err
+	}
 	n.wall = newWallClock(n)
 	if err := n.openTransport(); err != nil {
 		return nil, err
@@ -201,11 +202,6 @@ func (n *Node) label(group string) prometheus.Registerer {
 }
 
 func (n *Node) openTransport() (err error) {
-	for _, m := range append(slices.Clone(n.id.Members), n.id.Peers...) {
-		if !slices.Contains(n.id.Former, m.ID) {
-			n.peers.set(m.ID, m.PeerURLs, 0)
-		}
-	}
 	n.registrar.hintAddresses()
 	if err := openGuard(n); err != nil {
 		return err
@@ -309,7 +305,7 @@ func (n *Node) openPlacement() (err error) {
 	n.placement, err = placement.New(placement.Config{
 		Node: n.id.Node, Engine: n.placementEngine, Clock: c.Clock, LeaseDuration: c.ElectionTimeout, Proof: proof,
 		Transport: n.net, Seen: gossiper{n}.seen, Executor: executor{n}, Balance: c.balance(), Wall: n.wall,
-		Unforgotten: n.recoverDecision, Logger: n.log, Registerer: c.Registerer,
+		Unforgotten: n.recoverDecision, OnMembership: n.peers.Wake, Logger: n.log, Registerer: c.Registerer,
 	})
 	if err != nil {
 		return err
@@ -409,12 +405,16 @@ func (n *Node) Start(ctx context.Context) error {
 
 // startServices starts the Raft groups and the background loops. The identity must be saved.
 func (n *Node) startServices() error {
-	n.agent.CheckSpace() // other nodes may need the result before the first report
+	n.agent.CheckSpace()                                   // other nodes may need the result before the first report
+	if err := n.peers.ReadReplica(n.run.ctx); err != nil { // it may be ahead of the stored list
+		return err
+	}
 	if err := n.startPeers(); err != nil {
 		return err
 	}
 	n.support.Run(n.users.Run)
 	n.spawn(n.registrar.runRegistration)
+	n.spawn(n.registrar.runMemberList)
 	n.spawn(claimChecker{n}.runClaims)
 	n.spawn(n.frontend.recovery.Resume)
 	n.spawn(n.runQuarantine)

@@ -58,7 +58,6 @@ func (n *Node) openEngines() error {
 			err = n.openFirst(e)
 		}
 	case known:
-		n.saved = true
 		if err := e.checkPlacementDir(); err != nil {
 			return err
 		}
@@ -115,14 +114,13 @@ func (n *Node) openFirst(e *engines) error {
 		stop := serveWhileJoining(n)
 		n.id, err = e.join(history)
 		stop()
-		n.saved = err == nil
+		n.registrar.stored.Store(&n.id)
 	default:
 		n.boot, err = e.prepareBootstrap(history)
 	}
 	if n.boot != nil {
 		n.id = n.boot.Identity
 	}
-	n.known = n.id
 	n.address.set(urls)
 	return err
 }

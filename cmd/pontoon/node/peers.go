@@ -1,37 +1,28 @@
 package node
 
 import (
+	"cmp"
 	"context"
-	"maps"
-	"slices"
 	"sync"
-	"sync/atomic"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/recovery"
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/removal"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/memberlist"
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/multiraft"
 	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/placement/gossip"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 )
 
 // peers has the addresses and states of the other nodes, as far as this node knows them.
 type peers struct {
-	rebuilds atomic.Uint64 // identity.Rebuilds as last read
-	excluded *removal.Exclusions
+	*memberlist.Keeper
 
 	mu        sync.Mutex
-	addr      map[ids.NodeID]peerAddr // guarded by mu
+	gossiped  map[ids.NodeID]peerAddr // guarded by mu
 	hints     map[ids.NodeID][]string // guarded by mu: hosts from the flags, until this process has registered
 	processes map[ids.NodeID]uint64   // guarded by mu: the newest incarnation seen running
-	nodes     []placement.NodeInfo    // guarded by mu: as last read from the catalog
-	gone      map[ids.NodeID]bool     // guarded by mu: permanently removed
-	placement []ids.NodeID            // guarded by mu: the placement voters as last read; nil: not read yet
 }
 
 // newProcess reports whether this incarnation of a node is newer than all that were seen running. It records
@@ -49,92 +40,23 @@ func (p *peers) newProcess(id ids.NodeID, incarnation uint64) bool {
 	return true
 }
 
-func (p *peers) know(nodes []placement.NodeInfo) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.nodes, p.gone = nodes, map[ids.NodeID]bool{}
-	for _, m := range nodes {
-		if m.State == pontoonpb.NodeState_NODE_GONE {
-			p.gone[m.ID] = true
-			delete(p.addr, m.ID)
-		}
-	}
-}
-
-// lookupPlacement reads the voters of the placement group from the directory, and records how often the group was rebuilt.
-func (p *peers) lookupPlacement(ctx context.Context, client *placement.Client) (out []ids.NodeID, err error) {
-	d, err := client.Range(ctx, ids.PlacementRange)
+// currentVoters returns the voters of the placement group, from a linearizable read.
+func (p *peers) currentVoters(ctx context.Context) ([]ids.NodeID, error) {
+	l, err := p.Refresh(ctx)
 	if err != nil {
 		return nil, err
 	}
-	if d == nil {
-		return nil, status.Error(codes.Unavailable, "pontoon: the location of the placement group is not known yet")
-	}
-	p.rebuilds.Store(recovery.Rebuilds(d))
-	for _, r := range d.Replicas {
-		if !r.Learner {
-			out = append(out, r.Node)
-		}
-	}
-	return out, nil
+	return l.Voters, nil
 }
 
-func (p *peers) setPlacement(voters []ids.NodeID) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.placement = voters
-}
-
-// placementVoters returns the voters of the placement group without asking another node.
-func (n *Node) placementVoters() (out []ids.NodeID) {
-	if n.placementGroups != nil {
-		if g := n.placementGroups.Group(ids.PlacementRange); g != nil {
-			for _, r := range g.Descriptor().Replicas {
-				if !r.Learner && !r.Leaving {
-					out = append(out, r.Node)
-				}
-			}
-			return out
-		}
-	}
-	n.peers.mu.Lock()
-	defer n.peers.mu.Unlock()
-	if n.peers.placement != nil {
-		return n.peers.placement
-	}
-	return n.id.Placement
-}
+func (p *peers) voters() []ids.NodeID { return p.List().Voters }
 
 // nameOf returns the name of a node, or its ID if the name is unknown.
-func (n *Node) nameOf(id ids.NodeID) string {
-	for _, m := range n.lastKnownMembers() {
-		if m.ID == id && m.Name != "" {
-			return m.Name
-		}
-	}
-	for _, m := range n.id.Members {
-		if m.ID == id {
-			return m.Name
-		}
-	}
-	return id.String()
-}
-
-// removed reports whether the cluster has removed a node, as far as this one knows.
-func (p *peers) removed(id ids.NodeID) bool {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return p.gone[id]
-}
+func (n *Node) nameOf(id ids.NodeID) string { return cmp.Or(n.peers.List().Node(id).Name, id.String()) }
 
 // ids returns the nodes of the cluster, this one included.
 func (p *peers) ids() (out []ids.NodeID) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if len(p.nodes) == 0 { // the catalog was not read yet
-		return slices.Collect(maps.Keys(p.addr))
-	}
-	for _, m := range p.nodes {
+	for _, m := range p.known() {
 		if m.State != pontoonpb.NodeState_NODE_GONE {
 			out = append(out, m.ID)
 		}
@@ -144,23 +66,10 @@ func (p *peers) ids() (out []ids.NodeID) {
 
 // mayLead reports whether a node should lead ranges, as far as this node knows.
 func (p *peers) mayLead(id ids.NodeID) bool {
-	return !slices.ContainsFunc(p.known(), func(m placement.NodeInfo) bool {
-		return m.ID == id && m.State != pontoonpb.NodeState_NODE_UP
-	})
+	return p.List().Node(id).State == pontoonpb.NodeState_NODE_UP
 }
 
-func (p *peers) known() []placement.NodeInfo {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return p.nodes
-}
-
-// incomplete reports whether a node of the catalog has not registered yet.
-func (p *peers) incomplete() bool {
-	return slices.ContainsFunc(p.known(), func(m placement.NodeInfo) bool {
-		return len(m.ClientURLs) == 0 && m.State != pontoonpb.NodeState_NODE_GONE
-	})
-}
+func (p *peers) known() []placement.NodeInfo { return p.List().Nodes }
 
 // gossiper connects a node to gossip.
 //
@@ -225,7 +134,7 @@ func (g gossiper) notice() gossip.Notice {
 
 // heard is called when a node's gossiped state changes.
 func (g gossiper) heard(old, now gossip.Member) {
-	g.n.peers.set(now.Node, now.PeerURLs, now.Incarnation)
+	g.n.peers.noteGossip(now.Node, now.PeerURLs, now.Incarnation)
 	g.n.client.NoteTerm(now.LeadsTerm)
 	switch {
 	case !now.Alive:

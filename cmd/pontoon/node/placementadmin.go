@@ -129,7 +129,7 @@ func (s placementAdmin) Overview(ctx context.Context) (*pontoonpb.OverviewRespon
 // peerName names a node in the report of a split cluster. The report outlasts a removed node by minutes, in which a
 // replacement may take its name. The operator must not be told to stop the replacement.
 func (s placementAdmin) peerName(id ids.NodeID) string {
-	if s.n.peers.removed(id) || s.n.fenced(id) {
+	if s.n.peers.Rejects(id) {
 		return fmt.Sprintf("the former %s (ID %v)", s.n.nameOf(id), id)
 	}
 	return s.n.nameOf(id)
@@ -175,7 +175,7 @@ func (s placementAdmin) knownAlone() *overview.State {
 	}
 	c := &balancer.Cluster{Now: n.cfg.Clock.Now(), Settings: n.cfg.balance()}
 	state := &overview.State{Cluster: c}
-	for _, m := range knownNodes(n) {
+	for _, m := range n.peers.known() {
 		founder := slices.ContainsFunc(n.id.Members, func(first bootstrap.Member) bool { return first.ID == m.ID })
 		c.Nodes = append(c.Nodes, balancer.Node{
 			ID: m.ID, Name: m.Name, Labels: m.Labels, State: balancer.NodeState(m.State),

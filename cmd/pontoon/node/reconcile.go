@@ -1,8 +1,6 @@
 package node
 
 import (
-	"slices"
-
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/reconcile"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -31,11 +29,4 @@ func failedReplicas(n *Node) []*pontoonpb.FailedReplica {
 		return nil
 	}
 	return failed
-}
-
-// outsidePlacement reports whether the directory, when last read, listed the placement group without a node.
-func (p *peers) outsidePlacement(id ids.NodeID) bool {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return p.placement != nil && !slices.Contains(p.placement, id)
 }

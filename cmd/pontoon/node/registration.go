@@ -4,9 +4,9 @@ import (
 	"bytes"
 	"context"
 	"errors"
-	"reflect"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/bootstrap"
@@ -22,16 +22,18 @@ import (
 	"go.uber.org/zap"
 )
 
-// registrar enters a node's process in the catalog, makes the node ready, and then follows the cluster's changes.
+// registrar enters a node's process in the catalog, makes the node ready, and keeps its stored identity up to date.
 type registrar struct {
 	n     *Node
 	gate  *readiness.Gate
 	moved bool // the flags give the node a different address than at its last start
 	// left has the node's previous peer URLs if it has kept none of their addresses. It may then be a copy.
 	left []string
-	// Both belong to runRegistration. unsaved: this start has changed the identity. registered: this process may
-	// already be in the catalog.
-	unsaved, registered bool
+	// registered is set once this process may be in the catalog. It belongs to runRegistration.
+	registered bool
+	// stored is the identity to save, or nil until a bootstrap has committed. It gets a new name and address only once they
+	// are registered: if a start fails before that, the next one has to see the change as well.
+	stored atomic.Pointer[bootstrap.Identity]
 
 	tokenClock *tokenclock.Clock
 }
@@ -82,13 +84,12 @@ func (r *registrar) restart(id bootstrap.Identity) error {
 		last = flags
 	}
 	n.address.set(last)
-	was := id
+	r.stored.Store(new(id))
 	if c.Name != standard.Name {
 		id.Name = c.Name
 	}
 	id.Advertised = flags
-	r.moved, r.unsaved = changed, changed || was.Name != id.Name || !membership.SameURLs(was.Advertised, flags)
-	n.id, n.known = id, id
+	n.id, r.moved = id, changed
 	return nil
 }
 
@@ -143,22 +144,23 @@ func (r *registrar) register(ctx context.Context) error {
 			return err
 		}
 	}
-	if !r.unsaved {
-		return nil
+	if was := r.stored.Swap(&n.id); was.Name != n.id.Name || !membership.SameURLs(was.Advertised, n.id.Advertised) {
+		if err := n.peers.Save(context.WithoutCancel(ctx)); err != nil {
+			return err
+		}
 	}
-	// The identity is saved only now. If a start fails before this point, it has changed nothing, and the
-	// next start has to see the change as well.
-	r.unsaved = false
-	return n.known.Save(n.data)
+	// A fence does not wait for members that have yet to register, so they must learn of earlier removals now.
+	_, err = n.peers.Refresh(ctx)
+	return err
 }
 
 // record returns this node's entry in the catalog, from a linearizable read.
 func (r *registrar) record(ctx context.Context) (m placement.NodeInfo, err error) {
-	nodes, err := r.n.client.CurrentNodes(ctx)
-	if i := slices.IndexFunc(nodes, func(m placement.NodeInfo) bool { return m.ID == r.n.id.Node }); i >= 0 {
-		m = nodes[i]
+	l, err := r.n.peers.Refresh(ctx)
+	if err != nil {
+		return m, err
 	}
-	return m, err
+	return l.Node(r.n.id.Node), nil
 }
 
 // runRegistration registers this process in the catalog. After that it admits clients.
@@ -187,7 +189,8 @@ func (r *registrar) runRegistration(ctx context.Context) {
 			n.spawn(r.admitClients)
 			n.spawn(r.runTwinCheck)
 			n.spawn(func(ctx context.Context) { runPublisher(ctx, n) })
-			r.runNodes(ctx)
+			n.peers.setHints(nil) // the flags may be years old
+			r.pollMemberList(ctx)
 			return
 		case ctx.Err() != nil, errors.Is(err, ErrRolledBack):
 			return
@@ -222,70 +225,6 @@ func (r *registrar) logWaiting(ctx context.Context, cause error) {
 		}
 	}
 	n.log.Warn("waiting for the cluster: check that a quorum of the placement nodes is running", zap.Error(cause))
-}
-
-// runNodes keeps the addresses and zones of the other nodes up to date.
-func (r *registrar) runNodes(ctx context.Context) {
-	n := r.n
-	for {
-		attempt, cancel := context.WithTimeout(ctx, 5*time.Second)
-		nodes, err := n.client.Nodes(attempt)
-		if err == nil {
-			for _, m := range nodes {
-				n.peers.set(m.ID, m.PeerURLs, m.Incarnation)
-			}
-			n.peers.know(nodes)
-			n.pace.SetNear(membership.SameZone(nodes, n.id.Node)...)
-			n.peers.setHints(nil) // the flags may be years old
-			n.members.NoteNodes(nodes)
-			if err := r.followCluster(attempt, nodes); err != nil {
-				cancel()
-				n.fail(err)
-				return
-			}
-		}
-		cancel()
-		wait := 5 * time.Second
-		if err != nil || len(n.peers.known()) < len(n.id.Members) || n.peers.incomplete() {
-			wait = 500 * time.Millisecond // other nodes are still registering
-		}
-		if !clock.Sleep(ctx, wait) {
-			return
-		}
-	}
-}
-
-// followCluster saves the current members and placement voters, which the next start needs to find the cluster. It
-// returns ErrRemoved if this node was removed.
-func (r *registrar) followCluster(ctx context.Context, nodes []placement.NodeInfo) error {
-	n := r.n
-	id := n.known
-	id.Peers, id.Former = nil, nil
-	for _, m := range nodes {
-		switch {
-		case m.State != pontoonpb.NodeState_NODE_GONE:
-			id.Peers = append(id.Peers, bootstrap.Member{ID: m.ID, Name: m.Name, PeerURLs: m.PeerURLs, DiskID: m.DiskID})
-			if m.ID == n.id.Node {
-				n.address.set(m.PeerURLs) // an operator may have changed them
-			}
-		case m.ID == n.id.Node:
-			n.known.Removed = true
-			return errors.Join(ErrRemoved, n.known.Save(n.data))
-		case slices.ContainsFunc(id.Members, func(first bootstrap.Member) bool { return first.ID == m.ID }):
-			id.Former = append(id.Former, m.ID)
-		}
-	}
-	if at, err := n.peers.lookupPlacement(ctx, n.client); err == nil {
-		id.Placement, id.Rebuilds = at, n.peers.rebuilds.Load()
-		n.client.SetNodes(at)
-		n.peers.setPlacement(at)
-	}
-	if slices.Equal(id.Placement, n.known.Placement) && id.Rebuilds == n.known.Rebuilds &&
-		reflect.DeepEqual(id.Peers, n.known.Peers) && slices.Equal(id.Former, n.known.Former) {
-		return nil
-	}
-	n.known = id
-	return id.Save(n.data)
 }
 
 // logAdvice warns if the cluster tolerates fewer failures than an etcd cluster of its size. Nodes that have

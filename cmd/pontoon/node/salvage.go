@@ -10,7 +10,6 @@ import (
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/claimfile"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/indoubt"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/bootstrap"
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/removal"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/router/rangeclient"
 	"github.com/pontoon-kv/pontoon/storage"
@@ -50,9 +49,8 @@ func Readmit(data *storage.Engine, placement ids.NodeID) error {
 	if err != nil {
 		return err
 	}
-	id.Removed, id.Placement, id.Peers = false, []ids.NodeID{placement}, nil
 	id.AddedAsVoter = false // salvage adds no replicas, so a new member would wait for its votes forever
-	return errors.Join(id.Save(data), removal.ClearExclusions(data))
+	return id.ResetList(data, placement)
 }
 
 func claimRecorder(n *Node) *claimfile.Recorder {

@@ -8,7 +8,6 @@ import (
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/listener"
 	"github.com/pontoon-kv/pontoon/internal/problem"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/grpcnet"
-	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/placement/overview"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/storage"
@@ -101,20 +100,4 @@ func (s placementAdmin) OverviewAlone() *pontoonpb.OverviewResponse {
 	}
 	addOwn(s, out)
 	return out
-}
-
-// knownNodes returns the members as last read from the catalog, by this process or the previous one.
-func knownNodes(n *Node) []placement.NodeInfo {
-	nodes := n.peers.known()
-	if len(nodes) > 0 {
-		return nodes
-	}
-	saved := n.id.Peers
-	if len(saved) == 0 {
-		saved = n.id.Members
-	}
-	for _, m := range saved {
-		nodes = append(nodes, placement.NodeInfo{ID: m.ID, Name: m.Name, PeerURLs: m.PeerURLs, DiskID: m.DiskID})
-	}
-	return nodes
 }

@@ -25,9 +25,8 @@ func (n *Node) close() error {
 		errs = append(errs, n.net.Close())
 	}
 	// The peer that reported the removal may be unreachable at the next start, so the removal is saved.
-	if n.removed.Load() && n.saved && !n.known.Removed {
-		n.known.Removed = true
-		errs = append(errs, n.known.Save(n.data))
+	if n.removed.Load() && n.registrar.stored.Load() != nil {
+		errs = append(errs, n.peers.Save(context.Background()))
 	}
 	if n.frontend != nil {
 		errs = append(errs, n.frontend.stopClients())

@@ -53,7 +53,7 @@ func newTokenClock(n *Node) (*tokenclock.Clock, error) {
 		Monotonic: n.cfg.Clock, Wall: n.wall.Own, Store: n.data, Transport: n.net, Logger: n.log,
 		Enabled: func() bool { return n.users.Copy().Enabled() },
 		Voters: func() []ids.NodeID {
-			return slices.DeleteFunc(slices.Clone(n.placementVoters()), func(id ids.NodeID) bool { return id == n.id.Node || !n.net.Alive(id) })
+			return slices.DeleteFunc(slices.Clone(n.peers.voters()), func(id ids.NodeID) bool { return id == n.id.Node || !n.net.Alive(id) })
 		},
 	})
 }

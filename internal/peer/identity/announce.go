@@ -9,8 +9,7 @@ import (
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
+	"go.uber.org/zap"
 )
 
 // interval is how often a node announces a mark that has changed, and stores those that it has received. A rollback by
@@ -44,27 +43,36 @@ func (g *Guard) runAnnouncements(ctx context.Context) {
 	}
 }
 
-// followCluster adds the records of new members, and deletes those of removed ones.
+// followCluster acts on a new member list: it announces the list, and forgets the removed members and their refusals.
 func (g *Guard) followCluster() {
 	cluster := g.cfg.Cluster
 	if cluster == nil {
 		return
 	}
-	members, voters := cluster.Members(), cluster.Voters()
+	index, members, voters := cluster.List.Index(), cluster.Members(), cluster.Voters()
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.mu.voters = voters
 	for _, id := range members {
-		if id != g.cfg.Self {
+		if id != g.cfg.Self && !cluster.Removed(id) {
 			g.peerLocked(id)
 		}
 	}
-	for id := range g.mu.peers {
+	for id, p := range g.mu.peers {
 		if cluster.Removed(id) {
 			delete(g.mu.peers, id)
 			delete(g.mu.memory.Marks, uint64(id))
 			g.publishLocked()
+		} else if index != g.mu.listIndex {
+			g.greetSoonLocked(p)
 		}
+	}
+	g.mu.listIndex = index
+	if by := ids.NodeID(g.mu.history.RefusedBy); by != 0 && !g.mu.refused && cluster.Removed(by) {
+		g.cfg.Logger.Warn("the member that refused this data directory was removed; writes that only it had are given up",
+			zap.String("member", g.name(by)))
+		g.mu.history.RefusedBy, g.mu.history.Refusal, g.mu.historyChanged = 0, "", true
+		wake(g.store)
 	}
 }
 
@@ -79,7 +87,7 @@ func (g *Guard) due(started time.Time, tick bool) (due []ids.NodeID) {
 	mark := g.markLocked()
 	for id, p := range g.mu.peers {
 		news := p.poll || !reaches(p.told, mark) && time.Since(p.polled) > pollLate
-		outdated := !g.active.Load() || p.failed || p.conflict != 0 || !p.legacy && (!p.said.GetActive() || news)
+		outdated := !g.active.Load() || p.failed || p.conflict != 0 || !p.said.GetActive() || news || g.wantsList(p.said)
 		if !p.calling && (p.urgent || tick && outdated) {
 			due = append(due, id)
 		}
@@ -98,10 +106,12 @@ func (g *Guard) call(ctx context.Context, to ids.NodeID) {
 	g.mu.Lock()
 	p, sent := g.peerLocked(to), g.greetingLocked(to, true)
 	p.urgent, p.poll, p.calling, p.told = false, false, true, last(sent.History)
+	sent.WantsList = g.wantsList(p.said)
 	g.mu.Unlock()
 	ctx, cancel := context.WithTimeout(ctx, g.cfg.Timeout)
 	g.net.Go(ctx, to, transport.MethodGreet, encode(sent), func(response []byte, err error) {
 		cancel()
+		err = g.noteRejection(to, err)
 		g.mu.Lock()
 		defer g.mu.Unlock()
 		g.calledLocked(to, p, sent, response, err)
@@ -114,7 +124,8 @@ func (g *Guard) calledLocked(to ids.NodeID, p *peer, sent *pontoonpb.Greeting, r
 		g.greetSoonLocked(p)
 		return
 	}
-	if err == nil || status.Code(err) == codes.Unimplemented {
+	if err == nil {
+		p.rejects = false
 		err = g.checkLocked(to, response, true, false)
 	}
 	p.tried, p.failed = true, err != nil
@@ -133,15 +144,19 @@ func (g *Guard) calledLocked(to ids.NodeID, p *peer, sent *pontoonpb.Greeting, r
 	}
 }
 
-// handleGreeting always responds with a greeting: the caller draws the same conclusions from it.
+// handleGreeting responds with a greeting even if the check fails: the caller draws the same conclusions from it.
 func (g *Guard) handleGreeting(from ids.NodeID, greeting []byte, reply func([]byte, error)) {
+	if g.separated(from) {
+		reply(nil, g.reject(from))
+		return
+	}
 	g.mu.Lock()
 	// This very call makes the member look alive. Only a call in the other direction shows whether it was before.
 	p := g.peerLocked(from)
 	accepted := g.checkLocked(from, greeting, false, !p.failed) == nil
 	response := g.greetingLocked(from, accepted)
 	if accepted && p.conflict == 0 {
-		p.polled = time.Time{}
+		p.polled, p.rejects = time.Time{}, false
 		if from < g.cfg.Self && p.noteResponse(response) {
 			p.polled = time.Now()
 		}
@@ -150,6 +165,10 @@ func (g *Guard) handleGreeting(from ids.NodeID, greeting []byte, reply func([]by
 			g.greetSoonLocked(p)
 		}
 	}
+	wanted := accepted && p.said.GetWantsList() && g.cfg.Cluster != nil
 	g.mu.Unlock()
+	if wanted {
+		response.List = g.cfg.Cluster.List.Encoded()
+	}
 	reply(encode(response), nil)
 }

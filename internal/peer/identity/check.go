@@ -19,13 +19,15 @@ const (
 	Forked                         // the same, but a quorum has continued from that disk
 	SelfBehind                     // this node's disk is older than the peer remembers
 	Unadmitted                     // the node waits for its new address to be admitted
+	Awaited                        // the peer has refused an earlier start of this node, and is absent
 )
 
 // peer is what this process knows of another member. Guard.mu guards it.
 type peer struct {
-	said   *pontoonpb.Greeting // the last greeting of the accepted process; nil if none is accepted
-	valid  time.Time           // until when that greeting is current
-	legacy bool                // the peer's release has no marks
+	said  *pontoonpb.Greeting // the last greeting of the accepted process; nil if none is accepted
+	valid time.Time           // until when that greeting is current
+	// rejects is set from the peer's rejection of this node until the next call between them. Its hellos still greet.
+	rejects bool
 	// probed is set once a call to the member's address has ended since the process was accepted.
 	probed    bool
 	contested bool // a second process was rejected, and the accepted one has not been told
@@ -64,10 +66,10 @@ func (p *peer) noteResponse(m *pontoonpb.Greeting) bool {
 func (p *peer) responds() bool { return time.Now().Before(p.valid) && !p.blocked }
 
 // counts reports whether the peer's opinion matters.
-func (p *peer) counts() bool { return p.responds() && p.said.GetMovedTo() == nil }
+func (p *peer) counts() bool { return p.responds() && !p.rejects && p.said.GetMovedTo() == nil }
 
 // welcomes reports whether the peer agrees that this process is the member.
-func (p *peer) welcomes() bool { return p.counts() && (p.legacy || p.said.GetWelcome()) }
+func (p *peer) welcomes() bool { return p.counts() && p.said.GetWelcome() }
 
 func (g *Guard) peerLocked(id ids.NodeID) *peer {
 	p := g.mu.peers[id]
@@ -92,6 +94,8 @@ func (g *Guard) Conflicts() map[ids.NodeID]Conflict {
 			found[id] = p.conflict
 		} else if p.said.GetMovedTo() != nil && p.responds() {
 			found[id] = Unadmitted
+		} else if uint64(id) == g.mu.history.RefusedBy && p.failed {
+			found[id] = Awaited
 		}
 	}
 	return found
@@ -109,6 +113,7 @@ func (g *Guard) greetingLocked(to ids.NodeID, routine bool) *pontoonpb.Greeting 
 	m := &pontoonpb.Greeting{
 		Process: g.process, Disk: g.cfg.DiskID, History: g.historyLocked(), Active: g.active.Load(), Confirmed: g.mu.confirmed,
 		Enforcing: g.mu.history.Enforcing, MovedTo: g.mu.movedTo, Remembered: g.mu.memory.Marks[uint64(to)],
+		ListIndex: g.mu.listIndex,
 	}
 	p := g.mu.peers[to]
 	if p == nil {
@@ -158,7 +163,10 @@ func (g *Guard) checkLocked(from ids.NodeID, greeting []byte, dialed, occupied b
 	p := g.peerLocked(from)
 	defer g.changedLocked(from, p)
 	if len(greeting) == 0 {
-		return g.checkLegacyLocked(from, p)
+		if g.mu.history.Enforcing {
+			return rejection.Errorf(rejection.Other, "%s sent no greeting: run the same release and transport on all nodes", g.name(from))
+		}
+		return nil
 	}
 	m := &pontoonpb.Greeting{}
 	if err := proto.Unmarshal(greeting, m); err != nil {
@@ -224,22 +232,10 @@ func (g *Guard) compareLocked(from ids.NodeID, p *peer, m *pontoonpb.Greeting, d
 		g.name(behind), g.name(witness))
 }
 
-// checkLegacyLocked handles a peer whose release has no marks. The snapshot of a machine also restores its program.
-func (g *Guard) checkLegacyLocked(from ids.NodeID, p *peer) error {
-	if g.cfg.Cluster != nil && g.mu.history.Enforcing && g.mu.memory.Marks[uint64(from)] != nil {
-		// OtherDisk is the reason on which those releases exit.
-		return rejection.Errorf(rejection.OtherDisk, "pontoon: the cluster upgrade is finished, and the release of %s is too old: "+
-			"start the node with the same release as the others", g.name(from))
-	}
-	p.said, p.legacy, p.conflict, p.blocked, p.failed = nil, true, 0, false, false
-	p.valid = time.Now().Add(2 * g.cfg.Timeout)
-	return nil
-}
-
 // acceptLocked takes the sender of a greeting for the member.
 func (g *Guard) acceptLocked(from ids.NodeID, p *peer, m *pontoonpb.Greeting, dialed bool) {
 	if m.Process != p.said.GetProcess() {
-		*p = peer{probed: dialed, reached: p.reached, calling: p.calling, tried: p.tried, failed: p.failed}
+		*p = peer{probed: dialed, reached: p.reached, rejects: p.rejects, calling: p.calling, tried: p.tried, failed: p.failed}
 		g.greetSoonLocked(p)
 	} else if dialed {
 		p.conflict, p.blocked = 0, false
@@ -247,7 +243,13 @@ func (g *Guard) acceptLocked(from ids.NodeID, p *peer, m *pontoonpb.Greeting, di
 	if m.Accepted != g.process {
 		m.Welcome, m.Contested = false, false
 	}
-	if m.Active || !p.said.GetActive() { // else it was overtaken
+	if m.ListIndex > p.said.GetListIndex() && g.wantsList(m) {
+		g.greetSoonLocked(p)
+	}
+	if len(m.List) > 0 && dialed && g.wantsList(m) {
+		g.cfg.Cluster.List.Offer(m.List)
+	}
+	if m.List = nil; m.Active || !p.said.GetActive() { // else it was overtaken
 		p.said = m
 	}
 	p.valid = time.Now().Add(2 * g.cfg.Timeout)
@@ -256,6 +258,12 @@ func (g *Guard) acceptLocked(from ids.NodeID, p *peer, m *pontoonpb.Greeting, di
 		g.mu.historyChanged = true // any synced write leaves the copy behind
 		wake(g.store)
 	}
+}
+
+// wantsList reports whether a greeting announces a newer member list. That of a passive process may be from a history
+// that the cluster has given up.
+func (g *Guard) wantsList(m *pontoonpb.Greeting) bool {
+	return g.cfg.Cluster != nil && m.GetActive() && m.GetListIndex() > g.cfg.Cluster.List.Index()
 }
 
 // rememberLocked keeps the mark of the accepted process. The mark of a copy would get its original refused, so the

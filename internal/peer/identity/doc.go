@@ -13,7 +13,7 @@
 //
 //   - Two processes exchange nothing unless each disk descends from what the other remembers.
 //   - A process that fails this check records who refused it, and exits. Later starts stay passive until that peer
-//     accepts them: the others may be the very peers that lack the lost writes too.
+//     accepts them or is removed: the others may be the very peers that lack the lost writes too.
 //   - Only the process that responds at a member's address can make a node exit, and only if its own disk passes.
 //     Anything can dial in.
 //   - While one process of a member responds, a second one is rejected. The first then makes a synced write, which
@@ -24,6 +24,7 @@
 //   - A process that a quorum has confirmed exits only if enough voters refuse it to leave it no quorum. Otherwise the
 //     cluster has already continued from the older disk, and a peer that knows better stays passive when it starts,
 //     so that its replicas are not overwritten.
+//   - A member list is fetched only from an active process that responds at a member's address and passes the check.
 //
 // Until Guard.Enforce, a node is active from its start, and only logs the disks that fail the check.
 //

@@ -12,6 +12,7 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 )
 
 // Network is a transport with its life cycle.
@@ -21,8 +22,8 @@ type Network interface {
 	Close() error
 }
 
-// Gate is a transport that carries nothing while this process is passive, and nothing to or from a peer with which it
-// has a conflict. The handshake alone cannot ensure that, because messages may be relayed.
+// Gate is a transport that carries nothing while this process is passive, and nothing to or from a peer that is separated
+// or has a conflict. The handshake alone cannot ensure that: messages may be relayed, and connections outlive removals.
 type Gate struct {
 	Network
 	guard *Guard
@@ -87,6 +88,8 @@ func (t *Gate) HandleRaft(h transport.RaftHandler) {
 	t.Network.HandleRaft(func(from ids.NodeID, msgs []*pontoonpb.RaftMessage) {
 		if t.guard.passes(from) {
 			h(from, msgs)
+		} else if t.guard.separated(from) {
+			_ = t.guard.reject(from) // its next handshake tells it why
 		}
 	})
 }
@@ -99,33 +102,73 @@ var (
 
 // Go implements transport.Transport.
 func (t *Gate) Go(ctx context.Context, to ids.NodeID, m transport.Method, payload []byte, done func([]byte, error)) {
-	if !t.guard.passes(to) {
+	if !t.guard.passesCall(to, m) {
 		go done(nil, errNotSent)
 		return
 	}
-	t.Network.Go(ctx, to, m, payload, func(response []byte, err error) {
-		if err != nil && rejection.Is(err, rejection.Unchecked) {
-			err = errNotSent // no handler has seen the call, so it is safe to retry
+	t.Network.Go(ctx, to, m, payload, func(response []byte, err error) { done(response, t.guard.noteRejection(to, err)) })
+}
+
+// noteRejection turns an error from a peer's gate into transport.ErrNotSent, since no handler has seen the call.
+func (g *Guard) noteRejection(by ids.NodeID, err error) error {
+	if err == nil || status.Code(err) != codes.Unavailable {
+		return err
+	}
+	switch rejection.Of(err).GetReason() {
+	case rejection.Removed, rejection.Fenced, rejection.Split:
+		if g.cfg.Cluster != nil {
+			g.cfg.Cluster.Rejected(by, err)
 		}
-		done(response, err)
-	})
+		return errNotSent
+	case rejection.Unchecked:
+		return errNotSent
+	}
+	return err
 }
 
 // Handle implements transport.Transport.
 func (t *Gate) Handle(m transport.Method, h transport.Handler) {
 	t.Network.Handle(m, func(from ids.NodeID, payload []byte, reply func([]byte, error)) {
-		if !t.guard.passes(from) {
+		switch {
+		case t.guard.passesCall(from, m):
+			h(from, payload, func(response []byte, err error) {
+				if t.guard.separated(from) { // it would acknowledge a write after its removal
+					response, err = nil, &ids.AmbiguousError{Reason: "the caller is no longer a member"}
+				}
+				reply(response, err)
+			})
+		case t.guard.separated(from):
+			reply(nil, t.guard.reject(from))
+		default:
 			reply(nil, errUnchecked)
-			return
 		}
-		h(from, payload, reply)
 	})
+}
+
+func (g *Guard) separated(id ids.NodeID) bool {
+	return g.cfg.Cluster != nil && g.cfg.Cluster.Separated(id)
+}
+
+func (g *Guard) reject(id ids.NodeID) error {
+	return rejection.Status(codes.Unavailable, g.cfg.Cluster.Reject(id))
+}
+
+// passesCall is passes, except that a process which waits for the author of its refusal takes part in a recovery.
+// Without a quorum, nothing else can remove that author.
+func (g *Guard) passesCall(id ids.NodeID, m transport.Method) bool {
+	if passes := g.passes(id); passes || m != transport.MethodRecovery || g.separated(id) {
+		return passes
+	}
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	p, author := g.mu.peers[id], g.mu.peers[ids.NodeID(g.mu.history.RefusedBy)]
+	return author != nil && !g.mu.refused && g.mu.movedTo == nil && p != nil && p.welcomes()
 }
 
 // passes reports whether a peer's traffic may pass the gate.
 func (g *Guard) passes(id ids.NodeID) bool {
 	if g.active.Load() {
-		return !(*g.excluded.Load())[id]
+		return !(*g.excluded.Load())[id] && !g.separated(id)
 	}
 	if g.cfg.Cluster == nil && id != g.cfg.Self { // this may be the only peer that can welcome the process
 		g.mu.Lock()

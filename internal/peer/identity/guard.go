@@ -31,8 +31,7 @@ type Config struct {
 	Incarnation uint64
 	// Engines are those of the data directory, always in the same order. The first stores the state.
 	Engines []*storage.Engine
-	// Cluster is the node's view of the membership. Without one, peers are those that the node talks to, and may
-	// run a release without marks.
+	// Cluster is the node's view of the membership. Without one, peers are those that the node talks to.
 	Cluster *Cluster
 	// MovedTo has the node's peer URLs if they are new, and no operator has admitted them.
 	MovedTo []string
@@ -54,6 +53,21 @@ type Cluster struct {
 	// Lists reports whether a member is registered at one of these peer URLs.
 	Lists func(id ids.NodeID, urls []string) bool
 	Name  func(ids.NodeID) string
+	List  MemberList
+
+	// Separated reports whether the gate is closed to a peer, as it is to all removed ones. When such a peer makes
+	// contact, Reject disconnects it and returns the reason. Rejected receives that reason on the other node.
+	Separated func(ids.NodeID) bool
+	Reject    func(ids.NodeID) error
+	Rejected  func(by ids.NodeID, reason error)
+}
+
+// MemberList is the node's copy of the membership. Greetings spread it, because they also reach passive processes.
+type MemberList interface {
+	// Index is higher in a newer list.
+	Index() uint64
+	Encoded() []byte
+	Offer(encoded []byte)
 }
 
 // Guard is the identity check of one process. It runs while the transport of Wrap does.
@@ -78,6 +92,7 @@ type Guard struct {
 		Disk
 		peers     map[ids.NodeID]*peer
 		voters    []ids.NodeID
+		listIndex uint64 // the last one that was announced
 		movedTo   []string
 		confirmed bool
 		refused   bool // this process must exit
@@ -112,11 +127,18 @@ func Open(cfg Config) (*Guard, error) {
 // Settled is closed when no reachable peer objects to this process. A node may then use the replicas that need no peer.
 func (g *Guard) Settled() <-chan struct{} { return g.settled }
 
-// Refused reports whether the directory has a refusal that its author has not withdrawn.
-func (g *Guard) Refused() bool {
+// RefusedBy returns the author of the directory's refusal, or 0 if none is in force.
+func (g *Guard) RefusedBy() ids.NodeID {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	return g.mu.Refused()
+	return ids.NodeID(g.mu.history.RefusedBy)
+}
+
+// RejectedBy records that a peer does not take this node for a member. It will send no welcome.
+func (g *Guard) RejectedBy(id ids.NodeID) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.peerLocked(id).rejects = true
 }
 
 // Enforce makes this and all later processes act on the check.
@@ -160,6 +182,7 @@ func (g *Guard) refuseLocked(by ids.NodeID, reason string) {
 }
 
 // refuserTimeouts is how many times Config.Timeout a start waits for the peer that refused an earlier one.
+// With a Cluster it keeps waiting, because that peer can be removed.
 const refuserTimeouts = 10
 
 // decideLocked activates or ends a passive process, once its peers have said enough.
@@ -168,7 +191,7 @@ func (g *Guard) decideLocked(started time.Time) {
 		return
 	}
 	if by := ids.NodeID(g.mu.history.RefusedBy); by != 0 {
-		if time.Since(started) > refuserTimeouts*g.cfg.Timeout {
+		if (g.cfg.Cluster == nil || by == g.cfg.Self) && time.Since(started) > refuserTimeouts*g.cfg.Timeout {
 			g.refuseLocked(by, g.mu.history.Refusal)
 			return
 		}

@@ -122,7 +122,7 @@ func TestRefusalLasts(t *testing.T) {
 		stop(m[1], m[2])
 		start(m[2])
 		time.Sleep(refuserTimeouts * time.Second)
-		w.expect(refused, m[2])
+		w.expect(passive, m[2])
 
 		stop(m[2], m[3])
 		m[1].disk = sameInstant

@@ -12,6 +12,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/peer/rejection"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/simnet"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -44,13 +45,25 @@ func (c counted) Go(ctx context.Context, to ids.NodeID, m transport.Method, payl
 	c.Node.Go(ctx, to, m, payload, done)
 }
 
-func (w *world) cluster() *Cluster {
+// memberList is a set of removed members, whose bits also serve as its index.
+type memberList struct{ atomic.Uint64 }
+
+func (l *memberList) remove(id ids.NodeID)       { l.Or(1 << id) }
+func (l *memberList) removed(id ids.NodeID) bool { return l.Load()&(1<<id) != 0 }
+func (l *memberList) Index() uint64              { return l.Load() }
+func (l *memberList) Encoded() []byte            { return []byte{byte(l.Load())} }
+func (l *memberList) Offer(encoded []byte)       { l.Or(uint64(encoded[0])) }
+
+func (m *machine) cluster(p *process) *Cluster {
+	w := m.w
 	return &Cluster{
 		Members: func() []ids.NodeID { return w.members },
 		Voters:  func() []ids.NodeID { return w.members[:3] },
-		Removed: func(ids.NodeID) bool { return false },
-		Name:    func(id ids.NodeID) string { return fmt.Sprint("n", uint64(id)) },
-		Lists:   func(_ ids.NodeID, urls []string) bool { _, ok := w.listed.Load(urls[0]); return ok || urls[0] == home },
+		List:    &m.list, Removed: m.list.removed, Separated: m.list.removed,
+		Reject:   func(ids.NodeID) error { return rejection.Errorf(rejection.Removed, "removed") },
+		Rejected: func(by ids.NodeID, _ error) { p.told.Store(true); p.guard.RejectedBy(by) },
+		Name:     func(id ids.NodeID) string { return fmt.Sprint("n", uint64(id)) },
+		Lists:    func(_ ids.NodeID, urls []string) bool { _, ok := w.listed.Load(urls[0]); return ok || urls[0] == home },
 	}
 }
 
@@ -65,9 +78,11 @@ type machine struct {
 	looks []string // the sites at which it looks for peers
 	moved bool     // it advertises a new address
 	syncs atomic.Int64
+	list  memberList
 	*process
 
 	beforeStart func(*Guard) // may be nil
+	onCall      func(ids.NodeID)
 }
 
 type process struct {
@@ -75,6 +90,7 @@ type process struct {
 	guard   *Guard
 	gate    *Gate
 	fatal   atomic.Pointer[error]
+	told    atomic.Bool  // a peer has rejected it as removed
 	votes   atomic.Int64 // those that it has received
 	met     atomic.Int64 // calls of OnIncarnation
 }
@@ -110,7 +126,7 @@ func (w *world) ok(err error) {
 }
 
 func (w *world) add(id ids.NodeID, disk image, site string) *machine {
-	m := &machine{w: w, id: id, disk: disk, site: site, looks: []string{home}}
+	m := &machine{w: w, id: id, disk: disk, site: site, looks: []string{home}, onCall: func(ids.NodeID) {}}
 	w.machines = append(w.machines, m)
 	return m
 }
@@ -134,7 +150,7 @@ func start(machines ...*machine) {
 			p.engines = append(p.engines, e)
 		}
 		cfg := Config{
-			Self: m.id, DiskID: uint64(m.id), Engines: p.engines, Cluster: w.cluster(), Timeout: time.Second, Logger: zap.NewNop(),
+			Self: m.id, DiskID: uint64(m.id), Engines: p.engines, Cluster: m.cluster(p), Timeout: time.Second, Logger: zap.NewNop(),
 			OnFatal: func(err error) { p.fatal.Store(&err) },
 		}
 		if m.moved {
@@ -150,7 +166,9 @@ func start(machines ...*machine) {
 		}
 		p.gate = p.guard.Wrap(counted{w.net.Join(m.id, p.guard.process, options...), &w.calls})
 		p.gate.HandleRaft(func(ids.NodeID, []*pontoonpb.RaftMessage) { p.votes.Add(1) })
-		p.gate.Handle(transport.MethodNode, func(_ ids.NodeID, _ []byte, reply func([]byte, error)) { reply(nil, nil) })
+		for _, method := range []transport.Method{transport.MethodNode, transport.MethodRecovery} {
+			p.gate.Handle(method, func(from ids.NodeID, _ []byte, reply func([]byte, error)) { m.onCall(from); reply(nil, nil) })
+		}
 		p.gate.OnIncarnation(func(ids.NodeID, uint64) { p.met.Add(1) })
 		if m.beforeStart != nil {
 			m.beforeStart(p.guard)

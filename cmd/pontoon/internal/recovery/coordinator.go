@@ -67,7 +67,7 @@ func (s *Service) RangeRecover(ctx context.Context, req *pontoonpb.RecoveryReque
 	if err != nil {
 		return nil, asStatus(err, "failed to plan the recovery: %s; nothing was changed")
 	}
-	if len(r.report.Ranges) == 0 && !r.report.Interrupted {
+	if len(r.report.Ranges) == 0 && len(r.report.Lost) == 0 && !r.report.Interrupted {
 		return r.report, nil
 	}
 	if err := r.execute(ctx); err != nil {
@@ -116,7 +116,7 @@ func (s *Service) prepare(ctx context.Context, req *pontoonpb.RecoveryRequest) (
 	if r.placementLost() {
 		targets = slices.Insert(targets, 0, r.Placement)
 	}
-	if len(targets) == 0 && len(r.Gaps) == 0 && !r.unfinished {
+	if len(targets) == 0 && len(r.Gaps) == 0 && !r.unfinished && !r.refused {
 		return r, nil // unreachable nodes may return, or else are replaced by normal repair
 	}
 	if why := s.cfg.Obstacle(); why != "" && !r.unfinished {

@@ -1,6 +1,7 @@
 package recovery
 
 import (
+	"context"
 	"encoding/json"
 	"fmt"
 	"slices"
@@ -14,13 +15,12 @@ import (
 // fenceName is the node-local value that holds the fence.
 const fenceName = "recovery"
 
-// fence is a node's durable recovery state. It does not depend on the catalog, which may have no quorum, and which a
-// node without a placement replica does not check its peers against.
+// fence is a node's durable recovery state. It does not depend on the catalog, which may have no quorum.
 type fence struct {
 	// Ballot identifies the only recovery whose steps the node accepts. A recovery proceeds once all surviving nodes
 	// have accepted its ballot, so two recoveries cannot pick different replicas to rebuild a range from.
 	Ballot uint64       `json:"ballot"`
-	Lost   []ids.NodeID `json:"lost"` // nodes that are never admitted again
+	Lost   []ids.NodeID `json:"lost"` // the declared nodes of the member list, for surveys and for 0.5.0
 	// Unfinished is set until the recovery has completed all steps.
 	Unfinished bool `json:"unfinished"`
 	// Doomed has the ranges that an unfinished recovery must rebuild, because it makes their survivors, on any node,
@@ -93,20 +93,21 @@ func (s *Service) saveFence(f fence) error {
 	return err
 }
 
-// Fenced reports whether a recovery has declared a node lost. Nothing from such a node may be accepted: with
-// the replicas that a recovery leaves behind, it could form a second quorum.
-func (s *Service) Fenced(node ids.NodeID) bool { return slices.Contains(s.fence.Load().Lost, node) }
-
 var errSuperseded = status.Error(codes.FailedPrecondition,
 	"pontoon: another recovery has started: wait for it, then run pontoon range recover again")
 
-// raiseFence accepts a ballot and fences the lost nodes.
-func (s *Service) raiseFence(ballot uint64, lost []ids.NodeID, inDoubt []*pontoonpb.BatchInDoubt) error {
+// raiseFence accepts a ballot and fences the lost nodes. With the replicas that a recovery leaves behind, they could form
+// a second quorum.
+func (s *Service) raiseFence(ctx context.Context, ballot uint64, lost []ids.NodeID, inDoubt []*pontoonpb.BatchInDoubt) error {
 	old := s.fence.Load()
 	if ballot <= old.Ballot {
 		return errSuperseded
 	}
 	all := slices.Concat(old.Lost, lost)
 	slices.Sort(all)
-	return s.saveFence(fence{Ballot: ballot, Lost: slices.Compact(all), Unfinished: true, Doomed: old.Doomed, InDoubt: inDoubt})
+	f := fence{Ballot: ballot, Lost: slices.Compact(all), Unfinished: true, Doomed: old.Doomed, InDoubt: inDoubt}
+	if err := s.saveFence(f); err != nil {
+		return err
+	}
+	return s.cfg.Fence(ctx, f.Lost) // after a crash before this, the next start adds them to the list
 }

@@ -43,6 +43,10 @@ type Config struct {
 	AuthVersion func() uint64
 	// Sighted returns the fenced nodes that have recently been in contact. The transport hides them.
 	Sighted func() []ids.NodeID
+	// Fence makes the node reject the lost nodes permanently.
+	Fence func(ctx context.Context, lost []ids.NodeID) error
+	// RefusedBy returns the peer whose refusal keeps this node from voting, or 0.
+	RefusedBy func() ids.NodeID
 	// Obstacle returns why the unreachable nodes must not be taken for lost, or "".
 	Obstacle func() string
 	Logger   *zap.Logger
@@ -127,6 +131,7 @@ type response struct {
 	Members   []Member
 	Connected []ids.NodeID
 	Sighted   []ids.NodeID
+	RefusedBy ids.NodeID
 	Fence     fence
 	Seen      catalog.Counters
 	// The step survey sets the newest version that the node has heard of. The step inspect sets that of its placement
@@ -141,10 +146,10 @@ type response struct {
 	InDoubt  []*pontoonpb.BatchInDoubt
 }
 
-func (s *Service) handle(from ids.NodeID, payload []byte, reply func([]byte, error)) {
+func (s *Service) handle(_ ids.NodeID, payload []byte, reply func([]byte, error)) {
 	req := &request{}
-	if err := json.Unmarshal(payload, req); err != nil || s.Fenced(from) {
-		reply(nil, status.Error(codes.FailedPrecondition, "pontoon: invalid recovery request, or its node is fenced"))
+	if err := json.Unmarshal(payload, req); err != nil {
+		reply(nil, status.Error(codes.FailedPrecondition, "pontoon: invalid recovery request"))
 		return
 	}
 	started := s.work.Run(func(ctx context.Context) {
@@ -188,7 +193,7 @@ func (s *Service) execute(ctx context.Context, req *request) (*response, error) 
 
 func (s *Service) change(ctx context.Context, req *request) error {
 	if req.Step == stepFence {
-		return s.raiseFence(req.Ballot, req.Lost, req.InDoubt)
+		return s.raiseFence(ctx, req.Ballot, req.Lost, req.InDoubt)
 	}
 	f := *s.fence.Load()
 	if req.Ballot != f.Ballot {
@@ -226,7 +231,7 @@ func (s *Service) report() (*response, error) {
 	replicas, err := Scan(c.Self, c.Data, c.Meta)
 	resp := &response{
 		Replicas: replicas, Members: c.Members(), Fence: *s.fence.Load(), AuthVersion: c.AuthVersion(), Sighted: c.Sighted(),
-		Seen: catalog.Counters{Revision: c.Client.Current(), Floor: c.Client.Floor()},
+		Seen: catalog.Counters{Revision: c.Client.Current(), Floor: c.Client.Floor()}, RefusedBy: c.RefusedBy(),
 	}
 	for _, m := range resp.Members {
 		if c.Transport.Alive(m.ID) {

@@ -1,8 +1,10 @@
 package recovery
 
 import (
+	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 
@@ -127,6 +129,8 @@ func TestBallots(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer e.Close()
+	var fenced []ids.NodeID
+	fence := func(_ context.Context, lost []ids.NodeID) error { fenced = lost; return nil }
 	for _, tc := range []struct {
 		req  request
 		want error
@@ -137,14 +141,14 @@ func TestBallots(t *testing.T) {
 		{request{Step: stepRebuild, Ballot: 1}, errSuperseded},
 		{request{Step: stepRebuild, Ballot: 2}, nil},
 	} {
-		s := &Service{cfg: Config{Data: e}}
+		s := &Service{cfg: Config{Data: e, Fence: fence}}
 		if err := s.loadFence(); err != nil {
 			t.Fatal(err)
 		}
 		if err := s.change(t.Context(), &tc.req); !errors.Is(err, tc.want) {
 			t.Errorf("%+v: %v", tc.req, err)
 		}
-		if !s.Fenced(6) || s.Fenced(5) {
+		if !slices.Contains(fenced, 6) || slices.Contains(fenced, 5) {
 			t.Errorf("after %+v: %+v", tc.req, s.fence.Load())
 		}
 	}

@@ -31,6 +31,7 @@ type survey struct {
 	unreachable []ids.NodeID          // members that are not removed
 	ballot      uint64
 	unfinished  bool
+	refused     bool                      // a node does not vote until an unreachable one is removed
 	replayed    []doom                    // the ranges that any unfinished recovery must rebuild
 	accepted    []*pontoonpb.BatchInDoubt // fence.InDoubt of the highest ballot
 	seen        catalog.Counters
@@ -203,6 +204,12 @@ func (v *survey) complete(failed map[ids.NodeID]error) error {
 	}
 	var replicas []*Replica
 	for _, id := range slices.Sorted(maps.Keys(v.reports)) {
+		if by := v.reports[id].RefusedBy; v.up(by) {
+			return refuse("node %s has refused the data directory of %s: stop the one whose data you give up, then retry",
+				v.name(by), v.name(id))
+		} else if by != 0 {
+			v.refused = true
+		}
 		replicas = append(replicas, v.reports[id].Replicas...)
 	}
 	v.Plan = NewPlan(replicas)

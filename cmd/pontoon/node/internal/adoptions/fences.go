@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
+	"slices"
 	"sync"
 	"time"
 
@@ -23,34 +24,29 @@ const (
 
 // Fences makes all nodes enforce a new gate.Fence at once. Reports would spread it too, but nobody would know when.
 type Fences struct {
-	self     ids.NodeID
-	net      transport.Transport
-	gate     *gate.Gate
-	exclude  func([]ids.NodeID) error
-	requests chan request
+	self          ids.NodeID
+	net           transport.Transport
+	gate          *gate.Gate
+	rejectRemoved func(context.Context) error
+	requests      chan func([]byte, error) // the replies to pending calls
 }
 
-// request asks a node to enforce the stored fences.
+// request asks a node to enforce the stored fences. Only 0.5.0 reads it, because it has no member list.
 type request struct {
-	Exclude []ids.NodeID `json:"exclude"` // the removed nodes that cannot be asked
-	reply   func([]byte, error)
+	Exclude []ids.NodeID `json:"exclude"` // the removed nodes
 }
 
-// NewFences handles transport.MethodFence. Run serves its calls. exclude must cut this node off from others permanently.
-func NewFences(self ids.NodeID, net transport.Transport, g *gate.Gate, exclude func([]ids.NodeID) error) *Fences {
-	f := &Fences{self: self, net: net, gate: g, exclude: exclude, requests: make(chan request, requestsMax)}
+// NewFences handles transport.MethodFence. Run serves its calls. rejectRemoved must permanently cut this node off from
+// all nodes that were removed before it is called.
+func NewFences(self ids.NodeID, net transport.Transport, g *gate.Gate, rejectRemoved func(context.Context) error) *Fences {
+	f := &Fences{self: self, net: net, gate: g, rejectRemoved: rejectRemoved, requests: make(chan func([]byte, error), requestsMax)}
 	net.Handle(transport.MethodFence, f.handle)
 	return f
 }
 
-func (f *Fences) handle(_ ids.NodeID, payload []byte, reply func([]byte, error)) {
-	r := request{reply: reply}
-	if err := json.Unmarshal(payload, &r); err != nil {
-		reply(nil, status.Errorf(codes.InvalidArgument, "pontoon: malformed fence request: %v", err))
-		return
-	}
+func (f *Fences) handle(_ ids.NodeID, _ []byte, reply func([]byte, error)) {
 	select {
-	case f.requests <- r:
+	case f.requests <- reply:
 	default:
 		reply(nil, &ids.UnavailableError{Reason: "confirming other fences"})
 	}
@@ -60,20 +56,20 @@ func (f *Fences) handle(_ ids.NodeID, payload []byte, reply func([]byte, error))
 func (f *Fences) Run(ctx context.Context) {
 	for {
 		select {
-		case r := <-f.requests:
-			r.reply(nil, f.enforce(ctx, r))
+		case reply := <-f.requests:
+			reply(nil, f.enforce(ctx))
 		case <-ctx.Done():
 			return
 		}
 	}
 }
 
-func (f *Fences) enforce(ctx context.Context, r request) error {
-	if err := f.exclude(r.Exclude); err != nil {
-		return err
-	}
+func (f *Fences) enforce(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, confirmTimeout)
 	defer cancel()
+	if err := f.rejectRemoved(ctx); err != nil {
+		return err
+	}
 	return f.gate.Refresh(ctx)
 }
 
@@ -100,24 +96,18 @@ func (f *Fences) ask(ctx context.Context, node ids.NodeID, r request) error {
 }
 
 // Confirm succeeds once no node acknowledges a write behind a stored fence. An unreachable node may still serve clients,
-// so all members must confirm. A removed node usually never returns, so if it is unreachable, the others exclude it instead.
-func (f *Fences) Confirm(ctx context.Context, nodes []catalog.Node) error {
+// so all members must confirm, and reject the removed nodes. Unless the cluster is upgraded, a member that has yet to
+// start may do so with 0.5.0, which would serve those nodes.
+func (f *Fences) Confirm(ctx context.Context, nodes []catalog.Node, upgraded bool) error {
 	var r request
-	var asked, unstarted []catalog.Node
 	for _, n := range nodes {
-		switch removed := n.State == pontoonpb.NodeState_NODE_GONE; {
-		case n.DiskID == 0 && removed: // it can never serve
-		case n.DiskID == 0:
-			unstarted = append(unstarted, n)
-		case removed && n.ID != f.self && !f.net.Alive(n.ID):
+		if n.State == pontoonpb.NodeState_NODE_GONE && n.DiskID != 0 {
 			r.Exclude = append(r.Exclude, n.ID)
-		default:
-			asked = append(asked, n)
 		}
 	}
-	if len(r.Exclude) > 0 { // a removed node may know their addresses, unlike those of later members
-		asked = append(asked, unstarted...)
-	}
+	asked := slices.DeleteFunc(slices.Clone(nodes), func(n catalog.Node) bool {
+		return n.State == pontoonpb.NodeState_NODE_GONE || n.DiskID == 0 && (upgraded || len(r.Exclude) == 0)
+	})
 	errs := make([]error, len(asked))
 	var wg sync.WaitGroup
 	for i, n := range asked {

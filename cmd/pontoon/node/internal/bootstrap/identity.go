@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"fmt"
 
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/memberlist"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/storage"
 )
@@ -13,18 +14,18 @@ import (
 // Identity says which node a data directory belongs to. Saving it completes the first start: until then, the other
 // data in the directory may be discarded.
 type Identity struct {
-	ClusterID uint64       `json:"cluster_id"`
-	Node      ids.NodeID   `json:"node"`
-	Name      string       `json:"name"`
-	DiskID    uint64       `json:"disk_id"`   // random: a wiped disk gets another one
-	Members   []Member     `json:"members"`   // of the initial cluster, with their addresses
-	Placement []ids.NodeID `json:"placement"` // nodes of the placement group, as last seen
-	// Rebuilds is how many recoveries had rebuilt the placement group by then.
-	Rebuilds uint64 `json:"rebuilds,omitempty"`
-	// Peers are all nodes as last seen. The next start needs their addresses.
-	Peers []Member `json:"peers,omitempty"`
-	// Former are the Members that have been removed. A second bootstrap with the same flags reuses their IDs.
-	Former []ids.NodeID `json:"former,omitempty"`
+	ClusterID uint64     `json:"cluster_id"`
+	Node      ids.NodeID `json:"node"`
+	Name      string     `json:"name"`
+	DiskID    uint64     `json:"disk_id"` // random: a wiped disk gets another one
+	Members   []Member   `json:"members"` // of the initial cluster, with their addresses
+	// List is nil until a node has stored one, and after a rollback to 0.5.0. Use LoadList and SaveList.
+	List *memberlist.List `json:"list,omitempty"`
+	// These are the parts of List that 0.5.0 reads: its voters, its lineage, its members and its removed nodes.
+	Placement []ids.NodeID `json:"placement"`
+	Rebuilds  uint64       `json:"rebuilds,omitempty"`
+	Peers     []Member     `json:"peers,omitempty"`
+	Former    []ids.NodeID `json:"former,omitempty"`
 	// Advertised is the value of --initial-advertise-peer-urls at the last start. If the node has data, the
 	// flag applies only if it has changed since.
 	Advertised []string `json:"advertised,omitempty"`

@@ -3,6 +3,7 @@ package bootstrap
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 	"fmt"
 	"slices"
 	"time"
@@ -51,7 +52,7 @@ func Join(ctx context.Context, c *Config) (Identity, error) {
 			cancel()
 			err := r.err
 			if err == nil {
-				return joinedIdentity(c, r.intro), nil
+				return joinedIdentity(c, r.intro)
 			}
 			last = fmt.Errorf("%s: %s", e.addr, rejection.Text(err))
 			if rejection.TLSFailed(err) {
@@ -79,7 +80,7 @@ func Join(ctx context.Context, c *Config) (Identity, error) {
 	}
 }
 
-func joinedIdentity(c *Config, m *pontoonpb.Introduction) Identity {
+func joinedIdentity(c *Config, m *pontoonpb.Introduction) (Identity, error) {
 	id := Identity{
 		ClusterID: m.GetClusterId() ^ m.GetLayout(), Layout: m.GetLayout(), Node: ids.NodeID(m.GetNode()),
 		Name: c.Name, DiskID: RandomID(), Advertised: c.PeerURLs, Joined: true,
@@ -94,7 +95,12 @@ func joinedIdentity(c *Config, m *pontoonpb.Introduction) Identity {
 	for _, p := range m.GetPlacement() {
 		id.Placement = append(id.Placement, ids.NodeID(p))
 	}
-	return id
+	if list := m.GetMemberList(); len(list) > 0 {
+		if err := json.Unmarshal(list, &id.List); err != nil {
+			return id, fmt.Errorf("failed to decode the cluster's member list: %w", err)
+		}
+	}
+	return id, nil
 }
 
 // memberURLs returns the peer URLs under which the cluster may know a joining node. As in etcd, `member add` may have

@@ -26,8 +26,6 @@ type Config struct {
 	NewID   func() ids.NodeID
 	Removed func() bool // the cluster has removed this node
 	Alive   func(ids.NodeID) bool
-	// SetAddress tells the node where a peer is.
-	SetAddress func(id ids.NodeID, peerURLs []string, incarnation uint64)
 
 	// These are about the placement group: its voters, its leader, and the transfer of its leadership.
 	PlacementNodes func(context.Context) ([]ids.NodeID, error)

@@ -254,7 +254,6 @@ func (mg *Manager) UpdateMember(ctx context.Context, id ids.NodeID, peerURLs []s
 			return err
 		}
 		if SameURLs(m.PeerURLs, peerURLs) {
-			mg.cfg.SetAddress(id, m.PeerURLs, m.Incarnation)
 			return nil
 		}
 		// This looks as if the member's newest process had registered with these URLs, which every release

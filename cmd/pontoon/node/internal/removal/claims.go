@@ -1,4 +1,4 @@
-// Package removal cuts off removed peers, and decides what a node does when peers reject it as removed.
+// Package removal decides what a node does when peers reject it as removed.
 //
 // A peer's word is only a claim. If an operator recovers one side of a network partition, that side considers the
 // other one removed, although the other one may have the quorum and acknowledged writes. So the node asks the
@@ -7,10 +7,9 @@
 //	its quorum lists the node        the cluster has split: reject the peer, raise an alarm, keep serving
 //	its quorum has removed the node  the node is removed
 //	no quorum responds, and
-//	  a member has the removal from this node's own placement group          the node is removed
-//	  the voters that found the removal in their catalogs leave no quorum    the node is removed
-//	  the voters that reject the node, some by a fence, leave no quorum      the node is fenced: nothing is stored
-//	  the other voters could still form a quorum                             wait for them
+//	  a member has the removal from this node's own placement group  the node is removed
+//	  the voters that reject the node leave no quorum                the node is fenced: nothing is stored
+//	  the other voters could still form a quorum                     wait for them
 package removal
 
 import (
@@ -53,7 +52,7 @@ type Claim struct {
 }
 
 // Add records a claim.
-func (cs *Claims) Add(by ids.NodeID, fence bool) {
+func (cs *Claims) Add(by ids.NodeID, fence, committed bool) {
 	cs.mu.Lock()
 	defer cs.mu.Unlock()
 	cs.expireLocked()
@@ -65,7 +64,7 @@ func (cs *Claims) Add(by ids.NodeID, fence bool) {
 	}
 	cs.some.Store(true)
 	c := cs.by[by]
-	c.Fence, c.last = c.Fence || fence, time.Now()
+	c.Fence, c.Committed, c.last = c.Fence || fence, committed, time.Now()
 }
 
 func (cs *Claims) expireLocked() {
@@ -83,15 +82,6 @@ func (cs *Claims) All() (out []Claim) {
 		out = append(out, *cs.by[id])
 	}
 	return out
-}
-
-// Commit records that a peer's claim comes from this node's own placement group.
-func (cs *Claims) Commit(by ids.NodeID) {
-	cs.mu.Lock()
-	defer cs.mu.Unlock()
-	if c := cs.by[by]; c != nil {
-		c.Committed = true
-	}
 }
 
 // Refute records that the quorum has listed this node after a peer made its claim.
@@ -157,36 +147,18 @@ func (cs *Claims) twinAddrs() []string {
 	return cs.twins
 }
 
-// Verdict is what claims prove to a node that reaches no quorum.
-type Verdict int
+// Committed reports whether a claim shows a removal by this node's own placement group.
+func Committed(claims []Claim) bool {
+	return slices.ContainsFunc(claims, func(c Claim) bool { return c.Committed && !c.Fence && !c.Refuted })
+}
 
-// The verdicts.
-const (
-	Undecided Verdict = iota // the voters that make no claim may still form a quorum
-	Fenced                   // the voters that make no claim cannot form a quorum
-	Removed                  // nor could they together with the voters whose claims come from a fence
-)
-
-// Judge returns the verdict of claims, given the voters of the placement group.
-func Judge(claims []Claim, voters []ids.NodeID) Verdict {
-	var fences, removals int
+// NoQuorum reports whether the placement voters that make no claim are too few for a quorum.
+func NoQuorum(claims []Claim, voters []ids.NodeID) bool {
+	left := len(voters)
 	for _, c := range claims {
-		switch {
-		case c.Committed && !c.Fence && !c.Refuted:
-			return Removed // the other voters may have been replaced since, and never respond
-		case !slices.Contains(voters, c.By):
-		case c.Fence:
-			fences++
-		default:
-			removals++
+		if slices.Contains(voters, c.By) {
+			left--
 		}
 	}
-	quorumWithout := func(n int) bool { return len(voters)-n > len(voters)/2 }
-	switch {
-	case len(claims) == 0 || quorumWithout(removals+fences):
-		return Undecided
-	case quorumWithout(removals):
-		return Fenced
-	}
-	return Removed
+	return left <= len(voters)/2
 }
