@@ -87,6 +87,11 @@ type JoinOption func(*Node)
 // WithDisk sets the disk id that the node tells others.
 func WithDisk(disk uint64) JoinOption { return func(d *Node) { d.disk = disk } }
 
+// WithLivenessTimeout overrides Options.LivenessTimeout for this node. The timeout must be positive.
+func WithLivenessTimeout(timeout time.Duration) JoinOption {
+	return func(d *Node) { d.timeout = timeout }
+}
+
 // WithCheckPeer sets the node's check of other nodes' disk ids. It must neither block nor use the network.
 func WithCheckPeer(check func(node ids.NodeID, disk uint64) error) JoinOption {
 	return func(d *Node) { d.check = check }
@@ -109,11 +114,7 @@ func WithOnRefused(f func(by ids.NodeID, reason string)) JoinOption {
 // Join makes a node, or the next process of a node that crashed or closed. No other node can reach it before
 // Start.
 func (n *Network) Join(id ids.NodeID, incarnation uint64, opts ...JoinOption) *Node {
-	d := newNode(n, id, incarnation)
-	for _, o := range opts {
-		o(d)
-	}
-	return d
+	return newNode(n, id, incarnation, opts)
 }
 
 // Cut holds back everything from one node to another until Heal. The other direction still works. If a

@@ -28,6 +28,7 @@ type Node struct {
 	id          ids.NodeID
 	incarnation uint64
 	disk        uint64
+	timeout     time.Duration // of liveness
 	check       func(ids.NodeID, uint64) error
 	handshake   transport.Handshake // may be nil
 	onRejected  func(ids.NodeID, error)
@@ -64,9 +65,9 @@ var (
 	_ liveness.Source     = (*Node)(nil)
 )
 
-func newNode(n *Network, id ids.NodeID, incarnation uint64) *Node {
+func newNode(n *Network, id ids.NodeID, incarnation uint64, opts []JoinOption) *Node {
 	d := &Node{
-		net: n, id: id, incarnation: incarnation, group: replay.CurrentGroup(),
+		net: n, id: id, incarnation: incarnation, group: replay.CurrentGroup(), timeout: n.opt.LivenessTimeout,
 		check:       func(ids.NodeID, uint64) error { return nil },
 		onRejected:  func(ids.NodeID, error) {},
 		finisher:    calls.NewFinisher(),
@@ -80,7 +81,10 @@ func newNode(n *Network, id ids.NodeID, incarnation uint64) *Node {
 		met:         map[ids.NodeID][]uint64{},
 		dials:       map[ids.NodeID]int{},
 	}
-	d.detector = liveness.New(n.opt.LivenessTimeout, d.peerChanged)
+	for _, o := range opts {
+		o(d)
+	}
+	d.detector = liveness.New(d.timeout, d.peerChanged)
 	return d
 }
 
@@ -371,7 +375,7 @@ func (d *Node) checkConnections(ping bool) {
 	n := d.net
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	limit, now := n.opt.LivenessTimeout, time.Now()
+	limit, now := d.timeout, time.Now()
 	d.peersMu.Lock()
 	wanted := sortedKeys(d.wanted)
 	d.peersMu.Unlock()
