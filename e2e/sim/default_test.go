@@ -15,7 +15,7 @@ import (
 // defaultTests are the simulations of a plain go test: the swarm, and a short one for each main protocol. Each simulation
 // starts whole clusters, so all of them would take minutes. -run selects any other, and CI runs them all.
 var defaultTests = []func(*testing.T){
-	TestSwarm, TestBatchesAreSerial, TestEarlyEntries, TestFastRestart, TestImported, TestLeaseTimersContinue,
+	TestSwarm, TestBatchesAreSerial, TestEarlyEntries, TestFastRestart, TestHarmlessOperations, TestImported, TestLeaseTimersContinue,
 	TestRecoverPicksNewest, TestStuckRangeSparesOtherGets, TestVoterMissedSplit, TestWatchThroughLostRange, TestWipedDisk,
 }
 

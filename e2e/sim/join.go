@@ -49,7 +49,7 @@ func (c *Cluster) introduce(ctx context.Context, _ string, req *pontoonpb.Introd
 // door asks the node at an address.
 func (c *Cluster) door(ctx context.Context, addr string, req *pontoonpb.IntroduceRequest) (*pontoonpb.Introduction, error) {
 	for _, n := range c.all() {
-		if n.Up() && n.site().actual.url(n.index) == addr {
+		if n.Up() && "http://"+n.site().socket(n.index) == lookUpHost(addr) {
 			return n.introduce(ctx, req)
 		}
 	}

@@ -67,6 +67,9 @@ type Options struct {
 	// Configure may change a node's configuration before each of its starts. i counts nodes from 1.
 	Configure func(i int, cfg *node.Config)
 
+	// ownLiveness makes each node's election timeout its transport's liveness timeout. By default, that is 1 s.
+	ownLiveness bool
+
 	// volume puts each node's files on a modelled disk. It needs replay.Active. nil: only Sync takes time.
 	volume *diskmodel.Options
 }

@@ -3,8 +3,10 @@ package sim
 // This file has the addresses of nodes, and machines that run a copy of a member's disk. Both need Options.Addresses.
 
 import (
+	"cmp"
 	"fmt"
 	"math/rand/v2"
+	"regexp"
 	"sync/atomic"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -25,7 +27,27 @@ type site struct {
 	actual, advertised subnet
 	together           bool   // the flags list all other members in the advertised subnet
 	movedFrom          string // see node.Config.MovedFrom
+	host, port         int    // 0: the member's number, and 2380
+	alias              int    // which of the machine's DNS names it advertises; 0: its IP address
 }
+
+// socket returns the address at which a member listens.
+func (s site) socket(member int) string {
+	return fmt.Sprintf("10.0.%d.%d:%d", s.actual, cmp.Or(s.host, member), cmp.Or(s.port, 2380))
+}
+
+// url returns the peer URL that a member advertises.
+func (s site) url(member int) string {
+	if s.actual = s.advertised; s.alias == 0 {
+		return "http://" + s.socket(member)
+	}
+	return fmt.Sprintf("http://alias%d.%s", s.alias, s.socket(member))
+}
+
+var aliasLabel = regexp.MustCompile(`alias\d+\.`)
+
+// lookUpHost replaces the DNS name in an address by its IP address.
+func lookUpHost(address string) string { return aliasLabel.ReplaceAllString(address, "") }
 
 // newSite returns a site in a subnet that no machine has used.
 func (c *Cluster) newSite() site {
@@ -50,7 +72,7 @@ func (n *Node) moveTo(s site) {
 // setAddresses sets the flags that depend on the node's site.
 func (n *Node) setAddresses(cfg *node.Config) {
 	s := n.site()
-	cfg.AdvertisePeerURLs, cfg.MovedFrom = parseURL(s.advertised.url(n.member)), s.movedFrom
+	cfg.AdvertisePeerURLs, cfg.MovedFrom = parseURL(s.url(n.member)), s.movedFrom
 	peers, members := subnet(0), n.c.opt.Nodes
 	if s.together {
 		peers, members = s.advertised, n.c.Size()
@@ -71,10 +93,17 @@ func (n *Node) connect(p node.TransportParams) (node.PeerTransport, error) {
 		simnet.WithDisk(p.DiskID), simnet.WithCheckPeer(p.CheckPeer), simnet.WithOnRejected(p.OnRejected), simnet.WithHandshake(p.Handshake),
 	}
 	if c.opt.Addresses {
-		opts = append(opts, simnet.WithAddress(n.site().actual.address(n.member), func(id ids.NodeID) []string {
+		opts = append(opts, simnet.WithAddress(n.site().socket(n.member), func(id ids.NodeID) []string {
 			first, _ := p.Resolve(id)
-			return append([]string{first}, p.Fallbacks(id)...)
+			sockets := []string{lookUpHost(first)}
+			for _, address := range p.Fallbacks(id) {
+				sockets = append(sockets, lookUpHost(address))
+			}
+			return sockets
 		}))
+	}
+	if c.opt.ownLiveness {
+		opts = append(opts, simnet.WithLivenessTimeout(p.LivenessTimeout))
 	}
 	n.id = p.Self
 	direct := c.net.Join(p.Self, p.Incarnation, opts...)

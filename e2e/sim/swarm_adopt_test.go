@@ -68,6 +68,16 @@ func (r *swarmRun) removeLiveNode() {
 	}
 	r.c.HealNetwork()
 	r.checkServed(r.c.without(n.id))
+	for range r.rng.IntN(3) { // a service manager restarts it
+		r.shutDown(n)
+		r.c.Restart(n.index)
+		r.expect(servedWithin, "the removed node exits", func(context.Context) error {
+			if n.Up() {
+				return fmt.Errorf("node %d is running", n.index)
+			}
+			return nil
+		})
+	}
 	r.c.lose(n.index)
 	n.destroyed.Store(true)
 	r.c.Join()

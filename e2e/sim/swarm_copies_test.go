@@ -183,10 +183,10 @@ func (r *swarmRun) changeAddresses() {
 		n, to := r.anyNode(), r.c.newSite()
 		switch r.rng.IntN(4) {
 		case 0:
-			to.movedFrom = n.site().advertised.url(n.index)
+			to.movedFrom = n.site().url(n.index)
 		case 1:
 			r.expect(servedWithin, "member update", func(ctx context.Context) error {
-				update := &pb.MemberUpdateRequest{ID: uint64(n.id), PeerURLs: []string{to.advertised.url(n.index)}}
+				update := &pb.MemberUpdateRequest{ID: uint64(n.id), PeerURLs: []string{to.url(n.index)}}
 				return errorOf(pb.NewClusterClient(r.at(r.anyNode())).MemberUpdate(ctx, update))
 			})
 		}
@@ -198,13 +198,29 @@ func (r *swarmRun) changeAddresses() {
 	}
 }
 
+// changeSpellings restarts members together, with other names for the same sockets. That needs no operator.
+func (r *swarmRun) changeSpellings() {
+	r.c.awaitDiskChecks()
+	r.shortStorm(r.faults)
+	nodes := r.someNodes()
+	for _, n := range nodes {
+		r.shutDown(n)
+		respell(n)
+	}
+	for _, n := range nodes {
+		r.c.Restart(n.index)
+		r.sleepUpTo(300 * time.Millisecond)
+	}
+	r.finishMove()
+}
+
 // moveCluster moves all members. They cannot tell that from a drill, so they must wait for the operator.
 func (r *swarmRun) moveCluster() {
 	r.expect(repairedWithin, "no range needs a node that is leaving", r.converged)
 	nodes, to, from := r.c.staying(), r.c.newSite(), map[*Node]string{}
 	to.together = true
 	for _, n := range r.c.all() {
-		from[n] = n.site().advertised.url(n.index)
+		from[n] = n.site().url(n.index)
 		r.shutDown(n)
 		n.moveTo(to)
 	}
@@ -240,7 +256,7 @@ func (r *swarmRun) shutDown(n *Node) {
 func (r *swarmRun) addressesListed(ctx context.Context) error {
 	list, err := pb.NewClusterClient(r.at(r.anyNode())).MemberList(ctx, &pb.MemberListRequest{Linearizable: true})
 	for _, n := range r.c.staying() {
-		want := []string{n.site().advertised.url(n.index)}
+		want := []string{n.site().url(n.index)}
 		for _, m := range list.GetMembers() {
 			if m.ID == uint64(n.id) && !slices.Equal(m.PeerURLs, want) {
 				return fmt.Errorf("node %d is listed at %v, but advertises %v", n.index, m.PeerURLs, want)

@@ -24,6 +24,7 @@ var swarmMishaps = []mishap{
 	{name: "clones", run: (*swarmRun).clone, prepare: withAddresses},
 	{name: "staggered-images", run: (*swarmRun).takeStaggeredImages, prepare: withAddresses},
 	{name: "new-addresses", run: (*swarmRun).changeAddresses, prepare: withAddresses},
+	{name: "new-spellings", run: (*swarmRun).changeSpellings, prepare: withAddresses},
 	{name: "flipped-bits", run: (*swarmRun).flipBits},
 	{name: "clock-steps", run: (*swarmRun).stepClocks, prepare: prepareClockSteps},
 	{name: "rollout", run: (*swarmRun).rollOut},
