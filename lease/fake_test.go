@@ -247,6 +247,9 @@ func (w *world) list(d *ids.Descriptor, m *pontoonpb.ListLeasesRequest) (proto.M
 		if w.leases[r.Ids[i]].revoking {
 			r.Revoking = append(r.Revoking, r.Ids[i])
 		}
+		if m.Owners {
+			r.Owners = append(r.Owners, &pontoonpb.LeaseOwner{})
+		}
 		if m.Spans {
 			r.Spans = append(r.Spans, wire.SpansToProto(w.leases[r.Ids[i]].spans)...)
 		}

@@ -288,7 +288,7 @@ func (s *Service) keysIn(
 ) error {
 	return s.overRanges(ctx, span, func(part ids.Span) (ids.Span, error) {
 		var reply pontoonpb.LeaseKeysReply
-		req := &pontoonpb.LeaseKeysRequest{Id: id, Incarnation: inc, Span: wire.SpanToProto(part), Paged: true}
+		req := &pontoonpb.LeaseKeysRequest{Id: id, Incarnation: inc, Span: wire.SpanToProto(part)}
 		if err := s.records.Step(ctx, part.Start, pontoonpb.RangeCall_LEASE_KEYS, req, &reply, true); err != nil {
 			return part, err
 		}
@@ -387,8 +387,8 @@ var errEnough = errors.New("enough leases are listed")
 // grants lists the leases in a span of records. It reads no further page once it has enough.
 func (s *Service) grants(ctx context.Context, span ids.Span, enough int) (list []Granted, err error) {
 	err = s.list(ctx, span.Intersect(ids.LeaseSpan), listed{owners: true}, func(r *pontoonpb.ListLeasesReply) error {
-		if len(r.Ttls) != len(r.Ids) {
-			return fmt.Errorf("invalid lease list: expected %d TTLs, got %d", len(r.Ids), len(r.Ttls))
+		if len(r.Ttls) != len(r.Ids) || len(r.Owners) != len(r.Ids) {
+			return fmt.Errorf("invalid lease list: expected %d TTLs and owners, got %d and %d", len(r.Ids), len(r.Ttls), len(r.Owners))
 		}
 		// A stuck revocation must not prevent backups. Its lease stays in the list, because it may have keys.
 		wait, cancel := context.WithTimeout(ctx, endTimeout)
@@ -396,7 +396,7 @@ func (s *Service) grants(ctx context.Context, span ids.Span, enough int) (list [
 		gone, _ := s.awaitEnds(wait, r.Revoking)
 		for i, id := range r.Ids {
 			if !gone[id] {
-				list = append(list, Granted{ID: id, TTL: r.Ttls[i], Owner: ownerAt(r, i)})
+				list = append(list, Granted{ID: id, TTL: r.Ttls[i], Owner: leaseowner.FromProto(r.Owners[i])})
 			}
 		}
 		if len(list) >= enough {
@@ -408,13 +408,6 @@ func (s *Service) grants(ctx context.Context, span ids.Span, enough int) (list [
 		return list, nil
 	}
 	return list, err
-}
-
-func ownerAt(r *pontoonpb.ListLeasesReply, i int) leaseowner.Owner {
-	if i >= len(r.Owners) { // release 0.4.0
-		return leaseowner.Owner{}
-	}
-	return leaseowner.FromProto(r.Owners[i])
 }
 
 // listed says what the pages of a list have besides IDs and TTLs.

@@ -19,7 +19,7 @@ import (
 type noteKind byte
 
 const (
-	// noteSleep and noteAsleep are ignored. A leader of release 0.3 may send the first, but needs no response.
+	// noteSleep and noteAsleep are no longer sent.
 	noteSleep noteKind = iota + 1
 	noteAsleep
 	// noteWake asks a replica to wake. A leader then sends heartbeats. The note also names the last entry

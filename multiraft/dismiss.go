@@ -49,7 +49,7 @@ func (g *Group) announceRemovals(next *ids.Descriptor) {
 
 // dismissed counts a noteGone. It reports whether the replica has to stay awake and ask other voters.
 func (g *Group) dismissed(n note) (awake bool) {
-	if first, confirmed := g.members.dismiss(n.from, n.commit, g.log.Conf.GetVoters()); !confirmed {
+	if first, confirmed := g.members.dismiss(n.from, n.commit); !confirmed {
 		if first {
 			g.probeVoters()
 		}

@@ -112,15 +112,11 @@ func (m *members) removed(conf *raftpb.ConfState) bool {
 }
 
 // dismiss records that another replica has applied this one's removal. It reports whether that is the first report,
-// and whether a quorum has reported. An earlier release sends no quorum, which is then derived from voters.
-func (m *members) dismiss(from, quorum uint64, voters []uint64) (first, confirmed bool) {
+// and whether a quorum has reported.
+func (m *members) dismiss(from, quorum uint64) (first, confirmed bool) {
 	first = len(m.dismissedBy) == 0
 	if !slices.Contains(m.dismissedBy, from) {
 		m.dismissedBy = append(m.dismissedBy, from)
-	}
-	if quorum == 0 {
-		others := slices.DeleteFunc(slices.Clone(voters), func(id uint64) bool { return id == uint64(m.self) })
-		quorum = uint64(len(others)/2 + 1)
 	}
 	return first, uint64(len(m.dismissedBy)) >= quorum
 }

@@ -41,16 +41,14 @@ func TestMembersSortResponses(t *testing.T) {
 
 func TestMembersDismiss(t *testing.T) {
 	conf := &raftpb.ConfState{Voters: []uint64{1, 2, 3, 4}}
-	for _, quorum := range []uint64{0, 2} {
-		m := &members{self: 1}
-		if m.removed(conf) || m.removed(&raftpb.ConfState{VotersOutgoing: []uint64{1}}) || !m.removed(&raftpb.ConfState{}) {
-			t.Error("removed disagrees with the configuration")
-		}
-		for i, from := range []uint64{2, 2, 3} {
-			first, confirmed := m.dismiss(from, quorum, conf.Voters)
-			if first != (i == 0) || confirmed != (i == 2) || !m.removed(conf) {
-				t.Errorf("quorum %d, report %d: first %v, confirmed %v", quorum, i, first, confirmed)
-			}
+	m := &members{self: 1}
+	if m.removed(conf) || m.removed(&raftpb.ConfState{VotersOutgoing: []uint64{1}}) || !m.removed(&raftpb.ConfState{}) {
+		t.Error("removed disagrees with the configuration")
+	}
+	for i, from := range []uint64{2, 2, 3} {
+		first, confirmed := m.dismiss(from, 2)
+		if first != (i == 0) || confirmed != (i == 2) || !m.removed(conf) {
+			t.Errorf("report %d: first %v, confirmed %v", i, first, confirmed)
 		}
 	}
 }

@@ -143,7 +143,7 @@ func (c *Client) noticeAuth(version uint64) {
 }
 
 // encodeNotice returns the payload of a notice: the version of users and roles to wait for, or a new term of the
-// placement group. If both are 0, it only asks for an exchange. Earlier releases send and read only the version.
+// placement group. If both are 0, it only asks for an exchange.
 func encodeNotice(version, term uint64) []byte {
 	return binary.AppendUvarint(binary.AppendUvarint(nil, version), term)
 }

@@ -179,7 +179,7 @@ func (s *exchangeServer) beginProofLocked() (number, term uint64) {
 }
 
 // proved handles the outcome of a proof. A failed proof is retried as a ReadIndex, which also works during a
-// configuration change, and with nodes of an earlier release.
+// configuration change.
 func (s *exchangeServer) proved(p proof, ok bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

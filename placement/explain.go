@@ -37,8 +37,6 @@ func (s *Service) report(r *pontoonpb.NodeReport) (*pontoonpb.PlacementReply, er
 		d := s.mu.catalog.Range(ids.RangeID(rr.GetRangeId()))
 		if d == nil || uint64(d.Generation) < rr.GetGeneration() {
 			reply.Wanted = append(reply.Wanted, rr.GetRangeId())
-		} else if _, counts := d.On(ids.NodeID(r.GetNode())); !counts && uint64(d.Generation) > rr.GetGeneration() {
-			reply.Gone = append(reply.Gone, rr.GetRangeId()) // for release 0.3, which does not reconcile its replicas
 		}
 	}
 	return reply, nil

@@ -80,7 +80,7 @@ func TestUnfitNodes(t *testing.T) {
 		{"within the margin", 5, ms, func(f fleet) { f.delay(40*ms, 2) }, nil},
 		{"within the factor", 5, 40 * ms, func(f fleet) { f.delay(150*ms, 2) }, nil},
 		{"one slow link", 3, ms, func(f fleet) { f.link(1, 2).RoundTripUs, f.link(2, 1).RoundTripUs = 5e5, 5e5 }, nil},
-		{"slow disk", 3, ms, func(f fleet) { f[3].report.SyncUs = 100_000 }, []ids.NodeID{3}},
+		{"slow disk", 3, ms, func(f fleet) { f[3].report.SyncUs, f[3].report.Disk = 100_000, &pontoonpb.DiskReport{Probing: true} }, []ids.NodeID{3}},
 		{"busy", 5, ms, func(f fleet) { f.delay(100*ms, 1)[1].report.UsedCpus = 2 }, nil},
 		{"saturated by its range", 5, ms, func(f fleet) { f.delay(600*ms, 1).saturate(1, 100) }, nil},
 		{"saturated without requests", 5, ms, func(f fleet) { f.delay(600*ms, 1).saturate(1, 0) }, []ids.NodeID{1}},

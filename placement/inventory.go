@@ -16,8 +16,7 @@ import (
 // This file is placement's side of replica reconciliation. It tells a node which replicas it should have, and passes
 // the failures that the node reports on to the planner.
 
-// Listing returns the replicas that the directory lists on this node, unless their digest is the given one. It returns
-// nil if a node of release 0.3 responds.
+// Listing returns the replicas that the directory lists on this node, unless their digest is the given one.
 func (c *Client) Listing(ctx context.Context, digest uint64) (*pontoonpb.ReplicaListing, error) {
 	r, err := c.query(ctx, &pontoonpb.BookQuery{ReplicasOn: uint64(c.cfg.Node), ReplicasDigest: digest})
 	l := r.GetListing()

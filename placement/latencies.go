@@ -123,8 +123,7 @@ func (m *measures) examine(n ids.NodeID, strictness time.Duration) (s symptom) {
 		return fmt.Sprintf("%s %v (median node: %v)", what, l.of[n].Round(time.Millisecond), l.median.Round(10*time.Microsecond))
 	}
 	// One report may show a single stall. It is only enough if the previous placement leader suspected a disk too.
-	d := m.live[n].report.GetDisk()
-	conclusive := !m.hasty || d == nil || d.Probing
+	conclusive := !m.hasty || m.live[n].report.GetDisk().GetProbing()
 	disk := func(what string, l measured[time.Duration]) {
 		if why := exceeds(what, l, m.diskMargin(n)); why != "" {
 			if s.suspect = true; conclusive && len(l.of) >= measuredMin {
@@ -159,7 +158,7 @@ func (m *measures) diskMargin(n ids.NodeID) time.Duration {
 	switch {
 	case queued && m.ops.of[n] >= max(busyOps, m.ops.median):
 		return busyMargin
-	case starved || r.GetDisk() == nil: // release 0.3 does not report how busy its disk is
+	case starved:
 		return m.responseMargin(n)
 	}
 	return diskMargin

@@ -39,7 +39,6 @@ func TestSlowDiskVerdicts(t *testing.T) {
 		{"at its CPU limit", func(f fleet) { f.disks(40, 40, 100, 1)[1].report.Cpus = 0.1 }, ""},
 		{"busy machine", func(f fleet) { f.disks(40, 40, 100, 1)[1].report.MachineBusy = 0.9 }, ""},
 		{"often descheduled", func(f fleet) { f.disks(40, 40, 100, 1).delay(30*time.Millisecond, 1) }, ""},
-		{"release 0.3", func(f fleet) { f.disks(0, 40, 0, 1)[1].report.Disk = nil }, ""},
 	} {
 		f, verdict := newFleet(3, time.Millisecond).disks(1, 2, 100, 1, 2, 3), fitness{}
 		tc.change(f)

@@ -3,6 +3,7 @@ package placement
 import (
 	"bytes"
 	"context"
+	"errors"
 	"slices"
 
 	"github.com/pontoon-kv/pontoon/internal/inventory"
@@ -55,7 +56,7 @@ func (c *Client) Lookup(ctx context.Context, spans []ids.Span) ([]*ids.Descripto
 		}
 		done, resume := int(r.GetSpansDone()), r.GetResumeKey()
 		if done == 0 && len(resume) == 0 {
-			return c.Directory(ctx) // an earlier release has ignored the spans
+			return nil, errors.New("invalid directory page: expected at least one span or a resume key")
 		}
 		found = append(found, wire.DescriptorsFromProto(r.GetRanges())...)
 		if spans = spans[min(done, len(spans)):]; len(spans) > 0 && len(resume) > 0 {
@@ -100,7 +101,7 @@ func queryRanges(dir *directory.Directory, q *pontoonpb.BookQuery, reply *pontoo
 	p := page{reply: reply}
 	if q.GetRanges() {
 		for d := range dir.From(ids.RangeID(q.GetFrom())) {
-			if p.full() && q.GetFrom() > 0 { // a caller that sends 0 cannot page
+			if p.full() {
 				reply.Next = uint64(d.ID)
 				break
 			}

@@ -23,8 +23,8 @@ type directoryServer struct {
 
 func boundary(i int) []byte { return ids.UserKey(fmt.Appendf(nil, "/some/prefix/%07d", i)) }
 
-// serveDirectory serves ranges 10, 11 and so on. An old server ignores spans, as earlier releases do.
-func serveDirectory(t *testing.T, ranges int, old bool) *directoryServer {
+// serveDirectory serves ranges 10, 11 and so on.
+func serveDirectory(t *testing.T, ranges int) *directoryServer {
 	c, dir, s := newCluster(t, 0, ProofLease), directory.New(), &directoryServer{}
 	for i := range ranges {
 		dir.Put(&ids.Descriptor{
@@ -37,9 +37,6 @@ func serveDirectory(t *testing.T, ranges int, old bool) *directoryServer {
 		call, reply := &pontoonpb.PlacementCall{}, &pontoonpb.PlacementReply{}
 		if err := proto.Unmarshal(payload, call); err != nil {
 			t.Error(err)
-		}
-		if old {
-			call.GetQuery().Spans = nil
 		}
 		queryRanges(dir, call.GetQuery(), reply)
 		s.bytes.Add(int64(proto.Size(reply)))
@@ -73,7 +70,7 @@ func (s *directoryServer) lookup(t *testing.T, spans ...ids.Span) (found []ids.R
 func TestLookupCost(t *testing.T) {
 	for _, ranges := range []int{100, 20_000} {
 		synctest.Test(t, func(t *testing.T) {
-			s := serveDirectory(t, ranges, false)
+			s := serveDirectory(t, ranges)
 			found := s.lookup(t, ids.Span{Start: boundary(50), End: ids.Next(boundary(50))})
 			if !slices.Equal(found, []ids.RangeID{59, 60}) || s.bytes.Load() > 200 {
 				t.Errorf("%d ranges: found %v in %d bytes", ranges, found, s.bytes.Load())
@@ -82,23 +79,19 @@ func TestLookupCost(t *testing.T) {
 	}
 }
 
-// TestLookupPages looks up one wide span, and many narrow ones, at a server of this release and of an earlier
-// one.
+// TestLookupPages looks up one wide span, and many narrow ones.
 func TestLookupPages(t *testing.T) {
 	const ranges = 12_000
 	var narrow []ids.Span
 	for i := range ranges {
 		narrow = append(narrow, ids.Span{Start: ids.Next(boundary(i)), End: boundary(i + 1)})
 	}
-	for _, old := range []bool{false, true} {
-		for _, spans := range [][]ids.Span{{ids.SystemSpan, ids.UserSpace}, narrow} {
-			synctest.Test(t, func(t *testing.T) {
-				s := serveDirectory(t, ranges, old)
-				if found := s.lookup(t, spans...); len(found) != ranges || s.largest.Load() > pageBytes*5/4 {
-					t.Errorf("old server %v, %d spans: found %d ranges; the largest message had %d bytes",
-						old, len(spans), len(found), s.largest.Load())
-				}
-			})
-		}
+	for _, spans := range [][]ids.Span{{ids.SystemSpan, ids.UserSpace}, narrow} {
+		synctest.Test(t, func(t *testing.T) {
+			s := serveDirectory(t, ranges)
+			if found := s.lookup(t, spans...); len(found) != ranges || s.largest.Load() > pageBytes*5/4 {
+				t.Errorf("%d spans: found %d ranges; the largest message had %d bytes", len(spans), len(found), s.largest.Load())
+			}
+		})
 	}
 }

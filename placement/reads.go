@@ -28,13 +28,16 @@ func (c *Client) CurrentDirectory(ctx context.Context) ([]*ids.Descriptor, error
 	return readDirectory(ctx, c.queryCurrent)
 }
 
+// queryCurrent waits for a leader for as long as a Join waits for a sequencer.
 func (c *Client) queryCurrent(ctx context.Context, q *pontoonpb.BookQuery) (*pontoonpb.PlacementReply, error) {
-	// A replica of 0.4.0 ignores the flag, so find the leader first. The query then goes there, unless it has just failed.
-	if _, _, err := c.Confirm(ctx); err != nil {
-		return nil, err
-	}
+	ctx, cancel := context.WithTimeoutCause(ctx, 5*c.cfg.LeaseDuration, ErrNoSequencer)
+	defer cancel()
 	q.Linearizable = true
-	return c.query(ctx, q)
+	r, err := c.query(ctx, q)
+	if err != nil && context.Cause(ctx) == ErrNoSequencer {
+		return nil, ErrNoSequencer
+	}
+	return r, err
 }
 
 func (s *Service) serveQuery(q *pontoonpb.BookQuery, done func(*pontoonpb.PlacementReply, error)) {

@@ -21,7 +21,7 @@ import (
 // then are not asked at all if the sequencer says that they have written nothing since.
 
 const (
-	// nodeRetry is the pause after a node claim has failed, for example because the node runs an older release.
+	// nodeRetry is the pause after a node claim has failed.
 	nodeRetry = time.Second
 	// nodeKept is how long a fan-in remembers a node that leads none of its ranges. Removed nodes must not accumulate,
 	// because the rounds are spaced by the number of nodes.
@@ -173,7 +173,7 @@ func (m *fanIn) nodeAnsweredLocked(r nodeRequest) {
 	n.cursor, n.v, n.invited = c.Cursor, c.Revision, false
 	n.predict(c)
 	for _, r := range c.Changes {
-		if r.State == nodeclaim.Busy || r.State == nodeclaim.Covered {
+		if r.State == nodeclaim.Covered {
 			n.ranges[r.ID] = r
 			m.eachInputLocked(r, func(l *input) { l.attachLocked(n, r) })
 		}

@@ -134,20 +134,11 @@ func (c *nodeCluster) claimNode(node ids.NodeID, req nodeclaim.Request) (claim *
 	if req.Have > 0 && c.quietLocked(node, req.Have) {
 		return &nodeclaim.Claim{Revision: c.current, Since: req.Since, Cursor: req.Since}, nil
 	}
-	earlier := node == 3 && !c.quick // a release that lists busy ranges in every claim
-	if earlier {
-		req.Since = nodeclaim.Cursor{}
-	}
 	if !c.quick && c.rng.IntN(2) == 0 {
 		req.Need = 1 // the claim stays below the holds, and does not withdraw their ranges
 	}
 	c.nodes[node].Note(c.current, c.tenureLocked())
 	c.nodes[node].Await(req, 0, func(got *nodeclaim.Claim) { claim = got })
-	for i := range claim.Changes {
-		if earlier {
-			claim.Changes[i].State = nodeclaim.Busy
-		}
-	}
 	c.listed += len(claim.Changes)
 	return claim, nil
 }
@@ -257,7 +248,7 @@ func TestIdleRangesCostNothing(t *testing.T) {
 	}
 }
 
-// TestNodesWithoutNodeClaims: events keep flowing without delay beside nodes of an older release.
+// TestNodesWithoutNodeClaims: events keep flowing without delay while node claims fail.
 func TestNodesWithoutNodeClaims(t *testing.T) {
 	overNodes(t, 10, func(s *service, c *nodeCluster) {
 		var before int

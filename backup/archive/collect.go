@@ -189,9 +189,6 @@ func (c *collector) write(ctx context.Context, t task) error {
 	unwritable := 0 // consecutive failures to write to the location
 	for pause := 10 * time.Millisecond; ; {
 		writers := r.o.Nodes.Writers(t.desc)
-		if only, ok := r.writers[t.desc.ID]; ok {
-			writers = []ids.NodeID{only}
-		}
 		node := c.pick(writers, failed)
 		var p Piece
 		if node != 0 { // if no node is left, err keeps the last error

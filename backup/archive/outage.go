@@ -61,7 +61,6 @@ func (r *run) probe(ctx context.Context) (gaps *Gaps, leases []Lease, err error)
 		}
 		return err
 	}
-	r.writers = map[ids.RangeID]ids.NodeID{}
 	keys, records := []ids.Span{ids.UserSpace}, []ids.Span{ids.LeaseSpan}
 	for began := time.Now(); ; {
 		if keys, err = r.askRanges(ctx, keys, resolve); err != nil {
@@ -117,7 +116,7 @@ func (r *run) askRanges(
 	wg.Wait()
 	for i, t := range all {
 		if locked, ok := errors.AsType[*undecided.Error](errs[i]); ok {
-			t.span, r.writers[t.desc.ID] = t.span.Intersect(locked.Span), locked.Node
+			t.span = t.span.Intersect(locked.Span)
 		}
 		switch n := len(out); {
 		case errs[i] == nil, t.span.Empty():

@@ -86,8 +86,6 @@ type run struct {
 	// prior are the leases before the revision was chosen. A resumed backup has none.
 	prior    []Lease
 	hasPrior bool
-	// writers has the node that saves each range with stuck locks. A node of 0.4.0 would wait for these locks.
-	writers map[ids.RangeID]ids.NodeID
 
 	Cluster        string
 	Revision, Base ids.Revision

@@ -39,9 +39,9 @@ func interceptForwards(cfg *node.Config, wrap func(transport.Handler) transport.
 	}
 }
 
-// rejectForward answers as a release without the method does.
+// rejectForward responds like a node that is out of memory.
 func rejectForward(_ ids.NodeID, _ []byte, reply func([]byte, error)) {
-	reply(nil, status.Error(codes.Unimplemented, "this node has no such method"))
+	reply(nil, status.Error(codes.ResourceExhausted, "out of memory"))
 }
 
 // forwarding is a cluster whose leaders are all on one node, and a client on another.
@@ -50,7 +50,7 @@ type forwarding struct {
 	trap           trap
 	leader, client int
 	forwards       atomic.Int64
-	old            atomic.Bool // all nodes reject forwarded requests
+	overloaded     atomic.Bool // all nodes reject forwarded requests
 }
 
 func newForwarding(t *testing.T) *forwarding {
@@ -60,7 +60,7 @@ func newForwarding(t *testing.T) *forwarding {
 		f.trap.configure(i, cfg)
 		interceptForwards(cfg, func(h transport.Handler) transport.Handler {
 			return func(from ids.NodeID, payload []byte, reply func([]byte, error)) {
-				if f.forwards.Add(1); f.old.Load() {
+				if f.forwards.Add(1); f.overloaded.Load() {
 					rejectForward(from, payload, reply)
 				} else {
 					h(from, payload, reply)
@@ -98,13 +98,13 @@ func (f *forwarding) expectExecutions(want int64) {
 	}
 }
 
-// TestForwarding: the anchor's leader coordinates after one hop. If it is too old for that, the client's node
+// TestForwarding: the anchor's leader coordinates after one hop. If it has no memory for that, the client's node
 // does. The same holds for a revocation.
 func TestForwarding(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		f := newForwarding(t)
 		for _, want := range []int{f.leader, f.client} {
-			f.old.Store(want == f.client)
+			f.overloaded.Store(want == f.client)
 			f.forwards.Store(0)
 			coordinator := 0
 			f.trap.set("committed", func(i int) { coordinator = i })

@@ -33,9 +33,6 @@ func (c *Cluster) splitAlarm(i int) error {
 	return err
 }
 
-// earlierFence is how releases without rejection.Fenced reject a lost node.
-var earlierFence = rejection.Errorf(rejection.Removed, "pontoon: node 2 was removed from the cluster by pontoon range recover")
-
 // rewording makes nodes reject fenced peers with another error.
 func rewording(cfg *node.Config, as error) {
 	open := cfg.Transport
@@ -82,9 +79,8 @@ func (c *Cluster) expectSplit() {
 func TestQuorumOutranksPeer(t *testing.T) {
 	longtest.Skip(t)
 	for name, as := range map[string]error{
-		"fence":           nil,
-		"earlier release": earlierFence,
-		"catalog":         rejection.Errorf(rejection.Removed, "pontoon: node 2 n2 was removed from the cluster"),
+		"fence":   nil,
+		"catalog": rejection.Errorf(rejection.Removed, "pontoon: node 2 n2 was removed from the cluster"),
 	} {
 		t.Run(name, func(t *testing.T) {
 			bubble(t, func(t *testing.T) {
@@ -158,7 +154,6 @@ func TestMajorityRestartsBesideFence(t *testing.T) {
 func TestFenceStoresNothing(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := recoveredMinority(t, func(i int, cfg *node.Config) {
-			rewording(cfg, earlierFence)
 			if i == 2 {
 				cfg.Join = []string{"10.0.0.1:2380"}
 			}
@@ -183,7 +178,6 @@ func TestFenceStoresNothing(t *testing.T) {
 func TestFenceStoresNothingWhileWaiting(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := recoveredMinority(t, func(i int, cfg *node.Config) {
-			rewording(cfg, earlierFence)
 			if cfg.WaitWhenFenced = true; i == 2 {
 				cfg.Join = []string{"10.0.0.1:2380"}
 			}
@@ -236,7 +230,6 @@ func TestSplitOfSevenNodes(t *testing.T) {
 func TestLostNodesWithoutQuorumEnd(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := New(t, Options{Nodes: 7, Splits: 6, Seed: 1, Configure: func(_ int, cfg *node.Config) {
-			rewording(cfg, earlierFence)
 			cfg.Balance.Paused = map[string]bool{"replicas": true}
 		}})
 		nodes := c.holders(1, Key(Keys/2))

@@ -13,7 +13,6 @@ import (
 
 	"github.com/pontoon-kv/pontoon/auth"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
-	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/storage"
@@ -88,24 +87,8 @@ func (c *Cluster) destroy(lost []ids.NodeID) bool {
 	return true
 }
 
-// isOld reports whether a node starts as an earlier release would: without the newer calls between nodes.
+// isOld reports whether a node has yet to restart for the upgrade.
 func (s *swarm) isOld(i int) bool { return !s.upgraded.Load() && (s.opt.Seed>>i)&1 == 0 }
-
-func withoutForwarding(cfg *node.Config) {
-	newTransport := cfg.Transport
-	cfg.Transport = func(p node.TransportParams) (node.PeerTransport, error) {
-		t, err := newTransport(p)
-		return noForwarding{t}, err
-	}
-}
-
-type noForwarding struct{ node.PeerTransport }
-
-func (n noForwarding) Handle(m transport.Method, h transport.Handler) {
-	if m != transport.MethodForward && m != transport.MethodSteps {
-		n.PeerTransport.Handle(m, h)
-	}
-}
 
 // unfinishUpgrade puts a new cluster into the state of one that an earlier release created, in which all
 // features that need finish-upgrade are off.

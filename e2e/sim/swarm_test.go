@@ -209,7 +209,4 @@ func (s *swarm) configure(i int, cfg *node.Config) {
 	if s.on["long-timeout"] && i == 1 {
 		cfg.ElectionTimeout = 3 * time.Second
 	}
-	if s.on["upgrade"] && s.isOld(i) {
-		withoutForwarding(cfg)
-	}
 }

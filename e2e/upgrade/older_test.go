@@ -15,8 +15,8 @@ import (
 	"go.uber.org/zap"
 )
 
-// remedy is part of the error with which a node rejects a peer that is older than 0.3.0.
-const remedy = "upgrade all nodes through each release to 0.3.0 and run `pontoon cluster finish-upgrade` first, or stop all nodes"
+// remedy is part of the error with which a node rejects a peer that is older than 0.5.0.
+const remedy = "restart all older nodes on the new release; for a rolling upgrade, first take all nodes through each release to 0.5.0"
 
 // onReleases runs a test on a cluster of each release.
 func onReleases(t *testing.T, releases []string, test func(c *cluster, l *ledger)) {
@@ -33,7 +33,8 @@ func onReleases(t *testing.T, releases []string, test func(c *cluster, l *ledger
 // TestOlderPeerIsRejected attempts a rolling upgrade. Whichever release has the quorum keeps serving, both sides log
 // the remedy, and each node can still go back or forward with its data.
 func TestOlderPeerIsRejected(t *testing.T) {
-	onReleases(t, []string{checkout.Release1, checkout.Release2, checkout.Release3}, func(c *cluster, l *ledger) {
+	older := []string{checkout.Release1, checkout.Release2, checkout.Release3, checkout.Release4, checkout.Release5}
+	onReleases(t, older, func(c *cluster, l *ledger) {
 		c.stop(c.Nodes[:1])
 		c.launch(c.Nodes[:1], c.now)
 		c.awaitRemedy(c.Nodes)
@@ -66,6 +67,22 @@ func TestOlderPeerIsRejected(t *testing.T) {
 		l.verify(c.Nodes)
 		c.equal()
 	})
+}
+
+// TestOlderNodeCannotJoin: the node logs the remedy, which works on its data directory.
+func TestOlderNodeCannotJoin(t *testing.T) {
+	c := start(t, checkout.Release5, 1, func(c *cluster) string { return c.last })
+	c.restart(0, c.now)
+	if _, err := c.Join(); err != nil { // with the release that created the cluster
+		t.Fatal(err)
+	}
+	c.awaitRemedy(c.Nodes)
+	if err := c.Nodes[1].Kill(); err != nil {
+		t.Fatal(err)
+	}
+	c.launch(c.Nodes[1:], c.now)
+	c.awaitReady(c.Nodes)
+	c.well()
 }
 
 // TestFullRestart kills all nodes under load, so that their logs have entries that are not applied, and starts

@@ -5,7 +5,7 @@
 //
 // While a node has writes, it polls their replicas for limits in the background (poll.go). A write then waits for the
 // leader and a majority, as its commit will. So one slow follower delays nothing. It drops appends if it must, and
-// catches up later. A node that does not answer, such as one of an earlier release, has no limit.
+// catches up later. A node that does not answer has no limit.
 package throttle
 
 import (

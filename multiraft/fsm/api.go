@@ -66,7 +66,7 @@ type Config struct {
 	NewStateMachine func(GroupID) (StateMachine, error)
 
 	// ConfirmGroups makes a group from CreateGroup wait until all initial members have confirmed the same members and
-	// the same output of Snapshot for the initial state. Set it on all nodes, once none runs version 0.4.0. It does not
+	// the same output of Snapshot for the initial state. Set it on all nodes. It does not
 	// affect existing groups.
 	ConfirmGroups bool
 	// ClusterID keeps clusters apart: nodes connect only if theirs are equal. It cannot be changed.

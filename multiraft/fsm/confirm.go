@@ -133,8 +133,6 @@ func (f *bootstrapRecord) check(p report) error {
 	switch theirs := p.BootstrapRecord; {
 	case !p.reached:
 		return errors.New("is unreachable")
-	case !p.detailed:
-		return errors.New("runs version 0.4.0, which cannot confirm a group: upgrade it")
 	case p.Descriptor != nil:
 		return errors.New("has started the group without this replica: on its leader, call RemoveReplica and AddReplica for this node; " +
 			"if that was a mistake, " + startOver)

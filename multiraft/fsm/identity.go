@@ -74,7 +74,7 @@ func (n *Node) checkPeer(peer ids.NodeID, disk uint64) error {
 	return err
 }
 
-// wipedText identifies the error of checkPeer. It must not change, because 0.4.0 sends it without a typed reason.
+// wipedText identifies the error of checkPeer. It must not change, because peers match on it.
 const wipedText = " has a new data directory"
 
 // refuseIfWiped fails this node if a peer has rejected it with the error of checkPeer.

@@ -84,7 +84,7 @@ func (s stamp) appendTo(message []byte) []byte {
 	return binary.AppendUvarint(append(message, generationTag), s.Generation|topBit)
 }
 
-// cutStamp splits a message from its stamp. Version 0.4.0 sends no stamp, and neither does a node without a replica.
+// cutStamp splits a message from its stamp. A node without a replica sends no stamp.
 func cutStamp(b []byte) (message []byte, s stamp, found bool) {
 	at := len(b) - 2*stampFieldBytes
 	if at < 0 || b[at] != originTag || b[at+stampFieldBytes] != generationTag {

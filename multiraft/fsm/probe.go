@@ -11,7 +11,7 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
-// A probe asks a node about one group. Version 0.4.0 neither sends nor reads the JSON:
+// A probe asks a node about one group. The query and the report are JSON:
 //
 //	request    group(8) replica(8) query
 //	response   health(1) report
@@ -36,8 +36,8 @@ type query struct {
 }
 
 type report struct {
-	reached, detailed bool // the node has responded, and with more than its health
-	health            health
+	reached bool // the node has responded
+	health  health
 
 	Descriptor          *ids.Descriptor  `json:",omitempty"` // nil without a replica
 	LastTerm, LastIndex uint64           // of its log
@@ -67,10 +67,10 @@ func (n *Node) probe(ctx context.Context, node NodeID, id GroupID, q query) (p r
 	body, _ := json.Marshal(q) // of plain data
 	request := append(appendNumbers(nil, uint64(id), uint64(member.Replica)), body...)
 	response, err := transport.Call(ctx, n.net, ids.NodeID(node), transport.MethodNode, request)
-	if err != nil || len(response) == 0 || len(response) > 1 && json.Unmarshal(response[1:], &p) != nil {
+	if err != nil || len(response) == 0 || json.Unmarshal(response[1:], &p) != nil {
 		return report{}
 	}
-	p.reached, p.detailed, p.health = true, len(response) > 1, health(response[0])
+	p.reached, p.health = true, health(response[0])
 	return p
 }
 
@@ -90,7 +90,7 @@ func (n *Node) serveProbe(from NodeID, payload []byte) ([]byte, error) {
 	}
 	var q query
 	size, err := binary.Decode(payload, binary.BigEndian, &head)
-	if err == nil && size < len(payload) {
+	if err == nil {
 		err = json.Unmarshal(payload[size:], &q)
 	}
 	ctx, cancel := context.WithTimeout(n.ctx, n.cfg.ElectionTimeout)
@@ -118,7 +118,7 @@ func (n *Node) describe(id GroupID, wanted ids.ReplicaID, q query) (report, erro
 	r := n.replica(id)
 	d, self := r.identity()
 	p := report{
-		reached: true, detailed: true,
+		reached:    true,
 		Descriptor: d, Conflict: n.conflict(r, q), BootstrapRecord: n.bootstrapRecords.get(id), Fence: n.fences.get(id),
 	}
 	s, stored, stateErr := n.engine.Range(ids.RangeID(id))

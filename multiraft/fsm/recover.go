@@ -91,8 +91,6 @@ func checkRecovery(d *ids.Descriptor, self NodeID, reports []report) error {
 	}
 	for i, p := range reports {
 		switch node, theirs := NodeID(d.Replicas[i].Node), p.Descriptor; {
-		case p.reached && !p.detailed:
-			return fmt.Errorf("node %d runs version 0.4.0, which cannot be fenced: upgrade or stop it", node)
 		case theirs == nil:
 		case p.Fence.covers(stampOf(d)) && p.Fence.Stamp.matches(stampOf(theirs)):
 			return fmt.Errorf("node %d has recovered it already: call DiscardReplica here, and AddReplica on its leader", node)

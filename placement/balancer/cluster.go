@@ -124,7 +124,7 @@ type Range struct {
 	// Writes and Reads are requests per second, smoothed.
 	Writes, Reads float64
 	// Cost is the leader's work per second (see package cost), and Worker the share of the time in which the range
-	// occupies a Raft worker. Release 0.3 reports neither.
+	// occupies a Raft worker.
 	Cost, Worker float64
 	// Division is the leader's response to Plan.Divide, or nil.
 	Division *cost.Division

@@ -62,7 +62,7 @@ func (s *State) reported() *reported {
 }
 
 // AddReported adds those findings of the responding node that an overview lacks, because the node has not registered
-// yet, its reports do not arrive, or the placement leader runs 0.4.0.
+// yet, or its reports do not arrive.
 func AddReported(out *pontoonpb.OverviewResponse, self ids.NodeID, found []*pontoonpb.NodeProblem, name func(ids.NodeID) string) {
 	r := newReported()
 	for _, p := range slices.Concat(out.Problems, out.Warnings) {

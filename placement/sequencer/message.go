@@ -77,7 +77,7 @@ type Answer struct {
 	Refusal Refusal
 	Leader  ids.NodeID // with NotSequencer: the node that may be the sequencer, or 0
 	Epoch   uint64
-	Term    uint64 // of the placement group, if the answer opens a session; earlier releases send none
+	Term    uint64 // of the placement group, if the answer opens a session
 	// Current is the greatest revision given out before this answer. The answer's own revisions are Current+1
 	// … Current+Wanted.
 	Current ids.Revision
@@ -97,7 +97,7 @@ type Answer struct {
 	// Unproven is set if the requesting node has to prove that the sequencer was not deposed. It says which voters to
 	// ask.
 	Unproven *vouch.Authority
-	// Activity is read atomically with Current. Earlier releases send none.
+	// Activity is read atomically with Current.
 	Activity *nodeclaim.Activity
 }
 

@@ -50,7 +50,7 @@ func (d *delayClass) observe(now time.Time, wait, rest time.Duration) {
 	}
 }
 
-// classify updates the classes of a batch's ranges from its reply. Nodes of 0.4.0 report no waits.
+// classify updates the classes of a batch's ranges from its reply.
 func (b *batch) classify(took time.Duration) {
 	wait := func(item int) time.Duration {
 		return time.Duration(b.reply.Results[item].GetWaitUs()) * time.Microsecond

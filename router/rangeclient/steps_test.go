@@ -12,8 +12,6 @@ import (
 	"github.com/pontoon-kv/pontoon/rangegroup"
 	"github.com/pontoon-kv/pontoon/router/rangeclient"
 	"github.com/pontoon-kv/pontoon/router/rangeclient/clienttest"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 )
 
@@ -34,7 +32,6 @@ func TestSteps(t *testing.T) {
 		single, executed, ambiguous int
 	}{
 		"one call per node": {nil, false, 0, 6, 0},
-		"earlier release":   {status.Error(codes.Unimplemented, "no such method"), false, 4, 6, 0},
 		"not sent":          {clienttest.ErrNotSent, false, 4, 6, 0},
 		"lost":              {clienttest.ErrLost, false, 0, 6, 4},
 		"lost, idempotent":  {clienttest.ErrLost, true, 4, 10, 0},

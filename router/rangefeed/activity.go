@@ -9,7 +9,7 @@ import (
 )
 
 // activityRetry is how long nodes are asked for claims directly after the sequencer failed to report which of them
-// are idle. The sequencer is then unreachable from here, or runs an earlier release.
+// are idle. The sequencer is then unreachable from here.
 const activityRetry = 30 * time.Second
 
 // activityCache shares the sequencer's record of which nodes have written among all of a node's fan-ins, with one

@@ -75,13 +75,13 @@ func TestSubscriptionsShareStream(t *testing.T) {
 	})
 }
 
-// TestOpenNeedsToken also checks that the response confirms the token, which release 0.3 requires.
+// TestOpenNeedsToken also checks that the response offers filters, which 0.5.0 would otherwise not use.
 func TestOpenNeedsToken(t *testing.T) {
 	bubble(t, func(c *fakeCluster) {
 		d := c.Ranges()[0]
 		for token := range uint64(2) {
 			open := &pontoonpb.FeedOpen{RangeId: uint64(d.ID), Generation: uint64(d.Generation), Token: token, Subscription: 1}
-			if opened, err := c.nodes[1].feeds.source.open(5, open); (err != nil) != (token == 0) || opened.GetShared() != (token != 0) {
+			if opened, err := c.nodes[1].feeds.source.open(5, open); (err != nil) != (token == 0) || opened.GetFilters() != (token != 0) {
 				t.Errorf("token %d: got %v, %v", token, opened, err)
 			}
 		}

@@ -29,7 +29,7 @@ const (
 var errNoProgress = fmt.Errorf("the backup has made no progress for %v", progressTimeout)
 
 var errNoAgreedTime = errors.New("no majority of the nodes agrees on the time: " +
-	"synchronize their clocks, start those that are down, and upgrade those that run 0.4.0")
+	"synchronize their clocks, and start those that are down")
 
 // attempt is one try to make a backup.
 type attempt struct {

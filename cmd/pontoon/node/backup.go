@@ -54,13 +54,12 @@ type cutView struct {
 	*rangefeed.Source
 	placement *placement.Client
 	ranges    *rangeclient.Client
-	node      ids.NodeID
 }
 
 var _ backup.Cluster = cutView{}
 
 func (f *frontend) cutView() cutView {
-	return cutView{Source: f.source, placement: f.n.client, ranges: f.client, node: f.n.id.Node}
+	return cutView{Source: f.source, placement: f.n.client, ranges: f.client}
 }
 
 // lockPatience is how long Resolved waits for transactions before it reports their locks.
@@ -81,7 +80,7 @@ func (v cutView) Resolved(ctx context.Context, d *ids.Descriptor, at ids.Revisio
 				return c.Claim.Index, c.Err
 			}
 			if c.Claim.Revision >= at {
-				return 0, &undecided.Error{Span: lockedSpan(c, at), Index: c.Claim.Index, Node: v.node}
+				return 0, &undecided.Error{Span: lockedSpan(c, at), Index: c.Claim.Index}
 			}
 		case <-ctx.Done():
 		}

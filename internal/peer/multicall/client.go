@@ -8,23 +8,16 @@ package multicall
 import (
 	"context"
 	"errors"
-	"sync"
-	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/proto/wire"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 )
 
 // messageBytesMax limits the calls or results in one message. A larger one travels alone.
 var messageBytesMax = threshold.New("multicall.messageBytesMax", 4<<20, 200)
-
-// unsupportedFor is how long a node of an earlier release gets single calls before it is tried again.
-const unsupportedFor = 10 * time.Second
 
 // Send makes one call. It calls done exactly once.
 type Send func(ctx context.Context, to ids.NodeID, payload []byte, done func([]byte, error))
@@ -39,19 +32,12 @@ type Call struct {
 type Client struct {
 	Single Send // reaches a handler directly
 	Multi  Send // reaches the Server that wraps it
-
-	unsupported sync.Map // when each node last rejected a MultiCall
 }
 
 // Go sends calls to a node. Their errors mean the same as those of Single.
 func (c *Client) Go(ctx context.Context, to ids.NodeID, calls []Call) {
-	at, old := c.unsupported.Load(to)
-	old = old && time.Since(at.(time.Time)) < unsupportedFor
 	for len(calls) > 0 {
-		n := 1
-		if !old {
-			n = fitting(calls, func(c Call) []byte { return c.Payload })
-		}
+		n := fitting(calls, func(c Call) []byte { return c.Payload })
 		if n == 1 {
 			c.Single(ctx, to, calls[0].Payload, calls[0].Done)
 		} else {
@@ -77,14 +63,7 @@ func (c *Client) start(ctx context.Context, to ids.NodeID, calls []Call) {
 	for i, call := range calls {
 		msg.Calls, waiting[i] = append(msg.Calls, call.Payload), call.Done
 	}
-	c.send(ctx, to, msg, waiting, func(err error) {
-		if status.Code(err) != codes.Unimplemented {
-			waiting.fail(err)
-			return
-		}
-		c.unsupported.Store(to, time.Now())
-		c.Go(ctx, to, calls)
-	})
+	c.send(ctx, to, msg, waiting, waiting.fail)
 }
 
 // send sends a message, and collects results until none is missing. It calls failed if that message gets no reply.

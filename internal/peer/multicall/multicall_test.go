@@ -13,8 +13,6 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 )
 
 var (
@@ -63,7 +61,7 @@ func TestCallsAreIndependent(t *testing.T) {
 	for seed := range uint64(200) {
 		synctest.Test(t, func(t *testing.T) {
 			rng := rand.New(rand.NewPCG(seed, 0))
-			fault := []error{nil, errNotSent, errLost, status.Error(codes.Unimplemented, "")}[seed%4]
+			fault := []error{nil, errNotSent, errLost}[seed%3]
 			at := 1 + rng.Int64N(6)
 			p := newPeer(func(n int64) error { return map[int64]error{at: fault}[n] })
 			var wg sync.WaitGroup
@@ -92,17 +90,12 @@ func TestCallsAreIndependent(t *testing.T) {
 }
 
 func TestMessageCounts(t *testing.T) {
-	for fault, want := range map[error]int64{nil: 4, status.Error(codes.Unimplemented, ""): 2} {
-		synctest.Test(t, func(t *testing.T) {
-			p := newPeer(func(int64) error { return fault })
-			for range 4 {
-				ignore := func([]byte, error) {}
-				p.Go(t.Context(), 2, []Call{{[]byte{0, 1}, ignore}, {[]byte{1, 9}, ignore}})
-				time.Sleep(unsupportedFor / 2)
-			}
-			if got := p.messages.Load(); got != want {
-				t.Errorf("with error %v: %d messages, want %d", fault, got, want)
-			}
-		})
-	}
+	synctest.Test(t, func(t *testing.T) {
+		p, ignore := newPeer(func(int64) error { return nil }), func([]byte, error) {}
+		p.Go(t.Context(), 2, []Call{{[]byte{0, 1}, ignore}, {[]byte{1, 9}, ignore}})
+		time.Sleep(5 * time.Second)
+		if got := p.messages.Load(); got != 1 {
+			t.Errorf("two calls took %d messages, want 1", got)
+		}
+	})
 }

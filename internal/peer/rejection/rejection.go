@@ -69,14 +69,10 @@ func Response(err error) error {
 
 // Of returns the reason of an error, or nil if no node sent the error.
 func Of(err error) *pontoonpb.Rejection {
-	detail, text := explicit(err), status.Convert(err).Message()
-	switch {
-	case detail.GetReason() == Removed && strings.Contains(text, FencedText):
-		return &pontoonpb.Rejection{Reason: Fenced} // an earlier release reports fencing by range recovery as a removal
-	case detail != nil || err == nil:
+	if detail := explicit(err); detail != nil || err == nil {
 		return detail
 	}
-	return fromText(text)
+	return fromText(status.Convert(err).Message())
 }
 
 func explicit(err error) *pontoonpb.Rejection {

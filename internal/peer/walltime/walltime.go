@@ -73,7 +73,7 @@ func (c *Clock) HandlePing(_ ids.NodeID, _ []byte, reply func([]byte, error)) {
 	reply(binary.BigEndian.AppendUint64(nil, uint64(c.Own().UnixMilli())), nil)
 }
 
-// Observe records the response to a ping. Those of 0.4.0 are empty.
+// Observe records the response to a ping.
 func (c *Clock) Observe(from ids.NodeID, response []byte, roundTrip time.Duration) {
 	if len(response) < 8 || roundTrip > Tolerance/2 {
 		return

@@ -23,8 +23,7 @@ type State uint32
 const (
 	// Uncovered ranges need claims of their own, or are not led by the node any more.
 	Uncovered State = iota
-	// Busy ranges are covered by this claim only. The next claim lists them again. Only earlier releases send it.
-	Busy
+	_               // no longer sent
 	// Covered ranges are covered by this claim, and by all later ones until one of those lists them.
 	Covered
 )

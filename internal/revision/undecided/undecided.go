@@ -10,8 +10,7 @@ import (
 // Error says that a range is final at a revision, except in a span that transactions may still write.
 type Error struct {
 	Span  ids.Span
-	Index uint64     // a replica that has applied this log index has all other versions
-	Node  ids.NodeID // the node that reports it
+	Index uint64 // a replica that has applied this log index has all other versions
 }
 
 func (e *Error) Error() string { return fmt.Sprintf("transactions have locked keys in %v", e.Span) }

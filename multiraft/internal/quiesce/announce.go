@@ -4,7 +4,7 @@ import "go.etcd.io/raft/v3/raftpb"
 
 // acceptsNotices announces that a replica accepts sleep notices. It is the Commit field of a response, which Raft does
 // not use. A host that responds for an absent replica leaves it out. A leader does not sleep while a live follower
-// lacks it, in release 0.3 too.
+// lacks it.
 const acceptsNotices = 1
 
 func isResponse(m *raftpb.Message) bool {

@@ -54,39 +54,23 @@ func TestRejectionReasons(t *testing.T) {
 	}
 }
 
-// TestOlderReleases: a peer before 0.3.0 is rejected with the remedy, in words that it does not act on.
+// TestOlderReleases: a peer before 0.5.0 is rejected with the remedy, in words that it does not act on.
 func TestOlderReleases(t *testing.T) {
 	for _, tc := range []struct {
-		peer                       string
-		protocol                   uint32
-		grpcOnly, embeds, rejected bool
+		version  string // programs that embed Pontoon report their own, or none
+		protocol uint32
+		rejected bool
 	}{
-		{grpcOnly: true, rejected: true},
-		{peer: "0.1.0-dev", rejected: true},
-		{peer: "0.1.0-dev+9a48ee3", rejected: true},
-		{peer: "0.2.0", rejected: true},
-		{peer: "0.2.0+0123abc-dirty", rejected: true},
-		{peer: "0.3.0"},
-		{peer: "0.3.0+3423e6a"},
-		{peer: "0.2.0+daeb9e6", protocol: protocol},
-		{peer: "9.0.0", protocol: protocol + 1},
-		// Programs that embed Pontoon report their own versions, or none.
-		{},
-		{peer: "0.2.01"},
-		{embeds: true},
-		{embeds: true, peer: "0.2.0"},
-		{embeds: true, peer: "0.1.0-dev+0123abc"},
-		{embeds: true, peer: "0.2.0+daeb9e6f00", rejected: true},
-		{embeds: true, grpcOnly: true, rejected: true},
+		{"0.3.0", 0, true},
+		{"0.4.0", 1, true},
+		{"9.0.0", 1, true},
+		{"0.5.0", 2, false},
+		{"0.2.0", protocol, false},
+		{"", protocol + 1, false},
 	} {
 		cfg := newNetwork(transporttest.Limits{}).config(t, 1, 1)
-		own := join(t, cfg)
-		if own.command || own.hello(2, 0, nil).GetProtocol() == 0 {
-			t.Fatal("a test must count as a program that embeds Pontoon, and send a protocol number")
-		}
-		own.command = !tc.embeds
-		err := own.judge(&pontoonpb.Hello{
-			ClusterId: cfg.ClusterID, NodeId: 2, ToNodeId: 1, Version: tc.peer, Protocol: tc.protocol, PlainFrames: !tc.grpcOnly,
+		err := join(t, cfg).judge(&pontoonpb.Hello{
+			ClusterId: cfg.ClusterID, NodeId: 2, ToNodeId: 1, Version: tc.version, Protocol: tc.protocol,
 		}, 0, "")
 		if (err != nil) != tc.rejected {
 			t.Errorf("%+v: got %v", tc, err)

@@ -27,8 +27,7 @@ type Transport struct {
 	ctx      context.Context // ends with Close
 	cancel   context.CancelFunc
 
-	plainTriesMax int  // tests set 0, for streams over gRPC
-	command       bool // see isCommand
+	plainTriesMax int // tests set 0, for streams over gRPC
 
 	// These are set before Start.
 	handlers      map[transport.Method]transport.Handler
@@ -66,7 +65,6 @@ func New(cfg Config) (*Transport, error) {
 		raftHandler: func(ids.NodeID, []*pontoonpb.RaftMessage) {},
 
 		plainTriesMax: plainTriesMax,
-		command:       isCommand(),
 	}
 	t.detector = liveness.New(cfg.LivenessTimeout, t.peerChanged)
 	t.handlers[transport.MethodPing] = func(_ ids.NodeID, _ []byte, reply func([]byte, error)) {

@@ -43,8 +43,7 @@ func prefixSpan(prefix []byte) ids.Span {
 	return ids.Span{Start: ids.UserKey(prefix), End: ids.UserSpace.End}
 }
 
-// checkJob asks placement whether a job can be carried out. A leader of an earlier release checks nothing, and
-// allows no pin.
+// checkJob asks placement whether a job can be carried out.
 func (s *Service) checkJob(ctx context.Context, j *pontoonpb.JobRecord) (*pontoonpb.PlanReply, error) {
 	return s.Plan(ctx, &pontoonpb.PlanQuery{SupposeJob: j})
 }

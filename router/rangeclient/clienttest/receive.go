@@ -42,7 +42,7 @@ func (n *Node) receive(
 			handle(from, payload, reply)
 			return
 		}
-		reply(nil, status.Error(codes.Unimplemented, "this node does not coordinate for others"))
+		reply(nil, status.Error(codes.ResourceExhausted, "this node does not coordinate for others"))
 	default:
 		n.Handlers[kind](from, payload, reply)
 	}

@@ -1,7 +1,6 @@
 package admincmd
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -145,7 +144,7 @@ type planView struct {
 
 	ByRule []ruleToleranceView `json:"toleranceByRule,omitempty"`
 
-	tolerates string // the fault tolerance in words; empty from an earlier release
+	tolerates string // the fault tolerance in words
 }
 
 func newPlanView(a *cli.Conn, p *pontoonpb.PlanReply) *planView {
@@ -172,7 +171,7 @@ const notNow = "Queued or blocked"
 
 func (p *planView) Print(w io.Writer, wide bool) error {
 	head := page{w: w}
-	head.tolerance(cmp.Or(p.tolerates, humanize.Count(p.Tolerance, "node failure")), p.ByRule, wide)
+	head.tolerance(p.tolerates, p.ByRule, wide)
 	p.Rebalancing.print(&head)
 	next, held := p.Steps, p.Refusals
 	if !wide {

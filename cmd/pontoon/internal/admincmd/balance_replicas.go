@@ -103,20 +103,14 @@ func previewReplicas(ctx context.Context, a *cli.Conn, w io.Writer, before balan
 			Expected: r.GetDiskId() == 0 && m.GetReplicas() == 0,
 		})
 	}
-	effect := func(set balancer.Settings) (copies int, tolerated *pontoonpb.FaultTolerance) {
-		c.Settings = set
-		ranges, catalog := c.Voters()
-		return ranges, &pontoonpb.FaultTolerance{Nodes: uint32(min(ranges, catalog)-1) / 2}
-	}
-	copiesNow, toleratedNow := effect(before)
-	copies, tolerated := effect(after)
-	if p.FaultToleranceAfter != nil { // an earlier release does not forecast it from the actual replicas
-		toleratedNow, tolerated = p.FaultTolerance, p.FaultToleranceAfter
-	}
+	c.Settings = before
+	copiesNow, _ := c.Voters()
+	c.Settings = after
+	copies, _ := c.Voters()
 	if err := printFactors(ctx, a, w, copiesNow, copies); err != nil {
 		return err
 	}
-	for _, line := range overview.ToleranceChange(toleratedNow, tolerated) {
+	for _, line := range overview.ToleranceChange(p.FaultTolerance, p.FaultToleranceAfter) {
 		fmt.Fprintln(w, term.Printable(line))
 	}
 	switch copies {

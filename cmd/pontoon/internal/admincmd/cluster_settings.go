@@ -80,9 +80,7 @@ func setCluster(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, a
 			if err := mustFit(cmd.OutOrStdout(), p.Shortfall, force); err != nil {
 				return err
 			}
-			if p.FaultToleranceAfter != nil {
-				printLines(cmd.OutOrStdout(), overview.ToleranceChange(p.FaultTolerance, p.FaultToleranceAfter)...)
-			}
+			printLines(cmd.OutOrStdout(), overview.ToleranceChange(p.FaultTolerance, p.FaultToleranceAfter)...)
 		}
 	}
 	if rules != nil {

@@ -12,6 +12,9 @@ import (
 	"sync"
 	"testing"
 
+	"github.com/pontoon-kv/pontoon/internal/text/humanize"
+	"github.com/pontoon-kv/pontoon/placement"
+	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -106,6 +109,10 @@ func (f *fakeCluster) MemberList(context.Context, *pb.MemberListRequest) (*pb.Me
 		resp.Members = append(resp.Members, &pb.Member{ID: n.Node.Id, Name: n.Node.Name})
 	}
 	return resp, nil
+}
+
+func (f *fakeCluster) Overview(context.Context, *pontoonpb.OverviewRequest) (*pontoonpb.OverviewResponse, error) {
+	return &pontoonpb.OverviewResponse{Leader: 10}, nil
 }
 
 func (f *fakeCluster) Status(context.Context, *pb.StatusRequest) (*pb.StatusResponse, error) {
@@ -324,6 +331,13 @@ func (f *fakeCluster) Plan(_ context.Context, q *pontoonpb.PlanQuery) (*pontoonp
 	p := &pontoonpb.PlanReply{Tolerance: 1, ToleranceAfter: 1, Jobs: f.jobs}
 	if f.silent != 0 {
 		p.Tolerance, p.ToleranceAfter = 0, 0
+	}
+	p.FaultTolerance = &pontoonpb.FaultTolerance{Nodes: p.Tolerance, Text: humanize.Count(p.Tolerance, "node failure")}
+	if len(q.SupposeSettings) > 0 {
+		p.FaultToleranceAfter = &pontoonpb.FaultTolerance{Nodes: p.Tolerance}
+		if set, _ := placement.SettingsOf(balancer.Settings{}, q.SupposeSettings[0].Value, nil); set.Replicas == 1 || set.Replicas == 2 {
+			p.FaultToleranceAfter.Nodes = 0
+		}
 	}
 	for _, n := range f.nodes {
 		n := proto.Clone(n).(*pontoonpb.NodeStanding)

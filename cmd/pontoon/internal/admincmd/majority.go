@@ -211,8 +211,6 @@ func mayRestart(ctx context.Context, a *cli.Conn, node uint64) (note string, err
 	}
 	o, err := a.Overview(ctx, &pontoonpb.OverviewRequest{})
 	switch {
-	case status.Code(err) == codes.Unimplemented: // such a release reports no problems either
-		return note, nil
 	case err != nil:
 		return "", err
 	case o.Leader == 0:

@@ -124,8 +124,6 @@ func (r *removal) preview(ctx context.Context, state pontoonpb.NodeState, patien
 		switch {
 		case err != nil:
 			return nil, err
-		case len(set.Others) > 0 && p.FaultToleranceAfter == nil:
-			return nil, fmt.Errorf("%w, or remove one node at a time", errOldLeader)
 		case (len(p.Stuck) > 0 || p.Shortfall != "") && time.Since(began) < patience && clock.Sleep(ctx, patience/10):
 			continue
 		}

@@ -46,7 +46,7 @@ func checkReplicasKept(preview *pontoonpb.PlanReply, leaving []uint64, settings 
 	return nil
 }
 
-// keepsReplicas reports whether a preview shows that a prefix loses no replicas. That of an earlier release does not.
+// keepsReplicas reports whether a preview shows that a prefix loses no replicas.
 func keepsReplicas(preview *pontoonpb.PlanReply, prefix string) bool {
 	now, after := preview.GetFaultTolerance().GetRules(), preview.GetFaultToleranceAfter().GetRules()
 	i := slices.IndexFunc(now, func(r *pontoonpb.RuleTolerance) bool { return r.Prefix == prefix })

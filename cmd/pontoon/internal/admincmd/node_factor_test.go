@@ -13,12 +13,12 @@ func TestDecommissionKeepsReplicas(t *testing.T) {
 	for name, tc := range map[string]struct {
 		nodes          string // u: up, d: down, l: a learner, x: already leaving. The first is decommissioned.
 		setting, value string
-		now, after     uint32 // replicas in the preview; 0: it is from an earlier release
+		now, after     uint32 // replicas in the preview; 0: it has none
 		want           string
 	}{
 		"rule":              {"uuuuu", "rule/", five, 5, 4, `the rule for "" asks for 5 replicas, but only 4 live nodes`},
 		"setting":           {"uuuuu", "balance", five, 5, 3, "the replication factor asks for 5"},
-		"earlier release":   {"uuuuu", "rule/a", `{"prefix":"a","replicas":5}`, 0, 0, `the rule for "a"`},
+		"no preview":        {"uuuuu", "rule/a", `{"prefix":"a","replicas":5}`, 0, 0, `the rule for "a"`},
 		"unusable nodes":    {"uuuuudlx", "rule/", five, 5, 4, "only 4 live nodes"},
 		"enough nodes":      {"uuuuuu", "rule/", five, 0, 0, ""},
 		"nothing to lose":   {"uuuu", "rule/", five, 3, 3, ""},

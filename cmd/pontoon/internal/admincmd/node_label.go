@@ -62,9 +62,6 @@ func labelNode(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, a 
 	if err != nil {
 		return err
 	}
-	if p.FaultToleranceAfter == nil {
-		return errOldLeader
-	}
 	now := newNodeView(a, n)
 	then := nodeView{Labels: map[string]string{}}
 	maps.Copy(then.Labels, now.Labels)

@@ -15,7 +15,6 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/spf13/cobra"
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 )
 
 func newRangeCommand() *cobra.Command {
@@ -122,7 +121,7 @@ func newRangeShowCommand() *cobra.Command {
 			return o.Show(cmd, func(ctx context.Context, a *cli.Conn) (cli.Answer, error) {
 				resp, err := a.RangeShow(ctx, req)
 				if err != nil {
-					return nil, leaseUnsupported(req.Lease, err)
+					return nil, err
 				}
 				_ = a.LearnNames(ctx)
 				return &rangeDetail{rangeView: newRangeView(a, resp.Range), Errors: resp.Errors}, nil
@@ -205,14 +204,6 @@ func takesKeys(cmd *cobra.Command) *cobra.Command {
 		}
 	}
 	return cmd
-}
-
-// leaseUnsupported explains the error of an earlier release, which ignores the lease ID and misses a key.
-func leaseUnsupported(lease int64, err error) error {
-	if lease != 0 && errors.Is(rpctypes.Error(err), rpctypes.ErrEmptyKey) {
-		return errors.New("the node's release does not support --lease: it keeps all leases in range 2")
-	}
-	return err
 }
 
 // rangeView is a range as it is printed. Each bound comes in two forms: readable, and exact. The exact form

@@ -78,7 +78,7 @@ func splitRange(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, a
 	for _, req := range splits {
 		resp, err := a.RangeSplit(ctx, &pontoonpb.RangeSplitRequest{Key: req.Key, Lease: req.Lease, Preview: true})
 		if err != nil {
-			return leaseUnsupported(req.Lease, err)
+			return err
 		}
 		printLines(out, resp.Lines...)
 		if len(resp.After) > 1 { // else a range starts there already

@@ -14,8 +14,6 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/spf13/cobra"
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 )
 
 // presplitMax bounds the ranges that one command makes.
@@ -163,11 +161,7 @@ not those of each prefix.`,
 }
 
 func previewScatter(ctx context.Context, a *cli.Conn, prefix []byte) (*pontoonpb.RangeChangeResponse, error) {
-	resp, err := a.RangeMove(ctx, &pontoonpb.RangeMoveRequest{ScatterPrefix: prefix, Preview: true})
-	if status.Code(err) == codes.NotFound { // an earlier release ignores the prefix and looks up range 0
-		err = errors.New("this node's release cannot scatter ranges: upgrade all nodes first")
-	}
-	return resp, err
+	return a.RangeMove(ctx, &pontoonpb.RangeMoveRequest{ScatterPrefix: prefix, Preview: true})
 }
 
 // scatterPrefix starts the job, waits for it, and reports where the ranges are.

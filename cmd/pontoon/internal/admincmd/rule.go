@@ -15,7 +15,6 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/rule"
 	"github.com/pontoon-kv/pontoon/internal/rule/rulefile"
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
-	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/spf13/cobra"
@@ -269,9 +268,6 @@ func (o *ruleOptions) apply(ctx context.Context, cmd *cobra.Command, a *cli.Conn
 // queryRules lists the rules, or previews changes.
 func queryRules(ctx context.Context, a *cli.Conn, suppose []*pontoonpb.SettingRecord) (*pontoonpb.RuleReport, error) {
 	p, err := a.QueryPlan(ctx, &pontoonpb.PlanQuery{Rules: &pontoonpb.RuleQuery{Suppose: suppose}})
-	if err == nil && p.GetRules() == nil { // the placement leader runs an earlier release
-		err = catalog.Unready(catalog.FeatureRules)
-	}
 	return p.GetRules(), err
 }
 
@@ -321,7 +317,7 @@ type ruleStatus struct {
 	Pending      uint32   `json:"pending"`
 	LedElsewhere uint32   `json:"ledElsewhere"`
 
-	Tolerance *uint32      `json:"tolerance,omitempty"` // absent from an earlier release
+	Tolerance *uint32      `json:"tolerance,omitempty"`
 	Domains   []domainView `json:"failureDomains,omitempty"`
 }
 

@@ -3,7 +3,6 @@ package admincmd
 import (
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"io"
 	"maps"
@@ -39,8 +38,6 @@ new cluster.`,
 	o.Register(cmd, false)
 	return cmd
 }
-
-var errOldLeader = errors.New("the placement leader runs an earlier release: upgrade all nodes first")
 
 // reportsWithin is how long nodes may take to report to a new placement leader.
 const reportsWithin = 8 * time.Second

@@ -202,8 +202,7 @@ func (w *backupWait) look(ctx context.Context) (cli.Stage, error) {
 		s.Text = fmt.Sprintf("revision %d: %d of %s, %s",
 			st.Revision, st.Done, humanize.Count(st.Total, "range"), humanize.Bytes(uint64(st.Bytes)))
 	case time.Since(w.heard) > unheardMax:
-		return s, fmt.Errorf("no node started the backup within %v, and it remains queued: check pontoon cluster status, "+
-			"and whether the sequencer's node runs an older release", unheardMax)
+		return s, fmt.Errorf("no node started the backup within %v, and it remains queued: check pontoon cluster status", unheardMax)
 	}
 	return s, nil
 }

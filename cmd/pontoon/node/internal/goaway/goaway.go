@@ -128,7 +128,7 @@ func (t *Transport) handle(from ids.NodeID, payload []byte, reply func([]byte, e
 }
 
 // Notify tells the live peers that this process is stopping, and waits until they have no calls in flight to it
-// or ctx ends. It returns those that have not confirmed this. Peers of earlier releases never do.
+// or ctx ends. It returns those that have not confirmed this.
 func Notify(ctx context.Context, t transport.Transport, peers []ids.NodeID, incarnation uint64) (unconfirmed []ids.NodeID) {
 	var mu sync.Mutex
 	var wg sync.WaitGroup

@@ -2,7 +2,7 @@
 //
 // A node keeps sweeping the lease ranges that it leads. It looks for spans that have no keys any more, or that cross a
 // range boundary. A sweep has no durable state: whatever fails is found again by the next one. Package leasestate
-// describes the protocol. A leader of release 0.3.0 rejects the requests, which leaves its spans as they are.
+// describes the protocol.
 package leasesweep
 
 import (

@@ -13,7 +13,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"strings"
 	"sync/atomic"
 	"time"
 
@@ -260,11 +259,8 @@ func (w *waiter) askPlacement(ctx context.Context) (repairs, error) {
 			r.downMs += n.SilentMs
 		}
 	}
-	switch {
-	case start == NewMember && p.Pending > 0:
+	if start == NewMember && p.Pending > 0 {
 		r.memberWait = fmt.Sprintf("this new member serves clients once it has its replicas (%d pending; %s)", p.Pending, p.PendingReason)
-	case start == Joined && p.Repairs == nil && strings.HasSuffix(p.PendingReason, "is being replicated"):
-		r.active = int(p.Pending) // a leader of 0.4.0 or earlier, which gives another reason if the work is blocked
 	}
 	r.unconfirmed = start == Joined && r.active == 0 && w.lag.behind == 0 && !w.liveMembersRespond(ctx, p.Nodes)
 	if r.unconfirmed && w.lag.blocked == 0 {

@@ -26,7 +26,6 @@ type state struct {
 	active, blocked                   uint32
 	copying, memberDown, undetected   bool
 	pending                           string
-	oldLeader                         bool
 	err                               error
 }
 
@@ -62,9 +61,6 @@ func (c cluster) Plan(context.Context, *pontoonpb.PlanQuery) (*pontoonpb.PlanRep
 	p.Nodes = append(p.Nodes, &pontoonpb.NodeStanding{Node: &pontoonpb.NodeRecord{Id: uint64(third)}, Live: true})
 	if s.pending != "" {
 		p.Pending, p.PendingReason = 1, s.pending
-	}
-	if s.oldLeader {
-		p.Repairs = nil
 	}
 	return p, s.err
 }
@@ -136,8 +132,6 @@ func TestGate(t *testing.T) {
 		{"full disk", Ordinary, state{behind: true, full: true}, blockedGrace},
 		{"decommission", Joined, state{pending: "range 7 is being replicated"}, 0},
 		{"paused new member", NewMember, state{blocked: 1, pending: "replication is paused"}, healedAfter},
-		{"repair under 0.4.0", Joined, state{oldLeader: true, pending: "range 7 is being replicated"}, stallTimeout},
-		{"pause under 0.4.0", Joined, state{oldLeader: true, pending: "replication is paused"}, 0},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

@@ -151,8 +151,7 @@ func (r *Reconciler) pass(ctx context.Context) (rest time.Duration, err error) {
 	return rest, nil
 }
 
-// compare returns the local descriptors that may be outdated, and the listed voters that the node lacks. Release 0.3
-// sends no listing, which makes all descriptors suspect.
+// compare returns the local descriptors that may be outdated, and the listed voters that the node lacks.
 func compare(local []Replica, l *pontoonpb.ReplicaListing) (suspects []*ids.Descriptor, missing []replicaKey) {
 	if l.GetSame() {
 		return nil, nil

@@ -23,7 +23,6 @@ const self ids.NodeID = 1
 type fake struct {
 	local      map[ids.RangeID]Replica
 	listed     []*ids.Descriptor
-	noListing  bool // as in release 0.3
 	err        error
 	onLookup   func()
 	recovering bool
@@ -66,7 +65,7 @@ func (f *fake) LearnChange(d *ids.Descriptor) {
 }
 
 func (f *fake) Listing(_ context.Context, theirs uint64) (*pontoonpb.ReplicaListing, error) {
-	if f.passes++; f.noListing || f.err != nil {
+	if f.passes++; f.err != nil {
 		return nil, f.err
 	}
 	var digest inventory.Digest
@@ -143,13 +142,11 @@ func TestPass(t *testing.T) {
 		{"stopped placement replica", Replica{Desc: group.Desc, ID: 7, Stopped: true}, desc(1, "", 6, 0), "delete 7"},
 		{"placement replica shares the span of a lease range", group, desc(2, "m-z", 9, 0), ""},
 	} {
-		for _, noListing := range []bool{false, true} {
-			f, r := newFake(tc.own)
-			f.listed, f.noListing = []*ids.Descriptor{tc.listed}, noListing
-			mustPass(t, r)
-			if got := strings.Join(f.actions, ", "); got != tc.want {
-				t.Errorf("%s (without a listing: %v): got %q, want %q", tc.name, noListing, got, tc.want)
-			}
+		f, r := newFake(tc.own)
+		f.listed = []*ids.Descriptor{tc.listed}
+		mustPass(t, r)
+		if got := strings.Join(f.actions, ", "); got != tc.want {
+			t.Errorf("%s: got %q, want %q", tc.name, got, tc.want)
 		}
 	}
 }

@@ -121,7 +121,7 @@ func (c *Clock) exchange(ctx context.Context) {
 	var wg sync.WaitGroup
 	for _, voter := range c.deps.Voters() {
 		wg.Go(func() {
-			// Release 0.3.0 does not serve the method. The next exchange makes up for other errors.
+			// The next exchange makes up for an error.
 			if theirs, err := transport.Call(ctx, c.deps.Transport, voter, transport.MethodTokenClock, c.reading()); err == nil {
 				c.merge(theirs)
 			}
