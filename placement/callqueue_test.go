@@ -4,14 +4,18 @@ import (
 	"errors"
 	"slices"
 	"testing"
+	"testing/synctest"
 
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 
 // TestPreviewsAreBounded: beyond the limit, previews fail at once, and other calls are still served.
-func TestPreviewsAreBounded(t *testing.T) {
-	s, release := stepWorld(nil), make(chan struct{})
-	s.present.Store(true)
+func TestPreviewsAreBounded(t *testing.T) { synctest.Test(t, previewsAreBounded) }
+
+func previewsAreBounded(t *testing.T) {
+	n := newCluster(t, 1, ProofLease).nodes[0]
+	n.take(t, 1)
+	s, release := n.service, make(chan struct{})
 	for range previewsMax {
 		if err := s.calls.preview(func() { <-release }); err != nil {
 			t.Fatal(err)

@@ -107,9 +107,17 @@ func (s *Service) servePlan(q *pontoonpb.PlanQuery, done func(*pontoonpb.Placeme
 	}
 	if !isPreview(q) {
 		answer()
-	} else if err := s.calls.preview(answer); err != nil {
-		done(nil, err)
+		return
 	}
+	// The removal of a member acts on its preview, which therefore must not come from a deposed leader.
+	s.enqueue(proposal{read: true, done: func(r catalog.Result) {
+		if r.Err == nil {
+			r.Err = s.calls.preview(answer)
+		}
+		if r.Err != nil {
+			done(nil, r.Err)
+		}
+	}})
 }
 
 // isPreview reports whether a query needs a forecast of the whole cluster, which costs up to a hundred plans.

@@ -25,7 +25,7 @@ type Client struct {
 
 	mu struct {
 		sync.Mutex
-		diskSeen map[ids.NodeID]uint64 // each node's disk ID, as of the last call of Nodes
+		diskSeen map[ids.NodeID]uint64 // each node's disk ID, as of the last read of the nodes
 	}
 }
 

@@ -118,7 +118,7 @@ func (c *Client) noticeAuth(version uint64) {
 	defer cancel()
 	nodes := []NodeInfo{{ID: c.cfg.Node}}
 	if c.cfg.Transport != nil {
-		all, _ := c.Nodes(ctx)
+		all, _ := c.StaleNodes(ctx)
 		nodes = append(nodes, slices.DeleteFunc(all, func(n NodeInfo) bool {
 			return n.ID == c.cfg.Node || !c.cfg.Transport.Alive(n.ID)
 		})...)

@@ -36,8 +36,8 @@ func (c *Client) Compact(ctx context.Context, rev ids.Revision) error {
 	return err
 }
 
-// Nodes returns the nodes of the cluster, by id. They may be stale: see CurrentNodes.
-func (c *Client) Nodes(ctx context.Context) ([]NodeInfo, error) {
+// StaleNodes is CurrentNodes from any replica. It needs no quorum.
+func (c *Client) StaleNodes(ctx context.Context) ([]NodeInfo, error) {
 	return c.decodeNodes(c.query(ctx, &pontoonpb.BookQuery{Nodes: true}))
 }
 
@@ -100,8 +100,8 @@ func (c *Client) PutSetting(ctx context.Context, name string, value []byte) erro
 	return err
 }
 
-// Settings returns all settings. They may be stale: see CurrentSettings.
-func (c *Client) Settings(ctx context.Context) (map[string][]byte, error) {
+// StaleSettings is CurrentSettings from any replica. It needs no quorum.
+func (c *Client) StaleSettings(ctx context.Context) (map[string][]byte, error) {
 	return decodeSettings(c.query(ctx, &pontoonpb.BookQuery{Settings: true}))
 }
 

@@ -363,7 +363,7 @@ func TestRegistryRefusesAnotherDisk(t *testing.T) {
 			t.Fatal("a wiped node may connect")
 		}
 		c.must(c.nodes[2].client.CheckPeer(1, 77))
-		nodes, err := c.nodes[0].client.Nodes(ctx)
+		nodes, err := c.nodes[0].client.StaleNodes(ctx)
 		c.must(err)
 		if len(nodes) != 3 || nodes[0].DiskID != 77 || len(nodes[0].ClientURLs) != 1 {
 			t.Fatalf("nodes %+v", nodes)
@@ -398,7 +398,7 @@ func TestDirectoryOfLongKeys(t *testing.T) {
 		c.must(err)
 		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 		defer cancel()
-		ds, err := client.Directory(ctx)
+		ds, err := client.StaleDirectory(ctx)
 		if err != nil || len(ds) != ranges+1 { // and the placement group
 			t.Errorf("%d ranges: %v", len(ds), err)
 		}

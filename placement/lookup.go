@@ -18,9 +18,9 @@ import (
 // the connection, and must not queue behind a large message.
 const pageBytes = 256 << 10
 
-// Directory returns the ranges that the placement group knows, by id. They are hints: a newer generation
+// StaleDirectory returns the ranges that any replica knows, by id. They are hints: a newer generation
 // found elsewhere is always right. A large directory is read in pages, which may be from different moments.
-func (c *Client) Directory(ctx context.Context) ([]*ids.Descriptor, error) {
+func (c *Client) StaleDirectory(ctx context.Context) ([]*ids.Descriptor, error) {
 	return readDirectory(ctx, c.query)
 }
 
@@ -41,7 +41,7 @@ func readDirectory(
 }
 
 // Lookup returns the ranges in the directory that overlap one of the spans or end at its start. It may return
-// others too, and the same range more than once. Like those of Directory, the descriptors are hints.
+// others too, and the same range more than once. Like those of StaleDirectory, the descriptors are hints.
 func (c *Client) Lookup(ctx context.Context, spans []ids.Span) ([]*ids.Descriptor, error) {
 	var found []*ids.Descriptor
 	for spans = slices.Clone(spans); len(spans) > 0; {
@@ -66,7 +66,7 @@ func (c *Client) Lookup(ctx context.Context, spans []ids.Span) ([]*ids.Descripto
 	return found, nil
 }
 
-// Range returns one range that the placement group knows, or nil.
+// Range returns one range, or nil. Like Lookup, it reads from any replica.
 func (c *Client) Range(ctx context.Context, id ids.RangeID) (*ids.Descriptor, error) {
 	r, err := c.query(ctx, &pontoonpb.BookQuery{RangeIds: []uint64{uint64(id)}})
 	if err != nil || len(r.GetRanges()) == 0 {

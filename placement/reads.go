@@ -11,19 +11,19 @@ import (
 )
 
 // This file has the linearizable reads of the catalog. Any replica serves the other queries, so they work without a
-// quorum, but can be arbitrarily stale.
+// quorum, but can be arbitrarily stale. Whatever deletes, prunes or adds a member must use the reads here.
 
-// CurrentNodes is Nodes as a linearizable read.
+// CurrentNodes returns the nodes of the cluster, by ID, from a linearizable read.
 func (c *Client) CurrentNodes(ctx context.Context) ([]NodeInfo, error) {
 	return c.decodeNodes(c.queryCurrent(ctx, &pontoonpb.BookQuery{Nodes: true}))
 }
 
-// CurrentSettings is Settings as a linearizable read.
+// CurrentSettings returns all settings, from a linearizable read.
 func (c *Client) CurrentSettings(ctx context.Context) (map[string][]byte, error) {
 	return decodeSettings(c.queryCurrent(ctx, &pontoonpb.BookQuery{Settings: true}))
 }
 
-// CurrentDirectory is Directory with a linearizable read of each page.
+// CurrentDirectory returns all ranges, by ID, from a linearizable read of each page.
 func (c *Client) CurrentDirectory(ctx context.Context) ([]*ids.Descriptor, error) {
 	return readDirectory(ctx, c.queryCurrent)
 }

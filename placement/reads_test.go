@@ -52,3 +52,34 @@ func TestNewLeaderAppliesBeforeItReads(t *testing.T) {
 		t.Errorf("error %v, want one that the client retries", got)
 	}
 }
+
+func TestIsolatedLeaderServesNoPreview(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, 3, ProofLease)
+		c.nodes[0].take(t, 1)
+		q := &pontoonpb.PlanQuery{Suppose: &pontoonpb.SetNodeState{Node: 1, State: pontoonpb.NodeState_NODE_LEAVING}}
+		_, err := c.nodes[0].client.Plan(t.Context(), q)
+		c.must(err)
+		leader := c.nodes[c.nodes[0].client.SequencerNode()-1]
+		c.net.Isolate(leader.id)
+		_, err = leader.client.callLocal(t.Context(), &pontoonpb.PlacementCall{Kind: &pontoonpb.PlacementCall_Plan{Plan: q}})
+		if _, refused := errors.AsType[*ids.NotLeaderError](err); !refused {
+			t.Errorf("error %v, want one that the client retries", err)
+		}
+	})
+}
+
+func TestReadsWithoutQuorum(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, 3, ProofLease)
+		n := c.nodes[0]
+		n.take(t, 1)
+		c.net.Isolate(n.id)
+		if _, err := n.client.CurrentNodes(t.Context()); !errors.Is(err, ErrNoSequencer) {
+			t.Errorf("a linearizable read without a deadline returns %v", err)
+		}
+		if nodes, err := n.client.StaleNodes(t.Context()); len(nodes) != 3 {
+			t.Errorf("a stale read returns %v, %v", nodes, err)
+		}
+	})
+}

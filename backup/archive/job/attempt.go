@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/backup/archive"
+	"github.com/pontoon-kv/pontoon/backup/archive/store"
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/peer/walltime"
 	"github.com/pontoon-kv/pontoon/internal/tasks"
@@ -82,7 +83,7 @@ func (a *attempt) run(ctx context.Context) {
 	}
 	a.record(ctx, st)
 	if s := a.target.Schedule; err == nil && s != nil && s.Keep > 0 && walltime.Elapsed(st.Pruned, a.k.now(), pruneEvery) {
-		a.prune(ctx, s)
+		a.prune(ctx)
 	}
 }
 
@@ -205,7 +206,11 @@ func longestPause(refs []archive.Ref, now time.Time, s *Schedule) (longest time.
 }
 
 // prune removes old backups. If it fails, as in a bucket that forbids deletes, the backup still counts.
-func (a *attempt) prune(ctx context.Context, s *Schedule) {
+func (a *attempt) prune(ctx context.Context) {
+	s := a.currentSchedule(ctx) // the operator may have changed the retention during the backup
+	if s == nil || s.Keep <= 0 {
+		return
+	}
 	var p archive.Pruned
 	now := a.k.cfg.Backup.Wall.Read()
 	err := tasks.Protect(func() error {
@@ -242,4 +247,15 @@ func (a *attempt) prune(ctx context.Context, s *Schedule) {
 		}
 	}
 	a.record(ctx, &a.target.Status)
+}
+
+// currentSchedule returns the schedule of the attempt's location, or nil if there is none or it cannot be read.
+func (a *attempt) currentSchedule(ctx context.Context) *Schedule {
+	all, err := readTargets(ctx, a.k.cfg.Settings)
+	if err != nil {
+		a.log.Warn("failed to read the retention; old backups stay until the next backup", zap.Error(err))
+	} else if aliases := all[store.Identity(a.target.Location)]; len(aliases) > 0 {
+		return aliases[0].Schedule
+	}
+	return nil
 }

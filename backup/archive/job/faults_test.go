@@ -207,6 +207,24 @@ func TestFailedPruneIsReported(t *testing.T) {
 	})
 }
 
+// TestPruneUsesCurrentRetention changes the schedule during the backup that precedes a prune.
+func TestPruneUsesCurrentRetention(t *testing.T) {
+	for keep, prunes := range map[time.Duration]bool{time.Hour: true, 100 * time.Hour: false, 0: false} {
+		withKeeper(t, func(t *testing.T, c *cluster, _ *prometheus.Registry) {
+			location := c.mount("/a")
+			s := Schedule{Since: time.Now(), Every: time.Hour, Full: time.Hour, Keep: time.Hour, HoldMax: time.Hour}
+			c.set(ScheduleSetting("/a", &s))
+			time.Sleep(pruneEvery - 30*time.Minute)
+			s.Keep = keep
+			location.fail(func(context.Context, string) error { c.set(ScheduleSetting("/a", &s)); return nil })
+			time.Sleep(time.Hour)
+			if refs, err := archive.New(location).Backups(t.Context()); err != nil || len(refs) < 7 != prunes {
+				t.Errorf("retention %v: %d of 7 backups remain, error %v", keep, len(refs), err)
+			}
+		})
+	}
+}
+
 // TestAliases has the settings that an earlier release leaves for three spellings of a location.
 func TestAliases(t *testing.T) {
 	key, err := age.GenerateX25519Identity()

@@ -17,12 +17,14 @@ import (
 	"go.uber.org/zap"
 )
 
-// Config is what a Keeper needs. Only Metrics may be nil.
+// Config is what a Keeper needs. Only Metrics and StaleSettings may be nil.
 type Config struct {
 	Node string // this node's name, for error messages
-	// Settings returns the cluster's settings, and PutSetting sets one.
+	// Settings reads the cluster's settings linearizably, and PutSetting sets one.
 	Settings   func(ctx context.Context) (map[string][]byte, error)
 	PutSetting func(ctx context.Context, name string, value []byte) error
+	// StaleSettings needs no quorum. It keeps the metrics up to date in an outage, and lets a cluster without backups idle.
+	StaleSettings func(ctx context.Context) (map[string][]byte, error)
 	// Leads reports whether this node makes the backups. If two nodes believe that, the only harm is duplicate work.
 	Leads func() bool
 	// Current returns the greatest revision that this node knows.
@@ -107,13 +109,19 @@ func (k *Keeper) tick(ctx context.Context) {
 		k.resign()
 		return
 	}
-	once, cancel := context.WithTimeout(ctx, placementTimeout)
-	settings, err := k.cfg.Settings(once)
-	cancel()
+	if read := k.cfg.StaleSettings; read != nil {
+		known, _ := readTargets(ctx, read)
+		if len(known) == 0 {
+			return
+		}
+		for _, aliases := range known {
+			k.cfg.Metrics.look(k.now(), aliases[0])
+		}
+	}
+	all, err := readTargets(ctx, k.cfg.Settings)
 	if err != nil {
 		return // placement has no leader at the moment
 	}
-	all := byIdentity(Targets(settings))
 	for id := range all {
 		if k.locations[id] == nil {
 			k.locations[id] = &location{}
@@ -125,6 +133,14 @@ func (k *Keeper) tick(ctx context.Context) {
 	}) {
 		k.look(ctx, k.locations[id], all[id])
 	}
+}
+
+// readTargets returns the aliases of each location, by store.Identity.
+func readTargets(ctx context.Context, read func(context.Context) (map[string][]byte, error)) (map[string][]*Target, error) {
+	ctx, cancel := context.WithTimeout(ctx, placementTimeout)
+	defer cancel()
+	settings, err := read(ctx)
+	return byIdentity(Targets(settings)), err
 }
 
 // reap records the result of an attempt, if it has finished.

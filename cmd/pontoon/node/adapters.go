@@ -53,7 +53,7 @@ type directory struct{ c *placement.Client }
 var _ optional.IndexedDirectory = directory{}
 
 func (d directory) Descriptors(ctx context.Context) ([]*ids.Descriptor, error) {
-	return d.c.Directory(ctx)
+	return d.c.StaleDirectory(ctx)
 }
 
 func (d directory) Lookup(ctx context.Context, spans []ids.Span) ([]*ids.Descriptor, error) {
@@ -213,7 +213,7 @@ func openHeat(n *Node) *heatlog.Log {
 
 // InService is an optional part of router.Cluster.
 func (c clusterView) InService(ctx context.Context) error {
-	nodes, err := c.n.client.Nodes(ctx)
+	nodes, err := c.n.client.StaleNodes(ctx)
 	if err != nil {
 		nodes = c.n.peers.known()
 	}

@@ -106,7 +106,7 @@ func (f *frontend) openArchiver() *archiver {
 	}
 	a.keeper = job.New(job.Config{
 		Node:     n.cfg.Name,
-		Settings: n.client.Settings, PutSetting: n.client.PutSetting,
+		Settings: n.client.CurrentSettings, StaleSettings: n.client.StaleSettings, PutSetting: n.client.PutSetting,
 		Leads:   func() bool { return n.Sequencer() == n.id.Node },
 		Current: n.client.Current, NoSpace: func() bool { return n.agent.AnyFull() }, Open: a.archive,
 		Backup: archive.Options{

@@ -20,7 +20,7 @@ func (n *Node) RangeOf(ctx context.Context, at []byte) (*ids.Descriptor, error) 
 
 // Directory lists the cluster's ranges.
 func (n *Node) Directory(ctx context.Context) ([]*ids.Descriptor, error) {
-	return n.client.Directory(ctx)
+	return n.client.StaleDirectory(ctx)
 }
 
 // SetNodeState sets the state that the operator wants for a node.

@@ -195,7 +195,7 @@ func TestMigrateByLearners(t *testing.T) {
 // held counts the replicas on a node, and how many of them vote.
 func held(t *testing.T, by *Node, id ids.NodeID) (has, votes int) {
 	t.Helper()
-	ds, err := by.client.Directory(t.Context())
+	ds, err := by.client.StaleDirectory(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}

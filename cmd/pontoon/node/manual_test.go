@@ -239,7 +239,7 @@ func TestLabelsSurviveRestart(t *testing.T) {
 			m.stop()
 			m.cfg.Labels = tc.flag
 			startAll(o.ms[:1])
-			nodes := checked(m.n.client.Nodes(o.ctx))
+			nodes := checked(m.n.client.StaleNodes(o.ctx))
 			got := nodes[slices.IndexFunc(nodes, func(n placement.NodeInfo) bool { return n.ID == id })].Labels
 			if !maps.Equal(got, tc.want) {
 				t.Errorf("after a start with %v: got %v, want %v", tc.flag, got, tc.want)

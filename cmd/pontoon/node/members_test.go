@@ -36,7 +36,7 @@ func TestRemoveMember(t *testing.T) {
 		if err := remove(1, time.Minute); status.Code(err) != codes.FailedPrecondition || !strings.Contains(err.Error(), "n3") {
 			t.Errorf("n3 is silent, and n2 is removed: %v", err)
 		}
-		nodes, err := ms[0].n.client.Nodes(t.Context())
+		nodes, err := ms[0].n.client.StaleNodes(t.Context())
 		for _, m := range nodes {
 			if m.State != pontoonpb.NodeState_NODE_UP {
 				t.Errorf("%s is %v after a refusal, %v", m.Name, m.State, err)

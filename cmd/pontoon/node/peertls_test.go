@@ -162,7 +162,7 @@ func TestJoinsAreAudited(t *testing.T) {
 	if err := joinWith(t, n, ca, ca.issue("bob", "127.0.0.1", x509.ExtKeyUsageClientAuth)); err == nil {
 		t.Error("a client joins")
 	}
-	if nodes := checked(n.client.Nodes(ctx)); len(nodes) != 1 {
+	if nodes := checked(n.client.StaleNodes(ctx)); len(nodes) != 1 {
 		t.Errorf("members after rejected joins: %v", nodes)
 	}
 	if err := joinWith(t, n, ca, ca.node("n2")); err != nil {

@@ -63,7 +63,7 @@ func (s placementAdmin) EndJob(ctx context.Context, id uint64) error {
 }
 
 func (s placementAdmin) Settings(ctx context.Context) (map[string][]byte, error) {
-	return withoutEvents(s.n.client.Settings(ctx))
+	return withoutEvents(s.n.client.StaleSettings(ctx))
 }
 
 var _ optional.CurrentSettings = placementAdmin{}
@@ -200,7 +200,7 @@ const incompleteShown = 24 * time.Hour
 
 // addSettings adds invalid settings, and the state and problems of backups, to placement's overview.
 func (s placementAdmin) addSettings(ctx context.Context, out *pontoonpb.OverviewResponse) {
-	settings, err := s.n.client.Settings(ctx)
+	settings, err := s.n.client.StaleSettings(ctx)
 	if err != nil {
 		out.Errors = append(out.Errors, "failed to read the state of backups: "+err.Error())
 		return

@@ -231,11 +231,11 @@ func (r *registrar) logWaiting(ctx context.Context, cause error) {
 // not started yet count, because the first nodes of a new cluster start before the others.
 func (r *registrar) logAdvice(ctx context.Context) {
 	n := r.n
-	nodes, err := n.client.Nodes(ctx)
+	nodes, err := n.client.StaleNodes(ctx)
 	if err != nil {
 		return // the node is stopping; cluster status has the same advice
 	}
-	all, err := n.client.Settings(ctx)
+	all, err := n.client.StaleSettings(ctx)
 	if err != nil {
 		return
 	}

@@ -79,7 +79,7 @@ func (g *growing) set(name, value string) {
 // wantVoters checks the number of voters of every range, and that of the placement group.
 func (g *growing) wantVoters(ranges, placement int) {
 	g.t.Helper()
-	ds, err := g.ms[0].n.client.Directory(g.t.Context())
+	ds, err := g.ms[0].n.client.StaleDirectory(g.t.Context())
 	if err != nil {
 		g.t.Fatal(err)
 	}

@@ -88,7 +88,7 @@ func (s *Service) CollectCompacted(ctx context.Context) {
 // OldestRead returns the least revision that a stream or a watcher of any node still reads. It returns 0 if
 // a node does not answer, since that node may have readers that are behind.
 func (s *Service) OldestRead(ctx context.Context) ids.Revision {
-	members, err := s.deps.Cluster.Members(ctx, false)
+	members, err := s.deps.Cluster.Members(ctx, true) // a node that has just joined may have readers
 	if err != nil || len(members) == 0 {
 		return 0
 	}

@@ -170,7 +170,7 @@ func (r *removal) decommission(ctx context.Context, o *cli.ChangeOptions, cmd *c
 	if err != nil {
 		return err
 	}
-	settings, err := r.a.SettingValues(ctx, cli.ToShow)
+	settings, err := r.a.SettingValues(ctx, cli.ToChange)
 	if err != nil {
 		return err
 	}

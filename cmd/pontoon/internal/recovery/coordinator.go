@@ -378,7 +378,7 @@ func (r *run) removeNodes(ctx context.Context, lost []ids.NodeID) error {
 func (r *run) promoteLearners(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, surveyTimeout)
 	defer cancel()
-	nodes, err := r.s.cfg.Client.Nodes(ctx)
+	nodes, err := r.s.cfg.Client.CurrentNodes(ctx)
 	nodes = slices.DeleteFunc(nodes, func(m placement.NodeInfo) bool { return !r.up(m.ID) })
 	if err != nil || slices.ContainsFunc(nodes, func(m placement.NodeInfo) bool { return !ids.IsLearner(m.Labels) }) {
 		return err
@@ -442,7 +442,7 @@ func isUser(g *Range) bool { return ids.UserSpace.Covers(g.Span) }
 
 func (r *run) rebuildAndPublish(ctx context.Context, targets []*Range) error {
 	lookup, cancel := context.WithTimeout(ctx, surveyTimeout)
-	listed, err := r.s.cfg.Client.Directory(lookup)
+	listed, err := r.s.cfg.Client.CurrentDirectory(lookup)
 	if cancel(); err != nil {
 		return err
 	}

@@ -59,7 +59,7 @@ func (r *run) recreate(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, surveyTimeout)
 	defer cancel()
 	client, home := r.s.cfg.Client, r.Placement.Survivor.Node
-	listed, err := client.Directory(ctx)
+	listed, err := client.CurrentDirectory(ctx)
 	if err != nil {
 		return err
 	}

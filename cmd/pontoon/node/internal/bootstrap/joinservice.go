@@ -26,8 +26,8 @@ const confirmTimeout = RequestTimeout / 2
 
 // Catalog is the part of placement.Client that a JoinService uses.
 type Catalog interface {
-	Confirm(context.Context) (current, floor ids.Revision, err error)
-	Nodes(context.Context) ([]placement.NodeInfo, error)
+	CurrentNodes(context.Context) ([]placement.NodeInfo, error)
+	StaleNodes(context.Context) ([]placement.NodeInfo, error)
 	AddNode(context.Context, placement.NodeInfo) error
 }
 
@@ -48,10 +48,7 @@ type JoinService struct {
 // Recognize tells a node with data whether this cluster knows it. The cluster ID cannot tell, because a cluster
 // that is bootstrapped again with the same flags gets the same one.
 func (s *JoinService) Recognize(ctx context.Context, id ids.NodeID) (*pontoonpb.Introduction, error) {
-	if _, _, err := s.Catalog.Confirm(ctx); err != nil {
-		return nil, err
-	}
-	nodes, err := s.Catalog.Nodes(ctx)
+	nodes, err := s.Catalog.CurrentNodes(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -75,28 +72,14 @@ func (s *JoinService) checkName(name string, nodes []placement.NodeInfo) error {
 
 // Admit finds the member that a new node is to become, or adds one.
 func (s *JoinService) Admit(ctx context.Context, req *pontoonpb.IntroduceRequest) (*pontoonpb.Introduction, error) {
-	for try := range 3 {
-		nodes, err := s.Catalog.Nodes(ctx)
-		if err != nil {
-			return nil, err
+	for range 2 {
+		limited, cancel := context.WithTimeout(ctx, confirmTimeout)
+		nodes, err := s.Catalog.CurrentNodes(limited)
+		if cancel(); err != nil {
+			return s.admitWithoutQuorum(ctx, req)
 		}
-		i := slices.IndexFunc(nodes, func(m placement.NodeInfo) bool {
-			return m.State != pontoonpb.NodeState_NODE_GONE && membership.SharesURL(m.PeerURLs, req.GetPeerUrls())
-		})
-		if i >= 0 && (try > 0 || nodes[i].DiskID == 0) {
+		if i := memberAt(nodes, req.GetPeerUrls()); i >= 0 {
 			return s.introduction(ctx, nodes[i], nodes)
-		}
-		if try == 0 { // the copy that was read may lack the newest additions and removals
-			fresh, cancel := context.WithTimeout(ctx, confirmTimeout)
-			_, _, err := s.Catalog.Confirm(fresh)
-			cancel()
-			switch {
-			case err != nil && i >= 0:
-				return s.introduction(ctx, nodes[i], nodes)
-			case err != nil:
-				return nil, status.Error(codes.Unavailable, "pontoon: the cluster currently has no quorum")
-			}
-			continue
 		}
 		if !req.GetAdd() {
 			return nil, status.Errorf(codes.NotFound, "pontoon: no member has the peer URL %s: add it first with etcdctl member add, "+
@@ -123,6 +106,28 @@ func (s *JoinService) Admit(ctx context.Context, req *pontoonpb.IntroduceRequest
 		}
 	}
 	return nil, status.Error(codes.Unavailable, "pontoon: the node was added, but is not visible yet")
+}
+
+// admitWithoutQuorum uses a copy of the catalog that may list removed members. So it admits only a voter of the placement
+// group, which the quorum may be waiting for. It still rejects a member that has lost its data.
+func (s *JoinService) admitWithoutQuorum(ctx context.Context, req *pontoonpb.IntroduceRequest) (*pontoonpb.Introduction, error) {
+	nodes, err := s.Catalog.StaleNodes(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if i := memberAt(nodes, req.GetPeerUrls()); i >= 0 {
+		if out, err := s.introduction(ctx, nodes[i], nodes); err != nil || slices.Contains(out.Placement, out.Node) {
+			return out, err
+		}
+	}
+	return nil, status.Error(codes.Unavailable, "pontoon: the cluster currently has no quorum")
+}
+
+// memberAt returns the index of the member that has one of the peer URLs, or -1.
+func memberAt(nodes []placement.NodeInfo, peerURLs []string) int {
+	return slices.IndexFunc(nodes, func(m placement.NodeInfo) bool {
+		return m.State != pontoonpb.NodeState_NODE_GONE && membership.SharesURL(m.PeerURLs, peerURLs)
+	})
 }
 
 func (s *JoinService) introduction(ctx context.Context, who placement.NodeInfo, nodes []placement.NodeInfo) (*pontoonpb.Introduction, error) {

@@ -14,11 +14,13 @@ import (
 // memoryCatalog is a Catalog that always has a quorum.
 type memoryCatalog struct{ nodes []placement.NodeInfo }
 
-func (*memoryCatalog) Confirm(context.Context) (current, floor ids.Revision, err error) {
-	return 0, 0, nil
+func (c *memoryCatalog) CurrentNodes(context.Context) ([]placement.NodeInfo, error) {
+	return c.nodes, nil
 }
 
-func (c *memoryCatalog) Nodes(context.Context) ([]placement.NodeInfo, error) { return c.nodes, nil }
+func (c *memoryCatalog) StaleNodes(context.Context) ([]placement.NodeInfo, error) {
+	return c.nodes, nil
+}
 
 func (c *memoryCatalog) AddNode(_ context.Context, m placement.NodeInfo) error {
 	c.nodes = append(c.nodes, m)
@@ -69,5 +71,30 @@ func TestJoin(t *testing.T) {
 				t.Errorf("%+v, %v", id, err)
 			}
 		})
+	}
+}
+
+type catalogWithoutQuorum struct{ *memoryCatalog }
+
+func (catalogWithoutQuorum) CurrentNodes(context.Context) ([]placement.NodeInfo, error) {
+	return nil, placement.ErrNoSequencer
+}
+
+func TestAdmitWithoutQuorum(t *testing.T) {
+	s := &JoinService{
+		Catalog: catalogWithoutQuorum{&memoryCatalog{[]placement.NodeInfo{
+			{ID: 1, PeerURLs: []string{"http://wiped"}, DiskID: 5},
+			{ID: 2, PeerURLs: []string{"http://voter"}},
+			{ID: 3, PeerURLs: []string{"http://added"}},
+		}}},
+		PlacementVoters: func(context.Context) ([]ids.NodeID, error) { return []ids.NodeID{1, 2}, nil },
+	}
+	for host, want := range map[string]codes.Code{
+		"wiped": codes.FailedPrecondition, "voter": codes.OK, "added": codes.Unavailable, "new": codes.Unavailable,
+	} {
+		_, err := s.Admit(t.Context(), &pontoonpb.IntroduceRequest{PeerUrls: []string{"http://" + host}, Add: true})
+		if status.Code(err) != want {
+			t.Errorf("%s: got %v, want %v", host, err, want)
+		}
 	}
 }

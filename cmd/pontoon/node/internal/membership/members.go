@@ -124,7 +124,7 @@ func (mg *Manager) awaitGone(ctx context.Context, id ids.NodeID, wait time.Durat
 	ctx, cancel := context.WithTimeout(ctx, wait)
 	defer cancel()
 	for clock.Sleep(ctx, removalPoll) {
-		nodes, err := mg.cfg.Client.Nodes(ctx)
+		nodes, err := mg.cfg.Client.StaleNodes(ctx) // a removal is final
 		if id == mg.cfg.Self && (mg.cfg.Removed() || rejection.Is(err, rejection.Removed)) {
 			return true
 		}
