@@ -35,13 +35,14 @@ func (s settingsOfBalance) set(name string, value any) {
 	}
 }
 
-// change sets a value from an operator's text. An empty text restores the default.
+// change sets a value from an operator's text. An empty text restores the default, and so does the text that
+// describes it.
 func (s settingsOfBalance) change(info *setting.Field, text string) error {
-	if text == "" {
+	value, size, err := parseSetting(info, text)
+	if text == "" || err != nil && text == info.DefaultText {
 		s.set(info.Name, nil)
 		return nil
 	}
-	value, size, err := parseSetting(info, text)
 	if err != nil {
 		return err
 	}

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/pontoon-kv/pontoon/internal/testing/golden"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/metadata"
 )
@@ -106,6 +107,34 @@ func TestOtherServers(t *testing.T) {
 	got := runLine(t, "node list", l.Addr().String())
 	if !strings.Contains(got, "ADDR: not the client address of a Pontoon node; use ") {
 		t.Error(got)
+	}
+}
+
+func TestNodeWithoutNewerService(t *testing.T) {
+	got := runLine(t, "namespace set alice /a/ --yes", newFakeCluster().serve(t))
+	if !strings.Contains(got, "ADDR: the node's release does not support this command; upgrade the node") {
+		t.Error(got)
+	}
+}
+
+// TestNodeNames: a command finds a node that the endpoint has not heard of yet, and known nodes without a quorum.
+func TestNodeNames(t *testing.T) {
+	for line, quorum := range map[string]bool{"range move 3 --from n1 --to n4 --dry-run": true, "range transfer-leader 3 --to n2 --dry-run": false} {
+		addr := newFakeCluster().serve(t, grpc.UnaryInterceptor(func(
+			ctx context.Context, req any, _ *grpc.UnaryServerInfo, handler grpc.UnaryHandler,
+		) (any, error) {
+			resp, err := handler(ctx, req)
+			if r, ok := req.(*pb.MemberListRequest); ok && !r.Linearizable {
+				list := resp.(*pb.MemberListResponse)
+				list.Members = list.Members[:3]
+			} else if ok && !quorum {
+				return nil, context.DeadlineExceeded
+			}
+			return resp, err
+		}))
+		if got := runLine(t, line, addr); !strings.Contains(got, "Dry run") {
+			t.Errorf("%s: %s", line, got)
+		}
 	}
 }
 

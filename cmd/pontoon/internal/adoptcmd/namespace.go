@@ -16,7 +16,10 @@ import (
 // namespaceOf returns the namespace of a user or, without one, the namespace that contains a prefix. It may be nil.
 func namespaceOf(ctx context.Context, conn *cli.Conn, user, prefix string) (*pontoonpb.UserNamespace, error) {
 	resp, err := pontoonpb.NewNamespacesClient(conn.GRPC).NamespaceList(ctx, &pontoonpb.NamespaceListRequest{User: user})
-	if err != nil && (user != "" || status.Code(err) != codes.Unimplemented) { // 0.4.0 has no namespaces
+	if status.Code(err) == codes.Unimplemented {
+		return nil, err // WithConn adds the remedy
+	}
+	if err != nil {
 		return nil, fmt.Errorf("failed to look up the destination's user and namespace: %s", cli.Plain(err))
 	}
 	for _, n := range resp.GetNamespaces() {

@@ -183,10 +183,10 @@ func (o *ConnOptions) WithConn(ctx context.Context, run func(ctx context.Context
 func (o *ConnOptions) explained(ctx context.Context, a *Conn, err error) error {
 	text, endpoints := Plain(err), strings.Join(o.Endpoints, ",")
 	switch {
-	case strings.HasPrefix(text, "unknown service pontoonpb."):
+	case strings.Contains(text, unknownService) && !a.servesAdmin(ctx):
 		const remedy = "not the client address of a Pontoon node; use one of its --advertise-client-urls"
 		return fmt.Errorf("%s: %s", endpoints, remedy)
-	case strings.HasPrefix(text, "unknown method "):
+	case strings.Contains(text, unknownService), strings.HasPrefix(text, "unknown method "):
 		return fmt.Errorf("%s: the node's release does not support this command; upgrade the node", endpoints)
 	case answered(err):
 		return errors.New(a.WithNames(ctx, o.Login.remedy(text)))
@@ -194,6 +194,14 @@ func (o *ConnOptions) explained(ctx context.Context, a *Conn, err error) error {
 		text += "; use --endpoints to specify a running node"
 	}
 	return fmt.Errorf("%s: %s", endpoints, text)
+}
+
+const unknownService = "unknown service pontoonpb."
+
+// servesAdmin tells a node that lacks a newer service from another kind of server. Every release has the Admin service.
+func (a *Conn) servesAdmin(ctx context.Context) bool {
+	_, err := a.Settings(ctx, ToShow.Request())
+	return err == nil || !strings.HasPrefix(Plain(err), unknownService)
 }
 
 // reasonOf returns why a login had no answer. etcd's client does not tell, so this asks without a login.
@@ -268,8 +276,10 @@ func (c PatientConn) Invoke(ctx context.Context, method string, args, reply any,
 
 // LearnNames asks the cluster for the nodes' names. A command that only prints nodes can ignore the error,
 // and prints their ids instead.
-func (a *Conn) LearnNames(ctx context.Context) error {
-	resp, err := a.Members.MemberList(ctx, &pb.MemberListRequest{})
+func (a *Conn) LearnNames(ctx context.Context) error { return a.learnNames(ctx, false) }
+
+func (a *Conn) learnNames(ctx context.Context, linearizable bool) error {
+	resp, err := a.Members.MemberList(ctx, &pb.MemberListRequest{Linearizable: linearizable})
 	for _, m := range resp.GetMembers() {
 		a.Names[m.ID] = m.Name
 	}
@@ -330,10 +340,17 @@ func (a *Conn) WithNames(ctx context.Context, text string) string {
 	return text
 }
 
+// quorumTimeout is how long NodeNamed waits for a quorum. Some commands must work without one.
+const quorumTimeout = 2 * time.Second
+
 // NodeNamed finds a node by its name, or by its id as etcdctl prints it.
 func (a *Conn) NodeNamed(ctx context.Context, arg string) (uint64, error) {
-	if err := a.LearnNames(ctx); err != nil {
-		return 0, err
+	limited, cancel := context.WithTimeout(ctx, quorumTimeout)
+	defer cancel()
+	if a.learnNames(limited, true) != nil { // a node's own list lags by seconds
+		if err := a.LearnNames(ctx); err != nil {
+			return 0, err
+		}
 	}
 	var found, names []string
 	id := uint64(0)
