@@ -266,6 +266,7 @@ func (n *Network) connectLocked(from *Node, to ids.NodeID) (*connection, error) 
 		return nil, fmt.Errorf("refused: %w", err)
 	}
 	if err := d.check(from.id, from.disk); err != nil {
+		_ = from.checkGreeting(d, true) // as in grpcnet, a rejection has a greeting too
 		from.finisher.Do(func() { from.onRejected(to, err) })
 		return nil, fmt.Errorf("refused by node %v: %w", to, err)
 	}
