@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 	"time"
@@ -49,6 +50,12 @@ func TestMembershipMoves(t *testing.T) {
 		"two of three":          {3, 2, false, func(f *fleet) { relocate(f.Node(1)); relocate(f.Node(2)) }},
 		"two of three swap":     {3, 2, false, swap},
 		"two of five swap":      {5, 2, true, swap},
+		"all, with new member names": {3, 3, false, func(f *fleet) {
+			for _, n := range f.all() {
+				relocate(n)
+				f.editFlags(n, func(flags *machineFlags) { flags.name = fmt.Sprint("renamed", n.index) })
+			}
+		}},
 	} {
 		fleetTest(t, name, Options{Nodes: tc.nodes}, func(f *fleet) {
 			moved := f.all()[:tc.moved]
