@@ -27,7 +27,7 @@ func TestMainSize(t *testing.T) {
 
 // fieldsAllowed has the structs that exceed fieldsMax. Their numbers may only shrink, and no struct may be added.
 var fieldsAllowed = map[string]int{
-	"cmd/pontoon/node.Node": 50,
+	"cmd/pontoon/node.Node": 49,
 	"multiraft.Host":        40,
 	"router.Router":         40,
 	"storage.Engine":        42,

@@ -51,9 +51,6 @@ func (n *Node) Introduce(ctx context.Context, req *pontoonpb.IntroduceRequest) (
 	} else {
 		m, err = n.joins.Admit(ctx, req)
 	}
-	if err == nil {
-		m.MemberList = n.peers.Encoded() // Admit has just refreshed it
-	}
 	n.auditPeer(audit.Call{Method: audit.MemberJoin, Request: req, Response: m, Err: err}, from, cert)
 	return m, rejection.Response(err)
 }
@@ -65,9 +62,8 @@ func (n *Node) AddMember(ctx context.Context, name string, peerURLs []string) (p
 
 func newJoinService(n *Node) *bootstrap.JoinService {
 	return &bootstrap.JoinService{
-		Self: n.id, Catalog: n.client, Alive: n.net.Alive, DefaultName: Default().Name,
-		BeforeAdd:       func(ctx context.Context, peerURLs []string) error { return announce(ctx, n, peerURLs) },
-		PlacementVoters: n.peers.currentVoters,
+		Self: n.id, Members: n.peers.Keeper, Add: n.client.AddNode, Alive: n.net.Alive, DefaultName: Default().Name,
+		BeforeAdd: func(ctx context.Context, peerURLs []string) error { return announce(ctx, n, peerURLs) },
 	}
 }
 

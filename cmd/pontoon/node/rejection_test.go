@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/bootstrap"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/memberlist"
 	"github.com/pontoon-kv/pontoon/internal/peer/rejection"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/simnet"
@@ -33,7 +34,7 @@ const (
 func TestProtocolTexts(t *testing.T) {
 	n := &Node{cfg: Default()}
 	urls := []string{"http://n1:2380"}
-	joins := bootstrap.JoinService{Catalog: fixedCatalog{nodes: []placement.NodeInfo{{ID: 10, Name: "n1", PeerURLs: urls, DiskID: 1}}}}
+	joins := bootstrap.JoinService{Members: fixedList{nodes: []placement.NodeInfo{{ID: 10, Name: "n1", PeerURLs: urls, DiskID: 1}}}}
 	_, hasData := joins.Admit(t.Context(), &pontoonpb.IntroduceRequest{PeerUrls: urls})
 	_, empty := n.Introduce(t.Context(), &pontoonpb.IntroduceRequest{})
 	n.id.Joined = true
@@ -179,14 +180,12 @@ func (m *machine) startRejecting(handshake, registration error, opts ...simnet.J
 	return peer
 }
 
-// fixedCatalog is a catalog whose nodes never change.
-type fixedCatalog struct {
-	bootstrap.Catalog
+// fixedList is a member list that never changes.
+type fixedList struct {
+	bootstrap.MemberList
 	nodes []placement.NodeInfo
 }
 
-func (c fixedCatalog) Nodes(context.Context) ([]placement.NodeInfo, error) { return c.nodes, nil }
-
-func (fixedCatalog) Confirm(context.Context) (current, floor ids.Revision, err error) {
-	return 0, 0, nil
+func (l fixedList) Refresh(context.Context) (*memberlist.List, error) {
+	return &memberlist.List{Nodes: l.nodes}, nil
 }

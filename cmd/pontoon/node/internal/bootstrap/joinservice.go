@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/memberlist"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/membership"
 	"github.com/pontoon-kv/pontoon/internal/peer/rejection"
 	"github.com/pontoon-kv/pontoon/placement"
@@ -24,21 +25,21 @@ import (
 // the response.
 const confirmTimeout = RequestTimeout / 2
 
-// Catalog is the part of placement.Client that a JoinService uses.
-type Catalog interface {
-	CurrentNodes(context.Context) ([]placement.NodeInfo, error)
-	StaleNodes(context.Context) ([]placement.NodeInfo, error)
-	AddNode(context.Context, placement.NodeInfo) error
+// MemberList is the part of memberlist.Keeper that a JoinService uses.
+type MemberList interface {
+	Refresh(context.Context) (*memberlist.List, error)
+	List() *memberlist.List
+	Encoded() []byte
 }
 
 // JoinService serves the join requests of other nodes. The caller authenticates and audits them.
 type JoinService struct {
 	Self    Identity
-	Catalog Catalog
+	Members MemberList
+	// Add enters a node in the catalog.
+	Add func(context.Context, placement.NodeInfo) error
 	// Alive reports whether another node is connected.
 	Alive func(ids.NodeID) bool
-	// PlacementVoters looks up the voters of the placement group.
-	PlacementVoters func(context.Context) ([]ids.NodeID, error)
 	// BeforeAdd, unless it is nil, must succeed before a joining node is added.
 	BeforeAdd func(ctx context.Context, peerURLs []string) error
 	// DefaultName is the name of nodes without --name, which several may share.
@@ -48,14 +49,11 @@ type JoinService struct {
 // Recognize tells a node with data whether this cluster knows it. The cluster ID cannot tell, because a cluster
 // that is bootstrapped again with the same flags gets the same one.
 func (s *JoinService) Recognize(ctx context.Context, id ids.NodeID) (*pontoonpb.Introduction, error) {
-	nodes, err := s.Catalog.CurrentNodes(ctx)
+	l, err := s.Members.Refresh(ctx)
 	if err != nil {
 		return nil, err
 	}
-	if !slices.ContainsFunc(nodes, func(m placement.NodeInfo) bool { return m.ID == id }) {
-		id = 0
-	}
-	return &pontoonpb.Introduction{ClusterId: s.Self.WireID(), Node: uint64(id)}, nil
+	return &pontoonpb.Introduction{ClusterId: s.Self.WireID(), Node: uint64(l.Node(id).ID)}, nil
 }
 
 // checkName rejects a name that a live node has. A replacement may take a dead node's name before that is removed.
@@ -74,12 +72,12 @@ func (s *JoinService) checkName(name string, nodes []placement.NodeInfo) error {
 func (s *JoinService) Admit(ctx context.Context, req *pontoonpb.IntroduceRequest) (*pontoonpb.Introduction, error) {
 	for range 2 {
 		limited, cancel := context.WithTimeout(ctx, confirmTimeout)
-		nodes, err := s.Catalog.CurrentNodes(limited)
+		l, err := s.Members.Refresh(limited)
 		if cancel(); err != nil {
-			return s.admitWithoutQuorum(ctx, req)
+			return s.admitWithoutQuorum(req)
 		}
-		if i := memberAt(nodes, req.GetPeerUrls()); i >= 0 {
-			return s.introduction(ctx, nodes[i], nodes)
+		if i := memberAt(l.Nodes, req.GetPeerUrls()); i >= 0 {
+			return s.introduction(l.Nodes[i], l)
 		}
 		if !req.GetAdd() {
 			return nil, status.Errorf(codes.NotFound, "pontoon: no member has the peer URL %s: add it first with etcdctl member add, "+
@@ -89,7 +87,7 @@ func (s *JoinService) Admit(ctx context.Context, req *pontoonpb.IntroduceRequest
 		if name == s.DefaultName {
 			name = "" // nodes without --name share the default, as in etcd; each registers it later
 		}
-		if err := s.checkName(name, nodes); err != nil {
+		if err := s.checkName(name, l.Nodes); err != nil {
 			return nil, err
 		}
 		if s.BeforeAdd != nil {
@@ -108,15 +106,12 @@ func (s *JoinService) Admit(ctx context.Context, req *pontoonpb.IntroduceRequest
 	return nil, status.Error(codes.Unavailable, "pontoon: the node was added, but is not visible yet")
 }
 
-// admitWithoutQuorum uses a copy of the catalog that may list removed members. So it admits only a voter of the placement
+// admitWithoutQuorum uses the stored list, which may still have removed members. So it admits only a voter of the placement
 // group, which the quorum may be waiting for. It still rejects a member that has lost its data.
-func (s *JoinService) admitWithoutQuorum(ctx context.Context, req *pontoonpb.IntroduceRequest) (*pontoonpb.Introduction, error) {
-	nodes, err := s.Catalog.StaleNodes(ctx)
-	if err != nil {
-		return nil, err
-	}
-	if i := memberAt(nodes, req.GetPeerUrls()); i >= 0 {
-		if out, err := s.introduction(ctx, nodes[i], nodes); err != nil || slices.Contains(out.Placement, out.Node) {
+func (s *JoinService) admitWithoutQuorum(req *pontoonpb.IntroduceRequest) (*pontoonpb.Introduction, error) {
+	l := s.Members.List()
+	if i := memberAt(l.Nodes, req.GetPeerUrls()); i >= 0 {
+		if out, err := s.introduction(l.Nodes[i], l); err != nil || slices.Contains(out.Placement, out.Node) {
 			return out, err
 		}
 	}
@@ -130,24 +125,18 @@ func memberAt(nodes []placement.NodeInfo, peerURLs []string) int {
 	})
 }
 
-func (s *JoinService) introduction(ctx context.Context, who placement.NodeInfo, nodes []placement.NodeInfo) (*pontoonpb.Introduction, error) {
+func (s *JoinService) introduction(who placement.NodeInfo, l *memberlist.List) (*pontoonpb.Introduction, error) {
 	if who.DiskID != 0 {
 		reason := &pontoonpb.Rejection{Reason: rejection.HasData, Member: uint64(who.ID), MemberName: who.Name}
 		text := fmt.Sprintf("pontoon: member %v %s"+rejection.HasDataText+": bring its data "+
 			"directory back, or remove the member first", who.ID, who.Name)
 		return nil, rejection.Status(codes.FailedPrecondition, rejection.New(reason, text))
 	}
-	out := &pontoonpb.Introduction{ClusterId: s.Self.WireID(), Layout: s.Self.Layout, Node: uint64(who.ID)}
-	for _, m := range nodes {
-		if m.State != pontoonpb.NodeState_NODE_GONE {
-			out.Nodes = append(out.Nodes, catalog.NodeToProto(m))
-		}
+	out := &pontoonpb.Introduction{ClusterId: s.Self.WireID(), Layout: s.Self.Layout, Node: uint64(who.ID), MemberList: s.Members.Encoded()}
+	for _, m := range l.Members() {
+		out.Nodes = append(out.Nodes, catalog.NodeToProto(m))
 	}
-	at, err := s.PlacementVoters(ctx)
-	if err != nil {
-		return nil, err
-	}
-	for _, p := range at {
+	for _, p := range l.Voters {
 		out.Placement = append(out.Placement, uint64(p))
 	}
 	return out, nil
@@ -169,5 +158,5 @@ func (s *JoinService) AddNode(
 		h.Write([]byte(u))
 	}
 	m := placement.NodeInfo{ID: ids.NodeID(binary.BigEndian.Uint64(h.Sum(nil)[:8])), Name: name, PeerURLs: urls, Labels: labels}
-	return m, s.Catalog.AddNode(ctx, m)
+	return m, s.Add(ctx, m)
 }

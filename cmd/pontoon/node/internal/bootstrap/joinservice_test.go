@@ -4,6 +4,7 @@ import (
 	"context"
 	"testing"
 
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/memberlist"
 	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -11,19 +12,21 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// memoryCatalog is a Catalog that always has a quorum.
-type memoryCatalog struct{ nodes []placement.NodeInfo }
-
-func (c *memoryCatalog) CurrentNodes(context.Context) ([]placement.NodeInfo, error) {
-	return c.nodes, nil
+// memoryList is a MemberList whose linearizable reads fail with err.
+type memoryList struct {
+	nodes  []placement.NodeInfo
+	voters []ids.NodeID
+	err    error
 }
 
-func (c *memoryCatalog) StaleNodes(context.Context) ([]placement.NodeInfo, error) {
-	return c.nodes, nil
+func (l *memoryList) List() *memberlist.List {
+	return &memberlist.List{Nodes: l.nodes, Voters: l.voters}
 }
+func (l *memoryList) Refresh(context.Context) (*memberlist.List, error) { return l.List(), l.err }
+func (l *memoryList) Encoded() []byte                                   { return []byte(`{"index":9}`) }
 
-func (c *memoryCatalog) AddNode(_ context.Context, m placement.NodeInfo) error {
-	c.nodes = append(c.nodes, m)
+func (l *memoryList) add(_ context.Context, m placement.NodeInfo) error {
+	l.nodes = append(l.nodes, m)
 	return nil
 }
 
@@ -43,18 +46,17 @@ func TestJoin(t *testing.T) {
 		"lost disk":      {name: "n1", url: "http://n1", join: true, want: "and data already"},
 	} {
 		t.Run(name, func(t *testing.T) {
+			members := &memoryList{voters: []ids.NodeID{1}, nodes: []placement.NodeInfo{
+				{ID: 1, Name: "n1", PeerURLs: []string{"http://n1"}, DiskID: 5}, {ID: 2, PeerURLs: []string{"http://n2"}},
+			}}
 			s := &JoinService{
-				Self: Identity{Node: 1, ClusterID: 7, Layout: 3},
-				Catalog: &memoryCatalog{[]placement.NodeInfo{
-					{ID: 1, Name: "n1", PeerURLs: []string{"http://n1"}, DiskID: 5}, {ID: 2, PeerURLs: []string{"http://n2"}},
-				}},
+				Self: Identity{Node: 1, ClusterID: 7, Layout: 3}, Members: members, Add: members.add,
 				BeforeAdd: func(_ context.Context, peerURLs []string) error {
 					if peerURLs[0] == "http://n4" {
 						return status.Error(codes.PermissionDenied, "not announced")
 					}
 					return nil
 				},
-				PlacementVoters: func(context.Context) ([]ids.NodeID, error) { return []ids.NodeID{1}, nil },
 			}
 			c := &Config{Name: tc.name, PeerURLs: []string{tc.url}, InitialCluster: []Member{{Name: "peer", PeerURLs: []string{"http://n1"}}}}
 			if tc.join {
@@ -67,27 +69,20 @@ func TestJoin(t *testing.T) {
 			if tc.want != "" {
 				wantError(t, err, tc.want)
 			} else if err != nil || id.ClusterID != 7 || id.Layout != 3 || len(id.Members) != tc.members ||
-				id.Node != id.Members[tc.members-1].ID || id.AddedAsVoter != tc.voter {
+				id.Node != id.Members[tc.members-1].ID || id.AddedAsVoter != tc.voter || id.List.Index != 9 {
 				t.Errorf("%+v, %v", id, err)
 			}
 		})
 	}
 }
 
-type catalogWithoutQuorum struct{ *memoryCatalog }
-
-func (catalogWithoutQuorum) CurrentNodes(context.Context) ([]placement.NodeInfo, error) {
-	return nil, placement.ErrNoSequencer
-}
-
 func TestAdmitWithoutQuorum(t *testing.T) {
 	s := &JoinService{
-		Catalog: catalogWithoutQuorum{&memoryCatalog{[]placement.NodeInfo{
+		Members: &memoryList{err: placement.ErrNoSequencer, voters: []ids.NodeID{1, 2}, nodes: []placement.NodeInfo{
 			{ID: 1, PeerURLs: []string{"http://wiped"}, DiskID: 5},
 			{ID: 2, PeerURLs: []string{"http://voter"}},
 			{ID: 3, PeerURLs: []string{"http://added"}},
-		}}},
-		PlacementVoters: func(context.Context) ([]ids.NodeID, error) { return []ids.NodeID{1, 2}, nil },
+		}},
 	}
 	for host, want := range map[string]codes.Code{
 		"wiped": codes.FailedPrecondition, "voter": codes.OK, "added": codes.Unavailable, "new": codes.Unavailable,

@@ -216,7 +216,7 @@ func (b *Bootstrapper) probePeers(
 		if m.ID != b.Identity.Node {
 			go func() {
 				r := result{unreachable: unreachable{Member: m}}
-				if r.nodes, r.err = catalogNodes(round, net, m.ID); r.err != nil {
+				if r.nodes, r.err = CatalogNodes(round, net, m.ID); r.err != nil {
 					r.down, r.cause, r.permanent = b.probeAddress(ctx, m) // round may have expired
 				}
 				results <- r
@@ -268,8 +268,8 @@ func (b *Bootstrapper) probeAddress(ctx context.Context, m Member) (down bool, c
 		Fix("to join it, start this node with --join, or with --initial-cluster-state=existing after `etcdctl member add`")
 }
 
-// catalogNodes returns the nodes in a peer's copy of the catalog, or none if it has no copy.
-func catalogNodes(ctx context.Context, net transport.Transport, peer ids.NodeID) ([]*pontoonpb.NodeRecord, error) {
+// CatalogNodes returns the nodes in a peer's copy of the catalog, or none if it has no copy.
+func CatalogNodes(ctx context.Context, net transport.Transport, peer ids.NodeID) ([]*pontoonpb.NodeRecord, error) {
 	payload, err := proto.Marshal(&pontoonpb.PlacementCall{
 		Kind: &pontoonpb.PlacementCall_Query{Query: &pontoonpb.BookQuery{Nodes: true}},
 	})
