@@ -95,12 +95,8 @@ func (n *Node) connect(p node.TransportParams) (node.PeerTransport, error) {
 	if c.opt.Addresses {
 		opts = append(opts, simnet.WithAddress(n.site().socket(n.member), func(id ids.NodeID) []string {
 			first, _ := p.Resolve(id)
-			sockets := []string{lookUpHost(first)}
-			for _, address := range p.Fallbacks(id) {
-				sockets = append(sockets, lookUpHost(address))
-			}
-			return sockets
-		}))
+			return append([]string{first}, p.Fallbacks(id)...)
+		}), simnet.WithLookup(lookUpHost))
 	}
 	if c.opt.ownLiveness {
 		opts = append(opts, simnet.WithLivenessTimeout(p.LivenessTimeout))

@@ -5,6 +5,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/listener"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/membership"
+	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
@@ -89,14 +90,21 @@ func (p *peers) setHints(hints map[ids.NodeID][]string) {
 }
 
 // hintAddresses makes the node also look for its peers where the flags say, in case they moved while it was down.
-// --join does not say which member is at an address, so it is tried only in a move that an operator has announced.
+// Neither --join nor a new name says which member is at an address, so those are tried only in a move that an operator
+// has announced.
 func (r *registrar) hintAddresses() {
 	n, hints := r.n, map[ids.NodeID][]string{}
-	for _, m := range n.peers.List().Members() {
+	members, unassigned := n.peers.List().Members(), hostsOf(n.cfg.Join)
+	for _, listed := range n.cfg.InitialCluster {
+		if listed.Name != n.id.Name && !slices.ContainsFunc(members, func(m placement.NodeInfo) bool { return m.Name == listed.Name }) {
+			unassigned = append(unassigned, hostsOf(listed.PeerURLs)...)
+		}
+	}
+	for _, m := range members {
 		if i := slices.IndexFunc(n.cfg.InitialCluster, func(listed Member) bool { return listed.Name == m.Name }); i >= 0 {
 			hints[m.ID] = hostsOf(n.cfg.InitialCluster[i].PeerURLs)
 		} else if r.operatorAdmits() {
-			hints[m.ID] = hostsOf(n.cfg.Join)
+			hints[m.ID] = unassigned
 		}
 	}
 	n.peers.setHints(hints)

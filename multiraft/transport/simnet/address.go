@@ -17,22 +17,27 @@ func WithAddress(address string, resolve func(ids.NodeID) []string) JoinOption {
 	return func(d *Node) { d.address, d.resolve = address, resolve }
 }
 
-// dialLocked returns the process that answers a dial, or nil. If that dial gives no connection, the next one goes to
-// the next process.
-func (n *Network) dialLocked(from *Node, to ids.NodeID) *Node {
+// WithLookup translates the addresses that a node dials, as DNS does. lookup must neither block nor use the network.
+func WithLookup(lookup func(address string) string) JoinOption {
+	return func(d *Node) { d.lookup = lookup }
+}
+
+// dialLocked returns the process that answers a dial, or nil, and the address that was dialed. If that dial gives no
+// connection, the next one goes to the next address.
+func (n *Network) dialLocked(from *Node, to ids.NodeID) (*Node, string) {
 	if from.resolve == nil {
-		return n.mu.nodes[endpoint{id: to}]
+		return n.mu.nodes[endpoint{id: to}], ""
 	}
-	var listening []*Node
+	var listening []string
 	for _, address := range from.resolve(to) {
-		if d := n.mu.nodes[endpoint{to, address}]; d != nil {
-			listening = append(listening, d)
+		if n.mu.nodes[endpoint{to, from.lookup(address)}] != nil {
+			listening = append(listening, address)
 		}
 	}
 	if len(listening) == 0 {
-		return nil
+		return nil, ""
 	}
-	d := listening[from.dials[to]%len(listening)]
+	address := listening[from.dials[to]%len(listening)]
 	from.dials[to]++
-	return d
+	return n.mu.nodes[endpoint{to, from.lookup(address)}], address
 }

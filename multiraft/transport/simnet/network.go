@@ -254,7 +254,7 @@ func (n *Network) connectLocked(from *Node, to ids.NodeID) (*connection, error) 
 	if c := from.out[to]; c != nil {
 		return c, nil
 	}
-	d := n.dialLocked(from, to)
+	d, address := n.dialLocked(from, to)
 	switch {
 	case d == nil:
 		return nil, fmt.Errorf("node %v: connection refused", to)
@@ -266,11 +266,11 @@ func (n *Network) connectLocked(from *Node, to ids.NodeID) (*connection, error) 
 		return nil, fmt.Errorf("refused: %w", err)
 	}
 	if err := d.check(from.id, from.disk); err != nil {
-		_ = from.checkGreeting(d, true) // as in grpcnet, a rejection has a greeting too
+		_ = from.checkGreeting(d, true, address) // as in grpcnet, a rejection has a greeting too
 		from.finisher.Do(func() { from.onRejected(to, err) })
 		return nil, fmt.Errorf("refused by node %v: %w", to, err)
 	}
-	if err := errors.Join(d.checkGreeting(from, false), from.checkGreeting(d, true)); err != nil {
+	if err := errors.Join(d.checkGreeting(from, false, ""), from.checkGreeting(d, true, address)); err != nil {
 		return nil, fmt.Errorf("refused: %w", err)
 	}
 	c := &connection{from: from, to: d, heard: time.Now()}
@@ -286,7 +286,7 @@ func (n *Network) connectLocked(from *Node, to ids.NodeID) (*connection, error) 
 }
 
 // checkGreeting is d's half of a transport.Handshake.
-func (d *Node) checkGreeting(other *Node, dialed bool) error {
+func (d *Node) checkGreeting(other *Node, dialed bool, address string) error {
 	if d.handshake == nil {
 		return nil
 	}
@@ -294,8 +294,8 @@ func (d *Node) checkGreeting(other *Node, dialed bool) error {
 	if other.handshake != nil {
 		greeting = other.handshake.Greeting(d.id)
 	}
-	if a, ok := d.handshake.(transport.AddressHandshake); ok && dialed && other.address != "" {
-		return a.CheckDialed(other.id, greeting, other.address)
+	if a, ok := d.handshake.(transport.AddressHandshake); ok && address != "" {
+		return a.CheckDialed(other.id, greeting, address)
 	}
 	return d.handshake.Check(other.id, greeting, dialed)
 }

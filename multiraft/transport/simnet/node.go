@@ -41,6 +41,7 @@ type Node struct {
 	// These are set before Start.
 	address       string
 	resolve       func(ids.NodeID) []string
+	lookup        func(string) string
 	handlers      map[transport.Method]transport.Handler
 	raftHandler   transport.RaftHandler
 	onIncarnation []func(ids.NodeID, uint64)
@@ -70,6 +71,7 @@ func newNode(n *Network, id ids.NodeID, incarnation uint64, opts []JoinOption) *
 		net: n, id: id, incarnation: incarnation, group: replay.CurrentGroup(), timeout: n.opt.LivenessTimeout,
 		check:       func(ids.NodeID, uint64) error { return nil },
 		onRejected:  func(ids.NodeID, error) {},
+		lookup:      func(address string) string { return address },
 		finisher:    calls.NewFinisher(),
 		stop:        make(chan struct{}),
 		handlers:    map[transport.Method]transport.Handler{},
