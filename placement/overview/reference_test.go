@@ -35,6 +35,7 @@ var kindReference = []struct {
 	{"Other problems", [][2]string{
 		{KindSilent, "A node is unreachable"},
 		{"old-disk", "A node was started on [an old copy](troubleshooting.md#an-old-copy-of-a-disk) of its data directory"},
+		{"refusal-pending", "A node waits for the member that has [refused its data directory](troubleshooting.md#an-old-copy-of-a-disk)"},
 		{"new-address", "A node waits for its [new peer address](scaling-and-membership.md#change-a-peer-address) to be admitted"},
 		{KindExpected, "A member has never started"},
 		{"replica-unreadable", "A replica has a [corrupt block](troubleshooting.md#a-corrupt-table), and awaits its replacement"},

@@ -131,8 +131,8 @@ func (o *serverOptions) clusterFlags(fs *pflag.FlagSet) {
 		"peer addresses of a cluster to join; with --initial-cluster, the listed nodes bootstrap the cluster")
 	fs.IntVar(&c.BootstrapExpect, "bootstrap-expect", 0, "with --join and --initial-cluster: bootstrap only once this `number` "+
 		"of nodes respond at the --join addresses")
-	fs.StringVar(&c.MovedFrom, "moved-from", "", "this node's previous peer `URL`, if most nodes have moved to new addresses "+
-		"with their disks")
+	fs.StringVar(&c.MovedFrom, "moved-from", "", "this node's previous peer `URL`, if it has moved with its disk, "+
+		"and too few other nodes can admit that")
 	fs.StringVar(&o.removedFile, "removed-file", "", "with --join and --initial-cluster: a removed node creates this `file` "+
 		"and exits with 4, and does not rejoin while it exists")
 	fs.StringVar(&c.PublishMembers, "publish-members", "", "in Kubernetes: list the pods that hold replicas on the Helm "+
