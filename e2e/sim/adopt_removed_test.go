@@ -21,6 +21,32 @@ func TestRemovedNodeWritesNothingBehindFence(t *testing.T) {
 	}
 }
 
+// A node that is removed while it is connected may finish its requests, but it does not know of a later fence.
+func TestFenceEndsDrainOfRemovedNode(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		ports := &clientPorts{byNode: map[int]clientPort{}}
+		t.Cleanup(ports.close)
+		c := New(t, Options{Seed: 1, Configure: ports.listen})
+		removed := c.Join()
+		c.AwaitReady(time.Minute)
+		c.SetState(1, removed, pontoonpb.NodeState_NODE_DRAINING)
+		c.Eventually(2*time.Minute, "settled", func() error { return c.Settled(1, 3) })
+		put := func() error {
+			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+			defer cancel()
+			return errorOf(endpoint{c.Node(removed), ports}.kv().Put(ctx, &pb.PutRequest{Key: []byte(Key(0))}))
+		}
+		c.SetState(1, removed, pontoonpb.NodeState_NODE_GONE)
+		time.Sleep(500 * time.Millisecond)
+		c.must(put())
+		c.must(errorOf(endpoint{c.Node(1), ports}.admin().SettingPut(t.Context(), fenceOf("1", Key(0)))))
+		if put() == nil {
+			t.Error("the removed node acknowledges a put behind the fence")
+		}
+		c.Kill(removed)
+	})
+}
+
 func removedNodeReturns(t *testing.T, restart bool) {
 	ports := &clientPorts{byNode: map[int]clientPort{}}
 	t.Cleanup(ports.close)

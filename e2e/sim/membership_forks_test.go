@@ -1,12 +1,14 @@
 package sim
 
 import (
+	"fmt"
 	"maps"
 	"testing"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
 // TestMembershipRecoveredMinority: node 3 is recovered by mistake, and rejects the others. They keep their quorum, and
@@ -128,6 +130,36 @@ func TestMembershipRefusalEnds(t *testing.T) {
 			f.powerCycle(restored...)
 			f.expectServing(restored...)
 			f.expectMembers(restored...)
+		})
+	}
+}
+
+// TestMembershipRefusedDiskIsNoQuorum: only node 1 and the lost node 3 had a write, and node 1 is rolled back. If the
+// survivors simply resumed, a watcher would continue across the lost write.
+func TestMembershipRefusedDiskIsNoQuorum(t *testing.T) {
+	for _, through := range []int{1, 2} {
+		fleetTest(t, fmt.Sprint("through node ", through), Options{Nodes: 3, Replicas: 3}, func(f *fleet) {
+			f.logs.genuine.Store(false)
+			refused := f.Node(1)
+			time.Sleep(time.Second)
+			f.Kill(2)
+			f.expectServing(refused) // node 2 lacks these writes
+			old := refused.image(100)
+			lost, err := refused.Process().KV().Put(f.t.Context(), &pb.PutRequest{Key: []byte("lost")})
+			f.must(err)
+			time.Sleep(time.Second)
+			f.Kill(1)
+			refused.setDisk(old)
+			f.restartIfExited(refused)
+			f.expectNoWrites(refused)
+			f.lose(3)
+			f.restartIfExited(refused)
+			f.Restart(2)
+			time.Sleep(noticed)
+			if report := f.mustRecover(through); report.Compacted <= lost.Header.Revision {
+				f.t.Errorf("revision %d was lost, but the history is compacted at %d", lost.Header.Revision, report.Compacted)
+			}
+			f.expectServing(refused, f.Node(2))
 		})
 	}
 }

@@ -68,7 +68,7 @@ func (g *Guard) followCluster() {
 		}
 	}
 	g.mu.listIndex = index
-	if by := ids.NodeID(g.mu.history.RefusedBy); by != 0 && !g.mu.refused && cluster.Removed(by) {
+	if by := ids.NodeID(g.mu.history.RefusedBy); by != 0 && by != g.cfg.Self && !g.mu.refused && cluster.List.GaveUp(by) {
 		g.cfg.Logger.Warn("the member that refused this data directory was removed; writes that only it had are given up",
 			zap.String("member", g.name(by)))
 		g.mu.history.RefusedBy, g.mu.history.Refusal, g.mu.historyChanged = 0, "", true

@@ -123,7 +123,8 @@ func (g *Guard) greetingLocked(to ids.NodeID, routine bool) *pontoonpb.Greeting 
 		return m
 	}
 	m.Accepted, m.Welcome, m.Contested = p.said.Process, p.probed && !p.blocked, p.contested
-	m.Listed = p.said.MovedTo != nil && g.cfg.Cluster != nil && g.cfg.Cluster.Lists(to, p.said.MovedTo)
+	m.Listed = p.said.Process == p.reached || // 0.5.0 does not read Reached
+		p.said.MovedTo != nil && g.cfg.Cluster != nil && g.cfg.Cluster.Lists(to, p.said.MovedTo)
 	if routine && m.Active && p.said.Accepted == g.process && p.conflict == 0 {
 		m.History, m.Brief = m.History[len(m.History)-1:], true
 	}

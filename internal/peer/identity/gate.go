@@ -161,8 +161,8 @@ func (g *Guard) passesCall(id ids.NodeID, m transport.Method) bool {
 	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	p, author := g.mu.peers[id], g.mu.peers[ids.NodeID(g.mu.history.RefusedBy)]
-	return author != nil && !g.mu.refused && g.mu.movedTo == nil && p != nil && p.welcomes()
+	p := g.mu.peers[id]
+	return g.mu.Refused() && g.mu.history.RefusedBy != uint64(g.cfg.Self) && !g.mu.refused && g.mu.movedTo == nil && p != nil && p.welcomes()
 }
 
 // passes reports whether a peer's traffic may pass the gate.

@@ -68,6 +68,8 @@ type MemberList interface {
 	Index() uint64
 	Encoded() []byte
 	Offer(encoded []byte)
+	// GaveUp reports whether the cluster continues without a member, and without the writes that only it has.
+	GaveUp(ids.NodeID) bool
 }
 
 // Guard is the identity check of one process. It runs while the transport of Wrap does.

@@ -50,6 +50,7 @@ type memberList struct{ atomic.Uint64 }
 
 func (l *memberList) remove(id ids.NodeID)       { l.Or(1 << id) }
 func (l *memberList) removed(id ids.NodeID) bool { return l.Load()&(1<<id) != 0 }
+func (l *memberList) GaveUp(id ids.NodeID) bool  { return l.removed(id) }
 func (l *memberList) Index() uint64              { return l.Load() }
 func (l *memberList) Encoded() []byte            { return []byte{byte(l.Load())} }
 func (l *memberList) Offer(encoded []byte)       { l.Or(uint64(encoded[0])) }

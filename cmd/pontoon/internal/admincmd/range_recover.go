@@ -65,7 +65,7 @@ func recoverRanges(
 	if err != nil {
 		return err
 	}
-	if len(plan.Ranges) == 0 && len(plan.Lost) == 0 && !plan.Interrupted {
+	if len(plan.Ranges) == 0 && !plan.Interrupted {
 		fmt.Fprintln(out, "Every range has a quorum of reachable nodes: there is nothing to recover.")
 		return nil
 	}
@@ -105,10 +105,6 @@ func recoverRanges(
 func printRecoveryPlan(w io.Writer, plan *pontoonpb.RecoveryReport) error {
 	if plan.Interrupted {
 		fmt.Fprintln(w, "Resuming an unfinished recovery.")
-	}
-	if len(plan.Ranges) == 0 && !plan.Interrupted {
-		fmt.Fprintln(w, "No range has to be rebuilt, but an unreachable node has refused the data directory of a running one.\n"+
-			"Removing it ends the refusal, and gives up the acknowledged writes that only it has.")
 	}
 	if err := printRecovered(w, plan.Ranges); err != nil {
 		return err

@@ -67,7 +67,7 @@ func (s *Service) RangeRecover(ctx context.Context, req *pontoonpb.RecoveryReque
 	if err != nil {
 		return nil, asStatus(err, "failed to plan the recovery: %s; nothing was changed")
 	}
-	if len(r.report.Ranges) == 0 && len(r.report.Lost) == 0 && !r.report.Interrupted {
+	if len(r.report.Ranges) == 0 && !r.report.Interrupted {
 		return r.report, nil
 	}
 	if err := r.execute(ctx); err != nil {
@@ -116,8 +116,11 @@ func (s *Service) prepare(ctx context.Context, req *pontoonpb.RecoveryRequest) (
 	if r.placementLost() {
 		targets = slices.Insert(targets, 0, r.Placement)
 	}
-	if len(targets) == 0 && len(r.Gaps) == 0 && !r.unfinished && !r.refused {
+	if len(targets) == 0 && len(r.Gaps) == 0 && !r.unfinished {
 		return r, nil // unreachable nodes may return, or else are replaced by normal repair
+	}
+	if !r.votes(s.cfg.Self) && !r.placementLost() { // it could not reach the placement group
+		return nil, errors.New("this node's data directory is refused: run the command on another node")
 	}
 	if why := s.cfg.Obstacle(); why != "" && !r.unfinished {
 		return nil, errors.New(why)
@@ -164,7 +167,7 @@ func (r *run) refresh(ctx context.Context) error {
 	return r.checkGaps(v.Gaps)
 }
 
-func (r *run) placementLost() bool { return !r.Placement.Quorum(r.up) }
+func (r *run) placementLost() bool { return !r.Placement.Quorum(r.votes) }
 
 // targets returns the system and user ranges that have to be rebuilt.
 func (r *run) targets() (out []*Range) {
@@ -177,7 +180,7 @@ func (r *run) targets() (out []*Range) {
 }
 
 func (r *run) isDoomed(g *Range) bool {
-	return !g.Quorum(r.up) || pending(r.doomed, g.Newest.Desc) || pending(r.replayed, g.Newest.Desc)
+	return !g.Quorum(r.votes) || pending(r.doomed, g.Newest.Desc) || pending(r.replayed, g.Newest.Desc)
 }
 
 // checkConfirmed makes sure that no node is fenced that the operator has not seen in the plan.
@@ -288,7 +291,13 @@ func (r *run) execute(ctx context.Context) error {
 		zap.Stringers("lost-nodes", lost), zap.Int("ranges", len(r.report.Ranges)))
 	started := r.startEvent()
 	r.ballot = r.survey.ballot + 1
-	if _, err := r.onAll(ctx, request{Step: stepFence, Lost: lost, InDoubt: r.report.InDoubt}); err != nil {
+	req := request{Step: stepFence, Lost: lost, InDoubt: r.report.InDoubt}
+	for _, g := range r.Ranges {
+		if g.Quorum(r.up) && !g.Quorum(r.votes) { // the end of a refusal restores its quorum
+			req.Doomed = append(req.Doomed, doomOf(g))
+		}
+	}
+	if _, err := r.onAll(ctx, req); err != nil {
 		return err
 	}
 	r.report.Ranges = nil // drop the planned ranges; the report lists those that are actually rebuilt

@@ -98,14 +98,16 @@ var errSuperseded = status.Error(codes.FailedPrecondition,
 
 // raiseFence accepts a ballot and fences the lost nodes. With the replicas that a recovery leaves behind, they could form
 // a second quorum.
-func (s *Service) raiseFence(ctx context.Context, ballot uint64, lost []ids.NodeID, inDoubt []*pontoonpb.BatchInDoubt) error {
+func (s *Service) raiseFence(ctx context.Context, req *request) error {
 	old := s.fence.Load()
-	if ballot <= old.Ballot {
+	if req.Ballot <= old.Ballot {
 		return errSuperseded
 	}
-	all := slices.Concat(old.Lost, lost)
+	all := slices.Concat(old.Lost, req.Lost)
 	slices.Sort(all)
-	f := fence{Ballot: ballot, Lost: slices.Compact(all), Unfinished: true, Doomed: old.Doomed, InDoubt: inDoubt}
+	f := fence{
+		Ballot: req.Ballot, Lost: slices.Compact(all), Unfinished: true, Doomed: slices.Concat(old.Doomed, req.Doomed), InDoubt: req.InDoubt,
+	}
 	if err := s.saveFence(f); err != nil {
 		return err
 	}

@@ -109,7 +109,7 @@ type request struct {
 	Ballot  uint64
 	Lost    []ids.NodeID     // used by the step fence
 	Targets []target         // used by the steps inspect, replay, rebuild, drop and create
-	Doomed  []doom           // used by the step replay
+	Doomed  []doom           // used by the steps fence and replay
 	Seen    catalog.Counters // used by the steps confirm, rebuild and create
 	Spans   []ids.Span       // used by the steps confirm and leases
 
@@ -193,7 +193,7 @@ func (s *Service) execute(ctx context.Context, req *request) (*response, error) 
 
 func (s *Service) change(ctx context.Context, req *request) error {
 	if req.Step == stepFence {
-		return s.raiseFence(ctx, req.Ballot, req.Lost, req.InDoubt)
+		return s.raiseFence(ctx, req)
 	}
 	f := *s.fence.Load()
 	if req.Ballot != f.Ballot {

@@ -116,7 +116,7 @@ func (r *Range) SawAllCommits(trusted func(ids.NodeID) bool) bool {
 
 // inDoubt returns the batches that a rebuild of the placement group may leave partly applied.
 func (r *run) inDoubt(ctx context.Context) ([]*pontoonpb.BatchInDoubt, error) {
-	if r.Placement.SawAllCommits(anyNode) {
+	if r.Placement.SawAllCommits(r.votes) {
 		return nil, nil
 	}
 	placed, err := r.onSurvivors(ctx, stepInspect, []*Range{r.Placement})

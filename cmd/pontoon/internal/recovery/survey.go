@@ -31,7 +31,6 @@ type survey struct {
 	unreachable []ids.NodeID          // members that are not removed
 	ballot      uint64
 	unfinished  bool
-	refused     bool                      // a node does not vote until an unreachable one is removed
 	replayed    []doom                    // the ranges that any unfinished recovery must rebuild
 	accepted    []*pontoonpb.BatchInDoubt // fence.InDoubt of the highest ballot
 	seen        catalog.Counters
@@ -39,6 +38,10 @@ type survey struct {
 }
 
 func (v *survey) up(node ids.NodeID) bool { return v.reports[node] != nil }
+
+// votes is up, but false for a node with a refused disk. That node stays a member and contributes its replicas. But it may
+// lack committed entries, so a range that needs it for a quorum is rebuilt.
+func (v *survey) votes(node ids.NodeID) bool { return v.up(node) && v.reports[node].RefusedBy == 0 }
 
 func (v *survey) name(node ids.NodeID) string { return cmp.Or(v.members[node].Name, node.String()) }
 
@@ -207,8 +210,6 @@ func (v *survey) complete(failed map[ids.NodeID]error) error {
 		if by := v.reports[id].RefusedBy; v.up(by) {
 			return refuse("node %s has refused the data directory of %s: stop the one whose data you give up, then retry",
 				v.name(by), v.name(id))
-		} else if by != 0 {
-			v.refused = true
 		}
 		replicas = append(replicas, v.reports[id].Replicas...)
 	}

@@ -74,6 +74,13 @@ func (k *Keeper) Rejects(peer ids.NodeID) bool {
 	return ok && !time.Now().Before(from)
 }
 
+// GaveUp reports whether a node is removed, or was declared lost by a recovery that has rebuilt the placement group if it
+// had to. Until then, a rolled-back replica must not restore the group's quorum: it would issue revisions again.
+func (k *Keeper) GaveUp(id ids.NodeID) bool {
+	l := k.List()
+	return gone(l.Node(id)) || k.Rejects(id) && !slices.ContainsFunc(l.Voters, k.Rejects)
+}
+
 // Check returns the rejection of a peer that is removed, or has another disk than the member.
 func (k *Keeper) Check(peer ids.NodeID, disk uint64) error {
 	rejects := k.Rejects(peer)
@@ -120,9 +127,7 @@ func (k *Keeper) Run(ctx context.Context) (err error) {
 		case <-k.wake:
 			err = k.ReadReplica(ctx)
 		case encoded := <-k.offers:
-			if next := (&List{}); json.Unmarshal(encoded, next) == nil {
-				err = k.adopt(ctx, next, (*List).leadsTo)
-			}
+			err = k.adoptOffer(ctx, encoded)
 		case <-ctx.Done():
 			err = ctx.Err()
 		}
@@ -135,10 +140,13 @@ func (k *Keeper) Run(ctx context.Context) (err error) {
 
 // ReadReplica stores the list of the local replica, if that is newer.
 func (k *Keeper) ReadReplica(ctx context.Context) error {
-	return k.adopt(ctx, Of(k.cfg.Replica()), older)
+	next := Of(k.cfg.Replica())
+	unknown := func(n placement.NodeInfo) bool { return !slices.Equal(n.PeerURLs, next.Node(n.ID).PeerURLs) }
+	return k.adoptOwn(ctx, next, func(l *List) bool {
+		// 0.5.0 stored no index, and may have had its addresses from a replica that was ahead of this one.
+		return next.Index > l.Index && (l.Index > 0 || next.Lineage > l.Lineage || !slices.ContainsFunc(l.Members(), unknown))
+	})
 }
-
-func older(l, next *List) bool { return l.Index < next.Index }
 
 // Refresh reads the list linearizably, and returns it once the stored one is at least as new.
 func (k *Keeper) Refresh(ctx context.Context) (*List, error) {
@@ -148,13 +156,8 @@ func (k *Keeper) Refresh(ctx context.Context) (*List, error) {
 		return nil, err
 	}
 	next := Of(m)
-	return next, k.update(ctx, true, func(l *List) *List {
-		// 0.5.0 sends no index. Its list is known to be newer only than one that was stored before the read.
-		if older(l, next) || next.Index == 0 && l == before {
-			return l.followedBy(next)
-		}
-		return l.Without(next.Removed(), nil)
-	})
+	// 0.5.0 sends no index. Its list is known to be newer only than one that was stored before the read.
+	return next, k.adoptOwn(ctx, next, func(l *List) bool { return next.Index > l.Index || next.Index == 0 && l == before })
 }
 
 // Fence declares nodes lost. When it returns, these and all removed nodes are rejected, without a DrainTime.
@@ -167,9 +170,19 @@ func (k *Keeper) Save(ctx context.Context) error {
 	return k.exclusively(ctx, func() error { return k.cfg.Save(k.List()) })
 }
 
-func (k *Keeper) adopt(ctx context.Context, next *List, follows func(l, next *List) bool) error {
+// adoptOwn stores a list of this node's own placement group if it is newer, and its removals in any case.
+func (k *Keeper) adoptOwn(ctx context.Context, next *List, newer func(than *List) bool) error {
 	return k.update(ctx, true, func(l *List) *List {
-		if follows(l, next) {
+		if newer(l) {
+			return l.followedBy(next)
+		}
+		return l.Without(next.Removed(), nil)
+	})
+}
+
+func (k *Keeper) adoptOffer(ctx context.Context, encoded []byte) error {
+	return k.update(ctx, true, func(l *List) *List {
+		if next := (&List{}); json.Unmarshal(encoded, next) == nil && l.leadsTo(next) {
 			return l.followedBy(next)
 		}
 		return l

@@ -163,6 +163,27 @@ func TestRemovalOutlastsOlderCatalog(t *testing.T) {
 	}
 }
 
+func TestLaggingReplicaKeepsUpgradedAddresses(t *testing.T) {
+	n := newNode(t, 1)
+	n.disk = Of(catalogAt(0))
+	n.disk.Nodes[1].PeerURLs = []string{"http://moved"}
+	n.cfg.Replica = func() placement.Membership { return catalogAt(5, 6) }
+	n.restart()
+	if n.expect(n.ReadReplica(t.Context())); len(n.List().Node(2).PeerURLs) == 0 || !n.Rejects(6) {
+		t.Errorf("got %+v", n.List())
+	}
+}
+
+func TestLostVoterIsGivenUpAfterTheRebuild(t *testing.T) {
+	n := newNode(t, 1)
+	n.disk.Voters = []ids.NodeID{1, 2, 3}
+	n.expect(n.Fence(t.Context(), []ids.NodeID{3}))
+	fenced := n.GaveUp(3)
+	if n.read(recovered(catalogAt(100))); fenced || !n.GaveUp(3) || n.GaveUp(2) {
+		t.Errorf("given up at the fence: %t, after the rebuild: %t", fenced, n.GaveUp(3))
+	}
+}
+
 func TestDrain(t *testing.T) {
 	for name, end := range map[string]func(*node){
 		"timeout": func(*node) { time.Sleep(drainTime / 2) },
