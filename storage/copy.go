@@ -13,7 +13,7 @@ const copyBatchBytes = 8 << 20
 // CopyTo writes the engine's content, as of one moment, to a new engine in dir. It copies records instead of
 // files, so that a full disk fails the copy and not this engine.
 func (e *Engine) CopyTo(ctx context.Context, dir string) (err error) {
-	to, err := Open(Config{Dir: dir, FS: e.fs, CacheBytes: 4 * copyBatchBytes, MemTableBytes: 2 * copyBatchBytes})
+	to, err := Open(Config{Dir: dir, FS: e.fs.FS, CacheBytes: 4 * copyBatchBytes, MemTableBytes: 2 * copyBatchBytes})
 	if err != nil {
 		return err
 	}
@@ -22,7 +22,7 @@ func (e *Engine) CopyTo(ctx context.Context, dir string) (err error) {
 	if err != nil {
 		return e.wrap(err)
 	}
-	defer func() { err = errors.Join(err, e.wrap(it.Close())) }()
+	defer func() { err = errors.Join(err, e.wrap(it.Close()), e.Err()) }() // a failed engine may lack keys
 	for more := it.First(); more; {
 		b := dbOf(to).NewBatch()
 		for ; more && err == nil && b.Len() < copyBatchBytes; more = it.Next() {

@@ -39,6 +39,9 @@ type Damage struct {
 	enabled              atomic.Bool
 	repairing, rewriting job
 	found                chan struct{}
+	// unreadable has the files with bad sectors (see checkedFS), and the error to report if they cannot be repaired. It
+	// does not change after load.
+	unreadable map[string]error
 
 	mu         sync.Mutex
 	files      map[string]*damagedFile // by name
@@ -57,6 +60,7 @@ type damagedFile struct {
 
 func newDamage(e *Engine) *Damage {
 	d := &Damage{e: e, found: make(chan struct{}, 1), files: map[string]*damagedFile{}, installing: map[*Import]ids.Span{}}
+	d.unreadable = map[string]error{}
 	d.repairing.run, d.rewriting.run = d.repair, d.rewrite
 	return d
 }
@@ -143,27 +147,32 @@ func (d *Damage) save() error {
 }
 
 // load reads what save has written. It skips a file that is gone, or whose intact content is back.
-func (d *Damage) load() error {
+func (d *Damage) load(names []string) error {
 	list, err := readFile(d.e.fs, d.e.fs.PathJoin(d.e.dir, damageName))
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
 	}
 	d.enabled.Store(err == nil)
+	err = d.recheckUnreadable(names)
 	for name := range strings.FieldsSeq(string(list)) {
-		if isTable(name) && d.tolerate(name) {
+		if err == nil && isTable(name) && d.tolerate(name) {
 			d.files[name].found = time.Now() // no other goroutine runs yet
 		}
 	}
 	return err
 }
 
-// tolerate reports whether a suspicious file has corrupt blocks that Open may go on to locate.
+// tolerate reports whether a suspicious file has corrupt blocks that Open may go on to locate. A valid table that
+// does not belong here has none.
 func (d *Damage) tolerate(name string) bool {
-	if !d.enabled.Load() || !failsOwnChecksums(d.e.fs, d.e.fs.PathJoin(d.e.dir, name)) {
+	if !d.enabled.Load() {
 		return false
 	}
-	d.report(name, errBadBlock)
-	return true
+	err := checkBlocks(d.e.fs, d.e.fs.PathJoin(d.e.dir, name))
+	if isBadBlock(err) {
+		d.report(name, err)
+	}
+	return isBadBlock(err)
 }
 
 // report schedules the scan of a file, unless the cause is known. It returns a channel that is closed after the repair.

@@ -200,10 +200,6 @@ func (t *liveTable) seekEdges(excised pebble.KeyRange) error {
 	})
 }
 
-// failsOwnChecksums tells a damaged table, whose bad blocks no read can return, from a valid table that does
-// not belong here.
-func failsOwnChecksums(f vfs.FS, path string) bool { return isBadBlock(checkBlocks(f, path)) }
-
 // checkBlocks reads all blocks of a table or blob file.
 func checkBlocks(f vfs.FS, path string) error {
 	if !isBlob(path) {
@@ -271,13 +267,13 @@ func openBlobFile(f vfs.FS, path string) (*blob.FileReader, error) {
 }
 
 func openBlocks(f vfs.FS, path string) (objstorage.Readable, error) {
-	info, err := f.Stat(path)
-	if err != nil {
-		return nil, err
-	}
 	file, err := f.Open(path)
 	if err != nil {
 		return nil, err
+	}
+	info, err := file.Stat()
+	if err != nil {
+		return nil, errors.Join(err, file.Close())
 	}
 	r, err := sstable.NewSimpleReadable(blockFile{file, info.Size()})
 	if err != nil {

@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"maps"
@@ -61,6 +62,9 @@ func (d *Damage) scanReported() error {
 		keys, err := locateDamage(d.e, name)
 		if err == nil && len(keys) > 0 {
 			err = d.checkRepairable(name, keys)
+		}
+		if err != nil && !d.e.started.Load() {
+			err = cmp.Or(d.e.Err(), d.unreadable[name], err) // unlike corruption, it ends when the disk is fixed
 		}
 		if err != nil {
 			return err

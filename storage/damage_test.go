@@ -11,6 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/testing/diskmodel"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/storage/storagetest"
 )
@@ -22,6 +23,7 @@ type damageWorld struct {
 	e         *Engine
 	size      int
 	snapshots map[ids.RangeID][][]byte
+	fail      func(diskmodel.Read) error // for the next start; may be nil
 }
 
 const damageKeys = 40
@@ -67,11 +69,18 @@ func (w *damageWorld) restart(edit func()) error {
 	w.fs = w.fs.Crash(0, nil)
 	_ = w.e.Close()
 	edit()
-	e, err := Open(testConfig(w.fs))
+	e, err := w.open()
 	if err == nil {
 		w.e = e
 	}
 	return err
+}
+
+func (w *damageWorld) open() (*Engine, error) {
+	if w.fail == nil {
+		return Open(testConfig(w.fs))
+	}
+	return Open(testConfig(diskmodel.FailReads(w.fs, w.fail)))
 }
 
 // corrupt restarts the engine with a flipped bit in the file that has a value. at chooses the byte, and gets that of the value.

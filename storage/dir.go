@@ -62,7 +62,7 @@ func (e *Engine) prepareDir() (creating bool, w *sumsWriter, err error) {
 		creating, err = true, e.markCreating()
 	default:
 		if err = e.checkPebbleFormat(); err == nil {
-			err = e.Damage.load()
+			err = e.Damage.load(names)
 		}
 		if err == nil {
 			s, err = verify(e.fs, e.dir, e.Damage.tolerate)

@@ -48,7 +48,7 @@ const (
 )
 
 func newDisk(e *Engine, sums *sumsWriter) *disk {
-	d := &disk{FS: e.fs, e: e, sums: sums, orphans: map[string]bool{}, closing: make(chan struct{})}
+	d := &disk{FS: e.fs.FS, e: e, sums: sums, orphans: map[string]bool{}, closing: make(chan struct{})}
 	d.measuring.run, d.presence.run = d.measureDepth, d.watchPresence
 	e.IO.Device = d.device()
 	return d

@@ -43,5 +43,6 @@
 //	gc.go         removal of old versions; spandelete.go: deletion of whole spans
 //	open.go       how an engine is opened and closed; options.go: Pebble's options, with reasons
 //	failure.go    how an engine fails; disk.go: the file system that Pebble sees
+//	read_error.go tables that cannot be read; damage.go: the repair of corrupt blocks
 //	verify.go     the checks before Pebble opens a directory; checksums.go: what they compare with
 package storage

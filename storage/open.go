@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -12,7 +13,6 @@ import (
 	"sync/atomic"
 
 	"github.com/cockroachdb/pebble/v2"
-	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/pontoon-kv/pontoon/internal/diskio"
 	"github.com/pontoon-kv/pontoon/internal/diskread"
 	"github.com/pontoon-kv/pontoon/internal/problem"
@@ -40,7 +40,7 @@ type Engine struct {
 	Failures problem.Recurring
 
 	dir      string
-	fs       vfs.FS
+	fs       checkedFS
 	opts     any // see optionsOf
 	db       database
 	lock     *pebble.Lock
@@ -95,9 +95,10 @@ type Engine struct {
 func Open(cfg Config) (*Engine, error) {
 	cfg = cfg.withDefaults()
 	e := &Engine{
-		dir: cfg.Dir, fs: cfg.FS, onFatal: cfg.OnFatal, diskFree: cfg.DiskFree, delay: cfg.SyncDelay,
+		dir: cfg.Dir, onFatal: cfg.OnFatal, diskFree: cfg.DiskFree, delay: cfg.SyncDelay,
 		etcd: cfg.Etcd, halted: make(chan struct{}), Reads: new(diskread.Pool), IO: diskio.New(),
 	}
+	e.fs = checkedFS{cfg.FS, e}
 	e.log = cfg.Logger.With(zap.String("engine", cfg.Name), zap.String("dir", cfg.Dir))
 	e.Format = &Format{e: e, raising: make(chan struct{}, 1)}
 	e.Damage = newDamage(e)
@@ -113,14 +114,14 @@ func Open(cfg Config) (*Engine, error) {
 	if err := MakeDir(e.fs, cfg.Dir); err != nil {
 		return nil, fmt.Errorf("failed to create data directory %s: %w", cfg.Dir, err)
 	}
-	lock, err := pebble.LockDirectory(cfg.Dir, e.fs)
+	lock, err := pebble.LockDirectory(cfg.Dir, cfg.FS)
 	if err != nil {
 		return nil, &LockedError{Dir: cfg.Dir, Cause: err}
 	}
 	e.lock = lock
 	creating, sums, err := e.prepareDir()
 	if err != nil {
-		return nil, errors.Join(openError(e.dir, err), lock.Close())
+		return nil, errors.Join(openError(e.dir, cmp.Or(e.Err(), err)), lock.Close())
 	}
 	cfg.fit(e.DiskFree)
 	e.disk = newDisk(e, sums)
@@ -183,10 +184,7 @@ func (e *Engine) openPebble() error {
 	if returned && db != nil {
 		e.db = db
 	}
-	if failed := e.Err(); failed != nil {
-		err = failed
-	}
-	if err != nil {
+	if err = cmp.Or(e.Err(), err); err != nil {
 		return openError(e.dir, err)
 	}
 	levels, err := e.db.SSTables()

@@ -29,7 +29,7 @@ func PrepareSalvage(f vfs.FS, dir string) (damage string, err error) {
 	}
 	v.tolerateTable = func(name string) bool {
 		found = append(found, name+" has a corrupt block")
-		return failsOwnChecksums(f, v.path(name))
+		return isBadBlock(checkBlocks(f, v.path(name))) // otherwise it is a valid table that does not belong here
 	}
 	if err := tolerate(v.checkMark(), ""); err != nil {
 		return "", err

@@ -96,6 +96,9 @@ func (e *Engine) readState(it iterator, r ids.RangeID) (s RangeState, ok bool, e
 		}
 		have[kind] = true
 	}
+	if err := it.Error(); err != nil { // the next seek would clear it
+		return s, false, err
+	}
 	first, last, err := e.logBounds(it, r)
 	if err != nil {
 		return s, false, err

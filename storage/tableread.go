@@ -1,9 +1,6 @@
 package storage
 
 import (
-	"errors"
-	"fmt"
-	"io"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -14,11 +11,10 @@ import (
 // Open implements vfs.FS. Compactions and long scans open a table again for sequential reads. Those wait for
 // readahead, so their duration is not the disk's latency.
 func (d *disk) Open(path string, opts ...vfs.OpenOption) (vfs.File, error) {
-	f, err := d.FS.Open(path, opts...)
+	f, err := d.e.fs.Open(path, opts...)
 	if err != nil || !isTable(path) {
 		return f, err
 	}
-	f = checkedTable{f, d.e, path}
 	if slices.Contains(opts, vfs.SequentialReadsOption) {
 		return scannedTable{f, d.e.IO}, nil
 	}
@@ -27,23 +23,6 @@ func (d *disk) Open(path string, opts ...vfs.OpenOption) (vfs.File, error) {
 		t.fd = f.Fd()
 	}
 	return t, nil
-}
-
-// checkedTable fails the engine if a table or blob file cannot be read. That freezes the directory before Pebble sees the
-// error, which it may take for the end of the table when it installs a snapshot, and drop the keys of other ranges.
-type checkedTable struct {
-	vfs.File
-	e    *Engine
-	path string
-}
-
-// ReadAt implements vfs.File.
-func (t checkedTable) ReadAt(p []byte, off int64) (int, error) {
-	n, err := t.File.ReadAt(p, off)
-	if err != nil && !errors.Is(err, io.EOF) { // a file that is too short is corrupt, and handled as such
-		t.e.fail(fmt.Errorf("failed to read %s: %w; check the disk, and replace the node if the error returns", t.path, err))
-	}
-	return n, err
 }
 
 // tableReader measures the random reads of a table or blob file that reach the device. It leaves out hits in the page

@@ -196,7 +196,7 @@ func (v *verifier) checkTables() error {
 		switch {
 		case errors.Is(err, fs.ErrNotExist):
 			delete(v.sums.tables, num)
-		case err != nil:
+		case err != nil && !isBadBlock(err):
 			return err
 		case sum != v.sums.tables[num] && !v.tolerateTable(name):
 			return v.corrupt("%s has a checksum mismatch", name)

@@ -57,15 +57,14 @@ var viewPool = sync.Pool{New: func() any { return new(View) }}
 func (e *Engine) View() *View {
 	v := viewPool.Get().(*View)
 	v.e = e
-	if v.err = e.Err(); v.err != nil { // the memtables may hold commits that were never durable
-		return v
-	}
 	v.settled = e.index.settled.Load()
 	it, err := dbOf(e).NewIter(&pebble.IterOptions{UseL6Filters: true})
-	v.err = e.wrap(err)
-	if v.err != nil {
+	if v.err = e.wrap(err); v.err != nil {
 		return v
 	}
+	// A failed engine may hold commits that were never durable, or have dropped keys after a read error. So this check
+	// has to follow the pin.
+	v.err = e.Err()
 	if cap(v.cursors) > 0 { // the pool keeps a view's first cursor for its buffers
 		v.cursors = v.cursors[:1]
 		v.cursors[0].it = it
