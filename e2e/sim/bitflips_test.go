@@ -27,9 +27,19 @@ import (
 
 func (n *Node) dataDir() string { return fmt.Sprintf("/n%d/data/", n.index) }
 
-// flipBit flips a bit in one file with replicated data, which is a blob file or a table without Raft's records. at
-// returns the offset, or -1 to skip a file. flipBit returns the file's path, or "".
+// flipBit flips the bit that findData chooses. It returns the file's path, or "".
 func (n *Node) flipBit(at func(content []byte) int) string {
+	path, offset := n.findData(at)
+	if path != "" {
+		n.c.Logf("flip a bit at %d in %s", offset, path)
+		n.c.must(storagetest.Flip(n.disk(), path, offset))
+	}
+	return path
+}
+
+// findData chooses a byte in a file with replicated data, which is a blob file or a table without Raft's records. at
+// returns the offset, or -1 to skip a file. The path is empty if it skips all.
+func (n *Node) findData(at func(content []byte) int) (path string, offset int) {
 	disk, dir := n.disk(), n.dataDir()
 	names, err := disk.List(dir)
 	n.c.must(err)
@@ -40,12 +50,10 @@ func (n *Node) flipBit(at func(content []byte) int) string {
 			continue
 		}
 		if offset := at(content); offset >= 0 {
-			n.c.Logf("flip a bit at %d of %d in %s", offset, len(content), dir+name)
-			n.c.must(storagetest.Flip(disk, dir+name, offset))
-			return dir + name
+			return dir + name, offset
 		}
 	}
-	return ""
+	return "", 0
 }
 
 // flipWorld is a cluster whose three user ranges have flipKeys values each, in tables that span the ranges. Memtables
@@ -73,7 +81,9 @@ func newFlipWorld(t *testing.T, seed uint64, nodes, valueBytes int, observers ..
 			cfg.RaftTrace = func(e rafttrace.Event) { observe(i, e); trace(e) }
 		}
 	}
-	w := &flipWorld{size: valueBytes, Cluster: New(t, Options{Seed: seed, Nodes: nodes, Splits: 2, CheckRaft: true, Configure: configure})}
+	w := &flipWorld{size: valueBytes, Cluster: New(t, Options{
+		Seed: seed, Nodes: nodes, Splits: 2, CheckRaft: true, ExitOnError: true, Configure: configure,
+	})}
 	time.Sleep(3 * time.Second)
 	for i := range 3 * flipKeys {
 		w.rev = mustPut(t, w.Cluster, 1, flipKey(i%3, i/3), string(w.value(i%3, i/3)))

@@ -31,6 +31,7 @@ type Node struct {
 	syncs    syncs
 	volume   *diskmodel.Disk // see Options.volume
 	points   pointFaults
+	reads    readFaults
 	promises *promises
 	// destroyed is set when the machine is lost permanently. Restart then does nothing.
 	destroyed atomic.Bool
@@ -122,7 +123,7 @@ func (n *Node) mayFailWith(err error) bool {
 	if errors.Is(err, identity.ErrRolledBack) {
 		return n.isCopy()
 	}
-	return n.leaves()
+	return n.leaves() || errors.Is(err, errLastingRead)
 }
 
 func (n *Node) disk() *vfs.MemFS {

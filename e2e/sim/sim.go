@@ -223,7 +223,7 @@ func (c *Cluster) config(n *Node) *node.Config {
 	}
 	cfg.CacheBytes, cfg.MemTableBytes, cfg.Workers = 1<<20, 1<<20, 2
 	cfg.Headless = true
-	cfg.FS, cfg.Clock = n.disk(), n.clock
+	cfg.FS, cfg.Clock = n.faultyDisk(), n.clock
 	if n.volume != nil {
 		cfg.FS = n.volume.Wrap(cfg.FS)
 	}

@@ -18,6 +18,30 @@ const blobFooterBytes = 38
 // flipBits corrupts any byte of a file with replicated data, and injects other faults during the repair. A run has so
 // few keys that one block holds most of a node's replicas.
 func (r *swarmRun) flipBits() {
+	n := r.nodeWithTables()
+	offset := -1
+	path := n.flipBit(func(content []byte) int {
+		if len(content) > blobFooterBytes && r.rng.IntN(3) > 0 {
+			offset = r.rng.IntN(len(content) - blobFooterBytes)
+		}
+		return offset
+	})
+	r.c.Heal()
+	defer r.repairInStorm()()
+
+	// Later episodes may leave this node with the last replica, so a bit that nobody has read must not stay.
+	r.c.Kill(n.index)
+	if _, err := n.disk().Stat(path); path != "" && err == nil {
+		r.c.must(storagetest.Flip(n.disk(), path, offset))
+		// If a power failure lost the table's checksum, the next start has recorded that of the flipped content.
+		r.c.must(n.disk().Remove(n.dataDir() + "000000.sums"))
+		r.c.must(fsync.Dir(n.disk(), n.dataDir()))
+	}
+	r.c.Heal()
+}
+
+// nodeWithTables returns a node that has flushed its data, and may be down.
+func (r *swarmRun) nodeWithTables() *Node {
 	r.sleepUpTo(2 * time.Second)
 	n := r.anyNode()
 	r.expect(repairedWithin, "the node has tables, and can repair them", func(ctx context.Context) error {
@@ -33,28 +57,16 @@ func (r *swarmRun) flipBits() {
 		r.c.Kill(n.index)
 	}
 	synctest.Wait() // no file is being deleted
-	offset := -1
-	path := n.flipBit(func(content []byte) int {
-		if len(content) > blobFooterBytes && r.rng.IntN(3) > 0 {
-			offset = r.rng.IntN(len(content) - blobFooterBytes)
-		}
-		return offset
-	})
-	r.c.Heal()
+	return n
+}
+
+// repairInStorm injects other faults, and then waits until all replicas are intact. It leaves the load paused.
+func (r *swarmRun) repairInStorm() (resume func()) {
 	r.c.Nemesis(4*time.Second, r.faults&^Stops) // an apply that meets the block stops a replica too
 	r.c.AwaitReady(ProgressWithin)
-	defer r.pause()() // under load, small ranges change faster than they are compared, and some step is always running
+	resume = r.pause() // under load, small ranges change faster than they are compared, and some step is always running
 	r.c.compareReplicas(r.anyNode().index)
 	r.awaitSteps()
 	r.expect(repairedWithin, "the replicas are in place", r.caughtUp)
-
-	// Later episodes may leave this node with the last replica, so a bit that nobody has read must not stay.
-	r.c.Kill(n.index)
-	if _, err := n.disk().Stat(path); path != "" && err == nil {
-		r.c.must(storagetest.Flip(n.disk(), path, offset))
-		// If a power failure lost the table's checksum, the next start has recorded that of the flipped content.
-		r.c.must(n.disk().Remove(n.dataDir() + "000000.sums"))
-		r.c.must(fsync.Dir(n.disk(), n.dataDir()))
-	}
-	r.c.Heal()
+	return resume
 }

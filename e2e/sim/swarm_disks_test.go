@@ -3,6 +3,9 @@ package sim
 import (
 	"fmt"
 	"math/rand/v2"
+	"sync"
+	"sync/atomic"
+	"syscall"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/testing/diskmodel"
@@ -40,4 +43,46 @@ func (s *swarm) drawDisks(rng *rand.Rand) {
 func (r *swarmRun) slowDisk() {
 	defer r.c.slowVolume(oneOf(r.rng, max(r.c.Sequencer(), 1), r.anyNode().index), r.rng)()
 	time.Sleep(12 * time.Second)
+}
+
+// failReads fails the first read of every block on all nodes, which must not stop any. One node also gets a bad sector.
+// It may exit once, and must then repair its replicas amid other faults.
+func (r *swarmRun) failReads() {
+	const checkedAtStart = 16 << 10 // of each file; a sector beyond could end the node during the checks
+	victim := r.nodeWithTables()
+	path, offset := victim.findData(func(content []byte) int {
+		if len(content) <= blobFooterBytes || r.rng.IntN(4) == 0 {
+			return -1
+		}
+		return r.rng.IntN(min(len(content)-blobFooterBytes, checkedAtStart))
+	})
+	r.c.Logf("reads fail once, and always at %d in %q", offset, path)
+	var seen sync.Map
+	var transient, lasting atomic.Int64
+	fail := func(read diskmodel.Read) error {
+		if read.Covers(path, int64(offset)) {
+			lasting.Add(1)
+			return errLastingRead
+		}
+		if _, again := seen.LoadOrStore(read, true); !again {
+			transient.Add(1)
+			return syscall.EIO
+		}
+		return nil
+	}
+	for _, n := range r.c.all() {
+		n.reads.Store(&fail)
+	}
+	r.sleepUpTo(2 * time.Second)
+	r.c.Kill(victim.index)
+	r.c.Heal() // fails if no request has met the sector
+	r.c.Heal()
+	if !victim.Up() {
+		r.c.t.Fatalf("node %d does not start with a bad sector", victim.index)
+	}
+	defer r.repairInStorm()()
+	for _, n := range r.c.all() {
+		n.reads.Store(nil)
+	}
+	r.c.t.Logf("read errors: %d transient, %d lasting", transient.Load(), lasting.Load())
 }

@@ -26,6 +26,7 @@ var swarmMishaps = []mishap{
 	{name: "new-addresses", run: (*swarmRun).changeAddresses, prepare: withAddresses},
 	{name: "new-spellings", run: (*swarmRun).changeSpellings, prepare: withAddresses},
 	{name: "flipped-bits", run: (*swarmRun).flipBits},
+	{name: "read-errors", run: (*swarmRun).failReads},
 	{name: "clock-steps", run: (*swarmRun).stepClocks, prepare: prepareClockSteps},
 	{name: "rollout", run: (*swarmRun).rollOut},
 	{name: "live-removal", run: (*swarmRun).removeLiveNode},

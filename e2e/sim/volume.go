@@ -1,9 +1,33 @@
 package sim
 
 import (
+	"fmt"
 	"math/rand/v2"
+	"sync/atomic"
+	"syscall"
 	"time"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/pontoon-kv/pontoon/internal/testing/diskmodel"
 )
+
+// errLastingRead is the only read error with which a node may exit.
+var errLastingRead = fmt.Errorf("sim: lasting %w", syscall.EIO)
+
+// readFaults decides which reads of a node's tables fail. It outlasts restarts.
+type readFaults = atomic.Pointer[func(diskmodel.Read) error]
+
+// faultyDisk returns the disk for the node's next process.
+func (n *Node) faultyDisk() vfs.FS {
+	disk := n.disk()
+	return diskmodel.FailReads(disk, func(r diskmodel.Read) error {
+		// A killed process is exempt. Pebble would retry its compactions in a loop, and stop virtual time.
+		if fail := n.reads.Load(); fail != nil && n.disk() == disk {
+			return (*fail)(r)
+		}
+		return nil
+	})
+}
 
 // inspect runs f, which reads the node's data for a checker, without the delays of its disk.
 func (n *Node) inspect(f func()) {
