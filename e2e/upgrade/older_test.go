@@ -56,9 +56,11 @@ func TestOlderPeerIsRejected(t *testing.T) {
 		if err := c.Nodes[2].Kill(); err != nil { // the first release can hang in a shutdown without a quorum
 			c.t.Fatal(err)
 		}
-		c.launch(c.Nodes[2:], c.last)
-		if err := c.Nodes[2].WaitReady(c.ctx); err == nil || c.Nodes[2].ExitCode() <= 0 || !strings.Contains(c.Nodes[2].LogTail(1), remedy) {
-			c.t.Errorf("the old node does not exit with the remedy: %v", err)
+		if c.release != checkout.Release4 && c.release != checkout.Release5 { // these keep dialing
+			c.launch(c.Nodes[2:], c.last)
+			if err := c.Nodes[2].WaitReady(c.ctx); err == nil || c.Nodes[2].ExitCode() <= 0 || !strings.Contains(c.Nodes[2].LogTail(1), remedy) {
+				c.t.Errorf("the old node does not exit with the remedy: %v", err)
+			}
 		}
 
 		c.launch(c.Nodes[2:], c.now)

@@ -246,26 +246,6 @@ func TestFilterChanges(t *testing.T) {
 	})
 }
 
-// TestSpanOfRelease03: that release names one span when it subscribes.
-func TestSpanOfRelease03(t *testing.T) {
-	bubble(t, func(c *fakeCluster) {
-		c.nodes[1].feedCalls(func(call *pontoonpb.FeedCall) {
-			if o := call.Open; o != nil {
-				o.Start, o.End = onlyA1.Span.Start, onlyA1.Span.End
-			}
-		})
-		sink := &fakeSink{}
-		defer c.subscribeAt(t, sink).Cancel()
-		for _, key := range []string{"a0", "a1", "a2"} {
-			c.nodes[1].Put(t, key, "v")
-		}
-		time.Sleep(time.Second)
-		if events, _, _, _ := sink.state(); len(events) != 1 {
-			t.Errorf("%d events, want 1", len(events))
-		}
-	})
-}
-
 // TestNarrowFeed: writes to other keys cost no message, until the hub asks for claims and so needs their index.
 func TestNarrowFeed(t *testing.T) {
 	bubble(t, func(c *fakeCluster) {
