@@ -18,6 +18,7 @@ import (
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"google.golang.org/protobuf/proto"
 )
 
 // replicaStopper stops a replica at the end of its next turn, as a panic of the Raft library does.
@@ -153,13 +154,24 @@ func TestRemovalCountsStoppedReplica(t *testing.T) {
 	})
 }
 
-// withoutMarks is a transport that hides the identity check, as that of 0.4.0 does.
+// withoutMarks is a transport that removes from greetings what would reveal a rollback.
 type withoutMarks struct{ node.PeerTransport }
 
 func (w withoutMarks) Handle(m transport.Method, h transport.Handler) {
 	if m != transport.MethodGreet {
 		w.PeerTransport.Handle(m, h)
+		return
 	}
+	strip := func(encoded []byte) []byte {
+		g := &pontoonpb.Greeting{}
+		_ = proto.Unmarshal(encoded, g) // a node has encoded it
+		g.Disk, g.Remembered = 0, nil
+		encoded, _ = proto.Marshal(g)
+		return encoded
+	}
+	w.PeerTransport.Handle(m, func(from ids.NodeID, request []byte, reply func([]byte, error)) {
+		h(from, strip(request), func(response []byte, err error) { reply(strip(response), err) })
+	})
 }
 
 // TestRevertedDiskLacksReplica: a volume snapshot predates a split. The leader of the new range believes that the node

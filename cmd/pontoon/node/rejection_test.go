@@ -166,6 +166,7 @@ func (m *machine) startRejecting(handshake, registration error, opts ...simnet.J
 		m.t.Fatal(err)
 	}
 	peer := m.net.Join(b.Self, 1, append(opts, simnet.WithCheckPeer(func(ids.NodeID, uint64) error { return handshake }))...)
+	peer.Handle(transport.MethodGreet, func(_ ids.NodeID, _ []byte, reply func([]byte, error)) { reply(nil, nil) })
 	peer.Handle(transport.MethodPlacement, func(_ ids.NodeID, payload []byte, reply func([]byte, error)) {
 		var call pontoonpb.PlacementCall
 		if proto.Unmarshal(payload, &call) == nil && call.GetQuery() != nil {

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
+	"github.com/pontoon-kv/pontoon/multiraft/transport/simnet"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
@@ -86,5 +87,23 @@ func TestListOfPassivePeer(t *testing.T) {
 		start(m[1])
 		w.expect(passive, m[1])
 		w.expectConnected(m[2:]...)
+	})
+}
+
+// TestOldReleaseBehindRelay: no handshake rejects the peer, but it cannot greet. It is accepted once it is upgraded.
+func TestOldReleaseBehindRelay(t *testing.T) {
+	simulate(t, 1, 3, func(w *world, m []*machine) {
+		w.relayed = true
+		stop(m[1:]...)
+		old := w.net.Join(3, 1, simnet.WithAddress(home, func(ids.NodeID) []string { return []string{home} }))
+		w.ok(old.Start())
+		start(m[1], m[2])
+		w.expectConnected(m[1], m[2])
+		if _, err := transport.Call(w.Context(), old, 1, transport.MethodNode, nil); err == nil {
+			w.Error("the old release is served")
+		}
+		w.ok(old.Close())
+		start(m[3])
+		w.expectConnected(m[1:]...)
 	})
 }

@@ -3,7 +3,6 @@ package recovery
 import (
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -154,14 +153,6 @@ func (r *run) refresh(ctx context.Context) error {
 			"start a node that has one, or stop the surviving nodes and run pontoon salvage --partial")
 	case r.ballot != 0 && len(v.unreachable) > 0:
 		return errors.New("node " + v.name(v.unreachable[0]) + " became unreachable")
-	}
-	// The fence of an earlier release rejects only new connections, and a node may have returned just before it.
-	for from, report := range v.reports {
-		for _, id := range report.Connected {
-			if r.ballot != 0 && slices.Contains(report.Fence.Lost, id) {
-				return fmt.Errorf("lost node %s is connected to %s, and has to be stopped", v.name(id), v.name(from))
-			}
-		}
 	}
 	r.survey = v
 	return r.checkGaps(v.Gaps)
@@ -434,7 +425,7 @@ func (r *run) recoverRanges(ctx context.Context) error {
 
 // replay makes the survivors apply their log tails, the entries that they have not applied yet. That may restore a
 // quorum in which any replica can lead, so all nodes first store that the ranges must not serve. They get a replay
-// without targets, which earlier releases ignore.
+// without targets.
 func (r *run) replay(ctx context.Context, tails []*Range) error {
 	req := request{Step: stepReplay}
 	for _, g := range tails {

@@ -40,21 +40,10 @@ func (r *run) compactParticipants(ctx context.Context, anchors []*Range) error {
 	}
 	for _, g := range r.Ranges {
 		if pending[g.ID] && !settled[g.ID] && !r.isDoomed(g) { // a range that will be rebuilt gets its floor from the rebuild
-			return r.notCompacted(g.ID)
+			return fmt.Errorf("range %d has locks of undecided transactions, and no leader has compacted its history yet", g.ID)
 		}
 	}
 	return nil
-}
-
-// notCompacted returns the error for a participant that keeps its history. A leader of an earlier release always does.
-func (v *survey) notCompacted(id ids.RangeID) error {
-	const problem = "range %d has locks of undecided transactions, and has not compacted its history yet"
-	for node, report := range v.reports {
-		if slices.Contains(report.Leads, id) {
-			return fmt.Errorf(problem+": if its leader %s runs an earlier release, upgrade that node", id, v.name(node))
-		}
-	}
-	return fmt.Errorf(problem+": it has no leader", id)
 }
 
 // compactLocked asks the local replicas with locks whose anchors are in spans to raise their physical floors. It

@@ -181,15 +181,3 @@ func TestPlanAvoidsQuarantined(t *testing.T) {
 		}
 	}
 }
-
-func TestNotCompactedNamesLeader(t *testing.T) {
-	v := &survey{
-		reports: map[ids.NodeID]*response{1: {Leads: []ids.RangeID{4}}, 2: {Leads: []ids.RangeID{3}}},
-		members: map[ids.NodeID]Member{1: {Name: "n1"}, 2: {Name: "n2"}},
-	}
-	for id, want := range map[ids.RangeID]string{3: "leader n2 runs an earlier release, upgrade", 5: "no leader"} {
-		if err := v.notCompacted(id); !strings.Contains(err.Error(), want) {
-			t.Errorf("range %d: %v", id, err)
-		}
-	}
-}
