@@ -14,8 +14,9 @@ const (
 // The remedies for the findings of the identity check.
 const (
 	SalvageRemedy = "stop all nodes and run `pontoon salvage --rewind` on all data directories"
-	ForkRemedy    = "stop all nodes and run `pontoon salvage` on the data directories that have the writes you need; or, to keep " +
-		"the state that is being served, replace the members that refuse it"
+	ForkRemedy    = "to keep the state that is being served, stop and replace the members that refuse it before you restart any " +
+		"other node; if quorum is lost already, stop them, start the others, and run `pontoon range recover`. To keep their " +
+		"writes instead, stop all nodes and run `pontoon salvage` on their data directories only"
 	MoveRemedy = "start any nodes that are down. Or make sure that the moved nodes no longer run at their old addresses, and restart " +
 		"each with --moved-from set to its own old peer URL, and with the new URLs in --initial-cluster"
 )
@@ -28,6 +29,8 @@ func OutageRemedy(kind string) string {
 		return "start the missing nodes with their newest disks; or, as after a restore of volume snapshots, " + SalvageRemedy
 	case KindForked:
 		return ForkRemedy
+	case KindAwaited:
+		return "this node reaches no peer while its data directory is refused: run `pontoon cluster status` on another node"
 	case KindNewAddress:
 		return MoveRemedy
 	}

@@ -83,8 +83,8 @@ func (r *registrar) identityProblems() (out []problem.Problem) {
 			name := n.nameOf(peer)
 			p = problem.Problem{Kind: problem.KindAwaited,
 				Text: "it waits for " + name + ", which has refused its data directory as an old copy",
-				Remedy: replaceRemedy + ". Or give up the writes that only " + name + " has: `pontoon node decommission " + name +
-					" --lost`, or `pontoon range recover` if there is no quorum"}
+				Remedy: replaceRemedy + ". Or give up the writes that only " + name + " has: keep it stopped, and on another node run " +
+					"`pontoon node decommission " + name + " --lost`, or `pontoon range recover` if there is no quorum"}
 		case identity.Unadmitted:
 			p = problem.Problem{Kind: problem.KindNewAddress, Node: peer, Remedy: problem.MoveRemedy,
 				Text: "it has a new peer address, and does not vote until the other nodes have admitted that"}
