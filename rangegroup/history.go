@@ -109,27 +109,56 @@ func (h *Host) Versions(ctx context.Context, p Past, fn func(*Event) bool) error
 // returns nil if there is none, or if it is a tombstone. If the replica has not applied the version of rev,
 // the error is an ids.UnavailableError. Otherwise the errors are those of Versions.
 func (h *Host) Previous(ctx context.Context, id ids.RangeID, key []byte, rev ids.Revision) (*Event, error) {
-	span := ids.Span{Start: key, End: ids.Next(key)}
-	view, err := h.historyView(ctx, h.replicas.Get(id), &Past{Range: id, Span: span, From: rev - 1})
+	view, err := h.previousView(ctx, id, key, key, rev)
 	if err != nil {
 		return nil, err
 	}
 	defer view.Close()
-	if r := h.replicas.Get(id); r != nil && rev-1 < r.shared.Load().gcFloor {
-		return nil, &CompactedError{Range: id, Floor: r.shared.Load().gcFloor}
-	}
 	there, err := view.Has(key, rev)
 	if err != nil {
 		return nil, err
 	}
 	if !there {
-		return nil, &ids.UnavailableError{Range: id, Reason: fmt.Sprintf("revision %d is not applied yet", rev)}
+		return nil, errRevisionNotApplied(id, rev)
 	}
 	v, found, err := view.Get(key, rev-1, storage.ScanOptions{})
 	if err != nil || !found {
 		return nil, err
 	}
 	return &Event{Key: key, Rev: v.Mod, Op: v.Op, Create: v.Create, Version: v.Version, Lease: v.Lease, Value: v.Value}, nil
+}
+
+// ScanPrevious is Previous for one or more ascending keys, in one pass. It calls fn for each until fn returns false, with
+// a tombstone if the key did not exist. It stops at the first key whose version of rev is not applied, which is an error
+// only for the first key.
+func (h *Host) ScanPrevious(ctx context.Context, id ids.RangeID, keys [][]byte, rev ids.Revision, fn func(*Event) bool) error {
+	view, err := h.previousView(ctx, id, keys[0], keys[len(keys)-1], rev)
+	if err != nil {
+		return err
+	}
+	defer view.Close()
+	applied := false
+	err = view.Preceding(keys, rev, func(key []byte, v *storage.Version) bool {
+		applied = true
+		return fn(&Event{
+			Key: key, Rev: v.Mod, Op: v.Op, Create: v.Create, Version: v.Version, Lease: v.Lease,
+			Tombstone: v.Tombstone, Value: bytes.Clone(v.Value),
+		})
+	})
+	if err == nil && !applied {
+		return errRevisionNotApplied(id, rev)
+	}
+	return err
+}
+
+// previousView pins a state in which the versions that precede rev are not collected, for the keys from first to last.
+func (h *Host) previousView(ctx context.Context, id ids.RangeID, first, last []byte, rev ids.Revision) (*storage.View, error) {
+	span := ids.Span{Start: first, End: ids.Next(last)}
+	return h.historyView(ctx, h.replicas.Get(id), &Past{Range: id, Span: span, From: rev - 1, Base: true})
+}
+
+func errRevisionNotApplied(id ids.RangeID, rev ids.Revision) error {
+	return &ids.UnavailableError{Range: id, Reason: fmt.Sprintf("revision %d is not applied yet", rev)}
 }
 
 // The limits of recentWrites. With more changes than that, a scan costs little per event.

@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"bytes"
 	"errors"
 
 	"github.com/cockroachdb/pebble/v2"
@@ -83,4 +84,36 @@ func (v *View) history(
 		ok = it.NextPrefix()
 	}
 	return nil
+}
+
+// Preceding calls fn with each key's newest version below rev, or with a tombstone if it has none, until fn returns
+// false. It stops at the first key that has no version at rev. The keys must be ascending, so that one pass reads each
+// block at most once. The version is valid only during the call.
+func (v *View) Preceding(keys [][]byte, rev ids.Revision, fn func(key []byte, ver *Version) (more bool)) error {
+	if len(keys) == 0 {
+		return v.err
+	}
+	c, err := v.over(ids.Span{Start: keys[0], End: ids.Next(keys[len(keys)-1])})
+	if err != nil {
+		return err
+	}
+	c.busy = true
+	defer func() { c.busy = false }()
+	var seek []byte
+	for _, key := range keys {
+		if seek = appendVersionKey(seek[:0], key, rev); !c.it.SeekGE(seek) || !bytes.Equal(c.it.Key(), seek) {
+			break
+		}
+		// Pebble turns consecutive ascending seeks into steps. A Next in between would prevent that.
+		seek, c.version = appendVersionKey(seek[:0], key, rev-1), Version{Tombstone: true}
+		if !c.it.SeekGE(seek) {
+			err = v.e.wrap(c.it.Error())
+		} else if found, _, valid := splitVersionKey(c.it.Key()); !valid || bytes.Equal(found, key) {
+			err = v.decode(c.it, needValues, &c.version)
+		}
+		if err != nil || !fn(key, &c.version) {
+			return err
+		}
+	}
+	return v.e.wrap(c.it.Error())
 }

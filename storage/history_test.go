@@ -53,3 +53,43 @@ func TestHistory(t *testing.T) {
 		}
 	}
 }
+
+// TestPreceding compares one pass with point reads, in memtables and tables.
+func TestPreceding(t *testing.T) {
+	rnd := newRand(t)
+	e := openTest(t, vfs.NewMem())
+	defer e.Close()
+	m := mvccModel{}
+	for rev := ids.Revision(2); rev < 1000; rev++ {
+		m.write(t, rnd, e, ids.UserSpace, rev)
+		if rnd.IntN(100) == 0 {
+			if err := e.Flush(); err != nil {
+				t.Fatal(err)
+			}
+		}
+		v, at, stopped := e.View(), 2+ids.Revision(rnd.Int64N(int64(rev-1))), false
+		var keys [][]byte
+		var got, want []string
+		for _, k := range m.keys() {
+			written := slices.ContainsFunc(m[k], func(ver Version) bool { return ver.Mod == at })
+			if !written && rnd.IntN(2*len(m)) > 0 {
+				continue
+			}
+			if keys, stopped = append(keys, []byte(k)), stopped || !written; !stopped {
+				ver, live, err := v.Get([]byte(k), at-1, ScanOptions{})
+				want = append(want, fmt.Sprint(k, live, ver.Mod, ver.Value, err))
+			}
+		}
+		err := v.Preceding(keys, at, func(key []byte, ver *Version) bool {
+			if ver.Tombstone {
+				ver = &Version{Tombstone: true}
+			}
+			got = append(got, fmt.Sprint(string(key), !ver.Tombstone, ver.Mod, ver.Value, nil))
+			return true
+		})
+		v.Close()
+		if err != nil || !slices.Equal(got, want) {
+			t.Fatalf("before %d: %v, got %q, want %q", at, err, got, want)
+		}
+	}
+}
