@@ -255,10 +255,10 @@ func (k *collector) add(ev *Event) bool {
 func (k *collector) reserveLocked() {
 	pl, memory := k.pl, k.h.largeRevisions
 	k.h.evictLarge()
-	err := memory.grow(&k.reserved, k.bytes, 2*k.bytes)
+	err := k.h.history.pages.reserve(&k.reserved, k.bytes, 2*k.bytes)
 	if err != nil && pl.series.previous && !k.bare {
 		k.dropPreviousLocked()
-		err = memory.grow(&k.reserved, k.bytes, 2*k.bytes)
+		err = k.h.history.pages.reserve(&k.reserved, k.bytes, 2*k.bytes)
 	}
 	switch {
 	case err == nil:

@@ -72,8 +72,8 @@
 //   - A new event at or below P, which only a range recovery causes, cancels the watchers of its key.
 //   - A cached window serves a watcher only if it covers the watcher's span and begins at or below its position.
 //     A fan-in that has missed events, or may have, drops its windows.
-//   - An event without Prev says nothing about its previous version, so that is fetched (previous.go). If that
-//     takes too long, the stream's other watchers go first (postpone.go).
+//   - An event without Prev says nothing about its previous version, so that is fetched (previous.go, pages.go).
+//     If that takes too long, the stream's other watchers go first (postpone.go).
 //   - A watcher gets a revision in full, or is canceled before it (response.go, large.go).
 //   - Progress is a revision up to which the client has everything. It is never below anything that the
 //     client was sent.
@@ -93,7 +93,7 @@
 // # Locks
 //
 // The order is stream.permissions, Hub.mu, fanIn.mu, stream.mu, history.mu. Both feed.mu and fanIn.mu come before
-// fanIn.in.mu, and fanIn.mu before feed.filter.
+// fanIn.in.mu, and fanIn.mu before feed.filter. pageCache.mu comes after collector.mu, and before allowance.mu.
 // No lock is held during a call of the Source. A feed's lock is held only while the Source calls
 // the feed.
 //

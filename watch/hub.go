@@ -122,6 +122,8 @@ func New(cfg Config, src Source) (*Hub, error) {
 	h.slow.catchUps = map[*catchUp]struct{}{}
 	h.open.streams = map[*stream]struct{}{}
 	h.largeRevisions, h.largeResponses = newAllowance(cfg.Memory), newAllowance(cfg.Memory)
+	h.history.pages.memory = h.largeRevisions
+	h.history.pages.src, _ = src.(optional.PreviousSource[Event])
 	h.run.init()
 	h.pool, h.catchUps = pool{h: h, most: cfg.Joins}, pool{h: h, most: cfg.CatchUps}
 	h.retries = pool{h: h, most: cfg.Joins}
@@ -176,6 +178,7 @@ func (h *Hub) Close() error {
 		}
 	}
 	h.expireWindows(time.Now())
+	h.history.pages.expire(time.Now())
 	h.metrics.unregister(h.cfg.Registerer)
 	return nil
 }

@@ -14,8 +14,8 @@ import (
 )
 
 // Buffers and windows hold whole revisions, but one delete or lease revocation can have any number of events, each with
-// a large previous value. Such a revision takes its memory from two allowances: one for its events, which all watchers
-// share, and one for responses. They are separate because a response waits for memory while it holds its events. Both
+// a large previous value. Such a revision takes its memory from two allowances: one for its events and pages, which all
+// watchers share, and one for responses. They are separate because a response waits for memory while it holds its events. Both
 // count as lists in the node's budget, which leaves the buffers of other watchers alone. A watcher whose revision does not
 // fit is canceled.
 
@@ -87,7 +87,7 @@ func (a *allowance) countLocked(n int64) {
 	a.memory.Count(budget.Lists, n)
 }
 
-// largeRevision is the memory of a revision that exceeds a window. It is charged once, while the cache or any queued
+// largeRevision is the memory of a revision that exceeds a window, or of a page. It is charged once, while a cache or any
 // response holds it. Its methods accept nil.
 type largeRevision struct {
 	from    *allowance

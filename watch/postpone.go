@@ -17,23 +17,32 @@ import (
 var fetchWaitMs = threshold.New("watch.fetchWaitMs", 2000, 10)
 
 // overdueError says that an event's previous version was not fetched in time.
-type overdueError struct{ ev *Event }
+type overdueError struct {
+	ev   *Event
+	page *page // the page that was awaited, if any
+}
 
 func (*overdueError) Error() string { return "timed out fetching a previous version" }
 
-// fetch returns an event of the response with its previous version.
-func (r *response) fetch(e *released) (*mvccpb.Event, error) {
+// fetch returns an event of the response with its previous version. rest are the later events.
+func (r *response) fetch(e *released, rest []*released) (*mvccpb.Event, error) {
 	st, w := r.st, r.it.w
+	fetch := func(ctx context.Context) (*mvccpb.Event, error) {
+		if st.paged(e.ev) {
+			return st.fetchPaged(ctx, e, rest)
+		}
+		return e.fetch(ctx, st.h.src)
+	}
 	if r.continued {
-		return e.fetch(st.ctx, st.h.src) // nothing may come between the fragments of a revision
+		return fetch(st.ctx) // nothing may come between the fragments of a revision
 	}
 	wait := time.Duration(fetchWaitMs.Get()+int(w.extraWait.Load())) * time.Millisecond
 	if st.overdue != nil && 2*st.overdue[st.fanInOf(w)] > wait {
-		return nil, &overdueError{e.ev}
+		return nil, &overdueError{ev: e.ev}
 	}
 	ctx, cancel := context.WithTimeout(st.ctx, wait)
 	defer cancel()
-	ev, err := e.fetch(ctx, st.h.src)
+	ev, err := fetch(ctx)
 	if err == nil || ctx.Err() == nil {
 		return ev, err
 	}
@@ -41,12 +50,15 @@ func (r *response) fetch(e *released) (*mvccpb.Event, error) {
 		st.overdue = map[*fanIn]time.Duration{}
 	}
 	st.overdue[st.fanInOf(w)] = wait
-	return nil, &overdueError{e.ev}
+	if errors.As(err, new(*overdueError)) {
+		return nil, err
+	}
+	return nil, &overdueError{ev: e.ev}
 }
 
-// postpone drops a response and all later ones of its watcher, until the previous version of ev can be read. The client
+// postpone drops a response and all later ones of its watcher, until the overdue version can be read. The client
 // has all of the watcher's revisions before the response, and no part of any other, so the replay leaves no gap.
-func (st *stream) postpone(it *item, ev *Event) {
+func (st *stream) postpone(it *item, overdue *overdueError) {
 	h, w, first := st.h, it.w, it.events[0].ev.Rev
 	var f freed
 	st.mu.Lock()
@@ -66,11 +78,19 @@ func (st *stream) postpone(it *item, ev *Event) {
 	c := f.handOver()
 	c.retry(&f.m.previous, 0, func(ctx context.Context) bool {
 		begun := time.Now()
-		if _, err := previousOnce(ctx, h.src, ev); err != nil && !errors.As(err, new(*CompactedError)) {
+		if _, err := previousOnce(ctx, h.src, overdue.ev); err != nil && !errors.As(err, new(*CompactedError)) {
 			return false
 		}
 		// If the range is merely slow, the next fetch must not time out again.
-		c.w.extraWait.Store(int32(2 * time.Since(begun).Milliseconds()))
+		took := time.Since(begun)
+		if p := overdue.page; p != nil {
+			select {
+			case <-p.done:
+				took = max(took, p.took)
+			case <-ctx.Done():
+			}
+		}
+		c.w.extraWait.Store(int32(2 * took.Milliseconds()))
 		c.schedule()
 		return true
 	})

@@ -3,6 +3,8 @@ package watch
 import (
 	"context"
 	"errors"
+	"iter"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -17,7 +19,8 @@ import (
 )
 
 // A watcher with prev_kv gets an event's previous version from Event.Prev. The hub asks the Source to supply it while
-// such watchers exist. If it is not supplied, the first stream that needs it fetches it for all.
+// such watchers exist. If it is not supplied, the first stream that needs it fetches it for all. For large deletions, see
+// pages.go.
 
 // previousDemand tracks the members of a fan-in that have prev_kv. add and remove need the hub's mu.
 type previousDemand struct {
@@ -213,14 +216,22 @@ func readPrevious(ctx context.Context, src Source, ev *Event) (*Event, error) {
 }
 
 func previousOnce(ctx context.Context, src Source, ev *Event) (*Event, error) {
-	descs, err := src.Locate(ctx, ids.Span{Start: ev.Key, End: ids.Next(ev.Key)})
+	d, err := locateKey(ctx, src, ev.Key)
+	if err != nil {
+		return nil, err
+	}
+	return src.Previous(ctx, d, ev.Key, ev.Rev)
+}
+
+func locateKey(ctx context.Context, src Source, key []byte) (*ids.Descriptor, error) {
+	descs, err := src.Locate(ctx, ids.Span{Start: key, End: ids.Next(key)})
 	if err != nil {
 		return nil, err
 	}
 	if len(descs) != 1 {
 		return nil, errors.New("one key in several ranges")
 	}
-	return src.Previous(ctx, descs[0], ev.Key, ev.Rev)
+	return descs[0], nil
 }
 
 // The bounds of one round of read-ahead: the events that it looks at, and its concurrent fetches. A round also ends
@@ -238,6 +249,22 @@ type readAhead struct {
 	cancel context.CancelFunc // nil: no round
 	spent  atomic.Bool        // the round has reached its limit of bytes
 	wg     sync.WaitGroup
+
+	page    *page        // the last one that was used, which need not be cached
+	unpaged ids.Revision // a revision for which a node did not serve pages
+}
+
+// upcoming yields the rest of a response's events, and then those of the later items that need previous versions.
+func upcoming(rest []*released, items []item) iter.Seq[*released] {
+	return func(yield func(*released) bool) {
+		stops := func(e *released) bool { return !yield(e) }
+		stopped := slices.ContainsFunc(rest, stops)
+		for i := 0; i < len(items) && !stopped; i++ {
+			if w := items[i].w; w != nil && w.flags&prevKV != 0 {
+				stopped = slices.ContainsFunc(items[i].events, stops)
+			}
+		}
+	}
 }
 
 // withPrev returns an event with its previous version, a *CompactedError or an *overdueError. rest are the later events
@@ -251,12 +278,15 @@ func (r *response) withPrev(e *released, rest []*released) (*mvccpb.Event, error
 	if ev := e.known(); ev != nil {
 		return ev, nil
 	}
+	if ev := a.page.event(e.ev); ev != nil {
+		return ev, nil
+	}
 	begun := time.Now()
-	ev, err := r.fetch(e)
+	ev, err := r.fetch(e, rest)
 	if compacted, ok := errors.AsType[*CompactedError](err); ok && w.startsAtFloor(e.ev, compacted.Floor) {
 		return &e.plain, nil // this node had not heard of the compaction
 	}
-	if err == nil && (a.left < 0 || a.spent.Load()) && time.Since(begun) >= slowRead {
+	if err == nil && !st.paged(e.ev) && (a.left < 0 || a.spent.Load()) && time.Since(begun) >= slowRead {
 		st.readAhead(rest, int64(len(ev.PrevKv.GetValue())))
 	}
 	return ev, err
@@ -270,20 +300,16 @@ func (st *stream) readAhead(rest []*released, valueBytes int64) {
 	a.items = items
 	var missing []*released
 	var next, fetched atomic.Int64
-	look := func(events []*released) {
-		for _, e := range events[:min(len(events), aheadEvents-a.left)] {
-			a.left++
-			if ev := e.known(); ev == nil {
-				missing = append(missing, e)
-			} else if e.ev.Prev == nil {
-				fetched.Add(int64(len(ev.GetPrevKv().GetValue()))) // an earlier round has already fetched it
-			}
+	for e := range upcoming(rest, items) {
+		switch ev := e.known(); {
+		case st.paged(e.ev):
+		case ev == nil:
+			missing = append(missing, e)
+		case e.ev.Prev == nil:
+			fetched.Add(int64(len(ev.GetPrevKv().GetValue()))) // an earlier round has already fetched it
 		}
-	}
-	look(rest)
-	for i := 0; i < len(items) && a.left < aheadEvents; i++ {
-		if w := items[i].w; w != nil && w.flags&prevKV != 0 {
-			look(items[i].events)
+		if a.left++; a.left == aheadEvents {
+			break
 		}
 	}
 	ctx, cancel := context.WithCancel(st.ctx)

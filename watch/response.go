@@ -22,10 +22,12 @@ type response struct {
 	it        *item
 	continued bool // the client has the first fragments of its revision
 
-	events   []*mvccpb.Event // a prefix of the item's events
-	bytes    int64           // their approximate size when encoded
-	unqueued int64           // by how much their fetched previous values exceed their own
-	reserved int64           // from Hub.largeResponses
+	events   []*mvccpb.Event  // a prefix of the item's events
+	bytes    int64            // their approximate size when encoded
+	unqueued int64            // by how much their fetched previous values exceed their own
+	shared   int64            // the part of unqueued that pages account for
+	pages    []*largeRevision // the memory of those pages, held until the response is sent
+	reserved int64            // from Hub.largeResponses
 }
 
 // sendEvents sends an item's events, or cancels its watcher at the first revision that cannot be sent in full.
@@ -83,7 +85,7 @@ func (r *response) fill() error {
 		r.events = all[0].sent[:]
 		return nil
 	}
-	r.events, r.bytes, r.unqueued = make([]*mvccpb.Event, 0, min(len(all), responseRevisions)), 0, 0
+	r.events, r.bytes, r.unqueued, r.shared = make([]*mvccpb.Event, 0, min(len(all), responseRevisions)), 0, 0, 0
 	whole := 0 // the events of complete revisions
 	for i, e := range all {
 		if i > 0 && !r.partial() {
@@ -121,6 +123,13 @@ func (r *response) add(e *released, rest []*released) (err error) {
 	if e.ev.Prev == nil {
 		r.unqueued += int64(max(0, len(ev.PrevKv.GetValue())-len(e.ev.Value)))
 	}
+	if p := r.st.ahead.page; p.event(e.ev) == ev && ev.PrevKv != nil && p.memory != nil {
+		r.shared += int64(len(ev.PrevKv.Value))
+		if n := len(r.pages); n == 0 || r.pages[n-1] != p.memory {
+			p.memory.hold()
+			r.pages = append(r.pages, p.memory)
+		}
+	}
 	return nil
 }
 
@@ -138,7 +147,7 @@ func (r *response) large() bool {
 // reserve takes memory for the previous values and for the encoded message. It takes no more, because a client that
 // stops reading keeps it.
 func (r *response) reserve() error {
-	need := r.unqueued + r.bytes
+	need := r.unqueued - r.shared + r.bytes
 	return r.st.h.largeResponses.grow(&r.reserved, need, need)
 }
 
@@ -148,7 +157,10 @@ func (r *response) release() {
 	if r.unqueued >= int64(responseBytes.Get()) {
 		forgetPrevious(r.it.events[:len(r.events)])
 	}
-	r.events = nil
+	for _, memory := range r.pages {
+		memory.release()
+	}
+	r.events, r.pages = nil, nil
 	r.st.h.largeResponses.release(&r.reserved)
 }
 
@@ -185,7 +197,7 @@ func (r *response) failed(err error) error {
 		return errRestCompacted // fragments never wait for memory
 	}
 	if overdue, ok := errors.AsType[*overdueError](err); ok {
-		st.postpone(r.it, overdue.ev)
+		st.postpone(r.it, overdue)
 		return nil
 	}
 	var compacted *CompactedError

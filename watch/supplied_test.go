@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/revision/deleting"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
@@ -20,6 +21,8 @@ type distantSource struct {
 	*fakeCluster
 	old               bool
 	supplied, fetches atomic.Int64
+	pages, paged      atomic.Int64                           // calls of PreviousPage, and the versions that they returned
+	beforePage        func(context.Context, *ids.Descriptor) // may be nil
 }
 
 func (d *distantSource) over(c *fakeCluster) Source {
@@ -28,7 +31,7 @@ func (d *distantSource) over(c *fakeCluster) Source {
 }
 
 func (d *distantSource) supply(ev *Event) *Event {
-	if d.old {
+	if d.old || deleting.Paged(ev.Tombstone, ev.Op) {
 		return ev
 	}
 	d.supplied.Add(1)

@@ -37,9 +37,10 @@ const (
 // a few calls to another node.
 var wideCredit = threshold.New("watch.wideCredit", 32<<10, 8000)
 
-// history is the hub's cache of windows. Its mutex is taken last, and guards all windows and sharing states.
+// history is the hub's cache of windows and pages. Its mutex is taken last, and guards all windows and sharing states.
 type history struct {
-	lent atomic.Int64 // bytes of cached windows, and of those that are being read
+	lent  atomic.Int64 // bytes of cached windows, and of those that are being read
+	pages pageCache    // has its own mutex and memory
 
 	mu     sync.Mutex
 	lru    list.List // of *window, least recently used first; without those that are being read

@@ -52,10 +52,14 @@ type NodeClaimSource interface {
 	ClaimNode(node ids.NodeID, req nodeclaim.Request, done func(*nodeclaim.Claim, error))
 }
 
-// PreviousSource is a watch.Source that can supply previous versions in reads of history.
+// PreviousSource is a watch.Source that can supply previous versions in reads of history, and those of large
+// deletions (see deleting.Paged) in pages.
 type PreviousSource[Event any] interface {
 	VersionsWithPrevious(ctx context.Context, d *ids.Descriptor, span ids.Span, from, to ids.Revision, index uint64,
 		fn func(*Event) bool) error
+	// PreviousPage is Previous for ascending keys of one range. It returns the version of the first key, and of as many
+	// others as fit into a page. A tombstone stands for none. A node of release 0.5 causes errors.ErrUnsupported.
+	PreviousPage(ctx context.Context, d *ids.Descriptor, keys [][]byte, rev ids.Revision) ([]*Event, error)
 }
 
 // SessionClient is a watch.Client whose identity outlives the token of its stream.

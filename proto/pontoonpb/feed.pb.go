@@ -247,6 +247,7 @@ type FeedOpen struct {
 	// Asks for the previous versions of the events in this span.
 	PreviousStart []byte `protobuf:"bytes,7,opt,name=previous_start,json=previousStart,proto3" json:"previous_start,omitempty"`
 	PreviousEnd   []byte `protobuf:"bytes,8,opt,name=previous_end,json=previousEnd,proto3" json:"previous_end,omitempty"`
+	PagesPrevious bool   `protobuf:"varint,9,opt,name=pages_previous,json=pagesPrevious,proto3" json:"pages_previous,omitempty"` // except for large deletions, for which the caller uses FeedPrevious.more_keys
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -335,6 +336,13 @@ func (x *FeedOpen) GetPreviousEnd() []byte {
 		return x.PreviousEnd
 	}
 	return nil
+}
+
+func (x *FeedOpen) GetPagesPrevious() bool {
+	if x != nil {
+		return x.PagesPrevious
+	}
+	return false
 }
 
 type FeedOpened struct {
@@ -1099,6 +1107,7 @@ type FeedVersions struct {
 	Generation uint64 `protobuf:"varint,8,opt,name=generation,proto3" json:"generation,omitempty"`
 	// Asks for the previous version of each key's last event in the answer. Those of the others are in the answer anyway.
 	Previous      bool `protobuf:"varint,9,opt,name=previous,proto3" json:"previous,omitempty"`
+	PagesPrevious bool `protobuf:"varint,10,opt,name=pages_previous,json=pagesPrevious,proto3" json:"pages_previous,omitempty"` // as in FeedOpen
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1196,6 +1205,13 @@ func (x *FeedVersions) GetPrevious() bool {
 	return false
 }
 
+func (x *FeedVersions) GetPagesPrevious() bool {
+	if x != nil {
+		return x.PagesPrevious
+	}
+	return false
+}
+
 // FeedVersionsBatch asks for the first page of several reads. The reply answers them in order, and may stop early.
 type FeedVersionsBatch struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1242,10 +1258,12 @@ func (x *FeedVersionsBatch) GetReads() []*FeedVersions {
 }
 
 type FeedPrevious struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	RangeId       uint64                 `protobuf:"varint,1,opt,name=range_id,json=rangeId,proto3" json:"range_id,omitempty"`
-	Key           []byte                 `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
-	Rev           int64                  `protobuf:"varint,3,opt,name=rev,proto3" json:"rev,omitempty"`
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	RangeId uint64                 `protobuf:"varint,1,opt,name=range_id,json=rangeId,proto3" json:"range_id,omitempty"`
+	Key     []byte                 `protobuf:"bytes,2,opt,name=key,proto3" json:"key,omitempty"`
+	Rev     int64                  `protobuf:"varint,3,opt,name=rev,proto3" json:"rev,omitempty"`
+	// Further keys with an event at rev, in ascending order. They ask for a FeedHistory.page. Release 0.5 ignores them.
+	MoreKeys      [][]byte `protobuf:"bytes,4,rep,name=more_keys,json=moreKeys,proto3" json:"more_keys,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1301,12 +1319,21 @@ func (x *FeedPrevious) GetRev() int64 {
 	return 0
 }
 
+func (x *FeedPrevious) GetMoreKeys() [][]byte {
+	if x != nil {
+		return x.MoreKeys
+	}
+	return nil
+}
+
 type FeedHistory struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Events        []*FeedEvent           `protobuf:"bytes,1,rep,name=events,proto3" json:"events,omitempty"`
-	More          bool                   `protobuf:"varint,2,opt,name=more,proto3" json:"more,omitempty"`
-	Compacted     int64                  `protobuf:"varint,3,opt,name=compacted,proto3" json:"compacted,omitempty"` // instead of anything else: history is whole from this revision on
-	Refused       bool                   `protobuf:"varint,4,opt,name=refused,proto3" json:"refused,omitempty"`     // in a batch, instead of anything else: this read has to be sent on its own
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Events    []*FeedEvent           `protobuf:"bytes,1,rep,name=events,proto3" json:"events,omitempty"`
+	More      bool                   `protobuf:"varint,2,opt,name=more,proto3" json:"more,omitempty"`
+	Compacted int64                  `protobuf:"varint,3,opt,name=compacted,proto3" json:"compacted,omitempty"` // instead of anything else: history is whole from this revision on
+	Refused   bool                   `protobuf:"varint,4,opt,name=refused,proto3" json:"refused,omitempty"`     // in a batch, instead of anything else: this read has to be sent on its own
+	// Instead of events: the previous versions of FeedPrevious.key and of any of more_keys. A tombstone stands for none.
+	Page          []*FeedEvent `protobuf:"bytes,5,rep,name=page,proto3" json:"page,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1367,6 +1394,13 @@ func (x *FeedHistory) GetRefused() bool {
 		return x.Refused
 	}
 	return false
+}
+
+func (x *FeedHistory) GetPage() []*FeedEvent {
+	if x != nil {
+		return x.Page
+	}
+	return nil
 }
 
 // FeedWatched says that the sender has subscribers at its replicas of these ranges, so that the leaders among the
@@ -1670,7 +1704,7 @@ const file_feed_proto_rawDesc = "" +
 	"\ahistory\x18\x03 \x01(\v2\x16.pontoonpb.FeedHistoryR\ahistory\x12*\n" +
 	"\x05claim\x18\x04 \x01(\v2\x14.pontoonpb.FeedClaimR\x05claim\x124\n" +
 	"\thistories\x18\x14 \x03(\v2\x16.pontoonpb.FeedHistoryR\thistories\x123\n" +
-	"\bfiltered\x18\x15 \x01(\v2\x17.pontoonpb.FeedFilteredR\bfiltered\"\xf1\x01\n" +
+	"\bfiltered\x18\x15 \x01(\v2\x17.pontoonpb.FeedFilteredR\bfiltered\"\x98\x02\n" +
 	"\bFeedOpen\x12\x19\n" +
 	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x1e\n" +
 	"\n" +
@@ -1681,7 +1715,8 @@ const file_feed_proto_rawDesc = "" +
 	"\x05start\x18\x05 \x01(\fR\x05start\x12\x10\n" +
 	"\x03end\x18\x06 \x01(\fR\x03end\x12%\n" +
 	"\x0eprevious_start\x18\a \x01(\fR\rpreviousStart\x12!\n" +
-	"\fprevious_end\x18\b \x01(\fR\vpreviousEnd\"d\n" +
+	"\fprevious_end\x18\b \x01(\fR\vpreviousEnd\x12%\n" +
+	"\x0epages_previous\x18\t \x01(\bR\rpagesPrevious\"d\n" +
 	"\n" +
 	"FeedOpened\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x14\n" +
@@ -1738,7 +1773,7 @@ const file_feed_proto_rawDesc = "" +
 	"\x05value\x18\b \x01(\fR\x05value\x12\x1a\n" +
 	"\breplaced\x18\t \x01(\bR\breplaced\x120\n" +
 	"\bprevious\x18\n" +
-	" \x01(\v2\x14.pontoonpb.FeedEventR\bprevious\"\xdd\x01\n" +
+	" \x01(\v2\x14.pontoonpb.FeedEventR\bprevious\"\x84\x02\n" +
 	"\fFeedVersions\x12\x19\n" +
 	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x14\n" +
 	"\x05start\x18\x02 \x01(\fR\x05start\x12\x10\n" +
@@ -1750,18 +1785,22 @@ const file_feed_proto_rawDesc = "" +
 	"\n" +
 	"generation\x18\b \x01(\x04R\n" +
 	"generation\x12\x1a\n" +
-	"\bprevious\x18\t \x01(\bR\bprevious\"B\n" +
+	"\bprevious\x18\t \x01(\bR\bprevious\x12%\n" +
+	"\x0epages_previous\x18\n" +
+	" \x01(\bR\rpagesPrevious\"B\n" +
 	"\x11FeedVersionsBatch\x12-\n" +
-	"\x05reads\x18\x01 \x03(\v2\x17.pontoonpb.FeedVersionsR\x05reads\"M\n" +
+	"\x05reads\x18\x01 \x03(\v2\x17.pontoonpb.FeedVersionsR\x05reads\"j\n" +
 	"\fFeedPrevious\x12\x19\n" +
 	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12\x10\n" +
-	"\x03rev\x18\x03 \x01(\x03R\x03rev\"\x87\x01\n" +
+	"\x03rev\x18\x03 \x01(\x03R\x03rev\x12\x1b\n" +
+	"\tmore_keys\x18\x04 \x03(\fR\bmoreKeys\"\xb1\x01\n" +
 	"\vFeedHistory\x12,\n" +
 	"\x06events\x18\x01 \x03(\v2\x14.pontoonpb.FeedEventR\x06events\x12\x12\n" +
 	"\x04more\x18\x02 \x01(\bR\x04more\x12\x1c\n" +
 	"\tcompacted\x18\x03 \x01(\x03R\tcompacted\x12\x18\n" +
-	"\arefused\x18\x04 \x01(\bR\arefused\"%\n" +
+	"\arefused\x18\x04 \x01(\bR\arefused\x12(\n" +
+	"\x04page\x18\x05 \x03(\v2\x14.pontoonpb.FeedEventR\x04page\"%\n" +
 	"\vFeedWatched\x12\x16\n" +
 	"\x06ranges\x18\x01 \x03(\x04R\x06ranges\"~\n" +
 	"\x10FeedClaimRequest\x12\x14\n" +
@@ -1847,12 +1886,13 @@ var file_feed_proto_depIdxs = []int32{
 	13, // 22: pontoonpb.FeedEvent.previous:type_name -> pontoonpb.FeedEvent
 	14, // 23: pontoonpb.FeedVersionsBatch.reads:type_name -> pontoonpb.FeedVersions
 	13, // 24: pontoonpb.FeedHistory.events:type_name -> pontoonpb.FeedEvent
-	21, // 25: pontoonpb.FeedClaim.changes:type_name -> pontoonpb.FeedClaimRange
-	26, // [26:26] is the sub-list for method output_type
-	26, // [26:26] is the sub-list for method input_type
-	26, // [26:26] is the sub-list for extension type_name
-	26, // [26:26] is the sub-list for extension extendee
-	0,  // [0:26] is the sub-list for field type_name
+	13, // 25: pontoonpb.FeedHistory.page:type_name -> pontoonpb.FeedEvent
+	21, // 26: pontoonpb.FeedClaim.changes:type_name -> pontoonpb.FeedClaimRange
+	27, // [27:27] is the sub-list for method output_type
+	27, // [27:27] is the sub-list for method input_type
+	27, // [27:27] is the sub-list for extension type_name
+	27, // [27:27] is the sub-list for extension extendee
+	0,  // [0:27] is the sub-list for field type_name
 }
 
 func init() { file_feed_proto_init() }

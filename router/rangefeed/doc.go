@@ -43,7 +43,7 @@
 //	serve.go    the calls of other nodes
 //	resolve.go  claims for watchers, and transactions that hold them back; nodeclaim.go: one claim per node
 //	activity.go idle nodes, which need not be asked for a claim
-//	previous.go previous versions that travel with events
+//	previous.go previous versions that travel with events; previouspage.go: those of large deletions
 //	versions.go reads of history; versionsbatch.go: one call for all ranges of a node
 //	history.go  the whole history of a range, for backups
 package rangefeed

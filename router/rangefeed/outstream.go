@@ -58,6 +58,7 @@ type servedFeed struct {
 	of    ids.RangeID
 	spans keyfilter.Set
 	out   *outStream
+	pages bool // the subscriber fetches the previous versions of large deletions itself
 
 	// These are guarded by the stream's mu.
 	previous ids.Span     // the keys whose events get their previous versions
@@ -270,7 +271,7 @@ func (s *Source) encode(ctx context.Context, part []queued) *pontoonpb.FeedBatch
 		out.Batches[i] = w
 	}
 	for i, b := range out.Batches { // now that the size of all events is known
-		a.id = part[i].feed.of
+		a.id, a.pages = part[i].feed.of, part[i].feed.pages
 		for _, ev := range b.Events {
 			if part[i].previous.Contains(ev.Key) {
 				a.supply(ctx, ev)

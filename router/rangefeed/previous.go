@@ -10,6 +10,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/diskread"
 	"github.com/pontoon-kv/pontoon/internal/optional"
+	"github.com/pontoon-kv/pontoon/internal/revision/deleting"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/rangegroup"
@@ -18,7 +19,8 @@ import (
 
 // Events for another node carry their previous versions if that node asks, which saves it a call for each. This is
 // best effort: the receiver fetches what was not supplied. Live events of local replicas never carry them, because the
-// hub can read them just as cheaply when it needs them.
+// hub can read them just as cheaply when it needs them. Nor do large deletions, which would overflow the hub's buffers and
+// be read again: see previouspage.go.
 //
 // Feeds and passes over history are shared, so they must not wait for one watcher's disk reads. While the disk is cold,
 // history therefore has no previous versions, and a live response only those that are found within coldWait. The
@@ -94,6 +96,7 @@ func suppliedBytesMax() int { return 3 * answerBytes.Get() }
 type answer struct {
 	s        *Source
 	id       ids.RangeID
+	pages    bool // the receiver fetches the previous versions of large deletions itself
 	bytes    int
 	deadline time.Time     // set by the first read
 	spent    bool          // no more previous versions are supplied
@@ -115,7 +118,7 @@ func (a *answer) full() bool { return a.bytes >= answerBytes.Get() || a.spent }
 // fit. While the disk is cold, it leaves the event to supplyCold.
 func (a *answer) supply(ctx context.Context, ev *pontoonpb.FeedEvent) {
 	created := !ev.Tombstone && !ev.Replaced && ev.Create == ev.Rev
-	if created || ev.Previous != nil || a.spent || ctx.Err() != nil {
+	if created || a.pages && deleting.Paged(ev.Tombstone, ev.Op) || ev.Previous != nil || a.spent || ctx.Err() != nil {
 		return
 	}
 	if a.s.client.Disk().Cold() {

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 
+	"github.com/pontoon-kv/pontoon/internal/revision/deleting"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/rangegroup"
@@ -69,7 +70,7 @@ func (s *Source) versionsLocal(ctx context.Context, past rangegroup.Past, previo
 
 // withPrevious returns an event of a local replica with its previous version, unless that cannot be read cheaply.
 func (s *Source) withPrevious(ctx context.Context, id ids.RangeID, ev *watch.Event) *watch.Event {
-	if !ev.Tombstone && !ev.Replaced && ev.Create == ev.Rev || s.client.Disk().Cold() {
+	if !ev.Tombstone && !ev.Replaced && ev.Create == ev.Rev || deleting.Paged(ev.Tombstone, ev.Op) || s.client.Disk().Cold() {
 		return ev
 	}
 	prev, err := s.feeds.Previous(ctx, id, ev.Key, ev.Rev)
@@ -86,7 +87,8 @@ func (s *Source) withPrevious(ctx context.Context, id ids.RangeID, ev *watch.Eve
 func pastToProto(past *rangegroup.Past, previous bool) *pontoonpb.FeedVersions {
 	return &pontoonpb.FeedVersions{
 		RangeId: uint64(past.Range), Generation: uint64(past.Generation), Index: past.Index,
-		Start: past.Span.Start, End: past.Span.End, From: int64(past.From), To: int64(past.To), Previous: previous,
+		Start: past.Span.Start, End: past.Span.End, From: int64(past.From), To: int64(past.To),
+		Previous: previous, PagesPrevious: previous,
 	}
 }
 
@@ -145,6 +147,7 @@ func (s *Source) readPage(
 	ctx context.Context, a *answer, v *pontoonpb.FeedVersions, base bool,
 ) (*pontoonpb.FeedHistory, error) {
 	h := &pontoonpb.FeedHistory{}
+	a.pages = v.PagesPrevious
 	endKey := func() {
 		if n := len(h.Events); v.Previous && n > 0 && !s.client.Disk().Cold() {
 			a.supply(ctx, h.Events[n-1])

@@ -1,0 +1,307 @@
+package watch
+
+import (
+	"bytes"
+	"container/list"
+	"context"
+	"errors"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/internal/budget"
+	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/optional"
+	"github.com/pontoon-kv/pontoon/internal/revision/deleting"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	"go.uber.org/zap"
+)
+
+// The events of a large deletion come without their previous versions, which may be a thousand times their size. Streams
+// fetch these in pages as they send. The hub caches pages by revision and key, so that all watchers share them, whatever
+// their spans, and whether they are synced or replay history. A page has the keys of one range, so a stream never waits
+// for a range that only another one needs.
+
+const (
+	// pagesAtOnce limits the pages that a stream requests together.
+	pagesAtOnce = 32
+	// pagedOverhead is what an event of a page takes besides its key and previous value.
+	pagedOverhead = eventOverhead + formOverhead + previousOverhead
+)
+
+// page has the previous versions of some keys that one revision has deleted.
+type page struct {
+	rev  ids.Revision
+	done chan struct{} // closed when it has been read
+
+	// These are final once done is closed.
+	events map[string]*mvccpb.Event // by addressed key; may lack requested keys
+	bytes  int64
+	memory *largeRevision // nil if there was no memory to cache it
+	took   time.Duration
+	err    error
+
+	// These are guarded by pageCache.mu.
+	place *list.Element
+	used  time.Time
+}
+
+// event returns ev with its previous version, or nil if the page lacks it. p may be nil.
+func (p *page) event(ev *Event) *mvccpb.Event {
+	if p == nil || p.rev != ev.Rev || !ev.Tombstone { // a revision may also put a key that it deletes
+		return nil
+	}
+	return p.events[string(ev.Key)]
+}
+
+type pageKey struct {
+	rev ids.Revision
+	key string
+}
+
+// pageCache has the pages that are being read, and those that were used recently.
+type pageCache struct {
+	src    optional.PreviousSource[Event] // nil: the Source has no pages
+	memory *allowance
+
+	mu    sync.Mutex
+	byKey map[pageKey]*page
+	lru   list.List // of *page, least recently used first; without those that are being read
+}
+
+// paged reports whether the stream gets an event's previous version from a page.
+func (st *stream) paged(ev *Event) bool {
+	return deleting.Paged(ev.Tombstone, ev.Op) && ev.Prev == nil && st.h.history.pages.src != nil && ev.Rev != st.ahead.unpaged
+}
+
+// fetchPaged is released.fetch through the cache of pages. rest are the later events of the response.
+func (st *stream) fetchPaged(ctx context.Context, e *released, rest []*released) (*mvccpb.Event, error) {
+	var from []byte // lesser keys are not requested
+	for failures := 0; ; {
+		p, err := st.pageFor(ctx, e, rest, from)
+		if err == nil {
+			select {
+			case <-p.done:
+				err = p.err
+			case <-ctx.Done():
+				return nil, &overdueError{ev: e.ev, page: p}
+			}
+		}
+		switch {
+		case err == nil:
+			if st.ahead.page = p; p.event(e.ev) != nil {
+				return p.event(e.ev), nil
+			}
+			from = e.ev.Key // the page has ended early, and only its first key is certain to be in the next
+		case errors.Is(err, errors.ErrUnsupported):
+			st.ahead.unpaged, st.ahead.left = e.ev.Rev, -1 // the current round has skipped this revision
+			return e.fetch(ctx, st.h.src)
+		case errors.As(err, new(*CompactedError)):
+			return nil, err
+		case clock.Sleep(ctx, backoff.Delay(failures)):
+			failures++
+		default:
+			return nil, ctx.Err()
+		}
+	}
+}
+
+// pageFor returns the page in which an event was requested. If there is none, it requests that page, and those of the next
+// events if they are in other ranges or revisions. It omits keys below from.
+func (st *stream) pageFor(ctx context.Context, e *released, rest []*released, from []byte) (*page, error) {
+	h := st.h
+	if p := h.history.pages.find(e.ev); p != nil {
+		return p, nil
+	}
+	d, err := locateKey(ctx, h.src, e.ev.Key)
+	if err != nil {
+		return nil, err
+	}
+	size := h.cfg.StreamBytes / 2
+	next, estimate := st.nextPaged(e, rest, from, size)
+	needed, left := h.requestPage(d, next, estimate)
+	spare := h.cfg.Memory.Most(budget.Watches) / 4 // as in startHelpers
+	for n := 1; n < pagesAtOnce && len(left) > 0; n++ {
+		d, err := locateKey(cachedOnly(), h.src, left[0].ev.Key)
+		if err != nil || !h.history.pages.hasRoom(size) || !h.cfg.Memory.Has(budget.Watches, size+spare) {
+			break
+		}
+		_, left = h.requestPage(d, left, size)
+	}
+	return needed, nil
+}
+
+// nextPaged returns e and the paged events that the stream sends after it, up to a size that it estimates from the last page.
+func (st *stream) nextPaged(e *released, rest []*released, from []byte, room int64) (next []*released, estimate int64) {
+	each := int64(pagedOverhead)
+	if p := st.ahead.page; p != nil {
+		each = p.bytes / int64(len(p.events))
+	}
+	next, estimate = []*released{e}, each
+	seen := 0
+	for o := range upcoming(rest, st.ahead.items) {
+		if seen++; seen > aheadEvents || estimate >= room {
+			break
+		}
+		if st.paged(o.ev) && bytes.Compare(o.ev.Key, from) >= 0 {
+			next, estimate = append(next, o), estimate+max(each, int64(len(o.ev.Key)))
+		}
+	}
+	return next, estimate
+}
+
+// requestPage returns the page of the first event, which is in range d, and the events of other ranges or revisions. The
+// read belongs to the hub, because other streams may wait for it. It is charged with reserved bytes while it runs.
+func (h *Hub) requestPage(d *ids.Descriptor, events []*released, reserved int64) (p *page, left []*released) {
+	own := []*released{events[0]}
+	for _, e := range events[1:] {
+		if e.ev.Rev == own[0].ev.Rev && d.Span.Contains(e.ev.Key) {
+			own = append(own, e)
+		} else {
+			left = append(left, e)
+		}
+	}
+	p, own = h.history.pages.begin(own)
+	if len(own) == 0 {
+		return p, left
+	}
+	h.cfg.Memory.Count(budget.Watches, reserved)
+	h.pool.submit(d.ID, func(ctx context.Context) {
+		defer h.cfg.Memory.Count(budget.Watches, -reserved)
+		h.history.pages.read(ctx, d, p, own)
+		h.history.pages.finish(p, own)
+		h.log.Debug("read a page of previous versions", zap.Int("keys", len(p.events)), zap.Error(p.err))
+	})
+	return p, left
+}
+
+// find returns the page in which an event was requested, or nil.
+func (c *pageCache) find(ev *Event) *page {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	p := c.byKey[pageKey{ev.Rev, string(ev.Key)}]
+	if p != nil && p.place != nil {
+		p.used = time.Now()
+		c.lru.MoveToBack(p.place)
+	}
+	return p
+}
+
+// begin returns the page of the first event. If it is new, the caller has to read it for the returned events, which
+// are in no other page.
+func (c *pageCache) begin(events []*released) (p *page, missing []*released) {
+	first := events[0].ev
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if p := c.byKey[pageKey{first.Rev, string(first.Key)}]; p != nil {
+		return p, nil
+	}
+	if c.byKey == nil {
+		c.byKey = map[pageKey]*page{}
+	}
+	p = &page{rev: first.Rev, done: make(chan struct{})}
+	for _, e := range events {
+		if key := (pageKey{p.rev, string(e.ev.Key)}); c.byKey[key] == nil {
+			c.byKey[key], missing = p, append(missing, e)
+		}
+	}
+	return p, missing
+}
+
+// read fills a new page.
+func (c *pageCache) read(ctx context.Context, d *ids.Descriptor, p *page, events []*released) {
+	slices.SortFunc(events, func(a, b *released) int { return bytes.Compare(a.ev.Key, b.ev.Key) })
+	keys := make([][]byte, len(events))
+	for i, e := range events {
+		keys[i] = e.ev.Key
+	}
+	begun := time.Now()
+	versions, err := c.src.PreviousPage(ctx, d, keys, p.rev)
+	if p.err = err; err != nil {
+		return
+	}
+	p.took, p.events = time.Since(begun), make(map[string]*mvccpb.Event, len(versions))
+	for _, old := range versions {
+		if i, ok := slices.BinarySearchFunc(keys, old.Key, bytes.Compare); ok {
+			p.events[string(old.Key)] = events[i].after(old)
+			p.bytes += int64(4*len(old.Key)+len(old.Value)) + pagedOverhead // both versions and two maps have the key
+		}
+	}
+	if p.event(events[0].ev) == nil {
+		p.err = errors.New("watch: a page lacks its first key")
+	}
+}
+
+// finish caches a page that was read for some events, if there is memory, and wakes the streams that wait for it.
+func (c *pageCache) finish(p *page, events []*released) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	defer close(p.done)
+	var reserved int64
+	if p.err == nil && c.reserveLocked(&reserved, p.bytes, p.bytes) == nil {
+		p.memory = &largeRevision{from: c.memory, bytes: reserved}
+		p.memory.holders.Store(1) // the cache, which has paid already
+		p.place, p.used = c.lru.PushBack(p), time.Now()
+	}
+	for _, e := range events {
+		if p.memory == nil || p.event(e.ev) == nil {
+			delete(c.byKey, pageKey{p.rev, string(e.ev.Key)})
+		}
+	}
+}
+
+// hasRoom reports whether a page could be cached now. Otherwise, reading it ahead would be in vain.
+func (c *pageCache) hasRoom(size int64) bool {
+	var reserved int64
+	defer c.memory.release(&reserved)
+	return c.reserve(&reserved, size, size) == nil
+}
+
+// reserve is allowance.grow, but makes room by evicting pages that no response holds.
+func (c *pageCache) reserve(reserved *int64, need, want int64) error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.reserveLocked(reserved, need, want)
+}
+
+func (c *pageCache) reserveLocked(reserved *int64, need, want int64) error {
+	err := c.memory.grow(reserved, need, want)
+	for e := c.lru.Front(); e != nil && errors.Is(err, errAllowanceBusy); {
+		p := e.Value.(*page)
+		if e = e.Next(); !p.held() {
+			c.dropLocked(p)
+			err = c.memory.grow(reserved, need, want)
+		}
+	}
+	return err
+}
+
+// held reports whether a response holds a cached page, so that evicting it would free nothing.
+func (p *page) held() bool { return p.memory.holders.Load() > 1 }
+
+// expire drops the pages that were last used at or before a time.
+func (c *pageCache) expire(before time.Time) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for e := c.lru.Front(); e != nil; {
+		p := e.Value.(*page)
+		if e = e.Next(); p.held() {
+			p.used = time.Now()
+		} else if !p.used.After(before) {
+			c.dropLocked(p)
+		}
+	}
+	if len(c.byKey) == 0 {
+		c.byKey = nil // maps do not shrink
+	}
+}
+
+func (c *pageCache) dropLocked(p *page) {
+	for key := range p.events {
+		delete(c.byKey, pageKey{p.rev, key})
+	}
+	c.lru.Remove(p.place)
+	p.place = nil
+	p.memory.release()
+}

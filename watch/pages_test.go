@@ -1,0 +1,249 @@
+package watch
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/internal/budget"
+	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+)
+
+// unpagedOps is the number of events of a revision before those that are paged.
+const unpagedOps = 256
+
+func (d *distantSource) PreviousPage(ctx context.Context, r *ids.Descriptor, keys [][]byte, rev ids.Revision) (page []*Event, err error) {
+	if !slices.IsSortedFunc(keys, bytes.Compare) || !r.Span.Contains(keys[0]) || !r.Span.Contains(keys[len(keys)-1]) {
+		panic("the keys of a page are not ascending, or not in its range")
+	}
+	d.pages.Add(1)
+	if time.Sleep(readTrip); d.old {
+		return nil, errors.ErrUnsupported
+	}
+	if d.beforePage != nil {
+		d.beforePage(ctx, r)
+	}
+	for room := 1 << 20; len(page) < len(keys) && room > 0; room -= len(page[len(page)-1].Value) {
+		key := keys[len(page)]
+		prev, err := d.fakeCluster.Previous(ctx, r, key, rev)
+		if err != nil {
+			return nil, err
+		}
+		page = append(page, cmp.Or(prev, &Event{Key: key, Tombstone: true}))
+	}
+	d.paged.Add(int64(len(page)))
+	return page, nil
+}
+
+// writeAcross writes to several ranges, and returns the revision once they have applied it.
+func (s *service) writeAcross(ops []op) ids.Revision {
+	for before := s.c.Current(); s.c.Current() == before; { // the fake aborts some transactions
+		s.c.transact(ops...)
+		time.Sleep(time.Second)
+	}
+	return s.c.Current()
+}
+
+// split splits the ranges at some keys, one after the other.
+func (s *service) split(keys ...string) {
+	for _, key := range keys {
+		s.c.split(key)
+		time.Sleep(2 * rehomeAfter)
+	}
+}
+
+// watchFrom opens a stream with a prev_kv watcher of the keys from start on.
+func (s *service) watchFrom(start string, rev ids.Revision, buffer int) *fakeStream {
+	st := openStream(s.srv, buffer)
+	st.create(&pb.WatchCreateRequest{Key: []byte(start), RangeEnd: []byte{0}, StartRevision: int64(rev), PrevKv: true})
+	time.Sleep(time.Second)
+	return st
+}
+
+// TestPagesAreShared: a node reads each previous version of a large deletion once, for watchers of different spans that
+// are synced or replay it. The memory is returned afterwards.
+func TestPagesAreShared(t *testing.T) {
+	const keys = 3000
+	for _, descending := range []bool{false, true} {
+		d, memory := &distantSource{}, budget.New(1<<30)
+		withSource(t, Config{Memory: memory}, d.over, func(s *service) {
+			deletes := s.fill(keys, 1000)
+			if descending {
+				slices.Reverse(deletes)
+			}
+			streams := []*fakeStream{s.watchFrom("a", 0, 16), s.watchFrom("a", 0, 16), s.watchFrom("c", 0, 16)}
+			s.split("b", "k01500")
+			rev := s.writeAcross(deletes)
+			for _, st := range append(streams, s.watchFrom("d", rev, 16)) {
+				s.awaitAll(st, rev, prevKV)
+			}
+			if d.paged.Load() != keys-unpagedOps || d.pages.Load() > 6 || d.fetches.Load() > 0 {
+				t.Errorf("%d versions in %d pages, and %d fetches", d.paged.Load(), d.pages.Load(), d.fetches.Load())
+			}
+			time.Sleep(2 * windowKept)
+			s.hub.history.pages.mu.Lock()
+			defer s.hub.history.pages.mu.Unlock()
+			if s.hub.history.pages.byKey != nil || s.hub.largeRevisions.used != 0 || !memory.Has(budget.Watches, memory.Most(budget.Watches)) {
+				t.Errorf("memory is still in use, with %d keys in the cache", len(s.hub.history.pages.byKey))
+			}
+		})
+	}
+}
+
+// TestPagesOfOtherEvents: a page serves neither a later deletion of its keys, nor a put in its own revision.
+func TestPagesOfOtherEvents(t *testing.T) {
+	withSource(t, Config{}, (&distantSource{}).over, func(s *service) {
+		st, from := s.watchFrom("a", 0, 0), s.c.Current()+1 // all events queue up behind the unread first response
+		for size := range 2 {
+			s.c.write(s.fill(unpagedOps+10, size)...)
+		}
+		time.Sleep(time.Second)
+		s.awaitAll(st, from, prevKV)
+		deletion := s.c.expected(ids.UserSpace, s.c.Current(), 0)[unpagedOps]
+		p := s.hub.history.pages.find(deletion)
+		if p.event(deletion) == nil || p.event(&Event{Key: deletion.Key, Rev: deletion.Rev}) != nil {
+			t.Error("a page must serve exactly the deletion")
+		}
+	})
+}
+
+// TestPagesOverlap: neither many ranges nor many watchers of single keys take a round trip each.
+func TestPagesOverlap(t *testing.T) {
+	const keys, ranges = 1000, 20
+	var bounds []string
+	for i := 1; i < ranges; i++ {
+		bounds = append(bounds, fmt.Sprintf("k%05d", i*keys/ranges))
+	}
+	d := &distantSource{}
+	withSource(t, Config{}, d.over, func(s *service) {
+		deletes, st := s.fill(keys, 10), s.watchFrom("a", 0, 0)
+		s.split(bounds...)
+		rev := s.writeAcross(deletes)
+		begun := time.Now()
+		if s.awaitAll(st, rev, prevKV); time.Since(begun) != readTrip {
+			t.Errorf("%d pages took %v", d.pages.Load(), time.Since(begun))
+		}
+	})
+	d = &distantSource{}
+	withSource(t, Config{}, d.over, func(s *service) {
+		deletes := s.fill(keys, 10)
+		for _, o := range deletes {
+			s.create(&pb.WatchCreateRequest{Key: []byte(o.key), PrevKv: true})
+			<-s.resps
+		}
+		time.Sleep(time.Second)
+		if s.awaitAll(s.fakeStream, s.c.write(deletes...), prevKV); d.pages.Load() > 2 {
+			t.Errorf("%d pages for the watchers of one stream", d.pages.Load())
+		}
+	})
+}
+
+// TestPagesUnderFaults: a watcher gets every previous version, whatever happens before a page is read.
+func TestPagesUnderFaults(t *testing.T) {
+	slow := 2 * time.Duration(fetchWaitMs.Get()) * time.Millisecond
+	for name, c := range map[string]struct {
+		old, noMemory bool
+		before        func(c *fakeCluster, page int64)
+	}{
+		"old node":                       {old: true},
+		"no memory":                      {noMemory: true},
+		"slow pages that are not cached": {noMemory: true, before: func(*fakeCluster, int64) { time.Sleep(slow) }},
+		"splits and merges": {before: func(c *fakeCluster, page int64) {
+			switch page {
+			case 1:
+				c.split("k00900")
+			case 4:
+				c.merge(0)
+			}
+			time.Sleep(100 * time.Millisecond)
+		}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			d, pages := &distantSource{old: c.old}, atomic.Int64{}
+			if c.before != nil {
+				d.beforePage = func(context.Context, *ids.Descriptor) { c.before(d.fakeCluster, pages.Add(1)) }
+			}
+			withSource(t, Config{}, d.over, func(s *service) {
+				if c.noMemory {
+					s.hub.largeRevisions.capacity = 1
+				}
+				deletes, st := s.fill(1500, 3000), s.watchFrom("a", 0, 16)
+				begun := time.Now()
+				s.awaitAll(st, s.c.write(deletes...), prevKV)
+				if c.before == nil && (d.pages.Load() > 5 || time.Since(begun) > 50*readTrip) {
+					t.Errorf("it took %d pages and %v", d.pages.Load(), time.Since(begun))
+				}
+			})
+		})
+	}
+}
+
+// TestPageAfterCompaction: a slow watcher gets a large deletion while its previous versions exist, and is canceled
+// before it otherwise.
+func TestPageAfterCompaction(t *testing.T) {
+	const keys = unpagedOps + 10
+	for _, collected := range []bool{false, true} {
+		withSource(t, Config{}, (&distantSource{}).over, func(s *service) {
+			deletes, slow := s.fill(keys, 10), s.watchFrom("a", 0, 0)
+			rev := s.c.write(deletes...)
+			time.Sleep(time.Second)
+			if s.c.compact(rev); s.hub.Oldest() >= rev {
+				t.Error("the watcher does not delay the collection")
+			}
+			if !collected {
+				if got := s.drain(slow); got.events != keys || got.bare > 0 {
+					t.Errorf("%d events, %d bare", got.events, got.bare)
+				}
+				return
+			}
+			time.Sleep(5 * time.Second)
+			if got := s.drain(slow); got.events > 0 || got.last.CompactRevision != int64(rev) {
+				t.Errorf("%d events, and then %.100s", got.events, short(got.last))
+			}
+		})
+	}
+}
+
+// TestPageOfLostRange: a page that does not come delays no watcher of another range, although they share other pages.
+func TestPageOfLostRange(t *testing.T) {
+	const outage = 40 * time.Second
+	d := &distantSource{beforePage: func(ctx context.Context, r *ids.Descriptor) {
+		if r.Span.Contains(ids.UserKey([]byte("k00000"))) {
+			clock.Sleep(ctx, outage)
+		}
+	}}
+	withSource(t, Config{}, d.over, func(s *service) {
+		deletes, all, healthy := s.fill(1000, 10), s.watchFrom("a", 0, 16), s.watchFrom("k00500", 0, 16)
+		s.split("k00500")
+		rev := s.writeAcross(deletes)
+		if got := s.drain(healthy); got.events != 500 || got.bare > 0 {
+			t.Errorf("%d events, %d bare", got.events, got.bare)
+		}
+		s.awaitAll(all, rev, prevKV)
+	})
+}
+
+// TestPagesAreChargedOnce: a response does not pay again for values in pages, and keeps those charged while it is stalled.
+func TestPagesAreChargedOnce(t *testing.T) {
+	const keys, valueBytes = 1000, 3000 // twice this exceeds an allowance
+	withSmallAllowances(t, (&distantSource{}).over, func(s *service) {
+		deletes, stalled := s.fill(keys, valueBytes), s.watchFrom("a", 0, 1)
+		rev := s.c.write(deletes...)
+		time.Sleep(3 * windowKept)
+		if s.hub.history.pages.hasRoom(2 << 20) {
+			t.Error("the pages of an unsent response are not charged")
+		}
+		s.awaitAll(stalled, rev, prevKV)
+		if time.Sleep(time.Second); !s.hub.history.pages.hasRoom(2 << 20) {
+			t.Error("unused pages are not evicted")
+		}
+	})
+}
