@@ -50,6 +50,7 @@ var modes = []mode{
 	{"lists", "a paginated list of a million keys, as kube-apiserver reads it", 5, lists},
 	{"blobs", "values of 100 KiB", 3, blobs.mode},
 	{"delete", "puts while one request deletes -size keys", 3, deleteAll.mode},
+	{"prevkv", "how long prev_kv watchers wait for a delete of -size keys, on a node of six that lacks them", 3, watchedDelete.mode},
 	{"expiry", "puts while half of -size leases, with a TTL of -time, expire together", 1, expiry.mode},
 	{"watchcost", "memory of -size idle watchers; puts under a stalled watcher, and one that replays history", 1, watchCost.mode},
 	{"failover", "how long puts and gets pause when a node is killed, frozen or stopped", 3, failover.mode},

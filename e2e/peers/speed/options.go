@@ -95,6 +95,8 @@ func defaults(m mode) *options {
 	case "apps":
 		o.nodeCounts, o.replicas, o.rangeCounts = counts{6}, scaleReplicas, counts{1, 24}
 		o.callers, o.size, o.value = counts{1, 16, 200}, 48_000, 100
+	case "prevkv":
+		o.nodeCounts, o.replicas, o.size, o.value = counts{6}, scaleReplicas, 50_000, 1000
 	case "overload":
 		o.nodeCounts, o.replicas = counts{6}, scaleReplicas
 	case "tenants":
@@ -129,7 +131,7 @@ func parseFlags(m mode, args []string) (*options, error) {
 	fs.StringVar(&o.settings, "settings", "", "Pontoon's cluster `settings`, separated by spaces, such as preferredZone=z1")
 	fs.DurationVar(&o.rtt, "rtt", 0, "round-trip time to add between nodes")
 	fs.IntVar(&o.size, "size", o.size, "keys, versions or Kubernetes nodes, in apps and the modes that name it")
-	fs.IntVar(&o.value, "value", o.value, "apps, capacity, cold: `bytes` of each value")
+	fs.IntVar(&o.value, "value", o.value, "apps, prevkv, capacity, cold: `bytes` of each value")
 	fs.DurationVar(&o.loadTime, "load-time", 0, "cold: stop loading after this time, even with fewer than -size keys")
 	fs.DurationVar(&o.time, "time", 0,
 		"length of the load of kube (default 15s), overload (1m), tenants and each of floods (30s), cold (15m) and each of soak (1h), "+

@@ -123,11 +123,16 @@ type result struct {
 }
 
 func (b *bench) report(name, unit string, value, goal float64) {
+	b.reportAlways(name, unit, value, b.o.goal(goal))
+}
+
+// reportAlways is report with a goal that also applies to more nodes than replicas.
+func (b *bench) reportAlways(name, unit string, value, goal float64) {
 	fmt.Fprintf(os.Stderr, "%s: %s: %.4g %s\n", b.store, name, value, unit)
 	if b.o.old != "" {
 		goal = 0 // the goals are relative to etcd
 	}
-	b.results = append(b.results, result{name, unit, value, b.o.goal(goal)})
+	b.results = append(b.results, result{name, unit, value, goal})
 }
 
 // limit reports a cost that has an absolute limit, instead of a goal relative to the other side.
