@@ -103,6 +103,8 @@ type ScanOptions struct {
 	Reverse bool
 	// WithoutValue leaves Version.Value nil, so that no value is copied.
 	WithoutValue bool
+	// RevisionsOnly defines only Mod, Create and Version, so that the separated value of a key's first version is not loaded.
+	RevisionsOnly bool
 	// KeysOnly leaves the whole Version undefined, so that no record is loaded.
 	KeysOnly bool
 }

@@ -68,16 +68,25 @@ func (e *Engine) separationPolicy() pebble.ValueSeparationPolicy {
 const (
 	attributeLive pebble.ShortAttribute = 1 + iota
 	attributeLeased
+	// attributeFirst is added to those for version 1 of a key. Release 0.5.0 takes the sum for a live record that may have a lease.
+	attributeFirst pebble.ShortAttribute = 4
 )
 
+// firstHeader is the record of a key's first version without a lease or a value.
+var firstHeader = appendVersionHeader(nil, &Version{Version: 1}, nil)
+
 func recordAttribute(key []byte, _ int, record []byte) (pebble.ShortAttribute, error) {
-	switch {
-	case len(key) == 0 || key[0] != classUser || len(record) == 0 || isTombstone(record):
+	if len(key) == 0 || key[0] != classUser || len(record) == 0 || isTombstone(record) {
 		return 0, nil
-	case record[0]&flagLease != 0:
-		return attributeLeased, nil
 	}
-	return attributeLive, nil
+	a := attributeLive
+	if record[0]&flagLease != 0 {
+		a = attributeLeased
+	}
+	if bytes.HasPrefix(record[1:], firstHeader[1:]) {
+		a |= attributeFirst
+	}
+	return a, nil
 }
 
 // attributeAt returns the attribute of the iterator's record, without loading it. 0: unknown.
@@ -85,6 +94,19 @@ func attributeAt(it iterator) pebble.ShortAttribute {
 	value := it.LazyValue()
 	a, _ := value.TryGetShortAttribute()
 	return a
+}
+
+// attributeSuffices reports whether the attribute of the iterator's record has all that a read needs.
+func attributeSuffices(it iterator, n need) bool {
+	return n == needKeys && attributeAt(it) != 0 || n == needRevisions && attributeAt(it)&attributeFirst != 0
+}
+
+// recordFor returns the iterator's record, or a substitute that is equivalent for a read and need not be loaded.
+func (v *View) recordFor(it iterator, n need) ([]byte, error) {
+	if attributeSuffices(it, n) {
+		return firstHeader, nil
+	}
+	return v.record(it)
 }
 
 // record loads the iterator's value. Pebble reports a corrupt block of a table to the engine, but not one of

@@ -56,10 +56,14 @@ type segment struct {
 	skipped int // estimate of the obsolete records in the span that have no entry
 	bytes   int64
 	used    atomic.Int64 // Unix time of the last scan
-	// keysOnly is set if some entries have only their key and revision. The rest is stored with separated values,
-	// which indexing must not load on behalf of a count.
-	keysOnly bool
+	// partial is set if some entries have only what filledFor needs. The rest is stored with separated values, which
+	// indexing must not load on behalf of a count or a list of keys.
+	partial   bool
+	filledFor need
 }
+
+// lacks reports whether a scan would take fields from the entries that they do not have.
+func (s *segment) lacks(n need) bool { return s.partial && s.filledFor < n && n != needValues }
 
 // indexEntry is the newest version of a key.
 type indexEntry struct {
@@ -230,7 +234,7 @@ func (x *keyIndex) split(at int) {
 	right := &segment{
 		span:    ids.Span{Start: left.entries[half].key, End: left.span.End},
 		entries: slices.Clone(left.entries[half:]), since: left.since, ticket: left.ticket, skipped: left.skipped,
-		keysOnly: left.keysOnly,
+		partial: left.partial, filledFor: left.filledFor,
 	}
 	right.used.Store(left.used.Load())
 	x.bytes -= left.bytes
@@ -255,7 +259,7 @@ func (x *keyIndex) next(sc *scan, span ids.Span, buf []indexEntry) (part ids.Spa
 		if sc.at < s.since || sc.v.settled < s.ticket || sc.need == needValues && !s.sparse() {
 			continue
 		}
-		if sc.need == needVersions && s.keysOnly {
+		if s.lacks(sc.need) {
 			continue
 		}
 		part = span.Intersect(s.span)

@@ -117,6 +117,48 @@ func TestIndexingForCountsLoadsNoValues(t *testing.T) {
 	})
 }
 
+// TestKeyListsOfLargeValues: first versions are never loaded, and later ones only until they are indexed. What
+// the index has for one kind of scan does not falsify another.
+func TestKeyListsOfLargeValues(t *testing.T) {
+	const keys, size = 40, 16 << 10
+	for _, want := range []Version{{Mod: 3, Create: 3, Version: 1, Lease: 7}, {Mod: 3, Create: 2, Version: 2, Lease: 7}} {
+		for _, tombstones := range []int{0, 2000} { // with them, every kind of scan has the span indexed
+			inBubble(t, func(t *testing.T, e *Engine) {
+				check(t, e.SeparateValues())
+				w := NewWriteSet()
+				want.Value = incompressible(size)
+				for i := range keys {
+					w.PutVersion(benchKey(nil, i), &want)
+				}
+				commit(t, e, false, func(b *Batch) { check(t, b.ApplyWrites(w.Bytes())) })
+				writeKeys(t, e, keys, keys+tombstones, 3, nil)
+				check(t, e.Compact(t.Context()))
+				before := e.Metrics().CacheBytes
+				list := func(opt ScanOptions) {
+					v := e.View()
+					defer v.Close()
+					check(t, v.Scan(ids.UserSpace, 3, opt, func(_ []byte, got *Version) bool {
+						if got.Create != want.Create || got.Version != want.Version || opt.WithoutValue && got.Lease != want.Lease {
+							t.Errorf("%+v of version %d: got %+v", opt, want.Version, got)
+						}
+						return !t.Failed()
+					}))
+				}
+				scanWork(t, e, 3, ScanOptions{KeysOnly: true})
+				time.Sleep(time.Second)
+				list(ScanOptions{RevisionsOnly: true, Reverse: true})
+				list(ScanOptions{RevisionsOnly: true})
+				time.Sleep(time.Second)
+				_, moves, _ := scanWork(t, e, 3, ScanOptions{RevisionsOnly: true})
+				if loaded := e.Metrics().CacheBytes - before; want.Version == 1 && loaded > keys*size/5 || want.Version > 1 && moves > 0 {
+					t.Errorf("version %d: %d bytes were loaded, and a later list took %d moves", want.Version, loaded, moves)
+				}
+				list(ScanOptions{WithoutValue: true})
+			})
+		}
+	}
+}
+
 // TestKeyListsSkipValuesAndOldVersions also checks that the index stays within its limit, and frees memory.
 func TestKeyListsSkipValuesAndOldVersions(t *testing.T) {
 	inBubble(t, func(t *testing.T, e *Engine) {
@@ -221,7 +263,7 @@ func (w *indexWorld) step() {
 	case n < 80 && w.filling == nil:
 		w.filling = x.beginFill(randSpan(w.rnd))
 	case n < 80 && w.read == nil:
-		w.read = must(w.e.readSegment(w.t.Context(), w.filling.span, need(w.rnd.IntN(3))))
+		w.read = must(w.e.readSegment(w.t.Context(), w.filling.span, need(w.rnd.IntN(int(needValues)+1))))
 	case n < 80:
 		x.endFill(w.read, nil)
 		w.filling, w.read = nil, nil

@@ -69,9 +69,7 @@ func (e *Engine) fillIndex(ctx context.Context) {
 	x.mu.Unlock()
 	for _, w := range wanted {
 		span := w.span
-		if w.need == needVersions {
-			x.dropKeysOnly(span)
-		}
+		x.dropLacking(span, w.need)
 		for f := x.beginFill(span); f != nil; f = x.beginFill(span) {
 			s, err := e.readSegment(ctx, f.span, w.need)
 			if span.Start = x.endFill(s, err); span.Start == nil {
@@ -82,13 +80,13 @@ func (e *Engine) fillIndex(ctx context.Context) {
 	e.wake(&e.tidying)
 }
 
-// dropKeysOnly forgets the segments in a span that lack versions, so that they are read again.
-func (x *keyIndex) dropKeysOnly(span ids.Span) {
+// dropLacking forgets the segments in a span that lack what a scan needs, so that they are read again.
+func (x *keyIndex) dropLacking(span ids.Span, n need) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	from, to := x.overlapping(span)
 	for i := to - 1; i >= from; i-- {
-		if s := x.segments[i]; s.keysOnly {
+		if s := x.segments[i]; s.lacks(n) {
 			x.drop(s.span)
 		}
 	}
@@ -139,11 +137,10 @@ func (e *Engine) readSegment(ctx context.Context, span ids.Span, want need) (*se
 		if n%segmentKeys == 0 && ctx.Err() != nil {
 			return nil, ctx.Err()
 		}
-		if want == needKeys && attributeAt(c.it) != 0 {
-			s.entries, s.keysOnly = append(s.entries, indexEntry{key: bytes.Clone(key), mod: rev}), true
-			continue
+		if attributeSuffices(c.it, want) {
+			s.partial, s.filledFor = true, want
 		}
-		record, err := v.record(c.it)
+		record, err := v.recordFor(c.it, want)
 		if err != nil {
 			return nil, err
 		}
@@ -233,7 +230,8 @@ func (s *segment) prune(settled uint64) {
 
 // absorb appends the next segment, if the two are adjacent, small and of the same kind.
 func (s *segment) absorb(next *segment) bool {
-	if len(s.entries)+len(next.entries) > segmentKeys || s.keysOnly != next.keysOnly || !bytes.Equal(s.span.End, next.span.Start) {
+	alike := s.partial == next.partial && s.filledFor == next.filledFor
+	if len(s.entries)+len(next.entries) > segmentKeys || !alike || !bytes.Equal(s.span.End, next.span.Start) {
 		return false
 	}
 	s.span.End, s.entries = next.span.End, append(s.entries, next.entries...)

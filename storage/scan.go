@@ -14,6 +14,8 @@ const (
 	stepsBeforeSeek = 4
 	// indexAfterSteps is the number of avoidable steps from which a scan has its span indexed.
 	indexAfterSteps = 256
+	// stepBytes is how many bytes of a value take about as long to load as a step.
+	stepBytes = 256
 )
 
 // Scan calls fn for each key of a span that is live at a revision, until fn returns false. Keys are in order,
@@ -56,6 +58,7 @@ type need int
 
 const (
 	needKeys need = iota
+	needRevisions
 	needVersions
 	needValues
 )
@@ -64,6 +67,8 @@ func (o ScanOptions) need() need {
 	switch {
 	case o.KeysOnly:
 		return needKeys
+	case o.RevisionsOnly:
+		return needRevisions
 	case o.WithoutValue:
 		return needVersions
 	}
@@ -82,6 +87,7 @@ type scan struct {
 
 	c       *cursor
 	live    int  // keys passed to fn
+	unused  int  // bytes of the values that were loaded only for their headers
 	stopped bool // by fn or skipped; c.last is the key
 }
 
@@ -138,6 +144,7 @@ func (sc *scan) emitRecord(key []byte, rev ids.Revision, record []byte) error {
 			return sc.v.e.corrupt("%s: %w", ids.KeyString(key), err)
 		}
 		if sc.need != needValues {
+			sc.unused += len(sc.c.version.Value)
 			sc.c.version.Value = nil
 		}
 	}
@@ -147,11 +154,7 @@ func (sc *scan) emitRecord(key []byte, rev ids.Revision, record []byte) error {
 
 // emitCurrent emits the iterator's record, unless it is a tombstone.
 func (sc *scan) emitCurrent(key []byte, rev ids.Revision) error {
-	if sc.need == needKeys && attributeAt(sc.c.it) != 0 {
-		sc.emit(key)
-		return nil
-	}
-	record, err := sc.v.record(sc.c.it)
+	record, err := sc.v.recordFor(sc.c.it, sc.need)
 	if err != nil {
 		return err
 	}
@@ -197,7 +200,7 @@ func (sc *scan) lookUp(entries []indexEntry) error {
 func (sc *scan) stepThrough(span ids.Span) (err error) {
 	c := sc.c
 	c.bound(span)
-	steps, live := stepsOf(c.it), sc.live
+	steps, live, unused := stepsOf(c.it), sc.live, sc.unused
 	if sc.reverse {
 		err = sc.backward(c.it)
 	} else {
@@ -207,7 +210,10 @@ func (sc *scan) stepThrough(span ids.Span) (err error) {
 		return err
 	}
 	avoidable := stepsOf(c.it) - steps
-	if sc.need != needVersions { // which loads values only for their first bytes
+	switch sc.need {
+	case needRevisions:
+		avoidable += (sc.unused - unused) / stepBytes
+	case needKeys, needValues: // the others load values only for their first bytes
 		avoidable = wastedSteps(avoidable, sc.live-live)
 	}
 	switch {
@@ -266,7 +272,7 @@ func (sc *scan) forward(it iterator) error {
 // backward reads each key's versions from the oldest to the newest. It keeps the last one at or below the
 // revision, and emits it when the iterator has left the key.
 func (sc *scan) backward(it iterator) error {
-	var r reverseKey
+	r := reverseKey{need: sc.need}
 	for ok := it.Last(); ok && !sc.stopped; {
 		var err error
 		if ok, err = r.collect(sc.v, it, sc.at); err == nil && r.rev != 0 {
@@ -281,6 +287,7 @@ func (sc *scan) backward(it iterator) error {
 
 // reverseKey has the relevant version of one key. It is a copy, because the iterator has left that key.
 type reverseKey struct {
+	need                 need
 	prefix, record, seek []byte
 	rev                  ids.Revision // 0: all versions are too new
 }
@@ -302,7 +309,7 @@ func (r *reverseKey) collect(v *View, it iterator, at ids.Revision) (ok bool, er
 		if rev > at {
 			return it.SeekLT(r.prefix), it.Error()
 		}
-		record, err := v.record(it)
+		record, err := v.recordFor(it, r.need)
 		if err != nil {
 			return false, err
 		}
@@ -326,7 +333,7 @@ func (r *reverseKey) jump(v *View, it iterator, at ids.Revision) (ok bool, err e
 	if !valid || !bytes.Equal(key, r.prefix[:len(r.prefix)-1]) {
 		return false, v.lost(it, r.prefix)
 	}
-	record, err := v.record(it)
+	record, err := v.recordFor(it, r.need)
 	if err != nil {
 		return false, err
 	}

@@ -171,7 +171,7 @@ func (v *View) newest(span ids.Span, fn func(key []byte, rev ids.Revision, recor
 			return v.e.corrupt("bad version key %x", c.it.Key())
 		}
 		record := noFlags
-		if attributeAt(c.it) != attributeLive {
+		if attributeAt(c.it)&^attributeFirst != attributeLive {
 			if record, err = v.record(c.it); err != nil {
 				return v.e.wrap(err)
 			}

@@ -225,7 +225,7 @@ func (v *View) decode(it iterator, n need, ver *Version) error {
 		*ver = Version{Mod: rev}
 		return nil
 	}
-	record, err := v.record(it)
+	record, err := v.recordFor(it, n)
 	if err != nil {
 		return v.e.wrap(err)
 	}

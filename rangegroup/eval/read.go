@@ -139,7 +139,7 @@ func ReadPart(view Reader, span ids.Span, at ids.Revision, q Query) (Part, error
 
 func readSpan(view Reader, span ids.Span, at ids.Revision, q Query) (Part, error) {
 	c := collector{q: &q}
-	opt := storage.ScanOptions{Reverse: q.Reverse && q.Limit > 0, WithoutValue: !q.WithValue}
+	opt := storage.ScanOptions{Reverse: q.Reverse && q.Limit > 0, WithoutValue: !q.WithValue, RevisionsOnly: q.KeysOnly}
 	if opt.Reverse && !q.Partial {
 		q.Bytes = 0 // it would leave out the first keys
 	}
@@ -166,7 +166,7 @@ func readSpan(view Reader, span ids.Span, at ids.Revision, q Query) (Part, error
 }
 
 func readOne(view Reader, key []byte, at ids.Revision, q *Query) (Part, error) {
-	v, ok, err := view.Get(key, at, storage.ScanOptions{WithoutValue: !q.WithValue, KeysOnly: q.CountOnly})
+	v, ok, err := view.Get(key, at, storage.ScanOptions{WithoutValue: !q.WithValue, RevisionsOnly: q.KeysOnly, KeysOnly: q.CountOnly})
 	if err != nil || !ok {
 		return Part{}, err
 	}
