@@ -198,8 +198,8 @@ type RangeCall struct {
 	Bytes uint64 `protobuf:"varint,11,opt,name=bytes,proto3" json:"bytes,omitempty"`
 	// Of a request that is traced: the ids of its trace and of its span there. It is the first field of the message.
 	Trace []byte `protobuf:"bytes,12,opt,name=trace,proto3" json:"trace,omitempty"`
-	// RANGE only, instead of a range and a request: parts to count at read_revision. The response has the sum. An earlier
-	// release rejects the call, because its request has no key.
+	// RANGE only, instead of a range and a request: parts to count at read_revision. The response has the sum. Only
+	// release 0.5.0 sends it.
 	Counts []*CountPart `protobuf:"bytes,13,rep,name=counts,proto3" json:"counts,omitempty"`
 	// Of a forwarded transaction: how much longer its client waits. 0 means unknown.
 	TimeoutMs uint64 `protobuf:"varint,14,opt,name=timeout_ms,json=timeoutMs,proto3" json:"timeout_ms,omitempty"`
@@ -212,7 +212,13 @@ type RangeCall struct {
 	Leader uint64 `protobuf:"varint,17,opt,name=leader,proto3" json:"leader,omitempty"`
 	// RANGE only: if not 0, a replica that has applied this index can read the part at read_revision without a claim.
 	// The caller has checked the permission.
-	Index         uint64 `protobuf:"varint,18,opt,name=index,proto3" json:"index,omitempty"`
+	Index uint64 `protobuf:"varint,18,opt,name=index,proto3" json:"index,omitempty"`
+	// RANGE only, instead of a range and a request: several reads, each with a read_revision. The response is a MultiReply
+	// with the RangeResponses of those that were read, or with one error. Release 0.5.0 rejects the call, because its
+	// request has no key.
+	Parts []*RangeCall `protobuf:"bytes,19,rep,name=parts,proto3" json:"parts,omitempty"`
+	// RANGE only: if not 0, the size at which a part is truncated, and after which no further part is read.
+	Room          uint64 `protobuf:"varint,20,opt,name=room,proto3" json:"room,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -369,6 +375,20 @@ func (x *RangeCall) GetLeader() uint64 {
 func (x *RangeCall) GetIndex() uint64 {
 	if x != nil {
 		return x.Index
+	}
+	return 0
+}
+
+func (x *RangeCall) GetParts() []*RangeCall {
+	if x != nil {
+		return x.Parts
+	}
+	return nil
+}
+
+func (x *RangeCall) GetRoom() uint64 {
+	if x != nil {
+		return x.Room
 	}
 	return 0
 }
@@ -1829,7 +1849,7 @@ var File_range_proto protoreflect.FileDescriptor
 
 const file_range_proto_rawDesc = "" +
 	"\n" +
-	"\vrange.proto\x12\tpontoonpb\x1a\x0ftransport.proto\"\xf2\b\n" +
+	"\vrange.proto\x12\tpontoonpb\x1a\x0ftransport.proto\"\xb2\t\n" +
 	"\tRangeCall\x12\x19\n" +
 	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x1e\n" +
 	"\n" +
@@ -1854,7 +1874,9 @@ const file_range_proto_rawDesc = "" +
 	"\n" +
 	"lease_pins\x18\x10 \x03(\v2#.pontoonpb.RangeCall.LeasePinsEntryR\tleasePins\x12\x16\n" +
 	"\x06leader\x18\x11 \x01(\x04R\x06leader\x12\x14\n" +
-	"\x05index\x18\x12 \x01(\x04R\x05index\x1a<\n" +
+	"\x05index\x18\x12 \x01(\x04R\x05index\x12*\n" +
+	"\x05parts\x18\x13 \x03(\v2\x14.pontoonpb.RangeCallR\x05parts\x12\x12\n" +
+	"\x04room\x18\x14 \x01(\x04R\x04room\x1a<\n" +
 	"\x0eLeasePinsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\x03R\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\x06R\x05value:\x028\x01\"\x8d\x04\n" +
@@ -2078,28 +2100,29 @@ var file_range_proto_depIdxs = []int32{
 	0,  // 0: pontoonpb.RangeCall.kind:type_name -> pontoonpb.RangeCall.Kind
 	2,  // 1: pontoonpb.RangeCall.counts:type_name -> pontoonpb.CountPart
 	24, // 2: pontoonpb.RangeCall.lease_pins:type_name -> pontoonpb.RangeCall.LeasePinsEntry
-	5,  // 3: pontoonpb.GetsCall.items:type_name -> pontoonpb.GetItem
-	7,  // 4: pontoonpb.GetsReply.results:type_name -> pontoonpb.GetResult
-	25, // 5: pontoonpb.GetResult.error:type_name -> pontoonpb.Error
-	9,  // 6: pontoonpb.ConfirmCall.items:type_name -> pontoonpb.ConfirmItem
-	11, // 7: pontoonpb.ConfirmReply.results:type_name -> pontoonpb.ConfirmResult
-	26, // 8: pontoonpb.ConfirmReply.authorities:type_name -> pontoonpb.SequencerAuthority
-	25, // 9: pontoonpb.ConfirmResult.error:type_name -> pontoonpb.Error
-	12, // 10: pontoonpb.ConfirmResult.locked:type_name -> pontoonpb.LockedSpan
-	27, // 11: pontoonpb.FreezeRequest.left:type_name -> pontoonpb.Descriptor
-	27, // 12: pontoonpb.AbsorbRequest.right:type_name -> pontoonpb.Descriptor
-	28, // 13: pontoonpb.ThawRequest.merge:type_name -> pontoonpb.Merge
-	27, // 14: pontoonpb.ChangeReply.ranges:type_name -> pontoonpb.Descriptor
-	13, // 15: pontoonpb.RangeChange.split:type_name -> pontoonpb.SplitRequest
-	16, // 16: pontoonpb.RangeChange.freeze:type_name -> pontoonpb.FreezeRequest
-	18, // 17: pontoonpb.RangeChange.absorb:type_name -> pontoonpb.AbsorbRequest
-	19, // 18: pontoonpb.RangeChange.refuse:type_name -> pontoonpb.RefuseRequest
-	20, // 19: pontoonpb.RangeChange.thaw:type_name -> pontoonpb.ThawRequest
-	20, // [20:20] is the sub-list for method output_type
-	20, // [20:20] is the sub-list for method input_type
-	20, // [20:20] is the sub-list for extension type_name
-	20, // [20:20] is the sub-list for extension extendee
-	0,  // [0:20] is the sub-list for field type_name
+	1,  // 3: pontoonpb.RangeCall.parts:type_name -> pontoonpb.RangeCall
+	5,  // 4: pontoonpb.GetsCall.items:type_name -> pontoonpb.GetItem
+	7,  // 5: pontoonpb.GetsReply.results:type_name -> pontoonpb.GetResult
+	25, // 6: pontoonpb.GetResult.error:type_name -> pontoonpb.Error
+	9,  // 7: pontoonpb.ConfirmCall.items:type_name -> pontoonpb.ConfirmItem
+	11, // 8: pontoonpb.ConfirmReply.results:type_name -> pontoonpb.ConfirmResult
+	26, // 9: pontoonpb.ConfirmReply.authorities:type_name -> pontoonpb.SequencerAuthority
+	25, // 10: pontoonpb.ConfirmResult.error:type_name -> pontoonpb.Error
+	12, // 11: pontoonpb.ConfirmResult.locked:type_name -> pontoonpb.LockedSpan
+	27, // 12: pontoonpb.FreezeRequest.left:type_name -> pontoonpb.Descriptor
+	27, // 13: pontoonpb.AbsorbRequest.right:type_name -> pontoonpb.Descriptor
+	28, // 14: pontoonpb.ThawRequest.merge:type_name -> pontoonpb.Merge
+	27, // 15: pontoonpb.ChangeReply.ranges:type_name -> pontoonpb.Descriptor
+	13, // 16: pontoonpb.RangeChange.split:type_name -> pontoonpb.SplitRequest
+	16, // 17: pontoonpb.RangeChange.freeze:type_name -> pontoonpb.FreezeRequest
+	18, // 18: pontoonpb.RangeChange.absorb:type_name -> pontoonpb.AbsorbRequest
+	19, // 19: pontoonpb.RangeChange.refuse:type_name -> pontoonpb.RefuseRequest
+	20, // 20: pontoonpb.RangeChange.thaw:type_name -> pontoonpb.ThawRequest
+	21, // [21:21] is the sub-list for method output_type
+	21, // [21:21] is the sub-list for method input_type
+	21, // [21:21] is the sub-list for extension type_name
+	21, // [21:21] is the sub-list for extension extendee
+	0,  // [0:21] is the sub-list for field type_name
 }
 
 func init() { file_range_proto_init() }

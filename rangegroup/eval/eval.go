@@ -53,6 +53,9 @@ type Env struct {
 	ResponseMax int
 	// Historic, if set, answers the ranges of a txn that name a revision, instead of State.ScanAt.
 	Historic func(*pb.RangeRequest) (*pb.RangeResponse, error)
+	// Defer, if set, gets the ranges of a txn, except plain gets, with responses that have only a header. The caller
+	// reads them together afterwards. They do not see the txn's writes, so the result is valid only if there are none.
+	Defer func(*pb.RangeRequest, *pb.RangeResponse)
 }
 
 // ErrLargeResponse says that a response would exceed Env.ResponseMax.

@@ -15,7 +15,7 @@ import (
 type Pager interface {
 	// Latest is State.Latest.
 	Latest(key []byte, withValue bool) (v storage.Version, ok bool, err error)
-	// Split divides a span at range boundaries. The other methods take these shares, or parts of them.
+	// Split divides a span into the shares that the Pager can read at once. The other methods take these shares, or parts of them.
 	Split(span ids.Span) ([]ids.Span, error)
 	// Page returns the first q.Limit+1 keys that pass q's filters, or the last ones with q.Reverse, in key order.
 	// If they are large, it may return only the first few of these. more is false if no key was left out.
@@ -113,7 +113,7 @@ func (p *Paged) page(share ids.Span, at ids.Revision, q Query) (kvs []*mvccpb.Ke
 	return kvs, more, err
 }
 
-// split divides spans at the boundaries of ranges.
+// split divides spans into shares.
 func (p *Paged) split(spans []ids.Span) (shares []ids.Span, _ error) {
 	for _, span := range spans {
 		more, err := p.pager.Split(span)

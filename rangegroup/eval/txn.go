@@ -445,6 +445,11 @@ func (e *evaluator) rangeOp(r *pb.RangeRequest) (*pb.RangeResponse, error) {
 		return e.historicOp(r)
 	}
 	q := PlanRange(r)
+	if e.env.Defer != nil && (len(r.RangeEnd) > 0 || r.Revision > 0 || !q.WithValue) {
+		resp := &pb.RangeResponse{Header: &pb.ResponseHeader{Revision: int64(e.revision())}}
+		e.env.Defer(r, resp)
+		return resp, nil
+	}
 	late := r.Revision <= 0 && e.env.Fresh && len(e.writes) > 0 && IsPending(e.env.Self) &&
 		q.Filtered() && q.maxNamed() > int64(e.env.Current)
 	if late {

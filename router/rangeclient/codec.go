@@ -31,6 +31,8 @@ const (
 	callTop        protowire.Number = 15
 	callLeader     protowire.Number = 17
 	callIndex      protowire.Number = 18
+	callParts      protowire.Number = 19
+	callRoom       protowire.Number = 20
 	replyResponse  protowire.Number = 1
 	replyPacing    protowire.Number = 4
 )
@@ -42,11 +44,13 @@ type callPart struct {
 	at        ids.Revision
 	span      ids.Span
 	skipCount bool
-	bytes     int    // see readLimit
-	timeoutMs uint64 // how much longer the client waits; 0: unknown
-	trace     []byte // nil: the request is not traced
-	leader    uint64 // see leaderFor
-	index     uint64 // see indexFor; only followers need it
+	bytes     int      // see readLimit
+	timeoutMs uint64   // how much longer the client waits; 0: unknown
+	trace     []byte   // nil: the request is not traced
+	leader    uint64   // see leaderFor
+	index     uint64   // see indexFor
+	room      int      // see readParts
+	parts     [][]byte // encoded calls
 	pins      leaseowner.Pins
 }
 
@@ -87,7 +91,15 @@ func encodeCall(
 	}
 	if part.leader != 0 {
 		uint(callLeader, part.leader)
+	}
+	if part.index != 0 {
 		uint(callIndex, part.index)
+	}
+	if part.room != 0 {
+		uint(callRoom, uint64(part.room))
+	}
+	for _, p := range part.parts {
+		b = protowire.AppendBytes(protowire.AppendTag(b, callParts, protowire.BytesType), p)
 	}
 	if part.timeoutMs != 0 {
 		uint(callTimeout, part.timeoutMs)

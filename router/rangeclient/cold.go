@@ -3,8 +3,6 @@ package rangeclient
 import (
 	"context"
 	"fmt"
-	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
@@ -33,6 +31,9 @@ func getsOf(id ids.RangeID) diskread.Flow { return diskread.Flow{Range: id, Clas
 func overloaded(disk diskread.Gate, memory *budget.Broker, class budget.Class, id ids.RangeID) bool {
 	return disk.Congested(getsOf(id)) && (disk.Overloaded(getsOf(id)) || !memory.Has(class, memory.Most(class)/4))
 }
+
+// waitsForDisk reports whether a part should overlap with others.
+func (c *Client) waitsForDisk(p *part) bool { return p.small() && c.disk.Cold() }
 
 // readReplica is Ranges.Read, through the pool or a scan slot. class is that of the caller's memory, and begun is
 // when its request started.
@@ -106,45 +107,4 @@ func (gr *getRunner) readCold(b *batch, gets []*Get, applied time.Time) {
 			failGets(same, errClosed)
 		}
 	}
-}
-
-// readEarly prefetches the single keys of a Txn that have a local replica. A key that fails, or exceeds earlyBytes, is
-// read again when it is needed.
-func (x *roTxn) readEarly() error {
-	c, plan := x.client, eval.PlanOf(x.op)
-	var reads []*keyRead
-	for _, s := range x.spans {
-		r := x.routeOf(s.Start)
-		if !s.Single() || r == nil || !x.here(r) {
-			continue
-		}
-		if overloaded(c.disk, c.memory, budget.Writes, r.desc.ID) {
-			return errOverloaded
-		}
-		q := eval.Query{WithValue: plan.WantsValue(s.Start)}
-		reads = append(reads, &keyRead{id: r.desc.ID, span: s, at: x.at, q: q, err: errNotKept})
-	}
-	var wg sync.WaitGroup
-	var bytes atomic.Int64
-	ctx := x.ctx.real()
-	x.local = make(map[string]*keyRead, len(reads))
-	for _, r := range reads {
-		if x.local[string(r.span.Start)] != nil {
-			continue
-		}
-		x.local[string(r.span.Start)] = r
-		read := func(int) {
-			if bytes.Load() < int64(earlyBytes.Get()) {
-				r.run(ctx, c.ranges)
-			}
-			if bytes.Add(int64(sizeOf(r.part.KVs))) > int64(earlyBytes.Get()) {
-				r.part, r.err = eval.Part{}, errNotKept
-			}
-		}
-		if wg.Add(1); !c.disk.Go(getsOf(r.id), 1, read, wg.Done) {
-			wg.Done()
-		}
-	}
-	wg.Wait()
-	return nil
 }

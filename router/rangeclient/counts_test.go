@@ -11,8 +11,7 @@ import (
 	"github.com/pontoon-kv/pontoon/router/rangeclient"
 	"github.com/pontoon-kv/pontoon/router/rangeclient/clienttest"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/protobuf/proto"
 )
 
@@ -38,8 +37,8 @@ func TestRemoteCounts(t *testing.T) {
 				if kind != rangeclient.CallRange || proto.Unmarshal(payload, &call) != nil {
 					return nil, true
 				}
-				if calls.Add(1); old && len(call.Counts) > 0 {
-					return status.Error(codes.InvalidArgument, "key is not provided"), false
+				if calls.Add(1); old && len(call.Parts) > 0 {
+					return rpctypes.ErrGRPCEmptyKey, false
 				}
 				return nil, true
 			}
@@ -48,10 +47,10 @@ func TestRemoteCounts(t *testing.T) {
 				first, calls int
 			}{
 				{req: &pb.RangeRequest{CountOnly: true}, calls: nodes},
-				{req: &pb.RangeRequest{Limit: 10}, calls: 4 * nodes},
-				{req: &pb.RangeRequest{Limit: 10, SortOrder: pb.RangeRequest_DESCEND}, first: ranges*each - 1, calls: 4 * nodes},
-				{req: &pb.RangeRequest{Limit: 200}, calls: ranges},
-				{req: &pb.RangeRequest{Limit: 10, MinModRevision: 252}, first: 250, calls: ranges},
+				{req: &pb.RangeRequest{Limit: 10}, calls: nodes},
+				{req: &pb.RangeRequest{Limit: 10, SortOrder: pb.RangeRequest_DESCEND}, first: ranges*each - 1, calls: nodes},
+				{req: &pb.RangeRequest{Limit: 200}, calls: nodes},
+				{req: &pb.RangeRequest{Limit: 10, MinModRevision: 252}, first: 250, calls: 4 * nodes},
 			} {
 				tc.req.Key, tc.req.RangeEnd = []byte("k"), []byte("l")
 				calls.Store(0)
@@ -110,6 +109,25 @@ func TestSlowCountsAreNotRepeated(t *testing.T) {
 		n.Get(t, &pb.RangeRequest{Key: []byte("k"), RangeEnd: []byte("l"), CountOnly: true})
 		if calls := n.Calls(rangeclient.CallRange) - before; calls >= len(c.Nodes) {
 			t.Errorf("the count took %d calls", calls)
+		}
+	})
+}
+
+// Release 0.5.0 has its own call for counts.
+func TestCountsForPreviousRelease(t *testing.T) {
+	clienttest.Run(t, 3, []string{"m"}, func(c *clienttest.Cluster) {
+		c.Lag = time.Second
+		c.Nodes[1].Put(t, "a", "v")
+		call := &pontoonpb.RangeCall{ReadRevision: c.Nodes[1].Put(t, "z", "v")}
+		for _, d := range c.Ranges() {
+			call.Counts = append(call.Counts, &pontoonpb.CountPart{
+				RangeId: uint64(d.ID), Start: d.Span.Start, End: d.Span.End, Index: uint64(call.ReadRevision),
+			})
+		}
+		counted := make(chan int64)
+		c.Nodes[3].Client.ServeRead(call, func(resp *pb.RangeResponse, _ error) { counted <- resp.GetCount() })
+		if got := <-counted; got != 2 {
+			t.Errorf("%d keys, want 2", got)
 		}
 	})
 }

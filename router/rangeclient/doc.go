@@ -27,7 +27,7 @@
 //	          ├─ confirmer ──► leader of [m,z): claim (revision 50, index j)
 //	          ▼
 //	     read both at 50 ──┬─ replica here ─────► wait for index i or j ────► Ranges.Read ──┬──► response
-//	                       └─ no replica here ──► CallRange to a node that has one ─────────┘
+//	                       └─ no replica here ──► one CallRange per node and round ─────────┘
 //
 // A claim says that a replica that has applied the index has every write up to the revision. Each leader makes its
 // claim after the read has arrived, so every write that completed before the read is at or below the lowest revision
@@ -76,6 +76,7 @@
 //	lookup.go        finds ranges; cache.go caches them; leaders.go finds their leaders, and decides about retries
 //	retry.go         the attempts of steps of transactions and leases, and of changes of ranges
 //	read.go          reads; confirm.go gets claims, settle.go resolves locks, serve.go reads for other nodes
+//	plan.go          what each round of a read asks for; fetch.go: the calls of one round
 //	get.go           reads of one key; remoteget.go: on other nodes; batch.go batches them, and claims
 //	followers.go     reads at the followers of other nodes, and the fallback to the leader
 //	cold.go          reads of single keys that wait for the disk; scans.go: scans that wait for a CPU

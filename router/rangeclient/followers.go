@@ -14,6 +14,7 @@ import (
 	"go.uber.org/zap"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
 )
 
 // The first attempt of a read on another node goes to the replica that package replicas chooses, and all later ones to
@@ -80,9 +81,9 @@ func leaderFor(at replicas.Choice) uint64 {
 	return 0
 }
 
-// choose returns the other node that serves a range in this attempt. guess selects among the possible leaders.
-func (rd *reader) choose(r *Route, guess int) replicas.Choice {
-	leader := rd.client.leaders.of(r, guess)
+// choose returns the other node that serves a range in this attempt.
+func (rd *reader) choose(r *Route) replicas.Choice {
+	leader := rd.client.leaders.of(r, rd.guess)
 	if rd.t.attempts > 0 {
 		return replicas.Leader(leader)
 	}
@@ -97,35 +98,35 @@ func indexFor(claim *rangegroup.Claim, span ids.Span, at ids.Revision) uint64 {
 	return claim.Index
 }
 
-// askReplica has another node read a range, or a part of it. done is called once, and must not block.
+// askReplica sends a read to another node, and waits for the response.
 func (c *Client) askReplica(
-	ctx *deadlineContext, r *Route, at replicas.Choice, req *pb.RangeRequest, part callPart, done func([]byte, error),
-) {
+	ctx context.Context, r *Route, at replicas.Choice, req *pb.RangeRequest, part callPart, resp proto.Message,
+) error {
 	if at.Node == c.self {
-		done(nil, errNoLeader) // the local replica is gone or never existed, so the other replicas are asked in turn
-		return
+		return errNoLeader // the local replica is gone or never existed, so the other replicas are asked in turn
 	}
 	part.auth, part.trace, part.timeoutMs = permittedBy(ctx), c.requests.traceOf(ctx), millisLeft(ctx)
 	part.leader = leaderFor(at)
 	call, err := encodeCall(r.desc, pontoonpb.RangeCall_RANGE, req, part)
 	if err != nil {
-		done(nil, err)
-		return
+		return err
 	}
-	c.sendRead(ctx.real(), r, at, call, done)
-}
-
-// sendRead sends a RangeCall that reads.
-func (c *Client) sendRead(ctx context.Context, r *Route, at replicas.Choice, call []byte, done func([]byte, error)) {
-	c.leaders.send(liveness.Interruptible(ctx), r, at, CallRange, call, func(reply []byte, err error) {
-		if err == nil {
-			c.Replicas().NoteLoad(at.Node, decodePacing(reply))
+	ch := make(chan answer, 1)
+	c.leaders.send(liveness.Interruptible(ctx), r, at, CallRange, call, func(b []byte, err error) { ch <- answer{bytes: b, err: err} })
+	select {
+	case <-ctx.Done():
+		return ctx.Err()
+	case a := <-ch:
+		switch {
+		case a.err == nil:
+			c.Replicas().NoteLoad(at.Node, decodePacing(a.bytes))
 			c.metrics.served(at)
-		} else if at.Follower() && ctx.Err() == nil {
-			err = c.leaders.handleFollowerError(err, r, at)
+			return decodeReply(a.bytes, resp)
+		case at.Follower() && ctx.Err() == nil && !rejectsParts(a.err):
+			return c.leaders.handleFollowerError(a.err, r, at)
 		}
-		done(reply, err)
-	})
+		return a.err
+	}
 }
 
 // send is Sender.Go for a read. A call to a follower ends early if the follower is suspended.

@@ -8,7 +8,6 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/invariants"
-	"github.com/pontoon-kv/pontoon/internal/peer/replicas"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/rangegroup"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
@@ -22,7 +21,7 @@ type reader struct {
 	client *Client
 	req    *pb.RangeRequest
 	span   ids.Span
-	q      eval.Query
+	class  budget.Class // of the memory that the caller holds
 	t      timing
 	ctx    deadlineContext
 
@@ -30,23 +29,25 @@ type reader struct {
 	localTries int          // attempts of a serializable read with local claims
 	guess      int          // selects the probable leader of a range without a hint; see leaderTracker.of
 
-	routes  []*Route
-	tickets []ticket
-	claims  []rangegroup.Claim
-	settles []*settlement // pending Settle requests, indexed like parts; nil if nothing is locked
-	parts   []eval.Part
+	routes   []*Route
+	tickets  []ticket
+	claims   []rangegroup.Claim
+	settles  []*settlement // pending Settle requests, indexed like routes; nil if nothing is locked
+	caughtUp bool          // the local replicas have applied the claims and the settlements
+	resp     *pb.RangeResponse
+	// The range and the node that the error of an attempt comes from.
+	failed *Route
+	asked  ids.NodeID
 	// lagging has the ranges whose local replicas did not catch up in time for this read. Other nodes serve those.
-	lagging      []ids.RangeID
-	gaveUp       int // how often waiting for a local replica has timed out
-	replicaCtx   deadlineContext
-	limit        readLimit
-	countsFailed bool // a batched count failed, so do not try another; see counts.go
+	lagging    []ids.RangeID
+	gaveUp     int // how often waiting for a local replica has timed out
+	replicaCtx deadlineContext
+	limit      readLimit
 	// Most reads cover one range. Its state is kept here, which saves allocations.
 	one struct {
 		routes  [1]*Route
 		tickets [1]ticket
 		claims  [1]rangegroup.Claim
-		parts   [1]eval.Part
 	}
 }
 
@@ -74,9 +75,8 @@ func (c *Client) Read(ctx context.Context, req *pb.RangeRequest) (*pb.RangeRespo
 func (c *Client) read(
 	ctx context.Context, req *pb.RangeRequest, limit readLimit,
 ) (resp *pb.RangeResponse, _ readLimit, err error) {
-	rd := &reader{client: c, req: req, span: userSpan(req.Key, req.RangeEnd), q: eval.PlanRange(req)}
+	rd := &reader{client: c, req: req, span: userSpan(req.Key, req.RangeEnd), class: budget.Reads, limit: limit}
 	rd.reported = ids.Revision(c.seen.revision.Load())
-	rd.setLimit(limit)
 	rd.t.start = time.Now()
 	skip := 0
 	if g := resumed(ctx, req); g != nil {
@@ -87,8 +87,7 @@ func (c *Client) read(
 	}
 	rd.ctx = deadlineContext{Context: ctx, at: rd.t.start.Add(c.timeout)}
 	defer rd.ctx.release()
-	rd.routes, rd.tickets = rd.one.routes[:0], rd.one.tickets[:0]
-	rd.claims, rd.parts = rd.one.claims[:0], rd.one.parts[:0]
+	rd.routes, rd.tickets, rd.claims = rd.one.routes[:0], rd.one.tickets[:0], rd.one.claims[:0]
 
 	err = rd.untilDone(func(attempt int) (*Route, ids.NodeID, error) {
 		if req.Serializable {
@@ -101,8 +100,8 @@ func (c *Client) read(
 	if err != nil || rd.limit.exceeded {
 		return nil, rd.limit, err
 	}
-	resp = eval.Assemble(req, rd.parts)
-	resp.Header.Revision = int64(rd.headerRevision(rd.t.revision))
+	resp = rd.resp
+	resp.Header = &pb.ResponseHeader{Revision: int64(rd.headerRevision(rd.t.revision))}
 	c.cache.exposed.note(rd.t.revision, rd.routes...)
 	c.NoteAnswered(resp.Header.Revision)
 	return resp, rd.limit, nil
@@ -112,7 +111,7 @@ func (c *Client) read(
 // that its error comes from.
 func (rd *reader) untilDone(try func(attempt int) (*Route, ids.NodeID, error)) error {
 	for attempt := 0; ; attempt++ {
-		rd.guess = attempt
+		rd.guess, rd.failed, rd.asked, rd.limit.exceeded = attempt, nil, 0, false
 		r, asked, err := try(attempt)
 		if err == nil {
 			if left, ok := errors.AsType[*abandonedError](rd.t.why); ok {
@@ -148,6 +147,11 @@ func (rd *reader) untilDone(try func(attempt int) (*Route, ids.NodeID, error)) e
 	}
 }
 
+func (rd *reader) fail(r *Route, asked ids.NodeID, err error) error {
+	rd.failed, rd.asked = r, asked
+	return err
+}
+
 // linearizable makes one attempt. It fetches new claims for all ranges, then reads every part at the lowest of their
 // revisions.
 func (rd *reader) linearizable(attempt int) (*Route, ids.NodeID, error) {
@@ -161,6 +165,15 @@ func (rd *reader) linearizable(attempt int) (*Route, ids.NodeID, error) {
 	if len(rd.routes) == 1 && !rd.here(rd.routes[0]) {
 		return rd.forward(attempt)
 	}
+	if err := rd.fetchClaims(attempt); err != nil {
+		return rd.failed, rd.asked, err
+	}
+	return rd.readAtClaims()
+}
+
+// fetchClaims gets a new claim for each route.
+func (rd *reader) fetchClaims(attempt int) error {
+	client := rd.client
 	rd.tickets = client.askLeaders(rd.tickets[:0], rd.routes, attempt)
 	begun := time.Now()
 	rd.claims = rd.claims[:0]
@@ -170,19 +183,28 @@ func (rd *reader) linearizable(attempt int) (*Route, ids.NodeID, error) {
 		now := time.Now()
 		rd.t.claim.add(now.Sub(begun), rd.routes[i], t.asked)
 		if begun = now; err != nil {
-			return rd.routes[i], t.asked, err
+			return rd.fail(rd.routes[i], t.asked, err)
 		}
 		rd.claims = append(rd.claims, c)
 	}
-	return rd.readAtClaims()
+	return nil
 }
 
-// readAtClaims reads every part at the lowest revision of the claims.
-func (rd *reader) readAtClaims() (*Route, ids.NodeID, error) {
-	current, floor := rd.claims[0].Revision, rd.claims[0].Floor
+// claimed returns the revisions at which all claims allow reads.
+func (rd *reader) claimed() (current, floor ids.Revision) {
+	current, floor = rd.claims[0].Revision, rd.claims[0].Floor
 	for _, c := range rd.claims[1:] {
 		current, floor = min(current, c.Revision), max(floor, c.Floor)
 	}
+	return current, floor
+}
+
+// readAtClaims executes the request at the lowest revision of the claims.
+func (rd *reader) readAtClaims() (*Route, ids.NodeID, error) {
+	if invariants.Enabled {
+		invariants.Must(checkRoutes(rd.span, rd.routes))
+	}
+	current, floor := rd.claimed()
 	raise(&rd.client.seen.floor, int64(floor))
 	if err := permittedAt(&rd.ctx, rd.claims...); err != nil {
 		return nil, 0, err
@@ -191,165 +213,18 @@ func (rd *reader) readAtClaims() (*Route, ids.NodeID, error) {
 	if err != nil {
 		return nil, 0, err
 	}
-	rd.t.revision = current
-	return rd.readParts(at)
-}
-
-// readParts reads all parts at a revision. First it concurrently requests the parts without a local replica from
-// other nodes, and asks leaders to settle locked parts. Then it reads the local parts one at a time, in the order in
-// which the limit applies, so that once it is reached, later parts need only be counted.
-func (rd *reader) readParts(at ids.Revision) (*Route, ids.NodeID, error) {
-	if invariants.Enabled {
-		invariants.Must(checkRoutes(rd.span, rd.routes))
-	}
-	n := len(rd.routes)
-	rd.limit.have, rd.limit.keys = 0, 0
-	rd.parts = append(rd.parts[:0], make([]eval.Part, n)...)
-	remote := remoteParts{at: at, ahead: partsAhead, counting: rd.q.CountOnly}
-	remote.counts.ask(rd, at)
-	defer remote.counts.stop()
-	remote.ask(rd)
-	rd.beginSettles(at)
-	q := rd.q
-	for k := range n {
-		i := k
-		if q.Reverse {
-			i = n - 1 - k
-		}
-		if rd.here(rd.routes[i]) {
-			if asked, err := rd.readLocal(i, at, q); err != nil {
-				return rd.routes[i], asked, err
-			}
-		} else if asked, err := remote.take(rd, i); err != nil {
-			return rd.routes[i], asked, err
-		}
-		if rd.limit.add(rd.parts[i].KVs) {
-			return nil, 0, nil
-		}
-		if q.Top.Keep > 0 && i > 0 {
-			rd.selectTop(&rd.parts[i-1], &rd.parts[i])
-		}
-		if rd.limit.most > 0 {
-			q.Bytes = max(1, rd.limit.most-rd.limit.have)
-		}
-		if q.Limit > 0 {
-			if q.Limit -= int64(len(rd.parts[i].KVs)); q.Limit <= 0 {
-				q.Limit, q.CountOnly, q.WithValue = 0, true, false
-			}
-		}
-		remote.counting = q.CountOnly
-		remote.ask(rd)
-	}
-	if !remote.counts.addTo(rd) {
-		rd.countsFailed = true
-		return rd.readParts(at)
-	}
-	return nil, 0, nil
-}
-
-// readLocal reads one part from the local replica. It first waits until the replica has applied the claim's
-// index, and that of the leader's Settle if there is one. asked is the node that an error comes from.
-func (rd *reader) readLocal(i int, at ids.Revision, q eval.Query) (asked ids.NodeID, err error) {
-	client, d := rd.client, rd.routes[i].desc
-	index, asked, err := rd.settled(&rd.ctx, i)
-	if err != nil {
-		return asked, err
-	}
-	begun := time.Now()
-	err = rd.waitApplied(d.ID, index)
-	applied := time.Now()
-	rd.t.apply.add(applied.Sub(begun), rd.routes[i], client.self)
-	if err != nil {
-		return client.self, err
-	}
-	rd.parts[i], err = client.readReplica(&rd.ctx, rd.t.start, budget.Reads, d.ID, rd.sub(i), at, q)
-	rd.t.read.add(time.Since(applied), rd.routes[i], client.self)
-	return client.self, err
-}
-
-// sub returns the part of the request's span that lies in range i.
-func (rd *reader) sub(i int) ids.Span {
-	if len(rd.routes) == 1 {
-		return rd.span
-	}
-	return rd.span.Intersect(rd.routes[i].desc.Span)
-}
-
-// remoteParts are the parts that other nodes read.
-type remoteParts struct {
-	answers map[int]chan answer
-	asked   map[int]replicas.Choice
-	at      ids.Revision
-	next    int // in reading order, earlier parts are local or already requested
-
-	counts   remoteCounts
-	counting bool // no more keys are needed
-	ahead    int  // with batched counts: limits the calls in flight while keys are still needed
-}
-
-// ask requests the parts without a local replica: all of them, or as many as the read's memory limit allows.
-func (p *remoteParts) ask(rd *reader) {
-	for n := len(rd.routes); p.next < n && len(p.answers) < rd.limit.ahead(n); p.next++ {
-		i := p.next
-		if rd.q.Reverse {
-			i = n - 1 - i
-		}
-		r := rd.routes[i]
-		if rd.here(r) || p.counting && p.counts.has(i) {
-			continue
-		}
-		if p.counts.has(i) && len(p.answers) >= p.ahead {
-			break
-		}
-		if p.answers == nil {
-			p.answers, p.asked = make(map[int]chan answer), make(map[int]replicas.Choice)
-		}
-		ch, span := make(chan answer, 1), rd.sub(i)
-		p.answers[i], p.asked[i] = ch, rd.choose(r, rd.guess)
-		rd.client.askReplica(&rd.ctx, r, p.asked[i], rd.req, callPart{
-			at: p.at, span: span, index: indexFor(&rd.claims[i], span, p.at),
-			skipCount: rd.q.SkipCount || p.counts.has(i), bytes: rd.limit.remoteBytes(),
-		}, func(b []byte, err error) { ch <- answer{bytes: b, err: err} })
-	}
-}
-
-// take waits for a part and stores it.
-func (p *remoteParts) take(rd *reader, i int) (asked ids.NodeID, err error) {
-	if p.counting && p.counts.has(i) {
-		delete(p.answers, i)
-		return 0, nil
-	}
-	begun := time.Now()
-	defer func() { rd.t.remote.add(time.Since(begun), rd.routes[i], p.asked[i].Node) }()
-	select {
-	case a := <-p.answers[i]:
-		delete(p.answers, i)
-		if a.err != nil {
-			return p.asked[i].Node, a.err
-		}
-		var resp pb.RangeResponse
-		if err := decodeReply(a.bytes, &resp); err != nil {
-			return p.asked[i].Node, err
-		}
-		r := rd.routes[i]
-		if err := rd.readRest(&rd.ctx, r, p.asked[i], rd.req, rd.sub(i), p.at, &resp); err != nil {
-			return p.asked[i].Node, err
-		}
-		rd.parts[i] = eval.Part{KVs: resp.Kvs, Count: resp.Count}
-		if p.counts.has(i) {
-			rd.parts[i].Count, p.ahead = 0, min(2*p.ahead, len(rd.routes))
-		}
-		return p.asked[i].Node, nil
-	case <-rd.ctx.Done():
-		return p.asked[i].Node, rd.ctx.Err()
-	}
+	rd.t.revision, rd.resp = current, &pb.RangeResponse{}
+	rd.beginSettles(at, rd.span)
+	err = rd.readRanges(rangeRead{rd.req, at, rd.resp})
+	return rd.failed, rd.asked, err
 }
 
 // forward sends a single-range read to another node.
 // That node does not know which revisions this node's clients have seen. If its response is too old for them, forward
 // repeats the read as a linearizable one.
 func (rd *reader) forward(attempt int) (*Route, ids.NodeID, error) {
-	r, asked, err := rd.ask(rd.req, attempt)
+	rd.guess = attempt
+	r, asked, err := rd.ask(rd.req)
 	behind := rd.req.Serializable && (err == nil && !rd.recentEnough(rd.t.revision) ||
 		errors.Is(err, rpctypes.ErrGRPCFutureRev) && ids.Revision(rd.req.Revision) <= rd.reported)
 	if !behind {
@@ -357,48 +232,27 @@ func (rd *reader) forward(attempt int) (*Route, ids.NodeID, error) {
 	}
 	newest := proto.CloneOf(rd.req)
 	newest.Serializable = false
-	return rd.ask(newest, attempt)
+	return rd.ask(newest)
 }
 
-// ask sends a single-range read to another node.
-func (rd *reader) ask(req *pb.RangeRequest, attempt int) (*Route, ids.NodeID, error) {
-	client, r, ctx := rd.client, rd.routes[0], &rd.ctx
-	choice := rd.choose(r, attempt)
-	node, begun := choice.Node, time.Now()
-	rd.limit.have, rd.limit.keys = 0, 0
-	resp, err := client.readThere(ctx, r, choice, req, callPart{bytes: rd.limit.remoteBytes()})
-	rd.t.remote.add(time.Since(begun), r, node)
-	if err != nil {
-		return r, node, err
+// ask has another node choose the revision of a single-range read. Its response is the first round of the scan.
+func (rd *reader) ask(req *pb.RangeRequest) (*Route, ids.NodeID, error) {
+	r, first := rd.routes[0], &pb.RangeResponse{}
+	to, begun := rd.choose(r), time.Now()
+	err := rd.client.askReplica(rd.ctx.real(), r, to, req, callPart{bytes: rd.limit.remoteBytes()}, first)
+	if rd.t.remote.add(time.Since(begun), r, to.Node); err != nil {
+		return r, to.Node, err
 	}
-	at := ids.Revision(resp.Header.GetRevision())
+	rd.t.revision = ids.Revision(first.Header.GetRevision())
+	s := &scan{at: rd.t.revision, q: eval.PlanRange(req)}
 	if req.Revision > 0 {
-		at = ids.Revision(req.Revision)
+		s.at = ids.Revision(req.Revision)
 	}
-	if err := rd.readRest(ctx, r, choice, req, rd.span, at, resp); err != nil {
-		return r, node, err
-	}
-	rd.limit.add(resp.Kvs)
-	rd.parts = append(rd.parts[:0], eval.Part{KVs: resp.Kvs, Count: resp.Count})
-	rd.t.revision = ids.Revision(resp.Header.GetRevision())
-	return nil, 0, nil
-}
-
-// readThere has another node read a range, or a part of it, and waits for the response.
-func (c *Client) readThere(
-	ctx *deadlineContext, r *Route, at replicas.Choice, req *pb.RangeRequest, part callPart,
-) (*pb.RangeResponse, error) {
-	ch := make(chan answer, 1)
-	c.askReplica(ctx, r, at, req, part, func(b []byte, err error) { ch <- answer{bytes: b, err: err} })
-	var a answer
-	select {
-	case a = <-ch:
-	case <-ctx.Done():
-		a.err = ctx.Err()
-	}
-	if a.err != nil {
-		return nil, a.err
-	}
-	resp := &pb.RangeResponse{}
-	return resp, decodeReply(a.bytes, resp)
+	s.shares = []share{{span: rd.span, rest: rd.span, want: s.q.Limit, asked: &part{resp: first}}}
+	rd.claims = append(rd.claims[:0], rangegroup.Claim{})
+	rd.absorb(s)
+	err = rd.run(s)
+	all, _ := s.result()
+	rd.resp = eval.Assemble(req, []eval.Part{all})
+	return rd.failed, rd.asked, err
 }

@@ -4,12 +4,9 @@ import (
 	"context"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/peer/replicas"
-	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
-	"google.golang.org/protobuf/proto"
 )
 
 // ReadSome is Read with a memory limit of about most bytes. If the result is larger, it stops early and returns a nil
@@ -29,7 +26,14 @@ func (c *Client) ReadSome(
 func (c *Client) ReadWithin(
 	ctx context.Context, req *pb.RangeRequest, most int,
 ) (resp *pb.RangeResponse, bytes int, err error) {
-	resp, l, err := c.read(ctx, req, readLimit{most: most})
+	return c.ReadGrowing(ctx, req, most, nil)
+}
+
+// ReadGrowing is ReadWithin, but continues beyond most while grow reports that the caller has the memory for so many bytes.
+func (c *Client) ReadGrowing(
+	ctx context.Context, req *pb.RangeRequest, most int, grow func(bytes int) bool,
+) (resp *pb.RangeResponse, bytes int, err error) {
+	resp, l, err := c.read(ctx, req, readLimit{most: most, grow: grow})
 	return resp, l.have, err
 }
 
@@ -57,13 +61,7 @@ type readLimit struct {
 	exceeded   bool // the result is larger than most, so reading has stopped
 	// probe means that most is smaller than one peer message, so other nodes should stop at the limit too.
 	probe bool
-}
-
-// setLimit limits the read, unless l.most is 0.
-func (rd *reader) setLimit(l readLimit) {
-	if rd.limit = l; l.most > 0 {
-		rd.q.Bytes, rd.q.Partial = l.most, true
-	}
+	grow  func(bytes int) bool // see ReadGrowing
 }
 
 // remoteBytes returns the size at which other nodes may stop reading and counting, or 0 for no limit.
@@ -74,12 +72,12 @@ func (l *readLimit) remoteBytes() int {
 	return 0
 }
 
-// ahead returns how many of n parts may be requested from other nodes at a time.
-func (l *readLimit) ahead(n int) int {
-	if l.most == 0 || l.probe {
-		return n
+// room returns how much a node may read in the next round, up to bytes.
+func (l *readLimit) room(bytes int) int {
+	if l.most > 0 {
+		bytes = min(bytes, max(l.most, l.have))
 	}
-	return max(2, l.most/readAnswerBytes.Get())
+	return max(bytes, 1)
 }
 
 func sizeOf(kvs []*mvccpb.KeyValue) (bytes int) {
@@ -89,46 +87,18 @@ func sizeOf(kvs []*mvccpb.KeyValue) (bytes int) {
 	return bytes
 }
 
-// add counts the keys of a part. It returns true if the limit is exceeded.
-func (l *readLimit) add(kvs []*mvccpb.KeyValue) bool {
-	if l.most == 0 {
-		return false
-	}
-	l.have, l.keys = l.have+sizeOf(kvs), l.keys+len(kvs)
-	l.exceeded = l.exceeded || l.have > l.most
-	return l.exceeded
-}
+func (l *readLimit) reset() { l.have, l.keys = 0, 0 }
 
-// selectTop merges the keys of a part into the next one, and drops those that the sort and the limit rule out.
-func (rd *reader) selectTop(part, next *eval.Part) {
-	part.KVs, next.KVs = nil, rd.q.Top.Select(append(part.KVs, next.KVs...))
-	rd.limit.have, rd.limit.keys = 0, 0
-	rd.limit.add(next.KVs)
-}
+func (l *readLimit) add(kvs []*mvccpb.KeyValue) { l.have, l.keys = l.have+sizeOf(kvs), l.keys+len(kvs) }
 
-// readRest fetches from another node the keys that did not fit into its first response, at the same revision. It
-// stops once the read's limit is exceeded.
-func (rd *reader) readRest(
-	ctx *deadlineContext, r *Route, from replicas.Choice, req *pb.RangeRequest, span ids.Span, at ids.Revision,
-	resp *pb.RangeResponse,
-) error {
-	l, keysMax := &rd.limit, eval.PlanRange(req).Limit
-	// If each response holds only one large key, the other node always reports more, even beyond the request's limit.
-	for last := resp.Kvs; resp.More && (keysMax == 0 || int64(len(resp.Kvs)) < keysMax); {
-		if l.most > 0 && (l.probe || l.have+sizeOf(resp.Kvs) > l.most) {
-			l.exceeded = true
-			return nil
-		}
-		next := proto.CloneOf(req)
-		if keysMax > 0 {
-			next.Limit = max(1, req.Limit-int64(len(resp.Kvs)))
-		}
-		span.Start = ids.Next(ids.UserKey(last[len(last)-1].Key))
-		more, err := rd.client.readThere(ctx, r, from, next, callPart{at: at, span: span, skipCount: true})
-		if err != nil {
-			return err
-		}
-		resp.Kvs, resp.More, last = rd.q.Top.Select(append(resp.Kvs, more.Kvs...)), more.More, more.Kvs
+// check reports whether the read may keep what was added.
+func (l *readLimit) check() bool {
+	switch {
+	case l.exceeded || l.have <= l.most:
+	case l.grow != nil:
+		l.exceeded = !l.grow(l.have)
+	default:
+		l.exceeded = l.most > 0
 	}
-	return nil
+	return !l.exceeded
 }

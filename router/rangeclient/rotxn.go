@@ -4,16 +4,11 @@ import (
 	"bytes"
 	"cmp"
 	"context"
-	"errors"
 	"math"
 	"slices"
-	"sort"
-	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
-	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -29,6 +24,7 @@ func (c *Client) readOnlyTxn(
 	var resp proto.Message
 	err := c.atOneRevision(ctx, req, spans, t, func(x *roTxn) error {
 		leased := false
+		var deferred []rangeRead
 		memory.Reuse()
 		env := eval.Env{
 			State: eval.NewPaged(x), Self: x.at + 1, Current: x.at, Floor: x.floor, Fresh: true, Memory: memory,
@@ -37,15 +33,36 @@ func (c *Client) readOnlyTxn(
 				leased = true
 				return true
 			},
+			Defer: func(r *pb.RangeRequest, resp *pb.RangeResponse) {
+				deferred = append(deferred, rangeRead{r, cmp.Or(ids.Revision(max(r.Revision, 0)), x.at), resp})
+			},
 		}
 		res, err := eval.Txn(&env, req)
 		if leased || err == nil && res.Mutates {
 			return nil // only ReadTxn passes a Txn that may write
 		}
-		resp = res.Response
+		if err == nil && len(deferred) > 0 {
+			err = x.readDeferred(deferred, memory, proto.Size(res.Response))
+		}
+		if err == nil {
+			resp = res.Response
+		}
 		return err
 	})
 	return resp, err
+}
+
+// readDeferred completes the Range operations that evaluation has left out. held is the size of the response so far.
+func (x *roTxn) readDeferred(reads []rangeRead, memory *eval.Allowance, held int) error {
+	var short error
+	if x.keys = nil; memory != nil {
+		x.limit.grow = func(bytes int) bool {
+			short = memory.Reserve(int64(held + bytes))
+			return short == nil
+		}
+	}
+	err := x.readRanges(reads...)
+	return cmp.Or(err, short)
 }
 
 // View is for txn.Config.View: it calls fn with the spans of op as a linearizable read sees them.
@@ -58,15 +75,12 @@ func (c *Client) View(ctx context.Context, op proto.Message, spans []ids.Span, f
 func (c *Client) atOneRevision(
 	ctx context.Context, op proto.Message, spans []ids.Span, t *timing, fn func(*roTxn) error,
 ) error {
-	x := &roTxn{reader: reader{client: c, t: *t}, op: op, spans: spans}
+	x := &roTxn{reader: reader{client: c, class: budget.Writes, t: *t}, op: op, spans: spans}
 	x.ctx = deadlineContext{Context: ctx, at: t.start.Add(c.timeout)}
 	defer x.ctx.release()
 	err := x.untilDone(func(attempt int) (_ *Route, _ ids.NodeID, err error) {
-		x.failed, x.asked = nil, 0
 		if err = x.begin(attempt); err == nil {
-			begun := time.Now()
 			err = fn(x)
-			x.t.read.add(time.Since(begun), x.routes[0], c.self)
 		}
 		return x.failed, x.asked, err
 	})
@@ -96,49 +110,32 @@ type roTxn struct {
 	spans []ids.Span // everything that the Txn may read
 
 	at, floor ids.Revision
-	// early has single keys that are being prefetched from other nodes, so that a Txn with many keys waits for one
-	// round trip instead of one per key.
-	early map[string]*otherRead
-	// local has those of local replicas. It is nil until the disk is found to be cold.
-	local map[string]*keyRead
-	// The range and the node that the error of a read comes from.
-	failed *Route
-	asked  ids.NodeID
+	keys      map[string]*prefetched // nil until the first key is read
+	keyBytes  int                    // their size
 }
 
-func (x *roTxn) fail(r *Route, asked ids.NodeID, err error) error {
-	x.failed, x.asked = r, asked
-	return err
+// prefetched is a single key that was read along with another. Its response is nil once it has been evicted.
+type prefetched struct {
+	*part
+	used bool
 }
 
-// begin chooses the revision of an attempt, and waits until the local replicas can be read there.
+// begin chooses the revision of an attempt.
 func (x *roTxn) begin(attempt int) error {
-	client := x.client
+	x.keys, x.keyBytes, x.limit = nil, 0, readLimit{}
 	if err := x.locate(); err != nil {
 		return err
 	}
 	x.recheckLagging()
-	x.tickets, x.claims = client.askLeaders(x.tickets[:0], x.routes, attempt), x.claims[:0]
-	begun := time.Now()
-	for i := range x.tickets {
-		c, err := client.awaitClaim(&x.ctx, x.routes[i:], x.tickets[i:], attempt)
-		t := x.tickets[i]
-		now := time.Now()
-		x.t.claim.add(now.Sub(begun), x.routes[i], t.asked)
-		if begun = now; err != nil {
-			return x.fail(x.routes[i], t.asked, err)
-		}
-		x.claims = append(x.claims, c)
-		if i == 0 {
-			x.at, x.floor = c.Revision, c.Floor
-		}
-		x.at, x.floor = min(x.at, c.Revision), max(x.floor, c.Floor)
+	if err := x.fetchClaims(attempt); err != nil {
+		return err
 	}
 	if err := permittedAt(&x.ctx, x.claims...); err != nil {
 		return err
 	}
-	x.askEarly()
-	return x.catchUp()
+	x.at, x.floor = x.claimed()
+	x.beginSettles(x.at, x.spans...)
+	return nil
 }
 
 // locate finds the ranges of all spans, in key order and without duplicates.
@@ -163,244 +160,111 @@ func (x *roTxn) locate() error {
 	return nil
 }
 
-// catchUp waits until the local replicas have applied everything at or below the revision.
-func (x *roTxn) catchUp() error {
-	x.settles = make([]*settlement, len(x.routes))
-	for i, r := range x.routes {
-		c := &x.claims[i]
-		if !x.here(r) || len(c.Locked) == 0 {
-			continue
-		}
-		if spans, _ := lockedBelow(c, x.spans, x.at); len(spans) > 0 {
-			x.settles[i] = x.client.settle(x.ctx.real(), r.desc.ID, c, x.tickets[i].asked, spans, x.at)
-		}
-	}
-	for i, r := range x.routes {
-		if !x.here(r) {
-			continue
-		}
-		index, asked, err := x.settled(&x.ctx, i)
-		if err != nil {
-			return x.fail(r, asked, err)
-		}
-		begun := time.Now()
-		err = x.waitApplied(r.desc.ID, index)
-		x.t.apply.add(time.Since(begun), r, x.client.self)
-		if err != nil {
-			return x.fail(r, x.client.self, err)
-		}
-	}
-	return nil
-}
-
-// routeOf returns the range of a key of the txn.
-func (x *roTxn) routeOf(key []byte) *Route {
-	i := x.position(key)
-	if i >= 0 && bytes.Compare(key, x.routes[i].desc.Span.End) < 0 {
-		return x.routes[i]
-	}
-	return nil
-}
-
-// position returns the index of the last route that starts at or before a key, or -1.
-func (x *roTxn) position(key []byte) int {
-	return sort.Search(len(x.routes), func(i int) bool { return bytes.Compare(key, x.routes[i].desc.Span.Start) < 0 }) - 1
-}
-
-// earlyBytes limits the prefetched responses that one Txn keeps.
-var earlyBytes = threshold.New("rangeclient.earlyBytes", 4<<20, 100)
-
-// errNotKept replaces a prefetched response beyond earlyBytes. The key is read again when it is needed.
-var errNotKept = errors.New("the answer was not kept")
-
-// askEarly prefetches the single keys that have no local replica.
-func (x *roTxn) askEarly() {
-	x.early, x.local = nil, nil
-	var plan eval.Plan
-	var room *atomic.Int64
-	for _, s := range x.spans {
-		r := x.routeOf(s.Start)
-		if !s.Single() || r == nil || x.here(r) || x.early[string(s.Start)] != nil {
-			continue
-		}
-		if x.early == nil {
-			x.early, plan, room = make(map[string]*otherRead), eval.PlanOf(x.op), new(atomic.Int64)
-			room.Store(int64(earlyBytes.Get()))
-		}
-		q := eval.Query{Limit: 1, WithValue: plan.WantsValue(s.Start)}
-		x.early[string(s.Start)] = x.askOther(r, s, x.at, q, room)
-	}
-}
-
-// otherRead is an asynchronous read on another node.
-type otherRead struct {
-	asked  ids.NodeID
-	values bool        // the keys have their values
-	answer chan answer // capacity 1
-	taken  bool
-	resp   pb.RangeResponse // More is set if the other node truncated it
-}
-
-// askOther requests a page or a count, as eval.Pager defines them, from another node. If room is set, the size of the
-// response is subtracted from it, and a response that does not fit is dropped.
-func (x *roTxn) askOther(r *Route, s ids.Span, at ids.Revision, q eval.Query, room *atomic.Int64) *otherRead {
-	// The call carries the part's span, so the request's own span only has to be valid. Unless q is KeysOnly, a
-	// span's values are read too, because a keys-only response omits the leases.
-	req := &pb.RangeRequest{
-		Key: []byte{0}, RangeEnd: []byte{0}, Limit: q.Limit, CountOnly: q.CountOnly, KeysOnly: q.KeysOnly,
-		MinModRevision: q.MinMod, MaxModRevision: q.MaxMod, MinCreateRevision: q.MinCreate, MaxCreateRevision: q.MaxCreate,
-	}
-	if q.Top.Keep > 0 {
-		req.Limit, req.SortTarget, req.SortOrder = q.Top.Keep-1, q.Top.Target, pb.RangeRequest_ASCEND
-	}
-	if q.Reverse || q.Top.Keep > 0 && q.Top.Descending {
-		req.SortOrder = pb.RangeRequest_DESCEND
-	}
-	if s.Single() && !q.WithValue && !q.KeysOnly && !q.CountOnly {
-		// This asks for the lease without the value; see serveRead.
-		req.RangeEnd, req.KeysOnly, req.SortTarget = nil, true, pb.RangeRequest_VALUE
-	}
-	choice := x.choose(r, x.guess)
-	o := &otherRead{asked: choice.Node, values: !req.KeysOnly, answer: make(chan answer, 1)}
-	part := callPart{at: at, span: s, skipCount: true, index: indexFor(&x.claims[x.position(s.Start)], s, at)}
-	x.client.askReplica(&x.ctx, r, choice, req, part, func(b []byte, err error) {
-		if size := int64(len(b)); room != nil && err == nil && room.Add(-size) < 0 {
-			room.Add(size)
-			b, err = nil, errNotKept
-		}
-		o.answer <- answer{bytes: b, err: err}
-	})
-	return o
-}
-
-// takeOther waits for the response to askOther. It may be called again for the same read.
-func (x *roTxn) takeOther(r *Route, o *otherRead) (*pb.RangeResponse, error) {
-	if o.taken {
-		return &o.resp, nil
-	}
-	var a answer
-	select {
-	case a = <-o.answer:
-	case <-x.ctx.Done():
-		a.err = x.ctx.Err()
-	}
-	if errors.Is(a.err, errNotKept) {
-		return nil, a.err
-	}
-	if a.err == nil {
-		a.err = decodeReply(a.bytes, &o.resp)
-	}
-	if a.err != nil {
-		return nil, x.fail(r, o.asked, a.err)
-	}
-	o.taken = true
-	return &o.resp, nil
-}
-
 // Latest implements eval.Pager. If a key is deleted at the revision, Latest reports that it does not exist.
 func (x *roTxn) Latest(key []byte, withValue bool) (v eval.Version, ok bool, err error) {
-	r := x.routeOf(key)
-	if r == nil {
-		return v, false, ErrNoRoute
+	i, err := x.routeOf(key)
+	if err == nil && (x.keys == nil || x.keys[string(key)] == nil && x.slow(i)) {
+		err = x.prefetch()
 	}
-	if x.local == nil && x.client.disk.Cold() {
-		if err := x.readEarly(); err != nil {
-			return v, false, err
-		}
-	}
-	var kvs []*mvccpb.KeyValue
-	err = errNotKept
-	if l := x.local[string(key)]; l != nil && l.err == nil && (l.q.WithValue || !withValue) {
-		kvs, err = l.part.KVs, nil
-	} else if o := x.early[string(key)]; o != nil && (o.values || !withValue) {
-		var resp *pb.RangeResponse
-		resp, err = x.takeOther(r, o)
-		kvs = resp.GetKvs()
-	}
-	if errors.Is(err, errNotKept) {
-		delete(x.early, string(key))
-		kvs, _, err = x.Page(ids.Span{Start: key, End: ids.Next(key)}, 0, eval.Query{WithValue: withValue, Limit: 1})
-	}
-	if err != nil || len(kvs) == 0 {
+	if err = cmp.Or(err, x.ctx.Err()); err != nil {
 		return v, false, err
 	}
-	return eval.VersionOf(kvs[0]), true, nil
-}
-
-// Split implements eval.Pager.
-func (x *roTxn) Split(s ids.Span) (shares []ids.Span, _ error) {
-	for !s.Empty() {
-		r := x.routeOf(s.Start)
-		if r == nil {
-			return nil, ErrNoRoute
+	var p *part
+	if k := x.keys[string(key)]; k != nil && k.resp != nil && (k.q.WithValue || !withValue) {
+		p, k.used = k.part, true
+	} else {
+		p = &part{route: i, span: ids.Span{Start: key, End: ids.Next(key)}, at: x.at, q: eval.Query{WithValue: withValue}}
+		if err = x.fetch([]*part{p}); k == nil && x.slow(i) {
+			x.keys[string(key)] = &prefetched{part: &part{}} // too late to prefetch it
 		}
-		shares = append(shares, s.Intersect(r.desc.Span))
-		s.Start = r.desc.Span.End
 	}
-	return shares, nil
+	if err != nil || len(p.resp.Kvs) == 0 {
+		return v, false, err
+	}
+	return eval.VersionOf(p.resp.Kvs[0]), true, nil
 }
 
-// localPageBytes limits a page from a local replica. Other nodes limit their own.
-var localPageBytes = threshold.New("rangeclient.localPageBytes", 2<<20, 300)
+// slow reports whether reading a key of a route waits for the network or the disk.
+func (x *roTxn) slow(route int) bool { return !x.here(x.routes[route]) || x.client.disk.Cold() }
+
+// prefetch reads the slow single keys of both branches in one round, as far as there is room. It reads each key at most once.
+func (x *roTxn) prefetch() error {
+	if x.keys == nil {
+		x.keys = map[string]*prefetched{}
+	}
+	if !x.makeRoom() {
+		return nil
+	}
+	var parts []*part
+	for _, s := range x.spans {
+		if i, err := x.routeOf(s.Start); err == nil && s.Single() && x.slow(i) && x.keys[string(s.Start)] == nil {
+			p := &part{route: i, span: s, at: x.at}
+			parts, x.keys[string(s.Start)] = append(parts, p), &prefetched{part: p}
+		}
+	}
+	if len(parts) == 0 {
+		return nil
+	}
+	plan := eval.PlanOf(x.op)
+	for _, p := range parts {
+		p.q.WithValue = plan.WantsValue(p.span.Start)
+	}
+	err := x.fetch(parts)
+	for _, p := range parts {
+		if x.keyBytes += sizeOf(p.resp.GetKvs()); p.resp == nil {
+			delete(x.keys, string(p.span.Start))
+		}
+	}
+	return err
+}
+
+// makeRoom evicts the keys that have been used if necessary, and reports whether more may be prefetched.
+func (x *roTxn) makeRoom() bool {
+	if x.keyBytes >= roundBytes.Get() {
+		for _, k := range x.keys {
+			if k.used {
+				x.keyBytes, k.resp = x.keyBytes-sizeOf(k.resp.GetKvs()), nil
+			}
+		}
+	}
+	return x.keyBytes < roundBytes.Get()
+}
+
+// Split implements eval.Pager. Scans divide their spans themselves.
+func (x *roTxn) Split(s ids.Span) ([]ids.Span, error) { return []ids.Span{s}, nil }
 
 // Page implements eval.Pager.
-func (x *roTxn) Page(s ids.Span, at ids.Revision, q eval.Query) (kvs []*mvccpb.KeyValue, more bool, err error) {
-	if err := x.ctx.Err(); err != nil {
+func (x *roTxn) Page(span ids.Span, at ids.Revision, q eval.Query) (kvs []*mvccpb.KeyValue, more bool, err error) {
+	q.Limit, q.SkipCount = min(q.Limit, chunkKeysMax)+1, true
+	if q.Top.Keep > 0 {
+		q.Limit = math.MaxInt64 // only its size ends a page of selected keys
+	}
+	s, err := x.newScan(cmp.Or(at, x.at), q, span)
+	if err != nil {
 		return nil, false, err
 	}
-	r, at := x.routeOf(s.Start), cmp.Or(at, x.at)
-	q.Limit = min(q.Limit, chunkKeysMax)
-	if q.Top.Keep > 0 {
-		q.Limit = math.MaxInt64 - 1 // only its size ends a page of selected keys
-	}
-	if !x.here(r) {
-		resp, err := x.takeOther(r, x.askOther(r, s, at, q, nil))
-		return resp.GetKvs(), resp.GetMore() || int64(len(resp.GetKvs())) > q.Limit, err
-	}
-	q.Limit, q.SkipCount, q.Bytes = q.Limit+1, true, localPageBytes.Get()
-	part, err := x.client.readReplica(&x.ctx, x.t.start, budget.Writes, r.desc.ID, s, at, q)
-	if err != nil {
-		return nil, false, x.fail(r, x.client.self, err)
-	}
-	return part.KVs, int64(len(part.KVs)) >= q.Limit || sizeOf(part.KVs) > q.Bytes, nil
+	x.limit = readLimit{most: localPageBytes.Get(), grow: func(int) bool {
+		page, _ := s.result()
+		return len(page.KVs) == 0
+	}}
+	err = x.run(s)
+	x.limit = readLimit{}
+	page, complete := s.result()
+	return page.KVs, !complete || int64(len(page.KVs)) >= q.Limit, err
 }
 
-// countsAhead limits the ranges that count keys for one Txn concurrently.
-const countsAhead = 32
-
 // Count implements eval.Pager.
-func (x *roTxn) Count(shares []ids.Span, at ids.Revision) ([]int64, error) {
-	at = cmp.Or(at, x.at)
-	counts := make([]int64, 0, len(shares))
-	for chunk := range slices.Chunk(shares, countsAhead) {
-		if err := x.ctx.Err(); err != nil {
+func (x *roTxn) Count(spans []ids.Span, at ids.Revision) (counts []int64, err error) {
+	scans := make([]*scan, len(spans))
+	for i, span := range spans {
+		if scans[i], err = x.newScan(cmp.Or(at, x.at), eval.Query{CountOnly: true}, span); err != nil {
 			return nil, err
 		}
-		ctx, q := x.ctx.real(), eval.Query{CountOnly: true}
-		others, parts, errs := make([]*otherRead, len(chunk)), make([]eval.Part, len(chunk)), make([]error, len(chunk))
-		var local sync.WaitGroup
-		for i, s := range chunk {
-			if r := x.routeOf(s.Start); x.here(r) {
-				local.Go(func() { parts[i], errs[i] = x.client.ranges.Read(ctx, r.desc.ID, s, at, q) })
-			} else {
-				others[i] = x.askOther(r, s, at, q, nil)
-			}
-		}
-		local.Wait()
-		for i, s := range chunk {
-			r := x.routeOf(s.Start)
-			if errs[i] != nil {
-				return nil, x.fail(r, x.client.self, errs[i])
-			}
-			if others[i] != nil {
-				resp, err := x.takeOther(r, others[i])
-				if err != nil {
-					return nil, err
-				}
-				parts[i].Count = resp.Count
-			}
-			counts = append(counts, parts[i].Count)
-		}
 	}
-	return counts, nil
+	err = x.run(scans...)
+	for _, s := range scans {
+		all, _ := s.result()
+		counts = append(counts, all.Count)
+	}
+	return counts, err
 }

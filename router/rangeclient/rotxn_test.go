@@ -293,8 +293,8 @@ func TestViewBoundsEarlyReads(t *testing.T) {
 				n = node
 			}
 		}
-		// Three values fit into what a view keeps. The other five are read twice.
-		for prevKV, want := range map[bool]struct{ calls, bytes int }{false: {keys, 0}, true: {keys + 5, keys * size}} {
+		// Four values fill a round.
+		for prevKV, want := range map[bool]struct{ calls, bytes int }{false: {1, 0}, true: {2, keys * size}} {
 			txn := &pb.TxnRequest{}
 			for i := range keys {
 				r := &pb.PutRequest{Key: fmt.Append(nil, "h", i), PrevKv: prevKV}

@@ -198,7 +198,7 @@ func (rd *reader) settleOrStepBack(ctx *deadlineContext) {
 	if named := ids.Revision(rd.req.Revision); named > 0 {
 		at = min(at, named)
 	}
-	rd.beginSettles(at)
+	rd.beginSettles(at, rd.span)
 	for i, r := range rd.routes {
 		c := &rd.claims[i]
 		if rd.settles != nil && rd.settles[i] != nil {
@@ -212,7 +212,7 @@ func (rd *reader) settleOrStepBack(ctx *deadlineContext) {
 				if !IsContext(err) {
 					client.leaders.handleReadError(err, r, asked)
 				}
-				_, after := lockedBelow(c, []ids.Span{rd.sub(i)}, at)
+				_, after := lockedBelow(c, []ids.Span{rd.span}, at)
 				c.Revision = max(after, 1)
 				if local, ok := client.ranges.LocalClaim(r.desc.ID); ok && local.Revision > after {
 					*c = local

@@ -3,15 +3,19 @@ package rangeclient
 import (
 	"cmp"
 	"context"
+	"slices"
+	"sync"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/pontoon-kv/pontoon/proto/wire"
 	"github.com/pontoon-kv/pontoon/rangegroup"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
@@ -31,72 +35,159 @@ func (c *Client) ServeRead(call *pontoonpb.RangeCall, done func(*pb.RangeRespons
 }
 
 func (c *Client) serveRead(ctx context.Context, call *pontoonpb.RangeCall) (*pb.RangeResponse, error) {
-	if len(call.Counts) > 0 {
-		return c.serveCounts(ctx, call)
-	}
-	var req pb.RangeRequest
-	if err := proto.Unmarshal(call.Request, &req); err != nil {
-		return nil, status.Errorf(codes.InvalidArgument, "malformed request in range call: %v", err)
-	}
-	if err := eval.CheckRange(&req); err != nil {
-		return nil, err
-	}
+	begun := time.Now()
 	ctx, cancel := context.WithTimeout(ctx, min(c.timeout, cmp.Or(time.Duration(call.TimeoutMs)*time.Millisecond, c.timeout)))
 	defer cancel()
-	id, at := ids.RangeID(call.RangeId), ids.Revision(call.ReadRevision)
-	span := userSpan(req.Key, req.RangeEnd)
-	if len(call.Start) > 0 {
-		span = ids.Span{Start: call.Start, End: call.End}
+	switch {
+	case len(call.Counts) > 0:
+		return c.serveCounts(ctx, begun, call)
+	case len(call.Parts) > 0:
+		// HandleRange takes a RangeResponse. One with only unknown fields is encoded as exactly these bytes.
+		encoded, err := proto.Marshal(&pontoonpb.MultiReply{Results: c.serveParts(ctx, begun, call)})
+		resp := &pb.RangeResponse{}
+		resp.ProtoReflect().SetUnknown(encoded)
+		return resp, err
 	}
-	sv := served{client: c, id: id, gen: ids.Generation(call.Generation), leader: ids.NodeID(call.Leader), index: call.Index}
-	sv.serializable = req.Serializable && at == 0
-	if err := sv.takeClaim(ctx, at); err != nil {
+	sv := served{client: c, call: call}
+	if err := sv.prepare(ctx, within(call.Room, c.pieceBytes())); err != nil {
 		return nil, err
 	}
-	if call.Auth < sv.claim.Fence {
-		return nil, &ids.AuthOldError{Version: sv.claim.Fence}
-	}
-	if at == 0 {
-		var err error
-		if at, err = sv.readAt(ctx, span, req.Revision); err != nil {
-			return nil, err
-		}
-	} else if err := sv.settle(ctx, span, at); err != nil {
-		return nil, err
-	}
-	q := eval.PlanRange(&req)
-	q.SkipCount = call.SkipCount
-	if !call.Top {
-		q.Top.Keep = 0
-	}
-	most := c.pieceBytes()
-	if call.Bytes > 0 {
-		most, q.Partial = int(min(call.Bytes, uint64(most))), true
-	}
-	if call.Pieces {
-		q.Bytes = most // cutAnswer then removes the last key
-	}
-	g, err := c.memory.Take(ctx, budget.Pieces, budget.Flow{}, pieceMemory(&req, most))
+	g, err := c.memory.Take(ctx, budget.Pieces, budget.Flow{}, pieceMemory(&sv.req, sv.part.q.Bytes))
 	if err != nil {
-		return nil, &ids.UnavailableError{Range: id, Reason: "other nodes read too much here"}
+		return nil, errNoMemory
 	}
 	defer g.Done()
-	part, err := c.readPiece(ctx, id, span, at, q)
+	return sv.read(ctx, begun)
+}
+
+var errNoMemory error = &ids.UnavailableError{Reason: "other nodes read too much here"}
+
+// within returns the size that a call asks for, up to a limit. 0 asks for the limit.
+func within(asked uint64, limit int) int {
+	return int(min(cmp.Or(asked, uint64(limit)), uint64(limit)))
+}
+
+// serveParts reads the parts of a call. It takes memory only when all their replicas are ready, so that a stuck range
+// cannot starve the reads of others.
+func (c *Client) serveParts(ctx context.Context, begun time.Time, call *pontoonpb.RangeCall) (results []*pontoonpb.MultiResult) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	var first sync.Once
+	failed := func(i int, err error) bool {
+		if err != nil {
+			first.Do(func() { results = []*pontoonpb.MultiResult{{Index: uint32(i), Error: wire.ErrorToProto(err)}} })
+			cancel()
+		}
+		return err != nil
+	}
+	n, workers, room := len(call.Parts), 1, within(call.Room, c.pieceBytes()/2)
+	all, parts := make([]served, n), make([]*part, n)
+	for i, p := range call.Parts {
+		p.Auth, p.Leader = call.Auth, call.Leader
+		if all[i].client, all[i].call, parts[i] = c, p, &all[i].part; p.Index == 0 {
+			workers++ // it may need round trips for a claim and a Settle
+		}
+	}
+	c.served.Each(n, min(workers, overlapMax), func(i int) { failed(i, all[i].prepare(ctx, room)) })
+	if results != nil {
+		return results
+	}
+	memory := int64(0)
+	for i, p := range parts {
+		if !p.q.CountOnly {
+			memory += pieceMemory(&all[i].req, p.q.Bytes)
+		}
+	}
+	g, err := c.memory.Take(ctx, budget.Pieces, budget.Flow{}, fewBytes+min(memory, pieceCopies*2*int64(room)))
+	if err != nil {
+		failed(0, errNoMemory)
+		return results
+	}
+	defer g.Done()
+	if failed(readParts(parts, room, c.waitsForDisk, func(i int) (*pb.RangeResponse, error) { return all[i].read(ctx, begun) })) {
+		return results
+	}
+	for i, p := range parts {
+		if p.resp != nil {
+			encoded, err := proto.Marshal(p.resp)
+			results, p.resp = append(results, &pontoonpb.MultiResult{Index: uint32(i), Reply: encoded, Error: wire.ErrorToProto(err)}), nil
+		}
+	}
+	return results
+}
+
+// serveCounts counts parts for a node of release 0.5.0, which has their claims and has checked the permissions.
+func (c *Client) serveCounts(ctx context.Context, begun time.Time, call *pontoonpb.RangeCall) (*pb.RangeResponse, error) {
+	resp := &pb.RangeResponse{}
+	for _, p := range call.Counts {
+		id, span := ids.RangeID(p.RangeId), ids.Span{Start: p.Start, End: p.End}
+		if err := c.ranges.WaitApplied(ctx, id, p.Index); err != nil {
+			return nil, err
+		}
+		part, err := c.readPiece(ctx, begun, id, span, ids.Revision(call.ReadRevision), eval.Query{CountOnly: true})
+		if err != nil {
+			return nil, err
+		}
+		resp.Count += part.Count
+	}
+	return resp, nil
+}
+
+// prepare derives the part from the call, and waits until the replica can read it.
+func (sv *served) prepare(ctx context.Context, room int) (err error) {
+	call, req, p := sv.call, &sv.req, &sv.part
+	if err := proto.Unmarshal(call.Request, req); err != nil {
+		return status.Errorf(codes.InvalidArgument, "malformed request in range call: %v", err)
+	}
+	if err := eval.CheckRange(req); err != nil {
+		return err
+	}
+	p.at, p.span, p.q = ids.Revision(call.ReadRevision), ids.Span{Start: call.Start, End: call.End}, eval.PlanRange(req)
+	if len(call.Start) == 0 {
+		p.span = userSpan(req.Key, req.RangeEnd)
+	}
+	if p.q.SkipCount, p.q.Bytes = call.SkipCount, room; call.Bytes > 0 {
+		p.q.Bytes, p.q.Partial = within(call.Bytes, sv.client.pieceBytes()), true
+	}
+	sv.id, sv.gen, sv.leader, sv.index = ids.RangeID(call.RangeId), ids.Generation(call.Generation), ids.NodeID(call.Leader), call.Index
+	sv.serializable = req.Serializable && p.at == 0
+	if err := sv.takeClaim(ctx, p.at); err != nil {
+		return err
+	}
+	if call.Auth < sv.claim.Fence {
+		return &ids.AuthOldError{Version: sv.claim.Fence}
+	}
+	if p.at > 0 {
+		return sv.settle(ctx, p.span, p.at)
+	}
+	p.at, err = sv.readAt(ctx, p.span, req.Revision)
+	return err
+}
+
+// probeSample is how much smaller than its limit the response to a failed probe is. The caller only measures the keys.
+const probeSample = 16
+
+func (sv *served) read(ctx context.Context, begun time.Time) (*pb.RangeResponse, error) {
+	p := &sv.part
+	got, err := sv.client.readPiece(ctx, begun, sv.id, p.span, p.at, p.q)
 	if err != nil {
 		return nil, err
 	}
-	if req.KeysOnly && len(req.RangeEnd) == 0 {
-		// A keys-only read of one key that sorts by value asks for the key's lease (see roTxn.askOther). The value was
-		// read along with it, but need not be sent.
-		for _, kv := range part.KVs {
-			kv.Value = nil
-		}
+	resp := &pb.RangeResponse{Header: &pb.ResponseHeader{Revision: int64(sv.claim.Revision)}, Kvs: got.KVs, Count: got.Count}
+	var unused []*mvccpb.KeyValue // whose values the caller does not need
+	switch cutAnswer(resp, p.q.Bytes); {
+	case resp.More && p.q.Partial:
+		cutAnswer(resp, p.q.Bytes/probeSample)
+	case sv.req.KeysOnly && len(sv.req.RangeEnd) == 0:
+		unused = resp.Kvs // it was read for its lease; see part.request
+	case sv.call.ReadRevision == 0 && !resp.More && sortsWithoutValues(p.q):
+		// This is the whole request, so the caller's sort will have the same result.
+		unused = slices.Clone(resp.Kvs)
+		p.q.Top.Sort(unused, resp.Count)
+		unused = unused[min(sv.req.Limit, int64(len(unused))):]
 	}
-	resp := &pb.RangeResponse{
-		Header: &pb.ResponseHeader{Revision: int64(sv.claim.Revision)}, Kvs: part.KVs, Count: part.Count,
-	}
-	if call.Pieces {
-		cutAnswer(resp, most)
+	for _, kv := range unused {
+		kv.Value = nil
 	}
 	return resp, nil
 }
@@ -104,9 +195,11 @@ func (c *Client) serveRead(ctx context.Context, call *pontoonpb.RangeCall) (*pb.
 // readPiece reads about q.Bytes of a part, for one response. If the limit selects the last keys of the part, the
 // response must begin with the first of them, so that key is found first by a read without values.
 func (c *Client) readPiece(
-	ctx context.Context, id ids.RangeID, span ids.Span, at ids.Revision, q eval.Query,
+	ctx context.Context, begun time.Time, id ids.RangeID, span ids.Span, at ids.Revision, q eval.Query,
 ) (eval.Part, error) {
-	begun := time.Now()
+	if err := ctx.Err(); err != nil {
+		return eval.Part{}, err
+	}
 	if !q.Reverse || q.Limit <= fewKeys+1 || !q.WithValue || q.Bytes == 0 || q.Partial {
 		return c.readReplica(ctx, begun, budget.Pieces, id, span, at, q)
 	}
@@ -152,7 +245,7 @@ func pieceMemory(r *pb.RangeRequest, most int) int64 {
 }
 
 // cutAnswer removes the last keys of an answer that is too large, and marks that there are more. The other
-// node gets them with readRest.
+// node asks for them in its next round.
 func cutAnswer(resp *pb.RangeResponse, most int) {
 	size := 0
 	for i, kv := range resp.Kvs {
@@ -173,6 +266,9 @@ type served struct {
 	leader       ids.NodeID // if not 0, the caller has chosen this node as a follower, and can turn to that leader instead
 	index        uint64     // of the caller's own claim, or 0
 
+	call  *pontoonpb.RangeCall
+	req   pb.RangeRequest
+	part  part
 	claim rangegroup.Claim
 	asked ids.NodeID // the node that made the claim
 }

@@ -104,14 +104,14 @@ func (s *settlement) wait(ctx context.Context) (index uint64, err error) {
 
 // beginSettles sends a Settle for each local part with locks in the way of the read, all at once. If another
 // node reads a part, that node settles it.
-func (rd *reader) beginSettles(at ids.Revision) {
-	rd.settles = nil
+func (rd *reader) beginSettles(at ids.Revision, read ...ids.Span) {
+	rd.settles, rd.caughtUp = nil, false
 	for i, r := range rd.routes {
 		c := &rd.claims[i]
 		if !rd.here(r) || len(c.Locked) == 0 {
 			continue
 		}
-		spans, _ := lockedBelow(c, []ids.Span{rd.sub(i)}, at)
+		spans, _ := lockedBelow(c, read, at)
 		if len(spans) == 0 {
 			continue
 		}
@@ -133,4 +133,27 @@ func (rd *reader) settled(ctx context.Context, i int) (index uint64, asked ids.N
 	at, err := rd.settles[i].wait(ctx)
 	rd.t.settle.add(time.Since(begun), rd.routes[i], rd.settles[i].asked)
 	return max(index, at), rd.settles[i].asked, err
+}
+
+// catchUp waits until the local replicas have applied everything at or below the revision of beginSettles.
+func (rd *reader) catchUp() error {
+	if rd.caughtUp {
+		return nil
+	}
+	for i, r := range rd.routes {
+		if !rd.here(r) {
+			continue
+		}
+		index, asked, err := rd.settled(&rd.ctx, i)
+		if err != nil {
+			return rd.fail(r, asked, err)
+		}
+		begun := time.Now()
+		err = rd.waitApplied(r.desc.ID, index)
+		if rd.t.apply.add(time.Since(begun), r, rd.client.self); err != nil {
+			return rd.fail(r, rd.client.self, err)
+		}
+	}
+	rd.caughtUp = true
+	return nil
 }

@@ -12,7 +12,6 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
-	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/router/rangeclient/clienttest"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
@@ -78,7 +77,7 @@ func TestSortWithLimit(t *testing.T) {
 	}
 }
 
-// Each range returns only one key more than the limit, except to a node of release 0.3.0.
+// Each range returns only one key more than the limit, and the best one is read again with its value.
 func TestRangesSelectSortedKeys(t *testing.T) {
 	const keys = 400
 	clienttest.Run(t, 5, []string{"200"}, func(c *clienttest.Cluster) {
@@ -93,17 +92,9 @@ func TestRangesSelectSortedKeys(t *testing.T) {
 			c.KeysRead.Store(0)
 			n.Get(t, req)
 			_, err := n.Txn(context.Background(), &pb.TxnRequest{Success: []*pb.RequestOp{opGet(req)}})
-			if read := c.KeysRead.Load(); err != nil || read != 8 {
+			if read := c.KeysRead.Load(); err != nil || read != 10 {
 				t.Errorf("node %d: two reads of two ranges returned %d keys, %v", id, read, err)
 			}
-		}
-		req.RangeEnd, req.MinModRevision = []byte("200"), 0
-		request, _ := proto.Marshal(req)
-		old := &pontoonpb.RangeCall{RangeId: uint64(ids.FirstUserRange), Generation: 1, Request: request, Pieces: true}
-		served := make(chan int)
-		c.Nodes[1].Client.ServeRead(old, func(resp *pb.RangeResponse, _ error) { served <- len(resp.GetKvs()) })
-		if got := <-served; got != keys/2 {
-			t.Errorf("an older node got %d keys, want all %d", got, keys/2)
 		}
 	})
 }

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/auth"
+	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/rangegroup"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
@@ -151,8 +152,8 @@ func (st *stream) last(kvs []*mvccpb.KeyValue, end bool) error {
 }
 
 // reader prepares a read of the keys that have not been sent yet.
-func (st *stream) reader(q eval.Query) *reader {
-	rd := &reader{client: st.client, req: st.req, span: st.next, q: q}
+func (st *stream) reader() *reader {
+	rd := &reader{client: st.client, req: st.req, span: st.next, class: budget.Reads}
 	rd.t.start = time.Now()
 	rd.ctx = deadlineContext{Context: st.ctx, at: rd.t.start.Add(st.client.timeout)}
 	return rd
@@ -160,25 +161,15 @@ func (st *stream) reader(q eval.Query) *reader {
 
 // count counts the keys that have not been sent.
 func (st *stream) count() (int64, error) {
-	req := proto.CloneOf(st.req)
-	req.CountOnly, req.Limit = true, 0
-	rd := st.reader(eval.Query{CountOnly: true})
-	rd.req = req
+	rd := st.reader()
 	defer rd.ctx.release()
 	err := rd.untilDone(func(attempt int) (_ *Route, _ ids.NodeID, err error) {
 		if rd.routes, err = st.client.resolver.locate(&rd.ctx, rd.routes[:0], rd.span); err != nil {
 			return nil, 0, err
 		}
-		return rd.atRevision(st.at, attempt)
+		return rd.atRevision(st.at, eval.Query{CountOnly: true}, attempt)
 	})
-	if err != nil {
-		return 0, err
-	}
-	var n int64
-	for _, p := range rd.parts {
-		n += p.Count
-	}
-	return n, nil
+	return rd.resp.GetCount(), err
 }
 
 // readChunk is read for the next chunk. A chunk that is to be sorted continues in the following ranges, so that
@@ -207,9 +198,9 @@ func (st *stream) read(want int64) (kvs []*mvccpb.KeyValue, end bool, err error)
 	st.req.Limit = want
 	q := eval.PlanRange(st.req) // it has values if the chunk is to be sorted by them
 	q.Limit, q.SkipCount = want+1, true
-	rd := st.reader(q)
+	rd := st.reader()
 	if want > 1 {
-		rd.setLimit(readLimit{most: max(chunkExcess*st.chunkBytes, chunkExcessMin)})
+		rd.limit.most = max(chunkExcess*st.chunkBytes, chunkExcessMin)
 	}
 	defer rd.ctx.release()
 	if st.at == 0 {
@@ -231,7 +222,7 @@ func (st *stream) read(want int64) (kvs []*mvccpb.KeyValue, end bool, err error)
 		if !span.Empty() && !r.desc.Span.Covers(span) {
 			rd.span.End, end = r.desc.Span.End, false
 		}
-		return rd.atRevision(st.at, attempt)
+		return rd.atRevision(st.at, q, attempt)
 	})
 	if err != nil {
 		return nil, false, err
@@ -241,7 +232,7 @@ func (st *stream) read(want int64) (kvs []*mvccpb.KeyValue, end bool, err error)
 		return nil, false, nil
 	}
 	st.client.cache.exposed.note(st.at, rd.routes...)
-	kvs = rd.parts[0].KVs
+	kvs = rd.resp.Kvs
 	if !end && int64(len(kvs)) <= want {
 		st.next.Start = rd.span.End
 	}
@@ -283,7 +274,7 @@ func (st *stream) begin(rd *reader, attempt int) (*Route, ids.NodeID, error) {
 }
 
 // atRevision is one attempt to read rd.routes at a revision that is known to be current or past.
-func (rd *reader) atRevision(at ids.Revision, attempt int) (*Route, ids.NodeID, error) {
+func (rd *reader) atRevision(at ids.Revision, q eval.Query, attempt int) (*Route, ids.NodeID, error) {
 	client := rd.client
 	var err error
 	rd.t.on(rd.routes[0])
@@ -313,5 +304,13 @@ func (rd *reader) atRevision(at ids.Revision, attempt int) (*Route, ids.NodeID, 
 		rd.claims = append(rd.claims, c)
 	}
 	rd.t.revision = at
-	return rd.readParts(at)
+	rd.beginSettles(at, rd.span)
+	s, err := rd.newScan(at, q, rd.span)
+	if err != nil {
+		return nil, 0, err
+	}
+	err = rd.run(s)
+	all, _ := s.result()
+	rd.resp = &pb.RangeResponse{Kvs: all.KVs, Count: all.Count}
+	return rd.failed, rd.asked, err
 }

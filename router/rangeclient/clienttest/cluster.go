@@ -38,6 +38,8 @@ type Cluster struct {
 	KeysRead atomic.Int64
 	// ValueBytesRead is the size of their values.
 	ValueBytesRead atomic.Int64
+	// PeerBytes is the size of the calls between nodes and of their replies.
+	PeerBytes atomic.Int64
 
 	t  testing.TB
 	mu struct {

@@ -382,6 +382,7 @@ func (n *Node) Go(
 	}
 	// An error that is sent to another node loses its Go type, but not its meaning.
 	go n.c.Nodes[to].receive(n.ID, kind, payload, func(b []byte, err error) {
+		n.c.PeerBytes.Add(int64(len(payload) + len(b)))
 		done(b, wire.ErrorFromProto(wire.ErrorToProto(err)))
 	})
 }
