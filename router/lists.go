@@ -32,6 +32,8 @@ const (
 	// chunkBytes is what a list takes besides its answer: the first pieces may be larger, and what was read
 	// is garbage for a while.
 	chunkBytes = 4 << 20
+	// wholePageBytes is the size up to which a page takes less memory whole than in pieces.
+	wholePageBytes = chunkBytes / (wholeCopies - 1)
 )
 
 // isSmall reports whether a read has few keys in memory. One that sorts first may hold more than its limit.
@@ -68,8 +70,13 @@ func (rt *Router) small(ctx context.Context, r *pb.RangeRequest) (*pb.RangeRespo
 	}
 }
 
-// list serves a read that may have a large answer. Most answers are small all the same.
+// list serves a read that may have a large answer. Most answers are small all the same, so it first tries with
+// little memory, unless the previous page was large.
 func (rt *Router) list(ctx context.Context, r *pb.RangeRequest, turn *inflight.Ticket) (*pb.RangeResponse, error) {
+	if last := rt.sizes.lastPage(r); last > int64(rt.cfg.FirstReadBytes) && rt.memory.Has(budget.Lists, last+chunkBytes) {
+		turn.Done(nil)
+		return rt.large(ctx, r, last/r.Limit+1)
+	}
 	a, err := rt.admit(ctx, budget.Reads, 0, 2*int64(rt.cfg.FirstReadBytes))
 	if err != nil {
 		return nil, err
@@ -92,6 +99,9 @@ func (rt *Router) large(ctx context.Context, r *pb.RangeRequest, each int64) (*p
 	l := &list{rt: rt, req: r, flow: rt.flowOf(ctx, r.Key)}
 	l.out = sendbuf.PendingOf(ctx)
 	l.expected = rt.sizes.expect(r, each)
+	if r.Limit > 0 && r.Limit <= wholePageBytes/max(each, 1) {
+		l.shortPage, l.expected = true, max(l.expected, (r.Limit+1)*each*5/4)
+	}
 	for {
 		g, err := rt.memory.Take(
 			ctx, budget.Lists, l.flow, min(l.need(l.expected), rt.memory.Most(budget.Lists)),
@@ -109,7 +119,7 @@ func (rt *Router) large(ctx context.Context, r *pb.RangeRequest, each int64) (*p
 		if !errors.Is(err, errMore) {
 			return nil, err
 		}
-		if l.need(l.bytes) >= rt.memory.Most(budget.Lists) {
+		if l.shortPage = false; l.need(l.bytes) >= rt.memory.Most(budget.Lists) {
 			return nil, sendbuf.TooLarge(l.need(l.bytes), rt.memory.Most(budget.Lists))
 		}
 		l.expected = max(l.expected, 2*l.bytes)
@@ -119,18 +129,21 @@ func (rt *Router) large(ctx context.Context, r *pb.RangeRequest, each int64) (*p
 
 // list is a read with a large answer.
 type list struct {
-	rt       *Router
-	req      *pb.RangeRequest
-	flow     budget.Flow
-	out      *sendbuf.Pending // nil: the caller is in this process
-	grant    budget.Grant
-	expected int64 // size of the answer
-	bytes    int64 // the encoded size of the response so far
+	rt        *Router
+	req       *pb.RangeRequest
+	flow      budget.Flow
+	out       *sendbuf.Pending // nil: the caller is in this process
+	grant     budget.Grant
+	expected  int64 // size of the answer
+	bytes     int64 // the encoded size of the response so far
+	shortPage bool  // the answer is expected to have at most wholePageBytes
 }
 
-// inPieces reports whether the list can be read and encoded piece by piece. Each piece is then in memory only
+func (l *list) inPieces() bool { return !l.shortPage && l.streamable() }
+
+// streamable reports whether the list can be read and encoded piece by piece. Each piece is then in memory only
 // once. A serializable read uses only what this node has, and so it reads all at once.
-func (l *list) inPieces() bool {
+func (l *list) streamable() bool {
 	r, q := l.req, eval.PlanRange(l.req)
 	return l.out != nil && !r.Serializable && r.SortTarget == pb.RangeRequest_KEY &&
 		r.SortOrder != pb.RangeRequest_DESCEND && !q.Filtered()
@@ -183,7 +196,10 @@ func (l *list) readWhole(ctx context.Context) (*pb.RangeResponse, error) {
 	if l.rt.memory.Limit() == 0 {
 		most = math.MaxInt
 	}
-	resp, bytes, err := l.rt.client.ReadWithin(ctx, l.req, int(most))
+	resp, bytes, err := l.rt.client.ReadGrowing(ctx, l.req, int(most), func(bytes int) bool {
+		l.bytes = int64(bytes)
+		return (!l.streamable() || bytes <= 2*wholePageBytes) && l.holds()
+	})
 	if l.bytes = int64(bytes); err != nil {
 		return nil, err
 	}
@@ -254,6 +270,30 @@ func keyOfList(r *pb.RangeRequest) listKey {
 	return listKey{string(r.Key), string(r.RangeEnd), r.Limit, r.KeysOnly, readsAll(r)}
 }
 
+// keyOfPages is the same for all pages of a list: it omits the bound that moves.
+func keyOfPages(r *pb.RangeRequest) listKey {
+	key := keyOfList(r)
+	if eval.PlanRange(r).Reverse {
+		key.end = ""
+	} else {
+		key.key = ""
+	}
+	return key
+}
+
+// lastPage returns the size of the previous page of a list, or 0 if it is unknown.
+func (s *sizes) lastPage(r *pb.RangeRequest) int64 {
+	if r.Limit <= 0 {
+		return 0
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if last := s.last[keyOfPages(r)]; time.Since(last.at) < sizeFor {
+		return last.bytes
+	}
+	return 0
+}
+
 // expect returns the expected size of an answer. each is the size of a key with its value.
 func (s *sizes) expect(r *pb.RangeRequest, each int64) int64 {
 	s.mu.Lock()
@@ -302,7 +342,12 @@ func (s *sizes) note(r *pb.RangeRequest, bytes int64) {
 	if estimate > 0 {
 		s.ratio = (3*s.ratio + float64(bytes)/float64(estimate)) / 4
 	}
-	key := keyOfList(r)
+	if s.rememberLocked(keyOfList(r), bytes); r.Limit > 0 {
+		s.rememberLocked(keyOfPages(r), bytes)
+	}
+}
+
+func (s *sizes) rememberLocked(key listKey, bytes int64) {
 	if _, known := s.last[key]; !known && len(s.last) >= sizesMax {
 		for other := range s.last { // evict an arbitrary entry
 			delete(s.last, other)

@@ -14,6 +14,7 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/router/rangeclient"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/protobuf/proto"
 )
 
 // TestWrongEstimate: a span is compressed 20:1, so that the estimate of a list is far too small. The list is
@@ -119,4 +120,41 @@ func TestListsOfTwoNodes(t *testing.T) {
 func heldBy(b *budget.Broker, c budget.Class) int64 {
 	all, _ := b.Usage()
 	return all[c].Granted
+}
+
+// TestLargePagesAreReadOnce: only the first page of a list tries the memory of a small one, and that moves few bytes.
+func TestLargePagesAreReadOnce(t *testing.T) {
+	const keys, limit, size = 500, 50, 4 << 10
+	bubble(t, 4, nil, func(c *fakeCluster) {
+		for i := range keys {
+			c.nodes[1].put(t, fmt.Sprintf("a%03d", i), strings.Repeat("v", size+4*i))
+		}
+		n := c.nodes[4]
+		for _, req := range []*pb.RangeRequest{{}, {Serializable: true, MaxModRevision: 2 * keys}, {SortOrder: pb.RangeRequest_DESCEND}} {
+			n.memory = budget.New(160 * mib)
+			n.open(t, Config{})
+			req.Key, req.RangeEnd, req.Limit = []byte("a"), []byte("b"), limit
+			calls, returned := n.Calls(rangeclient.CallRange), 0
+			c.PeerBytes.Store(0)
+			for range keys / limit {
+				resp := n.get(t, req)
+				returned += proto.Size(resp)
+				if last := resp.Kvs[limit-1].Key; req.SortOrder == pb.RangeRequest_DESCEND {
+					req.RangeEnd = last
+				} else {
+					req.Key = ids.Next(last)
+				}
+			}
+			calls = n.Calls(rangeclient.CallRange) - calls
+			if moved := int(c.PeerBytes.Load()); calls != keys/limit+1 || moved > returned*104/100 {
+				t.Errorf("%v: %d calls moved %d bytes for %d", req, calls, moved, returned)
+			}
+		}
+		// A list without a limit outgrows its first estimate several times.
+		c.PeerBytes.Store(0)
+		resp := n.get(t, &pb.RangeRequest{Key: []byte("a"), RangeEnd: []byte("b"), Serializable: true})
+		if moved := int(c.PeerBytes.Load()); moved > proto.Size(resp)*104/100 {
+			t.Errorf("the whole list moved %d bytes for %d", moved, proto.Size(resp))
+		}
+	})
 }
