@@ -218,18 +218,21 @@ func (l *layout) assign(o *pool, index *setIndex, better []copyset.Set) *assignm
 }
 
 // loosen finds the ranges for which their set has no room. Those with a queued move are the first to leave,
-// because redirecting them is free, and those that are changing or have just changed are the last.
+// because redirecting them is free, and those that are changing or have just changed are the last. An anchored range
+// stays even without room.
 func (a *assignment) loosen(order []int32) {
-	for rank := range 3 {
+	for rank := range 4 {
 		for _, i := range order {
-			own := 1 + b2i(a.queue.goals[i] != nil)
-			if a.survey.marks[i]&(learning|fresh|merging) != 0 {
+			own, stays := 2+b2i(a.queue.goals[i] != nil), a.survey.marks[i]&anchored != 0
+			if stays {
 				own = 0
+			} else if a.survey.marks[i]&(learning|fresh|merging) != 0 {
+				own = 1
 			}
 			switch set := a.sets[i]; {
 			case own != rank:
-			case a.need[set] > 0:
-				a.need[set]--
+			case a.need[set] > 0 || stays:
+				a.need[set] = max(a.need[set]-1, 0)
 				a.placed[i] = a.index.sets[set].Nodes
 			default:
 				a.loose = append(a.loose, i)

@@ -110,6 +110,20 @@ func TestDominantRangeStays(t *testing.T) {
 	}
 }
 
+// The nodes of a dominant range must not look emptier than they are, or they get snapshots while they are busiest.
+func TestDominantRangeCountsInLayout(t *testing.T) {
+	for ranges, moves := range map[string]int{
+		"a* b c | d* e f | d e* f": 0, "a* b c | a b* c": 1, "a* b c | d* e f | d e* f | d e f*": 1,
+	} {
+		c := saturatedCluster(t)
+		c.Ranges = parseRanges(ranges)
+		c.Ranges[0].Cost, c.Ranges[0].Division = 2000, &cost.Division{Obstacle: cost.Crossed}
+		if plan := MakePlan(c); len(plan.Moves) != moves || plan.Moves[10] != nil {
+			t.Errorf("%s: planned %q, expected %d moves of idle ranges", ranges, script(plan), moves)
+		}
+	}
+}
+
 // A range can look costly for a moment, such as after a stall. Its move must wait, but not be forgotten halfway.
 func TestSamplingPausesMove(t *testing.T) {
 	c := saturatedCluster(t)

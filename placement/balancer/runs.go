@@ -176,7 +176,7 @@ func (a *assignment) regroup(o *pool, move Move) {
 	a.join(o, move, runs.Problem{
 		State: func(i int32) runs.State {
 			r, moving := &s.ranges[i], a.queue.goals[i] != nil || s.marks[i]&fresh != 0
-			if !moving || a.apart(r) || s.marks[i]&misreplicated != 0 || a.queue.freesSpace(i) {
+			if !moving || a.apart(r) || s.marks[i]&(misreplicated|anchored) != 0 || a.queue.freesSpace(i) {
 				return runs.Fixed
 			}
 			return runs.Free

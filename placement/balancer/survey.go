@@ -63,10 +63,11 @@ const (
 	fresh                          // it changed within Settings.MoveAgainAfter
 	merging                        // it will be merged, with its left or right neighbour
 	sequencer                      // it is the placement group, which is never balanced
-	unplaced                       // in no copyset: it is pinned or dominant, follows a merge, or straddles a rule boundary
+	unplaced                       // in no copyset: it is pinned, follows a merge, or straddles a rule boundary
 	exchanged                      // this plan has queued a move for its size or load
 	straddles                      // the boundary of a rule lies inside it
 	cramped                        // its decommission waits for disk space
+	anchored                       // it is dominant: it counts in its copyset, but is not moved for balance
 )
 
 // scan makes one pass over all ranges.
@@ -97,7 +98,7 @@ func (s *survey) scan(ranges []Range, now time.Duration, set *Settings, l *ledge
 	for i := range s.ranges {
 		s.scanSize(int32(i))
 		if l.dominant(&ranges[i]) && s.marks[i]&misreplicated == 0 {
-			s.marks[i] |= unplaced
+			s.marks[i] |= anchored
 		}
 	}
 }
