@@ -185,7 +185,8 @@ func (t *throttled) profile(work string, p *phase) (finish func()) {
 				frames("raft"), frames("calls"), frames("bulk"), each("pontoon_raft_log_sync_duration_seconds_count"),
 				each("pontoon_exchange_sent_total"), 1000*sumOf(after, "pontoon_linger_seconds")/float64(len(after)))
 		}
-		dir := filepath.Join(t.o.profile, fmt.Sprintf("%s-%d-%s-%d", t.store, len(t.Nodes), work, p.callers))
+		name := strings.TrimSuffix(filepath.Base(t.dir), ".data")
+		dir := filepath.Join(t.o.profile, fmt.Sprintf("%s-%d-%s-%d", name, len(t.Nodes), work, p.callers))
 		check(os.MkdirAll(dir, 0o755))
 		for i, n := range t.Nodes {
 			for suffix, data := range map[string][]byte{".pprof": profiles[i], ".metrics": after[i], ".log": must(os.ReadFile(n.Log))} {

@@ -54,7 +54,7 @@ type options struct {
 	wait, rest, election    time.Duration
 	fresh, offPeak          bool
 	overload, skipEtcd      bool
-	reuse, skipSameCPU      bool
+	reuse, skipSeparate     bool
 
 	dir string // for data and binaries
 
@@ -167,7 +167,8 @@ func parseFlags(m mode, args []string) (*options, error) {
 	fs.BoolVar(&o.offPeak, "off-peak", false, "scale: measure the fewest callers on the cluster that grew under the most")
 	fs.BoolVar(&o.overload, "overload", false, "scale: also give the largest cluster ten times the callers that saturate it")
 	fs.BoolVar(&o.skipEtcd, "skip-etcd", false, "scale, floods: do not measure etcd")
-	fs.BoolVar(&o.skipSameCPU, "skip-same-cpu", false, "scale: do not measure -replicas nodes with the total CPU of the largest cluster")
+	fs.BoolVar(&o.skipSeparate, "skip-separate", false, "scale: do not measure separate clusters on the nodes of the largest one")
+	fs.BoolVar(&o.skipSeparate, "skip-same-cpu", false, "deprecated: use -skip-separate")
 	fs.StringVar(&o.profile, "profile", "", "scale, floods: save CPU profiles, metrics and logs in this `directory`; "+
 		"scale: also count frames and syncs; soak: save goroutines, heaps and metrics of aging")
 	_ = fs.Parse(args)

@@ -21,19 +21,23 @@ const (
 type setup struct {
 	store         string
 	nodes, ranges int
-	cpuOf         int // its nodes divide the quotas of this many; 0: each has one quota
+	part          int // which of several separate clusters this is, from 1
+	clusters      int // if not 0, the nodes form this many separate clusters
 }
 
 func (s setup) String() string {
+	if s.clusters > 0 {
+		return fmt.Sprintf("%d %s clusters", s.clusters, s.store)
+	}
+	if s.part > 0 {
+		return fmt.Sprintf("%s cluster %d", s.store, s.part)
+	}
 	name := fmt.Sprint(s.nodes, " nodes")
 	switch s.store {
 	case "etcd":
 		return s.store
 	case "old":
 		name += " of -old"
-	}
-	if s.cpuOf > 0 {
-		name += fmt.Sprint(" on the CPU of ", s.cpuOf)
 	}
 	if s.ranges > 1 {
 		name += fmt.Sprintf(" with %d ranges", s.ranges)
@@ -46,7 +50,8 @@ type comparison struct {
 	o       *options
 	ours    []setup // by size
 	samples matrix
-	rests   []*figure // how long placement took
+	rests   []*figure     // how long placement took
+	growth  time.Duration // how long the latest cluster was under load before its first measurement
 }
 
 func newComparison(o *options, samples matrix) *comparison {
@@ -58,7 +63,7 @@ func newComparison(o *options, samples matrix) *comparison {
 }
 
 // scale compares clusters that have grown under load with the cluster that they started as, and with etcd. The
-// largest is also compared with a few large nodes that have the same CPU in total.
+// largest is also compared with separate clusters on as many nodes.
 func scale(o *options) ([]*figure, error) { return newComparison(o, matrix{}).run() }
 
 // contention compares transactions that conflict across many ranges with etcd's.
@@ -68,13 +73,6 @@ func contention(o *options) ([]*figure, error) {
 
 func (c *comparison) etcd() setup    { return setup{store: "etcd", nodes: c.o.replicas, ranges: 1} }
 func (c *comparison) largest() setup { return c.ours[len(c.ours)-1] }
-
-// sameCPU returns the cluster with one node per replica and the total CPU of the largest cluster.
-func (c *comparison) sameCPU() setup {
-	s := c.largest()
-	s.nodes, s.cpuOf = c.o.replicas, s.nodes
-	return s
-}
 
 // isBaseline reports whether a cluster is judged at its best number of callers, instead of the highest.
 func (c *comparison) isBaseline(s setup) bool { return s.nodes == c.o.replicas }
@@ -132,8 +130,10 @@ func (c *comparison) run() ([]*figure, error) {
 				for _, levels := range c.clusters(s, family) {
 					c.runFamily(groups, s, family, levels, round)
 				}
-				if s == c.largest() {
-					c.runSameCPU(groups, family, round)
+				if s == c.largest() && !family[0].moving() {
+					for _, separate := range c.separate() {
+						c.runSeparate(groups, separate, family)
+					}
 				}
 			}
 			_ = c.o.write(c.figures()) // for an interrupted run; the final write reports errors
@@ -155,32 +155,6 @@ func (c *comparison) runEtcd(groups cgroups, family []scaleWork, round int) {
 		for _, callers := range levels {
 			c.runFamily(groups, c.etcd(), []scaleWork{w}, counts{callers}, round)
 		}
-	}
-}
-
-// runSameCPU repeats the largest cluster's measurements with the most callers on the sameCPU cluster. The largest one took
-// writes while it grew, and more data slows a store, so each measurement waits for as many writes.
-func (c *comparison) runSameCPU(groups cgroups, family []scaleWork, round int) {
-	o, s := c.o, c.sameCPU()
-	if o.skipSameCPU || o.quota == 0 || s.cpuOf == s.nodes || family[0].moving() {
-		return
-	}
-	t, jobs := o.startFamily(groups, s, family)
-	defer t.stop()
-	callers := slices.Max(o.callers)
-	for i, w := range family {
-		j, writes, filled := jobs[i], c.samples[cell{c.largest(), w.name, callers}][round].writes, true
-		got := t.run(w.name, j, t.phase(j, callers), func() {
-			if !j.readOnly {
-				filled = await(2*max(o.wait, waitMax), func() bool { return t.writes.Load() >= writes })
-			} else if i == 0 {
-				t.settle(time.Now())
-			}
-		})
-		if !filled {
-			got.fault = cmp.Or(got.fault, fmt.Sprintf("it took only %d of %d writes in time", got.writes, writes))
-		}
-		c.samples.add(cell{s, w.name, callers}, got)
 	}
 }
 
@@ -261,6 +235,7 @@ func (c *comparison) adapt(t *throttled, at cell, j job) sample {
 	}
 	return t.run(at.work, j, t.phase(j, at.callers), func() {
 		changed := t.settle(began)
+		c.growth = time.Since(began)
 		if limit := c.o.wait - c.o.rest; at.store == "pontoon" && limit > 0 {
 			c.rests = mergeRound(c.rests, []*figure{{
 				Name: fmt.Sprintf("%s, %v: last change of placement", at.work, at), Unit: "s",

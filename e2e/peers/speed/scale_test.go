@@ -89,13 +89,16 @@ func TestScaleVerdicts(t *testing.T) {
 	}
 }
 
-func TestSameCPUVerdict(t *testing.T) {
-	for rate, passes := range map[float64]bool{740: false, 760: true} {
+func TestSeparateVerdict(t *testing.T) {
+	for third, passes := range map[sample]bool{{perSecond: 390}: true, {perSecond: 410}: false, {perSecond: 390, fault: "a gap"}: false} {
 		c := newComparison(scaleOptions(t, "-nodes", "9", "-callers", "1500"), matrix{})
-		c.samples.add(cell{c.largest(), "put", 1500}, sample{perSecond: rate})
-		c.samples.add(cell{c.sameCPU(), "put", 1500}, sample{perSecond: 1000})
-		if err := judge(io.Discard, c.figures(), false); (err == nil) != passes {
-			t.Errorf("%.0f puts/s against 1000: %v", rate, err)
+		c.samples.add(cell{c.largest(), "put", 1500}, sample{perSecond: 2100})
+		for _, s := range c.separate() {
+			c.samples.add(cell{s, "put", 1500}, combined([]sample{{perSecond: 300}, {perSecond: 300}, third}))
+		}
+		figures := c.figures()
+		if err := judge(io.Discard, figures, false); (err == nil) != passes || len(figures) != 2 {
+			t.Errorf("with %.0f puts/s and the fault %q: %d figures, %v", third.perSecond, third.fault, len(figures), err)
 		}
 	}
 }

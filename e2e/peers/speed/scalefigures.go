@@ -24,12 +24,6 @@ var contentionGoals = map[cell]float64{
 	{manyRanges, "txn-skew", 300}: 0.5, {manyRanges, "batch-skew", 300}: 0.6,
 }
 
-// sameCPUGoals are shares of the rate of three nodes with the same CPU in total. They hold for up to sameCPUNodes nodes
-// that are saturated.
-var sameCPUGoals = map[string]float64{"put": 0.75, "update-skew": 0.65, "watched": 0.65, "get-skew": 0.6, "hot": 0.85}
-
-const sameCPUNodes, sameCPUCallers = 9, 1500
-
 // cell is a workload on a cluster with a number of callers.
 type cell struct {
 	setup
@@ -100,7 +94,7 @@ func (c *comparison) figures() (all []*figure) {
 			}
 			return cell{s, w.name, most}
 		})...)
-		all = append(all, c.sameCPUFigure(cell{c.largest(), w.name, most}))
+		all = append(all, c.separateFigures(cell{c.largest(), w.name, most})...)
 		if few < most {
 			all = append(all, c.bySize(w, "", func(s setup) cell { return cell{s, w.name, few} })...)
 		}
@@ -109,18 +103,6 @@ func (c *comparison) figures() (all []*figure) {
 	moved := c.compare(cell{c.largest(), "moved", most}, cell{c.largest(), "spot", most}, movedGoal)
 	moved.Name = fmt.Sprintf("a hot spot on %v: after / before it moved", c.largest())
 	return slices.DeleteFunc(slices.Concat(all, []*figure{moved}, c.rests), func(f *figure) bool { return len(f.A) == 0 })
-}
-
-// sameCPUFigure shows what it costs to divide the same CPU among more nodes.
-func (c *comparison) sameCPUFigure(many cell) *figure {
-	few := cell{c.sameCPU(), many.work, many.callers}
-	f := c.compare(many, few, 0)
-	if many.nodes <= sameCPUNodes && many.callers >= sameCPUCallers && many.ranges == 1 && few.nodes == scaleReplicas {
-		f.Goal = sameCPUGoals[many.work]
-	}
-	writes := func(s sample) float64 { return float64(s.writes) }
-	f.Note += fmt.Sprintf("; after %.0f and %.0f writes", c.samples.median(many, writes), c.samples.median(few, writes))
-	return f
 }
 
 // bySize compares each of our clusters with etcd, the smallest one and -old. at chooses the callers of a cluster.

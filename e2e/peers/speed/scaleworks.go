@@ -21,10 +21,9 @@ type scaleWork struct {
 
 // job is what the callers of a workload do on one cluster.
 type job struct {
-	request  func(*caller) error
-	key      func() string
-	watched  audience
-	readOnly bool
+	request func(*caller) error
+	key     func() string
+	watched audience
 }
 
 // scaleFamilies groups the workloads by the placement that they need. Waiting for placement takes most of a run, so a
@@ -71,7 +70,7 @@ func onAllKeys(request func(*caller) error) func(distribution, int) job {
 // onPreloaded is for reads. On all keys, a faster store would find more values, because it has written more.
 func onPreloaded(request func(*caller) error) func(distribution, int) job {
 	return func(d distribution, preloaded int) job {
-		return job{request: request, key: d.among(preloaded), readOnly: true}
+		return job{request: request, key: d.among(preloaded)}
 	}
 }
 

@@ -8,7 +8,6 @@ import (
 	"os"
 	"runtime/debug"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/e2e/proc"
@@ -23,7 +22,6 @@ type throttled struct {
 	name    string // of the store and its size, for messages
 	groups  cgroups
 	quota   float64            // of each node, in percent of a core
-	writes  atomic.Int64       // successful requests of the jobs that write
 	conns   []*clientv3.Client // two for each node
 	traffic *traffic
 	stop    func()
@@ -51,8 +49,7 @@ func limitThreads(quota float64) (restore func()) {
 // startThrottled starts the first nodes of a cluster. Their quotas do not apply yet, so that it can be filled quickly.
 func (o *options) startThrottled(groups cgroups, s setup, nodes int) (*throttled, error) {
 	must(o.program(s.store))
-	quota := o.quota * float64(cmp.Or(s.cpuOf, s.nodes)) / float64(s.nodes)
-	defer limitThreads(quota)()
+	defer limitThreads(o.quota)()
 	var flags []string
 	if s.ranges > 1 || nodes != scaleReplicas {
 		flags = o.shardFlags(s.store, evenSplits(loadSpan, s.ranges, loadKey))
@@ -66,25 +63,36 @@ func (o *options) startThrottled(groups cgroups, s setup, nodes int) (*throttled
 	if s.store != "etcd" {
 		flags = append(flags, "--log-level", "info") // the default
 	}
-	c, err := o.launch(s.store, s.store, nodes, flags)
+	dirName := s.store
+	if s.part > 0 {
+		dirName += fmt.Sprint("-part", s.part)
+	}
+	c, err := o.launch(dirName, s.store, nodes, flags)
 	if err != nil {
 		return nil, err
 	}
 	t := &throttled{
 		bench: &bench{cluster: c, o: o, store: s.store, ctx: context.Background()},
-		name:  s.String(), groups: groups, quota: quota, traffic: newTraffic(),
+		name:  s.String(), groups: groups, quota: o.quota, traffic: newTraffic(),
 	}
 	for i := range 2 * nodes {
 		t.conns = append(t.conns, c.dial(i))
 	}
 	release := sync.OnceFunc(t.releaseGroups)
-	beforeAbort.Store(&release)
+	others := beforeAbort.Load() // separate clusters run together, and stop in reverse order
+	releaseAll := func() {
+		if release(); others != nil {
+			(*others)()
+		}
+	}
+	beforeAbort.Store(&releaseAll)
 	t.stop = func() {
 		t.traffic.stop()
 		for _, cl := range t.conns {
 			_ = cl.Close()
 		}
 		release()
+		beforeAbort.Store(others)
 		c.Stop()
 	}
 	return t, nil
@@ -138,21 +146,13 @@ func (t *throttled) growTo(nodes int) {
 
 // phase returns a phase whose callers are spread over all nodes.
 func (t *throttled) phase(j job, callers int) *phase {
-	request := func(c *caller) error {
-		err := j.request(c)
-		if err == nil && !j.readOnly {
-			t.writes.Add(1)
-		}
-		return err
-	}
-	return &phase{request: request, key: j.key, callers: callers, conns: t.conns}
+	return &phase{request: j.request, key: j.key, callers: callers, conns: t.conns}
 }
 
 // sample is one measurement.
 type sample struct {
 	perSecond float64 // requests that succeeded
 	failed    float64 // share of all requests
-	writes    int64   // that the cluster had taken before
 	usage
 	fault string // a wrong result, or a disruption
 }
@@ -168,7 +168,6 @@ func (o *options) window() time.Duration {
 // measure returns the goodput of the current phase. If watchers fall behind, only the share that they receive counts.
 func (t *throttled) measure(work string, p *phase, watched audience) (s sample) {
 	defer t.profile(work, p)()
-	s.writes = t.writes.Load()
 	woken := wakeUps(t.cluster)
 	done, failed := p.done.Load(), p.failed.Load()
 	written, delivered := watched.progress()
