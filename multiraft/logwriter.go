@@ -102,7 +102,7 @@ func (w *logWriter) run() {
 			return
 		}
 		size := w.write(jobs)
-		pace.Pause(context.Background(), w.host.pace.Linger(), len(jobs), int(size))
+		pace.Pause(context.Background(), w.host.pace.Linger(), len(jobs), int(size), nil)
 		clear(jobs)
 		w.idle = jobs[:0]
 	}

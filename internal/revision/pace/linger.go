@@ -84,10 +84,17 @@ func (m *Meter) Govern(ctx context.Context, read func() (used, cpus float64), li
 }
 
 // Pause makes a sender linger after it has sent a batch. A batch of one item shows no concurrency, and a large one has
-// amortized its fixed costs, so neither is followed by a pause.
-func Pause(ctx context.Context, linger time.Duration, items, bytes int) {
-	if linger > 0 && items > 1 && bytes < batchBytesEnough {
-		clock.Sleep(ctx, linger)
+// amortized its fixed costs, so neither is followed by a pause. A signal on urgent, which may be nil, ends the pause.
+func Pause(ctx context.Context, linger time.Duration, items, bytes int, urgent <-chan struct{}) {
+	if linger == 0 || items <= 1 || bytes >= batchBytesEnough {
+		return
+	}
+	timer := time.NewTimer(linger)
+	defer timer.Stop()
+	select {
+	case <-timer.C:
+	case <-urgent:
+	case <-ctx.Done():
 	}
 }
 

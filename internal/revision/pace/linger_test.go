@@ -42,7 +42,7 @@ func TestPause(t *testing.T) {
 			want         time.Duration
 		}{{1, 100, 0}, {2, 100, time.Millisecond}, {2, batchBytesEnough, 0}} {
 			began := time.Now()
-			if Pause(t.Context(), time.Millisecond, c.items, c.bytes); time.Since(began) != c.want {
+			if Pause(t.Context(), time.Millisecond, c.items, c.bytes, nil); time.Since(began) != c.want {
 				t.Errorf("%d items of %d bytes: paused for %v, want %v", c.items, c.bytes, time.Since(began), c.want)
 			}
 		}

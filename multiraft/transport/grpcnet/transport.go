@@ -181,9 +181,7 @@ func (t *Transport) Go(ctx context.Context, to ids.NodeID, m transport.Method, p
 			return
 		}
 		if l := p.link(calls.ClassOf(m)); l != nil {
-			if l.table.Add(ctx, m, payload, done) {
-				l.signal()
-			}
+			l.call(ctx, m, payload, done)
 			return
 		}
 	}
