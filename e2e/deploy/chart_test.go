@@ -18,7 +18,6 @@ import (
 	appsv1 "k8s.io/api/apps/v1"
 	batchv1 "k8s.io/api/batch/v1"
 	corev1 "k8s.io/api/core/v1"
-	policyv1 "k8s.io/api/policy/v1"
 	rbacv1 "k8s.io/api/rbac/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 )
@@ -184,12 +183,12 @@ func TestChartTrafficDistribution(t *testing.T) {
 	}
 }
 
-// TestChartWithoutMembers: where no node will set the disruption budget, the chart does.
+// TestChartWithoutMembers: nodes that do not publish get no permissions, and are told so.
 func TestChartWithoutMembers(t *testing.T) {
-	for _, values := range []string{"image.tag=0.4.0", "publishMembers.enabled=false", "admissionPolicy.enabled=false"} {
+	for _, values := range []string{"image.tag=0.4.0", "image.tag=0.5.0", "publishMembers.enabled=false", "admissionPolicy.enabled=false"} {
 		objects := render(t, "--set", values)
-		if budget := find[*policyv1.PodDisruptionBudget](objects)[0].Spec; budget.MaxUnavailable.String() != "1" {
-			t.Errorf("%s: got %v", values, &budget)
+		if data := find[*corev1.ConfigMap](objects)[0].Data; data["MEMBER_PUBLISHING"] != "disabled" {
+			t.Errorf("%s: got %v", values, data)
 		}
 		if len(find[*rbacv1.Role](objects)) > 0 {
 			t.Errorf("%s: the pods get permissions", values)
@@ -222,9 +221,7 @@ func TestChartAsDependency(t *testing.T) {
 			o.GetLabels()["app.kubernetes.io/instance"] != "shop" {
 			t.Fatalf("%T %s has the labels %v", o, o.GetName(), o.GetLabels())
 		}
-		if !strings.HasSuffix(o.GetName(), "-rename") { // that policy looks for the pods of 0.3.0
-			byName[name] = append(byName[name], o)
-		}
+		byName[name] = append(byName[name], o)
 	}
 	for _, name := range []string{"shop-pontoon", "shop-cache"} {
 		checkNames(t, byName[name], find[*appsv1.StatefulSet](byName[name])[0])

@@ -44,6 +44,8 @@ type cluster struct {
 	// rendered applies the output of helm template without its hooks, as GitOps tools do. values are its flags so far.
 	rendered bool
 	values   []string
+	// deployer is the Kubernetes user that applies the chart. The default is the cluster's admin.
+	deployer string
 	// pools spreads the pods over one pool for each zone.
 	pools bool
 	// user and password are set once authentication is enabled.
@@ -167,7 +169,8 @@ func (c *cluster) createSecret(name string, data map[string][]byte) {
 // apply installs the chart, or changes some of its values.
 func (c *cluster) apply(values string) error {
 	if !c.rendered {
-		_, err := c.run("helm", "upgrade", "--install", "pontoon", c.chart, "--reuse-values", "--timeout", stepTimeout.String(), "--set", values)
+		_, err := c.run("helm", "upgrade", "--install", "pontoon", c.chart, "--reuse-values", "--timeout", stepTimeout.String(),
+			"--kube-as-user="+c.deployer, "--set", values)
 		return err
 	}
 	flags := append(slices.Clone(c.values), "--set", values)
@@ -175,7 +178,7 @@ func (c *cluster) apply(values string) error {
 	c.check(err)
 	file := filepath.Join(c.api.dir, "rendered.yaml")
 	c.check(os.WriteFile(file, []byte(text), 0o600))
-	if _, err = c.run("kubectl", "apply", "-f", file); err == nil {
+	if _, err = c.run("kubectl", "apply", "--as="+c.deployer, "-f", file); err == nil {
 		c.values = flags
 	}
 	return err
@@ -326,7 +329,7 @@ func (c *cluster) uninstall() {
 	c.available.Store(false)
 	if c.rendered { // like Helm, Argo CD keeps the objects that ask for it
 		c.api.must("delete", "services", "pontoon-peers", "pontoon")
-		c.api.must("delete", "statefulsets,poddisruptionbudgets,networkpolicies,roles,rolebindings", "--all")
+		c.api.must("delete", "statefulsets,poddisruptionbudgets,networkpolicies", "--all")
 		c.api.must("delete", "validatingadmissionpolicybindings,validatingadmissionpolicies", "pontoon-restart")
 		c.values = nil
 	} else {

@@ -57,7 +57,7 @@ func startControlPlane(t *testing.T, image string) *controlPlane {
 		"--disable-admission-plugins=TaintNodesByCondition")
 	c.await("readyz check passed", "get", "--raw", "/readyz?verbose")
 	c.start("kube-controller-manager", "--kubeconfig=kubeconfig",
-		"--controllers=statefulset,job,disruption,garbagecollector,persistentvolume-binder,pvc-protection,namespace,serviceaccount",
+		"--controllers=statefulset,job,disruption,garbagecollector,persistentvolume-binder,pvc-protection,namespace,serviceaccount,clusterrole-aggregation",
 		"--use-service-account-credentials", "--leader-elect=false", "--secure-port=0")
 	return c
 }

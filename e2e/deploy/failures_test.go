@@ -15,7 +15,7 @@ func (c *cluster) failUpgrade(values string, flags ...string) string {
 	return out
 }
 
-// TestClusterFailedUpgrades: a failed upgrade cannot delete a pool with replicas, and one without them blocks nothing.
+// TestClusterFailedUpgrades: a failed upgrade cannot delete a pool with replicas, and one without them can be corrected.
 func TestClusterFailedUpgrades(t *testing.T) {
 	c := startCluster(t)
 	if c == nil {
@@ -33,16 +33,14 @@ func TestClusterFailedUpgrades(t *testing.T) {
 	c.api.await("NotFound", "get", "statefulset/pontoon-b")
 
 	c.check(c.apply(typo + ",config.leader-policy=spread"))
-	c.api.must("rollout", "status", "statefulset/pontoon", "--timeout", stepTimeout.String())
-	c.api.must("drain", c.kubelet.pod("pontoon-0").Spec.NodeName, "--delete-emptydir-data", "--timeout", stepTimeout.String())
-	c.deploy(4, "pools.a.zone=a")
+	c.deploy(5, "pools.a.zone=a,pools.a.replicaCount=2")
 
 	c.api.must("scale", "statefulset/pontoon", "--replicas=4")
-	c.settle(5)
+	c.settle(6)
 	denial := c.failUpgrade("replicaCount=3")
-	c.settle(5)
+	c.settle(6)
 	c.api.follow(denial)
-	c.deploy(4, "replicaCount=3")
+	c.deploy(5, "replicaCount=3")
 	load.finish()
 	c.uninstall()
 }
@@ -61,10 +59,11 @@ func TestClusterPrune(t *testing.T) {
 	values, pools := c.size(3)
 	c.deploy(6, values+",replicaCount=3")
 	before := c.kubelet.nodes()[len(old):]
-	c.check(c.apply(values))
+	c.rejects(values, "would be lost") // the budget would count the old pods as spare
 	denial, _ := c.run("kubectl", "delete", "statefulset/pontoon")
 	c.check(expect(strings.Contains(denial, "pontoon node decommission "+strings.Join(old, " ")), "got %s", denial))
 	c.decommission(pools[0], old...)
+	c.eventually(func() error { return c.apply(values) })
 	c.api.await("3 healthy, 1 spare", "get", "pdb/pontoon", "-o=jsonpath={.status.currentHealthy} healthy, {.status.disruptionsAllowed} spare")
 	c.api.await("deleted", "delete", "statefulset/pontoon")
 	c.settle(3)

@@ -43,7 +43,7 @@ func (c *controlPlane) upgrade(want, values string, flags ...string) {
 // publish lists the members, as the nodes do.
 func (c *controlPlane) publish(members string) {
 	c.t.Helper()
-	c.must("annotate", "--overwrite", "services,statefulsets", "--selector=pontoon-members=published", "pontoon-members="+members)
+	c.must("annotate", "--overwrite", "services", "--selector=pontoon-members=published", "pontoon-members="+members)
 }
 
 // follow runs the kubectl command with which a denial ends.
@@ -109,12 +109,12 @@ func TestPolicyOrdersPools(t *testing.T) {
 	c.setReady("pontoon-a-0", "True")
 	c.awaitUpdated("[1][1][1]")
 
-	// A member that is down holds up the other pools, and a pod without replicas does not.
+	// A pod that is down holds up the other pools.
 	restart := []string{"delete", "pod", "pontoon-a-0", "--dry-run=server", asController}
 	c.must("patch", "statefulset/pontoon-a", "-p", fmt.Sprintf(partition, 2))
 	c.must("set", "env", "statefulset/pontoon-a", "V=2")
 	c.await("another Pontoon pod is not ready", restart...)
-	c.publish("pontoon-a-0,pontoon-a-1")
+	c.setReady("pontoon-b-0", "True")
 	c.await("deleted", restart...)
 }
 
@@ -160,12 +160,16 @@ func TestHelmChecks(t *testing.T) {
 	c.must("patch", "configmap/pontoon-settings", "-p", `{"data":{"backups":null}}`) // nothing runs jobs here
 	c.upgrade(deployed, "replicaCount=4")
 
+	c.publish("pontoon-0,pontoon-1,pontoon-2,pontoon-3")
 	c.upgrade(deployed, "admissionPolicy.enabled=false", "--no-hooks=false")
 	if left := c.must("get", "validatingadmissionpolicies,validatingadmissionpolicybindings", "-o=name"); left != "" {
 		t.Errorf("disabling the policies has left %s", left)
 	}
 	scaleIn := []string{"scale", "statefulset/pontoon", "--replicas=3", "--dry-run=server"}
 	c.await("scaled", scaleIn...)
+
+	denial, _ := c.run("helm", "upgrade", "pontoon", chart, "--reuse-values", "--set=admissionPolicy.enabled=true")
+	c.follow(denial) // no node has deleted the list
 
 	// The apiserver may have stopped watching StatefulSets now.
 	c.upgrade(deployed, "admissionPolicy.enabled=true")
@@ -179,37 +183,64 @@ func TestHelmChecks(t *testing.T) {
 	c.await("deleted", "delete", "pod", "pontoon-3", "--dry-run=server", asController)
 }
 
-// TestPolicyKeepsOldDependency: a dependency that 0.3.0 has named after its release is not replaced by an empty cluster.
-func TestPolicyKeepsOldDependency(t *testing.T) {
+// TestPolicyKeepsFixedBudget: with pools of one pod, there are never more pods than the budget counts.
+func TestPolicyKeepsFixedBudget(t *testing.T) {
 	c := startGuards(t)
 	if c == nil {
 		return
 	}
-	write := func(name, text string) string {
-		file := filepath.Join(c.dir, name)
-		if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
-			t.Fatal(err)
-		}
-		return file
+	const pools = "pools.a.replicaCount=1,pools.b.replicaCount=1"
+	apply := func(values, template string) []string {
+		text, err := helmTemplate(t, chart, "pontoon", "--set", pools+","+values, "--show-only=templates/"+template+".yaml")
+		must(t, err)
+		file := filepath.Join(t.TempDir(), "rendered.yaml")
+		must(t, os.WriteFile(file, []byte(text), 0o600))
+		return []string{"apply", "--server-side", "--field-manager=helm", "--force-conflicts", "--dry-run=server", "-f", file}
 	}
-	rendered := func(chart, template string) string {
-		text, err := helmTemplate(t, chart, "shop", "--set=image.tag=0.3.0", "--show-only", template)
-		if err != nil {
-			t.Fatal(err)
-		}
-		return text
-	}
-	parent := filepath.Join(c.dir, "shop")
-	if err := os.CopyFS(filepath.Join(parent, "charts/pontoon"), os.DirFS(chart)); err != nil {
-		t.Fatal(err)
-	}
-	write("shop/Chart.yaml", "{apiVersion: v2, name: shop, version: 1.0.0}")
-	old := strings.ReplaceAll(rendered(chart, "templates/statefulset.yaml"), "app.kubernetes.io/instance: shop", "")
-	c.must("apply", "-f", write("old.yaml", old))
-	c.helm("serviceName: shop-peers", "template", "shop", parent, "--dry-run=server", "--take-ownership")
+	c.upgrade(deployed, pools)
+	c.await("4", "get", "pdb/pontoon", "-o=jsonpath={.spec.minAvailable}")
+	c.await("as spare", "scale", "statefulset/pontoon", "--replicas=4", "--dry-run=server")
+	c.await("as spare", "patch", "statefulset/pontoon", "-p", `{"spec":{"replicas":4}}`)
 
-	const remedy = "set its fullnameOverride to shop"
-	c.must("apply", "-f", write("policy.yaml", rendered(parent, "charts/pontoon/templates/rename-policy.yaml")))
-	c.await(remedy, "delete", "statefulset/shop", "--dry-run=server")
-	c.await(remedy, "apply", "-f", write("new.yaml", rendered(parent, "charts/pontoon/templates/statefulset.yaml")))
+	lower := apply("pools.b.replicaCount=0", "disruption")
+	denial, _ := c.run("kubectl", lower...)
+	c.follow(denial)
+	c.await("serverside-applied", lower...)
+
+	c.publish("pontoon-0,pontoon-1,pontoon-2,pontoon-a-0,pontoon-b-0")
+	c.await("would be lost: pontoon-b-0.", lower...)
+	c.await("would be lost: pontoon-b-0.", apply("pools.b.replicaCount=0,pools.c.replicaCount=1", "statefulset")...)
+	c.must(apply("replicaCount=4,pools.c.replicaCount=1", "statefulset")...)
+	c.must(apply("pools.a.replicaCount=2,pools.b.replicaCount=2", "disruption")...)
+}
+
+// TestBudgetReplacesThatOfNodes: both kinds of apply remove the minAvailable that a node of 0.5.0 has written.
+func TestBudgetReplacesThatOfNodes(t *testing.T) {
+	c := startGuards(t)
+	if c == nil {
+		return
+	}
+	for _, flags := range [][]string{nil, {"--server-side", "--force-conflicts"}} {
+		c.must("create", "pdb", "pontoon", "--selector=app.kubernetes.io/name=pontoon", "--min-available=2", "--field-manager=pontoon")
+		c.must(append([]string{"apply", "-k", manifests + "/base"}, flags...)...)
+		c.await("[][1]", "get", "pdb/pontoon", "-o=jsonpath=[{.spec.minAvailable}][{.spec.maxUnavailable}]")
+		c.must("delete", "pdb/pontoon")
+	}
+}
+
+// TestPolicyRejectsStaleList: a rollback does not revive a list that lacks the pods that have joined since.
+func TestPolicyRejectsStaleList(t *testing.T) {
+	c := startGuards(t)
+	if c == nil {
+		return
+	}
+	c.upgrade(deployed, "replicaCount=3")
+	c.publish("pontoon-0,pontoon-1,pontoon-2")
+	c.upgrade(deployed, "replicaCount=5,publishMembers.enabled=false")
+	c.await("has not published", "scale", "statefulset/pontoon", "--replicas=3", "--dry-run=server")
+	c.helm("may be stale", "rollback", "pontoon", "1")
+	c.await("5", "get", "statefulset/pontoon", "-o=jsonpath={.spec.replicas}")
+	denial, _ := c.run("kubectl", "label", "--overwrite", "service/pontoon-peers", "pontoon-members=published")
+	c.follow(denial)
+	c.upgrade(deployed, "replicaCount=5,publishMembers.enabled=true")
 }

@@ -44,6 +44,8 @@ type kubelet struct {
 	beforeStop func(*pod)
 	// exitsExpected is set while a node's process may end by itself.
 	exitsExpected atomic.Bool
+	// noEgress keeps the pods that start from reaching the apiserver.
+	noEgress atomic.Bool
 	// held has the names of pods that do not start yet, as if their volumes were still being attached.
 	held sync.Map
 	// everReady has the IDs of the nodes that have been ready.

@@ -161,8 +161,12 @@ func (l *lifecycle) rollBack() layout {
 func (l *lifecycle) kubectlScale() layout {
 	next := l.drawLayout(func(c layoutChange) bool { return c.resized+c.removed == 1 && c.added == 0 })
 	for set, n := range next.pods {
-		if n != l.current.pods[set] {
-			return l.bypassHooks(next, "kubectl", "scale", "statefulset", setName(set), fmt.Sprint("--replicas=", n))
+		command := []string{"kubectl", "scale", "statefulset", setName(set), fmt.Sprint("--replicas=", n)}
+		if n > l.current.pods[set] && slices.Contains(l.current.pods[:], 1) {
+			denial, _ := l.try(command...)
+			l.check(expect(strings.Contains(denial, "as spare"), "the pods have outgrown a fixed budget: %s", denial))
+		} else if n != l.current.pods[set] {
+			return l.bypassHooks(next, command...)
 		}
 	}
 	return next

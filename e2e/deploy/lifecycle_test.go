@@ -96,14 +96,14 @@ func (l *lifecycle) addBallast(load *workload) {
 
 // skipBackoff makes the StatefulSet controller retry a denied deletion within seconds rather than minutes. Any change of a
 // StatefulSet has that effect, so a real cluster can behave in the same way.
-func (l *lifecycle) skipBackoff() {
-	sets := startMirror[*appsv1.StatefulSet](l.api, setsPath)
-	l.kubelet.wg.Go(func() {
-		for sleep(l.t.Context(), 3*time.Second) {
+func (c *cluster) skipBackoff() {
+	sets := startMirror[*appsv1.StatefulSet](c.api, setsPath)
+	c.kubelet.wg.Go(func() {
+		for sleep(c.t.Context(), 3*time.Second) {
 			touch := map[string]any{"metadata": map[string]any{"annotations": map[string]any{"touched": time.Now()}}}
 			for _, set := range sets.list() {
 				if want := *set.Spec.Replicas; set.Status.UpdatedReplicas != want || set.Status.Replicas != want {
-					_ = l.api.request(http.MethodPatch, setsPath+"/"+set.Name, touch, nil) // it only saves time
+					_ = c.api.request(http.MethodPatch, setsPath+"/"+set.Name, touch, nil) // it only saves time
 				}
 			}
 		}
@@ -151,12 +151,12 @@ func (l *lifecycle) checkVotersKept() {
 }
 
 // awaitBudget waits until Kubernetes allows exactly n evictions.
-func (l *lifecycle) awaitBudget(n int32) {
-	l.t.Helper()
-	l.eventually(func() error {
+func (c *cluster) awaitBudget(n int32) {
+	c.t.Helper()
+	c.eventually(func() error {
 		var list policyv1.PodDisruptionBudgetList
-		l.check(l.api.get("/apis/policy/v1/namespaces/pontoon/poddisruptionbudgets", &list))
-		l.check(expect(len(list.Items) == 1, "there are %d disruption budgets", len(list.Items)))
+		c.check(c.api.get("/apis/policy/v1/namespaces/pontoon/poddisruptionbudgets", &list))
+		c.check(expect(len(list.Items) == 1, "there are %d disruption budgets", len(list.Items)))
 		allowed := list.Items[0].Status.DisruptionsAllowed
 		return expect(allowed == n, "the budget allows %d evictions, want %d", allowed, n)
 	})

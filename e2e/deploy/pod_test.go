@@ -301,6 +301,9 @@ var (
 
 func (p *pod) resolveEnv() (err error) {
 	p.env = []string{"KUBERNETES_SERVICE_HOST=127.0.0.1", "KUBERNETES_SERVICE_PORT=6443"}
+	if p.k.noEgress.Load() {
+		p.env[1] = "KUBERNETES_SERVICE_PORT=1"
+	}
 	values, fields := map[string]string{}, map[string]string{
 		"metadata.name": p.Name, "metadata.namespace": p.Namespace,
 		"metadata.labels['topology.kubernetes.io/zone']": p.Spec.NodeName[:1], // as since Kubernetes 1.35

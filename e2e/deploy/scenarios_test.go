@@ -13,40 +13,51 @@ import (
 	"sigs.k8s.io/yaml"
 )
 
-// startReleased is startCluster with three pods of a release, installed from its chart.
-func startReleased(t *testing.T, dir string) *cluster {
-	if dir == "" {
+// startReleased is startCluster with the images of earlier releases.
+func startReleased(t *testing.T) *cluster {
+	if *releasedDir == "" || *legacyDir == "" {
 		cannot(t, "needs -released and -released-0.4; see .ci/chart")
 	}
 	c := startCluster(t)
-	if c == nil {
-		return nil
+	if c != nil {
+		for _, dir := range []string{*releasedDir, *legacyDir} {
+			c.kubelet.addImage(appVersion(t, dir), filepath.Join(dir, "image", "root"))
+		}
 	}
-	c.chart = filepath.Join(dir, "deploy/helm/pontoon")
+	return c
+}
+
+func appVersion(t *testing.T, dir string) string {
 	var released struct{ AppVersion string }
-	text, err := os.ReadFile(filepath.Join(c.chart, "Chart.yaml"))
+	text, err := os.ReadFile(filepath.Join(dir, "deploy/helm/pontoon/Chart.yaml"))
 	must(t, err)
 	must(t, yaml.Unmarshal(text, &released))
-	c.kubelet.addImage(released.AppVersion, filepath.Join(dir, "image", "root"))
-	c.deploy(3, "zones.required=true,"+backupVolume)
-	c.check(expect(strings.Contains(c.pontoon("version"), released.AppVersion), "the pods do not run the release"))
+	return released.AppVersion
+}
+
+// deployReleased deploys three pods of a release with its own chart.
+func (c *cluster) deployReleased(dir string) {
+	size, _ := c.size(3)
+	c.chart = filepath.Join(dir, "deploy/helm/pontoon")
+	c.deploy(3, size+",image.tag=,zones.required=true,"+backupVolume)
+	c.check(expect(strings.Contains(c.pontoon("version"), appVersion(c.t, dir)), "the pods do not run the release"))
+	c.awaitBudget(1)
 	c.chart = chart
-	return c
 }
 
 // TestClusterLifecycle takes a cluster from the latest release to a restore.
 func TestClusterLifecycle(t *testing.T) {
-	c := startReleased(t, *releasedDir)
+	c := startReleased(t)
 	if c == nil {
 		return
 	}
+	c.deployReleased(*releasedDir)
 	load := c.startWorkload("/load/")
 
 	claims := func() string { return c.api.must("get", "persistentvolumeclaims", "-o=jsonpath={..uid}") }
 	before := claims()
-	upgradeWithRollback(c)
+	upgradeWithRollback(c, "current")
 	c.check(expect(claims() == before, "the upgrade has changed the volumes"))
-	c.pontoon("cluster", "finish-upgrade", "--yes")
 
 	scaleOutAndIn(c)
 	c.reinstall("image.tag=current," + backupVolume)
@@ -62,33 +73,79 @@ func TestClusterLifecycle(t *testing.T) {
 	c.checkThreeReplicas()
 }
 
-// TestClusterMigration rolls an upgrade back, repeats it, and replaces all pods by pools. It starts from 0.4.0,
-// whose chart needs its own guard against rollbacks.
+// TestClusterMigration upgrades from 0.4.0 with no more permissions than that needed, and replaces all pods by pools.
 func TestClusterMigration(t *testing.T) {
-	c := startReleased(t, *legacyDir)
+	c := startReleased(t)
 	if c == nil {
 		return
 	}
+	c.deployer = c.api.addDeployer()
+	c.deployReleased(*legacyDir)
 	load := c.startWorkload("/load/")
-	upgradeWithRollback(c)
+	upgradeWithRollback(c, "0.5.0")
+	upgradeWithRollback(c, "current")
 	c.pools = true
 	pools, _ := c.size(3)
 	c.deploy(6, pools+",replicaCount=3")
-	denial, _ := c.run("helm", "rollback", "pontoon", "1")
-	c.check(expect(strings.Contains(denial, "lacks Pontoon pods"), "a rollback may delete the pools: %s", denial))
-	c.settle(6)
+	// A rollback to 0.4.0 deletes no pool once this has failed.
+	budget, err := helmTemplate(t, filepath.Join(*legacyDir, "deploy/helm/pontoon"), "pontoon", "--show-only=templates/disruption.yaml")
+	c.check(err)
+	file := filepath.Join(c.api.dir, "budget.yaml")
+	c.check(os.WriteFile(file, []byte(budget), 0o600))
+	c.api.await("would be lost: pontoon-a-0", "replace", "--dry-run=server", "-f", file)
 	c.scale(3)
 	load.finish()
 }
 
-// upgradeWithRollback upgrades three pods, rolls them back, and upgrades them again.
-func upgradeWithRollback(c *cluster) {
-	c.deploy(3, "image.tag=current")
+// upgradeWithRollback upgrades three pods, rolls them back, and upgrades them for good.
+func upgradeWithRollback(c *cluster, tag string) {
+	c.deploy(3, "image.tag="+tag)
 	_, err := c.run("helm", "rollback", "pontoon")
 	c.check(err)
 	c.settle(3)
+	c.awaitBudget(1)
 	c.step("rolled back")
+	c.finishUpgrade(tag)
+}
+
+func (c *cluster) finishUpgrade(tag string) {
+	c.deploy(3, "image.tag="+tag)
+	c.awaitBudget(1)
+	c.pontoon("cluster", "finish-upgrade", "--yes")
+}
+
+// TestClusterRenderedUpgrade takes over the budget that the nodes of 0.5.0 have written, and gives it back.
+func TestClusterRenderedUpgrade(t *testing.T) {
+	c := startReleased(t)
+	if c == nil {
+		return
+	}
+	c.rendered = true
+	c.deployReleased(*releasedDir)
+	load := c.startWorkload("/load/")
 	c.deploy(3, "image.tag=current")
+	c.deployReleased(*releasedDir)
+	c.finishUpgrade("current")
+	c.scale(4)
+	c.awaitBudget(1)
+	load.finish()
+}
+
+// TestClusterRenderedMigration upgrades pools of one pod from 0.4.0, whose policy guards their budget.
+func TestClusterRenderedMigration(t *testing.T) {
+	c := startReleased(t)
+	if c == nil {
+		return
+	}
+	c.rendered, c.pools, c.deployer = true, true, c.api.addDeployer()
+	c.skipBackoff()
+	c.deployReleased(*legacyDir)
+	load := c.startWorkload("/load/")
+	c.finishUpgrade("0.5.0")
+	c.finishUpgrade("current")
+	c.api.await("would be lost", "delete", "statefulset/pontoon-a", "--dry-run=server")
+	c.drain("pontoon-a-0", "pontoon-b-0")
+	load.finish()
 }
 
 // scaleOutAndIn starts with three pods. The last step reuses the volumes of removed nodes.

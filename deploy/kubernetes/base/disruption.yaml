@@ -6,9 +6,13 @@ metadata:
   labels:
     app.kubernetes.io/instance: pontoon
     app.kubernetes.io/name: pontoon
-    pontoon-members: published
+  annotations:
+    pontoon-counted: ""
+    replicas.pontoon: "3"
 spec:
-  # The nodes set minAvailable to all members but one. Until then, no ready pod can be evicted.
+  # One pod at a time, because a range can be on any three. null clears what another writer has set, such as a node of 0.5.0.
+  maxUnavailable: 1
+  minAvailable: null
   unhealthyPodEvictionPolicy: IfHealthyBudget # a pod that is not ready may still vote
   selector:
     matchLabels: {app.kubernetes.io/name: pontoon}

@@ -7,7 +7,7 @@ metadata:
     app.kubernetes.io/instance: pontoon
     app.kubernetes.io/name: pontoon
 ---
-# Lets the nodes publish the members. A pool that the values lack may still have some, so StatefulSets are not named.
+# Lets the nodes publish the members. A namespace's admin must be able to grant all of this.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
@@ -18,11 +18,10 @@ metadata:
 rules:
 - {apiGroups: [""], resources: [pods], verbs: [get]}
 - {apiGroups: [""], resources: [services], verbs: [list]}
-- {apiGroups: [""], resources: [services/status], resourceNames: [pontoon-peers, pontoon-members], verbs: [patch]}
+- {apiGroups: [""], resources: [services], resourceNames: [pontoon-peers, pontoon-members], verbs: [patch]}
+# Without these, a node of 0.5.0 would admit a pod that it has not listed.
 - {apiGroups: [apps], resources: [statefulsets], verbs: [list]}
-- {apiGroups: [apps], resources: [statefulsets/status], verbs: [patch]}
 - {apiGroups: [policy], resources: [poddisruptionbudgets], verbs: [list]}
-- {apiGroups: [policy], resources: [poddisruptionbudgets], resourceNames: [pontoon, pontoon-members], verbs: [patch]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding

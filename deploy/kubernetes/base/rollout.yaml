@@ -6,7 +6,7 @@ metadata:
     app.kubernetes.io/instance: pontoon
     app.kubernetes.io/name: pontoon
   name: pontoon-rollout
-# Makes a rollout wait while any member is down. The StatefulSet controller waits only for the pods that it has already
+# Makes a rollout wait while any pod is down. The StatefulSet controller waits only for the pods that it has already
 # updated, and ignores disruption budgets. It retries a deletion that this policy denies, so it continues by itself.
 spec:
   paramKind: {apiVersion: apps/v1, kind: StatefulSet}
@@ -36,23 +36,15 @@ spec:
     expression: params.status.?observedGeneration.orValue(0) == params.metadata.generation
   - name: outdated
     expression: params.status.?updateRevision.orValue('') != oldObject.metadata.labels[?'controller-revision-hash'].orValue('')
-  - name: members
-    expression: >-
-      params.metadata.labels[?'pontoon-members'].orValue('') != 'published' ? [] :
-      params.metadata.?annotations[?'pontoon-members'].orValue('').split(',').filter(m, m.matches('-[0-9]+$'))
   - name: allReady
     expression: "[params.spec.replicas, params.status.replicas].all(n, params.status.?readyReplicas.orValue(0) >= n)"
-  - name: membersReady
-    expression: >-
-      size(variables.members) == 0 ? variables.allReady : params.status.?readyReplicas.orValue(0) >=
-      size(variables.members.filter(m, m.substring(0, m.lastIndexOf('-')) == params.metadata.name))
   validations:
   # The set was scaled in without a list of members.
   - expression: "!variables.own || int(oldObject.metadata.name.substring(params.metadata.name.size() + 1)) < params.spec.replicas"
     reason: Forbidden
     message: this Pontoon node is still in the cluster; run pontoon node decommission for it, or scale up again
   # Outside a rollout, an operator may delete any pod.
-  - expression: "variables.membersReady || variables.stale || !variables.controller && (!variables.own || variables.observed && !variables.outdated)"
+  - expression: "variables.allReady || variables.stale || !variables.controller && (!variables.own || variables.observed && !variables.outdated)"
     reason: Forbidden
     message: another Pontoon pod is not ready, so restarting this one could lose quorum; repair or delete that pod first, or lower replicaCount if it never started
 ---
@@ -64,7 +56,7 @@ metadata:
     app.kubernetes.io/name: pontoon
   name: pontoon-restart
 # The status of a StatefulSet counts missing pods, but takes one that has just been evicted for ready. So a rollout
-# also waits for pods that are stopping, and for those of its own set, unless the exit code 4 shows a decommission.
+# also looks at the pods themselves.
 spec:
   paramKind: {apiVersion: v1, kind: Pod}
   matchConstraints:
@@ -80,10 +72,7 @@ spec:
   - name: nodes
     expression: "[oldObject, params].all(p, p.spec.?subdomain.orValue('').contains('-peers'))"
   validations:
-  - expression: >-
-      !has(params.metadata.deletionTimestamp) && params.status.?conditions.orValue([]).exists(c, c.type == 'Ready' && c.status == 'True') ||
-      !has(params.metadata.deletionTimestamp) && params.metadata.?generateName != oldObject.metadata.?generateName ||
-      params.status.?containerStatuses.orValue([]).exists(s, s.name == 'pontoon' && s.?lastState.terminated.exitCode.orValue(0) == 4)
+  - expression: "!has(params.metadata.deletionTimestamp) && params.status.?conditions.orValue([]).exists(c, c.type == 'Ready' && c.status == 'True')"
     reason: Forbidden
     message: another Pontoon pod is not ready, so restarting this one could lose quorum; repair or delete that pod first, or lower replicaCount if it never started
 ---

@@ -7,8 +7,15 @@
 {{- end }}
 {{- end }}
 
+{{/* Nodes of 0.5.0 need a permission that a namespace's admin cannot grant, so they publish only where they already do. */}}
 {{- define "pontoon.published" -}}
-{{ if .Values.admissionPolicy.enabled }}{{ include "pontoon.account" . }}{{ end }}
+{{- if and .Values.admissionPolicy.enabled (or (not (include "pontoon.patchesStatus" .)) (include "pontoon.live" . | fromJson).listed) }}
+{{- include "pontoon.account" . }}
+{{- end }}
+{{- end }}
+
+{{- define "pontoon.patchesStatus" -}}
+{{ regexFind "^v?0[.]5[.]" (toString .Values.image.tag) }}
 {{- end }}
 
 {{/* The label of objects with that annotation. It says whether the nodes keep it current. */}}
@@ -16,8 +23,12 @@
 {{ if .Values.admissionPolicy.enabled }}pontoon-members: {{ if include "pontoon.published" . }}published{{ else }}unknown{{ end }}{{ end }}
 {{- end }}
 
-{{/* CEL: the members that the policy's parameter lists. It is empty if they are unknown. */}}
-{{- define "pontoon.members" -}}
-params.metadata.labels[?'pontoon-members'].orValue('') != 'published' ? [] :
-params.metadata.?annotations[?'pontoon-members'].orValue('').split(',').filter(m, m.matches('-[0-9]+$'))
+{{/* Annotations that let this upgrade scale in without a list of members, because its job has run. */}}
+{{- define "pontoon.shrinks" -}}
+{{- $live := include "pontoon.live" . | fromJson }}
+{{- $shrinks := dict }}
+{{- range $name, $set := ternary $live.sets dict (empty (and $live.listed (include "pontoon.published" .))) }}
+{{- $_ := set $shrinks (print "shrink." $name) (printf "%v-to-%v" .spec.replicas (include "pontoon.sets" $ | fromJson | dig $name "replicaCount" 0)) }}
+{{- end }}
+{{- toJson $shrinks }}
 {{- end }}

@@ -35,6 +35,24 @@ different zones, and are the last to be scaled in.
 {{- toJson $pods }}
 {{- end }}
 
+{{/*
+Not empty if the disruption budget needs the number of pods. For maxUnavailable, Kubernetes finds the StatefulSets through
+their pods, so it allows another eviction while the only pod of a pool is gone. The scale-in policy keeps the number right.
+*/}}
+{{- define "pontoon.fixedBudget" -}}
+{{ range include "pontoon.sets" . | fromJson }}{{ if eq (int .replicaCount) 1 }}true{{ end }}{{ end }}
+{{- end }}
+
+{{/*
+Annotations with the size of each StatefulSet, for that policy and its predecessor in 0.4.0. pontoon-counted names those that
+a fixed budget counts, because a tool that takes over a release does not remove the annotations of the previous one.
+*/}}
+{{- define "pontoon.counts" -}}
+{{- $counts := dict "pontoon-counted" (and (include "pontoon.fixedBudget" .) (include "pontoon.sets" . | fromJson | keys | sortAlpha | join ",")) }}
+{{- range $name, $set := include "pontoon.sets" . | fromJson }}{{ $_ := set $counts (print "replicas." $name) (toString .replicaCount) }}{{ end }}
+{{- toJson $counts }}
+{{- end }}
+
 {{/* The data of settings.yaml, as JSON. It takes a list of the chart's context and a full name. 0.4.0 has it in NAME-nodes. */}}
 {{- define "pontoon.record" -}}
 {{- $record := dict }}
@@ -54,6 +72,7 @@ What Kubernetes has of this cluster, as JSON.
   claims   the claims that have a volume, by pod: set and volume
   listed   the members, if the nodes have published them
   members  those, or else the pods with a volume
+  stale    true if a list remains from before publishing was disabled
 */}}
 {{- define "pontoon.live" -}}
 {{- $name := include "pontoon.fullname" . }}
@@ -84,7 +103,8 @@ What Kubernetes has of this cluster, as JSON.
 
 {{- $service := lookup "v1" "Service" .Release.Namespace (print $name "-peers") | default (lookup "v1" "Service" .Release.Namespace (print $name "-members")) }}
 {{- $listed := dig "metadata" "annotations" "pontoon-members" "" $service | splitList "," | compact }}
-{{- if ne (dig "metadata" "labels" "pontoon-members" "" $service) "published" }}{{ $listed = list }}{{ end }}
+{{- $stale := and $listed (ne (dig "metadata" "labels" "pontoon-members" "" $service) "published") }}
+{{- if $stale }}{{ $listed = list }}{{ end }}
 {{- dict "visible" (not (empty $list)) "record" (include "pontoon.record" (list . $name) | fromJson) "sets" $sets "pods" $pods
-  "claims" $claims "listed" $listed "members" ($listed | default (keys $claims)) | toJson }}
+  "claims" $claims "stale" $stale "listed" $listed "members" ($listed | default (keys $claims)) | toJson }}
 {{- end }}

@@ -18,6 +18,10 @@
 {{- end }}
 {{- end }}
 
+{{- if and $live.stale (include "pontoon.published" .) }}
+{{- fail (printf "the list of members may be stale, because publishing was disabled; retry after: kubectl -n %s annotate services -l app.kubernetes.io/name=%s pontoon-members-" .Release.Namespace $name) }}
+{{- end }}
+
 {{- /* A pod that restarts with the other scheme cannot reach its peers. */}}
 {{- $scheme := and $live.claims $live.record.scheme }}
 {{- range $live.sets }}

@@ -19,14 +19,15 @@
 {{- $wanted := get (include "pontoon.sets" $ | fromJson) $setName }}
 {{- $_ := set .spec "replicas" 0 }}
 {{- if not $wanted }}
-{{- include "pontoon.delete" (list "post-upgrade" $set) }}
+{{- /* Its unready pods would block a rollout for which Helm waits. Without a list, the policy first needs pontoon.shrinks. */}}
+{{- include "pontoon.delete" (list (ternary "post-upgrade" "pre-upgrade" (empty $live.listed)) $set) }}
 {{- else if ne (get .spec.selector.matchLabels "pontoon-zone") (get $wanted "zone") }}
 {{- include "pontoon.delete" (list "pre-upgrade" $set) }}
 {{- end }}
 {{- end }}
 
-{{- /* A failed upgrade can also leave the budget under its other name, and a pod with two cannot be evicted. */}}
-{{- with lookup "policy/v1" "PodDisruptionBudget" .Release.Namespace (print $name (ternary "-members" "" (empty (include "pontoon.published" .)))) }}
+{{- /* A failed upgrade or rollback to 0.5.0 can leave its budget behind, and a pod with two cannot be evicted. */}}
+{{- with lookup "policy/v1" "PodDisruptionBudget" .Release.Namespace (print $name "-members") }}
 {{- include "pontoon.delete" (list "post-upgrade" .) }}
 {{- end }}
 

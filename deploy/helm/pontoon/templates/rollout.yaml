@@ -4,7 +4,7 @@
 {{- if .Values.admissionPolicy.enabled }}
 {{- /* helm uninstall keeps it: kube-apiserver 1.34 permanently stops watching most kinds once no policy has them as parameters. */}}
 {{ include "pontoon.policy" (dict "root" . "name" "rollout" "annotations" (dict "helm.sh/resource-policy" "keep")) }}
-# Makes a rollout wait while any member is down. The StatefulSet controller waits only for the pods that it has already
+# Makes a rollout wait while any pod is down. The StatefulSet controller waits only for the pods that it has already
 # updated, and ignores disruption budgets. It retries a deletion that this policy denies, so it continues by itself.
 spec:
   paramKind: {apiVersion: apps/v1, kind: StatefulSet}
@@ -36,21 +36,15 @@ spec:
     expression: params.status.?observedGeneration.orValue(0) == params.metadata.generation
   - name: outdated
     expression: params.status.?updateRevision.orValue('') != oldObject.metadata.labels[?'controller-revision-hash'].orValue('')
-  - name: members
-    expression: >- {{- include "pontoon.members" . | nindent 6 }}
   - name: allReady
     expression: "[params.spec.replicas, params.status.replicas].all(n, params.status.?readyReplicas.orValue(0) >= n)"
-  - name: membersReady
-    expression: >-
-      size(variables.members) == 0 ? variables.allReady : params.status.?readyReplicas.orValue(0) >=
-      size(variables.members.filter(m, m.substring(0, m.lastIndexOf('-')) == params.metadata.name))
   validations:
   # The set was scaled in without a list of members.
   - expression: "!variables.own || int(oldObject.metadata.name.substring(params.metadata.name.size() + 1)) < params.spec.replicas"
     reason: Forbidden
     message: this Pontoon node is still in the cluster; run pontoon node decommission for it, or scale up again
   # Outside a rollout, an operator may delete any pod.
-  - expression: "variables.membersReady || variables.stale || !variables.controller && (!variables.own || variables.observed && !variables.outdated)"
+  - expression: "variables.allReady || variables.stale || !variables.controller && (!variables.own || variables.observed && !variables.outdated)"
     reason: Forbidden
     message: {{ $denied }}
   {{- if gt (include "pontoon.sets" . | fromJson | len) 1 }}
@@ -58,18 +52,18 @@ spec:
     reason: Forbidden
     message: kube-apiserver has outdated StatefulSets because this policy was once removed; restart it, or delete the pods one at a time
   # Each pool has its own rollout, and all could find the cluster healthy at the same moment. So a pool first shows its
-  # rollout in its status, and then waits for the pools whose names come before its own. One with an unready pod gives up its turn.
+  # rollout in its status, and then waits for the pools whose names come before its own.
   - expression: >-
-      !variables.controller || variables.observed && (variables.own ? variables.allReady && variables.outdated :
-      !variables.allReady || params.status.?updatedReplicas.orValue(0) >= params.spec.replicas ||
+      !variables.controller || variables.observed && (variables.own ? variables.outdated :
+      params.status.?updatedReplicas.orValue(0) >= params.spec.replicas ||
       oldObject.metadata.?ownerReferences.orValue([]).exists(o, o.name < params.metadata.name))
     reason: Forbidden
-    messageExpression: "'Pontoon pools restart one at a time; waiting for the pods of ' + params.metadata.name + ': repair or delete unready ones, or lower its replicaCount'"
+    messageExpression: "'Pontoon pools restart one at a time; waiting for the pods of ' + params.metadata.name"
   {{- end }}
 ---
 {{ include "pontoon.policy" (dict "root" . "name" "restart") }}
 # The status of a StatefulSet counts missing pods, but takes one that has just been evicted for ready. So a rollout
-# also waits for pods that are stopping, and for those of its own set, unless the exit code 4 shows a decommission.
+# also looks at the pods themselves.
 spec:
   paramKind: {apiVersion: v1, kind: Pod}
   {{- include "pontoon.podDeletions" (list . $serving) }}
@@ -78,10 +72,7 @@ spec:
   - name: nodes
     expression: "[oldObject, params].all(p, p.spec.?subdomain.orValue('').contains('-peers'))"
   validations:
-  - expression: >-
-      {{ printf $serving "params" }} ||
-      !has(params.metadata.deletionTimestamp) && params.metadata.?generateName != oldObject.metadata.?generateName ||
-      params.status.?containerStatuses.orValue([]).exists(s, s.name == 'pontoon' && s.?lastState.terminated.exitCode.orValue(0) == 4)
+  - expression: {{ printf $serving "params" | quote }}
     reason: Forbidden
     message: {{ $denied }}
 {{- end }}

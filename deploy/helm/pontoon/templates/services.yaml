@@ -1,3 +1,5 @@
+{{- /* A list that is no longer maintained must go. Helm would conflict with the nodes over it, so there they delete it themselves. */}}
+{{- $cleared := ternary (dict "pontoon-members" "") dict (not (or (include "pontoon.published" .) (include "pontoon.live" . | fromJson).visible)) -}}
 # For clients: any pod that is ready.
 apiVersion: v1
 kind: Service
@@ -14,13 +16,8 @@ spec:
 apiVersion: v1
 kind: Service
 {{ include "pontoon.metadata" (list . "-peers" (include "pontoon.membersLabel" . | fromYaml)) }}
-  {{- $live := include "pontoon.live" . | fromJson }}
-  {{- if and $live.sets (not (and $live.listed (include "pontoon.published" .))) }}
-  # Without a list of members, the scale-in policy relies on the job of this upgrade.
-  annotations:
-    {{- range $name, $set := $live.sets }}
-    shrink.{{ $name }}: {{ .spec.replicas }}-to-{{ include "pontoon.sets" $ | fromJson | dig $name "replicaCount" 0 }}
-    {{- end }}
+  {{- with merge (include "pontoon.shrinks" . | fromJson) $cleared }}
+  annotations: {{- toYaml . | nindent 4 }}
   {{- end }}
 spec:
   clusterIP: None
@@ -35,5 +32,5 @@ spec:
 apiVersion: v1
 kind: Service
 {{ include "pontoon.metadata" (list . "-members" (include "pontoon.membersLabel" . | fromYaml)) }}
-  annotations: {helm.sh/resource-policy: keep}
+  annotations: {helm.sh/resource-policy: keep{{ if $cleared }}, pontoon-members: ""{{ end }}}
 spec: {clusterIP: None}

@@ -19,6 +19,10 @@ data:
   # A new pool can change which pods are listed, and by default each listed node that joins raises the replication factor.
   PONTOON_REPLICAS: "3"
   {{- end }}
+  {{- if not (include "pontoon.published" .) }}
+  # A joining node passes this on, so that members which cannot use the Kubernetes API admit it.
+  MEMBER_PUBLISHING: disabled
+  {{- end }}
   # What the next upgrade or installation must know about this one.
   chart: {{ quote .Chart.Name }}
   scheme: {{ include "pontoon.scheme" . }}

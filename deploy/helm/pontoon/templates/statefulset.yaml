@@ -11,12 +11,14 @@
 ---
 apiVersion: apps/v1
 kind: StatefulSet
-{{ include "pontoon.metadata" (list $ (trimPrefix $name $setName) (include "pontoon.membersLabel" $ | fromYaml)) }}
+{{ include "pontoon.metadata" (list $ (trimPrefix $name $setName)) }}
   {{- if not $.Values.admissionPolicy.enabled }}
   annotations: {pontoon-admission-policy: disabled}
-  {{- else if not $live.visible }}
-  # Helm cannot see the volumes, so the scale-in policy checks that these StatefulSets leave out no member.
-  annotations: {pontoon-pools: {{ keys $sets | sortAlpha | join "," | quote }}}
+  {{- else }}
+  {{- $annotations := include "pontoon.counts" $ | fromJson }}
+  {{- /* If Helm cannot see the volumes, the scale-in policy checks that these StatefulSets leave out no member. */}}
+  {{- if not $live.visible }}{{ $_ := set $annotations "pontoon-pools" (keys $sets | sortAlpha | join ",") }}{{ end }}
+  annotations: {{ toJson $annotations }}
   {{- end }}
 spec:
   replicas: {{ int .replicaCount }}

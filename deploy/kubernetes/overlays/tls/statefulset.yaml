@@ -6,9 +6,7 @@ metadata:
   labels:
     app.kubernetes.io/instance: pontoon
     app.kubernetes.io/name: pontoon
-    pontoon-members: published
-  # Helm cannot see the volumes, so the scale-in policy checks that these StatefulSets leave out no member.
-  annotations: {pontoon-pools: "pontoon"}
+  annotations: {"pontoon-counted":"","pontoon-pools":"pontoon","replicas.pontoon":"3"}
 spec:
   replicas: 3
   serviceName: pontoon-peers

@@ -2,6 +2,7 @@ package kube
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
@@ -13,7 +14,9 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"strconv"
 	"strings"
+	"time"
 )
 
 // AccountDir is where the kubelet mounts the credentials of a pod's service account.
@@ -23,65 +26,43 @@ const responseBytesMax = 16 << 20
 
 // API is a minimal client for one namespace of the Kubernetes API.
 type API struct {
-	server, namespace, tokenFile string
-	client                       *http.Client
+	host, port, namespace, dir string
+	// transport replaces the network in tests.
+	transport http.RoundTripper
 }
 
 // InCluster returns a client for the cluster and namespace of this pod, with the credentials in dir.
-func InCluster(dir string) (*API, error) {
-	host := os.Getenv("KUBERNETES_SERVICE_HOST")
-	if host == "" {
-		return nil, errors.New("KUBERNETES_SERVICE_HOST is not set")
-	}
-	namespace, err := os.ReadFile(filepath.Join(dir, "namespace"))
-	if err != nil {
-		return nil, err
-	}
-	ca, err := os.ReadFile(filepath.Join(dir, "ca.crt"))
-	if err != nil {
-		return nil, err
-	}
-	roots := x509.NewCertPool()
-	if !roots.AppendCertsFromPEM(ca) {
-		return nil, fmt.Errorf("invalid ca.crt in %s: expected PEM certificates", dir)
-	}
+func InCluster(dir string) *API {
+	namespace, _ := os.ReadFile(filepath.Join(dir, "namespace")) // every request reports that it is missing
 	return &API{
-		server:    "https://" + net.JoinHostPort(host, os.Getenv("KUBERNETES_SERVICE_PORT")),
-		namespace: strings.TrimSpace(string(namespace)), tokenFile: filepath.Join(dir, "token"),
-		client: &http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots}}},
-	}, nil
+		host: os.Getenv("KUBERNETES_SERVICE_HOST"), port: os.Getenv("KUBERNETES_SERVICE_PORT"),
+		namespace: strings.TrimSpace(string(namespace)), dir: dir,
+	}
 }
-
-// resource is a kind of object.
-type resource struct {
-	group, name string
-	// subresource receives the patches. That of the status accepts annotations too, and the permission for it does not
-	// let a node change what runs in the namespace.
-	subresource string
-}
-
-var (
-	services     = resource{"api/v1", "services", "/status"}
-	statefulSets = resource{"apis/apps/v1", "statefulsets", "/status"}
-	budgets      = resource{"apis/policy/v1", "poddisruptionbudgets", ""}
-	pods         = resource{"api/v1", "pods", ""}
-)
 
 type metadata struct {
-	Name              string            `json:"name,omitempty"`
-	ResourceVersion   string            `json:"resourceVersion,omitempty"`
-	Annotations       map[string]string `json:"annotations"`
-	DeletionTimestamp string            `json:"deletionTimestamp,omitempty"`
+	Name, ResourceVersion, DeletionTimestamp string
+	Labels, Annotations                      map[string]string
 }
 
 // statusError is an error response of the API.
 type statusError struct {
-	code    int
-	Message string
+	code       int
+	retryAfter time.Duration
+	Message    string
 }
 
 func (e *statusError) Error() string {
 	return fmt.Sprintf("the Kubernetes API returned status %d: %s", e.code, e.Message)
+}
+
+// retryAfter parses that header. Kubernetes sends seconds, but a proxy may send a date.
+func retryAfter(header string) time.Duration {
+	if date, err := http.ParseTime(header); err == nil {
+		return time.Until(date)
+	}
+	seconds, _ := strconv.ParseUint(header, 10, 32) // 0 if it is missing
+	return time.Duration(seconds) * time.Second
 }
 
 func hasStatus(err error, code int) bool {
@@ -89,32 +70,52 @@ func hasStatus(err error, code int) bool {
 	return ok && status.code == code
 }
 
-func (a *API) get(ctx context.Context, r resource, suffix string, out any) error {
-	return a.do(ctx, http.MethodGet, r, suffix, nil, out)
+func (a *API) get(ctx context.Context, path string, out any) error {
+	return a.do(ctx, http.MethodGet, path, nil, out)
 }
 
-// patch applies a JSON merge patch. If that has a resource version, it fails with status 409 unless the version is current.
-func (a *API) patch(ctx context.Context, r resource, name string, patch any) error {
-	body, err := json.Marshal(patch)
+// annotate sets annotations of a Service, and deletes those that are nil. It fails with status 409 unless the resource
+// version is empty or current.
+func (a *API) annotate(ctx context.Context, service, version string, annotations map[string]any) error {
+	patch := map[string]any{"annotations": annotations}
+	if version != "" {
+		patch["resourceVersion"] = version
+	}
+	body, err := json.Marshal(map[string]any{"metadata": patch})
 	if err != nil {
 		return err
 	}
-	return a.do(ctx, http.MethodPatch, r, "/"+name+r.subresource+"?fieldManager=pontoon", body, &struct{}{})
+	return a.do(ctx, http.MethodPatch, "services/"+service+"?fieldManager=pontoon", body, &struct{}{})
 }
 
-func (a *API) do(ctx context.Context, method string, r resource, suffix string, body []byte, out any) error {
-	token, err := os.ReadFile(a.tokenFile) // the kubelet rotates it
-	if err != nil {
+// do reads the credentials each time, because the kubelet rotates them. Requests are too rare to keep a connection.
+func (a *API) do(ctx context.Context, method, path string, body []byte, out any) error {
+	if a.host == "" || a.namespace == "" {
+		return fmt.Errorf("failed to find the Kubernetes API: expected KUBERNETES_SERVICE_HOST, and a service account in %s", a.dir)
+	}
+	token, tokenErr := os.ReadFile(filepath.Join(a.dir, "token"))
+	ca, caErr := os.ReadFile(filepath.Join(a.dir, "ca.crt"))
+	if err := cmp.Or(tokenErr, caErr); err != nil {
 		return err
 	}
-	url := fmt.Sprintf("%s/%s/namespaces/%s/%s%s", a.server, r.group, a.namespace, r.name, suffix)
+	transport := a.transport
+	if transport == nil {
+		roots := x509.NewCertPool()
+		if !roots.AppendCertsFromPEM(ca) {
+			return fmt.Errorf("invalid ca.crt in %s: expected PEM certificates", a.dir)
+		}
+		own := &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots}}
+		defer own.CloseIdleConnections() // also cancels a dial
+		transport = own
+	}
+	url := fmt.Sprintf("https://%s/api/v1/namespaces/%s/%s", net.JoinHostPort(a.host, a.port), a.namespace, path)
 	req, err := http.NewRequestWithContext(ctx, method, url, bytes.NewReader(body))
 	if err != nil {
 		return err
 	}
 	req.Header.Set("Authorization", "Bearer "+strings.TrimSpace(string(token)))
 	req.Header.Set("Content-Type", "application/merge-patch+json")
-	resp, err := a.client.Do(req)
+	resp, err := (&http.Client{Transport: transport}).Do(req)
 	if err != nil {
 		return err
 	}
@@ -124,7 +125,7 @@ func (a *API) do(ctx context.Context, method string, r resource, suffix string, 
 		return err
 	}
 	if resp.StatusCode != http.StatusOK {
-		status := &statusError{resp.StatusCode, http.StatusText(resp.StatusCode)}
+		status := &statusError{resp.StatusCode, retryAfter(resp.Header.Get("Retry-After")), http.StatusText(resp.StatusCode)}
 		_ = json.Unmarshal(text, status) // a proxy may not respond with JSON
 		return status
 	}

@@ -25,7 +25,7 @@ type pod struct {
 
 // pod returns the zero value for a pod that does not exist.
 func (a *API) pod(ctx context.Context, name string) (p pod, err error) {
-	if err = a.get(ctx, pods, "/"+name, &p); hasStatus(err, http.StatusNotFound) {
+	if err = a.get(ctx, "pods/"+name, &p); hasStatus(err, http.StatusNotFound) {
 		err = nil
 	}
 	return p, err

@@ -1,11 +1,11 @@
-// Package kube tells Kubernetes which pods hold replicas, or may get some at any time. The Helm chart's admission policies
-// and disruption budget protect these members, and ignore all other pods.
+// Package kube tells Kubernetes which pods hold replicas, or may get some at any time. The Helm chart's scale-in policy
+// protects these members, and lets all other pods go.
 //
-// The list is an annotation on the cluster's Services, StatefulSets and budget, because a policy can read only one kind of
-// object. It has the names of pods, so it also covers one that is pending or being recreated. It errs on the safe side: a
-// pod is listed before its node joins, and nothing changes without quorum.
+// The list is an annotation on two of the cluster's Services. It has the names of pods, so it also covers one that is
+// pending or being recreated. It may be stale, but never lacks a member: the catalog records that a list may exist before
+// the first one is written, and from then on a pod is listed before its node joins.
 //
-// Any node may publish. It reads the objects before the catalog, and patches only the versions that it has read, so it
+// Any node may publish. It reads the Services before the catalog, and patches only the versions that it has read, so it
 // cannot undo a newer list.
 package kube
 
@@ -17,19 +17,26 @@ import (
 	"math/rand/v2"
 	"net/http"
 	"net/url"
+	"os"
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/placement"
+	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 )
 
 const (
-	// membersKey is the annotation with the members, separated by commas. As a label, it marks the objects that get it.
+	// Setting is the cluster setting that records a publication. Earlier releases store and ignore it.
+	Setting = "kubernetes-members"
+	// membersKey is the annotation with the members, separated by commas. As a label, it says whether the chart wants them.
 	membersKey = "pontoon-members"
 	// joiningPrefix and a pod's name are an annotation of the peers' Service, for a member that the catalog may still lack.
 	// Its value is the expiry in Unix seconds. With a key each, pods that join together do not conflict.
@@ -39,64 +46,170 @@ const (
 	// joiningFor is longer, so that a repeated request can use the entry that the last one has written.
 	joiningFor = 2 * joiningMin
 
-	leaderInterval = 2 * time.Second
-	// followerInterval is for the other nodes, in case the leader cannot publish or runs 0.4.0.
-	followerInterval = 15 * time.Second
-	conflictBackoff  = 200 * time.Millisecond
-	publishTimeout   = 10 * time.Second
+	// pollInterval is how often the leader reads the catalog, and idleInterval how often it reads unchanged Services.
+	pollInterval = 2 * time.Second
+	idleInterval = 30 * time.Second
+	// followerFactor slows down the other nodes, which are needed only if the leader cannot publish.
+	followerFactor  = 8
+	retryAfterMax   = 10 * time.Minute
+	conflictBackoff = 200 * time.Millisecond
+	publishTimeout  = 10 * time.Second
 )
 
 // Catalog is the part of placement.Client that a Publisher uses.
 type Catalog interface {
 	CurrentNodes(context.Context) ([]placement.NodeInfo, error)
 	CurrentDirectory(context.Context) ([]*ids.Descriptor, error)
+	CurrentSettings(context.Context) (map[string][]byte, error)
+	PutSetting(ctx context.Context, name string, value []byte) error
+	RequireFeatures(ctx context.Context, features ...string) error
 }
 
 // Publisher keeps the list of members current. It is safe for concurrent use.
 type Publisher struct {
-	API *API
-	// Name is the label app.kubernetes.io/name of the cluster's objects.
-	Name    string
-	Catalog Catalog
+	api     *API
+	name    string
+	catalog Catalog
+
+	// Owned by Run: the pods that the catalog had at the last poll, and since when.
+	polled  []string
+	changed time.Time
+
+	mu struct {
+		sync.Mutex
+		state
+	}
 }
 
-// Run publishes until ctx ends, and more often while this node leads.
-func (p *Publisher) Run(ctx context.Context, leads func() bool, failed func(error)) {
-	defer p.API.client.CloseIdleConnections()
-	var last time.Time
-	for wanted := true; ctx.Err() == nil; clock.Sleep(ctx, leaderInterval) {
-		if wanted && leads() || time.Since(last) >= followerInterval {
-			last = time.Now()
-			var err error
-			if wanted, err = p.publish(ctx, ""); err != nil && ctx.Err() == nil {
-				failed(err)
-			}
+// state is the outcome of the last attempts to publish.
+type state struct {
+	disabled  bool // by the chart, as far as this node knows
+	members   []string
+	succeeded time.Time
+
+	err                   error
+	failingSince, retryAt time.Time
+}
+
+// Disabled reports whether the chart had disabled publishing when this process started. That does not always remove
+// the flag, because the pods would restart.
+func Disabled() bool { return os.Getenv("MEMBER_PUBLISHING") == "disabled" }
+
+// NewPublisher takes the label app.kubernetes.io/name of the cluster's objects.
+func NewPublisher(api *API, name string, catalog Catalog) *Publisher {
+	p := &Publisher{api: api, name: name, catalog: catalog}
+	p.mu.disabled = Disabled()
+	return p
+}
+
+// Run publishes until ctx ends.
+func (p *Publisher) Run(ctx context.Context, leads func() bool) {
+	for i := 0; ctx.Err() == nil; i++ {
+		if leads() {
+			p.poll(ctx, idleInterval)
+		} else if i%followerFactor == 0 || p.Err() != nil {
+			p.poll(ctx, followerFactor*idleInterval)
+		}
+		clock.Sleep(ctx, pollInterval)
+	}
+	// Disabling publishing may be what restarts this pod, and its successor could not delete the list.
+	if s := p.state(); s.members != nil && s.err == nil {
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), pollInterval)
+		defer cancel()
+		if services, peers, err := p.services(ctx); err == nil && !peers.wantsList() {
+			_ = p.write(ctx, services, nil) // the chart does not use a list that is left over
 		}
 	}
 }
 
-// Announce lists the pod of a node that asks to join. The node must not be added unless this succeeds.
-func (p *Publisher) Announce(ctx context.Context, peerURLs []string) error {
+// poll publishes if the list may have changed, or has not been checked for an interval.
+func (p *Publisher) poll(ctx context.Context, interval time.Duration) {
+	ctx, cancel := context.WithTimeout(ctx, publishTimeout)
+	defer cancel()
+	s := p.state()
+	members, err := p.members(ctx, nil, nil)
+	if err == nil && p.changed.IsZero() {
+		_, err = p.mayExist(ctx) // for its record, before an upgrade is finished
+	}
+	if err != nil {
+		return // a lack of quorum is reported anyway, and has another remedy
+	}
+	if !slices.Equal(members, p.polled) {
+		p.polled, p.changed = members, time.Now()
+	}
+	if !s.disabled && !slices.Equal(members, s.members) {
+		// A removed pod usually leaves the list within seconds, but a lost one can stay for hours.
+		interval = min(interval, time.Since(p.changed)/8)
+	}
+	if s.err != nil || time.Since(s.succeeded) >= interval {
+		_ = p.publish(ctx, "") // Err reports it
+	}
+}
+
+// Err returns why the last attempt to publish has failed, unless the chart wants no list.
+func (p *Publisher) Err() error {
+	if s := p.state(); !s.disabled {
+		return s.err
+	}
+	return nil
+}
+
+func (p *Publisher) state() state {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.mu.state
+}
+
+func (p *Publisher) setDisabled(disabled bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.mu.disabled = disabled
+}
+
+// Announce lists the pod of a node that asks to join, which it must not do unless this succeeds. disabled is the result
+// of Disabled on that node.
+func (p *Publisher) Announce(ctx context.Context, peerURLs []string, disabled bool) error {
 	name := p.podOf(peerURLs)
 	if name == "" {
 		return nil
 	}
-	if wanted, err := p.publish(ctx, name); err != nil || !wanted {
+	if p.setDisabled(disabled); disabled {
+		return nil
+	}
+	if exists, err := p.mayExist(ctx); err != nil || !exists {
 		return err
 	}
-	// Nothing has protected the pod until now.
-	pod, err := p.API.pod(ctx, name)
-	if err == nil && pod.deleted() {
-		return fmt.Errorf("the pod %s is being deleted", name)
+	return p.publish(ctx, name)
+}
+
+// mayExist reports whether a list may have been published. 0.5.0 kept no record, so an upgraded cluster gets one.
+func (p *Publisher) mayExist(ctx context.Context) (bool, error) {
+	settings, err := p.catalog.CurrentSettings(ctx)
+	if err != nil || len(settings[Setting]) > 0 {
+		return true, err
 	}
-	return err
+	// A cluster that 0.6.0 has bootstrapped has this feature from the start.
+	if err := p.catalog.RequireFeatures(ctx, catalog.FeatureTxnDecisions); status.Code(err) != codes.FailedPrecondition {
+		return false, err
+	}
+	return true, p.record(ctx)
+}
+
+// record makes all later joins wait for the list.
+func (p *Publisher) record(ctx context.Context) error {
+	settings, err := p.catalog.CurrentSettings(ctx)
+	if err != nil || len(settings[Setting]) > 0 {
+		return err
+	}
+	return p.catalog.PutSetting(ctx, Setting, []byte("published"))
 }
 
 // podOf returns "" for a node outside the cluster's StatefulSets.
 func (p *Publisher) podOf(peerURLs []string) string {
+	service := strings.TrimSuffix(p.name+"-peers."+p.api.namespace, ".") + "." // any namespace if it is unknown
 	for _, text := range peerURLs {
 		if u, err := url.Parse(text); err == nil {
-			if name, domain, _ := strings.Cut(u.Hostname(), "."); strings.HasPrefix(domain+".", p.Name+"-peers."+p.API.namespace+".") {
+			if name, domain, _ := strings.Cut(u.Hostname(), "."); strings.HasPrefix(domain+".", service) {
 				return name
 			}
 		}
@@ -104,107 +217,134 @@ func (p *Publisher) podOf(peerURLs []string) string {
 	return ""
 }
 
-// object carries the list.
-type object struct {
-	resource resource
-	Metadata metadata
-	Spec     struct{ MinAvailable any }
-}
+// service carries the list.
+type service struct{ Metadata metadata }
+
+func (s service) wantsList() bool { return s.Metadata.Labels[membersKey] == "published" }
 
 // joining reports whether a pod has an entry that lasts for more than d.
-func (o *object) joining(name string, d time.Duration) bool {
-	expiry, err := strconv.ParseInt(o.Metadata.Annotations[joiningPrefix+name], 10, 64)
+func (s service) joining(name string, d time.Duration) bool {
+	expiry, err := strconv.ParseInt(s.Metadata.Annotations[joiningPrefix+name], 10, 64)
 	return err == nil && expiry > time.Now().Add(d).Unix()
 }
 
-var errConflict = errors.New("the Kubernetes objects keep changing")
-
-// publish updates all objects, and adds the joiner unless that is empty. wanted is false if the chart does not ask for the list.
-func (p *Publisher) publish(ctx context.Context, joiner string) (wanted bool, err error) {
+// publish makes an attempt unless it is backing off, and records the outcome. joiner may be empty.
+func (p *Publisher) publish(ctx context.Context, joiner string) error {
+	if s := p.state(); s.err != nil && time.Now().Before(s.retryAt) {
+		return s.err
+	}
 	ctx, cancel := context.WithTimeout(ctx, publishTimeout)
 	defer cancel()
-	for {
-		objects, err := p.objects(ctx)
-		if err != nil || !slices.ContainsFunc(objects, p.isPeers) {
-			return err != nil, err
-		}
-		if joiner != "" && !slices.ContainsFunc(objects, func(o object) bool { return o.joining(joiner, joiningMin) }) {
-			entry := map[string]string{joiningPrefix + joiner: fmt.Sprint(time.Now().Add(joiningFor).Unix())}
-			if err := p.API.patch(ctx, services, p.Name+"-peers", map[string]any{"metadata": metadata{Annotations: entry}}); err != nil {
-				return true, err
-			}
-		} else if err = p.update(ctx, objects); !errors.Is(err, errConflict) || !clock.Sleep(ctx, rand.N(conflictBackoff)) {
-			return true, err
+	members, err := p.update(ctx, joiner)
+	for hasStatus(err, http.StatusConflict) && clock.Sleep(ctx, rand.N(conflictBackoff)) {
+		members, err = p.update(ctx, joiner)
+	}
+	if err == nil && joiner != "" {
+		var pod pod // nothing has protected it until now
+		if pod, err = p.api.pod(ctx, joiner); err == nil && pod.deleted() {
+			p.note(members, nil)
+			return fmt.Errorf("the pod %s is being deleted", joiner)
 		}
 	}
+	p.note(members, err)
+	return err
 }
 
-func (p *Publisher) isPeers(o object) bool {
-	return o.resource == services && o.Metadata.Name == p.Name+"-peers"
+func (p *Publisher) note(members []string, err error) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	s, now := &p.mu.state, time.Now()
+	if s.err == nil {
+		s.failingSince = now
+	}
+	if s.err = err; err == nil {
+		s.members, s.succeeded = members, now
+		return
+	}
+	// Waiting as long as the failure has lasted doubles the delay, however many joins fail at once.
+	delay := min(max(now.Sub(s.failingSince), time.Second), idleInterval)
+	delay -= rand.N(delay / 4)
+	if status, ok := errors.AsType[*statusError](err); ok {
+		delay = max(delay, min(status.retryAfter, retryAfterMax))
+	}
+	s.retryAt = now.Add(max(delay, s.retryAt.Sub(now)))
 }
 
-// objects reads the Services last, so that they have the entry of every joiner that another object lists.
-func (p *Publisher) objects(ctx context.Context) (all []object, err error) {
-	query := "?labelSelector=" + url.QueryEscape("app.kubernetes.io/name="+p.Name+","+membersKey+"=published")
-	for _, r := range []resource{budgets, statefulSets, services} {
-		var list struct{ Items []object }
-		err := p.API.get(ctx, r, query, &list)
-		// Without its policies the chart grants no permissions. It keeps the flag, so that no pod has to restart.
-		if r == budgets && hasStatus(err, http.StatusForbidden) {
-			return nil, nil
+// services returns those that carry the list, and among them the peers' one.
+func (p *Publisher) services(ctx context.Context) (all []service, peers service, err error) {
+	var list struct{ Items []service }
+	err = p.api.get(ctx, "services?labelSelector="+url.QueryEscape("app.kubernetes.io/name="+p.name), &list)
+	for _, s := range list.Items {
+		switch s.Metadata.Name {
+		case p.name + "-peers":
+			all, peers = append(all, s), s
+		case p.name + "-members":
+			all = append(all, s)
 		}
-		if err != nil {
+	}
+	if err == nil && peers.Metadata.Name == "" {
+		err = fmt.Errorf("there is no Service %s-peers with the label app.kubernetes.io/name=%[1]s", p.name)
+	}
+	return all, peers, err
+}
+
+// update writes the current list and returns it, or deletes the list if the chart wants none.
+func (p *Publisher) update(ctx context.Context, joiner string) ([]string, error) {
+	services, peers, err := p.services(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if p.setDisabled(!peers.wantsList()); !peers.wantsList() {
+		return nil, p.write(ctx, services, nil)
+	}
+	if err := p.record(ctx); err != nil {
+		return nil, fmt.Errorf("failed to record the publication: %w", err)
+	}
+	if joiner != "" && !peers.joining(joiner, joiningMin) {
+		entry := map[string]any{joiningPrefix + joiner: fmt.Sprint(time.Now().Add(joiningFor).Unix())}
+		if err := p.api.annotate(ctx, peers.Metadata.Name, "", entry); err != nil {
 			return nil, err
 		}
-		for _, o := range list.Items {
-			o.resource = r
-			all = append(all, o)
-		}
+		return p.update(ctx, joiner)
 	}
-	return all, nil
-}
-
-// update continues after a conflict, so that a busy object does not hold up the others.
-func (p *Publisher) update(ctx context.Context, objects []object) (conflict error) {
 	var listed, joining []string
-	annotations := map[string]any{}
-	for _, o := range objects {
-		listed = append(listed, strings.FieldsFunc(o.Metadata.Annotations[membersKey], func(r rune) bool { return r == ',' })...)
-		for key := range o.Metadata.Annotations {
-			if name, ok := strings.CutPrefix(key, joiningPrefix); ok && o.joining(name, 0) {
-				joining = append(joining, name)
-			} else if ok {
-				annotations[key] = nil // the next patch deletes it
-			}
+	for _, s := range services {
+		listed = append(listed, strings.FieldsFunc(s.Metadata.Annotations[membersKey], func(r rune) bool { return r == ',' })...)
+	}
+	for key := range peers.Metadata.Annotations {
+		if name, ok := strings.CutPrefix(key, joiningPrefix); ok && peers.joining(name, 0) {
+			joining = append(joining, name)
 		}
 	}
 	members, err := p.members(ctx, sorted(listed), joining)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	annotations[membersKey] = strings.Join(members, ",")
-	// One member may be down at a time, because a range can be on any three. Two members need each other.
-	minAvailable := float64(max(len(members)-1, 2))
-	for _, o := range objects {
-		patch := map[string]any{"metadata": map[string]any{"resourceVersion": o.Metadata.ResourceVersion, "annotations": annotations}}
-		if o.resource == budgets && o.Spec.MinAvailable != minAvailable {
-			patch["spec"] = map[string]any{"minAvailable": minAvailable}
-		} else if o.Metadata.Annotations[membersKey] == annotations[membersKey] {
+	return members, p.write(ctx, services, members)
+}
+
+// write patches the Services whose list differs, and deletes their entries of pods that it lacks.
+func (p *Publisher) write(ctx context.Context, services []service, members []string) error {
+	for _, s := range services {
+		annotations := map[string]any{membersKey: strings.Join(members, ",")}
+		if s.Metadata.Annotations[membersKey] == annotations[membersKey] {
 			continue
 		}
-		err := p.API.patch(ctx, o.resource, o.Metadata.Name, patch)
-		if hasStatus(err, http.StatusConflict) || hasStatus(err, http.StatusNotFound) {
-			conflict = errConflict
-		} else if err != nil {
+		for key := range s.Metadata.Annotations {
+			if name, ok := strings.CutPrefix(key, joiningPrefix); ok && !slices.Contains(members, name) {
+				annotations[key] = nil
+			}
+		}
+		if err := p.api.annotate(ctx, s.Metadata.Name, s.Metadata.ResourceVersion, annotations); err != nil {
 			return err
 		}
 	}
-	return conflict
+	return nil
 }
 
 // members returns the pods that are joining or in the catalog, and the listed ones that must still count.
 func (p *Publisher) members(ctx context.Context, listed, joining []string) ([]string, error) {
-	nodes, err := p.Catalog.CurrentNodes(ctx)
+	nodes, err := p.catalog.CurrentNodes(ctx)
 	if err != nil {
 		return nil, fmt.Errorf("failed to reach a quorum: %w", err)
 	}
@@ -218,7 +358,7 @@ func (p *Publisher) members(ctx context.Context, listed, joining []string) ([]st
 	if len(removed) == 0 {
 		return sorted(members), nil
 	}
-	ranges, err := p.Catalog.CurrentDirectory(ctx)
+	ranges, err := p.catalog.CurrentDirectory(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -231,13 +371,13 @@ func (p *Publisher) members(ctx context.Context, listed, joining []string) ([]st
 	}
 	joined := slices.Collect(maps.Values(podOf))
 	for _, name := range removed {
-		pod, err := p.API.pod(ctx, name)
+		pod, err := p.api.pod(ctx, name)
 		if err != nil {
 			return nil, err
 		}
 		// A lost node counts as down until its replicas are replaced. If no other node could take them, they were dropped.
 		unreplaced := hasReplicas[name] || twoVoters && !pod.decommissioned() && slices.Contains(joined, name)
-		// The budget would count a ready pod that is not a member as spare.
+		// After a scale-in, the budget would count a ready pod as spare.
 		if unreplaced || pod.ready() {
 			members = append(members, name)
 		}
