@@ -14,6 +14,7 @@ import (
 	"github.com/pontoon-kv/pontoon/backup/archive"
 	"github.com/pontoon-kv/pontoon/backup/archive/job"
 	backupstore "github.com/pontoon-kv/pontoon/backup/archive/store"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/kube"
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/diskio"
 	"github.com/pontoon-kv/pontoon/internal/tasks"
@@ -332,7 +333,7 @@ func (a *archiver) operatorSettings(ctx context.Context) (map[string][]byte, err
 	maps.DeleteFunc(all, func(name string, value []byte) bool {
 		switch name {
 		case overview.EventsSetting, overview.RecoveriesSetting, overview.PausedSetting,
-			placement.LeadersSetting, placement.ReplicationSetting:
+			placement.LeadersSetting, placement.ReplicationSetting, kube.Setting:
 			return true
 		}
 		return len(value) == 0 || strings.HasPrefix(name, "corrupt/") ||

@@ -48,8 +48,11 @@ func (n *Node) Introduce(ctx context.Context, req *pontoonpb.IntroduceRequest) (
 	} else if req.GetMember() != 0 { // it changes nothing, so it is not audited
 		m, err = n.joins.Recognize(ctx, ids.NodeID(req.GetMember()))
 		return m, rejection.Response(err)
-	} else {
-		m, err = n.joins.Admit(ctx, req)
+	} else if m, err = n.joins.Admit(ctx, req); err == nil && req.GetAdd() && n.client.Served() {
+		// The member may have been added by hand, or during the first publication. Without quorum, the cluster may need its vote.
+		if err = announce(ctx, n, req.GetPeerUrls()); err != nil {
+			m = nil
+		}
 	}
 	n.auditPeer(audit.Call{Method: audit.MemberJoin, Request: req, Response: m, Err: err}, from, cert)
 	return m, rejection.Response(err)

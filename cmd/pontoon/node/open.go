@@ -156,7 +156,7 @@ func (e *engines) join(h *bootstrap.History) (id bootstrap.Identity, err error) 
 	if err := c.discover(); err != nil {
 		return id, err
 	}
-	if id, err = bootstrap.Join(c.context(), c.bootstrapConfig()); err != nil {
+	if id, err = bootstrap.Join(joinContext(c.context()), c.bootstrapConfig()); err != nil {
 		return id, err
 	}
 	return id, id.Save(e.data)
