@@ -17,8 +17,9 @@ const (
 
 var unpublished = problem.Problem{
 	Kind: kindUnpublished, Warning: true,
-	Text:   "failed to tell Kubernetes which pods hold replicas, which can block joins and scale-in",
-	Remedy: "let the pods reach the Kubernetes API with the chart's Role, or set the chart's value publishMembers.enabled to false",
+	Text: "failed to tell Kubernetes which pods hold replicas, which can block joins and scale-in",
+	Remedy: "let the pods reach the Kubernetes API with the chart's Role, or set the chart's value publishMembers.enabled to false " +
+		"and delete the pods that wait to join",
 }
 
 // newPublisher returns nil unless the node publishes the members. A node that cannot do so still serves.

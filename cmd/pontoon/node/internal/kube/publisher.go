@@ -84,6 +84,7 @@ type Publisher struct {
 // state is the outcome of the last attempts to publish.
 type state struct {
 	disabled  bool // by the chart, as far as this node knows
+	wanted    bool // the last read of the Services succeeded, and they want a list
 	members   []string
 	succeeded time.Time
 
@@ -160,26 +161,29 @@ func (p *Publisher) state() state {
 	return p.mu.state
 }
 
-func (p *Publisher) setDisabled(disabled bool) {
+func (p *Publisher) change(f func(*state)) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.mu.disabled = disabled
+	f(&p.mu.state)
 }
 
 // Announce lists the pod of a node that asks to join, which it must not do unless this succeeds. disabled is the result
-// of Disabled on that node.
+// of Disabled on that node. It may be outdated, so it counts only if the Services cannot be read.
 func (p *Publisher) Announce(ctx context.Context, peerURLs []string, disabled bool) error {
 	name := p.podOf(peerURLs)
 	if name == "" {
 		return nil
 	}
-	if p.setDisabled(disabled); disabled {
-		return nil
+	exists, err := p.mayExist(ctx)
+	if err == nil && exists {
+		err = p.publish(ctx, name)
 	}
-	if exists, err := p.mayExist(ctx); err != nil || !exists {
-		return err
-	}
-	return p.publish(ctx, name)
+	p.change(func(s *state) {
+		if s.disabled = disabled && !s.wanted; s.disabled {
+			err = nil
+		}
+	})
+	return err
 }
 
 // mayExist reports whether a list may have been published. 0.5.0 kept no record, so an upgraded cluster gets one.
@@ -291,10 +295,15 @@ func (p *Publisher) services(ctx context.Context) (all []service, peers service,
 // update writes the current list and returns it, or deletes the list if the chart wants none.
 func (p *Publisher) update(ctx context.Context, joiner string) ([]string, error) {
 	services, peers, err := p.services(ctx)
+	p.change(func(s *state) {
+		if s.wanted = peers.wantsList(); err == nil {
+			s.disabled = !s.wanted
+		}
+	})
 	if err != nil {
 		return nil, err
 	}
-	if p.setDisabled(!peers.wantsList()); !peers.wantsList() {
+	if !peers.wantsList() {
 		return nil, p.write(ctx, services, nil)
 	}
 	if err := p.record(ctx); err != nil {

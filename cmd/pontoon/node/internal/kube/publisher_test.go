@@ -331,3 +331,12 @@ func TestDisabledListIsDeleted(t *testing.T) {
 		f.expect("")
 	})
 }
+
+func TestOutdatedJoinerIsListed(t *testing.T) {
+	withFake(t, func(f *fake) {
+		if err := f.Announce(f.t.Context(), urlOf(4), true); err != nil {
+			f.t.Fatal(err)
+		}
+		f.expect("p-0,p-1,p-2,p-3,p-4")
+	})
+}
