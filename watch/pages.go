@@ -67,6 +67,7 @@ type pageCache struct {
 
 	mu    sync.Mutex
 	byKey map[pageKey]*page
+	bytes int64     // of the pages in lru
 	lru   list.List // of *page, least recently used first; without those that are being read
 }
 
@@ -239,10 +240,10 @@ func (c *pageCache) finish(p *page, events []*released) {
 	defer c.mu.Unlock()
 	defer close(p.done)
 	var reserved int64
-	if p.err == nil && c.reserveLocked(&reserved, p.bytes, p.bytes) == nil {
+	if p.err == nil && c.withinShareLocked(p.bytes) && c.reserveLocked(&reserved, p.bytes, p.bytes) == nil {
 		p.memory = &largeRevision{from: c.memory, bytes: reserved}
 		p.memory.holders.Store(1) // the cache, which has paid already
-		p.place, p.used = c.lru.PushBack(p), time.Now()
+		p.place, p.used, c.bytes = c.lru.PushBack(p), time.Now(), c.bytes+p.bytes
 	}
 	for _, e := range events {
 		if p.memory == nil || p.event(e.ev) == nil {
@@ -255,7 +256,29 @@ func (c *pageCache) finish(p *page, events []*released) {
 func (c *pageCache) hasRoom(size int64) bool {
 	var reserved int64
 	defer c.memory.release(&reserved)
-	return c.reserve(&reserved, size, size) == nil
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.withinShareLocked(size) && c.reserveLocked(&reserved, size, size) == nil
+}
+
+// withinShareLocked makes room for a page within half of the allowance. A stalled client keeps its pages, and must leave
+// room for the large revisions of others.
+func (c *pageCache) withinShareLocked(size int64) bool {
+	return c.evictLocked(func() bool { return c.bytes+size <= c.memory.capacity/2 })
+}
+
+// evictLocked drops pages that no response holds, until enough returns true. It reports whether it did.
+func (c *pageCache) evictLocked(enough func() bool) bool {
+	for e := c.lru.Front(); !enough(); {
+		if e == nil {
+			return false
+		}
+		p := e.Value.(*page)
+		if e = e.Next(); !p.held() {
+			c.dropLocked(p)
+		}
+	}
+	return true
 }
 
 // reserve is allowance.grow, but makes room by evicting pages that no response holds.
@@ -265,15 +288,11 @@ func (c *pageCache) reserve(reserved *int64, need, want int64) error {
 	return c.reserveLocked(reserved, need, want)
 }
 
-func (c *pageCache) reserveLocked(reserved *int64, need, want int64) error {
-	err := c.memory.grow(reserved, need, want)
-	for e := c.lru.Front(); e != nil && errors.Is(err, errAllowanceBusy); {
-		p := e.Value.(*page)
-		if e = e.Next(); !p.held() {
-			c.dropLocked(p)
-			err = c.memory.grow(reserved, need, want)
-		}
-	}
+func (c *pageCache) reserveLocked(reserved *int64, need, want int64) (err error) {
+	c.evictLocked(func() bool {
+		err = c.memory.grow(reserved, need, want)
+		return !errors.Is(err, errAllowanceBusy)
+	})
 	return err
 }
 
@@ -302,6 +321,6 @@ func (c *pageCache) dropLocked(p *page) {
 		delete(c.byKey, pageKey{p.rev, key})
 	}
 	c.lru.Remove(p.place)
-	p.place = nil
+	p.place, c.bytes = nil, c.bytes-p.bytes
 	p.memory.release()
 }

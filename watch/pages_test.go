@@ -241,6 +241,11 @@ func TestPagesAreChargedOnce(t *testing.T) {
 		if s.hub.history.pages.hasRoom(2 << 20) {
 			t.Error("the pages of an unsent response are not charged")
 		}
+		var reserved int64
+		if err := s.hub.history.pages.reserve(&reserved, 1<<20, 1<<20); err != nil {
+			t.Errorf("they leave no room for a large revision: %v", err)
+		}
+		s.hub.history.pages.memory.release(&reserved)
 		s.awaitAll(stalled, rev, prevKV)
 		if time.Sleep(time.Second); !s.hub.history.pages.hasRoom(2 << 20) {
 			t.Error("unused pages are not evicted")
