@@ -161,7 +161,7 @@ func (lt *leaderTracker) handleFollowerError(err error, r *Route, at replicas.Ch
 	case errors.As(err, new(*ids.AuthOldError)), status.Code(err) == codes.OutOfRange:
 		return err // it follows from the leader's claim
 	case errors.As(err, &wrongRange) && lt.cache.learn(wrongRange.Descriptors):
-	case errors.As(err, &notLeader) && notLeader.Leader != at.Leader: // a follower of 0.4.0 names the same leader
+	case errors.As(err, &notLeader) && notLeader.Leader != at.Leader:
 		lt.handleError(err, r, at.Leader)
 	default:
 		lt.replicas.Suspect(r.desc, at)

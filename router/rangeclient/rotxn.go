@@ -52,6 +52,9 @@ func (c *Client) readOnlyTxn(
 	return resp, err
 }
 
+// sharesMax bounds the memory of a plan, in which each read may have a share of every range.
+const sharesMax = 1 << 15
+
 // readDeferred completes the Range operations that evaluation has left out. held is the size of the response so far.
 func (x *roTxn) readDeferred(reads []rangeRead, memory *eval.Allowance, held int) error {
 	var short error
@@ -61,8 +64,13 @@ func (x *roTxn) readDeferred(reads []rangeRead, memory *eval.Allowance, held int
 			return short == nil
 		}
 	}
-	err := x.readRanges(reads...)
-	return cmp.Or(err, short)
+	for group := range slices.Chunk(reads, max(sharesMax/max(len(x.routes), 1), 1)) {
+		if err := x.readRanges(group...); err != nil || short != nil {
+			return cmp.Or(err, short)
+		}
+		held += x.limit.have
+	}
+	return nil
 }
 
 // View is for txn.Config.View: it calls fn with the spans of op as a linearizable read sees them.

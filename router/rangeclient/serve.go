@@ -88,7 +88,13 @@ func (c *Client) serveParts(ctx context.Context, begun time.Time, call *pontoonp
 			workers++ // it may need round trips for a claim and a Settle
 		}
 	}
-	c.served.Each(n, min(workers, overlapMax), func(i int) { failed(i, all[i].prepare(ctx, room)) })
+	waiting := ctx
+	if call.Leader != 0 { // the caller probes only the first range, so name a lagging one before it abandons the call
+		var stop context.CancelFunc
+		waiting, stop = context.WithTimeout(ctx, c.cfg.ElectionTimeout/2)
+		defer stop()
+	}
+	c.served.Each(n, min(workers, overlapMax), func(i int) { failed(i, all[i].prepare(waiting, room)) })
 	if results != nil {
 		return results
 	}
@@ -98,12 +104,14 @@ func (c *Client) serveParts(ctx context.Context, begun time.Time, call *pontoonp
 			memory += pieceMemory(&all[i].req, p.q.Bytes)
 		}
 	}
-	g, err := c.memory.Take(ctx, budget.Pieces, budget.Flow{}, fewBytes+min(memory, pieceCopies*2*int64(room)))
-	if err != nil {
-		failed(0, errNoMemory)
-		return results
+	if memory > 0 { // counts must not queue behind large lists
+		g, err := c.memory.Take(ctx, budget.Pieces, budget.Flow{}, fewBytes+min(memory, pieceCopies*2*int64(room)))
+		if err != nil {
+			failed(0, errNoMemory)
+			return results
+		}
+		defer g.Done()
 	}
-	defer g.Done()
 	if failed(readParts(parts, room, c.waitsForDisk, func(i int) (*pb.RangeResponse, error) { return all[i].read(ctx, begun) })) {
 		return results
 	}
