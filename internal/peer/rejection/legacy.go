@@ -7,7 +7,7 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 
-// Earlier releases recognize rejections by these texts. As long as they can be part of a cluster, every rejection
+// Nodes recognize rejections by these texts if a custom transport drops the reason. So every rejection
 // must contain the text of its reason, and every error of the join service (Door) must begin with nodePrefix.
 const (
 	RemovedText      = "was removed from the cluster"
@@ -15,13 +15,12 @@ const (
 	OtherClusterText = " is of cluster "
 	// HasDataText follows "member ID NAME".
 	HasDataText = " has this peer URL and data already"
-	// FencedText must not come with RemovedText, for which earlier releases store a removal.
-	FencedText = "by pontoon range recover"
+	FencedText  = "by pontoon range recover"
 
 	nodePrefix = "pontoon: "
 )
 
-// fromText classifies an error without a reason: one from an earlier release, or from a custom transport that
+// fromText classifies an error without a reason, as from a custom transport that
 // passes on only text. It returns nil if the text is not a node's.
 func fromText(text string) *pontoonpb.Rejection {
 	switch {

@@ -2,7 +2,7 @@
 // without reading the error's text.
 //
 // The reason is a pontoonpb.Rejection. It travels in the transport's hello, in the wire form of a call's error,
-// and in the status details of the Door service. Earlier releases send and read only text: see legacy.go.
+// and in the status details of the Door service. Some custom transports pass on only text: see legacy.go.
 package rejection
 
 import (
@@ -39,7 +39,7 @@ type typed struct {
 
 func (e *typed) Error() string { return e.text }
 
-// New returns an error with a text and a reason. detail is nil if an earlier release sent the text.
+// New returns an error with a text and a reason. detail is nil if only the text is known.
 func New(detail *pontoonpb.Rejection, text string) error { return &typed{detail, text} }
 
 // Errorf is New for a reason without further fields.
