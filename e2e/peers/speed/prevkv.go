@@ -27,6 +27,7 @@ var watchedDelete = workload{splits: "/deleted/1,/deleted/2", run: func(b *bench
 		valueOf := func(i int) string { return noise()[i*b.o.value%(len(noise())-b.o.value):][:b.o.value] }
 		b.fill(b.o.size, func(i int) clientv3.Op { return clientv3.OpPut(fmt.Sprintf("%s%09d", prefix, i), valueOf(i)) })
 		node, watches := b.nodeWithout(prefix), make([]clientv3.WatchChan, c.watchers)
+		must(b.client(node).Get(b.ctx, prefix)) // a lagging member of etcd would also send the last puts
 		for w := range watches {
 			cl, watched := b.dial(node), prefix
 			defer func() { _ = cl.Close() }()
