@@ -26,7 +26,7 @@ const (
 func (a *Agent) runSettings(ctx context.Context) {
 	for more := true; more; more = clock.Sleep(ctx, checkEvery/2) {
 		attempt, cancel := context.WithTimeout(ctx, checkEvery/2)
-		all, err := a.placement.Settings(attempt)
+		all, err := a.placement.StaleSettings(attempt)
 		cancel()
 		if err == nil {
 			a.alarms.setCorrupt(a.deps.CorruptAlarms(all))
