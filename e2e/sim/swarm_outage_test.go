@@ -48,7 +48,7 @@ func (r *swarmRun) outage() {
 		// ranges to a new lease.
 		r.pause()
 		for _, l := range abandoned {
-			wg.Go(func() { r.awaitExpiry(n, l, func() bool { return v.canExpire(l, swept) }) })
+			wg.Go(func() { r.awaitExpiry(n, l, func() bool { return v.canExpire(l, swept) && !r.locksStallExpiry(v) }) })
 		}
 		r.checkLeaseServed(v, n)
 	}
@@ -243,6 +243,25 @@ func (v reachable) canExpire(l *ledgerLease, swept []*ids.Descriptor) bool {
 	})
 }
 
+// locksStallExpiry reports whether abandoned leases with keys in doubt can take both slots of a run that has only two. The
+// guarantees allow that delay. Leases with keys in lost ranges must take no slot, so they do not count.
+func (r *swarmRun) locksStallExpiry(v reachable) bool {
+	var abandoned [][]string
+	r.ledger.locked(func() {
+		for _, l := range r.ledger.leases {
+			if !l.kept {
+				abandoned = append(abandoned, slices.Clone(l.keys))
+			}
+		}
+	})
+	inDoubt := func(key string) bool {
+		span := ids.UserSpan([]byte(key), nil)
+		return v.serves(span) && v.doubt.overlaps(v, span)
+	}
+	locked := slices.DeleteFunc(abandoned, func(keys []string) bool { return !slices.ContainsFunc(keys, inDoubt) })
+	return r.twoRevocationSlots() && len(locked) >= 2
+}
+
 // scatter splits a range and moves one half, so that keys which were neighbors can fail separately. It returns the
 // first key of that half.
 func (r *swarmRun) scatter() (key string) {
@@ -277,7 +296,7 @@ func (r *swarmRun) checkLeaseServed(v reachable, n *Node) {
 		return nil
 	})
 	if l != nil {
-		r.awaitExpiry(n, l, func() bool { return v.servesLease(l.id, l.keys...) })
+		r.awaitExpiry(n, l, func() bool { return v.servesLease(l.id, l.keys...) && !r.locksStallExpiry(v) })
 	}
 }
 

@@ -110,7 +110,7 @@ func (s *swarm) setThresholds() (lowered []string) {
 		threshold.Set("rangegroup.samplesPerPiece", 2)
 		threshold.Set("agent.sampleSeconds", 1)
 	}
-	if slices.Contains(s.episodes, "outage") && s.opt.Seed%2 == 1 { // a few stuck revocations must be able to take all slots
+	if s.twoRevocationSlots() { // a few stuck revocations must be able to take all slots
 		threshold.Set("lease.revokeConcurrencyDefault", 1)
 		threshold.Set("lease.slowMax", 1)
 	}
@@ -120,6 +120,10 @@ func (s *swarm) setThresholds() (lowered []string) {
 		threshold.Set("txn.batchWeight", 2<<20)
 	}
 	return lowered
+}
+
+func (s *swarm) twoRevocationSlots() bool {
+	return slices.Contains(s.episodes, "outage") && s.opt.Seed%2 == 1
 }
 
 // attach configures a node, and connects it to the run.
