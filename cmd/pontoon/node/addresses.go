@@ -90,8 +90,8 @@ func (p *peers) setHints(hints map[ids.NodeID][]string) {
 }
 
 // hintAddresses makes the node also look for its peers where the flags say, in case they moved while it was down.
-// Neither --join nor a new name says which member is at an address, so those are tried only in a move that an operator
-// has announced.
+// Neither --join nor a new name says which member is at an address, so those are tried only if this node's own
+// address has changed too, so that its peers may be unable to find it.
 func (r *registrar) hintAddresses() {
 	n, hints := r.n, map[ids.NodeID][]string{}
 	members, unassigned := n.peers.List().Members(), hostsOf(n.cfg.Join)
@@ -103,7 +103,7 @@ func (r *registrar) hintAddresses() {
 	for _, m := range members {
 		if i := slices.IndexFunc(n.cfg.InitialCluster, func(listed Member) bool { return listed.Name == m.Name }); i >= 0 {
 			hints[m.ID] = hostsOf(n.cfg.InitialCluster[i].PeerURLs)
-		} else if r.operatorAdmits() {
+		} else if r.left != nil {
 			hints[m.ID] = unassigned
 		}
 	}
