@@ -163,7 +163,15 @@ func (f *fleet) powerCycle(nodes ...*Node) {
 func (f *fleet) awaitSettled() {
 	f.t.Helper()
 	f.Eventually(2*time.Minute, "the replicas are in place", func() error {
-		return f.Settled(f.running()[0].index, max(f.opt.Replicas, 3))
+		through := f.running()[0].index
+		return cmp.Or(f.eachRange(through, func(d *ids.Descriptor) error {
+			for _, i := range f.votersOf(d) {
+				if f.Node(i).leaves() {
+					return fmt.Errorf("%v still has a voter on the removed node %d", d, i)
+				}
+			}
+			return nil
+		}), f.Settled(through, max(f.opt.Replicas, 3)))
 	})
 }
 
