@@ -61,9 +61,9 @@ func TestRefusalEndsWithItsAuthor(t *testing.T) {
 func TestRejectingPeerBlocksNoStart(t *testing.T) {
 	simulate(t, 1, 3, func(w *world, m []*machine) {
 		stop(m[1])
-		w.net.Cut(2, 3)
-		m[3].list.remove(1)
+		w.net.Isolate(3) // the test delivers its hellos
 		start(m[1])
+		m[1].guard.RejectedBy(3)
 		for range 10 {
 			w.ok(m[1].guard.Check(3, m[3].guard.Greeting(0), true))
 			time.Sleep(time.Second)
