@@ -27,13 +27,21 @@ func (s *listCounter) List(ctx context.Context, prefix string, fn func(store.Obj
 }
 
 // An isolated leader knows neither that it was deposed nor that the schedule is gone.
+// Whether it takes itself for the sequencer when a backup is due depends on timing, so several moments are tried.
 func TestNoBackupAfterScheduleIsRemoved(t *testing.T) {
+	for i := range 5 {
+		offset := time.Duration(i) * 230 * time.Millisecond
+		t.Run(offset.String(), func(t *testing.T) { removeScheduleInPartition(t, offset) })
+	}
+}
+
+func removeScheduleInPartition(t *testing.T, offset time.Duration) {
 	bubble(t, func(t *testing.T) {
 		s := &listCounter{}
 		c := New(t, Options{Seed: 1, Nodes: 5, Splits: 1, Configure: func(_ int, cfg *node.Config) { cfg.Archive = backups.New(s) }})
 		c.holdLeaders()
 		c.must(c.set(1, job.ScheduleSetting(place, &job.Schedule{Since: time.Now(), Every: time.Minute, HoldMax: time.Hour})))
-		time.Sleep(10 * time.Second)
+		time.Sleep(10*time.Second + offset)
 		deposed := c.Sequencer()
 		c.Isolate(deposed)
 		c.Eventually(20*time.Second, "remove the schedule", func() error { return c.set(deposed%5+1, job.ScheduleSetting(place, nil)) })
