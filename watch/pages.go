@@ -108,7 +108,7 @@ func (st *stream) fetchPaged(ctx context.Context, e *released, rest []*released)
 	}
 }
 
-// pageFor returns the page in which an event was requested. If there is none, it requests that page, and those of the next
+// pageFor returns the page in which an event was requested. On a cache miss, it requests that page, and those of the next
 // events if they are in other ranges or revisions. It omits keys below from.
 func (st *stream) pageFor(ctx context.Context, e *released, rest []*released, from []byte) (*page, error) {
 	h := st.h

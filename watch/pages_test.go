@@ -52,7 +52,7 @@ func (s *service) writeAcross(ops []op) ids.Revision {
 	return s.c.Current()
 }
 
-// split splits the ranges at some keys, one after the other.
+// split splits the ranges at some keys, in order.
 func (s *service) split(keys ...string) {
 	for _, key := range keys {
 		s.c.split(key)

@@ -97,7 +97,7 @@ func TestClusterMigration(t *testing.T) {
 	load.finish()
 }
 
-// upgradeWithRollback upgrades three pods, rolls them back, and upgrades them for good.
+// upgradeWithRollback upgrades three pods, rolls them back, and upgrades them again.
 func upgradeWithRollback(c *cluster, tag string) {
 	c.deploy(3, "image.tag="+tag)
 	_, err := c.run("helm", "rollback", "pontoon")

@@ -249,7 +249,7 @@ func (a *attempt) prune(ctx context.Context) {
 	a.record(ctx, &a.target.Status)
 }
 
-// currentSchedule returns the schedule of the attempt's location, or nil if there is none or it cannot be read.
+// currentSchedule returns the schedule of the attempt's location, or nil if it is missing or unreadable.
 func (a *attempt) currentSchedule(ctx context.Context) *Schedule {
 	all, err := readTargets(ctx, a.k.cfg.Settings)
 	if err != nil {
