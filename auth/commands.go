@@ -8,6 +8,7 @@ import (
 	"sort"
 	"unicode/utf8"
 
+	"github.com/pontoon-kv/pontoon/internal/tenancy"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"go.etcd.io/etcd/api/v3/authpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -33,7 +34,7 @@ func (s *State) plan(c *pontoonpb.AuthCommand) (*edit, proto.Message, error) {
 	case "AuthDisable":
 		return run(s, c, &pb.AuthDisableRequest{}, &pb.AuthDisableResponse{}, s.disable)
 	case "UserAdd":
-		return run(s, c, &pb.AuthUserAddRequest{}, &pb.AuthUserAddResponse{}, s.userAdd)
+		return run(s, c, &pb.AuthUserAddRequest{}, &pb.AuthUserAddResponse{}, withStart(c, s.userAdd))
 	case "UserDelete":
 		return run(s, c, &pb.AuthUserDeleteRequest{}, &pb.AuthUserDeleteResponse{}, s.userDelete)
 	case "UserChangePassword":
@@ -54,12 +55,24 @@ func (s *State) plan(c *pontoonpb.AuthCommand) (*edit, proto.Message, error) {
 		response := &pb.AuthRoleRevokePermissionResponse{}
 		return run(s, c, &pb.AuthRoleRevokePermissionRequest{}, response, s.roleRevoke)
 	case "NamespaceSet":
-		return run(s, c, &pontoonpb.NamespaceSetRequest{}, &pontoonpb.NamespaceChangeResponse{}, s.namespaceSet)
+		return run(s, c, &pontoonpb.NamespaceSetRequest{}, &pontoonpb.NamespaceChangeResponse{}, withStart(c, s.namespaceSet))
 	case "NamespaceRemove":
 		return run(s, c, &pontoonpb.NamespaceRemoveRequest{}, &pontoonpb.NamespaceChangeResponse{}, s.namespaceRemove)
+	case "TenantAdd":
+		return run(s, c, &pontoonpb.TenantAddCommand{}, &pontoonpb.TenantChangeResponse{}, withStart(c, s.tenantAdd))
+	case "TenantRaiseStart":
+		return run(s, c, &pontoonpb.TenantRaiseStartRequest{}, &pontoonpb.TenantChangeResponse{}, s.tenantRaiseStart)
+	case "TenantClose":
+		return run(s, c, &pontoonpb.AuthTenant{}, &pontoonpb.TenantChangeResponse{}, s.tenantClose)
+	case "TenantRemove":
+		return run(s, c, &pontoonpb.AuthTenant{}, &pontoonpb.TenantChangeResponse{}, s.tenantRemove)
 	}
 	return nil, nil, status.Errorf(codes.Unimplemented,
 		"pontoon: unknown auth command %q: upgrade this node", cut(c.GetMethod(), textMax))
+}
+
+func withStart[R any](c *pontoonpb.AuthCommand, method func(R, *pontoonpb.TenantStart) (*edit, error)) func(R) (*edit, error) {
+	return func(r R) (*edit, error) { return method(r, c.GetStart()) }
 }
 
 // run checks the caller, and plans one method's request.
@@ -109,10 +122,17 @@ func (s *State) disable(*pb.AuthDisableRequest) (*edit, error) {
 		return nil, status.Errorf(codes.FailedPrecondition, "pontoon: cannot disable authentication while user %q has a "+
 			"namespace: see `pontoon namespace list`, and remove each with `pontoon namespace remove`", cut(u.GetName(), textMax))
 	}
-	return &edit{state: func(next *pontoonpb.AuthState) { next.Enabled, next.TokenKey = false, nil }}, nil
+	tenants := sortedTenants(s.tenants)
+	for _, t := range tenants {
+		if !s.abandoned(t, "") {
+			return nil, status.Errorf(codes.FailedPrecondition,
+				"pontoon: cannot disable authentication while tenant %s exists: see `pontoon tenant delete`", tenancy.Label(t))
+		}
+	}
+	return &edit{deletedTenants: tenants, state: func(next *pontoonpb.AuthState) { next.Enabled, next.TokenKey = false, nil }}, nil
 }
 
-func (s *State) userAdd(r *pb.AuthUserAddRequest) (*edit, error) {
+func (s *State) userAdd(r *pb.AuthUserAddRequest, start *pontoonpb.TenantStart) (*edit, error) {
 	if err := checkName(r.GetName(), rpctypes.ErrGRPCUserEmpty); err != nil {
 		return nil, err
 	}
@@ -129,7 +149,12 @@ func (s *State) userAdd(r *pb.AuthUserAddRequest) (*edit, error) {
 		}
 		u.Password = hash
 	}
-	return &edit{users: []*pontoonpb.AuthUser{u}, names: []string{u.GetName()}}, nil
+	e := &edit{users: []*pontoonpb.AuthUser{u}, names: []string{u.GetName()}}
+	if t := s.memberOf(u.Name); t != nil { // without its namespace, a wide role would show it all tenants
+		u.Namespace = t.Prefix
+		return e, s.join(e, u.Name, t.Prefix, start)
+	}
+	return e, nil
 }
 
 func (s *State) userDelete(r *pb.AuthUserDeleteRequest) (*edit, error) {
@@ -139,7 +164,7 @@ func (s *State) userDelete(r *pb.AuthUserDeleteRequest) (*edit, error) {
 	if s.users[r.GetName()] == nil {
 		return nil, rpctypes.ErrGRPCUserNotFound
 	}
-	return &edit{deletedUser: r.GetName(), takes: true, names: []string{r.GetName()}}, nil
+	return &edit{deletedUsers: []string{r.GetName()}, takes: true, names: []string{r.GetName()}}, nil
 }
 
 func (s *State) userPassword(r *pb.AuthUserChangePasswordRequest) (*edit, error) {

@@ -41,7 +41,8 @@ type Copy struct {
 	users map[string]*user
 	roles *roles
 
-	namespaces bool // some user has one
+	tenants    map[string]*pontoonpb.AuthTenant // by prefix
+	namespaces bool                             // some user has one
 }
 
 // user is a user of a copy, with what checks need.
@@ -203,7 +204,7 @@ func (c *Copy) With(d *pontoonpb.AuthDelta) *Copy {
 	}
 	next := &Copy{state: d.GetState(), users: map[string]*user{}, roles: &roles{}}
 	if c != nil && !d.GetWhole() {
-		next.users, next.roles = maps.Clone(c.users), c.roles
+		next.users, next.roles, next.tenants = maps.Clone(c.users), c.roles, c.tenants
 	}
 	for _, name := range d.GetDeletedUsers() {
 		delete(next.users, name)
@@ -214,7 +215,7 @@ func (c *Copy) With(d *pontoonpb.AuthDelta) *Copy {
 	for _, u := range next.users {
 		next.namespaces = next.namespaces || len(u.GetNamespace()) > 0
 	}
-	next.roles = next.roles.with(d)
+	next.roles, next.tenants = next.roles.with(d), tenantsWith(next.tenants, d)
 	return next
 }
 

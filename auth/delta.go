@@ -8,7 +8,7 @@ const journalMax = 4 << 20
 // touched says that a user or role was changed or deleted.
 type touched struct {
 	version uint64
-	kind    byte // kindUser or kindRole
+	kind    byte // kindUser, kindRole or kindTenant
 	name    string
 }
 
@@ -43,7 +43,7 @@ func (s *State) Since(version uint64, have bool) *pontoonpb.AuthDelta {
 		return nil
 	case !have, version < s.journal.start:
 		return &pontoonpb.AuthDelta{
-			Whole: true, State: s.state, Users: sortedUsers(s.users), Roles: sortedRoles(s.roles),
+			Whole: true, State: s.state, Users: sortedUsers(s.users), Roles: sortedRoles(s.roles), Tenants: sortedTenants(s.tenants),
 		}
 	}
 	d := &pontoonpb.AuthDelta{State: s.state}
@@ -64,6 +64,12 @@ func (s *State) Since(version uint64, have bool) *pontoonpb.AuthDelta {
 				d.Users = append(d.Users, u)
 			} else {
 				d.DeletedUsers = append(d.DeletedUsers, t.name)
+			}
+		case kindTenant:
+			if tenant := s.tenants[t.name]; tenant != nil {
+				d.Tenants = append(d.Tenants, tenant)
+			} else {
+				d.DeletedTenants = append(d.DeletedTenants, []byte(t.name))
 			}
 		case kindRole:
 			if r := s.roles[t.name]; r != nil {

@@ -25,19 +25,33 @@ const namespaceMax = 128
 
 func clusterWide(role string) bool { return role == rootName || role == ViewerRole }
 
-func (s *State) namespaceSet(r *pontoonpb.NamespaceSetRequest) (*edit, error) {
-	if err := s.checkNamespace(r.GetUser(), r.GetPrefix()); err != nil || r.GetPreview() {
+func (s *State) namespaceSet(r *pontoonpb.NamespaceSetRequest, start *pontoonpb.TenantStart) (*edit, error) {
+	if err := s.checkNamespace(r.GetUser(), r.GetPrefix()); err != nil {
 		return nil, err
 	}
-	return s.changeNamespace(s.users[r.GetUser()], r.GetPrefix()), nil
+	e := s.changeNamespace(s.users[r.GetUser()], r.GetPrefix())
+	if e == nil {
+		e = &edit{names: []string{r.GetUser(), quoteKey(r.GetPrefix())}}
+	}
+	if err := s.join(e, r.GetUser(), r.GetPrefix(), start); err != nil || r.GetPreview() || len(e.users)+len(e.tenants) == 0 {
+		return nil, err
+	}
+	return e, nil
 }
 
 func (s *State) namespaceRemove(r *pontoonpb.NamespaceRemoveRequest) (*edit, error) {
-	u := s.users[r.GetUser()]
-	if u == nil {
+	u, t := s.users[r.GetUser()], s.memberOf(r.GetUser())
+	if u == nil && t == nil {
 		return nil, rpctypes.ErrGRPCUserNotFound
 	}
-	return s.changeNamespace(u, nil), nil
+	e := &edit{names: []string{r.GetUser()}}
+	if u != nil {
+		e = s.changeNamespace(u, nil)
+	}
+	if t != nil {
+		e.tenants = append(e.tenants, withoutMember(t, r.GetUser()))
+	}
+	return e, nil
 }
 
 // changeNamespace revokes the user's tokens, and moves the fence so that no request takes effect in the old namespace.
@@ -50,16 +64,24 @@ func (s *State) changeNamespace(old *pontoonpb.AuthUser, prefix []byte) *edit {
 	return &edit{users: []*pontoonpb.AuthUser{u}, takes: true, names: []string{u.GetName(), quoteKey(prefix)}}
 }
 
-// checkNamespace returns why a user cannot have a namespace, or nil.
-func (s *State) checkNamespace(user string, prefix []byte) error {
-	u := s.users[user]
+func (s *State) checkPrefix(prefix []byte) error {
 	switch {
 	case len(prefix) == 0 || len(prefix) > namespaceMax:
 		return status.Errorf(codes.InvalidArgument, "pontoon: invalid namespace of %d bytes: expected 1 to %d", len(prefix), namespaceMax)
-	case u == nil:
-		return rpctypes.ErrGRPCUserNotFound
 	case !s.Enabled():
 		return status.Error(codes.FailedPrecondition, "pontoon: namespaces require authentication: run `etcdctl auth enable` first")
+	}
+	return nil
+}
+
+// checkNamespace returns why a user cannot have a namespace, or nil.
+func (s *State) checkNamespace(user string, prefix []byte) error {
+	u := s.users[user]
+	if u == nil {
+		return rpctypes.ErrGRPCUserNotFound
+	}
+	if err := s.checkPrefix(prefix); err != nil {
+		return err
 	}
 	if i := slices.IndexFunc(u.GetRoles(), clusterWide); i >= 0 {
 		return status.Errorf(codes.FailedPrecondition, "pontoon: user %q cannot have a namespace, because it has role %s: "+

@@ -14,6 +14,7 @@ import (
 //	c <version>   AuthChange   8 bytes, big-endian
 //	r <name>      AuthRole
 //	s             AuthState    without changes
+//	t <prefix>    AuthTenant
 //	u <name>      AuthUser
 //
 // A record without a value (nil) is deleted. Values must not be modified.
@@ -27,6 +28,7 @@ const (
 	kindChange = 'c'
 	kindRole   = 'r'
 	kindState  = 's'
+	kindTenant = 't'
 	kindUser   = 'u'
 )
 
@@ -44,6 +46,9 @@ func (s *State) Records() []Record {
 	}
 	for _, r := range sortedRoles(s.roles) {
 		records = append(records, Record{Key: recordKey(kindRole, r.GetName()), Value: r})
+	}
+	for _, t := range sortedTenants(s.tenants) {
+		records = append(records, Record{Key: recordKey(kindTenant, string(t.Prefix)), Value: t})
 	}
 	for _, u := range sortedUsers(s.users) {
 		records = append(records, Record{Key: recordKey(kindUser, u.GetName()), Value: u})
@@ -70,6 +75,11 @@ func (s *State) Load(key, value []byte) error {
 		return load(key, value, &pontoonpb.AuthState{}, func(m *pontoonpb.AuthState) {
 			s.state = m
 			s.journal.start = m.GetVersion()
+		})
+	case kindTenant:
+		return load(key, value, &pontoonpb.AuthTenant{}, func(t *pontoonpb.AuthTenant) {
+			s.size += tenantWeight(t) - tenantWeight(s.Tenant(t.Prefix))
+			s.tenants[string(t.Prefix)] = t
 		})
 	case kindUser:
 		return load(key, value, &pontoonpb.AuthUser{}, func(u *pontoonpb.AuthUser) {

@@ -29,8 +29,9 @@ type State struct {
 	state   *pontoonpb.AuthState
 	users   map[string]*pontoonpb.AuthUser
 	roles   map[string]*pontoonpb.AuthRole
-	size    int                     // weight of all users and roles
-	changes []*pontoonpb.AuthChange // at most changesMax, oldest first
+	tenants map[string]*pontoonpb.AuthTenant // by prefix
+	size    int                              // weight of all users and roles
+	changes []*pontoonpb.AuthChange          // at most changesMax, oldest first
 	journal journal
 }
 
@@ -40,6 +41,7 @@ func NewState() *State {
 		state:   &pontoonpb.AuthState{Revision: 1},
 		users:   map[string]*pontoonpb.AuthUser{},
 		roles:   map[string]*pontoonpb.AuthRole{},
+		tenants: map[string]*pontoonpb.AuthTenant{},
 		journal: journal{max: journalMax},
 	}
 }
@@ -95,20 +97,25 @@ func (s *State) Changes() []*pontoonpb.AuthChange { return slices.Clone(s.change
 // edit is what a command will change.
 type edit struct {
 	// users and roles are new, or replace those of the same name. commit sets their field changed.
-	users       []*pontoonpb.AuthUser
-	roles       []*pontoonpb.AuthRole
-	deletedUser string // "": none
-	deletedRole string
-	state       func(*pontoonpb.AuthState) // changes the next state; may be nil
-	takes       bool                       // some client may do less than before
-	names       []string                   // for the history: what is changed, and how
+	users          []*pontoonpb.AuthUser
+	roles          []*pontoonpb.AuthRole
+	tenants        []*pontoonpb.AuthTenant
+	deletedUsers   []string
+	deletedRole    string                     // "": none
+	deletedTenants []*pontoonpb.AuthTenant    // are deleted before tenants are added
+	state          func(*pontoonpb.AuthState) // changes the next state; may be nil
+	takes          bool                       // some client may do less than before
+	names          []string                   // for the history: what is changed, and how
 }
 
 // commit makes the change, and returns the changed records.
 func (s *State) commit(c *pontoonpb.AuthCommand, e *edit) (records []Record) {
 	next := &pontoonpb.AuthState{
 		Enabled: s.Enabled(), Revision: s.nextRevision(), Version: s.Version() + 1,
-		Fence: s.Fence(), TokenKey: s.state.GetTokenKey(),
+		Fence: s.Fence(), TokenKey: s.state.GetTokenKey(), TenantEnded: s.state.GetTenantEnded(),
+	}
+	if s.endsTenancy(e) {
+		next.TenantEnded = next.Version
 	}
 	if e.state != nil {
 		e.state(next)
@@ -130,9 +137,17 @@ func (s *State) commit(c *pontoonpb.AuthCommand, e *edit) (records []Record) {
 		s.roles[r.GetName()] = r
 		records = append(records, s.touch(kindRole, r.GetName(), r))
 	}
-	if e.deletedUser != "" {
-		delete(s.users, e.deletedUser)
-		records = append(records, s.touch(kindUser, e.deletedUser, nil))
+	for _, t := range e.deletedTenants {
+		delete(s.tenants, string(t.Prefix))
+		records = append(records, s.touch(kindTenant, string(t.Prefix), nil))
+	}
+	for _, t := range e.tenants {
+		s.tenants[string(t.Prefix)] = t
+		records = append(records, s.touch(kindTenant, string(t.Prefix), t))
+	}
+	for _, name := range e.deletedUsers {
+		delete(s.users, name)
+		records = append(records, s.touch(kindUser, name, nil))
 	}
 	if e.deletedRole != "" {
 		delete(s.roles, e.deletedRole)
@@ -185,7 +200,19 @@ func (s *State) growth(e *edit) (n int) {
 	for _, r := range e.roles {
 		n += roleWeight(r) - roleWeight(s.roles[r.GetName()])
 	}
-	return n - userWeight(s.users[e.deletedUser]) - roleWeight(s.roles[e.deletedRole])
+	for _, name := range e.deletedUsers {
+		n -= userWeight(s.users[name])
+	}
+	for _, t := range e.deletedTenants {
+		n -= tenantWeight(t)
+	}
+	for _, t := range e.tenants {
+		n += tenantWeight(t)
+		if old := s.Tenant(t.Prefix); !slices.Contains(e.deletedTenants, old) {
+			n -= tenantWeight(old)
+		}
+	}
+	return n - roleWeight(s.roles[e.deletedRole])
 }
 
 // userWeight is about what a user takes in memory.

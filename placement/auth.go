@@ -53,5 +53,10 @@ func authSince(s *auth.State, q *pontoonpb.BookQuery) *pontoonpb.AuthDelta {
 			part.Roles = append(part.Roles, r)
 		}
 	}
+	for i, t := range all.GetTenants() {
+		if more(len(all.GetUsers())+len(all.GetRoles())+i, t) {
+			part.Tenants = append(part.Tenants, t)
+		}
+	}
 	return part
 }

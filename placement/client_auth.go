@@ -76,6 +76,7 @@ func (c *Client) AuthSince(ctx context.Context, version uint64, have bool) (*pon
 			all.Users, all.Roles = append(
 				all.Users, part.GetUsers()...,
 			), append(all.Roles, part.GetRoles()...)
+			all.Tenants = append(all.Tenants, part.GetTenants()...)
 		}
 		if from = part.GetNext(); from == 0 {
 			return all, nil

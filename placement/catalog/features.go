@@ -64,6 +64,7 @@ const (
 
 	FeatureTxnDecisions = "txn-decisions"
 	FeatureMemberList   = "member-list"
+	FeatureTenants      = "tenants"
 )
 
 type feature struct {
@@ -130,6 +131,8 @@ var features = []feature{
 	{FeatureTxnDecisions, "cheaper cross-range transactions"},
 	// 0.5.0 passes on no member list, so the other nodes have to poll the catalog.
 	{FeatureMemberList, "member lists without polling"},
+	// 0.5.0 cannot read their records, and would show a tenant the history of its predecessor.
+	{FeatureTenants, "tenants"},
 }
 
 // The following is not gated, so an earlier release may find it in its data and in messages:
@@ -228,6 +231,11 @@ func (k *Catalog) finishUpgrade(names []string) (Result, []Record) {
 	}
 	k.inForce = append(slices.Clone(k.inForce), missing...)
 	records := []Record{k.featureRecord()}
+	if slices.Contains(missing, FeatureTenants) {
+		for _, m := range k.auth.MigrateTenants() {
+			records = append(records, authRecord(m))
+		}
+	}
 	for _, n := range k.Nodes() {
 		// Replicas of earlier releases dropped this field. Overwrite it, so that all replicas agree from here on.
 		n.Features = slices.Clone(k.inForce)

@@ -123,7 +123,7 @@ func (x ExchangeAnswer_Refusal) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use ExchangeAnswer_Refusal.Descriptor instead.
 func (ExchangeAnswer_Refusal) EnumDescriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{20, 0}
+	return file_placement_proto_rawDescGZIP(), []int{22, 0}
 }
 
 // PlacementCommand is one entry of the placement group's log.
@@ -148,6 +148,7 @@ type PlacementCommand struct {
 	//	*PlacementCommand_Auth
 	//	*PlacementCommand_FinishUpgrade
 	//	*PlacementCommand_Decide
+	//	*PlacementCommand_CompactTenant
 	Kind          isPlacementCommand_Kind `protobuf_oneof:"kind"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -343,6 +344,15 @@ func (x *PlacementCommand) GetDecide() *DecisionCommand {
 	return nil
 }
 
+func (x *PlacementCommand) GetCompactTenant() *TenantFloor {
+	if x != nil {
+		if x, ok := x.Kind.(*PlacementCommand_CompactTenant); ok {
+			return x.CompactTenant
+		}
+	}
+	return nil
+}
+
 type isPlacementCommand_Kind interface {
 	isPlacementCommand_Kind()
 }
@@ -415,6 +425,10 @@ type PlacementCommand_Decide struct {
 	Decide *DecisionCommand `protobuf:"bytes,17,opt,name=decide,proto3,oneof"`
 }
 
+type PlacementCommand_CompactTenant struct {
+	CompactTenant *TenantFloor `protobuf:"bytes,30,opt,name=compact_tenant,json=compactTenant,proto3,oneof"`
+}
+
 func (*PlacementCommand_Lease) isPlacementCommand_Kind() {}
 
 func (*PlacementCommand_Ceiling) isPlacementCommand_Kind() {}
@@ -448,6 +462,8 @@ func (*PlacementCommand_Auth) isPlacementCommand_Kind() {}
 func (*PlacementCommand_FinishUpgrade) isPlacementCommand_Kind() {}
 
 func (*PlacementCommand_Decide) isPlacementCommand_Kind() {}
+
+func (*PlacementCommand_CompactTenant) isPlacementCommand_Kind() {}
 
 // SequencerLease makes its holder the sequencer of an epoch, or renews that.
 type SequencerLease struct {
@@ -668,6 +684,128 @@ func (x *CompactCommand) GetRevision() int64 {
 	return 0
 }
 
+// TenantFloor is a tenant's last compaction. It is harmless to a successor, which starts at a later revision.
+type TenantFloor struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Prefix        []byte                 `protobuf:"bytes,1,opt,name=prefix,proto3" json:"prefix,omitempty"`
+	Revision      int64                  `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
+	Version       uint64                 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"` // of the table when the row was written
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TenantFloor) Reset() {
+	*x = TenantFloor{}
+	mi := &file_placement_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TenantFloor) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TenantFloor) ProtoMessage() {}
+
+func (x *TenantFloor) ProtoReflect() protoreflect.Message {
+	mi := &file_placement_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TenantFloor.ProtoReflect.Descriptor instead.
+func (*TenantFloor) Descriptor() ([]byte, []int) {
+	return file_placement_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *TenantFloor) GetPrefix() []byte {
+	if x != nil {
+		return x.Prefix
+	}
+	return nil
+}
+
+func (x *TenantFloor) GetRevision() int64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+func (x *TenantFloor) GetVersion() uint64 {
+	if x != nil {
+		return x.Version
+	}
+	return 0
+}
+
+// TenantFloors brings a node's copy of the table up to date.
+type TenantFloors struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Version       uint64                 `protobuf:"varint,1,opt,name=version,proto3" json:"version,omitempty"`
+	Whole         bool                   `protobuf:"varint,2,opt,name=whole,proto3" json:"whole,omitempty"` // rows replaces the copy
+	Rows          []*TenantFloor         `protobuf:"bytes,3,rep,name=rows,proto3" json:"rows,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TenantFloors) Reset() {
+	*x = TenantFloors{}
+	mi := &file_placement_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TenantFloors) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TenantFloors) ProtoMessage() {}
+
+func (x *TenantFloors) ProtoReflect() protoreflect.Message {
+	mi := &file_placement_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TenantFloors.ProtoReflect.Descriptor instead.
+func (*TenantFloors) Descriptor() ([]byte, []int) {
+	return file_placement_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *TenantFloors) GetVersion() uint64 {
+	if x != nil {
+		return x.Version
+	}
+	return 0
+}
+
+func (x *TenantFloors) GetWhole() bool {
+	if x != nil {
+		return x.Whole
+	}
+	return false
+}
+
+func (x *TenantFloors) GetRows() []*TenantFloor {
+	if x != nil {
+		return x.Rows
+	}
+	return nil
+}
+
 type AllocateRanges struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Count         uint32                 `protobuf:"varint,1,opt,name=count,proto3" json:"count,omitempty"`
@@ -677,7 +815,7 @@ type AllocateRanges struct {
 
 func (x *AllocateRanges) Reset() {
 	*x = AllocateRanges{}
-	mi := &file_placement_proto_msgTypes[5]
+	mi := &file_placement_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -689,7 +827,7 @@ func (x *AllocateRanges) String() string {
 func (*AllocateRanges) ProtoMessage() {}
 
 func (x *AllocateRanges) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[5]
+	mi := &file_placement_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -702,7 +840,7 @@ func (x *AllocateRanges) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AllocateRanges.ProtoReflect.Descriptor instead.
 func (*AllocateRanges) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{5}
+	return file_placement_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *AllocateRanges) GetCount() uint32 {
@@ -729,7 +867,7 @@ type NodeRecord struct {
 
 func (x *NodeRecord) Reset() {
 	*x = NodeRecord{}
-	mi := &file_placement_proto_msgTypes[6]
+	mi := &file_placement_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -741,7 +879,7 @@ func (x *NodeRecord) String() string {
 func (*NodeRecord) ProtoMessage() {}
 
 func (x *NodeRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[6]
+	mi := &file_placement_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -754,7 +892,7 @@ func (x *NodeRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeRecord.ProtoReflect.Descriptor instead.
 func (*NodeRecord) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{6}
+	return file_placement_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *NodeRecord) GetId() uint64 {
@@ -834,7 +972,7 @@ type SetNodeState struct {
 
 func (x *SetNodeState) Reset() {
 	*x = SetNodeState{}
-	mi := &file_placement_proto_msgTypes[7]
+	mi := &file_placement_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -846,7 +984,7 @@ func (x *SetNodeState) String() string {
 func (*SetNodeState) ProtoMessage() {}
 
 func (x *SetNodeState) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[7]
+	mi := &file_placement_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -859,7 +997,7 @@ func (x *SetNodeState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetNodeState.ProtoReflect.Descriptor instead.
 func (*SetNodeState) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{7}
+	return file_placement_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *SetNodeState) GetNode() uint64 {
@@ -917,7 +1055,7 @@ type JobRecord struct {
 
 func (x *JobRecord) Reset() {
 	*x = JobRecord{}
-	mi := &file_placement_proto_msgTypes[8]
+	mi := &file_placement_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -929,7 +1067,7 @@ func (x *JobRecord) String() string {
 func (*JobRecord) ProtoMessage() {}
 
 func (x *JobRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[8]
+	mi := &file_placement_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -942,7 +1080,7 @@ func (x *JobRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobRecord.ProtoReflect.Descriptor instead.
 func (*JobRecord) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{8}
+	return file_placement_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *JobRecord) GetId() uint64 {
@@ -1031,7 +1169,7 @@ type EndJob struct {
 
 func (x *EndJob) Reset() {
 	*x = EndJob{}
-	mi := &file_placement_proto_msgTypes[9]
+	mi := &file_placement_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1043,7 +1181,7 @@ func (x *EndJob) String() string {
 func (*EndJob) ProtoMessage() {}
 
 func (x *EndJob) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[9]
+	mi := &file_placement_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1056,7 +1194,7 @@ func (x *EndJob) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndJob.ProtoReflect.Descriptor instead.
 func (*EndJob) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{9}
+	return file_placement_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *EndJob) GetId() uint64 {
@@ -1081,7 +1219,7 @@ type HoldRecord struct {
 
 func (x *HoldRecord) Reset() {
 	*x = HoldRecord{}
-	mi := &file_placement_proto_msgTypes[10]
+	mi := &file_placement_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1093,7 +1231,7 @@ func (x *HoldRecord) String() string {
 func (*HoldRecord) ProtoMessage() {}
 
 func (x *HoldRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[10]
+	mi := &file_placement_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1106,7 +1244,7 @@ func (x *HoldRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HoldRecord.ProtoReflect.Descriptor instead.
 func (*HoldRecord) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{10}
+	return file_placement_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *HoldRecord) GetId() uint64 {
@@ -1153,7 +1291,7 @@ type EndHold struct {
 
 func (x *EndHold) Reset() {
 	*x = EndHold{}
-	mi := &file_placement_proto_msgTypes[11]
+	mi := &file_placement_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1165,7 +1303,7 @@ func (x *EndHold) String() string {
 func (*EndHold) ProtoMessage() {}
 
 func (x *EndHold) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[11]
+	mi := &file_placement_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1178,7 +1316,7 @@ func (x *EndHold) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EndHold.ProtoReflect.Descriptor instead.
 func (*EndHold) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{11}
+	return file_placement_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *EndHold) GetId() uint64 {
@@ -1198,7 +1336,7 @@ type FinishUpgrade struct {
 
 func (x *FinishUpgrade) Reset() {
 	*x = FinishUpgrade{}
-	mi := &file_placement_proto_msgTypes[12]
+	mi := &file_placement_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1210,7 +1348,7 @@ func (x *FinishUpgrade) String() string {
 func (*FinishUpgrade) ProtoMessage() {}
 
 func (x *FinishUpgrade) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[12]
+	mi := &file_placement_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1223,7 +1361,7 @@ func (x *FinishUpgrade) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishUpgrade.ProtoReflect.Descriptor instead.
 func (*FinishUpgrade) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{12}
+	return file_placement_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *FinishUpgrade) GetFeatures() []string {
@@ -1243,7 +1381,7 @@ type FeatureState struct {
 
 func (x *FeatureState) Reset() {
 	*x = FeatureState{}
-	mi := &file_placement_proto_msgTypes[13]
+	mi := &file_placement_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1255,7 +1393,7 @@ func (x *FeatureState) String() string {
 func (*FeatureState) ProtoMessage() {}
 
 func (x *FeatureState) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[13]
+	mi := &file_placement_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1268,7 +1406,7 @@ func (x *FeatureState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FeatureState.ProtoReflect.Descriptor instead.
 func (*FeatureState) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{13}
+	return file_placement_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *FeatureState) GetInForce() []string {
@@ -1288,7 +1426,7 @@ type SettingRecord struct {
 
 func (x *SettingRecord) Reset() {
 	*x = SettingRecord{}
-	mi := &file_placement_proto_msgTypes[14]
+	mi := &file_placement_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1300,7 +1438,7 @@ func (x *SettingRecord) String() string {
 func (*SettingRecord) ProtoMessage() {}
 
 func (x *SettingRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[14]
+	mi := &file_placement_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1313,7 +1451,7 @@ func (x *SettingRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettingRecord.ProtoReflect.Descriptor instead.
 func (*SettingRecord) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{14}
+	return file_placement_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *SettingRecord) GetName() string {
@@ -1344,7 +1482,7 @@ type SequencerState struct {
 
 func (x *SequencerState) Reset() {
 	*x = SequencerState{}
-	mi := &file_placement_proto_msgTypes[15]
+	mi := &file_placement_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1356,7 +1494,7 @@ func (x *SequencerState) String() string {
 func (*SequencerState) ProtoMessage() {}
 
 func (x *SequencerState) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[15]
+	mi := &file_placement_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1369,7 +1507,7 @@ func (x *SequencerState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SequencerState.ProtoReflect.Descriptor instead.
 func (*SequencerState) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{15}
+	return file_placement_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *SequencerState) GetEpoch() uint64 {
@@ -1415,13 +1553,15 @@ type BookCounters struct {
 	SettingsVersion uint64                 `protobuf:"varint,3,opt,name=settings_version,json=settingsVersion,proto3" json:"settings_version,omitempty"`
 	NextJob         uint64                 `protobuf:"varint,4,opt,name=next_job,json=nextJob,proto3" json:"next_job,omitempty"`
 	Holds           []*HoldRecord          `protobuf:"bytes,5,rep,name=holds,proto3" json:"holds,omitempty"`
+	FloorsVersion   uint64                 `protobuf:"varint,6,opt,name=floors_version,json=floorsVersion,proto3" json:"floors_version,omitempty"` // of the table of tenants' floors
+	FloorsReset     uint64                 `protobuf:"varint,7,opt,name=floors_reset,json=floorsReset,proto3" json:"floors_reset,omitempty"`       // older copies of it may have rows that are gone
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
 
 func (x *BookCounters) Reset() {
 	*x = BookCounters{}
-	mi := &file_placement_proto_msgTypes[16]
+	mi := &file_placement_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1433,7 +1573,7 @@ func (x *BookCounters) String() string {
 func (*BookCounters) ProtoMessage() {}
 
 func (x *BookCounters) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[16]
+	mi := &file_placement_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1446,7 +1586,7 @@ func (x *BookCounters) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BookCounters.ProtoReflect.Descriptor instead.
 func (*BookCounters) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{16}
+	return file_placement_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *BookCounters) GetFloor() int64 {
@@ -1484,6 +1624,20 @@ func (x *BookCounters) GetHolds() []*HoldRecord {
 	return nil
 }
 
+func (x *BookCounters) GetFloorsVersion() uint64 {
+	if x != nil {
+		return x.FloorsVersion
+	}
+	return 0
+}
+
+func (x *BookCounters) GetFloorsReset() uint64 {
+	if x != nil {
+		return x.FloorsReset
+	}
+	return 0
+}
+
 // ExchangeRequest is one exchange of a node with the sequencer. Sequence number 0 opens the session.
 type ExchangeRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1509,7 +1663,7 @@ type ExchangeRequest struct {
 
 func (x *ExchangeRequest) Reset() {
 	*x = ExchangeRequest{}
-	mi := &file_placement_proto_msgTypes[17]
+	mi := &file_placement_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1521,7 +1675,7 @@ func (x *ExchangeRequest) String() string {
 func (*ExchangeRequest) ProtoMessage() {}
 
 func (x *ExchangeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[17]
+	mi := &file_placement_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1534,7 +1688,7 @@ func (x *ExchangeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExchangeRequest.ProtoReflect.Descriptor instead.
 func (*ExchangeRequest) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{17}
+	return file_placement_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *ExchangeRequest) GetNode() uint64 {
@@ -1646,7 +1800,7 @@ type ExchangeCondition struct {
 
 func (x *ExchangeCondition) Reset() {
 	*x = ExchangeCondition{}
-	mi := &file_placement_proto_msgTypes[18]
+	mi := &file_placement_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1658,7 +1812,7 @@ func (x *ExchangeCondition) String() string {
 func (*ExchangeCondition) ProtoMessage() {}
 
 func (x *ExchangeCondition) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[18]
+	mi := &file_placement_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1671,7 +1825,7 @@ func (x *ExchangeCondition) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExchangeCondition.ProtoReflect.Descriptor instead.
 func (*ExchangeCondition) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{18}
+	return file_placement_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *ExchangeCondition) GetWanted() int64 {
@@ -1701,7 +1855,7 @@ type Registration struct {
 
 func (x *Registration) Reset() {
 	*x = Registration{}
-	mi := &file_placement_proto_msgTypes[19]
+	mi := &file_placement_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1713,7 +1867,7 @@ func (x *Registration) String() string {
 func (*Registration) ProtoMessage() {}
 
 func (x *Registration) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[19]
+	mi := &file_placement_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1726,7 +1880,7 @@ func (x *Registration) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Registration.ProtoReflect.Descriptor instead.
 func (*Registration) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{19}
+	return file_placement_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Registration) GetRangeId() uint64 {
@@ -1785,13 +1939,14 @@ type ExchangeAnswer struct {
 	Activity        *SequencerActivity     `protobuf:"bytes,17,opt,name=activity,proto3" json:"activity,omitempty"`                                 // on request
 	Term            uint64                 `protobuf:"varint,18,opt,name=term,proto3" json:"term,omitempty"`                                        // of the placement group; only in the answer that opens a session
 	Lapsed          []bool                 `protobuf:"varint,19,rep,packed,name=lapsed,proto3" json:"lapsed,omitempty"`                             // for each condition: it has failed, and its revisions were not given out
+	FloorsVersion   uint64                 `protobuf:"varint,30,opt,name=floors_version,json=floorsVersion,proto3" json:"floors_version,omitempty"` // of the table of tenants' floors
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
 
 func (x *ExchangeAnswer) Reset() {
 	*x = ExchangeAnswer{}
-	mi := &file_placement_proto_msgTypes[20]
+	mi := &file_placement_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1803,7 +1958,7 @@ func (x *ExchangeAnswer) String() string {
 func (*ExchangeAnswer) ProtoMessage() {}
 
 func (x *ExchangeAnswer) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[20]
+	mi := &file_placement_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1816,7 +1971,7 @@ func (x *ExchangeAnswer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExchangeAnswer.ProtoReflect.Descriptor instead.
 func (*ExchangeAnswer) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{20}
+	return file_placement_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *ExchangeAnswer) GetRefusal() ExchangeAnswer_Refusal {
@@ -1952,6 +2107,13 @@ func (x *ExchangeAnswer) GetLapsed() []bool {
 	return nil
 }
 
+func (x *ExchangeAnswer) GetFloorsVersion() uint64 {
+	if x != nil {
+		return x.FloorsVersion
+	}
+	return 0
+}
+
 // SequencerActivity is a nodeclaim.Activity, as of the answer's current revision.
 type SequencerActivity struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1963,7 +2125,7 @@ type SequencerActivity struct {
 
 func (x *SequencerActivity) Reset() {
 	*x = SequencerActivity{}
-	mi := &file_placement_proto_msgTypes[21]
+	mi := &file_placement_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1975,7 +2137,7 @@ func (x *SequencerActivity) String() string {
 func (*SequencerActivity) ProtoMessage() {}
 
 func (x *SequencerActivity) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[21]
+	mi := &file_placement_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1988,7 +2150,7 @@ func (x *SequencerActivity) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SequencerActivity.ProtoReflect.Descriptor instead.
 func (*SequencerActivity) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{21}
+	return file_placement_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *SequencerActivity) GetBarrier() int64 {
@@ -2018,7 +2180,7 @@ type Standing struct {
 
 func (x *Standing) Reset() {
 	*x = Standing{}
-	mi := &file_placement_proto_msgTypes[22]
+	mi := &file_placement_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2030,7 +2192,7 @@ func (x *Standing) String() string {
 func (*Standing) ProtoMessage() {}
 
 func (x *Standing) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[22]
+	mi := &file_placement_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2043,7 +2205,7 @@ func (x *Standing) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Standing.ProtoReflect.Descriptor instead.
 func (*Standing) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{22}
+	return file_placement_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Standing) GetRangeId() uint64 {
@@ -2089,6 +2251,7 @@ type PlacementCall struct {
 	//	*PlacementCall_Auth
 	//	*PlacementCall_FinishUpgrade
 	//	*PlacementCall_Decide
+	//	*PlacementCall_CompactTenant
 	//	*PlacementCall_Overview
 	//	*PlacementCall_Ranges
 	Kind          isPlacementCall_Kind `protobuf_oneof:"kind"`
@@ -2098,7 +2261,7 @@ type PlacementCall struct {
 
 func (x *PlacementCall) Reset() {
 	*x = PlacementCall{}
-	mi := &file_placement_proto_msgTypes[23]
+	mi := &file_placement_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2110,7 +2273,7 @@ func (x *PlacementCall) String() string {
 func (*PlacementCall) ProtoMessage() {}
 
 func (x *PlacementCall) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[23]
+	mi := &file_placement_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2123,7 +2286,7 @@ func (x *PlacementCall) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlacementCall.ProtoReflect.Descriptor instead.
 func (*PlacementCall) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{23}
+	return file_placement_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *PlacementCall) GetKind() isPlacementCall_Kind {
@@ -2286,6 +2449,15 @@ func (x *PlacementCall) GetDecide() *DecideCall {
 	return nil
 }
 
+func (x *PlacementCall) GetCompactTenant() *TenantFloor {
+	if x != nil {
+		if x, ok := x.Kind.(*PlacementCall_CompactTenant); ok {
+			return x.CompactTenant
+		}
+	}
+	return nil
+}
+
 func (x *PlacementCall) GetOverview() []byte {
 	if x != nil {
 		if x, ok := x.Kind.(*PlacementCall_Overview); ok {
@@ -2376,6 +2548,10 @@ type PlacementCall_Decide struct {
 	Decide *DecideCall `protobuf:"bytes,17,opt,name=decide,proto3,oneof"`
 }
 
+type PlacementCall_CompactTenant struct {
+	CompactTenant *TenantFloor `protobuf:"bytes,30,opt,name=compact_tenant,json=compactTenant,proto3,oneof"`
+}
+
 type PlacementCall_Overview struct {
 	Overview []byte `protobuf:"bytes,20,opt,name=overview,proto3,oneof"` // OverviewRequest
 }
@@ -2418,6 +2594,8 @@ func (*PlacementCall_FinishUpgrade) isPlacementCall_Kind() {}
 
 func (*PlacementCall_Decide) isPlacementCall_Kind() {}
 
+func (*PlacementCall_CompactTenant) isPlacementCall_Kind() {}
+
 func (*PlacementCall_Overview) isPlacementCall_Kind() {}
 
 func (*PlacementCall_Ranges) isPlacementCall_Kind() {}
@@ -2457,7 +2635,7 @@ type NodeReport struct {
 
 func (x *NodeReport) Reset() {
 	*x = NodeReport{}
-	mi := &file_placement_proto_msgTypes[24]
+	mi := &file_placement_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2469,7 +2647,7 @@ func (x *NodeReport) String() string {
 func (*NodeReport) ProtoMessage() {}
 
 func (x *NodeReport) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[24]
+	mi := &file_placement_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2482,7 +2660,7 @@ func (x *NodeReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeReport.ProtoReflect.Descriptor instead.
 func (*NodeReport) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{24}
+	return file_placement_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *NodeReport) GetNode() uint64 {
@@ -2677,7 +2855,7 @@ type NodeProblem struct {
 
 func (x *NodeProblem) Reset() {
 	*x = NodeProblem{}
-	mi := &file_placement_proto_msgTypes[25]
+	mi := &file_placement_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2689,7 +2867,7 @@ func (x *NodeProblem) String() string {
 func (*NodeProblem) ProtoMessage() {}
 
 func (x *NodeProblem) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[25]
+	mi := &file_placement_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2702,7 +2880,7 @@ func (x *NodeProblem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeProblem.ProtoReflect.Descriptor instead.
 func (*NodeProblem) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{25}
+	return file_placement_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *NodeProblem) GetKind() string {
@@ -2774,7 +2952,7 @@ type DiskReport struct {
 
 func (x *DiskReport) Reset() {
 	*x = DiskReport{}
-	mi := &file_placement_proto_msgTypes[26]
+	mi := &file_placement_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2786,7 +2964,7 @@ func (x *DiskReport) String() string {
 func (*DiskReport) ProtoMessage() {}
 
 func (x *DiskReport) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[26]
+	mi := &file_placement_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2799,7 +2977,7 @@ func (x *DiskReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiskReport.ProtoReflect.Descriptor instead.
 func (*DiskReport) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{26}
+	return file_placement_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *DiskReport) GetReadUs() int64 {
@@ -2843,7 +3021,7 @@ type FailedReplica struct {
 
 func (x *FailedReplica) Reset() {
 	*x = FailedReplica{}
-	mi := &file_placement_proto_msgTypes[27]
+	mi := &file_placement_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2855,7 +3033,7 @@ func (x *FailedReplica) String() string {
 func (*FailedReplica) ProtoMessage() {}
 
 func (x *FailedReplica) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[27]
+	mi := &file_placement_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2868,7 +3046,7 @@ func (x *FailedReplica) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FailedReplica.ProtoReflect.Descriptor instead.
 func (*FailedReplica) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{27}
+	return file_placement_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *FailedReplica) GetRangeId() uint64 {
@@ -2913,7 +3091,7 @@ type LinkReport struct {
 
 func (x *LinkReport) Reset() {
 	*x = LinkReport{}
-	mi := &file_placement_proto_msgTypes[28]
+	mi := &file_placement_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2925,7 +3103,7 @@ func (x *LinkReport) String() string {
 func (*LinkReport) ProtoMessage() {}
 
 func (x *LinkReport) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[28]
+	mi := &file_placement_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2938,7 +3116,7 @@ func (x *LinkReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinkReport.ProtoReflect.Descriptor instead.
 func (*LinkReport) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{28}
+	return file_placement_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *LinkReport) GetNode() uint64 {
@@ -2994,7 +3172,7 @@ type Rates struct {
 
 func (x *Rates) Reset() {
 	*x = Rates{}
-	mi := &file_placement_proto_msgTypes[29]
+	mi := &file_placement_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3006,7 +3184,7 @@ func (x *Rates) String() string {
 func (*Rates) ProtoMessage() {}
 
 func (x *Rates) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[29]
+	mi := &file_placement_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3019,7 +3197,7 @@ func (x *Rates) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rates.ProtoReflect.Descriptor instead.
 func (*Rates) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{29}
+	return file_placement_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Rates) GetWrites() float64 {
@@ -3099,7 +3277,7 @@ type SnapshotProgress struct {
 
 func (x *SnapshotProgress) Reset() {
 	*x = SnapshotProgress{}
-	mi := &file_placement_proto_msgTypes[30]
+	mi := &file_placement_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3111,7 +3289,7 @@ func (x *SnapshotProgress) String() string {
 func (*SnapshotProgress) ProtoMessage() {}
 
 func (x *SnapshotProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[30]
+	mi := &file_placement_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3124,7 +3302,7 @@ func (x *SnapshotProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotProgress.ProtoReflect.Descriptor instead.
 func (*SnapshotProgress) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{30}
+	return file_placement_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *SnapshotProgress) GetRangeId() uint64 {
@@ -3180,7 +3358,7 @@ type QuotaDemand struct {
 
 func (x *QuotaDemand) Reset() {
 	*x = QuotaDemand{}
-	mi := &file_placement_proto_msgTypes[31]
+	mi := &file_placement_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3192,7 +3370,7 @@ func (x *QuotaDemand) String() string {
 func (*QuotaDemand) ProtoMessage() {}
 
 func (x *QuotaDemand) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[31]
+	mi := &file_placement_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3205,7 +3383,7 @@ func (x *QuotaDemand) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuotaDemand.ProtoReflect.Descriptor instead.
 func (*QuotaDemand) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{31}
+	return file_placement_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *QuotaDemand) GetQuota() string {
@@ -3277,7 +3455,7 @@ type QuotaUse struct {
 
 func (x *QuotaUse) Reset() {
 	*x = QuotaUse{}
-	mi := &file_placement_proto_msgTypes[32]
+	mi := &file_placement_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3289,7 +3467,7 @@ func (x *QuotaUse) String() string {
 func (*QuotaUse) ProtoMessage() {}
 
 func (x *QuotaUse) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[32]
+	mi := &file_placement_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3302,7 +3480,7 @@ func (x *QuotaUse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuotaUse.ProtoReflect.Descriptor instead.
 func (*QuotaUse) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{32}
+	return file_placement_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *QuotaUse) GetQuota() string {
@@ -3360,7 +3538,7 @@ type QuotaState struct {
 
 func (x *QuotaState) Reset() {
 	*x = QuotaState{}
-	mi := &file_placement_proto_msgTypes[33]
+	mi := &file_placement_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3372,7 +3550,7 @@ func (x *QuotaState) String() string {
 func (*QuotaState) ProtoMessage() {}
 
 func (x *QuotaState) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[33]
+	mi := &file_placement_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3385,7 +3563,7 @@ func (x *QuotaState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuotaState.ProtoReflect.Descriptor instead.
 func (*QuotaState) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{33}
+	return file_placement_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *QuotaState) GetQuota() string {
@@ -3531,7 +3709,7 @@ type RangeReport struct {
 
 func (x *RangeReport) Reset() {
 	*x = RangeReport{}
-	mi := &file_placement_proto_msgTypes[34]
+	mi := &file_placement_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3543,7 +3721,7 @@ func (x *RangeReport) String() string {
 func (*RangeReport) ProtoMessage() {}
 
 func (x *RangeReport) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[34]
+	mi := &file_placement_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3556,7 +3734,7 @@ func (x *RangeReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RangeReport.ProtoReflect.Descriptor instead.
 func (*RangeReport) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{34}
+	return file_placement_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *RangeReport) GetRangeId() uint64 {
@@ -3682,7 +3860,7 @@ type Division struct {
 
 func (x *Division) Reset() {
 	*x = Division{}
-	mi := &file_placement_proto_msgTypes[35]
+	mi := &file_placement_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3694,7 +3872,7 @@ func (x *Division) String() string {
 func (*Division) ProtoMessage() {}
 
 func (x *Division) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[35]
+	mi := &file_placement_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3707,7 +3885,7 @@ func (x *Division) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Division.ProtoReflect.Descriptor instead.
 func (*Division) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{35}
+	return file_placement_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *Division) GetKeys() [][]byte {
@@ -3743,7 +3921,7 @@ type PlanQuery struct {
 
 func (x *PlanQuery) Reset() {
 	*x = PlanQuery{}
-	mi := &file_placement_proto_msgTypes[36]
+	mi := &file_placement_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3755,7 +3933,7 @@ func (x *PlanQuery) String() string {
 func (*PlanQuery) ProtoMessage() {}
 
 func (x *PlanQuery) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[36]
+	mi := &file_placement_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3768,7 +3946,7 @@ func (x *PlanQuery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanQuery.ProtoReflect.Descriptor instead.
 func (*PlanQuery) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{36}
+	return file_placement_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *PlanQuery) GetRangeId() uint64 {
@@ -3852,7 +4030,7 @@ type RuleQuery struct {
 
 func (x *RuleQuery) Reset() {
 	*x = RuleQuery{}
-	mi := &file_placement_proto_msgTypes[37]
+	mi := &file_placement_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3864,7 +4042,7 @@ func (x *RuleQuery) String() string {
 func (*RuleQuery) ProtoMessage() {}
 
 func (x *RuleQuery) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[37]
+	mi := &file_placement_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3877,7 +4055,7 @@ func (x *RuleQuery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RuleQuery.ProtoReflect.Descriptor instead.
 func (*RuleQuery) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{37}
+	return file_placement_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *RuleQuery) GetSuppose() []*SettingRecord {
@@ -3898,7 +4076,7 @@ type RuleReport struct {
 
 func (x *RuleReport) Reset() {
 	*x = RuleReport{}
-	mi := &file_placement_proto_msgTypes[38]
+	mi := &file_placement_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3910,7 +4088,7 @@ func (x *RuleReport) String() string {
 func (*RuleReport) ProtoMessage() {}
 
 func (x *RuleReport) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[38]
+	mi := &file_placement_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3923,7 +4101,7 @@ func (x *RuleReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RuleReport.ProtoReflect.Descriptor instead.
 func (*RuleReport) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{38}
+	return file_placement_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *RuleReport) GetRules() []*RuleStatus {
@@ -3970,7 +4148,7 @@ type RuleStatus struct {
 
 func (x *RuleStatus) Reset() {
 	*x = RuleStatus{}
-	mi := &file_placement_proto_msgTypes[39]
+	mi := &file_placement_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3982,7 +4160,7 @@ func (x *RuleStatus) String() string {
 func (*RuleStatus) ProtoMessage() {}
 
 func (x *RuleStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[39]
+	mi := &file_placement_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3995,7 +4173,7 @@ func (x *RuleStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RuleStatus.ProtoReflect.Descriptor instead.
 func (*RuleStatus) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{39}
+	return file_placement_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *RuleStatus) GetPrefix() string {
@@ -4127,7 +4305,7 @@ type PlanReply struct {
 
 func (x *PlanReply) Reset() {
 	*x = PlanReply{}
-	mi := &file_placement_proto_msgTypes[40]
+	mi := &file_placement_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4139,7 +4317,7 @@ func (x *PlanReply) String() string {
 func (*PlanReply) ProtoMessage() {}
 
 func (x *PlanReply) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[40]
+	mi := &file_placement_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4152,7 +4330,7 @@ func (x *PlanReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanReply.ProtoReflect.Descriptor instead.
 func (*PlanReply) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{40}
+	return file_placement_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *PlanReply) GetRules() *RuleReport {
@@ -4328,7 +4506,7 @@ type Repairs struct {
 
 func (x *Repairs) Reset() {
 	*x = Repairs{}
-	mi := &file_placement_proto_msgTypes[41]
+	mi := &file_placement_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4340,7 +4518,7 @@ func (x *Repairs) String() string {
 func (*Repairs) ProtoMessage() {}
 
 func (x *Repairs) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[41]
+	mi := &file_placement_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4353,7 +4531,7 @@ func (x *Repairs) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Repairs.ProtoReflect.Descriptor instead.
 func (*Repairs) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{41}
+	return file_placement_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *Repairs) GetActive() uint32 {
@@ -4390,7 +4568,7 @@ type FaultTolerance struct {
 
 func (x *FaultTolerance) Reset() {
 	*x = FaultTolerance{}
-	mi := &file_placement_proto_msgTypes[42]
+	mi := &file_placement_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4402,7 +4580,7 @@ func (x *FaultTolerance) String() string {
 func (*FaultTolerance) ProtoMessage() {}
 
 func (x *FaultTolerance) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[42]
+	mi := &file_placement_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4415,7 +4593,7 @@ func (x *FaultTolerance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FaultTolerance.ProtoReflect.Descriptor instead.
 func (*FaultTolerance) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{42}
+	return file_placement_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *FaultTolerance) GetNodes() uint32 {
@@ -4459,7 +4637,7 @@ type RuleTolerance struct {
 
 func (x *RuleTolerance) Reset() {
 	*x = RuleTolerance{}
-	mi := &file_placement_proto_msgTypes[43]
+	mi := &file_placement_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4471,7 +4649,7 @@ func (x *RuleTolerance) String() string {
 func (*RuleTolerance) ProtoMessage() {}
 
 func (x *RuleTolerance) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[43]
+	mi := &file_placement_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4484,7 +4662,7 @@ func (x *RuleTolerance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RuleTolerance.ProtoReflect.Descriptor instead.
 func (*RuleTolerance) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{43}
+	return file_placement_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *RuleTolerance) GetPrefix() string {
@@ -4527,7 +4705,7 @@ type DomainTolerance struct {
 
 func (x *DomainTolerance) Reset() {
 	*x = DomainTolerance{}
-	mi := &file_placement_proto_msgTypes[44]
+	mi := &file_placement_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4539,7 +4717,7 @@ func (x *DomainTolerance) String() string {
 func (*DomainTolerance) ProtoMessage() {}
 
 func (x *DomainTolerance) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[44]
+	mi := &file_placement_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4552,7 +4730,7 @@ func (x *DomainTolerance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DomainTolerance.ProtoReflect.Descriptor instead.
 func (*DomainTolerance) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{44}
+	return file_placement_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *DomainTolerance) GetLabel() string {
@@ -4598,7 +4776,7 @@ type Rebalancing struct {
 
 func (x *Rebalancing) Reset() {
 	*x = Rebalancing{}
-	mi := &file_placement_proto_msgTypes[45]
+	mi := &file_placement_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4610,7 +4788,7 @@ func (x *Rebalancing) String() string {
 func (*Rebalancing) ProtoMessage() {}
 
 func (x *Rebalancing) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[45]
+	mi := &file_placement_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4623,7 +4801,7 @@ func (x *Rebalancing) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rebalancing.ProtoReflect.Descriptor instead.
 func (*Rebalancing) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{45}
+	return file_placement_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *Rebalancing) GetReplicasLeft() uint32 {
@@ -4730,7 +4908,7 @@ type PlanStep struct {
 
 func (x *PlanStep) Reset() {
 	*x = PlanStep{}
-	mi := &file_placement_proto_msgTypes[46]
+	mi := &file_placement_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4742,7 +4920,7 @@ func (x *PlanStep) String() string {
 func (*PlanStep) ProtoMessage() {}
 
 func (x *PlanStep) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[46]
+	mi := &file_placement_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4755,7 +4933,7 @@ func (x *PlanStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanStep.ProtoReflect.Descriptor instead.
 func (*PlanStep) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{46}
+	return file_placement_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *PlanStep) GetKind() string {
@@ -4863,7 +5041,7 @@ type NodeStanding struct {
 
 func (x *NodeStanding) Reset() {
 	*x = NodeStanding{}
-	mi := &file_placement_proto_msgTypes[47]
+	mi := &file_placement_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4875,7 +5053,7 @@ func (x *NodeStanding) String() string {
 func (*NodeStanding) ProtoMessage() {}
 
 func (x *NodeStanding) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[47]
+	mi := &file_placement_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4888,7 +5066,7 @@ func (x *NodeStanding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeStanding.ProtoReflect.Descriptor instead.
 func (*NodeStanding) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{47}
+	return file_placement_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *NodeStanding) GetNode() *NodeRecord {
@@ -4994,13 +5172,15 @@ type BookQuery struct {
 	ReplicasOn     uint64                 `protobuf:"varint,14,opt,name=replicas_on,json=replicasOn,proto3" json:"replicas_on,omitempty"`              // the replicas of this node
 	ReplicasDigest uint64                 `protobuf:"fixed64,15,opt,name=replicas_digest,json=replicasDigest,proto3" json:"replicas_digest,omitempty"` // with replicas_on: the inventory.Digest of those that the node has
 	Linearizable   bool                   `protobuf:"varint,16,opt,name=linearizable,proto3" json:"linearizable,omitempty"`                            // only the leader responds, after a ReadIndex; 0.4.0 ignores this
+	Floors         bool                   `protobuf:"varint,30,opt,name=floors,proto3" json:"floors,omitempty"`                                        // the tenants' floors that have changed since a version
+	FloorsSince    uint64                 `protobuf:"varint,31,opt,name=floors_since,json=floorsSince,proto3" json:"floors_since,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
 
 func (x *BookQuery) Reset() {
 	*x = BookQuery{}
-	mi := &file_placement_proto_msgTypes[48]
+	mi := &file_placement_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5012,7 +5192,7 @@ func (x *BookQuery) String() string {
 func (*BookQuery) ProtoMessage() {}
 
 func (x *BookQuery) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[48]
+	mi := &file_placement_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5025,7 +5205,7 @@ func (x *BookQuery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BookQuery.ProtoReflect.Descriptor instead.
 func (*BookQuery) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{48}
+	return file_placement_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *BookQuery) GetNodes() bool {
@@ -5140,6 +5320,20 @@ func (x *BookQuery) GetLinearizable() bool {
 	return false
 }
 
+func (x *BookQuery) GetFloors() bool {
+	if x != nil {
+		return x.Floors
+	}
+	return false
+}
+
+func (x *BookQuery) GetFloorsSince() uint64 {
+	if x != nil {
+		return x.FloorsSince
+	}
+	return 0
+}
+
 // ReplicaListing has the replicas that the directory lists on one node, as parallel lists.
 type ReplicaListing struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -5153,7 +5347,7 @@ type ReplicaListing struct {
 
 func (x *ReplicaListing) Reset() {
 	*x = ReplicaListing{}
-	mi := &file_placement_proto_msgTypes[49]
+	mi := &file_placement_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5165,7 +5359,7 @@ func (x *ReplicaListing) String() string {
 func (*ReplicaListing) ProtoMessage() {}
 
 func (x *ReplicaListing) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[49]
+	mi := &file_placement_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5178,7 +5372,7 @@ func (x *ReplicaListing) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaListing.ProtoReflect.Descriptor instead.
 func (*ReplicaListing) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{49}
+	return file_placement_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *ReplicaListing) GetSame() bool {
@@ -5247,18 +5441,19 @@ type PlacementReply struct {
 	SplitLoadDefault bool                   `protobuf:"varint,91,opt,name=split_load_default,json=splitLoadDefault,proto3" json:"split_load_default,omitempty"`                              // of a report: no operator has set split_load
 	// Of a report: identifies all quotas and their limits. If the report had the same digest, quotas has no limits and omits
 	// idle quotas. Release 0.3 does not set it.
-	QuotaDigest   uint64       `protobuf:"fixed64,92,opt,name=quota_digest,json=quotaDigest,proto3" json:"quota_digest,omitempty"`
-	QuotaNodes    uint32       `protobuf:"varint,93,opt,name=quota_nodes,json=quotaNodes,proto3" json:"quota_nodes,omitempty"`    // among which the rates of an idle quota are divided
-	Shown         []byte       `protobuf:"bytes,40,opt,name=shown,proto3" json:"shown,omitempty"`                                 // OverviewResponse or RangesResponse
-	LeaseRanges   [][]byte     `protobuf:"bytes,110,rep,name=lease_ranges,json=leaseRanges,proto3" json:"lease_ranges,omitempty"` // of a report, with lease quotas: the start keys of the lease ranges, in order
-	Decided       *DecideReply `protobuf:"bytes,120,opt,name=decided,proto3" json:"decided,omitempty"`
+	QuotaDigest   uint64        `protobuf:"fixed64,92,opt,name=quota_digest,json=quotaDigest,proto3" json:"quota_digest,omitempty"`
+	QuotaNodes    uint32        `protobuf:"varint,93,opt,name=quota_nodes,json=quotaNodes,proto3" json:"quota_nodes,omitempty"`    // among which the rates of an idle quota are divided
+	Shown         []byte        `protobuf:"bytes,40,opt,name=shown,proto3" json:"shown,omitempty"`                                 // OverviewResponse or RangesResponse
+	LeaseRanges   [][]byte      `protobuf:"bytes,110,rep,name=lease_ranges,json=leaseRanges,proto3" json:"lease_ranges,omitempty"` // of a report, with lease quotas: the start keys of the lease ranges, in order
+	Decided       *DecideReply  `protobuf:"bytes,120,opt,name=decided,proto3" json:"decided,omitempty"`
+	Floors        *TenantFloors `protobuf:"bytes,130,opt,name=floors,proto3" json:"floors,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *PlacementReply) Reset() {
 	*x = PlacementReply{}
-	mi := &file_placement_proto_msgTypes[50]
+	mi := &file_placement_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5270,7 +5465,7 @@ func (x *PlacementReply) String() string {
 func (*PlacementReply) ProtoMessage() {}
 
 func (x *PlacementReply) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[50]
+	mi := &file_placement_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5283,7 +5478,7 @@ func (x *PlacementReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlacementReply.ProtoReflect.Descriptor instead.
 func (*PlacementReply) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{50}
+	return file_placement_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *PlacementReply) GetFirstRange() uint64 {
@@ -5559,6 +5754,13 @@ func (x *PlacementReply) GetDecided() *DecideReply {
 	return nil
 }
 
+func (x *PlacementReply) GetFloors() *TenantFloors {
+	if x != nil {
+		return x.Floors
+	}
+	return nil
+}
+
 // GossipNotice is what a node says of itself in gossip, where it may take 512 bytes.
 type GossipNotice struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -5573,7 +5775,7 @@ type GossipNotice struct {
 
 func (x *GossipNotice) Reset() {
 	*x = GossipNotice{}
-	mi := &file_placement_proto_msgTypes[51]
+	mi := &file_placement_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5585,7 +5787,7 @@ func (x *GossipNotice) String() string {
 func (*GossipNotice) ProtoMessage() {}
 
 func (x *GossipNotice) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[51]
+	mi := &file_placement_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5598,7 +5800,7 @@ func (x *GossipNotice) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GossipNotice.ProtoReflect.Descriptor instead.
 func (*GossipNotice) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{51}
+	return file_placement_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *GossipNotice) GetIncarnation() uint64 {
@@ -5640,7 +5842,7 @@ var File_placement_proto protoreflect.FileDescriptor
 
 const file_placement_proto_rawDesc = "" +
 	"\n" +
-	"\x0fplacement.proto\x12\tpontoonpb\x1a\vusers.proto\x1a\x0ftransport.proto\x1a\ttxn.proto\"\xcf\a\n" +
+	"\x0fplacement.proto\x12\tpontoonpb\x1a\vusers.proto\x1a\x0ftransport.proto\x1a\ttxn.proto\"\x90\b\n" +
 	"\x10PlacementCommand\x121\n" +
 	"\x05lease\x18\x01 \x01(\v2\x19.pontoonpb.SequencerLeaseH\x00R\x05lease\x123\n" +
 	"\aceiling\x18\x02 \x01(\v2\x17.pontoonpb.RaiseCeilingH\x00R\aceiling\x127\n" +
@@ -5660,7 +5862,8 @@ const file_placement_proto_rawDesc = "" +
 	"\bend_hold\x18\x0e \x01(\v2\x12.pontoonpb.EndHoldH\x00R\aendHold\x12,\n" +
 	"\x04auth\x18\x0f \x01(\v2\x16.pontoonpb.AuthCommandH\x00R\x04auth\x12A\n" +
 	"\x0efinish_upgrade\x18\x10 \x01(\v2\x18.pontoonpb.FinishUpgradeH\x00R\rfinishUpgrade\x124\n" +
-	"\x06decide\x18\x11 \x01(\v2\x1a.pontoonpb.DecisionCommandH\x00R\x06decideB\x06\n" +
+	"\x06decide\x18\x11 \x01(\v2\x1a.pontoonpb.DecisionCommandH\x00R\x06decide\x12?\n" +
+	"\x0ecompact_tenant\x18\x1e \x01(\v2\x16.pontoonpb.TenantFloorH\x00R\rcompactTenantB\x06\n" +
 	"\x04kind\"\x80\x01\n" +
 	"\x0eSequencerLease\x12\x14\n" +
 	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x12\x16\n" +
@@ -5676,7 +5879,15 @@ const file_placement_proto_rawDesc = "" +
 	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x12\x18\n" +
 	"\acounter\x18\x02 \x01(\x03R\acounter\",\n" +
 	"\x0eCompactCommand\x12\x1a\n" +
-	"\brevision\x18\x01 \x01(\x03R\brevision\"&\n" +
+	"\brevision\x18\x01 \x01(\x03R\brevision\"[\n" +
+	"\vTenantFloor\x12\x16\n" +
+	"\x06prefix\x18\x01 \x01(\fR\x06prefix\x12\x1a\n" +
+	"\brevision\x18\x02 \x01(\x03R\brevision\x12\x18\n" +
+	"\aversion\x18\x03 \x01(\x04R\aversion\"j\n" +
+	"\fTenantFloors\x12\x18\n" +
+	"\aversion\x18\x01 \x01(\x04R\aversion\x12\x14\n" +
+	"\x05whole\x18\x02 \x01(\bR\x05whole\x12*\n" +
+	"\x04rows\x18\x03 \x03(\v2\x16.pontoonpb.TenantFloorR\x04rows\"&\n" +
 	"\x0eAllocateRanges\x12\x14\n" +
 	"\x05count\x18\x01 \x01(\rR\x05count\"\xe7\x02\n" +
 	"\n" +
@@ -5741,14 +5952,16 @@ const file_placement_proto_rawDesc = "" +
 	"\vduration_ns\x18\x03 \x01(\x03R\n" +
 	"durationNs\x12\x1a\n" +
 	"\breleased\x18\x04 \x01(\bR\breleased\x12\x18\n" +
-	"\aceiling\x18\x05 \x01(\x03R\aceiling\"\xb6\x01\n" +
+	"\aceiling\x18\x05 \x01(\x03R\aceiling\"\x80\x02\n" +
 	"\fBookCounters\x12\x14\n" +
 	"\x05floor\x18\x01 \x01(\x03R\x05floor\x12\x1d\n" +
 	"\n" +
 	"next_range\x18\x02 \x01(\x04R\tnextRange\x12)\n" +
 	"\x10settings_version\x18\x03 \x01(\x04R\x0fsettingsVersion\x12\x19\n" +
 	"\bnext_job\x18\x04 \x01(\x04R\anextJob\x12+\n" +
-	"\x05holds\x18\x05 \x03(\v2\x15.pontoonpb.HoldRecordR\x05holds\"\xd2\x03\n" +
+	"\x05holds\x18\x05 \x03(\v2\x15.pontoonpb.HoldRecordR\x05holds\x12%\n" +
+	"\x0efloors_version\x18\x06 \x01(\x04R\rfloorsVersion\x12!\n" +
+	"\ffloors_reset\x18\a \x01(\x04R\vfloorsReset\"\xd2\x03\n" +
 	"\x0fExchangeRequest\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12 \n" +
 	"\vincarnation\x18\x02 \x01(\x04R\vincarnation\x12\x18\n" +
@@ -5778,7 +5991,7 @@ const file_placement_proto_rawDesc = "" +
 	"generation\x18\x03 \x01(\x04R\n" +
 	"generation\x12\x16\n" +
 	"\x06parent\x18\x04 \x01(\x04R\x06parent\x12+\n" +
-	"\x11parent_generation\x18\x05 \x01(\x04R\x10parentGeneration\"\xde\x05\n" +
+	"\x11parent_generation\x18\x05 \x01(\x04R\x10parentGeneration\"\x85\x06\n" +
 	"\x0eExchangeAnswer\x12;\n" +
 	"\arefusal\x18\x01 \x01(\x0e2!.pontoonpb.ExchangeAnswer.RefusalR\arefusal\x12\x16\n" +
 	"\x06leader\x18\x02 \x01(\x04R\x06leader\x12\x14\n" +
@@ -5800,7 +6013,8 @@ const file_placement_proto_rawDesc = "" +
 	"\rearly_entries\x18\x10 \x01(\bR\fearlyEntries\x128\n" +
 	"\bactivity\x18\x11 \x01(\v2\x1c.pontoonpb.SequencerActivityR\bactivity\x12\x12\n" +
 	"\x04term\x18\x12 \x01(\x04R\x04term\x12\x16\n" +
-	"\x06lapsed\x18\x13 \x03(\bR\x06lapsed\"3\n" +
+	"\x06lapsed\x18\x13 \x03(\bR\x06lapsed\x12%\n" +
+	"\x0efloors_version\x18\x1e \x01(\x04R\rfloorsVersion\"3\n" +
 	"\aRefusal\x12\b\n" +
 	"\x04NONE\x10\x00\x12\x11\n" +
 	"\rNOT_SEQUENCER\x10\x01\x12\v\n" +
@@ -5816,7 +6030,7 @@ const file_placement_proto_rawDesc = "" +
 	"\x04term\x18\x02 \x01(\x04R\x04term\x12\x1e\n" +
 	"\n" +
 	"generation\x18\x03 \x01(\x04R\n" +
-	"generation\"\xe9\a\n" +
+	"generation\"\xaa\b\n" +
 	"\rPlacementCall\x125\n" +
 	"\acompact\x18\x01 \x01(\v2\x19.pontoonpb.CompactCommandH\x00R\acompact\x12<\n" +
 	"\rregister_node\x18\x02 \x01(\v2\x15.pontoonpb.NodeRecordH\x00R\fregisterNode\x12D\n" +
@@ -5836,7 +6050,8 @@ const file_placement_proto_rawDesc = "" +
 	"\bend_hold\x18\x0e \x01(\v2\x12.pontoonpb.EndHoldH\x00R\aendHold\x12,\n" +
 	"\x04auth\x18\x0f \x01(\v2\x16.pontoonpb.AuthCommandH\x00R\x04auth\x12A\n" +
 	"\x0efinish_upgrade\x18\x10 \x01(\v2\x18.pontoonpb.FinishUpgradeH\x00R\rfinishUpgrade\x12/\n" +
-	"\x06decide\x18\x11 \x01(\v2\x15.pontoonpb.DecideCallH\x00R\x06decide\x12\x1c\n" +
+	"\x06decide\x18\x11 \x01(\v2\x15.pontoonpb.DecideCallH\x00R\x06decide\x12?\n" +
+	"\x0ecompact_tenant\x18\x1e \x01(\v2\x16.pontoonpb.TenantFloorH\x00R\rcompactTenant\x12\x1c\n" +
 	"\boverview\x18\x14 \x01(\fH\x00R\boverview\x12\x18\n" +
 	"\x06ranges\x18\x15 \x01(\fH\x00R\x06rangesB\x06\n" +
 	"\x04kind\"\xe4\x06\n" +
@@ -6108,7 +6323,7 @@ const file_placement_proto_rawDesc = "" +
 	"\x05reads\x18\n" +
 	" \x01(\x01R\x05reads\x12\x18\n" +
 	"\aversion\x18\v \x01(\tR\aversion\x12#\n" +
-	"\rfailed_ranges\x18\f \x03(\x04R\ffailedRanges\"\xd4\x03\n" +
+	"\rfailed_ranges\x18\f \x03(\x04R\ffailedRanges\"\x8f\x04\n" +
 	"\tBookQuery\x12\x14\n" +
 	"\x05nodes\x18\x01 \x01(\bR\x05nodes\x12\x16\n" +
 	"\x06ranges\x18\x02 \x01(\bR\x06ranges\x12\x1a\n" +
@@ -6128,12 +6343,14 @@ const file_placement_proto_rawDesc = "" +
 	"\vreplicas_on\x18\x0e \x01(\x04R\n" +
 	"replicasOn\x12'\n" +
 	"\x0freplicas_digest\x18\x0f \x01(\x06R\x0ereplicasDigest\x12\"\n" +
-	"\flinearizable\x18\x10 \x01(\bR\flinearizable\"v\n" +
+	"\flinearizable\x18\x10 \x01(\bR\flinearizable\x12\x16\n" +
+	"\x06floors\x18\x1e \x01(\bR\x06floors\x12!\n" +
+	"\ffloors_since\x18\x1f \x01(\x04R\vfloorsSince\"v\n" +
 	"\x0eReplicaListing\x12\x12\n" +
 	"\x04same\x18\x01 \x01(\bR\x04same\x12\x16\n" +
 	"\x06ranges\x18\x02 \x03(\x04R\x06ranges\x12 \n" +
 	"\vgenerations\x18\x03 \x03(\x04R\vgenerations\x12\x16\n" +
-	"\x06voters\x18\x04 \x03(\x04R\x06voters\"\xac\v\n" +
+	"\x06voters\x18\x04 \x03(\x04R\x06voters\"\xde\v\n" +
 	"\x0ePlacementReply\x12\x1f\n" +
 	"\vfirst_range\x18\x01 \x01(\x04R\n" +
 	"firstRange\x12+\n" +
@@ -6183,7 +6400,8 @@ const file_placement_proto_rawDesc = "" +
 	"quotaNodes\x12\x14\n" +
 	"\x05shown\x18( \x01(\fR\x05shown\x12!\n" +
 	"\flease_ranges\x18n \x03(\fR\vleaseRanges\x120\n" +
-	"\adecided\x18x \x01(\v2\x16.pontoonpb.DecideReplyR\adecided\x1a9\n" +
+	"\adecided\x18x \x01(\v2\x16.pontoonpb.DecideReplyR\adecided\x120\n" +
+	"\x06floors\x18\x82\x01 \x01(\v2\x17.pontoonpb.TenantFloorsR\x06floors\x1a9\n" +
 	"\vDivideEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\x04R\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\rR\x05value:\x028\x01\"\xa7\x01\n" +
@@ -6214,7 +6432,7 @@ func file_placement_proto_rawDescGZIP() []byte {
 }
 
 var file_placement_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_placement_proto_msgTypes = make([]protoimpl.MessageInfo, 56)
+var file_placement_proto_msgTypes = make([]protoimpl.MessageInfo, 58)
 var file_placement_proto_goTypes = []any{
 	(NodeState)(0),              // 0: pontoonpb.NodeState
 	(ExchangeAnswer_Refusal)(0), // 1: pontoonpb.ExchangeAnswer.Refusal
@@ -6223,168 +6441,174 @@ var file_placement_proto_goTypes = []any{
 	(*RaiseCeiling)(nil),        // 4: pontoonpb.RaiseCeiling
 	(*SequencerRelease)(nil),    // 5: pontoonpb.SequencerRelease
 	(*CompactCommand)(nil),      // 6: pontoonpb.CompactCommand
-	(*AllocateRanges)(nil),      // 7: pontoonpb.AllocateRanges
-	(*NodeRecord)(nil),          // 8: pontoonpb.NodeRecord
-	(*SetNodeState)(nil),        // 9: pontoonpb.SetNodeState
-	(*JobRecord)(nil),           // 10: pontoonpb.JobRecord
-	(*EndJob)(nil),              // 11: pontoonpb.EndJob
-	(*HoldRecord)(nil),          // 12: pontoonpb.HoldRecord
-	(*EndHold)(nil),             // 13: pontoonpb.EndHold
-	(*FinishUpgrade)(nil),       // 14: pontoonpb.FinishUpgrade
-	(*FeatureState)(nil),        // 15: pontoonpb.FeatureState
-	(*SettingRecord)(nil),       // 16: pontoonpb.SettingRecord
-	(*SequencerState)(nil),      // 17: pontoonpb.SequencerState
-	(*BookCounters)(nil),        // 18: pontoonpb.BookCounters
-	(*ExchangeRequest)(nil),     // 19: pontoonpb.ExchangeRequest
-	(*ExchangeCondition)(nil),   // 20: pontoonpb.ExchangeCondition
-	(*Registration)(nil),        // 21: pontoonpb.Registration
-	(*ExchangeAnswer)(nil),      // 22: pontoonpb.ExchangeAnswer
-	(*SequencerActivity)(nil),   // 23: pontoonpb.SequencerActivity
-	(*Standing)(nil),            // 24: pontoonpb.Standing
-	(*PlacementCall)(nil),       // 25: pontoonpb.PlacementCall
-	(*NodeReport)(nil),          // 26: pontoonpb.NodeReport
-	(*NodeProblem)(nil),         // 27: pontoonpb.NodeProblem
-	(*DiskReport)(nil),          // 28: pontoonpb.DiskReport
-	(*FailedReplica)(nil),       // 29: pontoonpb.FailedReplica
-	(*LinkReport)(nil),          // 30: pontoonpb.LinkReport
-	(*Rates)(nil),               // 31: pontoonpb.Rates
-	(*SnapshotProgress)(nil),    // 32: pontoonpb.SnapshotProgress
-	(*QuotaDemand)(nil),         // 33: pontoonpb.QuotaDemand
-	(*QuotaUse)(nil),            // 34: pontoonpb.QuotaUse
-	(*QuotaState)(nil),          // 35: pontoonpb.QuotaState
-	(*RangeReport)(nil),         // 36: pontoonpb.RangeReport
-	(*Division)(nil),            // 37: pontoonpb.Division
-	(*PlanQuery)(nil),           // 38: pontoonpb.PlanQuery
-	(*RuleQuery)(nil),           // 39: pontoonpb.RuleQuery
-	(*RuleReport)(nil),          // 40: pontoonpb.RuleReport
-	(*RuleStatus)(nil),          // 41: pontoonpb.RuleStatus
-	(*PlanReply)(nil),           // 42: pontoonpb.PlanReply
-	(*Repairs)(nil),             // 43: pontoonpb.Repairs
-	(*FaultTolerance)(nil),      // 44: pontoonpb.FaultTolerance
-	(*RuleTolerance)(nil),       // 45: pontoonpb.RuleTolerance
-	(*DomainTolerance)(nil),     // 46: pontoonpb.DomainTolerance
-	(*Rebalancing)(nil),         // 47: pontoonpb.Rebalancing
-	(*PlanStep)(nil),            // 48: pontoonpb.PlanStep
-	(*NodeStanding)(nil),        // 49: pontoonpb.NodeStanding
-	(*BookQuery)(nil),           // 50: pontoonpb.BookQuery
-	(*ReplicaListing)(nil),      // 51: pontoonpb.ReplicaListing
-	(*PlacementReply)(nil),      // 52: pontoonpb.PlacementReply
-	(*GossipNotice)(nil),        // 53: pontoonpb.GossipNotice
-	nil,                         // 54: pontoonpb.NodeRecord.LabelsEntry
-	nil,                         // 55: pontoonpb.SetNodeState.LabelsEntry
-	nil,                         // 56: pontoonpb.SequencerActivity.LastEntry
-	nil,                         // 57: pontoonpb.PlacementReply.DivideEntry
-	(*Descriptor)(nil),          // 58: pontoonpb.Descriptor
-	(*AuthCommand)(nil),         // 59: pontoonpb.AuthCommand
-	(*DecisionCommand)(nil),     // 60: pontoonpb.DecisionCommand
-	(*LockHolder)(nil),          // 61: pontoonpb.LockHolder
-	(*SequencerAuthority)(nil),  // 62: pontoonpb.SequencerAuthority
-	(*DecideCall)(nil),          // 63: pontoonpb.DecideCall
-	(*KeySpan)(nil),             // 64: pontoonpb.KeySpan
-	(*AuthDelta)(nil),           // 65: pontoonpb.AuthDelta
-	(*Error)(nil),               // 66: pontoonpb.Error
-	(*AuthChange)(nil),          // 67: pontoonpb.AuthChange
-	(*DecideReply)(nil),         // 68: pontoonpb.DecideReply
+	(*TenantFloor)(nil),         // 7: pontoonpb.TenantFloor
+	(*TenantFloors)(nil),        // 8: pontoonpb.TenantFloors
+	(*AllocateRanges)(nil),      // 9: pontoonpb.AllocateRanges
+	(*NodeRecord)(nil),          // 10: pontoonpb.NodeRecord
+	(*SetNodeState)(nil),        // 11: pontoonpb.SetNodeState
+	(*JobRecord)(nil),           // 12: pontoonpb.JobRecord
+	(*EndJob)(nil),              // 13: pontoonpb.EndJob
+	(*HoldRecord)(nil),          // 14: pontoonpb.HoldRecord
+	(*EndHold)(nil),             // 15: pontoonpb.EndHold
+	(*FinishUpgrade)(nil),       // 16: pontoonpb.FinishUpgrade
+	(*FeatureState)(nil),        // 17: pontoonpb.FeatureState
+	(*SettingRecord)(nil),       // 18: pontoonpb.SettingRecord
+	(*SequencerState)(nil),      // 19: pontoonpb.SequencerState
+	(*BookCounters)(nil),        // 20: pontoonpb.BookCounters
+	(*ExchangeRequest)(nil),     // 21: pontoonpb.ExchangeRequest
+	(*ExchangeCondition)(nil),   // 22: pontoonpb.ExchangeCondition
+	(*Registration)(nil),        // 23: pontoonpb.Registration
+	(*ExchangeAnswer)(nil),      // 24: pontoonpb.ExchangeAnswer
+	(*SequencerActivity)(nil),   // 25: pontoonpb.SequencerActivity
+	(*Standing)(nil),            // 26: pontoonpb.Standing
+	(*PlacementCall)(nil),       // 27: pontoonpb.PlacementCall
+	(*NodeReport)(nil),          // 28: pontoonpb.NodeReport
+	(*NodeProblem)(nil),         // 29: pontoonpb.NodeProblem
+	(*DiskReport)(nil),          // 30: pontoonpb.DiskReport
+	(*FailedReplica)(nil),       // 31: pontoonpb.FailedReplica
+	(*LinkReport)(nil),          // 32: pontoonpb.LinkReport
+	(*Rates)(nil),               // 33: pontoonpb.Rates
+	(*SnapshotProgress)(nil),    // 34: pontoonpb.SnapshotProgress
+	(*QuotaDemand)(nil),         // 35: pontoonpb.QuotaDemand
+	(*QuotaUse)(nil),            // 36: pontoonpb.QuotaUse
+	(*QuotaState)(nil),          // 37: pontoonpb.QuotaState
+	(*RangeReport)(nil),         // 38: pontoonpb.RangeReport
+	(*Division)(nil),            // 39: pontoonpb.Division
+	(*PlanQuery)(nil),           // 40: pontoonpb.PlanQuery
+	(*RuleQuery)(nil),           // 41: pontoonpb.RuleQuery
+	(*RuleReport)(nil),          // 42: pontoonpb.RuleReport
+	(*RuleStatus)(nil),          // 43: pontoonpb.RuleStatus
+	(*PlanReply)(nil),           // 44: pontoonpb.PlanReply
+	(*Repairs)(nil),             // 45: pontoonpb.Repairs
+	(*FaultTolerance)(nil),      // 46: pontoonpb.FaultTolerance
+	(*RuleTolerance)(nil),       // 47: pontoonpb.RuleTolerance
+	(*DomainTolerance)(nil),     // 48: pontoonpb.DomainTolerance
+	(*Rebalancing)(nil),         // 49: pontoonpb.Rebalancing
+	(*PlanStep)(nil),            // 50: pontoonpb.PlanStep
+	(*NodeStanding)(nil),        // 51: pontoonpb.NodeStanding
+	(*BookQuery)(nil),           // 52: pontoonpb.BookQuery
+	(*ReplicaListing)(nil),      // 53: pontoonpb.ReplicaListing
+	(*PlacementReply)(nil),      // 54: pontoonpb.PlacementReply
+	(*GossipNotice)(nil),        // 55: pontoonpb.GossipNotice
+	nil,                         // 56: pontoonpb.NodeRecord.LabelsEntry
+	nil,                         // 57: pontoonpb.SetNodeState.LabelsEntry
+	nil,                         // 58: pontoonpb.SequencerActivity.LastEntry
+	nil,                         // 59: pontoonpb.PlacementReply.DivideEntry
+	(*Descriptor)(nil),          // 60: pontoonpb.Descriptor
+	(*AuthCommand)(nil),         // 61: pontoonpb.AuthCommand
+	(*DecisionCommand)(nil),     // 62: pontoonpb.DecisionCommand
+	(*LockHolder)(nil),          // 63: pontoonpb.LockHolder
+	(*SequencerAuthority)(nil),  // 64: pontoonpb.SequencerAuthority
+	(*DecideCall)(nil),          // 65: pontoonpb.DecideCall
+	(*KeySpan)(nil),             // 66: pontoonpb.KeySpan
+	(*AuthDelta)(nil),           // 67: pontoonpb.AuthDelta
+	(*Error)(nil),               // 68: pontoonpb.Error
+	(*AuthChange)(nil),          // 69: pontoonpb.AuthChange
+	(*DecideReply)(nil),         // 70: pontoonpb.DecideReply
 }
 var file_placement_proto_depIdxs = []int32{
 	3,  // 0: pontoonpb.PlacementCommand.lease:type_name -> pontoonpb.SequencerLease
 	4,  // 1: pontoonpb.PlacementCommand.ceiling:type_name -> pontoonpb.RaiseCeiling
 	5,  // 2: pontoonpb.PlacementCommand.release:type_name -> pontoonpb.SequencerRelease
 	6,  // 3: pontoonpb.PlacementCommand.compact:type_name -> pontoonpb.CompactCommand
-	8,  // 4: pontoonpb.PlacementCommand.register_node:type_name -> pontoonpb.NodeRecord
-	58, // 5: pontoonpb.PlacementCommand.update_range:type_name -> pontoonpb.Descriptor
-	7,  // 6: pontoonpb.PlacementCommand.allocate_ranges:type_name -> pontoonpb.AllocateRanges
-	16, // 7: pontoonpb.PlacementCommand.put_setting:type_name -> pontoonpb.SettingRecord
-	8,  // 8: pontoonpb.PlacementCommand.add_node:type_name -> pontoonpb.NodeRecord
-	9,  // 9: pontoonpb.PlacementCommand.set_node_state:type_name -> pontoonpb.SetNodeState
-	10, // 10: pontoonpb.PlacementCommand.put_job:type_name -> pontoonpb.JobRecord
-	11, // 11: pontoonpb.PlacementCommand.end_job:type_name -> pontoonpb.EndJob
-	12, // 12: pontoonpb.PlacementCommand.put_hold:type_name -> pontoonpb.HoldRecord
-	13, // 13: pontoonpb.PlacementCommand.end_hold:type_name -> pontoonpb.EndHold
-	59, // 14: pontoonpb.PlacementCommand.auth:type_name -> pontoonpb.AuthCommand
-	14, // 15: pontoonpb.PlacementCommand.finish_upgrade:type_name -> pontoonpb.FinishUpgrade
-	60, // 16: pontoonpb.PlacementCommand.decide:type_name -> pontoonpb.DecisionCommand
-	54, // 17: pontoonpb.NodeRecord.labels:type_name -> pontoonpb.NodeRecord.LabelsEntry
-	0,  // 18: pontoonpb.NodeRecord.state:type_name -> pontoonpb.NodeState
-	0,  // 19: pontoonpb.SetNodeState.state:type_name -> pontoonpb.NodeState
-	55, // 20: pontoonpb.SetNodeState.labels:type_name -> pontoonpb.SetNodeState.LabelsEntry
-	12, // 21: pontoonpb.BookCounters.holds:type_name -> pontoonpb.HoldRecord
-	21, // 22: pontoonpb.ExchangeRequest.registrations:type_name -> pontoonpb.Registration
-	20, // 23: pontoonpb.ExchangeRequest.conditions:type_name -> pontoonpb.ExchangeCondition
-	61, // 24: pontoonpb.ExchangeCondition.holders:type_name -> pontoonpb.LockHolder
-	1,  // 25: pontoonpb.ExchangeAnswer.refusal:type_name -> pontoonpb.ExchangeAnswer.Refusal
-	24, // 26: pontoonpb.ExchangeAnswer.standings:type_name -> pontoonpb.Standing
-	62, // 27: pontoonpb.ExchangeAnswer.unproven:type_name -> pontoonpb.SequencerAuthority
-	23, // 28: pontoonpb.ExchangeAnswer.activity:type_name -> pontoonpb.SequencerActivity
-	56, // 29: pontoonpb.SequencerActivity.last:type_name -> pontoonpb.SequencerActivity.LastEntry
-	6,  // 30: pontoonpb.PlacementCall.compact:type_name -> pontoonpb.CompactCommand
-	8,  // 31: pontoonpb.PlacementCall.register_node:type_name -> pontoonpb.NodeRecord
-	7,  // 32: pontoonpb.PlacementCall.allocate_ranges:type_name -> pontoonpb.AllocateRanges
-	16, // 33: pontoonpb.PlacementCall.put_setting:type_name -> pontoonpb.SettingRecord
-	58, // 34: pontoonpb.PlacementCall.update_range:type_name -> pontoonpb.Descriptor
-	50, // 35: pontoonpb.PlacementCall.query:type_name -> pontoonpb.BookQuery
-	26, // 36: pontoonpb.PlacementCall.report:type_name -> pontoonpb.NodeReport
-	8,  // 37: pontoonpb.PlacementCall.add_node:type_name -> pontoonpb.NodeRecord
-	9,  // 38: pontoonpb.PlacementCall.set_node_state:type_name -> pontoonpb.SetNodeState
-	10, // 39: pontoonpb.PlacementCall.put_job:type_name -> pontoonpb.JobRecord
-	11, // 40: pontoonpb.PlacementCall.end_job:type_name -> pontoonpb.EndJob
-	38, // 41: pontoonpb.PlacementCall.plan:type_name -> pontoonpb.PlanQuery
-	12, // 42: pontoonpb.PlacementCall.put_hold:type_name -> pontoonpb.HoldRecord
-	13, // 43: pontoonpb.PlacementCall.end_hold:type_name -> pontoonpb.EndHold
-	59, // 44: pontoonpb.PlacementCall.auth:type_name -> pontoonpb.AuthCommand
-	14, // 45: pontoonpb.PlacementCall.finish_upgrade:type_name -> pontoonpb.FinishUpgrade
-	63, // 46: pontoonpb.PlacementCall.decide:type_name -> pontoonpb.DecideCall
-	36, // 47: pontoonpb.NodeReport.ranges:type_name -> pontoonpb.RangeReport
-	33, // 48: pontoonpb.NodeReport.quotas:type_name -> pontoonpb.QuotaDemand
-	31, // 49: pontoonpb.NodeReport.rates:type_name -> pontoonpb.Rates
-	32, // 50: pontoonpb.NodeReport.snapshots:type_name -> pontoonpb.SnapshotProgress
-	30, // 51: pontoonpb.NodeReport.links:type_name -> pontoonpb.LinkReport
-	29, // 52: pontoonpb.NodeReport.failed:type_name -> pontoonpb.FailedReplica
-	28, // 53: pontoonpb.NodeReport.disk:type_name -> pontoonpb.DiskReport
-	27, // 54: pontoonpb.NodeReport.problems:type_name -> pontoonpb.NodeProblem
-	34, // 55: pontoonpb.RangeReport.quotas:type_name -> pontoonpb.QuotaUse
-	37, // 56: pontoonpb.RangeReport.division:type_name -> pontoonpb.Division
-	9,  // 57: pontoonpb.PlanQuery.suppose:type_name -> pontoonpb.SetNodeState
-	10, // 58: pontoonpb.PlanQuery.suppose_job:type_name -> pontoonpb.JobRecord
-	39, // 59: pontoonpb.PlanQuery.rules:type_name -> pontoonpb.RuleQuery
-	16, // 60: pontoonpb.PlanQuery.suppose_settings:type_name -> pontoonpb.SettingRecord
-	16, // 61: pontoonpb.RuleQuery.suppose:type_name -> pontoonpb.SettingRecord
-	41, // 62: pontoonpb.RuleReport.rules:type_name -> pontoonpb.RuleStatus
-	44, // 63: pontoonpb.RuleStatus.tolerance:type_name -> pontoonpb.FaultTolerance
-	40, // 64: pontoonpb.PlanReply.rules:type_name -> pontoonpb.RuleReport
-	48, // 65: pontoonpb.PlanReply.steps:type_name -> pontoonpb.PlanStep
-	48, // 66: pontoonpb.PlanReply.refusals:type_name -> pontoonpb.PlanStep
-	10, // 67: pontoonpb.PlanReply.jobs:type_name -> pontoonpb.JobRecord
-	49, // 68: pontoonpb.PlanReply.nodes:type_name -> pontoonpb.NodeStanding
-	48, // 69: pontoonpb.PlanReply.under_way:type_name -> pontoonpb.PlanStep
-	35, // 70: pontoonpb.PlanReply.quotas:type_name -> pontoonpb.QuotaState
-	48, // 71: pontoonpb.PlanReply.stuck:type_name -> pontoonpb.PlanStep
-	43, // 72: pontoonpb.PlanReply.repairs:type_name -> pontoonpb.Repairs
-	44, // 73: pontoonpb.PlanReply.fault_tolerance:type_name -> pontoonpb.FaultTolerance
-	44, // 74: pontoonpb.PlanReply.fault_tolerance_after:type_name -> pontoonpb.FaultTolerance
-	47, // 75: pontoonpb.PlanReply.rebalancing:type_name -> pontoonpb.Rebalancing
-	46, // 76: pontoonpb.FaultTolerance.domains:type_name -> pontoonpb.DomainTolerance
-	45, // 77: pontoonpb.FaultTolerance.rules:type_name -> pontoonpb.RuleTolerance
-	44, // 78: pontoonpb.RuleTolerance.tolerance:type_name -> pontoonpb.FaultTolerance
-	8,  // 79: pontoonpb.NodeStanding.node:type_name -> pontoonpb.NodeRecord
-	64, // 80: pontoonpb.BookQuery.spans:type_name -> pontoonpb.KeySpan
-	8,  // 81: pontoonpb.PlacementReply.nodes:type_name -> pontoonpb.NodeRecord
-	58, // 82: pontoonpb.PlacementReply.ranges:type_name -> pontoonpb.Descriptor
-	16, // 83: pontoonpb.PlacementReply.settings:type_name -> pontoonpb.SettingRecord
-	42, // 84: pontoonpb.PlacementReply.plan:type_name -> pontoonpb.PlanReply
-	10, // 85: pontoonpb.PlacementReply.jobs:type_name -> pontoonpb.JobRecord
-	65, // 86: pontoonpb.PlacementReply.auth:type_name -> pontoonpb.AuthDelta
-	66, // 87: pontoonpb.PlacementReply.auth_error:type_name -> pontoonpb.Error
-	67, // 88: pontoonpb.PlacementReply.auth_changes:type_name -> pontoonpb.AuthChange
-	35, // 89: pontoonpb.PlacementReply.quotas:type_name -> pontoonpb.QuotaState
-	51, // 90: pontoonpb.PlacementReply.listing:type_name -> pontoonpb.ReplicaListing
-	57, // 91: pontoonpb.PlacementReply.divide:type_name -> pontoonpb.PlacementReply.DivideEntry
-	68, // 92: pontoonpb.PlacementReply.decided:type_name -> pontoonpb.DecideReply
-	93, // [93:93] is the sub-list for method output_type
-	93, // [93:93] is the sub-list for method input_type
-	93, // [93:93] is the sub-list for extension type_name
-	93, // [93:93] is the sub-list for extension extendee
-	0,  // [0:93] is the sub-list for field type_name
+	10, // 4: pontoonpb.PlacementCommand.register_node:type_name -> pontoonpb.NodeRecord
+	60, // 5: pontoonpb.PlacementCommand.update_range:type_name -> pontoonpb.Descriptor
+	9,  // 6: pontoonpb.PlacementCommand.allocate_ranges:type_name -> pontoonpb.AllocateRanges
+	18, // 7: pontoonpb.PlacementCommand.put_setting:type_name -> pontoonpb.SettingRecord
+	10, // 8: pontoonpb.PlacementCommand.add_node:type_name -> pontoonpb.NodeRecord
+	11, // 9: pontoonpb.PlacementCommand.set_node_state:type_name -> pontoonpb.SetNodeState
+	12, // 10: pontoonpb.PlacementCommand.put_job:type_name -> pontoonpb.JobRecord
+	13, // 11: pontoonpb.PlacementCommand.end_job:type_name -> pontoonpb.EndJob
+	14, // 12: pontoonpb.PlacementCommand.put_hold:type_name -> pontoonpb.HoldRecord
+	15, // 13: pontoonpb.PlacementCommand.end_hold:type_name -> pontoonpb.EndHold
+	61, // 14: pontoonpb.PlacementCommand.auth:type_name -> pontoonpb.AuthCommand
+	16, // 15: pontoonpb.PlacementCommand.finish_upgrade:type_name -> pontoonpb.FinishUpgrade
+	62, // 16: pontoonpb.PlacementCommand.decide:type_name -> pontoonpb.DecisionCommand
+	7,  // 17: pontoonpb.PlacementCommand.compact_tenant:type_name -> pontoonpb.TenantFloor
+	7,  // 18: pontoonpb.TenantFloors.rows:type_name -> pontoonpb.TenantFloor
+	56, // 19: pontoonpb.NodeRecord.labels:type_name -> pontoonpb.NodeRecord.LabelsEntry
+	0,  // 20: pontoonpb.NodeRecord.state:type_name -> pontoonpb.NodeState
+	0,  // 21: pontoonpb.SetNodeState.state:type_name -> pontoonpb.NodeState
+	57, // 22: pontoonpb.SetNodeState.labels:type_name -> pontoonpb.SetNodeState.LabelsEntry
+	14, // 23: pontoonpb.BookCounters.holds:type_name -> pontoonpb.HoldRecord
+	23, // 24: pontoonpb.ExchangeRequest.registrations:type_name -> pontoonpb.Registration
+	22, // 25: pontoonpb.ExchangeRequest.conditions:type_name -> pontoonpb.ExchangeCondition
+	63, // 26: pontoonpb.ExchangeCondition.holders:type_name -> pontoonpb.LockHolder
+	1,  // 27: pontoonpb.ExchangeAnswer.refusal:type_name -> pontoonpb.ExchangeAnswer.Refusal
+	26, // 28: pontoonpb.ExchangeAnswer.standings:type_name -> pontoonpb.Standing
+	64, // 29: pontoonpb.ExchangeAnswer.unproven:type_name -> pontoonpb.SequencerAuthority
+	25, // 30: pontoonpb.ExchangeAnswer.activity:type_name -> pontoonpb.SequencerActivity
+	58, // 31: pontoonpb.SequencerActivity.last:type_name -> pontoonpb.SequencerActivity.LastEntry
+	6,  // 32: pontoonpb.PlacementCall.compact:type_name -> pontoonpb.CompactCommand
+	10, // 33: pontoonpb.PlacementCall.register_node:type_name -> pontoonpb.NodeRecord
+	9,  // 34: pontoonpb.PlacementCall.allocate_ranges:type_name -> pontoonpb.AllocateRanges
+	18, // 35: pontoonpb.PlacementCall.put_setting:type_name -> pontoonpb.SettingRecord
+	60, // 36: pontoonpb.PlacementCall.update_range:type_name -> pontoonpb.Descriptor
+	52, // 37: pontoonpb.PlacementCall.query:type_name -> pontoonpb.BookQuery
+	28, // 38: pontoonpb.PlacementCall.report:type_name -> pontoonpb.NodeReport
+	10, // 39: pontoonpb.PlacementCall.add_node:type_name -> pontoonpb.NodeRecord
+	11, // 40: pontoonpb.PlacementCall.set_node_state:type_name -> pontoonpb.SetNodeState
+	12, // 41: pontoonpb.PlacementCall.put_job:type_name -> pontoonpb.JobRecord
+	13, // 42: pontoonpb.PlacementCall.end_job:type_name -> pontoonpb.EndJob
+	40, // 43: pontoonpb.PlacementCall.plan:type_name -> pontoonpb.PlanQuery
+	14, // 44: pontoonpb.PlacementCall.put_hold:type_name -> pontoonpb.HoldRecord
+	15, // 45: pontoonpb.PlacementCall.end_hold:type_name -> pontoonpb.EndHold
+	61, // 46: pontoonpb.PlacementCall.auth:type_name -> pontoonpb.AuthCommand
+	16, // 47: pontoonpb.PlacementCall.finish_upgrade:type_name -> pontoonpb.FinishUpgrade
+	65, // 48: pontoonpb.PlacementCall.decide:type_name -> pontoonpb.DecideCall
+	7,  // 49: pontoonpb.PlacementCall.compact_tenant:type_name -> pontoonpb.TenantFloor
+	38, // 50: pontoonpb.NodeReport.ranges:type_name -> pontoonpb.RangeReport
+	35, // 51: pontoonpb.NodeReport.quotas:type_name -> pontoonpb.QuotaDemand
+	33, // 52: pontoonpb.NodeReport.rates:type_name -> pontoonpb.Rates
+	34, // 53: pontoonpb.NodeReport.snapshots:type_name -> pontoonpb.SnapshotProgress
+	32, // 54: pontoonpb.NodeReport.links:type_name -> pontoonpb.LinkReport
+	31, // 55: pontoonpb.NodeReport.failed:type_name -> pontoonpb.FailedReplica
+	30, // 56: pontoonpb.NodeReport.disk:type_name -> pontoonpb.DiskReport
+	29, // 57: pontoonpb.NodeReport.problems:type_name -> pontoonpb.NodeProblem
+	36, // 58: pontoonpb.RangeReport.quotas:type_name -> pontoonpb.QuotaUse
+	39, // 59: pontoonpb.RangeReport.division:type_name -> pontoonpb.Division
+	11, // 60: pontoonpb.PlanQuery.suppose:type_name -> pontoonpb.SetNodeState
+	12, // 61: pontoonpb.PlanQuery.suppose_job:type_name -> pontoonpb.JobRecord
+	41, // 62: pontoonpb.PlanQuery.rules:type_name -> pontoonpb.RuleQuery
+	18, // 63: pontoonpb.PlanQuery.suppose_settings:type_name -> pontoonpb.SettingRecord
+	18, // 64: pontoonpb.RuleQuery.suppose:type_name -> pontoonpb.SettingRecord
+	43, // 65: pontoonpb.RuleReport.rules:type_name -> pontoonpb.RuleStatus
+	46, // 66: pontoonpb.RuleStatus.tolerance:type_name -> pontoonpb.FaultTolerance
+	42, // 67: pontoonpb.PlanReply.rules:type_name -> pontoonpb.RuleReport
+	50, // 68: pontoonpb.PlanReply.steps:type_name -> pontoonpb.PlanStep
+	50, // 69: pontoonpb.PlanReply.refusals:type_name -> pontoonpb.PlanStep
+	12, // 70: pontoonpb.PlanReply.jobs:type_name -> pontoonpb.JobRecord
+	51, // 71: pontoonpb.PlanReply.nodes:type_name -> pontoonpb.NodeStanding
+	50, // 72: pontoonpb.PlanReply.under_way:type_name -> pontoonpb.PlanStep
+	37, // 73: pontoonpb.PlanReply.quotas:type_name -> pontoonpb.QuotaState
+	50, // 74: pontoonpb.PlanReply.stuck:type_name -> pontoonpb.PlanStep
+	45, // 75: pontoonpb.PlanReply.repairs:type_name -> pontoonpb.Repairs
+	46, // 76: pontoonpb.PlanReply.fault_tolerance:type_name -> pontoonpb.FaultTolerance
+	46, // 77: pontoonpb.PlanReply.fault_tolerance_after:type_name -> pontoonpb.FaultTolerance
+	49, // 78: pontoonpb.PlanReply.rebalancing:type_name -> pontoonpb.Rebalancing
+	48, // 79: pontoonpb.FaultTolerance.domains:type_name -> pontoonpb.DomainTolerance
+	47, // 80: pontoonpb.FaultTolerance.rules:type_name -> pontoonpb.RuleTolerance
+	46, // 81: pontoonpb.RuleTolerance.tolerance:type_name -> pontoonpb.FaultTolerance
+	10, // 82: pontoonpb.NodeStanding.node:type_name -> pontoonpb.NodeRecord
+	66, // 83: pontoonpb.BookQuery.spans:type_name -> pontoonpb.KeySpan
+	10, // 84: pontoonpb.PlacementReply.nodes:type_name -> pontoonpb.NodeRecord
+	60, // 85: pontoonpb.PlacementReply.ranges:type_name -> pontoonpb.Descriptor
+	18, // 86: pontoonpb.PlacementReply.settings:type_name -> pontoonpb.SettingRecord
+	44, // 87: pontoonpb.PlacementReply.plan:type_name -> pontoonpb.PlanReply
+	12, // 88: pontoonpb.PlacementReply.jobs:type_name -> pontoonpb.JobRecord
+	67, // 89: pontoonpb.PlacementReply.auth:type_name -> pontoonpb.AuthDelta
+	68, // 90: pontoonpb.PlacementReply.auth_error:type_name -> pontoonpb.Error
+	69, // 91: pontoonpb.PlacementReply.auth_changes:type_name -> pontoonpb.AuthChange
+	37, // 92: pontoonpb.PlacementReply.quotas:type_name -> pontoonpb.QuotaState
+	53, // 93: pontoonpb.PlacementReply.listing:type_name -> pontoonpb.ReplicaListing
+	59, // 94: pontoonpb.PlacementReply.divide:type_name -> pontoonpb.PlacementReply.DivideEntry
+	70, // 95: pontoonpb.PlacementReply.decided:type_name -> pontoonpb.DecideReply
+	8,  // 96: pontoonpb.PlacementReply.floors:type_name -> pontoonpb.TenantFloors
+	97, // [97:97] is the sub-list for method output_type
+	97, // [97:97] is the sub-list for method input_type
+	97, // [97:97] is the sub-list for extension type_name
+	97, // [97:97] is the sub-list for extension extendee
+	0,  // [0:97] is the sub-list for field type_name
 }
 
 func init() { file_placement_proto_init() }
@@ -6413,8 +6637,9 @@ func file_placement_proto_init() {
 		(*PlacementCommand_Auth)(nil),
 		(*PlacementCommand_FinishUpgrade)(nil),
 		(*PlacementCommand_Decide)(nil),
+		(*PlacementCommand_CompactTenant)(nil),
 	}
-	file_placement_proto_msgTypes[23].OneofWrappers = []any{
+	file_placement_proto_msgTypes[25].OneofWrappers = []any{
 		(*PlacementCall_Compact)(nil),
 		(*PlacementCall_RegisterNode)(nil),
 		(*PlacementCall_AllocateRanges)(nil),
@@ -6432,6 +6657,7 @@ func file_placement_proto_init() {
 		(*PlacementCall_Auth)(nil),
 		(*PlacementCall_FinishUpgrade)(nil),
 		(*PlacementCall_Decide)(nil),
+		(*PlacementCall_CompactTenant)(nil),
 		(*PlacementCall_Overview)(nil),
 		(*PlacementCall_Ranges)(nil),
 	}
@@ -6441,7 +6667,7 @@ func file_placement_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_placement_proto_rawDesc), len(file_placement_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   56,
+			NumMessages:   58,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

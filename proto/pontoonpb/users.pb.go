@@ -27,9 +27,11 @@ const (
 type AuthCommand struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Caller        *AuthCaller            `protobuf:"bytes,1,opt,name=caller,proto3" json:"caller,omitempty"`
-	Method        string                 `protobuf:"bytes,2,opt,name=method,proto3" json:"method,omitempty"`                     // of etcd's Auth service, such as "UserAdd", or of Namespaces
-	Request       []byte                 `protobuf:"bytes,3,opt,name=request,proto3" json:"request,omitempty"`                   // the method's request; it has the hash of a password, never the password
-	TokenKey      []byte                 `protobuf:"bytes,4,opt,name=token_key,json=tokenKey,proto3" json:"token_key,omitempty"` // of AuthEnable: the new key of simple tokens
+	Method        string                 `protobuf:"bytes,2,opt,name=method,proto3" json:"method,omitempty"`                                                                               // of etcd's Auth service, such as "UserAdd", or of namespaces and tenants
+	Request       []byte                 `protobuf:"bytes,3,opt,name=request,proto3" json:"request,omitempty"`                                                                             // the method's request; it has the hash of a password, never the password
+	TokenKey      []byte                 `protobuf:"bytes,4,opt,name=token_key,json=tokenKey,proto3" json:"token_key,omitempty"`                                                           // of AuthEnable: the new key of simple tokens
+	Start         *TenantStart           `protobuf:"bytes,5,opt,name=start,proto3" json:"start,omitempty"`                                                                                 // of a command that may create a tenant
+	Settings      map[string][]byte      `protobuf:"bytes,6,rep,name=settings,proto3" json:"settings,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // are put if the command changes anything
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -92,6 +94,89 @@ func (x *AuthCommand) GetTokenKey() []byte {
 	return nil
 }
 
+func (x *AuthCommand) GetStart() *TenantStart {
+	if x != nil {
+		return x.Start
+	}
+	return nil
+}
+
+func (x *AuthCommand) GetSettings() map[string][]byte {
+	if x != nil {
+		return x.Settings
+	}
+	return nil
+}
+
+// TenantStart is a revision at which a tenant may start. Nothing was written at it, or at the one before it.
+type TenantStart struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Prefix        []byte                 `protobuf:"bytes,1,opt,name=prefix,proto3" json:"prefix,omitempty"`
+	Revision      int64                  `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
+	Empty         bool                   `protobuf:"varint,3,opt,name=empty,proto3" json:"empty,omitempty"`                                // the prefix had no keys then
+	AuthVersion   uint64                 `protobuf:"varint,4,opt,name=auth_version,json=authVersion,proto3" json:"auth_version,omitempty"` // was in force before the revision was issued
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TenantStart) Reset() {
+	*x = TenantStart{}
+	mi := &file_users_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TenantStart) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TenantStart) ProtoMessage() {}
+
+func (x *TenantStart) ProtoReflect() protoreflect.Message {
+	mi := &file_users_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TenantStart.ProtoReflect.Descriptor instead.
+func (*TenantStart) Descriptor() ([]byte, []int) {
+	return file_users_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *TenantStart) GetPrefix() []byte {
+	if x != nil {
+		return x.Prefix
+	}
+	return nil
+}
+
+func (x *TenantStart) GetRevision() int64 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+func (x *TenantStart) GetEmpty() bool {
+	if x != nil {
+		return x.Empty
+	}
+	return false
+}
+
+func (x *TenantStart) GetAuthVersion() uint64 {
+	if x != nil {
+		return x.AuthVersion
+	}
+	return 0
+}
+
 // AuthCaller is the client that asks for a change. While auth is on, it must have role root.
 type AuthCaller struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -106,7 +191,7 @@ type AuthCaller struct {
 
 func (x *AuthCaller) Reset() {
 	*x = AuthCaller{}
-	mi := &file_users_proto_msgTypes[1]
+	mi := &file_users_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -118,7 +203,7 @@ func (x *AuthCaller) String() string {
 func (*AuthCaller) ProtoMessage() {}
 
 func (x *AuthCaller) ProtoReflect() protoreflect.Message {
-	mi := &file_users_proto_msgTypes[1]
+	mi := &file_users_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -131,7 +216,7 @@ func (x *AuthCaller) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuthCaller.ProtoReflect.Descriptor instead.
 func (*AuthCaller) Descriptor() ([]byte, []int) {
-	return file_users_proto_rawDescGZIP(), []int{1}
+	return file_users_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *AuthCaller) GetUser() string {
@@ -173,18 +258,19 @@ func (x *AuthCaller) GetTimeUnix() int64 {
 type AuthState struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Enabled       bool                   `protobuf:"varint,1,opt,name=enabled,proto3" json:"enabled,omitempty"`
-	Revision      uint64                 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`                // etcd's auth revision
-	Version       uint64                 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"`                  // rises with each change
-	Fence         uint64                 `protobuf:"varint,4,opt,name=fence,proto3" json:"fence,omitempty"`                      // version of the last change that took something away
-	TokenKey      []byte                 `protobuf:"bytes,5,opt,name=token_key,json=tokenKey,proto3" json:"token_key,omitempty"` // of simple tokens; drawn when auth is enabled
-	Changes       []*AuthChange          `protobuf:"bytes,6,rep,name=changes,proto3" json:"changes,omitempty"`                   // the last ones, oldest first
+	Revision      uint64                 `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`                          // etcd's auth revision
+	Version       uint64                 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"`                            // rises with each change
+	Fence         uint64                 `protobuf:"varint,4,opt,name=fence,proto3" json:"fence,omitempty"`                                // version of the last change that took something away
+	TokenKey      []byte                 `protobuf:"bytes,5,opt,name=token_key,json=tokenKey,proto3" json:"token_key,omitempty"`           // of simple tokens; drawn when auth is enabled
+	Changes       []*AuthChange          `protobuf:"bytes,6,rep,name=changes,proto3" json:"changes,omitempty"`                             // the last ones, oldest first
+	TenantEnded   uint64                 `protobuf:"varint,7,opt,name=tenant_ended,json=tenantEnded,proto3" json:"tenant_ended,omitempty"` // version at which a tenant last lost a user or was removed
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *AuthState) Reset() {
 	*x = AuthState{}
-	mi := &file_users_proto_msgTypes[2]
+	mi := &file_users_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -196,7 +282,7 @@ func (x *AuthState) String() string {
 func (*AuthState) ProtoMessage() {}
 
 func (x *AuthState) ProtoReflect() protoreflect.Message {
-	mi := &file_users_proto_msgTypes[2]
+	mi := &file_users_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -209,7 +295,7 @@ func (x *AuthState) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuthState.ProtoReflect.Descriptor instead.
 func (*AuthState) Descriptor() ([]byte, []int) {
-	return file_users_proto_rawDescGZIP(), []int{2}
+	return file_users_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *AuthState) GetEnabled() bool {
@@ -254,6 +340,13 @@ func (x *AuthState) GetChanges() []*AuthChange {
 	return nil
 }
 
+func (x *AuthState) GetTenantEnded() uint64 {
+	if x != nil {
+		return x.TenantEnded
+	}
+	return 0
+}
+
 // AuthChange says who changed what.
 type AuthChange struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -269,7 +362,7 @@ type AuthChange struct {
 
 func (x *AuthChange) Reset() {
 	*x = AuthChange{}
-	mi := &file_users_proto_msgTypes[3]
+	mi := &file_users_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -281,7 +374,7 @@ func (x *AuthChange) String() string {
 func (*AuthChange) ProtoMessage() {}
 
 func (x *AuthChange) ProtoReflect() protoreflect.Message {
-	mi := &file_users_proto_msgTypes[3]
+	mi := &file_users_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -294,7 +387,7 @@ func (x *AuthChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuthChange.ProtoReflect.Descriptor instead.
 func (*AuthChange) Descriptor() ([]byte, []int) {
-	return file_users_proto_rawDescGZIP(), []int{3}
+	return file_users_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *AuthChange) GetVersion() uint64 {
@@ -354,7 +447,7 @@ type AuthUser struct {
 
 func (x *AuthUser) Reset() {
 	*x = AuthUser{}
-	mi := &file_users_proto_msgTypes[4]
+	mi := &file_users_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -366,7 +459,7 @@ func (x *AuthUser) String() string {
 func (*AuthUser) ProtoMessage() {}
 
 func (x *AuthUser) ProtoReflect() protoreflect.Message {
-	mi := &file_users_proto_msgTypes[4]
+	mi := &file_users_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -379,7 +472,7 @@ func (x *AuthUser) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuthUser.ProtoReflect.Descriptor instead.
 func (*AuthUser) Descriptor() ([]byte, []int) {
-	return file_users_proto_rawDescGZIP(), []int{4}
+	return file_users_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *AuthUser) GetName() string {
@@ -431,6 +524,99 @@ func (x *AuthUser) GetNamespace() []byte {
 	return nil
 }
 
+// AuthTenant is the record of a namespace. Names and prefixes are reused, so prefix and created together identify it.
+type AuthTenant struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"` // empty unless TenantCreate made it
+	Prefix        []byte                 `protobuf:"bytes,2,opt,name=prefix,proto3" json:"prefix,omitempty"`
+	Created       int64                  `protobuf:"varint,3,opt,name=created,proto3" json:"created,omitempty"`                            // its first start; 0: the namespace dates from 0.5.0
+	Start         int64                  `protobuf:"varint,4,opt,name=start,proto3" json:"start,omitempty"`                                // its members and exports see no earlier revision
+	StartsEmpty   bool                   `protobuf:"varint,5,opt,name=starts_empty,json=startsEmpty,proto3" json:"starts_empty,omitempty"` // its whole history follows start, so revision 1 stands for start
+	Members       []string               `protobuf:"bytes,6,rep,name=members,proto3" json:"members,omitempty"`                             // sorted; a deleted user remains a member, and gets the namespace back if it is added again
+	Deleting      bool                   `protobuf:"varint,7,opt,name=deleting,proto3" json:"deleting,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AuthTenant) Reset() {
+	*x = AuthTenant{}
+	mi := &file_users_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AuthTenant) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AuthTenant) ProtoMessage() {}
+
+func (x *AuthTenant) ProtoReflect() protoreflect.Message {
+	mi := &file_users_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AuthTenant.ProtoReflect.Descriptor instead.
+func (*AuthTenant) Descriptor() ([]byte, []int) {
+	return file_users_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *AuthTenant) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *AuthTenant) GetPrefix() []byte {
+	if x != nil {
+		return x.Prefix
+	}
+	return nil
+}
+
+func (x *AuthTenant) GetCreated() int64 {
+	if x != nil {
+		return x.Created
+	}
+	return 0
+}
+
+func (x *AuthTenant) GetStart() int64 {
+	if x != nil {
+		return x.Start
+	}
+	return 0
+}
+
+func (x *AuthTenant) GetStartsEmpty() bool {
+	if x != nil {
+		return x.StartsEmpty
+	}
+	return false
+}
+
+func (x *AuthTenant) GetMembers() []string {
+	if x != nil {
+		return x.Members
+	}
+	return nil
+}
+
+func (x *AuthTenant) GetDeleting() bool {
+	if x != nil {
+		return x.Deleting
+	}
+	return false
+}
+
 type AuthRole struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -442,7 +628,7 @@ type AuthRole struct {
 
 func (x *AuthRole) Reset() {
 	*x = AuthRole{}
-	mi := &file_users_proto_msgTypes[5]
+	mi := &file_users_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -454,7 +640,7 @@ func (x *AuthRole) String() string {
 func (*AuthRole) ProtoMessage() {}
 
 func (x *AuthRole) ProtoReflect() protoreflect.Message {
-	mi := &file_users_proto_msgTypes[5]
+	mi := &file_users_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -467,7 +653,7 @@ func (x *AuthRole) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuthRole.ProtoReflect.Descriptor instead.
 func (*AuthRole) Descriptor() ([]byte, []int) {
-	return file_users_proto_rawDescGZIP(), []int{5}
+	return file_users_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *AuthRole) GetName() string {
@@ -502,7 +688,7 @@ type AuthPermission struct {
 
 func (x *AuthPermission) Reset() {
 	*x = AuthPermission{}
-	mi := &file_users_proto_msgTypes[6]
+	mi := &file_users_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -514,7 +700,7 @@ func (x *AuthPermission) String() string {
 func (*AuthPermission) ProtoMessage() {}
 
 func (x *AuthPermission) ProtoReflect() protoreflect.Message {
-	mi := &file_users_proto_msgTypes[6]
+	mi := &file_users_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -527,7 +713,7 @@ func (x *AuthPermission) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuthPermission.ProtoReflect.Descriptor instead.
 func (*AuthPermission) Descriptor() ([]byte, []int) {
-	return file_users_proto_rawDescGZIP(), []int{6}
+	return file_users_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *AuthPermission) GetType() int32 {
@@ -553,21 +739,23 @@ func (x *AuthPermission) GetRangeEnd() []byte {
 
 // AuthDelta brings a copy up to date.
 type AuthDelta struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Whole         bool                   `protobuf:"varint,1,opt,name=whole,proto3" json:"whole,omitempty"` // it replaces the copy, because what was deleted since the copy's version is not known any more
-	State         *AuthState             `protobuf:"bytes,2,opt,name=state,proto3" json:"state,omitempty"`  // without changes
-	Users         []*AuthUser            `protobuf:"bytes,3,rep,name=users,proto3" json:"users,omitempty"`
-	Roles         []*AuthRole            `protobuf:"bytes,4,rep,name=roles,proto3" json:"roles,omitempty"`
-	DeletedUsers  []string               `protobuf:"bytes,5,rep,name=deleted_users,json=deletedUsers,proto3" json:"deleted_users,omitempty"`
-	DeletedRoles  []string               `protobuf:"bytes,6,rep,name=deleted_roles,json=deletedRoles,proto3" json:"deleted_roles,omitempty"`
-	Next          uint64                 `protobuf:"varint,7,opt,name=next,proto3" json:"next,omitempty"` // of a part: where the next one begins; 0: this is the last
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state          protoimpl.MessageState `protogen:"open.v1"`
+	Whole          bool                   `protobuf:"varint,1,opt,name=whole,proto3" json:"whole,omitempty"` // it replaces the copy, because what was deleted since the copy's version is not known any more
+	State          *AuthState             `protobuf:"bytes,2,opt,name=state,proto3" json:"state,omitempty"`  // without changes
+	Users          []*AuthUser            `protobuf:"bytes,3,rep,name=users,proto3" json:"users,omitempty"`
+	Roles          []*AuthRole            `protobuf:"bytes,4,rep,name=roles,proto3" json:"roles,omitempty"`
+	DeletedUsers   []string               `protobuf:"bytes,5,rep,name=deleted_users,json=deletedUsers,proto3" json:"deleted_users,omitempty"`
+	DeletedRoles   []string               `protobuf:"bytes,6,rep,name=deleted_roles,json=deletedRoles,proto3" json:"deleted_roles,omitempty"`
+	Next           uint64                 `protobuf:"varint,7,opt,name=next,proto3" json:"next,omitempty"` // of a part: where the next one begins; 0: this is the last
+	Tenants        []*AuthTenant          `protobuf:"bytes,8,rep,name=tenants,proto3" json:"tenants,omitempty"`
+	DeletedTenants [][]byte               `protobuf:"bytes,9,rep,name=deleted_tenants,json=deletedTenants,proto3" json:"deleted_tenants,omitempty"` // prefixes
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *AuthDelta) Reset() {
 	*x = AuthDelta{}
-	mi := &file_users_proto_msgTypes[7]
+	mi := &file_users_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -579,7 +767,7 @@ func (x *AuthDelta) String() string {
 func (*AuthDelta) ProtoMessage() {}
 
 func (x *AuthDelta) ProtoReflect() protoreflect.Message {
-	mi := &file_users_proto_msgTypes[7]
+	mi := &file_users_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -592,7 +780,7 @@ func (x *AuthDelta) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuthDelta.ProtoReflect.Descriptor instead.
 func (*AuthDelta) Descriptor() ([]byte, []int) {
-	return file_users_proto_rawDescGZIP(), []int{7}
+	return file_users_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *AuthDelta) GetWhole() bool {
@@ -644,30 +832,55 @@ func (x *AuthDelta) GetNext() uint64 {
 	return 0
 }
 
+func (x *AuthDelta) GetTenants() []*AuthTenant {
+	if x != nil {
+		return x.Tenants
+	}
+	return nil
+}
+
+func (x *AuthDelta) GetDeletedTenants() [][]byte {
+	if x != nil {
+		return x.DeletedTenants
+	}
+	return nil
+}
+
 var File_users_proto protoreflect.FileDescriptor
 
 const file_users_proto_rawDesc = "" +
 	"\n" +
-	"\vusers.proto\x12\tpontoonpb\"\x8b\x01\n" +
+	"\vusers.proto\x12\tpontoonpb\"\xb8\x02\n" +
 	"\vAuthCommand\x12-\n" +
 	"\x06caller\x18\x01 \x01(\v2\x15.pontoonpb.AuthCallerR\x06caller\x12\x16\n" +
 	"\x06method\x18\x02 \x01(\tR\x06method\x12\x18\n" +
 	"\arequest\x18\x03 \x01(\fR\arequest\x12\x1b\n" +
-	"\ttoken_key\x18\x04 \x01(\fR\btokenKey\"\x89\x01\n" +
+	"\ttoken_key\x18\x04 \x01(\fR\btokenKey\x12,\n" +
+	"\x05start\x18\x05 \x01(\v2\x16.pontoonpb.TenantStartR\x05start\x12@\n" +
+	"\bsettings\x18\x06 \x03(\v2$.pontoonpb.AuthCommand.SettingsEntryR\bsettings\x1a;\n" +
+	"\rSettingsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\fR\x05value:\x028\x01\"z\n" +
+	"\vTenantStart\x12\x16\n" +
+	"\x06prefix\x18\x01 \x01(\fR\x06prefix\x12\x1a\n" +
+	"\brevision\x18\x02 \x01(\x03R\brevision\x12\x14\n" +
+	"\x05empty\x18\x03 \x01(\bR\x05empty\x12!\n" +
+	"\fauth_version\x18\x04 \x01(\x04R\vauthVersion\"\x89\x01\n" +
 	"\n" +
 	"AuthCaller\x12\x12\n" +
 	"\x04user\x18\x01 \x01(\tR\x04user\x12\x14\n" +
 	"\x05since\x18\x02 \x01(\x04R\x05since\x12\x1a\n" +
 	"\binternal\x18\x03 \x01(\bR\binternal\x12\x18\n" +
 	"\aaddress\x18\x04 \x01(\tR\aaddress\x12\x1b\n" +
-	"\ttime_unix\x18\x05 \x01(\x03R\btimeUnix\"\xbf\x01\n" +
+	"\ttime_unix\x18\x05 \x01(\x03R\btimeUnix\"\xe2\x01\n" +
 	"\tAuthState\x12\x18\n" +
 	"\aenabled\x18\x01 \x01(\bR\aenabled\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12\x18\n" +
 	"\aversion\x18\x03 \x01(\x04R\aversion\x12\x14\n" +
 	"\x05fence\x18\x04 \x01(\x04R\x05fence\x12\x1b\n" +
 	"\ttoken_key\x18\x05 \x01(\fR\btokenKey\x12/\n" +
-	"\achanges\x18\x06 \x03(\v2\x15.pontoonpb.AuthChangeR\achanges\"\x9f\x01\n" +
+	"\achanges\x18\x06 \x03(\v2\x15.pontoonpb.AuthChangeR\achanges\x12!\n" +
+	"\ftenant_ended\x18\a \x01(\x04R\vtenantEnded\"\x9f\x01\n" +
 	"\n" +
 	"AuthChange\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\x04R\aversion\x12\x1b\n" +
@@ -684,7 +897,16 @@ const file_users_proto_rawDesc = "" +
 	"\x05roles\x18\x04 \x03(\tR\x05roles\x12\x14\n" +
 	"\x05since\x18\x05 \x01(\x04R\x05since\x12\x18\n" +
 	"\achanged\x18\x06 \x01(\x04R\achanged\x12\x1c\n" +
-	"\tnamespace\x18\a \x01(\fR\tnamespace\"u\n" +
+	"\tnamespace\x18\a \x01(\fR\tnamespace\"\xc1\x01\n" +
+	"\n" +
+	"AuthTenant\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
+	"\x06prefix\x18\x02 \x01(\fR\x06prefix\x12\x18\n" +
+	"\acreated\x18\x03 \x01(\x03R\acreated\x12\x14\n" +
+	"\x05start\x18\x04 \x01(\x03R\x05start\x12!\n" +
+	"\fstarts_empty\x18\x05 \x01(\bR\vstartsEmpty\x12\x18\n" +
+	"\amembers\x18\x06 \x03(\tR\amembers\x12\x1a\n" +
+	"\bdeleting\x18\a \x01(\bR\bdeleting\"u\n" +
 	"\bAuthRole\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12;\n" +
 	"\vpermissions\x18\x02 \x03(\v2\x19.pontoonpb.AuthPermissionR\vpermissions\x12\x18\n" +
@@ -692,7 +914,7 @@ const file_users_proto_rawDesc = "" +
 	"\x0eAuthPermission\x12\x12\n" +
 	"\x04type\x18\x01 \x01(\x05R\x04type\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12\x1b\n" +
-	"\trange_end\x18\x03 \x01(\fR\brangeEnd\"\x81\x02\n" +
+	"\trange_end\x18\x03 \x01(\fR\brangeEnd\"\xdb\x02\n" +
 	"\tAuthDelta\x12\x14\n" +
 	"\x05whole\x18\x01 \x01(\bR\x05whole\x12*\n" +
 	"\x05state\x18\x02 \x01(\v2\x14.pontoonpb.AuthStateR\x05state\x12)\n" +
@@ -700,7 +922,9 @@ const file_users_proto_rawDesc = "" +
 	"\x05roles\x18\x04 \x03(\v2\x13.pontoonpb.AuthRoleR\x05roles\x12#\n" +
 	"\rdeleted_users\x18\x05 \x03(\tR\fdeletedUsers\x12#\n" +
 	"\rdeleted_roles\x18\x06 \x03(\tR\fdeletedRoles\x12\x12\n" +
-	"\x04next\x18\a \x01(\x04R\x04nextB/Z-github.com/pontoon-kv/pontoon/proto/pontoonpbb\x06proto3"
+	"\x04next\x18\a \x01(\x04R\x04next\x12/\n" +
+	"\atenants\x18\b \x03(\v2\x15.pontoonpb.AuthTenantR\atenants\x12'\n" +
+	"\x0fdeleted_tenants\x18\t \x03(\fR\x0edeletedTenantsB/Z-github.com/pontoon-kv/pontoon/proto/pontoonpbb\x06proto3"
 
 var (
 	file_users_proto_rawDescOnce sync.Once
@@ -714,29 +938,35 @@ func file_users_proto_rawDescGZIP() []byte {
 	return file_users_proto_rawDescData
 }
 
-var file_users_proto_msgTypes = make([]protoimpl.MessageInfo, 8)
+var file_users_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
 var file_users_proto_goTypes = []any{
 	(*AuthCommand)(nil),    // 0: pontoonpb.AuthCommand
-	(*AuthCaller)(nil),     // 1: pontoonpb.AuthCaller
-	(*AuthState)(nil),      // 2: pontoonpb.AuthState
-	(*AuthChange)(nil),     // 3: pontoonpb.AuthChange
-	(*AuthUser)(nil),       // 4: pontoonpb.AuthUser
-	(*AuthRole)(nil),       // 5: pontoonpb.AuthRole
-	(*AuthPermission)(nil), // 6: pontoonpb.AuthPermission
-	(*AuthDelta)(nil),      // 7: pontoonpb.AuthDelta
+	(*TenantStart)(nil),    // 1: pontoonpb.TenantStart
+	(*AuthCaller)(nil),     // 2: pontoonpb.AuthCaller
+	(*AuthState)(nil),      // 3: pontoonpb.AuthState
+	(*AuthChange)(nil),     // 4: pontoonpb.AuthChange
+	(*AuthUser)(nil),       // 5: pontoonpb.AuthUser
+	(*AuthTenant)(nil),     // 6: pontoonpb.AuthTenant
+	(*AuthRole)(nil),       // 7: pontoonpb.AuthRole
+	(*AuthPermission)(nil), // 8: pontoonpb.AuthPermission
+	(*AuthDelta)(nil),      // 9: pontoonpb.AuthDelta
+	nil,                    // 10: pontoonpb.AuthCommand.SettingsEntry
 }
 var file_users_proto_depIdxs = []int32{
-	1, // 0: pontoonpb.AuthCommand.caller:type_name -> pontoonpb.AuthCaller
-	3, // 1: pontoonpb.AuthState.changes:type_name -> pontoonpb.AuthChange
-	6, // 2: pontoonpb.AuthRole.permissions:type_name -> pontoonpb.AuthPermission
-	2, // 3: pontoonpb.AuthDelta.state:type_name -> pontoonpb.AuthState
-	4, // 4: pontoonpb.AuthDelta.users:type_name -> pontoonpb.AuthUser
-	5, // 5: pontoonpb.AuthDelta.roles:type_name -> pontoonpb.AuthRole
-	6, // [6:6] is the sub-list for method output_type
-	6, // [6:6] is the sub-list for method input_type
-	6, // [6:6] is the sub-list for extension type_name
-	6, // [6:6] is the sub-list for extension extendee
-	0, // [0:6] is the sub-list for field type_name
+	2,  // 0: pontoonpb.AuthCommand.caller:type_name -> pontoonpb.AuthCaller
+	1,  // 1: pontoonpb.AuthCommand.start:type_name -> pontoonpb.TenantStart
+	10, // 2: pontoonpb.AuthCommand.settings:type_name -> pontoonpb.AuthCommand.SettingsEntry
+	4,  // 3: pontoonpb.AuthState.changes:type_name -> pontoonpb.AuthChange
+	8,  // 4: pontoonpb.AuthRole.permissions:type_name -> pontoonpb.AuthPermission
+	3,  // 5: pontoonpb.AuthDelta.state:type_name -> pontoonpb.AuthState
+	5,  // 6: pontoonpb.AuthDelta.users:type_name -> pontoonpb.AuthUser
+	7,  // 7: pontoonpb.AuthDelta.roles:type_name -> pontoonpb.AuthRole
+	6,  // 8: pontoonpb.AuthDelta.tenants:type_name -> pontoonpb.AuthTenant
+	9,  // [9:9] is the sub-list for method output_type
+	9,  // [9:9] is the sub-list for method input_type
+	9,  // [9:9] is the sub-list for extension type_name
+	9,  // [9:9] is the sub-list for extension extendee
+	0,  // [0:9] is the sub-list for field type_name
 }
 
 func init() { file_users_proto_init() }
@@ -750,7 +980,7 @@ func file_users_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_users_proto_rawDesc), len(file_users_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   8,
+			NumMessages:   11,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

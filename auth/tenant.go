@@ -1,0 +1,282 @@
+package auth
+
+import (
+	"bytes"
+	"fmt"
+	"maps"
+	"slices"
+
+	"github.com/pontoon-kv/pontoon/internal/tenancy"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"go.etcd.io/etcd/api/v3/authpb"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
+)
+
+// A tenant is the record of a namespace. After MigrateTenants, State keeps these invariants:
+//
+//   - A user has a namespace if and only if it is a member of the tenant with that prefix.
+//   - Prefixes are disjoint, and no name is a member of two tenants.
+//   - A tenant that is being deleted has no users.
+//   - The start of a prefix never decreases, even from one tenant to the next.
+
+func (s *State) tenantAdd(r *pontoonpb.TenantAddCommand, start *pontoonpb.TenantStart) (*edit, error) {
+	name, prefix := r.GetName(), r.GetPrefix()
+	if err := s.checkPrefix(prefix); err != nil {
+		return nil, err
+	}
+	e := &edit{names: []string{name, quoteKey(prefix)}}
+	for _, t := range sortedTenants(s.tenants) {
+		switch overlaps := tenancy.Overlap(prefix, t.Prefix); {
+		case !overlaps && t.Name != name && !slices.Contains(t.Members, name):
+		case !s.abandoned(t, ""):
+			return nil, conflict(t)
+		case overlaps:
+			e.deletedTenants = append(e.deletedTenants, t)
+		default:
+			e.tenants = append(e.tenants, withoutMember(t, name))
+		}
+	}
+	if s.users[name] != nil || s.roles[name] != nil || clusterWide(name) {
+		return nil, status.Errorf(codes.AlreadyExists, "pontoon: a user or role is already named %q: delete it, or choose another name", name)
+	}
+	if r.GetPreview() {
+		return nil, nil
+	}
+	t := &pontoonpb.AuthTenant{Name: name, Prefix: prefix, Members: []string{name}}
+	if err := s.begin(t, start); err != nil {
+		return nil, err
+	}
+	e.tenants = append(e.tenants, t)
+	e.roles = []*pontoonpb.AuthRole{{Name: name, Permissions: []*pontoonpb.AuthPermission{
+		{Type: int32(authpb.Permission_READWRITE), Key: prefix, RangeEnd: tenancy.End(prefix)},
+	}}}
+	e.users = []*pontoonpb.AuthUser{{
+		Name: name, Password: r.GetPasswordHash(), NoPassword: len(r.GetPasswordHash()) == 0,
+		Roles: []string{name}, Namespace: prefix, Since: s.nextRevision(),
+	}}
+	return e, nil
+}
+
+func conflict(t *pontoonpb.AuthTenant) error {
+	if t.Deleting {
+		return status.Errorf(codes.FailedPrecondition,
+			"pontoon: tenant %[1]s is being deleted: finish that with `pontoon tenant delete %[1]s`", tenancy.Label(t))
+	}
+	return status.Errorf(codes.FailedPrecondition, "pontoon: the name or prefix conflicts with tenant %[1]s at %[2]s: "+
+		"choose another, or see `pontoon tenant show %[1]s`", tenancy.Label(t), quoteKey(t.Prefix))
+}
+
+// begin makes t a new tenant. It rejects a start that may precede the writes of a tenant that has ended since.
+func (s *State) begin(t *pontoonpb.AuthTenant, start *pontoonpb.TenantStart) error {
+	if !bytes.Equal(start.GetPrefix(), t.Prefix) || start.GetAuthVersion() < s.state.GetTenantEnded() || start.GetRevision() <= t.Start {
+		return tenancy.ErrStaleStart
+	}
+	t.Created, t.Start, t.StartsEmpty = start.Revision, start.Revision, start.Empty
+	return nil
+}
+
+// endsTenancy reports whether an edit removes a tenant, or takes a user from one.
+func (s *State) endsTenancy(e *edit) bool {
+	leaves := func(user string, to []byte) bool {
+		from := s.users[user].GetNamespace()
+		return s.Tenant(from) != nil && !bytes.Equal(from, to)
+	}
+	return len(e.deletedTenants) > 0 ||
+		slices.ContainsFunc(e.deletedUsers, func(user string) bool { return leaves(user, nil) }) ||
+		slices.ContainsFunc(e.users, func(u *pontoonpb.AuthUser) bool { return leaves(u.Name, u.Namespace) })
+}
+
+// hasUsers reports whether a member other than except exists.
+func (s *State) hasUsers(t *pontoonpb.AuthTenant, except string) bool {
+	return slices.ContainsFunc(t.Members, func(name string) bool { return name != except && s.users[name] != nil })
+}
+
+// abandoned reports whether a record only remembers a former namespace, apart from the user except. Such a record
+// yields to any command that it would obstruct.
+func (s *State) abandoned(t *pontoonpb.AuthTenant, except string) bool {
+	return t.Name == "" && !t.Deleting && !s.hasUsers(t, except)
+}
+
+// memberOf returns the tenant of a user, who may have been deleted, or nil.
+func (s *State) memberOf(user string) *pontoonpb.AuthTenant {
+	for _, t := range s.tenants {
+		if slices.Contains(t.Members, user) {
+			return t
+		}
+	}
+	return nil
+}
+
+func withoutMember(t *pontoonpb.AuthTenant, user string) *pontoonpb.AuthTenant {
+	t = proto.CloneOf(t)
+	t.Members = slices.DeleteFunc(t.Members, func(name string) bool { return name == user })
+	return t
+}
+
+// join extends an edit so that a user is a member of the tenant at a prefix, and of no other.
+func (s *State) join(e *edit, user string, prefix []byte, start *pontoonpb.TenantStart) error {
+	for _, t := range sortedTenants(s.tenants) {
+		switch same := bytes.Equal(prefix, t.Prefix); {
+		case same && t.Deleting, nested(prefix, t.Prefix) && !s.abandoned(t, user):
+			return conflict(t)
+		case nested(prefix, t.Prefix):
+			e.deletedTenants = append(e.deletedTenants, t)
+		case !same && slices.Contains(t.Members, user):
+			e.tenants = append(e.tenants, withoutMember(t, user))
+		}
+	}
+	if start == nil { // a preview, a member that is added again, or a cluster without tenants
+		return nil
+	}
+	old, t := s.tenants[string(prefix)], &pontoonpb.AuthTenant{Prefix: prefix}
+	proto.Merge(t, old)
+	switch {
+	case !bytes.Equal(start.Prefix, prefix):
+		return tenancy.ErrStaleStart
+	case old == nil, start.Empty && !s.hasUsers(old, ""):
+		if err := s.begin(t, start); err != nil {
+			return err
+		}
+	case start.Empty && !s.hasUsers(old, user) && start.Revision > t.Start:
+		t.Start, t.StartsEmpty = start.Revision, true // the user keeps its tokens and streams
+	}
+	if i, found := slices.BinarySearch(t.Members, user); !found {
+		t.Members = slices.Insert(t.Members, i, user)
+	}
+	if !proto.Equal(old, t) {
+		e.tenants, e.takes = append(e.tenants, t), true
+	}
+	return nil
+}
+
+// current returns a copy of a tenant's record, unless the tenant is gone.
+func (s *State) current(prefix []byte, created int64) (*pontoonpb.AuthTenant, error) {
+	t := s.tenants[string(prefix)]
+	if t == nil || t.Created != created {
+		return nil, tenancy.ErrGone
+	}
+	return proto.CloneOf(t), nil
+}
+
+func (s *State) tenantRaiseStart(r *pontoonpb.TenantRaiseStartRequest) (*edit, error) {
+	t, err := s.current(r.GetPrefix(), r.GetCreated())
+	if err != nil || r.GetStart() <= t.Start {
+		return nil, err
+	}
+	t.Start, t.StartsEmpty = r.GetStart(), false
+	return &edit{tenants: []*pontoonpb.AuthTenant{t}, takes: true, names: []string{tenancy.Label(t)}}, nil
+}
+
+// tenantClose is the first step of a deletion. It deletes the users, so that nothing is added during the other steps.
+func (s *State) tenantClose(r *pontoonpb.AuthTenant) (*edit, error) {
+	t, err := s.current(r.GetPrefix(), r.GetCreated())
+	if err != nil {
+		return nil, err
+	}
+	t.Deleting = true
+	return &edit{tenants: []*pontoonpb.AuthTenant{t}, deletedUsers: t.Members, takes: true, names: []string{tenancy.Label(t)}}, nil
+}
+
+// tenantRemove is the last step. It moves the fence, so that a delayed step of another deletion cannot hit a successor.
+func (s *State) tenantRemove(r *pontoonpb.AuthTenant) (*edit, error) {
+	t, err := s.current(r.GetPrefix(), r.GetCreated())
+	if err != nil || !t.Deleting {
+		return nil, tenancy.ErrGone
+	}
+	e := &edit{deletedTenants: []*pontoonpb.AuthTenant{t}, deletedRole: t.Name, takes: true, names: []string{tenancy.Label(t)}}
+	for _, u := range s.users {
+		if slices.Contains(u.GetRoles(), t.Name) {
+			e.deletedRole = "" // a user outside the tenant depends on it
+		}
+	}
+	return e, nil
+}
+
+// MigrateTenants adds an unnamed tenant for each namespace that has none, and returns the changed records.
+func (s *State) MigrateTenants() []Record {
+	added := map[string]*pontoonpb.AuthTenant{}
+	for _, u := range sortedUsers(s.users) {
+		if prefix := string(u.Namespace); prefix != "" && s.tenants[prefix] == nil {
+			added[prefix] = &pontoonpb.AuthTenant{Prefix: u.Namespace, Members: append(added[prefix].GetMembers(), u.Name)}
+		}
+	}
+	if len(added) == 0 {
+		return nil
+	}
+	keepRevision := func(next *pontoonpb.AuthState) { next.Revision = s.Revision() }
+	return s.commit(&pontoonpb.AuthCommand{Method: "FinishUpgrade"}, &edit{tenants: sortedTenants(added), state: keepRevision})
+}
+
+// RestoreTenants adds tenants to a state after RestoreNamespaces. After an error, the state must be discarded.
+func (s *State) RestoreTenants(tenants []*pontoonpb.AuthTenant) error {
+	prefixOf := map[string][]byte{}
+	for _, t := range tenants {
+		if s.checkPrefix(t.Prefix) != nil || s.tenants[string(t.Prefix)] != nil || !slices.IsSorted(t.Members) {
+			return fmt.Errorf("failed to restore tenant %s: its record is corrupt", tenancy.Label(t))
+		}
+		for _, name := range t.Members {
+			prefixOf[name] = t.Prefix
+		}
+		s.tenants[string(t.Prefix)] = t
+		s.size += tenantWeight(t)
+	}
+	for name, u := range s.users {
+		if !bytes.Equal(prefixOf[name], s.tenants[string(u.Namespace)].GetPrefix()) {
+			return fmt.Errorf("failed to restore user %q: its namespace does not match its tenant", cut(name, textMax))
+		}
+	}
+	return nil
+}
+
+// Tenant returns the tenant with exactly this prefix, or nil.
+func (s *State) Tenant(prefix []byte) *pontoonpb.AuthTenant { return s.tenants[string(prefix)] }
+
+// Tenant returns the tenant with exactly this prefix, or nil.
+func (c *Copy) Tenant(prefix []byte) *pontoonpb.AuthTenant {
+	if c == nil {
+		return nil
+	}
+	return c.tenants[string(prefix)]
+}
+
+// Tenants returns all tenants, by prefix.
+func (c *Copy) Tenants() []*pontoonpb.AuthTenant {
+	if c == nil {
+		return nil
+	}
+	return sortedTenants(c.tenants)
+}
+
+func sortedTenants(tenants map[string]*pontoonpb.AuthTenant) []*pontoonpb.AuthTenant {
+	return slices.SortedFunc(maps.Values(tenants), func(a, b *pontoonpb.AuthTenant) int { return bytes.Compare(a.Prefix, b.Prefix) })
+}
+
+// tenantsWith returns a copy's tenants after a change.
+func tenantsWith(old map[string]*pontoonpb.AuthTenant, d *pontoonpb.AuthDelta) map[string]*pontoonpb.AuthTenant {
+	if len(d.GetTenants())+len(d.GetDeletedTenants()) == 0 {
+		return old
+	}
+	next := make(map[string]*pontoonpb.AuthTenant, len(old))
+	maps.Copy(next, old)
+	for _, prefix := range d.GetDeletedTenants() {
+		delete(next, string(prefix))
+	}
+	for _, t := range d.GetTenants() {
+		next[string(t.Prefix)] = t
+	}
+	return next
+}
+
+// tenantWeight is about what a tenant takes in memory.
+func tenantWeight(t *pontoonpb.AuthTenant) int {
+	if t == nil {
+		return 0
+	}
+	n := 256 + len(t.Name) + len(t.Prefix)
+	for _, name := range t.Members {
+		n += 16 + len(name)
+	}
+	return n
+}
