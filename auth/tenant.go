@@ -135,7 +135,7 @@ func (s *State) join(e *edit, user string, prefix []byte, start *pontoonpb.Tenan
 	switch {
 	case !bytes.Equal(start.Prefix, prefix):
 		return tenancy.ErrStaleStart
-	case old == nil, start.Empty && !s.hasUsers(old, ""):
+	case old == nil, s.abandoned(old, "") && !slices.Contains(old.Members, user), start.Empty && !s.hasUsers(old, ""):
 		if err := s.begin(t, start); err != nil {
 			return err
 		}
@@ -239,6 +239,16 @@ func (c *Copy) Tenant(prefix []byte) *pontoonpb.AuthTenant {
 		return nil
 	}
 	return c.tenants[string(prefix)]
+}
+
+// TenantOfKey returns the tenant whose prefix begins a key, or nil.
+func (c *Copy) TenantOfKey(key []byte) *pontoonpb.AuthTenant {
+	for n := min(len(key), namespaceMax); n > 0; n-- {
+		if t := c.Tenant(key[:n]); t != nil {
+			return t
+		}
+	}
+	return nil
 }
 
 // Tenants returns all tenants, by prefix.

@@ -64,11 +64,9 @@ func (s *Service) call(c *pontoonpb.PlacementCall, done func(*pontoonpb.Placemen
 		c = &pontoonpb.PlacementCall{Kind: &pontoonpb.PlacementCall_FinishUpgrade{
 			FinishUpgrade: &pontoonpb.FinishUpgrade{Features: catalog.Features()}}}
 	}
-	if set := c.GetPutSetting(); set != nil {
-		if err := s.checkSetting(set); err != nil {
-			done(nil, err)
-			return
-		}
+	if err := s.checkSettingsOf(c); err != nil {
+		done(nil, err)
+		return
 	}
 	if set := c.GetSetNodeState(); len(set.GetLabels()) > 0 {
 		if _, err := s.relabeled(set); err != nil { // replicas of an earlier release would misread the command
@@ -94,6 +92,18 @@ func (s *Service) call(c *pontoonpb.PlacementCall, done func(*pontoonpb.Placemen
 		}
 		done(m, authAnswer(m, &r))
 	})
+}
+
+func (s *Service) checkSettingsOf(c *pontoonpb.PlacementCall) error {
+	if set := c.GetPutSetting(); set != nil {
+		return s.checkSetting(set)
+	}
+	for name, value := range c.GetAuth().GetSettings() {
+		if err := s.checkSetting(&pontoonpb.SettingRecord{Name: name, Value: value}); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // servePlan answers a plan query, in the background if it is a preview.
@@ -144,6 +154,8 @@ func commandOf(c *pontoonpb.PlacementCall) *pontoonpb.PlacementCommand {
 	switch c := c.GetKind().(type) {
 	case *pontoonpb.PlacementCall_Compact:
 		return &pontoonpb.PlacementCommand{Kind: &pontoonpb.PlacementCommand_Compact{Compact: c.Compact}}
+	case *pontoonpb.PlacementCall_CompactTenant:
+		return &pontoonpb.PlacementCommand{Kind: &pontoonpb.PlacementCommand_CompactTenant{CompactTenant: c.CompactTenant}}
 	case *pontoonpb.PlacementCall_RegisterNode:
 		return &pontoonpb.PlacementCommand{Kind: &pontoonpb.PlacementCommand_RegisterNode{RegisterNode: c.RegisterNode}}
 	case *pontoonpb.PlacementCall_AllocateRanges:
@@ -204,6 +216,9 @@ func queryCatalog(b *catalog.Catalog, q *pontoonpb.BookQuery) *pontoonpb.Placeme
 	}
 	if q.GetAuth() {
 		m.Auth = authSince(b.Auth(), q)
+	}
+	if q.GetFloors() {
+		m.Floors = b.FloorsSince(q.GetFloorsSince())
 	}
 	if q.GetAuthChanges() {
 		m.AuthChanges = b.Auth().Changes()

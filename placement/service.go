@@ -517,7 +517,7 @@ func (s *Service) freshLocked() sequencer.Fresh {
 	return sequencer.Fresh{
 		Floor: k.Floor(), Keep: k.Keep(), AuthRevision: k.Auth().Fence(), AuthVersion: k.Auth().Version(),
 		SettingsVersion: k.SettingsVersion(), KeepsReplaced: k.Has(catalog.FeatureReplaced),
-		EarlyEntries: k.Has(catalog.FeatureEarlyEntries),
+		EarlyEntries: k.Has(catalog.FeatureEarlyEntries), FloorsVersion: k.FloorsVersion(),
 	}
 }
 

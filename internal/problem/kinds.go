@@ -36,3 +36,6 @@ func OutageRemedy(kind string) string {
 	}
 	return ""
 }
+
+// KindQuotaFull lists quotas by their opaque IDs, which the router replaces for root.
+const KindQuotaFull = "quota-full"

@@ -1,6 +1,9 @@
 package catalog
 
-import "github.com/pontoon-kv/pontoon/proto/ids"
+import (
+	"github.com/pontoon-kv/pontoon/internal/revision/jump"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+)
 
 // Counters are the numbers in a catalog that must never repeat or decrease.
 type Counters struct {
@@ -23,5 +26,9 @@ func (k *Catalog) Advance(to Counters) []Record {
 	s.Epoch, s.Ceiling, s.Released = max(s.Epoch, to.Epoch), max(s.Ceiling, to.Revision), true
 	k.floor, k.nextRange = max(k.floor, to.Floor), max(k.nextRange, to.NextRange)
 	k.settingsVersion = max(k.settingsVersion, to.Settings)
+	if k.Has(FeatureTenants) { // nodes may have versions that this replica has missed
+		k.floors.version += jump.Restore
+		k.floors.reset = k.floors.version
+	}
 	return []Record{k.counters(), k.sequencerRecord()}
 }

@@ -1,7 +1,11 @@
 package catalog
 
 import (
+	"maps"
+	"slices"
+
 	"github.com/pontoon-kv/pontoon/auth"
+	"github.com/pontoon-kv/pontoon/internal/tenancy"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"google.golang.org/protobuf/proto"
@@ -22,12 +26,44 @@ func (k *Catalog) changeAuth(c *pontoonpb.AuthCommand) (Result, []Record) {
 	if !k.Has(FeatureNamespaces) && changesNamespace(c) {
 		return Result{Err: Unready(FeatureNamespaces)}, nil
 	}
+	if !k.Has(FeatureTenants) && changesTenant(c) {
+		return Result{Err: Unready(FeatureTenants)}, nil
+	}
+	if k.Has(FeatureTenants) && lacksStart(c) {
+		return Result{Err: tenancy.ErrStaleStart}, nil
+	}
 	r, changed := k.auth.Apply(c)
 	records := make([]Record, 0, len(changed))
 	for _, m := range changed {
 		records = append(records, authRecord(m))
 	}
+	if len(changed) > 0 {
+		records = slices.Concat(records, k.dropFloors(), k.putSettings(c.GetSettings()))
+	}
 	return Result{Err: r.Err, AuthResponse: r.Response, AuthFence: r.Fence, AuthVersion: r.Version}, records
+}
+
+// lacksStart reports whether a command would set a namespace without a tenant.
+func lacksStart(c *pontoonpb.AuthCommand) bool {
+	var r pontoonpb.NamespaceSetRequest
+	return c.GetMethod() == "NamespaceSet" && c.GetStart() == nil && proto.Unmarshal(c.GetRequest(), &r) == nil && !r.Preview
+}
+
+// putSettings applies the settings of an auth command. A removed one leaves no record, because tenants come and go.
+func (k *Catalog) putSettings(settings map[string][]byte) (records []Record) {
+	if len(settings) == 0 {
+		return nil
+	}
+	for _, name := range slices.Sorted(maps.Keys(settings)) {
+		stored := settingRecord(&pontoonpb.SettingRecord{Name: name, Value: settings[name]})
+		if k.settings[name] = settings[name]; len(settings[name]) == 0 {
+			delete(k.settings, name)
+			stored.Value = nil
+		}
+		records = append(records, stored)
+	}
+	k.settingsVersion++
+	return append(records, k.counters())
 }
 
 func authRecord(m auth.Record) Record {

@@ -60,7 +60,7 @@ func TestViewerNeedsUpgrade(t *testing.T) {
 func TestNamespacesNeedUpgrade(t *testing.T) {
 	k := New(Bootstrap{})
 	k.finishUpgrade([]string{FeatureAuth})
-	set := &pontoonpb.NamespaceSetRequest{User: "nobody", Prefix: []byte("/n/")}
+	set := &pontoonpb.NamespaceSetRequest{User: "nobody", Prefix: []byte("/n/"), Preview: true}
 	if r, _ := changeUsers(t, k, "NamespaceSet", set); !errors.Is(r.Err, Unready(FeatureNamespaces)) {
 		t.Errorf("during the upgrade: %v", r.Err)
 	}

@@ -75,6 +75,7 @@ type Catalog struct {
 	holds           map[uint64]Hold
 	decisions       map[ids.Attempt]*pontoonpb.Decision
 	auth            *auth.State
+	floors          tenantFloors
 	inForce         []string // the enabled features; see features.go
 	// rules caches the rules among the settings, if rulesRead is set.
 	rules     *rule.Set
@@ -110,6 +111,7 @@ func empty() *Catalog {
 		holds:     map[uint64]Hold{},
 		decisions: map[ids.Attempt]*pontoonpb.Decision{},
 		auth:      auth.NewState(),
+		floors:    tenantFloors{rows: map[string]*pontoonpb.TenantFloor{}},
 		nextJob:   1,
 	}
 }
@@ -186,6 +188,8 @@ func (k *Catalog) Apply(c *pontoonpb.PlacementCommand) (Result, []Record) {
 	switch c := c.GetKind().(type) {
 	case *pontoonpb.PlacementCommand_Compact:
 		return k.compact(ids.Revision(c.Compact.GetRevision()))
+	case *pontoonpb.PlacementCommand_CompactTenant:
+		return k.compactTenant(c.CompactTenant)
 	case *pontoonpb.PlacementCommand_RegisterNode:
 		return k.registerNode(NodeFromProto(c.RegisterNode))
 	case *pontoonpb.PlacementCommand_UpdateRange:

@@ -25,6 +25,7 @@ import (
 //	q          SequencerState     epoch, holder, ceiling
 //	r <id>     Descriptor
 //	s <name>   SettingRecord
+//	t <prefix> TenantFloor
 //
 // A record without a value (nil) is deleted.
 type Record struct{ Key, Value []byte }
@@ -40,6 +41,7 @@ const (
 	kindSequencer = 'q'
 	kindRange     = 'r'
 	kindSetting   = 's'
+	kindFloor     = 't'
 )
 
 func record(kind byte, id []byte, m proto.Message) Record {
@@ -57,7 +59,7 @@ func record(kind byte, id []byte, m proto.Message) Record {
 func (k *Catalog) counters() Record {
 	m := &pontoonpb.BookCounters{
 		Floor: int64(k.floor), NextRange: uint64(k.nextRange), SettingsVersion: k.settingsVersion,
-		NextJob: k.nextJob,
+		NextJob: k.nextJob, FloorsVersion: k.floors.version, FloorsReset: k.floors.reset,
 	}
 	for _, h := range k.Holds() {
 		m.Holds = append(m.Holds, HoldToProto(h))
@@ -108,6 +110,9 @@ func (k *Catalog) Records() []Record {
 	for name, value := range k.settings {
 		out = append(out, settingRecord(&pontoonpb.SettingRecord{Name: name, Value: value}))
 	}
+	for _, row := range k.floors.rows {
+		out = append(out, record(kindFloor, row.Prefix, row))
+	}
 	if len(k.inForce) > 0 {
 		out = append(out, k.featureRecord())
 	}
@@ -151,15 +156,14 @@ func (l *Loader) add(kind byte, value []byte) error {
 		if err := proto.Unmarshal(value, &m); err != nil {
 			return err
 		}
-		k.floor, k.nextRange, k.settingsVersion = ids.Revision(
-			m.Floor,
-		), ids.RangeID(
-			m.NextRange,
-		), m.SettingsVersion
+		k.floor, k.nextRange, k.settingsVersion = ids.Revision(m.Floor), ids.RangeID(m.NextRange), m.SettingsVersion
+		k.floors.version, k.floors.reset = m.FloorsVersion, m.FloorsReset
 		k.nextJob = max(m.NextJob, 1)
 		for _, h := range m.Holds {
 			k.holds[h.Id] = HoldFromProto(h)
 		}
+	case kindFloor:
+		return k.loadFloor(value)
 	case kindDecision:
 		return k.loadDecision(value)
 	case kindFeatures:

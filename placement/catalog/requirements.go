@@ -32,11 +32,16 @@ func Required(c *pontoonpb.PlacementCall) (features []string) {
 	}
 	need(FeatureManualPlacement, len(c.GetSetNodeState().GetLabels()) > 0 || len(preview.GetSuppose().GetLabels()) > 0)
 	need(FeatureNamespaces, changesNamespace(c.GetAuth()))
+	need(FeatureTenants, changesTenant(c.GetAuth()))
 	return features
 }
 
 func changesNamespace(c *pontoonpb.AuthCommand) bool {
 	return c.GetMethod() == "NamespaceSet" || c.GetMethod() == "NamespaceRemove"
+}
+
+func changesTenant(c *pontoonpb.AuthCommand) bool {
+	return strings.HasPrefix(c.GetMethod(), "Tenant") || c.GetStart() != nil
 }
 
 // Check returns the error of Unready unless all required features are among the available ones.

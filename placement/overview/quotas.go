@@ -4,12 +4,13 @@ import (
 	"fmt"
 	"strings"
 
+	"github.com/pontoon-kv/pontoon/internal/problem"
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 
 // kindQuotaFull is only a warning, because one tenant must not be able to make the cluster look unhealthy.
-const kindQuotaFull = "quota-full"
+const kindQuotaFull = problem.KindQuotaFull
 
 // quotasNamed limits the quotas that the warning lists.
 const quotasNamed = 3

@@ -432,6 +432,7 @@ func (x *Exchanger) note(s *clientSession, a Answer) {
 	x.fresh.AuthRevision = max(x.fresh.AuthRevision, a.Fresh.AuthRevision)
 	x.fresh.AuthVersion = max(x.fresh.AuthVersion, a.Fresh.AuthVersion)
 	x.fresh.SettingsVersion = max(x.fresh.SettingsVersion, a.Fresh.SettingsVersion)
+	x.fresh.FloorsVersion = max(x.fresh.FloorsVersion, a.Fresh.FloorsVersion)
 	x.fresh.KeepsReplaced = x.fresh.KeepsReplaced || a.Fresh.KeepsReplaced
 	x.fresh.EarlyEntries = x.fresh.EarlyEntries || a.Fresh.EarlyEntries
 	x.fence = max(x.fence, a.AuthFence)

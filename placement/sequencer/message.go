@@ -108,6 +108,7 @@ type Fresh struct {
 	AuthRevision    uint64       // the last version of users and roles that took access away; fence rises to it
 	AuthVersion     uint64       // the newest version of users and roles
 	SettingsVersion uint64
+	FloorsVersion   uint64 // of the tenants' floors
 	// KeepsReplaced says that a version of a key is stored even if a later write of the same revision overwrites it. It
 	// never becomes false again.
 	KeepsReplaced bool

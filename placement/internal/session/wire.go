@@ -71,7 +71,8 @@ func EncodeAnswer(a *sequencer.Answer) ([]byte, error) {
 	m := &pontoonpb.ExchangeAnswer{
 		Refusal: pontoonpb.ExchangeAnswer_Refusal(a.Refusal), Leader: uint64(a.Leader), Epoch: a.Epoch, Term: a.Term, Current: int64(a.Current),
 		Floor: int64(a.Fresh.Floor), AuthRevision: a.Fresh.AuthRevision, SettingsVersion: a.Fresh.SettingsVersion,
-		PacingUs: uint32(a.Pacing / time.Microsecond), Keep: int64(a.Fresh.Keep),
+		FloorsVersion: a.Fresh.FloorsVersion,
+		PacingUs:      uint32(a.Pacing / time.Microsecond), Keep: int64(a.Fresh.Keep),
 		AuthFence: a.AuthFence, AuthOld: a.AuthOld, AuthVersion: a.Fresh.AuthVersion, Lapsed: a.Lapsed,
 		KeepsReplaced: a.Fresh.KeepsReplaced, EarlyEntries: a.Fresh.EarlyEntries, Unproven: a.Unproven.ToProto(),
 	}
@@ -106,6 +107,7 @@ func DecodeAnswer(payload []byte) (sequencer.Answer, error) {
 			Floor: ids.Revision(m.Floor), Keep: ids.Revision(m.Keep), AuthRevision: m.AuthRevision,
 			AuthVersion:     m.AuthVersion,
 			SettingsVersion: m.SettingsVersion,
+			FloorsVersion:   m.FloorsVersion,
 			KeepsReplaced:   m.KeepsReplaced,
 			EarlyEntries:    m.EarlyEntries,
 		},

@@ -1,0 +1,117 @@
+package auth
+
+import (
+	"bytes"
+	"errors"
+	"math/rand/v2"
+	"slices"
+	"testing"
+
+	"github.com/pontoon-kv/pontoon/internal/tenancy"
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"google.golang.org/protobuf/proto"
+)
+
+// applyAs applies a request. method may be empty if the request's type names it.
+func applyAs(t *testing.T, s *State, method string, req proto.Message, start *pontoonpb.TenantStart) error {
+	c := command(t, req, byNode)
+	if c.Start = start; method != "" {
+		c.Method = method
+	}
+	r, _ := s.Apply(c)
+	return r.Err
+}
+
+// TestTenantInvariants applies random commands to a state from 0.5.0.
+func TestTenantInvariants(t *testing.T) {
+	for seed := range longtest.Seeds[uint64](10) {
+		rng := rand.New(rand.NewPCG(seed, 0))
+		oneOf := func(choices ...string) string { return choices[rng.IntN(len(choices))] }
+		s := build(t, NewState(), userAdd("root"), give("root", "root"), enable, userAdd("u"),
+			&pontoonpb.NamespaceSetRequest{User: "u", Prefix: []byte("a")})
+		s.MigrateTenants()
+		c := (*Copy)(nil).With(s.Since(0, false))
+		for step := range int64(1000) {
+			user, prefix := oneOf("u", "v", "w"), []byte(oneOf("a", "a/", "b"))
+			start := &pontoonpb.TenantStart{Prefix: prefix, Revision: step + 2, Empty: rng.IntN(2) == 0, AuthVersion: s.Version()}
+			requests := []proto.Message{
+				&pontoonpb.NamespaceSetRequest{User: user, Prefix: prefix}, &pontoonpb.NamespaceRemoveRequest{User: user},
+				userAdd(user), userDelete(user), enable, disable,
+			}
+			method, req := oneOf("", "", "", "", "", "", "TenantAdd", "TenantClose", "TenantRemove"), requests[rng.IntN(len(requests))]
+			if method == "TenantAdd" {
+				req = &pontoonpb.TenantAddCommand{Name: user, Prefix: prefix}
+			} else if method != "" {
+				req = s.Tenant(prefix)
+			}
+			_ = applyAs(t, s, method, req, start)
+			c = c.With(s.Since(c.Version(), true))
+			if why := brokenInvariant(c) + brokenTenants(s, c); why != "" {
+				t.Fatalf("seed %d: after %s %T %v: %s: %v", seed, method, req, req, why, c.Tenants())
+			}
+		}
+	}
+}
+
+func brokenTenants(s *State, c *Copy) string {
+	loaded := NewState()
+	for _, r := range s.Records() {
+		if r.Key[0] != kindChange {
+			value, _ := proto.Marshal(r.Value)
+			_ = loaded.Load(r.Key, value)
+		}
+	}
+	if loaded.size != s.size || !slices.Equal(c.Tenants(), sortedTenants(s.tenants)) {
+		return "the records or the copy differ from the state"
+	}
+	prefixOf, all := map[string][]byte{}, c.Tenants()
+	for i, t := range all {
+		if !c.Enabled() || i > 0 && tenancy.Overlap(all[i-1].Prefix, t.Prefix) || t.Deleting && s.hasUsers(t, "") {
+			return "a tenant lacks auth, overlaps another, or has users while it is deleted"
+		}
+		for _, name := range t.Members {
+			if prefixOf[name] != nil {
+				return "a name is a member twice"
+			}
+			prefixOf[name] = t.Prefix
+		}
+	}
+	if slices.ContainsFunc(c.Users(), func(u *pontoonpb.AuthUser) bool { return !bytes.Equal(u.Namespace, prefixOf[u.Name]) }) {
+		return "a user's namespace is not that of its tenant"
+	}
+	return ""
+}
+
+// TestTenantDelayedCommands: commands that outlast a tenant neither reveal its history nor affect its successor.
+func TestTenantDelayedCommands(t *testing.T) {
+	s, prefix := build(t, NewState(), userAdd("root"), give("root", "root"), enable), []byte("/t/")
+	startAt := func(revision int64) *pontoonpb.TenantStart {
+		return &pontoonpb.TenantStart{Prefix: prefix, Revision: revision, Empty: true, AuthVersion: s.Version()}
+	}
+	expect := func(want error, method string, req proto.Message, start *pontoonpb.TenantStart) {
+		t.Helper()
+		if err := applyAs(t, s, method, req, start); !errors.Is(err, want) {
+			t.Fatalf("%s: %v, want %v", method, err, want)
+		}
+	}
+	add, delayed := &pontoonpb.TenantAddCommand{Name: "t", Prefix: prefix}, startAt(12)
+	expect(nil, "TenantAdd", add, startAt(10))
+	first := s.Tenant(prefix)
+	expect(nil, "TenantClose", first, nil)
+	if expect(nil, "TenantRemove", first, nil); s.Fence() != s.Version() {
+		t.Error("the removal has not moved the fence")
+	}
+	expect(tenancy.ErrStaleStart, "TenantAdd", add, delayed)
+	start := startAt(20)
+	build(t, s, userAdd("unrelated"), userDelete("unrelated"))
+	expect(nil, "TenantAdd", add, start)
+	expect(tenancy.ErrGone, "TenantClose", first, nil)
+	expect(tenancy.ErrGone, "", &pontoonpb.TenantRaiseStartRequest{Prefix: prefix, Created: 10, Start: 40}, nil)
+	for _, to := range []int64{30, 25} {
+		expect(nil, "", &pontoonpb.TenantRaiseStartRequest{Prefix: prefix, Created: 20, Start: to}, nil)
+	}
+	if got := s.Tenant(prefix); got.Start != 30 || got.StartsEmpty {
+		t.Errorf("after raising its start, the tenant is %v", got)
+	}
+}

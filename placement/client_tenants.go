@@ -1,0 +1,44 @@
+package placement
+
+import (
+	"context"
+
+	"github.com/pontoon-kv/pontoon/internal/tenancy"
+	"github.com/pontoon-kv/pontoon/placement/catalog"
+	"github.com/pontoon-kv/pontoon/placement/sequencer"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+)
+
+// Tenancy returns the calls that tenants need.
+func (c *Client) Tenancy() tenancy.Placement { return tenantCalls{c} }
+
+type tenantCalls struct{ *Client }
+
+func (c tenantCalls) Ready(ctx context.Context) error {
+	return c.RequireFeatures(ctx, catalog.FeatureTenants)
+}
+
+func (c tenantCalls) NewStart(ctx context.Context) (int64, error) {
+	// A client of the previous tenant resumes its watch after the current revision, and that must be below the start.
+	const unused = 2
+	answer := make(chan Answer, 1)
+	c.Join(Join{Want: unused, Auth: sequencer.Internal, Done: func(a Answer) { answer <- a }})
+	select {
+	case a := <-answer:
+		return int64(a.First) + unused - 1, a.Err
+	case <-ctx.Done():
+		return 0, ctx.Err()
+	}
+}
+
+func (c tenantCalls) FloorsVersion() uint64 { return c.session.Fresh().FloorsVersion }
+
+func (c tenantCalls) FloorsSince(ctx context.Context, version uint64) (*pontoonpb.TenantFloors, error) {
+	r, err := c.query(ctx, &pontoonpb.BookQuery{Floors: true, FloorsSince: version})
+	return r.GetFloors(), err
+}
+
+func (c tenantCalls) RaiseFloor(ctx context.Context, row *pontoonpb.TenantFloor) error {
+	_, err := c.call(ctx, &pontoonpb.PlacementCall{Kind: &pontoonpb.PlacementCall_CompactTenant{CompactTenant: row}}, false)
+	return err
+}
