@@ -115,6 +115,7 @@ var levels = map[string]Level{
 	"Recovery/RecoveryPlan": Off,
 
 	"Namespaces/NamespaceList": Off,
+	"Tenants/TenantList":       Off,
 
 	"Calls/Carry": Off, // the calls that it carries are recorded
 

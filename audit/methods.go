@@ -18,7 +18,7 @@ func methods() []string {
 	for _, d := range []*grpc.ServiceDesc{
 		&pb.KV_ServiceDesc, &pb.Watch_ServiceDesc, &pb.Lease_ServiceDesc, &pb.Cluster_ServiceDesc,
 		&pb.Maintenance_ServiceDesc, &pb.Auth_ServiceDesc, &pontoonpb.Admin_ServiceDesc, &pontoonpb.Recovery_ServiceDesc,
-		&pontoonpb.Usage_ServiceDesc, &pontoonpb.Namespaces_ServiceDesc, &pontoonpb.LeaseOwners_ServiceDesc,
+		&pontoonpb.Usage_ServiceDesc, &pontoonpb.Namespaces_ServiceDesc, &pontoonpb.LeaseOwners_ServiceDesc, &pontoonpb.Tenants_ServiceDesc,
 	} {
 		for _, m := range d.Methods {
 			all = append(all, shortName(d.ServiceName)+"/"+m.MethodName)

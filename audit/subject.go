@@ -119,6 +119,12 @@ func (s *subject) describeAuth(req any) bool {
 		s.add(r.Prefix, keynames.EndOf(r.Prefix))
 	case *pontoonpb.NamespaceRemoveRequest:
 		s.say("user", r.User)
+	case *pontoonpb.TenantCreateRequest:
+		s.say("tenant", r.Name)
+	case *pontoonpb.TenantDeleteRequest:
+		s.say("tenant", r.Tenant)
+	case *pontoonpb.TenantRaiseStartRequest:
+		s.add(r.Prefix, keynames.EndOf(r.Prefix))
 	case *pb.AuthRoleAddRequest:
 		s.say("role", r.Name)
 	case *pb.AuthRoleGetRequest:

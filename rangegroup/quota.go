@@ -16,7 +16,7 @@ type quotaAccounts struct {
 	sync.Mutex
 	table   *rangestats.Table // a snapshot or a merge brings history of unknown age, so the accounts start over
 	span    ids.Span
-	byQuota map[string]rangestats.Account
+	byQuota map[string]rangestats.TenantAccount
 }
 
 // QuotaUses returns what a local replica has under each quota. For a new quota, the buckets at the ends of its prefix
@@ -60,11 +60,14 @@ func (h *Host) QuotaUses(id ids.RangeID) (uses []*pontoonpb.QuotaUse, known bool
 	if accounts.table != t || !accounts.span.Covers(span) {
 		old = nil
 	}
-	accounts.table, accounts.span, accounts.byQuota = t, span, make(map[string]rangestats.Account, len(old))
+	accounts.table, accounts.span, accounts.byQuota = t, span, make(map[string]rangestats.TenantAccount, len(old))
 	for i, m := range measured {
-		account := old[m.Setting]
+		account, floor := old[m.Setting], ids.Revision(0)
+		if quotas.TenantFloor != nil {
+			floor = quotas.TenantFloor(ids.EtcdKey(m.Span.Start))
+		}
 		uses = append(uses, &pontoonpb.QuotaUse{
-			Quota: m.Setting, Keys: uint64(max(sums[i].Keys, 0)), Bytes: uint64(account.Charge(sums[i], revisions)),
+			Quota: m.Setting, Keys: uint64(max(sums[i].Keys, 0)), Bytes: uint64(account.Charge(sums[i], revisions, floor)),
 		})
 		accounts.byQuota[m.Setting] = account
 	}

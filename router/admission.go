@@ -63,7 +63,7 @@ func (a *admission) count() bool {
 	if rt.cfg.InFlightMax <= 0 && rt.cfg.InFlightBytes <= 0 {
 		return true
 	}
-	requests, bytes := rt.inFlight.Add(1), rt.inFlightBytes.Add(a.size)
+	requests, bytes := rt.inFlight.requests.Add(1), rt.inFlight.bytes.Add(a.size)
 	if (rt.cfg.InFlightMax <= 0 || requests <= rt.cfg.InFlightMax) &&
 		(rt.cfg.InFlightBytes <= 0 || bytes <= rt.cfg.InFlightBytes) {
 		return true
@@ -116,8 +116,8 @@ func (a *admission) covers(resp *pb.RangeResponse) bool {
 func (a *admission) done() {
 	a.grant.Done()
 	if rt := a.rt; rt.cfg.InFlightMax > 0 || rt.cfg.InFlightBytes > 0 {
-		rt.inFlight.Add(-1)
-		rt.inFlightBytes.Add(-a.size)
+		rt.inFlight.requests.Add(-1)
+		rt.inFlight.bytes.Add(-a.size)
 	}
 }
 

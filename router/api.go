@@ -11,6 +11,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/heat"
 	"github.com/pontoon-kv/pontoon/internal/peer/walltime"
 	"github.com/pontoon-kv/pontoon/internal/quota"
+	"github.com/pontoon-kv/pontoon/internal/tenancy"
 	"github.com/pontoon-kv/pontoon/internal/throttle"
 	"github.com/pontoon-kv/pontoon/lease"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -173,6 +174,7 @@ type Deps struct {
 	Memory    *budget.Broker    // nil: requests may take any memory
 	Adoptions *gate.Gate        // nil: no prefix is closed
 	Quotas    *quota.Table      // nil: there are none
+	Tenants   *tenancy.Node     // nil: Auth has no tenants
 	Throttle  *throttle.Gate    // nil: writes do not wait for disks
 	Heat      *heat.Ring        // nil: this node cannot tell which keys were busy
 	Wall      *walltime.Clock   // nil: the machine's clock

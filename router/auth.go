@@ -138,6 +138,12 @@ func (s *authServer) UserAdd(ctx context.Context, r *pb.AuthUserAddRequest) (*pb
 		}
 	}
 	r.Password = ""
+	if s.rt.tenants != nil && s.rt.guard.On() {
+		if err := s.rt.tenants.AddUser(ctx, r); err != nil {
+			return nil, err
+		}
+		return &pb.AuthUserAddResponse{Header: s.rt.header()}, nil
+	}
 	return changeAuth(ctx, s.rt, "UserAdd", r, &pb.AuthUserAddResponse{})
 }
 
@@ -245,30 +251,11 @@ func (s *authServer) RoleRevokePermission(
 func changeAuth[R proto.Message](
 	ctx context.Context, rt *Router, method string, req proto.Message, resp R,
 ) (none R, err error) {
-	if err := rt.guard.Checked(ctx); err != nil {
-		return none, err
-	}
-	id, err := rt.guard.Identify(ctx)
+	answer, err := rt.proposeAuth(ctx, &pontoonpb.AuthCommand{Method: method}, req)
 	if err != nil {
 		return none, err
 	}
-	c := &pontoonpb.AuthCommand{Method: method, Caller: &pontoonpb.AuthCaller{
-		User: id.User, Since: id.Since, Internal: guard.IsNode(ctx), Address: guard.Address(ctx),
-		TimeUnix: time.Now().Unix(),
-	}}
-	if c.Request, err = proto.Marshal(req); err != nil {
-		return none, rpctypes.ErrGRPCInvalidAuthMgmt
-	}
-	if method == "AuthEnable" {
-		c.TokenKey = auth.NewTokenKey()
-	}
-	ctx, cancel := context.WithTimeout(ctx, rt.timeout)
-	defer cancel()
-	answer, err := rt.auth.Store.Change(ctx, c)
-	if err == nil {
-		err = proto.Unmarshal(answer, resp)
-	}
-	if err != nil {
+	if err := proto.Unmarshal(answer, resp); err != nil {
 		return none, rt.clusterError(ctx, err)
 	}
 	m := resp.ProtoReflect()
@@ -276,6 +263,34 @@ func changeAuth[R proto.Message](
 		m.Set(header, protoreflect.ValueOfMessage(rt.header().ProtoReflect()))
 	}
 	return resp, nil
+}
+
+// proposeAuth completes a command with its caller and request, and executes it.
+func (rt *Router) proposeAuth(ctx context.Context, c *pontoonpb.AuthCommand, req proto.Message) ([]byte, error) {
+	if err := rt.guard.Checked(ctx); err != nil {
+		return nil, err
+	}
+	id, err := rt.guard.Identify(ctx)
+	if err != nil {
+		return nil, err
+	}
+	c.Caller = &pontoonpb.AuthCaller{
+		User: id.User, Since: id.Since, Internal: guard.IsNode(ctx), Address: guard.Address(ctx),
+		TimeUnix: time.Now().Unix(),
+	}
+	if c.Request, err = proto.Marshal(req); err != nil {
+		return nil, rpctypes.ErrGRPCInvalidAuthMgmt
+	}
+	if c.Method == "AuthEnable" {
+		c.TokenKey = auth.NewTokenKey()
+	}
+	ctx, cancel := context.WithTimeout(ctx, rt.timeout)
+	defer cancel()
+	answer, err := rt.auth.Store.Change(ctx, c)
+	if err != nil {
+		return nil, rt.clusterError(ctx, err)
+	}
+	return answer, nil
 }
 
 // errNoUsers is the answer of a node without a store for users.

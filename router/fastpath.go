@@ -7,6 +7,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/namespace"
+	"github.com/pontoon-kv/pontoon/internal/tenancy"
 	"github.com/pontoon-kv/pontoon/router/grpcserver"
 	"github.com/pontoon-kv/pontoon/router/internal/inflight"
 	"github.com/pontoon-kv/pontoon/router/internal/sendbuf"
@@ -91,6 +92,9 @@ func (f *fastPathMethod) prepare(c *fastPathCall, call grpcserver.Waiting, req p
 	t := f.in.rt.translate(call, req)
 	c.fastPathMethod, c.call, c.metrics, c.req, c.begun = f, call, m, t.full.(proto.Message), time.Now()
 	c.namespaced = len(t.prefix) > 0
+	if c.namespaced && tenancy.NamesRevision(req) { // Router.confine has to wait for the floor
+		return false
+	}
 	if m.audited {
 		c.user = f.in.rt.guard.User(call) // the user may be deleted before the call ends
 	}
@@ -164,7 +168,12 @@ func (c *fastPathCall) recoverPanic() {
 // gets c.req, unless the client's namespace has changed.
 func (c *fastPathCall) retry(l *latencies, serve func(ctx context.Context, req any) (any, error)) {
 	t := translation{prefix: namespace.Of(c.ctx), original: namespace.Original(c.ctx, c.req), full: c.req}
-	resp, err := c.in.serve(c.call, t, c.name, c.begun, serve)
+	resp, err := c.in.serve(c.call, t, c.name, c.begun, func(ctx context.Context, req any) (any, error) {
+		if err := c.in.rt.confine(ctx, req); err != nil { // the client may have joined a tenant since
+			return nil, err
+		}
+		return serve(ctx, req)
+	})
 	if err == nil {
 		l.observe(time.Since(c.begun))
 	}

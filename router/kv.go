@@ -7,6 +7,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
 	"github.com/pontoon-kv/pontoon/internal/budget"
+	"github.com/pontoon-kv/pontoon/internal/namespace"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
 	"github.com/pontoon-kv/pontoon/router/internal/inflight"
@@ -46,6 +47,9 @@ func (s *kvServer) Txn(ctx context.Context, r *pb.TxnRequest) (*pb.TxnResponse, 
 		limits.MaxRequestBytes += gate.RecordBytesMax
 	}
 	if err := checkTxn(ctx, r, limits); err != nil {
+		return nil, err
+	}
+	if err := s.rt.confine(ctx, r); err != nil {
 		return nil, err
 	}
 	if adopter {
@@ -135,6 +139,9 @@ func (s *kvServer) Range(ctx context.Context, r *pb.RangeRequest) (*pb.RangeResp
 	if err := eval.CheckRange(r); err != nil {
 		return nil, err
 	}
+	if err := s.rt.confine(ctx, r); err != nil {
+		return nil, err
+	}
 	return s.rt.read(ctx, r)
 }
 
@@ -175,6 +182,9 @@ func (s *kvServer) RangeStream(req *pb.RangeRequest, out pb.KV_RangeStreamServer
 	}
 	rt, ctx := s.rt, out.Context()
 	if err := rt.guard.Checked(ctx); err != nil {
+		return err
+	}
+	if err := rt.confine(ctx, req); err != nil {
 		return err
 	}
 	if req.CountOnly {
@@ -235,6 +245,9 @@ func (s *kvServer) Compact(ctx context.Context, r *pb.CompactionRequest) (*pb.Co
 	caller := ctx
 	ctx, cancel := context.WithTimeout(caller, rt.timeout)
 	defer cancel()
+	if len(namespace.Of(ctx)) > 0 {
+		return rt.compactTenant(ctx, r.Revision)
+	}
 	if err := rt.cluster.Compact(ctx, ids.Revision(r.Revision)); err != nil {
 		return nil, rt.clusterError(ctx, err)
 	}

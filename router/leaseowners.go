@@ -56,7 +56,12 @@ func (s *leaseOwnerServer) usable(ctx context.Context, m proto.Message) error {
 	case size > ownerBytesMax:
 		return status.Errorf(codes.InvalidArgument, "pontoon: invalid lease owner of %d bytes: expected at most %d", size, ownerBytesMax)
 	}
-	return s.leases.rt.checkLeaseOwners(ctx)
+	rt := s.leases.rt
+	err := rt.checkLeaseOwners(ctx)
+	if err != nil && rt.tenants != nil && rt.tenants.Ready(ctx) == nil {
+		return nil // the upgrade has just been finished, and this node has yet to hear of it
+	}
+	return err
 }
 
 // GrantOwned implements pontoonpb.LeaseOwnersServer.

@@ -3,6 +3,7 @@ package router
 import (
 	"context"
 
+	"github.com/pontoon-kv/pontoon/internal/namespace"
 	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/router/rangeclient"
@@ -48,6 +49,9 @@ func (s *maintenanceServer) Status(ctx context.Context, _ *pb.StatusRequest) (*p
 	}
 	if store, ok := rt.store.(optional.SizeLimiter); ok {
 		resp.DbSizeQuota = store.SizeLimit()
+	}
+	if prefix := namespace.Of(ctx); len(prefix) > 0 && rt.tenants != nil {
+		rt.tenants.FillStatus(ctx, prefix, resp)
 	}
 	if raft.Leader == 0 {
 		resp.Errors = append(resp.Errors, "etcdserver: no leader")
@@ -98,10 +102,10 @@ func (s *maintenanceServer) Alarm(ctx context.Context, r *pb.AlarmRequest) (*pb.
 }
 
 // Defragment implements etcdserverpb.MaintenanceServer. This node's engine releases the disk space that it
-// can.
+// can. A tenant's size has no free space to release, so its call does nothing.
 func (s *maintenanceServer) Defragment(ctx context.Context, _ *pb.DefragmentRequest) (*pb.DefragmentResponse, error) {
 	rt := s.rt
-	if rt.store != nil {
+	if rt.store != nil && len(namespace.Of(ctx)) == 0 {
 		rt.log.Info("starting engine compaction requested by a client")
 		rt.admin.CollectCompacted(ctx)
 		if err := rt.store.Compact(ctx); err != nil {

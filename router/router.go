@@ -24,6 +24,7 @@ import (
 	"github.com/pontoon-kv/pontoon/router/internal/inflight"
 	"github.com/pontoon-kv/pontoon/router/internal/keepalive"
 	"github.com/pontoon-kv/pontoon/router/internal/sendbuf"
+	"github.com/pontoon-kv/pontoon/router/internal/tenants"
 	"github.com/pontoon-kv/pontoon/router/rangeclient"
 	"github.com/prometheus/client_golang/prometheus"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -57,6 +58,7 @@ type Router struct {
 	gate       *inflight.Gate
 	pace       pace
 	admin      *admin.Service
+	tenants    *tenants.Service // nil: there are none
 	log        *zap.Logger
 	overloaded prometheus.Counter
 
@@ -72,12 +74,11 @@ type Router struct {
 	shutdown      context.Context // ends when the node shuts down
 	endCalls      context.CancelFunc
 
-	memory        *budget.Broker
-	sizes         sizes
-	unsent        atomic.Pointer[sendbuf.Tracker] // of the server, if there is one
-	limited       *zap.Logger                     // for messages that clients can cause
-	inFlight      atomic.Int64
-	inFlightBytes atomic.Int64
+	memory   *budget.Broker
+	sizes    sizes
+	unsent   atomic.Pointer[sendbuf.Tracker] // of the server, if there is one
+	limited  *zap.Logger                     // for messages that clients can cause
+	inFlight struct{ requests, bytes atomic.Int64 }
 }
 
 // checkOr returns an optional check of Deps, or else one with a fixed result.
@@ -148,6 +149,7 @@ func New(cfg Config, deps Deps) (*Router, error) {
 	rt.shutdown, rt.endCalls = context.WithCancel(context.Background())
 	rt.served = tasks.New(servedMax)
 	rt.admin = rt.newAdmin(deps)
+	rt.tenants = rt.newTenants(deps.Tenants)
 	rt.streams, rt.renewalChecks = tasks.New(streamsMax), keepalive.NewChecks()
 	return rt, nil
 }
@@ -189,6 +191,11 @@ func (rt *Router) Register(s grpc.ServiceRegistrar) {
 	pontoonpb.RegisterAdminServer(s, rt.Admin())
 	pontoonpb.RegisterNamespacesServer(s, namespaceServer{rt: rt})
 	pontoonpb.RegisterUsageServer(s, admin.Usage(rt.admin))
+	var tenantsServer pontoonpb.TenantsServer = pontoonpb.UnimplementedTenantsServer{}
+	if rt.tenants != nil {
+		tenantsServer = rt.tenants
+	}
+	pontoonpb.RegisterTenantsServer(s, tenantsServer)
 	var recovery pontoonpb.RecoveryServer = pontoonpb.UnimplementedRecoveryServer{}
 	if p, ok := rt.placement.(optional.Recoverer); ok {
 		recovery = p.Recovery()

@@ -23,7 +23,7 @@ var viewerMay = map[string]bool{
 	"LeaseOwners/ListOwned": false,
 	"Admin/Keys":            false, "Admin/Heat": false, "Admin/Slow": false, "Admin/Watchers": false,
 	"Admin/Transactions": false, "Admin/Audit": false, "Admin/NodeDebug": false, "Admin/SnapshotSave": false,
-	"Recovery/RecoveryPlan": false, "Usage/UserUsage": false, "Namespaces/NamespaceList": false,
+	"Recovery/RecoveryPlan": false, "Usage/UserUsage": false, "Namespaces/NamespaceList": false, "Tenants/TenantList": false,
 
 	// These change something.
 	"LeaseOwners/GrantOwned": false, "LeaseOwners/RevokeOwned": false,
@@ -31,6 +31,7 @@ var viewerMay = map[string]bool{
 	"Admin/RangeCheck": false, "Admin/NodeState": false, "Admin/NodeLog": false, "Admin/JobEnd": false,
 	"Admin/SettingPut": false, "Admin/FinishUpgrade": false, "Recovery/RangeRecover": false,
 	"Namespaces/NamespaceSet": false, "Namespaces/NamespaceRemove": false,
+	"Tenants/TenantCreate": false, "Tenants/TenantDelete": false, "Tenants/TenantRaiseStart": false,
 }
 
 // TestViewer calls every method as a viewer and as a user without roles. The role must make a difference

@@ -72,7 +72,7 @@ func TestOverload(t *testing.T) {
 				t.Error(err)
 			}
 		}
-		if n, b := rt.inFlight.Load(), rt.inFlightBytes.Load(); n != 0 || b != 0 {
+		if n, b := rt.inFlight.requests.Load(), rt.inFlight.bytes.Load(); n != 0 || b != 0 {
 			t.Errorf("%d requests with %d bytes count as in flight at the end", n, b)
 		}
 	})

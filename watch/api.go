@@ -9,6 +9,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/keyfilter"
 	"github.com/pontoon-kv/pontoon/internal/revision/deleting"
 	"github.com/pontoon-kv/pontoon/internal/revision/pace"
+	"github.com/pontoon-kv/pontoon/internal/tenancy"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/storage/kvevent"
 	"github.com/prometheus/client_golang/prometheus"
@@ -170,6 +171,9 @@ type Config struct {
 	Permit Permit
 	// Guard is for permissions that change: see PermissionsChanged. If it is set, Permit is not called.
 	Guard Guard
+	// History returns what a client's tenant sees, as of the exchange that precedes Guard.Permit. An error ends the
+	// stream. It may be nil.
+	History func(context.Context) (tenancy.History, error)
 	// AwaitPermissions is called before events up to a revision are sent. It returns nil once PermissionsChanged has
 	// returned for all revocations that precede the revision. It must fail soon otherwise, and is then retried. It may be nil.
 	AwaitPermissions func(context.Context, ids.Revision) error

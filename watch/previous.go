@@ -102,7 +102,7 @@ func linkPrevious(events []*Event) {
 // etcd, it then sees only what the compaction leaves. A watcher that a compaction has overtaken gets everything, or is
 // canceled.
 func (w *watcher) startsAtFloor(ev *Event, floor ids.Revision) bool {
-	return ev.Rev == floor && w.start == floor
+	return ev.Rev == w.start && (w.start == floor || w.flags&atTenantFloor != 0)
 }
 
 // forgetPrevious drops the previous versions that were fetched for events.
@@ -272,7 +272,7 @@ func upcoming(rest []*released, items []item) iter.Seq[*released] {
 func (r *response) withPrev(e *released, rest []*released) (*mvccpb.Event, error) {
 	st, w, a := r.st, r.it.w, &r.st.ahead
 	a.left--
-	if e.old && w.startsAtFloor(e.ev, st.h.src.Floor()) {
+	if (e.old || w.flags&atTenantFloor != 0) && w.startsAtFloor(e.ev, st.h.src.Floor()) {
 		return &e.plain, nil
 	}
 	if ev := e.known(); ev != nil {

@@ -242,7 +242,22 @@ func (st *stream) create(req *pb.WatchCreateRequest, x *exchange) error {
 	if len(end) > 0 && !(len(end) == 1 && end[0] == 0) && bytes.Compare(key, end) >= 0 {
 		return st.refuse(reasonEmptyRange)
 	}
-	w := newWatcher(st, req, ids.UserSpan(key, end))
+	return st.start(req, key, end, x)
+}
+
+// start makes a watcher for a request that has passed the checks.
+func (st *stream) start(req *pb.WatchCreateRequest, key, end []byte, x *exchange) error {
+	w, tenantFloor := newWatcher(st, req, ids.UserSpan(key, end)), ids.Revision(0)
+	if w.start > 0 && st.h.cfg.History != nil {
+		history, err := st.h.cfg.History(st.ctx)
+		if err != nil {
+			return err
+		}
+		w.start, tenantFloor = ids.Revision(history.Resolve(req.StartRevision)), ids.Revision(history.Floor())
+		if w.start == tenantFloor {
+			w.flags |= atTenantFloor
+		}
+	}
 	if reason := st.admit(w, key, end); reason != "" {
 		return st.refuse(reason)
 	}
@@ -260,7 +275,7 @@ func (st *stream) create(req *pb.WatchCreateRequest, x *exchange) error {
 	st.mu.Lock()
 	at := max(current, st.mu.last)
 	st.mu.Unlock()
-	w.pos.Store(req.StartRevision - 1)
+	w.pos.Store(int64(w.start) - 1)
 	if req.StartRevision == 0 {
 		w.pos.Store(int64(at))
 	}
@@ -268,6 +283,7 @@ func (st *stream) create(req *pb.WatchCreateRequest, x *exchange) error {
 	if err := st.control(created); err != nil {
 		return err
 	}
+	floor = max(floor, tenantFloor)
 	if w.start > 0 && w.start < floor {
 		st.compact(w, floor)
 		return nil

@@ -14,6 +14,7 @@ const (
 	prevKV
 	fragment
 	progressNotify
+	atTenantFloor // it starts at the floor of its client's tenant
 )
 
 // watcherState says which part of the package holds a watcher.

@@ -12,6 +12,7 @@ package namespace
 import (
 	"bytes"
 	"context"
+	"sync/atomic"
 
 	"github.com/pontoon-kv/pontoon/internal/text/keynames"
 	"google.golang.org/grpc/codes"
@@ -67,6 +68,7 @@ type binding struct {
 	context.Context
 	prefix   Prefix
 	original any
+	tenant   atomic.Int64 // one more than the argument of the first Pin
 }
 
 type bindingKey struct{}
@@ -83,13 +85,22 @@ func (p Prefix) Bind(ctx context.Context, original any) context.Context {
 	if len(p) == 0 {
 		return ctx
 	}
-	return &binding{ctx, p, original}
+	return &binding{Context: ctx, prefix: p, original: original}
 }
 
 // Of returns the namespace that a call is bound to.
 func Of(ctx context.Context) Prefix {
 	if b, ok := ctx.Value(bindingKey{}).(*binding); ok {
 		return b.prefix
+	}
+	return nil
+}
+
+// Pin binds a call to the tenant that was created at a revision. It returns ErrChanged if the call is already bound to
+// another. The prefix is not enough, because it and a client's certificate can outlive a tenant.
+func Pin(ctx context.Context, created int64) error {
+	if b, ok := ctx.Value(bindingKey{}).(*binding); ok && !b.tenant.CompareAndSwap(0, created+1) && b.tenant.Load() != created+1 {
+		return ErrChanged
 	}
 	return nil
 }

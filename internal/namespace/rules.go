@@ -35,6 +35,10 @@ var rules = map[string]Rule{
 	pb.Lease_LeaseLeases_FullMethodName:     Translated,
 	pontoonpb.Admin_Keys_FullMethodName:     Translated,
 
+	// These apply to the tenant instead of the cluster.
+	pb.KV_Compact_FullMethodName:             Unchanged,
+	pb.Maintenance_Defragment_FullMethodName: Unchanged,
+
 	// Locks and elections call the methods above on behalf of their client.
 	"/v3lockpb.Lock/Lock":             Unchanged,
 	"/v3lockpb.Lock/Unlock":           Unchanged,

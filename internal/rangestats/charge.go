@@ -66,3 +66,20 @@ func (a *Account) accrue(x accrual) {
 	a.accruals[least].bytes = pair(least)
 	a.accruals = slices.Delete(a.accruals, least+1, least+2)
 }
+
+// hiddenDiscount is how much less history counts once only its tenant has compacted it. That frees no disk space, so it
+// cannot be free of charge: this is how many times its quota a tenant can occupy.
+const hiddenDiscount = 4
+
+// TenantAccount is an Account for a span that may belong to a tenant with its own floor.
+type TenantAccount struct{ stored, visible Account }
+
+// Charge is Account.Charge. floor is the tenant's, or 0.
+func (a *TenantAccount) Charge(s Sum, r Revisions, floor ids.Revision) int64 {
+	stored := a.stored.Charge(s, r)
+	if floor == 0 {
+		return stored
+	}
+	r.Compacted = max(r.Compacted, floor)
+	return max(a.visible.Charge(s, r), stored/hiddenDiscount)
+}

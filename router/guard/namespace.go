@@ -37,10 +37,13 @@ func (g *Guard) identifyBound(ctx context.Context, c *auth.Copy) (auth.Identity,
 	return id, refusal
 }
 
-// checkBound returns an error unless a call is bound to the namespace that its client has in c.
+// checkBound returns an error unless a call is bound to the namespace and the tenant that its client has in c.
 func checkBound(ctx context.Context, c *auth.Copy, id auth.Identity) error {
 	if !bytes.Equal(namespace.Of(ctx), c.User(id.User).GetNamespace()) {
 		return namespace.ErrChanged
+	}
+	if t := c.Tenant(c.User(id.User).GetNamespace()); t != nil {
+		return namespace.Pin(ctx, t.Created)
 	}
 	return nil
 }

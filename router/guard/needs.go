@@ -4,7 +4,9 @@ import (
 	"slices"
 
 	"github.com/pontoon-kv/pontoon/auth"
+	"github.com/pontoon-kv/pontoon/internal/tenancy"
 	"github.com/pontoon-kv/pontoon/internal/text/keynames"
+	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -30,6 +32,11 @@ func (c *client) may(req any) error {
 		return c.deleteRange(r)
 	case *pb.TxnRequest:
 		return c.txn(r)
+	case *pb.CompactionRequest, *pb.DefragmentRequest:
+		if t := c.caller().Tenant; t != nil {
+			return c.write(ids.Next(t.Prefix), tenancy.End(t.Prefix))
+		}
+		return c.copy.CheckRoot(c.Identity)
 	case *pb.LeaseRevokeRequest:
 		return c.lease(r.GetID(), true)
 	case *pb.LeaseKeepAliveRequest:

@@ -46,7 +46,7 @@ var rules = map[string]*Rule{
 	pb.KV_Put_FullMethodName:         {request, checkLimits(eval.CheckPut)},
 	pb.KV_DeleteRange_FullMethodName: {request, checkLimits(eval.CheckDelete)},
 	pb.KV_Txn_FullMethodName:         {request, checkLimits(eval.CheckTxn)},
-	pb.KV_Compact_FullMethodName:     {root, nil},
+	pb.KV_Compact_FullMethodName:     {request, nil},
 
 	pb.Watch_Watch_FullMethodName: {open, nil}, // PermitWatch is asked for each watch
 
@@ -64,7 +64,7 @@ var rules = map[string]*Rule{
 
 	pb.Maintenance_Status_FullMethodName:     {identity, nil},
 	pb.Maintenance_Alarm_FullMethodName:      {request, nil}, // an identity to list them, root for more
-	pb.Maintenance_Defragment_FullMethodName: {root, nil},
+	pb.Maintenance_Defragment_FullMethodName: {request, nil},
 	pb.Maintenance_Hash_FullMethodName:       {root, nil},
 	pb.Maintenance_HashKV_FullMethodName:     {root, nil},
 	pb.Maintenance_Snapshot_FullMethodName:   {root, nil},
@@ -137,6 +137,11 @@ var rules = map[string]*Rule{
 	pontoonpb.Namespaces_NamespaceSet_FullMethodName:    {root, nil},
 	pontoonpb.Namespaces_NamespaceRemove_FullMethodName: {root, nil},
 	pontoonpb.Namespaces_NamespaceList_FullMethodName:   {root, nil},
+
+	pontoonpb.Tenants_TenantCreate_FullMethodName:     {root, nil},
+	pontoonpb.Tenants_TenantList_FullMethodName:       {root, nil},
+	pontoonpb.Tenants_TenantDelete_FullMethodName:     {root, nil},
+	pontoonpb.Tenants_TenantRaiseStart_FullMethodName: {root, nil},
 
 	callspb.Calls_Carry_FullMethodName: {open, nil}, // each call that it carries has its own rule
 

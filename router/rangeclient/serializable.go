@@ -164,6 +164,12 @@ func (c *Client) NoteEvent(key []byte, rev ids.Revision) {
 	c.cache.expose(rev, ids.Span{Start: key, End: key})
 }
 
+// NoteSeen makes later serializable reads of a span include a revision, even without quorum.
+func (c *Client) NoteSeen(span ids.Span, rev ids.Revision) {
+	c.NoteAnswered(int64(rev))
+	c.cache.expose(rev, span)
+}
+
 // freshen renews the claims of all parts within freshBudget. A claim that cannot be renewed in time is kept.
 func (rd *reader) freshen(attempt int) {
 	client := rd.client

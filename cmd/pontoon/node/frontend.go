@@ -26,6 +26,8 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/decider"
 	"github.com/pontoon-kv/pontoon/internal/diskread"
 	"github.com/pontoon-kv/pontoon/internal/peer/multicall"
+	"github.com/pontoon-kv/pontoon/internal/problem"
+	"github.com/pontoon-kv/pontoon/internal/tenancy"
 	"github.com/pontoon-kv/pontoon/internal/throttle"
 	"github.com/pontoon-kv/pontoon/lease"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
@@ -205,6 +207,7 @@ func (f *frontend) openWatch() (err error) {
 		MaxRequestBytes: int(c.MaxRequestBytes), Memory: n.memory, Heat: n.heat.Sampler, Pace: n.net.Pace(),
 		Logger: n.log, Registerer: c.Registerer,
 		Guard: router.WatchGuard(func() *router.Router { return f.router }), AwaitPermissions: n.users.AwaitRevocations,
+		History: router.WatchGuard(func() *router.Router { return f.router }).History,
 	}, f.source)
 	return err
 }
@@ -224,6 +227,7 @@ func (f *frontend) newRouter() (*router.Router, error) {
 	})
 	n.net.Handle(transport.MethodWriteLimits, disks.Handle)
 	f.openAdoptions()
+	n.problems.Watch(func() []problem.Problem { return tenantProblems(n) })
 	return router.New(router.Config{
 		ClusterID: n.id.ClusterID, Node: n.id.Node,
 		Limits:          eval.Limits{MaxTxnOps: int(c.MaxTxnOps), MaxRequestBytes: int(c.MaxRequestBytes)},
@@ -237,6 +241,7 @@ func (f *frontend) newRouter() (*router.Router, error) {
 		Wall: n.wall, Heat: n.heat.History, Locks: locks{n}, Process: process{n}, Throttle: disks, Adoptions: f.adoptions,
 		CaughtUp:    n.registrar.gate,
 		LeaseOwners: featureCheck{n, catalog.FeatureLeaseOwners},
+		Tenants:     &tenancy.Node{Placement: n.client.Tenancy(), Floors: n.users.Floors, AutoCompaction: c.AutoCompaction.Enabled()},
 	})
 }
 

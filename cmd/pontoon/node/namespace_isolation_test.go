@@ -76,7 +76,7 @@ func TestNamespaceIsolation(t *testing.T) {
 }
 
 // startSurrounded starts a node whose tenant has foreign keys on both sides, with a foreign lease. They are checked at the end.
-func startSurrounded(t *testing.T, rng *rand.Rand, prefix, transport string, lease int64) *tenancy {
+func startSurrounded(t *testing.T, rng *rand.Rand, prefix, transport string, lease int64) *tenantRig {
 	w := startTenancy(t, nil, func(c *Config) { c.InitialSplits, c.ClientTransport = [][]byte{[]byte(prefix + "a")}, transport })
 	w.move(prefix)
 	outside := func(key string) bool { return key == prefix || key != "" && !strings.HasPrefix(key, prefix) }
@@ -173,6 +173,8 @@ func randomRequest(rng *rand.Rand, method string) proto.Message {
 	case *pb.WatchCreateRequest:
 		r.StartRevision = 1
 		return &pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: r}}
+	case *pb.CompactionRequest:
+		r.Revision = min(r.Revision, 3) // the tenant's start, so that watches still get all events
 	case *pb.LeaseGrantRequest:
 		r.ID, r.TTL = 1+r.ID%2, 600 // lease IDs are cluster-wide
 	case *pontoonpb.LockRequest:
@@ -180,15 +182,15 @@ func randomRequest(rng *rand.Rand, method string) proto.Message {
 	case *pontoonpb.CampaignRequest:
 		r.Lease = recipeLease
 	case *pontoonpb.ProclaimRequest:
-		r.Leader.Lease, r.Leader.Rev = recipeLease, 2*rng.Int64N(2) // the foreign keys have revision 2
+		r.Leader.Lease, r.Leader.Rev = recipeLease, 4*rng.Int64N(2) // the foreign keys have revision 4
 	case *pontoonpb.ResignRequest:
-		r.Leader.Lease, r.Leader.Rev = recipeLease, 2
+		r.Leader.Lease, r.Leader.Rev = recipeLease, 4
 	}
 	return req
 }
 
 // call makes a call as the tenant. It merges the responses of a RangeStream or Watch, and takes the first of other streams.
-func (w *tenancy) call(method string, req proto.Message) (proto.Message, error) {
+func (w *tenantRig) call(method string, req proto.Message) (proto.Message, error) {
 	ctx, cancel := context.WithCancel(w.tenant)
 	defer cancel()
 	s := checked(w.NewStream(ctx, &grpc.StreamDesc{ServerStreams: true, ClientStreams: true}, method))

@@ -26,8 +26,8 @@ import (
 	"google.golang.org/grpc/metadata"
 )
 
-// tenancy is a node with the users root and tenant. The tenant's role covers all keys, so only a namespace confines it.
-type tenancy struct {
+// tenantRig is a node with the users root and tenant. The tenant's role covers all keys, so only a namespace confines it.
+type tenantRig struct {
 	*grpc.ClientConn
 	kv           pb.KVClient
 	config       Config
@@ -36,7 +36,7 @@ type tenancy struct {
 }
 
 // startTenancy starts a node. clientTLS may be nil.
-func startTenancy(t testing.TB, clientTLS *tls.Config, configure func(*Config)) *tenancy {
+func startTenancy(t testing.TB, clientTLS *tls.Config, configure func(*Config)) *tenantRig {
 	c, free := Default(), []url.URL{{Scheme: "http", Host: "127.0.0.1:0"}}
 	c.FS, c.DataDir, c.CacheBytes, c.MemTableBytes, c.BcryptCost = vfs.NewMem(), t.TempDir(), 16<<20, 16<<20, 4
 	c.ListenClientURLs, c.ListenPeerURLs = free, free
@@ -60,18 +60,18 @@ func startTenancy(t testing.TB, clientTLS *tls.Config, configure func(*Config)) 
 	}
 	conn := checked(grpc.NewClient(n.ClientAddr(), grpc.WithTransportCredentials(transport)))
 	t.Cleanup(func() { _ = conn.Close() })
-	w := &tenancy{ClientConn: conn, kv: pb.NewKVClient(conn), config: c, anonymous: ctx}
+	w := &tenantRig{ClientConn: conn, kv: pb.NewKVClient(conn), config: c, anonymous: ctx}
 	w.root, w.tenant = w.login("root"), w.login("tenant")
 	return w
 }
 
-func (w *tenancy) login(user string) context.Context {
+func (w *tenantRig) login(user string) context.Context {
 	resp := checked(pb.NewAuthClient(w).Authenticate(w.anonymous, &pb.AuthenticateRequest{Name: user, Password: user}))
 	return metadata.AppendToOutgoingContext(w.anonymous, rpctypes.TokenFieldNameGRPC, resp.Token)
 }
 
 // move sets the tenant's namespace, or removes it if prefix is empty, and logs in again.
-func (w *tenancy) move(prefix string) {
+func (w *tenantRig) move(prefix string) {
 	if api := pontoonpb.NewNamespacesClient(w); prefix == "" {
 		checked(api.NamespaceRemove(w.root, &pontoonpb.NamespaceRemoveRequest{User: "tenant"}))
 	} else {
@@ -80,7 +80,7 @@ func (w *tenancy) move(prefix string) {
 	w.tenant = w.login("tenant")
 }
 
-func (w *tenancy) watch(ctx context.Context, key string) pb.Watch_WatchClient {
+func (w *tenantRig) watch(ctx context.Context, key string) pb.Watch_WatchClient {
 	s := checked(pb.NewWatchClient(w).Watch(ctx))
 	_ = s.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: &pb.WatchCreateRequest{Key: []byte(key)}}})
 	checked(s.Recv())
@@ -121,7 +121,7 @@ func TestNamespaceChange(t *testing.T) {
 	}
 }
 
-func (w *tenancy) checkStreamsEnd(ctx context.Context, t *testing.T, from, to string) {
+func (w *tenantRig) checkStreamsEnd(ctx context.Context, t *testing.T, from, to string) {
 	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
 	defer cancel()
 	leases := pb.NewLeaseClient(w)

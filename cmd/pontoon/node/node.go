@@ -321,6 +321,7 @@ func (n *Node) openPlacement() (err error) {
 	n.joins = newJoinService(n)
 	n.members = newMembers(n)
 	n.users = newUsers(n)
+	n.quotas.TenantFloor = n.users.TenantFloor
 	n.net.Handle(transport.MethodAuthNotice, n.client.HandleAuthNotice)
 	return nil
 }
@@ -413,6 +414,7 @@ func (n *Node) startServices() error {
 		return err
 	}
 	n.support.Run(n.users.Run)
+	n.support.Run(n.users.Floors.Run)
 	n.spawn(n.registrar.runRegistration)
 	n.spawn(n.registrar.runMemberList)
 	n.spawn(claimChecker{n}.runClaims)

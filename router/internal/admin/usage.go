@@ -19,17 +19,24 @@ func Usage(s *Service) pontoonpb.UsageServer { return usageServer{s: s} }
 
 // UserUsage implements pontoonpb.UsageServer.
 func (u usageServer) UserUsage(ctx context.Context, r *pontoonpb.ActivityRequest) (*pontoonpb.UserUsageResponse, error) {
+	users, errs, err := u.s.LoadByUser(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return &pontoonpb.UserUsageResponse{Users: users.Top(rowsOf(r)), Errors: errs}, nil
+}
+
+// LoadByUser returns the load of all users, and a line for each node that did not respond.
+func (s *Service) LoadByUser(ctx context.Context) (usage.Table, []string, error) {
+	req := &pontoonpb.NodeStatusRequest{Users: &pontoonpb.ActivityRequest{}}
 	users := usage.Table{}
-	errs, err := u.s.askActivity(ctx, &pontoonpb.NodeStatusRequest{Users: r}, func(resp *pontoonpb.NodeStatusResponse) bool {
+	errs, err := s.askActivity(ctx, req, func(resp *pontoonpb.NodeStatusResponse) bool {
 		for _, row := range resp.Users.GetUsers() {
 			users.Add(row)
 		}
 		return resp.Users != nil
 	})
-	if err != nil {
-		return nil, err
-	}
-	return &pontoonpb.UserUsageResponse{Users: users.Top(rowsOf(r)), Errors: errs}, nil
+	return users, errs, err
 }
 
 // nodeUsage returns the load of this node's users. It ignores the request's limit, which would falsify the sums.

@@ -77,7 +77,7 @@ func vital(method string) bool {
 	switch service, _, _ := strings.Cut(strings.TrimPrefix(method, "/"), "/"); service {
 	case pb.Auth_ServiceDesc.ServiceName, pb.Cluster_ServiceDesc.ServiceName, pb.Maintenance_ServiceDesc.ServiceName,
 		pontoonpb.Admin_ServiceDesc.ServiceName, pontoonpb.Recovery_ServiceDesc.ServiceName, pontoonpb.Usage_ServiceDesc.ServiceName,
-		pontoonpb.Namespaces_ServiceDesc.ServiceName:
+		pontoonpb.Namespaces_ServiceDesc.ServiceName, pontoonpb.Tenants_ServiceDesc.ServiceName:
 		return true
 	}
 	return method == pb.Lease_LeaseKeepAlive_FullMethodName || method == healthpb.Health_Check_FullMethodName

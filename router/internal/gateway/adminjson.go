@@ -16,12 +16,13 @@ import (
 // AdminPath is where the JSON form of the Admin service begins.
 const AdminPath = "/pontoon/v1/"
 
-// handleAdmin serves the JSON form of the Admin, Namespaces and Usage services. The path of a method is made of its words:
-// RangeSplit is at /pontoon/v1/range/split. Streams have no JSON form.
+// handleAdmin serves the JSON form of the Admin, Namespaces, Tenants and Usage services. The path of a method is made of its
+// words: RangeSplit is at /pontoon/v1/range/split. Streams have no JSON form.
 func handleAdmin(mux *gw.ServeMux, conn grpc.ClientConnInterface) error {
 	return errors.Join(
 		handleService(mux, conn, pontoonpb.File_admin_proto.Services().ByName("Admin")),
 		handleService(mux, conn, pontoonpb.File_namespaces_proto.Services().ByName("Namespaces")),
+		handleService(mux, conn, pontoonpb.File_tenants_proto.Services().ByName("Tenants")),
 		handleService(mux, conn, pontoonpb.File_activity_proto.Services().ByName("Usage")))
 }
 

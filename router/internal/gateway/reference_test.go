@@ -46,6 +46,8 @@ func TestAdminReference(t *testing.T) {
 		"[admin.proto](../../proto/pontoonpb/admin.proto) defines the messages.")
 	page.Printf("```sh\ncurl http://127.0.0.1:2379%soverview -d '{}'\n```", AdminPath)
 	describeService(t, &page, pontoonpb.File_admin_proto, true)
+	page.Printf("## gRPC service pontoonpb.Tenants")
+	describeService(t, &page, pontoonpb.File_tenants_proto, true)
 	page.Printf("## gRPC service pontoonpb.Namespaces")
 	describeService(t, &page, pontoonpb.File_namespaces_proto, true)
 	page.Printf("## gRPC service pontoonpb.Usage")

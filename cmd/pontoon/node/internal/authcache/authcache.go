@@ -12,6 +12,7 @@ import (
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/etcddir"
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/retry"
+	"github.com/pontoon-kv/pontoon/internal/tenancy"
 	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -30,6 +31,8 @@ type Cache struct {
 	log    *zap.Logger
 	// Replaced is called after each replacement, and returns when nothing relies on the old copy any more.
 	Replaced func()
+	// Floors has the compactions of the tenants. The caller runs it.
+	Floors *tenancy.Floors
 
 	warning string
 
@@ -47,7 +50,7 @@ type Cache struct {
 // New returns a cache without a copy. If warning is not empty, it is logged when auth is enabled.
 func New(c *placement.Client, log *zap.Logger, warning string) *Cache {
 	u := &Cache{
-		client: c, log: log, warning: warning, waiting: make(chan struct{}, 1),
+		client: c, log: log, warning: warning, Floors: tenancy.NewFloors(c.Tenancy()), waiting: make(chan struct{}, 1),
 		Replaced: func() {}, wake: make(chan struct{}, 1), renewed: make(chan struct{}),
 	}
 	c.OnAuth(u.heard)
@@ -115,6 +118,9 @@ func (u *Cache) fetch(ctx context.Context) error {
 // import, there is no key to sign tokens yet. Every node then proposes one, and the first one wins.
 func (u *Cache) First(ctx context.Context) error {
 	c, err := u.current(ctx)
+	if err == nil {
+		err = u.Floors.Sync(ctx)
+	}
 	if err != nil || !c.NeedsTokenKey() {
 		return err
 	}
@@ -139,6 +145,11 @@ func (u *Cache) current(ctx context.Context) (*auth.Copy, error) {
 
 // Copy implements router.AuthStore.
 func (u *Cache) Copy() *auth.Copy { return u.copy.Load() }
+
+// TenantFloor is for quota.Table.
+func (u *Cache) TenantFloor(key []byte) ids.Revision {
+	return ids.Revision(u.Floors.History(u.Copy().TenantOfKey(key)).Floor())
+}
 
 // Heard implements router.AuthStore.
 func (u *Cache) Heard() uint64 { return u.wanted.Load() }

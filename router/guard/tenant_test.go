@@ -1,0 +1,49 @@
+package guard
+
+import (
+	"errors"
+	"testing"
+
+	"github.com/pontoon-kv/pontoon/auth"
+	"github.com/pontoon-kv/pontoon/internal/namespace"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"go.etcd.io/etcd/api/v3/authpb"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+)
+
+var certifiedMember = auth.Identity{User: "u", Since: auth.Certified}
+
+// copyWithTenant has a member of the tenant /t/ with one permission.
+func copyWithTenant(created int64, kind authpb.Permission_Type, key string) *auth.Copy {
+	prefix, permission := []byte("/t/"), &pontoonpb.AuthPermission{Type: int32(kind), Key: []byte(key), RangeEnd: []byte("/t0")}
+	return (*auth.Copy)(nil).With(&pontoonpb.AuthDelta{
+		State:   &pontoonpb.AuthState{Enabled: true, Version: 1},
+		Users:   []*pontoonpb.AuthUser{{Name: "u", Namespace: prefix, Roles: []string{"r"}}},
+		Roles:   []*pontoonpb.AuthRole{{Name: "r", Permissions: []*pontoonpb.AuthPermission{permission}}},
+		Tenants: []*pontoonpb.AuthTenant{{Prefix: prefix, Created: created}},
+	})
+}
+
+// TestStreamEndsWithTenant: a node that was partitioned goes straight from a tenant to its successor, whose user accepts
+// the same certificate.
+func TestStreamEndsWithTenant(t *testing.T) {
+	stream := namespace.Prefix("/t/").Bind(t.Context(), nil)
+	for _, created := range []int64{0, 0, 9} {
+		err := checkBound(stream, copyWithTenant(created, authpb.READWRITE, "/t/"), certifiedMember)
+		if errors.Is(err, namespace.ErrChanged) != (created != 0) {
+			t.Errorf("with the tenant created at %d: %v", created, err)
+		}
+	}
+}
+
+func TestTenantCompactionNeedsAllKeys(t *testing.T) {
+	for users, want := range map[*auth.Copy]bool{
+		copyWithTenant(1, authpb.WRITE, "/t/"):      true,
+		copyWithTenant(1, authpb.READ, "/t/"):       false,
+		copyWithTenant(1, authpb.READWRITE, "/t/a"): false,
+	} {
+		if err := (&client{Identity: certifiedMember, copy: users}).may(&pb.CompactionRequest{}); (err == nil) != want {
+			t.Errorf("with %v: %v", users.Role("r"), err)
+		}
+	}
+}

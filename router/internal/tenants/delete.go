@@ -1,0 +1,194 @@
+package tenants
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+
+	"github.com/pontoon-kv/pontoon/auth"
+	"github.com/pontoon-kv/pontoon/internal/adopt"
+	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
+	"github.com/pontoon-kv/pontoon/internal/leaseowner"
+	"github.com/pontoon-kv/pontoon/internal/quota"
+	"github.com/pontoon-kv/pontoon/internal/tenancy"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+// A deletion proceeds in small steps, so that it does not stall the tenants that share its ranges.
+const (
+	keysPerStep   = 1000
+	leasesPerStep = 32
+)
+
+// TenantDelete implements pontoonpb.TenantsServer.
+func (s *Service) TenantDelete(ctx context.Context, r *pontoonpb.TenantDeleteRequest) (*pontoonpb.TenantDeleteResponse, error) {
+	c, err := s.begin(ctx)
+	if err != nil {
+		return nil, err
+	}
+	t := tenancy.Find(c.Tenants(), r.Tenant)
+	if t == nil || r.Previewed != nil && !tenancy.Same(t, r.Previewed) {
+		return &pontoonpb.TenantDeleteResponse{}, nil
+	}
+	stored, err := s.settings(ctx)
+	if err != nil {
+		return nil, err
+	}
+	settings := removalsOf(t, stored)
+	resp := &pontoonpb.TenantDeleteResponse{Tenant: t, Settings: slices.Sorted(maps.Keys(settings))}
+	adoptions, err := s.adoptions(ctx, c)
+	if err != nil {
+		return nil, err
+	}
+	for _, a := range adoptions[t] {
+		if a.Phase != adopt.Done {
+			return nil, status.Errorf(codes.FailedPrecondition, "pontoon: adoption %[1]s into the tenant is %[2]s: "+
+				"finish it, or run `pontoon adopt abort %[1]s`", a.Name, a.Phase)
+		}
+		resp.Adoptions = append(resp.Adoptions, a.Name)
+	}
+	if r.Preview {
+		if resp.Keys, err = s.countKeys(ctx, t.Prefix, 0); err != nil {
+			return nil, err
+		}
+		return resp, s.leasePages(ctx, leaseowner.InNamespace(string(t.Prefix)), func(page []*pontoonpb.OwnedLease) error {
+			resp.Leases += int64(len(page))
+			return nil
+		})
+	}
+	// The settings go first, because a rate limit or a fence would obstruct the other steps.
+	if _, err = s.deps.Change(ctx, &pontoonpb.AuthCommand{Method: "TenantClose", Settings: settings}, t); err == nil {
+		err = s.purge(ctx, resp, adoptions[t])
+	}
+	if err == nil {
+		_, err = s.deps.Change(ctx, &pontoonpb.AuthCommand{Method: "TenantRemove"}, t)
+	}
+	if err != nil && !errors.Is(err, tenancy.ErrGone) { // then another call has finished the deletion
+		return nil, err
+	}
+	return resp, nil
+}
+
+// removalsOf returns the settings that concern only one tenant, with empty values.
+func removalsOf(t *pontoonpb.AuthTenant, stored map[string][]byte) map[string][]byte {
+	own, out := gate.Prefix(string(t.Prefix)), map[string][]byte{}
+	outside := func(s gate.Span) bool {
+		return !own.Contains(s.Start) || !own.Contains(s.End) && !bytes.Equal(own.End, s.End)
+	}
+	for name, value := range stored {
+		var fence gate.Fence
+		q, isQuota, _ := quota.Parse(name, value)
+		isFence := strings.HasPrefix(name, gate.FenceSetting) && json.Unmarshal(value, &fence) == nil
+		if isQuota && (own.Contains([]byte(q.Prefix)) || slices.Contains(t.Members, q.User)) ||
+			isFence && !slices.ContainsFunc(fence.Spans, outside) {
+			out[name] = nil
+		}
+	}
+	return out
+}
+
+// purge deletes the data of a tenant that has no users, and counts it in resp.
+func (s *Service) purge(ctx context.Context, resp *pontoonpb.TenantDeleteResponse, adoptions []adoption) error {
+	pass := &deletionPass{users: s.deps.Users, tenant: resp.Tenant}
+	ctx, prefix := auth.WithPass(ctx, pass), resp.Tenant.Prefix
+	if err := pass.Renew(ctx, 0); err != nil {
+		return err
+	}
+	for from, end := prefix, tenancy.End(prefix); !bytes.Equal(from, end); {
+		page, err := s.deps.KV.Range(ctx, &pb.RangeRequest{Key: from, RangeEnd: end, Limit: keysPerStep, KeysOnly: true})
+		if err != nil {
+			return err
+		}
+		to := end
+		if page.More {
+			to = ids.Next(page.Kvs[len(page.Kvs)-1].Key)
+		}
+		deleted, err := s.deps.KV.DeleteRange(ctx, &pb.DeleteRangeRequest{Key: from, RangeEnd: to})
+		if err != nil {
+			return err
+		}
+		from, resp.Keys = to, resp.Keys+deleted.Deleted
+	}
+	for _, a := range adoptions {
+		if _, err := s.deps.KV.Txn(ctx, adopt.Erase(a.Name, a.modRevision)); err != nil {
+			return err
+		}
+	}
+	filter := leaseowner.InNamespace(string(prefix))
+	return s.leasePages(ctx, filter, func(page []*pontoonpb.OwnedLease) error {
+		if err := pass.Renew(ctx, 0); err != nil { // a list is not fenced, so it might have a successor's leases
+			return err
+		}
+		resp.Leases += int64(len(page))
+		return s.revoke(ctx, page, filter)
+	})
+}
+
+func (s *Service) revoke(ctx context.Context, leases []*pontoonpb.OwnedLease, filter leaseowner.Filter) error {
+	for step := range slices.Chunk(leases, leasesPerStep) {
+		var wg sync.WaitGroup
+		errs := make([]error, len(step))
+		for i, l := range step {
+			wg.Go(func() {
+				_, err := s.deps.Leases.RevokeOwned(ctx, &pontoonpb.RevokeOwnedRequest{Id: l.Id, Filter: filter})
+				if !errors.Is(err, rpctypes.ErrGRPCLeaseNotFound) {
+					errs[i] = err
+				}
+			})
+		}
+		wg.Wait()
+		if err := cmp.Or(errs...); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (s *Service) leasePages(ctx context.Context, filter leaseowner.Filter, f func([]*pontoonpb.OwnedLease) error) error {
+	for after := int64(0); ; {
+		page, err := s.deps.Leases.ListOwned(ctx, &pontoonpb.ListOwnedRequest{Filter: filter, After: after})
+		if err != nil || len(page.Leases) == 0 {
+			return err
+		}
+		if err := f(page.Leases); err != nil {
+			return err
+		}
+		after = page.Leases[len(page.Leases)-1].Id
+	}
+}
+
+// deletionPass permits requests while a tenant exists. Removing its record moves the auth fence, so ranges reject a
+// delayed request, and its renewal fails.
+type deletionPass struct {
+	users   func(context.Context) (*auth.Copy, error)
+	tenant  *pontoonpb.AuthTenant
+	version atomic.Uint64
+}
+
+// Version implements auth.Pass.
+func (p *deletionPass) Version() uint64 { return p.version.Load() }
+
+// Renew implements auth.Pass. A linearizable read has any version that a range can ask for.
+func (p *deletionPass) Renew(ctx context.Context, _ uint64) error {
+	c, err := p.users(auth.WithPass(ctx, p))
+	if err != nil {
+		return err
+	}
+	if !tenancy.Same(c.Tenant(p.tenant.Prefix), p.tenant) {
+		return tenancy.ErrGone
+	}
+	p.version.Store(c.Version())
+	return nil
+}

@@ -1,0 +1,157 @@
+package tenants
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/pontoon-kv/pontoon/auth"
+	"github.com/pontoon-kv/pontoon/internal/adopt"
+	"github.com/pontoon-kv/pontoon/internal/leaseowner"
+	"github.com/pontoon-kv/pontoon/internal/quota"
+	"github.com/pontoon-kv/pontoon/internal/tenancy"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/pontoon-kv/pontoon/router/internal/usage"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+// leasesCountedMax limits the cost of a list of all tenants, which the console polls.
+const leasesCountedMax = 100_000
+
+// TenantList implements pontoonpb.TenantsServer.
+func (s *Service) TenantList(ctx context.Context, r *pontoonpb.TenantListRequest) (*pontoonpb.TenantListResponse, error) {
+	c, err := s.begin(ctx)
+	if err != nil {
+		return nil, err
+	}
+	tenants := c.Tenants()
+	if r.Tenant != "" {
+		if tenants = []*pontoonpb.AuthTenant{tenancy.Find(tenants, r.Tenant)}; tenants[0] == nil {
+			return nil, status.Errorf(codes.NotFound, "pontoon: tenant %.200q not found: see `pontoon tenant list`", r.Tenant)
+		}
+	}
+	current, floor, err := s.revisions(ctx)
+	if err == nil {
+		err = s.SyncFloors(ctx)
+	}
+	if err != nil {
+		return nil, err
+	}
+	resp := &pontoonpb.TenantListResponse{Revision: current}
+	for _, t := range tenants {
+		resp.Tenants = append(resp.Tenants, &pontoonpb.TenantStatus{
+			Tenant: t, Label: tenancy.Label(t), Users: usersOf(c, t), Floor: max(floor, s.deps.Floors.History(t).Floor()), Leases: -1,
+		})
+	}
+	if !r.Usage || len(tenants) == 0 {
+		return resp, nil
+	}
+	resp.Warnings = s.warnings()
+	// An unavailable range must not hide the tenants, so the parts share less time than clients usually wait.
+	add := func(what string, part func(context.Context, *pontoonpb.TenantListResponse) error) {
+		ctx, cancel := context.WithTimeout(ctx, s.deps.Timeout/4)
+		defer cancel()
+		if err := part(ctx, resp); err != nil {
+			resp.Errors = append(resp.Errors, "failed to read "+what+": "+status.Convert(err).Message())
+		}
+	}
+	add("the quotas", s.addQuotas)
+	add("the load", s.addLoad)
+	add("the leases", s.addLeases)
+	add("the adoptions", func(ctx context.Context, resp *pontoonpb.TenantListResponse) error {
+		return s.addAdoptions(ctx, c, resp)
+	})
+	return resp, nil
+}
+
+func (s *Service) addQuotas(ctx context.Context, resp *pontoonpb.TenantListResponse) error {
+	states, err := s.quotas(ctx)
+	if err != nil {
+		return err
+	}
+	for _, row := range resp.Tenants {
+		state, l := states.of(quota.Quota{Prefix: string(row.Tenant.Prefix)})
+		row.Measured, row.Full = state != nil && !state.Counting, state.GetFull()
+		row.Bytes, row.Keys = int64(state.GetBytes()), int64(state.GetKeys())
+		row.Limits = &pontoonpb.TenantLimits{
+			Bytes: l.Bytes, Keys: l.Keys, Writes: l.Writes, Reads: l.Reads, Watchers: l.Watchers,
+			Connections: states.sum(row.Users, func(l quota.Limits) int64 { return l.Connections }),
+			Leases:      states.sum(row.Users, func(l quota.Limits) int64 { return l.Leases }),
+		}
+	}
+	return nil
+}
+
+func (s *Service) addLoad(ctx context.Context, resp *pontoonpb.TenantListResponse) error {
+	byUser, missing, err := s.deps.Load(ctx)
+	if err != nil {
+		return err
+	}
+	resp.Errors = append(resp.Errors, missing...)
+	for _, row := range resp.Tenants {
+		sum := usage.Table{}
+		for _, user := range row.Users {
+			if load := byUser[user]; load != nil {
+				load.User, load.Share, load.Resource = "", 0, ""
+				sum.Add(load)
+			}
+		}
+		row.Load = sum[""]
+	}
+	return nil
+}
+
+func (s *Service) addLeases(ctx context.Context, resp *pontoonpb.TenantListResponse) error {
+	var filter leaseowner.Filter
+	if len(resp.Tenants) == 1 {
+		filter = leaseowner.InNamespace(string(resp.Tenants[0].Tenant.Prefix))
+	}
+	counts, total := map[string]int64{}, 0
+	err := s.leasePages(ctx, filter, func(page []*pontoonpb.OwnedLease) error {
+		for _, l := range page {
+			counts[string(l.Owner.GetNamespace())]++
+		}
+		if total += len(page); total > leasesCountedMax {
+			return fmt.Errorf("there are more than %d: count them with `pontoon leases list`", leasesCountedMax)
+		}
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	for _, row := range resp.Tenants {
+		row.Leases = counts[string(row.Tenant.Prefix)]
+	}
+	return nil
+}
+
+func (s *Service) addAdoptions(ctx context.Context, c *auth.Copy, resp *pontoonpb.TenantListResponse) error {
+	adoptions, err := s.adoptions(ctx, c)
+	for _, row := range resp.Tenants {
+		for _, a := range adoptions[row.Tenant] {
+			row.Adoptions = append(row.Adoptions, &pontoonpb.TenantAdoption{
+				Name: a.Name, Phase: string(a.Phase), Source: a.From.String(), Error: a.Error,
+			})
+		}
+	}
+	return err
+}
+
+type adoption struct {
+	adopt.Record
+	modRevision int64
+}
+
+// adoptions returns the adoptions by the tenant that gets their keys.
+func (s *Service) adoptions(ctx context.Context, c *auth.Copy) (map[*pontoonpb.AuthTenant][]adoption, error) {
+	prefix, out := []byte(adopt.RecordPrefix), map[*pontoonpb.AuthTenant][]adoption{}
+	resp, err := s.deps.KV.Range(ctx, &pb.RangeRequest{Key: prefix, RangeEnd: tenancy.End(prefix)})
+	for _, kv := range resp.GetKvs() {
+		if r, err := adopt.DecodeRecord(kv); err == nil { // adopt status reports the others
+			t := c.TenantOfKey([]byte(r.As))
+			out[t] = append(out[t], adoption{r, kv.ModRevision})
+		}
+	}
+	return out, err
+}
