@@ -44,6 +44,8 @@ var dryRuns = []struct {
 	{"backup schedule DIR-scheduled --every 1h", 0, "every 1h"},
 	{"backup schedule DIR-scheduled --off", 0, "Existing backups are kept"},
 	{"backup schedule DIR-scheduled --off", 1, "no schedule"},
+	{"tenant create blue", 1, "auth enable"},
+	{"tenant delete blue", 0, "does not exist"},
 	{"namespace set nobody /n/", 1, "user name not found"},
 	{"namespace remove nobody", 1, "user name not found"},
 	{"node log n1 error", 0, "error"},

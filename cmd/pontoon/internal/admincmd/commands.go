@@ -10,7 +10,7 @@ func Commands() []*cobra.Command {
 	return []*cobra.Command{
 		newClusterCommand(), newTopCommand(), newNodeCommand(), newRangeCommand(), newHeatCommand(),
 		newBalanceCommand(), newJobCommand(), newQuotaCommand(), newRuleCommand(), newAuditCommand(), newMemoryCommand(),
-		newNamespaceCommand(), newLeasesCommand(),
+		newTenantCommand(), newNamespaceCommand(), newLeasesCommand(),
 		newSlowCommand(), newWatchersCommand(), newTransactionsCommand(), newDebugCommand(),
 		newSimulateCommand(), newConsoleCommand(), newVersionCommand(),
 	}

@@ -3,14 +3,16 @@ package admincmd
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"io"
-	"strconv"
+	"slices"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/spf13/cobra"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 )
 
 func newNamespaceCommand() *cobra.Command {
@@ -18,7 +20,8 @@ func newNamespaceCommand() *cobra.Command {
 		Use:   "namespace",
 		Short: "Manage the key namespaces of users",
 		Long: `Manage namespaces. A namespace is a prefix that the server adds to a user's keys and removes from its
-responses, so that tenants can use the same keys. Roles, quotas, rules and backups use the full keys.`,
+responses, so that tenants can use the same keys. Roles, quotas, rules and backups use the full keys.
+To create a namespace together with its user, role and quotas, use pontoon tenant create.`,
 	}, newNamespaceListCommand(), newNamespaceSetCommand(), newNamespaceRemoveCommand())
 }
 
@@ -68,7 +71,10 @@ func setNamespace(ctx context.Context, cmd *cobra.Command, o *cli.ChangeOptions,
 	}
 	if bytes.Equal(old, prefix) {
 		fmt.Fprintf(out, "User %s already has the namespace %q.\n", user, prefix)
-		return nil
+		if !o.DryRun { // an emptied namespace is being reused, so its history must end
+			_, err = api.NamespaceSet(ctx, &pontoonpb.NamespaceSetRequest{User: user, Prefix: prefix})
+		}
+		return err
 	}
 	fmt.Fprintf(out, "User %s will see only the keys under %q, without that prefix. Its tokens and streams will end.\n", user, prefix)
 	if len(old) > 0 {
@@ -119,6 +125,17 @@ func namespaceOf(ctx context.Context, api pontoonpb.NamespacesClient, user strin
 	return nil, err
 }
 
+// namespaceOfDeleted returns the namespace that a deleted user would get back if it were added again.
+func namespaceOfDeleted(ctx context.Context, a *cli.Conn, user string) (*pontoonpb.UserNamespace, error) {
+	resp, _ := pontoonpb.NewTenantsClient(a.GRPC).TenantList(ctx, &pontoonpb.TenantListRequest{}) // fails before finish-upgrade
+	for _, s := range resp.GetTenants() {
+		if slices.Contains(s.Tenant.GetMembers(), user) {
+			return &pontoonpb.UserNamespace{User: user, Prefix: s.Tenant.Prefix}, nil
+		}
+	}
+	return nil, rpctypes.ErrGRPCUserNotFound
+}
+
 func newNamespaceRemoveCommand() *cobra.Command {
 	var o cli.ChangeOptions
 	cmd := &cobra.Command{
@@ -133,6 +150,9 @@ tokens and ends its streams. It deletes no keys.`,
 			return o.WithConn(cmd.Context(), func(ctx context.Context, a *cli.Conn) error {
 				api, user, out := pontoonpb.NewNamespacesClient(a.GRPC), args[0], cmd.OutOrStdout()
 				n, err := namespaceOf(ctx, api, user)
+				if errors.Is(err, rpctypes.ErrGRPCUserNotFound) {
+					n, err = namespaceOfDeleted(ctx, a, user)
+				}
 				if err != nil {
 					return err
 				}
@@ -188,8 +208,7 @@ func showNamespaces(ctx context.Context, a *cli.Conn) (cli.Answer, error) {
 	}
 	out := &namespaceTable{Namespaces: []namespaceView{}}
 	for _, n := range resp.GetNamespaces() {
-		quoted := strconv.Quote(string(n.GetPrefix()))
-		out.Namespaces = append(out.Namespaces, namespaceView{n.GetUser(), quoted[1 : len(quoted)-1], n.GetPermitted()})
+		out.Namespaces = append(out.Namespaces, namespaceView{n.GetUser(), escapedPrefix(n.GetPrefix()), n.GetPermitted()})
 	}
 	return out, nil
 }

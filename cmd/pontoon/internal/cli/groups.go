@@ -12,7 +12,9 @@ var commandGroups = []struct {
 	commands  []string
 }{
 	{"server", "Server Commands:", []string{"dev", "server"}},
-	{"manage", "Cluster Management Commands:", []string{"balance", "cluster", "job", "leases", "namespace", "node", "quota", "range", "rule"}},
+	{"manage", "Cluster Management Commands:", []string{
+		"balance", "cluster", "job", "leases", "namespace", "node", "quota", "range", "rule", "tenant",
+	}},
 	{"backup", "Backup and Migration Commands:", []string{"adopt", "backup", "import", "salvage", "snapshot"}},
 	{"monitor", "Monitoring Commands:", []string{"audit", "console", "heat", "top"}},
 	{"debug", "Troubleshooting Commands:", []string{"debug", "memory", "simulate", "slow", "transactions", "watchers"}},

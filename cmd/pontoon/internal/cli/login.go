@@ -60,7 +60,7 @@ func (l *Login) remedy(text string) string {
 	case text == rpctypes.ErrPermissionDenied.Error():
 		name, _, _ := strings.Cut(l.User, ":")
 		return fmt.Sprintf("permission denied: user %[1]s lacks the role for this command: role root permits all, and "+
-			"%[2]s only status without keys (grant one with etcdctl user grant-role %[1]s ROLE)", name, auth.ViewerRole)
+			"%[2]s only status without keys (pass --user with such a user; a tenant's users cannot have these roles)", name, auth.ViewerRole)
 	case text == rpctypes.ErrAuthFailed.Error():
 		return "authentication failed: invalid user name or password"
 	}

@@ -1,0 +1,185 @@
+package admincmd
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"strconv"
+	"strings"
+
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
+	"github.com/pontoon-kv/pontoon/internal/quota"
+	"github.com/pontoon-kv/pontoon/internal/text/humanize"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/spf13/cobra"
+)
+
+func newTenantListCommand() *cobra.Command {
+	var o cli.ViewOptions
+	cmd := &cobra.Command{
+		Use:               "list",
+		Short:             "List tenants and their usage",
+		Long:              "List tenants and their usage. Bytes and keys are measured only for tenants whose prefix has a quota.",
+		Example:           "  pontoon tenant list --watch",
+		Args:              cli.NoArgs,
+		ValidArgsFunction: cli.NoFile,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			return o.Show(cmd, func(ctx context.Context, a *cli.Conn) (cli.Answer, error) { return listTenants(ctx, a, "") })
+		},
+	}
+	o.Register(cmd)
+	return cmd
+}
+
+func newTenantShowCommand() *cobra.Command {
+	var o cli.ViewOptions
+	cmd := &cobra.Command{
+		Use:               "show TENANT",
+		Short:             "Show a tenant's users, history, usage and adoptions",
+		Example:           "  pontoon tenant show blue",
+		Args:              cli.OneArg("a tenant"),
+		ValidArgsFunction: cli.NoFile,
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if args[0] == "" {
+				return &cli.UsageError{Err: errors.New("expected a tenant; see pontoon tenant list")}
+			}
+			return o.Show(cmd, func(ctx context.Context, a *cli.Conn) (cli.Answer, error) {
+				l, err := listTenants(ctx, a, args[0])
+				if err != nil {
+					return nil, err
+				}
+				return &tenantDetails{l.Tenants[0], l.Notes}, nil
+			})
+		},
+	}
+	o.Register(cmd)
+	return cmd
+}
+
+// tenantTable is the output of tenant list.
+type tenantTable struct {
+	Tenants []tenantView `json:"tenants"`
+	Notes   []string     `json:"warnings,omitempty"`
+}
+
+type tenantView struct {
+	Name      string            `json:"name"`
+	Prefix    string            `json:"prefix"`
+	State     string            `json:"state"`
+	Users     []string          `json:"users"`
+	Start     int64             `json:"start"`
+	Floor     int64             `json:"floor"`
+	Limits    quota.Limits      `json:"limits"`
+	Used      quota.Limits      `json:"used"`                // -1: unknown
+	Adoptions map[string]string `json:"adoptions,omitempty"` // their phases, by name
+	adoptions []string
+}
+
+func listTenants(ctx context.Context, a *cli.Conn, only string) (*tenantTable, error) {
+	resp, err := pontoonpb.NewTenantsClient(a.GRPC).TenantList(ctx, &pontoonpb.TenantListRequest{Tenant: only, Usage: true})
+	if err != nil {
+		return nil, err
+	}
+	out := &tenantTable{Tenants: []tenantView{}, Notes: append(resp.Errors, resp.Warnings...)}
+	for _, s := range resp.Tenants {
+		v := tenantView{
+			Name: s.Label, Prefix: escapedPrefix(s.Tenant.GetPrefix()), State: tenantState(s), Users: append([]string{}, s.Users...),
+			Start: s.Tenant.GetStart(), Floor: s.Floor, Limits: limitsOfTenant(s.Limits), Adoptions: map[string]string{},
+			Used: quota.Limits{
+				Bytes: -1, Keys: -1, Leases: s.Leases, Writes: int64(s.Load.GetWrites() + 0.5), Reads: int64(s.Load.GetReads() + 0.5),
+				Watchers: s.Load.GetWatchers(), Connections: s.Load.GetConnections(),
+			},
+		}
+		if s.Measured {
+			v.Used.Bytes, v.Used.Keys = s.Bytes, s.Keys
+		}
+		for _, a := range s.Adoptions {
+			v.Adoptions[a.Name], v.adoptions = a.Phase, append(v.adoptions, a.Name+" ("+a.Phase+")")
+		}
+		out.Tenants = append(out.Tenants, v)
+	}
+	return out, nil
+}
+
+func tenantState(s *pontoonpb.TenantStatus) string {
+	switch {
+	case s.Tenant.GetDeleting():
+		return "deleting"
+	case len(s.Users) == 0:
+		return "no users"
+	case s.Limits == nil:
+		return "unknown"
+	case s.Full == 0 && s.Limits.Leases > 0 && s.Leases >= s.Limits.Leases:
+		return "full: no new leases"
+	}
+	return quotaStates[quota.Level(s.Full)]
+}
+
+func limitsOfTenant(l *pontoonpb.TenantLimits) quota.Limits {
+	return quota.Limits{
+		Bytes: l.GetBytes(), Keys: l.GetKeys(), Writes: l.GetWrites(), Reads: l.GetReads(), Watchers: l.GetWatchers(),
+		Connections: l.GetConnections(), Leases: l.GetLeases(),
+	}
+}
+
+// escapedPrefix returns a prefix with Go's escapes, as cli.ParseKey reads it.
+func escapedPrefix(prefix []byte) string {
+	quoted := strconv.Quote(string(prefix))
+	return quoted[1 : len(quoted)-1]
+}
+
+func usedCount(used, limit int64) string {
+	return usedOfLimit(used, limit, func(n int64) string { return fmt.Sprint(n) })
+}
+
+func usedBytes(used, limit int64) string {
+	return usedOfLimit(used, limit, func(n int64) string { return humanize.Bytes(uint64(n)) })
+}
+
+func usedOfLimit(used, limit int64, format func(int64) string) string {
+	text := "-"
+	if used >= 0 {
+		text = format(used)
+	}
+	if limit > 0 {
+		text += " of " + format(limit)
+	}
+	return text
+}
+
+func (l *tenantTable) Warnings() []string { return l.Notes }
+
+func (l *tenantTable) Print(w io.Writer, wide bool) error {
+	t := term.NewTable(w, wide, []string{"TENANT", "PREFIX", "BYTES", "KEYS", "LEASES", "WRITES/S", "FLOOR", "STATE"})
+	for _, v := range l.Tenants {
+		t.Row(v.Name, v.Prefix, usedBytes(v.Used.Bytes, v.Limits.Bytes), usedCount(v.Used.Keys, v.Limits.Keys),
+			usedCount(v.Used.Leases, v.Limits.Leases), usedCount(v.Used.Writes, v.Limits.Writes), v.Floor, v.State)
+	}
+	return t.End()
+}
+
+// tenantDetails is the output of tenant show.
+type tenantDetails struct {
+	tenantView
+	Notes []string `json:"warnings,omitempty"`
+}
+
+func (d *tenantDetails) Warnings() []string { return d.Notes }
+
+func (d *tenantDetails) Print(w io.Writer, _ bool) error {
+	used, limits := &d.Used, &d.Limits
+	for _, line := range [][2]string{
+		{"Tenant", d.Name}, {"Prefix", d.Prefix}, {"State", d.State}, {"Users", strings.Join(d.Users, ", ")},
+		{"History", fmt.Sprintf("started at revision %d, readable from %d", d.Start, d.Floor)},
+		{"Bytes", usedBytes(used.Bytes, limits.Bytes)}, {"Keys", usedCount(used.Keys, limits.Keys)},
+		{"Leases", usedCount(used.Leases, limits.Leases)},
+		{"Writes/s", usedCount(used.Writes, limits.Writes)}, {"Reads/s", usedCount(used.Reads, limits.Reads)},
+		{"Watchers", usedCount(used.Watchers, limits.Watchers)}, {"Connections", usedCount(used.Connections, limits.Connections)},
+		{"Adoptions", strings.Join(d.adoptions, ", ")},
+	} {
+		fmt.Fprintf(w, "%-13s %s\n", line[0]+":", cli.OrNone(line[1]))
+	}
+	return nil
+}
