@@ -197,6 +197,7 @@ func (r *swarmRun) startWorkloads() {
 	if r.on["auth"] {
 		r.moveNamespaces()
 		r.every(4*time.Second, r.startClient)
+		r.recycleTenant()
 	}
 }
 

@@ -24,7 +24,6 @@ var tenantRequests = []request{
 	{method: "POST", path: "/v3/kv/range", body: `{` + everything + `}`},
 	{method: "POST", path: "/v3/kv/txn", body: `{"success":[{"request_txn":{"success":[{"request_range":{` + everything + `}}]}}]}`},
 	{method: "POST", path: "/v3/kv/deleterange", body: `{` + everything + `,"prev_kv":true}`},
-	{method: "POST", path: "/v3/kv/compaction", body: `{"revision":"2"}`},
 }
 
 // TestNamespace compares a user of a whole etcd with one who has a namespace, and a neighbor who uses the same keys.
@@ -49,7 +48,9 @@ func TestNamespace(t *testing.T) {
 	asNeighbor("/v3/kv/put", `{"key":"YQ==","value":"Mg=="}`)
 	before := asNeighbor("/v3/kv/range", `{`+everything+`}`)
 	for _, r := range slices.Concat(requests, tenantRequests) {
-		if r.differs || !strings.HasPrefix(r.path, "/v3") || len(r.body) > 3<<20 {
+		// Unlike etcd's user, a tenant may compact and defragment. kvdiff compares its compactions.
+		maintains := strings.HasSuffix(r.path, "/compaction") || strings.HasSuffix(r.path, "/defragment")
+		if r.differs || maintains || !strings.HasPrefix(r.path, "/v3") || len(r.body) > 3<<20 {
 			continue
 		}
 		if want, got := send(r, etcd, theirs["tenant"]), send(r, pontoon, ours["tenant"]); got != want {

@@ -154,7 +154,7 @@ func (r *run) request() proto.Message {
 	switch {
 	case r.leases.brief != 0 || g.One(8):
 		return r.leases.request(g)
-	case r.seed%5 != 0 && g.One(300): // without compactions the whole history is compared in the end
+	case r.seed%5 != 0 && (g.One(300) || r.tenant != nil && g.One(50)): // without compactions the whole history is compared in the end
 		req := &pb.CompactionRequest{Revision: g.Near(), Physical: g.One(3)}
 		for loses(r.t, r.etcd.Etcd, req.Revision) {
 			req.Revision--

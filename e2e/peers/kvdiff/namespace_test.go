@@ -9,6 +9,7 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"go.etcd.io/etcd/server/v3/embed"
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/proto"
 
@@ -25,7 +26,7 @@ var (
 // The tenant's namespace ends in 0xff, and its neighbors' are adjacent to it.
 const tenantPrefix, leftPrefix, rightPrefix = "a\xff", "a\xfe", "b"
 
-// TestNamespaceAsEtcd is TestSameAsEtcd and TestWatchesAsEtcd between a namespace and a whole etcd. Root compacts.
+// TestNamespaceAsEtcd is TestSameAsEtcd and TestWatchesAsEtcd between a namespace and a whole etcd.
 func TestNamespaceAsEtcd(t *testing.T) {
 	t.Parallel()
 	first := cmp.Or(*seedFlag, longtest.NextSeed(t))
@@ -82,7 +83,22 @@ func (r *run) startTenant() *run {
 		}
 	})
 	r.tenant = x
+	// The revisions before the tenant's start count as compacted, so both sides begin with a compaction.
+	r.step(0, &pb.CompactionRequest{Revision: alignRevisions(r.t, r.etcd.Etcd, x.root[0])})
 	return r
+}
+
+// alignRevisions brings etcd to the revision of the cluster, which has skipped some for its tenants. It writes the empty
+// key on both sides, which no client sees.
+func alignRevisions(t *testing.T, etcd *embed.Etcd, root *embedded.Client) int64 {
+	resp, err := pb.NewKVClient(root).Put(t.Context(), &pb.PutRequest{Key: []byte(tenantPrefix)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	for kv := etcd.Server.KV(); kv.Rev() < resp.Header.Revision; {
+		kv.Put([]byte{}, nil, 0)
+	}
+	return resp.Header.Revision
 }
 
 // ask has etcd (0) or the cluster (1) answer a request.
@@ -90,13 +106,8 @@ func (x *tenant) ask(ctx context.Context, c *call, side int) (proto.Message, err
 	if side == 0 {
 		return x.etcd.Do(ctx, c.req)
 	}
-	switch req := c.req.(type) {
-	case *pb.CompactionRequest:
-		return x.root[c.node].Do(ctx, req)
-	case *pb.PutRequest:
-		if c.n%2 == 0 && c.etcd.err == nil && !req.PrevKv {
-			return x.putWithNeighbors(ctx, c, req)
-		}
+	if req, ok := c.req.(*pb.PutRequest); ok && c.n%2 == 0 && c.etcd.err == nil && !req.PrevKv {
+		return x.putWithNeighbors(ctx, c, req)
 	}
 	return x.nodes[c.node].Do(ctx, c.req)
 }
@@ -122,11 +133,14 @@ func (x *tenant) putWithNeighbors(ctx context.Context, c *call, req *pb.PutReque
 func TestNamespaceRecipes(t *testing.T) {
 	t.Parallel()
 	addr := startNodes(t, clusterOptions{nodes: 1, splits: [][]byte{[]byte(tenantPrefix + "lock/2")}, maxTxnOps: 128, listen: true})[0].ClientAddr()
-	etcd := embedded.Start(t, 128).Clients[0].Addr().String()
+	etcd := embedded.Start(t, 128)
 	p := &parties{t: t, users: true}
-	for _, side := range [][2]string{{etcd, ""}, {addr, tenantPrefix}} {
+	for _, side := range [][2]string{{etcd.Clients[0].Addr().String(), ""}, {addr, tenantPrefix}} {
 		tokens := embedded.Dial(t, side[0]).AddTenants(t, map[string]string{"tenant": side[1]})
 		p.all = append(p.all, newParty(dialAs(t, side[0], tokens["tenant"]).ClientConn))
+		if side[0] == addr {
+			alignRevisions(t, etcd.Etcd, dialAs(t, addr, tokens["root"]))
+		}
 	}
 	p.locks()
 	p.elections()

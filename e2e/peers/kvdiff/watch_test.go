@@ -88,7 +88,7 @@ type watched struct {
 }
 
 func (w *watchRun) do(ops int) {
-	w.gen.Calm, w.gen.Revision = w.seed%4 < 2, 1
+	w.gen.Calm, w.gen.Revision = w.seed%4 < 2, max(w.gen.Revision, 1)
 	w.all = openWatch(w.t, w.etcd)
 	w.all.reqs <- createRequest(&pb.WatchCreateRequest{Key: []byte{0}, RangeEnd: []byte{0}})
 	w.all.await(w.t, "created", func() bool { return len(w.all.controls) == 1 })
@@ -275,7 +275,8 @@ func (w *watchRun) create(p *watchPair) {
 	}
 	if req.StartRevision > 0 {
 		p.named[p.controls] = true
-		if req.StartRevision <= w.compacted { // at the floor itself there are no previous versions
+		// At the floor itself there are no previous versions. A tenant's watch waits for the floor by itself.
+		if req.StartRevision <= w.compacted && w.tenant == nil {
 			w.awaitCompacted(p.node)
 		}
 	}

@@ -1,0 +1,54 @@
+package sim
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+)
+
+// recycleTenant keeps creating and deleting a tenant, with one name and prefix. Its client writes the tenant's ID as the
+// value, compacts, and reads at the revisions of all its predecessors.
+func (r *swarmRun) recycleTenant() {
+	const name = "guest"
+	r.every(2*time.Second, func(ctx context.Context, n *Node, _ *rand.Rand) {
+		_, _ = r.at(n).tenants().TenantCreate(ctx, &pontoonpb.TenantCreateRequest{Name: name, Prefix: []byte("v/3/"), Password: "p"})
+	})
+	r.every(10*time.Second, func(ctx context.Context, n *Node, _ *rand.Rand) {
+		_, _ = r.at(n).tenants().TenantDelete(ctx, &pontoonpb.TenantDeleteRequest{Tenant: name})
+	})
+	revisions, floor := []int64{1}, int64(0)
+	r.every(time.Second, func(ctx context.Context, n *Node, rng *rand.Rand) {
+		login, err := pb.NewAuthClient(r.at(n)).Authenticate(ctx, &pb.AuthenticateRequest{Name: name, Password: "p"})
+		list, listErr := r.at(n).tenants().TenantList(ctx, &pontoonpb.TenantListRequest{Tenant: name})
+		if err != nil || listErr != nil {
+			return
+		}
+		// A deletion revokes the token. So if the write succeeds, the token belongs to the listed tenant.
+		ctx, t := withToken(ctx, login.Token), list.Tenants[0].Tenant
+		put, err := r.at(n).kv().Txn(ctx, tenantPuts(fmt.Sprint(t.Created)))
+		if err != nil {
+			return
+		}
+		revisions = append(revisions, put.Header.Revision)
+		if rng.IntN(4) == 0 && errorOf(r.at(n).kv().Compact(ctx, &pb.CompactionRequest{Revision: put.Header.Revision})) == nil {
+			floor = put.Header.Revision
+		}
+		for _, at := range []int64{1, oneOf(rng, revisions...), revisions[len(revisions)-2]} {
+			how, other := oneOf(rng, pastReads...), oneOf(rng, r.c.staying()...)
+			kvs, err := r.at(other).readPast(ctx, how, at)
+			r.c.Logf("tenant %d, floor %d: %s at %d: %d versions, %v", t.Created, floor, how, at, len(kvs), err)
+			if err == nil && at > 1 && (at < t.Start || at < floor && how != "serializable") {
+				r.errorf("node %d serves a %s at %d to a tenant with start %d and floor %d", other.index, how, at, t.Start, floor)
+			}
+			for _, kv := range kvs {
+				if kv.ModRevision <= t.Start || kv.Version > 0 && string(kv.Value) != fmt.Sprint(t.Created) {
+					r.errorf("node %d shows %v in a %s of the tenant that starts at %d", other.index, kv, how, t.Start)
+				}
+			}
+		}
+	})
+}
