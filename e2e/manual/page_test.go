@@ -38,7 +38,7 @@ var pages = []string{
 	"docs/operate/monitoring.md",
 	"docs/deploy/production-deployment.md",
 	"docs/operate/hosting-control-planes.md",
-	"docs/operate/namespaces.md",
+	"docs/operate/tenants.md",
 	"docs/operate/quotas-and-rate-limits.md",
 	"docs/deploy/tls-authentication-and-rbac.md",
 	"docs/operate/cluster-health.md",
