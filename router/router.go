@@ -78,8 +78,11 @@ type Router struct {
 	sizes    sizes
 	unsent   atomic.Pointer[sendbuf.Tracker] // of the server, if there is one
 	limited  *zap.Logger                     // for messages that clients can cause
-	inFlight struct{ requests, bytes atomic.Int64 }
+	inFlight requestCount
 }
+
+// requestCount counts requests, and the bytes of the writes among them.
+type requestCount struct{ requests, bytes atomic.Int64 }
 
 // checkOr returns an optional check of Deps, or else one with a fixed result.
 func checkOr(c interface{ Check(context.Context) error }, result error) func(context.Context) error {

@@ -140,7 +140,7 @@ func TestThousandTenants(t *testing.T) {
 		}
 		t.Logf("in %v, 200 keep-alives, puts and gets took a tenant %v, and another user %v", time.Since(began), own, others)
 		for k := range own {
-			if own[k] > others[k]+20*2*oneWay { // periodic work can share or save a round trip
+			if own[k] > others[k]+100*2*oneWay { // an additional call would add 200 round trips; periodic work adds a few
 				t.Errorf("request %d needs more round trips in a tenant", k)
 			}
 		}

@@ -60,6 +60,8 @@ type watchRun struct {
 	streams []*watchPair
 	young   time.Time // when a watcher was last created that etcd may not have synchronized yet
 
+	first int64 // the revision of the empty store
+
 	created, refused, compacts, events, cancels, answered, silent, fragments, reopened, lost int
 }
 
@@ -89,6 +91,7 @@ type watched struct {
 
 func (w *watchRun) do(ops int) {
 	w.gen.Calm, w.gen.Revision = w.seed%4 < 2, max(w.gen.Revision, 1)
+	w.first = w.gen.Revision
 	w.all = openWatch(w.t, w.etcd)
 	w.all.reqs <- createRequest(&pb.WatchCreateRequest{Key: []byte{0}, RangeEnd: []byte{0}})
 	w.all.await(w.t, "created", func() bool { return len(w.all.controls) == 1 })
@@ -410,7 +413,7 @@ func (w *watchRun) sync() {
 	w.t.Helper()
 	w.all.await(w.t, "everything", func() bool {
 		n := len(w.all.events[0])
-		return w.gen.Revision <= 1 || n > 0 && newest(w.all.events[0][n-1]) == w.gen.Revision
+		return w.gen.Revision <= w.first || n > 0 && newest(w.all.events[0][n-1]) == w.gen.Revision
 	})
 	responses := w.all.since(0, w.taken)
 	w.taken += len(responses)
