@@ -9,6 +9,7 @@ import (
 	"github.com/pontoon-kv/pontoon/backup/etcdfile"
 	"github.com/pontoon-kv/pontoon/backup/internal/tenant"
 	"github.com/pontoon-kv/pontoon/internal/diskio"
+	"github.com/pontoon-kv/pontoon/internal/tenancy/saved"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/storage/kvevent"
@@ -45,6 +46,11 @@ func (s *Service) save(ctx context.Context, c *cut, sorted *sorter, o *Options) 
 		if auth, err = s.cfg.Auth(ctx); err != nil {
 			return nil, err
 		}
+	}
+	if o.Scope.whole() {
+		auth = saved.At(auth, c.at)
+	} else if err := c.hidePredecessors(&auth, o); err != nil {
+		return nil, err
 	}
 	collect := collector{sorted: sorted, scope: o.Scope, namespaces: auth.Namespaces(), attached: tenant.Leases{}, blank: []byte{0}}
 	namespaces, err := o.Scope.overlapping(collect.namespaces)

@@ -1,11 +1,14 @@
 package backup
 
 import (
+	"slices"
 	"strings"
 
 	"github.com/pontoon-kv/pontoon/backup/etcdfile"
 	"github.com/pontoon-kv/pontoon/backup/internal/tenant"
+	"github.com/pontoon-kv/pontoon/internal/tenancy"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 )
@@ -54,6 +57,23 @@ func (s Scope) overlapping(namespaces []string) (n int64, err error) {
 			"pontoon: invalid prefix %q: it spans %d namespaces; export one at a time, as `pontoon namespace list` spells it", s.Prefix, n)
 	}
 	return n, nil
+}
+
+// hidePredecessors raises the floor of an export to its tenant's start. auth must be read after the cut's revision is chosen:
+// a tenant that is in it, and has started by that revision, is then the owner of the keys.
+func (c *cut) hidePredecessors(auth *etcdfile.Auth, o *Options) error {
+	if o.Tenant != nil && !slices.ContainsFunc(auth.Tenants, func(t *pontoonpb.AuthTenant) bool { return tenancy.Same(t, o.Tenant) && !t.Deleting }) {
+		return tenancy.ErrGone
+	}
+	for _, t := range auth.Tenants {
+		if tenancy.Overlap(t.Prefix, []byte(o.Scope.Prefix)) {
+			c.floor = max(c.floor, ids.Revision(t.Start))
+		}
+	}
+	if c.floor > c.at {
+		return tenancy.ErrStaleStart
+	}
+	return nil
 }
 
 // leases returns the leases that have keys in the scope, or that belong to a namespace within it.

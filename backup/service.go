@@ -15,6 +15,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/diskio"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/storage/kvevent"
 	"github.com/prometheus/client_golang/prometheus"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -61,6 +62,7 @@ type Service struct {
 	kept    *kept         // guarded by saving: the snapshot retained for a client to resume, or nil
 	hashing chan struct{} // semaphore of capacity 1: held while a hash is computed
 	runs    atomic.Int64  // numbers the directories of sorters
+	exports exportQueue
 
 	ctx    context.Context // ends with the service
 	cancel context.CancelFunc
@@ -77,7 +79,7 @@ type kept struct {
 // New makes a service.
 func New(cfg Config) (*Service, error) {
 	if cfg.MemoryBytes <= 0 {
-		// A snapshot and a hash may sort at the same time. The rest is for pieces of backups.
+		// A snapshot, a tenant's export and a hash may sort at the same time. The rest is for pieces of backups.
 		cfg.MemoryBytes = int(min(memoryDefault, cfg.Memory.Most(budget.Backups)/4))
 	}
 	if cfg.Logger == nil {
@@ -89,6 +91,7 @@ func New(cfg Config) (*Service, error) {
 	s := &Service{
 		cfg: cfg, metrics: newMetrics(cfg.Registerer),
 		saving: make(chan struct{}, 1), hashing: make(chan struct{}, 1),
+		exports: exportQueue{slot: make(chan struct{}, 1), queued: map[string]chan struct{}{}},
 	}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	return s, nil
@@ -134,6 +137,8 @@ func (s *Service) enough(need, free int64) error {
 // Options say how a snapshot is made.
 type Options struct {
 	Scope Scope
+	// Tenant is set if a tenant saves its own namespace. The other options are then ignored.
+	Tenant *pontoonpb.AuthTenant
 	// Resume is the id of a snapshot whose reader was cut off; 0: a new snapshot.
 	Resume uint64
 	// Keep keeps the snapshot for a while if its reader fails, so that it can be resumed.
@@ -151,6 +156,9 @@ const keptFor = 10 * time.Minute
 // Snapshot makes a snapshot of the cluster and passes it to use. Snapshots are made one after the
 // other. A snapshot contains everything that was acknowledged before its turn came.
 func (s *Service) Snapshot(ctx context.Context, o Options, use func(*Snapshot) error) error {
+	if o.Tenant != nil {
+		return s.export(ctx, o.Tenant, use)
+	}
 	select {
 	case s.saving <- struct{}{}:
 		defer func() { <-s.saving }()
@@ -214,7 +222,7 @@ func (s *Service) drop(snap *Snapshot) {
 	}
 }
 
-// make reads the cluster into sorted runs. The caller holds the saving semaphore.
+// make reads the cluster into sorted runs. The caller holds the saving semaphore, or the slot for exports.
 func (s *Service) make(ctx context.Context, o *Options) (*Snapshot, error) {
 	if s.cfg.Space != nil && o.Scope.whole() { // a tenant's size is unknown here, but the sorter checks before each spill
 		free, data := s.cfg.Space()

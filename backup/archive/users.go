@@ -11,7 +11,9 @@ import (
 
 	"filippo.io/age"
 	"github.com/pontoon-kv/pontoon/backup/etcdfile"
+	"github.com/pontoon-kv/pontoon/internal/tenancy/saved"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 
 // Users and roles have no revisions of the store, and no history. Each backup has them as they were when it
@@ -22,7 +24,12 @@ import (
 // mark intact backups as corrupt.
 const namespacesMarker = "namespaces (need Pontoon 0.5.0 or later)"
 
-func isMarker(r etcdfile.Record) bool { return len(r.Value) == 0 && string(r.Key) == namespacesMarker }
+// startsMarker does the same to release 0.5.0, which would show tenants the history of their predecessors.
+const startsMarker = "tenants (need Pontoon 0.6.0 or later)"
+
+func isMarker(r etcdfile.Record) bool {
+	return len(r.Value) == 0 && (string(r.Key) == namespacesMarker || string(r.Key) == startsMarker)
+}
 
 // saveUsers writes the users and roles for a backup. If nothing has changed, it returns those of base, which
 // may be nil.
@@ -39,6 +46,9 @@ func (a *Archive) saveUsers(ctx context.Context, o *Options, m, base *Manifest) 
 	}
 	if len(auth.Namespaced) > 0 {
 		auth.Users = append(slices.Clip(auth.Users), etcdfile.Record{Key: []byte(namespacesMarker)})
+	}
+	if slices.ContainsFunc(auth.Tenants, func(t *pontoonpb.AuthTenant) bool { return t.Start > 0 }) {
+		auth.Users = append(slices.Clip(auth.Users), etcdfile.Record{Key: []byte(startsMarker)})
 	}
 	data, err := json.Marshal(auth)
 	if err != nil {
@@ -109,12 +119,22 @@ func (a *Archive) readFile(ctx context.Context, f file, to any) error {
 	return o.explain(f, err)
 }
 
-// AuthAt returns the users and roles at a point.
+// AuthAt returns the users, roles and tenants at a point.
 func (a *Archive) AuthAt(ctx context.Context, p *Point) (etcdfile.Auth, error) {
 	if p.stateErr != nil {
 		return etcdfile.Auth{}, p.stateErr
 	}
-	return a.authOf(ctx, p.state)
+	before, err := a.authOf(ctx, p.state)
+	if err != nil || p.state.Revision >= p.Revision {
+		return saved.At(before, p.Revision), err
+	}
+	after, err := a.authOf(ctx, p.top)
+	if isDamaged(err) && len(saved.Tenants(before)) == 0 {
+		return before, nil // no tenant can have been replaced
+	} else if err != nil {
+		return etcdfile.Auth{}, err
+	}
+	return saved.Between(before, after, p.Revision), nil
 }
 
 // Auth returns the users and roles of the last backup up to a revision. If there is none, they are those of

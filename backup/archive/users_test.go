@@ -15,6 +15,7 @@ import (
 	"github.com/pontoon-kv/pontoon/backup/etcdfile"
 	"github.com/pontoon-kv/pontoon/internal/leaseowner"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 
 func wantUsers(t *testing.T, a *Archive, at ids.Revision, revision uint64) {
@@ -204,6 +205,37 @@ func TestReusedLeaseID(t *testing.T) {
 			if got := h.Header().Leases; len(got) != 1 || got[0].Owner != want {
 				t.Errorf("listed %v, revision %d: got %v, want owner %v", listed, at, got, want)
 			}
+		}
+	}
+}
+
+// TestTenantsAtPoints reads the tenants around a recreation, and checks that 0.5.0 rejects only the backup with a start.
+func TestTenantsAtPoints(t *testing.T) {
+	w, a, o := quiet(t)
+	backUp := func(version uint64, start ids.Revision) ids.Revision {
+		for range 4 {
+			w.put("a", "1", 0)
+		}
+		auth := usersAt(version)
+		auth.Tenants = []*pontoonpb.AuthTenant{{Prefix: []byte("a"), Created: int64(start), Start: int64(start)}}
+		o.Auth = func(context.Context) (etcdfile.Auth, error) { return auth, nil }
+		m := save(t, a, o)
+		var old struct{ Users []etcdfile.Record }
+		if err := a.readFile(t.Context(), m.Users.file(), &old); err != nil || slices.ContainsFunc(old.Users, isMarker) != (start > 0) {
+			t.Errorf("with start %d, 0.5.0 reads %q: %v", start, old.Users, err)
+		}
+		return m.Revision
+	}
+	first := backUp(2, 0)
+	start := first + 2
+	last := backUp(4, start)
+	for at, want := range map[ids.Revision]ids.Revision{first - 1: 0, first: 0, start - 1: start - 1, start + 1: start, last: start} {
+		p, err := a.Point(t.Context(), ids.UserSpace, at)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got, err := a.AuthAt(t.Context(), p); err != nil || len(got.Tenants) != 1 || got.Tenants[0].Start != int64(want) || len(got.Users) != 1 {
+			t.Errorf("at %d: got %+v, want start %d: %v", at, got, want, err)
 		}
 	}
 }

@@ -3,6 +3,8 @@ package etcdfile
 import (
 	"bytes"
 	"encoding/binary"
+
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 
 // Auth are the users and roles of a store, as etcd keeps them. The zero value is that of a new store.
@@ -15,6 +17,8 @@ type Auth struct {
 	Roles []Record `json:"roles,omitempty"`
 	// Namespaced are the users with a namespace. They are not in Users.
 	Namespaced []NamespacedUser `json:"namespaced,omitempty"`
+	// Tenants are the records of the namespaces. Files of 0.5.0 have none.
+	Tenants []*pontoonpb.AuthTenant `json:"tenants,omitempty"`
 }
 
 // IsZero reports whether nothing was ever changed.
@@ -47,7 +51,7 @@ func (a *Auth) buckets() []Bucket {
 	if len(a.Namespaced) > 0 {
 		buckets = append(buckets, Bucket{namespacesBucket, a.namespacedRecords()})
 	}
-	return buckets
+	return append(buckets, a.tenantBuckets()...)
 }
 
 // auth reads the users and roles.

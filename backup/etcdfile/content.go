@@ -69,6 +69,9 @@ func (f *File) Content() (*Content, error) {
 	if err == nil {
 		err = f.readNamespaces(c)
 	}
+	if err == nil {
+		err = f.readTenants(&c.Auth)
+	}
 	if err != nil {
 		return nil, err
 	}

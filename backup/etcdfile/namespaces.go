@@ -18,7 +18,8 @@ type NamespacedUser struct {
 const (
 	// namespacesBucket is named for the error of Pontoon 0.4.0, which quotes it.
 	namespacesBucket = "namespaces (need Pontoon 0.5.0 or later)"
-	// requiredFlag makes Pontoon 0.4.0 reject the file. bbolt ignores and preserves it, so etcd still restores the rest.
+	// requiredFlag makes a Pontoon that does not know the bucket reject the file.
+	// bbolt ignores and preserves it, so etcd still restores the rest.
 	requiredFlag = 1 << 16
 )
 
@@ -30,7 +31,7 @@ const (
 )
 
 func flagsOf(bucket string) uint32 {
-	if bucket == namespacesBucket {
+	if bucket == namespacesBucket || bucket == startsBucket {
 		return bucketFlag | requiredFlag
 	}
 	return bucketFlag
@@ -40,6 +41,11 @@ func flagsOf(bucket string) uint32 {
 func (a *Auth) Namespaces() (out []string) {
 	for _, u := range a.Namespaced {
 		out = append(out, string(u.Namespace))
+	}
+	for _, t := range a.Tenants {
+		if t.Name != "" { // an unnamed tenant without users is only a former namespace
+			out = append(out, string(t.Prefix))
+		}
 	}
 	slices.Sort(out)
 	return slices.Compact(out)

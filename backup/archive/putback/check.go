@@ -40,3 +40,18 @@ func (c *Changes) Check(ctx context.Context, kv pb.KVClient, deletions bool, ful
 		}
 	}
 }
+
+// Each calls fn for each key that differs, in order.
+func (c *Changes) Each(fn func(key []byte, deletion bool)) error {
+	next, err := c.spool.read()
+	for err == nil {
+		var ch change
+		if ch, err = next(); err == nil {
+			fn(ch.key, ch.del)
+		}
+	}
+	if errors.Is(err, io.EOF) {
+		return nil
+	}
+	return err
+}

@@ -23,7 +23,7 @@ func ambiguous(what string) error { return fmt.Errorf("%s: %w", what, errAmbiguo
 
 // SaveUsers returns users and roles in the form of etcd's database.
 func SaveUsers(c *auth.Copy) (out etcdfile.Auth, err error) {
-	out.Enabled, out.Revision = c.Enabled(), c.Revision()
+	out.Enabled, out.Revision, out.Tenants = c.Enabled(), c.Revision(), c.Tenants()
 	for _, m := range c.Users() {
 		r, err := appendRecord(nil, m.GetName(), auth.UserToEtcd(m))
 		switch {
@@ -66,7 +66,10 @@ func LoadUsers(saved etcdfile.Auth) (*auth.State, error) {
 	if err != nil {
 		return nil, err
 	}
-	return state, state.RestoreNamespaces(namespaces)
+	if err := state.RestoreNamespaces(namespaces); err != nil {
+		return nil, err
+	}
+	return state, state.RestoreTenants(saved.Tenants)
 }
 
 func parseUsers(saved etcdfile.Auth) (users []*authpb.User, roles []*authpb.Role, err error) {

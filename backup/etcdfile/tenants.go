@@ -1,0 +1,62 @@
+package etcdfile
+
+import (
+	"bytes"
+	"slices"
+
+	"github.com/pontoon-kv/pontoon/internal/protoscan"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"google.golang.org/protobuf/encoding/protowire"
+	"google.golang.org/protobuf/proto"
+)
+
+const (
+	// tenantsBucket maps each prefix to fieldTenant and fieldAuthRevision.
+	tenantsBucket = "pontoonTenants"
+	fieldTenant   = 1
+	// startsBucket is empty. It makes Pontoon 0.5.0, which would show tenants the history of their predecessors, reject the
+	// file with this name in the error.
+	startsBucket = "tenants (need Pontoon 0.6.0 or later)"
+)
+
+func (a *Auth) tenantBuckets() (buckets []Bucket) {
+	var records []Record
+	for _, t := range a.Tenants {
+		value, err := proto.MarshalOptions{Deterministic: true}.Marshal(t)
+		if err != nil {
+			panic(err) // only invalid UTF-8 fails, and every record was decoded from protobuf or JSON
+		}
+		records = append(records, Record{t.Prefix, appendInt(appendBytes(nil, fieldTenant, value), fieldAuthRevision, int64(a.Revision))})
+	}
+	if len(records) > 0 {
+		buckets = append(buckets, Bucket{tenantsBucket, records})
+	}
+	if slices.ContainsFunc(a.Tenants, func(t *pontoonpb.AuthTenant) bool { return t.Start > 0 }) {
+		buckets = append(buckets, Bucket{Name: startsBucket})
+	}
+	return buckets
+}
+
+// readTenants adds the tenants to a. Like readNamespaces, it skips them if an etcd has changed the users since.
+func (f *File) readTenants(a *Auth) error {
+	return f.Records(tenantsBucket, func(key, value []byte) error {
+		var record []byte
+		var revision uint64
+		ok := protoscan.Fields(value, func(field protowire.Number, n uint64, b []byte) {
+			switch field {
+			case fieldTenant:
+				record = b
+			case fieldAuthRevision:
+				revision = n
+			}
+		})
+		t := &pontoonpb.AuthTenant{}
+		if !ok || proto.Unmarshal(record, t) != nil || !bytes.Equal(t.Prefix, key) {
+			return damaged("failed to decode the tenant at %.100q", key)
+		}
+		if revision == a.Revision {
+			a.Tenants = append(a.Tenants, t)
+		}
+		return nil
+	})
+}

@@ -1,0 +1,78 @@
+package saved
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/pontoon-kv/pontoon/backup/etcdfile"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"go.etcd.io/etcd/api/v3/authpb"
+	"google.golang.org/protobuf/proto"
+)
+
+// backupOf parses a list of "NAME PREFIX CREATED START". Each tenant has a role, and a user with the given password.
+func backupOf(password, tenants string) (a etcdfile.Auth) {
+	for text := range strings.SplitSeq(tenants, ",") {
+		t := &pontoonpb.AuthTenant{}
+		if _, err := fmt.Sscan(text, &t.Name, &t.Prefix, &t.Created, &t.Start); err != nil {
+			continue
+		}
+		t.Members = []string{t.Name}
+		user, _ := proto.Marshal(&authpb.User{Password: []byte(password), Roles: t.Members})
+		a.Enabled, a.Tenants = true, append(a.Tenants, t)
+		a.Roles = append(a.Roles, etcdfile.Record{Key: []byte(t.Name), Value: []byte(password)})
+		a.Namespaced = append(a.Namespaced, etcdfile.NamespacedUser{User: etcdfile.Record{Key: []byte(t.Name), Value: user}, Namespace: t.Prefix})
+	}
+	return a
+}
+
+func describe(a etcdfile.Auth) string {
+	var words []string
+	for _, t := range a.Tenants {
+		words = append(words, fmt.Sprintf("%s@%d", t.Prefix, t.Start))
+	}
+	for _, u := range a.Namespaced {
+		var user authpb.User
+		_ = proto.Unmarshal(u.User.Value, &user)
+		words = append(words, fmt.Sprintf("user:%s:%s", u.User.Key, user.Password))
+	}
+	for _, r := range a.Roles {
+		words = append(words, fmt.Sprintf("role:%s:%s", r.Key, r.Value))
+	}
+	return strings.Join(words, " ")
+}
+
+func TestBetween(t *testing.T) {
+	const at = 50
+	for _, c := range []struct{ name, before, after, want string }{
+		{"unchanged", "a /a/ 5 5", "a /a/ 5 5", "/a/@5 user:a:old role:a:old"},
+		{"recreated earlier", "a /a/ 5 5", "a /a/ 50 50", "/a/@50 user:a:new role:a:new"},
+		{"recreated later", "a /a/ 5 5", "a /a/ 51 51", "/a/@50 user:a:old role:a:old"},
+		{"deleted", "a /a/ 5 5", "", "/a/@50 user:a:old role:a:old"},
+		{"cut", "a /a/ 5 5", "a /a/ 5 40", "/a/@40 user:a:new role:a:new"},
+		{"name reused", "a /a/ 5 5", "a /b/ 40 40", "/b/@40 user:a:new role:a:new"},
+		{"prefix divided", "a /a/ 5 5", "b /a/b/ 40 40", "/a/b/@40 user:b:new role:b:new"},
+		{"created beside", "a /a/ 5 5", "a /a/ 5 5, b /b/ 40 40", "/a/@5 /b/@40 user:a:old user:b:new role:a:old role:b:new"},
+		{"created during the earlier backup", "a /a/ 60 60", "a /a/ 60 60", ""},
+		{"auth enabled", "", "a /a/ 40 40, b /b/ 60 60", "/a/@40 user:a:new role:a:new"},
+		{"upgraded", "a /a/ 0 0", "a /a/ 0 0", "/a/@0 user:a:old role:a:old"},
+		{"upgraded and replaced", "a /a/ 0 0", "b /a/ 40 40", "/a/@40 user:b:new role:a:old role:b:new"},
+	} {
+		before := backupOf("old", c.before)
+		if strings.HasPrefix(c.name, "upgraded") {
+			before.Tenants = nil
+		}
+		if got := Between(before, backupOf("new", c.after), at); describe(got) != c.want || !got.Enabled {
+			t.Errorf("%s: got %q (auth enabled: %t), want %q", c.name, describe(got), got.Enabled, c.want)
+		}
+	}
+}
+
+func TestAtKeepsSharedRole(t *testing.T) {
+	a := backupOf("old", "a /a/ 5 5, b /b/ 5 5")
+	a.Users = []etcdfile.Record{{Key: []byte("monitor"), Value: a.Namespaced[0].User.Value}}
+	if got := describe(At(a, 4)); got != "role:a:old" {
+		t.Errorf("got %q", got)
+	}
+}
