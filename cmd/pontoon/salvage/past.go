@@ -14,6 +14,7 @@ import (
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/etcddir"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/recovery"
 	"github.com/pontoon-kv/pontoon/internal/leaseowner"
+	"github.com/pontoon-kv/pontoon/internal/tenancy/saved"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/storage"
@@ -42,7 +43,8 @@ func (p *pastState) save(ctx context.Context, o *Options, use func(*backup.Snaps
 		FS: o.FS, Dir: o.FS.PathJoin(p.v.copies[0].cfg.DataDir, "salvage"), Logger: o.Logger, Cluster: p, Leases: p.leases,
 		Members: func(context.Context) ([]etcdfile.Record, error) { return nil, nil }, // a restore names its own
 		Auth: func(context.Context) (etcdfile.Auth, error) {
-			return etcddir.SaveUsers((*auth.Copy)(nil).With(p.v.catalog.Auth().Since(0, false)))
+			users, err := etcddir.SaveUsers((*auth.Copy)(nil).With(p.v.catalog.Auth().Since(0, false)))
+			return saved.At(users, p.rewound.Revision), err
 		},
 	})
 	if err != nil {
