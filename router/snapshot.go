@@ -9,10 +9,14 @@ import (
 	"github.com/pontoon-kv/pontoon/backup"
 	"github.com/pontoon-kv/pontoon/backup/etcdfile"
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/tasks"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/pontoon-kv/pontoon/router/guard"
+	"github.com/pontoon-kv/pontoon/router/internal/sendbuf"
 	"github.com/pontoon-kv/pontoon/router/rangeclient"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 )
@@ -26,11 +30,17 @@ type Backup interface {
 const (
 	// snapshotMessage is how much of a file one message has.
 	snapshotMessage = 256 << 10
+	// exportMessage is the same for a tenant. Larger ones would hold memory of the operator's backups until the tenant reads them.
+	exportMessage = sendbuf.CountedBytes / 2
 	// snapshotWait is the time between messages while a snapshot is made, so that no proxy closes the
 	// connection.
 	snapshotWait = 5 * time.Second
 	// progressEvery is the same for clients that show how far a snapshot is.
 	progressEvery = 200 * time.Millisecond
+	// A tenant's download is aborted once it is exportLagMax behind a rate of exportRateMin bytes per second, because other
+	// tenants wait for it.
+	exportRateMin = 1 << 20
+	exportLagMax  = 30 * time.Second
 )
 
 // Snapshot implements etcdserverpb.MaintenanceServer.
@@ -44,13 +54,18 @@ func (s *maintenanceServer) Snapshot(_ *pb.SnapshotRequest, stream pb.Maintenanc
 	if err := s.rt.guard.Checked(ctx); err != nil {
 		return err
 	}
+	if caller := guard.CallerOf(ctx); caller.Tenant != nil {
+		return sendExport(ctx, s.rt.backup, caller.Tenant, message)
+	} else if !caller.Root {
+		return rpctypes.ErrGRPCPermissionDenied
+	}
 	waiting := repeat(ctx, snapshotWait, func() error { return message(0, nil) })
 	defer waiting.stop()
 	// As in etcd, a member without quorum saves what it has: disaster recovery begins with that.
 	err := s.rt.backup.Snapshot(ctx, backup.Options{AllowStale: true}, func(snap *backup.Snapshot) error {
 		waiting.stop()
 		remaining := snap.Size
-		return sendFile(snap, 0, func(b []byte) error {
+		return sendFile(snap, 0, snapshotMessage, func(b []byte) error {
 			remaining -= int64(len(b))
 			return message(remaining, b)
 		})
@@ -59,6 +74,67 @@ func (s *maintenanceServer) Snapshot(_ *pb.SnapshotRequest, stream pb.Maintenanc
 		return rangeclient.ReadError(ctx, err)
 	}
 	return nil
+}
+
+var errSlowExport = status.Error(codes.ResourceExhausted,
+	"pontoon: the snapshot was downloaded at less than 1 MiB/s: use a faster connection, or ask the operator to export the tenant")
+
+// sendExport sends a tenant its own snapshot. A blocked send cannot be interrupted, so another goroutine holds the slot for
+// exports, and releases it if the client is too slow.
+func sendExport(ctx context.Context, b Backup, t *pontoonpb.AuthTenant, send func(remaining int64, blob []byte) error) error {
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	parts, done := make(chan exportPart), make(chan error, 1)
+	wg.Go(func() {
+		done <- tasks.Protect(func() error {
+			return b.Snapshot(ctx, backup.Options{Tenant: t}, func(snap *backup.Snapshot) error {
+				return sendFile(snap, 0, exportMessage, offerParts(ctx, parts, snap.Size))
+			})
+		})
+	})
+	ticker := time.NewTicker(snapshotWait)
+	defer ticker.Stop()
+	for idle := ticker.C; ; {
+		var p exportPart
+		select {
+		case p = <-parts:
+			idle = nil
+		case <-idle:
+		case err := <-done:
+			if err != nil {
+				return rangeclient.ReadError(ctx, err)
+			}
+			return nil
+		}
+		if err := send(p.remaining, p.blob); err != nil {
+			return err
+		}
+	}
+}
+
+type exportPart struct {
+	remaining int64
+	blob      []byte
+}
+
+// offerParts returns a function that passes on the parts of a file, and fails if they are taken too slowly.
+func offerParts(ctx context.Context, parts chan<- exportPart, remaining int64) func([]byte) error {
+	var lag time.Duration
+	return func(blob []byte) error {
+		remaining -= int64(len(blob))
+		began := time.Now()
+		select {
+		case parts <- exportPart{remaining, blob}:
+			lag = max(lag+time.Since(began)-time.Duration(len(blob))*time.Second/exportRateMin, 0)
+			return nil
+		case <-time.After(exportLagMax - lag):
+			return errSlowExport
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
 }
 
 // Hash implements etcdserverpb.MaintenanceServer.
@@ -134,7 +210,7 @@ func (s *adminServer) SnapshotSave(
 			return err
 		}
 		begun, sent := time.Now(), int64(0)
-		return sendFile(snap, r.Offset, func(b []byte) error {
+		return sendFile(snap, r.Offset, snapshotMessage, func(b []byte) error {
 			if sent += int64(len(b)); r.BytesPerSecond > 0 {
 				due := time.Duration(float64(sent) / float64(r.BytesPerSecond) * float64(time.Second))
 				if !clock.Sleep(ctx, due-time.Since(begun)) {
@@ -151,8 +227,8 @@ func (s *adminServer) SnapshotSave(
 }
 
 // sendFile sends a snapshot's file from an offset on.
-func sendFile(snap *backup.Snapshot, offset int64, send func([]byte) error) error {
-	c := &chunks{skip: offset, send: send}
+func sendFile(snap *backup.Snapshot, offset int64, messageBytes int, send func([]byte) error) error {
+	c := &chunks{skip: offset, size: messageBytes, send: send}
 	if _, err := snap.WriteTo(c); err != nil {
 		return err
 	}
@@ -195,6 +271,7 @@ func (r *repeater) stop() {
 // chunks cuts a file into messages. The receiver of send keeps the bytes.
 type chunks struct {
 	skip int64 // bytes that the client has already
+	size int
 	buf  []byte
 	send func([]byte) error
 }
@@ -207,11 +284,11 @@ func (c *chunks) Write(p []byte) (int, error) {
 	c.skip, p = c.skip-drop, p[drop:]
 	for len(p) > 0 {
 		if c.buf == nil {
-			c.buf = make([]byte, 0, snapshotMessage)
+			c.buf = make([]byte, 0, c.size)
 		}
-		k := min(len(p), snapshotMessage-len(c.buf))
+		k := min(len(p), c.size-len(c.buf))
 		c.buf, p = append(c.buf, p[:k]...), p[k:]
-		if len(c.buf) == snapshotMessage {
+		if len(c.buf) == c.size {
 			if err := c.flush(); err != nil {
 				return 0, err
 			}

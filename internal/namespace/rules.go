@@ -59,6 +59,8 @@ var rules = map[string]Rule{
 	healthpb.Health_List_FullMethodName:  Unchanged,
 	healthpb.Health_Watch_FullMethodName: Unchanged,
 
+	pb.Maintenance_Snapshot_FullMethodName: Unchanged, // exports the namespace of its caller
+
 	callspb.Calls_Carry_FullMethodName: Multiplexed,
 }
 

@@ -56,6 +56,11 @@ func (c *client) may(req any) error {
 			return c.copy.Check(c.Identity)
 		}
 		return c.copy.CheckRoot(c.Identity)
+	case *pb.SnapshotRequest:
+		if t := c.caller().Tenant; t != nil {
+			return c.readBelow(t.Prefix)
+		}
+		return c.copy.CheckRoot(c.Identity)
 	case *pb.AuthUserGetRequest:
 		if r.GetName() == "" && c.User == "" {
 			return rpctypes.ErrGRPCUserNotFound // as etcd says

@@ -67,7 +67,7 @@ var rules = map[string]*Rule{
 	pb.Maintenance_Defragment_FullMethodName: {request, nil},
 	pb.Maintenance_Hash_FullMethodName:       {root, nil},
 	pb.Maintenance_HashKV_FullMethodName:     {root, nil},
-	pb.Maintenance_Snapshot_FullMethodName:   {root, nil},
+	pb.Maintenance_Snapshot_FullMethodName:   {request, nil},
 	pb.Maintenance_MoveLeader_FullMethodName: {root, nil},
 	pb.Maintenance_Downgrade_FullMethodName:  {root, nil},
 
