@@ -19,6 +19,7 @@ import (
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
 	"github.com/pontoon-kv/pontoon/internal/quota"
+	"github.com/pontoon-kv/pontoon/internal/tenancy/lookup"
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -37,24 +38,26 @@ type restoreOptions struct {
 	revision  int64
 	identity  string
 	deletions bool
+	tenant    string
+	force     bool
 }
 
 func newBackupRestoreCommand() *cobra.Command {
 	o := &restoreOptions{}
 	cmd := &cobra.Command{
-		Use:   "restore LOCATION (--prefix PREFIX | --output FILE)",
+		Use:   "restore LOCATION (--prefix PREFIX | --tenant NAME | --output FILE)",
 		Short: "Restore keys to a point in time, or export a backup as a snapshot file",
-		Long: `With only --prefix, restore the keys with that prefix in the running cluster. The command shows the changes and
+		Long: `With only --prefix or --tenant, restore those keys in the running cluster. The command shows the changes and
 asks for confirmation. It skips keys that have a lease or that are modified during the restore. Keys that did not
 exist at the restore point are deleted only with --delete.
 
 With --output, write the entire store to a snapshot file, from which pontoon import or etcdutl can create a new
 cluster. Pass --bump-revision 1000000000000 --mark-compacted to those commands, so that clients that have seen later
-revisions resynchronize. Add --prefix or --namespace to write only one tenant's keys and leases, without users
-or roles.`,
+revisions resynchronize. Add --tenant, --prefix or --namespace to write only those keys and their leases, without
+users or roles.`,
 		Example: `  pontoon backup restore /mnt/backups --prefix /app/ --at 21:30 --dry-run
   pontoon backup restore /mnt/backups --at "2026-12-18 21:30" --output all.db
-  pontoon backup restore /mnt/backups --namespace /blue/ --output blue.db`,
+  pontoon backup restore /mnt/backups --tenant blue --output blue.db`,
 		Args: cli.OneArg(archiveArg),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if err := o.parseTarget(cmd); err != nil {
@@ -79,6 +82,8 @@ or roles.`,
 	o.KeysOnly = true
 	fs := cmd.Flags()
 	fs.StringVar(&o.scope.Prefix, "prefix", "", "restore only the keys with this prefix (empty: all keys, in the running cluster)")
+	fs.StringVar(&o.tenant, "tenant", "", "restore only this tenant; with --output, its keys are written as it sees them")
+	fs.BoolVar(&o.force, "force", false, "restore in place even if the prefix is ambiguous, or the keys predate their tenant")
 	fs.String("namespace", "", "with --output: like --prefix, but remove the prefix from the keys")
 	fs.StringVar(&o.output, "output", "", "write a snapshot file to this path instead of restoring to the cluster")
 	fs.StringVar(&o.at, "at", "",
@@ -94,15 +99,20 @@ func (o *restoreOptions) parseTarget(cmd *cobra.Command) (err error) {
 	switch {
 	case o.output != "" && o.deletions:
 		return &cli.UsageError{Err: errors.New("--delete applies only to --prefix without --output: remove it")}
+	case o.output != "" && o.force:
+		return &cli.UsageError{Err: errors.New("--force does not apply to --output: remove it")}
 	case o.output != "":
 		o.scope, err = parseScope(cmd)
 		return err
 	case cmd.Flags().Changed("output"): // an unset shell variable must not turn an export into a restore
 		return &cli.UsageError{Err: errors.New(`invalid --output "": expected the snapshot file to write`)}
+	case cmd.Flags().Changed("tenant"):
+		_, err = parseScope(cmd)
+		return err
 	case cmd.Flags().Changed("namespace"):
-		return &cli.UsageError{Err: errors.New("--namespace requires --output: to restore a namespace in place, pass it as --prefix")}
+		return &cli.UsageError{Err: errors.New("--namespace requires --output: to restore a namespace in place, pass it as --prefix or --tenant")}
 	case !cmd.Flags().Changed("prefix"):
-		return &cli.UsageError{Err: errors.New("specify either --prefix (restore to the running cluster) or " +
+		return &cli.UsageError{Err: errors.New("specify either --prefix or --tenant (restore to the running cluster) or " +
 			"--output (write a snapshot file)")}
 	}
 	o.scope.Prefix = cli.ParseKeyOrLiteral(cmd.ErrOrStderr(), o.scope.Prefix)
@@ -137,6 +147,13 @@ func (o *restoreOptions) point(cmd *cobra.Command, a *archive.Archive, span ids.
 func (o *restoreOptions) putBack(
 	ctx context.Context, cmd *cobra.Command, a *archive.Archive, c *cli.Conn,
 ) error {
+	if o.tenant != "" {
+		s, err := lookup.One(ctx, c.GRPC, o.tenant)
+		if err != nil {
+			return err
+		}
+		o.scope.Prefix = string(s.Tenant.Prefix)
+	}
 	span := o.scope.Span()
 	p, err := o.point(cmd, a, span)
 	if err != nil {
@@ -151,6 +168,10 @@ func (o *restoreOptions) putBack(
 		return err
 	}
 	defer changes.Close()
+	tenants, err := o.checkTenants(ctx, c, a, p, changes)
+	if err != nil {
+		return err
+	}
 	out := cmd.OutOrStdout()
 	fmt.Fprintln(out, changesText(&changes.Counts, o.deletions))
 	for _, line := range changes.First {
@@ -161,6 +182,7 @@ func (o *restoreOptions) putBack(
 	if more := all - int64(len(changes.First)); more > 0 {
 		fmt.Fprintf(out, "  and %d more\n", more)
 	}
+	fmt.Fprint(out, tenantsText(tenants))
 	if o.deletions {
 		todo = all
 	}
@@ -175,6 +197,16 @@ func (o *restoreOptions) putBack(
 	if ok, err := o.Agreed(cmd); !ok {
 		return err
 	}
+	if now, err := o.checkTenants(ctx, c, a, p, changes); err != nil { // the prompt may have waited for long
+		return err
+	} else if !slices.Equal(now, tenants) {
+		return errors.New("the tenants have changed since the preview: run the command again")
+	}
+	return explainNoSpace(ctx, c, span, o.apply(ctx, cmd, c, changes, todo))
+}
+
+func (o *restoreOptions) apply(ctx context.Context, cmd *cobra.Command, c *cli.Conn, changes *putback.Changes, todo int64) error {
+	out := cmd.OutOrStdout()
 	bar := cli.Progress{Out: cmd.ErrOrStderr(), Redraws: term.IsTerminal(cmd.ErrOrStderr())}
 	done, err := changes.Apply(ctx, c.KV, o.deletions, func(d putback.Applied) {
 		n := d.Done + d.Changed
@@ -187,7 +219,7 @@ func (o *restoreOptions) putBack(
 		fmt.Fprintf(out, "%s skipped because of concurrent changes: run the command again to review them.\n",
 			humanize.Count(int(done.Changed), "key"))
 	}
-	return explainNoSpace(ctx, c, span, err)
+	return err
 }
 
 // fullQuotas returns the full quotas that overlap a span, by their descriptions. It finds none without the permission
@@ -266,7 +298,7 @@ func (o *restoreOptions) writeFile(cmd *cobra.Command, a *archive.Archive) (err 
 	if dir, err := os.Stat(filepath.Dir(o.output)); err != nil || !dir.IsDir() {
 		return fmt.Errorf("%s is not a directory: create it, or choose another path", filepath.Dir(o.output))
 	}
-	p, err := o.point(cmd, a, o.scope.Span())
+	p, err := o.exportPoint(cmd, a)
 	if err != nil {
 		return err
 	}

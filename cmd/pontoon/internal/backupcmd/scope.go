@@ -12,8 +12,16 @@ import (
 )
 
 // parseScope reads --prefix and --namespace for a snapshot file. An empty value is rejected, or an unset shell variable
-// would put all tenants into one tenant's file.
+// would put all tenants into one tenant's file. It only validates --tenant, which the caller must look up.
 func parseScope(cmd *cobra.Command) (s backup.Scope, err error) {
+	if f := cmd.Flags(); f.Changed("tenant") {
+		if f.Changed("prefix") || f.Changed("namespace") {
+			return s, &cli.UsageError{Err: errors.New("--tenant, --prefix and --namespace are mutually exclusive")}
+		}
+		if f.Lookup("tenant").Value.String() == "" {
+			return s, &cli.UsageError{Err: errors.New(`invalid --tenant "": expected a tenant's name`)}
+		}
+	}
 	for _, name := range []string{"prefix", "namespace"} {
 		switch f := cmd.Flags().Lookup(name); {
 		case !f.Changed:

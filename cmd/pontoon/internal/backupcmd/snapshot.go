@@ -20,6 +20,8 @@ import (
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/tenancy"
+	"github.com/pontoon-kv/pontoon/internal/tenancy/lookup"
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/spf13/cobra"
@@ -45,14 +47,14 @@ func newSnapshotSaveCommand() *cobra.Command {
 		Short: "Save a consistent snapshot of all keys and their history",
 		Long: `Save a snapshot in the format of etcdctl snapshot save, which etcd and etcdutl can also read.
 
-With --prefix or --namespace, the file has only one tenant's keys and leases, and no users or roles. Restore it
-with etcdutl, or copy it into a running cluster with pontoon adopt start --from-snapshot.
+With --tenant, --prefix or --namespace, the file has only those keys and their leases, and no users or roles.
+Restore it with etcdutl, or copy it into a running cluster with pontoon adopt start --from-snapshot.
 
 The download resumes automatically after a connection failure. If the command is interrupted, run it again with
 the same FILE within ten minutes to resume.`,
 		Example: `  pontoon snapshot save backup.db
   pontoon snapshot save backup.db --rate 20MiB     # limit to 20 MiB/s
-  pontoon snapshot save blue.db --namespace /blue/`,
+  pontoon snapshot save blue.db --tenant blue`,
 		Args: cli.OneArg("the snapshot file to write"),
 		RunE: func(cmd *cobra.Command, args []string) (err error) {
 			o.path = args[0]
@@ -78,6 +80,7 @@ the same FILE within ten minutes to resume.`,
 	}
 	o.admin.Register(cmd.Flags())
 	cli.AcceptYes(cmd)
+	cmd.Flags().StringVar(&o.tenant, "tenant", "", "save only this tenant, with its keys as it sees them")
 	cmd.Flags().String("prefix", "", "save only the keys with this prefix, and their leases")
 	cmd.Flags().String("namespace", "", "like --prefix, but remove the prefix from the keys")
 	cmd.Flags().StringVar(&rate, "rate", "", "maximum download rate per second, such as 20MiB (default: no limit)")
@@ -89,6 +92,8 @@ type saveOptions struct {
 	admin    cli.ConnOptions
 	path     string
 	scope    backup.Scope
+	tenant   string
+	record   *pontoonpb.AuthTenant // of tenant, from before the snapshot
 	rate     int64
 	progress cli.Progress
 
@@ -124,6 +129,9 @@ func (o *saveOptions) save(ctx context.Context) error {
 	if err := o.admin.FromEnv(cli.ReadEnviron(os.Environ())); err != nil {
 		return err
 	}
+	if err := o.checkTenant(ctx); err != nil {
+		return err
+	}
 	endpoints := slices.Clone(o.admin.Endpoints)
 	for heard := time.Now(); ; clock.Sleep(ctx, cli.AskLater) {
 		var err error
@@ -134,6 +142,10 @@ func (o *saveOptions) save(ctx context.Context) error {
 			var gone *snapshotGoneError
 			switch err = o.admin.WithConn(ctx, o.receive); {
 			case err == nil:
+				o.admin.Endpoints = endpoints
+				if err := o.checkTenant(ctx); err != nil {
+					return errors.Join(err, o.startAnew())
+				}
 				return o.finish()
 			case errors.As(err, &gone):
 				without++
@@ -158,6 +170,25 @@ func (o *saveOptions) save(ctx context.Context) error {
 			return err
 		}
 	}
+}
+
+// checkTenant looks up --tenant. The request names only a prefix, so a second call after the download verifies that the
+// snapshot is not a predecessor's or a successor's.
+func (o *saveOptions) checkTenant(ctx context.Context) error {
+	if o.tenant == "" {
+		return nil
+	}
+	return o.admin.WithConn(ctx, func(ctx context.Context, c *cli.Conn) error {
+		switch s, err := lookup.One(ctx, c.GRPC, o.tenant); {
+		case err != nil:
+			return err
+		case o.record == nil:
+			o.record, o.scope = s.Tenant, backup.Scope{Prefix: string(s.Tenant.Prefix), Namespace: true}
+		case !tenancy.Same(o.record, s.Tenant) || o.revision < s.Tenant.Start:
+			return fmt.Errorf("tenant %s was replaced during the snapshot: save it again", o.tenant)
+		}
+		return nil
+	})
 }
 
 // resumeWait is how long the node that has a snapshot may be away while other nodes answer.
@@ -250,7 +281,7 @@ func (o *saveOptions) findPart() error {
 	return nil
 }
 
-// startAnew forgets a snapshot that no node has any more.
+// startAnew forgets a snapshot that cannot be completed.
 func (o *saveOptions) startAnew() error {
 	name := o.part.Name()
 	err := errors.Join(o.part.Close(), os.Remove(name))

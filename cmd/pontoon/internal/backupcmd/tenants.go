@@ -1,0 +1,160 @@
+package backupcmd
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"fmt"
+	"math"
+	"slices"
+	"strings"
+
+	"github.com/pontoon-kv/pontoon/backup"
+	"github.com/pontoon-kv/pontoon/backup/archive"
+	"github.com/pontoon-kv/pontoon/backup/archive/putback"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
+	"github.com/pontoon-kv/pontoon/internal/tenancy"
+	"github.com/pontoon-kv/pontoon/internal/tenancy/lookup"
+	"github.com/pontoon-kv/pontoon/internal/tenancy/saved"
+	"github.com/pontoon-kv/pontoon/internal/text/humanize"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/spf13/cobra"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+// latestTenants returns the tenants of the last backup.
+func latestTenants(ctx context.Context, a *archive.Archive) ([]*pontoonpb.AuthTenant, error) {
+	users, err := a.Auth(ctx, math.MaxInt64-1)
+	return saved.Tenants(users), err
+}
+
+// tenantsAt returns the tenants at a point.
+func tenantsAt(ctx context.Context, a *archive.Archive, p *archive.Point) ([]*pontoonpb.AuthTenant, error) {
+	users, err := a.AuthAt(ctx, p)
+	return saved.Tenants(users), err
+}
+
+// predates reports whether the keys at a point are older than a tenant, or from another cluster's tenant. then are the
+// tenants at the point.
+func predates(p *archive.Point, then []*pontoonpb.AuthTenant, t *pontoonpb.AuthTenant) bool {
+	return int64(p.Revision) < t.Start || t.Created > 0 && !tenancy.Same(t, lookup.Containing(then, string(t.Prefix)))
+}
+
+// exportPoint finds the point of a snapshot file, and looks up --tenant. A name means the tenant that has it in the last
+// backup or, if it was deleted by then, at the point.
+func (o *restoreOptions) exportPoint(cmd *cobra.Command, a *archive.Archive) (*archive.Point, error) {
+	ctx := cmd.Context()
+	if o.tenant == "" {
+		p, err := o.point(cmd, a, o.scope.Span())
+		if err != nil || o.scope.Prefix == "" {
+			return p, err
+		}
+		latest, _ := latestTenants(ctx, a) // a warning must not make an export depend on a later backup
+		if t := lookup.Containing(latest, o.scope.Prefix); t.GetStart() > int64(p.Revision) {
+			fmt.Fprintf(cmd.ErrOrStderr(), "warning: these keys predate tenant %s, and may be a predecessor's\n", tenancy.Label(t))
+		}
+		return p, nil
+	}
+	latest, err := latestTenants(ctx, a)
+	if err != nil {
+		return nil, fmt.Errorf("failed to look up the tenant in the last backup: %w; pass its prefix as --namespace instead", err)
+	}
+	t := tenancy.Find(latest, o.tenant)
+	span := ids.UserSpace
+	if t != nil {
+		span = backup.Scope{Prefix: string(t.Prefix)}.Span()
+	}
+	p, err := o.point(cmd, a, span)
+	if err != nil {
+		return nil, err
+	}
+	then, err := tenantsAt(ctx, a, p)
+	switch t = cmp.Or(t, tenancy.Find(then, o.tenant)); {
+	case err != nil:
+		return nil, err
+	case t == nil:
+		return nil, fmt.Errorf("the backups have no tenant %q at revision %d: check the name, or choose another point in time", o.tenant, p.Revision)
+	case predates(p, then, t):
+		return nil, fmt.Errorf("revision %d predates tenant %s, which starts at %d: choose a later point in time, or export "+
+			"the earlier keys with --namespace %q", p.Revision, tenancy.Label(t), t.Start, t.Prefix)
+	}
+	o.scope = backup.Scope{Prefix: string(t.Prefix), Namespace: true}
+	return p, nil
+}
+
+// tenantChanges is what a restore in place does to one tenant.
+type tenantChanges struct {
+	label           string
+	start           int64
+	puts, deletions int
+}
+
+// checkTenants returns the tenants that a restore in place changes. Without --force, it rejects an ambiguous prefix, and
+// keys that may belong to a tenant's predecessor.
+func (o *restoreOptions) checkTenants(
+	ctx context.Context, c *cli.Conn, a *archive.Archive, p *archive.Point, changes *putback.Changes,
+) (changed []tenantChanges, _ error) {
+	then, thenErr := tenantsAt(ctx, a, p) // only tenants need the users file to be intact
+	now, err := lookup.All(ctx, c.GRPC)
+	if status.Code(err) == codes.PermissionDenied { // a restore requires only access to its keys
+		if now, err = latestTenants(ctx, a); err != nil {
+			now = then
+		}
+	} else if err != nil {
+		return nil, err
+	}
+	if err := lookup.CheckPrefix(slices.Concat(now, then), o.scope.Prefix); err != nil && !o.force && o.tenant == "" {
+		return nil, err
+	}
+	slices.SortFunc(now, func(x, y *pontoonpb.AuthTenant) int { return bytes.Compare(x.Prefix, y.Prefix) })
+	counts, err := countByTenant(changes, now, o.deletions)
+	if err != nil {
+		return nil, err
+	}
+	for i, t := range now {
+		n := counts[i]
+		if n.puts+n.deletions == 0 {
+			continue
+		}
+		if predates(p, then, t) && !o.force {
+			if thenErr != nil {
+				return nil, fmt.Errorf("failed to check that the keys belong to tenant %s: %w; --force skips the check", tenancy.Label(t), thenErr)
+			}
+			return nil, fmt.Errorf("revision %d of these backups predates tenant %s, so its keys may be another tenant's: "+
+				"choose a later point in time or another prefix, or pass --force", p.Revision, tenancy.Label(t))
+		}
+		n.label, n.start = tenancy.Label(t), t.Start
+		changed = append(changed, n)
+	}
+	return changed, nil
+}
+
+// countByTenant counts the changes of each tenant. The tenants must be sorted by prefix.
+func countByTenant(changes *putback.Changes, tenants []*pontoonpb.AuthTenant, deletions bool) ([]tenantChanges, error) {
+	if len(tenants) == 0 {
+		return nil, nil
+	}
+	counts, i := make([]tenantChanges, len(tenants)), 0
+	return counts, changes.Each(func(key []byte, deletion bool) {
+		for i+1 < len(tenants) && bytes.Compare(tenants[i+1].Prefix, key) <= 0 {
+			i++
+		}
+		switch {
+		case !bytes.HasPrefix(key, tenants[i].Prefix):
+		case !deletion:
+			counts[i].puts++
+		case deletions:
+			counts[i].deletions++
+		}
+	})
+}
+
+func tenantsText(changed []tenantChanges) string {
+	var b strings.Builder
+	for _, t := range changed {
+		fmt.Fprintf(&b, "Tenant %s: %s to write, %d to delete\n", t.label, humanize.Count(t.puts, "key"), t.deletions)
+	}
+	return b.String()
+}
