@@ -9,8 +9,12 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/leaseowner"
+	"github.com/pontoon-kv/pontoon/internal/tenancy/lookup"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 )
 
 const (
@@ -42,6 +46,9 @@ func (a *Adopter) source(ctx context.Context, spec *Spec) (*store, error) {
 	src := newStore(conn, "source of "+spec.Name, spec.Prefix)
 	if spec.From.Snapshot == "" {
 		src.paging = sampled
+	}
+	if spec.SourceNamespace != "" {
+		src.owners = leaseowner.InNamespace(spec.SourceNamespace)
 	}
 	return src, src.conn.blame(err)
 }
@@ -292,4 +299,17 @@ func (s *session) remove(ctx context.Context) error {
 		return errSuperseded
 	}
 	return err
+}
+
+// SourceTenants returns the tenants of a source. Only its root role can see them, which an adoption does not require.
+func (a *Adopter) SourceTenants(ctx context.Context, spec *Spec) ([]*pontoonpb.AuthTenant, error) {
+	src, err := a.source(ctx, spec)
+	if err != nil {
+		return nil, err
+	}
+	tenants, err := lookup.All(ctx, src.conn)
+	if codeOf(err) == codes.PermissionDenied {
+		return nil, nil
+	}
+	return tenants, err
 }

@@ -36,7 +36,7 @@ func (s *session) raise(ctx context.Context, base int64) error {
 
 // BaseAtCut returns Base, or a higher one if the source has come close to it, as by a jump of its own.
 func (r *Record) BaseAtCut() int64 {
-	if r.Highest+jump.Adoption/2 < r.Base {
+	if r.Clone || r.Highest+jump.Adoption/2 < r.Base {
 		return r.Base
 	}
 	return jump.Base(r.Highest)

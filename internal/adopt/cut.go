@@ -10,6 +10,8 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/tenancy/lookup"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
@@ -125,11 +127,23 @@ func approachByForce(ctx context.Context, all []*session, o CutOptions) error {
 	return nil
 }
 
+// Tenant returns the tenant whose start a cut raises instead of compacting the cluster, or nil.
+func (a *Adopter) Tenant(ctx context.Context, r *Record) (*pontoonpb.AuthTenant, error) {
+	if r.Namespace == "" {
+		return nil, nil
+	}
+	tenants, err := lookup.Records(ctx, a.destination("").conn)
+	return lookup.Containing(tenants, r.As), err
+}
+
 // CompactionWait returns how long a cut would wait in order to keep the given history.
 func (a *Adopter) CompactionWait(ctx context.Context, r *Record, keep time.Duration) (time.Duration, error) {
 	left := keep - max(time.Since(r.Raised), 0)
 	if left <= 0 {
 		return 0, nil
+	}
+	if t, err := a.Tenant(ctx, r); err != nil || t != nil || r.Clone {
+		return 0, err
 	}
 	_, err := a.destination("").header(ctx, r.Base-1)
 	if compacted(err) {
@@ -138,8 +152,17 @@ func (a *Adopter) CompactionWait(ctx context.Context, r *Record, keep time.Durat
 	return left, err
 }
 
-// compact compacts the destination to the base revision, once that is old enough. It calls meanwhile while it waits.
+// compact hides the history below the base revision from the copy's clients. Outside tenants, it has to compact the whole
+// destination. It then waits until that revision is old enough, and calls meanwhile while it waits.
 func (s *session) compact(ctx context.Context, keep time.Duration, meanwhile func() error) error {
+	t, err := s.adopter.Tenant(ctx, &s.rec)
+	if t != nil {
+		_, err = pontoonpb.NewTenantsClient(s.dst.conn).TenantRaiseStart(ctx,
+			&pontoonpb.TenantRaiseStartRequest{Prefix: t.Prefix, Created: t.Created, Start: s.rec.Base})
+	}
+	if err != nil || t != nil || s.rec.Clone {
+		return err
+	}
 	for told := false; ; told = true {
 		left, err := s.adopter.CompactionWait(ctx, &s.rec, keep)
 		if err != nil {
@@ -206,7 +229,7 @@ func drain(ctx context.Context, all []*session, o CutOptions) (err error) {
 
 func checkBelowBase(all []*session) error {
 	for _, s := range all {
-		if s.rec.Highest+1 >= s.rec.Base {
+		if !s.rec.Clone && s.rec.Highest+1 >= s.rec.Base {
 			return fmt.Errorf("the source of %s has jumped to revision %d during the cut: repeat the command", s.rec.Name, s.rec.Highest)
 		}
 	}

@@ -41,6 +41,7 @@ type fake struct {
 	stalls          int            // steps of series that had to register a lease
 	restores        int
 	owners          map[int64]*pontoonpb.LeaseOwner
+	tenant          *pontoonpb.AuthTenant
 	walked          int           // counts the keys of requested spans
 	loaded          map[int64]int // bytes of values that reads have loaded, by millisecond
 }
@@ -261,8 +262,6 @@ func (f *fake) serve(req any) (proto.Message, error) {
 			return nil, err
 		}
 		return f.txn(r)
-	case *pb.LeaseRevokeRequest:
-		f.revoke(r.ID)
 	case *pontoonpb.OwnedLease:
 		f.owners[r.Id] = r.Owner
 		return f.serve(&pb.LeaseGrantRequest{ID: r.Id, TTL: r.Ttl})
@@ -311,7 +310,7 @@ func (f *fake) serve(req any) (proto.Message, error) {
 	case *pontoonpb.SettingRecord:
 		f.set(r.Name, r.Value)
 	}
-	return nil, nil
+	return f.serveTenants(req)
 }
 
 func (f *fake) set(name string, value []byte) {

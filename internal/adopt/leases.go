@@ -193,8 +193,8 @@ func (s *session) storeTTLs(ctx context.Context, ids []int64) (ended []int64, er
 	return ended, s.write(ctx, ops)
 }
 
-// adoptsAllLeases reports whether leases are adopted even without keys. Those of a shared source have no known owner.
-func (s *Spec) adoptsAllLeases() bool { return s.Prefix == "" && len(s.Exclude) == 0 }
+// adoptsAllLeases reports whether leases are adopted even without keys. That requires a whole source or namespace.
+func (s *Spec) adoptsAllLeases() bool { return s.Prefix == s.SourceNamespace && len(s.Exclude) == 0 }
 
 // syncLeases applies the changes that cause no events: leases without keys come and go, and an ID can be granted again
 // with another TTL. It must follow a step in the phase Following.

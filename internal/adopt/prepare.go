@@ -25,12 +25,15 @@ const (
 // Plan describes an adoption that has passed its checks.
 type Plan struct {
 	Spec
-	Keys           int64 `json:"keys"`
-	Bytes          int64 `json:"bytes"`
-	Leases         int   `json:"leases"`
-	BaseRevision   int64 `json:"baseRevision"`
-	RaisesRevision bool  `json:"raisesRevision"`
-	ReplacedLeases int   `json:"replacedLeases,omitempty"` // see findLeftovers
+	Keys           int64    `json:"keys"`
+	Bytes          int64    `json:"bytes"`
+	Leases         int      `json:"leases"`
+	BaseRevision   int64    `json:"baseRevision"`
+	RaisesRevision bool     `json:"raisesRevision"`
+	ReplacedLeases int      `json:"replacedLeases,omitempty"` // see findLeftovers
+	Clone          bool     `json:"clone,omitempty"`
+	Tenants        []string `json:"tenants,omitempty"`       // that get keys; set by the caller
+	SourceTenants  []string `json:"sourceTenants,omitempty"` // whose keys are copied; set by the caller
 	leftovers      []int64
 	clusterID      uint64
 	heldTTL        int64
@@ -59,6 +62,9 @@ func (a *Adopter) Plan(ctx context.Context, spec Spec) (*Plan, error) {
 		return nil, err
 	}
 	p := &Plan{Spec: spec, clusterID: from.ClusterId, heldTTL: firstHeldTTL(), BaseRevision: jump.Base(min(from.Revision, gate.RevisionMax))}
+	if p.Clone = spec.From.NewLeaseIDs && from.Revision <= to.Revision; p.Clone {
+		p.BaseRevision = to.Revision
+	}
 	p.RaisesRevision = to.Revision < p.BaseRevision
 	if from.ClusterId == to.ClusterId && before <= from.Revision && from.Revision <= to.Revision {
 		return nil, errors.New("the source and the destination are the same cluster: check --from and --endpoints")
@@ -119,9 +125,11 @@ func (a *Adopter) survey(ctx context.Context, p *Plan, src, dst *store) (err err
 	}
 	delete(leases, 0)
 	ids, p.Leases = slices.Sorted(maps.Keys(leases)), len(leases)
-	p.leftovers, err = findLeftovers(ctx, src, dst, ids)
+	if p.leftovers, err = findLeftovers(ctx, src, dst, ids); err != nil {
+		return err
+	}
 	p.ReplacedLeases = len(p.leftovers)
-	return err
+	return checkOwners(ctx, dst, p.owners(), p.leftovers)
 }
 
 // checkVacant checks that neither keys nor another adoption occupy the target, as of the returned revision or later.
@@ -162,7 +170,7 @@ func (a *Adopter) Create(ctx context.Context, p *Plan) error {
 	key, all := RecordPrefix+p.Name, gate.Prefix(RecordPrefix)
 	rec := &Record{
 		Spec: p.Spec, Phase: Preparing, ClusterID: p.clusterID, Base: p.BaseRevision, Total: p.Keys,
-		HeldTTL: p.heldTTL, Updated: time.Now(),
+		HeldTTL: p.heldTTL, Clone: p.Clone, Updated: time.Now(),
 	}
 	for {
 		revision, err := a.checkVacant(ctx, &p.Spec)

@@ -11,6 +11,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 )
 
@@ -47,6 +48,8 @@ type Spec struct {
 	// User owns the leases in the destination. If it has a Namespace, As begins with that.
 	User      string `json:"user,omitempty"`
 	Namespace string `json:"namespace,omitempty"`
+	// SourceNamespace is the source's namespace that contains Prefix, if any.
+	SourceNamespace string `json:"sourceNamespace,omitempty"`
 }
 
 var validName = regexp.MustCompile(`^[a-z0-9][a-z0-9-]{0,62}$`)
@@ -56,7 +59,7 @@ func (s *Spec) Check() error {
 	if !validName.MatchString(s.Name) {
 		return fmt.Errorf("invalid name %q: expected up to 63 lowercase letters, digits and hyphens", s.Name)
 	}
-	for _, p := range append([]string{s.Prefix, s.As, s.Namespace}, s.Exclude...) {
+	for _, p := range append([]string{s.Prefix, s.As, s.Namespace, s.SourceNamespace}, s.Exclude...) {
 		if !utf8.ValidString(p) || strings.HasPrefix(p, gate.StatePrefix) {
 			return fmt.Errorf("invalid prefix %q: expected UTF-8 that does not begin with %s", p, gate.StatePrefix)
 		}
@@ -103,14 +106,27 @@ func (s *Spec) spansUnder(prefix string) []gate.Span {
 	return spans
 }
 
+// renames reports whether the keys change both as they are stored and as their clients see them.
+func (s *Spec) renames() bool {
+	return s.As != s.Prefix && s.As != s.Namespace+strings.TrimPrefix(s.Prefix, s.SourceNamespace)
+}
+
+// Touched returns the tenants that have adopted keys. The prefix is Prefix for the source's, and As for the destination's.
+func (s *Spec) Touched(tenants []*pontoonpb.AuthTenant, prefix string) []*pontoonpb.AuthTenant {
+	spans := s.spansUnder(prefix)
+	return slices.DeleteFunc(slices.Clone(tenants), func(t *pontoonpb.AuthTenant) bool {
+		return !slices.ContainsFunc(spans, gate.Prefix(string(t.Prefix)).Overlaps)
+	})
+}
+
 // checkKey returns an error if a key would not survive the change of its prefix.
 func (s *Spec) checkKey(kv *mvccpb.KeyValue) error {
 	switch {
 	case s.As == s.Namespace && len(kv.Key) == 0:
 		return fmt.Errorf("the key %q would become empty: choose another --as", s.Prefix)
-	case s.As != s.Namespace+s.Prefix && !s.AllowEncrypted && bytes.HasPrefix(kv.Value, []byte("k8s:enc:")):
+	case s.renames() && !s.AllowEncrypted && bytes.HasPrefix(kv.Value, []byte("k8s:enc:")):
 		return fmt.Errorf("the value of %q is encrypted by Kubernetes, which may not decrypt it under another key: keep "+
-			"the prefix, if necessary in a namespace (--for-user), or pass --allow-encrypted", s.Prefix+string(kv.Key))
+			"the prefix, if necessary in a namespace (--tenant or --for-user), or pass --allow-encrypted", s.Prefix+string(kv.Key))
 	}
 	return nil
 }
@@ -140,6 +156,8 @@ type Record struct {
 	HeldTTL   int64     `json:"heldTTL"`   // for the next leases to be listed; see generations
 	Base      int64     `json:"base"`      // the revision that separates the source's from the destination's
 	Raised    time.Time `json:"raised"`    // when the destination was seen above Base
+	// A Clone has no clients that remember its source's revisions, so it needs no jump, and no compaction of the cluster.
+	Clone bool `json:"clone,omitempty"`
 
 	// Replaying the source's events after Applied makes the copy exact: while copying, only its keys below Cursor.
 	Applied int64  `json:"applied"`

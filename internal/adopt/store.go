@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
+	"github.com/pontoon-kv/pontoon/internal/leaseowner"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
@@ -23,6 +24,7 @@ type store struct {
 	prefix   string
 	revision int64 // of pages; 0: the current one
 	paging   paging
+	owners   leaseowner.Filter // limits leaseIDs
 
 	// These adapt to the store and its data; see page.go.
 	pageKeys, namesMax, depth, txnGets int
@@ -96,12 +98,29 @@ func (s *store) hasSetting(ctx context.Context, name string) (bool, error) {
 }
 
 func (s *store) leaseIDs(ctx context.Context) (ids []int64, _ error) {
+	if s.owners != nil {
+		return s.ownedLeaseIDs(ctx, s.owners)
+	}
 	resp, err := s.LeaseLeases(ctx, &pb.LeaseLeasesRequest{})
 	for _, l := range resp.GetLeases() {
 		ids = append(ids, l.ID)
 	}
 	slices.Sort(ids)
 	return ids, err
+}
+
+// ownedLeaseIDs returns the sorted IDs of some owners' leases in a Pontoon.
+func (s *store) ownedLeaseIDs(ctx context.Context, owners leaseowner.Filter) (ids []int64, _ error) {
+	for after := int64(0); ; after = ids[len(ids)-1] {
+		resp, err := pontoonpb.NewLeaseOwnersClient(s.conn).ListOwned(ctx, &pontoonpb.ListOwnedRequest{Filter: owners, After: after})
+		if len(resp.GetLeases()) == 0 {
+			slices.Sort(ids)
+			return ids, err
+		}
+		for _, l := range resp.Leases {
+			ids = append(ids, l.Id)
+		}
+	}
 }
 
 // grantedTTL returns the TTL of a lease, or 0 if it does not exist.

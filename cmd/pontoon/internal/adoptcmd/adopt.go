@@ -35,7 +35,9 @@ type options struct {
 	sources sources
 	rate    string
 
-	recopy, acceptDeletions bool
+	tenant string
+
+	recopy, acceptDeletions, force bool
 }
 
 func (o *options) register(cmd *cobra.Command) {

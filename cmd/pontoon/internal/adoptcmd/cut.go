@@ -50,7 +50,7 @@ A failed cut reopens the source, and an interrupted one can be repeated.`,
 	fs.DurationVar(&how.Quiet, "quiet-period", time.Second, "with --writers-stopped, how long no adopted key may change")
 	fs.BoolVar(&how.Force, "force", false, "the source is lost: open the copy at its last whole revision")
 	fs.BoolVar(&how.AllowPartial, "allow-partial", false, "with --force, open the copy even if it is incomplete or mixes revisions")
-	fs.DurationVar(&how.KeepHistory, "keep-history", defaultHistory, "history that this cluster's other clients need; the cut waits for it")
+	fs.DurationVar(&how.KeepHistory, "keep-history", defaultHistory, "history that this cluster's other clients need; a cut that compacts it waits for that")
 	fs.DurationVar(&how.MaxPause, "max-pause", 10*time.Second, "give up and reopen the source after this time; the rehearsal may take half of it")
 	return cmd
 }
@@ -80,6 +80,9 @@ func (o *options) cut(
 		}
 		if rec.From = o.sources.effective(rec.From); err == nil {
 			err = previewCut(w, &rec, how)
+		}
+		if err == nil && !rec.Phase.IsCut() {
+			err = previewTenants(ctx, w, a, &rec, how)
 		}
 		if err != nil {
 			return nil, err
@@ -135,6 +138,6 @@ func previewCut(w io.Writer, rec *adopt.Record, how adopt.CutOptions) error {
 	if rec.BaseAtCut() != rec.Base {
 		fmt.Fprintln(w, adopt.JumpWarning(rec.BaseAtCut()))
 	}
-	fmt.Fprintf(w, "%q will be opened for writes, and this cluster compacted to revision %d.\n", rec.As, rec.BaseAtCut())
+	fmt.Fprintf(w, "%q will be opened for writes.\n", rec.As)
 	return nil
 }

@@ -16,6 +16,8 @@ import (
 
 	"github.com/pontoon-kv/pontoon/backup/etcdfile"
 	"github.com/pontoon-kv/pontoon/internal/adopt"
+	"github.com/pontoon-kv/pontoon/internal/tenancy/saved"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"google.golang.org/grpc"
@@ -26,12 +28,14 @@ import (
 // snapshot serves the adopter's reads from a snapshot file. That is ordered by revision, so its values are copied to an
 // unnamed temporary file, and its keys are indexed in memory as etcd does.
 type snapshot struct {
-	values *os.File
-	header *pb.ResponseHeader
-	keys   []string // sorted
-	index  map[string]storedValue
-	ttls   map[int64]int64
-	mask   int64 // renumbers the leases
+	values  *os.File
+	header  *pb.ResponseHeader
+	keys    []string // sorted
+	index   map[string]storedValue
+	ttls    map[int64]int64
+	leases  []etcdfile.Lease
+	tenants []*pontoonpb.AuthTenant
+	mask    int64 // renumbers the leases
 }
 
 type storedValue struct{ offset, size, created, lease int64 }
@@ -43,10 +47,6 @@ func openSnapshot(ctx context.Context, path string, spec *adopt.Spec) (*snapshot
 	}
 	defer func() { _ = in.Close() }()
 	s := &snapshot{index: map[string]storedValue{}, ttls: map[int64]int64{}}
-	if spec.From.NewLeaseIDs {
-		sum := sha256.Sum256([]byte(spec.Name + " " + spec.As))
-		s.mask = int64(binary.BigEndian.Uint64(sum[:]) >> 1)
-	}
 	if s.values, err = os.CreateTemp("", "pontoon-adopt-"); err != nil {
 		return nil, err
 	}
@@ -77,15 +77,16 @@ func (s *snapshot) load(ctx context.Context, in *os.File, prefix string) error {
 	}
 	// The checksum stands in for the cluster ID, so that an adoption cannot be resumed with another file.
 	s.header = &pb.ResponseHeader{ClusterId: binary.BigEndian.Uint64(sum.SHA256[:]), Revision: int64(max(content.Last, content.Scheduled, 1))}
+	s.leases, s.tenants = content.Leases, saved.Tenants(content.Auth)
 	for _, l := range content.Leases {
-		s.ttls[s.leaseID(l.ID)] = l.TTL
+		s.ttls[l.ID] = l.TTL
 	}
 	out, offset := bufio.NewWriter(s.values), int64(0)
 	err = file.Versions(func(r etcdfile.Revision, kv *etcdfile.KeyValue, _ []byte) (err error) {
 		if key := string(kv.Key); r.Tombstone {
 			delete(s.index, key)
 		} else if strings.HasPrefix(key, prefix) {
-			s.index[key] = storedValue{offset, int64(len(kv.Value)), int64(kv.Create), s.leaseID(kv.Lease)}
+			s.index[key] = storedValue{offset, int64(len(kv.Value)), int64(kv.Create), kv.Lease}
 			offset += int64(len(kv.Value))
 			_, err = out.Write(kv.Value)
 		}
@@ -95,6 +96,17 @@ func (s *snapshot) load(ctx context.Context, in *os.File, prefix string) error {
 	return cmp.Or(err, out.Flush())
 }
 
+// view returns the snapshot with an adoption's lease IDs. They depend on its target, which may depend on the file's tenants.
+func (s *snapshot) view(spec *adopt.Spec) *snapshot {
+	v := *s
+	if spec.From.NewLeaseIDs {
+		sum := sha256.Sum256([]byte(spec.Name + " " + spec.As))
+		v.mask = int64(binary.BigEndian.Uint64(sum[:]) >> 1)
+	}
+	return &v
+}
+
+// leaseID translates between the file's IDs and the adoption's, in both directions.
 func (s *snapshot) leaseID(id int64) int64 {
 	if id == 0 || id == s.mask { // 0 means no lease
 		return id
@@ -121,10 +133,21 @@ func (s *snapshot) Invoke(_ context.Context, _ string, req, resp any, _ ...grpc.
 			resp.Responses = append(resp.Responses, &pb.ResponseOp{Response: &pb.ResponseOp_ResponseRange{ResponseRange: r}})
 		}
 	case *pb.LeaseTimeToLiveResponse:
-		resp.GrantedTTL = s.ttls[req.(*pb.LeaseTimeToLiveRequest).ID]
+		resp.GrantedTTL = s.ttls[s.leaseID(req.(*pb.LeaseTimeToLiveRequest).ID)]
 	case *pb.LeaseLeasesResponse:
 		for id := range s.ttls {
-			resp.Leases = append(resp.Leases, &pb.LeaseStatus{ID: id})
+			resp.Leases = append(resp.Leases, &pb.LeaseStatus{ID: s.leaseID(id)})
+		}
+	case *pontoonpb.ListOwnedResponse:
+		r := req.(*pontoonpb.ListOwnedRequest)
+		for _, l := range s.leases {
+			if r.After == 0 && l.Owner.Matches(r.Filter) { // all are on the first page
+				resp.Leases = append(resp.Leases, &pontoonpb.OwnedLease{Id: s.leaseID(l.ID)})
+			}
+		}
+	case *pontoonpb.TenantListResponse:
+		for _, t := range s.tenants {
+			resp.Tenants = append(resp.Tenants, &pontoonpb.TenantStatus{Tenant: t})
 		}
 	default:
 		return errSnapshot
@@ -147,7 +170,7 @@ func (s *snapshot) read(req *pb.RangeRequest, resp *pb.RangeResponse) error {
 			break
 		}
 		v := s.index[key]
-		kv := &mvccpb.KeyValue{Key: []byte(key), Value: make([]byte, v.size), CreateRevision: v.created, Lease: v.lease}
+		kv := &mvccpb.KeyValue{Key: []byte(key), Value: make([]byte, v.size), CreateRevision: v.created, Lease: s.leaseID(v.lease)}
 		if _, err := s.values.ReadAt(kv.Value, v.offset); err != nil {
 			return err
 		}

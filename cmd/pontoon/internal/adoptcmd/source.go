@@ -73,6 +73,9 @@ func (s *sources) effective(from adopt.Source) adopt.Source {
 }
 
 func (s *sources) dial(ctx context.Context, spec *adopt.Spec) (grpc.ClientConnInterface, error) {
+	if file, ok := s.conns[spec.Name].(*snapshot); ok {
+		return file.view(spec), nil
+	}
 	if conn := s.conns[spec.Name]; conn != nil {
 		return conn, nil
 	} else if s.conns == nil {
@@ -84,7 +87,7 @@ func (s *sources) dial(ctx context.Context, spec *adopt.Spec) (grpc.ClientConnIn
 			return nil, err
 		}
 		s.conns[spec.Name], s.open = file, append(s.open, file)
-		return file, nil
+		return file.view(spec), nil
 	}
 	client, err := s.newClient(spec)
 	if err != nil {

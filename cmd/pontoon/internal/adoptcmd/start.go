@@ -5,13 +5,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"slices"
 	"strings"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/internal/adopt"
 	"github.com/pontoon-kv/pontoon/internal/quota"
+	"github.com/pontoon-kv/pontoon/internal/tenancy/lookup"
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/spf13/cobra"
@@ -31,12 +31,15 @@ func newStartCommand() *cobra.Command {
 		Long: `Copy a source into an empty prefix, compare the copy, and follow the source's changes. The source is only read.
 The command runs until the adoption is cut, or until a snapshot is compared. To resume it, repeat it or give only the name.`,
 		Example: `  pontoon adopt start blue --from old:2379 --prefix /registry/ --as /blue/
-  pontoon adopt start red --from old:2379 --prefix /registry/ --for-user red
+  pontoon adopt start red --from old:2379 --prefix /registry/ --tenant red
   pontoon adopt start green --from-snapshot green.db --as /green --dry-run`,
 		Args: cli.OneArg("a name for the adoption"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if spec.Name = args[0]; !cmd.Flags().Changed("as") {
 				spec.As = spec.Prefix
+			}
+			if cmd.Flags().Changed("tenant") && o.tenant == "" {
+				return &cli.UsageError{Err: errors.New(`invalid --tenant "": expected a tenant's name`)}
 			}
 			if err := spec.Check(); err != nil {
 				return &cli.UsageError{Err: err}
@@ -50,6 +53,8 @@ The command runs until the adoption is cut, or until a snapshot is compared. To 
 	fs := cmd.Flags()
 	fs.StringVar(&spec.Prefix, "prefix", "", "adopt only the source's keys with this prefix")
 	fs.StringVar(&spec.As, "as", "", "prefix that replaces --prefix in this cluster (default: the same)")
+	fs.StringVar(&o.tenant, "tenant", "", "tenant that gets the keys and leases; --as is relative to its prefix")
+	fs.BoolVar(&o.force, "force", false, "accept an ambiguous prefix, or a source with several tenants for --tenant")
 	fs.StringVar(&spec.User, "for-user", "", "user who gets the leases; if it has a namespace, --as is relative to that")
 	fs.BoolVar(&o.sources.flags.NewLeaseIDs, "new-lease-ids", false, "renumber the leases of a snapshot, to clone a tenant of this cluster")
 	fs.BoolVar(&o.recopy, "recopy", false, "overwrite the copy although the source was restored or replaced")
@@ -61,8 +66,9 @@ The command runs until the adoption is cut, or until a snapshot is compared. To 
 func (o *options) start(ctx context.Context, cmd *cobra.Command, conn *cli.Conn, a *adopt.Adopter, spec adopt.Spec) (*result, error) {
 	spec.From = o.sources.flags
 	rec, err := a.Get(ctx, spec.Name)
-	if spec.User != "" || errors.Is(err, adopt.ErrNotFound) { // resuming must also work during a rolling upgrade
-		if err := resolveNamespace(ctx, conn, &spec); err != nil {
+	spec.SourceNamespace = rec.SourceNamespace
+	if err == nil && (spec.User != "" || o.tenant != "") { // a plain resume must also work during a rolling upgrade
+		if err := o.resolveTarget(ctx, cmd, conn, &spec); err != nil {
 			return nil, err
 		}
 	}
@@ -71,7 +77,7 @@ func (o *options) start(ctx context.Context, cmd *cobra.Command, conn *cli.Conn,
 	case errors.Is(err, adopt.ErrNotFound) && spec.From.String() == "":
 		return nil, &cli.UsageError{Err: errors.New("a new adoption needs --from or --from-snapshot")}
 	case errors.Is(err, adopt.ErrNotFound):
-		p, err := plan(ctx, cmd.OutOrStdout(), conn, a, spec)
+		p, err := o.plan(ctx, cmd, conn, a, spec)
 		if err != nil {
 			return nil, err
 		}
@@ -85,7 +91,7 @@ func (o *options) start(ctx context.Context, cmd *cobra.Command, conn *cli.Conn,
 		return nil, err
 	case described && (rec.Prefix != spec.Prefix || rec.As != spec.As || !slices.Equal(rec.Exclude, spec.Exclude)),
 		spec.AllowEncrypted && !rec.AllowEncrypted, spec.From.NewLeaseIDs && !rec.From.NewLeaseIDs,
-		cmd.Flags().Changed("for-user") && spec.User != rec.User,
+		cmd.Flags().Changed("for-user") && spec.User != rec.User, o.tenant != "" && spec.Namespace != rec.Namespace,
 		rec.Phase.IsCut() && spec.From.String() != "" && spec.From.String() != rec.From.String():
 		return nil, fmt.Errorf("the adoption %s already exists with other options: choose another name, or abort or forget it", spec.Name)
 	case o.recopy && rec.Diverged != "" && !rec.Phase.IsCut():
@@ -109,13 +115,17 @@ func (o *options) start(ctx context.Context, cmd *cobra.Command, conn *cli.Conn,
 }
 
 // plan checks a new adoption, and prints its preview.
-func plan(ctx context.Context, w io.Writer, conn *cli.Conn, a *adopt.Adopter, spec adopt.Spec) (*adopt.Plan, error) {
+func (o *options) plan(ctx context.Context, cmd *cobra.Command, conn *cli.Conn, a *adopt.Adopter, spec adopt.Spec) (*adopt.Plan, error) {
 	cluster, err := conn.QueryPlan(ctx, &pontoonpb.PlanQuery{})
 	if err != nil {
 		return nil, fmt.Errorf("destination: %s", cli.Plain(err))
 	}
 	if len(cluster.Unfinished) > 0 || cluster.UnfinishedWhy != "" {
 		return nil, errors.New("the destination is not fully upgraded to this release: see pontoon cluster finish-upgrade")
+	}
+	from, to, err := o.resolveTenants(ctx, cmd, conn, a, &spec)
+	if err != nil {
+		return nil, err
 	}
 	p, err := a.Plan(ctx, spec)
 	if err != nil {
@@ -125,9 +135,13 @@ func plan(ctx context.Context, w io.Writer, conn *cli.Conn, a *adopt.Adopter, sp
 	if err = cmp.Or(err, checkQuotas(p, quotas.GetQuotas()), checkDisks(p, cluster.Nodes)); err != nil {
 		return nil, err
 	}
+	w := cmd.OutOrStdout()
 	fmt.Fprintf(w, "%s (%s) and %s will be copied from %q of %v to %q, which is read-only until the cut.\n",
 		humanize.GroupedCount(int(p.Keys), "key"), humanize.Bytes(uint64(p.Bytes)), humanize.GroupedCount(p.Leases, "lease"),
 		p.Prefix, p.From, p.As)
+	p.SourceTenants, p.Tenants = lookup.Labels(from), lookup.Labels(to)
+	printTenants(w, "Tenants in the source", from)
+	printTenants(w, "Tenants in the destination", to)
 	if p.User != "" {
 		fmt.Fprintf(w, "The user %s will own the leases, and see the keys under %q.\n", p.User, p.As[len(p.Namespace):])
 		warnAboutNamespace(ctx, w, conn, &p.Spec)
@@ -144,6 +158,9 @@ func plan(ctx context.Context, w io.Writer, conn *cli.Conn, a *adopt.Adopter, sp
 	}
 	if p.RaisesRevision {
 		fmt.Fprintln(w, adopt.JumpWarning(p.BaseRevision))
+	}
+	if err := previewHistory(ctx, w, a, &adopt.Record{Spec: p.Spec, Clone: p.Clone, Base: p.BaseRevision}); err != nil {
+		return nil, err
 	}
 	fmt.Fprintln(w, "History, versions, the revisions of keys, users and roles are not copied.\n"+restartWarning)
 	return p, nil
