@@ -70,7 +70,7 @@ func (a *Archive) Restore(
 	if err != nil {
 		return nil, err
 	}
-	for _, l := range attached.Resolve(p.leaseRecords(), orphanTTL) {
+	for _, l := range attached.Resolve(p.leaseRecords(auth), orphanTTL) {
 		h.header.Leases = append(h.header.Leases, restore.Lease(l))
 	}
 	for _, e := range h.Extents(nil) {

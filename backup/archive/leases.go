@@ -149,9 +149,16 @@ func (p *Point) eachAttachment(fn func(layer int, id int64, span ids.Span)) (ok 
 	return true
 }
 
-func (p *Point) leaseRecords() (out []etcdfile.Lease) {
+// leaseRecords omits the leases that were listed only before their namespace's tenant started empty: they are a predecessor's.
+func (p *Point) leaseRecords(auth etcdfile.Auth) (out []etcdfile.Lease) {
+	recent, created := leaseSet(p.top.Leases, p.top.EndedLeases), map[string]bool{}
+	for _, t := range auth.Tenants {
+		created[string(t.Prefix)] = t.StartsEmpty && ids.Revision(t.Start) > p.top.Base
+	}
 	for _, l := range p.records {
-		out = append(out, etcdfile.Lease(l))
+		if recent[l.ID] || !created[l.Owner.Namespace] {
+			out = append(out, etcdfile.Lease(l))
+		}
 	}
 	return out
 }

@@ -37,8 +37,9 @@ func (p Past) Confirm(context.Context) (current, floor ids.Revision, err error) 
 }
 
 // Leases returns the leases for a snapshot. An ID that several namespaces have used is repeated, newest first.
-func (p Past) Leases(context.Context) (out []etcdfile.Lease, err error) {
-	return p.Point.leaseRecords(), nil
+func (p Past) Leases(ctx context.Context) (out []etcdfile.Lease, err error) {
+	auth, err := p.Auth(ctx)
+	return p.Point.leaseRecords(auth), err
 }
 
 // Auth returns the users and roles for a snapshot.

@@ -227,11 +227,13 @@ func TestRecreatedTenantInBackups(t *testing.T) {
 	withTenantHost(t, "green", func(h tenantHost) {
 		unborn := h.put("/green/k", "<<green>>")
 		h.create("blue")
+		h.as("blue").grant()
 		first := h.put("/blue/k", "<<old1>>")
 		h.run(0, "backup create $DIR/b", "")
 		before := h.put("/blue/k", "<<old2>>")
 		h.delete("blue")
 		h.create("blue")
+		h.as("blue").grant()
 		after, last := h.put("/blue/k", "<<new1>>"), h.put("/blue/k", "<<new2>>")
 		h.run(0, "backup create $DIR/b", "")
 
@@ -253,6 +255,7 @@ func TestRecreatedTenantInBackups(t *testing.T) {
 			h.run(0, restore(at, "--namespace /blue/ --output $DIR/f"), "warning: these keys predate")
 			h.wantValues("f", want)
 		}
+		h.run(0, restore(after, "--tenant blue --output $DIR/f"), "and 1 lease")
 		h.run(0, restore(after, "--tenant blue"), "1 key restored")
 		h.run(0, restore(before, "--tenant blue --force"), "1 key restored")
 
