@@ -78,7 +78,9 @@ func Rows(s *State, q *pontoonpb.RangesRequest) (*pontoonpb.RangesResponse, erro
 			p := place{start: r.Desc.Span.Start, id: r.Desc.ID, at: i}
 			switch q.Order {
 			case pontoonpb.RangesRequest_LOAD:
-				p.weight = cmp.Or(r.Cost, r.Writes+r.Reads)
+				if t, _ := j.look(r, j.spare(r)); t < leaderless {
+					p.weight = cmp.Or(r.Cost, r.Writes+r.Reads)
+				}
 			case pontoonpb.RangesRequest_SIZE:
 				p.weight = float64(r.Bytes)
 			case pontoonpb.RangesRequest_PROBLEMS:
@@ -110,8 +112,8 @@ func Rows(s *State, q *pontoonpb.RangesRequest) (*pontoonpb.RangesResponse, erro
 			Writes: r.Writes, Reads: r.Reads, Cost: r.Cost,
 			What: What(r.Desc), Problem: t.text(missing), Doing: doing[r.Desc.ID],
 		}
-		if t >= leaderless {
-			row.Leader = 0
+		if t >= leaderless { // the last report predates the outage
+			row.Leader, row.Writes, row.Reads, row.Cost = 0, 0, 0, 0
 		}
 		out.Ranges = append(out.Ranges, row)
 	}

@@ -79,6 +79,32 @@ set replicas=1`)
 	}
 }
 
+// An unavailable range has no load, whatever it last reported. A degraded range that still serves keeps its load.
+func TestRowsDropStaleLoad(t *testing.T) {
+	s := parseState(t, `n1
+n2
+n3 silent=45s
+n4 silent=45s
+range 3 - a n1* n3 n4
+range 4 a b n3* n1 n2
+range 5 b max n1* n2 n3`)
+	for i := range s.Cluster.Ranges {
+		r := &s.Cluster.Ranges[i]
+		r.Writes, r.Reads, r.Cost = 8, 2, 10
+	}
+	resp, err := Rows(s, &pontoonpb.RangesRequest{Order: pontoonpb.RangesRequest_LOAD})
+	if err != nil {
+		t.Fatal(err)
+	}
+	var got []string
+	for _, r := range resp.Ranges {
+		got = append(got, fmt.Sprintf("%d: %v %v %v", r.Range.Id, r.Writes, r.Reads, r.Cost))
+	}
+	if want := []string{"5: 8 2 10", "3: 0 0 0", "4: 0 0 0"}; !slices.Equal(got, want) {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
 // TestFirst compares with a sort of everything.
 func TestFirst(t *testing.T) {
 	seed := longtest.NextSeed(t)
