@@ -2,7 +2,9 @@ package rangeclient
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"io/fs"
 	"strconv"
 	"strings"
 	"time"
@@ -150,6 +152,9 @@ func (l *requestLog) finish(ctx context.Context, t *timing, req proto.Message, e
 	traced := l.traces(ctx)
 	if !slow && !traced {
 		return
+	}
+	if errors.Is(err, fs.SkipAll) { // the caller of ReadPieces needs no more keys
+		err = nil
 	}
 	phases := t.phases(req, took)
 	r := newSlowRequest(req, took, phases, err)

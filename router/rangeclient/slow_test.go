@@ -2,7 +2,9 @@ package rangeclient_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"io/fs"
 	"strings"
 	"testing"
 	"time"
@@ -13,6 +15,7 @@ import (
 	"github.com/pontoon-kv/pontoon/router/rangeclient/clienttest"
 	"github.com/prometheus/client_golang/prometheus"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
 	"go.uber.org/zap/zaptest/observer"
@@ -70,6 +73,24 @@ func TestSlowRequests(t *testing.T) {
 		if fmt.Sprint(f["keys"]) != `["c\x00" "a" "b" "q"]` || f["of_keys"] != int64(5) ||
 			f["in_transaction"] != 30*time.Millisecond {
 			t.Errorf("%v", f)
+		}
+	})
+}
+
+// A read that its caller ends early has not failed.
+func TestSlowReadEndedEarly(t *testing.T) {
+	clienttest.Run(t, 3, nil, func(c *clienttest.Cluster) {
+		n := c.Nodes[2]
+		n.Open(rangeclient.Config{SlowRequest: 20 * time.Millisecond})
+		n.Put(t, "a", "1")
+		for cause, want := range map[error]string{fs.SkipAll: "", errors.New("broken"): "broken"} {
+			_, err := n.Client.ReadPieces(context.Background(), &pb.RangeRequest{Key: []byte("a")}, 1<<10, func([]*mvccpb.KeyValue) error {
+				time.Sleep(30 * time.Millisecond)
+				return cause
+			})
+			if got := n.Client.Slow()[0].Error; got != want || !errors.Is(err, cause) {
+				t.Errorf("%v: returned %v and logged %q, want %q logged", cause, err, got, want)
+			}
 		}
 	})
 }

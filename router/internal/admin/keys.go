@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"io/fs"
 
 	"github.com/pontoon-kv/pontoon/internal/text/keynames"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -74,8 +75,9 @@ type level struct {
 	done     bool
 }
 
-// errSkip ends a read because the following keys are in a directory that is already listed.
-var errSkip = errors.New("the rest is in a directory")
+// errSkip ends a read because the following keys are in a directory that is already listed. The slow request log
+// does not count this value as a failure.
+var errSkip = fs.SkipAll
 
 func (l *level) take(kvs []*mvccpb.KeyValue) error {
 	for _, kv := range kvs {
