@@ -1,6 +1,6 @@
 // What a user sees in place of data that their roles do not permit.
 
-import { call, session, user } from './api'
+import { admin, call, denied, session, user } from './api'
 import { fromBase64, keyText } from './bytes'
 import { usePoll } from './data'
 import { href, rootScreens, route } from './route'
@@ -11,52 +11,88 @@ interface Permission {
   range_end?: string
 }
 
-/** The keys and prefixes that a user may read. Any user may look up their own roles. */
-async function readable(name: string, signal: AbortSignal): Promise<{ text: string; to: string }[]> {
+/** A user's permissions to read. Any user may look up their own roles. */
+async function readable(name: string, signal: AbortSignal): Promise<Permission[]> {
   const { roles = [] } = await call<{ roles?: string[] }>('v3/auth/user/get', { name }, signal)
   const permissions = await Promise.all(
     // A built-in role cannot be looked up, and has no keys.
     roles.map((role) => call<{ perm?: Permission[] }>('v3/auth/role/get', { role }, signal).catch(() => ({ perm: [] }))),
   )
-  const links = permissions
-    .flatMap((r): Permission[] => r.perm ?? [])
-    .filter((p) => p.permType !== 'WRITE')
-    .map((p) => {
-      const text = keyText(fromBase64(p.key))
-      return { text, to: href('keys', p.range_end ? { prefix: text } : { prefix: text, key: text }) }
-    })
-  return [...new Map(links.map((l) => [l.to, l])).values()].slice(0, 20)
+  return permissions.flatMap((r): Permission[] => r.perm ?? []).filter((p) => p.permType !== 'WRITE')
+}
+
+async function permitted(request: Promise<unknown>): Promise<boolean> {
+  try {
+    await request
+    return true
+  } catch (e) {
+    if ((e as Error).message === denied) return false
+    throw e
+  }
+}
+
+interface Access {
+  /** The user is known to belong to a tenant. */
+  tenant: boolean
+  keys: { text: string; to?: string }[]
+}
+
+/**
+ * Finds the keys that a user can browse. Roles have full keys, but a tenant's requests omit its prefix, which only root can
+ * look up. So a tenant is recognized by a read whose outcome differs from what its roles say.
+ */
+async function accessOf(name: string | undefined, signal: AbortSignal): Promise<Access> {
+  const permissions = name ? await readable(name, signal) : []
+  const bounded = permissions.filter((p) => fromBase64(p.key).some((byte) => byte > 0))
+  if (await permitted(admin('keys', { limit: 1 }, signal)))
+    return { tenant: !!name && bounded.length === permissions.length, keys: [{ text: 'all your keys', to: href('keys') }] }
+  const key = bounded[0]?.key
+  const tenant = !!key && !(await permitted(call('v3/kv/range', { key, count_only: true }, signal)))
+  const keys = permissions.map((p) => {
+    const text = keyText(fromBase64(p.key))
+    return tenant ? { text } : { text, to: href('keys', p.range_end ? { prefix: text } : { prefix: text, key: text }) }
+  })
+  return { tenant, keys: [...new Map(keys.map((k) => [k.text, k])).values()].slice(0, 20) }
 }
 
 export function Denied() {
   const { screen } = route.value
   const name = user.value?.name ?? session.value.user
-  const keys = usePoll(`readable ${name}`, async (s) => (name ? readable(name, s) : []))
+  const access = usePoll(`access ${name}`, (s) => accessOf(name, s))
+  const { tenant, keys = [] } = access.data ?? {}
+  const checked = !!(access.data ?? access.error)
   const rootOnly = rootScreens.includes(screen)
   return (
     <section class="panel denied" aria-label="Permission denied">
       <h2>{name ? `User ${name}` : 'This user'} cannot view this</h2>
       {screen === 'keys' && <p>Listing a prefix requires read permission on all of its keys.</p>}
-      {rootOnly && <p>This page shows keys from the whole cluster, so it requires the root role.</p>}
-      {screen !== 'keys' && !rootOnly && (
+      {screen !== 'keys' && tenant && <p>This page is about the whole cluster. A tenant can view only its own keys.</p>}
+      {rootOnly && checked && !tenant && <p>This page shows keys from the whole cluster, so it requires the root role.</p>}
+      {screen !== 'keys' && !rootOnly && checked && !tenant && (
         <>
-          <p>This page requires the root role or the read-only role pontoon:viewer. An administrator can grant it:</p>
+          <p>
+            This page requires the root role or the read-only role pontoon:viewer. Unless you belong to a tenant, an administrator
+            can grant it:
+          </p>
           <p>
             <code>etcdctl user grant-role {name ?? 'USER'} pontoon:viewer</code>
           </p>
         </>
       )}
-      {!!keys.data?.length && (
+      {keys.length > 0 && (
         <>
-          <p>You can browse these keys:</p>
+          {keys[0]?.to ? (
+            <p>You can browse:</p>
+          ) : (
+            <p>
+              To browse these keys, enter them under <a href={href('keys')}>Keys</a> without your tenant's prefix:
+            </p>
+          )}
           <ul>
-            {keys.data.map((k) => (
-              <li key={k.to}>
-                <a href={k.to}>
-                  <bdi class="key">{k.text}</bdi>
-                </a>
-              </li>
-            ))}
+            {keys.map(({ text, to }) => {
+              const key = <bdi class="key">{text}</bdi>
+              return <li key={text}>{to ? <a href={to}>{key}</a> : key}</li>
+            })}
           </ul>
         </>
       )}

@@ -154,3 +154,16 @@ export function hexDump(bytes: Bytes): string {
 export function addressed(key: Bytes): { user: boolean; key: Bytes } {
   return { user: key[0] === 2, key: key.subarray(1) }
 }
+
+/**
+ * Spells out the bounds that the server's label of a span abbreviates, as in "/ green0…red/". Labels of prefixes and of
+ * Kubernetes resources are clearer than their bounds, and are kept. An open bound is empty or a zero byte.
+ */
+export function spanText(label: string, start: Bytes, end: Bytes): string {
+  const [from = '', to = ''] = [start, end].map((key) => (key.length === 1 && key[0] === 0 ? '' : keyText(key)))
+  const kubernetes = from.startsWith('/registry/') || to.startsWith('/registry/')
+  if (kubernetes || !label.includes('…') || from.includes('…')) return label
+  const quote = (text: string) => `"${text.replace(/^(.{64}).+/u, '$1…')}"`
+  if (!from) return `before ${quote(to)}`
+  return to ? `${quote(from)} to ${quote(to)}` : `from ${quote(from)} on`
+}

@@ -9,6 +9,7 @@ import type {
   OverviewResponse,
   Problem,
   ProcessUsage,
+  RangeRow,
   RuleStatus,
   RuleTolerance,
 } from './types'
@@ -47,6 +48,9 @@ export function cpuUsed(now: ProcessUsage, earlier: ProcessUsage | undefined): n
   const since = earlier && num(earlier.uptime_ms) < num(now.uptime_ms) ? earlier : {}
   return Math.max(0, num(now.cpu_ms) - num(since.cpu_ms)) / Math.max(1, num(now.uptime_ms) - num(since.uptime_ms))
 }
+
+/** A range with a problem still serves if it has a leader. The server names none for a range that has lost quorum. */
+export const rangeTone = (r: RangeRow): Tone | undefined => (!r.problem ? undefined : r.leader ? 'warn' : 'bad')
 
 export const ruleTone = (r: RuleStatus): Tone => (r.unmet ? 'bad' : r.state === 'met' ? 'good' : 'warn')
 

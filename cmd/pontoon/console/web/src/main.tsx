@@ -12,6 +12,7 @@ import { Overview } from './screens/overview'
 import { Plan } from './screens/plan'
 import { Ranges } from './screens/ranges'
 import { Rules } from './screens/rules'
+import { Tenants } from './screens/tenants'
 import { plural } from './text'
 
 const shown: Record<Screen, () => preact.JSX.Element> = {
@@ -21,6 +22,7 @@ const shown: Record<Screen, () => preact.JSX.Element> = {
   nodes: Nodes,
   plan: Plan,
   rules: Rules,
+  tenants: Tenants,
   keys: Keys,
   activity: Activity,
 }
@@ -128,7 +130,7 @@ interface Place {
   params: Params
 }
 
-/** Where a text may lead: a key, ranges, a node. */
+/** Where a text may lead: a key, ranges, a node, tenants. */
 function places(text: string): Place[] {
   if (!text) return []
   const out: Place[] = []
@@ -143,8 +145,9 @@ function places(text: string): Place[] {
     { text: `key ${text}`, to: 'keys', params: { prefix: text.slice(0, text.lastIndexOf('/') + 1), key: text } },
   ]
   if (isViewer()) return [...out.slice(0, 5), ...keys] // a viewer cannot search ranges by key
+  const tenants: Place = { text: `tenants matching ${text}`, to: 'tenants', params: { search: text } }
   const ranges: Place = { text: `ranges matching ${text}`, to: 'ranges', params: { search: text } }
-  return [...out.slice(0, 5), ...(text.includes('/') ? [...keys, ranges] : [ranges, ...keys])]
+  return [...out.slice(0, 5), ...(text.includes('/') ? [...keys, ranges] : [ranges, ...keys]), tenants]
 }
 
 function Search() {
@@ -188,7 +191,7 @@ function Search() {
       <input
         ref={field}
         role="combobox"
-        aria-label="Search for a key, range or node"
+        aria-label="Search for a key, range, node or tenant"
         aria-expanded={shows}
         aria-controls={list}
         aria-activedescendant={shows ? `${list}-${at}` : undefined}

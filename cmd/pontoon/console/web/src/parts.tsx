@@ -69,7 +69,7 @@ export function Missing({ of }: { of: Polled<unknown> }) {
   if (of.error) {
     return (
       <p class="error" role="alert">
-        {of.error}{' '}
+        <Prose text={of.error} />{' '}
         <button type="button" class="link" onClick={of.reload}>
           Retry
         </button>
@@ -85,7 +85,9 @@ export function Lacks({ lines }: { lines: string[] | undefined }) {
   return (
     <ul class="lacks">
       {lines.map((l) => (
-        <li key={l}>{l}</li>
+        <li key={l}>
+          <Prose text={l} />
+        </li>
       ))}
     </ul>
   )
@@ -105,7 +107,7 @@ export function Table<T>(p: {
   id: (row: T) => string
   detail?: (row: T) => ComponentChildren
   empty?: string
-  bad?: (row: T) => boolean
+  tone?: (row: T) => Tone | false | undefined
 }) {
   if (p.rows.length === 0) return <p class="soft">{p.empty ?? 'None.'}</p>
   return (
@@ -124,7 +126,7 @@ export function Table<T>(p: {
         {p.rows.map((row) => {
           const detail = p.detail?.(row)
           return [
-            <tr role="row" key={p.id(row)} class={`${detail ? 'open' : ''} ${p.bad?.(row) ? 'bad' : ''}`}>
+            <tr role="row" key={p.id(row)} class={`${detail ? 'open' : ''} ${p.tone?.(row) || ''}`}>
               {p.columns.map((c) => (
                 <td role="cell" key={c.head} class={c.kind} data-head={c.kind === 'acts' ? '' : c.head}>
                   {c.cell(row)}
@@ -152,6 +154,19 @@ export function Tabs({ name, now, tabs }: { name: string; now: string; tabs: { i
       {tabs.map((t) => (
         <a key={t.id} href={t.to} aria-current={t.id === now ? 'true' : undefined}>
           {t.text}
+        </a>
+      ))}
+    </nav>
+  )
+}
+
+export function SortBy({ now, orders, to }: { now: string; orders: readonly string[]; to: (order: string) => string }) {
+  return (
+    <nav class="tabs" aria-label="Sort order">
+      <span class="soft">Sort by</span>
+      {orders.map((o) => (
+        <a key={o} href={to(o)} aria-current={o === now ? 'true' : undefined}>
+          {o}
         </a>
       ))}
     </nav>

@@ -3,10 +3,10 @@
 
 import { signal } from '@preact/signals'
 
-export const screens = ['overview', 'heat', 'ranges', 'nodes', 'plan', 'rules', 'keys', 'activity'] as const
+export const screens = ['overview', 'heat', 'ranges', 'nodes', 'plan', 'rules', 'tenants', 'keys', 'activity'] as const
 export type Screen = (typeof screens)[number]
 /** These show keys of the whole cluster. */
-export const rootScreens: Screen[] = ['heat', 'activity']
+export const rootScreens: Screen[] = ['heat', 'tenants', 'activity']
 export type Params = Record<string, string | undefined>
 
 export interface Route {

@@ -39,6 +39,16 @@ export interface AuditResponse {
   level?: string
 }
 
+export interface AuthTenant {
+  name?: string
+  prefix?: string
+  created?: string
+  start?: string
+  starts_empty?: boolean
+  members?: string[]
+  deleting?: boolean
+}
+
 export interface BackupLocation {
   location?: string
   every_seconds?: string
@@ -572,6 +582,45 @@ export interface SlowRequest {
 export interface SlowResponse {
   requests?: SlowRequest[]
   errors?: string[]
+}
+
+export interface TenantAdoption {
+  name?: string
+  phase?: string
+  source?: string
+  error?: string
+}
+
+export interface TenantLimits {
+  bytes?: string
+  keys?: string
+  writes?: string
+  reads?: string
+  watchers?: string
+  connections?: string
+  leases?: string
+}
+
+export interface TenantListResponse {
+  tenants?: TenantStatus[]
+  revision?: string
+  errors?: string[]
+  warnings?: string[]
+}
+
+export interface TenantStatus {
+  tenant?: AuthTenant
+  label?: string
+  users?: string[]
+  floor?: string
+  limits?: TenantLimits
+  measured?: boolean
+  bytes?: string
+  keys?: string
+  full?: number
+  leases?: string
+  load?: UserUsageRow
+  adoptions?: TenantAdoption[]
 }
 
 export interface TransactionRow {

@@ -1,11 +1,13 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { clean, compare, fromBase64, fromText, join, keyBytes, keyText, prefixEnd, toBase64 } from '../src/bytes'
+import { clean, compare, fromBase64, fromText, join, keyBytes, keyText, prefixEnd, spanText, toBase64 } from '../src/bytes'
 import { decode, difference } from '../src/decode'
 import { cpuUsed, domainText, ruleTone, verdict } from '../src/health'
 import { compact, groups } from '../src/heatrows'
 import { record, type Sample } from '../src/samples'
+import { select, stateOf, tenantsOf } from '../src/tenants'
 import { duration, latency, size } from '../src/text'
+import type { TenantStatus } from '../src/types'
 
 test('keys have the escapes of Go, and come back from them', () => {
   const cases: [Uint8Array, string][] = [
@@ -218,4 +220,59 @@ test('the loss of a zone is tolerated only if no zone is fatal', () => {
 test('a rule is green only if it is met in full', () => {
   const states = ['met', '1 range pending', '1 range under-replicated'].map((state) => ({ state }))
   assert.deepEqual([...states, { unmet: 'no nodes' }].map(ruleTone), ['good', 'warn', 'warn', 'bad'])
+})
+
+test('abbreviated spans are spelled out', () => {
+  for (const [label, start, end, want] of [
+    ['/ green0…red/', '/green0', '/red/', '"/green0" to "/red/"'],
+    ['…m', '', 'm', 'before "m"'],
+    ['m…', 'm', '\0', 'from "m" on'],
+    ['m~m…', 'm'.repeat(65), '', `from "${'m'.repeat(64)}…" on`],
+    ['/red/', '/red/', '/red0', '/red/'],
+    ['a…b', 'a…b', '', 'a…b'],
+    ['Pods a…k', '/registry/pods/a', '/registry/pods/k', 'Pods a…k'],
+  ] as const)
+    assert.equal(spanText(label, fromText(start), fromText(end)), want)
+})
+
+test('a tenant is ok only if all of its quotas are known to have room', () => {
+  const limits = { keys: '10', leases: '2', writes: '100' }
+  const cases: [TenantStatus, string, string[]?][] = [
+    [{ keys: '7' }, 'ok'],
+    [{ keys: '8' }, 'keys at 80%'],
+    [{ keys: '8', load: { writes: 95 } }, 'writes at 95%'],
+    [{ full: 1 }, 'full: no new keys'],
+    [{ full: 2 }, 'full: only deletes'],
+    [{ leases: '2' }, 'full: no new leases'],
+    [{ load: { rejected: 1 } }, 'requests rejected'],
+    [{ adoptions: [{ error: 'unreachable' }] }, 'adoption failing'],
+    [{ users: [] }, 'no users'],
+    [{ tenant: { deleting: true }, users: [] }, 'deleting'],
+    [{ measured: false, limits: {} }, 'ok'],
+    [{ measured: false }, 'unknown'],
+    [{ leases: '-1' }, 'unknown'],
+    [{}, 'unknown', ['failed to read the load: timed out']],
+  ]
+  for (const [status, want, errors = []] of cases) {
+    const all = tenantsOf({ tenants: [{ users: ['u'], measured: true, limits, ...status }], errors })
+    assert.deepEqual(
+      all.map((t) => stateOf(t).text),
+      [want],
+    )
+  }
+})
+
+test('tenants are sorted and filtered', () => {
+  const all = tenantsOf({
+    tenants: [
+      { label: 't10', users: ['Ops'], leases: '3' },
+      { label: 't11', users: ['b'], full: 1 },
+      { label: 't2', users: ['c'] },
+    ],
+  })
+  const labels = (list: typeof all) => list.map((t) => t.label).join(' ')
+  assert.equal(labels(select(all, '', 'name')), 't2 t10 t11')
+  assert.equal(labels(select(all, '', 'state')), 't11 t2 t10')
+  assert.equal(labels(select(all, '', 'leases')), 't10 t2 t11')
+  assert.equal(labels(select(all, ' ops', 'name')), 't10')
 })

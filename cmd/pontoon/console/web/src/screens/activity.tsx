@@ -1,7 +1,7 @@
 // What the nodes are busy with, and what operators have changed.
 
 import { admin, call, parse } from '../api'
-import { fromBase64, keyBytes, keyText, prefixEnd, toBase64 } from '../bytes'
+import { fromBase64, keyBytes, keyText, prefixEnd, spanText, toBase64 } from '../bytes'
 import { nodeName, usePoll } from '../data'
 import { AsOf, Key, Lacks, Link, Missing, Table, Tabs } from '../parts'
 import { change, href, route } from '../route'
@@ -46,10 +46,10 @@ const every = 5000
 function Span({ of }: { of: { what?: string; key?: string; range_end?: string } }) {
   const key = fromBase64(of.key)
   const prefix = keyText(key.subarray(0, key.lastIndexOf(47) + 1))
-  const text = of.what || keyText(key)
+  const text = of.what ? spanText(of.what, key, fromBase64(of.range_end)) : keyText(key)
   return text ? (
     <Link to="keys" params={of.range_end ? { prefix } : { prefix, key: keyText(key) }} title={keyText(key)}>
-      <bdi>{text}</bdi>
+      <bdi class="span">{text}</bdi>
     </Link>
   ) : (
     <span class="soft">all keys</span>
@@ -340,7 +340,7 @@ function Changes() {
           rows={all.data.lines.map((l, i) => ({ ...l, i }))}
           id={(l) => `${l.i}`}
           empty="No audit records match."
-          bad={(l) => !!l.outcome}
+          tone={(l) => !!l.outcome && 'bad'}
           columns={[
             { head: 'Time', cell: (l) => time(Date.parse(l.time ?? '')), kind: 'num' },
             { head: 'User', cell: (l) => l.user || l.certificate || 'anonymous' },

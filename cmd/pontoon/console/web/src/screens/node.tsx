@@ -3,7 +3,7 @@
 import { useRef } from 'preact/hooks'
 import { admin } from '../api'
 import { overview, usePoll } from '../data'
-import { cpuUsed, diskShare, diskTone, labels, nameOf, toneOf } from '../health'
+import { cpuUsed, diskShare, diskTone, labels, nameOf, rangeTone, toneOf } from '../health'
 import { AsOf, Lacks, Link, Missing, Table, Tile } from '../parts'
 import { count, duration, micros, num, percent, plural, rate, size } from '../text'
 import type { MemoryResponse, NodeOverview, ProcessUsage, RangesResponse } from '../types'
@@ -121,7 +121,7 @@ function NodeRanges({ name }: { name: string }) {
           rows={ranges.data.ranges ?? []}
           id={(r) => r.range.id}
           empty="The node has no replicas."
-          bad={(r) => !!r.problem}
+          tone={rangeTone}
           columns={[{ head: 'ID', kind: 'num', cell: (r) => <RangeLink id={r.range.id} /> }, ...rangeColumns()]}
         />
       )}

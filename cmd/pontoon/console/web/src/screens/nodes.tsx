@@ -42,7 +42,7 @@ export function Nodes() {
           name="Nodes"
           rows={shown}
           id={(n) => n.standing.node.id}
-          bad={(n) => !n.standing.live && stateOf(n) !== 'NODE_GONE'}
+          tone={(n) => !n.standing.live && stateOf(n) !== 'NODE_GONE' && 'bad'}
           columns={[
             {
               head: 'Node',
@@ -65,8 +65,8 @@ export function Nodes() {
             { head: 'Leaders', cell: (n) => String(n.standing.leaders ?? 0), kind: 'num' },
             { head: 'Replicas', cell: (n) => String(n.standing.replicas ?? 0), kind: 'num' },
             { head: 'Disk usage', cell: (n) => <Disk of={n} />, kind: 'num' },
-            { head: 'Writes/s', cell: (n) => rate(n.rates?.writes ?? n.standing.writes), kind: 'num' },
-            { head: 'Reads/s', cell: (n) => rate(n.rates?.reads ?? n.standing.reads), kind: 'num' },
+            { head: 'Writes/s', cell: (n) => (n.standing.live ? rate(n.rates?.writes ?? n.standing.writes) : '–'), kind: 'num' },
+            { head: 'Reads/s', cell: (n) => (n.standing.live ? rate(n.rates?.reads ?? n.standing.reads) : '–'), kind: 'num' },
             { head: 'Version', cell: (n) => n.version || 'unknown' },
             {
               head: 'Actions',

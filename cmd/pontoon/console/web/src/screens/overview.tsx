@@ -2,7 +2,7 @@
 
 import type { ComponentChildren } from 'preact'
 import { Chart, type Series } from '../chart'
-import { isReadOnly, nodeName, overview, samples } from '../data'
+import { isReadOnly, isViewer, nodeName, overview, samples } from '../data'
 import {
   backupState,
   diskShare,
@@ -125,6 +125,7 @@ function Links({ of }: { of: Problem }) {
           {nodeName(of.node)}
         </Link>
       )}
+      {of.kind === 'quota-full' && !isViewer() && <Link to="tenants">tenants</Link>}
       {of.ranges?.slice(0, 3).map((id) => (
         <Link key={id} to="ranges" params={{ search: id, range: id }}>
           range {id}

@@ -2,9 +2,10 @@
 
 import { useState } from 'preact/hooks'
 import { admin } from '../api'
-import { addressed, compare, fromBase64, keyBytes, keyText, toBase64 } from '../bytes'
+import { addressed, compare, fromBase64, keyBytes, keyText, spanText, toBase64 } from '../bytes'
 import { isViewer, nodeName, nodeOf, overview, usePoll } from '../data'
-import { Acts, AsOf, Bound, Change, type Column, Key, Lacks, Link, Missing, type Proposal, Table } from '../parts'
+import { rangeTone } from '../health'
+import { Acts, AsOf, Bound, Change, type Column, Key, Lacks, Link, Missing, type Proposal, SortBy, Table } from '../parts'
 import { change, href, route } from '../route'
 import { count, plural, rate, size } from '../text'
 import type {
@@ -30,7 +31,7 @@ export function Ranges() {
     <>
       <h1>Ranges</h1>
       <div class="bar">
-        <Tabs order={order} search={search} />
+        <SortBy now={order} orders={orders} to={(order) => href('ranges', { order, search })} />
         <Filter search={search} />
       </div>
       <AsOf of={ranges}>
@@ -48,7 +49,7 @@ export function Ranges() {
           rows={data.ranges ?? []}
           id={(r) => r.range.id}
           empty={order === 'problems' ? 'No range has a problem.' : 'No range matches.'}
-          bad={(r) => !!r.problem}
+          tone={rangeTone}
           columns={[
             {
               head: 'ID',
@@ -79,30 +80,18 @@ export function Ranges() {
 
 /** The columns after the ID. */
 export function rangeColumns(): Column<RangeRow>[] {
+  const load = (r: RangeRow, n: number | undefined) => (r.leader ? rate(n) : '–') // only a leader reports load
   const start: Column<RangeRow> = { head: 'Start key', cell: (r) => <Bound of={r.range.start} />, kind: 'key' }
   return [
     { head: 'Keys', cell: (r) => <What of={r} /> },
     ...(isViewer() ? [] : [start]),
     { head: 'Size', cell: (r) => size(r.bytes), kind: 'num' },
-    { head: 'Writes/s', cell: (r) => rate(r.writes), kind: 'num' },
-    { head: 'Reads/s', cell: (r) => rate(r.reads), kind: 'num' },
-    { head: 'Cost/s', cell: (r) => rate(r.cost), kind: 'num' },
+    { head: 'Writes/s', cell: (r) => load(r, r.writes), kind: 'num' },
+    { head: 'Reads/s', cell: (r) => load(r, r.reads), kind: 'num' },
+    { head: 'Cost/s', cell: (r) => load(r, r.cost), kind: 'num' },
     { head: 'Leader', cell: (r) => nodeName(r.leader) },
     { head: 'Replicas', cell: (r) => <Replicas of={r.range} /> },
   ]
-}
-
-function Tabs({ order, search }: { order: string; search: string }) {
-  return (
-    <nav class="tabs" aria-label="Sort order">
-      <span class="soft">Sort by</span>
-      {orders.map((o) => (
-        <a key={o} href={href('ranges', { order: o, search })} aria-current={o === order ? 'true' : undefined}>
-          {o}
-        </a>
-      ))}
-    </nav>
-  )
 }
 
 function Filter({ search }: { search: string }) {
@@ -127,12 +116,13 @@ function Filter({ search }: { search: string }) {
 }
 
 function What({ of }: { of: RangeRow }) {
+  const [start, end] = [addressed(fromBase64(of.range.start)), addressed(fromBase64(of.range.end))]
   return (
-    <>
-      {of.what}
-      {of.problem && <span class="bad">{of.problem}</span>}
-      {of.doing && <span class="soft">{of.doing}</span>}
-    </>
+    <span>
+      <bdi class="span">{spanText(of.what ?? '', start.key, end.key)}</bdi>
+      {of.problem && <span class={`part ${rangeTone(of)}`}>{of.problem}</span>}
+      {of.doing && <span class="part soft">{of.doing}</span>}
+    </span>
   )
 }
 

@@ -50,7 +50,7 @@ export function Rules() {
           rows={report.rules ?? []}
           id={(r) => r.prefix ?? ''}
           empty="There are no rules: all ranges have the cluster's replication factor, and may use any node."
-          bad={(r) => !!r.unmet}
+          tone={(r) => !!r.unmet && 'bad'}
           columns={[
             { head: 'Prefix', cell: (r) => keys(r.prefix, 'all keys') },
             { head: 'State', cell: (r) => <span class={`pill ${ruleTone(r)}`}>{r.state}</span> },
