@@ -1,7 +1,7 @@
 // What users other than root see.
 import assert from 'node:assert/strict'
 import { after, before, test } from 'node:test'
-import { check, launch, open, settled, show } from './browser.mjs'
+import { check, launch, logIn, settled, show } from './browser.mjs'
 import { b64, Cluster } from './cluster.mjs'
 
 let cluster
@@ -23,17 +23,8 @@ after(async () => {
   await cluster?.stop()
 })
 
-async function logIn(user) {
-  const page = await open(browser)
-  await page.goto(`${cluster.url}/console/`)
-  await page.getByLabel('User').fill(user)
-  await page.getByLabel('Password').fill('pass')
-  await page.getByRole('button', { name: 'Log in' }).click()
-  return page
-}
-
 test('a user without a role for the cluster is led to their keys', async () => {
-  const page = await logIn('alice')
+  const page = await logIn(browser, cluster.url, 'alice')
   await page.getByText('etcdctl user grant-role alice pontoon:viewer').waitFor()
   await page.getByRole('link', { name: '/app/' }).waitFor()
   page.faults.length = 0 // the browser logs each denied request
@@ -43,7 +34,7 @@ test('a user without a role for the cluster is led to their keys', async () => {
 })
 
 test('a viewer has a read-only console without keys', async () => {
-  const page = await logIn('oncall')
+  const page = await logIn(browser, cluster.url, 'oncall')
   await page.getByText('1 of 1').waitFor()
   page.faults.length = 0 // the request before the login
   const pages = await page.getByRole('navigation', { name: 'Main' }).getByRole('link').allTextContents()

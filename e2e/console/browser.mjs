@@ -58,6 +58,22 @@ export async function open(browser, { width = 1280, height = 800, scheme = 'ligh
   return page
 }
 
+/** Opens a window as a user whose password is "pass". */
+export async function logIn(browser, url, user) {
+  const page = await open(browser)
+  await page.goto(`${url}/console/`)
+  await page.getByLabel('User').fill(user)
+  await page.getByLabel('Password').fill('pass')
+  await page.getByRole('button', { name: 'Log in' }).click()
+  await page.getByRole('button', { name: 'log out' }).waitFor()
+  return page
+}
+
+/** Saves a screenshot for review in the directory $CONSOLE_REVIEW, if that is set. */
+export async function review(page, name) {
+  if (process.env.CONSOLE_REVIEW) await page.screenshot({ path: join(process.env.CONSOLE_REVIEW, `${name}.png`) })
+}
+
 /** Shows an address of the console, and waits until it has its data. */
 export async function show(page, url, hash) {
   const to = `${url}/console/#/${hash}`

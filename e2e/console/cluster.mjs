@@ -35,6 +35,15 @@ async function ports(n) {
 
 export const b64 = (text) => Buffer.from(text).toString('base64')
 
+/** Polls until a function returns a truthy value, and returns that. */
+export async function until(what, find) {
+  for (const end = Date.now() + 60_000; Date.now() < end; await new Promise((r) => setTimeout(r, 200))) {
+    const found = await find()
+    if (found) return found
+  }
+  throw new Error(`timed out waiting for ${what}`)
+}
+
 export class Cluster {
   /** Starts nodes with these names, and waits until all are ready. */
   static async start({ names = ['n1', 'n2', 'n3'], flags = [], each = () => [] } = {}) {
@@ -81,8 +90,12 @@ export class Cluster {
     }
   }
 
-  async call(path, body = {}, url = this.url) {
-    const r = await fetch(`${url}/${path}`, { method: 'POST', body: JSON.stringify(body) })
+  async call(path, body = {}, url = this.url, token = this.token) {
+    const r = await fetch(`${url}/${path}`, {
+      method: 'POST',
+      headers: token ? { Authorization: token } : {},
+      body: JSON.stringify(body),
+    })
     const text = await r.text()
     if (!r.ok) throw new Error(`${path}: ${r.status} ${text}`)
     return JSON.parse(text)

@@ -285,7 +285,23 @@ const audit = {
 const lines = ['Range 7 is where it is because n1, n2 and n4 are in different zones.', `Its leader is on n1: ${evil}`]
 
 /** Answers by the path of the call. */
+const tenants = [
+  {
+    label: 'blue',
+    users: ['blue', evil, backwards],
+    limits: { bytes: '8589934592', keys: '10000000', writes: '100' },
+    measured: true,
+    bytes: '7589934592',
+    keys: '1234567',
+    load: { writes: 99, rejected: 3 },
+    adoptions: [{ name: 'old', phase: 'copying', source: 'https://old.example:2379', error: evil }],
+  },
+  { label: evil, leases: '-1' },
+  { label: 'long'.repeat(30), users: ['long'], full: 2 },
+].map((t) => ({ ...t, tenant: { prefix: b64(`/${t.label}/`) } }))
+
 export const answers = {
+  'pontoon/v1/tenant/list': () => ({ tenants, errors: ['node n5 cannot be reached'] }),
   'pontoon/v1/overview': () => overview,
   'pontoon/v1/ranges': ranges,
   'pontoon/v1/range/show': ({ range_id }) => {

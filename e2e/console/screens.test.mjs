@@ -18,6 +18,7 @@ const views = [
   'nodes?node=11529215046068469761&do=decommission',
   'nodes?node=11529215046068469762',
   'rules',
+  'tenants?tenant=blue',
   'plan',
   'plan?do=resume',
   'plan?do=settings',
