@@ -68,9 +68,14 @@ func conflict(t *pontoonpb.AuthTenant) error {
 		"choose another, or see `pontoon tenant show %[1]s`", tenancy.Label(t), quoteKey(t.Prefix))
 }
 
-// begin makes t a new tenant. It rejects a start that may precede the writes of a tenant that has ended since.
+// stale reports whether a start may precede the writes of a tenant that has ended since it was chosen.
+func (s *State) stale(start *pontoonpb.TenantStart) bool {
+	return start.GetRevision() == 0 || start.GetAuthVersion() < s.state.GetTenantEnded()
+}
+
+// begin makes t a new tenant.
 func (s *State) begin(t *pontoonpb.AuthTenant, start *pontoonpb.TenantStart) error {
-	if !bytes.Equal(start.GetPrefix(), t.Prefix) || start.GetAuthVersion() < s.state.GetTenantEnded() || start.GetRevision() <= t.Start {
+	if !bytes.Equal(start.GetPrefix(), t.Prefix) || s.stale(start) || start.GetRevision() <= t.Start {
 		return tenancy.ErrStaleStart
 	}
 	t.Created, t.Start, t.StartsEmpty = start.Revision, start.Revision, start.Empty
@@ -127,26 +132,37 @@ func (s *State) join(e *edit, user string, prefix []byte, start *pontoonpb.Tenan
 			e.tenants = append(e.tenants, withoutMember(t, user))
 		}
 	}
-	if start == nil { // a preview, a member that is added again, or a cluster without tenants
+	if start == nil { // a preview, or a cluster without tenants
 		return nil
 	}
 	old, t := s.tenants[string(prefix)], &pontoonpb.AuthTenant{Prefix: prefix}
 	proto.Merge(t, old)
-	switch {
-	case !bytes.Equal(start.Prefix, prefix):
-		return tenancy.ErrStaleStart
-	case old == nil, s.abandoned(old, "") && !slices.Contains(old.Members, user), start.Empty && !s.hasUsers(old, ""):
-		if err := s.begin(t, start); err != nil {
-			return err
-		}
-	case start.Empty && !s.hasUsers(old, user) && start.Revision > t.Start:
-		t.Start, t.StartsEmpty = start.Revision, true // the user keeps its tokens and streams
+	if err := s.restart(t, user, start); err != nil {
+		return err
 	}
 	if i, found := slices.BinarySearch(t.Members, user); !found {
 		t.Members = slices.Insert(t.Members, i, user)
 	}
 	if !proto.Equal(old, t) {
 		e.tenants, e.takes = append(e.tenants, t), true
+	}
+	return nil
+}
+
+// restart hides from a user that joins t the history that may be a predecessor's. The commands for users and namespaces
+// do not say when a tenant ends, so that is inferred from its users and keys.
+func (s *State) restart(t *pontoonpb.AuthTenant, user string, start *pontoonpb.TenantStart) error {
+	vacant, returning := !s.hasUsers(t, ""), slices.Contains(t.Members, user)
+	switch {
+	case !bytes.Equal(start.Prefix, t.Prefix), vacant && s.stale(start):
+		return tenancy.ErrStaleStart
+	case vacant && !returning && (start.Empty || t.Name == ""):
+		t.Name, t.Members = "", nil // the predecessor's names must not lead to its successor
+		return s.begin(t, start)
+	case vacant && start.Empty:
+		return s.begin(t, start)
+	case (vacant || start.Empty && !s.hasUsers(t, user)) && start.Revision > t.Start:
+		t.Start, t.StartsEmpty = start.Revision, start.Empty // the same tenant, so its backups and streams remain valid
 	}
 	return nil
 }

@@ -115,3 +115,36 @@ func TestTenantDelayedCommands(t *testing.T) {
 		t.Errorf("after raising its start, the tenant is %v", got)
 	}
 }
+
+// TestTenantSuccessor: the names of a tenant that was removed by hand survive only if one of its own users returns.
+func TestTenantSuccessor(t *testing.T) {
+	prefix := []byte("/t/")
+	set := func(user string) proto.Message { return &pontoonpb.NamespaceSetRequest{User: user, Prefix: prefix} }
+	for _, c := range []struct {
+		join  proto.Message
+		empty bool
+		want  *pontoonpb.AuthTenant
+	}{
+		{set("new"), true, &pontoonpb.AuthTenant{Created: 20, Members: []string{"new"}}},
+		{set("new"), false, &pontoonpb.AuthTenant{Name: "t", Created: 10, Members: []string{"new", "ops", "t"}}},
+		{userAdd("t"), true, &pontoonpb.AuthTenant{Name: "t", Created: 20, Members: []string{"ops", "t"}}},
+		{userAdd("t"), false, &pontoonpb.AuthTenant{Name: "t", Created: 10, Members: []string{"ops", "t"}}},
+	} {
+		s := build(t, NewState(), userAdd("root"), give("root", "root"), enable, userAdd("ops"), userAdd("new"))
+		start := &pontoonpb.TenantStart{Prefix: prefix, Revision: 10, Empty: true, AuthVersion: s.Version()}
+		add := &pontoonpb.TenantAddCommand{Name: "t", Prefix: prefix}
+		if err := errors.Join(applyAs(t, s, "TenantAdd", add, start), applyAs(t, s, "", set("ops"), start)); err != nil {
+			t.Fatal(err)
+		}
+		build(t, s, userDelete("t"), userDelete("ops"))
+		start.Revision, start.Empty = 20, c.empty
+		if err := applyAs(t, s, "", c.join, start); !errors.Is(err, tenancy.ErrStaleStart) {
+			t.Errorf("%v with a start from before the deletions: %v", c.join, err)
+		}
+		start.AuthVersion = s.Version()
+		c.want.Prefix, c.want.Start, c.want.StartsEmpty = prefix, 20, c.empty
+		if err := applyAs(t, s, "", c.join, start); err != nil || !proto.Equal(s.Tenant(prefix), c.want) {
+			t.Errorf("%v: got %v, %v; want %v", c.join, s.Tenant(prefix), err, c.want)
+		}
+	}
+}
