@@ -3,6 +3,7 @@ package sim
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"slices"
@@ -11,6 +12,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
+	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -206,9 +208,66 @@ func TestTenantOfNamespaceCommands(t *testing.T) {
 		r.expect(replace(), old, "old")
 		r.must(errorOf(r.at(1).kv().DeleteRange(r.root, &pb.DeleteRangeRequest{Key: []byte("/blue/"), RangeEnd: []byte("/blue0")})))
 		blue := replace()
-		r.write(blue, 1, "new")
+		second := r.write(blue, 1, "new")
 		r.expect(blue, old, "compacted")
 		r.expect(blue, 1, "new")
+
+		// The next tenant's first key is written before its user exists.
+		r.must(errorOf(r.at(1).kv().DeleteRange(r.root, &pb.DeleteRangeRequest{Key: []byte("/blue/"), RangeEnd: []byte("/blue0")})))
+		seed, err := r.at(1).kv().Put(r.root, &pb.PutRequest{Key: []byte("/blue/a"), Value: []byte("seed")})
+		r.must(err)
+		blue = replace()
+		for _, revision := range []int64{1, second, seed.Header.Revision - 1} {
+			r.expect(blue, revision, "compacted")
+		}
+		r.expect(blue, seed.Header.Revision, "seed")
+	})
+}
+
+// TestTenantInheritsNoLease: the leases of a namespace that was removed by hand block only its own prefix.
+func TestTenantInheritsNoLease(t *testing.T) {
+	withTenants(t, 0, func(t *testing.T, r *tenantRig) {
+		set := &pontoonpb.NamespaceSetRequest{User: "u0", Prefix: []byte("/blue/")}
+		r.must(errorOf(pontoonpb.NewNamespacesClient(r.at(1)).NamespaceSet(r.root, set)))
+		r.must(errorOf(r.at(1).lease().LeaseGrant(r.logIn(1, "u0", "p"), &pb.LeaseGrantRequest{ID: 7, TTL: 3600})))
+		r.must(errorOf(pb.NewAuthClient(r.at(1)).UserDelete(r.root, &pb.AuthUserDeleteRequest{Name: "u0"})))
+		_, err := r.at(4).tenants().TenantCreate(r.root, &pontoonpb.TenantCreateRequest{Name: "blue"})
+		if !strings.Contains(fmt.Sprint(err), "still has leases") {
+			t.Fatalf("creating a tenant over a lease: %v", err)
+		}
+		r.create(4, "green", 0)
+		r.must(errorOf(r.at(1).lease().LeaseRevoke(r.root, &pb.LeaseRevokeRequest{ID: 7})))
+		r.create(4, "blue", 0)
+	})
+}
+
+// TestTenantInClosedPrefix: a fence or an adoption of several tenants rejects commands before they change anything.
+func TestTenantInClosedPrefix(t *testing.T) {
+	withTenants(t, 0, func(t *testing.T, r *tenantRig) {
+		set := func(name string, value any) {
+			data, err := json.Marshal(value)
+			r.must(err)
+			r.must(errorOf(r.at(1).admin().SettingPut(r.root, &pontoonpb.SettingRecord{Name: name, Value: data})))
+		}
+		for _, name := range []string{"blue", "green", "red"} {
+			r.write(r.create(1, name, 0), 1, name)
+		}
+		set(gate.FenceSetting+"b", gate.Fence{Spans: []gate.Span{gate.Prefix("/b")}})
+		set(gate.ClosedSetting+"g", []gate.Span{gate.Prefix("/g")})
+		set(gate.FenceSetting+"red", gate.Fence{Spans: []gate.Span{gate.Prefix("/red/")}})
+		for _, name := range []string{"blue", "green"} {
+			for _, err := range []error{
+				errorOf(r.at(4).tenants().TenantDelete(r.root, &pontoonpb.TenantDeleteRequest{Tenant: name})),
+				errorOf(r.at(4).tenants().TenantCreate(r.root, &pontoonpb.TenantCreateRequest{Name: name + "2"})),
+			} {
+				if !strings.Contains(fmt.Sprint(err), "keys under") {
+					t.Errorf("%s: got %v, want a rejection", name, err)
+				}
+			}
+			r.logIn(1, name, "p") // a deletion begins with the users
+		}
+		r.remove(4, "red") // with its own fence
+		r.write(r.create(4, "red", 0), 4, "new")
 	})
 }
 

@@ -7,10 +7,10 @@ import (
 	"crypto/rand"
 	"errors"
 	"regexp"
-	"slices"
 
 	"github.com/pontoon-kv/pontoon/auth"
 	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
+	"github.com/pontoon-kv/pontoon/internal/leaseowner"
 	"github.com/pontoon-kv/pontoon/internal/quota"
 	"github.com/pontoon-kv/pontoon/internal/tenancy"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -23,9 +23,6 @@ import (
 
 // validName fits a certificate's common name, and needs no quoting in a shell or in NAME:PASSWORD.
 var validName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$`)
-
-// startAttempts limits the retries of a command whose start is overtaken by deletions or compactions.
-const startAttempts = 50
 
 // TenantCreate implements pontoonpb.TenantsServer.
 func (s *Service) TenantCreate(ctx context.Context, r *pontoonpb.TenantCreateRequest) (*pontoonpb.TenantCreateResponse, error) {
@@ -57,13 +54,12 @@ func (s *Service) TenantCreate(ctx context.Context, r *pontoonpb.TenantCreateReq
 	if _, err := s.deps.Change(ctx, proto.CloneOf(command), add); err != nil {
 		return nil, err
 	}
+	if err := s.checkUnused(ctx, r.Prefix); err != nil {
+		return nil, err
+	}
 	if r.Preview {
 		resp.Tenant = &pontoonpb.AuthTenant{Name: r.Name, Prefix: r.Prefix, Members: []string{r.Name}}
-		keys, err := s.countKeys(ctx, r.Prefix, 0)
-		if keys > 0 {
-			return nil, notEmpty(r.Prefix)
-		}
-		return resp, err
+		return resp, nil
 	}
 	if add.Preview = false; !r.Certificate {
 		if password == "" {
@@ -155,77 +151,20 @@ func (s *Service) checkRepeated(
 	return err
 }
 
-// SetNamespace executes NamespaceSet, which creates or joins a tenant.
-func (s *Service) SetNamespace(ctx context.Context, r *pontoonpb.NamespaceSetRequest) error {
-	if err := checkReserved(r.Prefix); err != nil {
-		return err
-	}
-	// Only the log can tell whether the command follows the end of the upgrade, and so needs a start.
-	if _, err := s.deps.Change(ctx, &pontoonpb.AuthCommand{Method: "NamespaceSet"}, r); !errors.Is(err, tenancy.ErrStaleStart) {
-		return err
-	}
-	return s.withStart(ctx, &pontoonpb.AuthCommand{Method: "NamespaceSet"}, r, func(c *auth.Copy) (*pontoonpb.TenantStart, error) {
-		if slices.ContainsFunc(usersOf(c, c.Tenant(r.Prefix)), func(user string) bool { return user != r.User }) {
-			return &pontoonpb.TenantStart{Prefix: r.Prefix}, nil // joining needs no revision
-		}
-		return s.newStart(ctx, c, r.Prefix)
-	})
-}
-
-// AddUser executes UserAdd. If the user returns to a tenant without users or keys, the name has been reused, so the
-// tenant starts anew.
-func (s *Service) AddUser(ctx context.Context, r *pb.AuthUserAddRequest) error {
-	return s.withStart(ctx, &pontoonpb.AuthCommand{Method: "UserAdd"}, r, func(c *auth.Copy) (*pontoonpb.TenantStart, error) {
-		for _, t := range c.Tenants() {
-			if slices.Contains(t.Members, r.Name) && len(usersOf(c, t)) == 0 {
-				return s.newStart(ctx, c, t.Prefix)
-			}
-		}
-		return nil, nil
-	})
-}
-
-// withStart executes a command with the start that choose returns, and retries if that has become stale.
-func (s *Service) withStart(
-	ctx context.Context, command *pontoonpb.AuthCommand, req proto.Message, choose func(*auth.Copy) (*pontoonpb.TenantStart, error),
-) error {
-	for range startAttempts {
-		c, err := s.deps.Users(ctx)
-		if err != nil {
-			return err
-		}
-		attempt := proto.CloneOf(command)
-		if attempt.Start, err = choose(c); err == nil {
-			_, err = s.deps.Change(ctx, attempt, req)
-		}
-		if !errors.Is(err, tenancy.ErrStaleStart) && !errors.Is(err, rpctypes.ErrGRPCCompacted) {
-			return err
-		}
-	}
-	return tenancy.ErrStaleStart
-}
-
-// newStart returns a start above all writes of the users that c no longer has.
-func (s *Service) newStart(ctx context.Context, c *auth.Copy, prefix []byte) (*pontoonpb.TenantStart, error) {
-	start := &pontoonpb.TenantStart{Prefix: prefix, AuthVersion: c.Version()}
-	err := s.ask(ctx, func(ctx context.Context) (err error) {
-		start.Revision, err = s.deps.Placement.NewStart(ctx)
-		return err
-	})
+// checkUnused returns an error if a new tenant would inherit keys or leases, or could not write.
+func (s *Service) checkUnused(ctx context.Context, prefix []byte) error {
+	stored, err := s.settings(ctx)
 	if err != nil {
-		return nil, err
+		return err
 	}
-	keys, err := s.countKeys(ctx, prefix, start.Revision)
-	start.Empty = keys == 0
-	return start, err
-}
-
-func (s *Service) countKeys(ctx context.Context, prefix []byte, revision int64) (int64, error) {
-	resp, err := s.deps.KV.Range(ctx, &pb.RangeRequest{Key: prefix, RangeEnd: tenancy.End(prefix), Revision: revision, CountOnly: true})
-	return resp.GetCount(), err
-}
-
-// usersOf returns the members of a tenant that exist.
-func usersOf(c *auth.Copy, t *pontoonpb.AuthTenant) []string {
-	return slices.DeleteFunc(slices.Clone(t.GetMembers()), func(name string) bool { return c.User(name) == nil })
+	if err := gate.CheckOpen(stored, prefix); err != nil {
+		return err
+	}
+	if keys, err := s.countKeys(ctx, prefix, 0); err != nil || keys > 0 {
+		return cmp.Or(err, notEmpty(prefix))
+	}
+	return s.leasePages(ctx, leaseowner.InNamespace(string(prefix)), func([]*pontoonpb.OwnedLease) error {
+		return status.Errorf(codes.FailedPrecondition, "pontoon: the prefix %[1]q still has leases: "+
+			"choose another prefix, or run `pontoon leases revoke --namespace %[1]q`", prefix)
+	})
 }

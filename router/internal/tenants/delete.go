@@ -42,11 +42,21 @@ func (s *Service) TenantDelete(ctx context.Context, r *pontoonpb.TenantDeleteReq
 	if t == nil || r.Previewed != nil && !tenancy.Same(t, r.Previewed) {
 		return &pontoonpb.TenantDeleteResponse{}, nil
 	}
+	// A user's name may be that of a tenant that an earlier run of this command has deleted.
+	if r.Tenant != tenancy.Label(t) && r.Tenant != string(t.Prefix) {
+		return nil, status.Errorf(codes.FailedPrecondition,
+			"pontoon: %q is a user, not a tenant: to delete its tenant, run `pontoon tenant delete %s`", r.Tenant, tenancy.Label(t))
+	}
 	stored, err := s.settings(ctx)
 	if err != nil {
 		return nil, err
 	}
 	settings := removalsOf(t, stored)
+	remaining := maps.Clone(stored)
+	maps.Copy(remaining, settings)
+	if err := gate.CheckOpen(remaining, t.Prefix); err != nil { // the deletion would stop halfway
+		return nil, err
+	}
 	resp := &pontoonpb.TenantDeleteResponse{Tenant: t, Settings: slices.Sorted(maps.Keys(settings))}
 	adoptions, err := s.adoptions(ctx, c)
 	if err != nil {

@@ -143,13 +143,21 @@ type adoption struct {
 	modRevision int64
 }
 
-// adoptions returns the adoptions by the tenant that gets their keys.
+// adoptions returns the adoptions by the tenant that gets their keys. One that is wider than a tenant counts for each that it
+// covers, until it is done.
 func (s *Service) adoptions(ctx context.Context, c *auth.Copy) (map[*pontoonpb.AuthTenant][]adoption, error) {
 	prefix, out := []byte(adopt.RecordPrefix), map[*pontoonpb.AuthTenant][]adoption{}
 	resp, err := s.deps.KV.Range(ctx, &pb.RangeRequest{Key: prefix, RangeEnd: tenancy.End(prefix)})
 	for _, kv := range resp.GetKvs() {
-		if r, err := adopt.DecodeRecord(kv); err == nil { // adopt status reports the others
-			t := c.TenantOfKey([]byte(r.As))
+		r, err := adopt.DecodeRecord(kv)
+		if err != nil {
+			continue // adopt status reports it
+		}
+		tenants := []*pontoonpb.AuthTenant{c.TenantOfKey([]byte(r.As))}
+		if tenants[0] == nil && r.Phase != adopt.Done {
+			tenants = r.Touched(c.Tenants(), r.As)
+		}
+		for _, t := range tenants {
 			out[t] = append(out[t], adoption{r, kv.ModRevision})
 		}
 	}

@@ -23,7 +23,7 @@ func newTenantCommand() *cobra.Command {
 		Use:   "tenant",
 		Short: "Create, inspect and delete tenants",
 		Long: `Manage tenants. To its clients, a tenant looks like an etcd of its own, with its own keys, leases and
-history. A tenant that was made with pontoon namespace set has no name: use its prefix or one of its users.`,
+history. A tenant that was made with pontoon namespace set has no name: use its prefix.`,
 	}, newTenantCreateCommand(), newTenantListCommand(), newTenantShowCommand(), newTenantDeleteCommand())
 }
 
