@@ -81,8 +81,8 @@ func (s *Service) newStart(ctx context.Context, c *auth.Copy, prefix []byte) (*p
 }
 
 // returningStart is newStart for a tenant whose only user is added again. Either its credentials are being replaced, and its
-// watches should resume, or its keys were deleted and its name is being reused. The history since the creation of any
-// existing key is safe to show in both cases.
+// watches should resume, or its keys were deleted and its name is being reused. A key that still exists shows that
+// the prefix has not been emptied since its creation, so that part of the history stays visible.
 func (s *Service) returningStart(ctx context.Context, c *auth.Copy, prefix []byte) (*pontoonpb.TenantStart, error) {
 	start, err := s.newStart(ctx, c, prefix)
 	if err != nil {

@@ -71,7 +71,8 @@ func setNamespace(ctx context.Context, cmd *cobra.Command, o *cli.ChangeOptions,
 	}
 	if bytes.Equal(old, prefix) {
 		fmt.Fprintf(out, "User %s already has the namespace %q.\n", user, prefix)
-		if !o.DryRun { // an emptied namespace is being reused, so its history must end
+		fmt.Fprintln(out, "If that has no keys and no other user, it counts as reused, and its earlier history is hidden.")
+		if !o.DryRun {
 			_, err = api.NamespaceSet(ctx, &pontoonpb.NamespaceSetRequest{User: user, Prefix: prefix})
 		}
 		return err

@@ -11,6 +11,8 @@ import (
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/indoubt"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
+	"github.com/pontoon-kv/pontoon/internal/tenancy"
+	"github.com/pontoon-kv/pontoon/internal/tenancy/lookup"
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
 	"github.com/pontoon-kv/pontoon/placement/overview"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -45,7 +47,8 @@ If the command is interrupted, run it again.`,
 				if c, ok := conn.(cli.PatientConn); ok {
 					conn = cli.PatientConn{ClientConnInterface: c.ClientConnInterface, Timeout: max(o.Timeout, recoverTimeout)}
 				}
-				return recoverRanges(ctx, &o, cmd, pontoonpb.NewRecoveryClient(conn), req)
+				tenants := func() ([]*pontoonpb.AuthTenant, error) { return lookup.Records(ctx, a.GRPC) }
+				return recoverRanges(ctx, &o, cmd, pontoonpb.NewRecoveryClient(conn), req, tenants)
 			})
 		},
 	}
@@ -57,6 +60,7 @@ If the command is interrupted, run it again.`,
 
 func recoverRanges(
 	ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, c pontoonpb.RecoveryClient, req *pontoonpb.RecoveryRequest,
+	tenants func() ([]*pontoonpb.AuthTenant, error),
 ) error {
 	out := cmd.OutOrStdout()
 	planning, cancel := context.WithTimeout(ctx, max(o.Timeout, 30*time.Second))
@@ -71,6 +75,10 @@ func recoverRanges(
 	}
 	if err := printRecoveryPlan(out, plan); err != nil {
 		return err
+	}
+	isPlacement := func(r *pontoonpb.RecoveredRange) bool { return r.Range.GetId() == uint64(ids.PlacementRange) }
+	if !slices.ContainsFunc(plan.Ranges, isPlacement) { // listing the tenants needs its quorum
+		warnOfPredecessors(out, plan.Ranges, tenants)
 	}
 	if ok, err := o.Agreed(cmd); !ok {
 		return err
@@ -88,6 +96,7 @@ func recoverRanges(
 		return err
 	}
 	fmt.Fprint(out, indoubt.Warning(done.InDoubt))
+	warnOfPredecessors(out, done.Ranges, tenants)
 	if done.Compacted > 0 {
 		fmt.Fprintf(out, "History is compacted at revision %d.\n", done.Compacted)
 	}
@@ -132,6 +141,24 @@ func printRecoveryPlan(w io.Writer, plan *pontoonpb.RecoveryReport) error {
 		}
 	}
 	return nil
+}
+
+// warnOfPredecessors names the tenants that started after a survivor fell behind. It may lack the deletion of an earlier
+// tenant's keys.
+func warnOfPredecessors(w io.Writer, ranges []*pontoonpb.RecoveredRange, tenants func() ([]*pontoonpb.AuthTenant, error)) {
+	all, err := tenants()
+	if err != nil {
+		fmt.Fprintf(w, "WARNING: failed to list the tenants: %s. Check recent ones for the keys of a deleted tenant.\n", cli.Plain(err))
+	}
+	for _, t := range all {
+		keys := ids.UserSpan(t.Prefix, tenancy.End(t.Prefix))
+		if slices.ContainsFunc(ranges, func(r *pontoonpb.RecoveredRange) bool {
+			return !r.Empty && r.CompleteThrough < t.Start && wire.DescriptorFromProto(r.Range).Span.Overlaps(keys)
+		}) {
+			fmt.Fprintf(w, "WARNING: tenant %s started at revision %d. If its prefix was used before, deleted keys may reappear in it.\n"+
+				"Keep its clients stopped until you have checked its keys with an older mod revision.\n", tenancy.Label(t), t.Start)
+		}
+	}
 }
 
 func printRecovered(w io.Writer, ranges []*pontoonpb.RecoveredRange) error {

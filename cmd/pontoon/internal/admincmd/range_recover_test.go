@@ -43,6 +43,9 @@ func (f *fakeRecovery) RangeRecover(ctx context.Context, r *pontoonpb.RecoveryRe
 
 // TestRecoverAsks: the plan is always printed, and nothing is fenced without consent.
 func TestRecoverAsks(t *testing.T) {
+	tenants := func() ([]*pontoonpb.AuthTenant, error) {
+		return []*pontoonpb.AuthTenant{{Prefix: []byte("/a/"), Start: 62}, {Prefix: []byte("/b/"), Start: 61}}, nil
+	}
 	for _, tc := range []struct {
 		yes, dryRun, fails bool
 		fenced             []uint64
@@ -51,7 +54,10 @@ func TestRecoverAsks(t *testing.T) {
 		cmd, f := &cobra.Command{}, &fakeRecovery{}
 		cmd.SetOut(&out)
 		cmd.SetIn(strings.NewReader("y\n")) // not a terminal
-		err := recoverRanges(t.Context(), &cli.ChangeOptions{Yes: tc.yes, DryRun: tc.dryRun}, cmd, f, &pontoonpb.RecoveryRequest{})
+		err := recoverRanges(t.Context(), &cli.ChangeOptions{Yes: tc.yes, DryRun: tc.dryRun}, cmd, f, &pontoonpb.RecoveryRequest{}, tenants)
+		if strings.Contains(out.String(), "tenant /b/") {
+			t.Errorf("%+v: a warning names a tenant that is older than the survivor's data", tc)
+		}
 		if (err != nil) != tc.fails || !slices.Equal(f.fenced, tc.fenced) {
 			t.Errorf("%+v: fenced %v, error %v", tc, f.fenced, err)
 		}
@@ -60,7 +66,7 @@ func TestRecoverAsks(t *testing.T) {
 		}
 		for _, want := range []string{
 			"1 of 3", "writes after revision 61", "removed permanently: n6, n7", "may be lost", "everything", "splits in two",
-			`"/b/" to "/c/"`, "b1 has no known outcome",
+			`"/b/" to "/c/"`, "b1 has no known outcome", "tenant /a/ started at revision 62",
 		} {
 			if !strings.Contains(out.String(), want) {
 				t.Errorf("%+v: no %q in:\n%s", tc, want, out.String())
