@@ -15,6 +15,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/e2e/internal/child"
 	"github.com/pontoon-kv/pontoon/e2e/proc"
 )
 
@@ -60,7 +61,7 @@ scrape_configs: [{job_name: %s, static_configs: [{targets: [%s]}]}]
 	cmd := exec.Command(program(t, "prometheus"), "--config.file="+file,
 		"--storage.tsdb.path="+filepath.Join(dir, "data"), "--web.listen-address="+p.addr)
 	cmd.Stdout, cmd.Stderr = log, log
-	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	cmd.SysProcAttr = child.Attributes()
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}

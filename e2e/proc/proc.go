@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/e2e/internal/checkout"
+	"github.com/pontoon-kv/pontoon/e2e/internal/child"
 	"github.com/pontoon-kv/pontoon/internal/testing/testport"
 )
 
@@ -189,7 +190,7 @@ func (n *Node) run(cmd *exec.Cmd) error {
 	}
 	cmd.Stdout, cmd.Stderr = log, log
 	// The nodes must not outlive a test that is killed.
-	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	cmd.SysProcAttr = child.Attributes()
 	if err := cmd.Start(); err != nil {
 		_ = log.Close()
 		return err
