@@ -1,6 +1,6 @@
 version: 2
 updates:
-  # One pull request for all modules, because the test modules depend on the main one.
+  # Each pull request updates all modules, because the test modules depend on the main one.
   - package-ecosystem: gomod
     directories:
       - /
@@ -16,6 +16,10 @@ updates:
       - /e2e/suites
     schedule: {interval: weekly}
     groups:
+      # Pontoon relies on details of these three, so each needs its own review. A dependency joins the first matching group.
+      pebble: {patterns: ["github.com/cockroachdb/pebble*"]}
+      raft: {patterns: ["go.etcd.io/raft*"]}
+      grpc: {patterns: ["google.golang.org/grpc*"]}
       go: {patterns: ["*"]}
   # An update of the console also needs `npm run build`, because its bundle is committed.
   - package-ecosystem: npm

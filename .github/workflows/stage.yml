@@ -26,29 +26,49 @@ jobs:
     container:
       image: golang:1.26-bookworm
       options: --init --privileged
+    env:
+      STAGE: ${{ inputs.stage }}
+      GOCACHE: /go/pkg/build # next to the module cache, so that one archive has both
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@08c6903cd8c0fde910a37f88322edcfb5dd907a8 # v5.0.0
         with:
           fetch-depth: 0 # the compatibility tests build earlier releases
           persist-credentials: false
       - run: git config --global --add safe.directory '*'
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@d7c9bd84e824b79d2af72a2d4196c7f4300d3476 # v3.0.0
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
-      - uses: actions/cache@v4
+      - name: Choose the cache
+        id: build
+        run: |
+          case $STAGE in
+            race*) kind=race ;;
+            sim* | *swarm* | coverage) kind=simulation ;;
+            *) kind=plain ;;
+          esac
+          printf '%s\n' "kind=$kind" "prefix=$kind-$(go env GOVERSION)" "day=$(date -u +%F)" >> "$GITHUB_OUTPUT"
+      - id: cache
+        if: inputs.stage != 'release' # the published files are built from source alone
+        uses: actions/cache/restore@27d5ce7f107fe9357f9df03efb73ab90386fccae # v5.0.5
         with:
-          path: /go/pkg/mod
-          key: modules-${{ hashFiles('**/go.sum') }}
-          restore-keys: modules-
+          path: /go/pkg
+          key: ${{ steps.build.outputs.prefix }}-${{ hashFiles('go.sum') }}-${{ steps.build.outputs.day }}
+          restore-keys: ${{ steps.build.outputs.prefix }}-${{ hashFiles('go.sum') }}-
+      - run: go clean -testcache # reuse compiled packages, but run every test
       - run: .ci/run "$STAGE"
         env:
-          STAGE: ${{ inputs.stage }}
           CI_BASE: ${{ inputs.base }}
           CI_FULL: ${{ inputs.full && '1' || '' }}
+      # Only the three default jobs save a cache, on main and once a day, because a repository's cache space is limited.
+      - if: github.ref == 'refs/heads/main' && inputs.stage == steps.build.outputs.kind && steps.cache.outputs.cache-hit != 'true'
+        uses: actions/cache/save@27d5ce7f107fe9357f9df03efb73ab90386fccae # v5.0.5
+        with:
+          path: /go/pkg
+          key: ${{ steps.cache.outputs.cache-primary-key }}
       - name: Keep the tested files for publishing
         if: inputs.stage == 'release' && github.ref_type == 'tag'
-        uses: actions/upload-artifact@v4
+        uses: actions/upload-artifact@043fb46d1a93c77aae656e7c1c64a875d1fc6a0a # v7.0.1
         with:
           name: dist
           path: dist
@@ -57,7 +77,7 @@ jobs:
           overwrite: true # if the job is repeated
       - name: Keep the inputs that failed a fuzz target
         if: failure() && inputs.stage == 'fuzz'
-        uses: actions/upload-artifact@v4
+        uses: actions/upload-artifact@043fb46d1a93c77aae656e7c1c64a875d1fc6a0a # v7.0.1
         with:
           name: fuzz-inputs
           path: "**/testdata/fuzz"
