@@ -19,9 +19,10 @@ var (
 	anchorMention  = regexp.MustCompile(`\b(docs/[a-z/-]+\.md)#([a-z0-9-]+)`)
 )
 
-// releasedLinks are the runbook links in the alert rules of earlier releases, relative to docs. Operators keep
-// those rules, so the links must keep working.
+// releasedLinks are the links in the alert rules, dashboards and charts of all releases, relative to docs. Operators
+// keep those files, so the links must keep working.
 var releasedLinks = []string{
+	"monitoring.md",
 	"trouble.md#a-cluster-without-a-sequencer",
 	"trouble.md#ranges-without-a-leader",
 	"trouble.md#too-few-replicas",
@@ -35,10 +36,14 @@ var releasedLinks = []string{
 	"nodes.md#changing-the-cluster",
 	"upgrade.md#finish",
 	"scheduled-backups.md#monitoring",
+	"deploy/adopting-etcd.md#standbys",
+	"deploy/kubernetes.md",
+	"operate/monitoring.md",
 	"operate/point-in-time-recovery.md#monitoring",
 	"operate/rolling-upgrades-and-rollback.md#finish",
 	"operate/scaling-and-membership.md#changing-the-cluster",
 	"operate/troubleshooting.md#a-cluster-without-a-sequencer",
+	"operate/troubleshooting.md#a-corrupt-table",
 	"operate/troubleshooting.md#a-full-node",
 	"operate/troubleshooting.md#a-slow-disk",
 	"operate/troubleshooting.md#a-split-cluster",
@@ -46,6 +51,7 @@ var releasedLinks = []string{
 	"operate/troubleshooting.md#connections",
 	"operate/troubleshooting.md#late-leases",
 	"operate/troubleshooting.md#late-watchers",
+	"operate/troubleshooting.md#problems-that-a-node-reports",
 	"operate/troubleshooting.md#ranges-without-a-leader",
 	"operate/troubleshooting.md#replicas-that-differ",
 	"operate/troubleshooting.md#stalled-watchers",
@@ -114,7 +120,37 @@ func TestAnchors(t *testing.T) {
 	}
 	for _, link := range releasedLinks {
 		page, anchor, _ := strings.Cut(link, "#")
-		check("a released alert rule", filepath.Join("docs", page), anchor)
+		page = filepath.Join("docs", page)
+		if _, err := os.Stat(page); err != nil {
+			t.Errorf("a release links to %s, which does not exist: leave a stub", page)
+		} else if anchor != "" {
+			check("a release", page, anchor)
+		}
+	}
+}
+
+var pageMention = regexp.MustCompile(`\bdocs/([a-z/-]+\.md(?:#[a-z0-9-]+)?)`)
+
+// TestShippedLinksAreListed keeps releasedLinks complete: the links in deploy are those of the next release.
+func TestShippedLinksAreListed(t *testing.T) {
+	links := 0
+	walk(t, func(path string) {
+		if !strings.HasPrefix(filepath.ToSlash(path), "deploy/") {
+			return
+		}
+		text, err := os.ReadFile(path)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, m := range pageMention.FindAllStringSubmatch(string(text), -1) {
+			links++
+			if !slices.Contains(releasedLinks, m[1]) {
+				t.Errorf("%s links to %s: add it to releasedLinks", path, m[1])
+			}
+		}
+	})
+	if links == 0 {
+		t.Error("found no links in deploy")
 	}
 }
 
