@@ -149,11 +149,13 @@ func (p *Point) eachAttachment(fn func(layer int, id int64, span ids.Span)) (ok 
 	return true
 }
 
-// leaseRecords omits the leases that were listed only before their namespace's tenant started empty: they are a predecessor's.
+// leaseRecords omits the leases that were listed only before their namespace's tenant was created: they are a predecessor's.
+// A namespace that was set on existing keys needs them.
 func (p *Point) leaseRecords(auth etcdfile.Auth) (out []etcdfile.Lease) {
 	recent, created := leaseSet(p.top.Leases, p.top.EndedLeases), map[string]bool{}
 	for _, t := range auth.Tenants {
-		created[string(t.Prefix)] = t.StartsEmpty && ids.Revision(t.Start) > p.top.Base
+		inherits := t.Start == t.Created && !t.StartsEmpty && t.Name == ""
+		created[string(t.Prefix)] = !inherits && ids.Revision(t.Created) > p.top.Base
 	}
 	for _, l := range p.records {
 		if recent[l.ID] || !created[l.Owner.Namespace] {

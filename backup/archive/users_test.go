@@ -239,3 +239,18 @@ func TestTenantsAtPoints(t *testing.T) {
 		}
 	}
 }
+
+func TestLeasesOfPredecessor(t *testing.T) {
+	p := &Point{top: &Manifest{Base: 10}, records: []Lease{{ID: 1, Owner: leaseowner.Owner{Namespace: "a"}}}}
+	for tenant, want := range map[*pontoonpb.AuthTenant]int{
+		{Created: 12, Start: 12, StartsEmpty: true}: 0,
+		{Created: 12, Start: 15}:                    0,
+		{Created: 12, Start: 12}:                    1,
+		{Created: 5, Start: 15, StartsEmpty: true}:  1,
+	} {
+		tenant.Prefix = []byte("a")
+		if got := p.leaseRecords(etcdfile.Auth{Tenants: []*pontoonpb.AuthTenant{tenant}}); len(got) != want {
+			t.Errorf("%v has the leases %v", tenant, got)
+		}
+	}
+}

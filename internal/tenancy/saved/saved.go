@@ -31,21 +31,32 @@ func Tenants(a etcdfile.Auth) (all []*pontoonpb.AuthTenant) {
 	return all
 }
 
-// At omits the tenants that start after a revision, because the keys at that revision may be a predecessor's.
+// At omits the tenants that were created after a revision, because the keys at that revision may be a predecessor's. A tenant
+// whose start was raised later keeps its keys, without their history.
 func At(a etcdfile.Auth, at ids.Revision) etcdfile.Auth {
-	return omit(a, func(t *pontoonpb.AuthTenant) bool { return t.Start > int64(at) })
+	a = omit(a, func(t *pontoonpb.AuthTenant) bool { return t.Created > int64(at) })
+	for i, t := range a.Tenants {
+		if t.Start > int64(at) {
+			a.Tenants[i] = proto.CloneOf(t)
+			a.Tenants[i].Start, a.Tenants[i].StartsEmpty = int64(at), false
+		}
+	}
+	return a
 }
 
 // Between returns the users for a revision between two backups. They are the earlier backup's, apart from the tenants that
-// had started by then according to the later one.
+// had been created, or had started again, by then according to the later one.
 func Between(before, after etcdfile.Auth, at ids.Revision) etcdfile.Auth {
 	if len(before.Tenants)+len(after.Tenants) == 0 {
 		return before
 	}
 	before.Tenants = Tenants(before)
+	lasting := Tenants(after)
 	before, after = At(before, at), At(after, at)
 	started := slices.DeleteFunc(slices.Clone(after.Tenants), func(t *pontoonpb.AuthTenant) bool {
-		return t.Start == 0 || hasStart(before.Tenants, t)
+		known := slices.ContainsFunc(before.Tenants, func(old *pontoonpb.AuthTenant) bool { return tenancy.Same(old, t) })
+		startsLater := !hasStart(lasting, t)
+		return t.Start == 0 || known && (hasStart(before.Tenants, t) || startsLater || t.Deleting)
 	})
 	if len(started) > 0 && !before.Enabled {
 		return after // tenants require auth, so it was enabled by then
@@ -55,10 +66,9 @@ func Between(before, after etcdfile.Auth, at ids.Revision) etcdfile.Auth {
 			return tenancy.Overlap(old.Prefix, t.Prefix) || t.Name != "" && t.Name == old.Name
 		})
 	})
-	lasting := Tenants(after)
 	for i, t := range a.Tenants {
 		if a.Tenants[i] = proto.CloneOf(t); !hasStart(lasting, t) {
-			// It has ended at an unknown revision, and may have had a successor of the same name that neither backup knows.
+			// It may have started again by then, or had a successor of the same name that neither backup knows.
 			a.Tenants[i].Start, a.Tenants[i].StartsEmpty = int64(at), false
 		}
 	}

@@ -51,6 +51,10 @@ func TestBetween(t *testing.T) {
 		{"recreated later", "a /a/ 5 5", "a /a/ 51 51", "/a/@50 user:a:old role:a:old"},
 		{"deleted", "a /a/ 5 5", "", "/a/@50 user:a:old role:a:old"},
 		{"cut", "a /a/ 5 5", "a /a/ 5 40", "/a/@40 user:a:new role:a:new"},
+		{"cut later", "a /a/ 5 5", "a /a/ 5 60", "/a/@50 user:a:old role:a:old"},
+		{"cut during the earlier backup", "a /a/ 5 60", "a /a/ 5 60", "/a/@50 user:a:old role:a:old"},
+		{"replaced, and cut later", "a /a/ 5 5", "b /a/ 40 60", "/a/@50 user:b:new role:b:new"},
+		{"created, and cut later", "", "a /a/ 40 60", "/a/@50 user:a:new role:a:new"},
 		{"name reused", "a /a/ 5 5", "a /b/ 40 40", "/b/@40 user:a:new role:a:new"},
 		{"prefix divided", "a /a/ 5 5", "b /a/b/ 40 40", "/a/b/@40 user:b:new role:b:new"},
 		{"created beside", "a /a/ 5 5", "a /a/ 5 5, b /b/ 40 40", "/a/@5 /b/@40 user:a:old user:b:new role:a:old role:b:new"},
@@ -74,5 +78,24 @@ func TestAtKeepsSharedRole(t *testing.T) {
 	a.Users = []etcdfile.Record{{Key: []byte("monitor"), Value: a.Namespaced[0].User.Value}}
 	if got := describe(At(a, 4)); got != "role:a:old" {
 		t.Errorf("got %q", got)
+	}
+}
+
+func TestAtClampsStart(t *testing.T) {
+	a := backupOf("old", "a /a/ 5 9, b /b/ 7 7, c /c/ 6 6")
+	a.Tenants[0].StartsEmpty = true
+	if got := At(a, 6); describe(got) != "/a/@6 /c/@6 user:a:old user:c:old role:a:old role:c:old" || got.Tenants[0].StartsEmpty {
+		t.Errorf("got %v", got)
+	}
+	if a.Tenants[0].Start != 9 {
+		t.Error("the record of a running node was modified")
+	}
+}
+
+func TestBetweenUndoesUnfinishedDeletion(t *testing.T) {
+	after := backupOf("new", "a /a/ 5 40")
+	after.Tenants[0].Deleting, after.Namespaced = true, nil
+	if got := Between(backupOf("old", "a /a/ 5 5"), after, 50); describe(got) != "/a/@50 user:a:old role:a:old" || got.Tenants[0].Deleting {
+		t.Errorf("got %v", got)
 	}
 }
