@@ -10,6 +10,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/auth"
 	"github.com/pontoon-kv/pontoon/internal/namespace"
+	"github.com/pontoon-kv/pontoon/internal/tenancy/binding"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
 	"github.com/pontoon-kv/pontoon/router/rangeclient"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -103,7 +104,7 @@ func (g *Guard) PermitNow(ctx context.Context, r *Rule, req any) (context.Contex
 	if r.needs == open || c.Fence() == 0 {
 		return ctx, true
 	}
-	if FromOwner(ctx) || r.needs != request {
+	if FromOwner(ctx) || r.needs != request || conditionOf(ctx, req) != nil {
 		return nil, false
 	}
 	id, refusal := g.identifyBound(ctx, c)
@@ -124,10 +125,20 @@ func (g *Guard) turnedOn(ctx context.Context) bool {
 
 // permit returns a context with a pass for a request, or the reason why the client may not make it.
 func (g *Guard) permit(ctx context.Context, r *Rule, req any) (context.Context, error) {
-	if FromOwner(ctx) {
-		return auth.AsNode(ctx), nil
+	condition := conditionOf(ctx, req)
+	if condition != nil { // the creation of a tenant does not move the fence, so ranges would accept a stale copy
+		if _, err := g.Fresh(ctx); err != nil {
+			return nil, err
+		}
 	}
-	p := &pass{g: g, rule: r, req: req}
+	if FromOwner(ctx) {
+		if condition == nil {
+			return auth.AsNode(ctx), nil
+		}
+		p := &ownerPass{g: g, condition: condition}
+		return auth.WithPass(ctx, p), p.Renew(ctx, 0)
+	}
+	p := &pass{g: g, rule: r, req: req, condition: condition}
 	p.ctx.Context, p.ctx.Pass = ctx, p
 	if err := p.Renew(ctx, g.minVersion(ctx, req)); err != nil {
 		return nil, err
@@ -158,6 +169,8 @@ type pass struct {
 	version atomic.Uint64
 	leased  atomic.Pointer[leased] // nil: the request names no lease
 	viewer  atomic.Bool            // it is permitted only by auth.ViewerRole
+
+	condition *binding.Condition // nil: none
 
 	mu sync.Mutex
 	by auth.Identity // guarded by mu: the client
@@ -214,7 +227,7 @@ func (p *pass) try(ctx context.Context, c *auth.Copy) (refusal, err error) {
 	case identity:
 		refusal = c.Check(id)
 	case request:
-		refusal = by.may(p.req)
+		refusal = cmp.Or(by.may(p.req), checkCondition(p.condition, c))
 	case viewer:
 		if refusal = c.CheckRoot(id); refusal != nil && c.IsViewer(id) && viewerMayAsk(p.req) {
 			p.viewer.Store(true)

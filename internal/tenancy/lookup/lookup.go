@@ -2,6 +2,7 @@
 package lookup
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -30,13 +31,19 @@ func One(ctx context.Context, conn grpc.ClientConnInterface, name string) (*pont
 	return resp.Tenants[0], nil
 }
 
-// Records returns a cluster's tenant records. There are none in etcd, or before the upgrade from 0.5.0 is finished.
-func Records(ctx context.Context, conn grpc.ClientConnInterface) (all []*pontoonpb.AuthTenant, _ error) {
+// Statuses returns a cluster's tenants, by prefix. There are none in etcd, or before the upgrade from 0.5.0 is finished.
+func Statuses(ctx context.Context, conn grpc.ClientConnInterface) ([]*pontoonpb.TenantStatus, error) {
 	resp, err := pontoonpb.NewTenantsClient(conn).TenantList(ctx, &pontoonpb.TenantListRequest{})
 	if code := status.Code(err); code == codes.Unimplemented || code == codes.FailedPrecondition {
 		return nil, nil
 	}
-	for _, s := range resp.GetTenants() {
+	return resp.GetTenants(), err
+}
+
+// Records is like Statuses, but returns only the records.
+func Records(ctx context.Context, conn grpc.ClientConnInterface) (all []*pontoonpb.AuthTenant, _ error) {
+	statuses, err := Statuses(ctx, conn)
+	for _, s := range statuses {
 		all = append(all, s.Tenant)
 	}
 	return all, err
@@ -68,6 +75,17 @@ func Containing(tenants []*pontoonpb.AuthTenant, prefix string) *pontoonpb.AuthT
 		}
 	}
 	return nil
+}
+
+// OfKey returns the tenant of a key, or nil. The tenants must be sorted by prefix.
+func OfKey(tenants []*pontoonpb.AuthTenant, key []byte) *pontoonpb.AuthTenant {
+	i, ok := slices.BinarySearchFunc(tenants, key, func(t *pontoonpb.AuthTenant, key []byte) int {
+		return bytes.Compare(t.Prefix, key[:min(len(key), len(t.Prefix))])
+	})
+	if !ok {
+		return nil
+	}
+	return tenants[i]
 }
 
 // CheckPrefix rejects a prefix like /t1 that was probably meant for the tenant /t1/, but also covers /t10/.

@@ -1,0 +1,83 @@
+package guard
+
+import (
+	"context"
+	"errors"
+	"testing"
+
+	"github.com/pontoon-kv/pontoon/auth"
+	"github.com/pontoon-kv/pontoon/internal/tenancy/binding"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/peer"
+	"google.golang.org/protobuf/proto"
+)
+
+// addTenant creates a tenant through another node. Its name is its prefix.
+func (w *world) addTenant(name string, created int64) *pontoonpb.AuthTenant {
+	req, _ := proto.Marshal(&pontoonpb.TenantAddCommand{Name: name, Prefix: []byte(name)})
+	if _, err := w.Node().Change(w.t.Context(), &pontoonpb.AuthCommand{
+		Caller: &pontoonpb.AuthCaller{Internal: true}, Method: "TenantAdd", Request: req,
+		Start: &pontoonpb.TenantStart{Prefix: []byte(name), Revision: created, AuthVersion: w.store.Heard(), Empty: true},
+	}); err != nil {
+		w.t.Fatal(err)
+	}
+	return &pontoonpb.AuthTenant{Prefix: []byte(name), Created: created}
+}
+
+// sendBound sends a nested put of "a1". After meanwhile, it checks the fence as a range does.
+func (w *world) sendBound(ctx context.Context, meanwhile func(), tenants ...*pontoonpb.AuthTenant) error {
+	put := &pb.TxnRequest{Success: []*pb.RequestOp{{Request: &pb.RequestOp_RequestPut{RequestPut: &pb.PutRequest{Key: []byte("a1")}}}}}
+	txn := &pb.TxnRequest{Success: []*pb.RequestOp{{Request: &pb.RequestOp_RequestTxn{RequestTxn: put}}}}
+	login, _ := metadata.FromIncomingContext(ctx)
+	bound, _ := metadata.FromOutgoingContext(binding.Bind(ctx, txn, tenants, binding.Nobody))
+	ctx, rule := metadata.NewIncomingContext(ctx, metadata.Join(login, bound)), RuleOf(pb.KV_Txn_FullMethodName)
+	if _, ok := w.g.PermitNow(ctx, rule, txn); ok {
+		return nil
+	}
+	_, err := w.g.Unary(ctx, rule, txn, func(ctx context.Context, _ any) (any, error) {
+		meanwhile()
+		if p, fence := auth.PassOf(ctx), w.Node().Follow().Fence(); p.Version() < fence {
+			return nil, p.Renew(ctx, fence)
+		}
+		return nil, nil
+	})
+	return err
+}
+
+func TestBoundTxn(t *testing.T) {
+	for _, user := range []string{"writer", "root", "owner"} {
+		w, ctx := newWorld(t), peer.NewContext(t.Context(), &peer.Peer{AuthInfo: ownerInfo{}})
+		if user != "owner" {
+			ctx = w.as(user)
+		}
+		check := func(what string, want error, meanwhile func(), tenants ...*pontoonpb.AuthTenant) {
+			if err := w.sendBound(ctx, meanwhile, tenants...); !errors.Is(err, want) {
+				t.Errorf("%s, %s: got %v, want %v", user, what, err, want)
+			}
+		}
+		idle := func() {}
+		check("no tenant", nil, idle)
+		a, b := w.addTenant("a", 5), w.addTenant("b", 7)
+		check("created elsewhere", binding.ErrChanged, idle)
+		check("neighbor deleted", nil, func() { w.Must("TenantClose", b) }, a, b)
+		check("start raised", nil, func() {
+			w.Must("TenantRaiseStart", &pontoonpb.TenantRaiseStartRequest{Prefix: a.Prefix, Created: 5, Start: 8})
+		}, a)
+		check("deleted in flight", binding.ErrChanged, func() { w.Must("TenantClose", a) }, a)
+		w.Must("TenantRemove", a)
+		check("gone", binding.ErrChanged, idle, a)
+		next := w.addTenant("a", 9)
+		check("replaced", binding.ErrChanged, idle, a)
+		check("bound to the successor", nil, idle, next)
+	}
+}
+
+func TestBoundTxnBeforeUpgrade(t *testing.T) {
+	w := newWorld(t)
+	w.Must("NamespaceSet", &pontoonpb.NamespaceSetRequest{User: "one", Prefix: []byte("a")})
+	if err := w.sendBound(w.as("writer"), func() {}, &pontoonpb.AuthTenant{Prefix: []byte("a")}); err != nil {
+		t.Error(err)
+	}
+}
