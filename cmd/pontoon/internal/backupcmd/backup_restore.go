@@ -24,6 +24,7 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/spf13/cobra"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -168,7 +169,7 @@ func (o *restoreOptions) putBack(
 		return err
 	}
 	defer changes.Close()
-	tenants, err := o.checkTenants(ctx, c, a, p, changes)
+	tenants, kv, err := o.checkTenants(ctx, c, a, p, changes)
 	if err != nil {
 		return err
 	}
@@ -182,7 +183,7 @@ func (o *restoreOptions) putBack(
 	if more := all - int64(len(changes.First)); more > 0 {
 		fmt.Fprintf(out, "  and %d more\n", more)
 	}
-	fmt.Fprint(out, tenantsText(tenants))
+	fmt.Fprint(out, tenantsText(p, tenants))
 	if o.deletions {
 		todo = all
 	}
@@ -190,25 +191,20 @@ func (o *restoreOptions) putBack(
 		return nil
 	}
 	if o.DryRun {
-		if err := changes.Check(ctx, c.KV, o.deletions, slices.Collect(maps.Values(fullQuotas(ctx, c, span)))); err != nil {
+		if err := changes.Check(ctx, kv, o.deletions, slices.Collect(maps.Values(fullQuotas(ctx, c, span)))); err != nil {
 			return explainNoSpace(ctx, c, span, err)
 		}
 	}
 	if ok, err := o.Agreed(cmd); !ok {
 		return err
 	}
-	if now, err := o.checkTenants(ctx, c, a, p, changes); err != nil { // the prompt may have waited for long
-		return err
-	} else if !slices.Equal(now, tenants) {
-		return errors.New("the tenants have changed since the preview: run the command again")
-	}
-	return explainNoSpace(ctx, c, span, o.apply(ctx, cmd, c, changes, todo))
+	return explainNoSpace(ctx, c, span, o.apply(ctx, cmd, kv, changes, todo))
 }
 
-func (o *restoreOptions) apply(ctx context.Context, cmd *cobra.Command, c *cli.Conn, changes *putback.Changes, todo int64) error {
+func (o *restoreOptions) apply(ctx context.Context, cmd *cobra.Command, kv pb.KVClient, changes *putback.Changes, todo int64) error {
 	out := cmd.OutOrStdout()
 	bar := cli.Progress{Out: cmd.ErrOrStderr(), Redraws: term.IsTerminal(cmd.ErrOrStderr())}
-	done, err := changes.Apply(ctx, c.KV, o.deletions, func(d putback.Applied) {
+	done, err := changes.Apply(ctx, kv, o.deletions, func(d putback.Applied) {
 		n := d.Done + d.Changed
 		text := fmt.Sprintf("%d of %d keys", n, todo)
 		bar.Tell(cli.Stage{Share: float64(n) / float64(todo), Text: text, Done: n == todo})

@@ -4,7 +4,9 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
+	"io"
 	"math"
 	"slices"
 	"strings"
@@ -14,12 +16,16 @@ import (
 	"github.com/pontoon-kv/pontoon/backup/archive/putback"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/internal/tenancy"
+	"github.com/pontoon-kv/pontoon/internal/tenancy/binding"
 	"github.com/pontoon-kv/pontoon/internal/tenancy/lookup"
 	"github.com/pontoon-kv/pontoon/internal/tenancy/saved"
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/spf13/cobra"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 )
@@ -39,7 +45,14 @@ func tenantsAt(ctx context.Context, a *archive.Archive, p *archive.Point) ([]*po
 // predates reports whether the keys at a point are older than a tenant, or from another cluster's tenant. then are the
 // tenants at the point.
 func predates(p *archive.Point, then []*pontoonpb.AuthTenant, t *pontoonpb.AuthTenant) bool {
-	return int64(p.Revision) < t.Start || t.Created > 0 && !tenancy.Same(t, lookup.Containing(then, string(t.Prefix)))
+	return int64(p.Revision) < t.Created || t.Created > 0 && !tenancy.Same(t, lookup.Containing(then, string(t.Prefix)))
+}
+
+// warnOfHidden warns of a point before a tenant's start, since a user that was added again may be somebody else's.
+func warnOfHidden(w io.Writer, p *archive.Point, t *pontoonpb.AuthTenant) {
+	if int64(p.Revision) < t.Start {
+		fmt.Fprintf(w, "warning: tenant %s cannot otherwise read revisions before %d: check that these keys are its own\n", tenancy.Label(t), t.Start)
+	}
 }
 
 // exportPoint finds the point of a snapshot file, and looks up --tenant. A name means the tenant that has it in the last
@@ -52,8 +65,10 @@ func (o *restoreOptions) exportPoint(cmd *cobra.Command, a *archive.Archive) (*a
 			return p, err
 		}
 		latest, _ := latestTenants(ctx, a) // a warning must not make an export depend on a later backup
-		if t := lookup.Containing(latest, o.scope.Prefix); t.GetStart() > int64(p.Revision) {
+		if t := lookup.Containing(latest, o.scope.Prefix); t.GetCreated() > int64(p.Revision) {
 			fmt.Fprintf(cmd.ErrOrStderr(), "warning: these keys predate tenant %s, and may be a predecessor's\n", tenancy.Label(t))
+		} else if t != nil {
+			warnOfHidden(cmd.ErrOrStderr(), p, t)
 		}
 		return p, nil
 	}
@@ -77,58 +92,106 @@ func (o *restoreOptions) exportPoint(cmd *cobra.Command, a *archive.Archive) (*a
 	case t == nil:
 		return nil, fmt.Errorf("the backups have no tenant %q at revision %d: check the name, or choose another point in time", o.tenant, p.Revision)
 	case predates(p, then, t):
-		return nil, fmt.Errorf("revision %d predates tenant %s, which starts at %d: choose a later point in time, or export "+
-			"the earlier keys with --namespace %q", p.Revision, tenancy.Label(t), t.Start, t.Prefix)
+		return nil, fmt.Errorf("revision %d predates tenant %s, which was created at %d: choose a later point in time, or export "+
+			"the earlier keys with --namespace %q", p.Revision, tenancy.Label(t), t.Created, t.Prefix)
 	}
+	warnOfHidden(cmd.ErrOrStderr(), p, t)
 	o.scope = backup.Scope{Prefix: string(t.Prefix), Namespace: true}
 	return p, nil
 }
 
 // tenantChanges is what a restore in place does to one tenant.
 type tenantChanges struct {
-	label           string
-	start           int64
+	tenant          *pontoonpb.AuthTenant
+	key             []byte // the first that differs
 	puts, deletions int
 }
 
-// checkTenants returns the tenants that a restore in place changes. Without --force, it rejects an ambiguous prefix, and
-// keys that may belong to a tenant's predecessor.
+// checkTenants returns the tenants that a restore in place changes, and a client that writes to no others. Without --force, it
+// rejects an ambiguous prefix, and keys that may belong to a tenant's predecessor.
 func (o *restoreOptions) checkTenants(
 	ctx context.Context, c *cli.Conn, a *archive.Archive, p *archive.Point, changes *putback.Changes,
-) (changed []tenantChanges, _ error) {
+) (changed []tenantChanges, _ pb.KVClient, _ error) {
 	then, thenErr := tenantsAt(ctx, a, p) // only tenants need the users file to be intact
 	now, err := lookup.All(ctx, c.GRPC)
-	if status.Code(err) == codes.PermissionDenied { // a restore requires only access to its keys
+	denied := status.Code(err) == codes.PermissionDenied
+	if denied { // a restore requires only access to its keys
 		if now, err = latestTenants(ctx, a); err != nil {
 			now = then
 		}
 	} else if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	if err := lookup.CheckPrefix(slices.Concat(now, then), o.scope.Prefix); err != nil && !o.force && o.tenant == "" {
-		return nil, err
+		return nil, nil, err
 	}
 	slices.SortFunc(now, func(x, y *pontoonpb.AuthTenant) int { return bytes.Compare(x.Prefix, y.Prefix) })
 	counts, err := countByTenant(changes, now, o.deletions)
 	if err != nil {
-		return nil, err
+		return nil, nil, err
+	}
+	kv := &boundKV{KVClient: c.KV, other: binding.Nobody}
+	if denied && o.force {
+		kv.other = binding.Anyone // this user cannot identify the tenants that are newer than the last backup
 	}
 	for i, t := range now {
 		n := counts[i]
-		if n.puts+n.deletions == 0 {
+		if n.tenant = t; n.puts+n.deletions == 0 {
 			continue
+		}
+		if denied || t.Deleting {
+			switch exists, err := probeTenant(ctx, c.KV, t, n.key); {
+			case errors.Is(err, errTenantsChanged) && kv.other == binding.Anyone:
+				changed = append(changed, n)
+				continue
+			case err != nil:
+				return nil, nil, err
+			case !exists:
+				continue
+			}
 		}
 		if predates(p, then, t) && !o.force {
 			if thenErr != nil {
-				return nil, fmt.Errorf("failed to check that the keys belong to tenant %s: %w; --force skips the check", tenancy.Label(t), thenErr)
+				return nil, nil, fmt.Errorf("failed to check that the keys belong to tenant %s: %w; --force skips the check", tenancy.Label(t), thenErr)
 			}
-			return nil, fmt.Errorf("revision %d of these backups predates tenant %s, so its keys may be another tenant's: "+
+			return nil, nil, fmt.Errorf("revision %d of these backups predates tenant %s, so its keys may be another tenant's: "+
 				"choose a later point in time or another prefix, or pass --force", p.Revision, tenancy.Label(t))
 		}
-		n.label, n.start = tenancy.Label(t), t.Start
-		changed = append(changed, n)
+		changed, kv.tenants = append(changed, n), append(kv.tenants, t)
 	}
-	return changed, nil
+	return changed, kv, nil
+}
+
+// boundKV sends transactions that fail unless their keys still belong to the given tenants.
+type boundKV struct {
+	pb.KVClient
+	tenants []*pontoonpb.AuthTenant // sorted by prefix
+	other   binding.Owner           // of the remaining keys
+}
+
+// Txn implements pb.KVClient.
+func (kv *boundKV) Txn(ctx context.Context, txn *pb.TxnRequest, opts ...grpc.CallOption) (*pb.TxnResponse, error) {
+	resp, err := kv.KVClient.Txn(binding.Bind(ctx, txn, kv.tenants, kv.other), txn, opts...)
+	if errors.Is(err, binding.ErrChanged) {
+		return nil, errTenantsChanged
+	}
+	return resp, err
+}
+
+var errTenantsChanged = errors.New("a tenant of these keys was created, deleted or replaced since the preview or the last backup: " +
+	"check pontoon tenant list, and run the command again with the root role or after a new backup")
+
+// probeTenant reports whether a key still belongs to t, rather than to no tenant. It fails if neither is true.
+func probeTenant(ctx context.Context, kv pb.KVClient, t *pontoonpb.AuthTenant, key []byte) (exists bool, _ error) {
+	probe := &pb.TxnRequest{Compare: []*pb.Compare{{Key: key}}}
+	_, err := (&boundKV{kv, []*pontoonpb.AuthTenant{t}, binding.Nobody}).Txn(ctx, probe)
+	if exists = !errors.Is(err, errTenantsChanged); !exists {
+		_, err = (&boundKV{kv, nil, binding.Nobody}).Txn(ctx, probe)
+	}
+	if errors.Is(err, rpctypes.ErrGRPCRequestTooManyRequests) {
+		return exists, nil // each write is checked anyway
+	}
+	return exists, err
 }
 
 // countByTenant counts the changes of each tenant. The tenants must be sorted by prefix.
@@ -143,18 +206,23 @@ func countByTenant(changes *putback.Changes, tenants []*pontoonpb.AuthTenant, de
 		}
 		switch {
 		case !bytes.HasPrefix(key, tenants[i].Prefix):
+			return
 		case !deletion:
 			counts[i].puts++
 		case deletions:
 			counts[i].deletions++
 		}
+		if counts[i].key == nil {
+			counts[i].key = bytes.Clone(key)
+		}
 	})
 }
 
-func tenantsText(changed []tenantChanges) string {
+func tenantsText(p *archive.Point, changed []tenantChanges) string {
 	var b strings.Builder
 	for _, t := range changed {
-		fmt.Fprintf(&b, "Tenant %s: %s to write, %d to delete\n", t.label, humanize.Count(t.puts, "key"), t.deletions)
+		fmt.Fprintf(&b, "Tenant %s: %s to write, %d to delete\n", tenancy.Label(t.tenant), humanize.Count(t.puts, "key"), t.deletions)
+		warnOfHidden(&b, p, t.tenant)
 	}
 	return b.String()
 }
