@@ -28,7 +28,7 @@ type Rewound struct {
 	Oldest ids.Span
 	// Compacted are the keys whose history at Revision is gone. They are saved in the oldest state that is left.
 	Compacted []ids.Span
-	// Caveats say why the keys may differ from those at Revision for other reasons.
+	// Caveats say why the state may differ from that at Revision for other reasons.
 	Caveats []string
 	// Recreated are the leases that keys name, but that have no record. It is set when the snapshot is passed on.
 	Recreated []int64
@@ -120,6 +120,7 @@ func (v *survivors) rewind(ctx context.Context, s *Survey) (*pastState, error) {
 		}
 	}
 	past := &pastState{v: v, rewound: r, attached: map[int64]bool{}}
+	r.warnOfLaterTenants(past.users().Tenants())
 	for _, in := range all {
 		if len(in.pieces) == 0 {
 			s.Lost = appendSpan(s.Lost, in.span)

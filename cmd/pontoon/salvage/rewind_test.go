@@ -50,20 +50,20 @@ func (m *images) take(t *testing.T, c *cluster, nodes ...int) {
 	}
 }
 
-// saved is the result of a salvage.
-type saved struct {
+// salvaged is the result of a salvage.
+type salvaged struct {
 	*Survey
 	content *etcdfile.Content
 	keys    map[string]int64 // with their revisions
 }
 
-func (m *images) salvage(t *testing.T) saved {
+func (m *images) salvage(t *testing.T) salvaged {
 	t.Helper()
 	s, file, err := save(m.Options)
 	must(t, err)
 	db, err := etcdfile.Open(bytes.NewReader(file), int64(len(file)))
 	must(t, err)
-	out := saved{Survey: s, keys: map[string]int64{}}
+	out := salvaged{Survey: s, keys: map[string]int64{}}
 	out.content, err = db.Content()
 	must(t, errors.Join(err, db.Versions(func(r etcdfile.Revision, kv *etcdfile.KeyValue, _ []byte) error {
 		if out.keys[string(kv.Key)] = int64(kv.Mod); r.Tombstone {
@@ -118,7 +118,7 @@ func (o *oracle) at(at int64) (keys map[string]int64, last int64) {
 }
 
 // check fails unless the file has the keys of one revision that is at least least, and makes clients list again.
-func (o *oracle) check(t *testing.T, s saved, least int64) {
+func (o *oracle) check(t *testing.T, s salvaged, least int64) {
 	t.Helper()
 	if s.Rewound == nil {
 		t.Fatalf("not rewound: %+v", s.Survey)

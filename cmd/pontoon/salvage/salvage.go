@@ -116,6 +116,11 @@ func (o *Options) run(ctx context.Context, copies []*copied, use func(*backup.Sn
 	}
 	cfg := running[0].BackupConfig()
 	cfg.Dir, cfg.Space = cfg.FS.PathJoin(copies[0].cfg.DataDir, "salvage"), nil
+	users, err := cfg.Auth(ctx)
+	if err != nil {
+		return err
+	}
+	cfg.Cluster = withoutPredecessors{cfg.Cluster, users.Tenants}
 	service, err := backup.New(cfg)
 	if err != nil {
 		return err
