@@ -24,8 +24,8 @@ type tenantHost struct {
 	dir string // replaces $DIR in commands
 }
 
-func withTenantHost(t *testing.T, tenants string, test func(h tenantHost)) {
-	d := startDev(t, "--nodes=1")
+func withTenantHost(t *testing.T, tenants string, test func(h tenantHost), flags ...string) {
+	d := startDev(t, append(flags, "--nodes=1")...)
 	defer d.Stop(t)
 	h := tenantHost{&backupRun{t, d.Client(t)}, t.TempDir()}
 	h.must(h.cli.UserAdd(t.Context(), "root", "pw"))
@@ -177,7 +177,8 @@ func TestMoveTenant(t *testing.T) {
 			between := moved.put("k", "1")
 			moved.put("k", "2")
 			h.run(0, "backup create $DIR/b", "")
-			h.run(1, fmt.Sprint("backup restore $DIR/b --tenant t1 --output $DIR/f --revision ", kept), "predates")
+			h.run(0, fmt.Sprint("backup restore $DIR/b --tenant t1 --output $DIR/f --revision ", kept), "cannot otherwise read")
+			h.run(0, fmt.Sprint("backup restore $DIR/b --tenant t1 --delete --dry-run --revision ", kept), "cannot otherwise read")
 			h.restored(between).as("t1").wantCompacted(kept)
 		})
 	})
@@ -290,4 +291,99 @@ func TestTenantSavesItself(t *testing.T) {
 			t.Errorf("with access to a part of the namespace: %v", err)
 		}
 	})
+}
+
+// atPreview is a command's output. It calls itself when the preview names a tenant.
+type atPreview func()
+
+func (f atPreview) Write(text []byte) (int, error) {
+	if strings.HasPrefix(string(text), "Tenant ") {
+		f()
+	}
+	return len(text), nil
+}
+
+func TestRestoreSparesSuccessor(t *testing.T) {
+	longtest.Skip(t)
+	t.Parallel()
+	withTenantHost(t, "blue green", func(h tenantHost) {
+		h.must(h.cli.RoleAdd(t.Context(), "all"))
+		h.must(h.cli.RoleGrantPermission(t.Context(), "all", "/", "0", clientv3.PermissionType(clientv3.PermReadWrite)))
+		h.must(h.cli.UserAdd(t.Context(), "plain", "pw"))
+		h.must(h.cli.UserGrantRole(t.Context(), "plain", "all"))
+		h.put("/red/k", "old")
+		for _, user := range []string{"root", "plain"} {
+			h.put("/blue/k", "old")
+			h.run(0, "backup create $DIR/b", "")
+			for code, c := range []struct{ replaced, keys string }{{"green", "k=old"}, {"blue", ""}} {
+				h.must(h.cli.Delete(t.Context(), "/blue/k"))
+				args := []string{"backup", "restore", h.dir + "/b", "--prefix=/blue/", "--yes", "--force", "--user", user + ":pw", "--endpoints", h.cli.Endpoints()[0]}
+				if got := run(args, strings.NewReader(""), atPreview(func() { h.delete(c.replaced); h.create(c.replaced) }), t.Output()); got != code {
+					t.Errorf("%s is replaced during a restore by %s, which exits with %d", c.replaced, user, got)
+				}
+				h.as("blue").wantKeys(c.keys)
+			}
+		}
+
+		// No backup knows these tenants.
+		h.must(h.cli.Delete(t.Context(), "/red/k"))
+		h.create("red")
+		plain, restore := h.as("plain"), "backup restore $DIR/b --yes --prefix "
+		for _, prefix := range []string{"/blue/", "/red/"} {
+			plain.run(1, restore+prefix+" --dry-run", "created, deleted or replaced")
+			plain.run(1, restore+prefix, "created, deleted or replaced")
+			plain.run(0, restore+prefix+" --force", "1 key restored")
+		}
+		h.delete("blue")
+		plain.run(0, restore+"/blue/", "1 key restored")
+	})
+}
+
+func TestAdoptSeveralTenants(t *testing.T) {
+	longtest.Skip(t)
+	t.Parallel()
+	withTenantHost(t, "blue green red", func(h tenantHost) {
+		for _, key := range []string{"a", "b", "c"} { // the keys of a lock are written as a series
+			h.put("/blue/"+key, "1", clientv3.WithLease(h.grant()))
+		}
+		h.put("/green/k", "1")
+		h.run(0, "snapshot save $DIR/f", "")
+		withTenantHost(t, "blue green other", func(dst tenantHost) {
+			dst.dir = h.dir
+			kept := dst.put("/other/k", "1")
+			dst.run(0, "adopt start x --from-snapshot $DIR/f --prefix / --exclude /other/ --yes", "(?s)cannot renew.*of tenant blue.*of tenant green")
+			dst.run(0, "adopt cut x --max-pause 10m --yes", "(?s)of tenant blue.*of tenant green")
+			dst.as("blue").wantKeys("a=1 b=1 c=1")
+			dst.as("green").wantCompacted(kept)
+			dst.must(dst.as("other").cli.Get(t.Context(), "k", clientv3.WithRev(kept)))
+		})
+	})
+}
+
+func TestSalvageKeepsTenants(t *testing.T) {
+	longtest.Skip(t)
+	t.Parallel()
+	dir := t.TempDir()
+	withTenantHost(t, "blue", func(h tenantHost) {
+		h.put("/blue/k", "1")
+		h.create("idle")
+		tenants := pontoonpb.NewTenantsClient(h.cli.ActiveConnection())
+		list, err := tenants.TenantList(t.Context(), &pontoonpb.TenantListRequest{})
+		h.must(list, err)
+		blue, idle := list.Tenants[0].Tenant, list.Tenants[1].Tenant
+		h.must(tenants.TenantRaiseStart(t.Context(), &pontoonpb.TenantRaiseStartRequest{Prefix: blue.Prefix, Created: blue.Created, Start: idle.Created}))
+	}, "--data-dir="+dir, "--splits=1") // an idle range would hold the rewind back
+	stores, _ := filepath.Glob(filepath.Join(dir, "*", "placement"))
+	for _, flag := range []string{"--rewind", "--rewind=false"} {
+		file := filepath.Join(t.TempDir(), "f")
+		if run([]string{"salvage", filepath.Dir(stores[0]), flag, "--yes", "--out", file}, strings.NewReader(""), t.Output(), t.Output()) != 0 {
+			t.Fatal("the salvage failed")
+		}
+		h := tenantHost{backupRun: serveImport(t, file)}
+		h.must(h.cli.AuthStatus(t.Context()))
+		h.as("blue").wantKeys("k=1")
+		if _, err := h.as("root").cli.UserGet(t.Context(), "idle"); (err != nil) != (flag == "--rewind") {
+			t.Errorf("with %s, the user of a tenant that is newer than all keys: %v", flag, err)
+		}
+	}
 }

@@ -161,6 +161,9 @@ func (s *session) follow(ctx context.Context) error {
 			continue
 		}
 		if time.Since(synced) > leaseSyncInterval {
+			if err := s.checkTenants(ctx); err != nil {
+				return err
+			}
 			if err := s.syncLeases(ctx); err != nil || s.rec.From.Snapshot != "" {
 				return err
 			}
@@ -179,6 +182,9 @@ func (s *session) resume(ctx context.Context) error {
 		return err
 	}
 	if err := s.reopenSource(ctx); err != nil { // after an interrupted cut
+		return err
+	}
+	if err := s.checkTenants(ctx); err != nil {
 		return err
 	}
 	if err := s.finishRevoking(ctx); err != nil {
@@ -292,6 +298,7 @@ func (s *session) remove(ctx context.Context) error {
 		Compare: s.guards(),
 		Success: []*pb.RequestOp{
 			deleteOp([]byte(RecordPrefix+name), nil), deleteOp([]byte(ownerPrefix+name), nil), deleteOp([]byte(alivePrefix+name), nil),
+			deleteOp([]byte(tenantsPrefix+name), nil),
 		},
 		Failure: []*pb.RequestOp{getOp(RecordPrefix+name, 0)},
 	})

@@ -10,9 +10,8 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
 	"github.com/pontoon-kv/pontoon/internal/clock"
-	"github.com/pontoon-kv/pontoon/internal/tenancy/lookup"
-	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc/codes"
 )
 
 // CutOptions say how to cut.
@@ -25,6 +24,8 @@ type CutOptions struct {
 	Force, AllowPartial bool
 	// KeepHistory is how much history the destination's other clients need.
 	KeepHistory time.Duration
+	// NoCompaction fails a cut that would compact the destination, because its preview did not say so.
+	NoCompaction bool
 	// MaxPause is how long the source may be stopped before the cut gives up.
 	MaxPause time.Duration
 }
@@ -91,7 +92,7 @@ func approach(ctx context.Context, all []*session, o CutOptions) error {
 		}
 	}
 	for _, s := range all {
-		if err := s.compact(ctx, o.KeepHistory, follow); err != nil {
+		if err := s.compact(ctx, o, follow); err != nil {
 			return err
 		}
 	}
@@ -115,35 +116,37 @@ func approachByForce(ctx context.Context, all []*session, o CutOptions) error {
 		}
 	}
 	for _, s := range all {
-		if err := s.compact(ctx, o.KeepHistory, func() error { return s.commit(ctx) }); err != nil {
+		if err := s.compact(ctx, o, func() error { return s.commit(ctx) }); err != nil {
 			return err
 		}
 	}
 	for _, s := range all { // last, because a source may return during the wait
-		if err := s.adopter.CheckLost(ctx, &s.rec); err != nil {
+		if err := cmp.Or(s.adopter.CheckLost(ctx, &s.rec), s.checkHandover(ctx)); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// Tenant returns the tenant whose start a cut raises instead of compacting the cluster, or nil.
-func (a *Adopter) Tenant(ctx context.Context, r *Record) (*pontoonpb.AuthTenant, error) {
-	if r.Namespace == "" {
-		return nil, nil
-	}
-	tenants, err := lookup.Records(ctx, a.destination("").conn)
-	return lookup.Containing(tenants, r.As), err
-}
-
 // CompactionWait returns how long a cut would wait in order to keep the given history.
 func (a *Adopter) CompactionWait(ctx context.Context, r *Record, keep time.Duration) (time.Duration, error) {
+	left, err := a.historyWait(ctx, r, keep)
+	if err != nil || left == 0 {
+		return 0, err
+	}
+	if h, err := a.Hiding(ctx, r); codeOf(err) == codes.PermissionDenied { // adopt status needs only access to the records
+		return left, nil
+	} else if err != nil || !h.Compacts {
+		return 0, err
+	}
+	return left, nil
+}
+
+// historyWait is CompactionWait for a cut that compacts.
+func (a *Adopter) historyWait(ctx context.Context, r *Record, keep time.Duration) (time.Duration, error) {
 	left := keep - max(time.Since(r.Raised), 0)
 	if left <= 0 {
 		return 0, nil
-	}
-	if t, err := a.Tenant(ctx, r); err != nil || t != nil || r.Clone {
-		return 0, err
 	}
 	_, err := a.destination("").header(ctx, r.Base-1)
 	if compacted(err) {
@@ -154,17 +157,21 @@ func (a *Adopter) CompactionWait(ctx context.Context, r *Record, keep time.Durat
 
 // compact hides the history below the base revision from the copy's clients. Outside tenants, it has to compact the whole
 // destination. It then waits until that revision is old enough, and calls meanwhile while it waits.
-func (s *session) compact(ctx context.Context, keep time.Duration, meanwhile func() error) error {
-	t, err := s.adopter.Tenant(ctx, &s.rec)
-	if t != nil {
-		_, err = pontoonpb.NewTenantsClient(s.dst.conn).TenantRaiseStart(ctx,
-			&pontoonpb.TenantRaiseStartRequest{Prefix: t.Prefix, Created: t.Created, Start: s.rec.Base})
+func (s *session) compact(ctx context.Context, o CutOptions, meanwhile func() error) error {
+	h, err := s.adopter.Hiding(ctx, &s.rec)
+	if err == nil {
+		err = s.checkTenants(ctx) // afterwards, so that h has no successor
 	}
-	if err != nil || t != nil || s.rec.Clone {
+	switch {
+	case err != nil:
 		return err
+	case !h.Compacts:
+		return s.raiseStarts(ctx, h.Tenants)
+	case o.NoCompaction:
+		return errNeedsCompaction
 	}
 	for told := false; ; told = true {
-		left, err := s.adopter.CompactionWait(ctx, &s.rec, keep)
+		left, err := s.adopter.historyWait(ctx, &s.rec, o.KeepHistory)
 		if err != nil {
 			return err
 		}
@@ -216,6 +223,11 @@ func drain(ctx context.Context, all []*session, o CutOptions) (err error) {
 	for _, s := range all {
 		if s.rec.Alarm != 0 && err == nil { // somebody may have reopened it since
 			err = s.checkStopped(ctx)
+		}
+	}
+	for _, s := range all {
+		if err == nil {
+			err = s.checkHandover(ctx)
 		}
 	}
 	if err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded) {

@@ -41,7 +41,7 @@ type fake struct {
 	stalls          int            // steps of series that had to register a lease
 	restores        int
 	owners          map[int64]*pontoonpb.LeaseOwner
-	tenant          *pontoonpb.AuthTenant
+	tenants         []*pontoonpb.AuthTenant
 	walked          int           // counts the keys of requested spans
 	loaded          map[int64]int // bytes of values that reads have loaded, by millisecond
 }
@@ -365,6 +365,9 @@ func (l link) Invoke(ctx context.Context, _ string, req, resp any, _ ...grpc.Cal
 		return status.FromContextError(ctx.Err()).Err()
 	} else if l.to.down {
 		return errLost
+	}
+	if err := l.to.checkBinding(ctx, req); err != nil {
+		return err
 	}
 	if w.fault() {
 		if isA[*pb.TxnRequest](req) || revokes(req) {

@@ -229,8 +229,11 @@ func (r *Record) checkHistory() error {
 }
 
 func (r *Record) divergedRemedy() string {
-	return fmt.Sprintf("overwrite the copy with pontoon adopt start %s --recopy, or shut the source down and open the copy with "+
-		"pontoon adopt cut %[1]s --force", r.Name)
+	first := "shut the source down and "
+	if r.Diverged == sourceTenantEnded {
+		first = ""
+	}
+	return fmt.Sprintf("overwrite the copy with pontoon adopt start %s --recopy, or %sopen the copy with pontoon adopt cut %[1]s --force", r.Name, first)
 }
 
 // Recopy accepts the present history of a source that has diverged. Follow then overwrites the copy with it.
@@ -240,6 +243,7 @@ func (a *Adopter) Recopy(ctx context.Context, name string) error {
 		return err
 	}
 	r := &s.rec
+	r.SourceCreated = nil
 	r.Diverged, r.Witness, r.Whole, r.Applied, r.Ahead = "", Witness{}, Point{}, 0, 0
 	return s.beginCopy(ctx, "the source was restored or replaced", 0)
 }

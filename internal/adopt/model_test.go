@@ -254,7 +254,7 @@ func (w *world) check() {
 			w.failf("only some of the adoptions are cut")
 		case cut && !rec.Forced && !w.manual && !src.stopped():
 			w.failf("both sides of %s accept writes", spec.Name)
-		case cut && !rec.Clone && (src.revision >= rec.Base || max(w.dst.floor, w.dst.tenant.GetStart()) < rec.Base):
+		case cut && !rec.Clone && (src.revision >= rec.Base || w.dst.lowestFloor(&spec) < rec.Base):
 			w.failf("revisions of the source are valid after the cut: the floor is %d", w.dst.floor)
 		case !cut && !w.manual && !rec.Raised.IsZero() && !w.dst.closed[gate.ClosedSetting+spec.Name]:
 			w.failf("%s is open before the cut", spec.Name)

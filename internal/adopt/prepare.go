@@ -12,6 +12,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/revision/jump"
+	"github.com/pontoon-kv/pontoon/internal/tenancy/lookup"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
@@ -34,6 +35,7 @@ type Plan struct {
 	Clone          bool     `json:"clone,omitempty"`
 	Tenants        []string `json:"tenants,omitempty"`       // that get keys; set by the caller
 	SourceTenants  []string `json:"sourceTenants,omitempty"` // whose keys are copied; set by the caller
+	Hiding         Hiding   `json:"-"`
 	leftovers      []int64
 	clusterID      uint64
 	heldTTL        int64
@@ -72,6 +74,12 @@ func (a *Adopter) Plan(ctx context.Context, spec Spec) (*Plan, error) {
 	if err := cmp.Or(checkBase(p.BaseRevision), checkVersion(ctx, src)); err != nil {
 		return nil, err
 	}
+	if _, err := p.bindSource(ctx, src); err != nil {
+		return nil, err
+	}
+	if p.Hiding, err = a.hiding(ctx, &spec, p.Clone); err != nil {
+		return nil, err
+	}
 	return p, a.survey(ctx, p, src, dst)
 }
 
@@ -103,6 +111,7 @@ func (a *Adopter) survey(ctx context.Context, p *Plan, src, dst *store) (err err
 			if err := p.checkKey(kv); err != nil {
 				return err
 			}
+			p.Hiding.Compacts = p.Hiding.Compacts || !p.Clone && lookup.OfKey(p.Hiding.Tenants, dst.key(kv.Key)) == nil
 			if leases[kv.Lease], largest = true, max(largest, size(kv)); ordered(kv) {
 				queued += size(kv) + queuedOverhead
 			}
@@ -164,6 +173,9 @@ func (a *Adopter) Create(ctx context.Context, p *Plan) error {
 	if err := a.destination("").set(ctx, gate.ReleaseSetting, encode(gate.Release{})); err != nil {
 		return err
 	}
+	if err := a.checkTargets(ctx, p.Hiding.Tenants); err != nil {
+		return fmt.Errorf("%w: repeat the command", err)
+	}
 	if err := a.revokeLeftovers(ctx, p); err != nil {
 		return err
 	}
@@ -189,7 +201,8 @@ func (a *Adopter) Create(ctx context.Context, p *Plan) error {
 		}
 		resp, err := a.destination("").Txn(ctx, &pb.TxnRequest{
 			Compare: []*pb.Compare{gate.Modified(key, pb.Compare_EQUAL, 0), noneNewer},
-			Success: []*pb.RequestOp{putOp([]byte(key), value, 0)}, Failure: []*pb.RequestOp{getOp(key, 0)},
+			Success: []*pb.RequestOp{putOp([]byte(key), value, 0), putOp([]byte(tenantsPrefix+p.Name), encodeTenants(p.Hiding.Tenants), 0)},
+			Failure: []*pb.RequestOp{getOp(key, 0)},
 		})
 		if err != nil || resp.Succeeded || slices.Equal(found(resp.Responses[0]).GetValue(), value) {
 			return err

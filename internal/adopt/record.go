@@ -21,6 +21,8 @@ const (
 	ownerPrefix  = gate.StatePrefix + "owner/" // its mod revision is the fencing token of the current session
 	alivePrefix  = gate.StatePrefix + "alive/" // is put regularly while that session lasts
 	leasePrefix  = gate.StatePrefix + "lease/" // NAME/ID holds the gate.Hold of a lease
+
+	tenantsPrefix = gate.StatePrefix + "tenants/" // lists the tenants that get keys; the record is written too often for that
 )
 
 // Source says how to reach the source. It is stored, so it holds no secrets.
@@ -50,6 +52,8 @@ type Spec struct {
 	Namespace string `json:"namespace,omitempty"`
 	// SourceNamespace is the source's namespace that contains Prefix, if any.
 	SourceNamespace string `json:"sourceNamespace,omitempty"`
+	// SourceCreated identifies the tenant that has it, if the source is running and has shown its record.
+	SourceCreated *int64 `json:"sourceCreated,omitempty"`
 }
 
 var validName = regexp.MustCompile(`^[a-z0-9][a-z0-9-]{0,62}$`)

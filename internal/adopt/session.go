@@ -11,6 +11,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/protobuf/proto"
@@ -38,6 +39,9 @@ type session struct {
 	created  int64 // revision of the last step of a series
 	spans    []gate.Span
 	src, dst *store // src is nil until connect
+
+	tenants  []*pontoonpb.AuthTenant // that the adoption is bound to, by prefix
+	unhidden []gate.Span             // whose history this cut does not hide, so they must have no keys
 
 	events  feed // of the source
 	audit   feed // of the destination
@@ -70,7 +74,7 @@ func (p position) passed(key []byte) bool { return p.done || bytes.Compare(key, 
 func (a *Adopter) takeOver(ctx context.Context, name string) (*session, error) {
 	resp, err := a.destination("").Txn(ctx, &pb.TxnRequest{
 		Compare: []*pb.Compare{gate.Modified(RecordPrefix+name, pb.Compare_GREATER, 0)},
-		Success: []*pb.RequestOp{putOp([]byte(ownerPrefix+name), nil, 0), getOp(RecordPrefix+name, 0)},
+		Success: []*pb.RequestOp{putOp([]byte(ownerPrefix+name), nil, 0), getOp(RecordPrefix+name, 0), getOp(tenantsPrefix+name, 0)},
 	})
 	if err != nil {
 		return nil, err
@@ -94,6 +98,9 @@ func (a *Adopter) takeOver(ctx context.Context, name string) (*session, error) {
 	s.events.reset(rec.Applied)
 	if rec.Phase == Copying && rec.Cursor == nil {
 		s.rec.Keys = 0
+	}
+	if err := s.loadTenants(ctx, kv, found(resp.Responses[2])); err != nil {
+		return nil, err
 	}
 	if err := s.loadLeases(ctx); err != nil {
 		return nil, err
@@ -159,6 +166,11 @@ func (s *session) commit(ctx context.Context, ops ...*pb.RequestOp) error {
 }
 
 func commitAll(ctx context.Context, all []*session, ops []*pb.RequestOp) (*pb.TxnResponse, error) {
+	if len(ops) > 0 {
+		if err := all[0].checkSourceTenant(ctx); err != nil {
+			return nil, err
+		}
+	}
 	txn := &pb.TxnRequest{Failure: []*pb.RequestOp{getOp(RecordPrefix+all[0].rec.Name, 0)}}
 	for _, s := range all {
 		s.rec.Previous, s.rec.Updated = s.revision, time.Now()
@@ -168,7 +180,7 @@ func commitAll(ctx context.Context, all []*session, ops []*pb.RequestOp) (*pb.Tx
 	if txn.Success = append(txn.Success, nest(ops)...); len(ops) > 1 && proto.Size(txn) > txnBytesMax {
 		return nil, rpctypes.ErrGRPCRequestTooLarge
 	}
-	resp, err := all[0].dst.Txn(ctx, txn)
+	resp, err := all[0].send(ctx, txn)
 	if err != nil {
 		return nil, err
 	}

@@ -93,7 +93,7 @@ func (s *session) reopenSource(ctx context.Context) error {
 
 // CheckLost returns an error if a forced cut would open the prefix while the source still responds.
 func (a *Adopter) CheckLost(ctx context.Context, r *Record) error {
-	if exposed, err := a.exposed(ctx, r); err != nil || exposed || r.From.Snapshot != "" || r.Phase.IsCut() {
+	if exposed, err := a.exposed(ctx, r); err != nil || exposed || r.From.Snapshot != "" || r.Phase.IsCut() || r.Diverged == sourceTenantEnded {
 		return err
 	}
 	var h *pb.ResponseHeader

@@ -1,15 +1,21 @@
 package adopt
 
 import (
+	"context"
 	"maps"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/leaseowner"
 	"github.com/pontoon-kv/pontoon/internal/revision/jump"
+	"github.com/pontoon-kv/pontoon/internal/tenancy/binding"
+	"github.com/pontoon-kv/pontoon/internal/tenancy/lookup"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc/metadata"
 	"google.golang.org/protobuf/proto"
 )
 
@@ -27,13 +33,46 @@ func (f *fake) serveTenants(req any) (proto.Message, error) {
 			}
 		}
 	case *pontoonpb.TenantListRequest:
-		if f.tenant != nil {
-			return &pontoonpb.TenantListResponse{Tenants: []*pontoonpb.TenantStatus{{Tenant: f.tenant}}}, nil
+		resp := &pontoonpb.TenantListResponse{}
+		for _, t := range f.tenants {
+			if r.Tenant == "" || r.Tenant == string(t.Prefix) {
+				resp.Tenants = append(resp.Tenants, &pontoonpb.TenantStatus{Tenant: t, Users: t.Members})
+			}
 		}
+		return resp, nil
 	case *pontoonpb.TenantRaiseStartRequest:
-		f.tenant.Start = max(f.tenant.Start, r.Start)
+		t := lookup.OfKey(f.tenants, r.Prefix)
+		t.Start = max(t.Start, r.Start)
 	}
 	return nil, nil
+}
+
+func (f *fake) setTenants(prefixes ...string) {
+	for _, p := range prefixes {
+		f.tenants = append(f.tenants, &pontoonpb.AuthTenant{Prefix: []byte(p), Members: []string{"u"}})
+	}
+}
+
+func (f *fake) checkBinding(ctx context.Context, req any) error {
+	md, _ := metadata.FromOutgoingContext(ctx)
+	if c := binding.Of(metadata.NewIncomingContext(ctx, md), req); c != nil {
+		return c.Check(func(key []byte) *pontoonpb.AuthTenant { return lookup.OfKey(f.tenants, key) })
+	}
+	return nil
+}
+
+// lowestFloor returns the oldest revision that the client of some adopted key can read.
+func (f *fake) lowestFloor(spec *Spec) int64 {
+	if len(f.tenants) == 0 {
+		return f.floor
+	}
+	start := f.revision
+	for key := range f.live {
+		if strings.HasPrefix(key, spec.As) {
+			start = min(start, lookup.OfKey(f.tenants, []byte(key)).GetStart())
+		}
+	}
+	return max(f.floor, start)
 }
 
 var intoBlue = Spec{Name: "a", Prefix: "/r/", As: "blue/r/", User: "u", Namespace: "blue"}
@@ -41,13 +80,13 @@ var intoBlue = Spec{Name: "a", Prefix: "/r/", As: "blue/r/", User: "u", Namespac
 func TestCutIntoTenant(t *testing.T) {
 	for _, force := range []bool{false, true} {
 		inWorld(t, 1, []Spec{intoBlue}, func(w *world) {
-			w.dst.tenant = &pontoonpb.AuthTenant{Prefix: []byte("blue")}
+			w.dst.setTenants("blue")
 			w.create()
 			w.follow(Following)
 			w.sources["a"].down = force
 			w.must(w.cut(unlimited, CutOptions{StopSource: !force, Force: force, KeepHistory: time.Hour, MaxPause: time.Minute}))
-			if w.dst.floor != 0 || w.dst.tenant.Start != w.record("a").Base {
-				w.failf("the cluster is compacted to %d, and the tenant starts at %d", w.dst.floor, w.dst.tenant.Start)
+			if w.dst.floor != 0 || w.dst.tenants[0].Start != w.record("a").Base {
+				w.failf("the cluster is compacted to %d, and the tenant starts at %d", w.dst.floor, w.dst.tenants[0].Start)
 			}
 		})
 	}
@@ -101,5 +140,110 @@ func TestRenames(t *testing.T) {
 		if s := (Spec{SourceNamespace: c.from, Prefix: c.prefix, Namespace: c.to, As: c.as}); s.renames() != c.want {
 			t.Errorf("wrong result for %+v", c)
 		}
+	}
+}
+
+func TestCutIntoSeveralTenants(t *testing.T) {
+	for _, stray := range []string{"", "/r/0", "/r/b", "/r/\xff"} {
+		inWorld(t, 1, layouts[0], func(w *world) {
+			w.dst.setTenants("/blue/a/", "/blue/e/", "/blue/z/", "/blue/~", "/green/")
+			if p, err := w.adopter(unlimited).Plan(t.Context(), w.specs[0]); err != nil || p.Hiding.Compacts || len(p.Hiding.Tenants) != 4 {
+				w.failf("the plan is %+v: %v", p, err)
+			}
+			w.create()
+			previewed := stopSource
+			previewed.NoCompaction = true
+			if stray != "" {
+				w.interrupt(isA[*pb.AlarmRequest], func() { w.sources["a"].put(stray, "", 0) })
+				for range 2 { // the key arrives during the first cut, and before the second
+					w.wantError(w.cut(unlimited, previewed), "outside tenants")
+				}
+				previewed = stopSource
+			}
+			w.must(w.cut(unlimited, previewed))
+			if w.checkCut(); (w.dst.floor > 0) != (stray != "") || w.dst.tenants[4].Start != 0 {
+				w.failf("with the key %q, the floor is %d, and the tenants are %v", stray, w.dst.floor, w.dst.tenants)
+			}
+		})
+	}
+}
+
+// followDuring makes a change once the adopter follows, and returns the error with which it stops, if it does.
+func (w *world) followDuring(change func()) error {
+	ctx, cancel := context.WithTimeout(w.t.Context(), 30*time.Second)
+	defer cancel()
+	defer time.AfterFunc(20*time.Second, func() { w.locked(change) }).Stop()
+	if err := w.adopter(unlimited).Follow(ctx, "a"); ctx.Err() == nil {
+		return err
+	}
+	return nil
+}
+
+func TestSuccessorInDestination(t *testing.T) {
+	for _, released := range []bool{false, true} {
+		inWorld(t, 1, []Spec{intoBlue}, func(w *world) {
+			w.dst.setTenants("blue", "green")
+			if w.create(); released { // 0.5.0 stores no list
+				w.dst.write(deleteOp([]byte(tenantsPrefix+"a"), nil))
+			}
+			replace := func(i int, key string) error {
+				return w.followDuring(func() { w.dst.tenants[i].Created = w.dst.revision; w.sources["a"].put(key, "", 0) })
+			}
+			w.must(replace(1, "/r/1"))
+			w.wantError(replace(0, "/r/2"), "adopt abort a")
+			w.wantError(w.cut(unlimited, stopSource), "deleted or replaced")
+			w.sources["a"].down = true
+			w.wantError(w.cut(unlimited, CutOptions{Force: true}), "deleted or replaced")
+			if w.dst.live["blue/r/1"] == nil || w.dst.live["blue/r/2"] != nil || w.dst.tenants[0].Start != 0 {
+				w.failf("the successor is %v, with the keys %q", w.dst.tenants[0], slices.Sorted(maps.Keys(w.dst.live)))
+			}
+			w.abortAll()
+		})
+	}
+}
+
+func TestSuccessorSincePreview(t *testing.T) {
+	inWorld(t, 1, []Spec{intoBlue}, func(w *world) {
+		w.dst.setTenants("blue")
+		p, err := w.adopter(unlimited).Plan(t.Context(), intoBlue)
+		w.must(err)
+		w.dst.tenants[0].Created++
+		w.wantError(w.adopter(unlimited).Create(t.Context(), p), "deleted or replaced")
+	})
+}
+
+func TestNamespaceSetOnStandby(t *testing.T) {
+	inWorld(t, 1, layouts[0], func(w *world) {
+		former := &pontoonpb.AuthTenant{Prefix: []byte("/blue/")}
+		w.dst.tenants = append(w.dst.tenants, former)
+		w.create()
+		w.must(w.followDuring(func() { former.Created, former.Members = w.dst.revision, []string{"u"} }))
+		w.must(w.cut(unlimited, stopSource))
+		w.checkCut()
+	})
+}
+
+func TestSuccessorInSource(t *testing.T) {
+	for _, recopy := range []bool{false, true} {
+		inWorld(t, 1, []Spec{{Name: "a", Prefix: "/r/", As: "/blue/", SourceNamespace: "/r/"}}, func(w *world) {
+			src := w.sources["a"]
+			src.setTenants("/r/", "/s/")
+			w.create()
+			w.must(w.followDuring(func() { src.tenants[1].Created++; src.put("/r/old", "", 0) }))
+			w.wantError(w.followDuring(func() {
+				src.tenants[0].Created++
+				src.write(deleteOp([]byte("/r/old"), nil))
+				src.put("/r/new", "", 0)
+			}), "its tenant was deleted")
+			how := CutOptions{Force: true, KeepHistory: keepHistory}
+			if recopy {
+				w.must(w.adopter(unlimited).Recopy(t.Context(), "a"))
+				how = stopSource
+			}
+			w.must(w.cut(unlimited, how))
+			if (w.dst.live["/blue/new"] != nil) != recopy || (w.dst.live["/blue/old"] == nil) != recopy {
+				w.failf("recopy %t: the copy has %q", recopy, slices.Sorted(maps.Keys(w.dst.live)))
+			}
+		})
 	}
 }

@@ -106,8 +106,8 @@ func printTenants(w io.Writer, title string, tenants []*pontoonpb.AuthTenant) {
 	}
 }
 
-// previewTenants names the tenants that a cut affects.
-func previewTenants(ctx context.Context, w io.Writer, a *adopt.Adopter, rec *adopt.Record, how adopt.CutOptions) error {
+// previewTenants names the tenants that a cut affects. It clears how.NoCompaction if it announces a compaction.
+func previewTenants(ctx context.Context, w io.Writer, a *adopt.Adopter, rec *adopt.Record, how *adopt.CutOptions) error {
 	if how.StopSource && rec.From.Snapshot == "" {
 		from, err := a.SourceTenants(ctx, &rec.Spec)
 		if err != nil {
@@ -115,19 +115,23 @@ func previewTenants(ctx context.Context, w io.Writer, a *adopt.Adopter, rec *ado
 		}
 		printTenants(w, "Tenants whose writes the source will reject", rec.Touched(from, rec.Prefix))
 	}
-	return previewHistory(ctx, w, a, rec)
+	h, err := a.Hiding(ctx, rec)
+	if err != nil {
+		return err
+	}
+	how.NoCompaction = how.NoCompaction && !h.Compacts
+	return previewHistory(ctx, w, a, h, rec.BaseAtCut())
 }
 
 // previewHistory says whose history the cut removes.
-func previewHistory(ctx context.Context, w io.Writer, a *adopt.Adopter, rec *adopt.Record) error {
-	t, err := a.Tenant(ctx, rec)
-	if t != nil {
-		fmt.Fprintf(w, "The cut hides the history of tenant %s before revision %d.\n", tenancy.Label(t), max(t.Start, rec.BaseAtCut()))
+func previewHistory(ctx context.Context, w io.Writer, a *adopt.Adopter, h adopt.Hiding, base int64) error {
+	if !h.Compacts {
+		for _, t := range h.Tenants {
+			fmt.Fprintf(w, "The cut hides the history of tenant %s before revision %d.\n", tenancy.Label(t), max(t.Start, base))
+		}
+		return nil
 	}
-	if err != nil || t != nil || rec.Clone {
-		return err
-	}
-	fmt.Fprintf(w, "The cut compacts this cluster to revision %d.\n", rec.BaseAtCut())
+	fmt.Fprintf(w, "The cut compacts this cluster to revision %d.\n", base)
 	all, err := lookup.All(ctx, a.Destination)
 	printTenants(w, "Tenants that lose their earlier history", all)
 	return err

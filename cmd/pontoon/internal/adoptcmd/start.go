@@ -146,6 +146,9 @@ func (o *options) plan(ctx context.Context, cmd *cobra.Command, conn *cli.Conn, 
 		fmt.Fprintf(w, "The user %s will own the leases, and see the keys under %q.\n", p.User, p.As[len(p.Namespace):])
 		warnAboutNamespace(ctx, w, conn, &p.Spec)
 	}
+	if p.Namespace == "" && len(p.Hiding.Tenants) > 0 && p.Leases > 0 {
+		fmt.Fprintln(w, "Warning: the tenants will not own the leases, so they cannot renew them. Adopt each tenant separately, with --tenant.")
+	}
 	if p.ReplacedLeases > 0 {
 		fmt.Fprintf(w, "%s of this cluster with the source's IDs and TTLs but without keys, as left by an earlier copy, will be revoked and replaced.\n",
 			humanize.GroupedCount(p.ReplacedLeases, "lease"))
@@ -159,7 +162,7 @@ func (o *options) plan(ctx context.Context, cmd *cobra.Command, conn *cli.Conn, 
 	if p.RaisesRevision {
 		fmt.Fprintln(w, adopt.JumpWarning(p.BaseRevision))
 	}
-	if err := previewHistory(ctx, w, a, &adopt.Record{Spec: p.Spec, Clone: p.Clone, Base: p.BaseRevision}); err != nil {
+	if err := previewHistory(ctx, w, a, p.Hiding, p.BaseRevision); err != nil {
 		return nil, err
 	}
 	fmt.Fprintln(w, "History, versions, the revisions of keys, users and roles are not copied.\n"+restartWarning)

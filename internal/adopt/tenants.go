@@ -1,0 +1,212 @@
+package adopt
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
+	"github.com/pontoon-kv/pontoon/internal/tenancy"
+	"github.com/pontoon-kv/pontoon/internal/tenancy/binding"
+	"github.com/pontoon-kv/pontoon/internal/tenancy/lookup"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
+	"google.golang.org/grpc/codes"
+)
+
+// An adoption is bound to the tenants that its preview named. A namespace may still be set on its other keys, since users
+// are not copied.
+
+// targetTenants returns the destination's tenants that get keys, by prefix. It omits the records of former namespaces.
+func (a *Adopter) targetTenants(ctx context.Context, spec *Spec) (tenants []*pontoonpb.AuthTenant, _ error) {
+	all, err := lookup.Statuses(ctx, a.destination("").conn)
+	for _, s := range all {
+		if t := s.Tenant; t.Name != "" || t.Deleting || len(s.Users) > 0 || string(t.Prefix) == spec.Namespace {
+			tenants = append(tenants, t)
+		}
+	}
+	return spec.Touched(tenants, spec.As), err
+}
+
+func encodeTenants(tenants []*pontoonpb.AuthTenant) []byte {
+	var list []*pontoonpb.AuthTenant
+	for _, t := range tenants {
+		list = append(list, &pontoonpb.AuthTenant{Prefix: t.Prefix, Created: t.Created})
+	}
+	return encode(list)
+}
+
+// loadTenants reads the list that was created with the record. 0.5.0 neither writes nor deletes lists, so its adoptions are
+// bound to the tenant that had their namespace when they were created.
+func (s *session) loadTenants(ctx context.Context, record, list *mvccpb.KeyValue) (err error) {
+	if list.GetModRevision() == record.CreateRevision {
+		if err := json.Unmarshal(list.Value, &s.tenants); err != nil {
+			return fmt.Errorf("failed to read %q: %w", list.Key, err)
+		}
+	} else if s.rec.Namespace != "" {
+		s.tenants, err = s.adopter.targetTenants(ctx, &s.rec.Spec)
+		for _, t := range s.tenants {
+			t.Created = min(t.Created, record.CreateRevision) // which matches no successor
+		}
+	}
+	return err
+}
+
+// checkTargets returns an error if one of the destination's tenants has ended.
+func (a *Adopter) checkTargets(ctx context.Context, bound []*pontoonpb.AuthTenant) error {
+	if len(bound) == 0 {
+		return nil
+	}
+	all, err := lookup.Records(ctx, a.destination("").conn)
+	for _, t := range bound {
+		if now := lookup.OfKey(all, t.Prefix); err == nil && (!tenancy.Same(t, now) || now.Deleting) {
+			return fmt.Errorf("%w at %q", errTenantEnded, t.Prefix)
+		}
+	}
+	return err
+}
+
+var errTenantEnded = errors.New("a tenant of the destination was deleted or replaced")
+
+// checkTenants checks the tenants of both sides, before a step that writes none of their keys.
+func (s *session) checkTenants(ctx context.Context) error {
+	if err := s.adopter.checkTargets(ctx, s.tenants); err != nil {
+		return s.withTenantRemedy(err)
+	}
+	return s.checkSourceTenant(ctx)
+}
+
+func (s *session) withTenantRemedy(err error) error {
+	if errors.Is(err, errTenantEnded) || errors.Is(err, binding.ErrChanged) {
+		return fmt.Errorf("%w: save the copy with pontoon snapshot save if you need it, run pontoon adopt abort %s, and start again", err, s.rec.Name)
+	}
+	return err
+}
+
+// send sends a guarded transaction. An abort is not bound, because a closed prefix has only the adoption's own keys.
+func (s *session) send(ctx context.Context, txn *pb.TxnRequest) (*pb.TxnResponse, error) {
+	if len(s.tenants) > 0 && s.rec.Phase != Aborting {
+		ctx = binding.Bind(ctx, txn, s.tenants, binding.Anyone)
+	}
+	resp, err := s.dst.Txn(ctx, txn)
+	return resp, s.withTenantRemedy(err)
+}
+
+// bindSource sets SourceCreated if it is unknown, and reports whether the source still has that tenant.
+func (s *Spec) bindSource(ctx context.Context, src *store) (same bool, _ error) {
+	if s.SourceNamespace == "" || s.From.Snapshot != "" {
+		return true, nil
+	}
+	switch now, err := lookup.One(ctx, src.conn, s.SourceNamespace); codeOf(err) {
+	case codes.OK:
+		s.SourceCreated = cmp.Or(s.SourceCreated, &now.Tenant.Created)
+		return *s.SourceCreated == now.Tenant.Created, nil
+	case codes.NotFound:
+		return s.SourceCreated == nil, nil
+	case codes.Unimplemented, codes.FailedPrecondition, codes.PermissionDenied: // it has no records, or hides them
+		return true, nil
+	default:
+		return false, err
+	}
+}
+
+// checkSourceTenant must come between a read and its write. Otherwise a standby would follow the deletion of its tenant,
+// and then copy a successor's keys.
+func (s *session) checkSourceTenant(ctx context.Context) error {
+	src := s.events.store // nil in a forced cut
+	if src == nil || s.rec.Phase == Preparing || s.rec.Phase == Aborting || s.rec.Phase.IsCut() {
+		return nil
+	}
+	if same, err := s.rec.bindSource(ctx, src); same || err != nil {
+		return err
+	}
+	s.rec = s.stored // without the progress of the write that is not made
+	return s.diverged(ctx, sourceTenantEnded)
+}
+
+const sourceTenantEnded = "its tenant was deleted"
+
+// Hiding says how a cut hides the history below the base revision from the copy's clients.
+type Hiding struct {
+	Tenants  []*pontoonpb.AuthTenant // that get keys; unless the cut compacts, it raises their starts
+	Compacts bool                    // some clients are outside tenants, so the whole destination is compacted
+}
+
+// hiding returns what is known without the keys. A key outside the tenants also requires a compaction, except in a clone.
+func (a *Adopter) hiding(ctx context.Context, spec *Spec, clone bool) (Hiding, error) {
+	tenants, err := a.targetTenants(ctx, spec)
+	return Hiding{tenants, !clone && (len(tenants) == 0 || spec.User != "" && spec.Namespace == "")}, err
+}
+
+// Hiding returns what a cut of the present copy would do.
+func (a *Adopter) Hiding(ctx context.Context, r *Record) (Hiding, error) {
+	h, err := a.hiding(ctx, &r.Spec, r.Clone)
+	if err == nil && !h.Compacts && !r.Clone {
+		h.Compacts, err = a.hasKeys(ctx, outside(r.targets(), h.Tenants))
+	}
+	return h, err
+}
+
+// outside returns the parts of spans that belong to none of the tenants, which must be sorted by prefix.
+func outside(spans []gate.Span, tenants []*pontoonpb.AuthTenant) (parts []gate.Span) {
+	for _, rest := range spans {
+		left := true
+		for _, t := range tenants {
+			if own := gate.Prefix(string(t.Prefix)); left && own.Overlaps(rest) {
+				if bytes.Compare(rest.Start, own.Start) < 0 {
+					parts = append(parts, gate.Span{Start: rest.Start, End: own.Start})
+				}
+				rest.Start, left = own.End, len(own.End) > 0 && rest.EndsAfter(own.End)
+			}
+		}
+		if left {
+			parts = append(parts, rest)
+		}
+	}
+	return parts
+}
+
+func (a *Adopter) hasKeys(ctx context.Context, spans []gate.Span) (has bool, err error) {
+	dst := a.destination("")
+	err = inBatches(spans, branchOps, func(batch []gate.Span) error {
+		txn := &pb.TxnRequest{}
+		for _, span := range batch {
+			read := &pb.RangeRequest{Limit: 1, KeysOnly: true}
+			read.Key, read.RangeEnd = dst.bounds(span)
+			txn.Success = append(txn.Success, &pb.RequestOp{Request: &pb.RequestOp_RequestRange{RequestRange: read}})
+		}
+		resp, err := dst.Txn(ctx, txn)
+		has = has || slices.ContainsFunc(resp.GetResponses(), func(r *pb.ResponseOp) bool { return found(r) != nil })
+		return err
+	})
+	return has, err
+}
+
+var errNeedsCompaction = errors.New("the copy now has keys outside tenants, so the cut must compact the whole destination: repeat the command")
+
+// raiseStarts hides the history below the base revision from tenants.
+func (s *session) raiseStarts(ctx context.Context, tenants []*pontoonpb.AuthTenant) error {
+	for _, t := range tenants {
+		req := &pontoonpb.TenantRaiseStartRequest{Prefix: t.Prefix, Created: t.Created, Start: s.rec.Base}
+		if _, err := pontoonpb.NewTenantsClient(s.dst.conn).TenantRaiseStart(ctx, req); err != nil {
+			return err
+		}
+	}
+	if !s.rec.Clone {
+		s.unhidden = outside(s.rec.targets(), tenants)
+	}
+	return nil
+}
+
+// checkHandover checks the final copy, right before the cut commits.
+func (s *session) checkHandover(ctx context.Context) error {
+	if has, err := s.adopter.hasKeys(ctx, s.unhidden); has || err != nil {
+		return cmp.Or(err, errNeedsCompaction)
+	}
+	return s.checkTenants(ctx)
+}
