@@ -140,6 +140,9 @@ func TestBurstOfPuts(t *testing.T) {
 	} {
 		t.Run(way.name, func(t *testing.T) {
 			withMemory(t, limit, func(n *served) {
+				if grpcGo && way.name == "gRPC" {
+					return // grpc-go reads a unary request before it is admitted
+				}
 				read, c := n.listenMetered(), n.dial()
 				defer c.Close()
 				kv := pb.NewKVClient(c)
@@ -207,7 +210,11 @@ func TestStalledUpload(t *testing.T) {
 		}
 		c, begun := n.dial(), time.Now()
 		defer c.Close()
-		_, err = pb.NewKVClient(c).Put(n.t.Context(), put("a", strings.Repeat("v", mib)))
+		if grpcGo { // its requests do not compete for this memory
+			err = n.post(strings.NewReader(text))
+		} else {
+			_, err = pb.NewKVClient(c).Put(n.t.Context(), put("a", strings.Repeat("v", mib)))
+		}
 		if err != nil || time.Since(begun) > time.Second {
 			n.t.Errorf("another client: %v after %v", err, time.Since(begun))
 		}

@@ -88,7 +88,7 @@ type ServerConfig struct {
 	// Sampler says which calls Trace has to see. If it is nil, Trace sees all, which disables the fast path.
 	Sampler Sampler
 	// GRPCGo serves gRPC-only connections with grpc-go. By default package grpcserver serves them, which needs less
-	// CPU and also handles plain HTTP/2 requests.
+	// CPU, admits large requests before it reads them, and also handles plain HTTP/2 requests.
 	GRPCGo     bool
 	Logger     *zap.Logger
 	Registerer prometheus.Registerer // nil: no metrics

@@ -42,14 +42,6 @@ func connOf(ctx context.Context) *clientConn {
 	return nil
 }
 
-// NetConn returns the connection of a call as the server's credentials have made it, or nil.
-func NetConn(ctx context.Context) net.Conn {
-	if c := connOf(ctx); c != nil {
-		return c.Conn
-	}
-	return nil
-}
-
 // Credentials returns the credentials of a gRPC server that knows its connections.
 func (u *Tracker) Credentials(c credentials.TransportCredentials) credentials.TransportCredentials {
 	return unsentCredentials{c, u}

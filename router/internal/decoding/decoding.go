@@ -1,4 +1,8 @@
-package announced
+// Package decoding makes the requests that grpc-go serves reserve memory before they are decoded.
+//
+// grpc-go reads a whole request first, and does not reveal its length. So unlike package grpcserver, it cannot make a
+// client wait with a body for which there is no memory.
+package decoding
 
 import (
 	"context"
@@ -10,11 +14,11 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// Decoding registers services whose requests reserve memory before they are decoded. The server must use Codec.
+// Registrar registers services whose requests reserve memory before they are decoded. The server must use Codec.
 //
 // Only a codec sees an encoded request, but it does not know the call, and its errors become Internal. So the
 // handler passes it a target, which has both.
-type Decoding struct {
+type Registrar struct {
 	Server grpc.ServiceRegistrar
 	Gate   *intake.Gate
 }
@@ -28,8 +32,8 @@ type target struct {
 }
 
 // decode calls recv, reserving the message's memory before it is decoded.
-func (d Decoding) decode(memory *intake.Decoded, recv func(any) error, into any) error {
-	t := &target{Message: into.(proto.Message), gate: d.Gate, memory: memory}
+func (r Registrar) decode(memory *intake.Decoded, recv func(any) error, into any) error {
+	t := &target{Message: into.(proto.Message), gate: r.Gate, memory: memory}
 	if err := recv(t); err != nil {
 		return err
 	}
@@ -37,7 +41,7 @@ func (d Decoding) decode(memory *intake.Decoded, recv func(any) error, into any)
 }
 
 // RegisterService implements grpc.ServiceRegistrar.
-func (d Decoding) RegisterService(desc *grpc.ServiceDesc, impl any) {
+func (r Registrar) RegisterService(desc *grpc.ServiceDesc, impl any) {
 	changed := *desc
 	changed.Methods = nil
 	for _, m := range desc.Methods {
@@ -45,33 +49,33 @@ func (d Decoding) RegisterService(desc *grpc.ServiceDesc, impl any) {
 		m.Handler = func(srv any, ctx context.Context, recv func(any) error, in grpc.UnaryServerInterceptor) (any, error) {
 			var memory intake.Decoded
 			defer memory.Close()
-			return handler(srv, ctx, func(into any) error { return d.decode(&memory, recv, into) }, in)
+			return handler(srv, ctx, func(into any) error { return r.decode(&memory, recv, into) }, in)
 		}
 		changed.Methods = append(changed.Methods, m)
 	}
-	d.Server.RegisterService(&changed, impl)
+	r.Server.RegisterService(&changed, impl)
 }
 
 // Stream does the same for streams. It must be their first interceptor, because the others look at the messages.
-func (d Decoding) Stream(srv any, ss grpc.ServerStream, _ *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
-	s := &decodingStream{ServerStream: ss, d: d}
+func (r Registrar) Stream(srv any, ss grpc.ServerStream, _ *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
+	s := &decodingStream{ServerStream: ss, r: r}
 	defer s.memory.Close()
 	return handler(srv, s)
 }
 
 type decodingStream struct {
 	grpc.ServerStream
-	d      Decoding
+	r      Registrar
 	memory intake.Decoded
 }
 
 // RecvMsg implements grpc.ServerStream.
 func (s *decodingStream) RecvMsg(into any) error {
 	s.memory.Release()
-	return s.d.decode(&s.memory, s.ServerStream.RecvMsg, into)
+	return s.r.decode(&s.memory, s.ServerStream.RecvMsg, into)
 }
 
-// Codec wraps the codec of a server whose services are registered through Decoding.
+// Codec wraps the codec of a server whose services are registered through Registrar.
 type Codec struct{ encoding.CodecV2 }
 
 // Unmarshal implements encoding.CodecV2.
