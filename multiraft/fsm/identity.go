@@ -10,7 +10,6 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/peer/identity"
 	"github.com/pontoon-kv/pontoon/proto/ids"
-	"github.com/pontoon-kv/pontoon/storage"
 )
 
 // ErrStaleDirectory means that a peer has seen this node with data that its directory lacks: the directory was wiped,
@@ -30,7 +29,8 @@ func (n *Node) openGuard() (guard *identity.Guard, disk uint64, err error) {
 		return nil, 0, err
 	}
 	guard, err = identity.Open(identity.Config{
-		Self: ids.NodeID(c.ID), DiskID: disk, Engines: []*storage.Engine{n.engine}, Timeout: c.ElectionTimeout, Logger: c.Logger,
+		Self: ids.NodeID(c.ID), DiskID: disk, Engines: []identity.Engine{{Values: n.engine, Progress: &n.engine.Progress}},
+		Timeout: c.ElectionTimeout, Logger: c.Logger,
 		OnFatal: n.fail, Remedy: "open an empty directory with an unused ID, and add its replicas with AddReplica",
 	})
 	if err != nil {

@@ -12,10 +12,10 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/pontoon-kv/pontoon/internal/loglines/logqueue"
-	"github.com/pontoon-kv/pontoon/internal/peer/identity"
 	"github.com/pontoon-kv/pontoon/internal/tasks"
 	"github.com/pontoon-kv/pontoon/multiraft"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
+	"github.com/pontoon-kv/pontoon/multiraft/transport/gate"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/grpcnet"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/storage"
@@ -44,7 +44,7 @@ type Node struct {
 	fences           table[fence]
 }
 
-type network = identity.Network
+type network = gate.Network
 
 // Open starts a node, and restores the state machines of its replicas. A replica that fails to restore is logged and
 // stopped, and the others run.
@@ -102,7 +102,7 @@ func (n *Node) start(connect func(grpcnet.Config) (network, error)) error {
 	if err != nil {
 		return err
 	}
-	net := guard.Wrap(direct)
+	net := gate.Wrap(direct, guard)
 	n.net = net
 	n.host, err = multiraft.New(multiraft.Config{
 		Node: ids.NodeID(c.ID), Engine: n.engine, Transport: stamper{net, n}, Logger: c.Logger, OnStuck: n.fail,

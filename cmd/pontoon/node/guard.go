@@ -33,7 +33,8 @@ const (
 // openGuard starts the identity check of this process.
 func openGuard(n *Node) (err error) {
 	n.guard, err = identity.Open(identity.Config{
-		Self: n.id.Node, DiskID: n.id.DiskID, Incarnation: n.incarnation, Engines: []*storage.Engine{n.data, n.placementEngine},
+		Self: n.id.Node, DiskID: n.id.DiskID, Incarnation: n.incarnation,
+		Engines: []identity.Engine{identityEngine(n.data), identityEngine(n.placementEngine)},
 		Cluster: &identity.Cluster{
 			Members: n.peers.ids, Voters: n.peers.voters, Removed: n.peers.Rejects, Lists: n.peers.lists, Name: n.nameOf,
 			List: n.peers.Keeper, Separated: n.separated, Reject: n.rejectSeparated, Rejected: n.rejected,
@@ -146,4 +147,8 @@ func (r *registrar) enforceIdentity(ctx context.Context) {
 		}
 	}
 	r.n.guard.Enforce()
+}
+
+func identityEngine(e *storage.Engine) identity.Engine {
+	return identity.Engine{Values: e, Progress: &e.Progress}
 }

@@ -30,6 +30,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/tasks"
 	"github.com/pontoon-kv/pontoon/multiraft"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
+	"github.com/pontoon-kv/pontoon/multiraft/transport/gate"
 	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/placement/agent"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
@@ -59,7 +60,7 @@ type Node struct {
 	guard           *identity.Guard
 	disconnect      func(ids.NodeID) // does nothing if the transport cannot
 	mesh            *mesh.Mesh
-	net             *identity.Gate // the mesh, for the peers that the guard lets through
+	net             gate.Network // the mesh, for the peers that the guard lets through
 	pace            pace.Meter
 	wall            *walltime.Clock
 	gossip          *gossip.Gossip
@@ -215,7 +216,7 @@ func (n *Node) openTransport() (err error) {
 	if n.mesh, err = n.newMesh(p); err != nil {
 		return err
 	}
-	n.net = n.guard.Wrap(n.mesh)
+	n.net = gate.Wrap(n.mesh, n.guard)
 	n.net.HandleRaft(func(from ids.NodeID, msgs []*pontoonpb.RaftMessage) {
 		if !n.pendingRaft.Add(from, msgs) {
 			n.handleRaft(from, msgs)

@@ -320,5 +320,5 @@ func (e *engines) pair(established bool) error {
 // Unpair lets a data engine start with any placement engine and any peers. It is for salvage, whose copies never
 // rejoin their cluster.
 func Unpair(data *storage.Engine) error {
-	return errors.Join(data.SetNodeValue(pairName, nil), identity.Reset(data))
+	return errors.Join(data.SetNodeValue(pairName, nil), identity.Reset(identityEngine(data)))
 }

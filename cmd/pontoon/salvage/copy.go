@@ -213,7 +213,8 @@ func (c *copied) open() (err error) {
 	if err != nil {
 		return err
 	}
-	if c.marks, err = identity.Read(c.data, c.meta); err != nil {
+	engines := []identity.Engine{{Values: c.data, Progress: &c.data.Progress}, {Values: c.meta, Progress: &c.meta.Progress}}
+	if c.marks, err = identity.Read(engines...); err != nil {
 		return err
 	}
 	if err := node.Unpair(c.data); err != nil {

@@ -246,7 +246,7 @@ func TestRewindIgnoresUndatedClaims(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, _, _ := staggerThree(t, func(*cluster, *oracle) {})
 		m.editEngine(t, func(dir string, e *storage.Engine) {
-			must(t, errors.Join(m.FS.Remove(dir+"/CLAIMS-1"), identity.Reset(e)))
+			must(t, errors.Join(m.FS.Remove(dir+"/CLAIMS-1"), identity.Reset(identity.Engine{Values: e, Progress: &e.Progress})))
 		})
 		c := startOn(t, m.FS.(*vfs.MemFS), 2, 3)
 		time.Sleep(3 * time.Second)

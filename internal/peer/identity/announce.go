@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
-	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"go.uber.org/zap"
@@ -111,9 +110,9 @@ func (g *Guard) call(ctx context.Context, to ids.NodeID) {
 	sent.WantsList = g.wantsList(p.said)
 	g.mu.Unlock()
 	ctx, cancel := context.WithTimeout(ctx, g.cfg.Timeout)
-	g.net.Go(ctx, to, transport.MethodGreet, encode(sent), func(response []byte, err error) {
+	g.net.Greet(ctx, to, encode(sent), func(response []byte, err error) {
 		cancel()
-		err = g.noteRejection(to, err)
+		g.NoteRejection(to, err)
 		g.mu.Lock()
 		defer g.mu.Unlock()
 		g.calledLocked(to, p, sent, response, err)
@@ -149,10 +148,10 @@ func (g *Guard) calledLocked(to ids.NodeID, p *peer, sent *pontoonpb.Greeting, r
 	}
 }
 
-// handleGreeting responds with a greeting even if the check fails: the caller draws the same conclusions from it.
-func (g *Guard) handleGreeting(from ids.NodeID, greeting []byte, reply func([]byte, error)) {
-	if g.separated(from) {
-		reply(nil, g.reject(from))
+// HandleGreeting responds with a greeting even if the check fails: the caller draws the same conclusions from it.
+func (g *Guard) HandleGreeting(from ids.NodeID, greeting []byte, reply func([]byte, error)) {
+	if g.Separated(from) {
+		reply(nil, g.Reject(from))
 		return
 	}
 	g.mu.Lock()

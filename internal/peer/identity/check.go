@@ -38,7 +38,7 @@ type peer struct {
 
 	reached uint64 // the process with new URLs that has responded at the member's registered address
 
-	incarnation uint64 // of a passive process, until Gate reports it
+	incarnation uint64 // of a passive process, until reportActivated reports it
 
 	told    *pontoonpb.DiskMark // the last mark that it got
 	urgent  bool                // call it at once

@@ -6,7 +6,6 @@ import (
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
-	"github.com/pontoon-kv/pontoon/storage"
 	"google.golang.org/protobuf/proto"
 )
 
@@ -17,6 +16,26 @@ const (
 	startsKept = 64
 )
 
+// Engine has the parts of a storage engine that the check uses.
+type Engine struct {
+	Values
+	Progress Progress
+}
+
+// Values is implemented by *storage.Engine.
+type Values interface {
+	GetNodeValue(name string) ([]byte, bool, error)
+	SetNodeValue(name string, value []byte) error
+}
+
+// Progress is implemented by *storage.Progress.
+type Progress interface {
+	Opened() uint64
+	Synced() uint64
+	SavePeers([]byte) error
+	LoadPeers() ([][]byte, error)
+}
+
 // Disk is what a data directory knows of its own starts and of its peers. Marks are shared, and never modified.
 type Disk struct {
 	history *pontoonpb.DiskHistory
@@ -24,7 +43,7 @@ type Disk struct {
 }
 
 // Read loads the state of a directory whose engines were just opened. The first engine stores it.
-func Read(engines ...*storage.Engine) (Disk, error) {
+func Read(engines ...Engine) (Disk, error) {
 	d := Disk{&pontoonpb.DiskHistory{}, &pontoonpb.PeerMarks{}}
 	stored, _, err := engines[0].GetNodeValue(historyName)
 	if err != nil {
@@ -58,7 +77,7 @@ func Read(engines ...*storage.Engine) (Disk, error) {
 }
 
 // Reset erases the state, for a copy of a directory that never meets its cluster again.
-func Reset(e *storage.Engine) error {
+func Reset(e Engine) error {
 	if err := e.Progress.SavePeers(nil); err != nil {
 		return err
 	}

@@ -29,5 +29,5 @@
 // Until Guard.Enforce, a node is active from its start, and only logs the disks that fail the check.
 //
 // disk.go has the stored state, check.go judges greetings, guard.go activates the process, announce.go sends
-// greetings, and gate.go holds back the other traffic.
+// greetings, and gate.go decides which other traffic passes. Package multiraft/transport/gate applies that to a transport.
 package identity

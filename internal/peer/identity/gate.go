@@ -2,162 +2,103 @@ package identity
 
 import (
 	"context"
-	"fmt"
 
 	"github.com/pontoon-kv/pontoon/internal/peer/liveness"
 	"github.com/pontoon-kv/pontoon/internal/peer/rejection"
-	"github.com/pontoon-kv/pontoon/internal/revision/pace"
 	"github.com/pontoon-kv/pontoon/internal/tasks"
-	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/proto/ids"
-	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 )
 
-// Network is a transport with its life cycle.
+// Network is the transport behind the gate.
 type Network interface {
-	transport.Transport
+	liveness.Source
 	Start() error
 	Close() error
+	Alive(ids.NodeID) bool
+	OnIncarnation(func(ids.NodeID, uint64))
+	// Greet calls HandleGreeting on a peer. It does not block.
+	Greet(ctx context.Context, to ids.NodeID, greeting []byte, done func([]byte, error))
 }
 
-// Gate is a transport that carries nothing while this process is passive, and nothing to or from a peer that is separated
-// or has a conflict. The handshake alone cannot ensure that: messages may be relayed, and connections outlive removals.
-type Gate struct {
-	Network
-	guard *Guard
-	loops *tasks.Group
-}
-
-var (
-	_ liveness.Source = (*Gate)(nil)
-	_ pace.Source     = (*Gate)(nil)
-)
-
-// Wrap puts the guard in front of a transport that has not been started.
-func (g *Guard) Wrap(net Network) *Gate {
-	g.net = net
-	net.Handle(transport.MethodGreet, g.handleGreeting)
+// Attach gives the guard its transport, which must not have been started.
+func (g *Guard) Attach(net Network) {
+	g.net, g.loops = net, tasks.New(0)
 	net.OnIncarnation(g.restarted)
-	liveness.Subscribe(net, g.onDown.Notify)
-	return &Gate{net, g, tasks.New(0)}
+	net.OnDown(g.onDown.Notify)
 }
 
 // Start starts the transport and the check.
-func (t *Gate) Start() error {
-	t.guard.followCluster()
-	if err := t.Network.Start(); err != nil {
+func (g *Guard) Start() error {
+	g.followCluster()
+	if err := g.net.Start(); err != nil {
 		return err
 	}
-	t.loops.Run(t.guard.runAnnouncements)
-	t.loops.Run(t.guard.runStore)
+	g.loops.Run(g.runAnnouncements)
+	g.loops.Run(g.runStore)
 	return nil
 }
 
 // Close stops both. The engines must still be open.
-func (t *Gate) Close() error {
-	defer t.loops.Close()
-	return t.Network.Close()
+func (g *Guard) Close() error {
+	defer g.loops.Close()
+	return g.net.Close()
 }
 
-// OnDown implements liveness.Source.
-func (t *Gate) OnDown(f func(ids.NodeID)) { t.guard.onDown.Add(f) }
+// OnDown registers a function that is called when a peer fails, or restarts as a passive process.
+func (g *Guard) OnDown(f func(ids.NodeID)) { g.onDown.Add(f) }
 
-// OnIncarnation implements transport.Transport, except that the first messages of a process may precede the call.
-func (t *Gate) OnIncarnation(f func(ids.NodeID, uint64)) {
-	t.guard.onIncarnation = append(t.guard.onIncarnation, f)
+// OnIncarnation registers a function that is called when a peer's new process is active. The first messages of that
+// process may precede the call.
+func (g *Guard) OnIncarnation(f func(ids.NodeID, uint64)) {
+	g.onIncarnation = append(g.onIncarnation, f)
 }
 
-// Pace implements pace.Source.
-func (t *Gate) Pace() *pace.Meter { return pace.Of(t.Network) }
-
-// Alive implements transport.Transport.
-func (t *Gate) Alive(id ids.NodeID) bool {
-	_, excluded := (*t.guard.excluded.Load())[id]
-	return t.Network.Alive(id) && !excluded && t.guard.passes(id)
+// Alive reports whether a peer is reachable and active, and passes the gate.
+func (g *Guard) Alive(id ids.NodeID) bool {
+	_, excluded := (*g.excluded.Load())[id]
+	return g.net.Alive(id) && !excluded && g.Passes(id)
 }
 
-// SendRaft implements transport.Transport.
-func (t *Gate) SendRaft(to ids.NodeID, msgs []*pontoonpb.RaftMessage) bool {
-	return t.guard.passes(to) && t.Network.SendRaft(to, msgs)
-}
-
-// HandleRaft implements transport.Transport.
-func (t *Gate) HandleRaft(h transport.RaftHandler) {
-	t.Network.HandleRaft(func(from ids.NodeID, msgs []*pontoonpb.RaftMessage) {
-		if t.guard.passes(from) {
-			h(from, msgs)
-		} else if t.guard.separated(from) {
-			_ = t.guard.reject(from) // its next handshake tells it why
-		}
-	})
-}
-
-var (
-	errUnchecked = rejection.Status(codes.Unavailable,
-		rejection.Errorf(rejection.Unchecked, "pontoon: a node has not passed the identity check"))
-	errNotSent = fmt.Errorf("%w: a node has not passed the identity check", transport.ErrNotSent)
-)
-
-// Go implements transport.Transport.
-func (t *Gate) Go(ctx context.Context, to ids.NodeID, m transport.Method, payload []byte, done func([]byte, error)) {
-	if !t.guard.passesCall(to, m) {
-		go done(nil, errNotSent)
-		return
-	}
-	t.Network.Go(ctx, to, m, payload, func(response []byte, err error) { done(response, t.guard.noteRejection(to, err)) })
-}
-
-// noteRejection turns an error from a peer's gate into transport.ErrNotSent, since no handler has seen the call.
-func (g *Guard) noteRejection(by ids.NodeID, err error) error {
+// NoteRejection reports whether the error of a call comes from the peer's gate, and acts on its reason.
+func (g *Guard) NoteRejection(by ids.NodeID, err error) bool {
 	if err == nil || status.Code(err) != codes.Unavailable {
-		return err
+		return false
 	}
 	switch rejection.Of(err).GetReason() {
 	case rejection.Removed, rejection.Fenced, rejection.Split:
 		if g.cfg.Cluster != nil {
 			g.cfg.Cluster.Rejected(by, err)
 		}
-		return errNotSent
+		return true
 	case rejection.Unchecked:
-		return errNotSent
+		return true
 	}
-	return err
+	return false
 }
 
-// Handle implements transport.Transport.
-func (t *Gate) Handle(m transport.Method, h transport.Handler) {
-	t.Network.Handle(m, func(from ids.NodeID, payload []byte, reply func([]byte, error)) {
-		switch {
-		case t.guard.passesCall(from, m):
-			h(from, payload, func(response []byte, err error) {
-				if t.guard.separated(from) { // it would acknowledge a write after its removal
-					response, err = nil, &ids.AmbiguousError{Reason: "the caller is no longer a member"}
-				}
-				reply(response, err)
-			})
-		case t.guard.separated(from):
-			reply(nil, t.guard.reject(from))
-		default:
-			reply(nil, errUnchecked)
-		}
-	})
-}
-
-func (g *Guard) separated(id ids.NodeID) bool {
+// Separated is Cluster.Separated, or false without a Cluster.
+func (g *Guard) Separated(id ids.NodeID) bool {
 	return g.cfg.Cluster != nil && g.cfg.Cluster.Separated(id)
 }
 
-func (g *Guard) reject(id ids.NodeID) error {
+var errUnchecked = rejection.Status(codes.Unavailable,
+	rejection.Errorf(rejection.Unchecked, "pontoon: a node has not passed the identity check"))
+
+// Reject handles a message that does not pass the gate, and returns the error for its sender.
+func (g *Guard) Reject(id ids.NodeID) error {
+	if !g.Separated(id) {
+		return errUnchecked
+	}
 	return rejection.Status(codes.Unavailable, g.cfg.Cluster.Reject(id))
 }
 
-// passesCall is passes, except that a process which waits for the author of its refusal takes part in a recovery.
+// PassesRecovery is the exception to Passes: a process that waits for the author of its refusal takes part in a recovery.
 // Without a quorum, nothing else can remove that author.
-func (g *Guard) passesCall(id ids.NodeID, m transport.Method) bool {
-	if passes := g.passes(id); passes || m != transport.MethodRecovery || g.separated(id) {
-		return passes
+func (g *Guard) PassesRecovery(id ids.NodeID) bool {
+	if g.Separated(id) {
+		return false
 	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -165,10 +106,10 @@ func (g *Guard) passesCall(id ids.NodeID, m transport.Method) bool {
 	return g.mu.Refused() && g.mu.history.RefusedBy != uint64(g.cfg.Self) && !g.mu.refused && g.mu.movedTo == nil && p != nil && p.welcomes()
 }
 
-// passes reports whether a peer's traffic may pass the gate.
-func (g *Guard) passes(id ids.NodeID) bool {
+// Passes reports whether a peer's traffic may pass the gate.
+func (g *Guard) Passes(id ids.NodeID) bool {
 	if g.active.Load() {
-		return !(*g.excluded.Load())[id] && !g.separated(id)
+		return !(*g.excluded.Load())[id] && !g.Separated(id)
 	}
 	if g.cfg.Cluster == nil && id != g.cfg.Self { // this may be the only peer that can welcome the process
 		g.mu.Lock()

@@ -12,10 +12,9 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/peer/liveness"
-	"github.com/pontoon-kv/pontoon/multiraft/transport"
+	"github.com/pontoon-kv/pontoon/internal/tasks"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
-	"github.com/pontoon-kv/pontoon/storage"
 	"go.uber.org/zap"
 	"google.golang.org/protobuf/proto"
 )
@@ -30,7 +29,7 @@ type Config struct {
 	// Incarnation numbers this start, if the node counts its starts.
 	Incarnation uint64
 	// Engines are those of the data directory, always in the same order. The first stores the state.
-	Engines []*storage.Engine
+	Engines []Engine
 	// Cluster is the node's view of the membership. Without one, peers are those that the node talks to.
 	Cluster *Cluster
 	// MovedTo has the node's peer URLs if they are new, and no operator has admitted them.
@@ -72,13 +71,14 @@ type MemberList interface {
 	GaveUp(ids.NodeID) bool
 }
 
-// Guard is the identity check of one process. It runs while the transport of Wrap does.
+// Guard is the identity check of one process.
 type Guard struct {
 	cfg     Config
 	process uint64
-	net     transport.Transport // without the gate
+	net     Network
+	loops   *tasks.Group
 
-	// The callbacks of the Gate, which are set before it starts.
+	// These are set before Start.
 	onIncarnation []func(ids.NodeID, uint64)
 	onDown        liveness.Subscribers
 
@@ -102,8 +102,6 @@ type Guard struct {
 		mayActivate, historyChanged, marksChanged bool
 	}
 }
-
-var _ transport.AddressHandshake = (*Guard)(nil)
 
 // Open reads the state of a directory whose engines were just opened.
 func Open(cfg Config) (*Guard, error) {

@@ -374,7 +374,7 @@ func TestOneCallPerPair(t *testing.T) {
 func TestUpgrade(t *testing.T) {
 	simulate(t, 1, 3, func(w *world, m []*machine) {
 		for _, each := range m[1:] {
-			w.ok(Reset(each.engines[0]))
+			w.ok(Reset(engineOf(each.engines[0])))
 			stop(each)
 		}
 		start(m[1:]...)

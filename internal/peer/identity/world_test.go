@@ -34,6 +34,17 @@ type world struct {
 	calls    atomic.Int64
 }
 
+// Transport and Wrap stand for package gate, which imports this one. TestMain sets Wrap.
+type Transport interface {
+	transport.Transport
+	Start() error
+	Close() error
+}
+
+var Wrap func(Transport, *Guard) Transport
+
+func engineOf(e *storage.Engine) Engine { return Engine{e, &e.Progress} }
+
 // counted counts the calls of a transport.
 type counted struct {
 	*simnet.Node
@@ -89,7 +100,7 @@ type machine struct {
 type process struct {
 	engines []*storage.Engine
 	guard   *Guard
-	gate    *Gate
+	gate    Transport
 	fatal   atomic.Pointer[error]
 	told    atomic.Bool  // a peer has rejected it as removed
 	votes   atomic.Int64 // those that it has received
@@ -151,7 +162,8 @@ func start(machines ...*machine) {
 			p.engines = append(p.engines, e)
 		}
 		cfg := Config{
-			Self: m.id, DiskID: uint64(m.id), Engines: p.engines, Cluster: m.cluster(p), Timeout: time.Second, Logger: zap.NewNop(),
+			Self: m.id, DiskID: uint64(m.id), Engines: []Engine{engineOf(p.engines[0]), engineOf(p.engines[1])},
+			Cluster: m.cluster(p), Timeout: time.Second, Logger: zap.NewNop(),
 			OnFatal: func(err error) { p.fatal.Store(&err) },
 		}
 		if m.moved {
@@ -165,7 +177,7 @@ func start(machines ...*machine) {
 		if !w.relayed {
 			options = append(options, simnet.WithHandshake(p.guard))
 		}
-		p.gate = p.guard.Wrap(counted{w.net.Join(m.id, p.guard.process, options...), &w.calls})
+		p.gate = Wrap(counted{w.net.Join(m.id, p.guard.process, options...), &w.calls}, p.guard)
 		p.gate.HandleRaft(func(ids.NodeID, []*pontoonpb.RaftMessage) { p.votes.Add(1) })
 		for _, method := range []transport.Method{transport.MethodNode, transport.MethodRecovery} {
 			p.gate.Handle(method, func(from ids.NodeID, _ []byte, reply func([]byte, error)) { m.onCall(from); reply(nil, nil) })
@@ -189,7 +201,7 @@ func (m *machine) crash(percent int) {
 	if m.process == nil {
 		return
 	}
-	m.w.ok(m.gate.Network.Close())
+	m.w.ok(m.guard.net.Close())
 	m.disk = m.snapshot(percent)
 	m.w.ok(errors.Join(m.gate.Close(), m.engines[0].Close(), m.engines[1].Close()))
 	m.process = nil
