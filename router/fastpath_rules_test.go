@@ -23,7 +23,10 @@ import (
 func limitWrites(n *fakeNode) {
 	q := quota.Quota{Prefix: "/limited/", Limits: quota.Limits{Writes: 1}}
 	n.quotas = &quota.Table{}
-	n.quotas.Update(&pontoonpb.PlacementReply{Quotas: []*pontoonpb.QuotaState{{Quota: q.Setting(), Limits: q.Value(), WriteShare: 1}}})
+	n.quotas.Update(&pontoonpb.PlacementReply{
+		QuotaDigest: n.quotas.Digest() + 1,
+		Quotas:      []*pontoonpb.QuotaState{{Quota: q.Setting(), Limits: q.Value(), WriteShare: 1}},
+	})
 }
 
 // TestQuickWritesEverywhere: with a quota and the audit log, puts and Txns need no goroutine on the leader, on a

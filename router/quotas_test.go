@@ -26,7 +26,10 @@ func runLimited(t *testing.T, l quota.Limits) (g *guarded, alice, bob context.Co
 	g.users.User("bob", "root")
 	g.users.Enable()
 	q := quota.Quota{User: "alice", Limits: l}
-	g.node.quotas.Update(&pontoonpb.PlacementReply{Quotas: []*pontoonpb.QuotaState{{Quota: q.Setting(), Limits: q.Value()}}})
+	g.node.quotas.Update(&pontoonpb.PlacementReply{
+		QuotaDigest: g.node.quotas.Digest() + 1,
+		Quotas:      []*pontoonpb.QuotaState{{Quota: q.Setting(), Limits: q.Value()}},
+	})
 	login := func(user string) context.Context {
 		token, err := guardtest.Tokens(t).Issue(g.store.Follow(), user)
 		if err != nil {
@@ -121,7 +124,10 @@ func TestRevokedTokenTakesNoConnectionQuota(t *testing.T) {
 func TestRateLimitPushesBack(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		limit, q := quota.Quota{Prefix: "a", Limits: quota.Limits{Writes: 1}}, quotas{table: &quota.Table{}}
-		q.table.Update(&pontoonpb.PlacementReply{Quotas: []*pontoonpb.QuotaState{{Quota: limit.Setting(), Limits: limit.Value(), WriteShare: 1}}})
+		q.table.Update(&pontoonpb.PlacementReply{
+			QuotaDigest: q.table.Digest() + 1,
+			Quotas:      []*pontoonpb.QuotaState{{Quota: limit.Setting(), Limits: limit.Value(), WriteShare: 1}},
+		})
 		results := make(chan error, 10)
 		for range cap(results) {
 			go func() { results <- q.admit(t.Context(), put("a", "v")) }()

@@ -143,7 +143,10 @@ func TestFullNodeReportsExpiredToken(t *testing.T) {
 func TestConnectionsOverQuotaEvictNothing(t *testing.T) {
 	withUsers(t, func(n *shared) {
 		q := quota.Quota{User: "quiet", Limits: quota.Limits{Connections: 1}}
-		n.quotas.Update(&pontoonpb.PlacementReply{Quotas: []*pontoonpb.QuotaState{{Quota: q.Setting(), Limits: q.Value()}}})
+		n.quotas.Update(&pontoonpb.PlacementReply{
+			QuotaDigest: n.quotas.Digest() + 1,
+			Quotas:      []*pontoonpb.QuotaState{{Quota: q.Setting(), Limits: q.Value()}},
+		})
 		if err := n.getAs("quiet"); err != nil {
 			n.t.Fatal(err)
 		}

@@ -22,7 +22,7 @@ func state(q Quota, s *pontoonpb.QuotaState) *pontoonpb.QuotaState {
 }
 
 func (t *Table) set(states []*pontoonpb.QuotaState) {
-	t.Update(&pontoonpb.PlacementReply{Quotas: states})
+	t.Update(&pontoonpb.PlacementReply{Quotas: states, QuotaDigest: t.Digest() + 1})
 }
 
 func user(name string) func() string { return func() string { return name } }

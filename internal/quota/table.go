@@ -31,7 +31,7 @@ type Table struct {
 
 // view is a snapshot of a Table as of one Update. It is immutable, except for the usage of its entries.
 type view struct {
-	digest   uint64   // of the quotas and their limits; 0 if the placement leader runs release 0.3
+	digest   uint64   // of the quotas and their limits
 	entries  []*entry // in the order of prefixes; users come last
 	prefixes Index    // maps a key to the indexes in entries of its prefixes
 	users    map[string]*entry
@@ -88,7 +88,7 @@ func (t *Table) Update(reply *pontoonpb.PlacementReply) {
 	if old := t.view.Load(); old != nil {
 		v = *old
 	}
-	if v.digest == 0 || v.digest != reply.QuotaDigest {
+	if v.digest != reply.QuotaDigest {
 		v = newView(reply, v.settings)
 	}
 	if len(v.entries) == 0 {

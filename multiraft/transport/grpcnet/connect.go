@@ -259,7 +259,7 @@ func (t *Transport) hello(to ids.NodeID, c calls.Class, rejected error) *pontoon
 		Incarnation: t.cfg.Incarnation,
 		Class:       uint32(c),
 		Version:     t.cfg.Version,
-		PlainFrames: true,
+		PlainFrames: true, // or 0.3.0 would report this node as the one that is too old
 		Protocol:    protocol,
 	}
 	if t.cfg.Handshake != nil {
