@@ -5,7 +5,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/metadata"
@@ -99,17 +98,16 @@ func (h *Hub) unlocated(now time.Time) (watchers map[*watcher]bool, longest time
 // stalled reports whether the fan-in is waiting for a range. If a range may have lost quorum or has no feed, it
 // makes the fan-in ask, so that a later call can tell.
 func (m *fanIn) stalled() bool {
-	src, canTell := m.h.src.(optional.QuorumSource)
 	current := m.h.src.Current()
 	m.mu.Lock()
 	waits := !m.mu.born || len(m.mu.waiting.events) > 0 || m.at() < max(m.mu.spillTo, m.mu.resolveTo)
 	var inputs []*input
 	unfed := !waits && m.at() < current && slices.ContainsFunc(m.mu.inputs, func(l *input) bool { return l.gone || !l.live })
-	if canTell && !waits && m.at() < current {
+	if m.h.quorum != nil && !waits && m.at() < current {
 		inputs = slices.Clone(m.mu.inputs)
 	}
 	m.mu.Unlock()
-	if unfed || slices.ContainsFunc(inputs, func(l *input) bool { return src.MayLackQuorum(l.desc) }) {
+	if unfed || slices.ContainsFunc(inputs, func(l *input) bool { return m.h.quorum.MayLackQuorum(l.desc) }) {
 		m.resolve(current, nil)
 	}
 	return waits

@@ -12,7 +12,6 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/invariants"
-	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
@@ -163,8 +162,8 @@ func (k *collector) collect(ctx context.Context) ([]*Event, error) {
 
 // readByNode reads the ranges of each other node together. It returns those that have to be read one by one.
 func (k *collector) readByNode(ctx context.Context) (single []RangeRead) {
-	src, ok := k.h.src.(optional.BatchSource[RangeRead, Event])
-	if !ok || len(k.pl.ranges) == 1 {
+	src := k.h.batches
+	if src == nil || len(k.pl.ranges) == 1 {
 		return k.pl.ranges
 	}
 	byNode := map[ids.NodeID][]RangeRead{}

@@ -23,9 +23,9 @@ import (
 // Hub has a node's feeds, fan-ins and watchers. Its methods may be called concurrently.
 type Hub struct {
 	// These are set at creation.
-	cfg      Config
-	src      Source
-	reports  optional.ReportSource[Event]
+	cfg Config
+	src Source
+	sourceExtras
 	log      *zap.Logger
 	metrics  *hubMetrics
 	ctx      context.Context
@@ -112,10 +112,7 @@ func New(cfg Config, src Source) (*Hub, error) {
 	if cfg.Guard == nil && cfg.Permit != nil {
 		cfg.Guard = permitted{cfg.Permit}
 	}
-	h := &Hub{cfg: cfg, src: src, reports: noReports{}, log: cfg.Logger, watcherMemory: cfg.Memory}
-	if r, ok := src.(optional.ReportSource[Event]); ok {
-		h.reports = r
-	}
+	h := &Hub{cfg: cfg, src: src, sourceExtras: extrasOf(src), log: cfg.Logger, watcherMemory: cfg.Memory}
 	h.ctx, h.cancel = context.WithCancel(context.Background())
 	h.mu.fanIns = map[runKey]*fanIn{}
 	h.mu.feeds = map[ids.RangeID]*feed{}
@@ -481,4 +478,22 @@ func (m *fanIn) rangesLocked(w *watcher) []*ids.Descriptor {
 		return nil
 	}
 	return descs
+}
+
+// sourceExtras has the optional interfaces of a Source. All but reports may be nil.
+type sourceExtras struct {
+	reports optional.ReportSource[Event]
+	claims  optional.NodeClaimSource
+	quorum  optional.QuorumSource
+	batches optional.BatchSource[RangeRead, Event]
+}
+
+func extrasOf(src Source) (e sourceExtras) {
+	if e.reports, _ = src.(optional.ReportSource[Event]); e.reports == nil {
+		e.reports = noReports{}
+	}
+	e.claims, _ = src.(optional.NodeClaimSource)
+	e.quorum, _ = src.(optional.QuorumSource)
+	e.batches, _ = src.(optional.BatchSource[RangeRead, Event])
+	return e
 }

@@ -13,7 +13,6 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/diskread"
 	"github.com/pontoon-kv/pontoon/internal/keyspan"
-	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 )
@@ -70,7 +69,7 @@ type versionsFunc = func(ctx context.Context, d *ids.Descriptor, span ids.Span, 
 
 // versions returns the Source's method for reading history, with or without previous versions.
 func (h *Hub) versions(previous bool) versionsFunc {
-	if src, ok := h.src.(optional.PreviousSource[Event]); ok && previous {
+	if src := h.history.pages.src; src != nil && previous {
 		return src.VersionsWithPrevious
 	}
 	return h.src.Versions

@@ -6,6 +6,9 @@
 //
 //	var _ optional.Quarantiner = machine{}
 //
+// Assert once, in the constructor, and keep the result in a field. internal/lint lets neither the interfaces nor the
+// assertions grow in number.
+//
 // An interface that is not released API gets the method instead. Type parameters stand for types that this package
 // cannot import.
 package optional

@@ -1,7 +1,6 @@
 package pipeline
 
 import (
-	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/internal/revision/exchange"
 	"github.com/pontoon-kv/pontoon/internal/revision/vouch"
 )
@@ -14,8 +13,8 @@ import (
 // mayProposeEarly reports whether a batch's entry should be proposed before its pending proof. A failed proof then
 // costs an election, so this is not done on a fast network, where there is little to gain.
 func (pl *Pipeline) mayProposeEarly(a *Answer) bool {
-	o, ok := pl.owner.(optional.EarlyProposer)
-	if !ok || !a.EarlyEntries || pl.deps.Pace.Interval() == 0 {
+	o := pl.unproven.early
+	if o == nil || !a.EarlyEntries || pl.deps.Pace.Interval() == 0 {
 		return false
 	}
 	if o.CanVouch(a.Proof) {
@@ -35,7 +34,7 @@ func (pl *Pipeline) propose(data []byte, proof *vouch.Proof) (index uint64, err 
 	case vouch.Proven:
 		return pl.owner.Propose(data)
 	case vouch.Pending:
-		return pl.owner.(optional.EarlyProposer).ProposeEarly(data, proof) // mayProposeEarly has checked the type
+		return pl.unproven.early.ProposeEarly(data, proof)
 	}
 	return 0, exchange.ErrSessionLost
 }

@@ -3,6 +3,7 @@ package pipeline
 import (
 	"slices"
 
+	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/internal/revision/exchange"
 	"github.com/pontoon-kv/pontoon/internal/revision/vouch"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -22,7 +23,9 @@ import (
 
 // unproven holds the sequencer responses and the results that wait until the sequencer's leadership is proven.
 type unproven struct {
-	pl      *Pipeline
+	pl    *Pipeline
+	early optional.EarlyProposer // the owner, or nil
+
 	answers []*Exchanged // responses that are not handled yet, in order
 	results []awaited    // computed, but withheld from their clients
 	watched *vouch.Proof // the last proof that was asked to wake the pipeline when it ends
