@@ -59,6 +59,7 @@
 //	router.go        Router, its parts, and the headers of responses; api.go has what it needs of the node
 //	kv.go            the KV service; package eval validates its requests
 //	fastpath.go      the fast path, with fastpath_read.go and fastpath_write.go
+//	writechecks.go   the admission checks of a write, for both paths
 //	admission.go     reserves memory for a request; quotas.go applies quotas and rate limits
 //	overload.go      the cost and the lane of a request; internal/inflight queues it under overload
 //	space.go         rejects requests that would fill a disk

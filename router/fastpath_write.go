@@ -5,7 +5,6 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
-	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
 	"github.com/pontoon-kv/pontoon/router/grpcserver"
 	"github.com/pontoon-kv/pontoon/router/internal/inflight"
@@ -44,7 +43,7 @@ func txnMutation(ctx context.Context, req proto.Message, l eval.Limits) (m range
 type fastPathWrite struct {
 	fastPathCall
 	convert  mutationFunc
-	size     int
+	pending  pendingWrite
 	mutation rangeclient.Mutation
 	first    rangeclient.First
 	timer    *time.Timer
@@ -53,83 +52,55 @@ type fastPathWrite struct {
 // begin implements grpcserver.Quick.
 func (f fastPathWrites) begin(call grpcserver.Waiting, req proto.Message) bool {
 	w := &fastPathWrite{convert: f.mutation}
-	if !f.prepare(w, call, req) {
-		return false
+	admitted, needsTurn := f.admit(w, call, req)
+	if admitted {
+		w.send()
+	} else if needsTurn {
+		w.queue(w.pending.cost(), w.pending.size, w.pending.lane(), w.resume)
 	}
-	var ok bool
-	cost := mutationCost(&w.mutation, w.size)
-	if w.turn, ok = f.in.rt.gate.TryAdmit(call, cost, w.lane); !ok {
-		w.queue(cost, w.size, w.lane(), w.resume)
-		return true
-	}
-	if !w.admit() {
-		w.turn.Cancel()
-		return false
-	}
-	w.send()
-	return true
+	return admitted || needsTurn
 }
 
-func (w *fastPathWrite) lane() inflight.Lane {
-	return mutationLane(w.in.rt.client, &w.mutation, w.size)
-}
-
-// resume continues a write whose turn has come, on the fast path if it still can.
+// resume continues a write whose turn has come, on the fast path if it still can. Otherwise the write gives up its turn:
+// it may have to wait for a quota, or belong to another lane by now.
 func (w *fastPathWrite) resume() {
-	if w.route() && w.admit() {
+	w.pending.turn, w.pending.hasTurn, w.turn = w.turn, true, inflight.Ticket{}
+	if !w.route() {
+		w.pending.turn.Cancel()
+	} else if admitted, _ := w.pending.try(); admitted {
 		w.send()
 		return
 	}
-	w.turn.Cancel() // it may have to wait for a quota, or belong to another lane by now
 	w.call.Run(func() { w.slowPath(nil) })
 }
 
 func (w *fastPathWrite) send() {
+	w.turn, w.admission = w.pending.turn, w.pending.memory // from now on, the call releases them
 	defer w.recoverPanic()
 	w.timer = time.AfterFunc(w.in.rt.timeout, w.expired)
 	w.first.Send(w.ctx, w.done)
 	w.call.Notify(w)
 }
 
-// prepare validates and routes a write. Like route and admit, it returns false if the write must take the slow path.
-func (f fastPathWrites) prepare(w *fastPathWrite, call grpcserver.Waiting, req proto.Message) (ok bool) {
-	defer func() {
-		if recover() != nil {
-			ok = false // the slow path hits the same panic, and reports it
-		}
-	}()
+// admit validates and routes a write, and returns the results of pendingWrite.try. If both are false, the write must take
+// the slow path.
+func (f fastPathWrites) admit(w *fastPathWrite, call grpcserver.Waiting, req proto.Message) (admitted, needsTurn bool) {
+	defer func() { _ = recover() }() // the slow path hits the same panic, and reports it
 	rt := f.in.rt
-	if gate.FromAdopter(req) || !f.fastPathMethod.prepare(&w.fastPathCall, call, req) {
-		return false
+	if gate.FromAdopter(req) || !f.prepare(&w.fastPathCall, call, req) {
+		return false, false
 	}
+	w.pending = pendingWrite{rt: rt, ctx: w.ctx, m: &w.mutation}
 	var err error
-	if w.mutation, w.size, err = f.mutation(w.ctx, w.req, rt.cfg.Limits); err != nil {
-		return false
+	if w.mutation, w.pending.size, err = f.mutation(w.ctx, w.req, rt.cfg.Limits); err != nil || !w.route() {
+		return false, false
 	}
 	w.mutation.Txner = rt.txner
-	return w.route()
+	return w.pending.try()
 }
 
-// route finds the leader, and checks that the replicas accept writes.
-func (w *fastPathWrite) route() bool {
-	rt := w.in.rt
-	return len(rt.cluster.Alarms()) == 0 && rt.adoptions.AdmitNow(w.req) && rt.client.Prepare(&w.mutation, &w.first) &&
-		rt.throttle.Clear(writtenSpans(&w.mutation), w.size)
-}
-
-// admit reserves memory, and charges the write to its quotas and disks.
-func (w *fastPathWrite) admit() (ok bool) {
-	rt, req := w.in.rt, w.req
-	w.admission, ok = rt.admitNow(budget.Writes, int64(w.size), requestBytes+writeCopies*int64(w.size))
-	if ok && !rt.quotas.admitNow(w.ctx, req) { // last, because it consumes quota
-		w.admission.done()
-		return false
-	}
-	if ok {
-		rt.throttle.Charge(writtenSpans(&w.mutation), w.size)
-	}
-	return ok
-}
+// route finds the leader.
+func (w *fastPathWrite) route() bool { return w.in.rt.client.Prepare(&w.mutation, &w.first) }
 
 // done receives the leader's response. It runs on a Raft worker or on the reader of a peer connection, so it must not
 // block.
@@ -199,6 +170,6 @@ func (w *fastPathWrite) slowPath(first *rangeclient.First) {
 		}
 		m := w.mutation
 		m.First, first = first, nil
-		return w.in.rt.write(ctx, &m, w.size)
+		return w.in.rt.write(ctx, &m, w.pending.size)
 	})
 }

@@ -90,28 +90,9 @@ func (rt *Router) mutate(ctx context.Context, m *rangeclient.Mutation, size int)
 	if err := rt.guard.Checked(ctx); err != nil {
 		return nil, err
 	}
-	if err := rt.checkOpen(ctx, m.Op); err != nil {
-		return nil, err
-	}
-	if m.First == nil { // a retry of the fast path was already counted
-		if err := rt.quotas.admit(ctx, m.Op); err != nil {
-			return nil, err
-		}
-		if err := rt.awaitDisks(ctx, m, size); err != nil {
-			return nil, err
-		}
-		var turn inflight.Ticket
-		if turn, err = rt.awaitMutation(ctx, m, size); err != nil {
-			return nil, err
-		}
-		defer func() { turn.Done(err) }()
-	}
-	a, err := rt.admit(ctx, budget.Writes, int64(size), requestBytes+writeCopies*int64(size))
-	if err != nil {
-		return nil, err
-	}
-	defer a.done()
-	if err := rt.checkSpace(ctx, m.Op); err != nil {
+	w := pendingWrite{rt: rt, ctx: ctx, m: m, size: size}
+	defer func() { w.done(err) }()
+	if err := w.await(); err != nil {
 		return nil, err
 	}
 	m.Txner = rt.txner
