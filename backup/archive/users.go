@@ -11,7 +11,7 @@ import (
 
 	"filippo.io/age"
 	"github.com/pontoon-kv/pontoon/backup/etcdfile"
-	"github.com/pontoon-kv/pontoon/internal/tenancy/saved"
+	"github.com/pontoon-kv/pontoon/backup/etcdfile/saved"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )

@@ -94,7 +94,6 @@ var packages = map[string][]string{
 	"proto":     {},
 
 	"internal/peer/identity":     {"multiraft/transport", "storage", "proto"},
-	"internal/tenancy/saved":     {"backup/etcdfile", "proto"},
 	"placement/internal/session": {"placement/catalog", "placement/sequencer", "multiraft/transport", "proto"},
 
 	"multiraft/transport/framenet":      {},
