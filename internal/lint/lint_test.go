@@ -93,7 +93,7 @@ var packages = map[string][]string{
 	"internal":  {"proto"},
 	"proto":     {},
 
-	"internal/peer/identity":     {"multiraft/transport", "storage", "proto"},
+	"internal/peer/identity":     {"multiraft/transport", "storage", "proto"}, // only its tests
 	"placement/internal/session": {"placement/catalog", "placement/sequencer", "multiraft/transport", "proto"},
 
 	"multiraft/transport/framenet":      {},
@@ -256,6 +256,25 @@ func TestImports(t *testing.T) {
 	}
 }
 
+func TestInternalImportsNothingAbove(t *testing.T) {
+	for _, c := range []struct {
+		file, imports string
+		allowed       bool
+	}{
+		{"internal/quota/a.go", "storage", false},
+		{"internal/quota/a_test.go", "storage", false},
+		{"internal/peer/identity/a.go", "storage", false},
+		{"internal/peer/identity/a_test.go", "storage", true},
+		{"internal/peer/identity/a.go", "internal/tasks", true},
+		{"internal/peer/identity/a.go", "proto/ids", true},
+	} {
+		s := &source{path: c.file, test: strings.HasSuffix(c.file, "_test.go")}
+		if why := forbiddenImport(s, module+c.imports); (why == "") != c.allowed {
+			t.Errorf("%s imports %s: got %q, expected allowed to be %t", c.file, c.imports, why, c.allowed)
+		}
+	}
+}
+
 // forbiddenImport returns why a file may not import a path, or "".
 func forbiddenImport(s *source, path string) string {
 	from := row(s.path)
@@ -264,6 +283,8 @@ func forbiddenImport(s *source, path string) string {
 		switch {
 		case from == "":
 			return "its package has no row in the import table"
+		case !s.test && strings.HasPrefix(from, "internal") && !strings.HasPrefix(to, "internal") && to != "proto":
+			return "internal may import only proto, whatever the table says: declare an interface, or move the package"
 		case to == from, strings.HasPrefix(to, "internal"):
 			return ""
 		}
