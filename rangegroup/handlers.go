@@ -37,7 +37,7 @@ func (h *Host) HandleRange(
 			h.handleAwaitFrozen(&call, reply)
 			return
 		case call.Kind == pontoonpb.RangeCall_RANGE:
-			read(&call, func(r *pb.RangeResponse, err error) { replyPaced(r, h.pipelines.Pace.Linger(), err, reply) })
+			read(&call, func(r *pb.RangeResponse, err error) { replyMessage(r, err, reply) })
 			return
 		case kind == nil:
 			reply(nil, status.Errorf(codes.Unimplemented, "range call of unknown kind %d", call.Kind))
@@ -62,25 +62,17 @@ func malformed(what string, err error) error {
 }
 
 func replyMessage(resp proto.Message, err error, reply func([]byte, error)) {
-	replyPaced(resp, 0, err, reply)
-}
-
-// replyPaced also tells the caller how saturated this node is.
-func replyPaced(resp proto.Message, linger time.Duration, err error, reply func([]byte, error)) {
 	if err != nil {
 		reply(nil, err)
 		return
 	}
-	const responseField, pacingField = 1, 4 // of pontoonpb.RangeReply, which is written by hand to save a copy
+	const responseField = 1 // of pontoonpb.RangeReply, which is written by hand to save a copy
 	size := proto.Size(resp)
 	out := protowire.AppendTag(make([]byte, 0, size+16), responseField, protowire.BytesType)
 	out, err = proto.MarshalOptions{UseCachedSize: true}.MarshalAppend(protowire.AppendVarint(out, uint64(size)), resp)
 	if err != nil {
 		reply(nil, status.Errorf(codes.Internal, "failed to marshal a response: %v", err))
 		return
-	}
-	if linger > 0 {
-		out = protowire.AppendVarint(protowire.AppendTag(out, pacingField, protowire.VarintType), uint64(linger.Microseconds()))
 	}
 	reply(out, nil)
 }

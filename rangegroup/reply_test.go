@@ -3,7 +3,6 @@ package rangegroup
 import (
 	"bytes"
 	"testing"
-	"time"
 
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -16,9 +15,9 @@ func TestReplyTakesOneAllocation(t *testing.T) {
 		resp := &pb.PutResponse{PrevKv: &mvccpb.KeyValue{Value: make([]byte, size)}}
 		var got []byte
 		keep := func(b []byte, _ error) { got = b }
-		allocs := testing.AllocsPerRun(100, func() { replyPaced(resp, time.Duration(size)*time.Microsecond, nil, keep) })
+		allocs := testing.AllocsPerRun(100, func() { replyMessage(resp, nil, keep) })
 		body, _ := proto.Marshal(resp)
-		if want, _ := proto.Marshal(&pontoonpb.RangeReply{Response: body, PacingUs: uint32(size)}); !bytes.Equal(got, want) || allocs > 1 {
+		if want, _ := proto.Marshal(&pontoonpb.RangeReply{Response: body}); !bytes.Equal(got, want) || allocs > 1 {
 			t.Errorf("a value of %d bytes: %v allocations for %.20x, want one for %.20x", size, allocs, got, want)
 		}
 	}

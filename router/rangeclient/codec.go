@@ -2,7 +2,6 @@ package rangeclient
 
 import (
 	"fmt"
-	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/leaseowner"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -34,7 +33,6 @@ const (
 	callParts      protowire.Number = 19
 	callRoom       protowire.Number = 20
 	replyResponse  protowire.Number = 1
-	replyPacing    protowire.Number = 4
 )
 
 // callPart selects the part of a read that a call asks for. Without at, span and skipCount, it is a whole
@@ -118,23 +116,6 @@ func encodeCall(
 
 // decodeReply unmarshals the response in a pontoonpb.RangeReply.
 func decodeReply(payload []byte, resp proto.Message) error {
-	field, err := replyField(payload, replyResponse, protowire.BytesType)
-	if field == nil {
-		return err // an empty response has no bytes
-	}
-	body, _ := protowire.ConsumeBytes(field)
-	return proto.Unmarshal(body, resp)
-}
-
-// decodePacing returns the pacing in a pontoonpb.RangeReply, or 0.
-func decodePacing(payload []byte) time.Duration {
-	field, _ := replyField(payload, replyPacing, protowire.VarintType)
-	us, _ := protowire.ConsumeVarint(field)
-	return time.Duration(uint32(us)) * time.Microsecond
-}
-
-// replyField returns the encoded value of a field of a pontoonpb.RangeReply, or nil.
-func replyField(payload []byte, number protowire.Number, kind protowire.Type) ([]byte, error) {
 	for len(payload) > 0 {
 		num, typ, n := protowire.ConsumeTag(payload)
 		if n >= 0 {
@@ -142,12 +123,13 @@ func replyField(payload []byte, number protowire.Number, kind protowire.Type) ([
 			n = protowire.ConsumeFieldValue(num, typ, payload)
 		}
 		if n < 0 {
-			return nil, fmt.Errorf("malformed range reply: %w", protowire.ParseError(n))
+			return fmt.Errorf("malformed range reply: %w", protowire.ParseError(n))
 		}
-		if num == number && typ == kind {
-			return payload[:n], nil
+		if num == replyResponse && typ == protowire.BytesType {
+			body, _ := protowire.ConsumeBytes(payload)
+			return proto.Unmarshal(body, resp)
 		}
 		payload = payload[n:]
 	}
-	return nil, nil
+	return nil // an empty response has no bytes
 }

@@ -88,7 +88,7 @@ func (c *Client) askLeaders(tickets []ticket, routes []*Route, attempt int) []ti
 	first := len(tickets)
 	for _, r := range routes {
 		leader := c.leaders.of(r, attempt)
-		diverted := !r.local && attempt == 0 && c.Replicas().ForRead(r.desc, leader).Follower()
+		diverted := !r.local && attempt == 0 && c.Replicas().Nearest(r.desc, leader).Follower()
 		tickets = append(tickets, c.confirms.add(confirmItem{r.desc.ID, r.desc.Generation}, leader, diverted))
 	}
 	c.confirms.prover().Together(func() {

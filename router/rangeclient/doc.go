@@ -35,8 +35,8 @@
 // some of the keys, the read first sends a Settle to the leader.
 //
 // A linearizable read of one key begins as a Get, which needs no goroutine of its own. Gets of ranges without a
-// replica here share one call to another node. Package replicas chooses that node for all reads: the leader, a follower in
-// this node's zone, or a follower of a saturated leader.
+// replica here share one call to another node. Package replicas chooses that node for all reads: the leader, or a follower in
+// this node's zone.
 //
 // # Setup and shutdown
 //

@@ -39,7 +39,7 @@ func (c *Client) Replicas() *replicas.Chooser { return c.leaders.replicas }
 func (c *Client) newChooser() *replicas.Chooser {
 	return replicas.New(replicas.Config{
 		Self: c.self, Meter: c.Pace(), Usable: c.leaders.usable, Probe: c.probeReplica, Tasks: c.probes,
-		CallLimit: c.cfg.ElectionTimeout, Sequencer: c.cfg.SequencerNode,
+		CallLimit: c.cfg.ElectionTimeout,
 		OnSuspend: func(d *ids.Descriptor, at replicas.Choice) {
 			c.metrics.suspensions.Inc()
 			c.cfg.Logger.Info("a follower is slow or failing; reading from its leader until it recovers",
@@ -87,7 +87,7 @@ func (rd *reader) choose(r *Route) replicas.Choice {
 	if rd.t.attempts > 0 {
 		return replicas.Leader(leader)
 	}
-	return rd.client.Replicas().ForRead(r.desc, leader)
+	return rd.client.Replicas().Nearest(r.desc, leader)
 }
 
 // indexFor returns the index from which any replica can read a span at a revision, or 0 if the claim does not tell.
@@ -119,7 +119,6 @@ func (c *Client) askReplica(
 	case a := <-ch:
 		switch {
 		case a.err == nil:
-			c.Replicas().NoteLoad(at.Node, decodePacing(a.bytes))
 			c.metrics.served(at)
 			return decodeReply(a.bytes, resp)
 		case at.Follower() && ctx.Err() == nil && !rejectsParts(a.err):

@@ -119,7 +119,7 @@ func TestFollowerReadsRespectTheAuthFence(t *testing.T) {
 func TestBadFollowerIsSuspended(t *testing.T) {
 	for name, failure := range map[string]error{
 		"lagging": nil, "unreachable": clienttest.ErrLost, "no snapshot": &ids.WrongRangeError{Range: rangeOfA},
-		"0.4.0": &ids.NotLeaderError{Leader: leaderNode}, "overloaded disk": rpctypes.ErrGRPCRequestTooManyRequests,
+		"redirects": &ids.NotLeaderError{Leader: leaderNode}, "overloaded disk": rpctypes.ErrGRPCRequestTooManyRequests,
 	} {
 		t.Run(name, func(t *testing.T) {
 			eachRead(t, func(t *testing.T, c *clienttest.Cluster, n *zonedNode, read readOfA) {

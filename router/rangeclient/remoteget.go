@@ -144,9 +144,6 @@ func decodeGets(reply []byte, gets int) (*pontoonpb.GetsReply, error) {
 func (gr *getRunner) deliverGets(b *batch, err error) {
 	b.ended, b.err = time.Now(), err
 	gr.outstanding.Add(-int64(len(b.gets)))
-	if err == nil {
-		gr.leaders.replicas.NoteLoad(b.gets[0].asked.Node, time.Duration(b.reply.PacingUs)*time.Microsecond)
-	}
 	gr.runGets(b.gets, func(gets []*Get) {
 		for _, g := range gets {
 			resp, err := b.response(g.item)

@@ -1,10 +1,7 @@
 // Package replicas chooses the node that reads or watches a range for a node that has no usable replica of it.
 //
-// The choice is the leader, with two exceptions:
-//
-//   - If the leader is in another zone, a follower in this node's zone serves instead. That keeps values and events off
-//     the links between zones.
-//   - If the chosen node is saturated, reads move to a replica that is much less busy (load.go).
+// The choice is the leader, unless that is in another zone and this node's zone has a follower. That keeps values and
+// events off the links between zones.
 //
 // A follower that does much worse than its leader is suspended until it recovers (health.go).
 //
@@ -39,8 +36,6 @@ type Config struct {
 	CallLimit time.Duration
 	// Usable reports whether another node is reachable, and is neither draining nor known to be slow.
 	Usable func(ids.NodeID) bool
-	// Sequencer returns the node that runs the sequencer, or 0.
-	Sequencer func() ids.NodeID
 	// Probe has a node serve a linearizable read of no keys. It must have a timeout, and return when ctx ends.
 	Probe func(ctx context.Context, d *ids.Descriptor, at Choice) Result
 	// OnSuspend is called when a follower is suspended because of a range.
@@ -52,14 +47,13 @@ type Config struct {
 type Chooser struct {
 	cfg Config
 
-	mu     sync.RWMutex // guards the rest
+	mu     sync.RWMutex // guards health
 	health map[Choice]*health
-	loads  map[ids.NodeID]load
 }
 
-// New returns a Chooser that knows of no failures and no load.
+// New returns a Chooser that knows of no failures.
 func New(cfg Config) *Chooser {
-	return &Chooser{cfg: cfg, health: map[Choice]*health{}, loads: map[ids.NodeID]load{}}
+	return &Chooser{cfg: cfg, health: map[Choice]*health{}}
 }
 
 // Distant reports whether a node is outside this node's zone. Without zone labels, no node is.
@@ -67,24 +61,24 @@ func (c *Chooser) Distant(node ids.NodeID) bool {
 	return c.cfg.Meter.Near(c.cfg.Self) && !c.cfg.Meter.Near(node)
 }
 
-// Nearest chooses without regard to load. That suits feeds, which pause their watchers whenever they move.
+// Nearest returns the choice for a range.
 func (c *Chooser) Nearest(d *ids.Descriptor, leader ids.NodeID) Choice {
 	if c.Distant(leader) {
-		if node := c.favorite(d, leader, c.cfg.Meter.Near); node != 0 {
+		if node := c.favorite(d, leader); node != 0 {
 			return Choice{node, leader}
 		}
 	}
 	return Leader(leader)
 }
 
-// favorite returns the eligible, healthy follower that this node ranks highest, or 0. Learners and leaving replicas may
+// favorite returns the nearby, healthy follower that this node ranks highest, or 0. Learners and leaving replicas may
 // be far behind.
-func (c *Chooser) favorite(d *ids.Descriptor, leader ids.NodeID, eligible func(ids.NodeID) bool) (best ids.NodeID) {
+func (c *Chooser) favorite(d *ids.Descriptor, leader ids.NodeID) (best ids.NodeID) {
 	for _, r := range d.Replicas {
 		if r.Node == leader || r.Node == c.cfg.Self || r.Learner || r.Leaving || best != 0 && c.rank(r.Node) < c.rank(best) {
 			continue
 		}
-		if eligible(r.Node) && c.cfg.Usable(r.Node) && !c.Suspended(Choice{r.Node, leader}) {
+		if c.cfg.Meter.Near(r.Node) && c.cfg.Usable(r.Node) && !c.Suspended(Choice{r.Node, leader}) {
 			best = r.Node
 		}
 	}
