@@ -131,7 +131,7 @@ func MessageSender(b []byte) (from ids.ReplicaID, leads bool) {
 }
 
 // encodeMessage does what proto.Marshal does, for the messages that are sent between nodes. It needs one
-// allocation and no reflection.
+// allocation and no reflection. transport/grpcnet/frame.go says what the codecs save.
 func encodeMessage(m *raftpb.Message) []byte { return encodeMessageAfter(nil, m) }
 
 // encodeMessageAfter returns a copy of prefix, followed by the encoded message.

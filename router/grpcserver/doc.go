@@ -1,4 +1,5 @@
-// Package grpcserver is a gRPC server for client connections that needs less CPU than grpc-go.
+// Package grpcserver is a gRPC server for client connections that needs less CPU than grpc-go. With 1,000 callers on
+// three nodes, grpc-go takes about 70% more for each put or get.
 //
 //	connection ─► reader ─► whole requests ─► workers ─► handlers
 //	     ▲                                                  │

@@ -12,7 +12,7 @@ import (
 
 // These are the field numbers of pontoonpb.RangeCall and RangeReply that the code below writes by hand. So a
 // request is marshalled straight into the call, and a response is unmarshalled straight out of the reply,
-// without a copy.
+// without a copy. multiraft/transport/grpcnet/frame.go says what the codecs save.
 const (
 	callRange      protowire.Number = 1
 	callGeneration protowire.Number = 2

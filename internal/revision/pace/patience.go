@@ -15,7 +15,7 @@ const (
 )
 
 // Patience tells a stuck wait from a slow one, by comparing it with recent waits of the same kind. A fixed timeout
-// would expire for every wait under overload, and the retries would add to the load.
+// would expire for every wait under overload, and the retries would add to the load: see TestSlownessAddsNoCalls.
 //
 // The zero value is ready for use, and is safe for concurrent use.
 type Patience struct {
