@@ -183,7 +183,7 @@ func (o *restoreOptions) putBack(
 	if more := all - int64(len(changes.First)); more > 0 {
 		fmt.Fprintf(out, "  and %d more\n", more)
 	}
-	fmt.Fprint(out, tenantsText(p, tenants))
+	fmt.Fprint(out, tenantsText(tenants))
 	if o.deletions {
 		todo = all
 	}

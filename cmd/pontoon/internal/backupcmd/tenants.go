@@ -6,7 +6,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"math"
 	"slices"
 	"strings"
@@ -45,14 +44,7 @@ func tenantsAt(ctx context.Context, a *archive.Archive, p *archive.Point) ([]*po
 // predates reports whether the keys at a point are older than a tenant, or from another cluster's tenant. then are the
 // tenants at the point.
 func predates(p *archive.Point, then []*pontoonpb.AuthTenant, t *pontoonpb.AuthTenant) bool {
-	return int64(p.Revision) < t.Created || t.Created > 0 && !tenancy.Same(t, lookup.Containing(then, string(t.Prefix)))
-}
-
-// warnOfHidden warns of a point before a tenant's start, since a user that was added again may be somebody else's.
-func warnOfHidden(w io.Writer, p *archive.Point, t *pontoonpb.AuthTenant) {
-	if int64(p.Revision) < t.Start {
-		fmt.Fprintf(w, "warning: tenant %s cannot otherwise read revisions before %d: check that these keys are its own\n", tenancy.Label(t), t.Start)
-	}
+	return int64(p.Revision) < t.Start || t.Created > 0 && !tenancy.Same(t, lookup.Containing(then, string(t.Prefix)))
 }
 
 // exportPoint finds the point of a snapshot file, and looks up --tenant. A name means the tenant that has it in the last
@@ -65,10 +57,8 @@ func (o *restoreOptions) exportPoint(cmd *cobra.Command, a *archive.Archive) (*a
 			return p, err
 		}
 		latest, _ := latestTenants(ctx, a) // a warning must not make an export depend on a later backup
-		if t := lookup.Containing(latest, o.scope.Prefix); t.GetCreated() > int64(p.Revision) {
+		if t := lookup.Containing(latest, o.scope.Prefix); t.GetStart() > int64(p.Revision) {
 			fmt.Fprintf(cmd.ErrOrStderr(), "warning: these keys predate tenant %s, and may be a predecessor's\n", tenancy.Label(t))
-		} else if t != nil {
-			warnOfHidden(cmd.ErrOrStderr(), p, t)
 		}
 		return p, nil
 	}
@@ -92,10 +82,9 @@ func (o *restoreOptions) exportPoint(cmd *cobra.Command, a *archive.Archive) (*a
 	case t == nil:
 		return nil, fmt.Errorf("the backups have no tenant %q at revision %d: check the name, or choose another point in time", o.tenant, p.Revision)
 	case predates(p, then, t):
-		return nil, fmt.Errorf("revision %d predates tenant %s, which was created at %d: choose a later point in time, or export "+
-			"the earlier keys with --namespace %q", p.Revision, tenancy.Label(t), t.Created, t.Prefix)
+		return nil, fmt.Errorf("revision %d predates tenant %s, which starts at %d: choose a later point in time, or export "+
+			"the earlier keys with --namespace %q", p.Revision, tenancy.Label(t), t.Start, t.Prefix)
 	}
-	warnOfHidden(cmd.ErrOrStderr(), p, t)
 	o.scope = backup.Scope{Prefix: string(t.Prefix), Namespace: true}
 	return p, nil
 }
@@ -218,11 +207,10 @@ func countByTenant(changes *putback.Changes, tenants []*pontoonpb.AuthTenant, de
 	})
 }
 
-func tenantsText(p *archive.Point, changed []tenantChanges) string {
+func tenantsText(changed []tenantChanges) string {
 	var b strings.Builder
 	for _, t := range changed {
 		fmt.Fprintf(&b, "Tenant %s: %s to write, %d to delete\n", tenancy.Label(t.tenant), humanize.Count(t.puts, "key"), t.deletions)
-		warnOfHidden(&b, p, t.tenant)
 	}
 	return b.String()
 }
