@@ -79,6 +79,7 @@ func anchors(text string) map[string]bool {
 
 // TestAnchors checks links to sections: between pages, and from alert rules and source code.
 func TestAnchors(t *testing.T) {
+	t.Chdir(moduleRoot)
 	pages := map[string]map[string]bool{}
 	check := func(from, page, anchor string) {
 		if filepath.Ext(page) != ".md" {
@@ -133,6 +134,7 @@ var pageMention = regexp.MustCompile(`\bdocs/([a-z/-]+\.md(?:#[a-z0-9-]+)?)`)
 
 // TestShippedLinksAreListed keeps releasedLinks complete: the links in deploy are those of the next release.
 func TestShippedLinksAreListed(t *testing.T) {
+	t.Chdir(moduleRoot)
 	links := 0
 	walk(t, func(path string) {
 		if !strings.HasPrefix(filepath.ToSlash(path), "deploy/") {
@@ -158,6 +160,7 @@ var testLink = regexp.MustCompile(`\[(Test[A-Z]\w*)\]\(([^)]+)\)`)
 
 // TestLinkedTests checks that the tests that the manual cites as evidence are in the files that it links to.
 func TestLinkedTests(t *testing.T) {
+	t.Chdir(moduleRoot)
 	links := 0
 	walk(t, func(path string) {
 		if filepath.Ext(path) != ".md" {

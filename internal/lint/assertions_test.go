@@ -13,6 +13,7 @@ import (
 
 // TestTypeAssertions keeps a rename from silently turning off a mechanism that is found by a type assertion.
 func TestTypeAssertions(t *testing.T) {
+	t.Chdir(moduleRoot)
 	product := slices.DeleteFunc(slices.Clone(sources(t)), func(s *source) bool { return s.test || row(s.path) == "e2e" })
 	for _, problem := range uncheckedAssertions(product) {
 		t.Error(problem)
@@ -23,6 +24,7 @@ func TestTypeAssertions(t *testing.T) {
 const optionalInterfaces, optionalAssertions = 36, 41
 
 func TestOptionalOnlyShrinks(t *testing.T) {
+	t.Chdir(moduleRoot)
 	var interfaces, assertions int
 	for _, s := range sources(t) {
 		if s.test || row(s.path) == "e2e" {
@@ -53,6 +55,7 @@ func TestOptionalOnlyShrinks(t *testing.T) {
 }
 
 func TestUncheckedAssertions(t *testing.T) {
+	t.Chdir(moduleRoot)
 	const declared = "package a; type I interface{ M() }; type G[T any] interface{ M(T) }; type S struct{}"
 	for code, want := range map[string]int{
 		"var _, _ = x.(interface{ M() })":                               1,

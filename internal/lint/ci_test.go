@@ -19,6 +19,7 @@ var (
 // TestCICommands checks that the packages, tests and flags that the CI stages name exist. The extended stages run
 // only nightly, and go test passes if -run matches nothing.
 func TestCICommands(t *testing.T) {
+	t.Chdir(moduleRoot)
 	scripts, _ := filepath.Glob(".ci/*")
 	checked := 0
 	for _, script := range scripts {

@@ -11,6 +11,7 @@ import (
 
 // TestDocComments catches comments that were left behind by a rename.
 func TestDocComments(t *testing.T) {
+	t.Chdir(moduleRoot)
 	for _, s := range sources(t) {
 		if s.test || ast.IsGenerated(s.ast) {
 			continue
@@ -22,6 +23,7 @@ func TestDocComments(t *testing.T) {
 }
 
 func TestMisnamed(t *testing.T) {
+	t.Chdir(moduleRoot)
 	f, err := parser.ParseFile(token.NewFileSet(), "p.go", `package p
 // open opens.
 func open() {}

@@ -19,13 +19,9 @@ import (
 
 const module = "github.com/pontoon-kv/pontoon/"
 
-// TestMain runs the tests in the root of the module, to which all paths here are relative.
-func TestMain(m *testing.M) {
-	if err := os.Chdir("../.."); err != nil {
-		panic(err)
-	}
-	m.Run()
-}
+// moduleRoot is where the tests run, because all paths here are relative to it. Each test changes to it: go test would not
+// notice a change of directory in TestMain, and would reuse cached results after the files have changed.
+const moduleRoot = "../.."
 
 // packages is the import table: what each package may import of ours besides itself and internal/. A row
 // holds for the packages below it too, unless they have their own. An import may only point down this list.
@@ -233,6 +229,7 @@ func sources(t *testing.T) (out []*source) {
 }
 
 func TestImports(t *testing.T) {
+	t.Chdir(moduleRoot)
 	used := map[string]bool{}
 	for _, s := range sources(t) {
 		for _, spec := range s.ast.Imports {
@@ -257,6 +254,7 @@ func TestImports(t *testing.T) {
 }
 
 func TestInternalImportsNothingAbove(t *testing.T) {
+	t.Chdir(moduleRoot)
 	for _, c := range []struct {
 		file, imports string
 		allowed       bool
@@ -308,6 +306,7 @@ func forbiddenImport(s *source, path string) string {
 }
 
 func TestSizes(t *testing.T) {
+	t.Chdir(moduleRoot)
 	sizes := map[string]int{} // what is above its limit
 	for _, s := range sources(t) {
 		limit := fileLinesMax
@@ -344,6 +343,7 @@ func TestSizes(t *testing.T) {
 
 // TestIntroductions wants a package comment for every package, and a comment for every exported name.
 func TestIntroductions(t *testing.T) {
+	t.Chdir(moduleRoot)
 	introduced := map[string]bool{}
 	for _, s := range sources(t) {
 		if s.test {
@@ -414,6 +414,7 @@ func receiverName(recv *ast.FieldList) string {
 
 // TestForbiddenCode looks for what the house does not do in production code.
 func TestForbiddenCode(t *testing.T) {
+	t.Chdir(moduleRoot)
 	for _, s := range sources(t) {
 		if name := s.ast.Name.Name; slices.Contains([]string{"util", "utils", "common", "helper", "helpers", "misc"}, name) {
 			t.Errorf("%s: package %s: name it by what it owns", s.path, name)
@@ -478,6 +479,7 @@ var asNode = map[string]string{
 
 // TestAsNode finds the files that use auth.AsNode or auth.Internal.
 func TestAsNode(t *testing.T) {
+	t.Chdir(moduleRoot)
 	used := map[string]bool{}
 	for _, s := range sources(t) {
 		if s.test {
@@ -514,6 +516,7 @@ var forbiddenWords = []*regexp.Regexp{
 }
 
 func TestForbiddenWords(t *testing.T) {
+	t.Chdir(moduleRoot)
 	walk(t, func(path string) {
 		switch filepath.Ext(path) {
 		case ".go", ".md", ".proto", ".yaml", ".yml", ".sh", ".mod", "":
@@ -538,6 +541,7 @@ var markdownLink = regexp.MustCompile(`\]\(([^)#:]+)(#[^)]*)?\)`)
 
 // TestLinks follows the links between our documents.
 func TestLinks(t *testing.T) {
+	t.Chdir(moduleRoot)
 	links := 0
 	walk(t, func(path string) {
 		if filepath.Ext(path) != ".md" {

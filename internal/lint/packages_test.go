@@ -14,6 +14,7 @@ const (
 )
 
 func TestMainSize(t *testing.T) {
+	t.Chdir(moduleRoot)
 	lines := 0
 	for _, s := range sources(t) {
 		if !s.test && s.dir() == "cmd/pontoon" {
@@ -35,6 +36,7 @@ var fieldsAllowed = map[string]int{
 
 // TestFieldCounts keeps the product's types from owning ever more state.
 func TestFieldCounts(t *testing.T) {
+	t.Chdir(moduleRoot)
 	fields := map[string]int{}
 	for _, s := range sources(t) {
 		if s.test || strings.HasPrefix(s.dir(), "e2e/") {
