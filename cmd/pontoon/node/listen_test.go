@@ -6,6 +6,7 @@ import (
 	"net/url"
 	"os"
 	"path/filepath"
+	"runtime"
 	"strings"
 	"testing"
 
@@ -84,6 +85,9 @@ func TestFilesThatJudgeCertificates(t *testing.T) {
 // TestSocketFiles: the socket file that a dead process has left is replaced. That of a process that is too
 // busy to accept connections is not.
 func TestSocketFiles(t *testing.T) {
+	if runtime.GOOS != "linux" {
+		t.Skip("other systems refuse connections to a busy socket, as to a dead one")
+	}
 	file := filepath.Join(t.TempDir(), "s")
 	open := func() error {
 		ls, err := Listen("listen-client-urls", []url.URL{{Scheme: "unix", Path: file}}, GRPC{})
