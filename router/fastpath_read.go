@@ -13,7 +13,8 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// fastPathReads is the fast path of Range. Without it, gets by 1,000 callers on three nodes take 28% more CPU. Only linearizable single-key reads are eligible.
+// fastPathReads is the fast path of Range. Only linearizable single-key reads are eligible. Without it, gets by 1,000 callers
+// on three nodes take 28% more CPU.
 type fastPathReads struct{ *fastPathMethod }
 
 // fastPathRead is a read that waits for its range's leader.

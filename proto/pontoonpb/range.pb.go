@@ -467,7 +467,7 @@ type RangeReply struct {
 	Response      []byte                 `protobuf:"bytes,1,opt,name=response,proto3" json:"response,omitempty"`
 	AuthFence     uint64                 `protobuf:"varint,2,opt,name=auth_fence,json=authFence,proto3" json:"auth_fence,omitempty"` // of a read: that of the claim, see ConfirmResult
 	Spare         bool                   `protobuf:"varint,3,opt,name=spare,proto3" json:"spare,omitempty"`                          // of a forwarded request: the coordinator has the capacity for more
-	PacingUs      uint32                 `protobuf:"varint,4,opt,name=pacing_us,json=pacingUs,proto3" json:"pacing_us,omitempty"`    // of a read: as in GetsReply
+	PacingUs      uint32                 `protobuf:"varint,4,opt,name=pacing_us,json=pacingUs,proto3" json:"pacing_us,omitempty"`    // of a read: only release 0.5.0 sets it
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
