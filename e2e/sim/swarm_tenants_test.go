@@ -6,6 +6,7 @@ import (
 	"math/rand/v2"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/tenancy/binding"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
@@ -19,6 +20,18 @@ func (r *swarmRun) recycleTenant() {
 	})
 	r.every(10*time.Second, func(ctx context.Context, n *Node, _ *rand.Rand) {
 		_, _ = r.at(n).tenants().TenantDelete(ctx, &pontoonpb.TenantDeleteRequest{Tenant: name})
+	})
+	// Like a restore, root writes for the tenant that it saw a while ago. A successor must not get that value.
+	var seen []*pontoonpb.AuthTenant
+	r.every(3*time.Second, func(ctx context.Context, n *Node, _ *rand.Rand) {
+		if seen != nil {
+			txn := &pb.TxnRequest{Success: leasedPuts(0, "v/3/restored")}
+			txn.Success[0].GetRequestPut().Value = fmt.Append(nil, seen[0].Created)
+			_, _ = r.at(n).kv().Txn(binding.Bind(ctx, txn, seen, binding.Nobody), txn)
+		}
+		if list, err := r.at(n).tenants().TenantList(ctx, &pontoonpb.TenantListRequest{Tenant: name}); err == nil {
+			seen = []*pontoonpb.AuthTenant{list.Tenants[0].Tenant}
+		}
 	})
 	revisions, floor := []int64{1}, int64(0)
 	r.every(time.Second, func(ctx context.Context, n *Node, rng *rand.Rand) {
