@@ -6,7 +6,6 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/setting"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
-	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"go.uber.org/zap"
 )
@@ -33,7 +32,6 @@ func withChoice(set balancer.Settings, raw []byte) balancer.Settings {
 	set.LeaderPolicy, set.Automatic, set.Why = balancer.LeadersGathered, true, c.Why
 	if c.Spread {
 		set.LeaderPolicy, set.Overflow, set.SpreadLoad = balancer.LeadersSpread, c.Overflow, c.Load
-		set.Relieved = ids.NodeID(c.Relieved)
 	}
 	return set
 }
@@ -49,7 +47,7 @@ func (s *Service) chooseLeaders(h *balancer.Chooser, c *balancer.Cluster) {
 		PutSetting: &pontoonpb.SettingRecord{Name: LeadersSetting, Value: value},
 	}}, func(r catalog.Result) {
 		s.log.Info("leaders belong elsewhere now", zap.Bool("spread", choice.Spread),
-			zap.Bool("sequencer_relieved", choice.Relieved != 0), zap.String("why", choice.Why), zap.Error(r.Err))
+			zap.String("why", choice.Why), zap.Error(r.Err))
 	})
 }
 
@@ -65,7 +63,6 @@ func (s *Service) newChoice(h *balancer.Chooser, c *balancer.Cluster) *setting.L
 	choice := &setting.LeadersChoice{Spread: policy == balancer.LeadersSpread, Why: why}
 	if set := &c.Settings; set.Automatic && choice.Spread {
 		choice.Load, choice.Overflow = h.Load(), set.Overflow || h.ZoneSaturated(c)
-		choice.Relieved = uint64(h.Relieved(c))
 		if why == "" {
 			choice.Why, choice.Load = set.Why, set.SpreadLoad
 		}
@@ -74,8 +71,7 @@ func (s *Service) newChoice(h *balancer.Chooser, c *balancer.Cluster) *setting.L
 	defer s.mu.Unlock()
 	raw, _ := s.mu.catalog.Setting(LeadersSetting)
 	old := choiceOf(raw)
-	same := old.Spread == choice.Spread && old.Overflow == choice.Overflow && old.Relieved == choice.Relieved
-	if same || !s.mu.catalog.Has(catalog.FeatureLeaders) {
+	if old.Spread == choice.Spread && old.Overflow == choice.Overflow || !s.mu.catalog.Has(catalog.FeatureLeaders) {
 		return nil
 	}
 	return choice

@@ -2,7 +2,6 @@ package sim
 
 import (
 	"fmt"
-	"slices"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -66,50 +65,5 @@ func TestBusyNodeGivesLeadersAway(t *testing.T) {
 			t.Errorf("a minute without load is enough to gather leaders: %v", err)
 		}
 		c.Eventually(10*time.Minute, "leaders are gathered when the load has fallen", gathered)
-	})
-}
-
-// TestSaturatedSequencerIsRelieved: a node that the sequencer saturates gives up even its share of the leaders, and no
-// leader moves afterwards. The relief follows the sequencer to another node.
-func TestSaturatedSequencerIsRelieved(t *testing.T) {
-	bubble(t, func(t *testing.T) {
-		var saturated atomic.Int64
-		c := New(t, Options{Seed: 1, Nodes: 4, Splits: 11, Configure: func(i int, cfg *node.Config) {
-			cfg.CPUs = func() (used, cpus float64) {
-				if saturated.Load() == int64(i) {
-					return 1, 1
-				}
-				return 0.5, 1
-			}
-		}})
-		leaders := func() (all []int) {
-			for r := range c.opt.Splits + 1 {
-				all = append(all, c.Leader(RangeID(r)))
-			}
-			return all
-		}
-		relieved := func() error {
-			home, all := c.Sequencer(), leaders()
-			saturated.Store(int64(home))
-			for i := 1; i <= 4; i++ {
-				if slices.Contains(all, i) == (i == home) {
-					return fmt.Errorf("the sequencer is on node %d, and the leaders are on %v", home, all)
-				}
-			}
-			return nil
-		}
-		c.Eventually(2*time.Minute, "all nodes but the sequencer's lead ranges", relieved)
-		time.Sleep(30 * time.Second)
-		before := leaders()
-		for range 60 {
-			if time.Sleep(time.Second); !slices.Equal(leaders(), before) {
-				t.Fatalf("leaders moved from %v to %v", before, leaders())
-			}
-		}
-		home := c.Node(c.Sequencer())
-		home.Kill()
-		time.Sleep(10 * time.Second)
-		home.Restart()
-		c.Eventually(2*time.Minute, "the same holds after a failover", relieved)
 	})
 }

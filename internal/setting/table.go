@@ -112,10 +112,9 @@ const AutoPolicy = "auto"
 type LeadersChoice struct {
 	Spread bool   `json:"spread"`
 	Why    string `json:"why"`
-	// See balancer.Settings.Overflow, SpreadLoad and Relieved.
+	// See balancer.Settings.Overflow and SpreadLoad.
 	Overflow bool    `json:"overflow,omitempty"`
 	Load     float64 `json:"load,omitempty"`
-	Relieved uint64  `json:"relieved,omitempty"`
 }
 
 // Named returns a field, or nil. It ignores case, as Go's JSON decoder does.

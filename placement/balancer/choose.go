@@ -39,8 +39,6 @@ type Chooser struct {
 	load  float64                // of all ranges
 	led   map[ids.NodeID]float64 // the same, by leader
 	calm  time.Duration          // since when no node has used more than gatherBelow
-
-	relief relief
 }
 
 // Choose returns where leaders belong from now on. If that changes, why is the reason. The settings of the
@@ -93,7 +91,7 @@ func (h *Chooser) Choose(c *Cluster) (_ LeaderPolicy, why string) {
 func (h *Chooser) average(c *Cluster) {
 	if h.used == nil {
 		h.used, h.at, h.calm = map[ids.NodeID]float64{}, c.Now, c.Now
-		h.waits, h.relief = map[ids.NodeID]waits{}, relief{c.Now, c.Now}
+		h.waits = map[ids.NodeID]waits{}
 	}
 	part := 1 - math.Exp(-(c.Now-h.at).Seconds()/loadOver.Seconds())
 	h.at = c.Now

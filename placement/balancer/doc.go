@@ -34,5 +34,5 @@
 // No copy is planned unless it fits on its target (fit.go). What fits nowhere is summed up in shortfall.go.
 //
 // One decision needs a memory: whether leaders are gathered or spread depends on the load of the last
-// minutes. The caller asks a Chooser for it before each plan, and whether the sequencer's node needs relief (relief.go).
+// minutes. The caller asks a Chooser for it before each plan.
 package balancer

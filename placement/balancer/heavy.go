@@ -29,15 +29,15 @@ func (p *Planner) spreadHeavy(limit int) {
 			}
 		}
 	}
-	l := &p.ledger
-	slices.SortStableFunc(sources, func(a, b int32) int { return cmp.Compare(l.leaderLoad(b), l.leaderLoad(a)) })
+	nodes := p.ledger.nodes
+	slices.SortStableFunc(sources, func(a, b int32) int { return cmp.Compare(nodes[b].ledLoad, nodes[a].ledLoad) })
 	for _, from := range sources {
 		for _, i := range led[from] {
-			if p.draft.steps >= limit || l.leaderLoad(from) <= l.ledLoadMean {
+			if p.draft.steps >= limit || nodes[from].ledLoad <= p.ledger.ledLoadMean {
 				break
 			}
 			for h := p.survey.chainFrom(i, led); h != nil; h = h.previous {
-				p.transfer(h.i, h.to, l.whySheds(from, "leads more load than other nodes"))
+				p.transfer(h.i, h.to, nodes[from].title()+" leads more load than other nodes")
 			}
 		}
 	}
@@ -46,7 +46,7 @@ func (p *Planner) spreadHeavy(limit int) {
 // chainFrom returns the last hop of a shortest chain that takes range first off its leader, or nil.
 func (s *survey) chainFrom(first int32, led map[int32][]int32) *hop {
 	l, source := s.ledger, s.leaders[first]
-	ceiling := l.leaderLoad(source) - max(s.ranges[first].load()/2, 2*s.set.LeaderTolerance*l.ledLoadMean)
+	ceiling := l.nodes[source].ledLoad - max(s.ranges[first].load()/2, 2*s.set.LeaderTolerance*l.ledLoadMean)
 	visited := map[int32]bool{source: true}
 	var queue []*hop
 	extend := func(previous *hop, i int32) {
@@ -59,10 +59,10 @@ func (s *survey) chainFrom(first int32, led map[int32][]int32) *hop {
 		}
 	}
 	extend(nil, first)
-	slices.SortStableFunc(queue, func(a, b *hop) int { return cmp.Compare(l.leaderLoad(a.to), l.leaderLoad(b.to)) })
+	slices.SortStableFunc(queue, func(a, b *hop) int { return cmp.Compare(l.nodes[a.to].ledLoad, l.nodes[b.to].ledLoad) })
 	for ; len(queue) > 0; queue = queue[1:] {
 		h := queue[0]
-		load := l.leaderLoad(h.to) + s.ranges[h.i].load()
+		load := l.nodes[h.to].ledLoad + s.ranges[h.i].load()
 		if load < ceiling {
 			return h
 		}

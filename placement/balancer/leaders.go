@@ -103,7 +103,7 @@ func (p *Planner) moveLeader(i, from, home int32) {
 		if n := p.leaderBeside(i); n >= 0 {
 			best = n
 		}
-		p.transfer(i, best, p.ledger.whySheds(from, "has more leaders than "+p.ledger.nodes[best].title()))
+		p.transfer(i, best, p.ledger.nodes[from].title()+" has more leaders than "+p.ledger.nodes[best].title())
 	}
 }
 
@@ -111,5 +111,5 @@ func (p *Planner) moveLeader(i, from, home int32) {
 // even out the load.
 func (l *ledger) evensLeaders(r *Range, from, to int32) bool {
 	return l.leaderLevel(from)-l.leaderLevel(to) > max(l.set.LeaderTolerance, 1.5*l.leaderLevelOf(r)) &&
-		(!l.aboveAverage(r) || l.leaderLoad(from)-l.leaderLoad(to) > r.load())
+		(!l.aboveAverage(r) || l.nodes[from].ledLoad-l.nodes[to].ledLoad > r.load())
 }

@@ -340,7 +340,7 @@ func (l *ledger) leadsBetter(a, b int32, byZone bool) bool {
 // leaderLevel returns a node's share of leaders, averaged over their count and their load. 1 is the mean.
 func (l *ledger) leaderLevel(n int32) float64 {
 	a := &l.nodes[n]
-	return (a.led/l.ledMean+a.ledLoad/l.ledLoadMean)/2 + l.sequencerLevel(n)
+	return (a.led/l.ledMean + a.ledLoad/l.ledLoadMean) / 2
 }
 
 // leaderLevelOf returns how much a range adds to the leaderLevel of its leader's node.

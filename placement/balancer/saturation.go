@@ -56,7 +56,7 @@ func (h *Chooser) Load() float64 { return h.load }
 // the last Choose.
 func (h *Chooser) ZoneSaturated(c *Cluster) (saturated bool) {
 	for i := range c.Nodes {
-		if n := &c.Nodes[i]; c.Settings.Prefers(n) && n.MayLead() && !c.Settings.relieves(n) {
+		if n := &c.Nodes[i]; c.Settings.Prefers(n) && n.MayLead() {
 			if h.saturated(c, n) == "" {
 				return false
 			}

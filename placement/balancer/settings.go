@@ -80,8 +80,6 @@ type Settings struct {
 	// the cluster's requests per second when they were spread automatically.
 	Overflow   bool    `json:"-"`
 	SpreadLoad float64 `json:"-"`
-	// Relieved is the node that sheds its leaders while it is Home, because it was saturated although they were spread.
-	Relieved ids.NodeID `json:"-"`
 	// MovesPerNode bounds the snapshots that a node receives at once, and those that it sends (4). MovesTotal
 	// bounds those of the whole cluster (unlimited).
 	MovesPerNode, MovesTotal int

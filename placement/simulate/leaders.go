@@ -41,13 +41,7 @@ func (s *simulation) chooseLeaders() {
 	if !set.Automatic {
 		return
 	}
-	policy, _ := s.chooser.Choose(&s.cluster)
-	if policy == balancer.LeadersSpread {
-		set.Relieved = s.chooser.Relieved(&s.cluster)
-	} else {
-		set.Relieved = 0
-	}
-	if policy != set.LeaderPolicy {
+	if policy, _ := s.chooser.Choose(&s.cluster); policy != set.LeaderPolicy {
 		set.LeaderPolicy = policy
 		s.result.LeaderPolicies++
 	}
