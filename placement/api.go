@@ -43,7 +43,8 @@ var (
 type Proof uint8
 
 // The proofs. ProofLease trusts the clocks' rates to 5 %. ProofQuorum trusts no clock, and costs a round trip
-// of the placement group for each batch of answers.
+// of the placement group for each batch of answers. In the layouts of TestRoundTrips, ProofLease saves that round trip
+// for a get at the sequencer's node, and with five voters for writes too.
 const (
 	ProofLease Proof = iota
 	ProofQuorum

@@ -10,7 +10,7 @@ import (
 // A cohort is a set of ranges that recent transactions have linked, directly or through other ranges. Typically, these
 // are the ranges of one application. Each cohort has its own batcher, so applications on disjoint ranges share no
 // attempt, no queue and no latency estimate. They would save little by sharing them, because the cost of a batch is in
-// the log entries of each range.
+// the log entries of each range. TestSlowRangeDelaysOnlyItsUsers fails without cohorts.
 //
 // When two cohorts merge, one batcher gets no new transactions, and finishes those that it has. The ranges' locks
 // resolve their conflicts with the other's, as they do between coordinators.

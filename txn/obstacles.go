@@ -10,7 +10,7 @@ import (
 // A batch can be held up although no breaker is open, usually by a stuck lock or by a lease that is being revoked. It
 // does not learn which of its keys is to blame. So the range becomes an obstacle: the members that need it leave the
 // batch, and new ones stay out of batches while one of these still waits. If that one fails, its keys remain obstacles,
-// because its client will retry.
+// because its client will retry. TestBatchesBesideStuckLock fails without obstacles.
 //
 // Such members must not all run at once, though: on a hot key they would abort one another, and keep the obstacle in
 // place long after its cause is gone. So they take turns if they conflict.

@@ -9,7 +9,8 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
-// A batch is as slow as its slowest range. So the members that need a distant or slow range form batches of their own.
+// A batch is as slow as its slowest range. So the members that need a distant or slow range form batches of their own
+// (TestTxnIgnoresDistantRange).
 //
 // Load slows down all ranges, and spreads their responses evenly. A range is therefore late only if it responds to a
 // Prepare long after the previous range of the same attempt, and slow only if it is late several times in a row.

@@ -11,7 +11,8 @@ import (
 // A get waits for the writes that its range has in flight, and a reply waits for all its gets. So a range that commits
 // slowly, because its followers are distant or have slow disks, must not share batches with the other ranges of its
 // leader's node. Replies report each get's wait, and only ranges with similar waits share a batch. Batching by range
-// instead would multiply the calls of a cluster in which all ranges are slow.
+// instead would multiply the calls of a cluster in which all ranges are slow. TestBystanderOfDistantFollowers fails
+// without these classes.
 
 const (
 	// delayUnitMin keeps ordinary syncs in class 0, however fast the network is.

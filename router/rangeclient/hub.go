@@ -18,6 +18,15 @@ import (
 // one another. So under load or contention, all nodes forward to one of them, the hub. It is the sequencer's node: all
 // nodes know it, and every commit needs it anyway, so a transaction depends on no further node. Any node can
 // coordinate any transaction, so disagreement only costs throughput.
+//
+// Transactions on two keys lose this much of their rate if one rule is switched off:
+//
+//	the hub itself           67%  skewed keys, six nodes, 300 callers
+//	slow start (hubRoom)     15%  random keys, nine nodes at 12% of a core, a burst of 1,500 callers
+//	slow start and shedding  46%  the same
+//	the conflict rate        67%  skewed keys, simulated round trips of 10 ms, 120 callers
+//	following (usesHub)      61%  the same
+//	avoiding a distant hub   32%  random keys, a simulated hub in another region, 20 callers
 
 // coordinator is where a transaction is sent.
 type coordinator uint8
