@@ -90,7 +90,8 @@ func atPort[T any](ctx context.Context, e endpoint, f func(context.Context, clie
 		port := e.ports.byNode[e.n.index]
 		e.ports.mu.Unlock()
 		credentials, _ := metadata.FromIncomingContext(ctx)
-		return f(metadata.NewOutgoingContext(ctx, credentials), port)
+		others, _ := metadata.FromOutgoingContext(ctx)
+		return f(metadata.NewOutgoingContext(ctx, metadata.Join(credentials, others)), port)
 	})
 }
 
