@@ -152,17 +152,17 @@ func (s *State) join(e *edit, user string, prefix []byte, start *pontoonpb.Tenan
 // restart hides from a user that joins t the history that may be a predecessor's. The commands for users and namespaces
 // do not say when a tenant ends, so that is inferred from its users and keys.
 func (s *State) restart(t *pontoonpb.AuthTenant, user string, start *pontoonpb.TenantStart) error {
-	vacant, returning := !s.hasUsers(t, ""), slices.Contains(t.Members, user)
+	vacant := !s.hasUsers(t, "")
+	if vacant && !slices.Contains(t.Members, user) && (start.Empty || t.Name == "") {
+		t.Name, t.Members = "", nil // a predecessor's names must not lead to its successor
+	}
 	switch {
 	case !bytes.Equal(start.Prefix, t.Prefix), vacant && s.stale(start):
 		return tenancy.ErrStaleStart
-	case vacant && !returning && (start.Empty || t.Name == ""):
-		t.Name, t.Members = "", nil // the predecessor's names must not lead to its successor
-		return s.begin(t, start)
-	case vacant && start.Empty:
+	case s.Tenant(t.Prefix) == nil, vacant && start.Empty:
 		return s.begin(t, start)
 	case (vacant || start.Empty && !s.hasUsers(t, user)) && start.Revision > t.Start:
-		t.Start, t.StartsEmpty = start.Revision, start.Empty // the same tenant, so its backups and streams remain valid
+		t.Start, t.StartsEmpty = start.Revision, start.Empty // the same tenant, so its standbys and streams continue
 	}
 	return nil
 }

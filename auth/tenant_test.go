@@ -148,3 +148,17 @@ func TestTenantSuccessor(t *testing.T) {
 		}
 	}
 }
+
+// TestTenantOutlivesItsUser: standbys are bound to a tenant, so replacing the user of existing keys must not replace it.
+func TestTenantOutlivesItsUser(t *testing.T) {
+	set := &pontoonpb.NamespaceSetRequest{User: "old", Prefix: []byte("/t/")}
+	s := build(t, NewState(), userAdd("root"), give("root", "root"), enable, userAdd("old"), set)
+	s.MigrateTenants()
+	build(t, s, userDelete("old"), userAdd("new"))
+	set.User = "new"
+	err := applyAs(t, s, "", set, &pontoonpb.TenantStart{Prefix: set.Prefix, Revision: 20, AuthVersion: s.Version()})
+	want := &pontoonpb.AuthTenant{Prefix: set.Prefix, Start: 20, Members: []string{"new"}}
+	if got := s.Tenant(set.Prefix); err != nil || !proto.Equal(got, want) {
+		t.Errorf("got %v, %v; want %v", got, err, want)
+	}
+}
