@@ -351,11 +351,11 @@ func TestAdoptSeveralTenants(t *testing.T) {
 		withTenantHost(t, "blue green other", func(dst tenantHost) {
 			dst.dir = h.dir
 			kept := dst.put("/other/k", "1")
-			dst.run(0, "adopt start x --from-snapshot $DIR/f --prefix / --exclude /other/ --yes", "(?s)cannot renew.*of tenant blue.*of tenant green")
-			dst.run(0, "adopt cut x --max-pause 10m --yes", "(?s)of tenant blue.*of tenant green")
+			dst.run(0, "adopt start x --from-snapshot $DIR/f --prefix / --exclude /other/ --yes", "(?s)cannot renew.*earlier history.*blue.*green.*other")
+			dst.run(0, "adopt cut x --max-pause 10m --keep-history 0 --yes", "(?s)earlier history.*blue.*green.*other")
 			dst.as("blue").wantKeys("a=1 b=1 c=1")
 			dst.as("green").wantCompacted(kept)
-			dst.must(dst.as("other").cli.Get(t.Context(), "k", clientv3.WithRev(kept)))
+			dst.as("other").wantKeys("k=1")
 		})
 	})
 }

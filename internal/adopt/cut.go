@@ -24,8 +24,6 @@ type CutOptions struct {
 	Force, AllowPartial bool
 	// KeepHistory is how much history the destination's other clients need.
 	KeepHistory time.Duration
-	// NoCompaction fails a cut that would compact the destination, because its preview did not say so.
-	NoCompaction bool
 	// MaxPause is how long the source may be stopped before the cut gives up.
 	MaxPause time.Duration
 }
@@ -92,7 +90,7 @@ func approach(ctx context.Context, all []*session, o CutOptions) error {
 		}
 	}
 	for _, s := range all {
-		if err := s.compact(ctx, o, follow); err != nil {
+		if err := s.compact(ctx, o.KeepHistory, follow); err != nil {
 			return err
 		}
 	}
@@ -116,12 +114,12 @@ func approachByForce(ctx context.Context, all []*session, o CutOptions) error {
 		}
 	}
 	for _, s := range all {
-		if err := s.compact(ctx, o, func() error { return s.commit(ctx) }); err != nil {
+		if err := s.compact(ctx, o.KeepHistory, func() error { return s.commit(ctx) }); err != nil {
 			return err
 		}
 	}
 	for _, s := range all { // last, because a source may return during the wait
-		if err := cmp.Or(s.adopter.CheckLost(ctx, &s.rec), s.checkHandover(ctx)); err != nil {
+		if err := cmp.Or(s.adopter.CheckLost(ctx, &s.rec), s.checkTenants(ctx)); err != nil {
 			return err
 		}
 	}
@@ -157,7 +155,7 @@ func (a *Adopter) historyWait(ctx context.Context, r *Record, keep time.Duration
 
 // compact hides the history below the base revision from the copy's clients. Outside tenants, it has to compact the whole
 // destination. It then waits until that revision is old enough, and calls meanwhile while it waits.
-func (s *session) compact(ctx context.Context, o CutOptions, meanwhile func() error) error {
+func (s *session) compact(ctx context.Context, keep time.Duration, meanwhile func() error) error {
 	h, err := s.adopter.Hiding(ctx, &s.rec)
 	if err == nil {
 		err = s.checkTenants(ctx) // afterwards, so that h has no successor
@@ -167,11 +165,9 @@ func (s *session) compact(ctx context.Context, o CutOptions, meanwhile func() er
 		return err
 	case !h.Compacts:
 		return s.raiseStarts(ctx, h.Tenants)
-	case o.NoCompaction:
-		return errNeedsCompaction
 	}
 	for told := false; ; told = true {
-		left, err := s.adopter.historyWait(ctx, &s.rec, o.KeepHistory)
+		left, err := s.adopter.historyWait(ctx, &s.rec, keep)
 		if err != nil {
 			return err
 		}
@@ -227,7 +223,7 @@ func drain(ctx context.Context, all []*session, o CutOptions) (err error) {
 	}
 	for _, s := range all {
 		if err == nil {
-			err = s.checkHandover(ctx)
+			err = s.checkTenants(ctx)
 		}
 	}
 	if err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded) {

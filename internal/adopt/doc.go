@@ -17,8 +17,8 @@
 //   - After a gap in that watch, a complete copy loses a key without a lease only if the source proves that it has
 //     lost no put, or Adopter.AcceptDeletions is set.
 //   - At the cut, all copies are above Record.Base, the source is below it, and the destination is compacted to it.
-//     So no revision that a client remembers from the source is valid in the destination. If all keys are in tenants,
-//     raising their starts replaces the compaction. A clone has no such clients.
+//     So no revision that a client remembers from the source is valid in the destination. In a tenant, raising its
+//     start replaces the compaction. A clone has no such clients.
 //   - No key is written to the successor of a tenant, or copied from that of Spec.SourceNamespace.
 //   - Keys with leases are created in the source's order, so locks keep their holders and queues.
 //   - Leases have a TTL of over a century until the cut, so they need no running adopter.

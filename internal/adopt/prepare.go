@@ -12,7 +12,6 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/revision/jump"
-	"github.com/pontoon-kv/pontoon/internal/tenancy/lookup"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
@@ -77,7 +76,7 @@ func (a *Adopter) Plan(ctx context.Context, spec Spec) (*Plan, error) {
 	if _, err := p.bindSource(ctx, src); err != nil {
 		return nil, err
 	}
-	if p.Hiding, err = a.hiding(ctx, &spec, p.Clone); err != nil {
+	if p.Hiding, err = a.Hiding(ctx, &Record{Spec: spec, Clone: p.Clone}); err != nil {
 		return nil, err
 	}
 	return p, a.survey(ctx, p, src, dst)
@@ -111,7 +110,6 @@ func (a *Adopter) survey(ctx context.Context, p *Plan, src, dst *store) (err err
 			if err := p.checkKey(kv); err != nil {
 				return err
 			}
-			p.Hiding.Compacts = p.Hiding.Compacts || !p.Clone && lookup.OfKey(p.Hiding.Tenants, dst.key(kv.Key)) == nil
 			if leases[kv.Lease], largest = true, max(largest, size(kv)); ordered(kv) {
 				queued += size(kv) + queuedOverhead
 			}

@@ -40,8 +40,7 @@ type session struct {
 	spans    []gate.Span
 	src, dst *store // src is nil until connect
 
-	tenants  []*pontoonpb.AuthTenant // that the adoption is bound to, by prefix
-	unhidden []gate.Span             // whose history this cut does not hide, so they must have no keys
+	tenants []*pontoonpb.AuthTenant // that the adoption is bound to, by prefix
 
 	events  feed // of the source
 	audit   feed // of the destination

@@ -1,15 +1,12 @@
 package adopt
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
-	"slices"
 
-	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
 	"github.com/pontoon-kv/pontoon/internal/tenancy"
 	"github.com/pontoon-kv/pontoon/internal/tenancy/binding"
 	"github.com/pontoon-kv/pontoon/internal/tenancy/lookup"
@@ -137,57 +134,13 @@ type Hiding struct {
 	Compacts bool                    // some clients are outside tenants, so the whole destination is compacted
 }
 
-// hiding returns what is known without the keys. A key outside the tenants also requires a compaction, except in a clone.
-func (a *Adopter) hiding(ctx context.Context, spec *Spec, clone bool) (Hiding, error) {
-	tenants, err := a.targetTenants(ctx, spec)
-	return Hiding{tenants, !clone && (len(tenants) == 0 || spec.User != "" && spec.Namespace == "")}, err
-}
-
-// Hiding returns what a cut of the present copy would do.
+// Hiding returns what a cut would do. An adoption that is wider than one tenant compacts even if all its keys are in tenants:
+// a client outside them could otherwise resume a watch at a revision of the source, and miss events.
 func (a *Adopter) Hiding(ctx context.Context, r *Record) (Hiding, error) {
-	h, err := a.hiding(ctx, &r.Spec, r.Clone)
-	if err == nil && !h.Compacts && !r.Clone {
-		h.Compacts, err = a.hasKeys(ctx, outside(r.targets(), h.Tenants))
-	}
-	return h, err
+	tenants, err := a.targetTenants(ctx, &r.Spec)
+	outside := lookup.Containing(tenants, r.As) == nil || r.User != "" && r.Namespace == ""
+	return Hiding{tenants, outside && !r.Clone}, err
 }
-
-// outside returns the parts of spans that belong to none of the tenants, which must be sorted by prefix.
-func outside(spans []gate.Span, tenants []*pontoonpb.AuthTenant) (parts []gate.Span) {
-	for _, rest := range spans {
-		left := true
-		for _, t := range tenants {
-			if own := gate.Prefix(string(t.Prefix)); left && own.Overlaps(rest) {
-				if bytes.Compare(rest.Start, own.Start) < 0 {
-					parts = append(parts, gate.Span{Start: rest.Start, End: own.Start})
-				}
-				rest.Start, left = own.End, len(own.End) > 0 && rest.EndsAfter(own.End)
-			}
-		}
-		if left {
-			parts = append(parts, rest)
-		}
-	}
-	return parts
-}
-
-func (a *Adopter) hasKeys(ctx context.Context, spans []gate.Span) (has bool, err error) {
-	dst := a.destination("")
-	err = inBatches(spans, branchOps, func(batch []gate.Span) error {
-		txn := &pb.TxnRequest{}
-		for _, span := range batch {
-			read := &pb.RangeRequest{Limit: 1, KeysOnly: true}
-			read.Key, read.RangeEnd = dst.bounds(span)
-			txn.Success = append(txn.Success, &pb.RequestOp{Request: &pb.RequestOp_RequestRange{RequestRange: read}})
-		}
-		resp, err := dst.Txn(ctx, txn)
-		has = has || slices.ContainsFunc(resp.GetResponses(), func(r *pb.ResponseOp) bool { return found(r) != nil })
-		return err
-	})
-	return has, err
-}
-
-var errNeedsCompaction = errors.New("the copy now has keys outside tenants, so the cut must compact the whole destination: repeat the command")
 
 // raiseStarts hides the history below the base revision from tenants.
 func (s *session) raiseStarts(ctx context.Context, tenants []*pontoonpb.AuthTenant) error {
@@ -197,16 +150,5 @@ func (s *session) raiseStarts(ctx context.Context, tenants []*pontoonpb.AuthTena
 			return err
 		}
 	}
-	if !s.rec.Clone {
-		s.unhidden = outside(s.rec.targets(), tenants)
-	}
 	return nil
-}
-
-// checkHandover checks the final copy, right before the cut commits.
-func (s *session) checkHandover(ctx context.Context) error {
-	if has, err := s.adopter.hasKeys(ctx, s.unhidden); has || err != nil {
-		return cmp.Or(err, errNeedsCompaction)
-	}
-	return s.checkTenants(ctx)
 }

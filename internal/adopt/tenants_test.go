@@ -13,7 +13,6 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/tenancy/binding"
 	"github.com/pontoon-kv/pontoon/internal/tenancy/lookup"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/protobuf/proto"
@@ -144,28 +143,17 @@ func TestRenames(t *testing.T) {
 }
 
 func TestCutIntoSeveralTenants(t *testing.T) {
-	for _, stray := range []string{"", "/r/0", "/r/b", "/r/\xff"} {
-		inWorld(t, 1, layouts[0], func(w *world) {
-			w.dst.setTenants("/blue/a/", "/blue/e/", "/blue/z/", "/blue/~", "/green/")
-			if p, err := w.adopter(unlimited).Plan(t.Context(), w.specs[0]); err != nil || p.Hiding.Compacts || len(p.Hiding.Tenants) != 4 {
-				w.failf("the plan is %+v: %v", p, err)
-			}
-			w.create()
-			previewed := stopSource
-			previewed.NoCompaction = true
-			if stray != "" {
-				w.interrupt(isA[*pb.AlarmRequest], func() { w.sources["a"].put(stray, "", 0) })
-				for range 2 { // the key arrives during the first cut, and before the second
-					w.wantError(w.cut(unlimited, previewed), "outside tenants")
-				}
-				previewed = stopSource
-			}
-			w.must(w.cut(unlimited, previewed))
-			if w.checkCut(); (w.dst.floor > 0) != (stray != "") || w.dst.tenants[4].Start != 0 {
-				w.failf("with the key %q, the floor is %d, and the tenants are %v", stray, w.dst.floor, w.dst.tenants)
-			}
-		})
-	}
+	inWorld(t, 1, layouts[0], func(w *world) {
+		w.dst.setTenants("/blue/a/", "/blue/e/", "/blue/z/", "/blue/~", "/green/")
+		if p, err := w.adopter(unlimited).Plan(t.Context(), w.specs[0]); err != nil || !p.Hiding.Compacts || len(p.Hiding.Tenants) != 4 {
+			w.failf("the plan is %+v: %v", p, err)
+		}
+		w.create()
+		w.must(w.cut(unlimited, stopSource))
+		if w.checkCut(); w.dst.floor == 0 {
+			w.failf("clients outside the tenants can resume at the source's revisions")
+		}
+	})
 }
 
 // followDuring makes a change once the adopter follows, and returns the error with which it stops, if it does.

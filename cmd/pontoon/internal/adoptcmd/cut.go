@@ -73,7 +73,6 @@ func (o *options) cut(
 	ctx context.Context, cmd *cobra.Command, conn *cli.Conn, a *adopt.Adopter, names []string, how adopt.CutOptions,
 ) (*result, error) {
 	w, done := cmd.OutOrStdout(), true
-	how.NoCompaction = true
 	for _, name := range names {
 		rec, err := a.Get(ctx, name)
 		if err == nil && how.Force {
@@ -83,7 +82,7 @@ func (o *options) cut(
 			err = previewCut(w, &rec, how)
 		}
 		if err == nil && !rec.Phase.IsCut() {
-			err = previewTenants(ctx, w, a, &rec, &how)
+			err = previewTenants(ctx, w, a, &rec, how)
 		}
 		if err != nil {
 			return nil, err

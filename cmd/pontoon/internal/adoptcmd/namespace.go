@@ -106,8 +106,8 @@ func printTenants(w io.Writer, title string, tenants []*pontoonpb.AuthTenant) {
 	}
 }
 
-// previewTenants names the tenants that a cut affects. It clears how.NoCompaction if it announces a compaction.
-func previewTenants(ctx context.Context, w io.Writer, a *adopt.Adopter, rec *adopt.Record, how *adopt.CutOptions) error {
+// previewTenants names the tenants that a cut affects.
+func previewTenants(ctx context.Context, w io.Writer, a *adopt.Adopter, rec *adopt.Record, how adopt.CutOptions) error {
 	if how.StopSource && rec.From.Snapshot == "" {
 		from, err := a.SourceTenants(ctx, &rec.Spec)
 		if err != nil {
@@ -119,7 +119,6 @@ func previewTenants(ctx context.Context, w io.Writer, a *adopt.Adopter, rec *ado
 	if err != nil {
 		return err
 	}
-	how.NoCompaction = how.NoCompaction && !h.Compacts
 	return previewHistory(ctx, w, a, h, rec.BaseAtCut())
 }
 
