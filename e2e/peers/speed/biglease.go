@@ -18,9 +18,16 @@ var bigLease = workload{
 		return o.spread(2*o.size, func(i int) string { return leasedKey("all/", i) })
 	},
 	run: func(b *bench) {
-		b.listAndRevoke("all ranges", "all/", 0)
-		b.listAndRevoke("one range", "one/", 0)
-		b.listAndRevoke("long keys", "pad/", 256)
+		check(b.o.checkOnly("all", "one", "long"))
+		if b.o.selected("all") {
+			b.listAndRevoke("all ranges", "all/", 0)
+		}
+		if b.o.selected("one") {
+			b.listAndRevoke("one range", "one/", 0)
+		}
+		if b.o.selected("long") {
+			b.listAndRevoke("long keys", "pad/", 256)
+		}
 	},
 }
 

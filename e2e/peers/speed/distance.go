@@ -13,9 +13,15 @@ import (
 
 // distance times single requests at the leader and at a follower, idle and beside 24 other clients.
 var distance = workload{splits: "k/b,k/c,k/d,l", run: func(b *bench) {
+	check(b.o.checkOnly("idle", "busy"))
 	leader, follower := b.atLeader(0), b.atLeader(1)
-	b.requests(leader, "idle, leader", 1.1)
-	b.requests(follower, "idle, follower", 0.7)
+	if b.o.selected("idle") {
+		b.requests(leader, "idle, leader", 1.1)
+		b.requests(follower, "idle, follower", 0.7)
+	}
+	if !b.o.selected("busy") {
+		return
+	}
 	ctx, stop := context.WithCancel(b.ctx)
 	var others sync.WaitGroup
 	for i := range 24 {

@@ -23,9 +23,9 @@ type figure struct {
 	// ByMedian judges the median alone, however much the rounds differ.
 	ByMedian bool `json:",omitempty"`
 	// Invalid says why the figure does not count. It then fails the run, even without a goal.
-	Invalid string      `json:",omitempty"`
-	Note    string      `json:",omitempty"` // is printed beside it
-	Scale   *scalePoint `json:",omitempty"`
+	Invalid string    `json:",omitempty"`
+	Note    string    `json:",omitempty"` // is printed beside it
+	Chart   *chartRow `json:",omitempty"`
 }
 
 // mergeRound adds the figures of one round to those of the rounds before.
@@ -47,14 +47,19 @@ func (f *figure) add(a, b float64) { f.A, f.B = append(f.A, a), append(f.B, b) }
 // spreadMax is how wide the middle half of the ratios may be, as a part of their median.
 const spreadMax = 0.15
 
-// ratio returns the median of A/B, and the width of the middle half.
-func (f *figure) ratio() (median, spread float64) {
-	var all []float64
+// ratios returns A/B by round.
+func (f *figure) ratios() (all []float64) {
 	for i := range f.A {
 		if f.B[i] > 0 {
 			all = append(all, f.A[i]/f.B[i])
 		}
 	}
+	return all
+}
+
+// ratio returns the median of A/B, and the width of the middle half.
+func (f *figure) ratio() (median, spread float64) {
+	all := f.ratios()
 	if len(all) == 0 {
 		return 0, 0
 	}

@@ -5,7 +5,7 @@
 //	go run ./speed distance -rtt 20ms    latency of each request, with a round trip between the nodes
 //	go run ./speed kube -nodes 6 -replicas 3
 //	                                     a mode with more nodes than replicas, against three etcd members
-//	go run ./speed scale -svg scale.svg  how throughput grows with the nodes, as a table and a chart
+//	go run ./speed readme -svg FILE      the README's figures as Markdown, and its chart
 //
 // A mode fails if it misses a goal. Only results of one run are comparable: the stores take turns, and each
 // result is the median of the per-round ratios. If these vary too much, it reports the machine as too noisy.
@@ -34,6 +34,7 @@ type mode struct {
 }
 
 var modes = []mode{
+	{"readme", "the README's figures as Markdown, and with -svg its chart; takes 20 minutes, and needs root", 3, readme},
 	{"load", "throughput and CPU of puts and linearizable gets, with 1,000 clients and with one", 5, load},
 	{"rate", "CPU per put at 5,000 puts a second", 5, rate},
 	{"idle", "CPU of nodes without load", 5, idle},
@@ -55,6 +56,7 @@ var modes = []mode{
 	{"watchcost", "memory of -size idle watchers; puts under a stalled watcher, and one that replays history", 1, watchCost.mode},
 	{"failover", "how long puts and gets pause when a node is killed, frozen or stopped", 3, failover.mode},
 	{"scale", "three nodes that grow to 12 under load, with a CPU quota each; needs root for cgroups", 3, scale},
+	{"separate", "one cluster that grows to nine such nodes, compared with three etcd clusters; needs root", 3, equalHardware},
 	{"watches", "event delay and catch-up on 12 such nodes, and watchers of twice -size keys that resume; needs root", 1, watches},
 	{"contention", "Txns of skewed keys, on six nodes with 120 ranges and on three with 1,000", 3, contention},
 	{"overload", "how soon latency is normal after -time of overload by each kind of request, on six nodes", 1, overload},
@@ -134,8 +136,8 @@ func run(args []string) error {
 	var figures []*figure
 	if o.from != "" {
 		figures, err = readFigures(o.from)
-	} else {
-		figures, err = o.runMode(m)
+	} else if figures, err = o.runMode(m); m.name == "readme" {
+		return err // it prints and saves as it goes
 	}
 	if err != nil {
 		return err

@@ -90,6 +90,9 @@ func defaults(m mode) *options {
 	switch m.name {
 	case "scale":
 		o.nodeCounts, o.replicas, o.rangeCounts = counts{3, 12}, scaleReplicas, counts{1}
+	case "separate":
+		o.nodeCounts, o.replicas, o.rangeCounts = counts{separateNodes}, scaleReplicas, counts{1}
+		o.quota, o.callers, o.only, o.reuse = 12, counts{separateCallers}, "put,update,watched,get-skew,hot", true
 	case "contention":
 		o.replicas, o.quota, o.callers, o.only = scaleReplicas, 0, counts{300}, "txn-skew,batch-skew"
 	case "apps":
@@ -123,7 +126,7 @@ func defaults(m mode) *options {
 func parseFlags(m mode, args []string) (*options, error) {
 	o := defaults(m)
 	fs := flag.NewFlagSet("speed "+m.name, flag.ExitOnError)
-	fs.IntVar(&o.rounds, "rounds", m.rounds, "rounds, each with every store")
+	fs.IntVar(&o.rounds, "rounds", m.rounds, "rounds, each with every store; readme: the most for any part")
 	fs.Var(&o.nodeCounts, "nodes", "`number` of nodes of each cluster; scale: several, separated by commas")
 	fs.IntVar(&o.replicas, "replicas", o.replicas, "Pontoon's replication factor, and the number of etcd members; 0: as -nodes")
 	fs.IntVar(&o.zones, "zones", 0, "label Pontoon's nodes in turn with this `number` of zones: zone=z1, zone=z2 and so on")
@@ -144,8 +147,9 @@ func parseFlags(m mode, args []string) (*options, error) {
 	fs.StringVar(&o.old, "old", "", "another pontoon `file` to compare with, in the place of etcd; scale: in addition")
 	fs.StringVar(&o.oldFlags, "old-flags", "", "more `flags` for its nodes")
 	fs.StringVar(&o.only, "only", o.only,
-		"apps, load, overload, floods, scale, watches, soak: only these `workloads`, separated by commas; official: those with this word")
-	fs.BoolVar(&o.quick, "quick", false, "two short rounds; fail only far below the goals")
+		"apps, biglease, distance, load, overload, floods, scale, watches, soak: only these `workloads`, separated by commas; "+
+			"readme: these modes; official: those with this word")
+	fs.BoolVar(&o.quick, "quick", false, "two short rounds; fail only far below the goals; readme: a trial with tiny sizes")
 	fs.BoolVar(&o.together, "together", false, "load, rate, ranges: run both sides at once, so that they share the noise")
 	fs.Var(&o.rangeCounts, "ranges", "scale, dormant: `number` of initial ranges; apps, watches: several, separated by commas")
 	fs.Float64Var(&o.quota, "quota", o.quota, "scale, watches, floods: `percent` of a core for each node of every store; 0: no limit")
@@ -157,13 +161,13 @@ func parseFlags(m mode, args []string) (*options, error) {
 		"scale, watches: how keys are drawn: uniform, zipf (popular keys are scattered) or hotspot (they are adjacent)")
 	fs.DurationVar(&o.warm, "warm", 1500*time.Millisecond, "apps, scale, watches: the least warm-up of each workload")
 	fs.IntVar(&o.watchers, "watchers", 50_000, "watches: watchers that resume at once")
-	fs.StringVar(&o.svg, "svg", "", "scale: also draw a chart into this `file`")
+	fs.StringVar(&o.svg, "svg", "", "readme, scale, separate: draw the comparison with separate etcd clusters into this `file`")
 	fs.Var(&o.callers, "callers", "apps, scale: `numbers` of concurrent callers in total, separated by commas")
 	fs.DurationVar(&o.wait, "wait", waitMax, "scale, watches: the longest wait for placement, from the first join on")
 	fs.DurationVar(&o.rest, "rest", 20*time.Second, "scale, watches: stop waiting once placement has not changed for this long")
 	fs.DurationVar(&o.election, "election", o.election, "scale, watches: election timeout of every store; 0: its default")
 	fs.BoolVar(&o.fresh, "fresh", false, "scale: start new clusters for each workload, instead of each family of workloads")
-	fs.BoolVar(&o.reuse, "reuse", false, "scale: save time by measuring all families on the clusters that grew under the first workload")
+	fs.BoolVar(&o.reuse, "reuse", o.reuse, "scale: save time by measuring all families on the clusters that grew under the first workload")
 	fs.BoolVar(&o.offPeak, "off-peak", false, "scale: measure the fewest callers on the cluster that grew under the most")
 	fs.BoolVar(&o.overload, "overload", false, "scale: also give the largest cluster ten times the callers that saturate it")
 	fs.BoolVar(&o.skipEtcd, "skip-etcd", false, "scale, floods: do not measure etcd")
@@ -184,7 +188,8 @@ func parseFlags(m mode, args []string) (*options, error) {
 }
 
 func (o *options) validate(mode string) error {
-	scale := mode == "scale"
+	scale := mode == "scale" || mode == "separate"
+	separateEtcd := o.separateClusters() > 0 && !o.skipEtcd
 	for _, rule := range []struct {
 		flag, expected string
 		ok             bool
@@ -212,7 +217,8 @@ func (o *options) validate(mode string) error {
 		{"watchers", "1 to twice -size, which may be at most 500000",
 			mode != "watches" || o.watchers >= 1 && o.watchers <= 2*o.size && 2*o.size <= loadSpan},
 		{"distribution", "uniform, zipf or hotspot", o.distribution.key != nil},
-		{"svg", "the scale mode, with etcd", scale && !o.skipEtcd || o.svg == ""},
+		{"svg", "the mode readme, or one with separate etcd clusters", o.svg == "" || mode == "readme" || scale && separateEtcd},
+		{"nodes", "a multiple of -replicas, with a -quota and no -skip flag, in this mode", mode != "separate" || separateEtcd},
 	} {
 		if !rule.ok {
 			return fmt.Errorf("invalid -%s: expected %s", rule.flag, rule.expected)

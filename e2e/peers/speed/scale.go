@@ -52,6 +52,8 @@ type comparison struct {
 	samples matrix
 	rests   []*figure     // how long placement took
 	growth  time.Duration // how long the latest cluster was under load before its first measurement
+	// equalOnly limits the other side to separate etcd clusters.
+	equalOnly bool
 }
 
 func newComparison(o *options, samples matrix) *comparison {
@@ -80,7 +82,7 @@ func (c *comparison) isBaseline(s setup) bool { return s.nodes == c.o.replicas }
 func (c *comparison) overloads(s setup) bool { return c.o.overload && s == c.largest() }
 
 func (c *comparison) setups() (all []setup) {
-	if !c.o.skipEtcd {
+	if !c.o.skipEtcd && !c.equalOnly {
 		all = append(all, c.etcd())
 	}
 	for _, s := range c.ours {

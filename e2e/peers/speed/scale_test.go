@@ -1,7 +1,6 @@
 package main
 
 import (
-	"encoding/xml"
 	"io"
 	"os"
 	"path/filepath"
@@ -100,28 +99,6 @@ func TestSeparateVerdict(t *testing.T) {
 		if err := judge(io.Discard, figures, false); (err == nil) != passes || len(figures) != 2 {
 			t.Errorf("with %.0f puts/s and the fault %q: %d figures, %v", third.perSecond, third.fault, len(figures), err)
 		}
-	}
-}
-
-func TestChartFromSavedFigures(t *testing.T) {
-	saved, drawn := filepath.Join(t.TempDir(), "scale.json"), filepath.Join(t.TempDir(), "scale.svg")
-	o, m := scaleOptions(t, "-json", saved), goodMatrix()
-	m[cell{largeSetup, "put", 2400}][0].fault = "a gap"
-	noError(t, o.write(newComparison(o, m).figures()))
-	if err := run([]string{"scale", "-from", saved, "-svg", drawn}); err == nil {
-		t.Error("a saved figure that does not count passes")
-	}
-	var image struct {
-		Bars  []struct{} `xml:"rect"`
-		Texts []string   `xml:"text"`
-	}
-	text, err := os.ReadFile(drawn)
-	noError(t, err)
-	noError(t, xml.Unmarshal(text, &image))
-	texts := strings.Join(image.Texts, "|")
-	if len(image.Bars) != 9 ||
-		!strings.Contains(texts, "|2.0×|3 nodes|4.0×*|12 nodes|Puts|") || !strings.Contains(texts, "|4.0×|12 nodes|Gets|") {
-		t.Errorf("the chart has %d bars, and the texts %s", len(image.Bars), texts)
 	}
 }
 

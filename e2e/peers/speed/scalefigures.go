@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
-	"strings"
 )
 
 const (
@@ -86,17 +85,15 @@ func (c *comparison) figures() (all []*figure) {
 			continue
 		}
 		rounds := len(c.samples[cell{c.largest(), w.name, most}])
-		caption := fmt.Sprintf("%d callers; etcd and %d nodes at their best of %s callers",
-			most, c.o.replicas, strings.ReplaceAll(c.o.callers.String(), ",", ", "))
-		all = append(all, c.bySize(w, caption, func(s setup) cell {
+		all = append(all, c.bySize(w, func(s setup) cell {
 			if c.isBaseline(s) {
 				return c.best(s, w.name, rounds)
 			}
 			return cell{s, w.name, most}
 		})...)
-		all = append(all, c.separateFigures(cell{c.largest(), w.name, most})...)
+		all = append(all, c.separateFigures(cell{c.largest(), w.name, most}, w.title)...)
 		if few < most {
-			all = append(all, c.bySize(w, "", func(s setup) cell { return cell{s, w.name, few} })...)
+			all = append(all, c.bySize(w, func(s setup) cell { return cell{s, w.name, few} })...)
 		}
 		all = append(all, c.compare(cell{c.largest(), w.name, overloaded}, c.best(c.largest(), w.name, rounds), overloadGoal))
 	}
@@ -106,15 +103,11 @@ func (c *comparison) figures() (all []*figure) {
 }
 
 // bySize compares each of our clusters with etcd, the smallest one and -old. at chooses the callers of a cluster.
-// Only figures with a caption appear in the chart.
-func (c *comparison) bySize(w scaleWork, caption string, at func(setup) cell) (all []*figure) {
+func (c *comparison) bySize(w scaleWork, at func(setup) cell) (all []*figure) {
 	for _, s := range c.ours {
 		f := c.compare(at(s), at(c.etcd()), 0)
 		if c.o.quota == 0 {
 			f.Goal = contentionGoals[at(s)]
-		}
-		if w.title != "" && caption != "" {
-			f.Scale = &scalePoint{c.conditions(len(f.A)), caption, w.title, s.nodes}
 		}
 		all = append(all, f, c.compare(at(s), at(setup{store: "old", nodes: s.nodes, ranges: s.ranges}), oldGoal))
 		if c.isBaseline(s) {
@@ -129,8 +122,8 @@ func (c *comparison) bySize(w scaleWork, caption string, at func(setup) cell) (a
 	return all
 }
 
-func (c *comparison) conditions(rounds int) string {
-	quota, splits := fmt.Sprintf("%g%% of a core per node", c.o.quota), "nodes joined under load, no manual splits"
+func (c *comparison) conditions(callers, rounds int) string {
+	quota, splits := fmt.Sprintf("%g%% of a core per node", c.o.quota), "no manual splits"
 	if c.o.quota == 0 {
 		quota = "No CPU quota"
 	}
@@ -143,11 +136,11 @@ func (c *comparison) conditions(rounds int) string {
 	if c.o.zones > 0 {
 		splits += fmt.Sprintf(", %d zones", c.o.zones)
 	}
-	runs := fmt.Sprintf("median of %d rounds", rounds)
+	runs := fmt.Sprintf("rates and ratios are medians of %d rounds", rounds)
 	if rounds == 1 {
 		runs = "one round"
 	}
-	return fmt.Sprintf("%s, %s, %d replicas or etcd members, %s", quota, splits, c.o.replicas, runs)
+	return fmt.Sprintf("%s, %d callers, %s; %s", quota, callers, splits, runs)
 }
 
 // compare returns the figure of two cells, which is empty unless both were measured. It counts however much of their

@@ -31,16 +31,16 @@ type job struct {
 var scaleFamilies = [][]scaleWork{{
 	{"put", "Puts", 2, onAllKeys(putRequest)},
 	{"get", "Gets", 2, onPreloaded(getRequest)},
-	{"update", "", 2, onAllKeys(updateRequest)},
-	{"watched", "Watched updates", 2, watchedJob},
+	{"update", "Updates", 2, onAllKeys(updateRequest)},
+	{"watched", "Watched puts", 2, watchedJob},
 	{"page", "", 0, onPreloaded(pageRequest)},
 	{"lease", "", 0, onAllKeys(leaseRequest)},
 }, {
 	{"put-skew", "", 2, onAllKeys(putRequest)},
-	{"get-skew", "", 2, onPreloaded(getRequest)},
+	{"get-skew", "Skewed gets", 2, onPreloaded(getRequest)},
 	{"update-skew", "", 2, onAllKeys(updateRequest)},
 	{"watched-skew", "", 2, watchedJob},
-	{"hot", "", 2.5, func(d distribution, _ int) job { return onPreloaded(getRequest)(d, 1) }},
+	{"hot", "Gets of one key", 2.5, func(d distribution, _ int) job { return onPreloaded(getRequest)(d, 1) }},
 	{"tail", "", 0, risingJob},
 }, {
 	{"tenants", "", 2.5, tenantsJob},

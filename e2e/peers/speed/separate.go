@@ -2,6 +2,7 @@ package main
 
 import (
 	"cmp"
+	"fmt"
 	"slices"
 	"sync"
 	"time"
@@ -14,15 +15,32 @@ var separateGoals = map[string]float64{"put": 2.1, "update": 1.7, "get-skew": 1.
 
 const separateNodes, separateCallers = 9, 1500
 
-// separate returns the alternatives to the largest cluster. There are none unless its nodes divide evenly.
+// equalHardware is the part of scale that gives both stores the same nodes.
+func equalHardware(o *options) ([]*figure, error) {
+	c := newComparison(o, matrix{})
+	c.equalOnly = true
+	return c.run()
+}
+
+// separateClusters returns how many clusters replace the largest one. There are none unless its nodes divide evenly.
+func (o *options) separateClusters() int {
+	if o.skipSeparate || o.quota == 0 || !o.sharded() || o.nodes%o.replicas != 0 {
+		return 0
+	}
+	return o.nodes / o.replicas
+}
+
+// separate returns the alternatives to the largest cluster.
 func (c *comparison) separate() (all []setup) {
-	o, nodes := c.o, c.largest().nodes
-	clusters := nodes / o.replicas
-	if o.skipSeparate || o.quota == 0 || clusters < 2 || nodes%o.replicas != 0 {
+	o, nodes, clusters := c.o, c.o.nodes, c.o.separateClusters()
+	if clusters == 0 {
 		return nil
 	}
 	if !o.skipEtcd {
 		all = append(all, setup{store: "etcd", nodes: nodes, clusters: clusters})
+	}
+	if c.equalOnly {
+		return all
 	}
 	return append(all, setup{store: "pontoon", nodes: nodes, clusters: clusters})
 }
@@ -62,12 +80,19 @@ func combined(samples []sample) (total sample) {
 }
 
 // separateFigures compares a cell of the largest cluster with its alternatives.
-func (c *comparison) separateFigures(one cell) (all []*figure) {
+func (c *comparison) separateFigures(one cell, title string) (all []*figure) {
 	for _, s := range c.separate() {
 		f := c.compare(one, cell{s, one.work, one.callers}, 0)
 		if s.store == "etcd" && one.nodes == separateNodes && one.callers >= separateCallers && one.ranges == 1 &&
 			c.o.replicas == scaleReplicas {
 			f.Goal = separateGoals[one.work]
+		}
+		if s.store == "etcd" && title != "" {
+			f.Chart = &chartRow{
+				Work: title, Conditions: c.conditions(one.callers, len(f.A)),
+				Ours:   fmt.Sprintf("One Pontoon cluster of %d nodes", one.nodes),
+				Theirs: fmt.Sprintf("%v of %d nodes, in total", s, c.o.replicas),
+			}
 		}
 		all = append(all, f)
 	}
