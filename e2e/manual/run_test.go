@@ -42,7 +42,11 @@ func TestPages(t *testing.T) {
 			s.dir = t.TempDir()
 			must(t, os.Symlink(bin, filepath.Join(s.dir, "pontoon"))) // for scripts that a block writes
 			t.Cleanup(s.close)
-			for _, b := range blocks(read(t, page)) {
+			all := blocks(read(t, page))
+			if page == "README.md" { // the quick start must work again in the same directory
+				all = slices.Repeat(all, 2)
+			}
+			for _, b := range all {
 				if _, skip := b.directive("skip"); !skip {
 					s.where = fmt.Sprintf("%s:%d", page, b.line)
 					s.play(b)
