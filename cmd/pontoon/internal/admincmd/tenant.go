@@ -143,7 +143,7 @@ func (t *createdTenant) Print(w io.Writer, _ bool) error {
 	login := "--user " + t.User
 	switch {
 	case t.Certificate:
-		fmt.Fprintf(w, "Issue a client certificate with the common name %s. The nodes need --client-cert-auth.\n", t.User)
+		fmt.Fprintf(w, "Issue a client certificate with the common name %s. The nodes need https:// client URLs and --client-cert-auth.\n", t.User)
 		login = fmt.Sprintf("--cacert ca.crt --cert %[1]s.crt --key %[1]s.key", t.User)
 	case t.Password != "":
 		fmt.Fprintf(w, "Password (shown only once): %s\n", t.Password)

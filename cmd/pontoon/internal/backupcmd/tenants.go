@@ -85,6 +85,7 @@ func (o *restoreOptions) exportPoint(cmd *cobra.Command, a *archive.Archive) (*a
 		return nil, fmt.Errorf("revision %d predates tenant %s, which starts at %d: choose a later point in time, or export "+
 			"the earlier keys with --namespace %q", p.Revision, tenancy.Label(t), t.Start, t.Prefix)
 	}
+	fmt.Fprintf(cmd.ErrOrStderr(), "note: if the name %s was reused since the last backup, these are the previous tenant's keys\n", tenancy.Label(t))
 	o.scope = backup.Scope{Prefix: string(t.Prefix), Namespace: true}
 	return p, nil
 }
