@@ -301,15 +301,16 @@ func TestTenantStaleReplica(t *testing.T) {
 func TestTenantFloor(t *testing.T) {
 	withTenants(t, 0, func(t *testing.T, r *tenantRig) {
 		blue, green := r.create(1, "blue", 0), r.create(1, "green", 0)
-		kept, last := r.write(green, 1, "green"), r.write(blue, 1, "first")
+		kept := r.write(green, 1, "green")
+		r.write(blue, 1, "first")
 		for _, how := range pastReads[1:] { // each must learn of the compaction by itself
-			last = r.write(blue, 1, "v")
+			last := r.write(blue, 1, "v")
 			r.must(r.compact(blue, 2, last))
 			if kvs, err := r.at(4).readPast(blue, how, last-1); !same(err, rpctypes.ErrGRPCCompacted) {
 				t.Errorf("%s below the floor: %v, %v", how, kvs, err)
 			}
 		}
-		last = r.write(blue, 1, "last")
+		last := r.write(blue, 1, "last")
 		r.must(r.compact(blue, 3, last))
 		if again, future := r.compact(blue, 1, last), r.compact(blue, 1, last+1); !same(again, rpctypes.ErrGRPCCompacted) ||
 			!same(future, rpctypes.ErrGRPCFutureRev) {
