@@ -213,7 +213,10 @@ func testReplayedCommit(t *testing.T) bool {
 	time.Sleep(100 * time.Millisecond)
 	later := mustPut(t, c, healthy[0], Key(other)+"/later", "x")
 	for _, w := range affected {
-		w.awaits(c, noticed, later)
+		// In some schedules, the lock lasts until the attempt is aborted after 10 s. No commit can then be replayed in whole.
+		if w.awaits(c, 11*time.Second, later) > noticed {
+			return false
+		}
 	}
 	c.lose(lost...)
 	c.HealNetwork()
