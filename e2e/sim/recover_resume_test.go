@@ -170,17 +170,10 @@ func TestRecoverAllSurvivorsRestart(t *testing.T) {
 // transaction's keys are canceled on every node, and the participant rejects reads of its earlier history, which
 // would skip the write.
 func TestRecoveredAnchorAndWatchers(t *testing.T) {
-	for range 10 {
-		replayed := false
-		if bubble(t, func(t *testing.T) { replayed = testReplayedCommit(t) }); replayed || t.Failed() {
-			return
-		}
-	}
-	t.Error("the survivor never appended the Commit")
+	bubble(t, testReplayedCommit)
 }
 
-// testReplayedCommit reports whether the Commit reached the survivor's log, which depends on goroutine scheduling.
-func testReplayedCommit(t *testing.T) bool {
+func testReplayedCommit(t *testing.T) {
 	tr := &trap{}
 	c := New(t, Options{Nodes: 7, Splits: 6, Seed: 1, Policy: node.LeadersSpread, NoRelay: AllNodes,
 		Configure: func(i int, cfg *node.Config) {
@@ -191,9 +184,6 @@ func testReplayedCommit(t *testing.T) bool {
 	anchor, other := c.disjointRanges()
 	nodes, healthy := c.holders(1, Key(anchor)), c.holders(1, Key(other))
 	survivor, lost, key := nodes[0], nodes[1:], Key(other)+"/txn"
-	c.Transfer(RangeID(c.RangeOf(anchor)), survivor)
-	time.Sleep(time.Second)
-	mustPut(t, c, survivor, Key(anchor), "registers the leader")
 	span := history.Span{Key: Key(other), End: Key(other) + "0"}
 	var affected []*single
 	for i := 1; i <= 7; i++ {
@@ -202,21 +192,10 @@ func testReplayedCommit(t *testing.T) bool {
 		}
 	}
 	beside := watchOne(c, healthy[0], history.Span{Key: Key(other) + "/later", End: Key(other) + "/m"}, 0)
-	tr.set("before-commit", func(int) {
-		for _, i := range lost {
-			c.Cut(survivor, i)
-			c.Cut(i, survivor)
-		}
-	})
-	c.wg.Go(func() { _ = putAll(c, survivor, Key(anchor)+"/txn", key) })
-	<-tr.sprung
-	time.Sleep(100 * time.Millisecond)
+	c.strandCommit(tr, survivor, lost, anchor, key)
 	later := mustPut(t, c, healthy[0], Key(other)+"/later", "x")
 	for _, w := range affected {
-		// In some schedules, the lock lasts until the attempt is aborted after 10 s. No commit can then be replayed in whole.
-		if w.awaits(c, 11*time.Second, later) > noticed {
-			return false
-		}
+		w.awaits(c, noticed, later)
 	}
 	c.lose(lost...)
 	c.HealNetwork()
@@ -233,13 +212,12 @@ func testReplayedCommit(t *testing.T) bool {
 	if c.must(err); have[key] != have[Key(anchor)+"/txn"] {
 		t.Fatalf("half a transaction: %v", have)
 	} else if have[key] == 0 || have[key] > later {
-		return false
+		t.Fatalf("the Commit was not replayed below revision %d: %v", later, have)
 	}
 	for _, w := range affected {
 		w.awaitCompacted(c)
 	}
 	beside.awaits(c, noticed, mustPut(t, c, healthy[0], Key(other)+"/later", "y"))
-	return true
 }
 
 // disjointRanges returns the indexes of two keys whose ranges have no node in common. The nodes of the first have
