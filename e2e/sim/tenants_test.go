@@ -377,3 +377,43 @@ func TestTenantDeleteInterrupted(t *testing.T) {
 		}
 	})
 }
+
+// A deletion cannot finish while one of the tenant's ranges has no quorum. It must say so, and keep the name taken.
+// Tenants in other ranges are unaffected.
+func TestTenantDeleteWithoutQuorum(t *testing.T) {
+	withTenants(t, 0, func(t *testing.T, r *tenantRig) {
+		r.write(r.create(1, "blue", 0), 1, "old")
+		var stuck ids.RangeID
+		r.must(r.eachRange(1, func(d *ids.Descriptor) error {
+			if d.Span.Contains(ids.UserKey([]byte("/blue/a"))) {
+				stuck = d.ID
+			}
+			return nil
+		}))
+		mute := func(id ids.RangeID) {
+			for _, from := range r.all() {
+				for _, to := range r.all() {
+					r.net.MuteRange(from.id, to.id, id)
+				}
+			}
+		}
+		mute(stuck)
+		if resp, err := r.at(2).tenants().TenantDelete(r.root, &pontoonpb.TenantDeleteRequest{Tenant: "blue"}); err == nil {
+			t.Fatalf("the deletion has succeeded without quorum: %v", resp)
+		}
+		_, err := r.at(3).tenants().TenantCreate(r.root, &pontoonpb.TenantCreateRequest{Name: "blue", Password: "p"})
+		if !strings.Contains(fmt.Sprint(err), "tenant delete") {
+			t.Errorf("reusing the name: got %v, want the advice to finish the deletion", err)
+		}
+		for _, n := range r.all() {
+			green := r.create(n.index, "green", 0)
+			r.must(r.compact(green, n.index, r.write(green, n.index, "v")))
+			r.remove(n.index, "green")
+		}
+		mute(0)
+		r.remove(4, "blue")
+		if kvs, err := r.at(1).readPast(r.create(1, "blue", 0), "list", 0); err != nil || len(kvs) > 0 {
+			t.Errorf("the new tenant has %v, error %v", kvs, err)
+		}
+	})
+}
