@@ -12,6 +12,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/pontoon-kv/pontoon/internal/sys/fsync"
@@ -36,6 +37,9 @@ func (d *directory) run(ctx context.Context, f func() error, release func()) err
 		return err
 	}
 	_, err := d.do(ctx, f, release)
+	if errors.Is(err, syscall.ENOTDIR) {
+		return fmt.Errorf("invalid backup location %s: expected a directory or an s3:// URL: %w", d.root, err)
+	}
 	return err
 }
 

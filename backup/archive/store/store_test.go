@@ -251,6 +251,20 @@ func TestDirectory(t *testing.T) {
 	}
 }
 
+func TestFileAsLocation(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "snapshot.db")
+	if err := os.WriteFile(file, nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	s := open(t, file)
+	_, getErr := s.Get(t.Context(), "latest.json", 0)
+	for _, err := range []error{getErr, s.Put(t.Context(), "data/1", strings.NewReader("x")), s.List(t.Context(), "data/", nil)} {
+		if err == nil || !strings.Contains(err.Error(), "expected a directory") {
+			t.Errorf("got %v, want an error that asks for a directory", err)
+		}
+	}
+}
+
 func mustAbs(path string) string {
 	abs, err := filepath.Abs(path)
 	if err != nil {
