@@ -38,7 +38,10 @@ func (s *State) tenantAdd(r *pontoonpb.TenantAddCommand, start *pontoonpb.Tenant
 			e.tenants = append(e.tenants, withoutMember(t, name))
 		}
 	}
-	if s.users[name] != nil || s.roles[name] != nil || clusterWide(name) {
+	if clusterWide(name) {
+		return nil, status.Errorf(codes.AlreadyExists, "pontoon: the name %q is reserved: choose another", name)
+	}
+	if s.users[name] != nil || s.roles[name] != nil {
 		return nil, status.Errorf(codes.AlreadyExists, "pontoon: a user or role is already named %q: delete it, or choose another name", name)
 	}
 	if r.GetPreview() {

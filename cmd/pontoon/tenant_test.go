@@ -33,6 +33,7 @@ func TestTenantCommands(t *testing.T) {
 	}{
 		{"tenant create a/b", 1, "invalid tenant name"},
 		{"tenant create old --dry-run", 1, "already named"},
+		{"tenant create root", 1, "is reserved"},
 		{"tenant create used --dry-run", 1, "already has keys"},
 		{"tenant create used", 1, "already has keys"},
 		{"tenant create blue --keys=-1", 1, "invalid limit"},

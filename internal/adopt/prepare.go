@@ -159,7 +159,8 @@ func (a *Adopter) checkVacant(ctx context.Context, spec *Spec) (revision int64, 
 	}
 	return h.Revision, dst.scan(ctx, spec.spans(), func(p *page) error {
 		if len(p.kvs) > 0 {
-			return fmt.Errorf("the destination already has the key %q: choose an empty prefix with --as", dst.key(p.kvs[0].Key))
+			return fmt.Errorf("the destination already has the key %q: choose an empty tenant with --tenant, or an empty prefix with --as",
+				dst.key(p.kvs[0].Key))
 		}
 		return nil
 	})

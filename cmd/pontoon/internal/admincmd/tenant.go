@@ -43,7 +43,8 @@ func newTenantCreateCommand() *cobra.Command {
 		Use:   "create NAME",
 		Short: "Create a tenant with its user, role and quotas",
 		Long: `Create a tenant, with a user and a role of the same name, and print how to connect. Its prefix must have no
-keys. By default, a password is generated and shown once. Repeating the command changes nothing.`,
+keys. By default, a password is generated and shown once. To choose it, use --password-stdin; --password is
+your own, for --user. Repeating the command changes nothing.`,
 		Example: `  pontoon tenant create blue --bytes 8GiB
   pontoon tenant create green --certificate --leases 10000
   pontoon tenant create red --password-stdin -o json < password.txt`,

@@ -24,7 +24,7 @@ type Login struct {
 func (l *Login) into(cfg *clientv3.Config) error {
 	switch name, password, both := strings.Cut(l.User, ":"); {
 	case l.User == "" && l.password != "":
-		return &UsageError{errors.New("--password requires --user")}
+		return &UsageError{errors.New("--password requires --user: it is the password with which this command logs in")}
 	case l.User == "":
 	case l.password != "": // then the name may have a colon
 		cfg.Username, cfg.Password = l.User, l.password
