@@ -235,3 +235,13 @@ func TestSuccessorInSource(t *testing.T) {
 		})
 	}
 }
+
+// The list of tenants must not make an abort need a higher --max-txn-ops than the copy does.
+func TestAbortWithFewTxnOps(t *testing.T) {
+	inWorld(t, 1, layouts[0], func(w *world) {
+		w.dst.opsMax = 3
+		w.create()
+		w.follow(Following)
+		w.abortAll()
+	})
+}
