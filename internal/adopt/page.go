@@ -127,7 +127,7 @@ func (s *store) extend(ctx context.Context, p *page, span gate.Span, limit int) 
 // shrinking retries a read of n keys with half as many after each failure, which their size may have caused.
 func (s *store) shrinking(ctx context.Context, n int, read func(n int) error) error {
 	retriable := func(err error) bool { return transient(err) || tooLarge(err) && n > 0 }
-	return s.conn.blame(persistWhile(ctx, retriable, func() error {
+	err := persistWhile(ctx, retriable, func() error {
 		err := read(max(n, 1))
 		if err != nil {
 			n, s.roundBytes = n/2, max(s.roundBytes/2, roundBytesMin)
@@ -135,7 +135,11 @@ func (s *store) shrinking(ctx context.Context, n int, read func(n int) error) er
 			s.roundBytes = min(s.roundBytes+roundBytesMin, pageBytes)
 		}
 		return err
-	}))
+	})
+	if tooLarge(err) && ctx.Err() != nil { // interrupted before a smaller read, so the server's limit is not the cause
+		err = status.FromContextError(ctx.Err()).Err()
+	}
+	return s.conn.blame(err)
 }
 
 // list fills a page with names.
