@@ -196,12 +196,21 @@ func (s *store) churn(ctx context.Context, i int) {
 		}
 	case i%10 == 0:
 		_ = s.queueForLock(ctx, "/app/lock")
-	case i%12 == 1:
+	case revokes(i):
 		if holder, err := s.client.Get(ctx, "/app/lock/", clientv3.WithFirstCreate()...); err == nil && holder.Count > 10 {
 			_, _ = s.client.Revoke(ctx, clientv3.LeaseID(holder.Kvs[0].Lease))
 		}
 	default:
 		_, _ = s.client.Put(ctx, key, fmt.Sprint(i))
+	}
+}
+
+// revokes reports whether a step of churn may revoke a lease.
+func revokes(step int) bool { return step%12 == 1 }
+
+func (s *store) churnWithoutRevoking(ctx context.Context, i int) {
+	if !revokes(i) {
+		s.churn(ctx, i)
 	}
 }
 
@@ -240,6 +249,10 @@ func TestAdoptUnderFaults(t *testing.T) {
 				stop()
 				s.cut(name, "--writers-stopped")
 			} else {
+				if release == "pontoon" { // its fence permits revocations, which would change the source after the cut
+					stop()
+					stop = src.repeat(10*time.Millisecond, src.churnWithoutRevoking)
+				}
 				s.cut(name, "--stop-source")
 				stop()
 			}
