@@ -125,14 +125,7 @@ func TestDeposedSleeperCannotRegister(t *testing.T) {
 		successor := c.Leader(r)
 		put(successor, "new")
 		// A later leader would register by itself, and so fence the old one.
-		muteAll := func(r ids.RangeID) {
-			for _, from := range c.all() {
-				for _, to := range c.all() {
-					c.net.MuteRange(from.id, to.id, r)
-				}
-			}
-		}
-		muteAll(r)
+		c.muteAll(r)
 		c.Kill(successor)
 		c.Kill(sequencer)
 		if _, leads := leadersOn(c.Node(old))[r]; !leads {
@@ -145,7 +138,7 @@ func TestDeposedSleeperCannotRegister(t *testing.T) {
 			}
 		}
 		time.Sleep(3 * time.Second)
-		defer time.AfterFunc(10*time.Second, func() { muteAll(0) }).Stop()
+		defer time.AfterFunc(10*time.Second, func() { c.muteAll(0) }).Stop()
 		eventually("a get", func(ctx context.Context) error {
 			resp, err := c.Node(old).KV().Range(ctx, &pb.RangeRequest{Key: key})
 			if err == nil && string(resp.Kvs[0].Value) != "new" {
@@ -154,4 +147,13 @@ func TestDeposedSleeperCannotRegister(t *testing.T) {
 			return err
 		})
 	})
+}
+
+// muteAll drops a range's Raft messages between all nodes. Range 0 ends that.
+func (c *Cluster) muteAll(r ids.RangeID) {
+	for _, from := range c.all() {
+		for _, to := range c.all() {
+			c.net.MuteRange(from.id, to.id, r)
+		}
+	}
 }

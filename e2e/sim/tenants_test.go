@@ -383,21 +383,7 @@ func TestTenantDeleteInterrupted(t *testing.T) {
 func TestTenantDeleteWithoutQuorum(t *testing.T) {
 	withTenants(t, 0, func(t *testing.T, r *tenantRig) {
 		r.write(r.create(1, "blue", 0), 1, "old")
-		var stuck ids.RangeID
-		r.must(r.eachRange(1, func(d *ids.Descriptor) error {
-			if d.Span.Contains(ids.UserKey([]byte("/blue/a"))) {
-				stuck = d.ID
-			}
-			return nil
-		}))
-		mute := func(id ids.RangeID) {
-			for _, from := range r.all() {
-				for _, to := range r.all() {
-					r.net.MuteRange(from.id, to.id, id)
-				}
-			}
-		}
-		mute(stuck)
+		r.muteAll(ids.FirstUserRange) // it has the keys below /blue/m
 		if resp, err := r.at(2).tenants().TenantDelete(r.root, &pontoonpb.TenantDeleteRequest{Tenant: "blue"}); err == nil {
 			t.Fatalf("the deletion has succeeded without quorum: %v", resp)
 		}
@@ -410,7 +396,7 @@ func TestTenantDeleteWithoutQuorum(t *testing.T) {
 			r.must(r.compact(green, n.index, r.write(green, n.index, "v")))
 			r.remove(n.index, "green")
 		}
-		mute(0)
+		r.muteAll(0)
 		r.remove(4, "blue")
 		if kvs, err := r.at(1).readPast(r.create(1, "blue", 0), "list", 0); err != nil || len(kvs) > 0 {
 			t.Errorf("the new tenant has %v, error %v", kvs, err)
