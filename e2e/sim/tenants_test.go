@@ -27,7 +27,7 @@ type tenantRig struct {
 	root  context.Context
 }
 
-func withTenants(t *testing.T, retention time.Duration, test func(*testing.T, *tenantRig)) {
+func withTenants(t *testing.T, retention time.Duration, test func(*testing.T, *tenantRig), options ...func(*node.Config)) {
 	bubble(t, func(t *testing.T) {
 		r := &tenantRig{ports: &clientPorts{byNode: map[int]clientPort{}}}
 		t.Cleanup(r.ports.close)
@@ -38,6 +38,9 @@ func withTenants(t *testing.T, retention time.Duration, test func(*testing.T, *t
 			}
 			manualPlacement(i, cfg)
 			r.ports.listen(i, cfg)
+			for _, option := range options {
+				option(cfg)
+			}
 		}})
 		r.Eventually(10*time.Second, "the split", func() error { return r.Split(1, "/blue/m") })
 		r.addWorkers(1)
@@ -402,4 +405,32 @@ func TestTenantDeleteWithoutQuorum(t *testing.T) {
 			t.Errorf("the new tenant has %v, error %v", kvs, err)
 		}
 	})
+}
+
+// A --max-txn-ops that allows an adoption also allows deleting its state, and that of other tenants stays.
+func TestDeleteAdoptedTenantWithFewTxnOps(t *testing.T) {
+	withTenants(t, 0, func(t *testing.T, r *tenantRig) {
+		kv, state := r.at(4).kv(), []string{"alive/%s", "lease/%s/1", "owner/%s", "record/%s", "tenants/%s"}
+		for _, name := range []string{"blue", "blue2"} {
+			r.create(1, name, 0)
+			record := fmt.Appendf(nil, `{"name": %q, "as": "/%[1]s/", "phase": "done"}`, name)
+			for _, key := range state {
+				r.must(errorOf(kv.Put(r.root, &pb.PutRequest{Key: fmt.Appendf(nil, gate.StatePrefix+key, name), Value: record})))
+			}
+		}
+		r.remove(4, "blue")
+		span := gate.Prefix(gate.StatePrefix)
+		resp, err := kv.Range(r.root, &pb.RangeRequest{Key: span.Start, RangeEnd: span.End, KeysOnly: true})
+		r.must(err)
+		var got, want []string
+		for _, kv := range resp.Kvs {
+			got = append(got, string(kv.Key))
+		}
+		for _, key := range state {
+			want = append(want, fmt.Sprintf(gate.StatePrefix+key, "blue2"))
+		}
+		if !slices.Equal(got, want) {
+			t.Errorf("got the keys %q, want %q", got, want)
+		}
+	}, func(cfg *node.Config) { cfg.MaxTxnOps = 3 })
 }

@@ -13,7 +13,6 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/tenancy/lookup"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 )
@@ -295,21 +294,9 @@ func (s *session) remove(ctx context.Context) error {
 	if err := s.dst.set(ctx, gate.ClosedSetting+name, nil); err != nil {
 		return err
 	}
-	txn := &pb.TxnRequest{
-		Compare: s.guards(),
-		Success: []*pb.RequestOp{
-			deleteOp([]byte(tenantsPrefix+name), nil),
-			deleteOp([]byte(RecordPrefix+name), nil), deleteOp([]byte(ownerPrefix+name), nil), deleteOp([]byte(alivePrefix+name), nil),
-		},
-		Failure: []*pb.RequestOp{getOp(RecordPrefix+name, 0)},
-	}
-	resp, err := s.dst.Txn(ctx, txn)
-	if errors.Is(err, rpctypes.ErrGRPCTooManyOps) { // the list can go first, because a record is valid without one
-		if _, err := s.dst.Txn(ctx, &pb.TxnRequest{Compare: txn.Compare, Success: txn.Success[:1]}); err != nil {
-			return err
-		}
-		resp, err = s.dst.Txn(ctx, &pb.TxnRequest{Compare: txn.Compare, Success: txn.Success[1:], Failure: txn.Failure})
-	}
+	resp, err := erase(name, func(ops []*pb.RequestOp) (*pb.TxnResponse, error) {
+		return s.dst.Txn(ctx, &pb.TxnRequest{Compare: s.guards(), Success: ops, Failure: []*pb.RequestOp{getOp(RecordPrefix+name, 0)}})
+	})
 	if err == nil && !resp.Succeeded && found(resp.Responses[0]) != nil {
 		return errSuperseded
 	}

@@ -132,7 +132,7 @@ func (s *Service) purge(ctx context.Context, resp *pontoonpb.TenantDeleteRespons
 		from, resp.Keys = to, resp.Keys+deleted.Deleted
 	}
 	for _, a := range adoptions {
-		if _, err := s.deps.KV.Txn(ctx, adopt.Erase(a.Name, a.modRevision)); err != nil {
+		if err := adopt.Erase(ctx, s.deps.KV, a.Name, a.modRevision); err != nil {
 			return err
 		}
 	}
