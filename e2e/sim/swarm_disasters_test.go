@@ -9,12 +9,14 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/e2e/history"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/storage"
+	"github.com/pontoon-kv/pontoon/txn"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
@@ -80,19 +82,7 @@ func (r *swarmRun) commitInDoubt(d *ids.Descriptor, survivor, witness *Node, los
 	c.Logf("lose the anchor %v", d)
 	c.raftFailed.Do(func() {}) // the recovery discards committed entries
 	w := watchOne(c, witness.index, history.Span{Key: other, End: other + "0"}, 0)
-	depose := sync.OnceFunc(func() {
-		for _, id := range lost {
-			c.net.Cut(survivor.id, id)
-			c.net.Cut(id, survivor.id)
-		}
-	})
-	defer r.atTxnSteps(func(point string, _ ids.Attempt) {
-		if point == "before-commit" {
-			depose()
-		}
-	})()
-	r.wg.Go(func() { _ = putAll(c, survivor.index, anchor+"-doubt", other+"-doubt") })
-	time.Sleep(100 * time.Millisecond)
+	r.deposeAtCommit(d, survivor, lost, anchor+"-doubt", other+"-doubt")
 	later := r.send(ctx, witness, r.newPut(other, 0)).revision
 	for range 200 {
 		if revisions, _, _ := w.seen(); slices.Contains(revisions, later) {
@@ -115,4 +105,38 @@ func (r *swarmRun) commitInDoubt(d *ids.Descriptor, survivor, witness *Node, los
 		}
 		return nil
 	})
+}
+
+// deposeAtCommit starts a transaction on the leader of its anchor, and cuts that node off from the followers just before
+// the Commit. Watchers can pass the Commit only if the followers have the locks. The anchor logs them in a retry, so most
+// runs first cause one, with a leader change that loses the volatile locks.
+func (r *swarmRun) deposeAtCommit(d *ids.Descriptor, leader *Node, followers []ids.NodeID, keys ...string) {
+	c, deposed := r.c, make(chan struct{})
+	depose := sync.OnceFunc(func() {
+		c.cutFrom(leader.index, c.indexes(followers))
+		for _, id := range followers {
+			c.net.MuteRange(id, leader.id, d.ID) // a cut link may deliver late, which would overwrite the Commit
+		}
+		close(deposed)
+	})
+	var retry atomic.Bool
+	retry.Store(r.rng.IntN(4) > 0)
+	defer r.atTxnSteps(func(point string, _ ids.Attempt) {
+		switch {
+		case point != txn.PointBeforeCommit:
+		case retry.Swap(false):
+			for _, to := range []int{c.indexes(followers)[0], leader.index} {
+				c.Transfer(d.ID, to)
+				time.Sleep(200 * time.Millisecond)
+			}
+		default:
+			depose()
+		}
+	})()
+	r.wg.Go(func() { _ = putAll(c, leader.index, keys...) })
+	select {
+	case <-deposed:
+	case <-time.After(servedWithin): // the first attempt has committed
+	}
+	time.Sleep(100 * time.Millisecond)
 }

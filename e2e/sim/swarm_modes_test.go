@@ -6,10 +6,12 @@ import (
 	"math/rand/v2"
 	"slices"
 	"time"
+
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
 )
 
 var modeFlag = flag.String("sim.mode", "",
-	"run short seeds of TestSwarm with only `crashes` or transactions, with any of the mishaps, or with the mishap of this name")
+	"run short seeds of TestSwarm with only `crashes`, transactions or a lost-anchor, with any of the mishaps, or with the mishap of this name")
 
 // mishap is an episode in which a disk, an address or a clock is not what its node believes, or a tool does not wait.
 // A run with a mishap has at least three replicas of each range, and no pending upgrade.
@@ -54,6 +56,11 @@ func drawInMode(seed uint64, mode string) (*swarm, error) {
 		s := drawLean(seed, rng, mishapFeatures, ^slowVolumes)
 		s.drawTransactions(1)
 		return s, nil
+	case "lost-anchor":
+		s := drawLean(seed, rng, mishapFeatures, ^(slowVolumes | Merges))
+		s.opt.Nodes, s.opt.Splits, s.opt.Policy = 6, 5, node.LeadersSpread // some ranges must survive the loss of two nodes
+		s.on[mode], s.names, s.episodes = true, append(s.names, mode), []string{"storm"}
+		return s, nil
 	case "crashes":
 		// Splits and moves are part of the load: they ingest tables, which are durable in another way than writes.
 		s := drawLean(seed, rng, crashFeatures, Kills|PowerLoss|CrashPoints|Majority|Targeted|Splits|Moves)
@@ -72,7 +79,7 @@ func drawInMode(seed uint64, mode string) (*swarm, error) {
 		}
 	}
 	if len(s.episodes) == 0 {
-		return nil, fmt.Errorf("invalid -sim.mode %q: expected crashes, transactions, mishaps, or a name in swarmMishaps", mode)
+		return nil, fmt.Errorf("invalid -sim.mode %q: expected crashes, transactions, lost-anchor, mishaps, or a name in swarmMishaps", mode)
 	}
 	return s, nil
 }
