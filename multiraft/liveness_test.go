@@ -1,6 +1,7 @@
 package multiraft
 
 import (
+	"flag"
 	"fmt"
 	"math/rand/v2"
 	"sync"
@@ -353,15 +354,13 @@ func TestStartIsPaced(t *testing.T) {
 	})
 }
 
+var sleepSeeds = flag.Uint64("multiraft.sleep-seeds", 100, "random schedules of TestSleepUnderFaults")
+
 // TestSleepUnderFaults mixes rare writes with crashes, one-way cuts and losses. Once the faults
 // end, every replica must catch up and sleep without any request.
 func TestSleepUnderFaults(t *testing.T) {
 	longtest.Skip(t)
-	seeds := uint64(10)
-	if longtest.Enabled() {
-		seeds = 100
-	}
-	for seed := range seeds {
+	for seed := range *sleepSeeds {
 		t.Run(fmt.Sprintf("seed=%d", seed), func(t *testing.T) {
 			runSleepy(t, 6, func(_ *testing.T, c *sleepyTest) {
 				random := rand.New(rand.NewPCG(seed, 2))

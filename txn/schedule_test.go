@@ -378,6 +378,10 @@ func (w *world) author(events []event, requests []*request, byTag map[string]*re
 }
 
 func TestSchedules(t *testing.T) {
+	quick := uint64(4)
+	if testing.Short() {
+		quick = 2
+	}
 	for i := range profiles {
 		p := &profiles[i]
 		t.Run(p.name, func(t *testing.T) {
@@ -385,7 +389,7 @@ func TestSchedules(t *testing.T) {
 			if *seedFlag == 0 {
 				seeds = nil
 				base := longtest.NextSeed(t)
-				for n := range longtest.Pick(4, *seedsFlag) {
+				for n := range longtest.Pick(quick, *seedsFlag) {
 					seeds = append(seeds, base+n)
 				}
 			}

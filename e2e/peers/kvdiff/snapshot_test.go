@@ -26,7 +26,7 @@ func TestSnapshot(t *testing.T) {
 	if seed == 0 {
 		seed = longtest.NextSeed(t)
 	}
-	for k := range 2 {
+	for k := range runs(2) {
 		r := newRun(t, seed+uint64(k)).start()
 		for i := range *opsFlag / 2 {
 			r.step(i, r.request())
