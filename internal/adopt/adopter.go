@@ -294,13 +294,7 @@ func (s *session) remove(ctx context.Context) error {
 	if err := s.dst.set(ctx, gate.ClosedSetting+name, nil); err != nil {
 		return err
 	}
-	resp, err := erase(name, func(ops []*pb.RequestOp) (*pb.TxnResponse, error) {
-		return s.dst.Txn(ctx, &pb.TxnRequest{Compare: s.guards(), Success: ops, Failure: []*pb.RequestOp{getOp(RecordPrefix+name, 0)}})
-	})
-	if err == nil && !resp.Succeeded && found(resp.Responses[0]) != nil {
-		return errSuperseded
-	}
-	return err
+	return erase(name, s.guards(), func(txn *pb.TxnRequest) (*pb.TxnResponse, error) { return s.dst.Txn(ctx, txn) })
 }
 
 // SourceTenants returns the tenants of a source. Only its root role can see them, which an adoption does not require.
