@@ -11,7 +11,7 @@ import (
 )
 
 var modeFlag = flag.String("sim.mode", "",
-	"run short seeds of TestSwarm with only `crashes`, transactions or a lost-anchor, with any of the mishaps, or with the mishap of this name")
+	"run short seeds of TestSwarm in this `mode`: crashes, transactions, outage, lost-anchor, mishaps, or the name of a mishap")
 
 // mishap is an episode in which a disk, an address or a clock is not what its node believes, or a tool does not wait.
 // A run with a mishap has at least three replicas of each range, and no pending upgrade.
@@ -56,9 +56,16 @@ func drawInMode(seed uint64, mode string) (*swarm, error) {
 		s := drawLean(seed, rng, mishapFeatures, ^slowVolumes)
 		s.drawTransactions(1)
 		return s, nil
+	case "outage":
+		s := drawLean(seed, rng, mishapFeatures, ^slowVolumes)
+		s.spread()
+		if s.episodes = []string{mode}; !s.on["leases"] {
+			s.on["leases"], s.names = true, append(s.names, "leases")
+		}
+		return s, nil
 	case "lost-anchor":
 		s := drawLean(seed, rng, mishapFeatures, ^(slowVolumes | Merges))
-		s.opt.Nodes, s.opt.Splits, s.opt.Policy = 6, 5, node.LeadersSpread // some ranges must survive the loss of two nodes
+		s.spread()
 		s.on[mode], s.names, s.episodes = true, append(s.names, mode), []string{"storm"}
 		return s, nil
 	case "crashes":
@@ -79,7 +86,7 @@ func drawInMode(seed uint64, mode string) (*swarm, error) {
 		}
 	}
 	if len(s.episodes) == 0 {
-		return nil, fmt.Errorf("invalid -sim.mode %q: expected crashes, transactions, lost-anchor, mishaps, or a name in swarmMishaps", mode)
+		return nil, fmt.Errorf("invalid -sim.mode %q: expected crashes, transactions, outage, lost-anchor, mishaps, or a name in swarmMishaps", mode)
 	}
 	return s, nil
 }
@@ -104,6 +111,9 @@ func drawLean(seed uint64, rng *rand.Rand, features []string, faults Faults) *sw
 	}
 	return s
 }
+
+// spread enlarges the cluster, so that one range can lose its quorum while others keep theirs.
+func (s *swarm) spread() { s.opt.Nodes, s.opt.Splits, s.opt.Policy = 6, 5, node.LeadersSpread }
 
 func (s *swarm) toleratesMishaps() bool {
 	replicated := s.opt.Replicas >= 3 || s.opt.Replicas < 0 && s.opt.Nodes >= 3
