@@ -20,8 +20,10 @@ const (
 	nodeJSON = `{"metadata": {"name": "node-%d"}, "status": {
 		"capacity": {"cpu": "64", "memory": "256Gi", "pods": "1000"},
 		"conditions": [{"type": "Ready", "status": "True"}]}}`
-	nodeLeaseJSON = `{"metadata": {"name": "node-%[1]d"}, "spec": {"holderIdentity": "node-%[1]d", "leaseDurationSeconds": 40}}`
-	runningJSON   = `{"status": {"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]}}`
+	// The node controller ignores all renewals of a lease that it has first seen without a renewTime.
+	nodeLeaseJSON = `{"metadata": {"name": "node-%[1]d"},
+		"spec": {"holderIdentity": "node-%[1]d", "leaseDurationSeconds": 40, "renewTime": %[2]q}}`
+	runningJSON = `{"status": {"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]}}`
 )
 
 // kubelets stands in for the machines of a Kubernetes cluster. It registers nodes, renews their leases, reports
@@ -34,7 +36,7 @@ func (k kubelets) run(ctx context.Context) {
 	defer wg.Wait()
 	for i := range machines {
 		k.insist(ctx, http.MethodPost, "/api/v1/nodes", fmt.Sprintf(nodeJSON, i))
-		k.insist(ctx, http.MethodPost, nodeLeases, fmt.Sprintf(nodeLeaseJSON, i))
+		k.insist(ctx, http.MethodPost, nodeLeases, fmt.Sprintf(nodeLeaseJSON, i, renewTime()))
 		wg.Go(func() { k.renewLease(ctx, i) })
 	}
 	work := make(chan pod, 4**pods) // large enough that the apiserver does not end the watch as too slow
@@ -54,10 +56,11 @@ func (k kubelets) run(ctx context.Context) {
 // renewLease does not wait for other nodes: on a busy machine, a round of all of them would outlast their grace period.
 func (k kubelets) renewLease(ctx context.Context, i int) {
 	for pause(ctx, renewPeriod) {
-		now := time.Now().UTC().Format("2006-01-02T15:04:05.000000Z")
-		k.insist(ctx, http.MethodPatch, fmt.Sprint(nodeLeases, "/node-", i), fmt.Sprintf(`{"spec": {"renewTime": %q}}`, now))
+		k.insist(ctx, http.MethodPatch, fmt.Sprint(nodeLeases, "/node-", i), fmt.Sprintf(`{"spec": {"renewTime": %q}}`, renewTime()))
 	}
 }
+
+func renewTime() string { return time.Now().UTC().Format("2006-01-02T15:04:05.000000Z") }
 
 type pod struct {
 	Metadata struct{ Name, Namespace, DeletionTimestamp string }
