@@ -118,15 +118,24 @@ func (p *pod) nodeID() uint64 {
 	if id := p.id.Load(); id != 0 {
 		return id
 	}
-	resp, err := (&http.Client{Timeout: 5 * time.Second}).Get("http://" + p.ip.String() + ":2381/metrics")
-	if err != nil {
-		return 0
-	}
-	defer resp.Body.Close()
-	text, _ := io.ReadAll(resp.Body) // the process may exit
-	if match := serverID.FindSubmatch(text); match != nil {
-		id, _ := strconv.ParseUint(string(match[1]), 16, 64) // the pattern has checked it
+	id, err := p.scrapeID()
+	if err == nil {
 		p.id.Store(id)
+	} else if p.served.Load() {
+		p.k.t.Logf("%s counts as down, because its node ID is unknown: %v", p.Name, err)
 	}
 	return p.id.Load()
+}
+
+func (p *pod) scrapeID() (uint64, error) {
+	resp, err := (&http.Client{Timeout: 5 * time.Second}).Get("http://" + p.ip.String() + ":2381/metrics")
+	if err != nil {
+		return 0, err
+	}
+	defer resp.Body.Close()
+	text, err := io.ReadAll(resp.Body)
+	if match := serverID.FindSubmatch(text); match != nil {
+		return strconv.ParseUint(string(match[1]), 16, 64)
+	}
+	return 0, cmp.Or(err, fmt.Errorf("/metrics returns %s: %.500s", resp.Status, text))
 }
