@@ -141,8 +141,12 @@ func (w *damageWorld) receive(r ids.RangeID) (*Import, error) {
 func (w *damageWorld) replace(between func()) {
 	affected := w.affected()
 	for i, r := range affected {
-		if _, err := w.receive(affected[0]); err == nil {
-			w.t.Fatalf("range %d accepts a snapshot before the repair", affected[0])
+		blocked := affected[0]
+		if w.size >= blobValueBytes { // a compaction can drop an erased replica's keys without reading the corrupt blob file
+			blocked = r
+		}
+		if _, err := w.receive(blocked); err == nil {
+			w.t.Fatalf("range %d accepts a snapshot before the repair", blocked)
 		}
 		check(w.t, w.e.EraseRange(r, 1, damageState(r).Descriptor.Span))
 		between()
