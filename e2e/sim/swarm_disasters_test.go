@@ -16,7 +16,6 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/storage"
-	"github.com/pontoon-kv/pontoon/txn"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
@@ -123,7 +122,7 @@ func (r *swarmRun) deposeAtCommit(d *ids.Descriptor, leader *Node, followers []i
 	retry.Store(r.rng.IntN(4) > 0)
 	defer r.atTxnSteps(func(point string, _ ids.Attempt) {
 		switch {
-		case point != txn.PointBeforeCommit:
+		case point != "before-commit":
 		case retry.Swap(false):
 			for _, to := range []int{c.indexes(followers)[0], leader.index} {
 				c.Transfer(d.ID, to)
