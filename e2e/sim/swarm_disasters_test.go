@@ -112,10 +112,7 @@ func (r *swarmRun) commitInDoubt(d *ids.Descriptor, survivor, witness *Node, los
 func (r *swarmRun) deposeAtCommit(d *ids.Descriptor, leader *Node, followers []ids.NodeID, keys ...string) {
 	c, deposed := r.c, make(chan struct{})
 	depose := sync.OnceFunc(func() {
-		c.cutFrom(leader.index, c.indexes(followers))
-		for _, id := range followers {
-			c.net.MuteRange(id, leader.id, d.ID) // a cut link may deliver late, which would overwrite the Commit
-		}
+		c.strandLeader(d.ID, leader.index, c.indexes(followers))
 		close(deposed)
 	})
 	var retry atomic.Bool
