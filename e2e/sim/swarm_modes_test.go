@@ -10,8 +10,18 @@ import (
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
 )
 
-var modeFlag = flag.String("sim.mode", "",
-	"run short seeds of TestSwarm in this `mode`: crashes, transactions, outage, lost-anchor, mishaps, or the name of a mishap")
+const modeNames = "crashes, transactions, lost-anchor, mishaps, or a name in soloEpisodes or swarmMishaps"
+
+var modeFlag = flag.String("sim.mode", "", "run short seeds of TestSwarm in this `mode`: "+modeNames)
+
+// soloEpisodes are modes that run only the episode of that name. Each adjusts the plan to a case that few ordinary seeds draw.
+var soloEpisodes = map[string]func(*swarm){
+	"outage":       func(s *swarm) { s.spread(); s.use("leases") },
+	"no-sequencer": func(s *swarm) { s.use("leases") },
+	"idle":         (*swarm).spread,
+	"absence":      func(s *swarm) { s.use("repair") },
+	"storm":        func(s *swarm) { s.use("watchers", "compaction") },
+}
 
 // mishap is an episode in which a disk, an address or a clock is not what its node believes, or a tool does not wait.
 // A run with a mishap has at least three replicas of each range, and no pending upgrade.
@@ -56,17 +66,11 @@ func drawInMode(seed uint64, mode string) (*swarm, error) {
 		s := drawLean(seed, rng, mishapFeatures, ^slowVolumes)
 		s.drawTransactions(1)
 		return s, nil
-	case "outage":
-		s := drawLean(seed, rng, mishapFeatures, ^slowVolumes)
-		s.spread()
-		if s.episodes = []string{mode}; !s.on["leases"] {
-			s.on["leases"], s.names = true, append(s.names, "leases")
-		}
-		return s, nil
 	case "lost-anchor":
 		s := drawLean(seed, rng, mishapFeatures, ^(slowVolumes | Merges))
 		s.spread()
-		s.on[mode], s.names, s.episodes = true, append(s.names, mode), []string{"storm"}
+		s.use(mode)
+		s.episodes = []string{"storm"}
 		return s, nil
 	case "crashes":
 		// Splits and moves are part of the load: they ingest tables, which are durable in another way than writes.
@@ -78,6 +82,11 @@ func drawInMode(seed uint64, mode string) (*swarm, error) {
 		return s, nil
 	}
 	s := drawLean(seed, rng, mishapFeatures, ^slowVolumes)
+	if prepare := soloEpisodes[mode]; prepare != nil {
+		prepare(s)
+		s.episodes = []string{mode}
+		return s, nil
+	}
 	s.opt.Nodes += oneOf(rng, 0, 0, 2)
 	s.opt.Splits += oneOf(rng, 0, 2)
 	for _, i := range rng.Perm(len(swarmMishaps)) {
@@ -86,7 +95,7 @@ func drawInMode(seed uint64, mode string) (*swarm, error) {
 		}
 	}
 	if len(s.episodes) == 0 {
-		return nil, fmt.Errorf("invalid -sim.mode %q: expected crashes, transactions, outage, lost-anchor, mishaps, or a name in swarmMishaps", mode)
+		return nil, fmt.Errorf("invalid -sim.mode %q: expected %s", mode, modeNames)
 	}
 	return s, nil
 }
@@ -106,10 +115,19 @@ func drawLean(seed uint64, rng *rand.Rand, features []string, faults Faults) *sw
 	}
 	for _, name := range features {
 		if full.on[name] {
-			s.on[name], s.names = true, append(s.names, name)
+			s.use(name)
 		}
 	}
 	return s
+}
+
+// use adds features to the plan.
+func (s *swarm) use(features ...string) {
+	for _, name := range features {
+		if !s.on[name] {
+			s.on[name], s.names = true, append(s.names, name)
+		}
+	}
 }
 
 // spread enlarges the cluster, so that one range can lose its quorum while others keep theirs.

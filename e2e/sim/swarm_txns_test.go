@@ -18,13 +18,7 @@ import (
 // drawTransactions adds each of the workloads and faults for batched transactions with the given odds.
 func (s *swarm) drawTransactions(odds float64) {
 	rng := rand.New(rand.NewPCG(s.opt.Seed, 76))
-	enable := func(feature string) {
-		for _, name := range []string{feature, "shared-batches"} {
-			if !s.on[name] {
-				s.on[name], s.names = true, append(s.names, name)
-			}
-		}
-	}
+	enable := func(feature string) { s.use(feature, "shared-batches") }
 	if rng.Float64() < odds || s.on["recovery"] || s.on["staggered-images"] {
 		enable("chains")
 		s.opt.Splits = max(s.opt.Splits, 3)
