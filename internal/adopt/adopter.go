@@ -199,8 +199,8 @@ func (s *session) resume(ctx context.Context) error {
 	if s.rec.Phase != Copying {
 		s.beginComparison() // either side may have been restored meanwhile, which causes no events
 	}
-	if err := s.adopter.checkClosed(ctx, &s.rec); err != nil {
-		return cmp.Or(s.commit(ctx), err) // another session may have cut or aborted
+	if err := s.checkClosed(ctx); err != nil {
+		return err
 	}
 	if s.atFirstKey() && s.rec.Trusted != 0 { // no watch resumes, so nothing else would notice a gap
 		return s.checkOldKeys(ctx, s.rec.Trusted)

@@ -1,6 +1,7 @@
 package adopt
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 
@@ -16,7 +17,8 @@ func (r *Record) ClosedSetting() (name string, value []byte) {
 	return gate.ClosedSetting + r.Name, value
 }
 
-// exposed reports whether the prefix accepts writes before its cut, as after a restore by 0.4.0.
+// exposed reports whether the prefix accepts writes before its cut, as after a restore by 0.4.0. Settings have no guards, so
+// a stalled command of an earlier adoption with the same name can also open it, at any time.
 func (a *Adopter) exposed(ctx context.Context, r *Record) (bool, error) {
 	name, value := r.ClosedSetting()
 	if value == nil {
@@ -36,6 +38,14 @@ func (a *Adopter) checkClosed(ctx context.Context, r *Record) error {
 		remedy += fmt.Sprintf("; if the clients have moved here, run pontoon adopt cut %s --force instead", r.Name)
 	}
 	return fmt.Errorf("the prefix %q accepts writes, so it may be in use: %s", r.As, remedy)
+}
+
+// checkClosed returns errSuperseded instead if the prefix is open because another session has cut or aborted.
+func (s *session) checkClosed(ctx context.Context) error {
+	if err := s.adopter.checkClosed(ctx, &s.rec); err != nil {
+		return cmp.Or(s.commit(ctx), err)
+	}
+	return nil
 }
 
 func (s *session) closePrefix(ctx context.Context) error {

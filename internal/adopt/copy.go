@@ -162,6 +162,9 @@ func (s *session) apply(ctx context.Context, kvs map[string]*mvccpb.KeyValue, cr
 	if err := s.holdLeases(ctx, leases); err != nil || len(kvs) == 0 {
 		return err
 	}
+	if err := s.checkClosed(ctx); err != nil {
+		return err
+	}
 	if !s.rec.Partial() { // a forced cut returns to this revision, and the stored one may be long compacted
 		s.rec.Whole.Destination = max(s.revision, s.created)
 	}
