@@ -230,7 +230,10 @@ func (a *Adopter) CheckAbort(ctx context.Context, r *Record) error {
 	if r.Phase.IsCut() {
 		return fmt.Errorf("the adoption %s is already cut, so its keys may be in use: pontoon adopt forget removes its record", r.Name)
 	}
-	return a.checkClosed(ctx, r)
+	if exposed, err := a.exposed(ctx, r); !exposed {
+		return err
+	}
+	return r.exposedError()
 }
 
 // Abort deletes the copy with its leases, and reopens the prefix. It deletes nothing from a prefix that is open.
@@ -248,7 +251,12 @@ func (a *Adopter) Abort(ctx context.Context, name string) error {
 	}
 	s.rec.Phase, s.rec.Compared, s.rec.Whole = Aborting, Point{}, Point{}
 	if !s.rec.Raised.IsZero() {
-		err = s.dst.with(namesOnly).scan(ctx, s.spans, func(p *page) error { return s.commit(ctx, deleteOp(s.dst.bounds(p.Span))) })
+		err = s.dst.with(namesOnly).scan(ctx, s.spans, func(p *page) error {
+			if err := s.checkClosed(ctx); err != nil {
+				return err
+			}
+			return s.commit(ctx, deleteOp(s.dst.bounds(p.Span)))
+		})
 	}
 	if err != nil {
 		return err

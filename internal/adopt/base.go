@@ -67,6 +67,9 @@ func (s *session) rebase(ctx context.Context) error {
 	}
 	raised := time.Now()
 	err := s.dst.with(sampled).scan(ctx, s.spans, func(p *page) error {
+		if err := s.checkClosed(ctx); err != nil {
+			return err
+		}
 		var ops []*pb.RequestOp
 		for _, kv := range p.kvs {
 			if kv.ModRevision <= base {

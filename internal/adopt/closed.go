@@ -18,21 +18,18 @@ func (r *Record) ClosedSetting() (name string, value []byte) {
 }
 
 // exposed reports whether the prefix accepts writes before its cut, as after a restore by 0.4.0. Settings have no guards, so
-// a stalled command of an earlier adoption with the same name can also open it, at any time.
+// a stalled command of an earlier adoption with the same name can also remove or replace the setting, at any time.
 func (a *Adopter) exposed(ctx context.Context, r *Record) (bool, error) {
 	name, value := r.ClosedSetting()
 	if value == nil {
 		return false, nil
 	}
-	closed, err := a.destination("").hasSetting(ctx, name)
+	closed, err := a.destination("").hasSetting(ctx, name, value)
 	return err == nil && !closed, err
 }
 
-// checkClosed returns an error if the prefix is exposed. It is never closed again: nothing tells whether clients use it.
-func (a *Adopter) checkClosed(ctx context.Context, r *Record) error {
-	if exposed, err := a.exposed(ctx, r); !exposed {
-		return err
-	}
+// exposedError gives the remedies for an exposed prefix. It is never closed again: nothing tells whether clients use it.
+func (r *Record) exposedError() error {
 	remedy := fmt.Sprintf("pontoon adopt forget %s ends the adoption and keeps the keys, which you must delete before you start again", r.Name)
 	if !r.Partial() {
 		remedy += fmt.Sprintf("; if the clients have moved here, run pontoon adopt cut %s --force instead", r.Name)
@@ -40,12 +37,12 @@ func (a *Adopter) checkClosed(ctx context.Context, r *Record) error {
 	return fmt.Errorf("the prefix %q accepts writes, so it may be in use: %s", r.As, remedy)
 }
 
-// checkClosed returns errSuperseded instead if the prefix is open because another session has cut or aborted.
+// checkClosed precedes each batch of changes to the copy, so that they spare the writes of clients.
 func (s *session) checkClosed(ctx context.Context) error {
-	if err := s.adopter.checkClosed(ctx, &s.rec); err != nil {
-		return cmp.Or(s.commit(ctx), err)
+	if exposed, err := s.adopter.exposed(ctx, &s.rec); !exposed {
+		return err
 	}
-	return nil
+	return cmp.Or(s.commit(ctx), s.rec.exposedError()) // another session may have cut or aborted
 }
 
 func (s *session) closePrefix(ctx context.Context) error {

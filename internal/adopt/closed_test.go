@@ -1,10 +1,14 @@
 package adopt
 
 import (
+	"bytes"
+	"context"
 	"testing"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
 // reopenByStalledAbort stalls an abort before it reopens the prefix. Meanwhile, a second abort finishes, and a new adoption
@@ -27,22 +31,94 @@ func (w *world) reopenByStalledAbort() (wait func() error) {
 
 func TestAdopterKeepsWritesToReopenedPrefix(t *testing.T) {
 	for name, change := range map[string]func(src *fake){
-		"the source writes the same key": func(src *fake) { src.put("/r/new", "source", 0) },
-		// The client's key then looks like one that the source has deleted.
+		"the source is idle":             func(*fake) {},
+		"the source writes the same key": func(src *fake) { src.put("/r/~", "source", 0) },
 		"the source's history has a gap": func(src *fake) { src.revision += replayMax; compactAll(src) },
 	} {
 		following(t, func(w *world, src *fake) {
 			wait := w.reopenByStalledAbort()
 			w.locked(func() {
-				w.dst.put("/blue/new", "client", 0)
+				w.dst.put("/blue/~", "client", 0)
 				change(src)
 			})
 			time.Sleep(time.Second)
 			err := wait()
-			if kv := w.dst.live["/blue/new"]; string(kv.GetValue()) != "client" {
+			if kv := w.dst.live["/blue/~"]; string(kv.GetValue()) != "client" {
 				w.failf("%s: the client's key is now %v", name, kv)
 			}
-			w.wantError(err, "may be in use")
+			w.wantError(err, "if the clients have moved here")
 		})
+	}
+}
+
+// Each command runs repeatedly, and the prefix opens at a later read each time.
+func TestNoBatchBeginsInReopenedPrefix(t *testing.T) {
+	for name, command := range map[string]func(w *world, src *fake) error{
+		"abort": func(w *world, _ *fake) error { return w.adopter(unlimited).Abort(w.t.Context(), "a") },
+		"rebase": func(w *world, src *fake) error {
+			src.revision = w.record("a").Base
+			return w.cut(unlimited, stopSource)
+		},
+	} {
+		for reads, reached := 0, true; reached; reads += longtest.Pick(3, 1) {
+			following(t, func(w *world, src *fake) {
+				w.manual, reached = true, false
+				left, opened := reads, 0
+				w.before = func(l link, req any) error {
+					if l.to == w.dst && isA[*pb.RangeRequest](req) {
+						if left--; left == -1 {
+							clear(w.dst.closed)
+							reached, opened = true, len(w.dst.log)
+						}
+					}
+					return nil
+				}
+				if err := command(w, src); !reached {
+					w.must(err)
+					return
+				}
+				for _, e := range w.dst.log[opened:] {
+					if bytes.HasPrefix(e.Kv.Key, []byte("/blue/")) {
+						w.failf("%s: %q changes after the prefix has opened at read %d", name, e.Kv.Key, reads)
+					}
+				}
+			})
+		}
+	}
+}
+
+// Keys with leases are created after the last page of a copy, in steps that apply nothing else.
+func TestQueuedKeysSpareReopenedPrefix(t *testing.T) {
+	inWorld(t, 1, layouts[0], func(w *world) {
+		w.manual = true
+		w.create()
+		ctx, cancel := context.WithTimeout(w.t.Context(), time.Minute)
+		defer cancel()
+		a := w.adopter(unlimited)
+		a.Progress = func(r Record) {
+			if r.Covered {
+				w.locked(func() { clear(w.dst.closed) })
+			}
+		}
+		w.wantError(a.Follow(ctx, "a"), "may be in use")
+	})
+}
+
+// A stalled adopter closes the prefix of an aborted adoption, which replaces the setting of a successor with another prefix.
+func TestSettingForAnotherPrefixDoesNotCount(t *testing.T) {
+	following(t, func(w *world, _ *fake) {
+		earlier := w.record("a")
+		earlier.As = "/green/"
+		w.dst.set(earlier.ClosedSetting())
+		w.wantError(w.adopter(unlimited).Abort(w.t.Context(), "a"), "may be in use")
+	})
+}
+
+// Settings are compared byte for byte, so another encoding would stop the adoptions that a release has started.
+func TestSettingOfReleasesCounts(t *testing.T) {
+	r := Record{Spec: Spec{Prefix: "/r/", As: "/b/", Exclude: []string{"/r/e/"}}, Raised: time.Now()}
+	const want = `[{"start":"L2Iv","end":"L2IvZS8="},{"start":"L2IvZTA=","end":"L2Iw"}]`
+	if _, got := r.ClosedSetting(); string(got) != want {
+		t.Errorf("got %s, expected %s", got, want)
 	}
 }

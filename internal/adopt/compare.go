@@ -152,6 +152,9 @@ func (s *session) compareKeys(ctx context.Context, keys []string) error {
 
 // differs records a difference, and returns the error that ends the command: somebody should find out its cause.
 func (s *session) differs(ctx context.Context, key string) error {
+	if err := s.checkClosed(ctx); err != nil {
+		return err
+	}
 	if s.rec.Phase != Copying { // the source may have been replaced during this step
 		if _, err := s.nextEvents(ctx, s.events.revision); err != nil {
 			return err

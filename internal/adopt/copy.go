@@ -176,6 +176,9 @@ func (s *session) apply(ctx context.Context, kvs map[string]*mvccpb.KeyValue, cr
 // that the watch does not fall behind.
 func (s *session) copy(ctx context.Context, p *page) error {
 	if s.scan.done {
+		if err := s.checkClosed(ctx); err != nil {
+			return err
+		}
 		if err := s.createQueued(ctx, pageKeysMax/4+s.queue.added); err != nil || len(s.queue.kvs) > 0 {
 			return err
 		}

@@ -28,7 +28,7 @@ type fake struct {
 	live            map[string]*mvccpb.KeyValue
 	leases          map[int64]int64
 	alarms          map[uint64]bool
-	closed          map[string]bool // by setting
+	closed          map[string][]byte // by setting
 	opsMax          int
 	version         string
 	ignoresAlarms   bool
@@ -49,7 +49,7 @@ type fake struct {
 func newFake(id uint64) *fake {
 	return &fake{
 		id: id, revision: 1, live: map[string]*mvccpb.KeyValue{}, leases: map[int64]int64{}, alarms: map[uint64]bool{},
-		closed: map[string]bool{}, opsMax: 128, version: "3.7.0",
+		closed: map[string][]byte{}, opsMax: 128, version: "3.7.0",
 		owners: map[int64]*pontoonpb.LeaseOwner{}, registered: map[int64]bool{}, loaded: map[int64]int{},
 	}
 }
@@ -79,7 +79,7 @@ func (f *fake) erase() {
 	f.restores++
 }
 
-func (f *fake) anyClosed() bool { return slices.Contains(slices.Collect(maps.Values(f.closed)), true) }
+func (f *fake) anyClosed() bool { return len(f.closed) > 0 }
 
 func within(key, start, end []byte) bool {
 	if len(end) == 0 {
@@ -267,10 +267,8 @@ func (f *fake) serve(req any) (proto.Message, error) {
 		return f.serve(&pb.LeaseGrantRequest{ID: r.Id, TTL: r.Ttl})
 	case *pontoonpb.SettingsRequest:
 		resp := &pontoonpb.SettingsResponse{}
-		for name, closed := range f.closed {
-			if closed {
-				resp.Settings = append(resp.Settings, &pontoonpb.SettingRecord{Name: name, Value: []byte("[]")})
-			}
+		for name, value := range f.closed {
+			resp.Settings = append(resp.Settings, &pontoonpb.SettingRecord{Name: name, Value: value})
 		}
 		return resp, nil
 	case *pb.CompactionRequest:
@@ -327,7 +325,9 @@ func (f *fake) set(name string, value []byte) {
 			}
 		}
 	default:
-		f.closed[name] = len(value) > 0
+		if f.closed[name] = value; len(value) == 0 {
+			delete(f.closed, name)
+		}
 	}
 }
 

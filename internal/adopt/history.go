@@ -120,6 +120,9 @@ func (s *session) checkSource(ctx context.Context, h *pb.ResponseHeader) error {
 
 // skipGap copies all keys again, instead of applying the changes that the copy lacks.
 func (s *session) skipGap(ctx context.Context, why string) error {
+	if err := s.checkClosed(ctx); err != nil { // or the source would be blamed for the writes of clients
+		return err
+	}
 	s.adopter.Notice(s.rec.Name + ": checking all keys again, because " + why)
 	s.changes++
 	trusted := s.rec.Whole.Source

@@ -256,7 +256,7 @@ func (w *world) check() {
 			w.failf("both sides of %s accept writes", spec.Name)
 		case cut && !rec.Clone && (src.revision >= rec.Base || w.dst.lowestFloor(&spec) < rec.Base):
 			w.failf("revisions of the source are valid after the cut: the floor is %d", w.dst.floor)
-		case !cut && !w.manual && !rec.Raised.IsZero() && !w.dst.closed[gate.ClosedSetting+spec.Name]:
+		case !cut && !w.manual && !rec.Raised.IsZero() && w.dst.closed[gate.ClosedSetting+spec.Name] == nil:
 			w.failf("%s is open before the cut", spec.Name)
 		case !cut && rec.Name != "" && slices.Min(append(slices.Collect(maps.Values(w.dst.leases)), gate.HeldTTLMin)) < gate.HeldTTLMin:
 			w.failf("a lease can expire before the cut: %v", w.dst.leases)
@@ -271,8 +271,8 @@ func (w *world) checkCut() {
 	}
 	for _, spec := range w.specs {
 		rec, src := w.record(spec.Name), w.sources[spec.Name]
-		if rec.Phase != Done || w.dst.closed[gate.ClosedSetting+spec.Name] {
-			w.failf("%s is %s, and these are closed: %v", spec.Name, rec.Phase, w.dst.closed)
+		if rec.Phase != Done || w.dst.closed[gate.ClosedSetting+spec.Name] != nil {
+			w.failf("%s is %s, and these are closed: %s", spec.Name, rec.Phase, w.dst.closed)
 		}
 		if w.checkSame("cut", &spec, Point{Source: rec.Whole.Source}); rec.Forced {
 			continue
@@ -449,7 +449,7 @@ func (w *world) abortAll() {
 	}
 	w.locked(func() {
 		if len(w.dst.live)+len(w.dst.leases) > 0 || w.dst.anyClosed() {
-			w.failf("an abort leaves %v, %v and %v", w.dst.live, w.dst.leases, w.dst.closed)
+			w.failf("an abort leaves %v, %v and %s", w.dst.live, w.dst.leases, w.dst.closed)
 		}
 	})
 }

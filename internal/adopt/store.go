@@ -1,6 +1,7 @@
 package adopt
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"slices"
@@ -92,9 +93,11 @@ func (s *store) set(ctx context.Context, name string, value []byte) error {
 	return err
 }
 
-func (s *store) hasSetting(ctx context.Context, name string) (bool, error) {
+func (s *store) hasSetting(ctx context.Context, name string, value []byte) (bool, error) {
 	resp, err := pontoonpb.NewAdminClient(s.conn).Settings(ctx, &pontoonpb.SettingsRequest{Linearizable: true})
-	return slices.ContainsFunc(resp.GetSettings(), func(r *pontoonpb.SettingRecord) bool { return r.Name == name && len(r.Value) > 0 }), err
+	return slices.ContainsFunc(resp.GetSettings(), func(r *pontoonpb.SettingRecord) bool {
+		return r.Name == name && bytes.Equal(r.Value, value)
+	}), err
 }
 
 func (s *store) leaseIDs(ctx context.Context) (ids []int64, _ error) {
