@@ -101,11 +101,11 @@ func drawSwarm(seed uint64) *swarm {
 	}
 	for _, f := range swarmFeatures {
 		if rng.Float64() < f.odds && s.allows(f.name) {
-			s.on[f.name], s.names = true, append(s.names, f.name)
+			s.use(f.name)
 		}
 	}
 	if seed%7 == 3 && s.allows("adoption") { // a draw would change the episodes of every seed
-		s.on["adoption"], s.names = true, append(s.names, "adoption")
+		s.use("adoption")
 	}
 	if s.on["wide"] { // enough ranges and leading nodes that watchers use node claims and the sequencer's record of activity
 		s.opt.Nodes, s.opt.Replicas, s.opt.Splits, s.opt.Policy = 6, 3, 8, node.LeadersSpread
@@ -114,7 +114,7 @@ func drawSwarm(seed uint64) *swarm {
 	s.drawEpisodes(rng)
 	s.drawDisks(rng)
 	if (s.on["destruction"] || slices.Contains(s.episodes, "outage")) && rng.IntN(4) > 0 {
-		s.on["shared-batches"], s.names = true, append(s.names, "shared-batches")
+		s.use("shared-batches")
 	}
 	return s
 }
