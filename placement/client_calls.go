@@ -95,8 +95,16 @@ func (c *Client) UpdateRange(ctx context.Context, d *ids.Descriptor) error {
 
 // PutSetting changes a setting. Every later answer of an exchange carries a higher settings version.
 func (c *Client) PutSetting(ctx context.Context, name string, value []byte) error {
+	return c.PutSettingWithToken(ctx, name, value, 0)
+}
+
+// PutSettingWithToken is PutSetting with a fencing token; see pontoonpb.SettingRecord.
+func (c *Client) PutSettingWithToken(ctx context.Context, name string, value []byte, token uint64) error {
 	_, err := c.call(ctx, &pontoonpb.PlacementCall{Kind: &pontoonpb.PlacementCall_PutSetting{
-		PutSetting: &pontoonpb.SettingRecord{Name: name, Value: value}}}, true)
+		PutSetting: &pontoonpb.SettingRecord{Name: name, Value: value, FencingToken: token}}}, true)
+	if token != 0 && errors.Is(err, catalog.Unready(catalog.FeatureFencingTokens)) { // adoptions must work during an upgrade
+		return c.PutSetting(ctx, name, value)
+	}
 	return err
 }
 

@@ -18,6 +18,7 @@ type oldLeader struct {
 	transport.Transport
 	features []string
 	accepted int
+	token    uint64 // of the last call
 }
 
 func (l *oldLeader) Alive(ids.NodeID) bool { return true }
@@ -26,6 +27,7 @@ func (l *oldLeader) Go(_ context.Context, _ ids.NodeID, _ transport.Method, payl
 	var call pontoonpb.PlacementCall
 	if err := proto.Unmarshal(payload, &call); err == nil && call.GetReport() == nil {
 		l.accepted++
+		l.token = call.GetPutSetting().GetFencingToken()
 	}
 	done(proto.Marshal(&pontoonpb.PlacementReply{Features: l.features}))
 }
@@ -72,6 +74,21 @@ func TestOldLeaderGetsNoNewFeature(t *testing.T) {
 		}
 		if c.FinishUpgrade(ctx) == nil {
 			t.Error("the upgrade counts as finished")
+		}
+	})
+}
+
+func TestFencingTokenWaitsForUpgrade(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		for want, features := range map[uint64][]string{0: nil, 7: catalog.Features()} {
+			leader := &oldLeader{features: features}
+			c, err := NewClient(ClientConfig{Node: 1, Nodes: []ids.NodeID{2}, Transport: leader})
+			if err != nil {
+				t.Fatal(err)
+			}
+			if err := c.PutSettingWithToken(t.Context(), "adopt/closed/a", nil, 7); err != nil || leader.accepted != 1 || leader.token != want {
+				t.Errorf("the leader got %d calls with the token %d, expected one with %d: %v", leader.accepted, leader.token, want, err)
+			}
 		}
 	})
 }

@@ -3,6 +3,7 @@ package sim
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"strings"
@@ -49,6 +50,7 @@ func (r *swarmRun) adopt() {
 	})
 	r.revokeHeldLeases(id + 1)
 	r.fenceAndCreate()
+	r.sendStaleTokens()
 	r.atEnd = append(r.atEnd, func() {
 		r.expect(servedWithin, "the prefix is closed", func(ctx context.Context) error {
 			for _, id := range []int64{id, id + 1} {
@@ -125,6 +127,24 @@ func TestClosedPrefix(t *testing.T) {
 		set(gate.ClosedSetting+"a", nil)
 		for i := 1; i <= 4; i++ {
 			c.must(errorOf(put(i, "a/1")))
+		}
+	})
+}
+
+func TestFencingTokenOnlyForClosedPrefix(t *testing.T) {
+	adopting(t, func(c *Cluster, at func(int) endpoint, _ func(string, []byte)) {
+		put := func(name string, value []byte, token uint64) error {
+			return errorOf(at(4).admin().SettingPut(c.t.Context(), &pontoonpb.SettingRecord{Name: name, Value: value, FencingToken: token}))
+		}
+		const closed = gate.ClosedSetting + "a"
+		c.must(put(closed, closedPrefix("a/"), 2))
+		if err := put(closed, nil, 1); !errors.Is(err, gate.ErrStaleToken) {
+			c.t.Errorf("a stale removal returns %v", err)
+		}
+		for name, value := range map[string][]byte{"balance": nil, gate.FenceSetting + "a": nil, closed: []byte("x")} {
+			if err := put(name, value, 3); status.Code(err) != codes.InvalidArgument {
+				c.t.Errorf("%s=%s with a token returns %v", name, value, err)
+			}
 		}
 	})
 }

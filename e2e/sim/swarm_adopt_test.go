@@ -3,6 +3,7 @@ package sim
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"slices"
@@ -31,6 +32,30 @@ func (r *swarmRun) fenceAndCreate() {
 		}
 		if wrong, _ := fenceUnderWriters(ctx, r.at(n), writers, round); wrong != "" {
 			r.errorf("%s", wrong)
+		}
+	})
+}
+
+// sendStaleTokens closes and opens a prefix with growing fencing tokens, and tries tokens below the last acknowledged one.
+func (r *swarmRun) sendStaleTokens() {
+	put := func(ctx context.Context, n *Node, token uint64) error {
+		set := &pontoonpb.SettingRecord{Name: gate.ClosedSetting + "tokens", FencingToken: token}
+		if token%2 == 0 {
+			set.Value = closedPrefix("tokens/")
+		}
+		return errorOf(r.at(n).admin().SettingPut(ctx, set))
+	}
+	sent, acked := uint64(2), uint64(2)
+	r.expect(servedWithin, "a fencing token is stored", func(ctx context.Context) error { return put(ctx, r.anyNode(), sent) })
+	r.every(5*time.Second, func(ctx context.Context, n *Node, _ *rand.Rand) {
+		if put(ctx, n, acked-1) == nil {
+			r.errorf("the fencing token %d is accepted after %d", acked-1, acked)
+		}
+		sent++
+		if err := put(ctx, n, sent); err == nil {
+			acked = sent
+		} else if errors.Is(err, gate.ErrStaleToken) {
+			r.errorf("the latest fencing token %d is rejected", sent)
 		}
 	})
 }

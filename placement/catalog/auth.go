@@ -1,7 +1,6 @@
 package catalog
 
 import (
-	"maps"
 	"slices"
 
 	"github.com/pontoon-kv/pontoon/auth"
@@ -47,23 +46,6 @@ func (k *Catalog) changeAuth(c *pontoonpb.AuthCommand) (Result, []Record) {
 func lacksStart(c *pontoonpb.AuthCommand) bool {
 	var r pontoonpb.NamespaceSetRequest
 	return c.GetMethod() == "NamespaceSet" && c.GetStart() == nil && proto.Unmarshal(c.GetRequest(), &r) == nil && !r.Preview
-}
-
-// putSettings applies the settings of an auth command. A removed one leaves no record, because tenants come and go.
-func (k *Catalog) putSettings(settings map[string][]byte) (records []Record) {
-	if len(settings) == 0 {
-		return nil
-	}
-	for _, name := range slices.Sorted(maps.Keys(settings)) {
-		stored := settingRecord(&pontoonpb.SettingRecord{Name: name, Value: settings[name]})
-		if k.settings[name] = settings[name]; len(settings[name]) == 0 {
-			delete(k.settings, name)
-			stored.Value = nil
-		}
-		records = append(records, stored)
-	}
-	k.settingsVersion++
-	return append(records, k.counters())
 }
 
 func authRecord(m auth.Record) Record {

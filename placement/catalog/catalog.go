@@ -68,6 +68,7 @@ type Catalog struct {
 	// settingsVersion counts the changes of settings.
 	settingsVersion uint64
 	settings        map[string][]byte
+	tokens          map[string]uint64 // the fencing token of each setting's last change, if that had one
 	nodes           map[ids.NodeID]Node
 	ranges          *directory.Directory
 	jobs            map[uint64]Job
@@ -105,6 +106,7 @@ func empty() *Catalog {
 		floor:     NoFloor,
 		nextRange: ids.FirstUserRange + 1,
 		settings:  map[string][]byte{},
+		tokens:    map[string]uint64{},
 		nodes:     map[ids.NodeID]Node{},
 		ranges:    directory.New(),
 		jobs:      map[uint64]Job{},

@@ -65,6 +65,8 @@ const (
 	FeatureTxnDecisions = "txn-decisions"
 	FeatureMemberList   = "member-list"
 	FeatureTenants      = "tenants"
+
+	FeatureFencingTokens = "fencing-tokens"
 )
 
 type feature struct {
@@ -133,6 +135,8 @@ var features = []feature{
 	{FeatureMemberList, "member lists without polling"},
 	// 0.5.0 cannot read their records, and would show a tenant the history of its predecessor.
 	{FeatureTenants, "tenants"},
+	// A replica of 0.5.0 would apply a change of a setting that the others reject.
+	{FeatureFencingTokens, "fencing of stalled adopt commands"},
 }
 
 // The following is not gated, so an earlier release may find it in its data and in messages:

@@ -108,7 +108,7 @@ func (k *Catalog) Records() []Record {
 		out = append(out, decisionRecord(d))
 	}
 	for name, value := range k.settings {
-		out = append(out, settingRecord(&pontoonpb.SettingRecord{Name: name, Value: value}))
+		out = append(out, settingRecord(&pontoonpb.SettingRecord{Name: name, Value: value, FencingToken: k.tokens[name]}))
 	}
 	for _, row := range k.floors.rows {
 		out = append(out, record(kindFloor, row.Prefix, row))
@@ -208,7 +208,7 @@ func (l *Loader) add(kind byte, value []byte) error {
 		if err := proto.Unmarshal(value, &m); err != nil {
 			return err
 		}
-		k.settings[m.Name] = m.Value
+		k.storeSetting(&m)
 	default:
 		return fmt.Errorf("unknown kind: written by a newer version")
 	}

@@ -29,6 +29,7 @@ func Required(c *pontoonpb.PlacementCall) (features []string) {
 		need(FeatureLeaseOwners, isQuota && q.Leases > 0)
 		need(FeatureRules, rule.IsChange(set.GetName()))
 		need(FeatureFences, strings.HasPrefix(set.GetName(), gate.FenceSetting) && len(set.GetValue()) > 0)
+		need(FeatureFencingTokens, set.GetFencingToken() != 0)
 	}
 	need(FeatureManualPlacement, len(c.GetSetNodeState().GetLabels()) > 0 || len(preview.GetSuppose().GetLabels()) > 0)
 	need(FeatureNamespaces, changesNamespace(c.GetAuth()))

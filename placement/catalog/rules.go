@@ -60,17 +60,6 @@ func checkNewRule(name string, value []byte) error {
 var ErrTooManyRules = status.Errorf(codes.FailedPrecondition,
 	"pontoon: a cluster can have at most %d placement rules: remove one first", rule.Max)
 
-// putSetting changes a setting.
-func (k *Catalog) putSetting(s *pontoonpb.SettingRecord) (Result, []Record) {
-	if rule.IsChange(s.GetName()) && k.Has(FeatureRules) {
-		return k.changeRules(s)
-	}
-	k.settings[s.GetName()] = s.GetValue()
-	k.rulesRead = k.rulesRead && !rule.IsSetting(s.GetName())
-	k.settingsVersion++
-	return Result{}, []Record{k.counters(), settingRecord(s)}
-}
-
 // changeRules applies all the rule changes of a setting, or none. A removed rule leaves no record, so the number of
 // records is bounded too.
 func (k *Catalog) changeRules(s *pontoonpb.SettingRecord) (Result, []Record) {

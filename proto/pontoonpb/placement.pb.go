@@ -1417,9 +1417,13 @@ func (x *FeatureState) GetInForce() []string {
 }
 
 type SettingRecord struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Value         []byte                 `protobuf:"bytes,2,opt,name=value,proto3" json:"value,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Value []byte                 `protobuf:"bytes,2,opt,name=value,proto3" json:"value,omitempty"`
+	// Only for the settings that close the prefixes of adoptions. A change is rejected if the setting's last change had a
+	// higher token. A change without a token always applies, and resets the token. Tokens are ignored until the upgrade
+	// from 0.5.0 is finished.
+	FencingToken  uint64 `protobuf:"varint,3,opt,name=fencing_token,json=fencingToken,proto3" json:"fencing_token,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1466,6 +1470,13 @@ func (x *SettingRecord) GetValue() []byte {
 		return x.Value
 	}
 	return nil
+}
+
+func (x *SettingRecord) GetFencingToken() uint64 {
+	if x != nil {
+		return x.FencingToken
+	}
+	return 0
 }
 
 // SequencerState is the part of the catalog that belongs to the sequencer.
@@ -5942,10 +5953,11 @@ const file_placement_proto_rawDesc = "" +
 	"\rFinishUpgrade\x12\x1a\n" +
 	"\bfeatures\x18\x01 \x03(\tR\bfeatures\")\n" +
 	"\fFeatureState\x12\x19\n" +
-	"\bin_force\x18\x01 \x03(\tR\ainForce\"9\n" +
+	"\bin_force\x18\x01 \x03(\tR\ainForce\"^\n" +
 	"\rSettingRecord\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\fR\x05value\"\x95\x01\n" +
+	"\x05value\x18\x02 \x01(\fR\x05value\x12#\n" +
+	"\rfencing_token\x18\x03 \x01(\x04R\ffencingToken\"\x95\x01\n" +
 	"\x0eSequencerState\x12\x14\n" +
 	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x12\x16\n" +
 	"\x06holder\x18\x02 \x01(\x04R\x06holder\x12\x1f\n" +

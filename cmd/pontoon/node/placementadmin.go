@@ -29,6 +29,7 @@ type placementAdmin struct{ n *Node }
 var (
 	_ router.PlacementAdmin      = placementAdmin{}
 	_ optional.LeaseSplitChecker = placementAdmin{}
+	_ optional.FencingTokens     = placementAdmin{}
 	_ optional.Labeler           = placementAdmin{}
 	_ optional.RemovalChecker    = placementAdmin{}
 	_ optional.Recoverer         = placementAdmin{}
@@ -97,6 +98,16 @@ func (s placementAdmin) PutSetting(ctx context.Context, name string, value []byt
 		return err
 	}
 	return s.n.frontend.confirmFence(ctx, name, value)
+}
+
+func (s placementAdmin) PutSettingWithToken(ctx context.Context, name string, value []byte, token uint64) error {
+	if err := gate.CheckToken(name); err != nil {
+		return setting.Invalid(err)
+	}
+	if err := settingcheck.Usable(name, value); err != nil {
+		return err
+	}
+	return s.n.client.PutSettingWithToken(ctx, name, value, token)
 }
 
 func (s placementAdmin) FinishUpgrade(ctx context.Context) error {

@@ -4,6 +4,9 @@ import (
 	"fmt"
 	"strconv"
 	"strings"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 )
 
 // StatePrefix begins the keys in which adoptions keep their progress.
@@ -21,6 +24,17 @@ const (
 	// ReleaseSetting takes a Release as JSON. It is executed, and not stored.
 	ReleaseSetting = SettingPrefix + "release-leases"
 )
+
+// ErrStaleToken rejects a change of a ClosedSetting that a later one has overtaken.
+var ErrStaleToken = status.Error(codes.FailedPrecondition, "pontoon: the setting was last changed with a higher fencing token")
+
+// CheckToken returns an error unless changes of a setting may have a fencing token.
+func CheckToken(name string) error {
+	if !strings.HasPrefix(name, ClosedSetting) || strings.HasPrefix(name, FenceSetting) {
+		return fmt.Errorf("the setting %q takes no fencing token: omit it", name)
+	}
+	return nil
+}
 
 // Fence closes the keys that another cluster has adopted from this one. 0.4.0 rejects its JSON as invalid.
 type Fence struct {

@@ -314,6 +314,9 @@ func (s *Service) Settings(ctx context.Context, r *pontoonpb.SettingsRequest) (*
 func (s *Service) SettingPut(ctx context.Context, r *pontoonpb.SettingRecord) (*pontoonpb.Recorded, error) {
 	user := s.deps.Guard.User(ctx)
 	return askPlacement(ctx, s, func(ctx context.Context, p PlacementAdmin) (*pontoonpb.Recorded, error) {
+		if f, ok := p.(optional.FencingTokens); ok && r.FencingToken != 0 {
+			return &pontoonpb.Recorded{}, f.PutSettingWithToken(ctx, r.Name, r.Value, r.FencingToken)
+		}
 		err := p.PutSetting(ctx, r.Name, r.Value)
 		if o, ok := p.(Overviews); ok && err == nil {
 			err = o.NoteSetting(ctx, r.Name, r.Value, user)

@@ -1,0 +1,51 @@
+package catalog
+
+import (
+	"maps"
+	"slices"
+
+	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
+	"github.com/pontoon-kv/pontoon/internal/rule"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+)
+
+// putSetting changes a setting. A removed one keeps its record, and with it its fencing token.
+func (k *Catalog) putSetting(s *pontoonpb.SettingRecord) (Result, []Record) {
+	if rule.IsChange(s.GetName()) && k.Has(FeatureRules) {
+		return k.changeRules(s)
+	}
+	if token := s.GetFencingToken(); token != 0 && token < k.tokens[s.GetName()] {
+		return Result{Err: gate.ErrStaleToken}, nil
+	}
+	k.storeSetting(s)
+	k.rulesRead = k.rulesRead && !rule.IsSetting(s.GetName())
+	k.settingsVersion++
+	return Result{}, []Record{k.counters(), settingRecord(s)}
+}
+
+// putSettings applies the settings of an auth command. A removed one leaves no record, because tenants come and go.
+func (k *Catalog) putSettings(settings map[string][]byte) (records []Record) {
+	if len(settings) == 0 {
+		return nil
+	}
+	for _, name := range slices.Sorted(maps.Keys(settings)) {
+		s := &pontoonpb.SettingRecord{Name: name, Value: settings[name]}
+		stored := settingRecord(s)
+		if k.storeSetting(s); len(s.Value) == 0 {
+			delete(k.settings, name)
+			stored.Value = nil
+		}
+		records = append(records, stored)
+	}
+	k.settingsVersion++
+	return append(records, k.counters())
+}
+
+func (k *Catalog) storeSetting(s *pontoonpb.SettingRecord) {
+	k.settings[s.GetName()] = s.GetValue()
+	if s.GetFencingToken() == 0 {
+		delete(k.tokens, s.GetName())
+	} else {
+		k.tokens[s.GetName()] = s.GetFencingToken()
+	}
+}
