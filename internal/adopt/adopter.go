@@ -135,10 +135,11 @@ func (a *Adopter) Follow(ctx context.Context, name string) error {
 }
 
 // retract undoes the unguarded requests that a superseded session may have made after the cut or the abort: closing the
-// prefix, and holding leases. Those are left to expire, because a client may have begun to use one.
+// prefix of a destination that ignores fencing tokens, and holding leases. Those are left to expire, because a client may
+// have begun to use one.
 func (s *session) retract(ctx context.Context) error {
 	if s.closing {
-		if err := s.dst.set(ctx, gate.ClosedSetting+s.rec.Name, nil); err != nil {
+		if err := s.openPrefix(ctx); err != nil && !errors.Is(err, errSuperseded) {
 			return err
 		}
 	}
@@ -298,11 +299,10 @@ func (a *Adopter) Forget(ctx context.Context, name string) error {
 }
 
 func (s *session) remove(ctx context.Context) error {
-	name := s.rec.Name
-	if err := s.dst.set(ctx, gate.ClosedSetting+name, nil); err != nil {
+	if err := s.openPrefix(ctx); err != nil {
 		return err
 	}
-	return erase(name, s.guards(), func(txn *pb.TxnRequest) (*pb.TxnResponse, error) { return s.dst.Txn(ctx, txn) })
+	return erase(s.rec.Name, s.guards(), func(txn *pb.TxnRequest) (*pb.TxnResponse, error) { return s.dst.Txn(ctx, txn) })
 }
 
 // SourceTenants returns the tenants of a source. Only its root role can see them, which an adoption does not require.

@@ -3,9 +3,11 @@ package adopt
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 
 	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 
 // ClosedSetting returns the setting that keeps other writers out of the prefix. The value is nil unless the prefix
@@ -17,8 +19,8 @@ func (r *Record) ClosedSetting() (name string, value []byte) {
 	return gate.ClosedSetting + r.Name, value
 }
 
-// exposed reports whether the prefix accepts writes before its cut, as after a restore by 0.4.0. Settings have no guards, so
-// a stalled command of an earlier adoption with the same name can also remove or replace the setting, at any time.
+// exposed reports whether the prefix accepts writes before its cut, as after a restore by 0.4.0. An operator can also
+// remove the setting at any time, and so can a stalled command unless both it and the setting have a fencing token.
 func (a *Adopter) exposed(ctx context.Context, r *Record) (bool, error) {
 	name, value := r.ClosedSetting()
 	if value == nil {
@@ -50,5 +52,21 @@ func (s *session) closePrefix(ctx context.Context) error {
 		return err
 	}
 	s.closing = true
-	return s.dst.set(ctx, gate.ClosedSetting+s.rec.Name, encode(s.rec.targets()))
+	return s.setClosed(ctx, encode(s.rec.targets()))
+}
+
+func (s *session) openPrefix(ctx context.Context) error { return s.setClosed(ctx, nil) }
+
+// setClosed changes the setting of the prefix. The record's revision is the fencing token: it grows with each session, also
+// across adoptions with the same name, so a delayed request cannot undo a later one.
+func (s *session) setClosed(ctx context.Context, value []byte) error {
+	set := &pontoonpb.SettingRecord{Name: gate.ClosedSetting + s.rec.Name, Value: value, FencingToken: uint64(s.revision)}
+	if _, err := pontoonpb.NewAdminClient(s.dst.conn).SettingPut(ctx, set); !errors.Is(err, gate.ErrStaleToken) {
+		return err
+	}
+	if err := s.commit(ctx); err != nil {
+		return err
+	}
+	// No later session exists, so the higher token is from before a restore of the destination. It must not block the cut.
+	return s.dst.set(ctx, set.Name, value)
 }

@@ -3,23 +3,20 @@ package adopt
 import (
 	"bytes"
 	"context"
+	"errors"
 	"testing"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
 	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
-	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// reopenByStalledAbort stalls an abort before it reopens the prefix. Meanwhile, a second abort finishes, and a new adoption
-// takes the name. It returns a function that waits for the new adopter, which is still running when its prefix opens.
-func (w *world) reopenByStalledAbort() (wait func() error) {
+// stallAbort stalls an abort before it reopens the prefix. Meanwhile, a second abort finishes, and a new adoption takes
+// the name. It returns a function that waits for the new adopter, which is running when the stalled request arrives.
+func (w *world) stallAbort() (wait func() error) {
 	w.manual = true
-	reopens := func(req any) bool {
-		setting, ok := req.(*pontoonpb.SettingRecord)
-		return ok && len(setting.Value) == 0
-	}
-	w.interrupt(reopens, func() {
+	w.interrupt(changesPrefix, func() {
 		w.must(w.adopter(unlimited).Abort(w.t.Context(), "a"))
 		w.create()
 		w.follow(Following)
@@ -29,6 +26,62 @@ func (w *world) reopenByStalledAbort() (wait func() error) {
 	return wait
 }
 
+func TestStalledAbortLeavesSuccessorClosed(t *testing.T) {
+	following(t, func(w *world, _ *fake) {
+		wait := w.stallAbort()
+		w.must(w.cut(unlimited, stopSource)) // fails if the prefix is open
+		time.Sleep(patience)
+		w.must(wait())
+		w.checkCut()
+	})
+}
+
+func TestStalledAdopterLeavesSuccessorOpen(t *testing.T) {
+	inWorld(t, 1, layouts[0], func(w *world) {
+		w.create()
+		w.interrupt(changesPrefix, func() {
+			w.must(w.adopter(unlimited).Abort(w.t.Context(), "a"))
+			w.create()
+			w.follow(Following)
+			w.must(w.cut(unlimited, stopSource))
+			w.before = func(link, any) error {
+				if w.dst.anyClosed() {
+					return errors.New("the prefix was closed after the cut")
+				}
+				return nil
+			}
+		})
+		w.must(w.adopter(unlimited).Follow(w.t.Context(), "a"))
+		w.checkCut()
+	})
+}
+
+// A cut without a running adopter closes and opens the prefix in one session.
+func TestDelayedCloseAfterOwnCut(t *testing.T) {
+	inWorld(t, 1, layouts[0], func(w *world) {
+		w.create()
+		var closing any
+		w.before = func(_ link, req any) error {
+			if closing == nil && changesPrefix(req) {
+				closing = req
+			}
+			return nil
+		}
+		w.must(w.cut(unlimited, stopSource))
+		_, err := w.dst.serve(closing)
+		w.wantError(err, "higher fencing token")
+		w.checkCut()
+	})
+}
+
+func TestTokenFromBeforeRestoreDoesNotBlockCut(t *testing.T) {
+	following(t, func(w *world, _ *fake) {
+		w.dst.tokens[gate.ClosedSetting+"a"] = gate.RevisionMax
+		w.must(w.cut(unlimited, stopSource))
+		w.checkCut()
+	})
+}
+
 func TestAdopterKeepsWritesToReopenedPrefix(t *testing.T) {
 	for name, change := range map[string]func(src *fake){
 		"the source is idle":             func(*fake) {},
@@ -36,7 +89,8 @@ func TestAdopterKeepsWritesToReopenedPrefix(t *testing.T) {
 		"the source's history has a gap": func(src *fake) { src.revision += replayMax; compactAll(src) },
 	} {
 		following(t, func(w *world, src *fake) {
-			wait := w.reopenByStalledAbort()
+			w.dst.tokens = nil
+			wait := w.stallAbort()
 			w.locked(func() {
 				w.dst.put("/blue/~", "client", 0)
 				change(src)

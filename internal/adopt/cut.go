@@ -286,7 +286,7 @@ func (s *session) open(ctx context.Context) error {
 	if err := s.releaseLeases(ctx, s.leases.ids()); err != nil {
 		return err
 	}
-	if err := s.dst.set(ctx, gate.ClosedSetting+s.rec.Name, nil); err != nil {
+	if err := s.openPrefix(ctx); err != nil {
 		return err
 	}
 	s.rec.Phase, s.rec.Error, s.opened = Done, "", time.Now()

@@ -13,7 +13,8 @@
 //
 //   - Every write is a transaction that also writes the Record, guarded by its previous revision and by the owner key.
 //     So a delayed request or a superseded adopter changes nothing.
-//   - Before each batch of changes to the copy, a session checks that the prefix is still closed.
+//   - The prefix is closed and opened with a fencing token. Operators and older releases send none, so a session also
+//     checks that the prefix is still closed before each batch of changes to the copy.
 //   - A copy is identical only if all its keys were compared while one watch of the source lasted.
 //   - After a gap in that watch, a complete copy loses a key without a lease only if the source proves that it has
 //     lost no put, or Adopter.AcceptDeletions is set.

@@ -29,6 +29,7 @@ type fake struct {
 	leases          map[int64]int64
 	alarms          map[uint64]bool
 	closed          map[string][]byte // by setting
+	tokens          map[string]uint64 // the same; nil: ignored, as by 0.5.0
 	opsMax          int
 	version         string
 	ignoresAlarms   bool
@@ -49,7 +50,7 @@ type fake struct {
 func newFake(id uint64) *fake {
 	return &fake{
 		id: id, revision: 1, live: map[string]*mvccpb.KeyValue{}, leases: map[int64]int64{}, alarms: map[uint64]bool{},
-		closed: map[string][]byte{}, opsMax: 128, version: "3.7.0",
+		closed: map[string][]byte{}, tokens: map[string]uint64{}, opsMax: 128, version: "3.7.0",
 		owners: map[int64]*pontoonpb.LeaseOwner{}, registered: map[int64]bool{}, loaded: map[int64]int{},
 	}
 }
@@ -70,6 +71,7 @@ func (f *fake) backup() (restore func()) {
 		f.restores++
 		clear(f.alarms)
 		clear(f.closed)
+		clear(f.tokens)
 	}
 }
 
@@ -306,6 +308,12 @@ func (f *fake) serve(req any) (proto.Message, error) {
 		}
 		return resp, nil
 	case *pontoonpb.SettingRecord:
+		if r.FencingToken != 0 && r.FencingToken < f.tokens[r.Name] {
+			return nil, gate.ErrStaleToken
+		}
+		if f.tokens != nil {
+			f.tokens[r.Name] = r.FencingToken
+		}
 		f.set(r.Name, r.Value)
 	}
 	return f.serveTenants(req)
@@ -337,13 +345,19 @@ func revokes(req any) bool {
 	return err == nil && r.Revoke
 }
 
+// changesPrefix reports whether a request closes or opens a prefix of the destination.
+func changesPrefix(req any) bool {
+	setting, ok := req.(*pontoonpb.SettingRecord)
+	return ok && gate.CheckToken(setting.Name) == nil
+}
+
 var (
 	errLost   = status.Error(codes.Unavailable, "lost")
 	errKilled = errors.New("killed")
 )
 
-// link is a process's connection to a fake. It loses requests and responses, and delivers transactions and
-// revocations late.
+// link is a process's connection to a fake. It loses requests and responses, and delivers transactions,
+// revocations and changes of a prefix late.
 type link struct {
 	*process
 	to *fake
@@ -370,7 +384,7 @@ func (l link) Invoke(ctx context.Context, _ string, req, resp any, _ ...grpc.Cal
 		return err
 	}
 	if w.fault() {
-		if isA[*pb.TxnRequest](req) || revokes(req) {
+		if isA[*pb.TxnRequest](req) || revokes(req) || changesPrefix(req) {
 			w.late = append(w.late, func() { _, _ = l.to.serve(req) })
 		}
 		return errLost

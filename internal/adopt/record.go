@@ -18,7 +18,7 @@ import (
 // An adoption's keys in the destination are these prefixes, followed by its name.
 const (
 	RecordPrefix = gate.StatePrefix + "record/"
-	ownerPrefix  = gate.StatePrefix + "owner/" // its mod revision is the fencing token of the current session
+	ownerPrefix  = gate.StatePrefix + "owner/" // its mod revision identifies the current session
 	alivePrefix  = gate.StatePrefix + "alive/" // is put regularly while that session lasts
 	leasePrefix  = gate.StatePrefix + "lease/" // NAME/ID holds the gate.Hold of a lease
 

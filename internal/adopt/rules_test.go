@@ -442,6 +442,7 @@ func TestSupersededAdopterLeavesPrefixOpen(t *testing.T) {
 	readAfterTakeover := func(req any) bool { return isA[*pb.RangeRequest](req) && !readsLeaseTable(req) }
 	for _, stallsAt := range []func(any) bool{readAfterTakeover, isA[*pontoonpb.SettingRecord]} {
 		inWorld(t, 1, layouts[0], func(w *world) {
+			w.dst.tokens = nil
 			w.create()
 			w.interrupt(stallsAt, func() { w.must(w.adopter(unlimited).Abort(w.t.Context(), "a")) })
 			if w.wantError(w.adopter(unlimited).Follow(w.t.Context(), "a"), "was aborted"); w.dst.anyClosed() {
