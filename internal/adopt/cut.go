@@ -256,7 +256,7 @@ func settle(ctx context.Context, all []*session, forced bool, cause error) error
 	committed := true
 	for _, s := range all {
 		s.close()
-		next, err := s.adopter.takeOver(ctx, s.rec.Name)
+		next, err := s.takeOverAgain(ctx)
 		if err == nil && next.rec.Phase.IsCut() {
 			*s = *next
 			continue
@@ -275,6 +275,8 @@ func settle(ctx context.Context, all []*session, forced bool, cause error) error
 	switch {
 	case committed:
 		return nil
+	case errors.Is(unsettled, ErrNotFound): // repeating the command could cut a later adoption
+		return fmt.Errorf("%w; an adoption has since been aborted, or cut and forgotten: check which side accepts writes", cause)
 	case unsettled != nil:
 		return fmt.Errorf("%w; both sides may reject writes until you repeat the command, because the cleanup failed too: %v", cause, unsettled)
 	}

@@ -38,6 +38,30 @@ func commitsCut(req any) bool {
 	return ok && len(txn.Success) > 0 && bytes.Contains(txn.Success[0].GetRequestPut().GetValue(), []byte(Opening))
 }
 
+// A cut commits, loses its response and stalls. Meanwhile, it is completed, and a new adoption takes the name.
+func TestStalledCutLeavesSourceStopped(t *testing.T) {
+	following(t, func(w *world, src *fake) {
+		w.before = func(_ link, req any) error {
+			if !commitsCut(req) {
+				return nil
+			}
+			_, _ = w.dst.serve(req)
+			w.interrupt(commitsCut, func() {
+				w.must(w.cut(unlimited, stopSource))
+				w.must(w.adopter(unlimited).Forget(w.t.Context(), "a"))
+				w.unchecked, w.specs = true, []Spec{{Name: "a", Prefix: "/other/", As: "/other/"}}
+				w.create()
+			})
+			return errLost
+		}
+		err := w.cut(unlimited, stopSource)
+		if !src.stopped() {
+			w.failf("both sides accept writes")
+		}
+		w.wantError(err, "cut and forgotten")
+	})
+}
+
 func TestPlanRejects(t *testing.T) {
 	for want, arrange := range map[string]func(w *world, src *fake){
 		"already has the key": func(w *world, _ *fake) { w.dst.put("/blue/x", "", 0) },
