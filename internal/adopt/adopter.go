@@ -188,6 +188,9 @@ func (s *session) resume(ctx context.Context) error {
 	if err := s.checkTenants(ctx); err != nil {
 		return err
 	}
+	if err := s.checkClosed(ctx); err != nil {
+		return err
+	}
 	if err := s.finishRevoking(ctx); err != nil {
 		return err
 	}
@@ -199,9 +202,6 @@ func (s *session) resume(ctx context.Context) error {
 	}
 	if s.rec.Phase != Copying {
 		s.beginComparison() // either side may have been restored meanwhile, which causes no events
-	}
-	if err := s.checkClosed(ctx); err != nil {
-		return err
 	}
 	if s.atFirstKey() && s.rec.Trusted != 0 { // no watch resumes, so nothing else would notice a gap
 		return s.checkOldKeys(ctx, s.rec.Trusted)
@@ -250,20 +250,23 @@ func (a *Adopter) Abort(ctx context.Context, name string) error {
 	if err := s.reopenSource(ctx); err != nil {
 		a.Notice(fmt.Sprintf("%s: the source may still reject writes; run %s there: %v", name, s.rec.ReopenCommand(), err))
 	}
-	s.rec.Phase, s.rec.Compared, s.rec.Whole = Aborting, Point{}, Point{}
+	commitAborting := func(ops ...*pb.RequestOp) error {
+		s.rec.Phase, s.rec.Compared, s.rec.Whole = Aborting, Point{}, Point{}
+		return s.commit(ctx, ops...)
+	}
 	if !s.rec.Raised.IsZero() {
 		err = s.dst.with(namesOnly).scan(ctx, s.spans, func(p *page) error {
 			if err := s.checkClosed(ctx); err != nil {
 				return err
 			}
-			return s.commit(ctx, deleteOp(s.dst.bounds(p.Span)))
+			return commitAborting(deleteOp(s.dst.bounds(p.Span)))
 		})
 	}
 	if err != nil {
 		return err
 	}
 	s.rec.Raised = time.Time{} // once the prefix is open, a repeated abort must not delete the keys of others
-	if err := s.commit(ctx); err != nil {
+	if err := commitAborting(); err != nil {
 		return err
 	}
 	if err := s.dropLeases(ctx, s.leases.ids()); err != nil {

@@ -141,6 +141,38 @@ func TestNoBatchBeginsInReopenedPrefix(t *testing.T) {
 	}
 }
 
+func TestLeaseSurvivesInReopenedPrefix(t *testing.T) {
+	following(t, func(w *world, src *fake) {
+		w.manual, src.leases[7] = true, 60
+		src.put("/r/x", "", 7)
+		wait := w.background()
+		w.locked(func() { src.write(deleteOp([]byte("/r/x"), nil)) })
+		time.Sleep(2 * leaseSyncInterval)
+		w.locked(func() {
+			clear(w.dst.closed)
+			delete(src.leases, 7)
+		})
+		time.Sleep(2 * leaseSyncInterval)
+		err := wait()
+		if w.dst.leases[7] == 0 {
+			w.failf("the lease is revoked")
+		}
+		w.wantError(err, "may be in use")
+	})
+}
+
+func TestRefusedAbortLeavesCopyWhole(t *testing.T) {
+	following(t, func(w *world, _ *fake) {
+		w.manual = true
+		readsCopy := func(req any) bool { return isA[*pb.RangeRequest](req) && !readsLeaseTable(req) }
+		w.interrupt(readsCopy, func() { clear(w.dst.closed) })
+		w.wantError(w.adopter(unlimited).Abort(w.t.Context(), "a"), "may be in use")
+		if rec := w.record("a"); rec.Phase != Following || rec.Partial() {
+			w.failf("nothing was deleted, but the record is %+v", rec)
+		}
+	})
+}
+
 // Keys with leases are created after the last page of a copy, in steps that apply nothing else.
 func TestQueuedKeysSpareReopenedPrefix(t *testing.T) {
 	inWorld(t, 1, layouts[0], func(w *world) {

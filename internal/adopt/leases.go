@@ -233,6 +233,9 @@ func (s *session) dropLeases(ctx context.Context, ids []int64) error {
 		if err != nil {
 			return err
 		}
+		if err := s.checkClosed(ctx); err != nil { // a client that has moved no longer renews its lease in the source
+			return err
+		}
 		s.rec.Revoking, s.rec.HeldTTL = nil, nextHeldTTL(s.rec.HeldTTL, s.leases.holds(batch))
 		for i, id := range batch {
 			if !inUse[i] {
