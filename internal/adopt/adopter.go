@@ -25,6 +25,7 @@ const (
 )
 
 // Adopter runs the adoptions of one destination. All its functions must be set, and its connections must time out calls.
+// It serves one command, and is not safe for concurrent use.
 type Adopter struct {
 	Destination grpc.ClientConnInterface
 	// Dial connects to a source. It is called repeatedly, and its owner closes the connections.
@@ -35,6 +36,8 @@ type Adopter struct {
 	AcceptDeletions bool
 	Progress        func(Record)
 	Notice          func(string)
+
+	pins pins
 }
 
 func (a *Adopter) destination(prefix string) *store {
@@ -97,8 +100,8 @@ func (a *Adopter) Get(ctx context.Context, name string) (Record, error) {
 // lookup is Get, and also returns the revision of the last sign of life of a session.
 func (a *Adopter) lookup(ctx context.Context, name string) (rec Record, alive int64, _ error) {
 	kvs, err := a.destination("").get(ctx, []string{RecordPrefix + name, alivePrefix + name}, 0)
-	if err != nil || kvs[0] == nil {
-		return rec, 0, cmp.Or(err, notFound(name))
+	if err != nil || kvs[0] == nil || !a.pins.pin(name, kvs[0].CreateRevision) {
+		return rec, 0, cmp.Or(err, a.pins.notFound(name))
 	}
 	rec, err = DecodeRecord(kvs[0])
 	return rec, max(kvs[0].ModRevision, kvs[1].GetModRevision()), err
@@ -125,7 +128,7 @@ func (a *Adopter) Follow(ctx context.Context, name string) error {
 		}
 		switch done, err := a.standBy(ctx, name, owner); {
 		case errors.Is(err, ErrNotFound) && s != nil:
-			return errors.Join(fmt.Errorf("the adoption %s was aborted", name), s.retract(ctx))
+			return errors.Join(fmt.Errorf("the adoption %s was aborted, or cut and forgotten", name), s.retract(ctx))
 		case done && err == nil && s != nil:
 			return s.retract(ctx)
 		case done:
@@ -139,7 +142,7 @@ func (a *Adopter) Follow(ctx context.Context, name string) error {
 // have begun to use one.
 func (s *session) retract(ctx context.Context) error {
 	if s.closing {
-		if err := s.openPrefix(ctx); err != nil && !errors.Is(err, errSuperseded) {
+		if err := s.retractClose(ctx); err != nil {
 			return err
 		}
 	}

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -57,6 +58,18 @@ func (s *session) closePrefix(ctx context.Context) error {
 
 func (s *session) openPrefix(ctx context.Context) error { return s.setClosed(ctx, nil) }
 
+// retractClose opens the prefix, unless a later adoption with the same name needs the setting.
+func (s *session) retractClose(ctx context.Context) error {
+	all, err := s.adopter.List(ctx)
+	if err != nil || slices.ContainsFunc(all, func(r Record) bool { return r.Name == s.rec.Name && r.Phase != Done }) {
+		return err
+	}
+	if err := s.openPrefix(ctx); !errors.Is(err, errSuperseded) {
+		return err
+	}
+	return nil
+}
+
 // setClosed changes the setting of the prefix. The record's revision is the fencing token: it grows with each session, also
 // across adoptions with the same name, so a delayed request cannot undo a later one.
 func (s *session) setClosed(ctx context.Context, value []byte) error {
@@ -68,5 +81,6 @@ func (s *session) setClosed(ctx context.Context, value []byte) error {
 		return err
 	}
 	// No later session exists, so the higher token is from before a restore of the destination. It must not block the cut.
+	s.closing = value != nil
 	return s.dst.set(ctx, set.Name, value)
 }

@@ -9,6 +9,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
 	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
@@ -17,9 +18,7 @@ import (
 func (w *world) stallAbort() (wait func() error) {
 	w.manual = true
 	w.interrupt(changesPrefix, func() {
-		w.must(w.adopter(unlimited).Abort(w.t.Context(), "a"))
-		w.create()
-		w.follow(Following)
+		w.reuseName()
 		wait = w.background()
 	})
 	w.wantError(w.adopter(unlimited).Abort(w.t.Context(), "a"), "has taken over")
@@ -40,9 +39,7 @@ func TestStalledAdopterLeavesSuccessorOpen(t *testing.T) {
 	inWorld(t, 1, layouts[0], func(w *world) {
 		w.create()
 		w.interrupt(changesPrefix, func() {
-			w.must(w.adopter(unlimited).Abort(w.t.Context(), "a"))
-			w.create()
-			w.follow(Following)
+			w.reuseName()
 			w.must(w.cut(unlimited, stopSource))
 			w.before = func(link, any) error {
 				if w.dst.anyClosed() {
@@ -51,7 +48,7 @@ func TestStalledAdopterLeavesSuccessorOpen(t *testing.T) {
 				return nil
 			}
 		})
-		w.must(w.adopter(unlimited).Follow(w.t.Context(), "a"))
+		w.wantError(w.adopter(unlimited).Follow(w.t.Context(), "a"), "was aborted")
 		w.checkCut()
 	})
 }
@@ -79,6 +76,18 @@ func TestTokenFromBeforeRestoreDoesNotBlockCut(t *testing.T) {
 		w.dst.tokens[gate.ClosedSetting+"a"] = gate.RevisionMax
 		w.must(w.cut(unlimited, stopSource))
 		w.checkCut()
+	})
+}
+
+func TestStalledResetOfTokenIsRetracted(t *testing.T) {
+	inWorld(t, 1, layouts[0], func(w *world) {
+		w.dst.tokens[gate.ClosedSetting+"a"] = gate.RevisionMax
+		w.create()
+		resets := func(req any) bool { return changesPrefix(req) && req.(*pontoonpb.SettingRecord).FencingToken == 0 }
+		w.interrupt(resets, func() { w.must(w.adopter(unlimited).Abort(w.t.Context(), "a")) })
+		if w.wantError(w.adopter(unlimited).Follow(w.t.Context(), "a"), "was aborted"); w.dst.anyClosed() {
+			w.failf("the prefix stays closed")
+		}
 	})
 }
 

@@ -256,7 +256,7 @@ func settle(ctx context.Context, all []*session, forced bool, cause error) error
 	committed := true
 	for _, s := range all {
 		s.close()
-		next, err := s.takeOverAgain(ctx)
+		next, err := s.adopter.takeOver(ctx, s.rec.Name)
 		if err == nil && next.rec.Phase.IsCut() {
 			*s = *next
 			continue
@@ -276,7 +276,7 @@ func settle(ctx context.Context, all []*session, forced bool, cause error) error
 	case committed:
 		return nil
 	case errors.Is(unsettled, ErrNotFound): // repeating the command could cut a later adoption
-		return fmt.Errorf("%w; an adoption has since been aborted, or cut and forgotten: check which side accepts writes", cause)
+		return fmt.Errorf("%w; %v. Find out which side accepts writes, and repeat the command only for other adoptions", cause, unsettled)
 	case unsettled != nil:
 		return fmt.Errorf("%w; both sides may reject writes until you repeat the command, because the cleanup failed too: %v", cause, unsettled)
 	}

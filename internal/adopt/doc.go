@@ -13,6 +13,7 @@
 //
 //   - Every write is a transaction that also writes the Record, guarded by its previous revision and by the owner key.
 //     So a delayed request or a superseded adopter changes nothing.
+//   - A command never acts on a later adoption than the first that it has seen under a name.
 //   - The prefix is closed and opened with a fencing token. Operators and older releases send none, so a session also
 //     checks that the prefix is still closed before each batch of changes to the copy.
 //   - A copy is identical only if all its keys were compared while one watch of the source lasted.

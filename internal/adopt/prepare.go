@@ -203,10 +203,14 @@ func (a *Adopter) Create(ctx context.Context, p *Plan) error {
 			Success: []*pb.RequestOp{putOp([]byte(key), value, 0), putOp([]byte(tenantsPrefix+p.Name), encodeTenants(p.Hiding.Tenants), 0)},
 			Failure: []*pb.RequestOp{getOp(key, 0)},
 		})
-		if err != nil || resp.Succeeded || slices.Equal(found(resp.Responses[0]).GetValue(), value) {
+		if err != nil {
 			return err
 		}
-		if found(resp.Responses[0]) != nil {
+		switch stored := found(resp.Responses[0]); {
+		case resp.Succeeded || slices.Equal(stored.GetValue(), value):
+			a.pins.pin(p.Name, cmp.Or(stored.GetCreateRevision(), resp.Header.Revision))
+			return nil
+		case stored != nil:
 			return fmt.Errorf("the adoption %s already exists: repeat the command to resume it", p.Name)
 		}
 	}

@@ -58,7 +58,7 @@ func TestStalledCutLeavesSourceStopped(t *testing.T) {
 		if !src.stopped() {
 			w.failf("both sides accept writes")
 		}
-		w.wantError(err, "cut and forgotten")
+		w.wantError(err, "which side accepts writes")
 	})
 }
 

@@ -36,7 +36,6 @@ type session struct {
 	rec      Record
 	stored   Record
 	revision int64 // of stored
-	identity int64 // the record's create revision, which differs between adoptions with the same name
 	created  int64 // revision of the last step of a series
 	spans    []gate.Span
 	src, dst *store // src is nil until connect
@@ -70,18 +69,19 @@ type position struct {
 
 func (p position) passed(key []byte) bool { return p.done || bytes.Compare(key, p.cursor) < 0 }
 
-// takeOver starts a session. No write of an earlier one succeeds after it. A failed condition results in ErrNotFound.
-func (a *Adopter) takeOver(ctx context.Context, name string, conditions ...*pb.Compare) (*session, error) {
+// takeOver starts a session. No write of an earlier one succeeds after it.
+func (a *Adopter) takeOver(ctx context.Context, name string) (*session, error) {
 	resp, err := a.destination("").Txn(ctx, &pb.TxnRequest{
-		Compare: append(conditions, gate.Modified(RecordPrefix+name, pb.Compare_GREATER, 0)),
+		Compare: []*pb.Compare{a.pins.guard(name)},
 		Success: []*pb.RequestOp{putOp([]byte(ownerPrefix+name), nil, 0), getOp(RecordPrefix+name, 0), getOp(tenantsPrefix+name, 0)},
 	})
 	if err != nil {
 		return nil, err
 	} else if !resp.Succeeded {
-		return nil, notFound(name)
+		return nil, a.pins.notFound(name)
 	}
 	kv := found(resp.Responses[1])
+	a.pins.pin(name, kv.CreateRevision)
 	rec, err := DecodeRecord(kv)
 	if err != nil {
 		return nil, err
@@ -91,7 +91,7 @@ func (a *Adopter) takeOver(ctx context.Context, name string, conditions ...*pb.C
 		rec.Raised = now
 	}
 	s := &session{
-		adopter: a, rec: rec, revision: kv.ModRevision, identity: kv.CreateRevision, spans: rec.spans(), dst: a.destination(rec.As),
+		adopter: a, rec: rec, revision: kv.ModRevision, spans: rec.spans(), dst: a.destination(rec.As),
 		changed: map[string]int64{}, scan: position{cursor: rec.Cursor},
 	}
 	s.audit.store, s.events.confirms = s.dst, true
@@ -110,18 +110,6 @@ func (a *Adopter) takeOver(ctx context.Context, name string, conditions ...*pb.C
 		return nil, err
 	}
 	return s, nil
-}
-
-// takeOverAgain starts another session of the same adoption, and never one of a later adoption with its name.
-func (s *session) takeOverAgain(ctx context.Context) (*session, error) {
-	return s.adopter.takeOver(ctx, s.rec.Name, &pb.Compare{
-		Key: []byte(RecordPrefix + s.rec.Name), Target: pb.Compare_CREATE, Result: pb.Compare_EQUAL,
-		TargetUnion: &pb.Compare_CreateRevision{CreateRevision: s.identity},
-	})
-}
-
-func notFound(name string) error {
-	return fmt.Errorf("%w: %s; pontoon adopt status lists all", ErrNotFound, name)
 }
 
 // connect reaches the source, and checks that it is the right cluster.
