@@ -185,13 +185,13 @@ func (s *session) resume(ctx context.Context) error {
 	if err := s.connect(ctx); err != nil {
 		return err
 	}
+	if err := s.checkClosed(ctx); err != nil {
+		return err
+	}
 	if err := s.reopenSource(ctx); err != nil { // after an interrupted cut
 		return err
 	}
 	if err := s.checkTenants(ctx); err != nil {
-		return err
-	}
-	if err := s.checkClosed(ctx); err != nil {
 		return err
 	}
 	if err := s.finishRevoking(ctx); err != nil {

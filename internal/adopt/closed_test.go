@@ -170,6 +170,39 @@ func TestLeaseSurvivesInReopenedPrefix(t *testing.T) {
 	})
 }
 
+func TestAnnouncedRevocationSparesReopenedPrefix(t *testing.T) {
+	following(t, func(w *world, src *fake) {
+		w.killWhileRevoking(src)
+		w.manual = true
+		clear(w.dst.closed)
+		w.dst.put("/blue/~", "client", 7)
+		w.wantError(w.adopter(unlimited).Follow(w.t.Context(), "a"), "may be in use")
+		w.must(w.cut(unlimited, CutOptions{Force: true}))
+		if w.dst.live["/blue/~"] == nil {
+			w.failf("the client's key is deleted")
+		}
+	})
+}
+
+// A cut is killed after it has stopped the source, and the operator opens the prefix by hand.
+func TestSourceOfReopenedPrefixStaysStopped(t *testing.T) {
+	following(t, func(w *world, src *fake) {
+		w.manual = true
+		w.before = func(l link, req any) error {
+			if commitsCut(req) {
+				l.calls = 0
+			}
+			return nil
+		}
+		w.wantError(w.cut(unlimited, stopSource), errKilled.Error())
+		clear(w.dst.closed)
+		w.wantError(w.adopter(unlimited).Follow(w.t.Context(), "a"), "may be in use")
+		if !src.stopped() {
+			w.failf("both sides accept writes")
+		}
+	})
+}
+
 func TestRefusedAbortLeavesCopyWhole(t *testing.T) {
 	following(t, func(w *world, _ *fake) {
 		w.manual = true

@@ -102,7 +102,10 @@ func approach(ctx context.Context, all []*session, o CutOptions) error {
 
 func approachByForce(ctx context.Context, all []*session, o CutOptions) error {
 	for _, s := range all {
-		exposed, err := s.adopter.exposed(ctx, &s.rec) // then its keys belong to its clients
+		exposed, err := s.adopter.exposed(ctx, &s.rec) // then its keys and leases belong to its clients
+		if exposed {
+			s.rec.Revoking = nil
+		}
 		if err == nil {
 			err = s.rollBack(ctx, o.AllowPartial || exposed)
 		}
