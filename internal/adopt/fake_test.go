@@ -348,7 +348,7 @@ func revokes(req any) bool {
 // changesPrefix reports whether a request closes or opens a prefix of the destination.
 func changesPrefix(req any) bool {
 	setting, ok := req.(*pontoonpb.SettingRecord)
-	return ok && gate.CheckToken(setting.Name) == nil
+	return ok && gate.IsClosedSetting(setting.Name)
 }
 
 var (

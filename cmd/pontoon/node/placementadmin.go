@@ -101,8 +101,8 @@ func (s placementAdmin) PutSetting(ctx context.Context, name string, value []byt
 }
 
 func (s placementAdmin) PutSettingWithToken(ctx context.Context, name string, value []byte, token uint64) error {
-	if err := gate.CheckToken(name); err != nil {
-		return setting.Invalid(err)
+	if !gate.IsClosedSetting(name) {
+		return setting.Invalid(fmt.Errorf("the setting %q takes no fencing token: omit it", name))
 	}
 	if err := settingcheck.Usable(name, value); err != nil {
 		return err

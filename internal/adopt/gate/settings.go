@@ -28,12 +28,9 @@ const (
 // ErrStaleToken rejects a change of a ClosedSetting that a later one has overtaken.
 var ErrStaleToken = status.Error(codes.FailedPrecondition, "pontoon: the setting was last changed with a higher fencing token")
 
-// CheckToken returns an error unless changes of a setting may have a fencing token.
-func CheckToken(name string) error {
-	if !strings.HasPrefix(name, ClosedSetting) || strings.HasPrefix(name, FenceSetting) {
-		return fmt.Errorf("the setting %q takes no fencing token: omit it", name)
-	}
-	return nil
+// IsClosedSetting reports whether a setting closes the prefix of a destination. Only these take a fencing token.
+func IsClosedSetting(name string) bool {
+	return strings.HasPrefix(name, ClosedSetting) && !strings.HasPrefix(name, FenceSetting)
 }
 
 // Fence closes the keys that another cluster has adopted from this one. 0.4.0 rejects its JSON as invalid.

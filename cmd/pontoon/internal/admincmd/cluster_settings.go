@@ -13,6 +13,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
+	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
 	"github.com/pontoon-kv/pontoon/internal/rule"
 	"github.com/pontoon-kv/pontoon/internal/setting"
 	"github.com/pontoon-kv/pontoon/placement/overview"
@@ -71,7 +72,7 @@ func setCluster(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, a
 			return err
 		}
 		fmt.Fprintf(cmd.OutOrStdout(), "%s will be set to %q.\n", name, value)
-		warnOfUnusedSetting(cmd.OutOrStdout(), name, value)
+		warnOfSetting(cmd.OutOrStdout(), name, value)
 		if name == setting.Replication {
 			p, err := a.QueryPlan(ctx, &pontoonpb.PlanQuery{SupposeSettings: []*pontoonpb.SettingRecord{{Name: name, Value: []byte(value)}}})
 			if err != nil {
@@ -109,11 +110,15 @@ func setCluster(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, a
 }
 
 // ownSettings matches the names of the settings that Pontoon reads.
-var ownSettings = regexp.MustCompile(
-	`^(balance|replication|leaders|paused|events|events/recoveries|rules)$|^(quota/(prefix|user)|backup/[a-z]+|rule)/`)
+var ownSettings = regexp.MustCompile(`^(balance|replication|leaders|paused|events|events/recoveries|rules|kubernetes-members)$|` +
+	`^(quota/(prefix|user)|backup/[a-z]+|rule|adopt|corrupt)/`)
 
-// warnOfUnusedSetting warns of a change that has no effect. The cluster stores a setting of any name.
-func warnOfUnusedSetting(w io.Writer, name, value string) {
+// warnOfSetting warns of a change that disrupts an adoption, or has no effect. The cluster stores a setting of any name.
+func warnOfSetting(w io.Writer, name, value string) {
+	if gate.IsClosedSetting(name) {
+		printLines(w, "Warning: this setting keeps clients out of a prefix until its adoption is cut. If you change it, the adoption "+
+			"cannot continue, and a running adopter may overwrite their writes. Use pontoon adopt cut or abort instead.")
+	}
 	if ownSettings.MatchString(name) {
 		return
 	}
