@@ -31,13 +31,21 @@ func (a *Adopter) exposed(ctx context.Context, r *Record) (bool, error) {
 	return err == nil && !closed, err
 }
 
-// exposedError gives the remedies for an exposed prefix. It is never closed again: nothing tells whether clients use it.
 func (r *Record) exposedError() error {
+	return fmt.Errorf("%s: %s", r.exposedText(), r.exposedRemedy())
+}
+
+func (r *Record) exposedText() string {
+	return fmt.Sprintf("the prefix %q accepts writes, so it may be in use", r.As)
+}
+
+// exposedRemedy never closes the prefix again: nothing tells whether clients use it.
+func (r *Record) exposedRemedy() string {
 	remedy := fmt.Sprintf("pontoon adopt forget %s ends the adoption and keeps the keys, which you must delete before you start again", r.Name)
 	if !r.Partial() {
 		remedy += fmt.Sprintf("; if the clients have moved here, run pontoon adopt cut %s --force instead", r.Name)
 	}
-	return fmt.Errorf("the prefix %q accepts writes, so it may be in use: %s", r.As, remedy)
+	return remedy
 }
 
 // checkClosed precedes each batch of changes to the copy, so that they spare the writes of clients.

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"strings"
 	"testing"
 	"time"
 
@@ -110,6 +111,10 @@ func TestAdopterKeepsWritesToReopenedPrefix(t *testing.T) {
 				w.failf("%s: the client's key is now %v", name, kv)
 			}
 			w.wantError(err, "if the clients have moved here")
+			rec := w.record("a")
+			if _, remedy := rec.Trouble(time.Now()); !strings.Contains(remedy, "adopt forget") {
+				w.failf("%s: the status recommends %q", name, remedy)
+			}
 		})
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/problem"
@@ -29,6 +30,8 @@ func (r *Record) Trouble(now time.Time) (text, remedy string) {
 		return "the abort is incomplete", "repeat pontoon adopt abort " + r.Name
 	case r.Phase.IsCut() || r.Phase == Aborting || r.Phase == Following && r.From.Snapshot != "":
 		return "", ""
+	case strings.HasPrefix(r.Error, r.exposedText()): // start and abort would refuse
+		return r.exposedText(), r.exposedRemedy()
 	case r.Diverged != "":
 		return fmt.Sprintf("%v: %s", errDiverged, r.Diverged), r.divergedRemedy()
 	case follows && lag > behindAfter:

@@ -80,7 +80,7 @@ type AdminClient interface {
 	JobEnd(ctx context.Context, in *EndJob, opts ...grpc.CallOption) (*Recorded, error)
 	// Settings returns all cluster settings.
 	Settings(ctx context.Context, in *SettingsRequest, opts ...grpc.CallOption) (*SettingsResponse, error)
-	// SettingPut changes one cluster setting.
+	// SettingPut changes one cluster setting, or removes it if the value is empty. Only `pontoon adopt` needs a fencing token.
 	SettingPut(ctx context.Context, in *SettingRecord, opts ...grpc.CallOption) (*Recorded, error)
 	// FinishUpgrade enables the features of the current release. No node can be rolled back afterwards.
 	FinishUpgrade(ctx context.Context, in *FinishUpgrade, opts ...grpc.CallOption) (*Recorded, error)
@@ -407,7 +407,7 @@ type AdminServer interface {
 	JobEnd(context.Context, *EndJob) (*Recorded, error)
 	// Settings returns all cluster settings.
 	Settings(context.Context, *SettingsRequest) (*SettingsResponse, error)
-	// SettingPut changes one cluster setting.
+	// SettingPut changes one cluster setting, or removes it if the value is empty. Only `pontoon adopt` needs a fencing token.
 	SettingPut(context.Context, *SettingRecord) (*Recorded, error)
 	// FinishUpgrade enables the features of the current release. No node can be rolled back afterwards.
 	FinishUpgrade(context.Context, *FinishUpgrade) (*Recorded, error)

@@ -111,7 +111,7 @@ func newForgetCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:     "forget NAME",
 		Short:   "Remove the record of a completed adoption",
-		Long:    "Remove the record of a completed adoption, so that its name can be used again. The adopted keys stay.",
+		Long:    "Remove the record of an adoption whose prefix accepts writes, so that its name can be used again. The adopted keys stay.",
 		Example: "  pontoon adopt forget blue",
 	}
 	o.registerRemoval(cmd, "The record will be removed. The keys in %q stay.\n", (*adopt.Adopter).CheckForget, (*adopt.Adopter).Forget)
