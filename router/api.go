@@ -173,6 +173,7 @@ type Deps struct {
 	Auth      *Auth             // nil: there are no users, and none can be added
 	Memory    *budget.Broker    // nil: requests may take any memory
 	Adoptions *gate.Gate        // nil: no prefix is closed
+	Tokens    gate.TokenStore   // nil: no setting takes a fencing token
 	Quotas    *quota.Table      // nil: there are none
 	Tenants   *tenancy.Node     // nil: Auth has no tenants
 	Throttle  *throttle.Gate    // nil: writes do not wait for disks

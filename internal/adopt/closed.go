@@ -39,7 +39,7 @@ func (r *Record) exposedText() string {
 	return fmt.Sprintf("the prefix %q accepts writes, so it may be in use", r.As)
 }
 
-// exposedRemedy never closes the prefix again: nothing tells whether clients use it.
+// exposedRemedy does not offer to close the prefix again, because nothing tells whether clients use it.
 func (r *Record) exposedRemedy() string {
 	remedy := fmt.Sprintf("pontoon adopt forget %s ends the adoption and keeps the keys, which you must delete before you start again", r.Name)
 	if !r.Partial() {

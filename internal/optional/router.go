@@ -53,8 +53,3 @@ type CurrentSettings interface {
 	// CurrentSettings is Settings as a linearizable read.
 	CurrentSettings(ctx context.Context) (map[string][]byte, error)
 }
-
-// FencingTokens is a router.PlacementAdmin that can reject a stale change of a setting.
-type FencingTokens interface {
-	PutSettingWithToken(ctx context.Context, name string, value []byte, token uint64) error
-}

@@ -29,7 +29,6 @@ type placementAdmin struct{ n *Node }
 var (
 	_ router.PlacementAdmin      = placementAdmin{}
 	_ optional.LeaseSplitChecker = placementAdmin{}
-	_ optional.FencingTokens     = placementAdmin{}
 	_ optional.Labeler           = placementAdmin{}
 	_ optional.RemovalChecker    = placementAdmin{}
 	_ optional.Recoverer         = placementAdmin{}
@@ -98,16 +97,6 @@ func (s placementAdmin) PutSetting(ctx context.Context, name string, value []byt
 		return err
 	}
 	return s.n.frontend.confirmFence(ctx, name, value)
-}
-
-func (s placementAdmin) PutSettingWithToken(ctx context.Context, name string, value []byte, token uint64) error {
-	if !gate.IsClosedSetting(name) {
-		return setting.Invalid(fmt.Errorf("the setting %q takes no fencing token: omit it", name))
-	}
-	if err := settingcheck.Usable(name, value); err != nil {
-		return err
-	}
-	return s.n.client.PutSettingWithToken(ctx, name, value, token)
 }
 
 func (s placementAdmin) FinishUpgrade(ctx context.Context) error {

@@ -1,6 +1,7 @@
 package gate
 
 import (
+	"context"
 	"fmt"
 	"strconv"
 	"strings"
@@ -24,6 +25,11 @@ const (
 	// ReleaseSetting takes a Release as JSON. It is executed, and not stored.
 	ReleaseSetting = SettingPrefix + "release-leases"
 )
+
+// TokenStore changes settings with a fencing token.
+type TokenStore interface {
+	PutSettingWithToken(ctx context.Context, name string, value []byte, token uint64) error
+}
 
 // ErrStaleToken rejects a change of a ClosedSetting that a later one has overtaken.
 var ErrStaleToken = status.Error(codes.FailedPrecondition, "pontoon: the setting was last changed with a higher fencing token")

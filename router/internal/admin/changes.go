@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
 	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -314,8 +315,8 @@ func (s *Service) Settings(ctx context.Context, r *pontoonpb.SettingsRequest) (*
 func (s *Service) SettingPut(ctx context.Context, r *pontoonpb.SettingRecord) (*pontoonpb.Recorded, error) {
 	user := s.deps.Guard.User(ctx)
 	return askPlacement(ctx, s, func(ctx context.Context, p PlacementAdmin) (*pontoonpb.Recorded, error) {
-		if f, ok := p.(optional.FencingTokens); ok && r.FencingToken != 0 {
-			return &pontoonpb.Recorded{}, f.PutSettingWithToken(ctx, r.Name, r.Value, r.FencingToken)
+		if r.FencingToken != 0 {
+			return &pontoonpb.Recorded{}, s.putWithToken(ctx, r)
 		}
 		err := p.PutSetting(ctx, r.Name, r.Value)
 		if o, ok := p.(Overviews); ok && err == nil {
@@ -323,6 +324,13 @@ func (s *Service) SettingPut(ctx context.Context, r *pontoonpb.SettingRecord) (*
 		}
 		return &pontoonpb.Recorded{}, err
 	})
+}
+
+func (s *Service) putWithToken(ctx context.Context, r *pontoonpb.SettingRecord) error {
+	if s.deps.Tokens == nil || !gate.IsClosedSetting(r.Name) {
+		return status.Errorf(codes.InvalidArgument, "pontoon: the setting %q takes no fencing token: omit it", r.Name)
+	}
+	return s.deps.Tokens.PutSettingWithToken(ctx, r.Name, r.Value, r.FencingToken) // the placement leader checks the value
 }
 
 // FinishUpgrade implements pontoonpb.AdminServer.

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/audit"
+	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/heat"
 	"github.com/pontoon-kv/pontoon/internal/peer/walltime"
@@ -58,6 +59,7 @@ type Deps struct {
 	Quotas    *quota.Table
 
 	Placement PlacementAdmin       // nil: there is no placement
+	Tokens    gate.TokenStore      // nil: no setting takes a fencing token
 	Watch     *watch.Hub           // nil: there are no watchers
 	Audit     *audit.Log           // nil: nothing is recorded
 	Memory    *budget.Broker       // nil: memory has no limit
