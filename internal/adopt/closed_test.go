@@ -181,7 +181,7 @@ func TestAnnouncedRevocationSparesReopenedPrefix(t *testing.T) {
 		w.manual = true
 		clear(w.dst.closed)
 		w.dst.put("/blue/~", "client", 7)
-		w.wantError(w.adopter(unlimited).Follow(w.t.Context(), "a"), "may be in use")
+		w.wantError(w.adopter(10_000).Follow(w.t.Context(), "a"), "may be in use")
 		w.must(w.cut(unlimited, CutOptions{Force: true}))
 		if w.dst.live["/blue/~"] == nil {
 			w.failf("the client's key is deleted")
@@ -201,7 +201,7 @@ func TestSourceOfReopenedPrefixStaysStopped(t *testing.T) {
 		}
 		w.wantError(w.cut(unlimited, stopSource), errKilled.Error())
 		clear(w.dst.closed)
-		w.wantError(w.adopter(unlimited).Follow(w.t.Context(), "a"), "may be in use")
+		w.wantError(w.adopter(10_000).Follow(w.t.Context(), "a"), "may be in use")
 		if !src.stopped() {
 			w.failf("both sides accept writes")
 		}
