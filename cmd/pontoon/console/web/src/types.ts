@@ -552,6 +552,7 @@ export interface RuleTolerance {
 export interface SettingRecord {
   name: string
   value?: string
+  fencing_token?: string
 }
 
 export interface SettingsResponse {
