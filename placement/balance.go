@@ -8,9 +8,11 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/cost"
+	"github.com/pontoon-kv/pontoon/internal/setting"
 	"github.com/pontoon-kv/pontoon/multiraft"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
+	"github.com/pontoon-kv/pontoon/placement/internal/trend"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"go.uber.org/zap"
@@ -27,7 +29,7 @@ import (
 // Between two plans, it sends the next steps of the last plan's moves as reports come in (steps.go).
 //
 // It keeps no important state in memory. Half-done changes are visible in the descriptors, and the operators'
-// jobs are in the catalog.
+// jobs and the limits of the nodes' shares are in the catalog.
 
 // Executor executes steps. It returns the new descriptors that a step has produced.
 type Executor interface {
@@ -87,6 +89,7 @@ func (s *Service) runBalance(ctx context.Context, g *multiraft.Group) {
 			steps := s.jobSteps(c)
 			plan := planner.Plan(c)
 			s.look(c, plan, planner.Work())
+			s.storeLimits(plan)
 			rest = restAfter(plan, time.Since(began))
 			s.retire(c)
 			s.execute(ctx, append(steps, plan.Steps...), c.Settings.Effective())
@@ -171,6 +174,7 @@ func (s *Service) clusterOf(ranges []*ids.Descriptor) *balancer.Cluster {
 	s.mu.Lock()
 	nodes, set, voters := s.mu.catalog.Nodes(), s.settings(s.mu.catalog), s.mu.voters
 	jobs := s.mu.catalog.Jobs()
+	limits, _ := s.mu.catalog.Setting(setting.Shares)
 	s.mu.Unlock()
 	c := &balancer.Cluster{Now: now, Settings: set, Ranges: make([]balancer.Range, 0, len(ranges))}
 	st := &s.reports
@@ -208,8 +212,10 @@ func (s *Service) clusterOf(ranges []*ids.Descriptor) *balancer.Cluster {
 	c.Latency = st.latencyLocked(c.Nodes)
 	c.HotSince = map[ids.NodeID]time.Duration{}
 	if st.plan != nil {
-		c.Moves = st.plan.Moves
+		c.Moves, c.Trends = st.plan.Moves, st.plan.Trends
 		maps.Copy(c.HotSince, st.plan.HotSince)
+	} else {
+		c.Trends = trend.Resume(trend.ParseLimits(limits))
 	}
 	expectOnly(c)
 	st.zone.Observe(c)

@@ -19,6 +19,7 @@ const (
 	Balance     = "balance"     // a JSON object with the Fields that differ from their defaults, and Paused
 	Replication = "replication" // FollowMembers, or empty
 	Leaders     = "leaders"     // a LeadersChoice
+	Shares      = "shares"      // the nodes that get fewer replicas than their disks imply; only the placement leader reads it
 )
 
 // FollowMembers is the value of Replication with which the replication factor follows the number of members.

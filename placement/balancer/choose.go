@@ -14,14 +14,13 @@ import (
 //	                    the sequencer's node is saturated
 //	gathered ──────────────────────────────────────────────────────────► spread
 //	    ▲                                                                   │
-//	    └── no node has used more than gatherBelow of CPUs, for gatherAfter ┘
+//	    └── no node has used more than gatherBelow of CPUs, for a lull ─────┘
 //
 // A range has three replicas. So the node gets at most three times its work back when leaders are gathered,
 // and a constant load cannot do both. A node can also be saturated with idle CPUs (saturation.go). So the
 // load must have halved, too, before leaders are gathered.
 const (
 	gatherBelow = 0.2
-	gatherAfter = 5 * time.Minute
 	// loadOver is the time over which the use of CPUs is averaged. A node that suddenly uses all of them
 	// counts as busy after 1.2 times of it.
 	loadOver = 10 * time.Second
@@ -80,9 +79,9 @@ func (h *Chooser) Choose(c *Cluster) (_ LeaderPolicy, why string) {
 	switch {
 	case present == LeadersGathered && why != "" && others > 0:
 		return LeadersSpread, why
-	case present == LeadersSpread && c.Now-h.calm >= gatherAfter:
+	case present == LeadersSpread && c.Now-h.calm >= c.Settings.lull():
 		return LeadersGathered, fmt.Sprintf("for %.0f minutes no node needed %.0f%% of the CPU capacity of %s",
-			gatherAfter.Minutes(), 100*gatherBelow, home.title())
+			c.Settings.lull().Minutes(), 100*gatherBelow, home.title())
 	}
 	return present, ""
 }

@@ -10,6 +10,9 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
+// gatherAfter is how long the Choosers of these tests wait before they colocate leaders again.
+const gatherAfter = 5 * time.Minute
+
 // change is a choice, and when it was made.
 type change struct {
 	at     time.Duration
@@ -22,7 +25,7 @@ type change struct {
 // that.
 func choices(within time.Duration, demand func(at time.Duration) float64) (all []change) {
 	var h Chooser
-	c := &Cluster{Settings: Settings{Home: 1, Automatic: true}, Nodes: []Node{
+	c := &Cluster{Settings: Settings{Home: 1, Automatic: true, MergeAfter: gatherAfter}, Nodes: []Node{
 		{ID: 1, Name: "a", Live: true, CPUs: 1}, {ID: 2, Name: "b", Live: true, CPUs: 1},
 		{ID: 3, Name: "c", Live: true, CPUs: 1},
 	}}
@@ -117,7 +120,7 @@ func TestChooserStays(t *testing.T) {
 	} {
 		var h Chooser
 		c := &Cluster{Nodes: tc.nodes, Settings: Settings{
-			Home: 1, LeaderPolicy: tc.present, Paused: map[string]bool{Leaders: tc.paused},
+			Home: 1, LeaderPolicy: tc.present, MergeAfter: gatherAfter, Paused: map[string]bool{Leaders: tc.paused},
 		}}
 		got := tc.present
 		for ; c.Now < 2*gatherAfter && got == tc.present; c.Now += 2 * time.Second {

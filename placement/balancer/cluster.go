@@ -6,6 +6,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/cost"
 	"github.com/pontoon-kv/pontoon/internal/inventory"
+	"github.com/pontoon-kv/pontoon/placement/internal/trend"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
@@ -19,9 +20,11 @@ type Cluster struct {
 	Settings Settings
 	// Moves are those of the last plan. Without them, the planner decides from scratch where the ranges belong.
 	Moves map[ids.RangeID]*Move
-	// HotSince is the last plan's Plan.HotSince. With it, a node loses ranges only once it has had too many writes for
-	// a while. nil means that the ranges' rates are exact, as in a simulation.
+	// HotSince is the last plan's Plan.HotSince, or an empty map. nil means that all figures are exact and constant, so
+	// that the planner neither averages them nor waits for them to last.
 	HotSince map[ids.NodeID]time.Duration
+	// Trends are those of the plan to continue from. If they are nil, a Planner continues from its own last plan.
+	Trends *trend.Trends
 	// Latency is the mean duration of client requests. 0 means unknown.
 	Latency time.Duration
 
@@ -34,6 +37,14 @@ type Cluster struct {
 func (c *Cluster) Lasting(id ids.NodeID) bool {
 	i := slices.IndexFunc(c.Nodes, func(n Node) bool { return n.ID == id })
 	return i >= 0 && c.Nodes[i].State < Leaving && !c.Nodes[i].Expected && (c.Nodes[i].Live || c.Nodes[i].Silent < c.Settings.withDefaults().RepairAfter)
+}
+
+// limits returns the limits of the nodes' shares.
+func (c *Cluster) limits() trend.Limits {
+	if c.Trends == nil {
+		return nil
+	}
+	return c.Trends.Limits
 }
 
 // TransferTarget returns a node that could lead the range at once in place of its leader, or 0 if there is
@@ -152,4 +163,7 @@ type Range struct {
 	// Doing is the step in flight, if there is one. It counts as done, so that the planner does not correct the same
 	// imbalance again with another range.
 	Doing *Step
+
+	// trend is set in the planner's copy of the range, unless its figures are exact.
+	trend *trend.Range
 }

@@ -49,7 +49,7 @@ func (p *Planner) balanceCounts() {
 	if p.ledger.partitioned || !slices.ContainsFunc(p.pools.all, (*pool).hasChoice) {
 		return
 	}
-	p.layout = layout{set: p.set, ledger: &p.ledger, survey: &p.survey, queue: &p.queue, sets: p.layout.sets}
+	p.layout = layout{set: p.set, ledger: &p.ledger, survey: &p.survey, queue: &p.queue, usage: &p.usage, sets: p.layout.sets}
 	p.draft.by = Replicas
 	for _, o := range p.pools.all {
 		if !p.layout.layOut(o) {
@@ -64,6 +64,7 @@ type layout struct {
 	ledger *ledger
 	survey *survey
 	queue  *moveQueue
+	usage  *usage
 
 	sets []int32 // by range: the number of its copyset in its pool, if it is in pool.ranges
 }
@@ -105,7 +106,7 @@ func (l *layout) layOut(o *pool) bool {
 	}
 	problem := l.problem(o)
 	defects := problem.Check(index.sets)
-	return defects.Total() == 0 || l.changeLayout(o, problem, &index, defects)
+	return defects.Total() == 0 || defects.Replicas == 0 && l.usage.awaitsRelief() || l.changeLayout(o, problem, &index, defects)
 }
 
 // count adds ranges to a copyset, or removes them if the number is negative.
@@ -148,11 +149,16 @@ func (l *layout) changeLayout(o *pool, problem *copyset.Problem, index *setIndex
 		return false
 	}
 	move := Move{Scheduler: Replicas, Reason: "evens out replicas by disk size"}
+	if slices.ContainsFunc(problem.Order, func(n int32) bool {
+		return l.ledger.nodes[n].limited && problem.Nodes[n].Excess(o.placed[n], l.set.Tolerance) > 0
+	}) {
+		move.Reason = "evens out replicas by what the nodes can serve"
+	}
 	if o.barred != nil {
 		move.Reason += " among the nodes that its rule allows"
 	}
 	if defects.Replicas == 0 {
-		move.Reason, move.Gradual = "reduces the node pairs that share a range", true
+		move.Reason, move.Gradual, move.optional = "reduces the node pairs that share a range", true, true
 	}
 	grows := slices.ContainsFunc(problem.Order, func(n int32) bool { return o.placed[n] == 0 })
 	goals := map[int32]*goal{}

@@ -402,21 +402,16 @@ func TestHotRanges(t *testing.T) {
 		if f.Settings.Paused[Replicas] = paused; !paused {
 			f.settle()
 		}
+		f.spreadLeaders()
 		hot := 0
 		for i := range f.Ranges {
 			if _, on := f.Ranges[i].Desc.On(1); on && hot < 16 {
 				f.Ranges[i].Writes, hot = 3000, hot+1
 			}
 		}
-		f.settle()
-		writes := make([]float64, len(f.Nodes))
-		for i := range f.Ranges {
-			for _, rep := range f.Ranges[i].Desc.Replicas {
-				writes[rep.Node-1] += f.Ranges[i].Writes
-			}
-		}
-		if slices.Max(writes) > 5*3000 {
-			t.Errorf("paused %v: the nodes apply %v writes, and 12,000 would be even", paused, writes)
+		f.rest()
+		if demand := f.demand(nil); slices.Max(demand) > 1.25*0.67 {
+			t.Errorf("paused %v: the nodes are utilized %.2f, and 0.67 would be even", paused, demand)
 		}
 		if !paused {
 			f.expectBalance(false)

@@ -55,6 +55,9 @@ func (l *ledger) dominant(r *Range) bool {
 	return r.Cost >= costlyFrom*l.splitLoad && r.Cost >= 0.8*l.totalLoad
 }
 
+// heavy reports whether a range has a good part of the load that a node leads on average.
+func (l *ledger) heavy(r *Range) bool { return r.load() >= l.ledLoadMean/3 }
+
 // newPiece reports whether range i is heavy and was split recently. It may have been placed before its cost was known,
 // so it moves for its load without a cooldown.
 func (s *survey) newPiece(i int32) bool {

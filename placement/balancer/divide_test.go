@@ -76,7 +76,7 @@ func TestHeavyLeadersMoveInChains(t *testing.T) {
 	c := parseCluster(t, "a b c d", "a* b c | a* b c | b* c d | a b c*")
 	c.Settings.LeaderPolicy, c.Settings.Paused = LeadersSpread, map[string]bool{Replicas: true, Hot: true}
 	for i := range c.Ranges {
-		c.Ranges[i].Cost = 2000
+		c.Ranges[i].Cost = 4000
 	}
 	if got, want := script(MakePlan(c)), "12 lead d; 10 lead b"; got != want {
 		t.Errorf("planned %q, expected %q", got, want)
@@ -145,7 +145,7 @@ func TestNewPiecesMoveWithoutCooldown(t *testing.T) {
 		c := parseCluster(t, "a b c d e f", "a* b c | a* b c | a b* c | a b c* | d* e f | d e* f | d e f*")
 		for i := range 6 {
 			r := &c.Ranges[i]
-			r.Cost, r.SplitAt, r.ChangedAt = 1000, c.Now-age, c.Now
+			r.Cost, r.SplitAt, r.ChangedAt = 6000, c.Now-age, c.Now
 		}
 		if plan := MakePlan(c); len(plan.Moves) > 0 != moves {
 			t.Errorf("%v after the split: moves %v\n%s", age, plan.Moves, refusals(plan))

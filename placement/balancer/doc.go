@@ -1,5 +1,5 @@
-// Package balancer decides where ranges live. Its functions are pure: they read a snapshot of the cluster and
-// use no clock, no network and no state. Plan reads a Cluster and returns two lists. Steps are small, each
+// Package balancer decides where ranges live. Its functions read a snapshot of the cluster, and use no clock
+// and no network. Plan reads a Cluster and returns two lists. Steps are small, each
 // one command to the leader of a range. Refusals say what is not done, and why.
 //
 //	          directory, reports of the nodes
@@ -19,7 +19,7 @@
 //  2. Send each step to the leader of its range. The leader refuses it if the generation has changed.
 //  3. Set Busy on a range while something is under way for it, and count the snapshots on their way to each
 //     node. Set Reserved if a node's free space may be older than its newest replicas.
-//  4. Plan again after some seconds, with the moves of the last plan. Call Advance in between.
+//  4. Plan again after some seconds, with the Moves, HotSince and Trends of the last plan. Call Advance in between.
 //
 // Start with cluster.go, then read Planner.Plan in plan.go. It runs the schedulers in order of urgency; most
 // have a file of their own. They work on these parts, each of which uses only those above it:
@@ -28,11 +28,12 @@
 //	pools      pool.go      the nodes that the placement rules allow for each range
 //	survey     survey.go    the replicas of each range, and the ranges that need work
 //	moveQueue  moves.go     the moves that are queued or in flight
+//	usage      usage.go     the utilization of each node, now and after the queued moves
 //	layout     copysets.go  the copyset of each range; runs.go keeps adjacent ranges together
 //	draft      draft.go     the steps and refusals so far, and the limits of each scheduler
 //
 // No copy is planned unless it fits on its target (fit.go). What fits nowhere is summed up in shortfall.go.
 //
-// One decision needs a memory: whether leaders are gathered or spread depends on the load of the last
-// minutes. The caller asks a Chooser for it before each plan.
+// Load moves leaders and replicas only to relieve a node: start with hot.go. Whether leaders are gathered or spread is
+// not part of a plan. The caller asks a Chooser for it before each one.
 package balancer

@@ -105,7 +105,7 @@ func ExplainNode(c *Cluster, id ids.NodeID) []string {
 	lines := []string{
 		fmt.Sprintf("%s %s: %s", p.ledger.located(n), a.availability(), humanize.Count(a.replicas, "replica")),
 	}
-	lines = append(lines, p.ledger.levels(n)...)
+	lines = append(lines, p.levels(n)...)
 	if a.ineligible != "" {
 		lines = append(lines, "not eligible for new replicas: "+a.ineligible)
 	}
@@ -144,7 +144,7 @@ func (p *Planner) describe(n int32, g *group, learner bool) string {
 	}
 	level, _ := p.ledger.amongPeers(n)
 	fill := (level[byCount] + level[byBytes]) / 2
-	if p.ledger.little[byBytes] {
+	if p.ledger.littleData {
 		fill = level[byCount]
 	}
 	return fmt.Sprintf("%s: %s; the node %s, and holds %s of its fair share", p.ledger.located(n), role, a.availability(), percent(fill))
@@ -176,20 +176,24 @@ func (l *ledger) amongPeers(n int32) (level [measures]float64, peers int) {
 	return level, peers * b2i(apart)
 }
 
-// levels compares a node with its fair share, for each measure that is large enough to be balanced.
-func (l *ledger) levels(n int32) (lines []string) {
+// levels compares a node with its fair share, and says what its load means for rebalancing.
+func (p *Planner) levels(n int32) (lines []string) {
+	l := &p.ledger
 	level, peers := l.amongPeers(n)
 	if peers > 0 {
 		lines = append(lines, fmt.Sprintf("it is compared with the nodes that the same placement rules allow (%d)", peers))
 	}
-	tooLittle := [measures]string{byBytes: "holds too little data", byLoad: "has too little load"}
-	for m, name := range measureNames {
-		if m != byCount && l.little[m] {
-			lines = append(lines, name+": ignored by rebalancing, because the cluster "+tooLittle[m])
-		} else {
-			lines = append(lines, name+": "+percent(level[m])+" of its fair share, including moves in progress")
-		}
+	const fair = " of its fair share, including moves in progress"
+	lines = append(lines, "replicas: "+percent(level[byCount])+fair)
+	if l.littleData {
+		lines = append(lines, "bytes: balanced only if a node is off its share by more than "+humanize.Bytes(p.set.SplitBytes)+
+			", because the cluster holds little data")
+	} else {
+		lines = append(lines, "bytes: "+percent(level[byBytes])+fair)
 	}
+	lines = append(lines, fmt.Sprintf("requests: it is %s utilized; load moves leaders off a node from %s, and replicas from %s",
+		percent(p.usage.reported[n]), percent(strainedFrom), percent(hotFrom)))
+	lines = append(lines, p.usage.describeLimit(n)...)
 	return append(lines, fmt.Sprintf("leaders: %.0f", l.nodes[n].led))
 }
 

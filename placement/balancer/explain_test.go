@@ -55,7 +55,7 @@ func TestExplain(t *testing.T) {
 		{ExplainNode(c, nodeID("d")), []string{"d (zone 3) is up: 0 replicas", "receiving 100 snapshots", "repair queued (range 10): the"}},
 		{ExplainNode(c, nodeID("c")), []string{"not eligible for new replicas: it is unreachable"}},
 		{ExplainNode(c, 99), []string{"node 63 not found"}},
-		{ExplainNode(c, nodeID("b")), []string{"replicas: 167% of its fair share", "bytes: ignored by rebalancing", "leaders: 1"}},
+		{ExplainNode(c, nodeID("b")), []string{"replicas: 167% of its fair share", "bytes: balanced only if", "leaders: 1"}},
 		{Explain(c, 10), []string{"the node is up, and holds 167% of its fair share"}},
 		{Explain(parseCluster(t, "a b c", "a* b c"), 10), []string{"on a: leader"}},
 	} {

@@ -207,6 +207,10 @@ func (p *Planner) transfer(i, to int32, reason string) {
 	p.ledger.nodes[from].ledLoad -= r.load()
 	p.ledger.nodes[to].led++
 	p.ledger.nodes[to].ledLoad += r.load()
+	if !p.partial {
+		p.usage.present[from] -= p.usage.lead(i, from)
+		p.usage.present[to] += p.usage.lead(i, to)
+	}
 }
 
 // grow plans a learner on a node of the range's next copyset, or else at the best place beside the replicas that

@@ -1,61 +1,229 @@
 package balancer
 
 import (
+	"fmt"
+	"slices"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/threshold"
+	"github.com/pontoon-kv/pontoon/placement/internal/copyset"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
-// Write rates are samples. They jitter, nodes report a change of load at different times, and a new leader starts from
-// zero. A move that follows such noise costs snapshots and causes more noise, so it needs two kinds of evidence.
-const (
-	// hotAfter is how long a node must have had too many writes in every plan.
-	hotAfter = 20 * time.Second
-	// hotterBy is the least ratio between the writes of two ranges that are swapped.
-	hotterBy = 1.5
-)
-
-// hotSizeMin is the share of a node's mean load from which a single range matters to the balance.
-const hotSizeMin = 0.02
-
-// hotSize returns the least share of a node's mean load for which a range is moved. With many ranges it is below
-// hotSizeMin, because the small loads of a run add up on the same nodes.
-func (l *ledger) hotSize() float64 { return min(hotSizeMin, hotterBy/l.mean[byCount]) }
-
-// balanceWrites moves costly ranges off hot nodes, if necessary in exchange for cold ranges.
+// A node is hot if it is busy while another one has room. Its remedies come in the order of their cost:
 //
-// Balancing by size does not undo such a move, because it never moves a hot range to nodes with more writes.
-func (p *Planner) balanceWrites() {
-	hot := &hotNodes{now: p.c.Now, before: p.c.HotSince}
-	p.even(balance{measure: byLoad, tolerance: p.set.HotTolerance, sizeMin: p.ledger.hotSize(), hot: hot})
-	p.draft.plan.HotSince = hot.since
+//	at once              it sheds leaders (shedleaders.go)
+//	after hotSeconds     its busiest ranges move to other nodes, if necessary in exchange for quiet ones
+//	after limitSeconds   its share of the replicas is reduced (shares.go)
+
+// hotSeconds is how long a node must be hot in every plan before ranges move. It gives transfers time to take effect.
+var hotSeconds = threshold.New("balancer.hotSeconds", 20, 1)
+
+func hotAfter() time.Duration { return time.Duration(hotSeconds.Get()) * time.Second }
+
+// findHotNodes records since when each node has been hot, and whether optional moves have to wait for its relief.
+func (p *Planner) findHotNodes() {
+	u, plan := &p.usage, p.draft.plan
+	coolest := -1.0
+	for n := range p.ledger.nodes {
+		if p.ledger.nodes[n].ineligible == "" && (coolest < 0 || u.present[n] < coolest) {
+			coolest = u.present[n]
+		}
+	}
+	pressing := slices.ContainsFunc(p.queue.goals, func(g *goal) bool { return g != nil && g.Scheduler == Hot })
+	for n := range p.ledger.nodes {
+		a := &p.ledger.nodes[n]
+		if min(u.reported[n], u.present[n]) < hotFrom || coolest < 0 || u.present[n]-coolest <= p.set.HotTolerance*u.mean ||
+			int32(n) == u.home && p.set.spreadsUnderLoad() {
+			continue
+		}
+		since, known := p.c.HotSince[a.ID]
+		if !known {
+			since = p.c.Now
+		}
+		if plan.HotSince == nil {
+			plan.HotSince = map[ids.NodeID]time.Duration{}
+		}
+		plan.HotSince[a.ID] = since
+		// Some nodes cannot be relieved, such as the leader of a hot key. They must not hold up other work forever.
+		pressing = pressing || p.c.Now-since < p.set.lull() && !p.set.Paused[Hot]
+	}
+	if pressing {
+		u.trends.ReliefAt = p.c.Now
+		p.queue.cancelOptional()
+	}
 }
 
-// staysHot records that a node has too many writes, and reports whether that has lasted long enough to move ranges.
-func (b *balance) staysHot(n int32) bool {
-	lasted := b.hot.observe(b.ledger.nodes[n].ID)
-	if !lasted {
-		b.draft.refuse(-1, n, "it has more requests than other nodes, but has had them for less than "+hotAfter.String())
+// awaitsRelief reports whether optional moves have to wait.
+func (u *usage) awaitsRelief() bool { return u.trends.ReliefAt == u.trends.At }
+
+const awaitingRelief = "waiting until the busy nodes are relieved"
+
+// cancelOptional drops the optional moves that have not begun.
+func (q *moveQueue) cancelOptional() {
+	for i, g := range q.goals {
+		if g != nil && g.optional && q.survey.marks[i]&(fresh|learning|busy|misreplicated) == 0 {
+			q.setGoal(int32(i), &goal{Move: &Move{}, nodes: q.survey.nodesOf(int32(i), nil)})
+		}
 	}
-	return lasted
 }
 
-// hotNodes tracks since when nodes have had too many writes. A node that one plan does not observe starts over.
-type hotNodes struct {
-	now time.Duration
-	// before is Cluster.HotSince, and since becomes Plan.HotSince.
-	before, since map[ids.NodeID]time.Duration
+// hotFor reports whether a node has been hot for some time. With exact rates there is nothing to wait for.
+func (p *Planner) hotFor(n int32, d time.Duration) bool {
+	since, hot := p.draft.plan.HotSince[p.ledger.nodes[n].ID]
+	return hot && (p.c.HotSince == nil || p.c.Now-since >= d)
 }
 
-// observe records that a node is hot now, and reports whether it has been for hotAfter.
-func (h *hotNodes) observe(id ids.NodeID) bool {
-	since, known := h.before[id]
-	if !known {
-		since = h.now
+// relieveHotNodes queues moves off the nodes that transfers have not relieved.
+func (p *Planner) relieveHotNodes() {
+	u := &p.usage
+	var sources []int32
+	for n := range int32(len(p.ledger.nodes)) {
+		switch {
+		case !p.hotFor(n, 0) || !p.ledger.nodes[n].member():
+		case !p.hotFor(n, hotAfter()):
+			p.draft.refuse(-1, n, fmt.Sprintf("waiting: it is %s utilized, but has been hot for less than %v", percent(u.reported[n]), hotAfter()))
+		default:
+			sources = append(sources, n)
+		}
 	}
-	if h.since == nil {
-		h.since = map[ids.NodeID]time.Duration{}
+	if len(sources) == 0 {
+		return
 	}
-	h.since[id] = since
-	return h.before == nil || h.now-since >= hotAfter
+	u.project(&p.queue)
+	for _, o := range p.pools.all {
+		if o.pairs != nil {
+			r := relief{exchanger: p.exchanger(o, func(i int32) float64 { return p.ranges[i].leaderWork() }), usage: u}
+			r.sample(p.mayMoveAgain)
+			r.each(slices.Clone(sources), func(n int32) float64 { return u.final[n] }, r.relieve)
+		}
+	}
+	sources = slices.DeleteFunc(sources, func(n int32) bool { return !u.staysHot(n) })
+	if !p.limitShares(sources) {
+		for _, n := range sources {
+			p.draft.refuse(-1, n, fmt.Sprintf("it is %s utilized, but no move of its ranges would relieve it enough now", percent(u.reported[n])))
+		}
+	}
+}
+
+// mayMoveAgain reports whether range i may move for its load although it has just changed. A saturated node reports only
+// the load that it manages to serve, so a first relief often falls short. Its ranges wait a tenth of the usual time.
+func (p *Planner) mayMoveAgain(i int32) bool {
+	saturated := func(rep replica) bool { return p.usage.reported[rep.node()] >= saturatedFrom }
+	return p.survey.newPiece(i) ||
+		p.c.Now-p.ranges[i].ChangedAt >= p.set.MoveAgainAfter/10 && slices.ContainsFunc(p.survey.replicasOf(i), saturated)
+}
+
+// staysHot reports whether a node still needs relief after the queued moves.
+func (u *usage) staysHot(n int32) bool { return u.final[n] >= hotFrom }
+
+// relief searches a pool for the exchanges that take the most load off a node per copied byte.
+type relief struct {
+	exchanger
+	usage *usage
+}
+
+// relieve queues the best exchange for a node that stays hot, and reports whether there is one.
+func (r *relief) relieve(from int32) bool {
+	u := r.usage
+	if !u.staysHot(from) {
+		return false
+	}
+	targets := r.emptiest(func(n int32) float64 { return u.final[n] }, u.final[from]-r.set.HotTolerance*u.mean, 4*targetsMax)
+	own := r.extremes(from, 1)
+	var best exchange
+	consider := func(e exchange) { r.consider(&best, from, e) }
+	for rank, target := range targets {
+		r.tryReplica(from, target, own, alone, consider)
+		if rank >= targetsMax && best.worth > 0 {
+			continue
+		}
+		for _, other := range r.extremes(target, -1) {
+			r.trySet(from, target, own, other, consider)
+			r.tryReplica(from, target, own, other, consider)
+		}
+	}
+	if best.worth == 0 {
+		return false
+	}
+	r.recount(best.i, best.home, best.to)
+	if best.swaps() {
+		r.recount(best.back.i, best.back.home, best.backTo)
+	}
+	reason := fmt.Sprintf("relieves %s (%s utilized)", r.ledger.nodes[from].title(), percent(u.reported[from]))
+	r.queueExchange(best, Move{Scheduler: Hot, Reason: reason}, "makes room for a busy range from "+r.ledger.nodes[from].title())
+	return true
+}
+
+// extremes returns the busiest ranges of a node, or with sign -1 the quietest.
+func (r *relief) extremes(n int32, sign int) (picked []candidate) {
+	sample := r.remaining(n)
+	for t := range min(len(sample), triesMax) {
+		if sign < 0 {
+			t = len(sample) - 1 - t
+		}
+		picked = append(picked, candidate{sample[t], r.queue.finalNodes(sample[t], nil)})
+	}
+	return picked
+}
+
+// recount moves the work of range i in the final levels, and returns its previous leader.
+func (r *relief) recount(i int32, from, to []int32) (leader int32) {
+	u := r.usage
+	leader = u.finalLeaders[i]
+	u.count(i, from, leader, -1)
+	u.finalLeaders[i] = u.leaderOn(i, to)
+	u.count(i, to, u.finalLeaders[i], 1)
+	return leader
+}
+
+// consider replaces the best exchange by another one if that is allowed, pays, and is worth more.
+func (r *relief) consider(best *exchange, from int32, e exchange) {
+	u, copies := r.usage, float64(len(e.to)-copyset.Overlap(e.home, e.to))
+	nodes := slices.Compact(slices.Sorted(slices.Values(slices.Concat(e.home, e.to, e.back.home))))
+	before, after := r.preview(e, nodes)
+	source := slices.Index(nodes, from)
+	shed, gain := before[source]-after[source], 0.0
+	for at := range nodes {
+		// No node may come close to the level of the source, so no exchange undoes another.
+		if after[at] > before[at] && after[at] > before[source]-max(shed/2, r.set.HotTolerance*u.mean/2) {
+			return
+		}
+		gain += (before[at]*before[at] - after[at]*after[at]) / u.scale[nodes[at]]
+	}
+	// A range is worth its copy if it has more than its part of the node's load. If all ranges are alike, exchanges
+	// only shuffle data, and the node needs a smaller share.
+	a, bytes := &r.ledger.nodes[from], r.survey.ranges[e.i].settledBytes()+tinyBytes
+	if shed <= 0 || shed < before[source]*min(bytes/(a.held[byBytes]+a.held[byCount]*tinyBytes), hotSizeMin) {
+		return
+	}
+	// The bytes that the other range does not make up for may have to move back later, so the larger one counts twice.
+	if e.swaps() {
+		bytes = max(bytes, r.survey.ranges[e.back.i].settledBytes())
+	}
+	e.worth = gain / (copies * bytes)
+	if e.worth > best.worth && r.permits(&e) {
+		*best = e
+	}
+}
+
+// preview returns the final levels of some nodes before and after an exchange.
+func (r *relief) preview(e exchange, nodes []int32) (before, after []float64) {
+	u := r.usage
+	levels := func() (all []float64) {
+		for _, n := range nodes {
+			all = append(all, u.final[n])
+		}
+		return all
+	}
+	before = levels()
+	if e.swaps() {
+		defer func(leader int32) { u.finalLeaders[e.back.i] = leader }(r.recount(e.back.i, e.back.home, e.backTo))
+	}
+	u.finalLeaders[e.i] = r.recount(e.i, e.home, e.to)
+	after = levels()
+	for at, n := range nodes {
+		u.final[n] = before[at]
+	}
+	return before, after
 }

@@ -1,83 +1,341 @@
 package balancer
 
 import (
+	"maps"
 	"math/rand/v2"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/rule"
+	"github.com/pontoon-kv/pontoon/placement/internal/trend"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
-// firstHotMove plans once a second, with the write rates that rate returns, and returns when the first range is moved
-// for its writes. ok is false if none is within two minutes.
-func firstHotMove(t *testing.T, rate func(r *Range, at time.Duration) float64) (at time.Duration, ok bool) {
-	f := newFarm(t, 1, "---", 54, 3)
-	f.join(zonesOf("-", 9))
-	f.settle()
-	f.Now += time.Hour
-	f.HotSince = map[ids.NodeID]time.Duration{}
-	for ; at < 2*time.Minute; at, f.Now = at+time.Second, f.Now+time.Second {
-		for i := range f.Ranges {
-			f.Ranges[i].Writes = rate(&f.Ranges[i], at)
-		}
-		plan := MakePlan(&f.Cluster)
-		for _, m := range plan.Moves {
-			if m.Scheduler == Hot {
-				return at, true
+// workPerCPU is the work that one CPU of a metered farm can do.
+const workPerCPU = 10_000
+
+// metered is a farm whose nodes report their CPU usage, and whose planner remembers trends.
+type metered struct {
+	*farm
+	// other is the CPUs that nodes spend on other work.
+	other map[ids.NodeID]float64
+}
+
+// newMetered returns nodes with one CPU each, in copysets of three that have 30 ranges each. Leaders are spread.
+func newMetered(t *testing.T, nodes int) *metered {
+	m := &metered{farm: newFarm(t, 1, zonesOf("-", nodes), 10*nodes, 3), other: map[ids.NodeID]float64{}}
+	for i := range m.Ranges {
+		first, leader := i/30*3, i/10
+		m.put(i, []int{leader, first + (leader+1)%3, first + (leader+2)%3})
+		m.Ranges[i].Bytes = 100 << 20
+	}
+	for n := range m.Nodes {
+		m.Nodes[n].CPUs = 1
+	}
+	m.spreadLeaders()
+	m.HotSince = map[ids.NodeID]time.Duration{}
+	return m
+}
+
+// demand returns the utilization that each node would need.
+func (f *farm) demand(other map[ids.NodeID]float64) []float64 {
+	demand := make([]float64, len(f.Nodes))
+	for i := range f.Ranges {
+		r := &f.Ranges[i]
+		for _, rep := range r.Desc.Replicas {
+			if rep.Node == r.Leader {
+				demand[rep.Node-1] += r.Writes + r.Reads
+			} else if !rep.Learner {
+				demand[rep.Node-1] += r.Writes / 3
 			}
 		}
-		if f.HotSince = plan.HotSince; f.HotSince == nil {
-			f.HotSince = map[ids.NodeID]time.Duration{}
+	}
+	for n := range demand {
+		demand[n] = (demand[n]/workPerCPU + other[f.Nodes[n].ID]) / max(f.Nodes[n].CPUs, float64(b2i(f.Nodes[n].CPUs == 0)))
+	}
+	return demand
+}
+
+func (m *metered) busiest() float64 { return slices.Max(m.demand(m.other)) }
+
+// run plans at an interval, and calls each before every plan with the time that has passed.
+func (m *metered) run(d, interval time.Duration, each func(at time.Duration)) {
+	m.Helper()
+	for at := time.Duration(0); at < d; at += interval {
+		if each != nil {
+			each(at)
 		}
+		for n, demand := range m.demand(m.other) {
+			m.Nodes[n].UsedCPUs = min(demand, 1) * m.Nodes[n].CPUs
+		}
+		m.Now += interval
+		plan := m.planner.Plan(&m.Cluster)
+		m.Moves, m.HotSince, m.Trends = plan.Moves, map[ids.NodeID]time.Duration{}, plan.Trends
+		maps.Copy(m.HotSince, plan.HotSince)
+		m.execute(plan.Steps)
 	}
-	return 0, false
 }
 
-// onFirstNode returns the rate of a range while those on node 1 have a multiple of the others' writes.
-func onFirstNode(r *Range, factor float64) float64 {
-	if _, on := r.Desc.On(1); on {
-		return 1000 * factor
+// load sets the rates of the ranges from first up to end.
+func (m *metered) load(first, end int, writes, reads float64) {
+	for i := first; i < end; i++ {
+		m.Ranges[i].Writes, m.Ranges[i].Reads = writes, reads
 	}
-	return 1000
 }
 
-func TestNoisyRatesMoveNoRange(t *testing.T) {
-	random := rand.New(rand.NewPCG(1, 1))
-	for name, rate := range map[string]func(*Range, time.Duration) float64{
-		"jitter": func(*Range, time.Duration) float64 { return 500 + 1000*random.Float64() },
-		"bursts": func(r *Range, at time.Duration) float64 {
-			return onFirstNode(r, 1+3*float64(b2i(at%(30*time.Second) < hotAfter/2)))
-		},
+// elect replaces the placement leader by one that knows only the stored limits.
+func (m *metered) elect() {
+	m.planner, m.Moves, m.HotSince = Planner{}, nil, map[ids.NodeID]time.Duration{}
+	m.Trends = trend.Resume(trend.ParseLimits(m.Trends.Limits.Encode()))
+}
+
+func (m *metered) expect(what string, copies, transfers bool) {
+	m.Helper()
+	if m.copies+m.joins > 0 != copies || m.transfers > 0 != transfers {
+		m.Errorf("%s: %d copies and %d transfers, expected any: %v and %v", what, m.copies+m.joins, m.transfers, copies, transfers)
+	}
+	m.copies, m.joins, m.transfers = 0, 0, 0
+}
+
+func TestOnlyBusyNodesAreRelieved(t *testing.T) {
+	for _, tc := range []struct {
+		name              string
+		writes, reads     float64 // of six ranges that the first node leads
+		copies, transfers bool
+	}{
+		{"uneven but light", 300, 400, false, false},
+		{"transfers are enough", 0, 2000, false, true},
+		{"its copyset is saturated", 2500, 0, true, true},
 	} {
-		if at, moved := firstHotMove(t, rate); moved {
-			t.Errorf("%s: a range was moved after %v", name, at)
+		m := newMetered(t, 9)
+		m.load(0, 6, tc.writes, tc.reads)
+		m.run(5*time.Minute, time.Second, nil)
+		m.expect(tc.name, tc.copies, tc.transfers)
+		m.atMost(tc.name+": utilization", m.busiest(), hotFrom)
+	}
+}
+
+func TestBriefLoadMovesNoReplica(t *testing.T) {
+	for lasts, copies := range map[time.Duration]bool{hotAfter() / 2: false, 2 * hotAfter(): true} {
+		m := newMetered(t, 9)
+		m.Settings.Paused[Leaders] = true
+		m.run(10*time.Minute, time.Second, func(at time.Duration) { m.load(0, 6, 2500*float64(b2i(at%(2*time.Minute) < lasts)), 0) })
+		m.expect(lasts.String(), copies, copies)
+	}
+}
+
+func TestNoisyRatesMoveNothing(t *testing.T) {
+	m, random := newMetered(t, 9), rand.New(rand.NewPCG(1, 1))
+	m.run(10*time.Minute, time.Second, func(time.Duration) {
+		for i := range m.Ranges {
+			m.load(i, i+1, 225+450*random.Float64(), 0) // about 75% on every node
+		}
+	})
+	if m.copies > 0 {
+		t.Errorf("%d copies", m.copies)
+	}
+}
+
+// TestHotKeyEvictsNoNeighbors: the range would saturate any node, and the other ranges of its nodes have no load to give.
+func TestHotKeyEvictsNoNeighbors(t *testing.T) {
+	m := newMetered(t, 9)
+	m.load(0, 90, 0, 20)
+	m.load(0, 1, 0, 9000)
+	m.Ranges[0].Scattered = true
+	m.load(40, 41, 0, 3000) // so that the first one is not dominant
+	m.run(30*time.Minute, 2*time.Second, nil)
+	if m.copies+m.joins > 0 || m.Ranges[0].Leader != 1 || len(m.Trends.Limits) > 0 {
+		t.Errorf("%d copies, leader %v, limits %v", m.copies+m.joins, m.Ranges[0].Leader, m.Trends.Limits)
+	}
+}
+
+func TestReliefKeepsRules(t *testing.T) {
+	m := newMetered(t, 9)
+	for n := range m.Nodes {
+		m.Nodes[n].Labels = map[string]string{"tier": "abc"[n/3 : n/3+1], "fast": "no"}
+	}
+	m.Nodes[0].Labels["fast"], m.Nodes[1].Labels["fast"] = "yes", "yes"
+	m.Ranges[0].Desc.Span.Start = ids.UserKey([]byte("00000"))
+	m.Ranges[9].Desc.Span.End, m.Ranges[10].Desc.Span.Start = ids.UserKey([]byte("00001")), ids.UserKey([]byte("00001"))
+	m.Settings.Rules = rule.NewSet(&rule.Rule{Prefix: "00000", Require: []string{"tier=a"}, Leaders: []string{"fast=yes"}})
+	m.load(0, 10, 1500, 0)
+	m.run(10*time.Minute, 2*time.Second, nil)
+	for i := range 10 {
+		r := &m.Ranges[i]
+		if r.Leader > 2 || slices.ContainsFunc(r.Desc.Replicas, func(rep ids.ReplicaDesc) bool { return rep.Node > 3 }) {
+			t.Errorf("range %d is on %v, led by %v", i, r.Desc.Replicas, r.Leader)
 		}
 	}
 }
 
-func TestLastingWritesMoveRanges(t *testing.T) {
-	at, moved := firstHotMove(t, func(r *Range, _ time.Duration) float64 { return onFirstNode(r, 4) })
-	if !moved || at != hotAfter {
-		t.Errorf("moved = %v after %v, want a move after %v", moved, at, hotAfter)
+// TestOtherWorkShedsLeaders: a lull does not bring them back.
+func TestOtherWorkShedsLeaders(t *testing.T) {
+	m := newMetered(t, 9)
+	m.load(0, 90, 0, 250)
+	m.other[5] = 0.6
+	m.run(10*time.Minute, 2*time.Second, nil)
+	m.atMost("utilization", m.busiest(), saturatedFrom)
+	m.expect("under load", false, true)
+	m.load(0, 90, 0, 0)
+	m.other[5] = 0
+	m.run(30*time.Minute, 10*time.Second, nil)
+	m.expect("in a lull", false, false)
+	m.run(time.Hour, 10*time.Second, nil)
+	m.expect("after an hour", false, true)
+}
+
+// TestSaturatedClusterBalancesWork: if every node reports that it is saturated, their work still tells them apart.
+func TestSaturatedClusterBalancesWork(t *testing.T) {
+	m := newMetered(t, 3)
+	m.other[1], m.other[2], m.other[3] = 0.9, 0.9, 0.9
+	m.run(10*time.Minute, 10*time.Second, nil)
+	m.load(0, 3, 0, 3000)
+	m.run(time.Minute, time.Second, nil)
+	if a, b, c := m.Ranges[0].Leader, m.Ranges[1].Leader, m.Ranges[2].Leader; a == b || b == c || a == c {
+		t.Errorf("the busy ranges are led by %v, %v and %v", a, b, c)
 	}
 }
 
-func TestSimilarRangesAreNotSwapped(t *testing.T) {
-	f := newFarm(t, 1, "---", 54, 3)
-	f.join(zonesOf("-", 9))
-	f.settle()
-	f.Now += time.Hour
-	for factor, want := range map[float64]bool{0.95 * hotterBy: false, 1.05 * hotterBy: true} {
-		for i := range f.Ranges {
-			f.Ranges[i].Writes = onFirstNode(&f.Ranges[i], factor)
+func TestWaitsCountAsUtilization(t *testing.T) {
+	for others, transfers := range map[time.Duration]bool{queueFrom / 10: true, 2 * queueFrom: false} {
+		m := newMetered(t, 3)
+		for n := range m.Nodes {
+			m.Nodes[n].CPUs, m.Nodes[n].QueueWait = 64, others
 		}
-		swapped := false
-		for _, m := range MakePlan(&f.Cluster).Moves {
-			swapped = swapped || strings.Contains(m.Reason, "makes room")
+		m.Nodes[0].QueueWait = 3 * queueFrom
+		m.load(0, 6, 0, 10_000)
+		m.run(time.Minute, time.Second, nil)
+		m.expect(others.String(), false, transfers)
+	}
+}
+
+// smallNodes returns a cluster in which the last copyset has a quarter of the others' CPUs.
+func smallNodes(t *testing.T) *metered {
+	m := newMetered(t, 9)
+	for n := range 6 {
+		m.Nodes[n].CPUs = 4
+	}
+	return m
+}
+
+func TestSharesFollowCPUsOnlyForRelief(t *testing.T) {
+	m := smallNodes(t)
+	m.load(0, 90, 100, 100)
+	m.run(time.Hour, 10*time.Second, nil)
+	m.expect("under a light load", false, false)
+
+	m.load(0, 90, 800, 0)
+	m.run(15*time.Minute, 2*time.Second, nil)
+	m.atMost("utilization", m.busiest(), hotFrom)
+	m.atMost("copies per replica that has to move", float64(m.copies)/60, 2)
+	if text := strings.Join(ExplainNode(&m.Cluster, 9), "\n"); !strings.Contains(text, "its share is limited") {
+		t.Errorf("the node is explained as:\n%s", text)
+	}
+
+	m.load(0, 90, 0, 0)
+	m.elect()
+	m.copies = 0
+	m.run(3*24*time.Hour, 10*time.Minute, nil)
+	m.atMost("copies in a lull, under a new placement leader", float64(m.copies), 0)
+	m.run(limitLasts, 10*time.Minute, nil)
+	m.expectBalance(false)
+}
+
+func TestLimitEndsWithMoreCPUs(t *testing.T) {
+	m := smallNodes(t)
+	m.load(0, 90, 800, 0)
+	m.run(15*time.Minute, 2*time.Second, nil)
+	for n := range m.Nodes {
+		m.Nodes[n].CPUs = 4
+	}
+	m.run(15*time.Minute, 2*time.Second, nil)
+	m.expectBalance(false)
+}
+
+func TestWhatPreventsLimits(t *testing.T) {
+	for name, change := range map[string]func(m *metered){
+		"nothing":         func(*metered) {},
+		"disk space":      func(m *metered) { m.Nodes[0].FreeBytes = m.Nodes[0].CapacityBytes / 5 },
+		"hot is paused":   func(m *metered) { m.Settings.Paused[Hot] = true },
+		"no node is idle": func(m *metered) { m.load(0, 60, 3200, 0) },
+	} {
+		m := smallNodes(t)
+		m.load(0, 90, 800, 0)
+		m.Settings.MoveAgainAfter = 100 * m.Now // no exchanges
+		change(m)
+		if m.run(5*time.Minute, 2*time.Second, nil); len(m.Trends.Limits) > 0 != (name == "nothing") {
+			t.Errorf("%s: limits %v", name, m.Trends.Limits)
 		}
-		if swapped != want {
-			t.Errorf("ranges with %.2f times the writes: swapped = %v, want %v", factor, swapped, want)
+	}
+}
+
+func TestHistoryMovesNothing(t *testing.T) {
+	for compacted, copies := range map[bool]bool{true: false, false: true} {
+		m := newMetered(t, 9)
+		m.Settings.Paused[Leaders] = true
+		m.run(2*time.Hour, 10*time.Second, func(at time.Duration) {
+			if compacted {
+				at %= 5 * time.Minute
+			}
+			for i := range 30 { // it starts with the most history
+				m.Ranges[i].Bytes = 100<<20 + uint64(min(at+5*time.Minute*time.Duration(b2i(m.Trends == nil)), 5*time.Minute).Seconds())<<19
+			}
+		})
+		m.expect("history", copies, copies)
+	}
+}
+
+func TestLullMergesNothing(t *testing.T) {
+	c := parseCluster(t, "a b c", "a* b c | a* b c")
+	c.HotSince = map[ids.NodeID]time.Duration{}
+	var p Planner
+	for _, step := range []struct {
+		after  time.Duration
+		writes float64
+		want   string
+	}{{0, 5000, ""}, {10 * time.Second, 0, ""}, {59 * time.Minute, 0, ""}, {time.Minute, 0, "10 merge 11"}} {
+		c.Now += step.after
+		for i := range c.Ranges {
+			c.Ranges[i].Bytes, c.Ranges[i].Writes = 1, step.writes
+		}
+		c.Settings.Paused = map[string]bool{Leaders: true}
+		if got := script(p.Plan(c)); got != step.want {
+			t.Fatalf("%v later: planned %q, expected %q", step.after, got, step.want)
+		}
+	}
+}
+
+// TestOptionalMovesWaitForRelief: but not forever, if the node cannot be relieved.
+func TestOptionalMovesWaitForRelief(t *testing.T) {
+	m := newMetered(t, 9)
+	m.run(15*time.Minute, time.Minute, nil)
+	m.other[9] = 0.9
+	m.run(5*time.Minute, 10*time.Second, nil)
+	for i := range 30 {
+		m.Ranges[i].Bytes = 250 << 20
+	}
+	m.run(50*time.Minute, 10*time.Second, nil)
+	m.atMost("copies while a node is hot", float64(m.copies), 0)
+	if m.run(20*time.Minute, 10*time.Second, nil); m.copies == 0 {
+		t.Error("bytes are never balanced")
+	}
+}
+
+// TestReturnedNodeGetsItsReplicasBack: whenever a lost node returns, each replica is copied at most there and back.
+func TestReturnedNodeGetsItsReplicasBack(t *testing.T) {
+	for _, absence := range []time.Duration{time.Second, 3 * time.Second} {
+		m := newMetered(t, 30)
+		m.Settings.Paused[Leaders] = true
+		m.run(time.Second, time.Second, nil)
+		m.lose(4)
+		m.run(absence, time.Second, nil)
+		repairs := m.copies
+		m.Nodes[4].Live, m.Nodes[4].Silent = true, 0
+		m.run(5*time.Minute, time.Second, nil)
+		if m.expectBalance(false); repairs == 0 || m.copies > 2*repairs {
+			t.Errorf("absent for %v: %d copies, %d of them before it returned", absence, m.copies, repairs)
 		}
 	}
 }

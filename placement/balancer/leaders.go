@@ -6,18 +6,14 @@ import "time"
 // planner cannot see.
 const leaderStay = 10 * time.Second
 
-// balanceLeaders puts leaders where the policy wants them: on the sequencer's node, or evenly on all nodes by
-// number and load. Ranges without a voter on the sequencer's node are always spread. A preferred zone
+// balanceLeaders puts leaders where the policy wants them: on the sequencer's node, or in even numbers on
+// all nodes that are not strained. Ranges without a voter on the sequencer's node are always spread. A preferred zone
 // limits both to its nodes, and so does the leader preference of a rule.
 func (p *Planner) balanceLeaders() {
 	if p.moveSequencer() {
 		return // the next placement leader decides where the other leaders belong
 	}
-	home := int32(-1)
-	if at, ok := p.ledger.index[p.set.Home]; ok && p.set.LeaderPolicy == LeadersGathered &&
-		p.ledger.nodes[at].State == Up && p.ledger.nodes[at].Live {
-		home = at
-	}
+	home := p.usage.home
 	lowest := -1.0
 	for n := range p.ledger.nodes {
 		if a := &p.ledger.nodes[n]; a.State == Up && a.Live && int32(n) != home {
@@ -30,9 +26,7 @@ func (p *Planner) balanceLeaders() {
 	if p.set.Automatic {
 		limit = max(leadersAtOnce, len(p.ranges)/100)
 	}
-	if home < 0 {
-		p.spreadHeavy(min(limit, p.set.StepsMax))
-	}
+	p.shedLeaders(min(limit, p.set.StepsMax))
 	for i := range p.hotFirst {
 		if p.draft.full() || p.draft.steps >= limit {
 			return
@@ -96,10 +90,7 @@ func (p *Planner) moveLeader(i, from, home int32) {
 		}
 		return
 	}
-	if home < 0 && p.ledger.heavy(r) {
-		return // see spreadHeavy
-	}
-	if p.ledger.evensLeaders(r, from, best) {
+	if p.evensLeaders(i, best) {
 		if n := p.leaderBeside(i); n >= 0 {
 			best = n
 		}
@@ -107,9 +98,11 @@ func (p *Planner) moveLeader(i, from, home int32) {
 	}
 }
 
-// evensLeaders reports whether a transfer improves the balance by more than its reverse could. A hot range must also
-// even out the load.
-func (l *ledger) evensLeaders(r *Range, from, to int32) bool {
-	return l.leaderLevel(from)-l.leaderLevel(to) > max(l.set.LeaderTolerance, 1.5*l.leaderLevelOf(r)) &&
-		(!l.aboveAverage(r) || l.nodes[from].ledLoad-l.nodes[to].ledLoad > r.load())
+// evensLeaders reports whether the transfer of range i to a node evens out the number of leaders, by more than its reverse
+// could. Load alone is no reason, or leaders would follow every shift of it. But the transfer must not skew the load.
+func (p *Planner) evensLeaders(i, to int32) bool {
+	l, r, from := &p.ledger, &p.ranges[i], p.survey.leaders[i]
+	return l.nodes[from].led-l.nodes[to].led > max(l.set.LeaderTolerance*l.ledMean, clearlyMore) &&
+		l.leaderLevel(from)-l.leaderLevel(to) > max(l.set.LeaderTolerance, clearlyMore*l.leaderLevelOf(r)) &&
+		(!l.aboveAverage(r) || l.nodes[from].ledLoad-l.nodes[to].ledLoad > r.load()) && p.usage.mayLeadMore(i, to)
 }

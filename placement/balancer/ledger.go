@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/placement/internal/trend"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
@@ -30,9 +31,6 @@ const (
 	measures
 )
 
-// measureNames are the names of the measures in messages to operators.
-var measureNames = [measures]string{"replicas", "bytes", "requests"}
-
 // account is the planner's state of a node. It counts what the node will hold once the steps in flight and those of
 // this plan are complete, so that no work is planned twice.
 type account struct {
@@ -46,11 +44,13 @@ type account struct {
 	evicted bool
 	// preferred is set if the node is in the preferred zone.
 	preferred bool
+	// limited is set if its share is smaller than its disk implies (shares.go).
+	limited bool
 	// short is set if the node is short of disk space, and must shed replicas.
 	short bool
 	// ineligible is the reason why the node gets no new replicas, or "" if it does.
 	ineligible string
-	// share is the node's share of the work: its capacity in units of the mean.
+	// share is the node's share of the work: the size of its disk in units of the mean, unless it is limited.
 	share float64
 	held  [measures]float64
 	// led is the number of ranges that the node leads. ledLoad is their load.
@@ -93,12 +93,13 @@ type ledger struct {
 	// known is the number of the cluster's nodes. The accounts after them are for unknown nodes that ranges name.
 	known       int
 	usable      int  // number of nodes that can keep voters
+	absent      int  // number of nodes that are lost, but not removed
 	partitioned bool // most nodes are unreachable
 	moves       int  // number of snapshots in flight
 
 	mean [measures]float64
-	// little marks the measures whose totals are too small to be worth balancing. Their means are set to a floor.
-	little [measures]bool
+	// littleData is set if the nodes hold so few bytes that their mean is set to a floor.
+	littleData bool
 	// ledMean is the mean number of ranges that a node leads. ledLoadMean is their mean load.
 	ledMean, ledLoadMean, totalLoad float64
 	// capacity is the load that a node can lead, or 0 if it is unknown. splitLoad is the lesser of that and
@@ -111,8 +112,8 @@ type ledger struct {
 }
 
 // open resets the ledger to empty accounts for the nodes.
-func (l *ledger) open(nodes []Node, set *Settings) {
-	l.set, l.known, l.usable = set, len(nodes), 0
+func (l *ledger) open(nodes []Node, set *Settings, limits trend.Limits) {
+	l.set, l.known, l.usable, l.absent = set, len(nodes), 0, 0
 	l.nodes, l.index = l.nodes[:0], make(map[ids.NodeID]int32, len(nodes))
 	present, down := 0, 0
 	for i := range nodes {
@@ -136,12 +137,14 @@ func (l *ledger) open(nodes []Node, set *Settings) {
 		n := &nodes[i]
 		a := account{Node: n, condition: l.conditionOf(n), share: 1, in: n.Incoming, preferred: l.set.Prefers(n)}
 		a.removed = a.condition == lost && (n.State == Gone || n.State == Leaving)
+		l.absent += b2i(a.condition == lost && !a.removed && !n.Expected)
 		if ids.IsLearner(n.Labels) {
 			a.Node, a.isLearner = asLearner(n), a.condition <= unreachable
 		}
 		if n.CapacityBytes > 0 && known > 0 {
 			a.share = float64(n.CapacityBytes) * known / capacity
 		}
+		a.share, a.limited = a.share*limits.Factor(n.ID), limits.Factor(n.ID) < 1
 		a.short = n.ShortOfSpace(l.set.FreeMin)
 		a.ineligible = l.whyIneligible(&a)
 		a.evictIfUnfit()
@@ -226,7 +229,7 @@ func (l *ledger) fill(n int32) float64 { return (l.level(n, byCount) + l.level(n
 func (l *ledger) hold(n int32, r *Range, sign float64) {
 	a := &l.nodes[n]
 	a.held[byCount] += sign
-	a.held[byBytes] += sign * float64(r.Bytes)
+	a.held[byBytes] += sign * r.settledBytes()
 	a.held[byLoad] += sign * r.replicaLoad()
 }
 
@@ -255,8 +258,8 @@ func (l *ledger) setMeans() {
 	floor := [measures]float64{1, 16 * float64(l.set.SplitBytes), l.splitLoad / 10}
 	for m := range sum {
 		l.mean[m] = max(sum[m]/max(shares, 1), floor[m])
-		l.little[m] = m != byCount && l.mean[m] == floor[m]
 	}
+	l.littleData = l.mean[byBytes] == floor[byBytes]
 }
 
 // slotsLeft reports whether the cluster as a whole may begin another move.
@@ -311,7 +314,7 @@ func (l *ledger) slack(r *Range) (sum float64) {
 
 // sizes returns what a replica of the range adds to a node of mean capacity, for each measure.
 func (l *ledger) sizes(r *Range) [measures]float64 {
-	return [measures]float64{1 / l.mean[byCount], float64(r.Bytes) / l.mean[byBytes], r.replicaLoad() / l.mean[byLoad]}
+	return [measures]float64{1 / l.mean[byCount], r.settledBytes() / l.mean[byBytes], r.replicaLoad() / l.mean[byLoad]}
 }
 
 // caughtUp reports whether the replica on a node is live and up to date, as its leader reports.
@@ -333,6 +336,10 @@ func (l *ledger) safe(r *Range, voters []int32) bool {
 func (l *ledger) leadsBetter(a, b int32, byZone bool) bool {
 	if byZone && l.attracts(a) != l.attracts(b) {
 		return l.attracts(a)
+	}
+	saturated := func(n int32) bool { return l.nodes[n].utilization() >= saturatedFrom }
+	if saturated(a) != saturated(b) {
+		return saturated(b)
 	}
 	return l.leaderLevel(a) < l.leaderLevel(b)
 }

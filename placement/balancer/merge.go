@@ -40,6 +40,8 @@ func (p *Planner) mergeOne(i int32) {
 			Kind: Merge, Other: right.Desc.ID, OtherGeneration: right.Desc.Generation, Reason: "both ranges are small",
 		})
 		p.survey.marks[i] |= hasStep
+	case p.usage.awaitsRelief():
+		p.draft.refuse(i, to, awaitingRelief)
 	case p.ledger.limited(p.survey.pools[i]) && p.survey.pools[i].target == 1:
 		// A single replica moves by way of two voters. In a cluster of two nodes both of them would stay.
 		p.draft.refuse(i, to, "merging requires a move to this node, which would leave two voters and no fault tolerance")
@@ -95,13 +97,14 @@ func (s *survey) outsiders(i int32, voters []int32) (outsiders []int32) {
 }
 
 // mergeable reports whether range i should be merged with its left neighbour. Both must be known to be small, and
-// have little load. The boundary must be neither new nor made by an operator.
+// have had little load for MergeAfter. The boundary must be neither new nor made by an operator.
 func (s *survey) mergeable(i int32) bool {
 	l, r := &s.ranges[i-1], &s.ranges[i]
 	return l.Bytes+r.Bytes < s.set.MergeBytes && !l.Unmeasured && !r.Unmeasured &&
 		!s.tooCostlyToMerge(i) &&
 		4*(l.Leases+r.Leases) <= SplitLeases(s.set.SplitLoad) &&
 		!r.Kept &&
+		(r.trend == nil || s.now-r.trend.BusyAt >= s.set.MergeAfter) &&
 		s.now-max(l.SplitAt, r.SplitAt) >= s.set.MergeAfter &&
 		l.Desc.ID != ids.PlacementRange && r.Desc.ID != ids.PlacementRange &&
 		ids.SystemSpan.Covers(l.Desc.Span) == ids.SystemSpan.Covers(r.Desc.Span) &&

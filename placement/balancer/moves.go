@@ -22,8 +22,10 @@ type Move struct {
 
 	// forcedOff is set if the move breaks a rule or reduces spread. It is the node whose lack of space justifies that.
 	forcedOff ids.NodeID
-	// joins is set if the move only joins runs.
-	joins bool
+	// optional moves only tidy up: they even out bytes, reduce node pairs, or join runs. joins is set for the last.
+	optional, joins bool
+	// absent is the number of lost nodes that could still return when the move was queued.
+	absent int
 }
 
 // The limits of the placement leader, which a simulation has to share.
@@ -41,6 +43,7 @@ type goal struct {
 }
 
 func (l *ledger) newGoal(m Move, nodes []int32) *goal {
+	m.absent = l.absent
 	for _, n := range nodes {
 		m.To = append(m.To, l.nodes[n].ID)
 	}
@@ -79,6 +82,9 @@ func (q *moveQueue) resume(moves map[ids.RangeID]*Move, set *Settings, l *ledger
 		i, m := int32(at), moves[q.survey.ranges[at].Desc.ID]
 		if m == nil || q.survey.ranges[i].Pinned || s.marks[i]&cramped != 0 || q.set.Paused[m.Scheduler] && s.marks[i]&learning == 0 {
 			continue
+		}
+		if m.absent > l.absent && m.Scheduler == Replicas && s.marks[i]&(learning|busy) == 0 {
+			continue // it belongs to a layout without a node that is back, which still has most of its replicas
 		}
 		g := known[m]
 		if g == nil {
@@ -301,6 +307,9 @@ func (q *moveQueue) urgency(i int32) int {
 }
 
 func (p *Planner) startMove(i int32) {
+	if p.queue.goals[i].Scheduler == Replicas && (p.survey.repairing || p.draft.plan.Waiting > 0) {
+		return // repairs get the bandwidth, and the lost node may still return
+	}
 	from, gradual := &p.ledger.nodes[p.survey.leaders[i]], p.queue.goals[i].Gradual
 	if from.out >= p.survey.copiesMax(i) || gradual && from.out > 0 || p.draft.plan.repairing[from.ID] {
 		return

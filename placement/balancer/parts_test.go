@@ -1,10 +1,8 @@
 package balancer
 
 import (
-	"maps"
 	"slices"
 	"testing"
-	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/rule"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -14,7 +12,7 @@ import (
 
 func openLedger(c *Cluster) *ledger {
 	l, set := new(ledger), c.Settings.withDefaults()
-	l.open(c.Nodes, &set)
+	l.open(c.Nodes, &set, nil)
 	return l
 }
 
@@ -135,15 +133,5 @@ func TestDraftLimits(t *testing.T) {
 		if d.step(0, Step{Kind: Split}); d.full() != want || s.marks[0]&hasStep == 0 {
 			t.Errorf("%s after one step: full: %v, marks %b", scheduler, d.full(), s.marks[0])
 		}
-	}
-}
-
-func TestHotNodesStartOver(t *testing.T) {
-	h := hotNodes{now: time.Hour, before: map[ids.NodeID]time.Duration{1: time.Hour - hotAfter, 2: 0}}
-	if !h.observe(1) || h.observe(3) {
-		t.Error("only node 1 has been hot for long enough")
-	}
-	if want := (map[ids.NodeID]time.Duration{1: time.Hour - hotAfter, 3: time.Hour}); !maps.Equal(h.since, want) {
-		t.Errorf("hot since %v, want %v", h.since, want)
 	}
 }

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/placement/internal/trend"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
@@ -24,8 +25,10 @@ type Plan struct {
 	Health Health
 	// Moves are the unfinished moves, in progress or queued. The caller passes them on in the next Cluster.
 	Moves map[ids.RangeID]*Move
-	// HotSince is when each hot node began to have too many writes. The caller passes it on in the next Cluster.
+	// HotSince is when each hot node began to need relief. The caller passes it on in the next Cluster.
 	HotSince map[ids.NodeID]time.Duration
+	// Trends are the averages of the figures up to this plan.
+	Trends *trend.Trends
 	// Divide asks the leaders of saturated ranges for a Range.Division into so many pieces.
 	Divide map[ids.RangeID]int
 	// Active are the ranges that Planner.Advance needs, in key order. It is empty if there are no moves.
@@ -80,7 +83,7 @@ var schedulers = []struct {
 	{SplitRanges, (*Planner).split},
 	{Spread, (*Planner).spread},
 	{Replicas, (*Planner).balanceReplicas},
-	{Hot, (*Planner).balanceWrites},
+	{Hot, (*Planner).relieveHotNodes},
 	{Leaders, (*Planner).balanceLeaders},
 	{MergeRanges, (*Planner).merge},
 }
@@ -102,11 +105,11 @@ func Schedulers() (names []string) {
 	return names
 }
 
-// MakePlan plans once. A caller that plans repeatedly should keep a Planner, which reuses its memory.
+// MakePlan plans once. A caller that plans repeatedly should keep a Planner.
 func MakePlan(c *Cluster) *Plan { return new(Planner).Plan(c) }
 
-// Planner makes plans. It reuses memory between them, but no plan depends on an earlier one. It is not safe
-// for concurrent use.
+// Planner makes the successive plans of one cluster. It reuses memory between them, and remembers the trends of
+// figures that are not exact (see Cluster.HotSince). It is not safe for concurrent use.
 //
 // Its methods are the schedulers. Their state is in the parts below, each of which uses only those above it.
 type Planner struct {
@@ -115,19 +118,37 @@ type Planner struct {
 	ranges []Range
 	// partial is set if the cluster lists only some of its ranges, so that the nodes' levels are unknown.
 	partial bool
+	// trends are those of the last plan, and observed is the memory of the ranges that refer to them.
+	trends   *trend.Trends
+	observed []Range
 
 	ledger ledger
 	pools  pools
 	survey survey
 	queue  moveQueue
+	usage  usage
 	layout layout
 	draft  draft
 }
 
 // Plan returns the next steps for a cluster.
 func (p *Planner) Plan(c *Cluster) *Plan {
-	p.prepare(c)
+	last, ranges := cmp.Or(c.Trends, p.trends), inKeyOrder(c.Ranges)
+	if last == nil || c.HotSince == nil {
+		last = trend.Resume(c.limits())
+	}
+	next := last.Next(c.Now)
+	if c.HotSince != nil {
+		p.observed = observe(ranges, p.observed, last, next)
+		ranges = p.observed
+	}
+	p.prepareWith(c, ranges, last.Limits)
+	p.usage.measure(&p.ledger, &p.survey, last, next)
+	p.usage.reviewLimits()
+	p.trends, p.draft.plan.Trends = next, next
+	p.findHotNodes()
 	p.queue.predictRemovals()
+	p.restoreCopysets()
 	p.shed()
 	p.balanceCounts()
 	for n := range p.ledger.nodes {
@@ -155,10 +176,12 @@ func (p *Planner) run(name string, scheduler func(p *Planner)) {
 }
 
 // prepare surveys the nodes and ranges of a cluster.
-func (p *Planner) prepare(c *Cluster) {
+func (p *Planner) prepare(c *Cluster) { p.prepareWith(c, inKeyOrder(c.Ranges), c.limits()) }
+
+func (p *Planner) prepareWith(c *Cluster, ranges []Range, limits trend.Limits) {
 	set := c.Settings.withDefaults()
-	p.c, p.set, p.ranges, p.partial = c, &set, inKeyOrder(c.Ranges), false
-	p.ledger.open(c.Nodes, p.set)
+	p.c, p.set, p.ranges, p.partial = c, &set, ranges, false
+	p.ledger.open(c.Nodes, p.set, limits)
 	p.pools.open(&p.ledger, p.set, c.factor())
 	p.survey.forecast = c.forecast
 	p.survey.scan(p.ranges, c.Now, p.set, &p.ledger, &p.pools)

@@ -63,7 +63,7 @@ func UnmetRules(c *Cluster) []RuleState {
 		ps pools
 	)
 	set := c.Settings.withDefaults()
-	l.open(c.Nodes, &set)
+	l.open(c.Nodes, &set, nil)
 	ps.open(&l, &set, c.factor())
 	return slices.DeleteFunc(ps.ruleStates(), func(s RuleState) bool { return s.Unmet == "" })
 }
@@ -150,8 +150,7 @@ func (p *Planner) leadByRule(i, home int32) bool {
 	if best < 0 {
 		return false
 	}
-	better := best == home || !preference.Prefers(p.ledger.nodes[from].Labels) ||
-		p.ledger.leaderLevel(from)-p.ledger.leaderLevel(best) > max(p.set.LeaderTolerance, 1.5*p.ledger.leaderLevelOf(r))
+	better := best == home || !preference.Prefers(p.ledger.nodes[from].Labels) || p.evensLeaders(i, best)
 	if best != from && better && p.c.Now-r.LeaderSince >= leaderStay {
 		p.transfer(i, best, fmt.Sprintf("the rule for %v prefers %s", preference, p.ledger.nodes[best].title()))
 	}

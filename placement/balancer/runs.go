@@ -18,13 +18,24 @@ import (
 // so each copyset of a large cluster should get runs from all over the keyspace.
 const runMax = 4 * runs.Long
 
+// joinAfterLulls is how many lulls must pass after a relief or a change of the nodes before replicas are joined, a day by
+// default. Load tends to return daily, and nodes are often replaced in series. Either would break the runs again.
+const joinAfterLulls = 24
+
 // joinGainMin is the share of the boundaries between short runs that a round of joins must remove.
 const joinGainMin = 1.0 / 3
+
+const (
+	// clearlyMore is the ratio from which two sizes or loads count as different.
+	clearlyMore = 1.5
+	// hotSizeMin is the share of a node's load from which a single range matters.
+	hotSizeMin = 0.02
+)
 
 // aboveAverage reports whether a range has clearly more load than the average one.
 func (l *ledger) aboveAverage(r *Range) bool {
 	sizes := l.sizes(r)
-	return sizes[byLoad] >= hotterBy*sizes[byCount]
+	return sizes[byLoad] >= clearlyMore*sizes[byCount]
 }
 
 // apart reports whether a new layout separates a range from its neighbors: on an operator's request, or because one run of
@@ -103,13 +114,15 @@ func (q *moveQueue) neighborsOn(i int32, nodes []int32) (count int) {
 	return count
 }
 
-// joinReplicas queues gradual moves that join short runs, if no other replica has to move.
+// joinReplicas queues gradual moves that join short runs, if no other replica has to move, and the cluster has
+// been undisturbed for long.
 func (p *Planner) joinReplicas() {
 	if p.set.Paused[Replicas] || len(p.survey.unsettled) > 0 || !p.queue.empty() ||
+		p.c.Now-max(p.usage.trends.ReliefAt, p.usage.trends.ResizedAt) < joinAfterLulls*p.set.lull() ||
 		slices.ContainsFunc(p.ledger.nodes, func(a account) bool { return a.condition == unreachable }) {
 		return
 	}
-	move := Move{Scheduler: Replicas, Reason: "keeps adjacent ranges together", Gradual: true, joins: true}
+	move := Move{Scheduler: Replicas, Reason: "keeps adjacent ranges together", Gradual: true, optional: true, joins: true}
 	for _, o := range p.pools.all {
 		if o.pairs == nil {
 			continue
@@ -192,7 +205,7 @@ func (a *assignment) regroup(o *pool, move Move) {
 // join completes a problem with the ranges and copysets of a pool, and queues its moves.
 func (l *layout) join(o *pool, move Move, problem runs.Problem) {
 	problem.Ranges, problem.Places, problem.Nodes = o.ranges, l.sets, o.sets
-	problem.Measures = []runs.Measure{l.measureOf(o, byBytes, l.set.Tolerance), l.measureOf(o, byLoad, l.set.HotTolerance)}
+	problem.Measures = []runs.Measure{l.measureOf(o, byBytes, l.ledger.bytesTolerance()), l.measureOf(o, byLoad, l.set.HotTolerance/2)}
 	for _, m := range problem.Join(math.MaxInt) {
 		l.sets[m.Range] = m.Place
 		l.queue.redirect(m.Range, l.ledger.newGoal(move, o.sets[m.Place]))
@@ -212,11 +225,11 @@ func (p *Planner) joinState(i int32, movedAt, wait time.Duration) runs.State {
 
 // measureOf returns the levels of a pool's nodes as exchanges see them.
 func (l *layout) measureOf(o *pool, measure int, tolerance float64) runs.Measure {
-	b, nodes := &balance{ledger: l.ledger, survey: l.survey, measure: measure}, len(o.quota)
-	m := runs.Measure{Levels: make([]float64, nodes), Weights: make([]float64, nodes), Size: b.size, Tolerance: tolerance}
+	nodes, size := len(o.quota), func(i int32) float64 { return l.ledger.sizes(&l.survey.ranges[i])[measure] }
+	m := runs.Measure{Levels: make([]float64, nodes), Weights: make([]float64, nodes), Size: size, Tolerance: tolerance}
 	for n := range int32(nodes) {
 		if o.quota[n] > 0 {
-			m.Levels[n], m.Weights[n] = b.of(n), b.weight(n)
+			m.Levels[n], m.Weights[n] = l.ledger.ofQuota(n, measure), l.ledger.weight(n)
 		}
 	}
 	return m
@@ -225,10 +238,11 @@ func (l *layout) measureOf(o *pool, measure int, tolerance float64) runs.Measure
 // joinLeaders plans up to limit transfers that join short runs of leaders. home is the node on which leaders are
 // colocated, or -1.
 func (p *Planner) joinLeaders(home int32, limit int) {
-	m := runs.Measure{Size: func(i int32) float64 { return p.ledger.leaderLevelOf(&p.ranges[i]) }, Tolerance: p.set.LeaderTolerance}
+	m := runs.Measure{Size: func(i int32) float64 { return p.ledger.leaderLevelOf(&p.ranges[i]) }, Tolerance: p.set.LeaderTolerance / 2}
 	problem := runs.Problem{
-		Places: p.survey.leaders, Allows: p.leadsAsWell, GainMin: joinGainMin,
-		State: func(i int32) runs.State { return p.joinState(i, p.ranges[i].LeaderSince, leaderStay) },
+		Places: p.survey.leaders, GainMin: joinGainMin,
+		Allows: func(i, n int32) bool { return p.leadsAsWell(i, n) && p.usage.mayLeadMore(i, n) },
+		State:  func(i int32) runs.State { return p.joinState(i, p.ranges[i].LeaderSince, leaderStay) },
 	}
 	for n := range int32(len(p.ledger.nodes)) {
 		problem.Nodes = append(problem.Nodes, []int32{n})
@@ -274,7 +288,7 @@ func (p *Planner) leaderBeside(i int32) int32 {
 		if step != nil && step.Kind == TransferLeader {
 			n = p.ledger.node(step.Node)
 		}
-		if n >= 0 && p.ledger.evensLeaders(r, p.survey.leaders[i], n) && p.leadsAsWell(i, n) &&
+		if n >= 0 && p.evensLeaders(i, n) && p.leadsAsWell(i, n) &&
 			p.ledger.leaderLevel(n)+p.ledger.leaderLevelOf(r)/2 < mean {
 			return n
 		}

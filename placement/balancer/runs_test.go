@@ -212,10 +212,10 @@ func TestLoadBreaksRuns(t *testing.T) {
 				f.Ranges[i].Writes = float64(500 * b2i(i >= tc.ranges-tc.hot))
 			}
 			f.spreadLeaders()
+			f.Settings.SplitLoad = float64(500 * tc.hot * 5 / 3 / tc.nodes) // the run needs all nodes
 			f.rest()
 			f.expectBalance(false)
-			f.atMost("writes of the hottest node", f.peakOf(writesOf, holds), 1.3)
-			f.atMost("writes of the hottest leader", f.peakOf(writesOf, leads), 1.5)
+			f.atMost("work of the busiest node", slices.Max(f.demand(nil))*workPerCPU/f.Settings.SplitLoad, 1.3)
 		})
 	}
 }

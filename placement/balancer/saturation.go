@@ -37,16 +37,33 @@ func (h *Chooser) saturated(c *Cluster, n *Node) string {
 		if h.load < waitLoad || o.MachineBusy >= saturatedFrom {
 			continue
 		}
-		if own.queue >= queueFrom.Seconds() && other.queue < queueFrom.Seconds() &&
-			o.QueueWait > 0 && n.QueueWait >= waitFactor*o.QueueWait {
+		if own.queue >= queueFrom.Seconds() && other.queue < queueFrom.Seconds() && farLonger(n.QueueWait, o.QueueWait) {
 			return fmt.Sprintf("ranges on %s waited %.1fms for a worker", n.title(), 1000*n.QueueWait.Seconds())
 		}
-		if own.sync >= syncFrom.Seconds() && other.sync < syncFrom.Seconds() &&
-			o.SyncLatency > 0 && n.SyncLatency >= waitFactor*o.SyncLatency {
+		if own.sync >= syncFrom.Seconds() && other.sync < syncFrom.Seconds() && farLonger(n.SyncLatency, o.SyncLatency) {
 			return fmt.Sprintf("log syncs on %s took %.0fms", n.title(), 1000*n.SyncLatency.Seconds())
 		}
 	}
 	return ""
+}
+
+func farLonger(wait, other time.Duration) bool { return other > 0 && wait >= waitFactor*other }
+
+// reportedUtilization returns a node's utilization according to its last report. A node whose work waits counts as
+// saturated, whatever its CPUs do.
+func (l *ledger) reportedUtilization(n *Node) float64 {
+	if l.totalLoad < waitLoad || n.QueueWait < queueFrom && n.SyncLatency < syncFrom {
+		return n.utilization()
+	}
+	for i := range l.nodes {
+		o := l.nodes[i].Node
+		queued := n.QueueWait >= queueFrom && o.QueueWait < queueFrom && farLonger(n.QueueWait, o.QueueWait)
+		syncing := n.SyncLatency >= syncFrom && o.SyncLatency < syncFrom && farLonger(n.SyncLatency, o.SyncLatency)
+		if (queued || syncing) && o.MayLead() && o.MachineBusy < saturatedFrom {
+			return max(n.utilization(), saturatedFrom)
+		}
+	}
+	return n.utilization()
 }
 
 // Load returns the cost of all ranges, as of the last Choose.

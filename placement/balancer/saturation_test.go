@@ -28,7 +28,7 @@ func TestSaturationWithIdleCPUs(t *testing.T) {
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			c := &Cluster{
-				Settings: Settings{Home: 1, Automatic: true}, Nodes: []Node{tc.home, tc.others, tc.others},
+				Settings: Settings{Home: 1, Automatic: true, MergeAfter: gatherAfter}, Nodes: []Node{tc.home, tc.others, tc.others},
 				Ranges: []Range{{Writes: tc.load}},
 			}
 			for i := range c.Nodes {

@@ -1,6 +1,7 @@
 package balancer
 
 import (
+	"cmp"
 	"encoding/json"
 	"slices"
 	"strings"
@@ -51,15 +52,15 @@ type Settings struct {
 	// SplitLoad is the number of requests per second above which a range is split. Its default (10,000) splits only
 	// ranges whose leaders cannot measure saturation. Neighbours with a quarter of it together are not merged.
 	SplitLoad float64
-	// MergeAfter is the time after a split in which a range is not merged (1 h).
+	// MergeAfter is the time after a split, or after it was last busy, in which a range is not merged (1 h).
 	MergeAfter time.Duration
 	// RepairAfter is how long a node may be silent before its replicas are replaced (5 min).
 	RepairAfter time.Duration
 	// MoveAgainAfter is the time after a change in which a range is not moved for its size or load (5 min).
 	MoveAgainAfter time.Duration
-	// Tolerance is the accepted distance of a node's replicas from its fair number, and the accepted difference
-	// between two nodes' bytes, as a share of the mean (0.04). HotTolerance is the latter for writes (0.3), and
-	// LeaderTolerance for leaders (0.1).
+	// Tolerance is the accepted distance of a node's replicas and bytes from its fair share (0.04). HotTolerance is the
+	// accepted difference between the utilization of a hot node and that of another, as a share of the mean (0.3).
+	// LeaderTolerance is the same for leaders (0.1).
 	Tolerance, HotTolerance, LeaderTolerance float64
 	// SpreadBy are the labels over whose values replicas are spread, the widest first (region, zone, rack,
 	// host).
@@ -115,6 +116,12 @@ func (s Settings) withDefaults() Settings {
 	def(&s.StepsMax, int(setting.StepsMax.Default))
 	def(&s.FreeMin, setting.FreeMin.Default)
 	return s
+}
+
+// lull returns how long load must have been absent before the planner undoes what it did for it, other than a split. It
+// follows MergeAfter within limits, because that may have been set to force merges or to prevent them.
+func (s *Settings) lull() time.Duration {
+	return min(max(cmp.Or(s.MergeAfter, time.Hour), 5*time.Minute), time.Hour)
 }
 
 func def[T comparable](v *T, to T) {

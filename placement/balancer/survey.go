@@ -20,6 +20,8 @@ type survey struct {
 	group  group // reused by classify
 
 	forecast bool // see Cluster
+	// repairing is set while a new replica is on its way to replace a lost one.
+	repairing bool
 
 	marks   []mark
 	leaders []int32 // the node that leads the range, or -1
@@ -74,6 +76,7 @@ const (
 func (s *survey) scan(ranges []Range, now time.Duration, set *Settings, l *ledger, ps *pools) {
 	s.ranges, s.now, s.set, s.ledger, s.factor, s.health = ranges, now, set, l, ps.factor, Health{}
 	n := len(ranges)
+	s.repairing = false
 	s.marks, s.leaders, s.pools = resize(s.marks, n), resize(s.leaders, n), resize(s.pools, n)
 	s.offsets, s.replicas = append(s.offsets[:0], 0), s.replicas[:0]
 	for _, list := range []*[]int32{&s.unsettled, &s.drained, &s.large, &s.straddling, &s.scattered, &s.small} {
@@ -137,6 +140,7 @@ func (s *survey) scanRange(i int32, ps *pools) {
 		s.scattered = append(s.scattered, i)
 	}
 	s.marks[i] = f
+	s.repairing = s.repairing || h.lost && h.learners > 0 && !s.copyStalled(r)
 	health := &s.health
 	health.Moving += b2i(h.learners > 0)
 	health.NoQuorum += b2i(spare < 0)
@@ -152,6 +156,7 @@ type headcount struct {
 	live, learners int
 	leader         int32 // -1: no live leader
 	off            bool  // some voters have to leave
+	lost           bool  // one of these is lost
 }
 
 // headcount counts the replicas of a range, also in the accounts of their nodes.
@@ -190,6 +195,7 @@ func (s *survey) headcount(r *Range, buf []int32) headcount {
 		if a.condition != healthy {
 			h.marks |= misreplicated
 			h.off = h.off || a.condition != unreachable
+			h.lost = h.lost || a.condition == lost
 		}
 		if rep.Node == r.Leader && a.Live {
 			h.leader = n
@@ -258,6 +264,9 @@ func (s *survey) scanSize(i int32) {
 	if r.SplitKey != nil || r.HotKey || r.Bytes > (HistoryFactor+1)*s.set.SplitBytes {
 		s.large = append(s.large, i)
 	}
+	if i > 0 && r.trend != nil && s.tooCostlyToMerge(i) {
+		r.trend.BusyAt = s.now
+	}
 	// Pairs do not overlap: of three small ranges in a row, the first two are merged.
 	paired := len(s.small) > 0 && s.small[len(s.small)-1] == i-1
 	if i > 0 && !paired && s.mergeable(i) && (s.marks[i-1]|s.marks[i])&straddles == 0 && !s.set.Rules.IsBoundary(r.Desc.Span.Start) {
@@ -270,6 +279,15 @@ func (s *survey) scanSize(i int32) {
 // replicasOf returns the replicas of a range.
 func (s *survey) replicasOf(i int32) []replica {
 	return s.replicas[s.offsets[i]:s.offsets[i+1]]
+}
+
+// nodesOf appends the sorted nodes that have a replica of range i.
+func (s *survey) nodesOf(i int32, nodes []int32) []int32 {
+	for _, rep := range s.replicasOf(i) {
+		nodes = append(nodes, rep.node())
+	}
+	slices.Sort(nodes)
+	return nodes
 }
 
 func (s *survey) isPlacement(i int32) bool { return s.ranges[i].Desc.ID == ids.PlacementRange }

@@ -30,9 +30,9 @@ func (p *Planner) Work() Work {
 	if w.Replicas > 0 || !slices.ContainsFunc(p.draft.plan.Refusals, Refusal.unevenNode) {
 		return w
 	}
-	// Some node has too many bytes or writes. Only a plan without the cooldown shows whether that is why nothing moves.
+	// Some node has too many bytes or too much load. Only a plan without the cooldown shows whether that is why nothing moves.
 	cooled := *p.c
-	cooled.Settings.MoveAgainAfter = time.Nanosecond
+	cooled.Settings.MoveAgainAfter, cooled.Trends = time.Nanosecond, p.trends
 	var later Planner
 	moves := later.Plan(&cooled).Moves
 	for i := range p.ranges {
@@ -48,9 +48,9 @@ func (p *Planner) Work() Work {
 	return w
 }
 
-// unevenNode reports whether the refusal is about a node with more bytes or writes than others.
+// unevenNode reports whether the refusal is about a node with more bytes or load than others.
 func (r Refusal) unevenNode() bool {
-	return (r.Scheduler == Replicas || r.Scheduler == Hot) && r.Range == 0 && r.Node != 0
+	return (r.Scheduler == Replicas || r.Scheduler == Hot) && r.Range == 0 && r.Node != 0 && !r.Queued()
 }
 
 func workOf(p *Planner) (w Work) {

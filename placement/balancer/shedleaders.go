@@ -1,0 +1,107 @@
+package balancer
+
+import (
+	"cmp"
+	"slices"
+)
+
+// A strained node first sheds leaders, which copies nothing. With about one busy range per node, no single transfer may
+// help: the node that leads two shares no range with the one that leads none. So leaders move in chains, like the
+// augmenting paths of a matching. Every node of a chain ends up well below where the first began, so no chain undoes
+// another.
+
+// hop is a transfer of range i.
+type hop struct {
+	i, to    int32
+	previous *hop
+}
+
+// shedLeaders plans transfers off strained nodes, the busiest first, until the scheduler has limit steps.
+func (p *Planner) shedLeaders(limit int) {
+	u := &p.usage
+	var sources []int32
+	for n := range int32(len(u.present)) {
+		if u.strained(n) {
+			sources = append(sources, n)
+		}
+	}
+	if len(sources) == 0 {
+		return
+	}
+	led := p.transferable()
+	rest := make([][]int32, len(led))
+	for _, n := range sources {
+		rest[n] = p.usage.worthShedding(n, led[n])
+	}
+	for tried := make([]int, len(led)); len(sources) > 0 && p.draft.steps < limit; {
+		from := slices.MaxFunc(sources, func(a, b int32) int { return cmp.Compare(u.present[a], u.present[b]) })
+		if len(rest[from]) == 0 || !u.strained(from) {
+			sources = slices.DeleteFunc(sources, func(n int32) bool { return n == from })
+			continue
+		}
+		chain := p.chainFrom(rest[from][0], led, tried[from] < triesMax)
+		rest[from], tried[from] = rest[from][1:], tried[from]+1
+		reason := "relieves " + p.ledger.nodes[from].title() + ", which is " + percent(u.reported[from]) + " utilized"
+		for h := chain; h != nil; h = h.previous {
+			p.transfer(h.i, h.to, reason)
+		}
+	}
+}
+
+// transferable returns the ranges whose leaders may move for load, by leader and with the busiest first.
+func (p *Planner) transferable() [][]int32 {
+	led := make([][]int32, len(p.ledger.nodes))
+	for i := range int32(len(p.ranges)) {
+		var buf [8]int32
+		if r := &p.ranges[i]; r.leaderWork() >= 1 && p.mayTransfer(i) && p.c.Now-r.LeaderSince >= leaderStay &&
+			!p.usage.colocated(i, p.survey.nodesOf(i, buf[:0])) {
+			led[p.survey.leaders[i]] = append(led[p.survey.leaders[i]], i)
+		}
+	}
+	for n, ranges := range led {
+		slices.SortStableFunc(ranges, func(a, b int32) int { return cmp.Compare(p.usage.lead(b, int32(n)), p.usage.lead(a, int32(n))) })
+	}
+	return led
+}
+
+// worthShedding returns a node's sorted ranges without the quietest ones, which even together would not relieve it.
+func (u *usage) worthShedding(n int32, ranges []int32) []int32 {
+	for sum := 0.0; len(ranges) > 0; ranges = ranges[:len(ranges)-1] {
+		if sum += u.lead(ranges[len(ranges)-1], n); sum >= hotSizeMin {
+			break
+		}
+	}
+	return ranges
+}
+
+// chainFrom returns the last hop of a shortest chain that takes range first off its leader, or nil. Unless long is set,
+// it tries only single transfers.
+func (p *Planner) chainFrom(first int32, led [][]int32, long bool) *hop {
+	u, source := &p.usage, p.survey.leaders[first]
+	ceiling := u.present[source] - max(u.lead(first, source)/2, p.set.LeaderTolerance*u.mean)
+	after := func(h *hop) float64 { return u.present[h.to] + u.lead(h.i, h.to) }
+	visited := map[int32]bool{source: true}
+	var queue []*hop
+	extend := func(previous *hop, i int32) {
+		for _, rep := range p.survey.replicasOf(i) {
+			if n := rep.node(); !visited[n] && p.survey.marks[i]&hasStep == 0 && p.leadsAsWell(i, n) {
+				visited[n], queue = true, append(queue, &hop{i, n, previous})
+			}
+		}
+	}
+	extend(nil, first)
+	slices.SortStableFunc(queue, func(a, b *hop) int { return cmp.Compare(after(a), after(b)) })
+	for ; len(queue) > 0; queue = queue[1:] {
+		h := queue[0]
+		if after(h) < ceiling {
+			return h
+		}
+		for _, i := range led[h.to] {
+			if !long || after(h)-u.lead(i, h.to) >= ceiling {
+				break
+			}
+			extend(h, i)
+		}
+	}
+	return nil
+}

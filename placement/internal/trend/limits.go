@@ -1,0 +1,57 @@
+package trend
+
+import (
+	"encoding/json"
+	"maps"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/proto/ids"
+)
+
+// FactorMin is the lowest Limit.Factor.
+const FactorMin = 0.01
+
+// Limit reduces a node's share of the replicas, because it could not serve the share that its disk gives it.
+type Limit struct {
+	// Factor multiplies the size of the node's disk when shares are computed.
+	Factor float64 `json:"factor"`
+	// CPUs is how many the node had then. The limit ends when it gets more.
+	CPUs float64 `json:"cpus"`
+	// NeededAt is the last time at which a full share would have strained the node. It is on the planner's clock, so a
+	// new placement leader starts over.
+	NeededAt time.Duration `json:"-"`
+}
+
+// Limits are stored as a cluster setting. If a new placement leader forgot them, it would move the replicas back during
+// a lull, and off again under the next load.
+type Limits map[ids.NodeID]Limit
+
+// ParseLimits reads stored limits. It ignores invalid ones.
+func ParseLimits(raw []byte) (limits Limits) {
+	if json.Unmarshal(raw, &limits) != nil {
+		return nil
+	}
+	maps.DeleteFunc(limits, func(_ ids.NodeID, l Limit) bool { return l.Factor < FactorMin || l.Factor > 1 })
+	for id, l := range limits {
+		l.NeededAt = Never
+		limits[id] = l
+	}
+	return limits
+}
+
+// Encode returns the value of the setting, which is empty if there are no limits.
+func (l Limits) Encode() []byte {
+	if len(l) == 0 {
+		return nil
+	}
+	raw, _ := json.Marshal(l) // all numbers are finite
+	return raw
+}
+
+// Factor returns the factor of a node's share.
+func (l Limits) Factor(id ids.NodeID) float64 {
+	if limit, ok := l[id]; ok {
+		return limit.Factor
+	}
+	return 1
+}
