@@ -20,6 +20,7 @@ func TestBusyNodeGivesLeadersAway(t *testing.T) {
 			busy    atomic.Bool
 		)
 		c := New(t, Options{Seed: 1, Splits: ranges - 2, Configure: func(i int, cfg *node.Config) {
+			cfg.Balance.MergeAfter = 5 * time.Minute // also the time without load after which leaders are colocated
 			cfg.CPUs = func() (used, cpus float64) {
 				if c := started.Load(); c != nil && busy.Load() {
 					return min(0.1+2*float64(leads(c, i))/ranges, 1), 1

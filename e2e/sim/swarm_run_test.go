@@ -107,6 +107,8 @@ func (s *swarm) setThresholds() (lowered []string) {
 	if s.on["saturation"] { // a light load must be enough to divide ranges
 		threshold.Set("balancer.capacityMin", 1)
 		threshold.Set("balancer.batchMin", 0)
+		threshold.Set("balancer.saturatedSeconds", 1)
+		threshold.Set("balancer.hotSeconds", 2)
 		threshold.Set("rangegroup.samplesPerPiece", 2)
 		threshold.Set("agent.sampleSeconds", 1)
 	}

@@ -70,15 +70,15 @@ var (
 	SplitLoad = &Field{"splitLoad", Number, 10_000, 10, 1e9, "not set",
 		"requests per second at which a range is split; if not set, saturation decides"}
 	MergeAfter = &Field{"mergeAfter", Duration, hour, second, forever, "",
-		"minimum time after a split before a range can be merged"}
+		"how long a range must have been unsplit and quiet before it is merged"}
 	RepairAfter = &Field{"repairAfter", Duration, 5 * minute, second, forever, "",
 		"how long a node can be unreachable before its replicas are replaced"}
 	MoveAgainAfter = &Field{"moveAgainAfter", Duration, 5 * minute, second, forever, "",
-		"minimum time after a change before a range moves for size or load"}
+		"minimum time after a change before a range moves for size or load; a tenth of it on a saturated node"}
 	Tolerance = &Field{"tolerance", Number, 0.04, 0.001, 10, "",
-		"allowed imbalance in replica count, as a fraction of the mean"}
+		"allowed imbalance in replica count and bytes, as a fraction of the mean"}
 	HotTolerance = &Field{"hotTolerance", Number, 0.3, 0.001, 10, "",
-		"allowed imbalance in read and write load, as a fraction of the mean"}
+		"how much less utilized a node must be to relieve a hot one, as a fraction of the mean"}
 	LeaderTolerance = &Field{"leaderTolerance", Number, 0.1, 0.001, 10, "",
 		"allowed imbalance in leader count, as a fraction of the mean"}
 	SpreadBy = &Field{"spreadBy", List, 0, 0, 0, "region,zone,rack,host",

@@ -12,14 +12,26 @@ import (
 
 // A node is hot if it is busy while another one has room. Its remedies come in the order of their cost:
 //
-//	at once              it sheds leaders (shedleaders.go)
-//	after hotSeconds     its busiest ranges move to other nodes, if necessary in exchange for quiet ones
-//	after limitSeconds   its share of the replicas is reduced (shares.go)
+//	at once            it sheds leaders (shedleaders.go)
+//	after patience     its busiest ranges move to other nodes, if necessary in exchange for quiet ones
+//	after hotSeconds   its share of the replicas is reduced (shares.go)
 
-// hotSeconds is how long a node must be hot in every plan before ranges move. It gives transfers time to take effect.
-var hotSeconds = threshold.New("balancer.hotSeconds", 20, 1)
+// Ranges move once a node has been hot in every plan for hotSeconds, or for saturatedSeconds if it is saturated. That
+// gives transfers time to take effect, and brief load time to pass.
+var (
+	hotSeconds       = threshold.New("balancer.hotSeconds", 120, 2)
+	saturatedSeconds = threshold.New("balancer.saturatedSeconds", 20, 1)
+)
 
-func hotAfter() time.Duration { return time.Duration(hotSeconds.Get()) * time.Second }
+func seconds(t *threshold.Size) time.Duration { return time.Duration(t.Get()) * time.Second }
+
+// patience returns how long a node must have been hot before its ranges move.
+func (u *usage) patience(n int32) time.Duration {
+	if u.reported[n] >= saturatedFrom {
+		return seconds(saturatedSeconds)
+	}
+	return seconds(hotSeconds)
+}
 
 // findHotNodes records since when each node has been hot, and whether optional moves have to wait for its relief.
 func (p *Planner) findHotNodes() {
@@ -81,8 +93,8 @@ func (p *Planner) relieveHotNodes() {
 	for n := range int32(len(p.ledger.nodes)) {
 		switch {
 		case !p.hotFor(n, 0) || !p.ledger.nodes[n].member():
-		case !p.hotFor(n, hotAfter()):
-			p.draft.refuse(-1, n, fmt.Sprintf("waiting: it is %s utilized, but has been hot for less than %v", percent(u.reported[n]), hotAfter()))
+		case !p.hotFor(n, u.patience(n)):
+			p.draft.refuse(-1, n, fmt.Sprintf("waiting: it is %s utilized, but has been hot for less than %v", percent(u.reported[n]), u.patience(n)))
 		default:
 			sources = append(sources, n)
 		}
@@ -130,15 +142,15 @@ func (r *relief) relieve(from int32) bool {
 		return false
 	}
 	targets := r.emptiest(func(n int32) float64 { return u.final[n] }, u.final[from]-r.set.HotTolerance*u.mean, 4*targetsMax)
-	own := r.extremes(from, 1)
+	own := r.busiest(from)
 	var best exchange
 	consider := func(e exchange) { r.consider(&best, from, e) }
 	for rank, target := range targets {
-		r.tryReplica(from, target, own, alone, consider)
-		if rank >= targetsMax && best.worth > 0 {
-			continue
+		if len(own) == 0 || rank >= targetsMax && best.worth > 0 {
+			break
 		}
-		for _, other := range r.extremes(target, -1) {
+		r.tryReplica(from, target, own, alone, consider)
+		for _, other := range r.quietest(target) {
 			r.trySet(from, target, own, other, consider)
 			r.tryReplica(from, target, own, other, consider)
 		}
@@ -155,14 +167,34 @@ func (r *relief) relieve(from int32) bool {
 	return true
 }
 
-// extremes returns the busiest ranges of a node, or with sign -1 the quietest.
-func (r *relief) extremes(n int32, sign int) (picked []candidate) {
-	sample := r.remaining(n)
-	for t := range min(len(sample), triesMax) {
-		if sign < 0 {
-			t = len(sample) - 1 - t
+// price returns the least that moving range i must take off a node's level: the range's part of the node's bytes. If all
+// ranges are alike, exchanges only shuffle data, and the node needs a smaller share instead.
+func (r *relief) price(i, n int32) float64 {
+	a := &r.ledger.nodes[n]
+	return r.usage.final[n] * min(r.bytes(i)/(a.held[byBytes]+a.held[byCount]*tinyBytes), hotSizeMin)
+}
+
+// bytes returns what a copy of range i costs, in bytes.
+func (r *relief) bytes(i int32) float64 { return r.survey.ranges[i].settledBytes() + tinyBytes }
+
+// busiest returns the ranges with the most load among those whose move off a node could pay.
+func (r *relief) busiest(n int32) (picked []candidate) {
+	for _, i := range r.remaining(n) {
+		if len(picked) < triesMax && r.usage.workOn(i, n, r.usage.finalLeaders[i])*r.usage.scale[n] >= r.price(i, n) {
+			picked = append(picked, candidate{i, r.queue.finalNodes(i, nil)})
 		}
-		picked = append(picked, candidate{sample[t], r.queue.finalNodes(sample[t], nil)})
+	}
+	return picked
+}
+
+// quietest returns the range with the least load in each of some copysets of a node.
+func (r *relief) quietest(n int32) (picked []candidate) {
+	for _, i := range slices.Backward(r.remaining(n)) {
+		var buf [8]int32
+		home := r.queue.finalNodes(i, buf[:0])
+		if len(picked) < triesMax && !slices.ContainsFunc(picked, func(c candidate) bool { return slices.Equal(c.home, home) }) {
+			picked = append(picked, candidate{i, slices.Clone(home)})
+		}
 	}
 	return picked
 }
@@ -179,6 +211,9 @@ func (r *relief) recount(i int32, from, to []int32) (leader int32) {
 
 // consider replaces the best exchange by another one if that is allowed, pays, and is worth more.
 func (r *relief) consider(best *exchange, from int32, e exchange) {
+	if !r.keepsPairs(&e) { // the cheapest test, which most candidates of a large cluster fail
+		return
+	}
 	u, copies := r.usage, float64(len(e.to)-copyset.Overlap(e.home, e.to))
 	nodes := slices.Compact(slices.Sorted(slices.Values(slices.Concat(e.home, e.to, e.back.home))))
 	before, after := r.preview(e, nodes)
@@ -191,18 +226,13 @@ func (r *relief) consider(best *exchange, from int32, e exchange) {
 		}
 		gain += (before[at]*before[at] - after[at]*after[at]) / u.scale[nodes[at]]
 	}
-	// A range is worth its copy if it has more than its part of the node's load. If all ranges are alike, exchanges
-	// only shuffle data, and the node needs a smaller share.
-	a, bytes := &r.ledger.nodes[from], r.survey.ranges[e.i].settledBytes()+tinyBytes
-	if shed <= 0 || shed < before[source]*min(bytes/(a.held[byBytes]+a.held[byCount]*tinyBytes), hotSizeMin) {
-		return
-	}
-	// The bytes that the other range does not make up for may have to move back later, so the larger one counts twice.
+	// Bytes that the other range does not make up for may have to move back later, so the larger range decides the cost.
+	bytes := r.bytes(e.i)
 	if e.swaps() {
-		bytes = max(bytes, r.survey.ranges[e.back.i].settledBytes())
+		bytes = max(bytes, r.bytes(e.back.i))
 	}
 	e.worth = gain / (copies * bytes)
-	if e.worth > best.worth && r.permits(&e) {
+	if e.worth > best.worth && shed >= r.price(e.i, from) && r.permits(&e) {
 		*best = e
 	}
 }

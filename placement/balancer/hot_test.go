@@ -118,7 +118,7 @@ func TestOnlyBusyNodesAreRelieved(t *testing.T) {
 }
 
 func TestBriefLoadMovesNoReplica(t *testing.T) {
-	for lasts, copies := range map[time.Duration]bool{hotAfter() / 2: false, 2 * hotAfter(): true} {
+	for lasts, copies := range map[time.Duration]bool{10 * time.Second: false, 40 * time.Second: true} {
 		m := newMetered(t, 9)
 		m.Settings.Paused[Leaders] = true
 		m.run(10*time.Minute, time.Second, func(at time.Duration) { m.load(0, 6, 2500*float64(b2i(at%(2*time.Minute) < lasts)), 0) })

@@ -2,7 +2,6 @@ package balancer
 
 import (
 	"slices"
-	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/placement/internal/copyset"
@@ -18,7 +17,7 @@ func (p *Planner) balanceReplicas() {
 	if slices.ContainsFunc(p.pools.all, p.ledger.limited) {
 		p.draft.refuse(-1, -1, "there are too few nodes for the replication factor: add nodes")
 	}
-	if p.unmeasured() || p.c.HotSince != nil && p.c.Now-p.usage.trends.Since < time.Duration(sizesSeconds.Get())*time.Second {
+	if p.unmeasured() || p.c.HotSince != nil && p.c.Now-p.usage.trends.Since < seconds(sizesSeconds) {
 		return
 	}
 	for _, o := range p.pools.all {

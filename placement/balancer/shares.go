@@ -6,16 +6,12 @@ import (
 	"slices"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/placement/internal/trend"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
 // A node's share of the replicas follows its disk. If it stays hot under ordinary ranges, because it has few CPUs, a large
 // disk or other work, its share is limited. The copyset layout then moves replicas off it.
-
-// limitSeconds is how long a node must be hot before its share is limited.
-var limitSeconds = threshold.New("balancer.limitSeconds", 120, 1)
 
 const (
 	// limitGainMin is the utilization that a limit must take off a node. Less is not worth a good part of its data.
@@ -31,7 +27,7 @@ const (
 // limitShares limits the shares of the hot nodes that this relieves, and reports whether there are any. It takes effect
 // in the next plan.
 func (p *Planner) limitShares(stuck []int32) bool {
-	lasted := func(n int32) bool { return p.hotFor(n, time.Duration(limitSeconds.Get())*time.Second) }
+	lasted := func(n int32) bool { return p.hotFor(n, seconds(hotSeconds)) }
 	if p.c.HotSince == nil || p.set.Paused[Replicas] || p.ledger.partitioned || !slices.ContainsFunc(stuck, lasted) {
 		return false
 	}

@@ -17,6 +17,7 @@ import (
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/kube"
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/diskio"
+	"github.com/pontoon-kv/pontoon/internal/setting"
 	"github.com/pontoon-kv/pontoon/internal/tasks"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/placement"
@@ -333,7 +334,7 @@ func (a *archiver) operatorSettings(ctx context.Context) (map[string][]byte, err
 	maps.DeleteFunc(all, func(name string, value []byte) bool {
 		switch name {
 		case overview.EventsSetting, overview.RecoveriesSetting, overview.PausedSetting,
-			placement.LeadersSetting, placement.ReplicationSetting, kube.Setting:
+			placement.LeadersSetting, placement.ReplicationSetting, setting.Shares, kube.Setting:
 			return true
 		}
 		return len(value) == 0 || strings.HasPrefix(name, "corrupt/") ||
