@@ -161,12 +161,16 @@ func TestReliefKeepsRules(t *testing.T) {
 	m.Ranges[9].Desc.Span.End, m.Ranges[10].Desc.Span.Start = ids.UserKey([]byte("00001")), ids.UserKey([]byte("00001"))
 	m.Settings.Rules = rule.NewSet(&rule.Rule{Prefix: "00000", Require: []string{"tier=a"}, Leaders: []string{"fast=yes"}})
 	m.load(0, 10, 1500, 0)
-	m.run(10*time.Minute, 2*time.Second, nil)
-	for i := range 10 {
-		r := &m.Ranges[i]
-		if r.Leader > 2 || slices.ContainsFunc(r.Desc.Replicas, func(rep ids.ReplicaDesc) bool { return rep.Node > 3 }) {
-			t.Errorf("range %d is on %v, led by %v", i, r.Desc.Replicas, r.Leader)
+	m.run(10*time.Minute, 2*time.Second, func(at time.Duration) {
+		for i := range 10 {
+			r := &m.Ranges[i]
+			if r.Leader > 2 || slices.ContainsFunc(r.Desc.Replicas, func(rep ids.ReplicaDesc) bool { return rep.Node > 3 }) {
+				t.Fatalf("after %v, range %d is on %v, led by %v", at, i, r.Desc.Replicas, r.Leader)
+			}
 		}
+	})
+	if !slices.ContainsFunc(m.Ranges[:10], func(r Range) bool { return r.Leader == 2 }) {
+		t.Error("the other preferred node leads none of the ranges")
 	}
 }
 
