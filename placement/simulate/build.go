@@ -1,10 +1,7 @@
 package simulate
 
 import (
-	"bytes"
-	"encoding/binary"
 	"fmt"
-	"math/big"
 	"math/rand/v2"
 	"runtime"
 	"slices"
@@ -19,7 +16,8 @@ import (
 func build(s *Scenario) *simulation {
 	sim := &simulation{
 		Scenario: s, rng: rand.New(rand.NewPCG(s.Seed, 0)), nodes: map[ids.NodeID]*node{}, nextNode: 1,
-		nextRange: ids.SystemRange, result: &Result{About: s.About, Seed: s.Seed},
+		nextRange: ids.SystemRange, result: &Result{About: s.About, Seed: s.Seed}, moves: map[ids.RangeID]int{},
+		workload: workload{rng: rand.New(rand.NewPCG(s.Seed, 1))}, start: epoch, recordedAt: epoch,
 	}
 	sim.cluster = balancer.Cluster{Now: epoch, Settings: s.Settings.forBalancer()}
 	before := heapBytes()
@@ -29,16 +27,43 @@ func build(s *Scenario) *simulation {
 		for i := range s.Nodes {
 			sim.addNodes(&s.Nodes[i])
 		}
-		sim.cluster.Settings.Home = 1
 		sim.addRanges()
+		sim.cluster.Settings.Home = sim.cluster.Ranges[0].Leader
 	}
 	sim.setRules(s.Rules)
 	sim.result.DirectoryBytes = max(heapBytes(), before) - before // the heap can shrink if older garbage was collected
-	for i := range s.Events {
-		e := &s.Events[i]
-		sim.event(epoch+time.Duration(e.At), func() { sim.happen(e) })
+	sim.addShards()
+	if s.live != nil {
+		sim.adoptDisks(s.live)
 	}
+	sim.setHotSince(nil)
+	sim.resetActivity()
 	return sim
+}
+
+// addShards gives the ranges their keys. The only user range gets the scenario's data. Without data, each range is
+// a directory.
+func (s *simulation) addShards() {
+	s.shards = make([]*shard, s.nextRange)
+	splitBytes := s.cluster.Settings.Effective().SplitBytes
+	for i := range s.cluster.Ranges {
+		r := &s.cluster.Ranges[i]
+		var segments []segment
+		switch {
+		case r.Desc.ID == ids.PlacementRange:
+		case len(s.Data) == 0:
+			g := newDirectory(r.Desc.Span, float64(r.Bytes), float64(s.Ranges.ValueSize), rates{r.Writes, r.Reads})
+			if s.live != nil && r.Bytes > splitBytes { // the cluster would have split it if the excess were not history
+				g.size, g.oldHistory = float64(splitBytes), float64(r.Bytes-splitBytes)
+			}
+			segments, s.workload.dirs = []segment{g}, append(s.workload.dirs, g.dir)
+		case r.Desc.ID == ids.FirstUserRange:
+			for i := range s.Data {
+				segments = append(segments, s.workload.addData(&s.Data[i], time.Duration(s.Warmup+s.Duration))...)
+			}
+		}
+		s.shards[r.Desc.ID] = newShard(segments)
+	}
 }
 
 func heapBytes() uint64 {
@@ -96,17 +121,14 @@ func (s *simulation) addRanges() {
 			r.Leader = nodes[leader]
 		}
 		if id != ids.PlacementRange {
-			s.load(&r, s.Ranges.Writes, s.Ranges.Reads)
+			r.Writes, r.Reads = s.Ranges.Writes.pick(s.rng), s.Ranges.Reads.pick(s.rng)
 			r.Bytes = uint64(s.Ranges.Size.pick(s.rng))
-			for _, n := range r.CaughtUp {
-				s.hold(n, &r, 1)
-			}
 		}
 		s.cluster.Ranges = append(s.cluster.Ranges, r)
 	}
 	set := s.Settings.forBalancer().Effective()
 	wanted := set.Replicas
-	add(ids.PlacementRange, ids.Span{}, d.deal(d.most(set.PlacementReplicas)), -1)
+	add(ids.PlacementRange, ids.Span{}, d.deal(d.most(set.PlacementReplicas)), 0)
 	hands := make([][]ids.NodeID, count+1)
 	for i := range hands {
 		hands[i] = d.deal(d.most(wanted))
@@ -129,22 +151,6 @@ func leaderInRun(hands [][]ids.NodeID, i int) int {
 	first := sort.Search(i, func(j int) bool { return slices.Equal(hands[j], hands[i]) })
 	rest := sort.Search(len(hands)-i-1, func(j int) bool { return !slices.Equal(hands[i+1+j], hands[i]) })
 	return (i - first) * len(hands[i]) / (i - first + 1 + rest)
-}
-
-// userKey returns an addressed key. Keys with the same prefix sort as their numbers do.
-func userKey(prefix string, n uint64) []byte {
-	return binary.BigEndian.AppendUint64(ids.UserKey([]byte(prefix)), n)
-}
-
-// middle returns the key in the middle of a range.
-func middle(span ids.Span) []byte {
-	width := max(len(span.Start), len(span.End), 8) + 1 // one more byte leaves room between any two keys
-	number := func(key []byte) *big.Int {
-		return new(big.Int).SetBytes(append(slices.Clone(key), make([]byte, width-len(key))...))
-	}
-	sum := number(span.Start)
-	sum.Add(sum, number(span.End))
-	return bytes.TrimRight(sum.Rsh(sum, 1).FillBytes(make([]byte, width)), "\x00")
 }
 
 // dealer assigns replicas to nodes round-robin, like dealing cards. All nodes get equally many replicas, and those of

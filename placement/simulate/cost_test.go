@@ -23,6 +23,9 @@ settings: {leaders: auto, splitSize: 128MiB}
 events:
   - {at: 1s, load: {ranges: 1, %s: %d}}
   - {at: 1s, add: {count: %d, cpus: 0.1}}`, tc.ranges, tc.kind, 1500*tc.nodes, tc.nodes-3)))
+			if err := s.prepare(t.Context()); err != nil {
+				t.Fatal(err)
+			}
 			run := func(d, pause time.Duration) (steps []string) {
 				for end := s.cluster.Now + d; s.cluster.Now < end; {
 					plan := s.plan()
@@ -36,7 +39,7 @@ events:
 			run(2*time.Minute, time.Second)
 			led := map[ids.NodeID]float64{}
 			for _, r := range s.cluster.Ranges {
-				led[r.Leader] += r.Cost
+				led[r.Leader] += s.shardOf(&r).cost
 			}
 			for n, cost := range led {
 				if cost > 1.5*1500 {
@@ -46,9 +49,9 @@ events:
 			run(15*time.Minute, 10*time.Second)
 			for range 20 {
 				for i := range s.cluster.Ranges {
-					if r := &s.cluster.Ranges[i]; r.Cost > 0 {
-						noise := 1500 * (0.95 + 0.1*s.rng.Float64()) / r.Cost
-						r.Writes, r.Reads = r.Writes*noise, r.Reads*noise
+					r := &s.cluster.Ranges[i]
+					if h := s.shardOf(r); h.cost > 0 {
+						s.setLoad(r, h.offered.times(1500*(0.95+0.1*s.rng.Float64())/h.cost), true)
 					}
 				}
 				if steps := run(5*time.Minute, time.Minute); len(steps) > 0 {

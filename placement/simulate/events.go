@@ -14,11 +14,17 @@ func (s *simulation) happen(e *Event) {
 	case e.Add != nil:
 		s.addNodes(e.Add)
 	case e.Lose != nil:
-		s.lose(e.Lose)
+		s.stop(s.choose(e.Lose), e.Lose.For)
 	case e.Decommission != nil:
 		s.change(e.Decommission, balancer.Leaving)
 	case e.Drain != nil:
 		s.change(e.Drain, balancer.Draining)
+	case e.Slow != nil:
+		s.during(e.Slow, func(n *balancer.Node) { n.Unfit = "is slow" }, func(n *balancer.Node) { n.Unfit = "" })
+	case e.Busy != nil:
+		s.during(&e.Busy.Choice,
+			func(n *balancer.Node) { s.nodes[n.ID].otherCPUs += e.Busy.CPUs },
+			func(n *balancer.Node) { s.nodes[n.ID].otherCPUs -= e.Busy.CPUs })
 	case e.Load != nil:
 		s.changeLoad(e.Load)
 	case e.Grow != nil:
@@ -42,16 +48,16 @@ func (s *simulation) choose(c *Choice) (chosen []int) {
 	return chosen
 }
 
-func (s *simulation) lose(c *Choice) {
-	chosen := s.choose(c)
+// stop stops the nodes at some positions for a time, or permanently if it is 0.
+func (s *simulation) stop(chosen []int, d Duration) {
 	for _, i := range chosen {
 		n := &s.cluster.Nodes[i]
 		n.Live = false
 		s.nodes[n.ID].failedAt = s.cluster.Now
 	}
 	s.elect()
-	if c.For > 0 {
-		s.event(s.cluster.Now+time.Duration(c.For), func() {
+	if d > 0 {
+		s.event(s.cluster.Now+time.Duration(d), func() {
 			for _, i := range chosen {
 				s.cluster.Nodes[i].Live, s.cluster.Nodes[i].Silent = true, 0
 			}
@@ -61,14 +67,19 @@ func (s *simulation) lose(c *Choice) {
 }
 
 func (s *simulation) change(c *Choice, to balancer.NodeState) {
+	s.during(c, func(n *balancer.Node) { n.State = to }, func(n *balancer.Node) { n.State = balancer.Up })
+}
+
+// during calls begin for the chosen nodes, and end when the choice's time is over.
+func (s *simulation) during(c *Choice, begin, end func(*balancer.Node)) {
 	chosen := s.choose(c)
 	for _, i := range chosen {
-		s.cluster.Nodes[i].State = to
+		begin(&s.cluster.Nodes[i])
 	}
 	if c.For > 0 {
 		s.event(s.cluster.Now+time.Duration(c.For), func() {
 			for _, i := range chosen {
-				s.cluster.Nodes[i].State = balancer.Up
+				end(&s.cluster.Nodes[i])
 			}
 		})
 	}
@@ -154,46 +165,56 @@ func (s *simulation) some(c *Change) []balancer.Range {
 }
 
 func (s *simulation) changeLoad(c *Change) {
-	var changed ids.Span // of adjacent ranges, which may have been split by the time the load ends
+	var changed ids.Span // of adjacent ranges, which may have been split or merged by the time the load ends
 	for i, ranges := 0, s.some(c); i < len(ranges); i++ {
-		s.load(&ranges[i], c.Writes, c.Reads)
+		s.setLoad(&ranges[i], rates{c.Writes.pick(s.rng), c.Reads.pick(s.rng)}, c.For == 0)
 		changed = ids.Span{Start: ranges[0].Desc.Span.Start, End: ranges[i].Desc.Span.End}
 	}
 	if c.For > 0 {
-		s.event(s.cluster.Now+time.Duration(c.For), func() {
-			for i := range s.cluster.Ranges {
-				if r := &s.cluster.Ranges[i]; r.Desc != nil && r.Desc.Span.Overlaps(changed) {
-					s.load(r, s.Ranges.Writes, s.Ranges.Reads)
-				}
-			}
-		})
+		s.event(s.cluster.Now+time.Duration(c.For), func() { s.restoreLoad(changed) })
 	}
 }
 
-func (s *simulation) load(r *balancer.Range, writes, reads Between) {
-	r.Writes, r.Reads = writes.pick(s.rng), reads.pick(s.rng)
-	if r.Desc.ID > ids.SystemRange {
-		s.propose(r)
+func (s *simulation) setLoad(r *balancer.Range, load rates, permanent bool) {
+	s.distribute(r, func(g *segment, share float64) {
+		if g.load = load.times(share); permanent {
+			g.normal = g.load
+		}
+	})
+}
+
+// restoreLoad ends the temporary load of a span.
+func (s *simulation) restoreLoad(span ids.Span) {
+	for i := range s.cluster.Ranges {
+		segments := s.shardOf(&s.cluster.Ranges[i]).segments
+		for j := range segments {
+			if g := &segments[j]; g.span.Overlaps(span) {
+				g.load = g.normal
+			}
+		}
 	}
 }
 
 func (s *simulation) grow(c *Change) {
 	for i, ranges := 0, s.some(c); i < len(ranges); i++ {
-		r := &ranges[i]
-		for _, n := range r.CaughtUp {
-			s.hold(n, r, -1)
-		}
-		r.Bytes = uint64(c.Size.pick(s.rng))
-		for _, n := range r.CaughtUp {
-			s.hold(n, r, 1)
-		}
-		s.propose(r)
+		size := c.Size.pick(s.rng)
+		s.distribute(&ranges[i], func(g *segment, share float64) { g.size, g.oldHistory, g.newHistory = size*share, 0, 0 })
 	}
+}
+
+// distribute calls set with each segment of a range and its share. A range between data sets gets its first segment.
+func (s *simulation) distribute(r *balancer.Range, set func(g *segment, share float64)) {
+	h := s.shardOf(r)
+	if len(h.segments) == 0 {
+		h.segments = []segment{newDirectory(r.Desc.Span, 0, 0, rates{})}
+	}
+	h.distribute(set)
 }
 
 // drift changes the load of some ranges.
 func (s *simulation) drift() {
 	for range int(float64(s.Ranges.Drift) * float64(len(s.cluster.Ranges))) {
-		s.load(&s.cluster.Ranges[1+s.rng.IntN(len(s.cluster.Ranges)-1)], s.Ranges.Writes, s.Ranges.Reads)
+		r := &s.cluster.Ranges[1+s.rng.IntN(len(s.cluster.Ranges)-1)]
+		s.setLoad(r, rates{s.Ranges.Writes.pick(s.rng), s.Ranges.Reads.pick(s.rng)}, true)
 	}
 }

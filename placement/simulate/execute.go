@@ -6,7 +6,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/cost"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
@@ -21,6 +20,9 @@ func (s *simulation) execute(steps []balancer.Step) {
 		leader := s.find(step.Range).Leader
 		if started[leader]++; started[leader] <= balancer.StepsPerNode {
 			s.do(step)
+			if s.observe != nil {
+				s.observe(step)
+			}
 		}
 	}
 }
@@ -32,14 +34,14 @@ func (s *simulation) do(step balancer.Step) {
 		// The simulated cluster does not change between a plan and its steps, so this is a bug.
 		panic(fmt.Sprintf("planned for a range that is not there: %v", step))
 	}
-	s.result.count(step, s.cluster.Now-epoch)
+	s.result.count(step, s.elapsed())
 	switch step.Kind {
 	case balancer.TransferLeader:
 		r.Leader, r.LeaderSince = step.Node, s.cluster.Now
 		return
 	case balancer.Split:
-		for i, key := range slices.Backward(append([][]byte{step.Key}, step.MoreKeys...)) {
-			s.split(r, key, i+2)
+		for _, key := range slices.Backward(append([][]byte{step.Key}, step.MoreKeys...)) {
+			s.split(r, key)
 		}
 		return
 	case balancer.Merge:
@@ -52,107 +54,67 @@ func (s *simulation) do(step balancer.Step) {
 	}
 	r.Desc, r.ChangedAt = d, s.cluster.Now
 	if step.Remove != 0 {
-		if slices.Contains(r.CaughtUp, step.Remove) {
-			s.hold(step.Remove, r, -1)
-		}
 		r.CaughtUp = slices.DeleteFunc(slices.Clone(r.CaughtUp), func(n ids.NodeID) bool { return n == step.Remove })
 	}
 	if step.Kind == balancer.AddLearner {
 		if step.Scheduler == balancer.Replicas || step.Scheduler == balancer.Hot {
 			s.moves[step.Range]++
-			s.result.MostMoves = max(s.result.MostMoves, int(s.moves[step.Range]))
+			s.result.MostMoves = max(s.result.MostMoves, s.moves[step.Range])
 		}
 		r.Busy = "a snapshot"
 		s.node(step.Node).Incoming++
-		s.send(r, step.Node)
+		s.send(r, step.Node, step.Scheduler)
 	}
 }
 
 // send sends a snapshot of a range. It arrives when the links of both nodes have had time for it and for the
 // snapshots before it.
-func (s *simulation) send(r *balancer.Range, to ids.NodeID) {
+func (s *simulation) send(r *balancer.Range, to ids.NodeID, scheduler string) {
 	id, from := r.Desc.ID, r.Leader
 	out, in := s.nodes[from], s.nodes[to]
 	begin := max(s.cluster.Now, out.sending, in.taking)
 	end := begin + time.Duration(float64(r.Bytes)/float64(s.Bandwidth)*float64(time.Second))
 	out.sending, in.taking = end, end
-	s.later(end+snapshotLatency, func() { s.arrive(id, from, to) })
+	s.later(end+snapshotLatency, func() { s.arrive(id, from, to, scheduler) })
 }
 
-func (s *simulation) arrive(id ids.RangeID, from, to ids.NodeID) {
+func (s *simulation) arrive(id ids.RangeID, from, to ids.NodeID, scheduler string) {
 	r := s.find(id)
 	switch {
 	case s.node(to).Live && s.node(from).Live:
 		r.CaughtUp = append(slices.Clone(r.CaughtUp), to)
-		s.hold(to, r, 1)
+		s.result.Activity.countCopy(scheduler, float64(r.Bytes))
 		s.result.MovedBytes += float64(r.Bytes)
-	case s.node(to).Live && s.node(r.Leader).Live:
-		s.send(r, to) // from the new leader
+	case s.node(to).Live && r.Leader != 0:
+		s.send(r, to, scheduler) // from the new leader
 		return
 	}
 	r.Busy = ""
 	s.node(to).Incoming--
 }
 
-// split splits off the last of so many equal pieces.
-func (s *simulation) split(r *balancer.Range, key []byte, pieces int) {
+// split splits off the keys from key on.
+func (s *simulation) split(r *balancer.Range, key []byte) {
 	left, right := *r.Desc, *r.Desc
-	left.Span.End, right.Span.Start = key, key
-	left.Generation, right.Generation, right.ID = left.Generation+1, 1, s.nextRange
+	left.Span.End, left.Generation = key, left.Generation+1
+	right.Span.Start, right.Generation, right.ID, right.Kept = key, 1, s.nextRange, false
 	s.nextRange++
-	for _, n := range r.CaughtUp {
-		s.hold(n, r, -1)
-	}
+	below, above := s.shardOf(r).split(key)
+	s.shards[left.ID] = below
+	s.shards = append(s.shards, above)
 	r.SplitAt, r.Division = s.cluster.Now, nil
 	other := *r
-	other.Bytes, other.Writes, other.Reads = r.Bytes/uint64(pieces), r.Writes/float64(pieces), r.Reads/float64(pieces)
-	r.Bytes, r.Writes, r.Reads = r.Bytes-other.Bytes, r.Writes-other.Writes, r.Reads-other.Reads
-	r.Desc, other.Desc = &left, &right
-	for _, half := range []*balancer.Range{r, &other} {
-		s.propose(half)
-		for _, n := range r.CaughtUp {
-			s.hold(n, half, 1)
-		}
-	}
+	r.Desc, r.Bytes = &left, uint64(below.bytes)
+	other.Desc, other.Bytes, other.Kept, other.ChangedAt = &right, uint64(above.bytes), false, 0
 	s.born = append(s.born, other)
-	s.moves = append(s.moves, 0)
 }
 
 func (s *simulation) merge(r, other *balancer.Range) {
 	d := *r.Desc
 	d.Span.End, d.Generation = other.Desc.Span.End, d.Generation+1
-	for _, n := range r.CaughtUp {
-		s.hold(n, r, -1)
-		s.hold(n, other, -1)
-	}
-	r.Desc, r.ChangedAt = &d, s.cluster.Now
-	r.Bytes, r.Writes, r.Reads = r.Bytes+other.Bytes, r.Writes+other.Writes, r.Reads+other.Reads
-	for _, n := range r.CaughtUp {
-		s.hold(n, r, 1)
-	}
+	s.shards[d.ID], s.shards[other.Desc.ID] = s.shardOf(r).merge(s.shardOf(other)), nil
+	r.Desc, r.ChangedAt, r.Bytes = &d, s.cluster.Now, r.Bytes+other.Bytes
 	other.Desc, s.swept = nil, true
-}
-
-// propose proposes a key to split at, as the leader of a large or busy range does.
-func (s *simulation) propose(r *balancer.Range) {
-	set := s.cluster.Settings
-	def(&set.SplitBytes, 256<<20)
-	r.SplitKey = nil
-	if r.Bytes > set.SplitBytes || set.SplitLoad > 0 && r.Writes+r.Reads > set.SplitLoad && !r.HotKey {
-		r.SplitKey = middle(r.Desc.Span)
-	}
-}
-
-// sampleKeys proposes the divisions that a plan asks for. No request of the model crosses a key.
-func (s *simulation) sampleKeys(plan *balancer.Plan) {
-	for id, pieces := range plan.Divide {
-		r := s.find(id)
-		r.Division = &cost.Division{}
-		for rest := r.Desc.Span; pieces > 1; pieces-- {
-			rest.Start = middle(rest)
-			r.Division.Keys = append(r.Division.Keys, rest.Start)
-		}
-	}
 }
 
 // sortRanges sorts them by key after splits and merges.
@@ -186,9 +148,6 @@ func (s *simulation) index() {
 	for i := range s.cluster.Ranges {
 		s.at[s.cluster.Ranges[i].Desc.ID] = int32(i)
 	}
-	if s.moves == nil {
-		s.moves = make([]uint8, s.nextRange)
-	}
 }
 
 func (s *simulation) find(id ids.RangeID) *balancer.Range {
@@ -200,13 +159,4 @@ func (s *simulation) find(id ids.RangeID) *balancer.Range {
 
 func (s *simulation) node(id ids.NodeID) *balancer.Node { return &s.cluster.Nodes[s.nodes[id].place] }
 
-// hold counts a replica that a node gets (1) or loses (-1).
-func (s *simulation) hold(id ids.NodeID, r *balancer.Range, sign int) {
-	n, b := s.nodes[id], s.node(id)
-	if r.Desc.ID == ids.PlacementRange {
-		return
-	}
-	n.replicas += sign
-	n.bytes += float64(sign) * float64(r.Bytes)
-	b.FreeBytes = b.CapacityBytes - min(b.CapacityBytes, uint64(max(n.bytes+n.foreign, 0)))
-}
+func (s *simulation) shardOf(r *balancer.Range) *shard { return s.shards[r.Desc.ID] }

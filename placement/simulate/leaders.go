@@ -1,38 +1,42 @@
 package simulate
 
-import "github.com/pontoon-kv/pontoon/placement/balancer"
+import (
+	"time"
 
-// The CPU time of a request at the node that leads the range, and that of a write at each other replica, in
-// seconds.
-const (
-	writeTime  = 45e-6
-	readTime   = 30e-6
-	followTime = 15e-6
+	"github.com/pontoon-kv/pontoon/placement/balancer"
+	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
-// measure sets the costs of ranges and the utilization of nodes. All requests are small, and all data is cached.
-func (s *simulation) measure() {
-	for i := range s.cluster.Nodes {
-		s.cluster.Nodes[i].UsedCPUs = 0
+// newPlacementLeader returns the placement group's leader if it has changed since the last plan, and otherwise 0.
+func (s *simulation) newPlacementLeader() ids.NodeID {
+	if r := s.find(ids.PlacementRange); r != nil && r.Leader != s.cluster.Settings.Home {
+		return r.Leader
 	}
-	for i := range s.cluster.Ranges {
-		r := &s.cluster.Ranges[i]
-		r.Cost, r.Worker = r.Writes+r.Reads, min(r.Writes*writeTime, 1)
-		if r.Cost == 0 {
-			continue
-		}
-		for _, rep := range r.Desc.Replicas {
-			if rep.Node == r.Leader {
-				s.node(rep.Node).UsedCPUs += r.Writes*writeTime + r.Reads*readTime
-			} else {
-				s.node(rep.Node).UsedCPUs += r.Writes * followTime
-			}
-		}
+	return 0
+}
+
+// takeOver makes a node the placement leader. It knows nothing of what its predecessor had in memory.
+func (s *simulation) takeOver(leader ids.NodeID) {
+	c := &s.cluster
+	s.planner, s.chooser = balancer.Planner{}, balancer.Chooser{}
+	c.Settings.Home, c.Moves = leader, nil
+	s.setHotSince(nil)
+	for i := range c.Ranges {
+		r := &c.Ranges[i]
+		r.ChangedAt, r.SplitAt, r.LeaderSince = 0, c.Now, c.Now
 	}
-	for i := range s.cluster.Nodes {
-		n := &s.cluster.Nodes[i]
-		n.UsedCPUs = min(n.UsedCPUs, n.CPUs)
+}
+
+// setHotSince passes a plan's HotSince on to the next. In a run without a duration it stays nil, which tells the
+// planner that the figures are exact.
+func (s *simulation) setHotSince(since map[ids.NodeID]time.Duration) {
+	if s.Duration == 0 {
+		return
 	}
+	if since == nil {
+		since = map[ids.NodeID]time.Duration{}
+	}
+	s.cluster.HotSince = since
 }
 
 // chooseLeaders decides where leaders belong, as the placement leader does before each plan.
@@ -42,8 +46,9 @@ func (s *simulation) chooseLeaders() {
 		return
 	}
 	if policy, _ := s.chooser.Choose(&s.cluster); policy != set.LeaderPolicy {
-		set.LeaderPolicy = policy
+		set.LeaderPolicy, set.SpreadLoad = policy, s.chooser.Load()
 		s.result.LeaderPolicies++
+		s.result.Activity.LeaderPolicies++
 	}
 }
 

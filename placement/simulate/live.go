@@ -18,8 +18,8 @@ func ParseFor(live *balancer.Cluster, raw []byte) (*Scenario, error) {
 	if err != nil {
 		return nil, err
 	}
-	if s.Nodes != nil || s.Prefixes != nil || s.Ranges != (RangeGroup{}) || !reflect.ValueOf(s.Settings).IsZero() {
-		return nil, errors.New("nodes, ranges and settings come from the live cluster: remove them from the scenario")
+	if s.Nodes != nil || s.Prefixes != nil || s.Data != nil || s.Ranges != (RangeGroup{}) || !reflect.ValueOf(s.Settings).IsZero() {
+		return nil, errors.New("nodes, ranges, data and settings come from the live cluster: remove them from the scenario")
 	}
 	c := *live
 	c.Ranges = slices.Clone(live.Ranges)
@@ -65,19 +65,22 @@ func (s *simulation) adopt(live *balancer.Cluster) {
 		r.Desc, r.CaughtUp, r.SplitAt = &d, nil, epoch
 		for _, rep := range d.Replicas {
 			r.CaughtUp = append(r.CaughtUp, rep.Node)
-			s.hold(rep.Node, &r, 1)
 		}
 		if !slices.Contains(r.CaughtUp, r.Leader) {
 			r.Leader = 0
 		}
 		s.cluster.Ranges, s.nextRange = append(s.cluster.Ranges, r), max(s.nextRange, d.ID+1)
 	}
-	for i, n := range live.Nodes {
-		if own := s.nodes[n.ID]; n.CapacityBytes > 0 {
-			own.foreign = float64(n.CapacityBytes) - float64(n.FreeBytes) - own.bytes
-			s.cluster.Nodes[i].FreeBytes = n.FreeBytes
-		}
-	}
 	s.index()
 	s.elect()
+}
+
+// adoptDisks accounts for the disk space of a real cluster that its replicas do not explain.
+func (s *simulation) adoptDisks(live *balancer.Cluster) {
+	s.measureNodes()
+	for _, n := range live.Nodes {
+		if own := s.nodes[n.ID]; n.CapacityBytes > 0 {
+			own.otherBytes = float64(n.CapacityBytes) - float64(n.FreeBytes) - own.bytes
+		}
+	}
 }

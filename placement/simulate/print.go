@@ -33,6 +33,7 @@ func (r *Result) Print(w io.Writer) error {
 	}
 	fmt.Fprintf(w, "\nfrom the start to %v\n", last.Time)
 	r.spark(w, "imbalance", "%.1f %%", func(s *Sample) float64 { return 100 * max(s.ReplicasOff, s.BytesOff) })
+	r.spark(w, "busiest node", "%.0f %% CPU", func(s *Sample) float64 { return 100 * s.CPUDemand })
 	r.spark(w, "snapshots", "%.0f", func(s *Sample) float64 { return float64(s.Snapshots) })
 	r.spark(w, "too few voters", "%.0f", func(s *Sample) float64 { return float64(s.TooFew) })
 
@@ -47,10 +48,31 @@ func (r *Result) Print(w io.Writer) error {
 	fmt.Fprintf(w, "copysets   %.1f %% of node pairs would stop a range if lost together\n", 100*r.FatalPairs)
 	fmt.Fprintf(w, "planner    at most %v of CPU time per plan; nodes and ranges use %d MiB of memory\n\n",
 		time.Duration(r.SlowestPlan).Round(time.Millisecond), r.DirectoryBytes>>20)
+	r.Activity.print(w)
 	for _, f := range r.Findings {
 		fmt.Fprintf(w, "%s  %s\n", map[bool]string{true: "ok    ", false: "FAILED"}[f.OK], f.What)
 	}
 	return nil
+}
+
+func (a *activity) print(w io.Writer) {
+	const gib = 1 << 30
+	fmt.Fprintf(w, "in the last %v\n", a.Period)
+	fmt.Fprintf(w, "copied     %.1f GiB in %d snapshots: %.1f GiB per day, or %.2f times the stored data\n",
+		a.CopiedBytes/gib, a.Copies, a.CopiedBytesPerDay/gib, a.CopiedPerDay)
+	for _, name := range balancer.Schedulers() {
+		if bytes := a.CopiedBy[name]; bytes > 0 {
+			fmt.Fprintf(w, "           %.1f GiB by %s\n", bytes/gib, name)
+		}
+	}
+	fmt.Fprintf(w, "ranges     %d splits, %d merges\n", a.Splits, a.Merges)
+	fmt.Fprintf(w, "leaders    %d transfers, %d policy changes\n", a.Transfers, a.LeaderPolicies)
+	if a.BusiestNode != "" {
+		fmt.Fprintf(w, "busiest    %s needed %.0f %% of its CPUs at the peak; the busiest node averaged %.0f %%\n",
+			a.BusiestNode, 100*a.PeakDemand, 100*a.MeanDemand)
+	}
+	fmt.Fprintf(w, "saturated  %v (%.1f %% of the time), one node for at most %v; %.2f %% of the load was not served\n\n",
+		a.Saturated, 100*a.saturatedShare(), a.LongestSaturated, 100*a.Unserved)
 }
 
 // rows selects samples at nearly equal distances in time, with the first and the last.

@@ -33,6 +33,8 @@ type Result struct {
 	// SlowestPlan is CPU time. DirectoryBytes is the memory for the nodes and ranges of the snapshot.
 	SlowestPlan    Duration `json:"slowestPlan"`
 	DirectoryBytes uint64   `json:"directoryBytes"`
+	// Activity has the bytes copied, the leader transfers and the saturation of nodes, without the warm-up.
+	Activity activity `json:"activity"`
 	// Findings compare the expectations with the results.
 	Findings []Finding `json:"findings"`
 
@@ -51,6 +53,8 @@ type Sample struct {
 	// ReplicasOff and BytesOff are the greatest distance of a node from the mean, as a share of the mean.
 	ReplicasOff float64 `json:"replicasOff"`
 	BytesOff    float64 `json:"bytesOff"`
+	// CPUDemand is the highest demand of any node, as a share of its CPUs.
+	CPUDemand float64 `json:"cpuDemand"`
 	// TooFew ranges are under-replicated. NoQuorum ranges have lost quorum.
 	TooFew   int `json:"tooFewVoters"`
 	NoQuorum int `json:"noQuorum"`
@@ -78,6 +82,7 @@ func (r *Result) count(s balancer.Step, at time.Duration) {
 		r.Steps = map[string]int{}
 	}
 	r.Steps[s.Scheduler]++
+	r.Activity.countStep(s.Kind)
 }
 
 func (r *Result) happened(at time.Duration) { r.lastEvent = at }
@@ -90,15 +95,18 @@ func (r *Result) lostQuorum(_ ids.RangeID, couldNotHelp bool) {
 }
 
 func (r *Result) sample(s *simulation, plan *balancer.Plan, took time.Duration) {
-	now := s.cluster.Now - epoch
+	if s.settling {
+		return
+	}
 	r.SlowestPlan = max(r.SlowestPlan, Duration(took))
 	sample := Sample{
-		Time: Duration(now), Ranges: len(s.cluster.Ranges), Steps: len(plan.Steps), Snapshots: s.underWay(),
+		Time: Duration(s.elapsed()), Ranges: len(s.cluster.Ranges), Steps: len(plan.Steps), Snapshots: s.underWay(),
 		TooFew: plan.Health.TooFew, NoQuorum: plan.Health.NoQuorum,
 	}
 	for i := range s.cluster.Nodes {
-		if s.cluster.Nodes[i].Live {
+		if n := &s.cluster.Nodes[i]; n.Live {
 			sample.Nodes++
+			sample.CPUDemand = max(sample.CPUDemand, s.nodes[n.ID].demand/n.CPUs)
 		}
 	}
 	sample.ReplicasOff = s.farthest(func(n *node) float64 { return float64(n.replicas) })
@@ -178,6 +186,12 @@ func (r *Result) finish(s *simulation) {
 	if e.Ranges != nil {
 		find(Amount(last.Ranges) >= e.Ranges.Low && Amount(last.Ranges) <= e.Ranges.High, "there are %d ranges at the end (%g to %g)",
 			last.Ranges, float64(e.Ranges.Low), float64(e.Ranges.High))
+	}
+	if copied := r.Activity.CopiedPerDay; e.CopiedPerDay != nil {
+		find(copied <= float64(*e.CopiedPerDay), "the data is copied %.2f times per day (at most %g)", copied, float64(*e.CopiedPerDay))
+	}
+	if share := r.Activity.saturatedShare(); e.Saturated != nil {
+		find(share <= float64(*e.Saturated), "a node was saturated %.1f%% of the time (at most %.1f%%)", 100*share, 100*float64(*e.Saturated))
 	}
 	if e.PlanTime != nil {
 		find(r.SlowestPlan <= *e.PlanTime, "the slowest plan took %v of CPU time (at most %v)",

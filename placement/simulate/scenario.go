@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"embed"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io/fs"
 	"path"
@@ -40,6 +41,18 @@ type Scenario struct {
 	Expect    Expect      `json:"expect"`
 	// Prefixes says how many of the ranges begin with a key prefix. The others divide the keyspace evenly.
 	Prefixes map[string]int `json:"prefixes"`
+	// Data describes the keys in place of Ranges. It begins in one range, and the scenario starts once the balancer
+	// has split and spread it.
+	Data []dataset `json:"data"`
+
+	// Duration makes a run last for a fixed time after Warmup, with rates that are sampled as in a real cluster.
+	// Result.Activity excludes the warm-up. Workload and CompactEvery require a duration.
+	Duration Duration `json:"duration"`
+	Warmup   Duration `json:"warmup"`
+	// Workload shifts the load over time.
+	Workload []shift `json:"workload"`
+	// CompactEvery is the time between compactions. Without it, writes leave no history.
+	CompactEvery Duration `json:"compactEvery"`
 
 	live *balancer.Cluster // see ParseFor
 }
@@ -70,6 +83,8 @@ type RangeGroup struct {
 	Size   Between `json:"size"`
 	Writes Between `json:"writes"`
 	Reads  Between `json:"reads"`
+	// ValueSize is the size of one version. It adds to the cost of requests, and to history.
+	ValueSize Amount `json:"valueSize"`
 	// Drift is the share of the ranges whose load changes with each plan.
 	Drift Amount `json:"drift"`
 	// Scattered ranges start on random nodes instead of copysets, as in a cluster of an earlier release.
@@ -100,6 +115,9 @@ type Event struct {
 	Lose         *Choice `json:"lose"`
 	Decommission *Choice `json:"decommission"`
 	Drain        *Choice `json:"drain"`
+	// Slow makes nodes unfit to lead. Busy takes some of their CPUs for other work.
+	Slow *Choice    `json:"slow"`
+	Busy *otherWork `json:"busy"`
 	// Load changes the load of some ranges, and Grow their size.
 	Load *Change `json:"load"`
 	Grow *Change `json:"grow"`
@@ -148,6 +166,10 @@ type Expect struct {
 	StepsAtOnce *int `json:"stepsAtOnce"`
 	// Ranges are the least and the greatest number of ranges at the end.
 	Ranges *Between `json:"ranges"`
+	// CopiedPerDay bounds the bytes copied per day, as a multiple of the stored data.
+	CopiedPerDay *Amount `json:"copiedPerDay"`
+	// Saturated bounds the share of the time in which some node is saturated.
+	Saturated *Amount `json:"saturated"`
 }
 
 //go:embed scenarios
@@ -203,8 +225,18 @@ func decode(raw []byte) (*Scenario, error) {
 
 // complete fills in the defaults, and checks the scenario.
 func (s *Scenario) complete() error {
+	if err := cmp.Or(s.validateDuration(), s.validateData(), s.validateWorkload()); err != nil {
+		return err
+	}
+	if len(s.Data) > 0 {
+		s.Ranges.Count = 1
+	}
+	least := time.Second
+	if s.Duration > 0 {
+		least = reportEvery // each plan has new reports
+	}
 	def(&s.Seed, 1)
-	def(&s.PlanEvery, Duration(min(max(time.Duration(s.Ranges.Count)*restPerRange, time.Second), 10*time.Second)))
+	def(&s.PlanEvery, Duration(min(max(time.Duration(s.Ranges.Count)*restPerRange, least), 10*time.Second)))
 	def(&s.CalmFor, Duration(15*time.Minute))
 	def(&s.StopAfter, Duration(48*time.Hour))
 	def(&s.Bandwidth, 128<<20)
@@ -224,6 +256,9 @@ func (s *Scenario) validate() error {
 		if g.Count < 1 {
 			return fmt.Errorf("nodes: every group requires a count")
 		}
+		if err := g.check(); err != nil {
+			return fmt.Errorf("nodes: %w", err)
+		}
 		if !g.Empty {
 			full += g.Count
 		}
@@ -232,7 +267,9 @@ func (s *Scenario) validate() error {
 	case full == 0 && s.live == nil:
 		return fmt.Errorf("nodes: no initial nodes to place the ranges on")
 	case s.Ranges.Count < 1:
-		return fmt.Errorf("ranges: count is required")
+		return fmt.Errorf("ranges: count is required, unless the scenario has data")
+	case s.Ranges.ValueSize < 0:
+		return fmt.Errorf("ranges: invalid valueSize: expected a positive size")
 	case s.PlanEvery < Duration(time.Second):
 		return fmt.Errorf("planEvery: must be at least 1s")
 	}
@@ -240,16 +277,45 @@ func (s *Scenario) validate() error {
 		return err
 	}
 	for i, e := range s.Events {
-		if e.parts() != 1 {
-			return fmt.Errorf("events: event %d requires one of add, lose, decommission, drain, load, grow or rules", i+1)
+		if err := e.check(); err != nil {
+			return fmt.Errorf("events: event %d %w", i+1, err)
 		}
 	}
 	slices.SortStableFunc(s.Events, func(a, b Event) int { return int(max(min(a.At-b.At, 1), -1)) })
 	return nil
 }
 
+func (g *NodeGroup) check() error {
+	if g.CPUs < 0 || g.Capacity < 0 {
+		return errors.New("invalid cpus or capacity: expected a positive number")
+	}
+	for _, l := range g.Labels {
+		if len(l.Values) == 0 {
+			return fmt.Errorf("invalid label %q: expected at least one value", l.Name)
+		}
+	}
+	return nil
+}
+
+func (e *Event) check() error {
+	switch {
+	case e.parts() != 1:
+		return errors.New("requires one of add, lose, decommission, drain, slow, busy, load, grow or rules")
+	case e.Busy != nil && e.Busy.CPUs <= 0:
+		return errors.New("requires the CPUs that the other work takes, such as busy: {nodes: 1, cpus: 1.5}")
+	case e.Add != nil:
+		if err := e.Add.check(); err != nil {
+			return fmt.Errorf("has an %w", err)
+		}
+	}
+	return nil
+}
+
 func (e *Event) parts() (n int) {
-	for _, set := range []bool{e.Add != nil, e.Lose != nil, e.Decommission != nil, e.Drain != nil, e.Load != nil, e.Grow != nil, e.Rules != nil} {
+	for _, set := range []bool{
+		e.Add != nil, e.Lose != nil, e.Decommission != nil, e.Drain != nil, e.Slow != nil, e.Busy != nil,
+		e.Load != nil, e.Grow != nil, e.Rules != nil,
+	} {
 		if set {
 			n++
 		}

@@ -80,3 +80,22 @@ func (r *Between) UnmarshalJSON(b []byte) error {
 func (r Between) pick(rng *rand.Rand) float64 {
 	return float64(r.Low) + rng.Float64()*float64(r.High-r.Low)
 }
+
+// durationRange is a duration, or an interval with a dash: 1m-10m.
+type durationRange struct{ low, high Duration }
+
+// UnmarshalJSON reads the text form.
+func (r *durationRange) UnmarshalJSON(b []byte) error {
+	low, high, two := strings.Cut(strings.Trim(string(b), `"`), "-")
+	if !two {
+		high = low
+	}
+	if r.low.UnmarshalJSON([]byte(low)) != nil || r.high.UnmarshalJSON([]byte(high)) != nil || r.high < r.low {
+		return fmt.Errorf("invalid duration %s: expected a value such as 90s, or a rising interval such as 1m-10m", b)
+	}
+	return nil
+}
+
+func (r durationRange) pick(rng *rand.Rand) time.Duration {
+	return time.Duration(r.low) + time.Duration(rng.Float64()*float64(r.high-r.low))
+}
