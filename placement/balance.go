@@ -89,7 +89,7 @@ func (s *Service) runBalance(ctx context.Context, g *multiraft.Group) {
 			steps := s.jobSteps(c)
 			plan := planner.Plan(c)
 			s.look(c, plan, planner.Work())
-			s.storeLimits(plan)
+			s.storeLimits(c, plan)
 			rest = restAfter(plan, time.Since(began))
 			s.retire(c)
 			s.execute(ctx, append(steps, plan.Steps...), c.Settings.Effective())
@@ -214,9 +214,8 @@ func (s *Service) clusterOf(ranges []*ids.Descriptor) *balancer.Cluster {
 	if st.plan != nil {
 		c.Moves, c.Trends = st.plan.Moves, st.plan.Trends
 		maps.Copy(c.HotSince, st.plan.HotSince)
-	} else {
-		c.Trends = trend.Resume(trend.ParseLimits(limits))
 	}
+	c.Trends = c.Trends.WithLimits(trend.ParseLimits(limits))
 	expectOnly(c)
 	st.zone.Observe(c)
 	return c

@@ -10,14 +10,11 @@ import (
 	"go.uber.org/zap"
 )
 
-// storeLimits proposes the plan's limits of the nodes' shares, if they differ from the stored ones. A proposal that fails
-// is repeated after the next plan.
-func (s *Service) storeLimits(plan *balancer.Plan) {
+// storeLimits proposes the limits of the nodes' shares if a plan has changed them. Plans go by the stored limits, so a
+// change that is lost is made again.
+func (s *Service) storeLimits(c *balancer.Cluster, plan *balancer.Plan) {
 	value := plan.Trends.Limits.Encode()
-	s.mu.Lock()
-	stored, _ := s.mu.catalog.Setting(setting.Shares)
-	s.mu.Unlock()
-	if bytes.Equal(value, stored) {
+	if bytes.Equal(value, c.Trends.Limits.Encode()) {
 		return
 	}
 	s.proposeAsync(&pontoonpb.PlacementCommand{Kind: &pontoonpb.PlacementCommand_PutSetting{

@@ -106,7 +106,7 @@ func (l *layout) layOut(o *pool) bool {
 	}
 	problem := l.problem(o)
 	defects := problem.Check(index.sets)
-	return defects.Total() == 0 || defects.Replicas == 0 && l.usage.awaitsRelief() || l.changeLayout(o, problem, &index, defects)
+	return defects.Total() == 0 || l.changeLayout(o, problem, &index, defects)
 }
 
 // count adds ranges to a copyset, or removes them if the number is negative.
@@ -148,7 +148,7 @@ func (l *layout) changeLayout(o *pool, problem *copyset.Problem, index *setIndex
 	if problem.Check(index.sets).Total() >= defects.Total() {
 		return false
 	}
-	move := Move{Scheduler: Replicas, Reason: "evens out replicas by disk size"}
+	move := Move{Scheduler: Replicas, Reason: "evens out replicas by disk size", absent: l.ledger.absent}
 	if slices.ContainsFunc(problem.Order, func(n int32) bool {
 		return l.ledger.nodes[n].limited && problem.Nodes[n].Excess(o.placed[n], l.set.Tolerance) > 0
 	}) {

@@ -42,7 +42,6 @@ func (p *Planner) findHotNodes() {
 			coolest = u.present[n]
 		}
 	}
-	pressing := slices.ContainsFunc(p.queue.goals, func(g *goal) bool { return g != nil && g.Scheduler == Hot })
 	for n := range p.ledger.nodes {
 		a := &p.ledger.nodes[n]
 		if min(u.reported[n], u.present[n]) < hotFrom || coolest < 0 || u.present[n]-coolest <= p.set.HotTolerance*u.mean ||
@@ -57,27 +56,25 @@ func (p *Planner) findHotNodes() {
 			plan.HotSince = map[ids.NodeID]time.Duration{}
 		}
 		plan.HotSince[a.ID] = since
-		// Some nodes cannot be relieved, such as the leader of a hot key. They must not hold up other work forever.
-		pressing = pressing || p.c.Now-since < p.set.lull() && !p.set.Paused[Hot]
 	}
-	if pressing {
-		u.trends.ReliefAt = p.c.Now
-		p.queue.cancelOptional()
+	if !p.set.Paused[Hot] && (len(plan.HotSince) > 0 || slices.ContainsFunc(p.queue.goals, func(g *goal) bool { return g != nil && g.Scheduler == Hot })) {
+		u.trends.ObserveRelief()
+		// Some nodes cannot be relieved, such as the leader of a hot key. They must not hold up other work forever.
+		plan.awaitsRelief = p.c.Now-u.trends.ReliefSince < p.set.lull()
 	}
 }
 
-// awaitsRelief reports whether optional moves have to wait.
-func (u *usage) awaitsRelief() bool { return u.trends.ReliefAt == u.trends.At }
-
 const awaitingRelief = "waiting until the busy nodes are relieved"
 
-// cancelOptional drops the optional moves that have not begun.
-func (q *moveQueue) cancelOptional() {
-	for i, g := range q.goals {
-		if g != nil && g.optional && q.survey.marks[i]&(fresh|learning|busy|misreplicated) == 0 {
-			q.setGoal(int32(i), &goal{Move: &Move{}, nodes: q.survey.nodesOf(int32(i), nil)})
-		}
+// holdsBack reports whether the move of range i is optional, and must not begin while a node needs relief. A move off a hot
+// node may: it counts as a part of that node's relief.
+func (p *Planner) holdsBack(i int32) bool {
+	g, plan := p.queue.goals[i], p.draft.plan
+	leavesHotNode := func(rep replica) bool {
+		_, hot := plan.HotSince[p.ledger.nodes[rep.node()].ID]
+		return hot && !g.has(rep.node()) && !p.ranges[i].idle()
 	}
+	return plan.awaitsRelief && g.optional && p.survey.marks[i]&fresh == 0 && !slices.ContainsFunc(p.survey.replicasOf(i), leavesHotNode)
 }
 
 // hotFor reports whether a node has been hot for some time. With exact rates there is nothing to wait for.
@@ -94,7 +91,7 @@ func (p *Planner) relieveHotNodes() {
 		switch {
 		case !p.hotFor(n, 0) || !p.ledger.nodes[n].member():
 		case !p.hotFor(n, u.patience(n)):
-			p.draft.refuse(-1, n, fmt.Sprintf("waiting: it is %s utilized, but has been hot for less than %v", percent(u.reported[n]), u.patience(n)))
+			p.draft.postpone(n, fmt.Sprintf("waiting for its load to last: it is %s utilized, but for less than %v", percent(u.reported[n]), u.patience(n)))
 		default:
 			sources = append(sources, n)
 		}

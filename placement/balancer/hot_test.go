@@ -260,9 +260,18 @@ func TestLimitEndsWithMoreCPUs(t *testing.T) {
 
 func TestWhatPreventsLimits(t *testing.T) {
 	for name, change := range map[string]func(m *metered){
-		"nothing":         func(*metered) {},
-		"disk space":      func(m *metered) { m.Nodes[0].FreeBytes = m.Nodes[0].CapacityBytes / 5 },
-		"hot is paused":   func(m *metered) { m.Settings.Paused[Hot] = true },
+		"nothing":        func(*metered) {},
+		"disk space":     func(m *metered) { m.Nodes[0].FreeBytes = m.Nodes[0].CapacityBytes / 5 },
+		"hot is paused":  func(m *metered) { m.Settings.Paused[Hot] = true },
+		"a node is down": func(m *metered) { m.Nodes[0].Live = false },
+		"they are one zone": func(m *metered) {
+			for n := range m.Nodes {
+				m.Nodes[n].Labels = map[string]string{"zone": "abc"[n/3 : n/3+1]}
+			}
+			for i := range m.Ranges {
+				m.put(i, []int{i / 30, 3 + i/30, 6 + i/30})
+			}
+		},
 		"no node is idle": func(m *metered) { m.load(0, 60, 3200, 0) },
 	} {
 		m := smallNodes(t)

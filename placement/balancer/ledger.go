@@ -92,10 +92,10 @@ type ledger struct {
 	index map[ids.NodeID]int32
 	// known is the number of the cluster's nodes. The accounts after them are for unknown nodes that ranges name.
 	known       int
-	usable      int  // number of nodes that can keep voters
-	absent      int  // number of nodes that are lost, but not removed
-	partitioned bool // most nodes are unreachable
-	moves       int  // number of snapshots in flight
+	usable      int          // number of nodes that can keep voters
+	absent      []ids.NodeID // the nodes that are lost, but not removed
+	partitioned bool         // most nodes are unreachable
+	moves       int          // number of snapshots in flight
 
 	mean [measures]float64
 	// littleData is set if the nodes hold so few bytes that their mean is set to a floor.
@@ -113,7 +113,7 @@ type ledger struct {
 
 // open resets the ledger to empty accounts for the nodes.
 func (l *ledger) open(nodes []Node, set *Settings, limits trend.Limits) {
-	l.set, l.known, l.usable, l.absent = set, len(nodes), 0, 0
+	l.set, l.known, l.usable, l.absent = set, len(nodes), 0, nil
 	l.nodes, l.index = l.nodes[:0], make(map[ids.NodeID]int32, len(nodes))
 	present, down := 0, 0
 	for i := range nodes {
@@ -137,7 +137,9 @@ func (l *ledger) open(nodes []Node, set *Settings, limits trend.Limits) {
 		n := &nodes[i]
 		a := account{Node: n, condition: l.conditionOf(n), share: 1, in: n.Incoming, preferred: l.set.Prefers(n)}
 		a.removed = a.condition == lost && (n.State == Gone || n.State == Leaving)
-		l.absent += b2i(a.condition == lost && !a.removed && !n.Expected)
+		if a.condition == lost && !a.removed && !n.Expected {
+			l.absent = append(l.absent, n.ID)
+		}
 		if ids.IsLearner(n.Labels) {
 			a.Node, a.isLearner = asLearner(n), a.condition <= unreachable
 		}

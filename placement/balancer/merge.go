@@ -40,7 +40,7 @@ func (p *Planner) mergeOne(i int32) {
 			Kind: Merge, Other: right.Desc.ID, OtherGeneration: right.Desc.Generation, Reason: "both ranges are small",
 		})
 		p.survey.marks[i] |= hasStep
-	case p.usage.awaitsRelief():
+	case p.draft.plan.awaitsRelief:
 		p.draft.refuse(i, to, awaitingRelief)
 	case p.ledger.limited(p.survey.pools[i]) && p.survey.pools[i].target == 1:
 		// A single replica moves by way of two voters. In a cluster of two nodes both of them would stay.

@@ -24,8 +24,8 @@ type Move struct {
 	forcedOff ids.NodeID
 	// optional moves only tidy up: they even out bytes, reduce node pairs, or join runs. joins is set for the last.
 	optional, joins bool
-	// absent is the number of lost nodes that could still return when the move was queued.
-	absent int
+	// absent has the lost nodes that could still return when the layout of this move was computed.
+	absent []ids.NodeID
 }
 
 // The limits of the placement leader, which a simulation has to share.
@@ -43,7 +43,6 @@ type goal struct {
 }
 
 func (l *ledger) newGoal(m Move, nodes []int32) *goal {
-	m.absent = l.absent
 	for _, n := range nodes {
 		m.To = append(m.To, l.nodes[n].ID)
 	}
@@ -83,7 +82,7 @@ func (q *moveQueue) resume(moves map[ids.RangeID]*Move, set *Settings, l *ledger
 		if m == nil || q.survey.ranges[i].Pinned || s.marks[i]&cramped != 0 || q.set.Paused[m.Scheduler] && s.marks[i]&learning == 0 {
 			continue
 		}
-		if m.absent > l.absent && m.Scheduler == Replicas && s.marks[i]&(learning|busy) == 0 {
+		if slices.ContainsFunc(m.absent, l.isHealthy) && s.marks[i]&(learning|busy) == 0 {
 			continue // it belongs to a layout without a node that is back, which still has most of its replicas
 		}
 		g := known[m]
@@ -285,7 +284,7 @@ func (p *Planner) startMoves() {
 	var joins []int32
 	for rank := range 3 {
 		for at, g := range p.queue.goals {
-			if i := int32(at); g != nil && p.queue.urgency(i) == rank && !p.draft.full() &&
+			if i := int32(at); g != nil && p.queue.urgency(i) == rank && !p.draft.full() && !p.holdsBack(i) &&
 				s.marks[i]&(hasStep|busy|learning|misreplicated|leaderless) == 0 {
 				p.draft.by = g.Scheduler
 				if !g.joins || p.queue.isJoining(i) {
@@ -307,7 +306,7 @@ func (q *moveQueue) urgency(i int32) int {
 }
 
 func (p *Planner) startMove(i int32) {
-	if p.queue.goals[i].Scheduler == Replicas && (p.survey.repairing || p.draft.plan.Waiting > 0) {
+	if p.queue.goals[i].Scheduler == Replicas && p.survey.repairing && !p.queue.freesSpace(i) {
 		return // repairs get the bandwidth, and the lost node may still return
 	}
 	from, gradual := &p.ledger.nodes[p.survey.leaders[i]], p.queue.goals[i].Gradual
@@ -405,6 +404,7 @@ func (p *Planner) Advance(c *Cluster, last *Plan) []Step {
 	}
 	p.partial = true
 	maps.Copy(p.draft.plan.repairing, last.repairing)
+	p.draft.plan.HotSince, p.draft.plan.awaitsRelief = last.HotSince, last.awaitsRelief
 	for _, s := range schedulers {
 		if s.name == Finish || s.name == Repair || s.name == Decommission {
 			p.run(s.name, s.run)

@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/pontoon-kv/pontoon/internal/rule"
+	"github.com/pontoon-kv/pontoon/placement/internal/trend"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
@@ -110,7 +111,8 @@ func TestQueueCountsMovesAsDone(t *testing.T) {
 
 func TestLayoutFillsNewNode(t *testing.T) {
 	q := openQueue(parseCluster(t, "a b c d", "a* b c | a* b c | a* b c | a* b c"))
-	l := layout{set: q.set, ledger: q.ledger, survey: q.survey, queue: q}
+	l := layout{set: q.set, ledger: q.ledger, survey: q.survey, queue: q, usage: new(usage)}
+	l.usage.measure(q.ledger, q.survey, trend.Resume(nil), trend.Resume(nil).Next(0))
 	if ok, got := l.layOut(q.survey.pools[0]), replicaCounts(q.ledger); !ok || !slices.Equal(got, []int{3, 3, 3, 3}) {
 		t.Errorf("layout found: %v, replicas %v", ok, got)
 	}

@@ -38,6 +38,8 @@ type Plan struct {
 	headroom map[ids.NodeID]int
 	// repairing are the nodes whose snapshot slots or space a repair waits for. They start no other moves.
 	repairing map[ids.NodeID]bool
+	// awaitsRelief is set while optional moves wait for the relief of hot nodes.
+	awaitsRelief bool
 }
 
 // Arrival is a new replica that is not up to date yet.

@@ -3,6 +3,7 @@ package balancer
 import (
 	"slices"
 
+	"github.com/pontoon-kv/pontoon/internal/text/humanize"
 	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/placement/internal/copyset"
 )
@@ -17,16 +18,22 @@ func (p *Planner) balanceReplicas() {
 	if slices.ContainsFunc(p.pools.all, p.ledger.limited) {
 		p.draft.refuse(-1, -1, "there are too few nodes for the replication factor: add nodes")
 	}
-	if p.unmeasured() || p.c.HotSince != nil && p.c.Now-p.usage.trends.Since < seconds(sizesSeconds) {
+	if p.unmeasured() {
 		return
+	}
+	wait := ""
+	if p.draft.plan.awaitsRelief {
+		wait = awaitingRelief
+	} else if p.c.HotSince != nil && p.c.Now-p.usage.trends.Since < seconds(sizesSeconds) {
+		wait = "waiting until the placement leader has watched its bytes for " + humanize.Duration(seconds(sizesSeconds))
 	}
 	for _, o := range p.pools.all {
 		if o.pairs != nil {
 			b := balance{usage: &p.usage, draft: &p.draft, sizeMin: min(1/p.ledger.mean[byCount], p.set.Tolerance) / 4}
 			b.exchanger = p.exchanger(o, func(i int32) float64 { return p.ledger.sizes(&p.ranges[i])[byBytes] })
-			m := p.layout.measureOf(o, byBytes, 0)
+			m := p.layout.bytesOf(o)
 			b.mean = m.Mean()
-			b.run()
+			b.run(wait)
 		}
 	}
 }
@@ -48,29 +55,27 @@ func (l *ledger) bytesTolerance() float64 {
 	return max(l.set.Tolerance, float64(l.set.SplitBytes)/l.mean[byBytes])
 }
 
-func (b *balance) run() {
+// run queues exchanges, unless there is a reason to wait.
+func (b *balance) run(wait string) {
 	var sources []int32
 	for n := range int32(len(b.ledger.nodes)) {
 		switch {
 		case b.ledger.nodes[n].condition != healthy || b.pool.quota[n] == 0 || len(b.targets(n, 1)) == 0:
-		case b.usage.awaitsRelief():
-			b.draft.refuse(-1, n, awaitingRelief)
+		case wait != "":
+			b.draft.postpone(n, wait)
 		default:
 			sources = append(sources, n)
 		}
 	}
 	if len(sources) > 0 {
 		b.sample(func(int32) bool { return false })
-		b.each(sources, b.of, b.relieve)
+		b.each(sources, b.ledger.bytesLevel, b.relieve)
 	}
 }
 
-// of returns the bytes of a node, relative to its fair share.
-func (b *balance) of(n int32) float64 { return b.ledger.ofQuota(n, byBytes) }
-
-// ofQuota returns how much of a measure a node holds, relative to its quota of replicas.
-func (l *ledger) ofQuota(n int32, measure int) float64 {
-	return l.weight(n) * l.nodes[n].held[measure] / l.mean[measure]
+// bytesLevel returns the bytes of a node, relative to its quota of replicas.
+func (l *ledger) bytesLevel(n int32) float64 {
+	return l.weight(n) * l.nodes[n].held[byBytes] / l.mean[byBytes]
 }
 
 // weight scales a node's holdings by its quota, so that nodes with different disks are comparable.
@@ -80,10 +85,10 @@ func (l *ledger) weight(n int32) float64 { return l.mean[byCount] / l.nodes[n].q
 // from the mean.
 func (b *balance) targets(from int32, most int) []int32 {
 	tolerance := b.ledger.bytesTolerance()
-	if b.of(from) <= b.mean+tolerance {
-		return b.emptiest(b.of, min(b.of(from), b.mean)-tolerance, most)
+	if b.ledger.bytesLevel(from) <= b.mean+tolerance {
+		return b.emptiest(b.ledger.bytesLevel, min(b.ledger.bytesLevel(from), b.mean)-tolerance, most)
 	}
-	return b.emptiest(b.of, b.of(from)-tolerance, most)
+	return b.emptiest(b.ledger.bytesLevel, b.ledger.bytesLevel(from)-tolerance, most)
 }
 
 // candidates returns ranges of a node that have at least a size, from the largest to the smallest.
@@ -181,7 +186,7 @@ func (b *balance) gain(e *exchange, shifted float64) (sum float64) {
 	add := func(nodes, except []int32, sign float64) {
 		for _, n := range nodes {
 			if !slices.Contains(except, n) {
-				sum += shifted * (2*sign*b.of(n) - clearlyMore*b.ledger.weight(n)*shifted)
+				sum += shifted * (2*sign*b.ledger.bytesLevel(n) - clearlyMore*b.ledger.weight(n)*shifted)
 			}
 		}
 	}

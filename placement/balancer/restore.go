@@ -15,7 +15,7 @@ func (p *Planner) restoreCopysets() {
 		case t == nil:
 			return
 		case t.Before == nil:
-			if p.ledger.absent > 0 && p.survey.marks[i]&(misreplicated|sequencer) == misreplicated {
+			if len(p.ledger.absent) > 0 && p.survey.marks[i]&(misreplicated|sequencer) == misreplicated {
 				t.Before, t.LostAt = p.votersBeforeLoss(i), p.c.Now
 			}
 		case p.c.Now-t.LostAt >= p.set.lull():

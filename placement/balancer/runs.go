@@ -205,7 +205,8 @@ func (a *assignment) regroup(o *pool, move Move) {
 // join completes a problem with the ranges and copysets of a pool, and queues its moves.
 func (l *layout) join(o *pool, move Move, problem runs.Problem) {
 	problem.Ranges, problem.Places, problem.Nodes = o.ranges, l.sets, o.sets
-	problem.Measures = []runs.Measure{l.measureOf(o, byBytes, l.ledger.bytesTolerance()), l.measureOf(o, byLoad, l.set.HotTolerance/2)}
+	perReplica := func(r *Range) float64 { return r.followerWork() + (r.peakWork()-r.followerWork())/float64(o.target) }
+	problem.Measures = []runs.Measure{l.bytesOf(o), l.usage.forJoins(perReplica)}
 	for _, m := range problem.Join(math.MaxInt) {
 		l.sets[m.Range] = m.Place
 		l.queue.redirect(m.Range, l.ledger.newGoal(move, o.sets[m.Place]))
@@ -215,7 +216,7 @@ func (l *layout) join(o *pool, move Move, problem runs.Problem) {
 // joinState says whether range i may join a run. It has to wait after a split, and after it has moved.
 func (p *Planner) joinState(i int32, movedAt, wait time.Duration) runs.State {
 	switch r := &p.ranges[i]; {
-	case r.Scattered || r.Pinned || p.ledger.heavy(r) || p.ledger.sizes(r)[byLoad] >= hotSizeMin:
+	case r.Scattered || r.Pinned || p.ledger.heavy(r) || r.peakWork() >= hotSizeMin*p.ledger.mean[byLoad]:
 		return runs.Fixed
 	case p.survey.marks[i]&^fresh != 0 || p.queue.goals[i] != nil || r.Unmeasured || p.c.Now-max(movedAt, r.SplitAt) < wait:
 		return runs.Cooling
@@ -223,22 +224,30 @@ func (p *Planner) joinState(i int32, movedAt, wait time.Duration) runs.State {
 	return runs.Free
 }
 
-// measureOf returns the levels of a pool's nodes as exchanges see them.
-func (l *layout) measureOf(o *pool, measure int, tolerance float64) runs.Measure {
-	nodes, size := len(o.quota), func(i int32) float64 { return l.ledger.sizes(&l.survey.ranges[i])[measure] }
-	m := runs.Measure{Levels: make([]float64, nodes), Weights: make([]float64, nodes), Size: size, Tolerance: tolerance}
+// bytesOf returns the bytes of a pool's nodes as exchanges see them.
+func (l *layout) bytesOf(o *pool) runs.Measure {
+	nodes, size := len(o.quota), func(i int32) float64 { return l.ledger.sizes(&l.survey.ranges[i])[byBytes] }
+	m := runs.Measure{Levels: make([]float64, nodes), Weights: make([]float64, nodes), Size: size, Tolerance: l.ledger.bytesTolerance()}
 	for n := range int32(nodes) {
 		if o.quota[n] > 0 {
-			m.Levels[n], m.Weights[n] = l.ledger.ofQuota(n, measure), l.ledger.weight(n)
+			m.Levels[n], m.Weights[n] = l.ledger.bytesLevel(n), l.ledger.weight(n)
 		}
 	}
 	return m
 }
 
+// forJoins returns the utilization of the nodes, to which each range adds some work. Joins may skew it until a node is
+// nearly strained, or in a busy cluster as far as relief tolerates.
+func (u *usage) forJoins(work func(r *Range) float64) runs.Measure {
+	return runs.Measure{
+		Levels: u.present, Weights: u.scale, Size: func(i int32) float64 { return work(&u.survey.ranges[i]) },
+		Tolerance: max(strainedFrom-u.mean, u.ledger.set.LeaderTolerance*u.mean/2),
+	}
+}
+
 // joinLeaders plans up to limit transfers that join short runs of leaders. home is the node on which leaders are
 // colocated, or -1.
 func (p *Planner) joinLeaders(home int32, limit int) {
-	m := runs.Measure{Size: func(i int32) float64 { return p.ledger.leaderLevelOf(&p.ranges[i]) }, Tolerance: p.set.LeaderTolerance / 2}
 	problem := runs.Problem{
 		Places: p.survey.leaders, GainMin: joinGainMin,
 		Allows: func(i, n int32) bool { return p.leadsAsWell(i, n) && p.usage.mayLeadMore(i, n) },
@@ -246,15 +255,13 @@ func (p *Planner) joinLeaders(home int32, limit int) {
 	}
 	for n := range int32(len(p.ledger.nodes)) {
 		problem.Nodes = append(problem.Nodes, []int32{n})
-		m.Levels = append(m.Levels, p.ledger.leaderLevel(n))
-		m.Weights = append(m.Weights, float64(b2i(n != home && p.ledger.nodes[n].MayLead())))
 	}
 	for i := range int32(len(p.ranges)) {
 		if p.survey.leaders[i] >= 0 && p.survey.marks[i]&sequencer == 0 && !p.survey.hasReplica(i, home) {
 			problem.Ranges = append(problem.Ranges, i)
 		}
 	}
-	problem.Measures = []runs.Measure{m}
+	problem.Measures = []runs.Measure{p.usage.forJoins(func(r *Range) float64 { return r.peakWork() - r.followerWork() })}
 	for _, move := range problem.Join(limit / 2) {
 		p.transfer(move.Range, move.Place, "gives adjacent ranges the same leader")
 	}

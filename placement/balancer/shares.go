@@ -24,94 +24,112 @@ const (
 	limitLasts = 8 * 24 * time.Hour
 )
 
-// limitShares limits the shares of the hot nodes that this relieves, and reports whether there are any. It takes effect
-// in the next plan.
-func (p *Planner) limitShares(stuck []int32) bool {
-	lasted := func(n int32) bool { return p.hotFor(n, seconds(hotSeconds)) }
-	if p.c.HotSince == nil || p.set.Paused[Replicas] || p.ledger.partitioned || !slices.ContainsFunc(stuck, lasted) {
-		return false
-	}
-	u, keep, ordinary := &p.usage, map[int32]float64{}, p.ordinaryLevels()
-	for _, n := range stuck {
-		if u.other[n]+ordinary[n] < hotFrom {
-			continue // a few busy ranges are the cause, and moving the others would not help
-		}
-		if shed := min(u.final[n]-u.mean, (1-keepMin)*ordinary[n]); shed >= limitGainMin {
-			keep[n] = 1 - shed/ordinary[n]
-		}
-	}
-	growth := p.ledger.growthOfOthers(keep)
-	if len(keep) == 0 || growth == 0 {
-		return false
-	}
-	if u.trends.Limits == nil {
-		u.trends.Limits = trend.Limits{}
-	}
-	for n, part := range keep {
-		a := &p.ledger.nodes[n]
-		factor := max(u.trends.Limits.Factor(a.ID)*part/growth, trend.FactorMin)
-		u.trends.Limits[a.ID] = trend.Limit{Factor: factor, CPUs: a.CPUs, NeededAt: p.c.Now}
-		p.draft.plan.HotSince[a.ID] = p.c.Now
-	}
-	return true
+// cut is a planned reduction of a node's share.
+type cut struct {
+	node int32
+	// keep is the part of its replicas that the node keeps, and heirs are the nodes that can take the others.
+	keep  float64
+	heirs []int32
 }
 
-// ordinaryLevels returns the part of each node's final level that a smaller share would reduce: that of the ranges which
-// may move and do not stand out by their load.
-func (p *Planner) ordinaryLevels() []float64 {
-	u, levels := &p.usage, make([]float64, len(p.ledger.nodes))
+// limitShares limits the shares of the hot nodes that this relieves, and reports whether there are any. It takes effect
+// in the next plan. While a node is away, the others are busier than they will be.
+func (p *Planner) limitShares(stuck []int32) bool {
+	away := func(a account) bool {
+		return a.condition == unreachable || a.member() && a.State == Draining && !a.evicted
+	}
+	if p.c.HotSince == nil || p.set.Paused[Replicas] || slices.ContainsFunc(p.ledger.nodes, away) ||
+		!slices.ContainsFunc(stuck, func(n int32) bool { return p.hotFor(n, seconds(hotSeconds)) }) {
+		return false
+	}
+	// Nodes that became hot at about the same time are limited together, or the first would shed to the others.
+	cuts := p.cutsFor(slices.DeleteFunc(slices.Clone(stuck), func(n int32) bool { return !p.hotFor(n, seconds(hotSeconds)/2) }))
+	growth, limited := p.ledger.growthOfHeirs(cuts), false
+	for _, c := range cuts {
+		if slices.ContainsFunc(c.heirs, func(n int32) bool { return !p.ledger.mayGrow(n, growth[n]) }) {
+			continue
+		}
+		a, trends := &p.ledger.nodes[c.node], p.usage.trends
+		// Shares are relative, so the factor must also make up for the growth of the heirs.
+		factor := max(trends.Limits.Factor(a.ID)*c.keep/(1+growth[c.heirs[0]]), trend.FactorMin)
+		trends.SetLimit(a.ID, factor, a.CPUs)
+		p.draft.plan.HotSince[a.ID], limited = p.c.Now, true
+		p.draft.postpone(c.node, "waiting for the next plan, which reduces its share of the replicas")
+	}
+	return limited
+}
+
+// cutsFor returns the cuts that would relieve some of the given nodes.
+func (p *Planner) cutsFor(nodes []int32) (cuts []cut) {
+	u, ordinary := &p.usage, make([]map[*pool]float64, len(p.ledger.nodes))
+	for _, n := range nodes {
+		ordinary[n] = map[*pool]float64{}
+	}
+	// A smaller share does not take away the few ranges that stand out, but only their quiet neighbors.
 	average := p.ledger.totalLoad / float64(len(p.ranges))
 	for _, o := range p.pools.all {
 		for _, i := range o.ranges {
-			if o.pairs == nil || p.ranges[i].leaderWork() >= clearlyMore*average {
-				continue
-			}
 			var buf [8]int32
 			for _, n := range p.queue.finalNodes(i, buf[:0]) {
-				if o.placed[n] < len(o.ranges) || o.quota[n] < float64(len(o.ranges))-0.5 || !p.ledger.aloneInDomain(o, n) {
-					levels[n] += u.workOn(i, n, u.finalLeaders[i]) * u.scale[n]
+				if ordinary[n] != nil && p.ranges[i].leaderWork() < clearlyMore*average {
+					ordinary[n][o] += u.workOn(i, n, u.finalLeaders[i]) * u.scale[n]
 				}
 			}
 		}
 	}
-	return levels
-}
-
-// aloneInDomain reports whether no other node could replace n in a copyset of the pool without reducing its spread.
-func (l *ledger) aloneInDomain(o *pool, n int32) bool {
-	for _, set := range o.sets {
-		for other := range int32(len(l.nodes)) {
-			if slices.Contains(set, n) && !slices.Contains(set, other) && l.nodes[other].ineligible == "" &&
-				o.costInstead(set, n, other) <= o.cost(set) {
-				return false
+	for _, n := range nodes {
+		c, movable := cut{node: n}, 0.0
+		for _, o := range p.pools.all {
+			if heirs := p.heirsOf(o, n); len(heirs) > 0 {
+				c.heirs, movable = append(c.heirs, heirs...), movable+ordinary[n][o]
 			}
 		}
+		shed := min(u.final[n]-u.mean, (1-keepMin)*movable)
+		if u.other[n]+movable >= hotFrom && shed >= limitGainMin && u.trends.Limits.Factor(p.ledger.nodes[n].ID) > trend.FactorMin {
+			c.keep, c.heirs = 1-shed/movable, slices.Compact(slices.Sorted(slices.Values(c.heirs)))
+			cuts = append(cuts, c)
+		}
 	}
-	return true
+	return cuts
 }
 
-// growthOfOthers returns by what factor the data of the other nodes grows if some keep only a part of theirs. It returns 0
-// if that would leave too little space on one of them.
-func (l *ledger) growthOfOthers(keep map[int32]float64) float64 {
-	var shed, others float64
-	for n := range int32(len(l.nodes)) {
-		if part, limited := keep[n]; limited {
-			shed += (1 - part) * l.nodes[n].quota
-		} else if l.nodes[n].ineligible == "" {
-			others += l.nodes[n].quota
+// heirsOf returns the nodes with room that could replace node n in a copyset of the pool without reducing its spread.
+// There are none if n has more than its share already, because then the layout cannot move its replicas.
+func (p *Planner) heirsOf(o *pool, n int32) (heirs []int32) {
+	if o.pairs == nil || float64(o.placed[n]) > o.quota[n] && p.ledger.inLayout(o, n).Excess(o.placed[n], p.set.Tolerance) > 0 {
+		return nil
+	}
+	own := slices.DeleteFunc(slices.Clone(o.sets), func(set []int32) bool { return !slices.Contains(set, n) })
+	for heir := range int32(len(p.ledger.nodes)) {
+		replaces := func(set []int32) bool {
+			return !slices.Contains(set, heir) && o.costInstead(set, n, heir) <= o.cost(set)
+		}
+		if p.ledger.nodes[heir].ineligible == "" && !p.usage.staysHot(heir) && slices.ContainsFunc(own, replaces) {
+			heirs = append(heirs, heir)
 		}
 	}
-	if others == 0 {
-		return 0
-	}
-	for n := range int32(len(l.nodes)) {
-		a := &l.nodes[n]
-		if _, limited := keep[n]; !limited && a.ineligible == "" && a.CapacityBytes > 0 &&
-			a.freeBeyond(max(limitFreeMin, l.set.FreeMin)) < shed/others*a.held[byBytes] {
-			return 0
+	return heirs
+}
+
+// growthOfHeirs returns by what part of their replicas the nodes grow through some cuts.
+func (l *ledger) growthOfHeirs(cuts []cut) []float64 {
+	growth := make([]float64, len(l.nodes))
+	for _, c := range cuts {
+		quotas := 0.0
+		for _, n := range c.heirs {
+			quotas += l.nodes[n].quota
+		}
+		for _, n := range c.heirs {
+			growth[n] += (1 - c.keep) * l.nodes[c.node].quota / max(quotas, 1)
 		}
 	}
-	return 1 + shed/others
+	return growth
+}
+
+// mayGrow reports whether a node has the disk space to take over a part as much data again as it holds.
+func (l *ledger) mayGrow(n int32, part float64) bool {
+	a := &l.nodes[n]
+	return a.CapacityBytes == 0 || a.freeBeyond(max(limitFreeMin, l.set.FreeMin)) >= part*a.held[byBytes]
 }
 
 // reviewLimits ends the limits that are no longer needed.
@@ -121,9 +139,15 @@ func (u *usage) reviewLimits() {
 		n, known := l.index[id]
 		return !known || l.nodes[n].State == Gone || l.nodes[n].CPUs > 1.1*limit.CPUs && limit.CPUs > 0
 	})
+	var shares, unlimited float64
+	for n := range l.nodes {
+		if a := &l.nodes[n]; a.member() {
+			shares, unlimited = shares+a.share, unlimited+a.share/limits.Factor(a.ID)
+		}
+	}
 	for id, limit := range limits {
 		n := l.index[id]
-		if full := u.other[n] + (u.present[n]-u.other[n])/limit.Factor; full >= strainedFrom || limit.NeededAt == trend.Never {
+		if full := u.other[n] + (u.present[n]-u.other[n])/limit.Factor*shares/unlimited; full >= strainedFrom || limit.NeededAt == trend.Never {
 			limit.NeededAt = now
 		}
 		if limits[id] = limit; now-limit.NeededAt >= limitLasts {

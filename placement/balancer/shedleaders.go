@@ -2,6 +2,7 @@ package balancer
 
 import (
 	"cmp"
+	"fmt"
 	"slices"
 )
 
@@ -35,15 +36,16 @@ func (p *Planner) shedLeaders(limit int) {
 	}
 	for tried := make([]int, len(led)); len(sources) > 0 && p.draft.steps < limit; {
 		from := slices.MaxFunc(sources, func(a, b int32) int { return cmp.Compare(u.present[a], u.present[b]) })
-		if len(rest[from]) == 0 || !u.strained(from) {
-			sources = slices.DeleteFunc(sources, func(n int32) bool { return n == from })
-			continue
+		var chain *hop
+		for ; chain == nil && len(rest[from]) > 0 && u.strained(from); rest[from] = rest[from][1:] {
+			chain = p.chainFrom(rest[from][0], led, tried[from] < triesMax)
+			tried[from]++
 		}
-		chain := p.chainFrom(rest[from][0], led, tried[from] < triesMax)
-		rest[from], tried[from] = rest[from][1:], tried[from]+1
-		reason := "relieves " + p.ledger.nodes[from].title() + ", which is " + percent(u.reported[from]) + " utilized"
+		if chain == nil {
+			sources = slices.DeleteFunc(sources, func(n int32) bool { return n == from })
+		}
 		for h := chain; h != nil; h = h.previous {
-			p.transfer(h.i, h.to, reason)
+			p.transfer(h.i, h.to, fmt.Sprintf("relieves %s (%s utilized)", p.ledger.nodes[from].title(), percent(u.reported[from])))
 		}
 	}
 }
@@ -74,12 +76,26 @@ func (u *usage) worthShedding(n int32, ranges []int32) []int32 {
 	return ranges
 }
 
+// overloadedFrom is the utilization from which a node may be serving less than its clients ask for.
+const overloadedFrom = 0.95
+
+// measureFor returns the level by which a source is compared with other nodes, and what a leader adds to it. An overloaded
+// node reports only the load that it serves, so its total says nothing about its need. What it leads still does.
+func (u *usage) measureFor(source int32) (level func(n int32) float64, lead func(i, n int32) float64) {
+	if u.reported[source] < overloadedFrom {
+		return func(n int32) float64 { return u.present[n] }, u.lead
+	}
+	return func(n int32) float64 { return u.other[n] + u.ledger.nodes[n].ledLoad*u.scale[n] },
+		func(i, n int32) float64 { return u.survey.ranges[i].load() * u.scale[n] }
+}
+
 // chainFrom returns the last hop of a shortest chain that takes range first off its leader, or nil. Unless long is set,
 // it tries only single transfers.
 func (p *Planner) chainFrom(first int32, led [][]int32, long bool) *hop {
 	u, source := &p.usage, p.survey.leaders[first]
-	ceiling := u.present[source] - max(u.lead(first, source)/2, p.set.LeaderTolerance*u.mean)
-	after := func(h *hop) float64 { return u.present[h.to] + u.lead(h.i, h.to) }
+	level, lead := u.measureFor(source)
+	ceiling := level(source) - max(lead(first, source)/2, p.set.LeaderTolerance*u.mean)
+	after := func(h *hop) float64 { return level(h.to) + lead(h.i, h.to) }
 	visited := map[int32]bool{source: true}
 	var queue []*hop
 	extend := func(previous *hop, i int32) {
@@ -97,7 +113,7 @@ func (p *Planner) chainFrom(first int32, led [][]int32, long bool) *hop {
 			return h
 		}
 		for _, i := range led[h.to] {
-			if !long || after(h)-u.lead(i, h.to) >= ceiling {
+			if !long || after(h)-lead(i, h.to) >= ceiling {
 				break
 			}
 			extend(h, i)

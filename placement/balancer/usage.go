@@ -80,7 +80,7 @@ func (r *Range) settledBytes() float64 {
 	if r.trend == nil {
 		return float64(r.Bytes)
 	}
-	return float64(r.Bytes) - r.trend.Recent()
+	return max(float64(r.Bytes)-r.trend.Recent(), 0)
 }
 
 // measure computes the present levels, and updates the trends of the nodes.

@@ -48,6 +48,30 @@ func (l Limits) Encode() []byte {
 	return raw
 }
 
+// SetLimit limits a node's share from now on.
+func (t *Trends) SetLimit(id ids.NodeID, factor, cpus float64) {
+	if t.Limits == nil {
+		t.Limits = Limits{}
+	}
+	t.Limits[id] = Limit{Factor: factor, CPUs: cpus, NeededAt: t.At}
+}
+
+// WithLimits returns a copy of the trends that has the stored limits, which it takes over. t may be nil.
+func (t *Trends) WithLimits(stored Limits) *Trends {
+	if t == nil {
+		return Resume(stored)
+	}
+	for id, limit := range stored {
+		if known, ok := t.Limits[id]; ok {
+			limit.NeededAt = known.NeededAt
+			stored[id] = limit
+		}
+	}
+	next := *t
+	next.Limits = stored
+	return &next
+}
+
 // Factor returns the factor of a node's share.
 func (l Limits) Factor(id ids.NodeID) float64 {
 	if limit, ok := l[id]; ok {

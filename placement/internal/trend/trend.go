@@ -26,14 +26,16 @@ const (
 	nodeWindow = time.Minute
 	// slowWindow is the time in which a peak of load fades, and in which new bytes come to count as data.
 	slowWindow = time.Hour
+	// reliefGap is the time without a hot node that ends a need for relief.
+	reliefGap = 5 * time.Minute
 )
 
 // Trends are the averages after a plan.
 type Trends struct {
 	// At is the time of the plan, and Since that of this placement leader's first one.
 	At, Since time.Duration
-	// ReliefAt is the last time at which a node was waiting for relief.
-	ReliefAt time.Duration
+	// ReliefAt is the last time at which a node needed relief. ReliefSince is when that need began, ignoring short gaps.
+	ReliefAt, ReliefSince time.Duration
 	// Usable is the number of nodes that can keep voters, and ResizedAt the last time at which it changed.
 	Usable    int
 	ResizedAt time.Duration
@@ -87,6 +89,14 @@ func (t *Trends) Next(now time.Duration) *Trends {
 	}
 	next.Ranges, next.Nodes, next.Limits = nil, make(map[ids.NodeID]Node, len(t.Nodes)), maps.Clone(t.Limits)
 	return &next
+}
+
+// ObserveRelief records that a node needs relief now.
+func (t *Trends) ObserveRelief() {
+	if t.At-t.ReliefAt > reliefGap {
+		t.ReliefSince = t.At
+	}
+	t.ReliefAt = t.At
 }
 
 // ObserveUsable records the number of nodes that can keep voters.
