@@ -131,6 +131,9 @@ func (s *simulation) addRanges() {
 	add(ids.PlacementRange, ids.Span{}, d.deal(d.most(set.PlacementReplicas)), 0)
 	hands := make([][]ids.NodeID, count+1)
 	for i := range hands {
+		if len(s.Data) > 0 { // it begins on the first nodes, as in a cluster that has grown
+			d = s.newDealer()
+		}
 		hands[i] = d.deal(d.most(wanted))
 	}
 	if !s.Ranges.Scattered { // adjacent ranges share a copyset

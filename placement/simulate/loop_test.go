@@ -98,10 +98,10 @@ func wantQuiet(t *testing.T, o outcome) {
 	atMost(t, "times the data is copied per day, without joins", (o.CopiedBytes-o.joinedBytes)/days/o.StoredBytes, 0.25)
 }
 
-// length returns the warm-up and the duration of a scenario. They are a quarter as long unless tests run in full.
+// length returns the warm-up and the duration of a scenario. The duration is a sixth as long unless tests run in full.
+// The warm-up stays, because runs are joined during it.
 func length(warmup, duration time.Duration) string {
-	by := longtest.Pick[time.Duration](4, 1)
-	return fmt.Sprintf("warmup: %v\nduration: %v", warmup/by, duration/by)
+	return fmt.Sprintf("warmup: %v\nduration: %v", warmup, longtest.Pick(duration/6, duration))
 }
 
 // zoned returns a group of nodes in three zones. The labels zone and slot identify each of the first nine.

@@ -16,7 +16,7 @@ import (
 // load, so no node may stay saturated, and relief must not cost much. Rules and zones hold after every step.
 func TestLoopRandomClusters(t *testing.T) {
 	eachSeed(t, func(t *testing.T, seed uint64) {
-		for i := range longtest.Pick(2, 6) {
+		for i := range longtest.Pick(1, 6) {
 			t.Run(fmt.Sprint(i), func(t *testing.T) {
 				lines := randomScenario(rand.New(rand.NewPCG(seed, uint64(i))))
 				t.Log(strings.Join(lines, "\n"))

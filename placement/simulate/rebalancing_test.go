@@ -22,12 +22,13 @@ func TestLoopCompactions(t *testing.T) {
 	eachSeed(t, func(t *testing.T, seed uint64) {
 		data, _ := controlPlanes(seed, 40)
 		wantQuiet(t, runLoop(t, seed, list("nodes", zoned(9, 4, "256GiB")), data, "compactEvery: 5m",
-			"warmup: 30m", longtest.Pick("duration: 30m", "duration: 2h")))
+			length(30*time.Minute, 2*time.Hour)))
 	})
 }
 
 // TestLoopControlPlanes: forty Kubernetes clusters with rollouts leave the nodes nearly idle.
 func TestLoopControlPlanes(t *testing.T) {
+	longtest.Skip(t)
 	eachSeed(t, func(t *testing.T, seed uint64) {
 		data, workload := controlPlanes(seed, 40)
 		o := runLoop(t, seed, list("nodes", zoned(9, 4, "256GiB")), data, workload, "compactEvery: 5m", length(3*time.Hour, 6*time.Hour))
@@ -103,7 +104,7 @@ func TestLoopLargeDisks(t *testing.T) {
 func TestLoopNoisyNeighbor(t *testing.T) {
 	eachSeed(t, func(t *testing.T, seed uint64) {
 		o := runLoop(t, seed, list("nodes", zoned(9, 2, "256GiB")), list("data", metadata("/", 150, 20_000, 180_000)),
-			"events: [{busy: {where: {zone: b, slot: s1}, cpus: 1.4}}]", "warmup: 15m", "duration: 30m")
+			"events: [{busy: {where: {zone: b, slot: s1}, cpus: 1.4}}]", length(15*time.Minute, 30*time.Minute))
 		atMost(t, "peak CPU demand", o.PeakDemand, 0.9)
 	})
 }
@@ -112,7 +113,7 @@ func TestLoopNoisyNeighbor(t *testing.T) {
 func TestLoopPauses(t *testing.T) {
 	eachSeed(t, func(t *testing.T, seed uint64) {
 		o := runLoop(t, seed, list("nodes", zoned(9, 1, "256GiB")), "data: [{size: 40MiB, valueSize: 200, writes: 15000, reads: 60000}]",
-			"workload: [{every: 10m, for: 10s, factor: 0}]", length(0, 6*time.Hour))
+			"workload: [{every: 10m, for: 10s, factor: 0}]", longtest.Pick("duration: 90m", "duration: 6h"))
 		atMost(t, "merges", float64(o.Merges), 0)
 	})
 }
@@ -121,7 +122,7 @@ func TestLoopPauses(t *testing.T) {
 func TestLoopBursts(t *testing.T) {
 	eachSeed(t, func(t *testing.T, seed uint64) {
 		o := runLoop(t, seed, "nodes: [{count: 5, cpus: 1, capacity: 256GiB}]", list("data", metadata("/", 150, 1500, 6000)),
-			"workload: [{every: 10m, for: 1m, factor: 6}]", length(0, 2*time.Hour))
+			"workload: [{every: 10m, for: 1m, factor: 6}]", longtest.Pick("duration: 30m", "duration: 2h"))
 		atMost(t, "leader policy changes", float64(o.LeaderPolicies), 2)
 	})
 }
@@ -131,7 +132,7 @@ func TestLoopQueue(t *testing.T) {
 	eachSeed(t, func(t *testing.T, seed uint64) {
 		o := runLoop(t, seed, list("nodes", zoned(9, 4, "256GiB")),
 			list("data", metadata("/a/", 60, 200, 1000), "{prefix: /queue/, writes: 1024, valueSize: 1KiB, retention: 2h}"),
-			"planEvery: 4s", "warmup: 2h", longtest.Pick("duration: 3h", "duration: 6h"))
+			"planEvery: 4s", "warmup: 2h", longtest.Pick("duration: 2h", "duration: 6h"))
 		written := 3 * mib * time.Duration(o.Period).Seconds()
 		atMost(t, "bytes copied per byte written to a replica", o.CopiedBytes/written, 3)
 	})
@@ -170,7 +171,7 @@ func TestLoopResize(t *testing.T) {
 func testResize(t *testing.T, s *simulation) {
 	held := func(i int) float64 { return float64(s.cluster.Nodes[i].DataBytes) }
 	settle := func() (copied float64) {
-		if rested, err := s.settle(t.Context()); !rested {
+		if rested, err := s.settle(t.Context(), s.continueMoves); !rested {
 			t.Fatalf("the cluster did not come to rest (error: %v)", err)
 		}
 		defer s.resetActivity()

@@ -86,7 +86,8 @@ func Run(ctx context.Context, s *Scenario) (*Result, error) {
 // prepare lets the balancer split and spread the scenario's data, and then starts the scenario's clock.
 func (s *simulation) prepare(ctx context.Context) error {
 	if len(s.Data) > 0 {
-		rested, err := s.settle(ctx)
+		// The pace of these moves does not matter, and advancing them between plans would triple the CPU time.
+		rested, err := s.settle(ctx, func(_ *balancer.Plan, until time.Duration) { s.advance(until) })
 		if err != nil {
 			return err
 		}
@@ -110,8 +111,8 @@ func (s *simulation) prepare(ctx context.Context) error {
 }
 
 // settle runs under a constant load until nothing has happened for longer than any scheduler waits. It reports whether
-// that took less than settleMax.
-func (s *simulation) settle(ctx context.Context) (rested bool, err error) {
+// that took less than settleMax. pause lets time pass between plans.
+func (s *simulation) settle(ctx context.Context, pause func(last *balancer.Plan, until time.Duration)) (rested bool, err error) {
 	defer func(sampled bool) { s.settling, s.sampled = false, sampled }(s.sampled)
 	s.settling, s.sampled = true, false
 	wait := min(s.cluster.Settings.Effective().MergeAfter+10*time.Minute, settleMax/2)
@@ -124,7 +125,7 @@ func (s *simulation) settle(ctx context.Context) (rested bool, err error) {
 		if calm >= wait || s.cluster.Now-began >= settleMax {
 			return calm >= wait, nil
 		}
-		s.continueMoves(plan, s.cluster.Now+min(max(calm, 10*time.Second), 3*time.Minute))
+		pause(plan, s.cluster.Now+min(max(calm, 10*time.Second), 3*time.Minute))
 	}
 	return false, ctx.Err()
 }
