@@ -78,15 +78,26 @@ func TestQuorums(t *testing.T) {
 	}
 }
 
-// TestSameSeed runs a scenario twice.
+// TestSameSeed runs scenarios twice.
 func TestSameSeed(t *testing.T) {
-	const text = `
+	for _, text := range []string{`
 nodes: [{count: 5}, {count: 3, empty: true}]
 ranges: {count: 200, size: 1MiB-90MiB, writes: 0-100, drift: 1%}
 stopAfter: 1h
 events:
   - {at: 5m, drain: {nodes: 1, for: 10m}}
-  - {at: 20m, lose: {nodes: 1, for: 10m}}`
+  - {at: 20m, lose: {nodes: 1, for: 10m}}`, `
+nodes: [{count: 5, cpus: 1}]
+data: [{directories: 20, size: 50MiB-200MiB, valueSize: 200, writes: 0-100, reads: 500}]
+workload: [{every: 1m, random: true, for: 1m-5m, directories: 2, reads: 20000}]
+compactEvery: 5m
+duration: 20m`,
+	} {
+		testSameSeed(t, text)
+	}
+}
+
+func testSameSeed(t *testing.T, text string) {
 	var texts [2]string
 	for i := range texts {
 		r := run(t, parse(t, text))
