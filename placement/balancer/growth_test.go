@@ -72,3 +72,16 @@ func TestTinyRangesRespectReceiver(t *testing.T) {
 		t.Errorf("%d snapshots, %d of them at once: %v", all, atOnce, queued)
 	}
 }
+
+// TestSplitGoesBeforeNextCopy: a split waits for a copy in flight, so a move that never pauses would starve it.
+func TestSplitGoesBeforeNextCopy(t *testing.T) {
+	for bytes, want := range map[uint64]string{200 << 20: "10 add e", 300 << 20: ""} {
+		c := parseCluster(t, "a b c d e f", "a* b d")
+		c.Moves = map[ids.RangeID]*Move{10: {Scheduler: Replicas, To: []ids.NodeID{nodeID("d"), nodeID("e"), nodeID("f")}}}
+		last := MakePlan(c)
+		c.Ranges[0].Bytes, c.Ranges[0].SplitKey = bytes, key(1)
+		if got := script(&Plan{Steps: new(Planner).Advance(c, last)}); got != want {
+			t.Errorf("%d bytes: planned %q, expected %q", bytes, got, want)
+		}
+	}
+}

@@ -398,7 +398,10 @@ func (p *Planner) Advance(c *Cluster, last *Plan) []Step {
 		p.ledger.nodes[n].headroom += last.headroom[p.ledger.nodes[n].ID]
 	}
 	for i, g := range p.queue.goals {
-		if g == nil || last.Divide[p.ranges[i].Desc.ID] > 0 || g.joins && !p.queue.isJoining(int32(i)) && p.queue.shortage(int32(i)) > 0 {
+		// A range that has outgrown its limit is split before its next copy, which may then be needed for only one half.
+		r := &p.ranges[i]
+		outgrown := r.SplitKey != nil && r.Bytes > p.set.SplitBytes && !p.set.Paused[SplitRanges] && p.survey.marks[i]&(learning|misreplicated) == 0
+		if g == nil || outgrown || last.Divide[r.Desc.ID] > 0 || g.joins && !p.queue.isJoining(int32(i)) && p.queue.shortage(int32(i)) > 0 {
 			p.survey.marks[i] |= hasStep // leave it to the next full plan: its next step depends on what all nodes hold
 		}
 	}

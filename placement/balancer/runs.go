@@ -119,7 +119,7 @@ func (q *moveQueue) neighborsOn(i int32, nodes []int32) (count int) {
 func (p *Planner) joinReplicas() {
 	if p.set.Paused[Replicas] || len(p.survey.unsettled) > 0 || !p.queue.empty() ||
 		p.c.Now-max(p.usage.trends.ReliefAt, p.usage.trends.ResizedAt) < joinAfterLulls*p.set.lull() ||
-		slices.ContainsFunc(p.ledger.nodes, func(a account) bool { return a.condition == unreachable }) {
+		slices.ContainsFunc(p.ledger.nodes, func(a account) bool { return a.condition == unreachable || a.Live && a.utilization() >= hotFrom }) {
 		return
 	}
 	move := Move{Scheduler: Replicas, Reason: "keeps adjacent ranges together", Gradual: true, optional: true, joins: true}
