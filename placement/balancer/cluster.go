@@ -6,7 +6,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/cost"
 	"github.com/pontoon-kv/pontoon/internal/inventory"
-	"github.com/pontoon-kv/pontoon/placement/internal/trend"
+	"github.com/pontoon-kv/pontoon/internal/trend"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 

@@ -57,9 +57,11 @@ func (p *Planner) findHotNodes() {
 		}
 		plan.HotSince[a.ID] = since
 	}
-	if !p.set.Paused[Hot] && (len(plan.HotSince) > 0 || slices.ContainsFunc(p.queue.goals, func(g *goal) bool { return g != nil && g.Scheduler == Hot })) {
+	// Some nodes cannot be relieved, such as the leader of a hot key. They must not hold up other work forever. With exact
+	// figures there is no time to wait, so only queued moves count.
+	relieving := slices.ContainsFunc(p.queue.goals, func(g *goal) bool { return g != nil && g.Scheduler == Hot })
+	if !p.set.Paused[Hot] && (relieving || len(plan.HotSince) > 0 && p.c.HotSince != nil) {
 		u.trends.ObserveRelief()
-		// Some nodes cannot be relieved, such as the leader of a hot key. They must not hold up other work forever.
 		plan.awaitsRelief = p.c.Now-u.trends.ReliefSince < p.set.lull()
 	}
 }
@@ -96,7 +98,7 @@ func (p *Planner) relieveHotNodes() {
 			sources = append(sources, n)
 		}
 	}
-	if len(sources) == 0 {
+	if sources = p.withoutTransfers(sources); len(sources) == 0 {
 		return
 	}
 	u.project(&p.queue)

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/rule"
-	"github.com/pontoon-kv/pontoon/placement/internal/trend"
+	"github.com/pontoon-kv/pontoon/internal/trend"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
@@ -115,6 +115,15 @@ func TestOnlyBusyNodesAreRelieved(t *testing.T) {
 		m.expect(tc.name, tc.copies, tc.transfers)
 		m.atMost(tc.name+": utilization", m.busiest(), hotFrom)
 	}
+}
+
+// TestTransfersGoBeforeCopies: also if there are so many that they take longer than a hot node has to wait.
+func TestTransfersGoBeforeCopies(t *testing.T) {
+	m := newMetered(t, 9)
+	m.Settings.StepsMax = 1
+	m.load(0, 10, 0, 1500)
+	m.run(10*time.Minute, 15*time.Second, nil)
+	m.expect("one transfer per plan", false, true)
 }
 
 func TestBriefLoadMovesNoReplica(t *testing.T) {

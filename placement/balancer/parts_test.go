@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"github.com/pontoon-kv/pontoon/internal/rule"
-	"github.com/pontoon-kv/pontoon/placement/internal/trend"
+	"github.com/pontoon-kv/pontoon/internal/trend"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 

@@ -50,6 +50,22 @@ func (p *Planner) shedLeaders(limit int) {
 	}
 }
 
+// withoutTransfers returns those of the nodes that no transfer would relieve further. There are none while colocated
+// leaders are being spread, which changes the load of many nodes.
+func (p *Planner) withoutTransfers(nodes []int32) []int32 {
+	if len(nodes) == 0 || p.set.Paused[Leaders] {
+		return nodes
+	}
+	u, led := &p.usage, p.transferable()
+	sheds := func(n int32) bool {
+		return u.strained(n) && slices.ContainsFunc(u.worthShedding(n, led[n]), func(i int32) bool { return p.chainFrom(i, led, false) != nil })
+	}
+	if n, ok := p.ledger.index[p.set.Home]; ok && p.set.Automatic && u.reported[n] >= saturatedFrom && (n == u.home || sheds(n)) {
+		return nil
+	}
+	return slices.DeleteFunc(nodes, sheds)
+}
+
 // transferable returns the ranges whose leaders may move for load, by leader and with the busiest first.
 func (p *Planner) transferable() [][]int32 {
 	led := make([][]int32, len(p.ledger.nodes))

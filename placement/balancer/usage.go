@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"slices"
 
-	"github.com/pontoon-kv/pontoon/placement/internal/trend"
+	"github.com/pontoon-kv/pontoon/internal/trend"
 )
 
 // Load is compared with what a node can serve, never with the mean: an idle cluster needs no relief, however uneven.
@@ -180,7 +180,8 @@ func (u *usage) colocated(i int32, nodes []int32) bool {
 		return false
 	}
 	rule := u.ledger.set.Rules.Of(u.survey.ranges[i].Desc)
-	return !rule.HasLeaders() || rule.Prefers(u.ledger.nodes[u.home].Labels)
+	preferred := func(n int32) bool { return u.ledger.nodes[n].MayLead() && rule.Prefers(u.ledger.nodes[n].Labels) }
+	return !rule.HasLeaders() || preferred(u.home) || !slices.ContainsFunc(nodes, preferred)
 }
 
 // project computes the final levels.

@@ -3,6 +3,7 @@ package simulate
 import (
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/trend"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
@@ -20,6 +21,9 @@ func (s *simulation) takeOver(leader ids.NodeID) {
 	c := &s.cluster
 	s.planner, s.chooser = balancer.Planner{}, balancer.Chooser{}
 	c.Settings.Home, c.Moves = leader, nil
+	if c.Trends != nil { // only the limits are stored
+		c.Trends = trend.Resume(trend.ParseLimits(c.Trends.Limits.Encode()))
+	}
 	s.setHotSince(nil)
 	for i := range c.Ranges {
 		r := &c.Ranges[i]

@@ -191,7 +191,7 @@ func (s *simulation) plan() *balancer.Plan {
 	began := cpu.Time()
 	plan := s.planner.Plan(&s.cluster)
 	took := cpu.Time() - began
-	s.cluster.Moves = plan.Moves
+	s.cluster.Moves, s.cluster.Trends = plan.Moves, plan.Trends
 	s.setHotSince(plan.HotSince)
 	s.proposeDivisions(plan)
 	s.execute(plan.Steps)

@@ -4,7 +4,7 @@ nodes:
 ranges: {count: 540, size: 8MiB, writes: 10-30}
 settings: {leaders: auto, paused: [split, merge]}
 planEvery: 1s
-calmFor: 20m
+calmFor: 70m
 events:
   - at: 10m
     load: {ranges: 540, writes: 200-400, for: 1h}

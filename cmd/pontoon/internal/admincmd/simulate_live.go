@@ -7,6 +7,8 @@ import (
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/internal/rule"
+	"github.com/pontoon-kv/pontoon/internal/setting"
+	"github.com/pontoon-kv/pontoon/internal/trend"
 	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/placement/simulate"
@@ -39,7 +41,7 @@ func liveCluster(ctx context.Context, a *cli.Conn) (*balancer.Cluster, error) {
 	if err != nil {
 		return nil, err
 	}
-	c := &balancer.Cluster{}
+	c := &balancer.Cluster{Trends: trend.Resume(trend.ParseLimits(all[setting.Shares]))}
 	defaults := balancer.Settings{LeaderPolicy: balancer.LeadersAuto}
 	// The cluster ignores invalid values too.
 	c.Settings, _ = placement.SettingsOf(defaults, all[placement.BalanceSetting], all[placement.LeadersSetting])
