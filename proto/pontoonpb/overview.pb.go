@@ -1024,6 +1024,7 @@ func (x *Event) GetEnded() bool {
 type EventLog struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Events        []*Event               `protobuf:"bytes,1,rep,name=events,proto3" json:"events,omitempty"` // the oldest first
+	Steps         []byte                 `protobuf:"bytes,2,opt,name=steps,proto3" json:"steps,omitempty"`   // the record of rebalancing steps, see placement/internal/steplog; a leader of 0.6.0 drops it
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1061,6 +1062,13 @@ func (*EventLog) Descriptor() ([]byte, []int) {
 func (x *EventLog) GetEvents() []*Event {
 	if x != nil {
 		return x.Events
+	}
+	return nil
+}
+
+func (x *EventLog) GetSteps() []byte {
+	if x != nil {
+		return x.Steps
 	}
 	return nil
 }
@@ -1743,9 +1751,10 @@ const file_overview_proto_rawDesc = "" +
 	"\x04kind\x18\x03 \x01(\tR\x04kind\x12\x12\n" +
 	"\x04node\x18\x04 \x01(\x04R\x04node\x12\x19\n" +
 	"\brange_id\x18\x05 \x01(\x04R\arangeId\x12\x14\n" +
-	"\x05ended\x18\x06 \x01(\bR\x05ended\"4\n" +
+	"\x05ended\x18\x06 \x01(\bR\x05ended\"J\n" +
 	"\bEventLog\x12(\n" +
-	"\x06events\x18\x01 \x03(\v2\x10.pontoonpb.EventR\x06events\"\xcf\x03\n" +
+	"\x06events\x18\x01 \x03(\v2\x10.pontoonpb.EventR\x06events\x12\x14\n" +
+	"\x05steps\x18\x02 \x01(\fR\x05steps\"\xcf\x03\n" +
 	"\fNodeOverview\x123\n" +
 	"\bstanding\x18\x01 \x01(\v2\x17.pontoonpb.NodeStandingR\bstanding\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\tR\aversion\x12&\n" +

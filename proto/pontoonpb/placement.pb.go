@@ -3926,6 +3926,7 @@ type PlanQuery struct {
 	Joined          bool                   `protobuf:"varint,12,opt,name=joined,proto3" json:"joined,omitempty"`                                         // with starting: it has just joined, possibly in place of an unreachable node
 	Rules           *RuleQuery             `protobuf:"bytes,50,opt,name=rules,proto3" json:"rules,omitempty"`                                            // only the placement rules, without a plan
 	SupposeSettings []*SettingRecord       `protobuf:"bytes,60,rep,name=suppose_settings,json=supposeSettings,proto3" json:"suppose_settings,omitempty"` // as if these rebalancing settings had been put
+	History         bool                   `protobuf:"varint,90,opt,name=history,proto3" json:"history,omitempty"`                                       // also past changes: those of range_id in PlanReply.lines, or else PlanReply.history
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -4028,6 +4029,13 @@ func (x *PlanQuery) GetSupposeSettings() []*SettingRecord {
 		return x.SupposeSettings
 	}
 	return nil
+}
+
+func (x *PlanQuery) GetHistory() bool {
+	if x != nil {
+		return x.History
+	}
+	return false
 }
 
 // RuleQuery asks for the placement rules and their state. A rule is stored with Admin.SettingPut: the setting's name is "rule/"
@@ -4310,6 +4318,7 @@ type PlanReply struct {
 	FaultToleranceAfter *FaultTolerance        `protobuf:"bytes,51,opt,name=fault_tolerance_after,json=faultToleranceAfter,proto3" json:"fault_tolerance_after,omitempty"` // once all that was supposed is carried out; absent: nothing was supposed
 	Rebalancing         *Rebalancing           `protobuf:"bytes,52,opt,name=rebalancing,proto3" json:"rebalancing,omitempty"`                                              // absent: the cluster is at rest
 	Shortfall           string                 `protobuf:"bytes,53,opt,name=shortfall,proto3" json:"shortfall,omitempty"`                                                  // why the data would not fit after what was supposed, and the remedy; empty: it fits
+	History             *BalanceHistory        `protobuf:"bytes,90,opt,name=history,proto3" json:"history,omitempty"`                                                      // the answer to PlanQuery.history; 0.6.0 does not set it
 	unknownFields       protoimpl.UnknownFields
 	sizeCache           protoimpl.SizeCache
 }
@@ -4505,6 +4514,345 @@ func (x *PlanReply) GetShortfall() string {
 	return ""
 }
 
+func (x *PlanReply) GetHistory() *BalanceHistory {
+	if x != nil {
+		return x.History
+	}
+	return nil
+}
+
+// BalanceHistory says what rebalancing has done, and whether it is over. It contains no keys, because a node of 0.6.0
+// would forward them to viewers unredacted.
+type BalanceHistory struct {
+	state           protoimpl.MessageState `protogen:"open.v1"`
+	State           string                 `protobuf:"bytes,1,opt,name=state,proto3" json:"state,omitempty"`                                                 // "at-rest", "active", "waiting", "paused" or "unknown"
+	Text            string                 `protobuf:"bytes,2,opt,name=text,proto3" json:"text,omitempty"`                                                   // the state and its reason, in words
+	RestSinceUnixMs int64                  `protobuf:"varint,3,opt,name=rest_since_unix_ms,json=restSinceUnixMs,proto3" json:"rest_since_unix_ms,omitempty"` // 0: not at rest
+	SinceUnixMs     int64                  `protobuf:"varint,4,opt,name=since_unix_ms,json=sinceUnixMs,proto3" json:"since_unix_ms,omitempty"`               // when the record began
+	Causes          []*CauseTotals         `protobuf:"bytes,5,rep,name=causes,proto3" json:"causes,omitempty"`                                               // those with steps in the last day, the most bytes first
+	Changes         []*PastChange          `protobuf:"bytes,6,rep,name=changes,proto3" json:"changes,omitempty"`                                             // the most recent ones except leader transfers, newest first
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
+}
+
+func (x *BalanceHistory) Reset() {
+	*x = BalanceHistory{}
+	mi := &file_placement_proto_msgTypes[43]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *BalanceHistory) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*BalanceHistory) ProtoMessage() {}
+
+func (x *BalanceHistory) ProtoReflect() protoreflect.Message {
+	mi := &file_placement_proto_msgTypes[43]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use BalanceHistory.ProtoReflect.Descriptor instead.
+func (*BalanceHistory) Descriptor() ([]byte, []int) {
+	return file_placement_proto_rawDescGZIP(), []int{43}
+}
+
+func (x *BalanceHistory) GetState() string {
+	if x != nil {
+		return x.State
+	}
+	return ""
+}
+
+func (x *BalanceHistory) GetText() string {
+	if x != nil {
+		return x.Text
+	}
+	return ""
+}
+
+func (x *BalanceHistory) GetRestSinceUnixMs() int64 {
+	if x != nil {
+		return x.RestSinceUnixMs
+	}
+	return 0
+}
+
+func (x *BalanceHistory) GetSinceUnixMs() int64 {
+	if x != nil {
+		return x.SinceUnixMs
+	}
+	return 0
+}
+
+func (x *BalanceHistory) GetCauses() []*CauseTotals {
+	if x != nil {
+		return x.Causes
+	}
+	return nil
+}
+
+func (x *BalanceHistory) GetChanges() []*PastChange {
+	if x != nil {
+		return x.Changes
+	}
+	return nil
+}
+
+// CauseTotals counts the successful steps of one scheduler, or of operators.
+type CauseTotals struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Cause         string                 `protobuf:"bytes,1,opt,name=cause,proto3" json:"cause,omitempty"`
+	Meaning       string                 `protobuf:"bytes,2,opt,name=meaning,proto3" json:"meaning,omitempty"` // what such steps are for
+	Hour          *StepTotals            `protobuf:"bytes,3,opt,name=hour,proto3" json:"hour,omitempty"`
+	Day           *StepTotals            `protobuf:"bytes,4,opt,name=day,proto3" json:"day,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CauseTotals) Reset() {
+	*x = CauseTotals{}
+	mi := &file_placement_proto_msgTypes[44]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CauseTotals) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CauseTotals) ProtoMessage() {}
+
+func (x *CauseTotals) ProtoReflect() protoreflect.Message {
+	mi := &file_placement_proto_msgTypes[44]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CauseTotals.ProtoReflect.Descriptor instead.
+func (*CauseTotals) Descriptor() ([]byte, []int) {
+	return file_placement_proto_rawDescGZIP(), []int{44}
+}
+
+func (x *CauseTotals) GetCause() string {
+	if x != nil {
+		return x.Cause
+	}
+	return ""
+}
+
+func (x *CauseTotals) GetMeaning() string {
+	if x != nil {
+		return x.Meaning
+	}
+	return ""
+}
+
+func (x *CauseTotals) GetHour() *StepTotals {
+	if x != nil {
+		return x.Hour
+	}
+	return nil
+}
+
+func (x *CauseTotals) GetDay() *StepTotals {
+	if x != nil {
+		return x.Day
+	}
+	return nil
+}
+
+type StepTotals struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Steps         uint64                 `protobuf:"varint,1,opt,name=steps,proto3" json:"steps,omitempty"`
+	Copies        uint64                 `protobuf:"varint,2,opt,name=copies,proto3" json:"copies,omitempty"` // steps that added a replica
+	Bytes         uint64                 `protobuf:"varint,3,opt,name=bytes,proto3" json:"bytes,omitempty"`   // the sizes of their ranges
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *StepTotals) Reset() {
+	*x = StepTotals{}
+	mi := &file_placement_proto_msgTypes[45]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StepTotals) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StepTotals) ProtoMessage() {}
+
+func (x *StepTotals) ProtoReflect() protoreflect.Message {
+	mi := &file_placement_proto_msgTypes[45]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StepTotals.ProtoReflect.Descriptor instead.
+func (*StepTotals) Descriptor() ([]byte, []int) {
+	return file_placement_proto_rawDescGZIP(), []int{45}
+}
+
+func (x *StepTotals) GetSteps() uint64 {
+	if x != nil {
+		return x.Steps
+	}
+	return 0
+}
+
+func (x *StepTotals) GetCopies() uint64 {
+	if x != nil {
+		return x.Copies
+	}
+	return 0
+}
+
+func (x *StepTotals) GetBytes() uint64 {
+	if x != nil {
+		return x.Bytes
+	}
+	return 0
+}
+
+// PastChange is a change of a range. All steps of a move make one change.
+type PastChange struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	TimeUnixMs    int64                  `protobuf:"varint,1,opt,name=time_unix_ms,json=timeUnixMs,proto3" json:"time_unix_ms,omitempty"`
+	Kind          string                 `protobuf:"bytes,2,opt,name=kind,proto3" json:"kind,omitempty"` // "copy" (not a voter yet), "move", "add", "cancel", "remove", "split" or "merge"
+	RangeId       uint64                 `protobuf:"varint,3,opt,name=range_id,json=rangeId,proto3" json:"range_id,omitempty"`
+	Others        []uint64               `protobuf:"varint,4,rep,packed,name=others,proto3" json:"others,omitempty"` // the ranges that a split created, or the one that a merge absorbed
+	From          uint64                 `protobuf:"varint,5,opt,name=from,proto3" json:"from,omitempty"`            // node
+	To            uint64                 `protobuf:"varint,6,opt,name=to,proto3" json:"to,omitempty"`
+	Bytes         uint64                 `protobuf:"varint,7,opt,name=bytes,proto3" json:"bytes,omitempty"` // copied
+	Cause         string                 `protobuf:"bytes,8,opt,name=cause,proto3" json:"cause,omitempty"`
+	Reason        string                 `protobuf:"bytes,9,opt,name=reason,proto3" json:"reason,omitempty"`
+	Text          string                 `protobuf:"bytes,10,opt,name=text,proto3" json:"text,omitempty"` // what changed, in words
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PastChange) Reset() {
+	*x = PastChange{}
+	mi := &file_placement_proto_msgTypes[46]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PastChange) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PastChange) ProtoMessage() {}
+
+func (x *PastChange) ProtoReflect() protoreflect.Message {
+	mi := &file_placement_proto_msgTypes[46]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PastChange.ProtoReflect.Descriptor instead.
+func (*PastChange) Descriptor() ([]byte, []int) {
+	return file_placement_proto_rawDescGZIP(), []int{46}
+}
+
+func (x *PastChange) GetTimeUnixMs() int64 {
+	if x != nil {
+		return x.TimeUnixMs
+	}
+	return 0
+}
+
+func (x *PastChange) GetKind() string {
+	if x != nil {
+		return x.Kind
+	}
+	return ""
+}
+
+func (x *PastChange) GetRangeId() uint64 {
+	if x != nil {
+		return x.RangeId
+	}
+	return 0
+}
+
+func (x *PastChange) GetOthers() []uint64 {
+	if x != nil {
+		return x.Others
+	}
+	return nil
+}
+
+func (x *PastChange) GetFrom() uint64 {
+	if x != nil {
+		return x.From
+	}
+	return 0
+}
+
+func (x *PastChange) GetTo() uint64 {
+	if x != nil {
+		return x.To
+	}
+	return 0
+}
+
+func (x *PastChange) GetBytes() uint64 {
+	if x != nil {
+		return x.Bytes
+	}
+	return 0
+}
+
+func (x *PastChange) GetCause() string {
+	if x != nil {
+		return x.Cause
+	}
+	return ""
+}
+
+func (x *PastChange) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
+func (x *PastChange) GetText() string {
+	if x != nil {
+		return x.Text
+	}
+	return ""
+}
+
 // Repairs counts the under-replicated ranges that a starting node waits for.
 type Repairs struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -4517,7 +4865,7 @@ type Repairs struct {
 
 func (x *Repairs) Reset() {
 	*x = Repairs{}
-	mi := &file_placement_proto_msgTypes[43]
+	mi := &file_placement_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4529,7 +4877,7 @@ func (x *Repairs) String() string {
 func (*Repairs) ProtoMessage() {}
 
 func (x *Repairs) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[43]
+	mi := &file_placement_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4542,7 +4890,7 @@ func (x *Repairs) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Repairs.ProtoReflect.Descriptor instead.
 func (*Repairs) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{43}
+	return file_placement_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *Repairs) GetActive() uint32 {
@@ -4579,7 +4927,7 @@ type FaultTolerance struct {
 
 func (x *FaultTolerance) Reset() {
 	*x = FaultTolerance{}
-	mi := &file_placement_proto_msgTypes[44]
+	mi := &file_placement_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4591,7 +4939,7 @@ func (x *FaultTolerance) String() string {
 func (*FaultTolerance) ProtoMessage() {}
 
 func (x *FaultTolerance) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[44]
+	mi := &file_placement_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4604,7 +4952,7 @@ func (x *FaultTolerance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FaultTolerance.ProtoReflect.Descriptor instead.
 func (*FaultTolerance) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{44}
+	return file_placement_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *FaultTolerance) GetNodes() uint32 {
@@ -4648,7 +4996,7 @@ type RuleTolerance struct {
 
 func (x *RuleTolerance) Reset() {
 	*x = RuleTolerance{}
-	mi := &file_placement_proto_msgTypes[45]
+	mi := &file_placement_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4660,7 +5008,7 @@ func (x *RuleTolerance) String() string {
 func (*RuleTolerance) ProtoMessage() {}
 
 func (x *RuleTolerance) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[45]
+	mi := &file_placement_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4673,7 +5021,7 @@ func (x *RuleTolerance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RuleTolerance.ProtoReflect.Descriptor instead.
 func (*RuleTolerance) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{45}
+	return file_placement_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *RuleTolerance) GetPrefix() string {
@@ -4716,7 +5064,7 @@ type DomainTolerance struct {
 
 func (x *DomainTolerance) Reset() {
 	*x = DomainTolerance{}
-	mi := &file_placement_proto_msgTypes[46]
+	mi := &file_placement_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4728,7 +5076,7 @@ func (x *DomainTolerance) String() string {
 func (*DomainTolerance) ProtoMessage() {}
 
 func (x *DomainTolerance) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[46]
+	mi := &file_placement_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4741,7 +5089,7 @@ func (x *DomainTolerance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DomainTolerance.ProtoReflect.Descriptor instead.
 func (*DomainTolerance) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{46}
+	return file_placement_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *DomainTolerance) GetLabel() string {
@@ -4787,7 +5135,7 @@ type Rebalancing struct {
 
 func (x *Rebalancing) Reset() {
 	*x = Rebalancing{}
-	mi := &file_placement_proto_msgTypes[47]
+	mi := &file_placement_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4799,7 +5147,7 @@ func (x *Rebalancing) String() string {
 func (*Rebalancing) ProtoMessage() {}
 
 func (x *Rebalancing) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[47]
+	mi := &file_placement_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4812,7 +5160,7 @@ func (x *Rebalancing) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rebalancing.ProtoReflect.Descriptor instead.
 func (*Rebalancing) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{47}
+	return file_placement_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *Rebalancing) GetReplicasLeft() uint32 {
@@ -4919,7 +5267,7 @@ type PlanStep struct {
 
 func (x *PlanStep) Reset() {
 	*x = PlanStep{}
-	mi := &file_placement_proto_msgTypes[48]
+	mi := &file_placement_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4931,7 +5279,7 @@ func (x *PlanStep) String() string {
 func (*PlanStep) ProtoMessage() {}
 
 func (x *PlanStep) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[48]
+	mi := &file_placement_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4944,7 +5292,7 @@ func (x *PlanStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanStep.ProtoReflect.Descriptor instead.
 func (*PlanStep) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{48}
+	return file_placement_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *PlanStep) GetKind() string {
@@ -5052,7 +5400,7 @@ type NodeStanding struct {
 
 func (x *NodeStanding) Reset() {
 	*x = NodeStanding{}
-	mi := &file_placement_proto_msgTypes[49]
+	mi := &file_placement_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5064,7 +5412,7 @@ func (x *NodeStanding) String() string {
 func (*NodeStanding) ProtoMessage() {}
 
 func (x *NodeStanding) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[49]
+	mi := &file_placement_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5077,7 +5425,7 @@ func (x *NodeStanding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeStanding.ProtoReflect.Descriptor instead.
 func (*NodeStanding) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{49}
+	return file_placement_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *NodeStanding) GetNode() *NodeRecord {
@@ -5191,7 +5539,7 @@ type BookQuery struct {
 
 func (x *BookQuery) Reset() {
 	*x = BookQuery{}
-	mi := &file_placement_proto_msgTypes[50]
+	mi := &file_placement_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5203,7 +5551,7 @@ func (x *BookQuery) String() string {
 func (*BookQuery) ProtoMessage() {}
 
 func (x *BookQuery) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[50]
+	mi := &file_placement_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5216,7 +5564,7 @@ func (x *BookQuery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BookQuery.ProtoReflect.Descriptor instead.
 func (*BookQuery) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{50}
+	return file_placement_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *BookQuery) GetNodes() bool {
@@ -5358,7 +5706,7 @@ type ReplicaListing struct {
 
 func (x *ReplicaListing) Reset() {
 	*x = ReplicaListing{}
-	mi := &file_placement_proto_msgTypes[51]
+	mi := &file_placement_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5370,7 +5718,7 @@ func (x *ReplicaListing) String() string {
 func (*ReplicaListing) ProtoMessage() {}
 
 func (x *ReplicaListing) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[51]
+	mi := &file_placement_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5383,7 +5731,7 @@ func (x *ReplicaListing) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaListing.ProtoReflect.Descriptor instead.
 func (*ReplicaListing) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{51}
+	return file_placement_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *ReplicaListing) GetSame() bool {
@@ -5464,7 +5812,7 @@ type PlacementReply struct {
 
 func (x *PlacementReply) Reset() {
 	*x = PlacementReply{}
-	mi := &file_placement_proto_msgTypes[52]
+	mi := &file_placement_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5476,7 +5824,7 @@ func (x *PlacementReply) String() string {
 func (*PlacementReply) ProtoMessage() {}
 
 func (x *PlacementReply) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[52]
+	mi := &file_placement_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5489,7 +5837,7 @@ func (x *PlacementReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlacementReply.ProtoReflect.Descriptor instead.
 func (*PlacementReply) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{52}
+	return file_placement_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *PlacementReply) GetFirstRange() uint64 {
@@ -5786,7 +6134,7 @@ type GossipNotice struct {
 
 func (x *GossipNotice) Reset() {
 	*x = GossipNotice{}
-	mi := &file_placement_proto_msgTypes[53]
+	mi := &file_placement_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5798,7 +6146,7 @@ func (x *GossipNotice) String() string {
 func (*GossipNotice) ProtoMessage() {}
 
 func (x *GossipNotice) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[53]
+	mi := &file_placement_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5811,7 +6159,7 @@ func (x *GossipNotice) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GossipNotice.ProtoReflect.Descriptor instead.
 func (*GossipNotice) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{53}
+	return file_placement_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *GossipNotice) GetIncarnation() uint64 {
@@ -6204,7 +6552,7 @@ const file_placement_proto_rawDesc = "" +
 	"\bdivision\x18\\ \x01(\v2\x13.pontoonpb.DivisionR\bdivision\":\n" +
 	"\bDivision\x12\x12\n" +
 	"\x04keys\x18\x01 \x03(\fR\x04keys\x12\x1a\n" +
-	"\bobstacle\x18\x02 \x01(\tR\bobstacle\"\x80\x03\n" +
+	"\bobstacle\x18\x02 \x01(\tR\bobstacle\"\x9a\x03\n" +
 	"\tPlanQuery\x12\x19\n" +
 	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\x04R\x04node\x121\n" +
@@ -6218,7 +6566,8 @@ const file_placement_proto_rawDesc = "" +
 	"\bstarting\x18\v \x01(\bR\bstarting\x12\x16\n" +
 	"\x06joined\x18\f \x01(\bR\x06joined\x12*\n" +
 	"\x05rules\x182 \x01(\v2\x14.pontoonpb.RuleQueryR\x05rules\x12C\n" +
-	"\x10suppose_settings\x18< \x03(\v2\x18.pontoonpb.SettingRecordR\x0fsupposeSettings\"?\n" +
+	"\x10suppose_settings\x18< \x03(\v2\x18.pontoonpb.SettingRecordR\x0fsupposeSettings\x12\x18\n" +
+	"\ahistory\x18Z \x01(\bR\ahistory\"?\n" +
 	"\tRuleQuery\x122\n" +
 	"\asuppose\x18\x01 \x03(\v2\x18.pontoonpb.SettingRecordR\asuppose\"q\n" +
 	"\n" +
@@ -6242,7 +6591,7 @@ const file_placement_proto_rawDesc = "" +
 	"\rled_elsewhere\x18\v \x01(\rR\fledElsewhere\x12\x14\n" +
 	"\x05unmet\x18\f \x01(\tR\x05unmet\x12\x14\n" +
 	"\x05state\x18\r \x01(\tR\x05state\x127\n" +
-	"\ttolerance\x18\x0e \x01(\v2\x19.pontoonpb.FaultToleranceR\ttolerance\"\xc9\a\n" +
+	"\ttolerance\x18\x0e \x01(\v2\x19.pontoonpb.FaultToleranceR\ttolerance\"\xfe\a\n" +
 	"\tPlanReply\x12+\n" +
 	"\x05rules\x18F \x01(\v2\x15.pontoonpb.RuleReportR\x05rules\x12)\n" +
 	"\x05steps\x18\x01 \x03(\v2\x13.pontoonpb.PlanStepR\x05steps\x12/\n" +
@@ -6269,7 +6618,39 @@ const file_placement_proto_rawDesc = "" +
 	"\x0ffault_tolerance\x182 \x01(\v2\x19.pontoonpb.FaultToleranceR\x0efaultTolerance\x12M\n" +
 	"\x15fault_tolerance_after\x183 \x01(\v2\x19.pontoonpb.FaultToleranceR\x13faultToleranceAfter\x128\n" +
 	"\vrebalancing\x184 \x01(\v2\x16.pontoonpb.RebalancingR\vrebalancing\x12\x1c\n" +
-	"\tshortfall\x185 \x01(\tR\tshortfall\"Z\n" +
+	"\tshortfall\x185 \x01(\tR\tshortfall\x123\n" +
+	"\ahistory\x18Z \x01(\v2\x19.pontoonpb.BalanceHistoryR\ahistory\"\xec\x01\n" +
+	"\x0eBalanceHistory\x12\x14\n" +
+	"\x05state\x18\x01 \x01(\tR\x05state\x12\x12\n" +
+	"\x04text\x18\x02 \x01(\tR\x04text\x12+\n" +
+	"\x12rest_since_unix_ms\x18\x03 \x01(\x03R\x0frestSinceUnixMs\x12\"\n" +
+	"\rsince_unix_ms\x18\x04 \x01(\x03R\vsinceUnixMs\x12.\n" +
+	"\x06causes\x18\x05 \x03(\v2\x16.pontoonpb.CauseTotalsR\x06causes\x12/\n" +
+	"\achanges\x18\x06 \x03(\v2\x15.pontoonpb.PastChangeR\achanges\"\x91\x01\n" +
+	"\vCauseTotals\x12\x14\n" +
+	"\x05cause\x18\x01 \x01(\tR\x05cause\x12\x18\n" +
+	"\ameaning\x18\x02 \x01(\tR\ameaning\x12)\n" +
+	"\x04hour\x18\x03 \x01(\v2\x15.pontoonpb.StepTotalsR\x04hour\x12'\n" +
+	"\x03day\x18\x04 \x01(\v2\x15.pontoonpb.StepTotalsR\x03day\"P\n" +
+	"\n" +
+	"StepTotals\x12\x14\n" +
+	"\x05steps\x18\x01 \x01(\x04R\x05steps\x12\x16\n" +
+	"\x06copies\x18\x02 \x01(\x04R\x06copies\x12\x14\n" +
+	"\x05bytes\x18\x03 \x01(\x04R\x05bytes\"\xf1\x01\n" +
+	"\n" +
+	"PastChange\x12 \n" +
+	"\ftime_unix_ms\x18\x01 \x01(\x03R\n" +
+	"timeUnixMs\x12\x12\n" +
+	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x19\n" +
+	"\brange_id\x18\x03 \x01(\x04R\arangeId\x12\x16\n" +
+	"\x06others\x18\x04 \x03(\x04R\x06others\x12\x12\n" +
+	"\x04from\x18\x05 \x01(\x04R\x04from\x12\x0e\n" +
+	"\x02to\x18\x06 \x01(\x04R\x02to\x12\x14\n" +
+	"\x05bytes\x18\a \x01(\x04R\x05bytes\x12\x14\n" +
+	"\x05cause\x18\b \x01(\tR\x05cause\x12\x16\n" +
+	"\x06reason\x18\t \x01(\tR\x06reason\x12\x12\n" +
+	"\x04text\x18\n" +
+	" \x01(\tR\x04text\"Z\n" +
 	"\aRepairs\x12\x16\n" +
 	"\x06active\x18\x01 \x01(\rR\x06active\x12\x18\n" +
 	"\ablocked\x18\x02 \x01(\rR\ablocked\x12\x1d\n" +
@@ -6444,7 +6825,7 @@ func file_placement_proto_rawDescGZIP() []byte {
 }
 
 var file_placement_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_placement_proto_msgTypes = make([]protoimpl.MessageInfo, 58)
+var file_placement_proto_msgTypes = make([]protoimpl.MessageInfo, 62)
 var file_placement_proto_goTypes = []any{
 	(NodeState)(0),              // 0: pontoonpb.NodeState
 	(ExchangeAnswer_Refusal)(0), // 1: pontoonpb.ExchangeAnswer.Refusal
@@ -6491,136 +6872,145 @@ var file_placement_proto_goTypes = []any{
 	(*RuleReport)(nil),          // 42: pontoonpb.RuleReport
 	(*RuleStatus)(nil),          // 43: pontoonpb.RuleStatus
 	(*PlanReply)(nil),           // 44: pontoonpb.PlanReply
-	(*Repairs)(nil),             // 45: pontoonpb.Repairs
-	(*FaultTolerance)(nil),      // 46: pontoonpb.FaultTolerance
-	(*RuleTolerance)(nil),       // 47: pontoonpb.RuleTolerance
-	(*DomainTolerance)(nil),     // 48: pontoonpb.DomainTolerance
-	(*Rebalancing)(nil),         // 49: pontoonpb.Rebalancing
-	(*PlanStep)(nil),            // 50: pontoonpb.PlanStep
-	(*NodeStanding)(nil),        // 51: pontoonpb.NodeStanding
-	(*BookQuery)(nil),           // 52: pontoonpb.BookQuery
-	(*ReplicaListing)(nil),      // 53: pontoonpb.ReplicaListing
-	(*PlacementReply)(nil),      // 54: pontoonpb.PlacementReply
-	(*GossipNotice)(nil),        // 55: pontoonpb.GossipNotice
-	nil,                         // 56: pontoonpb.NodeRecord.LabelsEntry
-	nil,                         // 57: pontoonpb.SetNodeState.LabelsEntry
-	nil,                         // 58: pontoonpb.SequencerActivity.LastEntry
-	nil,                         // 59: pontoonpb.PlacementReply.DivideEntry
-	(*Descriptor)(nil),          // 60: pontoonpb.Descriptor
-	(*AuthCommand)(nil),         // 61: pontoonpb.AuthCommand
-	(*DecisionCommand)(nil),     // 62: pontoonpb.DecisionCommand
-	(*LockHolder)(nil),          // 63: pontoonpb.LockHolder
-	(*SequencerAuthority)(nil),  // 64: pontoonpb.SequencerAuthority
-	(*DecideCall)(nil),          // 65: pontoonpb.DecideCall
-	(*KeySpan)(nil),             // 66: pontoonpb.KeySpan
-	(*AuthDelta)(nil),           // 67: pontoonpb.AuthDelta
-	(*Error)(nil),               // 68: pontoonpb.Error
-	(*AuthChange)(nil),          // 69: pontoonpb.AuthChange
-	(*DecideReply)(nil),         // 70: pontoonpb.DecideReply
+	(*BalanceHistory)(nil),      // 45: pontoonpb.BalanceHistory
+	(*CauseTotals)(nil),         // 46: pontoonpb.CauseTotals
+	(*StepTotals)(nil),          // 47: pontoonpb.StepTotals
+	(*PastChange)(nil),          // 48: pontoonpb.PastChange
+	(*Repairs)(nil),             // 49: pontoonpb.Repairs
+	(*FaultTolerance)(nil),      // 50: pontoonpb.FaultTolerance
+	(*RuleTolerance)(nil),       // 51: pontoonpb.RuleTolerance
+	(*DomainTolerance)(nil),     // 52: pontoonpb.DomainTolerance
+	(*Rebalancing)(nil),         // 53: pontoonpb.Rebalancing
+	(*PlanStep)(nil),            // 54: pontoonpb.PlanStep
+	(*NodeStanding)(nil),        // 55: pontoonpb.NodeStanding
+	(*BookQuery)(nil),           // 56: pontoonpb.BookQuery
+	(*ReplicaListing)(nil),      // 57: pontoonpb.ReplicaListing
+	(*PlacementReply)(nil),      // 58: pontoonpb.PlacementReply
+	(*GossipNotice)(nil),        // 59: pontoonpb.GossipNotice
+	nil,                         // 60: pontoonpb.NodeRecord.LabelsEntry
+	nil,                         // 61: pontoonpb.SetNodeState.LabelsEntry
+	nil,                         // 62: pontoonpb.SequencerActivity.LastEntry
+	nil,                         // 63: pontoonpb.PlacementReply.DivideEntry
+	(*Descriptor)(nil),          // 64: pontoonpb.Descriptor
+	(*AuthCommand)(nil),         // 65: pontoonpb.AuthCommand
+	(*DecisionCommand)(nil),     // 66: pontoonpb.DecisionCommand
+	(*LockHolder)(nil),          // 67: pontoonpb.LockHolder
+	(*SequencerAuthority)(nil),  // 68: pontoonpb.SequencerAuthority
+	(*DecideCall)(nil),          // 69: pontoonpb.DecideCall
+	(*KeySpan)(nil),             // 70: pontoonpb.KeySpan
+	(*AuthDelta)(nil),           // 71: pontoonpb.AuthDelta
+	(*Error)(nil),               // 72: pontoonpb.Error
+	(*AuthChange)(nil),          // 73: pontoonpb.AuthChange
+	(*DecideReply)(nil),         // 74: pontoonpb.DecideReply
 }
 var file_placement_proto_depIdxs = []int32{
-	3,  // 0: pontoonpb.PlacementCommand.lease:type_name -> pontoonpb.SequencerLease
-	4,  // 1: pontoonpb.PlacementCommand.ceiling:type_name -> pontoonpb.RaiseCeiling
-	5,  // 2: pontoonpb.PlacementCommand.release:type_name -> pontoonpb.SequencerRelease
-	6,  // 3: pontoonpb.PlacementCommand.compact:type_name -> pontoonpb.CompactCommand
-	10, // 4: pontoonpb.PlacementCommand.register_node:type_name -> pontoonpb.NodeRecord
-	60, // 5: pontoonpb.PlacementCommand.update_range:type_name -> pontoonpb.Descriptor
-	9,  // 6: pontoonpb.PlacementCommand.allocate_ranges:type_name -> pontoonpb.AllocateRanges
-	18, // 7: pontoonpb.PlacementCommand.put_setting:type_name -> pontoonpb.SettingRecord
-	10, // 8: pontoonpb.PlacementCommand.add_node:type_name -> pontoonpb.NodeRecord
-	11, // 9: pontoonpb.PlacementCommand.set_node_state:type_name -> pontoonpb.SetNodeState
-	12, // 10: pontoonpb.PlacementCommand.put_job:type_name -> pontoonpb.JobRecord
-	13, // 11: pontoonpb.PlacementCommand.end_job:type_name -> pontoonpb.EndJob
-	14, // 12: pontoonpb.PlacementCommand.put_hold:type_name -> pontoonpb.HoldRecord
-	15, // 13: pontoonpb.PlacementCommand.end_hold:type_name -> pontoonpb.EndHold
-	61, // 14: pontoonpb.PlacementCommand.auth:type_name -> pontoonpb.AuthCommand
-	16, // 15: pontoonpb.PlacementCommand.finish_upgrade:type_name -> pontoonpb.FinishUpgrade
-	62, // 16: pontoonpb.PlacementCommand.decide:type_name -> pontoonpb.DecisionCommand
-	7,  // 17: pontoonpb.PlacementCommand.compact_tenant:type_name -> pontoonpb.TenantFloor
-	7,  // 18: pontoonpb.TenantFloors.rows:type_name -> pontoonpb.TenantFloor
-	56, // 19: pontoonpb.NodeRecord.labels:type_name -> pontoonpb.NodeRecord.LabelsEntry
-	0,  // 20: pontoonpb.NodeRecord.state:type_name -> pontoonpb.NodeState
-	0,  // 21: pontoonpb.SetNodeState.state:type_name -> pontoonpb.NodeState
-	57, // 22: pontoonpb.SetNodeState.labels:type_name -> pontoonpb.SetNodeState.LabelsEntry
-	14, // 23: pontoonpb.BookCounters.holds:type_name -> pontoonpb.HoldRecord
-	23, // 24: pontoonpb.ExchangeRequest.registrations:type_name -> pontoonpb.Registration
-	22, // 25: pontoonpb.ExchangeRequest.conditions:type_name -> pontoonpb.ExchangeCondition
-	63, // 26: pontoonpb.ExchangeCondition.holders:type_name -> pontoonpb.LockHolder
-	1,  // 27: pontoonpb.ExchangeAnswer.refusal:type_name -> pontoonpb.ExchangeAnswer.Refusal
-	26, // 28: pontoonpb.ExchangeAnswer.standings:type_name -> pontoonpb.Standing
-	64, // 29: pontoonpb.ExchangeAnswer.unproven:type_name -> pontoonpb.SequencerAuthority
-	25, // 30: pontoonpb.ExchangeAnswer.activity:type_name -> pontoonpb.SequencerActivity
-	58, // 31: pontoonpb.SequencerActivity.last:type_name -> pontoonpb.SequencerActivity.LastEntry
-	6,  // 32: pontoonpb.PlacementCall.compact:type_name -> pontoonpb.CompactCommand
-	10, // 33: pontoonpb.PlacementCall.register_node:type_name -> pontoonpb.NodeRecord
-	9,  // 34: pontoonpb.PlacementCall.allocate_ranges:type_name -> pontoonpb.AllocateRanges
-	18, // 35: pontoonpb.PlacementCall.put_setting:type_name -> pontoonpb.SettingRecord
-	60, // 36: pontoonpb.PlacementCall.update_range:type_name -> pontoonpb.Descriptor
-	52, // 37: pontoonpb.PlacementCall.query:type_name -> pontoonpb.BookQuery
-	28, // 38: pontoonpb.PlacementCall.report:type_name -> pontoonpb.NodeReport
-	10, // 39: pontoonpb.PlacementCall.add_node:type_name -> pontoonpb.NodeRecord
-	11, // 40: pontoonpb.PlacementCall.set_node_state:type_name -> pontoonpb.SetNodeState
-	12, // 41: pontoonpb.PlacementCall.put_job:type_name -> pontoonpb.JobRecord
-	13, // 42: pontoonpb.PlacementCall.end_job:type_name -> pontoonpb.EndJob
-	40, // 43: pontoonpb.PlacementCall.plan:type_name -> pontoonpb.PlanQuery
-	14, // 44: pontoonpb.PlacementCall.put_hold:type_name -> pontoonpb.HoldRecord
-	15, // 45: pontoonpb.PlacementCall.end_hold:type_name -> pontoonpb.EndHold
-	61, // 46: pontoonpb.PlacementCall.auth:type_name -> pontoonpb.AuthCommand
-	16, // 47: pontoonpb.PlacementCall.finish_upgrade:type_name -> pontoonpb.FinishUpgrade
-	65, // 48: pontoonpb.PlacementCall.decide:type_name -> pontoonpb.DecideCall
-	7,  // 49: pontoonpb.PlacementCall.compact_tenant:type_name -> pontoonpb.TenantFloor
-	38, // 50: pontoonpb.NodeReport.ranges:type_name -> pontoonpb.RangeReport
-	35, // 51: pontoonpb.NodeReport.quotas:type_name -> pontoonpb.QuotaDemand
-	33, // 52: pontoonpb.NodeReport.rates:type_name -> pontoonpb.Rates
-	34, // 53: pontoonpb.NodeReport.snapshots:type_name -> pontoonpb.SnapshotProgress
-	32, // 54: pontoonpb.NodeReport.links:type_name -> pontoonpb.LinkReport
-	31, // 55: pontoonpb.NodeReport.failed:type_name -> pontoonpb.FailedReplica
-	30, // 56: pontoonpb.NodeReport.disk:type_name -> pontoonpb.DiskReport
-	29, // 57: pontoonpb.NodeReport.problems:type_name -> pontoonpb.NodeProblem
-	36, // 58: pontoonpb.RangeReport.quotas:type_name -> pontoonpb.QuotaUse
-	39, // 59: pontoonpb.RangeReport.division:type_name -> pontoonpb.Division
-	11, // 60: pontoonpb.PlanQuery.suppose:type_name -> pontoonpb.SetNodeState
-	12, // 61: pontoonpb.PlanQuery.suppose_job:type_name -> pontoonpb.JobRecord
-	41, // 62: pontoonpb.PlanQuery.rules:type_name -> pontoonpb.RuleQuery
-	18, // 63: pontoonpb.PlanQuery.suppose_settings:type_name -> pontoonpb.SettingRecord
-	18, // 64: pontoonpb.RuleQuery.suppose:type_name -> pontoonpb.SettingRecord
-	43, // 65: pontoonpb.RuleReport.rules:type_name -> pontoonpb.RuleStatus
-	46, // 66: pontoonpb.RuleStatus.tolerance:type_name -> pontoonpb.FaultTolerance
-	42, // 67: pontoonpb.PlanReply.rules:type_name -> pontoonpb.RuleReport
-	50, // 68: pontoonpb.PlanReply.steps:type_name -> pontoonpb.PlanStep
-	50, // 69: pontoonpb.PlanReply.refusals:type_name -> pontoonpb.PlanStep
-	12, // 70: pontoonpb.PlanReply.jobs:type_name -> pontoonpb.JobRecord
-	51, // 71: pontoonpb.PlanReply.nodes:type_name -> pontoonpb.NodeStanding
-	50, // 72: pontoonpb.PlanReply.under_way:type_name -> pontoonpb.PlanStep
-	37, // 73: pontoonpb.PlanReply.quotas:type_name -> pontoonpb.QuotaState
-	50, // 74: pontoonpb.PlanReply.stuck:type_name -> pontoonpb.PlanStep
-	45, // 75: pontoonpb.PlanReply.repairs:type_name -> pontoonpb.Repairs
-	46, // 76: pontoonpb.PlanReply.fault_tolerance:type_name -> pontoonpb.FaultTolerance
-	46, // 77: pontoonpb.PlanReply.fault_tolerance_after:type_name -> pontoonpb.FaultTolerance
-	49, // 78: pontoonpb.PlanReply.rebalancing:type_name -> pontoonpb.Rebalancing
-	48, // 79: pontoonpb.FaultTolerance.domains:type_name -> pontoonpb.DomainTolerance
-	47, // 80: pontoonpb.FaultTolerance.rules:type_name -> pontoonpb.RuleTolerance
-	46, // 81: pontoonpb.RuleTolerance.tolerance:type_name -> pontoonpb.FaultTolerance
-	10, // 82: pontoonpb.NodeStanding.node:type_name -> pontoonpb.NodeRecord
-	66, // 83: pontoonpb.BookQuery.spans:type_name -> pontoonpb.KeySpan
-	10, // 84: pontoonpb.PlacementReply.nodes:type_name -> pontoonpb.NodeRecord
-	60, // 85: pontoonpb.PlacementReply.ranges:type_name -> pontoonpb.Descriptor
-	18, // 86: pontoonpb.PlacementReply.settings:type_name -> pontoonpb.SettingRecord
-	44, // 87: pontoonpb.PlacementReply.plan:type_name -> pontoonpb.PlanReply
-	12, // 88: pontoonpb.PlacementReply.jobs:type_name -> pontoonpb.JobRecord
-	67, // 89: pontoonpb.PlacementReply.auth:type_name -> pontoonpb.AuthDelta
-	68, // 90: pontoonpb.PlacementReply.auth_error:type_name -> pontoonpb.Error
-	69, // 91: pontoonpb.PlacementReply.auth_changes:type_name -> pontoonpb.AuthChange
-	37, // 92: pontoonpb.PlacementReply.quotas:type_name -> pontoonpb.QuotaState
-	53, // 93: pontoonpb.PlacementReply.listing:type_name -> pontoonpb.ReplicaListing
-	59, // 94: pontoonpb.PlacementReply.divide:type_name -> pontoonpb.PlacementReply.DivideEntry
-	70, // 95: pontoonpb.PlacementReply.decided:type_name -> pontoonpb.DecideReply
-	8,  // 96: pontoonpb.PlacementReply.floors:type_name -> pontoonpb.TenantFloors
-	97, // [97:97] is the sub-list for method output_type
-	97, // [97:97] is the sub-list for method input_type
-	97, // [97:97] is the sub-list for extension type_name
-	97, // [97:97] is the sub-list for extension extendee
-	0,  // [0:97] is the sub-list for field type_name
+	3,   // 0: pontoonpb.PlacementCommand.lease:type_name -> pontoonpb.SequencerLease
+	4,   // 1: pontoonpb.PlacementCommand.ceiling:type_name -> pontoonpb.RaiseCeiling
+	5,   // 2: pontoonpb.PlacementCommand.release:type_name -> pontoonpb.SequencerRelease
+	6,   // 3: pontoonpb.PlacementCommand.compact:type_name -> pontoonpb.CompactCommand
+	10,  // 4: pontoonpb.PlacementCommand.register_node:type_name -> pontoonpb.NodeRecord
+	64,  // 5: pontoonpb.PlacementCommand.update_range:type_name -> pontoonpb.Descriptor
+	9,   // 6: pontoonpb.PlacementCommand.allocate_ranges:type_name -> pontoonpb.AllocateRanges
+	18,  // 7: pontoonpb.PlacementCommand.put_setting:type_name -> pontoonpb.SettingRecord
+	10,  // 8: pontoonpb.PlacementCommand.add_node:type_name -> pontoonpb.NodeRecord
+	11,  // 9: pontoonpb.PlacementCommand.set_node_state:type_name -> pontoonpb.SetNodeState
+	12,  // 10: pontoonpb.PlacementCommand.put_job:type_name -> pontoonpb.JobRecord
+	13,  // 11: pontoonpb.PlacementCommand.end_job:type_name -> pontoonpb.EndJob
+	14,  // 12: pontoonpb.PlacementCommand.put_hold:type_name -> pontoonpb.HoldRecord
+	15,  // 13: pontoonpb.PlacementCommand.end_hold:type_name -> pontoonpb.EndHold
+	65,  // 14: pontoonpb.PlacementCommand.auth:type_name -> pontoonpb.AuthCommand
+	16,  // 15: pontoonpb.PlacementCommand.finish_upgrade:type_name -> pontoonpb.FinishUpgrade
+	66,  // 16: pontoonpb.PlacementCommand.decide:type_name -> pontoonpb.DecisionCommand
+	7,   // 17: pontoonpb.PlacementCommand.compact_tenant:type_name -> pontoonpb.TenantFloor
+	7,   // 18: pontoonpb.TenantFloors.rows:type_name -> pontoonpb.TenantFloor
+	60,  // 19: pontoonpb.NodeRecord.labels:type_name -> pontoonpb.NodeRecord.LabelsEntry
+	0,   // 20: pontoonpb.NodeRecord.state:type_name -> pontoonpb.NodeState
+	0,   // 21: pontoonpb.SetNodeState.state:type_name -> pontoonpb.NodeState
+	61,  // 22: pontoonpb.SetNodeState.labels:type_name -> pontoonpb.SetNodeState.LabelsEntry
+	14,  // 23: pontoonpb.BookCounters.holds:type_name -> pontoonpb.HoldRecord
+	23,  // 24: pontoonpb.ExchangeRequest.registrations:type_name -> pontoonpb.Registration
+	22,  // 25: pontoonpb.ExchangeRequest.conditions:type_name -> pontoonpb.ExchangeCondition
+	67,  // 26: pontoonpb.ExchangeCondition.holders:type_name -> pontoonpb.LockHolder
+	1,   // 27: pontoonpb.ExchangeAnswer.refusal:type_name -> pontoonpb.ExchangeAnswer.Refusal
+	26,  // 28: pontoonpb.ExchangeAnswer.standings:type_name -> pontoonpb.Standing
+	68,  // 29: pontoonpb.ExchangeAnswer.unproven:type_name -> pontoonpb.SequencerAuthority
+	25,  // 30: pontoonpb.ExchangeAnswer.activity:type_name -> pontoonpb.SequencerActivity
+	62,  // 31: pontoonpb.SequencerActivity.last:type_name -> pontoonpb.SequencerActivity.LastEntry
+	6,   // 32: pontoonpb.PlacementCall.compact:type_name -> pontoonpb.CompactCommand
+	10,  // 33: pontoonpb.PlacementCall.register_node:type_name -> pontoonpb.NodeRecord
+	9,   // 34: pontoonpb.PlacementCall.allocate_ranges:type_name -> pontoonpb.AllocateRanges
+	18,  // 35: pontoonpb.PlacementCall.put_setting:type_name -> pontoonpb.SettingRecord
+	64,  // 36: pontoonpb.PlacementCall.update_range:type_name -> pontoonpb.Descriptor
+	56,  // 37: pontoonpb.PlacementCall.query:type_name -> pontoonpb.BookQuery
+	28,  // 38: pontoonpb.PlacementCall.report:type_name -> pontoonpb.NodeReport
+	10,  // 39: pontoonpb.PlacementCall.add_node:type_name -> pontoonpb.NodeRecord
+	11,  // 40: pontoonpb.PlacementCall.set_node_state:type_name -> pontoonpb.SetNodeState
+	12,  // 41: pontoonpb.PlacementCall.put_job:type_name -> pontoonpb.JobRecord
+	13,  // 42: pontoonpb.PlacementCall.end_job:type_name -> pontoonpb.EndJob
+	40,  // 43: pontoonpb.PlacementCall.plan:type_name -> pontoonpb.PlanQuery
+	14,  // 44: pontoonpb.PlacementCall.put_hold:type_name -> pontoonpb.HoldRecord
+	15,  // 45: pontoonpb.PlacementCall.end_hold:type_name -> pontoonpb.EndHold
+	65,  // 46: pontoonpb.PlacementCall.auth:type_name -> pontoonpb.AuthCommand
+	16,  // 47: pontoonpb.PlacementCall.finish_upgrade:type_name -> pontoonpb.FinishUpgrade
+	69,  // 48: pontoonpb.PlacementCall.decide:type_name -> pontoonpb.DecideCall
+	7,   // 49: pontoonpb.PlacementCall.compact_tenant:type_name -> pontoonpb.TenantFloor
+	38,  // 50: pontoonpb.NodeReport.ranges:type_name -> pontoonpb.RangeReport
+	35,  // 51: pontoonpb.NodeReport.quotas:type_name -> pontoonpb.QuotaDemand
+	33,  // 52: pontoonpb.NodeReport.rates:type_name -> pontoonpb.Rates
+	34,  // 53: pontoonpb.NodeReport.snapshots:type_name -> pontoonpb.SnapshotProgress
+	32,  // 54: pontoonpb.NodeReport.links:type_name -> pontoonpb.LinkReport
+	31,  // 55: pontoonpb.NodeReport.failed:type_name -> pontoonpb.FailedReplica
+	30,  // 56: pontoonpb.NodeReport.disk:type_name -> pontoonpb.DiskReport
+	29,  // 57: pontoonpb.NodeReport.problems:type_name -> pontoonpb.NodeProblem
+	36,  // 58: pontoonpb.RangeReport.quotas:type_name -> pontoonpb.QuotaUse
+	39,  // 59: pontoonpb.RangeReport.division:type_name -> pontoonpb.Division
+	11,  // 60: pontoonpb.PlanQuery.suppose:type_name -> pontoonpb.SetNodeState
+	12,  // 61: pontoonpb.PlanQuery.suppose_job:type_name -> pontoonpb.JobRecord
+	41,  // 62: pontoonpb.PlanQuery.rules:type_name -> pontoonpb.RuleQuery
+	18,  // 63: pontoonpb.PlanQuery.suppose_settings:type_name -> pontoonpb.SettingRecord
+	18,  // 64: pontoonpb.RuleQuery.suppose:type_name -> pontoonpb.SettingRecord
+	43,  // 65: pontoonpb.RuleReport.rules:type_name -> pontoonpb.RuleStatus
+	50,  // 66: pontoonpb.RuleStatus.tolerance:type_name -> pontoonpb.FaultTolerance
+	42,  // 67: pontoonpb.PlanReply.rules:type_name -> pontoonpb.RuleReport
+	54,  // 68: pontoonpb.PlanReply.steps:type_name -> pontoonpb.PlanStep
+	54,  // 69: pontoonpb.PlanReply.refusals:type_name -> pontoonpb.PlanStep
+	12,  // 70: pontoonpb.PlanReply.jobs:type_name -> pontoonpb.JobRecord
+	55,  // 71: pontoonpb.PlanReply.nodes:type_name -> pontoonpb.NodeStanding
+	54,  // 72: pontoonpb.PlanReply.under_way:type_name -> pontoonpb.PlanStep
+	37,  // 73: pontoonpb.PlanReply.quotas:type_name -> pontoonpb.QuotaState
+	54,  // 74: pontoonpb.PlanReply.stuck:type_name -> pontoonpb.PlanStep
+	49,  // 75: pontoonpb.PlanReply.repairs:type_name -> pontoonpb.Repairs
+	50,  // 76: pontoonpb.PlanReply.fault_tolerance:type_name -> pontoonpb.FaultTolerance
+	50,  // 77: pontoonpb.PlanReply.fault_tolerance_after:type_name -> pontoonpb.FaultTolerance
+	53,  // 78: pontoonpb.PlanReply.rebalancing:type_name -> pontoonpb.Rebalancing
+	45,  // 79: pontoonpb.PlanReply.history:type_name -> pontoonpb.BalanceHistory
+	46,  // 80: pontoonpb.BalanceHistory.causes:type_name -> pontoonpb.CauseTotals
+	48,  // 81: pontoonpb.BalanceHistory.changes:type_name -> pontoonpb.PastChange
+	47,  // 82: pontoonpb.CauseTotals.hour:type_name -> pontoonpb.StepTotals
+	47,  // 83: pontoonpb.CauseTotals.day:type_name -> pontoonpb.StepTotals
+	52,  // 84: pontoonpb.FaultTolerance.domains:type_name -> pontoonpb.DomainTolerance
+	51,  // 85: pontoonpb.FaultTolerance.rules:type_name -> pontoonpb.RuleTolerance
+	50,  // 86: pontoonpb.RuleTolerance.tolerance:type_name -> pontoonpb.FaultTolerance
+	10,  // 87: pontoonpb.NodeStanding.node:type_name -> pontoonpb.NodeRecord
+	70,  // 88: pontoonpb.BookQuery.spans:type_name -> pontoonpb.KeySpan
+	10,  // 89: pontoonpb.PlacementReply.nodes:type_name -> pontoonpb.NodeRecord
+	64,  // 90: pontoonpb.PlacementReply.ranges:type_name -> pontoonpb.Descriptor
+	18,  // 91: pontoonpb.PlacementReply.settings:type_name -> pontoonpb.SettingRecord
+	44,  // 92: pontoonpb.PlacementReply.plan:type_name -> pontoonpb.PlanReply
+	12,  // 93: pontoonpb.PlacementReply.jobs:type_name -> pontoonpb.JobRecord
+	71,  // 94: pontoonpb.PlacementReply.auth:type_name -> pontoonpb.AuthDelta
+	72,  // 95: pontoonpb.PlacementReply.auth_error:type_name -> pontoonpb.Error
+	73,  // 96: pontoonpb.PlacementReply.auth_changes:type_name -> pontoonpb.AuthChange
+	37,  // 97: pontoonpb.PlacementReply.quotas:type_name -> pontoonpb.QuotaState
+	57,  // 98: pontoonpb.PlacementReply.listing:type_name -> pontoonpb.ReplicaListing
+	63,  // 99: pontoonpb.PlacementReply.divide:type_name -> pontoonpb.PlacementReply.DivideEntry
+	74,  // 100: pontoonpb.PlacementReply.decided:type_name -> pontoonpb.DecideReply
+	8,   // 101: pontoonpb.PlacementReply.floors:type_name -> pontoonpb.TenantFloors
+	102, // [102:102] is the sub-list for method output_type
+	102, // [102:102] is the sub-list for method input_type
+	102, // [102:102] is the sub-list for extension type_name
+	102, // [102:102] is the sub-list for extension extendee
+	0,   // [0:102] is the sub-list for field type_name
 }
 
 func init() { file_placement_proto_init() }
@@ -6679,7 +7069,7 @@ func file_placement_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_placement_proto_rawDesc), len(file_placement_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   58,
+			NumMessages:   62,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -64,6 +64,22 @@ export interface BackupOverview {
   locations?: BackupLocation[]
 }
 
+export interface BalanceHistory {
+  state?: string
+  text?: string
+  rest_since_unix_ms?: string
+  since_unix_ms?: string
+  causes?: CauseTotals[]
+  changes?: PastChange[]
+}
+
+export interface CauseTotals {
+  cause?: string
+  meaning?: string
+  hour?: StepTotals
+  day?: StepTotals
+}
+
 export interface Coming {
   text?: string
   in_ms?: string
@@ -319,6 +335,19 @@ export interface OverviewResponse {
   rebalancing?: Rebalancing
 }
 
+export interface PastChange {
+  time_unix_ms?: string
+  kind?: string
+  range_id?: string
+  others?: string[]
+  from?: string
+  to?: string
+  bytes?: string
+  cause?: string
+  reason?: string
+  text?: string
+}
+
 export interface Paused {
   scheduler?: string
   by?: string
@@ -350,6 +379,7 @@ export interface PlanReply {
   fault_tolerance_after?: FaultTolerance
   rebalancing?: Rebalancing
   shortfall?: string
+  history?: BalanceHistory
 }
 
 export interface PlanStep {
@@ -583,6 +613,12 @@ export interface SlowRequest {
 export interface SlowResponse {
   requests?: SlowRequest[]
   errors?: string[]
+}
+
+export interface StepTotals {
+  steps?: string
+  copies?: string
+  bytes?: string
 }
 
 export interface TenantAdoption {
