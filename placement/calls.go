@@ -2,6 +2,7 @@ package placement
 
 import (
 	"github.com/pontoon-kv/pontoon/placement/catalog"
+	"github.com/pontoon-kv/pontoon/placement/overview"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"google.golang.org/grpc/codes"
@@ -206,7 +207,9 @@ func queryCatalog(b *catalog.Catalog, q *pontoonpb.BookQuery) *pontoonpb.Placeme
 	}
 	if q.GetSettings() {
 		for name, value := range b.Settings() {
-			m.Settings = append(m.Settings, &pontoonpb.SettingRecord{Name: name, Value: value})
+			if name != overview.EventsSetting { // it is large, and every node polls the settings
+				m.Settings = append(m.Settings, &pontoonpb.SettingRecord{Name: name, Value: value})
+			}
 		}
 	}
 	if q.GetJobs() {

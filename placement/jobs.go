@@ -7,13 +7,14 @@ import (
 
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
+	"github.com/pontoon-kv/pontoon/placement/internal/steplog"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"go.uber.org/zap"
 )
 
 // byOperator is the scheduler name in the steps of operators' jobs.
-const byOperator = "operator"
+const byOperator = steplog.Operator
 
 // jobSteps returns the next steps of the operators' jobs. Their ranges are marked busy for the plan that
 // follows.

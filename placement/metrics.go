@@ -34,6 +34,11 @@ var (
 		"Fraction of a quota in use, by its most used limit. Reported only by the placement leader. "+
 			"The label is the ID in pontoon quota list.",
 		[]string{"quota"}, nil)
+	descSteps = prometheus.NewDesc("pontoon_balance_steps_total",
+		"Rebalancing steps that succeeded while this node was the placement leader, by scheduler or operator.", []string{"cause"}, nil)
+	descCopied = prometheus.NewDesc("pontoon_balance_copied_bytes_total",
+		"Size of the ranges for which this node, as the placement leader, added a replica, by scheduler or operator.",
+		[]string{"cause"}, nil)
 )
 
 func newServiceMetrics(r prometheus.Registerer, s *Service) *serviceMetrics {
@@ -49,7 +54,7 @@ func (m *serviceMetrics) Describe(ch chan<- *prometheus.Desc) {
 	for _, d := range []*prometheus.Desc{
 		descServing, descEpoch, descLease, descIssued, descServed, descRefused, descCeilings, descSuperseded, descSessions,
 		descRegistered, descFloor, descHold, descHoldAge, descQuota, descRanges, descNodes, descMayFail, descPaused,
-		descFatalPairs, descQuotaBytes, descQuotaKeys, descQuotaLeases, descDecisions,
+		descFatalPairs, descQuotaBytes, descQuotaKeys, descQuotaLeases, descDecisions, descSteps, descCopied,
 	} {
 		ch <- d
 	}
@@ -81,6 +86,10 @@ func (m *serviceMetrics) Collect(ch chan<- prometheus.Metric) {
 	if s.leads() {
 		collectQuotas(ch, s.reports.quotaUse())
 		s.findings.collect(ch)
+	}
+	for cause, t := range s.stepCounts.ByCause() {
+		ch <- prometheus.MustNewConstMetric(descSteps, prometheus.CounterValue, float64(t.Steps), cause)
+		ch <- prometheus.MustNewConstMetric(descCopied, prometheus.CounterValue, float64(t.Bytes), cause)
 	}
 	gauge := func(d *prometheus.Desc, v float64) { ch <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, v) }
 	count := func(d *prometheus.Desc, v uint64) {

@@ -2,16 +2,17 @@ package placement
 
 import (
 	"context"
+	"maps"
 	"slices"
 	"strings"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
+	"github.com/pontoon-kv/pontoon/placement/internal/steplog"
 	"github.com/pontoon-kv/pontoon/placement/overview"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
-	"go.uber.org/zap"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
@@ -31,7 +32,9 @@ type seen struct {
 	done               overview.Done      // what was completed up to the last plan
 	events             []*pontoonpb.Event // of the last few days, oldest first
 	unsaved            bool               // some events are not in the catalog yet
-	saved              time.Duration      // when events were last written to the catalog
+	saved              time.Duration      // when events and steps were last written to the catalog
+	steps              *steplog.Log       // nil before this leader's first plan
+	stepsUnsaved       bool               // steps has changes that are not in the catalog yet
 }
 
 // leaving is what a node held when it began to leave, for reporting its progress.
@@ -39,9 +42,6 @@ type leaving struct {
 	at       time.Duration
 	replicas int
 }
-
-// saveEvery is the minimum interval between two writes of events.
-const saveEvery = 2 * time.Second
 
 // executed records a step that adds a replica, so that overviews can show its reason.
 func (s *reports) executed(began time.Duration, step balancer.Step) {
@@ -59,33 +59,27 @@ func (s *reports) executed(began time.Duration, step balancer.Step) {
 // look stores a plan and its snapshot for overviews, and records the events since the previous plan.
 func (s *Service) look(c *balancer.Cluster, plan *balancer.Plan, work balancer.Work) {
 	st := &s.reports
-	st.storePlan(c, plan, work)
+	before, failed := st.storePlan(c, plan, work)
 	history := st.history()
 	if history == nil {
 		return // this replica does not lead any more
 	}
 	state := s.known()
 	s.findings.find(state)
-	value := st.addEvents(c.Now, s.cfg.Wall.Agreed(), history.Update(state, s.cfg.Wall.Now()))
-	if value == nil {
-		return
-	}
-	s.proposeAsync(&pontoonpb.PlacementCommand{Kind: &pontoonpb.PlacementCommand_PutSetting{
-		PutSetting: &pontoonpb.SettingRecord{
-			Name:  overview.EventsSetting,
-			Value: value,
-		}}}, func(r catalog.Result) {
-		if r.Err != nil {
-			s.log.Info("failed to record cluster events", zap.Error(r.Err))
-		}
-	})
+	st.addEvents(history.Update(state, s.cfg.Wall.Now()))
+	s.recordPlan(state, before, failed)
+	s.save(false)
 }
 
-func (s *reports) storePlan(c *balancer.Cluster, plan *balancer.Plan, work balancer.Work) {
+// storePlan returns the snapshot of the previous plan, or nil, and the ranges whose steps have failed since.
+func (s *reports) storePlan(
+	c *balancer.Cluster, plan *balancer.Plan, work balancer.Work,
+) (before *balancer.Cluster, failed map[ids.RangeID]bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.seen.cluster != nil {
-		s.seen.done.Add(s.seen.cluster, c)
+	before, failed = s.seen.cluster, maps.Clone(s.ended.failed)
+	if before != nil {
+		s.seen.done.Add(before, c)
 	}
 	s.plan, s.seen.cluster, s.seen.work = plan, c, work
 	s.ended.expire(c.Now)
@@ -102,25 +96,14 @@ func (s *reports) storePlan(c *balancer.Cluster, plan *balancer.Plan, work balan
 	}
 	s.seen.followLeaving(c)
 	s.seen.followRanges(c)
+	return before, failed
 }
 
-// addEvents appends events. It returns the setting value to persist, or nil if nothing is new or the last write was
-// less than saveEvery ago.
-func (s *reports) addEvents(at time.Duration, now time.Time, news []*pontoonpb.Event) []byte {
+func (s *reports) addEvents(news []*pontoonpb.Event) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	v := &s.seen
-	v.events = append(v.events, news...)
-	v.unsaved = v.unsaved || len(news) > 0
-	if !v.unsaved || at-v.saved < saveEvery && v.saved > 0 {
-		return nil
-	}
-	v.saved, v.unsaved = at, false
-	value := overview.AddEvents(v.events, nil, now)
-	if value != nil {
-		v.events = overview.Events(value)
-	}
-	return value
+	s.seen.events = append(s.seen.events, news...)
+	s.seen.unsaved = s.seen.unsaved || len(news) > 0
 }
 
 // followLeaving records what each leaving node held when it began to leave. reports.mu must be held.
@@ -334,7 +317,7 @@ func (s *Service) show(c *pontoonpb.PlacementCall) (shown []byte, ok bool, err e
 }
 
 // putInWords adds the human-readable parts to a plan reply: descriptions of its steps, the replicas that are receiving
-// data, the progress, and the effects of a previewed change.
+// data, the progress, the effects of a previewed change, and past changes.
 func (s *Service) putInWords(q *pontoonpb.PlanQuery, out *pontoonpb.PlanReply) {
 	state := s.knownAs(q.GetSuppose() != nil)
 	for _, steps := range [][]*pontoonpb.PlanStep{out.Steps, out.UnderWay} {
@@ -346,6 +329,9 @@ func (s *Service) putInWords(q *pontoonpb.PlanQuery, out *pontoonpb.PlanReply) {
 	out.Rebalancing = overview.Rebalancing(state, s.reports.history())
 	if q.GetSuppose() != nil {
 		out.Says = overview.Supposed(state, q.Suppose, out)
+	}
+	if q.GetHistory() {
+		s.addHistory(q, state, out)
 	}
 }
 

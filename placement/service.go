@@ -15,6 +15,7 @@ import (
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/placement/internal/session"
+	"github.com/pontoon-kv/pontoon/placement/internal/steplog"
 	"github.com/pontoon-kv/pontoon/placement/sequencer"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -67,6 +68,8 @@ type Service struct {
 	findings  findings
 	decisions decisions
 	session   atomic.Pointer[session.Session] // of this node's client, if it has one
+
+	stepCounts steplog.Counters // of all leaderships of this process
 
 	// The group's worker owns these.
 	state   storage.RangeState
@@ -467,6 +470,7 @@ const keepFor = 10
 // stopSequencer ends the epoch of this node's sequencer cleanly. stopped is false if this node is not the
 // sequencer.
 func (s *Service) stopSequencer(ctx context.Context) (stopped bool, err error) {
+	s.save(true) // committed before the release below, so the next leader has every step
 	s.drainDecisions(ctx)
 	var c sequencer.Command
 	s.seq.with(func(m *sequencer.Machine) { c, stopped = m.Release() })

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/placement/balancer"
+	"github.com/pontoon-kv/pontoon/placement/internal/steplog"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"go.uber.org/zap"
 )
@@ -133,17 +134,19 @@ func (s *Service) execute(ctx context.Context, steps []balancer.Step, set balanc
 		if step.Other != 0 {
 			st.doing[step.Other] = &doing{step, now}
 		}
-		s.steps.Go(func() { s.runStep(ctx, step, now) })
+		sent := st.sentLocked(step)
+		s.steps.Go(func() { s.runStep(ctx, sent, now) })
 	}
 }
 
 // runStep executes a step and records its outcome.
-func (s *Service) runStep(ctx context.Context, step balancer.Step, began time.Duration) {
+func (s *Service) runStep(ctx context.Context, sent steplog.Done, began time.Duration) {
+	step := sent.Step
 	ctx, cancel := context.WithTimeout(ctx, stepTimeout+time.Duration(len(step.MoreKeys))*stepTimeout/5)
 	defer cancel()
 	st := &s.reports
 	ds, err := s.executeOne(ctx, step)
-	now := s.cfg.Clock.Now()
+	now, wall := s.cfg.Clock.Now(), s.cfg.Wall.Now()
 	if err != nil {
 		s.log.Info("failed to execute a rebalancing step", zap.Stringer("step", step), zap.Error(err))
 	} else {
@@ -151,6 +154,9 @@ func (s *Service) runStep(ctx context.Context, step balancer.Step, began time.Du
 		changed := []ids.RangeID{step.Range}
 		for _, d := range ds {
 			changed = append(changed, d.ID)
+			if step.Kind == balancer.Split && d.ID != step.Range {
+				sent.Created = append(sent.Created, d.ID)
+			}
 		}
 		if step.Kind != balancer.TransferLeader {
 			st.note(now, step.Kind == balancer.Split, changed...)
@@ -161,6 +167,9 @@ func (s *Service) runStep(ctx context.Context, step balancer.Step, began time.Du
 	defer st.mu.Unlock()
 	delete(st.doing, step.Range)
 	delete(st.doing, step.Other)
+	if err == nil {
+		s.recordLocked(wall, sent)
+	}
 	switch r := st.ranges[step.Range]; {
 	case err != nil:
 		st.calm, st.ended.failed[step.Range] = now+planEvery, true

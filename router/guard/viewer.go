@@ -21,7 +21,7 @@ import (
 // and await_node. The service restricts the search and the cursor of Ranges: see KeysHidden.
 var viewerFields = map[protoreflect.Name][]protoreflect.Name{
 	"MemoryRequest":    {"node"},
-	"PlanQuery":        {"range_id", "node", "suppose", "rules"},
+	"PlanQuery":        {"range_id", "node", "suppose", "rules", "history"},
 	"RangeListRequest": {"user_only"},
 	"RangeShowRequest": {"range_id"},
 	"RangesRequest":    {"search", "order", "after", "limit"},

@@ -68,6 +68,8 @@ func TestViewer(t *testing.T) {
 			id := page.Ranges[0].Range.Id
 			check(viewer.RangeShow(ctx, &pontoonpb.RangeShowRequest{RangeId: id}))
 			check(viewer.Plan(ctx, &pontoonpb.PlanQuery{RangeId: id}))
+			check(viewer.Plan(ctx, &pontoonpb.PlanQuery{RangeId: id, History: true}))
+			check(viewer.Plan(ctx, &pontoonpb.PlanQuery{History: true}))
 			if seen, q.After = append(seen, id), page.Next; q.After == "" {
 				break
 			}

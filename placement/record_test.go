@@ -1,0 +1,72 @@
+package placement
+
+import (
+	"errors"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/placement/balancer"
+	"github.com/pontoon-kv/pontoon/placement/internal/steplog"
+	"github.com/pontoon-kv/pontoon/placement/overview"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+)
+
+func TestOnlySuccessfulStepsAreRecorded(t *testing.T) {
+	for want, outcome := range []error{errors.New("not now"), nil} {
+		s := stepWorld(func(balancer.Step) error { return outcome })
+		s.reports.seen.steps = steplog.Decode(nil, time.Now())
+		s.reports.ranges[3].report.Bytes = 1000
+		s.advance(t.Context(), new(balancer.Planner))
+		s.steps.Wait()
+		counted, recorded := s.stepCounts.ByCause()[balancer.Hot].Bytes, s.reports.seen.steps.Changes
+		if counted != uint64(1000*want) || len(recorded) != want {
+			t.Errorf("with the outcome %v, %d bytes were counted, and %v recorded", outcome, counted, recorded)
+		}
+	}
+}
+
+// TestStepsAreSavedInBatches: a busy leader writes once in saveStepsEvery, and an idle one never.
+func TestStepsAreSavedInBatches(t *testing.T) {
+	s := stepWorld(nil)
+	s.reports.seen.steps = steplog.Decode(nil, time.Now())
+	writes := func(from time.Duration, busy bool) (n int) {
+		for now := from; now < from+time.Minute; now += time.Second {
+			if busy {
+				s.recordLocked(time.Now(), steplog.Done{Step: balancer.Step{Kind: balancer.Split}})
+			}
+			_, steps := s.reports.takeUnsaved(now, time.Time{}, false)
+			n += b2i(steps != nil)
+		}
+		return n
+	}
+	if busy, last, idle := writes(time.Hour, true), writes(2*time.Hour, false), writes(3*time.Hour, false); busy != 12 || last != 1 || idle != 0 {
+		t.Errorf("%d writes in a busy minute, then %d and %d; want 12, 1 and 0", busy, last, idle)
+	}
+}
+
+// TestHandOverSavesSteps: the next leader gets the steps that were not due to be saved. Nodes do not poll them.
+func TestHandOverSavesSteps(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, 3, ProofLease)
+		c.nodes[0].take(t, 1)
+		old := c.sequencer()
+		s, next := c.nodes[old].service, c.nodes[(old+1)%3]
+		s.reports.mu.Lock()
+		s.reports.seen.steps, s.reports.seen.saved = steplog.Decode(nil, time.Now()), s.cfg.Clock.Now()
+		s.recordLocked(time.Now(), steplog.Done{Step: balancer.Step{Kind: balancer.Merge, Range: 7, Other: 8}})
+		s.reports.mu.Unlock()
+		c.must(s.TransferTo(t.Context(), next.id))
+		next.take(t, 1)
+		p, err := next.client.Plan(t.Context(), &pontoonpb.PlanQuery{History: true})
+		c.must(err)
+		if h := p.History; len(h.Changes) != 1 {
+			t.Errorf("the new leader shows %v, want the merge", h)
+		}
+		settings, err := next.client.CurrentSettings(t.Context())
+		c.must(err)
+		if _, ok := settings[overview.EventsSetting]; ok {
+			t.Error("a query for the settings returns the record")
+		}
+	})
+}
