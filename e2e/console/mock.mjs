@@ -322,6 +322,30 @@ export const answers = {
     lines: q.range_id || q.node ? lines : undefined,
     rules: q.rules && { rules },
     rebalancing,
+    history: q.history && {
+      state: 'active',
+      text: 'not at rest: steps are in progress',
+      since_unix_ms: '1700000000000',
+      causes: [
+        {
+          cause: 'replicas',
+          meaning: 'evens out replicas and bytes across nodes',
+          hour: { steps: '12', copies: '12', bytes: '700000000' },
+          day: { steps: '1400', copies: '1400', bytes: '91000000000' },
+        },
+      ],
+      changes: [
+        {
+          time_unix_ms: '1700000900000',
+          kind: 'move',
+          range_id: '7',
+          bytes: '61000000',
+          cause: 'replicas',
+          reason: 'evens out replicas by disk size',
+          text: `moved from ${evil} to n2`,
+        },
+      ],
+    },
     fault_tolerance,
     steps: [0, 1, 2, 3, 4, 5].map(step),
     under_way: [0, 1].map(step),

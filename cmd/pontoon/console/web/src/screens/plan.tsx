@@ -6,7 +6,15 @@ import { isReadOnly, nodeName, usePoll } from '../data'
 import { Acts, AsOf, Change, Link, Meter, Missing, type Proposal, Prose, Table } from '../parts'
 import { change, route } from '../route'
 import { count, duration, num, percent, plural, sentence, size, time } from '../text'
-import type { PlanReply as Data, JobRecord as Job, PlanStep, Rebalancing, SettingsResponse } from '../types'
+import type {
+  BalanceHistory,
+  PlanReply as Data,
+  JobRecord as Job,
+  PlanStep,
+  Rebalancing,
+  SettingsResponse,
+  StepTotals,
+} from '../types'
 import { ToleranceByRule } from './rules'
 
 const schedulers: Record<string, string> = {
@@ -31,7 +39,7 @@ export const RangeLink = ({ id }: { id: string | undefined }) => (
 )
 
 export function Plan() {
-  const plan = usePoll('plan', (s) => admin<Data>('plan', {}, s), 5000)
+  const plan = usePoll('plan', (s) => admin<Data>('plan', { history: true }, s), 5000)
   const act = route.value.params.do
   const open = (to: string | undefined) => change({ do: to, names: undefined }, true)
   const data = plan.data
@@ -54,12 +62,9 @@ export function Plan() {
         <>
           {data.fault_tolerance?.text && <p>Failures tolerated: {data.fault_tolerance.text}.</p>}
           <ToleranceByRule of={data.fault_tolerance} />
-          {data.rebalancing && (
-            <>
-              <h2>Rebalancing</h2>
-              <Progress of={data.rebalancing} />
-            </>
-          )}
+          {(data.history || data.rebalancing) && <h2>Rebalancing</h2>}
+          {data.history && <Rest of={data.history} />}
+          {data.rebalancing && <Progress of={data.rebalancing} />}
           <h2>In progress</h2>
           <Table
             name="In progress"
@@ -114,9 +119,60 @@ export function Plan() {
           />
           <h2>Queued or blocked</h2>
           <Refusals data={data} />
+          {data.history && <Past of={data.history} />}
           <Ask />
         </>
       )}
+    </>
+  )
+}
+
+/** Whether rebalancing is over. The time is the browser's, like all others on the page. */
+function Rest({ of }: { of: BalanceHistory }) {
+  const since = num(of.rest_since_unix_ms)
+  return <p>{since > 0 ? `At rest since ${time(since)}` : <Prose text={sentence(of.text ?? '')} />}.</p>
+}
+
+const totalsText = (t: StepTotals | undefined) =>
+  num(t?.steps) === 0 ? 'none' : plural(num(t?.steps), 'step') + (num(t?.copies) > 0 ? `, ${size(t?.bytes)} copied` : '')
+
+const dayMs = 24 * 60 * 60 * 1000
+const changesShown = 20
+
+/** The steps of the last day by cause, and the most recent changes. */
+function Past({ of }: { of: BalanceHistory }) {
+  const since = num(of.since_unix_ms)
+  return (
+    <>
+      <h2>Steps by cause</h2>
+      <Table
+        name="Steps by cause"
+        rows={of.causes ?? []}
+        id={(c) => c.cause ?? ''}
+        empty="No steps in the last day."
+        columns={[
+          { head: 'Cause', cell: (c) => c.cause },
+          { head: 'Last hour', cell: (c) => totalsText(c.hour), kind: 'num' },
+          { head: 'Last day', cell: (c) => totalsText(c.day), kind: 'num' },
+          { head: 'Meaning', cell: (c) => c.meaning, kind: 'wide' },
+        ]}
+      />
+      {Date.now() - since < dayMs && <p class="soft">The record began at {time(since)}.</p>}
+      <h2>Recent changes</h2>
+      <Table
+        name="Recent changes"
+        rows={(of.changes ?? []).slice(0, changesShown)}
+        id={(c) => [c.time_unix_ms, c.range_id, c.text].join(' ')}
+        empty="No range has moved, split or merged."
+        columns={[
+          { head: 'Time', cell: (c) => time(num(c.time_unix_ms)) },
+          { head: 'Range', cell: (c) => <RangeLink id={c.range_id} />, kind: 'num' },
+          { head: 'Change', cell: (c) => c.text },
+          { head: 'Copied', cell: (c) => (num(c.bytes) > 0 ? size(c.bytes) : ''), kind: 'num' },
+          { head: 'Cause', cell: (c) => c.cause },
+          { head: 'Reason', cell: (c) => c.reason, kind: 'wide' },
+        ]}
+      />
     </>
   )
 }
@@ -209,7 +265,9 @@ export function Progress({ of }: { of: Rebalancing }) {
 
 /** Placement's answer to "why is range 7 where it is?" */
 export function Why({ range, node }: { range?: string; node?: string }) {
-  const why = usePoll(`why ${range} ${node}`, (s) => admin<Data>('plan', range ? { range_id: range } : { node }, s))
+  const why = usePoll(`why ${range} ${node}`, (s) =>
+    admin<Data>('plan', range ? { range_id: range, history: true } : { node }, s),
+  )
   return (
     <div class="why" aria-live="polite">
       <Missing of={why} />
