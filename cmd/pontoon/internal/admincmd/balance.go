@@ -22,7 +22,7 @@ import (
 func newBalanceCommand() *cobra.Command {
 	return cli.NewNoun(&cobra.Command{
 		Use:   "balance",
-		Short: "Inspect and control rebalancing",
+		Short: "See what moved and why, and control rebalancing",
 		Long: `The placement service decides where ranges live. It replaces lost replicas, splits large or hot ranges, merges
 small ones, and balances load across nodes. Each task has its own scheduler, which can be paused.`,
 		Example: `  pontoon balance plan
@@ -34,14 +34,18 @@ small ones, and balances load across nodes. Each task has its own scheduler, whi
 func newBalancePlanCommand() *cobra.Command {
 	var o cli.ViewOptions
 	cmd := &cobra.Command{
-		Use:               "plan",
-		Short:             "List rebalancing steps that are in progress, planned or blocked",
-		Example:           "  pontoon balance plan --watch\n  pontoon balance plan -o wide     # every scheduler's reasons for each range",
+		Use:   "plan",
+		Short: "Show what moved and why, what is planned, and whether rebalancing is over",
+		Long: `Show whether the cluster is at rest, and the rebalancing steps that are in progress, planned or blocked. Then show
+the steps and the bytes copied in the last hour and day by cause, and the most recent moves, splits and merges.
+For the changes of one range, use pontoon range explain.`,
+		Example: "  pontoon balance plan --watch\n" +
+			"  pontoon balance plan -o wide     # more past changes, and all reasons",
 		Args:              cli.NoArgs,
 		ValidArgsFunction: cli.NoFile,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return o.Show(cmd, func(ctx context.Context, a *cli.Conn) (cli.Answer, error) {
-				p, err := a.QueryPlan(ctx, &pontoonpb.PlanQuery{})
+				p, err := a.QueryPlan(ctx, &pontoonpb.PlanQuery{History: true})
 				return newPlanView(a, p), err
 			})
 		},
@@ -144,6 +148,8 @@ type planView struct {
 
 	ByRule []ruleToleranceView `json:"toleranceByRule,omitempty"`
 
+	History *historyView `json:"history,omitempty"` // absent if the placement leader's release keeps none
+
 	tolerates string // the fault tolerance in words
 }
 
@@ -159,7 +165,7 @@ func newPlanView(a *cli.Conn, p *pontoonpb.PlanReply) *planView {
 		Tolerance: p.GetTolerance(), UnderWay: all(p.GetUnderWay()), Steps: all(p.GetSteps()), Refusals: all(p.GetRefusals()),
 		MoreRefusals: p.GetMoreRefusals(), Domains: newDomainViews(p.GetFaultTolerance()),
 		Rebalancing: newRebalancingView(p.GetRebalancing()), tolerates: p.GetFaultTolerance().GetText(),
-		ByRule: newRuleToleranceViews(p.GetFaultTolerance()),
+		ByRule: newRuleToleranceViews(p.GetFaultTolerance()), History: newHistoryView(a, p.GetHistory()),
 	}
 }
 
@@ -172,6 +178,9 @@ const notNow = "Queued or blocked"
 func (p *planView) Print(w io.Writer, wide bool) error {
 	head := page{w: w}
 	head.tolerance(p.tolerates, p.ByRule, wide)
+	if p.History != nil {
+		head.entry("State", p.History.Text)
+	}
 	p.Rebalancing.print(&head)
 	next, held := p.Steps, p.Refusals
 	if !wide {
@@ -210,7 +219,7 @@ func (p *planView) Print(w io.Writer, wide bool) error {
 			fmt.Fprintf(w, "and %d more\n", more)
 		}
 	}
-	return nil
+	return p.History.print(w, wide)
 }
 
 // oncePerRange returns the next steps, and one refusal for each range that has none. Several schedulers may consider a

@@ -335,7 +335,8 @@ func newClusterEventsCommand() *cobra.Command {
 		Use:   "events",
 		Short: "List recent cluster events",
 		Long: `List the cluster events of the last 14 days: problems raised and cleared, nodes that restarted, joined or
-left, jobs, recoveries, and paused schedulers. For changes made by clients, use pontoon audit.`,
+left, jobs, recoveries, and paused schedulers. For changes made by clients, use pontoon audit. For moves of ranges,
+use pontoon balance plan.`,
 		Example:           "  pontoon cluster events\n  pontoon cluster events -o json",
 		Args:              cli.NoArgs,
 		ValidArgsFunction: cli.NoFile,

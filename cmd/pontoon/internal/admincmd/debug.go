@@ -192,7 +192,7 @@ func (c *collector) questions() []question {
 	troubled := &pontoonpb.RangesRequest{Order: pontoonpb.RangesRequest_PROBLEMS, Limit: 500}
 	return []question{
 		{"overview.json", "problems and upcoming actions", asked(a.Overview, &pontoonpb.OverviewRequest{})},
-		{"plan.json", "planned and blocked rebalancing steps", asked(a.Plan, &pontoonpb.PlanQuery{})},
+		{"plan.json", "past, planned and blocked rebalancing steps", asked(a.Plan, &pontoonpb.PlanQuery{History: true})},
 		{"ranges.json", "ranges with problems", asked(a.Ranges, troubled)},
 		{"settings.json", "cluster settings", asked(a.Settings, &pontoonpb.SettingsRequest{})},
 		{"heat.json", "key activity over time", asked(a.Heat, &pontoonpb.HeatRequest{})},

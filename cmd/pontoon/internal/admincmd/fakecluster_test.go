@@ -386,7 +386,7 @@ func (f *fakeCluster) Plan(_ context.Context, q *pontoonpb.PlanQuery) (*pontoonp
 		{Kind: "promote", RangeId: 4, Node: 13, Remove: 11, Scheduler: "finish", Reason: "the copy is complete"},
 	}
 	p.Refusals = append(p.Refusals, &pontoonpb.PlanStep{RangeId: 2, Node: 12, Scheduler: "replicas", Reason: "its disk is full"})
-	p.MoreRefusals = 2
+	p.MoreRefusals, p.History = 2, fakeHistory(q)
 	f.work()
 	return p, nil
 }

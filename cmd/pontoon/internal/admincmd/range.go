@@ -138,7 +138,7 @@ func newRangeExplainCommand() *cobra.Command {
 	var o cli.ViewOptions
 	cmd := &cobra.Command{
 		Use:   "explain RANGE",
-		Short: "Explain a range's placement and its planned or blocked moves",
+		Short: "Explain a range's placement, its last changes, and its planned or blocked moves",
 		Example: `  pontoon range explain 3
   pontoon range explain /registry/pods/default/web`,
 		Args:              cli.OneArg("a range ID (see pontoon range list) or a key"),
@@ -156,7 +156,7 @@ func newRangeExplainCommand() *cobra.Command {
 					}
 					req.RangeId = found.Range.GetRange().GetId()
 				}
-				p, err := a.QueryPlan(ctx, &pontoonpb.PlanQuery{RangeId: req.RangeId})
+				p, err := a.QueryPlan(ctx, &pontoonpb.PlanQuery{RangeId: req.RangeId, History: true})
 				return &cli.Lines{Lines: p.GetLines()}, err
 			})
 		},
