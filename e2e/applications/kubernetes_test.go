@@ -1,10 +1,12 @@
 package applications
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"crypto/rsa"
 	"crypto/x509"
+	"encoding/json"
 	"encoding/pem"
 	"flag"
 	"fmt"
@@ -81,6 +83,36 @@ func TestKubernetes(t *testing.T) {
 		return fmt.Errorf("%d are left", len(list.Items))
 	})
 	awaitPods(s, a, 0)
+	s.reportMoves()
+}
+
+// reportMoves logs what rebalancing has done during the test.
+func (s *store) reportMoves() {
+	s.t.Helper()
+	type totals struct{ Steps, Copies, CopiedBytes uint64 }
+	var plan struct {
+		History struct {
+			Text    string
+			LastDay totals
+			Causes  []struct {
+				Cause   string
+				LastDay totals
+			}
+		}
+	}
+	out, err := s.admin(s.t.Context(), "balance", "plan", "-o", "json")
+	must(s.t, cmp.Or(err, json.Unmarshal(out, &plan)))
+	report := func(name string, t totals) {
+		s.t.Logf("rebalancing, %s: %d steps, %d copies, %.1f MiB", name, t.Steps, t.Copies, float64(t.CopiedBytes)/(1<<20))
+	}
+	for _, c := range plan.History.Causes {
+		report(c.Cause, c.LastDay)
+	}
+	report("total", plan.History.LastDay)
+	s.t.Log("the cluster is", plan.History.Text)
+	if plan.History.LastDay.Steps == 0 {
+		s.t.Error("no step is on record, although a range has split")
+	}
 }
 
 // signingKey returns the path of the key for service account tokens.
