@@ -57,6 +57,8 @@ type Range struct {
 	Load, Peak float64
 	// BusyAt is the last time at which the range was too busy to be merged with its left neighbor.
 	BusyAt time.Duration
+	// TriedAt is the last time at which it was given another leader on a guess.
+	TriedAt time.Duration
 	// Before has the range's voters at LostAt, when one of them was declared lost. It is nil if none was lately.
 	Before []ids.NodeID
 	LostAt time.Duration
@@ -130,7 +132,7 @@ func (t *Trends) ObserveRanges(last *Trends, count int, sample func(i int) Sampl
 		for len(before) > 1 && bytes.Compare(before[1].Span.Start, s.Span.Start) <= 0 {
 			before = before[1:]
 		}
-		r := Range{BusyAt: Never}
+		r := Range{BusyAt: Never, TriedAt: Never}
 		if len(before) > 0 {
 			r = before[0]
 		}

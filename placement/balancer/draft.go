@@ -27,13 +27,11 @@ type draft struct {
 
 	// awaitsSpace is set if a copy waits until others have released their reservations.
 	awaitsSpace bool
-	// postponed is why moves for a node may begin later although none is queued, or "".
-	postponed string
 }
 
 // open starts an empty plan. It keeps the focus.
 func (d *draft) open(set *Settings, l *ledger, s *survey) {
-	d.set, d.ledger, d.survey, d.awaitsSpace, d.postponed = set, l, s, false, ""
+	d.set, d.ledger, d.survey, d.awaitsSpace = set, l, s, false
 	d.plan = &Plan{Health: s.health, repairing: map[ids.NodeID]bool{}}
 	d.begin("")
 }
@@ -54,12 +52,6 @@ func (d *draft) step(i int32, s Step) {
 // ranges. The finish scheduler has no limit on steps, because incomplete moves would pile up.
 func (d *draft) full() bool {
 	return d.by != Finish && d.steps >= d.set.StepsMax || d.waits >= waitsMax
-}
-
-// postpone records why the moves that a node needs are not planned yet.
-func (d *draft) postpone(node int32, reason string) {
-	d.refuse(-1, node, reason)
-	d.postponed = d.ledger.nodes[node].title() + " is " + reason
 }
 
 // refuse records why nothing is done for a range or a node. -1 stands for none.

@@ -36,6 +36,9 @@ func (u *usage) patience(n int32) time.Duration {
 // findHotNodes records since when each node has been hot, and whether optional moves have to wait for its relief.
 func (p *Planner) findHotNodes() {
 	u, plan := &p.usage, p.draft.plan
+	if u.allSaturated() { // no copy can relieve any of them
+		return
+	}
 	coolest := -1.0
 	for n := range p.ledger.nodes {
 		if p.ledger.nodes[n].ineligible == "" && (coolest < 0 || u.present[n] < coolest) {
@@ -93,7 +96,7 @@ func (p *Planner) relieveHotNodes() {
 		switch {
 		case !p.hotFor(n, 0) || !p.ledger.nodes[n].member():
 		case !p.hotFor(n, u.patience(n)):
-			p.draft.postpone(n, fmt.Sprintf("waiting for its load to last: it is %s utilized, but for less than %v", percent(u.reported[n]), u.patience(n)))
+			p.draft.refuse(-1, n, fmt.Sprintf("waiting for its load to last: it is %s utilized, but for less than %v", percent(u.reported[n]), u.patience(n)))
 		default:
 			sources = append(sources, n)
 		}

@@ -1,6 +1,8 @@
 package balancer
 
 import (
+	"cmp"
+	"fmt"
 	"maps"
 	"math/rand/v2"
 	"slices"
@@ -9,6 +11,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/rule"
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/internal/trend"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
@@ -221,6 +224,43 @@ func TestWaitsCountAsUtilization(t *testing.T) {
 		m.load(0, 6, 0, 10_000)
 		m.run(time.Minute, time.Second, nil)
 		m.expect(others.String(), false, transfers)
+	}
+}
+
+// TestBusyClustersComeToRest draws constant loads of up to 1.5 times what the nodes can serve. Transfers, exchanges and
+// limits must not make work for each other.
+func TestBusyClustersComeToRest(t *testing.T) {
+	for range randomRuns() {
+		seed := cmp.Or(*seedFlag, longtest.NextSeed(t))
+		random := rand.New(rand.NewPCG(seed, 3))
+		m := newMetered(t, 3*(1+random.IntN(3)))
+		cpus, busy := 0.0, 1+random.IntN(len(m.Ranges))
+		for n := range m.Nodes {
+			m.Nodes[n].CPUs = float64(1 + random.IntN(2))
+			cpus += m.Nodes[n].CPUs
+		}
+		each := (0.3 + 1.2*random.Float64()) * cpus * workPerCPU / float64(busy)
+		offered := make([]struct{ writes, reads float64 }, busy)
+		for i := range offered {
+			work, writes := each*(0.5+random.Float64()), random.Float64()
+			offered[i].writes, offered[i].reads = work*writes*3/5, work*(1-writes)
+		}
+		// An overloaded node slows down either all clients, or only the ranges that it leads.
+		slowsAll := random.IntN(2) == 0
+		serve := func(time.Duration) {
+			for i, o := range offered {
+				m.load(i, i+1, o.writes, o.reads)
+			}
+			demand := m.demand(nil)
+			for i, o := range offered {
+				excess := max(demand[m.Ranges[i].Leader-1], slices.Max(demand)*float64(b2i(slowsAll)), 1)
+				m.load(i, i+1, o.writes/excess, o.reads/excess)
+			}
+		}
+		m.run(45*time.Minute, 10*time.Second, serve)
+		m.copies, m.joins, m.transfers = 0, 0, 0
+		m.run(10*time.Minute, 10*time.Second, serve)
+		m.expect(fmt.Sprintf("-balancer.seed=%d, utilization %.2f", seed, m.demand(nil)), false, false)
 	}
 }
 

@@ -62,7 +62,7 @@ func (b *balance) run(wait string) {
 		switch {
 		case b.ledger.nodes[n].condition != healthy || b.pool.quota[n] == 0 || len(b.targets(n, 1)) == 0:
 		case wait != "":
-			b.draft.postpone(n, wait)
+			b.draft.refuse(-1, n, wait)
 		default:
 			sources = append(sources, n)
 		}

@@ -18,10 +18,6 @@ import (
 // so each copyset of a large cluster should get runs from all over the keyspace.
 const runMax = 4 * runs.Long
 
-// joinAfterLulls is how many lulls must pass after a relief or a change of the nodes before replicas are joined, a day by
-// default. Load tends to return daily, and nodes are often replaced in series. Either would break the runs again.
-const joinAfterLulls = 24
-
 // joinGainMin is the share of the boundaries between short runs that a round of joins must remove.
 const joinGainMin = 1.0 / 3
 
@@ -115,10 +111,10 @@ func (q *moveQueue) neighborsOn(i int32, nodes []int32) (count int) {
 }
 
 // joinReplicas queues gradual moves that join short runs, if no other replica has to move, and the cluster has
-// been undisturbed for long.
+// been undisturbed for a day. Load tends to return, and nodes are often replaced in series. Either would break runs again.
 func (p *Planner) joinReplicas() {
 	if p.set.Paused[Replicas] || len(p.survey.unsettled) > 0 || !p.queue.empty() ||
-		p.c.Now-max(p.usage.trends.ReliefAt, p.usage.trends.ResizedAt) < joinAfterLulls*p.set.lull() ||
+		p.c.Now-max(p.usage.trends.ReliefAt, p.usage.trends.ResizedAt) < p.set.day() ||
 		slices.ContainsFunc(p.ledger.nodes, func(a account) bool { return a.condition == unreachable || a.Live && a.utilization() >= hotFrom }) {
 		return
 	}

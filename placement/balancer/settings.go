@@ -124,6 +124,9 @@ func (s *Settings) lull() time.Duration {
 	return min(max(cmp.Or(s.MergeAfter, time.Hour), 5*time.Minute), time.Hour)
 }
 
+// day returns how long load must have been absent before the planner assumes that it does not return daily.
+func (s *Settings) day() time.Duration { return 24 * s.lull() }
+
 func def[T comparable](v *T, to T) {
 	var zero T
 	if *v == zero {

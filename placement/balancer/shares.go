@@ -54,7 +54,7 @@ func (p *Planner) limitShares(stuck []int32) bool {
 		factor := max(trends.Limits.Factor(a.ID)*c.keep/(1+growth[c.heirs[0]]), trend.FactorMin)
 		trends.SetLimit(a.ID, factor, a.CPUs)
 		p.draft.plan.HotSince[a.ID], limited = p.c.Now, true
-		p.draft.postpone(c.node, "waiting for the next plan, which reduces its share of the replicas")
+		p.draft.refuse(-1, c.node, "waiting for the next plan, which reduces its share of the replicas")
 	}
 	return limited
 }

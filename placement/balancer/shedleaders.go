@@ -38,7 +38,9 @@ func (p *Planner) shedLeaders(limit int) {
 		from := slices.MaxFunc(sources, func(a, b int32) int { return cmp.Compare(u.present[a], u.present[b]) })
 		var chain *hop
 		for ; chain == nil && len(rest[from]) > 0 && u.strained(from); rest[from] = rest[from][1:] {
-			chain = p.chainFrom(rest[from][0], led, tried[from] < triesMax)
+			if chain = p.chainFrom(rest[from][0], led, tried[from] < triesMax, u.total); chain == nil {
+				chain = p.guessChain(rest[from][0], led)
+			}
 			tried[from]++
 		}
 		if chain == nil {
@@ -58,7 +60,7 @@ func (p *Planner) withoutTransfers(nodes []int32) []int32 {
 	}
 	u, led := &p.usage, p.transferable()
 	sheds := func(n int32) bool {
-		return u.strained(n) && slices.ContainsFunc(u.worthShedding(n, led[n]), func(i int32) bool { return p.chainFrom(i, led, false) != nil })
+		return u.strained(n) && slices.ContainsFunc(u.worthShedding(n, led[n]), func(i int32) bool { return p.chainFrom(i, led, false, u.total) != nil })
 	}
 	if n, ok := p.ledger.index[p.set.Home]; ok && p.set.Automatic && u.reported[n] >= saturatedFrom && (n == u.home || sheds(n)) {
 		return nil
@@ -92,26 +94,40 @@ func (u *usage) worthShedding(n int32, ranges []int32) []int32 {
 	return ranges
 }
 
-// overloadedFrom is the utilization from which a node may be serving less than its clients ask for.
-const overloadedFrom = 0.95
+// A gauge returns the level by which a node is compared with others, and what the leadership of range i adds to it.
+type gauge func(i, n int32) (level, added float64)
 
-// measureFor returns the level by which a source is compared with other nodes, and what a leader adds to it. An overloaded
-// node reports only the load that it serves, so its total says nothing about its need. What it leads still does.
-func (u *usage) measureFor(source int32) (level func(n int32) float64, lead func(i, n int32) float64) {
-	if u.reported[source] < overloadedFrom {
-		return func(n int32) float64 { return u.present[n] }, u.lead
+func (u *usage) total(i, n int32) (level, added float64) { return u.present[n], u.lead(i, n) }
+
+func (u *usage) asLeader(i, n int32) (level, added float64) {
+	return u.other[n] + u.ledger.nodes[n].ledLoad*u.scale[n], u.survey.ranges[i].load() * u.scale[n]
+}
+
+// guessChain is like chainFrom, but compares only what nodes lead. An overloaded node reports just the load that it serves,
+// so its total may hide how much a transfer would help. If the guess is wrong, the totals reverse it, and it is not
+// repeated for a day.
+func (p *Planner) guessChain(first int32, led [][]int32) *hop {
+	r, source := &p.ranges[first], p.survey.leaders[first]
+	if p.ledger.nodes[source].utilization() < overloadedFrom || !p.ledger.heavy(r) || r.trend != nil && p.c.Now-r.trend.TriedAt < p.set.day() {
+		return nil
 	}
-	return func(n int32) float64 { return u.other[n] + u.ledger.nodes[n].ledLoad*u.scale[n] },
-		func(i, n int32) float64 { return u.survey.ranges[i].load() * u.scale[n] }
+	chain := p.chainFrom(first, led, true, p.usage.asLeader)
+	if chain != nil && r.trend != nil {
+		r.trend.TriedAt = p.c.Now
+	}
+	return chain
 }
 
 // chainFrom returns the last hop of a shortest chain that takes range first off its leader, or nil. Unless long is set,
 // it tries only single transfers.
-func (p *Planner) chainFrom(first int32, led [][]int32, long bool) *hop {
-	u, source := &p.usage, p.survey.leaders[first]
-	level, lead := u.measureFor(source)
-	ceiling := level(source) - max(lead(first, source)/2, p.set.LeaderTolerance*u.mean)
-	after := func(h *hop) float64 { return level(h.to) + lead(h.i, h.to) }
+func (p *Planner) chainFrom(first int32, led [][]int32, long bool, measure gauge) *hop {
+	source := p.survey.leaders[first]
+	level, shed := measure(first, source)
+	ceiling := level - max(shed/2, p.set.LeaderTolerance*p.usage.mean)
+	after := func(h *hop) float64 {
+		level, added := measure(h.i, h.to)
+		return level + added
+	}
 	visited := map[int32]bool{source: true}
 	var queue []*hop
 	extend := func(previous *hop, i int32) {
@@ -129,7 +145,7 @@ func (p *Planner) chainFrom(first int32, led [][]int32, long bool) *hop {
 			return h
 		}
 		for _, i := range led[h.to] {
-			if !long || after(h)-lead(i, h.to) >= ceiling {
+			if _, shed := measure(i, h.to); !long || after(h)-shed >= ceiling {
 				break
 			}
 			extend(h, i)

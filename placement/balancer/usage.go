@@ -11,6 +11,8 @@ import (
 const (
 	// A node sheds leaders from a utilization of strainedFrom, and replicas from hotFrom.
 	strainedFrom, hotFrom = 0.5, 0.65
+	// From overloadedFrom, a node may be serving less than its clients ask for.
+	overloadedFrom = 0.95
 	// followerShare is a follower's work for a write, relative to the leader's.
 	followerShare = 1.0 / 3
 )
@@ -92,14 +94,13 @@ func (u *usage) measure(l *ledger, s *survey, last, next *trend.Trends) {
 	next.ObserveUsable(l.usable)
 	work := u.workByNode()
 	var knownWork, usedCPUs []float64
-	allSaturated := true
 	for n := range l.nodes {
 		if a := &l.nodes[n]; a.Live && a.CPUs > 0 {
 			u.reported[n] = l.reportedUtilization(a.Node)
 			knownWork, usedCPUs = append(knownWork, work[n]), append(usedCPUs, u.reported[n]*a.CPUs)
-			allSaturated = allSaturated && (u.reported[n] >= saturatedFrom || !a.MayLead())
 		}
 	}
+	allSaturated := u.allSaturated()
 	perCPU := max(next.ObserveWork(knownWork, usedCPUs), float64(capacityMin.Get()))
 	var demand, capacity float64
 	for n := range l.nodes {
@@ -126,6 +127,19 @@ func (u *usage) measure(l *ledger, s *survey, last, next *trend.Trends) {
 		}
 	}
 	u.mean = demand / max(capacity, 1)
+}
+
+// allSaturated reports whether every node that may lead says that it is saturated.
+func (u *usage) allSaturated() (all bool) {
+	for n := range u.ledger.nodes {
+		if a := &u.ledger.nodes[n]; a.MayLead() {
+			if a.CPUs == 0 || u.reported[n] < saturatedFrom {
+				return false
+			}
+			all = true
+		}
+	}
+	return all
 }
 
 // workByNode returns the work of each node's replicas.

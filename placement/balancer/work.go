@@ -19,8 +19,6 @@ type Work struct {
 	Active bool
 	// Cooldown is the time until the work can begin, if all of it waits for Settings.MoveAgainAfter.
 	Cooldown time.Duration
-	// Postponed says why more moves may follow although none is planned, or is empty.
-	Postponed string
 	// Shortfall has the replicas for which there is no disk space, or is nil.
 	Shortfall *space.Shortfall
 }
@@ -28,7 +26,7 @@ type Work struct {
 // Work returns what remains after the last call of Plan. The cluster must not have changed since.
 func (p *Planner) Work() Work {
 	w := workOf(p)
-	w.Shortfall, w.Postponed = p.survey.shortfall(p.c), p.draft.postponed
+	w.Shortfall = p.survey.shortfall(p.c)
 	if w.Replicas > 0 || !slices.ContainsFunc(p.draft.plan.Refusals, Refusal.unevenNode) {
 		return w
 	}
