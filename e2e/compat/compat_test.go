@@ -30,6 +30,7 @@ var releaseFlags = map[string][]string{
 	checkout.Release4: {"--feature-gates=LeaseCheckpoint=true"},
 	checkout.Release5: {"--feature-gates=LeaseCheckpoint=true"},
 	checkout.Release6: {"--feature-gates=LeaseCheckpoint=true"},
+	checkout.Release7: {"--feature-gates=LeaseCheckpoint=true"},
 }
 
 // backupRevisions has the revision of the last backup, for the archives that have later writes.
@@ -69,6 +70,12 @@ func TestReleasedData(t *testing.T) {
 					c.checkRules()
 					c.checkLeases()
 				}
+				if since(checkout.Release7) {
+					c.checkTenants()
+					c.checkTenantHistories()
+					c.checkFencingTokens()
+					c.checkMembers()
+				}
 				backedUp := c.read("now.json")
 				if revision := backupRevisions[release]; revision != "" && stop == "clean" {
 					backedUp = c.run(*etcdctl, "get", "", "--from-key", "--rev", revision, "-w", "json")
@@ -87,6 +94,9 @@ func TestReleasedData(t *testing.T) {
 				}
 				if stop == "clean" {
 					c.run(bin, "backup", "verify", filepath.Join(c.dir, "backup"))
+					if since(checkout.Release7) {
+						c.run(bin, "backup", "restore", filepath.Join(c.dir, "backup"), "--tenant", "gold", "--output", filepath.Join(c.dir, "gold.db"))
+					}
 					c.restoreBackup(backedUp)
 					if since(checkout.Release6) {
 						c.checkNamespaces()

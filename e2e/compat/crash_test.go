@@ -32,8 +32,9 @@ func (c *cluster) checkInFlightTxns() {
 	prefixes := map[string]bool{}
 	for _, w := range writers {
 		first := stored[w.Keys[0]]
-		if first.value != strconv.Itoa(w.Acknowledged) && first.value != strconv.Itoa(w.Acknowledged+1) {
-			c.t.Errorf("%s is %q, but %d was acknowledged last", w.Keys[0], first.value, w.Acknowledged)
+		count := strings.TrimRight(first.value, " ") // some writers pad their values, so that they are staged
+		if count != strconv.Itoa(w.Acknowledged) && count != strconv.Itoa(w.Acknowledged+1) {
+			c.t.Errorf("%s is %q, but %d was acknowledged last", w.Keys[0], count, w.Acknowledged)
 		}
 		for _, key := range w.Keys {
 			if stored[key] != first {

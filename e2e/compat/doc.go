@@ -32,5 +32,14 @@
 //	tenant.json      all keys, as "green" sees them
 //	flights.json     each writer's keys, which now.json lacks, and its last acknowledged value (only in killed.tar.xz)
 //
+// Those of ba5d6e1 add the tenants "gold", which has compacted its history, "again", which was deleted and created again,
+// and "idle", which has no user. The adoptions "blue" and "grey" have fencing tokens, and "grey" was never cut. In
+// killed.tar.xz, the placement group has committed batches that their ranges have not resolved:
+//
+//	tenants.json  pontoon tenant list -o json
+//	former.rev    a revision at which the predecessor of "again" had a key
+//	members.txt   etcdctl member list
+//	n3            the directory of a node that was removed while it was stopped, with the peer address 127.0.0.1:23803
+//
 // Package multiraft/fsm has its own archives.
 package compat

@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"encoding/json"
 	"reflect"
+	"slices"
+	"strconv"
 )
 
 // tenant has a namespace, and as many leases as its quota allows.
@@ -44,4 +46,49 @@ func (c *cluster) checkLeaseOwners() {
 		c.t.Errorf("the tenant does not list the 3 leases of its namespace:\n%s", list)
 	}
 	c.checkRejected(tenant, "quota", "lease", "grant", "60")
+}
+
+type tenantRecord struct {
+	Name, Prefix string
+	Users        []string
+	Start, Floor int64
+	Limits       map[string]int64
+}
+
+func (c *cluster) parseTenants(text []byte) []tenantRecord {
+	var list struct{ Tenants []tenantRecord }
+	must(c.t, json.Unmarshal(text, &list))
+	return list.Tenants
+}
+
+// checkTenants must precede checkCompaction, which raises the floors.
+func (c *cluster) checkTenants() {
+	got, want := c.parseTenants(c.run(c.bin, "tenant", "list", "-o", "json")), c.parseTenants(c.read("tenants.json"))
+	if len(want) == 0 || !reflect.DeepEqual(got, want) {
+		c.t.Errorf("the tenants differ:\n got %+v\nwant %+v", got, want)
+	}
+}
+
+// checkTenantHistories checks that root can read what a tenant has compacted, or what its predecessor has written, and
+// that the tenant cannot. It must precede checkCompaction.
+func (c *cluster) checkTenantHistories() {
+	const gold, again = "gold:example", "again:example"
+	tenants := c.parseTenants(c.read("tenants.json"))
+	floor := tenants[slices.IndexFunc(tenants, func(t tenantRecord) bool { return t.Name == "gold" })].Floor
+	atFloor, belowFloor := strconv.FormatInt(floor, 10), strconv.FormatInt(floor-1, 10)
+	c.checkValue(gold, "/a", atFloor, "2")
+	c.checkValue(c.user, "/gold//a", belowFloor, "1")
+	c.checkRejected(gold, "compacted", "get", "/a", "--rev", belowFloor)
+
+	former := string(bytes.TrimSpace(c.read("former.rev")))
+	c.checkValue(c.user, "/again//a", former, "former")
+	c.checkRejected(again, "compacted", "get", "/a", "--rev", former)
+}
+
+func (c *cluster) checkValue(user, key, revision, want string) {
+	c.t.Helper()
+	got, err := c.runAs(user, *etcdctl, "get", key, "--rev", revision, "--print-value-only")
+	if err != nil || string(bytes.TrimSpace(got)) != want {
+		c.t.Errorf("%s at revision %s, as %s: got %q, %v, want %q", key, revision, user, got, err, want)
+	}
 }

@@ -15,12 +15,12 @@ import (
 
 // startReleased is startCluster with the images of earlier releases.
 func startReleased(t *testing.T) *cluster {
-	if *releasedDir == "" || *legacyDir == "" {
-		cannot(t, "needs -released and -released-0.4; see .ci/chart")
+	if *releasedDir == "" || *budgetsDir == "" || *legacyDir == "" {
+		cannot(t, "needs -released, -released-0.5 and -released-0.4; see .ci/chart")
 	}
 	c := startCluster(t)
 	if c != nil {
-		for _, dir := range []string{*releasedDir, *legacyDir} {
+		for _, dir := range []string{*releasedDir, *budgetsDir, *legacyDir} {
 			c.kubelet.addImage(appVersion(t, dir), filepath.Join(dir, "image", "root"))
 		}
 	}
@@ -83,6 +83,7 @@ func TestClusterMigration(t *testing.T) {
 	c.deployReleased(*legacyDir)
 	load := c.startWorkload("/load/")
 	upgradeWithRollback(c, "0.5.0")
+	upgradeWithRollback(c, "0.6.0")
 	upgradeWithRollback(c, "current")
 	c.pools = true
 	pools, _ := c.size(3)
@@ -121,10 +122,11 @@ func TestClusterRenderedUpgrade(t *testing.T) {
 		return
 	}
 	c.rendered = true
-	c.deployReleased(*releasedDir)
+	c.deployReleased(*budgetsDir)
 	load := c.startWorkload("/load/")
-	c.deploy(3, "image.tag=current")
-	c.deployReleased(*releasedDir)
+	c.deploy(3, "image.tag=0.6.0")
+	c.deployReleased(*budgetsDir)
+	c.finishUpgrade("0.6.0")
 	c.finishUpgrade("current")
 	c.scale(4)
 	c.awaitBudget(1)
@@ -142,6 +144,7 @@ func TestClusterRenderedMigration(t *testing.T) {
 	c.deployReleased(*legacyDir)
 	load := c.startWorkload("/load/")
 	c.finishUpgrade("0.5.0")
+	c.finishUpgrade("0.6.0")
 	c.finishUpgrade("current")
 	c.api.await("would be lost", "delete", "statefulset/pontoon-a", "--dry-run=server")
 	c.drain("pontoon-a-0", "pontoon-b-0")

@@ -17,13 +17,16 @@ const (
 	Release4 = "3423e6a"
 	Release5 = "504b7af"
 	Release6 = "4d33b2f"
+	Release7 = "ba5d6e1"
 
 	// Latest is the only release from which a rolling upgrade is supported.
-	Latest = Release6
+	Latest = Release7
 )
 
 // Releases returns all released commits, oldest first.
-func Releases() []string { return []string{Release1, Release2, Release3, Release4, Release5, Release6} }
+func Releases() []string {
+	return []string{Release1, Release2, Release3, Release4, Release5, Release6, Release7}
+}
 
 // ErrNoHistory means that a released commit is missing from a shallow clone.
 var ErrNoHistory = errors.New("the commit is not in this clone: fetch it with git fetch --unshallow")
