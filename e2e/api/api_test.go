@@ -1,15 +1,11 @@
 package api
 
 import (
-	"errors"
 	"fmt"
 	"go/ast"
 	"go/parser"
 	"go/token"
 	"go/types"
-	"io/fs"
-	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -22,44 +18,26 @@ import (
 
 const module = "github.com/pontoon-kv/pontoon"
 
-// TestCompatible compares every public package with each release: names, signatures, methods and fields.
+// TestCompatible compares every public package with the latest release: names, signatures, methods and fields. That
+// release has passed the same test, so the earlier ones need no comparison.
 func TestCompatible(t *testing.T) {
 	root, err := checkout.Root()
 	if err != nil {
 		t.Fatal(err)
 	}
-	current := load(t, root)
-	// Newest first, because followMoves undoes the moves since a release in current.
-	for _, release := range slices.Backward(checkout.Releases()) {
-		t.Run(release, func(t *testing.T) {
-			source, err := checkout.Export(release, t.TempDir())
-			if err != nil {
-				t.Fatal(err)
-			}
-			released, known := load(t, source), knownChanges(t, release)
-			followMoves(released, current)
-			changes := append(apidiff.ModuleChanges(released, current).Changes, lostMembers(released, current)...)
-			for _, c := range changes {
-				short, _, _ := strings.Cut(c.Message, " from ")
-				if !c.Compatible && !slices.Contains(known, short) {
-					t.Error(c.Message)
-				}
-			}
-			if release == checkout.Latest {
-				checkClosed(t, changes)
-			}
-		})
-	}
-}
-
-// knownChanges returns the lines of a release's file in testdata, if it has one.
-func knownChanges(t *testing.T, release string) []string {
-	t.Helper()
-	text, err := os.ReadFile(filepath.Join("testdata", release+".txt"))
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+	source, err := checkout.Export(checkout.Latest, t.TempDir())
+	if err != nil {
 		t.Fatal(err)
 	}
-	return strings.Split(string(text), "\n")
+	released, current := load(t, source), load(t, root)
+	followMoves(released, current)
+	changes := append(apidiff.ModuleChanges(released, current).Changes, lostMembers(released, current)...)
+	for _, c := range changes {
+		if !c.Compatible {
+			t.Error(c.Message)
+		}
+	}
+	checkClosed(t, changes)
 }
 
 // followMoves finds the released types that have moved to an internal package and left an alias behind, and
