@@ -29,12 +29,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoregistry"
 )
 
-// TestNamespaceIsolation sends the same random requests of every method to two nodes. They differ in the tenant's prefix and in
-// everything outside it. So if a request reads, counts or watches anything outside, or if a response or error contains the
-// prefix, the results differ. In the end, the keys outside must be unchanged.
-func TestNamespaceIsolation(t *testing.T) {
-	t.Parallel()
-	var served, denied []string
+func tenantMethods() (served, denied []string) {
 	for _, method := range guard.Methods() { // TestEveryMethodHasARule compares these with the server's service descriptors
 		if namespace.RuleOf(method) == namespace.Denied {
 			denied = append(denied, method)
@@ -42,8 +37,21 @@ func TestNamespaceIsolation(t *testing.T) {
 			served = append(served, method)
 		}
 	}
-	// A new method fails here. Decide whether it needs a rule in package namespace.
+	return served, denied
+}
+
+// TestNamespaceMethods fails for a new method. Decide whether it needs a rule in package namespace.
+func TestNamespaceMethods(t *testing.T) {
+	served, denied := tenantMethods()
 	golden.Check(t, "namespace-methods.txt", "served:\n"+strings.Join(served, "\n")+"\n\ndenied:\n"+strings.Join(denied, "\n")+"\n")
+}
+
+// TestNamespaceIsolation sends the same random requests of every method to two nodes. They differ in the tenant's prefix and in
+// everything outside it. So if a request reads, counts or watches anything outside, or if a response or error contains the
+// prefix, the results differ. In the end, the keys outside must be unchanged.
+func TestNamespaceIsolation(t *testing.T) {
+	t.Parallel()
+	served, denied := tenantMethods()
 	prefixes := []string{"a\xff", "\xff\xff", "\x00", "a/", "\xfe\xff\xff", "a\x00"}
 	for seed := range longtest.Seeds(longtest.Pick(1, 3)) {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
