@@ -1,7 +1,7 @@
 # Habits. Everything here also works as plain go commands; see README.md.
 GO ?= go
 
-.PHONY: build test test-long ci ci-quick ci-extended race lint vuln proto bench smoke chaos compare release manifests reference
+.PHONY: build test test-long ci ci-quick ci-extended race lint vuln generate proto bench smoke chaos compare release manifests reference
 
 build:            ## the binary, at bin/pontoon
 	$(GO) build -buildvcs=auto -o bin/pontoon ./cmd/pontoon
@@ -15,7 +15,7 @@ test-long:        ## also the long tests, with the full seed counts
 ci:               ## everything that a change must pass
 	.ci/run
 
-ci-quick:         ## lint and tests for the changed packages
+ci-quick:         ## the static checks, and tests for the changed packages
 	.ci/run quick
 
 ci-extended:      ## the slow checks; a release needs .ci/run full
@@ -32,11 +32,14 @@ lint:
 vuln:             ## known vulnerabilities in dependencies (needs access to Go's vulnerability database)
 	$(GO) run golang.org/x/vuln/cmd/govulncheck@v1.10.0 ./...
 
-proto:            ## regenerate proto/pontoonpb (needs protoc 3.21 and the two plugins named here)
-	GOBIN=$(CURDIR)/bin $(GO) install google.golang.org/protobuf/cmd/protoc-gen-go@v1.36.11
-	GOBIN=$(CURDIR)/bin $(GO) install google.golang.org/grpc/cmd/protoc-gen-go-grpc@v1.6.2
-	PATH=$(CURDIR)/bin:$$PATH protoc -I proto/pontoonpb --go_out=. --go_opt=module=github.com/pontoon-kv/pontoon \
-		--go-grpc_out=. --go-grpc_opt=module=github.com/pontoon-kv/pontoon proto/pontoonpb/*.proto
+generate:         ## rewrite all generated and golden files
+	.ci/generate
+
+proto manifests:  ## only that step of generate
+	.ci/generate $@
+
+reference:        ## only the golden files, which include docs/reference
+	.ci/generate golden
 
 bench:
 	$(GO) test -run '^$$' -bench . ./...
@@ -52,11 +55,3 @@ compare:          ## side by side with etcd under its own benchmark
 
 release:          ## archives, Debian packages, the image, the Helm chart and an SBOM, in dist/
 	deploy/release
-
-manifests:        ## regenerate deploy/kubernetes from the Helm chart (needs Helm)
-	cp deploy/monitoring/dashboard.json deploy/monitoring/rules.yml deploy/helm/pontoon/files
-	deploy/kubernetes/generate
-
-reference:        ## regenerate docs/reference from the code
-	$(GO) test ./cmd/pontoon ./cmd/pontoon/internal/admincmd ./cmd/pontoon/internal/servercmd ./router/internal/gateway \
-		./placement/overview -run Reference -golden.update

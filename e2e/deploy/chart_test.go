@@ -231,7 +231,7 @@ func TestChartAsDependency(t *testing.T) {
 func TestChartFilesAreCurrent(t *testing.T) {
 	for _, name := range []string{"dashboard.json", "rules.yml"} {
 		if out, err := exec.Command("diff", "-u", chart+"/files/"+name, "../../deploy/monitoring/"+name).CombinedOutput(); err != nil {
-			t.Errorf("%v; run make manifests\n%s", err, out)
+			t.Errorf("%v; run make generate\n%s", err, out)
 		}
 	}
 }

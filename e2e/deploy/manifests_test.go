@@ -102,7 +102,7 @@ func TestManifestsAreCurrent(t *testing.T) {
 	}
 	for _, command := range [][]string{{manifests + "/generate", dir}, {"diff", "-ru", manifests, dir}} {
 		if out, err := exec.Command(command[0], command[1:]...).CombinedOutput(); err != nil {
-			t.Fatalf("%s: %v; run make manifests\n%s", command[0], err, out)
+			t.Fatalf("%s: %v; run make generate\n%s", command[0], err, out)
 		}
 	}
 }

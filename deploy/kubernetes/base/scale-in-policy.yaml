@@ -1,4 +1,4 @@
-# Generated from deploy/helm/pontoon. Do not edit: run `make manifests`.
+# Generated from deploy/helm/pontoon. Do not edit: run `make generate`.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:

@@ -1,4 +1,4 @@
-# Generated from deploy/helm/pontoon. Do not edit: run `make manifests`.
+# Generated from deploy/helm/pontoon. Do not edit: run `make generate`.
 # For clients: any pod that is ready.
 apiVersion: v1
 kind: Service

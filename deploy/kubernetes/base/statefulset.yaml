@@ -1,4 +1,4 @@
-# Generated from deploy/helm/pontoon. Do not edit: run `make manifests`.
+# Generated from deploy/helm/pontoon. Do not edit: run `make generate`.
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:

@@ -1,5 +1,6 @@
-// Package golden compares a program's output with files in testdata. `go test PACKAGE -golden.update` writes
-// these files again. So a review shows what a commit changes for users and for other releases.
+// Package golden compares a program's output with files in testdata. `make generate` writes these files again, or
+// `go test PACKAGE -golden.update` for one package. So a review shows what a commit changes for users and for other
+// releases.
 package golden
 
 import (
@@ -60,5 +61,5 @@ func check(t *testing.T, path, text string) {
 		}
 		break
 	}
-	t.Errorf("if this is meant, run go test with -golden.update, and say in the commit what changes for whom")
+	t.Errorf("if this is meant, run make generate or go test -golden.update, and say in the commit what changes for whom")
 }

@@ -1,4 +1,4 @@
-# Generated from deploy/helm/pontoon. Do not edit: run `make manifests`.
+# Generated from deploy/helm/pontoon. Do not edit: run `make generate`.
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 # This names the job. Rules and dashboards for etcd look for jobs with etcd in their names.
