@@ -15,7 +15,12 @@ concurrency:
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 
 jobs:
+  static:
+    uses: ./.github/workflows/stage.yml
+    with:
+      stage: static
   default:
+    needs: static
     strategy:
       fail-fast: false
       matrix:
