@@ -1,6 +1,7 @@
 package placement
 
 import (
+	"slices"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/placement/balancer"
@@ -128,7 +129,9 @@ func (s *Service) addHistory(q *pontoonpb.PlanQuery, state *overview.State, out 
 		steps.SetRest(now, false)
 	}
 	if id := ids.RangeID(q.GetRangeId()); id != 0 {
-		out.Lines = append(out.Lines, steps.Explain(now, state.Cluster, id)...)
+		if slices.ContainsFunc(state.Cluster.Ranges, func(r balancer.Range) bool { return r.Desc.ID == id }) {
+			out.Lines = append(out.Lines, steps.Explain(now, state.Cluster, id)...)
+		}
 		return
 	}
 	if status.State == steplog.AtRest && len(out.Steps)+len(out.UnderWay) > 0 { // the reply is newer than the last plan

@@ -36,6 +36,8 @@ type Trends struct {
 	At, Since time.Duration
 	// ReliefAt is the last time at which a node needed relief. ReliefSince is when that need began, ignoring short gaps.
 	ReliefAt, ReliefSince time.Duration
+	// UsualLoad is the recent low of a node's mean load, which bursts hardly raise.
+	UsualLoad float64
 	// Usable is the number of nodes that can keep voters, and ResizedAt the last time at which it changed.
 	Usable    int
 	ResizedAt time.Duration
@@ -99,6 +101,11 @@ func (t *Trends) ObserveRelief() {
 		t.ReliefSince = t.At
 	}
 	t.ReliefAt = t.At
+}
+
+// ObserveLoad adds a sample of the mean load of a node.
+func (t *Trends) ObserveLoad(mean float64) {
+	t.UsualLoad = min(t.UsualLoad+t.weight(slowWindow)*(mean-t.UsualLoad), mean)
 }
 
 // ObserveUsable records the number of nodes that can keep voters.

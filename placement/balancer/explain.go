@@ -191,10 +191,25 @@ func (p *Planner) levels(n int32) (lines []string) {
 	} else {
 		lines = append(lines, "bytes: "+percent(level[byBytes])+fair)
 	}
-	lines = append(lines, fmt.Sprintf("requests: it is %s utilized; load moves leaders off a node from %s, and replicas from %s",
-		percent(p.usage.reported[n]), percent(strainedFrom), percent(hotFrom)))
+	lines = append(lines, "requests: "+p.describeLoad(n))
 	lines = append(lines, p.usage.describeLimit(n)...)
 	return append(lines, fmt.Sprintf("leaders: %.0f", l.nodes[n].led))
+}
+
+// describeLoad says whether a node's load is a reason to move anything.
+func (p *Planner) describeLoad(n int32) string {
+	u, is := &p.usage, "it is "+percent(p.usage.reported[n])+" utilized"
+	switch {
+	case !p.ledger.nodes[n].Live:
+		return "unknown while it is down"
+	case p.hotFor(n, 0):
+		return is + " while others have room, so it sheds leaders and then replicas where that helps"
+	case n == u.home && p.set.spreadsUnderLoad():
+		return is + "; leaders stay colocated on it below " + percent(saturatedFrom)
+	case u.strained(n):
+		return is + ", so it sheds leaders where that helps, but no replicas"
+	}
+	return is + ", and its load moves nothing"
 }
 
 // availability extends stateText with how long the node has been unreachable.

@@ -53,9 +53,9 @@ func TestExplain(t *testing.T) {
 		{Explain(c, 10), []string{"3 of 3 voters, 2 live", "on a (zone 1): leader", "unreachable for 1h0m0s", "repair queued (d): the"}},
 		{Explain(c, 99), []string{"range 99 not found"}},
 		{ExplainNode(c, nodeID("d")), []string{"d (zone 3) is up: 0 replicas", "receiving 100 snapshots", "repair queued (range 10): the"}},
-		{ExplainNode(c, nodeID("c")), []string{"not eligible for new replicas: it is unreachable"}},
+		{ExplainNode(c, nodeID("c")), []string{"not eligible for new replicas: it is unreachable", "requests: unknown"}},
 		{ExplainNode(c, 99), []string{"node 63 not found"}},
-		{ExplainNode(c, nodeID("b")), []string{"replicas: 167% of its fair share", "bytes: balanced only if", "leaders: 1"}},
+		{ExplainNode(c, nodeID("b")), []string{"replicas: 167% of its fair share", "bytes: balanced only if", "its load moves nothing", "leaders: 1"}},
 		{Explain(c, 10), []string{"the node is up, and holds 167% of its fair share"}},
 		{Explain(parseCluster(t, "a b c", "a* b c"), 10), []string{"on a: leader"}},
 	} {

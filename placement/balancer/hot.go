@@ -20,7 +20,7 @@ import (
 // gives transfers time to take effect, and brief load time to pass.
 var (
 	hotSeconds       = threshold.New("balancer.hotSeconds", 120, 2)
-	saturatedSeconds = threshold.New("balancer.saturatedSeconds", 20, 1)
+	saturatedSeconds = threshold.New("balancer.saturatedSeconds", 30, 1)
 )
 
 func seconds(t *threshold.Size) time.Duration { return time.Duration(t.Get()) * time.Second }

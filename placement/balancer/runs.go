@@ -212,7 +212,7 @@ func (l *layout) join(o *pool, move Move, problem runs.Problem) {
 // joinState says whether range i may join a run. It has to wait after a split, and after it has moved.
 func (p *Planner) joinState(i int32, movedAt, wait time.Duration) runs.State {
 	switch r := &p.ranges[i]; {
-	case r.Scattered || r.Pinned || p.ledger.heavy(r) || r.peakWork() >= hotSizeMin*p.ledger.mean[byLoad]:
+	case r.Scattered || r.Pinned || p.ledger.heavy(r) || r.peakWork() >= hotSizeMin*p.usage.trends.UsualLoad:
 		return runs.Fixed
 	case p.survey.marks[i]&^fresh != 0 || p.queue.goals[i] != nil || r.Unmeasured || p.c.Now-max(movedAt, r.SplitAt) < wait:
 		return runs.Cooling

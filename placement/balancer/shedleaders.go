@@ -124,6 +124,9 @@ func (p *Planner) chainFrom(first int32, led [][]int32, long bool, measure gauge
 	source := p.survey.leaders[first]
 	level, shed := measure(first, source)
 	ceiling := level - max(shed/2, p.set.LeaderTolerance*p.usage.mean)
+	if p.hotFor(source, p.usage.patience(source)) { // a smaller gain will do if it saturates no node: the alternative is a copy
+		ceiling = max(ceiling, min(level-p.set.LeaderTolerance*p.usage.mean/2, saturatedFrom))
+	}
 	after := func(h *hop) float64 {
 		level, added := measure(h.i, h.to)
 		return level + added

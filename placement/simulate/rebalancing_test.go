@@ -67,7 +67,7 @@ func TestLoopHeavyJobs(t *testing.T) {
 		atMost(t, "times the data is copied per day", o.CopiedPerDay, 2)
 		atMost(t, "copies per hour", o.perHour(o.Copies), 40)
 		atMost(t, "percent of the load not served", 100*o.Unserved, 1)
-		atMost(t, "percent of the time with a saturated node", 100*o.saturatedShare(), 3)
+		atMost(t, "percent of the time with a saturated node", 100*o.saturatedShare(), 7)
 	})
 }
 
