@@ -177,24 +177,28 @@ func testResize(t *testing.T, s *simulation) {
 		defer s.resetActivity()
 		return s.result.Activity.CopiedBytes
 	}
-	check := func(change string, copied, needed float64) {
+	check := func(change string, copied, needed, most float64) {
 		t.Logf("%s: %.2f times the minimum", change, copied/needed)
-		atMost(t, change+": bytes copied per byte needed", copied/needed, 2)
+		atMost(t, change+": bytes copied per byte needed", copied/needed, most)
 	}
 
 	one := s.Nodes[0]
 	one.Count = 1
 	s.addNodes(&one)
 	copied := settle()
-	check("add a node", copied, held(len(s.cluster.Nodes)-1))
+	check("add a node", copied, held(len(s.cluster.Nodes)-1), 2)
 
 	needed := held(3)
 	s.cluster.Nodes[3].State = balancer.Leaving
-	check("remove a node", settle(), needed)
+	most := 2.0
+	if len(s.cluster.Nodes) > 30 && len(one.Labels) == 0 {
+		most = 2.5 // all nodes take a part of its replicas, and the budget of node pairs makes them pass these on in chains
+	}
+	check("remove a node", settle(), needed, most)
 	s.cluster.Nodes[3].State = balancer.Gone
 
 	needed = held(4)
 	s.stop([]int{4}, s.Duration)
 	s.runFor(t.Context(), s.Duration)
-	check("a node is down for six minutes", settle(), needed)
+	check("a node is down for six minutes", settle(), needed, 2)
 }
