@@ -126,6 +126,7 @@ func TestLocksOfEvents(t *testing.T) {
 	s.mu.catalog = catalog.New(catalog.Bootstrap{Nodes: []catalog.Node{{ID: 1, DiskID: 1}}})
 	s.reports.forget()
 	s.reports.seen.events, s.reports.seen.unsaved = []*pontoonpb.Event{{Text: "something"}}, true
+	s.reports.seen.steps = storedSteps(nil, time.Time{}) // as after a leader's first plan
 	s.look(&balancer.Cluster{Now: time.Hour}, &balancer.Plan{}, balancer.Work{})
 	if !proposed {
 		t.Error("the event was not written down")
