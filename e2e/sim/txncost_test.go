@@ -192,7 +192,7 @@ func TestTxnsThroughLeaderTransfers(t *testing.T) {
 		r := newCostRig(t)
 		for _, callers := range []int{5, 30} {
 			for round := 1; !r.transferUnderTxns(t, callers); round++ {
-				if round == 20 {
+				if round == 100 { // with many callers, few rounds hit an attempt
 					t.Fatalf("%d callers: no attempt has lost its locks", callers)
 				}
 			}
