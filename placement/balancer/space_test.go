@@ -119,7 +119,7 @@ func TestLastResortShedding(t *testing.T) {
 // TestCopyThatClosesItsNodeIsKept: with these seeds, the only node of a zone is nearly full as soon as the replicas
 // that return to it have been copied. The planner must promote them, and not remove them and copy them again.
 func TestCopyThatClosesItsNodeIsKept(t *testing.T) {
-	for _, seed := range []int{12, 272, 432} {
+	for _, seed := range []int{172, 396, 489} {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) { shedAsLastResort(t, seed) })
 	}
 }
