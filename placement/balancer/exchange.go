@@ -157,8 +157,8 @@ func (x *exchanger) permits(e *exchange) bool {
 	return false
 }
 
-// keepsPairs reports whether the copysets after an exchange fit the budget of node pairs. There is none while an operator
-// has paused the scheduler that enforces it.
+// keepsPairs reports whether the copysets after an exchange fit the budget of node pairs. The budget is ignored while an
+// operator has paused the scheduler that enforces it.
 func (x *exchanger) keepsPairs(e *exchange) bool {
 	added := x.pool.pairs.New(e.to) + x.pool.pairs.New(e.backTo)
 	return added == 0 || x.set.Paused[Replicas] || x.pool.pairs.Len()+added <= copyset.PairBudget(x.pool.usable, x.pool.target)
