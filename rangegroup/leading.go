@@ -55,6 +55,7 @@ func (r *Replica) giveUpInDoubt(before time.Time, reason string) {
 // startLeading begins a term.
 func (r *Replica) startLeading(s multiraft.Status) {
 	r.lead = &lead{term: s.Term, pipeline: pipeline.New(r.host.pipelines, owner{r}, r.id, s.Term, s.Last)}
+	r.load.leasedBytes.Store(-1)
 	r.host.metrics.terms.Inc()
 }
 
@@ -139,6 +140,7 @@ func (r *Replica) advance(g group) {
 		}
 		r.load.leases.Store(int64(l.pipeline.LeaseRecords().Len()))
 		r.load.leasesByUser.Store(l.pipeline.LeaseRecords().Counts())
+		r.load.leasedBytes.Store(l.pipeline.LeasedBytes())
 		r.maybeTransfer(g, l)
 		r.maybeChange(g, l)
 	}

@@ -23,6 +23,8 @@ type Status struct {
 	Work                                 int64 // see package cost
 	// Leases is the number of lease records in the range. Only a serving leader knows it.
 	Leases int64
+	// LeasedBytes estimates the size of the range's index of leased keys. It is -1 until a leader has loaded it.
+	LeasedBytes int64
 }
 
 // load counts what a replica did since it was opened.
@@ -30,7 +32,7 @@ type load struct {
 	writes, reads, writeBytes heat.Counter
 	work, readBytes           atomic.Int64
 	maxRevision               atomic.Int64
-	leases                    atomic.Int64
+	leases, leasedBytes       atomic.Int64
 	leasesByUser              atomic.Pointer[leasestate.Counts] // nil unless it is a serving leader
 	collected                 atomic.Int64                      // up to which floor versions were removed
 	// diverted counts the reads that followers have served in this leader's place. Only leaders report to placement, which
@@ -64,6 +66,7 @@ func (r *Replica) status() Status {
 		MaxRevision: ids.Revision(r.load.maxRevision.Load()),
 		Writes:      r.load.writes.Load(), Reads: r.load.reads.Load(), Work: r.load.work.Load(),
 		WriteBytes: r.load.writeBytes.Load(), ReadBytes: r.load.readBytes.Load(), Leases: r.load.leases.Load(),
+		LeasedBytes: r.load.leasedBytes.Load(),
 	}
 	diverted := r.load.diverted.Load()
 	st.Reads, st.Work = st.Reads+diverted, st.Work+diverted*cost.Request

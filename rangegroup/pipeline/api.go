@@ -220,3 +220,6 @@ func (pl *Pipeline) reject(b *batch, why error) {
 		pl.queue.finish(b.items[i].p, nil, why)
 	}
 }
+
+// LeasedBytes estimates the size of the range's index of leased keys.
+func (pl *Pipeline) LeasedBytes() int64 { return pl.leases.Bytes() }

@@ -73,6 +73,9 @@ func NewAttachments(s Service, pending func(ids.Span) Pending) *Attachments {
 	return &Attachments{service: s, pending: pending, regs: make(map[int64][]*Registration)}
 }
 
+// Bytes estimates the size of the applied attachments in the engine.
+func (t *Attachments) Bytes() int64 { return t.keys.Bytes() }
+
 // of returns the registrations of a lease, oldest first.
 func (t *Attachments) of(id int64) []*Registration { return t.regs[id] }
 

@@ -22,6 +22,8 @@ type Name struct {
 type Index struct {
 	// An ID has several incarnations only while the revocation of an earlier one is in progress.
 	leases map[int64][]*keySet
+	// keys is the number of attached keys, and keyBytes their total length.
+	keys, keyBytes int64
 }
 
 type keySet struct {
@@ -59,7 +61,21 @@ func (x *Index) Attach(n Name, key []byte) {
 		s = newKeySet(n.Incarnation)
 		x.leases[n.ID] = append(x.leases[n.ID], s)
 	}
+	before := treeOf(s).Len()
 	treeOf(s).Load(string(key))
+	x.count(key, treeOf(s).Len()-before)
+}
+
+func (x *Index) count(key []byte, change int) {
+	x.keys, x.keyBytes = x.keys+int64(change), x.keyBytes+int64(change*len(key))
+}
+
+// Bytes estimates the size of the records behind the index: one for each key, and for each lease a registration, which
+// names three keys.
+func (x *Index) Bytes() int64 {
+	const perRecord = 32
+	leases := int64(len(x.leases))
+	return (x.keys+leases)*perRecord + x.keyBytes + 3*leases*(x.keyBytes/max(x.keys, 1))
 }
 
 // Has reports whether a key is attached to a lease.
@@ -71,7 +87,9 @@ func (x *Index) Has(n Name, key []byte) bool {
 // Detach removes a key from every incarnation of a lease.
 func (x *Index) Detach(id int64, key []byte) {
 	sets := slices.DeleteFunc(x.leases[id], func(s *keySet) bool {
+		before := treeOf(s).Len()
 		treeOf(s).Delete(string(key))
+		x.count(key, treeOf(s).Len()-before)
 		return treeOf(s).Len() == 0
 	})
 	if len(sets) == 0 {
