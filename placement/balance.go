@@ -173,7 +173,7 @@ func (s *Service) clusterOf(ranges []*ids.Descriptor) *balancer.Cluster {
 	now := s.cfg.Clock.Now()
 	s.mu.Lock()
 	nodes, set, voters := s.mu.catalog.Nodes(), s.settings(s.mu.catalog), s.mu.voters
-	jobs := s.mu.catalog.Jobs()
+	jobs, firstOnDemand := s.mu.catalog.Jobs(), s.mu.catalog.FirstOnDemand()
 	limits, _ := s.mu.catalog.Setting(setting.Shares)
 	s.mu.Unlock()
 	c := &balancer.Cluster{Now: now, Settings: set, Ranges: make([]balancer.Range, 0, len(ranges))}
@@ -181,7 +181,7 @@ func (s *Service) clusterOf(ranges []*ids.Descriptor) *balancer.Cluster {
 	for chunk := range slices.Chunk(ranges, rangesPerLock) {
 		st.mu.Lock()
 		for _, d := range chunk {
-			r := balancer.Range{Desc: d, Kept: d.Kept}
+			r := balancer.Range{Desc: d, Kept: d.Kept, Inherited: d.ID < firstOnDemand}
 			if d.ID == ids.PlacementRange {
 				r.Leader = s.cfg.Node
 				for _, v := range voters {
@@ -254,7 +254,8 @@ func fillRange(r *balancer.Range, rs *rangeReport, now time.Duration) {
 	if d := p.GetDivision(); d != nil {
 		r.Division = &cost.Division{Keys: d.Keys, Obstacle: d.Obstacle}
 	}
-	r.HotKey, r.Leases, r.Unmeasured = p.GetHotKey(), p.GetLeases(), p.GetUnmeasured()
+	r.HotKey, r.Leases, r.Unmeasured = p.GetHotKey(), p.GetLeases(), p.GetUnmeasured() || !rs.describes(r.Desc)
+	r.History, r.LeasedBytes = p.GetHistory(), p.GetLeasedBytes()
 	r.CaughtUp = slices.Grow(r.CaughtUp, len(p.GetCaughtUp()))
 	for _, n := range p.GetCaughtUp() {
 		r.CaughtUp = append(r.CaughtUp, ids.NodeID(n))
@@ -269,7 +270,7 @@ func (s *Service) nodeLocked(now time.Duration, n catalog.Node) balancer.Node {
 	out := balancer.Node{ID: n.ID, Name: n.Name, Labels: n.Labels, State: balancer.NodeState(n.State)}
 	if st := s.reports.nodes[n.ID]; st != nil {
 		out.CapacityBytes, out.FreeBytes, out.Full = st.report.GetCapacityBytes(), st.report.GetFreeBytes(), st.report.GetFull()
-		out.Reserved, out.DataBytes = st.reserved.bytes, st.report.GetDataBytes()
+		out.Reserved, out.DataBytes, out.DiskBytes = st.reserved.bytes, st.report.GetDataBytes(), st.report.GetDiskBytes()
 		out.CPUs, out.UsedCPUs = st.report.GetCpus(), st.report.GetUsedCpus()
 		out.QueueWait = time.Duration(st.report.GetQueueUs()) * time.Microsecond
 		out.SyncLatency = time.Duration(st.report.GetSyncUs()) * time.Microsecond

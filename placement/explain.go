@@ -50,6 +50,9 @@ func (s *Service) explain(q *pontoonpb.PlanQuery) (*pontoonpb.PlanReply, error) 
 	if q.GetQuotas() {
 		return s.quotaList(), nil
 	}
+	if q.GetRangeLimit() {
+		return &pontoonpb.PlanReply{RangeLimit: rangeLimit(s.clusterOf(nil))}, nil
+	}
 	if q.GetRules() != nil {
 		return s.ruleReport(q.Rules)
 	}
@@ -58,7 +61,7 @@ func (s *Service) explain(q *pontoonpb.PlanQuery) (*pontoonpb.PlanReply, error) 
 	}
 	c := s.cluster()
 	margin := balancer.Tolerance(c)
-	out := &pontoonpb.PlanReply{Tolerance: uint32(margin.Nodes), FaultTolerance: overview.FaultTolerance(c)}
+	out := &pontoonpb.PlanReply{Tolerance: uint32(margin.Nodes), FaultTolerance: overview.FaultTolerance(c), RangeLimit: rangeLimit(c)}
 	now := *c
 	c.Nodes = slices.Clone(c.Nodes)
 	supposed, err := s.suppose(c, q)
@@ -107,6 +110,11 @@ func (s *Service) explain(q *pontoonpb.PlanQuery) (*pontoonpb.PlanReply, error) 
 		out.Says = append(out.Says, overview.RuleWarnings(c)...)
 	}
 	return out, nil
+}
+
+func rangeLimit(c *balancer.Cluster) *pontoonpb.RangeLimit {
+	limit := c.RangeLimit()
+	return &pontoonpb.RangeLimit{Bytes: limit.Split, MergeBytes: limit.Merge, Automatic: c.Settings.OnDemand, Why: limit.Why}
 }
 
 // suppose applies to a snapshot the command that a query previews. It reports whether the query has such a command.

@@ -115,7 +115,11 @@ func checkMerge(c *balancer.Cluster, left, right *balancer.Range) (undone string
 	if _, err := align(c, left, right); err != nil {
 		return "", err
 	}
-	if limit, _ := c.Settings.SplitsAt(); left.Bytes+right.Bytes > limit {
+	if leased := left.LeasedBytes + right.LeasedBytes; leased > balancer.LeasedBytesMax {
+		return fmt.Sprintf("the ranges' leased keys take %s together, and a range with more than %s is slow to elect a leader",
+			humanize.Bytes(leased), humanize.Bytes(balancer.LeasedBytesMax)), nil
+	}
+	if limit := c.RangeLimit().Split; left.Bytes+right.Bytes > limit {
 		return fmt.Sprintf("the ranges hold %s together, and the split scheduler splits those with more than %s of current data",
 			humanize.Bytes(left.Bytes+right.Bytes), humanize.Bytes(limit)), nil
 	}

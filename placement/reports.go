@@ -1,6 +1,7 @@
 package placement
 
 import (
+	"bytes"
 	"maps"
 	"slices"
 	"sync"
@@ -69,6 +70,18 @@ type rangeReport struct {
 	appeared time.Duration
 	// inherited is the last report of the previous leader.
 	inherited *pontoonpb.RangeReport
+	// end is where the range ended when its report last had the directory's generation. resized is set while it ends elsewhere.
+	end     []byte
+	resized bool
+}
+
+// describes reports whether the reported size is that of the range's present span, and not from before a split or a merge.
+func (r *rangeReport) describes(d *ids.Descriptor) bool {
+	if r.report.GetGeneration() >= uint64(d.Generation) || r.end == nil {
+		r.end = d.Span.End
+	}
+	r.resized = !bytes.Equal(r.end, d.Span.End)
+	return !r.resized
 }
 
 // rates returns a range's requests per second and its cost. A new leader has no sample yet. If the range counted as idle
@@ -187,6 +200,7 @@ func (s *reports) take(now time.Duration, r *pontoonpb.NodeReport) (whole bool) 
 		}
 		if rr.GetUnmeasured() && rr.GetGeneration() == st.report.GetGeneration() {
 			rr.Bytes = max(rr.Bytes, st.report.GetBytes()) // the previous leader had a better estimate
+			rr.History = max(rr.History, st.report.GetHistory())
 		}
 		if st.leader != node || st.report.GetTerm() != rr.GetTerm() { // a transfer sets the leader before it reports
 			st.inherited = st.report

@@ -65,10 +65,10 @@ func (s *reports) followCopies(c *balancer.Cluster) {
 		}
 		return r.Bytes
 	}
-	inFlight := map[ids.NodeID][]*balancer.Range{}
+	inFlight, largest := map[ids.NodeID][]*balancer.Range{}, set.SplitBytes
 	for i := range c.Ranges {
 		r := &c.Ranges[i]
-		total += size(r)
+		total, largest = total+size(r), max(largest, size(r))
 		if r.Doing != nil && r.Doing.Kind == balancer.AddLearner {
 			inFlight[r.Doing.Node] = append(inFlight[r.Doing.Node], r)
 		}
@@ -84,7 +84,7 @@ func (s *reports) followCopies(c *balancer.Cluster) {
 		n := &c.Nodes[i]
 		if st := s.nodes[n.ID]; st != nil {
 			if !st.reserved.followed() {
-				st.reserved.set(inherited, uint64(b2i(s.plan == nil))*min(total, uint64(set.MovesPerNode)*set.SplitBytes))
+				st.reserved.set(inherited, uint64(b2i(s.plan == nil))*min(total, uint64(set.MovesPerNode)*largest))
 			}
 			st.reserved.endAll()
 			for _, r := range inFlight[n.ID] {
@@ -105,13 +105,10 @@ func (s *reports) reserveLocked(step balancer.Step, set *balancer.Settings) (ref
 		return ""
 	}
 	n, r := s.nodes[step.Node], s.ranges[step.Range]
-	if n == nil || r == nil || !n.reserved.followed() {
+	if n == nil || r == nil || r.resized || !n.reserved.followed() {
 		return "waiting: the range's size or the target's free space has not been reported yet"
 	}
 	needed := n.reserved.bytes + r.report.GetBytes()
-	if r.report.GetGeneration() < uint64(step.Generation) {
-		needed += set.SplitBytes // the size may predate a merge
-	}
 	if n.report.GetFull() || float64(needed) > space.Room(n.report.GetCapacityBytes(), n.report.GetFreeBytes(), set.FreeMin) {
 		return "waiting: the target has too little disk space beside its other copies"
 	}

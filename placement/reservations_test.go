@@ -24,6 +24,7 @@ func TestReservations(t *testing.T) {
 		"reports predate the copy's end":   settled + "yes learner plan report report no caught-up plan no report no plan report yes",
 		"the last leader's copy continues": "learner " + settled + "plan report report no",
 		"the size may predate a merge":     settled + "merge no",
+		"other changes keep the size":      settled + "change yes",
 	} {
 		var s reports
 		s.forget()
@@ -47,7 +48,15 @@ func TestReservations(t *testing.T) {
 			case "caught-up":
 				first.CaughtUp = append(first.CaughtUp, 4)
 			case "merge":
-				step.Generation++
+				rs, merged := s.ranges[first.Desc.ID], *first.Desc
+				rs.describes(first.Desc)
+				merged.Generation, merged.Span.End = 2, ids.UserSpace.End
+				rs.describes(&merged)
+			case "change":
+				rs, changed := s.ranges[first.Desc.ID], *first.Desc
+				rs.describes(first.Desc)
+				changed.Generation = 2
+				rs.describes(&changed)
 			default:
 				if (s.reserveLocked(step, &set) == "") != (event == "yes") {
 					t.Errorf("%s: event %d of %q does not hold", name, i+1, events)

@@ -37,6 +37,7 @@ func (s *Service) settings(b *catalog.Catalog) balancer.Settings {
 	set, _ := SettingsOf(s.cfg.Balance, raw, choice) // status reports invalid fields
 	set.Home, set.FollowMembers = s.cfg.Node, followsMembers(b)
 	set.Rules = b.Rules()
+	set.OnDemand = b.Has(catalog.FeatureSplitOnDemand) && set.SplitBytes == 0 && set.MergeBytes == 0
 	return set
 }
 

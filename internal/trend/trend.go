@@ -125,7 +125,9 @@ func (t *Trends) weight(window time.Duration) float64 {
 type Sample struct {
 	Span        ids.Span
 	Load, Bytes float64
-	Unmeasured  bool
+	// Live is the part of Bytes that is known not to be history.
+	Live       float64
+	Unmeasured bool
 }
 
 // ObserveRanges fills in Ranges from the samples of count ranges in key order. A range inherits the trends of the one
@@ -154,6 +156,7 @@ func (t *Trends) ObserveRanges(last *Trends, count int, sample func(i int) Sampl
 		r.Peak = max(r.Load, r.Peak-slow*r.Peak)
 		if !s.Unmeasured {
 			r.observeSize(s.Bytes, slow)
+			r.settled = max(r.settled, s.Live)
 		}
 		t.Ranges[i] = r
 	}

@@ -42,7 +42,9 @@ func TestRandomReports(t *testing.T) {
 		var samples []Sample
 		for start, end := 'a', 'b'; end <= 'h'; end++ {
 			if end == 'h' || random.IntN(10) > 0 {
-				samples = append(samples, Sample{span(string(start), string(end)), random.Float64(), random.Float64(), random.IntN(5) == 0})
+				s := Sample{Span: span(string(start), string(end)), Load: random.Float64(), Bytes: random.Float64(), Unmeasured: random.IntN(5) == 0}
+				s.Live = s.Bytes * random.Float64()
+				samples = append(samples, s)
 				start = end
 			}
 		}
@@ -53,7 +55,7 @@ func TestRandomReports(t *testing.T) {
 			t.Fatal("the last trends have changed")
 		}
 		for i, r := range next.Ranges {
-			if !(r.Load >= 0 && r.Load <= r.Peak && r.Peak <= 1 && r.Recent() > -1e-9) || !samples[i].Unmeasured && r.Recent() > samples[i].Bytes {
+			if !(r.Load >= 0 && r.Load <= r.Peak && r.Peak <= 1 && r.Recent() > -1e-9) || !samples[i].Unmeasured && r.Recent() > samples[i].Bytes-samples[i].Live {
 				t.Fatalf("%+v after %+v", r, samples[i])
 			}
 		}

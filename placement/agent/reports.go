@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/multiraft"
+	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -114,6 +115,7 @@ func (r *reporter) report(whole bool) *pontoonpb.NodeReport {
 	}
 	free, capacity, _ := a.engine.DiskFree()
 	m.FreeBytes, m.CapacityBytes, m.Full = a.measureSpace(free, capacity)
+	m.DiskBytes = capacity
 	m.Quotas, m.QuotaDigest = a.quotaDemand(), a.deps.Quotas.Digest()
 	r.figures(m)
 	a.measurements(m)
@@ -183,6 +185,9 @@ func (r *reporter) describe(s *rangegroup.Status, all bool) *pontoonpb.RangeRepo
 	}
 	size := r.a.ranges.DataSize(id)
 	splitKey := r.splitKey(s, size)
+	if s.LeasedBytes < 0 && size.Bytes > balancer.LeasedBytesMax {
+		size.Measured = false // or placement might merge it before its leased keys are counted
+	}
 	news := o.measureQuotas(r.a.ranges, id) || busy || o.busy || changed || !slices.Equal(near, o.near) ||
 		s.Leases != o.leases || size.Bytes != o.bytes || size.Measured != o.measured || !bytes.Equal(splitKey, o.splitKey)
 	if !news && !all {
@@ -195,6 +200,7 @@ func (r *reporter) describe(s *rangegroup.Status, all bool) *pontoonpb.RangeRepo
 		RangeId: uint64(id), Term: s.Raft.Term, Generation: uint64(s.Descriptor.Generation),
 		Writes: o.writeRate.add(writes), Reads: o.readRate.add(reads), Quotas: o.quotas, QuotasUnknown: o.quotasUnknown,
 		Bytes: size.Bytes, Unmeasured: !size.Measured, Cost: float64(o.meter.cost), Worker: o.meter.worker,
+		History: size.History, LeasedBytes: uint64(max(s.LeasedBytes, 0)),
 	}
 	r.describeSplit(p, s, splitKey)
 	o.near, o.leases, o.bytes, o.measured, o.splitKey = near, s.Leases, size.Bytes, size.Measured, splitKey

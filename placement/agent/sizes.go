@@ -3,6 +3,7 @@ package agent
 import (
 	"context"
 
+	"github.com/pontoon-kv/pontoon/internal/setting"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/rangegroup"
@@ -39,16 +40,20 @@ func (a *Agent) searchSplit(s splitSearch) {
 	}
 }
 
-// splitKey returns the key at which a range should be split for its size or its leases, or nil. It requests a search
+// splitKey returns the key at which a range can be split for its size or its leases, or nil. It requests a search
 // if the last one is missing or outdated.
 func (r *reporter) splitKey(s *rangegroup.Status, size rangegroup.DataSize) []byte {
+	limit := r.splitBytes
+	if s.LeasedBytes > balancer.LeasedBytesMax { // a larger splitBytes must not slow down elections
+		limit = min(limit, uint64(setting.SplitBytes.Default))
+	}
 	// History counts only against a higher limit, because the next compaction usually removes it.
 	exceeds := func(bytes uint64) bool {
-		return bytes > size.History+r.splitBytes || bytes > balancer.HistoryFactor*r.splitBytes
+		return bytes > size.History+limit || bytes > balancer.HistoryFactor*limit
 	}
 	// The bytes written since the last search may have overwritten keys or added new ones. Up to a quarter of the split
 	// size is assumed to be growth; the rest counts towards a split only after another search.
-	unscanned := size.Added - min(size.Added, r.splitBytes/4)
+	unscanned := size.Added - min(size.Added, limit/4)
 	large, due := exceeds(size.Bytes), exceeds(size.Bytes-min(size.Bytes, unscanned))
 	outdated := large && (unscanned > 0 || !size.Measured)
 	if ids.SystemSpan.Covers(s.Descriptor.Span) { // its records are not versioned, so their size is not tracked

@@ -98,6 +98,8 @@ type Node struct {
 	Expected bool
 	// CapacityBytes and FreeBytes are those of the node's disk. 0 means unknown.
 	CapacityBytes, FreeBytes uint64
+	// DiskBytes is the size of the whole disk, if a quota makes CapacityBytes smaller.
+	DiskBytes uint64
 	// Reserved is the size of the copies to the node that FreeBytes may not reflect yet. DataBytes is the disk space
 	// that its engine uses, or 0 if that is unknown.
 	Reserved, DataBytes uint64
@@ -130,8 +132,10 @@ type Range struct {
 	// Bytes is the size of all versions before compression. If Unmeasured is set, it may be far too low.
 	Bytes      uint64
 	Unmeasured bool
-	// Leases is the number of lease records in the range.
-	Leases uint64
+	// History is the part of Bytes that a compaction could remove.
+	History uint64
+	// Leases is the number of lease records in the range. LeasedBytes is the size of its index of leased keys.
+	Leases, LeasedBytes uint64
 	// Writes and Reads are requests per second, smoothed.
 	Writes, Reads float64
 	// Cost is the leader's work per second (see package cost), and Worker the share of the time in which the range
@@ -149,6 +153,9 @@ type Range struct {
 	// HotKey says that a single key causes the load, so that a split would not help. Kept says that an
 	// operator split at the range's start, so that the range is not merged into its left neighbour.
 	HotKey, Kept bool
+	// Inherited says that an import, a restore or an earlier release made the boundary at the range's start, so that it
+	// is no sign of load that may return.
+	Inherited bool
 	// ChangedAt is the time at which placement last split, merged or moved the range. SplitAt is the time of
 	// its last split, on either side. A range that has just changed is not moved for its size or load, and a
 	// range that was just split is not merged.

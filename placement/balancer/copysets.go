@@ -44,7 +44,7 @@ func (x *setIndex) nodes() (nodes [][]int32) {
 	return nodes
 }
 
-// balanceCounts evens out the nodes' numbers of replicas, pool by pool.
+// balanceCounts evens out the weights of the nodes' replicas, pool by pool.
 func (p *Planner) balanceCounts() {
 	if p.ledger.partitioned || !slices.ContainsFunc(p.pools.all, (*pool).hasChoice) {
 		return
@@ -79,8 +79,9 @@ func (l *layout) layOut(o *pool) bool {
 			var buf [8]int32
 			s := index.of(l.queue.finalNodes(int32(i), buf[:0]))
 			l.sets[i] = s
-			index.sets[s].Ranges++
-			o.ranges = append(o.ranges, int32(i))
+			weight := l.survey.weight(int32(i))
+			index.sets[s].Ranges += weight
+			o.ranges, o.weight, o.heaviest = append(o.ranges, int32(i)), o.weight+weight, max(o.heaviest, weight)
 		}
 	}
 	if len(o.ranges) == 0 {
@@ -100,20 +101,21 @@ func (l *layout) layOut(o *pool) bool {
 		o.count(s.Nodes, s.Ranges)
 	}
 	o.sets = index.nodes()
-	l.setQuotas(o, len(o.ranges))
+	l.setQuotas(o)
 	if l.set.Paused[Replicas] {
 		return true
 	}
-	problem := l.problem(o)
-	defects := problem.Check(index.sets)
-	return defects.Total() == 0 || l.changeLayout(o, problem, &index, defects)
+	for n := range int32(nodes) {
+		o.needsPieces = o.needsPieces || l.ledger.needsPiece(o, n)
+	}
+	return l.ledger.defects(o, o.placed, o.pairs).Total() == 0 || !l.weighed(o) || l.changeLayout(o, &index)
 }
 
-// count adds ranges to a copyset, or removes them if the number is negative.
-func (o *pool) count(nodes []int32, ranges int) {
-	o.pairs.Add(nodes, ranges)
+// count adds a weight to a copyset, or removes it if it is negative.
+func (o *pool) count(nodes []int32, weight int) {
+	o.pairs.Add(nodes, weight)
 	for _, n := range nodes {
-		o.placed[n] += ranges
+		o.placed[n] += weight
 	}
 }
 
@@ -138,31 +140,45 @@ func (l *layout) problem(o *pool) *copyset.Problem {
 }
 
 // changeLayout queues the moves to a better layout, unless that has as many defects; then it returns false. No other
-// rebalancing move adds a defect, so layouts cannot oscillate.
-func (l *layout) changeLayout(o *pool, problem *copyset.Problem, index *setIndex, defects copyset.Defects) bool {
-	a := l.assign(o, index, problem.Solve(index.sets))
-	for _, m := range a.moves {
-		index.sets[l.sets[m.i]].Ranges--
-		index.sets[m.to].Ranges++
+// rebalancing move adds a defect, so layouts cannot oscillate. If ranges are too large for that layout, they are halved first.
+func (l *layout) changeLayout(o *pool, index *setIndex) bool {
+	problem := l.problem(o)
+	k := l.sketch(o, problem, index, nil)
+	before, filled := k.defects(), false
+	if o.heaviest > 1 && len(o.ranges)*o.target <= fillRangesMax*o.usable {
+		unmet := k.fill()
+		if l.halveForLayout(o, unmet) {
+			return true
+		}
+		filled = len(unmet) == 0 && k.defects().Total() == 0
 	}
-	if problem.Check(index.sets).Total() >= defects.Total() {
+	if !filled {
+		solved := l.sketch(o, problem, index, l.assign(o, index, o.solve(problem, index)).moves)
+		if o.heaviest > 1 {
+			solved.trim()
+		}
+		if solved.defects().Total() < k.defects().Total() {
+			k = solved
+		}
+	}
+	if k.defects().Total() >= before.Total() {
 		return false
 	}
 	move := Move{Scheduler: Replicas, Reason: "evens out replicas by disk size", absent: l.ledger.absent}
 	if slices.ContainsFunc(problem.Order, func(n int32) bool {
-		return l.ledger.nodes[n].limited && problem.Nodes[n].Excess(o.placed[n], l.set.Tolerance) > 0
+		return l.ledger.nodes[n].limited && l.ledger.excess(o, n, o.placed[n], 1) > 0
 	}) {
 		move.Reason = "evens out replicas by what the nodes can serve"
 	}
 	if o.barred != nil {
 		move.Reason += " among the nodes that its rule allows"
 	}
-	if defects.Replicas == 0 {
+	if before.Replicas == 0 {
 		move.Reason, move.Gradual, move.optional = "reduces the node pairs that share a range", true, true
 	}
 	grows := slices.ContainsFunc(problem.Order, func(n int32) bool { return o.placed[n] == 0 })
 	goals := map[int32]*goal{}
-	for _, m := range a.moves {
+	for _, m := range k.moves() {
 		l.sets[m.i] = m.to
 		if l.queue.freesSpace(m.i) { // a move off a full disk keeps its reason and its urgency
 			old := l.queue.goals[m.i]
@@ -175,7 +191,7 @@ func (l *layout) changeLayout(o *pool, problem *copyset.Problem, index *setIndex
 		l.queue.redirect(m.i, goals[m.to])
 	}
 	if o.sets = index.nodes(); grows {
-		a.regroup(o, move)
+		l.regroup(o, move)
 	}
 	return true
 }
@@ -184,7 +200,7 @@ func (l *layout) changeLayout(o *pool, problem *copyset.Problem, index *setIndex
 type assignment struct {
 	*layout
 	index  *setIndex
-	need   []int     // by set: ranges that it still lacks
+	need   []int     // by set: the weight that it still lacks
 	of     [][]int32 // by node: the sets of the new layout
 	loose  []int32   // ranges that have to leave their sets
 	placed [][]int32 // by range: its nodes in the new layout, once they are known
@@ -211,15 +227,19 @@ func (l *layout) assign(o *pool, index *setIndex, better []copyset.Set) *assignm
 	for overlap := o.target; overlap > 0; overlap-- {
 		a.match(func(i int32) int32 { return a.nearest(i, overlap, false) })
 	}
+	open := all
 	a.match(func(i int32) int32 {
-		for len(all) > 0 && a.need[all[0]] == 0 {
-			all = all[1:]
+		for len(open) > 0 && a.need[open[0]] <= 0 {
+			open = open[1:]
 		}
-		if at := slices.IndexFunc(all, func(s int32) bool { return a.takes(s, i) }); at >= 0 {
-			return all[at]
+		if at := slices.IndexFunc(open, func(s int32) bool { return a.takes(s, i) }); at >= 0 {
+			return open[at]
 		}
 		return -1
 	})
+	if o.heaviest > 1 {
+		a.placeRest(all)
+	}
 	return a
 }
 
@@ -237,8 +257,8 @@ func (a *assignment) loosen(order []int32) {
 			}
 			switch set := a.sets[i]; {
 			case own != rank:
-			case a.need[set] > 0 || stays:
-				a.need[set] = max(a.need[set]-1, 0)
+			case a.lacks(set, i) || stays:
+				a.need[set] -= a.survey.weight(i)
 				a.placed[i] = a.index.sets[set].Nodes
 			default:
 				a.loose = append(a.loose, i)
@@ -252,7 +272,7 @@ func (a *assignment) match(find func(i int32) int32) {
 	a.loose = slices.DeleteFunc(a.loose, func(i int32) bool {
 		to := find(i)
 		if to >= 0 {
-			a.need[to]--
+			a.need[to] -= a.survey.weight(i)
 			a.placed[i] = a.index.sets[to].Nodes
 			a.moves = append(a.moves, assigned{i, to})
 		}
@@ -269,7 +289,7 @@ func (a *assignment) nearest(i int32, overlap int, closed bool) int32 {
 			continue
 		}
 		for _, s := range a.of[rep.node()] {
-			if a.need[s] == 0 {
+			if !a.lacks(s, i) {
 				continue
 			}
 			common := a.survey.replicasOn(i, a.index.sets[s].Nodes)
@@ -299,16 +319,22 @@ func (a *assignment) beside(i, set int32) (common int) {
 }
 
 func (a *assignment) takes(set, i int32) bool {
-	nodes := a.index.sets[set].Nodes
-	return a.need[set] > 0 && a.queue.admits(i, nodes, false) && !a.abandonsCopy(i, nodes)
+	return a.lacks(set, i) && a.mayMove(i, a.index.sets[set].Nodes)
+}
+
+// lacks reports whether a set is closer to its new weight with range i than without it.
+func (a *assignment) lacks(set, i int32) bool { return 2*a.need[set] >= a.survey.weight(i) }
+
+func (l *layout) mayMove(i int32, nodes []int32) bool {
+	return l.queue.admits(i, nodes, false) && !l.abandonsCopy(i, nodes)
 }
 
 // abandonsCopy reports whether moving range i to a set would drop its learner from a node that is nearly full, but not
 // short of space. That copy may be what closed the node: without it the node would open, and the previous layout would
 // be the better one again.
-func (a *assignment) abandonsCopy(i int32, nodes []int32) bool {
-	return slices.ContainsFunc(a.survey.replicasOf(i), func(s replica) bool {
-		n := &a.ledger.nodes[s.node()]
-		return s.learner() && n.member() && a.ledger.lacksSpace(n) && !n.short && !slices.Contains(nodes, s.node())
+func (l *layout) abandonsCopy(i int32, nodes []int32) bool {
+	return slices.ContainsFunc(l.survey.replicasOf(i), func(s replica) bool {
+		n := &l.ledger.nodes[s.node()]
+		return s.learner() && n.member() && l.ledger.lacksSpace(n) && !n.short && !slices.Contains(nodes, s.node())
 	})
 }

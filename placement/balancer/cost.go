@@ -73,6 +73,19 @@ func (s *survey) tooCostlyToMerge(i int32) bool {
 		load >= costlyFrom*s.ledger.splitLoad
 }
 
+// spreadsLoad reports whether load needs the boundary between range i and its left neighbor. If their leaders are colocated,
+// a merge only saves work, unless the result would be divided again.
+func (s *survey) spreadsLoad(i int32) bool {
+	home := s.leaders[i]
+	if costly := s.tooCostlyToMerge(i); !costly || !s.set.OnDemand || s.byRate || home < 0 || home != s.leaders[i-1] || home != s.ledger.home() {
+		return costly
+	}
+	a := &s.ledger.nodes[home]
+	// On a machine without an idle CPU, a second worker adds nothing, and waits inflate the workers' time.
+	needsWorkers := s.ranges[i-1].Worker+s.ranges[i].Worker >= mergeShare*saturatedFrom && a.MachineBusy < overloadedFrom
+	return a.CPUs == 0 || needsWorkers || s.pools[i].hasChoice() && a.utilization() >= saturatedFrom/2
+}
+
 // describeCost returns the lines of Explain about a range's cost.
 func (l *ledger) describeCost(g *group) []string {
 	if g.r.Cost < 1 || g.leader < 0 || l.capacity == 0 {

@@ -32,6 +32,8 @@
 //	layout     copysets.go  the copyset of each range; runs.go keeps adjacent ranges together
 //	draft      draft.go     the steps and refusals so far, and the limits of each scheduler
 //
+// Ranges are as large as the cluster allows: start with rangesize.go.
+//
 // No copy is planned unless it fits on its target (fit.go). What fits nowhere is summed up in shortfall.go.
 //
 // Load moves leaders and replicas only to relieve a node: start with hot.go. Whether leaders are gathered or spread is

@@ -61,12 +61,12 @@ func (x *exchanger) sample(exempt func(i int32) bool) {
 	seen := make([]int, len(x.ledger.nodes))
 	for at, f := range x.survey.marks {
 		i := int32(at)
-		if x.survey.pools[i] != x.pool || f&^fresh != 0 || f != 0 && x.queue.goals[i] == nil && !exempt(i) {
+		if x.survey.pools[i] != x.pool || f&^(fresh|keptSmall) != 0 || f&fresh != 0 && x.queue.goals[i] == nil && !exempt(i) {
 			continue
 		}
 		var buf [8]int32
 		for _, n := range x.queue.finalNodes(i, buf[:0]) {
-			if seen[n]%(x.pool.placed[n]/sampleMax+1) == 0 || x.ledger.aboveAverage(&x.survey.ranges[i]) {
+			if seen[n]%(x.pool.placed[n]*len(x.pool.ranges)/x.pool.weight/sampleMax+1) == 0 || x.ledger.aboveAverage(&x.survey.ranges[i]) {
 				x.samples[n] = append(x.samples[n], i)
 			}
 			seen[n]++
@@ -146,11 +146,15 @@ func replaced(nodes []int32, out, in int32) []int32 {
 
 // permits reports whether an exchange respects rules, failure domains, disk space, node pairs and replica counts.
 func (x *exchanger) permits(e *exchange) bool {
+	shifted := x.survey.weight(e.i)
+	if e.swaps() {
+		shifted -= x.survey.weight(e.back.i)
+	}
 	switch {
 	case !x.queue.admits(e.i, e.to, false) || x.pool.cost(e.to) > x.pool.cost(e.home):
 	case e.swaps() && (!x.queue.admits(e.back.i, e.backTo, false) || x.pool.cost(e.backTo) > x.pool.cost(e.back.home)):
 	case !x.keepsPairs(e):
-	case !e.swaps() && !(x.keepsCounts(e.home, e.to, -1) && x.keepsCounts(e.to, e.home, 1)):
+	case !x.keepsCounts(e.home, e.to, -shifted) || !x.keepsCounts(e.to, e.home, shifted):
 	default:
 		return true
 	}
@@ -164,12 +168,11 @@ func (x *exchanger) keepsPairs(e *exchange) bool {
 	return added == 0 || x.set.Paused[Replicas] || x.pool.pairs.Len()+added <= copyset.PairBudget(x.pool.usable, x.pool.target)
 }
 
-// keepsCounts reports whether nodes may gain or lose a replica: they stay well within the tolerance, or approach it.
+// keepsCounts reports whether nodes may gain or lose a weight: they stay well within the tolerance, or approach it.
 func (x *exchanger) keepsCounts(nodes, except []int32, change int) bool {
 	for _, n := range nodes {
-		placed, tolerance := x.pool.placed[n], x.set.Tolerance/2
-		if node := x.ledger.inLayout(x.pool, n); !slices.Contains(except, n) &&
-			node.Excess(placed+change, tolerance) > node.Excess(placed, tolerance) {
+		excess := func(change int) int { return x.ledger.excess(x.pool, n, x.pool.placed[n]+change, newLayoutSlack) }
+		if !slices.Contains(except, n) && excess(change) > excess(0) {
 			return false
 		}
 	}

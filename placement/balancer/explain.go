@@ -32,7 +32,7 @@ func Explain(c *Cluster, id ids.RangeID) []string {
 		lines = append(lines, "on "+p.describe(s.node(), g, s.learner()))
 	}
 	lines = append(append(lines, p.describeRule(g)...), p.describeSpread(g))
-	lines = append(lines, p.ledger.describeCost(g)...)
+	lines = append(append(lines, p.describeSize(g.r)...), p.ledger.describeCost(g)...)
 	for _, n := range g.voters {
 		if a := &p.ledger.nodes[n]; a.short && a.condition == healthy && !p.survey.isPlacement(i) && !p.queue.sheds(i, n) {
 			lines = append(lines, fmt.Sprintf("the replica stays on %s, which is %s, because %s", a.title(), a.shortage(), p.whyStays(i, n)))
@@ -186,7 +186,7 @@ func (p *Planner) levels(n int32) (lines []string) {
 	const fair = " of its fair share, including moves in progress"
 	lines = append(lines, "replicas: "+percent(level[byCount])+fair)
 	if l.littleData {
-		lines = append(lines, "bytes: balanced only if a node is off its share by more than "+humanize.Bytes(p.set.SplitBytes)+
+		lines = append(lines, "bytes: balanced only if a node is off its share by more than "+humanize.Bytes(l.bytesSlack())+
 			", because the cluster holds little data")
 	} else {
 		lines = append(lines, "bytes: "+percent(level[byBytes])+fair)

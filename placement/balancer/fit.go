@@ -24,6 +24,7 @@ func (d *draft) reserve(i, to int32) bool {
 func (d *draft) refuseSpace(i, to int32) {
 	if !d.survey.fits(i, to) {
 		d.refuse(i, to, noSpace)
+		d.survey.halveToFit(i)
 		return
 	}
 	d.waits++

@@ -220,6 +220,7 @@ func (p *Planner) grow(g *group, reason string) {
 	s := p.survey.findSpace(g.i, others)
 	if p.ledger.needsSpace(g, others, s) {
 		p.draft.refuse(g.i, -1, noSpace)
+		p.survey.halveToFit(g.i)
 		return
 	}
 	if g.goal != nil && p.growTowardGoal(g, reason) || p.partial {

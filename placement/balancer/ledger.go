@@ -25,7 +25,7 @@ const (
 
 // The measures that are balanced. Each is counted in units of its mean over the nodes.
 const (
-	byCount = iota
+	byCount = iota // in weights (weights.go)
 	byBytes
 	byLoad
 	measures
@@ -70,7 +70,7 @@ type account struct {
 	stalled bool
 	// replicas is the number of replicas that the directory lists on the node.
 	replicas int
-	// quota is the node's fair share of replicas, summed over all pools.
+	// quota is the node's fair weight of replicas, summed over all pools.
 	quota float64
 	// headroom is the number of replicas that the node may get now, without holding many more than it will when
 	// all moves are done. added is the number that this plan gives it.
@@ -97,6 +97,11 @@ type ledger struct {
 	partitioned bool         // most nodes are unreachable
 	moves       int          // number of snapshots in flight
 
+	// rangeLimit is the size of current data above which a range is split.
+	rangeLimit uint64
+	// meanWeight is the mean weight of a range.
+	meanWeight float64
+
 	mean [measures]float64
 	// littleData is set if the nodes hold so few bytes that their mean is set to a floor.
 	littleData bool
@@ -115,6 +120,7 @@ type ledger struct {
 func (l *ledger) open(nodes []Node, set *Settings, limits trend.Limits) {
 	l.set, l.known, l.usable, l.absent = set, len(nodes), 0, nil
 	l.nodes, l.index = l.nodes[:0], make(map[ids.NodeID]int32, len(nodes))
+	l.rangeLimit, _ = rangeLimit(nodes, set)
 	present, down := 0, 0
 	for i := range nodes {
 		if n := &nodes[i]; n.State != Gone && !n.Expected {
@@ -230,7 +236,7 @@ func (l *ledger) fill(n int32) float64 { return (l.level(n, byCount) + l.level(n
 // hold adds a range's replica to a node's account. With sign -1 it removes it.
 func (l *ledger) hold(n int32, r *Range, sign float64) {
 	a := &l.nodes[n]
-	a.held[byCount] += sign
+	a.held[byCount] += sign * float64(l.weightOf(r))
 	a.held[byBytes] += sign * r.settledBytes()
 	a.held[byLoad] += sign * r.replicaLoad()
 }
@@ -316,7 +322,9 @@ func (l *ledger) slack(r *Range) (sum float64) {
 
 // sizes returns what a replica of the range adds to a node of mean capacity, for each measure.
 func (l *ledger) sizes(r *Range) [measures]float64 {
-	return [measures]float64{1 / l.mean[byCount], r.settledBytes() / l.mean[byBytes], r.replicaLoad() / l.mean[byLoad]}
+	return [measures]float64{
+		float64(l.weightOf(r)) / l.mean[byCount], r.settledBytes() / l.mean[byBytes], r.replicaLoad() / l.mean[byLoad],
+	}
 }
 
 // caughtUp reports whether the replica on a node is live and up to date, as its leader reports.

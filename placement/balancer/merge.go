@@ -8,7 +8,7 @@ import (
 )
 
 // merge plans that small ranges absorb their right neighbours. Both must have replicas on the same nodes, so
-// the right one first moves there.
+// the right one first moves there. Larger ranges merge only if they already do.
 func (p *Planner) merge() {
 	p.ledger.setKeys(p.ledger.fill)
 	for _, i := range p.survey.small {
@@ -29,17 +29,36 @@ func (p *Planner) merge() {
 			p.mergeOne(i)
 		}
 	}
+	p.mergeInPlace()
+}
+
+// mergeInPlace plans the merges of neighbors that are on the same nodes, and stay there.
+func (p *Planner) mergeInPlace() {
+	// The limit may be too high while the disk of some node is unknown.
+	if !p.set.OnDemand || slices.ContainsFunc(p.ledger.nodes, func(a account) bool { return a.condition == unreachable }) {
+		return
+	}
+	const changing = hasStep | busy | leaderless | learning | misreplicated
+	s := &p.survey
+	for i := int32(1); int(i) < len(p.ranges) && !p.draft.full(); i++ {
+		if (s.marks[i-1]|s.marks[i])&(changing|keptSmall) == 0 && p.queue.goals[i-1] == nil && p.queue.goals[i] == nil && s.needlessBoundary(i) {
+			p.planMerge(i, "both ranges are on the same nodes")
+		}
+	}
+}
+
+func (p *Planner) planMerge(i int32, reason string) {
+	right := p.ranges[i].Desc
+	p.draft.step(i-1, Step{Kind: Merge, Other: right.ID, OtherGeneration: right.Generation, Reason: reason})
+	p.survey.marks[i] |= hasStep
 }
 
 func (p *Planner) mergeOne(i int32) {
-	left, right := &p.ranges[i-1], &p.ranges[i]
+	left := &p.ranges[i-1]
 	to, spread := p.survey.missingBeside(i)
 	switch {
 	case to < 0:
-		p.draft.step(i-1, Step{
-			Kind: Merge, Other: right.Desc.ID, OtherGeneration: right.Desc.Generation, Reason: "both ranges are small",
-		})
-		p.survey.marks[i] |= hasStep
+		p.planMerge(i, "both ranges are small")
 	case p.draft.plan.awaitsRelief:
 		p.draft.refuse(i, to, awaitingRelief)
 	case p.ledger.limited(p.survey.pools[i]) && p.survey.pools[i].target == 1:
@@ -96,18 +115,36 @@ func (s *survey) outsiders(i int32, voters []int32) (outsiders []int32) {
 	return outsiders
 }
 
-// mergeable reports whether range i should be merged with its left neighbour. Both must be known to be small, and
-// have had little load for MergeAfter. The boundary must be neither new nor made by an operator.
+// smallPair reports whether range i should be merged with its left neighbor, even if it has to move for that.
+func (s *survey) smallPair(i int32) bool {
+	return s.ranges[i-1].Bytes+s.ranges[i].Bytes < s.set.MergeBytes && s.rested(i) && s.mergeable(i)
+}
+
+// needlessBoundary reports whether range i and its left neighbor are on the same nodes, and would not be split again.
+func (s *survey) needlessBoundary(i int32) bool {
+	l, r := &s.ranges[i-1], &s.ranges[i]
+	within := func(bytes, limit uint64) bool { return float64(bytes) <= mergeShare*float64(limit) }
+	elsewhere := func(rep replica) bool { return !s.hasReplica(i-1, rep.node()) }
+	return within(l.liveBytes()+r.liveBytes(), s.ledger.rangeLimit) && within(l.Bytes+r.Bytes, s.ledger.historyLimit()) &&
+		s.pools[i-1] == s.pools[i] && !s.pools[i].needsPieces && !slices.ContainsFunc(s.replicasOf(i), elsewhere) &&
+		within(l.LeasedBytes+r.LeasedBytes, LeasedBytesMax) && !s.hasLearner(i-1) && !s.hasLearner(i) &&
+		!l.Pinned && !r.Pinned && ids.UserSpace.Covers(r.Desc.Span) && (r.Inherited || s.rested(i)) && s.mergeable(i)
+}
+
+// rested reports whether the boundary at the start of range i has been neither new nor needed for load for MergeAfter.
+func (s *survey) rested(i int32) bool {
+	l, r := &s.ranges[i-1], &s.ranges[i]
+	return (r.trend == nil || s.now-r.trend.BusyAt >= s.set.MergeAfter) && s.now-max(l.SplitAt, r.SplitAt) >= s.set.MergeAfter
+}
+
+// mergeable reports whether range i may be merged with its left neighbor now. Both must be measured, and no operator,
+// rule, load or leases may need the boundary.
 func (s *survey) mergeable(i int32) bool {
 	l, r := &s.ranges[i-1], &s.ranges[i]
-	return l.Bytes+r.Bytes < s.set.MergeBytes && !l.Unmeasured && !r.Unmeasured &&
-		!s.tooCostlyToMerge(i) &&
-		4*(l.Leases+r.Leases) <= SplitLeases(s.set.SplitLoad) &&
-		!r.Kept &&
-		(r.trend == nil || s.now-r.trend.BusyAt >= s.set.MergeAfter) &&
-		s.now-max(l.SplitAt, r.SplitAt) >= s.set.MergeAfter &&
+	return !l.Unmeasured && !r.Unmeasured && !r.Kept && !s.set.Paused[MergeRanges] &&
+		!s.spreadsLoad(i) && 4*(l.Leases+r.Leases) <= SplitLeases(s.set.SplitLoad) &&
 		l.Desc.ID != ids.PlacementRange && r.Desc.ID != ids.PlacementRange &&
 		ids.SystemSpan.Covers(l.Desc.Span) == ids.SystemSpan.Covers(r.Desc.Span) &&
 		bytes.Equal(l.Desc.Span.End, r.Desc.Span.Start) &&
-		!s.set.Paused[MergeRanges]
+		(s.marks[i-1]|s.marks[i])&straddles == 0 && !s.set.Rules.IsBoundary(r.Desc.Span.Start)
 }

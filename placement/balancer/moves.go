@@ -174,8 +174,8 @@ func (q *moveQueue) setGoal(i int32, g *goal) {
 // redirect is like setGoal, but also updates the copyset counts of the range's pool.
 func (q *moveQueue) redirect(i int32, g *goal) {
 	var buf [8]int32
-	q.survey.pools[i].count(q.finalNodes(i, buf[:0]), -1)
-	q.survey.pools[i].count(g.nodes, 1)
+	q.survey.pools[i].count(q.finalNodes(i, buf[:0]), -q.survey.weight(i))
+	q.survey.pools[i].count(g.nodes, q.survey.weight(i))
 	q.setGoal(i, g)
 }
 
@@ -400,7 +400,7 @@ func (p *Planner) Advance(c *Cluster, last *Plan) []Step {
 	for i, g := range p.queue.goals {
 		// A range that has outgrown its limit is split before its next copy, which may then be needed for only one half.
 		r := &p.ranges[i]
-		outgrown := r.SplitKey != nil && r.Bytes > p.set.SplitBytes && !p.set.Paused[SplitRanges] && p.survey.marks[i]&(learning|misreplicated) == 0
+		outgrown := r.SplitKey != nil && p.ledger.tooLarge(r) && !p.set.Paused[SplitRanges] && p.survey.marks[i]&(learning|misreplicated) == 0
 		if g == nil || outgrown || last.Divide[r.Desc.ID] > 0 || g.joins && !p.queue.isJoining(int32(i)) && p.queue.shortage(int32(i)) > 0 {
 			p.survey.marks[i] |= hasStep // leave it to the next full plan: its next step depends on what all nodes hold
 		}

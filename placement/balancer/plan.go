@@ -141,7 +141,7 @@ func (p *Planner) Plan(c *Cluster) *Plan {
 	}
 	next := last.Next(c.Now)
 	if c.HotSince != nil {
-		p.observed = observe(ranges, p.observed, last, next)
+		p.observed = observe(ranges, p.observed, c.Settings.OnDemand, last, next)
 		ranges = p.observed
 	}
 	p.prepareWith(c, ranges, last.Limits)
@@ -155,9 +155,14 @@ func (p *Planner) Plan(c *Cluster) *Plan {
 	p.balanceCounts()
 	for n := range p.ledger.nodes {
 		a := &p.ledger.nodes[n]
-		a.headroom += max(int(p.set.Tolerance*a.quota), p.set.MovesPerNode)
+		a.headroom += max(int(p.set.Tolerance*a.quota/p.ledger.meanWeight), p.set.MovesPerNode)
 	}
 	for _, s := range schedulers {
+		if s.name == Replicas { // the schedulers before it may find that a range is too large, and the later ones would move it
+			p.halveForRelief()
+			p.draft.begin(SplitRanges)
+			p.halve()
+		}
 		if s.name == Leaders { // all other moves are queued by now
 			p.joinReplicas()
 			p.startMoves()
@@ -185,7 +190,7 @@ func (p *Planner) prepareWith(c *Cluster, ranges []Range, limits trend.Limits) {
 	p.c, p.set, p.ranges, p.partial = c, &set, ranges, false
 	p.ledger.open(c.Nodes, p.set, limits)
 	p.pools.open(&p.ledger, p.set, c.factor())
-	p.survey.forecast = c.forecast
+	p.survey.forecast, p.survey.byRate = c.forecast, c.Settings.SplitLoad != 0
 	p.survey.scan(p.ranges, c.Now, p.set, &p.ledger, &p.pools)
 	p.queue.resume(c.Moves, p.set, &p.ledger, &p.survey)
 	p.draft.open(p.set, &p.ledger, &p.survey)

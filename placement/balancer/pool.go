@@ -29,14 +29,18 @@ type pool struct {
 	// leastCosts has the least possible cost of each number of replicas up to target, with the present nodes.
 	leastCosts []uint64
 
-	// pairs counts the nodes that share a copyset. It is nil if there is no layout to choose. placed has the number
-	// of ranges whose copyset includes each node, and quota the node's fair number.
+	// pairs counts the nodes that share a copyset. It is nil if there is no layout to choose. placed has the weight
+	// of the ranges whose copyset includes each node, and quota the node's fair weight.
 	pairs  *copyset.Pairs
 	placed []int
 	quota  []float64
 	// ranges are those that have a copyset, in key order. sets has the nodes of each copyset.
 	ranges []int32
 	sets   [][]int32
+	// weight is the sum of their weights, and heaviest the greatest one.
+	weight, heaviest int
+	// needsPieces is set while a node has a defect that smaller ranges could remove.
+	needsPieces bool
 }
 
 // barredCost is the cost of a replica on a barred node. It exceeds the weight of any label.

@@ -13,10 +13,10 @@ type domain struct {
 	weight, most float64
 }
 
-// setQuotas sets each node's fair number of a pool's replicas. Quotas are proportional to disks, as far as failure domains
+// setQuotas sets each node's fair weight of a pool's replicas. Quotas are proportional to disks, as far as failure domains
 // allow: if every range needs a replica in a zone with few nodes, these hold more. A node that accepts no replicas
 // keeps at most those that it has.
-func (l *layout) setQuotas(o *pool, ranges int) {
+func (l *layout) setQuotas(o *pool) {
 	t, shares := &l.ledger.places, 0.0
 	for n := range l.ledger.nodes {
 		if a := &l.ledger.nodes[n]; a.member() && !o.bars(int32(n)) {
@@ -39,7 +39,7 @@ func (l *layout) setQuotas(o *pool, ranges int) {
 		} else if a := &l.ledger.nodes[x.node]; a.member() && !o.bars(x.node) && (a.ineligible == "" || o.placed[x.node] > 0) {
 			*d = domain{costs: []uint64{0}, weight: a.share, most: 1}
 			if a.ineligible != "" {
-				d.most = float64(o.placed[x.node]) / float64(ranges)
+				d.most = float64(o.placed[x.node]) / float64(o.weight)
 				unusable = max(a.share-d.most*shares/float64(o.target), 0)
 			}
 		}
@@ -52,7 +52,7 @@ func (l *layout) setQuotas(o *pool, ranges int) {
 		if x := &t.vertices[v]; len(x.children) > 0 {
 			divide(amounts[v], x.children, domains, amounts)
 		} else if v > 0 {
-			o.quota[x.node] = amounts[v] * float64(ranges)
+			o.quota[x.node] = amounts[v] * float64(o.weight)
 			l.ledger.nodes[x.node].quota += o.quota[x.node]
 		}
 	}

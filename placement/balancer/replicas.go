@@ -49,11 +49,14 @@ type balance struct {
 	mean, sizeMin float64
 }
 
-// bytesTolerance returns the accepted distance of a node's level from the mean. It is at least the size of a full
-// range, by which nodes with even counts are off whenever ranges grow and split.
+// bytesTolerance returns the accepted distance of a node's level from the mean.
 func (l *ledger) bytesTolerance() float64 {
-	return max(l.set.Tolerance, float64(l.set.SplitBytes)/l.mean[byBytes])
+	return max(l.set.Tolerance, float64(l.bytesSlack())/l.mean[byBytes])
 }
+
+// bytesSlack returns by how many bytes a node may be off its share in any case. That is a full range, by which nodes with
+// even counts are off whenever ranges grow and split. A layout of large ranges may leave it off by another one.
+func (l *ledger) bytesSlack() uint64 { return uint64(1+b2i(l.set.OnDemand)) * l.rangeLimit }
 
 // run queues exchanges, unless there is a reason to wait.
 func (b *balance) run(wait string) {

@@ -26,7 +26,8 @@ func (p *Planner) restoreCopysets() {
 				nodes = append(nodes, p.ledger.index[id])
 			}
 			slices.Sort(nodes)
-			if t.Before = nil; !p.set.Paused[Replicas] && p.survey.marks[i]&unplaced == 0 && o.hasChoice() && p.queue.admits(i, nodes, false) {
+			if t.Before = nil; !p.set.Paused[Replicas] && p.survey.marks[i]&unplaced == 0 && !p.ranges[i].Pinned &&
+				o.hasChoice() && p.queue.admits(i, nodes, false) {
 				p.queue.setGoal(i, p.ledger.newGoal(Move{Scheduler: Replicas, Reason: "returns a replica to a node that is back"}, nodes))
 			}
 		}

@@ -125,7 +125,12 @@ func (p *Planner) joinReplicas() {
 		}
 		p.layout.join(o, move, runs.Problem{
 			// Like a merge, this undoes what was done for load, which may only have paused.
-			State:   func(i int32) runs.State { return p.joinState(i, p.ranges[i].ChangedAt, p.set.MergeAfter) },
+			State: func(i int32) runs.State {
+				if p.survey.weight(i) > 1 { // joins swap ranges one for one, and a large one is not worth the copy
+					return runs.Fixed
+				}
+				return p.joinState(i, p.ranges[i].ChangedAt, p.set.MergeAfter)
+			},
 			Allows:  func(i, set int32) bool { return p.queue.admits(i, o.sets[set], false) },
 			GainMin: joinGainMin,
 		})
@@ -180,20 +185,20 @@ func (q *moveQueue) isJoining(i int32) bool {
 
 // regroup joins runs among the ranges that a scale-out moves, where that copies next to no more data. Otherwise nodes
 // that join sequentially would cut them into ever shorter pieces.
-func (a *assignment) regroup(o *pool, move Move) {
-	s := a.survey
-	a.join(o, move, runs.Problem{
+func (l *layout) regroup(o *pool, move Move) {
+	s := l.survey
+	l.join(o, move, runs.Problem{
 		State: func(i int32) runs.State {
-			r, moving := &s.ranges[i], a.queue.goals[i] != nil || s.marks[i]&fresh != 0
-			if !moving || a.apart(r) || s.marks[i]&(misreplicated|anchored) != 0 || a.queue.freesSpace(i) {
+			r, moving := &s.ranges[i], l.queue.goals[i] != nil || s.marks[i]&fresh != 0
+			if !moving || l.apart(r) || s.weight(i) > 1 || s.marks[i]&(misreplicated|anchored) != 0 || l.queue.freesSpace(i) {
 				return runs.Fixed
 			}
 			return runs.Free
 		},
 		Allows: func(i, set int32) bool {
 			nodes := o.sets[set]
-			cheap := s.copyBytes(&s.ranges[i]) < tinyBytes || s.replicasOn(i, nodes) >= s.replicasOn(i, o.sets[a.sets[i]])
-			return cheap && a.queue.admits(i, nodes, false) && !a.abandonsCopy(i, nodes)
+			cheap := s.copyBytes(&s.ranges[i]) < tinyBytes || s.replicasOn(i, nodes) >= s.replicasOn(i, o.sets[l.sets[i]])
+			return cheap && l.mayMove(i, nodes)
 		},
 	})
 }
@@ -214,7 +219,7 @@ func (p *Planner) joinState(i int32, movedAt, wait time.Duration) runs.State {
 	switch r := &p.ranges[i]; {
 	case r.Scattered || r.Pinned || p.ledger.heavy(r) || r.peakWork() >= hotSizeMin*p.usage.trends.UsualLoad:
 		return runs.Fixed
-	case p.survey.marks[i]&^fresh != 0 || p.queue.goals[i] != nil || r.Unmeasured || p.c.Now-max(movedAt, r.SplitAt) < wait:
+	case p.survey.marks[i]&^(fresh|keptSmall) != 0 || p.queue.goals[i] != nil || r.Unmeasured || p.c.Now-max(movedAt, r.SplitAt) < wait:
 		return runs.Cooling
 	}
 	return runs.Free

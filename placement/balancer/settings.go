@@ -49,6 +49,9 @@ type Settings struct {
 	// than MergeBytes together (a quarter of SplitBytes). MergeBytes is at most half of SplitBytes, because a
 	// larger range would be split again.
 	SplitBytes, MergeBytes uint64
+	// OnDemand lets ranges grow beyond SplitBytes until a smaller piece has to move (rangesize.go). The caller sets it if
+	// neither size is configured, and all nodes can handle large ranges.
+	OnDemand bool `json:"-"`
 	// SplitLoad is the number of requests per second above which a range is split. Its default (10,000) splits only
 	// ranges whose leaders cannot measure saturation. Neighbours with a quarter of it together are not merged.
 	SplitLoad float64
@@ -99,6 +102,9 @@ var defaultSpreadBy = strings.Split(setting.SpreadBy.DefaultText, ",")
 func (s Settings) withDefaults() Settings {
 	def(&s.Replicas, int(setting.Replicas.Default))
 	def(&s.PlacementReplicas, int(setting.PlacementReplicas.Default))
+	if s.OnDemand {
+		def(&s.SplitBytes, smallRangeBytes())
+	}
 	def(&s.SplitBytes, uint64(setting.SplitBytes.Default))
 	def(&s.MergeBytes, s.SplitBytes/4)
 	s.MergeBytes = min(s.MergeBytes, s.SplitBytes/2)
@@ -134,7 +140,7 @@ func def[T comparable](v *T, to T) {
 	}
 }
 
-// SplitsAt returns the size and the load above which a range is split. Leaders propose the key.
+// SplitsAt returns the size and the load above which a range's leader proposes a split key.
 func (s Settings) SplitsAt() (bytes uint64, load float64) {
 	s = s.withDefaults()
 	return s.SplitBytes, s.SplitLoad

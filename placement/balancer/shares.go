@@ -66,12 +66,12 @@ func (p *Planner) cutsFor(nodes []int32) (cuts []cut) {
 		ordinary[n] = map[*pool]float64{}
 	}
 	// A smaller share does not take away the few ranges that stand out, but only their quiet neighbors.
-	average := p.ledger.totalLoad / float64(len(p.ranges))
+	average := p.ledger.totalLoad / float64(len(p.ranges)) / p.ledger.meanWeight
 	for _, o := range p.pools.all {
 		for _, i := range o.ranges {
 			var buf [8]int32
 			for _, n := range p.queue.finalNodes(i, buf[:0]) {
-				if ordinary[n] != nil && p.ranges[i].leaderWork() < clearlyMore*average {
+				if ordinary[n] != nil && p.ranges[i].leaderWork() < clearlyMore*average*float64(p.survey.weight(i)) {
 					ordinary[n][o] += u.workOn(i, n, u.finalLeaders[i]) * u.scale[n]
 				}
 			}
@@ -96,7 +96,7 @@ func (p *Planner) cutsFor(nodes []int32) (cuts []cut) {
 // heirsOf returns the nodes with room that could replace node n in a copyset of the pool without reducing its spread.
 // There are none if n has more than its share already, because then the layout cannot move its replicas.
 func (p *Planner) heirsOf(o *pool, n int32) (heirs []int32) {
-	if o.pairs == nil || float64(o.placed[n]) > o.quota[n] && p.ledger.inLayout(o, n).Excess(o.placed[n], p.set.Tolerance) > 0 {
+	if o.pairs == nil || float64(o.placed[n]) > o.quota[n] && p.ledger.excess(o, n, o.placed[n], 1) > 0 {
 		return nil
 	}
 	own := slices.DeleteFunc(slices.Clone(o.sets), func(set []int32) bool { return !slices.Contains(set, n) })

@@ -82,7 +82,8 @@ func (p *Planner) shedFrom(n int32, held []int32) {
 				return true
 			}
 			moves := p.moveOff(i, n, force)
-			if moves {
+			// Pieces that fit where they belong are better than a forced move of the whole range.
+			if moves = moves || p.survey.halveToFit(i); moves {
 				missing -= float64(p.ranges[i].Bytes)
 			}
 			return moves
@@ -166,10 +167,7 @@ func (l *ledger) stillForced(m *Move) bool {
 // its quorum does not count: it might never be measured.
 func (p *Planner) unmeasured() bool {
 	for i := range p.ranges {
-		if !p.ranges[i].Unmeasured {
-			continue
-		}
-		if _, stuck := slices.BinarySearch(p.survey.bySpareVoters[0], int32(i)); !stuck {
+		if p.ranges[i].Unmeasured && !p.survey.lostQuorum(int32(i)) {
 			p.draft.refuse(int32(i), -1, "balancing by size is waiting for the range's leader to measure it")
 			return true
 		}

@@ -20,6 +20,8 @@ type survey struct {
 	group  group // reused by classify
 
 	forecast bool // see Cluster
+	// byRate is set if an operator has configured Settings.SplitLoad.
+	byRate bool
 	// repairing is set while a new replica is on its way to replace a lost one.
 	repairing bool
 
@@ -41,6 +43,8 @@ type survey struct {
 	straddling    []int32 // ranges with the boundary of a rule inside
 	scattered     []int32 // ranges whose replicas could be spread better, or be on eligible nodes
 	small         []int32 // the right-hand range of each pair that should be merged
+	// halves has the reason for each range that should be halved.
+	halves map[int32]string
 }
 
 // spareMax is the number of voters beyond a quorum at or above which all repairs are equally urgent.
@@ -69,14 +73,15 @@ const (
 	exchanged                      // this plan has queued a move for its size or load
 	straddles                      // the boundary of a rule lies inside it
 	cramped                        // its decommission waits for disk space
-	anchored                       // it is dominant: it counts in its copyset, but is not moved for balance
+	anchored                       // it is dominant, or large and pinned: it counts in its copyset, but is not moved for balance
+	keptSmall                      // it is not merged, because a larger range would be halved
 )
 
 // scan makes one pass over all ranges.
 func (s *survey) scan(ranges []Range, now time.Duration, set *Settings, l *ledger, ps *pools) {
 	s.ranges, s.now, s.set, s.ledger, s.factor, s.health = ranges, now, set, l, ps.factor, Health{}
 	n := len(ranges)
-	s.repairing = false
+	s.repairing, s.halves = false, map[int32]string{}
 	s.marks, s.leaders, s.pools = resize(s.marks, n), resize(s.leaders, n), resize(s.pools, n)
 	s.offsets, s.replicas = append(s.offsets[:0], 0), s.replicas[:0]
 	for _, list := range []*[]int32{&s.unsettled, &s.drained, &s.large, &s.straddling, &s.scattered, &s.small} {
@@ -85,9 +90,12 @@ func (s *survey) scan(ranges []Range, now time.Duration, set *Settings, l *ledge
 	for i := range s.bySpareVoters {
 		s.bySpareVoters[i] = s.bySpareVoters[i][:0]
 	}
+	weight := 0
 	for i := range s.ranges {
 		s.scanRange(int32(i), ps)
+		weight += s.weight(int32(i))
 	}
+	l.meanWeight = float64(max(weight, 1)) / float64(max(n, 1))
 	for _, of := range s.bySpareVoters {
 		s.unsettled = append(s.unsettled, of...)
 	}
@@ -133,7 +141,9 @@ func (s *survey) scanRange(i int32, ps *pools) {
 	if s.now-r.ChangedAt < s.set.MoveAgainAfter {
 		f |= fresh
 	}
-	if r.Pinned {
+	if r.Pinned && s.weight(i) > 1 { // without its weight, its nodes would look empty
+		f |= anchored
+	} else if r.Pinned {
 		f |= unplaced
 	}
 	if f&(misreplicated|learning|busy|straddles) == 0 && o.improvable(h.voters) {
@@ -261,15 +271,15 @@ func (s *survey) scanLeader(i int32) {
 // scanSize finds ranges that may be split or merged.
 func (s *survey) scanSize(i int32) {
 	r := &s.ranges[i]
-	if r.SplitKey != nil || r.HotKey || r.Bytes > (HistoryFactor+1)*s.set.SplitBytes {
+	if r.SplitKey != nil || r.HotKey || r.Bytes > s.ledger.historyLimit()+s.set.SplitBytes {
 		s.large = append(s.large, i)
 	}
-	if i > 0 && r.trend != nil && s.tooCostlyToMerge(i) {
+	if i > 0 && r.trend != nil && s.spreadsLoad(i) {
 		r.trend.BusyAt = s.now
 	}
 	// Pairs do not overlap: of three small ranges in a row, the first two are merged.
 	paired := len(s.small) > 0 && s.small[len(s.small)-1] == i-1
-	if i > 0 && !paired && s.mergeable(i) && (s.marks[i-1]|s.marks[i])&straddles == 0 && !s.set.Rules.IsBoundary(r.Desc.Span.Start) {
+	if i > 0 && !paired && s.smallPair(i) {
 		s.small = append(s.small, i)
 		s.marks[i-1] |= merging
 		s.marks[i] |= merging | unplaced
@@ -288,6 +298,11 @@ func (s *survey) nodesOf(i int32, nodes []int32) []int32 {
 	}
 	slices.Sort(nodes)
 	return nodes
+}
+
+func (s *survey) lostQuorum(i int32) bool {
+	_, found := slices.BinarySearch(s.bySpareVoters[0], i)
+	return found
 }
 
 func (s *survey) isPlacement(i int32) bool { return s.ranges[i].Desc.ID == ids.PlacementRange }

@@ -38,10 +38,15 @@ type usage struct {
 }
 
 // observe updates the trends of the ranges. It returns copies of them that refer to their trends.
-func observe(ranges, buf []Range, last, next *trend.Trends) []Range {
+// Leaders report their history if onDemand is set.
+func observe(ranges, buf []Range, onDemand bool, last, next *trend.Trends) []Range {
 	next.ObserveRanges(last, len(ranges), func(i int) trend.Sample {
 		r := &ranges[i]
-		return trend.Sample{Span: r.Desc.Span, Load: r.load(), Bytes: float64(r.Bytes), Unmeasured: r.Unmeasured}
+		s := trend.Sample{Span: r.Desc.Span, Load: r.load(), Bytes: float64(r.Bytes), Unmeasured: r.Unmeasured}
+		if onDemand {
+			s.Live = float64(r.liveBytes())
+		}
+		return s
 	})
 	buf = append(buf[:0], ranges...)
 	for i := range buf {

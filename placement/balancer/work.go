@@ -1,6 +1,7 @@
 package balancer
 
 import (
+	"maps"
 	"slices"
 	"time"
 
@@ -13,7 +14,7 @@ type Work struct {
 	Replicas int
 	Bytes    uint64
 	// Leaders is the number of planned transfers, and Ranges that of planned splits and merges, and of splits that a
-	// rule needs.
+	// rule or a move needs.
 	Leaders, Ranges int
 	// Active is set if replicas are being changed, or the plan starts to change some.
 	Active bool
@@ -66,8 +67,8 @@ func workOf(p *Planner) (w Work) {
 			w.Replicas += b2i(s.Kind == AddLearner && s.Scheduler == MergeRanges)
 		}
 	}
-	// A split at the boundary of a rule remains to be done while it waits, for example for the range's leader to report.
-	for _, i := range p.survey.straddling {
+	// A split for a rule or for a move remains to be done while it waits, for example for the range's leader to report.
+	for _, i := range slices.AppendSeq(slices.Clone(p.survey.straddling), maps.Keys(p.survey.halves)) {
 		id := p.ranges[i].Desc.ID
 		w.Ranges += b2i(!slices.ContainsFunc(p.draft.plan.Steps, func(s Step) bool { return s.Kind == Split && s.Range == id }))
 	}

@@ -78,6 +78,7 @@ type Catalog struct {
 	auth            *auth.State
 	floors          tenantFloors
 	inForce         []string // the enabled features; see features.go
+	firstOnDemand   ids.RangeID
 	// rules caches the rules among the settings, if rulesRead is set.
 	rules     *rule.Set
 	rulesRead bool

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -67,6 +68,8 @@ const (
 	FeatureTenants      = "tenants"
 
 	FeatureFencingTokens = "fencing-tokens"
+
+	FeatureSplitOnDemand = "split-on-demand"
 )
 
 type feature struct {
@@ -137,6 +140,8 @@ var features = []feature{
 	{FeatureTenants, "tenants"},
 	// A replica of 0.5.0 would apply a change of a setting that the others reject.
 	{FeatureFencingTokens, "fencing of stalled adopt commands"},
+	// 0.6.0 would split large ranges again, and may never finish copying or checking one.
+	{FeatureSplitOnDemand, "automatic range sizes"},
 }
 
 // The following is not gated, so an earlier release may find it in its data and in messages:
@@ -196,6 +201,10 @@ func (k *Catalog) Has(name string) bool { return slices.Contains(k.inForce, name
 // InForce returns the names of the features that are in force.
 func (k *Catalog) InForce() []string { return slices.Clone(k.inForce) }
 
+// FirstOnDemand returns the first range ID that was allocated with FeatureSplitOnDemand in force, or 0. A split gives the
+// new ID to the right half, so a range with a lower ID starts at a boundary of an import, a restore or an earlier release.
+func (k *Catalog) FirstOnDemand() ids.RangeID { return k.firstOnDemand }
+
 // needs returns an error if a feature is not in force.
 func (k *Catalog) needs(name string) error {
 	if k.Has(name) {
@@ -234,6 +243,9 @@ func (k *Catalog) finishUpgrade(names []string) (Result, []Record) {
 		return Result{}, nil
 	}
 	k.inForce = append(slices.Clone(k.inForce), missing...)
+	if slices.Contains(missing, FeatureSplitOnDemand) {
+		k.firstOnDemand = k.nextRange
+	}
 	records := []Record{k.featureRecord()}
 	if slices.Contains(missing, FeatureTenants) {
 		for _, m := range k.auth.MigrateTenants() {
@@ -254,7 +266,7 @@ func (k *Catalog) finishUpgrade(names []string) (Result, []Record) {
 func (k *Catalog) IsNew() bool { return k.sequencer.Holder == 0 }
 
 func (k *Catalog) featureRecord() Record {
-	return record(kindFeatures, nil, &pontoonpb.FeatureState{InForce: k.inForce})
+	return record(kindFeatures, nil, &pontoonpb.FeatureState{InForce: k.inForce, FirstOnDemand: uint64(k.firstOnDemand)})
 }
 
 // errNewer is the error for data that needs features which this release does not have.

@@ -150,3 +150,20 @@ func TestBarrier(t *testing.T) {
 		t.Error("a data directory of a later release was opened")
 	}
 }
+
+// TestFirstOnDemand: the catalog remembers which ranges predate automatic sizes, whatever is allocated or finished later.
+func TestFirstOnDemand(t *testing.T) {
+	k := New(Bootstrap{})
+	allocate := &pontoonpb.PlacementCommand{Kind: &pontoonpb.PlacementCommand_AllocateRanges{AllocateRanges: &pontoonpb.AllocateRanges{Count: 5}}}
+	k.Apply(finishing(FeatureAuth))
+	k.Apply(allocate)
+	if got := k.FirstOnDemand(); got != 0 {
+		t.Errorf("before the feature is in force: got %d", got)
+	}
+	k.Apply(finishing(FeatureAuth, FeatureSplitOnDemand))
+	k.Apply(allocate)
+	k.Apply(finishing(Features()...))
+	if got, want := reloaded(t, k).FirstOnDemand(), ids.FirstUserRange+6; got != want {
+		t.Errorf("got %d, want %d", got, want)
+	}
+}

@@ -171,7 +171,7 @@ func (l *Loader) add(kind byte, value []byte) error {
 		if err := proto.Unmarshal(value, &m); err != nil {
 			return err
 		}
-		k.inForce = m.InForce
+		k.inForce, k.firstOnDemand = m.InForce, ids.RangeID(m.FirstOnDemand)
 		return knowsAll(m.InForce)
 	case kindSequencer:
 		var m pontoonpb.SequencerState

@@ -45,7 +45,7 @@ func build(s *Scenario) *simulation {
 // a directory.
 func (s *simulation) addShards() {
 	s.shards = make([]*shard, s.nextRange)
-	splitBytes := s.cluster.Settings.Effective().SplitBytes
+	splitBytes := s.cluster.RangeLimit().Split
 	for i := range s.cluster.Ranges {
 		r := &s.cluster.Ranges[i]
 		var segments []segment

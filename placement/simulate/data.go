@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/cost"
+	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
@@ -81,6 +82,11 @@ func (h *shard) sum() {
 		h.offered, h.cost = h.offered.plus(g.offered()), h.cost+g.cost()
 		h.bytes, h.liveBytes = h.bytes+g.bytes(), h.liveBytes+g.liveBytes()
 	}
+}
+
+// reportSize sets the size of the shard's range.
+func (h *shard) reportSize(r *balancer.Range) {
+	r.Bytes, r.History = uint64(h.bytes), uint64(max(h.bytes-h.liveBytes, 0))
 }
 
 func newShard(segments []segment) *shard {

@@ -104,8 +104,9 @@ func (s *simulation) split(r *balancer.Range, key []byte) {
 	s.shards = append(s.shards, above)
 	r.SplitAt, r.Division = s.cluster.Now, nil
 	other := *r
-	r.Desc, r.Bytes = &left, uint64(below.bytes)
-	other.Desc, other.Bytes, other.Kept, other.ChangedAt = &right, uint64(above.bytes), false, 0
+	r.Desc, other.Desc, other.Kept, other.ChangedAt = &left, &right, false, 0
+	below.reportSize(r)
+	above.reportSize(&other)
 	s.born = append(s.born, other)
 }
 
@@ -113,7 +114,8 @@ func (s *simulation) merge(r, other *balancer.Range) {
 	d := *r.Desc
 	d.Span.End, d.Generation = other.Desc.Span.End, d.Generation+1
 	s.shards[d.ID], s.shards[other.Desc.ID] = s.shardOf(r).merge(s.shardOf(other)), nil
-	r.Desc, r.ChangedAt, r.Bytes = &d, s.cluster.Now, r.Bytes+other.Bytes
+	r.Desc, r.ChangedAt = &d, s.cluster.Now
+	s.shardOf(r).reportSize(r)
 	other.Desc, s.swept = nil, true
 }
 

@@ -80,9 +80,10 @@ func finishLoop(t *testing.T, s *simulation) activity {
 	return r.Activity
 }
 
-func (a *activity) perHour(count int) float64 {
-	return float64(count) / time.Duration(a.Period).Hours()
-}
+// copies returns the copied bytes as a number of directories (see metadata), so that a large range counts as many.
+func (a *activity) copies() float64 { return a.CopiedBytes / (170 * mib) }
+
+func (a *activity) perHour(count float64) float64 { return count / time.Duration(a.Period).Hours() }
 
 func atMost(t *testing.T, what string, got, limit float64) {
 	t.Helper()
@@ -112,7 +113,7 @@ func zoned(count int, cpus float64, disk string) string {
 
 func list(key string, items ...string) string { return key + ": [" + strings.Join(items, ", ") + "]" }
 
-// metadata returns directories of about one range each, which share a load evenly.
+// metadata returns directories of about 170 MiB each, which share a load evenly.
 func metadata(prefix string, count int, writes, reads float64) string {
 	return fmt.Sprintf("{prefix: %s, directories: %d, size: 120MiB-220MiB, valueSize: 200, writes: %f, reads: %f}",
 		prefix, count, writes/float64(count), reads/float64(count))

@@ -84,7 +84,7 @@ func (s *simulation) measureNodes() {
 func (s *simulation) chargeReplicas(r *balancer.Range) {
 	h := s.shardOf(r)
 	h.sum()
-	r.Bytes = uint64(h.bytes)
+	h.reportSize(r)
 	var work rates // in small requests
 	if h.cost > 0 {
 		work = h.offered.times(h.cost / h.offered.total())

@@ -33,7 +33,7 @@ func TestLoopControlPlanes(t *testing.T) {
 		data, workload := controlPlanes(seed, 40)
 		o := runLoop(t, seed, list("nodes", zoned(9, 4, "256GiB")), data, workload, "compactEvery: 5m", length(3*time.Hour, 6*time.Hour))
 		wantQuiet(t, o)
-		atMost(t, "copies per hour", o.perHour(o.Copies), 5)
+		atMost(t, "copies per hour", o.perHour(o.copies()), 5)
 	})
 }
 
@@ -43,7 +43,7 @@ func TestLoopOneControlPlane(t *testing.T) {
 		data, workload := controlPlanes(seed, 1)
 		o := runLoop(t, seed, list("nodes", zoned(6, 4, "256GiB")), data, workload, "compactEvery: 5m", length(3*time.Hour, 12*time.Hour))
 		wantQuiet(t, o)
-		atMost(t, "copies per hour", o.perHour(o.Copies), 5)
+		atMost(t, "copies per hour", o.perHour(o.copies()), 5)
 	})
 }
 
@@ -53,8 +53,8 @@ func TestLoopLightJobs(t *testing.T) {
 		o := runLoop(t, seed, list("nodes", zoned(9, 4, "256GiB")), list("data", metadata("/", 150, 500, 2500)),
 			list("workload", jobs(2000)), length(3*time.Hour, 6*time.Hour))
 		wantQuiet(t, o)
-		atMost(t, "copies per hour", o.perHour(o.Copies), 15)
-		atMost(t, "leader transfers per hour", o.perHour(o.Transfers), 20)
+		atMost(t, "copies per hour", o.perHour(o.copies()), 15)
+		atMost(t, "leader transfers per hour", o.perHour(float64(o.Transfers)), 20)
 	})
 }
 
@@ -65,7 +65,7 @@ func TestLoopHeavyJobs(t *testing.T) {
 		o := runLoop(t, seed, list("nodes", zoned(9, 1, "256GiB")), list("data", metadata("/", 150, 5000, 25_000)),
 			list("workload", jobs(15_000)), "warmup: 1h", "duration: 3h")
 		atMost(t, "times the data is copied per day", o.CopiedPerDay, 2)
-		atMost(t, "copies per hour", o.perHour(o.Copies), 40)
+		atMost(t, "copies per hour", o.perHour(o.copies()), 40)
 		atMost(t, "percent of the load not served", 100*o.Unserved, 1)
 		atMost(t, "percent of the time with a saturated node", 100*o.saturatedShare(), 7)
 	})
@@ -78,7 +78,7 @@ func TestLoopHotSpot(t *testing.T) {
 			list("data", metadata("/a/", 60, 200, 1000), metadata("/b/", 12, 40, 200), metadata("/c/", 78, 260, 1300)),
 			"workload: [{prefixes: [/b/], writes: 60000}]", "duration: 30m")
 		atMost(t, "seconds with a saturated node", time.Duration(o.Saturated).Seconds(), 120)
-		atMost(t, "copies", float64(o.Copies), 60)
+		atMost(t, "copies", o.copies(), 60)
 	})
 }
 

@@ -351,6 +351,7 @@ func (s *Settings) forBalancer() balancer.Settings {
 		MovesPerNode: s.MovesPerNode, MovesTotal: s.MovesTotal, StepsMax: s.StepsMax, Paused: map[string]bool{},
 	}
 	out.LeaderPolicy, out.Automatic = policies[s.Leaders], s.Leaders == "auto"
+	out.OnDemand = s.SplitSize == 0
 	for _, name := range s.Paused {
 		out.Paused[name] = true
 	}

@@ -1375,6 +1375,7 @@ func (x *FinishUpgrade) GetFeatures() []string {
 type FeatureState struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	InForce       []string               `protobuf:"bytes,1,rep,name=in_force,json=inForce,proto3" json:"in_force,omitempty"`
+	FirstOnDemand uint64                 `protobuf:"varint,2,opt,name=first_on_demand,json=firstOnDemand,proto3" json:"first_on_demand,omitempty"` // the next range ID when splits on demand came into force
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1414,6 +1415,13 @@ func (x *FeatureState) GetInForce() []string {
 		return x.InForce
 	}
 	return nil
+}
+
+func (x *FeatureState) GetFirstOnDemand() uint64 {
+	if x != nil {
+		return x.FirstOnDemand
+	}
+	return 0
 }
 
 type SettingRecord struct {
@@ -2640,6 +2648,7 @@ type NodeReport struct {
 	Disk          *DiskReport            `protobuf:"bytes,80,opt,name=disk,proto3" json:"disk,omitempty"`                                    // release 0.3 does not set it
 	QuotaDigest   uint64                 `protobuf:"fixed64,81,opt,name=quota_digest,json=quotaDigest,proto3" json:"quota_digest,omitempty"` // of the last PlacementReply
 	Problems      []*NodeProblem         `protobuf:"bytes,82,rep,name=problems,proto3" json:"problems,omitempty"`                            // all of them, in every report; 0.4.0 ignores them
+	DiskBytes     uint64                 `protobuf:"varint,110,opt,name=disk_bytes,json=diskBytes,proto3" json:"disk_bytes,omitempty"`       // size of its disk, whatever its quota; 0.6.0 does not set it
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2847,6 +2856,13 @@ func (x *NodeReport) GetProblems() []*NodeProblem {
 		return x.Problems
 	}
 	return nil
+}
+
+func (x *NodeReport) GetDiskBytes() uint64 {
+	if x != nil {
+		return x.DiskBytes
+	}
+	return 0
 }
 
 // NodeProblem is lasting trouble that a node has found itself.
@@ -3714,6 +3730,8 @@ type RangeReport struct {
 	Cost          float64                `protobuf:"fixed64,90,opt,name=cost,proto3" json:"cost,omitempty"`                                       // work per second, in small requests; release 0.3 does not set it
 	Worker        float64                `protobuf:"fixed64,91,opt,name=worker,proto3" json:"worker,omitempty"`                                   // share of the time in which it occupies a Raft worker
 	Division      *Division              `protobuf:"bytes,92,opt,name=division,proto3" json:"division,omitempty"`                                 // the response to PlacementReply.divide
+	History       uint64                 `protobuf:"varint,110,opt,name=history,proto3" json:"history,omitempty"`                                 // the part of bytes that a compaction could remove; 0.6.0 does not set it
+	LeasedBytes   uint64                 `protobuf:"varint,111,opt,name=leased_bytes,json=leasedBytes,proto3" json:"leased_bytes,omitempty"`      // size of its index of leased keys; 0.6.0 does not set it
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3860,6 +3878,20 @@ func (x *RangeReport) GetDivision() *Division {
 	return nil
 }
 
+func (x *RangeReport) GetHistory() uint64 {
+	if x != nil {
+		return x.History
+	}
+	return 0
+}
+
+func (x *RangeReport) GetLeasedBytes() uint64 {
+	if x != nil {
+		return x.LeasedBytes
+	}
+	return 0
+}
+
 // Division has the keys that split a range into pieces of equal cost, or the reason why there are none.
 type Division struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -3927,6 +3959,7 @@ type PlanQuery struct {
 	Rules           *RuleQuery             `protobuf:"bytes,50,opt,name=rules,proto3" json:"rules,omitempty"`                                            // only the placement rules, without a plan
 	SupposeSettings []*SettingRecord       `protobuf:"bytes,60,rep,name=suppose_settings,json=supposeSettings,proto3" json:"suppose_settings,omitempty"` // as if these rebalancing settings had been put
 	History         bool                   `protobuf:"varint,90,opt,name=history,proto3" json:"history,omitempty"`                                       // also past changes: those of range_id in PlanReply.lines, or else PlanReply.history
+	RangeLimit      bool                   `protobuf:"varint,110,opt,name=range_limit,json=rangeLimit,proto3" json:"range_limit,omitempty"`              // only PlanReply.range_limit; 0.6.0 responds with a plan
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -4034,6 +4067,13 @@ func (x *PlanQuery) GetSupposeSettings() []*SettingRecord {
 func (x *PlanQuery) GetHistory() bool {
 	if x != nil {
 		return x.History
+	}
+	return false
+}
+
+func (x *PlanQuery) GetRangeLimit() bool {
+	if x != nil {
+		return x.RangeLimit
 	}
 	return false
 }
@@ -4319,6 +4359,7 @@ type PlanReply struct {
 	Rebalancing         *Rebalancing           `protobuf:"bytes,52,opt,name=rebalancing,proto3" json:"rebalancing,omitempty"`                                              // absent: the cluster is at rest
 	Shortfall           string                 `protobuf:"bytes,53,opt,name=shortfall,proto3" json:"shortfall,omitempty"`                                                  // why the data would not fit after what was supposed, and the remedy; empty: it fits
 	History             *BalanceHistory        `protobuf:"bytes,90,opt,name=history,proto3" json:"history,omitempty"`                                                      // the answer to PlanQuery.history; 0.6.0 does not set it
+	RangeLimit          *RangeLimit            `protobuf:"bytes,110,opt,name=range_limit,json=rangeLimit,proto3" json:"range_limit,omitempty"`                             // 0.6.0 does not set it
 	unknownFields       protoimpl.UnknownFields
 	sizeCache           protoimpl.SizeCache
 }
@@ -4521,6 +4562,82 @@ func (x *PlanReply) GetHistory() *BalanceHistory {
 	return nil
 }
 
+func (x *PlanReply) GetRangeLimit() *RangeLimit {
+	if x != nil {
+		return x.RangeLimit
+	}
+	return nil
+}
+
+// RangeLimit is the size of current data above which a range is split.
+type RangeLimit struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Bytes         uint64                 `protobuf:"varint,1,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	MergeBytes    uint64                 `protobuf:"varint,2,opt,name=merge_bytes,json=mergeBytes,proto3" json:"merge_bytes,omitempty"` // the size up to which neighbors on the same nodes merge
+	Automatic     bool                   `protobuf:"varint,3,opt,name=automatic,proto3" json:"automatic,omitempty"`
+	Why           string                 `protobuf:"bytes,4,opt,name=why,proto3" json:"why,omitempty"` // what decides it
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RangeLimit) Reset() {
+	*x = RangeLimit{}
+	mi := &file_placement_proto_msgTypes[43]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RangeLimit) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RangeLimit) ProtoMessage() {}
+
+func (x *RangeLimit) ProtoReflect() protoreflect.Message {
+	mi := &file_placement_proto_msgTypes[43]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RangeLimit.ProtoReflect.Descriptor instead.
+func (*RangeLimit) Descriptor() ([]byte, []int) {
+	return file_placement_proto_rawDescGZIP(), []int{43}
+}
+
+func (x *RangeLimit) GetBytes() uint64 {
+	if x != nil {
+		return x.Bytes
+	}
+	return 0
+}
+
+func (x *RangeLimit) GetMergeBytes() uint64 {
+	if x != nil {
+		return x.MergeBytes
+	}
+	return 0
+}
+
+func (x *RangeLimit) GetAutomatic() bool {
+	if x != nil {
+		return x.Automatic
+	}
+	return false
+}
+
+func (x *RangeLimit) GetWhy() string {
+	if x != nil {
+		return x.Why
+	}
+	return ""
+}
+
 // BalanceHistory says what rebalancing has done, and whether it is over. It contains no keys, because a node of 0.6.0
 // would forward them to viewers unredacted.
 type BalanceHistory struct {
@@ -4537,7 +4654,7 @@ type BalanceHistory struct {
 
 func (x *BalanceHistory) Reset() {
 	*x = BalanceHistory{}
-	mi := &file_placement_proto_msgTypes[43]
+	mi := &file_placement_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4549,7 +4666,7 @@ func (x *BalanceHistory) String() string {
 func (*BalanceHistory) ProtoMessage() {}
 
 func (x *BalanceHistory) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[43]
+	mi := &file_placement_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4562,7 +4679,7 @@ func (x *BalanceHistory) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BalanceHistory.ProtoReflect.Descriptor instead.
 func (*BalanceHistory) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{43}
+	return file_placement_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *BalanceHistory) GetState() string {
@@ -4620,7 +4737,7 @@ type CauseTotals struct {
 
 func (x *CauseTotals) Reset() {
 	*x = CauseTotals{}
-	mi := &file_placement_proto_msgTypes[44]
+	mi := &file_placement_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4632,7 +4749,7 @@ func (x *CauseTotals) String() string {
 func (*CauseTotals) ProtoMessage() {}
 
 func (x *CauseTotals) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[44]
+	mi := &file_placement_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4645,7 +4762,7 @@ func (x *CauseTotals) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CauseTotals.ProtoReflect.Descriptor instead.
 func (*CauseTotals) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{44}
+	return file_placement_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *CauseTotals) GetCause() string {
@@ -4687,7 +4804,7 @@ type StepTotals struct {
 
 func (x *StepTotals) Reset() {
 	*x = StepTotals{}
-	mi := &file_placement_proto_msgTypes[45]
+	mi := &file_placement_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4699,7 +4816,7 @@ func (x *StepTotals) String() string {
 func (*StepTotals) ProtoMessage() {}
 
 func (x *StepTotals) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[45]
+	mi := &file_placement_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4712,7 +4829,7 @@ func (x *StepTotals) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StepTotals.ProtoReflect.Descriptor instead.
 func (*StepTotals) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{45}
+	return file_placement_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *StepTotals) GetSteps() uint64 {
@@ -4755,7 +4872,7 @@ type PastChange struct {
 
 func (x *PastChange) Reset() {
 	*x = PastChange{}
-	mi := &file_placement_proto_msgTypes[46]
+	mi := &file_placement_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4767,7 +4884,7 @@ func (x *PastChange) String() string {
 func (*PastChange) ProtoMessage() {}
 
 func (x *PastChange) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[46]
+	mi := &file_placement_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4780,7 +4897,7 @@ func (x *PastChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PastChange.ProtoReflect.Descriptor instead.
 func (*PastChange) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{46}
+	return file_placement_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *PastChange) GetTimeUnixMs() int64 {
@@ -4865,7 +4982,7 @@ type Repairs struct {
 
 func (x *Repairs) Reset() {
 	*x = Repairs{}
-	mi := &file_placement_proto_msgTypes[47]
+	mi := &file_placement_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4877,7 +4994,7 @@ func (x *Repairs) String() string {
 func (*Repairs) ProtoMessage() {}
 
 func (x *Repairs) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[47]
+	mi := &file_placement_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4890,7 +5007,7 @@ func (x *Repairs) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Repairs.ProtoReflect.Descriptor instead.
 func (*Repairs) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{47}
+	return file_placement_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *Repairs) GetActive() uint32 {
@@ -4927,7 +5044,7 @@ type FaultTolerance struct {
 
 func (x *FaultTolerance) Reset() {
 	*x = FaultTolerance{}
-	mi := &file_placement_proto_msgTypes[48]
+	mi := &file_placement_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4939,7 +5056,7 @@ func (x *FaultTolerance) String() string {
 func (*FaultTolerance) ProtoMessage() {}
 
 func (x *FaultTolerance) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[48]
+	mi := &file_placement_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4952,7 +5069,7 @@ func (x *FaultTolerance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FaultTolerance.ProtoReflect.Descriptor instead.
 func (*FaultTolerance) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{48}
+	return file_placement_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *FaultTolerance) GetNodes() uint32 {
@@ -4996,7 +5113,7 @@ type RuleTolerance struct {
 
 func (x *RuleTolerance) Reset() {
 	*x = RuleTolerance{}
-	mi := &file_placement_proto_msgTypes[49]
+	mi := &file_placement_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5008,7 +5125,7 @@ func (x *RuleTolerance) String() string {
 func (*RuleTolerance) ProtoMessage() {}
 
 func (x *RuleTolerance) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[49]
+	mi := &file_placement_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5021,7 +5138,7 @@ func (x *RuleTolerance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RuleTolerance.ProtoReflect.Descriptor instead.
 func (*RuleTolerance) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{49}
+	return file_placement_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *RuleTolerance) GetPrefix() string {
@@ -5064,7 +5181,7 @@ type DomainTolerance struct {
 
 func (x *DomainTolerance) Reset() {
 	*x = DomainTolerance{}
-	mi := &file_placement_proto_msgTypes[50]
+	mi := &file_placement_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5076,7 +5193,7 @@ func (x *DomainTolerance) String() string {
 func (*DomainTolerance) ProtoMessage() {}
 
 func (x *DomainTolerance) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[50]
+	mi := &file_placement_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5089,7 +5206,7 @@ func (x *DomainTolerance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DomainTolerance.ProtoReflect.Descriptor instead.
 func (*DomainTolerance) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{50}
+	return file_placement_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *DomainTolerance) GetLabel() string {
@@ -5135,7 +5252,7 @@ type Rebalancing struct {
 
 func (x *Rebalancing) Reset() {
 	*x = Rebalancing{}
-	mi := &file_placement_proto_msgTypes[51]
+	mi := &file_placement_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5147,7 +5264,7 @@ func (x *Rebalancing) String() string {
 func (*Rebalancing) ProtoMessage() {}
 
 func (x *Rebalancing) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[51]
+	mi := &file_placement_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5160,7 +5277,7 @@ func (x *Rebalancing) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rebalancing.ProtoReflect.Descriptor instead.
 func (*Rebalancing) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{51}
+	return file_placement_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *Rebalancing) GetReplicasLeft() uint32 {
@@ -5267,7 +5384,7 @@ type PlanStep struct {
 
 func (x *PlanStep) Reset() {
 	*x = PlanStep{}
-	mi := &file_placement_proto_msgTypes[52]
+	mi := &file_placement_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5279,7 +5396,7 @@ func (x *PlanStep) String() string {
 func (*PlanStep) ProtoMessage() {}
 
 func (x *PlanStep) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[52]
+	mi := &file_placement_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5292,7 +5409,7 @@ func (x *PlanStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanStep.ProtoReflect.Descriptor instead.
 func (*PlanStep) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{52}
+	return file_placement_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *PlanStep) GetKind() string {
@@ -5400,7 +5517,7 @@ type NodeStanding struct {
 
 func (x *NodeStanding) Reset() {
 	*x = NodeStanding{}
-	mi := &file_placement_proto_msgTypes[53]
+	mi := &file_placement_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5412,7 +5529,7 @@ func (x *NodeStanding) String() string {
 func (*NodeStanding) ProtoMessage() {}
 
 func (x *NodeStanding) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[53]
+	mi := &file_placement_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5425,7 +5542,7 @@ func (x *NodeStanding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeStanding.ProtoReflect.Descriptor instead.
 func (*NodeStanding) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{53}
+	return file_placement_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *NodeStanding) GetNode() *NodeRecord {
@@ -5539,7 +5656,7 @@ type BookQuery struct {
 
 func (x *BookQuery) Reset() {
 	*x = BookQuery{}
-	mi := &file_placement_proto_msgTypes[54]
+	mi := &file_placement_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5551,7 +5668,7 @@ func (x *BookQuery) String() string {
 func (*BookQuery) ProtoMessage() {}
 
 func (x *BookQuery) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[54]
+	mi := &file_placement_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5564,7 +5681,7 @@ func (x *BookQuery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BookQuery.ProtoReflect.Descriptor instead.
 func (*BookQuery) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{54}
+	return file_placement_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *BookQuery) GetNodes() bool {
@@ -5706,7 +5823,7 @@ type ReplicaListing struct {
 
 func (x *ReplicaListing) Reset() {
 	*x = ReplicaListing{}
-	mi := &file_placement_proto_msgTypes[55]
+	mi := &file_placement_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5718,7 +5835,7 @@ func (x *ReplicaListing) String() string {
 func (*ReplicaListing) ProtoMessage() {}
 
 func (x *ReplicaListing) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[55]
+	mi := &file_placement_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5731,7 +5848,7 @@ func (x *ReplicaListing) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaListing.ProtoReflect.Descriptor instead.
 func (*ReplicaListing) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{55}
+	return file_placement_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *ReplicaListing) GetSame() bool {
@@ -5812,7 +5929,7 @@ type PlacementReply struct {
 
 func (x *PlacementReply) Reset() {
 	*x = PlacementReply{}
-	mi := &file_placement_proto_msgTypes[56]
+	mi := &file_placement_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5824,7 +5941,7 @@ func (x *PlacementReply) String() string {
 func (*PlacementReply) ProtoMessage() {}
 
 func (x *PlacementReply) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[56]
+	mi := &file_placement_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5837,7 +5954,7 @@ func (x *PlacementReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlacementReply.ProtoReflect.Descriptor instead.
 func (*PlacementReply) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{56}
+	return file_placement_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *PlacementReply) GetFirstRange() uint64 {
@@ -6134,7 +6251,7 @@ type GossipNotice struct {
 
 func (x *GossipNotice) Reset() {
 	*x = GossipNotice{}
-	mi := &file_placement_proto_msgTypes[57]
+	mi := &file_placement_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6146,7 +6263,7 @@ func (x *GossipNotice) String() string {
 func (*GossipNotice) ProtoMessage() {}
 
 func (x *GossipNotice) ProtoReflect() protoreflect.Message {
-	mi := &file_placement_proto_msgTypes[57]
+	mi := &file_placement_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6159,7 +6276,7 @@ func (x *GossipNotice) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GossipNotice.ProtoReflect.Descriptor instead.
 func (*GossipNotice) Descriptor() ([]byte, []int) {
-	return file_placement_proto_rawDescGZIP(), []int{57}
+	return file_placement_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *GossipNotice) GetIncarnation() uint64 {
@@ -6299,9 +6416,10 @@ const file_placement_proto_rawDesc = "" +
 	"\aEndHold\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\"+\n" +
 	"\rFinishUpgrade\x12\x1a\n" +
-	"\bfeatures\x18\x01 \x03(\tR\bfeatures\")\n" +
+	"\bfeatures\x18\x01 \x03(\tR\bfeatures\"Q\n" +
 	"\fFeatureState\x12\x19\n" +
-	"\bin_force\x18\x01 \x03(\tR\ainForce\"^\n" +
+	"\bin_force\x18\x01 \x03(\tR\ainForce\x12&\n" +
+	"\x0ffirst_on_demand\x18\x02 \x01(\x04R\rfirstOnDemand\"^\n" +
 	"\rSettingRecord\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value\x12#\n" +
@@ -6414,7 +6532,7 @@ const file_placement_proto_rawDesc = "" +
 	"\x0ecompact_tenant\x18\x1e \x01(\v2\x16.pontoonpb.TenantFloorH\x00R\rcompactTenant\x12\x1c\n" +
 	"\boverview\x18\x14 \x01(\fH\x00R\boverview\x12\x18\n" +
 	"\x06ranges\x18\x15 \x01(\fH\x00R\x06rangesB\x06\n" +
-	"\x04kind\"\xe4\x06\n" +
+	"\x04kind\"\x83\a\n" +
 	"\n" +
 	"NodeReport\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12%\n" +
@@ -6444,7 +6562,9 @@ const file_placement_proto_rawDesc = "" +
 	"\x06failed\x18F \x03(\v2\x18.pontoonpb.FailedReplicaR\x06failed\x12)\n" +
 	"\x04disk\x18P \x01(\v2\x15.pontoonpb.DiskReportR\x04disk\x12!\n" +
 	"\fquota_digest\x18Q \x01(\x06R\vquotaDigest\x122\n" +
-	"\bproblems\x18R \x03(\v2\x16.pontoonpb.NodeProblemR\bproblems\"\xdd\x01\n" +
+	"\bproblems\x18R \x03(\v2\x16.pontoonpb.NodeProblemR\bproblems\x12\x1d\n" +
+	"\n" +
+	"disk_bytes\x18n \x01(\x04R\tdiskBytes\"\xdd\x01\n" +
 	"\vNodeProblem\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x12\n" +
 	"\x04text\x18\x02 \x01(\tR\x04text\x12\x16\n" +
@@ -6527,7 +6647,7 @@ const file_placement_proto_rawDesc = "" +
 	"\vconnections\x18\x0e \x01(\x03R\vconnections\x123\n" +
 	"\x15connections_elsewhere\x18\x0f \x01(\x03R\x14connectionsElsewhere\x12\x16\n" +
 	"\x06leases\x18\x10 \x01(\x03R\x06leases\x12!\n" +
-	"\frange_leases\x18\x11 \x03(\x03R\vrangeLeases\"\xdc\x03\n" +
+	"\frange_leases\x18\x11 \x03(\x03R\vrangeLeases\"\x99\x04\n" +
 	"\vRangeReport\x12\x19\n" +
 	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x12\n" +
 	"\x04term\x18\x02 \x01(\x04R\x04term\x12\x1e\n" +
@@ -6549,10 +6669,12 @@ const file_placement_proto_rawDesc = "" +
 	"unmeasured\x12\x12\n" +
 	"\x04cost\x18Z \x01(\x01R\x04cost\x12\x16\n" +
 	"\x06worker\x18[ \x01(\x01R\x06worker\x12/\n" +
-	"\bdivision\x18\\ \x01(\v2\x13.pontoonpb.DivisionR\bdivision\":\n" +
+	"\bdivision\x18\\ \x01(\v2\x13.pontoonpb.DivisionR\bdivision\x12\x18\n" +
+	"\ahistory\x18n \x01(\x04R\ahistory\x12!\n" +
+	"\fleased_bytes\x18o \x01(\x04R\vleasedBytes\":\n" +
 	"\bDivision\x12\x12\n" +
 	"\x04keys\x18\x01 \x03(\fR\x04keys\x12\x1a\n" +
-	"\bobstacle\x18\x02 \x01(\tR\bobstacle\"\x9a\x03\n" +
+	"\bobstacle\x18\x02 \x01(\tR\bobstacle\"\xbb\x03\n" +
 	"\tPlanQuery\x12\x19\n" +
 	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\x04R\x04node\x121\n" +
@@ -6567,7 +6689,9 @@ const file_placement_proto_rawDesc = "" +
 	"\x06joined\x18\f \x01(\bR\x06joined\x12*\n" +
 	"\x05rules\x182 \x01(\v2\x14.pontoonpb.RuleQueryR\x05rules\x12C\n" +
 	"\x10suppose_settings\x18< \x03(\v2\x18.pontoonpb.SettingRecordR\x0fsupposeSettings\x12\x18\n" +
-	"\ahistory\x18Z \x01(\bR\ahistory\"?\n" +
+	"\ahistory\x18Z \x01(\bR\ahistory\x12\x1f\n" +
+	"\vrange_limit\x18n \x01(\bR\n" +
+	"rangeLimit\"?\n" +
 	"\tRuleQuery\x122\n" +
 	"\asuppose\x18\x01 \x03(\v2\x18.pontoonpb.SettingRecordR\asuppose\"q\n" +
 	"\n" +
@@ -6591,7 +6715,7 @@ const file_placement_proto_rawDesc = "" +
 	"\rled_elsewhere\x18\v \x01(\rR\fledElsewhere\x12\x14\n" +
 	"\x05unmet\x18\f \x01(\tR\x05unmet\x12\x14\n" +
 	"\x05state\x18\r \x01(\tR\x05state\x127\n" +
-	"\ttolerance\x18\x0e \x01(\v2\x19.pontoonpb.FaultToleranceR\ttolerance\"\xfe\a\n" +
+	"\ttolerance\x18\x0e \x01(\v2\x19.pontoonpb.FaultToleranceR\ttolerance\"\xb6\b\n" +
 	"\tPlanReply\x12+\n" +
 	"\x05rules\x18F \x01(\v2\x15.pontoonpb.RuleReportR\x05rules\x12)\n" +
 	"\x05steps\x18\x01 \x03(\v2\x13.pontoonpb.PlanStepR\x05steps\x12/\n" +
@@ -6619,7 +6743,16 @@ const file_placement_proto_rawDesc = "" +
 	"\x15fault_tolerance_after\x183 \x01(\v2\x19.pontoonpb.FaultToleranceR\x13faultToleranceAfter\x128\n" +
 	"\vrebalancing\x184 \x01(\v2\x16.pontoonpb.RebalancingR\vrebalancing\x12\x1c\n" +
 	"\tshortfall\x185 \x01(\tR\tshortfall\x123\n" +
-	"\ahistory\x18Z \x01(\v2\x19.pontoonpb.BalanceHistoryR\ahistory\"\xec\x01\n" +
+	"\ahistory\x18Z \x01(\v2\x19.pontoonpb.BalanceHistoryR\ahistory\x126\n" +
+	"\vrange_limit\x18n \x01(\v2\x15.pontoonpb.RangeLimitR\n" +
+	"rangeLimit\"s\n" +
+	"\n" +
+	"RangeLimit\x12\x14\n" +
+	"\x05bytes\x18\x01 \x01(\x04R\x05bytes\x12\x1f\n" +
+	"\vmerge_bytes\x18\x02 \x01(\x04R\n" +
+	"mergeBytes\x12\x1c\n" +
+	"\tautomatic\x18\x03 \x01(\bR\tautomatic\x12\x10\n" +
+	"\x03why\x18\x04 \x01(\tR\x03why\"\xec\x01\n" +
 	"\x0eBalanceHistory\x12\x14\n" +
 	"\x05state\x18\x01 \x01(\tR\x05state\x12\x12\n" +
 	"\x04text\x18\x02 \x01(\tR\x04text\x12+\n" +
@@ -6825,7 +6958,7 @@ func file_placement_proto_rawDescGZIP() []byte {
 }
 
 var file_placement_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_placement_proto_msgTypes = make([]protoimpl.MessageInfo, 62)
+var file_placement_proto_msgTypes = make([]protoimpl.MessageInfo, 63)
 var file_placement_proto_goTypes = []any{
 	(NodeState)(0),              // 0: pontoonpb.NodeState
 	(ExchangeAnswer_Refusal)(0), // 1: pontoonpb.ExchangeAnswer.Refusal
@@ -6872,36 +7005,37 @@ var file_placement_proto_goTypes = []any{
 	(*RuleReport)(nil),          // 42: pontoonpb.RuleReport
 	(*RuleStatus)(nil),          // 43: pontoonpb.RuleStatus
 	(*PlanReply)(nil),           // 44: pontoonpb.PlanReply
-	(*BalanceHistory)(nil),      // 45: pontoonpb.BalanceHistory
-	(*CauseTotals)(nil),         // 46: pontoonpb.CauseTotals
-	(*StepTotals)(nil),          // 47: pontoonpb.StepTotals
-	(*PastChange)(nil),          // 48: pontoonpb.PastChange
-	(*Repairs)(nil),             // 49: pontoonpb.Repairs
-	(*FaultTolerance)(nil),      // 50: pontoonpb.FaultTolerance
-	(*RuleTolerance)(nil),       // 51: pontoonpb.RuleTolerance
-	(*DomainTolerance)(nil),     // 52: pontoonpb.DomainTolerance
-	(*Rebalancing)(nil),         // 53: pontoonpb.Rebalancing
-	(*PlanStep)(nil),            // 54: pontoonpb.PlanStep
-	(*NodeStanding)(nil),        // 55: pontoonpb.NodeStanding
-	(*BookQuery)(nil),           // 56: pontoonpb.BookQuery
-	(*ReplicaListing)(nil),      // 57: pontoonpb.ReplicaListing
-	(*PlacementReply)(nil),      // 58: pontoonpb.PlacementReply
-	(*GossipNotice)(nil),        // 59: pontoonpb.GossipNotice
-	nil,                         // 60: pontoonpb.NodeRecord.LabelsEntry
-	nil,                         // 61: pontoonpb.SetNodeState.LabelsEntry
-	nil,                         // 62: pontoonpb.SequencerActivity.LastEntry
-	nil,                         // 63: pontoonpb.PlacementReply.DivideEntry
-	(*Descriptor)(nil),          // 64: pontoonpb.Descriptor
-	(*AuthCommand)(nil),         // 65: pontoonpb.AuthCommand
-	(*DecisionCommand)(nil),     // 66: pontoonpb.DecisionCommand
-	(*LockHolder)(nil),          // 67: pontoonpb.LockHolder
-	(*SequencerAuthority)(nil),  // 68: pontoonpb.SequencerAuthority
-	(*DecideCall)(nil),          // 69: pontoonpb.DecideCall
-	(*KeySpan)(nil),             // 70: pontoonpb.KeySpan
-	(*AuthDelta)(nil),           // 71: pontoonpb.AuthDelta
-	(*Error)(nil),               // 72: pontoonpb.Error
-	(*AuthChange)(nil),          // 73: pontoonpb.AuthChange
-	(*DecideReply)(nil),         // 74: pontoonpb.DecideReply
+	(*RangeLimit)(nil),          // 45: pontoonpb.RangeLimit
+	(*BalanceHistory)(nil),      // 46: pontoonpb.BalanceHistory
+	(*CauseTotals)(nil),         // 47: pontoonpb.CauseTotals
+	(*StepTotals)(nil),          // 48: pontoonpb.StepTotals
+	(*PastChange)(nil),          // 49: pontoonpb.PastChange
+	(*Repairs)(nil),             // 50: pontoonpb.Repairs
+	(*FaultTolerance)(nil),      // 51: pontoonpb.FaultTolerance
+	(*RuleTolerance)(nil),       // 52: pontoonpb.RuleTolerance
+	(*DomainTolerance)(nil),     // 53: pontoonpb.DomainTolerance
+	(*Rebalancing)(nil),         // 54: pontoonpb.Rebalancing
+	(*PlanStep)(nil),            // 55: pontoonpb.PlanStep
+	(*NodeStanding)(nil),        // 56: pontoonpb.NodeStanding
+	(*BookQuery)(nil),           // 57: pontoonpb.BookQuery
+	(*ReplicaListing)(nil),      // 58: pontoonpb.ReplicaListing
+	(*PlacementReply)(nil),      // 59: pontoonpb.PlacementReply
+	(*GossipNotice)(nil),        // 60: pontoonpb.GossipNotice
+	nil,                         // 61: pontoonpb.NodeRecord.LabelsEntry
+	nil,                         // 62: pontoonpb.SetNodeState.LabelsEntry
+	nil,                         // 63: pontoonpb.SequencerActivity.LastEntry
+	nil,                         // 64: pontoonpb.PlacementReply.DivideEntry
+	(*Descriptor)(nil),          // 65: pontoonpb.Descriptor
+	(*AuthCommand)(nil),         // 66: pontoonpb.AuthCommand
+	(*DecisionCommand)(nil),     // 67: pontoonpb.DecisionCommand
+	(*LockHolder)(nil),          // 68: pontoonpb.LockHolder
+	(*SequencerAuthority)(nil),  // 69: pontoonpb.SequencerAuthority
+	(*DecideCall)(nil),          // 70: pontoonpb.DecideCall
+	(*KeySpan)(nil),             // 71: pontoonpb.KeySpan
+	(*AuthDelta)(nil),           // 72: pontoonpb.AuthDelta
+	(*Error)(nil),               // 73: pontoonpb.Error
+	(*AuthChange)(nil),          // 74: pontoonpb.AuthChange
+	(*DecideReply)(nil),         // 75: pontoonpb.DecideReply
 }
 var file_placement_proto_depIdxs = []int32{
 	3,   // 0: pontoonpb.PlacementCommand.lease:type_name -> pontoonpb.SequencerLease
@@ -6909,7 +7043,7 @@ var file_placement_proto_depIdxs = []int32{
 	5,   // 2: pontoonpb.PlacementCommand.release:type_name -> pontoonpb.SequencerRelease
 	6,   // 3: pontoonpb.PlacementCommand.compact:type_name -> pontoonpb.CompactCommand
 	10,  // 4: pontoonpb.PlacementCommand.register_node:type_name -> pontoonpb.NodeRecord
-	64,  // 5: pontoonpb.PlacementCommand.update_range:type_name -> pontoonpb.Descriptor
+	65,  // 5: pontoonpb.PlacementCommand.update_range:type_name -> pontoonpb.Descriptor
 	9,   // 6: pontoonpb.PlacementCommand.allocate_ranges:type_name -> pontoonpb.AllocateRanges
 	18,  // 7: pontoonpb.PlacementCommand.put_setting:type_name -> pontoonpb.SettingRecord
 	10,  // 8: pontoonpb.PlacementCommand.add_node:type_name -> pontoonpb.NodeRecord
@@ -6918,30 +7052,30 @@ var file_placement_proto_depIdxs = []int32{
 	13,  // 11: pontoonpb.PlacementCommand.end_job:type_name -> pontoonpb.EndJob
 	14,  // 12: pontoonpb.PlacementCommand.put_hold:type_name -> pontoonpb.HoldRecord
 	15,  // 13: pontoonpb.PlacementCommand.end_hold:type_name -> pontoonpb.EndHold
-	65,  // 14: pontoonpb.PlacementCommand.auth:type_name -> pontoonpb.AuthCommand
+	66,  // 14: pontoonpb.PlacementCommand.auth:type_name -> pontoonpb.AuthCommand
 	16,  // 15: pontoonpb.PlacementCommand.finish_upgrade:type_name -> pontoonpb.FinishUpgrade
-	66,  // 16: pontoonpb.PlacementCommand.decide:type_name -> pontoonpb.DecisionCommand
+	67,  // 16: pontoonpb.PlacementCommand.decide:type_name -> pontoonpb.DecisionCommand
 	7,   // 17: pontoonpb.PlacementCommand.compact_tenant:type_name -> pontoonpb.TenantFloor
 	7,   // 18: pontoonpb.TenantFloors.rows:type_name -> pontoonpb.TenantFloor
-	60,  // 19: pontoonpb.NodeRecord.labels:type_name -> pontoonpb.NodeRecord.LabelsEntry
+	61,  // 19: pontoonpb.NodeRecord.labels:type_name -> pontoonpb.NodeRecord.LabelsEntry
 	0,   // 20: pontoonpb.NodeRecord.state:type_name -> pontoonpb.NodeState
 	0,   // 21: pontoonpb.SetNodeState.state:type_name -> pontoonpb.NodeState
-	61,  // 22: pontoonpb.SetNodeState.labels:type_name -> pontoonpb.SetNodeState.LabelsEntry
+	62,  // 22: pontoonpb.SetNodeState.labels:type_name -> pontoonpb.SetNodeState.LabelsEntry
 	14,  // 23: pontoonpb.BookCounters.holds:type_name -> pontoonpb.HoldRecord
 	23,  // 24: pontoonpb.ExchangeRequest.registrations:type_name -> pontoonpb.Registration
 	22,  // 25: pontoonpb.ExchangeRequest.conditions:type_name -> pontoonpb.ExchangeCondition
-	67,  // 26: pontoonpb.ExchangeCondition.holders:type_name -> pontoonpb.LockHolder
+	68,  // 26: pontoonpb.ExchangeCondition.holders:type_name -> pontoonpb.LockHolder
 	1,   // 27: pontoonpb.ExchangeAnswer.refusal:type_name -> pontoonpb.ExchangeAnswer.Refusal
 	26,  // 28: pontoonpb.ExchangeAnswer.standings:type_name -> pontoonpb.Standing
-	68,  // 29: pontoonpb.ExchangeAnswer.unproven:type_name -> pontoonpb.SequencerAuthority
+	69,  // 29: pontoonpb.ExchangeAnswer.unproven:type_name -> pontoonpb.SequencerAuthority
 	25,  // 30: pontoonpb.ExchangeAnswer.activity:type_name -> pontoonpb.SequencerActivity
-	62,  // 31: pontoonpb.SequencerActivity.last:type_name -> pontoonpb.SequencerActivity.LastEntry
+	63,  // 31: pontoonpb.SequencerActivity.last:type_name -> pontoonpb.SequencerActivity.LastEntry
 	6,   // 32: pontoonpb.PlacementCall.compact:type_name -> pontoonpb.CompactCommand
 	10,  // 33: pontoonpb.PlacementCall.register_node:type_name -> pontoonpb.NodeRecord
 	9,   // 34: pontoonpb.PlacementCall.allocate_ranges:type_name -> pontoonpb.AllocateRanges
 	18,  // 35: pontoonpb.PlacementCall.put_setting:type_name -> pontoonpb.SettingRecord
-	64,  // 36: pontoonpb.PlacementCall.update_range:type_name -> pontoonpb.Descriptor
-	56,  // 37: pontoonpb.PlacementCall.query:type_name -> pontoonpb.BookQuery
+	65,  // 36: pontoonpb.PlacementCall.update_range:type_name -> pontoonpb.Descriptor
+	57,  // 37: pontoonpb.PlacementCall.query:type_name -> pontoonpb.BookQuery
 	28,  // 38: pontoonpb.PlacementCall.report:type_name -> pontoonpb.NodeReport
 	10,  // 39: pontoonpb.PlacementCall.add_node:type_name -> pontoonpb.NodeRecord
 	11,  // 40: pontoonpb.PlacementCall.set_node_state:type_name -> pontoonpb.SetNodeState
@@ -6950,9 +7084,9 @@ var file_placement_proto_depIdxs = []int32{
 	40,  // 43: pontoonpb.PlacementCall.plan:type_name -> pontoonpb.PlanQuery
 	14,  // 44: pontoonpb.PlacementCall.put_hold:type_name -> pontoonpb.HoldRecord
 	15,  // 45: pontoonpb.PlacementCall.end_hold:type_name -> pontoonpb.EndHold
-	65,  // 46: pontoonpb.PlacementCall.auth:type_name -> pontoonpb.AuthCommand
+	66,  // 46: pontoonpb.PlacementCall.auth:type_name -> pontoonpb.AuthCommand
 	16,  // 47: pontoonpb.PlacementCall.finish_upgrade:type_name -> pontoonpb.FinishUpgrade
-	69,  // 48: pontoonpb.PlacementCall.decide:type_name -> pontoonpb.DecideCall
+	70,  // 48: pontoonpb.PlacementCall.decide:type_name -> pontoonpb.DecideCall
 	7,   // 49: pontoonpb.PlacementCall.compact_tenant:type_name -> pontoonpb.TenantFloor
 	38,  // 50: pontoonpb.NodeReport.ranges:type_name -> pontoonpb.RangeReport
 	35,  // 51: pontoonpb.NodeReport.quotas:type_name -> pontoonpb.QuotaDemand
@@ -6970,47 +7104,48 @@ var file_placement_proto_depIdxs = []int32{
 	18,  // 63: pontoonpb.PlanQuery.suppose_settings:type_name -> pontoonpb.SettingRecord
 	18,  // 64: pontoonpb.RuleQuery.suppose:type_name -> pontoonpb.SettingRecord
 	43,  // 65: pontoonpb.RuleReport.rules:type_name -> pontoonpb.RuleStatus
-	50,  // 66: pontoonpb.RuleStatus.tolerance:type_name -> pontoonpb.FaultTolerance
+	51,  // 66: pontoonpb.RuleStatus.tolerance:type_name -> pontoonpb.FaultTolerance
 	42,  // 67: pontoonpb.PlanReply.rules:type_name -> pontoonpb.RuleReport
-	54,  // 68: pontoonpb.PlanReply.steps:type_name -> pontoonpb.PlanStep
-	54,  // 69: pontoonpb.PlanReply.refusals:type_name -> pontoonpb.PlanStep
+	55,  // 68: pontoonpb.PlanReply.steps:type_name -> pontoonpb.PlanStep
+	55,  // 69: pontoonpb.PlanReply.refusals:type_name -> pontoonpb.PlanStep
 	12,  // 70: pontoonpb.PlanReply.jobs:type_name -> pontoonpb.JobRecord
-	55,  // 71: pontoonpb.PlanReply.nodes:type_name -> pontoonpb.NodeStanding
-	54,  // 72: pontoonpb.PlanReply.under_way:type_name -> pontoonpb.PlanStep
+	56,  // 71: pontoonpb.PlanReply.nodes:type_name -> pontoonpb.NodeStanding
+	55,  // 72: pontoonpb.PlanReply.under_way:type_name -> pontoonpb.PlanStep
 	37,  // 73: pontoonpb.PlanReply.quotas:type_name -> pontoonpb.QuotaState
-	54,  // 74: pontoonpb.PlanReply.stuck:type_name -> pontoonpb.PlanStep
-	49,  // 75: pontoonpb.PlanReply.repairs:type_name -> pontoonpb.Repairs
-	50,  // 76: pontoonpb.PlanReply.fault_tolerance:type_name -> pontoonpb.FaultTolerance
-	50,  // 77: pontoonpb.PlanReply.fault_tolerance_after:type_name -> pontoonpb.FaultTolerance
-	53,  // 78: pontoonpb.PlanReply.rebalancing:type_name -> pontoonpb.Rebalancing
-	45,  // 79: pontoonpb.PlanReply.history:type_name -> pontoonpb.BalanceHistory
-	46,  // 80: pontoonpb.BalanceHistory.causes:type_name -> pontoonpb.CauseTotals
-	48,  // 81: pontoonpb.BalanceHistory.changes:type_name -> pontoonpb.PastChange
-	47,  // 82: pontoonpb.CauseTotals.hour:type_name -> pontoonpb.StepTotals
-	47,  // 83: pontoonpb.CauseTotals.day:type_name -> pontoonpb.StepTotals
-	52,  // 84: pontoonpb.FaultTolerance.domains:type_name -> pontoonpb.DomainTolerance
-	51,  // 85: pontoonpb.FaultTolerance.rules:type_name -> pontoonpb.RuleTolerance
-	50,  // 86: pontoonpb.RuleTolerance.tolerance:type_name -> pontoonpb.FaultTolerance
-	10,  // 87: pontoonpb.NodeStanding.node:type_name -> pontoonpb.NodeRecord
-	70,  // 88: pontoonpb.BookQuery.spans:type_name -> pontoonpb.KeySpan
-	10,  // 89: pontoonpb.PlacementReply.nodes:type_name -> pontoonpb.NodeRecord
-	64,  // 90: pontoonpb.PlacementReply.ranges:type_name -> pontoonpb.Descriptor
-	18,  // 91: pontoonpb.PlacementReply.settings:type_name -> pontoonpb.SettingRecord
-	44,  // 92: pontoonpb.PlacementReply.plan:type_name -> pontoonpb.PlanReply
-	12,  // 93: pontoonpb.PlacementReply.jobs:type_name -> pontoonpb.JobRecord
-	71,  // 94: pontoonpb.PlacementReply.auth:type_name -> pontoonpb.AuthDelta
-	72,  // 95: pontoonpb.PlacementReply.auth_error:type_name -> pontoonpb.Error
-	73,  // 96: pontoonpb.PlacementReply.auth_changes:type_name -> pontoonpb.AuthChange
-	37,  // 97: pontoonpb.PlacementReply.quotas:type_name -> pontoonpb.QuotaState
-	57,  // 98: pontoonpb.PlacementReply.listing:type_name -> pontoonpb.ReplicaListing
-	63,  // 99: pontoonpb.PlacementReply.divide:type_name -> pontoonpb.PlacementReply.DivideEntry
-	74,  // 100: pontoonpb.PlacementReply.decided:type_name -> pontoonpb.DecideReply
-	8,   // 101: pontoonpb.PlacementReply.floors:type_name -> pontoonpb.TenantFloors
-	102, // [102:102] is the sub-list for method output_type
-	102, // [102:102] is the sub-list for method input_type
-	102, // [102:102] is the sub-list for extension type_name
-	102, // [102:102] is the sub-list for extension extendee
-	0,   // [0:102] is the sub-list for field type_name
+	55,  // 74: pontoonpb.PlanReply.stuck:type_name -> pontoonpb.PlanStep
+	50,  // 75: pontoonpb.PlanReply.repairs:type_name -> pontoonpb.Repairs
+	51,  // 76: pontoonpb.PlanReply.fault_tolerance:type_name -> pontoonpb.FaultTolerance
+	51,  // 77: pontoonpb.PlanReply.fault_tolerance_after:type_name -> pontoonpb.FaultTolerance
+	54,  // 78: pontoonpb.PlanReply.rebalancing:type_name -> pontoonpb.Rebalancing
+	46,  // 79: pontoonpb.PlanReply.history:type_name -> pontoonpb.BalanceHistory
+	45,  // 80: pontoonpb.PlanReply.range_limit:type_name -> pontoonpb.RangeLimit
+	47,  // 81: pontoonpb.BalanceHistory.causes:type_name -> pontoonpb.CauseTotals
+	49,  // 82: pontoonpb.BalanceHistory.changes:type_name -> pontoonpb.PastChange
+	48,  // 83: pontoonpb.CauseTotals.hour:type_name -> pontoonpb.StepTotals
+	48,  // 84: pontoonpb.CauseTotals.day:type_name -> pontoonpb.StepTotals
+	53,  // 85: pontoonpb.FaultTolerance.domains:type_name -> pontoonpb.DomainTolerance
+	52,  // 86: pontoonpb.FaultTolerance.rules:type_name -> pontoonpb.RuleTolerance
+	51,  // 87: pontoonpb.RuleTolerance.tolerance:type_name -> pontoonpb.FaultTolerance
+	10,  // 88: pontoonpb.NodeStanding.node:type_name -> pontoonpb.NodeRecord
+	71,  // 89: pontoonpb.BookQuery.spans:type_name -> pontoonpb.KeySpan
+	10,  // 90: pontoonpb.PlacementReply.nodes:type_name -> pontoonpb.NodeRecord
+	65,  // 91: pontoonpb.PlacementReply.ranges:type_name -> pontoonpb.Descriptor
+	18,  // 92: pontoonpb.PlacementReply.settings:type_name -> pontoonpb.SettingRecord
+	44,  // 93: pontoonpb.PlacementReply.plan:type_name -> pontoonpb.PlanReply
+	12,  // 94: pontoonpb.PlacementReply.jobs:type_name -> pontoonpb.JobRecord
+	72,  // 95: pontoonpb.PlacementReply.auth:type_name -> pontoonpb.AuthDelta
+	73,  // 96: pontoonpb.PlacementReply.auth_error:type_name -> pontoonpb.Error
+	74,  // 97: pontoonpb.PlacementReply.auth_changes:type_name -> pontoonpb.AuthChange
+	37,  // 98: pontoonpb.PlacementReply.quotas:type_name -> pontoonpb.QuotaState
+	58,  // 99: pontoonpb.PlacementReply.listing:type_name -> pontoonpb.ReplicaListing
+	64,  // 100: pontoonpb.PlacementReply.divide:type_name -> pontoonpb.PlacementReply.DivideEntry
+	75,  // 101: pontoonpb.PlacementReply.decided:type_name -> pontoonpb.DecideReply
+	8,   // 102: pontoonpb.PlacementReply.floors:type_name -> pontoonpb.TenantFloors
+	103, // [103:103] is the sub-list for method output_type
+	103, // [103:103] is the sub-list for method input_type
+	103, // [103:103] is the sub-list for extension type_name
+	103, // [103:103] is the sub-list for extension extendee
+	0,   // [0:103] is the sub-list for field type_name
 }
 
 func init() { file_placement_proto_init() }
@@ -7069,7 +7204,7 @@ func file_placement_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_placement_proto_rawDesc), len(file_placement_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   62,
+			NumMessages:   63,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -16,7 +16,8 @@ import (
 
 // Set is a copyset.
 type Set struct {
-	Nodes  []int32 // sorted
+	Nodes []int32 // sorted
+	// Ranges is the number of its ranges. A caller may count a large range as several.
 	Ranges int
 }
 
@@ -117,8 +118,8 @@ func (p *Problem) Solve(current []Set) []Set {
 	return slices.DeleteFunc(best.sets, func(s Set) bool { return s.Ranges == 0 })
 }
 
-// valid reports whether a layout may use a set.
-func (p *Problem) valid(nodes []int32) bool {
+// Valid reports whether a layout may use a set.
+func (p *Problem) Valid(nodes []int32) bool {
 	for i, n := range nodes {
 		if p.Nodes[n].Quota == 0 || i > 0 && nodes[i-1] == n {
 			return false
@@ -136,7 +137,7 @@ func (p *Problem) releaseOrder(current []Set) (kept []Set) {
 	pairs := NewPairs(len(p.Nodes))
 	freed := make([]bool, len(p.Nodes))
 	for _, s := range bySize {
-		if p.valid(s.Nodes) && pairs.Len()+pairs.New(s.Nodes) <= p.PairsMax && len(kept) < p.PairsMax {
+		if p.Valid(s.Nodes) && pairs.Len()+pairs.New(s.Nodes) <= p.PairsMax && len(kept) < p.PairsMax {
 			pairs.Add(s.Nodes, 1)
 			kept = append(kept, s)
 			continue

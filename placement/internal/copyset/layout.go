@@ -138,7 +138,7 @@ func (l *layout) chain(exact bool) {
 			}
 			set[r], width = nodes[at[r]], min(width, end(at[r])-r*row-column)
 		}
-		if slices.Sort(set); l.valid(set) {
+		if slices.Sort(set); l.Valid(set) {
 			l.grow(l.findOrAdd(set), min(width, l.room(nil, set)))
 		}
 		column += width
@@ -326,7 +326,7 @@ func (l *layout) openFor(n int32) (best shift) {
 			to = append(to[:0], l.sets[from].Nodes...)
 			to[slices.Index(to, out)] = in
 			slices.Sort(to)
-			if s := l.bestShift(best, from, to); s.gain > best.gain && l.valid(to) {
+			if s := l.bestShift(best, from, to); s.gain > best.gain && l.Valid(to) {
 				best, to = s, nil
 			}
 		}

@@ -29,6 +29,14 @@ func Room(capacity, free uint64, freeMin float64) float64 {
 	return float64(free) - max(ShortShare*freeMin*size, min(fullShare*size, fullBytes))
 }
 
+// RangeLimit has the effective sizes of ranges.
+type RangeLimit struct {
+	// Split is the size of current data above which a range is split. Neighbors on the same nodes merge up to Merge.
+	Split, Merge uint64
+	// Why says what decides them.
+	Why string
+}
+
 // Shortfall describes the replicas that a cluster needs, but has no disk space for.
 type Shortfall struct {
 	// Replicas is their number, and Bytes their size before compression. Ranges has their number by range.

@@ -381,7 +381,11 @@ func newBalanceSettingsCommand() *cobra.Command {
 			if len(set) == 0 {
 				return o.Show(cmd, func(ctx context.Context, a *cli.Conn) (cli.Answer, error) {
 					r, err := getReplication(ctx, a, cli.ToShow)
-					return r.table(), err
+					t := r.table()
+					if err == nil {
+						t.addRangeLimit(ctx, a)
+					}
+					return t, err
 				})
 			}
 			return o.WithConn(cmd.Context(), func(ctx context.Context, a *cli.Conn) error {

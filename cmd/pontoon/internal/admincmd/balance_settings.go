@@ -2,6 +2,7 @@ package admincmd
 
 import (
 	"cmp"
+	"context"
 	"encoding/json"
 	"fmt"
 	"io"
@@ -13,6 +14,8 @@ import (
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
 	"github.com/pontoon-kv/pontoon/internal/setting"
+	"github.com/pontoon-kv/pontoon/internal/text/humanize"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 
 // settingsOfBalance are the settings that differ from their defaults, in the form in which the cluster keeps
@@ -160,6 +163,9 @@ type settingView struct {
 	Value   string `json:"value"`
 	Default string `json:"default,omitempty"`
 	Meaning string `json:"meaning,omitempty"`
+	// Automatic says that the cluster has chosen the value. Reason says what decides it.
+	Automatic bool   `json:"automatic,omitempty"`
+	Reason    string `json:"reason,omitempty"`
 }
 
 // settingTable is the output of balance settings.
@@ -173,9 +179,35 @@ func (r replication) table() *settingTable {
 	out := &settingTable{Paused: slices.DeleteFunc(schedulerNames(), func(name string) bool { return !is[name] })}
 	for _, f := range setting.Fields {
 		info := r.withDefault(f)
-		out.Settings = append(out.Settings, settingView{info.Name, r.set.text(info), info.FormatDefault(), info.Help})
+		out.Settings = append(out.Settings, settingView{
+			Name: info.Name, Value: r.set.text(info), Default: info.FormatDefault(), Meaning: info.Help,
+		})
 	}
 	return out
+}
+
+// addRangeLimit replaces the defaults of the range sizes by their effective values. The settings can be read without a
+// placement leader, so it does not wait long for one.
+func (t *settingTable) addRangeLimit(ctx context.Context, a *cli.Conn) {
+	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
+	defer cancel()
+	if p, err := a.Plan(ctx, &pontoonpb.PlanQuery{RangeLimit: true}); err == nil {
+		t.setRangeLimit(p.GetRangeLimit())
+	}
+}
+
+func (t *settingTable) setRangeLimit(limit *pontoonpb.RangeLimit) {
+	format := func(bytes uint64) string { return strings.Replace(humanize.Bytes(bytes), ".0 ", " ", 1) }
+	for i := range t.Settings {
+		switch s := &t.Settings[i]; {
+		case s.Value != s.Default:
+		case s.Name == setting.SplitBytes.Name: // a leader of 0.6.0 reports no limit, and uses the fixed one
+			s.Value = format(cmp.Or(limit.GetBytes(), uint64(setting.SplitBytes.Default)))
+			s.Automatic, s.Reason = limit.GetAutomatic(), limit.GetWhy()
+		case s.Name == setting.MergeBytes.Name && limit.GetAutomatic():
+			s.Value, s.Automatic = format(limit.GetMergeBytes()), true
+		}
+	}
 }
 
 func (t *settingTable) Print(w io.Writer, wide bool) error {
@@ -190,10 +222,16 @@ func (t *settingTable) Print(w io.Writer, wide bool) error {
 	if err := tab.End(); err != nil {
 		return err
 	}
+	fmt.Fprintln(w)
+	for _, s := range t.Settings {
+		if s.Reason != "" {
+			fmt.Fprintf(w, "Range size: up to %s (%s)\n", s.Value, s.Reason)
+		}
+	}
 	text := "none"
 	if len(t.Paused) > 0 {
 		text = strings.Join(t.Paused, ", ")
 	}
-	_, err := fmt.Fprintf(w, "\nPaused schedulers: %s\n", text)
+	_, err := fmt.Fprintf(w, "Paused schedulers: %s\n", text)
 	return err
 }

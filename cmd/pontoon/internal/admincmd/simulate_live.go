@@ -64,6 +64,7 @@ func liveCluster(ctx context.Context, a *cli.Conn) (*balancer.Cluster, error) {
 	}
 	// The nodes come last, so that they include every node with a replica.
 	plan, err := a.QueryPlan(ctx, &pontoonpb.PlanQuery{})
+	c.Settings.OnDemand = plan.GetRangeLimit().GetAutomatic()
 	for _, n := range plan.GetNodes() {
 		r := n.GetNode()
 		c.Nodes = append(c.Nodes, balancer.Node{
