@@ -19,7 +19,7 @@ var swarmEpisodes = map[string]func(*swarmRun){
 	"storm": (*swarmRun).storm, "outage": (*swarmRun).outage, "idle": (*swarmRun).idle, "reshape": (*swarmRun).reshape,
 	"recovery": (*swarmRun).loseQuorumAndRecover, "upgrade": (*swarmRun).upgrade, "bounce": (*swarmRun).bounce,
 	"absence": (*swarmRun).absence, "no-sequencer": (*swarmRun).loseSequencer, "stuck-leader": (*swarmRun).stallLeader,
-	"slow-disk": (*swarmRun).slowDisk, "crashes": (*swarmRun).crashes,
+	"slow-disk": (*swarmRun).slowDisk, "crashes": (*swarmRun).crashes, "on-demand": (*swarmRun).growOnDemand, "small-node": (*swarmRun).relieveSmallNode,
 	"range-outages": (*swarmRun).rangeOutages, "comparisons": (*swarmRun).overtakeComparisons,
 }
 

@@ -21,6 +21,8 @@ var soloEpisodes = map[string]func(*swarm){
 	"idle":         (*swarm).spread,
 	"absence":      func(s *swarm) { s.use("repair") },
 	"storm":        func(s *swarm) { s.use("watchers", "compaction") },
+	"on-demand":    prepareOnDemand,
+	"small-node":   prepareSmallNode,
 }
 
 // mishap is an episode in which a disk, an address or a clock is not what its node believes, or a tool does not wait.

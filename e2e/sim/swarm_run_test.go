@@ -39,6 +39,7 @@ type swarmRun struct {
 	destroyed atomic.Bool                               // destroyNodes has begun its recovery
 	unrenewed atomic.Bool                               // the holders of the kept leases are disconnected
 	txnStep   atomic.Pointer[func(string, ids.Attempt)] // see atTxnSteps
+	busy      atomic.Pointer[Cluster]                   // see modelCPUs
 }
 
 func (s *swarm) run(t *testing.T) {
@@ -112,6 +113,7 @@ func (s *swarm) setThresholds() (lowered []string) {
 		threshold.Set("rangegroup.samplesPerPiece", 2)
 		threshold.Set("agent.sampleSeconds", 1)
 	}
+	s.setBalanceThresholds()
 	if s.twoRevocationSlots() { // a few stuck revocations must be able to take all slots
 		threshold.Set("lease.revokeConcurrencyDefault", 1)
 		threshold.Set("lease.slowMax", 1)
@@ -133,6 +135,9 @@ func (r *swarmRun) attach(i int, cfg *node.Config) {
 	r.configure(i, cfg)
 	if r.on["zones"] {
 		r.zones.attach(i, cfg)
+	}
+	if r.on["small-node"] {
+		modelCPUs(i, cfg, r.opt.Nodes, &r.busy)
 	}
 	r.ports.listen(i, cfg)
 	r.attachClock(i, cfg)

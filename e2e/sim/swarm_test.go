@@ -198,7 +198,9 @@ func (s *swarm) configure(i int, cfg *node.Config) {
 		cfg.MemoryLimit = 256 << 20
 	}
 	if s.on["small-ranges"] { // placement splits and merges on its own
-		cfg.Balance.SplitBytes, cfg.Balance.SplitLoad, cfg.Balance.MergeAfter = 128, 10, 5*time.Second
+		if cfg.Balance.MergeAfter = 5 * time.Second; !s.splitsOnDemand() {
+			cfg.Balance.SplitBytes, cfg.Balance.SplitLoad = 128, 10
+		}
 	}
 	if s.on["repair"] {
 		cfg.Balance.RepairAfter = 3 * time.Second // a node is replaced, and comes back after all
