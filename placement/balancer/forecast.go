@@ -42,7 +42,8 @@ func (s Step) Apply(d *ids.Descriptor, replica ids.ReplicaID) (*ids.Descriptor, 
 const forecastPlans = 100
 
 // Forecast returns the cluster after all steps of repair, drain, decommission and spread, and those steps. It does not
-// rebalance, split or merge. The nodes' free space follows the steps, so it stops where the data does not fit.
+// rebalance or merge. The nodes' free space follows the steps, so it stops where the data does not fit. A range that has to be
+// halved to fit is listed once for each piece.
 //
 // A dry run changes a copy of the cluster as the operator's command would. It then compares the Tolerance
 // before with that of the forecast.
@@ -57,50 +58,92 @@ func Forecast(c *Cluster) (*Cluster, []Step) {
 	for _, name := range []string{SplitRanges, Replicas, Hot, Leaders, MergeRanges} {
 		set.Paused[name] = true
 	}
-	set.StepsMax, set.MovesPerNode, set.MovesTotal = len(c.Ranges)+1, len(c.Ranges)+1, 0
-	nodes, onDisk := make(map[ids.NodeID]*Node, len(c.Nodes)), diskSizes(c)
-	for i := range after.Nodes {
-		nodes[c.Nodes[i].ID], after.Nodes[i].Reserved = &after.Nodes[i], 0
-	}
-	apply := func(i int, s Step) {
-		r := &after.Ranges[i]
-		before, bytes := r.Desc, int64(onDisk(&c.Ranges[i]))
-		if r.applyStep(s); r.Desc != before && s.Kind == AddLearner {
-			nodes[s.Node].store(bytes)
-		} else if r.Desc != before {
-			nodes[s.Remove].store(-bytes)
-		}
-	}
-	at := make(map[ids.RangeID]int, len(c.Ranges))
-	for i := range after.Ranges {
-		r := &after.Ranges[i]
-		at[r.Desc.ID] = i
-		for _, rep := range r.Desc.Replicas {
-			if rep.Learner && !slices.Contains(r.CaughtUp, rep.Node) {
-				r.CaughtUp = append(slices.Clone(r.CaughtUp), rep.Node)
-				nodes[rep.Node].store(int64(onDisk(r)))
-			}
-		}
-		if r.Doing != nil {
-			apply(i, *r.Doing)
-		}
-		r.Busy, r.Doing = "", nil
-	}
+	most := smallPerLimit * (len(c.Ranges) + 1) // also for pieces
+	set.StepsMax, set.MovesPerNode, set.MovesTotal = most, most, 0
+	f := forecast{Cluster: &after, before: slices.Clone(c.Ranges), onDisk: diskSizes(c), nodes: map[ids.NodeID]*Node{}, at: map[ids.RangeID]int{}}
+	f.completeSteps()
 	var (
 		steps   []Step
 		planner Planner
 	)
 	for range forecastPlans {
 		plan := planner.Plan(&after)
-		if len(plan.Steps) == 0 {
+		var halved []ids.RangeID
+		for _, i := range slices.Sorted(maps.Keys(planner.survey.halves)) {
+			halved = append(halved, planner.ranges[i].Desc.ID)
+		}
+		if len(plan.Steps)+len(halved) == 0 {
 			break
 		}
 		for _, s := range plan.Steps {
-			apply(at[s.Range], s)
+			f.apply(f.at[s.Range], s)
+		}
+		for _, id := range halved {
+			f.halve(f.at[id])
 		}
 		steps, after.Moves = append(steps, plan.Steps...), plan.Moves
 	}
+	for i := len(c.Ranges); i < len(after.Ranges); i++ {
+		after.Ranges[i].Desc = withID(after.Ranges[i].Desc, f.before[i].Desc.ID)
+	}
 	return &after, steps
+}
+
+// forecast is a cluster that steps change at once.
+type forecast struct {
+	*Cluster
+	// before has the ranges with their first IDs and nodes, from which onDisk estimates how well they compress.
+	before []Range
+	onDisk func(*Range) uint64
+	nodes  map[ids.NodeID]*Node
+	at     map[ids.RangeID]int
+}
+
+// completeSteps indexes the cluster, and completes the copies and steps in flight.
+func (f *forecast) completeSteps() {
+	for i := range f.Nodes {
+		f.nodes[f.Nodes[i].ID], f.Nodes[i].Reserved = &f.Nodes[i], 0
+	}
+	for i := range f.Ranges {
+		r := &f.Ranges[i]
+		f.at[r.Desc.ID] = i
+		for _, rep := range r.Desc.Replicas {
+			if rep.Learner && !slices.Contains(r.CaughtUp, rep.Node) {
+				r.CaughtUp = append(slices.Clone(r.CaughtUp), rep.Node)
+				f.nodes[rep.Node].store(int64(f.onDisk(r)))
+			}
+		}
+		if r.Doing != nil {
+			f.apply(i, *r.Doing)
+		}
+		r.Busy, r.Doing = "", nil
+	}
+}
+
+func (f *forecast) apply(i int, s Step) {
+	r := &f.Ranges[i]
+	desc, bytes := r.Desc, int64(f.onDisk(&f.before[i]))
+	if r.applyStep(s); r.Desc != desc && s.Kind == AddLearner {
+		f.nodes[s.Node].store(bytes)
+	} else if r.Desc != desc {
+		f.nodes[s.Remove].store(-bytes)
+	}
+}
+
+// halve appends a range with the keys of range i and half of its data, under an ID that no cluster has allocated.
+func (f *forecast) halve(i int) {
+	r, id := &f.Ranges[i], 1<<62+ids.RangeID(len(f.Ranges))
+	r.Bytes, r.History = r.Bytes/2, r.History/2
+	f.before[i].Bytes, f.at[id] = r.Bytes, len(f.Ranges)
+	piece := *r
+	piece.Desc = withID(r.Desc, id)
+	f.before, f.Ranges = append(f.before, f.before[i]), append(f.Ranges, piece)
+}
+
+func withID(d *ids.Descriptor, id ids.RangeID) *ids.Descriptor {
+	other := *d
+	other.ID = id
+	return &other
 }
 
 // store adds data to a node of a forecast, or removes it if bytes is negative. The node may be nil.

@@ -18,8 +18,9 @@ const halfWorkMin = 0.1
 func (s *survey) halvable(i int32) bool {
 	r := &s.ranges[i]
 	searching := s.now-max(r.SplitAt, r.ChangedAt, r.LeaderSince) < divideAgainAfter
-	return s.set.OnDemand && !s.set.Paused[SplitRanges] && r.liveBytes() > s.set.SplitBytes && (r.SplitKey != nil || searching) &&
-		s.marks[i]&leaderless == 0 && !r.Pinned && ids.UserSpace.Covers(r.Desc.Span)
+	possible := s.forecast || !s.set.Paused[SplitRanges] && (r.SplitKey != nil || searching)
+	return s.set.OnDemand && possible && r.liveBytes() > s.set.SplitBytes && s.marks[i]&leaderless == 0 && !r.Pinned &&
+		ids.UserSpace.Covers(r.Desc.Span)
 }
 
 // wantHalf asks the split scheduler to halve range i, and reports whether it can. In any case, the range does not merge.
@@ -74,6 +75,9 @@ func (p *Planner) halveForRelief() {
 
 // halve plans the splits that wantHalf has asked for.
 func (p *Planner) halve() {
+	if p.survey.forecast { // it halves them by itself
+		return
+	}
 	for _, i := range slices.Sorted(maps.Keys(p.survey.halves)) {
 		switch reason := p.survey.halves[i]; {
 		case p.draft.full():

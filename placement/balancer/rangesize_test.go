@@ -162,7 +162,25 @@ func TestUpgradeMovesNothing(t *testing.T) {
 	}
 	c.Settings.OnDemand = true
 	plan := MakePlan(c)
-	if kinds(plan) != "merge merge" || len(plan.Moves) > 0 {
+	if kinds(plan) != "merge" || len(plan.Moves) > 0 {
 		t.Errorf("after the upgrade: %s, and %d moves", script(plan), len(plan.Moves))
+	}
+}
+
+// TestForecastHalves: a preview accepts a decommission whose data fits only in pieces, and still rejects one that does not fit.
+func TestForecastHalves(t *testing.T) {
+	for spareMiB, fits := range map[uint64]bool{1800: true, 1000: false} {
+		c := onDemand(t, "a b c:leaving d e", "a* b c", 3000)
+		c.Nodes[3].FreeBytes, c.Nodes[4].FreeBytes = 10<<30+spareMiB<<20, 10<<30+spareMiB<<20
+		left := false
+		for _, r := range Outcome(c).Ranges {
+			_, there := r.Desc.On(nodeID("c"))
+			if left = left || there; r.Desc.ID != 10 {
+				t.Errorf("the forecast lists range %d", r.Desc.ID)
+			}
+		}
+		if left == fits {
+			t.Errorf("with %d MiB to spare on two nodes, the leaving node keeps data: %v", spareMiB, left)
+		}
 	}
 }
