@@ -82,6 +82,7 @@ func (l *layout) layOut(o *pool) bool {
 			weight := l.survey.weight(int32(i))
 			index.sets[s].Ranges += weight
 			o.ranges, o.weight, o.heaviest = append(o.ranges, int32(i)), o.weight+weight, max(o.heaviest, weight)
+			o.weighty += b2i(weight > 1)
 		}
 	}
 	if len(o.ranges) == 0 {
@@ -108,7 +109,7 @@ func (l *layout) layOut(o *pool) bool {
 	for n := range int32(nodes) {
 		o.needsPieces = o.needsPieces || l.ledger.needsPiece(o, n)
 	}
-	return l.ledger.defects(o, o.placed, o.pairs).Total() == 0 || !l.weighed(o) || l.changeLayout(o, &index)
+	return !l.ledger.needsLayout(o) || !l.weighed(o) || l.changeLayout(o, &index)
 }
 
 // count adds a weight to a copyset, or removes it if it is negative.
@@ -145,7 +146,7 @@ func (l *layout) changeLayout(o *pool, index *setIndex) bool {
 	problem := l.problem(o)
 	k := l.sketch(o, problem, index, nil)
 	before, filled := k.defects(), false
-	if o.heaviest > 1 && len(o.ranges)*o.target <= fillRangesMax*o.usable {
+	if o.heaviest > 1 && o.weighty*o.target <= fillRangesMax*o.usable {
 		unmet := k.fill()
 		if l.halveForLayout(o, unmet) {
 			return true

@@ -170,6 +170,9 @@ func (x *exchanger) keepsPairs(e *exchange) bool {
 
 // keepsCounts reports whether nodes may gain or lose a weight: they stay well within the tolerance, or approach it.
 func (x *exchanger) keepsCounts(nodes, except []int32, change int) bool {
+	if change > 0 && x.pool.coarse() { // too much weight causes no new layout there
+		return true
+	}
 	for _, n := range nodes {
 		excess := func(change int) int { return x.ledger.excess(x.pool, n, x.pool.placed[n]+change, newLayoutSlack) }
 		if !slices.Contains(except, n) && excess(change) > excess(0) {

@@ -24,9 +24,10 @@ func (d *draft) reserve(i, to int32) bool {
 func (d *draft) refuseSpace(i, to int32) {
 	if !d.survey.fits(i, to) {
 		d.refuse(i, to, noSpace)
-		d.survey.halveToFit(i)
+		d.survey.halveToFit(i, func(n int32) bool { return n == to })
 		return
 	}
+	d.survey.marks[i] |= keptSmall
 	d.waits++
 	d.awaitsSpace = true
 	if d.by == Repair { // smaller moves would use up the space first

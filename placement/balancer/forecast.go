@@ -43,7 +43,7 @@ const forecastPlans = 100
 
 // Forecast returns the cluster after all steps of repair, drain, decommission and spread, and those steps. It does not
 // rebalance or merge. The nodes' free space follows the steps, so it stops where the data does not fit. A range that has to be
-// halved to fit is listed once for each piece.
+// halved to fit is represented by the pieces that have moved least.
 //
 // A dry run changes a copy of the cluster as the operator's command would. It then compares the Tolerance
 // before with that of the forecast.
@@ -83,9 +83,7 @@ func Forecast(c *Cluster) (*Cluster, []Step) {
 		}
 		steps, after.Moves = append(steps, plan.Steps...), plan.Moves
 	}
-	for i := len(c.Ranges); i < len(after.Ranges); i++ {
-		after.Ranges[i].Desc = withID(after.Ranges[i].Desc, f.before[i].Desc.ID)
-	}
+	f.joinPieces(len(c.Ranges))
 	return &after, steps
 }
 
@@ -138,6 +136,21 @@ func (f *forecast) halve(i int) {
 	piece := *r
 	piece.Desc = withID(r.Desc, id)
 	f.before, f.Ranges = append(f.before, f.before[i]), append(f.Ranges, piece)
+}
+
+// joinPieces leaves only the first count ranges. Callers compare them with the real ones, and look for what has not moved.
+func (f *forecast) joinPieces(count int) {
+	for i := count; i < len(f.Ranges); i++ {
+		id, piece := f.before[i].Desc.ID, f.Ranges[i]
+		switch r := &f.Ranges[f.at[id]]; {
+		case piece.Desc.Generation < r.Desc.Generation:
+			piece.Desc = withID(piece.Desc, id)
+			*r = piece
+		case piece.Desc.Generation == r.Desc.Generation:
+			r.Bytes, r.History = r.Bytes+piece.Bytes, r.History+piece.History
+		}
+	}
+	f.Ranges = f.Ranges[:count]
 }
 
 func withID(d *ids.Descriptor, id ids.RangeID) *ids.Descriptor {

@@ -220,7 +220,10 @@ func (p *Planner) grow(g *group, reason string) {
 	s := p.survey.findSpace(g.i, others)
 	if p.ledger.needsSpace(g, others, s) {
 		p.draft.refuse(g.i, -1, noSpace)
-		p.survey.halveToFit(g.i)
+		ideal := p.ledger.findIgnoringSpace(g.pool, others, func(int32) float64 { return 0 })
+		p.survey.halveToFit(g.i, func(n int32) bool {
+			return len(others)+len(g.leave) < g.target || g.pool.cost(append(others, n)) <= g.pool.cost(others)+ideal.cost
+		})
 		return
 	}
 	if g.goal != nil && p.growTowardGoal(g, reason) || p.partial {

@@ -19,8 +19,8 @@ func (s *survey) halvable(i int32) bool {
 	r := &s.ranges[i]
 	searching := s.now-max(r.SplitAt, r.ChangedAt, r.LeaderSince) < divideAgainAfter
 	possible := s.forecast || !s.set.Paused[SplitRanges] && (r.SplitKey != nil || searching)
-	return s.set.OnDemand && possible && r.liveBytes() > s.set.SplitBytes && s.marks[i]&leaderless == 0 && !r.Pinned &&
-		ids.UserSpace.Covers(r.Desc.Span)
+	large := r.liveBytes() > s.set.SplitBytes || r.Bytes > HistoryFactor*s.set.SplitBytes
+	return s.set.OnDemand && possible && large && s.marks[i]&leaderless == 0 && !r.Pinned && ids.UserSpace.Covers(r.Desc.Span)
 }
 
 // wantHalf asks the split scheduler to halve range i, and reports whether it can. In any case, the range does not merge.
@@ -35,13 +35,13 @@ func (s *survey) wantHalf(i int32, reason string) bool {
 	return true
 }
 
-// halveToFit asks to halve range i, which fits on no node that it needs, if a small range would fit on one. It reports
-// whether the range will be halved.
-func (s *survey) halveToFit(i int32) bool {
+// halveToFit asks to halve range i, if a node that would suit it has room only for a small range. It reports whether the
+// range will be halved.
+func (s *survey) halveToFit(i int32, suits func(n int32) bool) bool {
 	for n := range int32(s.ledger.known) {
 		a := &s.ledger.nodes[n]
 		if a.ineligible == "" && !s.pools[i].bars(n) && !s.hasReplica(i, n) && !s.fits(i, n) &&
-			a.spare(s.set.FreeMin) >= float64(s.set.SplitBytes) {
+			a.spare(s.set.FreeMin) >= float64(s.set.SplitBytes) && suits(n) {
 			return s.wantHalf(i, "the range is too large for the free space on "+a.title())
 		}
 	}

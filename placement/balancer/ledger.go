@@ -46,6 +46,8 @@ type account struct {
 	preferred bool
 	// limited is set if its share is smaller than its disk implies (shares.go).
 	limited bool
+	// strained is set if it has been busy enough to shed leaders within Settings.lull.
+	strained bool
 	// short is set if the node is short of disk space, and must shed replicas.
 	short bool
 	// ineligible is the reason why the node gets no new replicas, or "" if it does.

@@ -127,7 +127,7 @@ func (s *survey) needlessBoundary(i int32) bool {
 	elsewhere := func(rep replica) bool { return !s.hasReplica(i-1, rep.node()) }
 	return within(l.liveBytes()+r.liveBytes(), s.ledger.rangeLimit) && within(l.Bytes+r.Bytes, s.ledger.historyLimit()) &&
 		s.pools[i-1] == s.pools[i] && !s.pools[i].needsPieces && !slices.ContainsFunc(s.replicasOf(i), elsewhere) &&
-		within(l.LeasedBytes+r.LeasedBytes, LeasedBytesMax) && !s.hasLearner(i-1) && !s.hasLearner(i) &&
+		!s.hasLearner(i-1) && !s.hasLearner(i) &&
 		!l.Pinned && !r.Pinned && ids.UserSpace.Covers(r.Desc.Span) && (r.Inherited || s.rested(i)) && s.mergeable(i)
 }
 
@@ -143,6 +143,7 @@ func (s *survey) mergeable(i int32) bool {
 	l, r := &s.ranges[i-1], &s.ranges[i]
 	return !l.Unmeasured && !r.Unmeasured && !r.Kept && !s.set.Paused[MergeRanges] &&
 		!s.spreadsLoad(i) && 4*(l.Leases+r.Leases) <= SplitLeases(s.set.SplitLoad) &&
+		l.LeasedBytes+r.LeasedBytes <= mergeShare*LeasedBytesMax &&
 		l.Desc.ID != ids.PlacementRange && r.Desc.ID != ids.PlacementRange &&
 		ids.SystemSpan.Covers(l.Desc.Span) == ids.SystemSpan.Covers(r.Desc.Span) &&
 		bytes.Equal(l.Desc.Span.End, r.Desc.Span.Start) &&

@@ -37,8 +37,8 @@ type pool struct {
 	// ranges are those that have a copyset, in key order. sets has the nodes of each copyset.
 	ranges []int32
 	sets   [][]int32
-	// weight is the sum of their weights, and heaviest the greatest one.
-	weight, heaviest int
+	// weight is the sum of their weights, and heaviest the greatest one. weighty counts those above 1.
+	weight, heaviest, weighty int
 	// needsPieces is set while a node has a defect that smaller ranges could remove.
 	needsPieces bool
 }

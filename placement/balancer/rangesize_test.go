@@ -86,7 +86,11 @@ func TestSplitOnDemand(t *testing.T) {
 		"the middle is not known":  {"a b c d", "a* b c", []uint64{3000}, func(c *Cluster) { c.Ranges[0].SplitKey, c.Ranges[0].SplitAt = nil, c.Now }, ""},
 		"a repair does not wait":   {"a b c:lost d e", "a* b c", []uint64{3000}, nil, "add-learner"},
 		"a repair needs the space": {"a b c:lost d", "a* b c", []uint64{3000}, func(c *Cluster) { c.Nodes[3].FreeBytes = 10<<30 + 300<<20 }, "split"},
-		"no piece would fit":       {"a b c:lost d", "a* b c", []uint64{3000}, func(c *Cluster) { c.Nodes[3].FreeBytes = 10<<30 + 100<<20 }, ""},
+		"history needs the space": {"a b c:lost d", "a* b c", []uint64{6000}, func(c *Cluster) {
+			c.Ranges[0].History, c.Nodes[3].FreeBytes = 5800<<20, 12<<30
+		}, "split"},
+		"the space is in the wrong zone": {"a/x b/y c/z:leaving d/z:full e/x", "a* b c", []uint64{3000}, func(c *Cluster) { c.Nodes[4].FreeBytes = 10<<30 + 300<<20 }, ""},
+		"no piece would fit":             {"a b c:lost d", "a* b c", []uint64{3000}, func(c *Cluster) { c.Nodes[3].FreeBytes = 10<<30 + 100<<20 }, ""},
 	} {
 		c := onDemand(t, test.nodes, test.ranges, test.mib...)
 		if test.edit != nil {
@@ -118,7 +122,11 @@ func TestMergeInPlace(t *testing.T) {
 		"unmeasured":                {right(func(r *Range) { r.Unmeasured = true }), false},
 		"some leased keys":          {both(func(r *Range) { r.LeasedBytes = 20 << 20 }), true},
 		"many leased keys":          {both(func(r *Range) { r.LeasedBytes = 30 << 20 }), false},
-		"busy on one leader":        {busy, true},
+		"leased keys, a fixed size": {func(c *Cluster) {
+			c.Settings = Settings{SplitBytes: 16 << 30}
+			c.Ranges[0].LeasedBytes = 60 << 20
+		}, false},
+		"busy on one leader": {busy, true},
 		"busy on two leaders": {func(c *Cluster) {
 			busy(c)
 			c.Ranges[1].Leader, c.Settings.LeaderPolicy = nodeID("b"), LeadersSpread
@@ -172,13 +180,11 @@ func TestForecastHalves(t *testing.T) {
 	for spareMiB, fits := range map[uint64]bool{1800: true, 1000: false} {
 		c := onDemand(t, "a b c:leaving d e", "a* b c", 3000)
 		c.Nodes[3].FreeBytes, c.Nodes[4].FreeBytes = 10<<30+spareMiB<<20, 10<<30+spareMiB<<20
-		left := false
-		for _, r := range Outcome(c).Ranges {
-			_, there := r.Desc.On(nodeID("c"))
-			if left = left || there; r.Desc.ID != 10 {
-				t.Errorf("the forecast lists range %d", r.Desc.ID)
-			}
+		after := Outcome(c).Ranges
+		if len(after) != 1 || after[0].Desc.ID != 10 {
+			t.Fatalf("the forecast has the ranges %v", after)
 		}
+		_, left := after[0].Desc.On(nodeID("c"))
 		if left == fits {
 			t.Errorf("with %d MiB to spare on two nodes, the leaving node keeps data: %v", spareMiB, left)
 		}

@@ -169,7 +169,7 @@ func (b *balance) consider(best *exchange, e exchange) {
 func (b *balance) carries(i int32, from, to []int32) bool {
 	u, work := b.usage, b.survey.ranges[i].peakWork()
 	return !slices.ContainsFunc(to, func(n int32) bool {
-		return !slices.Contains(from, n) && work*u.scale[n] >= hotSizeMin && !u.hasRoom(n, u.present[n], work)
+		return !slices.Contains(from, n) && work*u.scale[n] >= hotSizeMin && !u.hasRoom(n, work)
 	})
 }
 

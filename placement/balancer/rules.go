@@ -101,7 +101,7 @@ func SplitAtRules(c *Cluster) *Cluster {
 	after.Ranges = make([]Range, 0, len(c.Ranges))
 	for _, r := range c.Ranges {
 		bounds, _ := c.Settings.Rules.Within(r.Desc.Span)
-		r.Bytes /= uint64(len(bounds) + 1)
+		r.Bytes, r.History = r.Bytes/uint64(len(bounds)+1), r.History/uint64(len(bounds)+1)
 		for _, key := range bounds {
 			next++
 			left, right := *r.Desc, *r.Desc

@@ -126,7 +126,7 @@ func (p *Planner) joinReplicas() {
 		p.layout.join(o, move, runs.Problem{
 			// Like a merge, this undoes what was done for load, which may only have paused.
 			State: func(i int32) runs.State {
-				if p.survey.weight(i) > 1 { // joins swap ranges one for one, and a large one is not worth the copy
+				if !p.survey.light(i) { // joins swap ranges one for one, and a large one is not worth the copy
 					return runs.Fixed
 				}
 				return p.joinState(i, p.ranges[i].ChangedAt, p.set.MergeAfter)
@@ -190,7 +190,7 @@ func (l *layout) regroup(o *pool, move Move) {
 	l.join(o, move, runs.Problem{
 		State: func(i int32) runs.State {
 			r, moving := &s.ranges[i], l.queue.goals[i] != nil || s.marks[i]&fresh != 0
-			if !moving || l.apart(r) || s.weight(i) > 1 || s.marks[i]&(misreplicated|anchored) != 0 || l.queue.freesSpace(i) {
+			if !moving || l.apart(r) || !s.light(i) || s.marks[i]&(misreplicated|anchored) != 0 || l.queue.freesSpace(i) {
 				return runs.Fixed
 			}
 			return runs.Free

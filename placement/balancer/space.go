@@ -83,7 +83,9 @@ func (p *Planner) shedFrom(n int32, held []int32) {
 			}
 			moves := p.moveOff(i, n, force)
 			// Pieces that fit where they belong are better than a forced move of the whole range.
-			if moves = moves || p.survey.halveToFit(i); moves {
+			o, voters := p.survey.pools[i], p.queue.groupOf(i).voters
+			keepsSpread := func(to int32) bool { return force || o.costInstead(voters, n, to) <= o.cost(voters) }
+			if moves = moves || p.survey.halveToFit(i, keepsSpread); moves {
 				missing -= float64(p.ranges[i].Bytes)
 			}
 			return moves
@@ -168,7 +170,7 @@ func (l *ledger) stillForced(m *Move) bool {
 func (p *Planner) unmeasured() bool {
 	for i := range p.ranges {
 		if p.ranges[i].Unmeasured && !p.survey.lostQuorum(int32(i)) {
-			p.draft.refuse(int32(i), -1, "balancing by size is waiting for the range's leader to measure it")
+			p.draft.refuse(int32(i), -1, "waiting for the range's leader to measure its size")
 			return true
 		}
 	}

@@ -44,6 +44,7 @@ func (p *Planner) spreadOne(g *group) {
 		p.draft.refuseSpace(g.i, best.node)
 	case !best.free() || !p.ledger.slotsLeft() || !p.survey.canSend(g.i):
 		p.draft.waits++
+		p.survey.marks[g.i] |= keptSmall // it may have been halved to fit
 		p.draft.refuse(g.i, best.node, "waiting to improve spread: the nodes involved are at their snapshot limit")
 	default:
 		reason := "improves spread by replacing the replica on "

@@ -128,6 +128,7 @@ func (u *usage) measure(l *ledger, s *survey, last, next *trend.Trends) {
 			t.StrainedAt = s.now
 			next.Nodes[a.ID] = t
 		}
+		a.strained = s.now-t.StrainedAt < l.set.lull()
 		if a.MayLead() {
 			demand, capacity = demand+u.present[n]/u.scale[n], capacity+1/u.scale[n]
 		}
@@ -182,16 +183,14 @@ func (u *usage) lead(i, n int32) float64 {
 }
 
 // hasRoom reports whether a node can take on more work without needing relief, and has needed none lately.
-func (u *usage) hasRoom(n int32, level, work float64) bool {
-	t, known := u.trends.Nodes[u.ledger.nodes[n].ID]
-	rested := !known || u.survey.now-t.StrainedAt >= u.ledger.set.lull()
-	return rested && max(level, u.reported[n])+work*u.scale[n] < strainedFrom
+func (u *usage) hasRoom(n int32, work float64) bool {
+	return !u.ledger.nodes[n].strained && max(u.present[n], u.reported[n])+work*u.scale[n] < strainedFrom
 }
 
 // mayLeadMore reports whether an optional transfer may give range i to a node.
 func (u *usage) mayLeadMore(i, n int32) bool {
 	r := &u.survey.ranges[i]
-	return r.idle() || u.hasRoom(n, u.present[n], r.peakWork()-r.followerWork())
+	return r.idle() || u.hasRoom(n, r.peakWork()-r.followerWork())
 }
 
 // colocated reports whether the leader of range i belongs on the sequencer's node, if the range is on these nodes.

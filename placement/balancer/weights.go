@@ -17,7 +17,7 @@ import (
 
 const (
 	// smallWeight is the weight of a range of Settings.SplitBytes.
-	smallWeight = 4
+	smallWeight = 16
 	// unitsMin is the least number of units per node in which a layout is computed. More units would balance better, but
 	// need more copysets and ranges.
 	unitsMin = 4
@@ -35,21 +35,25 @@ func (l *ledger) weightOf(r *Range) int {
 
 func (s *survey) weight(i int32) int { return s.ledger.weightOf(&s.ranges[i]) }
 
+// light reports whether range i is as small as those that move for a merge.
+func (s *survey) light(i int32) bool { return s.weight(i) <= smallWeight/4 }
+
 // excess returns by how much a node misses its quota if it holds a weight, beyond a part of the accepted distance.
 func (l *ledger) excess(o *pool, n int32, placed int, part float64) int {
 	node := l.inLayout(o, n)
 	if node.Quota == 0 {
 		return placed
 	}
-	// The more of the weight is due to large ranges, the closer the slack gets to half the quota. Weights are rounded, so
-	// it stays a little below that.
-	slack, piece := (1-float64(len(o.ranges))/float64(o.weight))/2-1/node.Quota, min(o.heaviest, smallWeight)
-	if float64(placed) > node.Quota {
-		if l.nodes[n].limited { // it cannot serve much more than its share
-			slack /= 2
-		} else {
-			piece = o.heaviest // too much data is no reason to split
-		}
+	// The heavier the ranges, the closer the slack gets to half the quota. Weights are rounded, so it stays a little below.
+	mean := float64(o.weight) / float64(len(o.ranges))
+	slack, piece := (1-1/mean)/2-1/node.Quota, min(o.heaviest, smallWeight)
+	switch a, over := &l.nodes[n], float64(placed) > node.Quota; {
+	case over && a.limited: // it cannot serve much more than its share
+		slack /= 2
+	case over:
+		piece = o.heaviest
+	case a.strained && o.coarse(): // it may give up small, busy ranges without taking a large one in return
+		return 0
 	}
 	return node.Excess(placed, max(part*max(l.set.Tolerance, slack), (float64(piece)-0.001)/node.Quota))
 }
@@ -61,6 +65,20 @@ func (l *ledger) defects(o *pool, weights []int, pairs *copyset.Pairs) copyset.D
 		d.Replicas += l.excess(o, int32(n), weight, 1)
 	}
 	return d
+}
+
+// coarse reports whether the pool has large ranges. A node that holds too much is then left to the exchanges for bytes.
+func (o *pool) coarse() bool { return o.heaviest > smallWeight }
+
+// needsLayout reports whether a pool's layout has to change.
+func (l *ledger) needsLayout(o *pool) bool {
+	d := l.defects(o, o.placed, o.pairs)
+	for n, quota := range o.quota {
+		if quota == 0 && o.placed[n] > 0 {
+			return true
+		}
+	}
+	return d.Pairs > 0 || o.needsPieces || d.Replicas > 0 && !o.coarse()
 }
 
 // needsPiece reports whether node n has a defect that justifies a split: it holds too little, or more than it can serve.

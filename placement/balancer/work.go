@@ -72,6 +72,9 @@ func workOf(p *Planner) (w Work) {
 		id := p.ranges[i].Desc.ID
 		w.Ranges += b2i(!slices.ContainsFunc(p.draft.plan.Steps, func(s Step) bool { return s.Kind == Split && s.Range == id }))
 	}
+	for i := range int32(len(p.ranges)) { // its size may call for another split or merge
+		w.Ranges += b2i(p.set.OnDemand && p.ranges[i].Unmeasured && p.ranges[i].Bytes > p.set.MergeBytes && !p.survey.lostQuorum(i))
+	}
 	w.Active = w.Active || len(p.draft.plan.Arriving) > 0 || p.draft.awaitsSpace
 	add := func(i int32, copies, removals int) {
 		w.Replicas += copies + removals

@@ -93,7 +93,8 @@ type RangeGroup struct {
 
 // Settings are the settings of the balancer that a scenario may change.
 type Settings struct {
-	Replicas     int      `json:"replicas"`
+	Replicas int `json:"replicas"`
+	// SplitSize fixes the size of ranges. Without it, they split on demand.
 	SplitSize    Amount   `json:"splitSize"`
 	SplitLoad    Amount   `json:"splitLoad"`
 	RepairAfter  Duration `json:"repairAfter"`

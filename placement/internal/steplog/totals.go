@@ -31,7 +31,7 @@ var meanings = map[string]string{
 	balancer.Replicas:     "evens out replicas and bytes across nodes",
 	balancer.Hot:          "moves load off busy nodes",
 	balancer.Leaders:      "places leaders according to the leader policy",
-	balancer.MergeRanges:  "merges small adjacent ranges",
+	balancer.MergeRanges:  "merges adjacent ranges",
 	Operator:              "requested by an operator",
 }
 

@@ -265,7 +265,7 @@ var schedulers = [][2]string{
 	{"replicas", "balances replica counts across nodes"},
 	{"hot", "balances write load across nodes"},
 	{"leaders", "places leaders according to the leader policy"},
-	{"merge", "merges small adjacent ranges"},
+	{"merge", "merges adjacent ranges"},
 }
 
 func schedulerNames() []string {

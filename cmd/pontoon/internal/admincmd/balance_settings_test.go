@@ -1,9 +1,12 @@
 package admincmd
 
 import (
+	"fmt"
+	"strings"
 	"testing"
 
 	"github.com/pontoon-kv/pontoon/internal/setting"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 
 // Scripts save the output of balance settings, and pass the values back later.
@@ -12,6 +15,31 @@ func TestPrintedSettingsAreAccepted(t *testing.T) {
 		f, r := setting.Named(s.Name), replication{set: settingsOfBalance{s.Name: []byte("77")}}
 		if err := r.change(f, s.Value); err != nil || f.DefaultText != "" && r.text(f) != s.Value {
 			t.Errorf("%s=%s: stored %s, error %v", s.Name, s.Value, r.set[s.Name], err)
+		}
+	}
+}
+
+func TestSettingsShowRangeLimit(t *testing.T) {
+	automatic := &pontoonpb.RangeLimit{Bytes: 4 << 30, MergeBytes: 3 << 30, Automatic: true, Why: "automatic"}
+	for _, test := range []struct {
+		set   settingsOfBalance
+		limit *pontoonpb.RangeLimit
+		want  string
+	}{
+		{nil, automatic, "4 GiB true, 3 GiB true"},
+		{nil, nil, "256 MiB false, splitBytes / 4 false"},
+		{settingsOfBalance{"splitBytes": []byte("1048576")}, &pontoonpb.RangeLimit{Bytes: 1 << 20}, "1.0 MiB false, splitBytes / 4 false"},
+	} {
+		table := replication{set: test.set}.table()
+		table.setRangeLimit(test.limit)
+		var got []string
+		for _, s := range table.Settings {
+			if strings.HasSuffix(s.Name, "Bytes") {
+				got = append(got, fmt.Sprint(s.Value, " ", s.Automatic))
+			}
+		}
+		if strings.Join(got, ", ") != test.want {
+			t.Errorf("got %q, want %s", got, test.want)
 		}
 	}
 }
