@@ -1060,11 +1060,12 @@ func (x *RangeChangeResponse) GetLines() []string {
 }
 
 type RangeCheckRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	RangeId       uint64                 `protobuf:"varint,1,opt,name=range_id,json=rangeId,proto3" json:"range_id,omitempty"`
-	Slowly        bool                   `protobuf:"varint,2,opt,name=slowly,proto3" json:"slowly,omitempty"` // as if nobody waited for it
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state          protoimpl.MessageState `protogen:"open.v1"`
+	RangeId        uint64                 `protobuf:"varint,1,opt,name=range_id,json=rangeId,proto3" json:"range_id,omitempty"`
+	Slowly         bool                   `protobuf:"varint,2,opt,name=slowly,proto3" json:"slowly,omitempty"`                                       // as if nobody waited for it
+	PatienceMillis int64                  `protobuf:"varint,3,opt,name=patience_millis,json=patienceMillis,proto3" json:"patience_millis,omitempty"` // how long the check may make no progress; 0: a minute. 0.6.0 ignores it
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *RangeCheckRequest) Reset() {
@@ -1109,6 +1110,13 @@ func (x *RangeCheckRequest) GetSlowly() bool {
 		return x.Slowly
 	}
 	return false
+}
+
+func (x *RangeCheckRequest) GetPatienceMillis() int64 {
+	if x != nil {
+		return x.PatienceMillis
+	}
+	return 0
 }
 
 type RangeCheckResponse struct {
@@ -1188,12 +1196,14 @@ func (x *RangeCheckResponse) GetRepair() string {
 }
 
 type ReplicaHash struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Node          uint64                 `protobuf:"varint,1,opt,name=node,proto3" json:"node,omitempty"`
-	Replica       uint64                 `protobuf:"varint,2,opt,name=replica,proto3" json:"replica,omitempty"`
-	Hash          uint64                 `protobuf:"fixed64,3,opt,name=hash,proto3" json:"hash,omitempty"`
-	Error         string                 `protobuf:"bytes,4,opt,name=error,proto3" json:"error,omitempty"` // why there is none
-	Odd           bool                   `protobuf:"varint,5,opt,name=odd,proto3" json:"odd,omitempty"`
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Node    uint64                 `protobuf:"varint,1,opt,name=node,proto3" json:"node,omitempty"`
+	Replica uint64                 `protobuf:"varint,2,opt,name=replica,proto3" json:"replica,omitempty"`
+	Hash    uint64                 `protobuf:"fixed64,3,opt,name=hash,proto3" json:"hash,omitempty"`
+	Error   string                 `protobuf:"bytes,4,opt,name=error,proto3" json:"error,omitempty"` // why there is none
+	Odd     bool                   `protobuf:"varint,5,opt,name=odd,proto3" json:"odd,omitempty"`
+	// Set, along with error, in the response to a poll if the replica is still working. It grows with the work done.
+	Progress      uint64 `protobuf:"varint,6,opt,name=progress,proto3" json:"progress,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1261,6 +1271,13 @@ func (x *ReplicaHash) GetOdd() bool {
 		return x.Odd
 	}
 	return false
+}
+
+func (x *ReplicaHash) GetProgress() uint64 {
+	if x != nil {
+		return x.Progress
+	}
+	return 0
 }
 
 // Recorded says that the cluster's catalog has it.
@@ -2161,6 +2178,7 @@ type HashQuery struct {
 	Replica       uint64                 `protobuf:"varint,2,opt,name=replica,proto3" json:"replica,omitempty"`
 	Index         uint64                 `protobuf:"varint,3,opt,name=index,proto3" json:"index,omitempty"`
 	Fence         bool                   `protobuf:"varint,4,opt,name=fence,proto3" json:"fence,omitempty"`
+	Poll          bool                   `protobuf:"varint,5,opt,name=poll,proto3" json:"poll,omitempty"` // respond within a second, even if the hash is not ready. 0.6.0 waits for the hash instead
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2219,6 +2237,13 @@ func (x *HashQuery) GetIndex() uint64 {
 func (x *HashQuery) GetFence() bool {
 	if x != nil {
 		return x.Fence
+	}
+	return false
+}
+
+func (x *HashQuery) GetPoll() bool {
+	if x != nil {
+		return x.Poll
 	}
 	return false
 }
@@ -2762,10 +2787,11 @@ const file_admin_proto_rawDesc = "" +
 	"\x06before\x18\x01 \x03(\v2\x15.pontoonpb.DescriptorR\x06before\x12+\n" +
 	"\x05after\x18\x02 \x03(\v2\x15.pontoonpb.DescriptorR\x05after\x12\x10\n" +
 	"\x03job\x18\x03 \x01(\x04R\x03job\x12\x14\n" +
-	"\x05lines\x18\x04 \x03(\tR\x05lines\"F\n" +
+	"\x05lines\x18\x04 \x03(\tR\x05lines\"o\n" +
 	"\x11RangeCheckRequest\x12\x19\n" +
 	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x16\n" +
-	"\x06slowly\x18\x02 \x01(\bR\x06slowly\"\x95\x02\n" +
+	"\x06slowly\x18\x02 \x01(\bR\x06slowly\x12'\n" +
+	"\x0fpatience_millis\x18\x03 \x01(\x03R\x0epatienceMillis\"\x95\x02\n" +
 	"\x12RangeCheckResponse\x12+\n" +
 	"\x05range\x18\x01 \x01(\v2\x15.pontoonpb.DescriptorR\x05range\x12\x14\n" +
 	"\x05index\x18\x02 \x01(\x04R\x05index\x122\n" +
@@ -2775,13 +2801,14 @@ const file_admin_proto_rawDesc = "" +
 	"\aVerdict\x12\v\n" +
 	"\aUNKNOWN\x10\x00\x12\b\n" +
 	"\x04SAME\x10\x01\x12\r\n" +
-	"\tDIFFERENT\x10\x02\"w\n" +
+	"\tDIFFERENT\x10\x02\"\x93\x01\n" +
 	"\vReplicaHash\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12\x18\n" +
 	"\areplica\x18\x02 \x01(\x04R\areplica\x12\x12\n" +
 	"\x04hash\x18\x03 \x01(\x06R\x04hash\x12\x14\n" +
 	"\x05error\x18\x04 \x01(\tR\x05error\x12\x10\n" +
-	"\x03odd\x18\x05 \x01(\bR\x03odd\"\n" +
+	"\x03odd\x18\x05 \x01(\bR\x03odd\x12\x1a\n" +
+	"\bprogress\x18\x06 \x01(\x04R\bprogress\"\n" +
 	"\n" +
 	"\bRecorded\"5\n" +
 	"\x0fSettingsRequest\x12\"\n" +
@@ -2867,12 +2894,13 @@ const file_admin_proto_rawDesc = "" +
 	"\acollect\x18\x15 \x01(\x03R\acollect\x12\x1f\n" +
 	"\voldest_read\x18\x1e \x01(\bR\n" +
 	"oldestRead\x120\n" +
-	"\x05users\x18\x1f \x01(\v2\x1a.pontoonpb.ActivityRequestR\x05users\"l\n" +
+	"\x05users\x18\x1f \x01(\v2\x1a.pontoonpb.ActivityRequestR\x05users\"\x80\x01\n" +
 	"\tHashQuery\x12\x19\n" +
 	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x18\n" +
 	"\areplica\x18\x02 \x01(\x04R\areplica\x12\x14\n" +
 	"\x05index\x18\x03 \x01(\x04R\x05index\x12\x14\n" +
-	"\x05fence\x18\x04 \x01(\bR\x05fence\"\xd5\x05\n" +
+	"\x05fence\x18\x04 \x01(\bR\x05fence\x12\x12\n" +
+	"\x04poll\x18\x05 \x01(\bR\x04poll\"\xd5\x05\n" +
 	"\x12NodeStatusResponse\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x124\n" +
 	"\breplicas\x18\x02 \x03(\v2\x18.pontoonpb.ReplicaStatusR\breplicas\x12*\n" +

@@ -126,15 +126,17 @@ func (x *BackupEvent) GetValue() []byte {
 
 // BackupWrite asks a node to write the history of some keys to an archive.
 type BackupWrite struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Location      string                 `protobuf:"bytes,1,opt,name=location,proto3" json:"location,omitempty"`     // of the archive
-	Recipients    []string               `protobuf:"bytes,2,rep,name=recipients,proto3" json:"recipients,omitempty"` // public keys to encrypt for
-	Run           string                 `protobuf:"bytes,3,opt,name=run,proto3" json:"run,omitempty"`               // name of an object that the archive must have
-	Start         []byte                 `protobuf:"bytes,4,opt,name=start,proto3" json:"start,omitempty"`           // addressed
-	End           []byte                 `protobuf:"bytes,5,opt,name=end,proto3" json:"end,omitempty"`
-	From          int64                  `protobuf:"varint,6,opt,name=from,proto3" json:"from,omitempty"` // only later versions; 0: all from the floor on
-	Floor         int64                  `protobuf:"varint,7,opt,name=floor,proto3" json:"floor,omitempty"`
-	To            int64                  `protobuf:"varint,8,opt,name=to,proto3" json:"to,omitempty"`
+	state      protoimpl.MessageState `protogen:"open.v1"`
+	Location   string                 `protobuf:"bytes,1,opt,name=location,proto3" json:"location,omitempty"`     // of the archive
+	Recipients []string               `protobuf:"bytes,2,rep,name=recipients,proto3" json:"recipients,omitempty"` // public keys to encrypt for
+	Run        string                 `protobuf:"bytes,3,opt,name=run,proto3" json:"run,omitempty"`               // name of an object that the archive must have
+	Start      []byte                 `protobuf:"bytes,4,opt,name=start,proto3" json:"start,omitempty"`           // addressed
+	End        []byte                 `protobuf:"bytes,5,opt,name=end,proto3" json:"end,omitempty"`
+	From       int64                  `protobuf:"varint,6,opt,name=from,proto3" json:"from,omitempty"` // only later versions; 0: all from the floor on
+	Floor      int64                  `protobuf:"varint,7,opt,name=floor,proto3" json:"floor,omitempty"`
+	To         int64                  `protobuf:"varint,8,opt,name=to,proto3" json:"to,omitempty"`
+	// If the keys take more bytes than this, the node may respond with cuts. 0: it must write the piece, as 0.6.0 always does.
+	DivideAbove   int64 `protobuf:"varint,9,opt,name=divide_above,json=divideAbove,proto3" json:"divide_above,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -225,15 +227,24 @@ func (x *BackupWrite) GetTo() int64 {
 	return 0
 }
 
+func (x *BackupWrite) GetDivideAbove() int64 {
+	if x != nil {
+		return x.DivideAbove
+	}
+	return 0
+}
+
 // BackupPiece describes what a node has written, and read back.
 type BackupPiece struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	From          int64                  `protobuf:"varint,1,opt,name=from,proto3" json:"from,omitempty"` // 0 if the history above the wanted revision is gone
-	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`  // empty: there are no such versions
-	Size          int64                  `protobuf:"varint,3,opt,name=size,proto3" json:"size,omitempty"`
-	Sha256        []byte                 `protobuf:"bytes,4,opt,name=sha256,proto3" json:"sha256,omitempty"`
-	Versions      int64                  `protobuf:"varint,5,opt,name=versions,proto3" json:"versions,omitempty"`
-	Summary       []byte                 `protobuf:"bytes,6,opt,name=summary,proto3" json:"summary,omitempty"` // for the manifest; earlier releases send none
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	From     int64                  `protobuf:"varint,1,opt,name=from,proto3" json:"from,omitempty"` // 0 if the history above the wanted revision is gone
+	Name     string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`  // empty: there are no such versions
+	Size     int64                  `protobuf:"varint,3,opt,name=size,proto3" json:"size,omitempty"`
+	Sha256   []byte                 `protobuf:"bytes,4,opt,name=sha256,proto3" json:"sha256,omitempty"`
+	Versions int64                  `protobuf:"varint,5,opt,name=versions,proto3" json:"versions,omitempty"`
+	Summary  []byte                 `protobuf:"bytes,6,opt,name=summary,proto3" json:"summary,omitempty"` // for the manifest; earlier releases send none
+	// If set, nothing was written: the keys are to be requested again in parts, which are divided at these addressed keys.
+	Cuts          [][]byte `protobuf:"bytes,7,rep,name=cuts,proto3" json:"cuts,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -310,6 +321,13 @@ func (x *BackupPiece) GetSummary() []byte {
 	return nil
 }
 
+func (x *BackupPiece) GetCuts() [][]byte {
+	if x != nil {
+		return x.Cuts
+	}
+	return nil
+}
+
 var File_backup_proto protoreflect.FileDescriptor
 
 const file_backup_proto_rawDesc = "" +
@@ -323,7 +341,7 @@ const file_backup_proto_rawDesc = "" +
 	"\aversion\x18\x05 \x01(\x03R\aversion\x12\x14\n" +
 	"\x05lease\x18\x06 \x01(\x03R\x05lease\x12\x1c\n" +
 	"\ttombstone\x18\a \x01(\bR\ttombstone\x12\x14\n" +
-	"\x05value\x18\b \x01(\fR\x05value\"\xbd\x01\n" +
+	"\x05value\x18\b \x01(\fR\x05value\"\xe0\x01\n" +
 	"\vBackupWrite\x12\x1a\n" +
 	"\blocation\x18\x01 \x01(\tR\blocation\x12\x1e\n" +
 	"\n" +
@@ -334,14 +352,16 @@ const file_backup_proto_rawDesc = "" +
 	"\x03end\x18\x05 \x01(\fR\x03end\x12\x12\n" +
 	"\x04from\x18\x06 \x01(\x03R\x04from\x12\x14\n" +
 	"\x05floor\x18\a \x01(\x03R\x05floor\x12\x0e\n" +
-	"\x02to\x18\b \x01(\x03R\x02to\"\x97\x01\n" +
+	"\x02to\x18\b \x01(\x03R\x02to\x12!\n" +
+	"\fdivide_above\x18\t \x01(\x03R\vdivideAbove\"\xab\x01\n" +
 	"\vBackupPiece\x12\x12\n" +
 	"\x04from\x18\x01 \x01(\x03R\x04from\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
 	"\x04size\x18\x03 \x01(\x03R\x04size\x12\x16\n" +
 	"\x06sha256\x18\x04 \x01(\fR\x06sha256\x12\x1a\n" +
 	"\bversions\x18\x05 \x01(\x03R\bversions\x12\x18\n" +
-	"\asummary\x18\x06 \x01(\fR\asummaryB/Z-github.com/pontoon-kv/pontoon/proto/pontoonpbb\x06proto3"
+	"\asummary\x18\x06 \x01(\fR\asummary\x12\x12\n" +
+	"\x04cuts\x18\a \x03(\fR\x04cutsB/Z-github.com/pontoon-kv/pontoon/proto/pontoonpbb\x06proto3"
 
 var (
 	file_backup_proto_rawDescOnce sync.Once
