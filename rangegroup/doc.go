@@ -77,7 +77,7 @@
 //	leading.go    the begin and end of a term; owned.go is the replica as its pipeline sees it
 //	change.go     changes of a range: split.go, merge.go, replicas.go; life.go: how replicas come and go
 //	feed.go       events for watchers, and the history of keys
-//	gc.go         removal of old versions; retention.go: how long history stays
+//	gc.go         removal of old versions, by span in gcpass.go; retention.go: how long history stays
 //	check.go      compares replicas; splitkey.go finds where to split a range
 //
 // The packages below this one:

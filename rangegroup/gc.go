@@ -2,15 +2,14 @@ package rangegroup
 
 import (
 	"context"
+	"errors"
 	"sync"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
-	"github.com/pontoon-kv/pontoon/internal/diskio"
 	"github.com/pontoon-kv/pontoon/multiraft"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/rangegroup/logentry"
-	"github.com/pontoon-kv/pontoon/storage"
 	"go.uber.org/zap"
 )
 
@@ -19,7 +18,7 @@ import (
 // G = min(F, the leader's claim, the holds of backups).
 //
 // A replica that applies G refuses older reads from that moment on. It then removes in the background the
-// versions that only such reads needed.
+// versions that only such reads needed, span by span: see gcpass.go.
 type collector struct {
 	h      *Host
 	ctx    context.Context
@@ -29,7 +28,7 @@ type collector struct {
 	work   chan struct{} // signaled when the queue changes
 }
 
-// gcDepth is how many ranges are collected at once to catch up on cold data. Each has one read in flight, whereas
+// gcDepth is how many spans are collected at once to catch up on cold data. Each has one read in flight, whereas
 // the writes that make the garbage have many.
 const gcDepth = 16
 
@@ -167,13 +166,24 @@ func (c *collector) urgent() bool {
 	return soon || c.queue.lagging.Load()
 }
 
-// next dequeues the next collection. It returns a nil replica if no collection is due.
-func (c *collector) next() (*Replica, collection) {
+// depth returns how many spans the node may collect at once.
+func (c *collector) depth() int {
 	if c.urgent() && c.h.engine.IO.Cold() {
-		return c.queue.take(gcDepth)
+		return gcDepth
 	}
-	return c.queue.take(1)
+	return 1
 }
+
+// next dequeues the next collection. It returns a nil replica if no collection is due.
+func (c *collector) next() (*Replica, collection) { return c.queue.take(c.depth()) }
+
+// repay returns a slot that a collection has borrowed.
+func (c *collector) repay() {
+	c.queue.repay()
+	c.wake()
+}
+
+var errGCGone = errors.New("the replica was removed")
 
 func (c *collector) remove(r *Replica, w collection) {
 	defer c.wake()
@@ -183,51 +193,7 @@ func (c *collector) remove(r *Replica, w collection) {
 		return
 	}
 	w.span = w.span.Intersect(s.desc.Span)
-	job := c.h.engine.IO.Begin(diskio.Collection)
-	run := storage.Collection{
-		Span: w.span, From: w.from, To: w.to,
-		Pace: func(ctx context.Context, bytes int) error {
-			job.Behind = c.urgent()
-			return job.Pace(ctx, bytes)
-		},
+	if err := newGCPass(c, r, s.desc, w).run(); err != nil && err != errGCGone && c.ctx.Err() == nil {
+		c.h.log.Warn("garbage collection failed; will retry", zap.Uint64("range", uint64(r.id)), zap.Error(err))
 	}
-	if last := r.lastCollection; last.span.Covers(w.span) && last.from <= w.from {
-		run.From = max(w.from, last.to) // w may have been queued before the replica recorded that one
-	}
-	end := func() {}
-	if stats := r.stats.table.Load(); stats != nil {
-		run.Freed, end = stats.Freed, stats.Collect(run.From, run.To)
-	}
-	removed, lookups, err := run.Run(c.ctx, c.h.engine)
-	end()
-	c.h.metrics.gcVersions.Add(float64(removed))
-	c.h.metrics.gcLookups.Add(float64(lookups))
-	if err != nil {
-		if c.ctx.Err() == nil {
-			c.h.log.Warn(
-				"garbage collection failed; will retry",
-				zap.Uint64("range", uint64(r.id)),
-				zap.Error(err),
-			)
-		}
-		return
-	}
-	r.lastCollection = w
-	turn, _ := r.inbox.push(event{run: func(r *Replica) {
-		// Record the progress only if the removal covered everything. A merge may have added keys meanwhile, or an
-		// earlier merge may have added keys that still have versions to remove below w.from.
-		if w.span.Covers(r.desc.Span) && w.from <= r.applied.Collected && r.applied.Collected < w.to {
-			r.collected(w.to)
-		}
-	}})
-	if turn {
-		r.schedule()
-	}
-}
-
-// collected records up to where versions were removed.
-func (r *Replica) collected(to ids.Revision) {
-	r.applied.Collected = to
-	r.load.collected.Store(int64(to))
-	r.saveProgress()
 }

@@ -17,6 +17,7 @@ type collection struct {
 }
 
 // gcQueue holds a node's collections in order of arrival. A replica has at most one waiting and one running.
+// A running collection has one slot, and may borrow more to collect several spans at once.
 type gcQueue struct {
 	// lagging is set from when a replica gets a new floor before its last one is collected, until the queue is empty.
 	lagging atomic.Bool
@@ -24,6 +25,7 @@ type gcQueue struct {
 	mu               sync.Mutex
 	order            []*Replica // the keys of waiting
 	waiting, running map[*Replica]queuedCollection
+	borrowed         int
 }
 
 type queuedCollection struct {
@@ -49,18 +51,35 @@ func (q *gcQueue) push(r *Replica, w collection, now time.Duration) {
 	q.waiting[r] = queuedCollection{w, old.since}
 }
 
-// take starts the oldest collection that can run. It returns nil if there is none, or if limit are running.
+// take starts the oldest collection that can run. It returns nil if there is none, or if limit slots are in use.
 func (q *gcQueue) take(limit int) (*Replica, collection) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	i := slices.IndexFunc(q.order, func(r *Replica) bool { return q.running[r].to == 0 })
-	if i < 0 || len(q.running) >= limit {
+	if i < 0 || len(q.running)+q.borrowed >= limit {
 		return nil, collection{}
 	}
 	r := q.order[i]
 	q.order, q.running[r] = slices.Delete(q.order, i, i+1), q.waiting[r]
 	delete(q.waiting, r)
 	return r, q.running[r].collection
+}
+
+// borrow takes another slot for a running collection, unless limit slots are in use.
+func (q *gcQueue) borrow(limit int) bool {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if len(q.running)+q.borrowed >= limit {
+		return false
+	}
+	q.borrowed++
+	return true
+}
+
+func (q *gcQueue) repay() {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.borrowed--
 }
 
 // done ends a replica's running collection.

@@ -25,6 +25,7 @@ import (
 //	                      range(8) 07  configuration                           00
 //	                      range(8) 10 index(8)  log entry                      00
 //	                      range(8) 20 number(8) statistics                     00
+//	                      range(8) 21 unfinished collection                    00
 //	12 by user key        kind(1) escaped(addressed key) 00 01 suffix          00
 //
 // An addressed key is its own engine prefix, so the hot path need not encode it. A zero byte inside an
@@ -50,6 +51,7 @@ const (
 	kindConfState  byte = 0x07
 	kindLogEntry   byte = 0x10
 	kindStats      byte = 0x20
+	kindCollected  byte = 0x21
 
 	// These are the kinds of state by user key. The record of a transaction's lock belongs to the first key
 	// that it locks in the range. The transaction's outcome belongs to its anchor. The suffix of both is the
