@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"strings"
 	"sync"
@@ -13,6 +14,7 @@ import (
 	"github.com/pontoon-kv/pontoon/backup/archive/store"
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/tasks"
+	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/storage/kvevent"
@@ -58,10 +60,14 @@ const (
 	pauseMax        = 5 * time.Second
 )
 
+// pieceBytes is the size above which the keys of a range are divided into several pieces, counted as in the range's
+// statistics. A piece is the unit of concurrency, of retries, of resumption, and of the shares of a restore.
+var pieceBytes = threshold.New("archive.pieceBytes", 256<<20, 256)
+
 // collect has nodes write the pieces that are missing.
 func (r *run) collect(ctx context.Context) error {
 	r.Pieces = disjoint(r.Pieces)
-	c := collector{r: r, busy: make(map[ids.NodeID]int), last: time.Now()}
+	c := collector{r: r, busy: make(map[ids.NodeID]int), last: time.Now(), noted: time.Now()}
 	c.done = len(r.Pieces)
 	for i := range r.Pieces {
 		c.summaries.admit(&r.Pieces[i])
@@ -72,7 +78,7 @@ func (r *run) collect(ctx context.Context) error {
 			return err
 		}
 		for _, d := range ds {
-			c.tasks = append(c.tasks, task{span: d.Span.Intersect(gap), desc: d})
+			c.tasks = append(c.tasks, task{span: d.Span.Intersect(gap), desc: d, divisible: true})
 		}
 	}
 	c.total = c.done + len(c.tasks)
@@ -85,24 +91,29 @@ func (r *run) collect(ctx context.Context) error {
 			nodes[w[0]], nodes[w[max(len(w)-2, 0)]] = true, true
 		}
 	}
-	var wg sync.WaitGroup
-	for range min(perNode*max(len(nodes), 1), writersMax, len(c.tasks)) {
-		wg.Go(func() {
-			for {
-				t, ok := c.take()
-				if !ok {
-					return
-				}
+	c.workersMax = min(perNode*max(len(nodes), 1), writersMax)
+	c.hire(ctx, cancel)
+	c.wg.Wait()
+	r.Pieces = disjoint(r.Pieces)
+	return context.Cause(ctx)
+}
+
+// hire starts a worker for each waiting task, up to workersMax. The first error ends them all.
+func (c *collector) hire(ctx context.Context, fail context.CancelCauseFunc) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for range min(c.workersMax-c.workers, len(c.tasks)) {
+		c.workers++
+		c.wg.Go(func() {
+			for t, ok := c.take(); ok; t, ok = c.take() {
 				if err := tasks.Protect(func() error { return c.write(ctx, t) }); err != nil {
-					cancel(err)
+					fail(err)
 					return
 				}
+				c.hire(ctx, fail) // the task may have been divided
 			}
 		})
 	}
-	wg.Wait()
-	r.Pieces = disjoint(r.Pieces)
-	return context.Cause(ctx)
 }
 
 // disjoint sorts pieces and removes those that overlap others. Two nodes may have made the same backup.
@@ -131,32 +142,39 @@ func gaps(pieces []Piece) (out []ids.Span) {
 	return out
 }
 
-// task is a piece that has yet to be written. It covers the keys that one range had when the backup began.
+// task is a piece that has yet to be written. It covers keys that one range had when the backup began.
 type task struct {
 	span ids.Span
 	desc *ids.Descriptor
+	// divisible lets the writer respond with cuts instead of a piece. Only a node with a replica knows the sizes.
+	divisible bool
 }
 
 // collector gives tasks to nodes.
 type collector struct {
-	r     *run
-	total int
+	r          *run
+	workersMax int
+	wg         sync.WaitGroup
 
-	mu    sync.Mutex // guards all below, and r.Pieces
-	tasks []task
-	busy  map[ids.NodeID]int // pieces that a node is writing
-	done  int
-	bytes int64
-	last  time.Time // when a piece was last completed
-	noted time.Time // when the list of pieces was last saved in the archive
+	mu      sync.Mutex // guards all below, and r.Pieces
+	tasks   []task
+	workers int
+	total   int
+	busy    map[ids.NodeID]int // pieces that a node is writing
+	done    int
+	bytes   int64
+	last    time.Time // when a piece was last completed
+	noted   time.Time // when the list of pieces was last saved in the archive
 
 	summaries summaryBudget
 }
 
+// take returns the next task. If there is none, the worker has to end.
 func (c *collector) take() (t task, ok bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if len(c.tasks) == 0 {
+		c.workers--
 		return t, false
 	}
 	t, c.tasks = c.tasks[0], c.tasks[1:]
@@ -184,18 +202,25 @@ func (c *collector) write(ctx context.Context, t task) error {
 		Location: r.o.Location, Recipients: r.o.Recipients, Run: r.a.prefix + r.name,
 		Start: t.span.Start, End: t.span.End, From: int64(r.Base), Floor: int64(r.Floor), To: int64(r.Revision),
 	}
+	if t.divisible {
+		req.DivideAbove = int64(pieceBytes.Get())
+	}
 	failed := map[ids.NodeID]bool{}
 	var err error = &ids.UnavailableError{Range: t.desc.ID, Reason: "no node with a replica is reachable"}
 	unwritable := 0 // consecutive failures to write to the location
 	for pause := 10 * time.Millisecond; ; {
 		writers := r.o.Nodes.Writers(t.desc)
 		node := c.pick(writers, failed)
-		var p Piece
+		var answer *pontoonpb.BackupPiece
 		if node != 0 { // if no node is left, err keeps the last error
-			p, err = r.ask(ctx, node, req)
+			answer, err = r.o.Nodes.Write(ctx, node, req)
 		}
-		if err == nil {
-			return c.add(ctx, node, p)
+		switch {
+		case err != nil:
+		case len(answer.Cuts) > 0:
+			return c.divide(node, t, answer.Cuts)
+		default:
+			return c.add(ctx, node, r.pieceOf(req, answer))
 		}
 		patience := stuckAfter
 		if !strings.Contains(err.Error(), putFailed) {
@@ -215,13 +240,28 @@ func (c *collector) write(ctx context.Context, t task) error {
 	}
 }
 
-// ask has a node write a piece.
-func (r *run) ask(ctx context.Context, node ids.NodeID, req *pontoonpb.BackupWrite) (p Piece, err error) {
-	answer, err := r.o.Nodes.Write(ctx, node, req)
-	if err != nil {
-		return p, err
+// divide replaces a task with its parts.
+func (c *collector) divide(node ids.NodeID, t task, cuts [][]byte) error {
+	var parts []task
+	start := t.span.Start
+	for _, end := range append(cuts, t.span.End) {
+		span := ids.Span{Start: start, End: end}
+		if span.Empty() || !t.divisible {
+			return fmt.Errorf("node %v has sent an invalid cut for the keys from %s", node, ids.KeyString(t.span.Start))
+		}
+		parts, start = append(parts, task{span: span, desc: t.desc}), end
 	}
-	p = Piece{
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.busy[node]--
+	c.tasks, c.total, c.last = append(c.tasks, parts...), c.total+len(cuts), time.Now()
+	c.tellLocked()
+	return nil
+}
+
+// pieceOf describes the piece that a node has written.
+func (r *run) pieceOf(req *pontoonpb.BackupWrite, answer *pontoonpb.BackupPiece) Piece {
+	p := Piece{
 		Start: req.Start, End: req.End, From: ids.Revision(answer.From),
 		Name: answer.Name, Size: answer.Size, SHA256: answer.Sha256, Versions: answer.Versions,
 		Summary: answer.Summary,
@@ -229,7 +269,7 @@ func (r *run) ask(ctx context.Context, node ids.NodeID, req *pontoonpb.BackupWri
 	if p.From == 0 {
 		p.Floor = r.Floor
 	}
-	return p, nil
+	return p
 }
 
 // fail counts a failure. It returns the error that ends the backup, if any.
@@ -272,9 +312,6 @@ func (c *collector) add(ctx context.Context, node ids.NodeID, p Piece) error {
 	c.summaries.admit(&p)
 	c.r.Pieces = append(c.r.Pieces, p)
 	var note *run
-	if c.noted.IsZero() {
-		c.noted = now
-	}
 	if now.Sub(c.noted) > noteEvery {
 		c.noted = now
 		copied := *c.r

@@ -4,7 +4,7 @@
 // A backup at revision R is a manifest with a list of pieces. A piece is a rectangle, keys × revisions, and has every
 // version in it. The pieces of an increment begin after the revision of its base, the backup before it. Those of a full
 // backup begin with everything that compactions have left. If history was held since the last backup, that is every
-// version since then.
+// version since then. A piece has the keys of one range, or about 256 MiB of a larger one.
 //
 //	revision
 //	   R2 ┌───────┬─────────┬──┐ increment

@@ -61,7 +61,7 @@ var ErrPlaintext = errors.New("the backups at this location are encrypted, and n
 // Progress says how far a backup is.
 type Progress struct {
 	Revision, Base ids.Revision
-	Done, Total    int // numbers of ranges
+	Done, Total    int // numbers of pieces; Total grows when a large range is divided
 	Bytes          int64
 }
 

@@ -34,6 +34,7 @@ type world struct {
 	last  ids.RangeID
 	holds map[uint64]ids.Revision
 	full  int    // pieces that had to be full because history was gone
+	cutAt int    // the key at which the next piece is divided, if it has that key
 	auth  uint64 // auth revision; 0: there were never users
 }
 
@@ -313,7 +314,15 @@ func (w *world) Write(
 ) (*pontoonpb.BackupPiece, error) {
 	w.enter()
 	dies := !w.calm && w.rng.IntN(6) == 0
+	var cuts [][]byte
+	if key := worldKey(w.cutAt % worldKeys); !w.calm && t.DivideAbove > 0 && bytes.Compare(t.Start, key) < 0 && bytes.Compare(key, t.End) < 0 {
+		cuts = append(cuts, key)
+	}
+	w.cutAt++
 	w.mu.Unlock()
+	if len(cuts) > 0 && !dies {
+		return &pontoonpb.BackupPiece{Cuts: cuts}, nil
+	}
 	p, err := w.a.Write(ctx, w, zap.NewNop(), t)
 	if refused := Refusal(err); refused != nil {
 		return nil, refused

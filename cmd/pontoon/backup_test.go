@@ -82,7 +82,7 @@ func TestBackup(t *testing.T) {
 		t.Fatal(err)
 	}
 	good := r.put("app/lock", "mine", clientv3.WithLease(lease.ID))
-	r.says(`full backup of revision \d+: 3 ranges, `, 0, "backup", "create", place)
+	r.says(`full backup of revision \d+: 3 pieces, `, 0, "backup", "create", place)
 	for i := range 5 {
 		r.put(fmt.Sprintf("app/%03d", 20*i), "new")
 	}
@@ -93,7 +93,7 @@ func TestBackup(t *testing.T) {
 	if _, err := r.cli.Compact(t.Context(), r.put("app/extra", "x")); err != nil {
 		t.Fatal(err)
 	}
-	r.says(`incremental backup from revision \d+ to \d+: 1 of 3 ranges changed, `, 0, "backup", "create", place)
+	r.says(`incremental backup from revision \d+ to \d+: 1 of 3 pieces changed, `, 0, "backup", "create", place)
 	r.says(`no key has changed since`, 0, "backup", "create", place)
 	r.says(`(?s)full.*incr`, 0, "backup", "list", place)
 	r.says(`matches the cluster`, 0, "backup", "verify", place, "--restore")

@@ -18,8 +18,8 @@ import (
 )
 
 const (
-	// progressTimeout is how long a backup may finish no range before it fails. Stores notice their own
-	// stalls much sooner; this catches all other causes, and leaves time for a large range on a slow link.
+	// progressTimeout is how long a backup may finish no piece before it fails. Stores notice their own
+	// stalls much sooner; this catches all other causes, and leaves time for a piece of 256 MiB on a slow link.
 	progressTimeout = 30 * time.Minute
 	// pruneEvery is the time between two prunes of an archive.
 	pruneEvery = 6 * time.Hour

@@ -70,7 +70,7 @@ type Request struct {
 // Status says what has become of schedule and request. The node that makes the backups sets it.
 type Status struct {
 	Request uint64 `json:"request,string"` // the last one that was answered
-	// Running says that a backup is being made. Done of Total ranges are written.
+	// Running says that a backup is being made. Done of Total pieces are written.
 	Running  bool         `json:"running,omitempty"`
 	Revision ids.Revision `json:"revision,omitempty"` // of the running one
 	Done     int          `json:"done,omitempty"`
@@ -98,7 +98,7 @@ type Result struct {
 	Base      ids.Revision  `json:"base"` // 0: it is full
 	Time      time.Time     `json:"time"` // when it began
 	Took      time.Duration `json:"took"`
-	Ranges    int           `json:"ranges"`
+	Ranges    int           `json:"ranges"` // pieces: a large range counts several times
 	Changed   int           `json:"changed"`
 	Bytes     int64         `json:"bytes"`
 	Unchanged bool          `json:"unchanged,omitempty"` // nothing was written since the backup before

@@ -214,7 +214,7 @@ func (a *archiver) handle(_ ids.NodeID, payload []byte, reply func([]byte, error
 	})
 }
 
-// write writes a piece on this node. A panic fails the backup.
+// write writes a piece on this node, or returns where to divide it. A panic fails the backup.
 func (a *archiver) write(ctx context.Context, t *pontoonpb.BackupWrite) (p *pontoonpb.BackupPiece, err error) {
 	l, err := a.enter(t.Location, 1)
 	if err != nil {
@@ -239,7 +239,7 @@ func (a *archiver) write(ctx context.Context, t *pontoonpb.BackupWrite) (p *pont
 		return nil, err
 	}
 	defer g.Done()
-	err = tasks.Protect(func() (err error) { p, err = l.archive.Write(ctx, a.cluster, a.n.log, t); return err })
+	err = tasks.Protect(func() (err error) { p, err = a.divideOrWrite(ctx, l.archive, t); return err })
 	if panicked := (*tasks.PanicError)(nil); errors.As(err, &panicked) {
 		a.n.log.Error("failed to write a backup piece", zap.Error(err), tasks.Stack(err))
 		return nil, status.Errorf(codes.FailedPrecondition, "%s: %v", a.n.cfg.Name, err)
@@ -251,6 +251,16 @@ func (a *archiver) write(ctx context.Context, t *pontoonpb.BackupWrite) (p *pont
 		err = fmt.Errorf("on %s: %w", a.n.cfg.Name, err) // the mount may be broken on this node only
 	}
 	return p, err
+}
+
+func (a *archiver) divideOrWrite(ctx context.Context, to *archive.Archive, t *pontoonpb.BackupWrite) (*pontoonpb.BackupPiece, error) {
+	if t.DivideAbove > 0 {
+		cuts, err := a.n.ranges.Cuts(ctx, ids.Span{Start: t.Start, End: t.End}, t.DivideAbove)
+		if err != nil || len(cuts) > 0 {
+			return &pontoonpb.BackupPiece{Cuts: cuts}, err
+		}
+	}
+	return to.Write(ctx, a.cluster, a.n.log, t)
 }
 
 // Writers implements archive.Nodes.

@@ -200,7 +200,7 @@ func (w *backupWait) look(ctx context.Context) (cli.Stage, error) {
 	case st.Running && st.Total > 0:
 		s.Share = float64(st.Done) / float64(st.Total)
 		s.Text = fmt.Sprintf("revision %d: %d of %s, %s",
-			st.Revision, st.Done, humanize.Count(st.Total, "range"), humanize.Bytes(uint64(st.Bytes)))
+			st.Revision, st.Done, humanize.Count(st.Total, "piece"), humanize.Bytes(uint64(st.Bytes)))
 	case time.Since(w.heard) > unheardMax:
 		return s, fmt.Errorf("no node started the backup within %v, and it remains queued: check pontoon cluster status", unheardMax)
 	}
@@ -214,10 +214,10 @@ func resultText(r *job.Result) string {
 		return fmt.Sprintf("revision %d: no key has changed since the last backup", r.Revision)
 	case r.Base == 0:
 		return fmt.Sprintf("full backup of revision %d: %s, %s in %s",
-			r.Revision, humanize.Count(r.Ranges, "range"), humanize.Bytes(uint64(r.Bytes)), humanize.Duration(r.Took))
+			r.Revision, humanize.Count(r.Ranges, "piece"), humanize.Bytes(uint64(r.Bytes)), humanize.Duration(r.Took))
 	}
 	return fmt.Sprintf("incremental backup from revision %d to %d: %d of %s changed, %s in %s", r.Base, r.Revision,
-		r.Changed, humanize.Count(r.Ranges, "range"), humanize.Bytes(uint64(r.Bytes)), humanize.Duration(r.Took))
+		r.Changed, humanize.Count(r.Ranges, "piece"), humanize.Bytes(uint64(r.Bytes)), humanize.Duration(r.Took))
 }
 
 // lossText describes backups that have vanished from their location.
