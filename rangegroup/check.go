@@ -4,10 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"sync"
 
 	"github.com/pontoon-kv/pontoon/internal/rangestats"
 	"github.com/pontoon-kv/pontoon/internal/tasks"
+	"github.com/pontoon-kv/pontoon/internal/unfinished"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/proto/wire"
@@ -23,54 +23,21 @@ import (
 // an entry that only tells them to take a hash. Each replica pins its state when it applies the entry, and
 // reads it in the background. The node that asked for the check collects the hashes (router/internal/admin).
 //
+// A hash takes as long as the range is large, so it has no deadline. It runs while somebody asks for it, and concurrent
+// checks share it: see hashes.go.
+//
 // A replica that differs from the majority is quarantined: see quarantine.go.
-
-// checksKept is how many hashes a replica keeps. The node that asked for a check fetches its hashes at once.
-const checksKept = 4
-
-// checks are the hashes that a replica took.
-type checks struct {
-	mu   sync.Mutex
-	done []*hashed // guarded by mu: the newest last
-}
-
-// hashed is one hash. sum and err are set before taken is closed.
-type hashed struct {
-	index uint64
-	taken chan struct{}
-	sum   uint64
-	err   error
-}
-
-// expect registers the hash for an index as pending. It is called before a reader can see that the entry is applied, so
-// that Hash finds something to wait for.
-func (c *checks) expect(index uint64) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if len(c.done) == checksKept {
-		c.done = append(c.done[:0:0], c.done[1:]...)
-	}
-	c.done = append(c.done, &hashed{index: index, taken: make(chan struct{})})
-}
-
-func (c *checks) at(index uint64) *hashed {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	for i := len(c.done) - 1; i >= 0; i-- {
-		if c.done[i].index == index {
-			return c.done[i]
-		}
-	}
-	return nil
-}
 
 // isCheck reports whether an entry tells the replicas to take a hash.
 func isCheck(e *raftpb.Entry) bool {
 	return e.GetType() == raftpb.EntryNormal && len(e.GetData()) > 0 && logentry.Kind(e.GetData()[0]) == logentry.Check
 }
 
-// acceptCheck appends the entry of a check. The answer names its index, before it is known whether the entry
-// will be committed.
+// isSlowCheck reports whether the entry of a check is for one in the background.
+func isSlowCheck(e *raftpb.Entry) bool { return len(e.GetData()) > 1 && e.GetData()[1] == 1 }
+
+// acceptCheck appends the entry of a check, unless it can join one in progress. The answer names the index, before it is
+// known whether the entry will be committed.
 func (r *Replica) acceptCheck(g group, p *pipeline.Proposal) {
 	l, op := r.serving(), p.Op.(*pontoonpb.CheckRequest)
 	switch {
@@ -84,17 +51,20 @@ func (r *Replica) acceptCheck(g group, p *pipeline.Proposal) {
 		r.finish(p, nil, r.wrongRange())
 		return
 	}
-	data := []byte{byte(logentry.Check), 0}
-	if op.Slowly {
-		data[1] = 1
+	index := r.checks.join(r.desc.Generation, op.Slowly)
+	if index == 0 {
+		data := []byte{byte(logentry.Check), 0}
+		if op.Slowly {
+			data[1] = 1
+		}
+		var err error
+		if index, err = g.Propose(data); err != nil {
+			r.finish(p, nil, errNotNow(r.id, err.Error()))
+			return
+		}
+		l.pipeline.Appended(index)
+		g.TellCommit(index) // otherwise the followers learn of it only with the next entries
 	}
-	index, err := g.Propose(data)
-	if err != nil {
-		r.finish(p, nil, errNotNow(r.id, err.Error()))
-		return
-	}
-	l.pipeline.Appended(index)
-	g.TellCommit(index) // otherwise the followers learn of it only with the next entries
 	r.finish(p, &pontoonpb.ChangeReply{Ranges: wire.DescriptorsToProto([]*ids.Descriptor{r.desc}), Index: index}, nil)
 }
 
@@ -102,7 +72,6 @@ func (r *Replica) acceptCheck(g group, p *pipeline.Proposal) {
 // index.
 func (r *Replica) takeHash(e *raftpb.Entry) {
 	c := r.checks.at(e.GetIndex())
-	slowly := len(e.GetData()) > 1 && e.GetData()[1] == 1
 	x, err := r.host.engine.NewExport(r.id)
 	if err == nil && x.State.Applied.Index != c.index {
 		x.Close()
@@ -116,7 +85,7 @@ func (r *Replica) takeHash(e *raftpb.Entry) {
 	ctx := r.host.gc.ctx // ends when the host is closed
 	started := ctx.Err() == nil && r.host.replicas.Go(func() {
 		defer x.Close()
-		c.err = tasks.Protect(func() (err error) { c.sum, err = hash(ctx, r, x, slowly); return err })
+		c.err = tasks.Protect(func() (err error) { c.sum, err = hash(ctx, r, x, c); return err })
 		if p := (*tasks.PanicError)(nil); errors.As(c.err, &p) {
 			r.log.Error("failed to hash a replica", zap.Error(p), tasks.Stack(p))
 		}
@@ -133,15 +102,28 @@ func (r *Replica) takeHash(e *raftpb.Entry) {
 const hashChunkBytes = 1 << 20
 
 // hash also verifies the replica's statistics, in the same pass. They are not part of the result.
-func hash(ctx context.Context, r *Replica, x *storage.Export, slowly bool) (sum uint64, err error) {
+func hash(ctx context.Context, r *Replica, x *storage.Export, c *hashed) (sum uint64, err error) {
+	if c.after != nil {
+		select {
+		case <-c.after:
+		case <-ctx.Done():
+			return 0, ctx.Err()
+		}
+	}
 	var audit *rangestats.Audit
 	if r.stats.table.Load() != nil {
 		if audit, err = x.Audit(); err != nil {
 			return 0, err
 		}
 	}
-	job := beginScan(r.host.engine.IO, slowly)
-	sum, err = x.Hash(ctx, func() error { return job.Pace(ctx, hashChunkBytes) })
+	job := beginScan(r.host.engine.IO, c.slowly)
+	sum, err = x.Hash(ctx, func() error {
+		r.checks.read.Add(1)
+		if err := r.checks.unwanted(c); err != nil {
+			return err
+		}
+		return job.Pace(ctx, hashChunkBytes)
+	})
 	if err != nil || audit == nil {
 		return sum, err
 	}
@@ -156,7 +138,8 @@ func hash(ctx context.Context, r *Replica, x *storage.Export, slowly bool) (sum 
 
 var errNoHash = errors.New("the replica was restored from a snapshot or reopened since")
 
-// Hash waits for the hash that the local replica takes at an index of the range's log.
+// Hash waits for the hash that the local replica takes at an index of the range's log. If ctx ends first, the error is an
+// *unfinished.Error, and the hash continues for a few seconds, so that the caller can ask again.
 func (h *Host) Hash(ctx context.Context, id ids.RangeID, index uint64) (sum uint64, replica ids.ReplicaID, err error) {
 	r := h.replicas.Get(id)
 	if r == nil {
@@ -165,17 +148,17 @@ func (h *Host) Hash(ctx context.Context, id ids.RangeID, index uint64) (sum uint
 	if r.quarantined.Load() { // it does not count as a copy, and may never reach the index
 		return 0, r.replica, r.errQuarantined()
 	}
-	if err := r.waits.wait(ctx, index); err != nil {
-		return 0, r.replica, err
+	if err = r.waits.wait(ctx, index); err == nil {
+		c := r.checks.at(index)
+		if c == nil {
+			return 0, r.replica, errNoHash
+		}
+		if err = r.checks.wait(ctx, c); err == nil {
+			return c.sum, r.replica, c.err
+		}
 	}
-	c := r.checks.at(index)
-	if c == nil {
-		return 0, r.replica, errNoHash
+	if ctx.Err() != nil { // catching up with the log is progress too
+		err = &unfinished.Error{Progress: 1 + min(r.waits.index.Load(), index) + r.checks.read.Load(), Cause: err}
 	}
-	select {
-	case <-c.taken:
-		return c.sum, r.replica, c.err
-	case <-ctx.Done():
-		return 0, r.replica, ctx.Err()
-	}
+	return 0, r.replica, err
 }

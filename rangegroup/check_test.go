@@ -6,7 +6,7 @@ import "testing"
 func TestQuarantinedReplicaReturnsNoHash(t *testing.T) {
 	w := newUnprovenWorld(t, true)
 	index := w.r.applied.Index
-	w.r.checks.expect(index)
+	w.r.checks.expect(index, 1, false)
 	close(w.r.checks.at(index).taken)
 	if _, _, err := w.h.Hash(t.Context(), w.r.id, index); err != nil {
 		t.Fatal(err)

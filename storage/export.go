@@ -39,6 +39,8 @@ type Export struct {
 	// common omits the tombstones at G, because only some replicas still have them; see Hash.
 	common bool
 	audit  *rangestats.Audit // may be nil
+	// omitted, if set, is called with the size of each version that is garbage.
+	omitted func(bytes int) error
 }
 
 // NewExport pins the present state of a range.
@@ -140,14 +142,16 @@ func (x *Export) versionFilter(floor ids.Revision) func(k, value []byte) error {
 		if rev > floor {
 			return x.add(k, value)
 		}
-		if below != nil && string(below) == string(key) {
+		if below == nil || string(below) != string(key) {
+			below = append(below[:0], key...)
+			if !isTombstone(value) || rev == floor && !x.common {
+				return x.add(k, value)
+			}
+		}
+		if x.omitted == nil {
 			return nil
 		}
-		below = append(below[:0], key...)
-		if isTombstone(value) && (rev < floor || x.common) {
-			return nil
-		}
-		return x.add(k, value)
+		return x.omitted(len(k) + len(value))
 	}
 }
 
@@ -191,12 +195,20 @@ var errSnapshot = errors.New("malformed snapshot")
 //
 // It covers all versions above the physical floor, and each key's last version at or below it, unless that is
 // a tombstone. It also covers all state by user key, and the descriptor. pause is called after each chunk of
-// about chunkBytesMax.
+// about chunkBytesMax, and after as many bytes of garbage.
 func (x *Export) Hash(ctx context.Context, pause func() error) (uint64, error) {
 	h := xxhash.New()
 	x.describe(h)
 	x.common = true
-	defer func() { x.common, x.audit = false, nil }()
+	garbage := 0
+	x.omitted = func(bytes int) error {
+		if garbage += bytes; garbage < chunkBytesMax {
+			return nil
+		}
+		garbage = 0
+		return pause()
+	}
+	defer func() { x.common, x.audit, x.omitted = false, nil, nil }()
 	err := x.Send(ctx, func(chunk []byte) error {
 		_, _ = h.Write(chunk[1:]) // it never fails
 		return pause()

@@ -130,7 +130,7 @@ func (r *swarmRun) inspect(ctx context.Context, n *Node, rng *rand.Rand) {
 		func() (any, error) { return admin.Overview(ctx, &pontoonpb.OverviewRequest{}) },
 		func() (any, error) { return admin.RangeList(ctx, &pontoonpb.RangeListRequest{CountKeys: true}) },
 		func() (any, error) { return admin.RangeShow(ctx, &pontoonpb.RangeShowRequest{RangeId: id}) },
-		func() (any, error) { return admin.RangeCheck(ctx, &pontoonpb.RangeCheckRequest{RangeId: id}) },
+		func() (any, error) { return r.checkConcurrently(ctx, admin, id, rng) },
 		func() (any, error) { return admin.Keys(ctx, &pontoonpb.KeysRequest{}) },
 		func() (any, error) { return admin.Heat(ctx, &pontoonpb.HeatRequest{}) },
 		func() (any, error) { return admin.Memory(ctx, &pontoonpb.MemoryRequest{}) },

@@ -20,6 +20,9 @@ import (
 const (
 	checkEvery = 10 * time.Second
 	checkRest  = 30
+	// rechecksMax is how often an inconsistent range is checked again without that rest, while some replica has no hash.
+	// A replacement has none until it is copied, and the rest after a large range would prolong the alarm by hours.
+	rechecksMax = 10
 )
 
 // runSettings follows the cluster's settings: the alarms, and where leaders belong.
@@ -45,7 +48,7 @@ func (a *Agent) runChecks(ctx context.Context) {
 }
 
 func (a *Agent) checkRanges(ctx context.Context) {
-	last, rest := ids.RangeID(0), checkEvery
+	last, rest, rechecks := ids.RangeID(0), checkEvery, 0
 	for clock.Sleep(ctx, rest) {
 		rest = checkEvery
 		id, ok := a.nextCheck(last)
@@ -63,7 +66,11 @@ func (a *Agent) checkRanges(ctx context.Context) {
 			rest = checkEvery
 		case resp.Verdict == pontoonpb.RangeCheckResponse_DIFFERENT:
 			// Check it again soon, because the alarm ends when the replicas are equal.
-			last, rest = id-1, checkEvery
+			last, rest, rechecks = id-1, checkEvery, rechecksMax
+		case rechecks > 0 && slices.ContainsFunc(resp.Replicas, func(h *pontoonpb.ReplicaHash) bool { return h.Error != "" }):
+			last, rest, rechecks = id-1, checkEvery, rechecks-1
+		default:
+			rechecks = 0
 		}
 	}
 }

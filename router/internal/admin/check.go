@@ -25,11 +25,11 @@ import (
 //
 //	different ─► alarm ─► with a majority: quarantine the odd replica ─► remove it ─► placement adds another
 
-// checkTimeout is how long a check may take. slowCheckTimeout is for checks in the background, on which no
-// client waits.
+// A check has no deadline, because its duration grows with the range. It fails if it makes no progress for checkPatience,
+// or for as long as the caller asks.
 const (
-	checkTimeout     = 60 * time.Second
-	slowCheckTimeout = 10 * time.Minute
+	checkPatience    = time.Minute
+	checkPatienceMax = 24 * time.Hour
 )
 
 // RangeCheck implements pontoonpb.AdminServer.
@@ -39,24 +39,18 @@ func (s *Service) RangeCheck(
 	if r.RangeId == uint64(ids.PlacementRange) {
 		return nil, status.Error(codes.InvalidArgument, "pontoon: the placement group holds no keys, so it cannot be checked")
 	}
-	timeout := checkTimeout
-	if r.Slowly {
-		timeout = slowCheckTimeout
+	if r.PatienceMillis < 0 {
+		return nil, status.Error(codes.InvalidArgument, "pontoon: invalid patience_millis: expected a positive number, or 0")
 	}
-	ctx, cancel := context.WithTimeout(ctx, timeout)
-	defer cancel()
-	var resp *pontoonpb.RangeCheckResponse
-	err := rangeclient.Retry(ctx, lookAgain, func(attempt int) error {
-		d, err := s.rangeToCheck(ctx, r.RangeId, attempt)
-		if err != nil {
-			return rangeclient.Final(err)
-		}
-		resp, err = s.checkRange(ctx, d, r.Slowly)
-		return err
-	})
+	patience := cmp.Or(time.Duration(min(r.PatienceMillis, checkPatienceMax.Milliseconds()))*time.Millisecond, checkPatience)
+	resp, err := s.beginCheck(ctx, r, patience)
 	if err != nil {
-		return nil, adminError(ctx, err)
+		return nil, err
 	}
+	resp.Replicas = collectHashes(ctx, s.AskNode, wire.DescriptorFromProto(resp.Range), resp.Index, patience)
+	resp.Verdict = judge(resp.Replicas)
+	ctx, cancel := context.WithTimeout(ctx, checkPatience)
+	defer cancel()
 	switch resp.Verdict {
 	case pontoonpb.RangeCheckResponse_DIFFERENT:
 		resp.Repair = s.removeOdd(ctx, resp)
@@ -78,51 +72,25 @@ func (s *Service) rangeToCheck(ctx context.Context, id uint64, attempt int) (*id
 	return s.finder.rangeByID(ctx, id)
 }
 
-// checkRange compares the replicas of a range. It changes nothing.
-func (s *Service) checkRange(ctx context.Context, d *ids.Descriptor, slowly bool) (*pontoonpb.RangeCheckResponse, error) {
-	reply, err := s.deps.Client.ChangeRange(ctx, d.Span.Start, &pontoonpb.CheckRequest{Generation: uint64(d.Generation), Slowly: slowly})
+// beginCheck has the leader of a range start a check, or join one. The result has only the range and the index.
+func (s *Service) beginCheck(
+	ctx context.Context, r *pontoonpb.RangeCheckRequest, timeout time.Duration,
+) (*pontoonpb.RangeCheckResponse, error) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	var reply *pontoonpb.ChangeReply
+	err := rangeclient.Retry(ctx, lookAgain, func(attempt int) error {
+		d, err := s.rangeToCheck(ctx, r.RangeId, attempt)
+		if err != nil {
+			return rangeclient.Final(err)
+		}
+		reply, err = s.deps.Client.ChangeRange(ctx, d.Span.Start, &pontoonpb.CheckRequest{Generation: uint64(d.Generation), Slowly: r.Slowly})
+		return err
+	})
 	if err != nil {
-		return nil, err
+		return nil, adminError(ctx, err)
 	}
-	resp := &pontoonpb.RangeCheckResponse{Index: reply.Index, Range: reply.Ranges[0]}
-	d = wire.DescriptorFromProto(resp.Range)
-	type answer struct {
-		at   int
-		resp *pontoonpb.NodeStatusResponse
-		err  error
-	}
-	answers := make(chan answer, len(d.Replicas))
-	for i, r := range d.Replicas {
-		resp.Replicas = append(resp.Replicas, &pontoonpb.ReplicaHash{
-			Node: uint64(r.Node), Replica: uint64(r.Replica), Error: whyNoAnswer(context.DeadlineExceeded),
-		})
-		ask := &pontoonpb.NodeStatusRequest{Hash: &pontoonpb.HashQuery{RangeId: uint64(d.ID), Replica: uint64(r.Replica), Index: reply.Index}}
-		s.AskNode(ctx, r.Node, ask, func(resp *pontoonpb.NodeStatusResponse, err error) { answers <- answer{i, resp, err} })
-	}
-	for range d.Replicas {
-		a := answer{at: -1}
-		select {
-		case a = <-answers:
-		case <-ctx.Done():
-		}
-		if a.at < 0 {
-			// This node's own replica waits for the entry, which a range without a majority never commits.
-			// The node has to be able to stop all the same.
-			break
-		}
-		h := resp.Replicas[a.at]
-		h.Error = ""
-		switch {
-		case a.err != nil:
-			h.Error = whyNoAnswer(a.err)
-		case a.resp.GetHash() == nil:
-			h.Error = "the node runs an older version that does not support hashing"
-		default:
-			h.Hash, h.Error = a.resp.Hash.Hash, a.resp.Hash.Error
-		}
-	}
-	resp.Verdict = judge(resp.Replicas)
-	return resp, nil
+	return &pontoonpb.RangeCheckResponse{Index: reply.Index, Range: reply.Ranges[0]}, nil
 }
 
 // judge compares hashes. It marks the replicas that differ from more than half of all replicas.

@@ -2,7 +2,9 @@ package admin
 
 import (
 	"context"
+	"errors"
 
+	"github.com/pontoon-kv/pontoon/internal/unfinished"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/proto/wire"
@@ -44,13 +46,20 @@ func (l *localReplicas) hash(ctx context.Context, q *pontoonpb.HashQuery) *ponto
 		l.replicas.Quarantine(ids.RangeID(q.RangeId), ids.ReplicaID(q.Replica))
 		return resp
 	}
-	ctx, cancel := context.WithTimeout(ctx, slowCheckTimeout)
+	wait := hashWaitMax
+	if q.Poll {
+		wait = hashPollWait
+	}
+	ctx, cancel := context.WithTimeout(ctx, wait)
 	defer cancel()
 	sum, replica, err := l.replicas.Hash(ctx, ids.RangeID(q.RangeId), q.Index)
 	resp.Hash.Hash = sum
 	switch {
 	case err != nil:
 		resp.Hash.Error = err.Error()
+		if working, ok := errors.AsType[*unfinished.Error](err); ok && q.Poll {
+			resp.Hash.Progress = working.Progress
+		}
 	case uint64(replica) != q.Replica:
 		resp.Hash.Error = "the replica has been replaced"
 	}

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"slices"
+	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
@@ -24,6 +25,8 @@ func newRangeCheckCommand() *cobra.Command {
 arguments, check all ranges. Nodes also run this check slowly in the background. A replica that is inconsistent
 with the majority stops serving and is replaced; until then, etcdctl alarm list shows its node.
 
+A check reads the whole range, which can take minutes. --command-timeout limits only the time without progress.
+
 The exit code is 1 if replicas are inconsistent, and 3 if none are but some could not be checked. The
 verdict of such a range is unknown. If it was moving or merging, repeat the command.`,
 		Example: `  pontoon range check
@@ -32,7 +35,7 @@ verdict of such a range is unknown. If it was moving or merging, repeat the comm
 		RunE: func(cmd *cobra.Command, args []string) error {
 			var found *checkTable
 			err := o.Show(cmd, func(ctx context.Context, a *cli.Conn) (_ cli.Answer, err error) {
-				found, err = checkRange(ctx, a, args)
+				found, err = checkRange(ctx, a, args, o.Timeout)
 				return found, err
 			})
 			switch {
@@ -91,7 +94,7 @@ var verdicts = map[pontoonpb.RangeCheckResponse_Verdict]string{
 
 // checkRange compares the replicas of one range after the other. If a range cannot be checked, it continues with
 // the next one.
-func checkRange(ctx context.Context, a *cli.Conn, args []string) (*checkTable, error) {
+func checkRange(ctx context.Context, a *cli.Conn, args []string, patience time.Duration) (*checkTable, error) {
 	which, err := rangesNamed(ctx, a, args)
 	if err != nil {
 		return nil, err
@@ -99,7 +102,7 @@ func checkRange(ctx context.Context, a *cli.Conn, args []string) (*checkTable, e
 	_ = a.LearnNames(ctx)
 	out := &checkTable{Ranges: []checkedRange{}}
 	for _, id := range which {
-		resp, err := a.RangeCheck(ctx, &pontoonpb.RangeCheckRequest{RangeId: id})
+		resp, err := a.RangeCheck(ctx, &pontoonpb.RangeCheckRequest{RangeId: id, PatienceMillis: max(patience.Milliseconds(), 1)}, cli.WhileAlive{})
 		if err != nil {
 			out.Errors = append(out.Errors, fmt.Sprintf("range %d: %s", id, cli.Plain(err)))
 			continue

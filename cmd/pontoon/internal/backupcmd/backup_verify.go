@@ -151,10 +151,16 @@ func compareHash(
 	return "restored: the same", nil
 }
 
+// hashTimeout limits the cluster's hash, which reads all keys. It fails much sooner without a quorum, but would wait
+// forever for the locks of a lost range's transactions.
+const hashTimeout = time.Hour
+
 // hashAt asks the cluster for its hash at a revision.
 func hashAt(ctx context.Context, o *cli.ConnOptions, at int64) (h *pb.HashKVResponse, err error) {
 	err = o.WithConn(ctx, func(ctx context.Context, a *cli.Conn) error {
-		r, err := a.Maintenance.HashKV(ctx, &pb.HashKVRequest{Revision: at})
+		ctx, cancel := context.WithTimeout(ctx, max(o.Timeout, hashTimeout))
+		defer cancel()
+		r, err := a.Maintenance.HashKV(ctx, &pb.HashKVRequest{Revision: at}, cli.WhileAlive{})
 		h = r
 		return err
 	})

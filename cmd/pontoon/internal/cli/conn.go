@@ -267,8 +267,11 @@ type PatientConn struct {
 	Timeout time.Duration
 }
 
-// Invoke makes a call with the timeout.
+// Invoke makes a call with the timeout, unless it has the option WhileAlive.
 func (c PatientConn) Invoke(ctx context.Context, method string, args, reply any, opts ...grpc.CallOption) error {
+	if slices.ContainsFunc(opts, func(o grpc.CallOption) bool { _, ok := o.(WhileAlive); return ok }) {
+		return c.invokeWhileAlive(ctx, method, args, reply, opts...)
+	}
 	ctx, cancel := context.WithTimeout(ctx, c.Timeout)
 	defer cancel()
 	return c.ClientConnInterface.Invoke(ctx, method, args, reply, opts...)
