@@ -11,6 +11,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/unfinished"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/rangegroup/logentry"
 	"github.com/pontoon-kv/pontoon/storage"
 )
@@ -40,6 +41,23 @@ func TestChecksShareAHash(t *testing.T) {
 		close(c.at(7).taken)
 		join("finished", 1, false, 0)
 	})
+}
+
+func TestLeaderJoinsRunningCheck(t *testing.T) {
+	w := newUnprovenWorld(t, true)
+	index := w.r.applied.Index
+	w.r.checks.expect(index, 1, false)
+	for _, running := range []bool{true, false} {
+		if !running {
+			close(w.r.checks.at(index).taken)
+		}
+		last, check := w.g.last(), w.send(&pontoonpb.CheckRequest{Generation: 1})
+		w.r.process(w.g)
+		reply, _ := check.resp.(*pontoonpb.ChangeReply)
+		if check.err != nil || (reply.GetIndex() == index) != running || (w.g.last() == last) != running {
+			t.Errorf("running=%v: %+v, and the log has grown by %d", running, check, w.g.last()-last)
+		}
+	}
 }
 
 // TestHashRunsWhileWanted holds a hash back behind an earlier one, for longer than any timeout.
