@@ -40,7 +40,7 @@ func (d *Damage) repair(ctx context.Context) {
 	if notify != nil {
 		notify()
 	}
-	if err = errors.Join(err, d.exciseUnowned(ctx)); err == nil {
+	if err = errors.Join(err, d.exciseUnowned()); err == nil {
 		err = d.save()
 	}
 	if d.finish() {
@@ -109,7 +109,7 @@ func (d *Damage) checkRepairable(name string, keys []pebble.KeyRange) error {
 
 // exciseUnowned removes the damaged keys that belong to no replica. They are deleted already, but a compaction would
 // have to read them to drop them.
-func (d *Damage) exciseUnowned(ctx context.Context) error {
+func (d *Damage) exciseUnowned() error {
 	damaged := d.keys()
 	if len(damaged) == 0 {
 		return nil
@@ -127,19 +127,20 @@ func (d *Damage) exciseUnowned(ctx context.Context) error {
 	}
 	for _, keys := range damaged {
 		if !slices.ContainsFunc(owned, func(s ids.Span) bool { return holdsAny(s, []pebble.KeyRange{keys}) }) {
-			err = errors.Join(err, d.excise(ctx, keys))
+			err = errors.Join(err, d.excise(keys))
 		}
 	}
 	return err
 }
 
-func (d *Damage) excise(ctx context.Context, keys pebble.KeyRange) error {
+func (d *Damage) excise(keys pebble.KeyRange) error {
 	e := d.e
 	// The flush makes the removal of the replicas durable before the excision is.
 	if err := errors.Join(e.Flush(), d.checkEdges(keys)); err != nil {
 		return err
 	}
-	if err := e.guard(func() error { return dbOf(e).Excise(ctx, keys) }); err != nil {
+	// Pebble takes a canceled seek for the end of the table, and would drop the keys after it.
+	if err := e.guard(func() error { return dbOf(e).Excise(context.Background(), keys) }); err != nil {
 		return err
 	}
 	if err := e.Flush(); err != nil { // Pebble may have queued the excision behind a memtable
