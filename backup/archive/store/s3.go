@@ -125,14 +125,23 @@ func (r strictEOF) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// PutIfAbsent implements Store.
+// PutIfAbsent implements Store. It looks for the object first, because not every store has conditional writes: Google Cloud
+// Storage ignores the condition, and Backblaze B2 rejects it.
 func (b *bucket) PutIfAbsent(ctx context.Context, name string, data []byte) error {
+	if old, err := b.Get(ctx, name, 0); err == nil {
+		_ = old.Close()
+		return b.explain(ctx, name, ErrExists)
+	} else if !errors.Is(err, ErrNotFound) {
+		return err
+	}
 	o := minio.PutObjectOptions{DisableMultipart: true}
 	o.SetMatchETagExcept("*")
 	err := b.put(ctx, name, bytes.NewReader(data), int64(len(data)), o)
-	if r := (minio.ErrorResponse{}); errors.As(err, &r) &&
-		(r.StatusCode == http.StatusPreconditionFailed || r.StatusCode == http.StatusConflict) {
+	switch r, _ := errors.AsType[minio.ErrorResponse](err); {
+	case r.StatusCode == http.StatusPreconditionFailed, r.StatusCode == http.StatusConflict:
 		return fmt.Errorf("%w: %v", ErrExists, err)
+	case r.StatusCode == http.StatusNotImplemented, r.Code == minio.NotImplemented:
+		return b.Put(ctx, name, bytes.NewReader(data))
 	}
 	return err
 }
@@ -201,6 +210,9 @@ func (b *bucket) List(ctx context.Context, prefix string, fn func(Object) error)
 func (b *bucket) Delete(ctx context.Context, name string) error {
 	ctx, end := beginOperation(ctx)
 	defer end()
-	o := minio.RemoveObjectOptions{}
-	return b.explain(ctx, name, b.client.RemoveObject(ctx, b.where.name, b.where.prefix+name, o))
+	err := b.explain(ctx, name, b.client.RemoveObject(ctx, b.where.name, b.where.prefix+name, minio.RemoveObjectOptions{}))
+	if errors.Is(err, ErrNotFound) { // as Google Cloud Storage responds
+		return nil
+	}
+	return err
 }

@@ -20,8 +20,8 @@ import (
 type Store interface {
 	// Put writes an object. An older one of the name is replaced.
 	Put(ctx context.Context, name string, from io.Reader) error
-	// PutIfAbsent writes a small object, unless there is one of the name: then the error is ErrExists. Some
-	// stores that speak S3 do not know this condition, and replace the older object.
+	// PutIfAbsent writes a small object, unless there is one of the name: then the error is ErrExists. In a
+	// bucket without conditional writes, concurrent calls may all succeed, and the last one wins.
 	PutIfAbsent(ctx context.Context, name string, data []byte) error
 	// Get reads an object from an offset on. The caller closes the reader. The error is ErrNotFound if there
 	// is no such object.

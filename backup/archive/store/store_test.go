@@ -98,10 +98,11 @@ func names(t *testing.T, s store.Store, prefix string) map[string]int64 {
 
 // TestStores checks what Store promises of each implementation.
 func TestStores(t *testing.T) {
-	bucket, _ := serveS3(t)
-	for kind, location := range map[string]string{
-		"directory": filepath.Join(t.TempDir(), "not", "there", "yet"), "bucket": bucket,
-	} {
+	locations := map[string]string{"directory": filepath.Join(t.TempDir(), "not", "there", "yet")}
+	for name, d := range dialects {
+		locations[name] = serveDialect(t, d)
+	}
+	for kind, location := range locations {
 		t.Run(kind, func(t *testing.T) {
 			s := open(t, location)
 			if got := names(t, s, ""); len(got) > 0 {
