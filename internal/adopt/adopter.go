@@ -234,10 +234,7 @@ func (a *Adopter) CheckAbort(ctx context.Context, r *Record) error {
 	if r.Phase.IsCut() {
 		return fmt.Errorf("the adoption %s is already cut, so its keys may be in use: pontoon adopt forget removes its record", r.Name)
 	}
-	if exposed, err := a.exposed(ctx, r); !exposed {
-		return err
-	}
-	return r.exposedError()
+	return a.CheckClosed(ctx, r)
 }
 
 // Abort deletes the copy with its leases, and reopens the prefix. It deletes nothing from a prefix that is open.

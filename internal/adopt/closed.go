@@ -31,12 +31,25 @@ func (a *Adopter) exposed(ctx context.Context, r *Record) (bool, error) {
 	return err == nil && !closed, err
 }
 
+// CheckClosed returns an error if the prefix accepts writes although the adoption is not cut.
+func (a *Adopter) CheckClosed(ctx context.Context, r *Record) error {
+	if r.Phase.IsCut() {
+		return nil
+	}
+	if exposed, err := a.exposed(ctx, r); !exposed {
+		return err
+	}
+	return r.exposedError()
+}
+
+var errExposed = errors.New("accepts writes, so it may be in use")
+
 func (r *Record) exposedError() error {
-	return fmt.Errorf("%s: %s", r.exposedText(), r.exposedRemedy())
+	return fmt.Errorf("the prefix %q %w: %s", r.As, errExposed, r.exposedRemedy())
 }
 
 func (r *Record) exposedText() string {
-	return fmt.Sprintf("the prefix %q accepts writes, so it may be in use", r.As)
+	return fmt.Sprintf("the prefix %q %v", r.As, errExposed)
 }
 
 // exposedRemedy does not offer to close the prefix again, because nothing tells whether clients use it.

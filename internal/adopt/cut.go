@@ -57,7 +57,7 @@ func (a *Adopter) Cut(ctx context.Context, names []string, o CutOptions) (pause 
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 2*patience)
 	defer cancel()
 	if err != nil {
-		if err := settle(ctx, uncut, o.Force, err); err != nil {
+		if err := settle(ctx, uncut, err); err != nil {
 			return 0, err
 		}
 	}
@@ -74,6 +74,11 @@ func (a *Adopter) Cut(ctx context.Context, names []string, o CutOptions) (pause 
 func approach(ctx context.Context, all []*session, o CutOptions) error {
 	if o.Force {
 		return approachByForce(ctx, all, o)
+	}
+	for _, s := range all { // resume reopens a source, which a refused cut must not do
+		if err := s.checkClosed(ctx); err != nil {
+			return err
+		}
 	}
 	for _, s := range all {
 		if err := s.resume(ctx); err != nil {
@@ -248,14 +253,15 @@ func checkBelowBase(all []*session) error {
 }
 
 // settle finds out whether a cut has committed despite an error, and replaces the sessions if so. Otherwise it reopens the
-// sources, and returns the error.
-func settle(ctx context.Context, all []*session, forced bool, cause error) error {
+// sources that this command has stopped, and returns the error.
+func settle(ctx context.Context, all []*session, cause error) error {
 	for _, s := range all {
-		if !forced && s.rec.Phase != Opening { // no commit was sent, so the source need not wait for the destination
-			_ = s.reopenSource(ctx) // it is tried again below
+		if s.stoppedSource && s.rec.Phase != Opening {
+			s.reopenEarly(ctx)
 		}
 	}
 	var unsettled error
+	var stopped string
 	committed := true
 	for _, s := range all {
 		s.close()
@@ -264,12 +270,18 @@ func settle(ctx context.Context, all []*session, forced bool, cause error) error
 			*s = *next
 			continue
 		}
-		if committed = false; err == nil && !forced {
-			if err = s.reopenSource(ctx); err == nil && next.rec.Alarm == s.rec.Alarm && !s.alarmInFlight {
+		if committed = false; err == nil && s.stoppedSource {
+			s.rec.Phase = next.rec.Phase
+			if err = s.reopenSource(ctx); errors.Is(err, errExposed) {
+				err = nil
+			} else if err == nil && next.rec.Alarm == s.rec.Alarm && !s.alarmInFlight {
 				next.rec.Alarm, next.rec.Fenced = 0, false
 			}
 		}
 		if err == nil {
+			if next.rec.Alarm != 0 && !s.alarmInFlight {
+				stopped += fmt.Sprintf(", and the source of %s may still reject writes", s.rec.Name)
+			}
 			next.rec.Yielded = true
 			_ = next.commit(ctx) // it only saves a waiting adopter some time
 		}
@@ -283,7 +295,7 @@ func settle(ctx context.Context, all []*session, forced bool, cause error) error
 	case unsettled != nil:
 		return fmt.Errorf("%w; both sides may reject writes until you repeat the command, because the cleanup failed too: %v", cause, unsettled)
 	}
-	return fmt.Errorf("nothing was cut: %w", cause)
+	return fmt.Errorf("nothing was cut%s: %w", stopped, cause)
 }
 
 // open completes a committed cut. The leases come first, because a client that saw a held TTL would not renew in time.

@@ -29,6 +29,7 @@
 //   - The source is stopped only after a rehearsal of the pause.
 //   - The last revision is read after the source has rejected a write.
 //   - The source is reopened only after a takeover has shown that the cut did not commit, and no longer can.
+//   - The source is not reopened if the prefix has been opened by hand. A failed cut undoes only its own stop.
 //
 // Start with adopter.go. session.go has the guarded writes, copy.go the step, page.go the reads, history.go the checks
 // for a restored source, and cut.go the cut.

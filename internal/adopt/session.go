@@ -54,6 +54,7 @@ type session struct {
 
 	seriesKeysMax int // set once the destination's limits have rejected a series
 
+	stoppedSource bool // rec.Alarm is this session's, and not that of an interrupted cut
 	alarmInFlight bool // its activation got no response
 
 	// These unguarded requests were sent after the last commit, so perhaps by a session that was already superseded.

@@ -22,7 +22,7 @@ const lostAfter = 3 * time.Second
 // stopSource raises an alarm for a member that does not exist, or fences the prefix of a Pontoon. Each cut has its own,
 // so that clearing it, however late, affects neither a later cut nor a real alarm.
 func (s *session) stopSource(ctx context.Context) error {
-	s.rec.Alarm = rand.Uint64() | 1
+	s.rec.Alarm, s.stoppedSource = rand.Uint64()|1, true
 	if err := s.commit(ctx); err != nil {
 		return err
 	}
@@ -72,11 +72,42 @@ func (s *session) alarm(ctx context.Context, action pb.AlarmRequest_AlarmAction)
 	return pb.NewMaintenanceClient(s.src.conn).Alarm(ctx, &pb.AlarmRequest{Action: action, MemberID: s.rec.Alarm, Alarm: pb.AlarmType_CORRUPT})
 }
 
-// reopenSource clears the recorded alarm or fence, whose cut must be unable to commit.
+// reopenSource clears the recorded alarm or fence, whose cut must be unable to commit. It fails if clients may have moved
+// to the destination.
 func (s *session) reopenSource(ctx context.Context) error {
 	if s.rec.Alarm == 0 {
 		return nil
 	}
+	stopped := []Record{s.rec}
+	if !s.rec.Fenced && !s.stoppedSource { // an alarm stops all of an etcd, and its cut may have been killed before it raised the next
+		all, err := s.adopter.List(ctx)
+		if err != nil {
+			return err
+		}
+		stopped = slices.DeleteFunc(all, func(r Record) bool { return r.ClusterID != s.rec.ClusterID })
+	}
+	for _, r := range stopped {
+		if err := s.adopter.CheckClosed(ctx, &r); err != nil {
+			return err
+		}
+	}
+	return s.clearStop(ctx)
+}
+
+// reopenEarly undoes this session's stop before any commit was sent. The session has seen the prefix closed just before the
+// stop, so an outage of the destination need not become one of the source.
+func (s *session) reopenEarly(ctx context.Context) {
+	check, cancel := context.WithTimeout(ctx, heartbeat)
+	defer cancel()
+	if rec, err := s.adopter.Get(check, s.rec.Name); err == nil {
+		if exposed, _ := s.adopter.exposed(check, &rec); exposed {
+			return
+		}
+	}
+	_ = s.clearStop(ctx) // settle tries again
+}
+
+func (s *session) clearStop(ctx context.Context) error {
 	if err := s.connect(ctx); err != nil {
 		return err
 	}

@@ -26,7 +26,7 @@ func newCutCommand() *cobra.Command {
 		Short: "Apply the source's last changes and open the prefix",
 		Long: `Compare all keys and rehearse the pause. Then stop the source, apply and compare its last changes, start the leases'
 TTLs, and open the prefix for writes. Several adoptions are cut together or not at all.
-A failed cut reopens the source, and an interrupted one can be repeated.`,
+A failed cut reopens the source, unless the prefix was opened by hand. An interrupted cut can be repeated.`,
 		Example: "  pontoon adopt cut blue blue-events --stop-source\n  pontoon adopt cut green --writers-stopped",
 		RunE: func(cmd *cobra.Command, names []string) error {
 			if err := checkCut(names, how, stopped); err != nil {
@@ -77,6 +77,8 @@ func (o *options) cut(
 		rec, err := a.Get(ctx, name)
 		if err == nil && how.Force {
 			err = a.CheckLost(ctx, &rec)
+		} else if err == nil {
+			err = a.CheckClosed(ctx, &rec)
 		}
 		if rec.From = o.sources.effective(rec.From); err == nil {
 			err = previewCut(w, &rec, how)
