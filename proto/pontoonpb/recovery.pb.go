@@ -97,8 +97,10 @@ type RecoveryReport struct {
 	// The lost nodes are a quorum of the placement group. If they still run behind a partition, they keep serving.
 	LostHaveQuorum bool            `protobuf:"varint,6,opt,name=lost_have_quorum,json=lostHaveQuorum,proto3" json:"lost_have_quorum,omitempty"`
 	InDoubt        []*BatchInDoubt `protobuf:"bytes,7,rep,name=in_doubt,json=inDoubt,proto3" json:"in_doubt,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// The lost nodes that have refused the data directory of a surviving node, or whose own was refused.
+	Diverged      []*RecoveryNode `protobuf:"bytes,8,rep,name=diverged,proto3" json:"diverged,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *RecoveryReport) Reset() {
@@ -176,6 +178,13 @@ func (x *RecoveryReport) GetLostHaveQuorum() bool {
 func (x *RecoveryReport) GetInDoubt() []*BatchInDoubt {
 	if x != nil {
 		return x.InDoubt
+	}
+	return nil
+}
+
+func (x *RecoveryReport) GetDiverged() []*RecoveryNode {
+	if x != nil {
+		return x.Diverged
 	}
 	return nil
 }
@@ -435,7 +444,7 @@ const file_recovery_proto_rawDesc = "" +
 	"\x0fRecoveryRequest\x12\x12\n" +
 	"\x04lost\x18\x01 \x03(\x04R\x04lost\x12%\n" +
 	"\x0erecreate_empty\x18\x02 \x01(\bR\rrecreateEmpty\x12&\n" +
-	"\x0faccept_in_doubt\x18\x03 \x03(\tR\racceptInDoubt\"\xb3\x02\n" +
+	"\x0faccept_in_doubt\x18\x03 \x03(\tR\racceptInDoubt\"\xe8\x02\n" +
 	"\x0eRecoveryReport\x12+\n" +
 	"\x04lost\x18\x01 \x03(\v2\x17.pontoonpb.RecoveryNodeR\x04lost\x121\n" +
 	"\x06ranges\x18\x02 \x03(\v2\x19.pontoonpb.RecoveredRangeR\x06ranges\x12 \n" +
@@ -443,7 +452,8 @@ const file_recovery_proto_rawDesc = "" +
 	"\tcompacted\x18\x04 \x01(\x03R\tcompacted\x12#\n" +
 	"\rorphaned_keys\x18\x05 \x01(\x03R\forphanedKeys\x12(\n" +
 	"\x10lost_have_quorum\x18\x06 \x01(\bR\x0elostHaveQuorum\x122\n" +
-	"\bin_doubt\x18\a \x03(\v2\x17.pontoonpb.BatchInDoubtR\ainDoubt\"~\n" +
+	"\bin_doubt\x18\a \x03(\v2\x17.pontoonpb.BatchInDoubtR\ainDoubt\x123\n" +
+	"\bdiverged\x18\b \x03(\v2\x17.pontoonpb.RecoveryNodeR\bdiverged\"~\n" +
 	"\fBatchInDoubt\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12&\n" +
 	"\x04keys\x18\x02 \x03(\v2\x12.pontoonpb.KeySpanR\x04keys\x12\x1c\n" +
@@ -493,22 +503,23 @@ var file_recovery_proto_goTypes = []any{
 	(*Descriptor)(nil),      // 6: pontoonpb.Descriptor
 }
 var file_recovery_proto_depIdxs = []int32{
-	3, // 0: pontoonpb.RecoveryReport.lost:type_name -> pontoonpb.RecoveryNode
-	4, // 1: pontoonpb.RecoveryReport.ranges:type_name -> pontoonpb.RecoveredRange
-	2, // 2: pontoonpb.RecoveryReport.in_doubt:type_name -> pontoonpb.BatchInDoubt
-	5, // 3: pontoonpb.BatchInDoubt.keys:type_name -> pontoonpb.KeySpan
-	6, // 4: pontoonpb.RecoveredRange.range:type_name -> pontoonpb.Descriptor
-	3, // 5: pontoonpb.RecoveredRange.survivor:type_name -> pontoonpb.RecoveryNode
-	3, // 6: pontoonpb.RecoveredRange.discarded:type_name -> pontoonpb.RecoveryNode
-	0, // 7: pontoonpb.Recovery.RecoveryPlan:input_type -> pontoonpb.RecoveryRequest
-	0, // 8: pontoonpb.Recovery.RangeRecover:input_type -> pontoonpb.RecoveryRequest
-	1, // 9: pontoonpb.Recovery.RecoveryPlan:output_type -> pontoonpb.RecoveryReport
-	1, // 10: pontoonpb.Recovery.RangeRecover:output_type -> pontoonpb.RecoveryReport
-	9, // [9:11] is the sub-list for method output_type
-	7, // [7:9] is the sub-list for method input_type
-	7, // [7:7] is the sub-list for extension type_name
-	7, // [7:7] is the sub-list for extension extendee
-	0, // [0:7] is the sub-list for field type_name
+	3,  // 0: pontoonpb.RecoveryReport.lost:type_name -> pontoonpb.RecoveryNode
+	4,  // 1: pontoonpb.RecoveryReport.ranges:type_name -> pontoonpb.RecoveredRange
+	2,  // 2: pontoonpb.RecoveryReport.in_doubt:type_name -> pontoonpb.BatchInDoubt
+	3,  // 3: pontoonpb.RecoveryReport.diverged:type_name -> pontoonpb.RecoveryNode
+	5,  // 4: pontoonpb.BatchInDoubt.keys:type_name -> pontoonpb.KeySpan
+	6,  // 5: pontoonpb.RecoveredRange.range:type_name -> pontoonpb.Descriptor
+	3,  // 6: pontoonpb.RecoveredRange.survivor:type_name -> pontoonpb.RecoveryNode
+	3,  // 7: pontoonpb.RecoveredRange.discarded:type_name -> pontoonpb.RecoveryNode
+	0,  // 8: pontoonpb.Recovery.RecoveryPlan:input_type -> pontoonpb.RecoveryRequest
+	0,  // 9: pontoonpb.Recovery.RangeRecover:input_type -> pontoonpb.RecoveryRequest
+	1,  // 10: pontoonpb.Recovery.RecoveryPlan:output_type -> pontoonpb.RecoveryReport
+	1,  // 11: pontoonpb.Recovery.RangeRecover:output_type -> pontoonpb.RecoveryReport
+	10, // [10:12] is the sub-list for method output_type
+	8,  // [8:10] is the sub-list for method input_type
+	8,  // [8:8] is the sub-list for extension type_name
+	8,  // [8:8] is the sub-list for extension extendee
+	0,  // [0:8] is the sub-list for field type_name
 }
 
 func init() { file_recovery_proto_init() }
