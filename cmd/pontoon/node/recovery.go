@@ -2,6 +2,8 @@ package node
 
 import (
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/recovery"
+	"github.com/pontoon-kv/pontoon/internal/peer/identity"
+	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 
@@ -11,10 +13,19 @@ func (f *frontend) openRecovery() (err error) {
 		Self: n.id.Node, Data: n.data, Meta: n.placementEngine, Transport: n.net, Ranges: n.ranges,
 		Placement: n.placement, PlacementGroups: n.placementGroups, Client: n.client, Wall: n.wall,
 		Leases: f.leases, Revoker: f.txns, Members: n.lastKnownMembers, Sighted: n.claims.Sighted, Logger: n.log,
-		Obstacle: n.registrar.recoveryObstacle, RefusedBy: n.guard.RefusedBy, Fence: n.peers.Fence,
+		Obstacle: n.registrar.recoveryObstacle, RefusedBy: n.guard.RefusedBy, Diverged: n.divergedPeers, Fence: n.peers.Fence,
 		AuthVersion: func() uint64 { return max(n.users.Heard(), n.users.Copy().Version()) },
 	})
 	return err
+}
+
+func (n *Node) divergedPeers() (out []ids.NodeID) {
+	for peer, conflict := range n.guard.Conflicts() {
+		if conflict == identity.PeerBehind || conflict == identity.Forked || conflict == identity.SelfBehind {
+			out = append(out, peer)
+		}
+	}
+	return out
 }
 
 // Recovery is the service that rebuilds ranges without quorum, for callers in the same process.

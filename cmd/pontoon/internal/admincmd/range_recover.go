@@ -35,7 +35,7 @@ func newRangeRecoverCommand() *cobra.Command {
 serving. The command prints a plan and asks before it changes anything.
 
 This can lose acknowledged writes, and it permanently removes all unreachable nodes. If a lost node can still be
-started, start it instead: then nothing is lost. Otherwise make sure that the lost nodes stay stopped.
+started, start it instead. Otherwise make sure that the lost nodes stay stopped.
 
 If the command is interrupted, run it again.`,
 		Example:           "  pontoon range recover --dry-run\n  pontoon range recover",
@@ -119,15 +119,7 @@ func printRecoveryPlan(w io.Writer, plan *pontoonpb.RecoveryReport) error {
 		return err
 	}
 	fmt.Fprint(w, indoubt.Warning(plan.InDoubt))
-	var names []string
-	for _, n := range plan.Lost {
-		names = append(names, term.Printable(n.Name))
-	}
-	if slices.Sort(names); len(names) > 0 {
-		fmt.Fprintf(w, "Unreachable nodes will be removed permanently: %s.\n"+
-			"If they can still be started, start them instead: then nothing is lost. Otherwise keep them stopped.\n",
-			strings.Join(names, ", "))
-	}
+	printLost(w, plan)
 	if plan.LostHaveQuorum {
 		fmt.Fprintln(w, "WARNING: these nodes have a quorum of their own. If they are running behind a network partition,\n"+
 			"they keep serving and the cluster splits in two permanently, even after the partition heals. You would have to\n"+
@@ -141,6 +133,28 @@ func printRecoveryPlan(w io.Writer, plan *pontoonpb.RecoveryReport) error {
 		}
 	}
 	return nil
+}
+
+func printLost(w io.Writer, plan *pontoonpb.RecoveryReport) {
+	if len(plan.Lost) == 0 {
+		return
+	}
+	names := func(nodes []*pontoonpb.RecoveryNode) string {
+		var all []string
+		for _, n := range nodes {
+			all = append(all, term.Printable(n.Name))
+		}
+		slices.Sort(all)
+		return strings.Join(all, ", ")
+	}
+	fmt.Fprintf(w, "Unreachable nodes will be removed permanently: %s.\n", names(plan.Lost))
+	if len(plan.Diverged) == 0 {
+		fmt.Fprintln(w, "The writes that only they have are given up. If they can still be started, start them instead. Otherwise keep them stopped.")
+		return
+	}
+	fmt.Fprintf(w, "WARNING: a surviving node has another history than %[1]s, so starting %[1]s may not restore quorum.\n"+
+		"The recovery gives up the writes that only the removed nodes have. To keep those writes instead, stop all nodes and run\n"+
+		"pontoon salvage on the directories of that side. Otherwise keep the removed nodes stopped.\n", names(plan.Diverged))
 }
 
 // warnOfPredecessors names the tenants that started after a survivor fell behind. It may lack the deletion of an earlier

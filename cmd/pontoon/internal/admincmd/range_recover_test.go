@@ -74,3 +74,15 @@ func TestRecoverAsks(t *testing.T) {
 		}
 	}
 }
+
+func TestRecoverAdvisesStartOnlyWithOneHistory(t *testing.T) {
+	lost := []*pontoonpb.RecoveryNode{{Name: "n3"}}
+	for _, diverged := range [][]*pontoonpb.RecoveryNode{nil, lost} {
+		var out strings.Builder
+		printLost(&out, &pontoonpb.RecoveryReport{Lost: lost, Diverged: diverged})
+		advises, warns := strings.Contains(out.String(), "start them instead"), strings.Contains(out.String(), "another history than n3")
+		if advises == warns || warns != (diverged != nil) {
+			t.Errorf("diverged: %v\n%s", diverged, out.String())
+		}
+	}
+}

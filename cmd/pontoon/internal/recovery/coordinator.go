@@ -126,6 +126,9 @@ func (s *Service) prepare(ctx context.Context, req *pontoonpb.RecoveryRequest) (
 	}
 	for _, id := range r.unreachable {
 		r.report.Lost = append(r.report.Lost, r.node(id))
+		if r.diverged(id) {
+			r.report.Diverged = append(r.report.Diverged, r.node(id))
+		}
 	}
 	var err error
 	r.report.Ranges, err = r.describe(ctx, targets)

@@ -47,6 +47,8 @@ type Config struct {
 	Fence func(ctx context.Context, lost []ids.NodeID) error
 	// RefusedBy returns the peer whose refusal keeps this node from voting, or 0.
 	RefusedBy func() ids.NodeID
+	// Diverged returns the peers that disagree with this node about the history of either one's disk.
+	Diverged func() []ids.NodeID
 	// Obstacle returns why the unreachable nodes must not be taken for lost, or "".
 	Obstacle func() string
 	Logger   *zap.Logger
@@ -132,6 +134,7 @@ type response struct {
 	Connected []ids.NodeID
 	Sighted   []ids.NodeID
 	RefusedBy ids.NodeID
+	Diverged  []ids.NodeID
 	Fence     fence
 	Seen      catalog.Counters
 	// The step survey sets the newest version that the node has heard of. The step inspect sets that of its placement
@@ -231,7 +234,7 @@ func (s *Service) report() (*response, error) {
 	replicas, err := Scan(c.Self, c.Data, c.Meta)
 	resp := &response{
 		Replicas: replicas, Members: c.Members(), Fence: *s.fence.Load(), AuthVersion: c.AuthVersion(), Sighted: c.Sighted(),
-		Seen: catalog.Counters{Revision: c.Client.Current(), Floor: c.Client.Floor()}, RefusedBy: c.RefusedBy(),
+		Seen: catalog.Counters{Revision: c.Client.Current(), Floor: c.Client.Floor()}, RefusedBy: c.RefusedBy(), Diverged: c.Diverged(),
 	}
 	for _, m := range resp.Members {
 		if c.Transport.Alive(m.ID) {

@@ -43,6 +43,16 @@ func (v *survey) up(node ids.NodeID) bool { return v.reports[node] != nil }
 // lack committed entries, so a range that needs it for a quorum is rebuilt.
 func (v *survey) votes(node ids.NodeID) bool { return v.up(node) && v.reports[node].RefusedBy == 0 }
 
+// diverged reports whether a node's history conflicts with that of a surviving node.
+func (v *survey) diverged(node ids.NodeID) bool {
+	for _, r := range v.reports {
+		if r.RefusedBy == node || slices.Contains(r.Diverged, node) {
+			return true
+		}
+	}
+	return false
+}
+
 func (v *survey) name(node ids.NodeID) string { return cmp.Or(v.members[node].Name, node.String()) }
 
 // starved returns the leaderless ranges that have an unreachable voter, and whose reachable voters would be a
