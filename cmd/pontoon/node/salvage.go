@@ -25,6 +25,8 @@ type Origin struct {
 	// Disks are the disk IDs of the node and its peers. They distinguish clusters that were bootstrapped with the same
 	// flags, and so have the same cluster ID.
 	Disks map[ids.NodeID]uint64
+	// Former are the nodes that it knows to be removed.
+	Former []ids.NodeID
 }
 
 // OriginOf reads the origin from the data engine of a node that is not running.
@@ -33,7 +35,7 @@ func OriginOf(data *storage.Engine) (Origin, error) {
 	if err == nil && !ok {
 		err = errors.New("it has no node identity")
 	}
-	o := Origin{id.ClusterID, id.Node, id.Name, id.Removed, map[ids.NodeID]uint64{id.Node: id.DiskID}}
+	o := Origin{id.ClusterID, id.Node, id.Name, id.Removed, map[ids.NodeID]uint64{id.Node: id.DiskID}, id.Former}
 	for _, m := range slices.Concat(id.Members, id.Peers) {
 		if m.DiskID != 0 && m.ID != id.Node {
 			o.Disks[m.ID] = m.DiskID

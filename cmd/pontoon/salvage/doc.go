@@ -11,6 +11,8 @@
 //
 //	evidence (moments.go) ─► proofs (proofs.go) ─► one revision (rewind.go) ─► read from the copies (past.go)
 //
+// Directories from both sides of a forked history are refused, because only the operator can choose one: see forks.go.
+//
 // The directories themselves are never written to. Start with Save in salvage.go. copy.go makes the copies,
 // survey.go reports what each range lacks, and rebuild.go changes the copies.
 package salvage

@@ -52,19 +52,29 @@ func (v *survivors) current(node ids.NodeID) bool { return v.trusted(node) && !v
 func (c *copied) compareMarks(all []*copied) {
 	self := c.origin.Node
 	c.rolledBack, c.imagedIn = c.marks.Refused(), c.marks.LastStart()
-	if c.unpaired || len(c.damage) > 0 {
-		return
-	}
 	for _, other := range all {
-		if c.marks.Behind(self, c.origin.Disks[self], other.marks) {
+		if c.behind(other) {
 			c.rolledBack, c.imagedIn = true, min(c.imagedIn, c.marks.CopiedIn(self, other.marks))
 		}
 	}
 	for _, other := range all {
-		if !c.marks.Behind(self, c.origin.Disks[self], other.marks) && c.marks.CopiedIn(self, other.marks) > c.imagedIn {
+		if c.misleads(other, c.imagedIn) {
 			other.misled = true
 		}
 	}
+}
+
+// marksCount reports whether the directory's marks can show a rollback. Those of an incomplete one always lag.
+func (c *copied) marksCount() bool { return !c.unpaired && len(c.damage) == 0 }
+
+// behind reports whether the directory is older than another one remembers.
+func (c *copied) behind(other *copied) bool {
+	return c.marksCount() && c.marks.Behind(c.origin.Node, c.origin.Disks[c.origin.Node], other.marks)
+}
+
+// misleads reports whether another node has accepted a start of this one that followed the given incarnation.
+func (c *copied) misleads(other *copied, imagedIn uint64) bool {
+	return c.marksCount() && !c.behind(other) && c.marks.CopiedIn(c.origin.Node, other.marks) > imagedIn
 }
 
 // rolledBackQuorum returns a directory that was rolled back, unless every quorum of a range has a current one that was

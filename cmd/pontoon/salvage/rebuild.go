@@ -30,6 +30,13 @@ func findSurvivors(ctx context.Context, copies []*copied) (*survivors, error) {
 			return nil, c.unusable(err)
 		}
 	}
+	var err error
+	if v.histories, err = readHistories(copies); err == nil {
+		err = checkForks(v.histories)
+	}
+	if err != nil {
+		return nil, err
+	}
 	for again := true; again; {
 		var all []*recovery.Replica
 		for _, c := range copies {
@@ -54,7 +61,6 @@ func findSurvivors(ctx context.Context, copies []*copied) (*survivors, error) {
 		}
 	}
 	if p := v.plan.Placement; p != nil {
-		var err error
 		c := v.on(p.Survivor.Node)
 		if v.catalog, _, err = recovery.ReadCatalog(c.meta); err != nil {
 			return nil, c.unusable(err)

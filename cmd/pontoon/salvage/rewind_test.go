@@ -226,13 +226,12 @@ func staggerThree(t *testing.T, between func(*cluster, *oracle)) (m *images, o *
 	return m, o, early
 }
 
-// The two older directories form a quorum, and claim revisions whose writes they lack.
+// The two older directories form a quorum, and claim revisions whose writes they lack. They take no write.
 func TestRewindAfterNodesRan(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, o, early := staggerThree(t, func(*cluster, *oracle) {})
 		c := startOn(t, m.FS.(*vfs.MemFS), 2, 3)
-		new(oracle).write(t, c.nodes[0], "k0", "k7")
-		time.Sleep(2 * time.Second)
+		time.Sleep(5 * time.Second)
 		c.close()
 		s := m.salvage(t)
 		if o.check(t, s, early); len(s.Rewound.Caveats) > 0 {

@@ -23,7 +23,8 @@ type Range struct {
 	Open int
 }
 
-// Whole reports whether a majority of the voters is left. Then nothing that was acknowledged is missing.
+// Whole reports whether a majority of the voters is left. Then it has every acknowledged write, unless the
+// Survey says otherwise.
 func (r *Range) Whole() bool { return r.Found > r.Votes/2 }
 
 // Survey is what the directories have.
@@ -40,6 +41,8 @@ type Survey struct {
 	Damage []string
 	// Mixed is evidence that the directories are from different moments, or empty. A Whole range may then lack writes too.
 	Mixed string
+	// Caveats are further reasons why a Whole range may lack acknowledged writes.
+	Caveats []string
 	// Rewound is set if the keys are saved as they were at one revision.
 	Rewound *Rewound
 	// InDoubt are the batches of transactions that may be saved in part, because the placement group may have lost their
@@ -49,9 +52,10 @@ type Survey struct {
 
 // survivors are the replicas in the copies.
 type survivors struct {
-	copies  []*copied
-	plan    *recovery.Plan
-	catalog *catalog.Catalog // empty if there is no replica of the placement group
+	copies    []*copied
+	histories []*history
+	plan      *recovery.Plan
+	catalog   *catalog.Catalog // empty if there is no replica of the placement group
 }
 
 func (v *survivors) on(node ids.NodeID) *copied {
@@ -76,7 +80,11 @@ func (v *survivors) count(r *recovery.Range) Range {
 
 // survey reports what each range lacks.
 func (v *survivors) survey() (*Survey, error) {
-	s := &Survey{Mixed: v.differentMoments()}
+	caveats, err := v.caveats()
+	if err != nil {
+		return nil, err
+	}
+	s := &Survey{Mixed: v.differentMoments(), Caveats: caveats}
 	for _, c := range v.copies {
 		s.Damage = append(s.Damage, c.damage...)
 	}

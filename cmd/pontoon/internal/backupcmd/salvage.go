@@ -38,6 +38,9 @@ on copies, which share large files with the originals when they are on the same 
 A range loses no acknowledged write if the directories contain a quorum of its replicas. If the lost nodes can
 still be started, start them instead. If the surviving nodes are still running, see pontoon range recover.
 
+If the history has forked, as in a split cluster, the command fails and names the directories of each side. Pass
+those of the side that you keep.
+
 Directories from different moments, such as volume snapshots of running nodes, are rewound: the file has the keys
 as they were at the newest revision up to which all ranges are complete. A small difference can go unnoticed, so
 pass --rewind for such directories.`,
@@ -99,7 +102,9 @@ func (f *salvageFlags) run(cmd *cobra.Command, args []string) error {
 		fmt.Fprintf(w, "\n%s: revision %d, %s\n", f.out, s.Revision, humanize.Bytes(uint64(s.Size)))
 		printContents(cmd, backup.Scope{}, s.Contents)
 		if survey.Rewound == nil {
-			printUsers(w, s, &survey.Placement)
+			if text := UsersText(&s.Auth); text != "" {
+				fmt.Fprintln(w, text)
+			}
 			return nil
 		}
 		printUnversioned(w, s, survey.Rewound)
@@ -122,7 +127,7 @@ func printRanges(w io.Writer, s *salvage.Survey) error {
 	t := term.NewTable(w, false, []string{
 		"RANGE", "FROM", "TO", "REPLICAS LEFT", "LAST CHANGE", "MAY BE MISSING", "UNDECIDED",
 	})
-	unsure := 0
+	unsure, everyVoter := 0, s.Placement.Found == s.Placement.Votes
 	for _, r := range s.Ranges {
 		missing := "nothing"
 		if !r.Whole() || s.Mixed != "" {
@@ -130,7 +135,10 @@ func printRanges(w io.Writer, s *salvage.Survey) error {
 			unsure++
 		} else if r.Open > 0 && len(s.InDoubt) > 0 {
 			missing = "undecided writes"
+		} else if len(s.Caveats) > 0 {
+			missing = "see below"
 		}
+		everyVoter = everyVoter && r.Found == r.Votes
 		left := fmt.Sprintf("%d of %d", r.Found, r.Votes)
 		t.Row(r.ID, ids.KeyString(r.Span.Start), spanEnd(r.Span), left, r.Last, missing, r.Open)
 	}
@@ -140,11 +148,14 @@ func printRanges(w io.Writer, s *salvage.Survey) error {
 	switch {
 	case s.Mixed != "":
 		fmt.Fprintln(w, "\nWarning: without --rewind, the file has a state that may never have existed.")
-	case unsure == 0 && (len(s.Lost) > 0 || len(s.InDoubt) > 0 || s.Missing != nil):
+	case unsure == 0 && (len(s.Lost)+len(s.InDoubt)+len(s.Caveats) > 0 || s.Missing != nil || !s.Leases.Whole() || !s.Placement.Whole()):
 		fmt.Fprintln(w)
 	case unsure == 0:
 		fmt.Fprintln(w, "\nEvery range has a quorum of replicas: nothing that was acknowledged is missing.")
 		fmt.Fprintln(w, "This assumes that the nodes had stopped. For volume snapshots of running nodes, pass --rewind.")
+		if !everyVoter {
+			fmt.Fprintln(w, "It also assumes that the history has not forked. If it has, the writes of the nodes that you left out may be missing.")
+		}
 	default:
 		const text = "\n%d of %s lost quorum. Changes after the revisions above may be missing.\n"
 		fmt.Fprintf(w, text, unsure, humanize.Count(len(s.Ranges), "range"))
@@ -163,6 +174,9 @@ func printSurvey(w io.Writer, s *salvage.Survey, partial bool) error {
 	} else if err := printRanges(w, s); err != nil {
 		return err
 	}
+	for _, caveat := range s.Caveats {
+		fmt.Fprintf(w, "Warning: %s.\n", caveat)
+	}
 	for _, damage := range s.Damage {
 		fmt.Fprintf(w, "Warning: %s. Its replicas are read, but do not count toward quorum.\n", damage)
 	}
@@ -172,6 +186,10 @@ func printSurvey(w io.Writer, s *salvage.Survey, partial bool) error {
 	if l := &s.Leases; l.ID != 0 && !l.Whole() {
 		fmt.Fprintf(w, "System range %d has %d of %s left: recent lease grants and revocations may be missing.\n",
 			l.ID, l.Found, humanize.Count(l.Votes, "replica"))
+	}
+	if p := &s.Placement; p.ID != 0 && !p.Whole() {
+		fmt.Fprintf(w, "The placement group has %d of %s left: recent changes to users and roles may be missing.\n",
+			p.Found, humanize.Count(p.Votes, "replica"))
 	}
 	if s.Missing != nil {
 		for line := range strings.SplitSeq(s.Missing.Error(), "\n") {
@@ -183,19 +201,6 @@ func printSurvey(w io.Writer, s *salvage.Survey, partial bool) error {
 		return errors.New("some ranges have no surviving replica: add the directories of other nodes, or pass --partial")
 	}
 	return nil
-}
-
-// printUsers says whether users and roles are those of the last change.
-func printUsers(w io.Writer, s *backup.Snapshot, from *salvage.Range) {
-	text := UsersText(&s.Auth)
-	if text == "" {
-		return
-	}
-	if !from.Whole() {
-		text += fmt.Sprintf(": only %d of %s survived, so their latest changes may be missing",
-			from.Found, humanize.Count(from.Votes, "replica"))
-	}
-	fmt.Fprintln(w, text)
 }
 
 func spanEnd(s ids.Span) string {

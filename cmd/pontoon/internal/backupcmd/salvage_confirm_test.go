@@ -6,15 +6,47 @@ import (
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/salvage"
+	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/spf13/cobra"
 )
+
+func wholeSurvey() *salvage.Survey {
+	whole := salvage.Range{ID: 1, Found: 3, Votes: 3, Span: ids.UserSpace}
+	return &salvage.Survey{Ranges: []salvage.Range{whole}, Placement: whole, Leases: whole}
+}
+
+// TestSalvageSaysWhatMayBeMissing: only a survey without any doubt reassures, and none of these doubts needs consent.
+func TestSalvageSaysWhatMayBeMissing(t *testing.T) {
+	for name, tc := range map[string]struct {
+		change           func(*salvage.Survey)
+		reassures, warns bool
+	}{
+		"all directories":     {func(*salvage.Survey) {}, true, false},
+		"a quorum":            {func(s *salvage.Survey) { s.Ranges[0].Found = 2 }, true, true},
+		"keys lack quorum":    {func(s *salvage.Survey) { s.Ranges[0].Found = 1 }, false, true},
+		"leases lack quorum":  {func(s *salvage.Survey) { s.Leases.Found = 1 }, false, true},
+		"users lack quorum":   {func(s *salvage.Survey) { s.Placement.Found = 1 }, false, true},
+		"a caveat":            {func(s *salvage.Survey) { s.Caveats = []string{"some may be missing"} }, false, true},
+		"rewound to the last": {func(s *salvage.Survey) { s.Rewound = &salvage.Rewound{Revision: 5, Newest: 5} }, false, true},
+	} {
+		var out strings.Builder
+		cmd, s := &cobra.Command{}, wholeSurvey()
+		cmd.SetOut(&out)
+		cmd.SetIn(strings.NewReader(""))
+		tc.change(s)
+		err, says := new(salvageFlags).confirm(cmd, s), func(text string) bool { return strings.Contains(out.String(), text) }
+		if err != nil || says("nothing that was acknowledged") != tc.reassures || says("may be missing") != tc.warns {
+			t.Errorf("%s: error %v after:\n%s", name, err, out.String())
+		}
+	}
+}
 
 // TestSalvageAsksInDoubt: salvage needs consent if, and only if, it lists batches in doubt.
 func TestSalvageAsksInDoubt(t *testing.T) {
 	for _, tc := range []struct{ doubt, yes, fails bool }{{}, {doubt: true, fails: true}, {doubt: true, yes: true}} {
 		var out strings.Builder
-		cmd, s, f := &cobra.Command{}, &salvage.Survey{}, &salvageFlags{change: cli.ChangeOptions{Yes: tc.yes}}
+		cmd, s, f := &cobra.Command{}, wholeSurvey(), &salvageFlags{change: cli.ChangeOptions{Yes: tc.yes}}
 		cmd.SetOut(&out)
 		cmd.SetIn(strings.NewReader(""))
 		if tc.doubt {

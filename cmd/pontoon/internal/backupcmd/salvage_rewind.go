@@ -17,6 +17,8 @@ func printRewind(w io.Writer, r *salvage.Rewound) {
 	if r.Newest > r.Revision {
 		fmt.Fprintf(w, "Later writes, up to revision %d, are dropped, because the keys from %s to %s are not known to have all of them.\n",
 			r.Newest, ids.KeyString(r.Oldest.Start), spanEnd(r.Oldest))
+	} else {
+		fmt.Fprintln(w, "No directory has a later write, but writes after the newest copy was taken may be missing.")
 	}
 	for _, caveat := range r.Caveats {
 		fmt.Fprintf(w, "Warning: %s.\n", caveat)

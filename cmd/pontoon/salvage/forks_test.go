@@ -1,0 +1,371 @@
+package salvage
+
+import (
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"regexp"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/pontoon-kv/pontoon/auth"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+)
+
+// story is the past of a cluster, and the directories that are left of it.
+type story struct {
+	*images
+	t     *testing.T
+	rng   *rand.Rand
+	keys  []string   // acknowledged, each written once
+	sides [][]string // the directories of each side, if the history has forked
+	kept  [][]string // keys that only that side has
+}
+
+// write puts a few new keys into random ranges, and sometimes compacts.
+func (s *story) write(n *node.Node) (keys []string) {
+	o := &oracle{}
+	for range 1 + s.rng.IntN(4) {
+		var txn []string
+		for range 1 + s.rng.IntN(2) {
+			key := fmt.Sprintf("k%d/%d", s.rng.IntN(9), len(s.keys))
+			s.keys, txn = append(s.keys, key), append(txn, key)
+		}
+		o.write(s.t, n, txn...)
+		keys = append(keys, txn...)
+	}
+	if s.rng.IntN(3) == 0 { // fails while any range lacks quorum
+		_, _ = n.KV().Compact(auth.AsNode(s.t.Context()), &pb.CompactionRequest{Revision: o.last})
+	}
+	time.Sleep(2 * time.Second)
+	return keys
+}
+
+func (s *story) side(keys []string, nodes ...int) {
+	var dirs []string
+	for _, i := range nodes {
+		dirs = append(dirs, dirOf(i))
+	}
+	s.sides, s.kept = append(s.sides, dirs), append(s.kept, keys)
+}
+
+// restoreMajority leaves old copies of n1 and n2, and an n3 with later writes.
+func (s *story) restoreMajority() (later []string) {
+	c := start(s.t, 3)
+	s.write(c.nodes[0])
+	s.take(s.t, c, 0, 1)
+	for range s.rng.IntN(3) { // the copies will repeat the numbers of these starts
+		c.close()
+		c = startOn(s.t, c.disk, 3, 3)
+	}
+	later = s.write(c.nodes[0])
+	s.take(s.t, c, 2)
+	c.close()
+	return later
+}
+
+// isolateFirst cuts n1 off from the others.
+func (s *story) isolateFirst(count int) *cluster {
+	c := start(s.t, count, func(cfg *node.Config) { cfg.Replicas = count })
+	s.write(c.nodes[0])
+	c.net.Isolate(c.nodes[0].ID())
+	time.Sleep(8 * time.Second)
+	return c
+}
+
+// end takes the directories of all nodes, after a power failure or a shutdown.
+func (s *story) end(c *cluster) {
+	if s.rng.IntN(2) == 0 {
+		c.disk = c.crash()
+	} else {
+		c.close()
+	}
+	s.take(s.t, c, s.rng.Perm(len(c.nodes))...)
+}
+
+var stories = map[string]func(*story){
+	"an old majority takes writes": func(s *story) {
+		s.side(s.restoreMajority(), 2)
+		c := startOn(s.t, s.FS.(*vfs.MemFS), 2, 3)
+		s.side(s.write(c.nodes[0]), 0, 1)
+		c.close()
+	},
+	"an old majority only runs": func(s *story) {
+		s.restoreMajority()
+		c := startOn(s.t, s.FS.(*vfs.MemFS), 2, 3)
+		time.Sleep(3 * time.Second)
+		c.close()
+	},
+	"an old majority never runs": func(s *story) { s.restoreMajority() },
+	"a recovery splits the cluster": func(s *story) {
+		c := s.isolateFirst(3 + 2*s.rng.IntN(2))
+		c.recoverFirst(s.t)
+		var recovered []string
+		if s.rng.IntN(3) > 0 {
+			recovered = s.write(c.nodes[0])
+		}
+		s.side(recovered, 0)
+		s.side(s.write(c.nodes[1]), []int{1, 2, 3, 4}[:len(c.nodes)-1]...)
+		c.close()
+		s.take(s.t, c, s.rng.Perm(len(c.nodes))...)
+	},
+	"both sides are recovered": func(s *story) {
+		c := s.isolateFirst(3)
+		must(s.t, c.nodes[2].Close())
+		time.Sleep(8 * time.Second)
+		c.recoverFirst(s.t)
+		(&cluster{nodes: c.nodes[1:]}).recoverFirst(s.t)
+		s.side(s.write(c.nodes[0]), 0)
+		s.side(nil, 1)
+		c.close()
+		s.take(s.t, c, 0, 1)
+	},
+	"images of busy nodes only run": func(s *story) {
+		c := start(s.t, 3)
+		for _, from := range c.nodes {
+			for _, to := range c.nodes {
+				c.net.SetDelay(from.ID(), to.ID(), 2*time.Millisecond, 10*time.Millisecond)
+			}
+		}
+		var writers sync.WaitGroup
+		for _, keys := range [][]string{{"k1"}, {"k4"}, {"k7"}, {"k2", "k5"}} {
+			writers.Go(func() {
+				for end := time.Now().Add(3 * time.Second); time.Now().Before(end); time.Sleep(10 * time.Millisecond) {
+					new(oracle).write(s.t, c.nodes[0], keys...)
+				}
+			})
+		}
+		for i := range c.nodes {
+			time.Sleep(time.Duration(s.rng.IntN(1000)) * time.Millisecond)
+			s.take(s.t, c, i)
+		}
+		writers.Wait()
+		c.close()
+		c = launch(s.t, s.FS.(*vfs.MemFS), 0, 2, 3)
+		time.Sleep(8 * time.Second)
+		c.close()
+	},
+	"an old majority of five nodes takes a write": func(s *story) {
+		everywhere := func(cfg *node.Config) { cfg.Replicas = 5 }
+		c := start(s.t, 5, everywhere)
+		s.write(c.nodes[0])
+		must(s.t, c.nodes[2].Close()) // it will accept the old copies
+		time.Sleep(8 * time.Second)
+		s.take(s.t, c, 0, 1, 2)
+		s.side(s.write(c.nodes[0]), 3, 4)
+		s.take(s.t, c, 3, 4)
+		c.close()
+		c = startOn(s.t, s.FS.(*vfs.MemFS), 3, 5, everywhere)
+		s.side(s.write(c.nodes[0]), 0, 1, 2)
+		c.close()
+	},
+	"the lost nodes of a recovery stay idle": func(s *story) {
+		c := s.isolateFirst(3)
+		c.recoverFirst(s.t)
+		s.write(c.nodes[0])
+		s.end(c)
+	},
+	"a deposed leader has uncommitted writes": func(s *story) {
+		c := start(s.t, 3)
+		s.write(c.nodes[0])
+		d, err := c.nodes[0].RangeOf(s.t.Context(), []byte("k1"))
+		must(s.t, err)
+		for _, n := range c.nodes {
+			n.Transfer(d.ID, c.nodes[0].ID())
+		}
+		time.Sleep(2 * time.Second)
+		for _, n := range c.nodes[1:] {
+			c.net.MuteRange(c.nodes[0].ID(), n.ID(), d.ID)
+		}
+		go c.nodes[0].KV().Put(auth.AsNode(s.t.Context()), &pb.PutRequest{Key: []byte("k1")})
+		time.Sleep(100 * time.Millisecond)
+		c.net.Isolate(c.nodes[0].ID())
+		time.Sleep(10 * time.Second)
+		new(oracle).write(s.t, c.nodes[1], "k2")
+		s.write(c.nodes[1])
+		s.end(c)
+	},
+	"nodes stop at different times": func(s *story) {
+		c := start(s.t, 5)
+		s.write(c.nodes[0])
+		must(s.t, c.nodes[1+s.rng.IntN(4)].Close())
+		time.Sleep(8 * time.Second)
+		s.write(c.nodes[0])
+		s.end(c)
+	},
+}
+
+// TestForkModel: salvage refuses forks and nothing else, and its file has every acknowledged write unless it says otherwise.
+func TestForkModel(t *testing.T) {
+	for name, tell := range stories {
+		for seed := range longtest.Seeds(uint64(longtest.Pick(1, 12))) {
+			t.Run(fmt.Sprint(name, "/seed ", seed), func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) {
+					s := &story{images: newImages(), t: t, rng: rand.New(rand.NewPCG(seed, uint64(len(name))))}
+					if tell(s); s.sides == nil {
+						s.checkAccepted()
+					} else {
+						s.checkRefused()
+					}
+				})
+			})
+		}
+	}
+}
+
+func (s *story) checkAccepted() {
+	got := s.salvage(s.t)
+	for _, key := range s.keys {
+		if got.keys[key] == 0 && !admitsLoss(got.Survey, key) {
+			s.t.Errorf("%s is missing without a warning: %+v", key, got.Survey)
+		}
+	}
+	if len(got.InDoubt) > 0 {
+		s.t.Errorf("salvage would ask about %v", got.InDoubt)
+	}
+}
+
+func admitsLoss(s *Survey, key string) bool {
+	return s.Rewound != nil || len(s.Caveats) > 0 || slices.ContainsFunc(s.Ranges, func(r Range) bool {
+		return r.Span.Contains(ids.UserKey([]byte(key))) && !r.Whole()
+	})
+}
+
+var sideInError = regexp.MustCompile(`(?:either|or) (/[^(]*) \(`)
+
+func (s *story) checkRefused() {
+	s.Rewind = Rewind(s.rng.IntN(3))
+	_, _, err := save(s.Options)
+	if !errors.Is(err, errForked) {
+		s.t.Fatalf("a fork was not refused: %v", err)
+	}
+	var named [][]string
+	for _, m := range sideInError.FindAllStringSubmatch(err.Error(), -1) {
+		named = append(named, slices.Sorted(strings.FieldsSeq(m[1])))
+	}
+	for i, dirs := range s.sides {
+		if len(named) != len(s.sides) || !slices.ContainsFunc(named, func(n []string) bool { return slices.Equal(n, dirs) }) {
+			s.t.Fatalf("expected the sides %v in: %v", s.sides, err)
+		}
+		s.Dirs, s.Rewind = dirs, RewindIfNeeded
+		got := s.salvage(s.t)
+		for _, key := range s.keys {
+			if other := slices.Contains(s.kept[1-i], key); (got.keys[key] == 0) != other {
+				s.t.Errorf("side %v: %s is at revision %d, and belongs to the other side: %v", dirs, key, got.keys[key], other)
+			}
+		}
+	}
+}
+
+// Both sides restart from one state, so they use the same revisions.
+func TestForkWithSameLastWrite(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, m := start(t, 3), newImages()
+		c.put(t, "k1", "")
+		time.Sleep(2 * time.Second)
+		c.close()
+		m.take(t, c, 0, 1)
+		run := func(disk *vfs.MemFS, nodes int, value string) int64 {
+			c = startOn(t, disk, nodes, 3)
+			defer c.close()
+			defer time.Sleep(2 * time.Second)
+			c.put(t, "k1", value)
+			return c.put(t, "k2", "")
+		}
+		first := run(c.disk, 3, "one side")
+		m.take(t, c, 2)
+		if second := run(m.FS.(*vfs.MemFS), 2, "the other side"); first != second {
+			t.Fatalf("the last writes have the revisions %d and %d", first, second)
+		}
+		if _, _, err := save(m.Options); !errors.Is(err, errForked) {
+			t.Errorf("a fork was not refused: %v", err)
+		}
+	})
+}
+
+// A recovery has given up a write. The directories of its own side cannot show which, but they show the recovery.
+func TestRecoveredClusterMayLackWrites(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := &story{images: newImages(), t: t, rng: rand.New(rand.NewPCG(1, 1))}
+		c := s.isolateFirst(3)
+		s.write(c.nodes[1])
+		c.recoverFirst(t)
+		c.close()
+		s.take(t, c, 0)
+		s.checkAccepted()
+	})
+}
+
+// The last write that the lost nodes have was deleted before the recovery, which has compacted it.
+func TestDeletedKeyOfLostNodeIsNoFork(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, m := start(t, 3), newImages()
+		c.put(t, "k1", "")
+		time.Sleep(2 * time.Second)
+		must(t, c.nodes[2].Close())
+		time.Sleep(8 * time.Second)
+		_, err := c.nodes[0].KV().DeleteRange(auth.AsNode(t.Context()), &pb.DeleteRangeRequest{Key: []byte("k1")})
+		must(t, err)
+		c.put(t, "k2", "")
+		time.Sleep(2 * time.Second)
+		must(t, c.nodes[1].Close())
+		time.Sleep(8 * time.Second)
+		c.recoverFirst(t)
+		time.Sleep(time.Minute)
+		c.close()
+		m.take(t, c, 0, 2)
+		if s := m.salvage(t); len(s.keys) != 1 {
+			t.Errorf("keys: %v", s.keys)
+		}
+	})
+}
+
+// Without a rewind, the newer terms of an old majority win over the committed writes of the third node.
+func TestDroppedWriteIsReported(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m, _, _ := staggerThree(t, func(*cluster, *oracle) {})
+		c := startOn(t, m.FS.(*vfs.MemFS), 2, 3)
+		time.Sleep(5 * time.Second)
+		c.close()
+		m.Rewind = RewindNever
+		if s := m.salvage(t); len(s.Caveats) != 1 || !strings.HasPrefix(s.Caveats[0], dirOf(2)) {
+			t.Errorf("%+v", s.Survey)
+		}
+	})
+}
+
+// After a fork, n3 refuses n1, which costs the quorum. The operator stops n3 and plans a recovery.
+func TestRecoveryPlanNamesOtherHistory(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := &story{images: newImages(), t: t, rng: rand.New(rand.NewPCG(1, 1))}
+		s.restoreMajority()
+		disk := s.FS.(*vfs.MemFS)
+		diverged := func(c *cluster) []*pontoonpb.RecoveryNode {
+			defer c.close()
+			time.Sleep(10 * time.Second)
+			plan, err := c.nodes[len(c.nodes)-1].Recovery().RecoveryPlan(t.Context(), &pontoonpb.RecoveryRequest{})
+			if err != nil || len(plan.Lost) == 0 {
+				t.Fatalf("plan %v, error %v", plan, err)
+			}
+			return plan.Diverged
+		}
+		if got := diverged(launch(t, disk, 2, 3, 3)); len(got) > 0 {
+			t.Errorf("before the nodes have met: %v", got)
+		}
+		c := launch(t, disk, 0, 3, 3)
+		time.Sleep(10 * time.Second)
+		c.close()
+		if got := diverged(launch(t, disk, 0, 2, 3)); len(got) != 1 || got[0].Name != "n3" {
+			t.Errorf("after the refusal: %v", got)
+		}
+	})
+}

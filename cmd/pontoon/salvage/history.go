@@ -1,0 +1,171 @@
+package salvage
+
+import (
+	"bytes"
+	"slices"
+	"sort"
+
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/claimfile"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/recovery"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/storage"
+)
+
+// history is what a directory knows to be committed. Other log entries may differ between the nodes of a healthy cluster.
+type history struct {
+	*copied
+	replicas []*committedReplica // of user keys, in key order
+	newest   ids.Revision        // of all its writes
+}
+
+type committedReplica struct {
+	*recovery.Replica
+	tail   recovery.Committed
+	last   recovery.Write // its newest write; the revision is 0 if there is none
+	proofs []piece
+}
+
+// readHistories must precede the replay of log tails. It leaves out what may be corrupt.
+func readHistories(copies []*copied) (all []*history, err error) {
+	byRange := map[ids.RangeID][]*recovery.Replica{}
+	for _, c := range copies {
+		for _, r := range c.found {
+			byRange[r.Desc.ID] = append(byRange[r.Desc.ID], r)
+		}
+	}
+	for _, c := range copies {
+		h := &history{copied: c}
+		if len(c.damage) == 0 {
+			if err := h.read(byRange); err != nil {
+				return nil, c.unusable(err)
+			}
+		}
+		all = append(all, h)
+	}
+	return all, nil
+}
+
+func (h *history) read(byRange map[ids.RangeID][]*recovery.Replica) (err error) {
+	var claims []claimfile.Claim
+	for _, f := range h.recorded {
+		claims = append(claims, f.Claims...)
+	}
+	claimed := map[ids.RangeID]uint64{}
+	for _, c := range claims {
+		claimed[c.Range] = max(claimed[c.Range], c.Index)
+	}
+	var caughtUp []*recovery.Replica
+	for _, found := range ofUserKeys(h.found) {
+		if found.Quarantined {
+			continue
+		}
+		r, id := &committedReplica{Replica: found}, found.Desc.ID
+		if r.tail, err = recovery.ReadCommitted(h.data, id, max(claimed[id], replicated(found, byRange[id]))); err != nil {
+			return err
+		}
+		if r.last, err = r.lastWrite(h.data); err != nil {
+			return err
+		}
+		applied := *found
+		applied.Applied = r.tail.Index
+		h.replicas, caughtUp = append(h.replicas, r), append(caughtUp, &applied)
+		h.newest = max(h.newest, r.MaxRevision, r.last.Revision, r.tail.Omitted)
+	}
+	for _, p := range appendPieces(nil, piece{}, append(claims, h.applied...), caughtUp) {
+		if r := h.replicaOf(p.span.Start); r != nil {
+			r.proofs = append(r.proofs, p)
+		}
+	}
+	return nil
+}
+
+// replicated returns a replica's last index if a majority has that entry, or else 0. The commit index is not synced.
+func replicated(r *recovery.Replica, all []*recovery.Replica) uint64 {
+	have := 0
+	for _, o := range all {
+		if o.Last == r.Last && slices.Contains(r.Voters, uint64(o.ID)) {
+			have++
+		}
+	}
+	if len(r.Outgoing) > 0 || have <= len(r.Voters)/2 {
+		return 0
+	}
+	return r.Last.Index
+}
+
+func (r *committedReplica) lastWrite(e *storage.Engine) (last recovery.Write, err error) {
+	for w := range r.tail.Writes {
+		if w.Revision > last.Revision || w.Revision == last.Revision && w.Key < last.Key {
+			last = w
+		}
+	}
+	if last.Revision >= r.MaxRevision {
+		return last, nil
+	}
+	view := e.View()
+	defer view.Close()
+	err = view.Versions(r.Desc.Span, r.MaxRevision-1, r.MaxRevision, func(key []byte, v *storage.Version) bool {
+		if !v.Replaced {
+			last = recovery.WriteOf(key, v)
+		}
+		return v.Replaced
+	})
+	return last, err
+}
+
+func (h *history) replicaOf(key []byte) *committedReplica {
+	i := sort.Search(len(h.replicas), func(i int) bool { return bytes.Compare(h.replicas[i].Desc.Span.End, key) > 0 })
+	if i == len(h.replicas) || !h.replicas[i].Desc.Span.Contains(key) {
+		return nil
+	}
+	return h.replicas[i]
+}
+
+// complete reports whether the replica has all writes of its own history to a key, up to a revision.
+func (r *committedReplica) complete(key []byte, rev ids.Revision) bool {
+	return rev <= r.tail.Resolved || slices.ContainsFunc(r.proofs, func(p piece) bool { return rev <= p.complete && p.span.Contains(key) })
+}
+
+// presence is what a replica shows of a write.
+type presence int
+
+const (
+	present     presence = iota // or hidden in an entry that cannot be read
+	absent                      // possibly because the replica lags
+	overwritten                 // by a version that a compaction has kept, so the write may have existed
+	vanished                    // the key is gone, and so is its history
+)
+
+func (r *committedReplica) find(e *storage.Engine, w recovery.Write) (presence, error) {
+	view, key := e.View(), []byte(w.Key)
+	defer view.Close()
+	found := r.tail.Writes[w] || w.Revision <= r.tail.Omitted
+	err := view.VersionsOf([][]byte{key}, w.Revision-1, w.Revision, func(key []byte, v *storage.Version) bool {
+		found = found || recovery.WriteOf(key, v) == w
+		return !found
+	})
+	switch {
+	case err != nil || found:
+		return present, err
+	case w.Revision > r.GCFloor:
+		return absent, nil
+	}
+	kept, live, err := view.Get(key, r.GCFloor, storage.ScanOptions{})
+	switch {
+	case live && kept.Mod <= w.Revision:
+		return absent, err
+	case live:
+		return overwritten, err
+	case w.Tombstone:
+		return present, err
+	}
+	return vanished, err
+}
+
+// hasWriteIn reports whether the directory still has any version in (from, to].
+func (h *history) hasWriteIn(from, to ids.Revision) (found bool, err error) {
+	view := h.data.View()
+	defer view.Close()
+	err = view.Versions(ids.UserSpace, from, to, func([]byte, *storage.Version) bool { found = true; return false })
+	return found, err
+}
