@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/golang-jwt/jwt/v5"
+	"github.com/pontoon-kv/pontoon/internal/text/textfile"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 )
@@ -72,13 +73,17 @@ func newJWT(options map[string]string, now func() time.Time) (*jwtTokens, error)
 		}
 	}
 	if err := t.setKeys(private, public); err != nil {
+		if files := strings.TrimSpace(options["priv-key"] + " " + options["pub-key"]); files != "" {
+			err = fmt.Errorf("%w (in %s)", err, files)
+		}
 		return nil, err
 	}
 	t.parser = jwt.NewParser(jwt.WithValidMethods([]string{t.method.Alg()}), jwt.WithTimeFunc(now))
 	return t, nil
 }
 
-// setKeys takes the keys from their files: PEM, or any secret for HMAC.
+// setKeys takes the keys from their files: PEM, or any secret for HMAC. A secret is not decoded, because all its bytes
+// count, as in etcd.
 func (t *jwtTokens) setKeys(private, public []byte) (err error) {
 	if _, ok := t.method.(*jwt.SigningMethodHMAC); ok {
 		if len(private) == 0 {
@@ -91,14 +96,14 @@ func (t *jwtTokens) setKeys(private, public []byte) (err error) {
 		return errors.New("priv-key and pub-key are missing: expected at least one key file")
 	}
 	if len(public) > 0 {
-		if t.verifyKey, err = t.parsePublic(public); err != nil {
+		if t.verifyKey, err = t.parsePublic(textfile.Decode(public)); err != nil {
 			return fmt.Errorf("pub-key: %w", err)
 		}
 	}
 	if len(private) == 0 {
 		return nil
 	}
-	signer, err := t.parsePrivate(private)
+	signer, err := t.parsePrivate(textfile.Decode(private))
 	if err != nil {
 		return fmt.Errorf("priv-key: %w", err)
 	}

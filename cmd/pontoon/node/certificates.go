@@ -13,6 +13,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/peer/tlsserve"
 	"github.com/pontoon-kv/pontoon/internal/problem"
+	"github.com/pontoon-kv/pontoon/internal/text/textfile"
 	"github.com/prometheus/client_golang/prometheus"
 	tlsinfo "go.etcd.io/etcd/client/pkg/v3/transport"
 	"go.uber.org/zap"
@@ -125,7 +126,7 @@ func byExpiry(a, b *x509.Certificate) int { return a.NotAfter.Compare(b.NotAfter
 
 // readCertificate returns the certificate of a bundle or chain that expires first.
 func readCertificate(file string) (*x509.Certificate, error) {
-	text, err := os.ReadFile(file)
+	text, err := textfile.Read(file)
 	if err != nil {
 		return nil, err
 	}
@@ -157,7 +158,7 @@ func checkTLSFiles(prefix string, info *tlsinfo.TLSInfo) error {
 	var cas []*x509.Certificate
 	if info.TrustedCAFile != "" {
 		flag := prefix + "trusted-ca-file"
-		text, err := os.ReadFile(info.TrustedCAFile)
+		text, err := textfile.Read(info.TrustedCAFile)
 		if err != nil {
 			return invalid(flag, "%v", err).Fix("check that the file exists and is readable")
 		}
@@ -178,7 +179,7 @@ func checkTLSFiles(prefix string, info *tlsinfo.TLSInfo) error {
 		if err != nil {
 			return invalid(flag, "%v", err).Fix("check that the file exists and is readable")
 		}
-		if bytes.HasPrefix(text, []byte("-----BEGIN")) {
+		if bytes.HasPrefix(textfile.Decode(text), []byte("-----BEGIN")) {
 			return invalid(flag, "%s is in PEM", info.CRLFile).
 				Fix("convert it: openssl crl -in %s -outform DER -out FILE", info.CRLFile)
 		}

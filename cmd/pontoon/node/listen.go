@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/listener"
+	"github.com/pontoon-kv/pontoon/internal/peer/tlsserve"
 	"github.com/pontoon-kv/pontoon/storage"
 	tlsinfo "go.etcd.io/etcd/client/pkg/v3/transport"
 	"go.uber.org/zap"
@@ -133,7 +134,7 @@ func (c *Config) PrepareTLS(logger *zap.Logger) error {
 			if err := checkTLSFiles(prefix, t.info); err != nil {
 				return err
 			}
-			if _, err := t.info.ServerConfig(); err != nil {
+			if _, err := tlsserve.ServerConfig(*t.info); err != nil {
 				return invalid(prefix+"cert-file", "failed to set up TLS: %v", err).
 					Fix("check that the files are readable and match each other")
 			}

@@ -62,7 +62,7 @@ func (ts *trusts) setPeerTLS(cfg *grpcnet.Config, secure bool, rejected *rejecti
 	if !secure {
 		return nil
 	}
-	server, err := ts.cfg.PeerTLS.ServerConfig()
+	server, err := tlsserve.ServerConfig(ts.cfg.PeerTLS)
 	if err != nil {
 		return err
 	}

@@ -30,7 +30,7 @@ func newTrust(info *tlsinfo.TLSInfo, log *zap.Logger, ownFiles ...string) (*tlss
 
 // clientListenerTLS returns the TLS configuration of the client, HTTP and metrics listeners.
 func (ts *trusts) clientListenerTLS() (*tls.Config, error) {
-	base, err := ts.cfg.ClientTLS.ServerConfig()
+	base, err := tlsserve.ServerConfig(ts.cfg.ClientTLS)
 	if err != nil {
 		return nil, err
 	}
@@ -42,7 +42,7 @@ func (ts *trusts) clientListenerTLS() (*tls.Config, error) {
 
 // peerDialTLS returns the TLS configuration for connections to other nodes, and the files that complete it.
 func (c *Config) peerDialTLS(log *zap.Logger) (*tls.Config, *tlsserve.Trust, error) {
-	base, err := c.PeerTLS.ClientConfig()
+	base, err := tlsserve.ClientConfig(c.PeerTLS)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -155,7 +155,7 @@ func (ts *trusts) belongsToUser(cert *x509.Certificate, users *auth.Copy) bool {
 	if !users.Enabled() || users.User(cert.Subject.CommonName) == nil || !ts.mayBeClient(cert) {
 		return false
 	}
-	dial, err := ts.cfg.PeerTLS.ClientConfig()
+	dial, err := tlsserve.ClientConfig(ts.cfg.PeerTLS)
 	if err != nil {
 		return true
 	}

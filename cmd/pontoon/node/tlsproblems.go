@@ -1,7 +1,6 @@
 package node
 
 import (
-	"crypto/tls"
 	"crypto/x509"
 	"fmt"
 	"slices"
@@ -120,7 +119,7 @@ func validAt(c *x509.Certificate, t time.Time) bool {
 }
 
 func loadChain(certFile, keyFile string) ([]*x509.Certificate, error) {
-	pair, err := tls.LoadX509KeyPair(certFile, keyFile)
+	pair, err := tlsserve.LoadKeyPair(certFile, keyFile)
 	if err != nil {
 		return nil, err
 	}

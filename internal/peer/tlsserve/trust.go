@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/text/textfile"
 	"go.uber.org/zap"
 )
 
@@ -68,7 +69,7 @@ func (t *Trust) reloadCAs() error {
 		return nil
 	}
 	old := t.cas.Load()
-	text, err := os.ReadFile(t.caFile)
+	text, err := textfile.Read(t.caFile)
 	if err != nil || old != nil && bytes.Equal(text, old.text) {
 		return err
 	}
@@ -92,7 +93,7 @@ func (t *Trust) reloadCAs() error {
 func (t *Trust) checkOwn(old, next *authorities) error {
 	for _, file := range t.ownFiles {
 		var chain []*x509.Certificate
-		text, err := os.ReadFile(file)
+		text, err := textfile.Read(file)
 		if err == nil {
 			chain, err = ParseCertificates(text)
 		}

@@ -1,11 +1,10 @@
 package admincmd
 
 import (
-	"bufio"
 	"context"
-	"errors"
 	"fmt"
 	"io"
+	"os"
 	"strings"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
@@ -90,13 +89,9 @@ func (c *tenantCreation) parse(name string, stdin io.Reader) (err error) {
 		r.Limits.Bytes = int64(size)
 	}
 	if c.passwordStdin {
-		lines := bufio.NewScanner(stdin)
-		if !lines.Scan() || lines.Text() == "" {
-			return errors.New("--password-stdin: expected a password on the first line of standard input")
-		}
-		r.Password = lines.Text()
+		r.Password, err = cli.ReadPassword(stdin, os.Stderr)
 	}
-	return nil
+	return err
 }
 
 func (c *tenantCreation) run(ctx context.Context, a *cli.Conn) (cli.Answer, error) {

@@ -110,7 +110,7 @@ func (s *sources) newClient(spec *adopt.Spec) (_ *clientv3.Client, err error) {
 	}
 	files := transport.TLSInfo{TrustedCAFile: from.CACert, CertFile: from.Cert, KeyFile: from.Key}
 	if files.TrustedCAFile != "" || !files.Empty() {
-		if cfg.TLS, err = files.ClientConfig(); err != nil {
+		if cfg.TLS, err = cli.ClientTLS(files, from.Endpoints); err != nil {
 			return nil, fmt.Errorf("failed to load --from-cacert, --from-cert or --from-key: %w", err)
 		}
 	}

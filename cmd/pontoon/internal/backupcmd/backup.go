@@ -1,12 +1,12 @@
 package backupcmd
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"math/rand/v2"
-	"os"
 	"slices"
 	"time"
 
@@ -15,6 +15,7 @@ import (
 	"github.com/pontoon-kv/pontoon/backup/archive/store"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
+	"github.com/pontoon-kv/pontoon/internal/text/textfile"
 	"github.com/spf13/cobra"
 )
 
@@ -57,12 +58,15 @@ func OpenArchive(arg, identityFile string) (*archive.Archive, error) {
 	if identityFile == "" {
 		return archive.Open(location)
 	}
-	f, err := os.Open(identityFile)
+	text, err := textfile.Read(identityFile)
 	if err != nil {
 		return nil, &cli.UsageError{Err: fmt.Errorf("--identity: %w", err)}
 	}
-	defer f.Close()
-	identities, err := archive.ParseIdentities(f)
+	var trimmed bytes.Buffer // age rejects a key with white space around it
+	for line := range bytes.Lines(text) {
+		fmt.Fprintf(&trimmed, "%s\n", bytes.TrimSpace(line))
+	}
+	identities, err := archive.ParseIdentities(&trimmed)
 	if err != nil {
 		return nil, &cli.UsageError{Err: fmt.Errorf("--identity: %s: %w", identityFile, err)}
 	}

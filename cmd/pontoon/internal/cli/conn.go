@@ -28,7 +28,6 @@ import (
 type ConnOptions struct {
 	Endpoints []string
 	tls       transport.TLSInfo
-	trusting  bool // accept any certificate
 	Login     Login
 	Timeout   time.Duration
 	etcdctl   etcdctlOptions
@@ -88,7 +87,7 @@ func (o *ConnOptions) RegisterConnection(fs *pflag.FlagSet) {
 	fs.StringVar(&o.tls.TrustedCAFile, "cacert", "", "path to the CA bundle that verifies the servers' TLS certificates")
 	fs.StringVar(&o.tls.CertFile, "cert", "", "path to the client's TLS certificate")
 	fs.StringVar(&o.tls.KeyFile, "key", "", "path to the client's TLS private key")
-	fs.BoolVar(&o.trusting, "insecure-skip-tls-verify", false, "skip verification of the servers' TLS certificates (for "+
+	fs.BoolVar(&o.tls.InsecureSkipVerify, "insecure-skip-tls-verify", false, "skip verification of the servers' TLS certificates (for "+
 		"example, with --auto-tls)")
 	fs.StringVar(&o.Login.User, "user", "", "user to authenticate as: NAME or NAME:PASSWORD")
 	fs.StringVar(&o.Login.password, "password", "",
@@ -118,15 +117,12 @@ func (o *ConnOptions) config() (cfg clientv3.Config, err error) {
 	}
 	cfg = clientv3.Config{Endpoints: o.Endpoints, Logger: zap.NewNop()}
 	first := o.Endpoints[0]
-	secure := o.tls.TrustedCAFile != "" || o.tls.CertFile != "" || o.trusting || strings.HasPrefix(first, "https://")
+	secure := o.tls.TrustedCAFile != "" || o.tls.CertFile != "" || o.tls.InsecureSkipVerify || strings.HasPrefix(first, "https://")
 	// A node's owner socket never uses TLS, whatever the operator's environment sets for its ports.
 	if owner := strings.HasPrefix(first, "unix:") && strings.HasSuffix(first, node.OwnerSocketName); secure && !owner {
-		tls, err := o.tls.ClientConfig()
-		if err != nil {
+		if cfg.TLS, err = ClientTLS(o.tls, o.Endpoints); err != nil {
 			return cfg, &UsageError{fmt.Errorf("failed to load --cacert, --cert or --key: %w", err)}
 		}
-		tls.InsecureSkipVerify = o.trusting
-		cfg.TLS = tls
 	}
 	cfg.DialTimeout = o.Timeout // for the login
 	o.etcdctl.into(&cfg)

@@ -63,7 +63,8 @@ func TestDiscovery(t *testing.T) {
 // close the emergency path.
 func TestOwnerSocketWithoutTLS(t *testing.T) {
 	for endpoint, secure := range map[string]bool{"unix:///data/owner.sock": false, "unix:///run/clients": true} {
-		o := ConnOptions{Endpoints: []string{endpoint}, trusting: true}
+		o := ConnOptions{Endpoints: []string{endpoint}}
+		o.tls.InsecureSkipVerify = true
 		if cfg, err := o.config(); err != nil || (cfg.TLS != nil) != secure {
 			t.Errorf("%s: TLS %v, %v", endpoint, cfg.TLS != nil, err)
 		}

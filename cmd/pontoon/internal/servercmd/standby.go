@@ -11,6 +11,7 @@ import (
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/probes"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
+	"github.com/pontoon-kv/pontoon/internal/peer/tlsserve"
 	"go.uber.org/zap"
 )
 
@@ -61,7 +62,7 @@ func serveProbes(cfg *node.Config, ls []net.Listener, status string, after time.
 		l := l.(*node.Listener)
 		p := probes.Port{Listener: l.Listener.(probes.Listener), Plain: l.Both || !l.Secure()}
 		if secure := cfg.ClientTLS; (l.Both || l.Secure()) && !secure.Empty() {
-			if p.TLS, err = secure.ServerConfig(); err != nil {
+			if p.TLS, err = tlsserve.ServerConfig(secure); err != nil {
 				return nil, fmt.Errorf("client TLS: %w", err)
 			}
 		}
