@@ -14,6 +14,7 @@ type Class int
 // The classes.
 const (
 	Snapshot   Class = iota // Raft snapshots, sent or received
+	Repair                  // those that restore fault tolerance
 	Compaction              // the engine's flushes and compactions
 	Collection              // garbage collection
 	Backup
@@ -30,12 +31,21 @@ var classes = [...]struct {
 	rest time.Duration
 }{
 	Snapshot:   {name: "snapshot", weight: 4, floor: 8 << 20},
+	Repair:     {name: "repair", weight: 16, floor: 32 << 20}, // the least default of --snapshot-rate
 	Compaction: {name: "compaction", weight: 4, floor: 4 << 20},
 	Collection: {name: "collection", weight: 2, floor: 4 << 20},
 	Backup:     {name: "backup", weight: 1, floor: 4 << 20},
 	Requested:  {name: "requested", weight: 2, floor: 8 << 20},
 	Scan:       {name: "scan", weight: 1, floor: 2 << 20, rest: 10},
 	bulkWrites: {name: "bulk-writes", weight: 2, floor: 16 << 20},
+}
+
+// SnapshotClass returns the class of a Raft snapshot.
+func SnapshotClass(repair bool) Class {
+	if repair {
+		return Repair
+	}
+	return Snapshot
 }
 
 const (
@@ -77,8 +87,12 @@ func (j *Job) Pace(ctx context.Context, bytes int) error {
 		pause = max(pause, min(3*worked, busyRestMax))
 	}
 	if d := j.disk; d != nil {
+		c := j.class
+		if c == Repair && d.CompactionsBehind() {
+			c = Snapshot // the disk is saturated, and a stalled engine would cost more than a slower repair
+		}
 		d.mu.Lock()
-		pause = max(pause, d.mu.budget.spend(time.Now(), j.class, j.bytes, j.Behind))
+		pause = max(pause, d.mu.budget.spend(time.Now(), c, j.bytes, j.Behind))
 		d.mu.Unlock()
 	}
 	if pause > 0 {

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/diskio"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"go.uber.org/zap"
 )
@@ -16,23 +17,17 @@ import (
 // The routers of all nodes refuse requests that add data to a range with a replica on a full node
 // (router/space.go). Requests under way are completed. Deletes, compactions and moves of replicas to other
 // nodes go on in the reserve.
-const (
-	reserveBytes = 1 << 30
-	reserveShare = 20 // on a disk of less than 20 GiB the reserve is a twentieth of it
-	// relief is the hysteresis of the full state. A full node needs a tenth more free space than the limit before it
-	// counts as not full.
-	relief = 10
-)
 
-// reserveOf returns the reserve of a disk.
-func reserveOf(capacity uint64) uint64 { return min(reserveBytes, capacity/reserveShare) }
+// relief is the hysteresis of the full state. A full node needs a tenth more free space than the limit before it
+// counts as not full.
+const relief = 10
 
 // measureSpace finds out whether this node is full, from the free space and the capacity of its disk. It
 // returns the free space and the capacity within both disk and quota, so that placement sends no more data
 // here than that. A capacity of 0 is unknown.
 func (a *Agent) measureSpace(free, capacity uint64) (left, all uint64, full bool) {
 	was := a.alarms.full()
-	reserve, quota := reserveOf(capacity), a.cfg.QuotaBytes
+	reserve, quota := diskio.Reserve(capacity), a.cfg.QuotaBytes
 	if was {
 		reserve, quota = reserve+reserve/relief, quota-quota/relief
 	}
@@ -54,7 +49,7 @@ func (a *Agent) measureSpace(free, capacity uint64) (left, all uint64, full bool
 	}
 	if q := a.cfg.QuotaBytes; q > 0 && (capacity == 0 || uint64(q) < capacity) {
 		if capacity > 0 { // placement keeps a reserve that suits the quota, but the disk's may be larger
-			free -= min(free, reserveOf(capacity)-reserveOf(uint64(q)))
+			free -= min(free, diskio.Reserve(capacity)-diskio.Reserve(uint64(q)))
 		}
 		if rest := uint64(max(q-data, 0)); capacity == 0 || rest < free {
 			free = rest
@@ -72,7 +67,7 @@ func (a *Agent) SpareBytes() (free, data int64) {
 	if err != nil || capacity == 0 {
 		return math.MaxInt64, data // unknown
 	}
-	reserve := reserveOf(capacity)
+	reserve := diskio.Reserve(capacity)
 	reserve += reserve / relief
 	return int64(left) - int64(reserve), data
 }
@@ -83,7 +78,7 @@ func (a *Agent) SizeLimit() int64 {
 	data := a.engine.DataBytes()
 	left := int64(math.MaxInt64 - data)
 	if free, capacity, err := a.engine.DiskFree(); err == nil && capacity > 0 {
-		left = int64(free) - int64(reserveOf(capacity))
+		left = int64(free) - int64(diskio.Reserve(capacity))
 	}
 	limit := data + max(left, 0)
 	if a.cfg.QuotaBytes > 0 {

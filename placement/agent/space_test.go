@@ -5,6 +5,7 @@ import (
 	"crypto/rand"
 	"testing"
 
+	"github.com/pontoon-kv/pontoon/internal/diskio"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/storage"
 )
@@ -35,7 +36,7 @@ func TestFull(t *testing.T) {
 	look("no quota", 1<<40, 1<<40, false)
 	a.cfg.QuotaBytes = 1 << 30
 	look("a quota far above what there is", 1<<40, 1<<40, false)
-	if left, all, _ := a.measureSpace(1<<30+100<<20, 1<<40); left-reserveOf(all) != 100<<20 {
+	if left, all, _ := a.measureSpace(1<<30+100<<20, 1<<40); left-diskio.Reserve(all) != 100<<20 {
 		t.Errorf("the disk is full after 100 MiB, but placement is told of %d bytes free of %d", left, all)
 	}
 	a.cfg.QuotaBytes = 50 << 10
