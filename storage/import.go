@@ -12,6 +12,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/objstorage/objstorageprovider"
 	"github.com/cockroachdb/pebble/v2/sstable"
 	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/pontoon-kv/pontoon/internal/diskio"
 	"github.com/pontoon-kv/pontoon/internal/rangestats"
 	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -29,6 +30,9 @@ import (
 //
 // A small snapshot is kept in memory and committed as one batch instead, see commitSmall.
 type Import struct {
+	// Repair gives the import precedence over other background I/O. It may be set before the first Add.
+	Repair bool
+
 	e     *Engine
 	r     ids.RangeID
 	span  ids.Span
@@ -37,22 +41,19 @@ type Import struct {
 	// stats counts the versions as they arrive, so the sender needs no statistics.
 	stats *rangestats.Builder
 
-	// small has the records of the range's data until they exceed smallMax bytes. Then they move to a table.
+	// small has the records until they exceed smallMax bytes. Then they move to a table.
 	small    []byte
 	smallMax int
 
-	w       tableWriter   // for the table of the range's data; nil between two tables
-	keyed   *bytes.Buffer // records of state by user key, kept until Finish: locks, outcomes, lease index
-	class   byte          // of the last record
+	w       tableWriter // nil between two tables
+	last    []byte      // the last key in w
+	keyed   keyedTables
+	class   byte // of the last record
 	records uint64
 	sum     uint32
 	ended   bool
 	scratch []byte
 }
-
-// keyedBytesMax bounds the state by user key in a snapshot, because it is kept in memory until Finish. A
-// range of the usual size has at most a few megabytes of it.
-const keyedBytesMax = 256 << 20
 
 // smallSnapshotBytes is the size up to which a snapshot is committed as a batch. An ingest writes and syncs
 // several files and flushes the memtable, which would dominate the cost of moving thousands of small ranges.
@@ -70,7 +71,7 @@ func (e *Engine) NewImport(r ids.RangeID, span ids.Span) (*Import, error) {
 	if err := e.Damage.check(r, span); err != nil {
 		return nil, err
 	}
-	i := &Import{e: e, r: r, span: span, keyed: new(bytes.Buffer), smallMax: smallSnapshotBytes.Get()}
+	i := &Import{e: e, r: r, span: span, smallMax: smallSnapshotBytes.Get()}
 	i.stats = rangestats.NewBuilder(span)
 	i.dir = e.fs.PathJoin(e.importRoot(), fmt.Sprintf("%d-%d", r, e.imports.Add(1)))
 	return i, nil
@@ -150,13 +151,6 @@ func (i *Import) add(k, value []byte) error {
 	if k[0] == classUser {
 		i.stats.Add(key, rev, len(k)+len(value), isTombstone(value))
 	}
-	if k[0] == classKeyed {
-		if i.keyed.Len()+len(k)+len(value) > keyedBytesMax {
-			return i.malformed("more than %d bytes of state by user key", keyedBytesMax)
-		}
-		i.keyed.Write(appendRecord(i.keyed.AvailableBuffer(), k, value))
-		return nil
-	}
 	if len(i.paths) == 0 && len(i.small)+len(k)+len(value) <= i.smallMax {
 		i.small = appendRecord(i.small, k, value)
 		return nil
@@ -191,22 +185,6 @@ func (i *Import) spill() error {
 	return eachRecord(records, i.setInTable)
 }
 
-func (i *Import) setInTable(k, value []byte) error {
-	if i.w != nil && estimatedSize(i.w) > ingestFileBytes {
-		if err := i.closeTable(); err != nil {
-			return err
-		}
-	}
-	if i.w == nil {
-		w, err := i.newTable()
-		if err != nil {
-			return err
-		}
-		i.w = w
-	}
-	return i.e.wrap(i.w.Set(k, value))
-}
-
 func (i *Import) newTable() (tableWriter, error) {
 	if err := i.e.fs.MkdirAll(i.dir, 0o700); err != nil {
 		return nil, i.e.wrap(err)
@@ -217,7 +195,9 @@ func (i *Import) newTable() (tableWriter, error) {
 		return nil, i.e.wrap(err)
 	}
 	i.paths = append(i.paths, path)
-	f = vfs.NewSyncingFile(newPacedTable(i.e, f, byImport), vfs.SyncingFileOptions{BytesPerSync: optionsOf(i.e).BytesPerSync})
+	paced := newPacedTable(i.e, f, byImport)
+	paced.job = i.e.IO.Begin(diskio.SnapshotClass(i.Repair))
+	f = vfs.NewSyncingFile(paced, vfs.SyncingFileOptions{BytesPerSync: optionsOf(i.e).BytesPerSync})
 	return sstable.NewWriter(objstorageprovider.NewFileWritable(f), optionsOf(i.e).MakeWriterOptions(0, i.e.db.TableFormat())), nil
 }
 
@@ -315,7 +295,7 @@ func (i *Import) finish(s RangeState, destroy []ids.RangeID) error {
 // commitSmall is Finish for a small snapshot. It does nothing and returns false if the snapshot, or what it
 // replaces, is too large.
 func (i *Import) commitSmall(s *RangeState, gone []RangeState, cleared ids.Span) (done bool, err error) {
-	if len(i.paths) > 0 || len(i.small)+i.keyed.Len() >= i.smallMax {
+	if len(i.paths) > 0 || len(i.small) >= i.smallMax {
 		return false, nil
 	}
 	b := i.e.NewBatch()
@@ -329,7 +309,7 @@ func (i *Import) commitSmall(s *RangeState, gone []RangeState, cleared ids.Span)
 		return false, err
 	}
 	set := func(k, value []byte) error { return batchOf(b).Set(k, value, nil) }
-	err = errors.Join(eachRecord(i.small, set), eachRecord(i.keyed.Bytes(), set), i.writeNewState(s, set))
+	err = errors.Join(eachRecord(i.small, set), i.writeNewState(s, set))
 	if err != nil {
 		return false, err
 	}
@@ -338,10 +318,10 @@ func (i *Import) commitSmall(s *RangeState, gone []RangeState, cleared ids.Span)
 
 // ingest completes the tables, and replaces a span with them.
 func (i *Import) ingest(s RangeState, gone []RangeState, cleared ids.Span) error {
-	if err := errors.Join(i.spill(), i.closeTable()); err != nil {
+	if err := errors.Join(i.spill(), i.endKind()); err != nil {
 		return err
 	}
-	if err := i.writeKeyed(cleared); err != nil {
+	if err := i.deleteKeyed(cleared); err != nil {
 		return err
 	}
 	if err := i.writeState(s, gone); err != nil {
@@ -374,22 +354,6 @@ func hull(a, b ids.Span) ids.Span {
 		a.End = b.End
 	}
 	return a
-}
-
-// writeKeyed writes the table of state by user key. It deletes all old state in the cleared span and adds the
-// received state.
-func (i *Import) writeKeyed(cleared ids.Span) error {
-	w, err := i.newTable()
-	if err != nil {
-		return err
-	}
-	for kind := byte(1); kind <= KeyedKindMax && err == nil; kind++ {
-		err = w.DeleteRange(appendKeyedBound(nil, kind, cleared.Start), appendKeyedBound(nil, kind, cleared.End))
-	}
-	if err == nil {
-		err = eachRecord(i.keyed.Bytes(), w.Set)
-	}
-	return i.e.wrap(errors.Join(err, w.Close()))
 }
 
 // writeState writes the table of the class by range id: the state of the imported range, and tombstones for
@@ -464,6 +428,6 @@ func (i *Import) writeNewState(s *RangeState, set func(k, value []byte) error) e
 // Abort drops the received data. It may be called after Finish, and twice.
 func (i *Import) Abort() error {
 	err := i.closeTable()
-	i.keyed, i.small, i.paths, i.ended = new(bytes.Buffer), nil, nil, false
+	i.keyed, i.small, i.paths, i.ended = keyedTables{}, nil, nil, false
 	return i.e.wrap(errors.Join(err, i.e.fs.RemoveAll(i.dir)))
 }

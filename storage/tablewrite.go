@@ -24,11 +24,7 @@ type pacedTable struct {
 }
 
 func newPacedTable(e *Engine, f vfs.File, by vfs.DiskWriteCategory) *pacedTable {
-	class := diskio.Compaction
-	if by == byImport {
-		class = diskio.Snapshot
-	}
-	return &pacedTable{File: f, e: e, by: by, job: e.IO.Begin(class)}
+	return &pacedTable{File: f, e: e, by: by, job: e.IO.Begin(diskio.Compaction)}
 }
 
 // Write implements vfs.File.
