@@ -3,6 +3,7 @@ package multiraft
 import (
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/problem"
 	"github.com/pontoon-kv/pontoon/internal/rafttrace"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -66,7 +67,9 @@ type Config struct {
 	// answer. The process then has to end without closing the host, because Close might wait as well. OnStuck
 	// must not block.
 	OnStuck func(error)
-	Logger  *zap.Logger
+	// Problems gets the copies that cannot end. It may be nil.
+	Problems *problem.Board
+	Logger   *zap.Logger
 	// Registerer registers the metrics. If a process has several hosts, each needs a wrapper with a label of
 	// its own. nil: no metrics.
 	Registerer prometheus.Registerer

@@ -70,7 +70,7 @@ func (a *awaited) completed(c *completion) (turn bool) {
 func (g *Group) awaits(appended bool) (a awaited) {
 	s := &g.status
 	if !g.sleep.awake || g.again || g.appender.installing ||
-		g.raft.Transferring || g.raft.Reading() || g.raft.SendsSnapshot() ||
+		g.raft.Transferring || g.raft.Reading() || g.snapshots.copies.Sending() ||
 		s.Commit != g.log.Applied.Index { // a committed entry is not durable here yet
 		return a
 	}

@@ -15,9 +15,11 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/internal/peer/liveness"
+	"github.com/pontoon-kv/pontoon/internal/problem"
 	"github.com/pontoon-kv/pontoon/internal/revision/pace"
 	"github.com/pontoon-kv/pontoon/internal/revision/vouch"
 	"github.com/pontoon-kv/pontoon/internal/spanindex"
+	"github.com/pontoon-kv/pontoon/multiraft/internal/catchup"
 	"github.com/pontoon-kv/pontoon/multiraft/internal/pacing"
 	"github.com/pontoon-kv/pontoon/multiraft/internal/quiesce"
 	"github.com/pontoon-kv/pontoon/multiraft/internal/raftlog"
@@ -116,6 +118,9 @@ func New(cfg Config) (*Host, error) {
 	}
 	if cfg.Unready == nil {
 		cfg.Unready = func(ids.RangeID) bool { return false }
+	}
+	if cfg.Problems == nil {
+		cfg.Problems = new(problem.Board)
 	}
 	if cfg.Etcd == nil {
 		cfg.Etcd = NewEtcdMetrics(nil)
@@ -283,10 +288,11 @@ func (h *Host) assemble(s *storage.RangeState, sm StateMachine) *Group {
 		Truncator:     raftlog.NewTruncator(g.log, h.metrics.truncations),
 		raft:          &g.raft,
 		heartbeats:    &g.sender.heartbeats,
+		copies:        &g.snapshots.copies,
 		role:          &g.status.Role,
 		electionTicks: h.electionTicks,
 	}
-	g.truncator.SnapshotBytes = h.cfg.SnapshotBytes
+	g.truncator.SnapshotBytes, g.truncator.DiskFree = h.cfg.SnapshotBytes, h.cfg.Engine.DiskFree
 	g.raft = raftnode.New(raftnode.Config{
 		ID: uint64(g.replica), ElectionTicks: h.electionTicks, Log: g.log, Alive: g.members.lives,
 		Logger: raftLogger{h.log.Sugar().With("range", uint64(g.r))},
@@ -297,7 +303,10 @@ func (h *Host) assemble(s *storage.RangeState, sm StateMachine) *Group {
 	g.sender = sender{members: &g.members, replicated: &g.truncator.Replicated}
 	g.election = elector{raft: &g.raft, log: g.log, members: &g.members, window: h.elections, inbox: &g.inbox}
 	g.sleep = sleeper{awake: true, waiters: &h.sleepers, inbox: &g.inbox}
-	g.snapshots = snapshotSource{sender: h.sender, members: &g.members, status: &g.published, inbox: &g.inbox}
+	g.snapshots = snapshotSource{
+		sender: h.sender, members: &g.members, status: &g.published, inbox: &g.inbox, bytes: h.cfg.SnapshotBytes,
+		copies: catchup.Copies{Range: g.r, ElectionTicks: h.electionTicks, Problems: h.cfg.Problems},
+	}
 	g.snapshots.data, _ = sm.(optional.Quarantiner)
 	return g
 }

@@ -5,6 +5,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/pontoon-kv/pontoon/multiraft/internal/snapshot"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/storage"
 	"go.etcd.io/raft/v3/raftpb"
@@ -72,6 +73,7 @@ type command struct {
 	delay    int // ticks
 	entry    storage.EntryID
 	snapshot *incomingSnapshot
+	flight   *snapshot.Flight
 	err      error
 }
 

@@ -199,7 +199,9 @@ func (g *Group) handleCommand(c *command) (woken bool) {
 	case commandSnapshot:
 		g.stepSnapshot(c.snapshot)
 	case commandReport:
-		g.raft.SnapshotDone(uint64(c.replica), c.err)
+		if g.snapshots.copies.Sent(uint64(c.replica), c.flight, c.err) {
+			g.raft.SnapshotDone(uint64(c.replica), c.err)
+		}
 	}
 	return true
 }
@@ -243,6 +245,7 @@ func (g *Group) finishRemoval() bool {
 		return true // its completion causes another turn
 	}
 	g.inbox.close()
+	g.snapshots.copies.Reset()
 	g.toApply.abandon()
 	g.host.metrics.moved(g.status.Role, roleNone)
 	if g.status.Stopped {

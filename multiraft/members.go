@@ -58,6 +58,14 @@ func (m *members) hasQuorum() bool {
 	return lead > 0
 }
 
+// repairs reports whether the range tolerates fewer failures than it should until a replica has its snapshot. The
+// replication factor is unknown here, but an even number of voters nearly always means that one is missing.
+func (m *members) repairs(to ids.ReplicaID) bool {
+	d := m.desc.Load()
+	lacking := func(r ids.ReplicaDesc) bool { return !r.Learner && (r.Replica == to || !m.alive(r.Node)) }
+	return d.Voters()%2 == 0 || slices.ContainsFunc(d.Replicas, lacking)
+}
+
 // saw records the node from which a replica has sent a message, and reports whether that replica was removed.
 func (m *members) saw(id ids.ReplicaID, node ids.NodeID) (removed bool) {
 	d := m.desc.Load()

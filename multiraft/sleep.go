@@ -109,7 +109,7 @@ func (g *Group) acceptNotice(m *raftpb.Message) {
 // maySleep reports whether a leader has no work, and all live replicas have its log and form a quorum. A leader
 // without a quorum stays awake, so that it steps down.
 func (g *Group) maySleep() bool {
-	if g.raft.SendsSnapshot() || len(g.log.Conf.GetVotersOutgoing()) > 0 || !g.quiet() || !g.raft.CaughtUp(g.status.Last) ||
+	if g.snapshots.copies.Sending() || len(g.log.Conf.GetVotersOutgoing()) > 0 || !g.quiet() || !g.raft.CaughtUp(g.status.Last) ||
 		g.raft.BasicStatus().LeadTransferee != 0 {
 		return false
 	}
@@ -122,6 +122,7 @@ func (g *Group) fallAsleep() {
 	if g.status.Role == Leader {
 		g.sender.followersAsleep.Store(true)
 		g.awaitMissing()
+		g.snapshots.copies.Reset()
 	}
 	g.truncator.updateReplicated()
 	g.truncator.TruncateIdle()

@@ -28,6 +28,10 @@ func (h *Host) HandleSnapshot(from ids.NodeID, payload []byte, reply func([]byte
 	h.receiver.Handle(from, payload, reply)
 }
 
+// Cramped returns the replicas on this node that cannot catch up, because their snapshots do not fit on its disk. Such a
+// replica is of no use until it is removed, which also frees the space of its outdated data.
+func (h *Host) Cramped() map[ids.RangeID]ids.ReplicaID { return h.receiver.Cramped() }
+
 // SnapshotRange returns the range of a payload of transport.MethodSnapshot, or 0 if the payload is malformed.
 // A node with several hosts uses it to select the host whose HandleSnapshot gets the call.
 func SnapshotRange(payload []byte) ids.RangeID {

@@ -5,11 +5,12 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/optional"
+	"github.com/pontoon-kv/pontoon/multiraft/internal/catchup"
 	"github.com/pontoon-kv/pontoon/multiraft/internal/snapshot"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
-// Sending is a snapshot that this node sends.
+// Sending is a copy that this node sends: a snapshot, and then the log that was written meanwhile.
 type Sending struct {
 	Range ids.RangeID
 	To    ids.NodeID
@@ -18,7 +19,7 @@ type Sending struct {
 	Since       time.Time
 }
 
-// Sending returns the snapshots that this node sends now, by range.
+// Sending returns the copies that this node sends now, by range.
 func (h *Host) Sending() []Sending {
 	all := []Sending{}
 	for _, t := range h.sender.Transfers() {
@@ -33,15 +34,19 @@ type snapshotSource struct {
 	sender  *snapshot.Sender
 	members *members
 	status  *publishedStatus
-	inbox   *inbox               // gets commandReport
-	data    optional.Quarantiner // the state machine; may be nil
+	inbox   *inbox                  // gets commandReport
+	data    optional.Quarantiner    // the state machine; may be nil
+	bytes   func(ids.RangeID) int64 // Config.SnapshotBytes
+	copies  catchup.Copies          // belongs to the worker
 }
 
 // send queues a leader's snapshot for a follower, and reports the result to the inbox.
-func (s *snapshotSource) send(to ids.ReplicaID, term uint64) {
+func (s *snapshotSource) send(to ids.ReplicaID, term, index uint64) {
 	job := s.job(to, func(now Status) bool { return now.Role == Leader && now.Term == term })
-	job.From, job.Term = s.members.self, term
-	job.Done = func(err error) { s.inbox.enqueue(command{kind: commandReport, replica: to, err: err}) }
+	job.From, job.Term, job.Flight = s.members.self, term, s.copies.Begin(uint64(to), job.Node, index)
+	job.Done = func(err error) {
+		s.inbox.enqueue(command{kind: commandReport, replica: to, flight: job.Flight, err: err})
+	}
 	if job.Node == 0 {
 		job.Done(errors.New("the replica's node is unknown"))
 	} else if err := s.sender.Enqueue(job); err != nil {
@@ -60,8 +65,12 @@ func (s *snapshotSource) quarantined() bool { return s.data != nil && s.data.Qua
 
 // job returns a job that is sent only if wanted still holds for the replica's status.
 func (s *snapshotSource) job(to ids.ReplicaID, wanted func(Status) bool) snapshot.Job {
+	var bytes int64
+	if s.bytes != nil {
+		bytes = s.bytes(s.members.r)
+	}
 	return snapshot.Job{
-		Range: s.members.r, To: to, Node: s.members.nodeOf(to),
+		Range: s.members.r, To: to, Node: s.members.nodeOf(to), Bytes: bytes, Repair: s.members.repairs(to),
 		Wanted: func() error {
 			if !wanted(s.status.load()) || s.inbox.removing.Load() {
 				return errors.New("the replica's role has changed")

@@ -7,7 +7,7 @@ import (
 func TestSnapshotSourceReportsUnknownNode(t *testing.T) {
 	s := snapshotSource{members: testMembers(), inbox: &inbox{push: func() {}}}
 	s.seed(5)
-	s.send(5, 2)
+	s.send(5, 2, 10)
 	if c := s.inbox.take().commands; len(c) != 1 || c[0].kind != commandReport || c[0].replica != 5 || c[0].err == nil {
 		t.Errorf("got %+v, want one failure for replica 5", c)
 	}

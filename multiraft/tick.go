@@ -57,6 +57,7 @@ func (g *Group) tickLeader() {
 	g.post()
 	v := g.raft.View(g.status.Last, g.status.Commit)
 	g.sender.heartbeats.Observe(v, g.host.ticks.Load(), g.host.pace.Linger() > 0)
+	g.snapshots.copies.Tick(v, g.log.Truncated(), g.truncator.MeanEntryBytes())
 	if g.sendNotices(v) {
 		return // without a tick of Raft, which would count it against the followers in CheckQuorum
 	}

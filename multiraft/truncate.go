@@ -3,6 +3,7 @@ package multiraft
 import (
 	"math"
 
+	"github.com/pontoon-kv/pontoon/multiraft/internal/catchup"
 	"github.com/pontoon-kv/pontoon/multiraft/internal/quiesce"
 	"github.com/pontoon-kv/pontoon/multiraft/internal/raftlog"
 	"github.com/pontoon-kv/pontoon/multiraft/internal/raftnode"
@@ -24,6 +25,7 @@ type truncator struct {
 	raftlog.Truncator
 	raft          *raftnode.Node
 	heartbeats    *quiesce.Heartbeats
+	copies        *catchup.Copies
 	role          *Role
 	electionTicks int
 }
@@ -41,7 +43,7 @@ func (t *truncator) dropUnneeded() {
 	t.dropReplicated()
 	if t.Due() {
 		t.updateReplicated()
-		t.TruncateOld(t.hold(), t.electionTicks)
+		t.TruncateOld(t.hold(), t.copies.Hold(), t.electionTicks)
 	}
 }
 

@@ -43,6 +43,7 @@ var kindReference = []struct {
 		{kindMissing, "A live node lacks one of its replicas"},
 		{KindFewReplicas, "A range is [under-replicated](troubleshooting.md#too-few-replicas)"},
 		{KindBehind, "A replica is lagging"},
+		{"copy-stuck", "The [copy of a range](troubleshooting.md#a-copy-that-does-not-end) to a new or lagging replica cannot end"},
 		{KindNoMargin, "One more failure would cost a range its quorum"},
 		{"certificate-expired", "A [certificate or CA](troubleshooting.md#certificates) has expired or is not valid yet, so new connections fail"},
 		{"tls-file-invalid", "A [certificate, key, CA or CRL file](troubleshooting.md#certificates) is unusable, so a restart would fail"},
@@ -85,7 +86,7 @@ var kindLiteral = regexp.MustCompile(`[kK]ind\w*(?::| +=) +"([a-z]+-[a-z-]+)"`)
 // declaredKinds finds the kinds in the source, because several packages report problems.
 func declaredKinds(t *testing.T) map[string]bool {
 	kinds := map[string]bool{}
-	for _, dir := range []string{"..", "../../cmd/pontoon/node", "../../router", "../../internal", "../../backup", "../../rangegroup"} {
+	for _, dir := range []string{"..", "../../cmd/pontoon/node", "../../router", "../../internal", "../../backup", "../../rangegroup", "../../multiraft"} {
 		err := filepath.WalkDir(dir, func(path string, _ fs.DirEntry, err error) error {
 			if err != nil || filepath.Ext(path) != ".go" || strings.HasSuffix(path, "_test.go") {
 				return err

@@ -296,7 +296,7 @@ func (n *Node) openPlacement() (err error) {
 		OnRemoved: func(r ids.RangeID, replica ids.ReplicaID) {
 			n.placement.Removed(replica, func() error { return n.placementGroups.Remove(r) })
 		},
-		OnStuck: n.exitOnStall, Trace: c.RaftTrace,
+		OnStuck: n.exitOnStall, Problems: &n.problems, Trace: c.RaftTrace,
 		Logger: n.log, Registerer: n.label("placement"), Etcd: n.etcd.raft,
 	})
 	if err != nil {
@@ -343,6 +343,7 @@ func (n *Node) openRanges() (err error) {
 		Displace:          func(d *ids.Descriptor) ([]ids.RangeID, error) { return n.ranges.Displace(d) },
 		OnRemoved:         func(r ids.RangeID, replica ids.ReplicaID) { n.ranges.Removed(r, replica) },
 		OnStuck:           n.exitOnStall,
+		Problems:          &n.problems,
 		HeartbeatInterval: c.HeartbeatInterval, ElectionTimeout: c.ElectionTimeout, Seed: c.Seed,
 		TickWith: n.placementGroups, Vouch: n.vouches, OnLogWrite: c.logCheck(), Trace: c.RaftTrace,
 		Logger: n.log, Registerer: n.label("data"), Etcd: n.etcd.raft,

@@ -1,6 +1,9 @@
 package node
 
 import (
+	"maps"
+	"slices"
+
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/reconcile"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -27,6 +30,13 @@ func failedReplicas(n *Node) []*pontoonpb.FailedReplica {
 	failed := n.reconciler.Failed()
 	if n.data.Err() != nil || n.placementEngine.Err() != nil {
 		return nil
+	}
+	// Placement removes these like stopped replicas, and only while the other voters are a quorum.
+	cramped := n.groups.Cramped()
+	for _, id := range slices.Sorted(maps.Keys(cramped)) {
+		if g := n.groups.Group(id); g == nil || !g.Status().Stopped {
+			failed = append(failed, &pontoonpb.FailedReplica{RangeId: uint64(id), Replica: uint64(cramped[id]), Stopped: true})
+		}
 	}
 	return failed
 }

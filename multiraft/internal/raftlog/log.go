@@ -71,6 +71,9 @@ func New(e *storage.Engine, s *storage.RangeState, hard *raftpb.HardState) *Log 
 // Last returns the last index that the log writer has received.
 func (l *Log) Last() uint64 { return l.last }
 
+// Truncated returns the index of the last deleted entry.
+func (l *Log) Truncated() uint64 { return l.truncated.Index }
+
 // LastChange returns the index of the last configuration change. It omits changes that were committed at startup.
 func (l *Log) LastChange() uint64 { return l.lastChange }
 

@@ -1,8 +1,10 @@
 package raftlog
 
 import (
+	"math"
 	"slices"
 
+	"github.com/pontoon-kv/pontoon/internal/diskio"
 	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/storage"
@@ -14,15 +16,15 @@ import (
 // timeout, up to KeepBytes, for followers that are slightly behind. A follower keeps them too, because it
 // may lead next.
 //
-// For a live follower that is further behind, the leader keeps up to holdBytes. For one that is down, all replicas
-// keep up to missedPercent of the range's size. Beyond that, the follower gets a snapshot. A group that falls asleep
-// deletes its whole log, unless that is too small to be worth a write, or a replica still needs it.
+// The leader keeps all that a copy needs (see package catchup). For a live follower that is further behind, it keeps up
+// to the range's size, or lagBytes if that is more. For one that is down, all replicas keep up to missedPercent of the
+// range's size. Beyond that, or if the log would be larger than the disk's spare space, the follower gets a snapshot. A
+// group that falls asleep deletes its whole log, unless that is too small to be worth a write, or a replica still needs it.
 //
 // Entries that every replica has are deleted as soon as they add up to MarkBytes. Otherwise the logs of several
 // busy ranges would outlive the memtable, and every value would be flushed and compacted twice.
 const (
 	KeepBytes = 4 << 20
-	holdBytes = 256 << 20 // the writes to a busy range while a snapshot of its largest size is sent
 	// truncateTicks is how often a log is truncated, unless it is too large. Each time costs as much as an
 	// entry.
 	truncateTicks = 5
@@ -36,6 +38,12 @@ const (
 // missedPercent keeps the cost of a restart in proportion to the writes that it has missed: a range is copied only after
 // writes of this share of its size. It is also the extra disk space that a node needs while another one is down.
 var missedPercent = threshold.New("raftlog.missedPercent", 25, 0)
+
+// lagBytes lets a follower of a small, busy range fall behind for some seconds without a snapshot.
+var lagBytes = threshold.New("raftlog.lagBytes", 256<<20, 256)
+
+// spareBytesMax stands for a small disk in simulations.
+var spareBytesMax = threshold.New("raftlog.spareBytesMax", math.MaxInt, 8<<10)
 
 // Truncator decides up to which entry a log is deleted.
 type Truncator struct {
@@ -54,6 +62,8 @@ type Truncator struct {
 	Replicated uint64
 	// SnapshotBytes estimates the size of a snapshot. It may be nil.
 	SnapshotBytes func(ids.RangeID) int64
+	// DiskFree is that of the engine. It may be nil.
+	DiskFree func() (free, capacity uint64, err error)
 }
 
 // NewTruncator returns a truncator that counts its truncations in count.
@@ -123,32 +133,54 @@ func (t *Truncator) Due() bool {
 	return len(t.marks) > 0 && ((t.now+int(t.log.r))%truncateTicks == 0 || t.bytes-t.marks[0].bytes >= KeepBytes)
 }
 
-// TruncateOld deletes the entries that are older than keepTicks or beyond KeepBytes. Up to holdBytes, it keeps those
-// after hold, the lowest index that a live follower has. Up to missedBytesMax, it keeps those that any replica lacks.
-func (t *Truncator) TruncateOld(hold uint64, keepTicks int) {
-	missedMax := int64(-1) // not needed while all replicas keep up
+// TruncateOld deletes the entries that are older than keepTicks or beyond KeepBytes, except those that are kept for
+// other replicas. Live followers need the entries after the index live, and copies those after copied.
+func (t *Truncator) TruncateOld(live, copied uint64, keepTicks int) {
+	var most *limits // not needed while all replicas keep up
 	for i := len(t.marks) - 1; i >= 0; i-- {
 		m := t.marks[i]
 		kept := t.bytes - m.bytes
-		if t.now-m.tick < keepTicks && kept < KeepBytes || m.at.Index > hold && kept < holdBytes {
+		if t.now-m.tick < keepTicks && kept < KeepBytes {
 			continue
 		}
-		if m.at.Index > t.Replicated && missedMax < 0 {
-			missedMax = t.missedBytesMax()
+		if m.at.Index > min(t.Replicated, live, copied) {
+			if most == nil {
+				most = new(t.limits())
+			}
+			if m.at.Index > copied && kept < most.copied || m.at.Index > live && kept < most.live ||
+				m.at.Index > t.Replicated && t.bytes-t.deleted < most.missed {
+				continue
+			}
 		}
-		if m.at.Index <= t.Replicated || t.bytes-t.deleted >= missedMax {
-			t.Truncate(t.take(i))
-			return
-		}
+		t.Truncate(t.take(i))
+		return
 	}
 }
 
-// missedBytesMax returns how much of the log is kept for a replica that is down.
-func (t *Truncator) missedBytesMax() int64 {
-	if t.SnapshotBytes == nil || t.Replicated < t.abandoned {
-		return 0
+// limits says how much of the log is kept for a copy, for a live follower, and for a replica that is down.
+type limits struct{ copied, live, missed int64 }
+
+func (t *Truncator) limits() limits {
+	// The spare space shrinks as the log grows, so a log takes at most half of it. That leaves room for compactions.
+	spare, size := int64(spareBytesMax.Get()), int64(0)
+	if t.DiskFree != nil && t.bytes-t.deleted >= KeepBytes {
+		if free, capacity, err := t.DiskFree(); err == nil && capacity > 0 {
+			spare = min(spare, diskio.Spare(free, capacity))
+		}
 	}
-	return min(t.SnapshotBytes(t.log.r)*int64(missedPercent.Get())/100, holdBytes)
+	if t.SnapshotBytes != nil {
+		size = t.SnapshotBytes(t.log.r)
+	}
+	l := limits{copied: spare, live: min(max(size, int64(lagBytes.Get())), spare)}
+	if t.Replicated >= t.abandoned {
+		l.missed = min(size*int64(missedPercent.Get())/100, spare)
+	}
+	return l
+}
+
+// MeanEntryBytes estimates the size of the entries in the log.
+func (t *Truncator) MeanEntryBytes() int64 {
+	return max((t.bytes-t.deleted)/int64(max(t.log.Applied.Index-t.log.truncated.Index, 1)), 1)
 }
 
 // Large reports whether enough is applied for TruncateReplicated to have any effect.
@@ -165,12 +197,12 @@ func (t *Truncator) TruncateReplicated() {
 }
 
 // TruncateIdle truncates the log of a group that falls asleep. For a replica on a dead node, it keeps up to KeepBytes
-// or missedBytesMax, whichever is more.
+// or limits.missed, whichever is more.
 func (t *Truncator) TruncateIdle() {
 	applied := t.log.Applied
 	bytes, entries := t.bytes-t.deleted, applied.Index-t.log.truncated.Index
 	unneeded := t.Replicated >= applied.Index && (bytes >= idleBytes || entries >= IdleEntries)
-	if unneeded || bytes >= KeepBytes && bytes >= t.missedBytesMax() {
+	if unneeded || bytes >= KeepBytes && bytes >= t.limits().missed {
 		t.Truncate(applied)
 		t.deleted = t.bytes
 	}

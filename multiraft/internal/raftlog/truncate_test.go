@@ -26,18 +26,35 @@ func apply(tr *Truncator, n int, data []byte) {
 	}
 }
 
-// TestHeldLogIsBounded lets a live follower hold the log forever, at various write rates.
-func TestHeldLogIsBounded(t *testing.T) {
-	for seed := range uint64(8) {
-		rng := rand.New(rand.NewPCG(seed, 0))
-		data, perTick := make([]byte, 1<<(12+rng.IntN(8))), 1+rng.IntN(20)
-		for tr := newTruncator(); tr.bytes < 5*holdBytes; {
-			apply(tr, perTick, data)
-			tr.log.DropTail(tr.log.last)
-			tr.Tick()
-			tr.TruncateOld(0, 10)
-			if kept := int(tr.log.last-tr.log.truncated.Index) * len(data); kept > holdBytes*5/4 || len(tr.marks) > marksMax {
-				t.Fatalf("seed %d: the log has %d MiB and %d marks", seed, kept>>20, len(tr.marks))
+// TestKeptLog lets a replica hold the log forever, at various write rates. The log is kept up to its limit, and no further.
+func TestKeptLog(t *testing.T) {
+	const none, gib = math.MaxUint64, 1 << 30
+	for _, c := range []struct {
+		name                    string
+		live, copied            uint64
+		rangeBytes, free, limit int64
+	}{
+		{"a live follower of a small range", 0, none, 1 << 20, 100 * gib, 256 << 20},
+		{"a live follower of a large range", 0, none, 4 * gib, 100 * gib, 4 * gib},
+		{"a live follower, on a small disk", 0, none, 4 * gib, 3 * gib, gib},
+		{"a copy", none, 0, 1 << 20, 21 * gib, 10 * gib},
+		{"a copy off a full disk", none, 0, 1 << 20, 300 << 20, 100 << 20},
+		{"a replica that is down", none, none, 4 * gib, 100 * gib, gib},
+		{"a replica that is down, on a small disk", none, none, 8 * gib, 3 * gib, gib},
+	} {
+		for seed := range uint64(4) {
+			rng, tr := rand.New(rand.NewPCG(seed, 0)), newTruncator()
+			tr.SnapshotBytes = func(ids.RangeID) int64 { return c.rangeBytes }
+			tr.DiskFree = func() (uint64, uint64, error) { return uint64(c.free - tr.bytes + tr.deleted), 200 * gib, nil }
+			for data, perTick := make([]byte, 1<<(18+rng.IntN(3))), 1+rng.IntN(8); tr.bytes < 3*c.limit; {
+				apply(tr, perTick, data)
+				tr.log.DropTail(tr.log.last)
+				tr.Tick()
+				tr.TruncateOld(c.live, c.copied, 10)
+				early := tr.bytes < c.limit*9/10 && tr.deleted > 0
+				if kept := tr.bytes - tr.deleted; early || kept > c.limit*5/4 || len(tr.marks) > marksMax {
+					t.Fatalf("%s, seed %d: %d of %d MiB are kept, with %d marks", c.name, seed, kept>>20, tr.bytes>>20, len(tr.marks))
+				}
 			}
 		}
 	}
@@ -55,7 +72,7 @@ func TestLogForReplicaThatIsDown(t *testing.T) {
 			tr.log.DropTail(tr.log.last)
 			tr.Replicated = min(tr.log.last, down) * (seed % 2) // a new leader does not know what it has
 			tr.Tick()
-			if tr.TruncateOld(math.MaxUint64, 10); rng.IntN(50) < int(seed) {
+			if tr.TruncateOld(math.MaxUint64, math.MaxUint64, 10); rng.IntN(50) < int(seed) {
 				tr.TruncateIdle()
 			}
 			early := tr.bytes < rangeBytes/4 && tr.log.truncated.Index > down

@@ -1,11 +1,9 @@
 // Package raftnode wraps the Raft library's RawNode for one replica. It adds what the library leaves to its caller:
-// it tracks the reads, snapshots and leadership transfers in flight, repeats requests that the library drops, and
+// it tracks the reads and leadership transfers in flight, repeats requests that the library drops, and
 // summarizes the followers' progress. It does no I/O of its own, and is not safe for concurrent use.
 package raftnode
 
 import (
-	"slices"
-
 	"github.com/pontoon-kv/pontoon/multiraft/internal/raftlog"
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
@@ -41,7 +39,6 @@ type Node struct {
 
 	yielded    uint64           // the last target of Yield
 	timeoutNow *raftpb.Message  // see RememberTimeoutNow; may be nil
-	snapshots  []snapshot       // queued or in flight to followers
 	reads      []read           // in flight
 	readStates []raft.ReadState // from Ready, not delivered yet
 }
@@ -102,28 +99,11 @@ func (n *Node) LeaveJoint() {
 	}
 }
 
-// snapshot is one that Raft has requested for a follower.
-type snapshot struct {
-	to    uint64
-	index uint64 // the snapshot has at least this index
-}
-
-// SnapshotQueued records that the snapshot for a MsgSnap is on its way. SnapshotDone must follow.
-func (n *Node) SnapshotQueued(m *raftpb.Message) {
-	n.snapshots = append(n.snapshots, snapshot{m.GetTo(), m.GetSnapshot().GetMetadata().GetIndex()})
-}
-
 // SnapshotDone reports the result of a snapshot to Raft.
 func (n *Node) SnapshotDone(to uint64, err error) {
-	if i := slices.IndexFunc(n.snapshots, func(s snapshot) bool { return s.to == to }); i >= 0 {
-		n.snapshots = slices.Delete(n.snapshots, i, i+1)
-	}
 	status := raft.SnapshotFinish
 	if err != nil {
 		status = raft.SnapshotFailure
 	}
 	n.ReportSnapshot(to, status)
 }
-
-// SendsSnapshot reports whether any snapshot is queued or in flight.
-func (n *Node) SendsSnapshot() bool { return len(n.snapshots) > 0 }

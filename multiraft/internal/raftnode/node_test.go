@@ -1,7 +1,6 @@
 package raftnode
 
 import (
-	"errors"
 	"io"
 	"log"
 	"math"
@@ -105,11 +104,6 @@ func TestProgress(t *testing.T) {
 	expect(t, "caught up with a lagging replica", n.CaughtUp(11), false)
 	expect(t, "match with a lagging replica", n.LowestMatch(all), 0)
 	expect(t, "match without responses", n.LowestMatch(func(uint64) bool { return false }), math.MaxUint64)
-
-	n.SnapshotQueued(&raftpb.Message{To: new(uint64(3)), Snapshot: &raftpb.Snapshot{Metadata: &raftpb.SnapshotMetadata{Index: new(uint64(10))}}})
-	expect(t, "match during a snapshot", n.LowestMatch(all), 10)
-	n.SnapshotDone(3, errors.New("lost"))
-	expect(t, "snapshot in flight", n.SendsSnapshot(), false)
 
 	n.dead = 3
 	expect(t, "caught up with a dead replica", n.CaughtUp(11), true)

@@ -51,18 +51,12 @@ func (n *Node) Replicated() uint64 {
 }
 
 // LowestMatch returns the index after which a follower still needs the log, or math.MaxUint64. It considers those that
-// are live and responsive, and those that wait for a snapshot, from the snapshot's index on.
+// are live and responsive, and do not need a snapshot anyway.
 func (n *Node) LowestMatch(responsive func(id uint64) bool) uint64 {
 	lowest := uint64(math.MaxUint64)
 	n.Peers(func(id uint64, pr tracker.Progress) {
-		at := pr.Match
-		for _, s := range n.snapshots {
-			if s.to == id {
-				at = max(at, s.index)
-			}
-		}
-		if pr.State == tracker.StateSnapshot || responsive(id) && n.cfg.Alive(id) {
-			lowest = min(lowest, at)
+		if pr.State != tracker.StateSnapshot && pr.Next > n.cfg.Log.Truncated() && responsive(id) && n.cfg.Alive(id) {
+			lowest = min(lowest, pr.Match)
 		}
 	})
 	return lowest

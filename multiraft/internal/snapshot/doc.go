@@ -5,7 +5,7 @@
 //
 //	sender                                     receiver
 //	  │ waits for one of sendersMax, pins a view │
-//	  │── Begin(header) ────────────────────────►│ admits it: one import per range, importsMax in all
+//	  │── Begin(header) ────────────────────────►│ admits it: one import per range, importsMax in all, if it fits
 //	  │── Chunk, Chunk, … at most windowMax ────►│ writes tables next to the engine
 //	  │── End ──────────────────────────────────►│ installs them, if Raft accepts the snapshot
 //	  │◄─ result ────────────────────────────────│
@@ -18,8 +18,8 @@ import (
 )
 
 const (
-	// sendersMax bounds the snapshots that a node sends at once, and importsMax those that it receives. Each
-	// needs a pinned view or a table writer, and some chunks of up to 1 MiB.
+	// A node starts a snapshot while it sends fewer than sendersMax, but a repair counts only other repairs. It receives
+	// at most importsMax. Each needs a pinned view or a table writer, and some chunks of up to 1 MiB.
 	sendersMax = 2
 	importsMax = 4
 	// windowMax bounds the chunks of a snapshot that are in flight.

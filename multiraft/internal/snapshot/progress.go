@@ -4,12 +4,13 @@ import (
 	"cmp"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
-// Transfer is the progress of a snapshot that is being sent.
+// Transfer is the progress of a copy: a snapshot, and then the log that was written meanwhile.
 type Transfer struct {
 	Range ids.RangeID
 	To    ids.NodeID
@@ -18,58 +19,63 @@ type Transfer struct {
 	Since       time.Time
 }
 
-// progress tracks the snapshots that are being sent.
+// Flight is one attempt to copy a replica. The sender lists it from the start of its snapshot until it is closed. The
+// zero value is ready for concurrent use.
+type Flight struct {
+	done    atomic.Int64 // of the snapshot and the log
+	unsent  atomic.Int64 // of the snapshot; an estimate, which may become negative
+	backlog atomic.Int64
+	closed  atomic.Bool
+}
+
+// Close ends the attempt. It cancels a snapshot that is queued or in flight.
+func (f *Flight) Close() { f.closed.Store(true) }
+
+// FollowLog records that the replica has received some more bytes of the log, and how many it still lacks.
+func (f *Flight) FollowLog(received, backlog int64) {
+	f.done.Add(received)
+	f.backlog.Store(backlog)
+}
+
+func (f *Flight) sent(bytes int) {
+	f.done.Add(int64(bytes))
+	f.unsent.Add(-int64(bytes))
+}
+
+// progress lists the flights that have started.
 type progress struct {
-	mu sync.Mutex
-	by map[uint64]*Transfer // by session; guarded by mu
-	// ratio is the actual size of past snapshots over the engine's estimates, which are of compressed data.
-	ratio float64 // guarded by mu; 0: unknown
+	mu      sync.Mutex
+	flights []listed // guarded by mu
 }
 
-func (p *progress) begin(session uint64, r ids.RangeID, to ids.NodeID, estimate uint64) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if p.by == nil {
-		p.by = map[uint64]*Transfer{}
-	}
-	p.by[session] = &Transfer{
-		Range: r,
-		To:    to,
-		Total: int64(float64(estimate) * cmp.Or(p.ratio, 1)),
-		Since: time.Now(),
-	}
+type listed struct {
+	*Flight
+	about Transfer
 }
 
-func (p *progress) add(session uint64, bytes int) {
+func (p *progress) begin(f *Flight, r ids.RangeID, to ids.NodeID, estimate int64) {
+	f.unsent.Store(estimate)
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if s := p.by[session]; s != nil {
-		s.Done += int64(bytes)
-	}
+	p.dropClosedLocked()
+	p.flights = append(p.flights, listed{f, Transfer{Range: r, To: to, Total: estimate, Since: time.Now()}})
 }
 
-// end forgets a snapshot. If it was complete, its size calibrates later estimates.
-func (p *progress) end(session uint64, estimate uint64, whole bool) {
-	const least = 1 << 20 // smaller ones are mostly in memtables, which the estimate leaves out
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if s := p.by[session]; whole && s != nil && estimate >= least {
-		ratio := float64(s.Done) / float64(estimate)
-		p.ratio = (cmp.Or(p.ratio, ratio) + ratio) / 2
-	}
-	delete(p.by, session)
+func (p *progress) dropClosedLocked() {
+	p.flights = slices.DeleteFunc(p.flights, func(l listed) bool { return l.closed.Load() })
 }
 
 func (p *progress) list() []Transfer {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	out := make([]Transfer, 0, len(p.by))
-	for _, s := range p.by {
-		c := *s
-		if c.Total > 0 {
-			c.Total = max(c.Total, c.Done)
+	p.dropClosedLocked()
+	out := make([]Transfer, 0, len(p.flights))
+	for _, l := range p.flights {
+		t := l.about
+		if t.Done = l.done.Load(); t.Total > 0 {
+			t.Total = t.Done + max(l.unsent.Load(), 0) + l.backlog.Load()
 		}
-		out = append(out, c)
+		out = append(out, t)
 	}
 	slices.SortFunc(out, func(a, b Transfer) int { return cmp.Or(cmp.Compare(a.Range, b.Range), cmp.Compare(a.To, b.To)) })
 	return out

@@ -29,6 +29,7 @@ type Receiver struct {
 	mu      struct {
 		sync.Mutex
 		incoming map[ids.RangeID]*incoming
+		rejected map[ids.RangeID]rejection
 		closed   bool
 	}
 }
@@ -40,6 +41,9 @@ type incoming struct {
 	header  Header
 	calls   chan call // has room for all calls that may be in flight
 	abort   context.CancelCauseFunc
+
+	claimed int64  // disk space; guarded by Receiver.mu
+	freeMin uint64 // the snapshot fails if less space is free
 }
 
 type call struct {
@@ -60,6 +64,7 @@ func (c call) respond(r ids.RangeID, err error) {
 func NewReceiver(env Env, admit Admit, alive func(ids.NodeID) bool) *Receiver {
 	r := &Receiver{env: env, admit: admit, alive: alive}
 	r.mu.incoming = make(map[ids.RangeID]*incoming)
+	r.mu.rejected = make(map[ids.RangeID]rejection)
 	return r
 }
 
@@ -119,13 +124,14 @@ func (r *Receiver) begin(from ids.NodeID, t Trailer, c call) error {
 		return errClosed
 	}
 	if r.mu.incoming[t.Range] != nil || len(r.mu.incoming) >= importsMax {
-		return errors.New("too many incoming snapshots, try later")
+		return errTooMany
 	}
 	for _, other := range r.mu.incoming {
 		if other.header.State.Descriptor.Span.Overlaps(header.State.Descriptor.Span) {
-			return errors.New("an overlapping snapshot is being received")
+			return errOverlapping
 		}
 	}
+	r.forgetRejectionsLocked()
 	ctx, abort := context.WithCancelCause(context.Background())
 	r.mu.incoming[t.Range], in.abort = in, abort
 	r.running.Go(func() {
@@ -133,7 +139,12 @@ func (r *Receiver) begin(from ids.NodeID, t Trailer, c call) error {
 		err := r.run(ctx, in, c)
 		r.mu.Lock()
 		delete(r.mu.incoming, t.Range)
+		first := r.noteSpaceLocked(&header, err)
 		r.mu.Unlock()
+		if first {
+			r.env.Logger.Warn("rejected a snapshot; the replica counts as stopped if none fits within a minute",
+				zap.Uint64("range", uint64(t.Range)), zap.Error(err))
+		}
 		if err == nil {
 			err = errors.New("it ended")
 		}
@@ -166,7 +177,7 @@ func (r *Receiver) supersede(in *incoming) {
 // run receives and installs a snapshot, starting with its Begin call.
 func (r *Receiver) run(ctx context.Context, in *incoming, begin call) error {
 	id := in.header.State.Descriptor.ID
-	tables, install, err := r.open(&in.header)
+	tables, install, err := r.open(in)
 	if begin.respond(id, err); err != nil {
 		return err
 	}
@@ -190,14 +201,20 @@ func (r *Receiver) run(ctx context.Context, in *incoming, begin call) error {
 }
 
 // open admits a snapshot and prepares its import.
-func (r *Receiver) open(h *Header) (tables *storage.Import, install func(*storage.Import) error, err error) {
+func (r *Receiver) open(in *incoming) (tables *storage.Import, install func(*storage.Import) error, err error) {
+	h := &in.header
 	if err := h.checkSeed(r.env.Engine); err != nil {
 		return nil, nil, err
 	}
 	if install, err = r.admit(h); err != nil {
 		return nil, nil, err
 	}
-	tables, err = r.env.Engine.NewImport(h.State.Descriptor.ID, h.State.Descriptor.Span)
+	if err := r.claimSpace(in); err != nil {
+		return nil, nil, err
+	}
+	if tables, err = r.env.Engine.NewImport(h.State.Descriptor.ID, h.State.Descriptor.Span); err == nil {
+		tables.Repair = h.Repair
+	}
 	return tables, install, err
 }
 
@@ -205,7 +222,7 @@ func (r *Receiver) open(h *Header) (tables *storage.Import, install func(*storag
 func (r *Receiver) receive(ctx context.Context, in *incoming, tables *storage.Import) (last call, err error) {
 	idle := time.NewTimer(IdleTimeout)
 	defer idle.Stop()
-	for {
+	for received := int64(0); ; {
 		var c call
 		select {
 		case c = <-in.calls:
@@ -217,11 +234,15 @@ func (r *Receiver) receive(ctx context.Context, in *incoming, tables *storage.Im
 		if c.kind == End {
 			return c, nil
 		}
-		idle.Reset(IdleTimeout)
+		received += int64(len(c.body))
+		if err := r.checkSpace(in, received); err != nil {
+			return c, err
+		}
 		r.env.Bytes.WithLabelValues("received").Add(float64(len(c.body)))
 		if err := tables.Add(c.body); err != nil {
 			return c, err
 		}
 		c.reply(nil, nil)
+		idle.Reset(IdleTimeout)
 	}
 }

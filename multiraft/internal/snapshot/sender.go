@@ -5,20 +5,20 @@ import (
 	"errors"
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/diskio"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/proto/ids"
-	"github.com/pontoon-kv/pontoon/storage"
 	"go.uber.org/zap"
 )
 
 const (
 	// queueMax bounds the snapshots that wait to be sent. Raft requests a rejected one again.
 	queueMax = 4096
-	// callTimeout bounds one call of a snapshot. endTimeout bounds the last one, which waits for the ingest.
+	// callTimeout bounds one call of a snapshot. endTimeout bounds the last one, which waits for the ingest. Both
+	// grow with the snapshot; see patience.
 	callTimeout = 10 * time.Second
 	endTimeout  = time.Minute
 )
@@ -29,6 +29,13 @@ type Job struct {
 	From, To ids.ReplicaID // From is 0 for a seed
 	Node     ids.NodeID    // of To
 	Term     uint64        // of the leader
+	// Bytes estimates the size before compression, or is 0.
+	Bytes int64
+	// Repair says that the range tolerates fewer failures until the snapshot has arrived. Other snapshots yield to it.
+	Repair bool
+	// Flight is closed by the sender if the snapshot fails, and otherwise by the caller. If it is nil, the copy ends with
+	// the snapshot.
+	Flight *Flight
 	// Wanted returns an error if the snapshot became unnecessary while it was queued.
 	Wanted func() error
 	// Sound returns an error if the replica's data must not be copied. It is checked before the first and the last call.
@@ -49,15 +56,40 @@ type Sender struct {
 	transport      transport.Transport
 	bytesPerSecond int64
 	progress       progress
+	repairs        atomic.Int32 // that are streaming
 
 	mu struct {
 		sync.Mutex
-		jobs    []Job
-		seeds   map[seedKey]bool // queued or in flight
-		session uint64
-		rate    diskio.Pacer
+		repairs, others queue
+		seeds           map[seedKey]bool // queued or in flight
+		session         uint64
+		rate            diskio.Pacer
 	}
 	work sync.Cond
+}
+
+// queue has the jobs of one priority.
+type queue struct {
+	jobs    []Job
+	running int
+}
+
+func (s *Sender) queueOf(job *Job) *queue {
+	if job.Repair {
+		return &s.mu.repairs
+	}
+	return &s.mu.others
+}
+
+// nextLocked returns the queue whose first job may start, or nil.
+func (s *Sender) nextLocked() *queue {
+	switch repairs, others := &s.mu.repairs, &s.mu.others; {
+	case len(repairs.jobs) > 0 && repairs.running < sendersMax:
+		return repairs
+	case len(others.jobs) > 0 && repairs.running+others.running < sendersMax:
+		return others
+	}
+	return nil
 }
 
 // NewSender returns a sender, which only queues jobs until Run is called.
@@ -71,7 +103,7 @@ func NewSender(env Env, t transport.Transport, bytesPerSecond int64) *Sender {
 // Run sends snapshots until the context ends.
 func (s *Sender) Run(ctx context.Context) {
 	var workers sync.WaitGroup
-	for range sendersMax {
+	for range 2 * sendersMax {
 		workers.Go(func() {
 			for job, session, ok := s.take(ctx); ok; job, session, ok = s.take(ctx) {
 				s.finish(&job, s.send(ctx, &job, session))
@@ -89,7 +121,8 @@ func (s *Sender) Run(ctx context.Context) {
 func (s *Sender) Enqueue(job Job) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if len(s.mu.jobs) >= queueMax {
+	q := s.queueOf(&job)
+	if len(q.jobs) >= queueMax {
 		return errors.New("too many snapshots are queued")
 	}
 	if key := (seedKey{job.Range, job.To}); job.From == 0 {
@@ -98,26 +131,28 @@ func (s *Sender) Enqueue(job Job) error {
 		}
 		s.mu.seeds[key] = true
 	}
-	s.mu.jobs = append(s.mu.jobs, job)
+	q.jobs = append(q.jobs, job)
 	s.work.Signal()
 	return nil
 }
 
-// Transfers returns the snapshots in flight, by range.
+// Transfers returns the copies in flight, by range.
 func (s *Sender) Transfers() []Transfer { return s.progress.list() }
 
 // take waits for the next job, and gives it a session number.
 func (s *Sender) take(ctx context.Context) (job Job, session uint64, ok bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for len(s.mu.jobs) == 0 && ctx.Err() == nil {
+	for s.nextLocked() == nil && ctx.Err() == nil {
 		s.work.Wait()
 	}
 	if ctx.Err() != nil {
 		return Job{}, 0, false
 	}
-	job, s.mu.jobs[0] = s.mu.jobs[0], Job{}
-	s.mu.jobs = s.mu.jobs[1:]
+	q := s.nextLocked()
+	job, q.jobs[0] = q.jobs[0], Job{}
+	q.jobs = q.jobs[1:]
+	q.running++
 	s.mu.session++
 	return job, s.mu.session, true
 }
@@ -128,29 +163,42 @@ func (s *Sender) finish(job *Job, err error) {
 			zap.Stringer("to", job.Node), zap.Error(err))
 	}
 	s.env.count("sent", err)
+	s.mu.Lock()
 	if job.From == 0 {
-		s.mu.Lock()
 		delete(s.mu.seeds, seedKey{job.Range, job.To})
-		s.mu.Unlock()
 	}
+	s.queueOf(job).running--
+	s.work.Signal() // this worker takes one job, but the end of a repair may let two start
+	s.mu.Unlock()
 	if job.Done != nil {
 		job.Done(err)
 	}
 }
 
 // send streams one snapshot and waits for its result.
-func (s *Sender) send(ctx context.Context, job *Job, session uint64) error {
+func (s *Sender) send(ctx context.Context, job *Job, session uint64) (err error) {
+	own := job.Flight == nil
+	if own {
+		job.Flight = new(Flight)
+	}
+	defer func() {
+		if own || err != nil {
+			job.Flight.Close()
+		}
+	}()
+	if job.Flight.closed.Load() {
+		return errCancelled
+	}
 	if err := errors.Join(job.Sound(), job.Wanted()); err != nil {
 		return err
 	}
-	ctx, cancel := context.WithCancelCause(ctx)
-	defer cancel(nil)
 	x, err := s.env.Engine.NewExport(job.Range)
 	if err != nil {
 		return err
 	}
 	defer x.Close()
-	header := Header{From: job.From, To: job.To, Term: job.Term, State: x.State}
+	wireBytes, diskBytes := s.estimate(job, x)
+	header := Header{From: job.From, To: job.To, Term: job.Term, State: x.State, Bytes: diskBytes, Repair: job.Repair}
 	if header.isSeed() {
 		header.Term = x.State.Applied.Term
 	}
@@ -161,53 +209,15 @@ func (s *Sender) send(ctx context.Context, job *Job, session uint64) error {
 	if err := s.call(ctx, job.Node, Trailer{job.Range, session, Begin}.Append(body), callTimeout); err != nil {
 		return fmt.Errorf("begin: %w", err)
 	}
-	estimate, _ := s.env.Engine.SpanBytes(x.State.Descriptor.Span) // only for display
-	s.progress.begin(session, job.Range, job.Node, estimate)
-	err = s.stream(ctx, cancel, job.Node, Trailer{job.Range, session, Chunk}, x)
-	s.progress.end(session, estimate, err == nil)
-	if err != nil {
+	s.progress.begin(job.Flight, job.Range, job.Node, wireBytes)
+	if err := s.stream(ctx, job, session, x.Send); err != nil {
 		return err
 	}
+	job.Flight.unsent.Store(0)
 	if err := job.Sound(); err != nil {
 		return err
 	}
-	return s.call(ctx, job.Node, Trailer{job.Range, session, End}.Append(nil), endTimeout)
-}
-
-// stream sends the chunks, at most windowMax at a time, and returns when all have arrived.
-func (s *Sender) stream(
-	ctx context.Context, cancel context.CancelCauseFunc, node ids.NodeID, t Trailer, x *storage.Export,
-) error {
-	window := make(chan struct{}, windowMax)
-	job := s.env.Engine.IO.Begin(diskio.Snapshot)
-	err := x.Send(ctx, func(chunk []byte) error {
-		if err := s.pace(ctx, job, len(chunk)); err != nil {
-			return err
-		}
-		select {
-		case window <- struct{}{}:
-		case <-ctx.Done():
-			return context.Cause(ctx)
-		}
-		s.env.Bytes.WithLabelValues("sent").Add(float64(len(chunk)))
-		s.progress.add(t.Session, len(chunk))
-		cctx, end := context.WithTimeout(ctx, callTimeout)
-		s.transport.Go(cctx, node, transport.MethodSnapshot, t.Append(chunk), func(_ []byte, err error) {
-			end()
-			if err != nil {
-				cancel(fmt.Errorf("chunk: %w", err))
-			}
-			<-window
-		})
-		return nil
-	})
-	for range windowMax { // when the window can be filled, no chunk is in flight
-		window <- struct{}{}
-	}
-	if ctx.Err() != nil {
-		return context.Cause(ctx)
-	}
-	return err
+	return s.call(ctx, job.Node, Trailer{job.Range, session, End}.Append(nil), patience(endTimeout, job.Flight.done.Load()))
 }
 
 func (s *Sender) call(ctx context.Context, node ids.NodeID, payload []byte, timeout time.Duration) error {
@@ -215,15 +225,4 @@ func (s *Sender) call(ctx context.Context, node ids.NodeID, payload []byte, time
 	defer cancel()
 	_, err := transport.Call(ctx, s.transport, node, transport.MethodSnapshot, payload)
 	return err
-}
-
-// pace waits until the disk's budget and the configured rate, which protects the network, allow n more bytes.
-func (s *Sender) pace(ctx context.Context, job *diskio.Job, n int) error {
-	s.mu.Lock()
-	wait := s.mu.rate.Reserve(time.Now(), n, float64(s.bytesPerSecond))
-	s.mu.Unlock()
-	if wait > 0 && !clock.Sleep(ctx, wait) {
-		return context.Cause(ctx)
-	}
-	return job.Pace(ctx, n)
 }

@@ -20,8 +20,12 @@ import (
 	"go.uber.org/zap"
 )
 
-func newEnv(t *testing.T) Env {
-	engine, err := storage.Open(storage.Config{Dir: "data", FS: vfs.NewMem(), CacheBytes: 4 << 20, MemTableBytes: 4 << 20})
+func newEnv(t *testing.T) Env { return newEnvOn(t, nil) }
+
+func newEnvOn(t *testing.T, diskFree func() (free, capacity uint64, err error)) Env {
+	engine, err := storage.Open(storage.Config{
+		Dir: "data", FS: vfs.NewMem(), CacheBytes: 4 << 20, MemTableBytes: 4 << 20, DiskFree: diskFree,
+	})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -43,13 +47,14 @@ func testState() storage.RangeState {
 }
 
 func TestHeader(t *testing.T) {
-	h := Header{From: 1, To: 2, Term: 8, State: testState()}
+	h := Header{From: 1, To: 2, Term: 8, State: testState(), Bytes: 5 << 30, Repair: true}
 	b, err := h.Encode()
 	if err != nil {
 		t.Fatal(err)
 	}
 	got, err := DecodeHeader(b)
 	if err != nil || got.State.Applied != h.State.Applied || got.From != 1 || got.To != 2 || got.Term != 8 ||
+		got.Bytes != h.Bytes || !got.Repair ||
 		got.State.Descriptor.String() != h.State.Descriptor.String() || len(got.State.ConfState.GetVoters()) != 1 {
 		t.Fatalf("%+v became %+v, %v", h, got, err)
 	}

@@ -10,6 +10,7 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/wire"
 	"github.com/pontoon-kv/pontoon/storage"
 	"go.etcd.io/raft/v3/raftpb"
+	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
 )
 
@@ -59,6 +60,38 @@ type Header struct {
 	From, To ids.ReplicaID      // From is 0 in a seed
 	Term     uint64             // of the leader; in a seed, of the last applied entry
 	State    storage.RangeState // Descriptor, ConfState, Applied
+	// Bytes estimates the disk space that the snapshot needs, or is 0. Repair is that of its Job.
+	Bytes  int64
+	Repair bool
+}
+
+// The header's format has no room for more fields. So these are appended to the descriptor, where release 0.6 ignores them.
+const (
+	fieldBytes  protowire.Number = 1000
+	fieldRepair protowire.Number = 1001
+)
+
+func appendHint(b []byte, field protowire.Number, value uint64) []byte {
+	if value == 0 {
+		return b
+	}
+	return protowire.AppendVarint(protowire.AppendTag(b, field, protowire.VarintType), value)
+}
+
+// readHints reads the unknown fields of a descriptor that was decoded without an error.
+func (h *Header) readHints(b []byte) {
+	for len(b) > 0 {
+		field, typ, tag := protowire.ConsumeTag(b)
+		value, _ := protowire.ConsumeVarint(b[tag:])
+		switch {
+		case typ != protowire.VarintType:
+		case field == fieldBytes:
+			h.Bytes = max(int64(value), 0)
+		case field == fieldRepair:
+			h.Repair = value != 0
+		}
+		b = b[tag+protowire.ConsumeFieldValue(field, typ, b[tag:]):]
+	}
 }
 
 // Encode returns the body of a Begin call.
@@ -67,6 +100,7 @@ func (h *Header) Encode() ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
+	desc = appendHint(appendHint(desc, fieldBytes, uint64(h.Bytes)), fieldRepair, protowire.EncodeBool(h.Repair))
 	conf, err := proto.Marshal(h.State.ConfState)
 	if err != nil {
 		return nil, err
@@ -99,6 +133,7 @@ func DecodeHeader(b []byte) (h Header, err error) {
 	if err := errors.Join(proto.Unmarshal(b[:v[7]], &desc), proto.Unmarshal(b[v[7]:], h.State.ConfState)); err != nil {
 		return h, fmt.Errorf("%w: %w", errMalformed, err)
 	}
+	h.readHints(desc.ProtoReflect().GetUnknown())
 	h.From, h.To, h.Term = ids.ReplicaID(v[0]), ids.ReplicaID(v[1]), v[2]
 	h.State.Descriptor = wire.DescriptorFromProto(&desc)
 	h.State.Replica = h.To
