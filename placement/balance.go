@@ -92,7 +92,7 @@ func (s *Service) runBalance(ctx context.Context, g *multiraft.Group) {
 			s.storeLimits(c, plan)
 			rest = restAfter(plan, time.Since(began))
 			s.retire(c)
-			s.execute(ctx, append(steps, plan.Steps...), c.Settings.Effective())
+			s.execute(ctx, s.reports.deferTransfers(c, append(steps, plan.Steps...)), c.Settings.Effective())
 		})
 	}
 }
@@ -202,6 +202,7 @@ func (s *Service) clusterOf(ranges []*ids.Descriptor) *balancer.Cluster {
 		st.mu.Unlock()
 	}
 	st.markFailed(c)
+	st.markCopies(c)
 	applyPins(c, jobs, s.cfg.Wall.Now())
 	st.mu.Lock()
 	defer st.mu.Unlock()

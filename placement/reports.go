@@ -37,7 +37,8 @@ type reports struct {
 	awaited time.Duration                // guarded by mu: until this time, a caller waits for a member's replicas
 	unready map[ids.NodeID]time.Duration // guarded by mu: the starting nodes that wait for repairs, and when each last asked
 
-	ended outcomes // guarded by mu
+	ended  outcomes // guarded by mu
+	copies copies   // guarded by mu
 
 	scatters map[uint64]*balancer.Plan // guarded by mu: the last plan of each scatter job; replaced, never changed
 
@@ -114,7 +115,7 @@ func (s *reports) forget() {
 	s.doing, s.marks, s.plan = map[ids.RangeID]*doing{}, map[ids.RangeID]mark{}, nil
 	s.quotas, s.fitness, s.zone = quotas{}, fitness{}, balancer.ZoneWatch{}
 	s.ended = outcomes{done: map[ids.RangeID]*doing{}, failed: map[ids.RangeID]bool{}}
-	s.seen, s.scatters = seen{history: &overview.History{}}, nil
+	s.seen, s.scatters, s.copies = seen{history: &overview.History{}}, nil, nil
 }
 
 // heardLocked returns when a node last reported. If it never has, it returns when this leader learned of the node, so
@@ -186,6 +187,7 @@ func (s *reports) take(now time.Duration, r *pontoonpb.NodeReport) (whole bool) 
 		known.reserved.reported()
 		s.nodes[node].reserved = known.reserved
 	}
+	s.copies.take(now, r.GetSnapshots())
 	led := make(map[ids.RangeID]bool, len(r.GetRanges()))
 	for _, rr := range r.GetRanges() {
 		id := ids.RangeID(rr.GetRangeId())

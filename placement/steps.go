@@ -28,7 +28,8 @@ type outcomes struct {
 	done map[ids.RangeID]*doing
 	// failed ranges wait for the next plan, so that errors do not speed up retries.
 	failed map[ids.RangeID]bool
-	// held has the steps since the last plan that were not sent, because their copies might not fit.
+	// held has the steps since the last plan that were not sent, because their copies might not fit, or they would
+	// restart a copy.
 	held []balancer.Refusal
 }
 
@@ -98,7 +99,7 @@ func (s *Service) advance(ctx context.Context, planner *balancer.Planner) {
 			r.Busy = "waiting for the next plan"
 		}
 	}
-	s.execute(ctx, planner.Advance(c, plan), c.Settings.Effective())
+	s.execute(ctx, st.deferTransfers(c, planner.Advance(c, plan)), c.Settings.Effective())
 }
 
 // execute sends steps to the leaders of their ranges. It skips those for which a leader's node has enough steps in

@@ -52,8 +52,7 @@ type Deps struct {
 	// Quotas gets what placement says of quotas. CountWatchers counts this node's watchers for them.
 	Quotas        *quota.Table
 	CountWatchers func()
-	// Rates returns how much the clients of this node do, and Sending the snapshots that it sends.
-	// Placement only shows them. nil: unknown.
+	// Rates returns how much the clients of this node do, and Sending the copies that it sends. nil: unknown.
 	Rates   func() *pontoonpb.Rates
 	Sending func() []multiraft.Sending
 	// CPUs returns how many CPUs this process has used since the last call, and how many it may use. Only the

@@ -8,7 +8,7 @@ import (
 	"go.uber.org/zap"
 )
 
-// figures adds the use of the CPUs, and what placement only shows: rates, sizes, and snapshots on their way.
+// figures adds the use of the CPUs, rates, sizes, and the copies in flight.
 func (r *reporter) figures(m *pontoonpb.NodeReport) {
 	a := r.a
 	if a.deps.Rates != nil {

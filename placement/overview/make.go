@@ -260,7 +260,17 @@ func (s *State) Copies() (out []*pontoonpb.PlanStep) {
 			came[copyTo{p.RangeId, p.To}] = p
 		}
 	}
-	for _, a := range s.Plan.Arriving {
+	arriving := slices.Clone(s.Plan.Arriving)
+	for i := 0; len(came) > 0 && i < len(s.Cluster.Ranges); i++ { // the plan leaves out the ranges that jobs move
+		d := s.Cluster.Ranges[i].Desc
+		for _, rep := range d.Replicas {
+			a := balancer.Arrival{Range: d.ID, Node: rep.Node}
+			if rep.Learner && came[copyTo{uint64(d.ID), uint64(rep.Node)}] != nil && !slices.Contains(arriving, a) {
+				arriving = append(arriving, a)
+			}
+		}
+	}
+	for _, a := range arriving {
 		if slices.ContainsFunc(s.Doing, func(d Doing) bool { return d.Step.Range == a.Range }) {
 			continue // the plan is older than this step
 		}

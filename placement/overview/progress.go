@@ -135,7 +135,7 @@ func (s *State) estimate(r *pontoonpb.Rebalancing) time.Duration {
 	switch {
 	case r.ReplicasPerSecond > 0:
 		return max(time.Duration(float64(w.Replicas)/r.ReplicasPerSecond*float64(time.Second)), time.Second)
-	case stalled(r):
+	case stalled(r) && !slices.ContainsFunc(s.Nodes, func(n Node) bool { return len(n.Report.GetSnapshots()) > 0 }):
 		return 0
 	}
 	return max(w.Cooldown+s.copying(w.Replicas, w.Bytes), time.Second)

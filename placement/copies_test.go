@@ -1,0 +1,71 @@
+package placement
+
+import (
+	"testing"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/internal/inventory"
+	"github.com/pontoon-kv/pontoon/placement/balancer"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+)
+
+// copying reports that a node leads range 3, and has sent some bytes of it to node 4. 0 means that it sends nothing.
+func copying(s *reports, now time.Duration, leader, done uint64) {
+	r := &pontoonpb.NodeReport{Node: leader, Whole: true, Ranges: []*pontoonpb.RangeReport{{RangeId: 3}}}
+	if done > 0 {
+		r.Snapshots = []*pontoonpb.SnapshotProgress{{RangeId: 3, To: 4, DoneBytes: done}}
+	}
+	s.take(now, r)
+}
+
+func TestCopyTimeoutsStartAtTheLastProgress(t *testing.T) {
+	var s reports
+	s.forget()
+	for i, c := range []struct {
+		done uint64
+		idle time.Duration
+	}{{100, 0}, {200, 0}, {200, 30 * time.Second}, {50, time.Minute}, {150, 90 * time.Second}, {250, 0}} {
+		now := time.Hour + time.Duration(i)*30*time.Second
+		copying(&s, now, 1, c.done)
+		cluster := &balancer.Cluster{Now: now, Ranges: []balancer.Range{
+			{Desc: &ids.Descriptor{ID: 3, Replicas: []ids.ReplicaDesc{{Node: 4, Learner: true}}}},
+			{Desc: &ids.Descriptor{ID: 3, Replicas: []ids.ReplicaDesc{{Node: 4}}}, Failed: inventory.Failures{{Node: 4, For: now}, {Node: 5, For: now}}},
+		}}
+		s.markCopies(cluster)
+		learner, missing := cluster.Ranges[0], cluster.Ranges[1].Failed
+		if now-learner.ChangedAt != c.idle || missing[0].For != c.idle || missing[1].For != now {
+			t.Errorf("report %d: the learner is idle for %v, want %v; missing voters: %+v", i, now-learner.ChangedAt, c.idle, missing)
+		}
+	}
+}
+
+func TestTransfersWaitForCopies(t *testing.T) {
+	var s reports
+	s.forget()
+	for i, c := range []struct {
+		name   string
+		leader balancer.Node
+		done   uint64
+		sent   bool
+	}{
+		{"for balance", balancer.Node{ID: 1}, 100, false},
+		{"of a slow leader", balancer.Node{ID: 1, Unfit: "is slow"}, 200, true},
+		{"of the same one again", balancer.Node{ID: 1, Unfit: "is slow"}, 300, true},
+		{"of its slow successor", balancer.Node{ID: 2, Unfit: "is slow"}, 100, false},
+		{"of a drained leader", balancer.Node{ID: 2, Unfit: "is slow", State: balancer.Draining}, 200, true},
+		{"during a copy that pauses", balancer.Node{ID: 2}, 200, false},
+		{"during a stalled copy", balancer.Node{ID: 2}, 200, true},
+		{"while it stays stalled", balancer.Node{ID: 2}, 200, true},
+		{"once it advances again", balancer.Node{ID: 2}, 300, false},
+		{"after the copy", balancer.Node{ID: 2}, 0, true},
+	} {
+		cluster := &balancer.Cluster{Now: time.Hour + time.Duration(i)*40*time.Second, Nodes: []balancer.Node{c.leader}}
+		copying(&s, cluster.Now, uint64(c.leader.ID), c.done)
+		s.markCopies(cluster)
+		steps := s.deferTransfers(cluster, []balancer.Step{{Kind: balancer.Promote, Range: 3}, {Kind: balancer.TransferLeader, Range: 3}})
+		if len(steps) != 1+b2i(c.sent) {
+			t.Errorf("a transfer %s: the steps are %v", c.name, steps)
+		}
+	}
+}
