@@ -183,6 +183,9 @@ type jobView struct {
 	Until   time.Time `json:"until,omitzero"` // when a pin expires
 	Keys    string    `json:"keys,omitempty"` // the keys that a pin or a scatter covers
 	Now     string    `json:"now"`            // the step in progress
+
+	DoneBytes  uint64 `json:"doneBytes,omitempty"` // of a copy in progress
+	TotalBytes uint64 `json:"totalBytes,omitempty"`
 }
 
 func newJobView(a *cli.Conn, j *pontoonpb.JobRecord, p *pontoonpb.PlanReply) jobView {
@@ -203,7 +206,8 @@ func newJobView(a *cli.Conn, j *pontoonpb.JobRecord, p *pontoonpb.PlanReply) job
 	}
 	for _, s := range p.UnderWay {
 		if s.RangeId == j.RangeId || s.RangeId == j.Other {
-			v.Now = fmt.Sprintf("%s for %s", s.Kind, humanize.Duration(time.Duration(s.SinceMs)*time.Millisecond))
+			step := newStepView(a, s)
+			v.Now, v.DoneBytes, v.TotalBytes = s.Kind+" for "+step.forText(), s.DoneBytes, s.TotalBytes
 		}
 	}
 	return v

@@ -11,6 +11,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/text/humanize"
 	"github.com/pontoon-kv/pontoon/internal/text/keynames"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -382,13 +383,25 @@ func moveReplica(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, 
 	return nil
 }
 
+// The copy takes most of a move's time, and this part of its progress bar.
+const copyFrom, copyTo = 0.1, 0.9
+
 // look polls the progress of the move.
 func (m *move) look(ctx context.Context, a *cli.Conn) (cli.Stage, error) {
 	s, err := m.progress(ctx, a)
-	if err != nil || s.Share > 0 {
+	if err != nil || s.Share >= copyTo {
 		return s, err
 	}
 	p, err := a.QueryPlan(ctx, &pontoonpb.PlanQuery{RangeId: m.rangeID})
+	for _, step := range p.GetUnderWay() {
+		if step.RangeId == m.rangeID && step.Node == m.to && step.TotalBytes > 0 && s.Share > 0 {
+			s.Share = copyFrom + (copyTo-copyFrom)*float64(step.DoneBytes)/float64(step.TotalBytes)
+			s.Text += fmt.Sprintf(": %s of %s", humanize.Bytes(step.DoneBytes), humanize.Bytes(step.TotalBytes))
+		}
+	}
+	if s.Share > 0 {
+		return s, nil // the bytes are optional
+	}
 	if err != nil || slices.ContainsFunc(p.Jobs, func(j *pontoonpb.JobRecord) bool { return j.Id == m.job }) {
 		return s, err
 	}
@@ -421,10 +434,10 @@ func (m *move) progress(ctx context.Context, a *cli.Conn) (cli.Stage, error) {
 	case !fresh.Learner && old == nil:
 		return cli.Stage{Share: 1, Text: to + " has the replica", Done: true}, nil
 	case !fresh.Learner:
-		return cli.Stage{Share: 0.9, Text: to + " is a voter; removing the replica on " + a.NodeName(m.from)}, nil
+		return cli.Stage{Share: copyTo, Text: to + " is a voter; removing the replica on " + a.NodeName(m.from)}, nil
 	case copied:
 		return cli.Stage{Share: 0.7, Text: to + " is catching up"}, nil
 	default:
-		return cli.Stage{Share: 0.1, Text: to + " is receiving a snapshot"}, nil
+		return cli.Stage{Share: copyFrom, Text: to + " is receiving a snapshot"}, nil
 	}
 }
