@@ -117,6 +117,7 @@ func TestLaggingVoterWithoutSpaceIsReplaced(t *testing.T) {
 				noError(t, m.n.data.Flush())
 			}
 		}
+		time.Sleep(5 * time.Second)
 		free.Store(12 << 20)
 		lagging.cfg.DiskFree = func() (uint64, uint64, error) { return free.Load(), 40 << 20, nil }
 		lagging.start()
