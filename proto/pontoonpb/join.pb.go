@@ -35,7 +35,9 @@ type IntroduceRequest struct {
 	// The node has the data of this member, and only asks whether the cluster knows it. If not, Introduction.node is 0.
 	Member uint64 `protobuf:"varint,11,opt,name=member,proto3" json:"member,omitempty"`
 	// With member: its disk ID. A node that would reject this disk in a handshake says so, even without a quorum.
-	Disk          uint64 `protobuf:"varint,12,opt,name=disk,proto3" json:"disk,omitempty"`
+	Disk uint64 `protobuf:"varint,12,opt,name=disk,proto3" json:"disk,omitempty"`
+	// With member: the caller only asks which process listens at this address. 0.6.0 ignores this field.
+	Identify      bool `protobuf:"varint,13,opt,name=identify,proto3" json:"identify,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -112,6 +114,13 @@ func (x *IntroduceRequest) GetDisk() uint64 {
 	return 0
 }
 
+func (x *IntroduceRequest) GetIdentify() bool {
+	if x != nil {
+		return x.Identify
+	}
+	return false
+}
+
 type Introduction struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	ClusterId     uint64                 `protobuf:"varint,1,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
@@ -120,6 +129,7 @@ type Introduction struct {
 	Placement     []uint64               `protobuf:"varint,4,rep,packed,name=placement,proto3" json:"placement,omitempty"`              // nodes of the placement group
 	Layout        uint64                 `protobuf:"varint,10,opt,name=layout,proto3" json:"layout,omitempty"`                          // see Bootstrap.layout in package node; cluster_id includes it
 	MemberList    []byte                 `protobuf:"bytes,11,opt,name=member_list,json=memberList,proto3" json:"member_list,omitempty"` // as nodes store it; 0.5.0 sends none
+	Process       uint64                 `protobuf:"fixed64,12,opt,name=process,proto3" json:"process,omitempty"`                       // the only field of the response to identify: random, drawn at each start
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -196,12 +206,19 @@ func (x *Introduction) GetMemberList() []byte {
 	return nil
 }
 
+func (x *Introduction) GetProcess() uint64 {
+	if x != nil {
+		return x.Process
+	}
+	return 0
+}
+
 var File_join_proto protoreflect.FileDescriptor
 
 const file_join_proto_rawDesc = "" +
 	"\n" +
 	"\n" +
-	"join.proto\x12\tpontoonpb\x1a\x0fplacement.proto\"\x9d\x01\n" +
+	"join.proto\x12\tpontoonpb\x1a\x0fplacement.proto\"\xb9\x01\n" +
 	"\x10IntroduceRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1b\n" +
 	"\tpeer_urls\x18\x02 \x03(\tR\bpeerUrls\x12\x10\n" +
@@ -209,7 +226,8 @@ const file_join_proto_rawDesc = "" +
 	"\bdeclared\x18\n" +
 	" \x01(\bR\bdeclared\x12\x16\n" +
 	"\x06member\x18\v \x01(\x04R\x06member\x12\x12\n" +
-	"\x04disk\x18\f \x01(\x04R\x04disk\"\xc5\x01\n" +
+	"\x04disk\x18\f \x01(\x04R\x04disk\x12\x1a\n" +
+	"\bidentify\x18\r \x01(\bR\bidentify\"\xdf\x01\n" +
 	"\fIntroduction\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\x04R\tclusterId\x12\x12\n" +
@@ -219,7 +237,8 @@ const file_join_proto_rawDesc = "" +
 	"\x06layout\x18\n" +
 	" \x01(\x04R\x06layout\x12\x1f\n" +
 	"\vmember_list\x18\v \x01(\fR\n" +
-	"memberList2K\n" +
+	"memberList\x12\x18\n" +
+	"\aprocess\x18\f \x01(\x06R\aprocess2K\n" +
 	"\x04Door\x12C\n" +
 	"\tIntroduce\x12\x1b.pontoonpb.IntroduceRequest\x1a\x17.pontoonpb.Introduction\"\x00B/Z-github.com/pontoon-kv/pontoon/proto/pontoonpbb\x06proto3"
 

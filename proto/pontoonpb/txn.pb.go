@@ -1414,7 +1414,7 @@ type CommitReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Outcome       Outcome                `protobuf:"varint,1,opt,name=outcome,proto3,enum=pontoonpb.Outcome" json:"outcome,omitempty"` // committed, aborted or unknown
 	Revision      int64                  `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"`
-	Generation    uint64                 `protobuf:"varint,3,opt,name=generation,proto3" json:"generation,omitempty"` // with unknown: of the anchor's range, which shows whether a recovery has rebuilt it
+	Generation    uint64                 `protobuf:"varint,3,opt,name=generation,proto3" json:"generation,omitempty"` // of the anchor's range, which shows whether a recovery has rebuilt it; 0.6.0 sets it only with unknown
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1844,6 +1844,7 @@ type QueryReply struct {
 	Outcome       Outcome                `protobuf:"varint,1,opt,name=outcome,proto3,enum=pontoonpb.Outcome" json:"outcome,omitempty"`
 	Revision      int64                  `protobuf:"varint,2,opt,name=revision,proto3" json:"revision,omitempty"` // committed: its revision; undecided: its revision will be greater
 	Effects       *Effects               `protobuf:"bytes,3,opt,name=effects,proto3" json:"effects,omitempty"`
+	Generation    uint64                 `protobuf:"varint,4,opt,name=generation,proto3" json:"generation,omitempty"` // with aborted: as in CommitReply; 0.6.0 sends none
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1897,6 +1898,13 @@ func (x *QueryReply) GetEffects() *Effects {
 		return x.Effects
 	}
 	return nil
+}
+
+func (x *QueryReply) GetGeneration() uint64 {
+	if x != nil {
+		return x.Generation
+	}
+	return 0
 }
 
 // ForgetRequest to the anchor: all participants have resolved the attempt, and its coordinator will not speak of it again.
@@ -2230,8 +2238,9 @@ func (x *TxnNodeCall) GetAsked() []*Attempt {
 
 type TxnNodeReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Active        []bool                 `protobuf:"varint,1,rep,packed,name=active,proto3" json:"active,omitempty"`   // in the order of asked
-	Overdue       []bool                 `protobuf:"varint,2,rep,packed,name=overdue,proto3" json:"overdue,omitempty"` // for each of asked: it began long ago, and may be stuck; an earlier release sends none
+	Active        []bool                 `protobuf:"varint,1,rep,packed,name=active,proto3" json:"active,omitempty"`     // in the order of asked
+	Overdue       []bool                 `protobuf:"varint,2,rep,packed,name=overdue,proto3" json:"overdue,omitempty"`   // for each of asked: it began long ago, and may be stuck; an earlier release sends none
+	Anchored      []bool                 `protobuf:"varint,3,rep,packed,name=anchored,proto3" json:"anchored,omitempty"` // for each of asked: its Prepare to the anchor is no longer in flight; 0.6.0 sends none
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2276,6 +2285,13 @@ func (x *TxnNodeReply) GetActive() []bool {
 func (x *TxnNodeReply) GetOverdue() []bool {
 	if x != nil {
 		return x.Overdue
+	}
+	return nil
+}
+
+func (x *TxnNodeReply) GetAnchored() []bool {
+	if x != nil {
+		return x.Anchored
 	}
 	return nil
 }
@@ -2978,12 +2994,15 @@ const file_txn_proto_rawDesc = "" +
 	"\x04span\x18\x04 \x01(\v2\x12.pontoonpb.KeySpanR\x04span\x12\x0e\n" +
 	"\x02at\x18\x05 \x01(\x03R\x02at\x12\x14\n" +
 	"\x05abort\x18\x06 \x01(\bR\x05abort\x12\x1a\n" +
-	"\bresolved\x18\a \x01(\bR\bresolved\"\x84\x01\n" +
+	"\bresolved\x18\a \x01(\bR\bresolved\"\xa4\x01\n" +
 	"\n" +
 	"QueryReply\x12,\n" +
 	"\aoutcome\x18\x01 \x01(\x0e2\x12.pontoonpb.OutcomeR\aoutcome\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x03R\brevision\x12,\n" +
-	"\aeffects\x18\x03 \x01(\v2\x12.pontoonpb.EffectsR\aeffects\"r\n" +
+	"\aeffects\x18\x03 \x01(\v2\x12.pontoonpb.EffectsR\aeffects\x12\x1e\n" +
+	"\n" +
+	"generation\x18\x04 \x01(\x04R\n" +
+	"generation\"r\n" +
 	"\rForgetRequest\x12,\n" +
 	"\aattempt\x18\x01 \x01(\v2\x12.pontoonpb.AttemptR\aattempt\x12\x16\n" +
 	"\x06anchor\x18\x02 \x01(\fR\x06anchor\x12\x1b\n" +
@@ -3000,10 +3019,11 @@ const file_txn_proto_rawDesc = "" +
 	"YieldReply\"e\n" +
 	"\vTxnNodeCall\x12,\n" +
 	"\awounded\x18\x01 \x03(\v2\x12.pontoonpb.AttemptR\awounded\x12(\n" +
-	"\x05asked\x18\x02 \x03(\v2\x12.pontoonpb.AttemptR\x05asked\"@\n" +
+	"\x05asked\x18\x02 \x03(\v2\x12.pontoonpb.AttemptR\x05asked\"\\\n" +
 	"\fTxnNodeReply\x12\x16\n" +
 	"\x06active\x18\x01 \x03(\bR\x06active\x12\x18\n" +
-	"\aoverdue\x18\x02 \x03(\bR\aoverdue\"\x81\x03\n" +
+	"\aoverdue\x18\x02 \x03(\bR\aoverdue\x12\x1a\n" +
+	"\banchored\x18\x03 \x03(\bR\banchored\"\x81\x03\n" +
 	"\x0ePreparedRecord\x12,\n" +
 	"\aattempt\x18\x01 \x01(\v2\x12.pontoonpb.AttemptR\aattempt\x12 \n" +
 	"\x03age\x18\x02 \x01(\v2\x0e.pontoonpb.AgeR\x03age\x12\x16\n" +
