@@ -231,3 +231,22 @@ func TestBatchOutcomeIsShared(t *testing.T) {
 		})
 	}
 }
+
+// A rebuilt anchor proves only a commit. 0.6.0 reports no generation with an outcome.
+func TestRebuiltAnchorProvesNoAbort(t *testing.T) {
+	const aborted, committed = pontoonpb.Outcome_OUTCOME_ABORTED, pontoonpb.Outcome_OUTCOME_COMMITTED
+	for _, c := range []struct {
+		generation uint64
+		said, want pontoonpb.Outcome
+	}{
+		{jump.Rebuild + 9, aborted, aborted},
+		{0, aborted, aborted},
+		{2*jump.Rebuild + 9, aborted, pontoonpb.Outcome_OUTCOME_UNKNOWN},
+		{2*jump.Rebuild + 9, committed, committed},
+	} {
+		a := &attempt{anchor: &part{}, generation: jump.Rebuild + 7}
+		if got := a.outcomeOf(&pontoonpb.CommitReply{Outcome: c.said, Generation: c.generation}); got != c.want {
+			t.Errorf("%v at generation %d: got %v, want %v", c.said, c.generation, got, c.want)
+		}
+	}
+}

@@ -214,18 +214,22 @@ func (a *attempt) commit(work context.Context, r *eval.Result, ended chan<- atte
 		ended <- attemptResult{err: errOvertaken, retry: true, pause: true}
 		a.spread(work, false, 0, true)
 	default:
-		a.giveUp(fmt.Errorf("the anchor says %v", reply.Outcome), ended)
+		a.giveUp(fmt.Errorf("the anchor says %v, but may have lost an earlier outcome", reply.Outcome), ended)
 	}
 }
 
 var errOvertaken = errors.New("aborted by recovery or by a leader change")
 
 // outcomeOf interprets the response to a Commit. An anchor that had the attempt only in memory forgets it with its leader,
-// and can then never commit it. It would still have the outcome of an earlier Commit, unless a recovery has rebuilt it.
+// and can then never commit it. It would still have the outcome of an earlier Commit, unless a recovery has rebuilt it. Then
+// not even an abort is proof: a participant may have asked for it after another one had applied the commit.
 func (a *attempt) outcomeOf(reply *pontoonpb.CommitReply) pontoonpb.Outcome {
 	rebuilt := reply.Generation/jump.Rebuild != uint64(a.generation)/jump.Rebuild
 	if reply.Outcome == pontoonpb.Outcome_OUTCOME_UNKNOWN && (a.anchor == nil || a.anchor.volatile) && !rebuilt {
 		return pontoonpb.Outcome_OUTCOME_ABORTED
+	}
+	if reply.Outcome == pontoonpb.Outcome_OUTCOME_ABORTED && rebuilt && reply.Generation != 0 { // 0.6.0 sends none
+		return pontoonpb.Outcome_OUTCOME_UNKNOWN
 	}
 	return reply.Outcome
 }
@@ -241,7 +245,7 @@ func (a *attempt) forceOutcome(work context.Context, outcome *pontoonpb.CommitRe
 	}
 	var reply pontoonpb.QueryReply
 	err := a.askAnchor(work, pontoonpb.RangeCall_QUERY, req, &reply)
-	outcome.Outcome, outcome.Revision = reply.Outcome, reply.Revision
+	outcome.Outcome, outcome.Revision, outcome.Generation = reply.Outcome, reply.Revision, reply.Generation
 	return err
 }
 

@@ -35,6 +35,7 @@
 //   - A Prepare whose outcome is unknown is never resent. The attempt is aborted, and the next one has a new ID.
 //   - An anchor that does not know an attempt has aborted it, if it had the attempt only in memory and was not rebuilt.
 //     Otherwise it may have lost the outcome, so the client gets an *ids.AmbiguousError, and nothing is retried.
+//     The same holds for an abort by a rebuilt anchor.
 //   - An outcome is deleted (Forget) once all participants have resolved it and the coordinator will send no more
 //     steps of the attempt.
 //   - An unreachable coordinator may be on a paused machine, so no timeout applies to it. Its outcomes are kept until
@@ -60,7 +61,7 @@
 // the coordinator's node whether the coordinator still works on the attempt. Then it acts:
 //
 //   - For readers, it raises the revision above which an undecided attempt will commit.
-//   - It makes the anchor abort an abandoned attempt.
+//   - It makes the anchor abort an abandoned attempt, and for readers also one whose locks the anchor has lost.
 //   - It tells the participants the outcome of a decided one.
 //
 // # Usage

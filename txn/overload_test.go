@@ -195,6 +195,31 @@ func TestSlowAbortIsNotRecovered(t *testing.T) {
 	}
 }
 
+// An anchor does not know an attempt whose Prepare is still on its way. Readers must not have it aborted for that.
+func TestSlowAnchorIsNotAborted(t *testing.T) {
+	steps := loaded(t, time.Millisecond, func(t *testing.T, w *world) {
+		w.slowTo = map[string]time.Duration{"1:b": 1800 * time.Millisecond}
+		var wg sync.WaitGroup
+		defer wg.Wait()
+		wg.Go(func() {
+			b := rangegroup.Blocked{
+				Range: 2, Attempt: ids.Attempt{Node: 1, Incarnation: 1, Seq: 1}, Anchor: ids.UserKey([]byte("b")),
+				Spans: []ids.Span{keySpan(ids.UserKey([]byte("q")))}, At: 1,
+			}
+			for ; b.Age < 1700*time.Millisecond; b.Age += 50 * time.Millisecond {
+				time.Sleep(50 * time.Millisecond)
+				w.nodes[2].svc.Blocked(b)
+			}
+		})
+		if _, err := execute(t.Context(), w, 1, putBoth("1")); err != nil {
+			t.Error(err)
+		}
+	})
+	if steps[pontoonpb.RangeCall_QUERY] == 0 || steps[pontoonpb.RangeCall_PREPARE] != 2 {
+		t.Errorf("expected queries, and one attempt: %v", steps)
+	}
+}
+
 // The ranges of a node share one query for their readers, but only if its answer is recent enough.
 func TestReadersShareQueries(t *testing.T) {
 	loaded(t, 20*time.Millisecond, func(t *testing.T, w *world) {

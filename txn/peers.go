@@ -63,7 +63,9 @@ func (s attemptSet) toProto() []*pontoonpb.Attempt {
 type attemptStatus struct {
 	active  bool
 	overdue bool // it is active, but should have released its locks by now
-	err     error
+	// anchored: it is active, and its Prepare to the anchor is no longer in flight.
+	anchored bool
+	err      error
 }
 
 func (p *peers) init(s *Service) {
@@ -97,7 +99,10 @@ func (p *peers) ask(ctx context.Context, a ids.Attempt) attemptStatus {
 				return attemptStatus{err: err}
 			}
 			i, reply := b.Data.asked[a], b.Data.reply
-			return attemptStatus{active: reply.Active[i], overdue: i < len(reply.Overdue) && reply.Overdue[i]}
+			return attemptStatus{
+				active: reply.Active[i], overdue: i < len(reply.Overdue) && reply.Overdue[i],
+				anchored: i < len(reply.Anchored) && reply.Anchored[i],
+			}
 		case <-check.C:
 			if p.unreachableFor(a.Node) > 0 {
 				return attemptStatus{err: errUnreachable}
@@ -148,6 +153,7 @@ func (s *Service) HandleNode(_ ids.NodeID, payload []byte, reply func([]byte, er
 	for _, a := range call.Asked {
 		got := s.statusOf(wire.AttemptFromProto(a))
 		resp.Active, resp.Overdue = append(resp.Active, got.active), append(resp.Overdue, got.overdue)
+		resp.Anchored = append(resp.Anchored, got.anchored)
 	}
 	reply(proto.Marshal(resp))
 }

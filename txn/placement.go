@@ -70,7 +70,7 @@ func (s *Service) stepAnchor(ctx context.Context, anchor []byte, kind pontoonpb.
 	case *pontoonpb.FinishReply:
 		r.Outcome, r.Revision = got.GetOutcome(), got.GetRevision()
 	case *pontoonpb.QueryReply:
-		r.Outcome, r.Revision, r.Effects = got.GetOutcome(), got.GetRevision(), got.GetEffects()
+		r.Outcome, r.Revision, r.Effects, r.Generation = got.GetOutcome(), got.GetRevision(), got.GetEffects(), got.GetGeneration()
 	}
 	return nil
 }

@@ -153,7 +153,10 @@ func (s *Service) statusOf(id ids.Attempt) attemptStatus {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	a, active := s.attempts[id]
-	return attemptStatus{active: active, overdue: a != nil && s.cfg.Clock.Now() >= time.Duration(a.overdue.Load())}
+	if a == nil {
+		return attemptStatus{active: active}
+	}
+	return attemptStatus{active: true, overdue: s.cfg.Clock.Now() >= time.Duration(a.overdue.Load()), anchored: a.anchored.Load()}
 }
 
 func (s *Service) nextSeq() uint64 {

@@ -25,13 +25,12 @@ func unknownStep(reply proto.Message) *Step { return &Step{Reply: reply, Entry: 
 
 func (p *Participant) evaluateCommit(env *eval.Env, r *Request, op *pontoonpb.CommitRequest) *Step {
 	a := wire.AttemptFromProto(op.Attempt)
-	reply := &pontoonpb.CommitReply{}
+	reply := &pontoonpb.CommitReply{Generation: uint64(p.Worker.Descriptor().Generation)}
 	if s := p.reportOutcome(a, reply); s != nil {
 		return s
 	}
 	h := p.prepared[a]
 	if h == nil || h.record.Token != op.Token {
-		reply.Generation = uint64(p.Worker.Descriptor().Generation)
 		return unknownStep(reply)
 	}
 	writes, deletes, elsewhere := effectsWithin(op.Effects, p.span(), env.Self)
@@ -92,7 +91,7 @@ func (p *Participant) abort(
 // evaluateQuery responds with the outcome of an attempt. If there is none, it aborts the attempt.
 func (p *Participant) evaluateQuery(op *pontoonpb.QueryRequest) *Step {
 	a := wire.AttemptFromProto(op.Attempt)
-	reply := &pontoonpb.QueryReply{}
+	reply := &pontoonpb.QueryReply{Generation: uint64(p.Worker.Descriptor().Generation)}
 	s := p.reportOutcome(a, reply)
 	if s == nil {
 		participants := op.Participants
