@@ -93,7 +93,8 @@ func (r *swarmRun) holdAttempt(point string, n int, start func()) (coordinator *
 }
 
 // overtakeComparisons replaces the leader of a range in which transactions only compare a key, just before they are
-// decided. The new leader lacks their locks, and overwrites the key. They must not succeed at any later revision.
+// decided, or splits that key off. The new leader or range lacks their locks, and overwrites the key.
+// They must not succeed at any later revision.
 func (r *swarmRun) overtakeComparisons() {
 	defer r.pause()()
 	r.awaitSteps()
@@ -101,11 +102,16 @@ func (r *swarmRun) overtakeComparisons() {
 	r.splitAt(keys[1:]...)
 	for range 6 {
 		r.rng.Shuffle(len(keys), func(i, j int) { keys[i], keys[j] = keys[j], keys[i] })
-		r.overtakeComparison(keys[0], keys[1:])
+		r.overtakeComparison(keys[0], keys[1:], r.replaceLeader)
+	}
+	for i := range 3 {
+		r.overtakeComparison(Key(i*Keys/3+1+r.rng.IntN(Keys/3-1)), []string{Key((i + 1) % 3 * Keys / 3), Key((i + 2) % 3 * Keys / 3)}, r.splitOff)
 	}
 }
 
-func (r *swarmRun) overtakeComparison(compared string, written []string) {
+// overtakeComparison calls change while transactions that compare a key wait for their decision, and then overwrites the
+// key. change returns how much longer that may take, and a function to call afterwards.
+func (r *swarmRun) overtakeComparison(compared string, written []string, change func(key string) (time.Duration, func())) {
 	ctx, cancel := context.WithTimeout(r.ctx, 5*time.Second)
 	defer cancel()
 	gateway := r.anyNode()
@@ -126,22 +132,35 @@ func (r *swarmRun) overtakeComparison(compared string, written []string) {
 		}
 	})
 	defer release()
-	d, patience := r.rangeAt(compared), 100*time.Millisecond+20*r.opt.Delay
+	delay, finish := change(compared)
+	defer finish()
+	brief, cancel := context.WithTimeout(ctx, 100*time.Millisecond+20*r.opt.Delay+delay) // the put waits if the locks have survived
+	defer cancel()
+	r.send(brief, r.anyNode(), r.newPut(compared, 0))
+}
+
+func (r *swarmRun) replaceLeader(key string) (delay time.Duration, heal func()) {
+	d, heal := r.rangeAt(key), func() {}
 	if d == nil || r.c.Leader(d.ID) == 0 {
-		return
+		return 0, heal
 	}
 	if leader := r.c.Leader(d.ID); r.rng.IntN(6) == 0 { // it does not learn of its successor
-		defer r.muteRange(d.ID, leader)()
-		patience += 2 * time.Second
+		delay, heal = 2*time.Second, r.muteRange(d.ID, leader)
 	} else {
-		r.moveLeaderOf(compared, leader)
+		r.moveLeaderOf(key, leader)
 	}
 	if r.rng.IntN(6) == 0 { // its successor has no record of the previous leader
 		r.moveSequencer(r.anyNode())
 	}
-	brief, cancel := context.WithTimeout(ctx, patience) // the put waits if the locks have survived
-	defer cancel()
-	r.send(brief, r.anyNode(), r.newPut(compared, 0))
+	return delay, heal
+}
+
+// splitOff starts a split that moves a key to a new range. The split has to wait for the key's locks.
+func (r *swarmRun) splitOff(key string) (time.Duration, func()) {
+	through := r.anyNode().index
+	r.wg.Go(func() { _ = r.c.Split(through, key) })
+	time.Sleep(50*time.Millisecond + 20*r.opt.Delay)
+	return 0, func() {}
 }
 
 // splitAt makes each key the first one of a range.
