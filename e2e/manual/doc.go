@@ -17,4 +17,6 @@
 //	check SCRIPT    afterwards, wait until this script succeeds
 //	retry           repeat the block until it succeeds, as the text tells the reader to
 //	exit CODE       the block is an example of an error
+//
+// The stage compat also runs the pages of the latest release, except those whose blocks today's page still begins with.
 package manual

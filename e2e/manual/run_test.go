@@ -19,40 +19,55 @@ import (
 )
 
 var (
-	etcdctl = flag.String("manual.etcdctl", "", "absolute path of etcdctl; enables TestPages")
+	etcdctl = flag.String("manual.etcdctl", "", "absolute path of etcdctl; enables TestPages and TestReleasedPages")
 	binary  = flag.String("manual.pontoon", "", "absolute path of the binary to test (default: build it)")
 	timeout = flag.Duration("manual.timeout", 2*time.Minute, "time limit for one block, including its directives")
 )
 
 // TestPages runs the shell blocks of every page. With -v it prints their output, for updating the samples.
 func TestPages(t *testing.T) {
-	if *etcdctl == "" {
-		t.Skip("needs -manual.etcdctl")
-	}
-	bin := *binary
-	if bin == "" {
-		var err error
-		bin, err = proc.Build(t.TempDir())
-		must(t, err)
-	}
+	bin := binaryToTest(t)
 	for _, page := range pages {
 		t.Run(filepath.Base(page), func(t *testing.T) {
-			t.Parallel()
-			s := &scene{t: t, bin: bin, prelude: read(t, "e2e/manual/testdata/prelude.sh")}
-			s.dir = t.TempDir()
-			must(t, os.Symlink(bin, filepath.Join(s.dir, "pontoon"))) // for scripts that a block writes
-			t.Cleanup(s.close)
-			all := blocks(read(t, page))
+			all := runnable(read(t, page))
 			if page == "README.md" { // the quick start must work again in the same directory
 				all = slices.Repeat(all, 2)
 			}
-			for _, b := range all {
-				if _, skip := b.directive("skip"); !skip {
-					s.where = fmt.Sprintf("%s:%d", page, b.line)
-					s.play(b)
-				}
-			}
+			runPage(t, bin, page, all)
 		})
+	}
+}
+
+// binaryToTest skips the test unless it has been enabled.
+func binaryToTest(t *testing.T) string {
+	if *etcdctl == "" {
+		t.Skip("needs -manual.etcdctl")
+	}
+	if *binary != "" {
+		return *binary
+	}
+	bin, err := proc.Build(t.TempDir())
+	must(t, err)
+	return bin
+}
+
+// runnable returns the blocks of a page that are not skipped.
+func runnable(text string) []block {
+	return slices.DeleteFunc(blocks(text), func(b block) bool {
+		_, skip := b.directive("skip")
+		return skip
+	})
+}
+
+func runPage(t *testing.T, bin, page string, all []block) {
+	t.Parallel()
+	s := &scene{t: t, bin: bin, prelude: read(t, "e2e/manual/testdata/prelude.sh")}
+	s.dir = t.TempDir()
+	must(t, os.Symlink(bin, filepath.Join(s.dir, "pontoon"))) // for scripts that a block writes
+	t.Cleanup(s.close)
+	for _, b := range all {
+		s.where = fmt.Sprintf("%s:%d", page, b.line)
+		s.play(b)
 	}
 }
 
