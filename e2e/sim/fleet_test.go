@@ -80,16 +80,26 @@ func (f *fleet) configure(i int, cfg *node.Config) {
 			cfg.Join = append(cfg.Join, strings.TrimPrefix(m.PeerURLs[0], "http://"))
 		}
 	}
+	if door := cfg.Introduce; door != nil {
+		cfg.Introduce = func(ctx context.Context, address string, req *pontoonpb.IntroduceRequest) (*pontoonpb.Introduction, error) {
+			if req.Identify && f.blocks(i, strings.TrimPrefix(address, "http://")) {
+				return nil, errors.New("sim: blocked by the firewall")
+			}
+			return door(ctx, address, req)
+		}
+	}
 	connect := cfg.Transport
 	cfg.Transport = func(p node.TransportParams) (node.PeerTransport, error) { return connect(f.behindFirewall(i, p)) }
 }
 
+func (f *fleet) blocks(from int, address string) bool {
+	f.settings.Lock()
+	defer f.settings.Unlock()
+	return f.settings.blocks != nil && f.settings.blocks(from, lookUpHost(address))
+}
+
 func (f *fleet) behindFirewall(i int, p node.TransportParams) node.TransportParams {
-	blocked := func(address string) bool {
-		f.settings.Lock()
-		defer f.settings.Unlock()
-		return f.settings.blocks != nil && f.settings.blocks(i, lookUpHost(address))
-	}
+	blocked := func(address string) bool { return f.blocks(i, address) }
 	resolve, fallbacks := p.Resolve, p.Fallbacks
 	p.Resolve = func(id ids.NodeID) (string, bool) {
 		if address, ok := resolve(id); !blocked(address) {
@@ -131,7 +141,7 @@ func (f *fleet) updatePeerFlags() {
 // respell makes a node advertise the next of three spellings of its address.
 func respell(n *Node) {
 	at := n.site()
-	at.alias = (at.alias + 1) % 3
+	at.alias, at.mistyped = (at.alias+1)%3, ""
 	n.moveTo(at)
 }
 
@@ -140,7 +150,7 @@ func relocate(n *Node) { n.moveTo(n.c.newSite()) }
 func swapAddresses(a, b *Node) {
 	first, second := a.site(), b.site()
 	first.host, second.host = cmp.Or(first.host, a.index), cmp.Or(second.host, b.index)
-	first.movedFrom, second.movedFrom = "", ""
+	first.movedFrom, second.movedFrom, first.mistyped, second.mistyped = "", "", "", ""
 	a.moveTo(second)
 	b.moveTo(first)
 }

@@ -16,7 +16,8 @@ const harmlessSteps = 5
 
 // TestHarmlessOperations draws operations that neither copy nor roll back a disk, and that leave a majority intact.
 // After each, every running member must serve all acknowledged writes. The operator helps only after real moves that too
-// few voters can admit, and only as the node's status says.
+// few voters can admit, and only as the node's status says. A wrong address for a node that has not moved is harmless too, and
+// status must name it.
 func TestHarmlessOperations(t *testing.T) {
 	rounds := 1
 	if *seedFlag == 0 && *seedsFlag == 1 {
@@ -25,14 +26,20 @@ func TestHarmlessOperations(t *testing.T) {
 	for range rounds {
 		seeds(t, func(t *testing.T, seed uint64) {
 			h := &harmlessRun{rng: rand.New(rand.NewPCG(seed, 77)), lastSeen: map[*Node]clusterView{}}
-			election := h.drawElectionTimeout()
+			election, nodes := h.drawElectionTimeout(), oneOf(h.rng, 3, 3, 4, 5)
+			oldPeers := oneOf(h.rng, 0, 0, 0, 1, nodes-1, nodes-1)
 			h.fleet = newFleet(t, Options{
-				Seed: seed, Nodes: oneOf(h.rng, 3, 3, 4, 5), Replicas: 3,
-				Configure: func(_ int, cfg *node.Config) { cfg.ElectionTimeout = election },
+				Seed: seed, Nodes: nodes, Replicas: 3,
+				Configure: func(i int, cfg *node.Config) {
+					if cfg.ElectionTimeout = election; i <= oldPeers {
+						asOldPeer(cfg)
+					}
+				},
 			})
-			h.Logf("%d nodes with an election timeout of %v", h.Size(), election)
+			h.Logf("%d nodes with an election timeout of %v; the first %d act as 0.6.0", h.Size(), election, oldPeers)
 			for range harmlessSteps {
-				for !oneOf(h.rng, h.restartSome, h.restartSome, h.restartSome, h.toggleDown, h.toggleDown, h.addOne, h.removeOne)() {
+				for !oneOf(h.rng, h.restartSome, h.restartSome, h.restartSome, h.mistypeSome, h.mistypeSome,
+					h.toggleDown, h.toggleDown, h.addOne, h.removeOne)() {
 				}
 				h.check()
 			}
@@ -70,6 +77,15 @@ func (h *harmlessRun) view() clusterView {
 func (h *harmlessRun) check() {
 	h.expectServing(h.running()...)
 	h.expectMembers(h.staying()...)
+	var wrong []string
+	for _, n := range h.running() {
+		if url := n.site().mistyped; url != "" {
+			wrong = append(wrong, url)
+		}
+	}
+	if len(wrong) > 0 || h.down == nil { // the last report of a node that is down may still be shown
+		h.expectUnreached(oneOf(h.rng, h.running()...), wrong...)
+	}
 	time.Sleep(oneOf(h.rng, 0, 0, time.Second))
 }
 
@@ -77,12 +93,42 @@ func (h *harmlessRun) drawElectionTimeout() time.Duration {
 	return oneOf[time.Duration](h.rng, 500, 1000, 1000, 2500, 5000) * time.Millisecond
 }
 
-// restartSome stops one, several or all running members, and starts them with changes.
-func (h *harmlessRun) restartSome() bool {
+// stopSome stops one, several or all running members, and returns them.
+func (h *harmlessRun) stopSome() []*Node {
 	nodes := h.running()
 	h.rng.Shuffle(len(nodes), func(i, j int) { nodes[i], nodes[j] = nodes[j], nodes[i] })
 	nodes = nodes[:oneOf(h.rng, 1, 1+h.rng.IntN(len(nodes)), len(nodes))]
 	h.stop(nodes...)
+	return nodes
+}
+
+// mistypeSome restarts members with addresses that lead nowhere or to another member, and then breaks all connections.
+// The mistakes stay in the flags until a later restart corrects them.
+func (h *harmlessRun) mistypeSome() bool {
+	for _, n := range h.stopSome() {
+		h.serial++
+		at := n.site()
+		at.port = 3000 + h.serial
+		other := oneOf(h.rng, slices.DeleteFunc(h.staying(), func(m *Node) bool { return m == n })...)
+		taken := other.site()
+		taken.alias = 10 + h.serial
+		if h.checksAddresses(n) {
+			mistype(n, oneOf(h.rng, fmt.Sprintf("http://n%d.invalid:2380", h.serial), at.url(n.index), taken.url(other.index)))
+		}
+		h.Restart(n.index)
+		time.Sleep(oneOf(h.rng, 0, 0, 50*time.Millisecond, time.Second))
+	}
+	if h.rng.IntN(3) > 0 { // otherwise the failure interrupts the start
+		h.check()
+	}
+	time.Sleep(time.Duration(h.rng.Int64N(int64(4 * time.Second))))
+	h.failNetwork(oneOf(h.rng, 2*time.Second, 7*time.Second))
+	return true
+}
+
+// restartSome restarts members with changes.
+func (h *harmlessRun) restartSome() bool {
+	nodes := h.stopSome()
 	if len(nodes) > 1 && h.rng.IntN(10) == 0 {
 		swapAddresses(nodes[0], nodes[1])
 	}
@@ -154,8 +200,12 @@ func (h *harmlessRun) startChanged(nodes ...*Node) {
 	change, mixed := h.drawChange(), h.rng.IntN(3) == 0
 	for _, n := range nodes {
 		h.serial++
+		before := n.site()
 		if change(n); mixed {
 			change = h.drawChange()
+		}
+		if n.site() != before || h.rng.IntN(2) == 0 {
+			mistype(n, "")
 		}
 	}
 	h.updatePeerFlags()

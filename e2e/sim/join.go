@@ -37,7 +37,10 @@ func (c *Cluster) Join() int {
 }
 
 // introduce connects a new node to the cluster. Any node that is up can answer it.
-func (c *Cluster) introduce(ctx context.Context, _ string, req *pontoonpb.IntroduceRequest) (*pontoonpb.Introduction, error) {
+func (c *Cluster) introduce(ctx context.Context, addr string, req *pontoonpb.IntroduceRequest) (*pontoonpb.Introduction, error) {
+	if req.Identify { // it is about that very address
+		return c.door(ctx, addr, req)
+	}
 	for _, n := range c.staying() {
 		if resp, err := n.introduce(ctx, req); err != ErrDown {
 			return resp, err

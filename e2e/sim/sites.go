@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"regexp"
+	"strings"
 	"sync/atomic"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -29,6 +30,7 @@ type site struct {
 	movedFrom          string // see node.Config.MovedFrom
 	host, port         int    // 0: the member's number, and 2380
 	alias              int    // which of the machine's DNS names it advertises; 0: its IP address
+	mistyped           string // the URLs that it advertises instead, separated by commas
 }
 
 // socket returns the address at which a member listens.
@@ -36,7 +38,7 @@ func (s site) socket(member int) string {
 	return fmt.Sprintf("10.0.%d.%d:%d", s.actual, cmp.Or(s.host, member), cmp.Or(s.port, 2380))
 }
 
-// url returns the peer URL that a member advertises.
+// url returns the peer URL that a member advertises, unless it is mistyped.
 func (s site) url(member int) string {
 	if s.actual = s.advertised; s.alias == 0 {
 		return "http://" + s.socket(member)
@@ -73,6 +75,12 @@ func (n *Node) moveTo(s site) {
 func (n *Node) setAddresses(cfg *node.Config) {
 	s := n.site()
 	cfg.AdvertisePeerURLs, cfg.MovedFrom = parseURL(s.url(n.member)), s.movedFrom
+	if s.mistyped != "" {
+		cfg.AdvertisePeerURLs = nil
+		for u := range strings.SplitSeq(s.mistyped, ",") {
+			cfg.AdvertisePeerURLs = append(cfg.AdvertisePeerURLs, parseURL(u)...)
+		}
+	}
 	peers, members := subnet(0), n.c.opt.Nodes
 	if s.together {
 		peers, members = s.advertised, n.c.Size()

@@ -198,14 +198,18 @@ func (r *swarmRun) changeAddresses() {
 	}
 }
 
-// changeSpellings restarts members together, with other names for the same sockets. That needs no operator.
+// changeSpellings restarts members together, with other names for the same sockets, or with wrong ones. That needs no operator.
 func (r *swarmRun) changeSpellings() {
 	r.c.awaitDiskChecks()
 	r.shortStorm(r.faults)
 	nodes := r.someNodes()
 	for _, n := range nodes {
 		r.shutDown(n)
-		respell(n)
+		if r.rng.IntN(4) == 0 { // it must keep its address
+			mistype(n, unknownHost)
+		} else {
+			respell(n)
+		}
 	}
 	for _, n := range nodes {
 		r.c.Restart(n.index)

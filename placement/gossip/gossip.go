@@ -63,6 +63,8 @@ type Gossip struct {
 	said    chan struct{} // capacity 1: the notice has changed
 	news    chan struct{} // capacity 1: other nodes have changed
 
+	publishing chan struct{} // a semaphore: calls of UpdateNode must not overlap, and wait for a timer
+
 	// memberlist calls this package under its own lock, which comes before mu. So memberlist is never called
 	// with mu held.
 	mu      sync.Mutex
@@ -80,7 +82,7 @@ func New(cfg Config, notice Notice) *Gossip {
 	}
 	g := &Gossip{
 		cfg: cfg, notice: notice, members: map[ids.NodeID]Member{},
-		said: make(chan struct{}, 1), news: make(chan struct{}, 1),
+		said: make(chan struct{}, 1), news: make(chan struct{}, 1), publishing: make(chan struct{}, 1),
 	}
 	g.ctx, g.cancel = context.WithCancel(context.Background())
 	g.conduit = newConduit(g.ctx, cfg.Transport, cfg.Self)
@@ -145,6 +147,32 @@ func (g *Gossip) Say(n Notice) {
 	}
 }
 
+// Tell is Say, but returns once the given node has the notice.
+func (g *Gossip) Tell(to ids.NodeID, n Notice) error {
+	g.Say(n)
+	g.publish()
+	// The node ignores the first exchange if it remembers a higher version from an earlier process. This one then
+	// raises its own.
+	if err := g.exchange(to); err != nil {
+		return err
+	}
+	return g.exchange(to)
+}
+
+// publish passes the notice to memberlist.
+func (g *Gossip) publish() {
+	g.publishing <- struct{}{}
+	defer func() { <-g.publishing }()
+	// The timeout is minimal because UpdateNode would wait until the notice has spread. It spreads without the wait as well.
+	_ = g.list.UpdateNode(time.Nanosecond)
+}
+
+// exchange makes this node and another one share everything that they know.
+func (g *Gossip) exchange(n ids.NodeID) error {
+	_, err := g.list.Join([]string{strconv.FormatUint(uint64(n), 16) + "/" + address(n).String()})
+	return err
+}
+
 // Member returns what is known of another node.
 func (g *Gossip) Member(n ids.NodeID) (m Member, ok bool) {
 	g.mu.Lock()
@@ -182,9 +210,7 @@ func (g *Gossip) runNews() {
 		case <-g.ctx.Done():
 			return
 		case <-g.said:
-			// The timeout is minimal because UpdateNode would wait until the notice has spread. It spreads
-			// without the wait as well.
-			_ = g.list.UpdateNode(time.Nanosecond)
+			g.publish()
 		case <-g.news:
 			g.mu.Lock()
 			changed := g.changed
@@ -214,8 +240,7 @@ func (g *Gossip) runJoins() {
 		missing := g.missing()
 		if len(missing) > 0 {
 			// It joins one of them at a time. The others come with it, or are next.
-			n := missing[rand.IntN(len(missing))]
-			_, _ = g.list.Join([]string{strconv.FormatUint(uint64(n), 16) + "/" + address(n).String()})
+			_ = g.exchange(missing[rand.IntN(len(missing))])
 		}
 		if len(missing) > 0 && g.count(true) == 0 {
 			t.Reset(lonelyEvery)

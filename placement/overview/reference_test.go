@@ -70,6 +70,7 @@ var kindReference = []struct {
 		{"clock-skew", "A node's [clock](troubleshooting.md#a-wrong-clock) is more than 10 s off"},
 		{"backup-misdated", "The last backup to a location is [dated in the future](troubleshooting.md#a-wrong-clock)"},
 		{"certificate-expiring", "A [certificate or CA](troubleshooting.md#certificates) expires soon, or one that the node does not depend on has expired"},
+		{"address-unreached", "No peer has reached a node at its [new peer address](scaling-and-membership.md#a-wrong-peer-address)"},
 		{"link-stalling", "Connections between live nodes [keep stalling](troubleshooting.md#a-broken-link)"},
 		{"members-unpublished", "A node cannot [tell Kubernetes](../deploy/kubernetes.md#which-pods-are-protected) which pods hold replicas"},
 		{"audit-stopped", "A node cannot write its [audit log](audit-log.md)"},

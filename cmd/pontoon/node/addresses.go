@@ -56,11 +56,15 @@ func (p *peers) resolve(id ids.NodeID) (string, bool) {
 	return "", false
 }
 
-// fallbacks returns a node's other advertised addresses, and then those from the flags.
+// fallbacks returns a node's other advertised addresses, and then those from the flags. If a new one was reached only
+// after the node had registered, gossip has it first: the quorum that registers it may need that node.
 func (p *peers) fallbacks(id ids.NodeID) []string {
-	advertised := hostsOf(p.urls(id))
+	advertised, registered := hostsOf(p.urls(id)), p.List().Node(id).Incarnation
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	if a := p.gossiped[id]; a.incarnation == registered && len(advertised) > 0 {
+		advertised = append(advertised, hostsOf(a.urls)...)
+	}
 	var hosts []string
 	for _, host := range slices.Concat(advertised, p.hints[id]) {
 		if !slices.Contains(hosts, host) {

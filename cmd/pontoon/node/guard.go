@@ -44,23 +44,25 @@ func openGuard(n *Node) (err error) {
 		OnFatal: func(err error) { n.fail(fmt.Errorf("%s: %w", n.cfg.DataDir, err)) },
 	})
 	if err == nil {
+		n.registrar.prober = newProber(n)
 		n.problems.Watch(n.registrar.identityProblems)
+		n.problems.Watch(n.registrar.addressProblems)
 	}
 	return err
 }
 
 // unadmitted returns the node's peer URLs if the cluster has yet to admit them.
 func (r *registrar) unadmitted() []string {
-	if r.left == nil || r.operatorAdmits() {
+	if r.left == nil || namesOldAddress(&r.n.cfg, r.left) {
 		return nil
 	}
-	return r.n.address.get()
+	return r.n.id.Advertised
 }
 
-// operatorAdmits reports whether --moved-from is about this move. The flag names the old address, so that it cannot
+// namesOldAddress reports whether --moved-from is about this move. The flag names the old address, so that it cannot
 // admit a later copy if it stays in the configuration.
-func (r *registrar) operatorAdmits() bool {
-	return membership.SharesURL(hostsOf(r.left), hostsOf(strings.Split(r.n.cfg.MovedFrom, ",")))
+func namesOldAddress(c *Config, old []string) bool {
+	return membership.SharesURL(hostsOf(old), hostsOf(strings.Split(c.MovedFrom, ",")))
 }
 
 func (r *registrar) identityProblems() (out []problem.Problem) {

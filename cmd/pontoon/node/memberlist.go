@@ -58,6 +58,7 @@ func (r *registrar) follow(l *memberlist.List) {
 	n.members.NoteNodes(l.Nodes)
 	if self := l.Node(n.id.Node); self.Incarnation == n.incarnation { // an operator may have changed the URLs
 		n.address.set(self.PeerURLs)
+		signal(r.listChanged)
 	}
 }
 

@@ -125,7 +125,7 @@ func (n *Node) newMesh(p TransportParams) (*mesh.Mesh, error) {
 	}
 	n.disconnect = func(ids.NodeID) {}
 	if t, ok := direct.(optional.Disconnecter); ok {
-		n.disconnect = t.Disconnect
+		n.disconnect, n.registrar.prober.canDisconnect = t.Disconnect, true
 	}
 	calls := goaway.New(direct)
 	m := mesh.New(calls, mesh.Config{

@@ -139,7 +139,7 @@ func New(cfg Config) (_ *Node, err error) {
 		cfg.Registerer, cfg.Gatherer = reg, reg
 	}
 	n := &Node{cfg: cfg, log: cfg.Logger, ready: make(chan struct{}), failed: make(chan error, 1), support: tasks.New(0)}
-	n.registrar, n.claimed = registrar{n: n, gate: readiness.New()}, make(chan struct{}, 1)
+	n.registrar, n.claimed = registrar{n: n, gate: readiness.New(), listChanged: make(chan struct{}, 1)}, make(chan struct{}, 1)
 	n.claims.Register(cfg.Registerer)
 	n.trust = trusts{cfg: &n.cfg, log: n.log, metrics: newCertificateMetrics(cfg.Registerer)}
 	n.run.ctx, n.run.cancel = context.WithCancel(auth.AsNode(context.Background()))
@@ -209,7 +209,7 @@ func (n *Node) openTransport() (err error) {
 	}
 	p := TransportParams{
 		ClusterID: n.id.WireID(), Self: n.id.Node, DiskID: n.id.DiskID, Incarnation: n.incarnation,
-		Resolve: n.peers.resolve, Fallbacks: n.peers.fallbacks, Secure: n.peers.secure, CheckPeer: n.checkPeer, Handshake: n.guard,
+		Resolve: n.peers.resolve, Fallbacks: n.peers.fallbacks, Secure: n.peers.secure, CheckPeer: n.checkPeer, Handshake: n.registrar.prober,
 		LivenessTimeout: n.cfg.ElectionTimeout, OnRejected: n.rejected,
 		OnRefused: func(by ids.NodeID, text string) { n.rejected(by, errors.New(text)) },
 	}
@@ -223,6 +223,7 @@ func (n *Node) openTransport() (err error) {
 		}
 	})
 	n.net.Handle(transport.MethodSnapshot, n.handleSnapshot)
+	n.net.Handle(transport.MethodDialBack, n.registrar.prober.handle)
 	n.net.OnIncarnation(gossiper{n}.restarted)
 	gossiper{n}.open()
 	return nil

@@ -122,6 +122,7 @@ func (n *Node) openFirst(e *engines) error {
 		n.id = n.boot.Identity
 	}
 	n.address.set(urls)
+	n.registrar.change.reached = slices.Clone(urls)
 	return err
 }
 

@@ -28,7 +28,11 @@ type registrar struct {
 	gate  *readiness.Gate
 	moved bool // the flags give the node a different address than at its last start
 	// left has the node's previous peer URLs if it has kept none of their addresses. It may then be a copy.
-	left []string
+	left   []string
+	change addressChange
+	prober *prober
+	// listChanged wakes runAddressChecks.
+	listChanged chan struct{}
 	// registered is set once this process may be in the catalog. It belongs to runRegistration.
 	registered bool
 	// stored is the identity to save, or nil until a bootstrap has committed. It gets a new name and address only once they
@@ -38,10 +42,13 @@ type registrar struct {
 	tokenClock *tokenclock.Clock
 }
 
+// registrationTimeout limits one attempt to read or change the node's entry in the catalog.
+const registrationTimeout = 5 * time.Second
+
 // If the disk has data, the --initial-… flags have no effect, as in etcd: the cluster may have grown since. Only the
 // name and the peer URLs of a node may change at a restart.
 
-// address has the node's peer URLs that the cluster should know.
+// address has the node's peer URLs that the cluster should know. It is empty while a new one awaits its first check.
 type address struct {
 	mu   sync.Mutex
 	urls []string // guarded by mu
@@ -80,10 +87,15 @@ func (r *registrar) restart(id bootstrap.Identity) error {
 	if changed && len(last) > 0 && !membership.SharesURL(hostsOf(last), hostsOf(flags)) {
 		r.left = last
 	}
-	if changed || last == nil {
+	if last == nil {
 		last = flags
 	}
-	n.address.set(last)
+	if r.change.reached = slices.Clone(last); changed {
+		r.change.wanted, r.change.unchecked = flags, namesOldAddress(c, last) || c.dialer().NoAddresses
+	}
+	if urls, pending := r.change.choose(last); len(pending) == 0 { // else gossip could undo a member update
+		n.address.set(urls)
+	}
 	r.stored.Store(new(id))
 	if c.Name != standard.Name {
 		id.Name = c.Name
@@ -106,7 +118,7 @@ func (r *registrar) info() placement.NodeInfo {
 // labelsName is the key of a node-local value with the configured labels that the node last registered.
 const labelsName = "labels"
 
-// register enters this process in the catalog. Unless the flags have changed the node's address, the one in the catalog
+// register enters this process in the catalog. Unless the flags have a new and valid address, the one in the catalog
 // takes precedence: an operator may have updated it while the node was down.
 func (r *registrar) register(ctx context.Context) error {
 	n := r.n
@@ -114,12 +126,13 @@ func (r *registrar) register(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	labels := n.cfg.Labels
+	labels, urls, pending := n.cfg.Labels, n.address.get(), []string(nil)
 	if n.boot == nil {
-		m, err := r.record(ctx)
+		l, err := n.peers.Refresh(ctx)
 		if err != nil {
 			return err
 		}
+		m := l.Node(n.id.Node)
 		labels = membership.Labels(labels, m.Labels, last)
 		n.members.NoteStart(m.State)
 		if m.Incarnation > n.incarnation || m.Incarnation == n.incarnation && !r.registered {
@@ -130,12 +143,15 @@ func (r *registrar) register(ctx context.Context) error {
 		if !r.moved && len(m.PeerURLs) > 0 && !membership.SameURLs(m.PeerURLs, n.address.get()) {
 			n.log.Info("this node is registered with another address, which takes precedence over --initial-advertise-peer-urls",
 				zap.Strings("peer-urls", m.PeerURLs))
-			n.address.set(m.PeerURLs)
+		}
+		if r.change.follow(l, m); r.moved || len(m.PeerURLs) > 0 {
+			urls, pending = r.change.choose(m.PeerURLs)
+			n.address.set(urls)
 		}
 	}
 	r.registered = true // even if the call fails, so that a retry does not take this entry for another process
 	info := r.info()
-	info.Labels = labels
+	info.Labels, info.PeerURLs = labels, urls
 	if err := n.client.RegisterNode(ctx, info); err != nil {
 		return err
 	}
@@ -144,10 +160,8 @@ func (r *registrar) register(ctx context.Context) error {
 			return err
 		}
 	}
-	if was := r.stored.Swap(&n.id); was.Name != n.id.Name || !membership.SameURLs(was.Advertised, n.id.Advertised) {
-		if err := n.peers.Save(context.WithoutCancel(ctx)); err != nil {
-			return err
-		}
+	if err := r.saveIdentity(ctx, urls, pending); err != nil {
+		return err
 	}
 	// A fence does not wait for members that have yet to register, so they must learn of earlier removals now.
 	_, err = n.peers.Refresh(ctx)
@@ -171,8 +185,11 @@ func (r *registrar) runRegistration(ctx context.Context) {
 	}
 	logged := time.Now()
 	for {
-		attempt, cancel := context.WithTimeout(ctx, 5*time.Second)
-		err := r.register(attempt)
+		err := r.checkBeforeRegistration(ctx)
+		attempt, cancel := context.WithTimeout(ctx, registrationTimeout)
+		if err == nil {
+			err = r.register(attempt)
+		}
 		if err == nil {
 			err = n.users.First(attempt)
 		}
@@ -188,6 +205,7 @@ func (r *registrar) runRegistration(ctx context.Context) {
 			n.spawn(r.tokenClock.Run)
 			n.spawn(r.admitClients)
 			n.spawn(r.runTwinCheck)
+			n.spawn(r.runAddressChecks)
 			n.spawn(func(ctx context.Context) { runPublisher(ctx, n) })
 			n.peers.setHints(nil) // the flags may be years old
 			r.pollMemberList(ctx)
