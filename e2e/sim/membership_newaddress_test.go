@@ -11,38 +11,15 @@ import (
 
 	"github.com/pontoon-kv/pontoon/auth"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
-	"github.com/pontoon-kv/pontoon/internal/optional"
-	"github.com/pontoon-kv/pontoon/internal/peer/liveness"
-	"github.com/pontoon-kv/pontoon/multiraft/transport"
-	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
 const unknownHost = "http://n.invalid:2380"
 
-// oldPeer checks no addresses for other nodes, like release 0.6.0.
-type oldPeer struct{ node.PeerTransport }
-
-func (p oldPeer) Handle(m transport.Method, h transport.Handler) {
-	if m != transport.MethodDialBack {
-		p.PeerTransport.Handle(m, h)
-	}
-}
-
-func (p oldPeer) Disconnect(id ids.NodeID) { p.PeerTransport.(optional.Disconnecter).Disconnect(id) }
-
-func (p oldPeer) OnDown(f func(ids.NodeID)) { liveness.Subscribe(p.PeerTransport, f) }
-
-// asOldPeer makes an initial member handle addresses as 0.6.0 does. Without Introduce, its own count at once.
-func asOldPeer(cfg *node.Config) {
-	open := cfg.Transport
-	cfg.Introduce = nil
-	cfg.Transport = func(p node.TransportParams) (node.PeerTransport, error) {
-		t, err := open(p)
-		return oldPeer{t}, err
-	}
-}
+// asOldPeer makes an initial member handle addresses as 0.6.0 does. Without Introduce, it checks none for other nodes, and
+// its own count at once.
+func asOldPeer(cfg *node.Config) { cfg.Introduce = nil }
 
 // withBothReleases runs a test in which node 1 has peers that check addresses, and again with peers that do not.
 func withBothReleases(t *testing.T, name string, test func(*fleet)) {

@@ -223,7 +223,9 @@ func (n *Node) openTransport() (err error) {
 		}
 	})
 	n.net.Handle(transport.MethodSnapshot, n.handleSnapshot)
-	n.net.Handle(transport.MethodDialBack, n.registrar.prober.handle)
+	if !n.cfg.dialer().NoAddresses { // otherwise a URL means nothing to this node
+		n.net.Handle(transport.MethodDialBack, n.registrar.prober.handle)
+	}
 	n.net.OnIncarnation(gossiper{n}.restarted)
 	gossiper{n}.open()
 	return nil
