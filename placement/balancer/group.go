@@ -238,6 +238,8 @@ func (p *Planner) grow(g *group, reason string) {
 		p.addLearner(g.i, s.node, reason)
 	case !p.survey.fitsNow(g.i, s.node):
 		p.draft.refuseSpace(g.i, s.node)
+	case p.draft.by == Repair && p.survey.canOvertake(g.i, s.node):
+		p.addLearner(g.i, s.node, reason)
 	case !s.free() || !p.ledger.slotsLeft():
 		p.waitForCopies(g, s.node)
 		p.draft.refuse(g.i, s.node, "waiting: the target nodes are at their snapshot limit")
@@ -259,7 +261,7 @@ func (p *Planner) growTowardGoal(g *group, reason string) bool {
 	case p.draft.by != Repair && !p.ledger.nodes[to].hasRoom():
 		p.waitForCopies(g, to)
 		p.draft.refuse(g.i, to, "waiting: the target node has to shed replicas first")
-	case !p.survey.canCopy(g.i, to):
+	case !p.survey.canCopy(g.i, to) && !(p.draft.by == Repair && p.survey.canOvertake(g.i, to)):
 		p.waitForCopies(g, to)
 		p.draft.refuse(g.i, to, "waiting: the nodes involved are at their snapshot limit")
 	default:

@@ -55,7 +55,7 @@ func (p *Planner) fillLearnerNode(n int32) {
 			reason := a.title() + " is a learner and gets a non-voting replica"
 			p.draft.step(i, Step{Kind: AddLearner, Node: a.ID, Reason: reason})
 			a.in++
-			p.ledger.countSnapshot(g.leader, n)
+			p.ledger.countSnapshot(g.leader, n, false)
 			p.ledger.moves++
 		}
 	}

@@ -59,6 +59,8 @@ type account struct {
 	led, ledLoad float64
 	// in and out count the snapshots in flight to and from the node.
 	in, out int
+	// sendsRepair and receivesRepair are set if one of those is a repair.
+	sendsRepair, receivesRepair bool
 	// from counts the incoming snapshots by sender. streams counts those that can be transferred concurrently; the
 	// others are queued at their senders.
 	from    map[int32]int
@@ -280,8 +282,11 @@ func (l *ledger) slotsLeft() bool { return l.set.MovesTotal == 0 || l.moves < l.
 const sentAtOnce, receivedAtOnce = 2, 4
 
 // countSnapshot counts a snapshot for its sender, and for the streams of its receiver.
-func (l *ledger) countSnapshot(from, to int32) {
+func (l *ledger) countSnapshot(from, to int32, repair bool) {
 	a := &l.nodes[to]
+	if repair {
+		l.nodes[from].sendsRepair, a.receivesRepair = true, true
+	}
 	if a.from == nil {
 		a.from = map[int32]int{}
 	}

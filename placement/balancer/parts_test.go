@@ -63,7 +63,7 @@ func TestLedgerConditions(t *testing.T) {
 func TestLedgerLimitsIncomingStreams(t *testing.T) {
 	l := openLedger(parseCluster(t, "a b c d", "a*"))
 	for _, from := range []int32{1, 1, 1, 2, 2} {
-		l.countSnapshot(from, 0)
+		l.countSnapshot(from, 0, false)
 	}
 	// b queues its third snapshot itself, so a fourth opens no stream.
 	if !l.canReceive(1, 0) || l.canReceive(3, 0) {

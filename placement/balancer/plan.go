@@ -229,7 +229,7 @@ func (p *Planner) addLearner(i, to int32, reason string) {
 	}
 	p.draft.step(i, Step{Kind: AddLearner, Node: p.ledger.nodes[to].ID, Reason: reason})
 	p.ledger.nodes[to].in++
-	p.ledger.countSnapshot(p.survey.leaders[i], to)
+	p.ledger.countSnapshot(p.survey.leaders[i], to, p.draft.by == Repair)
 	p.ledger.nodes[to].added++
 	p.ledger.moves++
 	if p.queue.goals[i] == nil { // a range with a queued move is already counted on its final nodes

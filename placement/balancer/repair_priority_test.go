@@ -117,3 +117,19 @@ func TestRepairPrecedesAdvance(t *testing.T) {
 		t.Errorf("the repair began after %v, with %d moves left", waited, len(f.Moves))
 	}
 }
+
+// TestRepairOvertakesCopies: a repair does not wait for a move that has taken its nodes' slots, but does for another repair.
+func TestRepairOvertakesCopies(t *testing.T) {
+	for ranges, want := range map[string]string{
+		"a* b c d- | a* b e":          "11 add d",
+		"a* b c d- | a* b e | a* b e": "11 add d",
+		"a* b e d- | a* b e":          "",
+	} {
+		c := parseCluster(t, "a b c:full d e:lost", ranges)
+		c.Settings = Settings{MovesPerNode: 1, Paused: map[string]bool{Leaders: true, MergeRanges: true, Replicas: true}}
+		c.Ranges[0].ChangedAt = c.Now
+		if got := script(MakePlan(c)); got != want {
+			t.Errorf("%s: got %q, want %q", ranges, got, want)
+		}
+	}
+}

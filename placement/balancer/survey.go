@@ -255,7 +255,7 @@ func (s *survey) scanLeader(i int32) {
 	if s.marks[i]&learning != 0 && (r.Doing != nil || !s.copyStalled(r)) {
 		for _, rep := range s.replicasOf(i) {
 			if rep.learner() && !slices.Contains(r.CaughtUp, s.ledger.nodes[rep.node()].ID) {
-				s.ledger.countSnapshot(led, rep.node())
+				s.ledger.countSnapshot(led, rep.node(), s.marks[i]&misreplicated != 0)
 			}
 		}
 	}
@@ -369,6 +369,13 @@ func (s *survey) copiesMax(i int32) int {
 func (s *survey) canCopy(i, to int32) bool {
 	l, limit, leader := s.ledger, s.copiesMax(i), s.leaders[i]
 	return leader >= 0 && l.nodes[leader].out < limit && l.nodes[to].in < limit && l.canReceive(leader, to) && l.slotsLeft()
+}
+
+// canOvertake reports whether a repair of range i may begin although its nodes' slots are taken by other copies, which may
+// last minutes. Each node has one more slot for that.
+func (s *survey) canOvertake(i, to int32) bool {
+	from, a, limit := &s.ledger.nodes[s.leaders[i]], &s.ledger.nodes[to], s.copiesMax(i)
+	return !from.sendsRepair && !a.receivesRepair && from.out <= limit && a.in <= limit && s.ledger.slotsLeft() && s.fitsNow(i, to)
 }
 
 // hasLearner reports whether range i has a non-voting replica. Such a range cannot be merged.

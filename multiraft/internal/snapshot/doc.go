@@ -19,7 +19,7 @@ import (
 
 const (
 	// A node starts a snapshot while it sends fewer than sendersMax, but a repair counts only other repairs. It receives
-	// at most importsMax. Each needs a pinned view or a table writer, and some chunks of up to 1 MiB.
+	// at most importsMax, and one more for a repair. Each needs a pinned view or a table writer, and some chunks of up to 1 MiB.
 	sendersMax = 2
 	importsMax = 4
 	// windowMax bounds the chunks of a snapshot that are in flight.

@@ -123,7 +123,7 @@ func (r *Receiver) begin(from ids.NodeID, t Trailer, c call) error {
 	if r.mu.closed {
 		return errClosed
 	}
-	if r.mu.incoming[t.Range] != nil || len(r.mu.incoming) >= importsMax {
+	if r.mu.incoming[t.Range] != nil || len(r.mu.incoming) > importsMax || len(r.mu.incoming) == importsMax && !header.Repair {
 		return errTooMany
 	}
 	for _, other := range r.mu.incoming {
