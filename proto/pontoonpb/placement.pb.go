@@ -3476,6 +3476,7 @@ type QuotaUse struct {
 	Bytes         uint64                 `protobuf:"varint,2,opt,name=bytes,proto3" json:"bytes,omitempty"`
 	Keys          uint64                 `protobuf:"varint,3,opt,name=keys,proto3" json:"keys,omitempty"`
 	Leases        uint64                 `protobuf:"varint,4,opt,name=leases,proto3" json:"leases,omitempty"`
+	TenantStart   int64                  `protobuf:"varint,5,opt,name=tenant_start,json=tenantStart,proto3" json:"tenant_start,omitempty"` // of the tenant that the node charged; -1: it knew of none; 0: the node runs 0.6.0
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3534,6 +3535,13 @@ func (x *QuotaUse) GetKeys() uint64 {
 func (x *QuotaUse) GetLeases() uint64 {
 	if x != nil {
 		return x.Leases
+	}
+	return 0
+}
+
+func (x *QuotaUse) GetTenantStart() int64 {
+	if x != nil {
+		return x.TenantStart
 	}
 	return 0
 }
@@ -6620,12 +6628,13 @@ const file_placement_proto_rawDesc = "" +
 	"\x05reads\x18\x05 \x01(\x01R\x05reads\x12 \n" +
 	"\vconnections\x18\x06 \x01(\x03R\vconnections\x12%\n" +
 	"\x0ewrites_limited\x18\a \x01(\bR\rwritesLimited\x12#\n" +
-	"\rreads_limited\x18\b \x01(\bR\freadsLimited\"b\n" +
+	"\rreads_limited\x18\b \x01(\bR\freadsLimited\"\x85\x01\n" +
 	"\bQuotaUse\x12\x14\n" +
 	"\x05quota\x18\x01 \x01(\tR\x05quota\x12\x14\n" +
 	"\x05bytes\x18\x02 \x01(\x04R\x05bytes\x12\x12\n" +
 	"\x04keys\x18\x03 \x01(\x04R\x04keys\x12\x16\n" +
-	"\x06leases\x18\x04 \x01(\x04R\x06leases\"\xef\x03\n" +
+	"\x06leases\x18\x04 \x01(\x04R\x06leases\x12!\n" +
+	"\ftenant_start\x18\x05 \x01(\x03R\vtenantStart\"\xef\x03\n" +
 	"\n" +
 	"QuotaState\x12\x14\n" +
 	"\x05quota\x18\x01 \x01(\tR\x05quota\x12\x16\n" +

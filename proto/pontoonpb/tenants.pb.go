@@ -399,21 +399,23 @@ func (x *TenantListResponse) GetWarnings() []string {
 }
 
 type TenantStatus struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Tenant        *AuthTenant            `protobuf:"bytes,1,opt,name=tenant,proto3" json:"tenant,omitempty"`
-	Label         string                 `protobuf:"bytes,2,opt,name=label,proto3" json:"label,omitempty"`  // its name, or else its prefix
-	Users         []string               `protobuf:"bytes,3,rep,name=users,proto3" json:"users,omitempty"`  // the members that exist
-	Floor         int64                  `protobuf:"varint,4,opt,name=floor,proto3" json:"floor,omitempty"` // the oldest revision that they can read; 0: any
-	Limits        *TenantLimits          `protobuf:"bytes,5,opt,name=limits,proto3" json:"limits,omitempty"`
-	Measured      bool                   `protobuf:"varint,6,opt,name=measured,proto3" json:"measured,omitempty"` // bytes and keys are known, which requires a quota on the prefix
-	Bytes         int64                  `protobuf:"varint,7,opt,name=bytes,proto3" json:"bytes,omitempty"`
-	Keys          int64                  `protobuf:"varint,8,opt,name=keys,proto3" json:"keys,omitempty"`
-	Full          uint32                 `protobuf:"varint,9,opt,name=full,proto3" json:"full,omitempty"`      // as in QuotaState
-	Leases        int64                  `protobuf:"varint,10,opt,name=leases,proto3" json:"leases,omitempty"` // -1: unknown
-	Load          *UserUsageRow          `protobuf:"bytes,11,opt,name=load,proto3" json:"load,omitempty"`      // the sum over its users; absent: idle
-	Adoptions     []*TenantAdoption      `protobuf:"bytes,12,rep,name=adoptions,proto3" json:"adoptions,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state             protoimpl.MessageState `protogen:"open.v1"`
+	Tenant            *AuthTenant            `protobuf:"bytes,1,opt,name=tenant,proto3" json:"tenant,omitempty"`
+	Label             string                 `protobuf:"bytes,2,opt,name=label,proto3" json:"label,omitempty"`  // its name, or else its prefix
+	Users             []string               `protobuf:"bytes,3,rep,name=users,proto3" json:"users,omitempty"`  // the members that exist
+	Floor             int64                  `protobuf:"varint,4,opt,name=floor,proto3" json:"floor,omitempty"` // the oldest revision that they can read; 0: any
+	Limits            *TenantLimits          `protobuf:"bytes,5,opt,name=limits,proto3" json:"limits,omitempty"`
+	Measured          bool                   `protobuf:"varint,6,opt,name=measured,proto3" json:"measured,omitempty"` // bytes and keys are known, which requires a quota on the prefix
+	Bytes             int64                  `protobuf:"varint,7,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	Keys              int64                  `protobuf:"varint,8,opt,name=keys,proto3" json:"keys,omitempty"`
+	Full              uint32                 `protobuf:"varint,9,opt,name=full,proto3" json:"full,omitempty"`      // as in QuotaState
+	Leases            int64                  `protobuf:"varint,10,opt,name=leases,proto3" json:"leases,omitempty"` // -1: unknown
+	Load              *UserUsageRow          `protobuf:"bytes,11,opt,name=load,proto3" json:"load,omitempty"`      // the sum over its users; absent: idle
+	Adoptions         []*TenantAdoption      `protobuf:"bytes,12,rep,name=adoptions,proto3" json:"adoptions,omitempty"`
+	UnavailableRanges []uint64               `protobuf:"varint,13,rep,packed,name=unavailable_ranges,json=unavailableRanges,proto3" json:"unavailable_ranges,omitempty"` // the ranges of its keys that have no quorum or no leader; at most 100
+	RangesUnknown     bool                   `protobuf:"varint,14,opt,name=ranges_unknown,json=rangesUnknown,proto3" json:"ranges_unknown,omitempty"`                    // the health of its ranges could not be read
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *TenantStatus) Reset() {
@@ -530,6 +532,20 @@ func (x *TenantStatus) GetAdoptions() []*TenantAdoption {
 	return nil
 }
 
+func (x *TenantStatus) GetUnavailableRanges() []uint64 {
+	if x != nil {
+		return x.UnavailableRanges
+	}
+	return nil
+}
+
+func (x *TenantStatus) GetRangesUnknown() bool {
+	if x != nil {
+		return x.RangesUnknown
+	}
+	return false
+}
+
 type TenantAdoption struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -602,7 +618,7 @@ type TenantDeleteRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Tenant        string                 `protobuf:"bytes,1,opt,name=tenant,proto3" json:"tenant,omitempty"`       // as in TenantListRequest
 	Preview       bool                   `protobuf:"varint,2,opt,name=preview,proto3" json:"preview,omitempty"`    // only count what would be deleted
-	Previewed     *AuthTenant            `protobuf:"bytes,3,opt,name=previewed,proto3" json:"previewed,omitempty"` // if set, a later tenant of the same name is not deleted
+	Previewed     *AuthTenant            `protobuf:"bytes,3,opt,name=previewed,proto3" json:"previewed,omitempty"` // if set, a later tenant of the same name is not deleted, and a preview waits for its counts
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -660,11 +676,12 @@ func (x *TenantDeleteRequest) GetPreviewed() *AuthTenant {
 
 type TenantDeleteResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Tenant        *AuthTenant            `protobuf:"bytes,1,opt,name=tenant,proto3" json:"tenant,omitempty"` // absent: there is no such tenant
-	Keys          int64                  `protobuf:"varint,2,opt,name=keys,proto3" json:"keys,omitempty"`
-	Leases        int64                  `protobuf:"varint,3,opt,name=leases,proto3" json:"leases,omitempty"`
-	Settings      []string               `protobuf:"bytes,4,rep,name=settings,proto3" json:"settings,omitempty"` // its quotas, and the fences that a move to another cluster has left
+	Tenant        *AuthTenant            `protobuf:"bytes,1,opt,name=tenant,proto3" json:"tenant,omitempty"`     // absent: there is no such tenant
+	Keys          int64                  `protobuf:"varint,2,opt,name=keys,proto3" json:"keys,omitempty"`        // -1: a preview could not count them in time
+	Leases        int64                  `protobuf:"varint,3,opt,name=leases,proto3" json:"leases,omitempty"`    // likewise
+	Settings      []string               `protobuf:"bytes,4,rep,name=settings,proto3" json:"settings,omitempty"` // its quotas and placement rules, and the fences that a move to another cluster has left
 	Adoptions     []string               `protobuf:"bytes,5,rep,name=adoptions,proto3" json:"adoptions,omitempty"`
+	Warnings      []string               `protobuf:"bytes,6,rep,name=warnings,proto3" json:"warnings,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -730,6 +747,13 @@ func (x *TenantDeleteResponse) GetSettings() []string {
 func (x *TenantDeleteResponse) GetAdoptions() []string {
 	if x != nil {
 		return x.Adoptions
+	}
+	return nil
+}
+
+func (x *TenantDeleteResponse) GetWarnings() []string {
+	if x != nil {
+		return x.Warnings
 	}
 	return nil
 }
@@ -932,7 +956,7 @@ const file_tenants_proto_rawDesc = "" +
 	"\atenants\x18\x01 \x03(\v2\x17.pontoonpb.TenantStatusR\atenants\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x03R\brevision\x12\x16\n" +
 	"\x06errors\x18\x03 \x03(\tR\x06errors\x12\x1a\n" +
-	"\bwarnings\x18\x04 \x03(\tR\bwarnings\"\x88\x03\n" +
+	"\bwarnings\x18\x04 \x03(\tR\bwarnings\"\xde\x03\n" +
 	"\fTenantStatus\x12-\n" +
 	"\x06tenant\x18\x01 \x01(\v2\x15.pontoonpb.AuthTenantR\x06tenant\x12\x14\n" +
 	"\x05label\x18\x02 \x01(\tR\x05label\x12\x14\n" +
@@ -946,7 +970,9 @@ const file_tenants_proto_rawDesc = "" +
 	"\x06leases\x18\n" +
 	" \x01(\x03R\x06leases\x12+\n" +
 	"\x04load\x18\v \x01(\v2\x17.pontoonpb.UserUsageRowR\x04load\x127\n" +
-	"\tadoptions\x18\f \x03(\v2\x19.pontoonpb.TenantAdoptionR\tadoptions\"h\n" +
+	"\tadoptions\x18\f \x03(\v2\x19.pontoonpb.TenantAdoptionR\tadoptions\x12-\n" +
+	"\x12unavailable_ranges\x18\r \x03(\x04R\x11unavailableRanges\x12%\n" +
+	"\x0eranges_unknown\x18\x0e \x01(\bR\rrangesUnknown\"h\n" +
 	"\x0eTenantAdoption\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05phase\x18\x02 \x01(\tR\x05phase\x12\x16\n" +
@@ -955,13 +981,14 @@ const file_tenants_proto_rawDesc = "" +
 	"\x13TenantDeleteRequest\x12\x16\n" +
 	"\x06tenant\x18\x01 \x01(\tR\x06tenant\x12\x18\n" +
 	"\apreview\x18\x02 \x01(\bR\apreview\x123\n" +
-	"\tpreviewed\x18\x03 \x01(\v2\x15.pontoonpb.AuthTenantR\tpreviewed\"\xab\x01\n" +
+	"\tpreviewed\x18\x03 \x01(\v2\x15.pontoonpb.AuthTenantR\tpreviewed\"\xc7\x01\n" +
 	"\x14TenantDeleteResponse\x12-\n" +
 	"\x06tenant\x18\x01 \x01(\v2\x15.pontoonpb.AuthTenantR\x06tenant\x12\x12\n" +
 	"\x04keys\x18\x02 \x01(\x03R\x04keys\x12\x16\n" +
 	"\x06leases\x18\x03 \x01(\x03R\x06leases\x12\x1a\n" +
 	"\bsettings\x18\x04 \x03(\tR\bsettings\x12\x1c\n" +
-	"\tadoptions\x18\x05 \x03(\tR\tadoptions\"a\n" +
+	"\tadoptions\x18\x05 \x03(\tR\tadoptions\x12\x1a\n" +
+	"\bwarnings\x18\x06 \x03(\tR\bwarnings\"a\n" +
 	"\x17TenantRaiseStartRequest\x12\x16\n" +
 	"\x06prefix\x18\x01 \x01(\fR\x06prefix\x12\x18\n" +
 	"\acreated\x18\x02 \x01(\x03R\acreated\x12\x14\n" +

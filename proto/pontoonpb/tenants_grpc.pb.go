@@ -37,7 +37,7 @@ type TenantsClient interface {
 	TenantCreate(ctx context.Context, in *TenantCreateRequest, opts ...grpc.CallOption) (*TenantCreateResponse, error)
 	// TenantList returns all tenants, or one, optionally with their usage.
 	TenantList(ctx context.Context, in *TenantListRequest, opts ...grpc.CallOption) (*TenantListResponse, error)
-	// TenantDelete deletes a tenant with its users, leases, keys, quotas, adoption records and role.
+	// TenantDelete deletes a tenant with its users, leases, keys, quotas, placement rules, adoption records and role.
 	TenantDelete(ctx context.Context, in *TenantDeleteRequest, opts ...grpc.CallOption) (*TenantDeleteResponse, error)
 	// TenantRaiseStart hides the history below a revision from a tenant and its exports. An adoption's cut calls it.
 	TenantRaiseStart(ctx context.Context, in *TenantRaiseStartRequest, opts ...grpc.CallOption) (*TenantChangeResponse, error)
@@ -101,7 +101,7 @@ type TenantsServer interface {
 	TenantCreate(context.Context, *TenantCreateRequest) (*TenantCreateResponse, error)
 	// TenantList returns all tenants, or one, optionally with their usage.
 	TenantList(context.Context, *TenantListRequest) (*TenantListResponse, error)
-	// TenantDelete deletes a tenant with its users, leases, keys, quotas, adoption records and role.
+	// TenantDelete deletes a tenant with its users, leases, keys, quotas, placement rules, adoption records and role.
 	TenantDelete(context.Context, *TenantDeleteRequest) (*TenantDeleteResponse, error)
 	// TenantRaiseStart hides the history below a revision from a tenant and its exports. An adoption's cut calls it.
 	TenantRaiseStart(context.Context, *TenantRaiseStartRequest) (*TenantChangeResponse, error)

@@ -534,6 +534,7 @@ type AuthTenant struct {
 	StartsEmpty   bool                   `protobuf:"varint,5,opt,name=starts_empty,json=startsEmpty,proto3" json:"starts_empty,omitempty"` // its whole history follows start, so revision 1 stands for start
 	Members       []string               `protobuf:"bytes,6,rep,name=members,proto3" json:"members,omitempty"`                             // sorted; a deleted user remains a member, and gets the namespace back if it is added again
 	Deleting      bool                   `protobuf:"varint,7,opt,name=deleting,proto3" json:"deleting,omitempty"`
+	PastRoles     []*AuthPastRoles       `protobuf:"bytes,8,rep,name=past_roles,json=pastRoles,proto3" json:"past_roles,omitempty"` // of the members that have lost a role, or were deleted with one
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -617,6 +618,119 @@ func (x *AuthTenant) GetDeleting() bool {
 	return false
 }
 
+func (x *AuthTenant) GetPastRoles() []*AuthPastRoles {
+	if x != nil {
+		return x.PastRoles
+	}
+	return nil
+}
+
+// AuthPastRoles are the roles that a member of a tenant has held, apart from those that have been deleted since.
+type AuthPastRoles struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	User          string                 `protobuf:"bytes,1,opt,name=user,proto3" json:"user,omitempty"`
+	Roles         []string               `protobuf:"bytes,2,rep,name=roles,proto3" json:"roles,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AuthPastRoles) Reset() {
+	*x = AuthPastRoles{}
+	mi := &file_users_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AuthPastRoles) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AuthPastRoles) ProtoMessage() {}
+
+func (x *AuthPastRoles) ProtoReflect() protoreflect.Message {
+	mi := &file_users_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AuthPastRoles.ProtoReflect.Descriptor instead.
+func (*AuthPastRoles) Descriptor() ([]byte, []int) {
+	return file_users_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *AuthPastRoles) GetUser() string {
+	if x != nil {
+		return x.User
+	}
+	return ""
+}
+
+func (x *AuthPastRoles) GetRoles() []string {
+	if x != nil {
+		return x.Roles
+	}
+	return nil
+}
+
+// AuthDeletedNames remembers the users of deleted tenants, whose certificates may still be valid.
+type AuthDeletedNames struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Hashes        []uint64               `protobuf:"fixed64,1,rep,packed,name=hashes,proto3" json:"hashes,omitempty"` // the first eight bytes of each name's SHA-256, oldest first
+	Overflowed    bool                   `protobuf:"varint,2,opt,name=overflowed,proto3" json:"overflowed,omitempty"` // older names have been dropped
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AuthDeletedNames) Reset() {
+	*x = AuthDeletedNames{}
+	mi := &file_users_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AuthDeletedNames) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AuthDeletedNames) ProtoMessage() {}
+
+func (x *AuthDeletedNames) ProtoReflect() protoreflect.Message {
+	mi := &file_users_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AuthDeletedNames.ProtoReflect.Descriptor instead.
+func (*AuthDeletedNames) Descriptor() ([]byte, []int) {
+	return file_users_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *AuthDeletedNames) GetHashes() []uint64 {
+	if x != nil {
+		return x.Hashes
+	}
+	return nil
+}
+
+func (x *AuthDeletedNames) GetOverflowed() bool {
+	if x != nil {
+		return x.Overflowed
+	}
+	return false
+}
+
 type AuthRole struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -628,7 +742,7 @@ type AuthRole struct {
 
 func (x *AuthRole) Reset() {
 	*x = AuthRole{}
-	mi := &file_users_proto_msgTypes[7]
+	mi := &file_users_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -640,7 +754,7 @@ func (x *AuthRole) String() string {
 func (*AuthRole) ProtoMessage() {}
 
 func (x *AuthRole) ProtoReflect() protoreflect.Message {
-	mi := &file_users_proto_msgTypes[7]
+	mi := &file_users_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -653,7 +767,7 @@ func (x *AuthRole) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuthRole.ProtoReflect.Descriptor instead.
 func (*AuthRole) Descriptor() ([]byte, []int) {
-	return file_users_proto_rawDescGZIP(), []int{7}
+	return file_users_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *AuthRole) GetName() string {
@@ -688,7 +802,7 @@ type AuthPermission struct {
 
 func (x *AuthPermission) Reset() {
 	*x = AuthPermission{}
-	mi := &file_users_proto_msgTypes[8]
+	mi := &file_users_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -700,7 +814,7 @@ func (x *AuthPermission) String() string {
 func (*AuthPermission) ProtoMessage() {}
 
 func (x *AuthPermission) ProtoReflect() protoreflect.Message {
-	mi := &file_users_proto_msgTypes[8]
+	mi := &file_users_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -713,7 +827,7 @@ func (x *AuthPermission) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuthPermission.ProtoReflect.Descriptor instead.
 func (*AuthPermission) Descriptor() ([]byte, []int) {
-	return file_users_proto_rawDescGZIP(), []int{8}
+	return file_users_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *AuthPermission) GetType() int32 {
@@ -749,13 +863,14 @@ type AuthDelta struct {
 	Next           uint64                 `protobuf:"varint,7,opt,name=next,proto3" json:"next,omitempty"` // of a part: where the next one begins; 0: this is the last
 	Tenants        []*AuthTenant          `protobuf:"bytes,8,rep,name=tenants,proto3" json:"tenants,omitempty"`
 	DeletedTenants [][]byte               `protobuf:"bytes,9,rep,name=deleted_tenants,json=deletedTenants,proto3" json:"deleted_tenants,omitempty"` // prefixes
+	DeletedNames   *AuthDeletedNames      `protobuf:"bytes,10,opt,name=deleted_names,json=deletedNames,proto3" json:"deleted_names,omitempty"`      // all of them; absent: unchanged
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
 
 func (x *AuthDelta) Reset() {
 	*x = AuthDelta{}
-	mi := &file_users_proto_msgTypes[9]
+	mi := &file_users_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -767,7 +882,7 @@ func (x *AuthDelta) String() string {
 func (*AuthDelta) ProtoMessage() {}
 
 func (x *AuthDelta) ProtoReflect() protoreflect.Message {
-	mi := &file_users_proto_msgTypes[9]
+	mi := &file_users_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -780,7 +895,7 @@ func (x *AuthDelta) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuthDelta.ProtoReflect.Descriptor instead.
 func (*AuthDelta) Descriptor() ([]byte, []int) {
-	return file_users_proto_rawDescGZIP(), []int{9}
+	return file_users_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *AuthDelta) GetWhole() bool {
@@ -846,6 +961,13 @@ func (x *AuthDelta) GetDeletedTenants() [][]byte {
 	return nil
 }
 
+func (x *AuthDelta) GetDeletedNames() *AuthDeletedNames {
+	if x != nil {
+		return x.DeletedNames
+	}
+	return nil
+}
+
 var File_users_proto protoreflect.FileDescriptor
 
 const file_users_proto_rawDesc = "" +
@@ -897,7 +1019,7 @@ const file_users_proto_rawDesc = "" +
 	"\x05roles\x18\x04 \x03(\tR\x05roles\x12\x14\n" +
 	"\x05since\x18\x05 \x01(\x04R\x05since\x12\x18\n" +
 	"\achanged\x18\x06 \x01(\x04R\achanged\x12\x1c\n" +
-	"\tnamespace\x18\a \x01(\fR\tnamespace\"\xc1\x01\n" +
+	"\tnamespace\x18\a \x01(\fR\tnamespace\"\xfa\x01\n" +
 	"\n" +
 	"AuthTenant\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
@@ -906,7 +1028,17 @@ const file_users_proto_rawDesc = "" +
 	"\x05start\x18\x04 \x01(\x03R\x05start\x12!\n" +
 	"\fstarts_empty\x18\x05 \x01(\bR\vstartsEmpty\x12\x18\n" +
 	"\amembers\x18\x06 \x03(\tR\amembers\x12\x1a\n" +
-	"\bdeleting\x18\a \x01(\bR\bdeleting\"u\n" +
+	"\bdeleting\x18\a \x01(\bR\bdeleting\x127\n" +
+	"\n" +
+	"past_roles\x18\b \x03(\v2\x18.pontoonpb.AuthPastRolesR\tpastRoles\"9\n" +
+	"\rAuthPastRoles\x12\x12\n" +
+	"\x04user\x18\x01 \x01(\tR\x04user\x12\x14\n" +
+	"\x05roles\x18\x02 \x03(\tR\x05roles\"J\n" +
+	"\x10AuthDeletedNames\x12\x16\n" +
+	"\x06hashes\x18\x01 \x03(\x06R\x06hashes\x12\x1e\n" +
+	"\n" +
+	"overflowed\x18\x02 \x01(\bR\n" +
+	"overflowed\"u\n" +
 	"\bAuthRole\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12;\n" +
 	"\vpermissions\x18\x02 \x03(\v2\x19.pontoonpb.AuthPermissionR\vpermissions\x12\x18\n" +
@@ -914,7 +1046,7 @@ const file_users_proto_rawDesc = "" +
 	"\x0eAuthPermission\x12\x12\n" +
 	"\x04type\x18\x01 \x01(\x05R\x04type\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12\x1b\n" +
-	"\trange_end\x18\x03 \x01(\fR\brangeEnd\"\xdb\x02\n" +
+	"\trange_end\x18\x03 \x01(\fR\brangeEnd\"\x9d\x03\n" +
 	"\tAuthDelta\x12\x14\n" +
 	"\x05whole\x18\x01 \x01(\bR\x05whole\x12*\n" +
 	"\x05state\x18\x02 \x01(\v2\x14.pontoonpb.AuthStateR\x05state\x12)\n" +
@@ -924,7 +1056,9 @@ const file_users_proto_rawDesc = "" +
 	"\rdeleted_roles\x18\x06 \x03(\tR\fdeletedRoles\x12\x12\n" +
 	"\x04next\x18\a \x01(\x04R\x04next\x12/\n" +
 	"\atenants\x18\b \x03(\v2\x15.pontoonpb.AuthTenantR\atenants\x12'\n" +
-	"\x0fdeleted_tenants\x18\t \x03(\fR\x0edeletedTenantsB/Z-github.com/pontoon-kv/pontoon/proto/pontoonpbb\x06proto3"
+	"\x0fdeleted_tenants\x18\t \x03(\fR\x0edeletedTenants\x12@\n" +
+	"\rdeleted_names\x18\n" +
+	" \x01(\v2\x1b.pontoonpb.AuthDeletedNamesR\fdeletedNamesB/Z-github.com/pontoon-kv/pontoon/proto/pontoonpbb\x06proto3"
 
 var (
 	file_users_proto_rawDescOnce sync.Once
@@ -938,35 +1072,39 @@ func file_users_proto_rawDescGZIP() []byte {
 	return file_users_proto_rawDescData
 }
 
-var file_users_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
+var file_users_proto_msgTypes = make([]protoimpl.MessageInfo, 13)
 var file_users_proto_goTypes = []any{
-	(*AuthCommand)(nil),    // 0: pontoonpb.AuthCommand
-	(*TenantStart)(nil),    // 1: pontoonpb.TenantStart
-	(*AuthCaller)(nil),     // 2: pontoonpb.AuthCaller
-	(*AuthState)(nil),      // 3: pontoonpb.AuthState
-	(*AuthChange)(nil),     // 4: pontoonpb.AuthChange
-	(*AuthUser)(nil),       // 5: pontoonpb.AuthUser
-	(*AuthTenant)(nil),     // 6: pontoonpb.AuthTenant
-	(*AuthRole)(nil),       // 7: pontoonpb.AuthRole
-	(*AuthPermission)(nil), // 8: pontoonpb.AuthPermission
-	(*AuthDelta)(nil),      // 9: pontoonpb.AuthDelta
-	nil,                    // 10: pontoonpb.AuthCommand.SettingsEntry
+	(*AuthCommand)(nil),      // 0: pontoonpb.AuthCommand
+	(*TenantStart)(nil),      // 1: pontoonpb.TenantStart
+	(*AuthCaller)(nil),       // 2: pontoonpb.AuthCaller
+	(*AuthState)(nil),        // 3: pontoonpb.AuthState
+	(*AuthChange)(nil),       // 4: pontoonpb.AuthChange
+	(*AuthUser)(nil),         // 5: pontoonpb.AuthUser
+	(*AuthTenant)(nil),       // 6: pontoonpb.AuthTenant
+	(*AuthPastRoles)(nil),    // 7: pontoonpb.AuthPastRoles
+	(*AuthDeletedNames)(nil), // 8: pontoonpb.AuthDeletedNames
+	(*AuthRole)(nil),         // 9: pontoonpb.AuthRole
+	(*AuthPermission)(nil),   // 10: pontoonpb.AuthPermission
+	(*AuthDelta)(nil),        // 11: pontoonpb.AuthDelta
+	nil,                      // 12: pontoonpb.AuthCommand.SettingsEntry
 }
 var file_users_proto_depIdxs = []int32{
 	2,  // 0: pontoonpb.AuthCommand.caller:type_name -> pontoonpb.AuthCaller
 	1,  // 1: pontoonpb.AuthCommand.start:type_name -> pontoonpb.TenantStart
-	10, // 2: pontoonpb.AuthCommand.settings:type_name -> pontoonpb.AuthCommand.SettingsEntry
+	12, // 2: pontoonpb.AuthCommand.settings:type_name -> pontoonpb.AuthCommand.SettingsEntry
 	4,  // 3: pontoonpb.AuthState.changes:type_name -> pontoonpb.AuthChange
-	8,  // 4: pontoonpb.AuthRole.permissions:type_name -> pontoonpb.AuthPermission
-	3,  // 5: pontoonpb.AuthDelta.state:type_name -> pontoonpb.AuthState
-	5,  // 6: pontoonpb.AuthDelta.users:type_name -> pontoonpb.AuthUser
-	7,  // 7: pontoonpb.AuthDelta.roles:type_name -> pontoonpb.AuthRole
-	6,  // 8: pontoonpb.AuthDelta.tenants:type_name -> pontoonpb.AuthTenant
-	9,  // [9:9] is the sub-list for method output_type
-	9,  // [9:9] is the sub-list for method input_type
-	9,  // [9:9] is the sub-list for extension type_name
-	9,  // [9:9] is the sub-list for extension extendee
-	0,  // [0:9] is the sub-list for field type_name
+	7,  // 4: pontoonpb.AuthTenant.past_roles:type_name -> pontoonpb.AuthPastRoles
+	10, // 5: pontoonpb.AuthRole.permissions:type_name -> pontoonpb.AuthPermission
+	3,  // 6: pontoonpb.AuthDelta.state:type_name -> pontoonpb.AuthState
+	5,  // 7: pontoonpb.AuthDelta.users:type_name -> pontoonpb.AuthUser
+	9,  // 8: pontoonpb.AuthDelta.roles:type_name -> pontoonpb.AuthRole
+	6,  // 9: pontoonpb.AuthDelta.tenants:type_name -> pontoonpb.AuthTenant
+	8,  // 10: pontoonpb.AuthDelta.deleted_names:type_name -> pontoonpb.AuthDeletedNames
+	11, // [11:11] is the sub-list for method output_type
+	11, // [11:11] is the sub-list for method input_type
+	11, // [11:11] is the sub-list for extension type_name
+	11, // [11:11] is the sub-list for extension extendee
+	0,  // [0:11] is the sub-list for field type_name
 }
 
 func init() { file_users_proto_init() }
@@ -980,7 +1118,7 @@ func file_users_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_users_proto_rawDesc), len(file_users_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   11,
+			NumMessages:   13,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
