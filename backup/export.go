@@ -12,7 +12,9 @@ import (
 // the operator's snapshots, and drop one that waits to be resumed.
 func (s *Service) export(ctx context.Context, t *pontoonpb.AuthTenant, use func(*Snapshot) error) error {
 	return s.exports.run(ctx, string(t.Prefix), func() error {
-		snap, err := s.make(ctx, &Options{Scope: Scope{Prefix: string(t.Prefix), Namespace: true}, Tenant: t})
+		own := &turn{s: s, slot: s.exports.slot}
+		defer own.release()
+		snap, err := s.make(ctx, own, &Options{Scope: Scope{Prefix: string(t.Prefix), Namespace: true}, Tenant: t})
 		if err != nil {
 			return err
 		}
@@ -22,7 +24,7 @@ func (s *Service) export(ctx context.Context, t *pontoonpb.AuthTenant, use func(
 	})
 }
 
-// exportQueue runs one export at a time. Only one per tenant waits for the slot, so tenants take turns.
+// exportQueue lets only one export per tenant use or wait for the slot, so tenants take turns.
 type exportQueue struct {
 	slot chan struct{}
 
@@ -39,13 +41,7 @@ func (q *exportQueue) run(ctx context.Context, prefix string, export func() erro
 		}
 	}
 	defer q.leave(prefix)
-	select {
-	case q.slot <- struct{}{}:
-		defer func() { <-q.slot }()
-		return export()
-	case <-ctx.Done():
-		return ctx.Err()
-	}
+	return export()
 }
 
 // enter queues a tenant and returns nil, or returns the channel of its earlier export.

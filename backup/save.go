@@ -39,8 +39,9 @@ type Snapshot struct {
 	layout  etcdfile.Layout
 }
 
-// save reads a cut into a sorter.
-func (s *Service) save(ctx context.Context, c *cut, sorted *sorter, o *Options) (_ *Snapshot, err error) {
+// save reads a cut into the sorter of a turn.
+func (s *Service) save(ctx context.Context, c *cut, own *turn, o *Options) (_ *Snapshot, err error) {
+	sorted := own.sorted
 	var auth etcdfile.Auth
 	if s.cfg.Auth != nil {
 		if auth, err = s.cfg.Auth(ctx); err != nil {
@@ -77,7 +78,11 @@ func (s *Service) save(ctx context.Context, c *cut, sorted *sorter, o *Options) 
 		return nil, status.Errorf(codes.InvalidArgument, "pontoon: no key or namespace has the prefix %q: check its spelling", o.Scope.Prefix)
 	}
 	// A lease that is granted later than this has no key in the cut.
-	records, err := s.cfg.Leases(ctx)
+	var records []etcdfile.Lease
+	err = own.await(ctx, func() (err error) {
+		records, err = s.cfg.Leases(ctx)
+		return err
+	})
 	if err != nil {
 		return nil, err
 	}

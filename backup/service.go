@@ -106,7 +106,7 @@ func (s *Service) Close() error {
 
 // sort makes a sorter, which is the caller's to close. It waits for the memory that the sorter takes.
 func (s *Service) sort(ctx context.Context) (*sorter, error) {
-	g, err := s.cfg.Memory.Take(ctx, budget.Backups, budget.Flow{}, int64(s.cfg.MemoryBytes))
+	g, err := s.sortMemory(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -123,6 +123,10 @@ func (s *Service) sort(ctx context.Context) (*sorter, error) {
 		return nil, errors.Join(err, sorted.close())
 	}
 	return sorted, nil
+}
+
+func (s *Service) sortMemory(ctx context.Context) (budget.Grant, error) {
+	return s.cfg.Memory.Take(ctx, budget.Backups, budget.Flow{}, int64(s.cfg.MemoryBytes))
 }
 
 func (s *Service) enough(need, free int64) error {
@@ -154,26 +158,17 @@ type Options struct {
 const keptFor = 10 * time.Minute
 
 // Snapshot makes a snapshot of the cluster and passes it to use. Snapshots are made one after the
-// other. A snapshot contains everything that was acknowledged before its turn came.
+// other, but one that waits for a range lets others pass. A snapshot contains everything that was acknowledged before its turn came.
 func (s *Service) Snapshot(ctx context.Context, o Options, use func(*Snapshot) error) error {
 	if o.Tenant != nil {
 		return s.export(ctx, o.Tenant, use)
 	}
-	select {
-	case s.saving <- struct{}{}:
-		defer func() { <-s.saving }()
-	case <-ctx.Done():
-		return ctx.Err()
+	own := &turn{s: s, slot: s.saving}
+	defer own.release()
+	if err := own.take(ctx); err != nil {
+		return err
 	}
-	var snap *Snapshot
-	if k := s.kept; k != nil {
-		s.kept = nil
-		k.end()
-		if snap = k.snap; snap.ID != o.Resume || snap.scope != o.Scope {
-			s.drop(snap)
-			snap = nil
-		}
-	}
+	snap := s.takeKept(o)
 	if snap == nil {
 		if o.Resume != 0 {
 			return status.Errorf(codes.FailedPrecondition,
@@ -184,7 +179,10 @@ func (s *Service) Snapshot(ctx context.Context, o Options, use func(*Snapshot) e
 			return s.local(ctx, o.Progress, use)
 		}
 		var err error
-		if snap, err = s.make(ctx, &o); local && NoQuorum(err) {
+		if snap, err = s.make(ctx, own, &o); local && NoQuorum(err) {
+			if err := own.take(ctx); err != nil {
+				return err
+			}
 			return s.local(ctx, o.Progress, use)
 		} else if err != nil {
 			return err
@@ -197,11 +195,27 @@ func (s *Service) Snapshot(ctx context.Context, o Options, use func(*Snapshot) e
 		s.drop(snap)
 		return err
 	}
+	s.takeKept(Options{}) // of a snapshot that has passed this one
 	wait, end := context.WithCancel(s.ctx)
 	k := &kept{snap, end}
 	s.kept = k
 	s.wg.Go(func() { s.forget(wait, k) })
 	return err
+}
+
+// takeKept returns the kept snapshot if o resumes it, and otherwise drops it. The caller holds the saving semaphore.
+func (s *Service) takeKept(o Options) *Snapshot {
+	k := s.kept
+	if k == nil {
+		return nil
+	}
+	s.kept = nil
+	k.end()
+	if k.snap.ID != o.Resume || k.snap.scope != o.Scope {
+		s.drop(k.snap)
+		return nil
+	}
+	return k.snap
 }
 
 // forget drops a snapshot that was not resumed in time.
@@ -222,8 +236,11 @@ func (s *Service) drop(snap *Snapshot) {
 	}
 }
 
-// make reads the cluster into sorted runs. The caller holds the saving semaphore, or the slot for exports.
-func (s *Service) make(ctx context.Context, o *Options) (*Snapshot, error) {
+// make reads the cluster into sorted runs. If it succeeds, the turn is held.
+func (s *Service) make(ctx context.Context, own *turn, o *Options) (*Snapshot, error) {
+	if err := own.take(ctx); err != nil {
+		return nil, err
+	}
 	if s.cfg.Space != nil && o.Scope.whole() { // a tenant's size is unknown here, but the sorter checks before each spill
 		free, data := s.cfg.Space()
 		if err := s.enough(data, free); err != nil {
@@ -234,7 +251,9 @@ func (s *Service) make(ctx context.Context, o *Options) (*Snapshot, error) {
 	if err != nil {
 		return nil, err
 	}
-	snap, err := s.read(ctx, sorted, o)
+	own.sorted = sorted
+	snap, err := s.read(ctx, own, o)
+	own.sorted = nil
 	if err != nil {
 		return nil, errors.Join(err, sorted.close())
 	}
@@ -242,15 +261,15 @@ func (s *Service) make(ctx context.Context, o *Options) (*Snapshot, error) {
 }
 
 // read reads the cluster. Its history is held only while ranges are read.
-func (s *Service) read(ctx context.Context, sorted *sorter, o *Options) (*Snapshot, error) {
-	c, err := openCut(ctx, s.cfg.Cluster, s.cfg.Logger, "a snapshot")
+func (s *Service) read(ctx context.Context, own *turn, o *Options) (*Snapshot, error) {
+	c, err := openCut(ctx, inTurn{s.cfg.Cluster, own}, s.cfg.Logger, "a snapshot")
 	if err != nil {
 		return nil, err
 	}
 	defer c.close()
 	begun := time.Now()
-	snap, err := s.save(ctx, c, sorted, o)
-	s.metrics.did(phaseRead, begun, sorted.bytes)
+	snap, err := s.save(ctx, c, own, o)
+	s.metrics.did(phaseRead, begun, own.sorted.bytes)
 	return snap, heldTooShort(err)
 }
 

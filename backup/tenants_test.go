@@ -82,7 +82,13 @@ func TestTenantsTakeTurns(t *testing.T) {
 		var wg sync.WaitGroup
 		for _, name := range []string{"a", "a", "a", "b"} {
 			wg.Go(func() {
-				_ = q.run(t.Context(), name, func() error { time.Sleep(time.Second); order = append(order, name); return nil })
+				_ = q.run(t.Context(), name, func() error {
+					q.slot <- struct{}{}
+					defer func() { <-q.slot }()
+					time.Sleep(time.Second)
+					order = append(order, name)
+					return nil
+				})
 			})
 			synctest.Wait()
 		}

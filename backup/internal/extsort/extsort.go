@@ -91,6 +91,15 @@ func (s *Sorter) spill() error {
 	return nil
 }
 
+// Evict moves the buffered records to disk, and frees the memory of the buffer.
+func (s *Sorter) Evict() (err error) {
+	if len(s.active.index) > 0 {
+		err = s.spill()
+	}
+	s.active = &buffer{}
+	return err
+}
+
 // wait returns the result of the write in flight, if there is one.
 func (s *Sorter) wait() error {
 	if s.written == nil {

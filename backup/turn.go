@@ -1,0 +1,117 @@
+package backup
+
+import (
+	"context"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/internal/budget"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/storage/kvevent"
+)
+
+// turnPatience is how long a snapshot keeps its turn while the cluster does not respond.
+const turnPatience = time.Second
+
+// turn is a snapshot's use of a shared slot, and of the memory for sorting. It gives up both while it waits for a range,
+// so that the outage does not delay the snapshots of other keys, and then continues where it stopped.
+type turn struct {
+	s       *Service
+	slot    chan struct{} // semaphore of capacity 1
+	held    bool
+	sorted  *sorter   // set while the cluster is read
+	stalled time.Time // since when the reads have made no progress; zero: they have
+	err     error     // of moving the sorter's buffer to disk
+}
+
+// take waits for the slot and the memory, unless the snapshot has them.
+func (t *turn) take(ctx context.Context) (err error) {
+	if t.held || t.err != nil {
+		return t.err
+	}
+	select {
+	case t.slot <- struct{}{}:
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+	if t.sorted != nil {
+		if t.sorted.memory, err = t.s.sortMemory(ctx); err != nil {
+			<-t.slot
+			return err
+		}
+	}
+	t.held = true
+	return nil
+}
+
+// release undoes take, if that is necessary.
+func (t *turn) release() {
+	if !t.held {
+		return
+	}
+	if t.sorted != nil {
+		t.err = t.sorted.sorted.Evict()
+		t.sorted.memory.Done()
+		t.sorted.memory = budget.Grant{}
+	}
+	t.held = false
+	<-t.slot
+}
+
+// await makes a call that may wait for quorum, and that must not use the sorter. If it succeeds, the turn is held.
+func (t *turn) await(ctx context.Context, call func() error) error {
+	if t.stalled.IsZero() {
+		t.stalled = time.Now()
+	}
+	patience := turnPatience - time.Since(t.stalled)
+	if patience <= 0 {
+		t.release()
+	}
+	released := make(chan struct{})
+	timer := time.AfterFunc(patience, func() { t.release(); close(released) })
+	err := call()
+	if !timer.Stop() {
+		<-released
+	}
+	if err != nil {
+		return err
+	}
+	return t.take(ctx)
+}
+
+// inTurn is the Cluster of a snapshot that has a turn.
+type inTurn struct {
+	Cluster
+	turn *turn
+}
+
+// Locate implements Cluster.
+func (c inTurn) Locate(ctx context.Context, span ids.Span) (ds []*ids.Descriptor, err error) {
+	err = c.turn.await(ctx, func() error {
+		ds, err = c.Cluster.Locate(ctx, span)
+		return err
+	})
+	return ds, err
+}
+
+// Resolved implements Cluster.
+func (c inTurn) Resolved(ctx context.Context, d *ids.Descriptor, at ids.Revision) (index uint64, err error) {
+	err = c.turn.await(ctx, func() error {
+		index, err = c.Cluster.Resolved(ctx, d, at)
+		return err
+	})
+	return index, err
+}
+
+// History implements Cluster.
+func (c inTurn) History(
+	ctx context.Context, d *ids.Descriptor, span ids.Span, floor, to ids.Revision, index uint64, fn func(*kvevent.Event) bool,
+) error {
+	if err := c.turn.take(ctx); err != nil {
+		return err
+	}
+	err := c.Cluster.History(ctx, d, span, floor, to, index, fn)
+	if err == nil {
+		c.turn.stalled = time.Time{}
+	}
+	return err
+}
