@@ -122,7 +122,7 @@ func (s *reports) addUpLocked(now time.Duration, k *catalog.Catalog, listening b
 		sums[l.name] = &pontoonpb.QuotaState{Quota: l.name, Id: id, Limits: l.value, Counting: listening}
 	}
 	q.idKey = idKey
-	counted := map[string]bool{}
+	counted, inherited := map[string]bool{}, map[string]bool{}
 	var leaseRanges []*ids.Descriptor
 	for id, r := range s.ranges {
 		d := k.Range(id)
@@ -142,7 +142,9 @@ func (s *reports) addUpLocked(now time.Duration, k *catalog.Catalog, listening b
 			leaseRanges = append(leaseRanges, d)
 		}
 		for _, u := range r.report.GetQuotas() {
-			if sum := sums[u.GetQuota()]; sum != nil {
+			if sum := sums[u.GetQuota()]; sum != nil && ofPredecessor(k, u) {
+				sum.Counting, inherited[u.GetQuota()] = true, true
+			} else if sum != nil {
 				counted[u.GetQuota()] = true
 				sum.Bytes += u.GetBytes()
 				sum.Keys += u.GetKeys()
@@ -176,9 +178,18 @@ func (s *reports) addUpLocked(now time.Duration, k *catalog.Catalog, listening b
 		if was != nil {
 			full = was.GetFull()
 		}
+		if inherited[name] {
+			full = uint32(quota.HasSpace)
+		}
 		sum.Full = uint32(levelOf(&q.list[i].Quota, quota.Level(full), sum))
 		q.states[name] = sum
 	}
+}
+
+// ofPredecessor reports whether a node has measured a tenant's prefix before it knew of that tenant.
+func ofPredecessor(k *catalog.Catalog, u *pontoonpb.QuotaUse) bool {
+	t := k.Auth().Tenant([]byte(quota.PrefixOf(u.GetQuota())))
+	return u.GetTenantStart() != 0 && max(u.GetTenantStart(), 0) < t.GetCreated()
 }
 
 // addUpLeasesLocked adds up the reports of lease ranges. If there are several, each needs the counts of the others.

@@ -1,8 +1,10 @@
 package rangegroup
 
 import (
+	"cmp"
 	"context"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
@@ -16,7 +18,14 @@ type quotaAccounts struct {
 	sync.Mutex
 	table   *rangestats.Table // a snapshot or a merge brings history of unknown age, so the accounts start over
 	span    ids.Span
-	byQuota map[string]rangestats.TenantAccount
+	byQuota map[string]quotaAccount
+
+	scanning atomic.Bool // an inheritance is being measured
+}
+
+type quotaAccount struct {
+	rangestats.TenantAccount
+	inheritance *inheritance // nil: it was not needed
 }
 
 // QuotaUses returns what a local replica has under each quota. For a new quota, the buckets at the ends of its prefix
@@ -60,14 +69,19 @@ func (h *Host) QuotaUses(id ids.RangeID) (uses []*pontoonpb.QuotaUse, known bool
 	if accounts.table != t || !accounts.span.Covers(span) {
 		old = nil
 	}
-	accounts.table, accounts.span, accounts.byQuota = t, span, make(map[string]rangestats.TenantAccount, len(old))
+	accounts.table, accounts.span, accounts.byQuota = t, span, make(map[string]quotaAccount, len(old))
 	for i, m := range measured {
-		account, floor := old[m.Setting], ids.Revision(0)
-		if quotas.TenantFloor != nil {
-			floor = quotas.TenantFloor(ids.EtcdKey(m.Span.Start))
+		account := old[m.Setting]
+		var tenant rangestats.Tenant
+		if quotas.TenantHistory != nil {
+			tenant.Start, tenant.Floor = quotas.TenantHistory(ids.EtcdKey(m.Span.Start))
+		}
+		tenant.Inherited = func() (int64, bool) {
+			return account.inherited(r, m.Span.Intersect(span), tenant.Start, revisions.Collected)
 		}
 		uses = append(uses, &pontoonpb.QuotaUse{
-			Quota: m.Setting, Keys: uint64(max(sums[i].Keys, 0)), Bytes: uint64(account.Charge(sums[i], revisions, floor)),
+			Quota: m.Setting, Keys: uint64(max(sums[i].Keys, 0)), Bytes: uint64(account.Charge(sums[i], revisions, tenant)),
+			TenantStart: cmp.Or(int64(tenant.Start), -1),
 		})
 		accounts.byQuota[m.Setting] = account
 	}

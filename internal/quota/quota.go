@@ -49,6 +49,14 @@ func (q *Quota) Setting() string {
 	return prefixSetting + q.Prefix
 }
 
+// PrefixOf returns the prefix of the quota in a setting, or "" if it has none.
+func PrefixOf(setting string) string {
+	if prefix, ok := strings.CutPrefix(setting, prefixSetting); ok {
+		return prefix
+	}
+	return ""
+}
+
 // Value returns the value of the setting.
 func (q *Quota) Value() []byte {
 	b, err := json.Marshal(q.Limits)

@@ -17,8 +17,8 @@ import (
 // Table is a node's view of the quotas: which are exhausted, and what share of the rates its own clients may use.
 // Without quotas, each check costs one atomic load. A nil Table has no quotas.
 type Table struct {
-	// TenantFloor returns the floor of the tenant that has an etcd key, or 0. It is set before use, and may be nil.
-	TenantFloor func(key []byte) ids.Revision
+	// TenantHistory returns the start and the floor of the tenant that has an etcd key, or 0. It is set before use, and may be nil.
+	TenantHistory func(key []byte) (start, floor ids.Revision)
 
 	view atomic.Pointer[view] // nil: there are no quotas
 	mu   sync.Mutex           // held by Update

@@ -74,12 +74,28 @@ const hiddenDiscount = 4
 // TenantAccount is an Account for a span that may belong to a tenant with its own floor.
 type TenantAccount struct{ stored, visible Account }
 
-// Charge is Account.Charge. floor is the tenant's, or 0.
-func (a *TenantAccount) Charge(s Sum, r Revisions, floor ids.Revision) int64 {
+// Tenant is what a TenantAccount needs to know. The zero value is for a span without a tenant.
+type Tenant struct {
+	Start, Floor ids.Revision
+	// Inherited returns the bytes of the span's history up to Start, if they are known. It may start a scan.
+	Inherited func() (bytes int64, known bool)
+}
+
+// Charge is Account.Charge. History up to the tenant's start is a predecessor's, and free.
+func (a *TenantAccount) Charge(s Sum, r Revisions, t Tenant) int64 {
+	collected := r.Collected >= r.Compacted
+	r.Compacted = max(r.Compacted, t.Start)
 	stored := a.stored.Charge(s, r)
-	if floor == 0 {
+	if t.Floor == 0 {
 		return stored
 	}
-	r.Compacted = max(r.Compacted, floor)
-	return max(a.visible.Charge(s, r), stored/hiddenDiscount)
+	r.Compacted = max(r.Compacted, t.Floor)
+	charge := max(a.visible.Charge(s, r), stored/hiddenDiscount)
+	// The accounts cannot date the history that they began with. If all of it were free, each new leader would lift the limit.
+	if collected && s.Bytes/hiddenDiscount > charge {
+		if inherited, known := t.Inherited(); known {
+			return max(charge, (s.Bytes-inherited)/hiddenDiscount)
+		}
+	}
+	return charge
 }

@@ -33,3 +33,28 @@ func TestCharge(t *testing.T) {
 		}
 	}
 }
+
+// TestSuccessorCharge: a tenant pays for a quarter of the history that it has compacted, and for none of its predecessor's.
+func TestSuccessorCharge(t *testing.T) {
+	var a TenantAccount
+	for i, step := range []struct {
+		sum                  Sum
+		newest, start, floor ids.Revision
+		want                 int64
+	}{
+		{Sum{Live: 4000, Bytes: 4000}, 10, 5, 5, 4000},
+		{Sum{Bytes: 4000}, 11, 5, 5, 4000},
+		{Sum{Bytes: 4000}, 11, 20, 20, 0},
+		{Sum{Live: 10, Bytes: 4400}, 30, 20, 20, 400},
+		{Sum{Live: 10, Bytes: 4400}, 30, 20, 30, 100},
+	} {
+		unknown := Tenant{step.start, step.floor, func() (int64, bool) { return 0, false }}
+		if got := a.Charge(step.sum, Revisions{Newest: step.newest}, unknown); got != step.want {
+			t.Errorf("step %d: charged %d bytes, want %d", i, got, step.want)
+		}
+	}
+	scanned := Tenant{20, 30, func() (int64, bool) { return 4000, true }}
+	if got := new(TenantAccount).Charge(Sum{Live: 10, Bytes: 4400}, Revisions{Newest: 30}, scanned); got != 100 {
+		t.Errorf("a new leader charges %d bytes, want 100", got)
+	}
+}

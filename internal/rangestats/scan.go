@@ -29,6 +29,10 @@ type Builder struct {
 	limit   int64    // of bytes, after which it ends the span at the next boundary
 	bytes   int64
 	last    []byte
+
+	// History gets the bytes of all versions up to HistoryUpTo.
+	HistoryUpTo ids.Revision
+	History     int64
 }
 
 // NewBuilder returns a builder for a whole replica.
@@ -64,6 +68,9 @@ func (u *Builder) Add(key []byte, revision ids.Revision, size int, tombstone boo
 	b := u.buckets[len(u.buckets)-1]
 	if newest && !tombstone {
 		b.Keys, b.Live = b.Keys+1, b.Live+int64(size)
+	}
+	if revision <= u.HistoryUpTo {
+		u.History += int64(size)
 	}
 	u.bytes, b.Bytes = u.bytes+int64(size), b.Bytes+int64(size)
 	b.changed, b.scanned = max(b.changed, revision), b.Bytes

@@ -325,7 +325,7 @@ func (n *Node) openPlacement() (err error) {
 	n.joins = newJoinService(n)
 	n.members = newMembers(n)
 	n.users = newUsers(n)
-	n.quotas.TenantFloor = n.users.TenantFloor
+	n.quotas.TenantHistory = n.users.TenantHistory
 	n.net.Handle(transport.MethodAuthNotice, n.client.HandleAuthNotice)
 	return nil
 }

@@ -146,9 +146,10 @@ func (u *Cache) current(ctx context.Context) (*auth.Copy, error) {
 // Copy implements router.AuthStore.
 func (u *Cache) Copy() *auth.Copy { return u.copy.Load() }
 
-// TenantFloor is for quota.Table.
-func (u *Cache) TenantFloor(key []byte) ids.Revision {
-	return ids.Revision(u.Floors.History(u.Copy().TenantOfKey(key)).Floor())
+// TenantHistory is for quota.Table.
+func (u *Cache) TenantHistory(key []byte) (start, floor ids.Revision) {
+	t := u.Copy().TenantOfKey(key)
+	return ids.Revision(t.GetStart()), ids.Revision(u.Floors.History(t).Floor())
 }
 
 // Heard implements router.AuthStore.
