@@ -150,9 +150,8 @@ func (s *State) userAdd(r *pb.AuthUserAddRequest, start *pontoonpb.TenantStart) 
 		u.Password = hash
 	}
 	e := &edit{users: []*pontoonpb.AuthUser{u}, names: []string{u.GetName()}}
-	if t := s.memberOf(u.Name); t != nil { // without its namespace, a wide role would show it all tenants
-		u.Namespace = t.Prefix
-		return e, s.join(e, u.Name, t.Prefix, cmp.Or(start, &pontoonpb.TenantStart{Prefix: t.Prefix}))
+	if t := s.memberOf(u.Name); t != nil {
+		return e, s.rejoin(e, u, t, cmp.Or(start, &pontoonpb.TenantStart{Prefix: t.Prefix}))
 	}
 	return e, nil
 }

@@ -43,6 +43,7 @@ type Copy struct {
 
 	tenants    map[string]*pontoonpb.AuthTenant // by prefix
 	namespaces bool                             // some user has one
+	deleted    deletedNames
 }
 
 // user is a user of a copy, with what checks need.
@@ -138,7 +139,7 @@ func (c *Copy) Check(id Identity, needs ...Need) error {
 		return nil
 	}
 	u := c.users[id.User]
-	if err := checkAlive(id, u.message()); err != nil {
+	if err := checkAlive(id, u.message(), c.WasDeleted); err != nil {
 		return err
 	}
 	if len(needs) == 0 || u != nil && u.root {
@@ -155,11 +156,11 @@ func (c *Copy) CheckRoot(id Identity) error {
 	if !c.Enabled() {
 		return nil
 	}
-	return checkRoot(id, c.User(id.User))
+	return checkRoot(id, c.User(id.User), c.WasDeleted)
 }
 
 // Alive returns an error if the client has no identity, or if that is over, and nil while auth is off. As in
-// etcd, a client with a certificate has an identity even if there is no such user.
+// etcd, a client with a certificate has an identity even if there is no such user, unless a deleted tenant had the name.
 func (c *Copy) Alive(id Identity) error { return c.Check(id) }
 
 func (u *user) message() *pontoonpb.AuthUser {
@@ -170,10 +171,12 @@ func (u *user) message() *pontoonpb.AuthUser {
 }
 
 // checkAlive checks an identity. u is the user of that name, or nil.
-func checkAlive(id Identity, u *pontoonpb.AuthUser) error {
+func checkAlive(id Identity, u *pontoonpb.AuthUser, wasDeleted func(string) bool) error {
 	switch {
 	case id.User == "":
 		return rpctypes.ErrGRPCUserEmpty
+	case rejectsCertificate(id, u, wasDeleted):
+		return rpctypes.ErrGRPCPermissionDenied
 	case id.Since == Certified:
 		return nil
 	case u == nil, id.Since < u.GetSince():
@@ -183,8 +186,8 @@ func checkAlive(id Identity, u *pontoonpb.AuthUser) error {
 }
 
 // checkRoot returns why a client does not have role root. u is the user of that name, or nil.
-func checkRoot(id Identity, u *pontoonpb.AuthUser) error {
-	if err := checkAlive(id, u); err != nil {
+func checkRoot(id Identity, u *pontoonpb.AuthUser, wasDeleted func(string) bool) error {
+	if err := checkAlive(id, u, wasDeleted); err != nil {
 		return err
 	}
 	if u == nil {
@@ -204,7 +207,10 @@ func (c *Copy) With(d *pontoonpb.AuthDelta) *Copy {
 	}
 	next := &Copy{state: d.GetState(), users: map[string]*user{}, roles: &roles{}}
 	if c != nil && !d.GetWhole() {
-		next.users, next.roles, next.tenants = maps.Clone(c.users), c.roles, c.tenants
+		next.users, next.roles, next.tenants, next.deleted = maps.Clone(c.users), c.roles, c.tenants, c.deleted
+	}
+	if d.GetDeletedNames() != nil {
+		next.deleted = indexDeleted(d.GetDeletedNames())
 	}
 	for _, name := range d.GetDeletedUsers() {
 		delete(next.users, name)

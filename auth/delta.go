@@ -8,7 +8,7 @@ const journalMax = 4 << 20
 // touched says that a user or role was changed or deleted.
 type touched struct {
 	version uint64
-	kind    byte // kindUser, kindRole or kindTenant
+	kind    byte // kindUser, kindRole, kindTenant or kindDeleted
 	name    string
 }
 
@@ -44,6 +44,7 @@ func (s *State) Since(version uint64, have bool) *pontoonpb.AuthDelta {
 	case !have, version < s.journal.start:
 		return &pontoonpb.AuthDelta{
 			Whole: true, State: s.state, Users: sortedUsers(s.users), Roles: sortedRoles(s.roles), Tenants: sortedTenants(s.tenants),
+			DeletedNames: s.deleted,
 		}
 	}
 	d := &pontoonpb.AuthDelta{State: s.state}
@@ -71,6 +72,8 @@ func (s *State) Since(version uint64, have bool) *pontoonpb.AuthDelta {
 			} else {
 				d.DeletedTenants = append(d.DeletedTenants, []byte(t.name))
 			}
+		case kindDeleted:
+			d.DeletedNames = s.deleted
 		case kindRole:
 			if r := s.roles[t.name]; r != nil {
 				d.Roles = append(d.Roles, r)

@@ -12,6 +12,7 @@ import (
 // Record is one key of the replicated state on disk, with its value:
 //
 //	c <version>   AuthChange   8 bytes, big-endian
+//	d             AuthDeletedNames
 //	r <name>      AuthRole
 //	s             AuthState    without changes
 //	t <prefix>    AuthTenant
@@ -25,11 +26,12 @@ type Record struct {
 
 // The kinds of records.
 const (
-	kindChange = 'c'
-	kindRole   = 'r'
-	kindState  = 's'
-	kindTenant = 't'
-	kindUser   = 'u'
+	kindChange  = 'c'
+	kindDeleted = 'd'
+	kindRole    = 'r'
+	kindState   = 's'
+	kindTenant  = 't'
+	kindUser    = 'u'
 )
 
 func recordKey(kind byte, name string) []byte { return append([]byte{kind}, name...) }
@@ -43,6 +45,9 @@ func (s *State) Records() []Record {
 	records := []Record{{Key: []byte{kindState}, Value: s.state}}
 	for _, c := range s.changes {
 		records = append(records, Record{Key: changeKey(c.GetVersion()), Value: c})
+	}
+	if s.deleted != nil {
+		records = append(records, Record{Key: []byte{kindDeleted}, Value: s.deleted})
 	}
 	for _, r := range sortedRoles(s.roles) {
 		records = append(records, Record{Key: recordKey(kindRole, r.GetName()), Value: r})
@@ -66,6 +71,8 @@ func (s *State) Load(key, value []byte) error {
 		return load(key, value, &pontoonpb.AuthChange{}, func(c *pontoonpb.AuthChange) {
 			s.changes = append(s.changes, c)
 		})
+	case kindDeleted:
+		return load(key, value, &pontoonpb.AuthDeletedNames{}, func(d *pontoonpb.AuthDeletedNames) { s.deleted = d })
 	case kindRole:
 		return load(key, value, &pontoonpb.AuthRole{}, func(r *pontoonpb.AuthRole) {
 			s.size += roleWeight(r) - roleWeight(s.roles[r.GetName()])

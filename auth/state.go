@@ -33,6 +33,9 @@ type State struct {
 	size    int                              // weight of all users and roles
 	changes []*pontoonpb.AuthChange          // at most changesMax, oldest first
 	journal journal
+
+	deleted   *pontoonpb.AuthDeletedNames // nil: none
+	release06 bool                        // set during ApplyAsRelease06
 }
 
 // NewState returns the state of a new cluster: auth is off, and there are no users.
@@ -63,6 +66,9 @@ type Result struct {
 func (s *State) Apply(c *pontoonpb.AuthCommand) (Result, []Record) {
 	e, response, err := s.plan(c)
 	if err == nil && e != nil {
+		if !s.release06 {
+			s.trackRoles(e)
+		}
 		err = s.checkSize(e)
 	}
 	var records []Record
@@ -73,6 +79,13 @@ func (s *State) Apply(c *pontoonpb.AuthCommand) (Result, []Record) {
 		records = s.commit(c, e)
 	}
 	return Result{Err: err, Response: response, Fence: s.Fence(), Version: s.Version()}, records
+}
+
+// ApplyAsRelease06 is Apply with the results and records of release 0.6.0, for as long as a replica may run that.
+func (s *State) ApplyAsRelease06(c *pontoonpb.AuthCommand) (Result, []Record) {
+	s.release06 = true
+	defer func() { s.release06 = false }()
+	return s.Apply(c)
 }
 
 // Version counts all changes.
@@ -101,11 +114,12 @@ type edit struct {
 	roles          []*pontoonpb.AuthRole
 	tenants        []*pontoonpb.AuthTenant
 	deletedUsers   []string
-	deletedRole    string                     // "": none
-	deletedTenants []*pontoonpb.AuthTenant    // are deleted before tenants are added
-	state          func(*pontoonpb.AuthState) // changes the next state; may be nil
-	takes          bool                       // some client may do less than before
-	names          []string                   // for the history: what is changed, and how
+	deletedRole    string                      // "": none
+	deletedTenants []*pontoonpb.AuthTenant     // are deleted before tenants are added
+	deletedNames   *pontoonpb.AuthDeletedNames // replaces the record; may be nil
+	state          func(*pontoonpb.AuthState)  // changes the next state; may be nil
+	takes          bool                        // some client may do less than before
+	names          []string                    // for the history: what is changed, and how
 }
 
 // commit makes the change, and returns the changed records.
@@ -153,7 +167,17 @@ func (s *State) commit(c *pontoonpb.AuthCommand, e *edit) (records []Record) {
 		delete(s.roles, e.deletedRole)
 		records = append(records, s.touch(kindRole, e.deletedRole, nil))
 	}
+	if e.deletedNames != nil {
+		s.deleted = e.deletedNames
+		records = append(records, s.touch(kindDeleted, "", s.deleted))
+	}
 	return append(records, s.remember(c, e.names)...)
+}
+
+// commitUpgrade makes a change at the end of an upgrade. etcd's auth revision does not count it.
+func (s *State) commitUpgrade(e *edit) []Record {
+	e.state = func(next *pontoonpb.AuthState) { next.Revision = s.Revision() }
+	return s.commit(&pontoonpb.AuthCommand{Method: "FinishUpgrade"}, e)
 }
 
 // nextRevision is the auth revision after a change.
@@ -244,7 +268,7 @@ func (s *State) checkCaller(c *pontoonpb.AuthCaller) error {
 	if !s.Enabled() || c.GetInternal() {
 		return nil
 	}
-	return checkRoot(Identity{User: c.GetUser(), Since: c.GetSince()}, s.users[c.GetUser()])
+	return checkRoot(Identity{User: c.GetUser(), Since: c.GetSince()}, s.users[c.GetUser()], s.wasDeleted)
 }
 
 // sortedUsers returns users by name, and sortedRoles roles.

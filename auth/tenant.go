@@ -19,6 +19,7 @@ import (
 //   - A user has a namespace if and only if it is a member of the tenant with that prefix.
 //   - Prefixes are disjoint, and no name is a member of two tenants.
 //   - A tenant that is being deleted has no users.
+//   - A tenant with a name ends only through tenantRemove.
 //   - The start of a prefix never decreases, even from one tenant to the next.
 
 func (s *State) tenantAdd(r *pontoonpb.TenantAddCommand, start *pontoonpb.TenantStart) (*edit, error) {
@@ -50,6 +51,9 @@ func (s *State) tenantAdd(r *pontoonpb.TenantAddCommand, start *pontoonpb.Tenant
 	t := &pontoonpb.AuthTenant{Name: name, Prefix: prefix, Members: []string{name}}
 	if err := s.begin(t, start); err != nil {
 		return nil, err
+	}
+	if s.deleted.GetOverflowed() && len(r.GetPasswordHash()) > 0 { // the name may be one that was dropped
+		e.deletedNames = s.withDeleted(t.Members)
 	}
 	e.tenants = append(e.tenants, t)
 	e.roles = []*pontoonpb.AuthRole{{Name: name, Permissions: []*pontoonpb.AuthPermission{
@@ -120,7 +124,24 @@ func (s *State) memberOf(user string) *pontoonpb.AuthTenant {
 func withoutMember(t *pontoonpb.AuthTenant, user string) *pontoonpb.AuthTenant {
 	t = proto.CloneOf(t)
 	t.Members = slices.DeleteFunc(t.Members, func(name string) bool { return name == user })
+	t.PastRoles = slices.DeleteFunc(t.PastRoles, func(p *pontoonpb.AuthPastRoles) bool { return p.User == user })
 	return t
+}
+
+// rejoin extends an edit that adds a deleted member of t again. The user gets its namespace back, because a wide role would
+// otherwise show it all tenants. It leaves t only if nothing remains of its roles and keys.
+func (s *State) rejoin(e *edit, u *pontoonpb.AuthUser, t *pontoonpb.AuthTenant, start *pontoonpb.TenantStart) error {
+	if !s.release06 && tenancy.MayLeave(t, u.Name) {
+		if !bytes.Equal(start.Prefix, t.Prefix) || s.stale(start) {
+			return tenancy.ErrStaleStart
+		}
+		if start.Empty {
+			e.tenants = append(e.tenants, withoutMember(t, u.Name))
+			return nil
+		}
+	}
+	u.Namespace = t.Prefix
+	return s.join(e, u.Name, t.Prefix, start)
 }
 
 // join extends an edit so that a user is a member of the tenant at a prefix, and of no other.
@@ -153,16 +174,19 @@ func (s *State) join(e *edit, user string, prefix []byte, start *pontoonpb.Tenan
 }
 
 // restart hides from a user that joins t the history that may be a predecessor's. The commands for users and namespaces
-// do not say when a tenant ends, so that is inferred from its users and keys.
+// do not say when an unnamed tenant ends, so that is inferred from its users and keys.
 func (s *State) restart(t *pontoonpb.AuthTenant, user string, start *pontoonpb.TenantStart) error {
-	vacant := !s.hasUsers(t, "")
+	vacant, lasts := !s.hasUsers(t, ""), t.Name != "" && !s.release06
 	if vacant && !slices.Contains(t.Members, user) && (start.Empty || t.Name == "") {
-		t.Name, t.Members = "", nil // a predecessor's names must not lead to its successor
+		t.Members, t.PastRoles = nil, nil // a predecessor's names must not lead to its successor
+		if !lasts {
+			t.Name = ""
+		}
 	}
 	switch {
 	case !bytes.Equal(start.Prefix, t.Prefix), vacant && s.stale(start):
 		return tenancy.ErrStaleStart
-	case s.Tenant(t.Prefix) == nil, vacant && start.Empty:
+	case s.Tenant(t.Prefix) == nil, vacant && start.Empty && !lasts:
 		return s.begin(t, start)
 	case (vacant || start.Empty && !s.hasUsers(t, user)) && start.Revision > t.Start:
 		t.Start, t.StartsEmpty = start.Revision, start.Empty // the same tenant, so its standbys and streams continue
@@ -195,7 +219,10 @@ func (s *State) tenantClose(r *pontoonpb.AuthTenant) (*edit, error) {
 		return nil, err
 	}
 	t.Deleting = true
-	return &edit{tenants: []*pontoonpb.AuthTenant{t}, deletedUsers: t.Members, takes: true, names: []string{tenancy.Label(t)}}, nil
+	return &edit{
+		tenants: []*pontoonpb.AuthTenant{t}, deletedUsers: t.Members, deletedNames: s.withDeleted(t.Members),
+		takes: true, names: []string{tenancy.Label(t)},
+	}, nil
 }
 
 // tenantRemove is the last step. It moves the fence, so that a delayed step of another deletion cannot hit a successor.
@@ -205,6 +232,7 @@ func (s *State) tenantRemove(r *pontoonpb.AuthTenant) (*edit, error) {
 		return nil, tenancy.ErrGone
 	}
 	e := &edit{deletedTenants: []*pontoonpb.AuthTenant{t}, deletedRole: t.Name, takes: true, names: []string{tenancy.Label(t)}}
+	e.deletedNames = s.withDeleted(t.Members) // the first step may have preceded the end of the upgrade
 	for _, u := range s.users {
 		if slices.Contains(u.GetRoles(), t.Name) {
 			e.deletedRole = "" // a user outside the tenant depends on it
@@ -224,8 +252,7 @@ func (s *State) MigrateTenants() []Record {
 	if len(added) == 0 {
 		return nil
 	}
-	keepRevision := func(next *pontoonpb.AuthState) { next.Revision = s.Revision() }
-	return s.commit(&pontoonpb.AuthCommand{Method: "FinishUpgrade"}, &edit{tenants: sortedTenants(added), state: keepRevision})
+	return s.commitUpgrade(&edit{tenants: sortedTenants(added)})
 }
 
 // RestoreTenants adds tenants to a state after RestoreNamespaces. After an error, the state must be discarded.
@@ -306,6 +333,11 @@ func tenantWeight(t *pontoonpb.AuthTenant) int {
 	n := 256 + len(t.Name) + len(t.Prefix)
 	for _, name := range t.Members {
 		n += 16 + len(name)
+	}
+	for _, p := range t.PastRoles { // as much as they weighed in the user, so that a revocation never hits sizeMax
+		for _, role := range p.Roles {
+			n += 16 + len(role)
+		}
 	}
 	return n
 }

@@ -38,6 +38,7 @@ func TestTenantInvariants(t *testing.T) {
 			requests := []proto.Message{
 				&pontoonpb.NamespaceSetRequest{User: user, Prefix: prefix}, &pontoonpb.NamespaceRemoveRequest{User: user},
 				userAdd(user), userDelete(user), enable, disable,
+				roleAdd(user), roleDelete(user), give(user, oneOf("u", "v")), take(user, oneOf("u", "v")),
 			}
 			method, req := oneOf("", "", "", "", "", "", "TenantAdd", "TenantClose", "TenantRemove"), requests[rng.IntN(len(requests))]
 			if method == "TenantAdd" {
@@ -45,7 +46,13 @@ func TestTenantInvariants(t *testing.T) {
 			} else if method != "" {
 				req = s.Tenant(prefix)
 			}
+			before := s.Since(0, false).Tenants
 			_ = applyAs(t, s, method, req, start)
+			for _, old := range before {
+				if now := s.Tenant(old.Prefix); old.Name != "" && method != "TenantRemove" && (now.GetName() != old.Name || !tenancy.Same(now, old)) {
+					t.Fatalf("seed %d: %s %T %v has ended the tenant %v", seed, method, req, req, old)
+				}
+			}
 			c = c.With(s.Since(c.Version(), true))
 			if why := brokenInvariant(c) + brokenTenants(s, c); why != "" {
 				t.Fatalf("seed %d: after %s %T %v: %s: %v", seed, method, req, req, why, c.Tenants())
@@ -69,6 +76,9 @@ func brokenTenants(s *State, c *Copy) string {
 	for i, t := range all {
 		if !c.Enabled() || i > 0 && tenancy.Overlap(all[i-1].Prefix, t.Prefix) || t.Deleting && s.hasUsers(t, "") {
 			return "a tenant lacks auth, overlaps another, or has users while it is deleted"
+		}
+		if slices.ContainsFunc(t.PastRoles, func(p *pontoonpb.AuthPastRoles) bool { return !slices.Contains(t.Members, p.User) }) {
+			return "a tenant remembers the roles of a stranger"
 		}
 		for _, name := range t.Members {
 			if prefixOf[name] != nil {
@@ -116,7 +126,7 @@ func TestTenantDelayedCommands(t *testing.T) {
 	}
 }
 
-// TestTenantSuccessor: the names of a tenant that was removed by hand survive only if one of its own users returns.
+// TestTenantSuccessor: the members of a tenant that was emptied by hand survive only if one of them returns.
 func TestTenantSuccessor(t *testing.T) {
 	prefix := []byte("/t/")
 	set := func(user string) proto.Message { return &pontoonpb.NamespaceSetRequest{User: user, Prefix: prefix} }
@@ -125,9 +135,9 @@ func TestTenantSuccessor(t *testing.T) {
 		empty bool
 		want  *pontoonpb.AuthTenant
 	}{
-		{set("new"), true, &pontoonpb.AuthTenant{Created: 20, Members: []string{"new"}}},
+		{set("new"), true, &pontoonpb.AuthTenant{Name: "t", Created: 10, Members: []string{"new"}}},
 		{set("new"), false, &pontoonpb.AuthTenant{Name: "t", Created: 10, Members: []string{"new", "ops", "t"}}},
-		{userAdd("t"), true, &pontoonpb.AuthTenant{Name: "t", Created: 20, Members: []string{"ops", "t"}}},
+		{userAdd("t"), true, &pontoonpb.AuthTenant{Name: "t", Created: 10, Members: []string{"ops", "t"}}},
 		{userAdd("t"), false, &pontoonpb.AuthTenant{Name: "t", Created: 10, Members: []string{"ops", "t"}}},
 	} {
 		s := build(t, NewState(), userAdd("root"), give("root", "root"), enable, userAdd("ops"), userAdd("new"))
@@ -143,6 +153,9 @@ func TestTenantSuccessor(t *testing.T) {
 		}
 		start.AuthVersion = s.Version()
 		c.want.Prefix, c.want.Start, c.want.StartsEmpty = prefix, 20, c.empty
+		if slices.Contains(c.want.Members, "t") {
+			c.want.PastRoles = []*pontoonpb.AuthPastRoles{{User: "t", Roles: []string{"t"}}}
+		}
 		if err := applyAs(t, s, "", c.join, start); err != nil || !proto.Equal(s.Tenant(prefix), c.want) {
 			t.Errorf("%v: got %v, %v; want %v", c.join, s.Tenant(prefix), err, c.want)
 		}

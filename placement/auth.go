@@ -29,7 +29,7 @@ func authSince(s *auth.State, q *pontoonpb.BookQuery) *pontoonpb.AuthDelta {
 		return d
 	}
 	all := s.Since(0, false)
-	part := &pontoonpb.AuthDelta{Whole: true, State: all.GetState()}
+	part := &pontoonpb.AuthDelta{Whole: true, State: all.GetState(), DeletedNames: all.GetDeletedNames()}
 	from, size := q.GetAuthFrom(), 0
 	more := func(i int, m proto.Message) bool {
 		at := uint64(i)

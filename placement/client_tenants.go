@@ -18,6 +18,10 @@ func (c tenantCalls) Ready(ctx context.Context) error {
 	return c.RequireFeatures(ctx, catalog.FeatureTenants)
 }
 
+func (c tenantCalls) RemembersDeleted(ctx context.Context) error {
+	return c.RequireFeatures(ctx, catalog.FeatureDeletedTenants)
+}
+
 func (c tenantCalls) NewStart(ctx context.Context) (int64, error) {
 	// A client of the previous tenant resumes its watch after the current revision, and that must be below the start.
 	const unused = 2

@@ -66,7 +66,7 @@ func (s *authServer) Authenticate(
 	if err != nil {
 		return nil, s.rt.clusterError(ctx, err)
 	}
-	connlimit.LoggedIn(ctx, r.GetName(), c.Shared() && c.CheckRoot(auth.Identity{User: r.GetName(), Since: auth.Certified}) != nil)
+	connlimit.LoggedIn(ctx, r.GetName(), c.Shared() && c.CheckRoot(auth.Identity{User: r.GetName(), Since: c.Revision()}) != nil)
 	token, err := s.rt.auth.Tokens.Issue(c, r.GetName())
 	if err != nil {
 		return nil, err

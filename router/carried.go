@@ -38,8 +38,8 @@ func (rt *Router) locate(ctx context.Context, req any, leader uint64) *callspb.R
 	if leads == 0 || uint64(leads) == leader {
 		return nil
 	}
-	users := rt.auth.Store.Copy()
-	access := users.Access(auth.Identity{User: rt.guard.User(ctx), Since: auth.Certified})
+	users, name := rt.auth.Store.Copy(), rt.guard.User(ctx)
+	access := users.Access(auth.Identity{User: name, Since: users.User(name).GetSince()})
 	if access.Check(auth.Need{Key: key}) != nil && access.Check(auth.Need{Write: true, Key: key}) != nil {
 		return nil // the request was permitted in another namespace
 	}

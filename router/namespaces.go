@@ -48,7 +48,7 @@ func (s namespaceServer) NamespaceList(ctx context.Context, r *pontoonpb.Namespa
 			continue
 		}
 		key, end := u.GetNamespace(), []byte(clientv3.GetPrefixRangeEnd(string(u.GetNamespace())))
-		id := auth.Identity{User: u.GetName(), Since: auth.Certified}
+		id := auth.Identity{User: u.GetName(), Since: u.GetSince()}
 		denied := c.Check(id, auth.Need{Key: key, End: end}, auth.Need{Write: true, Key: key, End: end})
 		resp.Namespaces = append(resp.Namespaces, &pontoonpb.UserNamespace{User: u.GetName(), Prefix: u.GetNamespace(), Permitted: denied == nil})
 	}

@@ -70,7 +70,7 @@ func (f *File) Content() (*Content, error) {
 		err = f.readNamespaces(c)
 	}
 	if err == nil {
-		err = f.readTenants(&c.Auth)
+		err = cmp.Or(f.readTenants(&c.Auth), f.readDeletedNames(&c.Auth))
 	}
 	if err != nil {
 		return nil, err

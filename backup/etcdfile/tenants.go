@@ -17,6 +17,8 @@ const (
 	// startsBucket is empty. It makes Pontoon 0.5.0, which would show tenants the history of their predecessors, reject the
 	// file with this name in the error.
 	startsBucket = "tenants (need Pontoon 0.6.0 or later)"
+	// deletedBucket has one record, with Auth.DeletedNames.
+	deletedBucket = "pontoonDeletedNames"
 )
 
 func (a *Auth) tenantBuckets() (buckets []Bucket) {
@@ -34,7 +36,22 @@ func (a *Auth) tenantBuckets() (buckets []Bucket) {
 	if slices.ContainsFunc(a.Tenants, func(t *pontoonpb.AuthTenant) bool { return t.Start > 0 }) {
 		buckets = append(buckets, Bucket{Name: startsBucket})
 	}
+	if a.DeletedNames != nil {
+		value, _ := proto.MarshalOptions{Deterministic: true}.Marshal(a.DeletedNames) // numbers cannot fail
+		buckets = append(buckets, Bucket{deletedBucket, []Record{{[]byte("names"), value}}})
+	}
 	return buckets
+}
+
+// readDeletedNames adds the deleted names to a. They only remove access, so they outlast changes by an etcd.
+func (f *File) readDeletedNames(a *Auth) error {
+	return f.Records(deletedBucket, func(_, value []byte) error {
+		a.DeletedNames = &pontoonpb.AuthDeletedNames{}
+		if proto.Unmarshal(value, a.DeletedNames) != nil {
+			return damaged("failed to decode the names of deleted tenants")
+		}
+		return nil
+	})
 }
 
 // readTenants adds the tenants to a. Like readNamespaces, it skips them if an etcd has changed the users since.

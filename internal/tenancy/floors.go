@@ -17,6 +17,8 @@ import (
 type Placement interface {
 	// Ready fails with FailedPrecondition until the upgrade from 0.5.0 is finished.
 	Ready(context.Context) error
+	// RemembersDeleted does so until the upgrade from 0.6.0 is finished.
+	RemembersDeleted(context.Context) error
 	// Confirm makes an exchange with the sequencer.
 	Confirm(context.Context) (current, floor ids.Revision, err error)
 	// NewStart returns a revision for a pontoonpb.TenantStart.

@@ -31,7 +31,11 @@ func (k *Catalog) changeAuth(c *pontoonpb.AuthCommand) (Result, []Record) {
 	if k.Has(FeatureTenants) && lacksStart(c) {
 		return Result{Err: tenancy.ErrStaleStart}, nil
 	}
-	r, changed := k.auth.Apply(c)
+	apply := k.auth.Apply
+	if !k.Has(FeatureDeletedTenants) {
+		apply = k.auth.ApplyAsRelease06
+	}
+	r, changed := apply(c)
 	records := make([]Record, 0, len(changed))
 	for _, m := range changed {
 		records = append(records, authRecord(m))

@@ -69,7 +69,8 @@ const (
 
 	FeatureFencingTokens = "fencing-tokens"
 
-	FeatureSplitOnDemand = "split-on-demand"
+	FeatureSplitOnDemand  = "split-on-demand"
+	FeatureDeletedTenants = "deleted-tenants"
 )
 
 type feature struct {
@@ -142,6 +143,8 @@ var features = []feature{
 	{FeatureFencingTokens, "fencing of stalled adopt commands"},
 	// 0.6.0 would split large ranges again, and may never finish copying or checking one.
 	{FeatureSplitOnDemand, "automatic range sizes"},
+	// 0.6.0 cannot read the record of deleted names, accepts their certificates, and infers differently when a tenant ends.
+	{FeatureDeletedTenants, "rejection of deleted tenants' certificates"},
 }
 
 // The following is not gated, so an earlier release may find it in its data and in messages:
@@ -249,6 +252,11 @@ func (k *Catalog) finishUpgrade(names []string) (Result, []Record) {
 	records := []Record{k.featureRecord()}
 	if slices.Contains(missing, FeatureTenants) {
 		for _, m := range k.auth.MigrateTenants() {
+			records = append(records, authRecord(m))
+		}
+	}
+	if slices.Contains(missing, FeatureDeletedTenants) {
+		for _, m := range k.auth.MigrateDeletedNames() {
 			records = append(records, authRecord(m))
 		}
 	}

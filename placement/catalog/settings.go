@@ -36,6 +36,7 @@ func (k *Catalog) putSettings(settings map[string][]byte) (records []Record) {
 			stored.Value = nil
 		}
 		records = append(records, stored)
+		k.rulesRead = k.rulesRead && !rule.IsSetting(name)
 	}
 	k.settingsVersion++
 	return append(records, k.counters())

@@ -80,6 +80,9 @@ func (g *Guard) CheckUser(ctx context.Context) (string, error) {
 		return "", nil
 	}
 	id, err := g.identify(ctx, c)
+	if id.Since == auth.Certified && c.Alive(id) != nil {
+		return "", nil // a deleted tenant's clients must not use up the quotas of its successor
+	}
 	return id.User, err
 }
 

@@ -1,6 +1,9 @@
 package guard
 
 import (
+	"crypto/tls"
+	"crypto/x509"
+	"crypto/x509/pkix"
 	"errors"
 	"testing"
 
@@ -9,6 +12,9 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"go.etcd.io/etcd/api/v3/authpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc/credentials"
+	"google.golang.org/grpc/peer"
+	"google.golang.org/protobuf/proto"
 )
 
 var certifiedMember = auth.Identity{User: "u", Since: auth.Certified}
@@ -44,6 +50,38 @@ func TestTenantCompactionNeedsAllKeys(t *testing.T) {
 	} {
 		if err := (&client{Identity: certifiedMember, copy: users}).may(&pb.CompactionRequest{}); (err == nil) != want {
 			t.Errorf("with %v: %v", users.Role("r"), err)
+		}
+	}
+}
+
+// TestCertificateOfDeletedTenant: the old certificate is neither permitted nor counted as the user that has its name now.
+func TestCertificateOfDeletedTenant(t *testing.T) {
+	w := newWorld(t)
+	prefix := []byte("/t/")
+	add, _ := proto.Marshal(&pontoonpb.TenantAddCommand{Name: "blue", Prefix: prefix})
+	if _, err := w.store.Change(t.Context(), &pontoonpb.AuthCommand{
+		Caller: &pontoonpb.AuthCaller{Internal: true}, Method: "TenantAdd", Request: add, Start: &pontoonpb.TenantStart{Prefix: prefix, Revision: 5},
+	}); err != nil {
+		t.Fatal(err)
+	}
+	w.Must("TenantClose", w.store.Copy().Tenant(prefix))
+	w.Must("TenantRemove", w.store.Copy().Tenant(prefix))
+	w.User("blue", "read")
+	w.store.Follow()
+	w.g.cfg.CertAuth = true
+	for name, accepted := range map[string]bool{"blue": false, "both": true} {
+		chains := [][]*x509.Certificate{{{Subject: pkix.Name{CommonName: name}}}}
+		ctx := peer.NewContext(t.Context(), &peer.Peer{AuthInfo: credentials.TLSInfo{State: tls.ConnectionState{VerifiedChains: chains}}})
+		stream := w.g.Watcher(ctx)
+		for i, err := range []error{
+			w.g.PermitWatch(ctx, []byte("a"), nil), stream.Access().Permit([]byte("a"), nil), stream.Access().Permit([]byte("a"), nil),
+		} {
+			if (err == nil) != accepted {
+				t.Errorf("%s, check %d: %v", name, i, err)
+			}
+		}
+		if got := w.g.User(ctx); (got == name) != accepted {
+			t.Errorf("%s counts as %q", name, got)
 		}
 	}
 }

@@ -101,7 +101,7 @@ func (w *Watcher) identity(c *auth.Copy) (id auth.Identity, ok bool) {
 	}
 	id = l.Identity
 	switch u := c.User(id.User); {
-	case len(l.hash) == 0 || c.Alive(id) == nil:
+	case len(l.hash) == 0 || id.Since == auth.Certified || c.Alive(id) == nil: // a certificate proves no password
 	case bytes.Equal(l.hash, u.GetPassword()):
 		id.Since = u.GetSince()
 	default: // the old password must not bring the stream back later

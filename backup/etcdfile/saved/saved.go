@@ -72,6 +72,9 @@ func Between(before, after etcdfile.Auth, at ids.Revision) etcdfile.Auth {
 			a.Tenants[i].Start, a.Tenants[i].StartsEmpty = int64(at), false
 		}
 	}
+	if len(started) > 0 && after.DeletedNames != nil { // they may have reused names
+		a.DeletedNames = after.DeletedNames
+	}
 	return add(a, after, started)
 }
 

@@ -99,3 +99,14 @@ func TestBetweenUndoesUnfinishedDeletion(t *testing.T) {
 		t.Errorf("got %v", got)
 	}
 }
+
+// TestBetweenHasDeletedNames: the later names come with a tenant that may have reused one, and only then.
+func TestBetweenHasDeletedNames(t *testing.T) {
+	for tenants, want := range map[string]bool{"a /a/ 40 40": true, "a /a/ 60 60": false, "": false} {
+		after := backupOf("new", tenants)
+		after.DeletedNames = &pontoonpb.AuthDeletedNames{Hashes: []uint64{1}}
+		if got := Between(backupOf("old", "a /a/ 5 5"), after, 50).DeletedNames; (got != nil) != want {
+			t.Errorf("with the later tenants %q: got %v", tenants, got)
+		}
+	}
+}

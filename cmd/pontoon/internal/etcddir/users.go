@@ -23,7 +23,7 @@ func ambiguous(what string) error { return fmt.Errorf("%s: %w", what, errAmbiguo
 
 // SaveUsers returns users and roles in the form of etcd's database.
 func SaveUsers(c *auth.Copy) (out etcdfile.Auth, err error) {
-	out.Enabled, out.Revision, out.Tenants = c.Enabled(), c.Revision(), c.Tenants()
+	out.Enabled, out.Revision, out.Tenants, out.DeletedNames = c.Enabled(), c.Revision(), c.Tenants(), c.DeletedNames()
 	for _, m := range c.Users() {
 		r, err := appendRecord(nil, m.GetName(), auth.UserToEtcd(m))
 		switch {
@@ -69,6 +69,7 @@ func LoadUsers(saved etcdfile.Auth) (*auth.State, error) {
 	if err := state.RestoreNamespaces(namespaces); err != nil {
 		return nil, err
 	}
+	state.RestoreDeletedNames(saved.DeletedNames)
 	return state, state.RestoreTenants(saved.Tenants)
 }
 

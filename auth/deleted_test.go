@@ -1,0 +1,165 @@
+package auth
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"testing"
+
+	"github.com/pontoon-kv/pontoon/internal/tenancy"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/protobuf/proto"
+)
+
+// tenantState is a state with auth, and a copy that follows it by deltas.
+type tenantState struct {
+	*State
+	t      *testing.T
+	follow *Copy
+}
+
+func newTenantState(t *testing.T) *tenantState {
+	return &tenantState{State: build(t, NewState(), userAdd("root"), give("root", "root"), enable), t: t}
+}
+
+func (s *tenantState) start(prefix string, empty bool) *pontoonpb.TenantStart {
+	return &pontoonpb.TenantStart{Prefix: []byte(prefix), Revision: int64(s.Version()) + 10, Empty: empty, AuthVersion: s.Version()}
+}
+
+func (s *tenantState) must(method string, req proto.Message, start *pontoonpb.TenantStart) {
+	s.t.Helper()
+	if err := applyAs(s.t, s.State, method, req, start); err != nil {
+		s.t.Fatalf("%s %v: %v", method, req, err)
+	}
+}
+
+func (s *tenantState) create(name, hash string) {
+	s.must("TenantAdd", &pontoonpb.TenantAddCommand{Name: name, Prefix: []byte(name + "/"), PasswordHash: []byte(hash)}, s.start(name+"/", true))
+}
+
+func (s *tenantState) join(user, prefix string) {
+	s.must("", &pontoonpb.NamespaceSetRequest{User: user, Prefix: []byte(prefix)}, s.start(prefix, true))
+}
+
+func (s *tenantState) remove(name string) {
+	t := s.Tenant([]byte(name + "/"))
+	s.must("TenantClose", t, nil)
+	s.must("TenantRemove", t, nil)
+}
+
+// wantCertificate checks a certificate in a copy that follows, in a new one, and in one of the stored records.
+func (s *tenantState) wantCertificate(name string, accepted bool) {
+	s.t.Helper()
+	loaded := NewState()
+	for _, r := range s.Records() {
+		value, _ := proto.Marshal(r.Value)
+		if err := loaded.Load(r.Key, value); err != nil {
+			s.t.Fatal(err)
+		}
+	}
+	s.follow = s.follow.With(s.Since(s.follow.Version(), s.follow != nil))
+	id, want := Identity{name, Certified}, rpctypes.ErrGRPCPermissionDenied
+	if accepted {
+		want = nil
+	}
+	for i, c := range []*Copy{s.follow, copyOf(s.State), copyOf(loaded)} {
+		if got, access := c.Alive(id), c.Access(id).Check(); !errors.Is(got, want) || !errors.Is(access, want) {
+			s.t.Errorf("copy %d, certificate of %s: got %v and %v, want %v", i, name, got, access, want)
+		}
+	}
+}
+
+func TestCertificateOfDeletedTenant(t *testing.T) {
+	s := newTenantState(t)
+	s.create("blue", "")
+	s.create("first", testHash)
+	build(t, s.State, userAdd("ops"), userAdd("plain"), userAdd("gone"), userDelete("gone"))
+	s.join("ops", "blue/")
+	s.wantCertificate("blue", true)
+	s.must("TenantClose", s.Tenant([]byte("blue/")), nil)
+	for name, accepted := range map[string]bool{"blue": false, "ops": false, "first": true, "plain": true, "gone": true, "unknown": true} {
+		s.wantCertificate(name, accepted)
+	}
+	s.remove("blue")
+	s.create("blue", testHash)
+	s.wantCertificate("blue", false)
+	if err := s.follow.Check(Identity{"blue", s.Revision()}, Need{Key: []byte("blue/k")}); err != nil {
+		t.Errorf("the successor's token: %v", err)
+	}
+	s.remove("blue")
+	s.create("blue", "")
+	s.wantCertificate("blue", true)
+
+	build(t, s.State, userAdd("ops"), give("ops", "root"))
+	s.wantCertificate("ops", false)
+	if r, _ := s.Apply(command(t, roleAdd("r"), &pontoonpb.AuthCaller{User: "ops", Since: Certified})); r.Err == nil {
+		t.Error("the old certificate changes roles")
+	}
+	build(t, s.State, userDelete("ops"), userWithout("ops"))
+	s.wantCertificate("ops", true)
+}
+
+// TestDeletedNamesAreBounded: dropping a name never opens a successor that has a password.
+func TestDeletedNamesAreBounded(t *testing.T) {
+	s := newTenantState(t)
+	for _, name := range []string{"live", "oldest", "second"} {
+		s.create(name, "")
+		s.remove(name)
+	}
+	s.create("live", testHash)
+	for i := range deletedNamesMax - 2 {
+		s.deleted.Hashes = append(s.deleted.Hashes, nameHash(fmt.Sprint(i)))
+	}
+	for range 2 { // the same name takes one place
+		s.create("newest", "")
+		s.remove("newest")
+	}
+	if n := len(s.deleted.Hashes); n != deletedNamesMax+1 {
+		t.Errorf("%d names are remembered", n)
+	}
+	for name, accepted := range map[string]bool{"live": false, "oldest": true, "second": false, "newest": false} {
+		s.wantCertificate(name, accepted)
+	}
+	s.create("oldest", testHash)
+	s.wantCertificate("oldest", false)
+}
+
+// TestUserAddedAgain removes the user u of a tenant in several ways, and adds it again.
+func TestUserAddedAgain(t *testing.T) {
+	type steps = []proto.Message
+	remove := steps{userDelete("u"), roleDelete("u")}
+	for _, c := range []struct {
+		name                  string
+		steps                 steps
+		named, keys, returned bool
+	}{
+		{name: "removed", steps: remove},
+		{name: "the role first", steps: steps{roleDelete("u"), userDelete("u")}},
+		{name: "a new role of that name", steps: append(remove, roleAdd("u"))},
+		{name: "revoked and deleted", steps: steps{take("u", "u"), userDelete("u"), roleDelete("u")}},
+		{name: "replaced", steps: steps{userDelete("u")}, returned: true},
+		{name: "revoked and replaced", steps: steps{take("u", "u"), userDelete("u")}, returned: true},
+		{name: "a role remains", steps: append(steps{roleAdd("r"), give("u", "r")}, remove...), returned: true},
+		{name: "a later role remains", steps: steps{roleDelete("u"), roleAdd("r"), give("u", "r"), userDelete("u")}, returned: true},
+		{name: "keys remain", steps: remove, keys: true, returned: true},
+		{name: "made by tenant create", steps: remove, named: true, returned: true},
+	} {
+		s := newTenantState(t)
+		if c.named {
+			s.create("u", testHash)
+		} else {
+			build(t, s.State, userAdd("u"), roleAdd("u"), give("u", "u"))
+			s.join("u", "u/")
+		}
+		stale := s.start("u/", true)
+		build(t, s.State, c.steps...)
+		if err := applyAs(t, s.State, "", userAdd("u"), stale); !errors.Is(err, tenancy.ErrStaleStart) {
+			t.Errorf("%s: with a start from before the deletion: %v", c.name, err)
+		}
+		s.must("", userAdd("u"), s.start("u/", !c.keys))
+		if u := s.users["u"]; (len(u.Namespace) > 0) != c.returned || slices.Contains(s.Tenant([]byte("u/")).Members, "u") != c.returned {
+			t.Errorf("%s: got %v in %v", c.name, u, s.Tenant([]byte("u/")))
+		}
+	}
+}
