@@ -84,7 +84,7 @@ users or roles.`,
 	fs := cmd.Flags()
 	fs.StringVar(&o.scope.Prefix, "prefix", "", "restore only the keys with this prefix (empty: all keys, in the running cluster)")
 	fs.StringVar(&o.tenant, "tenant", "", "restore only this tenant; with --output, its keys are written as it sees them")
-	fs.BoolVar(&o.force, "force", false, "restore in place even if the prefix is ambiguous, or the keys predate their tenant")
+	fs.BoolVar(&o.force, "force", false, "restore in place even if the prefix is ambiguous, or the keys predate a named tenant")
 	fs.String("namespace", "", "with --output: like --prefix, but remove the prefix from the keys")
 	fs.StringVar(&o.output, "output", "", "write a snapshot file to this path instead of restoring to the cluster")
 	fs.StringVar(&o.at, "at", "",
@@ -183,7 +183,7 @@ func (o *restoreOptions) putBack(
 	if more := all - int64(len(changes.First)); more > 0 {
 		fmt.Fprintf(out, "  and %d more\n", more)
 	}
-	fmt.Fprint(out, tenantsText(tenants))
+	fmt.Fprint(out, tenantsText(tenants, kv))
 	if o.deletions {
 		todo = all
 	}

@@ -95,13 +95,14 @@ type tenantChanges struct {
 	tenant          *pontoonpb.AuthTenant
 	key             []byte // the first that differs
 	puts, deletions int
+	predates        bool // the keys may be a predecessor's
 }
 
 // checkTenants returns the tenants that a restore in place changes, and a client that writes to no others. Without --force, it
-// rejects an ambiguous prefix, and keys that may belong to a tenant's predecessor.
+// rejects an ambiguous prefix, and keys that may belong to the predecessor of a tenant that has a name or that --tenant selects.
 func (o *restoreOptions) checkTenants(
 	ctx context.Context, c *cli.Conn, a *archive.Archive, p *archive.Point, changes *putback.Changes,
-) (changed []tenantChanges, _ pb.KVClient, _ error) {
+) (changed []tenantChanges, _ *boundKV, _ error) {
 	then, thenErr := tenantsAt(ctx, a, p) // only tenants need the users file to be intact
 	now, err := lookup.All(ctx, c.GRPC)
 	denied := status.Code(err) == codes.PermissionDenied
@@ -116,13 +117,17 @@ func (o *restoreOptions) checkTenants(
 		return nil, nil, err
 	}
 	slices.SortFunc(now, func(x, y *pontoonpb.AuthTenant) int { return bytes.Compare(x.Prefix, y.Prefix) })
-	counts, err := countByTenant(changes, now, o.deletions)
+	counts, outside, err := countByTenant(changes, now, o.deletions)
 	if err != nil {
 		return nil, nil, err
 	}
 	kv := &boundKV{KVClient: c.KV, other: binding.Nobody}
 	if denied && o.force {
 		kv.other = binding.Anyone // this user cannot identify the tenants that are newer than the last backup
+	} else if denied && outside != nil && errors.Is(probe(ctx, c.KV, nil, binding.Nobody, outside), errTenantsChanged) {
+		if err := kv.acceptNewer(ctx, outside); err != nil {
+			return nil, nil, err
+		}
 	}
 	for i, t := range now {
 		n := counts[i]
@@ -131,7 +136,7 @@ func (o *restoreOptions) checkTenants(
 		}
 		if denied || t.Deleting {
 			switch exists, err := probeTenant(ctx, c.KV, t, n.key); {
-			case errors.Is(err, errTenantsChanged) && kv.other == binding.Anyone:
+			case errors.Is(err, errTenantsChanged) && denied && kv.acceptNewer(ctx, n.key) == nil:
 				changed = append(changed, n)
 				continue
 			case err != nil:
@@ -140,7 +145,7 @@ func (o *restoreOptions) checkTenants(
 				continue
 			}
 		}
-		if predates(p, then, t) && !o.force {
+		if n.predates = predates(p, then, t); n.predates && !o.force && (t.Name != "" || o.tenant != "") {
 			if thenErr != nil {
 				return nil, nil, fmt.Errorf("failed to check that the keys belong to tenant %s: %w; --force skips the check", tenancy.Label(t), thenErr)
 			}
@@ -171,47 +176,71 @@ func (kv *boundKV) Txn(ctx context.Context, txn *pb.TxnRequest, opts ...grpc.Cal
 var errTenantsChanged = errors.New("a tenant of these keys was created, deleted or replaced since the preview or the last backup: " +
 	"check pontoon tenant list, and run the command again with the root role or after a new backup")
 
-// probeTenant reports whether a key still belongs to t, rather than to no tenant. It fails if neither is true.
-func probeTenant(ctx context.Context, kv pb.KVClient, t *pontoonpb.AuthTenant, key []byte) (exists bool, _ error) {
-	probe := &pb.TxnRequest{Compare: []*pb.Compare{{Key: key}}}
-	_, err := (&boundKV{kv, []*pontoonpb.AuthTenant{t}, binding.Nobody}).Txn(ctx, probe)
-	if exists = !errors.Is(err, errTenantsChanged); !exists {
-		_, err = (&boundKV{kv, nil, binding.Nobody}).Txn(ctx, probe)
+// acceptNewer lets kv write to tenants that are newer than the last backup, unless that of a key needs --force.
+func (kv *boundKV) acceptNewer(ctx context.Context, key []byte) error {
+	if kv.other == binding.Anyone {
+		return nil
 	}
-	if errors.Is(err, rpctypes.ErrGRPCRequestTooManyRequests) {
-		return exists, nil // each write is checked anyway
-	}
-	return exists, err
+	kv.other = binding.Unnamed
+	return probe(ctx, kv.KVClient, nil, kv.other, key)
 }
 
-// countByTenant counts the changes of each tenant. The tenants must be sorted by prefix.
-func countByTenant(changes *putback.Changes, tenants []*pontoonpb.AuthTenant, deletions bool) ([]tenantChanges, error) {
-	if len(tenants) == 0 {
-		return nil, nil
+// probeTenant reports whether a key still belongs to t, rather than to no tenant. It fails if neither is true.
+func probeTenant(ctx context.Context, kv pb.KVClient, t *pontoonpb.AuthTenant, key []byte) (exists bool, _ error) {
+	if err := probe(ctx, kv, []*pontoonpb.AuthTenant{t}, binding.Nobody, key); !errors.Is(err, errTenantsChanged) {
+		return true, err
 	}
+	return false, probe(ctx, kv, nil, binding.Nobody, key)
+}
+
+// probe returns errTenantsChanged unless a key has the expected owner.
+func probe(ctx context.Context, kv pb.KVClient, tenants []*pontoonpb.AuthTenant, other binding.Owner, key []byte) error {
+	_, err := (&boundKV{kv, tenants, other}).Txn(ctx, &pb.TxnRequest{Compare: []*pb.Compare{{Key: key}}})
+	if errors.Is(err, rpctypes.ErrGRPCRequestTooManyRequests) {
+		return nil // each write is checked anyway
+	}
+	return err
+}
+
+// countByTenant counts the changes of each tenant, and returns the first key that changes outside them. The tenants must
+// be sorted by prefix.
+func countByTenant(changes *putback.Changes, tenants []*pontoonpb.AuthTenant, deletions bool) (_ []tenantChanges, outside []byte, _ error) {
 	counts, i := make([]tenantChanges, len(tenants)), 0
-	return counts, changes.Each(func(key []byte, deletion bool) {
+	err := changes.Each(func(key []byte, deletion bool) {
 		for i+1 < len(tenants) && bytes.Compare(tenants[i+1].Prefix, key) <= 0 {
 			i++
 		}
 		switch {
-		case !bytes.HasPrefix(key, tenants[i].Prefix):
+		case deletion && !deletions:
 			return
-		case !deletion:
-			counts[i].puts++
-		case deletions:
+		case len(tenants) == 0 || !bytes.HasPrefix(key, tenants[i].Prefix):
+			if outside == nil {
+				outside = bytes.Clone(key)
+			}
+			return
+		case deletion:
 			counts[i].deletions++
+		default:
+			counts[i].puts++
 		}
 		if counts[i].key == nil {
 			counts[i].key = bytes.Clone(key)
 		}
 	})
+	return counts, outside, err
 }
 
-func tenantsText(changed []tenantChanges) string {
+// tenantsText is the part of a preview that concerns tenants.
+func tenantsText(changed []tenantChanges, kv *boundKV) string {
 	var b strings.Builder
 	for _, t := range changed {
 		fmt.Fprintf(&b, "Tenant %s: %s to write, %d to delete\n", tenancy.Label(t.tenant), humanize.Count(t.puts, "key"), t.deletions)
+		if t.predates {
+			fmt.Fprintf(&b, "warning: these keys predate tenant %s, and may be a predecessor's\n", tenancy.Label(t.tenant))
+		}
+	}
+	if kv.other == binding.Unnamed {
+		b.WriteString("warning: these keys predate a tenant that is newer than the last backup, and may be a predecessor's\n")
 	}
 	return b.String()
 }
