@@ -22,7 +22,7 @@ func (rt *Router) newTenants(node *tenancy.Node) *tenants.Service {
 	return tenants.New(tenants.Deps{
 		Node: *node, Timeout: rt.timeout, KV: rt.KV(), Cluster: rt.Cluster(), Leases: &leaseOwnerServer{leases: leaseServer{rt: rt}},
 		Passwords: rt.auth.Passwords, Users: (&authServer{rt: rt}).copy, Change: rt.proposeAuth,
-		Load: rt.admin.LoadByUser, ClusterError: rt.clusterError,
+		Load: rt.admin.LoadByUser, Ranges: rt.client, RangeRows: rt.admin.Ranges, ClusterError: rt.clusterError,
 	})
 }
 
@@ -103,8 +103,12 @@ func (rt *Router) compactTenant(ctx context.Context, revision int64) (*pb.Compac
 // Overview implements pontoonpb.AdminServer. Only root may learn the names of tenants.
 func (s *adminServer) Overview(ctx context.Context, r *pontoonpb.OverviewRequest) (*pontoonpb.OverviewResponse, error) {
 	resp, err := s.Service.Overview(ctx, r)
+	if s.rt.tenants == nil || !guard.CallerOf(ctx).Root {
+		return resp, err
+	}
+	s.rt.tenants.NameUnavailable(ctx, s.rt.auth.Store.Copy(), resp.GetProblems())
 	for _, w := range resp.GetWarnings() {
-		if w.Kind == problem.KindQuotaFull && s.rt.tenants != nil && guard.CallerOf(ctx).Root {
+		if w.Kind == problem.KindQuotaFull {
 			w.Text = s.rt.tenants.NameQuotas(ctx, s.rt.auth.Store.Copy(), w.Text)
 		}
 	}

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/problem"
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -162,9 +163,9 @@ func (j *judge) leaderless(r *balancer.Range) time.Duration {
 func (t trouble) text(missing time.Duration) string {
 	switch t {
 	case lost:
-		return "has lost quorum and cannot accept writes"
+		return problem.RangeLost + " and cannot accept writes"
 	case leaderless:
-		return "has had no leader for " + humanize.Duration(missing)
+		return problem.RangeLeaderless + " for " + humanize.Duration(missing)
 	case few:
 		return "is under-replicated"
 	case behind:

@@ -7,6 +7,7 @@ import (
 	"crypto/rand"
 	"errors"
 	"regexp"
+	"slices"
 
 	"github.com/pontoon-kv/pontoon/auth"
 	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
@@ -41,7 +42,7 @@ func (s *Service) TenantCreate(ctx context.Context, r *pontoonpb.TenantCreateReq
 	if err != nil {
 		return nil, err
 	}
-	resp := &pontoonpb.TenantCreateResponse{Warnings: s.warnings()}
+	resp := &pontoonpb.TenantCreateResponse{Warnings: slices.Concat(s.warnings(), s.upgradeWarnings(ctx, r.Name), reuseWarnings(c, r))}
 	for _, m := range members.Members {
 		resp.Endpoints = append(resp.Endpoints, m.ClientURLs...)
 	}
@@ -82,6 +83,21 @@ func (s *Service) TenantCreate(ctx context.Context, r *pontoonpb.TenantCreateReq
 		return start, err
 	})
 	return resp, err
+}
+
+// reuseWarnings says what becomes of the certificates of a deleted tenant that had the name.
+func reuseWarnings(c *auth.Copy, r *pontoonpb.TenantCreateRequest) []string {
+	reused := "a deleted tenant had the name " + r.Name
+	if c.DeletedNames().GetOverflowed() && (c.User(r.Name) == nil || c.WasDeleted(r.Name)) {
+		reused = "a deleted tenant may have had the name " + r.Name
+	} else if !c.WasDeleted(r.Name) {
+		return nil
+	}
+	if !r.Certificate {
+		return []string{reused + ", so this one accepts only its password, and no certificate"}
+	}
+	return []string{reused + ", and its certificates cannot be told from the new tenant's: " +
+		"revoke them with --client-crl-file on all nodes, or use another name or a password"}
 }
 
 // checkCreate checks what needs no state, and returns the settings of the quotas.

@@ -17,6 +17,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
 	"github.com/pontoon-kv/pontoon/internal/leaseowner"
 	"github.com/pontoon-kv/pontoon/internal/quota"
+	"github.com/pontoon-kv/pontoon/internal/rule"
 	"github.com/pontoon-kv/pontoon/internal/tenancy"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -58,42 +59,88 @@ func (s *Service) TenantDelete(ctx context.Context, r *pontoonpb.TenantDeleteReq
 		return nil, err
 	}
 	resp := &pontoonpb.TenantDeleteResponse{Tenant: t, Settings: slices.Sorted(maps.Keys(settings))}
-	adoptions, err := s.adoptions(ctx, c)
-	if err != nil {
-		return nil, err
-	}
-	for _, a := range adoptions[t] {
-		if a.Phase != adopt.Done {
-			return nil, status.Errorf(codes.FailedPrecondition, "pontoon: adoption %[1]s into the tenant is %[2]s: "+
-				"finish it, or run `pontoon adopt abort %[1]s`", a.Name, a.Phase)
-		}
-		resp.Adoptions = append(resp.Adoptions, a.Name)
-	}
-	if r.Preview {
-		if resp.Keys, err = s.countKeys(ctx, t.Prefix, 0); err != nil {
+	// An outage of the adoption records must not delay the lockout. An adoption that is copying has closed the prefix.
+	optional, cancel := s.briefly(ctx)
+	defer cancel()
+	if adoptions, err := s.adoptions(optional, c); err == nil {
+		if resp.Adoptions, err = finished(adoptions[t]); err != nil {
 			return nil, err
 		}
-		return resp, s.leasePages(ctx, leaseowner.InNamespace(string(t.Prefix)), func(page []*pontoonpb.OwnedLease) error {
-			resp.Leases += int64(len(page))
-			return nil
-		})
 	}
-	// The settings go first, because a rate limit or a fence would obstruct the other steps.
-	if _, err = s.deps.Change(ctx, &pontoonpb.AuthCommand{Method: "TenantClose", Settings: settings}, t); err == nil {
-		err = s.purge(ctx, resp, adoptions[t])
+	if r.Preview {
+		resp.Warnings = s.upgradeWarnings(ctx, tenancy.Label(t))
+		return resp, s.count(ctx, resp, r.Previewed != nil)
 	}
-	if err == nil {
-		_, err = s.deps.Change(ctx, &pontoonpb.AuthCommand{Method: "TenantRemove"}, t)
-	}
-	if err != nil && !errors.Is(err, tenancy.ErrGone) { // then another call has finished the deletion
+	if err := s.remove(ctx, c, resp, settings); err != nil && !errors.Is(err, tenancy.ErrGone) { // then another call has finished
 		return nil, err
 	}
 	return resp, nil
 }
 
+// finished returns the names of a tenant's adoptions, or an error if one is in progress.
+func finished(adoptions []adoption) (names []string, _ error) {
+	for _, a := range adoptions {
+		if a.Phase != adopt.Done {
+			return nil, status.Errorf(codes.FailedPrecondition, "pontoon: adoption %[1]s into the tenant is %[2]s: "+
+				"finish it, or run `pontoon adopt abort %[1]s`", a.Name, a.Phase)
+		}
+		names = append(names, a.Name)
+	}
+	return names, nil
+}
+
+// count adds the keys and leases to a preview. Unless they are required, those that cannot be counted soon are -1.
+func (s *Service) count(ctx context.Context, resp *pontoonpb.TenantDeleteResponse, required bool) error {
+	if !required {
+		var cancel context.CancelFunc
+		ctx, cancel = s.briefly(ctx)
+		defer cancel()
+	}
+	var wg sync.WaitGroup
+	var keysErr error
+	wg.Go(func() { resp.Keys, keysErr = s.countKeys(ctx, resp.Tenant.Prefix, 0) })
+	leasesErr := s.leasePages(ctx, leaseowner.InNamespace(string(resp.Tenant.Prefix)), func(page []*pontoonpb.OwnedLease) error {
+		resp.Leases += int64(len(page))
+		return nil
+	})
+	if wg.Wait(); required {
+		return cmp.Or(keysErr, leasesErr)
+	}
+	if keysErr != nil {
+		resp.Keys = -1
+	}
+	if leasesErr != nil {
+		resp.Leases = -1
+	}
+	return nil
+}
+
+// remove locks a tenant out, which needs only the placement group, and then deletes its data and its record.
+func (s *Service) remove(ctx context.Context, c *auth.Copy, resp *pontoonpb.TenantDeleteResponse, settings map[string][]byte) error {
+	// A rate limit or a fence would obstruct the other steps. The rules stay, so that the keys never leave their nodes.
+	t := resp.Tenant
+	maps.DeleteFunc(settings, func(name string, _ []byte) bool { return rule.IsSetting(name) })
+	if _, err := s.deps.Change(ctx, &pontoonpb.AuthCommand{Method: "TenantClose", Settings: settings}, t); err != nil {
+		return err
+	}
+	if err := s.purge(ctx, c, resp); errors.Is(err, tenancy.ErrGone) {
+		return err
+	} else if err != nil {
+		cause := status.Convert(err)
+		return status.Errorf(cause.Code(), "pontoon: tenant %s is locked out, but its deletion is incomplete: %s",
+			tenancy.Label(t), strings.TrimPrefix(cause.Message(), "pontoon: "))
+	}
+	stored, err := s.settings(ctx)
+	if err == nil {
+		_, err = s.deps.Change(ctx, &pontoonpb.AuthCommand{Method: "TenantRemove", Settings: removalsOf(t, stored)}, t)
+	}
+	return err
+}
+
 // removalsOf returns the settings that concern only one tenant, with empty values.
 func removalsOf(t *pontoonpb.AuthTenant, stored map[string][]byte) map[string][]byte {
 	own, out := gate.Prefix(string(t.Prefix)), map[string][]byte{}
+	rules := (&rule.Rule{Prefix: string(t.Prefix)}).Setting()
 	outside := func(s gate.Span) bool {
 		return !own.Contains(s.Start) || !own.Contains(s.End) && !bytes.Equal(own.End, s.End)
 	}
@@ -101,7 +148,8 @@ func removalsOf(t *pontoonpb.AuthTenant, stored map[string][]byte) map[string][]
 		var fence gate.Fence
 		q, isQuota, _ := quota.Parse(name, value)
 		isFence := strings.HasPrefix(name, gate.FenceSetting) && json.Unmarshal(value, &fence) == nil
-		if isQuota && (own.Contains([]byte(q.Prefix)) || slices.Contains(t.Members, q.User)) ||
+		if strings.HasPrefix(name, rules) && len(value) > 0 ||
+			isQuota && (own.Contains([]byte(q.Prefix)) || slices.Contains(t.Members, q.User)) ||
 			isFence && !slices.ContainsFunc(fence.Spans, outside) {
 			out[name] = nil
 		}
@@ -110,7 +158,15 @@ func removalsOf(t *pontoonpb.AuthTenant, stored map[string][]byte) map[string][]
 }
 
 // purge deletes the data of a tenant that has no users, and counts it in resp.
-func (s *Service) purge(ctx context.Context, resp *pontoonpb.TenantDeleteResponse, adoptions []adoption) error {
+func (s *Service) purge(ctx context.Context, c *auth.Copy, resp *pontoonpb.TenantDeleteResponse) error {
+	all, err := s.adoptions(ctx, c)
+	if err != nil {
+		return err
+	}
+	adoptions := all[resp.Tenant]
+	if resp.Adoptions, err = finished(adoptions); err != nil {
+		return err
+	}
 	pass := &deletionPass{users: s.deps.Users, tenant: resp.Tenant}
 	ctx, prefix := auth.WithPass(ctx, pass), resp.Tenant.Prefix
 	if err := pass.Renew(ctx, 0); err != nil {
@@ -119,7 +175,7 @@ func (s *Service) purge(ctx context.Context, resp *pontoonpb.TenantDeleteRespons
 	for from, end := prefix, tenancy.End(prefix); !bytes.Equal(from, end); {
 		page, err := s.deps.KV.Range(ctx, &pb.RangeRequest{Key: from, RangeEnd: end, Limit: keysPerStep, KeysOnly: true})
 		if err != nil {
-			return err
+			return s.nameRanges(ctx, spanOf(prefix), err)
 		}
 		to := end
 		if page.More {
@@ -127,7 +183,7 @@ func (s *Service) purge(ctx context.Context, resp *pontoonpb.TenantDeleteRespons
 		}
 		deleted, err := s.deps.KV.DeleteRange(ctx, &pb.DeleteRangeRequest{Key: from, RangeEnd: to})
 		if err != nil {
-			return err
+			return s.nameRanges(ctx, spanOf(prefix), err)
 		}
 		from, resp.Keys = to, resp.Keys+deleted.Deleted
 	}
@@ -170,7 +226,7 @@ func (s *Service) leasePages(ctx context.Context, filter leaseowner.Filter, f fu
 	for after := int64(0); ; {
 		page, err := s.deps.Leases.ListOwned(ctx, &pontoonpb.ListOwnedRequest{Filter: filter, After: after})
 		if err != nil || len(page.Leases) == 0 {
-			return err
+			return s.nameRanges(ctx, ids.LeaseSpan, err)
 		}
 		if err := f(page.Leases); err != nil {
 			return err

@@ -3,6 +3,7 @@ package tenants
 import (
 	"context"
 	"fmt"
+	"time"
 
 	"github.com/pontoon-kv/pontoon/auth"
 	"github.com/pontoon-kv/pontoon/internal/adopt"
@@ -50,12 +51,13 @@ func (s *Service) TenantList(ctx context.Context, r *pontoonpb.TenantListRequest
 	resp.Warnings = s.warnings()
 	// An unavailable range must not hide the tenants, so the parts share less time than clients usually wait.
 	add := func(what string, part func(context.Context, *pontoonpb.TenantListResponse) error) {
-		ctx, cancel := context.WithTimeout(ctx, s.deps.Timeout/4)
+		ctx, cancel := s.briefly(ctx)
 		defer cancel()
 		if err := part(ctx, resp); err != nil {
 			resp.Errors = append(resp.Errors, "failed to read "+what+": "+status.Convert(err).Message())
 		}
 	}
+	add("the health of the ranges", s.addOutage)
 	add("the quotas", s.addQuotas)
 	add("the load", s.addLoad)
 	add("the leases", s.addLeases)
@@ -63,6 +65,15 @@ func (s *Service) TenantList(ctx context.Context, r *pontoonpb.TenantListRequest
 		return s.addAdoptions(ctx, c, resp)
 	})
 	return resp, nil
+}
+
+// briefly returns the context for a read that a command can do without.
+func (s *Service) briefly(ctx context.Context) (context.Context, context.CancelFunc) {
+	wait := s.deps.Timeout / 4
+	if deadline, ok := ctx.Deadline(); ok {
+		wait = min(wait, time.Until(deadline)/3)
+	}
+	return context.WithTimeout(ctx, wait)
 }
 
 func (s *Service) addQuotas(ctx context.Context, resp *pontoonpb.TenantListResponse) error {
@@ -161,5 +172,5 @@ func (s *Service) adoptions(ctx context.Context, c *auth.Copy) (map[*pontoonpb.A
 			out[t] = append(out[t], adoption{r, kv.ModRevision})
 		}
 	}
-	return out, err
+	return out, s.nameRanges(ctx, spanOf(prefix), err)
 }

@@ -10,8 +10,11 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/tenancy"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/router/internal/usage"
+	"github.com/pontoon-kv/pontoon/router/rangeclient"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 )
 
@@ -28,6 +31,8 @@ type Deps struct {
 	// Change completes an auth command with its caller and request, and executes it.
 	Change       func(ctx context.Context, c *pontoonpb.AuthCommand, req proto.Message) ([]byte, error)
 	Load         func(context.Context) (_ usage.Table, missing []string, _ error)
+	Ranges       *rangeclient.Client
+	RangeRows    func(context.Context, *pontoonpb.RangesRequest) (*pontoonpb.RangesResponse, error)
 	ClusterError func(context.Context, error) error
 }
 
@@ -92,6 +97,15 @@ func (s *Service) warnings() []string {
 		return nil
 	}
 	return []string{tenancy.NoAutoCompaction + ": " + tenancy.NoAutoCompactionRemedy}
+}
+
+// upgradeWarnings warns that the cluster does not reject the certificates of deleted tenants yet.
+func (s *Service) upgradeWarnings(ctx context.Context, name string) []string {
+	if status.Code(s.ask(ctx, s.deps.Placement.RemembersDeleted)) != codes.FailedPrecondition {
+		return nil
+	}
+	return []string{"until `pontoon cluster finish-upgrade`, the certificates of deleted tenants are accepted: " +
+		"revoke any old one of " + name + " with --client-crl-file"}
 }
 
 // TenantRaiseStart implements pontoonpb.TenantsServer.

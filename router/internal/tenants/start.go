@@ -33,11 +33,11 @@ func (s *Service) SetNamespace(ctx context.Context, r *pontoonpb.NamespaceSetReq
 	})
 }
 
-// AddUser executes UserAdd, which returns a deleted member to its tenant.
+// AddUser executes UserAdd, which returns a deleted member to its tenant, unless its roles and keys are gone.
 func (s *Service) AddUser(ctx context.Context, r *pb.AuthUserAddRequest) error {
 	return s.withStart(ctx, &pontoonpb.AuthCommand{Method: "UserAdd"}, r, func(c *auth.Copy) (*pontoonpb.TenantStart, error) {
 		for _, t := range c.Tenants() {
-			if slices.Contains(t.Members, r.Name) && len(usersOf(c, t)) == 0 {
+			if slices.Contains(t.Members, r.Name) && c.User(r.Name) == nil && (len(usersOf(c, t)) == 0 || tenancy.MayLeave(t, r.Name)) {
 				return s.returningStart(ctx, c, t.Prefix)
 			}
 		}
@@ -99,7 +99,7 @@ func (s *Service) returningStart(ctx context.Context, c *auth.Copy, prefix []byt
 
 func (s *Service) countKeys(ctx context.Context, prefix []byte, revision int64) (int64, error) {
 	resp, err := s.deps.KV.Range(ctx, &pb.RangeRequest{Key: prefix, RangeEnd: tenancy.End(prefix), Revision: revision, CountOnly: true})
-	return resp.GetCount(), err
+	return resp.GetCount(), s.nameRanges(ctx, spanOf(prefix), err)
 }
 
 // usersOf returns the members of a tenant that exist.

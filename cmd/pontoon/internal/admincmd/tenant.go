@@ -1,6 +1,7 @@
 package admincmd
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -158,8 +159,9 @@ func newTenantDeleteCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "delete TENANT",
 		Short: "Delete a tenant and all its data",
-		Long: `Delete a tenant with its users, keys, leases, quotas and adoption records, and the role that tenant create
-made. If the command is interrupted, run it again. It succeeds if the tenant does not exist.`,
+		Long: `Delete a tenant with its users, keys, leases, quotas, placement rules and adoption records, and the role that
+tenant create made. It locks the tenant out first, also while ranges are unavailable. If the command is
+interrupted, run it again. It succeeds if the tenant does not exist.`,
 		Example:           "  pontoon tenant delete blue",
 		Args:              cli.OneArg("a tenant"),
 		ValidArgsFunction: cli.NoFile,
@@ -195,10 +197,10 @@ func deleteTenant(
 	t, out := left.Tenant, cmd.OutOrStdout()
 	result := &deletedTenant{
 		Name: tenancy.Label(t), Prefix: escapedPrefix(t.Prefix), Existed: true,
-		Users: t.Members, Keys: left.Keys, Leases: left.Leases, Settings: left.Settings, Adoptions: left.Adoptions,
+		Users: t.Members, Keys: left.Keys, Leases: left.Leases, Settings: left.Settings, Adoptions: left.Adoptions, Notes: left.Warnings,
 	}
 	fmt.Fprintf(out, "Tenant %s will be deleted, with %s under %s and %s.\n", result.Name,
-		humanize.GroupedCount(int(left.Keys), "key"), result.Prefix, humanize.GroupedCount(int(left.Leases), "lease"))
+		previewCount(left.Keys, "key"), result.Prefix, previewCount(left.Leases, "lease"))
 	also := func(what string, names []string) {
 		if len(names) > 0 {
 			fmt.Fprintf(out, "%s to delete: %s\n", what, strings.Join(names, ", "))
@@ -217,12 +219,20 @@ func deleteTenant(
 			return result, err
 		}
 		now, previewErr := api.TenantDelete(ctx, preview)
-		if previewErr != nil || now.Keys+now.Leases >= left.Keys+left.Leases {
-			return nil, fmt.Errorf("failed to finish the deletion: %s; run the command again", cli.Plain(err))
+		if previewErr != nil || min(left.Keys, left.Leases) >= 0 && now.Keys+now.Leases >= left.Keys+left.Leases {
+			return nil, fmt.Errorf("failed to finish the deletion: %s; run the command again", cli.Plain(cmp.Or(previewErr, err)))
 		}
 		left = now
 		fmt.Fprintf(cmd.ErrOrStderr(), "Remaining: %d keys, %d leases\n", left.Keys, left.Leases)
 	}
+}
+
+// previewCount describes a count of a preview, which is -1 if it is unknown.
+func previewCount(n int64, noun string) string {
+	if n < 0 {
+		return "an unknown number of " + noun + "s"
+	}
+	return humanize.GroupedCount(int(n), noun)
 }
 
 // deletedTenant is the output of tenant delete.
@@ -232,11 +242,14 @@ type deletedTenant struct {
 	Existed   bool     `json:"existed"`
 	Deleted   bool     `json:"deleted"`
 	Users     []string `json:"users,omitempty"`
-	Keys      int64    `json:"keys"`
-	Leases    int64    `json:"leases"`
+	Keys      int64    `json:"keys"`   // -1: unknown
+	Leases    int64    `json:"leases"` // -1: unknown
 	Settings  []string `json:"settings,omitempty"`
 	Adoptions []string `json:"adoptions,omitempty"`
+	Notes     []string `json:"warnings,omitempty"`
 }
+
+func (t *deletedTenant) Warnings() []string { return t.Notes }
 
 func (t *deletedTenant) Print(w io.Writer, _ bool) error {
 	switch {

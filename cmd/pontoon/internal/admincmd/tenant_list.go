@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/dustin/go-humanize/english"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
 	"github.com/pontoon-kv/pontoon/internal/quota"
@@ -74,6 +75,9 @@ type tenantView struct {
 	Limits    quota.Limits      `json:"limits"`
 	Used      quota.Limits      `json:"used"`                // -1: unknown
 	Adoptions map[string]string `json:"adoptions,omitempty"` // their phases, by name
+	// UnavailableRanges have keys of the tenant, and no quorum or no leader.
+	UnavailableRanges []uint64 `json:"unavailableRanges,omitempty"`
+
 	adoptions []string
 }
 
@@ -87,6 +91,7 @@ func listTenants(ctx context.Context, a *cli.Conn, only string) (*tenantTable, e
 		v := tenantView{
 			Name: s.Label, Prefix: escapedPrefix(s.Tenant.GetPrefix()), State: tenantState(s), Users: append([]string{}, s.Users...),
 			Start: s.Tenant.GetStart(), Floor: s.Floor, Limits: limitsOfTenant(s.Limits), Adoptions: map[string]string{},
+			UnavailableRanges: s.UnavailableRanges,
 			Used: quota.Limits{
 				Bytes: -1, Keys: -1, Leases: s.Leases, Writes: int64(s.Load.GetWrites() + 0.5), Reads: int64(s.Load.GetReads() + 0.5),
 				Watchers: s.Load.GetWatchers(), Connections: s.Load.GetConnections(),
@@ -107,9 +112,11 @@ func tenantState(s *pontoonpb.TenantStatus) string {
 	switch {
 	case s.Tenant.GetDeleting():
 		return "deleting"
+	case len(s.UnavailableRanges) > 0:
+		return "unavailable"
 	case len(s.Users) == 0:
 		return "no users"
-	case s.Limits == nil:
+	case s.Limits == nil || s.RangesUnknown:
 		return "unknown"
 	case s.Full == 0 && s.Limits.Leases > 0 && s.Leases >= s.Limits.Leases:
 		return "full: no new leases"
@@ -169,9 +176,13 @@ type tenantDetails struct {
 func (d *tenantDetails) Warnings() []string { return d.Notes }
 
 func (d *tenantDetails) Print(w io.Writer, _ bool) error {
-	used, limits := &d.Used, &d.Limits
+	used, limits, state := &d.Used, &d.Limits, d.State
+	if n := len(d.UnavailableRanges); n > 0 {
+		state += fmt.Sprintf(" (%s %s: see pontoon cluster status)",
+			english.PluralWord(n, "range", ""), strings.Trim(fmt.Sprint(d.UnavailableRanges), "[]"))
+	}
 	for _, line := range [][2]string{
-		{"Tenant", d.Name}, {"Prefix", d.Prefix}, {"State", d.State}, {"Users", strings.Join(d.Users, ", ")},
+		{"Tenant", d.Name}, {"Prefix", d.Prefix}, {"State", state}, {"Users", strings.Join(d.Users, ", ")},
 		{"History", fmt.Sprintf("started at revision %d, readable from %d", d.Start, d.Floor)},
 		{"Bytes", usedBytes(used.Bytes, limits.Bytes)}, {"Keys", usedCount(used.Keys, limits.Keys)},
 		{"Leases", usedCount(used.Leases, limits.Leases)},

@@ -54,6 +54,7 @@ const fullest = (t: Tenant): Resource => allResources.reduce((a, b) => (shareOf(
 /** The most urgent fact about a tenant. It has a tone if it needs attention. */
 export function stateOf(t: Tenant): { text: string; tone?: Tone } {
   if (t.tenant?.deleting) return { text: 'deleting', tone: 'warn' }
+  if (t.unavailable_ranges?.length) return { text: 'unavailable', tone: 'bad' }
   if (t.full) return { text: t.full === 1 ? 'full: no new keys' : 'full: only deletes', tone: 'bad' }
   if (shareOf(t, 'leases') >= 1) return { text: 'full: no new leases', tone: 'bad' }
   if (t.adoptions?.some((a) => a.error)) return { text: 'adoption failing', tone: 'bad' }
@@ -62,7 +63,7 @@ export function stateOf(t: Tenant): { text: string; tone?: Tone } {
   if (tone) return { text: `${resource} at ${percent(shareOf(t, resource))}`, tone }
   if (t.load?.rejected) return { text: 'requests rejected', tone: 'warn' }
   if (!t.users?.length) return { text: 'no users', tone: 'warn' }
-  const unverified = !t.limits || allResources.some((r) => limitOf(t, r) > 0 && t.used[r] === undefined)
+  const unverified = t.ranges_unknown || !t.limits || allResources.some((r) => limitOf(t, r) > 0 && t.used[r] === undefined)
   return { text: unverified ? 'unknown' : 'ok' }
 }
 

@@ -246,6 +246,8 @@ test('a tenant is ok only if all of its quotas are known to have room', () => {
     [{ leases: '2' }, 'full: no new leases'],
     [{ load: { rejected: 1 } }, 'requests rejected'],
     [{ adoptions: [{ error: 'unreachable' }] }, 'adoption failing'],
+    [{ unavailable_ranges: ['4'], full: 1 }, 'unavailable'],
+    [{ ranges_unknown: true }, 'unknown'],
     [{ users: [] }, 'no users'],
     [{ tenant: { deleting: true }, users: [] }, 'deleting'],
     [{ measured: false, limits: {} }, 'ok'],
