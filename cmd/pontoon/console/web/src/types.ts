@@ -39,6 +39,11 @@ export interface AuditResponse {
   level?: string
 }
 
+export interface AuthPastRoles {
+  user?: string
+  roles?: string[]
+}
+
 export interface AuthTenant {
   name?: string
   prefix?: string
@@ -47,6 +52,7 @@ export interface AuthTenant {
   starts_empty?: boolean
   members?: string[]
   deleting?: boolean
+  past_roles?: AuthPastRoles[]
 }
 
 export interface BackupLocation {
@@ -658,6 +664,8 @@ export interface TenantStatus {
   leases?: string
   load?: UserUsageRow
   adoptions?: TenantAdoption[]
+  unavailable_ranges?: string[]
+  ranges_unknown?: boolean
 }
 
 export interface TransactionRow {
