@@ -170,20 +170,24 @@ func (s *reports) addUpLocked(now time.Duration, k *catalog.Catalog, listening b
 	}
 	for i := range q.list {
 		name := q.list[i].name
-		sum, was := sums[name], q.states[name]
+		sum := sums[name]
 		if q.list[i].Measured() && !counted[name] { // the quota is newer than all reports
 			sum.Counting = true
 		}
-		full := told[name]
-		if was != nil {
-			full = was.GetFull()
-		}
-		if inherited[name] {
-			full = uint32(quota.HasSpace)
-		}
-		sum.Full = uint32(levelOf(&q.list[i].Quota, quota.Level(full), sum))
+		sum.Full = uint32(levelOf(&q.list[i].Quota, lastLevel(q.states[name], told[name], inherited[name]), sum))
 		q.states[name] = sum
 	}
+}
+
+// lastLevel returns the level of a quota's last state, or else the one that the nodes were told. A successor inherits neither.
+func lastLevel(was *pontoonpb.QuotaState, told uint32, inherited bool) quota.Level {
+	switch {
+	case inherited:
+		return quota.HasSpace
+	case was != nil:
+		return quota.Level(was.GetFull())
+	}
+	return quota.Level(told)
 }
 
 // ofPredecessor reports whether a node has measured a tenant's prefix before it knew of that tenant.
