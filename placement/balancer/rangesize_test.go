@@ -4,6 +4,9 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/pontoon-kv/pontoon/internal/trend"
+	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
 // onDemand returns a cluster with automatic sizes whose ranges hold some MiB each. Leaders are colocated on node a.
@@ -75,7 +78,14 @@ func TestSplitOnDemand(t *testing.T) {
 		"many leased keys":   {"a b c", "a* b c", []uint64{300}, first(func(r *Range) { r.LeasedBytes = 70 << 20 }), "split"},
 		"small, leased keys": {"a b c", "a* b c", []uint64{200}, first(func(r *Range) { r.LeasedBytes = 70 << 20 }), ""},
 
-		"an empty node":            {"a b c d", "a* b c", []uint64{3000}, nil, "split"},
+		"an empty node": {"a b c d", "a* b c", []uint64{3000}, nil, "split"},
+		"empty nodes beside busy ones": {"a b c d e f", "a* b c", []uint64{3000}, func(c *Cluster) {
+			c.Trends = trend.Resume(nil)
+			c.HotSince, c.Trends.Nodes = map[ids.NodeID]time.Duration{}, map[ids.NodeID]trend.Node{}
+			for _, n := range c.Nodes[:3] {
+				c.Trends.Nodes[n.ID] = trend.Node{StrainedAt: c.Now}
+			}
+		}, "split"},
 		"an empty node, a small":   {"a b c d", "a* b c", []uint64{250}, nil, ""},
 		"only history is large":    {"a b c d", "a* b c", []uint64{3000}, first(func(r *Range) { r.History = 2900 << 20 }), ""},
 		"a piece fits":             {"a b c d e f", "a* b c | a* b c", []uint64{1500, 1500}, nil, "add-learner"},

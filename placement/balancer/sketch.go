@@ -92,7 +92,7 @@ func (k *sketch) place(i int32, nodes []int32) {
 func (k *sketch) mayShift(n int32, change int) bool {
 	after := k.weights[n] + change
 	beyond := (float64(after) - k.pool.quota[n]) * float64(cmp.Compare(change, 0))
-	return beyond <= 0 || beyond < float64(k.pool.heaviest) && k.ledger.excess(k.pool, n, after, newLayoutSlack) == 0
+	return beyond <= 0 || beyond < float64(k.pool.heaviest) && k.ledger.distance(k.pool, n, after, newLayoutSlack) == 0
 }
 
 // fill moves replicas to or from each node that has a defect, until it is close to its quota. It returns the nodes for which

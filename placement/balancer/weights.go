@@ -38,8 +38,16 @@ func (s *survey) weight(i int32) int { return s.ledger.weightOf(&s.ranges[i]) }
 // light reports whether range i is as small as those that move for a merge.
 func (s *survey) light(i int32) bool { return s.weight(i) <= smallWeight/4 }
 
-// excess returns by how much a node misses its quota if it holds a weight, beyond a part of the accepted distance.
+// excess is like distance, but a busy node may hold little: it gives up small, busy ranges without a large one in return.
 func (l *ledger) excess(o *pool, n int32, placed int, part float64) int {
+	if l.nodes[n].strained && o.coarse() && float64(placed) < o.quota[n] {
+		return 0
+	}
+	return l.distance(o, n, placed, part)
+}
+
+// distance returns by how much a node misses its quota if it holds a weight, beyond a part of what is accepted.
+func (l *ledger) distance(o *pool, n int32, placed int, part float64) int {
 	node := l.inLayout(o, n)
 	if node.Quota == 0 {
 		return placed
@@ -47,13 +55,11 @@ func (l *ledger) excess(o *pool, n int32, placed int, part float64) int {
 	// The heavier the ranges, the closer the slack gets to half the quota. Weights are rounded, so it stays a little below.
 	mean := float64(o.weight) / float64(len(o.ranges))
 	slack, piece := (1-1/mean)/2-1/node.Quota, min(o.heaviest, smallWeight)
-	switch a, over := &l.nodes[n], float64(placed) > node.Quota; {
-	case over && a.limited: // it cannot serve much more than its share
+	switch over := float64(placed) > node.Quota; {
+	case over && l.nodes[n].limited: // it cannot serve much more than its share
 		slack /= 2
 	case over:
 		piece = o.heaviest
-	case a.strained && o.coarse(): // it may give up small, busy ranges without taking a large one in return
-		return 0
 	}
 	return node.Excess(placed, max(part*max(l.set.Tolerance, slack), (float64(piece)-0.001)/node.Quota))
 }
