@@ -28,7 +28,13 @@ func (c PatientConn) invokeWhileAlive(ctx context.Context, method string, args, 
 			}
 		}
 	})
-	err := c.ClientConnInterface.Invoke(ctx, method, args, reply, opts...)
+	// etcd's client repeats a call that has timed out at the server, unless the call's own context has ended.
+	giveUp := grpc.OnFinish(func(err error) {
+		if status.Code(err) == codes.DeadlineExceeded {
+			cancel(err)
+		}
+	})
+	err := c.ClientConnInterface.Invoke(ctx, method, args, reply, append(opts, giveUp)...)
 	if cause := context.Cause(ctx); err != nil && status.Code(cause) == codes.DeadlineExceeded {
 		return cause
 	}

@@ -2,13 +2,18 @@ package cli
 
 import (
 	"context"
+	"net"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 )
 
@@ -46,5 +51,36 @@ func TestWhileAlive(t *testing.T) {
 				t.Errorf("%s: %v after %v", name, err, took)
 			}
 		})
+	}
+}
+
+// stalledHasher gives up on every hash.
+type stalledHasher struct {
+	pb.UnimplementedMaintenanceServer
+	calls atomic.Int32
+}
+
+func (s *stalledHasher) HashKV(context.Context, *pb.HashKVRequest) (*pb.HashKVResponse, error) {
+	s.calls.Add(1)
+	return nil, status.Error(codes.DeadlineExceeded, "no progress")
+}
+
+func TestWhileAliveEndsWithTheServer(t *testing.T) {
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	server, hasher := grpc.NewServer(), &stalledHasher{}
+	pb.RegisterMaintenanceServer(server, hasher)
+	go func() { _ = server.Serve(listener) }()
+	defer server.Stop()
+	client, err := clientv3.New(clientv3.Config{Endpoints: []string{listener.Addr().String()}, Logger: zap.NewNop()})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer client.Close()
+	_, err = pb.NewMaintenanceClient(PatientConn{client.ActiveConnection(), time.Minute}).HashKV(t.Context(), &pb.HashKVRequest{}, WhileAlive{})
+	if status.Convert(err).Message() != "no progress" || hasher.calls.Load() != 1 {
+		t.Errorf("%v after %d calls", err, hasher.calls.Load())
 	}
 }
