@@ -153,12 +153,12 @@ func printRanges(w io.Writer, s *salvage.Survey) error {
 	case unsure == 0:
 		fmt.Fprintln(w, "\nEvery range has a quorum of replicas: nothing that was acknowledged is missing.")
 		fmt.Fprintln(w, "This assumes that the nodes had stopped. For volume snapshots of running nodes, pass --rewind.")
-		if !everyVoter {
-			fmt.Fprintln(w, "It also assumes that the history has not forked. If it has, the writes of the nodes that you left out may be missing.")
-		}
 	default:
 		const text = "\n%d of %s lost quorum. Changes after the revisions above may be missing.\n"
 		fmt.Fprintf(w, text, unsure, humanize.Count(len(s.Ranges), "range"))
+	}
+	if !everyVoter && unsure < len(s.Ranges) {
+		fmt.Fprintln(w, "The table assumes that the history has not forked. If it has, the writes of the nodes that you left out may be missing.")
 	}
 	return nil
 }
