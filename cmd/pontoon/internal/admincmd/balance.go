@@ -425,6 +425,7 @@ func changeBalance(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command
 		fmt.Fprintf(cmd.OutOrStdout(), "%s will be set to %s (currently %s).\n", s.Name, set.text(s), before)
 	}
 	set.set.warnOfMergeCap(cmd.OutOrStdout())
+	set.set.warnOfFixedSize(cmd.OutOrStdout())
 	if err := previewReplicas(ctx, a, cmd.OutOrStdout(), old, set, force); err != nil {
 		return err
 	}

@@ -42,7 +42,7 @@ func (s settingsOfBalance) set(name string, value any) {
 // describes it.
 func (s settingsOfBalance) change(info *setting.Field, text string) error {
 	value, size, err := parseSetting(info, text)
-	if text == "" || err != nil && text == info.DefaultText {
+	if text == "" || err != nil && text == info.DefaultText || info == setting.SplitBytes && text == "auto" {
 		s.set(info.Name, nil)
 		return nil
 	}
@@ -133,6 +133,14 @@ func (s settingsOfBalance) warnOfMergeCap(w io.Writer) {
 	if limit := size(setting.SplitBytes) / 2; size(setting.MergeBytes) > limit {
 		fmt.Fprintf(w, "Warning: mergeBytes is capped at half of splitBytes, so its effective value will be %s.\n",
 			setting.MergeBytes.Format(limit))
+	}
+}
+
+// warnOfFixedSize says so if mergeBytes alone turns off the automatic size.
+func (s settingsOfBalance) warnOfFixedSize(w io.Writer) {
+	if s[setting.MergeBytes.Name] != nil && s[setting.SplitBytes.Name] == nil {
+		fmt.Fprintf(w, "Warning: while mergeBytes is set, ranges are split at a fixed size of %s. Reset it with mergeBytes= for automatic sizes.\n",
+			setting.SplitBytes.Format(setting.SplitBytes.Default))
 	}
 }
 
