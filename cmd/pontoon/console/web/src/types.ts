@@ -386,6 +386,7 @@ export interface PlanReply {
   rebalancing?: Rebalancing
   shortfall?: string
   history?: BalanceHistory
+  range_limit?: RangeLimit
 }
 
 export interface PlanStep {
@@ -459,6 +460,13 @@ export interface RangeInfo {
   gc_floor?: string
   load?: RangeLoad
   replicas?: ReplicaStatus[]
+}
+
+export interface RangeLimit {
+  bytes?: string
+  merge_bytes?: string
+  automatic?: boolean
+  why?: string
 }
 
 export interface RangeLoad {

@@ -27,7 +27,7 @@ const schedulers: Record<string, string> = {
   replicas: 'balances replicas across nodes',
   hot: 'balances write load across nodes',
   leaders: 'places leaders according to the leader policy',
-  merge: 'merges small adjacent ranges',
+  merge: 'merges adjacent ranges',
 }
 
 const id = (s: PlanStep) => [s.kind, s.range_id, s.node, s.remove, s.scheduler, s.reason].join(' ')
