@@ -100,6 +100,36 @@ func TestCertificateOfDeletedTenant(t *testing.T) {
 	s.wantCertificate("ops", true)
 }
 
+// TestCertificateOfFormerMember: a tenant's users may be gone before it is deleted. A name that is used elsewhere stays valid.
+func TestCertificateOfFormerMember(t *testing.T) {
+	type steps = []proto.Message
+	leave := &pontoonpb.NamespaceRemoveRequest{User: "blue"}
+	for name, c := range map[string]struct {
+		steps    steps
+		accepted bool
+	}{
+		"replaced":           {steps{userDelete("blue"), &pontoonpb.NamespaceSetRequest{User: "new", Prefix: []byte("blue/")}}, false},
+		"removed":            {steps{leave, userDelete("blue")}, false},
+		"an ordinary user":   {steps{leave}, true},
+		"another's old user": {steps{&pontoonpb.NamespaceSetRequest{User: "blue", Prefix: []byte("green/")}, userDelete("blue")}, true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := newTenantState(t)
+			s.create("blue", testHash)
+			build(t, s.State, userAdd("new"))
+			for _, step := range c.steps {
+				if set, ok := step.(*pontoonpb.NamespaceSetRequest); ok {
+					s.join(set.User, string(set.Prefix))
+				} else {
+					build(t, s.State, step)
+				}
+			}
+			s.must("TenantClose", s.Tenant([]byte("blue/")), nil)
+			s.wantCertificate("blue", c.accepted)
+		})
+	}
+}
+
 // TestDeletedNamesAreBounded: dropping a name never opens a successor that has a password.
 func TestDeletedNamesAreBounded(t *testing.T) {
 	s := newTenantState(t)

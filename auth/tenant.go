@@ -177,11 +177,8 @@ func (s *State) join(e *edit, user string, prefix []byte, start *pontoonpb.Tenan
 // do not say when an unnamed tenant ends, so that is inferred from its users and keys.
 func (s *State) restart(t *pontoonpb.AuthTenant, user string, start *pontoonpb.TenantStart) error {
 	vacant, lasts := !s.hasUsers(t, ""), t.Name != "" && !s.release06
-	if vacant && !slices.Contains(t.Members, user) && (start.Empty || t.Name == "") {
-		t.Members, t.PastRoles = nil, nil // a predecessor's names must not lead to its successor
-		if !lasts {
-			t.Name = ""
-		}
+	if vacant && !lasts && !slices.Contains(t.Members, user) && (start.Empty || t.Name == "") {
+		t.Name, t.Members, t.PastRoles = "", nil, nil // a predecessor's names must not lead to its successor
 	}
 	switch {
 	case !bytes.Equal(start.Prefix, t.Prefix), vacant && s.stale(start):
@@ -212,6 +209,10 @@ func (s *State) tenantRaiseStart(r *pontoonpb.TenantRaiseStartRequest) (*edit, e
 	return &edit{tenants: []*pontoonpb.AuthTenant{t}, takes: true, names: []string{tenancy.Label(t)}}, nil
 }
 
+func (s *State) namesOf(t *pontoonpb.AuthTenant) []string {
+	return tenancy.Names(t, sortedTenants(s.tenants), s.users[t.Name])
+}
+
 // tenantClose is the first step of a deletion. It deletes the users, so that nothing is added during the other steps.
 func (s *State) tenantClose(r *pontoonpb.AuthTenant) (*edit, error) {
 	t, err := s.current(r.GetPrefix(), r.GetCreated())
@@ -220,7 +221,7 @@ func (s *State) tenantClose(r *pontoonpb.AuthTenant) (*edit, error) {
 	}
 	t.Deleting = true
 	return &edit{
-		tenants: []*pontoonpb.AuthTenant{t}, deletedUsers: t.Members, deletedNames: s.withDeleted(t.Members),
+		tenants: []*pontoonpb.AuthTenant{t}, deletedUsers: t.Members, deletedNames: s.withDeleted(s.namesOf(t)),
 		takes: true, names: []string{tenancy.Label(t)},
 	}, nil
 }
@@ -232,7 +233,7 @@ func (s *State) tenantRemove(r *pontoonpb.AuthTenant) (*edit, error) {
 		return nil, tenancy.ErrGone
 	}
 	e := &edit{deletedTenants: []*pontoonpb.AuthTenant{t}, deletedRole: t.Name, takes: true, names: []string{tenancy.Label(t)}}
-	e.deletedNames = s.withDeleted(t.Members) // the first step may have preceded the end of the upgrade
+	e.deletedNames = s.withDeleted(s.namesOf(t)) // the first step may have preceded the end of the upgrade
 	for _, u := range s.users {
 		if slices.Contains(u.GetRoles(), t.Name) {
 			e.deletedRole = "" // a user outside the tenant depends on it

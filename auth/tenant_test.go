@@ -126,7 +126,7 @@ func TestTenantDelayedCommands(t *testing.T) {
 	}
 }
 
-// TestTenantSuccessor: the members of a tenant that was emptied by hand survive only if one of them returns.
+// TestTenantSuccessor: a named tenant that was emptied by hand keeps its members, whoever joins it next.
 func TestTenantSuccessor(t *testing.T) {
 	prefix := []byte("/t/")
 	set := func(user string) proto.Message { return &pontoonpb.NamespaceSetRequest{User: user, Prefix: prefix} }
@@ -135,7 +135,7 @@ func TestTenantSuccessor(t *testing.T) {
 		empty bool
 		want  *pontoonpb.AuthTenant
 	}{
-		{set("new"), true, &pontoonpb.AuthTenant{Name: "t", Created: 10, Members: []string{"new"}}},
+		{set("new"), true, &pontoonpb.AuthTenant{Name: "t", Created: 10, Members: []string{"new", "ops", "t"}}},
 		{set("new"), false, &pontoonpb.AuthTenant{Name: "t", Created: 10, Members: []string{"new", "ops", "t"}}},
 		{userAdd("t"), true, &pontoonpb.AuthTenant{Name: "t", Created: 10, Members: []string{"ops", "t"}}},
 		{userAdd("t"), false, &pontoonpb.AuthTenant{Name: "t", Created: 10, Members: []string{"ops", "t"}}},
@@ -153,9 +153,7 @@ func TestTenantSuccessor(t *testing.T) {
 		}
 		start.AuthVersion = s.Version()
 		c.want.Prefix, c.want.Start, c.want.StartsEmpty = prefix, 20, c.empty
-		if slices.Contains(c.want.Members, "t") {
-			c.want.PastRoles = []*pontoonpb.AuthPastRoles{{User: "t", Roles: []string{"t"}}}
-		}
+		c.want.PastRoles = []*pontoonpb.AuthPastRoles{{User: "t", Roles: []string{"t"}}}
 		if err := applyAs(t, s, "", c.join, start); err != nil || !proto.Equal(s.Tenant(prefix), c.want) {
 			t.Errorf("%v: got %v, %v; want %v", c.join, s.Tenant(prefix), err, c.want)
 		}

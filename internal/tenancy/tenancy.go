@@ -60,6 +60,16 @@ func MayLeave(t *pontoonpb.AuthTenant, user string) bool {
 		slices.ContainsFunc(t.PastRoles, func(p *pontoonpb.AuthPastRoles) bool { return p.User == user && len(p.Roles) == 0 })
 }
 
+// Names returns the user names that end with t, which is one of all. They are its members, and its own name even after
+// namespace remove, unless that belongs to another tenant or to namesake, the user that has it now.
+func Names(t *pontoonpb.AuthTenant, all []*pontoonpb.AuthTenant, namesake *pontoonpb.AuthUser) []string {
+	hasName := func(other *pontoonpb.AuthTenant) bool { return slices.Contains(other.Members, t.Name) }
+	if t.Name == "" || namesake != nil || slices.ContainsFunc(all, hasName) {
+		return t.Members
+	}
+	return append(slices.Clip(t.Members), t.Name)
+}
+
 // Overlap reports whether some key has both prefixes.
 func Overlap(a, b []byte) bool { return bytes.HasPrefix(a, b) || bytes.HasPrefix(b, a) }
 

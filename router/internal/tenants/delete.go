@@ -52,7 +52,7 @@ func (s *Service) TenantDelete(ctx context.Context, r *pontoonpb.TenantDeleteReq
 	if err != nil {
 		return nil, err
 	}
-	settings := removalsOf(t, stored)
+	settings := removalsOf(c, t, stored)
 	remaining := maps.Clone(stored)
 	maps.Copy(remaining, settings)
 	if err := gate.CheckOpen(remaining, t.Prefix); err != nil { // the deletion would stop halfway
@@ -132,15 +132,15 @@ func (s *Service) remove(ctx context.Context, c *auth.Copy, resp *pontoonpb.Tena
 	}
 	stored, err := s.settings(ctx)
 	if err == nil {
-		_, err = s.deps.Change(ctx, &pontoonpb.AuthCommand{Method: "TenantRemove", Settings: removalsOf(t, stored)}, t)
+		_, err = s.deps.Change(ctx, &pontoonpb.AuthCommand{Method: "TenantRemove", Settings: removalsOf(c, t, stored)}, t)
 	}
 	return err
 }
 
 // removalsOf returns the settings that concern only one tenant, with empty values.
-func removalsOf(t *pontoonpb.AuthTenant, stored map[string][]byte) map[string][]byte {
+func removalsOf(c *auth.Copy, t *pontoonpb.AuthTenant, stored map[string][]byte) map[string][]byte {
 	own, out := gate.Prefix(string(t.Prefix)), map[string][]byte{}
-	rules := (&rule.Rule{Prefix: string(t.Prefix)}).Setting()
+	rules, users := (&rule.Rule{Prefix: string(t.Prefix)}).Setting(), tenancy.Names(t, c.Tenants(), c.User(t.Name))
 	outside := func(s gate.Span) bool {
 		return !own.Contains(s.Start) || !own.Contains(s.End) && !bytes.Equal(own.End, s.End)
 	}
@@ -149,7 +149,7 @@ func removalsOf(t *pontoonpb.AuthTenant, stored map[string][]byte) map[string][]
 		q, isQuota, _ := quota.Parse(name, value)
 		isFence := strings.HasPrefix(name, gate.FenceSetting) && json.Unmarshal(value, &fence) == nil
 		if strings.HasPrefix(name, rules) && len(value) > 0 ||
-			isQuota && (own.Contains([]byte(q.Prefix)) || slices.Contains(t.Members, q.User)) ||
+			isQuota && (own.Contains([]byte(q.Prefix)) || slices.Contains(users, q.User)) ||
 			isFence && !slices.ContainsFunc(fence.Spans, outside) {
 			out[name] = nil
 		}
