@@ -82,7 +82,8 @@ func (s *State) MigrateDeletedNames() []Record {
 	if len(names) == 0 {
 		return nil
 	}
-	return s.commitUpgrade(&edit{deletedNames: s.withDeleted(names)})
+	// This raises the auth revision, or the next backups would reuse a file of users without the names.
+	return s.commit(&pontoonpb.AuthCommand{Method: "FinishUpgrade"}, &edit{deletedNames: s.withDeleted(names)})
 }
 
 // RestoreDeletedNames sets the record of deleted names, which may be nil, in a state that FromEtcd has just returned.

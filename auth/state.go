@@ -174,12 +174,6 @@ func (s *State) commit(c *pontoonpb.AuthCommand, e *edit) (records []Record) {
 	return append(records, s.remember(c, e.names)...)
 }
 
-// commitUpgrade makes a change at the end of an upgrade. etcd's auth revision does not count it.
-func (s *State) commitUpgrade(e *edit) []Record {
-	e.state = func(next *pontoonpb.AuthState) { next.Revision = s.Revision() }
-	return s.commit(&pontoonpb.AuthCommand{Method: "FinishUpgrade"}, e)
-}
-
 // nextRevision is the auth revision after a change.
 func (s *State) nextRevision() uint64 { return s.Revision() + 1 }
 

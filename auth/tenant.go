@@ -253,7 +253,8 @@ func (s *State) MigrateTenants() []Record {
 	if len(added) == 0 {
 		return nil
 	}
-	return s.commitUpgrade(&edit{tenants: sortedTenants(added)})
+	keepRevision := func(next *pontoonpb.AuthState) { next.Revision = s.Revision() }
+	return s.commit(&pontoonpb.AuthCommand{Method: "FinishUpgrade"}, &edit{tenants: sortedTenants(added), state: keepRevision})
 }
 
 // RestoreTenants adds tenants to a state after RestoreNamespaces. After an error, the state must be discarded.

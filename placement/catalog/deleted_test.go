@@ -47,7 +47,10 @@ func TestDeletedTenantsNeedUpgrade(t *testing.T) {
 		t.Errorf("0.6.0 would not have stored %v", all)
 	}
 
-	k.finishUpgrade(Features())
+	before := users.Revision()
+	if k.finishUpgrade(Features()); users.Revision() == before {
+		t.Error("the auth revision is unchanged, so backups would omit the deleted names")
+	}
 	step("TenantRemove", "halfway")
 	c := (*auth.Copy)(nil).With(users.Since(0, false))
 	for name, want := range map[string]bool{"gone": true, "halfway": true, "reused": false} {
