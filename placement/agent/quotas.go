@@ -31,9 +31,12 @@ func (a *Agent) quotaDemand() []*pontoonpb.QuotaDemand {
 // measureQuotas takes over what a range has under quotas. It reports whether that has changed.
 func (o *observed) measureQuotas(h *rangegroup.Host, id ids.RangeID) (news bool) {
 	uses, known := h.QuotaUses(id)
-	news = known == o.quotasUnknown || !slices.EqualFunc(uses, o.quotas, func(a, b *pontoonpb.QuotaUse) bool {
-		return a.Quota == b.Quota && a.Keys == b.Keys && a.Bytes == b.Bytes && a.Leases == b.Leases
-	})
+	news = known == o.quotasUnknown || !slices.EqualFunc(uses, o.quotas, sameUse)
 	o.quotas, o.quotasUnknown = uses, !known
 	return news
+}
+
+// sameUse is proto.Equal without reflection. The tenant matters, because placement ignores the usage of a predecessor.
+func sameUse(a, b *pontoonpb.QuotaUse) bool {
+	return a.Quota == b.Quota && a.Keys == b.Keys && a.Bytes == b.Bytes && a.Leases == b.Leases && a.TenantStart == b.TenantStart
 }
