@@ -67,8 +67,9 @@ func (d Dialer) Dial(addr string, opts ...grpc.DialOption) (*grpc.ClientConn, er
 			return alertConn{conn}, c
 		})
 	}
-	// The environment's proxy is ignored, as in package grpcnet.
-	return grpc.NewClient(addr, append(opts, grpc.WithTransportCredentials(creds), grpc.WithNoProxy())...)
+	// The environment's proxy is ignored, as in package grpcnet. For a service config, gRPC would wait for a TXT record, so
+	// without a responsive DNS server, a name from /etc/hosts that the transport reaches would time out here.
+	return grpc.NewClient(addr, append(opts, grpc.WithTransportCredentials(creds), grpc.WithNoProxy(), grpc.WithDisableServiceConfig())...)
 }
 
 // alertConn leaves it to Read to report that the peer has closed the connection. In TLS 1.3, a server rejects a

@@ -10,6 +10,9 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/peer/rejection"
 	"github.com/pontoon-kv/pontoon/internal/peer/tlsserve"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/resolver"
+	"google.golang.org/grpc/resolver/manual"
 )
 
 // The peer's alert races with this node's first writes, so the test probes many times.
@@ -28,5 +31,19 @@ func TestPeerThatRejectsCertificateIsNeverDown(t *testing.T) {
 		if down, cause, err := b.probeAddress(t.Context(), Member{PeerURLs: []string{peer.URL}}); down || !rejection.TLSFailed(cause) || err != nil {
 			t.Fatalf("down %v, cause %v, final error %v", down, cause, err)
 		}
+	}
+}
+
+// The check of a new peer address has two seconds, which a DNS server that ignores the query for a TXT record would use up.
+func TestDialLooksUpNoServiceConfig(t *testing.T) {
+	dns, built := manual.NewBuilderWithScheme("dns"), make(chan resolver.BuildOptions, 1)
+	dns.BuildCallback = func(_ resolver.Target, _ resolver.ClientConn, o resolver.BuildOptions) { built <- o }
+	conn, err := Dialer{}.Dial("http://peer.invalid:2380", grpc.WithResolvers(dns))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close()
+	if conn.Connect(); !(<-built).DisableServiceConfig {
+		t.Error("the resolver would look up a TXT record")
 	}
 }
