@@ -247,7 +247,9 @@ func (a *Adopter) Abort(ctx context.Context, name string) error {
 	if err := a.CheckAbort(ctx, &s.rec); err != nil {
 		return err
 	}
-	if err := s.reopenSource(ctx); err != nil {
+	if err := s.reopenSource(ctx); errors.Is(err, errExposed) { // that of another adoption of the same etcd
+		a.Notice(fmt.Sprintf("%s: the source may still reject writes, and was not reopened: %v", name, err))
+	} else if err != nil {
 		a.Notice(fmt.Sprintf("%s: the source may still reject writes; run %s there: %v", name, s.rec.ReopenCommand(), err))
 	}
 	commitAborting := func(ops ...*pb.RequestOp) error {

@@ -2,6 +2,7 @@ package adopt
 
 import (
 	"context"
+	"strings"
 	"testing"
 	"time"
 
@@ -60,6 +61,36 @@ func TestFailedCutLeavesSourceOfOpenedPrefixStopped(t *testing.T) {
 	})
 }
 
+// A cut stalls after it has stopped the source. The operator opens the prefix by hand, and applies one of the remedies for that.
+func TestStalledCutLeavesSourceOfEndedAdoptionStopped(t *testing.T) {
+	for name, remedy := range map[string]func(*world) error{
+		"force":  func(w *world) error { return w.cut(unlimited, CutOptions{Force: true}) },
+		"forget": func(w *world) error { return w.adopter(unlimited).Forget(w.t.Context(), "a") },
+	} {
+		t.Run(name, func(t *testing.T) {
+			following(t, func(w *world, src *fake) {
+				w.unchecked = true
+				w.before = func(link, any) error {
+					if src.stopped() {
+						clear(w.dst.closed)
+						w.before = nil
+						w.mu.Unlock()
+						defer w.mu.Lock()
+						time.Sleep(stopSource.MaxPause)
+						if err := remedy(w); err != nil {
+							w.failf("the remedy fails: %v", err)
+						}
+					}
+					return nil
+				}
+				if err := w.cut(unlimited, stopSource); !src.stopped() {
+					w.failf("both sides accept writes, and the cut returns %v", err)
+				}
+			})
+		})
+	}
+}
+
 // One alarm stops both adoptions of an etcd, and only the other one's prefix is opened.
 func TestAlarmStaysForOtherAdoptionOfSource(t *testing.T) {
 	inWorld(t, 1, []Spec{layouts[0][0], {Name: "b", Prefix: "/other/", As: "/green/"}}, func(w *world) {
@@ -74,6 +105,11 @@ func TestAlarmStaysForOtherAdoptionOfSource(t *testing.T) {
 		ctx, cancel := context.WithTimeout(w.t.Context(), time.Minute)
 		defer cancel()
 		w.wantError(w.adopter(unlimited).Follow(ctx, "a"), "may be in use")
+		a, said := w.adopter(unlimited), ""
+		a.Notice = func(text string) { said += text }
+		if w.must(a.Abort(ctx, "a")); !strings.Contains(said, "may be in use") || strings.Contains(said, "alarm disarm") {
+			w.failf("the abort says %q", said)
+		}
 		if !src.stopped() {
 			w.failf("both sides accept writes")
 		}

@@ -99,7 +99,15 @@ func (s *session) reopenSource(ctx context.Context) error {
 func (s *session) reopenEarly(ctx context.Context) {
 	check, cancel := context.WithTimeout(ctx, heartbeat)
 	defer cancel()
-	if rec, err := s.adopter.Get(check, s.rec.Name); err == nil {
+	switch rec, err := s.adopter.Get(check, s.rec.Name); {
+	case errors.Is(err, ErrNotFound): // it may have been forgotten because its prefix is in use
+		s.adopter.Notice(fmt.Sprintf("%s: the source may still reject writes; unless its clients have moved, run %s there",
+			s.rec.Name, s.rec.ReopenCommand()))
+		return
+	case err != nil:
+	case rec.Phase.IsCut() && rec.Alarm == s.rec.Alarm: // a forced cut has taken over, and has no stop of its own
+		return
+	default:
 		if exposed, _ := s.adopter.exposed(check, &rec); exposed {
 			return
 		}
