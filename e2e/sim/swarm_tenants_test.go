@@ -6,6 +6,9 @@ import (
 	"math/rand/v2"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/auth"
+	"github.com/pontoon-kv/pontoon/backup/etcdfile"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
 	"github.com/pontoon-kv/pontoon/internal/tenancy/binding"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -34,6 +37,7 @@ func (r *swarmRun) recycleTenant() {
 		}
 	})
 	revisions, floor := []int64{1}, int64(0)
+	var last, predecessor tenantLogin
 	r.every(time.Second, func(ctx context.Context, n *Node, rng *rand.Rand) {
 		login, err := pb.NewAuthClient(r.at(n)).Authenticate(ctx, &pb.AuthenticateRequest{Name: name, Password: "p"})
 		list, listErr := r.at(n).tenants().TenantList(ctx, &pontoonpb.TenantListRequest{Tenant: name})
@@ -47,6 +51,10 @@ func (r *swarmRun) recycleTenant() {
 			return
 		}
 		revisions = append(revisions, put.Header.Revision)
+		if t.Created > last.tenant.GetCreated() {
+			predecessor = last
+		}
+		last = tenantLogin{t, login.Token}
 		if rng.IntN(4) == 0 && errorOf(r.at(n).kv().Compact(ctx, &pb.CompactionRequest{Revision: put.Header.Revision})) == nil {
 			floor = put.Header.Revision
 		}
@@ -63,5 +71,28 @@ func (r *swarmRun) recycleTenant() {
 				}
 			}
 		}
+		if predecessor.tenant != nil {
+			r.checkDenied(ctx, oneOf(rng, r.c.staying()...), predecessor)
+		}
 	})
+}
+
+// tenantLogin is a token that a tenant has written with.
+type tenantLogin struct {
+	tenant *pontoonpb.AuthTenant
+	token  string
+}
+
+// checkDenied checks that a node rejects the credentials of a deleted tenant. The ports have no TLS, so the certificate
+// is checked against the node's record of deleted names.
+func (r *swarmRun) checkDenied(ctx context.Context, n *Node, old tenantLogin) {
+	_, err := r.at(n).kv().Txn(withToken(ctx, old.token), tenantPuts(fmt.Sprint(old.tenant.Created)))
+	if r.c.Logf("token of the deleted tenant %d: %v", old.tenant.Created, err); err == nil {
+		r.errorf("node %d accepts the token of the deleted tenant %d", n.index, old.tenant.Created)
+	}
+	saved, err := call(ctx, n, func(ctx context.Context, p *node.Node) (etcdfile.Auth, error) { return p.BackupConfig().Auth(ctx) })
+	users := (*auth.Copy)(nil).With(&pontoonpb.AuthDelta{DeletedNames: saved.DeletedNames})
+	if err == nil && !users.WasDeleted(old.tenant.Name) {
+		r.errorf("node %d accepts the certificate of the deleted tenant %d", n.index, old.tenant.Created)
+	}
 }
