@@ -121,6 +121,60 @@ func TestReceiverAdmitsWhatFits(t *testing.T) {
 	})
 }
 
+// TestStagedSnapshotCrampsNoOther: the space that one snapshot takes for a while is no reason to remove another replica.
+func TestStagedSnapshotCrampsNoOther(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const reserve = 5 << 20
+		p := newPair(t)
+		p.free.Store(reserve + (rangeMiB+1)<<20)
+		staged := p.start(Job{Range: 3})
+		time.Sleep(3 * time.Second)
+		p.free.Store(reserve + (rangeMiB-2)<<20)
+		if err := <-p.start(Job{Range: 4}); err == nil || !Busy(err) {
+			t.Errorf("while another snapshot is staged: %v", err)
+		}
+		if err := <-staged; err != nil {
+			t.Error(err)
+		}
+		synctest.Wait()
+		if err := <-p.start(Job{Range: 4}); err == nil || !LacksSpace(err) {
+			t.Errorf("after the other has freed nothing: %v", err)
+		}
+	})
+}
+
+// TestCrampedDuringRetry: an admission is a reason to wait, unless the last admitted snapshot did not fit either.
+func TestCrampedDuringRetry(t *testing.T) {
+	for _, underestimated := range []bool{true, false} {
+		synctest.Test(t, func(t *testing.T) {
+			p, job := newPair(t), Job{Range: 3, Bytes: 2 << 20}
+			for range 3 {
+				time.Sleep(crampedAfter * 2 / 3)
+				if p.free.Store(1 << 20); underestimated {
+					p.free.Store(100 << 20)
+				}
+				done := p.start(job)
+				time.Sleep(time.Second)
+				p.free.Store(1 << 20)
+				if err := <-done; err == nil || !LacksSpace(err) {
+					t.Fatalf("underestimated=%v: %v", underestimated, err)
+				}
+			}
+			synctest.Wait()
+			p.free.Store(100 << 20)
+			retry := p.start(job)
+			time.Sleep(time.Second)
+			if got := p.receiver.Cramped(); (len(got) > 0) != underestimated {
+				t.Errorf("underestimated=%v: the cramped replicas are %v", underestimated, got)
+			}
+			err := <-retry
+			if synctest.Wait(); err != nil || len(p.receiver.Cramped()) > 0 {
+				t.Errorf("underestimated=%v: a snapshot that fits: %v, cramped: %v", underestimated, err, p.receiver.Cramped())
+			}
+		})
+	}
+}
+
 // TestCancelledSnapshotFreesItsReceiver: the next snapshot of the range need not wait for a timeout.
 func TestCancelledSnapshotFreesItsReceiver(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

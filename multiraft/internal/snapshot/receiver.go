@@ -139,7 +139,7 @@ func (r *Receiver) begin(from ids.NodeID, t Trailer, c call) error {
 		err := r.run(ctx, in, c)
 		r.mu.Lock()
 		delete(r.mu.incoming, t.Range)
-		first := r.noteSpaceLocked(&header, err)
+		first := r.noteSpaceLocked(in, err)
 		r.mu.Unlock()
 		if first {
 			r.env.Logger.Warn("rejected a snapshot; the replica counts as stopped if none fits within a minute",

@@ -42,6 +42,7 @@ func Busy(err error) bool {
 type rejection struct {
 	replica     ids.ReplicaID
 	first, last time.Time
+	misjudged   bool // the last one was admitted, so its estimate was too low
 }
 
 // claimSpace admits a snapshot if it fits beside those that were admitted earlier.
@@ -55,16 +56,18 @@ func (r *Receiver) claimSpace(in *incoming) error {
 	if size <= smallBytes {
 		return nil
 	}
-	if size > spare {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	var claimed int64
+	for _, other := range r.mu.incoming {
+		claimed += other.claimed
+	}
+	// The others may already have staged what they have claimed, and free as much when they replace their replicas.
+	if size > spare+claimed {
 		return fmt.Errorf("%w: the snapshot needs about %s, and %s can be spared",
 			errNoSpace, humanize.Bytes(uint64(size)), humanize.Bytes(uint64(spare)))
 	}
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	for _, other := range r.mu.incoming {
-		spare -= other.claimed
-	}
-	if size > spare {
+	if size > spare-claimed {
 		return errTooMany
 	}
 	in.claimed = size
@@ -83,7 +86,8 @@ func (r *Receiver) checkSpace(in *incoming, received int64) error {
 }
 
 // noteSpaceLocked records the result of a snapshot, and reports whether it starts a series of rejections.
-func (r *Receiver) noteSpaceLocked(h *Header, err error) (first bool) {
+func (r *Receiver) noteSpaceLocked(in *incoming, err error) (first bool) {
+	h := &in.header
 	id, now := h.State.Descriptor.ID, time.Now()
 	if !errors.Is(err, errNoSpace) {
 		delete(r.mu.rejected, id)
@@ -93,7 +97,7 @@ func (r *Receiver) noteSpaceLocked(h *Header, err error) (first bool) {
 	if first = series.replica != h.To; first {
 		series = rejection{replica: h.To, first: now}
 	}
-	series.last = now
+	series.last, series.misjudged = now, in.claimed > 0
 	r.mu.rejected[id] = series
 	return first
 }
@@ -112,8 +116,9 @@ func (r *Receiver) Cramped() map[ids.RangeID]ids.ReplicaID {
 	r.forgetRejectionsLocked()
 	cramped := map[ids.RangeID]ids.ReplicaID{}
 	for id, series := range r.mu.rejected {
-		// A replica whose snapshot has been admitted after all gets the time to receive it.
-		admitted := r.mu.incoming[id] != nil && r.mu.incoming[id].claimed > 0
+		// A replica whose snapshot has been admitted after all gets the time to receive it. But if the estimate is too
+		// low, every retry is admitted, and one is nearly always in flight.
+		admitted := r.mu.incoming[id] != nil && r.mu.incoming[id].claimed > 0 && !series.misjudged
 		if series.last.Sub(series.first) >= crampedAfter && !admitted {
 			cramped[id] = series.replica
 		}
