@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/backup/etcdfile"
@@ -43,9 +44,21 @@ type fakeRange struct {
 	removed ids.Revision // the physical compaction floor
 }
 
+// lockedSource lets concurrent snapshots read a calm world, which still draws random numbers.
+type lockedSource struct {
+	sync.Mutex
+	rand.Source
+}
+
+func (s *lockedSource) Uint64() uint64 {
+	s.Lock()
+	defer s.Unlock()
+	return s.Source.Uint64()
+}
+
 func newWorld(seed uint64) *world {
 	w := &world{
-		rng: rand.New(rand.NewPCG(seed, 0)), current: 1,
+		rng: rand.New(&lockedSource{Source: rand.NewPCG(seed, 0)}), current: 1,
 		holds: map[uint64]ids.Revision{}, leases: map[int64]int64{},
 	}
 	w.ranges = []*fakeRange{w.newRange(ids.UserSpace, 1)}
