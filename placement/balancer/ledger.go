@@ -99,6 +99,7 @@ type ledger struct {
 	usable      int          // number of nodes that can keep voters
 	absent      []ids.NodeID // the nodes that are lost, but not removed
 	partitioned bool         // most nodes are unreachable
+	away        bool         // some node is unreachable, drained or unfit, and is expected to accept replicas again
 	moves       int          // number of snapshots in flight
 
 	// rangeLimit is the size of current data above which a range is split.
@@ -170,6 +171,7 @@ func (l *ledger) open(nodes []Node, set *Settings, limits trend.Limits) {
 	for i := range l.nodes {
 		l.moves += l.nodes[i].in
 	}
+	l.away = slices.ContainsFunc(l.nodes, func(a account) bool { return a.member() && (!a.Live || a.State == Draining) })
 	l.places.grow(l.nodes, set.SpreadBy)
 	l.setKeys(func(int32) float64 { return 0 })
 }

@@ -200,3 +200,13 @@ func TestForecastHalves(t *testing.T) {
 		}
 	}
 }
+
+// TestRestartMovesNoLargeRange: a node that is away raises the quotas of the others, but that gives none a need for data.
+func TestRestartMovesNoLargeRange(t *testing.T) {
+	for _, state := range []string{"", ":silent", ":draining"} {
+		c := onDemand(t, "a/x b/y c/z d/x e/y f/z g/x h/y i/z"+state, "a* b c | a* b c | d* e f | g* h i", 3000, 2600, 1550, 1550)
+		if plan := MakePlan(c); len(plan.Moves) > 0 || strings.Contains(kinds(plan), "split") {
+			t.Errorf("with the node i%s: %s", state, script(plan))
+		}
+	}
+}

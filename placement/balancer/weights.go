@@ -89,6 +89,9 @@ func (l *ledger) needsLayout(o *pool) bool {
 
 // needsPiece reports whether node n has a defect that justifies a split: it holds too little, or more than it can serve.
 func (l *ledger) needsPiece(o *pool, n int32) bool {
+	if l.away && o.placed[n] > 0 { // that may have raised its quota for the moment
+		return false
+	}
 	return o.quota[n] > 0 && (float64(o.placed[n]) < o.quota[n] || l.nodes[n].limited) && l.excess(o, n, o.placed[n], 1) > 0
 }
 

@@ -63,9 +63,6 @@ type Defects struct {
 // Total is 0 for a layout that needs no change.
 func (d Defects) Total() int { return d.Replicas + d.Pairs }
 
-// Check returns the defects of a layout.
-func (p *Problem) Check(sets []Set) Defects { return p.newLayout(sets).defects() }
-
 // Excess returns by how many replicas a node's load misses its quota, beyond a tolerance. Rounding the quota
 // up or down is always accepted.
 func (n Node) Excess(load int, tolerance float64) int {
