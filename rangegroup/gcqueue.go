@@ -51,7 +51,7 @@ func (q *gcQueue) push(r *Replica, w collection, now time.Duration) {
 	q.waiting[r] = queuedCollection{w, old.since}
 }
 
-// take starts the oldest collection that can run. It returns nil if there is none, or if limit slots are in use.
+// take starts the oldest collection that can run. It returns nil if no collection can, or if limit slots are in use.
 func (q *gcQueue) take(limit int) (*Replica, collection) {
 	q.mu.Lock()
 	defer q.mu.Unlock()

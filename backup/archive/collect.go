@@ -169,7 +169,7 @@ type collector struct {
 	summaries summaryBudget
 }
 
-// take returns the next task. If there is none, the worker has to end.
+// take returns the next task. If the queue is empty, the worker must exit.
 func (c *collector) take() (t task, ok bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

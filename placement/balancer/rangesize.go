@@ -17,8 +17,8 @@ import (
 //   - Below that, it is halved only when a smaller piece has to move (halve.go).
 //   - Neighbors on the same nodes merge (merge.go).
 //
-// Settings.SplitBytes is then the size of a small range, which is never halved. Leaders propose a middle key for all
-// larger ones, so the planner need not ask for one.
+// Settings.SplitBytes is then the size of a small range, which is halved only for a long history. Leaders propose a
+// middle key for all larger ones, so the planner need not ask for one.
 
 // rangeKiB is the limit of a range's current data on large disks. Few etcd stores are larger. Simulations lower it only
 // on purpose, because many depend on where their ranges are.
@@ -39,7 +39,7 @@ const (
 const HistoryFactor = 4
 
 // LeasedBytesMax bounds the index of leased keys in a range that is not small. A new leader loads that index before it
-// serves, and the receiver of a snapshot keeps it in memory.
+// serves.
 const LeasedBytesMax = 64 << 20
 
 func smallRangeBytes() uint64 { return uint64(rangeKiB.Get()) << 10 / smallPerLimit }

@@ -21,7 +21,7 @@ type history struct {
 type committedReplica struct {
 	*recovery.Replica
 	tail   recovery.Committed
-	last   recovery.Write // its newest write; the revision is 0 if there is none
+	last   recovery.Write // its newest write; the revision is 0 if it has no writes
 	proofs []piece
 }
 

@@ -43,7 +43,7 @@ type polledReplica struct {
 	out      *pontoonpb.ReplicaHash // has the error that stands if the wait ends now
 	progress uint64
 	advanced time.Time          // zero until the replica has responded
-	cancel   context.CancelFunc // of the poll in flight; nil if there is none
+	cancel   context.CancelFunc // of the poll in flight, or nil
 	timeout  time.Duration      // of the next poll
 }
 
@@ -54,7 +54,7 @@ type hashAnswer struct {
 	expired bool // the poll has timed out
 }
 
-// collectHashes returns the hash of each replica of a range at an index, or why there is none.
+// collectHashes returns the hash of each replica of a range at an index, or the reason why it is missing.
 func collectHashes(
 	ctx context.Context, ask askFunc, d *ids.Descriptor, index uint64, patience time.Duration,
 ) (all []*pontoonpb.ReplicaHash) {
