@@ -134,6 +134,32 @@ func TestGetCosts(t *testing.T) {
 	})
 }
 
+// TestFollowerGetIsProvenOnce counts the calls of a single client's gets on a fast network. A follower of three
+// proves its get itself, so it only calls the leader. With five members, the leader proves it by calling two voters.
+func TestFollowerGetIsProvenOnce(t *testing.T) {
+	const gets = 200
+	for members, want := range map[int]float64{3: 1, 5: 3} {
+		bubble(t, func(t *testing.T) {
+			var traffic getTraffic
+			c := New(t, Options{Seed: 1, Nodes: members, Replicas: members, Delay: 50 * time.Microsecond, Configure: traffic.configure})
+			time.Sleep(10 * time.Second) // until the sequencer's node leads the range
+			kv := c.Node(1 + c.Leader(ids.PlacementRange)%members).Process().KV()
+			get := func() {
+				_, err := kv.Range(t.Context(), &pb.RangeRequest{Key: []byte(Key(0))})
+				c.must(err)
+			}
+			get()
+			before := traffic.calls.Load()
+			for range gets {
+				get()
+			}
+			if each := float64(traffic.calls.Load()-before) / gets; each > want+0.1 {
+				t.Errorf("%d members: %.2f calls per get, want %v", members, each, want)
+			}
+		})
+	}
+}
+
 func (c *Cluster) slowAllLinks(delay time.Duration) {
 	for from := 1; from <= c.Size(); from++ {
 		for to := 1; to <= c.Size(); to++ {

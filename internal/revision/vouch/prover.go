@@ -53,7 +53,7 @@ func NewProver(cfg Config) *Prover {
 }
 
 // Worthwhile reports whether this node should offer to prove a response that is expected to have the given authority.
-// On a fast network it should only if that needs no remote call, because the sequencer's own proofs are shared by all
+// On a fast network it should only if that adds no remote call, because the sequencer's own proofs are shared by all
 // nodes. If the authority is unknown, or probe is set, an offer is the way to learn it.
 func (p *Prover) Worthwhile(a *Authority, probe bool) bool {
 	if a == nil {
@@ -62,12 +62,24 @@ func (p *Prover) Worthwhile(a *Authority, probe bool) bool {
 	p.mu.Lock()
 	suspended := a.Equal(p.mu.suspended) && time.Now().Before(p.mu.until)
 	p.mu.Unlock()
-	return !suspended && (probe || p.cfg.Pace.Interval() > 0 || p.decides(a))
+	return !suspended && (probe || p.cfg.Pace.Interval() > 0 || p.decides(a) || p.hostsSequencer(a))
 }
 
 // decides reports whether this node's vouch alone completes a proof.
 func (p *Prover) decides(a *Authority) bool {
-	return a.needed() == 1 && slices.ContainsFunc(a.Others, func(v Voter) bool { return v.Node == p.cfg.Self })
+	return a.needed() == 1 && p.amongOthers(a)
+}
+
+// hostsSequencer reports whether this node's placement replica is the one that the authority leaves out. Its proofs cost
+// as much as the sequencer's, but it skips those that no request needs, such as for a follower that proves its own get.
+// A placement learner looks the same until it is promoted, which only costs it some calls.
+func (p *Prover) hostsSequencer(a *Authority) bool {
+	_, _, hasReplica := p.cfg.Promise()
+	return hasReplica && !p.amongOthers(a)
+}
+
+func (p *Prover) amongOthers(a *Authority) bool {
+	return slices.ContainsFunc(a.Others, func(v Voter) bool { return v.Node == p.cfg.Self })
 }
 
 // Enlist returns a proof whose vouches are all read after the call began. It sends nothing and calls no

@@ -25,16 +25,17 @@ func authority(voters int) *Authority {
 // bench is a prover on node 2 whose calls the test responds to.
 type bench struct {
 	*Prover
-	promised uint64
-	calls    []func(uint64, error)
-	meter    pace.Meter
+	promised  uint64
+	noReplica bool
+	calls     []func(uint64, error)
+	meter     pace.Meter
 }
 
 func newBench() *bench {
 	b := &bench{promised: 7}
 	b.Prover = NewProver(Config{
 		Self: 2, Timeout: time.Second, Pace: &b.meter,
-		Promise: func() (ids.ReplicaID, uint64, bool) { return 2, b.promised, true },
+		Promise: func() (ids.ReplicaID, uint64, bool) { return 2, b.promised, !b.noReplica },
 		Ask:     func(_ Voter, done func(uint64, error)) { b.calls = append(b.calls, done) },
 	})
 	return b
@@ -106,12 +107,34 @@ func TestStartedProofIsNotShared(t *testing.T) {
 	})
 }
 
+func TestWhoOffers(t *testing.T) {
+	others := func(voters int) *Authority { // node 2 is not among them
+		return &Authority{Term: 7, Others: authority(voters + 1).Others[1:]}
+	}
+	for name, c := range map[string]struct {
+		authority       *Authority
+		noReplica, fast bool // fast: it offers on a fast network too
+	}{
+		"a follower of three":      {authority(3), false, true},
+		"a follower of five":       {authority(5), false, false},
+		"the sequencer's node":     {others(5), false, true},
+		"a node without a replica": {others(3), true, false},
+	} {
+		b := newBench()
+		b.noReplica = c.noReplica
+		if got := b.Worthwhile(c.authority, false); got != c.fast {
+			t.Errorf("%s offers on a fast network: %v, want %v", name, got, c.fast)
+		}
+		if b.meter.Observe(1, roundTrip); !b.Worthwhile(c.authority, false) {
+			t.Errorf("%s does not offer on a slow network", name)
+		}
+	}
+}
+
 func TestPacedProofs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b, a := newBench(), authority(5)
-		if b.Learn(a); b.Offer() != nil {
-			t.Fatal("an offer that takes calls on a fast network")
-		}
+		b.Learn(a)
 		b.meter.Observe(1, roundTrip)
 		var first, same *Proof
 		b.Together(func() { first, same = b.Offer(), b.Offer() })
