@@ -231,7 +231,7 @@ tests:
         exp_alerts:
           - exp_labels: {instance: n1, job: pontoon-etcd, severity: warning}
             exp_annotations:
-              summary: transaction is in doubt
+              summary: transaction is blocked
               description: 'A transaction has held locks on n1 for 15s. Writes to its keys are blocked.'
               runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/operate/troubleshooting.md#transactions-in-doubt
   - name: PontoonNodeProblem

@@ -2,8 +2,8 @@
 // life cycle of all its services. `pontoon server` and `pontoon dev` build a Config and run a Node, and tests run
 // whole clusters in one process.
 //
-// This package and package client are the ones for users. The module's other public packages stay compatible, but
-// get no new exported names.
+// This package, client and multiraft/fsm are the ones for users. The module's other public packages stay compatible,
+// but get no new exported names.
 //
 // # How a node is put together
 //

@@ -148,7 +148,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: transaction is in doubt
+          summary: transaction is blocked
           description: 'A transaction has held locks on {{ $labels.instance }} for {{ $value | humanizeDuration }}. Writes to its keys are blocked.'
           runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/operate/troubleshooting.md#transactions-in-doubt
       - alert: PontoonCertificateExpires

@@ -166,7 +166,7 @@ spec:
         description: A transaction has held locks on {{ $labels.instance }} for {{ $value
           | humanizeDuration }}. Writes to its keys are blocked.
         runbook_url: https://github.com/pontoon-kv/pontoon/blob/main/docs/operate/troubleshooting.md#transactions-in-doubt
-        summary: transaction is in doubt
+        summary: transaction is blocked
       expr: pontoon_lock_oldest_seconds > 10
       for: 1m
       labels:
