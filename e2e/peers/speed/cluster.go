@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/e2e/proc"
@@ -25,6 +26,8 @@ type cluster struct {
 	bin, dir  string
 	clients   []*clientv3.Client // one for each initial node
 	stopLinks func()
+	// recordSize keeps the size of a Pontoon cluster for the table. Only its first call counts.
+	recordSize func()
 }
 
 // start starts a cluster of a store: pontoon, old or etcd. splits are Pontoon's --initial-splits, if any.
@@ -46,7 +49,8 @@ func (o *options) launch(name, store string, nodes int, flags []string) (*cluste
 	case "old":
 		args = append(args, strings.Fields(o.oldFlags)...)
 	}
-	c := &cluster{bin: bin, dir: filepath.Join(o.dir, name+".data"), stopLinks: func() {}} // o.dir also has the binaries
+	c := &cluster{bin: bin, dir: filepath.Join(o.dir, name+".data")} // o.dir also has the binaries
+	c.stopLinks, c.recordSize = func() {}, func() {}
 	err = os.MkdirAll(c.dir, 0o700)
 	if err == nil {
 		c.Cluster, err = proc.NewCluster(bin, c.dir, nodes, args...)
@@ -63,6 +67,9 @@ func (o *options) launch(name, store string, nodes int, flags []string) (*cluste
 	if err := c.connect(); err != nil {
 		c.Stop()
 		return nil, err
+	}
+	if store == "pontoon" {
+		c.recordSize = sync.OnceFunc(func() { o.recordSize(c) })
 	}
 	if store != "etcd" && o.settings != "" {
 		c.command(append([]string{"balance", "settings", "--yes"}, strings.Fields(o.settings)...)...)
@@ -161,6 +168,7 @@ func (o *options) printSpread(c *cluster) {
 
 // Stop kills the nodes and deletes their data.
 func (c *cluster) Stop() {
+	c.recordSize()
 	for _, cl := range c.clients {
 		_ = cl.Close()
 	}

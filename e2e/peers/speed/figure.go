@@ -14,7 +14,7 @@ import (
 type figure struct {
 	Name string
 	Unit string
-	A, B []float64 // by round: what is judged, and what it is compared with
+	A, B []float64 // by round: what is judged, and what it is compared with. A side that was not measured is empty.
 	// Goal is what the ratio has to reach, or with Less, what it may be at most. 0: the figure is only shown.
 	Goal float64
 	Less bool
@@ -49,7 +49,7 @@ const spreadMax = 0.15
 
 // ratios returns A/B by round.
 func (f *figure) ratios() (all []float64) {
-	for i := range f.A {
+	for i := range min(len(f.A), len(f.B)) {
 		if f.B[i] > 0 {
 			all = append(all, f.A[i]/f.B[i])
 		}
@@ -73,16 +73,13 @@ func (f *figure) ratio() (median, spread float64) {
 // clear reports whether the middle half of the ratios lies on one side of the goal. Then noise does not
 // matter.
 func (f *figure) clear(goal float64) bool {
-	above, all := 0, 0
-	for i := range f.A {
-		if f.B[i] > 0 {
-			all++
-			if f.A[i]/f.B[i] >= goal {
-				above++
-			}
+	above, all := 0, f.ratios()
+	for _, ratio := range all {
+		if ratio >= goal {
+			above++
 		}
 	}
-	return 4*above <= all || 4*above >= 3*all
+	return 4*above <= len(all) || 4*above >= 3*len(all)
 }
 
 func middle(sorted []float64) float64 {
@@ -113,6 +110,8 @@ func (f *figure) reached(quick bool) (verdict string, ok bool) {
 		return "does not count", false
 	case f.Goal == 0:
 		return "", true
+	case len(f.A) == 0 || len(f.B) == 0:
+		return "incomplete", false
 	case spread > spreadMax && !quick && !f.ByMedian && !f.clear(goal):
 		return "too noisy", false
 	case met:
@@ -129,6 +128,14 @@ func number(v float64) string {
 	return fmt.Sprintf("%.4g", v)
 }
 
+// side formats the median of A or B.
+func (f *figure) side(values []float64) string {
+	if len(values) == 0 {
+		return "-"
+	}
+	return number(median(values)) + " " + f.Unit
+}
+
 // judge prints the figures. It returns an error if a goal is missed.
 func judge(w io.Writer, figures []*figure, quick bool) error {
 	ok := map[string]bool{}
@@ -140,13 +147,14 @@ func judge(w io.Writer, figures []*figure, quick bool) error {
 	var missed, invalid []string
 	for _, f := range figures {
 		verdict, met := f.reached(quick)
-		ratio, spread := f.ratio()
-		goal := "-"
+		compared, goal := "-", "-"
+		if ratio, spread := f.ratio(); len(f.A) > 0 && len(f.B) > 0 {
+			compared = fmt.Sprintf("%.2f ± %.0f %%", ratio, spread*50)
+		}
 		if f.Goal > 0 {
 			goal = fmt.Sprintf("%s %.2f", map[bool]string{true: "≤", false: "≥"}[f.Less], f.Goal)
 		}
-		fmt.Fprintf(tw, "%s\t%s %s\t%s %s\t%.2f ± %.0f %%\t%s\t%s\t%s\n",
-			f.Name, number(median(f.A)), f.Unit, number(median(f.B)), f.Unit, ratio, spread*50, goal, verdict, f.Note)
+		fmt.Fprintf(tw, "%s\t%s\t%s\t%s\t%s\t%s\t%s\n", f.Name, f.side(f.A), f.side(f.B), compared, goal, verdict, f.Note)
 		if f.Invalid != "" {
 			invalid = append(invalid, f.Name+" does not count: "+f.Invalid)
 		}

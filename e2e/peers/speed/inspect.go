@@ -25,8 +25,8 @@ const (
 	settlePoll = 2500 * time.Millisecond
 )
 
-func (t *throttled) admin() pontoonpb.AdminClient {
-	return pontoonpb.NewAdminClient(t.client(0).ActiveConnection())
+func (c *cluster) admin() pontoonpb.AdminClient {
+	return pontoonpb.NewAdminClient(c.client(0).ActiveConnection())
 }
 
 // settle waits under the current load until no range or leader has changed for -rest, or until -wait has passed since
@@ -58,8 +58,8 @@ func (t *throttled) settle(began time.Time) time.Duration {
 
 // layout describes the ranges. The state changes with any split, merge, move or new leader, and is empty while it
 // is unknown or a replica is moving.
-func (t *throttled) layout(ctx context.Context) (state, summary string) {
-	resp, err := t.admin().RangeList(ctx, &pontoonpb.RangeListRequest{})
+func (b *bench) layout(ctx context.Context) (state, summary string) {
+	resp, err := b.admin().RangeList(ctx, &pontoonpb.RangeListRequest{})
 	if err != nil {
 		return "", fmt.Sprint("failed to list the ranges: ", err)
 	}
@@ -73,7 +73,7 @@ func (t *throttled) layout(ctx context.Context) (state, summary string) {
 		}
 		ranges++
 		replicas := r.GetRange().GetReplicas()
-		stable = stable && r.Leader != 0 && (t.o.replicas == 0 || len(replicas) == t.o.replicas)
+		stable = stable && r.Leader != 0 && (b.o.replicas == 0 || len(replicas) == b.o.replicas)
 		led[r.Leader]++
 		for _, replica := range replicas {
 			held[replica.GetNode()]++

@@ -1,136 +1,290 @@
 package main
 
 import (
+	"cmp"
 	"context"
+	"errors"
+	"flag"
 	"fmt"
-	"math/rand/v2"
-	"sync"
-	"sync/atomic"
+	"os"
+	"slices"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/e2e/proc"
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// controlPlane writes as the API servers of a cluster with -size nodes and as many pods do: 70% node leases,
-// 20% pods and 10% events. Three API servers watch with prev_kv, and history is compacted every 30 seconds.
-type controlPlane struct {
-	*bench
-	revisions          [len(kubeKinds)][]int64
-	expected, received atomic.Int64 // events
-	stop               func()
+// kubeOptions are the flags that only the mode kube has.
+type kubeOptions struct {
+	pods, events                     int
+	rate                             float64
+	faultTime, compact, pause, death time.Duration
 }
 
-var kubeKinds = [...]struct {
-	prefix string
-	bytes  int
-}{{"/registry/leases/", 500}, {"/registry/pods/", 4096}}
+func (o *kubeOptions) register(fs *flag.FlagSet) {
+	fs.IntVar(&o.pods, "pods", 0, "kube: `number` of pods of 10 KB; 0: as in a cluster of -size nodes")
+	fs.IntVar(&o.events, "events", 0, "kube: `number` of stored events of 700 bytes; 0: as in a cluster of -size nodes")
+	fs.Float64Var(&o.rate, "rate", 0, "kube: `writes` per second of the steady load; 0: half of the first store's peak")
+	fs.DurationVar(&o.faultTime, "fault-time", 11*time.Minute, "kube: length of the phase faults")
+	fs.DurationVar(&o.compact, "compact", 5*time.Minute, "kube: interval of the compactions in the phase faults")
+	fs.DurationVar(&o.pause, "pause", 30*time.Second, "kube: how long an apiserver pauses in the phase faults")
+	fs.DurationVar(&o.death, "down", time.Minute, "kube: how long the killed node stays down, at most until the phase faults ends")
+}
 
-const (
-	kubeClients  = 200
-	kubeWatchers = 3
-	// Events share a lease for a minute and expire later, so their number levels off.
-	eventLeaseReuse, eventTTL = time.Minute, 300
-)
+// kubePhases run in this order on one cluster. The default of -only leaves out faults.
+var kubePhases = []struct {
+	name string
+	run  func(*kubeRun)
+}{
+	{"peak", (*kubeRun).peak}, {"steady", (*kubeRun).steady}, {"traffic", (*kubeRun).traffic},
+	{"history", (*kubeRun).history}, {"stream", (*kubeRun).stream}, {"faults", (*kubeRun).faults},
+}
 
-func (b *bench) startControlPlane() *controlPlane {
-	k := &controlPlane{bench: b}
-	for kind := range k.revisions {
-		k.revisions[kind] = make([]int64, b.o.size)
+// etcdBytesMax is the largest size that etcd recommends.
+const etcdBytesMax = 8 << 30
+
+// kubeRun is one store's turn in the mode kube.
+type kubeRun struct {
+	*controlPlane
+	usage  *usageMeter
+	rate   float64    // of the steady load. Both stores get the same, so that their latencies are comparable.
+	killed *proc.Node // while it is down
+}
+
+// kube runs the control plane of a Kubernetes cluster with -size nodes.
+func kube(o *options) ([]*figure, error) {
+	model := func() *kubeModel { return newKubeModel(o.size, o.kube.pods, o.kube.events) }
+	if err := o.prepareKube(model()); err != nil {
+		return nil, err
 	}
-	b.load("create", 0, kubeClients, 2*b.o.size, func(i int) { k.write(i%2, i/2) })
-	ctx, cancel := context.WithCancel(b.ctx)
-	var wg sync.WaitGroup
-	k.stop = func() { cancel(); wg.Wait() }
-	from := must(b.client(0).Get(ctx, heldKey)).Header.Revision + 1
-	for i := range kubeWatchers {
-		for _, kind := range kubeKinds {
-			events := b.client(i).Watch(ctx, kind.prefix, clientv3.WithPrefix(), clientv3.WithPrevKV(), clientv3.WithRev(from))
-			wg.Go(func() {
-				for resp := range events {
-					k.received.Add(int64(len(resp.Events)))
-				}
-			})
-		}
-	}
-	wg.Go(func() {
-		for rev := from - 1; clock.Sleep(ctx, 30*time.Second); {
-			now := must(b.client(0).Get(b.ctx, heldKey)).Header.Revision
-			if now > rev {
-				must(b.client(0).Compact(b.ctx, rev))
-				rev = now
-			}
-		}
-	})
-	return k
-}
-
-func (k *controlPlane) write(kind, i int) {
-	key := fmt.Sprintf("%sns-%d/object-%d", kubeKinds[kind].prefix, i%100, i)
-	k.revisions[kind][i] = k.update(k.client(i), key, value(kubeKinds[kind].bytes), k.revisions[kind][i])
-}
-
-// run writes for a while, at perSecond or as fast as possible if that is 0, and waits for all events. It returns
-// the latencies in milliseconds.
-func (k *controlPlane) run(d time.Duration, perSecond float64) (latencies []float64) {
-	var mu sync.Mutex
-	end := time.Now().Add(d)
-	parallel(kubeClients, kubeClients, func(me int) {
-		var (
-			took    []float64
-			lease   clientv3.LeaseID
-			granted time.Time
-		)
-		for due := time.Now(); time.Now().Before(end); {
-			if perSecond > 0 {
-				due = due.Add(time.Duration(rand.ExpFloat64() * kubeClients / perSecond * float64(time.Second)))
-				time.Sleep(time.Until(due))
-			}
-			if time.Since(granted) > eventLeaseReuse {
-				lease, granted = must(k.client(me).Grant(k.ctx, eventTTL)).ID, time.Now()
-			}
-			took = append(took, timed(func() { k.step(me, lease) }))
-		}
-		mu.Lock()
-		defer mu.Unlock()
-		latencies = append(latencies, took...)
-	})
-	for began := time.Now(); k.received.Load() != k.expected.Load(); time.Sleep(time.Millisecond) {
-		if time.Since(began) > time.Minute {
-			abort(fmt.Errorf("watchers received %d of %d events", k.received.Load(), k.expected.Load()))
+	s := o.newSheet()
+	for range o.rounds {
+		rate := o.kube.rate
+		for _, store := range o.stores() {
+			k := newControlPlane(s.startTurn(store), model())
+			r := &kubeRun{controlPlane: k, usage: &usageMeter{nodes: k.Nodes, byPID: map[int]nodeUsage{}}, rate: rate}
+			r.run()
+			rate = r.rate
+			k.Stop()
 		}
 	}
-	return latencies
+	return s.figures, nil
 }
 
-// step does one write. Each client owns the objects whose number it divides.
-func (k *controlPlane) step(me int, lease clientv3.LeaseID) {
-	if dice := rand.IntN(10); dice < 9 {
-		k.write(dice/7, rand.IntN(k.o.size/kubeClients)*kubeClients+me)
-		k.expected.Add(kubeWatchers)
+// prepareKube finds what would otherwise fail the run after its load.
+func (o *options) prepareKube(m *kubeModel) error {
+	var names []string
+	for _, p := range kubePhases {
+		names = append(names, p.name)
+	}
+	if err := o.checkOnly(names...); err != nil {
+		return err
+	}
+	switch {
+	case o.kube.rate == 0 && !o.selected("peak") && slices.ContainsFunc([]string{"steady", "history", "faults"}, o.selected):
+		return errors.New("invalid -only: expected the phase peak, or a -rate for the steady load")
+	case o.selected("faults") && (o.nodes < 3 || o.replicas == 1 || o.replicas == 2):
+		return errors.New("invalid -nodes or -replicas: expected 3 or more for the phase faults, which kills a node")
+	case o.selected("faults") && o.kube.compact <= o.kube.pause:
+		return errors.New("invalid -compact: expected more than -pause, or the paused apiserver loses its history")
+	}
+	fmt.Fprintf(os.Stderr, "%d nodes, %d pods and %d events: %.0f MB. Such a cluster peaks at %.0f writes/s.\n",
+		o.size, len(m.pods.revisions), len(m.events.revisions), m.bytes()/1e6, m.perSecond())
+	if m.bytes() > etcdBytesMax && o.stores()[0] == "etcd" {
+		fmt.Fprintln(os.Stderr, "That is too much for etcd, so Pontoon runs alone.")
+		o.skipEtcd = true
+	}
+	if o.profile != "" {
+		return os.MkdirAll(o.profile, 0o755)
+	}
+	return nil
+}
+
+func (r *kubeRun) run() {
+	defer r.startProgressLog()()
+	r.show("load", "s", timed(r.loadObjects)/1000)
+	r.awaitRest()
+	r.show("after the load: pods", "", float64(len(r.pods.revisions)))
+	r.show("after the load: keys and values", "MB", r.bytes()/1e6)
+	r.showSize("after the load")
+	r.showUsage("after the load")
+	for _, p := range kubePhases {
+		if r.o.selected(p.name) {
+			r.logf("phase %s", p.name)
+			p.run(r)
+			r.checkNodes()
+		}
+	}
+	r.showSize("in the end")
+	r.showUsage("in the end")
+	r.show("retried writes", "", float64(r.retries.Load()))
+	r.show("watches that the store ended", "", float64(r.endedWatches.Load()))
+}
+
+func (r *kubeRun) showUsage(when string) {
+	used := r.usage.read()
+	r.show(when+": peak memory of a node", "MiB", used.peakMiB)
+	if r.store != "etcd" {
+		r.show(when+": copied between nodes", "MB", used.copied/1e6)
+	}
+}
+
+// showQuantile shows nothing if there is no sample.
+func (r *kubeRun) showQuantile(name string, ms []float64, q float64) {
+	if len(ms) > 0 {
+		r.show(name, "ms", quantile(ms, q))
+	}
+}
+
+// showFallbacks reports the fallbacks to history while f runs. etcd does not count them.
+func (r *kubeRun) showFallbacks(when string, f func()) {
+	before := r.usage.read().fallbacks
+	if f(); r.store == "etcd" {
 		return
 	}
-	key := fmt.Sprintf("/registry/events/ns-%d/%x", rand.IntN(100), rand.Uint64())
-	k.update(k.client(me), key, value(700), 0, clientv3.WithLease(lease))
+	n := r.usage.read().fallbacks - before
+	if r.show(when+": fallbacks to history", "", n); n > 0 && r.store == "pontoon" {
+		r.fail("watchers stay live", fmt.Errorf("%s: %.0f spills and scans of history", when, n))
+	}
 }
 
-// kubeSplits divides each resource between its namespaces.
-func kubeSplits(o *options) string {
-	return o.spreadNames(numbered(100, "/registry/events/ns-%d/", "/registry/leases/ns-%d/", "/registry/pods/ns-%d/"))
+func (r *kubeRun) length() time.Duration { return r.o.duration(15 * time.Second) }
+
+// peak measures the highest rate of the mix. A write counts once all caches have its event.
+func (r *kubeRun) peak() {
+	r.startApiservers(1)
+	defer r.stopApiservers()
+	r.writeDuring(0, r.writeMix, sleepFor(r.o.warm))
+	r.verify()
+	r.took.take()
+	r.showFallbacks("peak", func() {
+		began, cpu := time.Now(), r.cpu()
+		writes := r.writeDuring(0, r.writeMix, sleepFor(r.length()))
+		r.catchUp()
+		perSecond := writes / time.Since(began).Seconds()
+		r.show("peak: writes with their events", "/s", perSecond)
+		r.show("peak: CPU per write", "µs", (r.cpu()-cpu)/writes)
+		r.rate = cmp.Or(r.rate, perSecond/2)
+	})
+	took := r.took.take()
+	r.showQuantile("peak: renewals, p99", took[r.leases.name], 0.99)
+	r.showQuantile("peak: longest consistent read", took[consistentReads], 1)
+	r.showQuantile("peak: write to event, p99", r.verify(), 0.99)
 }
 
-// kube runs a control plane as fast as the store allows.
-var kube = workload{spread: kubeSplits, run: func(b *bench) {
-	k := b.startControlPlane()
-	defer k.stop()
-	var latencies []float64
-	cpu, written := b.cpu(), must(b.procField("io", "write_bytes"))
-	took := timed(func() { latencies = k.run(b.o.duration(15*time.Second), 0) })
-	n := float64(len(latencies))
-	b.report("write with its events", "µs", 1000*took/n, 0)
-	b.report("write with its events, CPU", "µs", (b.cpu()-cpu)/n, 0)
-	b.report("p99", "ms", quantile(latencies, 0.99), 0)
-	b.report("p99.9", "ms", quantile(latencies, 0.999), 0)
-	b.report("written by a node per write", "KiB", (must(b.procField("io", "write_bytes"))-written)/1024/n, 0)
-	b.report("peak memory of a node", "MiB", must(b.procField("status", "VmHWM"))/1024, 0)
-}}
+// steady measures latencies below the peak.
+func (r *kubeRun) steady() {
+	r.startApiservers(1)
+	defer r.stopApiservers()
+	r.show("steady: writes", "/s", r.writeDuring(r.rate, r.writeMix, sleepFor(r.length()))/r.length().Seconds())
+	took := r.took.take()
+	for _, row := range []struct {
+		name string
+		ms   []float64
+	}{
+		{"renewals", took[r.leases.name]}, {"pod writes", took[r.pods.name]}, {"event writes", took[r.events.name]},
+		{consistentReads, took[consistentReads]}, {"write to event", r.verify()},
+	} {
+		r.showQuantile("steady: "+row.name+", p50", row.ms, 0.5)
+		r.showQuantile("steady: "+row.name+", p99", row.ms, 0.99)
+	}
+}
+
+// traffic measures what watched updates of pods and of the largest objects cost.
+func (r *kubeRun) traffic() {
+	r.startApiservers(1)
+	defer r.stopApiservers()
+	r.showFallbacks("pod updates", func() {
+		began, before := time.Now(), r.usage.read()
+		updates := r.writeDuring(0, func(caller int, due time.Time) { r.write(r.pods, r.pods.objectFor(caller), false, due) },
+			sleepFor(r.length()/3))
+		r.catchUp()
+		r.show("pod updates: with their events", "/s", updates/time.Since(began).Seconds())
+		after := r.usage.read()
+		r.show("pod updates: sent between nodes for each", "KB", (after.sent-before.sent-(after.copied-before.copied))/1000/updates)
+	})
+	r.showFallbacks("objects of 1.4 MB", func() {
+		for i := range 12 {
+			r.write(r.large, i%len(r.large.revisions), false, time.Now())
+			time.Sleep(time.Second / 3)
+		}
+		r.catchUp()
+	})
+	r.verify()
+}
+
+// history gives both stores the same history, replays it, and then compacts it under the steady load.
+func (r *kubeRun) history() {
+	from := r.revision()
+	r.compact(from, clientv3.WithCompactPhysical())
+	versions := []int{min(100_000, 50*r.o.size), min(20_000, len(r.pods.revisions)/3)}
+	var caches []*watchCache
+	for n, res := range []*kubeResource{r.leases, r.pods} {
+		caches = append(caches, newWatchCache(res, slices.Clone(res.revisions), from))
+		const prime = 2654435761 // scatters the changes over all keys
+		for left, objects := versions[n], len(res.revisions); left > 0; left -= objects {
+			r.writeBatches(res, min(left, objects), func(i int) int { return i * prime % objects })
+		}
+	}
+	time.Sleep(r.length() / 3) // the engines finish these writes, whose CPU time is not the replay's
+	for n, c := range caches {
+		r.replay(c, versions[n])
+	}
+
+	r.startApiservers(1)
+	defer r.stopApiservers()
+	revision := r.revision()
+	r.writeDuring(r.rate, r.writeMix, func() {
+		time.Sleep(r.o.warm)
+		r.took.take()
+		began := time.Now()
+		r.compact(revision, clientv3.WithCompactPhysical())
+		r.show(fmt.Sprintf("compaction of %d versions", versions[0]+versions[1]), "s", time.Since(began).Seconds())
+		time.Sleep(r.length()/3 - time.Since(began)) // a quick compaction alone has too few renewals for a p99
+	})
+	renewals := r.took.take()[r.leases.name]
+	r.showQuantile("compaction: renewals, p99", renewals, 0.99)
+	r.showQuantile("compaction: longest renewal", renewals, 1)
+	r.verify()
+}
+
+// replay lets a cache catch up with a number of events.
+func (r *kubeRun) replay(c *watchCache, events int) {
+	a := r.newApiserver(1, c.r)
+	defer a.stop()
+	began, cpu := time.Now(), r.cpu()
+	a.follow(0, c)
+	await(catchUpTimeout, func() bool { n, _ := c.progress(); return n >= events })
+	if n, _ := c.progress(); n != events {
+		r.fail("no event is missing", fmt.Errorf("a replay of %s has %d of %d events", c.r.name, n, events))
+		return
+	}
+	r.show("replay of "+c.r.name, "/s", float64(events)/time.Since(began).Seconds())
+	r.show("replay of "+c.r.name+": CPU per event", "µs", (r.cpu()-cpu)/float64(events))
+	r.verifyEvents(a)
+	r.verifyObjects(c)
+}
+
+// stream lists all pods after a restart of the store, and then at the node of each apiserver. These differ in whether
+// they have a replica.
+func (r *kubeRun) stream() {
+	r.usage.read()
+	parallel(len(r.Nodes), len(r.Nodes), func(i int) { _ = r.Nodes[i].Stop(time.Minute) }) // or else it is killed
+	r.show("restart of the store", "s", timed(func() {
+		ctx, cancel := context.WithTimeout(r.ctx, retryTimeout)
+		defer cancel()
+		check(r.Start(ctx))
+		r.revision()
+	})/1000)
+	measure := func(when string, node int) {
+		var c *watchCache
+		cpu := r.cpu()
+		r.showWithGoal("stream of all pods, "+when, "s", timed(func() { c = r.list(r.client(node), r.pods) })/1000, 1.2)
+		r.show("stream of all pods, "+when+": CPU per pod", "µs", (r.cpu()-cpu)/float64(len(c.objects)))
+		r.verifyObjects(c)
+	}
+	measure("after the restart", 1)
+	for i := range kubeWatchers {
+		measure("warm", 1+2*i)
+	}
+}

@@ -3,7 +3,7 @@
 //	go run ./speed                       list the modes
 //	go run ./speed load                  throughput of puts and gets
 //	go run ./speed distance -rtt 20ms    latency of each request, with a round trip between the nodes
-//	go run ./speed kube -nodes 6 -replicas 3
+//	go run ./speed wide -nodes 6 -replicas 3
 //	                                     a mode with more nodes than replicas, against three etcd members
 //	go run ./speed readme -svg FILE      the README's figures as Markdown, and its chart
 //
@@ -40,7 +40,8 @@ var modes = []mode{
 	{"idle", "CPU of nodes without load", 5, idle},
 	{"official", "the other workloads of etcd's benchmark tool: hot keys, keep-alives, watches", 3, officialSuite},
 	{"distance", "latency of each kind of request; use it with -rtt", 3, distance.mode},
-	{"kube", "the writes and watches of a Kubernetes cluster with -size nodes", 3, kube.mode},
+	{"gigabytes", "gets, puts, watched puts and Txns in a store of -size keys, with default flags", 3, gigabytes},
+	{"kube", "three apiservers of a Kubernetes cluster with -size nodes, on six nodes; -only peak,faults disrupts them", 1, kube},
 	{"wide", "puts, lists and watches of a prefix with 1,000 ranges", 3, wide.mode},
 	{"apps", "the requests of JuiceFS and other metadata stores on six nodes, unsplit and split", 3, apps},
 	{"sessions", "short-lived leases and a contended lock", 3, sessions.mode},
@@ -75,7 +76,7 @@ var modes = []mode{
 // scratch is the directory with the binaries and data of this run.
 var scratch atomic.Pointer[string]
 
-// beforeAbort releases what would outlive this process.
+// beforeAbort releases what would outlive this process, or saves what would be lost with it.
 var beforeAbort atomic.Pointer[func()]
 
 // abort ends the run from any goroutine. The nodes die with this process.
@@ -155,7 +156,8 @@ func (o *options) runMode(m mode) (_ []*figure, err error) {
 	stop := make(chan os.Signal, 1)
 	signal.Notify(stop, syscall.SIGTERM, syscall.SIGINT)
 	go func() { abort(errors.New((<-stop).String())) }()
-	return m.run(o)
+	figures, err := m.run(o)
+	return append(figures, o.sizeFigures()...), err
 }
 
 // write saves the files of -json and -svg.
@@ -183,9 +185,11 @@ func readFigures(file string) (figures []*figure, err error) {
 	if err := json.Unmarshal(text, &figures); err != nil {
 		return nil, fmt.Errorf("invalid %s: expected a file of -json: %w", file, err)
 	}
-	incomplete := func(f *figure) bool { return f == nil || len(f.A) == 0 || len(f.A) != len(f.B) }
+	incomplete := func(f *figure) bool {
+		return f == nil || len(f.A)+len(f.B) == 0 || f.Chart != nil && (len(f.A) == 0 || len(f.A) != len(f.B))
+	}
 	if len(figures) == 0 || slices.ContainsFunc(figures, incomplete) {
-		return nil, fmt.Errorf("invalid %s: expected figures with both sides of each round", file)
+		return nil, fmt.Errorf("invalid %s: expected figures with values, and in the chart with both sides of each round", file)
 	}
 	return figures, nil
 }

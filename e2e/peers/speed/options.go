@@ -40,7 +40,8 @@ type options struct {
 
 	conns    int           // of client
 	tenants  int           // of tenants, floods and soak
-	loadTime time.Duration // of cold
+	loadTime time.Duration // of cold and kube
+	kube     kubeOptions
 
 	// of scale and watches
 	nodeCounts, rangeCounts counts
@@ -58,8 +59,9 @@ type options struct {
 
 	dir string // for data and binaries
 
-	mu   sync.Mutex
-	bins map[string]string // guarded by mu: see program
+	mu    sync.Mutex
+	bins  map[string]string // guarded by mu: see program
+	sizes []storeSize       // guarded by mu: of the Pontoon clusters that have stopped
 }
 
 // counts is a flag with positive numbers, separated by commas. It keeps them in ascending order.
@@ -98,6 +100,10 @@ func defaults(m mode) *options {
 	case "apps":
 		o.nodeCounts, o.replicas, o.rangeCounts = counts{6}, scaleReplicas, counts{1, 24}
 		o.callers, o.size, o.value = counts{1, 16, 200}, 48_000, 100
+	case "kube":
+		o.nodeCounts, o.size, o.only = counts{6}, 2000, "peak,steady,traffic,history,stream"
+	case "gigabytes":
+		o.size, o.value = 1_000_000, 3000
 	case "prevkv":
 		o.nodeCounts, o.replicas, o.size, o.value = counts{6}, scaleReplicas, 50_000, 1000
 	case "overload":
@@ -116,7 +122,7 @@ func defaults(m mode) *options {
 	case "cold":
 		o.size, o.value, o.clients = 100_000_000, 100, 16
 	case "soak":
-		o.tenants = 4
+		o.tenants, o.size = 4, 5000
 	case "grow":
 		o.size = 2_000_000
 	}
@@ -126,19 +132,36 @@ func defaults(m mode) *options {
 func parseFlags(m mode, args []string) (*options, error) {
 	o := defaults(m)
 	fs := flag.NewFlagSet("speed "+m.name, flag.ExitOnError)
+	o.register(fs, m)
+	_ = fs.Parse(args)
+	if o.quick {
+		o.rounds = 2
+	}
+	o.nodes, o.distribution = slices.Max(o.nodeCounts), distributions[o.distributionName]
+	if m.name == "kube" && o.replicas == 0 {
+		o.replicas = min(o.nodes, scaleReplicas)
+	}
+	o.bins = map[string]string{"pontoon": o.bin, "etcd": o.etcd, "old": o.old}
+	if fs.NArg() > 0 {
+		return nil, fmt.Errorf("invalid argument %q: expected one mode, and then flags", fs.Arg(0))
+	}
+	return o, o.validate(m.name)
+}
+
+func (o *options) register(fs *flag.FlagSet, m mode) {
 	fs.IntVar(&o.rounds, "rounds", m.rounds, "rounds, each with every store; readme: the most for any part")
 	fs.Var(&o.nodeCounts, "nodes", "`number` of nodes of each cluster; scale: several, separated by commas")
-	fs.IntVar(&o.replicas, "replicas", o.replicas, "Pontoon's replication factor, and the number of etcd members; 0: as -nodes")
+	fs.IntVar(&o.replicas, "replicas", o.replicas, "Pontoon's replication factor, and the number of etcd members; 0: as -nodes, but kube: 3")
 	fs.IntVar(&o.zones, "zones", 0, "label Pontoon's nodes in turn with this `number` of zones: zone=z1, zone=z2 and so on")
 	fs.StringVar(&o.limits, "limits", "", "floods: give the flooding tenant a quota with these `flags`, such as --writes=100")
 	fs.StringVar(&o.settings, "settings", "", "Pontoon's cluster `settings`, separated by spaces, such as preferredZone=z1")
 	fs.DurationVar(&o.rtt, "rtt", 0, "round-trip time to add between nodes")
-	fs.IntVar(&o.size, "size", o.size, "keys, versions or Kubernetes nodes, in apps and the modes that name it")
-	fs.IntVar(&o.value, "value", o.value, "apps, prevkv, capacity, cold: `bytes` of each value")
-	fs.DurationVar(&o.loadTime, "load-time", 0, "cold: stop loading after this time, even with fewer than -size keys")
+	fs.IntVar(&o.size, "size", o.size, "keys, versions or Kubernetes nodes, in apps, soak and the modes that name it")
+	fs.IntVar(&o.value, "value", o.value, "apps, prevkv, capacity, cold, gigabytes: `bytes` of each value")
+	fs.DurationVar(&o.loadTime, "load-time", 0, "cold, kube: stop loading after this time, even with fewer keys or pods")
 	fs.DurationVar(&o.time, "time", 0,
-		"length of the load of kube (default 15s), overload (1m), tenants and each of floods (30s), cold (15m) and each of soak (1h), "+
-			"and of each measurement of apps (3s), scale and watches (4s to 8s)")
+		"length of the peak and of the steady load of kube (default 15s), overload (1m), tenants and each of floods (30s), cold (15m) and each of soak (1h), "+
+			"and of each measurement of apps (3s), gigabytes (6s), scale and watches (4s to 8s)")
 	fs.StringVar(&o.json, "json", "", "also write the figures to this `file`")
 	fs.StringVar(&o.from, "from", "", "measure nothing, and take the figures from this `file` of -json")
 	fs.StringVar(&o.bin, "bin", "", "pontoon `file` to judge (default: built from here)")
@@ -148,7 +171,7 @@ func parseFlags(m mode, args []string) (*options, error) {
 	fs.StringVar(&o.oldFlags, "old-flags", "", "more `flags` for its nodes")
 	fs.StringVar(&o.only, "only", o.only,
 		"apps, biglease, distance, load, overload, floods, scale, watches, soak: only these `workloads`, separated by commas; "+
-			"readme: these modes; official: those with this word")
+			"kube: these of peak, steady, traffic, history, stream and faults; readme: these modes; official: those with this word")
 	fs.BoolVar(&o.quick, "quick", false, "two short rounds; fail only far below the goals; readme: a trial with tiny sizes")
 	fs.BoolVar(&o.together, "together", false, "load, rate, ranges: run both sides at once, so that they share the noise")
 	fs.Var(&o.rangeCounts, "ranges", "scale, dormant: `number` of initial ranges; apps, watches: several, separated by commas")
@@ -159,32 +182,23 @@ func parseFlags(m mode, args []string) (*options, error) {
 	fs.IntVar(&o.keys, "keys", 5000, "scale, watches: preloaded keys, which are read, or updated under watchers")
 	fs.StringVar(&o.distributionName, "distribution", "uniform",
 		"scale, watches: how keys are drawn: uniform, zipf (popular keys are scattered) or hotspot (they are adjacent)")
-	fs.DurationVar(&o.warm, "warm", 1500*time.Millisecond, "apps, scale, watches: the least warm-up of each workload")
+	fs.DurationVar(&o.warm, "warm", 1500*time.Millisecond, "apps, gigabytes, kube, scale, watches: the least warm-up of each workload")
 	fs.IntVar(&o.watchers, "watchers", 50_000, "watches: watchers that resume at once")
 	fs.StringVar(&o.svg, "svg", "", "readme, scale, separate: draw the comparison with separate etcd clusters into this `file`")
 	fs.Var(&o.callers, "callers", "apps, scale: `numbers` of concurrent callers in total, separated by commas")
-	fs.DurationVar(&o.wait, "wait", waitMax, "scale, watches: the longest wait for placement, from the first join on")
-	fs.DurationVar(&o.rest, "rest", 20*time.Second, "scale, watches: stop waiting once placement has not changed for this long")
+	fs.DurationVar(&o.wait, "wait", waitMax, "scale, watches: the longest wait for placement, from the first join on; gigabytes, kube: after the load")
+	fs.DurationVar(&o.rest, "rest", 20*time.Second, "gigabytes, kube, scale, watches: stop waiting once placement has not changed for this long")
 	fs.DurationVar(&o.election, "election", o.election, "scale, watches: election timeout of every store; 0: its default")
 	fs.BoolVar(&o.fresh, "fresh", false, "scale: start new clusters for each workload, instead of each family of workloads")
 	fs.BoolVar(&o.reuse, "reuse", o.reuse, "scale: save time by measuring all families on the clusters that grew under the first workload")
 	fs.BoolVar(&o.offPeak, "off-peak", false, "scale: measure the fewest callers on the cluster that grew under the most")
 	fs.BoolVar(&o.overload, "overload", false, "scale: also give the largest cluster ten times the callers that saturate it")
-	fs.BoolVar(&o.skipEtcd, "skip-etcd", false, "scale, floods: do not measure etcd")
+	fs.BoolVar(&o.skipEtcd, "skip-etcd", false, "scale, floods, gigabytes, kube: do not measure etcd")
 	fs.BoolVar(&o.skipSeparate, "skip-separate", false, "scale: do not measure separate clusters on the nodes of the largest one")
 	fs.BoolVar(&o.skipSeparate, "skip-same-cpu", false, "deprecated: use -skip-separate")
 	fs.StringVar(&o.profile, "profile", "", "scale, floods: save CPU profiles, metrics and logs in this `directory`; "+
-		"scale: also count frames and syncs; soak: save goroutines, heaps and metrics of aging")
-	_ = fs.Parse(args)
-	if o.quick {
-		o.rounds = 2
-	}
-	o.nodes, o.distribution = slices.Max(o.nodeCounts), distributions[o.distributionName]
-	o.bins = map[string]string{"pontoon": o.bin, "etcd": o.etcd, "old": o.old}
-	if fs.NArg() > 0 {
-		return nil, fmt.Errorf("invalid argument %q: expected one mode, and then flags", fs.Arg(0))
-	}
-	return o, o.validate(m.name)
+		"scale: also count frames and syncs; soak: save goroutines, heaps and metrics of aging; kube: save logs")
+	o.kube.register(fs)
 }
 
 func (o *options) validate(mode string) error {
@@ -202,6 +216,10 @@ func (o *options) validate(mode string) error {
 		{"ranges", "at most -size in this mode", mode != "apps" || slices.Max(o.rangeCounts) <= o.size},
 		{"ranges", "at most 5000, whose split keys fit on a command line", mode == "dormant" || slices.Max(o.rangeCounts) <= 5000},
 		{"size", "1000 or more", o.size >= 1000},
+		{"pods", "0, or 1000 to 99999999", o.kube.pods == 0 || o.kube.pods >= 1000 && o.kube.pods < 1e8},
+		{"events or -rate", "0 or more", o.kube.events >= 0 && o.kube.rate >= 0},
+		{"fault-time, -compact, -pause or -down", "more than 0", min(o.kube.faultTime, o.kube.compact, o.kube.pause, o.kube.death) > 0},
+		{"value", "at most 700000 in this mode, so that two fit in a request", mode != "gigabytes" || o.value <= 700_000},
 		{"value or -zones", "0 or more", min(o.value, o.zones) >= 0},
 		{"reuse", "no -fresh", !o.reuse || !o.fresh},
 		{"rtt, -time, -warm, -wait, -rest or -election", "0 or more", min(o.rtt, o.time, o.warm, o.wait, o.rest, o.election) >= 0},

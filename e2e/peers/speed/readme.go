@@ -142,6 +142,11 @@ func (p readmePart) printTable(w io.Writer, figures []*figure) (err error) {
 			}
 		}
 	}
+	for _, f := range figures {
+		if f.Name == dataFigure || f.Name == rangesFigure {
+			fmt.Fprintf(w, "| %s | %s | | | | %s |\n", f.Name, f.side(f.A), f.Note)
+		}
+	}
 	fmt.Fprintln(w)
 	return err
 }

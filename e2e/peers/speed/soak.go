@@ -4,8 +4,8 @@ import (
 	"context"
 	"fmt"
 	"io/fs"
-	"os"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -17,7 +17,7 @@ const soakSamples = 60
 // soak runs two long workloads sequentially.
 func soak(o *options) (figures []*figure, err error) {
 	if err = o.checkOnly("kube", "aging"); err == nil && o.selected("kube") {
-		figures, err = soakKube(o)
+		figures = soakKube(o)
 	}
 	if err == nil && o.selected("aging") {
 		figures = append(figures, soakAging(o)...)
@@ -27,38 +27,47 @@ func soak(o *options) (figures []*figure, err error) {
 
 // soakKube runs a control plane on Pontoon at half its peak rate. It compares the last quarter of the run with the
 // quarter before, so anything that keeps growing misses its goal.
-func soakKube(o *options) (figures []*figure, err error) {
-	figures = []*figure{
+func soakKube(o *options) []*figure {
+	figures := []*figure{
 		{Name: "disk use of a node", Unit: "MiB", Goal: 1.1}, {Name: "memory of a node", Unit: "MiB", Goal: 1.1},
 		{Name: "ranges", Goal: 1.1}, {Name: "p99", Unit: "ms", Goal: 1.25},
 	}
 	samples := make([][]float64, len(figures))
-	_, err = workload{run: func(b *bench) {
-		k := b.startControlPlane()
-		defer k.stop()
-		const probe = 30 * time.Second
-		rate := float64(len(k.run(probe, 0))) / probe.Seconds() / 2
-		for i := range soakSamples {
-			interval := o.duration(time.Hour) / soakSamples
-			latencies := k.run(interval, rate)
-			now := []float64{
-				b.diskUse(), must(b.procField("status", "VmRSS")) / 1024, float64(b.ranges()), quantile(latencies, 0.99),
-			}
-			for j, v := range now {
-				samples[j] = append(samples[j], v)
-			}
-			fmt.Fprintf(os.Stderr, "%d of %d: %.0f writes/s; disk, memory, ranges, p99: %.0f\n",
-				i+1, soakSamples, float64(len(latencies))/interval.Seconds(), now)
+	// Events are not loaded and expire sooner than in the model, so that their number levels off early in the run.
+	checks := &sheet{o: o}
+	k := newControlPlane(checks.startTurn("pontoon"), newKubeModel(o.size, o.kube.pods, eventsPerLease))
+	defer k.Stop()
+	k.eventTTL = 300
+	k.loadObjects()
+	k.startApiservers(1)
+	defer k.stopApiservers()
+	defer k.startCompactor(30 * time.Second)()
+	interval := o.duration(time.Hour) / soakSamples
+	probe := min(30*time.Second, 10*interval)
+	rate := k.writeDuring(0, k.writeMix, sleepFor(probe)) / probe.Seconds() / 2
+	k.verify()
+	k.took.take()
+	for i := range soakSamples {
+		writes := k.writeDuring(rate, k.writeMix, sleepFor(interval))
+		k.verify()
+		took := k.took.take()
+		now := []float64{
+			k.diskUse(), must(k.procField("status", "VmRSS")) / 1024, float64(k.ranges()),
+			quantile(slices.Concat(took[k.leases.name], took[k.nodes.name], took[k.pods.name], took[k.events.name]), 0.99),
 		}
-	}}.runOn(o, side{"pontoon", kubeSplits(o)})
-	if err != nil {
-		return nil, err
+		for j, v := range now {
+			samples[j] = append(samples[j], v)
+		}
+		k.logf("%d of %d: %.0f writes/s; disk, memory, ranges, p99: %.0f", i+1, soakSamples, writes/interval.Seconds(), now)
+	}
+	if n := k.retries.Load(); n > 0 {
+		k.fail("writes succeed", fmt.Errorf("%d attempts have failed", n))
 	}
 	for i, f := range figures {
 		f.Less = true
 		f.add(median(samples[i][soakSamples*3/4:]), median(samples[i][soakSamples/2:soakSamples*3/4]))
 	}
-	return figures, nil
+	return append(figures, checks.figures...)
 }
 
 // ranges returns the number of ranges.

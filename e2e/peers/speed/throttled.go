@@ -88,6 +88,7 @@ func (o *options) startThrottled(groups cgroups, s setup, nodes int) (*throttled
 	beforeAbort.Store(&releaseAll)
 	t.stop = func() {
 		t.traffic.stop()
+		c.recordSize() // before release kills the nodes
 		for _, cl := range t.conns {
 			_ = cl.Close()
 		}
