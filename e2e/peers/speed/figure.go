@@ -148,7 +148,7 @@ func judge(w io.Writer, figures []*figure, quick bool) error {
 	for _, f := range figures {
 		verdict, met := f.reached(quick)
 		compared, goal := "-", "-"
-		if ratio, spread := f.ratio(); len(f.A) > 0 && len(f.B) > 0 {
+		if ratio, spread := f.ratio(); len(f.ratios()) > 0 {
 			compared = fmt.Sprintf("%.2f ± %.0f %%", ratio, spread*50)
 		}
 		if f.Goal > 0 {

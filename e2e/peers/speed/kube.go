@@ -16,9 +16,9 @@ import (
 
 // kubeOptions are the flags that only the mode kube has.
 type kubeOptions struct {
-	pods, events                     int
-	rate                             float64
-	faultTime, compact, pause, death time.Duration
+	pods, events                    int
+	rate                            float64
+	faultTime, compact, pause, down time.Duration
 }
 
 func (o *kubeOptions) register(fs *flag.FlagSet) {
@@ -28,7 +28,7 @@ func (o *kubeOptions) register(fs *flag.FlagSet) {
 	fs.DurationVar(&o.faultTime, "fault-time", 11*time.Minute, "kube: length of the phase faults")
 	fs.DurationVar(&o.compact, "compact", 5*time.Minute, "kube: interval of the compactions in the phase faults")
 	fs.DurationVar(&o.pause, "pause", 30*time.Second, "kube: how long an apiserver pauses in the phase faults")
-	fs.DurationVar(&o.death, "down", time.Minute, "kube: how long the killed node stays down, at most until the phase faults ends")
+	fs.DurationVar(&o.down, "down", time.Minute, "kube: how long the killed node stays down, at most until the phase faults ends")
 }
 
 // kubePhases run in this order on one cluster. The default of -only leaves out faults.
@@ -102,7 +102,10 @@ func (o *options) prepareKube(m *kubeModel) error {
 
 func (r *kubeRun) run() {
 	defer r.startProgressLog()()
+	before := ownCPU()
 	r.show("load", "s", timed(r.loadObjects)/1000)
+	r.show("load: CPU of the nodes", "s", r.cpu()/1e6)
+	r.show("load: CPU of the client", "s", (ownCPU() - before).Seconds())
 	r.awaitRest()
 	r.show("after the load: pods", "", float64(len(r.pods.revisions)))
 	r.show("after the load: keys and values", "MB", r.bytes()/1e6)
@@ -115,9 +118,9 @@ func (r *kubeRun) run() {
 			r.checkNodes()
 		}
 	}
-	r.showSize("in the end")
-	r.showUsage("in the end")
-	r.show("retried writes", "", float64(r.retries.Load()))
+	r.showDiskUse("at the end")
+	r.showUsage("at the end")
+	r.show("retried attempts to write", "", float64(r.retries.Load()))
 	r.show("watches that the store ended", "", float64(r.endedWatches.Load()))
 }
 
@@ -274,7 +277,11 @@ func (r *kubeRun) stream() {
 		ctx, cancel := context.WithTimeout(r.ctx, retryTimeout)
 		defer cancel()
 		check(r.Start(ctx))
-		r.revision()
+		const probes = 32 // gets that wait for the elections of the pods' ranges, and warm almost nothing
+		parallel(probes, probes, func(i int) {
+			key := r.pods.key(i * len(r.pods.revisions) / probes)
+			r.retry("get a pod", func(ctx context.Context) error { return failure(r.client(1).Get(ctx, key)) })
+		})
 	})/1000)
 	measure := func(when string, node int) {
 		var c *watchCache

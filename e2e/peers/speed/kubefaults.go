@@ -91,10 +91,10 @@ func (r *kubeRun) killNode(i int, end time.Time) {
 	r.logf("killing %s; %s leads the node leases", n.Name, leader.Name)
 	r.usage.read()
 	check(n.Kill())
-	if r.killed = n; time.Until(end) < r.o.kube.death {
+	if r.killed = n; time.Until(end) < r.o.kube.down {
 		return
 	}
-	time.Sleep(r.o.kube.death)
+	time.Sleep(r.o.kube.down)
 	ctx, cancel := context.WithTimeout(r.ctx, retryTimeout)
 	defer cancel()
 	began := time.Now()

@@ -134,7 +134,7 @@ func (k *controlPlane) commit(cl *clientv3.Client, revision int64, ops ...client
 	}
 	// Nobody else writes the key, so only a failed attempt can have changed it.
 	if failures == 0 || ops[0].IsPut() && found < revision || ops[0].IsDelete() && found != 0 {
-		k.fail("writes last", fmt.Errorf("%s is at revision %d, but its last write was acknowledged at %d", key, found, revision))
+		k.fail("no write is lost", fmt.Errorf("%s is at revision %d, but its last write was acknowledged at %d", key, found, revision))
 	}
 	return found
 }

@@ -122,7 +122,7 @@ func defaults(m mode) *options {
 	case "cold":
 		o.size, o.value, o.clients = 100_000_000, 100, 16
 	case "soak":
-		o.tenants, o.size = 4, 5000
+		o.tenants, o.size = 4, 2000
 	case "grow":
 		o.size = 2_000_000
 	}
@@ -218,7 +218,7 @@ func (o *options) validate(mode string) error {
 		{"size", "1000 or more", o.size >= 1000},
 		{"pods", "0, or 1000 to 99999999", o.kube.pods == 0 || o.kube.pods >= 1000 && o.kube.pods < 1e8},
 		{"events or -rate", "0 or more", o.kube.events >= 0 && o.kube.rate >= 0},
-		{"fault-time, -compact, -pause or -down", "more than 0", min(o.kube.faultTime, o.kube.compact, o.kube.pause, o.kube.death) > 0},
+		{"fault-time, -compact, -pause or -down", "more than 0", min(o.kube.faultTime, o.kube.compact, o.kube.pause, o.kube.down) > 0},
 		{"value", "at most 700000 in this mode, so that two fit in a request", mode != "gigabytes" || o.value <= 700_000},
 		{"value or -zones", "0 or more", min(o.value, o.zones) >= 0},
 		{"reuse", "no -fresh", !o.reuse || !o.fresh},

@@ -89,7 +89,7 @@ func (t *turn) showWithGoal(name, unit string, value, goal float64) {
 // fail logs a failed check, which fails the run once it has ended.
 func (t *turn) fail(name string, err error) {
 	t.logf("FAILED: %s: %v", name, err)
-	t.sheet.add(&figure{Name: t.store + ": " + name, A: []float64{0}, Invalid: err.Error()})
+	t.sheet.add(&figure{Name: fmt.Sprintf("%s, failed check %q", t.store, name), A: []float64{1}, Invalid: err.Error()})
 }
 
 // showSize reports the size of the store at a point of the run.
@@ -99,6 +99,10 @@ func (t *turn) showSize(when string) {
 		t.show(when+": data with history", "MB", size.megabytes)
 		t.show(when+": ranges", "", size.ranges)
 	}
+	t.showDiskUse(when)
+}
+
+func (t *turn) showDiskUse(when string) {
 	t.show(when+": size on disk of all nodes", "MB", t.diskUse()*float64(len(t.Nodes))*(1<<20)/1e6)
 }
 
