@@ -52,7 +52,7 @@ func (c Collection) Run(ctx context.Context, e *Engine) (removed, lookups int64,
 	if g.it, err = g.v.filtered(c.Span, c.From, c.To); err != nil {
 		return 0, 0, err
 	}
-	g.b = e.NewBatch()
+	g.it, g.b = uncached(g.it), e.NewBatch()
 	err = errors.Join(g.run(ctx), g.it.Close())
 	g.b.Close()
 	if err == nil {
@@ -248,9 +248,8 @@ func (g *gc) pace(ctx context.Context) error {
 
 // takeUncachedBytes returns what an iterator has read from files since the last call.
 func takeUncachedBytes(it iterator) int {
-	s := it.Stats().InternalStats
-	it.ResetStats()
-	return int(s.BlockBytes - s.BlockBytesInCache)
+	defer it.ResetStats()
+	return missedBytes(it)
 }
 
 // recordLen returns the length of the iterator's record, without loading it.

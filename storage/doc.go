@@ -36,6 +36,7 @@
 //	batch.go      Batch: all writes; writeset.go: the effects of an entry
 //	view.go       View: all reads of replicated data; scan.go: scans at a revision
 //	keyindex.go   the cache that lets scans skip deleted keys; keyindex_upkeep.go fills and evicts it
+//	uncached.go   how large scans avoid filling the block cache
 //	blobs.go      value separation: large values in files of their own
 //	state.go      Engine.Ranges: what a node finds at its start, and the rules that it checks
 //	export.go     snapshots and their hashes; import.go receives them

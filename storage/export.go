@@ -92,13 +92,13 @@ func (e *Engine) Export(ctx context.Context, s RangeState, emit func(chunk []byt
 func (x *Export) Send(ctx context.Context, emit func(chunk []byte) error) error {
 	x.emit, x.records, x.sum = emit, 0, 0
 	span := dataSpan(x.State.Descriptor)
+	c, err := x.v.uncachedCursor()
+	if err != nil {
+		return err
+	}
+	defer c.it.Close() // the scans report its errors
 	send := func(fn func(key, value []byte) error, lower, upper []byte) error {
-		c, err := x.v.within(func(c *cursor) {
-			c.lower, c.upper = append(c.lower[:0], lower...), append(c.upper[:0], upper...)
-		})
-		if err != nil {
-			return err
-		}
+		c.it.SetBounds(lower, upper)
 		return x.v.plainScan(c, func(k, value []byte) (bool, error) {
 			if err := ctx.Err(); err != nil {
 				return false, err

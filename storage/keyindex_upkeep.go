@@ -120,10 +120,12 @@ func (x *keyIndex) beginFill(span ids.Span) *indexFill {
 func (e *Engine) readSegment(ctx context.Context, span ids.Span, want need) (*segment, error) {
 	v := e.View()
 	defer v.Close()
-	c, err := v.over(span)
+	c, err := v.uncachedCursor()
 	if err != nil {
 		return nil, err
 	}
+	defer c.it.Close() // the scan reports its errors
+	c.bound(span)
 	s := &segment{span: span}
 	for ok, n := c.it.First(), 0; ok; ok, n = c.it.NextPrefix(), n+1 {
 		key, rev, valid := splitVersionKey(c.it.Key())

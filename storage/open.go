@@ -59,6 +59,7 @@ type Engine struct {
 
 	compactions *compactions
 	index       *keyIndex
+	scans       *scanAllowance
 	reclaims    atomic.Int32 // calls that need compactions to copy separated values
 
 	jobs                                           sync.WaitGroup
@@ -171,6 +172,7 @@ func (e *Engine) openPebble() error {
 	opts := optionsOf(e).Clone()
 	opts.Cache = newCache(opts.CacheSize, runtime.GOMAXPROCS(0))
 	defer opts.Cache.Unref()
+	e.scans = newScanAllowance(opts)
 	var db *pebble.DB
 	returned, err := e.unlessHalted(func() (err error) {
 		defer func() {

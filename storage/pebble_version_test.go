@@ -31,6 +31,9 @@ records.go, dir.go
   - The names of files, the chunks of the WAL and the MANIFEST, and the first tags of a MANIFEST record are unchanged.
 blobs.go
   - TargetGarbageRatio 1 disables the rewriting of blob files. An iterator pins the files of DebugCurrentVersion.
+uncached.go
+  - The unexported fields exist. A new iterator has opened no table, and SetBounds keeps its level iterators and blob fetcher.
+  - With ReadEnv.BufferPool, a read uses cached blocks but adds none. Closing the iterator releases all its buffers.
 compactions.go, options.go
   - A refused compaction is not offered again. The Experimental options mean the same, and only the engine starts excisions.
 writeset.go, progress.go

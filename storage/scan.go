@@ -16,6 +16,8 @@ const (
 	indexAfterSteps = 256
 	// stepBytes is how many bytes of a value take about as long to load as a step.
 	stepBytes = 256
+	// keyBytes is roughly what a key takes in a block, apart from its record.
+	keyBytes = 128
 )
 
 // Scan calls fn for each key of a span that is live at a revision, until fn returns false. Keys are in order,
@@ -88,7 +90,13 @@ type scan struct {
 	c       *cursor
 	live    int  // keys passed to fn
 	unused  int  // bytes of the values that were loaded only for their headers
-	stopped bool // by fn or skipped; c.last is the key
+	stopped bool // by fn or skipped, or because it is full; c.last is the key
+
+	// These limit what the scan adds to the block cache; see uncached.go.
+	unmetered int  // bytes passed since the last call of mayCache
+	missed    int  // missedBytes(c.it) at that call
+	full      bool // the scan may add no more
+	uncached  bool // c is an uncached cursor
 }
 
 func (sc *scan) run(span ids.Span) (err error) {
@@ -102,7 +110,26 @@ func (sc *scan) run(span ids.Span) (err error) {
 	c := sc.c
 	c.busy = true
 	defer func() { c.busy = false }()
-	for err == nil && !sc.stopped && !span.Empty() {
+	sc.missed = missedBytes(c.it)
+	if err = sc.read(span); err != nil || !sc.full {
+		return err
+	}
+	if sc.reverse {
+		span.End = c.last
+	} else {
+		span.Start = ids.Next(c.last)
+	}
+	if sc.c, err = sc.v.uncachedCursor(); err != nil {
+		return err
+	}
+	defer sc.c.it.Close() // read reports its errors
+	sc.stopped, sc.uncached = false, true
+	return sc.read(span)
+}
+
+// read scans a span with the current cursor.
+func (sc *scan) read(span ids.Span) (err error) {
+	for c := sc.c; err == nil && !sc.stopped && !span.Empty(); {
 		var part ids.Span
 		var indexed bool
 		if part, c.entries, indexed = sc.v.e.index.next(sc, span, c.entries[:0]); indexed {
@@ -121,9 +148,30 @@ func (sc *scan) run(span ids.Span) (err error) {
 
 // emit passes a key and the cursor's version to fn.
 func (sc *scan) emit(key []byte) {
-	if sc.live++; !sc.fn(key, &sc.c.version) {
-		sc.stopped, sc.c.last = true, append(sc.c.last[:0], key...)
+	sc.live++
+	if sc.fn(key, &sc.c.version) {
+		if sc.full = !sc.mayCache(); !sc.full {
+			return
+		}
 	}
+	sc.stopped, sc.c.last = true, append(sc.c.last[:0], key...)
+}
+
+// mayCache reports whether the scan may continue with its cursor. Only scans that miss the cache use up the allowance.
+func (sc *scan) mayCache() bool {
+	if sc.uncached || sc.unmetered < cachedScanBytes.Get() {
+		return true
+	}
+	passed, before := sc.unmetered, sc.missed
+	sc.unmetered, sc.missed = 0, missedBytes(sc.c.it)
+	// The cache holds blocks uncompressed, and Pebble counts their size in the file.
+	return sc.missed == before || sc.v.e.scans.spend(max(passed, sc.missed-before))
+}
+
+// missedBytes returns how much an iterator has read from files.
+func missedBytes(it iterator) int {
+	s := it.Stats().InternalStats
+	return int(s.BlockBytes - s.BlockBytesInCache)
 }
 
 // skip reports a version that is not passed to fn.
@@ -135,6 +183,7 @@ func (sc *scan) skip(key []byte) {
 
 // emitRecord emits a record, unless it is a tombstone.
 func (sc *scan) emitRecord(key []byte, rev ids.Revision, record []byte) error {
+	sc.unmetered += keyBytes + len(record)
 	if isTombstone(record) {
 		sc.skip(key)
 		return nil
@@ -176,9 +225,7 @@ func (sc *scan) lookUp(entries []indexEntry) error {
 			sc.emit(en.key)
 			continue
 		}
-		c.unbound()
-		sc.v.key = appendVersionKey(sc.v.key[:0], en.key, sc.at)
-		if !c.it.SeekPrefixGE(sc.v.key) {
+		if !sc.seek(en.key) {
 			if err := c.it.Error(); err != nil {
 				return err
 			}
@@ -193,6 +240,20 @@ func (sc *scan) lookUp(entries []indexEntry) error {
 		}
 	}
 	return nil
+}
+
+// seek moves to the version of a key that the scan has to see, and reports whether there is one.
+func (sc *scan) seek(key []byte) bool {
+	c := sc.c
+	sc.v.key = appendVersionKey(sc.v.key[:0], key, sc.at)
+	if !sc.uncached {
+		c.unbound()
+		return c.it.SeekPrefixGE(sc.v.key)
+	}
+	c.lower = appendPrefix(c.lower[:0], key)
+	c.upper = appendPrefix(c.upper[:0], c.lower) // lower is also the next addressed key
+	c.it.SetBounds(c.lower, c.upper)
+	return c.it.SeekGE(sc.v.key)
 }
 
 // stepThrough reads a span with the iterator. If the index would have saved much of that, the keys that it

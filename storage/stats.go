@@ -107,10 +107,12 @@ func (v *View) Stats(r ids.RangeID, span ids.Span) (*rangestats.Table, error) {
 
 // ScanStats passes the versions of a builder's span to it, until pace fails. It loads no separated value.
 func (v *View) ScanStats(to *rangestats.Builder, pace func(bytes int) error) error {
-	c, err := v.over(to.Span())
+	c, err := v.uncachedCursor()
 	if err != nil {
 		return err
 	}
+	defer c.it.Close() // the scan reports its errors
+	c.bound(to.Span())
 	for ok := c.it.First(); ok; ok = c.it.Next() {
 		key, rev, valid := splitVersionKey(c.it.Key())
 		if !valid {
