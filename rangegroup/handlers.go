@@ -1,11 +1,13 @@
 package rangegroup
 
 import (
+	"bytes"
 	"context"
 	"slices"
 	"sync"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/kvwire"
 	"github.com/pontoon-kv/pontoon/internal/leaseowner"
 	"github.com/pontoon-kv/pontoon/internal/revision/vouch"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -66,15 +68,27 @@ func replyMessage(resp proto.Message, err error, reply func([]byte, error)) {
 		reply(nil, err)
 		return
 	}
-	const responseField = 1 // of pontoonpb.RangeReply, which is written by hand to save a copy
-	size := proto.Size(resp)
-	out := protowire.AppendTag(make([]byte, 0, size+16), responseField, protowire.BytesType)
-	out, err = proto.MarshalOptions{UseCachedSize: true}.MarshalAppend(protowire.AppendVarint(out, uint64(size)), resp)
+	out, err := encodeReply(resp)
 	if err != nil {
 		reply(nil, status.Errorf(codes.Internal, "failed to marshal a response: %v", err))
 		return
 	}
 	reply(out, nil)
+}
+
+// encodeReply encodes a pontoonpb.RangeReply by hand, to save a copy.
+func encodeReply(resp proto.Message) ([]byte, error) {
+	const responseField = 1
+	if list, ok := resp.(*pb.RangeResponse); ok && len(list.Kvs) > 1 {
+		pieces, err := kvwire.Encode(responseField, list)
+		if len(pieces) == 1 {
+			return pieces[0], err
+		}
+		return bytes.Join(pieces, nil), err // unlike make, it does not clear the memory first
+	}
+	size := proto.Size(resp)
+	out := protowire.AppendTag(make([]byte, 0, size+16), responseField, protowire.BytesType)
+	return proto.MarshalOptions{UseCachedSize: true}.MarshalAppend(protowire.AppendVarint(out, uint64(size)), resp)
 }
 
 // HandleConfirm serves transport.MethodConfirm: fresh claims for many ranges at once.

@@ -217,10 +217,8 @@ func (c *collector) addCopy(key []byte, v *storage.Version) bool {
 	own := *v
 	own.Value = nil
 	if len(v.Value) > 0 && !c.q.KeysOnly {
-		// Key and value share one allocation.
-		buf := make([]byte, len(key)+len(v.Value))
-		n := copy(buf, key)
-		copy(buf[n:], v.Value)
+		// Key and value share one allocation, which Join does not clear first.
+		buf, n := bytes.Join([][]byte{key, v.Value}, nil), len(key)
 		key, own.Value = buf[:n:n], buf[n:]
 	} else {
 		key = bytes.Clone(key)

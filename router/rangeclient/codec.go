@@ -3,9 +3,11 @@ package rangeclient
 import (
 	"fmt"
 
+	"github.com/pontoon-kv/pontoon/internal/kvwire"
 	"github.com/pontoon-kv/pontoon/internal/leaseowner"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
 )
@@ -116,6 +118,32 @@ func encodeCall(
 
 // decodeReply unmarshals the response in a pontoonpb.RangeReply.
 func decodeReply(payload []byte, resp proto.Message) error {
+	body, err := replyBody(payload)
+	if err != nil {
+		return err
+	}
+	return proto.Unmarshal(body, resp)
+}
+
+// sharedReplyBytes is the size from which the keys of a list share the memory of their reply. A small reply could keep
+// a much larger frame of the transport alive.
+const sharedReplyBytes = 128 << 10
+
+// decodeRead is decodeReply for the reply to a read. A sorted read copies its keys, because it may keep only a few of each reply.
+func decodeRead(payload []byte, req *pb.RangeRequest, resp proto.Message) error {
+	list, ok := resp.(*pb.RangeResponse)
+	if !ok || len(payload) < sharedReplyBytes || req.SortTarget != pb.RangeRequest_KEY {
+		return decodeReply(payload, resp)
+	}
+	body, err := replyBody(payload)
+	if err != nil {
+		return err
+	}
+	return kvwire.Decode(body, list)
+}
+
+// replyBody returns the encoded response in a pontoonpb.RangeReply.
+func replyBody(payload []byte) ([]byte, error) {
 	for len(payload) > 0 {
 		num, typ, n := protowire.ConsumeTag(payload)
 		if n >= 0 {
@@ -123,13 +151,13 @@ func decodeReply(payload []byte, resp proto.Message) error {
 			n = protowire.ConsumeFieldValue(num, typ, payload)
 		}
 		if n < 0 {
-			return fmt.Errorf("malformed range reply: %w", protowire.ParseError(n))
+			return nil, fmt.Errorf("malformed range reply: %w", protowire.ParseError(n))
 		}
 		if num == replyResponse && typ == protowire.BytesType {
 			body, _ := protowire.ConsumeBytes(payload)
-			return proto.Unmarshal(body, resp)
+			return body, nil
 		}
 		payload = payload[n:]
 	}
-	return nil // an empty response has no bytes
+	return nil, nil // an empty response has no bytes
 }

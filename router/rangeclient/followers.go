@@ -120,7 +120,7 @@ func (c *Client) askReplica(
 		switch {
 		case a.err == nil:
 			c.metrics.served(at)
-			return decodeReply(a.bytes, resp)
+			return decodeRead(a.bytes, req, resp)
 		case at.Follower() && ctx.Err() == nil && !rejectsParts(a.err):
 			return c.leaders.handleFollowerError(a.err, r, at)
 		}

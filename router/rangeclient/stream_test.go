@@ -8,10 +8,12 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/rangegroup"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
+	"google.golang.org/protobuf/proto"
 )
 
 func TestChunksFollowTheSize(t *testing.T) {
@@ -87,6 +89,25 @@ func TestStreamDuringSplits(t *testing.T) {
 		}
 		if flips.Load() != before {
 			overlapped++
+		}
+	}
+}
+
+// TestLargeRepliesAreNotCopied: unless the read sorts, and may keep only a few of their keys.
+func TestLargeRepliesAreNotCopied(t *testing.T) {
+	for _, tc := range []struct {
+		bytes  int
+		target pb.RangeRequest_SortTarget
+		shared bool
+	}{{sharedReplyBytes, pb.RangeRequest_KEY, true}, {sharedReplyBytes, pb.RangeRequest_VALUE, false}, {100, pb.RangeRequest_KEY, false}} {
+		want, got := &pb.RangeResponse{Kvs: []*mvccpb.KeyValue{{Value: make([]byte, tc.bytes)}}}, &pb.RangeResponse{}
+		body, _ := proto.Marshal(want)
+		reply, _ := proto.Marshal(&pontoonpb.RangeReply{Response: body})
+		if err := decodeRead(reply, &pb.RangeRequest{SortTarget: tc.target}, got); err != nil || !proto.Equal(got, want) {
+			t.Fatalf("%+v: the response differs: %v", tc, err)
+		}
+		if shared := &got.Kvs[0].Value[tc.bytes-1] == &reply[len(reply)-1]; shared != tc.shared {
+			t.Errorf("%+v: shared is %v", tc, shared)
 		}
 	}
 }

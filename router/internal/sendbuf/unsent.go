@@ -20,6 +20,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/kvwire"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.uber.org/zap"
@@ -122,6 +123,28 @@ func (a *answer) marshal(m proto.Message) (b *[]byte, err error) {
 	return b, err
 }
 
+// share encodes a chunk of a RangeStream without copying its values. Only the last byte is in a buffer of the answer:
+// when gRPC returns that, it is done with all others.
+func (a *answer) share(chunk *pb.RangeResponse) (mem.BufferSlice, error) {
+	const responseField = 1 // of RangeStreamResponse
+	pieces, err := kvwire.Encode(responseField, chunk)
+	if err != nil {
+		a.held.end()
+		return nil, err
+	}
+	last, end := &pieces[len(pieces)-1], a.Get(1)
+	*last, *end = (*last)[:len(*last)-1], append(*end, (*last)[len(*last)-1])
+	data := make(mem.BufferSlice, 0, len(pieces)+1)
+	for _, p := range pieces {
+		if len(p) > 0 {
+			data = append(data, mem.SliceBuffer(p))
+		}
+	}
+	data = append(data, mem.NewBuffer(end, a))
+	a.held.sending(1, int64(data.Len()))
+	return data, nil
+}
+
 // give hands over the memory that the answer was read with.
 func (h *held) give(g budget.Grant) {
 	h.mu.Lock()
@@ -191,6 +214,9 @@ func (c Codec) Marshal(v any) (mem.BufferSlice, error) {
 		return c.CodecV2.Marshal(v)
 	}
 	a := e.answer
+	if chunk, ok := e.message.(*pb.RangeStreamResponse); ok {
+		return a.share(chunk.RangeResponse)
+	}
 	b, err := a.marshal(e.message)
 	if err != nil {
 		a.held.end()
