@@ -53,6 +53,7 @@ type outbox struct {
 	queue  mem.BufferSlice
 	offset int // bytes already sent of the first buffer in the queue
 	queued int // bytes
+	ahead  int // bytes of the last message, if SendMsg does not wait for them
 	queues bool
 	status *status.Status // the final status, sent after the queue; nil while the call runs
 	room   chan struct{}  // SendMsg waits here
@@ -304,7 +305,8 @@ func (c *conn) refuse(s *call) {
 }
 
 // send sends a message of a stream. It blocks while the client reads too slowly. If the outboxes of all streams are
-// full, each may have only one message.
+// full, each may have only one message. Otherwise a stream that answers one request waits only for its earlier messages,
+// so that its handler reads the next part while this one is written.
 func (c *conn) send(s *call, m encoded) error {
 	c.mu.Lock()
 	if c.calls[s.id] != s || s.status != nil {
@@ -316,11 +318,14 @@ func (c *conn) send(s *call, m encoded) error {
 		c.sendHeaders(s)
 	}
 	c.push(s, m)
+	if !s.head.method.info.IsClientStream {
+		s.ahead = m.bytes
+	}
 	c.mu.Unlock()
 	c.flushOnce()
 	for {
 		c.mu.Lock()
-		if s.queued == 0 || s.queued <= unsentMax && c.srv.streamed.Load() <= int64(c.srv.cfg.UnsentBytes/4) {
+		if s.queued == 0 || s.queued-s.ahead <= unsentMax && c.srv.streamed.Load() <= int64(c.srv.cfg.UnsentBytes/4) {
 			c.mu.Unlock()
 			return nil
 		}
@@ -417,7 +422,7 @@ func (c *conn) take() []piece {
 			c.pieces[len(c.pieces)-1].tail = c.trailersOf(nil, s)
 			c.remove(s)
 		}
-		if s.queued <= unsentMax/2 && s.room != nil {
+		if s.queued-s.ahead <= unsentMax/2 && s.room != nil {
 			select {
 			case s.room <- struct{}{}:
 			default:

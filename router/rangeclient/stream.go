@@ -29,7 +29,8 @@ const (
 
 // Stream executes a range request that has passed the checks. It sends the range in chunks, all at one
 // revision, each about as large as the greatest allowed request. The last chunk has a header with the
-// revision, the count and "more". Only one chunk is in memory at a time.
+// revision, the count and "more". It reads the next chunk when send has returned, and does not change one that
+// it has passed, so send may queue it.
 func (c *Client) Stream(ctx context.Context, req *pb.RangeRequest, send func(*pb.RangeResponse) error) error {
 	return c.stream(ctx, req, c.cfg.ChunkBytes, send)
 }
