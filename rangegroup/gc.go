@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/diskio"
 	"github.com/pontoon-kv/pontoon/multiraft"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/rangegroup/logentry"
@@ -159,11 +160,19 @@ func (c *collector) reportBacklog() {
 	c.h.metrics.gcLag.Set(age.Seconds())
 }
 
-// urgent reports whether collection takes precedence over the I/O budget: garbage accumulates, a node is full, or a
+// urgent reports whether collection takes precedence over requests: garbage accumulates, a node is full, or a
 // client waits.
 func (c *collector) urgent() bool {
 	_, soon := c.retention()
 	return soon || c.queue.lagging.Load()
+}
+
+// pace leaves the disk and the CPUs to requests, unless collection is urgent. All replicas start to collect at the same
+// moment, so a quorum cannot avoid the busy ones.
+func (c *collector) pace(ctx context.Context, job *diskio.Job, bytes int) error {
+	urgent := c.urgent()
+	job.Behind, job.Yield = urgent, !urgent
+	return job.Pace(ctx, bytes)
 }
 
 // depth returns how many spans the node may collect at once.

@@ -131,10 +131,7 @@ func (p *gcPass) take() (i int, ok bool) {
 func (p *gcPass) collect(job *diskio.Job, i int) {
 	run := storage.Collection{
 		Span: p.spans[i], From: p.first, To: p.to,
-		Pace: func(ctx context.Context, bytes int) error {
-			job.Behind = p.c.urgent()
-			return job.Pace(ctx, bytes)
-		},
+		Pace: func(ctx context.Context, bytes int) error { return p.c.pace(ctx, job, bytes) },
 	}
 	if p.head.span.Contains(run.Span.Start) {
 		run.From = p.head.to

@@ -8,9 +8,12 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/diskio"
 	"github.com/pontoon-kv/pontoon/internal/rangestats"
+	"github.com/pontoon-kv/pontoon/internal/sys/cpu"
 	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/rangegroup/logentry"
@@ -160,6 +163,28 @@ func TestLargeRangeBorrowsSlots(t *testing.T) {
 		if err := p.run(); err != nil || w.versions() != largeKeys || w.h.gc.queue.borrowed != 0 {
 			t.Errorf("urgent=%v: %d versions are left, and %d slots borrowed: %v", urgent, w.versions(), w.h.gc.queue.borrowed, err)
 		}
+	}
+}
+
+// TestCollectionYieldsCPUs: only while they are saturated, and only as long as it keeps up.
+func TestCollectionYieldsCPUs(t *testing.T) {
+	c := newFeedWorld(t, 1).h.gc
+	defer cpu.Simulate(nil)
+	for _, tc := range []struct {
+		used    float64 // of two CPUs
+		lagging bool
+		want    time.Duration
+	}{{1, false, 0}, {2, false, 3 * time.Millisecond}, {2, true, 0}} {
+		cpu.Simulate(func() (used, cpus float64) { return tc.used, 2 })
+		c.queue.lagging.Store(tc.lagging)
+		synctest.Test(t, func(t *testing.T) {
+			job := diskio.New().Begin(diskio.Collection)
+			time.Sleep(time.Millisecond) // the work
+			begun := time.Now()
+			if err := c.pace(t.Context(), job, diskio.StepBytes); err != nil || time.Since(begun) != tc.want {
+				t.Errorf("%+v: it paused for %v: %v", tc, time.Since(begun), err)
+			}
+		})
 	}
 }
 

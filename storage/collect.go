@@ -12,8 +12,9 @@ import (
 )
 
 var (
-	// gcBatchBytes is the size at which a collection commits a batch of deletions.
-	gcBatchBytes = threshold.New("storage.gcBatchBytes", 256<<10, 64)
+	// gcBatchBytes is the size at which a collection commits a batch of deletions. Later commits of the node wait until
+	// it is in the memtable, which takes about a microsecond per key.
+	gcBatchBytes = threshold.New("storage.gcBatchBytes", 32<<10, 64)
 	// gcLinksMax is the number of versions of one key after which a lookup is cheaper than loading their links.
 	gcLinksMax = threshold.New("storage.gcLinksMax", 16, 2)
 )
