@@ -57,7 +57,7 @@ func (c Collection) Run(ctx context.Context, e *Engine) (removed, lookups int64,
 	err = errors.Join(g.run(ctx), g.it.Close())
 	g.b.Close()
 	if err == nil {
-		e.freed.Add(g.weight)
+		e.flushing.freed.Add(g.weight)
 		_, err = e.flushDeletions(optionsOf(e).MemTableSize)
 	}
 	if g.removed > 0 {

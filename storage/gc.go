@@ -32,7 +32,7 @@ const (
 // Each flush retires a whole memtable, and a few of those stall all commits. So while one is in progress, the next is
 // left to a later call.
 func (e *Engine) flushDeletions(limit uint64) (due bool, err error) {
-	if e.freed.Load() < limit {
+	if e.flushing.freed.Load() < limit {
 		return false, nil
 	}
 	if !e.flushing.claimed.CompareAndSwap(false, true) {
@@ -46,13 +46,14 @@ func (e *Engine) flushDeletions(limit uint64) (due bool, err error) {
 			return true, nil
 		}
 	}
-	e.freed.Store(0)
+	e.flushing.freed.Store(0)
 	return true, e.guard(func() (err error) { e.flushing.done, err = e.db.AsyncFlush(); return err })
 }
 
 // forcedFlush is the last flush of flushDeletions.
 type forcedFlush struct {
-	claimed atomic.Bool // by the goroutine that may use done
+	freed   atomic.Uint64 // weight of what GC has deleted since
+	claimed atomic.Bool   // by the goroutine that may use done
 	done    <-chan struct{}
 }
 

@@ -56,7 +56,7 @@ func TestIdleEnginePurges(t *testing.T) {
 						check(t, e.SetNodeValue("load", make([]byte, c.memTable/idleMemTableShare)))
 						time.Sleep(idleAfter / 3)
 					}
-					if e.freed.Load() == 0 {
+					if e.flushing.freed.Load() == 0 {
 						t.Error("purging started under load")
 					}
 				}
@@ -129,13 +129,13 @@ func TestCollectionsDoNotStallWrites(t *testing.T) {
 		began := time.Now()
 		for rev := ids.Revision(1); rev <= 10; rev++ {
 			put(t, e, "k", rev, []byte("v"))
-			e.freed.Add(optionsOf(e).MemTableSize)
+			e.flushing.freed.Add(optionsOf(e).MemTableSize)
 			must(e.GC(t.Context(), ids.UserSpace, rev-1, rev))
 		}
 		if took := time.Since(began); took >= flushTime {
 			t.Errorf("writes have waited for %v", took)
 		}
-		if time.Sleep(time.Minute); e.freed.Load() > 0 {
+		if time.Sleep(time.Minute); e.flushing.freed.Load() > 0 {
 			t.Error("the last deletions were never flushed")
 		}
 	})

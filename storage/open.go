@@ -68,7 +68,6 @@ type Engine struct {
 
 	syncs   syncWindow
 	written atomic.Uint64 // bytes of all batches committed
-	freed   atomic.Uint64 // weight of what GC has deleted since it last asked for a flush
 	imports atomic.Uint64 // used in the names of imports' directories
 
 	flushing forcedFlush
