@@ -1,7 +1,7 @@
 # Habits. Everything here also works as plain go commands; see README.md.
 GO ?= go
 
-.PHONY: build test test-long ci ci-quick ci-extended race lint vuln generate proto bench smoke chaos compare release manifests reference
+.PHONY: build test test-long ci ci-quick ci-extended search race lint vuln generate proto bench smoke chaos compare release manifests reference
 
 build:            ## the binary, at bin/pontoon
 	$(GO) build -buildvcs=auto -o bin/pontoon ./cmd/pontoon
@@ -20,6 +20,9 @@ ci-quick:         ## the static checks, and tests for the changed packages
 
 ci-extended:      ## the slow checks; a release needs .ci/run full
 	.ci/run extended
+
+search:           ## fresh seeds and fuzzing, from where the last search stopped; MINUTES=15
+	.ci/run search $(MINUTES)
 
 race:             ## the race detector on everything concurrent
 	.ci/run race

@@ -68,6 +68,7 @@ func change(rng *rand.Rand) proto.Message {
 // it whenever they get a delta. The state remembers only the last few changes, and is loaded from its records
 // now and then.
 func TestCopiesFollow(t *testing.T) {
+	longtest.SlowUnderRace(t)
 	const journalSize = 400 // some eight entries
 	rng := random(t)
 	s := NewState()

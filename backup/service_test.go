@@ -29,7 +29,10 @@ var (
 func noMembers(context.Context) ([]etcdfile.Record, error) { return nil, nil }
 
 // TestSnapshotModel takes snapshots while anything happens, and compares each with what was committed.
+//
+//longtest:search
 func TestSnapshotModel(t *testing.T) {
+	longtest.SlowUnderRace(t)
 	first := *seedFlag
 	if first == 0 {
 		first = longtest.NextSeed(t)

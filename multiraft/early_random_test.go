@@ -16,6 +16,8 @@ var earlySeeds = flag.Int("multiraft.early-seeds", 6, "random schedules of TestE
 // TestEarlyEntriesUnderFaults mixes ordinary, early and stale entries with deposed sequencers, crashes, lost
 // messages, slow disks, transfers and outages that end in a snapshot. No disk may get a stale entry, replicas
 // must agree, and no committed entry may be lost.
+//
+//longtest:search -multiraft.early-seeds=10
 func TestEarlyEntriesUnderFaults(t *testing.T) {
 	var reloads, proposals float64
 	for seed := range longtest.Seeds(int64(*earlySeeds)) {

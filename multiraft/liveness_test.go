@@ -358,6 +358,8 @@ var sleepSeeds = flag.Uint64("multiraft.sleep-seeds", 100, "random schedules of 
 
 // TestSleepUnderFaults mixes rare writes with crashes, one-way cuts and losses. Once the faults
 // end, every replica must catch up and sleep without any request.
+//
+//longtest:long -multiraft.sleep-seeds=20
 func TestSleepUnderFaults(t *testing.T) {
 	longtest.Skip(t)
 	for seed := range *sleepSeeds {

@@ -109,6 +109,8 @@ func TestSlowDisks(t *testing.T) {
 }
 
 // TestSickDisks makes a minority of the disks slow or hang, in turn.
+//
+//longtest:search
 func TestSickDisks(t *testing.T) {
 	for range *diskSeeds {
 		seed := *diskSeed

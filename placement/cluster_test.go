@@ -14,6 +14,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/multiraft"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/simnet"
@@ -381,6 +382,7 @@ func TestRegistryRefusesAnotherDisk(t *testing.T) {
 // TestDirectoryOfLongKeys has a directory that is too large for one message between nodes. A node without a
 // replica of the placement group still gets all of it.
 func TestDirectoryOfLongKeys(t *testing.T) {
+	longtest.SlowUnderRace(t)
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 1, ProofLease)
 		c.nodes[0].take(t, 1)

@@ -68,6 +68,8 @@ func (d *fakeDisk) read(t *testing.T) (done func()) {
 	return job[len(job)-1]
 }
 
+//longtest:long
+//longtest:search -rangegroup.seeds=100
 func TestModelsOnColdDisks(t *testing.T) {
 	for n := range seedsOf(40, 5) {
 		seed := 1 + longtest.FirstSeed() + n

@@ -88,6 +88,9 @@ func TestWhenEntriesAreEarly(t *testing.T) {
 }
 
 // TestEarlyModel runs the pipeline's model with early entries, whose proofs end late, out of order, or in failure.
+//
+//longtest:long
+//longtest:search -rangegroup.seeds=100
 func TestEarlyModel(t *testing.T) {
 	reloads := 0
 	for seed := range longtest.Seeds(int64(seedsOf(60, 10))) {

@@ -398,6 +398,8 @@ func (w *leaseSim) judgePuts(histories map[*simRange]map[string][]leaseVersion) 
 	}
 }
 
+//longtest:long
+//longtest:search -rangegroup.seeds=100
 func TestLeaseModel(t *testing.T) {
 	seeds := seedsOf(300, 30)
 	first := 1 + longtest.FirstSeed()

@@ -583,6 +583,8 @@ func TestTransferWithoutSequencer(t *testing.T) {
 	}
 }
 
+//longtest:long
+//longtest:search -rangegroup.seeds=100
 func TestPipelineModel(t *testing.T) {
 	seeds := int64(seedsOf(600, 50))
 	first := 1 + int64(longtest.FirstSeed())

@@ -341,6 +341,8 @@ func (w *statsWorld) wantSum(span ids.Span, got rangestats.Sum, known bool) {
 }
 
 // TestStatsModel: counts are exact whatever happens to a replica, and so are sizes after a replica check.
+//
+//longtest:search
 func TestStatsModel(t *testing.T) {
 	longtest.Skip(t)
 	for seed := range *statsSeeds {

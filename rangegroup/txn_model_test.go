@@ -715,6 +715,8 @@ func (w *txnSim) judgeRead(i int, rd *simRead, at stateAt) {
 	}
 }
 
+//longtest:long
+//longtest:search -rangegroup.seeds=100
 func TestTxnModel(t *testing.T) {
 	seeds := seedsOf(300, 25)
 	first := 1 + longtest.FirstSeed()

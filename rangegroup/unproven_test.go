@@ -223,6 +223,9 @@ func TestUnprovenRevisionBelowBound(t *testing.T) {
 }
 
 // The schedules of the pipeline's model, with proofs that end late, out of order, or in failure.
+//
+//longtest:long
+//longtest:search -rangegroup.seeds=100
 func TestUnprovenModel(t *testing.T) {
 	for seed := range longtest.Seeds(int64(seedsOf(60, 10))) {
 		w, rng := newPipelineWorld(t, seed), rand.New(rand.NewSource(seed))

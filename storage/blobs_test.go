@@ -179,6 +179,8 @@ func TestStarvedReclaimingEnds(t *testing.T) {
 }
 
 // TestBlobsAgainstModel mixes writes with everything that moves or drops separated values.
+//
+//longtest:search -storage.runs=3
 func TestBlobsAgainstModel(t *testing.T) {
 	rnd := newRand(t)
 	for range *modelRuns {

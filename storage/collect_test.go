@@ -137,6 +137,8 @@ func (m *collectionModel) hash() uint64 {
 }
 
 // TestCollectionModel mixes records with and without links, span deletions, blobs, crashes and snapshots.
+//
+//longtest:search
 func TestCollectionModel(t *testing.T) {
 	m := collectionModel{t: t, rnd: newRand(t), fs: storagetest.NewCrashFS(nil), want: revisions{}}
 	defer threshold.Reset()

@@ -341,6 +341,8 @@ func (w *indexWorld) clear(span ids.Span, bySnapshot bool) {
 }
 
 // TestKeyIndexAgainstModel: whatever the index holds, new and old views see exactly their own state.
+//
+//longtest:search -storage.runs=3
 func TestKeyIndexAgainstModel(t *testing.T) {
 	longtest.Skip(t)
 	rnd := newRand(t)

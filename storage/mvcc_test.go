@@ -206,6 +206,8 @@ func (m mvccModel) compareSpan(rnd *rand.Rand, v *View, span ids.Span, at ids.Re
 // TestReadsAgainstModel writes random versions. At random times it flushes, compacts and collects garbage.
 // Every kind of read must agree with the model, and GC must leave exactly the versions that the design
 // defines.
+//
+//longtest:search
 func TestReadsAgainstModel(t *testing.T) {
 	longtest.Skip(t)
 	rnd := newRand(t)

@@ -316,6 +316,8 @@ func (w *world) judgeRevokedLocked(inc uint64, rev ids.Revision) {
 	}
 }
 
+//longtest:long -txn.seeds=3
+//longtest:search
 func TestRevokeSchedules(t *testing.T) {
 	seeds := longtest.Pick(1, 5**seedsFlag)
 	if testing.Short() {

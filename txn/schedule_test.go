@@ -377,6 +377,7 @@ func (w *world) author(events []event, requests []*request, byTag map[string]*re
 	return nil
 }
 
+//longtest:costly
 func TestSchedules(t *testing.T) {
 	quick := uint64(4)
 	if testing.Short() {

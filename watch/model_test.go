@@ -740,6 +740,7 @@ func report(t *testing.T, faults []string) {
 	}
 }
 
+//longtest:costly
 func TestModel(t *testing.T) {
 	for _, seed := range seeds(t) {
 		for _, gentle := range []bool{false, true} {

@@ -8,7 +8,7 @@ on:
         type: string
         required: true
       base:
-        description: The commit against which mutants and fuzz targets are selected (default is the latest release)
+        description: The commit against which mutants are selected (default is the latest release)
         type: string
       full:
         description: Run the stage at its full size
@@ -44,7 +44,7 @@ jobs:
         run: |
           case $STAGE in
             race*) kind=race ;;
-            sim* | *swarm* | coverage) kind=simulation ;;
+            sim* | *swarm | search | coverage) kind=simulation ;;
             *) kind=plain ;;
           esac
           printf '%s\n' "kind=$kind" "prefix=$kind-$(go env GOVERSION)" "day=$(date -u +%F)" >> "$GITHUB_OUTPUT"
@@ -55,11 +55,24 @@ jobs:
           path: /go/pkg
           key: ${{ steps.build.outputs.prefix }}-${{ hashFiles('go.sum') }}-${{ steps.build.outputs.day }}
           restore-keys: ${{ steps.build.outputs.prefix }}-${{ hashFiles('go.sum') }}-
+      - name: Continue the last search on main
+        if: inputs.stage == 'search'
+        uses: actions/cache/restore@27d5ce7f107fe9357f9df03efb73ab90386fccae # v5.0.5
+        with:
+          path: .git/ci-search
+          key: search-${{ github.run_id }}-${{ github.run_attempt }}
+          restore-keys: search-
       - run: go clean -testcache # reuse compiled packages, but run every test
       - run: .ci/run "$STAGE"
         env:
           CI_BASE: ${{ inputs.base }}
           CI_FULL: ${{ inputs.full && '1' || '' }}
+          SEARCH_MINUTES: ${{ github.event_name == 'pull_request' && '30' || '120' }}
+      - if: always() && inputs.stage == 'search' && github.ref == 'refs/heads/main'
+        uses: actions/cache/save@27d5ce7f107fe9357f9df03efb73ab90386fccae # v5.0.5
+        with:
+          path: .git/ci-search
+          key: search-${{ github.run_id }}-${{ github.run_attempt }}
       # Only the three default jobs save a cache, on main and once a day, because a repository's cache space is limited.
       - if: github.ref == 'refs/heads/main' && inputs.stage == steps.build.outputs.kind && steps.cache.outputs.cache-hit != 'true'
         uses: actions/cache/save@27d5ce7f107fe9357f9df03efb73ab90386fccae # v5.0.5
@@ -76,7 +89,7 @@ jobs:
           compression-level: 0
           overwrite: true # if the job is repeated
       - name: Keep the inputs that failed a fuzz target
-        if: failure() && inputs.stage == 'fuzz'
+        if: failure() && inputs.stage == 'search'
         uses: actions/upload-artifact@043fb46d1a93c77aae656e7c1c64a875d1fc6a0a # v7.0.1
         with:
           name: fuzz-inputs

@@ -108,6 +108,9 @@ func (f files) corrupt(rng *rand.Rand) (out files, what, name string) {
 
 // TestCorruption corrupts any one file of an archive. Every way to restore then gives the exact data or says
 // that something is damaged, Verify notices, and the next backup that succeeds can be restored.
+//
+//longtest:long -archive.corruptions=60
+//longtest:search
 func TestCorruption(t *testing.T) {
 	longtest.Skip(t)
 	if testing.Short() {

@@ -23,6 +23,9 @@ var sequencesFlag = flag.Int("archive.sequences", 25, "how many sequences TestLi
 // interrupted backups, changes of recipients and retention, prunes, compactions, restarts, restored, rebuilt
 // and rolled-back clusters, storage errors and lost files. Every backup that reports success restores, and so
 // does every point in time that the archive offers.
+//
+//longtest:long -archive.sequences=10
+//longtest:search -archive.sequences=50
 func TestLifecycle(t *testing.T) {
 	first := firstSeed(t)
 	keys := []*age.X25519Identity{newIdentity(t), newIdentity(t)}

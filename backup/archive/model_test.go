@@ -33,6 +33,9 @@ type coverage struct{ backups, increments, whole, reads, refusals, damaged, resu
 // TestModel makes backups of a cluster in which anything happens, by one node or by two at once, some of
 // which die. A restore to any revision then gives what the cluster had, or an error. The same seed mostly,
 // but not always, gives the same schedule, because goroutines take turns.
+//
+//longtest:long -archive.seeds=15
+//longtest:search
 func TestModel(t *testing.T) {
 	first := firstSeed(t)
 	var c coverage

@@ -329,6 +329,9 @@ type unindexed struct{ restore.Source }
 
 // TestSharesAddUp restores random chains of backups on all nodes of random clusters. Together the nodes must
 // have what a single node restores, which must be what the cluster had.
+//
+//longtest:long -archive.restores=10
+//longtest:search
 func TestSharesAddUp(t *testing.T) {
 	longtest.Skip(t)
 	first := firstSeed(t)

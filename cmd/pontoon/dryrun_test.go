@@ -7,6 +7,8 @@ import (
 	"testing"
 
 	"github.com/spf13/cobra"
+
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 )
 
 // dryRuns are run in order, on three nodes whose ranges 3, 4 and 5 meet at f and m. DIR is a backup location.
@@ -81,6 +83,7 @@ var dryRuns = []struct {
 
 // TestDryRun: with and without --dry-run, a command ends with the same exit code and for the same reason.
 func TestDryRun(t *testing.T) {
+	longtest.SlowUnderRace(t)
 	t.Parallel() // it mostly waits
 	d := startDev(t, "--nodes=3", "--splits=f,m")
 	defer d.Stop(t)

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/internal/testing/testport"
 )
 
@@ -73,6 +74,7 @@ func TestRuleCommands(t *testing.T) {
 
 // TestRestoredRules: a cluster that is started from a backup splits at the boundaries of the backup's rules.
 func TestRestoredRules(t *testing.T) {
+	longtest.SlowUnderRace(t)
 	t.Parallel() // it mostly waits
 	d := startDev(t, "--nodes=1")
 	r, location := &backupRun{t: t, cli: d.Client(t)}, filepath.Join(t.TempDir(), "backups")

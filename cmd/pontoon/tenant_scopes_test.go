@@ -272,6 +272,7 @@ func TestRecreatedTenantInBackups(t *testing.T) {
 }
 
 func TestTenantSavesItself(t *testing.T) {
+	longtest.SlowUnderRace(t)
 	t.Parallel()
 	withTenantHost(t, "blue", func(h tenantHost) {
 		h.put("/blue/k", "<<old>>")

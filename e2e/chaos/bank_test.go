@@ -54,6 +54,8 @@ type teller struct {
 
 // TestBank moves money between accounts in five ranges while nodes are killed. The transactions compare the
 // balances with those that were read. The sum of all accounts has to be the same at all times.
+//
+//longtest:search -chaos.duration=30s
 func TestBank(t *testing.T) {
 	longtest.Skip(t)
 	seed := begin(t)

@@ -42,6 +42,8 @@ func begin(t *testing.T) (seed uint64) {
 }
 
 // TestKillNodes kills nodes under load, and checks what their clients saw.
+//
+//longtest:search -chaos.duration=30s
 func TestKillNodes(t *testing.T) {
 	longtest.Skip(t)
 	seed := begin(t)

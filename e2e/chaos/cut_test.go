@@ -92,6 +92,8 @@ func (p *proxy) cut(forGood bool) int {
 
 // TestCutConnections cuts the connections of clients with the options of package client. Calls that shared a
 // stream lose their answers then. None may be executed twice, and none may be lost that was acknowledged.
+//
+//longtest:search -chaos.duration=30s
 func TestCutConnections(t *testing.T) {
 	longtest.Skip(t)
 	seed := begin(t)

@@ -27,6 +27,8 @@ var partialFaults = []struct{ name, problem string }{
 
 // TestPartialFailures checks that 1 to 9 real nodes serve while a fault lasts, that status names the fault,
 // and that the history of the clients is correct.
+//
+//longtest:search -chaos.partial=3
 func TestPartialFailures(t *testing.T) {
 	if *partialFlag == 0 {
 		t.Skip("runs only with -chaos.partial")

@@ -20,6 +20,8 @@ import (
 
 // TestColdReadsBlockNothing: while reads of all kinds wait for the disk, the same connections serve cached requests. A
 // read under a lock that those need stops virtual time, and the test hangs.
+//
+//longtest:costly
 func TestColdReadsBlockNothing(t *testing.T) {
 	longtest.Skip(t)
 	const latency = 500 * time.Millisecond

@@ -13,6 +13,8 @@ import (
 // TestVoterMissedSplit: a minority is down during a split, and returns when as many other nodes have failed.
 // It catches up on the parent range by snapshot, so it has no replica of the new range, and no leader is left
 // to send one. A majority is up, so the range must serve.
+//
+//longtest:quick
 func TestVoterMissedSplit(t *testing.T) {
 	for _, nodes := range []int{3, 5} {
 		t.Run(fmt.Sprint(nodes), func(t *testing.T) {

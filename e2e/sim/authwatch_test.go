@@ -79,6 +79,8 @@ func (w *guardedWatch) session(s *WatchStream) {
 // TestRevokedWatches takes a user's role away and gives it another, while the user watches at all nodes, and
 // ranges change. After a revocation was answered, no watcher gets a later revision. If the user has a role
 // again within a few seconds, the watches go on. In the end each has got every event once, in order.
+//
+//longtest:costly
 func TestRevokedWatches(t *testing.T) {
 	longtest.Skip(t)
 	seeds(t, func(t *testing.T, seed uint64) {

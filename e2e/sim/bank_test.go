@@ -81,6 +81,8 @@ func (a *attempts) atOnce() float64 {
 // TestBank: the sum of all accounts is the same at every revision. Money moves in transactions over several
 // ranges, and the leaders of the ranges move too. If leaders do not move, most transactions need one attempt,
 // although ten clients compete for five accounts all the time. With a hundred clients, each still succeeds.
+//
+//longtest:costly
 func TestBank(t *testing.T) {
 	longtest.Skip(t)
 	for _, tc := range []struct {
@@ -133,6 +135,8 @@ func TestBank(t *testing.T) {
 }
 
 // TestBankFaults is the bank under random faults.
+//
+//longtest:costly
 func TestBankFaults(t *testing.T) {
 	longtest.Skip(t)
 	for name, policy := range map[string]node.LeaderPolicy{"gathered": node.LeadersGathered, "spread": node.LeadersSpread} {

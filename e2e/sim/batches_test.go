@@ -46,6 +46,8 @@ func hotTxn(rng *rand.Rand, own string) *pb.TxnRequest {
 
 // TestBatchesAreSerial: transactions that share attempts have dense revisions of their own. Each sees exactly
 // the state before its revision, and leaves exactly the state at it.
+//
+//longtest:quick
 func TestBatchesAreSerial(t *testing.T) {
 	const clients, each = 30, 10
 	for _, policy := range []node.LeaderPolicy{node.LeadersGathered, node.LeadersSpread} {

@@ -4,30 +4,34 @@ import (
 	"errors"
 	"flag"
 	"os"
-	"reflect"
-	"runtime"
+	"path/filepath"
+	"regexp"
 	"strings"
-	"testing"
 
 	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 )
 
-// defaultTests are the simulations of a plain go test: the swarm, and a short one for each main protocol. Each simulation
-// starts whole clusters, so all of them would take minutes. -run selects any other, and CI runs them all.
-var defaultTests = []func(*testing.T){
-	TestSwarm, TestBatchesAreSerial, TestEarlyEntries, TestFastRestart, TestHarmlessOperations, TestImported, TestLeaseTimersContinue,
-	TestRecoverPicksNewest, TestStuckRangeSparesOtherGets, TestVoterMissedSplit, TestWatchThroughLostRange, TestWipedDisk,
-}
+var quickTest = regexp.MustCompile(`(?m)^//longtest:quick\n(?://.*\n)*func (Test\w+)`)
 
-// selectDefaultTests limits a run to defaultTests, unless it has asked for more.
+// selectDefaultTests limits a plain go test to the simulations that declare themselves quick: the swarm, and a short one
+// for each main protocol. Each starts whole clusters, so all of them would take minutes. -run selects any other.
 func selectDefaultTests() error {
 	if longtest.Enabled() || testFlag("run") != "" {
 		return nil
 	}
 	var names []string
-	for _, test := range defaultTests {
-		name := runtime.FuncForPC(reflect.ValueOf(test).Pointer()).Name()
-		names = append(names, name[strings.LastIndex(name, ".")+1:])
+	files, _ := filepath.Glob("*_test.go") // the pattern is valid
+	for _, file := range files {
+		text, err := os.ReadFile(file)
+		if err != nil {
+			return err
+		}
+		for _, m := range quickTest.FindAllSubmatch(text, -1) {
+			names = append(names, string(m[1]))
+		}
+	}
+	if len(names) == 0 {
+		return errors.New("failed to find the quick simulations: run the binary in e2e/sim, or select tests with -test.run")
 	}
 	// Without the variable, -run would turn on the full sizes.
 	return errors.Join(os.Setenv(longtest.Env, "0"), flag.Set("test.run", "^("+strings.Join(names, "|")+")$"))

@@ -108,6 +108,8 @@ func deposeAndPropose(t *testing.T) (elected bool) {
 }
 
 // TestEarlyEntries counts the round trips of a put at the sequencer's node.
+//
+//longtest:quick
 func TestEarlyEntries(t *testing.T) {
 	for name, tc := range map[string]struct {
 		opt   Options

@@ -9,6 +9,8 @@ import (
 )
 
 // TestFaults runs clients under random faults. Verify describes what must hold.
+//
+//longtest:costly
 func TestFaults(t *testing.T) {
 	longtest.Skip(t)
 	for name, opt := range map[string]Options{
@@ -116,6 +118,8 @@ func TestBrokenConnections(t *testing.T) {
 
 // TestLongAway keeps a node away, twice, until the log that it needs is truncated. Meanwhile history is
 // compacted.
+//
+//longtest:costly
 func TestLongAway(t *testing.T) {
 	longtest.Skip(t)
 	catchUpBySnapshot(t)

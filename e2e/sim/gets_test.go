@@ -172,6 +172,8 @@ func (c *Cluster) slowAllLinks(delay time.Duration) {
 
 // TestStuckRangeSparesOtherGets blocks the worker of one leader. Gets of another range that its node leads stay
 // fast through all nodes, although they share batches with gets of the stuck range.
+//
+//longtest:quick
 func TestStuckRangeSparesOtherGets(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		c := New(t, Options{Seed: 1, Nodes: 5, Splits: 9, Policy: node.LeadersSpread,

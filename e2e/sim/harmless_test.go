@@ -18,6 +18,9 @@ const harmlessSteps = 5
 // After each, every running member must serve all acknowledged writes. The operator helps only after real moves that too
 // few voters can admit, and only as the node's status says. A wrong address for a node that has not moved is harmless too, and
 // status must name it.
+//
+//longtest:quick
+//longtest:search -sim.seeds=100
 func TestHarmlessOperations(t *testing.T) {
 	rounds := 1
 	if *seedFlag == 0 && *seedsFlag == 1 {

@@ -76,6 +76,8 @@ func importPast(t *testing.T, i int, p pastLife) *vfs.MemFS {
 
 // TestImported starts three nodes that have imported the same past. Keys have their old revisions, and the
 // lease ends with its keys. A node loses power, and a fourth one takes over replicas.
+//
+//longtest:quick
 func TestImported(t *testing.T) {
 	seeds(t, func(t *testing.T, seed uint64) {
 		p := pastLife{keys: 300, versions: 5}

@@ -167,6 +167,8 @@ func (c *Cluster) keysWithTTL(ttl int64) int {
 }
 
 // TestLeaseTimersContinue: a split, a leader transfer or a merge neither shortens nor restarts a TTL.
+//
+//longtest:quick
 func TestLeaseTimersContinue(t *testing.T) { seeds(t, testLeaseTimersContinue) }
 
 func testLeaseTimersContinue(t *testing.T, seed uint64) {

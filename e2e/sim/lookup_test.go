@@ -90,6 +90,8 @@ func TestStaleRouteToLostRange(t *testing.T) {
 
 // TestWatchThroughLostRange: the only surviving replica of the left half has missed the split, so it accepts
 // subscriptions to the keys of the right half. No leader is left to contradict it.
+//
+//longtest:quick
 func TestWatchThroughLostRange(t *testing.T) {
 	seeds(t, func(t *testing.T, seed uint64) {
 		c, holders, others := beforeSplit(t, seed)

@@ -43,6 +43,8 @@ func TestMergeCalm(t *testing.T) {
 }
 
 // TestMergeFaults merges, splits and moves ranges while nodes die and connections break.
+//
+//longtest:costly
 func TestMergeFaults(t *testing.T) {
 	longtest.Skip(t)
 	for name, opt := range map[string]Options{
@@ -64,6 +66,8 @@ func TestMergeFaults(t *testing.T) {
 }
 
 // TestMergeWatchers: watchers follow a workload while ranges are split and merged, and through faults.
+//
+//longtest:costly
 func TestMergeWatchers(t *testing.T) {
 	longtest.Skip(t)
 	seeds(t, func(t *testing.T, seed uint64) {
@@ -81,6 +85,8 @@ func TestMergeWatchers(t *testing.T) {
 
 // TestMergeBank moves money between ranges that are split and merged. The sum stays the same, and no locks
 // are left.
+//
+//longtest:costly
 func TestMergeBank(t *testing.T) {
 	longtest.Skip(t)
 	for name, faults := range map[string]Faults{"calm": Transfers, "faults": AllFaults} {

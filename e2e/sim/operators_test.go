@@ -26,6 +26,8 @@ import (
 //   - Every rule that can be met is met, and the others are reported and cost no replica.
 //   - A cluster that status shows at rest changes no range after a restart.
 //   - No command fills a disk. One whose data does not fit is reported, and completes once there is space.
+//
+//longtest:search -sim.seeds=25
 func TestOperators(t *testing.T) {
 	rounds := 1
 	if *seedFlag == 0 && *seedsFlag == 1 {

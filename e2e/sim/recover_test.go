@@ -466,6 +466,8 @@ func TestRecoverStaleSurvivor(t *testing.T) {
 }
 
 // TestRecoverPicksNewest: of two survivors, the one with the newer log is used, and the other is replaced.
+//
+//longtest:quick
 func TestRecoverPicksNewest(t *testing.T) {
 	for _, stale := range []int{1, 2} {
 		bubble(t, func(t *testing.T) {

@@ -37,6 +37,8 @@ const (
 // restart, or lose power together. The cluster has agreed to each step: a member call succeeded, or the
 // cluster said that it would tolerate the failure. There must never be a second store, nor one without a
 // majority.
+//
+//longtest:costly
 func TestReplaceMembers(t *testing.T) {
 	longtest.Skip(t)
 	runs := max(*seedsFlag, replaceRuns)

@@ -187,6 +187,8 @@ func TestClockJumpOfSequencer(t *testing.T) {
 // TestFastRestart: the node that leads all ranges is killed, and is back before any node
 // regards it as dead. Meanwhile the groups sleep, and there are no requests. All ranges must soon have a
 // leader again, by themselves.
+//
+//longtest:quick
 func TestFastRestart(t *testing.T) {
 	for _, down := range []time.Duration{10 * time.Millisecond, 300 * time.Millisecond, 3 * time.Second} {
 		t.Run(down.String(), func(t *testing.T) {
@@ -323,6 +325,8 @@ func TestDenseAcrossCleanRestart(t *testing.T) {
 
 // TestWipedDisk: a node comes back with an empty disk and its old name. It is refused, reports that, and does
 // no harm.
+//
+//longtest:quick
 func TestWipedDisk(t *testing.T) {
 	seeds(t, func(t *testing.T, seed uint64) {
 		c := New(t, Options{Seed: seed})

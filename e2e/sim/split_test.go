@@ -53,6 +53,8 @@ func TestMoveCalm(t *testing.T) {
 }
 
 // TestMoveFaults replaces replicas and splits ranges while nodes die and connections break.
+//
+//longtest:costly
 func TestMoveFaults(t *testing.T) {
 	longtest.Skip(t)
 	seeds(t, func(t *testing.T, seed uint64) {

@@ -18,6 +18,21 @@ var forFlag = flag.Duration("sim.for", 0, "run fresh seeds of TestSwarm for this
 // TestSwarm combines all faults and features. Each seed draws its own cluster and its own subset of them (swarm
 // testing): with everything on at once, some faults would always mask others. Raft's safety properties are checked
 // throughout, liveness during outages and after each episode, and the history at the end. Start reading at swarm.run.
+//
+//longtest:quick
+//longtest:search -sim.seeds=20
+//longtest:search -sim.seeds=10 -sim.zones
+//longtest:search -sim.seeds=10 -sim.mode=crashes
+//longtest:search -sim.seeds=10 -sim.mode=mishaps
+//longtest:search -sim.seeds=10 -sim.mode=transactions
+//longtest:search -sim.seeds=10 -sim.mode=lost-anchor
+//longtest:search -sim.seeds=10 -sim.mode=outage
+//longtest:search -sim.seeds=10 -sim.mode=no-sequencer
+//longtest:search -sim.seeds=10 -sim.mode=idle
+//longtest:search -sim.seeds=10 -sim.mode=absence
+//longtest:search -sim.seeds=10 -sim.mode=storm
+//longtest:search -sim.seeds=4 -sim.mode=on-demand
+//longtest:search -sim.seeds=4 -sim.mode=small-node
 func TestSwarm(t *testing.T) {
 	for end := time.Now().Add(*forFlag); ; {
 		seeds(t, func(t *testing.T, seed uint64) {

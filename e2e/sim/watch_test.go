@@ -24,6 +24,8 @@ func watchConfig(small bool) func(int, *node.Config) {
 
 // TestWatchers has many watchers follow a workload under random faults. history.CheckWatch describes what
 // must hold.
+//
+//longtest:costly
 func TestWatchers(t *testing.T) {
 	longtest.Skip(t)
 	for name, opt := range map[string]Options{

@@ -122,6 +122,8 @@ func (f *follower) state() (next int64, events []string, wrong string) {
 // TestFeedsThroughFaults watches all keys through each of five nodes, under random faults. No node has
 // replicas of all ranges. Each watch gets every event once, in the order of revisions. The result equals a
 // read of the whole history afterwards.
+//
+//longtest:costly
 func TestFeedsThroughFaults(t *testing.T) {
 	longtest.Skip(t)
 	for name, opt := range map[string]Options{

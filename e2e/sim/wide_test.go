@@ -85,6 +85,8 @@ func TestIdleRangesCostNothing(t *testing.T) {
 
 // TestCountsThroughFaults compares counts, which come from the totals of replicas, with lists of all keys at the
 // same revision. Transactions, deletions of spans, splits, merges, moves and restarts go on meanwhile.
+//
+//longtest:costly
 func TestCountsThroughFaults(t *testing.T) {
 	longtest.Skip(t)
 	seeds(t, func(t *testing.T, seed uint64) {

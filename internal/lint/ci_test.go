@@ -14,6 +14,7 @@ var (
 	ciFlag    = regexp.MustCompile(`\s-([a-z]+\.[a-z.-]+)`)
 	ciRun     = regexp.MustCompile(`\s-run '?(\^?Test[^\s']*)`)
 	testFunc  = regexp.MustCompile(`(?m)^func (Test\w+)`)
+	tierFlags = regexp.MustCompile(`(?m)^//longtest:\w+ -.*`)
 )
 
 // TestCICommands checks that the packages, tests and flags that the CI stages name exist. The extended stages run
@@ -44,6 +45,33 @@ func TestCICommands(t *testing.T) {
 	}
 	if checked == 0 {
 		t.Error("found no commands in .ci")
+	}
+}
+
+// TestTierFlags checks that the flags in the directives of package longtest exist. A search may reach one only after hours.
+func TestTierFlags(t *testing.T) {
+	t.Chdir(moduleRoot)
+	paths, _ := filepath.Glob("e2e/peers/*/*_test.go") // walk skips nested modules
+	walk(t, func(path string) {
+		if strings.HasSuffix(path, "_test.go") {
+			paths = append(paths, path)
+		}
+	})
+	checked := 0
+	for _, path := range paths {
+		text, err := os.ReadFile(path)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, directive := range tierFlags.FindAllString(string(text), -1) {
+			checked++
+			for _, name := range missingIn(t, filepath.Dir(path), directive) {
+				t.Errorf("%s: the package has no %s", path, name)
+			}
+		}
+	}
+	if checked == 0 {
+		t.Error("found no directives with flags")
 	}
 }
 

@@ -34,7 +34,6 @@ type history struct {
 }
 
 func eachSeed(t *testing.T, nodes int, test func(h *history, n []*testNode)) {
-	longtest.Skip(t)
 	for seed := range longtest.Seeds(*seeds) {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
 			simulate(t, nodes, nil, func(c *cluster, n []*testNode) {
@@ -97,6 +96,7 @@ func (h *history) takeBackup(ctx context.Context, n *Node) error {
 
 // Nodes 1 to 4 run the group. Nodes 5 and 6 reuse its ID by mistake, and try to draw in one of its members.
 func TestRandomFaults(t *testing.T) {
+	longtest.Skip(t)
 	eachSeed(t, 6, func(h *history, n []*testNode) {
 		if h.rng.IntN(2) == 0 {
 			h.confirmGroups()
@@ -219,6 +219,7 @@ func (h *history) converge(nodes []*testNode) string {
 
 // Founders lose power at any point, and in half of the runs one also loses its replica or its disk.
 func TestRandomBootstrap(t *testing.T) {
+	longtest.Skip(t)
 	eachSeed(t, 3, func(h *history, n []*testNode) {
 		h.confirmGroups()
 		lossy, wiped := h.rng.IntN(2) == 0, false

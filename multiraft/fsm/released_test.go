@@ -13,12 +13,14 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/simnet"
 	"github.com/pontoon-kv/pontoon/storage/storagetest"
 )
 
 // TestReleasedData opens the data directories that testdata/writer has created with each release.
 func TestReleasedData(t *testing.T) {
+	longtest.SlowUnderRace(t)
 	archives, _ := filepath.Glob("testdata/*/*.zip")
 	if len(archives) == 0 {
 		t.Fatal("found no archives")

@@ -238,6 +238,9 @@ func zonesOf(pattern string, nodes int) string {
 
 // TestCopysetsAtRandom: random clusters grow, shrink and lose nodes, and placement leaders change halfway. They
 // always come to rest with balanced nodes and few pairs.
+//
+//longtest:long
+//longtest:search
 func TestCopysetsAtRandom(t *testing.T) {
 	for run := range randomRuns() {
 		seed := *seedFlag

@@ -145,6 +145,9 @@ func TestFullNodesAreNotCalledDrained(t *testing.T) {
 
 // TestCommandsOnTightDisks gives a command to a cluster with little free space. No node becomes short of space. The
 // cluster comes to rest, and the command completes once the nodes get what the shortfall asks for.
+//
+//longtest:long
+//longtest:search
 func TestCommandsOnTightDisks(t *testing.T) {
 	for seed := range longtest.Seeds(randomRuns()) {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {

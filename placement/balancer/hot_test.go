@@ -229,6 +229,9 @@ func TestWaitsCountAsUtilization(t *testing.T) {
 
 // TestBusyClustersComeToRest draws constant loads of up to 1.5 times what the nodes can serve. Transfers, exchanges and
 // limits must not make work for each other.
+//
+//longtest:long
+//longtest:search
 func TestBusyClustersComeToRest(t *testing.T) {
 	for range randomRuns() {
 		seed := cmp.Or(*seedFlag, longtest.NextSeed(t))

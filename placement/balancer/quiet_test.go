@@ -22,6 +22,9 @@ func randomRuns() int { return longtest.Pick(3, *runsFlag) }
 // TestQuiet runs random clusters with random events. Every step must be safe by itself. No range ever loses
 // its quorum, because a node fails only while one may. When the events end, the plan becomes empty and stays
 // empty.
+//
+//longtest:long -balancer.runs=10
+//longtest:search
 func TestQuiet(t *testing.T) {
 	if *seedFlag != 0 {
 		if err := newWorld(*seedFlag).live(); err != nil {

@@ -84,6 +84,9 @@ func (d *disks) fillAndFree(n int) {
 
 // TestShortNodeSheds: a node sheds about as much as it must, gets it back when it has space again, and the cluster
 // comes to rest each time.
+//
+//longtest:long
+//longtest:search
 func TestShortNodeSheds(t *testing.T) {
 	for seed := range longtest.Seeds(randomRuns()) {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
@@ -110,6 +113,9 @@ func TestLeaseRangeLeavesFirst(t *testing.T) {
 
 // TestLastResortShedding: without a spare node in its zone or rule, a node still sheds what it must, and no more. The
 // replicas return when it has space again, and the cluster comes to rest each time.
+//
+//longtest:long
+//longtest:search
 func TestLastResortShedding(t *testing.T) {
 	for seed := range longtest.Seeds(randomRuns()) {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) { shedAsLastResort(t, seed) })

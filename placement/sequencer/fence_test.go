@@ -200,6 +200,8 @@ func (r *fenceRun) step() {
 // TestFenceLosesNoRevision changes users and roles all the time while nodes write. As long as no node is
 // silent, each revision that the sequencer gives out is used, and none is given out for what the fence
 // forbids.
+//
+//longtest:search -sequencer.fence.seeds=1000
 func TestFenceLosesNoRevision(t *testing.T) {
 	written, changes := 0, uint64(0)
 	for seed := range longtest.Seeds(*fenceSeedsFlag) {

@@ -450,6 +450,9 @@ func run(seed uint64, steps int, lane laneRules, quorum, trace bool) *world {
 const modelSteps = 2500
 
 // TestModel plays random schedules with all rules on. None may break the contract.
+//
+//longtest:long -sequencer.seeds=1500
+//longtest:search
 func TestModel(t *testing.T) {
 	t.Run("lease", func(t *testing.T) { testModel(t, laneRules{}, false) })
 	// Here, the clock of a paused machine stops, as on a hypervisor.
@@ -494,6 +497,8 @@ func testModel(t *testing.T, lane laneRules, quorum bool) {
 
 // TestEveryRuleIsNeeded makes the world around the machines break one rule at a time. Some schedule must then
 // fail. The rules of this package itself are broken by the patches in testdata/mutants.
+//
+//longtest:costly
 func TestEveryRuleIsNeeded(t *testing.T) {
 	longtest.Skip(t)
 	if testing.Short() {

@@ -10,6 +10,8 @@ import (
 )
 
 // TestLoopSteady: the noise in the reports of a constant load moves nothing.
+//
+//longtest:long
 func TestLoopSteady(t *testing.T) {
 	eachSeed(t, func(t *testing.T, seed uint64) {
 		data, _ := controlPlanes(seed, 40)
@@ -18,6 +20,8 @@ func TestLoopSteady(t *testing.T) {
 }
 
 // TestLoopCompactions: history that comes and goes moves nothing.
+//
+//longtest:long
 func TestLoopCompactions(t *testing.T) {
 	eachSeed(t, func(t *testing.T, seed uint64) {
 		data, _ := controlPlanes(seed, 40)
@@ -38,6 +42,8 @@ func TestLoopControlPlanes(t *testing.T) {
 }
 
 // TestLoopOneControlPlane: one Kubernetes cluster of 5,000 nodes has few ranges, with very unequal loads.
+//
+//longtest:long
 func TestLoopOneControlPlane(t *testing.T) {
 	eachSeed(t, func(t *testing.T, seed uint64) {
 		data, workload := controlPlanes(seed, 1)
@@ -48,6 +54,8 @@ func TestLoopOneControlPlane(t *testing.T) {
 }
 
 // TestLoopLightJobs: jobs multiply the load of a few ranges, but strain no node.
+//
+//longtest:long
 func TestLoopLightJobs(t *testing.T) {
 	eachSeed(t, func(t *testing.T, seed uint64) {
 		o := runLoop(t, seed, list("nodes", zoned(9, 4, "256GiB")), list("data", metadata("/", 150, 500, 2500)),
@@ -83,6 +91,8 @@ func TestLoopHotSpot(t *testing.T) {
 }
 
 // TestLoopSmallCPUs: a third of the nodes have a quarter of the CPUs. The cluster as a whole is 40% busy.
+//
+//longtest:long
 func TestLoopSmallCPUs(t *testing.T) {
 	eachSeed(t, func(t *testing.T, seed uint64) {
 		o := runLoop(t, seed, list("nodes", zoned(6, 4, "256GiB"), zoned(3, 1, "256GiB")),
@@ -92,6 +102,8 @@ func TestLoopSmallCPUs(t *testing.T) {
 }
 
 // TestLoopLargeDisks: a third of the nodes have disks four times as large, and all disks are nearly empty.
+//
+//longtest:long
 func TestLoopLargeDisks(t *testing.T) {
 	eachSeed(t, func(t *testing.T, seed uint64) {
 		o := runLoop(t, seed, list("nodes", zoned(6, 2, "256GiB"), zoned(3, 2, "1TiB")),
@@ -101,6 +113,8 @@ func TestLoopLargeDisks(t *testing.T) {
 }
 
 // TestLoopNoisyNeighbor: other work, such as serving watchers, takes 70% of one node's CPUs.
+//
+//longtest:long
 func TestLoopNoisyNeighbor(t *testing.T) {
 	eachSeed(t, func(t *testing.T, seed uint64) {
 		o := runLoop(t, seed, list("nodes", zoned(9, 2, "256GiB")), list("data", metadata("/", 150, 20_000, 180_000)),

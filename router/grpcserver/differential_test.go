@@ -202,9 +202,13 @@ func (n *network) take(c *grpc.ClientConn, l link, st step) (r result) {
 // TestSlowLinks plays the same random scenario against this server and gRPC's own, in virtual time, over links
 // that delay, throttle and stall, with random windows and cancellations. Each call must have the same outcome,
 // small calls must take at most twice as long, memory must stay under the limit, and nothing may leak.
+//
+//longtest:long -links.seeds=4
+//longtest:search
 func TestSlowLinks(t *testing.T) {
 	longtest.Skip(t)
-	for seed := *firstSeed; seed < *firstSeed+longtest.Pick(2, *linkSeeds); seed++ {
+	first := *firstSeed + longtest.FirstSeed()
+	for seed := first; seed < first+longtest.Pick(2, *linkSeeds); seed++ {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
 			rng := rand.New(rand.NewPCG(seed, 0))
 			plans := make([]clientPlan, 1+rng.IntN(3))

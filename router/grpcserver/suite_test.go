@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/router/grpcserver"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
@@ -362,6 +363,9 @@ func TestAsGRPC(t *testing.T) {
 	ours, other := dial(t, start(t, config())), dial(t, startOther(t))
 	for name, exchange := range exchanges {
 		t.Run(name, func(t *testing.T) {
+			if name == "too large, compressed" || name == "range bytes:20000000" || name == "snapshot" {
+				longtest.SlowUnderRace(t)
+			}
 			for range 3 { // the headers are encoded in other ways later
 				ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 				got, want := exchange(ctx, ours), exchange(ctx, other)

@@ -107,6 +107,8 @@ func TestColdOverload(t *testing.T) {
 }
 
 // Prefetching does not change the result of a Txn, even if only some keys fit.
+//
+//longtest:search
 func TestColdTxns(t *testing.T) {
 	seed := longtest.FirstSeed()
 	rng := rand.New(rand.NewPCG(seed, 1))

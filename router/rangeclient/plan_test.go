@@ -63,6 +63,7 @@ func expectSame(t *testing.T, c *clienttest.Cluster, n *clienttest.Node, req pro
 
 // A read takes at most one call per node and round, and moves about the bytes that it returns.
 func TestReadCosts(t *testing.T) {
+	longtest.SlowUnderRace(t)
 	runWide(t, func(c *clienttest.Cluster, n *clienttest.Node) {
 		expect := func(name string, req proto.Message, most int) {
 			const overhead = 48 << 10 // claims, requests, the key after the page, and the candidates of a sort
@@ -152,6 +153,7 @@ func TestStuckRangeDelaysOnlyItsReads(t *testing.T) {
 
 // A range that is read ahead gets a limit that may turn out too high. Its first piece then has none of the page's keys.
 func TestDescendingPageInPieces(t *testing.T) {
+	longtest.SlowUnderRace(t)
 	threshold.Set("rangeclient.roundBytes", 60<<10)
 	t.Cleanup(threshold.Reset)
 	runWide(t, func(c *clienttest.Cluster, n *clienttest.Node) {
@@ -174,6 +176,7 @@ func rejectParts(_ ids.NodeID, kind rangeclient.CallKind, payload []byte) (error
 
 // Results depend neither on the size of rounds nor on the release of other nodes.
 func TestReadsInSmallRounds(t *testing.T) {
+	longtest.SlowUnderRace(t)
 	seed := longtest.NextSeed(t)
 	t.Logf("seed %d", seed)
 	rng := rand.New(rand.NewPCG(seed, 1))

@@ -78,6 +78,7 @@ func plain(resp *pb.TxnResponse) *pb.TxnResponse {
 // Read-only Txns over many ranges, some without a local replica, return the same as one keyspace without
 // ranges.
 func TestReadOnlyTxns(t *testing.T) {
+	longtest.SlowUnderRace(t)
 	seed := longtest.NextSeed(t)
 	rng := rand.New(rand.NewPCG(seed, 1))
 	clienttest.Run(t, 5, []string{"07", "08", "15", "22", "22x", "30"}, func(c *clienttest.Cluster) {

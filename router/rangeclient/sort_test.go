@@ -44,6 +44,8 @@ func sortAll(c *clienttest.Cluster, req *pb.RangeRequest, small int) *pb.RangeRe
 }
 
 // The result of a sort with a limit does not depend on ranges, replicas or the size of pieces.
+//
+//longtest:search
 func TestSortWithLimit(t *testing.T) {
 	seed := longtest.FirstSeed()
 	rng := rand.New(rand.NewPCG(seed, 1))

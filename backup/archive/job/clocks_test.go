@@ -8,6 +8,7 @@ import (
 	"github.com/pontoon-kv/pontoon/backup/archive"
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/peer/walltime"
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/prometheus/client_golang/prometheus"
 )
@@ -83,6 +84,7 @@ func TestNoSingleClockEndsTheHold(t *testing.T) {
 
 // TestSingleClockStep: a single node shares its clock with a local directory, so to both, a step looks like a long outage.
 func TestSingleClockStep(t *testing.T) {
+	longtest.SlowUnderRace(t)
 	withKeeper(t, func(t *testing.T, c *cluster, _ *prometheus.Registry) {
 		c.mount("/a")
 		c.set(ScheduleSetting("/a", &Schedule{Every: 20 * time.Minute, Full: time.Minute, Keep: 2 * time.Hour}))

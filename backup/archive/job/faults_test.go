@@ -15,6 +15,7 @@ import (
 	"github.com/pontoon-kv/pontoon/backup/archive"
 	"github.com/pontoon-kv/pontoon/backup/archive/store"
 	"github.com/pontoon-kv/pontoon/backup/archive/store/storetest"
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/prometheus/client_golang/prometheus"
 )
@@ -191,6 +192,7 @@ func TestRequestDuringBackup(t *testing.T) {
 }
 
 func TestFailedPruneIsReported(t *testing.T) {
+	longtest.SlowUnderRace(t)
 	withKeeper(t, func(t *testing.T, c *cluster, _ *prometheus.Registry) {
 		c.mount("/a").fail(func(_ context.Context, op string) error {
 			if strings.HasPrefix(op, "delete ") {
@@ -209,6 +211,7 @@ func TestFailedPruneIsReported(t *testing.T) {
 
 // TestPruneUsesCurrentRetention changes the schedule during the backup that precedes a prune.
 func TestPruneUsesCurrentRetention(t *testing.T) {
+	longtest.SlowUnderRace(t)
 	for keep, prunes := range map[time.Duration]bool{time.Hour: true, 100 * time.Hour: false, 0: false} {
 		withKeeper(t, func(t *testing.T, c *cluster, _ *prometheus.Registry) {
 			location := c.mount("/a")

@@ -209,6 +209,8 @@ func serveOnce(c Config, past int64) (state string, err error) {
 }
 
 // TestCorruptDataDirectory flips, truncates, swaps or deletes any file of a stopped node.
+//
+//longtest:search -corruption.cases=100
 func TestCorruptDataDirectory(t *testing.T) {
 	longtest.Skip(t)
 	seed := *corruptionSeed

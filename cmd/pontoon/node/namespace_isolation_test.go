@@ -50,6 +50,7 @@ func TestNamespaceMethods(t *testing.T) {
 // everything outside it. So if a request reads, counts or watches anything outside, or if a response or error contains the
 // prefix, the results differ. In the end, the keys outside must be unchanged.
 func TestNamespaceIsolation(t *testing.T) {
+	longtest.SlowUnderRace(t)
 	t.Parallel()
 	served, denied := tenantMethods()
 	prefixes := []string{"a\xff", "\xff\xff", "\x00", "a/", "\xfe\xff\xff", "a\x00"}

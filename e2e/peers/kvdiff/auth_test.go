@@ -36,6 +36,8 @@ var (
 // even seeds, the clients use the options of package client.
 //
 // Pontoon differs from etcd on purpose in some points: see excused, password, grantable and emptySpans.
+//
+//longtest:search -kvdiff.nodes=5
 func TestAuthAsEtcd(t *testing.T) {
 	t.Parallel()
 	first := *seedFlag

@@ -39,6 +39,8 @@ const patience = 20 * time.Second
 // stale is by how many revisions a serializable read may lag.
 const stale = 1000
 
+//longtest:search -kvdiff.nodes=5
+//longtest:search -kvdiff.seeds=1 -kvdiff.ops=30000
 func TestSameAsEtcd(t *testing.T) {
 	t.Parallel()
 	first := *seedFlag

@@ -165,6 +165,8 @@ func over(prefix string, r *pb.RangeRequest) *pb.RangeRequest {
 	return r
 }
 
+//longtest:costly
+//longtest:search -kvdiff.large
 func TestLargeReads(t *testing.T) {
 	l := startLarge(t)
 	for _, prefix := range []string{"one/", "two/"} {
@@ -208,6 +210,8 @@ func TestLargeReads(t *testing.T) {
 	}
 }
 
+//longtest:costly
+//longtest:search -kvdiff.large
 func TestLargeDeletes(t *testing.T) {
 	l := startLarge(t)
 	for p, prefix := range []string{"two/", "one/"} {
@@ -234,6 +238,7 @@ func TestLargeDeletes(t *testing.T) {
 	}
 }
 
+//longtest:search -kvdiff.large
 func TestLargeLease(t *testing.T) {
 	if !*largeFlag {
 		t.Skip("needs -kvdiff.large")

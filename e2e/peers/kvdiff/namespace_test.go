@@ -27,6 +27,8 @@ var (
 const tenantPrefix, leftPrefix, rightPrefix = "a\xff", "a\xfe", "b"
 
 // TestNamespaceAsEtcd is TestSameAsEtcd and TestWatchesAsEtcd between a namespace and a whole etcd.
+//
+//longtest:search -kvdiff.nodes=5 -kvdiff.namespace.ops=4000
 func TestNamespaceAsEtcd(t *testing.T) {
 	t.Parallel()
 	first := cmp.Or(*seedFlag, longtest.NextSeed(t))

@@ -32,6 +32,8 @@ var (
 // in the header of a refusal or cancellation on a cluster, which may be an older one there, too; and whether a watcher
 // that did not ask for previous versions gets one, which it does from etcd 3.7 if another watcher of the same event was
 // served before.
+//
+//longtest:search -kvdiff.nodes=5
 func TestWatchesAsEtcd(t *testing.T) {
 	t.Parallel()
 	first := *seedFlag

@@ -51,6 +51,8 @@ func (w *world) churn(machines []*machine) {
 }
 
 // TestModel: no crash leads to a refusal, and after any history of crashes, the loss of a single write does.
+//
+//longtest:search -identity.seeds=100
 func TestModel(t *testing.T) {
 	eachSeed(t, 4, func(w *world, m []*machine) {
 		if w.relayed = w.rng.IntN(3) == 0; w.relayed {
@@ -72,6 +74,8 @@ func TestModel(t *testing.T) {
 
 // TestDrill: copies that an operator has admitted run for a while on their own, and then reach the originals, which keep
 // restarting. Their marks contradict the originals, and count for nothing.
+//
+//longtest:search -identity.seeds=100
 func TestDrill(t *testing.T) {
 	eachSeed(t, 3, func(w *world, m []*machine) {
 		copies := []*machine{m[1].clone(false), m[2].clone(false), m[3].clone(false)}
@@ -97,6 +101,8 @@ func TestDrill(t *testing.T) {
 }
 
 // TestCopyOfIdleMember: the copy has everything that the original has, so only the original's response tells them apart.
+//
+//longtest:search -identity.seeds=100
 func TestCopyOfIdleMember(t *testing.T) {
 	eachSeed(t, 3, func(w *world, m []*machine) {
 		c := m[1].clone(w.rng.IntN(2) == 0)
@@ -278,6 +284,8 @@ func TestListedMove(t *testing.T) {
 }
 
 // TestNewNames: new URLs for the same sockets need no admission, even while a member is down.
+//
+//longtest:search -identity.seeds=100
 func TestNewNames(t *testing.T) {
 	eachSeed(t, 3, func(w *world, m []*machine) {
 		stop(m[1:]...)

@@ -1,7 +1,31 @@
-// Package longtest keeps `go test ./...` quick. A slow test calls Skip, and a randomized test takes its size from Pick.
+// Package longtest lets each test declare when it runs. There are three tiers:
 //
-// Tests run in full when the command line has -run, or a flag of the package's own such as a seed count. The environment
-// overrides that: TEST_LONG=1 runs everything in full, as CI does, and TEST_LONG=0 nothing.
+//	quick    go test ./...            every test that declares nothing; it takes a second or two at most
+//	long     .ci/run                  slower tests, and randomized ones in full, with fixed seeds
+//	search   .ci/run search MINUTES   fresh seeds, and fuzzing
+//
+// A test declares its tier with a call in its own body:
+//
+//	longtest.Skip(t)               It is long.
+//	n := longtest.Pick(3, 100)     It runs in both tiers, with these sizes.
+//	longtest.SlowUnderRace(t)      Of the stages with the race detector, only "race_long" runs it.
+//
+// or with a directive, on the line above it:
+//
+//	//longtest:long [FLAGS]        It is long as well, although only a helper calls Pick. FLAGS reduce its size in CI.
+//	//longtest:search [FLAGS]      It has a turn of its own in the search, one for each such line.
+//	//longtest:costly              It is too slow for the long tier, so only the search runs it in full.
+//	//longtest:quick               It is quick, in e2e/sim, where a test that declares nothing is long.
+//
+// The search also has turns for every fuzz target, and for every test file of a package that takes seeds from NextSeed,
+// Seeds or FirstSeed. A package can leave the race detector to "race_long", or avoid it, with one of these lines in a
+// test file. A single test avoids it with testing.Short.
+//
+//	//longtest:race long
+//	//longtest:race never
+//
+// .ci/tier finds the declarations for the stages of CI. By hand, a test runs in full when the command line has -run, or a
+// flag of the package's own such as a seed count. TEST_LONG=1 runs all tests in full, and TEST_LONG=0 none.
 package longtest
 
 import (
@@ -43,4 +67,12 @@ func Pick[T any](quick, full T) T {
 		return full
 	}
 	return quick
+}
+
+// SlowUnderRace skips the test with -short, which the stages with the race detector pass, unless tests run in full.
+func SlowUnderRace(t testing.TB) {
+	t.Helper()
+	if testing.Short() {
+		Skip(t)
+	}
 }

@@ -230,6 +230,8 @@ func TestMisdirectedMessages(t *testing.T) {
 
 // TestAtMostOnce calls without pause while links break and heal. Every call ends once and runs at most once.
 // It has run if it succeeded, and never runs if it failed with ErrNotSent.
+//
+//longtest:search
 func TestAtMostOnce(t *testing.T) {
 	for k := range uint64(*seedsFlag) {
 		seed := *seedFlag + k

@@ -101,6 +101,8 @@ func (c *child) kill() {
 
 // TestKill kills each member once at a random point of a migration, and then of a restore over the migrated data.
 // The next start has to complete it, and etcd's files have to stay unchanged.
+//
+//longtest:search -kills=10
 func TestKill(t *testing.T) {
 	longtest.Skip(t)
 	t.Parallel()

@@ -1,0 +1,4 @@
+package admincmd
+
+// These tests are slow under the race detector, and hardly concurrent.
+//longtest:race long

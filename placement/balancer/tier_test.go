@@ -1,0 +1,4 @@
+package balancer
+
+// These tests are single-threaded, and would take minutes under the race detector.
+//longtest:race never
