@@ -136,15 +136,17 @@ type Access interface {
 
 // Config shapes a Hub. The zero value is usable.
 type Config struct {
-	// BufferBytes bounds the responses that wait to be sent, for all streams of the node together (default
-	// 256 MiB). A stream without waiting responses always takes one more, so that one slow client does not
-	// stop another.
+	// BufferBytes bounds the events that wait between the feeds and the clients, for all watchers together (default
+	// 256 MiB). When it runs short, the watchers that are furthest behind read their events from storage instead. Each
+	// stream has one more response, so that one slow client does not stop another.
 	BufferBytes int64
-	// StreamBytes is the same bound for one stream (default 4 MiB). A watcher whose response exceeds it reads
-	// history from storage when its client reads again.
+	// Buffers replaces BufferBytes as that bound, for a node whose Source queues events too. The hub runs it. It may be nil.
+	Buffers *budget.Buffers
+	// StreamBytes is how far a stream reads history and previous versions ahead of its client (default 4 MiB). If it
+	// is set, it also bounds the stream's live events.
 	StreamBytes int64
 	// FanInBytes limits the events that one fan-in holds back until its other ranges are resolved. It separately limits
-	// the fan-in's events that no worker has handled yet (default 8 MiB each).
+	// the fan-in's events that no worker has handled yet. By default, only BufferBytes applies.
 	FanInBytes int64
 	// Deprecated: use FanInBytes, which takes precedence.
 	MergeBytes int64

@@ -60,7 +60,6 @@ func (h *Hub) failBlocked(last map[*fanIn]stall, now time.Time) (stalls map[*fan
 		}
 		if stalls[m] = s; now.Sub(s.since) >= blockedAfter {
 			blocked[m] = m.captives()
-			m.yieldMemory()
 			found.longest = max(found.longest, now.Sub(s.since))
 		}
 	}

@@ -22,7 +22,7 @@
 //	  │  map and interval tree  frontier (catchup.go)           │  behind the
 //	  │  (watcher.go)                                           │  frontier
 //	  ▼                                                         ▼
-//	stream: a bounded queue for each client ────── full: the watcher is behind until the client reads
+//	stream: a queue for each client ─────── full or evicted: the watcher is behind until the client reads
 //	  │                                                           (stream.go, server.go, progress.go)
 //	  ▼
 //	client
@@ -40,10 +40,16 @@
 //
 // # Waiting
 //
-// Writers never wait for watchers. A feed appends to a bounded inbox; what does not fit is dropped and read
+// Writers never wait for watchers. A feed appends to an inbox; what does not fit is dropped and read
 // again later. The hub's workers run fan-ins that have something new, and do not block either. Subscribing
 // and reading history may block, so they run in pools (pool.go). A stream has one goroutine that
 // sends and one that receives. Slow reads overlap on a bounded number of helpers (overlap.go).
+//
+// # Memory
+//
+// Inboxes, heaps, backlogs and streams share one budget (budget.Buffers), and none has a size of its own. When it runs
+// short, those that are furthest behind are evicted: a fan-in spills its heap (memory.go), and a stream replaces its
+// queued events by gaps (buffer.go). History and large revisions have their own allowances (window.go, large.go).
 //
 // # Rules
 //
@@ -66,9 +72,10 @@
 //   - An input whose feed has ended is replaced by inputs for the ranges that now own its span, with its v. A
 //     watcher whose own run of ranges has changed by that moves to another fan-in one second later.
 //     Keys without a known range keep an ended input, which holds the frontier until they have one.
-//   - A range without a leader stops the frontier. If the fan-in then exceeds its bound, it drops its heap
-//     and notes the revision up to which it did. Until the frontier is there, its watchers read from storage
-//     what is final.
+//   - A range without a leader stops the frontier. If memory then runs short, the fan-in
+//     drops its heap and notes the revision up to which it did. Until the frontier is there, its watchers read from
+//     storage what is final.
+//   - A watcher whose queued events were evicted gets nothing after the gap, not even progress. It continues from history.
 //   - A new event at or below P, which only a range recovery causes, cancels the watchers of its key.
 //   - A cached window serves a watcher only if it covers the watcher's span and begins at or below its position.
 //     A fan-in that has missed events, or may have, drops its windows.

@@ -2,6 +2,7 @@ package watch
 
 import (
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/retry"
@@ -17,8 +18,14 @@ type released struct {
 	large *largeRevision // nil unless its revision exceeds a window
 	// origin is the same event in a cached window, through which watchers share its previous version. It may be nil.
 	origin *released
-	plain  mvccpb.Event
-	kv     mvccpb.KeyValue
+
+	// See buffer.go for these.
+	detached bool
+	holders  atomic.Int32             // the queued items that are charged for it
+	copy     atomic.Pointer[released] // its detached form, if it has one
+
+	plain mvccpb.Event
+	kv    mvccpb.KeyValue
 	// self and sent hold this event as one-element slices, which saves allocations for the many responses with one
 	// event.
 	self [1]*released

@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/invariants"
 	"github.com/pontoon-kv/pontoon/internal/revision/pace"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -25,9 +26,10 @@ import (
 //     its bound, so its watchers read from storage what is final, up to the frontier.
 type fanIn struct {
 	// These are set at creation.
-	h    *Hub
-	key  runKey
-	span ids.Span
+	h      *Hub
+	key    runKey
+	span   ids.Span
+	buffer *budget.Buffer // of the waiting events
 
 	in struct { // the inbox: no worker has handled this yet
 		mu     sync.Mutex
@@ -81,7 +83,7 @@ type fanInState struct {
 	toRead    int // inputs that have become readable since the last reads began
 	waiting   pending
 	last      *Event       // the last event that was released
-	counted   int64        // bytes of waiting that are charged to the node's memory budget
+	counted   int64        // bytes of waiting that are charged to buffer
 	spillTo   ids.Revision // events up to here were dropped to save memory; see fanIn's invariants
 	resolveTo ids.Revision // the frontier has to get here, for a progress notification or a compaction
 	appended  ids.Revision // the greatest revision in an entry that the node has appended; only a hint
@@ -136,7 +138,8 @@ func newFanIn(h *Hub, key runKey, descs []*ids.Descriptor, s start) *fanIn {
 	m.mu.started = frontier > 0
 	m.mu.resolveTo = h.src.Floor() // an earlier fan-in may have lost its watchers before it reached the floor
 	m.frontier.Store(int64(frontier))
-	m.mu.ring.backlog.h = h
+	m.buffer = h.buffers.NewBuffer(budget.Party{}, m.evict)
+	m.mu.ring.backlog = backlog{h: h, buffer: h.buffers.NewBuffer(budget.Party{}, m.evictBacklog)}
 	m.mu.ring.reset(frontier)
 	for _, d := range descs {
 		l := &input{
@@ -190,8 +193,8 @@ func (m *fanIn) takeInputs() (out []news, claims []arrival, nodes []nodeRequest)
 		out = append(out, news{
 			input: l, batches: l.in.batches, broken: l.in.broken, appended: l.in.appended, moved: l.in.moved,
 		})
-		m.in.bytes -= l.in.bytes
-		l.in.batches, l.in.bytes, l.in.queued, l.in.moved = nil, 0, false, false
+		l.countLocked(-l.in.bytes)
+		l.in.batches, l.in.queued, l.in.moved = nil, false, false
 	}
 	claims, nodes = m.in.claims, m.in.nodes
 	m.in.inputs, m.in.claims, m.in.nodes = m.in.inputs[:0], nil, nil
@@ -216,8 +219,8 @@ func (m *fanIn) step() {
 	}
 	reads := m.beginReadsLocked()
 	woken := m.advanceLocked()
+	m.boundLocked()
 	ask := m.askLocked()
-	m.countLocked()
 	m.mu.Unlock()
 	m.startReads(reads)
 	m.h.resume(woken)
@@ -289,12 +292,6 @@ func (m *fanIn) addLocked(l *input, ev *Event) {
 		return
 	}
 	m.mu.waiting.add(ev)
-	if m.mu.waiting.bytes > m.h.cfg.FanInBytes {
-		// Events that can be released right away are no reason to drop the heap.
-		if v := m.resolvedLocked(); !m.mu.born || m.mu.waiting.events[0].Rev > v {
-			m.spillLocked(m.mu.waiting.top)
-		}
-	}
 }
 
 // spillLocked drops the waiting events. All watchers read from storage until everything up to a revision is
@@ -393,9 +390,6 @@ func (m *fanIn) advanceLocked() (woken []*catchUp) {
 		mu.parked = nil
 		m.notifyLocked()
 	}
-	if mu.waiting.bytes > m.h.cfg.FanInBytes {
-		m.spillLocked(mu.waiting.top)
-	}
 	if invariants.Enabled {
 		invariants.Must(checkFrontier(m, p))
 	}
@@ -431,6 +425,9 @@ func (m *fanIn) releaseLocked(v ids.Revision) {
 		invariants.Must(checkReleased(m, out, v))
 	}
 	m.h.metrics.events.Add(float64(len(out)))
+	if mu.waiting.bytes < mu.counted {
+		m.countLocked() // the streams are charged next
+	}
 	m.dispatchLocked(out)
 }
 

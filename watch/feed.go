@@ -200,19 +200,25 @@ func (l *input) take(b Batch) {
 		for _, ev := range b.Events {
 			n += size(ev)
 		}
-		if m.in.bytes+n > m.h.cfg.FanInBytes && m.in.bytes > 0 {
+		if m.in.bytes > 0 && (m.in.bytes+n > m.h.cfg.FanInBytes || !m.h.buffers.Fits(n)) {
 			// Writers never wait for watchers. What is dropped here is read again.
-			m.in.bytes -= l.in.bytes
-			l.in.batches, l.in.bytes, l.in.broken = nil, 0, errOverflow
+			l.countLocked(-l.in.bytes)
+			l.in.batches, l.in.broken = nil, errOverflow
 		} else {
 			l.in.batches = append(l.in.batches, b)
-			l.in.bytes += n
-			m.in.bytes += n
+			l.countLocked(n)
 		}
 		m.enqueueLocked(l)
 	}
 	m.in.mu.Unlock()
 	m.h.dirty(m)
+}
+
+// countLocked charges bytes of the inbox. The caller holds m.in.mu.
+func (l *input) countLocked(n int64) {
+	l.in.bytes += n
+	l.m.in.bytes += n
+	l.m.h.buffers.Count(n)
 }
 
 var errOverflow = errors.New("watch: more was delivered than could be looked at")
@@ -261,27 +267,25 @@ func (l *input) begin(ctx context.Context) {
 	m.startReads(reads)
 }
 
-// largeReadsMax is how many inputs may read FanInBytes at once. Further ones get a 32nd of it, so that many
-// subscriptions can begin together in little memory.
-const largeReadsMax = 16
-
 // read reads the versions from before the feed was joined. It runs in the pool.
 func (l *input) read(ctx context.Context, from ids.Revision, index uint64) {
-	m, limit := l.m, l.m.h.cfg.FanInBytes
-	if m.h.reads.Add(1) > largeReadsMax {
-		limit /= 32
-	}
-	defer m.h.reads.Add(-1)
+	m, h := l.m, l.m.h
 	var events []*Event
-	var bytes int64
-	versions := m.h.versions(m.previous.span().Overlaps(l.span))
+	bytes, fits := int64(0), true
+	versions := h.versions(m.previous.span().Overlaps(l.span))
 	err := versions(ctx, l.desc, l.span, from, math.MaxInt64, index, func(ev *Event) bool {
-		events, bytes = append(events, ev), bytes+size(ev)
-		return bytes <= limit
+		n := size(ev)
+		// Reads cannot be evicted, so together they leave half of the buffers to the others.
+		fits = h.reading.Add(n) <= h.buffers.Limit()/2 && h.buffers.Fits(n) && bytes+n <= h.cfg.FanInBytes && fits
+		h.buffers.Count(n)
+		events, bytes = append(events, ev), bytes+n
+		return fits
 	})
+	h.reading.Add(-bytes)
+	h.buffers.Count(-bytes) // the fan-in's next step charges them again
 	skipTo := ids.Revision(0)
 	var compacted *CompactedError
-	if err == nil && bytes > limit || errors.As(err, &compacted) {
+	if err == nil && !fits || errors.As(err, &compacted) {
 		// The versions exceed the bound, or some are gone. So the watchers read them from storage, and are
 		// told if they are gone. Everything that the range has applied is at or below the current revision.
 		events = nil

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"maps"
+	"math"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -37,12 +38,15 @@ type Hub struct {
 	wg       sync.WaitGroup // workers, pools, timers
 	// watcherMemory is Config.Memory, except in tests whose buffers are too small for any watcher.
 	watcherMemory *budget.Broker
+	// buffers is the memory of all events between the feeds and the clients.
+	buffers        *budget.Buffers
+	streamBytesMax int64 // Config.StreamBytes, if the caller has set it
 
 	largeRevisions, largeResponses *allowance // see large.go
 
 	buffered atomic.Int64 // bytes that wait to be sent, all streams
 	helpers  atomic.Int32 // goroutines that overlap reads: see overlap.go
-	reads    atomic.Int32 // number of inputs that are reading the history from before their subscriptions
+	reading  atomic.Int64 // bytes that inputs have read of the history from before their subscriptions
 	history  history
 	ages     ages
 	blockage atomic.Pointer[blockage] // nil: no watcher is blocked
@@ -81,7 +85,6 @@ const lingers = 5 * time.Second
 // The defaults of the Config fields with these names.
 var (
 	streamBytes  = threshold.New("watch.streamBytes", 4<<20, 4000)
-	fanInBytes   = threshold.New("watch.fanInBytes", 8<<20, 8000)
 	windowBytes  = threshold.New("watch.windowBytes", 1<<20, 2000)
 	historyBytes = threshold.New("watch.historyBytes", 64<<20, 40000)
 )
@@ -91,9 +94,10 @@ func New(cfg Config, src Source) (*Hub, error) {
 	if src == nil {
 		return nil, errors.New("watch: a source is required")
 	}
-	cfg.BufferBytes = cmp.Or(max(cfg.BufferBytes, 0), 256<<20)
+	streamBytesMax := cmp.Or(max(cfg.StreamBytes, 0), math.MaxInt64)
+	cfg.BufferBytes = cmp.Or(max(cfg.BufferBytes, 0), budget.BuffersDefault)
 	cfg.StreamBytes = cmp.Or(max(cfg.StreamBytes, 0), int64(streamBytes.Get()))
-	cfg.FanInBytes = cmp.Or(max(cfg.FanInBytes, 0), max(cfg.MergeBytes, 0), int64(fanInBytes.Get()))
+	cfg.FanInBytes = cmp.Or(max(cfg.FanInBytes, 0), max(cfg.MergeBytes, 0), math.MaxInt64)
 	cfg.WindowBytes = cmp.Or(max(cfg.WindowBytes, 0), int64(windowBytes.Get()))
 	cfg.HistoryBytes = cmp.Or(max(cfg.HistoryBytes, 0), int64(historyBytes.Get()))
 	cfg.CatchUps = cmp.Or(max(cfg.CatchUps, 0), 4)
@@ -113,6 +117,9 @@ func New(cfg Config, src Source) (*Hub, error) {
 		cfg.Guard = permitted{cfg.Permit}
 	}
 	h := &Hub{cfg: cfg, src: src, sourceExtras: extrasOf(src), log: cfg.Logger, watcherMemory: cfg.Memory}
+	if h.buffers, h.streamBytesMax = cfg.Buffers, streamBytesMax; h.buffers == nil {
+		h.buffers = budget.NewBuffers(cfg.Memory, cfg.BufferBytes)
+	}
 	h.ctx, h.cancel = context.WithCancel(context.Background())
 	h.mu.fanIns = map[runKey]*fanIn{}
 	h.mu.feeds = map[ids.RangeID]*feed{}
@@ -144,6 +151,7 @@ func (h *Hub) Start() error {
 		})
 	}
 	h.wg.Go(h.keepAges)
+	h.wg.Go(func() { h.buffers.Run(h.ctx) })
 	return nil
 }
 
@@ -365,6 +373,8 @@ func (m *fanIn) end() {
 	m.mu.waiting.drop()
 	m.countLocked()
 	m.mu.ring.reset(0)
+	m.buffer.Close()
+	m.mu.ring.backlog.buffer.Close()
 	waited := append(m.mu.joining, m.mu.parked...) // the watchers of these catch-ups are gone
 	m.mu.joining, m.mu.parked = nil, nil
 	m.mu.Unlock()

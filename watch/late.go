@@ -105,11 +105,9 @@ func (st *stream) late(
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	unsent := map[*watcher]ids.Revision{}
-	for _, queue := range [][]item{st.mu.sending, st.mu.queue} {
-		for i := range queue {
-			if it := &queue[i]; len(it.events) > 0 && unsent[it.w] == 0 {
-				unsent[it.w] = it.events[0].ev.Rev
-			}
+	for it := range st.unsentLocked() {
+		if first := it.first(); first > 0 && unsent[it.w] == 0 {
+			unsent[it.w] = first
 		}
 	}
 	for _, w := range st.mu.watchers {

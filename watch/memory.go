@@ -97,26 +97,6 @@ func (st *stream) sheddableLocked() (newest *watcher) {
 	return newest
 }
 
-// The hub's Config gives the upper limits of its buffers. The node's memory budget may allow less.
-
-// buffer counts bytes that will wait for a client. It returns false if there is no memory for them. first
-// says that nothing else waits for this client: then there always is.
-func (h *Hub) buffer(n int64, first bool) bool {
-	if first {
-		h.cfg.Memory.Count(budget.Watches, n)
-	} else if h.buffered.Load()+n > h.cfg.BufferBytes || !h.cfg.Memory.Try(budget.Watches, n) {
-		return false
-	}
-	h.buffered.Add(n)
-	return true
-}
-
-// unbuffer gives back bytes that were sent, or dropped.
-func (h *Hub) unbuffer(n int64) {
-	h.buffered.Add(-n)
-	h.cfg.Memory.Count(budget.Watches, -n)
-}
-
 // borrow takes bytes from the budget for history, and evicts finished windows to make room. It returns false if too
 // little is left.
 func (h *Hub) borrow(n int64) bool {
@@ -140,21 +120,26 @@ func (h *Hub) repay(n int64) {
 // for memory here: other watchers need this worker to join their fan-ins.
 var errNoMemory = errors.New("watch: no memory to read history")
 
-// countLocked charges the fan-in's waiting events to the node's memory budget.
-func (m *fanIn) countLocked() {
-	if n := m.mu.waiting.bytes - m.mu.counted; n != 0 {
-		m.mu.counted += n
-		m.h.cfg.Memory.Count(budget.Watches, n)
+// boundLocked charges the fan-in's waiting events to the hub's buffers, and drops them if they do not fit.
+func (m *fanIn) boundLocked() {
+	bytes := m.mu.waiting.bytes
+	if bytes > m.h.cfg.FanInBytes || bytes > m.mu.counted && !m.h.buffers.Fits(bytes-m.mu.counted) {
+		m.spillLocked(m.mu.waiting.top)
 	}
+	m.countLocked()
 }
 
-// yieldMemory drops the waiting events of a blocked fan-in if memory is short, so that the watchers of other ranges keep
-// their buffers. Its own watchers read the events from storage later, as after any spill.
-func (m *fanIn) yieldMemory() {
-	memory := m.h.cfg.Memory
+func (m *fanIn) countLocked() {
+	m.buffer.Count(m.mu.waiting.bytes - m.mu.counted)
+	m.mu.counted = m.mu.waiting.bytes
+}
+
+// evict drops the waiting events, so that the watchers of other ranges keep their buffers. The fan-in's own watchers
+// read them from storage later, as after any spill.
+func (m *fanIn) evict() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.mu.counted > 0 && memory.Limit() > 0 && !memory.Has(budget.Watches, memory.Most(budget.Watches)/2) {
+	if m.mu.counted > 0 {
 		m.spillLocked(m.mu.waiting.top)
 		m.countLocked()
 	}

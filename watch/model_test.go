@@ -491,6 +491,10 @@ func runModel(t testing.TB, o options) (faults []string) {
 		WindowBytes: 500 + rng.Int64N(5000), BufferBytes: 100000, HistoryBytes: 10000 << rng.IntN(8),
 		ProgressInterval: 400 * time.Millisecond, Memory: budget.New(20000 + rng.Int64N(200000)),
 	}
+	shared := !o.gentle && rng.IntN(3) > 0 // as on a node, only the budget limits the queues
+	if shared {
+		cfg.FanInBytes, cfg.BufferBytes = 0, 500<<rng.IntN(9)
+	}
 	if o.gentle {
 		cfg.StreamBytes, cfg.FanInBytes, cfg.BufferBytes, cfg.Memory = 8<<20, 8<<20, 1<<30, budget.New(0)
 	}
@@ -509,6 +513,9 @@ func runModel(t testing.TB, o options) (faults []string) {
 		t.Fatal(err)
 	}
 	m.hub, m.c.hub, hub.watcherMemory = hub, hub, budget.New(0)
+	if shared {
+		hub.streamBytesMax = math.MaxInt64
+	}
 	if err := hub.Start(); err != nil {
 		t.Fatal(err)
 	}
@@ -564,7 +571,7 @@ func runModel(t testing.TB, o options) (faults []string) {
 	if err := hub.Close(); err != nil {
 		faults = append(faults, err.Error())
 	}
-	if n := hub.buffered.Load(); n != 0 {
+	if n := hub.buffered.Load() + hub.buffers.Used(); n != 0 {
 		faults = append(faults, fmt.Sprintf("%d bytes are still buffered", n))
 	}
 	m.c.close()

@@ -34,16 +34,15 @@ func (h *Hub) oldestCatchUp() ids.Revision {
 	return oldest
 }
 
-// oldest returns the least revision at which the stream may have to read a previous version for a queued event.
+// oldest returns the least revision above which the stream may need history for its queue: for a previous version, or
+// for events that are evicted.
 func (st *stream) oldest() ids.Revision {
 	oldest := ids.Revision(math.MaxInt64)
 	st.mu.Lock()
 	defer st.mu.Unlock()
-	for _, queue := range [][]item{st.mu.sending, st.mu.queue} {
-		for i := range queue {
-			if it := &queue[i]; len(it.events) > 0 && it.w.flags&prevKV != 0 {
-				oldest = min(oldest, it.events[0].ev.Rev-1)
-			}
+	for it := range st.unsentLocked() {
+		if first := it.first(); first > 0 && (it.charged || it.gap > 0 || it.w.flags&prevKV != 0) {
+			oldest = min(oldest, first-1)
 		}
 	}
 	return oldest

@@ -141,7 +141,7 @@ func (st *stream) nextPaged(e *released, rest []*released, from []byte, room int
 	}
 	next, estimate = []*released{e}, each
 	seen := 0
-	for o := range upcoming(rest, st.ahead.items) {
+	for o := range st.upcoming(rest) {
 		if seen++; seen > aheadEvents || estimate >= room {
 			break
 		}

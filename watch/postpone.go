@@ -1,11 +1,13 @@
 package watch
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/threshold"
+	"github.com/pontoon-kv/pontoon/proto/ids"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 )
 
@@ -59,19 +61,7 @@ func (r *response) fetch(e *released, rest []*released) (*mvccpb.Event, error) {
 // postpone drops a response and all later ones of its watcher, until the overdue version can be read. The client
 // has all of the watcher's revisions before the response, and no part of any other, so the replay leaves no gap.
 func (st *stream) postpone(it *item, overdue *overdueError) {
-	h, w, first := st.h, it.w, it.events[0].ev.Rev
-	var f freed
-	st.mu.Lock()
-	st.mu.holds++ // queued progress would take the client past the dropped events
-	switch {
-	case w.state >= dead:
-		w.cutOff = true
-	case w.hold != nil:
-		w.hold.lost = first // the end of the hold rewinds it
-	default:
-		f = st.rewindLocked(w, first)
-	}
-	st.mu.Unlock()
+	h, f := st.h, st.rewind(it.w, it.first())
 	if f.next == nil {
 		return
 	}
@@ -94,4 +84,21 @@ func (st *stream) postpone(it *item, overdue *overdueError) {
 		c.schedule()
 		return true
 	})
+}
+
+// rewind is called by the sender when it skips a watcher's events from revision first on. The caller continues with the
+// watcher's replacement, if there is one.
+func (st *stream) rewind(w *watcher, first ids.Revision) (f freed) {
+	st.mu.Lock()
+	st.mu.holds++ // queued progress would take the client past the dropped events
+	switch {
+	case w.state >= dead:
+		w.cutOff = true
+	case w.hold != nil:
+		w.hold.lost = cmp.Or(w.hold.lost, first) // the end of the hold rewinds it
+	default:
+		f = st.rewindLocked(w, first)
+	}
+	st.mu.Unlock()
+	return f
 }

@@ -243,7 +243,6 @@ const (
 // readAhead fetches previous versions for the responses that a stream sends next. The sender never waits for a round,
 // only for the event that it needs. It belongs to the sender.
 type readAhead struct {
-	items  []item             // those after the response that is being sent
 	left   int                // events of the current round that the sender has not reached
 	cancel context.CancelFunc // nil: no round
 	spent  atomic.Bool        // the round has reached its limit of bytes
@@ -253,15 +252,18 @@ type readAhead struct {
 	unpaged ids.Revision // a revision for which a node did not serve pages
 }
 
-// upcoming yields the rest of a response's events, and then those of the later items that need previous versions.
-func upcoming(rest []*released, items []item) iter.Seq[*released] {
+// upcoming yields the rest of a response's events, and then those of the queued items that need previous versions.
+func (st *stream) upcoming(rest []*released) iter.Seq[*released] {
 	return func(yield func(*released) bool) {
 		stops := func(e *released) bool { return !yield(e) }
-		stopped := slices.ContainsFunc(rest, stops)
-		for i := 0; i < len(items) && !stopped; i++ {
-			if w := items[i].w; w != nil && w.flags&prevKV != 0 {
-				stopped = slices.ContainsFunc(items[i].events, stops)
+		for i, ok := 0, true; ok && !slices.ContainsFunc(rest, stops); i++ {
+			st.mu.Lock()
+			if rest, ok = nil, i < min(len(st.mu.queue), aheadEvents); ok {
+				if it := &st.mu.queue[i]; it.w != nil && it.w.flags&prevKV != 0 {
+					rest = it.events
+				}
 			}
+			st.mu.Unlock()
 		}
 	}
 }
@@ -294,12 +296,10 @@ func (r *response) withPrev(e *released, rest []*released) (*mvccpb.Event, error
 // readAhead starts a round. The size of a previous version is estimated from the last one.
 func (st *stream) readAhead(rest []*released, valueBytes int64) {
 	a, h := &st.ahead, st.h
-	items := a.items
 	a.stop()
-	a.items = items
 	var missing []*released
 	var next, fetched atomic.Int64
-	for e := range upcoming(rest, items) {
+	for e := range st.upcoming(rest) {
 		switch ev := e.known(); {
 		case st.paged(e.ev):
 		case ev == nil:
@@ -339,5 +339,5 @@ func (a *readAhead) stop() {
 		a.wg.Wait()
 		a.spent.Store(false)
 	}
-	a.items, a.left, a.cancel = nil, 0, nil
+	a.left, a.cancel = 0, nil
 }

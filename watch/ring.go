@@ -11,11 +11,9 @@ import (
 
 // A watcher that catches up can become synced only if the fan-in's ring has all events that were released during the
 // watcher's last read of history. Under load that is a lot. So while watchers read history, a ring keeps what it evicts
-// in a backlog, within a node-wide budget.
+// in a backlog, within the hub's buffers.
 
 const (
-	// backlogsBytes bounds the backlogs of all fan-ins together.
-	backlogsBytes = 32 << 20
 	// backlogKept is how long a backlog outlasts a pass and its pause. The client reads the pass's events meanwhile.
 	backlogKept = 5 * time.Second
 	// reachMax limits, in revisions, how far behind a watcher may be and still count as almost caught up; see
@@ -41,6 +39,7 @@ type ring struct {
 // on to previous versions that streams have fetched.
 type backlog struct {
 	h      *Hub
+	buffer *budget.Buffer
 	low    ids.Revision // every event above it, up to the frontier, is here or in the ring
 	events []*Event
 	bytes  int64
@@ -84,7 +83,7 @@ func (r *ring) above(pos ids.Revision, f func(ev *Event, e *released) bool) {
 // add appends an event, and evicts the oldest ones until it fits.
 func (b *backlog) add(ev *Event) {
 	n := size(ev)
-	for b.passes == 0 || b.bytes+n > b.h.backlogShare() || !b.h.reserveBacklog(n) {
+	for b.passes == 0 || b.bytes+n > b.h.backlogShare() || !b.h.backlogsFit(n) {
 		if len(b.events) == 0 {
 			b.low = ev.Rev
 			return
@@ -92,36 +91,39 @@ func (b *backlog) add(ev *Event) {
 		oldest := b.events[0]
 		b.events[0] = nil
 		b.events, b.low = b.events[1:], oldest.Rev
-		b.free(size(oldest))
+		b.count(-size(oldest))
 	}
-	b.events, b.bytes = append(b.events, ev), b.bytes+n
+	b.events = append(b.events, ev)
+	b.count(n)
 }
 
 func (b *backlog) reset(low ids.Revision) {
 	b.low, b.events = low, nil
-	b.free(b.bytes)
+	b.count(-b.bytes)
 }
 
-func (b *backlog) free(n int64) {
-	if n > 0 {
-		b.bytes -= n
-		b.h.backlogs.bytes.Add(-n)
-		b.h.cfg.Memory.Count(budget.Watches, -n)
+func (b *backlog) count(n int64) {
+	if n != 0 {
+		b.bytes += n
+		b.h.backlogs.bytes.Add(n)
+		b.buffer.Count(n)
 	}
 }
 
-// backlogBudget is the limit of all backlogs. It leaves most of the memory for watches to the streams.
-func (h *Hub) backlogBudget() int64 { return min(backlogsBytes, h.cfg.Memory.Most(budget.Watches)/4) }
+func (m *fanIn) evictBacklog() {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.mu.ring.backlog.reset(m.mu.ring.low)
+}
+
+// backlogBudget is the limit of all backlogs. It leaves most of the buffers to the watchers that are synced.
+func (h *Hub) backlogBudget() int64 { return h.buffers.Limit() / 4 }
 
 // backlogShare is the limit of one backlog, so that a watcher that never catches up cannot starve other fan-ins.
 func (h *Hub) backlogShare() int64 { return h.backlogBudget() / max(1, h.backlogs.active.Load()) }
 
-func (h *Hub) reserveBacklog(n int64) bool {
-	if h.backlogs.bytes.Add(n) <= h.backlogBudget() && h.cfg.Memory.Try(budget.Watches, n) {
-		return true
-	}
-	h.backlogs.bytes.Add(-n)
-	return false
+func (h *Hub) backlogsFit(n int64) bool {
+	return h.backlogs.bytes.Load()+n <= h.backlogBudget() && h.buffers.Spare(n)
 }
 
 // beginPass makes the ring keep a backlog until endPass.

@@ -201,6 +201,9 @@ func (s *swarm) String() string {
 
 func (s *swarm) configure(i int, cfg *node.Config) {
 	watchConfig(s.on["small-buffers"])(i, cfg)
+	if s.on["small-buffers"] { // down to a few events, so that queues are evicted
+		cfg.WatchBufferBytes >>= 2 * ((s.opt.Seed + uint64(i)) % 4)
+	}
 	cfg.BcryptCost, cfg.AuthTokenTTL = 4, 3600
 	cfg.Labels = map[string]string{"node": fmt.Sprint(i)} // for placement rules
 	if s.memTable > 0 {

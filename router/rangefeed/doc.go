@@ -28,7 +28,8 @@
 //   - A subscription keeps reaching the index that its range's leader claims, or it ends.
 //   - All subscriptions to one other node share a stream of long polls. Its responses are handled in order, and
 //     losing one ends all the subscriptions.
-//   - The events queued for another node are limited. A node that is too slow loses its subscriptions.
+//   - The events queued for another node share the memory of this node's watchers. If that runs short, a node that is
+//     too slow loses its subscriptions.
 //   - A previous version (for prev_kv) is supplied only on request, and only if it could be read. "There was none" is
 //     sent as a tombstone, to distinguish it from "not supplied".
 //   - A follower learns of a commit late, unless the leader knows that the follower has watchers. So the source

@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/keyfilter"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -31,6 +32,8 @@ type outStream struct {
 	s  *Source
 	id uint64
 	streamName
+	buffer *budget.Buffer
+
 	mu struct {
 		sync.Mutex
 		err    error // why the stream has ended
@@ -83,6 +86,7 @@ type queued struct {
 
 func newOutStream(s *Source, id uint64, name streamName) *outStream {
 	out := &outStream{s: s, id: id, streamName: name}
+	out.buffer = s.buffers.NewBuffer(budget.Party{}, out.evict)
 	out.mu.feeds, out.mu.asked = map[uint64]*servedFeed{}, time.Now()
 	return out
 }
@@ -114,6 +118,10 @@ func (f *servedFeed) Batch(b rangegroup.FeedBatch) {
 	if out.mu.err != nil || out.mu.feeds[f.id] != f {
 		return
 	}
+	if chargedBytes(out.mu.bytes) > 0 && !out.s.buffers.Fits(0) {
+		out.failLocked(errTooSlow)
+		return
+	}
 	b.Events, b.Resolved = f.selectLocked(b.Events), max(b.Resolved, f.resolved)
 	if len(b.Events) > 0 {
 		out.queueLocked(f, b)
@@ -122,10 +130,28 @@ func (f *servedFeed) Batch(b rangegroup.FeedBatch) {
 	}
 	f.index, f.resolved, f.unsent = b.Index, b.Resolved, len(b.Events) == 0
 	out.mu.due = out.mu.due || !f.unsent || !f.narrow || time.Now().Before(out.mu.hurryEnd)
-	if out.mu.bytes > servedBytesMax.Get() {
-		out.failLocked(&ids.UnavailableError{Reason: "a subscriber on another node is too slow"})
-	}
 	out.sendLocked()
+}
+
+var errTooSlow = &ids.UnavailableError{Reason: "a subscriber on another node is too slow"}
+
+// chargedBytes returns the part of a queue's size that counts against the node's buffers. The next response does not,
+// so that a node which keeps up never loses its subscriptions.
+func chargedBytes(queued int) int64 { return int64(max(0, queued-answerBytes.Get())) }
+
+// resizeLocked sets the size of the queue.
+func (out *outStream) resizeLocked(bytes int) {
+	out.buffer.Count(chargedBytes(bytes) - chargedBytes(out.mu.bytes))
+	out.mu.bytes = bytes
+}
+
+// evict frees the queue. The other node subscribes again, and reads the events from the history.
+func (out *outStream) evict() {
+	out.mu.Lock()
+	defer out.mu.Unlock()
+	if chargedBytes(out.mu.bytes) > 0 {
+		out.failLocked(errTooSlow)
+	}
 }
 
 // queueLocked queues a batch, in pieces that each fit into a response. Only the last piece has the batch's index and
@@ -134,7 +160,7 @@ func (out *outStream) queueLocked(f *servedFeed, b rangegroup.FeedBatch) {
 	size, from := 0, 0
 	add := func(piece rangegroup.FeedBatch, more bool) {
 		out.mu.queue = append(out.mu.queue, queued{feed: f, batch: piece, bytes: size, more: more})
-		out.mu.bytes += size
+		out.resizeLocked(out.mu.bytes + size)
 	}
 	for i, ev := range b.Events {
 		if size > 0 && size+eventSize(ev) > answerBytes.Get() {
@@ -242,8 +268,10 @@ func (out *outStream) takeLocked() []queued {
 		q := &out.mu.queue[n]
 		size, q.previous = size+q.bytes, q.feed.previous
 	}
-	part := out.mu.queue[:n:n]
-	out.mu.queue, out.mu.bytes = out.mu.queue[n:], out.mu.bytes-size
+	part := slices.Clone(out.mu.queue[:n])
+	clear(out.mu.queue[:n]) // the rest of a long queue would keep these events in memory
+	out.mu.queue = out.mu.queue[n:]
+	out.resizeLocked(out.mu.bytes - size)
 	if len(out.mu.queue) > 0 {
 		return part
 	}
@@ -252,7 +280,7 @@ func (out *outStream) takeLocked() []queued {
 			part, f.unsent = append(part, queued{feed: f, batch: rangegroup.FeedBatch{Index: f.index, Resolved: f.resolved}}), false
 		}
 	}
-	out.mu.queue, out.mu.behind, out.mu.due = nil, nil, false // the old queue would keep the events in memory
+	out.mu.queue, out.mu.behind, out.mu.due = nil, nil, false
 	out.mu.stale = false
 	return part
 }
@@ -298,7 +326,9 @@ func (out *outStream) failLocked(err error) {
 		out.mu.err = retryable(err)
 	}
 	polls, err := out.mu.polls, out.mu.err
-	out.mu.polls, out.mu.queue, out.mu.behind, out.mu.bytes, out.mu.due = nil, nil, nil, 0, false
+	out.mu.polls, out.mu.queue, out.mu.behind, out.mu.due = nil, nil, nil, false
+	out.resizeLocked(0)
+	out.buffer.Close()
 	if out.mu.timer != nil {
 		out.mu.timer.Stop()
 	}

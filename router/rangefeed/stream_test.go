@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/keyfilter"
 	"github.com/pontoon-kv/pontoon/internal/revision/nodeclaim"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -286,11 +287,37 @@ func TestTooSlowForFeed(t *testing.T) {
 		if want := "[1@0/0 1@0/0 1@0/0 1@0/0 1@7/7 0@8/8]"; fmt.Sprint(got) != want {
 			t.Errorf("got %v, want %s", got, want)
 		}
-		for i := range 20 {
-			f.Batch(bigBatch(uint64(i+9), value, 3))
+		for i := range 100 {
+			if f.Batch(bigBatch(uint64(i+9), value, 3)); i == 60 && out.mu.err != nil {
+				t.Errorf("the stream has ended while the node has memory: %v", out.mu.err)
+			}
 		}
-		if out.mu.err == nil || len(out.mu.queue) > 0 {
+		if out.mu.err == nil || len(out.mu.queue) > 0 || out.s.buffers.Used() != 0 {
 			t.Errorf("%d batches wait, %v", len(out.mu.queue), out.mu.err)
+		}
+	})
+}
+
+// TestSlowNodeIsEvicted: a node that stops polling gives its memory to the watchers here. One that only has its next
+// response waiting keeps its stream.
+func TestSlowNodeIsEvicted(t *testing.T) {
+	bubble(t, func(c *fakeCluster) {
+		src, value := c.nodes[1].feeds.source, make([]byte, 1<<20)
+		src.SetBuffers(budget.NewBuffers(nil, 8<<20))
+		ctx, cancel := context.WithCancel(context.Background())
+		defer cancel()
+		go src.buffers.Run(ctx)
+		queue := func(node ids.NodeID, events int) *outStream {
+			out, f := newOutStream(src, uint64(node), streamName{node, 1}), &servedFeed{id: 1}
+			out.add(f)
+			f.Batch(bigBatch(7, value, events))
+			return out
+		}
+		quick, slow := queue(4, 1), queue(5, 7)
+		src.buffers.Count(2 << 20)
+		time.Sleep(time.Millisecond)
+		if !quick.keepAlive() || slow.keepAlive() || src.buffers.Used() != 2<<20 {
+			t.Errorf("the streams have ended with %v and %v, and %d bytes are in use", quick.mu.err, slow.mu.err, src.buffers.Used())
 		}
 	})
 }

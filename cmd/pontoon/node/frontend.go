@@ -22,6 +22,7 @@ import (
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/listener"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/tracing"
 	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
+	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/cmdline"
 	"github.com/pontoon-kv/pontoon/internal/decider"
 	"github.com/pontoon-kv/pontoon/internal/diskread"
@@ -202,9 +203,11 @@ func (f *frontend) openTracing() (*tracing.Tracer, error) {
 
 func (f *frontend) openWatch() (err error) {
 	n, c := f.n, &f.n.cfg
+	buffers := budget.NewBuffers(n.memory, c.WatchBufferBytes)
 	f.source = rangefeed.NewSource(f.client, n.ranges, n.client.Floor)
+	f.source.SetBuffers(buffers)
 	f.hub, err = watch.New(watch.Config{
-		BufferBytes: c.WatchBufferBytes, ProgressInterval: c.WatchProgressInterval,
+		BufferBytes: c.WatchBufferBytes, Buffers: buffers, ProgressInterval: c.WatchProgressInterval,
 		MaxRequestBytes: int(c.MaxRequestBytes), Memory: n.memory, Heat: n.heat.Sampler, Pace: pace.Of(n.net),
 		Logger: n.log, Registerer: c.Registerer,
 		Guard: router.WatchGuard(func() *router.Router { return f.router }), AwaitPermissions: n.users.AwaitRevocations,

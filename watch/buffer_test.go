@@ -1,0 +1,257 @@
+package watch
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/internal/budget"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	dto "github.com/prometheus/client_model/go"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+)
+
+// paused returns a user's stream with a synced watcher. Its client reads only when the test does.
+func (s *service) paused(user string, req *pb.WatchCreateRequest) (st *fakeStream, end func()) {
+	st = openStreamOf(budget.WithParty(context.Background(), budget.Party{User: user}), s.srv, 0)
+	st.create(req)
+	<-st.resps
+	time.Sleep(10 * time.Millisecond)
+	return st, func() { st.cancel(); <-st.ended }
+}
+
+// burst writes a key n times without a pause for clients, and returns the first revision.
+func (s *service) burst(key string, n, bytes int) ids.Revision {
+	first, value := s.c.Current()+1, strings.Repeat("v", bytes)
+	for range n {
+		s.put(key, value)
+		synctest.Wait()
+	}
+	return first
+}
+
+// awaitRevisions receives one event for each of n consecutive revisions, and no progress before that.
+func (s *service) awaitRevisions(st *fakeStream, first ids.Revision, n int) {
+	s.t.Helper()
+	for next := int64(first); next < int64(first)+int64(n); {
+		select {
+		case r := <-st.resps:
+			if len(r.Events) == 0 {
+				s.t.Fatalf("got %s before revision %d", short(r), next)
+			}
+			for _, ev := range r.Events {
+				if next++; ev.Kv.ModRevision != next-1 {
+					s.t.Fatalf("got revision %d, want %d", ev.Kv.ModRevision, next-1)
+				}
+			}
+		case <-time.After(time.Minute):
+			s.t.Fatalf("revision %d did not arrive", next)
+		}
+	}
+}
+
+// fallbacks counts the reads of history, and the spills and restarted feeds that lead to them.
+func (s *service) fallbacks() (n int) {
+	m := s.hub.metrics
+	for _, counter := range []interface{ Write(*dto.Metric) error }{m.windows, m.spills, m.resubscriptions} {
+		var d dto.Metric
+		_ = counter.Write(&d)
+		n += int(d.GetCounter().GetValue())
+	}
+	return n
+}
+
+// TestBurstStaysLive: 50 MB wait at each stage on their way to 20 watchers, and none reads history.
+func TestBurstStaysLive(t *testing.T) {
+	stages := map[string]func(s *service) (resume func()){
+		"stream": func(*service) func() { return func() {} },
+		"fan-in": func(s *service) func() {
+			leaderless := func(yes bool) {
+				s.c.mu.Lock()
+				defer s.c.mu.Unlock()
+				s.c.ranges[1].leaderless = yes
+			}
+			leaderless(true)
+			return func() { leaderless(false) }
+		},
+		"inbox": func(s *service) func() {
+			m := s.hub.runs()[0]
+			m.queued.Store(true) // as if all workers were busy
+			return func() { s.hub.run.push(m) }
+		},
+	}
+	for name, stall := range stages {
+		for _, bytes := range []int{100 << 10, 1400 << 10} {
+			t.Run(fmt.Sprint(name, "/", bytes), func(t *testing.T) {
+				inBubble(t, Config{Memory: budget.New(1 << 30)}, func(s *service) {
+					var streams []*fakeStream
+					for range 20 {
+						st, end := s.paused("", watchAll(0, false))
+						defer end()
+						streams = append(streams, st)
+					}
+					before, resume, n := s.fallbacks(), stall(s), 50<<20/bytes
+					first := s.burst("a", n, bytes)
+					time.Sleep(3 * time.Second)
+					if used := s.hub.buffers.Used(); used < 45<<20 || used > 55<<20 {
+						s.t.Errorf("%d bytes are counted", used)
+					}
+					resume()
+					time.Sleep(time.Second)
+					for _, st := range streams {
+						s.awaitRevisions(st, first, n)
+					}
+					if n := s.fallbacks() - before; n > 0 {
+						s.t.Errorf("%d fallbacks to history", n)
+					}
+				}, "m")
+			})
+		}
+	}
+}
+
+// TestStalledStreamsCostOnlyThemselves: one after the other, many streams stall with more events than the node has
+// memory. Bursts for another stream stay live, whoever it belongs to, and the stalled ones later get all their events.
+func TestStalledStreamsCostOnlyThemselves(t *testing.T) {
+	const limit = 4 << 20
+	for name, c := range map[string]struct {
+		cfg            Config
+		stalled, other string
+		pause          time.Duration
+	}{
+		"buffer bytes":   {cfg: Config{BufferBytes: limit}, pause: 2 * time.Second},
+		"memory limit":   {cfg: Config{Memory: budget.New(4 * limit)}, pause: 2 * time.Second},
+		"another tenant": {cfg: Config{BufferBytes: limit}, stalled: "a", other: "b"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inBubble(t, c.cfg, func(s *service) {
+				healthy, end := s.paused(c.other, &pb.WatchCreateRequest{Key: []byte("x")})
+				defer end()
+				stalled := map[*fakeStream]ids.Revision{}
+				for i := range 30 {
+					key := fmt.Sprint("k", i)
+					st, end := s.paused(c.stalled, &pb.WatchCreateRequest{Key: []byte(key)})
+					defer end()
+					stalled[st] = s.burst(key, 30, 10<<10)
+					time.Sleep(c.pause)
+					before := s.fallbacks()
+					first := s.burst("x", 100, 10<<10)
+					if used := s.hub.buffers.Used(); used > limit {
+						s.t.Errorf("%d bytes are buffered", used)
+					}
+					if s.awaitRevisions(healthy, first, 100); s.fallbacks() > before {
+						s.t.Fatalf("beside %d stalled streams, the other one has read history", i+1)
+					}
+				}
+				for st, first := range stalled {
+					s.awaitRevisions(st, first, 30)
+				}
+			})
+		})
+	}
+}
+
+// evicted returns a stream that is sending the first of ten events, and has lost the others.
+func (s *service) evicted(req *pb.WatchCreateRequest, before func(*stream)) (st *fakeStream, first ids.Revision, end func()) {
+	st, end = s.paused("", req)
+	first = s.burst("a", 10, 10<<10)
+	s.hub.eachStream(func(st *stream) {
+		if len(st.keys()) > 0 {
+			before(st)
+			st.evict()
+		}
+	})
+	return st, first, end
+}
+
+// TestEvictionLeavesNoGap: an evicted watcher gets neither later events nor progress before the dropped ones, and their
+// history is kept.
+func TestEvictionLeavesNoGap(t *testing.T) {
+	inBubble(t, Config{}, func(s *service) {
+		slow, first, end := s.evicted(&pb.WatchCreateRequest{Key: []byte("a")}, func(st *stream) {
+			if oldest := st.oldest(); oldest != 2 {
+				t.Errorf("before the eviction, history is kept above %d, want 2", oldest)
+			}
+			st.mu.Lock()
+			defer st.mu.Unlock()
+			st.notifyLocked(nil, 11)
+			st.notifyLocked(st.mu.watchers[0], 11)
+		})
+		defer end()
+		if oldest, used := s.hub.Oldest(), s.hub.buffers.Used(); oldest != first || used != 0 {
+			t.Errorf("history is kept above %d, want %d; %d bytes are in use", oldest, first, used)
+		}
+		s.burst("a", 5, 1)
+		s.awaitRevisions(slow, first, 15)
+	})
+}
+
+// TestEvictionOfHeldWatcher: a watcher that is held when its sender reaches the gap continues at the first event that
+// either has dropped.
+func TestEvictionOfHeldWatcher(t *testing.T) {
+	r := newRights()
+	inBubble(t, Config{Guard: r}, func(s *service) {
+		slow, end := s.paused("", &pb.WatchCreateRequest{Key: []byte("a")})
+		defer end()
+		slow.create(&pb.WatchCreateRequest{Key: []byte("b")}) // the sender blocks on the response
+		time.Sleep(10 * time.Millisecond)
+		first := s.burst("a", 10, 10<<10)
+		s.hub.eachStream((*stream).evict)
+		s.revoke(r, "a")
+		<-slow.resps
+		synctest.Wait()
+		s.grant(r)
+		s.awaitRevisions(slow, first, 10)
+	})
+}
+
+// TestLongQueueHoldsWhatItCounts: beyond StreamBytes, queued events keep neither their log entries in memory, nor the
+// previous versions that other streams have fetched.
+func TestLongQueueHoldsWhatItCounts(t *testing.T) {
+	inBubble(t, Config{}, func(s *service) {
+		s.hub.cfg.StreamBytes = 1
+		slow, end := s.paused("", watchAll(0, true))
+		defer end()
+		other, endOther := s.paused("", watchAll(0, true))
+		defer endOther()
+		s.create(watchAll(0, true))
+		s.want("0 @1 created")
+		time.Sleep(time.Second)
+		first := s.burst("a", 10, 100)
+		s.awaitAll(other, first, prevKV)
+		synctest.Wait()
+		applied, queued := s.c.expected(ids.UserSpace, first+1, 0), 0
+		s.hub.eachStream(func(st *stream) {
+			st.mu.Lock()
+			defer st.mu.Unlock()
+			for i, it := range st.mu.queue {
+				e := it.events[0]
+				if queued++; e.prev.event != nil || &e.ev.Value[0] == &applied[i].Value[0] {
+					t.Errorf("revision %d holds more than its own value", e.ev.Rev)
+				}
+			}
+		})
+		if queued != 9 {
+			t.Errorf("%d responses are queued", queued)
+		}
+		s.awaitAll(slow, first, prevKV)
+	})
+}
+
+// TestReplayDoesNotFillBuffers: a client that asks for much history and reads none of it holds only StreamBytes.
+func TestReplayDoesNotFillBuffers(t *testing.T) {
+	inBubble(t, Config{}, func(s *service) {
+		first := s.burst("a", 200, 100<<10)
+		time.Sleep(time.Second)
+		slow, end := s.paused("", watchAll(first, false))
+		defer end()
+		time.Sleep(time.Second)
+		if n := s.hub.buffered.Load(); n > s.hub.cfg.StreamBytes {
+			t.Errorf("%d bytes are queued", n)
+		}
+		s.awaitRevisions(slow, first, 200)
+	})
+}
