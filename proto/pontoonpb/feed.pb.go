@@ -245,11 +245,12 @@ type FeedOpen struct {
 	Start []byte `protobuf:"bytes,5,opt,name=start,proto3" json:"start,omitempty"`
 	End   []byte `protobuf:"bytes,6,opt,name=end,proto3" json:"end,omitempty"`
 	// Asks for the previous versions of the events in this span.
-	PreviousStart []byte `protobuf:"bytes,7,opt,name=previous_start,json=previousStart,proto3" json:"previous_start,omitempty"`
-	PreviousEnd   []byte `protobuf:"bytes,8,opt,name=previous_end,json=previousEnd,proto3" json:"previous_end,omitempty"`
-	PagesPrevious bool   `protobuf:"varint,9,opt,name=pages_previous,json=pagesPrevious,proto3" json:"pages_previous,omitempty"` // except for large deletions, for which the caller uses FeedPrevious.more_keys
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	PreviousStart  []byte `protobuf:"bytes,7,opt,name=previous_start,json=previousStart,proto3" json:"previous_start,omitempty"`
+	PreviousEnd    []byte `protobuf:"bytes,8,opt,name=previous_end,json=previousEnd,proto3" json:"previous_end,omitempty"`
+	PagesPrevious  bool   `protobuf:"varint,9,opt,name=pages_previous,json=pagesPrevious,proto3" json:"pages_previous,omitempty"`     // except for large deletions, for which the caller uses FeedPrevious.more_keys
+	PreviousDeltas bool   `protobuf:"varint,10,opt,name=previous_deltas,json=previousDeltas,proto3" json:"previous_deltas,omitempty"` // the caller understands FeedEvent.delta; release 0.6 does not
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *FeedOpen) Reset() {
@@ -341,6 +342,13 @@ func (x *FeedOpen) GetPreviousEnd() []byte {
 func (x *FeedOpen) GetPagesPrevious() bool {
 	if x != nil {
 		return x.PagesPrevious
+	}
+	return false
+}
+
+func (x *FeedOpen) GetPreviousDeltas() bool {
+	if x != nil {
+		return x.PreviousDeltas
 	}
 	return false
 }
@@ -987,7 +995,9 @@ type FeedEvent struct {
 	Replaced  bool                   `protobuf:"varint,9,opt,name=replaced,proto3" json:"replaced,omitempty"` // the same revision has a later version of the key
 	// The key's newest version below rev, without the key, or a tombstone if the key did not exist then. Absent: not
 	// supplied, which a node may choose for any event.
-	Previous      *FeedEvent `protobuf:"bytes,10,opt,name=previous,proto3" json:"previous,omitempty"`
+	Previous *FeedEvent `protobuf:"bytes,10,opt,name=previous,proto3" json:"previous,omitempty"`
+	// Only in a previous version: value is a delta from the value of its event, in the format of package internal/delta.
+	Delta         bool `protobuf:"varint,11,opt,name=delta,proto3" json:"delta,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1090,6 +1100,13 @@ func (x *FeedEvent) GetPrevious() *FeedEvent {
 		return x.Previous
 	}
 	return nil
+}
+
+func (x *FeedEvent) GetDelta() bool {
+	if x != nil {
+		return x.Delta
+	}
+	return false
 }
 
 // FeedVersions asks for versions in (from, to], as of a state that has applied index and generation. The answer may stop early, between
@@ -1704,7 +1721,7 @@ const file_feed_proto_rawDesc = "" +
 	"\ahistory\x18\x03 \x01(\v2\x16.pontoonpb.FeedHistoryR\ahistory\x12*\n" +
 	"\x05claim\x18\x04 \x01(\v2\x14.pontoonpb.FeedClaimR\x05claim\x124\n" +
 	"\thistories\x18\x14 \x03(\v2\x16.pontoonpb.FeedHistoryR\thistories\x123\n" +
-	"\bfiltered\x18\x15 \x01(\v2\x17.pontoonpb.FeedFilteredR\bfiltered\"\x98\x02\n" +
+	"\bfiltered\x18\x15 \x01(\v2\x17.pontoonpb.FeedFilteredR\bfiltered\"\xc1\x02\n" +
 	"\bFeedOpen\x12\x19\n" +
 	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x1e\n" +
 	"\n" +
@@ -1716,7 +1733,9 @@ const file_feed_proto_rawDesc = "" +
 	"\x03end\x18\x06 \x01(\fR\x03end\x12%\n" +
 	"\x0eprevious_start\x18\a \x01(\fR\rpreviousStart\x12!\n" +
 	"\fprevious_end\x18\b \x01(\fR\vpreviousEnd\x12%\n" +
-	"\x0epages_previous\x18\t \x01(\bR\rpagesPrevious\"d\n" +
+	"\x0epages_previous\x18\t \x01(\bR\rpagesPrevious\x12'\n" +
+	"\x0fprevious_deltas\x18\n" +
+	" \x01(\bR\x0epreviousDeltas\"d\n" +
 	"\n" +
 	"FeedOpened\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x14\n" +
@@ -1761,7 +1780,7 @@ const file_feed_proto_rawDesc = "" +
 	"\x06events\x18\x03 \x03(\v2\x14.pontoonpb.FeedEventR\x06events\x12\"\n" +
 	"\fsubscription\x18\x04 \x01(\x04R\fsubscription\x12&\n" +
 	"\x05ended\x18\x05 \x01(\v2\x10.pontoonpb.ErrorR\x05ended\x12\x12\n" +
-	"\x04more\x18\x06 \x01(\bR\x04more\"\x89\x02\n" +
+	"\x04more\x18\x06 \x01(\bR\x04more\"\x9f\x02\n" +
 	"\tFeedEvent\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x10\n" +
 	"\x03rev\x18\x02 \x01(\x03R\x03rev\x12\x0e\n" +
@@ -1773,7 +1792,8 @@ const file_feed_proto_rawDesc = "" +
 	"\x05value\x18\b \x01(\fR\x05value\x12\x1a\n" +
 	"\breplaced\x18\t \x01(\bR\breplaced\x120\n" +
 	"\bprevious\x18\n" +
-	" \x01(\v2\x14.pontoonpb.FeedEventR\bprevious\"\x84\x02\n" +
+	" \x01(\v2\x14.pontoonpb.FeedEventR\bprevious\x12\x14\n" +
+	"\x05delta\x18\v \x01(\bR\x05delta\"\x84\x02\n" +
 	"\fFeedVersions\x12\x19\n" +
 	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x14\n" +
 	"\x05start\x18\x02 \x01(\fR\x05start\x12\x10\n" +
