@@ -10,6 +10,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/prometheus/client_golang/prometheus"
 	dto "github.com/prometheus/client_model/go"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
@@ -54,14 +55,15 @@ func (s *service) awaitRevisions(st *fakeStream, first ids.Revision, n int) {
 }
 
 // fallbacks counts the reads of history, and the spills and restarted feeds that lead to them.
-func (s *service) fallbacks() (n int) {
+func (s *service) fallbacks() int {
 	m := s.hub.metrics
-	for _, counter := range []interface{ Write(*dto.Metric) error }{m.windows, m.spills, m.resubscriptions} {
-		var d dto.Metric
-		_ = counter.Write(&d)
-		n += int(d.GetCounter().GetValue())
-	}
-	return n
+	return count(m.windows) + count(m.spills) + count(m.resubscriptions)
+}
+
+func count(c prometheus.Counter) int {
+	var d dto.Metric
+	_ = c.Write(&d)
+	return int(d.GetCounter().GetValue())
 }
 
 // TestBurstStaysLive: 50 MB wait at each stage on their way to 20 watchers, and none reads history.
@@ -111,6 +113,26 @@ func TestBurstStaysLive(t *testing.T) {
 			})
 		}
 	}
+}
+
+// TestSplitStaysLive: a watcher that moves to another fan-in under load takes what it has missed from memory.
+func TestSplitStaysLive(t *testing.T) {
+	withSource(t, Config{}, (&distantSource{}).over, func(s *service) {
+		s.create(&pb.WatchCreateRequest{Key: []byte("a"), PrevKv: true})
+		s.want("0 @1 created")
+		time.Sleep(time.Second)
+		before, old := count(s.hub.metrics.windows), s.hub.runs()[0]
+		s.c.split("m")
+		time.Sleep(rehomeAfter - 10*readTrip)
+		for range 100 {
+			s.burst("a", 1, 100<<10)
+			time.Sleep(readTrip / 3)
+		}
+		s.awaitRevisions(s.fakeStream, 2, 100)
+		if n := count(s.hub.metrics.windows) - before; n > 0 || old.wanted.Load() {
+			t.Errorf("%d windows were read; the watcher has stayed: %v", n, old.wanted.Load())
+		}
+	})
 }
 
 // TestStalledStreamsCostOnlyThemselves: one after the other, many streams stall with more events than the node has

@@ -297,6 +297,13 @@ func (h *Hub) enter(mv mover, known start) {
 	}
 	idle := m.members == 0
 	h.mu.Unlock()
+	if known.frontier > 0 {
+		c.goal = known.frontier // a watcher that was synced may take all that it has missed from the backlog
+	}
+	if fresh && known.frontier > 0 { // the first events are released before the watchers that move here can join
+		m.beginPass()
+		h.after(moveKept, m.endPass)
+	}
 	if fresh {
 		m.begin()
 	}

@@ -3,7 +3,6 @@ package watch
 import (
 	"context"
 	"fmt"
-	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -82,11 +81,9 @@ func TestBlockedFanInYieldsMemory(t *testing.T) {
 		all.create(watchAll(1, false))
 		time.Sleep(time.Second)
 		finish := s.loseAnchor("a")
-		for range 50 {
-			s.put("x", strings.Repeat("v", 100<<10))
-		}
+		s.burst("x", 28, 100<<10) // these fit
 		time.Sleep(2 * blockedAfter)
-		if !memory.Has(budget.Watches, 1<<20) {
+		if !memory.Has(budget.Watches, 2<<20) {
 			t.Error("other watchers have no memory")
 		}
 		finish()

@@ -16,6 +16,8 @@ import (
 const (
 	// backlogKept is how long a backlog outlasts a pass and its pause. The client reads the pass's events meanwhile.
 	backlogKept = 5 * time.Second
+	// moveKept is how long a new fan-in keeps a backlog for the watchers that move to it.
+	moveKept = 3 * time.Second
 	// reachMax limits, in revisions, how far behind a watcher may be and still count as almost caught up; see
 	// withinReach.
 	reachMax = 1 << 16
