@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
+	"github.com/pontoon-kv/pontoon/internal/delta"
 	"github.com/pontoon-kv/pontoon/internal/keyfilter"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -57,11 +58,12 @@ type outStream struct {
 
 // servedFeed is another node's subscription to a replica here.
 type servedFeed struct {
-	id    uint64
-	of    ids.RangeID
-	spans keyfilter.Set
-	out   *outStream
-	pages bool // the subscriber fetches the previous versions of large deletions itself
+	id     uint64
+	of     ids.RangeID
+	spans  keyfilter.Set
+	out    *outStream
+	pages  bool // the subscriber fetches the previous versions of large deletions itself
+	deltas bool // the subscriber accepts previous values as deltas
 
 	// These are guarded by the stream's mu.
 	previous ids.Span     // the keys whose events get their previous versions
@@ -307,7 +309,23 @@ func (s *Source) encode(ctx context.Context, part []queued) *pontoonpb.FeedBatch
 		}
 	}
 	a.supplyCold(ctx)
+	for i, b := range out.Batches {
+		if part[i].feed.deltas {
+			shrinkPrevious(b.Events)
+		}
+	}
 	return out
+}
+
+// shrinkPrevious replaces previous values by deltas where that pays off. Most updates change a small part of an object.
+func shrinkPrevious(events []*pontoonpb.FeedEvent) {
+	for _, ev := range events {
+		if prev := ev.Previous; prev != nil {
+			if d := delta.Encode(ev.Value, prev.Value); d != nil {
+				prev.Value, prev.Delta = d, true
+			}
+		}
+	}
 }
 
 // elsewhere runs do on another goroutine, to keep it off the range's worker. If none is available, do runs here with

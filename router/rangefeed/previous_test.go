@@ -123,3 +123,29 @@ func TestPreviousFitsAnswer(t *testing.T) {
 		}
 	})
 }
+
+// TestPreviousAsDelta: a similar previous value costs few bytes, but only for a node that has asked for deltas. Release
+// 0.6 would take one for the value. A malformed delta counts as not supplied.
+func TestPreviousAsDelta(t *testing.T) {
+	bubble(t, func(c *fakeCluster) {
+		same, feeds := strings.Repeat("0123456789", 500), c.nodes[1].feeds
+		from := ids.Revision(c.nodes[1].Put(t, "a", "old"+same))
+		c.nodes[1].Put(t, "a", "newer"+same)
+		time.Sleep(time.Second)
+		for _, deltas := range []bool{true, false} {
+			ev := feeds.source.encode(context.Background(), []queued{{
+				feed: &servedFeed{of: ids.FirstUserRange, deltas: deltas}, previous: ids.UserSpace,
+				batch: rangegroup.FeedBatch{Events: feeds.events(ids.FirstUserRange, ids.UserSpace, from, 1<<60)},
+			}}).Batches[0].Events[0]
+			if sent := ev.Previous.Value; deltas && len(sent) > 100 || !deltas && string(sent) != "old"+same {
+				t.Errorf("deltas %v: sent %d bytes", deltas, len(sent))
+			}
+			if got := eventFromProto(ev).Prev.Value; string(got) != "old"+same {
+				t.Errorf("deltas %v: got %.20q", deltas, got)
+			}
+			if ev.Previous.Value, ev.Previous.Delta = []byte{1}, true; eventFromProto(ev).Prev != nil {
+				t.Error("a malformed delta was accepted")
+			}
+		}
+	})
+}

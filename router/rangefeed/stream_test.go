@@ -183,6 +183,38 @@ func TestWideWatchesAreFedByLeaders(t *testing.T) {
 	})
 }
 
+// TestBulkyFeedMovesToFollower: a leader keeps feeding small events to a node with a follower, but not large ones. A
+// node without a replica keeps its feed.
+func TestBulkyFeedMovesToFollower(t *testing.T) {
+	for _, c := range []struct {
+		node  ids.NodeID
+		bytes int
+		moves bool
+	}{{2, 1000, false}, {2, 10_000, true}, {4, 10_000, false}} {
+		bubble(t, func(cl *fakeCluster) {
+			src, d, sink := cl.nodes[c.node].feeds.source, cl.Ranges()[0], &fakeSink{}
+			cl.nodes[c.node].Put(t, "a", "1")
+			if _, err := src.Locate(context.Background(), ids.UserSpace); err != nil {
+				t.Fatal(err)
+			}
+			sub, err := src.Subscribe(context.Background(), d, sink)
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer sub.Cancel()
+			kept, _ := src.Subscribe(context.Background(), cl.Ranges()[1], &fakeSink{}) // the watch stays wide
+			defer kept.Cancel()
+			for range 300 {
+				cl.nodes[1].Put(t, "a", string(make([]byte, c.bytes)))
+				time.Sleep(2 * feedStay / 300)
+			}
+			if _, _, over, _ := sink.state(); (over != nil) != c.moves || src.Remote(d) == c.moves {
+				t.Errorf("%+v: the feed has ended with %v, and the next is remote: %v", c, over, src.Remote(d))
+			}
+		})
+	}
+}
+
 type batchCounter struct {
 	fakeSink
 	batches atomic.Int64
