@@ -141,7 +141,7 @@ func BenchmarkDispatch(b *testing.B) {
 	var streams []*stream
 	for i := range 1000 {
 		if i%10 == 0 {
-			streams = append(streams, &stream{h: s.hub, wake: make(chan struct{}, 1), buffer: s.hub.buffers.NewBuffer(budget.Party{}, func() {})})
+			streams = append(streams, &stream{h: s.hub, wake: make(chan struct{}, 1), buffer: s.hub.cfg.Buffers.NewBuffer(budget.Party{}, func() {})})
 		}
 		m.mu.set.add(&watcher{st: streams[len(streams)-1], key: "\x02key", id: int64(i)})
 	}

@@ -21,9 +21,9 @@ func (st *stream) admitLocked(it *item) bool {
 		return false
 	case st.mu.bytes == 0:
 		h.cfg.Memory.Count(budget.Watches, it.bytes)
-	case total > h.streamBytesMax || !h.buffers.Fits(it.bytes):
+	case total > h.streamBytesMax || !h.cfg.Buffers.Fits(it.bytes):
 		return false
-	case it.w.state == catching && (total > h.cfg.StreamBytes || !h.buffers.Spare(it.bytes)):
+	case it.w.state == catching && (total > h.cfg.StreamBytes || !h.cfg.Buffers.Spare(it.bytes)):
 		return false // history can wait where it is
 	default:
 		if total > h.cfg.StreamBytes && it.large == nil {

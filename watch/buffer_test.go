@@ -98,7 +98,7 @@ func TestBurstStaysLive(t *testing.T) {
 					before, resume, n := s.fallbacks(), stall(s), 50<<20/bytes
 					first := s.burst("a", n, bytes)
 					time.Sleep(3 * time.Second)
-					if used := s.hub.buffers.Used(); used < 45<<20 || used > 55<<20 {
+					if used := s.hub.cfg.Buffers.Used(); used < 45<<20 || used > 55<<20 {
 						s.t.Errorf("%d bytes are counted", used)
 					}
 					resume()
@@ -161,7 +161,7 @@ func TestStalledStreamsCostOnlyThemselves(t *testing.T) {
 					time.Sleep(c.pause)
 					before := s.fallbacks()
 					first := s.burst("x", 100, 10<<10)
-					if used := s.hub.buffers.Used(); used > limit {
+					if used := s.hub.cfg.Buffers.Used(); used > limit {
 						s.t.Errorf("%d bytes are buffered", used)
 					}
 					if s.awaitRevisions(healthy, first, 100); s.fallbacks() > before {
@@ -203,7 +203,7 @@ func TestEvictionLeavesNoGap(t *testing.T) {
 			st.notifyLocked(st.mu.watchers[0], 11)
 		})
 		defer end()
-		if oldest, used := s.hub.Oldest(), s.hub.buffers.Used(); oldest != first || used != 0 {
+		if oldest, used := s.hub.Oldest(), s.hub.cfg.Buffers.Used(); oldest != first || used != 0 {
 			t.Errorf("history is kept above %d, want %d; %d bytes are in use", oldest, first, used)
 		}
 		s.burst("a", 5, 1)

@@ -138,8 +138,8 @@ func newFanIn(h *Hub, key runKey, descs []*ids.Descriptor, s start) *fanIn {
 	m.mu.started = frontier > 0
 	m.mu.resolveTo = h.src.Floor() // an earlier fan-in may have lost its watchers before it reached the floor
 	m.frontier.Store(int64(frontier))
-	m.buffer = h.buffers.NewBuffer(budget.Party{}, m.evict)
-	m.mu.ring.backlog = backlog{h: h, buffer: h.buffers.NewBuffer(budget.Party{}, m.evictBacklog)}
+	m.buffer = h.cfg.Buffers.NewBuffer(budget.Party{}, m.evict)
+	m.mu.ring.backlog = backlog{h: h, buffer: h.cfg.Buffers.NewBuffer(budget.Party{}, m.evictBacklog)}
 	m.mu.ring.reset(frontier)
 	for _, d := range descs {
 		l := &input{

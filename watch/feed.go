@@ -200,7 +200,7 @@ func (l *input) take(b Batch) {
 		for _, ev := range b.Events {
 			n += size(ev)
 		}
-		if m.in.bytes > 0 && (m.in.bytes+n > m.h.cfg.FanInBytes || !m.h.buffers.Fits(n)) {
+		if m.in.bytes > 0 && (m.in.bytes+n > m.h.cfg.FanInBytes || !m.h.cfg.Buffers.Fits(n)) {
 			// Writers never wait for watchers. What is dropped here is read again.
 			l.countLocked(-l.in.bytes)
 			l.in.batches, l.in.broken = nil, errOverflow
@@ -218,7 +218,7 @@ func (l *input) take(b Batch) {
 func (l *input) countLocked(n int64) {
 	l.in.bytes += n
 	l.m.in.bytes += n
-	l.m.h.buffers.Count(n)
+	l.m.h.cfg.Buffers.Count(n)
 }
 
 var errOverflow = errors.New("watch: more was delivered than could be looked at")
@@ -276,13 +276,13 @@ func (l *input) read(ctx context.Context, from ids.Revision, index uint64) {
 	err := versions(ctx, l.desc, l.span, from, math.MaxInt64, index, func(ev *Event) bool {
 		n := size(ev)
 		// Reads cannot be evicted, so together they leave half of the buffers to the others.
-		fits = h.reading.Add(n) <= h.buffers.Limit()/2 && h.buffers.Fits(n) && bytes+n <= h.cfg.FanInBytes && fits
-		h.buffers.Count(n)
+		fits = h.reading.Add(n) <= h.cfg.Buffers.Limit()/2 && h.cfg.Buffers.Fits(n) && bytes+n <= h.cfg.FanInBytes && fits
+		h.cfg.Buffers.Count(n)
 		events, bytes = append(events, ev), bytes+n
 		return fits
 	})
 	h.reading.Add(-bytes)
-	h.buffers.Count(-bytes) // the fan-in's next step charges them again
+	h.cfg.Buffers.Count(-bytes) // the fan-in's next step charges them again
 	skipTo := ids.Revision(0)
 	var compacted *CompactedError
 	if err == nil && !fits || errors.As(err, &compacted) {

@@ -38,8 +38,7 @@ type Hub struct {
 	wg       sync.WaitGroup // workers, pools, timers
 	// watcherMemory is Config.Memory, except in tests whose buffers are too small for any watcher.
 	watcherMemory *budget.Broker
-	// buffers is the memory of all events between the feeds and the clients.
-	buffers        *budget.Buffers
+
 	streamBytesMax int64 // Config.StreamBytes, if the caller has set it
 
 	largeRevisions, largeResponses *allowance // see large.go
@@ -55,10 +54,7 @@ type Hub struct {
 
 	misses atomic.Uint32 // counts the batches with events below a frontier: see missed.go
 
-	backlogs struct { // totals over the backlogs of all fan-ins; see ring.go
-		bytes  atomic.Int64
-		active atomic.Int64 // number of backlogs in use
-	}
+	backlogs backlogTotals
 
 	processors cpu.Pressure
 
@@ -117,8 +113,8 @@ func New(cfg Config, src Source) (*Hub, error) {
 		cfg.Guard = permitted{cfg.Permit}
 	}
 	h := &Hub{cfg: cfg, src: src, sourceExtras: extrasOf(src), log: cfg.Logger, watcherMemory: cfg.Memory}
-	if h.buffers, h.streamBytesMax = cfg.Buffers, streamBytesMax; h.buffers == nil {
-		h.buffers = budget.NewBuffers(cfg.Memory, cfg.BufferBytes)
+	if h.streamBytesMax = streamBytesMax; cfg.Buffers == nil {
+		h.cfg.Buffers = budget.NewBuffers(cfg.Memory, cfg.BufferBytes)
 	}
 	h.ctx, h.cancel = context.WithCancel(context.Background())
 	h.mu.fanIns = map[runKey]*fanIn{}
@@ -151,7 +147,7 @@ func (h *Hub) Start() error {
 		})
 	}
 	h.wg.Go(h.keepAges)
-	h.wg.Go(func() { h.buffers.Run(h.ctx) })
+	h.wg.Go(func() { h.cfg.Buffers.Run(h.ctx) })
 	return nil
 }
 

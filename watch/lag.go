@@ -68,7 +68,7 @@ func (h *Hub) keepAges() {
 		h.period.Store(uint32(now.Sub(begun) / ratePeriod))
 		h.expireWindows(now.Add(-windowKept))
 		h.history.pages.expire(now.Add(-windowKept))
-		h.buffers.Check()
+		h.cfg.Buffers.Check()
 		stalls = h.failBlocked(stalls, now) // done in this loop, so that an idle node needs only one timer
 	}
 }

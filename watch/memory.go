@@ -123,7 +123,7 @@ var errNoMemory = errors.New("watch: no memory to read history")
 // boundLocked charges the fan-in's waiting events to the hub's buffers, and drops them if they do not fit.
 func (m *fanIn) boundLocked() {
 	bytes := m.mu.waiting.bytes
-	if bytes > m.h.cfg.FanInBytes || bytes > m.mu.counted && !m.h.buffers.Fits(bytes-m.mu.counted) {
+	if bytes > m.h.cfg.FanInBytes || bytes > m.mu.counted && !m.h.cfg.Buffers.Fits(bytes-m.mu.counted) {
 		m.spillLocked(m.mu.waiting.top)
 	}
 	m.countLocked()

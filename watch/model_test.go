@@ -571,7 +571,7 @@ func runModel(t testing.TB, o options) (faults []string) {
 	if err := hub.Close(); err != nil {
 		faults = append(faults, err.Error())
 	}
-	if n := hub.buffered.Load() + hub.buffers.Used(); n != 0 {
+	if n := hub.buffered.Load() + hub.cfg.Buffers.Used(); n != 0 {
 		faults = append(faults, fmt.Sprintf("%d bytes are still buffered", n))
 	}
 	m.c.close()

@@ -2,6 +2,7 @@ package watch
 
 import (
 	"sort"
+	"sync/atomic"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
@@ -46,6 +47,12 @@ type backlog struct {
 	events []*Event
 	bytes  int64
 	passes int // running and recent reads of history; without any, the backlog is empty
+}
+
+// backlogTotals are the totals over the backlogs of all fan-ins.
+type backlogTotals struct {
+	bytes  atomic.Int64
+	active atomic.Int64 // number of backlogs in use
 }
 
 func (r *ring) add(e *released) {
@@ -119,13 +126,13 @@ func (m *fanIn) evictBacklog() {
 }
 
 // backlogBudget is the limit of all backlogs. It leaves most of the buffers to the watchers that are synced.
-func (h *Hub) backlogBudget() int64 { return h.buffers.Limit() / 4 }
+func (h *Hub) backlogBudget() int64 { return h.cfg.Buffers.Limit() / 4 }
 
 // backlogShare is the limit of one backlog, so that a watcher that never catches up cannot starve other fan-ins.
 func (h *Hub) backlogShare() int64 { return h.backlogBudget() / max(1, h.backlogs.active.Load()) }
 
 func (h *Hub) backlogsFit(n int64) bool {
-	return h.backlogs.bytes.Load()+n <= h.backlogBudget() && h.buffers.Spare(n)
+	return h.backlogs.bytes.Load()+n <= h.backlogBudget() && h.cfg.Buffers.Spare(n)
 }
 
 // beginPass makes the ring keep a backlog until endPass.

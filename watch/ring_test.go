@@ -98,9 +98,9 @@ func TestBacklogOverflows(t *testing.T) {
 
 // TestBacklogLow: after any eviction, a ring has every event above its low.
 func TestBacklogLow(t *testing.T) {
-	m := &fanIn{h: &Hub{buffers: budget.NewBuffers(nil, 256<<10)}}
+	m := &fanIn{h: &Hub{cfg: Config{Buffers: budget.NewBuffers(nil, 256<<10)}}}
 	r, rng := &m.mu.ring, rand.New(rand.NewPCG(1, 1))
-	r.backlog = backlog{h: m.h, buffer: m.h.buffers.NewBuffer(budget.Party{}, m.evictBacklog)}
+	r.backlog = backlog{h: m.h, buffer: m.h.cfg.Buffers.NewBuffer(budget.Party{}, m.evictBacklog)}
 	var all []*Event
 	for rev := ids.Revision(1); rev < 1000; rev++ {
 		switch rev % 200 {

@@ -41,7 +41,7 @@ func (s *server) Watch(out pb.Watch_WatchServer) error {
 	}
 	st.mu.watchers = map[int64]*watcher{}
 	st.memory = h.watcherMemory.NewHolding(budget.Watchers, budget.PartyOf(ctx), st.shed)
-	st.buffer = h.buffers.NewBuffer(budget.PartyOf(ctx), st.evict)
+	st.buffer = h.cfg.Buffers.NewBuffer(budget.PartyOf(ctx), st.evict)
 	if h.cfg.Guard != nil {
 		st.client = h.cfg.Guard.Client(out.Context())
 	}

@@ -23,7 +23,7 @@ func Encode(base, value []byte) []byte {
 		return nil
 	}
 	shift := 63 - bits.Len(uint(len(base)/block))
-	offsets := make([]int32, 1<<(64-shift)) // of the blocks of base, by their hashes
+	offsets := make([]int32, 1<<(64-shift))                         // of the blocks of base, by their hashes
 	for at := (len(base)/block - 1) * block; at >= 0; at -= block { // the first of equal blocks has the longest run
 		offsets[hash(base[at:])>>shift] = int32(at)
 	}
