@@ -1125,6 +1125,9 @@ type FeedVersions struct {
 	// Asks for the previous version of each key's last event in the answer. Those of the others are in the answer anyway.
 	Previous      bool `protobuf:"varint,9,opt,name=previous,proto3" json:"previous,omitempty"`
 	PagesPrevious bool `protobuf:"varint,10,opt,name=pages_previous,json=pagesPrevious,proto3" json:"pages_previous,omitempty"` // as in FeedOpen
+	// These two only save work. Release 0.6 ignores them, and its answers serve as well.
+	KeysOnly      bool     `protobuf:"varint,11,opt,name=keys_only,json=keysOnly,proto3" json:"keys_only,omitempty"` // only the key and the revision of each event are needed
+	Keys          [][]byte `protobuf:"bytes,12,rep,name=keys,proto3" json:"keys,omitempty"`                          // if set, no other keys of the span have such versions; ascending
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1227,6 +1230,20 @@ func (x *FeedVersions) GetPagesPrevious() bool {
 		return x.PagesPrevious
 	}
 	return false
+}
+
+func (x *FeedVersions) GetKeysOnly() bool {
+	if x != nil {
+		return x.KeysOnly
+	}
+	return false
+}
+
+func (x *FeedVersions) GetKeys() [][]byte {
+	if x != nil {
+		return x.Keys
+	}
+	return nil
 }
 
 // FeedVersionsBatch asks for the first page of several reads. The reply answers them in order, and may stop early.
@@ -1793,7 +1810,7 @@ const file_feed_proto_rawDesc = "" +
 	"\breplaced\x18\t \x01(\bR\breplaced\x120\n" +
 	"\bprevious\x18\n" +
 	" \x01(\v2\x14.pontoonpb.FeedEventR\bprevious\x12\x14\n" +
-	"\x05delta\x18\v \x01(\bR\x05delta\"\x84\x02\n" +
+	"\x05delta\x18\v \x01(\bR\x05delta\"\xb5\x02\n" +
 	"\fFeedVersions\x12\x19\n" +
 	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x14\n" +
 	"\x05start\x18\x02 \x01(\fR\x05start\x12\x10\n" +
@@ -1807,7 +1824,9 @@ const file_feed_proto_rawDesc = "" +
 	"generation\x12\x1a\n" +
 	"\bprevious\x18\t \x01(\bR\bprevious\x12%\n" +
 	"\x0epages_previous\x18\n" +
-	" \x01(\bR\rpagesPrevious\"B\n" +
+	" \x01(\bR\rpagesPrevious\x12\x1b\n" +
+	"\tkeys_only\x18\v \x01(\bR\bkeysOnly\x12\x12\n" +
+	"\x04keys\x18\f \x03(\fR\x04keys\"B\n" +
 	"\x11FeedVersionsBatch\x12-\n" +
 	"\x05reads\x18\x01 \x03(\v2\x17.pontoonpb.FeedVersionsR\x05reads\"j\n" +
 	"\fFeedPrevious\x12\x19\n" +
