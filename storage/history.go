@@ -117,3 +117,88 @@ func (v *View) Preceding(keys [][]byte, rev ids.Revision, fn func(key []byte, ve
 	}
 	return v.e.wrap(c.it.Error())
 }
+
+// Revisions is Versions without loading any value: it calls fn once for each revision of a key, and sets only Mod.
+func (v *View) Revisions(span ids.Span, from, to ids.Revision, fn func(key []byte, ver *Version) (more bool)) error {
+	span = span.Intersect(ids.UserSpace)
+	if span.Empty() || to <= from {
+		return nil
+	}
+	it, err := v.filtered(span, from+1, to)
+	if err != nil {
+		return err
+	}
+	return v.e.wrap(errors.Join(v.versions(it, from, to, needKeys, fn), it.Error(), it.Close()))
+}
+
+// VersionsAndPrevious is VersionsOf, but can also read the version that precedes those of a key, with a step instead of
+// another seek. After the oldest version of a key it calls wanted. If that returns true, fn also gets the key's newest
+// version at or below from, or a tombstone with a Mod of 0 if there is none.
+func (v *View) VersionsAndPrevious(
+	keys [][]byte, from, to ids.Revision, wanted func() bool, fn func(key []byte, ver *Version) (more bool),
+) error {
+	if to <= from {
+		return v.err
+	}
+	c, err := v.points() // without a filter on revisions, which could hide the previous version
+	if err != nil {
+		return err
+	}
+	c.busy = true
+	defer func() { c.busy = false }()
+	var seek []byte
+	for _, key := range keys {
+		seek = appendVersionKey(seek[:0], key, to)
+		found, ok := false, c.it.SeekPrefixGE(seek)
+		for ; ok; ok = c.it.Next() {
+			_, rev, valid := splitVersionKey(c.it.Key())
+			if !valid {
+				return v.e.corrupt("bad version key %x", c.it.Key())
+			}
+			if rev <= from {
+				break
+			}
+			record, err := v.record(c.it)
+			if err != nil {
+				return v.e.wrap(err)
+			}
+			if found, err = eachVersion(key, record, rev, &c.version, fn); err != nil {
+				return v.e.corrupt("%s: %w", ids.KeyString(key), err)
+			} else if !found {
+				return nil
+			}
+		}
+		if err := c.it.Error(); err != nil {
+			return v.e.wrap(err)
+		}
+		if !found || !wanted() {
+			continue
+		}
+		if c.version = (Version{Tombstone: true}); ok {
+			err = v.decode(c.it, needValues, &c.version)
+		}
+		if err != nil || !fn(key, &c.version) {
+			return err
+		}
+	}
+	return nil
+}
+
+// Previous returns a key's newest version below rev, or a tombstone if it has none. The caller owns the value. applied
+// is false if the key has no version at rev itself.
+func (v *View) Previous(key []byte, rev ids.Revision) (ver Version, applied bool, err error) {
+	c, err := v.points()
+	if err != nil {
+		return Version{}, false, err
+	}
+	v.key = appendVersionKey(v.key[:0], key, rev)
+	if !c.it.SeekPrefixGE(v.key) || !bytes.Equal(c.it.Key(), v.key) {
+		return Version{}, false, v.e.wrap(c.it.Error())
+	}
+	if !c.it.Next() { // the seek has limited the iterator to this key
+		return Version{Tombstone: true}, true, v.e.wrap(c.it.Error())
+	}
+	err = v.decode(c.it, needValues, &ver)
+	ver.Value = bytes.Clone(ver.Value)
+	return ver, true, err
+}

@@ -340,7 +340,7 @@ func (v *View) Versions(span ids.Span, from, to ids.Revision, fn func(key []byte
 	if err != nil {
 		return err
 	}
-	return v.e.wrap(errors.Join(v.versions(it, from, to, fn), it.Error(), it.Close()))
+	return v.e.wrap(errors.Join(v.versions(it, from, to, needValues, fn), it.Error(), it.Close()))
 }
 
 // VersionsOf is Versions for some user keys, which must be sorted and distinct. It does not visit the keys between them.
@@ -362,12 +362,13 @@ func (v *View) VersionsOf(keys [][]byte, from, to ids.Revision, fn func(key []by
 		lower = appendPrefix(lower[:0], keys[i])
 		upper = appendPrefix(upper[:0], lower) // lower is also the next addressed key
 		it.SetBounds(lower, upper)
-		err = errors.Join(v.versions(it, from, to, each), it.Error())
+		err = errors.Join(v.versions(it, from, to, needValues, each), it.Error())
 	}
 	return v.e.wrap(errors.Join(err, it.Close()))
 }
 
-func (v *View) versions(it iterator, from, to ids.Revision, fn func(key []byte, ver *Version) (more bool)) error {
+// versions steps through the versions in (from, to]. With needKeys it loads no record, and sets only Mod.
+func (v *View) versions(it iterator, from, to ids.Revision, n need, fn func(key []byte, ver *Version) (more bool)) error {
 	var ver Version
 	var seek []byte
 	tooNew := 0 // versions in a row
@@ -388,7 +389,11 @@ func (v *View) versions(it iterator, from, to ids.Revision, fn func(key []byte, 
 			ok = it.SeekGE(seek)
 			continue
 		}
-		tooNew = 0
+		if tooNew = 0; n == needKeys {
+			ver.Mod = rev
+			ok = fn(key, &ver) && it.Next()
+			continue
+		}
 		record, err := v.record(it)
 		if err != nil {
 			return err
