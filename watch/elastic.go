@@ -7,8 +7,9 @@ import (
 )
 
 // Reading history yields to writers. While CPUs are short and the cluster is written to, a watcher far behind pauses
-// between passes (reads of history). The pause is bounded by a multiple of the pass's duration, and the watcher still
-// gains on the writers. A watcher that has almost caught up (see fanIn.withinReach) does not pause.
+// between passes (reads of history). The pause is short, and the watcher still advances four times as fast as
+// the writers: pauses alone make it take at most a third of the time by which it is behind.
+// A watcher that has almost caught up (see fanIn.withinReach) does not pause.
 
 // elastic is the pause of one catch-up. It belongs to the catch-up's holder.
 type elastic struct {
@@ -21,10 +22,12 @@ const (
 	// restFactorMax is the longest pause, in multiples of the pass: the pass then takes one sixteenth of the
 	// time.
 	restFactorMax = 15
+	// restMax is the longest pause of all. It is well below windowKept, so that the watcher's outline stays cached.
+	restMax = time.Second
 	// restWorth is the duration of the shortest pass that is followed by a pause.
 	restWorth = 2 * time.Millisecond
 	// gainPercent is the speed of a watcher that pauses, in percent of the speed of the writers.
-	gainPercent = 120
+	gainPercent = 400
 )
 
 // passed sets the pause after a pass that advanced by moved revisions. short means that CPUs are short.
@@ -39,5 +42,5 @@ func (e *elastic) passed(took time.Duration, moved, current ids.Revision, short 
 		return
 	}
 	period := time.Duration(float64(since) * float64(moved) / float64(written) * 100 / gainPercent)
-	e.until = now.Add(min(max(0, period-took), restFactorMax*took))
+	e.until = now.Add(min(max(0, period-took), restFactorMax*took, restMax))
 }

@@ -8,7 +8,7 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
-// TestElastic: a watcher that pauses still gains on the writers, and one that need not pause does not.
+// TestElastic: a watcher that pauses still advances four times as fast as the writers, and one that need not pause does not.
 func TestElastic(t *testing.T) {
 	for _, tc := range []struct {
 		name          string
@@ -20,8 +20,9 @@ func TestElastic(t *testing.T) {
 		{"processors are idle", false, 10_000, 40_000, 100 * time.Millisecond, 1, 1},
 		{"nobody writes", true, 0, 40_000, 100 * time.Millisecond, 1, 1},
 		{"a small pass", true, 10_000, 10, time.Millisecond, 1, 1},
-		{"many write", true, 20_000, 40_000, 200 * time.Millisecond, .11, .13},
-		{"few write", true, 10, 40_000, 100 * time.Millisecond, .06, .07},
+		{"many write", true, 20_000, 40_000, 200 * time.Millisecond, .40, .43},
+		{"few write", true, 1000, 40_000, 10 * time.Millisecond, .06, .07},
+		{"few write, and passes are long", true, 10, 40_000, time.Second, .5, .52},
 		{"more write than a pass brings", true, 1_000_000, 40_000, 100 * time.Millisecond, 1, 1},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
@@ -42,8 +43,8 @@ func TestElastic(t *testing.T) {
 				if share < tc.least-1e-9 || share > tc.most+1e-9 {
 					t.Errorf("a pass has %.3f of the time, not %.3f to %.3f", share, tc.least, tc.most)
 				}
-				if share < 1-1e-9 && pos <= int64(current()) {
-					t.Errorf("it rests and does not come closer: %d revisions while %d were written", pos, current())
+				if share < 1-1e-9 && pos < 4*int64(current()-1) {
+					t.Errorf("it pauses and gains too little: %d revisions while %d were written", pos, current())
 				}
 			})
 		})
