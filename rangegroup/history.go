@@ -9,6 +9,7 @@ import (
 	"sync"
 
 	"github.com/pontoon-kv/pontoon/internal/diskio"
+	"github.com/pontoon-kv/pontoon/internal/revision/deleting"
 	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/rangegroup/logentry"
@@ -26,6 +27,16 @@ type Past struct {
 	Span       ids.Span
 	From, To   ids.Revision
 	Base       bool
+
+	// The other fields are for reads without Base.
+
+	// Keys, if not nil, are ascending and include all keys of Span with such versions. They save a scan.
+	Keys [][]byte
+	// KeysOnly says that only Key and Rev are needed, once for each revision of a key.
+	KeysOnly bool
+	// Previous asks for Event.Prev in the oldest version of each key. It is left out if that version created the key or
+	// belongs to a large deletion, and if it may have been collected.
+	Previous bool
 }
 
 // historyView pins the state of a local replica that fits p, and checks that it has all versions above p.From.
@@ -74,35 +85,110 @@ func (h *Host) Versions(ctx context.Context, p Past, fn func(*Event) bool) error
 		return err
 	}
 	defer view.Close()
-	var last []byte // keys with many versions share their bytes
-	var gaveUp error
-	each := func(key []byte, v *storage.Version) bool {
-		if gaveUp = ctx.Err(); gaveUp != nil && !v.Replaced { // stop only between two revisions, where a reader can resume
-			return false
-		}
-		if last == nil || !bytes.Equal(last, key) {
-			last = bytes.Clone(key)
-		}
-		return fn(&Event{
-			Key: last, Rev: v.Mod, Op: v.Op, Create: v.Create, Version: v.Version, Lease: v.Lease,
-			Tombstone: v.Tombstone, Replaced: v.Replaced, Value: bytes.Clone(v.Value),
-		})
+	// The floor is read after the pin, so it is at least that of the view.
+	out := &eventReader{ctx: ctx, view: view, past: &p, floor: r.shared.Load().gcFloor, fn: fn}
+	keys, known := within(p.Keys, p.Span), p.Keys != nil
+	if !known {
+		keys, known = r.written.keys(&p)
 	}
-	switch keys, known := r.written.keys(&p); {
+	switch {
 	case p.Base:
 		h.metrics.scans.Inc()
 		job := h.engine.IO.Begin(diskio.Backup)
 		err = view.History(p.Span, p.From, p.To, func(key []byte, v *storage.Version) bool {
-			_ = job.Pace(ctx, len(key)+len(v.Value)) // each checks ctx
-			return each(key, v)
+			_ = job.Pace(ctx, len(key)+len(v.Value)) // add checks ctx
+			return out.add(key, v)
 		})
+	case known && len(keys) == 0:
+	case p.KeysOnly:
+		h.metrics.scans.Inc()
+		err = view.Revisions(p.Span, p.From, p.To, out.add)
+	case known && p.Previous:
+		err = view.VersionsAndPrevious(keys, p.From, p.To, out.lacksPrevious, out.add)
 	case known:
-		err = view.VersionsOf(keys, p.From, p.To, each)
+		err = view.VersionsOf(keys, p.From, p.To, out.add)
 	default:
 		h.metrics.scans.Inc()
-		err = view.Versions(p.Span, p.From, p.To, each)
+		err = view.Versions(p.Span, p.From, p.To, out.add)
 	}
-	return cmp.Or(err, gaveUp)
+	if err == nil && out.err == nil {
+		out.release(true)
+	}
+	return cmp.Or(err, out.err)
+}
+
+// within returns those of some ascending keys that are in a span.
+func within(keys [][]byte, span ids.Span) [][]byte {
+	from, _ := slices.BinarySearchFunc(keys, span.Start, bytes.Compare)
+	n, _ := slices.BinarySearchFunc(keys[from:], span.End, bytes.Compare)
+	return keys[from : from+n]
+}
+
+// eventReader turns the versions of one read into events.
+type eventReader struct {
+	ctx   context.Context
+	view  *storage.View
+	past  *Past
+	floor ids.Revision
+	fn    func(*Event) bool
+
+	key  []byte // keys with many versions share their bytes
+	held *Event // waits until the next version shows whether it is its key's oldest
+	err  error
+}
+
+func (r *eventReader) add(key []byte, v *storage.Version) bool {
+	if r.held != nil && v.Mod <= r.past.From {
+		r.held.Prev = eventOf(r.key, v, bytes.Clone(v.Value))
+		return true
+	}
+	newKey := r.key == nil || !bytes.Equal(r.key, key)
+	if !r.release(newKey) {
+		return false
+	}
+	if r.err = r.ctx.Err(); r.err != nil && !v.Replaced { // stop only between two revisions, where a reader can resume
+		return false
+	}
+	if newKey {
+		r.key = bytes.Clone(key)
+	}
+	ev := eventOf(r.key, v, bytes.Clone(v.Value))
+	if r.past.Previous && !r.past.Base && !r.past.KeysOnly {
+		r.held = ev
+		return true
+	}
+	return r.fn(ev)
+}
+
+// lacksPrevious reports whether the held event, if it is its key's oldest, has yet to get its previous version.
+func (r *eventReader) lacksPrevious() bool {
+	ev := r.held
+	created := !ev.Tombstone && !ev.Replaced && ev.Create == ev.Rev
+	return ev.Prev == nil && !created && !deleting.Paged(ev.Tombstone, ev.Op) && ev.Rev > r.floor
+}
+
+// release passes on the held event, if any, and reports whether the read continues.
+func (r *eventReader) release(oldest bool) bool {
+	ev := r.held
+	if ev == nil {
+		return true
+	}
+	if oldest && r.lacksPrevious() { // a scan skips the blocks of older versions
+		// After an error, the watchers that need this version fetch it themselves.
+		if v, applied, err := r.view.Previous(ev.Key, ev.Rev); applied && err == nil {
+			ev.Prev = eventOf(ev.Key, &v, v.Value)
+		}
+	}
+	r.held = nil
+	return r.fn(ev)
+}
+
+// eventOf returns a version as an event, which keeps key and value.
+func eventOf(key []byte, v *storage.Version, value []byte) *Event {
+	return &Event{
+		Key: key, Rev: v.Mod, Op: v.Op, Create: v.Create, Version: v.Version, Lease: v.Lease,
+		Tombstone: v.Tombstone, Replaced: v.Replaced, Value: value,
+	}
 }
 
 // Previous returns the newest version of a key below rev, the revision of another version of the key. It
@@ -114,18 +200,16 @@ func (h *Host) Previous(ctx context.Context, id ids.RangeID, key []byte, rev ids
 		return nil, err
 	}
 	defer view.Close()
-	there, err := view.Has(key, rev)
-	if err != nil {
+	switch v, applied, err := view.Previous(key, rev); {
+	case err != nil:
 		return nil, err
-	}
-	if !there {
+	case !applied:
 		return nil, errRevisionNotApplied(id, rev)
+	case v.Tombstone:
+		return nil, nil
+	default:
+		return eventOf(key, &v, v.Value), nil
 	}
-	v, found, err := view.Get(key, rev-1, storage.ScanOptions{})
-	if err != nil || !found {
-		return nil, err
-	}
-	return &Event{Key: key, Rev: v.Mod, Op: v.Op, Create: v.Create, Version: v.Version, Lease: v.Lease, Value: v.Value}, nil
 }
 
 // ScanPrevious is Previous for one or more ascending keys, in one pass. It calls fn for each until fn returns false, with
@@ -140,10 +224,7 @@ func (h *Host) ScanPrevious(ctx context.Context, id ids.RangeID, keys [][]byte, 
 	applied := false
 	err = view.Preceding(keys, rev, func(key []byte, v *storage.Version) bool {
 		applied = true
-		return fn(&Event{
-			Key: key, Rev: v.Mod, Op: v.Op, Create: v.Create, Version: v.Version, Lease: v.Lease,
-			Tombstone: v.Tombstone, Value: bytes.Clone(v.Value),
-		})
+		return fn(eventOf(key, v, bytes.Clone(v.Value)))
 	})
 	if err == nil && !applied {
 		return errRevisionNotApplied(id, rev)

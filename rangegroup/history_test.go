@@ -2,6 +2,7 @@ package rangegroup
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"math/rand"
 	"slices"
@@ -101,4 +102,56 @@ func TestHistoryAfterMerge(t *testing.T) {
 	w.ask(w.left, w.freeze())
 	w.run(w.left)
 	checkVersions(t, w.hosts[0], Past{Range: 3, Span: ids.UserSpace, From: 1, To: 1 << 60})
+}
+
+// TestVersionsWithHints: listed keys save the scan, and each kind of read supplies the same previous versions, except at
+// the floor, where they may be collected. Listed keys do not bypass the check of the floor.
+func TestVersionsWithHints(t *testing.T) {
+	w := newFeedWorld(t, 1)
+	for i, keys := range []string{"abd", "abcd", "a", "b"} {
+		rev, versions := ids.Revision(5+i), map[string]storage.Version{}
+		for _, key := range keys {
+			v := live(rev, 0, fmt.Sprint(rev))
+			if key != 'c' {
+				v.Create = 5
+			}
+			versions[string(key)] = v
+		}
+		w.entry(logentry.Header{Kind: logentry.Writes, First: rev, Last: rev}, versions)
+	}
+	w.r.written.skipTo(8)
+	var keys [][]byte
+	for _, key := range "abcd" {
+		keys = append(keys, ids.UserKey([]byte{byte(key)}))
+	}
+	read := func(p Past) (text string, err error) {
+		p.Range, p.Span, p.To = 3, ids.UserSpan([]byte("a"), []byte("d")), 7
+		err = w.h.Versions(t.Context(), p, func(ev *Event) bool {
+			if text += fmt.Sprintf(" %s@%d=%s", ids.EtcdKey(ev.Key), ev.Rev, ev.Value); ev.Prev != nil {
+				text += "<" + string(ev.Prev.Value)
+			}
+			return true
+		})
+		return text, err
+	}
+	expect := func(p Past, want string) {
+		t.Helper()
+		for _, p.Keys = range [][][]byte{nil, keys} {
+			if got, err := read(p); got != want || err != nil {
+				t.Errorf("%+v: got %q, %v; want %q", p, got, err, want)
+			}
+		}
+	}
+	expect(Past{From: 5}, " a@7=7 a@6=6 b@6=6 c@6=6")
+	expect(Past{From: 5, KeysOnly: true}, " a@7= a@6= b@6= c@6=")
+	expect(Past{From: 5, Previous: true}, " a@7=7 a@6=6<5 b@6=6<5 c@6=6")
+	if checkVersions(t, w.h, Past{Range: 3, Span: ids.UserSpace, From: 5, To: 7, Keys: keys}) {
+		t.Error("a read of listed keys has scanned")
+	}
+	w.entry(logentry.Header{Kind: logentry.Floor, Last: 6}, nil)
+	expect(Past{From: 5, Previous: true}, " a@7=7 a@6=6 b@6=6 c@6=6")
+	expect(Past{From: 6, Previous: true}, " a@7=7<6")
+	if got, err := read(Past{From: 4, Keys: keys}); !errors.As(err, new(*CompactedError)) {
+		t.Errorf("below the floor, got %q, %v", got, err)
+	}
 }

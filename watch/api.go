@@ -66,6 +66,10 @@ type RangeRead struct {
 	Range *ids.Descriptor
 	Span  ids.Span
 	Index uint64
+
+	// These are hints that save work. A read that ignores them serves as well.
+	KeysOnly bool     // only the Key and Rev of each event are needed
+	Keys     [][]byte // if not nil, no other keys of Span have events in the revisions that are read; ascending
 }
 
 // Source is where events come from. All methods may be called concurrently. Errors are those of package ids,
@@ -153,8 +157,8 @@ type Config struct {
 	// WindowBytes is the size of one read of history (a pass) if HistoryBytes is used up (default 1 MiB). Such a pass
 	// holds at most twice as much in memory, unless a single revision is larger. CatchUps passes run at once.
 	WindowBytes int64
-	// HistoryBytes bounds the history that is cached for watchers that are behind (default 64 MiB). One pass
-	// reads up to a quarter of it.
+	// HistoryBytes bounds the history that is cached for watchers that are behind (default BufferBytes, but at least
+	// 64 MiB). One pass reads up to a quarter of it.
 	HistoryBytes int64
 	// CatchUps is the number of passes over history that run at once (default 4). Workers is the number of
 	// goroutines that run fan-ins (default 4). Joins is the number of subscriptions that begin at once

@@ -19,7 +19,7 @@ import (
 type catchUp struct {
 	w         *watcher
 	begun     time.Time
-	revisions int64   // the size of the next window to read, in revisions
+	revisions int64   // the size of the next outline, in revisions
 	failures  int     // consecutive failed reads
 	within    *window // a window that was only partly sent, because the stream was full
 	elastic   elastic
@@ -31,15 +31,11 @@ type catchUp struct {
 	unlocated atomic.Bool  // its ranges are unknown, so it has no fan-in yet
 }
 
-// The bounds of a window, in revisions. Its size adapts to how much history the last one had. Each pass, or read of one
-// window, visits all ranges of the span, even if it finds little, so the passes of a watcher far behind grow as far as
-// the budget allows.
-var windowFirst = threshold.New("watch.windowFirst", 1<<15, 8)
-
+// windowMax is more revisions than any history has.
 const windowMax = 1 << 40
 
 func (h *Hub) newCatchUp(w *watcher) *catchUp {
-	c := &catchUp{w: w, begun: time.Now(), revisions: int64(windowFirst.Get())}
+	c := &catchUp{w: w, begun: time.Now(), revisions: windowMax}
 	h.slow.Lock()
 	h.slow.catchUps[c] = struct{}{}
 	h.slow.Unlock()
@@ -115,7 +111,7 @@ func (c *catchUp) read(ctx context.Context, win *window) {
 	m, h := win.m, win.m.h
 	c.forget()
 	pl := m.planOf(win, c.w)
-	k, lent := h.newCollector(m, pl)
+	k := h.newCollector(m, pl)
 	if k == nil {
 		c.failed(win, errNoMemory)
 		return
@@ -123,16 +119,16 @@ func (c *catchUp) read(ctx context.Context, win *window) {
 	h.metrics.windows.Inc()
 	m.beginPass()
 	begun := time.Now()
-	events, err := k.collect(ctx)
+	events, err := k.collect(ctx, win, &c.revisions)
 	if err == nil {
 		c.elastic.passed(time.Since(begun), pl.to-pl.from, h.src.Current(), h.processors.Short())
 	}
 	h.after(max(0, time.Until(c.elastic.until))+backlogKept, m.endPass)
-	if !lent {
+	if !k.lent {
 		defer h.cfg.Memory.Count(budget.CatchUps, -k.limit)
 	}
 	if err != nil {
-		if lent {
+		if k.lent {
 			h.repay(k.limit)
 		}
 		c.failed(win, err)
@@ -142,11 +138,9 @@ func (c *catchUp) read(ctx context.Context, win *window) {
 	defer k.large.release()
 	if pl.series.wide() {
 		h.chargeWide(m, x.bytes, false)
-	} else {
-		x.next = k.nextRevisions(c.revisions, pl.to < win.to)
 	}
 	var cached *content
-	if lent {
+	if k.lent {
 		h.repay(k.limit - x.bytes)
 		cached = x
 	}
@@ -176,6 +170,11 @@ func (c *catchUp) failed(win *window, err error) {
 			o.lookBack = max(o.lookBack, win.needed-(win.needed-win.from)/2)
 		}
 		h.resume(again)
+		return
+	}
+	if errors.Is(err, errTooLong) { // the history before the watcher's position is not worth an outline
+		c.lookBack = win.needed
+		h.resume(append(h.endWindow(win, nil), c))
 		return
 	}
 	var compacted *CompactedError

@@ -25,11 +25,13 @@ type plan struct {
 	needed   ids.Revision // the reader itself needs only the events above this revision
 	spare    int64        // bytes left for events up to needed, which are read for other watchers
 	ranges   []RangeRead
+	outline  *outline // lists the keys of the window; may be nil
 }
 
 // planOf returns the plan of a new window, which a watcher is about to read.
 func (m *fanIn) planOf(win *window, w *watcher) *plan {
 	pl, span := &plan{series: win.series, from: win.from, to: win.to, needed: win.needed, spare: win.spare}, m.span
+	pl.outline = win.outline
 	if !pl.series.wide() {
 		span = w.span()
 	}
@@ -71,6 +73,9 @@ var errTooWide = errors.New("watch: too much history for a wide window")
 // errTooDense ends a read that finds too many events before its reader's position. The next goes back half as far.
 var errTooDense = errors.New("watch: too much history before the watcher's position")
 
+// errTooLong ends a read that would take several windows.
+var errTooLong = errors.New("watch: too much history for a window without an outline")
+
 // revisionError ends a read whose first revision gets no memory.
 type revisionError struct {
 	error
@@ -81,6 +86,7 @@ type revisionError struct {
 type collector struct {
 	h    *Hub
 	most int64 // the limit may grow up to this, with memory that is borrowed
+	lent bool  // limit is borrowed from the budget for history; otherwise it is only counted in the node's memory
 
 	mu     sync.Mutex
 	pl     *plan
@@ -89,6 +95,7 @@ type collector struct {
 	events []*Event
 	bytes  int64
 	err    error
+	trial  bool // the read fails with errTooLong, instead of shortening the window
 
 	// These are for a revision that exceeds the limit by itself.
 	reserved int64          // from Hub.largeRevisions, during the read
@@ -96,56 +103,48 @@ type collector struct {
 	large    *largeRevision // held for the caller of collect
 }
 
-// newCollector reserves the first memory for a window. lent says that it is borrowed from the budget for history;
-// otherwise it is only counted in the node's memory. The collector is nil if there is no memory.
-func (h *Hub) newCollector(m *fanIn, pl *plan) (k *collector, lent bool) {
+// newCollector reserves the first memory for a window. It returns nil if there is none.
+func (h *Hub) newCollector(m *fanIn, pl *plan) *collector {
 	memory := h.cfg.Memory
-	k = &collector{h: h, pl: pl, limit: 2 * h.cfg.WindowBytes}
+	k := &collector{h: h, pl: pl, limit: 2 * h.cfg.WindowBytes}
 	k.most = max(k.limit, min(h.cfg.HistoryBytes/4, memory.Most(budget.CatchUps)/2))
 	if pl.series.wide() {
 		k.most = min(k.most, max(int64(wideCredit.Get()), m.sharing.credit.Load()))
 		k.limit = min(k.limit, k.most)
+	} else { // long replays come several at once, such as one for each resource of an apiserver
+		k.most = max(k.limit, min(k.most, memory.Most(budget.CatchUps)/4))
 	}
-	if h.borrow(k.limit) {
-		return k, true
+	if k.lent = h.borrow(k.limit); k.lent {
+		return k
 	}
 	k.limit = min(k.limit, memory.Most(budget.CatchUps))
 	k.most = k.limit
 	for !pl.series.wide() {
 		if memory.Try(budget.CatchUps, k.limit) {
-			return k, false
+			return k
 		}
 		if !h.evict(true) { // a slow client must not stop other watchers
 			break
 		}
 	}
-	return nil, false
+	return nil
 }
 
-// nextRevisions returns the size of the next window, given the size that was allowed for this one.
-func (k *collector) nextRevisions(allowed int64, cut bool) int64 {
-	read, goal := int64(k.pl.to-k.pl.from), min(2*k.limit, k.most/2)
-	switch {
-	case cut:
-		return read
-	case k.bytes < goal/8:
-		return min(max(allowed, 8*read), windowMax)
-	}
-	return int64(min(max(1, float64(read)*float64(goal)/float64(max(1, k.bytes))), windowMax))
-}
-
-// collect returns the window's events in order. If they exceed the limit, the window is cut at half of it, but it
-// keeps at least one revision.
-func (k *collector) collect(ctx context.Context) ([]*Event, error) {
+// collect returns the window's events in order. If they exceed the limit, the window is cut, but it keeps at least one
+// revision. ahead is the size of an outline in revisions, and is updated if one is made.
+func (k *collector) collect(ctx context.Context, win *window, ahead *int64) ([]*Event, error) {
 	defer k.h.largeRevisions.release(&k.reserved)
-	k.cutAt = k.limit
-	from, previous := k.pl.from, k.pl.series.previous
-	single := k.readByNode(ctx)
-	versions := k.h.versions(previous)
-	k.overlap(len(single), false, func(i int, to ids.Revision) error {
-		r := single[i]
-		return versions(ctx, r.Range, r.Span, from, to, r.Index, k.add)
-	})
+	pl := k.pl
+	switch {
+	case pl.outline != nil:
+		k.readOutlined(ctx, win)
+	case pl.series.wide() || pl.to == pl.from+1:
+		k.readEvents(ctx, pl.ranges)
+	default:
+		if k.try(ctx); errors.Is(k.err, errTooLong) && pl.from == pl.needed {
+			k.readLong(ctx, win, ahead)
+		}
+	}
 	if k.err != nil {
 		return nil, k.err
 	}
@@ -154,20 +153,49 @@ func (k *collector) collect(ctx context.Context) ([]*Event, error) {
 		k.large.hold()
 	}
 	slices.SortFunc(k.events, compare)
-	if previous {
+	if pl.series.previous {
 		linkPrevious(k.events)
 	}
 	return k.events, nil
 }
 
+// trialWindows is the history, in multiples of Config.WindowBytes, that a pass reads without an outline. If there is more,
+// that much was read in vain.
+const trialWindows = 4
+
+// try reads the window if it is short, as most are.
+func (k *collector) try(ctx context.Context) {
+	most := k.most
+	k.trial, k.most = true, min(most, trialWindows*k.h.cfg.WindowBytes)
+	k.readEvents(ctx, k.pl.ranges)
+	k.trial, k.most = false, most
+}
+
+func (k *collector) readEvents(ctx context.Context, reads []RangeRead) {
+	k.cutAt = k.limit
+	k.read(ctx, reads, k.pl.series.previous, k.add)
+}
+
+// read passes the events of some reads to fn, concurrently.
+func (k *collector) read(ctx context.Context, reads []RangeRead, previous bool, fn func(*Event) bool) {
+	single := k.readByNode(ctx, reads, previous, fn)
+	k.overlap(len(single), false, func(i int, to ids.Revision) error {
+		r := single[i]
+		if src := k.h.batches; src != nil && (r.KeysOnly || r.Keys != nil) {
+			return src.VersionsOf(ctx, r, k.pl.from, to, previous, fn)
+		}
+		return k.h.versions(previous)(ctx, r.Range, r.Span, k.pl.from, to, r.Index, fn)
+	})
+}
+
 // readByNode reads the ranges of each other node together. It returns those that have to be read one by one.
-func (k *collector) readByNode(ctx context.Context) (single []RangeRead) {
+func (k *collector) readByNode(ctx context.Context, reads []RangeRead, previous bool, fn func(*Event) bool) (single []RangeRead) {
 	src := k.h.batches
 	if src == nil || len(k.pl.ranges) == 1 {
-		return k.pl.ranges
+		return reads
 	}
 	byNode := map[ids.NodeID][]RangeRead{}
-	for _, r := range k.pl.ranges {
+	for _, r := range reads {
 		node := src.HistoryNode(r.Range)
 		byNode[node] = append(byNode[node], r)
 	}
@@ -175,7 +203,7 @@ func (k *collector) readByNode(ctx context.Context) (single []RangeRead) {
 	delete(byNode, 0)
 	nodes := slices.Sorted(maps.Keys(byNode))
 	k.overlap(len(nodes), true, func(i int, to ids.Revision) error {
-		left, err := src.VersionsAt(ctx, nodes[i], byNode[nodes[i]], k.pl.from, to, k.pl.series.previous, k.add)
+		left, err := src.VersionsAt(ctx, nodes[i], byNode[nodes[i]], k.pl.from, to, previous, fn)
 		k.mu.Lock()
 		defer k.mu.Unlock()
 		single = append(single, left...)
@@ -215,7 +243,8 @@ func (k *collector) overlap(n int, slow bool, read func(i int, to ids.Revision) 
 	}
 	var wg sync.WaitGroup
 	// Each helper reserves memory for one page from another node, which is about twice WindowBytes.
-	k.h.startHelpers(&wg, min(passHelpers, n-int(started.Load())-1), budget.CatchUps, 2*k.h.cfg.WindowBytes, all)
+	helpers := min(passHelpers, n-int(started.Load())-1, len(k.pl.ranges)-1)
+	k.h.startHelpers(&wg, helpers, budget.CatchUps, 2*k.h.cfg.WindowBytes, all)
 	all()
 	wg.Wait()
 }
@@ -240,6 +269,8 @@ func (k *collector) add(ev *Event) bool {
 	case k.bytes <= k.cutAt || k.growLocked():
 	case pl.series.wide():
 		k.err = errTooWide
+	case k.trial:
+		k.err = errTooLong
 	default:
 		k.events, k.bytes, pl.to = pl.shorten(k.events, k.limit/2)
 		if k.cutAt = k.limit; k.bytes > k.limit {

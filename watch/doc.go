@@ -35,7 +35,8 @@
 // watchers of its key. Each watcher's stream queues it, and a goroutine of the stream sends it.
 //
 // A new watcher, or one whose client reads too slowly, is not in the fan-in's set. It gets history in
-// windows, which one watcher reads (collect.go) and all of the fan-in share (window.go). The ring keeps what is
+// windows, which one watcher reads (collect.go) and all of the fan-in share (window.go). A long history is first
+// scanned for its keys and revisions, so that each window reads only its own keys (outline.go). The ring keeps what is
 // released meanwhile (ring.go). The watcher takes the rest from the ring and joins, in one step under the fan-in's lock.
 //
 // # Waiting
@@ -78,7 +79,7 @@
 //   - A watcher whose queued events were evicted gets nothing after the gap, not even progress. It continues from history.
 //   - A new event at or below P, which only a range recovery causes, cancels the watchers of its key.
 //   - A cached window serves a watcher only if it covers the watcher's span and begins at or below its position.
-//     A fan-in that has missed events, or may have, drops its windows.
+//     A fan-in that has missed events, or may have, drops its windows and outlines.
 //   - An event without Prev says nothing about its previous version, so that is fetched (previous.go, pages.go).
 //     If that takes too long, the stream's other watchers go first (postpone.go).
 //   - A watcher gets a revision in full, or is canceled before it (response.go, large.go).

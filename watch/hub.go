@@ -80,9 +80,8 @@ const lingers = 5 * time.Second
 
 // The defaults of the Config fields with these names.
 var (
-	streamBytes  = threshold.New("watch.streamBytes", 4<<20, 4000)
-	windowBytes  = threshold.New("watch.windowBytes", 1<<20, 2000)
-	historyBytes = threshold.New("watch.historyBytes", 64<<20, 40000)
+	streamBytes = threshold.New("watch.streamBytes", 4<<20, 4000)
+	windowBytes = threshold.New("watch.windowBytes", 1<<20, 2000)
 )
 
 // New checks the configuration. Nothing runs until Start.
@@ -95,7 +94,7 @@ func New(cfg Config, src Source) (*Hub, error) {
 	cfg.StreamBytes = cmp.Or(max(cfg.StreamBytes, 0), int64(streamBytes.Get()))
 	cfg.FanInBytes = cmp.Or(max(cfg.FanInBytes, 0), max(cfg.MergeBytes, 0), math.MaxInt64)
 	cfg.WindowBytes = cmp.Or(max(cfg.WindowBytes, 0), int64(windowBytes.Get()))
-	cfg.HistoryBytes = cmp.Or(max(cfg.HistoryBytes, 0), int64(historyBytes.Get()))
+	cfg.HistoryBytes = cmp.Or(max(cfg.HistoryBytes, 0), historyBytesFor(cfg.BufferBytes))
 	cfg.CatchUps = cmp.Or(max(cfg.CatchUps, 0), 4)
 	cfg.Workers = cmp.Or(max(cfg.Workers, 0), 4)
 	cfg.Joins = cmp.Or(max(cfg.Joins, 0), 256)

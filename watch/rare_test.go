@@ -65,7 +65,7 @@ func (s oneRevision) Versions(_ context.Context, _ *ids.Descriptor, _ ids.Span, 
 func TestCatchUpOverLargeRevision(t *testing.T) {
 	src := oneRevision{newFake(1), 60000}
 	defer src.close()
-	hub, err := New(Config{}, src)
+	hub, err := New(Config{}, struct{ Source }{src})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -73,7 +73,7 @@ func TestCatchUpOverLargeRevision(t *testing.T) {
 	span := ids.UserSpan([]byte("k"), []byte("l"))
 	begun := time.Now()
 	pl := &plan{series: seriesKey{key: string(span.Start)}, to: 20, ranges: []RangeRead{{Span: span}}}
-	events, err := (&collector{h: hub, pl: pl, limit: 2 * hub.cfg.WindowBytes}).collect(context.Background())
+	events, err := (&collector{h: hub, pl: pl, limit: 2 * hub.cfg.WindowBytes}).collect(context.Background(), &window{}, new(int64(windowMax)))
 	if took := time.Since(begun); err != nil || len(events) != src.n || took > 10*time.Second {
 		t.Errorf("%d of %d events after %v, %v", len(events), src.n, took, err)
 	}

@@ -1,10 +1,6 @@
 package watch
 
-import (
-	"cmp"
-
-	"github.com/pontoon-kv/pontoon/proto/ids"
-)
+import "github.com/pontoon-kv/pontoon/proto/ids"
 
 // replay queues history for a watcher. It fills responses across the ends of windows, so that a client does not see
 // how the history was cached.
@@ -24,8 +20,7 @@ func (c *catchUp) send(win *window, x *content) (more bool) {
 	r := replay{w: c.w, m: m, at: ids.Revision(c.w.pos.Load())}
 	c.forget()
 	for next := win; x != nil; next, x = m.h.cachedWindow(m, c.w, r.at) {
-		win, c.revisions = next, cmp.Or(x.next, c.revisions)
-		if !r.add(x) {
+		if win = next; !r.add(x) {
 			c.pauseWithin(win)
 			return false
 		}

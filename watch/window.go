@@ -3,6 +3,7 @@ package watch
 import (
 	"bytes"
 	"container/list"
+	"math"
 	"slices"
 	"sort"
 	"sync"
@@ -22,6 +23,8 @@ import (
 // which cover the whole fan-in. That may be far more history than they need, so wide reads are paid from a credit
 // that grows with the number of watchers. A wide read that exceeds it is abandoned.
 //
+// History that does not fit one window is outlined first (outline.go).
+//
 // History at or below the frontier does not change, except as described in missed.go.
 
 const (
@@ -33,9 +36,22 @@ const (
 	spareMin, spareFactor = 256 << 10, 6
 )
 
+// lookBackMax is how many revisions before its position a watcher reads for others of its span.
+var lookBackMax = threshold.New("watch.lookBackMax", 1<<14, 4)
+
 // wideCredit is the size of wide reads that one watcher pays for. Reading that much costs about as much as
 // a few calls to another node.
 var wideCredit = threshold.New("watch.wideCredit", 32<<10, 8000)
+
+// historyBytesMin is the least default of Config.HistoryBytes, and the most that is cached for watchers yet to come.
+const historyBytesMin = 64 << 20
+
+var historyBytesMax = threshold.New("watch.historyBytes", math.MaxInt, 40000)
+
+// historyBytesFor returns the default of Config.HistoryBytes. Larger windows have more events in each block that they read.
+func historyBytesFor(bufferBytes int64) int64 {
+	return min(max(bufferBytes, historyBytesMin), int64(historyBytesMax.Get()))
+}
 
 // history is the hub's cache of windows and pages. Its mutex is taken last, and guards all windows and sharing states.
 type history struct {
@@ -59,6 +75,7 @@ type seriesKey struct {
 	key, end string
 	previous bool // events carry their previous versions
 	noDelete bool // deletions are left out, so that a large one does not affect watchers that filter them
+	outlines bool // the windows are outlines of the series without this flag; see outline.go
 }
 
 func (k seriesKey) wide() bool { return k.key == "" }
@@ -72,6 +89,7 @@ type window struct {
 	needed  ids.Revision
 	spare   int64
 	readers atomic.Int32 // number of watchers that have got only a part of it; such a window is evicted last
+	outline *outline     // lists its keys; nil if there is none yet
 
 	listed  bool
 	waiters []*catchUp    // catch-ups that wait while it is being read
@@ -88,7 +106,8 @@ type content struct {
 	byKey  []int32        // if it is wide: the indexes of events, ordered by key
 	large  *largeRevision // the memory of events if they exceed a window; bytes then excludes it
 	bytes  int64
-	next   int64 // revisions that the following window should have
+
+	outline *outline // instead of events, in a series of outlines
 }
 
 func newContent(pl *plan, events []*Event, size int64, large *largeRevision) *content {
@@ -149,6 +168,7 @@ func seriesOf(w *watcher) (own, wide seriesKey) {
 // lookUpLocked returns a window for a watcher that contains the revision after pos, or nil.
 func (h *Hub) lookUpLocked(m *fanIn, w *watcher, pos ids.Revision) *window {
 	own, wide := seriesOf(w)
+	h.outlineLocked(m, own, pos) // stays cached while a slow client takes the window before its next one
 	for _, key := range [...]seriesKey{own, wide} {
 		series := m.sharing.windows[key]
 		if i := after(series, pos); i < len(series) && series[i].from <= pos {
@@ -188,17 +208,18 @@ func (h *Hub) findWindow(c *catchUp, m *fanIn, frontier ids.Revision) (*window, 
 	default:
 		return win, win.content
 	}
-	key, revisions := own, ids.Revision(c.revisions)
-	if s.worthWide(own) {
-		key, revisions = wide, windowMax
+	key, back := own, ids.Revision(lookBackMax.Get())
+	o, end := h.outlineLocked(m, own, pos)
+	if o == nil && s.worthWide(own) {
+		key, back, end = wide, windowMax, frontier
 	}
 	series := s.windows[key]
 	i := after(series, pos)
-	win := &window{m: m, series: key, from: pos, listed: true}
-	if key.wide() || i < len(series) {
+	win := &window{m: m, series: key, from: pos, outline: o, listed: true}
+	if o == nil && (key.wide() || i < len(series)) {
 		// Watchers come from different positions. Reading four times as far back keeps the number of
 		// passes logarithmic, even if each watcher is further behind than the last.
-		win.from = min(pos, max(pos-min(3*(frontier-pos), revisions/2), floor-1, c.lookBack, 1))
+		win.from = min(pos, max(pos-min(3*(frontier-pos), back), floor-1, c.lookBack, 1))
 	}
 	if !key.wide() {
 		win.needed, win.spare = pos, spareFor(series[i:])
@@ -206,7 +227,7 @@ func (h *Hub) findWindow(c *catchUp, m *fanIn, frontier ids.Revision) (*window, 
 	if i > 0 {
 		win.from = max(win.from, series[i-1].to)
 	}
-	if win.to = min(frontier, win.from+revisions); i < len(series) {
+	if win.to = min(frontier, end); i < len(series) {
 		win.to = min(win.to, series[i].from)
 	}
 	if s.windows == nil {
@@ -253,8 +274,8 @@ func (h *Hub) endWindow(win *window, x *content) (waiters []*catchUp) {
 		win.place = hs.lru.PushBack(win)
 		hs.cached += x.bytes
 		x.large.hold()
-		// The rest of the node's memory for catch-ups is for reads in flight.
-		for hs.cached > h.cfg.Memory.Most(budget.CatchUps)/2 && h.evictLocked(false) {
+		// The rest of the memory is for reads in flight, and for windows that clients have yet to finish.
+		for hs.cached > min(historyBytesMin, h.cfg.Memory.Most(budget.CatchUps)/2) && h.evictLocked(false) {
 		}
 	}
 	return waiters

@@ -1,9 +1,11 @@
 package watch
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -20,14 +22,31 @@ func (c *fakeCluster) HistoryNode(d *ids.Descriptor) ids.NodeID {
 	return ids.NodeID(d.ID % 3)
 }
 
+// VersionsOf implements optional.BatchSource. Unless the cluster is quick, it sometimes ignores the hints, as a node of
+// release 0.6 does.
+func (c *fakeCluster) VersionsOf(ctx context.Context, r RangeRead, from, to ids.Revision, _ bool, fn func(*Event) bool) error {
+	if !c.quick && c.n(4) == 0 {
+		r.Keys, r.KeysOnly = nil, false
+	}
+	return c.Versions(ctx, r.Range, r.Span, from, to, r.Index, func(ev *Event) bool {
+		if _, listed := slices.BinarySearchFunc(r.Keys, ev.Key, bytes.Compare); r.Keys != nil && !listed {
+			return true
+		}
+		if r.KeysOnly {
+			return ev.Replaced || fn(&Event{Key: ev.Key, Rev: ev.Rev})
+		}
+		return fn(ev)
+	})
+}
+
 // VersionsAt implements optional.BatchSource. It leaves some reads to the caller.
 func (c *fakeCluster) VersionsAt(
-	ctx context.Context, _ ids.NodeID, reads []RangeRead, from, to ids.Revision, _ bool, fn func(*Event) bool,
+	ctx context.Context, _ ids.NodeID, reads []RangeRead, from, to ids.Revision, previous bool, fn func(*Event) bool,
 ) (left []RangeRead, err error) {
 	for _, r := range reads {
 		if c.n(4) == 0 {
 			left = append(left, r)
-		} else if err := c.Versions(ctx, r.Range, r.Span, from, to, r.Index, fn); err != nil {
+		} else if err := c.VersionsOf(ctx, r, from, to, previous, fn); err != nil {
 			return nil, err
 		}
 	}

@@ -36,11 +36,14 @@ type QuorumSource interface {
 	MayLackQuorum(d *ids.Descriptor) bool
 }
 
-// BatchSource is a watch.Source that can read many ranges of another node with one call.
+// BatchSource is a watch.Source that can read many ranges of another node with one call, and takes the hints of a
+// watch.RangeRead.
 type BatchSource[RangeRead, Event any] interface {
+	// VersionsOf is Versions, or with previous PreviousSource.VersionsWithPrevious.
+	VersionsOf(ctx context.Context, read RangeRead, from, to ids.Revision, previous bool, fn func(*Event) bool) error
 	// HistoryNode returns the node that should serve the history of a range, or 0 if it needs no call.
 	HistoryNode(d *ids.Descriptor) ids.NodeID
-	// VersionsAt is Versions for several ranges of a node. It returns the reads that the node did not serve, for
+	// VersionsAt is VersionsOf for several ranges of a node. It returns the reads that the node did not serve, for
 	// which it has not called fn.
 	VersionsAt(ctx context.Context, node ids.NodeID, reads []RangeRead, from, to ids.Revision, previous bool,
 		fn func(*Event) bool) (left []RangeRead, err error)

@@ -183,7 +183,16 @@ func (f *fakeFeeds) Versions(
 	slices.SortFunc(events, func(a, b *rangegroup.Event) int {
 		return cmp.Or(bytes.Compare(a.Key, b.Key), cmp.Compare(b.Rev, a.Rev))
 	})
-	for _, ev := range events {
+	for i, ev := range events {
+		if _, listed := slices.BinarySearchFunc(p.Keys, ev.Key, bytes.Compare); p.Keys != nil && !listed {
+			continue
+		}
+		if p.KeysOnly {
+			ev = &rangegroup.Event{Key: ev.Key, Rev: ev.Rev}
+		}
+		if oldest := i+1 == len(events) || !bytes.Equal(events[i+1].Key, ev.Key); p.Previous && oldest && ev.Create != ev.Rev {
+			ev.Prev, _ = f.Previous(ctx, p.Range, ev.Key, ev.Rev)
+		}
 		if !fn(ev) {
 			return nil
 		}

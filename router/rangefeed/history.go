@@ -23,7 +23,7 @@ func (s *Source) History(
 	return s.versions(ctx, d, rangegroup.Past{
 		Range: d.ID, Generation: d.Generation, Index: index, Span: span.Intersect(d.Span),
 		From: floor, To: to, Base: true,
-	}, false, fn)
+	}, fn)
 }
 
 // Resolved waits until all versions of a range at or below a revision are final. A replica that has applied

@@ -85,7 +85,7 @@ func (s *Source) VersionsWithPrevious(
 	ctx context.Context, d *ids.Descriptor, span ids.Span, from, to ids.Revision, index uint64,
 	fn func(*watch.Event) bool,
 ) error {
-	return s.versions(ctx, d, pastOf(d, span, from, to, index), true, fn)
+	return s.VersionsOf(ctx, watch.RangeRead{Range: d, Span: span, Index: index}, from, to, true, fn)
 }
 
 // suppliedBytesMax is the response size beyond which no previous versions are added. It is well below the transport's

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"context"
 
-	"github.com/pontoon-kv/pontoon/internal/revision/deleting"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/rangegroup"
@@ -17,78 +16,46 @@ func (s *Source) Versions(
 	ctx context.Context, d *ids.Descriptor, span ids.Span, from, to ids.Revision, index uint64,
 	fn func(*watch.Event) bool,
 ) error {
-	return s.versions(ctx, d, pastOf(d, span, from, to, index), false, fn)
+	return s.VersionsOf(ctx, watch.RangeRead{Range: d, Span: span, Index: index}, from, to, false, fn)
 }
 
-func pastOf(d *ids.Descriptor, span ids.Span, from, to ids.Revision, index uint64) rangegroup.Past {
+// VersionsOf implements optional.BatchSource.
+func (s *Source) VersionsOf(
+	ctx context.Context, r watch.RangeRead, from, to ids.Revision, previous bool, fn func(*watch.Event) bool,
+) error {
+	return s.versions(ctx, r.Range, pastOf(r, from, to, previous), fn)
+}
+
+func pastOf(r watch.RangeRead, from, to ids.Revision, previous bool) rangegroup.Past {
 	return rangegroup.Past{
-		Range: d.ID, Generation: d.Generation, Index: index, Span: span.Intersect(d.Span), From: from, To: to,
+		Range: r.Range.ID, Generation: r.Range.Generation, Index: r.Index, Span: r.Span.Intersect(r.Range.Span),
+		From: from, To: to, Keys: r.Keys, KeysOnly: r.KeysOnly, Previous: previous,
 	}
 }
 
-// versions reads history from a replica: the local one if it can serve, else another node's. previous asks
-// for the previous version of each key's oldest event.
-func (s *Source) versions(
-	ctx context.Context, d *ids.Descriptor, past rangegroup.Past, previous bool, fn func(*watch.Event) bool,
-) error {
+// versions reads history from a replica: the local one if it can serve, else another node's.
+func (s *Source) versions(ctx context.Context, d *ids.Descriptor, past rangegroup.Past, fn func(*watch.Event) bool) error {
 	if past.Span.Empty() {
 		return nil
 	}
 	r := s.client.RouteOf(d)
 	if s.serves(d) && s.reaches(ctx, d.ID, past.Index) {
-		err := s.versionsLocal(ctx, past, previous, fn)
+		local := past
+		local.Previous = past.Previous && !s.client.Disk().Cold()
+		err := s.feeds.Versions(ctx, local, fn)
 		if err == nil || !othersMay(err, d) {
 			s.client.HandleError(err, r, s.self)
 			return err
 		}
 	}
-	return s.versionsRemote(ctx, r, pastToProto(&past, previous), past.Base, fn)
+	return s.versionsRemote(ctx, r, pastToProto(&past), past.Base, fn)
 }
 
-// versionsLocal reads history from the local replica.
-func (s *Source) versionsLocal(ctx context.Context, past rangegroup.Past, previous bool, fn func(*watch.Event) bool) error {
-	if !previous {
-		return s.feeds.Versions(ctx, past, fn)
-	}
-	var held *watch.Event // delayed until the next event shows whether it is its key's oldest
-	more := true
-	err := s.feeds.Versions(ctx, past, func(ev *watch.Event) bool {
-		if held != nil {
-			if !bytes.Equal(held.Key, ev.Key) {
-				held = s.withPrevious(ctx, past.Range, held)
-			}
-			more = fn(held)
-		}
-		held = ev
-		return more
-	})
-	if err == nil && more && held != nil {
-		fn(s.withPrevious(ctx, past.Range, held))
-	}
-	return err
-}
-
-// withPrevious returns an event of a local replica with its previous version, unless that cannot be read cheaply.
-func (s *Source) withPrevious(ctx context.Context, id ids.RangeID, ev *watch.Event) *watch.Event {
-	if !ev.Tombstone && !ev.Replaced && ev.Create == ev.Rev || deleting.Paged(ev.Tombstone, ev.Op) || s.client.Disk().Cold() {
-		return ev
-	}
-	prev, err := s.feeds.Previous(ctx, id, ev.Key, ev.Rev)
-	if err != nil {
-		return ev
-	}
-	out := *ev
-	if out.Prev = prev; prev == nil {
-		out.Prev = &watch.Event{Tombstone: true}
-	}
-	return &out
-}
-
-func pastToProto(past *rangegroup.Past, previous bool) *pontoonpb.FeedVersions {
+func pastToProto(past *rangegroup.Past) *pontoonpb.FeedVersions {
 	return &pontoonpb.FeedVersions{
 		RangeId: uint64(past.Range), Generation: uint64(past.Generation), Index: past.Index,
 		Start: past.Span.Start, End: past.Span.End, From: int64(past.From), To: int64(past.To),
-		Previous: previous, PagesPrevious: previous,
+		Previous: past.Previous, PagesPrevious: past.Previous, Keys: past.Keys, KeysOnly: past.KeysOnly,
 	}
 }
 
@@ -148,7 +115,7 @@ func (s *Source) readPage(
 ) (*pontoonpb.FeedHistory, error) {
 	h := &pontoonpb.FeedHistory{}
 	a.pages = v.PagesPrevious
-	endKey := func() {
+	endKey := func() { // for what the read has not supplied, such as where a page ends within a key
 		if n := len(h.Events); v.Previous && n > 0 && !s.client.Disk().Cold() {
 			a.supply(ctx, h.Events[n-1])
 		}
@@ -160,16 +127,21 @@ func (s *Source) readPage(
 		past := rangegroup.Past{
 			Range: ids.RangeID(v.RangeId), Generation: ids.Generation(v.Generation), Index: v.Index,
 			Span: span, From: ids.Revision(v.From), To: to, Base: base,
+			Keys: v.Keys, KeysOnly: v.KeysOnly, Previous: v.Previous && !s.client.Disk().Cold(),
 		}
 		return s.feeds.Versions(ctx, past, func(ev *rangegroup.Event) bool {
 			if n := len(h.Events); v.Previous && n > 0 && !bytes.Equal(h.Events[n-1].Key, ev.Key) {
 				endKey()
 			}
 			h.More = a.full() && !ev.Replaced
-			if !h.More {
-				h.Events = append(h.Events, a.add(ev))
+			if h.More {
+				return false
 			}
-			return !h.More
+			out := a.add(ev)
+			if h.Events = append(h.Events, out); ev.Prev != nil {
+				a.setPrevious(out, ev.Prev, nil)
+			}
+			return true
 		})
 	}
 	span, err := ids.Span{Start: v.Start, End: v.End}, error(nil)

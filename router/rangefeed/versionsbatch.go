@@ -19,6 +19,9 @@ const (
 	// batchReadsMax and batchKeyBytes bound the request of one batch.
 	batchReadsMax = 1024
 	batchKeyBytes = 1 << 20
+	// listedKeyWeight makes batches with lists of keys short. Each key has an event, so the response is soon full, and
+	// the reads that it leaves out are sent again.
+	listedKeyWeight = 16
 	// batchLag is how long a batch waits, in all, for replicas that have not applied the requested indexes.
 	batchLag = 50 * time.Millisecond
 )
@@ -41,7 +44,7 @@ func (s *Source) HistoryNode(d *ids.Descriptor) ids.NodeID {
 	return 0
 }
 
-// VersionsAt is Versions, or VersionsWithPrevious, for several ranges of another node. It returns the reads that the
+// VersionsAt is VersionsOf for several ranges of another node. It returns the reads that the
 // node did not serve, for which it has not called fn.
 func (s *Source) VersionsAt(
 	ctx context.Context, node ids.NodeID, reads []watch.RangeRead, from, to ids.Revision, previous bool,
@@ -56,9 +59,12 @@ func (s *Source) VersionsAt(
 		var asks []*pontoonpb.FeedVersions
 		for bytes := 0; len(asks) < min(len(reads), batchReadsMax) && bytes < batchKeyBytes; {
 			r := reads[len(asks)]
-			past := pastOf(r.Range, r.Span, from, to, r.Index)
-			asks = append(asks, pastToProto(&past, previous))
+			past := pastOf(r, from, to, previous)
+			asks = append(asks, pastToProto(&past))
 			bytes += len(r.Span.Start) + len(r.Span.End)
+			for _, key := range r.Keys {
+				bytes += listedKeyWeight * len(key)
+			}
 		}
 		pages := s.callBatch(ctx, node, reads[0].Range, asks)
 		if len(pages) == 0 || len(pages) > len(asks) {

@@ -2,6 +2,7 @@ package rangefeed
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -85,6 +86,37 @@ func TestLocalVersionsWithPrevious(t *testing.T) {
 			func(ev *watch.Event) bool { got = append(got, ev); return true })
 		if want := "4<? 3<a1=1 5<a2=2"; err != nil || previousText(got) != want {
 			t.Errorf("got %s, %v; want %s", previousText(got), err, want)
+		}
+	})
+}
+
+// TestHintsReachReplica: the hints of a read apply to a local replica and to another node's, in all pages and in batches.
+func TestHintsReachReplica(t *testing.T) {
+	bubble(t, func(c *fakeCluster) {
+		for i := range 12 {
+			c.nodes[1].Put(t, fmt.Sprint("a", i%6), strings.Repeat("v", answerBytes.Get()/2))
+		}
+		time.Sleep(time.Second)
+		var keys [][]byte
+		for _, key := range []string{"a0", "a2", "a5"} {
+			keys = append(keys, ids.UserKey([]byte(key)))
+		}
+		for want, r := range map[string]watch.RangeRead{"a0+a2+a5+": {Keys: keys}, "a0a1a2a3a4a5": {KeysOnly: true}} {
+			r.Range, r.Span = c.Ranges()[0], ids.UserSpace
+			var got string
+			add := func(ev *watch.Event) bool {
+				if got += string(ids.EtcdKey(ev.Key)); len(ev.Value) > 0 || ev.Prev != nil {
+					got += map[bool]string{true: "+", false: "?"}[len(ev.Value) > 0 && ev.Prev != nil]
+				}
+				return true
+			}
+			from, to := c.Current()-6, c.Current()
+			local := c.nodes[1].feeds.source.VersionsOf(context.Background(), r, from, to, !r.KeysOnly, add)
+			remote := c.nodes[5].feeds.source.VersionsOf(context.Background(), r, from, to, !r.KeysOnly, add)
+			_, batch := c.nodes[5].feeds.source.VersionsAt(context.Background(), 3, []watch.RangeRead{r}, from, to, !r.KeysOnly, add)
+			if err := errors.Join(local, remote, batch); err != nil || got != strings.Repeat(want, 3) {
+				t.Errorf("got %s, %v; want three times %s", got, err, want)
+			}
 		}
 	})
 }
