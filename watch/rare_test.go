@@ -72,7 +72,7 @@ func TestCatchUpOverLargeRevision(t *testing.T) {
 	defer hub.Close()
 	span := ids.UserSpan([]byte("k"), []byte("l"))
 	begun := time.Now()
-	pl := &plan{series: seriesKey{key: string(span.Start)}, to: 20, ranges: []RangeRead{{Span: span}}}
+	pl := &plan{series: seriesKey{key: string(span.Start)}, from: 9, needed: 9, to: 20, ranges: []RangeRead{{Span: span}}}
 	events, err := (&collector{h: hub, pl: pl, limit: 2 * hub.cfg.WindowBytes}).collect(context.Background(), &window{}, new(int64(windowMax)))
 	if took := time.Since(begun); err != nil || len(events) != src.n || took > 10*time.Second {
 		t.Errorf("%d of %d events after %v, %v", len(events), src.n, took, err)
