@@ -9,8 +9,8 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// TestHelp compares the help of every command with a golden file. Scripts rely on commands, flags and
-// defaults.
+// TestHelp compares the help of every command, including former names, with a golden file. Scripts rely on commands,
+// flags and defaults.
 func TestHelp(t *testing.T) {
 	var b strings.Builder
 	var visit func(c *cobra.Command)
@@ -22,7 +22,7 @@ func TestHelp(t *testing.T) {
 		}
 		fmt.Fprintf(&b, "$ pontoon %s\n%s\n", strings.Join(args, " "), out.String())
 		for _, sub := range c.Commands() {
-			if !sub.Hidden && sub.Name() != "completion" && sub.Name() != "help" {
+			if sub.Name() != "completion" && sub.Name() != "help" {
 				visit(sub)
 			}
 		}

@@ -39,11 +39,6 @@ func TestCommandLines(t *testing.T) {
 		{"dev --log-level loud", 2, "--log-level"},
 		{"completion bash", 0, "bash completion"},
 		{"nonsense", 2, "unknown command"},
-		{"rnage list", 2, "(did you mean range?)"},
-		{"status", 2, "(did you mean cluster?)"},
-		{"restore", 2, "(did you mean backup or snapshot?)"},
-		{"rebalance", 2, "(did you mean balance?)"},
-		{"range lst", 2, `unknown command "lst"`},
 		{"range list json", 2, "-o json"},
 	} {
 		var out, errs strings.Builder

@@ -46,7 +46,7 @@ func newSlowCommand() *cobra.Command {
 		Short: "List recent slow requests with a latency breakdown",
 		Long: `List recent requests that took longer than their node's --warning-unary-request-duration, newest first.
 Each request is followed by its phases, with the range and node that accounted for most of the time.`,
-		Example: "  pontoon slow\n  pontoon slow -o wide                 # include client addresses",
+		Example: "  pontoon debug slow\n  pontoon debug slow -o wide           # include client addresses",
 	}, func(ctx context.Context, a *cli.Conn, r *pontoonpb.ActivityRequest) (cli.Answer, error) {
 		resp, err := a.Slow(ctx, r)
 		return newSlowView(a, resp), err
@@ -59,7 +59,7 @@ func newWatchersCommand() *cobra.Command {
 		Short: "List lagging and busy watchers",
 		Long: `List the watchers on all nodes: lagging watchers first, then the busiest. LAG is the age of the oldest
 event that the client has not received yet.`,
-		Example: "  pontoon watchers\n  pontoon watchers --watch",
+		Example: "  pontoon top watchers\n  pontoon top watchers --watch",
 	}, func(ctx context.Context, a *cli.Conn, r *pontoonpb.ActivityRequest) (cli.Answer, error) {
 		resp, err := a.Watchers(ctx, r)
 		return newWatchersView(a, resp), err
@@ -72,7 +72,7 @@ func newTransactionsCommand() *cobra.Command {
 		Short: "List transactions with long-held locks",
 		Long: `List cross-range transactions that have held locks for more than 2s, and how each will be resolved. Other
 writes to the locked keys are blocked until then. The ANCHOR range decides whether the transaction commits.`,
-		Example: "  pontoon transactions",
+		Example: "  pontoon debug transactions",
 	}, func(ctx context.Context, a *cli.Conn, r *pontoonpb.ActivityRequest) (cli.Answer, error) {
 		resp, err := a.Transactions(ctx, r)
 		return newTransactionsView(a, resp), err

@@ -25,10 +25,11 @@ func newBalanceCommand() *cobra.Command {
 		Short: "See what moved and why, and control rebalancing",
 		Long: `The placement service decides where ranges live. It replaces lost replicas, splits large or hot ranges, merges
 small ones, and balances load across nodes. Each task has its own scheduler, which can be paused.`,
-		Example: `  pontoon balance plan
+		Example: `  pontoon balance plan                 # what moved in the last hour and day
   pontoon balance pause replicas
   pontoon balance settings splitBytes=128MiB`,
-	}, newBalancePlanCommand(), newBalancePauseCommand(), newBalanceResumeCommand(), newBalanceSettingsCommand())
+	}, newBalancePlanCommand(), newBalancePauseCommand(), newBalanceResumeCommand(), newBalanceSettingsCommand(),
+		newSimulateCommand())
 }
 
 func newBalancePlanCommand() *cobra.Command {

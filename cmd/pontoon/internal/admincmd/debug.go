@@ -27,8 +27,8 @@ import (
 func newDebugCommand() *cobra.Command {
 	return cli.NewNoun(&cobra.Command{
 		Use:   "debug",
-		Short: "Collect diagnostics for a bug report",
-	}, newDebugBundleCommand())
+		Short: "Diagnose slow requests, locks and memory use, or report a bug",
+	}, newSlowCommand(), newTransactionsCommand(), newMemoryCommand(), newDebugBundleCommand())
 }
 
 // bundleOptions say what a bundle has, and where it goes.

@@ -24,7 +24,7 @@ import (
 // heatKinds are the values of --by, in the order of pontoonpb.HeatKind.
 var heatKinds = []string{"writes", "reads", "bytes", "events"}
 
-func newHeatCommand() *cobra.Command {
+func newTopPrefixesCommand() *cobra.Command {
 	var (
 		o          cli.ViewOptions
 		since      time.Duration
@@ -32,11 +32,11 @@ func newHeatCommand() *cobra.Command {
 		most       int
 	)
 	cmd := &cobra.Command{
-		Use:   "heat",
+		Use:   "prefixes",
 		Short: "List the busiest key prefixes over recent hours or days",
-		Example: `  pontoon heat
-  pontoon heat --since 24h --by reads --prefix /registry/
-  pontoon heat --by events                    # events sent to watchers`,
+		Example: `  pontoon top prefixes
+  pontoon top prefixes --since 24h --by reads --prefix /registry/
+  pontoon top prefixes --by events            # events sent to watchers`,
 		Args:              cli.NoArgs,
 		ValidArgsFunction: cli.NoFile,
 		RunE: func(cmd *cobra.Command, _ []string) error {

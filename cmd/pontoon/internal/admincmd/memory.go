@@ -20,9 +20,9 @@ func newMemoryCommand() *cobra.Command {
 		Short: "Show request memory usage by node",
 		Long: `Show how much of each node's --memory-limit is in use by each request class, which list requests hold or
 are waiting for the most memory, and which clients have unread responses.`,
-		Example: `  pontoon memory
-  pontoon memory --watch
-  pontoon memory -o wide               # include idle request classes`,
+		Example: `  pontoon debug memory
+  pontoon debug memory --watch
+  pontoon debug memory -o wide         # include idle request classes`,
 		Args:              cli.NoArgs,
 		ValidArgsFunction: cli.NoFile,
 		RunE: func(cmd *cobra.Command, _ []string) error {

@@ -25,12 +25,13 @@ func newRangeCommand() *cobra.Command {
 
 RANGE is a range ID or any key in the range. Quote a key that looks like an ID: '"42"'.`,
 		Example: `  pontoon range list
-  pontoon range show 3
-  pontoon range show /registry/pods/default/web`,
-	}, newRangeListCommand(), takesKeys(newRangeShowCommand()), newRangeHotCommand(), takesKeys(newRangeExplainCommand()),
+  pontoon range show /registry/pods/default/web
+  pontoon top ranges                   # the busiest first
+  pontoon range split --range 3        # split a hot or large range`,
+	}, newRangeListCommand(), takesKeys(newRangeShowCommand()), takesKeys(newRangeExplainCommand()),
 		takesKeys(newRangeSplitCommand()), takesKeys(newRangeMergeCommand()), takesKeys(newRangeMoveCommand()),
 		takesKeys(newRangeTransferCommand()), newRangePresplitCommand(), newRangeScatterCommand(),
-		newRangeCheckCommand(), newRangeRecoverCommand())
+		newRangeCheckCommand(), newRangeRecoverCommand(), cli.FormerName("hot", "top ranges", newTopRangesCommand()))
 }
 
 func newRangeListCommand() *cobra.Command {

@@ -16,18 +16,20 @@ import (
 	"github.com/spf13/cobra"
 )
 
-func newRangeHotCommand() *cobra.Command {
+func newTopRangesCommand() *cobra.Command {
 	var (
 		o    cli.ViewOptions
 		over time.Duration
 		most int
 	)
 	cmd := &cobra.Command{
-		Use:   "hot",
+		Use:   "ranges",
 		Short: "List the ranges with the most requests per second",
-		Example: `  pontoon range hot
-  pontoon range hot --watch --limit 5
-  pontoon range hot --over 10s         # average over 10 seconds`,
+		Long: `List the ranges with the most requests per second. To relieve one, run pontoon range split --range ID.
+pontoon range explain ID says why it has not been split automatically.`,
+		Example: `  pontoon top ranges
+  pontoon top ranges --watch --limit 5
+  pontoon top ranges --over 10s         # average over 10 seconds`,
 		Args:              cli.NoArgs,
 		ValidArgsFunction: cli.NoFile,
 		RunE: func(cmd *cobra.Command, _ []string) error {

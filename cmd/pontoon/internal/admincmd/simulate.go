@@ -30,10 +30,10 @@ scenario. The exit code is 1 if an expectation is not met.
 
 With --live, the simulation starts from the nodes, ranges, settings and rules of a running cluster, and an optional
 file adds rules and events. The cluster is not changed.`,
-		Example: `  pontoon simulate                           # list the built-in scenarios
-  pontoon simulate half-empty
-  pontoon simulate ./my-cluster.yaml -o json
-  pontoon simulate --live rules.yaml`,
+		Example: `  pontoon balance simulate                   # list the built-in scenarios
+  pontoon balance simulate half-empty
+  pontoon balance simulate ./my-cluster.yaml -o json
+  pontoon balance simulate --live rules.yaml`,
 		Args: cobra.MaximumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if output != "table" && output != "json" {

@@ -25,7 +25,7 @@ func newTopCommand() *cobra.Command {
 	)
 	cmd := &cobra.Command{
 		Use:   "top",
-		Short: "Show a live view of cluster health and load",
+		Short: "Show the busiest ranges, prefixes, nodes and clients",
 		Long: `Show a live view of cluster health and the busiest ranges, prefixes, nodes, clients, watchers or users.
 
   1 to 6     switch to ranges, prefixes, nodes, clients, watchers, users
@@ -33,9 +33,9 @@ func newTopCommand() *cobra.Command {
   p          show problems and upcoming automatic actions
   q          quit
 
-"/app/ a…c" means the keys under /app/ from a to c. If the output is not a terminal, top prints once and exits.`,
-		Example:           "  pontoon top\n  pontoon top --by users\n  pontoon top --by ranges | head -20",
-		Args:              cli.NoArgs,
+With a subcommand, or if the output is not a terminal, top prints once and exits.`,
+		Example:           "  pontoon top\n  pontoon top ranges\n  pontoon top prefixes --since 24h",
+		Args:              cli.OnlySubcommands,
 		ValidArgsFunction: cli.NoFile,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			s := topScreen{view: slices.Index(topNames(), by)}
@@ -58,6 +58,28 @@ func newTopCommand() *cobra.Command {
 	cmd.Flags().StringVar(&by, "by", topViews[0].name, "initial view: "+strings.Join(topNames(), ", "))
 	cmd.Flags().DurationVar(&every, "every", cli.WatchEvery, "refresh interval")
 	cli.Complete(cmd, "by", topNames()...)
+	cmd.AddCommand(newTopRangesCommand(), newTopPrefixesCommand(), newWatchersCommand(),
+		newTopViewCommand("nodes", "List the nodes with the most requests per second"),
+		newTopViewCommand("clients", "List the clients with the most watch events and unread responses"),
+		newTopViewCommand("users", "List the users and tenants that cause the most load"))
+	return cmd
+}
+
+// newTopViewCommand returns a command that prints one of the live views once.
+func newTopViewCommand(name, short string) *cobra.Command {
+	var o cli.ConnOptions
+	cmd := &cobra.Command{
+		Use:               name,
+		Short:             short,
+		Args:              cli.NoArgs,
+		ValidArgsFunction: cli.NoFile,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			return o.WithConn(cmd.Context(), func(ctx context.Context, a *cli.Conn) error {
+				return printTop(ctx, a, &topScreen{view: slices.Index(topNames(), name)}, cmd.OutOrStdout())
+			})
+		},
+	}
+	o.Register(cmd.Flags())
 	return cmd
 }
 

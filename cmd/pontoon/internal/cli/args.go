@@ -11,15 +11,18 @@ import (
 // NewNoun completes a command that only groups other commands.
 func NewNoun(cmd *cobra.Command, verbs ...*cobra.Command) *cobra.Command {
 	cmd.FParseErrWhitelist.UnknownFlags = true // the error is the unknown command before these flags
-	cmd.Args = func(cmd *cobra.Command, args []string) error {
-		if len(args) == 0 {
-			return nil
-		}
-		return &UsageError{fmt.Errorf("%s: unknown command %q; see %s --help", cmd.CommandPath(), args[0], cmd.CommandPath())}
-	}
+	cmd.Args = OnlySubcommands
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error { return cmd.Help() }
 	cmd.AddCommand(verbs...)
 	return cmd
+}
+
+// OnlySubcommands takes any argument for an unknown subcommand.
+func OnlySubcommands(cmd *cobra.Command, args []string) error {
+	if len(args) == 0 {
+		return nil
+	}
+	return UnknownCommand(cmd, args)
 }
 
 // NoArgs accepts no arguments. Its error explains a format without a flag.
@@ -28,13 +31,13 @@ func NoArgs(cmd *cobra.Command, args []string) error {
 	case len(args) == 0:
 		return nil
 	case slices.Contains(Formats, args[0]):
-		return &UsageError{fmt.Errorf("%s takes no arguments; to set the output format, use -o %s", cmd.CommandPath(), args[0])}
+		return &UsageError{fmt.Errorf("%s takes no arguments; to set the output format, use -o %s", pathOf(cmd), args[0])}
 	}
 	if cmd.Flags().Changed("watch") {
 		const text = "invalid -w %q: expected an interval such as 5s, or an output format (%s)"
 		return &UsageError{fmt.Errorf(text, args[0], strings.Join(Formats, ", "))}
 	}
-	return &UsageError{fmt.Errorf("%s takes no arguments, but got %q", cmd.CommandPath(), args[0])}
+	return &UsageError{fmt.Errorf("%s takes no arguments, but got %q", pathOf(cmd), args[0])}
 }
 
 // OneArg accepts exactly one argument. what names it in the error.

@@ -225,27 +225,3 @@ func commandFirst(args []string) []string {
 	}
 	return slices.Concat(fs.Args()[:1], moved, fs.Args()[1:])
 }
-
-// otherwise says which command of ours does what one of etcdctl does. For the others there is none.
-var otherwise = map[string]string{
-	"member": "pontoon node list", "endpoint": "pontoon cluster status",
-	"alarm": "pontoon cluster status", "move-leader": "pontoon range transfer-leader",
-	"get": "", "put": "", "del": "", "txn": "", "watch": "", "lease": "", "lock": "", "elect": "", "auth": "",
-	"user": "", "role": "", "check": "", "compaction": "", "defrag": "", "make-mirror": "",
-}
-
-// hintFor completes the error about an unknown command if etcdctl has it.
-func hintFor(args []string) string {
-	i := slices.IndexFunc(args, func(a string) bool { return !strings.HasPrefix(a, "-") })
-	if i < 0 {
-		return ""
-	}
-	ours, ok := otherwise[args[i]]
-	switch {
-	case !ok:
-		return "; see pontoon --help"
-	case ours == "":
-		return fmt.Sprintf("; etcdctl %s works with this cluster", args[i])
-	}
-	return fmt.Sprintf("; use %s, or etcdctl %s", ours, args[i])
-}

@@ -2,6 +2,7 @@ package cli
 
 import (
 	"slices"
+	"strings"
 
 	"github.com/spf13/cobra"
 )
@@ -12,37 +13,13 @@ var commandGroups = []struct {
 	commands  []string
 }{
 	{"server", "Server Commands:", []string{"dev", "server"}},
-	{"manage", "Cluster Management Commands:", []string{
-		"balance", "cluster", "job", "leases", "namespace", "node", "quota", "range", "rule", "tenant",
-	}},
+	{"manage", "Cluster Management Commands:", []string{"balance", "cluster", "job", "node", "quota", "range", "rule", "tenant"}},
 	{"backup", "Backup and Migration Commands:", []string{"adopt", "backup", "import", "salvage", "snapshot"}},
-	{"monitor", "Monitoring Commands:", []string{"audit", "console", "heat", "top"}},
-	{"debug", "Troubleshooting Commands:", []string{"debug", "memory", "simulate", "slow", "transactions", "watchers"}},
+	{"monitor", "Monitoring Commands:", []string{"audit", "console", "debug", "top"}},
 }
 
-// suggestFor maps a command to the words that users of similar tools type for it.
-var suggestFor = map[string][]string{
-	"backup":   {"restore", "pitr"},
-	"balance":  {"rebalance", "scheduler", "placement"},
-	"cluster":  {"status", "health", "events", "settings", "upgrade"},
-	"console":  {"ui", "dashboard"},
-	"debug":    {"bundle", "diagnose"},
-	"dev":      {"demo"},
-	"heat":     {"hotspots"},
-	"import":   {"migrate"},
-	"node":     {"drain", "undrain", "cordon", "uncordon", "decommission"},
-	"quota":    {"limit", "ratelimit"},
-	"range":    {"split", "merge", "recover", "shard", "region"},
-	"rule":     {"zone", "constraint"},
-	"server":   {"start", "run"},
-	"snapshot": {"restore", "save"},
-}
-
-// groupCommands assigns the top-level commands their help sections and suggestions.
+// groupCommands assigns the top-level commands their help sections.
 func groupCommands(root *cobra.Command) {
-	for _, c := range root.Commands() {
-		c.SuggestFor = suggestFor[c.Name()]
-	}
 	for _, g := range commandGroups {
 		root.AddGroup(&cobra.Group{ID: g.id, Title: g.title})
 		for _, c := range root.Commands() {
@@ -51,4 +28,25 @@ func groupCommands(root *cobra.Command) {
 			}
 		}
 	}
+}
+
+// movedTo is the annotation of a former name. Its value is the current path, without "pontoon".
+const movedTo = "moved-to"
+
+// FormerName makes a second instance of the command at the path current run under the name that it had in an earlier
+// release. The help does not list it.
+func FormerName(name, current string, cmd *cobra.Command) *cobra.Command {
+	cmd.Use = name + strings.TrimPrefix(cmd.Use, cmd.Name())
+	cmd.Long = "This is the former name of pontoon " + current + "."
+	cmd.Hidden, cmd.Annotations = true, map[string]string{movedTo: current}
+	return cmd
+}
+
+// CurrentName returns the path of the command that cmd is a former name of, or "".
+func CurrentName(cmd *cobra.Command) string { return cmd.Annotations[movedTo] }
+
+// pathOf returns the path of a command without "pontoon".
+func pathOf(cmd *cobra.Command) string {
+	_, path, _ := strings.Cut(cmd.CommandPath(), " ")
+	return path
 }

@@ -25,7 +25,8 @@ replicated by its own Raft group. etcd clients (etcdctl, clientv3, kube-apiserve
 		Example: `  pontoon dev                        # start a local three-node cluster
   pontoon server --name n1 …         # run a node, with etcd's flags
   pontoon cluster status             # check cluster health
-  pontoon range list                 # list ranges`,
+  pontoon top ranges                 # find the busiest ranges
+  pontoon balance plan               # see what moved, and why`,
 		SilenceUsage:  true,
 		SilenceErrors: true,
 	}
@@ -35,17 +36,6 @@ replicated by its own Raft group. etcd clients (etcdctl, clientv3, kube-apiserve
 	groupCommands(root)
 	useDecimalFlags(root)
 	return root
-}
-
-// withSuggestions turns cobra's list of similar commands, which OneLine has flattened, into a question.
-func withSuggestions(text string) string {
-	text, names, ok := strings.Cut(text, "; Did you mean this?; ")
-	if !ok {
-		return text
-	}
-	// cobra lists a command twice if it is both similar and suggested.
-	unique := slices.Compact(strings.Split(names, "; "))
-	return fmt.Sprintf("%s (did you mean %s?)", text, strings.Join(unique, " or "))
 }
 
 // Run executes a command line, prints its error, and returns the exit code.
@@ -58,11 +48,14 @@ func Run(root *cobra.Command, args []string, stdin io.Reader, stdout, stderr io.
 	root.SetOut(stdout)
 	root.SetErr(stderr)
 	if err := root.ExecuteContext(ctx); err != nil {
-		text := OneLine(err)
-		if strings.HasPrefix(text, "unknown command ") {
-			text = withSuggestions(text) + hintFor(args)
+		// cobra has no error type for an unknown top-level command.
+		words := slices.DeleteFunc(slices.Clone(args), func(arg string) bool { return strings.HasPrefix(arg, "-") })
+		for i, word := range words {
+			if strings.HasPrefix(err.Error(), fmt.Sprintf("unknown command %q for %q", word, root.Name())) {
+				err = UnknownCommand(root, words[i:])
+			}
 		}
-		fmt.Fprintf(root.ErrOrStderr(), "pontoon: %s\n", text)
+		fmt.Fprintf(root.ErrOrStderr(), "pontoon: %s\n", OneLine(err))
 		if queued, ok := root.ErrOrStderr().(*logqueue.Output); ok {
 			_ = queued.Sync() // there is nowhere else to report to
 		}
@@ -75,7 +68,7 @@ func Run(root *cobra.Command, args []string, stdin io.Reader, stdout, stderr io.
 			return 2
 		case errors.As(err, &exit):
 			return exit.Code
-		case strings.HasPrefix(err.Error(), "unknown command "): // cobra has no error type for this
+		case strings.HasPrefix(err.Error(), "unknown command "): // from cobra's own commands
 			return 2
 		}
 		return 1
