@@ -40,7 +40,7 @@ func (rt *Router) newAdmin(deps Deps) *admin.Service {
 		Placement: rt.placement, Tokens: deps.Tokens, Watch: deps.Watch, Audit: rt.audit, Memory: rt.memory,
 		Heat: deps.Heat, Wall: deps.Wall, Locks: deps.Locks, Process: deps.Process, SpanBytes: spanBytes,
 		Header: rt.header, ClusterError: rt.clusterError, FullNodes: rt.fullNodes,
-		PieceBytes: rt.cfg.FirstReadBytes, Usage: &rt.pace.users, Quotas: deps.Quotas,
+		PieceBytes: rt.cfg.FirstReadBytes, Usage: &rt.pace.users, Quotas: deps.Quotas, Splits: deps.Splits,
 		Clients: func() []*pontoonpb.MemoryClient {
 			if u := rt.unsent.Load(); u != nil {
 				return u.Clients()

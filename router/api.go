@@ -19,6 +19,7 @@ import (
 	"github.com/pontoon-kv/pontoon/rangegroup"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
 	"github.com/pontoon-kv/pontoon/router/guard"
+	"github.com/pontoon-kv/pontoon/router/internal/admin"
 	"github.com/pontoon-kv/pontoon/router/rangeclient"
 	"github.com/pontoon-kv/pontoon/watch"
 	"github.com/prometheus/client_golang/prometheus"
@@ -176,6 +177,7 @@ type Deps struct {
 	Tokens    gate.TokenStore   // nil: no setting takes a fencing token
 	Quotas    *quota.Table      // nil: there are none
 	Tenants   *tenancy.Node     // nil: Auth has no tenants
+	Splits    admin.Splits      // nil: this node proposes no split keys
 	Throttle  *throttle.Gate    // nil: writes do not wait for disks
 	Heat      *heat.Ring        // nil: this node cannot tell which keys were busy
 	Wall      *walltime.Clock   // nil: the machine's clock

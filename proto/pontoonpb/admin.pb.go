@@ -696,12 +696,15 @@ func (x *AuditResponse) GetLevel() string {
 }
 
 type RangeSplitRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Key           []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"` // where the new range begins
-	Preview       bool                   `protobuf:"varint,2,opt,name=preview,proto3" json:"preview,omitempty"`
-	Lease         int64                  `protobuf:"varint,3,opt,name=lease,proto3" json:"lease,omitempty"`                                // instead of key: the first lease ID of the new range
-	Temporary     bool                   `protobuf:"varint,4,opt,name=temporary,proto3" json:"temporary,omitempty"`                        // placement may merge the ranges again
-	KeepSeconds   int64                  `protobuf:"varint,5,opt,name=keep_seconds,json=keepSeconds,proto3" json:"keep_seconds,omitempty"` // key is also a prefix, whose ranges are not merged for so long
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	Key         []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"` // where the new range begins
+	Preview     bool                   `protobuf:"varint,2,opt,name=preview,proto3" json:"preview,omitempty"`
+	Lease       int64                  `protobuf:"varint,3,opt,name=lease,proto3" json:"lease,omitempty"`                                // instead of key: the first lease ID of the new range
+	Temporary   bool                   `protobuf:"varint,4,opt,name=temporary,proto3" json:"temporary,omitempty"`                        // placement may merge the ranges again
+	KeepSeconds int64                  `protobuf:"varint,5,opt,name=keep_seconds,json=keepSeconds,proto3" json:"keep_seconds,omitempty"` // key is also a prefix, whose ranges are not merged for so long
+	// With preview, instead of key: the cluster chooses where to split this range, by load or else by size. The key is the
+	// start of the second range in RangeChangeResponse.after.
+	RangeId       uint64 `protobuf:"varint,6,opt,name=range_id,json=rangeId,proto3" json:"range_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -767,6 +770,13 @@ func (x *RangeSplitRequest) GetTemporary() bool {
 func (x *RangeSplitRequest) GetKeepSeconds() int64 {
 	if x != nil {
 		return x.KeepSeconds
+	}
+	return 0
+}
+
+func (x *RangeSplitRequest) GetRangeId() uint64 {
+	if x != nil {
+		return x.RangeId
 	}
 	return 0
 }
@@ -2019,19 +2029,20 @@ type NodeStatusRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Ranges        []uint64               `protobuf:"varint,1,rep,packed,name=ranges,proto3" json:"ranges,omitempty"` // empty: all replicas on the node
 	CountKeys     bool                   `protobuf:"varint,2,opt,name=count_keys,json=countKeys,proto3" json:"count_keys,omitempty"`
-	Hash          *HashQuery             `protobuf:"bytes,3,opt,name=hash,proto3" json:"hash,omitempty"`                                 // then nothing else is asked for
-	Audit         *AuditRequest          `protobuf:"bytes,4,opt,name=audit,proto3" json:"audit,omitempty"`                               // then nothing else is asked for
-	Memory        bool                   `protobuf:"varint,5,opt,name=memory,proto3" json:"memory,omitempty"`                            // then nothing else is asked for
-	Heat          *HeatRequest           `protobuf:"bytes,6,opt,name=heat,proto3" json:"heat,omitempty"`                                 // then nothing else is asked for
-	Slow          *ActivityRequest       `protobuf:"bytes,7,opt,name=slow,proto3" json:"slow,omitempty"`                                 // then nothing else is asked for
-	Watchers      *ActivityRequest       `protobuf:"bytes,8,opt,name=watchers,proto3" json:"watchers,omitempty"`                         // then nothing else is asked for
-	Transactions  *ActivityRequest       `protobuf:"bytes,9,opt,name=transactions,proto3" json:"transactions,omitempty"`                 // then nothing else is asked for
-	Sizes         *SpanSizes             `protobuf:"bytes,20,opt,name=sizes,proto3" json:"sizes,omitempty"`                              // then nothing else is asked for
-	Log           *NodeLogRequest        `protobuf:"bytes,10,opt,name=log,proto3" json:"log,omitempty"`                                  // then nothing else is asked for
-	Debug         *NodeDebugRequest      `protobuf:"bytes,11,opt,name=debug,proto3" json:"debug,omitempty"`                              // then nothing else is asked for
-	Collect       int64                  `protobuf:"varint,21,opt,name=collect,proto3" json:"collect,omitempty"`                         // remove the history below this floor; refused: some is left. Nothing else is asked for
-	OldestRead    bool                   `protobuf:"varint,30,opt,name=oldest_read,json=oldestRead,proto3" json:"oldest_read,omitempty"` // then nothing else is asked for
-	Users         *ActivityRequest       `protobuf:"bytes,31,opt,name=users,proto3" json:"users,omitempty"`                              // then nothing else is asked for
+	Hash          *HashQuery             `protobuf:"bytes,3,opt,name=hash,proto3" json:"hash,omitempty"`                                       // then nothing else is asked for
+	Audit         *AuditRequest          `protobuf:"bytes,4,opt,name=audit,proto3" json:"audit,omitempty"`                                     // then nothing else is asked for
+	Memory        bool                   `protobuf:"varint,5,opt,name=memory,proto3" json:"memory,omitempty"`                                  // then nothing else is asked for
+	Heat          *HeatRequest           `protobuf:"bytes,6,opt,name=heat,proto3" json:"heat,omitempty"`                                       // then nothing else is asked for
+	Slow          *ActivityRequest       `protobuf:"bytes,7,opt,name=slow,proto3" json:"slow,omitempty"`                                       // then nothing else is asked for
+	Watchers      *ActivityRequest       `protobuf:"bytes,8,opt,name=watchers,proto3" json:"watchers,omitempty"`                               // then nothing else is asked for
+	Transactions  *ActivityRequest       `protobuf:"bytes,9,opt,name=transactions,proto3" json:"transactions,omitempty"`                       // then nothing else is asked for
+	Sizes         *SpanSizes             `protobuf:"bytes,20,opt,name=sizes,proto3" json:"sizes,omitempty"`                                    // then nothing else is asked for
+	Log           *NodeLogRequest        `protobuf:"bytes,10,opt,name=log,proto3" json:"log,omitempty"`                                        // then nothing else is asked for
+	Debug         *NodeDebugRequest      `protobuf:"bytes,11,opt,name=debug,proto3" json:"debug,omitempty"`                                    // then nothing else is asked for
+	Collect       int64                  `protobuf:"varint,21,opt,name=collect,proto3" json:"collect,omitempty"`                               // remove the history below this floor; refused: some is left. Nothing else is asked for
+	OldestRead    bool                   `protobuf:"varint,30,opt,name=oldest_read,json=oldestRead,proto3" json:"oldest_read,omitempty"`       // then nothing else is asked for
+	Users         *ActivityRequest       `protobuf:"bytes,31,opt,name=users,proto3" json:"users,omitempty"`                                    // then nothing else is asked for
+	ProposeSplit  bool                   `protobuf:"varint,40,opt,name=propose_split,json=proposeSplit,proto3" json:"propose_split,omitempty"` // of the one range in ranges; then nothing else is asked for
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2171,6 +2182,13 @@ func (x *NodeStatusRequest) GetUsers() *ActivityRequest {
 	return nil
 }
 
+func (x *NodeStatusRequest) GetProposeSplit() bool {
+	if x != nil {
+		return x.ProposeSplit
+	}
+	return false
+}
+
 // HashQuery asks for the hash that a replica took at an index, or has the replica serve nothing any more.
 type HashQuery struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -2266,6 +2284,7 @@ type NodeStatusResponse struct {
 	Refused       string                 `protobuf:"bytes,13,opt,name=refused,proto3" json:"refused,omitempty"`                          // why the node does not do what log or debug asks for
 	OldestRead    int64                  `protobuf:"varint,30,opt,name=oldest_read,json=oldestRead,proto3" json:"oldest_read,omitempty"` // the least revision that a stream or watcher of the node still reads; 0: unknown
 	Users         *UserUsageResponse     `protobuf:"bytes,31,opt,name=users,proto3" json:"users,omitempty"`
+	Split         *SplitProposal         `protobuf:"bytes,40,opt,name=split,proto3" json:"split,omitempty"` // 0.6.0 never sends it
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2412,6 +2431,82 @@ func (x *NodeStatusResponse) GetUsers() *UserUsageResponse {
 	return nil
 }
 
+func (x *NodeStatusResponse) GetSplit() *SplitProposal {
+	if x != nil {
+		return x.Split
+	}
+	return nil
+}
+
+// SplitProposal is where one replica would split its range. The keys are addressed.
+type SplitProposal struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Requests      float64                `protobuf:"fixed64,1,opt,name=requests,proto3" json:"requests,omitempty"` // per second, that the replica served while it sampled them
+	ByLoad        []byte                 `protobuf:"bytes,2,opt,name=by_load,json=byLoad,proto3" json:"by_load,omitempty"`
+	Obstacle      string                 `protobuf:"bytes,3,opt,name=obstacle,proto3" json:"obstacle,omitempty"`           // why by_load is empty
+	BySize        []byte                 `protobuf:"bytes,4,opt,name=by_size,json=bySize,proto3" json:"by_size,omitempty"` // only from the leader; empty if the range has fewer than two keys
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SplitProposal) Reset() {
+	*x = SplitProposal{}
+	mi := &file_admin_proto_msgTypes[30]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SplitProposal) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SplitProposal) ProtoMessage() {}
+
+func (x *SplitProposal) ProtoReflect() protoreflect.Message {
+	mi := &file_admin_proto_msgTypes[30]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SplitProposal.ProtoReflect.Descriptor instead.
+func (*SplitProposal) Descriptor() ([]byte, []int) {
+	return file_admin_proto_rawDescGZIP(), []int{30}
+}
+
+func (x *SplitProposal) GetRequests() float64 {
+	if x != nil {
+		return x.Requests
+	}
+	return 0
+}
+
+func (x *SplitProposal) GetByLoad() []byte {
+	if x != nil {
+		return x.ByLoad
+	}
+	return nil
+}
+
+func (x *SplitProposal) GetObstacle() string {
+	if x != nil {
+		return x.Obstacle
+	}
+	return ""
+}
+
+func (x *SplitProposal) GetBySize() []byte {
+	if x != nil {
+		return x.BySize
+	}
+	return nil
+}
+
 // SpanSizes has spans of addressed keys. The answer has what each takes on the node's disk, about.
 type SpanSizes struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -2424,7 +2519,7 @@ type SpanSizes struct {
 
 func (x *SpanSizes) Reset() {
 	*x = SpanSizes{}
-	mi := &file_admin_proto_msgTypes[30]
+	mi := &file_admin_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2436,7 +2531,7 @@ func (x *SpanSizes) String() string {
 func (*SpanSizes) ProtoMessage() {}
 
 func (x *SpanSizes) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[30]
+	mi := &file_admin_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2449,7 +2544,7 @@ func (x *SpanSizes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SpanSizes.ProtoReflect.Descriptor instead.
 func (*SpanSizes) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{30}
+	return file_admin_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *SpanSizes) GetStarts() [][]byte {
@@ -2487,7 +2582,7 @@ type SnapshotSaveRequest struct {
 
 func (x *SnapshotSaveRequest) Reset() {
 	*x = SnapshotSaveRequest{}
-	mi := &file_admin_proto_msgTypes[31]
+	mi := &file_admin_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2499,7 +2594,7 @@ func (x *SnapshotSaveRequest) String() string {
 func (*SnapshotSaveRequest) ProtoMessage() {}
 
 func (x *SnapshotSaveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[31]
+	mi := &file_admin_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2512,7 +2607,7 @@ func (x *SnapshotSaveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotSaveRequest.ProtoReflect.Descriptor instead.
 func (*SnapshotSaveRequest) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{31}
+	return file_admin_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *SnapshotSaveRequest) GetResume() uint64 {
@@ -2572,7 +2667,7 @@ type SnapshotSaveResponse struct {
 
 func (x *SnapshotSaveResponse) Reset() {
 	*x = SnapshotSaveResponse{}
-	mi := &file_admin_proto_msgTypes[32]
+	mi := &file_admin_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2584,7 +2679,7 @@ func (x *SnapshotSaveResponse) String() string {
 func (*SnapshotSaveResponse) ProtoMessage() {}
 
 func (x *SnapshotSaveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[32]
+	mi := &file_admin_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2597,7 +2692,7 @@ func (x *SnapshotSaveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotSaveResponse.ProtoReflect.Descriptor instead.
 func (*SnapshotSaveResponse) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{32}
+	return file_admin_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *SnapshotSaveResponse) GetReadBytes() int64 {
@@ -2654,7 +2749,7 @@ type SnapshotContents struct {
 
 func (x *SnapshotContents) Reset() {
 	*x = SnapshotContents{}
-	mi := &file_admin_proto_msgTypes[33]
+	mi := &file_admin_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2666,7 +2761,7 @@ func (x *SnapshotContents) String() string {
 func (*SnapshotContents) ProtoMessage() {}
 
 func (x *SnapshotContents) ProtoReflect() protoreflect.Message {
-	mi := &file_admin_proto_msgTypes[33]
+	mi := &file_admin_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2679,7 +2774,7 @@ func (x *SnapshotContents) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotContents.ProtoReflect.Descriptor instead.
 func (*SnapshotContents) Descriptor() ([]byte, []int) {
-	return file_admin_proto_rawDescGZIP(), []int{33}
+	return file_admin_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *SnapshotContents) GetKeys() int64 {
@@ -2757,13 +2852,14 @@ const file_admin_proto_rawDesc = "" +
 	"\x05lines\x18\x01 \x03(\fR\x05lines\x12\x12\n" +
 	"\x04more\x18\x02 \x01(\bR\x04more\x12\x16\n" +
 	"\x06errors\x18\x03 \x03(\tR\x06errors\x12\x14\n" +
-	"\x05level\x18\x04 \x01(\tR\x05level\"\x96\x01\n" +
+	"\x05level\x18\x04 \x01(\tR\x05level\"\xb1\x01\n" +
 	"\x11RangeSplitRequest\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x18\n" +
 	"\apreview\x18\x02 \x01(\bR\apreview\x12\x14\n" +
 	"\x05lease\x18\x03 \x01(\x03R\x05lease\x12\x1c\n" +
 	"\ttemporary\x18\x04 \x01(\bR\ttemporary\x12!\n" +
-	"\fkeep_seconds\x18\x05 \x01(\x03R\vkeepSeconds\"t\n" +
+	"\fkeep_seconds\x18\x05 \x01(\x03R\vkeepSeconds\x12\x19\n" +
+	"\brange_id\x18\x06 \x01(\x04R\arangeId\"t\n" +
 	"\x11RangeMergeRequest\x12\x19\n" +
 	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x14\n" +
 	"\x05other\x18\x02 \x01(\x04R\x05other\x12\x18\n" +
@@ -2875,7 +2971,7 @@ const file_admin_proto_rawDesc = "" +
 	"\n" +
 	"size_bytes\x18\r \x01(\x04R\tsizeBytes\x12\x12\n" +
 	"\x04keys\x18\x0e \x01(\x03R\x04keys\x12(\n" +
-	"\x04load\x18\x0f \x01(\v2\x14.pontoonpb.RangeLoadR\x04load\"\x88\x05\n" +
+	"\x04load\x18\x0f \x01(\v2\x14.pontoonpb.RangeLoadR\x04load\"\xad\x05\n" +
 	"\x11NodeStatusRequest\x12\x16\n" +
 	"\x06ranges\x18\x01 \x03(\x04R\x06ranges\x12\x1d\n" +
 	"\n" +
@@ -2894,13 +2990,14 @@ const file_admin_proto_rawDesc = "" +
 	"\acollect\x18\x15 \x01(\x03R\acollect\x12\x1f\n" +
 	"\voldest_read\x18\x1e \x01(\bR\n" +
 	"oldestRead\x120\n" +
-	"\x05users\x18\x1f \x01(\v2\x1a.pontoonpb.ActivityRequestR\x05users\"\x80\x01\n" +
+	"\x05users\x18\x1f \x01(\v2\x1a.pontoonpb.ActivityRequestR\x05users\x12#\n" +
+	"\rpropose_split\x18( \x01(\bR\fproposeSplit\"\x80\x01\n" +
 	"\tHashQuery\x12\x19\n" +
 	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x18\n" +
 	"\areplica\x18\x02 \x01(\x04R\areplica\x12\x14\n" +
 	"\x05index\x18\x03 \x01(\x04R\x05index\x12\x14\n" +
 	"\x05fence\x18\x04 \x01(\bR\x05fence\x12\x12\n" +
-	"\x04poll\x18\x05 \x01(\bR\x04poll\"\xd5\x05\n" +
+	"\x04poll\x18\x05 \x01(\bR\x04poll\"\x85\x06\n" +
 	"\x12NodeStatusResponse\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x124\n" +
 	"\breplicas\x18\x02 \x03(\v2\x18.pontoonpb.ReplicaStatusR\breplicas\x12*\n" +
@@ -2919,7 +3016,13 @@ const file_admin_proto_rawDesc = "" +
 	"\arefused\x18\r \x01(\tR\arefused\x12\x1f\n" +
 	"\voldest_read\x18\x1e \x01(\x03R\n" +
 	"oldestRead\x122\n" +
-	"\x05users\x18\x1f \x01(\v2\x1c.pontoonpb.UserUsageResponseR\x05users\"M\n" +
+	"\x05users\x18\x1f \x01(\v2\x1c.pontoonpb.UserUsageResponseR\x05users\x12.\n" +
+	"\x05split\x18( \x01(\v2\x18.pontoonpb.SplitProposalR\x05split\"y\n" +
+	"\rSplitProposal\x12\x1a\n" +
+	"\brequests\x18\x01 \x01(\x01R\brequests\x12\x17\n" +
+	"\aby_load\x18\x02 \x01(\fR\x06byLoad\x12\x1a\n" +
+	"\bobstacle\x18\x03 \x01(\tR\bobstacle\x12\x17\n" +
+	"\aby_size\x18\x04 \x01(\fR\x06bySize\"M\n" +
 	"\tSpanSizes\x12\x16\n" +
 	"\x06starts\x18\x01 \x03(\fR\x06starts\x12\x12\n" +
 	"\x04ends\x18\x02 \x03(\fR\x04ends\x12\x14\n" +
@@ -2990,7 +3093,7 @@ func file_admin_proto_rawDescGZIP() []byte {
 }
 
 var file_admin_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 34)
+var file_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 35)
 var file_admin_proto_goTypes = []any{
 	(RangeCheckResponse_Verdict)(0), // 0: pontoonpb.RangeCheckResponse.Verdict
 	(*MemoryRequest)(nil),           // 1: pontoonpb.MemoryRequest
@@ -3023,35 +3126,36 @@ var file_admin_proto_goTypes = []any{
 	(*NodeStatusRequest)(nil),       // 28: pontoonpb.NodeStatusRequest
 	(*HashQuery)(nil),               // 29: pontoonpb.HashQuery
 	(*NodeStatusResponse)(nil),      // 30: pontoonpb.NodeStatusResponse
-	(*SpanSizes)(nil),               // 31: pontoonpb.SpanSizes
-	(*SnapshotSaveRequest)(nil),     // 32: pontoonpb.SnapshotSaveRequest
-	(*SnapshotSaveResponse)(nil),    // 33: pontoonpb.SnapshotSaveResponse
-	(*SnapshotContents)(nil),        // 34: pontoonpb.SnapshotContents
-	(*Descriptor)(nil),              // 35: pontoonpb.Descriptor
-	(*SettingRecord)(nil),           // 36: pontoonpb.SettingRecord
-	(*HeatRequest)(nil),             // 37: pontoonpb.HeatRequest
-	(*ActivityRequest)(nil),         // 38: pontoonpb.ActivityRequest
-	(*NodeLogRequest)(nil),          // 39: pontoonpb.NodeLogRequest
-	(*NodeDebugRequest)(nil),        // 40: pontoonpb.NodeDebugRequest
-	(*HeatNode)(nil),                // 41: pontoonpb.HeatNode
-	(*SlowResponse)(nil),            // 42: pontoonpb.SlowResponse
-	(*WatchersResponse)(nil),        // 43: pontoonpb.WatchersResponse
-	(*TransactionsResponse)(nil),    // 44: pontoonpb.TransactionsResponse
-	(*NodeLogResponse)(nil),         // 45: pontoonpb.NodeLogResponse
-	(*NodeDebugResponse)(nil),       // 46: pontoonpb.NodeDebugResponse
-	(*UserUsageResponse)(nil),       // 47: pontoonpb.UserUsageResponse
-	(*PlanQuery)(nil),               // 48: pontoonpb.PlanQuery
-	(*SetNodeState)(nil),            // 49: pontoonpb.SetNodeState
-	(*EndJob)(nil),                  // 50: pontoonpb.EndJob
-	(*FinishUpgrade)(nil),           // 51: pontoonpb.FinishUpgrade
-	(*OverviewRequest)(nil),         // 52: pontoonpb.OverviewRequest
-	(*RangesRequest)(nil),           // 53: pontoonpb.RangesRequest
-	(*KeysRequest)(nil),             // 54: pontoonpb.KeysRequest
-	(*PlanReply)(nil),               // 55: pontoonpb.PlanReply
-	(*OverviewResponse)(nil),        // 56: pontoonpb.OverviewResponse
-	(*RangesResponse)(nil),          // 57: pontoonpb.RangesResponse
-	(*KeysResponse)(nil),            // 58: pontoonpb.KeysResponse
-	(*HeatResponse)(nil),            // 59: pontoonpb.HeatResponse
+	(*SplitProposal)(nil),           // 31: pontoonpb.SplitProposal
+	(*SpanSizes)(nil),               // 32: pontoonpb.SpanSizes
+	(*SnapshotSaveRequest)(nil),     // 33: pontoonpb.SnapshotSaveRequest
+	(*SnapshotSaveResponse)(nil),    // 34: pontoonpb.SnapshotSaveResponse
+	(*SnapshotContents)(nil),        // 35: pontoonpb.SnapshotContents
+	(*Descriptor)(nil),              // 36: pontoonpb.Descriptor
+	(*SettingRecord)(nil),           // 37: pontoonpb.SettingRecord
+	(*HeatRequest)(nil),             // 38: pontoonpb.HeatRequest
+	(*ActivityRequest)(nil),         // 39: pontoonpb.ActivityRequest
+	(*NodeLogRequest)(nil),          // 40: pontoonpb.NodeLogRequest
+	(*NodeDebugRequest)(nil),        // 41: pontoonpb.NodeDebugRequest
+	(*HeatNode)(nil),                // 42: pontoonpb.HeatNode
+	(*SlowResponse)(nil),            // 43: pontoonpb.SlowResponse
+	(*WatchersResponse)(nil),        // 44: pontoonpb.WatchersResponse
+	(*TransactionsResponse)(nil),    // 45: pontoonpb.TransactionsResponse
+	(*NodeLogResponse)(nil),         // 46: pontoonpb.NodeLogResponse
+	(*NodeDebugResponse)(nil),       // 47: pontoonpb.NodeDebugResponse
+	(*UserUsageResponse)(nil),       // 48: pontoonpb.UserUsageResponse
+	(*PlanQuery)(nil),               // 49: pontoonpb.PlanQuery
+	(*SetNodeState)(nil),            // 50: pontoonpb.SetNodeState
+	(*EndJob)(nil),                  // 51: pontoonpb.EndJob
+	(*FinishUpgrade)(nil),           // 52: pontoonpb.FinishUpgrade
+	(*OverviewRequest)(nil),         // 53: pontoonpb.OverviewRequest
+	(*RangesRequest)(nil),           // 54: pontoonpb.RangesRequest
+	(*KeysRequest)(nil),             // 55: pontoonpb.KeysRequest
+	(*PlanReply)(nil),               // 56: pontoonpb.PlanReply
+	(*OverviewResponse)(nil),        // 57: pontoonpb.OverviewResponse
+	(*RangesResponse)(nil),          // 58: pontoonpb.RangesResponse
+	(*KeysResponse)(nil),            // 59: pontoonpb.KeysResponse
+	(*HeatResponse)(nil),            // 60: pontoonpb.HeatResponse
 }
 var file_admin_proto_depIdxs = []int32{
 	3,  // 0: pontoonpb.MemoryResponse.nodes:type_name -> pontoonpb.NodeMemory
@@ -3059,97 +3163,98 @@ var file_admin_proto_depIdxs = []int32{
 	6,  // 2: pontoonpb.NodeMemory.lists:type_name -> pontoonpb.MemoryFlow
 	7,  // 3: pontoonpb.NodeMemory.clients:type_name -> pontoonpb.MemoryClient
 	4,  // 4: pontoonpb.NodeMemory.process:type_name -> pontoonpb.ProcessUsage
-	35, // 5: pontoonpb.RangeChangeResponse.before:type_name -> pontoonpb.Descriptor
-	35, // 6: pontoonpb.RangeChangeResponse.after:type_name -> pontoonpb.Descriptor
-	35, // 7: pontoonpb.RangeCheckResponse.range:type_name -> pontoonpb.Descriptor
+	36, // 5: pontoonpb.RangeChangeResponse.before:type_name -> pontoonpb.Descriptor
+	36, // 6: pontoonpb.RangeChangeResponse.after:type_name -> pontoonpb.Descriptor
+	36, // 7: pontoonpb.RangeCheckResponse.range:type_name -> pontoonpb.Descriptor
 	17, // 8: pontoonpb.RangeCheckResponse.replicas:type_name -> pontoonpb.ReplicaHash
 	0,  // 9: pontoonpb.RangeCheckResponse.verdict:type_name -> pontoonpb.RangeCheckResponse.Verdict
-	36, // 10: pontoonpb.SettingsResponse.settings:type_name -> pontoonpb.SettingRecord
+	37, // 10: pontoonpb.SettingsResponse.settings:type_name -> pontoonpb.SettingRecord
 	25, // 11: pontoonpb.RangeListResponse.ranges:type_name -> pontoonpb.RangeInfo
 	25, // 12: pontoonpb.RangeShowResponse.range:type_name -> pontoonpb.RangeInfo
-	35, // 13: pontoonpb.RangeInfo.range:type_name -> pontoonpb.Descriptor
+	36, // 13: pontoonpb.RangeInfo.range:type_name -> pontoonpb.Descriptor
 	26, // 14: pontoonpb.RangeInfo.load:type_name -> pontoonpb.RangeLoad
 	27, // 15: pontoonpb.RangeInfo.replicas:type_name -> pontoonpb.ReplicaStatus
-	35, // 16: pontoonpb.ReplicaStatus.range:type_name -> pontoonpb.Descriptor
+	36, // 16: pontoonpb.ReplicaStatus.range:type_name -> pontoonpb.Descriptor
 	26, // 17: pontoonpb.ReplicaStatus.load:type_name -> pontoonpb.RangeLoad
 	29, // 18: pontoonpb.NodeStatusRequest.hash:type_name -> pontoonpb.HashQuery
 	8,  // 19: pontoonpb.NodeStatusRequest.audit:type_name -> pontoonpb.AuditRequest
-	37, // 20: pontoonpb.NodeStatusRequest.heat:type_name -> pontoonpb.HeatRequest
-	38, // 21: pontoonpb.NodeStatusRequest.slow:type_name -> pontoonpb.ActivityRequest
-	38, // 22: pontoonpb.NodeStatusRequest.watchers:type_name -> pontoonpb.ActivityRequest
-	38, // 23: pontoonpb.NodeStatusRequest.transactions:type_name -> pontoonpb.ActivityRequest
-	31, // 24: pontoonpb.NodeStatusRequest.sizes:type_name -> pontoonpb.SpanSizes
-	39, // 25: pontoonpb.NodeStatusRequest.log:type_name -> pontoonpb.NodeLogRequest
-	40, // 26: pontoonpb.NodeStatusRequest.debug:type_name -> pontoonpb.NodeDebugRequest
-	38, // 27: pontoonpb.NodeStatusRequest.users:type_name -> pontoonpb.ActivityRequest
+	38, // 20: pontoonpb.NodeStatusRequest.heat:type_name -> pontoonpb.HeatRequest
+	39, // 21: pontoonpb.NodeStatusRequest.slow:type_name -> pontoonpb.ActivityRequest
+	39, // 22: pontoonpb.NodeStatusRequest.watchers:type_name -> pontoonpb.ActivityRequest
+	39, // 23: pontoonpb.NodeStatusRequest.transactions:type_name -> pontoonpb.ActivityRequest
+	32, // 24: pontoonpb.NodeStatusRequest.sizes:type_name -> pontoonpb.SpanSizes
+	40, // 25: pontoonpb.NodeStatusRequest.log:type_name -> pontoonpb.NodeLogRequest
+	41, // 26: pontoonpb.NodeStatusRequest.debug:type_name -> pontoonpb.NodeDebugRequest
+	39, // 27: pontoonpb.NodeStatusRequest.users:type_name -> pontoonpb.ActivityRequest
 	27, // 28: pontoonpb.NodeStatusResponse.replicas:type_name -> pontoonpb.ReplicaStatus
 	17, // 29: pontoonpb.NodeStatusResponse.hash:type_name -> pontoonpb.ReplicaHash
 	9,  // 30: pontoonpb.NodeStatusResponse.audit:type_name -> pontoonpb.AuditResponse
 	3,  // 31: pontoonpb.NodeStatusResponse.memory:type_name -> pontoonpb.NodeMemory
-	41, // 32: pontoonpb.NodeStatusResponse.heat:type_name -> pontoonpb.HeatNode
-	42, // 33: pontoonpb.NodeStatusResponse.slow:type_name -> pontoonpb.SlowResponse
-	43, // 34: pontoonpb.NodeStatusResponse.watchers:type_name -> pontoonpb.WatchersResponse
-	44, // 35: pontoonpb.NodeStatusResponse.transactions:type_name -> pontoonpb.TransactionsResponse
-	31, // 36: pontoonpb.NodeStatusResponse.sizes:type_name -> pontoonpb.SpanSizes
-	45, // 37: pontoonpb.NodeStatusResponse.log:type_name -> pontoonpb.NodeLogResponse
-	46, // 38: pontoonpb.NodeStatusResponse.debug:type_name -> pontoonpb.NodeDebugResponse
-	47, // 39: pontoonpb.NodeStatusResponse.users:type_name -> pontoonpb.UserUsageResponse
-	34, // 40: pontoonpb.SnapshotSaveResponse.contents:type_name -> pontoonpb.SnapshotContents
-	21, // 41: pontoonpb.Admin.RangeList:input_type -> pontoonpb.RangeListRequest
-	23, // 42: pontoonpb.Admin.RangeShow:input_type -> pontoonpb.RangeShowRequest
-	10, // 43: pontoonpb.Admin.RangeSplit:input_type -> pontoonpb.RangeSplitRequest
-	11, // 44: pontoonpb.Admin.RangeMerge:input_type -> pontoonpb.RangeMergeRequest
-	12, // 45: pontoonpb.Admin.RangeTransfer:input_type -> pontoonpb.RangeTransferRequest
-	13, // 46: pontoonpb.Admin.RangeMove:input_type -> pontoonpb.RangeMoveRequest
-	15, // 47: pontoonpb.Admin.RangeCheck:input_type -> pontoonpb.RangeCheckRequest
-	32, // 48: pontoonpb.Admin.SnapshotSave:input_type -> pontoonpb.SnapshotSaveRequest
-	48, // 49: pontoonpb.Admin.Plan:input_type -> pontoonpb.PlanQuery
-	49, // 50: pontoonpb.Admin.NodeState:input_type -> pontoonpb.SetNodeState
-	50, // 51: pontoonpb.Admin.JobEnd:input_type -> pontoonpb.EndJob
-	19, // 52: pontoonpb.Admin.Settings:input_type -> pontoonpb.SettingsRequest
-	36, // 53: pontoonpb.Admin.SettingPut:input_type -> pontoonpb.SettingRecord
-	51, // 54: pontoonpb.Admin.FinishUpgrade:input_type -> pontoonpb.FinishUpgrade
-	8,  // 55: pontoonpb.Admin.Audit:input_type -> pontoonpb.AuditRequest
-	1,  // 56: pontoonpb.Admin.Memory:input_type -> pontoonpb.MemoryRequest
-	52, // 57: pontoonpb.Admin.Overview:input_type -> pontoonpb.OverviewRequest
-	53, // 58: pontoonpb.Admin.Ranges:input_type -> pontoonpb.RangesRequest
-	54, // 59: pontoonpb.Admin.Keys:input_type -> pontoonpb.KeysRequest
-	37, // 60: pontoonpb.Admin.Heat:input_type -> pontoonpb.HeatRequest
-	38, // 61: pontoonpb.Admin.Slow:input_type -> pontoonpb.ActivityRequest
-	38, // 62: pontoonpb.Admin.Watchers:input_type -> pontoonpb.ActivityRequest
-	38, // 63: pontoonpb.Admin.Transactions:input_type -> pontoonpb.ActivityRequest
-	39, // 64: pontoonpb.Admin.NodeLog:input_type -> pontoonpb.NodeLogRequest
-	40, // 65: pontoonpb.Admin.NodeDebug:input_type -> pontoonpb.NodeDebugRequest
-	22, // 66: pontoonpb.Admin.RangeList:output_type -> pontoonpb.RangeListResponse
-	24, // 67: pontoonpb.Admin.RangeShow:output_type -> pontoonpb.RangeShowResponse
-	14, // 68: pontoonpb.Admin.RangeSplit:output_type -> pontoonpb.RangeChangeResponse
-	14, // 69: pontoonpb.Admin.RangeMerge:output_type -> pontoonpb.RangeChangeResponse
-	14, // 70: pontoonpb.Admin.RangeTransfer:output_type -> pontoonpb.RangeChangeResponse
-	14, // 71: pontoonpb.Admin.RangeMove:output_type -> pontoonpb.RangeChangeResponse
-	16, // 72: pontoonpb.Admin.RangeCheck:output_type -> pontoonpb.RangeCheckResponse
-	33, // 73: pontoonpb.Admin.SnapshotSave:output_type -> pontoonpb.SnapshotSaveResponse
-	55, // 74: pontoonpb.Admin.Plan:output_type -> pontoonpb.PlanReply
-	18, // 75: pontoonpb.Admin.NodeState:output_type -> pontoonpb.Recorded
-	18, // 76: pontoonpb.Admin.JobEnd:output_type -> pontoonpb.Recorded
-	20, // 77: pontoonpb.Admin.Settings:output_type -> pontoonpb.SettingsResponse
-	18, // 78: pontoonpb.Admin.SettingPut:output_type -> pontoonpb.Recorded
-	18, // 79: pontoonpb.Admin.FinishUpgrade:output_type -> pontoonpb.Recorded
-	9,  // 80: pontoonpb.Admin.Audit:output_type -> pontoonpb.AuditResponse
-	2,  // 81: pontoonpb.Admin.Memory:output_type -> pontoonpb.MemoryResponse
-	56, // 82: pontoonpb.Admin.Overview:output_type -> pontoonpb.OverviewResponse
-	57, // 83: pontoonpb.Admin.Ranges:output_type -> pontoonpb.RangesResponse
-	58, // 84: pontoonpb.Admin.Keys:output_type -> pontoonpb.KeysResponse
-	59, // 85: pontoonpb.Admin.Heat:output_type -> pontoonpb.HeatResponse
-	42, // 86: pontoonpb.Admin.Slow:output_type -> pontoonpb.SlowResponse
-	43, // 87: pontoonpb.Admin.Watchers:output_type -> pontoonpb.WatchersResponse
-	44, // 88: pontoonpb.Admin.Transactions:output_type -> pontoonpb.TransactionsResponse
-	45, // 89: pontoonpb.Admin.NodeLog:output_type -> pontoonpb.NodeLogResponse
-	46, // 90: pontoonpb.Admin.NodeDebug:output_type -> pontoonpb.NodeDebugResponse
-	66, // [66:91] is the sub-list for method output_type
-	41, // [41:66] is the sub-list for method input_type
-	41, // [41:41] is the sub-list for extension type_name
-	41, // [41:41] is the sub-list for extension extendee
-	0,  // [0:41] is the sub-list for field type_name
+	42, // 32: pontoonpb.NodeStatusResponse.heat:type_name -> pontoonpb.HeatNode
+	43, // 33: pontoonpb.NodeStatusResponse.slow:type_name -> pontoonpb.SlowResponse
+	44, // 34: pontoonpb.NodeStatusResponse.watchers:type_name -> pontoonpb.WatchersResponse
+	45, // 35: pontoonpb.NodeStatusResponse.transactions:type_name -> pontoonpb.TransactionsResponse
+	32, // 36: pontoonpb.NodeStatusResponse.sizes:type_name -> pontoonpb.SpanSizes
+	46, // 37: pontoonpb.NodeStatusResponse.log:type_name -> pontoonpb.NodeLogResponse
+	47, // 38: pontoonpb.NodeStatusResponse.debug:type_name -> pontoonpb.NodeDebugResponse
+	48, // 39: pontoonpb.NodeStatusResponse.users:type_name -> pontoonpb.UserUsageResponse
+	31, // 40: pontoonpb.NodeStatusResponse.split:type_name -> pontoonpb.SplitProposal
+	35, // 41: pontoonpb.SnapshotSaveResponse.contents:type_name -> pontoonpb.SnapshotContents
+	21, // 42: pontoonpb.Admin.RangeList:input_type -> pontoonpb.RangeListRequest
+	23, // 43: pontoonpb.Admin.RangeShow:input_type -> pontoonpb.RangeShowRequest
+	10, // 44: pontoonpb.Admin.RangeSplit:input_type -> pontoonpb.RangeSplitRequest
+	11, // 45: pontoonpb.Admin.RangeMerge:input_type -> pontoonpb.RangeMergeRequest
+	12, // 46: pontoonpb.Admin.RangeTransfer:input_type -> pontoonpb.RangeTransferRequest
+	13, // 47: pontoonpb.Admin.RangeMove:input_type -> pontoonpb.RangeMoveRequest
+	15, // 48: pontoonpb.Admin.RangeCheck:input_type -> pontoonpb.RangeCheckRequest
+	33, // 49: pontoonpb.Admin.SnapshotSave:input_type -> pontoonpb.SnapshotSaveRequest
+	49, // 50: pontoonpb.Admin.Plan:input_type -> pontoonpb.PlanQuery
+	50, // 51: pontoonpb.Admin.NodeState:input_type -> pontoonpb.SetNodeState
+	51, // 52: pontoonpb.Admin.JobEnd:input_type -> pontoonpb.EndJob
+	19, // 53: pontoonpb.Admin.Settings:input_type -> pontoonpb.SettingsRequest
+	37, // 54: pontoonpb.Admin.SettingPut:input_type -> pontoonpb.SettingRecord
+	52, // 55: pontoonpb.Admin.FinishUpgrade:input_type -> pontoonpb.FinishUpgrade
+	8,  // 56: pontoonpb.Admin.Audit:input_type -> pontoonpb.AuditRequest
+	1,  // 57: pontoonpb.Admin.Memory:input_type -> pontoonpb.MemoryRequest
+	53, // 58: pontoonpb.Admin.Overview:input_type -> pontoonpb.OverviewRequest
+	54, // 59: pontoonpb.Admin.Ranges:input_type -> pontoonpb.RangesRequest
+	55, // 60: pontoonpb.Admin.Keys:input_type -> pontoonpb.KeysRequest
+	38, // 61: pontoonpb.Admin.Heat:input_type -> pontoonpb.HeatRequest
+	39, // 62: pontoonpb.Admin.Slow:input_type -> pontoonpb.ActivityRequest
+	39, // 63: pontoonpb.Admin.Watchers:input_type -> pontoonpb.ActivityRequest
+	39, // 64: pontoonpb.Admin.Transactions:input_type -> pontoonpb.ActivityRequest
+	40, // 65: pontoonpb.Admin.NodeLog:input_type -> pontoonpb.NodeLogRequest
+	41, // 66: pontoonpb.Admin.NodeDebug:input_type -> pontoonpb.NodeDebugRequest
+	22, // 67: pontoonpb.Admin.RangeList:output_type -> pontoonpb.RangeListResponse
+	24, // 68: pontoonpb.Admin.RangeShow:output_type -> pontoonpb.RangeShowResponse
+	14, // 69: pontoonpb.Admin.RangeSplit:output_type -> pontoonpb.RangeChangeResponse
+	14, // 70: pontoonpb.Admin.RangeMerge:output_type -> pontoonpb.RangeChangeResponse
+	14, // 71: pontoonpb.Admin.RangeTransfer:output_type -> pontoonpb.RangeChangeResponse
+	14, // 72: pontoonpb.Admin.RangeMove:output_type -> pontoonpb.RangeChangeResponse
+	16, // 73: pontoonpb.Admin.RangeCheck:output_type -> pontoonpb.RangeCheckResponse
+	34, // 74: pontoonpb.Admin.SnapshotSave:output_type -> pontoonpb.SnapshotSaveResponse
+	56, // 75: pontoonpb.Admin.Plan:output_type -> pontoonpb.PlanReply
+	18, // 76: pontoonpb.Admin.NodeState:output_type -> pontoonpb.Recorded
+	18, // 77: pontoonpb.Admin.JobEnd:output_type -> pontoonpb.Recorded
+	20, // 78: pontoonpb.Admin.Settings:output_type -> pontoonpb.SettingsResponse
+	18, // 79: pontoonpb.Admin.SettingPut:output_type -> pontoonpb.Recorded
+	18, // 80: pontoonpb.Admin.FinishUpgrade:output_type -> pontoonpb.Recorded
+	9,  // 81: pontoonpb.Admin.Audit:output_type -> pontoonpb.AuditResponse
+	2,  // 82: pontoonpb.Admin.Memory:output_type -> pontoonpb.MemoryResponse
+	57, // 83: pontoonpb.Admin.Overview:output_type -> pontoonpb.OverviewResponse
+	58, // 84: pontoonpb.Admin.Ranges:output_type -> pontoonpb.RangesResponse
+	59, // 85: pontoonpb.Admin.Keys:output_type -> pontoonpb.KeysResponse
+	60, // 86: pontoonpb.Admin.Heat:output_type -> pontoonpb.HeatResponse
+	43, // 87: pontoonpb.Admin.Slow:output_type -> pontoonpb.SlowResponse
+	44, // 88: pontoonpb.Admin.Watchers:output_type -> pontoonpb.WatchersResponse
+	45, // 89: pontoonpb.Admin.Transactions:output_type -> pontoonpb.TransactionsResponse
+	46, // 90: pontoonpb.Admin.NodeLog:output_type -> pontoonpb.NodeLogResponse
+	47, // 91: pontoonpb.Admin.NodeDebug:output_type -> pontoonpb.NodeDebugResponse
+	67, // [67:92] is the sub-list for method output_type
+	42, // [42:67] is the sub-list for method input_type
+	42, // [42:42] is the sub-list for extension type_name
+	42, // [42:42] is the sub-list for extension extendee
+	0,  // [0:42] is the sub-list for field type_name
 }
 
 func init() { file_admin_proto_init() }
@@ -3168,7 +3273,7 @@ func file_admin_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_admin_proto_rawDesc), len(file_admin_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   34,
+			NumMessages:   35,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -243,7 +243,7 @@ func (f *frontend) newRouter() (*router.Router, error) {
 		Store: store{n}, Placement: placementAdmin{n}, Txner: f.txns, Leases: f.leases, Watch: f.hub,
 		Backup: f.backup, Auth: auth, Audit: n.audit, Quotas: &n.quotas, Memory: n.memory,
 		Wall: n.wall, Heat: n.heat.History, Locks: locks{n}, Process: process{n}, Throttle: disks,
-		Adoptions: f.adoptions, Tokens: n.client,
+		Adoptions: f.adoptions, Tokens: n.client, Splits: n.ranges,
 		CaughtUp:    n.registrar.gate,
 		LeaseOwners: featureCheck{n, catalog.FeatureLeaseOwners},
 		Tenants:     &tenancy.Node{Placement: n.client.Tenancy(), Floors: n.users.Floors, AutoCompaction: c.AutoCompaction.Enabled()},

@@ -40,6 +40,9 @@ func (s *Service) RangeSplit(
 	if err != nil {
 		return nil, err
 	}
+	if r.RangeId != 0 {
+		return s.previewChosenSplit(ctx, r)
+	}
 	key, err := namedKey(r.Key, r.Lease)
 	if err = cmp.Or(err, checkPin(r.KeepSeconds)); err != nil {
 		return nil, err

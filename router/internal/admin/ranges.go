@@ -302,6 +302,8 @@ func (s *Service) nodeStatus(ctx context.Context, req *pontoonpb.NodeStatusReque
 	case req.Transactions != nil:
 		resp.Transactions = s.nodeTransactions(ctx, req.Transactions)
 		return resp
+	case req.ProposeSplit:
+		return s.nodeSplitProposal(ctx, req.Ranges)
 	case req.OldestRead:
 		resp.OldestRead = int64(s.nodeOldestRead())
 		return resp

@@ -67,6 +67,7 @@ type Deps struct {
 	Wall      *walltime.Clock      // nil: the machine's clock
 	Locks     Locks                // nil: no transaction is shown
 	Process   Process              // nil: the process cannot be inspected
+	Splits    Splits               // nil: this node proposes no split keys
 	SpanBytes func(ids.Span) int64 // estimates a part of a local range; nil: unknown
 
 	// Header makes the header of a response.
