@@ -15,7 +15,6 @@ import (
 	"strconv"
 	"sync"
 	"syscall"
-	"text/tabwriter"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
@@ -39,14 +38,21 @@ type devOptions struct {
 // second.
 const devReadyTimeout = 30 * time.Second
 
+// devPeerOffset is the distance from a node's client port to its peer port. It makes the first one 12380, as in etcd's
+// local cluster.
+const devPeerOffset = 10001
+
 func newDevCommand() *cobra.Command {
 	o := &devOptions{}
 	cmd := &cobra.Command{
 		Use:   "dev",
 		Short: "Run a local development cluster in one process",
+		Long: `Run a cluster on this machine, in one process. Its nodes share the same CPUs, so the leader policy is fixed to
+gathered. The peer ports begin 10001 above --client-port, at 12380 by default, unless they are in use. The command prints
+how to connect, and how to add a node.`,
 		Example: `  pontoon dev                                # three nodes, data removed at exit
   pontoon dev --nodes 1 --data-dir ./data    # one node with persistent data
-  pontoon dev --splits 16                    # sixteen ranges
+  pontoon dev --splits 16                    # sixteen ranges for keys
   pontoon dev --splits /registry/,/users/    # split at these keys`,
 		Args: cli.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -105,7 +111,7 @@ func runDev(ctx context.Context, out io.Writer, o *devOptions) (err error) {
 		}
 		return err
 	}
-	c.describe(out, o.dataDir == "", time.Since(began))
+	c.describe(ctx, out, o.dataDir == "", time.Since(began))
 	select {
 	case <-ctx.Done():
 		fmt.Fprintln(out, "\nStopping (Ctrl-C again to force) …")
@@ -163,6 +169,7 @@ func awaitSecondSignal(again <-chan os.Signal, done <-chan struct{}) bool {
 // devCluster has the nodes of a local cluster.
 type devCluster struct {
 	dir    string
+	size   int // the number of nodes at the first start
 	cfgs   []node.Config
 	nodes  []*node.Node
 	failed chan error // the first error of a running node
@@ -179,7 +186,7 @@ type devLayout struct {
 }
 
 func newDevCluster(o *devOptions, dir string, log *processLog) (c *devCluster, err error) {
-	c = &devCluster{dir: dir, failed: make(chan error, 1), stop: make(chan struct{})}
+	c = &devCluster{dir: dir, size: o.nodes, failed: make(chan error, 1), stop: make(chan struct{})}
 	defer func() {
 		if err != nil {
 			err = errors.Join(err, c.close())
@@ -229,8 +236,7 @@ func newDevCluster(o *devOptions, dir string, log *processLog) (c *devCluster, e
 	return c, nil
 }
 
-// devNode configures node i with listeners that are already open. In a new cluster the kernel chooses the
-// peer ports.
+// devNode configures node i with listeners that are already open. In a new cluster, it chooses the peer port.
 func devNode(o *devOptions, dir string, i int, layout *devLayout) (node.Config, error) {
 	cfg := node.Default()
 	cfg.Name = fmt.Sprintf("n%d", i+1)
@@ -245,7 +251,14 @@ func devNode(o *devOptions, dir string, i int, layout *devLayout) (node.Config, 
 		reg = node.NewRegistry(cli.FullVersion())
 	}
 	cfg.Registerer, cfg.Gatherer = reg, reg
-	peers, err := node.Listen("data-dir", []url.URL{loopback(layout.PeerPorts[i])}, cfg.GRPC)
+	var peers []net.Listener
+	var err error
+	if layout.PeerPorts[i] == 0 && o.clientPort != 0 { // any other port will do if this one is taken
+		peers, _ = node.Listen("client-port", []url.URL{loopback(int(o.clientPort) + devPeerOffset + i)}, cfg.GRPC)
+	}
+	if len(peers) == 0 {
+		peers, err = node.Listen("data-dir", []url.URL{loopback(layout.PeerPorts[i])}, cfg.GRPC)
+	}
 	if err != nil {
 		return cfg, fmt.Errorf("failed to listen on port %d, which %s/dev.json records as the peer port of %s: %w", layout.PeerPorts[i], dir, cfg.Name, err)
 	}
@@ -401,32 +414,4 @@ func (c *devCluster) close() error {
 	wg.Wait()
 	c.wg.Wait()
 	return errors.Join(errs...)
-}
-
-// describe prints what is needed to use the cluster.
-func (c *devCluster) describe(out io.Writer, temporary bool, took time.Duration) {
-	fmt.Fprintf(out, "Pontoon %s: %d nodes, %d ranges, ready in %v.\n\n", cli.Version, len(c.nodes),
-		len(c.cfgs[0].InitialSplits)+1, took.Round(10*time.Millisecond))
-	tw := tabwriter.NewWriter(out, 0, 4, 3, ' ', 0)
-	fmt.Fprintln(tw, "NODE\tCLIENTS\tPEERS\tDATA")
-	endpoints := ""
-	for i, cfg := range c.cfgs {
-		clients := hostPorts(cfg.ClientListeners)
-		if i > 0 {
-			endpoints += ","
-		}
-		endpoints += clients
-		fmt.Fprintf(tw, "%s\t%s\t%s\t%s\n", cfg.Name, clients, hostPorts(cfg.PeerListeners), cfg.DataDir)
-	}
-	_ = tw.Flush()
-	fmt.Fprintf(out, "\nTry it:      etcdctl --endpoints=%s put greeting hello\n", endpoints)
-	fmt.Fprintf(out, "Ranges:      pontoon range list --endpoints=%s\n", hostPorts(c.cfgs[0].ClientListeners))
-	fmt.Fprintf(out, "Metrics:     http://%s/metrics (per node)\n", hostPorts(c.cfgs[0].ClientListeners))
-	fmt.Fprintf(out, "Console:     http://%s/console/\n", hostPorts(c.cfgs[0].ClientListeners))
-	if temporary {
-		fmt.Fprintf(out, "Data:        %s (removed at exit; use --data-dir to keep it)\n", c.dir)
-	} else {
-		fmt.Fprintf(out, "Data:        %s (kept at exit)\n", c.dir)
-	}
-	fmt.Fprintln(out, "Stop:        Ctrl-C")
 }

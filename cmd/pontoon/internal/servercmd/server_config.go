@@ -113,8 +113,14 @@ func (o *serverOptions) readEnv(env map[string]string) (warnings []string, err e
 				}
 				continue
 			}
-			if serr := o.set(f.Name, val); serr != nil {
+			serr, commented := o.set(f.Name, val), trailingComment.MatchString(val)
+			switch {
+			case serr != nil && commented:
+				err = fmt.Errorf("%s=%q: %w; %s", key, val, serr, commentHint)
+			case serr != nil:
 				err = fmt.Errorf("%s=%q: %w", key, val, serr)
+			case commented: // the value stays, because a node's identity and data directory may derive from it
+				warnings = append(warnings, key+": "+commentHint)
 			}
 		}
 	})

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strconv"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
@@ -26,6 +27,11 @@ func (v *tidyValue) Set(s string) error {
 	}
 	return clearError(v.taken, v.Value.Set(v.taken))
 }
+
+// trailingComment matches what a shell would take for a comment. The environment files of systemd and Docker do not.
+var trailingComment = regexp.MustCompile(`\s#`)
+
+const commentHint = "the text from # on is part of the value; in an environment file, put comments on their own lines"
 
 // clearError returns the error of a setting without the names of Go's functions.
 func clearError(s string, err error) error {

@@ -2,6 +2,7 @@ package servercmd
 
 import (
 	"context"
+	"fmt"
 	"net"
 	"os"
 	"path/filepath"
@@ -148,5 +149,16 @@ func TestSystemd(t *testing.T) {
 	}
 	if err := <-ended; err != nil {
 		t.Error(err)
+	}
+}
+
+func TestCommentInEnvironment(t *testing.T) {
+	for env, want := range map[string]bool{
+		"PONTOON_NAME=n1  # comment": true, "ETCD_NAME=n1\t#x": true, "PONTOON_MAX_TXN_OPS=256 # more": true, "PONTOON_NAME=n#1": false,
+	} {
+		_, warnings, err := newServerOptions().resolve([]string{env})
+		if got := fmt.Sprint(warnings, err); strings.Contains(got, commentHint) != want {
+			t.Errorf("%s: %s", env, got)
+		}
 	}
 }
