@@ -61,7 +61,7 @@ test('ranges are those of the command', async () => {
   for (const r of users) {
     const row = shown.find((s) => s[0] === String(r.id))
     assert.ok(row, `range ${r.id} is not shown`)
-    assert.equal(row[2], JSON.parse(r.from) || 'first key')
+    assert.equal(row[2], r.from)
     assert.equal(row[7], r.leader)
     assert.deepEqual(row[8].split(' ').sort(), r.replicas.map((p) => p.node).sort())
   }

@@ -164,6 +164,14 @@ export function spanText(label: string, start: Bytes, end: Bytes): string {
   const kubernetes = from.startsWith('/registry/') || to.startsWith('/registry/')
   if (kubernetes || !label.includes('…') || from.includes('…')) return label
   const quote = (text: string) => `"${text.replace(/^(.{64}).+/u, '$1…')}"`
-  if (!from) return `before ${quote(to)}`
-  return to ? `${quote(from)} to ${quote(to)}` : `from ${quote(from)} on`
+  return `${quote(from)} to ${to ? quote(to) : 'max'}`
+}
+
+/** A bound of a range, which is an addressed key, as the command line prints it. For an end, pass the range's start too. */
+export function boundText(key: Bytes, start?: Bytes): string {
+  if (start && key[0] !== start[0]) return addressed(start).user ? 'max' : 'lease:max'
+  if (addressed(key).user) return `"${keyText(key.subarray(1))}"`
+  if (key.length < 8) return 'lease:min'
+  const id = BigInt.asIntN(64, new DataView(key.slice(-8).buffer).getBigUint64(0) ^ (1n << 63n))
+  return `lease:${id < 0 ? `-${(-id).toString(16).padStart(15, '0')}` : id.toString(16).padStart(16, '0')}`
 }

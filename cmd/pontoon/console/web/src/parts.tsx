@@ -5,7 +5,7 @@ import type { ComponentChildren } from 'preact'
 import { useEffect, useId, useLayoutEffect, useRef, useState } from 'preact/hooks'
 import { Denied } from './access'
 import { denied } from './api'
-import { addressed, type Bytes, fromBase64, keyText } from './bytes'
+import { type Bytes, boundText, fromBase64, keyText } from './bytes'
 import { isReadOnly, type Polled } from './data'
 import type { Tone } from './health'
 import { href, type Params, type Screen } from './route'
@@ -26,12 +26,10 @@ export function Key({ of }: { of: Bytes | string | undefined }) {
   return text === '' ? <span class="soft">first key</span> : <bdi class="key">{text}</bdi>
 }
 
-/** The start or end of a range, from its descriptor. */
-export function Bound({ of, end }: { of: string | undefined; end?: boolean }) {
+/** A bound of a range, from its descriptor. For the end, `after` is the start. */
+export function Bound({ of, after }: { of: string | undefined; after?: string }) {
   if (!of) return <span class="soft">–</span> // the placement group has no keys
-  const { user, key } = addressed(fromBase64(of))
-  if (!user) return <span class="soft">{end ? 'last key' : 'system'}</span>
-  return <Key of={key} />
+  return <bdi class="key">{boundText(fromBase64(of), after ? fromBase64(after) : undefined)}</bdi>
 }
 
 /** The time since something, which goes on while nothing is read. */

@@ -1,6 +1,18 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
-import { clean, compare, fromBase64, fromText, join, keyBytes, keyText, prefixEnd, spanText, toBase64 } from '../src/bytes'
+import {
+  boundText,
+  clean,
+  compare,
+  fromBase64,
+  fromText,
+  join,
+  keyBytes,
+  keyText,
+  prefixEnd,
+  spanText,
+  toBase64,
+} from '../src/bytes'
 import { decode, difference } from '../src/decode'
 import { cpuUsed, domainText, ruleTone, verdict } from '../src/health'
 import { compact, groups } from '../src/heatrows'
@@ -222,12 +234,23 @@ test('a rule is green only if it is met in full', () => {
   assert.deepEqual([...states, { unmet: 'no nodes' }].map(ruleTone), ['good', 'warn', 'warn', 'bad'])
 })
 
+test('bounds read as on the command line', () => {
+  const [system, user] = [Uint8Array.of(1), Uint8Array.of(2)]
+  assert.equal(boundText(user), '""')
+  assert.equal(boundText(fromText('\x02/mi'), user), '"/mi"')
+  assert.equal(boundText(Uint8Array.of(3), user), 'max')
+  assert.equal(boundText(system), 'lease:min')
+  assert.equal(boundText(user, system), 'lease:max')
+  assert.equal(boundText(Uint8Array.of(1, 108, 0xc0, 0, 0, 0, 0, 0, 0, 0), system), 'lease:4000000000000000')
+  assert.equal(boundText(Uint8Array.of(1, 108, 0x7f, 255, 255, 255, 255, 255, 255, 255)), 'lease:-000000000000001')
+})
+
 test('abbreviated spans are spelled out', () => {
   for (const [label, start, end, want] of [
     ['/ green0…red/', '/green0', '/red/', '"/green0" to "/red/"'],
-    ['…m', '', 'm', 'before "m"'],
-    ['m…', 'm', '\0', 'from "m" on'],
-    ['m~m…', 'm'.repeat(65), '', `from "${'m'.repeat(64)}…" on`],
+    ['…m', '', 'm', '"" to "m"'],
+    ['m…', 'm', '\0', '"m" to max'],
+    ['m~m…', 'm'.repeat(65), '', `"${'m'.repeat(64)}…" to max`],
     ['/red/', '/red/', '/red0', '/red/'],
     ['a…b', 'a…b', '', 'a…b'],
     ['Pods a…k', '/registry/pods/a', '/registry/pods/k', 'Pods a…k'],

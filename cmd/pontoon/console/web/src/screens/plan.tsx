@@ -88,7 +88,7 @@ export function Plan() {
           />
           {jobs.length > 0 && (
             <>
-              <h2>Operator jobs</h2>
+              <h2>Operator jobs and pins</h2>
               <Table
                 name="Jobs"
                 rows={jobs}

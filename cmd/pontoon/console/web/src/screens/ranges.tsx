@@ -2,7 +2,7 @@
 
 import { useState } from 'preact/hooks'
 import { admin } from '../api'
-import { addressed, compare, fromBase64, keyBytes, keyText, spanText, toBase64 } from '../bytes'
+import { addressed, fromBase64, keyBytes, keyText, spanText, toBase64 } from '../bytes'
 import { isViewer, nodeName, nodeOf, overview, usePoll } from '../data'
 import { rangeTone } from '../health'
 import { Acts, AsOf, Bound, Change, type Column, Key, Lacks, Link, Missing, type Proposal, SortBy, Table } from '../parts'
@@ -11,7 +11,6 @@ import { count, plural, rate, size } from '../text'
 import type {
   RangesResponse as Data,
   Descriptor,
-  HeatResponse,
   RangeChangeResponse as RangeChange,
   RangeRow,
   RangeShowResponse,
@@ -202,7 +201,7 @@ function Detail({ row, reload }: { row: RangeRow; reload: () => void }) {
       {act === 'move' && <Move d={d} {...ends} />}
       {act === 'why' && <Why range={d.id} />}
       <p>
-        From <Bound of={d.start} /> to <Bound of={d.end} end />, generation {count(d.generation)}
+        From <Bound of={d.start} /> to <Bound of={d.end} after={d.start} />, generation {count(d.generation)}
         {show.data?.range?.term && `, term ${count(show.data.range.term)}`}.
       </p>
       <Missing of={show} />
@@ -249,29 +248,16 @@ interface Ends {
   done: () => void
 }
 
-/** The key in the middle of the load of the last two hours, or nothing if there was none. */
-async function middle(d: Descriptor): Promise<string> {
-  const start = addressed(fromBase64(d.start)).key
-  const end = fromBase64(d.end)
-  const span = {
-    key: toBase64(start.length ? start : new Uint8Array(1)),
-    range_end: toBase64(end[0] === 2 ? end.subarray(1) : new Uint8Array(1)),
-  }
-  const heat = await admin<HeatResponse>('heat', { kind: 'HEAT_WRITES', columns: 1, rows: 64, ...span })
-  const loads = (heat.heat ?? []).map((h) => Math.max(0, h))
-  const half = loads.reduce((a, b) => a + b, 0) / 2
-  let sum = 0
-  for (const [i, row] of (heat.rows ?? []).entries()) {
-    const key = fromBase64(row.start)
-    if (half > 0 && sum >= half * 0.6 && compare(key, start) > 0) return keyText(key)
-    sum += loads[i] ?? 0
-  }
-  return ''
+/** The key that the cluster would split a range at, as in pontoon range split --range, and the reason. */
+async function suggest(d: Descriptor, signal: AbortSignal): Promise<{ key: string; why: string }> {
+  const preview = await admin<RangeChange>('range/split', { range_id: d.id, preview: true }, signal)
+  return { key: keyText(addressed(fromBase64(preview.after?.[1]?.start)).key), why: preview.lines?.at(-1) ?? '' }
 }
 
 function Split({ d, ...ends }: { d: Descriptor } & Ends) {
   const [key, setKey] = useState(route.value.params.at ?? '')
-  const hint = usePoll(`middle ${d.id}`, () => middle(d))
+  const hint = usePoll(`split key ${d.id}`, (s) => suggest(d, s))
+  const hinted = hint.data?.key ?? ''
   return (
     <Change
       title={`Split range ${d.id}`}
@@ -291,12 +277,14 @@ function Split({ d, ...ends }: { d: Descriptor } & Ends) {
           placeholder="a key, such as /registry/pods/"
         />
       </label>
-      {hint.data && hint.data !== key && (
+      {!hint.data && !hint.error && !key && <p class="soft">Sampling requests to suggest a key…</p>}
+      {hinted && hinted !== key && (
         <p class="soft">
-          Suggested by write load:{' '}
-          <button type="button" class="link" onClick={() => setKey(hint.data ?? '')}>
-            <Key of={keyBytes(hint.data)} />
+          Suggested:{' '}
+          <button type="button" class="link" onClick={() => setKey(hinted)}>
+            <Key of={keyBytes(hinted)} />
           </button>
+          . {hint.data?.why}
         </p>
       )}
     </Change>
