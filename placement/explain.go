@@ -86,6 +86,7 @@ func (s *Service) explain(q *pontoonpb.PlanQuery) (*pontoonpb.PlanReply, error) 
 	case q.GetRangeId() != 0:
 		s.claimIfMoving(c, ids.RangeID(q.GetRangeId()))
 		out.Lines = append(out.Lines, balancer.Explain(c, ids.RangeID(q.GetRangeId()))...)
+		out.Lines = append(out.Lines, s.explainPins(c, ids.RangeID(q.GetRangeId()))...)
 	case q.GetNode() != 0:
 		out.Lines = append(out.Lines, balancer.ExplainNode(c, ids.NodeID(q.GetNode()))...)
 	case !supposed:

@@ -172,8 +172,17 @@ func changesVoters(c *balancer.Cluster, plan *balancer.Plan) bool {
 	return plan != nil && slices.ContainsFunc(plan.Steps, changes)
 }
 
+// drainsLeaders reports whether a draining node leads a range in a snapshot.
+func drainsLeaders(c *balancer.Cluster, nodes []catalog.Node) bool {
+	return slices.ContainsFunc(nodes, func(n catalog.Node) bool {
+		return balancer.NodeState(n.State) == balancer.Draining &&
+			slices.ContainsFunc(c.Ranges, func(r balancer.Range) bool { return r.Leader == n.ID })
+	})
+}
+
 // knownAs implements known. If current is set, it takes a new snapshot of the ranges while their voters change, because
-// the last plan's would overstate the fault tolerance. It also takes one after a split or a merge.
+// the last plan's would overstate the fault tolerance. It also takes one after a split or a merge, and while a node
+// is drained of its leaders, so that the status agrees with a drain that has just ended.
 func (s *Service) knownAs(current bool) *overview.State {
 	now, leads := s.cfg.Clock.Now(), s.leads()
 	st := &s.reports
@@ -181,9 +190,9 @@ func (s *Service) knownAs(current bool) *overview.State {
 	last, plan := st.seen.cluster, st.plan
 	st.mu.Unlock()
 	s.mu.Lock()
-	ranges := s.mu.catalog.Directory().Len()
+	ranges, members := s.mu.catalog.Directory().Len(), s.mu.catalog.Nodes()
 	s.mu.Unlock()
-	if last == nil || !leads || current && (ranges != len(last.Ranges) || changesVoters(last, plan)) {
+	if last == nil || !leads || current && (ranges != len(last.Ranges) || changesVoters(last, plan) || drainsLeaders(last, members)) {
 		last = s.cluster()
 	}
 	c := *last

@@ -74,6 +74,30 @@ func applyPins(c *balancer.Cluster, jobs []catalog.Job, now time.Time) map[*bala
 	return leaders
 }
 
+// explainPins returns a line for each pin that covers a range.
+func (s *Service) explainPins(c *balancer.Cluster, id ids.RangeID) (lines []string) {
+	s.mu.Lock()
+	jobs := s.mu.catalog.Jobs()
+	s.mu.Unlock()
+	for _, j := range jobs {
+		if !pinHolds(j, s.cfg.Wall.Now()) {
+			continue
+		}
+		if ranges, _ := rangesIn(c, j.Span()); !slices.ContainsFunc(ranges, func(r *balancer.Range) bool { return r.Desc.ID == id }) {
+			continue
+		}
+		keeps := "its replicas in place"
+		if n := nodeOf(c, j.To); j.Kind == catalog.JobPinLeader && n != nil {
+			keeps += " and its leader on " + n.Name
+		} else if j.Kind == catalog.JobKeepSplit {
+			keeps = "it from being merged"
+		}
+		lines = append(lines, fmt.Sprintf("pin %d keeps %s until %s; pontoon job cancel %[1]d releases it",
+			j.ID, keeps, j.Until.UTC().Format(time.RFC3339)))
+	}
+	return lines
+}
+
 func shortOfSpace(c *balancer.Cluster, n *balancer.Node) bool {
 	return n != nil && n.ShortOfSpace(c.Settings.Effective().FreeMin)
 }

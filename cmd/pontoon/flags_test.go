@@ -62,3 +62,13 @@ func TestNumericFlags(t *testing.T) {
 		})
 	}
 }
+
+// TestOutputFileFlags: commands that write a file take both names for it.
+func TestOutputFileFlags(t *testing.T) {
+	for _, path := range []string{"backup restore", "salvage", "debug bundle"} {
+		c, _, _ := newRootCommand().Find(strings.Fields(path))
+		if out := c.Flags().Lookup("out"); out == nil || out != c.Flags().Lookup("output") {
+			t.Errorf("%s: --out and --output differ", path)
+		}
+	}
+}

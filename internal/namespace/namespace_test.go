@@ -122,6 +122,7 @@ func TestError(t *testing.T) {
 	for text, want := range map[string]string{
 		`range ["d\"e","e\xff\"k") is broken`: `range [(hidden),"\xff\"k") is broken`,
 		`user "eve" has too many leases`:      `user "eve" has too many leases`,
+		`range 3 ("d") is broken`:             `range 3 (hidden) is broken`,
 		`truncated at "secr`:                  `truncated at (hidden)`,
 	} {
 		if got := status.Convert(Prefix("e").Error(status.Error(codes.Internal, text))); got.Message() != want || got.Code() != codes.Internal {

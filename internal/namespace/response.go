@@ -154,7 +154,7 @@ func (p Prefix) text(message string) string {
 	for {
 		i := strings.IndexByte(message, '"')
 		if i < 0 {
-			return out.String() + message
+			return strings.ReplaceAll(out.String()+message, "("+hidden+")", hidden)
 		}
 		out.WriteString(message[:i])
 		quoted, err := strconv.QuotedPrefix(message[i:])

@@ -65,8 +65,8 @@ var (
 		"replication factor of the placement group, capped at the node count"}
 	SplitBytes = &Field{"splitBytes", Size, 256 << 20, 1 << 20, 1 << 40, "automatic",
 		"size at which a range is split; if neither size is set, ranges grow to 4 GiB and split on demand"}
-	MergeBytes = &Field{"mergeBytes", Size, 0, 1, 1 << 40, "splitBytes / 4",
-		"maximum combined size of two adjacent ranges to merge; at most half of splitBytes, or three quarters of an automatic one"}
+	MergeBytes = &Field{"mergeBytes", Size, 0, 1, 1 << 40, "automatic",
+		"maximum combined size of two adjacent ranges to merge, up to half of splitBytes; automatic: a quarter of splitBytes if that is set, otherwise three quarters"}
 	SplitLoad = &Field{"splitLoad", Number, 10_000, 10, 1e9, "not set",
 		"requests per second at which a range is split; if not set, saturation decides"}
 	MergeAfter = &Field{"mergeAfter", Duration, hour, second, forever, "",

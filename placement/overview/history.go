@@ -212,7 +212,9 @@ func (h *History) compare(s *State, record func(kind string, node uint64, ended 
 	for _, j := range s.Jobs {
 		text := fmt.Sprintf("job %d (%s of range %d from %s to %s)", j.Id, j.Kind, j.RangeId,
 			s.name(ids.NodeID(j.From)), s.name(ids.NodeID(j.To)))
-		if j.From == 0 { // only a move has two nodes
+		if j.UntilUnix != 0 {
+			text = fmt.Sprintf("pin %d (%s)", j.Id, j.Kind)
+		} else if j.From == 0 { // only a move has two nodes
 			text = fmt.Sprintf("job %d (%s)", j.Id, j.Kind)
 		}
 		now.jobs[j.Id] = text

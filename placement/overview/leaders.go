@@ -29,7 +29,7 @@ func (s *State) leaders() *pontoonpb.LeaderState {
 	if out.Automatic {
 		out.Text += " (automatic)"
 	} else {
-		out.Text += " (configured)"
+		out.Text += " (fixed leader policy)"
 	}
 	out.Text += zoneText(set)
 	return out

@@ -9,7 +9,7 @@ import (
 
 func TestLeadersOfRangesElsewhere(t *testing.T) {
 	s := parseState(t, "n1\nn2\nn3\nn4\nrange 3 - a n1* n2 n3\nrange 4 a max n2* n3 n4")
-	const want = "colocated on n1 where possible: it leads 1 of 2 ranges (configured)"
+	const want = "colocated on n1 where possible: it leads 1 of 2 ranges (fixed leader policy)"
 	if got := Make(s, nil).Leaders.GetText(); got != want {
 		t.Errorf("%q, not %q", got, want)
 	}
@@ -21,9 +21,9 @@ func TestLeaders(t *testing.T) {
 		text string
 		news string // if leaders were elsewhere before
 	}{
-		{balancer.Settings{LeaderPolicy: balancer.LeadersGathered}, "colocated on n1 (configured)",
+		{balancer.Settings{LeaderPolicy: balancer.LeadersGathered}, "colocated on n1 (fixed leader policy)",
 			"leaders are colocated on one node"},
-		{balancer.Settings{LeaderPolicy: balancer.LeadersSpread}, "spread (configured)",
+		{balancer.Settings{LeaderPolicy: balancer.LeadersSpread}, "spread (fixed leader policy)",
 			"leaders are spread across nodes"},
 		{balancer.Settings{LeaderPolicy: balancer.LeadersGathered, Automatic: true, Why: "all is calm"},
 			"colocated on n1, which uses 12% CPU (automatic)",

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
+	"github.com/pontoon-kv/pontoon/internal/text/nodestate"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
@@ -82,27 +83,25 @@ func (s *State) node(i int, h *standing) *pontoonpb.NodeOverview {
 	if full, ok := fullIn(more.Report); ok {
 		out.FullInSeconds = int64(full.Seconds())
 	}
+	out.State = nodestate.Of(pontoonpb.NodeState(n.State), n.Live, out.Standing.Leaders)
 	switch {
 	case n.State == balancer.Gone:
-		out.State = "removed"
 	case more.unstarted():
 		out.State = "not started yet"
-	case !n.Live && more.Silent >= time.Second:
-		out.State = "unreachable for " + humanize.Duration(more.Silent)
 	case !n.Live:
-		out.State = "unreachable"
+		if out.State != nodestate.Unreachable {
+			out.State += ", " + nodestate.Unreachable
+		}
+		if more.Silent >= time.Second {
+			out.State += " for " + humanize.Duration(more.Silent)
+		}
 	case n.State == balancer.Leaving:
-		out.State = "decommissioning"
 		if part > 0 {
 			out.State += fmt.Sprintf(": %.0f%%", 100*part)
 		}
 		if rest > 0 {
 			out.State += ", about " + humanize.Duration(max(rest, time.Second)) + " left"
 		}
-	case n.State == balancer.Draining:
-		out.State = "drained"
-	default:
-		out.State = "up"
 	}
 	return out
 }

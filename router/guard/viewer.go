@@ -139,5 +139,5 @@ func redactText(text string) string {
 	if first == last {
 		return text
 	}
-	return text[:first] + hidden + text[last+1:]
+	return strings.Replace(text[:first]+hidden+text[last+1:], "("+hidden+")", hidden, 1)
 }

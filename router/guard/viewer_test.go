@@ -86,3 +86,9 @@ func TestStoredViewerRole(t *testing.T) {
 	w.Must("UserRevokeRole", &pb.AuthUserRevokeRoleRequest{Name: "old", Role: auth.ViewerRole})
 	check("after its revocation", rpctypes.ErrGRPCPermissionDenied)
 }
+
+func TestRedactedSpanHasOnePairOfParentheses(t *testing.T) {
+	if got, want := redactText(`range 5 ("a" to "b"): 3 voters`), "range 5 (hidden): 3 voters"; got != want {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}

@@ -50,7 +50,8 @@ func Bounds(start, end []byte) (from, to string) {
 		from = "lease:min"
 	}
 	switch {
-	case len(start) == 0:
+	case len(start) == 0: // the placement group
+		to = from
 	case len(end) > 0 && start[0] == end[0]:
 		to = ids.KeyString(end)
 	case start[0] == ids.SpaceSystem:

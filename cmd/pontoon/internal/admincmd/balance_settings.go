@@ -42,7 +42,8 @@ func (s settingsOfBalance) set(name string, value any) {
 // describes it.
 func (s settingsOfBalance) change(info *setting.Field, text string) error {
 	value, size, err := parseSetting(info, text)
-	if text == "" || err != nil && text == info.DefaultText || info == setting.SplitBytes && text == "auto" {
+	automatic := info == setting.SplitBytes && text == "auto" || info == setting.MergeBytes && text == "splitBytes / 4" // as 0.6.0 prints it
+	if text == "" || err != nil && text == info.DefaultText || automatic {
 		s.set(info.Name, nil)
 		return nil
 	}

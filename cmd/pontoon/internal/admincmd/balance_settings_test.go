@@ -17,6 +17,9 @@ func TestPrintedSettingsAreAccepted(t *testing.T) {
 			t.Errorf("%s=%s: stored %s, error %v", s.Name, s.Value, r.set[s.Name], err)
 		}
 	}
+	if err := (settingsOfBalance{}).change(setting.MergeBytes, "splitBytes / 4"); err != nil {
+		t.Errorf("the default as 0.6.0 prints it: %v", err)
+	}
 }
 
 func TestSettingsShowRangeLimit(t *testing.T) {
@@ -27,8 +30,8 @@ func TestSettingsShowRangeLimit(t *testing.T) {
 		want  string
 	}{
 		{nil, automatic, "4 GiB true, 3 GiB true"},
-		{nil, nil, "256 MiB false, splitBytes / 4 false"},
-		{settingsOfBalance{"splitBytes": []byte("1048576")}, &pontoonpb.RangeLimit{Bytes: 1 << 20}, "1.0 MiB false, splitBytes / 4 false"},
+		{nil, nil, "256 MiB false, automatic false"},
+		{settingsOfBalance{"splitBytes": []byte("1048576")}, &pontoonpb.RangeLimit{Bytes: 1 << 20}, "1.0 MiB false, automatic false"},
 	} {
 		table := replication{set: test.set}.table()
 		table.setRangeLimit(test.limit)

@@ -232,8 +232,9 @@ func (v *clusterView) Print(w io.Writer, wide bool) error {
 	}
 	p.tolerance(v.source.Survives, v.ByRule, wide)
 	// The pairs matter only if two failures are the first that can stop a range, and their count assumes that all nodes are up.
-	if f := v.FatalPairs; f != nil && *v.Tolerance == 1 && v.Nodes > 3 && *v.Live == v.Nodes {
-		p.entry("Copysets", fmt.Sprintf("%d of %d node pairs (%.0f%%) would stop a range if lost together",
+	// If every pair does, the tolerance has said so.
+	if f := v.FatalPairs; f != nil && *v.Tolerance == 1 && f.Count < f.Of && *v.Live == v.Nodes {
+		p.entry("Copysets", fmt.Sprintf("only %d of %d node pairs (%.0f%%) would stop a range if lost together",
 			f.Count, f.Of, 100*f.Share))
 	}
 	p.entry("Disks", v.Disks)
@@ -279,7 +280,7 @@ func (v *clusterView) rangesText() string {
 	if *v.Ranges == 0 {
 		return "unknown"
 	}
-	return fmt.Sprintf("%d, including the placement group", *v.Ranges) // which range list omits
+	return fmt.Sprintf("%d, including the placement group", *v.Ranges)
 }
 
 // versionText returns the versions of the nodes. An upgrade that has stopped half-way shows here.

@@ -16,6 +16,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
 	"github.com/pontoon-kv/pontoon/internal/rule"
 	"github.com/pontoon-kv/pontoon/internal/setting"
+	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/placement/overview"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/spf13/cobra"
@@ -150,5 +151,10 @@ func (s clusterSettings) Print(w io.Writer, wide bool) error {
 	for _, name := range slices.Sorted(maps.Keys(s)) {
 		t.Row(name, fmt.Sprintf("%s", s[name]))
 	}
-	return t.End()
+	if err := t.End(); err != nil || s[setting.Replication] != placement.FollowMembers {
+		return err
+	}
+	_, err := fmt.Fprintln(w, "\nreplication=members: as in etcd, each member adds a replica, up to 5 or the rebalancing "+
+		"setting replicas. Nodes added with --join do not count.")
+	return err
 }

@@ -59,6 +59,7 @@ them. If auth is enabled, it requires the root role.`,
 	fs := cmd.Flags()
 	o.Register(fs)
 	fs.StringVar(&o.out, "out", "", "path of the archive to write (default pontoon-debug-TIME.tar.gz)")
+	cli.AliasFlag(cmd, "output", "out")
 	fs.Var(cli.ListValue{To: &o.dirs}, "data-dir", "data directories of stopped nodes to include")
 	fs.BoolVarP(&o.yes, "yes", "y", false, "skip the confirmation prompt")
 	return cmd

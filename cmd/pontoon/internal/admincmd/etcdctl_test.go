@@ -64,10 +64,10 @@ func TestEtcdctlHabits(t *testing.T) {
 		{"ETCDCTL_WRITE_OUT=protobuf", "node show n1", `ETCDCTL_WRITE_OUT="protobuf": `},
 		{"ETCDCTL_API=3", "node show n1", "Node     n1, ID a"},
 		{"ETCDCTL_DIAL_TIMEOUT=soon", "node show n1", `ETCDCTL_DIAL_TIMEOUT="soon": `},
-		{"", "member list", "use pontoon node list, or etcdctl member"},
+		{"", "member list", "etcdctl member works with this cluster; did you mean pontoon node list?"},
 		{"", "get a", "etcdctl get works with this cluster"},
 		{"", "node list -w xml", `invalid -w "xml": expected an interval`},
-		{"", "nodes list", "see pontoon --help"},
+		{"", "nodes list", "did you mean pontoon node?"},
 	} {
 		t.Run(tc.env+" "+tc.line, func(t *testing.T) {
 			if name, value, ok := strings.Cut(tc.env, "="); ok {

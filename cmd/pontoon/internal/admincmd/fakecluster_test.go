@@ -18,6 +18,7 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -194,6 +195,10 @@ func keyOrLease(key []byte, lease int64) []byte {
 func (f *fakeCluster) RangeShow(_ context.Context, r *pontoonpb.RangeShowRequest) (*pontoonpb.RangeShowResponse, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+	if r.RangeId == 1 {
+		d := &pontoonpb.Descriptor{Id: 1, Replicas: f.ranges[0].Range.Replicas}
+		return &pontoonpb.RangeShowResponse{Range: &pontoonpb.RangeInfo{Range: d, Leader: 10, Term: 2, Keys: -1}}, nil
+	}
 	i := f.find(r.RangeId, keyOrLease(r.Key, r.Lease))
 	if i < 0 {
 		return nil, status.Errorf(codes.NotFound, "there is no range %d", r.RangeId)
@@ -216,6 +221,11 @@ func (f *fakeCluster) RangeSplit(_ context.Context, r *pontoonpb.RangeSplitReque
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	key := keyOrLease(r.Key, r.Lease)
+	if r.RangeId != 0 && f.upgrade == "old" {
+		return nil, rpctypes.ErrGRPCEmptyKey
+	} else if r.RangeId != 0 {
+		key = map[uint64][]byte{2: ids.LeaseKey(77), 4: ids.UserKey([]byte("t"))}[r.RangeId]
+	}
 	i := f.find(0, key)
 	was := f.ranges[i]
 	resp := &pontoonpb.RangeChangeResponse{Before: []*pontoonpb.Descriptor{was.Range}}

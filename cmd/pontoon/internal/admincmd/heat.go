@@ -24,6 +24,11 @@ import (
 // heatKinds are the values of --by, in the order of pontoonpb.HeatKind.
 var heatKinds = []string{"writes", "reads", "bytes", "events"}
 
+// heatRows is the number of key spans from which prefixes are inferred.
+const heatRows = 1000
+
+const noHeat = "no data for that time window: nodes record prefixes once a minute; pontoon top ranges shows the current load"
+
 func newTopPrefixesCommand() *cobra.Command {
 	var (
 		o          cli.ViewOptions
@@ -50,7 +55,7 @@ func newTopPrefixesCommand() *cobra.Command {
 			prefix = cli.ParseKeyOrLiteral(cmd.ErrOrStderr(), prefix)
 			return o.Show(cmd, func(ctx context.Context, a *cli.Conn) (cli.Answer, error) {
 				req := &pontoonpb.HeatRequest{
-					Kind: pontoonpb.HeatKind(kind), FromUnix: time.Now().Add(-since).Unix(), Rows: 1000,
+					Kind: pontoonpb.HeatKind(kind), FromUnix: time.Now().Add(-since).Unix(), Rows: heatRows,
 				}
 				if prefix != "" {
 					req.Key, req.RangeEnd = []byte(prefix), []byte(clientv3.GetPrefixRangeEnd(prefix))
@@ -116,7 +121,7 @@ func busiest(resp *pontoonpb.HeatResponse, by, within string, most int) *busyPre
 		}
 	}
 	if seconds == 0 {
-		out.Errors = append(out.Errors, "no data for that time window; nodes record activity once a minute")
+		out.Errors = append(out.Errors, noHeat)
 	}
 	for _, prefix := range slices.Sorted(maps.Keys(sums)) {
 		p := busyPrefix{Prefix: prefix}

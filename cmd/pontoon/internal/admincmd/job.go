@@ -12,14 +12,18 @@ import (
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
+	"github.com/pontoon-kv/pontoon/internal/text/keynames"
+	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/spf13/cobra"
 )
 
 func newJobCommand() *cobra.Command {
 	return cli.NewNoun(&cobra.Command{
-		Use:     "job",
-		Short:   "List and cancel operator-requested jobs and pins",
+		Use:   "job",
+		Short: "List and cancel operator-requested jobs and pins",
+		Long: `A job is a move, merge or scatter that an operator has requested and that has not finished. A pin does no work: it
+keeps rebalancing from undoing a move, a leadership transfer or a presplit until it expires. Both have IDs from one sequence.`,
 		Example: "  pontoon job list\n  pontoon job cancel 7",
 	}, newJobListCommand(), newJobShowCommand(), newJobCancelCommand())
 }
@@ -130,7 +134,7 @@ func newJobCancelCommand() *cobra.Command {
 	var o cli.ChangeOptions
 	cmd := &cobra.Command{
 		Use:               "cancel JOB",
-		Short:             "Cancel a job without undoing its completed steps",
+		Short:             "Cancel a job without undoing its completed steps, or release a pin",
 		Example:           "  pontoon job cancel 7",
 		Args:              cli.OneArg(jobArg),
 		ValidArgsFunction: cli.FirstArg(o.JobIDs()),
@@ -140,14 +144,18 @@ func newJobCancelCommand() *cobra.Command {
 				if err != nil {
 					return err
 				}
-				fmt.Fprintf(cmd.OutOrStdout(), "Job %d will be cancelled: %s.\n", j.Id, a.JobText(j))
+				noun, ended := "Job", "cancelled"
+				if j.UntilUnix != 0 {
+					noun, ended = "Pin", "released"
+				}
+				fmt.Fprintf(cmd.OutOrStdout(), "%s %d will be %s: %s.\n", noun, j.Id, ended, a.JobText(j))
 				if ok, err := o.Agreed(cmd); !ok {
 					return err
 				}
 				if _, err := a.JobEnd(ctx, &pontoonpb.EndJob{Id: j.Id}); err != nil {
 					return err
 				}
-				fmt.Fprintf(cmd.OutOrStdout(), "Job %d cancelled.\n", j.Id)
+				fmt.Fprintf(cmd.OutOrStdout(), "%s %d %s.\n", noun, j.Id, ended)
 				return nil
 			})
 		},
@@ -186,15 +194,17 @@ type jobView struct {
 
 	DoneBytes  uint64 `json:"doneBytes,omitempty"` // of a copy in progress
 	TotalBytes uint64 `json:"totalBytes,omitempty"`
+
+	span string // Keys, for tables
 }
 
 func newJobView(a *cli.Conn, j *pontoonpb.JobRecord, p *pontoonpb.PlanReply) jobView {
 	v := jobView{
 		ID: j.Id, Kind: j.Kind, Range: j.RangeId, From: a.NodeName(j.From), To: a.NodeName(j.To), Created: time.Unix(j.CreatedUnix, 0).UTC(),
-		Now: "waits for its turn",
 	}
 	if len(j.End) > 0 {
-		v.Keys = cli.JobKeys(j)
+		v.Keys = ids.KeyString(j.Start) + " to " + cli.EndText(&pontoonpb.Descriptor{Start: j.Start, End: j.End})
+		v.span = keynames.Between(j.Start, j.End)
 	}
 	switch {
 	case j.UntilUnix != 0:
@@ -203,14 +213,32 @@ func newJobView(a *cli.Conn, j *pontoonpb.JobRecord, p *pontoonpb.PlanReply) job
 		return v
 	case j.Pending > 0:
 		v.Now = humanize.Count(j.Pending, "range") + " to move"
+	default:
+		v.Now = betweenSteps(j, p)
 	}
 	for _, s := range p.UnderWay {
-		if s.RangeId == j.RangeId || s.RangeId == j.Other {
+		if concerns(s, j) {
 			step := newStepView(a, s)
 			v.Now, v.DoneBytes, v.TotalBytes = s.Kind+" for "+step.forText(), s.DoneBytes, s.TotalBytes
 		}
 	}
 	return v
+}
+
+func concerns(s *pontoonpb.PlanStep, j *pontoonpb.JobRecord) bool {
+	return s.RangeId != 0 && (s.RangeId == j.RangeId || s.RangeId == j.Other)
+}
+
+// betweenSteps describes a job that has no step in progress. It is waiting only if the plan gives a reason.
+func betweenSteps(j *pontoonpb.JobRecord, p *pontoonpb.PlanReply) string {
+	ofJob := func(s *pontoonpb.PlanStep) bool { return concerns(s, j) }
+	if i := slices.IndexFunc(p.Steps, ofJob); i >= 0 {
+		return "next: " + p.Steps[i].Kind
+	}
+	if i := slices.IndexFunc(p.Refusals, ofJob); i >= 0 {
+		return p.Refusals[i].Reason
+	}
+	return "between steps"
 }
 
 // jobTable lists pins and decommissions separately, because scripts wait until Jobs is empty or cancel all of them.
@@ -222,8 +250,8 @@ type jobTable struct {
 
 func (l *jobTable) Print(w io.Writer, wide bool) error {
 	t := term.NewTable(w, wide, []string{"JOB", "KIND", "RANGE", "FROM", "TO", "NOW"}, "CREATED")
-	for _, j := range slices.Concat(l.Jobs, l.Pins, l.Decommissions) {
-		id, of, created := "-", cmp.Or(j.Keys, "-"), "-"
+	for _, j := range slices.Concat(l.Jobs, l.Decommissions) {
+		id, of, created := "-", cmp.Or(j.span, "-"), "-"
 		if j.ID != 0 {
 			id, created = fmt.Sprint(j.ID), j.Created.Format(time.RFC3339)
 		}
@@ -231,6 +259,18 @@ func (l *jobTable) Print(w io.Writer, wide bool) error {
 			of = fmt.Sprint(j.Range)
 		}
 		t.Row(id, j.Kind, of, j.From, j.To, j.Now, created)
+	}
+	if err := t.End(); err != nil || len(l.Pins) == 0 {
+		return err
+	}
+	fmt.Fprintln(w)
+	t = term.NewTable(w, wide, []string{"PIN", "KIND", "KEYS", "NODE", "EXPIRES"}, "RANGE", "CREATED")
+	for _, j := range l.Pins {
+		of := "-"
+		if j.Range != 0 {
+			of = fmt.Sprint(j.Range)
+		}
+		t.Row(j.ID, j.Kind, j.span, j.To, j.Until.Format(time.RFC3339), of, j.Created.Format(time.RFC3339))
 	}
 	return t.End()
 }
@@ -243,8 +283,12 @@ type jobDetail struct {
 }
 
 func (j *jobDetail) Print(w io.Writer, _ bool) error {
+	noun := "Job"
+	if !j.Until.IsZero() {
+		noun = "Pin"
+	}
 	err := term.Facts(w,
-		"Job", strconv.FormatUint(j.ID, 10),
+		noun, strconv.FormatUint(j.ID, 10),
 		"What", j.what,
 		"Created", j.Created.Format(time.RFC3339),
 		"Now", j.Now)

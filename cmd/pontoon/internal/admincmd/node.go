@@ -11,6 +11,7 @@ import (
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
+	"github.com/pontoon-kv/pontoon/internal/text/nodestate"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/spf13/cobra"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -19,11 +20,12 @@ import (
 func newNodeCommand() *cobra.Command {
 	return cli.NewNoun(&cobra.Command{
 		Use:   "node",
-		Short: "List, label, drain and decommission nodes",
+		Short: "List, label, drain and remove nodes",
 		Long: `NODE is a node name, or a member ID as printed by etcdctl member list.
 
 Drain a node before restarting it: its leaders move to other nodes, so clients are not disrupted. Decommission
-a node to remove it permanently: its replicas move to other nodes first.`,
+a node to remove it permanently: its replicas move to other nodes first. To add a node, start it with
+pontoon server --join.`,
 		Example: `  pontoon node list
   pontoon node drain n2              # before a restart
   pontoon node undrain n2            # after the restart
@@ -133,7 +135,8 @@ func standingOf(p *pontoonpb.PlanReply, id uint64) *pontoonpb.NodeStanding {
 type nodeView struct {
 	ID            string            `json:"id"` // hexadecimal, as etcdctl prints it
 	Name          string            `json:"name"`
-	State         string            `json:"state"` // the state that the operator has requested
+	State         string            `json:"state"`  // the state that the operator has requested
+	Status        string            `json:"status"` // the state in the words of all tables
 	Live          bool              `json:"live"`
 	SilentMillis  int64             `json:"silentMillis,omitempty"`
 	Reported      bool              `json:"reported"` // if not, leaders, disk and load are unknown
@@ -158,18 +161,10 @@ func newNodeView(a *cli.Conn, n *pontoonpb.NodeStanding) nodeView {
 	r := n.GetNode()
 	return nodeView{
 		ID: fmt.Sprintf("%x", r.GetId()), Name: a.NodeName(r.GetId()), State: nodeStates[r.GetState()], Live: n.Live, SilentMillis: n.SilentMs,
+		Status:   nodestate.Of(r.GetState(), n.Live, n.Leaders),
 		Reported: n.CapacityBytes > 0, Leaders: n.Leaders, Replicas: n.Replicas, Bytes: n.Bytes, CapacityBytes: n.CapacityBytes, FreeBytes: n.FreeBytes,
 		Writes: n.Writes, Reads: n.Reads, Labels: r.GetLabels(), PeerURLs: r.GetPeerUrls(), ClientURLs: r.GetClientUrls(),
 	}
-}
-
-// stateText returns the state that the operator wants for the node. If the node should be up but is silent,
-// the state is "down".
-func (n *nodeView) stateText() string {
-	if !n.Live && n.State == nodeStates[pontoonpb.NodeState_NODE_UP] {
-		return "down"
-	}
-	return n.State
 }
 
 // liveText says whether other nodes hear the node, or how long it has been silent.
@@ -256,7 +251,7 @@ func (l *nodeTable) Print(w io.Writer, wide bool) error {
 		if n.State == nodeStates[pontoonpb.NodeState_NODE_GONE] && !wide {
 			continue // a removed node never returns
 		}
-		t.Row(n.Name, n.stateText(), n.liveText(), n.told(fmt.Sprint(n.Leaders)), n.Replicas, humanize.Bytes(n.Bytes), n.diskText(),
+		t.Row(n.Name, n.Status, n.liveText(), n.told(fmt.Sprint(n.Leaders)), n.Replicas, humanize.Bytes(n.Bytes), n.diskText(),
 			n.rate(n.Writes), n.rate(n.Reads),
 			n.ID, n.labelText(), cli.OrNone(strings.Join(n.ClientURLs, ",")), cli.OrNone(strings.Join(n.PeerURLs, ",")))
 	}
@@ -272,7 +267,7 @@ type nodeDetail struct {
 func (n *nodeDetail) Print(w io.Writer, wide bool) error {
 	err := term.Facts(w,
 		"Node", n.Name+", ID "+n.ID,
-		"State", n.stateText(),
+		"State", n.Status,
 		"Live", n.liveText(),
 		"Ranges", fmt.Sprintf("leads %s, has %s (%s)", n.told(fmt.Sprint(n.Leaders)), humanize.Count(n.Replicas, "replica"), humanize.Bytes(n.Bytes)),
 		"Disk", n.diskText(),

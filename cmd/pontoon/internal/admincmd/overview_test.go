@@ -110,7 +110,7 @@ func TestOverviewCommands(t *testing.T) {
 	var b strings.Builder
 	for _, line := range []string{
 		"cluster status", "cluster status -o json", "cluster events", "top --by nodes", "top",
-		"top --by prefixes", "top --by users", "top --by colour",
+		"top --by prefixes", "top users", "top --by colour",
 	} {
 		b.WriteString("$ pontoon " + line + "\n" + runLine(t, line, addr) + "\n")
 	}
@@ -140,7 +140,7 @@ func TestDiskWarning(t *testing.T) {
 func TestStatusHeader(t *testing.T) {
 	for want, change := range map[string]func(*overview.State){
 		"Cluster    ff, revision unknown\n": func(s *overview.State) { s.Leader = 0 },
-		"Copysets   5 of 6 node pairs":      func(s *overview.State) { s.Cluster.Nodes[2].Live = true },
+		"Copysets   only 5 of 6 node pairs": func(s *overview.State) { s.Cluster.Nodes[2].Live = true },
 	} {
 		c := newNewerCluster()
 		change(c.state)
@@ -235,7 +235,7 @@ func TestTopLoop(t *testing.T) {
 		}
 		t.Fatalf("%q does not come:\n%s", text, out.String())
 	}
-	until("leases")
+	until("lease:min")
 	keys <- '3'
 	until("VERSION")
 	keys <- 'p'
@@ -243,17 +243,5 @@ func TestTopLoop(t *testing.T) {
 	keys <- 'q'
 	if err := <-done; err != nil {
 		t.Error(err)
-	}
-}
-
-func TestMeanHeat(t *testing.T) {
-	resp := &pontoonpb.HeatResponse{
-		Columns: make([]*pontoonpb.HeatColumn, 3), Heat: []float32{-1, 4, 2, -1, -1, -1},
-	}
-	if got := meanHeat(resp, 0); got != 3 {
-		t.Errorf("the mean is %v, want 3: nothing is known of the first minute", got)
-	}
-	if got := meanHeat(resp, 1); got != 0 {
-		t.Errorf("the mean of nothing is %v", got)
 	}
 }

@@ -34,68 +34,6 @@ RANGE is a range ID or any key in the range. Quote a key that looks like an ID: 
 		newRangeCheckCommand(), newRangeRecoverCommand(), cli.FormerName("hot", "top ranges", newTopRangesCommand()))
 }
 
-func newRangeListCommand() *cobra.Command {
-	var (
-		o    cli.ViewOptions
-		req  pontoonpb.RangeListRequest
-		from string
-		to   string
-	)
-	cmd := &cobra.Command{
-		Use:   "list",
-		Short: "List ranges with their span, leader, replicas, size and load",
-		Example: `  pontoon range list
-  pontoon range list --endpoints=10.0.0.1:2379 -o json
-  pontoon range list --from /registry/ --to /registry0  # overlapping this span`,
-		Args: func(cmd *cobra.Command, args []string) error {
-			if len(args) == 1 && req.UserOnly && o.Login.User == "" {
-				req.UserOnly, o.Login.User = false, args[0] // --user NAME
-				return nil
-			}
-			return cli.NoArgs(cmd, args)
-		},
-		ValidArgsFunction: cli.NoFile,
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			req.Key = []byte(cli.ParseKeyOrLiteral(cmd.ErrOrStderr(), from))
-			req.RangeEnd = []byte(cli.ParseKeyOrLiteral(cmd.ErrOrStderr(), to))
-			return o.Show(cmd, func(ctx context.Context, a *cli.Conn) (cli.Answer, error) { return rangeList(ctx, a, &req) })
-		},
-	}
-	o.Register(cmd)
-	cmd.Flags().StringVar(&from, "from", "", "list only ranges that contain keys at or after this key")
-	cmd.Flags().StringVar(&to, "to", "", "list only ranges that contain keys before this key")
-	cmd.Flags().BoolVar(&req.CountKeys, "count", false, "scan ranges whose number of keys is not stored yet")
-	user := cmd.Flags().Lookup("user")
-	user.Value, user.NoOptDefVal = &userOrSpace{&o.Login, &req.UserOnly}, "true"
-	user.Usage = "user to authenticate as: NAME or NAME:PASSWORD; with no value, omit the lease ranges"
-	return cmd
-}
-
-// userOrSpace is the --user flag of `range list`. Without a value it selects the ranges of user keys, as it did before
-// --user NAME was the login flag.
-type userOrSpace struct {
-	login    *cli.Login
-	userOnly *bool
-}
-
-func (v *userOrSpace) String() string {
-	if v.login == nil {
-		return ""
-	}
-	return v.login.User
-}
-
-func (v *userOrSpace) Type() string { return "string" }
-
-func (v *userOrSpace) Set(s string) error {
-	if only, err := strconv.ParseBool(s); err == nil {
-		*v.userOnly = only
-		return nil
-	}
-	v.login.User = s
-	return nil
-}
-
 func newRangeShowCommand() *cobra.Command {
 	var (
 		o            cli.ViewOptions
@@ -150,14 +88,11 @@ func newRangeExplainCommand() *cobra.Command {
 				return err
 			}
 			return o.Show(cmd, func(ctx context.Context, a *cli.Conn) (cli.Answer, error) {
-				if req.RangeId == 0 {
-					found, err := a.RangeShow(ctx, req)
-					if err != nil {
-						return nil, err
-					}
-					req.RangeId = found.Range.GetRange().GetId()
+				found, err := a.RangeShow(ctx, req)
+				if err != nil {
+					return nil, err
 				}
-				p, err := a.QueryPlan(ctx, &pontoonpb.PlanQuery{RangeId: req.RangeId, History: true})
+				p, err := a.QueryPlan(ctx, &pontoonpb.PlanQuery{RangeId: found.Range.GetRange().GetId(), History: true})
 				return &cli.Lines{Lines: p.GetLines()}, err
 			})
 		},
@@ -306,43 +241,6 @@ func (r *rangeView) nodes() string {
 		}
 	}
 	return strings.Join(names, ",")
-}
-
-// rangeTable is the output of range list.
-type rangeTable struct {
-	ClusterID string      `json:"clusterId"`
-	Revision  int64       `json:"revision"`
-	Ranges    []rangeView `json:"ranges"`
-	Errors    []string    `json:"errors,omitempty"`
-}
-
-func rangeList(ctx context.Context, a *cli.Conn, req *pontoonpb.RangeListRequest) (*rangeTable, error) {
-	resp, err := a.RangeList(ctx, req)
-	if err != nil {
-		return nil, err
-	}
-	_ = a.LearnNames(ctx)
-	out := &rangeTable{
-		ClusterID: fmt.Sprintf("%x", resp.ClusterId), Revision: resp.Revision, Ranges: []rangeView{}, Errors: resp.Errors,
-	}
-	for _, r := range resp.Ranges {
-		out.Ranges = append(out.Ranges, newRangeView(a, r))
-	}
-	return out, nil
-}
-
-func (l *rangeTable) Warnings() []string { return l.Errors }
-
-func (l *rangeTable) Print(w io.Writer, wide bool) error {
-	t := term.NewTable(w, wide, []string{"RANGE", "FROM", "TO", "LEADER", "REPLICAS", "SIZE", "KEYS", "APPLIED", "RESOLVED", "WRITES", "READS"},
-		"GENERATION", "TERM", "HISTORY FROM", "WRITTEN", "READ")
-	t.Spare = []string{"RESOLVED", "APPLIED", "READS", "WRITES"}
-	for _, r := range l.Ranges {
-		t.Row(r.ID, r.from, r.to, r.Leader, r.nodes(), humanize.Bytes(r.SizeBytes), r.keysText(), r.AppliedRevision,
-			r.ResolvedRevision, r.Writes, r.Reads, r.Generation, r.Term, r.GCFloor,
-			humanize.Bytes(uint64(r.WriteBytes)), humanize.Bytes(uint64(r.ReadBytes)))
-	}
-	return t.End()
 }
 
 // rangeDetail is the output of range show.

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
 	"time"
 
@@ -13,112 +12,9 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
 	"github.com/pontoon-kv/pontoon/internal/text/keynames"
-	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/spf13/cobra"
 )
-
-func newRangeSplitCommand() *cobra.Command {
-	var (
-		o     cli.ChangeOptions
-		lease bool
-	)
-	cmd := &cobra.Command{
-		Use:   "split KEY…",
-		Short: "Split a range at the given key",
-		Long: `Split the range that contains KEY. The new range starts at KEY and has its replicas on the same nodes.
-
-With --lease, each KEY is a lease ID in hexadecimal, which need not exist. IDs are ordered as signed 64-bit
-integers, and generated ones are spread evenly from 1 to 7fffffffffffffff. Duplicates are ignored.`,
-		Example: `  pontoon range split /registry/pods/
-  pontoon range split /a/ /b/ /c/ --yes     # see also pontoon range presplit
-  pontoon range split --lease 4000000000000000  # halve the leases`,
-		Args: func(cmd *cobra.Command, args []string) error {
-			if len(args) == 0 {
-				return &cli.UsageError{Err: errors.New("expected at least one key to split at")}
-			}
-			return nil
-		},
-		ValidArgsFunction: cli.NoFile,
-		RunE: func(cmd *cobra.Command, args []string) error {
-			splits, err := parseSplits(args, lease)
-			if err != nil {
-				return err
-			}
-			return o.WithConn(cmd.Context(), func(ctx context.Context, a *cli.Conn) error { return splitRange(ctx, &o, cmd, a, splits) })
-		},
-	}
-	o.Register(cmd, false)
-	cmd.Flags().BoolVar(&lease, "lease", false, "split the lease records, at lease IDs instead of keys")
-	return cmd
-}
-
-// parseSplits reads keys or lease IDs, and drops duplicates.
-func parseSplits(args []string, lease bool) (splits []*pontoonpb.RangeSplitRequest, err error) {
-	seen := map[string]bool{}
-	for _, arg := range args {
-		req := &pontoonpb.RangeSplitRequest{}
-		if lease {
-			req.Lease, err = parseLeaseID(arg)
-		} else {
-			req.Key, err = cli.ParseKey(arg)
-		}
-		if err != nil {
-			return nil, err
-		}
-		if name := fmt.Sprint(req.Lease, req.Key); !seen[name] {
-			seen[name], splits = true, append(splits, req)
-		}
-	}
-	return splits, nil
-}
-
-func splitRange(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, a *cli.Conn, splits []*pontoonpb.RangeSplitRequest) error {
-	out := cmd.OutOrStdout()
-	todo := splits[:0:0]
-	for _, req := range splits {
-		resp, err := a.RangeSplit(ctx, &pontoonpb.RangeSplitRequest{Key: req.Key, Lease: req.Lease, Preview: true})
-		if err != nil {
-			return err
-		}
-		printLines(out, resp.Lines...)
-		if len(resp.After) > 1 { // else a range starts there already
-			todo = append(todo, req)
-		}
-	}
-	if len(todo) == 0 {
-		return nil
-	}
-	if ok, err := o.Agreed(cmd); !ok {
-		return err
-	}
-	created, err := splitAll(ctx, a, todo)
-	for _, d := range created {
-		what := "keys"
-		if ids.SystemSpan.Contains(d.Start) {
-			what = "leases"
-		}
-		fmt.Fprintf(out, "Range %d holds the %s from %s.\n", d.Id, what, keynames.Between(d.Start, d.End))
-	}
-	return err
-}
-
-// splitAll splits until one split fails. It returns the new ranges in key order, as the last split left them.
-func splitAll(ctx context.Context, a *cli.Conn, splits []*pontoonpb.RangeSplitRequest) (_ []*pontoonpb.Descriptor, err error) {
-	created := map[uint64]*pontoonpb.Descriptor{}
-	for _, req := range splits {
-		var resp *pontoonpb.RangeChangeResponse
-		if resp, err = a.RangeSplit(ctx, req); err != nil {
-			break
-		}
-		for i, d := range resp.After {
-			if i == len(resp.After)-1 || created[d.Id] != nil {
-				created[d.Id] = d
-			}
-		}
-	}
-	return slices.SortedFunc(maps.Values(created), func(x, y *pontoonpb.Descriptor) int { return bytes.Compare(x.Start, y.Start) }), err
-}
 
 func newRangeMergeCommand() *cobra.Command {
 	var o cli.ChangeOptions

@@ -37,17 +37,12 @@ pontoon range explain ID says why it has not been split automatically.`,
 				return &cli.UsageError{Err: errors.New("--over and --limit must be positive")}
 			}
 			return o.Show(cmd, func(ctx context.Context, a *cli.Conn) (cli.Answer, error) {
-				before, err := takeSample(ctx, a)
-				if err != nil {
-					return nil, err
-				}
-				clock.Sleep(ctx, over)
-				after, err := takeSample(ctx, a)
+				resp, load, err := measureRates(ctx, a, &pontoonpb.RangeListRequest{}, over)
 				if err != nil {
 					return nil, err
 				}
 				_ = a.LearnNames(ctx)
-				return hottest(a, before, after, most), nil
+				return hottest(a, resp, load, most), nil
 			})
 		},
 	}
@@ -57,28 +52,71 @@ pontoon range explain ID says why it has not been split automatically.`,
 	return cmd
 }
 
-// sample has the counters of all ranges at one time.
-type sample struct {
-	at   time.Time
-	resp *pontoonpb.RangeListResponse
+// rates is the load of a range per second.
+type rates struct {
+	WriteRate     float64 `json:"writesPerSecond"`
+	ReadRate      float64 `json:"readsPerSecond"`
+	WriteByteRate float64 `json:"writeBytesPerSecond"`
+	ReadByteRate  float64 `json:"readBytesPerSecond"`
 }
 
-func takeSample(ctx context.Context, a *cli.Conn) (sample, error) {
-	resp, err := a.RangeList(ctx, &pontoonpb.RangeListRequest{})
-	return sample{time.Now(), resp}, err
+// measureRates lists the ranges twice, and returns the second list with the rates in between. Unlike the leaders'
+// reports to placement, they include the reads that followers serve.
+func measureRates(
+	ctx context.Context, a *cli.Conn, req *pontoonpb.RangeListRequest, over time.Duration,
+) (*pontoonpb.RangeListResponse, map[uint64]*rates, error) {
+	before, err := a.RangeList(ctx, req)
+	if err != nil {
+		return nil, nil, err
+	}
+	began := time.Now()
+	clock.Sleep(ctx, over)
+	after, err := a.RangeList(ctx, req)
+	return after, ratesBetween(before, after, time.Since(began)), err
 }
 
-// hotRange is a range with its load per second.
+// ratesBetween returns the rates by range ID. A replica counts only if both lists have it, or the load of its whole past
+// would look like the present load.
+func ratesBetween(before, after *pontoonpb.RangeListResponse, elapsed time.Duration) map[uint64]*rates {
+	type replica struct{ rangeID, node, id uint64 }
+	loads := map[replica]*pontoonpb.RangeLoad{}
+	for _, r := range before.GetRanges() {
+		for _, p := range r.Replicas {
+			loads[replica{r.Range.GetId(), p.Node, p.Replica}] = p.Load
+		}
+	}
+	rate := func(from, to int64) float64 { return max(0, float64(to-from)) / elapsed.Seconds() }
+	out := map[uint64]*rates{}
+	for _, r := range after.GetRanges() {
+		id := r.Range.GetId()
+		for _, p := range r.Replicas {
+			was, ok := loads[replica{id, p.Node, p.Replica}]
+			if !ok {
+				continue
+			}
+			sum := cmp.Or(out[id], &rates{})
+			sum.WriteRate += rate(was.GetWrites(), p.Load.GetWrites())
+			sum.ReadRate += rate(was.GetReads(), p.Load.GetReads())
+			sum.WriteByteRate += rate(was.GetWriteBytes(), p.Load.GetWriteBytes())
+			sum.ReadByteRate += rate(was.GetReadBytes(), p.Load.GetReadBytes())
+			out[id] = sum
+		}
+	}
+	return out
+}
+
+// hotRange is a range with its load per second. Its bounds are those of rangeView.
 type hotRange struct {
-	ID         uint64  `json:"id"`
-	From       string  `json:"from"`
-	To         string  `json:"to"`
-	Leader     string  `json:"leader"`
-	Writes     float64 `json:"writesPerSecond"`
-	Reads      float64 `json:"readsPerSecond"`
-	WriteBytes float64 `json:"writeBytesPerSecond"`
-	ReadBytes  float64 `json:"readBytesPerSecond"`
-	SizeBytes  uint64  `json:"sizeBytes"`
+	ID      uint64 `json:"id"`
+	From    string `json:"from"`
+	To      string `json:"to"`
+	FromKey []byte `json:"fromKey"`
+	ToKey   []byte `json:"toKey"`
+	Leader  string `json:"leader"`
+	rates
+	SizeBytes uint64 `json:"sizeBytes"`
+
+	from, to string // for tables
 }
 
 type hotRanges struct {
@@ -88,38 +126,18 @@ type hotRanges struct {
 
 func (h *hotRanges) Warnings() []string { return h.Errors }
 
-// hottest compares two samples. A replica counts only if both samples have it. Otherwise the load of its
-// whole past would look like the present load. This happens if the replica did not answer at first, or was
-// opened in between.
-func hottest(a *cli.Conn, before, after sample, most int) *hotRanges {
-	type copyOf struct{ rangeID, NodeName, replica uint64 }
-	loads := map[copyOf]*pontoonpb.RangeLoad{}
-	for _, r := range before.resp.Ranges {
-		for _, p := range r.Replicas {
-			loads[copyOf{r.Range.GetId(), p.Node, p.Replica}] = p.Load
+func hottest(a *cli.Conn, list *pontoonpb.RangeListResponse, load map[uint64]*rates, most int) *hotRanges {
+	out := &hotRanges{Ranges: []hotRange{}, Errors: list.Errors}
+	for _, r := range list.Ranges {
+		if l := load[r.Range.GetId()]; l != nil && l.WriteRate+l.ReadRate > 0 {
+			v := newRangeView(a, r)
+			out.Ranges = append(out.Ranges, hotRange{
+				ID: v.ID, From: v.From, To: v.To, FromKey: v.FromKey, ToKey: v.ToKey, Leader: v.Leader, rates: *l,
+				SizeBytes: v.SizeBytes, from: v.from, to: v.to,
+			})
 		}
 	}
-	seconds := after.at.Sub(before.at).Seconds()
-	rate := func(from, to int64) float64 { return max(0, float64(to-from)) / seconds }
-	out := &hotRanges{Ranges: []hotRange{}, Errors: after.resp.Errors}
-	for _, r := range after.resp.Ranges {
-		v := newRangeView(a, r)
-		h := hotRange{ID: v.ID, From: v.From, To: v.To, Leader: v.Leader, SizeBytes: v.SizeBytes}
-		for _, p := range r.Replicas {
-			was, ok := loads[copyOf{v.ID, p.Node, p.Replica}]
-			if !ok {
-				continue
-			}
-			h.Writes += rate(was.GetWrites(), p.Load.GetWrites())
-			h.Reads += rate(was.GetReads(), p.Load.GetReads())
-			h.WriteBytes += rate(was.GetWriteBytes(), p.Load.GetWriteBytes())
-			h.ReadBytes += rate(was.GetReadBytes(), p.Load.GetReadBytes())
-		}
-		if h.Writes+h.Reads > 0 {
-			out.Ranges = append(out.Ranges, h)
-		}
-	}
-	slices.SortStableFunc(out.Ranges, func(x, y hotRange) int { return cmp.Compare(y.Writes+y.Reads, x.Writes+x.Reads) })
+	slices.SortStableFunc(out.Ranges, func(x, y hotRange) int { return cmp.Compare(y.WriteRate+y.ReadRate, x.WriteRate+x.ReadRate) })
 	out.Ranges = out.Ranges[:min(most, len(out.Ranges))]
 	return out
 }
@@ -127,8 +145,8 @@ func hottest(a *cli.Conn, before, after sample, most int) *hotRanges {
 func (h *hotRanges) Print(w io.Writer, wide bool) error {
 	t := term.NewTable(w, wide, []string{"RANGE", "FROM", "TO", "LEADER", "WRITES/S", "READS/S", "SIZE"}, "WRITTEN/S", "READ/S")
 	for _, r := range h.Ranges {
-		t.Row(r.ID, r.From, r.To, r.Leader, humanize.Rate(r.Writes), humanize.Rate(r.Reads), humanize.Bytes(r.SizeBytes),
-			humanize.Bytes(uint64(r.WriteBytes)), humanize.Bytes(uint64(r.ReadBytes)))
+		t.Row(r.ID, r.from, r.to, r.Leader, humanize.Rate(r.WriteRate), humanize.Rate(r.ReadRate), humanize.Bytes(r.SizeBytes),
+			humanize.Bytes(uint64(r.WriteByteRate)), humanize.Bytes(uint64(r.ReadByteRate)))
 	}
 	return t.End()
 }

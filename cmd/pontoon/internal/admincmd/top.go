@@ -89,6 +89,7 @@ type topScreen struct {
 	filter   string
 	typing   bool // keys go into the filter
 	problems bool
+	width    int // in columns; 0: unlimited
 }
 
 // press changes the screen by a key. It returns false if the key ends the command.
@@ -223,12 +224,13 @@ func runTop(
 		again = true // something else is to be shown
 	)
 	for {
+		width, height := size()
 		if again && !busy {
 			busy, again = true, false
 			chosen := *s
+			chosen.width = width
 			go func() { found <- topOrError(ctx, a, &chosen) }()
 		}
-		width, height := size()
 		fmt.Fprintf(out, "\x1b[H%s\x1b[K\x1b[J", strings.Join(s.draw(d, width, height), "\x1b[K\r\n"))
 		select {
 		case <-ctx.Done():

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -22,6 +23,7 @@ import (
 type topData struct {
 	overview *pontoonpb.OverviewResponse // nil: the cluster has not answered yet
 	table    []string
+	width    int    // of the screen; 0: unlimited
 	note     string // what is missing, and why
 }
 
@@ -38,7 +40,7 @@ const topRows = 100
 
 var topViews = []topView{
 	{
-		"ranges", 2, topRanges,
+		"ranges", 3, topRanges,
 	}, {"prefixes", 1, topPrefixes}, {"nodes", 2, topNodes}, {"clients", 1, topClients},
 	{"watchers", 2, topWatchers}, {"users", 2, topUsers},
 }
@@ -58,14 +60,14 @@ func getTop(ctx context.Context, a *cli.Conn, s *topScreen) (*topData, error) {
 		return nil, err
 	}
 	learnOverview(a, o)
-	d := &topData{overview: o, note: strings.Join(o.Errors, "; ")}
+	d := &topData{overview: o, width: s.width, note: strings.Join(o.Errors, "; ")}
 	v := topViews[s.view]
 	rows, err := v.rows(ctx, a, d, s.filter)
 	switch {
 	case err != nil:
 		d.note = v.name + " could not be listed: " + cli.Plain(err)
 	case len(rows) == 1 && v.name == "prefixes":
-		d.note = "no data yet; nodes record activity once a minute"
+		d.note = noHeat
 	case len(rows) == 1 && v.name == "users":
 		d.note = cmp.Or(d.note, "none; without authentication, tenants appear under prefixes")
 	case len(rows) == 1:
@@ -186,22 +188,25 @@ func (d *topData) problems(width int) (lines []string) {
 	return lines
 }
 
-func topRanges(ctx context.Context, a *cli.Conn, _ *topData, filter string) ([][]string, error) {
+func topRanges(ctx context.Context, a *cli.Conn, d *topData, filter string) ([][]string, error) {
 	resp, err := a.Ranges(ctx, &pontoonpb.RangesRequest{Search: filter, Order: pontoonpb.RangesRequest_LOAD,
 		Limit: topRows})
 	if err != nil {
 		return nil, err
 	}
-	rows := [][]string{{"RANGE", "KEYS", "WRITES/S", "READS/S", "SIZE", "LEADER"}}
+	rows := [][]string{{"RANGE", "FROM", "TO", "WRITES/S", "READS/S", "SIZE", "LEADER"}}
 	for _, r := range resp.Ranges {
 		writes, reads := humanize.Rate(r.Writes), humanize.Rate(r.Reads)
 		if r.Leader == 0 { // these are the rates of the last report, before the range lost its leader
 			writes, reads = "-", "-"
 		}
-		rows = append(rows, []string{
-			fmt.Sprint(r.GetRange().GetId()), term.Cut(r.What, 34), writes, reads, humanize.Bytes(r.Bytes),
-			a.NodeName(r.Leader),
-		})
+		from, to := keynames.Bounds(r.GetRange().GetStart(), r.GetRange().GetEnd())
+		if d.width > 0 {
+			const otherColumns = 48
+			most := max((d.width-otherColumns)/2, 10)
+			from, to = term.Shortened(from, most), term.Shortened(to, most)
+		}
+		rows = append(rows, []string{fmt.Sprint(r.GetRange().GetId()), from, to, writes, reads, humanize.Bytes(r.Bytes), a.NodeName(r.Leader)})
 	}
 	return rows, nil
 }
@@ -209,19 +214,8 @@ func topRanges(ctx context.Context, a *cli.Conn, _ *topData, filter string) ([][
 // heatFor is the time over which the load of prefixes is measured. Nodes count it by the minute.
 const heatFor = 5 * time.Minute
 
-// meanHeat returns the mean rate of a row, over the columns for which some node has data.
-func meanHeat(resp *pontoonpb.HeatResponse, row int) float64 {
-	sum, known := 0.0, 0
-	for c := range resp.Columns {
-		if at := row*len(resp.Columns) + c; at < len(resp.Heat) && resp.Heat[at] >= 0 {
-			sum, known = sum+float64(resp.Heat[at]), known+1
-		}
-	}
-	return sum / float64(max(known, 1))
-}
-
-// topPrefixes returns the busiest prefixes of the last minutes. Each kind of heat has its own rows, which are joined by
-// their labels.
+// topPrefixes returns the busiest prefixes of the last minutes. Each kind of heat has its own prefixes, which are joined
+// by name.
 func topPrefixes(ctx context.Context, a *cli.Conn, _ *topData, filter string) ([][]string, error) {
 	kinds := []pontoonpb.HeatKind{
 		pontoonpb.HeatKind_HEAT_WRITES, pontoonpb.HeatKind_HEAT_READS, pontoonpb.HeatKind_HEAT_BYTES,
@@ -234,21 +228,20 @@ func topPrefixes(ctx context.Context, a *cli.Conn, _ *topData, filter string) ([
 	found := map[string]*row{}
 	for i, kind := range kinds {
 		resp, err := a.Heat(ctx, &pontoonpb.HeatRequest{
-			Kind: kind, FromUnix: time.Now().Add(-heatFor).Unix(), Columns: uint32(heatFor / time.Minute),
+			Kind: kind, FromUnix: time.Now().Add(-heatFor).Unix(), Rows: heatRows,
 		})
 		if err != nil {
 			return nil, err
 		}
-		for n, r := range resp.Rows {
-			heat := meanHeat(resp, n)
-			what := cmp.Or(r.What, keynames.Text(r.Start)+"…")
-			if heat == 0 || !matches(filter, what) {
+		for _, p := range busiest(resp, "", "", heatRows).Prefixes {
+			what := strconv.Quote(p.Prefix)
+			if !matches(filter, what) {
 				continue
 			}
 			if found[what] == nil {
 				found[what] = &row{what: what}
 			}
-			found[what].heat[i] += heat
+			found[what].heat[i] += p.PerSecond
 		}
 	}
 	all := slices.SortedFunc(maps.Values(found), func(x, y *row) int {

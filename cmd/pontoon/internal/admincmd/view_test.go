@@ -116,18 +116,17 @@ func TestHottest(t *testing.T) {
 	info := func(id uint64, replicas ...*pontoonpb.ReplicaStatus) *pontoonpb.RangeInfo {
 		return &pontoonpb.RangeInfo{Range: &pontoonpb.Descriptor{Id: id}, Leader: 1, Replicas: replicas}
 	}
-	at := time.Now()
-	before := sample{at, &pontoonpb.RangeListResponse{Ranges: []*pontoonpb.RangeInfo{
-		info(3, replica(1, 100, 10), replica(2, 0, 10)), info(4, replica(1, 0, 0)), info(5, replica(1, 7, 7))}}}
-	after := sample{at.Add(2 * time.Second), &pontoonpb.RangeListResponse{Ranges: []*pontoonpb.RangeInfo{
+	before := &pontoonpb.RangeListResponse{Ranges: []*pontoonpb.RangeInfo{
+		info(3, replica(1, 100, 10), replica(2, 0, 10)), info(4, replica(1, 0, 0)), info(5, replica(1, 7, 7))}}
+	after := &pontoonpb.RangeListResponse{Ranges: []*pontoonpb.RangeInfo{
 		info(3, replica(1, 200, 10), replica(2, 0, 30), replica(3, 1000, 1000)), info(4, replica(1, 400, 0)),
-		info(5, replica(1, 7, 7)), info(6, replica(1, 50, 50))}}}
-	a := &cli.Conn{}
-	got := hottest(a, before, after, 20).Ranges
-	if len(got) != 2 || got[0].ID != 4 || got[0].Writes != 200 || got[1].ID != 3 || got[1].Writes != 50 || got[1].Reads != 10 {
+		info(5, replica(1, 7, 7)), info(6, replica(1, 50, 50))}}
+	a, load := &cli.Conn{}, ratesBetween(before, after, 2*time.Second)
+	got := hottest(a, after, load, 20).Ranges
+	if len(got) != 2 || got[0].ID != 4 || got[0].WriteRate != 200 || got[1].ID != 3 || got[1].WriteRate != 50 || got[1].ReadRate != 10 {
 		t.Errorf("%+v", got)
 	}
-	if got := hottest(a, before, after, 1).Ranges; len(got) != 1 || got[0].ID != 4 {
+	if got := hottest(a, after, load, 1).Ranges; len(got) != 1 || got[0].ID != 4 {
 		t.Errorf("the hottest: %+v", got)
 	}
 }

@@ -1,12 +1,18 @@
 // Package backupcmd has the commands that copy a cluster's data: backup, snapshot and salvage.
 package backupcmd
 
-import "github.com/spf13/cobra"
+import (
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
+	"github.com/spf13/cobra"
+)
 
 // Commands returns the top-level commands of this package. restore is `snapshot restore`, which has the
 // flags of the server.
 func Commands(restore *cobra.Command) []*cobra.Command {
-	return []*cobra.Command{
-		newSnapshotCommand(restore), newBackupCommand(), newSalvageCommand(),
+	backup, salvage := newBackupCommand(), newSalvageCommand()
+	if c, _, err := backup.Find([]string{"restore"}); err == nil {
+		cli.AliasFlag(c, "out", "output")
 	}
+	cli.AliasFlag(salvage, "output", "out")
+	return []*cobra.Command{newSnapshotCommand(restore), backup, salvage}
 }

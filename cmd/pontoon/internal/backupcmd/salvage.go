@@ -87,7 +87,13 @@ func (f *salvageFlags) run(cmd *cobra.Command, args []string) error {
 		o.Logger = log
 	}
 	p := cli.Progress{Out: cmd.ErrOrStderr(), Redraws: term.IsTerminal(cmd.ErrOrStderr())}
-	o.Progress = func(read int64) { p.Tell(cli.Stage{Text: "read " + humanize.Bytes(uint64(read))}) }
+	o.Progress = func(read int64) {
+		text := "Reading the replicas …"
+		if read > 0 {
+			text += " " + humanize.Bytes(uint64(read))
+		}
+		p.Tell(cli.Stage{Text: text, Open: true})
+	}
 	var survey *salvage.Survey
 	o.Confirm = func(s *salvage.Survey) error {
 		survey = s

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 )
 
 // NewNoun completes a command that only groups other commands.
@@ -48,4 +49,14 @@ func OneArg(what string) cobra.PositionalArgs {
 		}
 		return nil
 	}
+}
+
+// AliasFlag lets a command take a flag by the name that similar commands have for it.
+func AliasFlag(cmd *cobra.Command, alias, name string) {
+	cmd.Flags().SetNormalizeFunc(func(_ *pflag.FlagSet, given string) pflag.NormalizedName {
+		if given == alias {
+			given = name
+		}
+		return pflag.NormalizedName(given)
+	})
 }

@@ -132,6 +132,7 @@ const ExitInterrupted = 130
 // Stage is the progress of a long-running operation.
 type Stage struct {
 	Share float64 // done, from 0 to 1
+	Open  bool    // the total is unknown, so there is no share
 	Text  string
 	Done  bool
 }
@@ -191,12 +192,18 @@ func (p *Progress) Tell(s Stage) {
 		full := int(s.Share * barWidth)
 		bar := strings.Repeat("=", full) + strings.Repeat(" ", barWidth-full)
 		line := fmt.Sprintf("[%s] %3.0f%%  %s", bar, 100*s.Share, s.Text)
+		if s.Open {
+			line = s.Text
+		}
 		fmt.Fprintf(term.Raw(p.Out), "\r%s\x1b[K", term.Cut(term.Printable(line), term.WidthOf(p.Out)))
 		p.bars++
 		return
 	}
 	if p.told.IsZero() || s.Done || s.Share-p.share >= tellShare || time.Since(p.told) > tellAfter {
-		fmt.Fprintf(p.Out, "%3.0f%%  %s\n", 100*s.Share, s.Text)
+		if !s.Open {
+			fmt.Fprintf(p.Out, "%3.0f%%  ", 100*s.Share)
+		}
+		fmt.Fprintln(p.Out, s.Text)
 		p.told, p.share = time.Now(), s.Share
 	}
 }

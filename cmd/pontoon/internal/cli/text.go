@@ -6,6 +6,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/quota"
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
+	"github.com/pontoon-kv/pontoon/internal/text/keynames"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
@@ -21,14 +22,9 @@ func (a *Conn) JobText(j *pontoonpb.JobRecord) string {
 	case len(j.End) == 0:
 		return fmt.Sprintf("%s range %d from %s to %s", j.Kind, j.RangeId, a.NodeName(j.From), a.NodeName(j.To))
 	case j.To != 0:
-		return fmt.Sprintf("%s %s on %s", j.Kind, JobKeys(j), a.NodeName(j.To))
+		return fmt.Sprintf("%s %s on %s", j.Kind, keynames.Between(j.Start, j.End), a.NodeName(j.To))
 	}
-	return j.Kind + " " + JobKeys(j)
-}
-
-// JobKeys returns the keys that a pin or a scatter covers.
-func JobKeys(j *pontoonpb.JobRecord) string {
-	return ids.KeyString(j.Start) + " to " + EndText(&pontoonpb.Descriptor{Start: j.Start, End: j.End})
+	return j.Kind + " " + keynames.Between(j.Start, j.End)
 }
 
 // LimitsText lists the limits of a quota.
