@@ -90,7 +90,7 @@ func describeCommand(page *golden.Page, c *cobra.Command) {
 			page.Printf("%s", golden.Prose(paragraph))
 		}
 	}
-	if c.Runnable() && !c.HasSubCommands() {
+	if c.Runnable() && c.Use != c.Name() { // without arguments, the heading is the usage
 		page.Printf("Usage: `%s`", strings.TrimSuffix(c.UseLine(), " [flags]"))
 	}
 	if c.Example != "" && !c.HasSubCommands() { // a group repeats the examples of its commands
