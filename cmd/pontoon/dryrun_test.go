@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/spf13/cobra"
 
 	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
@@ -103,18 +104,23 @@ func TestDryRun(t *testing.T) {
 
 // TestDryRunsAreComplete: TestDryRun has a case for every command with --dry-run.
 func TestDryRunsAreComplete(t *testing.T) {
-	var visit func(c *cobra.Command)
-	visit = func(c *cobra.Command) {
-		path, tested := strings.Fields(c.CommandPath())[1:], false
+	// current returns the words of a command's path, with a former name replaced.
+	current := func(c *cobra.Command) []string {
+		path := strings.Fields(c.CommandPath())[1:]
+		if name := cli.CurrentName(c.Parent()); name != "" {
+			path = append(strings.Fields(name), c.Name())
+		}
+		return path
+	}
+	root := newRootCommand()
+	for _, c := range leafCommands(root) {
+		tested := false
 		for _, tc := range dryRuns {
-			tested = tested || slices.Equal(strings.Fields(tc.args)[:2], path)
+			found, _, err := root.Find(strings.Fields(tc.args))
+			tested = tested || err == nil && slices.Equal(current(found), current(c))
 		}
 		if c.Flags().Lookup("dry-run") != nil && !tested {
 			t.Errorf("%s has no case in dryRuns", c.CommandPath())
 		}
-		for _, sub := range c.Commands() {
-			visit(sub)
-		}
 	}
-	visit(newRootCommand())
 }
