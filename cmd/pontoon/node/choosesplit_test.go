@@ -60,7 +60,9 @@ func TestChosenSplitKey(t *testing.T) {
 
 		on, _ := o.nodesOf("k")
 		follower := o.machine(on[slices.IndexFunc(on, func(n uint64) bool { return n != o.at("k").Leader })]).n
-		o.under(func() { checked(follower.KV().Range(o.ctx, &pb.RangeRequest{Key: key(rng.IntN(20)), Serializable: true})) },
+		o.under(func() {
+			checked(follower.KV().Range(o.ctx, &pb.RangeRequest{Key: key(rng.IntN(20)), Serializable: true}))
+		},
 			func() { expect("divides its load", 5, 15) })
 		expect("too few requests", 45, 80) // the earlier load no longer counts
 		o.under(func() { put(7) }, func() { expect("single key", 8, 80) })
