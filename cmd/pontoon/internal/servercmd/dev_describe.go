@@ -9,7 +9,6 @@ import (
 	"text/tabwriter"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/auth"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -58,7 +57,7 @@ func (c *devCluster) describe(ctx context.Context, out io.Writer, temporary bool
 
 // joinCommand returns a command that adds a node, with a name and ports that are free now.
 func (c *devCluster) joinCommand(ctx context.Context) string {
-	list, _ := c.nodes[0].Cluster().MemberList(auth.AsNode(ctx), &pb.MemberListRequest{}) // a join reports a name in use
+	list, _ := c.nodes[0].Cluster().MemberList(ctx, &pb.MemberListRequest{}) // if this fails, the join reports a name in use
 	name := c.cfgs[0].Name
 	taken := func(m *pb.Member) bool { return m.Name == name }
 	for i := c.size + 1; name == c.cfgs[0].Name || slices.ContainsFunc(list.GetMembers(), taken); i++ {
