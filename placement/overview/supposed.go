@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
+	"github.com/pontoon-kv/pontoon/internal/text/nodestate"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -61,7 +62,7 @@ func Supposed(s *State, want *pontoonpb.SetNodeState, reply *pontoonpb.PlanReply
 		say("%s (unreachable for %s) will be removed permanently and cannot rejoin. Its %s will be rebuilt from other nodes.",
 			name, humanize.Duration(silent), replicas)
 	default:
-		say("%s (%v) will return to service.", name, was)
+		say("%s (%v) will return to service.", name, nodestate.Of(pontoonpb.NodeState(was), true, uint32(held.leaders)))
 	}
 	if state == balancer.Draining {
 		lines = append(lines, s.whileStopped(ids.NodeID(want.Node))...)
