@@ -5639,27 +5639,28 @@ func (x *NodeStanding) GetFailedRanges() []uint64 {
 
 // BookQuery asks for parts of the catalog as the answering node has applied it.
 type BookQuery struct {
-	state          protoimpl.MessageState `protogen:"open.v1"`
-	Nodes          bool                   `protobuf:"varint,1,opt,name=nodes,proto3" json:"nodes,omitempty"`
-	Ranges         bool                   `protobuf:"varint,2,opt,name=ranges,proto3" json:"ranges,omitempty"`
-	Settings       bool                   `protobuf:"varint,3,opt,name=settings,proto3" json:"settings,omitempty"`
-	Jobs           bool                   `protobuf:"varint,4,opt,name=jobs,proto3" json:"jobs,omitempty"`
-	RangeIds       []uint64               `protobuf:"varint,5,rep,packed,name=range_ids,json=rangeIds,proto3" json:"range_ids,omitempty"` // only these
-	Key            []byte                 `protobuf:"bytes,6,opt,name=key,proto3" json:"key,omitempty"`                                   // only the range that holds this addressed key
-	From           uint64                 `protobuf:"varint,7,opt,name=from,proto3" json:"from,omitempty"`                                // with ranges: only those of this id on, as many as a message holds; 0: all
-	Auth           bool                   `protobuf:"varint,8,opt,name=auth,proto3" json:"auth,omitempty"`                                // users and roles that have changed since a version
-	AuthSince      uint64                 `protobuf:"varint,9,opt,name=auth_since,json=authSince,proto3" json:"auth_since,omitempty"`
-	AuthChanges    bool                   `protobuf:"varint,10,opt,name=auth_changes,json=authChanges,proto3" json:"auth_changes,omitempty"`           // the last changes of users and roles
-	AuthHave       bool                   `protobuf:"varint,11,opt,name=auth_have,json=authHave,proto3" json:"auth_have,omitempty"`                    // the asker has auth_since, and needs only what has changed since
-	AuthFrom       uint64                 `protobuf:"varint,12,opt,name=auth_from,json=authFrom,proto3" json:"auth_from,omitempty"`                    // AuthDelta.next of the part before
-	Spans          []*KeySpan             `protobuf:"bytes,13,rep,name=spans,proto3" json:"spans,omitempty"`                                           // the ranges that overlap one of these, or end at its start
-	ReplicasOn     uint64                 `protobuf:"varint,14,opt,name=replicas_on,json=replicasOn,proto3" json:"replicas_on,omitempty"`              // the replicas of this node
-	ReplicasDigest uint64                 `protobuf:"fixed64,15,opt,name=replicas_digest,json=replicasDigest,proto3" json:"replicas_digest,omitempty"` // with replicas_on: the inventory.Digest of those that the node has
-	Linearizable   bool                   `protobuf:"varint,16,opt,name=linearizable,proto3" json:"linearizable,omitempty"`                            // only the leader responds, after a ReadIndex; 0.4.0 ignores this
-	Floors         bool                   `protobuf:"varint,30,opt,name=floors,proto3" json:"floors,omitempty"`                                        // the tenants' floors that have changed since a version
-	FloorsSince    uint64                 `protobuf:"varint,31,opt,name=floors_since,json=floorsSince,proto3" json:"floors_since,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	state            protoimpl.MessageState `protogen:"open.v1"`
+	Nodes            bool                   `protobuf:"varint,1,opt,name=nodes,proto3" json:"nodes,omitempty"`
+	Ranges           bool                   `protobuf:"varint,2,opt,name=ranges,proto3" json:"ranges,omitempty"`
+	Settings         bool                   `protobuf:"varint,3,opt,name=settings,proto3" json:"settings,omitempty"`
+	Jobs             bool                   `protobuf:"varint,4,opt,name=jobs,proto3" json:"jobs,omitempty"`
+	RangeIds         []uint64               `protobuf:"varint,5,rep,packed,name=range_ids,json=rangeIds,proto3" json:"range_ids,omitempty"` // only these
+	Key              []byte                 `protobuf:"bytes,6,opt,name=key,proto3" json:"key,omitempty"`                                   // only the range that holds this addressed key
+	From             uint64                 `protobuf:"varint,7,opt,name=from,proto3" json:"from,omitempty"`                                // with ranges: only those of this id on, as many as a message holds; 0: all
+	Auth             bool                   `protobuf:"varint,8,opt,name=auth,proto3" json:"auth,omitempty"`                                // users and roles that have changed since a version
+	AuthSince        uint64                 `protobuf:"varint,9,opt,name=auth_since,json=authSince,proto3" json:"auth_since,omitempty"`
+	AuthChanges      bool                   `protobuf:"varint,10,opt,name=auth_changes,json=authChanges,proto3" json:"auth_changes,omitempty"`           // the last changes of users and roles
+	AuthHave         bool                   `protobuf:"varint,11,opt,name=auth_have,json=authHave,proto3" json:"auth_have,omitempty"`                    // the asker has auth_since, and needs only what has changed since
+	AuthFrom         uint64                 `protobuf:"varint,12,opt,name=auth_from,json=authFrom,proto3" json:"auth_from,omitempty"`                    // AuthDelta.next of the part before
+	Spans            []*KeySpan             `protobuf:"bytes,13,rep,name=spans,proto3" json:"spans,omitempty"`                                           // the ranges that overlap one of these, or end at its start
+	ReplicasOn       uint64                 `protobuf:"varint,14,opt,name=replicas_on,json=replicasOn,proto3" json:"replicas_on,omitempty"`              // the replicas of this node
+	ReplicasDigest   uint64                 `protobuf:"fixed64,15,opt,name=replicas_digest,json=replicasDigest,proto3" json:"replicas_digest,omitempty"` // with replicas_on: the inventory.Digest of those that the node has
+	Linearizable     bool                   `protobuf:"varint,16,opt,name=linearizable,proto3" json:"linearizable,omitempty"`                            // only the leader responds, after a ReadIndex; 0.4.0 ignores this
+	Floors           bool                   `protobuf:"varint,30,opt,name=floors,proto3" json:"floors,omitempty"`                                        // the tenants' floors that have changed since a version
+	FloorsSince      uint64                 `protobuf:"varint,31,opt,name=floors_since,json=floorsSince,proto3" json:"floors_since,omitempty"`
+	SettingsPrefixes []string               `protobuf:"bytes,40,rep,name=settings_prefixes,json=settingsPrefixes,proto3" json:"settings_prefixes,omitempty"` // with settings: only the names with one of these prefixes; 0.6.0 ignores this
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *BookQuery) Reset() {
@@ -5818,6 +5819,13 @@ func (x *BookQuery) GetFloorsSince() uint64 {
 	return 0
 }
 
+func (x *BookQuery) GetSettingsPrefixes() []string {
+	if x != nil {
+		return x.SettingsPrefixes
+	}
+	return nil
+}
+
 // ReplicaListing has the replicas that the directory lists on one node, as parallel lists.
 type ReplicaListing struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -5925,14 +5933,15 @@ type PlacementReply struct {
 	SplitLoadDefault bool                   `protobuf:"varint,91,opt,name=split_load_default,json=splitLoadDefault,proto3" json:"split_load_default,omitempty"`                              // of a report: no operator has set split_load
 	// Of a report: identifies all quotas and their limits. If the report had the same digest, quotas has no limits and omits
 	// idle quotas. Release 0.3 does not set it.
-	QuotaDigest   uint64        `protobuf:"fixed64,92,opt,name=quota_digest,json=quotaDigest,proto3" json:"quota_digest,omitempty"`
-	QuotaNodes    uint32        `protobuf:"varint,93,opt,name=quota_nodes,json=quotaNodes,proto3" json:"quota_nodes,omitempty"`    // among which the rates of an idle quota are divided
-	Shown         []byte        `protobuf:"bytes,40,opt,name=shown,proto3" json:"shown,omitempty"`                                 // OverviewResponse or RangesResponse
-	LeaseRanges   [][]byte      `protobuf:"bytes,110,rep,name=lease_ranges,json=leaseRanges,proto3" json:"lease_ranges,omitempty"` // of a report, with lease quotas: the start keys of the lease ranges, in order
-	Decided       *DecideReply  `protobuf:"bytes,120,opt,name=decided,proto3" json:"decided,omitempty"`
-	Floors        *TenantFloors `protobuf:"bytes,130,opt,name=floors,proto3" json:"floors,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	QuotaDigest     uint64        `protobuf:"fixed64,92,opt,name=quota_digest,json=quotaDigest,proto3" json:"quota_digest,omitempty"`
+	QuotaNodes      uint32        `protobuf:"varint,93,opt,name=quota_nodes,json=quotaNodes,proto3" json:"quota_nodes,omitempty"`    // among which the rates of an idle quota are divided
+	Shown           []byte        `protobuf:"bytes,40,opt,name=shown,proto3" json:"shown,omitempty"`                                 // OverviewResponse or RangesResponse
+	LeaseRanges     [][]byte      `protobuf:"bytes,110,rep,name=lease_ranges,json=leaseRanges,proto3" json:"lease_ranges,omitempty"` // of a report, with lease quotas: the start keys of the lease ranges, in order
+	Decided         *DecideReply  `protobuf:"bytes,120,opt,name=decided,proto3" json:"decided,omitempty"`
+	Floors          *TenantFloors `protobuf:"bytes,130,opt,name=floors,proto3" json:"floors,omitempty"`
+	SettingsVersion uint64        `protobuf:"varint,140,opt,name=settings_version,json=settingsVersion,proto3" json:"settings_version,omitempty"` // of a query for settings; 0.6.0 does not set it
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *PlacementReply) Reset() {
@@ -6243,6 +6252,13 @@ func (x *PlacementReply) GetFloors() *TenantFloors {
 		return x.Floors
 	}
 	return nil
+}
+
+func (x *PlacementReply) GetSettingsVersion() uint64 {
+	if x != nil {
+		return x.SettingsVersion
+	}
+	return 0
 }
 
 // GossipNotice is what a node says of itself in gossip, where it may take 512 bytes.
@@ -6858,7 +6874,7 @@ const file_placement_proto_rawDesc = "" +
 	"\x05reads\x18\n" +
 	" \x01(\x01R\x05reads\x12\x18\n" +
 	"\aversion\x18\v \x01(\tR\aversion\x12#\n" +
-	"\rfailed_ranges\x18\f \x03(\x04R\ffailedRanges\"\x8f\x04\n" +
+	"\rfailed_ranges\x18\f \x03(\x04R\ffailedRanges\"\xbc\x04\n" +
 	"\tBookQuery\x12\x14\n" +
 	"\x05nodes\x18\x01 \x01(\bR\x05nodes\x12\x16\n" +
 	"\x06ranges\x18\x02 \x01(\bR\x06ranges\x12\x1a\n" +
@@ -6880,12 +6896,13 @@ const file_placement_proto_rawDesc = "" +
 	"\x0freplicas_digest\x18\x0f \x01(\x06R\x0ereplicasDigest\x12\"\n" +
 	"\flinearizable\x18\x10 \x01(\bR\flinearizable\x12\x16\n" +
 	"\x06floors\x18\x1e \x01(\bR\x06floors\x12!\n" +
-	"\ffloors_since\x18\x1f \x01(\x04R\vfloorsSince\"v\n" +
+	"\ffloors_since\x18\x1f \x01(\x04R\vfloorsSince\x12+\n" +
+	"\x11settings_prefixes\x18( \x03(\tR\x10settingsPrefixes\"v\n" +
 	"\x0eReplicaListing\x12\x12\n" +
 	"\x04same\x18\x01 \x01(\bR\x04same\x12\x16\n" +
 	"\x06ranges\x18\x02 \x03(\x04R\x06ranges\x12 \n" +
 	"\vgenerations\x18\x03 \x03(\x04R\vgenerations\x12\x16\n" +
-	"\x06voters\x18\x04 \x03(\x04R\x06voters\"\xde\v\n" +
+	"\x06voters\x18\x04 \x03(\x04R\x06voters\"\x8a\f\n" +
 	"\x0ePlacementReply\x12\x1f\n" +
 	"\vfirst_range\x18\x01 \x01(\x04R\n" +
 	"firstRange\x12+\n" +
@@ -6936,7 +6953,8 @@ const file_placement_proto_rawDesc = "" +
 	"\x05shown\x18( \x01(\fR\x05shown\x12!\n" +
 	"\flease_ranges\x18n \x03(\fR\vleaseRanges\x120\n" +
 	"\adecided\x18x \x01(\v2\x16.pontoonpb.DecideReplyR\adecided\x120\n" +
-	"\x06floors\x18\x82\x01 \x01(\v2\x17.pontoonpb.TenantFloorsR\x06floors\x1a9\n" +
+	"\x06floors\x18\x82\x01 \x01(\v2\x17.pontoonpb.TenantFloorsR\x06floors\x12*\n" +
+	"\x10settings_version\x18\x8c\x01 \x01(\x04R\x0fsettingsVersion\x1a9\n" +
 	"\vDivideEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\x04R\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\rR\x05value:\x028\x01\"\xa7\x01\n" +
