@@ -206,8 +206,9 @@ func queryCatalog(b *catalog.Catalog, q *pontoonpb.BookQuery) *pontoonpb.Placeme
 		}
 	}
 	if q.GetSettings() {
+		m.SettingsVersion = b.SettingsVersion()
 		for name, value := range b.Settings() {
-			if name != overview.EventsSetting { // it is large, and every node polls the settings
+			if name != overview.EventsSetting && selectsSetting(q.GetSettingsPrefixes(), name) { // the events are large
 				m.Settings = append(m.Settings, &pontoonpb.SettingRecord{Name: name, Value: value})
 			}
 		}

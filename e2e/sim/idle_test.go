@@ -1,10 +1,14 @@
 package sim
 
 import (
+	"fmt"
+	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
+	"github.com/pontoon-kv/pontoon/internal/quota"
 	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -46,6 +50,39 @@ func TestIdleWithLosses(t *testing.T) {
 			})
 		})
 	}
+}
+
+// TestIdleTrafficOfLargeSettings has settings that no node follows, and one that all do.
+func TestIdleTrafficOfLargeSettings(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		var total atomic.Int64
+		c := New(t, Options{Seed: 1, Nodes: 5, Configure: func(_ int, cfg *node.Config) {
+			connect := cfg.Transport
+			cfg.Transport = func(p node.TransportParams) (node.PeerTransport, error) {
+				inner, err := connect(p)
+				return peerBytes{inner, &total}, err
+			}
+		}})
+		perSecond := func() int64 {
+			const seconds = 60 // includes a full report of each node
+			time.Sleep(15 * time.Second)
+			before := total.Load()
+			time.Sleep(seconds * time.Second)
+			return (total.Load() - before) / seconds
+		}
+		small, put := perSecond(), c.Node(1).Process().PutSetting
+		for i := range 200 {
+			q := quota.Quota{Prefix: fmt.Sprintf("/tenant-%d/", i), Limits: quota.Limits{Bytes: 8 << 30, Writes: 500}}
+			c.must(put(t.Context(), q.Setting(), q.Value()))
+		}
+		c.must(put(t.Context(), "unrelated", make([]byte, 200<<10)))
+		c.must(put(t.Context(), "balance", []byte("{"+strings.Repeat(" ", 20<<10)+"}")))
+		large := perSecond()
+		t.Logf("idle bytes per second: %d with small settings, %d with large ones", small, large)
+		if large > small*11/10 {
+			t.Error("the traffic has grown by more than a tenth")
+		}
+	})
 }
 
 // TestFirstPutAfterIdleness: the followers' own data have the first put after a rest within a tick.

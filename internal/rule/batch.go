@@ -38,7 +38,7 @@ func Expand(name string, value []byte) (map[string][]byte, error) {
 	}
 	settings := map[string][]byte{}
 	for _, prefix := range b.Remove {
-		settings[settingPrefix+prefix] = nil
+		settings[SettingPrefix+prefix] = nil
 	}
 	for _, r := range b.Set {
 		settings[r.Setting()] = r.Value()

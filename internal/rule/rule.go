@@ -35,14 +35,14 @@ const (
 	labelMax    = 128
 )
 
-// settingPrefix begins the name of a rule's setting. The rule's prefix follows.
-const settingPrefix = "rule/"
+// SettingPrefix begins the name of a rule's setting. The rule's prefix follows.
+const SettingPrefix = "rule/"
 
 // IsSetting reports whether a cluster setting is reserved for a rule.
-func IsSetting(name string) bool { return strings.HasPrefix(name, settingPrefix) }
+func IsSetting(name string) bool { return strings.HasPrefix(name, SettingPrefix) }
 
 // Setting returns the name of the setting that stores the rule.
-func (r *Rule) Setting() string { return settingPrefix + r.Prefix }
+func (r *Rule) Setting() string { return SettingPrefix + r.Prefix }
 
 // Value returns the value of the rule's setting. An empty value removes a rule.
 func (r *Rule) Value() []byte {

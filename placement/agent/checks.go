@@ -9,6 +9,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/rule"
 	"github.com/pontoon-kv/pontoon/internal/tasks"
 	"github.com/pontoon-kv/pontoon/placement"
+	"github.com/pontoon-kv/pontoon/placement/overview"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"go.uber.org/zap"
@@ -27,9 +28,10 @@ const (
 
 // runSettings follows the cluster's settings: the alarms, and where leaders belong.
 func (a *Agent) runSettings(ctx context.Context) {
+	read := a.placement.FollowSettings(overview.CorruptPrefix, rule.SettingPrefix, placement.BalanceSetting, placement.LeadersSetting)
 	for more := true; more; more = clock.Sleep(ctx, checkEvery/2) {
 		attempt, cancel := context.WithTimeout(ctx, checkEvery/2)
-		all, err := a.placement.StaleSettings(attempt)
+		all, err := read(attempt)
 		cancel()
 		if err == nil {
 			a.alarms.setCorrupt(a.deps.CorruptAlarms(all))

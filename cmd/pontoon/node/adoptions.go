@@ -13,7 +13,7 @@ import (
 
 func (f *frontend) openAdoptions() {
 	n := f.n
-	f.adoptions = gate.New(n.client.CurrentSettings)
+	f.adoptions = gate.New(n.client.SettingsUnder(gate.ClosedSetting))
 	f.fences = adoptions.NewFences(n.id.Node, n.net, f.adoptions, func(ctx context.Context) error {
 		if _, err := n.peers.Refresh(ctx); err != nil {
 			return err

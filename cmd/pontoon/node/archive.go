@@ -107,8 +107,8 @@ func (f *frontend) openArchiver() *archiver {
 		return out, err
 	}
 	a.keeper = job.New(job.Config{
-		Node:     n.cfg.Name,
-		Settings: n.client.CurrentSettings, StaleSettings: n.client.StaleSettings, PutSetting: n.client.PutSetting,
+		Node: n.cfg.Name, PutSetting: n.client.PutSetting,
+		Settings: n.client.SettingsUnder(backupSettings), StaleSettings: n.client.FollowSettings(backupSettings),
 		Leads:   func() bool { return n.Sequencer() == n.id.Node },
 		Current: n.client.Current, NoSpace: func() bool { return n.agent.AnyFull() }, Open: a.archive,
 		Backup: archive.Options{
@@ -318,6 +318,9 @@ func (a *archiver) close() {
 	a.wg.Wait()
 }
 
+// backupSettings is the prefix of the settings that hold the schedules and the state of backups.
+const backupSettings = "backup/"
+
 // backupWitness ties backups to this cluster's history.
 type backupWitness struct{ *placement.Client }
 
@@ -325,7 +328,7 @@ var _ archive.Witness = backupWitness{}
 
 // Settings implements archive.Witness. A stale token would make the cluster look like a fork of itself.
 func (w backupWitness) Settings(ctx context.Context) (map[string][]byte, error) {
-	return w.CurrentSettings(ctx)
+	return w.SettingsUnder(backupSettings)(ctx)
 }
 
 // Disks implements archive.Witness. The catalog keeps the records of removed nodes.
@@ -348,7 +351,7 @@ func (a *archiver) operatorSettings(ctx context.Context) (map[string][]byte, err
 			return true
 		}
 		return len(value) == 0 || strings.HasPrefix(name, "corrupt/") ||
-			strings.HasPrefix(name, "backup/") && !strings.HasPrefix(name, "backup/schedule/")
+			strings.HasPrefix(name, backupSettings) && !strings.HasPrefix(name, "backup/schedule/")
 	})
 	return all, err
 }

@@ -69,6 +69,18 @@ func (s *Session) AwaitPromise(version uint64, reply func([]byte, error)) {
 	}
 }
 
+// SettingsVersion identifies the newest settings that the sequencer has announced. A version alone would not, because a
+// cluster that was rolled back counts it again.
+type SettingsVersion struct{ Session, Version uint64 }
+
+// SettingsVersion returns the announced version. ok is false if the node may be missing announcements.
+func (s *Session) SettingsVersion() (v SettingsVersion, ok bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	n, _, ready := s.mu.x.Session()
+	return SettingsVersion{n, s.mu.x.Fresh().SettingsVersion}, ready && s.servedLocked()
+}
+
 // Fresh returns the cluster-wide values of the newest response.
 func (s *Session) Fresh() sequencer.Fresh {
 	s.mu.Lock()

@@ -60,7 +60,7 @@ const (
 type Catalog interface {
 	CurrentNodes(context.Context) ([]placement.NodeInfo, error)
 	CurrentDirectory(context.Context) ([]*ids.Descriptor, error)
-	CurrentSettings(context.Context) (map[string][]byte, error)
+	SettingsUnder(prefixes ...string) func(context.Context) (map[string][]byte, error)
 	PutSetting(ctx context.Context, name string, value []byte) error
 	RequireFeatures(ctx context.Context, features ...string) error
 }
@@ -188,7 +188,7 @@ func (p *Publisher) Announce(ctx context.Context, peerURLs []string, disabled bo
 
 // mayExist reports whether a list may have been published. 0.5.0 kept no record, so an upgraded cluster gets one.
 func (p *Publisher) mayExist(ctx context.Context) (bool, error) {
-	settings, err := p.catalog.CurrentSettings(ctx)
+	settings, err := p.catalog.SettingsUnder(Setting)(ctx)
 	if err != nil || len(settings[Setting]) > 0 {
 		return true, err
 	}
@@ -201,7 +201,7 @@ func (p *Publisher) mayExist(ctx context.Context) (bool, error) {
 
 // record makes all later joins wait for the list.
 func (p *Publisher) record(ctx context.Context) error {
-	settings, err := p.catalog.CurrentSettings(ctx)
+	settings, err := p.catalog.SettingsUnder(Setting)(ctx)
 	if err != nil || len(settings[Setting]) > 0 {
 		return err
 	}

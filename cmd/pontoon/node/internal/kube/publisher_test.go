@@ -87,12 +87,16 @@ func (f *fake) CurrentDirectory(context.Context) ([]*ids.Descriptor, error) {
 	return []*ids.Descriptor{d}, nil
 }
 
-func (f *fake) CurrentSettings(context.Context) (map[string][]byte, error) {
-	all := map[string][]byte{}
-	for name, value := range f.settings.Range {
-		all[name.(string)] = value.([]byte)
+func (f *fake) SettingsUnder(prefixes ...string) func(context.Context) (map[string][]byte, error) {
+	return func(context.Context) (map[string][]byte, error) {
+		all := map[string][]byte{}
+		for name, value := range f.settings.Range {
+			if strings.HasPrefix(name.(string), prefixes[0]) {
+				all[name.(string)] = value.([]byte)
+			}
+		}
+		return all, nil
 	}
-	return all, nil
 }
 
 func (f *fake) PutSetting(_ context.Context, name string, value []byte) error {
