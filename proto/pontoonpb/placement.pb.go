@@ -3961,6 +3961,7 @@ type PlanQuery struct {
 	Suppose         *SetNodeState          `protobuf:"bytes,3,opt,name=suppose,proto3" json:"suppose,omitempty"`                                         // as if this had been said
 	SupposeJob      *JobRecord             `protobuf:"bytes,80,opt,name=suppose_job,json=supposeJob,proto3" json:"suppose_job,omitempty"`                // only check this job: the reply is an error, or has says and may_pin
 	Quotas          bool                   `protobuf:"varint,4,opt,name=quotas,proto3" json:"quotas,omitempty"`                                          // only the quotas, without a plan
+	TenantUsage     bool                   `protobuf:"varint,140,opt,name=tenant_usage,json=tenantUsage,proto3" json:"tenant_usage,omitempty"`           // with quotas: also the usage of the tenants whose prefix has none, without limits
 	AwaitNode       uint64                 `protobuf:"varint,10,opt,name=await_node,json=awaitNode,proto3" json:"await_node,omitempty"`                  // only the nodes, the jobs, and what is pending for this node; placement plans faster meanwhile
 	Starting        bool                   `protobuf:"varint,11,opt,name=starting,proto3" json:"starting,omitempty"`                                     // with await_node: the node itself asks, because it is not ready yet
 	Joined          bool                   `protobuf:"varint,12,opt,name=joined,proto3" json:"joined,omitempty"`                                         // with starting: it has just joined, possibly in place of an unreachable node
@@ -4033,6 +4034,13 @@ func (x *PlanQuery) GetSupposeJob() *JobRecord {
 func (x *PlanQuery) GetQuotas() bool {
 	if x != nil {
 		return x.Quotas
+	}
+	return false
+}
+
+func (x *PlanQuery) GetTenantUsage() bool {
+	if x != nil {
+		return x.TenantUsage
 	}
 	return false
 }
@@ -6699,14 +6707,15 @@ const file_placement_proto_rawDesc = "" +
 	"\fleased_bytes\x18o \x01(\x04R\vleasedBytes\":\n" +
 	"\bDivision\x12\x12\n" +
 	"\x04keys\x18\x01 \x03(\fR\x04keys\x12\x1a\n" +
-	"\bobstacle\x18\x02 \x01(\tR\bobstacle\"\xbb\x03\n" +
+	"\bobstacle\x18\x02 \x01(\tR\bobstacle\"\xdf\x03\n" +
 	"\tPlanQuery\x12\x19\n" +
 	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\x04R\x04node\x121\n" +
 	"\asuppose\x18\x03 \x01(\v2\x17.pontoonpb.SetNodeStateR\asuppose\x125\n" +
 	"\vsuppose_job\x18P \x01(\v2\x14.pontoonpb.JobRecordR\n" +
 	"supposeJob\x12\x16\n" +
-	"\x06quotas\x18\x04 \x01(\bR\x06quotas\x12\x1d\n" +
+	"\x06quotas\x18\x04 \x01(\bR\x06quotas\x12\"\n" +
+	"\ftenant_usage\x18\x8c\x01 \x01(\bR\vtenantUsage\x12\x1d\n" +
 	"\n" +
 	"await_node\x18\n" +
 	" \x01(\x04R\tawaitNode\x12\x1a\n" +

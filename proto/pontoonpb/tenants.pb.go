@@ -205,10 +205,12 @@ func (x *TenantLimits) GetLeases() int64 {
 type TenantCreateResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Tenant        *AuthTenant            `protobuf:"bytes,1,opt,name=tenant,proto3" json:"tenant,omitempty"`
-	Existed       bool                   `protobuf:"varint,2,opt,name=existed,proto3" json:"existed,omitempty"`  // an earlier call created it, and nothing was changed
+	Existed       bool                   `protobuf:"varint,2,opt,name=existed,proto3" json:"existed,omitempty"`  // an earlier call created it
 	Password      string                 `protobuf:"bytes,3,opt,name=password,proto3" json:"password,omitempty"` // if this call generated one
 	Endpoints     []string               `protobuf:"bytes,4,rep,name=endpoints,proto3" json:"endpoints,omitempty"`
 	Warnings      []string               `protobuf:"bytes,5,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	Limits        *TenantLimits          `protobuf:"bytes,6,opt,name=limits,proto3" json:"limits,omitempty"`                               // after this call; 0.6.0 does not set it
+	LimitsAdded   bool                   `protobuf:"varint,7,opt,name=limits_added,json=limitsAdded,proto3" json:"limits_added,omitempty"` // it existed, and this call has set the limits that it lacked
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -276,6 +278,20 @@ func (x *TenantCreateResponse) GetWarnings() []string {
 		return x.Warnings
 	}
 	return nil
+}
+
+func (x *TenantCreateResponse) GetLimits() *TenantLimits {
+	if x != nil {
+		return x.Limits
+	}
+	return nil
+}
+
+func (x *TenantCreateResponse) GetLimitsAdded() bool {
+	if x != nil {
+		return x.LimitsAdded
+	}
+	return false
 }
 
 type TenantListRequest struct {
@@ -405,7 +421,7 @@ type TenantStatus struct {
 	Users             []string               `protobuf:"bytes,3,rep,name=users,proto3" json:"users,omitempty"`  // the members that exist
 	Floor             int64                  `protobuf:"varint,4,opt,name=floor,proto3" json:"floor,omitempty"` // the oldest revision that they can read; 0: any
 	Limits            *TenantLimits          `protobuf:"bytes,5,opt,name=limits,proto3" json:"limits,omitempty"`
-	Measured          bool                   `protobuf:"varint,6,opt,name=measured,proto3" json:"measured,omitempty"` // bytes and keys are known, which requires a quota on the prefix
+	Measured          bool                   `protobuf:"varint,6,opt,name=measured,proto3" json:"measured,omitempty"` // bytes and keys are known
 	Bytes             int64                  `protobuf:"varint,7,opt,name=bytes,proto3" json:"bytes,omitempty"`
 	Keys              int64                  `protobuf:"varint,8,opt,name=keys,proto3" json:"keys,omitempty"`
 	Full              uint32                 `protobuf:"varint,9,opt,name=full,proto3" json:"full,omitempty"`      // as in QuotaState
@@ -942,13 +958,15 @@ const file_tenants_proto_rawDesc = "" +
 	"\x05reads\x18\x04 \x01(\x03R\x05reads\x12\x1a\n" +
 	"\bwatchers\x18\x05 \x01(\x03R\bwatchers\x12 \n" +
 	"\vconnections\x18\x06 \x01(\x03R\vconnections\x12\x16\n" +
-	"\x06leases\x18\a \x01(\x03R\x06leases\"\xb5\x01\n" +
+	"\x06leases\x18\a \x01(\x03R\x06leases\"\x89\x02\n" +
 	"\x14TenantCreateResponse\x12-\n" +
 	"\x06tenant\x18\x01 \x01(\v2\x15.pontoonpb.AuthTenantR\x06tenant\x12\x18\n" +
 	"\aexisted\x18\x02 \x01(\bR\aexisted\x12\x1a\n" +
 	"\bpassword\x18\x03 \x01(\tR\bpassword\x12\x1c\n" +
 	"\tendpoints\x18\x04 \x03(\tR\tendpoints\x12\x1a\n" +
-	"\bwarnings\x18\x05 \x03(\tR\bwarnings\"A\n" +
+	"\bwarnings\x18\x05 \x03(\tR\bwarnings\x12/\n" +
+	"\x06limits\x18\x06 \x01(\v2\x17.pontoonpb.TenantLimitsR\x06limits\x12!\n" +
+	"\flimits_added\x18\a \x01(\bR\vlimitsAdded\"A\n" +
 	"\x11TenantListRequest\x12\x16\n" +
 	"\x06tenant\x18\x01 \x01(\tR\x06tenant\x12\x14\n" +
 	"\x05usage\x18\x02 \x01(\bR\x05usage\"\x97\x01\n" +
@@ -1038,26 +1056,27 @@ var file_tenants_proto_goTypes = []any{
 var file_tenants_proto_depIdxs = []int32{
 	1,  // 0: pontoonpb.TenantCreateRequest.limits:type_name -> pontoonpb.TenantLimits
 	12, // 1: pontoonpb.TenantCreateResponse.tenant:type_name -> pontoonpb.AuthTenant
-	5,  // 2: pontoonpb.TenantListResponse.tenants:type_name -> pontoonpb.TenantStatus
-	12, // 3: pontoonpb.TenantStatus.tenant:type_name -> pontoonpb.AuthTenant
-	1,  // 4: pontoonpb.TenantStatus.limits:type_name -> pontoonpb.TenantLimits
-	13, // 5: pontoonpb.TenantStatus.load:type_name -> pontoonpb.UserUsageRow
-	6,  // 6: pontoonpb.TenantStatus.adoptions:type_name -> pontoonpb.TenantAdoption
-	12, // 7: pontoonpb.TenantDeleteRequest.previewed:type_name -> pontoonpb.AuthTenant
-	12, // 8: pontoonpb.TenantDeleteResponse.tenant:type_name -> pontoonpb.AuthTenant
-	0,  // 9: pontoonpb.Tenants.TenantCreate:input_type -> pontoonpb.TenantCreateRequest
-	3,  // 10: pontoonpb.Tenants.TenantList:input_type -> pontoonpb.TenantListRequest
-	7,  // 11: pontoonpb.Tenants.TenantDelete:input_type -> pontoonpb.TenantDeleteRequest
-	9,  // 12: pontoonpb.Tenants.TenantRaiseStart:input_type -> pontoonpb.TenantRaiseStartRequest
-	2,  // 13: pontoonpb.Tenants.TenantCreate:output_type -> pontoonpb.TenantCreateResponse
-	4,  // 14: pontoonpb.Tenants.TenantList:output_type -> pontoonpb.TenantListResponse
-	8,  // 15: pontoonpb.Tenants.TenantDelete:output_type -> pontoonpb.TenantDeleteResponse
-	10, // 16: pontoonpb.Tenants.TenantRaiseStart:output_type -> pontoonpb.TenantChangeResponse
-	13, // [13:17] is the sub-list for method output_type
-	9,  // [9:13] is the sub-list for method input_type
-	9,  // [9:9] is the sub-list for extension type_name
-	9,  // [9:9] is the sub-list for extension extendee
-	0,  // [0:9] is the sub-list for field type_name
+	1,  // 2: pontoonpb.TenantCreateResponse.limits:type_name -> pontoonpb.TenantLimits
+	5,  // 3: pontoonpb.TenantListResponse.tenants:type_name -> pontoonpb.TenantStatus
+	12, // 4: pontoonpb.TenantStatus.tenant:type_name -> pontoonpb.AuthTenant
+	1,  // 5: pontoonpb.TenantStatus.limits:type_name -> pontoonpb.TenantLimits
+	13, // 6: pontoonpb.TenantStatus.load:type_name -> pontoonpb.UserUsageRow
+	6,  // 7: pontoonpb.TenantStatus.adoptions:type_name -> pontoonpb.TenantAdoption
+	12, // 8: pontoonpb.TenantDeleteRequest.previewed:type_name -> pontoonpb.AuthTenant
+	12, // 9: pontoonpb.TenantDeleteResponse.tenant:type_name -> pontoonpb.AuthTenant
+	0,  // 10: pontoonpb.Tenants.TenantCreate:input_type -> pontoonpb.TenantCreateRequest
+	3,  // 11: pontoonpb.Tenants.TenantList:input_type -> pontoonpb.TenantListRequest
+	7,  // 12: pontoonpb.Tenants.TenantDelete:input_type -> pontoonpb.TenantDeleteRequest
+	9,  // 13: pontoonpb.Tenants.TenantRaiseStart:input_type -> pontoonpb.TenantRaiseStartRequest
+	2,  // 14: pontoonpb.Tenants.TenantCreate:output_type -> pontoonpb.TenantCreateResponse
+	4,  // 15: pontoonpb.Tenants.TenantList:output_type -> pontoonpb.TenantListResponse
+	8,  // 16: pontoonpb.Tenants.TenantDelete:output_type -> pontoonpb.TenantDeleteResponse
+	10, // 17: pontoonpb.Tenants.TenantRaiseStart:output_type -> pontoonpb.TenantChangeResponse
+	14, // [14:18] is the sub-list for method output_type
+	10, // [10:14] is the sub-list for method input_type
+	10, // [10:10] is the sub-list for extension type_name
+	10, // [10:10] is the sub-list for extension extendee
+	0,  // [0:10] is the sub-list for field type_name
 }
 
 func init() { file_tenants_proto_init() }
