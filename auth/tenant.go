@@ -281,6 +281,9 @@ func (s *State) RestoreTenants(tenants []*pontoonpb.AuthTenant) error {
 // Tenant returns the tenant with exactly this prefix, or nil.
 func (s *State) Tenant(prefix []byte) *pontoonpb.AuthTenant { return s.tenants[string(prefix)] }
 
+// Tenants returns all tenants, by prefix.
+func (s *State) Tenants() []*pontoonpb.AuthTenant { return sortedTenants(s.tenants) }
+
 // Tenant returns the tenant with exactly this prefix, or nil.
 func (c *Copy) Tenant(prefix []byte) *pontoonpb.AuthTenant {
 	if c == nil {

@@ -48,7 +48,7 @@ func (s *Service) explain(q *pontoonpb.PlanQuery) (*pontoonpb.PlanReply, error) 
 		return nil, s.notLeader()
 	}
 	if q.GetQuotas() {
-		return s.quotaList(), nil
+		return s.quotaList(q.GetTenantUsage()), nil
 	}
 	if q.GetRangeLimit() {
 		return &pontoonpb.PlanReply{RangeLimit: rangeLimit(s.clusterOf(nil))}, nil

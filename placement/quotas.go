@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"hash/fnv"
 	"maps"
+	"math"
 	"slices"
 	"time"
 
@@ -31,6 +32,7 @@ const (
 // from the nodes after a change of the leader.
 type quotas struct {
 	version uint64 // of the settings that list is from
+	users   uint64 // and of the users, who include the tenants
 	list    []listedQuota
 	digest  uint64                                  // of list; never 0
 	idKey   string                                  // changes when the IDs of all quotas do
@@ -47,6 +49,8 @@ type listedQuota struct {
 	name  string // of its setting
 	value []byte
 	span  ids.Span
+	// implicit is set if there is no such setting, and the quota only makes the nodes measure a tenant. It is never full.
+	implicit bool
 }
 
 // needsTenantQuotas reports whether a new quota is one more than 0.3.0 enforces.
@@ -55,26 +59,37 @@ func needsTenantQuotas(set *pontoonpb.SettingRecord, stored map[string][]byte) b
 	return ok && len(stored[set.GetName()]) == 0 && quota.Count(stored) >= quota.MaxBeforeUpgrade
 }
 
-// follow reads the settings, if they have changed. It returns those that cannot be read.
+// follow reads the settings and the tenants, if they have changed. It returns the settings that cannot be read.
 func (q *quotas) follow(k *catalog.Catalog) (bad []error) {
-	if q.states != nil && q.version == k.SettingsVersion() {
+	if q.states != nil && q.version == k.SettingsVersion() && q.users == k.Auth().Version() {
 		return nil
 	}
 	old := q.states
 	q.version, q.list, q.states, q.added = k.SettingsVersion(), nil, map[string]*pontoonpb.QuotaState{}, 0
+	q.users = k.Auth().Version()
 	all, digest := k.Settings(), fnv.New64a()
+	add := func(l listedQuota) {
+		if len(q.list) == quota.Max {
+			return
+		}
+		q.list = append(q.list, l)
+		fmt.Fprintf(digest, "%q%q", l.name, l.value)
+		if s := old[l.name]; s != nil && string(s.Limits) == string(l.value) {
+			q.states[l.name] = s
+		}
+	}
 	for _, name := range slices.Sorted(maps.Keys(all)) {
-		set, ok, err := quota.Parse(name, all[name])
-		if err != nil {
+		if set, ok, err := quota.Parse(name, all[name]); err != nil {
 			bad = append(bad, err)
+		} else if ok {
+			add(listedQuota{Quota: set, name: name, value: all[name], span: set.Span()})
 		}
-		if !ok || len(q.list) == quota.Max {
-			continue
-		}
-		q.list = append(q.list, listedQuota{set, name, all[name], set.Span()})
-		fmt.Fprintf(digest, "%q%q", name, all[name])
-		if s := old[name]; s != nil && string(s.Limits) == string(all[name]) {
-			q.states[name] = s
+	}
+	for _, t := range k.Auth().Tenants() {
+		// Nodes ignore a quota without a limit.
+		set := quota.Quota{Prefix: string(t.Prefix), Limits: quota.Limits{Keys: math.MaxInt64}}
+		if len(all[set.Setting()]) == 0 && set.Check() == nil {
+			add(listedQuota{Quota: set, name: set.Setting(), value: set.Value(), span: set.Span(), implicit: true})
 		}
 	}
 	q.digest = digest.Sum64() | 1
@@ -174,7 +189,9 @@ func (s *reports) addUpLocked(now time.Duration, k *catalog.Catalog, listening b
 		if q.list[i].Measured() && !counted[name] { // the quota is newer than all reports
 			sum.Counting = true
 		}
-		sum.Full = uint32(levelOf(&q.list[i].Quota, lastLevel(q.states[name], told[name], inherited[name]), sum))
+		if !q.list[i].implicit {
+			sum.Full = uint32(levelOf(&q.list[i].Quota, lastLevel(q.states[name], told[name], inherited[name]), sum))
+		}
 		q.states[name] = sum
 	}
 }
@@ -306,7 +323,7 @@ func (s *reports) quotaUse() (out []quotaSample) {
 	defer s.mu.Unlock()
 	for i := range s.quotas.list {
 		q := &s.quotas.list[i]
-		if st := s.quotas.states[q.name]; st != nil {
+		if st := s.quotas.states[q.name]; st != nil && !q.implicit {
 			out = append(out, quotaSample{q.Quota, st})
 		}
 	}
@@ -324,12 +341,19 @@ func (q *quotas) full() (out []string) {
 	return out
 }
 
-// quotaList answers an operator who asks for the quotas.
-func (s *Service) quotaList() *pontoonpb.PlanReply {
+// quotaList answers an operator who asks for the quotas. With tenants, it includes the implicit ones, without limits.
+func (s *Service) quotaList(tenants bool) *pontoonpb.PlanReply {
 	listening := !s.warmedUp()
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	out := slices.Clone(s.reports.quotaStates(s.cfg.Clock.Now(), s.mu.catalog, listening, s.log))
+	var out []*pontoonpb.QuotaState
+	for _, st := range s.reports.quotaStates(s.cfg.Clock.Now(), s.mu.catalog, listening, s.log) {
+		if value, _ := s.mu.catalog.Setting(st.Quota); len(value) > 0 {
+			out = append(out, st)
+		} else if tenants {
+			out = append(out, &pontoonpb.QuotaState{Quota: st.Quota, Bytes: st.Bytes, Keys: st.Keys, Counting: st.Counting})
+		}
+	}
 	slices.SortFunc(
 		out,
 		func(a, b *pontoonpb.QuotaState) int { return cmp.Compare(a.GetQuota(), b.GetQuota()) },

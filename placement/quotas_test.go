@@ -125,6 +125,24 @@ func TestQuotaUncounted(t *testing.T) {
 	}
 }
 
+// The nodes still report the old level, and a range that is not counted would keep it.
+func TestRemovedQuotaOfTenantIsNotFull(t *testing.T) {
+	c := newQuotaCase(t)
+	if err := c.k.Auth().RestoreTenants([]*pontoonpb.AuthTenant{{Name: "a", Prefix: []byte("/a/")}}); err != nil {
+		t.Fatal(err)
+	}
+	c.report(3, 2, 0, 0, false)
+	c.s.take(c.now, &pontoonpb.NodeReport{Node: 1, Quotas: []*pontoonpb.QuotaDemand{{Quota: "quota/prefix//a/", Full: uint32(quota.NoNewKeys)}}})
+	if c.now += quotaEvery; c.level(false) != quota.NoNewKeys {
+		t.Fatal("it is not full")
+	}
+	c.k.Apply(&pontoonpb.PlacementCommand{Kind: &pontoonpb.PlacementCommand_PutSetting{
+		PutSetting: &pontoonpb.SettingRecord{Name: "quota/prefix//a/"}}})
+	if c.level(false) != quota.HasSpace || len(c.s.quotaUse()) > 0 {
+		t.Errorf("without a quota, the tenant is full or has the metrics %v", c.s.quotaUse())
+	}
+}
+
 // TestQuotaNewLeader: a new placement leader learns from the nodes what was full, and ends it only after all
 // have reported.
 func TestQuotaNewLeader(t *testing.T) {
