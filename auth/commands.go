@@ -120,7 +120,7 @@ func (s *State) disable(*pb.AuthDisableRequest) (*edit, error) {
 	}
 	if u := s.firstNamespaced(func(*pontoonpb.AuthUser) bool { return true }); u != nil {
 		return nil, status.Errorf(codes.FailedPrecondition, "pontoon: cannot disable authentication while user %q has a "+
-			"namespace: see `pontoon namespace list`, and remove each with `pontoon namespace remove`", cut(u.GetName(), textMax))
+			"namespace: see `pontoon tenant namespace list`, and remove each with `pontoon tenant namespace remove`", cut(u.GetName(), textMax))
 	}
 	tenants := sortedTenants(s.tenants)
 	for _, t := range tenants {
@@ -193,7 +193,7 @@ func (s *State) userGrantRole(r *pb.AuthUserGrantRoleRequest) (*edit, error) {
 	}
 	if len(u.GetNamespace()) > 0 && clusterWide(r.GetRole()) {
 		return nil, status.Errorf(codes.FailedPrecondition, "pontoon: cannot grant role %s to user %q, who has a namespace: "+
-			"use another user, or run `pontoon namespace remove` first", r.GetRole(), cut(u.GetName(), textMax))
+			"use another user, or run `pontoon tenant namespace remove` first", r.GetRole(), cut(u.GetName(), textMax))
 	}
 	i, has := slices.BinarySearch(u.GetRoles(), r.GetRole())
 	if has {

@@ -69,7 +69,8 @@ func (s *State) checkPrefix(prefix []byte) error {
 	case len(prefix) == 0 || len(prefix) > namespaceMax:
 		return status.Errorf(codes.InvalidArgument, "pontoon: invalid namespace of %d bytes: expected 1 to %d", len(prefix), namespaceMax)
 	case !s.Enabled():
-		return status.Error(codes.FailedPrecondition, "pontoon: namespaces require authentication: run `etcdctl auth enable` first")
+		return status.Error(codes.FailedPrecondition, "pontoon: tenants require authentication: first run "+
+			"`etcdctl user add root`, `etcdctl user grant-role root root` and `etcdctl auth enable`, and then pass --user root")
 	}
 	return nil
 }

@@ -75,7 +75,7 @@ func (s *Service) save(ctx context.Context, c *cut, own *turn, o *Options) (_ *S
 		return nil, err
 	}
 	if !o.Scope.whole() && collect.last == 0 && namespaces == 0 {
-		return nil, status.Errorf(codes.InvalidArgument, "pontoon: no key or namespace has the prefix %q: check its spelling", o.Scope.Prefix)
+		return nil, status.Errorf(codes.InvalidArgument, "pontoon: no key or tenant has the prefix %q: check its spelling", o.Scope.Prefix)
 	}
 	// A lease that is granted later than this has no key in the cut.
 	var records []etcdfile.Lease

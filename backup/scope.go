@@ -48,13 +48,13 @@ func (s Scope) overlapping(namespaces []string) (n int64, err error) {
 		}
 		if s.Namespace && namespace != s.Prefix {
 			return 0, status.Errorf(codes.InvalidArgument,
-				"pontoon: invalid namespace %q: it overlaps namespace %q; see `pontoon namespace list`", s.Prefix, namespace)
+				"pontoon: invalid namespace %q: it overlaps the tenant at %q; use --tenant, and see `pontoon tenant list`", s.Prefix, namespace)
 		}
 		n++
 	}
 	if n > 1 && !s.whole() {
 		return 0, status.Errorf(codes.InvalidArgument,
-			"pontoon: invalid prefix %q: it spans %d namespaces; export one at a time, as `pontoon namespace list` spells it", s.Prefix, n)
+			"pontoon: invalid prefix %q: it spans %d tenants; export one at a time with --tenant, and see `pontoon tenant list`", s.Prefix, n)
 	}
 	return n, nil
 }

@@ -103,8 +103,15 @@ func (rt *Router) compactTenant(ctx context.Context, revision int64) (*pb.Compac
 // Overview implements pontoonpb.AdminServer. Only root may learn the names of tenants.
 func (s *adminServer) Overview(ctx context.Context, r *pontoonpb.OverviewRequest) (*pontoonpb.OverviewResponse, error) {
 	resp, err := s.Service.Overview(ctx, r)
-	if s.rt.tenants == nil || !guard.CallerOf(ctx).Root {
+	if s.rt.tenants == nil || err != nil {
 		return resp, err
+	}
+	root := guard.CallerOf(ctx).Root
+	if w := tenants.Unfinished(s.rt.auth.Store.Copy(), root); w != nil {
+		resp.Warnings = append(resp.Warnings, w)
+	}
+	if !root {
+		return resp, nil
 	}
 	s.rt.tenants.NameUnavailable(ctx, s.rt.auth.Store.Copy(), resp.GetProblems())
 	for _, w := range resp.GetWarnings() {

@@ -71,6 +71,26 @@ func TestTenantQuota(t *testing.T) {
 	})
 }
 
+func TestTenantWithoutQuotaIsMeasured(t *testing.T) {
+	withTenants(t, 0, func(t *testing.T, r *tenantRig) {
+		blue := r.create(1, "blue", 0)
+		r.write(blue, 1, strings.Repeat("x", 1000))
+		r.Eventually(time.Minute, "the usage", func() error {
+			list, err := r.at(4).tenants().TenantList(r.root, &pontoonpb.TenantListRequest{Usage: true})
+			r.must(err)
+			status, err := r.at(4).maintenance().Status(blue, &pb.StatusRequest{})
+			r.must(err)
+			if row := list.Tenants[0]; !row.Measured || row.Keys != 2 || row.Limits.Keys != 0 || row.Bytes < 2000 || status.DbSize != row.Bytes {
+				return fmt.Errorf("got %v and %v", row, status)
+			}
+			return nil
+		})
+		if p, err := r.at(4).admin().Plan(r.root, &pontoonpb.PlanQuery{Quotas: true}); err != nil || len(p.Quotas) > 0 {
+			t.Errorf("the quotas are %v, %v", p, err)
+		}
+	})
+}
+
 // TestTenantDiskIsFlat: with automatic compaction, a tenant can overwrite a key forever.
 func TestTenantDiskIsFlat(t *testing.T) {
 	longtest.Skip(t)

@@ -42,7 +42,16 @@ func TestTenantLockedOutDuringOutage(t *testing.T) {
 				t.Errorf("without range %d, a creation says: %v", down, err)
 			}
 			r.muteAll(0)
-			r.remove(3, "blue")
+			if text := r.warnings(r.root); !strings.Contains(text, "tenant-deleting") || !strings.Contains(text, "blue") {
+				t.Errorf("without range %d, root is warned of %s", down, text)
+			}
+			r.must(errorOf(pb.NewAuthClient(r.at(1)).UserGrantRole(r.root, &pb.AuthUserGrantRoleRequest{User: "u0", Role: "pontoon:viewer"})))
+			if text := r.warnings(r.logIn(4, "u0", "p")); !strings.Contains(text, "tenant-deleting") || strings.Contains(text, "blue") {
+				t.Errorf("without range %d, a viewer is warned of %s", down, text)
+			}
+			if r.remove(4, "blue"); strings.Contains(r.warnings(r.root), "tenant-deleting") {
+				t.Error("the warning outlasts the deletion")
+			}
 		})
 	}
 }

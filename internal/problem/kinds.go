@@ -39,3 +39,6 @@ func OutageRemedy(kind string) string {
 
 // KindQuotaFull lists quotas by their opaque IDs, which the router replaces for root.
 const KindQuotaFull = "quota-full"
+
+// KindTenantDeleting says that a pontoon tenant delete is running, or was interrupted.
+const KindTenantDeleting = "tenant-deleting"

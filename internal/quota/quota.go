@@ -25,6 +25,14 @@ type Limits struct {
 	Leases      int64 `json:"leases,omitempty"`      // at once
 }
 
+// ByName returns the fields of l by their names in JSON, which are also those of the commands' flags.
+func (l *Limits) ByName() map[string]*int64 {
+	return map[string]*int64{
+		"bytes": &l.Bytes, "keys": &l.Keys, "writes": &l.Writes, "watchers": &l.Watchers, "reads": &l.Reads,
+		"connections": &l.Connections, "leases": &l.Leases,
+	}
+}
+
 // Quota is the limits of a prefix of etcd keys, or of a user.
 type Quota struct {
 	Prefix, User string // one of them is set

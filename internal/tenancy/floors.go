@@ -29,6 +29,7 @@ type Placement interface {
 	FloorsSince(ctx context.Context, version uint64) (*pontoonpb.TenantFloors, error)
 	RaiseFloor(context.Context, *pontoonpb.TenantFloor) error
 	CurrentSettings(context.Context) (map[string][]byte, error)
+	PutSetting(ctx context.Context, name string, value []byte) error
 	Plan(context.Context, *pontoonpb.PlanQuery) (*pontoonpb.PlanReply, error)
 }
 

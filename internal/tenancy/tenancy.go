@@ -6,6 +6,7 @@ package tenancy
 
 import (
 	"bytes"
+	"regexp"
 	"slices"
 	"strconv"
 
@@ -21,6 +22,12 @@ var (
 	// ErrStaleStart rejects a command that needs a newer pontoonpb.TenantStart. It had no effect.
 	ErrStaleStart = status.Error(codes.Aborted, "pontoon: tenants have changed concurrently: try again")
 )
+
+var validName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$`)
+
+// ValidName reports whether a tenant can have a name. It fits a certificate's common name, and needs no quoting in a shell
+// or in NAME:PASSWORD.
+func ValidName(name string) bool { return validName.MatchString(name) }
 
 // Label returns a tenant's name, or else its prefix, which is quoted unless it is printable.
 func Label(t *pontoonpb.AuthTenant) string {

@@ -67,6 +67,7 @@ var kindReference = []struct {
 		{kindShortfall, "A repair, decommission, rule or replication factor waits for disk space"},
 		{kindDisplaced, "Replicas are on nodes that their rule excludes, because no eligible node accepts them"},
 		{"tenants-uncompacted", "There are [tenants](tenants.md#compaction), but automatic compaction is off"},
+		{"tenant-deleting", "The [deletion of a tenant](tenants.md#delete-a-tenant) is in progress, or was interrupted"},
 		{"clock-skew", "A node's [clock](troubleshooting.md#a-wrong-clock) is more than 10 s off"},
 		{"backup-misdated", "The last backup to a location is [dated in the future](troubleshooting.md#a-wrong-clock)"},
 		{"certificate-expiring", "A [certificate or CA](troubleshooting.md#certificates) expires soon, or one that the node does not depend on has expired"},

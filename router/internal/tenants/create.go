@@ -6,7 +6,7 @@ import (
 	"context"
 	"crypto/rand"
 	"errors"
-	"regexp"
+	"maps"
 	"slices"
 
 	"github.com/pontoon-kv/pontoon/auth"
@@ -21,9 +21,6 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 )
-
-// validName fits a certificate's common name, and needs no quoting in a shell or in NAME:PASSWORD.
-var validName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$`)
 
 // TenantCreate implements pontoonpb.TenantsServer.
 func (s *Service) TenantCreate(ctx context.Context, r *pontoonpb.TenantCreateRequest) (*pontoonpb.TenantCreateResponse, error) {
@@ -46,16 +43,25 @@ func (s *Service) TenantCreate(ctx context.Context, r *pontoonpb.TenantCreateReq
 	for _, m := range members.Members {
 		resp.Endpoints = append(resp.Endpoints, m.ClientURLs...)
 	}
+	stored, err := s.settings(ctx)
+	if err != nil {
+		return nil, err
+	}
 	if t := c.Tenant(r.Prefix); t.GetName() == r.Name && !t.Deleting {
 		resp.Tenant, resp.Existed = t, true
-		return resp, s.checkRepeated(ctx, c, r, password, quotas)
+		if err := s.checkCredentials(ctx, c, r, password); err != nil {
+			return nil, err
+		}
+		return resp, s.addLimits(ctx, r, usersOf(c, t), quotas, stored, resp)
 	}
+	maps.Copy(stored, quotas)
+	resp.Limits = storedLimits(stored, r.Prefix, []string{r.Name})
 	add := &pontoonpb.TenantAddCommand{Name: r.Name, Prefix: r.Prefix, Preview: true}
 	command := &pontoonpb.AuthCommand{Method: "TenantAdd", Settings: quotas}
 	if _, err := s.deps.Change(ctx, proto.CloneOf(command), add); err != nil {
 		return nil, err
 	}
-	if err := s.checkUnused(ctx, r.Prefix); err != nil {
+	if err := s.checkUnused(ctx, r.Prefix, stored); err != nil {
 		return nil, err
 	}
 	if r.Preview {
@@ -103,7 +109,7 @@ func reuseWarnings(c *auth.Copy, r *pontoonpb.TenantCreateRequest) []string {
 // checkCreate checks what needs no state, and returns the settings of the quotas.
 func checkCreate(r *pontoonpb.TenantCreateRequest, password string) (quotas map[string][]byte, err error) {
 	switch {
-	case !validName.MatchString(r.Name):
+	case !tenancy.ValidName(r.Name):
 		return nil, status.Errorf(codes.InvalidArgument, "pontoon: invalid tenant name %.80q: expected up to 63 letters, "+
 			"digits, dots, hyphens and underscores, beginning with a letter or digit", r.Name)
 	case r.Certificate && password != "":
@@ -137,42 +143,72 @@ func checkReserved(prefix []byte) error {
 
 func notEmpty(prefix []byte) error {
 	return status.Errorf(codes.FailedPrecondition, "pontoon: the prefix %q already has keys: delete them, "+
-		"choose another prefix, or give them to a user with `pontoon namespace set`", prefix)
+		"choose another prefix, or give them to a user with `pontoon tenant namespace set`", prefix)
 }
 
-// checkRepeated returns an error unless an existing tenant is the one that a request asks for.
-func (s *Service) checkRepeated(
-	ctx context.Context, c *auth.Copy, r *pontoonpb.TenantCreateRequest, password string, quotas map[string][]byte,
-) error {
-	differs := func(what, command string) error {
-		return status.Errorf(codes.AlreadyExists, "pontoon: tenant %s already exists with other %s: "+
-			"choose another name, or change them with `%s`", r.Name, what, command)
-	}
+// differs rejects a request for a tenant that exists with other properties.
+func differs(name, what, command string) error {
+	return status.Errorf(codes.AlreadyExists, "pontoon: tenant %s already exists with other %s: "+
+		"choose another name, or change them with `%s`", name, what, command)
+}
+
+// checkCredentials returns an error unless an existing tenant has the credentials that a request asks for.
+func (s *Service) checkCredentials(ctx context.Context, c *auth.Copy, r *pontoonpb.TenantCreateRequest, password string) error {
 	if u := c.User(r.Name); !bytes.Equal(u.GetNamespace(), r.Prefix) || u.NoPassword != r.Certificate {
-		return differs("credentials", "etcdctl user")
+		return differs(r.Name, "credentials", "etcdctl user")
 	}
 	if password != "" {
 		if err := s.deps.Passwords.Check(ctx, c, "", r.Name, password); errors.Is(err, rpctypes.ErrGRPCAuthFailed) {
-			return differs("credentials", "etcdctl user passwd")
+			return differs(r.Name, "credentials", "etcdctl user passwd")
 		} else if err != nil {
 			return s.deps.ClusterError(ctx, err)
 		}
 	}
-	stored, err := s.settings(ctx)
-	for name, value := range quotas {
-		if err == nil && !bytes.Equal(stored[name], value) {
-			return differs("limits", "pontoon quota set")
+	return nil
+}
+
+// addLimits gives an existing tenant the requested limits that it lacks, as after a restore from a snapshot. It changes no
+// limit that is set, because the request may be older than a pontoon tenant set.
+func (s *Service) addLimits(
+	ctx context.Context, r *pontoonpb.TenantCreateRequest, users []string, quotas, stored map[string][]byte,
+	resp *pontoonpb.TenantCreateResponse,
+) error {
+	var changed []string
+	for _, name := range slices.Sorted(maps.Keys(quotas)) {
+		asked, _, _ := quota.Parse(name, quotas[name])
+		q, _, _ := quota.Parse(name, stored[name])
+		was, limits := q.Limits, q.ByName()
+		for field, limit := range asked.ByName() {
+			if have := limits[field]; *have == 0 {
+				*have = *limit
+			} else if *limit != 0 && *limit != *have {
+				return differs(r.Name, "limits", "pontoon tenant set "+r.Name)
+			}
+		}
+		if q.Limits != was {
+			changed, stored[name] = append(changed, name), q.Value()
 		}
 	}
-	return err
+	resp.Limits, resp.LimitsAdded = storedLimits(stored, r.Prefix, users), len(changed) > 0
+	if r.Preview {
+		return nil
+	}
+	return s.ask(ctx, func(ctx context.Context) error {
+		for _, name := range changed {
+			if err := s.deps.Placement.PutSetting(ctx, name, stored[name]); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+}
+
+func storedLimits(stored map[string][]byte, prefix []byte, users []string) *pontoonpb.TenantLimits {
+	return limitsOf(prefix, users, func(setting string) []byte { return stored[setting] })
 }
 
 // checkUnused returns an error if a new tenant would inherit keys or leases, or could not write.
-func (s *Service) checkUnused(ctx context.Context, prefix []byte) error {
-	stored, err := s.settings(ctx)
-	if err != nil {
-		return err
-	}
+func (s *Service) checkUnused(ctx context.Context, prefix []byte, stored map[string][]byte) error {
 	if err := gate.CheckOpen(stored, prefix); err != nil {
 		return err
 	}
@@ -181,6 +217,6 @@ func (s *Service) checkUnused(ctx context.Context, prefix []byte) error {
 	}
 	return s.leasePages(ctx, leaseowner.InNamespace(string(prefix)), func([]*pontoonpb.OwnedLease) error {
 		return status.Errorf(codes.FailedPrecondition, "pontoon: the prefix %[1]q still has leases: "+
-			"choose another prefix, or run `pontoon leases revoke --namespace %[1]q`", prefix)
+			"choose another prefix, or run `pontoon tenant leases revoke --namespace %[1]q`", prefix)
 	})
 }

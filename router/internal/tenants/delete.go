@@ -8,6 +8,7 @@ import (
 	"errors"
 	"maps"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -16,9 +17,11 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/adopt"
 	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
 	"github.com/pontoon-kv/pontoon/internal/leaseowner"
+	"github.com/pontoon-kv/pontoon/internal/problem"
 	"github.com/pontoon-kv/pontoon/internal/quota"
 	"github.com/pontoon-kv/pontoon/internal/rule"
 	"github.com/pontoon-kv/pontoon/internal/tenancy"
+	"github.com/pontoon-kv/pontoon/internal/text/humanize"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -75,6 +78,27 @@ func (s *Service) TenantDelete(ctx context.Context, r *pontoonpb.TenantDeleteReq
 		return nil, err
 	}
 	return resp, nil
+}
+
+// Unfinished returns a warning if tenants are being deleted, or nil. It names them only for root, and in quotes, which debug
+// bundles redact.
+func Unfinished(c *auth.Copy, root bool) *pontoonpb.Problem {
+	var names []string
+	for _, t := range c.Tenants() {
+		if t.Deleting {
+			names = append(names, strconv.Quote(cmp.Or(t.Name, string(t.Prefix))))
+		}
+	}
+	if len(names) == 0 {
+		return nil
+	}
+	text := "the deletion of " + humanize.GroupedCount(len(names), "tenant") + " has not finished"
+	if root {
+		text += ": " + firstOf(names, tenantsNamedMax)
+	}
+	return &pontoonpb.Problem{
+		Kind: problem.KindTenantDeleting, Text: text, Remedy: "unless `pontoon tenant delete` is still running, run it again",
+	}
 }
 
 // finished returns the names of a tenant's adoptions, or an error if one is in progress.

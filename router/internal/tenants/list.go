@@ -82,14 +82,10 @@ func (s *Service) addQuotas(ctx context.Context, resp *pontoonpb.TenantListRespo
 		return err
 	}
 	for _, row := range resp.Tenants {
-		state, l := states.of(quota.Quota{Prefix: string(row.Tenant.Prefix)})
+		state, _ := states.of(quota.Quota{Prefix: string(row.Tenant.Prefix)})
 		row.Measured, row.Full = state != nil && !state.Counting, state.GetFull()
 		row.Bytes, row.Keys = int64(state.GetBytes()), int64(state.GetKeys())
-		row.Limits = &pontoonpb.TenantLimits{
-			Bytes: l.Bytes, Keys: l.Keys, Writes: l.Writes, Reads: l.Reads, Watchers: l.Watchers,
-			Connections: states.sum(row.Users, func(l quota.Limits) int64 { return l.Connections }),
-			Leases:      states.sum(row.Users, func(l quota.Limits) int64 { return l.Leases }),
-		}
+		row.Limits = limitsOf(row.Tenant.Prefix, row.Users, func(setting string) []byte { return states[setting].GetLimits() })
 	}
 	return nil
 }
@@ -124,7 +120,7 @@ func (s *Service) addLeases(ctx context.Context, resp *pontoonpb.TenantListRespo
 			counts[string(l.Owner.GetNamespace())]++
 		}
 		if total += len(page); total > leasesCountedMax {
-			return fmt.Errorf("there are more than %d: count them with `pontoon leases list`", leasesCountedMax)
+			return fmt.Errorf("there are more than %d: count them with `pontoon tenant leases list`", leasesCountedMax)
 		}
 		return nil
 	})

@@ -30,20 +30,20 @@ func (s quotaStates) of(q quota.Quota) (*pontoonpb.QuotaState, quota.Limits) {
 	return state, q.Limits
 }
 
-// sum adds up one limit of several users. It returns 0 if any of them is unlimited.
-func (s quotaStates) sum(users []string, limit func(quota.Limits) int64) (sum int64) {
+// limitsOf returns a tenant's limits. value returns a quota's setting.
+func limitsOf(prefix []byte, users []string, value func(setting string) []byte) *pontoonpb.TenantLimits {
+	quotas := []quota.Quota{{Prefix: string(prefix)}}
 	for _, user := range users {
-		_, l := s.of(quota.Quota{User: user})
-		if limit(l) == 0 {
-			return 0
-		}
-		sum += limit(l)
+		quotas = append(quotas, quota.Quota{User: user})
 	}
-	return sum
+	for i, q := range quotas {
+		quotas[i], _, _ = quota.Parse(q.Setting(), value(q.Setting()))
+	}
+	return tenancy.LimitsToProto(tenancy.Limits(quotas))
 }
 
 func (s *Service) quotas(ctx context.Context) (quotaStates, error) {
-	reply, err := s.deps.Placement.Plan(ctx, &pontoonpb.PlanQuery{Quotas: true})
+	reply, err := s.deps.Placement.Plan(ctx, &pontoonpb.PlanQuery{Quotas: true, TenantUsage: true})
 	states := quotaStates{}
 	for _, state := range reply.GetQuotas() {
 		states[state.Quota] = state
@@ -77,7 +77,7 @@ func (s *Service) recentQuotas(ctx context.Context) quotaStates {
 	return *cmp.Or(c.states.Load(), &quotaStates{})
 }
 
-// FillStatus replaces the node's sizes with those of a namespace, if that has a quota.
+// FillStatus replaces the node's sizes with those of a namespace, once the placement leader measures that.
 func (s *Service) FillStatus(ctx context.Context, prefix []byte, resp *pb.StatusResponse) {
 	if state, limits := s.recentQuotas(ctx).of(quota.Quota{Prefix: string(prefix)}); state != nil {
 		size := max(int64(state.Bytes), 1) // an etcd is never empty, so tools divide by its size
