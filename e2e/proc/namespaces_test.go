@@ -64,7 +64,7 @@ func TestNamespacesSurviveRestores(t *testing.T) {
 			t.Fatalf("%s: the leases are %v: %v", from, list, err)
 		}
 	}
-	const note = "1 namespace, which etcd would drop"
+	const note = "1 tenant, which etcd would drop"
 	says(note, "snapshot", "save", "snapshot.db")
 	restore("snapshot.db")
 
@@ -76,7 +76,7 @@ func TestNamespacesSurviveRestores(t *testing.T) {
 	if past, err := os.ReadFile(filepath.Join(dir, "past.db")); err != nil || !bytes.Equal(live, past) {
 		t.Errorf("the tenant's file from the backup differs from the live one: %v", err)
 	}
-	says("drops 1 namespace", "snapshot", "save", "prefix.db", "--prefix=b")
+	says("drops 1 tenant", "snapshot", "save", "prefix.db", "--prefix=b")
 	restore("backups")
 	says(note, "backup", "restore", "backups", "--output=converted.db")
 	restore("converted.db")

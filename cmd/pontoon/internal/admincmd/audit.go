@@ -25,6 +25,7 @@ import (
 type auditOptions struct {
 	cli.ViewOptions
 	prefix, since, until string
+	tenant               cli.TenantFlag
 	req                  pontoonpb.AuditRequest
 }
 
@@ -48,7 +49,16 @@ A key search matches only the first four keys of a transaction; keys that it may
 			if err := o.read(args, time.Now()); err != nil {
 				return &cli.UsageError{Err: err}
 			}
+			if err := o.tenant.Check(len(o.req.Key) > 0 || o.prefix != ""); err != nil {
+				return err
+			}
 			return o.Show(cmd, func(ctx context.Context, a *cli.Conn) (cli.Answer, error) {
+				if err := o.tenant.Resolve(ctx, a, &o.prefix); err != nil {
+					return nil, err
+				}
+				if o.prefix != "" {
+					o.req.Key, o.req.RangeEnd = []byte(o.prefix), []byte(clientv3.GetPrefixRangeEnd(o.prefix))
+				}
 				return newAuditTable(ctx, a, &o.req)
 			})
 		},
@@ -57,6 +67,7 @@ A key search matches only the first four keys of a transaction; keys that it may
 	fs := cmd.Flags()
 	fs.Lookup("key").Usage = "with --cert, path to the client's TLS private key; otherwise an alias for the KEY argument"
 	fs.StringVar(&o.prefix, "prefix", "", "show only requests for keys with this prefix")
+	o.tenant.Register(cmd, "show only requests for the keys of this tenant")
 	fs.StringVar(&o.req.User, "by", "", "show only requests by this user (or certificate name, if auth is disabled)")
 	fs.StringVar(&o.req.Method, "method", "", "show only requests to this method, such as Put, Txn or UserAdd")
 	fs.StringVar(&o.since, "since", "", "start of the time window: a duration ago (1h30m, 2d) or a time (21:30, 2026-12-18 21:30)")
@@ -83,8 +94,6 @@ func (o *auditOptions) read(args []string, now time.Time) (err error) {
 		if o.req.Key, err = cli.ParseKey(args[0]); err != nil {
 			return err
 		}
-	case o.prefix != "":
-		o.req.Key, o.req.RangeEnd = []byte(o.prefix), []byte(clientv3.GetPrefixRangeEnd(o.prefix))
 	}
 	if err := audit.CheckMethod(o.req.Method); err != nil {
 		return fmt.Errorf("--method: %w", err)

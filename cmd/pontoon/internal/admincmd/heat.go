@@ -35,6 +35,7 @@ func newTopPrefixesCommand() *cobra.Command {
 		since      time.Duration
 		prefix, by string
 		most       int
+		tenant     cli.TenantFlag
 	)
 	cmd := &cobra.Command{
 		Use:   "prefixes",
@@ -52,8 +53,14 @@ func newTopPrefixesCommand() *cobra.Command {
 			case since < 2*time.Minute || most < 1:
 				return &cli.UsageError{Err: errors.New("--since must be at least 2m, and --limit at least 1")}
 			}
+			if err := tenant.Check(prefix != ""); err != nil {
+				return err
+			}
 			prefix = cli.ParseKeyOrLiteral(cmd.ErrOrStderr(), prefix)
 			return o.Show(cmd, func(ctx context.Context, a *cli.Conn) (cli.Answer, error) {
+				if err := tenant.Resolve(ctx, a, &prefix); err != nil {
+					return nil, err
+				}
 				req := &pontoonpb.HeatRequest{
 					Kind: pontoonpb.HeatKind(kind), FromUnix: time.Now().Add(-since).Unix(), Rows: heatRows,
 				}
@@ -72,6 +79,7 @@ func newTopPrefixesCommand() *cobra.Command {
 	since = 2 * time.Hour
 	cmd.Flags().Var(cli.DaysValue{To: &since}, "since", "length of the time window, up to 14d")
 	cmd.Flags().StringVar(&prefix, "prefix", "", "count only keys with this prefix")
+	tenant.Register(cmd, "count only the keys of this tenant")
 	cmd.Flags().StringVar(&by, "by", heatKinds[0], "metric to sort by: "+strings.Join(heatKinds, ", "))
 	cmd.Flags().IntVarP(&most, "limit", "n", 20, "maximum number of prefixes to list")
 	cli.Complete(cmd, "by", heatKinds...)

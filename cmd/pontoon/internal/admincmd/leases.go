@@ -52,7 +52,7 @@ func newLeasesListCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:               "list",
 		Short:             "Count the leases of each owner",
-		Example:           "  pontoon leases list",
+		Example:           "  pontoon tenant leases list",
 		Args:              cli.NoArgs,
 		ValidArgsFunction: cli.NoFile,
 		RunE:              func(cmd *cobra.Command, _ []string) error { return o.Show(cmd, showLeases) },
@@ -110,34 +110,45 @@ func (l *leaseTable) Print(w io.Writer, wide bool) error {
 func newLeasesRevokeCommand() *cobra.Command {
 	var (
 		o               cli.ChangeOptions
+		tenant          cli.TenantFlag
 		user, namespace string
 	)
 	cmd := &cobra.Command{
 		Use:   "revoke",
-		Short: "Revoke all leases of a user or namespace",
-		Long: `Revoke all leases of a user or a namespace, and delete their keys. It also works after the user was
+		Short: "Revoke all leases of a tenant or user",
+		Long: `Revoke all leases of a tenant, a user or a namespace, and delete their keys. It also works after the user was
 deleted. Stop the tenant's clients first, or they may grant new leases.`,
-		Example:           "  pontoon leases revoke --for-user alice\n  pontoon leases revoke --namespace /tenant-a/",
+		Example:           "  pontoon tenant leases revoke --tenant blue\n  pontoon tenant leases revoke --for-user alice",
 		Args:              cli.NoArgs,
 		ValidArgsFunction: cli.NoFile,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			prefix, err := cli.ParseKey(namespace)
-			if err == nil && (user == "") == (len(prefix) == 0) {
-				err = errors.New("specify either --for-user or --namespace")
+			if err := tenant.Check(user != "" || namespace != ""); err != nil {
+				return err
+			}
+			key, err := cli.ParseKey(namespace)
+			if err == nil && tenant.Name == "" && (user == "") == (len(key) == 0) {
+				err = errors.New("specify either --tenant, --for-user or --namespace")
 			}
 			if err != nil {
 				return &cli.UsageError{Err: err}
 			}
-			filter, whose := leaseowner.InNamespace(string(prefix)), fmt.Sprintf("namespace %q", prefix)
-			if user != "" {
-				filter, whose = &pontoonpb.LeaseFilter{User: user}, fmt.Sprintf("user %q", user)
-			}
 			return o.WithConn(cmd.Context(), func(ctx context.Context, a *cli.Conn) error {
+				prefix := string(key)
+				if err := tenant.Resolve(ctx, a, &prefix); err != nil {
+					return err
+				}
+				filter, whose := leaseowner.InNamespace(prefix), fmt.Sprintf("namespace %q", prefix)
+				if user != "" {
+					filter, whose = &pontoonpb.LeaseFilter{User: user}, fmt.Sprintf("user %q", user)
+				} else if tenant.Name != "" {
+					whose = "tenant " + tenant.Name
+				}
 				return revokeLeases(ctx, cmd, &o, a, filter, whose)
 			})
 		},
 	}
 	o.Register(cmd, false)
+	tenant.Register(cmd, "revoke the leases of this tenant")
 	cmd.Flags().StringVar(&user, "for-user", "", "revoke the leases that this user has granted")
 	cmd.Flags().StringVar(&namespace, "namespace", "", "revoke the leases of the namespace with this prefix")
 	return cmd
@@ -156,7 +167,7 @@ func revokeLeases(ctx context.Context, cmd *cobra.Command, o *cli.ChangeOptions,
 	}
 	out := cmd.OutOrStdout()
 	if len(all) == 0 {
-		fmt.Fprintf(out, "Nothing to revoke: %s has no leases; see pontoon leases list.\n", whose)
+		fmt.Fprintf(out, "Nothing to revoke: %s has no leases; see pontoon tenant leases list.\n", whose)
 		return nil
 	}
 	fmt.Fprintf(out, "%s of %s will be revoked, and the attached keys deleted.\n", humanize.GroupedCount(len(all), "lease"), whose)

@@ -18,36 +18,50 @@ import (
 func newNamespaceCommand() *cobra.Command {
 	return cli.NewNoun(&cobra.Command{
 		Use:   "namespace",
-		Short: "Manage the key namespaces of users",
-		Long: `Manage namespaces. A namespace is a prefix that the server adds to a user's keys and removes from its
-responses, so that tenants can use the same keys. Roles, quotas, rules and backups use the full keys.
-To create a namespace together with its user, role and quotas, use pontoon tenant create.`,
+		Short: "Add users to tenants, and remove them",
+		Long: `Manage namespaces. A namespace is a tenant's prefix, which the server adds to the keys of its users and removes
+from their responses, so that tenants can use the same keys. Roles, quotas, rules and backups use the full keys.
+To create a tenant together with its user, role and quotas, use pontoon tenant create.`,
 	}, newNamespaceListCommand(), newNamespaceSetCommand(), newNamespaceRemoveCommand())
 }
 
 func newNamespaceSetCommand() *cobra.Command {
-	var o cli.ChangeOptions
+	var (
+		o      cli.ChangeOptions
+		tenant cli.TenantFlag
+	)
 	cmd := &cobra.Command{
-		Use:   "set USER PREFIX",
+		Use:   "set USER (PREFIX | --tenant NAME)",
 		Short: "Give a user a namespace",
 		Long: `Give a user a namespace. This revokes the user's tokens and ends its streams. It moves no keys, and grants
 no permissions. Users may share a namespace, but one namespace cannot contain another.`,
-		Example:           "  pontoon namespace set blue /blue/",
+		Example:           "  pontoon tenant namespace set ops --tenant blue\n  pontoon tenant namespace set app /app/",
 		ValidArgsFunction: cli.NoFile,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if len(args) != 2 || args[0] == "" {
-				return &cli.UsageError{Err: fmt.Errorf("expected a user and a prefix, but got %q", args)}
+			if err := tenant.Check(len(args) > 1); err != nil {
+				return err
 			}
-			prefix, err := cli.ParseKey(args[1])
+			if tenant.Name != "" && len(args) == 1 {
+				args = append(args, "")
+			}
+			if len(args) != 2 || args[0] == "" {
+				return &cli.UsageError{Err: fmt.Errorf("expected a user, and a prefix or --tenant, but got %q", args)}
+			}
+			key, err := cli.ParseKey(args[1])
 			if err != nil {
 				return &cli.UsageError{Err: err}
 			}
 			return o.WithConn(cmd.Context(), func(ctx context.Context, a *cli.Conn) error {
-				return setNamespace(ctx, cmd, &o, a, args[0], prefix)
+				prefix := string(key)
+				if err := tenant.Resolve(ctx, a, &prefix); err != nil {
+					return err
+				}
+				return setNamespace(ctx, cmd, &o, a, args[0], []byte(prefix))
 			})
 		},
 	}
 	o.Register(cmd, false)
+	tenant.Register(cmd, "add the user to this tenant")
 	return cmd
 }
 
@@ -144,7 +158,7 @@ func newNamespaceRemoveCommand() *cobra.Command {
 		Short: "Remove a user's namespace",
 		Long: `Remove a user's namespace, so that it uses full keys and only its roles confine it. This revokes the user's
 tokens and ends its streams. It deletes no keys.`,
-		Example:           "  pontoon namespace remove blue",
+		Example:           "  pontoon tenant namespace remove blue",
 		Args:              cli.OneArg("a user"),
 		ValidArgsFunction: cli.NoFile,
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -158,7 +172,7 @@ tokens and ends its streams. It deletes no keys.`,
 					return err
 				}
 				if n == nil {
-					return fmt.Errorf("user %q has no namespace; see pontoon namespace list", user)
+					return fmt.Errorf("user %q has no namespace; see pontoon tenant namespace list", user)
 				}
 				fmt.Fprintf(out, "User %s will use full keys, and reach all that its roles permit. Its tokens and streams will end.\n"+
 					"The keys and leases of the namespace %q will stay.\n", user, n.GetPrefix())
@@ -182,7 +196,7 @@ func newNamespaceListCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:               "list",
 		Short:             "List the users that have a namespace",
-		Example:           "  pontoon namespace list",
+		Example:           "  pontoon tenant namespace list",
 		Args:              cli.NoArgs,
 		ValidArgsFunction: cli.NoFile,
 		RunE:              func(cmd *cobra.Command, _ []string) error { return o.Show(cmd, showNamespaces) },

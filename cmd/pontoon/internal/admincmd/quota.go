@@ -1,6 +1,7 @@
 package admincmd
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -22,7 +23,7 @@ func newQuotaCommand() *cobra.Command {
 		Use:   "quota",
 		Short: "Manage quotas and rate limits",
 		Long: `Manage storage quotas and rate limits for key prefixes and users. A prefix that has reached its quota
-accepts no new keys. Other prefixes are not affected.`,
+accepts no new keys. Other prefixes are not affected. For a tenant, use pontoon tenant set.`,
 	}, newQuotaListCommand(), newQuotaSetCommand(), newQuotaRemoveCommand())
 }
 
@@ -33,7 +34,7 @@ func quotaOf(cmd *cobra.Command, args []string, user string) (quota.Quota, error
 		return quota.Quota{}, &cli.UsageError{Err: fmt.Errorf("expected one prefix, but got %q", args)}
 	case len(args) == 1 && user != "", len(args) == 0 && user == "":
 		return quota.Quota{}, &cli.UsageError{
-			Err: errors.New("specify a key prefix such as /tenant-a/, or a user with --for-user"),
+			Err: errors.New("specify a key prefix such as /app/, a user with --for-user, or a tenant with --tenant"),
 		}
 	case user != "":
 		return quota.Quota{User: user}, nil
@@ -56,32 +57,36 @@ func storedQuota(all map[string]quota.Quota, q quota.Quota, args []string) (quot
 
 func newQuotaSetCommand() *cobra.Command {
 	var (
-		o           cli.ConnOptions
-		user, bytes string
-		limits      quota.Limits
-		dryRun      bool
+		o      cli.ConnOptions
+		user   string
+		tenant cli.TenantFlag
+		limits limitFlags
+		dryRun bool
 	)
 	cmd := &cobra.Command{
 		Use:   "set [PREFIX]",
 		Short: "Set the limits of a prefix or user",
 		Long: `Set the limits of a key prefix or a user. Limits that you do not specify are unchanged. A value of 0
 removes a limit.`,
-		Example: `  pontoon quota set /tenant-a/ --bytes 10GiB --keys 1000000 --writes 500
+		Example: `  pontoon quota set /app/ --bytes 10GiB --keys 1000000 --writes 500
   pontoon quota set --for-user alice --writes 100 --reads 1000 --connections 200
   pontoon quota set --for-user alice --leases 1000`,
 		ValidArgsFunction: cli.NoFile,
 		RunE: func(cmd *cobra.Command, args []string) error {
+			if err := cmp.Or(tenant.Check(len(args) > 0 || user != ""), limits.parse()); err != nil {
+				return err
+			}
+			if tenant.Name != "" {
+				return printTenantChange(cmd, &o, func(ctx context.Context, a *cli.Conn) (*limitedTenant, error) {
+					return limits.limitTenant(ctx, a, tenant.Name, dryRun)
+				})
+			}
 			q, err := quotaOf(cmd, args, user)
 			if err != nil {
 				return err
 			}
-			size := uint64(0)
-			if bytes != "" && bytes != "0" {
-				if size, err = cli.ParseSize(bytes); err != nil {
-					return &cli.UsageError{Err: fmt.Errorf("--bytes: %w", err)}
-				}
-			}
 			return o.WithConn(cmd.Context(), func(ctx context.Context, a *cli.Conn) error {
+				a.WarnOfTenantName(ctx, cmd.ErrOrStderr(), q.Prefix, "pontoon tenant set")
 				all, err := getQuotas(ctx, a)
 				if err != nil {
 					return err
@@ -89,19 +94,7 @@ removes a limit.`,
 				if old, ok := storedQuota(all, q, args); ok {
 					q = old
 				}
-				for name, to := range map[string]struct {
-					limit *int64
-					value int64
-				}{
-					"bytes": {&q.Bytes, int64(size)}, "keys": {&q.Keys, limits.Keys},
-					"writes": {&q.Writes, limits.Writes}, "watchers": {&q.Watchers, limits.Watchers},
-					"reads": {&q.Reads, limits.Reads}, "connections": {&q.Connections, limits.Connections},
-					"leases": {&q.Leases, limits.Leases},
-				} {
-					if cmd.Flags().Changed(name) {
-						*to.limit = to.value
-					}
-				}
+				limits.applyTo(&q.Limits)
 				warnOfUnknownUser(ctx, cmd.ErrOrStderr(), a, user)
 				return putQuota(ctx, cmd.OutOrStdout(), a, &q, dryRun)
 			})
@@ -111,14 +104,19 @@ removes a limit.`,
 	cli.RegisterUnprompted(cmd, &dryRun)
 	fs := cmd.Flags()
 	fs.StringVar(&user, "for-user", "", "limit this user instead of a prefix; not with --bytes or --keys")
-	fs.StringVar(&bytes, "bytes", "", "maximum size of keys and values, with uncompacted history, such as 10GiB")
-	fs.Int64Var(&limits.Keys, "keys", 0, "maximum number of keys")
-	fs.Int64Var(&limits.Writes, "writes", 0, "maximum puts and deletes per second")
-	fs.Int64Var(&limits.Watchers, "watchers", 0, "maximum concurrent watchers")
-	fs.Int64Var(&limits.Reads, "reads", 0, "maximum gets and lists per second")
-	fs.Int64Var(&limits.Connections, "connections", 0, "maximum connections of a user, to all nodes together")
-	fs.Int64Var(&limits.Leases, "leases", 0, "maximum number of leases of a user")
+	tenant.Register(cmd, "limit this tenant instead of a prefix, as pontoon tenant set does")
+	limits.register(fs)
 	return cmd
+}
+
+func printTenantChange(cmd *cobra.Command, o *cli.ConnOptions, change func(context.Context, *cli.Conn) (*limitedTenant, error)) error {
+	return o.WithConn(cmd.Context(), func(ctx context.Context, a *cli.Conn) error {
+		t, err := change(ctx, a)
+		if err != nil {
+			return err
+		}
+		return t.Print(cmd.OutOrStdout(), false)
+	})
 }
 
 // warnOfUnknownUser catches a typo. That is no error, because a quota may precede its user, and also limits a certificate
@@ -135,7 +133,7 @@ func warnOfUnknownUser(ctx context.Context, w io.Writer, a *cli.Conn, user strin
 
 func putQuota(ctx context.Context, out io.Writer, a *cli.Conn, q *quota.Quota, dryRun bool) error {
 	if err := q.Check(); err != nil {
-		return &cli.UsageError{Err: fmt.Errorf("%w; see pontoon quota set --help", err)}
+		return &cli.UsageError{Err: fmt.Errorf("%w; see pontoon quota set --help, or pontoon tenant set for a tenant", err)}
 	}
 	if err := a.PutSetting(ctx, &pontoonpb.SettingRecord{Name: q.Setting(), Value: q.Value()}, dryRun); err != nil {
 		return err
@@ -152,19 +150,29 @@ func newQuotaRemoveCommand() *cobra.Command {
 	var (
 		o      cli.ConnOptions
 		user   string
+		tenant cli.TenantFlag
 		dryRun bool
 	)
 	cmd := &cobra.Command{
 		Use:               "remove [PREFIX]",
 		Short:             "Remove all limits from a prefix or user",
-		Example:           "  pontoon quota remove /tenant-a/\n  pontoon quota remove --for-user alice",
+		Example:           "  pontoon quota remove /app/\n  pontoon quota remove --for-user alice",
 		ValidArgsFunction: cli.NoFile,
 		RunE: func(cmd *cobra.Command, args []string) error {
+			if err := tenant.Check(len(args) > 0 || user != ""); err != nil {
+				return err
+			}
+			if tenant.Name != "" {
+				return printTenantChange(cmd, &o, func(ctx context.Context, a *cli.Conn) (*limitedTenant, error) {
+					return changeTenantQuotas(ctx, a, tenant.Name, dryRun, func(q *quota.Quota) { q.Limits = quota.Limits{} })
+				})
+			}
 			q, err := quotaOf(cmd, args, user)
 			if err != nil {
 				return err
 			}
 			return o.WithConn(cmd.Context(), func(ctx context.Context, a *cli.Conn) error {
+				a.WarnOfTenantName(ctx, cmd.ErrOrStderr(), q.Prefix, "--tenant")
 				all, err := getQuotas(ctx, a)
 				if err != nil {
 					return err
@@ -188,6 +196,7 @@ func newQuotaRemoveCommand() *cobra.Command {
 	o.Register(cmd.Flags())
 	cli.RegisterUnprompted(cmd, &dryRun)
 	cmd.Flags().StringVar(&user, "for-user", "", "remove this user's limits instead of a prefix's")
+	tenant.Register(cmd, "remove the limits of this tenant's prefix and users")
 	return cmd
 }
 

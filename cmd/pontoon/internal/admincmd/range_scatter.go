@@ -35,6 +35,7 @@ func newRangePresplitCommand() *cobra.Command {
 		ranges   int
 		alphabet string
 		keep     time.Duration
+		tenant   cli.TenantFlag
 	)
 	cmd := &cobra.Command{
 		Use:   "presplit PREFIX --ranges N",
@@ -45,10 +46,10 @@ The ranges are equal if the characters that follow the prefix are drawn evenly f
 the bounds with pontoon range split, and then run pontoon range scatter. After --keep, small ranges are merged again.`,
 		Example: `  pontoon range presplit /users/ --ranges 32
   pontoon range presplit /blobs/ --ranges 256 --alphabet hex --keep 72h`,
-		Args:              cli.OneArg("a key prefix"),
+		Args:              tenant.OrPrefix,
 		ValidArgsFunction: cli.NoFile,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			prefix, err := parseScatterPrefix(args[0])
+			prefix, err := parseScatterPrefix(args)
 			if err != nil {
 				return err
 			}
@@ -58,16 +59,20 @@ the bounds with pontoon range split, and then run pontoon range scatter. After -
 			if keep < time.Second {
 				return &cli.UsageError{Err: fmt.Errorf("invalid --keep %v: expected at least 1s", keep)}
 			}
-			keys := cli.SplitKeys(prefix, cmp.Or(alphabets[alphabet], alphabet), ranges)
-			if keys == nil {
+			digits := cmp.Or(alphabets[alphabet], alphabet)
+			if cli.SplitKeys(nil, digits, ranges) == nil {
 				return &cli.UsageError{Err: fmt.Errorf("invalid --alphabet %q: expected a name or at least two different characters", alphabet)}
 			}
 			return o.WithConn(cmd.Context(), func(ctx context.Context, a *cli.Conn) error {
-				return presplit(ctx, &o, cmd, a, prefix, keys, keep)
+				if err := tenant.Resolve(ctx, a, &prefix); err != nil {
+					return err
+				}
+				return presplit(ctx, &o, cmd, a, []byte(prefix), cli.SplitKeys([]byte(prefix), digits, ranges), keep)
 			})
 		},
 	}
 	o.Register(cmd, true)
+	tenant.Register(cmd, "use the prefix of this tenant")
 	cmd.Flags().IntVar(&ranges, "ranges", 0, "number of ranges to split the prefix into")
 	cmd.Flags().StringVar(&alphabet, "alphabet", "alphanumeric",
 		"characters that follow the prefix: alphanumeric (0-9, a-z), hex, digits, bytes, or the characters themselves")
@@ -76,12 +81,16 @@ the bounds with pontoon range split, and then run pontoon range scatter. After -
 	return cmd
 }
 
-func parseScatterPrefix(arg string) ([]byte, error) {
-	prefix, err := cli.ParseKey(arg)
+// parseScatterPrefix returns "" if --tenant replaces the argument.
+func parseScatterPrefix(args []string) (string, error) {
+	if len(args) == 0 {
+		return "", nil
+	}
+	prefix, err := cli.ParseKey(args[0])
 	if err == nil && len(prefix) == 0 {
 		err = &cli.UsageError{Err: errors.New("invalid prefix: expected at least one character")}
 	}
-	return prefix, err
+	return string(prefix), err
 }
 
 func presplit(
@@ -127,7 +136,10 @@ func presplit(
 }
 
 func newRangeScatterCommand() *cobra.Command {
-	var o cli.ChangeOptions
+	var (
+		o      cli.ChangeOptions
+		tenant cli.TenantFlag
+	)
 	cmd := &cobra.Command{
 		Use:   "scatter PREFIX",
 		Short: "Spread the ranges of a prefix evenly over the nodes",
@@ -136,15 +148,18 @@ func newRangeScatterCommand() *cobra.Command {
 New ranges start on the nodes of the range that they were split from, and rebalancing evens out all ranges together,
 not those of each prefix.`,
 		Example:           "  pontoon range split /app/a /app/b /app/c --yes\n  pontoon range scatter /app/",
-		Args:              cli.OneArg("a key prefix"),
+		Args:              tenant.OrPrefix,
 		ValidArgsFunction: cli.NoFile,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			prefix, err := parseScatterPrefix(args[0])
+			prefix, err := parseScatterPrefix(args)
 			if err != nil {
 				return err
 			}
 			return o.WithConn(cmd.Context(), func(ctx context.Context, a *cli.Conn) error {
-				resp, err := previewScatter(ctx, a, prefix)
+				if err := tenant.Resolve(ctx, a, &prefix); err != nil {
+					return err
+				}
+				resp, err := previewScatter(ctx, a, []byte(prefix))
 				if err != nil {
 					return err
 				}
@@ -152,11 +167,12 @@ not those of each prefix.`,
 				if ok, err := o.Agreed(cmd); !ok {
 					return err
 				}
-				return scatterPrefix(ctx, &o, cmd, a, prefix)
+				return scatterPrefix(ctx, &o, cmd, a, []byte(prefix))
 			})
 		},
 	}
 	o.Register(cmd, true)
+	tenant.Register(cmd, "use the prefix of this tenant")
 	return cmd
 }
 

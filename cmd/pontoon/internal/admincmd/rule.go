@@ -14,6 +14,8 @@ import (
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
 	"github.com/pontoon-kv/pontoon/internal/rule"
 	"github.com/pontoon-kv/pontoon/internal/rule/rulefile"
+	"github.com/pontoon-kv/pontoon/internal/tenancy"
+	"github.com/pontoon-kv/pontoon/internal/tenancy/lookup"
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -36,7 +38,7 @@ func newRuleSetCommand() *cobra.Command {
 		file string
 	)
 	cmd := &cobra.Command{
-		Use:   "set PREFIX | --file FILE",
+		Use:   "set PREFIX | --tenant NAME | --file FILE",
 		Short: "Add or replace placement rules",
 		Long: `Add a placement rule, or replace the one with the same prefix. A rule inherits nothing from shorter
 prefixes. Replicas move in the background; follow them with pontoon rule list.
@@ -46,17 +48,22 @@ A file has the format of pontoon rule list -o yaml. It is applied atomically, an
 name are kept.`,
 		Example: `  pontoon rule set /registry/events/ --replicas 3 --require role=events
   pontoon rule set "" --replicas 5 --forbid role=events --dry-run
+  pontoon rule set --tenant blue --leaders zone=a
   pontoon rule set --file rules.yaml`,
 		ValidArgsFunction: cli.NoFile,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			var err error
+			err := o.tenant.Check(len(args) > 0)
 			rules := []*rule.Rule{&r}
 			switch {
+			case err != nil:
+				return err
+			case file == "" && o.tenant.Name != "":
+				err = r.Check()
 			case file == "" && len(args) == 1:
 				r.Prefix = cli.ParseKeyOrLiteral(cmd.ErrOrStderr(), args[0])
 				err = r.Check()
-			case file == "" || len(args) > 0:
-				err = errors.New(`expected one prefix, such as /tenant-a/ or "" for all keys, or --file`)
+			case file == "" || len(args) > 0 || o.tenant.Name != "":
+				err = errors.New(`expected one prefix, such as /app/ or "" for all keys, or --tenant, or --file`)
 			case slices.ContainsFunc([]string{"replicas", "require", "forbid", "leaders"}, cmd.Flags().Changed):
 				err = errors.New("--file cannot be combined with --replicas, --require, --forbid or --leaders")
 			default:
@@ -65,7 +72,15 @@ name are kept.`,
 			if err != nil {
 				return &cli.UsageError{Err: err}
 			}
-			return o.change(cmd, func(old []*rule.Rule) (*ruleChange, error) { return settingRules(old, rules), nil })
+			return o.change(cmd, func(ctx context.Context, a *cli.Conn, old []*rule.Rule) (*ruleChange, error) {
+				if err := o.tenant.Resolve(ctx, a, &r.Prefix); err != nil {
+					return nil, err
+				}
+				if file != "" {
+					warnOfTenantNames(ctx, cmd.ErrOrStderr(), a, rules)
+				}
+				return settingRules(old, rules), nil
+			})
 		},
 	}
 	o.register(cmd)
@@ -76,6 +91,17 @@ name are kept.`,
 	fs.StringSliceVar(&r.Leaders, "leaders", nil, "labels of the nodes that should lead")
 	fs.StringVarP(&file, "file", "f", "", "read rules from this YAML file, or from standard input if it is -")
 	return cmd
+}
+
+// warnOfTenantNames needs one lookup, however many rules a file has.
+func warnOfTenantNames(ctx context.Context, w io.Writer, a *cli.Conn, rules []*rule.Rule) {
+	if !slices.ContainsFunc(rules, func(r *rule.Rule) bool { return tenancy.ValidName(r.Prefix) }) {
+		return
+	}
+	tenants, _ := lookup.Records(ctx, a.GRPC) // a viewer may preview rules, but not list tenants
+	for _, r := range rules {
+		cli.WarnOfTenantName(w, tenants, r.Prefix, "pontoon rule set --tenant")
+	}
 }
 
 // ruleFileMax limits the size of a rules file. It exceeds that of the largest valid set.
@@ -136,18 +162,28 @@ func settingRules(old, rules []*rule.Rule) *ruleChange {
 func newRuleRemoveCommand() *cobra.Command {
 	var o ruleOptions
 	cmd := &cobra.Command{
-		Use:               "remove PREFIX…",
+		Use:               "remove PREFIX… | --tenant NAME",
 		Short:             "Remove placement rules",
 		Long:              "Remove placement rules. Their keys then follow the rule of a shorter prefix, or the cluster's settings.",
 		Example:           "  pontoon rule remove /registry/events/\n  pontoon rule remove \"\" --dry-run",
 		ValidArgsFunction: cli.NoFile,
 		RunE: func(cmd *cobra.Command, prefixes []string) error {
-			if len(prefixes) == 0 {
-				return &cli.UsageError{Err: errors.New("specify the prefix of a rule; see pontoon rule list")}
+			if err := o.tenant.Check(len(prefixes) > 0); err != nil {
+				return err
 			}
-			return o.change(cmd, func(old []*rule.Rule) (*ruleChange, error) {
+			if len(prefixes) == 0 && o.tenant.Name == "" {
+				return &cli.UsageError{Err: errors.New("specify the prefix of a rule, or --tenant; see pontoon rule list")}
+			}
+			return o.change(cmd, func(ctx context.Context, a *cli.Conn, old []*rule.Rule) (*ruleChange, error) {
 				for i, arg := range prefixes {
 					prefixes[i] = storedPrefix(cmd.ErrOrStderr(), old, arg)
+					a.WarnOfTenantName(ctx, cmd.ErrOrStderr(), prefixes[i], "--tenant")
+				}
+				if o.tenant.Name != "" {
+					prefixes = []string{""}
+					if err := o.tenant.Resolve(ctx, a, &prefixes[0]); err != nil {
+						return nil, err
+					}
 				}
 				slices.Sort(prefixes)
 				c := &ruleChange{Batch: rule.Batch{Remove: slices.Compact(prefixes)}}
@@ -182,13 +218,15 @@ func storedPrefix(warnings io.Writer, rules []*rule.Rule, arg string) string {
 // ruleOptions are the flags of the commands that change rules.
 type ruleOptions struct {
 	cli.ChangeOptions
-	view  cli.ViewOptions
-	force bool
+	view   cli.ViewOptions
+	tenant cli.TenantFlag
+	force  bool
 }
 
 func (o *ruleOptions) register(cmd *cobra.Command) {
 	o.RegisterWithOutput(cmd, &o.view)
 	cmd.Flags().BoolVar(&o.force, "force", false, forceFitUsage)
+	o.tenant.Register(cmd, "use the prefix of this tenant")
 }
 
 // ruleChange is the output of rule set and rule remove.
@@ -218,7 +256,7 @@ func (c *ruleChange) Print(w io.Writer, _ bool) error {
 }
 
 // change previews the change that decide derives from the present rules, and makes it if the operator agrees.
-func (o *ruleOptions) change(cmd *cobra.Command, decide func(old []*rule.Rule) (*ruleChange, error)) error {
+func (o *ruleOptions) change(cmd *cobra.Command, decide func(ctx context.Context, a *cli.Conn, old []*rule.Rule) (*ruleChange, error)) error {
 	if err := o.view.CheckOutput(); err != nil {
 		return err
 	}
@@ -231,7 +269,7 @@ func (o *ruleOptions) change(cmd *cobra.Command, decide func(old []*rule.Rule) (
 		if err != nil {
 			return err
 		}
-		c, err := decide(old)
+		c, err := decide(ctx, a, old)
 		if err != nil {
 			return err
 		}

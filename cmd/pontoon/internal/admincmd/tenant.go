@@ -3,13 +3,18 @@ package admincmd
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
+	"hash/crc32"
 	"io"
 	"os"
+	"slices"
 	"strings"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
+	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
 	"github.com/pontoon-kv/pontoon/internal/quota"
+	"github.com/pontoon-kv/pontoon/internal/rule"
 	"github.com/pontoon-kv/pontoon/internal/tenancy"
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -21,16 +26,34 @@ import (
 func newTenantCommand() *cobra.Command {
 	return cli.NewNoun(&cobra.Command{
 		Use:   "tenant",
-		Short: "Create, inspect and delete tenants",
+		Short: "Manage tenants, their limits, users and leases",
 		Long: `Manage tenants. To its clients, a tenant looks like an etcd of its own, with its own keys, leases and
-history. A tenant that was made with pontoon namespace set has no name: use its prefix.`,
-	}, newTenantCreateCommand(), newTenantListCommand(), newTenantShowCommand(), newTenantDeleteCommand())
+history. A tenant that was made with pontoon tenant namespace set has no name: use its prefix.
+
+Commands that take a key prefix also take --tenant. To export a tenant, use pontoon snapshot save --tenant.`,
+	}, newTenantCreateCommand(), newTenantListCommand(), newTenantShowCommand(), newTenantSetCommand(), newTenantDeleteCommand(),
+		newTenantExportHint())
+}
+
+// newTenantExportHint leads an operator who guesses tenant export to the commands that do it.
+func newTenantExportHint() *cobra.Command {
+	return &cobra.Command{
+		Use:                "export",
+		Short:              "Use pontoon snapshot save --tenant instead",
+		Hidden:             true,
+		FParseErrWhitelist: cobra.FParseErrWhitelist{UnknownFlags: true},
+		RunE: func(*cobra.Command, []string) error {
+			return &cli.UsageError{Err: errors.New("to export a tenant, run pontoon snapshot save FILE --tenant NAME; " +
+				"for an earlier point in time, pontoon backup restore LOCATION --tenant NAME --output FILE")}
+		},
+	}
 }
 
 // tenantCreation has the flags of tenant create.
 type tenantCreation struct {
 	request       pontoonpb.TenantCreateRequest
-	prefix, bytes string
+	prefix        string
+	limits        limitFlags
 	passwordStdin bool
 }
 
@@ -44,34 +67,31 @@ func newTenantCreateCommand() *cobra.Command {
 		Short: "Create a tenant with its user, role and quotas",
 		Long: `Create a tenant, with a user and a role of the same name, and print how to connect. Its prefix must have no
 keys. By default, a password is generated and shown once. To choose it, use --password-stdin; --password is
-your own, for --user. Repeating the command changes nothing.`,
+your own, for --user. Repeating the command only adds the limits that the tenant lacks, as after a restore.
+To change a limit, use pontoon tenant set.`,
 		Example: `  pontoon tenant create blue --bytes 8GiB
   pontoon tenant create green --certificate --leases 10000
   pontoon tenant create red --password-stdin -o json < password.txt`,
 		Args:              cli.OneArg("a name"),
 		ValidArgsFunction: cli.NoFile,
 		RunE: func(cmd *cobra.Command, args []string) error {
+			if err := c.limits.parse(); err != nil {
+				return err
+			}
 			if err := c.parse(args[0], cmd.InOrStdin()); err != nil {
 				return &cli.UsageError{Err: err}
 			}
 			return o.Show(cmd, c.run)
 		},
 	}
-	fs, limits := cmd.Flags(), &pontoonpb.TenantLimits{}
-	c.request.Limits = limits
+	fs := cmd.Flags()
 	o.RegisterConnection(fs)
 	o.RegisterOutput(cmd)
 	cli.RegisterUnprompted(cmd, &c.request.Preview)
 	fs.StringVar(&c.prefix, "prefix", "", "prefix under which its keys are stored (default /NAME/)")
 	fs.BoolVar(&c.passwordStdin, "password-stdin", false, "read the tenant's password from standard input")
 	fs.BoolVar(&c.request.Certificate, "certificate", false, "no password: clients use a certificate with the common name NAME")
-	fs.StringVar(&c.bytes, "bytes", "", "maximum size of keys and values, with uncompacted history, such as 10GiB")
-	fs.Int64Var(&limits.Keys, "keys", 0, "maximum number of keys")
-	fs.Int64Var(&limits.Writes, "writes", 0, "maximum puts and deletes per second")
-	fs.Int64Var(&limits.Reads, "reads", 0, "maximum gets and lists per second")
-	fs.Int64Var(&limits.Watchers, "watchers", 0, "maximum concurrent watchers")
-	fs.Int64Var(&limits.Connections, "connections", 0, "maximum connections, to all nodes together")
-	fs.Int64Var(&limits.Leases, "leases", 0, "maximum number of leases")
+	c.limits.register(fs)
 	return cmd
 }
 
@@ -82,13 +102,7 @@ func (c *tenantCreation) parse(name string, stdin io.Reader) (err error) {
 			return fmt.Errorf("--prefix: %w", err)
 		}
 	}
-	if c.bytes != "" && c.bytes != "0" {
-		size, err := cli.ParseSize(c.bytes)
-		if err != nil {
-			return fmt.Errorf("--bytes: %w", err)
-		}
-		r.Limits.Bytes = int64(size)
-	}
+	r.Limits = tenancy.LimitsToProto(c.limits.Limits)
 	if c.passwordStdin {
 		r.Password, err = cli.ReadPassword(stdin, os.Stderr)
 	}
@@ -102,7 +116,8 @@ func (c *tenantCreation) run(ctx context.Context, a *cli.Conn) (cli.Answer, erro
 		return nil, err
 	}
 	return &createdTenant{
-		Name: r.Name, Prefix: escapedPrefix(resp.Tenant.GetPrefix()), Limits: limitsOfTenant(r.Limits), Endpoints: resp.Endpoints,
+		Name: r.Name, Prefix: escapedPrefix(resp.Tenant.GetPrefix()), Endpoints: resp.Endpoints,
+		Limits: tenancy.LimitsFromProto(cmp.Or(resp.Limits, r.Limits)), LimitsAdded: resp.LimitsAdded,
 		User: r.Name, Password: resp.Password, Certificate: r.Certificate, Existed: resp.Existed, DryRun: r.Preview, Notes: resp.Warnings,
 	}, nil
 }
@@ -117,6 +132,7 @@ type createdTenant struct {
 	Password    string       `json:"password,omitempty"` // if it was generated
 	Certificate bool         `json:"certificate"`
 	Existed     bool         `json:"existed"`
+	LimitsAdded bool         `json:"limitsAdded"` // to a tenant that existed
 	DryRun      bool         `json:"dryRun"`
 	Notes       []string     `json:"warnings,omitempty"`
 }
@@ -124,31 +140,57 @@ type createdTenant struct {
 func (t *createdTenant) Warnings() []string { return t.Notes }
 
 func (t *createdTenant) Print(w io.Writer, _ bool) error {
-	limits := ""
+	limits, limited := "", "limited to "+cli.LimitsText(&t.Limits)
 	if t.Limits != (quota.Limits{}) {
-		limits = ", limited to " + cli.LimitsText(&t.Limits)
+		limits = ", " + limited
 	}
 	switch {
+	case t.LimitsAdded && t.DryRun:
+		fmt.Fprintf(w, "Tenant %s already exists at %s, and will be %s.\n%s\n", t.Name, t.Prefix, limited, cli.DryRunNotice)
+		return nil
+	case t.LimitsAdded:
+		fmt.Fprintf(w, "Tenant %s already exists at %s, and is now %s.\n", t.Name, t.Prefix, limited)
 	case t.Existed:
-		fmt.Fprintf(w, "Tenant %s already exists at %s. Nothing was changed.\n", t.Name, t.Prefix)
+		fmt.Fprintf(w, "Tenant %s already exists at %s%s. Nothing was changed.\n", t.Name, t.Prefix, limits)
 	case t.DryRun:
 		fmt.Fprintf(w, "Tenant %s and its user and role will be created at %s%s.\n%s\n", t.Name, t.Prefix, limits, cli.DryRunNotice)
 		return nil
 	default:
 		fmt.Fprintf(w, "Created tenant %s at %s%s.\n", t.Name, t.Prefix, limits)
 	}
-	login := "--user " + t.User
 	switch {
 	case t.Certificate:
 		fmt.Fprintf(w, "Issue a client certificate with the common name %s. The nodes need https:// client URLs and --client-cert-auth.\n", t.User)
-		login = fmt.Sprintf("--cacert ca.crt --cert %[1]s.crt --key %[1]s.key", t.User)
 	case t.Password != "":
 		fmt.Fprintf(w, "Password (shown only once): %s\n", t.Password)
 	case t.Existed:
 		fmt.Fprintf(w, "If its password is lost, run etcdctl user passwd %s.\n", t.User)
 	}
-	fmt.Fprintf(w, "Connect with:\n  etcdctl --endpoints %s %s\n", strings.Join(t.Endpoints, ","), login)
+	fmt.Fprintf(w, "Connect with:\n  etcdctl %s\n", t.connectFlags())
 	return nil
+}
+
+// connectFlags returns etcdctl's flags for the tenant. A client needs only two endpoints, and watches cost less with few, so
+// the tenant's name chooses a pair.
+func (t *createdTenant) connectFlags() string {
+	secure := slices.DeleteFunc(slices.Clone(t.Endpoints), func(url string) bool {
+		return !strings.HasPrefix(url, "https:") && !strings.HasPrefix(url, "unixs:")
+	})
+	urls, login := t.Endpoints, "--user "+t.User
+	if t.Certificate {
+		urls, login = []string{"https://HOST:PORT"}, fmt.Sprintf("--cert %[1]s.crt --key %[1]s.key", t.User)
+	}
+	if len(secure) > 0 {
+		urls = secure
+	}
+	if len(secure) > 0 || t.Certificate {
+		login = "--cacert ca.crt " + login
+	}
+	if n := len(urls); n > 2 { // the URLs of one node are adjacent
+		first := int(crc32.ChecksumIEEE([]byte(t.Name)) % uint32(n))
+		urls = []string{urls[first], urls[(first+n/2)%n]}
+	}
+	return "--endpoints " + strings.Join(urls, ",") + " " + login
 }
 
 func newTenantDeleteCommand() *cobra.Command {
@@ -207,7 +249,10 @@ func deleteTenant(
 		}
 	}
 	also("Users", t.Members)
-	also("Settings", left.Settings)
+	quotas, rules, fences := describeSettings(left.Settings)
+	also("Quotas", quotas)
+	also("Placement rules", rules)
+	also("Write fences of moves to other clusters", fences)
 	also("Adoption records", left.Adoptions)
 	if ok, err := o.Agreed(cmd); !ok {
 		return result, err
@@ -216,7 +261,7 @@ func deleteTenant(
 	for preview.Previewed = t; ; {
 		_, err := api.TenantDelete(ctx, &pontoonpb.TenantDeleteRequest{Tenant: name, Previewed: t})
 		if result.Deleted = err == nil; status.Code(err) != codes.DeadlineExceeded {
-			return result, err
+			return result, withRetryAdvice(err)
 		}
 		now, previewErr := api.TenantDelete(ctx, preview)
 		if previewErr != nil || min(left.Keys, left.Leases) >= 0 && now.Keys+now.Leases >= left.Keys+left.Leases {
@@ -225,6 +270,29 @@ func deleteTenant(
 		left = now
 		fmt.Fprintf(cmd.ErrOrStderr(), "Remaining: %d keys, %d leases\n", left.Keys, left.Leases)
 	}
+}
+
+// withRetryAdvice explains a deletion that has ended without a response, as when its node is killed.
+func withRetryAdvice(err error) error {
+	if s := status.Convert(err); s.Code() != codes.Unavailable || strings.Contains(s.Message(), "run the command again") {
+		return err
+	}
+	return fmt.Errorf("failed to finish the deletion: %s; the tenant may be locked out already, so run the command again, "+
+		"on any node", cli.Plain(err))
+}
+
+// describeSettings names the settings of a tenant as quota list, rule list and adopt do.
+func describeSettings(settings []string) (quotas, rules, fences []string) {
+	for _, name := range settings {
+		if prefix, ok := strings.CutPrefix(name, rule.SettingPrefix); ok {
+			rules = append(rules, (&rule.Rule{Prefix: prefix}).String())
+		} else if q, _, _ := quota.Parse(name, nil); q.Setting() == name {
+			quotas = append(quotas, q.String())
+		} else {
+			fences = append(fences, strings.TrimPrefix(name, gate.FenceSetting))
+		}
+	}
+	return quotas, rules, fences
 }
 
 // previewCount describes a count of a preview, which is -1 if it is unknown.

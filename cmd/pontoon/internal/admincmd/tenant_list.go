@@ -12,6 +12,7 @@ import (
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
 	"github.com/pontoon-kv/pontoon/internal/quota"
+	"github.com/pontoon-kv/pontoon/internal/tenancy"
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/spf13/cobra"
@@ -22,7 +23,6 @@ func newTenantListCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:               "list",
 		Short:             "List tenants and their usage",
-		Long:              "List tenants and their usage. Bytes and keys are measured only for tenants whose prefix has a quota.",
 		Example:           "  pontoon tenant list --watch",
 		Args:              cli.NoArgs,
 		ValidArgsFunction: cli.NoFile,
@@ -90,7 +90,7 @@ func listTenants(ctx context.Context, a *cli.Conn, only string) (*tenantTable, e
 	for _, s := range resp.Tenants {
 		v := tenantView{
 			Name: s.Label, Prefix: escapedPrefix(s.Tenant.GetPrefix()), State: tenantState(s), Users: append([]string{}, s.Users...),
-			Start: s.Tenant.GetStart(), Floor: s.Floor, Limits: limitsOfTenant(s.Limits), Adoptions: map[string]string{},
+			Start: s.Tenant.GetStart(), Floor: s.Floor, Limits: tenancy.LimitsFromProto(s.Limits), Adoptions: map[string]string{},
 			UnavailableRanges: s.UnavailableRanges,
 			Used: quota.Limits{
 				Bytes: -1, Keys: -1, Leases: s.Leases, Writes: int64(s.Load.GetWrites() + 0.5), Reads: int64(s.Load.GetReads() + 0.5),
@@ -122,13 +122,6 @@ func tenantState(s *pontoonpb.TenantStatus) string {
 		return "full: no new leases"
 	}
 	return quotaStates[quota.Level(s.Full)]
-}
-
-func limitsOfTenant(l *pontoonpb.TenantLimits) quota.Limits {
-	return quota.Limits{
-		Bytes: l.GetBytes(), Keys: l.GetKeys(), Writes: l.GetWrites(), Reads: l.GetReads(), Watchers: l.GetWatchers(),
-		Connections: l.GetConnections(), Leases: l.GetLeases(),
-	}
 }
 
 // escapedPrefix returns a prefix with Go's escapes, as cli.ParseKey reads it.

@@ -49,6 +49,7 @@ func (o *options) resolveTenants(
 	if to, err = lookup.All(ctx, conn.GRPC); err != nil {
 		return nil, nil, err
 	}
+	cli.WarnOfTenantName(cmd.ErrOrStderr(), to, spec.As, "--tenant")
 	from, to = spec.Touched(from, spec.Prefix), spec.Touched(to, spec.As)
 	if o.force {
 		return from, to, nil
@@ -71,7 +72,7 @@ func (o *options) resolveTarget(ctx context.Context, cmd *cobra.Command, conn *c
 		case spec.User == "" && len(t.Users) > 0:
 			spec.User = t.Users[0]
 		case !slices.Contains(t.Users, spec.User):
-			return fmt.Errorf("the leases need an owner among the users of tenant %s: check --for-user, or add one with pontoon namespace set", t.Label)
+			return fmt.Errorf("the leases need an owner among the users of tenant %s: check --for-user, or add one with pontoon tenant namespace set", t.Label)
 		}
 	}
 	n, err := namespaceOf(ctx, conn, spec.User, spec.As)

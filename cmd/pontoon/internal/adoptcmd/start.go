@@ -173,11 +173,11 @@ func checkQuotas(p *adopt.Plan, states []*pontoonpb.QuotaState) error {
 	for _, used := range states {
 		q, ok, _ := quota.Parse(used.Quota, used.Limits)
 		if ok && q.User == p.User && q.Leases > 0 && used.Leases+int64(p.Leases-p.ReplacedLeases) > q.Leases {
-			return fmt.Errorf("the source's %d leases do not fit the quota of %v: raise it with pontoon quota set", p.Leases, &q)
+			return fmt.Errorf("the source's %d leases do not fit the quota of %v: raise it with pontoon tenant set or pontoon quota set", p.Leases, &q)
 		}
 		if ok && strings.HasPrefix(p.As, q.Prefix) &&
 			(q.Keys > 0 && int64(used.Keys)+p.Keys > q.Keys || q.Bytes > 0 && int64(used.Bytes)+p.Bytes > q.Bytes) {
-			return fmt.Errorf("the source's %d keys (%s) do not fit the quota of %v: raise it with pontoon quota set",
+			return fmt.Errorf("the source's %d keys (%s) do not fit the quota of %v: raise it with pontoon tenant set or pontoon quota set",
 				p.Keys, humanize.Bytes(uint64(p.Bytes)), &q)
 		}
 	}

@@ -111,7 +111,7 @@ func (o *restoreOptions) parseTarget(cmd *cobra.Command) (err error) {
 		_, err = parseScope(cmd)
 		return err
 	case cmd.Flags().Changed("namespace"):
-		return &cli.UsageError{Err: errors.New("--namespace requires --output: to restore a namespace in place, pass it as --prefix or --tenant")}
+		return &cli.UsageError{Err: errors.New("--namespace requires --output: to restore a tenant in place, use --tenant")}
 	case !cmd.Flags().Changed("prefix"):
 		return &cli.UsageError{Err: errors.New("specify either --prefix or --tenant (restore to the running cluster) or " +
 			"--output (write a snapshot file)")}
@@ -154,6 +154,8 @@ func (o *restoreOptions) putBack(
 			return err
 		}
 		o.scope.Prefix = string(s.Tenant.Prefix)
+	} else {
+		c.WarnOfTenantName(ctx, cmd.ErrOrStderr(), o.scope.Prefix, "--tenant")
 	}
 	span := o.scope.Span()
 	p, err := o.point(cmd, a, span)
@@ -243,7 +245,7 @@ func explainNoSpace(ctx context.Context, c *cli.Conn, span ids.Span, err error) 
 		return fmt.Errorf("%w: a quota or a node's disk is full; see pontoon quota list and pontoon cluster status",
 			rpctypes.ErrNoSpace)
 	}
-	return fmt.Errorf("%w: the quota of %s is full; raise it with pontoon quota set, and run this command again",
+	return fmt.Errorf("%w: the quota of %s is full; raise it with pontoon tenant set or pontoon quota set, and run this command again",
 		rpctypes.ErrNoSpace, strings.Join(full, " and of "))
 }
 

@@ -42,13 +42,13 @@ func printContents(cmd *cobra.Command, s backup.Scope, c *pontoonpb.SnapshotCont
 		fmt.Fprintf(cmd.OutOrStdout(), "%s and %s. The file has no users or roles, so authentication is off after a restore.\n",
 			humanize.Count(int(c.GetKeys()), "key"), humanize.Count(int(c.GetLeases()), "lease"))
 	}
-	switch namespaces := humanize.Count(int(c.GetNamespaces()), "namespace"); {
+	switch tenants := humanize.Count(int(c.GetNamespaces()), "tenant"); {
 	case c.GetNamespaces() == 0 || s.Namespace:
 	case s.Prefix == "":
 		fmt.Fprintf(cmd.ErrOrStderr(), "note: the file has %s, which etcd would drop, users included; "+
-			"to move a tenant to etcd, use pontoon snapshot save --namespace\n", namespaces)
+			"to move a tenant to etcd, use pontoon snapshot save --tenant\n", tenants)
 	default:
 		fmt.Fprintf(cmd.ErrOrStderr(), "warning: the file drops %s, and has the full keys; "+
-			"to save the keys as a tenant sees them, use --namespace\n", namespaces)
+			"to save the keys as a tenant sees them, use --tenant\n", tenants)
 	}
 }

@@ -132,6 +132,12 @@ func (o *saveOptions) save(ctx context.Context) error {
 	if err := o.checkTenant(ctx); err != nil {
 		return err
 	}
+	if o.tenant == "" && tenancy.ValidName(o.scope.Prefix) {
+		_ = o.admin.WithConn(ctx, func(ctx context.Context, c *cli.Conn) error { // the download reports a failure to connect
+			c.WarnOfTenantName(ctx, o.progress.Out, o.scope.Prefix, "--tenant")
+			return nil
+		})
+	}
 	endpoints := slices.Clone(o.admin.Endpoints)
 	for heard := time.Now(); ; clock.Sleep(ctx, cli.AskLater) {
 		var err error

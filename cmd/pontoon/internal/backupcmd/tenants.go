@@ -57,6 +57,7 @@ func (o *restoreOptions) exportPoint(cmd *cobra.Command, a *archive.Archive) (*a
 			return p, err
 		}
 		latest, _ := latestTenants(ctx, a) // a warning must not make an export depend on a later backup
+		cli.WarnOfTenantName(cmd.ErrOrStderr(), latest, o.scope.Prefix, "--tenant")
 		if t := lookup.Containing(latest, o.scope.Prefix); t.GetStart() > int64(p.Revision) {
 			fmt.Fprintf(cmd.ErrOrStderr(), "warning: these keys predate tenant %s, and may be a predecessor's\n", tenancy.Label(t))
 		}

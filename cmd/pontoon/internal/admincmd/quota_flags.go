@@ -1,0 +1,59 @@
+package admincmd
+
+import (
+	"fmt"
+
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
+	"github.com/pontoon-kv/pontoon/internal/quota"
+	"github.com/spf13/pflag"
+)
+
+// limitFlags are the flags of the commands that set limits.
+type limitFlags struct {
+	quota.Limits // complete after parse
+
+	bytes string
+	flags *pflag.FlagSet
+}
+
+func (f *limitFlags) register(fs *pflag.FlagSet) {
+	f.flags = fs
+	fs.StringVar(&f.bytes, "bytes", "", "maximum size of keys and values, with uncompacted history, such as 10GiB")
+	fs.Int64Var(&f.Keys, "keys", 0, "maximum number of keys")
+	fs.Int64Var(&f.Writes, "writes", 0, "maximum puts and deletes per second")
+	fs.Int64Var(&f.Reads, "reads", 0, "maximum gets and lists per second")
+	fs.Int64Var(&f.Watchers, "watchers", 0, "maximum concurrent watchers")
+	fs.Int64Var(&f.Connections, "connections", 0, "maximum connections of a user, to all nodes together")
+	fs.Int64Var(&f.Leases, "leases", 0, "maximum number of leases of a user")
+}
+
+func (f *limitFlags) parse() error {
+	if f.bytes == "" || f.bytes == "0" {
+		return nil
+	}
+	size, err := cli.ParseSize(f.bytes)
+	if err != nil {
+		return &cli.UsageError{Err: fmt.Errorf("--bytes: %w", err)}
+	}
+	f.Bytes = int64(size)
+	return nil
+}
+
+// applyTo changes the limits whose flags are set.
+func (f *limitFlags) applyTo(l *quota.Limits) {
+	asked := f.ByName()
+	for name, limit := range l.ByName() {
+		if f.flags.Changed(name) {
+			*limit = *asked[name]
+		}
+	}
+}
+
+func (f *limitFlags) anySet() bool {
+	for name := range f.ByName() {
+		if f.flags.Changed(name) {
+			return true
+		}
+	}
+	return false
+}

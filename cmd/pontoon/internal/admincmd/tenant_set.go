@@ -1,0 +1,169 @@
+package admincmd
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
+	"github.com/pontoon-kv/pontoon/internal/quota"
+	"github.com/pontoon-kv/pontoon/internal/tenancy"
+	"github.com/pontoon-kv/pontoon/internal/tenancy/lookup"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/spf13/cobra"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+func newTenantSetCommand() *cobra.Command {
+	var (
+		o      cli.ViewOptions
+		flags  limitFlags
+		dryRun bool
+	)
+	cmd := &cobra.Command{
+		Use:   "set TENANT",
+		Short: "Change a tenant's limits",
+		Long: `Change a tenant's limits. Limits that you do not specify are unchanged, and a value of 0 removes a limit.
+--connections and --leases apply to each of the tenant's current users, and the others to its prefix.`,
+		Example:           "  pontoon tenant set blue --bytes 16GiB --leases 20000\n  pontoon tenant set blue --writes 0",
+		Args:              cli.OneArg("a tenant"),
+		ValidArgsFunction: cli.NoFile,
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if err := flags.parse(); err != nil {
+				return err
+			}
+			return o.Show(cmd, func(ctx context.Context, a *cli.Conn) (cli.Answer, error) {
+				return flags.limitTenant(ctx, a, args[0], dryRun)
+			})
+		},
+	}
+	o.RegisterConnection(cmd.Flags())
+	o.RegisterOutput(cmd)
+	cli.RegisterUnprompted(cmd, &dryRun)
+	flags.register(cmd.Flags())
+	return cmd
+}
+
+// limitTenant applies the flags that are set to the quotas of a tenant's prefix and users.
+func (f *limitFlags) limitTenant(ctx context.Context, a *cli.Conn, name string, dryRun bool) (*limitedTenant, error) {
+	if !f.anySet() {
+		return nil, &cli.UsageError{Err: errors.New("specify a limit, such as --bytes 16GiB; pontoon tenant show has the current ones")}
+	}
+	return changeTenantQuotas(ctx, a, name, dryRun, func(q *quota.Quota) {
+		asked := q.Limits
+		f.applyTo(&asked)
+		if q.User != "" {
+			q.Connections, q.Leases = asked.Connections, asked.Leases
+		} else {
+			asked.Connections, asked.Leases = 0, 0
+			q.Limits = asked
+		}
+	})
+}
+
+// changeTenantQuotas edits the quotas of a tenant's prefix and of each of its users. They are separate settings, so it checks
+// all before it stores any, and can be repeated after a failure.
+func changeTenantQuotas(ctx context.Context, a *cli.Conn, name string, dryRun bool, edit func(*quota.Quota)) (*limitedTenant, error) {
+	if name == "" {
+		return nil, &cli.UsageError{Err: errors.New("expected a tenant; see pontoon tenant list")}
+	}
+	s, err := lookup.One(ctx, a.GRPC, name)
+	if err != nil {
+		return nil, err
+	}
+	stored, err := getQuotas(ctx, a)
+	if err != nil {
+		return nil, err
+	}
+	quotas := []quota.Quota{{Prefix: string(s.Tenant.Prefix)}}
+	for _, user := range s.Users {
+		quotas = append(quotas, quota.Quota{User: user})
+	}
+	if probe := (quota.Quota{User: "any"}); len(s.Users) == 0 {
+		if edit(&probe); probe.Limits != (quota.Limits{}) {
+			return nil, fmt.Errorf("tenant %s has no user to limit: add one with pontoon tenant namespace set", s.Label)
+		}
+	}
+	var changes []*pontoonpb.SettingRecord
+	for i := range quotas {
+		q := &quotas[i]
+		was := stored[q.Setting()].Limits
+		q.Limits = was
+		switch edit(q); q.Limits {
+		case was:
+		case quota.Limits{}:
+			changes = append(changes, &pontoonpb.SettingRecord{Name: q.Setting()})
+		default:
+			if err := q.Check(); err != nil {
+				return nil, &cli.UsageError{Err: err}
+			}
+			changes = append(changes, &pontoonpb.SettingRecord{Name: q.Setting(), Value: q.Value()})
+		}
+	}
+	result := newLimitedTenant(s, quotas)
+	if result.DryRun, result.Changed = dryRun, len(changes) > 0; !result.Changed {
+		return result, nil
+	}
+	if dryRun {
+		_, err := a.QueryPlan(ctx, &pontoonpb.PlanQuery{SupposeSettings: changes})
+		return result, err
+	}
+	return result, putTenantQuotas(ctx, a, s, changes)
+}
+
+func putTenantQuotas(ctx context.Context, a *cli.Conn, s *pontoonpb.TenantStatus, changes []*pontoonpb.SettingRecord) error {
+	for _, change := range changes {
+		if _, err := a.SettingPut(ctx, change); err != nil {
+			return fmt.Errorf("failed to change all limits of tenant %s: %s; run the command again", s.Label, cli.Plain(err))
+		}
+	}
+	// A deletion may have removed the tenant's quotas before these were stored, and a successor would inherit them.
+	now, err := lookup.One(ctx, a.GRPC, string(s.Tenant.Prefix))
+	if status.Code(err) == codes.NotFound || err == nil && !tenancy.Same(now.Tenant, s.Tenant) {
+		return fmt.Errorf("tenant %s was deleted meanwhile: check pontoon quota list for limits that are left over", s.Label)
+	}
+	return err
+}
+
+// limitedTenant is the output of tenant set.
+type limitedTenant struct {
+	Name    string                  `json:"name"`
+	Prefix  string                  `json:"prefix"`
+	Limits  quota.Limits            `json:"limits"` // as in tenant show
+	Users   map[string]quota.Limits `json:"users"`
+	Changed bool                    `json:"changed"`
+	DryRun  bool                    `json:"dryRun"`
+}
+
+// newLimitedTenant takes the quota of the tenant's prefix, followed by those of its users.
+func newLimitedTenant(s *pontoonpb.TenantStatus, quotas []quota.Quota) *limitedTenant {
+	t := &limitedTenant{
+		Name: s.Label, Prefix: escapedPrefix(s.Tenant.Prefix), Limits: tenancy.Limits(quotas), Users: map[string]quota.Limits{},
+	}
+	for _, q := range quotas[1:] {
+		t.Users[q.User] = q.Limits
+	}
+	return t
+}
+
+func (t *limitedTenant) Print(w io.Writer, _ bool) error {
+	text := "has no limits"
+	switch limits := cli.LimitsText(&t.Limits); {
+	case limits != "" && t.DryRun:
+		text = "will be limited to " + limits
+	case limits != "":
+		text = "is limited to " + limits
+	case t.DryRun:
+		text = "will have no limits"
+	}
+	fmt.Fprintf(w, "Tenant %s at %s %s.\n", t.Name, t.Prefix, text)
+	if len(t.Users) > 1 && t.Limits.Connections+t.Limits.Leases > 0 {
+		fmt.Fprintf(w, "Connections and leases are the sum of the limits of its %d users.\n", len(t.Users))
+	}
+	if t.DryRun {
+		fmt.Fprintln(w, cli.DryRunNotice)
+	}
+	return nil
+}

@@ -1,0 +1,90 @@
+package cli
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/internal/tenancy"
+	"github.com/pontoon-kv/pontoon/internal/tenancy/lookup"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/spf13/cobra"
+)
+
+// TenantFlag is --tenant, with which a command takes a tenant in place of a key prefix.
+type TenantFlag struct {
+	Name string
+
+	cmd      *cobra.Command
+	resolved bool
+}
+
+// Register adds the flag to a command.
+func (f *TenantFlag) Register(cmd *cobra.Command, usage string) {
+	f.cmd = cmd
+	cmd.Flags().StringVar(&f.Name, "tenant", "", usage)
+}
+
+// Check validates the flag. other says that the command line also has a prefix or a user. An empty value is rejected, or
+// an unset shell variable would select all keys.
+func (f *TenantFlag) Check(other bool) error {
+	switch {
+	case !f.cmd.Flags().Changed("tenant"):
+	case f.Name == "":
+		return &UsageError{errors.New(`invalid --tenant "": expected a name from pontoon tenant list`)}
+	case other:
+		return &UsageError{errors.New("--tenant cannot be combined with a key, a prefix or a user")}
+	}
+	return nil
+}
+
+// OrPrefix is the cobra.PositionalArgs of a command that takes one prefix, or the flag.
+func (f *TenantFlag) OrPrefix(cmd *cobra.Command, args []string) error {
+	if err := f.Check(len(args) > 0); err != nil || f.Name != "" {
+		return err
+	}
+	return OneArg("a key prefix")(cmd, args)
+}
+
+// Resolve sets prefix to that of the tenant. Without the flag, it warns if prefix is a tenant's name. Only the first call
+// has an effect, so --watch may repeat it.
+func (f *TenantFlag) Resolve(ctx context.Context, a *Conn, prefix *string) error {
+	if f.resolved {
+		return nil
+	}
+	if f.resolved = true; f.Name == "" {
+		a.WarnOfTenantName(ctx, f.cmd.ErrOrStderr(), *prefix, "--tenant")
+		return nil
+	}
+	s, err := lookup.One(ctx, a.GRPC, f.Name)
+	if err == nil {
+		*prefix = string(s.Tenant.Prefix)
+	}
+	return err
+}
+
+// tenantHintTimeout limits what a warning may cost a command that works without a quorum.
+const tenantHintTimeout = 2 * time.Second
+
+// WarnOfTenantName is the function of that name for the cluster's tenants. It says nothing if the lookup fails, as it does for
+// all users but root.
+func (a *Conn) WarnOfTenantName(ctx context.Context, w io.Writer, prefix, instead string) {
+	if !tenancy.ValidName(prefix) {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, tenantHintTimeout)
+	defer cancel()
+	tenants, _ := lookup.Records(ctx, a.GRPC)
+	WarnOfTenantName(w, tenants, prefix, instead)
+}
+
+// WarnOfTenantName warns if a prefix is the name of a tenant that has another prefix. instead is the flag or the command that
+// takes the name.
+func WarnOfTenantName(w io.Writer, tenants []*pontoonpb.AuthTenant, prefix, instead string) {
+	if t := tenancy.Find(tenants, prefix); t != nil && tenancy.ValidName(prefix) && string(t.Prefix) != prefix {
+		fmt.Fprintf(w, "warning: this applies to the keys that begin with %q, but tenant %s has the prefix %q; for the tenant, use %s %s\n",
+			prefix, tenancy.Label(t), t.Prefix, instead, prefix)
+	}
+}

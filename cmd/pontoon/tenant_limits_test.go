@@ -1,0 +1,96 @@
+package main
+
+import (
+	"path/filepath"
+	"strings"
+	"testing"
+)
+
+func TestTenantSet(t *testing.T) {
+	t.Parallel()
+	withTenantHost(t, "blue green", func(h tenantHost) {
+		h.run(0, "quota set --for-user blue --writes 7", "")
+		h.run(0, "tenant set blue --bytes 1GiB --leases 5 --dry-run", "will be limited to 1.0 GiB, 5 leases")
+		h.run(0, "tenant create blue -o json", `"limits": \{\}`)
+		h.run(0, "tenant set blue --bytes 1GiB --leases 5", `Tenant blue at /blue/ is limited to 1.0 GiB, 5 leases\.`)
+		h.run(2, "tenant set blue --keys 9 --leases -1", "invalid limit")
+		h.run(0, "quota set --tenant blue --writes 100", `limited to 1.0 GiB, 100 writes per second, 5 leases\.`)
+		h.run(0, "tenant show blue", `(?s)Bytes: .* of 1.0 GiB.*Leases: +0 of 5\n`)
+		h.run(0, "tenant create blue -o json", `(?s)"bytes": 1073741824.*"leases": 5.*"limitsAdded": false`)
+		h.run(0, "tenant set blue --bytes 0 --writes 0 -o json", `(?s)"limits": \{\s+"leases": 5\s+\}.*"writes": 7`)
+		h.run(1, "quota remove /blue/", "has no quota")
+
+		h.must(h.cli.UserAdd(t.Context(), "ops", "pw"))
+		h.run(0, "namespace set ops --tenant blue --yes", `has the namespace "/blue/"`)
+		h.run(0, "tenant set blue --leases 10", "(?s)20 leases.*its 2 users")
+		h.run(0, "quota remove --tenant blue", "has no limits")
+		h.run(0, "quota list -o json", `"quotas": \[\]`)
+
+		h.run(2, "tenant set blue", "specify a limit")
+		h.run(1, "tenant set bleu --keys 1", "not found")
+		h.as("green").run(1, "tenant set green --keys 1", "permission denied")
+		h.run(2, "tenant export blue --output f", "snapshot save FILE --tenant")
+	})
+}
+
+// A snapshot has the tenants, but not their quotas.
+func TestTenantCreateRestoresLimits(t *testing.T) {
+	t.Parallel()
+	withTenantHost(t, "blue", func(h tenantHost) {
+		const create = "tenant create blue --bytes 1GiB --leases 5"
+		h.run(0, "tenant set blue --bytes 1GiB --leases 5", "")
+		h.run(0, "snapshot save $DIR/f", "has 1 tenant, ")
+		h = tenantHost{serveImport(t, filepath.Join(h.dir, "f")), h.dir}
+		h.must(h.cli.AuthStatus(t.Context()))
+		h = h.as("root")
+		h.run(0, "tenant set blue --keys 9", `limited to 9 keys\.`)
+		h.run(1, create+" --keys 8", "other limits")
+		h.run(1, create+" --certificate", "other credentials")
+		h.run(0, create+" --dry-run", "will be limited to 1.0 GiB, 9 keys, 5 leases")
+		h.run(0, create, "is now limited to 1.0 GiB, 9 keys, 5 leases")
+		h.run(0, create, "1.0 GiB, 9 keys, 5 leases. Nothing was changed")
+	})
+}
+
+// TestTenantInPlaceOfPrefix: each command takes --tenant, and warns only of a prefix that is a tenant's name.
+func TestTenantInPlaceOfPrefix(t *testing.T) {
+	t.Parallel()
+	withTenantHost(t, "blue", func(h tenantHost) {
+		h.as("blue").grant()
+		h.put("/blue/k", "v")
+		h.put("blue", "v")
+		h.must(h.cli.UserAdd(t.Context(), "ops", "pw"))
+		_, _ = h.as("ops").cli.Put(t.Context(), "/blue/k", "") // the audit log records the denial
+		h.run(0, "backup create $DIR/b", "")
+		for _, tc := range []struct{ command, flag, says string }{
+			{"quota set --keys 5", "", "Tenant blue at /blue/"},
+			{"quota remove", "", "Tenant blue at /blue/"},
+			{"rule set --replicas 1 --yes", "", `"/blue/" will have`},
+			{"rule remove --yes", "", `rule for "/blue/"`},
+			{"namespace set ops --dry-run", "", `under "/blue/"`},
+			{"leases revoke --dry-run", "--namespace=", "1 lease of tenant blue"},
+			{"range presplit --ranges 2 --dry-run", "", `"/blue/" will be split.*"/blue/i"`},
+			{"range scatter --dry-run", "", "/blue/"},
+			{"heat", "--prefix=", ""},
+			{"audit --method Put", "--prefix=", "/blue/k"},
+			{"snapshot save $DIR/f", "--prefix=", "1 key and 1 lease"},
+			{"backup restore $DIR/b --dry-run", "--prefix=", ""},
+			{"backup restore $DIR/b --output $DIR/out$N", "--prefix=", "1 key and 1 lease"},
+		} {
+			command := func(n string) string { return strings.ReplaceAll(tc.command, "$N", n) + " " }
+			h.run(0, command("1")+tc.flag+"blue", `warning: .*begin with "blue", but tenant blue has the prefix "/blue/".* blue\n`)
+			h.run(0, command("2")+"--tenant blue", tc.says)
+			h.run(1, command("3")+"--tenant bleu", "bleu")
+			h.run(2, command("3")+"--tenant=", "invalid --tenant")
+			h.run(2, command("3")+tc.flag+"/a/ --tenant blue", "--tenant")
+		}
+		h.run(0, "quota set blues --keys 5", `^blues is limited`)
+		h.run(0, "quota set /blue/ --keys 5", `^/blue/ is limited`)
+
+		// The lookup needs the root role, and the command does not.
+		h.must(h.cli.RoleAdd(t.Context(), "ops"))
+		h.must(h.cli.RoleGrantPermission(t.Context(), "ops", "blue", "bluf", 2))
+		h.must(h.cli.UserGrantRole(t.Context(), "ops", "ops"))
+		h.as("ops").run(0, "backup restore $DIR/b --prefix blue --dry-run", `\A[^"]*\z`)
+	})
+}
