@@ -97,6 +97,7 @@ test('a tenant is led to its keys, and not to the viewer role', async () => {
     await own.getByText('A tenant can view only its own keys').waitFor()
     assert.doesNotMatch(await own.locator('main').textContent(), /viewer|green/)
   }
+  assert.deepEqual(await own.getByRole('navigation', { name: 'Main' }).getByRole('link').allTextContents(), ['Keys'])
   await review(own, 'tenant-denied')
   await own.getByRole('link', { name: 'all your keys' }).click()
   await own.locator('.tree').getByText('/app/').waitFor()
@@ -133,7 +134,7 @@ test('1,000 tenants', async (t) => {
   await cell('team-501', 'State').getByText('keys at 90%').waitFor()
   // blue no longer has a lease limit, because its user ops has none.
   assert.deepEqual((await names()).slice(0, 6), ['red', 'team-996', 'team-501', 'green', 'blue', 'team-1'])
-  assert.equal(await cell('team-10', 'Size').textContent(), '–')
+  await cell('team-10', 'Size').getByText('0 B').waitFor() // it has no quota
   await review(page, 'tenants-1000')
   await check(page, '1,000 tenants')
 

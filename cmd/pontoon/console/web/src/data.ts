@@ -65,6 +65,9 @@ export const overview = signal<Polled<OverviewResponse>>({ at: 0, reload: () => 
 /** Whether the user has only the viewer role, which sees no keys. */
 export const isViewer = (): boolean => !!overview.value.data?.keys_hidden
 
+/** Whether the user has no role for the cluster, as in a tenant, and so can only browse keys. */
+export const hasKeysOnly = (): boolean => overview.value.error === denied
+
 export const isReadOnly = (): boolean => !!session.value.readOnly || isViewer()
 
 /** The rates of the last minutes, for the charts. */

@@ -1,7 +1,7 @@
 import { render } from 'preact'
 import { useEffect, useId, useRef, useState } from 'preact/hooks'
 import { type CallError, loadSession, login, loginWanted, logout, session, user, watchIdle } from './api'
-import { isReadOnly, isViewer, nodeName, overview, useOverview } from './data'
+import { hasKeysOnly, isReadOnly, isViewer, nodeName, overview, useOverview } from './data'
 import { Link } from './parts'
 import { go, href, type Params, rootScreens, route, type Screen, screens, watchAddress } from './route'
 import { Activity } from './screens/activity'
@@ -38,7 +38,7 @@ function Console() {
     document.title = `${problems > 0 ? `(${problems}) ` : ''}${title(screen)} – Pontoon`
   }, [screen, problems])
   const Shown = shown[screen]
-  const offered = screens.filter((s) => !isViewer() || !rootScreens.includes(s))
+  const offered = screens.filter((s) => (hasKeysOnly() ? s === 'keys' : !isViewer() || !rootScreens.includes(s)))
   return (
     <>
       <header>
@@ -144,6 +144,7 @@ function places(text: string): Place[] {
     { text: `keys with prefix ${text}`, to: 'keys', params: { prefix: text } },
     { text: `key ${text}`, to: 'keys', params: { prefix: text.slice(0, text.lastIndexOf('/') + 1), key: text } },
   ]
+  if (hasKeysOnly()) return keys
   if (isViewer()) return [...out.slice(0, 5), ...keys] // a viewer cannot search ranges by key
   const tenants: Place = { text: `tenants matching ${text}`, to: 'tenants', params: { search: text } }
   const ranges: Place = { text: `ranges matching ${text}`, to: 'ranges', params: { search: text } }

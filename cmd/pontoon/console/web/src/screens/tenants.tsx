@@ -198,14 +198,9 @@ function Detail({ of }: { of: Tenant }) {
           </div>
         ))}
       </dl>
-      {!of.measured && !of.limits?.bytes && !of.limits?.keys && (
-        <p class="soft">
-          Size and keys are measured only if the prefix has a quota: see <code>pontoon quota set</code>.
-        </p>
-      )}
       {!!of.full && (
         <p>
-          Raise the limit with <code>pontoon quota set</code>, or delete keys. Size includes history until it is compacted.
+          Raise the limit with <code>pontoon tenant set</code>, or delete keys. Size includes history until it is compacted.
         </p>
       )}
       {of.tenant?.deleting && (
