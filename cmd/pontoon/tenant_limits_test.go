@@ -29,7 +29,6 @@ func TestTenantSet(t *testing.T) {
 		h.run(2, "tenant set blue", "specify a limit")
 		h.run(1, "tenant set bleu --keys 1", "not found")
 		h.as("green").run(1, "tenant set green --keys 1", "permission denied")
-		h.run(2, "tenant export blue --output f", "snapshot save FILE --tenant")
 	})
 }
 

@@ -3,7 +3,6 @@ package admincmd
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"hash/crc32"
 	"io"
@@ -31,22 +30,7 @@ func newTenantCommand() *cobra.Command {
 history. A tenant that was made with pontoon tenant namespace set has no name: use its prefix.
 
 Commands that take a key prefix also take --tenant. To export a tenant, use pontoon snapshot save --tenant.`,
-	}, newTenantCreateCommand(), newTenantListCommand(), newTenantShowCommand(), newTenantSetCommand(), newTenantDeleteCommand(),
-		newTenantExportHint())
-}
-
-// newTenantExportHint leads an operator who guesses tenant export to the commands that do it.
-func newTenantExportHint() *cobra.Command {
-	return &cobra.Command{
-		Use:                "export",
-		Short:              "Use pontoon snapshot save --tenant instead",
-		Hidden:             true,
-		FParseErrWhitelist: cobra.FParseErrWhitelist{UnknownFlags: true},
-		RunE: func(*cobra.Command, []string) error {
-			return &cli.UsageError{Err: errors.New("to export a tenant, run pontoon snapshot save FILE --tenant NAME; " +
-				"for an earlier point in time, pontoon backup restore LOCATION --tenant NAME --output FILE")}
-		},
-	}
+	}, newTenantCreateCommand(), newTenantListCommand(), newTenantShowCommand(), newTenantSetCommand(), newTenantDeleteCommand())
 }
 
 // tenantCreation has the flags of tenant create.
