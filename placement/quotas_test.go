@@ -10,9 +10,11 @@ import (
 	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.uber.org/zap"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/proto"
 )
 
 // quotaCase is a placement leader with two ranges and a quota of 100 keys and 1000 bytes for /a/.
@@ -128,6 +130,21 @@ func TestQuotaUncounted(t *testing.T) {
 // The nodes still report the old level, and a range that is not counted would keep it.
 func TestRemovedQuotaOfTenantIsNotFull(t *testing.T) {
 	c := newQuotaCase(t)
+	for _, change := range []struct {
+		method  string
+		request proto.Message
+	}{
+		{"UserAdd", &pb.AuthUserAddRequest{Name: "root", Options: noPassword}},
+		{"UserGrantRole", &pb.AuthUserGrantRoleRequest{User: "root", Role: "root"}},
+		{"AuthEnable", &pb.AuthEnableRequest{}},
+	} {
+		request, _ := proto.Marshal(change.request)
+		if r, _ := c.k.Auth().Apply(&pontoonpb.AuthCommand{
+			Method: change.method, Request: request, Caller: &pontoonpb.AuthCaller{Internal: true}, TokenKey: make([]byte, 32),
+		}); r.Err != nil {
+			t.Fatal(r.Err)
+		}
+	}
 	if err := c.k.Auth().RestoreTenants([]*pontoonpb.AuthTenant{{Name: "a", Prefix: []byte("/a/")}}); err != nil {
 		t.Fatal(err)
 	}
