@@ -148,6 +148,7 @@ func TestRemovedQuotaOfTenantIsNotFull(t *testing.T) {
 	if err := c.k.Auth().RestoreTenants([]*pontoonpb.AuthTenant{{Name: "a", Prefix: []byte("/a/")}}); err != nil {
 		t.Fatal(err)
 	}
+	c.report(3, 2, 100, 0, true)
 	c.report(3, 2, 0, 0, false)
 	c.s.take(c.now, &pontoonpb.NodeReport{Node: 1, Quotas: []*pontoonpb.QuotaDemand{{Quota: "quota/prefix//a/", Full: uint32(quota.NoNewKeys)}}})
 	if c.now += quotaEvery; c.level(false) != quota.NoNewKeys {

@@ -45,7 +45,7 @@ no permissions. Users may share a namespace, but one namespace cannot contain an
 				args = append(args, "")
 			}
 			if len(args) != 2 || args[0] == "" {
-				return &cli.UsageError{Err: fmt.Errorf("expected a user, and a prefix or --tenant, but got %q", args)}
+				return &cli.UsageError{Err: fmt.Errorf("expected a user and a prefix or --tenant, but got %q", args)}
 			}
 			key, err := cli.ParseKey(args[1])
 			if err != nil {
