@@ -96,28 +96,43 @@ type uncachedIterator struct {
 // uncached takes over an iterator that has not been positioned yet.
 //
 // Pebble reads like this in compactions, but has no such option for iterators. So this sets unexported fields, which
-// TestPebbleVersion and TestScansSpareTheCache guard.
+// TestPebbleVersion and TestScansSpareTheCache guard. A program that embeds Pontoon may select a newer Pebble. If that
+// lacks a field, the reads that it controls use the cache as usual.
 func uncached(it iterator) iterator {
 	u := &uncachedIterator{iterator: it}
 	u.buffers.Init(uncachedBuffers)
-	fields := reflect.ValueOf(it.(*pebble.Iterator)).Elem()
-	levels := fields.FieldByName("merging").Elem().FieldByName("levels")
-	for i := range levels.Len() {
-		if tables := levels.Index(i).FieldByName("levelIter"); !tables.IsNil() {
-			env := tables.Elem().FieldByName("internalOpts").FieldByName("readEnv")
-			fieldOf[block.ReadEnv](env, "Block").BufferPool = &u.buffers
+	fields := reflect.ValueOf(it)
+	if levels := field(fields, "merging", "levels"); levels.Kind() == reflect.Slice {
+		for i := range levels.Len() { // memtables have no levelIter
+			if env := fieldOf[block.ReadEnv](levels.Index(i), "levelIter", "internalOpts", "readEnv", "Block"); env != nil {
+				env.BufferPool = &u.buffers
+			}
 		}
 	}
-	values := fields.FieldByName("blobValueFetcher")
-	files := fieldOf[blob.ReaderProvider](values, "readerProvider")
-	*files = newUncachedBlobs((*files).GetValueReader, &u.buffers)
+	if files := fieldOf[blob.ReaderProvider](fields, "blobValueFetcher", "readerProvider"); files != nil && *files != nil {
+		*files = newUncachedBlobs((*files).GetValueReader, &u.buffers)
+	}
 	return u
 }
 
-// fieldOf returns the address of a struct's field, which must have type T.
-func fieldOf[T any](s reflect.Value, name string) *T {
-	f := s.FieldByName(name)
-	return reflect.NewAt(f.Type(), f.Addr().UnsafePointer()).Interface().(*T)
+// field follows field names through structs and pointers. It returns the zero Value if a field is missing or a pointer
+// is nil.
+func field(v reflect.Value, path ...string) reflect.Value {
+	for _, name := range path {
+		if v = reflect.Indirect(v); v.Kind() != reflect.Struct {
+			return reflect.Value{}
+		}
+		v = v.FieldByName(name)
+	}
+	return v
+}
+
+// fieldOf returns the address of a field, or nil if there is no such field of type T.
+func fieldOf[T any](v reflect.Value, path ...string) *T {
+	if f := field(v, path...); f.CanAddr() && f.Type() == reflect.TypeFor[T]() {
+		return (*T)(f.Addr().UnsafePointer())
+	}
+	return nil
 }
 
 // Close implements iterator.

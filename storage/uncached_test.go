@@ -7,6 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/cockroachdb/pebble/v2/sstable/blob"
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -179,4 +180,39 @@ func TestUncachedScanReturnsEachKeyOnce(t *testing.T) {
 			}
 		}
 	})
+}
+
+// TestUncachedIteratorOfAnotherPebble: if the unexported fields are missing or have changed, the iterator still reads.
+func TestUncachedIteratorOfAnotherPebble(t *testing.T) {
+	type renamed struct{ iterator }
+	type retyped struct {
+		iterator
+		merging          *struct{ levels int }
+		blobValueFetcher struct{ readerProvider string }
+	}
+	type lazy struct {
+		iterator
+		merging          *struct{ levels []int }
+		blobValueFetcher struct{ readerProvider blob.ReaderProvider }
+	}
+	e := openTest(t, vfs.NewMem())
+	defer e.Close()
+	put(t, e, "a", 1, []byte("value"))
+	for name, wrap := range map[string]func(iterator) iterator{
+		"renamed fields": func(it iterator) iterator { return &renamed{it} },
+		"other types": func(it iterator) iterator {
+			return &retyped{it, &struct{ levels int }{1}, struct{ readerProvider string }{"files"}}
+		},
+		"unset fields": func(it iterator) iterator {
+			return &lazy{it, nil, struct{ readerProvider blob.ReaderProvider }{}}
+		},
+	} {
+		v := e.View()
+		it := uncached(wrap(must(v.filtered(ids.UserSpace, 1, 1))))
+		if !it.First() || !bytes.HasSuffix(must(it.ValueAndErr()), []byte("value")) {
+			t.Errorf("%s: the iterator did not read the key", name)
+		}
+		check(t, it.Close())
+		v.Close()
+	}
 }
