@@ -54,13 +54,14 @@ func (f *TenantFlag) Resolve(ctx context.Context, a *Conn, prefix *string) error
 	if f.resolved {
 		return nil
 	}
-	if f.resolved = true; f.Name == "" {
+	if f.Name == "" {
+		f.resolved = true
 		a.WarnOfTenantName(ctx, f.cmd.ErrOrStderr(), *prefix, "--tenant")
 		return nil
 	}
 	s, err := lookup.One(ctx, a.GRPC, f.Name)
 	if err == nil {
-		*prefix = string(s.Tenant.Prefix)
+		*prefix, f.resolved = string(s.Tenant.Prefix), true
 	}
 	return err
 }
