@@ -243,8 +243,11 @@ func (st *stream) apply(watchers []*watcher, refusals []error, refused bool, now
 		return false
 	}
 	for i, w := range watchers {
+		// The sender may have rewound the watcher since it was checked. Its replacement has the same id and keys, and no
+		// other watcher is admitted during a recheck.
+		w = st.mu.watchers[w.id]
 		switch {
-		case w.state >= dead:
+		case w == nil || w.state >= dead:
 		case refusals[i] != nil && w.hold == nil:
 			w.hold = &hold{reason: refusals[i], since: now}
 			st.mu.held++
