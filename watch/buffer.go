@@ -16,6 +16,7 @@ import (
 // admitLocked counts an item that is about to be queued, or returns false if there is no room for it.
 func (st *stream) admitLocked(it *item) bool {
 	h, total := st.h, st.mu.bytes+it.bytes
+	replays := it.w.state == catching
 	switch {
 	case st.mu.gaps > 0:
 		return false
@@ -23,16 +24,19 @@ func (st *stream) admitLocked(it *item) bool {
 		h.cfg.Memory.Count(budget.Watches, it.bytes)
 	case total > h.streamBytesMax || !h.cfg.Buffers.Fits(it.bytes):
 		return false
-	case it.w.state == catching && (total > h.cfg.StreamBytes || !h.cfg.Buffers.Spare(it.bytes)):
+	case replays && (st.mu.history > 0 && st.mu.history+it.bytes > h.cfg.StreamBytes || !h.cfg.Buffers.Spare(it.bytes)):
 		return false // history can wait where it is
 	default:
-		if total > h.cfg.StreamBytes && it.large == nil {
+		if total > h.cfg.StreamBytes && it.large == nil && !replays { // a window would keep the copies
 			it.events = detachAll(it.events)
 		}
 		it.charged = true
 		st.buffer.CountShared(it.bytes, it.share(1))
 	}
 	st.mu.bytes = total
+	if it.history = it.w.state != synced; it.history {
+		st.mu.history += it.bytes
+	}
 	h.buffered.Add(it.bytes)
 	it.large.hold()
 	return true
@@ -68,6 +72,9 @@ func (st *stream) releaseLocked(it *item) {
 	}
 	st.exempt(it)
 	st.mu.bytes -= it.bytes
+	if it.history {
+		st.mu.history -= it.bytes
+	}
 	st.h.buffered.Add(-it.bytes)
 	st.h.cfg.Memory.Count(budget.Watches, -it.bytes)
 	it.large.release()

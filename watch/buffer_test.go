@@ -277,3 +277,34 @@ func TestReplayDoesNotFillBuffers(t *testing.T) {
 		s.awaitRevisions(slow, first, 200)
 	})
 }
+
+// TestReplayBesideLongQueue: a watcher catches up although another one keeps their stream's queue long.
+func TestReplayBesideLongQueue(t *testing.T) {
+	const bytes, queued = 100 << 10, 60
+	inBubble(t, Config{}, func(s *service) {
+		first := s.burst("b", 50, bytes)
+		s.burst("b", 1, 5<<20) // exceeds StreamBytes by itself
+		s.burst("b", 49, bytes)
+		slow, end := s.paused("", &pb.WatchCreateRequest{Key: []byte("a")})
+		defer end()
+		s.burst("a", queued, bytes)
+		slow.create(&pb.WatchCreateRequest{Key: []byte("b"), StartRevision: int64(first)})
+		time.Sleep(time.Second)
+		if n := s.hub.buffered.Load(); n > (queued+1)*bytes+s.hub.cfg.StreamBytes {
+			s.t.Errorf("%d bytes are queued", n)
+		}
+		for live, next := 0, int64(first); next < int64(first)+100; {
+			for _, ev := range (<-slow.resps).Events {
+				if string(ev.Kv.Key) == "a" {
+					s.burst("a", 1, bytes) // the client is exactly as fast as the writer
+					live++
+				} else if next++; ev.Kv.ModRevision != next-1 {
+					s.t.Fatalf("got revision %d, want %d", ev.Kv.ModRevision, next-1)
+				}
+			}
+			if live > 10*queued {
+				s.t.Fatalf("after %d live events, the replay is at revision %d", live, next)
+			}
+		}
+	})
+}
