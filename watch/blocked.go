@@ -1,7 +1,6 @@
 package watch
 
 import (
-	"maps"
 	"slices"
 	"time"
 
@@ -67,10 +66,7 @@ func (h *Hub) failBlocked(last map[*fanIn]stall, now time.Time) (stalls map[*fan
 		h.blockage.Store(nil)
 		return stalls
 	}
-	h.open.Lock()
-	streams := slices.Collect(maps.Keys(h.open.streams))
-	h.open.Unlock()
-	for _, st := range streams {
+	for _, st := range h.openStreams() {
 		if n := st.watchersOf(blocked); n > 0 && st.requiresLeader() {
 			st.fail(rpctypes.ErrGRPCNoLeader)
 		} else {

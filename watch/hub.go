@@ -202,10 +202,7 @@ func (h *Hub) FloorRaised(f ids.Revision) {
 // Watchers calls fn for each watcher of the node's clients, with the context of its stream and the first etcd
 // key that it watches. fn must not call the hub.
 func (h *Hub) Watchers(fn func(ctx context.Context, key []byte)) {
-	h.open.Lock()
-	streams := slices.Collect(maps.Keys(h.open.streams))
-	h.open.Unlock()
-	for _, st := range streams {
+	for _, st := range h.openStreams() {
 		ctx := st.identified()
 		for _, key := range st.keys() {
 			fn(ctx, key)

@@ -1,6 +1,7 @@
 package watch
 
 import (
+	"cmp"
 	"sort"
 	"sync"
 	"time"
@@ -73,6 +74,22 @@ func (h *Hub) keepAges() {
 	}
 }
 
+// oldestQueued returns the revision of the oldest live event that waits for a client, or 0. Such a watcher is still synced,
+// however long its queue is.
+func (h *Hub) oldestQueued() (oldest ids.Revision) {
+	for _, st := range h.openStreams() {
+		st.mu.Lock()
+		for it := range st.unsentLocked() {
+			if first := it.first(); first > 0 && !it.history {
+				oldest = min(cmp.Or(oldest, first), first)
+				break
+			}
+		}
+		st.mu.Unlock()
+	}
+	return oldest
+}
+
 // late returns how late the events are that watchers have yet to get. A watcher that asked for old history is
 // not late for longer than it has been reading.
 func (h *Hub) late() (most time.Duration) {
@@ -82,6 +99,9 @@ func (h *Hub) late() (most time.Duration) {
 		most = max(most, min(now.Sub(c.begun), h.ages.of(now, ids.Revision(c.w.pos.Load())+1)))
 	}
 	h.slow.Unlock()
+	if rev := h.oldestQueued(); rev > 0 {
+		most = max(most, h.ages.of(now, rev))
+	}
 	for _, m := range h.runs() {
 		m.mu.Lock()
 		if events := m.mu.waiting.events; len(events) > 0 {

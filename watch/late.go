@@ -29,12 +29,9 @@ const heldLooked = 1024
 // counts all watchers.
 func (h *Hub) Watching(most int) (rows []Watching, total int) {
 	held := h.heldBack()
-	h.open.Lock()
-	streams := slices.Collect(maps.Keys(h.open.streams))
-	h.open.Unlock()
 	var all []lateWatcher
 	now, period := h.src.Current(), h.period.Load()
-	for _, st := range streams {
+	for _, st := range h.openStreams() {
 		n := len(all)
 		all = st.late(all, held, now, period)
 		if total += len(all) - n; len(all) > 2*most+1000 {
@@ -58,6 +55,12 @@ func (h *Hub) Watching(most int) (rows []Watching, total int) {
 		rows = append(rows, row)
 	}
 	return rows, total
+}
+
+func (h *Hub) openStreams() []*stream {
+	h.open.Lock()
+	defer h.open.Unlock()
+	return slices.Collect(maps.Keys(h.open.streams))
 }
 
 // lateWatcher is a watcher with how far it is behind.

@@ -109,6 +109,9 @@ func (h *Hub) lag() float64 {
 		least = min(least, c.w.pos.Load())
 	}
 	h.slow.Unlock()
+	if rev := h.oldestQueued(); rev > 0 {
+		least = min(least, int64(rev)-1)
+	}
 	for _, m := range h.runs() {
 		m.mu.Lock()
 		if len(m.mu.waiting.events) > 0 || m.mu.spillTo > 0 {
