@@ -98,16 +98,12 @@ func TestCommandsExist(t *testing.T) {
 		sections[strings.TrimPrefix(title, "pontoon ")] = body
 	}
 	sections["server"] += read(t, "docs/reference/configuration.md")
-	sections["completion"] = "Usage:" // cobra's own command
+	sections["completion"] = "no flags" // cobra's own command
 	checked := 0
 	for _, page := range pages {
 		for _, m := range invocation.FindAllStringSubmatch(strings.ReplaceAll(read(t, page), "\\\n", " "), -1) {
 			checked++
-			words := strings.Fields(m[1])
-			section := sections[words[0]]
-			if !strings.Contains(section, "Usage:") && len(words) > 1 {
-				section = sections[words[0]+" "+words[1]]
-			}
+			section := sectionOf(sections, strings.Fields(m[1]))
 			if section == "" {
 				t.Errorf("%s: unknown command: pontoon %s", page, m[1])
 				continue
@@ -125,6 +121,24 @@ func TestCommandsExist(t *testing.T) {
 	if checked == 0 {
 		t.Error("found no commands")
 	}
+}
+
+// sectionOf returns the reference for the longest command that begins a command line. It returns "" if there is no such
+// command, or if the next word should have been a subcommand.
+func sectionOf(sections map[string]string, words []string) string {
+	for n := len(words); n > 0; n-- {
+		command := strings.Join(words[:n], " ")
+		if sections[command] == "" {
+			continue
+		}
+		for title := range sections {
+			if n < len(words) && !strings.HasPrefix(words[n], "-") && strings.HasPrefix(title, command+" ") {
+				return ""
+			}
+		}
+		return sections[command]
+	}
+	return ""
 }
 
 // TestSearchTerms checks that the words which operators search for lead to the right page.
