@@ -199,8 +199,8 @@ func (r *removal) decommission(ctx context.Context, o *cli.ChangeOptions, cmd *c
 	if err := o.Await(ctx, cmd, func(ctx context.Context) (cli.Stage, error) { return r.emptied(ctx, replicas) }); err != nil {
 		return err
 	}
-	printLines(r.out, r.names()+r.pick(" was removed from the cluster. You can stop it and delete its data.",
-		" were removed from the cluster. You can stop them and delete their data."))
+	printLines(r.out, r.names()+r.pick(" was removed from the cluster. Its process exits, and you can delete its data.",
+		" were removed from the cluster. Their processes exit, and you can delete their data."))
 	return nil
 }
 

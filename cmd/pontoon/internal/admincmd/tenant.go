@@ -52,7 +52,7 @@ func newTenantCreateCommand() *cobra.Command {
 		Long: `Create a tenant, with a user and a role of the same name, and print how to connect. Its prefix must have no
 keys. By default, a password is generated and shown once. To choose it, use --password-stdin; --password is
 your own, for --user. Repeating the command only adds the limits that the tenant lacks, as after a restore.
-To change a limit, use pontoon tenant set.`,
+To change a limit, use pontoon tenant set. Tenants require authentication (etcdctl auth enable).`,
 		Example: `  pontoon tenant create blue --bytes 8GiB
   pontoon tenant create green --certificate --leases 10000
   pontoon tenant create red --password-stdin -o json < password.txt`,
