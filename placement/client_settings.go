@@ -27,8 +27,8 @@ func (c *Client) FollowSettings(prefixes ...string) func(context.Context) (map[s
 }
 
 // settingsFollower uses its copy only while the sequencer announces exactly the copy's version, in the session in which
-// the copy was fetched. So it asks again after the response of a replica that is behind, or of a release that sends no
-// version, and for as long as the node has no session.
+// the copy was fetched. So it fetches again if the response came from a lagging replica, or from a release that sends
+// no version, and on every read while the node has no session.
 type settingsFollower struct {
 	prefixes  []string
 	announced func() (_ session.SettingsVersion, ok bool)

@@ -32,7 +32,7 @@ const (
 // from the nodes after a change of the leader.
 type quotas struct {
 	version uint64 // of the settings that list is from
-	users   uint64 // and of the users, who include the tenants
+	users   uint64 // of the auth state that list is from, which has the tenants
 	list    []listedQuota
 	digest  uint64                                  // of list; never 0
 	idKey   string                                  // changes when the IDs of all quotas do

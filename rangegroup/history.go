@@ -30,7 +30,7 @@ type Past struct {
 
 	// The other fields are for reads without Base.
 
-	// Keys, if not nil, are ascending and include all keys of Span with such versions. They save a scan.
+	// Keys, if not nil, are ascending and include all keys of Span with such versions. They avoid a scan.
 	Keys [][]byte
 	// KeysOnly says that only Key and Rev are needed, once for each revision of a key.
 	KeysOnly bool
@@ -117,7 +117,7 @@ func (h *Host) Versions(ctx context.Context, p Past, fn func(*Event) bool) error
 	return cmp.Or(err, out.err)
 }
 
-// within returns those of some ascending keys that are in a span.
+// within returns the keys that are in a span. keys must be ascending.
 func within(keys [][]byte, span ids.Span) [][]byte {
 	from, _ := slices.BinarySearchFunc(keys, span.Start, bytes.Compare)
 	n, _ := slices.BinarySearchFunc(keys[from:], span.End, bytes.Compare)

@@ -74,8 +74,8 @@ func (s *samples) endDense() {
 	}
 }
 
-// middle is FindSplitKey for a range of any size. That alone is too coarse for one of a few stretches, which is never
-// split automatically.
+// middle is FindSplitKey for a range of any size. FindSplitKey is too coarse for a range of only a few stretches,
+// which is never split automatically, so middle scans such a range.
 func (h *Host) middle(id ids.RangeID, span ids.Span) ([]byte, error) {
 	p, err := h.FindSplitKey(id)
 	if err != nil || p.Bytes >= proposeStretches*stretchLeast || ids.SystemSpan.Covers(span) {

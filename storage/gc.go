@@ -52,7 +52,7 @@ func (e *Engine) flushDeletions(limit uint64) (due bool, err error) {
 
 // forcedFlush is the last flush of flushDeletions.
 type forcedFlush struct {
-	freed   atomic.Uint64 // weight of what GC has deleted since
+	freed   atomic.Uint64 // weight of what GC has deleted since that flush
 	claimed atomic.Bool   // by the goroutine that may use done
 	done    <-chan struct{}
 }

@@ -72,7 +72,7 @@ func (a *scanAllowance) spend(bytes int) bool {
 	return a.pacer.Delay(now) < scanCachePeriod
 }
 
-// uncachedCursor returns a new cursor whose iterator is uncached. The caller closes that.
+// uncachedCursor returns a new cursor whose iterator is uncached. The caller closes the iterator.
 func (v *View) uncachedCursor() (*cursor, error) {
 	if v.err != nil {
 		return nil, v.err

@@ -67,7 +67,7 @@ type RangeRead struct {
 	Span  ids.Span
 	Index uint64
 
-	// These are hints that save work. A read that ignores them serves as well.
+	// These are hints that save work. A read that ignores them is still correct.
 	KeysOnly bool     // only the Key and Rev of each event are needed
 	Keys     [][]byte // if not nil, no other keys of Span have events in the revisions that are read; ascending
 }
@@ -142,9 +142,9 @@ type Access interface {
 type Config struct {
 	// BufferBytes bounds the events that wait between the feeds and the clients, for all watchers together (default
 	// 256 MiB). When it runs short, the watchers that are furthest behind read their events from storage instead. Each
-	// stream has one more response, so that one slow client does not stop another.
+	// stream may hold one response beyond it, so that one slow client does not stop another.
 	BufferBytes int64
-	// Buffers replaces BufferBytes as that bound, for a node whose Source queues events too. The hub runs it. It may be nil.
+	// Buffers replaces BufferBytes as that bound, if the Source queues events too. The hub calls its Run. It may be nil.
 	Buffers *budget.Buffers
 	// StreamBytes is how far a stream reads history and previous versions ahead of its client (default 4 MiB). If it
 	// is set, it also bounds the stream's live events.

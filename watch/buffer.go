@@ -101,7 +101,7 @@ func (st *stream) evict() {
 	st.mu.queue = kept
 }
 
-// detachAll returns events in the form for a long queue.
+// detachAll detaches events for a long queue.
 func detachAll(events []*released) []*released {
 	out := make([]*released, len(events))
 	for i, e := range events {

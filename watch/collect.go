@@ -160,7 +160,7 @@ func (k *collector) collect(ctx context.Context, win *window, ahead *int64) ([]*
 }
 
 // trialWindows is the history, in multiples of Config.WindowBytes, that a pass reads without an outline. If there is more,
-// that much was read in vain.
+// that read is wasted.
 const trialWindows = 4
 
 // try reads the window if it is short, as most are.

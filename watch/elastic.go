@@ -8,7 +8,7 @@ import (
 
 // Reading history yields to writers. While CPUs are short and the cluster is written to, a watcher far behind pauses
 // between passes (reads of history). The pause is short, and the watcher still advances four times as fast as
-// the writers: pauses alone make it take at most a third of the time by which it is behind.
+// the writers. So if reads are fast, a watcher that is 30 s behind catches up within 10 s.
 // A watcher that has almost caught up (see fanIn.withinReach) does not pause.
 
 // elastic is the pause of one catch-up. It belongs to the catch-up's holder.

@@ -39,7 +39,7 @@ type Hub struct {
 	// watcherMemory is Config.Memory, except in tests whose buffers are too small for any watcher.
 	watcherMemory *budget.Broker
 
-	streamBytesMax int64 // Config.StreamBytes, if the caller has set it
+	streamBytesMax int64 // Config.StreamBytes if the caller has set it, otherwise unlimited
 
 	largeRevisions, largeResponses *allowance // see large.go
 

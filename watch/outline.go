@@ -18,7 +18,7 @@ import (
 // scanned once, for keys and revisions only. That is its outline. Each window then looks up just its own keys.
 //
 // An outline is final, like any history at or below the frontier, and is cached and dropped like a window. It names no
-// ranges, so splits and moves do not affect it. It holds no history either: each read of values checks for compaction.
+// ranges, so splits and moves do not affect it. It does not delay compaction: each read of values checks the floor.
 
 // outline lists the events of a span in (from, to].
 type outline struct {
@@ -69,7 +69,7 @@ func (k *collector) readLong(ctx context.Context, win *window, ahead *int64) {
 	case k.err == nil:
 		o.to = pl.to
 		o.index()
-		// Keys beyond the memory's limit are read in vain, so the next outline aims below it.
+		// Reading keys beyond the memory limit is wasted, so the next outline aims below it.
 		*ahead = int64(min(max(1, float64(pl.to-pl.from)*float64(max(most/2, least))*3/4/float64(max(1, size))), windowMax))
 		size += windowOverhead + int64(len(pl.series.key)+len(pl.series.end))
 		if more := max(0, size+least-k.limit); k.lent && (more == 0 || k.h.borrow(more)) {
@@ -81,7 +81,7 @@ func (k *collector) readLong(ctx context.Context, win *window, ahead *int64) {
 	}
 }
 
-// note adds an event to an outline. If that exceeds the memory, it loses its later half.
+// note adds an event to an outline. If the outline then exceeds its memory, its later half is dropped.
 func (k *collector) note(o *outline, ev *Event) bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()

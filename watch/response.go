@@ -152,7 +152,7 @@ func (r *response) reserve() error {
 }
 
 // release frees the response's memory. Its events may stay in the queues of other streams, which do not account for
-// large previous values, and if they are long, for any.
+// large previous values. Long queues account for no previous values at all.
 func (r *response) release() {
 	if r.unqueued >= int64(responseBytes.Get()) || r.it.events[0].detached {
 		forgetPrevious(r.it.events[:len(r.events)])

@@ -43,7 +43,7 @@ var lookBackMax = threshold.New("watch.lookBackMax", 1<<14, 4)
 // a few calls to another node.
 var wideCredit = threshold.New("watch.wideCredit", 32<<10, 8000)
 
-// historyBytesMin is the least default of Config.HistoryBytes, and the most that is cached for watchers yet to come.
+// historyBytesMin is the smallest default of Config.HistoryBytes, and the most that is cached for future watchers.
 const historyBytesMin = 64 << 20
 
 var historyBytesMax = threshold.New("watch.historyBytes", math.MaxInt, 40000)

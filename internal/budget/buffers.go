@@ -24,7 +24,7 @@ type Buffers struct {
 	all map[*Buffer]struct{}
 }
 
-// The marks of Buffers, in eighths of its limit. The part above highMark takes up what arrives during an eviction.
+// The marks of Buffers, in eighths of its limit. The part above highMark absorbs what arrives during an eviction.
 const (
 	// floorMark is available however much other requests hold, because they must not cut off watchers that keep up.
 	floorMark = 1
@@ -43,7 +43,7 @@ const (
 // BuffersDefault is the limit of Buffers that are given none.
 const BuffersDefault = 256 << 20
 
-// NewBuffers returns buffers that hold at most so many bytes, or less if the broker's limit is lower. b may be nil.
+// NewBuffers returns buffers that hold up to most bytes, or less if the broker's limit is lower. b may be nil.
 func NewBuffers(b *Broker, most int64) *Buffers {
 	most = cmp.Or(max(most, 0), BuffersDefault)
 	return &Buffers{
@@ -83,7 +83,7 @@ func (p *Buffers) Count(bytes int64) {
 	}
 }
 
-// Check makes Run look for buffers to evict. Call it about once a second, because a buffer stalls without any call.
+// Check makes Run look for buffers to evict. Call it about once a second, because no call marks a buffer's stall.
 func (p *Buffers) Check() {
 	select {
 	case p.wake <- struct{}{}:
@@ -91,7 +91,7 @@ func (p *Buffers) Check() {
 	}
 }
 
-// Run evicts buffers until ctx is done. Without it, the limit still holds, but the buffers that come first keep it.
+// Run evicts buffers until ctx is done. Without it, the limit still holds, but memory is never reclaimed.
 func (p *Buffers) Run(ctx context.Context) {
 	for {
 		select {
@@ -165,7 +165,7 @@ type Buffer struct {
 	moved atomic.Int64 // when it last released bytes or was empty, as a time since the pool's epoch
 }
 
-// NewBuffer returns an empty buffer, which the caller must close. A buffer of the zero Party stands alone. evict must
+// NewBuffer returns an empty buffer, which the caller must close. With the zero Party, it is ranked alone. evict must
 // release all of its bytes before it returns. It is called by Run, without a lock, and perhaps after Close.
 func (p *Buffers) NewBuffer(party Party, evict func()) *Buffer {
 	b := &Buffer{pool: p, party: party, evict: evict}

@@ -1,5 +1,5 @@
 // Package kvwire encodes and decodes the responses to lists without copying their values. With generated code, each
-// node that a list passes allocates, clears and fills two more buffers of its size.
+// node that a list passes through allocates, clears and fills two more buffers of its size.
 package kvwire
 
 import (

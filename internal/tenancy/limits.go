@@ -6,7 +6,7 @@ import (
 )
 
 // Limits returns a tenant's limits, from the quota of its prefix followed by those of its users. Connections and leases
-// are the sum over the users, or unlimited if they are for any user.
+// are the sum over the users, or unlimited if any user has no such limit.
 func Limits(quotas []quota.Quota) quota.Limits {
 	sum := func(limit func(quota.Limits) int64) (sum int64) {
 		for _, q := range quotas[1:] {
@@ -23,7 +23,7 @@ func Limits(quotas []quota.Quota) quota.Limits {
 	return l
 }
 
-// LimitsFromProto decodes limits. nil has none.
+// LimitsFromProto decodes limits. nil means no limits.
 func LimitsFromProto(l *pontoonpb.TenantLimits) quota.Limits {
 	return quota.Limits{
 		Bytes: l.GetBytes(), Keys: l.GetKeys(), Writes: l.GetWrites(), Reads: l.GetReads(), Watchers: l.GetWatchers(),

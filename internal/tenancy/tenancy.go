@@ -25,8 +25,8 @@ var (
 
 var validName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$`)
 
-// ValidName reports whether a tenant can have a name. It fits a certificate's common name, and needs no quoting in a shell
-// or in NAME:PASSWORD.
+// ValidName reports whether name is valid for a tenant. Such a name fits a certificate's common name, and needs no quoting
+// in a shell or in NAME:PASSWORD.
 func ValidName(name string) bool { return validName.MatchString(name) }
 
 // Label returns a tenant's name, or else its prefix, which is quoted unless it is printable.

@@ -15,8 +15,8 @@ import (
 // than announcing each commit to the follower only while the batches are small. A range with large ones is bulky, and
 // its feed moves to the local replica.
 
-// bulkyBytes is by how much the batches of a feed must have exceeded their allowance before it moves. Each batch is
-// allowed 1/bulkyBatches of that.
+// Each batch has an allowance of bulkyBytes/bulkyBatches. A feed moves once its batches have exceeded their allowances by
+// bulkyBytes in total.
 var bulkyBytes = threshold.New("rangefeed.bulkyBytes", 256<<10, 128)
 
 const (

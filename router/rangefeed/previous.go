@@ -89,7 +89,7 @@ func (s *Source) VersionsWithPrevious(
 }
 
 // suppliedBytesMax is the response size beyond which no previous versions are added. It is well below the transport's
-// limit, and below what a fan-in accepts at once.
+// limit.
 func suppliedBytesMax() int { return 3 * answerBytes.Get() }
 
 // answer tracks the size of one response with events, and the time spent reading previous versions for it.

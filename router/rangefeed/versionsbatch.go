@@ -19,8 +19,8 @@ const (
 	// batchReadsMax and batchKeyBytes bound the request of one batch.
 	batchReadsMax = 1024
 	batchKeyBytes = 1 << 20
-	// listedKeyWeight makes batches with lists of keys short. Each key has an event, so the response is soon full, and
-	// the reads that it leaves out are sent again.
+	// listedKeyWeight keeps a batch short if its reads list keys. Each key has an event, so the response fills quickly,
+	// and the reads that it leaves out have to be sent again.
 	listedKeyWeight = 16
 	// batchLag is how long a batch waits, in all, for replicas that have not applied the requested indexes.
 	batchLag = 50 * time.Millisecond

@@ -71,7 +71,7 @@ func kube(o *options) ([]*figure, error) {
 	return s.figures, nil
 }
 
-// prepareKube finds what would otherwise fail the run after its load.
+// prepareKube checks the options first, so that a mistake does not waste the time of loading.
 func (o *options) prepareKube(m *kubeModel) error {
 	var names []string
 	for _, p := range kubePhases {

@@ -52,7 +52,7 @@ func (k *controlPlane) newApiserver(node int, resources ...*kubeResource) *apise
 	return a
 }
 
-// startApiserver starts an apiserver from the acknowledged writes, which saves its lists. No write may be in flight.
+// startApiserver fills the caches from the acknowledged writes instead of listing. No write may be in flight.
 func (k *controlPlane) startApiserver(node int) *apiserver {
 	a, revision := k.newApiserver(node, k.cached()...), k.revision()
 	for i, r := range k.cached() {

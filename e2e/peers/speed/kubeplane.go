@@ -95,7 +95,7 @@ func (k *controlPlane) loadObjects() {
 
 // writeBatches writes n different objects, many in each Txn. No apiserver may run.
 func (k *controlPlane) writeBatches(r *kubeResource, n int, object func(i int) int) {
-	// The leader saves forwarding the values.
+	// Writing to the leader avoids forwarding the values.
 	cl, batch := k.client(k.leaderOf(r.key(object(0)))), batchOf(r.bytes)
 	parallel(loaders, (n+batch-1)/batch, func(b int) {
 		first, end := b*batch, min(n, (b+1)*batch)

@@ -70,9 +70,9 @@ func (p *Prover) decides(a *Authority) bool {
 	return a.needed() == 1 && p.amongOthers(a)
 }
 
-// hostsSequencer reports whether this node's placement replica is the one that the authority leaves out. Its proofs cost
-// as much as the sequencer's, but it skips those that no request needs, such as for a follower that proves its own get.
-// A placement learner looks the same until it is promoted, which only costs it some calls.
+// hostsSequencer reports whether this node runs the sequencer: it has a placement replica that is not in a.Others. Its
+// proofs cost as much as the sequencer's, but it skips those that no request needs, as when a follower proves its own
+// get. A placement learner looks the same until it is promoted, which only costs it some calls.
 func (p *Prover) hostsSequencer(a *Authority) bool {
 	_, _, hasReplica := p.cfg.Promise()
 	return hasReplica && !p.amongOthers(a)

@@ -7,12 +7,12 @@
 // A test declares its tier with a call in its own body:
 //
 //	longtest.Skip(t)               It is long.
-//	n := longtest.Pick(3, 100)     It runs in both tiers, with these sizes.
+//	n := longtest.Pick(3, 100)     It is both quick and long, with these sizes.
 //	longtest.SlowUnderRace(t)      Of the stages with the race detector, only "race_long" runs it.
 //
 // or with a directive, on the line above it:
 //
-//	//longtest:long [FLAGS]        It is long as well, although only a helper calls Pick. FLAGS reduce its size in CI.
+//	//longtest:long [FLAGS]        It is also long, for when only a helper calls Pick. FLAGS reduce its size in CI.
 //	//longtest:search [FLAGS]      It has a turn of its own in the search, one for each such line.
 //	//longtest:costly              It is too slow for the long tier, so only the search runs it in full.
 //	//longtest:quick               It is quick, in e2e/sim, where a test that declares nothing is long.
@@ -24,8 +24,8 @@
 //	//longtest:race long
 //	//longtest:race never
 //
-// .ci/tier finds the declarations for the stages of CI. By hand, a test runs in full when the command line has -run, or a
-// flag of the package's own such as a seed count. TEST_LONG=1 runs all tests in full, and TEST_LONG=0 none.
+// .ci/tier finds the declarations for the stages of CI. Outside CI, a test runs in full when the command line has -run,
+// or a flag of the package's own such as a seed count. TEST_LONG=1 runs all tests in full, and TEST_LONG=0 none.
 package longtest
 
 import (

@@ -70,7 +70,7 @@ func (s *Session) AwaitPromise(version uint64, reply func([]byte, error)) {
 }
 
 // SettingsVersion identifies the newest settings that the sequencer has announced. A version alone would not, because a
-// cluster that was rolled back counts it again.
+// cluster that was rolled back reuses version numbers.
 type SettingsVersion struct{ Session, Version uint64 }
 
 // SettingsVersion returns the announced version. ok is false if the node may be missing announcements.

@@ -94,7 +94,7 @@ func (s *Service) chooseSplit(parent context.Context, id uint64) (key []byte, wh
 }
 
 // bestSplit returns the key that halves the load of the busiest replica, or else the size, with a sentence that says
-// which. Without a key, why is the reason that the load gives none.
+// which. Without a key, why says what prevents a split by load.
 func bestSplit(span ids.Span, proposals []*pontoonpb.SplitProposal) (key []byte, why string) {
 	// A replica that lags behind a split or a merge has another span.
 	inside := func(key []byte) bool { return span.Contains(key) && !bytes.Equal(key, span.Start) }

@@ -124,7 +124,7 @@ func (a *answer) marshal(m proto.Message) (b *[]byte, err error) {
 }
 
 // share encodes a chunk of a RangeStream without copying its values. Only the last byte is in a buffer of the answer:
-// when gRPC returns that, it is done with all others.
+// when gRPC frees that buffer, it has finished with all the other pieces.
 func (a *answer) share(chunk *pb.RangeResponse) (mem.BufferSlice, error) {
 	const responseField = 1 // of RangeStreamResponse
 	pieces, err := kvwire.Encode(responseField, chunk)

@@ -77,7 +77,7 @@ func (s *Service) recentQuotas(ctx context.Context) quotaStates {
 	return *cmp.Or(c.states.Load(), &quotaStates{})
 }
 
-// FillStatus replaces the node's sizes with those of a namespace, once the placement leader measures that.
+// FillStatus replaces the node's sizes with those of a namespace, once the placement leader measures it.
 func (s *Service) FillStatus(ctx context.Context, prefix []byte, resp *pb.StatusResponse) {
 	if state, limits := s.recentQuotas(ctx).of(quota.Quota{Prefix: string(prefix)}); state != nil {
 		size := max(int64(state.Bytes), 1) // an etcd is never empty, so tools divide by its size

@@ -232,7 +232,7 @@ func (v *clusterView) Print(w io.Writer, wide bool) error {
 	}
 	p.tolerance(v.source.Survives, v.ByRule, wide)
 	// The pairs matter only if two failures are the first that can stop a range, and their count assumes that all nodes are up.
-	// If every pair does, the tolerance has said so.
+	// If every pair would stop a range, the line on fault tolerance already says so.
 	if f := v.FatalPairs; f != nil && *v.Tolerance == 1 && f.Count < f.Of && *v.Live == v.Nodes {
 		p.entry("Copysets", fmt.Sprintf("only %d of %d node pairs (%.0f%%) would stop a range if lost together",
 			f.Count, f.Of, 100*f.Share))

@@ -136,7 +136,7 @@ type nodeView struct {
 	ID            string            `json:"id"` // hexadecimal, as etcdctl prints it
 	Name          string            `json:"name"`
 	State         string            `json:"state"`  // the state that the operator has requested
-	Status        string            `json:"status"` // the state in the words of all tables
+	Status        string            `json:"status"` // the state as tables print it
 	Live          bool              `json:"live"`
 	SilentMillis  int64             `json:"silentMillis,omitempty"`
 	Reported      bool              `json:"reported"` // if not, leaders, disk and load are unknown

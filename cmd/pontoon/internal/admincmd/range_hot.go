@@ -75,8 +75,8 @@ func measureRates(
 	return after, ratesBetween(before, after, time.Since(began)), err
 }
 
-// ratesBetween returns the rates by range ID. A replica counts only if both lists have it, or the load of its whole past
-// would look like the present load.
+// ratesBetween returns the rates by range ID. A replica counts only if both lists have it, because its counters are
+// cumulative.
 func ratesBetween(before, after *pontoonpb.RangeListResponse, elapsed time.Duration) map[uint64]*rates {
 	type replica struct{ rangeID, node, id uint64 }
 	loads := map[replica]*pontoonpb.RangeLoad{}

@@ -74,7 +74,7 @@ integers, and generated ones are spread evenly from 1 to 7fffffffffffffff. Dupli
 	return cmd
 }
 
-// warnOfRangeID warns of a key that is also the ID of a range, which is what the other range commands would take it for.
+// warnOfRangeID warns if a key is also the ID of a range, because the other range commands would read it as that ID.
 func warnOfRangeID(ctx context.Context, cmd *cobra.Command, a *cli.Conn, arg string) {
 	id, err := strconv.ParseUint(arg, 10, 64)
 	if err != nil || id == 0 {

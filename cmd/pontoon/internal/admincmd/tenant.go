@@ -154,8 +154,8 @@ func (t *createdTenant) Print(w io.Writer, _ bool) error {
 	return nil
 }
 
-// connectFlags returns etcdctl's flags for the tenant. A client needs only two endpoints, and watches cost less with few, so
-// the tenant's name chooses a pair.
+// connectFlags returns etcdctl's flags for the tenant. A client needs only two endpoints, and watches cost less on few
+// nodes, so it picks a pair by a hash of the tenant's name.
 func (t *createdTenant) connectFlags() string {
 	secure := slices.DeleteFunc(slices.Clone(t.Endpoints), func(url string) bool {
 		return !strings.HasPrefix(url, "https:") && !strings.HasPrefix(url, "unixs:")

@@ -18,7 +18,7 @@ func NewNoun(cmd *cobra.Command, verbs ...*cobra.Command) *cobra.Command {
 	return cmd
 }
 
-// OnlySubcommands takes any argument for an unknown subcommand.
+// OnlySubcommands reports any argument as an unknown subcommand.
 func OnlySubcommands(cmd *cobra.Command, args []string) error {
 	if len(args) == 0 {
 		return nil

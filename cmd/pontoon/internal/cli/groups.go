@@ -33,8 +33,8 @@ func groupCommands(root *cobra.Command) {
 // movedTo is the annotation of a former name. Its value is the current path, without "pontoon".
 const movedTo = "moved-to"
 
-// FormerName makes a second instance of the command at the path current run under the name that it had in an earlier
-// release. The help does not list it.
+// FormerName turns cmd into a hidden alias with the name that it had in an earlier release. cmd must be a second instance
+// of the command whose path is current.
 func FormerName(name, current string, cmd *cobra.Command) *cobra.Command {
 	cmd.Use = name + strings.TrimPrefix(cmd.Use, cmd.Name())
 	cmd.Long = "This is the former name of pontoon " + current + "."

@@ -86,8 +86,8 @@ func byHabit(parent *cobra.Command, words []string) []string {
 	return paths
 }
 
-// bySpelling returns the commands of that name elsewhere in the tree, if they are few, or else the subcommands of parent
-// with the most similar name. A typo in a name at the right level is more likely than a wrong level, though.
+// bySpelling returns the subcommands of parent whose names are most similar to word. If none is within one edit, it prefers
+// the commands with exactly that name elsewhere in the tree, provided that they are few.
 func bySpelling(parent *cobra.Command, word string) []string {
 	const elsewhereMax = 3
 	var near []string
@@ -114,7 +114,7 @@ func bySpelling(parent *cobra.Command, word string) []string {
 	return near
 }
 
-// named returns the paths of the visible commands below c that have a name.
+// named returns the paths of the visible commands below c that have the given name.
 func named(c *cobra.Command, name string) (paths []string) {
 	for _, sub := range c.Commands() {
 		if sub.Hidden {

@@ -27,8 +27,8 @@ func (f *TenantFlag) Register(cmd *cobra.Command, usage string) {
 	cmd.Flags().StringVar(&f.Name, "tenant", "", usage)
 }
 
-// Check validates the flag. other says that the command line also has a prefix or a user. An empty value is rejected, or
-// an unset shell variable would select all keys.
+// Check validates the flag. other says that the command line also has a prefix or a user. An empty value is rejected,
+// because an unset shell variable would otherwise select all keys.
 func (f *TenantFlag) Check(other bool) error {
 	switch {
 	case !f.cmd.Flags().Changed("tenant"):
@@ -66,11 +66,11 @@ func (f *TenantFlag) Resolve(ctx context.Context, a *Conn, prefix *string) error
 	return err
 }
 
-// tenantHintTimeout limits what a warning may cost a command that works without a quorum.
+// tenantHintTimeout limits how long the lookup for a warning may delay a command that works without a quorum.
 const tenantHintTimeout = 2 * time.Second
 
-// WarnOfTenantName is the function of that name for the cluster's tenants. It says nothing if the lookup fails, as it does for
-// all users but root.
+// WarnOfTenantName looks up the cluster's tenants, and warns if prefix is the name of one. It prints nothing if the lookup
+// fails, as it does for all users but root.
 func (a *Conn) WarnOfTenantName(ctx context.Context, w io.Writer, prefix, instead string) {
 	if !tenancy.ValidName(prefix) {
 		return

@@ -78,7 +78,7 @@ func freeURLs(ports ...int) (urls []string) {
 			l, err = net.Listen("tcp", loopback(0).Host)
 		}
 		if err == nil {
-			defer l.Close() // not yet, or the next port could be the same
+			defer l.Close() // deferred, so that the next port differs
 			port = portOf(l)
 		}
 		urls = append(urls, "http://"+loopback(port).Host)

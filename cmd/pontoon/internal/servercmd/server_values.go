@@ -28,7 +28,8 @@ func (v *tidyValue) Set(s string) error {
 	return clearError(v.taken, v.Value.Set(v.taken))
 }
 
-// trailingComment matches what a shell would take for a comment. The environment files of systemd and Docker do not.
+// trailingComment matches what a shell would treat as a comment. In the environment files of systemd and Docker, it is
+// part of the value.
 var trailingComment = regexp.MustCompile(`\s#`)
 
 const commentHint = "the text from # on is part of the value; in an environment file, put comments on their own lines"
