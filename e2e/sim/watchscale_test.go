@@ -177,7 +177,8 @@ func TestWatchOfOneKeyCostsOneKey(t *testing.T) {
 		w.put(10, 20, time.Millisecond, w.keys[3:4])
 		unwatched := w.feedBytes.Load() - before
 		w.put(1, 2, 50*time.Millisecond, []string{key})
-		if watched := w.feedBytes.Load() - before - unwatched; unwatched > 0 || watched < 3*3*256 || events.Load() != 12 {
+		// Three nodes lack the range, and get both values. The previous one is a short delta.
+		if watched := w.feedBytes.Load() - before - unwatched; unwatched > 0 || watched < 3*2*256 || events.Load() != 12 {
 			t.Errorf("%d bytes for 200 other puts; %d bytes and %d events for two of the key", unwatched, watched, events.Load())
 		}
 	})

@@ -274,7 +274,7 @@ func TestLeaderlessRange(t *testing.T) {
 		c := New(t, Options{Seed: seed, Nodes: 5, Splits: 9, Configure: func(i int, cfg *node.Config) {
 			regs[i] = prometheus.NewRegistry()
 			cfg.Registerer = regs[i]
-			cfg.MemTableBytes = 16 << 20
+			cfg.MemTableBytes, cfg.WatchBufferBytes = 16<<20, 8<<20
 		}})
 		dead, alive, down := quorumless(c)
 		if dead < 0 {
