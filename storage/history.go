@@ -133,7 +133,7 @@ func (v *View) Revisions(span ids.Span, from, to ids.Revision, fn func(key []byt
 
 // VersionsAndPrevious is VersionsOf, but can also read the version that precedes those of a key, with a step instead of
 // another seek. After the oldest version of a key it calls wanted. If that returns true, fn also gets the key's newest
-// version at or below from, or a tombstone with a Mod of 0 if there is none.
+// version at or below from, or a tombstone with a Mod of 0 if no such version exists.
 func (v *View) VersionsAndPrevious(
 	keys [][]byte, from, to ids.Revision, wanted func() bool, fn func(key []byte, ver *Version) (more bool),
 ) error {

@@ -135,7 +135,7 @@ func TestSplitStaysLive(t *testing.T) {
 	})
 }
 
-// TestStalledStreamsCostOnlyThemselves: one after the other, many streams stall with more events than the node has
+// TestStalledStreamsCostOnlyThemselves: in turn, many streams stall with more events than the node has
 // memory. Bursts for another stream stay live, whoever it belongs to, and the stalled ones later get all their events.
 func TestStalledStreamsCostOnlyThemselves(t *testing.T) {
 	const limit = 4 << 20

@@ -103,7 +103,7 @@ type collector struct {
 	large    *largeRevision // held for the caller of collect
 }
 
-// newCollector reserves the first memory for a window. It returns nil if there is none.
+// newCollector reserves the first memory for a window. It returns nil if no memory is available.
 func (h *Hub) newCollector(m *fanIn, pl *plan) *collector {
 	memory := h.cfg.Memory
 	k := &collector{h: h, pl: pl, limit: 2 * h.cfg.WindowBytes}

@@ -89,7 +89,7 @@ type window struct {
 	needed  ids.Revision
 	spare   int64
 	readers atomic.Int32 // number of watchers that have got only a part of it; such a window is evicted last
-	outline *outline     // lists its keys; nil if there is none yet
+	outline *outline     // lists its keys; nil until the history has been outlined
 
 	listed  bool
 	waiters []*catchUp    // catch-ups that wait while it is being read
