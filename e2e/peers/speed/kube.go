@@ -292,6 +292,7 @@ func (r *kubeRun) stream() {
 	}
 	measure("after the restart", 1)
 	for i := range kubeWatchers {
+		r.list(r.client(1+2*i), r.pods) // a node's first list may read from replicas that are still cold
 		measure("warm", 1+2*i)
 	}
 }

@@ -45,10 +45,6 @@ var readmeParts = []readmePart{{
 	flags: "-only idle -rtt 20ms -flags=--leader-policy=spread", quickFlags: "-rtt 1ms",
 	rows: []string{"idle, leader"},
 }, {
-	title: "A flood of new watchers", mode: "overload", rounds: 2,
-	flags: "-only watch -time 5s", quickFlags: "-time 1s",
-	rows: []string{"watch: served in time during the overload"},
-}, {
 	title: "Quiet tenants beside a flood", mode: "floods", rounds: 2, overLimit: true,
 	flags: "-only writes,watches -size 50000 -time 10s", quickFlags: "-size 1000 -time 500ms",
 	rows: []string{"normal", "writes", "watches"},
