@@ -19,6 +19,7 @@ type oldLeader struct {
 	features []string
 	accepted int
 	token    uint64 // of the last call
+	tenant   bool   // the last call named one
 }
 
 func (l *oldLeader) Alive(ids.NodeID) bool { return true }
@@ -28,6 +29,7 @@ func (l *oldLeader) Go(_ context.Context, _ ids.NodeID, _ transport.Method, payl
 	if err := proto.Unmarshal(payload, &call); err == nil && call.GetReport() == nil {
 		l.accepted++
 		l.token = call.GetPutSetting().GetFencingToken()
+		l.tenant = call.GetPutSetting().GetTenant() != nil
 	}
 	done(proto.Marshal(&pontoonpb.PlacementReply{Features: l.features}))
 }
@@ -88,6 +90,22 @@ func TestFencingTokenWaitsForUpgrade(t *testing.T) {
 			}
 			if err := c.PutSettingWithToken(t.Context(), "adopt/closed/a", nil, 7); err != nil || leader.accepted != 1 || leader.token != want {
 				t.Errorf("the leader got %d calls with the token %d, expected one with %d: %v", leader.accepted, leader.token, want, err)
+			}
+		}
+	})
+}
+
+func TestQuotaNamesTenantAfterUpgrade(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		for want, features := range map[bool][]string{false: {catalog.FeatureTenants}, true: catalog.Features()} {
+			leader := &oldLeader{features: features}
+			c, err := NewClient(ClientConfig{Node: 1, Nodes: []ids.NodeID{2}, Transport: leader})
+			if err != nil {
+				t.Fatal(err)
+			}
+			err = c.Tenancy().PutQuota(t.Context(), &pontoonpb.AuthTenant{Prefix: []byte("/a/")}, "quota/user/a", nil)
+			if err != nil || leader.accepted != 1 || leader.tenant != want {
+				t.Errorf("with %v, the leader got %d calls (with a tenant: %t): %v", features, leader.accepted, leader.tenant, err)
 			}
 		}
 	})

@@ -2,6 +2,7 @@ package placement
 
 import (
 	"context"
+	"errors"
 
 	"github.com/pontoon-kv/pontoon/internal/tenancy"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
@@ -20,6 +21,18 @@ func (c tenantCalls) Ready(ctx context.Context) error {
 
 func (c tenantCalls) RemembersDeleted(ctx context.Context) error {
 	return c.RequireFeatures(ctx, catalog.FeatureDeletedTenants)
+}
+
+func (c tenantCalls) PutQuota(ctx context.Context, t *pontoonpb.AuthTenant, name string, value []byte) error {
+	set := &pontoonpb.SettingRecord{Name: name, Value: value}
+	// A replica of 0.6.0 would apply a change that the others reject.
+	if err := c.RemembersDeleted(ctx); err == nil {
+		set.Tenant = &pontoonpb.AuthTenant{Prefix: t.Prefix, Created: t.Created}
+	} else if !errors.Is(err, catalog.Unready(catalog.FeatureDeletedTenants)) {
+		return err
+	}
+	_, err := c.call(ctx, &pontoonpb.PlacementCall{Kind: &pontoonpb.PlacementCall_PutSetting{PutSetting: set}}, true)
+	return err
 }
 
 func (c tenantCalls) NewStart(ctx context.Context) (int64, error) {

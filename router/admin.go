@@ -37,7 +37,7 @@ func (rt *Router) newAdmin(deps Deps) *admin.Service {
 	return admin.New(admin.Deps{
 		Node: rt.self, Timeout: rt.timeout, Tasks: rt.served, Logger: rt.log, Client: rt.client,
 		Directory: rt.dir, Replicas: rt.ranges, Cluster: adminCluster{rt.cluster}, Guard: rt.guard,
-		Placement: rt.placement, Tokens: deps.Tokens, Watch: deps.Watch, Audit: rt.audit, Memory: rt.memory,
+		Placement: rt.placement, Tokens: deps.Tokens, Tenants: deps.Tenants, Watch: deps.Watch, Audit: rt.audit, Memory: rt.memory,
 		Heat: deps.Heat, Wall: deps.Wall, Locks: deps.Locks, Process: deps.Process, SpanBytes: spanBytes,
 		Header: rt.header, ClusterError: rt.clusterError, FullNodes: rt.fullNodes,
 		PieceBytes: rt.cfg.FirstReadBytes, Usage: &rt.pace.users, Quotas: deps.Quotas, Splits: deps.Splits,

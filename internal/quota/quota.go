@@ -126,10 +126,15 @@ func Parse(name string, value []byte) (q Quota, ok bool, err error) {
 	return q, true, nil
 }
 
+// IsSetting reports whether a setting is named like a quota.
+func IsSetting(name string) bool {
+	return strings.HasPrefix(name, prefixSetting) || strings.HasPrefix(name, userSetting)
+}
+
 // Count returns the number of settings that are named like quotas, without parsing them.
 func Count(settings map[string][]byte) (n int) {
 	for name, value := range settings {
-		if len(value) > 0 && (strings.HasPrefix(name, prefixSetting) || strings.HasPrefix(name, userSetting)) {
+		if len(value) > 0 && IsSetting(name) {
 			n++
 		}
 	}

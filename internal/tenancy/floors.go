@@ -29,7 +29,8 @@ type Placement interface {
 	FloorsSince(ctx context.Context, version uint64) (*pontoonpb.TenantFloors, error)
 	RaiseFloor(context.Context, *pontoonpb.TenantFloor) error
 	CurrentSettings(context.Context) (map[string][]byte, error)
-	PutSetting(ctx context.Context, name string, value []byte) error
+	// PutQuota stores the setting of a quota, or fails with ErrGone if the deletion of t has begun.
+	PutQuota(ctx context.Context, t *pontoonpb.AuthTenant, name string, value []byte) error
 	Plan(context.Context, *pontoonpb.PlanQuery) (*pontoonpb.PlanReply, error)
 }
 

@@ -5,6 +5,15 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 
+// Quotas returns the quota of a tenant's prefix followed by those of its users, without their limits.
+func Quotas(prefix []byte, users []string) []quota.Quota {
+	quotas := []quota.Quota{{Prefix: string(prefix)}}
+	for _, user := range users {
+		quotas = append(quotas, quota.Quota{User: user})
+	}
+	return quotas
+}
+
 // Limits returns a tenant's limits, from the quota of its prefix followed by those of its users. Connections and leases
 // are the sum over the users, or unlimited if any user has no such limit.
 func Limits(quotas []quota.Quota) quota.Limits {

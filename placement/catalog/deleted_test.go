@@ -51,6 +51,13 @@ func TestDeletedTenantsNeedUpgrade(t *testing.T) {
 	if k.finishUpgrade(Features()); users.Revision() == before {
 		t.Error("the auth revision is unchanged, so backups would omit the deleted names")
 	}
+	// A deletion removes the quotas that it finds, so none may be added once it has begun.
+	current := users.Tenant(first.Prefix)
+	for _, of := range []*pontoonpb.AuthTenant{users.Tenant([]byte("halfway")), first, {Name: "gone"}, current} {
+		if r, _ := k.putSetting(&pontoonpb.SettingRecord{Name: "quota/user/a", Tenant: of}); (r.Err == nil) != (of == current) {
+			t.Errorf("a quota of %v: %v", of, r.Err)
+		}
+	}
 	step("TenantRemove", "halfway")
 	c := (*auth.Copy)(nil).With(users.Since(0, false))
 	for name, want := range map[string]bool{"gone": true, "halfway": true, "reused": false} {

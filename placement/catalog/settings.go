@@ -6,11 +6,18 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
 	"github.com/pontoon-kv/pontoon/internal/rule"
+	"github.com/pontoon-kv/pontoon/internal/tenancy"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 
 // putSetting changes a setting. A removed one keeps its record, and with it its fencing token.
 func (k *Catalog) putSetting(s *pontoonpb.SettingRecord) (Result, []Record) {
+	if want := s.GetTenant(); want != nil {
+		if t := k.auth.Tenant(want.Prefix); t == nil || t.Deleting || !tenancy.Same(t, want) {
+			return Result{Err: tenancy.ErrGone}, nil
+		}
+		s = &pontoonpb.SettingRecord{Name: s.Name, Value: s.Value} // the condition is not stored
+	}
 	if rule.IsChange(s.GetName()) && k.Has(FeatureRules) {
 		return k.changeRules(s)
 	}

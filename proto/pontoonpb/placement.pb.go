@@ -1431,7 +1431,10 @@ type SettingRecord struct {
 	// Only for the settings that close the prefixes of adoptions. A change is rejected if the setting's last change had a
 	// higher token. A change without a token always applies, and resets the token. Tokens are ignored until the upgrade
 	// from 0.5.0 is finished.
-	FencingToken  uint64 `protobuf:"varint,3,opt,name=fencing_token,json=fencingToken,proto3" json:"fencing_token,omitempty"`
+	FencingToken uint64 `protobuf:"varint,3,opt,name=fencing_token,json=fencingToken,proto3" json:"fencing_token,omitempty"`
+	// Only for quotas. The change is rejected once the deletion of this tenant has begun, so that a successor inherits
+	// nothing. Only its prefix and created are read. It is ignored until the upgrade from 0.6.0 is finished.
+	Tenant        *AuthTenant `protobuf:"bytes,4,opt,name=tenant,proto3" json:"tenant,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1485,6 +1488,13 @@ func (x *SettingRecord) GetFencingToken() uint64 {
 		return x.FencingToken
 	}
 	return 0
+}
+
+func (x *SettingRecord) GetTenant() *AuthTenant {
+	if x != nil {
+		return x.Tenant
+	}
+	return nil
 }
 
 // SequencerState is the part of the catalog that belongs to the sequencer.
@@ -3955,22 +3965,23 @@ func (x *Division) GetObstacle() string {
 
 // PlanQuery asks the placement leader what it would do, and why.
 type PlanQuery struct {
-	state           protoimpl.MessageState `protogen:"open.v1"`
-	RangeId         uint64                 `protobuf:"varint,1,opt,name=range_id,json=rangeId,proto3" json:"range_id,omitempty"`                         // explain this range
-	Node            uint64                 `protobuf:"varint,2,opt,name=node,proto3" json:"node,omitempty"`                                              // or this node; neither: the whole plan
-	Suppose         *SetNodeState          `protobuf:"bytes,3,opt,name=suppose,proto3" json:"suppose,omitempty"`                                         // as if this had been said
-	SupposeJob      *JobRecord             `protobuf:"bytes,80,opt,name=suppose_job,json=supposeJob,proto3" json:"suppose_job,omitempty"`                // only check this job: the reply is an error, or has says and may_pin
-	Quotas          bool                   `protobuf:"varint,4,opt,name=quotas,proto3" json:"quotas,omitempty"`                                          // only the quotas, without a plan
-	TenantUsage     bool                   `protobuf:"varint,140,opt,name=tenant_usage,json=tenantUsage,proto3" json:"tenant_usage,omitempty"`           // with quotas: also the usage of the tenants whose prefix has none, without limits
-	AwaitNode       uint64                 `protobuf:"varint,10,opt,name=await_node,json=awaitNode,proto3" json:"await_node,omitempty"`                  // only the nodes, the jobs, and what is pending for this node; placement plans faster meanwhile
-	Starting        bool                   `protobuf:"varint,11,opt,name=starting,proto3" json:"starting,omitempty"`                                     // with await_node: the node itself asks, because it is not ready yet
-	Joined          bool                   `protobuf:"varint,12,opt,name=joined,proto3" json:"joined,omitempty"`                                         // with starting: it has just joined, possibly in place of an unreachable node
-	Rules           *RuleQuery             `protobuf:"bytes,50,opt,name=rules,proto3" json:"rules,omitempty"`                                            // only the placement rules, without a plan
-	SupposeSettings []*SettingRecord       `protobuf:"bytes,60,rep,name=suppose_settings,json=supposeSettings,proto3" json:"suppose_settings,omitempty"` // as if these rebalancing settings had been put
-	History         bool                   `protobuf:"varint,90,opt,name=history,proto3" json:"history,omitempty"`                                       // also past changes: those of range_id in PlanReply.lines, or else PlanReply.history
-	RangeLimit      bool                   `protobuf:"varint,110,opt,name=range_limit,json=rangeLimit,proto3" json:"range_limit,omitempty"`              // only PlanReply.range_limit; 0.6.0 responds with a plan
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	state              protoimpl.MessageState `protogen:"open.v1"`
+	RangeId            uint64                 `protobuf:"varint,1,opt,name=range_id,json=rangeId,proto3" json:"range_id,omitempty"`                                       // explain this range
+	Node               uint64                 `protobuf:"varint,2,opt,name=node,proto3" json:"node,omitempty"`                                                            // or this node; neither: the whole plan
+	Suppose            *SetNodeState          `protobuf:"bytes,3,opt,name=suppose,proto3" json:"suppose,omitempty"`                                                       // as if this had been said
+	SupposeJob         *JobRecord             `protobuf:"bytes,80,opt,name=suppose_job,json=supposeJob,proto3" json:"suppose_job,omitempty"`                              // only check this job: the reply is an error, or has says and may_pin
+	Quotas             bool                   `protobuf:"varint,4,opt,name=quotas,proto3" json:"quotas,omitempty"`                                                        // only the quotas, without a plan
+	TenantUsage        bool                   `protobuf:"varint,140,opt,name=tenant_usage,json=tenantUsage,proto3" json:"tenant_usage,omitempty"`                         // with quotas: also the usage of the tenants whose prefix has none, without limits
+	AwaitNode          uint64                 `protobuf:"varint,10,opt,name=await_node,json=awaitNode,proto3" json:"await_node,omitempty"`                                // only the nodes, the jobs, and what is pending for this node; placement plans faster meanwhile
+	Starting           bool                   `protobuf:"varint,11,opt,name=starting,proto3" json:"starting,omitempty"`                                                   // with await_node: the node itself asks, because it is not ready yet
+	Joined             bool                   `protobuf:"varint,12,opt,name=joined,proto3" json:"joined,omitempty"`                                                       // with starting: it has just joined, possibly in place of an unreachable node
+	Rules              *RuleQuery             `protobuf:"bytes,50,opt,name=rules,proto3" json:"rules,omitempty"`                                                          // only the placement rules, without a plan
+	SupposeSettings    []*SettingRecord       `protobuf:"bytes,60,rep,name=suppose_settings,json=supposeSettings,proto3" json:"suppose_settings,omitempty"`               // as if these rebalancing settings had been put
+	History            bool                   `protobuf:"varint,90,opt,name=history,proto3" json:"history,omitempty"`                                                     // also past changes: those of range_id in PlanReply.lines, or else PlanReply.history
+	HistorySinceUnixMs int64                  `protobuf:"varint,91,opt,name=history_since_unix_ms,json=historySinceUnixMs,proto3" json:"history_since_unix_ms,omitempty"` // with history: all recorded changes since then, instead of the most recent ones
+	RangeLimit         bool                   `protobuf:"varint,110,opt,name=range_limit,json=rangeLimit,proto3" json:"range_limit,omitempty"`                            // only PlanReply.range_limit; 0.6.0 responds with a plan
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
 }
 
 func (x *PlanQuery) Reset() {
@@ -4085,6 +4096,13 @@ func (x *PlanQuery) GetHistory() bool {
 		return x.History
 	}
 	return false
+}
+
+func (x *PlanQuery) GetHistorySinceUnixMs() int64 {
+	if x != nil {
+		return x.HistorySinceUnixMs
+	}
+	return 0
 }
 
 func (x *PlanQuery) GetRangeLimit() bool {
@@ -6451,11 +6469,12 @@ const file_placement_proto_rawDesc = "" +
 	"\bfeatures\x18\x01 \x03(\tR\bfeatures\"Q\n" +
 	"\fFeatureState\x12\x19\n" +
 	"\bin_force\x18\x01 \x03(\tR\ainForce\x12&\n" +
-	"\x0ffirst_on_demand\x18\x02 \x01(\x04R\rfirstOnDemand\"^\n" +
+	"\x0ffirst_on_demand\x18\x02 \x01(\x04R\rfirstOnDemand\"\x8d\x01\n" +
 	"\rSettingRecord\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value\x12#\n" +
-	"\rfencing_token\x18\x03 \x01(\x04R\ffencingToken\"\x95\x01\n" +
+	"\rfencing_token\x18\x03 \x01(\x04R\ffencingToken\x12-\n" +
+	"\x06tenant\x18\x04 \x01(\v2\x15.pontoonpb.AuthTenantR\x06tenant\"\x95\x01\n" +
 	"\x0eSequencerState\x12\x14\n" +
 	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x12\x16\n" +
 	"\x06holder\x18\x02 \x01(\x04R\x06holder\x12\x1f\n" +
@@ -6707,7 +6726,7 @@ const file_placement_proto_rawDesc = "" +
 	"\fleased_bytes\x18o \x01(\x04R\vleasedBytes\":\n" +
 	"\bDivision\x12\x12\n" +
 	"\x04keys\x18\x01 \x03(\fR\x04keys\x12\x1a\n" +
-	"\bobstacle\x18\x02 \x01(\tR\bobstacle\"\xdf\x03\n" +
+	"\bobstacle\x18\x02 \x01(\tR\bobstacle\"\x92\x04\n" +
 	"\tPlanQuery\x12\x19\n" +
 	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\x04R\x04node\x121\n" +
@@ -6723,7 +6742,8 @@ const file_placement_proto_rawDesc = "" +
 	"\x06joined\x18\f \x01(\bR\x06joined\x12*\n" +
 	"\x05rules\x182 \x01(\v2\x14.pontoonpb.RuleQueryR\x05rules\x12C\n" +
 	"\x10suppose_settings\x18< \x03(\v2\x18.pontoonpb.SettingRecordR\x0fsupposeSettings\x12\x18\n" +
-	"\ahistory\x18Z \x01(\bR\ahistory\x12\x1f\n" +
+	"\ahistory\x18Z \x01(\bR\ahistory\x121\n" +
+	"\x15history_since_unix_ms\x18[ \x01(\x03R\x12historySinceUnixMs\x12\x1f\n" +
 	"\vrange_limit\x18n \x01(\bR\n" +
 	"rangeLimit\"?\n" +
 	"\tRuleQuery\x122\n" +
@@ -7064,14 +7084,15 @@ var file_placement_proto_goTypes = []any{
 	(*Descriptor)(nil),          // 65: pontoonpb.Descriptor
 	(*AuthCommand)(nil),         // 66: pontoonpb.AuthCommand
 	(*DecisionCommand)(nil),     // 67: pontoonpb.DecisionCommand
-	(*LockHolder)(nil),          // 68: pontoonpb.LockHolder
-	(*SequencerAuthority)(nil),  // 69: pontoonpb.SequencerAuthority
-	(*DecideCall)(nil),          // 70: pontoonpb.DecideCall
-	(*KeySpan)(nil),             // 71: pontoonpb.KeySpan
-	(*AuthDelta)(nil),           // 72: pontoonpb.AuthDelta
-	(*Error)(nil),               // 73: pontoonpb.Error
-	(*AuthChange)(nil),          // 74: pontoonpb.AuthChange
-	(*DecideReply)(nil),         // 75: pontoonpb.DecideReply
+	(*AuthTenant)(nil),          // 68: pontoonpb.AuthTenant
+	(*LockHolder)(nil),          // 69: pontoonpb.LockHolder
+	(*SequencerAuthority)(nil),  // 70: pontoonpb.SequencerAuthority
+	(*DecideCall)(nil),          // 71: pontoonpb.DecideCall
+	(*KeySpan)(nil),             // 72: pontoonpb.KeySpan
+	(*AuthDelta)(nil),           // 73: pontoonpb.AuthDelta
+	(*Error)(nil),               // 74: pontoonpb.Error
+	(*AuthChange)(nil),          // 75: pontoonpb.AuthChange
+	(*DecideReply)(nil),         // 76: pontoonpb.DecideReply
 }
 var file_placement_proto_depIdxs = []int32{
 	3,   // 0: pontoonpb.PlacementCommand.lease:type_name -> pontoonpb.SequencerLease
@@ -7097,91 +7118,92 @@ var file_placement_proto_depIdxs = []int32{
 	0,   // 20: pontoonpb.NodeRecord.state:type_name -> pontoonpb.NodeState
 	0,   // 21: pontoonpb.SetNodeState.state:type_name -> pontoonpb.NodeState
 	62,  // 22: pontoonpb.SetNodeState.labels:type_name -> pontoonpb.SetNodeState.LabelsEntry
-	14,  // 23: pontoonpb.BookCounters.holds:type_name -> pontoonpb.HoldRecord
-	23,  // 24: pontoonpb.ExchangeRequest.registrations:type_name -> pontoonpb.Registration
-	22,  // 25: pontoonpb.ExchangeRequest.conditions:type_name -> pontoonpb.ExchangeCondition
-	68,  // 26: pontoonpb.ExchangeCondition.holders:type_name -> pontoonpb.LockHolder
-	1,   // 27: pontoonpb.ExchangeAnswer.refusal:type_name -> pontoonpb.ExchangeAnswer.Refusal
-	26,  // 28: pontoonpb.ExchangeAnswer.standings:type_name -> pontoonpb.Standing
-	69,  // 29: pontoonpb.ExchangeAnswer.unproven:type_name -> pontoonpb.SequencerAuthority
-	25,  // 30: pontoonpb.ExchangeAnswer.activity:type_name -> pontoonpb.SequencerActivity
-	63,  // 31: pontoonpb.SequencerActivity.last:type_name -> pontoonpb.SequencerActivity.LastEntry
-	6,   // 32: pontoonpb.PlacementCall.compact:type_name -> pontoonpb.CompactCommand
-	10,  // 33: pontoonpb.PlacementCall.register_node:type_name -> pontoonpb.NodeRecord
-	9,   // 34: pontoonpb.PlacementCall.allocate_ranges:type_name -> pontoonpb.AllocateRanges
-	18,  // 35: pontoonpb.PlacementCall.put_setting:type_name -> pontoonpb.SettingRecord
-	65,  // 36: pontoonpb.PlacementCall.update_range:type_name -> pontoonpb.Descriptor
-	57,  // 37: pontoonpb.PlacementCall.query:type_name -> pontoonpb.BookQuery
-	28,  // 38: pontoonpb.PlacementCall.report:type_name -> pontoonpb.NodeReport
-	10,  // 39: pontoonpb.PlacementCall.add_node:type_name -> pontoonpb.NodeRecord
-	11,  // 40: pontoonpb.PlacementCall.set_node_state:type_name -> pontoonpb.SetNodeState
-	12,  // 41: pontoonpb.PlacementCall.put_job:type_name -> pontoonpb.JobRecord
-	13,  // 42: pontoonpb.PlacementCall.end_job:type_name -> pontoonpb.EndJob
-	40,  // 43: pontoonpb.PlacementCall.plan:type_name -> pontoonpb.PlanQuery
-	14,  // 44: pontoonpb.PlacementCall.put_hold:type_name -> pontoonpb.HoldRecord
-	15,  // 45: pontoonpb.PlacementCall.end_hold:type_name -> pontoonpb.EndHold
-	66,  // 46: pontoonpb.PlacementCall.auth:type_name -> pontoonpb.AuthCommand
-	16,  // 47: pontoonpb.PlacementCall.finish_upgrade:type_name -> pontoonpb.FinishUpgrade
-	70,  // 48: pontoonpb.PlacementCall.decide:type_name -> pontoonpb.DecideCall
-	7,   // 49: pontoonpb.PlacementCall.compact_tenant:type_name -> pontoonpb.TenantFloor
-	38,  // 50: pontoonpb.NodeReport.ranges:type_name -> pontoonpb.RangeReport
-	35,  // 51: pontoonpb.NodeReport.quotas:type_name -> pontoonpb.QuotaDemand
-	33,  // 52: pontoonpb.NodeReport.rates:type_name -> pontoonpb.Rates
-	34,  // 53: pontoonpb.NodeReport.snapshots:type_name -> pontoonpb.SnapshotProgress
-	32,  // 54: pontoonpb.NodeReport.links:type_name -> pontoonpb.LinkReport
-	31,  // 55: pontoonpb.NodeReport.failed:type_name -> pontoonpb.FailedReplica
-	30,  // 56: pontoonpb.NodeReport.disk:type_name -> pontoonpb.DiskReport
-	29,  // 57: pontoonpb.NodeReport.problems:type_name -> pontoonpb.NodeProblem
-	36,  // 58: pontoonpb.RangeReport.quotas:type_name -> pontoonpb.QuotaUse
-	39,  // 59: pontoonpb.RangeReport.division:type_name -> pontoonpb.Division
-	11,  // 60: pontoonpb.PlanQuery.suppose:type_name -> pontoonpb.SetNodeState
-	12,  // 61: pontoonpb.PlanQuery.suppose_job:type_name -> pontoonpb.JobRecord
-	41,  // 62: pontoonpb.PlanQuery.rules:type_name -> pontoonpb.RuleQuery
-	18,  // 63: pontoonpb.PlanQuery.suppose_settings:type_name -> pontoonpb.SettingRecord
-	18,  // 64: pontoonpb.RuleQuery.suppose:type_name -> pontoonpb.SettingRecord
-	43,  // 65: pontoonpb.RuleReport.rules:type_name -> pontoonpb.RuleStatus
-	51,  // 66: pontoonpb.RuleStatus.tolerance:type_name -> pontoonpb.FaultTolerance
-	42,  // 67: pontoonpb.PlanReply.rules:type_name -> pontoonpb.RuleReport
-	55,  // 68: pontoonpb.PlanReply.steps:type_name -> pontoonpb.PlanStep
-	55,  // 69: pontoonpb.PlanReply.refusals:type_name -> pontoonpb.PlanStep
-	12,  // 70: pontoonpb.PlanReply.jobs:type_name -> pontoonpb.JobRecord
-	56,  // 71: pontoonpb.PlanReply.nodes:type_name -> pontoonpb.NodeStanding
-	55,  // 72: pontoonpb.PlanReply.under_way:type_name -> pontoonpb.PlanStep
-	37,  // 73: pontoonpb.PlanReply.quotas:type_name -> pontoonpb.QuotaState
-	55,  // 74: pontoonpb.PlanReply.stuck:type_name -> pontoonpb.PlanStep
-	50,  // 75: pontoonpb.PlanReply.repairs:type_name -> pontoonpb.Repairs
-	51,  // 76: pontoonpb.PlanReply.fault_tolerance:type_name -> pontoonpb.FaultTolerance
-	51,  // 77: pontoonpb.PlanReply.fault_tolerance_after:type_name -> pontoonpb.FaultTolerance
-	54,  // 78: pontoonpb.PlanReply.rebalancing:type_name -> pontoonpb.Rebalancing
-	46,  // 79: pontoonpb.PlanReply.history:type_name -> pontoonpb.BalanceHistory
-	45,  // 80: pontoonpb.PlanReply.range_limit:type_name -> pontoonpb.RangeLimit
-	47,  // 81: pontoonpb.BalanceHistory.causes:type_name -> pontoonpb.CauseTotals
-	49,  // 82: pontoonpb.BalanceHistory.changes:type_name -> pontoonpb.PastChange
-	48,  // 83: pontoonpb.CauseTotals.hour:type_name -> pontoonpb.StepTotals
-	48,  // 84: pontoonpb.CauseTotals.day:type_name -> pontoonpb.StepTotals
-	53,  // 85: pontoonpb.FaultTolerance.domains:type_name -> pontoonpb.DomainTolerance
-	52,  // 86: pontoonpb.FaultTolerance.rules:type_name -> pontoonpb.RuleTolerance
-	51,  // 87: pontoonpb.RuleTolerance.tolerance:type_name -> pontoonpb.FaultTolerance
-	10,  // 88: pontoonpb.NodeStanding.node:type_name -> pontoonpb.NodeRecord
-	71,  // 89: pontoonpb.BookQuery.spans:type_name -> pontoonpb.KeySpan
-	10,  // 90: pontoonpb.PlacementReply.nodes:type_name -> pontoonpb.NodeRecord
-	65,  // 91: pontoonpb.PlacementReply.ranges:type_name -> pontoonpb.Descriptor
-	18,  // 92: pontoonpb.PlacementReply.settings:type_name -> pontoonpb.SettingRecord
-	44,  // 93: pontoonpb.PlacementReply.plan:type_name -> pontoonpb.PlanReply
-	12,  // 94: pontoonpb.PlacementReply.jobs:type_name -> pontoonpb.JobRecord
-	72,  // 95: pontoonpb.PlacementReply.auth:type_name -> pontoonpb.AuthDelta
-	73,  // 96: pontoonpb.PlacementReply.auth_error:type_name -> pontoonpb.Error
-	74,  // 97: pontoonpb.PlacementReply.auth_changes:type_name -> pontoonpb.AuthChange
-	37,  // 98: pontoonpb.PlacementReply.quotas:type_name -> pontoonpb.QuotaState
-	58,  // 99: pontoonpb.PlacementReply.listing:type_name -> pontoonpb.ReplicaListing
-	64,  // 100: pontoonpb.PlacementReply.divide:type_name -> pontoonpb.PlacementReply.DivideEntry
-	75,  // 101: pontoonpb.PlacementReply.decided:type_name -> pontoonpb.DecideReply
-	8,   // 102: pontoonpb.PlacementReply.floors:type_name -> pontoonpb.TenantFloors
-	103, // [103:103] is the sub-list for method output_type
-	103, // [103:103] is the sub-list for method input_type
-	103, // [103:103] is the sub-list for extension type_name
-	103, // [103:103] is the sub-list for extension extendee
-	0,   // [0:103] is the sub-list for field type_name
+	68,  // 23: pontoonpb.SettingRecord.tenant:type_name -> pontoonpb.AuthTenant
+	14,  // 24: pontoonpb.BookCounters.holds:type_name -> pontoonpb.HoldRecord
+	23,  // 25: pontoonpb.ExchangeRequest.registrations:type_name -> pontoonpb.Registration
+	22,  // 26: pontoonpb.ExchangeRequest.conditions:type_name -> pontoonpb.ExchangeCondition
+	69,  // 27: pontoonpb.ExchangeCondition.holders:type_name -> pontoonpb.LockHolder
+	1,   // 28: pontoonpb.ExchangeAnswer.refusal:type_name -> pontoonpb.ExchangeAnswer.Refusal
+	26,  // 29: pontoonpb.ExchangeAnswer.standings:type_name -> pontoonpb.Standing
+	70,  // 30: pontoonpb.ExchangeAnswer.unproven:type_name -> pontoonpb.SequencerAuthority
+	25,  // 31: pontoonpb.ExchangeAnswer.activity:type_name -> pontoonpb.SequencerActivity
+	63,  // 32: pontoonpb.SequencerActivity.last:type_name -> pontoonpb.SequencerActivity.LastEntry
+	6,   // 33: pontoonpb.PlacementCall.compact:type_name -> pontoonpb.CompactCommand
+	10,  // 34: pontoonpb.PlacementCall.register_node:type_name -> pontoonpb.NodeRecord
+	9,   // 35: pontoonpb.PlacementCall.allocate_ranges:type_name -> pontoonpb.AllocateRanges
+	18,  // 36: pontoonpb.PlacementCall.put_setting:type_name -> pontoonpb.SettingRecord
+	65,  // 37: pontoonpb.PlacementCall.update_range:type_name -> pontoonpb.Descriptor
+	57,  // 38: pontoonpb.PlacementCall.query:type_name -> pontoonpb.BookQuery
+	28,  // 39: pontoonpb.PlacementCall.report:type_name -> pontoonpb.NodeReport
+	10,  // 40: pontoonpb.PlacementCall.add_node:type_name -> pontoonpb.NodeRecord
+	11,  // 41: pontoonpb.PlacementCall.set_node_state:type_name -> pontoonpb.SetNodeState
+	12,  // 42: pontoonpb.PlacementCall.put_job:type_name -> pontoonpb.JobRecord
+	13,  // 43: pontoonpb.PlacementCall.end_job:type_name -> pontoonpb.EndJob
+	40,  // 44: pontoonpb.PlacementCall.plan:type_name -> pontoonpb.PlanQuery
+	14,  // 45: pontoonpb.PlacementCall.put_hold:type_name -> pontoonpb.HoldRecord
+	15,  // 46: pontoonpb.PlacementCall.end_hold:type_name -> pontoonpb.EndHold
+	66,  // 47: pontoonpb.PlacementCall.auth:type_name -> pontoonpb.AuthCommand
+	16,  // 48: pontoonpb.PlacementCall.finish_upgrade:type_name -> pontoonpb.FinishUpgrade
+	71,  // 49: pontoonpb.PlacementCall.decide:type_name -> pontoonpb.DecideCall
+	7,   // 50: pontoonpb.PlacementCall.compact_tenant:type_name -> pontoonpb.TenantFloor
+	38,  // 51: pontoonpb.NodeReport.ranges:type_name -> pontoonpb.RangeReport
+	35,  // 52: pontoonpb.NodeReport.quotas:type_name -> pontoonpb.QuotaDemand
+	33,  // 53: pontoonpb.NodeReport.rates:type_name -> pontoonpb.Rates
+	34,  // 54: pontoonpb.NodeReport.snapshots:type_name -> pontoonpb.SnapshotProgress
+	32,  // 55: pontoonpb.NodeReport.links:type_name -> pontoonpb.LinkReport
+	31,  // 56: pontoonpb.NodeReport.failed:type_name -> pontoonpb.FailedReplica
+	30,  // 57: pontoonpb.NodeReport.disk:type_name -> pontoonpb.DiskReport
+	29,  // 58: pontoonpb.NodeReport.problems:type_name -> pontoonpb.NodeProblem
+	36,  // 59: pontoonpb.RangeReport.quotas:type_name -> pontoonpb.QuotaUse
+	39,  // 60: pontoonpb.RangeReport.division:type_name -> pontoonpb.Division
+	11,  // 61: pontoonpb.PlanQuery.suppose:type_name -> pontoonpb.SetNodeState
+	12,  // 62: pontoonpb.PlanQuery.suppose_job:type_name -> pontoonpb.JobRecord
+	41,  // 63: pontoonpb.PlanQuery.rules:type_name -> pontoonpb.RuleQuery
+	18,  // 64: pontoonpb.PlanQuery.suppose_settings:type_name -> pontoonpb.SettingRecord
+	18,  // 65: pontoonpb.RuleQuery.suppose:type_name -> pontoonpb.SettingRecord
+	43,  // 66: pontoonpb.RuleReport.rules:type_name -> pontoonpb.RuleStatus
+	51,  // 67: pontoonpb.RuleStatus.tolerance:type_name -> pontoonpb.FaultTolerance
+	42,  // 68: pontoonpb.PlanReply.rules:type_name -> pontoonpb.RuleReport
+	55,  // 69: pontoonpb.PlanReply.steps:type_name -> pontoonpb.PlanStep
+	55,  // 70: pontoonpb.PlanReply.refusals:type_name -> pontoonpb.PlanStep
+	12,  // 71: pontoonpb.PlanReply.jobs:type_name -> pontoonpb.JobRecord
+	56,  // 72: pontoonpb.PlanReply.nodes:type_name -> pontoonpb.NodeStanding
+	55,  // 73: pontoonpb.PlanReply.under_way:type_name -> pontoonpb.PlanStep
+	37,  // 74: pontoonpb.PlanReply.quotas:type_name -> pontoonpb.QuotaState
+	55,  // 75: pontoonpb.PlanReply.stuck:type_name -> pontoonpb.PlanStep
+	50,  // 76: pontoonpb.PlanReply.repairs:type_name -> pontoonpb.Repairs
+	51,  // 77: pontoonpb.PlanReply.fault_tolerance:type_name -> pontoonpb.FaultTolerance
+	51,  // 78: pontoonpb.PlanReply.fault_tolerance_after:type_name -> pontoonpb.FaultTolerance
+	54,  // 79: pontoonpb.PlanReply.rebalancing:type_name -> pontoonpb.Rebalancing
+	46,  // 80: pontoonpb.PlanReply.history:type_name -> pontoonpb.BalanceHistory
+	45,  // 81: pontoonpb.PlanReply.range_limit:type_name -> pontoonpb.RangeLimit
+	47,  // 82: pontoonpb.BalanceHistory.causes:type_name -> pontoonpb.CauseTotals
+	49,  // 83: pontoonpb.BalanceHistory.changes:type_name -> pontoonpb.PastChange
+	48,  // 84: pontoonpb.CauseTotals.hour:type_name -> pontoonpb.StepTotals
+	48,  // 85: pontoonpb.CauseTotals.day:type_name -> pontoonpb.StepTotals
+	53,  // 86: pontoonpb.FaultTolerance.domains:type_name -> pontoonpb.DomainTolerance
+	52,  // 87: pontoonpb.FaultTolerance.rules:type_name -> pontoonpb.RuleTolerance
+	51,  // 88: pontoonpb.RuleTolerance.tolerance:type_name -> pontoonpb.FaultTolerance
+	10,  // 89: pontoonpb.NodeStanding.node:type_name -> pontoonpb.NodeRecord
+	72,  // 90: pontoonpb.BookQuery.spans:type_name -> pontoonpb.KeySpan
+	10,  // 91: pontoonpb.PlacementReply.nodes:type_name -> pontoonpb.NodeRecord
+	65,  // 92: pontoonpb.PlacementReply.ranges:type_name -> pontoonpb.Descriptor
+	18,  // 93: pontoonpb.PlacementReply.settings:type_name -> pontoonpb.SettingRecord
+	44,  // 94: pontoonpb.PlacementReply.plan:type_name -> pontoonpb.PlanReply
+	12,  // 95: pontoonpb.PlacementReply.jobs:type_name -> pontoonpb.JobRecord
+	73,  // 96: pontoonpb.PlacementReply.auth:type_name -> pontoonpb.AuthDelta
+	74,  // 97: pontoonpb.PlacementReply.auth_error:type_name -> pontoonpb.Error
+	75,  // 98: pontoonpb.PlacementReply.auth_changes:type_name -> pontoonpb.AuthChange
+	37,  // 99: pontoonpb.PlacementReply.quotas:type_name -> pontoonpb.QuotaState
+	58,  // 100: pontoonpb.PlacementReply.listing:type_name -> pontoonpb.ReplicaListing
+	64,  // 101: pontoonpb.PlacementReply.divide:type_name -> pontoonpb.PlacementReply.DivideEntry
+	76,  // 102: pontoonpb.PlacementReply.decided:type_name -> pontoonpb.DecideReply
+	8,   // 103: pontoonpb.PlacementReply.floors:type_name -> pontoonpb.TenantFloors
+	104, // [104:104] is the sub-list for method output_type
+	104, // [104:104] is the sub-list for method input_type
+	104, // [104:104] is the sub-list for extension type_name
+	104, // [104:104] is the sub-list for extension extendee
+	0,   // [0:104] is the sub-list for field type_name
 }
 
 func init() { file_placement_proto_init() }

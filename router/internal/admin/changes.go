@@ -10,6 +10,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
 	"github.com/pontoon-kv/pontoon/internal/optional"
+	"github.com/pontoon-kv/pontoon/internal/quota"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/proto/wire"
@@ -318,6 +319,9 @@ func (s *Service) Settings(ctx context.Context, r *pontoonpb.SettingsRequest) (*
 func (s *Service) SettingPut(ctx context.Context, r *pontoonpb.SettingRecord) (*pontoonpb.Recorded, error) {
 	user := s.deps.Guard.User(ctx)
 	return askPlacement(ctx, s, func(ctx context.Context, p PlacementAdmin) (*pontoonpb.Recorded, error) {
+		if r.Tenant != nil {
+			return &pontoonpb.Recorded{}, s.putTenantQuota(ctx, r)
+		}
 		if r.FencingToken != 0 {
 			return &pontoonpb.Recorded{}, s.putWithToken(ctx, r)
 		}
@@ -327,6 +331,13 @@ func (s *Service) SettingPut(ctx context.Context, r *pontoonpb.SettingRecord) (*
 		}
 		return &pontoonpb.Recorded{}, err
 	})
+}
+
+func (s *Service) putTenantQuota(ctx context.Context, r *pontoonpb.SettingRecord) error {
+	if s.deps.Tenants == nil || !quota.IsSetting(r.Name) || r.FencingToken != 0 {
+		return status.Errorf(codes.InvalidArgument, "pontoon: invalid setting %q: with a tenant, expected a quota and no fencing token", r.Name)
+	}
+	return s.deps.Tenants.Placement.PutQuota(ctx, r.Tenant, r.Name, r.Value) // the placement leader checks the value
 }
 
 func (s *Service) putWithToken(ctx context.Context, r *pontoonpb.SettingRecord) error {

@@ -12,6 +12,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/quota"
 	"github.com/pontoon-kv/pontoon/internal/sys/cpu"
 	"github.com/pontoon-kv/pontoon/internal/tasks"
+	"github.com/pontoon-kv/pontoon/internal/tenancy"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/rangegroup"
@@ -60,6 +61,7 @@ type Deps struct {
 
 	Placement PlacementAdmin       // nil: there is no placement
 	Tokens    gate.TokenStore      // nil: no setting takes a fencing token
+	Tenants   *tenancy.Node        // nil: there are none
 	Watch     *watch.Hub           // nil: there are no watchers
 	Audit     *audit.Log           // nil: nothing is recorded
 	Memory    *budget.Broker       // nil: memory has no limit

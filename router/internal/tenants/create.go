@@ -195,7 +195,7 @@ func (s *Service) addLimits(
 	}
 	return s.ask(ctx, func(ctx context.Context) error {
 		for _, name := range changed {
-			if err := s.deps.Placement.PutSetting(ctx, name, stored[name]); err != nil {
+			if err := s.deps.Placement.PutQuota(ctx, resp.Tenant, name, stored[name]); err != nil {
 				return err
 			}
 		}

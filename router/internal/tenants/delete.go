@@ -154,9 +154,22 @@ func (s *Service) remove(ctx context.Context, c *auth.Copy, resp *pontoonpb.Tena
 		return status.Errorf(cause.Code(), "pontoon: tenant %s is locked out, but its deletion is incomplete: %s",
 			tenancy.Label(t), strings.TrimPrefix(cause.Message(), "pontoon: "))
 	}
+	return s.removeRecord(ctx, t)
+}
+
+// removeRecord reads the tenant and its settings again, because it may have gained users and quotas until the lockout.
+func (s *Service) removeRecord(ctx context.Context, t *pontoonpb.AuthTenant) error {
+	c, err := s.deps.Users(ctx)
+	if err != nil {
+		return err
+	}
+	closed := c.Tenant(t.Prefix)
+	if !tenancy.Same(closed, t) {
+		return tenancy.ErrGone
+	}
 	stored, err := s.settings(ctx)
 	if err == nil {
-		_, err = s.deps.Change(ctx, &pontoonpb.AuthCommand{Method: "TenantRemove", Settings: removalsOf(c, t, stored)}, t)
+		_, err = s.deps.Change(ctx, &pontoonpb.AuthCommand{Method: "TenantRemove", Settings: removalsOf(c, closed, stored)}, t)
 	}
 	return err
 }

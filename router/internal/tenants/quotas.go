@@ -32,10 +32,7 @@ func (s quotaStates) of(q quota.Quota) (*pontoonpb.QuotaState, quota.Limits) {
 
 // limitsOf returns a tenant's limits. value returns a quota's setting.
 func limitsOf(prefix []byte, users []string, value func(setting string) []byte) *pontoonpb.TenantLimits {
-	quotas := []quota.Quota{{Prefix: string(prefix)}}
-	for _, user := range users {
-		quotas = append(quotas, quota.Quota{User: user})
-	}
+	quotas := tenancy.Quotas(prefix, users)
 	for i, q := range quotas {
 		quotas[i], _, _ = quota.Parse(q.Setting(), value(q.Setting()))
 	}

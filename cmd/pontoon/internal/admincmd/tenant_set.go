@@ -77,10 +77,7 @@ func changeTenantQuotas(ctx context.Context, a *cli.Conn, name string, dryRun bo
 	if err != nil {
 		return nil, err
 	}
-	quotas := []quota.Quota{{Prefix: string(s.Tenant.Prefix)}}
-	for _, user := range s.Users {
-		quotas = append(quotas, quota.Quota{User: user})
-	}
+	quotas := tenancy.Quotas(s.Tenant.Prefix, s.Users)
 	if probe := (quota.Quota{User: "any"}); len(s.Users) == 0 {
 		if edit(&probe); probe.Limits != (quota.Limits{}) {
 			return nil, fmt.Errorf("tenant %s has no user to limit: add one with pontoon tenant namespace set", s.Label)
@@ -115,11 +112,14 @@ func changeTenantQuotas(ctx context.Context, a *cli.Conn, name string, dryRun bo
 
 func putTenantQuotas(ctx context.Context, a *cli.Conn, s *pontoonpb.TenantStatus, changes []*pontoonpb.SettingRecord) error {
 	for _, change := range changes {
-		if _, err := a.SettingPut(ctx, change); err != nil {
+		change.Tenant = s.Tenant
+		if _, err := a.SettingPut(ctx, change); errors.Is(err, tenancy.ErrGone) {
+			return err
+		} else if err != nil {
 			return fmt.Errorf("failed to change all limits of tenant %s: %s; run the command again", s.Label, cli.Plain(err))
 		}
 	}
-	// A deletion may have removed the tenant's quotas before these were stored, and a successor would inherit them.
+	// Until an upgrade is finished, the cluster stores the quotas of a deleted tenant too, and a successor would inherit them.
 	now, err := lookup.One(ctx, a.GRPC, string(s.Tenant.Prefix))
 	if status.Code(err) == codes.NotFound || err == nil && !tenancy.Same(now.Tenant, s.Tenant) {
 		return fmt.Errorf("tenant %s was deleted meanwhile: check pontoon quota list for limits that are left over", s.Label)

@@ -597,6 +597,7 @@ export interface SettingRecord {
   name: string
   value?: string
   fencing_token?: string
+  tenant?: AuthTenant
 }
 
 export interface SettingsResponse {
