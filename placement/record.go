@@ -71,11 +71,11 @@ func (s *reports) sentLocked(step balancer.Step) steplog.Done {
 
 // recordLocked counts a step that has succeeded. reports.mu must be held.
 func (s *Service) recordLocked(now time.Time, d steplog.Done) {
-	s.stepCounts.Add(d)
 	if v := &s.reports.seen; v.steps != nil {
-		v.steps.Add(now, d)
+		d.Scheduler = v.steps.Add(now, d)
 		v.stepsUnsaved = true
 	}
+	s.stepCounts.Add(d)
 }
 
 // save writes the events and the record of steps to the catalog if they have changed. Unless it is urgent, it waits for
@@ -137,7 +137,7 @@ func (s *Service) addHistory(q *pontoonpb.PlanQuery, state *overview.State, out 
 	if status.State == steplog.AtRest && len(out.Steps)+len(out.UnderWay) > 0 { // the reply is newer than the last plan
 		status = steplog.Moving
 	}
-	out.History = steps.Summary(now, state.Cluster, status)
+	out.History = steps.Summary(now, state.Cluster, status, q.GetHistorySinceUnixMs())
 }
 
 func (s *reports) cloneSteps() *steplog.Log {

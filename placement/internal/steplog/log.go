@@ -84,9 +84,27 @@ func (d *Done) totals() Totals {
 	return Totals{Steps: 1}
 }
 
-// Add records a step.
-func (l *Log) Add(now time.Time, d Done) {
-	l.RestSince = 0
+// causeOf returns the cause of a step. One that completes a move has the cause of that move's copy.
+func (l *Log) causeOf(d Done) string {
+	if d.Scheduler != balancer.Finish {
+		return d.Scheduler
+	}
+	for _, c := range slices.Backward(l.Changes) {
+		if c.Range != d.Range || c.Kind != kindCopy {
+			continue
+		}
+		// A transfer does not say which copy it serves, so it counts with the latest.
+		if d.Kind == balancer.TransferLeader || d.Kind == balancer.Promote && c.To == d.Node ||
+			d.Kind == balancer.RemoveReplica && c.To == d.Remove {
+			return c.Cause
+		}
+	}
+	return d.Scheduler
+}
+
+// Add records a step, and returns the cause under which it counts.
+func (l *Log) Add(now time.Time, d Done) (cause string) {
+	l.RestSince, d.Scheduler = 0, l.causeOf(d)
 	l.Hour.add(hour, now, d.Scheduler, d.totals())
 	l.Day.add(day, now, d.Scheduler, d.totals())
 	c := change{Range: d.Range, Cause: d.Scheduler, Reason: storable(d.Reason)}
@@ -118,6 +136,7 @@ func (l *Log) Add(now time.Time, d Done) {
 	if l.Changes = append(l.Changes, c); len(l.Changes) >= 2*changesMax {
 		l.trim()
 	}
+	return d.Scheduler
 }
 
 // takeCopy removes and returns the unfinished copy of a range to a node.

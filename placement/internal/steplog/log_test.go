@@ -37,7 +37,7 @@ func TestExplain(t *testing.T) {
 	}{
 		{steps{add}, 7, []string{"began a copy to c, 2.0 MiB (hot: a is busy)"}},
 		{steps{add, finish(balancer.TransferLeader, 3, 0), finish(balancer.TransferLeader, 2, 0), finish(balancer.Promote, 3, 1)}, 7,
-			[]string{"moved from a to c, 2.0 MiB (hot: a is busy)", "transferred leadership from a to b (finish: it is time)"}},
+			[]string{"moved from a to c, 2.0 MiB (hot: a is busy)", "transferred leadership from a to b (hot: it is time)"}},
 		{steps{add, finish(balancer.Promote, 3, 0), finish(balancer.RemoveReplica, 0, 3)}, 7,
 			[]string{"removed the replica on c (finish: it is time)", "added a replica on c, 2.0 MiB (hot: a is busy)"}},
 		{steps{add, finish(balancer.RemoveReplica, 0, 3)}, 7,
@@ -85,7 +85,7 @@ func TestTotalsAndBounds(t *testing.T) {
 		for i := range 20_000 {
 			now = now.Add(time.Duration(r.Int64N(int64(18 * time.Second))))
 			all, times = append(all, randomStep(r, ranges)), append(times, now)
-			if l.Add(now, all[i]); len(l.Changes) >= 2*changesMax {
+			if all[i].Scheduler = l.Add(now, all[i]); len(l.Changes) >= 2*changesMax {
 				t.Fatalf("seed %d: %d changes in memory", seed, len(l.Changes))
 			}
 			if i%5000 != 4999 {
@@ -118,12 +118,40 @@ func TestTotalsAndBounds(t *testing.T) {
 	}
 }
 
+func TestMoveCountsUnderItsCause(t *testing.T) {
+	l := Decode(nil, start)
+	for _, s := range []balancer.Step{
+		{Kind: balancer.AddLearner, Range: 7, Node: 3, Scheduler: balancer.Decommission},
+		{Kind: balancer.TransferLeader, Range: 7, Node: 2, Scheduler: balancer.Finish},
+		{Kind: balancer.Promote, Range: 8, Node: 3, Remove: 1, Scheduler: balancer.Finish}, // its copy is not recorded
+		{Kind: balancer.Promote, Range: 7, Node: 3, Remove: 1, Scheduler: balancer.Finish},
+	} {
+		l.Add(start, Done{Step: s})
+	}
+	want := map[string]Totals{balancer.Decommission: {Steps: 3, Copies: 1}, balancer.Finish: {Steps: 1}}
+	if got := l.Day.sum(day, start); !reflect.DeepEqual(got, want) {
+		t.Errorf("got %v, want %v", got, want)
+	}
+}
+
+func TestChangesSince(t *testing.T) {
+	l := Decode(nil, start)
+	for i := range 3 * changesShown {
+		l.Add(time.UnixMilli(int64(i)), Done{Step: balancer.Step{Kind: balancer.Split, Range: ids.RangeID(i)}})
+	}
+	for since, want := range map[int64]int{0: changesShown, changesShown: 2 * changesShown, 3 * changesShown: 0} {
+		if got := len(l.Summary(start, threeNodes(), Moving, since).Changes); got != want {
+			t.Errorf("since %d: got %d changes, want %d", since, got, want)
+		}
+	}
+}
+
 func TestWrongClock(t *testing.T) {
 	r, l := rand.New(rand.NewPCG(1, 0)), Decode(nil, start)
 	l.Add(start, randomStep(r, 10))
 	l.Add(start.AddDate(1, 0, 0), randomStep(r, 10))
 	l = Decode(l.Encode(time.Time{}), start)
-	if causes := l.Summary(start, threeNodes(), Moving).Causes; len(causes) != 1 || causes[0].Day.Steps != 1 {
+	if causes := l.Summary(start, threeNodes(), Moving, 0).Causes; len(causes) != 1 || causes[0].Day.Steps != 1 {
 		t.Errorf("got %v, want only the step with the right time", causes)
 	}
 	for range 5000 {
@@ -140,7 +168,7 @@ func TestTransfersDoNotDisplaceMoves(t *testing.T) {
 	for id := range ids.RangeID(5 * changesMax) {
 		l.Add(start, Done{Step: balancer.Step{Kind: balancer.TransferLeader, Range: id, Node: 2}})
 	}
-	if got := Decode(l.Encode(start), start).Summary(start, threeNodes(), Moving).Changes; len(got) != 1 || got[0].Kind != "copy" {
+	if got := Decode(l.Encode(start), start).Summary(start, threeNodes(), Moving, 0).Changes; len(got) != 1 || got[0].Kind != "copy" {
 		t.Errorf("got %v, want the copy", got)
 	}
 }
@@ -198,7 +226,7 @@ func TestStatus(t *testing.T) {
 // TestStepEndsRest: a step between two plans must not be hidden by the rest that both of them see.
 func TestStepEndsRest(t *testing.T) {
 	l, later := Decode(nil, start), start.Add(time.Minute)
-	summary := func() *pontoonpb.BalanceHistory { return l.Summary(later, threeNodes(), Status{State: AtRest}) }
+	summary := func() *pontoonpb.BalanceHistory { return l.Summary(later, threeNodes(), Status{State: AtRest}, 0) }
 	if !l.SetRest(start, true) || l.SetRest(later, true) || summary().RestSinceUnixMs != start.UnixMilli() {
 		t.Errorf("a lasting rest: %v", summary())
 	}

@@ -26,13 +26,13 @@ func (l *Log) Manual(before, after []balancer.Range, failed map[ids.RangeID]bool
 		if was.Desc == is.Desc || is.Desc.ID == ids.PlacementRange || resizing(was) || resizing(is) || failed[is.Desc.ID] {
 			continue
 		}
-		step := balancer.Step{Range: is.Desc.ID, Scheduler: Operator, Reason: "requested outside the plan"}
+		step := balancer.Step{Range: is.Desc.ID, Scheduler: Operator}
 		if created := l.unrecorded(kindSplit, after, was.Desc.Span); len(created) > 0 {
-			step.Kind = balancer.Split
+			step.Kind, step.Reason = balancer.Split, "requested with range split or presplit"
 			found = append(found, Done{Step: step, Created: created})
 		}
 		for _, absorbed := range l.unrecorded(kindMerge, before, is.Desc.Span) {
-			step.Kind, step.Other = balancer.Merge, absorbed
+			step.Kind, step.Other, step.Reason = balancer.Merge, absorbed, "requested with range merge"
 			found = append(found, Done{Step: step})
 		}
 	}

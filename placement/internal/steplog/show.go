@@ -14,11 +14,12 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 
-// changesShown limits the changes in a summary.
+// changesShown limits the changes in a summary without a start time.
 const changesShown = 100
 
-// Summary returns the totals and the most recent changes. The cluster supplies the names of nodes.
-func (l *Log) Summary(now time.Time, c *balancer.Cluster, status Status) *pontoonpb.BalanceHistory {
+// Summary returns the totals and the most recent changes, or all changes since a time in Unix milliseconds unless that is 0.
+// The cluster supplies the names of nodes.
+func (l *Log) Summary(now time.Time, c *balancer.Cluster, status Status, since int64) *pontoonpb.BalanceHistory {
 	if status.State == AtRest && l.RestSince == 0 {
 		status = Status{Unknown, "no step is left, but the next plan has yet to confirm that"}
 	}
@@ -41,7 +42,7 @@ func (l *Log) Summary(now time.Time, c *balancer.Cluster, status Status) *pontoo
 		return cmp.Or(cmp.Compare(b.Day.Bytes, a.Day.Bytes), cmp.Compare(b.Day.Steps, a.Day.Steps), cmp.Compare(a.Cause, b.Cause))
 	})
 	for _, past := range slices.Backward(l.Changes) {
-		if past.Kind != kindTransfer && len(out.Changes) < changesShown {
+		if past.Kind != kindTransfer && past.At >= since && (since != 0 || len(out.Changes) < changesShown) {
 			out.Changes = append(out.Changes, past.toProto(c))
 		}
 	}

@@ -22,11 +22,11 @@ func (t Totals) plus(o Totals) Totals {
 
 // meanings says what the steps of each cause are for.
 var meanings = map[string]string{
-	balancer.Finish:       "completes moves that the other causes began",
+	balancer.Finish:       "completes moves whose cause was not recorded",
 	balancer.Repair:       "adds missing replicas, or frees disk space",
 	balancer.Drain:        "moves leaders off draining or unfit nodes",
 	balancer.Decommission: "moves replicas off decommissioning nodes",
-	balancer.SplitRanges:  "splits large or hot ranges",
+	balancer.SplitRanges:  "splits ranges for size, load or placement rules",
 	balancer.Spread:       "follows failure domains and placement rules",
 	balancer.Replicas:     "evens out replicas and bytes across nodes",
 	balancer.Hot:          "moves load off busy nodes",

@@ -33,25 +33,42 @@ small ones, and balances load across nodes. Each task has its own scheduler, whi
 }
 
 func newBalancePlanCommand() *cobra.Command {
-	var o cli.ViewOptions
+	var (
+		o     cli.ViewOptions
+		since string
+	)
 	cmd := &cobra.Command{
 		Use:   "plan",
 		Short: "Show what moved and why, what is planned, and whether rebalancing is over",
 		Long: `Show whether the cluster is at rest, and the rebalancing steps that are in progress, planned or blocked. Then show
 the steps and the bytes copied in the last hour and day by cause, and the most recent moves, splits and merges.
-For the changes of one range, use pontoon range explain.`,
+The cluster records up to 1,000 changes, and eight per range. For those of one range, use pontoon range explain.`,
 		Example: "  pontoon balance plan --watch\n" +
-			"  pontoon balance plan -o wide     # more past changes, and all reasons",
+			"  pontoon balance plan --since 00:00   # what moved today\n" +
+			"  pontoon balance plan -o wide         # more past changes, and all reasons",
 		Args:              cli.NoArgs,
 		ValidArgsFunction: cli.NoFile,
 		RunE: func(cmd *cobra.Command, _ []string) error {
+			q := &pontoonpb.PlanQuery{History: true}
+			if since != "" {
+				t, err := cli.ParseMoment(since, time.Now())
+				if err != nil {
+					return &cli.UsageError{Err: fmt.Errorf("--since: %w", err)}
+				}
+				q.HistorySinceUnixMs = t.UnixMilli()
+			}
 			return o.Show(cmd, func(ctx context.Context, a *cli.Conn) (cli.Answer, error) {
-				p, err := a.QueryPlan(ctx, &pontoonpb.PlanQuery{History: true})
-				return newPlanView(a, p), err
+				p, err := a.QueryPlan(ctx, q)
+				v := newPlanView(a, p)
+				if v.History != nil {
+					v.History.since = q.HistorySinceUnixMs
+				}
+				return v, err
 			})
 		},
 	}
 	o.Register(cmd)
+	cmd.Flags().StringVar(&since, "since", "", "list all recorded changes since a duration ago (1h30m, 2d) or a time (21:30, 2026-12-18)")
 	return cmd
 }
 

@@ -22,6 +22,8 @@ type historyView struct {
 	LastDay       stepTotalsView   `json:"lastDay"`
 	Causes        []causeView      `json:"causes"`
 	Changes       []pastChangeView `json:"changes"` // newest first
+
+	since int64 // the value of --since in Unix milliseconds, or 0
 }
 
 type causeView struct {
@@ -137,18 +139,24 @@ func (v *historyView) print(w io.Writer, wide bool) error {
 			return err
 		}
 	}
-	if len(v.Changes) == 0 {
+	if len(v.Changes) == 0 && v.since == 0 {
 		return head.err
 	}
 	return v.printChanges(w, wide)
 }
 
 func (v *historyView) printChanges(w io.Writer, wide bool) error {
-	shown := v.Changes
-	if !wide {
+	shown, title := v.Changes, "Recent changes"
+	if v.since != 0 {
+		title = "Changes since " + time.UnixMilli(v.since).UTC().Format(cli.TimeLayout)
+	} else if !wide {
 		shown = shown[:min(changesShown, len(shown))]
 	}
-	fmt.Fprintln(w, "\nRecent changes:")
+	if len(shown) == 0 {
+		_, err := fmt.Fprintf(w, "\n%s: none\n", title)
+		return err
+	}
+	fmt.Fprintf(w, "\n%s:\n", title)
 	t := term.NewTable(w, wide, []string{"TIME", "RANGE", "CHANGE", "WHY"})
 	for _, c := range shown {
 		text := c.Text

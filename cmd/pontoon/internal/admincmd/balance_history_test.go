@@ -1,6 +1,7 @@
 package admincmd
 
 import (
+	"slices"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -19,9 +20,9 @@ func fakeHistory(q *pontoonpb.PlanQuery) *pontoonpb.BalanceHistory {
 				Cause: "replicas", Meaning: "evens out replicas and bytes across nodes",
 				Hour: &pontoonpb.StepTotals{Steps: 1, Copies: 1, Bytes: 3 << 20}, Day: &pontoonpb.StepTotals{Steps: 12, Copies: 12, Bytes: 40 << 20},
 			},
-			{Cause: "split", Meaning: "splits large or hot ranges", Day: &pontoonpb.StepTotals{Steps: 1}},
+			{Cause: "split", Meaning: "splits ranges for size, load or placement rules", Day: &pontoonpb.StepTotals{Steps: 1}},
 		},
-		Changes: []*pontoonpb.PastChange{
+		Changes: slices.DeleteFunc([]*pontoonpb.PastChange{
 			{
 				TimeUnixMs: at.UnixMilli(), Kind: "move", RangeId: 4, From: 11, To: 13, Bytes: 3 << 20,
 				Cause: "replicas", Reason: "evens out replicas by disk size", Text: "moved from n2 to n4",
@@ -30,6 +31,6 @@ func fakeHistory(q *pontoonpb.PlanQuery) *pontoonpb.BalanceHistory {
 				TimeUnixMs: at.Add(-2 * time.Hour).UnixMilli(), Kind: "split", RangeId: 3, Others: []uint64{4},
 				Cause: "split", Reason: "the range is too large", Text: "split off range 4",
 			},
-		},
+		}, func(c *pontoonpb.PastChange) bool { return c.TimeUnixMs < q.HistorySinceUnixMs }),
 	}
 }
