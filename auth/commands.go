@@ -118,7 +118,7 @@ func (s *State) disable(*pb.AuthDisableRequest) (*edit, error) {
 	if !s.Enabled() {
 		return nil, nil
 	}
-	if u := s.firstNamespaced(func(*pontoonpb.AuthUser) bool { return true }); u != nil {
+	if u := s.firstNamespaced(func(u *pontoonpb.AuthUser) bool { return s.Tenant(u.Namespace).GetName() == "" }); u != nil {
 		return nil, status.Errorf(codes.FailedPrecondition, "pontoon: cannot disable authentication while user %q has a "+
 			"namespace: see `pontoon tenant namespace list`, and remove each with `pontoon tenant namespace remove`", cut(u.GetName(), textMax))
 	}

@@ -87,7 +87,9 @@ func TestSuggestions(t *testing.T) {
 		"node ls": "node list", "range ls": "range list", "range lst": "range list", "range describe 3": "range show",
 		"range transfer 3": "range transfer-leader", "balance status": "balance plan", "job rm 1": "job cancel",
 		"tenant export blue": "snapshot save --tenant", "tenant rm blue": "tenant delete", "top range": "top ranges",
-		"tenant namespace ls": "tenant namespace list", "cluster bundle": "debug bundle",
+		"tenant namespace ls": "tenant namespace list", "cluster bundle": "debug bundle", "top pods": "top clients",
+		"node remove --help": "node decommission", "help node remove": "node decommission", "help status": "cluster status",
+		"top keys -h": "top prefixes", "status --help": "cluster status",
 	} {
 		var out strings.Builder
 		code := run(strings.Fields(typed), strings.NewReader(""), &out, &out)

@@ -1,9 +1,14 @@
 package main
 
 import (
+	"errors"
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/pontoon-kv/pontoon/internal/tenancy"
+	"github.com/pontoon-kv/pontoon/internal/tenancy/lookup"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 
 func TestTenantSet(t *testing.T) {
@@ -29,6 +34,40 @@ func TestTenantSet(t *testing.T) {
 		h.run(2, "tenant set blue", "specify a limit")
 		h.run(1, "tenant set bleu --keys 1", "not found")
 		h.as("green").run(1, "tenant set green --keys 1", "permission denied")
+	})
+}
+
+// TestDelayedQuotaMissesSuccessor sends a change of a tenant's quota after its deletion, and again after its name is reused.
+func TestDelayedQuotaMissesSuccessor(t *testing.T) {
+	t.Parallel()
+	withTenantHost(t, "blue", func(h tenantHost) {
+		first, err := lookup.One(t.Context(), h.cli.ActiveConnection(), "blue")
+		h.must(first, err)
+		put := func(name string) error {
+			set := &pontoonpb.SettingRecord{Name: name, Value: []byte(`{"writes":5}`), Tenant: first.Tenant}
+			_, err := pontoonpb.NewAdminClient(h.cli.ActiveConnection()).SettingPut(t.Context(), set)
+			return err
+		}
+		h.must(nil, put("quota/user/blue"))
+		if err := put("balance"); err == nil || !strings.Contains(err.Error(), "expected a quota") {
+			t.Errorf("another setting with a tenant: %v", err)
+		}
+		for _, step := range []func(string){h.delete, h.create} {
+			step("blue")
+			if err := put("quota/user/blue"); !errors.Is(err, tenancy.ErrGone) {
+				t.Errorf("got %v, want %v", err, tenancy.ErrGone)
+			}
+			h.run(0, "quota list -o json", `"quotas": \[\]`)
+		}
+	})
+}
+
+func TestAuthDisableNamesTenant(t *testing.T) {
+	t.Parallel()
+	withTenantHost(t, "blue", func(h tenantHost) {
+		if _, err := h.cli.AuthDisable(t.Context()); err == nil || !strings.Contains(err.Error(), "while tenant blue exists") {
+			t.Errorf("got %v, want an error that names the tenant", err)
+		}
 	})
 }
 
@@ -83,6 +122,7 @@ func TestTenantInPlaceOfPrefix(t *testing.T) {
 			h.run(2, command("3")+"--tenant=", "invalid --tenant")
 			h.run(2, command("3")+tc.flag+"/a/ --tenant blue", "--tenant")
 		}
+		h.run(0, "quota set /blue --keys 5", `(?s)begin with "/blue", .* pontoon tenant set blue\n.* pontoon quota remove /blue\n`)
 		h.run(0, "quota set blues --keys 5", `^blues is limited`)
 		h.run(0, "quota set /blue/ --keys 5", `^/blue/ is limited`)
 

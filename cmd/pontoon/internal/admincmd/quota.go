@@ -86,7 +86,9 @@ removes a limit.`,
 				return err
 			}
 			return o.WithConn(cmd.Context(), func(ctx context.Context, a *cli.Conn) error {
-				a.WarnOfTenantName(ctx, cmd.ErrOrStderr(), q.Prefix, "pontoon tenant set")
+				if a.WarnOfTenantName(ctx, cmd.ErrOrStderr(), q.Prefix, "pontoon tenant set") && !dryRun {
+					fmt.Fprintf(cmd.ErrOrStderr(), "To remove this quota again, run pontoon quota remove %s\n", args[0])
+				}
 				all, err := getQuotas(ctx, a)
 				if err != nil {
 					return err

@@ -21,8 +21,10 @@ import (
 func newTenantListCommand() *cobra.Command {
 	var o cli.ViewOptions
 	cmd := &cobra.Command{
-		Use:               "list",
-		Short:             "List tenants and their usage",
+		Use:   "list",
+		Short: "List tenants and their usage",
+		Long: `List tenants, with their usage and their limits. FLOOR is the oldest revision that a tenant can read or watch
+from: earlier ones have been compacted, or precede the tenant.`,
 		Example:           "  pontoon tenant list --watch",
 		Args:              cli.NoArgs,
 		ValidArgsFunction: cli.NoFile,

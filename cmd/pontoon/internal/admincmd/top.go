@@ -58,9 +58,19 @@ With a subcommand, or if the output is not a terminal, top prints once and exits
 	cmd.Flags().StringVar(&by, "by", topViews[0].name, "initial view: "+strings.Join(topNames(), ", "))
 	cmd.Flags().DurationVar(&every, "every", cli.WatchEvery, "refresh interval")
 	cli.Complete(cmd, "by", topNames()...)
+	clients := newTopViewCommand("clients", "List the clients with the most watch events and unread responses")
+	clients.Long = clients.Short + `.
+
+  CLIENT     the address of its connection
+  WATCHERS   the number of its watchers
+  EVENTS/S   the watch events that it receives per second
+  LAG        how far its slowest watcher is behind
+  LISTS      the memory reserved for its lists in progress
+  UNREAD     the size of the responses that it has not read yet
+  FOR        how long it has not been reading them`
 	cmd.AddCommand(newTopRangesCommand(), newTopPrefixesCommand(), newWatchersCommand(),
 		newTopViewCommand("nodes", "List the nodes with the most requests per second"),
-		newTopViewCommand("clients", "List the clients with the most watch events and unread responses"),
+		clients,
 		newTopViewCommand("users", "List the users and tenants that cause the most load"))
 	return cmd
 }

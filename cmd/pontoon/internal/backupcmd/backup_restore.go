@@ -46,19 +46,19 @@ type restoreOptions struct {
 func newBackupRestoreCommand() *cobra.Command {
 	o := &restoreOptions{}
 	cmd := &cobra.Command{
-		Use:   "restore LOCATION (--prefix PREFIX | --tenant NAME | --output FILE)",
+		Use:   "restore LOCATION (--prefix PREFIX | --tenant NAME | --out FILE)",
 		Short: "Restore keys to a point in time, or export a backup as a snapshot file",
 		Long: `With only --prefix or --tenant, restore those keys in the running cluster. The command shows the changes and
 asks for confirmation. It skips keys that have a lease or that are modified during the restore. Keys that did not
 exist at the restore point are deleted only with --delete.
 
-With --output, write the entire store to a snapshot file, from which pontoon import or etcdutl can create a new
+With --out, write the entire store to a snapshot file, from which pontoon import or etcdutl can create a new
 cluster. Pass --bump-revision 1000000000000 --mark-compacted to those commands, so that clients that have seen later
 revisions resynchronize. Add --tenant, --prefix or --namespace to write only those keys and their leases, without
 users or roles.`,
 		Example: `  pontoon backup restore /mnt/backups --prefix /app/ --at 21:30 --dry-run
-  pontoon backup restore /mnt/backups --at "2026-12-18 21:30" --output all.db
-  pontoon backup restore /mnt/backups --tenant blue --output blue.db`,
+  pontoon backup restore /mnt/backups --at "2026-12-18 21:30" --out all.db
+  pontoon backup restore /mnt/backups --tenant blue --out blue.db`,
 		Args: cli.OneArg(archiveArg),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if err := o.parseTarget(cmd); err != nil {
@@ -83,15 +83,16 @@ users or roles.`,
 	o.KeysOnly = true
 	fs := cmd.Flags()
 	fs.StringVar(&o.scope.Prefix, "prefix", "", "restore only the keys with this prefix (empty: all keys, in the running cluster)")
-	fs.StringVar(&o.tenant, "tenant", "", "restore only this tenant; with --output, its keys are written as it sees them")
+	fs.StringVar(&o.tenant, "tenant", "", "restore only this tenant; with --out, its keys are written as it sees them")
 	fs.BoolVar(&o.force, "force", false, "restore in place even if the prefix is ambiguous, or the keys predate a named tenant")
-	fs.String("namespace", "", "with --output: like --prefix, but remove the prefix from the keys")
-	fs.StringVar(&o.output, "output", "", "write a snapshot file to this path instead of restoring to the cluster")
+	fs.String("namespace", "", "with --out: like --prefix, but remove the prefix from the keys")
+	fs.StringVar(&o.output, "out", "", "write a snapshot file to this path instead of restoring to the cluster")
 	fs.StringVar(&o.at, "at", "",
 		"point in time to restore: 21:30, \"2026-12-18 21:30\", or 5m for five minutes ago (default: the latest backup)")
 	fs.Int64Var(&o.revision, "revision", 0, "revision to restore, instead of a point in time")
 	fs.StringVar(&o.identity, "identity", "", "path to the age identity file that decrypts the backups")
 	fs.BoolVar(&o.deletions, "delete", false, "delete keys that did not exist at the restore point")
+	cli.AliasFlag(cmd, "output", "out")
 	return cmd
 }
 
@@ -99,22 +100,22 @@ users or roles.`,
 func (o *restoreOptions) parseTarget(cmd *cobra.Command) (err error) {
 	switch {
 	case o.output != "" && o.deletions:
-		return &cli.UsageError{Err: errors.New("--delete applies only to --prefix without --output: remove it")}
+		return &cli.UsageError{Err: errors.New("--delete applies only to --prefix without --out: remove it")}
 	case o.output != "" && o.force:
-		return &cli.UsageError{Err: errors.New("--force does not apply to --output: remove it")}
+		return &cli.UsageError{Err: errors.New("--force does not apply to --out: remove it")}
 	case o.output != "":
 		o.scope, err = parseScope(cmd)
 		return err
-	case cmd.Flags().Changed("output"): // an unset shell variable must not turn an export into a restore
-		return &cli.UsageError{Err: errors.New(`invalid --output "": expected the snapshot file to write`)}
+	case cmd.Flags().Changed("out"): // an unset shell variable must not turn an export into a restore
+		return &cli.UsageError{Err: errors.New(`invalid --out "": expected the snapshot file to write`)}
 	case cmd.Flags().Changed("tenant"):
 		_, err = parseScope(cmd)
 		return err
 	case cmd.Flags().Changed("namespace"):
-		return &cli.UsageError{Err: errors.New("--namespace requires --output: to restore a tenant in place, use --tenant")}
+		return &cli.UsageError{Err: errors.New("--namespace requires --out: to restore a tenant in place, use --tenant")}
 	case !cmd.Flags().Changed("prefix"):
 		return &cli.UsageError{Err: errors.New("specify either --prefix or --tenant (restore to the running cluster) or " +
-			"--output (write a snapshot file)")}
+			"--out (write a snapshot file)")}
 	}
 	o.scope.Prefix = cli.ParseKeyOrLiteral(cmd.ErrOrStderr(), o.scope.Prefix)
 	return nil

@@ -9,10 +9,7 @@ import (
 // Commands returns the top-level commands of this package. restore is `snapshot restore`, which has the
 // flags of the server.
 func Commands(restore *cobra.Command) []*cobra.Command {
-	backup, salvage := newBackupCommand(), newSalvageCommand()
-	if c, _, err := backup.Find([]string{"restore"}); err == nil {
-		cli.AliasFlag(c, "out", "output")
-	}
+	salvage := newSalvageCommand()
 	cli.AliasFlag(salvage, "output", "out")
-	return []*cobra.Command{newSnapshotCommand(restore), backup, salvage}
+	return []*cobra.Command{newSnapshotCommand(restore), newBackupCommand(), salvage}
 }

@@ -136,8 +136,8 @@ func TestExportFailsClosed(t *testing.T) {
 		"snapshot save FILE --namespace=":             "invalid --namespace",
 		"snapshot save FILE --prefix=a --namespace=a": "mutually exclusive",
 		"backup restore b --output=FILE --prefix=":    "invalid --prefix",
-		"backup restore b --output= --prefix=a":       "invalid --output",
-		"backup restore b --namespace=a":              "requires --output",
+		"backup restore b --output= --prefix=a":       "invalid --out ",
+		"backup restore b --namespace=a":              "requires --out:",
 	} {
 		out := runLine(strings.Replace(line, "FILE", filepath.Join(dir, "a.db"), 1), node)
 		if files, _ := os.ReadDir(dir); !strings.Contains(out, want) || len(files) > 0 {

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -43,11 +44,26 @@ func Run(root *cobra.Command, args []string, stdin io.Reader, stdout, stderr io.
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGINT, syscall.SIGTERM)
 	defer stop()
 	stdout, stderr = term.OnTerminal(stdout), term.OnTerminal(stderr)
+	if len(args) > 1 && args[0] == "help" {
+		args = append(slices.Clone(args[1:]), "--help")
+	}
+	// For an unknown subcommand with --help, cobra would print the help of its parent.
+	var unknown error
+	help := root.HelpFunc()
+	root.SetHelpFunc(func(c *cobra.Command, args []string) {
+		if rest := c.Flags().Args(); c.HasSubCommands() && len(rest) > 0 {
+			unknown = c.ValidateArgs(rest)
+		}
+		if unknown == nil {
+			help(c, args)
+		}
+	})
 	root.SetArgs(args)
 	root.SetIn(stdin)
 	root.SetOut(stdout)
 	root.SetErr(stderr)
-	if err := root.ExecuteContext(ctx); err != nil {
+	if err := root.ExecuteContext(ctx); err != nil || unknown != nil {
+		err = cmp.Or(err, unknown)
 		// cobra has no error type for an unknown top-level command.
 		words := slices.DeleteFunc(slices.Clone(args), func(arg string) bool { return strings.HasPrefix(arg, "-") })
 		for i, word := range words {

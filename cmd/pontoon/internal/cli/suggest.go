@@ -28,6 +28,7 @@ var habits = map[string]string{
 	"cluster health": "cluster status", "cluster info": "cluster status", "cluster upgrade": "cluster finish-upgrade",
 	"tenant export": "snapshot save --tenant", "tenant import": "adopt start --tenant",
 	"tenant restore": "backup restore --tenant", "top tenants": "top users", "top keys": "top prefixes",
+	"top pod": "top clients", "top pods": "top clients",
 }
 
 // synonyms are verbs that mean the same. Each command uses one of a set.

@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/tenancy"
@@ -69,23 +71,30 @@ func (f *TenantFlag) Resolve(ctx context.Context, a *Conn, prefix *string) error
 // tenantHintTimeout limits how long the lookup for a warning may delay a command that works without a quorum.
 const tenantHintTimeout = 2 * time.Second
 
-// WarnOfTenantName looks up the cluster's tenants, and warns if prefix is the name of one. It prints nothing if the lookup
-// fails, as it does for all users but root.
-func (a *Conn) WarnOfTenantName(ctx context.Context, w io.Writer, prefix, instead string) {
-	if !tenancy.ValidName(prefix) {
-		return
+// WarnOfTenantName looks up the cluster's tenants, and warns if prefix was probably meant for one. It prints nothing if the
+// lookup fails, as it does for all users but root.
+func (a *Conn) WarnOfTenantName(ctx context.Context, w io.Writer, prefix, instead string) (warned bool) {
+	if prefix == "" || strings.HasSuffix(prefix, "/") {
+		return false
 	}
 	ctx, cancel := context.WithTimeout(ctx, tenantHintTimeout)
 	defer cancel()
 	tenants, _ := lookup.Records(ctx, a.GRPC)
-	WarnOfTenantName(w, tenants, prefix, instead)
+	return WarnOfTenantName(w, tenants, prefix, instead)
 }
 
-// WarnOfTenantName warns if a prefix is the name of a tenant that has another prefix. instead is the flag or the command that
-// takes the name.
-func WarnOfTenantName(w io.Writer, tenants []*pontoonpb.AuthTenant, prefix, instead string) {
-	if t := tenancy.Find(tenants, prefix); t != nil && tenancy.ValidName(prefix) && string(t.Prefix) != prefix {
-		fmt.Fprintf(w, "warning: this applies to the keys that begin with %q, but tenant %s has the prefix %q; for the tenant, use %s %s\n",
-			prefix, tenancy.Label(t), t.Prefix, instead, prefix)
+// WarnOfTenantName warns if a prefix is the name of a tenant that has another prefix, or a tenant's prefix without its
+// trailing slash. instead is the flag or the command that takes the name.
+func WarnOfTenantName(w io.Writer, tenants []*pontoonpb.AuthTenant, prefix, instead string) (warned bool) {
+	t, name := tenancy.Find(tenants, prefix), prefix
+	if t == nil || !tenancy.ValidName(prefix) || string(t.Prefix) == prefix {
+		i := slices.IndexFunc(tenants, func(t *pontoonpb.AuthTenant) bool { return string(t.Prefix) == prefix+"/" })
+		if i < 0 || prefix == "" {
+			return false
+		}
+		t, name = tenants[i], tenancy.Label(tenants[i])
 	}
+	fmt.Fprintf(w, "warning: this applies to the keys that begin with %q, but tenant %s has the prefix %q; for the tenant, use %s %s\n",
+		prefix, tenancy.Label(t), t.Prefix, instead, name)
+	return true
 }
