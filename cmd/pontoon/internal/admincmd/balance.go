@@ -42,7 +42,8 @@ func newBalancePlanCommand() *cobra.Command {
 		Short: "Show what moved and why, what is planned, and whether rebalancing is over",
 		Long: `Show whether the cluster is at rest, and the rebalancing steps that are in progress, planned or blocked. Then show
 the steps and the bytes copied in the last hour and day by cause, and the most recent moves, splits and merges.
-The cluster records up to 1,000 changes, and eight per range. For those of one range, use pontoon range explain.`,
+Steps also include leader transfers and each stage of a move, so there are more steps than changes. The cluster
+records up to 1,000 changes, and eight per range. For those of one range, use pontoon range explain.`,
 		Example: "  pontoon balance plan --watch\n" +
 			"  pontoon balance plan --since 00:00   # what moved today\n" +
 			"  pontoon balance plan -o wide         # more past changes, and all reasons",
@@ -68,7 +69,7 @@ The cluster records up to 1,000 changes, and eight per range. For those of one r
 		},
 	}
 	o.Register(cmd)
-	cmd.Flags().StringVar(&since, "since", "", "list all recorded changes since a duration ago (1h30m, 2d) or a time (21:30, 2026-12-18)")
+	cmd.Flags().StringVar(&since, "since", "", "list all moves, splits and merges since a duration ago (1h30m) or a local time (21:30)")
 	return cmd
 }
 

@@ -128,7 +128,7 @@ func (r *removal) preview(ctx context.Context, state pontoonpb.NodeState, patien
 			continue
 		}
 		printLines(r.out, p.Says...)
-		if note := factorNote(r.all, set); note != "" {
+		if note := factorNote(r.all, set, p.GetFaultTolerance().GetRules()); note != "" {
 			printLines(r.out, note)
 		}
 		return p, nil

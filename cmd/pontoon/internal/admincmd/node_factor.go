@@ -55,7 +55,7 @@ func keepsReplicas(preview *pontoonpb.PlanReply, prefix string) bool {
 
 // factorNote warns that removing a node lowers a replication factor that follows the members, since a
 // replacement started with --join would not raise it again. It is empty if the removal has no such effect.
-func factorNote(nodes []*pontoonpb.NodeStanding, set *pontoonpb.SetNodeState) string {
+func factorNote(nodes []*pontoonpb.NodeStanding, set *pontoonpb.SetNodeState, rules []*pontoonpb.RuleTolerance) string {
 	if balancer.NodeState(set.GetState()) < balancer.Leaving {
 		return ""
 	}
@@ -74,6 +74,9 @@ func factorNote(nodes []*pontoonpb.NodeStanding, set *pontoonpb.SetNodeState) st
 	after, _ := replaced.Voters()
 	// In a cluster of two, the next node that joins raises the factor to three anyway.
 	if after >= before || before < 3 {
+		return ""
+	}
+	if len(rules) > 0 && int(rules[0].Factor) != before { // the factor is fixed
 		return ""
 	}
 	if len(names) > 1 {

@@ -70,9 +70,13 @@ func TestFactorNote(t *testing.T) {
 			}
 			nodes = append(nodes, &pontoonpb.NodeStanding{Node: n})
 		}
-		got := factorNote(nodes, &pontoonpb.SetNodeState{Node: tc.node, State: tc.state})
+		set := &pontoonpb.SetNodeState{Node: tc.node, State: tc.state}
+		got := factorNote(nodes, set, []*pontoonpb.RuleTolerance{{Factor: uint32(min(tc.members, 5))}})
 		if !strings.Contains(got, tc.want) || tc.want == "" && got != "" {
 			t.Errorf("%+v: %q", tc, got)
+		}
+		if got := factorNote(nodes, set, []*pontoonpb.RuleTolerance{{Factor: 3}}); got != "" {
+			t.Errorf("%+v, with replicas=3: %q", tc, got)
 		}
 	}
 }

@@ -26,7 +26,8 @@ func newTenantSetCommand() *cobra.Command {
 		Use:   "set TENANT",
 		Short: "Change a tenant's limits",
 		Long: `Change a tenant's limits. Limits that you do not specify are unchanged, and a value of 0 removes a limit.
---connections and --leases apply to each of the tenant's current users, and the others to its prefix.`,
+--connections and --leases apply to each of the tenant's current users, and the others to its prefix.
+A change takes effect within a few seconds.`,
 		Example:           "  pontoon tenant set blue --bytes 16GiB --leases 20000\n  pontoon tenant set blue --writes 0",
 		Args:              cli.OneArg("a tenant"),
 		ValidArgsFunction: cli.NoFile,
