@@ -9,6 +9,7 @@ import (
 	"github.com/pontoon-kv/pontoon/auth"
 	"github.com/pontoon-kv/pontoon/backup/etcdfile"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
+	"github.com/pontoon-kv/pontoon/internal/quota"
 	"github.com/pontoon-kv/pontoon/internal/tenancy/binding"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -33,6 +34,9 @@ func (r *swarmRun) recycleTenant() {
 			_, _ = r.at(n).kv().Txn(binding.Bind(ctx, txn, seen, binding.Nobody), txn)
 		}
 		if list, err := r.at(n).tenants().TenantList(ctx, &pontoonpb.TenantListRequest{Tenant: name}); err == nil {
+			if seen != nil {
+				r.limitTenant(ctx, n, seen[0], list.Tenants[0].Tenant)
+			}
 			seen = []*pontoonpb.AuthTenant{list.Tenants[0].Tenant}
 		}
 	})
@@ -75,6 +79,15 @@ func (r *swarmRun) recycleTenant() {
 			r.checkDenied(ctx, oneOf(rng, r.c.staying()...), predecessor)
 		}
 	})
+}
+
+// limitTenant sets a quota for a tenant that was seen earlier. That must fail if the current record shows its deletion.
+func (r *swarmRun) limitTenant(ctx context.Context, n *Node, seen, current *pontoonpb.AuthTenant) {
+	q := quota.Quota{User: seen.Name, Limits: quota.Limits{Leases: 1000}}
+	_, err := r.at(n).admin().SettingPut(ctx, &pontoonpb.SettingRecord{Name: q.Setting(), Value: q.Value(), Tenant: seen})
+	if err == nil && (current.Deleting || current.Created != seen.Created) {
+		r.errorf("node %d stores a quota for the deleted tenant %d", n.index, seen.Created)
+	}
 }
 
 // tenantLogin is a token that a tenant has written with.
