@@ -200,11 +200,13 @@ func (d *Damage) report(name string, cause error) <-chan struct{} {
 func (d *Damage) metInTable(i pebble.DataCorruptionInfo) {
 	e := d.e
 	// When Pebble 2.1 cuts a table for an excision, it takes a failed seek for the end of the table, and drops the intact
-	// keys beyond. Only a frozen directory keeps that out of the MANIFEST. checkEdges makes this case rare.
+	// keys beyond. Only a frozen directory keeps that out of the MANIFEST.
 	excising := calledBy(".(*DB).exciseTable")
+	// An ingest that is queued behind a memtable can neither fail nor wait: it holds up all later flushes, and so the repair.
+	ingesting := calledBy(".(*DB).runIngestFlush")
 	// A table of localKeys needs no scan. Open leaves it to the scan all the same, which does not mark the directory.
 	local := e.started.Load() && i.Bounds.Start[0] >= classNode && i.Bounds.End.Key[0] < classKeyed
-	if !d.enabled.Load() || excising || local {
+	if !d.enabled.Load() || excising || ingesting || local { // checkEdges makes excising and ingesting rare
 		e.fail(&CorruptError{Dir: e.dir, Cause: fmt.Errorf("%s: %w", i.Path, i.Details)}) // i.String would add stack traces
 		return
 	}

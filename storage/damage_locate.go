@@ -176,10 +176,14 @@ func unreadableKeys(it sstable.Iterator, blobID uint64) (keys pebble.KeyRange, e
 	return keys, err
 }
 
-// seekEdges makes the reads with which Pebble finds what is left of the table after an excision.
-func (t *liveTable) seekEdges(excised pebble.KeyRange) error {
-	left, right := cockroachkvs.Compare(t.keys.Start, excised.Start) < 0, cockroachkvs.Compare(excised.End, t.keys.End) < 0
-	if !overlaps(excised)(t.keys) || !left && !right {
+// seekEdges makes the reads with which Pebble finds what is left of the table after an excision, and whether it overlaps
+// ingested tables that start at the given keys.
+func (t *liveTable) seekEdges(excised pebble.KeyRange, starts [][]byte) error {
+	outside := func(k []byte) bool {
+		return cockroachkvs.Compare(k, t.keys.Start) <= 0 || cockroachkvs.Compare(k, t.keys.End) >= 0
+	}
+	forward := slices.DeleteFunc(append([][]byte{excised.End}, starts...), outside)
+	if outside(excised.Start) && len(forward) == 0 {
 		return nil
 	}
 	return readTable(t.e.fs, t.e.fs.PathJoin(t.e.dir, t.name), func(r *sstable.Reader) error {
@@ -190,11 +194,13 @@ func (t *liveTable) seekEdges(excised pebble.KeyRange) error {
 		if err != nil {
 			return err
 		}
-		if left {
+		if !outside(excised.Start) {
 			it.SeekLT(excised.Start, 0)
 		}
-		if right && it.Error() == nil {
-			it.SeekGE(excised.End, 0)
+		for _, k := range forward {
+			if it.Error() == nil {
+				it.SeekGE(k, 0)
+			}
 		}
 		return errors.Join(it.Error(), it.Close())
 	})

@@ -209,14 +209,14 @@ func (d *Damage) endInstall(i *Import) {
 	d.resume()
 }
 
-// checkEdges reads the blocks at which Pebble will cut tables to excise some keys, because corruption that it meets
-// there fails the engine; see metInTable.
-func (d *Damage) checkEdges(keys pebble.KeyRange) error {
+// checkEdges reads the blocks that Pebble will read to excise some keys, and to choose the levels of ingested tables that
+// start elsewhere. Corruption that Pebble meets there fails the engine; see metInTable.
+func (d *Damage) checkEdges(excised pebble.KeyRange, starts ...[]byte) error {
 	if !d.enabled.Load() {
 		return nil
 	}
 	return eachTable(d.e, func(t *liveTable) error {
-		err := t.seekEdges(keys)
+		err := t.seekEdges(excised, starts)
 		if isBadBlock(err) {
 			d.report(t.name, err)
 			return damageError{&CorruptError{Dir: d.e.dir, Cause: err}}

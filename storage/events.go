@@ -69,6 +69,8 @@ func (e *Engine) eventListener() *pebble.EventListener {
 			if i.Err == nil {
 				e.disk.written()
 				e.disk.tablesChanged()
+			} else if i.Ingest && e.Err() != nil && !e.started.Load() {
+				e.halt(i.Err) // Pebble's Open would retry it forever; later, Close ends the retries
 			}
 		},
 		TableIngested: func(pebble.TableIngestInfo) { e.disk.tablesChanged() },

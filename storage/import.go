@@ -333,7 +333,7 @@ func (i *Import) ingest(s RangeState, gone []RangeState, cleared ids.Span) error
 		return err
 	}
 	excised := dataKeys(cleared)[0]
-	if err := i.e.Damage.checkEdges(excised); err != nil {
+	if err := i.e.Damage.checkEdges(excised, i.keyed.starts...); err != nil { // a corrupt table of Raft state is fatal anyway
 		return err
 	}
 	ticket := i.e.index.beginReplace(cleared)

@@ -21,8 +21,9 @@ var importTableBytes = threshold.New("storage.importTableBytes", ingestFileBytes
 // keyedTables tracks an import's tables of state by user key.
 type keyedTables struct {
 	received [KeyedKindMax + 1]bool
-	kind     byte   // of the open table; 0 if that has the range's data
-	from     []byte // the lower bound of the open table
+	kind     byte     // of the open table; 0 if that has the range's data
+	from     []byte   // the lower bound of the open table
+	starts   [][]byte // the lower bounds of all tables
 }
 
 // setInTable writes the next record.
@@ -55,7 +56,7 @@ func (i *Import) endKind() error { return i.endTable(appendKeyedBound(nil, i.key
 func (i *Import) endTable(end []byte) (err error) {
 	if i.w != nil && i.keyed.kind != 0 {
 		err = i.e.wrap(i.w.DeleteRange(i.keyed.from, end))
-		i.keyed.from = end
+		i.keyed.starts, i.keyed.from = append(i.keyed.starts, i.keyed.from), end
 	}
 	return errors.Join(err, i.closeTable())
 }
@@ -70,6 +71,7 @@ func (i *Import) deleteKeyed(cleared ids.Span) (err error) {
 			if i.w, err = i.newTable(); err != nil {
 				return
 			}
+			i.keyed.starts = append(i.keyed.starts, appendKeyedBound(nil, kind, start))
 		}
 		err = i.e.wrap(i.w.DeleteRange(appendKeyedBound(nil, kind, start), appendKeyedBound(nil, kind, end)))
 	}

@@ -17,11 +17,12 @@ read_error.go
 damage.go
   - determineLeftTableBounds and determineRightTableBounds take a failed seek for the end of the table, and nothing else
     does. Once they check the error, delete checkEdges, seekEdges and the search for exciseTable.
-  - DB.exciseTable, DB.compactAndWrite and DB.collectTableStats have these names, and read on their own goroutines.
+  - DB.exciseTable, DB.runIngestFlush, DB.compactAndWrite and DB.collectTableStats have these names, and read on their
+    own goroutines.
   - The DataCorruption callback runs on the reader's goroutine. The last two functions hold no lock then, so it may block.
   - It is not called for blob files and value blocks, whose errors contain "pebble: file N".
 damage_locate.go
-  - seekEdges reads the same blocks as exciseTable.
+  - seekEdges reads the same blocks as exciseTable, and as the overlap check of an ingest.
   - Each read is one block with a masked CRC-32C, or the footer. checkTable lists all kinds of blocks.
   - A corrupt footer of a blob file causes a panic.
 disk.go, events.go
