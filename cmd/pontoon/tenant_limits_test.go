@@ -123,6 +123,7 @@ func TestTenantInPlaceOfPrefix(t *testing.T) {
 			h.run(2, command("3")+tc.flag+"/a/ --tenant blue", "--tenant")
 		}
 		h.run(0, "quota set /blue --keys 5", `(?s)begin with "/blue", .* pontoon tenant set blue\n.* pontoon quota remove /blue\n`)
+		h.run(2, "quota set blue", `\Awarning: .*\n.*see pontoon quota set --help`) // no quota was stored, so no hint removes it
 		h.run(0, "quota set blues --keys 5", `^blues is limited`)
 		h.run(0, "quota set /blue/ --keys 5", `^/blue/ is limited`)
 

@@ -86,9 +86,7 @@ removes a limit.`,
 				return err
 			}
 			return o.WithConn(cmd.Context(), func(ctx context.Context, a *cli.Conn) error {
-				if a.WarnOfTenantName(ctx, cmd.ErrOrStderr(), q.Prefix, "pontoon tenant set") && !dryRun {
-					fmt.Fprintf(cmd.ErrOrStderr(), "To remove this quota again, run pontoon quota remove %s\n", args[0])
-				}
+				warned := a.WarnOfTenantName(ctx, cmd.ErrOrStderr(), q.Prefix, "pontoon tenant set")
 				all, err := getQuotas(ctx, a)
 				if err != nil {
 					return err
@@ -98,7 +96,11 @@ removes a limit.`,
 				}
 				limits.applyTo(&q.Limits)
 				warnOfUnknownUser(ctx, cmd.ErrOrStderr(), a, user)
-				return putQuota(ctx, cmd.OutOrStdout(), a, &q, dryRun)
+				err = putQuota(ctx, cmd.OutOrStdout(), a, &q, dryRun)
+				if err == nil && warned && !dryRun {
+					fmt.Fprintf(cmd.ErrOrStderr(), "To remove this quota again, run pontoon quota remove %s\n", args[0])
+				}
+				return err
 			})
 		},
 	}

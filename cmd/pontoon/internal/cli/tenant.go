@@ -87,12 +87,13 @@ func (a *Conn) WarnOfTenantName(ctx context.Context, w io.Writer, prefix, instea
 // trailing slash. instead is the flag or the command that takes the name.
 func WarnOfTenantName(w io.Writer, tenants []*pontoonpb.AuthTenant, prefix, instead string) (warned bool) {
 	t, name := tenancy.Find(tenants, prefix), prefix
-	if t == nil || !tenancy.ValidName(prefix) || string(t.Prefix) == prefix {
-		i := slices.IndexFunc(tenants, func(t *pontoonpb.AuthTenant) bool { return string(t.Prefix) == prefix+"/" })
-		if i < 0 || prefix == "" {
-			return false
-		}
-		t, name = tenants[i], tenancy.Label(tenants[i])
+	withSlash := slices.IndexFunc(tenants, func(t *pontoonpb.AuthTenant) bool { return string(t.Prefix) == prefix+"/" })
+	switch {
+	case t != nil && tenancy.ValidName(prefix) && string(t.Prefix) != prefix:
+	case withSlash >= 0 && prefix != "":
+		t, name = tenants[withSlash], tenancy.Label(tenants[withSlash])
+	default:
+		return false
 	}
 	fmt.Fprintf(w, "warning: this applies to the keys that begin with %q, but tenant %s has the prefix %q; for the tenant, use %s %s\n",
 		prefix, tenancy.Label(t), t.Prefix, instead, name)
