@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -206,11 +207,16 @@ func (d *Damage) metInTable(i pebble.DataCorruptionInfo) {
 	ingesting := calledBy(".(*DB).runIngestFlush")
 	// A table of localKeys needs no scan. Open leaves it to the scan all the same, which does not mark the directory.
 	local := e.started.Load() && i.Bounds.Start[0] >= classNode && i.Bounds.End.Key[0] < classKeyed
+	name := e.fs.PathBase(i.Path)
 	if !d.enabled.Load() || excising || ingesting || local { // checkEdges makes excising and ingesting rare
-		e.fail(&CorruptError{Dir: e.dir, Cause: fmt.Errorf("%s: %w", i.Path, i.Details)}) // i.String would add stack traces
+		var err error = &CorruptError{Dir: e.dir, Cause: fmt.Errorf("%s: %w", i.Path, i.Details)} // i.String would add stack traces
+		if !e.started.Load() {
+			err = cmp.Or(d.unreadable[name], err) // unlike corruption, it ends when the disk is fixed
+		}
+		e.fail(err)
 		return
 	}
-	repaired := d.report(e.fs.PathBase(i.Path), i.Details)
+	repaired := d.report(name, i.Details)
 	// Pebble would retry its background work at once, forever. While a compaction waits here, it keeps its tables, and
 	// Pebble compacts the newer ones around it.
 	switch {

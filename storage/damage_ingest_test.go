@@ -12,6 +12,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/pontoon-kv/pontoon/internal/testing/diskmodel"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/storage/storagetest"
 )
 
 // keyedValue is the value of a range's n-th record of state by user key.
@@ -87,32 +88,50 @@ func TestQueuedIngestMeetsDamage(t *testing.T) {
 	})
 }
 
-// TestOpenWithFailingIngest: Open replays a queued snapshot, and cannot read a table to flush it. The test runs in real
-// time, because it leaves a goroutine of Pebble halted.
-func TestOpenWithFailingIngest(t *testing.T) {
-	var failures atomic.Int32 // that are left, so that a wrong Open returns too
-	mem := vfs.NewMem()
-	fs := diskmodel.FailReads(mem, func(diskmodel.Read) error {
-		if calledBy(".(*DB).runIngestFlush") && failures.Add(-1) >= 0 {
-			return syscall.EIO
-		}
-		return nil
-	})
-	w := &damageWorld{t: t, e: openTest(t, fs), size: 600, snapshots: map[ids.RangeID][][]byte{}}
+// TestUnreadableQueuedIngest: a table becomes unreadable after checkEdges, and still is at the next start, which replays
+// the snapshot. The test runs in real time, because it leaves a goroutine of Pebble halted.
+func TestUnreadableQueuedIngest(t *testing.T) {
+	var (
+		sector   atomic.Pointer[diskmodel.Read] // the flush's first read
+		failures atomic.Int64                   // that are left, so that a call that waits for the flush returns too
+	)
+	const failuresMax = 100_000
+	disk := storagetest.NewCrashFS(nil)
+	faulty := func() vfs.FS {
+		failures.Store(failuresMax)
+		return diskmodel.FailReads(disk, func(r diskmodel.Read) error {
+			if r.Bytes > 0 && calledBy(".(*DB).runIngestFlush") {
+				sector.CompareAndSwap(nil, &r)
+			}
+			if s := sector.Load(); s != nil && r.Covers(s.Path, s.Offset) && failures.Add(-1) >= 0 {
+				return syscall.EIO
+			}
+			return nil
+		})
+	}
+	w := &damageWorld{t: t, e: openTest(t, disk), size: 600, snapshots: map[ids.RangeID][][]byte{}}
+	check(t, w.e.Damage.Enable())
 	commit(t, w.e, true, func(b *Batch) { b.CreateRange(damageState(5)) })
 	_, w.snapshots[5] = exportAll(t, w.e, 5)
 	w.addKeyed(4, 6)
-	check(t, w.e.Close()) // it empties the caches
+	check(t, w.e.Close()) // so that no block is cached
 
-	w.e = openTest(t, fs)
+	w.e = openTest(t, faulty())
 	w.queueIngests()
-	failures.Store(1 << 30)
 	_ = w.install() // the flush may have failed by now
-	<-w.e.working.Done()
+	if err := w.e.Flush(); !errors.Is(err, syscall.EIO) || failures.Load() <= 0 {
+		t.Fatalf("Flush returned %v with %d failures left", err, failures.Load())
+	}
 	_ = w.e.Close()
 
-	failures.Store(100 * readAttempts)
-	if _, err := Open(testConfig(fs)); !errors.Is(err, syscall.EIO) || failures.Load() <= 0 {
+	if _, err := Open(testConfig(faulty())); !errors.Is(err, syscall.EIO) || failures.Load() <= 0 {
 		t.Fatalf("Open returned %v with %d failures left", err, failures.Load())
+	}
+
+	w.e = openTest(t, disk.Crash(0, nil)) // the disk is fixed
+	v := w.e.View()
+	defer v.Close()
+	if _, found, err := v.Get(ids.UserKey([]byte(damageKey(5, 0))), 3, ScanOptions{}); found || err != nil {
+		t.Errorf("the snapshot has not replaced the range's key: %v", err)
 	}
 }

@@ -70,7 +70,7 @@ func (e *Engine) eventListener() *pebble.EventListener {
 				e.disk.written()
 				e.disk.tablesChanged()
 			} else if i.Ingest && e.Err() != nil && !e.started.Load() {
-				e.halt(i.Err) // Pebble's Open would retry it forever; later, Close ends the retries
+				e.halt(e.Err()) // Pebble's Open would retry it forever; later, Close ends the retries
 			}
 		},
 		TableIngested: func(pebble.TableIngestInfo) { e.disk.tablesChanged() },

@@ -315,5 +315,19 @@ func (e *Engine) DiskFree() (free, total uint64, err error) {
 	return u.AvailBytes, u.AvailBytes + u.UsedBytes, err
 }
 
-// Flush writes the memtables to tables and waits until that is done.
-func (e *Engine) Flush() error { return e.guard(e.db.Flush) }
+// Flush writes the memtables to tables. It waits until that is done, or until the engine fails or closes, because Pebble
+// retries a failing flush forever.
+func (e *Engine) Flush() error {
+	return e.guard(func() error {
+		flushed, err := e.db.AsyncFlush()
+		if err != nil {
+			return err
+		}
+		select {
+		case <-flushed:
+			return nil
+		case <-e.working.Done():
+			return cmp.Or(e.Err(), ErrClosed)
+		}
+	})
+}
