@@ -127,9 +127,8 @@ func TestQuotaUncounted(t *testing.T) {
 	}
 }
 
-// The nodes still report the old level, and a range that is not counted would keep it.
-func TestRemovedQuotaOfTenantIsNotFull(t *testing.T) {
-	c := newQuotaCase(t)
+// addTenant gives the quota's prefix to a tenant that was created at the given revision.
+func (c *quotaCase) addTenant(created int64) {
 	for _, change := range []struct {
 		method  string
 		request proto.Message
@@ -142,12 +141,40 @@ func TestRemovedQuotaOfTenantIsNotFull(t *testing.T) {
 		if r, _ := c.k.Auth().Apply(&pontoonpb.AuthCommand{
 			Method: change.method, Request: request, Caller: &pontoonpb.AuthCaller{Internal: true}, TokenKey: make([]byte, 32),
 		}); r.Err != nil {
-			t.Fatal(r.Err)
+			c.t.Fatal(r.Err)
 		}
 	}
-	if err := c.k.Auth().RestoreTenants([]*pontoonpb.AuthTenant{{Name: "a", Prefix: []byte("/a/")}}); err != nil {
-		t.Fatal(err)
+	if err := c.k.Auth().RestoreTenants([]*pontoonpb.AuthTenant{{Name: "a", Prefix: []byte("/a/"), Created: created, Start: created}}); err != nil {
+		c.t.Fatal(err)
 	}
+}
+
+// A node that has not heard of a new tenant yet still measures what its predecessor left.
+func TestReportsOfPredecessor(t *testing.T) {
+	const created = 50
+	for name, tc := range map[string]struct {
+		start int64 // of the tenant that the node knows
+		want  quota.Level
+	}{
+		"no tenant":       {-1, quota.HasSpace},
+		"the predecessor": {created - 1, quota.HasSpace},
+		"this tenant":     {created, quota.NoChanges},
+		"a node of 0.6.0": {0, quota.NoChanges},
+	} {
+		c := newQuotaCase(t)
+		c.addTenant(created)
+		c.report(3, 2, 0, 5000, true) // the quota is full
+		c.s.ranges[3].report.Quotas[0].TenantStart = tc.start
+		if c.now += quotaEvery; c.level(false) != tc.want {
+			t.Errorf("%s: level %d, want %d", name, c.level(false), tc.want)
+		}
+	}
+}
+
+// The nodes still report the old level, and a range that is not counted would keep it.
+func TestRemovedQuotaOfTenantIsNotFull(t *testing.T) {
+	c := newQuotaCase(t)
+	c.addTenant(0)
 	c.report(3, 2, 100, 0, true)
 	c.report(3, 2, 0, 0, false)
 	c.s.take(c.now, &pontoonpb.NodeReport{Node: 1, Quotas: []*pontoonpb.QuotaDemand{{Quota: "quota/prefix//a/", Full: uint32(quota.NoNewKeys)}}})
