@@ -128,6 +128,29 @@ func TestLargeRevision(t *testing.T) {
 	}
 }
 
+// TestLargeRevisionAwaitsMemory: a replay gets no part of a large revision while others hold the allowance, even if its
+// window starts at earlier revisions without events.
+func TestLargeRevisionAwaitsMemory(t *testing.T) {
+	const keys = 500 // few enough for an outline, and too many for a window
+	withSmallAllowances(t, itself, func(s *service) {
+		deletes, from := s.fill(keys, 0), s.c.Current()+1
+		s.put("z", "unwatched")
+		s.c.write(deletes...)
+		time.Sleep(time.Second)
+		var reserved int64
+		memory := s.hub.largeRevisions
+		if err := memory.grow(&reserved, memory.capacity, memory.capacity); err != nil {
+			s.t.Fatal(err)
+		}
+		s.create(&pb.WatchCreateRequest{Key: []byte("k"), RangeEnd: []byte("l"), StartRevision: int64(from)})
+		time.Sleep(time.Second)
+		memory.release(&reserved)
+		if got := s.drain(s.fakeStream); got.events != keys {
+			s.t.Errorf("got %d of %d events", got.events, keys)
+		}
+	})
+}
+
 func (s *service) wantTooLarge(r *pb.WatchResponse, rev ids.Revision) {
 	s.t.Helper()
 	if !r.Canceled || r.CompactRevision != int64(rev)+1 || !strings.Contains(r.CancelReason, "--memory-limit") {

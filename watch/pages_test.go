@@ -242,8 +242,8 @@ func TestPagesAreChargedOnce(t *testing.T) {
 			t.Error("the pages of an unsent response are not charged")
 		}
 		var reserved int64
-		if err := s.hub.history.pages.reserve(&reserved, 1<<20, 1<<20); err != nil {
-			t.Errorf("they leave no room for a large revision: %v", err)
+		if err := s.hub.history.pages.reserve(&reserved, 2<<20, 2<<20); err != nil {
+			t.Errorf("they leave less than half of the allowance to large revisions: %v", err)
 		}
 		s.hub.history.pages.memory.release(&reserved)
 		s.awaitAll(stalled, rev, prevKV)
