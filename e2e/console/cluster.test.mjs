@@ -170,6 +170,7 @@ test('secrets are read only when asked for', async () => {
 })
 
 test('a range is split by keyboard alone', async () => {
+  for (const key of ['/c/1', '/c/2', '/c/3', '/c/4']) await cluster.put(key, 'value') // a suggestion needs two keys
   await show(page, cluster.url, 'overview')
   const tabTo = async (name) => {
     for (let i = 0; i < 60; i++) {
@@ -187,6 +188,7 @@ test('a range is split by keyboard alone', async () => {
   await tabTo('split')
   await page.keyboard.press('Enter')
   await page.locator('.change input:focus').waitFor()
+  await page.locator('.change p', { hasText: /^Suggested: .+ divides its size/ }).waitFor()
   await page.keyboard.type('/keyboard/')
   // Previews for the first letters may come before.
   await page.locator('.change [aria-live] p', { hasText: ' at "/keyboard/"' }).waitFor()
