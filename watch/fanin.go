@@ -339,6 +339,8 @@ func (m *fanIn) beginReadsLocked() (reads []*input) {
 		mu.started = true
 		m.frontier.Store(int64(first))
 		mu.ring.reset(first)
+		// Watchers read the events up to here from history. Left in the heap, they would make the fan-in look stalled.
+		mu.waiting.dropUpTo(first)
 		if mu.spillTo <= first {
 			mu.spillTo = 0 // no watcher needs what was dropped
 		}
@@ -406,12 +408,8 @@ func (m *fanIn) releaseLocked(v ids.Revision) {
 		}
 		mu.spillTo = 0
 	}
-	p := m.at()
 	var out []*released
 	for ev := mu.waiting.pop(v); ev != nil; ev = mu.waiting.pop(v) {
-		if ev.Rev <= p {
-			continue // it came before the frontier was known
-		}
 		if mu.last != nil && compare(mu.last, ev) == 0 {
 			continue
 		}

@@ -19,15 +19,11 @@ func checkFrontier(m *fanIn, before ids.Revision) error {
 		return fmt.Errorf("fan-in %v: spilled up to %d, with frontier %d and %d synced watchers",
 			m.span, mu.spillTo, at, mu.set.n)
 	}
-	// The rest holds only right after an advance. Events from before the first frontier wait until then, and a node's
-	// claims may fall below the frontier.
-	if at == before {
-		return nil
-	}
 	if events := mu.waiting.events; len(events) > 0 && events[0].Rev <= at {
 		return fmt.Errorf("fan-in %v: frontier %d passed an unreleased event at %d", m.span, at, events[0].Rev)
 	}
-	if !invariants.Sample(len(mu.inputs)) {
+	// The rest holds only right after an advance, because a node's claims may fall below the frontier.
+	if at == before || !invariants.Sample(len(mu.inputs)) {
 		return nil
 	}
 	for _, l := range mu.inputs {

@@ -35,6 +35,7 @@ func TestInvariants(t *testing.T) {
 		{"spilled", func(s *state) { s.mu.spillTo = 10 }},
 		{"spilled", func(s *state) { s.mu.spillTo = 11; s.mu.set.add(&watcher{key: "k"}) }},
 		{"unreleased event", func(s *state) { s.mu.waiting.add(&Event{Rev: 10}) }},
+		{"unreleased event", func(s *state) { s.before = 10; s.mu.waiting.add(&Event{Rev: 10}) }},
 		{"passed range 3", func(s *state) { s.mu.inputs[0].v = 9 }},
 		{"passed range 4", func(s *state) { s.mu.inputs[1].node.v = 9 }},
 		{"<nil>", func(s *state) { s.before, s.mu.inputs[1].node.v = 10, 9 }},

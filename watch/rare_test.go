@@ -263,14 +263,16 @@ func TestMovesHomeOverMergedRange(t *testing.T) {
 	}, "m", "t")
 }
 
+// setLeaderless takes the leader from the i-th range, or gives it one.
+func (s *service) setLeaderless(i int, leaderless bool) {
+	s.c.mu.Lock()
+	defer s.c.mu.Unlock()
+	s.c.ranges[i].leaderless = leaderless
+}
+
 // TestStalledWatchers: watchers that span an unavailable range are counted until it returns, and no others.
 func TestStalledWatchers(t *testing.T) {
 	inBubble(t, Config{}, func(s *service) {
-		setLeaderless := func(leaderless bool) {
-			s.c.mu.Lock()
-			defer s.c.mu.Unlock()
-			s.c.ranges[1].leaderless = leaderless
-		}
 		expect := func(after time.Duration, want int) {
 			t.Helper()
 			time.Sleep(after)
@@ -283,12 +285,37 @@ func TestStalledWatchers(t *testing.T) {
 		s.create(&pb.WatchCreateRequest{Key: []byte("b")})
 		s.want("1 @1 created")
 		expect(2*blockedAfter, 0)
-		setLeaderless(true)
+		s.setLeaderless(1, true)
 		s.put("a", "1")
 		expect(blockedAfter/2, 0)
 		expect(blockedAfter, 1)
-		setLeaderless(false)
+		s.setLeaderless(1, false)
 		s.want("0 @2 a@2=1")
 		expect(2*ageEvery, 0)
+	}, "m")
+}
+
+// TestEventsBeforeFirstFrontier: a watch starts during an election, and its other range is written before the fan-in
+// has a frontier. These events reach the watcher from history, and must not make an idle fan-in look stalled.
+func TestEventsBeforeFirstFrontier(t *testing.T) {
+	inBubble(t, Config{}, func(s *service) {
+		s.setLeaderless(1, true)
+		s.create(&pb.WatchCreateRequest{Key: []byte("a"), RangeEnd: []byte("z")})
+		s.want("0 @1 created")
+		synctest.Wait()
+		s.put("a", "1")
+		s.put("b", "2")
+		synctest.Wait()
+		s.setLeaderless(1, false)
+		s.wantEvents("0", "a@2=1 b@3=2")
+		time.Sleep(2 * blockedAfter)
+		if n, longest := s.hub.Stalled(); n > 0 {
+			t.Errorf("%d watchers are stalled for %v, although every range has a leader", n, longest)
+		}
+		if lag := s.hub.late(); lag > 0 {
+			t.Errorf("the lag is %v, although every event was delivered", lag)
+		}
+		s.put("x", "3")
+		s.want("0 @4 x@4=3")
 	}, "m")
 }
