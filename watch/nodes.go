@@ -223,7 +223,9 @@ func (l *input) parkLocked() {
 		return
 	}
 	l.m.mu.byV.remove(l)
-	l.parked, l.doubted = true, false
+	l.parked = true
+	// A doubted claim has no timer. Without the doubt, it would block all requests once the input is detached.
+	l.doubted = l.doubted && len(l.claims) > 0
 	l.node.parked++
 }
 

@@ -321,6 +321,26 @@ func TestNodeClaimOfOtherSpan(t *testing.T) {
 	})
 }
 
+// TestLostIndexOfParkedInput: an input is parked while a claim waits for an index that was lost with its leader. Once
+// the node's claims fail, the input must request its own, although its range is idle.
+func TestLostIndexOfParkedInput(t *testing.T) {
+	overNodes(t, 10, func(s *service, c *nodeCluster) {
+		synctest.Wait()
+		m := s.hub.runs()[0]
+		m.mu.Lock()
+		l := m.mu.inputs[3]
+		n, listed := l.node, l.listed
+		listed.Index = l.delivered + 1 // the feed is slow
+		l.attachLocked(n, listed)
+		l.claimedLocked(n.v+1, listed.Index+3)
+		m.mu.Unlock()
+		time.Sleep(2 * nodeclaim.StuckAfter)
+		c.set(func() { c.ranges[3].appendLocked(&entry{}) })
+		c.set(func() { c.old = true })
+		s.putAndAwait("a")
+	})
+}
+
 // TestOverwrittenEntry: an appended entry makes the fan-in ask its other ranges, once. If the entry is then
 // overwritten, no event leaves and the requests end, even though no claim reaches its revision.
 func TestOverwrittenEntry(t *testing.T) {
