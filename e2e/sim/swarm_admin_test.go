@@ -3,6 +3,7 @@ package sim
 // This file has the operator's routine work in TestSwarm: settings, rules, quotas, backups and inspection.
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -156,6 +157,24 @@ func (r *swarmRun) listTransactions(ctx context.Context, n *Node, _ *rand.Rand) 
 		if row.State == "" {
 			r.errorf("node %d lists the transaction %v", n.index, row)
 		}
+	}
+}
+
+// previewSplit lets the cluster choose where to split a range. It may find no key, but any key must divide that range.
+func (r *swarmRun) previewSplit(_ context.Context, n *Node, rng *rand.Rand) {
+	ctx, cancel := context.WithTimeout(r.ctx, 10*time.Second) // sampling takes longer than a step may
+	defer cancel()
+	id := uint64(oneOf(rng, r.c.raft.ranges()[1:]...).ID)
+	resp, err := r.at(n).admin().RangeSplit(ctx, &pontoonpb.RangeSplitRequest{RangeId: id, Preview: true})
+	if status.Code(err) == codes.Internal {
+		r.errorf("node %d fails to choose a split key for range %d: %v", n.index, id, err)
+	}
+	if err != nil {
+		return
+	}
+	whole, key := resp.Before[0], resp.After[1].Start
+	if whole.Id != id || bytes.Compare(key, whole.Start) <= 0 || bytes.Compare(key, whole.End) >= 0 {
+		r.errorf("node %d would split range %d as %v", n.index, id, resp)
 	}
 }
 

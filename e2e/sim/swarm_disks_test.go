@@ -8,6 +8,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
 	"github.com/pontoon-kv/pontoon/internal/testing/diskmodel"
 	"github.com/pontoon-kv/pontoon/internal/testing/replay"
 )
@@ -36,6 +37,22 @@ func (s *swarm) drawDisks(rng *rand.Rand) {
 	}
 	if rng.IntN(4) == 0 {
 		s.episodes = append(s.episodes, "slow-disk")
+	}
+}
+
+// tightSnapshotBytes is the size above which a snapshot needs free space in a run with tight disks.
+const tightSnapshotBytes = 64
+
+// tightenDisk leaves a node too little space for some or all snapshots, for 3 seconds out of 9, until the faults end.
+// Half of the disk stays free, so the node still accepts writes. Its size is unknown in between, because disks of
+// different sizes would keep placement moving replicas.
+func (r *swarmRun) tightenDisk(i int, cfg *node.Config) {
+	tight := [...]uint64{tightSnapshotBytes / 2, 4 << 10}[r.opt.Seed%2]
+	cfg.DiskFree = func() (free, total uint64, err error) {
+		if r.roomy.Load() || (time.Now().Unix()/3+int64(i))%3 > 0 {
+			return 0, 0, nil
+		}
+		return tight, 2 * tight, nil
 	}
 }
 

@@ -38,6 +38,7 @@ type swarmRun struct {
 	archiving atomic.Bool
 	destroyed atomic.Bool                               // destroyNodes has begun its recovery
 	unrenewed atomic.Bool                               // the holders of the kept leases are disconnected
+	roomy     atomic.Bool                               // see tightenDisk
 	txnStep   atomic.Pointer[func(string, ids.Attempt)] // see atTxnSteps
 	busy      atomic.Pointer[Cluster]                   // see modelCPUs
 }
@@ -114,6 +115,9 @@ func (s *swarm) setThresholds() (lowered []string) {
 		threshold.Set("agent.sampleSeconds", 1)
 	}
 	s.setBalanceThresholds()
+	if s.on["tight-disks"] {
+		threshold.Set("snapshot.smallBytes", tightSnapshotBytes)
+	}
 	if s.twoRevocationSlots() { // a few stuck revocations must be able to take all slots
 		threshold.Set("lease.revokeConcurrencyDefault", 1)
 		threshold.Set("lease.slowMax", 1)
@@ -138,6 +142,9 @@ func (r *swarmRun) attach(i int, cfg *node.Config) {
 	}
 	if r.on["small-node"] {
 		modelCPUs(i, cfg, r.opt.Nodes, &r.busy)
+	}
+	if r.on["tight-disks"] {
+		r.tightenDisk(i, cfg)
 	}
 	r.ports.listen(i, cfg)
 	r.attachClock(i, cfg)
@@ -193,6 +200,7 @@ func (r *swarmRun) startWorkloads() {
 		{"compaction", func() { r.every(oneOf(r.rng, 2*time.Second, 4*time.Second, 4*time.Second), r.compact) }},
 		{"invalid-settings", func() { r.every(3*time.Second, r.putInvalidSetting) }},
 		{"inspection", func() { r.every(time.Second, r.inspect); r.every(time.Second, r.listTransactions) }},
+		{"inspection", func() { r.every(4*time.Second, r.previewSplit) }},
 	} {
 		if r.on[w.feature] {
 			w.start()
@@ -212,6 +220,7 @@ func (r *swarmRun) startWorkloads() {
 func (r *swarmRun) checkConverges() {
 	r.c.Logf("the faults have ended")
 	r.pause()
+	r.roomy.Store(true)
 	r.c.slowAllLinks(100 * time.Microsecond) // waiting is most of the cost of a run
 	r.awaitSteps()
 	for _, step := range r.atEnd {

@@ -122,6 +122,9 @@ func drawSwarm(seed uint64) *swarm {
 	if seed%7 == 3 && s.allows("adoption") { // a draw would change the episodes of every seed
 		s.use("adoption")
 	}
+	if seed%7 == 5 {
+		s.use("tight-disks")
+	}
 	if s.on["wide"] { // enough ranges and leading nodes that watchers use node claims and the sequencer's record of activity
 		s.opt.Nodes, s.opt.Replicas, s.opt.Splits, s.opt.Policy = 6, 3, 8, node.LeadersSpread
 	}

@@ -9,19 +9,19 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/diskio"
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
+	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
 // A snapshot is staged beside the replica that it replaces, so the disk must hold both. The receiver admits what fits
 // by the sender's estimate. That may be too low or missing, so it also watches the free space while it receives.
 
-const (
-	// smallBytes always fit, because the engine's own log writes as much at any time.
-	smallBytes = 1 << 20
-	// crampedAfter is how long a replica's snapshots must not fit before it is given up. Compactions may free space
-	// meanwhile. A rejection is forgotten if no other follows within that time.
-	crampedAfter = time.Minute
-)
+// smallBytes always fit, because the engine's own log writes as much at any time.
+var smallBytes = threshold.New("snapshot.smallBytes", 1<<20, 64)
+
+// crampedAfter is how long a replica's snapshots must not fit before it is given up. Compactions may free space
+// meanwhile. A rejection is forgotten if no other follows within that time.
+const crampedAfter = time.Minute
 
 // Senders match on these texts.
 var (
@@ -51,9 +51,9 @@ func (r *Receiver) claimSpace(in *incoming) error {
 	if err != nil || capacity == 0 {
 		return nil // unknown
 	}
-	spare, size := diskio.Spare(free, capacity), in.header.Bytes
-	in.freeMin = max(free-uint64(spare), 2*smallBytes) / 2
-	if size <= smallBytes {
+	spare, size, small := diskio.Spare(free, capacity), in.header.Bytes, int64(smallBytes.Get())
+	in.freeMin = max(free-uint64(spare), uint64(2*small)) / 2
+	if size <= small {
 		return nil
 	}
 	r.mu.Lock()
@@ -76,7 +76,7 @@ func (r *Receiver) claimSpace(in *incoming) error {
 
 // checkSpace fails if a snapshot is about to fill the disk.
 func (r *Receiver) checkSpace(in *incoming, received int64) error {
-	if received <= smallBytes {
+	if received <= int64(smallBytes.Get()) {
 		return nil
 	}
 	if free, capacity, err := r.env.Engine.DiskFree(); err == nil && capacity > 0 && free < in.freeMin {
