@@ -59,7 +59,7 @@ func checkForks(all []*history) error {
 type difference struct {
 	excluded bool // the other's history has continued without one
 	givenUp  bool // it has done so by a range recovery
-	ahead    bool // one is newer than all of the other's
+	ahead    bool // one is newer than all of the other's, or the other is an old copy
 }
 
 func (h *history) compare(other *history) (d difference, err error) {
@@ -80,7 +80,10 @@ func (h *history) compare(other *history) (d difference, err error) {
 		case found == present:
 		case found == absent:
 			d.givenUp = d.givenUp || rebuilt
-			d.excluded = d.excluded || restarted || r.complete([]byte(w.Key), w.Revision)
+			d.ahead = d.ahead || other.behind(h.copied)
+			if d.excluded = d.excluded || restarted || r.complete([]byte(w.Key), w.Revision); !d.excluded {
+				d.excluded, err = r.overtook(other.data, own)
+			}
 		case rolledBack:
 			d.excluded = true
 		case rebuilt && found == vanished && w.Revision == h.newest:

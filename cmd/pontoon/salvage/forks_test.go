@@ -18,6 +18,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/pontoon-kv/pontoon/txn"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
@@ -290,6 +291,86 @@ func TestForkWithSameLastWrite(t *testing.T) {
 			t.Errorf("a fork was not refused: %v", err)
 		}
 	})
+}
+
+// Each side writes a range that is idle on the other, whose followers have no claim for it. The original nodes have
+// restarted more often than the copies, so their marks do not show that the copies have run. Only the logs do.
+func TestForkInDifferentRanges(t *testing.T) {
+	for _, writes := range []int{1, 20} { // the copies have the shorter log, or the longer one with older terms
+		synctest.Test(t, func(t *testing.T) {
+			s := &story{images: newImages(), t: t, rng: rand.New(rand.NewPCG(1, 1))}
+			c := start(t, 3)
+			s.write(c.nodes[0])
+			s.take(t, c, 0, 1)
+			c.put(t, "k1", "")
+			for range 4 {
+				c.close()
+				c = startOn(t, c.disk, 3, 3)
+				time.Sleep(3 * time.Second)
+			}
+			c.close()
+			s.take(t, c, 2)
+			s.side([]string{"k1"}, 2)
+
+			c = startOn(t, s.FS.(*vfs.MemFS), 2, 3)
+			for range writes {
+				c.put(t, "k7", "")
+			}
+			time.Sleep(2 * time.Second)
+			c.close()
+			s.side([]string{"k7"}, 0, 1)
+			s.keys = append(s.keys, "k1", "k7")
+			s.removeClaims(t)
+			s.checkRefused()
+		})
+	}
+}
+
+// Old disks resolve a committed transaction that a later image still has locked, although its log is longer.
+func TestResolvedTransactionIsNoFork(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		resolve := make(chan struct{})
+		c, m := start(t, 3, func(cfg *node.Config) {
+			cfg.TxnStep = func(point string, _ ids.Attempt) {
+				if point == txn.PointCommitted {
+					<-resolve
+				}
+			}
+		}), newImages()
+		time.Sleep(2 * time.Second)
+		var committing sync.WaitGroup
+		committing.Go(func() { new(oracle).write(t, c.nodes[0], "k1", "k4") })
+		time.Sleep(100 * time.Millisecond)
+		m.take(t, c, 0, 1)
+		for range 20 {
+			c.put(t, "k2", "")
+			c.put(t, "k5", "")
+		}
+		time.Sleep(100 * time.Millisecond)
+		m.take(t, c, 2)
+		close(resolve)
+		committing.Wait()
+		c.close()
+
+		c = startOn(t, m.FS.(*vfs.MemFS), 2, 3)
+		time.Sleep(15 * time.Second)
+		c.close()
+		if s := m.salvage(t); s.keys["k1"] != s.keys["k4"] {
+			t.Errorf("the transaction is torn: %v", s.keys)
+		}
+	})
+}
+
+func (m *images) removeClaims(t *testing.T) {
+	for _, dir := range m.Dirs {
+		names, err := m.FS.List(dir + "/data")
+		must(t, err)
+		for _, name := range names {
+			if strings.HasPrefix(name, "CLAIMS-") {
+				must(t, m.FS.Remove(dir+"/data/"+name))
+			}
+		}
+	}
 }
 
 // A recovery has given up a write. The directories of its own side cannot show which, but they show the recovery.

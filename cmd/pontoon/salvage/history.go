@@ -126,6 +126,20 @@ func (r *committedReplica) complete(key []byte, rev ids.Revision) bool {
 	return rev <= r.tail.Resolved || slices.ContainsFunc(r.proofs, func(p piece) bool { return rev <= p.complete && p.span.Contains(key) })
 }
 
+// overtook reports whether the replica would have the newest write of another one if they shared a history, because it has
+// applied more of their range's log. Unlike complete, it needs no claim, which the follower of an idle range may lack.
+func (r *committedReplica) overtook(e *storage.Engine, other *committedReplica) (bool, error) {
+	sameLog := r.Desc.ID == other.Desc.ID && recovery.Rebuilds(r.Desc) == recovery.Rebuilds(other.Desc)
+	if !sameLog || r.Applied < other.tail.Index && r.tail.AppliedTerm <= other.Last.Term {
+		return false, nil
+	}
+	view := e.View()
+	defer view.Close()
+	// Old disks that run may resolve a transaction earlier in their log than the original nodes did.
+	final, _, err := recovery.BelowLocks(view, r.Desc.Span, other.last.Revision)
+	return final == other.last.Revision, err
+}
+
 // presence is what a replica shows of a write.
 type presence int
 

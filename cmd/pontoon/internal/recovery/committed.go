@@ -27,6 +27,8 @@ func WriteOf(key []byte, v *storage.Version) Write {
 type Committed struct {
 	Index  uint64 // of the last one, or the applied index
 	Writes map[Write]bool
+	// AppliedTerm is the term of the entry that precedes them.
+	AppliedTerm uint64
 	// Resolved is a revision up to which the replica has all writes, once it has applied the entries.
 	Resolved ids.Revision
 	// Omitted is the newest revision with writes that are not in Writes, because they depend on the replica's state.
@@ -40,7 +42,7 @@ func ReadCommitted(e *storage.Engine, id ids.RangeID, atLeast uint64) (c Committ
 		return c, cmp.Or(err, errChanged)
 	}
 	s.Last = min(s.Last, max(atLeast, s.HardState.GetCommit(), s.Applied.Index))
-	c.Index, c.Writes = s.Last, map[Write]bool{}
+	c.Index, c.Writes, c.AppliedTerm = s.Last, map[Write]bool{}, s.Applied.Term
 	sameSpan := true
 	err = eachEntry(e, &s, s.Applied.Index+1, func(ent *raftpb.Entry) error {
 		if ent.GetType() != raftpb.EntryNormal || len(ent.GetData()) == 0 {
