@@ -79,9 +79,7 @@ func TestDeletionDoesNotHideLostLeader(t *testing.T) {
 		s.beginDeletion("m")
 		s.put("a", "1")
 		s.wantNothing()
-		s.c.mu.Lock()
-		s.c.ranges[0].leaderless = true
-		s.c.mu.Unlock()
+		s.setLeaderless(0, true)
 		s.wantNothing()
 		if n, _ := s.hub.Stalled(); n != 1 {
 			t.Errorf("%d watchers count as stalled, want 1", n)

@@ -25,9 +25,7 @@ func withSource(t *testing.T, cfg Config, wrap func(*fakeCluster) Source, f func
 // ever.
 func TestEndedFanInForgetsCatchUps(t *testing.T) {
 	inBubble(t, Config{}, func(s *service) {
-		s.c.mu.Lock()
-		s.c.ranges[1].leaderless = true
-		s.c.mu.Unlock()
+		s.setLeaderless(1, true)
 		for i := range 10 {
 			s.create(&pb.WatchCreateRequest{WatchId: int64(i + 1), Key: []byte("a"), RangeEnd: []byte{0}})
 			s.want(fmt.Sprintf("%d @1 created", i+1))
@@ -255,19 +253,10 @@ func TestMovesHomeOverMergedRange(t *testing.T) {
 		time.Sleep(2 * rehomeAfter)
 		s.c.split("v")
 		time.Sleep(2 * rehomeAfter)
-		s.c.mu.Lock()
-		s.c.ranges[2].leaderless = true
-		s.c.mu.Unlock()
+		s.setLeaderless(2, true)
 		s.put("a", "1")
 		s.want("0 @2 a@2=1")
 	}, "m", "t")
-}
-
-// setLeaderless takes the leader from the i-th range, or gives it one.
-func (s *service) setLeaderless(i int, leaderless bool) {
-	s.c.mu.Lock()
-	defer s.c.mu.Unlock()
-	s.c.ranges[i].leaderless = leaderless
 }
 
 // TestStalledWatchers: watchers that span an unavailable range are counted until it returns, and no others.

@@ -87,9 +87,7 @@ func TestStaleWatcherLeavesLostHalf(t *testing.T) {
 		time.Sleep(time.Second)
 		s.create(&pb.WatchCreateRequest{Key: []byte("z")})
 		s.want("1 @1 created")
-		s.c.mu.Lock()
-		s.c.ranges[0].leaderless = true
-		s.c.mu.Unlock()
+		s.setLeaderless(0, true)
 		s.put("z", "1")
 		s.want("1 @2 z@2=1")
 	})

@@ -67,6 +67,13 @@ func (s *service) close() {
 func (s *service) put(key, value string) ids.Revision { return s.c.write(op{key: key, value: value}) }
 func (s *service) delete(key string) ids.Revision     { return s.c.write(op{key: key, del: true}) }
 
+// setLeaderless takes the leader from the i-th range, or gives it one.
+func (s *service) setLeaderless(i int, leaderless bool) {
+	s.c.mu.Lock()
+	defer s.c.mu.Unlock()
+	s.c.ranges[i].leaderless = leaderless
+}
+
 // want receives the next response and compares its short form.
 func (s *service) want(form string) *pb.WatchResponse {
 	s.t.Helper()
@@ -404,9 +411,7 @@ func TestLeaderlessRange(t *testing.T) {
 		s.want("0 @1 created")
 		s.put("a", "x")
 		s.want("0 @2 a@2=x")
-		s.c.mu.Lock()
-		s.c.ranges[1].leaderless = true
-		s.c.mu.Unlock()
+		s.setLeaderless(1, true)
 		for range 1000 {
 			s.put("a", strings.Repeat("v", 100))
 			time.Sleep(time.Millisecond)
@@ -422,9 +427,7 @@ func TestLeaderlessRange(t *testing.T) {
 		if len(s.resps) > 0 {
 			t.Errorf("something was sent: %s", short(<-s.resps))
 		}
-		s.c.mu.Lock()
-		s.c.ranges[1].leaderless = false
-		s.c.mu.Unlock()
+		s.setLeaderless(1, false)
 		for next := int64(3); next <= 1002; {
 			for _, e := range (<-s.resps).Events {
 				if e.Kv.ModRevision != next {

@@ -355,8 +355,12 @@ func TestResolvedTransactionIsNoFork(t *testing.T) {
 		c = startOn(t, m.FS.(*vfs.MemFS), 2, 3)
 		time.Sleep(15 * time.Second)
 		c.close()
-		if s := m.salvage(t); s.keys["k1"] != s.keys["k4"] {
+		s := m.salvage(t)
+		if s.keys["k1"] != s.keys["k4"] {
 			t.Errorf("the transaction is torn: %v", s.keys)
+		}
+		if s.keys["k5"] == 0 && s.Rewound == nil {
+			t.Errorf("the later writes are missing, and no rewind is reported: %+v", s.Survey)
 		}
 	})
 }

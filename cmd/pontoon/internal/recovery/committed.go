@@ -27,7 +27,7 @@ func WriteOf(key []byte, v *storage.Version) Write {
 type Committed struct {
 	Index  uint64 // of the last one, or the applied index
 	Writes map[Write]bool
-	// AppliedTerm is the term of the entry that precedes them.
+	// AppliedTerm is the term of the last applied entry.
 	AppliedTerm uint64
 	// Resolved is a revision up to which the replica has all writes, once it has applied the entries.
 	Resolved ids.Revision
