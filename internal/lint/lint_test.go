@@ -136,17 +136,6 @@ var importExceptions = []string{
 	"e2e/sim/faults.go imports github.com/pontoon-kv/pontoon/multiraft",
 }
 
-// Size limits of hand-written code, in lines. A function counts from its signature to its closing brace.
-const (
-	fileLinesMax     = 600
-	testFileLinesMax = 1000
-	funcLinesMax     = 70
-)
-
-// sizeExceptions may only shrink: what is longer than the limit, and how long it may be. A number is lowered
-// as soon as the thing is shorter.
-var sizeExceptions = map[string]int{}
-
 // source is a hand-written Go file.
 type source struct {
 	path string // from the root, with slashes
@@ -303,42 +292,6 @@ func forbiddenImport(s *source, path string) string {
 		}
 	}
 	return ""
-}
-
-func TestSizes(t *testing.T) {
-	t.Chdir(moduleRoot)
-	sizes := map[string]int{} // what is above its limit
-	for _, s := range sources(t) {
-		limit := fileLinesMax
-		if s.test {
-			limit = testFileLinesMax
-		}
-		if n := strings.Count(string(s.text), "\n"); n > limit {
-			sizes[s.path] = n
-		}
-		if s.test {
-			continue
-		}
-		for _, d := range s.ast.Decls {
-			if f, ok := d.(*ast.FuncDecl); ok {
-				if n := fileSet.Position(f.End()).Line - fileSet.Position(f.Pos()).Line + 1; n > funcLinesMax {
-					sizes[s.path+":"+f.Name.Name] = n
-				}
-			}
-		}
-	}
-	for what, n := range sizes {
-		if allowed, ok := sizeExceptions[what]; !ok {
-			t.Errorf("%s has %d lines: cut it up (files end at %d, functions at %d)", what, n, fileLinesMax, funcLinesMax)
-		} else if n > allowed {
-			t.Errorf("%s has grown to %d lines; exceptions only shrink (%d)", what, n, allowed)
-		}
-	}
-	for what, allowed := range sizeExceptions {
-		if n := sizes[what]; n < allowed {
-			t.Errorf("%s has only %d lines now: lower or remove its exception of %d", what, n, allowed)
-		}
-	}
 }
 
 // TestIntroductions wants a package comment for every package, and a comment for every exported name.

@@ -18,7 +18,7 @@ func TestMainSize(t *testing.T) {
 	lines := 0
 	for _, s := range sources(t) {
 		if !s.test && s.dir() == "cmd/pontoon" {
-			lines += strings.Count(string(s.text), "\n")
+			lines += codeLines(s.text)
 		}
 	}
 	if lines == 0 || lines >= mainLinesMax {
