@@ -31,6 +31,7 @@ var releaseFlags = map[string][]string{
 	checkout.Release5: {"--feature-gates=LeaseCheckpoint=true"},
 	checkout.Release6: {"--feature-gates=LeaseCheckpoint=true"},
 	checkout.Release7: {"--feature-gates=LeaseCheckpoint=true"},
+	checkout.Release8: {"--feature-gates=LeaseCheckpoint=true"},
 }
 
 // backupRevisions has the revision of the last backup, for the archives that have later writes.
@@ -75,6 +76,10 @@ func TestReleasedData(t *testing.T) {
 					c.checkTenantHistories()
 					c.checkFencingTokens()
 					c.checkMembers()
+				}
+				if since(checkout.Release8) {
+					c.checkDeletedTenant()
+					c.checkStepRecord()
 				}
 				backedUp := c.read("now.json")
 				if revision := backupRevisions[release]; revision != "" && stop == "clean" {
@@ -296,10 +301,15 @@ func (c *cluster) run(program string, args ...string) []byte {
 	return out
 }
 
-func (c *cluster) runAs(user, program string, args ...string) ([]byte, error) {
+func (c *cluster) command(user, program string, args ...string) *exec.Cmd {
 	cmd := exec.CommandContext(c.ctx, program, args...)
 	cmd.Env = append(os.Environ(), "ETCDCTL_ENDPOINTS="+strings.Join(c.Endpoints(), ","),
 		"ETCDCTL_USER="+user, "ETCDCTL_DIAL_TIMEOUT=30s", "ETCDCTL_COMMAND_TIMEOUT=30s")
+	return cmd
+}
+
+func (c *cluster) runAs(user, program string, args ...string) ([]byte, error) {
+	cmd := c.command(user, program, args...)
 	var stderr bytes.Buffer
 	cmd.Stderr = &stderr
 	out, err := cmd.Output()

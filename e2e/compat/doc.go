@@ -41,5 +41,9 @@
 //	members.txt   etcdctl member list
 //	n3            the directory of a node that was removed while it was stopped, with the peer address 127.0.0.1:23803
 //
+// Those of 21e2143 add the name of the deleted tenant "gone", and the record of rebalancing steps, which has a merge:
+//
+//	plan.json  pontoon balance plan --since 24h -o json
+//
 // Package multiraft/fsm has its own archives.
 package compat

@@ -85,6 +85,14 @@ func (c *cluster) checkTenantHistories() {
 	c.checkRejected(again, "compacted", "get", "/a", "--rev", former)
 }
 
+// checkDeletedTenant checks that the cluster remembers the name of a deleted tenant.
+func (c *cluster) checkDeletedTenant() {
+	out, err := c.command(c.user, c.bin, "tenant", "create", "gone", "--certificate", "--dry-run").CombinedOutput()
+	if !bytes.Contains(out, []byte("deleted tenant")) {
+		c.t.Errorf("tenant create does not warn of the name of a deleted tenant: %v\n%s", err, out)
+	}
+}
+
 func (c *cluster) checkValue(user, key, revision, want string) {
 	c.t.Helper()
 	got, err := c.runAs(user, *etcdctl, "get", key, "--rev", revision, "--print-value-only")

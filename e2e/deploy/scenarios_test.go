@@ -15,12 +15,13 @@ import (
 
 // startReleased is startCluster with the images of earlier releases.
 func startReleased(t *testing.T) *cluster {
-	if *releasedDir == "" || *budgetsDir == "" || *legacyDir == "" {
-		cannot(t, "needs -released, -released-0.5 and -released-0.4; see .ci/chart")
+	dirs := []string{*releasedDir, *interimDir, *budgetsDir, *legacyDir}
+	if slices.Contains(dirs, "") {
+		cannot(t, "needs -released, -released-0.6, -released-0.5 and -released-0.4; see .ci/chart")
 	}
 	c := startCluster(t)
 	if c != nil {
-		for _, dir := range []string{*releasedDir, *budgetsDir, *legacyDir} {
+		for _, dir := range dirs {
 			c.kubelet.addImage(appVersion(t, dir), filepath.Join(dir, "image", "root"))
 		}
 	}
@@ -84,6 +85,7 @@ func TestClusterMigration(t *testing.T) {
 	load := c.startWorkload("/load/")
 	upgradeWithRollback(c, "0.5.0")
 	upgradeWithRollback(c, "0.6.0")
+	upgradeWithRollback(c, "0.7.0")
 	upgradeWithRollback(c, "current")
 	c.pools = true
 	pools, _ := c.size(3)
@@ -127,6 +129,7 @@ func TestClusterRenderedUpgrade(t *testing.T) {
 	c.deploy(3, "image.tag=0.6.0")
 	c.deployReleased(*budgetsDir)
 	c.finishUpgrade("0.6.0")
+	c.finishUpgrade("0.7.0")
 	c.finishUpgrade("current")
 	c.scale(4)
 	c.awaitBudget(1)
@@ -145,6 +148,7 @@ func TestClusterRenderedMigration(t *testing.T) {
 	load := c.startWorkload("/load/")
 	c.finishUpgrade("0.5.0")
 	c.finishUpgrade("0.6.0")
+	c.finishUpgrade("0.7.0")
 	c.finishUpgrade("current")
 	c.api.await("would be lost", "delete", "statefulset/pontoon-a", "--dry-run=server")
 	c.drain("pontoon-a-0", "pontoon-b-0")

@@ -18,14 +18,15 @@ const (
 	Release5 = "504b7af"
 	Release6 = "4d33b2f"
 	Release7 = "ba5d6e1"
+	Release8 = "21e2143"
 
 	// Latest is the only release from which a rolling upgrade is supported.
-	Latest = Release7
+	Latest = Release8
 )
 
 // Releases returns all released commits, oldest first.
 func Releases() []string {
-	return []string{Release1, Release2, Release3, Release4, Release5, Release6, Release7}
+	return []string{Release1, Release2, Release3, Release4, Release5, Release6, Release7, Release8}
 }
 
 // ErrNoHistory means that a released commit is missing from a shallow clone.
