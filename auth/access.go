@@ -14,7 +14,7 @@ func (c *Copy) Access(id Identity) Access {
 		return Everything()
 	}
 	u := c.users[id.User]
-	if err := checkAlive(id, u.message(), c.WasDeleted); err != nil {
+	if err := c.checkAlive(id, u.message()); err != nil {
 		return Access{refusal: err}
 	}
 	switch {

@@ -139,7 +139,7 @@ func (c *Copy) Check(id Identity, needs ...Need) error {
 		return nil
 	}
 	u := c.users[id.User]
-	if err := checkAlive(id, u.message(), c.WasDeleted); err != nil {
+	if err := c.checkAlive(id, u.message()); err != nil {
 		return err
 	}
 	if len(needs) == 0 || u != nil && u.root {
@@ -156,7 +156,11 @@ func (c *Copy) CheckRoot(id Identity) error {
 	if !c.Enabled() {
 		return nil
 	}
-	return checkRoot(id, c.User(id.User), c.WasDeleted)
+	u := c.User(id.User)
+	if err := c.checkAlive(id, u); err != nil {
+		return err
+	}
+	return checkRoot(u)
 }
 
 // Alive returns an error if the client has no identity, or if that is over, and nil while auth is off. As in
@@ -170,7 +174,19 @@ func (u *user) message() *pontoonpb.AuthUser {
 	return u.AuthUser
 }
 
-// checkAlive checks an identity. u is the user of that name, or nil.
+// checkAlive checks the identity of a request. u is the user of that name, or nil.
+func (c *Copy) checkAlive(id Identity, u *pontoonpb.AuthUser) error {
+	if err := checkAlive(id, u, c.WasDeleted); err != nil {
+		return err
+	}
+	if c.rejectsToken(id) {
+		return rpctypes.ErrGRPCInvalidAuthToken
+	}
+	return nil
+}
+
+// checkAlive has the checks that State repeats when it applies a command. Replicas of all releases must agree on
+// their result, so a new check belongs in Copy.checkAlive.
 func checkAlive(id Identity, u *pontoonpb.AuthUser, wasDeleted func(string) bool) error {
 	switch {
 	case id.User == "":
@@ -185,11 +201,8 @@ func checkAlive(id Identity, u *pontoonpb.AuthUser, wasDeleted func(string) bool
 	return nil
 }
 
-// checkRoot returns why a client does not have role root. u is the user of that name, or nil.
-func checkRoot(id Identity, u *pontoonpb.AuthUser, wasDeleted func(string) bool) error {
-	if err := checkAlive(id, u, wasDeleted); err != nil {
-		return err
-	}
+// checkRoot returns why a user, which may be nil, does not have role root.
+func checkRoot(u *pontoonpb.AuthUser) error {
 	if u == nil {
 		return rpctypes.ErrGRPCUserNotFound
 	}

@@ -11,6 +11,10 @@ import (
 // A certificate stays valid after its user is deleted, and names any later user of that name. So State remembers the names
 // of the users of deleted tenants. A certificate with such a name is accepted only for a user that has no password, and
 // thus no other way to log in.
+//
+// A JWT can outlive its user in the same way. A service that signs JWTs does not know the auth revision, so it claims
+// a large one, which is also later than the creation of any successor. For a remembered name, a token is therefore
+// accepted only if the cluster has reached its revision.
 
 // deletedNamesMax limits the remembered names that are not in use. Like sizeMax, it must be the same on all replicas.
 const deletedNamesMax = 10_000
@@ -119,6 +123,13 @@ func (c *Copy) WasDeleted(name string) bool {
 // rejectsCertificate reports whether a client's certificate may be a deleted tenant's. u is the user of that name, or nil.
 func rejectsCertificate(id Identity, u *pontoonpb.AuthUser, wasDeleted func(string) bool) bool {
 	return id.Since == Certified && !u.GetNoPassword() && wasDeleted(id.User)
+}
+
+// rejectsToken reports whether a client's token may be a deleted tenant's. A valid token that is newer than the copy is
+// rejected too, so the caller must refresh the copy before it believes this, as with every refusal.
+func (c *Copy) rejectsToken(id Identity) bool {
+	claimsFuture := id.Since != Certified && id.Since > c.Revision()
+	return claimsFuture && c.WasDeleted(id.User)
 }
 
 func (s *State) wasDeleted(name string) bool {

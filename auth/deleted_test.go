@@ -5,7 +5,9 @@ import (
 	"fmt"
 	"slices"
 	"testing"
+	"time"
 
+	"github.com/golang-jwt/jwt/v5"
 	"github.com/pontoon-kv/pontoon/internal/tenancy"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -191,5 +193,62 @@ func TestUserAddedAgain(t *testing.T) {
 		if u := s.users["u"]; (len(u.Namespace) > 0) != c.returned || slices.Contains(s.Tenant([]byte("u/")).Members, "u") != c.returned {
 			t.Errorf("%s: got %v in %v", c.name, u, s.Tenant([]byte("u/")))
 		}
+	}
+}
+
+// TestTokenOfDeletedTenant uses JWTs that another service has signed, with any revision.
+func TestTokenOfDeletedTenant(t *testing.T) {
+	const secret = "secret"
+	tokens, err := NewTokens("jwt,sign-method=HS256,priv-key="+writeFile(t, []byte(secret)), 0, time.Now)
+	if err != nil {
+		t.Fatal(err)
+	}
+	s := newTenantState(t)
+	want := func(user string, revision float64, want error) {
+		t.Helper()
+		token, err := jwt.NewWithClaims(jwt.SigningMethodHS256, jwt.MapClaims{"username": user, "revision": revision}).SignedString([]byte(secret))
+		if err != nil {
+			t.Fatal(err)
+		}
+		c := copyOf(s.State)
+		id, identifyErr := tokens.Identify(c, token)
+		for i, got := range []error{identifyErr, c.Check(id), c.Access(id).Check()} {
+			if !errors.Is(got, want) {
+				t.Errorf("%s claims %v at revision %d, check %d: got %v, want %v", user, revision, c.Revision(), i, got, want)
+			}
+		}
+		if want != nil && (c.CheckRoot(id) == nil || c.IsViewer(id)) {
+			t.Errorf("%s claims %v, and has its successor's role", user, revision)
+		}
+	}
+	s.create("blue", testHash)
+	s.create("green", testHash)
+	build(t, s.State, userAdd("ops"), userAdd("plain"))
+	s.join("ops", "blue/")
+	future := []float64{1e6, 1e30}
+	for _, revision := range future { // this also caches the tokens
+		want("blue", revision, nil)
+		want("ops", revision, nil)
+	}
+
+	s.remove("blue")
+	s.create("blue", "")
+	build(t, s.State, userAdd("ops"), give("ops", "root"), give("ops", ViewerRole), userDelete("plain"), userAdd("plain"))
+	for _, revision := range future {
+		want("blue", revision, rpctypes.ErrGRPCInvalidAuthToken)
+		want("ops", revision, rpctypes.ErrGRPCInvalidAuthToken)
+		want("green", revision, nil)
+		want("plain", revision, nil)
+	}
+
+	now := float64(s.Revision())
+	want("blue", now, nil)
+	want("blue", now+1, rpctypes.ErrGRPCInvalidAuthToken)
+	build(t, s.State, roleAdd("any"))
+	want("blue", now+1, nil)
+
+	// Earlier releases apply this command, so replicas would diverge if State rejected it.
+	if r, _ := s.Apply(command(t, roleAdd("r"), &pontoonpb.AuthCaller{User: "ops", Since: 1e6})); r.Err != nil {
+		t.Errorf("a command that was already proposed: %v", r.Err)
 	}
 }

@@ -39,6 +39,7 @@
 //
 //   - An identity ends with its user's password or namespace, and with nothing else. In etcd each change of any
 //     user ends all JWTs, but for some calls none.
+//   - The certificates and tokens of a deleted tenant do not open a later user of the same name: see deleted.go.
 //   - There is a second built-in role, ViewerRole.
 //   - A user can have a namespace: see namespace.go and tenant.go.
 //   - A range whose end is not above its key is checked as its key alone.

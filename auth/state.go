@@ -262,7 +262,11 @@ func (s *State) checkCaller(c *pontoonpb.AuthCaller) error {
 	if !s.Enabled() || c.GetInternal() {
 		return nil
 	}
-	return checkRoot(Identity{User: c.GetUser(), Since: c.GetSince()}, s.users[c.GetUser()], s.wasDeleted)
+	u := s.users[c.GetUser()]
+	if err := checkAlive(Identity{User: c.GetUser(), Since: c.GetSince()}, u, s.wasDeleted); err != nil {
+		return err
+	}
+	return checkRoot(u)
 }
 
 // sortedUsers returns users by name, and sortedRoles roles.

@@ -18,7 +18,7 @@ const ViewerRole = "pontoon:viewer"
 // IsViewer reports whether a client is a user with the built-in role ViewerRole.
 func (c *Copy) IsViewer(id Identity) bool {
 	u := c.User(id.User)
-	return checkAlive(id, u, c.WasDeleted) == nil && slices.Contains(u.GetRoles(), ViewerRole) && c.Role(ViewerRole) == nil
+	return c.checkAlive(id, u) == nil && slices.Contains(u.GetRoles(), ViewerRole) && c.Role(ViewerRole) == nil
 }
 
 // GrantsViewer reports whether a command grants the built-in role ViewerRole, which earlier releases reject.
