@@ -7,6 +7,8 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+
+	"github.com/pontoon-kv/pontoon/internal/text/textfile"
 )
 
 // ParseCertificates returns all certificates of a PEM bundle. Other blocks, such as a key, are skipped. A
@@ -78,17 +80,17 @@ func checkSignature(list *x509.RevocationList, cas []*x509.Certificate) (err err
 
 // authorities is a parsed CA file.
 type authorities struct {
-	text  []byte
+	raw   []byte // the content of the file, with any byte-order marks
 	certs []*x509.Certificate
 	pool  *x509.CertPool
 }
 
-func parseAuthorities(text []byte) (*authorities, error) {
-	certs, err := ParseCertificates(text)
+func parseAuthorities(raw []byte) (*authorities, error) {
+	certs, err := ParseCertificates(textfile.Decode(raw))
 	if err != nil {
 		return nil, err
 	}
-	a := &authorities{text: text, certs: certs, pool: x509.NewCertPool()}
+	a := &authorities{raw: raw, certs: certs, pool: x509.NewCertPool()}
 	for _, c := range certs {
 		a.pool.AddCert(c)
 	}

@@ -69,11 +69,11 @@ func (t *Trust) reloadCAs() error {
 		return nil
 	}
 	old := t.cas.Load()
-	text, err := textfile.Read(t.caFile)
-	if err != nil || old != nil && bytes.Equal(text, old.text) {
+	raw, err := os.ReadFile(t.caFile)
+	if err != nil || old != nil && bytes.Equal(raw, old.raw) {
 		return err
 	}
-	next, err := parseAuthorities(text)
+	next, err := parseAuthorities(raw)
 	if err != nil {
 		return fmt.Errorf("invalid CA file %s: %w", t.caFile, err)
 	}
@@ -82,8 +82,14 @@ func (t *Trust) reloadCAs() error {
 			return err
 		}
 	}
-	if t.cas.CompareAndSwap(old, next) && old != nil {
+	if !t.cas.CompareAndSwap(old, next) {
+		return nil // a concurrent handshake has loaded it
+	}
+	if old != nil {
 		t.log.Info("reloaded the CA file", zap.String("file", t.caFile), zap.Int("certificates", len(next.certs)))
+	}
+	if subjects := MarkedCAs(raw); len(subjects) > 0 {
+		t.log.Warn(MarkedCAsWarning, zap.String("file", t.caFile), zap.Strings("subjects", subjects))
 	}
 	return nil
 }

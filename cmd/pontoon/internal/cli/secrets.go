@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"os"
 	"strings"
 	"unicode/utf8"
 
@@ -33,8 +34,27 @@ func ReadPassword(stdin io.Reader, warnings io.Writer) (string, error) {
 
 // ClientTLS loads the files for a connection to endpoints. A CA file that would verify nothing may have any content.
 func ClientTLS(files transport.TLSInfo, endpoints []string) (*tls.Config, error) {
+	return clientTLS(files, endpoints, os.Stderr)
+}
+
+func clientTLS(files transport.TLSInfo, endpoints []string, warnings io.Writer) (*tls.Config, error) {
 	if files.InsecureSkipVerify || len(endpoints) > 0 && strings.HasPrefix(endpoints[0], "http://") {
 		files.TrustedCAFile = ""
 	}
-	return tlsserve.ClientConfig(files)
+	cfg, err := tlsserve.ClientConfig(files)
+	if err == nil && files.TrustedCAFile != "" {
+		warnOfMarkedCAs(warnings, files.TrustedCAFile)
+	}
+	return cfg, err
+}
+
+func warnOfMarkedCAs(w io.Writer, file string) {
+	// A pipe, as in --cacert <(…), has been consumed, and opening it again could block.
+	if info, err := os.Stat(file); err != nil || !info.Mode().IsRegular() {
+		return
+	}
+	raw, _ := os.ReadFile(file) // it was readable a moment ago
+	if subjects := tlsserve.MarkedCAs(raw); len(subjects) > 0 {
+		fmt.Fprintf(w, "warning: %s: %s: %q\n", file, tlsserve.MarkedCAsWarning, subjects)
+	}
 }
