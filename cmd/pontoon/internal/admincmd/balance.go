@@ -27,7 +27,7 @@ func newBalanceCommand() *cobra.Command {
 small ones, and balances load across nodes. Each task has its own scheduler, which can be paused.`,
 		Example: `  pontoon balance plan                 # what moved in the last hour and day
   pontoon balance pause replicas
-  pontoon balance settings splitBytes=128MiB`,
+  pontoon balance settings repairAfter=10m`,
 	}, newBalancePlanCommand(), newBalancePauseCommand(), newBalanceResumeCommand(), newBalanceSettingsCommand(),
 		newSimulateCommand())
 }
@@ -387,8 +387,8 @@ func newBalanceSettingsCommand() *cobra.Command {
 		Use:   "settings [NAME=VALUE…]",
 		Short: "Show or change rebalancing settings",
 		Example: `  pontoon balance settings
-  pontoon balance settings splitBytes=128MiB repairAfter=10m
-  pontoon balance settings splitBytes=             # reset to the default`,
+  pontoon balance settings repairAfter=10m mergeAfter=1h
+  pontoon balance settings repairAfter=            # reset to the default`,
 		ValidArgsFunction: func(*cobra.Command, []string, string) (words []string, _ cobra.ShellCompDirective) {
 			for _, s := range setting.Fields {
 				words = append(words, s.Name+"=\t"+s.Help)
@@ -428,6 +428,7 @@ func changeBalance(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command
 	}
 	old, _ := set.settings() // it has only the valid ones
 	set.printIgnored(cmd.OutOrStdout())
+	changesSize := false
 	for _, change := range changes {
 		name, value, ok := strings.Cut(change, "=")
 		if !ok {
@@ -437,6 +438,7 @@ func changeBalance(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command
 		if err != nil {
 			return err
 		}
+		changesSize = changesSize || s == setting.SplitBytes || s == setting.MergeBytes
 		before := set.text(s)
 		if err := set.change(s, value); err != nil {
 			return &cli.UsageError{Err: fmt.Errorf("%s: %w", s.Name, err)}
@@ -444,7 +446,9 @@ func changeBalance(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command
 		fmt.Fprintf(cmd.OutOrStdout(), "%s will be set to %s (currently %s).\n", s.Name, set.text(s), before)
 	}
 	set.set.warnOfMergeCap(cmd.OutOrStdout())
-	set.set.warnOfFixedSize(cmd.OutOrStdout())
+	if changesSize {
+		set.set.warnOfFixedSize(cmd.OutOrStdout())
+	}
 	if err := previewReplicas(ctx, a, cmd.OutOrStdout(), old, set, force); err != nil {
 		return err
 	}

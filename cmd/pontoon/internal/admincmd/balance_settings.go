@@ -137,11 +137,12 @@ func (s settingsOfBalance) warnOfMergeCap(w io.Writer) {
 	}
 }
 
-// warnOfFixedSize says so if mergeBytes alone turns off the automatic size.
+// warnOfFixedSize says so if a setting turns off the automatic size of ranges. Saved output of balance settings does
+// that unnoticed, because it has the sizes that were in effect.
 func (s settingsOfBalance) warnOfFixedSize(w io.Writer) {
-	if s[setting.MergeBytes.Name] != nil && s[setting.SplitBytes.Name] == nil {
-		fmt.Fprintf(w, "Warning: while mergeBytes is set, ranges are split at a fixed size of %s. Reset it with mergeBytes= for automatic sizes.\n",
-			setting.SplitBytes.Format(setting.SplitBytes.Default))
+	if warning := cli.FixedSizeWarning(s); warning != "" {
+		fmt.Fprintln(w, warning)
+		fmt.Fprintln(term.Unbroken(w), cli.FixedSizeRemedy)
 	}
 }
 

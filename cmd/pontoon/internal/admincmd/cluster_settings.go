@@ -125,7 +125,7 @@ func warnOfSetting(w io.Writer, name, value string) {
 	}
 	text := fmt.Sprintf("Warning: Pontoon does not read the cluster setting %q, so this has no effect.", name)
 	if f := setting.Named(name); f != nil {
-		text += fmt.Sprintf(" Use pontoon balance settings %s=%s instead.", f.Name, value)
+		text += fmt.Sprintf(" Use pontoon balance settings %s instead.", cli.ShellQuote(f.Name+"="+value))
 	}
 	printLines(w, text)
 }

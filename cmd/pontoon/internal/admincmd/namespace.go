@@ -86,6 +86,7 @@ func setNamespace(ctx context.Context, cmd *cobra.Command, o *cli.ChangeOptions,
 	if bytes.Equal(old, prefix) {
 		fmt.Fprintf(out, "User %s already has the namespace %q.\n", user, prefix)
 		fmt.Fprintln(out, "If that has no keys and no other user, it counts as reused, and its earlier history is hidden.")
+		warnOfFormerMembers(ctx, cmd.ErrOrStderr(), a, user, prefix)
 		if !o.DryRun {
 			_, err = api.NamespaceSet(ctx, &pontoonpb.NamespaceSetRequest{User: user, Prefix: prefix})
 		}
@@ -99,6 +100,7 @@ func setNamespace(ctx context.Context, cmd *cobra.Command, o *cli.ChangeOptions,
 	for _, other := range sharers {
 		fmt.Fprintf(out, "It will share the namespace with user %s.\n", other)
 	}
+	warnOfFormerMembers(ctx, cmd.ErrOrStderr(), a, user, prefix)
 	if ok, err := o.Agreed(cmd); !ok {
 		return err
 	}

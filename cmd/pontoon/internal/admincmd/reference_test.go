@@ -18,9 +18,9 @@ func TestSettingsReference(t *testing.T) {
 	page.Printf("These settings apply to the whole cluster and take effect without a restart. " +
 		"[Rebalancing](../operate/rebalancing.md) explains how they interact. " +
 		"Settings of a single node are in the [configuration reference](configuration.md).")
-	page.Printf("```sh\npontoon balance settings                    # show all\n" +
-		"pontoon balance settings splitBytes=128MiB  # change one\n" +
-		"pontoon balance settings splitBytes=        # restore its default\n```")
+	page.Printf("```sh\npontoon balance settings                  # show all\n" +
+		"pontoon balance settings repairAfter=10m  # change one\n" +
+		"pontoon balance settings repairAfter=     # restore its default\n```")
 	page.Table("Setting", "Default", "Range", "Description")
 	fields := reflect.TypeFor[balancer.Settings]()
 	for _, s := range setting.Fields {

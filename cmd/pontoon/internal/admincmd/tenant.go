@@ -200,7 +200,7 @@ interrupted, run it again. It succeeds if the tenant does not exist.`,
 				cmd.SetOut(cmd.ErrOrStderr()) // for the preview and the prompt
 			}
 			return o.WithConn(cmd.Context(), func(ctx context.Context, a *cli.Conn) error {
-				result, err := deleteTenant(ctx, cmd, &o, pontoonpb.NewTenantsClient(a.GRPC), args[0])
+				result, err := deleteTenant(ctx, cmd, &o, a, args[0])
 				if err != nil {
 					return err
 				}
@@ -212,9 +212,8 @@ interrupted, run it again. It succeeds if the tenant does not exist.`,
 	return cmd
 }
 
-func deleteTenant(
-	ctx context.Context, cmd *cobra.Command, o *cli.ChangeOptions, api pontoonpb.TenantsClient, name string,
-) (*deletedTenant, error) {
+func deleteTenant(ctx context.Context, cmd *cobra.Command, o *cli.ChangeOptions, a *cli.Conn, name string) (*deletedTenant, error) {
+	api := pontoonpb.NewTenantsClient(a.GRPC)
 	preview := &pontoonpb.TenantDeleteRequest{Tenant: name, Preview: true}
 	left, err := api.TenantDelete(ctx, preview)
 	if err != nil || left.Tenant == nil {
@@ -238,6 +237,7 @@ func deleteTenant(
 	also("Placement rules", rules)
 	also("Write fences of moves to other clusters", fences)
 	also("Adoption records", left.Adoptions)
+	warnOfDeletedRules(ctx, cmd.ErrOrStderr(), a, left.Settings)
 	if ok, err := o.Agreed(cmd); !ok {
 		return result, err
 	}

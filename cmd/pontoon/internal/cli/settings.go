@@ -1,8 +1,12 @@
 package cli
 
 import (
+	"cmp"
 	"context"
+	"encoding/json"
+	"fmt"
 
+	"github.com/pontoon-kv/pontoon/internal/setting"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 
@@ -29,4 +33,22 @@ func (a *Conn) SettingValues(ctx context.Context, why Purpose) (map[string][]byt
 		values[s.Name] = s.Value
 	}
 	return values, err
+}
+
+// FixedSizeRemedy is the line that follows a FixedSizeWarning.
+const FixedSizeRemedy = "  pontoon balance settings splitBytes= mergeBytes= --yes"
+
+// FixedSizeWarning returns a warning if valid rebalancing settings turn off the automatic size of ranges, or else "".
+func FixedSizeWarning(balance map[string]json.RawMessage) string {
+	size := func(f *setting.Field) (bytes float64) {
+		_ = json.Unmarshal(balance[f.Name], &bytes) // fails only if the setting is absent
+		return bytes
+	}
+	split := size(setting.SplitBytes)
+	if split == 0 && size(setting.MergeBytes) == 0 {
+		return ""
+	}
+	limit := setting.SplitBytes.Format(cmp.Or(split, setting.SplitBytes.Default))
+	return fmt.Sprintf("Warning: while splitBytes or mergeBytes is set, ranges are split at a fixed size of %s. "+
+		"To return to automatic sizes, run:", limit)
 }

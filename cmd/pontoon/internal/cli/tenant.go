@@ -7,7 +7,6 @@ import (
 	"io"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/tenancy"
 	"github.com/pontoon-kv/pontoon/internal/tenancy/lookup"
@@ -68,16 +67,13 @@ func (f *TenantFlag) Resolve(ctx context.Context, a *Conn, prefix *string) error
 	return err
 }
 
-// tenantHintTimeout limits how long the lookup for a warning may delay a command that works without a quorum.
-const tenantHintTimeout = 2 * time.Second
-
 // WarnOfTenantName looks up the cluster's tenants, and warns if prefix was probably meant for one. It prints nothing if the
 // lookup fails, as it does for all users but root.
 func (a *Conn) WarnOfTenantName(ctx context.Context, w io.Writer, prefix, instead string) (warned bool) {
 	if prefix == "" || strings.HasSuffix(prefix, "/") {
 		return false
 	}
-	ctx, cancel := context.WithTimeout(ctx, tenantHintTimeout)
+	ctx, cancel := context.WithTimeout(ctx, WarningTimeout)
 	defer cancel()
 	tenants, _ := lookup.Records(ctx, a.GRPC)
 	return WarnOfTenantName(w, tenants, prefix, instead)

@@ -11,6 +11,7 @@ import (
 	"github.com/pontoon-kv/pontoon/backup/archive"
 	"github.com/pontoon-kv/pontoon/backup/archive/job"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/backupcmd"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
 	"github.com/pontoon-kv/pontoon/internal/quota"
 	"github.com/pontoon-kv/pontoon/internal/rule"
@@ -76,6 +77,15 @@ func ruleWarnings(settings map[string][]byte, nodes int) (lines []string) {
 		}
 	}
 	return lines
+}
+
+// sizeWarning returns the lines of a warning if the restored settings turn off the automatic size of ranges.
+func sizeWarning(settings map[string][]byte) []string {
+	warning := cli.FixedSizeWarning(setting.ParseBalance(settings[setting.Balance]).Valid)
+	if warning == "" {
+		return nil
+	}
+	return []string{warning, cli.FixedSizeRemedy}
 }
 
 // balanceOf returns the value that the new cluster gets for the rebalancer's settings. It returns nil for any other

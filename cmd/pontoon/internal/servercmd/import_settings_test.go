@@ -13,3 +13,17 @@ func TestInvalidSettingsAreNotRestored(t *testing.T) {
 		t.Errorf("restored %s, omitted %v", got, s.omitted)
 	}
 }
+
+func TestRestoredRangeSizeWarns(t *testing.T) {
+	for balance, warns := range map[string]bool{
+		``:                         false,
+		`{"replicas":3}`:           false,
+		`{"splitBytes":0}`:         false,
+		`{"splitBytes":134217728}`: true,
+		`{"MergeBytes":1048576}`:   true,
+	} {
+		if got := sizeWarning(map[string][]byte{"balance": []byte(balance)}); (len(got) > 0) != warns {
+			t.Errorf("%s: got %q", balance, got)
+		}
+	}
+}
