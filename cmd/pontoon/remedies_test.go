@@ -134,3 +134,22 @@ func TestNamespaceSetWarnsOfFormerMembers(t *testing.T) {
 		h.run(0, "namespace list", `\AUSER.*\nnext .*\nsecond .*\n\z`)
 	})
 }
+
+// TestDevTakesCompactionFlags follows the advice of tenant create.
+func TestDevTakesCompactionFlags(t *testing.T) {
+	t.Parallel()
+	withTenantHost(t, "", func(h tenantHost) {
+		h.run(0, "tenant create blue", "--auto-compaction-retention")
+	})
+	withTenantHost(t, "", func(h tenantHost) {
+		if _, warning := h.output("tenant", "create", "blue"); warning != "" {
+			t.Errorf("with automatic compaction: %s", warning)
+		}
+	}, "--auto-compaction-mode=revision", "--auto-compaction-retention=1000")
+
+	var said strings.Builder
+	code := run([]string{"dev", "--client-port=0", "--auto-compaction-retention=soon"}, strings.NewReader(""), &said, &said)
+	if code != 2 || !strings.Contains(said.String(), `invalid duration "soon"`) {
+		t.Errorf("got code %d and %q", code, said.String())
+	}
+}

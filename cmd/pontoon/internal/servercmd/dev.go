@@ -31,6 +31,7 @@ type devOptions struct {
 	dataDir    string
 	clientPort uint16
 	splits     [][]byte
+	compaction node.AutoCompaction
 	log        logOptions
 }
 
@@ -44,6 +45,7 @@ const devPeerOffset = 10001
 
 func newDevCommand() *cobra.Command {
 	o := &devOptions{}
+	var compaction compactionFlags
 	cmd := &cobra.Command{
 		Use:   "dev",
 		Short: "Run a local development cluster in one process",
@@ -55,7 +57,10 @@ how to connect, and how to add a node.`,
   pontoon dev --splits 16                    # sixteen ranges for keys
   pontoon dev --splits /registry/,/users/    # split at these keys`,
 		Args: cli.NoArgs,
-		RunE: func(cmd *cobra.Command, _ []string) error {
+		RunE: func(cmd *cobra.Command, _ []string) (err error) {
+			if o.compaction, err = compaction.parse(); err != nil {
+				return &cli.UsageError{Err: err}
+			}
 			return runDev(cmd.Context(), term.Unbroken(cmd.OutOrStdout()), o)
 		},
 	}
@@ -68,6 +73,7 @@ how to connect, and how to add a node.`,
 		"(0: any free ports)")
 	fs.Var(devSplitsValue{splitsValue{&o.splits}}, "splits",
 		"number of initial ranges, half of them for keys that start with /, or comma-separated keys to split at")
+	compaction.register(fs)
 	o.log.register(fs)
 	o.log.level, o.log.format = "warn", "console"
 	fs.Lookup("log-level").DefValue, fs.Lookup("log-format").DefValue = "warn", "console"
@@ -242,6 +248,7 @@ func devNode(o *devOptions, dir string, i int, layout *devLayout) (node.Config, 
 	cfg.Name = fmt.Sprintf("n%d", i+1)
 	cfg.DataDir = filepath.Join(dir, cfg.Name)
 	cfg.InitialClusterToken = "pontoon-dev"
+	cfg.AutoCompaction = o.compaction
 	// The nodes run on one machine, so each gets its share of the resources of one node.
 	cfg.CacheBytes /= int64(o.nodes)
 	cfg.MemoryLimit = node.DefaultMemoryLimit(o.nodes)

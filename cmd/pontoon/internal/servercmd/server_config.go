@@ -324,7 +324,7 @@ func (o *serverOptions) finish(fromFile bool) (err error) {
 	if err := o.finishTLS(); err != nil {
 		return err
 	}
-	if c.AutoCompaction, err = node.ParseAutoCompaction(o.compaction.mode, o.compaction.retention); err != nil {
+	if c.AutoCompaction, err = o.compaction.parse(); err != nil {
 		return err
 	}
 	if !o.flags.Changed("memory-limit") {
@@ -354,13 +354,8 @@ func (o *serverOptions) oddities() (warnings []string) {
 			}
 		}
 	}
-	// etcd takes the nanoseconds of a duration for a number of revisions, which it never reaches.
-	if r := &o.compaction.retention; o.compaction.mode == node.CompactRevision {
-		if d, err := time.ParseDuration(*r); err == nil && *r != "0" && d >= 0 {
-			warnings = append(warnings, fmt.Sprintf("--auto-compaction-retention: %s is a duration, but the mode is revision, "+
-				"so nothing is compacted: set a number of revisions, or --auto-compaction-mode=periodic", *r))
-			*r = "0"
-		}
+	if warning := o.compaction.ignoreDuration(); warning != "" {
+		warnings = append(warnings, warning)
 	}
 	if c.EtcdWALDir != "" {
 		warnings = append(warnings, "--wal-dir is only read by a migration from etcd: put --data-dir on the disk that syncs fastest")

@@ -17,7 +17,7 @@ type serverOptions struct {
 	configFile string
 	log        logOptions
 	cluster    string // --initial-cluster, parsed when all other flags are known
-	compaction struct{ mode, retention string }
+	compaction compactionFlags
 	tls        tlsOptions
 	gates      gateOptions
 	version    bool
@@ -166,10 +166,7 @@ func (o *serverOptions) limitFlags(fs *pflag.FlagSet) {
 	fs.Int64Var(&c.QuotaBytes, "quota-backend-bytes", c.QuotaBytes, "data size in bytes at which this node rejects "+
 		"writes (0: limited only by the disk)")
 	cli.AcceptUnits(fs, "quota-backend-bytes")
-	fs.StringVar(&o.compaction.retention, "auto-compaction-retention", "0",
-		"history to retain: hours or a duration such as 30m in periodic mode, a revision count in revision mode (0: no auto-compaction)")
-	fs.StringVar(&o.compaction.mode, "auto-compaction-mode", node.CompactPeriodic,
-		"unit of --auto-compaction-retention: periodic (time) or revision")
+	o.compaction.register(fs)
 }
 
 // olderNames registers settings a second time, under the names that they had in etcd until 3.6.
