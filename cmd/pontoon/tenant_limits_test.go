@@ -5,6 +5,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/tenancy"
 	"github.com/pontoon-kv/pontoon/internal/tenancy/lookup"
@@ -132,5 +133,28 @@ func TestTenantInPlaceOfPrefix(t *testing.T) {
 		h.must(h.cli.RoleGrantPermission(t.Context(), "ops", "blue", "bluf", 2))
 		h.must(h.cli.UserGrantRole(t.Context(), "ops", "ops"))
 		h.as("ops").run(0, "backup restore $DIR/b --prefix blue --dry-run", `\A[^"]*\z`)
+	})
+}
+
+func TestTenantSetWarnsOfUsage(t *testing.T) {
+	t.Parallel()
+	withTenantHost(t, "blue", func(h tenantHost) {
+		blue := h.as("blue")
+		for _, key := range []string{"a", "b", "c"} {
+			blue.put(key, strings.Repeat("v", 1000))
+			blue.grant()
+		}
+		// Keys are counted in the background.
+		for deadline := time.Now().Add(time.Minute); ; time.Sleep(50 * time.Millisecond) {
+			if _, warning := h.output("tenant", "set", "blue", "--keys=2", "--dry-run"); strings.Contains(warning, "already has 3 keys") {
+				break
+			}
+			if time.Now().After(deadline) {
+				t.Fatal("no warning of a limit below the number of keys")
+			}
+		}
+		h.run(0, "tenant set blue --bytes 1KiB --dry-run", "warning: tenant blue already has .*KiB")
+		h.run(0, "quota set --tenant blue --leases 2", "warning: tenant blue already has 3 leases")
+		h.run(0, "tenant set blue --bytes 1GiB --keys 4 --leases 4", `\ATenant blue`)
 	})
 }

@@ -25,8 +25,9 @@ func (s *State) fullQuotas() []*pontoonpb.Problem {
 		list += fmt.Sprintf(", and %d more", n-quotasNamed)
 	}
 	return []*pontoonpb.Problem{{
-		Kind:   kindQuotaFull,
-		Text:   fmt.Sprintf("new keys or leases are rejected by %s: %s", humanize.GroupedCount(n, "full quota"), list),
-		Remedy: "see pontoon quota list; raise the limit that was reached, or reduce that usage (bytes include history until it is compacted)",
+		Kind: kindQuotaFull,
+		Text: fmt.Sprintf("new keys or leases are rejected by %s: %s", humanize.GroupedCount(n, "full quota"), list),
+		Remedy: "see pontoon quota list; raise the limit that was reached with pontoon tenant set or pontoon quota set, " +
+			"or reduce that usage (bytes include history until it is compacted)",
 	}}
 }

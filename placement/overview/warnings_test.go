@@ -48,6 +48,9 @@ func TestVerdictOfFullQuota(t *testing.T) {
 	if got, want := Make(s, nil).Verdict, "No problems, but 1 warning."; got != want {
 		t.Errorf("verdict %q, want %q", got, want)
 	}
+	if remedy := s.fullQuotas()[0].Remedy; !strings.Contains(remedy, "pontoon tenant set") {
+		t.Errorf("the remedy %q does not help a tenant", remedy)
+	}
 }
 
 // lackingSpace returns a planned state in which n1 has so many percent of its disk free.

@@ -11,6 +11,7 @@ var (
 	_ cli.Warner = (*checkTable)(nil)
 	_ cli.Warner = (*clusterView)(nil)
 	_ cli.Warner = (*hotRanges)(nil)
+	_ cli.Warner = (*limitedTenant)(nil)
 	_ cli.Warner = (*memoryView)(nil)
 	_ cli.Warner = (*nodeTable)(nil)
 	_ cli.Warner = (*rangeDetail)(nil)

@@ -119,6 +119,9 @@ func printTenantChange(cmd *cobra.Command, o *cli.ConnOptions, change func(conte
 		if err != nil {
 			return err
 		}
+		for _, warning := range t.Warnings() {
+			fmt.Fprintf(cmd.ErrOrStderr(), "warning: %s\n", warning)
+		}
 		return t.Print(cmd.OutOrStdout(), false)
 	})
 }

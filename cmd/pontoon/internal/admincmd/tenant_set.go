@@ -10,6 +10,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/quota"
 	"github.com/pontoon-kv/pontoon/internal/tenancy"
 	"github.com/pontoon-kv/pontoon/internal/tenancy/lookup"
+	"github.com/pontoon-kv/pontoon/internal/text/humanize"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/spf13/cobra"
 	"google.golang.org/grpc/codes"
@@ -52,7 +53,7 @@ func (f *limitFlags) limitTenant(ctx context.Context, a *cli.Conn, name string, 
 	if !f.anySet() {
 		return nil, &cli.UsageError{Err: errors.New("specify a limit, such as --bytes 16GiB; pontoon tenant show has the current ones")}
 	}
-	return changeTenantQuotas(ctx, a, name, dryRun, func(q *quota.Quota) {
+	result, err := changeTenantQuotas(ctx, a, name, dryRun, func(q *quota.Quota) {
 		asked := q.Limits
 		f.applyTo(&asked)
 		if q.User != "" {
@@ -62,6 +63,38 @@ func (f *limitFlags) limitTenant(ctx context.Context, a *cli.Conn, name string, 
 			q.Limits = asked
 		}
 	})
+	if err == nil {
+		result.warnings = f.belowUsage(ctx, a, name, result.Limits)
+	}
+	return result, err
+}
+
+// belowUsage returns a warning for each limit that the flags set below what a tenant uses. limits are those of the
+// whole tenant, after the change.
+func (f *limitFlags) belowUsage(ctx context.Context, a *cli.Conn, name string, limits quota.Limits) (warnings []string) {
+	if f.Bytes <= 0 && f.Keys <= 0 && f.Leases <= 0 {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, cli.WarningTimeout)
+	defer cancel()
+	resp, err := pontoonpb.NewTenantsClient(a.GRPC).TenantList(ctx, &pontoonpb.TenantListRequest{Tenant: name, Usage: true})
+	if err != nil || len(resp.Tenants) != 1 {
+		return nil
+	}
+	used := resp.Tenants[0]
+	warn := func(amount, rejected string) {
+		warnings = append(warnings, fmt.Sprintf("tenant %s already has %s; with this limit, it cannot add %s", used.Label, amount, rejected))
+	}
+	if f.Bytes > 0 && used.Bytes > limits.Bytes {
+		warn(humanize.Bytes(uint64(used.Bytes)), "keys")
+	}
+	if f.Keys > 0 && used.Keys > limits.Keys {
+		warn(humanize.GroupedCount(int(used.Keys), "key"), "keys")
+	}
+	if f.Leases > 0 && used.Leases > limits.Leases {
+		warn(humanize.GroupedCount(int(used.Leases), "lease"), "leases")
+	}
+	return warnings
 }
 
 // changeTenantQuotas edits the quotas of a tenant's prefix and of each of its users. They are separate settings, so it checks
@@ -136,7 +169,11 @@ type limitedTenant struct {
 	Users   map[string]quota.Limits `json:"users"`
 	Changed bool                    `json:"changed"`
 	DryRun  bool                    `json:"dryRun"`
+
+	warnings []string
 }
+
+func (t *limitedTenant) Warnings() []string { return t.warnings }
 
 // newLimitedTenant takes the quota of the tenant's prefix, followed by those of its users.
 func newLimitedTenant(s *pontoonpb.TenantStatus, quotas []quota.Quota) *limitedTenant {
