@@ -1,5 +1,7 @@
 package balancer
 
+import "github.com/pontoon-kv/pontoon/proto/ids"
+
 // drain moves leaders off nodes that should not have any. Unlike balanceLeaders, it also moves the placement group's
 // leader, the sequencer.
 func (p *Planner) drain() {
@@ -40,6 +42,8 @@ func (a *account) stateText() string {
 		return "is full"
 	case a.evicted:
 		return a.Unfit
+	case a.State == Draining && ids.IsLearner(a.Labels): // see asLearner
+		return "is a learner"
 	}
 	return "is " + a.State.String()
 }

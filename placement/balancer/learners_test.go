@@ -69,3 +69,14 @@ func TestLearnersAndMerges(t *testing.T) {
 		t.Errorf("planned %q, refused %q", script(plan), refusals(plan))
 	}
 }
+
+func TestLearnerIsNotCalledDraining(t *testing.T) {
+	c := parseCluster(t, "a b c d", "a* b c d+")
+	c.Nodes[2].State = Draining
+	c.Nodes[3].Labels = map[string]string{ids.LearnerLabel: "true"}
+	for i, want := range map[int]string{2: "c is draining", 3: "d is a learner"} {
+		if got := ExplainNode(c, c.Nodes[i].ID)[0]; !strings.HasPrefix(got, want) {
+			t.Errorf("got %q, want %q", got, want)
+		}
+	}
+}
