@@ -222,3 +222,27 @@ func TestNodeEstimateWithinWhole(t *testing.T) {
 		}
 	}
 }
+
+func TestPreviewSaysThatPlacementGroupShrinks(t *testing.T) {
+	const shrinks = "The placement group will shrink from 5 voters to 3."
+	for _, tc := range []struct {
+		more  string
+		state pontoonpb.NodeState
+		want  bool
+	}{
+		{state: pontoonpb.NodeState_NODE_LEAVING, want: true},
+		{state: pontoonpb.NodeState_NODE_GONE, want: true},
+		{state: pontoonpb.NodeState_NODE_DRAINING},
+		{state: pontoonpb.NodeState_NODE_LEAVING, more: "n6\n"},
+	} {
+		s := parseState(t, "n1\nn2\nn3\nn4\nn5\n"+tc.more+"range 3 - max n1* n2 n3")
+		s.Cluster.Settings.PlacementReplicas = 5
+		tolerance := FaultTolerance(s.Cluster)
+		got := Supposed(s, &pontoonpb.SetNodeState{Node: 5, State: tc.state}, &pontoonpb.PlanReply{
+			FaultTolerance: tolerance, FaultToleranceAfter: tolerance,
+		})
+		if slices.Contains(got, shrinks) != tc.want {
+			t.Errorf("%+v: got %q", tc, got)
+		}
+	}
+}

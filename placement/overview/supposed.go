@@ -69,7 +69,26 @@ func Supposed(s *State, want *pontoonpb.SetNodeState, reply *pontoonpb.PlanReply
 	} else {
 		lines = append(lines, ToleranceChange(reply.FaultTolerance, reply.FaultToleranceAfter)...)
 	}
+	lines = append(lines, s.placementShrinks(nodes, state)...)
 	return append(lines, s.obstacles(servedBy[state], reply)...)
+}
+
+// placementShrinks says so if the placement group loses voters when some nodes get a state. It keeps an odd number, so
+// it may also leave a node that stays.
+func (s *State) placementShrinks(nodes []ids.NodeID, state balancer.NodeState) []string {
+	then := *s.Cluster
+	then.Nodes = slices.Clone(then.Nodes)
+	for i := range then.Nodes {
+		if n := &then.Nodes[i]; slices.Contains(nodes, n.ID) {
+			n.State = state
+		}
+	}
+	_, before := s.Cluster.Voters()
+	_, after := then.Voters()
+	if after >= before {
+		return nil
+	}
+	return []string{fmt.Sprintf("The placement group will shrink from %d voters to %d.", before, after)}
 }
 
 // whileStopped previews the stop that follows a drain. The drain itself does not change the fault tolerance.
