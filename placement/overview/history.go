@@ -107,6 +107,9 @@ func (h *History) Update(s *State, now time.Time) (events []*pontoonpb.Event) {
 		if i := lastOf(s.Events, EventLeader); i < 0 || s.Events[i].Node != uint64(s.Leader) {
 			record(EventLeader, uint64(s.Leader), false, s.name(s.Leader)+" is the placement leader")
 		}
+		for _, id := range s.earlyJoiners() {
+			record(EventNode, uint64(id), false, s.name(id)+" joined the cluster")
+		}
 	}
 	current := map[problemKey]bool{}
 	for _, p := range slices.Concat(Problems(s), s.view().domainWarnings(), s.shortages()) {
@@ -140,6 +143,22 @@ func (h *History) Update(s *State, now time.Time) (events []*pontoonpb.Event) {
 	}
 	h.compare(s, record)
 	return events
+}
+
+// earlyJoiners returns the nodes that have joined a new cluster before its first update, which has no earlier state to
+// compare with. Those that have not started are left to a later update.
+func (s *State) earlyJoiners() (nodes []ids.NodeID) {
+	if len(s.Events) > 0 {
+		return nil
+	}
+	for i := range s.Cluster.Nodes {
+		n := &s.Cluster.Nodes[i]
+		joined := n.Labels[ids.JoinedLabel] != "" && !s.Nodes[i].unstarted()
+		if joined && n.State != balancer.Gone {
+			nodes = append(nodes, n.ID)
+		}
+	}
+	return nodes
 }
 
 // removed reports whether a node has left the cluster. Its problems then end without an event.

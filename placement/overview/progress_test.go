@@ -246,3 +246,20 @@ func TestPreviewSaysThatPlacementGroupShrinks(t *testing.T) {
 		}
 	}
 }
+
+// TestEventOfEarlyJoin: a node joins before the first leader's first update. The next leader does not repeat the event.
+func TestEventOfEarlyJoin(t *testing.T) {
+	s := parseState(t, "n1\nn2\nn3\nn4\nrange 3 - max n1* n2 n3")
+	s.Cluster.Nodes[3].Labels = map[string]string{ids.JoinedLabel: "true"}
+	first, second := &History{}, &History{}
+	for _, h := range []*History{first, first, second} {
+		s.Events = append(s.Events, h.Update(s, time.Now())...)
+	}
+	var got []string
+	for _, e := range s.Events {
+		got = append(got, e.Text)
+	}
+	if want := []string{"n1 is the placement leader", "n4 joined the cluster"}; !slices.Equal(got, want) {
+		t.Errorf("events %q, want %q", got, want)
+	}
+}
