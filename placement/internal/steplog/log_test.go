@@ -272,3 +272,27 @@ func TestManual(t *testing.T) {
 		t.Errorf("a split in flight counts as manual: %v", got)
 	}
 }
+
+func TestPastChangesReadAsPast(t *testing.T) {
+	l := Decode(nil, start)
+	l.Add(start, Done{Step: balancer.Step{
+		Kind: balancer.AddLearner, Range: 7, Node: 3, Scheduler: balancer.Replicas,
+		Reason: "moving to a, b, c, which evens out replicas by disk size",
+	}})
+	sized := func(id ids.RangeID, start, end string) balancer.Range {
+		return balancer.Range{Desc: &ids.Descriptor{ID: id, Span: ids.Span{Start: []byte(start), End: []byte(end)}}}
+	}
+	for _, split := range l.Manual([]balancer.Range{sized(7, "a", "z")}, []balancer.Range{sized(7, "a", "m"), sized(8, "m", "z")}, nil) {
+		l.Add(start, split)
+	}
+	var got []string
+	for _, c := range l.Summary(start, threeNodes(), Status{}, 0).Changes {
+		got = append(got, c.Reason)
+	}
+	if want := []string{"requested by a command such as range split or presplit", "evens out replicas by disk size"}; !slices.Equal(got, want) {
+		t.Errorf("got %q, want %q", got, want)
+	}
+	if lines := strings.Join(l.Explain(start, threeNodes(), 7), "\n"); strings.Contains(lines, "moving") {
+		t.Errorf("range explain says:\n%s", lines)
+	}
+}

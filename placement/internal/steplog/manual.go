@@ -28,11 +28,11 @@ func (l *Log) Manual(before, after []balancer.Range, failed map[ids.RangeID]bool
 		}
 		step := balancer.Step{Range: is.Desc.ID, Scheduler: Operator}
 		if created := l.unrecorded(kindSplit, after, was.Desc.Span); len(created) > 0 {
-			step.Kind, step.Reason = balancer.Split, "not planned by the balancer; probably range split or presplit"
+			step.Kind, step.Reason = balancer.Split, "requested by a command such as range split or presplit"
 			found = append(found, Done{Step: step, Created: created})
 		}
 		for _, absorbed := range l.unrecorded(kindMerge, before, is.Desc.Span) {
-			step.Kind, step.Other, step.Reason = balancer.Merge, absorbed, "not planned by the balancer; probably range merge"
+			step.Kind, step.Other, step.Reason = balancer.Merge, absorbed, "requested by a command such as range merge"
 			found = append(found, Done{Step: step})
 		}
 	}

@@ -3,6 +3,7 @@ package steplog
 import (
 	"cmp"
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -61,7 +62,7 @@ func (l *Log) Explain(now time.Time, c *balancer.Cluster, id ids.RangeID) (lines
 		if past.Bytes > 0 {
 			text += ", " + humanize.Bytes(past.Bytes)
 		}
-		lines = append(lines, fmt.Sprintf("%s: %s (%s: %s)", when(now, past.At), text, past.Cause, past.Reason))
+		lines = append(lines, fmt.Sprintf("%s: %s (%s: %s)", when(now, past.At), text, past.Cause, past.why()))
 	}
 	if len(lines) == 0 {
 		return []string{"last changes: none among the cluster's most recent ones"}
@@ -76,13 +77,20 @@ func (t Totals) toProto() *pontoonpb.StepTotals {
 func (c *change) toProto(cluster *balancer.Cluster) *pontoonpb.PastChange {
 	out := &pontoonpb.PastChange{
 		TimeUnixMs: c.At, Kind: string(c.Kind), RangeId: uint64(c.Range), From: uint64(c.From), To: uint64(c.To),
-		Bytes: c.Bytes, Cause: c.Cause, Reason: c.Reason, Text: c.text(cluster, c.Range),
+		Bytes: c.Bytes, Cause: c.Cause, Reason: c.why(), Text: c.text(cluster, c.Range),
 	}
 	for _, id := range c.Others {
 		out.Others = append(out.Others, uint64(id))
 	}
 	return out
 }
+
+// moveInProgress matches how the balancer begins the reason of a move: with all nodes that the range is headed for.
+var moveInProgress = regexp.MustCompile(`^moving to .*?, which `)
+
+// why returns the reason for a past change. The nodes of a planned move are left out, because they may have changed
+// since, and the text names those that took part.
+func (c *change) why() string { return moveInProgress.ReplaceAllString(c.Reason, "") }
 
 // text says what happened to one of the ranges that a change concerns.
 func (c *change) text(cluster *balancer.Cluster, id ids.RangeID) string {
