@@ -24,12 +24,14 @@ const (
 	leaseSyncInterval = time.Minute
 )
 
-// Adopter runs the adoptions of one destination. All its functions must be set, and its connections must time out calls.
-// It serves one command, and is not safe for concurrent use.
+// Adopter runs the adoptions of one destination. Its clock and all its functions must be set, and its connections must
+// time out calls. It serves one command, and is not safe for concurrent use.
 type Adopter struct {
 	Destination grpc.ClientConnInterface
 	// Dial connects to a source. It is called repeatedly, and its owner closes the connections.
 	Dial func(ctx context.Context, spec *Spec) (grpc.ClientConnInterface, error)
+	// Clock must include the time in which the machine is suspended.
+	Clock clock.Clock
 	// Rate limits the scans of the source, in bytes per second. 0 is no limit.
 	Rate int64
 	// AcceptDeletions deletes keys from a complete copy even if the source may have lost them in a restore.
@@ -188,7 +190,14 @@ func (s *session) resume(ctx context.Context) error {
 	if err := s.checkClosed(ctx); err != nil {
 		return err
 	}
-	if err := s.reopenSource(ctx); err != nil { // after an interrupted cut
+	switch err := s.reopenSource(ctx); { // after an interrupted cut
+	case err == nil:
+		s.rec.forgetStop()
+	case errors.Is(err, errForced): // this adoption can still be cut
+		s.adopter.Notice(fmt.Sprintf("%s: the source stays stopped, because %v", s.rec.Name, err))
+	case errors.Is(err, errEnded):
+		return cmp.Or(s.commit(ctx), err) // which reports the takeover
+	default:
 		return err
 	}
 	if err := s.checkTenants(ctx); err != nil {
@@ -197,7 +206,7 @@ func (s *session) resume(ctx context.Context) error {
 	if err := s.finishRevoking(ctx); err != nil {
 		return err
 	}
-	if s.rec.Alarm, s.rec.Fenced = 0, false; s.rec.Phase == Preparing {
+	if s.rec.Phase == Preparing {
 		return s.prepare(ctx)
 	}
 	if err := s.rec.checkHistory(); err != nil {
@@ -247,10 +256,10 @@ func (a *Adopter) Abort(ctx context.Context, name string) error {
 	if err := a.CheckAbort(ctx, &s.rec); err != nil {
 		return err
 	}
-	if err := s.reopenSource(ctx); errors.Is(err, errExposed) { // that of another adoption of the same etcd
+	if err := s.reopenSource(ctx); isObjection(err) {
 		a.Notice(fmt.Sprintf("%s: the source may still reject writes, and was not reopened: %v", name, err))
 	} else if err != nil {
-		a.Notice(fmt.Sprintf("%s: the source may still reject writes; run %s there: %v", name, s.rec.ReopenCommand(), err))
+		a.Notice(fmt.Sprintf("%s: the source may still reject writes: %v; %s", name, err, s.rec.reopenAdvice()))
 	}
 	commitAborting := func(ops ...*pb.RequestOp) error {
 		s.rec.Phase, s.rec.Compared, s.rec.Whole = Aborting, Point{}, Point{}
@@ -292,6 +301,9 @@ func (a *Adopter) Forget(ctx context.Context, name string) error {
 		return err
 	}
 	if err := a.CheckForget(ctx, &s.rec); err != nil {
+		return err
+	}
+	if err := s.preserveStops(ctx); err != nil {
 		return err
 	}
 	if err := s.releaseLeases(ctx, s.leases.ids()); err != nil { // those of an exposed prefix

@@ -1,6 +1,7 @@
 package adopt
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -29,6 +30,19 @@ func (a *Adopter) exposed(ctx context.Context, r *Record) (bool, error) {
 	}
 	closed, err := a.destination("").hasSetting(ctx, name, value)
 	return err == nil && !closed, err
+}
+
+// exposedNames is exposed for all adoptions that are not cut.
+func exposedNames(records []Record, settings map[string][]byte) map[string]bool {
+	names := map[string]bool{}
+	for _, r := range records {
+		name, value := r.ClosedSetting()
+		mustBeClosed := value != nil && !r.Phase.IsCut()
+		if mustBeClosed && !bytes.Equal(settings[name], value) {
+			names[r.Name] = true
+		}
+	}
+	return names
 }
 
 // CheckClosed returns an error if the prefix accepts writes although the adoption is not cut.

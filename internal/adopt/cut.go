@@ -102,7 +102,20 @@ func approach(ctx context.Context, all []*session, o CutOptions) error {
 	if err := synchronize(ctx, all, o.MaxPause); err != nil || !o.StopSource {
 		return err
 	}
+	noteExposed(ctx, all)
 	return rehearse(ctx, all, o.MaxPause)
+}
+
+// noteExposed finds the prefixes that accept writes before any source is stopped. Without an answer it finds none, which
+// at worst keeps a source stopped.
+func noteExposed(ctx context.Context, all []*session) {
+	if len(all) == 0 {
+		return
+	}
+	exposed := all[0].adopter.askDestination(ctx).exposed
+	for _, s := range all {
+		s.exposedBefore = exposed
+	}
 }
 
 func approachByForce(ctx context.Context, all []*session, o CutOptions) error {
@@ -212,12 +225,13 @@ func decide(ctx context.Context, all []*session, o CutOptions) error {
 }
 
 func drain(ctx context.Context, all []*session, o CutOptions) (err error) {
+	reopenBy := all[0].adopter.deadlineIn(o.MaxPause + o.Quiet + reopenGrace)
 	ctx, cancel := context.WithTimeout(ctx, o.MaxPause+o.Quiet)
 	defer cancel()
 	err = checkBelowBase(all)
 	for _, s := range all {
 		if s.changes = 0; o.StopSource && s.rec.From.Snapshot == "" && err == nil {
-			err = s.stopSource(ctx)
+			err = s.stopSource(ctx, reopenBy)
 		}
 	}
 	if err == nil {
@@ -255,35 +269,33 @@ func checkBelowBase(all []*session) error {
 // settle finds out whether a cut has committed despite an error, and replaces the sessions if so. Otherwise it reopens the
 // sources that this command has stopped, and returns the error.
 func settle(ctx context.Context, all []*session, cause error) error {
-	for _, s := range all {
-		if s.stoppedSource && s.rec.Phase != Opening {
-			s.reopenEarly(ctx)
-		}
-	}
+	reopenEarly(ctx, all)
 	var unsettled error
-	var stopped string
+	var stopped, advice string
 	committed := true
 	for _, s := range all {
 		s.close()
 		next, err := s.adopter.takeOver(ctx, s.rec.Name)
 		if err == nil && next.rec.Phase.IsCut() {
+			if next.rec.Forced && s.reopened {
+				s.warnOfReopenedSource()
+			}
 			*s = *next
 			continue
 		}
-		if committed = false; err == nil && s.stoppedSource {
-			s.rec.Phase = next.rec.Phase
-			if err = s.reopenSource(ctx); errors.Is(err, errExposed) {
-				err = nil
-			} else if err == nil && next.rec.Alarm == s.rec.Alarm && !s.alarmInFlight {
-				next.rec.Alarm, next.rec.Fenced = 0, false
-			}
-		}
+		committed = false
 		if err == nil {
+			err = s.yield(ctx, next)
 			if next.rec.Alarm != 0 && !s.alarmInFlight {
 				stopped += fmt.Sprintf(", and the source of %s may still reject writes", s.rec.Name)
 			}
-			next.rec.Yielded = true
-			_ = next.commit(ctx) // it only saves a waiting adopter some time
+		}
+		if isObjection(err) {
+			advice += fmt.Sprintf("\n%s: the source was not reopened, because %v", s.rec.Name, err)
+			continue
+		}
+		if err != nil && s.stoppedSource && !s.reopened {
+			advice += fmt.Sprintf("\n%s: %s", s.rec.Name, s.reopenAdviceAfterFailure())
 		}
 		unsettled = cmp.Or(unsettled, err)
 	}
@@ -291,11 +303,34 @@ func settle(ctx context.Context, all []*session, cause error) error {
 	case committed:
 		return nil
 	case errors.Is(unsettled, ErrNotFound): // repeating the command could cut a later adoption
-		return fmt.Errorf("%w; %v. Find out which side accepts writes, and repeat the command only for other adoptions", cause, unsettled)
+		return fmt.Errorf("%w; %v. Find out which side accepts writes, and repeat the command only for other adoptions%s", cause, unsettled, advice)
 	case unsettled != nil:
-		return fmt.Errorf("%w; both sides may reject writes until you repeat the command, because the cleanup failed too: %v", cause, unsettled)
+		return fmt.Errorf("%w; both sides may reject writes until you repeat the command, because the cleanup failed too: %v%s", cause, unsettled, advice)
 	}
-	return fmt.Errorf("nothing was cut%s: %w", stopped, cause)
+	return fmt.Errorf("nothing was cut%s: %w%s", stopped, cause, advice)
+}
+
+// yield undoes the session's own stop, and leaves the adoption to a waiting adopter. next is the takeover that has found
+// it uncut.
+func (s *session) yield(ctx context.Context, next *session) (err error) {
+	if s.stoppedSource {
+		err = s.reopenSource(ctx)
+		if err == nil && next.rec.Alarm == s.rec.Alarm && !s.alarmInFlight {
+			next.rec.forgetStop()
+		}
+	}
+	if err == nil || isObjection(err) {
+		next.rec.Yielded = true
+		_ = next.commit(ctx) // it only saves a waiting adopter some time
+	}
+	return err
+}
+
+func (s *session) reopenAdviceAfterFailure() string {
+	if s.rec.Phase == Opening {
+		return "the cut may have committed; if pontoon adopt status shows that it has not, and " + s.rec.reopenAdvice()
+	}
+	return s.rec.reopenAdvice()
 }
 
 // open completes a committed cut. The leases come first, because a client that saw a held TTL would not renew in time.

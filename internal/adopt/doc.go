@@ -28,9 +28,10 @@
 //   - That TTL changes whenever an ID is reused, and a revocation names it. So a delayed one hits no later lease.
 //   - The source is stopped only after a rehearsal of the pause.
 //   - The last revision is read after the source has rejected a write.
-//   - The source is reopened only after a takeover has shown that the cut did not commit, and no longer can.
-//   - The source is not reopened if the prefix has been opened by hand. A failed cut undoes only its own stop.
+//   - The source is reopened only if the cut did not commit, and no longer can. A failed cut undoes only its own stop.
+//   - A stop stays if a prefix whose source keys it covers was opened by hand, or by a forced cut since the stop.
+//   - Without the destination's answer, only the cut that made a stop undoes it, and only until shortly after its deadline.
 //
 // Start with adopter.go. session.go has the guarded writes, copy.go the step, page.go the reads, history.go the checks
-// for a restored source, and cut.go the cut.
+// for a restored source, cut.go the cut, and reopen.go the rule for undoing its stop.
 package adopt

@@ -33,6 +33,7 @@ type world struct {
 	t           *testing.T
 	specs       []Spec
 	normalSizes func()
+	clock       *clock.Virtual // of all processes; a jump is a suspension
 
 	mu        sync.Mutex
 	rng       *rand.Rand
@@ -65,7 +66,7 @@ func inWorld(t *testing.T, seed int, specs []Spec, test func(*world)) {
 	synctest.Test(t, func(t *testing.T) {
 		w := &world{
 			t: t, specs: specs, rng: rand.New(rand.NewPCG(uint64(seed), 0)), dst: newFake(1),
-			sources: map[string]*fake{}, checked: map[string]Record{},
+			sources: map[string]*fake{}, checked: map[string]Record{}, clock: clock.NewVirtual(1, 0),
 			normalSizes: func() { pageKeysMax, leaseCallsMax = normalKeys, normalCalls },
 		}
 		for i, spec := range specs {
@@ -111,6 +112,7 @@ func (w *world) adopter(calls int) *Adopter {
 	p := &process{w, calls}
 	return &Adopter{
 		Destination: link{p, w.dst}, Progress: func(Record) {}, Notice: func(string) {}, AcceptDeletions: w.compacts,
+		Clock: w.clock,
 		Dial: func(_ context.Context, spec *Spec) (grpc.ClientConnInterface, error) {
 			return link{p, w.sources[spec.Name]}, nil
 		},

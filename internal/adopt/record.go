@@ -190,6 +190,12 @@ type Record struct {
 	Error   string `json:"error,omitempty"`   // why the last session has ended, until a step succeeds
 	Forced  bool   `json:"forced,omitempty"`
 
+	// The revisions of the destination at which Alarm and Forced were first stored; see stamp.
+	StoppedAt int64 `json:"stoppedAt,omitempty"`
+	ForcedAt  int64 `json:"forcedAt,omitempty"`
+	// StoppedFor names a forgotten adoption whose forced cut relies on Alarm.
+	StoppedFor string `json:"stoppedFor,omitempty"`
+
 	Revoking []int64 `json:"revoking,omitempty"` // leases whose revocation may be in flight
 
 	// Owner and Previous make each write unique, so that a retry recognizes its first attempt.
@@ -200,6 +206,19 @@ type Record struct {
 
 	// 0.4.0 matches JSON names without case, and so reports this text as an invalid name.
 	Needs string `json:"NAME,omitempty"`
+
+	created int64 // the create revision, which tells adoptions with the same name apart
+}
+
+// stamp notes the revision at which the record was stored, which the write itself cannot know. 0.7.0 drops these fields, so
+// its records get the revision of their last write.
+func (r *Record) stamp(revision int64) {
+	if r.Alarm != 0 && r.StoppedAt == 0 {
+		r.StoppedAt = revision
+	}
+	if r.Forced && r.ForcedAt == 0 {
+		r.ForcedAt = revision
+	}
 }
 
 // Point is a pair of revisions at which both sides have the same keys.
@@ -243,6 +262,8 @@ func DecodeRecord(kv *mvccpb.KeyValue) (r Record, err error) {
 		return r, fmt.Errorf("failed to read the adoption record %q: %w", kv.Key, err)
 	}
 	r.Highest = max(r.Highest, r.Applied, r.Ahead) // 0.4.0 does not store it
+	r.created = kv.CreateRevision
+	r.stamp(kv.ModRevision)
 	return r, nil
 }
 

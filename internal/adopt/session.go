@@ -57,6 +57,10 @@ type session struct {
 	stoppedSource bool // rec.Alarm is this session's, and not that of an interrupted cut
 	alarmInFlight bool // its activation got no response
 
+	reopenBy      deadline        // for undoing its own stop without the destination's answer
+	reopened      bool            // the source has confirmed that
+	exposedBefore map[string]bool // the adoptions that were exposed before its own stop, and so do not rely on it
+
 	// These unguarded requests were sent after the last commit, so perhaps by a session that was already superseded.
 	closing  bool
 	granting []int64
@@ -190,6 +194,7 @@ func commitAll(ctx context.Context, all []*session, ops []*pb.RequestOp) (*pb.Tx
 		revision = stored.ModRevision
 	}
 	for _, s := range all {
+		s.rec.stamp(revision)
 		s.stored, s.revision, s.closing, s.granting = s.rec, revision, false, nil
 	}
 	return resp, nil

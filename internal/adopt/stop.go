@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/codes"
@@ -21,12 +22,15 @@ const lostAfter = 3 * time.Second
 
 // stopSource raises an alarm for a member that does not exist, or fences the prefix of a Pontoon. Each cut has its own,
 // so that clearing it, however late, affects neither a later cut nor a real alarm.
-func (s *session) stopSource(ctx context.Context) error {
+func (s *session) stopSource(ctx context.Context, reopenBy deadline) error {
+	if s.rec.Alarm == 0 { // otherwise it continues a stop that a forced cut relies on, and keeps its StoppedAt
+		s.reopenBy = reopenBy
+	}
 	s.rec.Alarm, s.stoppedSource = rand.Uint64()|1, true
 	if err := s.commit(ctx); err != nil {
 		return err
 	}
-	_, err := s.alarm(ctx, pb.AlarmRequest_ACTIVATE)
+	_, err := pb.NewMaintenanceClient(s.src.conn).Alarm(ctx, s.rec.alarmRequest(pb.AlarmRequest_ACTIVATE))
 	if status.Code(err) == codes.Unimplemented {
 		s.rec.Fenced = true
 		if err := s.commit(ctx); err != nil {
@@ -36,7 +40,7 @@ func (s *session) stopSource(ctx context.Context) error {
 	}
 	switch s.alarmInFlight = transient(err); {
 	case s.alarmInFlight:
-		return fmt.Errorf("the source may still get stopped; if it rejects writes, run %s there: %w", s.rec.ReopenCommand(), err)
+		return fmt.Errorf("the source may still get stopped; if it does, then %s: %w", s.rec.reopenAdvice(), err)
 	case s.rec.Fenced && status.Code(err) == codes.FailedPrecondition: // the source names the remedy
 		return fmt.Errorf("failed to stop the source: %w", err)
 	case err != nil:
@@ -68,66 +72,39 @@ func (r *Record) ReopenCommand() string {
 	return "etcdctl alarm disarm"
 }
 
-func (s *session) alarm(ctx context.Context, action pb.AlarmRequest_AlarmAction) (*pb.AlarmResponse, error) {
-	return pb.NewMaintenanceClient(s.src.conn).Alarm(ctx, &pb.AlarmRequest{Action: action, MemberID: s.rec.Alarm, Alarm: pb.AlarmType_CORRUPT})
+func (r *Record) alarmRequest(action pb.AlarmRequest_AlarmAction) *pb.AlarmRequest {
+	return &pb.AlarmRequest{Action: action, MemberID: r.Alarm, Alarm: pb.AlarmType_CORRUPT}
 }
 
-// reopenSource clears the recorded alarm or fence, whose cut must be unable to commit. It fails if clients may have moved
-// to the destination.
-func (s *session) reopenSource(ctx context.Context) error {
-	if s.rec.Alarm == 0 {
-		return nil
-	}
-	stopped := []Record{s.rec}
-	if !s.rec.Fenced && !s.stoppedSource { // an alarm stops all of an etcd, and its cut may have been killed before it raised the next
-		all, err := s.adopter.List(ctx)
-		if err != nil {
-			return err
-		}
-		stopped = slices.DeleteFunc(all, func(r Record) bool { return r.ClusterID != s.rec.ClusterID })
-	}
-	for _, r := range stopped {
-		if err := s.adopter.CheckClosed(ctx, &r); err != nil {
-			return err
-		}
-	}
-	return s.clearStop(ctx)
+// forgetStop records that the source is no longer stopped.
+func (r *Record) forgetStop() {
+	r.Alarm = 0
+	r.Fenced = false
+	r.StoppedAt = 0
+	r.StoppedFor = ""
 }
 
-// reopenEarly undoes this session's stop before any commit was sent. The session has seen the prefix closed just before the
-// stop, so an outage of the destination need not become one of the source.
-func (s *session) reopenEarly(ctx context.Context) {
-	check, cancel := context.WithTimeout(ctx, heartbeat)
-	defer cancel()
-	switch rec, err := s.adopter.Get(check, s.rec.Name); {
-	case errors.Is(err, ErrNotFound): // it may have been forgotten because its prefix is in use
-		s.adopter.Notice(fmt.Sprintf("%s: the source may still reject writes; unless its clients have moved, run %s there",
-			s.rec.Name, s.rec.ReopenCommand()))
-		return
-	case err != nil:
-	case rec.Phase.IsCut() && rec.Alarm == s.rec.Alarm: // a forced cut has taken over, and has no stop of its own
-		return
-	default:
-		if exposed, _ := s.adopter.exposed(check, &rec); exposed {
-			return
-		}
-	}
-	_ = s.clearStop(ctx) // settle tries again
-}
-
-func (s *session) clearStop(ctx context.Context) error {
-	if err := s.connect(ctx); err != nil {
-		return err
-	}
+// clearStop sends the request that reopens the source. It does not retry, because each attempt needs the checks of tryReopen.
+func (s *session) clearStop(ctx context.Context) (err error) {
+	once := s.src.conn.ClientConnInterface
 	if s.rec.Fenced {
-		return s.src.set(ctx, s.rec.fence(), nil)
+		_, err = pontoonpb.NewAdminClient(once).SettingPut(ctx, &pontoonpb.SettingRecord{Name: s.rec.fence()})
+	} else {
+		_, err = pb.NewMaintenanceClient(once).Alarm(ctx, s.rec.alarmRequest(pb.AlarmRequest_DEACTIVATE))
 	}
-	// A source that has refused to raise the alarm also refuses to clear it.
-	resp, err := s.alarm(ctx, pb.AlarmRequest_GET)
-	if slices.ContainsFunc(resp.GetAlarms(), func(a *pb.AlarmMember) bool { return a.MemberID == s.rec.Alarm }) {
-		_, err = s.alarm(ctx, pb.AlarmRequest_DEACTIVATE)
+	return s.src.conn.blame(err)
+}
+
+// stopIsGone reports whether the source confirms that it does not have the recorded alarm or fence.
+func (s *session) stopIsGone(ctx context.Context) bool {
+	ctx, cancel := context.WithTimeout(ctx, patience/3)
+	defer cancel()
+	if s.rec.Fenced {
+		settings, err := s.src.settings(ctx)
+		return err == nil && settings[s.rec.fence()] == nil
 	}
-	return err
+	resp, err := pb.NewMaintenanceClient(s.src.conn).Alarm(ctx, s.rec.alarmRequest(pb.AlarmRequest_GET))
+	return err == nil && !slices.ContainsFunc(resp.Alarms, func(a *pb.AlarmMember) bool { return a.MemberID == s.rec.Alarm })
 }
 
 // CheckLost returns an error if a forced cut would open the prefix while the source still responds.

@@ -93,11 +93,19 @@ func (s *store) set(ctx context.Context, name string, value []byte) error {
 	return err
 }
 
-func (s *store) hasSetting(ctx context.Context, name string, value []byte) (bool, error) {
+// settings returns the cluster settings of a Pontoon.
+func (s *store) settings(ctx context.Context) (map[string][]byte, error) {
 	resp, err := pontoonpb.NewAdminClient(s.conn).Settings(ctx, &pontoonpb.SettingsRequest{Linearizable: true})
-	return slices.ContainsFunc(resp.GetSettings(), func(r *pontoonpb.SettingRecord) bool {
-		return r.Name == name && bytes.Equal(r.Value, value)
-	}), err
+	settings := map[string][]byte{}
+	for _, r := range resp.GetSettings() {
+		settings[r.Name] = r.Value
+	}
+	return settings, err
+}
+
+func (s *store) hasSetting(ctx context.Context, name string, value []byte) (bool, error) {
+	settings, err := s.settings(ctx)
+	return bytes.Equal(settings[name], value), err
 }
 
 func (s *store) leaseIDs(ctx context.Context) (ids []int64, _ error) {

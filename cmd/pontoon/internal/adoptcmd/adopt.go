@@ -10,6 +10,7 @@ import (
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/internal/adopt"
 	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
+	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/spf13/cobra"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc/status"
@@ -89,7 +90,7 @@ func (o *options) run(cmd *cobra.Command, do func(context.Context, *cli.Conn, *a
 // newAdopter first makes a request without retries, so that a wrong address or user fails at once.
 func newAdopter(ctx context.Context, conn *cli.Conn) (*adopt.Adopter, error) {
 	_, err := conn.KV.Range(ctx, &pb.RangeRequest{Key: []byte(gate.StatePrefix)})
-	return &adopt.Adopter{Destination: conn.GRPC}, err
+	return &adopt.Adopter{Destination: conn.GRPC, Clock: clock.Machine{}}, err
 }
 
 func newAbortCommand() *cobra.Command {

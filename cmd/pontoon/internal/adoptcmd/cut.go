@@ -26,7 +26,7 @@ func newCutCommand() *cobra.Command {
 		Short: "Apply the source's last changes and open the prefix",
 		Long: `Compare all keys and rehearse the pause. Then stop the source, apply and compare its last changes, start the leases'
 TTLs, and open the prefix for writes. Several adoptions are cut together or not at all.
-A failed cut reopens the source, unless the prefix was opened by hand. An interrupted cut can be repeated.`,
+A failed cut reopens the source, unless clients may have moved. An interrupted cut can be repeated.`,
 		Example: "  pontoon adopt cut blue blue-events --stop-source\n  pontoon adopt cut green --writers-stopped",
 		RunE: func(cmd *cobra.Command, names []string) error {
 			if err := checkCut(names, how, stopped); err != nil {
