@@ -16,15 +16,19 @@ import (
 // tryReopen, which has this rule:
 //
 //	the destination answers      reopen, unless the answer has an objection
-//	it does not                  only the cut that made the stop may reopen, until reopenGrace after its deadline
+//	it does not                  only the cut that made the stop may reopen, if it has not stalled, until reopenGrace
+//	                             after its deadline
 //
 // The source cannot check that rule, and a process can stall at any time. So each attempt has an answer of its own, and is
 // canceled when that expires.
 
 const (
 	// reopenGrace lets a cut that fails on time undo its stop, so that an outage of the destination does not become one
-	// of the source. A cut that is later than that has stalled, and the operator may have finished it in another way.
+	// of the source.
 	reopenGrace = 5 * time.Second
+	// stallTolerance is how long after its deadline a cut may notice that it has failed. If it is later, it has stalled, and
+	// the operator may have given up on it and forced the cut.
+	stallTolerance = time.Second
 	// answerLifetime is how long after a question its answer may be acted on.
 	answerLifetime = 5 * time.Second
 	// answerWait is how much of reopenGrace a failed cut waits for an answer.
@@ -192,6 +196,11 @@ func (s *session) reopenSource(ctx context.Context) error {
 // reopenEarly undoes the stops of a failed cut that has not sent its commit, and so needs no takeover. The sources share
 // each answer and are reopened concurrently, so that no wait uses up the grace period of another.
 func reopenEarly(ctx context.Context, all []*session) {
+	for _, s := range all {
+		if overdue := reopenGrace - s.reopenBy.left(); overdue > stallTolerance {
+			s.reopenBy = deadline{}
+		}
+	}
 	pending := slices.DeleteFunc(slices.Clone(all), func(s *session) bool { return !s.stoppedSource || s.rec.Phase == Opening })
 	if len(pending) == 0 {
 		return

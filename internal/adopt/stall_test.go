@@ -109,7 +109,7 @@ func (w *world) wantSaid(said *strings.Builder, text string) {
 func TestLateCutNeedsAnswer(t *testing.T) {
 	eachStall(t, func(w *world, src *fake, stall func(time.Duration)) {
 		w.failOnceStopped(src, func() {
-			stall(stopSource.MaxPause + reopenGrace)
+			stall(stopSource.MaxPause + stallTolerance + 100*time.Millisecond)
 			w.dst.down = true
 		})
 		a, said := w.talkative()
@@ -125,12 +125,12 @@ func TestLateCutNeedsAnswer(t *testing.T) {
 	})
 }
 
-func TestCutWithinGraceNeedsNoAnswer(t *testing.T) {
+func TestPunctualCutNeedsNoAnswer(t *testing.T) {
 	o := stopSource
 	o.Quiet = 3 * time.Second
 	eachStall(t, func(w *world, src *fake, stall func(time.Duration)) {
 		w.failOnceStopped(src, func() {
-			stall(o.MaxPause + o.Quiet + reopenGrace - 2*answerWait)
+			stall(o.MaxPause + o.Quiet + stallTolerance/2)
 			w.dst.down = true
 		})
 		w.wantError(w.cut(unlimited, o), errKilled.Error())
@@ -183,13 +183,13 @@ func TestRetriesEndWithGrace(t *testing.T) {
 	}
 }
 
-// The request is sent just before the grace period ends, and is held up for less than the lifetime of an answer.
+// The request is held up until after the grace period, but for less than the lifetime of an answer.
 func TestRequestEndsWithGrace(t *testing.T) {
 	eachStall(t, func(w *world, src *fake, stall func(time.Duration)) {
 		w.failOnceStopped(src, func() {
-			stall(stopSource.MaxPause + reopenGrace - 2*answerWait)
+			stall(stopSource.MaxPause + stallTolerance*3/4)
 			w.dst.down = true
-			w.interrupt(reopens, func() { w.locked(func() { stall(2 * answerWait) }) })
+			w.interrupt(reopens, func() { w.locked(func() { stall(reopenGrace - answerWait - stallTolerance/2) }) })
 		})
 		w.wantError(w.cut(unlimited, stopSource), errKilled.Error())
 		w.wantStopped(src, true)
@@ -254,11 +254,12 @@ func TestJointCutReopensAllSourcesWithoutAnswer(t *testing.T) {
 		w.create()
 		w.follow(Following)
 		time.Sleep(keepHistory)
-		w.before = func(link, any) error {
+		w.before = func(l link, req any) error {
 			if w.sources["h"].stopped() {
 				w.dst.down = true
-				w.sources["a"].delay = 4 * time.Second
-				w.sources["a"].down = true
+			}
+			if l.to == w.sources["a"] && reopens(req) {
+				w.unlocked(func() { time.Sleep(reopenGrace) })
 			}
 			return nil
 		}

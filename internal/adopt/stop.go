@@ -40,7 +40,8 @@ func (s *session) stopSource(ctx context.Context, reopenBy deadline) error {
 	}
 	switch s.alarmInFlight = transient(err); {
 	case s.alarmInFlight:
-		return fmt.Errorf("the source may still get stopped; if it does, then %s: %w", s.rec.reopenAdvice(), err)
+		return fmt.Errorf("the source may still get stopped; if it rejects writes and its clients have not moved, run %s there: %w",
+			s.rec.ReopenCommand(), err)
 	case s.rec.Fenced && status.Code(err) == codes.FailedPrecondition: // the source names the remedy
 		return fmt.Errorf("failed to stop the source: %w", err)
 	case err != nil:
