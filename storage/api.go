@@ -103,7 +103,8 @@ type ScanOptions struct {
 	Reverse bool
 	// WithoutValue leaves Version.Value nil, so that no value is copied.
 	WithoutValue bool
-	// RevisionsOnly defines only Mod, Create and Version, so that the separated value of a key's first version is not loaded.
+	// RevisionsOnly defines only Mod, Create, Version and Lease, so that the separated value of a key's first version
+	// is loaded only if it has a lease.
 	RevisionsOnly bool
 	// KeysOnly leaves the whole Version undefined, so that no record is loaded.
 	KeysOnly bool

@@ -98,7 +98,13 @@ func attributeAt(it iterator) pebble.ShortAttribute {
 
 // attributeSuffices reports whether the attribute of the iterator's record has all that a read needs.
 func attributeSuffices(it iterator, n need) bool {
-	return n == needKeys && attributeAt(it) != 0 || n == needRevisions && attributeAt(it)&attributeFirst != 0
+	switch n {
+	case needKeys:
+		return attributeAt(it) != 0
+	case needRevisions: // a lease's ID is only in the record
+		return attributeAt(it) == attributeLive|attributeFirst
+	}
+	return false
 }
 
 // recordFor returns the iterator's record, or a substitute that is equivalent for a read and need not be loaded.

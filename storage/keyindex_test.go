@@ -117,11 +117,17 @@ func TestIndexingForCountsLoadsNoValues(t *testing.T) {
 	})
 }
 
-// TestKeyListsOfLargeValues: first versions are never loaded, and later ones only until they are indexed. What
-// the index has for one kind of scan does not falsify another.
+// TestKeyListsOfLargeValues: first versions without a lease are never loaded, and the others only until they are
+// indexed. What the index has for one kind of scan does not falsify another.
 func TestKeyListsOfLargeValues(t *testing.T) {
 	const keys, size = 40, 16 << 10
-	for _, want := range []Version{{Mod: 3, Create: 3, Version: 1, Lease: 7}, {Mod: 3, Create: 2, Version: 2, Lease: 7}} {
+	for _, want := range []Version{
+		{Mod: 3, Create: 3, Version: 1},
+		{Mod: 3, Create: 3, Version: 1, Lease: 7},
+		{Mod: 3, Create: 2, Version: 2},
+		{Mod: 3, Create: 2, Version: 2, Lease: 7},
+	} {
+		neverLoaded := want.Version == 1 && want.Lease == 0
 		for _, tombstones := range []int{0, 2000} { // with them, every kind of scan has the span indexed
 			inBubble(t, func(t *testing.T, e *Engine) {
 				check(t, e.SeparateValues())
@@ -138,7 +144,7 @@ func TestKeyListsOfLargeValues(t *testing.T) {
 					v := e.View()
 					defer v.Close()
 					check(t, v.Scan(ids.UserSpace, 3, opt, func(_ []byte, got *Version) bool {
-						if got.Create != want.Create || got.Version != want.Version || opt.WithoutValue && got.Lease != want.Lease {
+						if got.Create != want.Create || got.Version != want.Version || got.Lease != want.Lease {
 							t.Errorf("%+v of version %d: got %+v", opt, want.Version, got)
 						}
 						return !t.Failed()
@@ -150,8 +156,8 @@ func TestKeyListsOfLargeValues(t *testing.T) {
 				list(ScanOptions{RevisionsOnly: true})
 				time.Sleep(time.Second)
 				_, moves, _ := scanWork(t, e, 3, ScanOptions{RevisionsOnly: true})
-				if loaded := e.Metrics().CacheBytes - before; want.Version == 1 && loaded > keys*size/5 || want.Version > 1 && moves > 0 {
-					t.Errorf("version %d: %d bytes were loaded, and a later list took %d moves", want.Version, loaded, moves)
+				if loaded := e.Metrics().CacheBytes - before; neverLoaded && loaded > keys*size/5 || !neverLoaded && moves > 0 {
+					t.Errorf("version %d, lease %d: %d bytes were loaded, and a later list took %d moves", want.Version, want.Lease, loaded, moves)
 				}
 				list(ScanOptions{WithoutValue: true})
 			})
