@@ -52,6 +52,7 @@ func (e *evaluator) readPaged(p *Paged, span ids.Span, at ids.Revision, q *Query
 // keys.
 func violations(c *pb.Compare) Query {
 	q := Query{WithValue: c.Target == pb.Compare_VALUE}
+	// Nodes of release 0.7.0 and earlier leave the lease out of a keys-only read.
 	q.KeysOnly = !q.WithValue && c.Target != pb.Compare_LEASE
 	least, most, named := &q.MinMod, &q.MaxMod, c.GetModRevision()
 	if c.Target == pb.Compare_CREATE {

@@ -18,8 +18,8 @@ import (
 // Query is what each part of a range request must return. Assemble then makes of the parts what etcd would
 // make of the whole.
 type Query struct {
-	// CountOnly leaves out all keys. KeysOnly leaves out values and leases, as etcd does unless it sorts by
-	// value.
+	// CountOnly leaves out all keys. KeysOnly leaves out values. It keeps leases, as etcd 3.6 does: clients
+	// recognize held locks by them.
 	CountOnly, KeysOnly bool
 	// WithValue says that values are needed, be it only to sort by them.
 	WithValue bool
@@ -188,8 +188,9 @@ func (q *Query) fill(kv *mvccpb.KeyValue, key []byte, v *storage.Version) {
 	kv.CreateRevision = int64(v.Create)
 	kv.ModRevision = int64(v.Mod)
 	kv.Version = v.Version
+	kv.Lease = v.Lease
 	if !q.KeysOnly {
-		kv.Value, kv.Lease = v.Value, v.Lease
+		kv.Value = v.Value
 	}
 }
 

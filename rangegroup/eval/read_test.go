@@ -3,9 +3,11 @@ package eval_test
 import (
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"testing"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/protobuf/proto"
 
@@ -57,16 +59,45 @@ func TestRangeQuirks(t *testing.T) {
 	}
 }
 
+// TestKeysOnly: whatever its other options, a keys-only read returns everything that a full one does, except values.
 func TestKeysOnly(t *testing.T) {
 	s := fourKeys(t)
-	r := must[*pb.RangeResponse](t, s, &pb.RangeRequest{Key: []byte("a"), RangeEnd: []byte{0}, KeysOnly: true})
-	if kv := r.Kvs[0]; kv.Lease != 0 || kv.Value != nil || kv.ModRevision != 2 {
-		t.Errorf("keys only: %v", kv)
+	mustPut(t, s, "c", "without a lease")
+	s.Splits = [][]byte{[]byte("b"), []byte("d")}
+	ways := map[string]func(*pb.RangeRequest) *pb.RangeResponse{
+		"Range": func(r *pb.RangeRequest) *pb.RangeResponse { return must[*pb.RangeResponse](t, s, r) },
+		"a read-only Txn": func(r *pb.RangeRequest) *pb.RangeResponse {
+			return mustTxn(t, s, then(r)).Responses[0].GetResponseRange()
+		},
+		"a Txn that may write": func(r *pb.RangeRequest) *pb.RangeResponse {
+			return mustTxn(t, s, then(r, del("absent", ""))).Responses[0].GetResponseRange()
+		},
 	}
-	r = must[*pb.RangeResponse](t, s, &pb.RangeRequest{Key: []byte("a"), RangeEnd: []byte{0}, KeysOnly: true,
-		SortTarget: pb.RangeRequest_VALUE, SortOrder: pb.RangeRequest_ASCEND})
-	if kv := r.Kvs[0]; kv.Lease != 7 || kv.Value != nil || string(kv.Key) != "b" {
-		t.Errorf("keys only by value: %v", kv)
+	all := []byte{0}
+	for _, r := range []*pb.RangeRequest{
+		{},
+		{Revision: 3},
+		{RangeEnd: all},
+		{RangeEnd: all, Revision: 4},
+		{RangeEnd: all, MinModRevision: 3},
+		{RangeEnd: all, Limit: 2, SortOrder: pb.RangeRequest_DESCEND},
+		{RangeEnd: all, Limit: 2, SortOrder: pb.RangeRequest_DESCEND, SortTarget: pb.RangeRequest_MOD},
+		{RangeEnd: all, SortOrder: pb.RangeRequest_ASCEND, SortTarget: pb.RangeRequest_VALUE},
+	} {
+		r.Key = []byte("a")
+		want := must[*pb.RangeResponse](t, s, r)
+		for _, kv := range want.Kvs {
+			kv.Value = nil
+		}
+		if !slices.ContainsFunc(want.Kvs, func(kv *mvccpb.KeyValue) bool { return kv.Lease == 7 }) {
+			t.Fatalf("%v returns no leased key: %v", r, want)
+		}
+		r.KeysOnly = true
+		for name, read := range ways {
+			if got := read(r); !proto.Equal(got, want) {
+				t.Errorf("%s of %v:\n got %v\nwant %v", name, r, got, want)
+			}
+		}
 	}
 }
 
