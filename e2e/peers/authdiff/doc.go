@@ -3,6 +3,8 @@
 // where package auth differs on purpose: its package comment names these points, and the test knows what to
 // expect there.
 //
+// Only one release of etcd's store can be linked. kvdiff compares the previous one's users and roles over gRPC.
+//
 // It is a test only; see diff_test.go.
 //
 //	go test ./authdiff -ops 3000000

@@ -9,6 +9,7 @@ import (
 	"io"
 	"math"
 	"net/http"
+	"strings"
 	"testing"
 
 	epb "go.etcd.io/etcd/server/v3/etcdserver/api/v3election/v3electionpb"
@@ -196,3 +197,8 @@ func errorInJSON(httpStatus int, body []byte) error {
 	}
 	return status.Errorf(e.Code, "HTTP status %d %v: %s", httpStatus, e.Details, e.Message)
 }
+
+var randomSpaces = strings.NewReplacer(`, "`, `,"`, ", {", ",{", "\u00a0", " ")
+
+// WithoutRandomSpaces removes the variation that protobuf adds to JSON and to errors. It depends on the program's build.
+func WithoutRandomSpaces(text string) string { return randomSpaces.Replace(text) }

@@ -50,6 +50,7 @@ func round(t *testing.T, seed uint64, ops int) {
 		g.MaxTxnOps = 40
 	}
 	etcd := embedded.Start(t, g.MaxTxnOps)
+	expect := expectations(t, etcd)
 	store := evaltest.New()
 	store.Limits.MaxTxnOps = g.MaxTxnOps
 	store.Rand = g.Rand
@@ -58,7 +59,7 @@ func round(t *testing.T, seed uint64, ops int) {
 		store.Splits = store.Splits[:1]
 	}
 	for _, id := range []int64{7, 8, -5} {
-		if _, err := etcd.LeaseGrant(t.Context(), &pb.LeaseGrantRequest{ID: id, TTL: 1 << 20}); err != nil {
+		if _, err := expect(&pb.LeaseGrantRequest{ID: id, TTL: 1 << 20}); err != nil {
 			t.Fatal(err)
 		}
 		store.Grant(id)
@@ -73,7 +74,7 @@ func round(t *testing.T, seed uint64, ops int) {
 		for range batch {
 			g.Revision = int64(store.Revision())
 			c := &call{req: g.Request()}
-			c.etcd.resp, c.etcd.err = embedded.Do(t.Context(), etcd.Services, proto.Clone(c.req))
+			c.etcd.resp, c.etcd.err = expect(c.req)
 			c.ours = store.Do(proto.Clone(c.req))
 			calls = append(calls, c)
 		}
@@ -89,13 +90,39 @@ func round(t *testing.T, seed uint64, ops int) {
 		}
 		done += batch
 		if seed%4 != 0 && g.One(300) { // without compactions the whole history is compared in the end
-			compact(t, etcd, store, g.Near())
+			compact(t, expect, store, g.Near())
 		}
 	}
 	compareHistory(t, etcd, store)
 	t.Logf("%d requests, revision %d, %d keys, %d refused: %v", ops, store.Revision(), store.Keys(), failed, refused)
 	if failed > ops/2 || int(store.Revision()) < ops/5 {
 		t.Errorf("the requests have become too tame or too wild to prove anything")
+	}
+}
+
+// responder sends a request to etcd.
+type responder func(proto.Message) (proto.Message, error)
+
+// expectations returns the source of the right answers: etcd's previous release if the tests have it, or else the
+// embedded one. That gets every request in any case, because the history is read from it.
+func expectations(t *testing.T, etcd *embedded.Server) responder {
+	current := func(req proto.Message) (proto.Message, error) {
+		return embedded.KeepLeases(req, func(req proto.Message) (proto.Message, error) {
+			return embedded.Do(t.Context(), etcd.Services, req)
+		})
+	}
+	addr := etcd.StartPrevious(t)
+	if addr == "" {
+		return current
+	}
+	previous := embedded.Dial(t, addr)
+	return func(req proto.Message) (proto.Message, error) {
+		currentResp, currentErr := current(req)
+		resp, err := previous.Do(t.Context(), req)
+		if embedded.FollowsCurrent(req, currentErr, err) {
+			return currentResp, currentErr
+		}
+		return resp, err
 	}
 }
 
@@ -136,8 +163,8 @@ func compareHistory(t *testing.T, etcd *embedded.Server, store *evaltest.Store) 
 	}
 }
 
-func compact(t *testing.T, etcd *embedded.Server, store *evaltest.Store, rev int64) {
-	_, err := etcd.KVServer.Compact(t.Context(), &pb.CompactionRequest{Revision: rev})
+func compact(t *testing.T, expect responder, store *evaltest.Store, rev int64) {
+	_, err := expect(&pb.CompactionRequest{Revision: rev})
 	if mine := store.Compact(rev); !embedded.SameError(err, mine) {
 		t.Fatalf("compact %d: etcd: %v, here: %v", rev, err, mine)
 	}

@@ -20,15 +20,15 @@ import (
 )
 
 // site is a web site whose pages may use both servers.
-const site = "https://tool.example"
+const site = "https://tool.example:8443"
 
 // start returns the addresses of an etcd and of a node.
 func start(t *testing.T) (etcd, pontoon string) {
 	t.Helper()
-	theirs := embedded.Start(t, 128, func(c *embed.Config) { c.CORS = map[string]struct{}{site: {}} })
+	theirs := embedded.StartAny(t, func(c *embed.Config) { c.CORS = map[string]struct{}{site: {}} })
 	ours := single.Start(t, func(c *node.Config) { c.Origins, c.BcryptCost = []string{site}, 4 })
 	awaitHealth(t, ours.ClientAddr())
-	return theirs.Clients[0].Addr().String(), ours.ClientAddr()
+	return theirs, ours.ClientAddr()
 }
 
 // awaitHealth waits for the first elections of the ranges. A node already accepts requests before them.
@@ -153,6 +153,9 @@ func TestHTTP(t *testing.T) {
 	client := newClient(t)
 	for _, r := range requests {
 		want, got := r.send(t, client, etcd), r.send(t, client, pontoon)
+		if embedded.PreviousBinary() != "" && r.method == "GET" && r.path == "/version" {
+			r.differs = true
+		}
 		if same := want == got; same == r.differs {
 			t.Errorf("%s %s %q %.200s (differs: %v)\netcd:    %s\nPontoon: %s", r.method, r.path, r.headers, r.body, r.differs, want, got)
 		}
@@ -233,6 +236,5 @@ func normal(path, body string) string {
 		slices.Sort(lines)
 		body = strings.Join(lines, "\n")
 	}
-	// protobuf adds blanks at random to its errors
-	return strings.ReplaceAll(identity.ReplaceAllString(body, ""), "\u00a0", " ")
+	return identity.ReplaceAllString(embedded.WithoutRandomSpaces(body), "")
 }

@@ -196,9 +196,9 @@ func (u *users) caller(req proto.Message) caller {
 		by.token = nil
 	case n < 43:
 		nonsense := []string{"", "x", "x.1", "a.b.c"}[g.IntN(4)]
-		by.token = &token{text: [2]string{nonsense, nonsense}}
+		by.token = &token{text: [sideCount]string{nonsense, nonsense, nonsense}}
 	case n < 45 && by.token != nil && !u.jwt: // JWTs are signed by the same key
-		by.token = &token{text: [2]string{by.text[1], by.text[0]}}
+		by.token = &token{text: [sideCount]string{by.text[pontoonSide], by.text[etcdSide], by.text[pontoonSide]}}
 	case n < 50 && len(u.tokens) > 0:
 		by.token = u.tokens[g.IntN(len(u.tokens))]
 	case u.enabled():

@@ -40,7 +40,7 @@ type users struct {
 // token is what a user got from each side.
 type token struct {
 	user string
-	text [2]string
+	text [sideCount]string
 	over bool // since then the user was deleted, or got another password
 }
 
@@ -49,7 +49,7 @@ type caller struct {
 	*token        // nil: no identity
 	header string // that has the token
 	json   bool
-	issued [2]string // the tokens in the answers
+	issued [sideCount]string // the tokens in the answers
 }
 
 func (c *caller) show() string {
@@ -75,19 +75,29 @@ func (c *caller) sign(ctx context.Context, side int) context.Context {
 	return metadata.AppendToOutgoingContext(ctx, c.header, text)
 }
 
-// ask has etcd (0) or a node of the cluster (1) answer a request.
-func (u *users) ask(ctx context.Context, c *call, side int) (proto.Message, error) {
-	if u.jwt && side == 0 && c.by.token != nil {
+// clientOf returns the client of one side. node matters only for Pontoon.
+func (u *users) clientOf(side, node int) *embedded.Client {
+	switch side {
+	case etcdSide:
+		return u.clients[0]
+	case previousSide:
+		return u.previous
+	}
+	return u.clients[1+node]
+}
+
+// ask is run.ask with users.
+func (u *users) ask(ctx context.Context, c *call, req proto.Message, side int) (proto.Message, error) {
+	if u.jwt && side == etcdSide && c.by.token != nil {
 		u.renew(c.by.token)
 	}
 	ctx = c.by.sign(ctx, side)
-	client := u.clients[side*(1+c.node)]
+	client := u.clientOf(side, c.node)
 	do := client.Do
 	if c.by.json {
 		do = client.DoJSON
 	}
-	req := clone(c.req)
-	if r, ok := req.(*pb.AuthenticateRequest); ok && side == 1 {
+	if r, ok := req.(*pb.AuthenticateRequest); ok && side == pontoonSide {
 		r.Password = u.password(r)
 	}
 	resp, err := do(ctx, req)
@@ -100,7 +110,8 @@ func (u *users) ask(ctx context.Context, c *call, side int) (proto.Message, erro
 // renew gets another JWT from etcd, where any change of users or roles ends all of them.
 func (u *users) renew(t *token) {
 	if r, err := u.etcd.Server.AuthStore().Authenticate(u.t.Context(), t.user, ""); err == nil {
-		t.text[0] = r.Token
+		t.text[etcdSide] = r.Token
+		t.text[previousSide] = r.Token // it has the same key and the same auth revision
 	}
 }
 

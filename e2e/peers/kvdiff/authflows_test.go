@@ -57,7 +57,7 @@ var flows = []struct {
 func TestAuthFlows(t *testing.T) {
 	t.Parallel()
 	t.Run("etcd", func(t *testing.T) {
-		playAll(t, embedded.Start(t, 128).Clients[0].Addr().String())
+		playAll(t, embedded.StartAny(t))
 	})
 	t.Run("Pontoon", func(t *testing.T) {
 		playAll(t, addressesOf(startNodes(t, clusterOptions{
@@ -479,11 +479,11 @@ func (f *flow) atOnce() {
 func TestExpiredTokens(t *testing.T) {
 	t.Parallel()
 	const life = 2 // seconds, of which etcd may take one more
-	etcd := embedded.Start(t, 128, func(cfg *embed.Config) { cfg.AuthTokenTTL = life })
+	etcd := embedded.StartAny(t, func(cfg *embed.Config) { cfg.AuthTokenTTL = life })
 	nodes := startNodes(t, clusterOptions{nodes: 3, maxTxnOps: 128, listen: true, configure: func(cfg *node.Config) {
 		cfg.AuthTokenTTL = life
 	}})
-	for _, addresses := range [][]string{{etcd.Clients[0].Addr().String()}, addressesOf(nodes)} {
+	for _, addresses := range [][]string{{etcd}, addressesOf(nodes)} {
 		f := &flow{T: t, ctx: t.Context(), addresses: addresses}
 		f.begin()
 		f.must(f.alice.Put(f.ctx, "foo", "1"))

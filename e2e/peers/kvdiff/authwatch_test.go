@@ -93,8 +93,15 @@ func (w *watchRun) openByUser(p *watchPair) {
 	for p.by.token != nil && p.by.over {
 		p.by = w.users.caller(&pb.WatchRequest{})
 	}
-	p.etcd = openWatch(w.t, &watchOver{client: w.users.clients[0], by: p.by})
-	p.ours = openWatch(w.t, &watchOver{client: w.users.clients[1+p.node], by: p.by, side: 1})
+	open := func(side int) *watchSide {
+		return openWatch(w.t, &watchOver{client: w.users.clientOf(side, p.node), by: p.by, side: side})
+	}
+	if w.previous != nil {
+		p.etcd = open(previousSide)
+	} else {
+		p.etcd = open(etcdSide)
+	}
+	p.ours = open(pontoonSide)
 }
 
 // watchOver is a Watch service that is called over a connection, with a token.

@@ -32,9 +32,9 @@ func TestThereAndBack(t *testing.T) {
 	r := newRun(t, seed)
 	r.options.nodes = 3
 	for range *backOpsFlag {
-		r.ask(r.request())
+		r.askEtcd(r.request())
 	}
-	r.ask(&pb.PutRequest{Key: []byte("last")})
+	r.askEtcd(&pb.PutRequest{Key: []byte("last")})
 	end := r.gen.Revision
 	lap := time.Now()
 	said := func(what string) {

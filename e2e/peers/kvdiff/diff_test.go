@@ -67,16 +67,17 @@ func runs(n int) int {
 
 // run is one sequence of requests.
 type run struct {
-	t       *testing.T
-	seed    uint64
-	gen     *requests.Generator
-	etcd    *embedded.Server
-	options clusterOptions
-	nodes   []embedded.Services // of the cluster
-	splits  [][]byte
-	leases  leases
-	users   *users  // nil: there are none, and requests are made within the process
-	tenant  *tenant // nil: the cluster's client has no namespace
+	t        *testing.T
+	seed     uint64
+	gen      *requests.Generator
+	etcd     *embedded.Server
+	previous *embedded.Client // of etcd's previous release; nil without it
+	options  clusterOptions
+	nodes    []embedded.Services // of the cluster
+	splits   [][]byte
+	leases   leases
+	users    *users  // nil: there are none, and requests are made within the process
+	tenant   *tenant // nil: the cluster's client has no namespace
 
 	recent    []*call
 	compacted int64
@@ -109,6 +110,10 @@ func newRun(t *testing.T, seed uint64, etcd ...func(*embed.Config)) *run {
 	}
 	r.splits = randomSplits(r.gen, splits)
 	r.etcd = embedded.Start(t, r.gen.MaxTxnOps, etcd...)
+	// The embedded etcd still gets every request then, because the run chooses requests by its internal state.
+	if addr := r.etcd.StartPrevious(t); addr != "" {
+		r.previous = embedded.Dial(t, addr)
+	}
 	r.options = clusterOptions{nodes: nodes, splits: r.splits, maxTxnOps: r.gen.MaxTxnOps}
 	return r
 }
@@ -215,17 +220,13 @@ func (r *run) step(n int, req proto.Message) {
 	if q, ok := req.(*pb.LeaseRevokeRequest); ok {
 		r.countKeys(q.ID)
 	}
-	ask := r.inProcess
 	if r.users != nil {
-		c.by, ask = r.users.by, r.users.ask
-	}
-	if r.tenant != nil {
-		ask = r.tenant.ask
+		c.by = r.users.by
 	}
 	c.began = time.Now()
-	c.etcd.resp, c.etcd.err = ask(ctx, c, 0)
+	c.etcd = r.expected(ctx, c)
 	asked := time.Now()
-	c.ours.resp, c.ours.err = ask(ctx, c, 1)
+	c.ours.resp, c.ours.err = r.ask(ctx, c, req, pontoonSide)
 	r.slowest = max(r.slowest, time.Since(asked))
 	r.leases.timely(c)
 	if c.same() || r.users.excused(c) || r.leases.expired(c) || len(r.nodes) > 1 && r.leases.older(c) {
@@ -243,12 +244,29 @@ func (r *run) step(n int, req proto.Message) {
 		r.seed, r.splits, n, c.node+1, len(r.nodes), b.String())
 }
 
-// inProcess has etcd (0) or a node of the cluster (1) answer a request, below their sockets.
-func (r *run) inProcess(ctx context.Context, c *call, side int) (proto.Message, error) {
-	if side == 0 {
-		return embedded.Do(ctx, r.etcd.Services, clone(c.req))
+// The servers of a run.
+const (
+	etcdSide = iota
+	pontoonSide
+	previousSide
+	sideCount
+)
+
+// ask has one side answer a request, for the client and at the node of a call. Without users, it bypasses the sockets
+// of the servers in this process.
+func (r *run) ask(ctx context.Context, c *call, req proto.Message, side int) (proto.Message, error) {
+	req = embedded.Clone(req)
+	switch {
+	case r.tenant != nil:
+		return r.tenant.ask(ctx, c, req, side)
+	case r.users != nil:
+		return r.users.ask(ctx, c, req, side)
+	case side == previousSide:
+		return r.previous.Do(ctx, req)
+	case side == etcdSide:
+		return embedded.Do(ctx, r.etcd.Services, req)
 	}
-	return embedded.Do(ctx, r.nodes[c.node], clone(c.req))
+	return embedded.Do(ctx, r.nodes[c.node], req)
 }
 
 // asRoot returns a context for what the test itself asks within the process.
@@ -289,11 +307,13 @@ func (r *run) exactButOlder(c *call) bool {
 	if old.Revision <= 0 {
 		old.Revision = rev
 	}
-	resp, err := r.etcd.Range(r.asRoot(), old)
+	resp, err := embedded.KeepLeases(old, func(req proto.Message) (proto.Message, error) {
+		return embedded.Do(r.asRoot(), r.etcd.Services, req)
+	})
 	if err != nil {
 		return false
 	}
-	resp.Header = &pb.ResponseHeader{Revision: rev}
+	resp.(*pb.RangeResponse).Header = &pb.ResponseHeader{Revision: rev}
 	return proto.Equal(resp, c.ours.resp)
 }
 
@@ -324,13 +344,6 @@ func (r *run) compareHistory(ops int) {
 		r.step(ops, &pb.RangeRequest{Key: []byte{0}, RangeEnd: []byte{0}, Revision: rev})
 	}
 	r.step(ops+1, &pb.RangeRequest{Key: []byte{0}, RangeEnd: []byte{0}})
-}
-
-func clone(req proto.Message) proto.Message {
-	if s, ok := req.(embedded.Stream); ok {
-		return embedded.Stream{RangeRequest: proto.CloneOf(s.RangeRequest)}
-	}
-	return proto.Clone(req)
 }
 
 func (c *call) same() bool {

@@ -11,6 +11,8 @@
 // TestAuthAsEtcd and TestWatchesWithAuth do the same with users, roles and permissions that change, over gRPC
 // and JSON. TestAuthFlows has etcd's own scenarios for them. TestNamespaceAsEtcd compares a namespace with a whole etcd.
 //
+// With -previous.etcd, the answers of etcd's previous release are the expected ones; see previous_test.go.
+//
 // It is a test only; see diff_test.go, lease_test.go, watch_test.go, lock_test.go, auth_test.go and
 // authflows_test.go. Neither side syncs: etcd is told not to, and the nodes' disks are in memory.
 //

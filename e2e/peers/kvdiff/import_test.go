@@ -44,7 +44,7 @@ func TestImport(t *testing.T) {
 			r := newRun(t, seed)
 			r.options.nodes = 3
 			for range *importOpsFlag {
-				r.ask(r.request())
+				r.askEtcd(r.request())
 			}
 			path := filepath.Join(t.TempDir(), "backup.db")
 			saveSnapshot(t, r.etcd.Services, path)
@@ -59,12 +59,12 @@ func TestImport(t *testing.T) {
 	}
 }
 
-// ask sends a request to etcd alone.
-func (r *run) ask(req proto.Message) {
+// askEtcd sends a request to etcd alone.
+func (r *run) askEtcd(req proto.Message) {
 	ctx, cancel := context.WithTimeout(r.t.Context(), patience)
 	defer cancel()
 	c := &call{req: req, began: time.Now()}
-	c.etcd.resp, c.etcd.err = embedded.Do(ctx, r.etcd.Services, clone(req))
+	c.etcd = r.expected(ctx, c)
 	r.note(c)
 }
 

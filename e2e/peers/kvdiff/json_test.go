@@ -52,7 +52,7 @@ var identity = regexp.MustCompile(`"(cluster_id|member_id|raft_term)":\s*"\d+",?
 // TestJSON compares what clients of HTTP get: codes, and the first line of the answer.
 func TestJSON(t *testing.T) {
 	t.Parallel()
-	theirs := embedded.Start(t, 128).Clients[0].Addr().String()
+	theirs := embedded.StartAny(t)
 	ours := startNodes(t, clusterOptions{nodes: 1, splits: [][]byte{[]byte("f")}, maxTxnOps: 128, listen: true})[0].ClientAddr()
 	for _, r := range requestsInJSON {
 		if want, got := post(t, theirs, r.path, r.body), post(t, ours, r.path, r.body); got != want {
@@ -87,6 +87,7 @@ func postAs(t *testing.T, addr, path, body, header, value string) (answer, token
 	if m := tokenInJSON.FindStringSubmatch(line); m != nil {
 		token = m[1]
 	}
+	line = embedded.WithoutRandomSpaces(line)
 	return fmt.Sprintln(resp.StatusCode, resp.Header.Get("Content-Type"), identity.ReplaceAllString(line, "")), token
 }
 
@@ -147,11 +148,14 @@ var requestsByUsers = []struct{ by, path, body string }{
 func TestJSONWithAuth(t *testing.T) {
 	t.Parallel()
 	sides := [2]string{
-		embedded.Start(t, 128).Clients[0].Addr().String(),
+		embedded.StartAny(t),
 		startNodes(t, clusterOptions{nodes: 1, splits: [][]byte{[]byte("f")}, maxTxnOps: 128, listen: true})[0].ClientAddr(),
 	}
 	tokens := [2]map[string]string{{}, {}}
 	for i, r := range requestsByUsers {
+		if embedded.PreviousBinary() != "" && r.path == "/v3/auth/status" && r.by != "root" {
+			continue // see embedded.FollowsCurrent
+		}
 		header := []string{"Authorization", "Grpc-Metadata-Token"}[i%2]
 		var answers [2]string
 		for k, addr := range sides {

@@ -75,12 +75,12 @@ func (l *large) once(name string, req proto.Message) proto.Message {
 	l.next = (l.next + 1) % len(l.nodes)
 	ctx, cancel := context.WithTimeout(l.t.Context(), largePatience)
 	defer cancel()
-	want, err := embedded.Do(ctx, l.etcd, clone(req))
+	want, err := embedded.Do(ctx, l.etcd, embedded.Clone(req))
 	if err != nil {
 		l.t.Fatalf("%s: etcd: %v", name, err)
 	}
 	begun := time.Now()
-	got, err := embedded.Do(ctx, l.nodes[l.next], clone(req))
+	got, err := embedded.Do(ctx, l.nodes[l.next], embedded.Clone(req))
 	if err != nil {
 		l.t.Fatalf("%s, through node %d, after %v: %v", name, l.next+1, time.Since(begun), err)
 	}

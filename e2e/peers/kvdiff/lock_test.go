@@ -58,7 +58,7 @@ func newParty(conn *grpc.ClientConn) *party {
 
 func newParties(t *testing.T, nodes int, users bool) *parties {
 	p := &parties{t: t, users: users}
-	addrs := []string{embedded.Start(t, 128).Clients[0].Addr().String()}
+	addrs := []string{embedded.StartAny(t)}
 	splits := [][]byte{[]byte("lock/2"), []byte("lock/3"), []byte("vote/1"), []byte("vote/2"), []byte("vote/3")}
 	for _, n := range startNodes(t, clusterOptions{nodes: nodes, splits: splits, maxTxnOps: 128, listen: true}) {
 		addrs = append(addrs, n.ClientAddr())

@@ -85,6 +85,7 @@ func (r *run) startTenant() *run {
 		}
 	})
 	r.tenant = x
+	r.previous = nil // alignRevisions needs an etcd in this process
 	// The revisions before the tenant's start count as compacted, so both sides begin with a compaction.
 	r.step(0, &pb.CompactionRequest{Revision: alignRevisions(r.t, r.etcd.Etcd, x.root[0])})
 	return r
@@ -103,15 +104,15 @@ func alignRevisions(t *testing.T, etcd *embed.Etcd, root *embedded.Client) int64
 	return resp.Header.Revision
 }
 
-// ask has etcd (0) or the cluster (1) answer a request.
-func (x *tenant) ask(ctx context.Context, c *call, side int) (proto.Message, error) {
-	if side == 0 {
-		return x.etcd.Do(ctx, c.req)
+// ask is run.ask for a tenant.
+func (x *tenant) ask(ctx context.Context, c *call, req proto.Message, side int) (proto.Message, error) {
+	if side == etcdSide {
+		return x.etcd.Do(ctx, req)
 	}
-	if req, ok := c.req.(*pb.PutRequest); ok && c.n%2 == 0 && c.etcd.err == nil && !req.PrevKv {
-		return x.putWithNeighbors(ctx, c, req)
+	if put, ok := req.(*pb.PutRequest); ok && c.n%2 == 0 && c.etcd.err == nil && !put.PrevKv {
+		return x.putWithNeighbors(ctx, c, put)
 	}
-	return x.nodes[c.node].Do(ctx, c.req)
+	return x.nodes[c.node].Do(ctx, req)
 }
 
 // putWithNeighbors has root make the tenant's put, and write keys around the namespace in the same revision. That leaves no

@@ -188,10 +188,12 @@ func (w *watchRun) open() {
 	switch {
 	case w.tenant != nil:
 		p.etcd, p.ours = openWatch(w.t, &watchOver{client: w.tenant.etcd}), openWatch(w.t, &watchOver{client: w.tenant.nodes[p.node]})
-	case w.users == nil:
-		p.etcd, p.ours = openWatch(w.t, w.etcd), openWatch(w.t, w.nodes[p.node])
-	default:
+	case w.users != nil:
 		w.openByUser(p)
+	case w.previous != nil:
+		p.etcd, p.ours = openWatch(w.t, &watchOver{client: w.previous}), openWatch(w.t, w.nodes[p.node])
+	default:
+		p.etcd, p.ours = openWatch(w.t, w.etcd), openWatch(w.t, w.nodes[p.node])
 	}
 	w.streams = append(w.streams, p)
 }
@@ -404,7 +406,9 @@ func (w *watchRun) close(p *watchPair) {
 	w.sync()
 	p.etcd.cancel()
 	p.ours.cancel()
-	if a, b := <-p.etcd.ended, <-p.ours.ended; !embedded.SameError(a, b) {
+	// Over a socket, a client gets its own error for a cancellation, and not the server's.
+	onlyEtcdOverSocket := w.previous != nil && w.users == nil
+	if a, b := <-p.etcd.ended, <-p.ours.ended; !onlyEtcdOverSocket && !embedded.SameError(a, b) {
 		w.t.Fatalf("seed %d: a stream ends with %v from etcd and with %v from Pontoon", w.seed, a, b)
 	}
 	w.compareControls(p, true)

@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"github.com/pontoon-kv/pontoon/e2e/internal/checkout"
+	"github.com/pontoon-kv/pontoon/e2e/peers/embedded"
 	"github.com/pontoon-kv/pontoon/e2e/proc"
 	"github.com/pontoon-kv/pontoon/internal/testing/golden"
 )
@@ -18,7 +19,8 @@ import (
 // site is a web site whose pages may use both clusters. Their defaults differ; see package httpdiff.
 const site = "http://tool.example:80"
 
-// TestLines runs lines.txt on both clusters. What differs has to be in differences.txt.
+// TestLines runs lines.txt on both clusters. What differs has to be in differences.txt. With etcd's previous release,
+// previous.txt must also list where Pontoon follows the current release and not that one.
 func TestLines(t *testing.T) {
 	for _, program := range []string{"bash", "curl", "awk"} {
 		if _, err := exec.LookPath(program); err != nil {
@@ -36,12 +38,15 @@ func TestLines(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	sides := [2]*side{
+	sides := []*side{
 		startSide(t, filepath.Join(bins, "server"), bins, "--bcrypt-cost=4", "--cors="+site),
 		startSide(t, pontoon, bins, "--bcrypt-cost=4", "--cors="+site, "--initial-splits=g,p"),
 	}
+	if embedded.PreviousBinary() != "" {
+		sides = append(sides, startSide(t, embedded.PreviousBinary(), bins, "--bcrypt-cost=4", "--cors="+site))
+	}
 	lines := readLines(t)
-	var got [2][]string
+	got := make([][]string, len(sides))
 	var both sync.WaitGroup
 	for i, s := range sides {
 		both.Go(func() {
@@ -51,13 +56,19 @@ func TestLines(t *testing.T) {
 		})
 	}
 	both.Wait()
-	var found []difference
+	var fromCurrent, fromPrevious []difference
 	for i, line := range lines {
-		if got[0][i] != got[1][i] {
-			found = append(found, difference{line: line, text: compare(got[0][i], got[1][i])})
+		current, ours := got[0][i], got[1][i]
+		if ours != current {
+			fromCurrent = append(fromCurrent, difference{line: line, text: compare(current, ours)})
+		} else if len(got) > 2 && ours != got[2][i] {
+			fromPrevious = append(fromPrevious, difference{line: line, text: compare(got[2][i], ours)})
 		}
 	}
-	checkDifferences(t, found)
+	checkDifferences(t, "differences.txt", fromCurrent)
+	if len(got) > 2 {
+		checkDifferences(t, "previous.txt", fromPrevious)
+	}
 }
 
 // readLines returns the command lines of the script. A line may be there twice, with another outcome.
@@ -116,11 +127,11 @@ const (
 	unknown    = "?" // in place of a row that is not written yet
 )
 
-// checkDifferences compares the differences with those in differences.txt. An update keeps the rows.
-func checkDifferences(t *testing.T, found []difference) {
+// checkDifferences compares the differences with those in a golden file. An update keeps the rows.
+func checkDifferences(t *testing.T, file string, found []difference) {
 	t.Helper()
 	known := map[string][]difference{} // by line; a line may be there twice
-	for block := range strings.SplitSeq("\n"+golden.Read(t, "differences.txt"), "\n"+linePrefix) {
+	for block := range strings.SplitSeq("\n"+golden.Read(t, file), "\n"+linePrefix) {
 		line, rest, _ := strings.Cut(block, "\n")
 		if row, text, ok := strings.Cut(rest, "\n"); ok {
 			text = strings.TrimRight(text, "\n") + "\n"
@@ -153,5 +164,5 @@ func checkDifferences(t *testing.T, found []difference) {
 			t.Logf("does not differ any more: %s", line)
 		}
 	}
-	golden.Check(t, "differences.txt", b.String())
+	golden.Check(t, file, b.String())
 }

@@ -23,7 +23,7 @@ var normals = []struct {
 	{regexp.MustCompile(`\b0{0,4}[1-9a-f][0-9a-f]{10,15}\b|\b\d{15,20}\b`), "<id>"},
 	{regexp.MustCompile(`"(bC|ZS)[89][^"]+"`), `"<key>"`}, // l/ or e/, and the id of a lease, in base64
 	{regexp.MustCompile(`\b\d{7,10}\b`), "<hash>"},
-	{regexp.MustCompile(`\b3\.7\.[1-9]\d*\b`), "3.7.x"},
+	{regexp.MustCompile(`\b(3\.[67])\.[1-9]\d*\b`), "$1.x"},
 	// Each build of a program chooses whether its JSON has blanks.
 	{regexp.MustCompile(`([\w"}\]>]), (["{])`), "$1,$2"},
 	{regexp.MustCompile(`──+|--+`), "--"}, // the borders of tables are as long as their cells
