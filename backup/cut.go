@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/backup/internal/order"
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/retry"
 	"github.com/pontoon-kv/pontoon/internal/revision/undecided"
@@ -116,12 +117,19 @@ func (c *cut) close() {
 	}
 }
 
-// read calls fn for each version of the cut, in key order, each key's newest version first.
-func (c *cut) read(ctx context.Context, fn func(*kvevent.Event) error) error {
-	return c.readSpan(ctx, ids.UserSpace, fn)
+// read calls fn for each version of the cut in a span, in key order, each key's newest version first. It fails if the
+// cluster returns a sequence that could not be restored.
+func (c *cut) read(ctx context.Context, span ids.Span, fn func(*kvevent.Event) error) error {
+	checker := order.Checker{Span: span, To: c.at}
+	return c.readSpan(ctx, span, func(ev *kvevent.Event) error {
+		if err := checker.Add(ev); err != nil {
+			return fmt.Errorf("pontoon: failed to read a consistent history (%w): try again, or use another node", err)
+		}
+		return fn(ev)
+	})
 }
 
-// readSpan is read for a part of the keys.
+// readSpan is read without that check.
 //
 // It tracks its progress by key, never by range, because ranges may split, merge and move meanwhile. After an error, it
 // looks up the ranges of the remaining keys again.

@@ -26,7 +26,7 @@ var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 func hash(ctx context.Context, c *cut, sorted *sorter) (Hash, error) {
 	var key, record []byte
 	living := false
-	err := c.read(ctx, func(ev *kvevent.Event) error {
+	err := c.read(ctx, ids.UserSpace, func(ev *kvevent.Event) error {
 		newest := !bytes.Equal(key, ev.Key)
 		live := newest && !ev.Tombstone
 		key, living = ev.Key, living || live

@@ -3,11 +3,13 @@ package backup
 import (
 	"bytes"
 	"context"
+	"fmt"
 	"io"
 	"slices"
 
 	"github.com/pontoon-kv/pontoon/backup/etcdfile"
 	"github.com/pontoon-kv/pontoon/backup/etcdfile/saved"
+	"github.com/pontoon-kv/pontoon/backup/internal/order"
 	"github.com/pontoon-kv/pontoon/backup/internal/tenant"
 	"github.com/pontoon-kv/pontoon/internal/diskio"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -59,7 +61,7 @@ func (s *Service) save(ctx context.Context, c *cut, own *turn, o *Options) (_ *S
 		return nil, err
 	}
 	job := beginJob(s.cfg.IO)
-	err = c.readSpan(ctx, o.Scope.Span(), func(ev *kvevent.Event) error {
+	err = c.read(ctx, o.Scope.Span(), func(ev *kvevent.Event) error {
 		if o.Progress != nil {
 			o.Progress(sorted.bytes)
 		}
@@ -100,11 +102,32 @@ func (s *Service) save(ctx context.Context, c *cut, own *turn, o *Options) (_ *S
 		Contents: &pontoonpb.SnapshotContents{Keys: collect.keys, Leases: int64(len(meta.Leases)), Namespaces: namespaces},
 		Auth:     meta.Auth, scope: o.Scope, disk: s.cfg.IO, sorted: sorted, buckets: meta.Buckets(),
 	}
+	if err := checkBuckets(snap.buckets); err != nil {
+		return nil, fmt.Errorf("pontoon: failed to save the leases and users: %w", err)
+	}
 	if snap.layout, err = etcdfile.Measure(snap.buckets, sorted.lengths); err != nil {
 		return nil, err
 	}
 	snap.Size = snap.layout.Size()
 	return snap, nil
+}
+
+// checkBuckets writes a file without versions to memory, and reads it as a restore does.
+func checkBuckets(buckets []etcdfile.Bucket) error {
+	layout, err := etcdfile.Measure(buckets, func(func(etcdfile.Revision, int) error) error { return nil })
+	if err != nil {
+		return err
+	}
+	written := bytes.NewBuffer(make([]byte, 0, layout.Size()))
+	if err := layout.Write(written, buckets, func(func(etcdfile.Revision, []byte) error) error { return nil }); err != nil {
+		return err
+	}
+	f, err := etcdfile.Open(bytes.NewReader(written.Bytes()), layout.Size())
+	if err != nil {
+		return err
+	}
+	_, err = f.Content()
+	return err
 }
 
 // withOrphans adds the leases that only keys know: they were revoked after the cut's revision, and their IDs may
@@ -140,6 +163,9 @@ type collector struct {
 }
 
 func (c *collector) add(ev *kvevent.Event) error {
+	if !ev.Tombstone && !order.ValidRecord(ev.Rev, ev.Create, ev.Version) {
+		return fmt.Errorf("pontoon: invalid version number %d at revision %d: use another node", ev.Version, ev.Rev)
+	}
 	if live := !ev.Tombstone && !bytes.Equal(c.key, ev.Key); live {
 		c.keys++
 		if ev.Lease != 0 {

@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"errors"
 
+	"github.com/cespare/xxhash/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/pontoon-kv/pontoon/backup/etcdfile"
 	"github.com/pontoon-kv/pontoon/backup/internal/extsort"
@@ -26,6 +27,7 @@ type sorter struct {
 	scratch []byte
 	records int
 	bytes   int64
+	sum     uint64 // of the hashes of all records, because the temporary files have no checksums
 }
 
 // newSorter returns a sorter that must be closed, even with an error. checkSpace may be nil.
@@ -45,6 +47,7 @@ func (s *sorter) add(r etcdfile.Revision, build func([]byte) []byte) error {
 	s.scratch = build(s.scratch[:0])
 	s.records++
 	s.bytes += int64(len(s.scratch))
+	s.sum += recordHash(r, s.scratch)
 	return s.sorted.Add(key[:], s.scratch)
 }
 
@@ -53,9 +56,25 @@ func (s *sorter) lengths(fn func(etcdfile.Revision, int) error) error {
 	return s.sorted.Keys(decoded(func(r etcdfile.Revision, rec extsort.Record) error { return fn(r, rec.ValueLen) }))
 }
 
-// versions calls fn for each version, in order. The record is valid only during the call.
+// versions calls fn for each version, in order. The record is valid only during the call. The versions are
+// verified only when it has returned nil.
 func (s *sorter) versions(fn func(etcdfile.Revision, []byte) error) error {
-	return s.sorted.Records(decoded(func(r etcdfile.Revision, rec extsort.Record) error { return fn(r, rec.Value) }))
+	var sum uint64
+	err := s.sorted.Records(decoded(func(r etcdfile.Revision, rec extsort.Record) error {
+		sum += recordHash(r, rec.Value)
+		return fn(r, rec.Value)
+	}))
+	if err == nil && sum != s.sum {
+		return errCorruptRun
+	}
+	return err
+}
+
+var errCorruptRun = errors.New("a temporary file of sorted versions is corrupt")
+
+func recordHash(r etcdfile.Revision, record []byte) uint64 {
+	var key [32]byte
+	return xxhash.Sum64(r.Append(key[:0])) ^ 3*xxhash.Sum64(record)
 }
 
 // decoded returns a callback that passes fn the revision in each sort key.
@@ -63,7 +82,7 @@ func decoded(fn func(etcdfile.Revision, extsort.Record) error) func(extsort.Reco
 	return func(rec extsort.Record) error {
 		key := rec.Key
 		if len(key) != sortKeySize {
-			return errors.New("a temporary file of sorted versions is corrupt")
+			return errCorruptRun
 		}
 		return fn(etcdfile.Revision{
 			Main: ids.Revision(binary.BigEndian.Uint64(key)), Sub: binary.BigEndian.Uint32(key[8:]), Tombstone: key[12] == 1,

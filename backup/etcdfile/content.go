@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/pontoon-kv/pontoon/backup/internal/order"
 	"github.com/pontoon-kv/pontoon/internal/protoscan"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"google.golang.org/protobuf/encoding/protowire"
@@ -171,7 +172,7 @@ func (f *File) Versions(fn func(r Revision, kv *KeyValue, record []byte) error) 
 		if len(value) == 0 {
 			return nil // `etcdutl snapshot restore --bump-revision` and a tenant's snapshot raise the revision with an empty record
 		}
-		if !kv.parse(value) || !r.Tombstone && (kv.Create <= 0 || kv.Create > r.Main || kv.Version <= 0) {
+		if !kv.parse(value) || !r.Tombstone && !order.ValidRecord(r.Main, kv.Create, kv.Version) {
 			return damaged("failed to decode the key at revision %d", r.Main)
 		}
 		return fn(r, &kv, value)

@@ -18,6 +18,10 @@ type File struct {
 	root     uint64
 	pages    uint64
 	buckets  map[string]bucket
+	// mayRepeat says that Pontoon wrote the file, and nothing has changed it since. Releases up to 0.7.0 could write
+	// a version twice, if a replica failed in the middle of a read.
+	mayRepeat bool
+	repeats   bool // such a version was skipped
 
 	ahead   []byte // pages that were read before they were needed
 	aheadAt int64
@@ -115,6 +119,7 @@ func (f *File) readMeta() error {
 	case f.pages > uint64(1)<<50/uint64(f.pageSize):
 		return damaged("invalid page count %d", f.pages)
 	}
+	f.mayRepeat = newest <= 1 // bbolt's first write is transaction 2
 	return nil
 }
 
@@ -126,6 +131,10 @@ func validMeta(m []byte) bool {
 		sum.Sum64() == binary.LittleEndian.Uint64(m[metaSize-8:]) &&
 		pageSize >= pageSizeMin && pageSize <= pageSizeMax && pageSize&(pageSize-1) == 0
 }
+
+// Repeats reports whether a read so far has skipped a record that equals the previous one. Pontoon 0.7.0 and earlier
+// could write such files, which neither they nor etcd restore.
+func (f *File) Repeats() bool { return f.repeats }
 
 // walk calls fn for each record of a bucket, in the order of keys. Key and value are valid only during the
 // call.
@@ -142,8 +151,8 @@ type walker struct {
 	f       *File
 	fn      func(flags uint32, key, value []byte) error
 	buffers [depthMax][]byte
-	last    []byte
-	some    bool // last is set
+	keys    ascending
+	value   []byte // of the last record, if the file may repeat it
 	visited uint64
 }
 
@@ -182,16 +191,27 @@ func (w *walker) page(p []byte, id uint64, depth int) error {
 		if to > uint64(len(p)) {
 			return damaged("page %d: record %d extends past the page", id, i)
 		}
-		key := p[from:mid]
-		if w.some && bytes.Compare(w.last, key) >= 0 {
-			return damaged("page %d: record %d is out of order", id, i)
+		key, value := p[from:mid], p[mid:to]
+		if !w.keys.add(key) {
+			if !w.isRepeat(key, value) {
+				return damaged("page %d: record %d is out of order", id, i)
+			}
+			w.f.repeats = true
+			continue
 		}
-		w.last, w.some = append(w.last[:0], key...), true
-		if err := w.fn(binary.LittleEndian.Uint32(e), key, p[mid:to]); err != nil {
+		if w.f.mayRepeat {
+			w.value = append(w.value[:0], value...)
+		}
+		if err := w.fn(binary.LittleEndian.Uint32(e), key, value); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// isRepeat reports whether a record is a copy of the previous one. The file is sorted, so copies are adjacent.
+func (w *walker) isRepeat(key, value []byte) bool {
+	return w.f.mayRepeat && bytes.Equal(key, w.keys.last) && bytes.Equal(value, w.value)
 }
 
 // page reads a page with its further pages, into a buffer that it may replace.

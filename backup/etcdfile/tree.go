@@ -1,7 +1,9 @@
 package etcdfile
 
 import (
+	"bytes"
 	"encoding/binary"
+	"fmt"
 	"io"
 )
 
@@ -31,6 +33,23 @@ type pages struct {
 type tree struct {
 	p      *pages
 	levels []*openPage
+	keys   ascending
+}
+
+// ascending checks that the keys of a bucket rise, both when they are written and when they are read.
+type ascending struct {
+	last []byte
+	some bool // last is set
+}
+
+// add appends a key to the sequence, and reports whether it is in order.
+func (a *ascending) add(key []byte) bool {
+	if a.some && bytes.Compare(a.last, key) >= 0 {
+		return false
+	}
+	a.last = append(a.last[:0], key...)
+	a.some = true
+	return true
 }
 
 // openPage collects the elements of a page until it is full.
@@ -51,6 +70,9 @@ func newTree(p *pages) *tree { return &tree{p: p, levels: []*openPage{{size: pag
 
 // add adds a record. While the file is measured, the value may be nil, and only its length counts.
 func (t *tree) add(flags uint32, key, value []byte, length int) error {
+	if !t.keys.add(key) {
+		return fmt.Errorf("failed to write the file: record %.100q is repeated or out of order", key)
+	}
 	return t.put(0, element{flags: flags, key: len(key), value: length}, key, value)
 }
 

@@ -48,6 +48,7 @@ type snapshotStatus struct {
 	Size     int64  `json:"totalSize"`
 	Version  string `json:"version"`
 	summed   bool
+	repeats  bool
 }
 
 // Print implements cli.Answer.
@@ -57,12 +58,16 @@ func (s *snapshotStatus) Print(w io.Writer, wide bool) error {
 	return t.End()
 }
 
-// Warnings says if the values could not be verified.
-func (s *snapshotStatus) Warnings() []string {
-	if s.summed {
-		return nil
+// Warnings says if the values could not be verified, or if not every program can restore the file.
+func (s *snapshotStatus) Warnings() (out []string) {
+	if !s.summed {
+		out = append(out, "the file has no checksum, so only its structure was verified; a restore needs --skip-hash-check")
 	}
-	return []string{"the file has no checksum, so only its structure was verified; a restore needs --skip-hash-check"}
+	if s.repeats {
+		out = append(out, "the file repeats versions: this release can restore it, but etcd and Pontoon 0.7.0 cannot; "+
+			"save a new snapshot")
+	}
+	return out
 }
 
 func readStatus(ctx context.Context, path string) (*snapshotStatus, error) {
@@ -115,5 +120,6 @@ func readStatus(ctx context.Context, path string) (*snapshotStatus, error) {
 		return nil
 	})
 	s.Keys = len(live)
+	s.repeats = db.Repeats()
 	return s, err
 }
