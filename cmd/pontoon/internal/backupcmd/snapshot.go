@@ -255,7 +255,10 @@ func (o *saveOptions) take(m *pontoonpb.SnapshotSaveResponse) error {
 		}
 		got, size := humanize.Bytes(uint64(o.got)), humanize.Bytes(uint64(o.size))
 		text := fmt.Sprintf("revision %d: %s of %s", o.revision, got, size)
-		o.progress.Tell(cli.Stage{Share: float64(o.got) / float64(o.size), Text: text, Done: o.got == o.size})
+		stage := cli.Stage{Share: float64(o.got) / float64(o.size), Text: text, Done: o.got == o.size}
+		if stage.Done || stage.Share < 0.99 { // the message before the checksum would be rounded to 100%, too
+			o.progress.Tell(stage)
+		}
 	case m.ReadBytes > 0:
 		o.progress.Tell(cli.Stage{Text: "reading ranges: " + humanize.Bytes(uint64(m.ReadBytes))})
 	}
@@ -325,7 +328,7 @@ func UsersText(a *etcdfile.Auth) string {
 	}
 	users := humanize.Count(len(a.Users)+len(a.Namespaced), "user")
 	if n := len(a.Namespaces()); n > 0 {
-		users += ", " + humanize.Count(n, "namespace")
+		users += ", " + humanize.Count(n, "tenant")
 	}
 	return users + " and " + humanize.Count(len(a.Roles), "role")
 }

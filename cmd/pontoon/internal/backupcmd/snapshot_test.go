@@ -128,6 +128,22 @@ func TestSnapshotSave(t *testing.T) {
 	}
 }
 
+// TestSaveCompletesOnce: the checksum arrives in a message of its own, after almost everything.
+func TestSaveCompletesOnce(t *testing.T) {
+	var out strings.Builder
+	o := saveOptions{path: filepath.Join(t.TempDir(), "all.db"), progress: cli.Progress{Out: &out}}
+	for _, m := range []*pontoonpb.SnapshotSaveResponse{
+		{Id: 1, Size: 20_000 + sha256.Size}, {Data: make([]byte, 20_000)}, {Data: make([]byte, sha256.Size)},
+	} {
+		if err := o.take(m); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if err := o.part.Close(); err != nil || strings.Count(out.String(), "100%") != 1 {
+		t.Errorf("got %q: %v", out.String(), err)
+	}
+}
+
 // TestExportFailsClosed tries the ways in which one tenant's file could get all keys. The node ignores prefixes, like 0.4.0.
 func TestExportFailsClosed(t *testing.T) {
 	node, dir := (&snapshotNode{}).serve(t), t.TempDir()

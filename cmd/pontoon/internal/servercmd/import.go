@@ -111,7 +111,14 @@ directory, so the server ignores its own --initial-cluster flags.`,
     --initial-cluster n1=http://n1:2380,n2=http://n2:2380,n3=http://n3:2380 \
     --bump-revision 1000000000000 --mark-compacted`,
 		Args: cli.OneArg("the snapshot file"),
-		RunE: func(cmd *cobra.Command, args []string) error { return o.importOffline(cmd, args[0], pastOptions{}) },
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if err := o.importOffline(cmd, args[0], pastOptions{}); err != nil {
+				return err
+			}
+			fmt.Fprintln(cmd.OutOrStdout(), "Restore the same file on any other members. "+
+				"Then start each with pontoon server and its --name, --data-dir and URLs.")
+			return nil
+		},
 	}
 	o.addImportFlags(cmd)
 	const mapSize = "initial-memory-map-size" // etcdutl's; there is no memory map

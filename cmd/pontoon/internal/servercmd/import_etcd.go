@@ -29,7 +29,11 @@ func openEtcd(ctx context.Context, o *serverOptions, tell func(cli.Stage)) (*etc
 	opt := o.imports.EtcdOptions
 	opt.Progress = func(done, total int64) { tell(cli.Stage{Share: share(done, total), Text: "checksum"}) }
 	describe := func(path string, c *etcdfile.Content, last any) string {
-		return fmt.Sprintf("%s: %s, revisions %d to %d", path, strings.TrimSpace("etcd "+c.Release), c.First, last)
+		kind := strings.TrimSpace("etcd " + c.Release)
+		if c.Applied == 0 && strings.HasPrefix(etcdfile.StorageVersion, c.Release+".") {
+			kind = "Pontoon snapshot" // it has etcd's format, but no Raft index
+		}
+		return fmt.Sprintf("%s: %s, revisions %d to %d", path, kind, c.First, last)
 	}
 	paths, isDir := etcddir.Find(o.imports.file, o.cfg.EtcdWALDir)
 	if !isDir {
