@@ -115,6 +115,9 @@ func (a *Archive) chooseBase(ctx context.Context, o *Options, p *position, newes
 	if !slices.Equal(newest.Recipients, o.Recipients) {
 		return full("the recipients have changed")
 	}
+	if o.Scheduled && newest.Order == orderUnchecked {
+		return full("an earlier release wrote to the chain without checking the order of its versions")
+	}
 	limit := deepScrub
 	if o.Scheduled {
 		limit = quickScrub
@@ -246,6 +249,7 @@ func (r *run) resume(ctx context.Context, least ids.Revision) (*run, error) {
 			return nil, fmt.Errorf("failed to hold history: %w", err)
 		}
 		if held == old.Held {
+			old.Pieces = slices.DeleteFunc(old.Pieces, Piece.unchecked) // they are written again
 			r.o.Logger.Info("resuming a backup", zap.Int64("revision", int64(old.Revision)),
 				zap.Int("pieces", len(old.Pieces)))
 			return old, nil

@@ -24,7 +24,7 @@
 //	unfinished/REVISION-BASE-RUN.json           a backup that is being made, with its pieces so far
 //	dropped/NAME.json                           a backup that was pruned and whose pieces go next
 //	checked/NAME.json                           when a backup was verified
-//	corrupt/NAME.json                           a backup in which a bad file was found
+//	corrupt/NAME.json                           a backup in which a bad file, or repeated versions, were found
 //	incomplete/…                                an archive of backups that lack ranges; see incomplete.go
 //
 // NAME is REVISION-BASE, or REVISION-BASE-SEQ for further backups of one revision. A full backup has the base
@@ -43,6 +43,8 @@
 //   - D6: a manifest is never rewritten, and an increment names the fingerprint of its base.
 //   - D7: all backups of a chain have the same recipients.
 //   - D8: an incomplete backup is never among the complete ones, and is never a base.
+//   - D9: a writer checks the versions of a piece as its readers do. An unchecked chain is replaced by the next
+//     scheduled backup, and kept until then; see unchecked.go.
 //
 // # Where to start reading
 //

@@ -52,6 +52,9 @@ type Manifest struct {
 	// that keys from earlier backups can have at Revision; see leases.go.
 	EndedLeases    []Lease `json:"ended_leases,omitempty"`
 	LeasesComplete bool    `json:"leases_complete,omitempty"`
+	// Order is "checked" if the writers of this backup, and of all that it builds on, have checked the order of their
+	// versions; see unchecked.go.
+	Order string `json:"order,omitempty"`
 }
 
 func (m *Manifest) ref() Ref { return Ref{Revision: m.Revision, Base: m.Base, Seq: m.Seq} }
@@ -81,6 +84,8 @@ type Piece struct {
 	SHA256   []byte `json:"sha256,omitempty"`
 	Versions int64  `json:"versions,omitempty"`
 	Summary  []byte `json:"summary,omitempty"` // see summary.go; earlier releases wrote none
+	// OrderChecked says that the writer has checked the order of the versions, which releases up to 0.7.0 did not.
+	OrderChecked bool `json:"order_checked,omitempty"`
 }
 
 // Users names the file with the users and roles. An incremental backup reuses the file of its base until they change.

@@ -20,7 +20,7 @@ import (
 //
 //	"pontoon piece 1\n"  { uvarint(length) BackupEvent } …  0  uvarint(number of events)
 //
-// Events are in key order, each key's newest version first.
+// Events are in key order, each key's newest version first. Earlier releases could repeat some; see repeats.go.
 const (
 	pieceMagic = "pontoon piece 1\n"
 	// eventBytesMax bounds the length of an event, so that a damaged length does not take all memory. It is
@@ -29,6 +29,13 @@ const (
 	// windowBytes bounds the memory that a reader needs for a piece. Many are read at once.
 	windowBytes = 1 << 20
 )
+
+func checkEventSize(n uint64) error {
+	if n > eventBytesMax {
+		return fmt.Errorf("invalid event size of %d bytes", n)
+	}
+	return nil
+}
 
 // encoder writes the events of a piece.
 type encoder struct {
@@ -61,7 +68,11 @@ func (e *encoder) add(ev *kvevent.Event) error {
 	m := &e.message
 	m.Key, m.Rev, m.Op, m.Create = ev.Key, int64(ev.Rev), ev.Op, int64(ev.Create)
 	m.Version, m.Lease, m.Tombstone, m.Value = ev.Version, ev.Lease, ev.Tombstone, ev.Value
-	e.buf = binary.AppendUvarint(e.buf[:0], uint64(proto.Size(m)))
+	size := uint64(proto.Size(m))
+	if err := checkEventSize(size); err != nil {
+		return err
+	}
+	e.buf = binary.AppendUvarint(e.buf[:0], size)
 	var err error
 	if e.buf, err = (proto.MarshalOptions{UseCachedSize: true}).MarshalAppend(e.buf, m); err != nil {
 		return err
@@ -134,8 +145,8 @@ func (d *decoder) next() (*kvevent.Event, error) {
 	if n == 0 {
 		return nil, d.finish()
 	}
-	if n > eventBytesMax {
-		return nil, fmt.Errorf("invalid event size of %d bytes", n)
+	if err := checkEventSize(n); err != nil {
+		return nil, err
 	}
 	if uint64(cap(d.buf)) < n {
 		d.buf = make([]byte, n)

@@ -47,8 +47,9 @@ type Point struct {
 type layer []part
 
 type part struct {
-	piece Piece
-	span  ids.Span
+	piece    Piece
+	revision ids.Revision // of the piece's backup
+	span     ids.Span
 }
 
 // GoneError says that an archive cannot show a revision.
@@ -144,7 +145,7 @@ func (a *Archive) setState(p *Point, before *Manifest) {
 func (a *Archive) search(
 	ctx context.Context, refs []Ref, first Ref, span ids.Span, at ids.Revision, accept func(*Manifest) bool,
 ) (*Point, error) {
-	corrupt, err := a.Corrupt(ctx)
+	marked, err := a.refs(ctx, corruptDir)
 	if err != nil {
 		return nil, err
 	}
@@ -157,7 +158,7 @@ func (a *Archive) search(
 	var why error
 	var suspect *Point
 	for i, top := range tops {
-		p, err := a.point(ctx, refs, corrupt, top, span, at)
+		p, err := a.point(ctx, refs, marked, top, span, at)
 		switch {
 		case err != nil && !isDamaged(err) && !errors.As(err, new(*GoneError)):
 			return nil, err
@@ -178,13 +179,15 @@ func (a *Archive) search(
 
 // point is Point with the chain of one backup.
 func (a *Archive) point(
-	ctx context.Context, refs, corrupt []Ref, top Ref, span ids.Span, at ids.Revision,
+	ctx context.Context, refs, marked []Ref, top Ref, span ids.Span, at ids.Revision,
 ) (*Point, error) {
 	p := &Point{Revision: at}
 	open := []ids.Span{span} // keys whose history needs older backups
 	err := a.chain(ctx, refs, top, func(m *Manifest) (more bool) {
 		p.top = cmp.Or(p.top, m)
-		p.suspect = p.suspect || hasRef(corrupt, m.ref())
+		if !p.suspect && hasRef(marked, m.ref()) {
+			p.suspect = !a.markedRestorable(ctx, m.ref())
+		}
 		p.addLeases(m)
 		var l layer
 		l, open = m.cover(open)
@@ -225,7 +228,7 @@ func (m *Manifest) cover(spans []ids.Span) (l layer, rest []ids.Span) {
 				continue
 			}
 			if p.Name != "" || p.From == 0 {
-				l = append(l, part{piece: *p, span: both}) // a copy, so that the manifest can be freed
+				l = append(l, part{piece: *p, revision: m.Revision, span: both}) // a copy, so that the manifest can be freed
 			}
 			if p.From == 0 {
 				continue

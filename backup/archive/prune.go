@@ -28,11 +28,14 @@ type Pruned struct {
 	Backups []Ref // that count no more
 	Objects int   // that were deleted
 	Bytes   int64
+	// Deferred is the number of expired backups that stay until there is a chain whose order was checked.
+	Deferred int
 }
 
 // Prune drops the backups that no restore to a point in time within the last keep needs. The last intact
 // backup before that window stays, with all later ones and all that they build on. The pieces are deleted an
-// hour later, by the next call.
+// hour later, by the next call. If an earlier release wrote some of them, none is dropped until a checked chain
+// would remain.
 //
 // A backup must be old both by the caller's clock and by the store's, so that neither can delete it alone. A dry run
 // writes nothing, and so has to assume that they agree.
@@ -58,6 +61,16 @@ func (a *Archive) PruneAt(ctx context.Context, at time.Time, keep time.Duration,
 	}
 	if err != nil {
 		return p, err
+	}
+	if first > 0 {
+		waits, err := a.awaitsCheckedChain(ctx, refs, first)
+		if err != nil {
+			return p, err
+		}
+		if waits {
+			p.Deferred = first
+			first = 0
+		}
 	}
 	// A base goes after all that builds on it. So a prune that breaks off leaves only whole chains.
 	for _, r := range slices.Backward(refs[:first]) {

@@ -2,7 +2,6 @@ package archive
 
 import (
 	"bytes"
-	"cmp"
 	"container/heap"
 	"context"
 	"errors"
@@ -11,6 +10,7 @@ import (
 	"slices"
 
 	"filippo.io/age"
+	"github.com/pontoon-kv/pontoon/backup/internal/order"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/storage/kvevent"
 )
@@ -33,9 +33,7 @@ type layerStream struct {
 	parts layer
 	to    ids.Revision
 
-	object *object
-	piece  *decoder       // nil: the next part is to be opened
-	last   *kvevent.Event // the last event returned
+	piece *pieceReader // nil: the next part is to be opened
 }
 
 func (s *layerStream) next() (*kvevent.Event, error) {
@@ -47,50 +45,68 @@ func (s *layerStream) next() (*kvevent.Event, error) {
 			if len(s.parts) == 0 {
 				return nil, nil
 			}
-			if err := s.open(s.parts[0].piece.file()); err != nil {
+			var err error
+			if s.piece, err = s.a.readPiece(s.ctx, &s.parts[0].piece, s.parts[0].revision); err != nil {
 				return nil, err
 			}
 		}
+		ev, err := s.nextOfPart(&s.parts[0])
+		if ev != nil || err != nil {
+			return ev, err
+		}
+		s.close()
+		s.parts = s.parts[1:]
+	}
+}
+
+// nextOfPart returns the next event of the open piece that is wanted, or nil once the whole piece is verified.
+func (s *layerStream) nextOfPart(p *part) (*kvevent.Event, error) {
+	for {
 		ev, err := s.piece.next()
-		span, f := s.parts[0].span, s.parts[0].piece.file()
 		switch {
-		case err != nil:
-			return nil, s.object.explain(f, err)
-		case ev == nil, bytes.Compare(ev.Key, span.End) >= 0:
-			// The checksum covers the whole piece, so the part after the span has to be read, too.
-			if err := s.object.verify(f); err != nil {
-				return nil, err
-			}
-			s.close()
-			s.parts = s.parts[1:]
-		case ev.Rev <= s.to && span.Contains(ev.Key):
-			// The checksum comes last. Until then, corrupt events must not fail the consumer with another error.
-			if ev.Rev < 1 || s.last != nil && compareEvents(s.last, ev) > 0 {
-				return nil, cmp.Or[error](s.object.verify(f), &DamagedError{Object: f.name, Cause: errOrder})
-			}
-			s.last = ev
+		case ev == nil || err != nil:
+			return nil, err
+		case p.piece.OrderChecked && bytes.Compare(ev.Key, p.span.End) >= 0:
+			// The rest is read only for the checksum. In an unchecked piece, it may return to the span.
+			return nil, s.piece.in.verify()
+		case ev.Rev <= s.to && p.span.Contains(ev.Key):
 			return ev, nil
 		}
 	}
 }
 
-var errOrder = errors.New("the versions are out of order")
-
-// compareEvents orders events by key, and those of a key from new to old.
-func compareEvents(a, b *kvevent.Event) int {
-	return cmp.Or(bytes.Compare(a.Key, b.Key), cmp.Compare(b.Rev, a.Rev))
+// pieceFile reads the events of a piece as they are stored.
+type pieceFile struct {
+	file    file
+	object  *object
+	decoder *decoder
 }
 
-func (s *layerStream) open(f file) (err error) {
-	s.object = s.a.open(s.ctx, f.name)
-	identities, err := s.a.identitiesFor(f.name)
+func (a *Archive) openPiece(ctx context.Context, f file) (*pieceFile, error) {
+	identities, err := a.identitiesFor(f.name)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	if s.piece, err = newDecoder(s.object, identities); err != nil {
-		defer func() { _ = s.object.Close() }()
+	o := a.open(ctx, f.name)
+	d, err := newDecoder(o, identities)
+	if err != nil {
+		defer func() { _ = o.Close() }()
+		return nil, o.explain(f, err)
 	}
-	return s.object.explain(f, err)
+	return &pieceFile{file: f, object: o, decoder: d}, nil
+}
+
+func (p *pieceFile) next() (*kvevent.Event, error) {
+	ev, err := p.decoder.next()
+	return ev, p.object.explain(p.file, err)
+}
+
+// verify reads the rest of the file without decoding it, and compares the checksum.
+func (p *pieceFile) verify() error { return p.object.verify(p.file) }
+
+func (p *pieceFile) close() {
+	p.decoder.close()
+	_ = p.object.Close()
 }
 
 // identitiesFor returns what decrypts an object; nothing if it is not encrypted.
@@ -121,6 +137,8 @@ func (a *Archive) canDecrypt(m *Manifest) bool {
 var ErrEncrypted = errors.New(
 	"the backups are encrypted: pass your age identity with --identity FILE")
 
+var errOtherRecipients = errors.New("not encrypted for any of the given identities")
+
 // explain classifies an error from reading a file's content, to tell a corrupt file from one that is merely
 // inaccessible.
 func (o *object) explain(f file, err error) error {
@@ -133,8 +151,8 @@ func (o *object) explain(f file, err error) error {
 		if err := o.verify(f); err != nil { // a corrupt header matches no identity either
 			return err
 		}
-		return fmt.Errorf("%s is not encrypted for any of the given identities: `pontoon "+
-			"backup list -o json` shows the recipients of each backup", o.name)
+		return fmt.Errorf("%s is %w: `pontoon backup list -o json` shows the recipients of each backup",
+			o.name, errOtherRecipients)
 	case o.ctx.Err() != nil || errors.As(err, &damaged) || o.failed > 0:
 		return err
 	}
@@ -144,7 +162,6 @@ func (o *object) explain(f file, err error) error {
 func (s *layerStream) close() {
 	if s.piece != nil {
 		s.piece.close()
-		_ = s.object.Close()
 		s.piece = nil
 	}
 }
@@ -202,7 +219,7 @@ type headHeap []head
 var _ heap.Interface = (*headHeap)(nil)
 
 func (h headHeap) Len() int           { return len(h) }
-func (h headHeap) Less(i, j int) bool { return compareEvents(h[i].ev, h[j].ev) < 0 }
+func (h headHeap) Less(i, j int) bool { return order.Compare(h[i].ev, h[j].ev) < 0 }
 func (h headHeap) Swap(i, j int)      { h[i], h[j] = h[j], h[i] }
 
 // Push implements heap.Interface.

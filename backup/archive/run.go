@@ -104,7 +104,8 @@ type run struct {
 // o.Scheduled is set. If nothing has changed since the last backup, that is the result.
 //
 // The backup is an increment only if the last one is proven to be of the cluster's history, has the same
-// recipients, and passes a check of its chain. Otherwise it is full.
+// recipients, and passes a check of its chain. Otherwise it is full. So is the first scheduled backup on a chain
+// whose order is unchecked.
 //
 // After an error, a call on any node resumes where this one was, within a few minutes.
 func (a *Archive) Run(ctx context.Context, o Options) (*Manifest, error) {
@@ -223,7 +224,7 @@ func (r *run) manifest(ctx context.Context) (*Manifest, error) {
 	m := &Manifest{
 		Format: format, Cluster: r.Cluster, Revision: r.Revision, Base: r.Base, Time: r.Time,
 		Pieces: compact(r.Pieces), Seq: r.Seq, History: r.History, Origin: r.at.evidence.origin(),
-		Token: r.Token, Parent: r.Parent, Recipients: r.Recipients,
+		Token: r.Token, Parent: r.Parent, Recipients: r.Recipients, Order: orderOf(r.Pieces, r.at.base),
 	}
 	// A lease that is granted later than this has no key at the revision.
 	err := r.listLeases(ctx, m)

@@ -131,15 +131,36 @@ func (a *Archive) listSizes(ctx context.Context, dir string, sizes map[string]in
 	}
 }
 
-var errMarked = errors.New("an earlier check found a corrupt file in this backup: see `pontoon backup verify`")
+var errMarked = errors.New("an earlier check found a bad file in this backup: see `pontoon backup verify`")
 
-// markCorrupt records that a backup has a bad file. No increment builds on it afterwards, and restores
-// prefer other backups. A read-only location cannot record that, which is no reason to fail.
-func (a *Archive) markCorrupt(ctx context.Context, r Ref, why error) {
-	_ = a.putJSON(ctx, r.name(corruptDir), struct {
-		Problem string `json:"problem"`
-	}{why.Error()})
+// mark is a file in corruptDir. No increment builds on a marked backup.
+type mark struct {
+	Problem string `json:"problem"`
+	// Restorable says that the backup only repeats versions. To releases up to 0.7.0, it is corrupt.
+	Restorable bool `json:"restorable,omitempty"`
 }
 
-// Corrupt lists the backups in which Verify or a later backup has found a bad file.
-func (a *Archive) Corrupt(ctx context.Context) ([]Ref, error) { return a.refs(ctx, corruptDir) }
+// setMark marks a backup. A read-only location cannot record that, which is no reason to fail.
+func (a *Archive) setMark(ctx context.Context, r Ref, m mark) {
+	_ = a.putJSON(ctx, r.name(corruptDir), m)
+}
+
+// markCorrupt records that a backup has a bad file, so that restores prefer other backups.
+func (a *Archive) markCorrupt(ctx context.Context, r Ref, why error) {
+	a.setMark(ctx, r, mark{Problem: why.Error()})
+}
+
+// Corrupt lists the backups in which Verify or a later backup has found a file that cannot be restored.
+func (a *Archive) Corrupt(ctx context.Context) ([]Ref, error) {
+	marked, err := a.refs(ctx, corruptDir)
+	if err != nil {
+		return nil, err
+	}
+	return slices.DeleteFunc(marked, func(r Ref) bool { return a.markedRestorable(ctx, r) }), ctx.Err()
+}
+
+// markedRestorable reports whether the mark of a backup can be read, and says that it only repeats versions.
+func (a *Archive) markedRestorable(ctx context.Context, r Ref) bool {
+	var m mark
+	return a.getJSON(ctx, r.name(corruptDir), &m) == nil && m.Restorable
+}

@@ -2,6 +2,7 @@ package archive
 
 import (
 	"context"
+	"errors"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/backup"
@@ -60,7 +61,13 @@ func (p Past) History(
 	ctx context.Context, _ *ids.Descriptor, span ids.Span, floor, to ids.Revision, _ uint64,
 	fn func(*kvevent.Event) bool,
 ) error {
-	return p.Archive.History(ctx, p.Point, span, floor, func(ev *kvevent.Event) bool {
+	err := p.Archive.History(ctx, p.Point, span, floor, func(ev *kvevent.Event) bool {
 		return ev.Rev > to || fn(ev)
 	})
+	if errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil {
+		// The caller would resume after a timeout of the store. But the events so far are not verified, and may end
+		// between two versions of one revision.
+		return errors.New(err.Error())
+	}
+	return err
 }

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/backup/archive/store"
+	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
 // Verified is the result of Verify.
@@ -22,6 +23,12 @@ type Verified struct {
 	// as a whole.
 	NewestIntact bool
 	Incomplete   int // of the backups; see Gaps
+	// Repeating are the backups that repeat versions, newest first. This release restores them, but those up to 0.7.0
+	// do not. NewestRepeats says that the newest backup is one of them, or builds on one.
+	Repeating     []Ref
+	NewestRepeats bool
+	// Undecrypted counts the backups that no identity decrypts, so that only their checksums were verified.
+	Undecrypted int
 }
 
 const (
@@ -40,10 +47,10 @@ func (v *Verified) problem(err error) {
 
 // Verify reads all backups, newest first, and compares their files with the checksums. It also proves that
 // each backup has all keys, and that its chain goes back to a full backup. The error says that the store does
-// not answer. progress may be nil.
+// not answer. progress may be nil. It reads the versions of each piece as a restore does, if it can decrypt them.
 //
 // If the location is writable, Verify marks backups with bad files, so that the next backup does not build on
-// them. It removes the mark once the files are repaired.
+// them. It removes the mark once the files are repaired, but only if it has read their versions.
 func (a *Archive) Verify(ctx context.Context, progress func(*Verified)) (*Verified, error) {
 	v := &verifier{a: a, shared: map[string]error{}}
 	l, err := a.list(ctx)
@@ -51,7 +58,7 @@ func (a *Archive) Verify(ctx context.Context, progress func(*Verified)) (*Verifi
 		return &v.Verified, err
 	}
 	v.refs = l.refs
-	if v.marked, err = a.Corrupt(ctx); err == nil {
+	if v.marked, err = a.refs(ctx, corruptDir); err == nil {
 		err = v.checkRoot(ctx, l)
 	}
 	rootIntact := len(v.Problems) == 0
@@ -72,6 +79,8 @@ func (a *Archive) Verify(ctx context.Context, progress func(*Verified)) (*Verifi
 			return &v.Verified, err
 		}
 		v.NewestIntact = err == nil && !slices.ContainsFunc(chain, func(r Ref) bool { return hasRef(damaged, r) })
+		repeating := slices.SortedFunc(slices.Values(v.Repeating), compareRefs)
+		v.NewestRepeats = slices.ContainsFunc(chain, func(r Ref) bool { return hasRef(repeating, r) })
 	}
 	return &v.Verified, err
 }
@@ -135,13 +144,19 @@ func (v *verifier) checkBackup(ctx context.Context, r Ref) error {
 			return err
 		}
 	}
-	bad, err := v.checkFiles(ctx, m)
+	found, err := v.checkFiles(ctx, m)
 	if err != nil {
 		return err
 	}
-	if bad != nil {
-		v.a.markCorrupt(ctx, r, bad)
-	} else if hasRef(v.marked, r) {
+	switch {
+	case found.err != nil:
+		v.a.markCorrupt(ctx, r, found.err)
+	case found.undecrypted: // the mark may be for something that the checksums do not show
+		v.Undecrypted++
+	case found.repeats > 0:
+		v.Repeating = append(v.Repeating, r)
+		v.a.setMark(ctx, r, mark{Problem: fmt.Sprintf("%d versions are repeated", found.repeats), Restorable: true})
+	case hasRef(v.marked, r):
 		_ = v.a.store.Delete(ctx, r.name(corruptDir)) // the location may be read-only
 	}
 	if v.Backups++; m.Gaps != nil {
@@ -150,37 +165,73 @@ func (v *verifier) checkBackup(ctx context.Context, r Ref) error {
 	return nil
 }
 
-// checkFiles reads the data files of one backup. bad says what is wrong with one of them.
-func (v *verifier) checkFiles(ctx context.Context, m *Manifest) (bad, err error) {
+// finding is the result of reading one data file, or all of a backup.
+type finding struct {
+	err         error
+	repeats     int64
+	undecrypted bool // only the checksum of a piece was verified
+}
+
+// checkFiles reads the data files of one backup. The error in the finding says that one of them is damaged.
+func (v *verifier) checkFiles(ctx context.Context, m *Manifest) (all finding, err error) {
 	files := slices.DeleteFunc(m.files(), func(f file) bool {
 		result, seen := v.shared[f.name]
-		bad = cmp.Or(bad, result)
+		all.err = cmp.Or(all.err, result)
 		return seen
 	})
-	results := make([]error, len(files))
+	pieces := map[string]*Piece{}
+	for i := range m.Pieces {
+		pieces[m.Pieces[i].Name] = &m.Pieces[i]
+	}
+	findings := make([]finding, len(files))
 	var wg sync.WaitGroup
 	free := make(chan struct{}, readersMax)
 	for i, f := range files {
 		free <- struct{}{}
 		wg.Go(func() {
 			defer func() { <-free }()
-			results[i] = v.a.compare(ctx, f)
+			if p := pieces[f.name]; p != nil {
+				findings[i] = v.a.checkPiece(ctx, p, m.Revision)
+			} else {
+				findings[i].err = v.a.compare(ctx, f)
+			}
 		})
 	}
 	wg.Wait()
-	pieces := m.Changed() // they come first
 	for i, f := range files {
+		found := findings[i]
 		v.Pieces++
 		v.Bytes += f.size
-		if err := v.count(results[i]); err != nil {
-			return nil, err
+		if err := v.count(found.err); err != nil {
+			return finding{}, err
 		}
-		bad = cmp.Or(bad, results[i])
-		if i >= pieces {
-			v.shared[f.name] = results[i]
+		all.err = cmp.Or(all.err, found.err)
+		all.repeats += found.repeats
+		all.undecrypted = all.undecrypted || found.undecrypted
+		if pieces[f.name] == nil {
+			v.shared[f.name] = found.err
 		}
 	}
-	return bad, nil
+	return all, nil
+}
+
+// checkPiece reads a piece of the backup at a revision.
+func (a *Archive) checkPiece(ctx context.Context, p *Piece, revision ids.Revision) finding {
+	r, err := a.readPiece(ctx, p, revision)
+	switch {
+	case errors.Is(err, ErrEncrypted):
+		return finding{err: a.compare(ctx, p.file()), undecrypted: true}
+	case errors.Is(err, errOtherRecipients): // implies that the checksum matches
+		return finding{undecrypted: true}
+	case err != nil:
+		return finding{err: err}
+	}
+	defer r.close()
+	for {
+		if ev, err := r.next(); ev == nil {
+			return finding{err: err, repeats: r.repeats}
+		}
+	}
 }
 
 // Checked says when a backup was found to be good, and how.

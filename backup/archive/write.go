@@ -13,6 +13,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/backup"
 	"github.com/pontoon-kv/pontoon/backup/archive/store"
+	"github.com/pontoon-kv/pontoon/backup/internal/order"
 	"github.com/pontoon-kv/pontoon/internal/tasks"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -93,7 +94,11 @@ func (a *Archive) write(
 	var events *encoder
 	var startErr error // of newEncoder
 	sum := summarizer{base: ids.Revision(t.From), leases: map[int64]attachment{}}
+	checker := order.Checker{Span: span, From: ids.Revision(t.From), To: ids.Revision(t.To)}
 	err = backup.ReadSpan(ctx, history, log, span, floor, ids.Revision(t.To), func(ev *kvevent.Event) error {
+		if err := checker.Add(ev); err != nil {
+			return fmt.Errorf("failed to read a consistent history: %w", err)
+		}
 		if up == nil { // most ranges do not change between two backups
 			up = a.upload(ctx, pieceName(t, len(recipients) > 0))
 			events, startErr = newEncoder(up, recipients)
@@ -105,7 +110,7 @@ func (a *Archive) write(
 		return events.add(ev)
 	})
 	if up == nil {
-		return &pontoonpb.BackupPiece{From: t.From}, err
+		return &pontoonpb.BackupPiece{From: t.From, OrderChecked: true}, err
 	}
 	if err == nil {
 		err = events.close()
@@ -118,7 +123,7 @@ func (a *Archive) write(
 	}
 	return &pontoonpb.BackupPiece{
 		From: t.From, Name: up.name, Size: up.size, Sha256: up.sum.Sum(nil), Versions: events.versions,
-		Summary: sum.encode(),
+		Summary: sum.encode(), OrderChecked: true,
 	}, nil
 }
 

@@ -245,6 +245,9 @@ func (a *attempt) prune(ctx context.Context) {
 		if len(p.Backups)+p.Objects > 0 {
 			a.log.Info("removed old backups", zap.Int("backups", len(p.Backups)), zap.Int("objects", p.Objects))
 		}
+		if p.Deferred > 0 {
+			a.log.Info("keeping expired backups until there is a chain whose order was checked", zap.Int("backups", p.Deferred))
+		}
 	}
 	a.record(ctx, &a.target.Status)
 }

@@ -259,6 +259,11 @@ with --keep prunes automatically.`,
 			}
 			fmt.Fprintf(cmd.OutOrStdout(), "%s and %s (%s) %s\n", humanize.Count(len(p.Backups), "backup"),
 				humanize.Count(p.Objects, "old file"), humanize.Bytes(uint64(p.Bytes)), verb)
+			if p.Deferred > 0 {
+				fmt.Fprintf(cmd.ErrOrStderr(), "warning: keeping %s until there is an intact chain whose order was checked, "+
+					"which releases up to 0.7.0 did not do: upgrade all nodes, and run pontoon backup create LOCATION --full\n",
+					humanize.Count(p.Deferred, "expired backup"))
+			}
 			return nil
 		},
 	}

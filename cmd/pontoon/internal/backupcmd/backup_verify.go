@@ -3,6 +3,7 @@ package backupcmd
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"time"
@@ -23,21 +24,20 @@ func newBackupVerifyCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "verify LOCATION",
 		Short: "Verify the integrity of backups",
-		Long: `Read all backups and verify them against their checksums. This does not require a running cluster.
+		Long: `Read all backups, and verify their checksums and the order of their versions. This does not require a running
+cluster. For encrypted backups, the order is checked only with --identity.
 
 With --restore, also restore the latest backup into a temporary directory and compare its hash with the running
 cluster's hash at the same revision.
 
-The exit code is 1 if a backup is corrupt or differs from the cluster, and 3 if --restore could not compare it.`,
+The exit code is 1 if a backup is corrupt or differs from the cluster. It is 3 if --restore could not compare it, or
+if the newest chain repeats versions, so that release 0.7.0 cannot restore it.`,
 		Example: "  pontoon backup verify s3://backups/prod --restore",
 		Args:    cli.OneArg(archiveArg),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			a, err := openExisting(cmd.Context(), args[0], identity)
 			if err != nil {
 				return err
-			}
-			if identity != "" && !restore {
-				fmt.Fprintln(cmd.ErrOrStderr(), "warning: --identity is not tested without --restore")
 			}
 			// A schedule may add backups while this command runs, and those are not verified.
 			refs, err := a.Backups(cmd.Context())
@@ -54,10 +54,7 @@ The exit code is 1 if a backup is corrupt or differs from the cluster, and 3 if 
 			if how != "" && len(refs) > 0 {
 				recordVerified(cmd, a, refs[len(refs)-1], how)
 			}
-			if older != nil && err != nil { // corruption decides the exit code
-				return fmt.Errorf("%s; also, %s", err.Error(), older.Error())
-			}
-			return cmp.Or(older, err)
+			return joinVerdicts(err, older)
 		},
 	}
 	o.Register(cmd.Flags())
@@ -67,6 +64,18 @@ The exit code is 1 if a backup is corrupt or differs from the cluster, and 3 if 
 	return cmd
 }
 
+// joinVerdicts combines two results, either of which may be nil. Corruption decides the exit code.
+func joinVerdicts(first, second error) error {
+	if first == nil || second == nil {
+		return cmp.Or(first, second)
+	}
+	both := fmt.Errorf("%s; also, %s", first.Error(), second.Error())
+	if errors.As(first, new(*cli.ExitError)) && errors.As(second, new(*cli.ExitError)) {
+		return &cli.ExitError{Code: cli.ExitUnwell, Err: both}
+	}
+	return both
+}
+
 // recordVerified notes the result for backup list. A read-only location is no reason to fail.
 func recordVerified(cmd *cobra.Command, a *archive.Archive, r archive.Ref, how string) {
 	if err := a.SetChecked(cmd.Context(), r, archive.Checked{Time: time.Now().UTC(), How: how}); err != nil {
@@ -74,7 +83,8 @@ func recordVerified(cmd *cobra.Command, a *archive.Archive, r archive.Ref, how s
 	}
 }
 
-// verifyFiles reads all files. how is set if the newest chain is intact, even if the error reports older backups.
+// verifyFiles reads all files. how is set if the newest chain is intact, even if the error reports older backups
+// or repeated versions.
 func verifyFiles(cmd *cobra.Command, a *archive.Archive) (how string, err error) {
 	bar := cli.Progress{Out: cmd.ErrOrStderr(), Redraws: term.IsTerminal(cmd.ErrOrStderr())}
 	v, err := a.Verify(cmd.Context(), func(v *archive.Verified) {
@@ -88,8 +98,9 @@ func verifyFiles(cmd *cobra.Command, a *archive.Archive) (how string, err error)
 	for _, p := range v.Problems {
 		fmt.Fprintln(out, cli.OneLine(p))
 	}
+	how = printOrder(cmd, v)
 	if n := len(v.Problems) + v.More; n > 0 && v.NewestIntact && v.Incomplete == 0 {
-		return "files", fmt.Errorf("%s in older backups; the newest chain is intact. Pruning removes the corrupt backups "+
+		return how, fmt.Errorf("%s in older backups; the newest chain is intact. Pruning removes the corrupt backups "+
 			"once they are past the retention period (pontoon backup prune LOCATION --keep TIME)",
 			humanize.Count(n, "problem"))
 	} else if n > 0 {
@@ -106,7 +117,25 @@ func verifyFiles(cmd *cobra.Command, a *archive.Archive) (how string, err error)
 			"the location has %s: pontoon backup list shows what is missing",
 			humanize.Count(v.Incomplete, "incomplete backup"))}
 	}
-	return "files", nil
+	if v.NewestRepeats {
+		return how, &cli.ExitError{Code: cli.ExitUnwell, Err: errors.New("the newest chain repeats versions, " +
+			"so it could not be restored after a rollback: create a full backup (pontoon backup create LOCATION --full)")}
+	}
+	return how, nil
+}
+
+// printOrder reports what was found about the order of the versions, and returns how the files were verified.
+func printOrder(cmd *cobra.Command, v *archive.Verified) (how string) {
+	for _, r := range v.Repeating {
+		fmt.Fprintf(cmd.OutOrStdout(), "The backup of revision %d has repeated versions, which are out of order but identical. "+
+			"This release drops them and can restore it; release 0.7.0 cannot.\n", r.Revision)
+	}
+	if v.Undecrypted == 0 {
+		return "files"
+	}
+	fmt.Fprintf(cmd.ErrOrStderr(), "warning: the order was not checked in %s: pass the matching key with --identity FILE\n",
+		humanize.Count(v.Undecrypted, "encrypted backup"))
+	return "checksums"
 }
 
 // verifyHash restores the last backup, and compares it with the cluster. how says what was verified, which
