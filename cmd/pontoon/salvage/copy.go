@@ -109,6 +109,8 @@ type copied struct {
 	// which it was copied.
 	rolledBack bool
 	imagedIn   uint64
+	// refutedIn is the first incarnation whose claims show that it has run after the restore, or 0.
+	refutedIn uint64
 	// misled says that the node has accepted a peer that ran on a rolled-back directory.
 	misled bool
 }

@@ -11,7 +11,10 @@
 //
 //	evidence (moments.go) ─► proofs (proofs.go) ─► one revision (rewind.go) ─► read from the copies (past.go)
 //
-// Directories from both sides of a forked history are refused, because only the operator can choose one: see forks.go.
+// Directories from both sides of a forked history are refused, because only the operator can choose one. The exception is
+// a side that has all writes of the other. Writes are all changes to keys, users, roles and tenants:
+//
+//	what each directory has (history.go, users.go) ─► sides (forks.go, restored.go) ─► a complete side (complete.go)
 //
 // The directories themselves are never written to. Start with Save in salvage.go. copy.go makes the copies,
 // survey.go reports what each range lacks, and rebuild.go changes the copies.

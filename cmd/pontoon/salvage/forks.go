@@ -19,51 +19,122 @@ var errForked = errors.New("the cluster's history has forked, and a file can hav
 // pair is two directories, in order.
 type pair struct{ a, b *history }
 
-// checkForks returns an error that names the sides if the directories have continued from a common state in different ways:
-// after a quorum started on old disks, or after a range recovery during a partition. The branches reuse terms, indexes and
-// revisions, so it compares the newest writes of their replicas.
-func checkForks(all []*history) error {
+// fork describes directories that have continued from a common state in different ways: after a quorum started on old
+// disks, or after a range recovery during a partition.
+type fork struct {
+	all   []*history
+	sides [][]*history
+	// writer is an old copy that has taken writes, if the other side is not known to have any of its own.
+	writer *history
+}
+
+// findFork returns nil unless the history has forked. The branches reuse terms, indexes and revisions, so it compares the
+// newest writes of their replicas. Old copies that ran without taking a write are no fork: they are only from an earlier
+// moment, and can be rewound.
+func findFork(all []*history) (*fork, error) {
+	differences, err := compareAll(all)
+	if err != nil {
+		return nil, err
+	}
 	forked := map[pair]bool{}
-	for i, a := range all {
-		for _, b := range all[:i] {
-			ab, errA := a.compare(b)
-			ba, errB := b.compare(a)
-			if err := errors.Join(errA, errB); err != nil {
-				return err
+	separate := func(a, b *history) {
+		forked[pair{a, b}] = true
+		forked[pair{b, a}] = true
+	}
+	for p, ab := range differences {
+		ba := differences[pair{p.b, p.a}]
+		bothWrote := ab.excluded && (ba.excluded || ba.ahead)
+		split := p.a.removed(p.b) && p.b.removed(p.a)
+		if bothWrote || ab.givenUp || split {
+			separate(p.a, p.b)
+		}
+	}
+	f := &fork{all: all}
+	oneSided := len(forked) == 0
+	for _, r := range findRestores(all) {
+		for _, h := range r.branch() {
+			wrote, err := r.wroteSince(h, differences[pair{r.witness, h}])
+			if err != nil {
+				return nil, err
 			}
-			// Old disks that ran without taking a write are only from an earlier moment, and can be rewound.
-			bothWrote := ab.excluded && (ba.excluded || ba.ahead) || ba.excluded && ab.ahead
-			if bothWrote || ab.givenUp || ba.givenUp || a.removed(b) && b.removed(a) {
-				forked[pair{a, b}], forked[pair{b, a}] = true, true
+			if !wrote {
+				continue
+			}
+			separate(h, r.witness)
+			if oneSided {
+				f.writer = h
 			}
 		}
 	}
 	if len(forked) == 0 {
-		return nil
+		return nil, nil
 	}
+	f.sides = sides(all, forked)
+	return f, nil
+}
+
+// refusal returns the error that names the directories of each side.
+func (f *fork) refusal() error {
 	var choices []string
-	for _, side := range sides(all, forked) {
-		var dirs []string
+	for _, side := range f.sides {
 		var newest ids.Revision
-		for _, h := range all {
-			if slices.Contains(side, h) {
-				dirs, newest = append(dirs, h.dir), max(newest, h.newest)
+		var userChanges uint64
+		for _, h := range side {
+			newest = max(newest, h.newest)
+			if h.users != nil {
+				userChanges = max(userChanges, h.users.committed.Version())
 			}
 		}
-		choices = append(choices, fmt.Sprintf("%s (last write at revision %d)", strings.Join(dirs, " "), newest))
+		summary := fmt.Sprintf("last write at revision %d", newest)
+		if userChanges > 0 {
+			summary += fmt.Sprintf("; changes to users, roles and tenants: %d", userChanges)
+		}
+		dirs := f.dirs(func(h *history) bool { return slices.Contains(side, h) })
+		choices = append(choices, fmt.Sprintf("%s (%s)", dirs, summary))
 	}
 	return fmt.Errorf("%w: pass either %s. To compare the sides, salvage each into its own file", errForked, strings.Join(choices, ", or "))
 }
 
+// dirs lists some of the directories, in the order in which they were passed.
+func (f *fork) dirs(include func(*history) bool) string {
+	var dirs []string
+	for _, h := range f.all {
+		if include(h) {
+			dirs = append(dirs, h.dir)
+		}
+	}
+	return strings.Join(dirs, " ")
+}
+
+// compareAll returns, for each ordered pair, what the first directory has and the second lacks.
+func compareAll(all []*history) (map[pair]difference, error) {
+	differences := map[pair]difference{}
+	for _, a := range all {
+		for _, b := range all {
+			if a == b {
+				continue
+			}
+			d, err := a.compare(b)
+			if err != nil {
+				return nil, err
+			}
+			differences[pair{a, b}] = d
+		}
+	}
+	return differences, nil
+}
+
 // difference describes the writes of one directory that another one lacks.
 type difference struct {
+	lacking  bool // there is one
 	excluded bool // the other's history has continued without one
 	givenUp  bool // it has done so by a range recovery
-	ahead    bool // one is newer than all of the other's, or the other is an old copy
+	ahead    bool // one is newer than all of the other's, or is not on an old copy
 }
 
 func (h *history) compare(other *history) (d difference, err error) {
 	restarted, rolledBack := other.ranOnCopy(h), other.ranOnCopy(h) || h.ranOnCopy(other)
+	d = h.users.compare(other.users, restarted)
 	for _, own := range h.replicas {
 		w := own.last
 		d.ahead = d.ahead || max(w.Revision, own.tail.Omitted) > other.newest
@@ -79,10 +150,16 @@ func (h *history) compare(other *history) (d difference, err error) {
 			d.excluded, err = h.differsEarlier(own, other, r)
 		case found == present:
 		case found == absent:
+			d.lacking = true
 			d.givenUp = d.givenUp || rebuilt
-			d.ahead = d.ahead || other.behind(h.copied)
-			if d.excluded = d.excluded || restarted || r.complete([]byte(w.Key), w.Revision); !d.excluded {
-				d.excluded, err = r.overtook(other.data, own)
+			// The writes of an old copy may predate the restore; wroteSince dates them.
+			onCopy := (h.rolledBack || h.misled) && !other.behind(h.copied)
+			var pending bool
+			pending, err = r.awaits(other.data, w)
+			d.ahead = d.ahead || !onCopy && !pending
+			d.excluded = d.excluded || restarted
+			if !d.excluded && err == nil {
+				d.excluded, err = r.excludes(other.data, own)
 			}
 		case rolledBack:
 			d.excluded = true
@@ -168,6 +245,10 @@ func (v *survivors) caveats() (out []string, err error) {
 	if slices.ContainsFunc(groups(v.plan), func(r *recovery.Range) bool { return recovery.Rebuilds(r.Newest.Desc) > 0 }) {
 		out = append(out, "the cluster has been through a range recovery, so writes that only the lost nodes had may be missing")
 	}
+	if v.fork != nil {
+		leftOut := v.fork.dirs(func(h *history) bool { return !slices.Contains(v.histories, h) })
+		out = append(out, "the history has forked, and the file has the side that took writes; left out, with no writes of their own: "+leftOut)
+	}
 	for _, r := range v.plan.Ranges {
 		if r.Discarded != nil {
 			out = append(out, fmt.Sprintf("the newest replica of range %d, in %s, is quarantined, so its last writes may be missing",
@@ -186,14 +267,11 @@ func (v *survivors) caveats() (out []string, err error) {
 
 // drops reports whether the survivors lack the newest write of one of a directory's replicas.
 func (v *survivors) drops(h *history) (bool, error) {
-	all := v.plan.Ranges
 	for _, r := range h.replicas {
-		key := []byte(r.last.Key)
-		i := sort.Search(len(all), func(i int) bool { return bytes.Compare(all[i].Span.End, key) > 0 })
-		if r.last.Revision == 0 || i == len(all) || !all[i].Span.Contains(key) {
+		survivor := v.survivorOf([]byte(r.last.Key))
+		if r.last.Revision == 0 || survivor == nil {
 			continue
 		}
-		survivor := &committedReplica{Replica: all[i].Survivor}
 		if c := v.on(survivor.Node); len(c.damage) == 0 {
 			if found, err := survivor.find(c.data, r.last); err != nil {
 				return false, c.unusable(err)
@@ -203,4 +281,14 @@ func (v *survivors) drops(h *history) (bool, error) {
 		}
 	}
 	return false, nil
+}
+
+// survivorOf returns the replica from which a key is saved, or nil.
+func (v *survivors) survivorOf(key []byte) *committedReplica {
+	all := v.plan.Ranges
+	i := sort.Search(len(all), func(i int) bool { return bytes.Compare(all[i].Span.End, key) > 0 })
+	if i == len(all) || !all[i].Span.Contains(key) {
+		return nil
+	}
+	return &committedReplica{Replica: all[i].Survivor}
 }

@@ -15,9 +15,11 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/pontoon-kv/pontoon/auth"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
+	"github.com/pontoon-kv/pontoon/internal/peer/identity"
 	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/pontoon-kv/pontoon/storage"
 	"github.com/pontoon-kv/pontoon/txn"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
@@ -30,6 +32,8 @@ type story struct {
 	keys  []string   // acknowledged, each written once
 	sides [][]string // the directories of each side, if the history has forked
 	kept  [][]string // keys that only that side has
+	// restored is set by the stories that record changes of any kind, instead of keys.
+	restored *restoreStory
 }
 
 // write puts a few new keys into random ranges, and sometimes compacts.
@@ -94,6 +98,10 @@ func (s *story) end(c *cluster) {
 }
 
 var stories = map[string]func(*story){
+	"only the old copies change": func(s *story) { s.restore(s.anyRestore(nil, s.anyChanges())) },
+	"only the original changes":  func(s *story) { s.restore(s.anyRestore(s.anyChanges(), nil)) },
+	"both sides change":          func(s *story) { s.restore(s.anyRestore(s.anyChanges(), s.anyChanges())) },
+	"neither side changes":       func(s *story) { s.restore(s.anyRestore(nil, nil)) },
 	"an old majority takes writes": func(s *story) {
 		s.side(s.restoreMajority(), 2)
 		c := startOn(s.t, s.FS.(*vfs.MemFS), 2, 3)
@@ -145,8 +153,9 @@ var stories = map[string]func(*story){
 				}
 			})
 		}
-		for i := range c.nodes {
-			time.Sleep(time.Duration(s.rng.IntN(1000)) * time.Millisecond)
+		apart := []int{150, 1000}[s.rng.IntN(2)] // only close images accept each other
+		for _, i := range s.rng.Perm(3) {
+			time.Sleep(time.Duration(s.rng.IntN(apart)) * time.Millisecond)
 			s.take(s.t, c, i)
 		}
 		writers.Wait()
@@ -212,9 +221,13 @@ func TestForkModel(t *testing.T) {
 			t.Run(fmt.Sprint(name, "/seed ", seed), func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
 					s := &story{images: newImages(), t: t, rng: rand.New(rand.NewPCG(seed, uint64(len(name))))}
-					if tell(s); s.sides == nil {
+					tell(s)
+					switch {
+					case s.restored != nil:
+						s.checkRestored()
+					case s.sides == nil:
 						s.checkAccepted()
-					} else {
+					default:
 						s.checkRefused()
 					}
 				})
@@ -230,6 +243,9 @@ func (s *story) checkAccepted() {
 			s.t.Errorf("%s is missing without a warning: %+v", key, got.Survey)
 		}
 	}
+	if slices.ContainsFunc(got.Caveats, func(c string) bool { return strings.Contains(c, "forked") }) {
+		s.t.Errorf("a directory was left out without a fork: %q", got.Caveats)
+	}
 	if len(got.InDoubt) > 0 {
 		s.t.Errorf("salvage would ask about %v", got.InDoubt)
 	}
@@ -243,16 +259,21 @@ func admitsLoss(s *Survey, key string) bool {
 
 var sideInError = regexp.MustCompile(`(?:either|or) (/[^(]*) \(`)
 
+// sidesIn returns the directories of each side that a refusal names.
+func sidesIn(err error) (named [][]string) {
+	for _, m := range sideInError.FindAllStringSubmatch(err.Error(), -1) {
+		named = append(named, slices.Sorted(strings.FieldsSeq(m[1])))
+	}
+	return named
+}
+
 func (s *story) checkRefused() {
 	s.Rewind = Rewind(s.rng.IntN(3))
 	_, _, err := save(s.Options)
 	if !errors.Is(err, errForked) {
 		s.t.Fatalf("a fork was not refused: %v", err)
 	}
-	var named [][]string
-	for _, m := range sideInError.FindAllStringSubmatch(err.Error(), -1) {
-		named = append(named, slices.Sorted(strings.FieldsSeq(m[1])))
-	}
+	named := sidesIn(err)
 	for i, dirs := range s.sides {
 		if len(named) != len(s.sides) || !slices.ContainsFunc(named, func(n []string) bool { return slices.Equal(n, dirs) }) {
 			s.t.Fatalf("expected the sides %v in: %v", s.sides, err)
@@ -296,7 +317,10 @@ func TestForkWithSameLastWrite(t *testing.T) {
 // Each side writes a range that is idle on the other, whose followers have no claim for it. The original nodes have
 // restarted more often than the copies, so their marks do not show that the copies have run. Only the logs do.
 func TestForkInDifferentRanges(t *testing.T) {
-	for _, writes := range []int{1, 20} { // the copies have the shorter log, or the longer one with older terms
+	for _, tc := range []struct {
+		writes int // the copies have the shorter log, or the longer one with older terms
+		marks  bool
+	}{{1, true}, {20, true}, {1, false}, {20, false}} {
 		synctest.Test(t, func(t *testing.T) {
 			s := &story{images: newImages(), t: t, rng: rand.New(rand.NewPCG(1, 1))}
 			c := start(t, 3)
@@ -313,7 +337,7 @@ func TestForkInDifferentRanges(t *testing.T) {
 			s.side([]string{"k1"}, 2)
 
 			c = startOn(t, s.FS.(*vfs.MemFS), 2, 3)
-			for range writes {
+			for range tc.writes {
 				c.put(t, "k7", "")
 			}
 			time.Sleep(2 * time.Second)
@@ -321,6 +345,11 @@ func TestForkInDifferentRanges(t *testing.T) {
 			s.side([]string{"k7"}, 0, 1)
 			s.keys = append(s.keys, "k1", "k7")
 			s.removeClaims(t)
+			if !tc.marks {
+				s.editEngine(t, func(_ string, e *storage.Engine) {
+					must(t, identity.Reset(identity.Engine{Values: e, Progress: &e.Progress}))
+				})
+			}
 			s.checkRefused()
 		})
 	}

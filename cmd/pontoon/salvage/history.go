@@ -2,6 +2,7 @@ package salvage
 
 import (
 	"bytes"
+	"context"
 	"slices"
 	"sort"
 
@@ -16,6 +17,7 @@ type history struct {
 	*copied
 	replicas []*committedReplica // of user keys, in key order
 	newest   ids.Revision        // of all its writes
+	users    *userHistory        // nil without a replica of the placement group
 }
 
 type committedReplica struct {
@@ -23,6 +25,34 @@ type committedReplica struct {
 	tail   recovery.Committed
 	last   recovery.Write // its newest write; the revision is 0 if it has no writes
 	proofs []piece
+	// logged and lastLogged include the entries that are not known to be committed. They may have been acknowledged.
+	logged     recovery.Committed
+	lastLogged recovery.Write
+}
+
+// revealHistories is readHistories, with the omitted writes revealed if the nodes may have taken different paths.
+func revealHistories(ctx context.Context, copies []*copied) ([]*history, error) {
+	all, err := readHistories(copies)
+	if err != nil || !slices.ContainsFunc(copies, (*copied).mayHaveForked) {
+		return all, err
+	}
+	stale := false
+	for _, h := range all {
+		revealed, err := h.revealOmitted(ctx)
+		if err != nil {
+			return nil, h.unusable(err)
+		}
+		stale = stale || revealed
+	}
+	if stale {
+		return readHistories(copies)
+	}
+	return all, nil
+}
+
+// mayHaveForked reports whether the directory was rolled back, or has been through a range recovery.
+func (c *copied) mayHaveForked() bool {
+	return c.rolledBack || slices.ContainsFunc(c.found, func(r *recovery.Replica) bool { return recovery.Rebuilds(r.Desc) > 0 })
 }
 
 // readHistories must precede the replay of log tails. It leaves out what may be corrupt.
@@ -63,7 +93,13 @@ func (h *history) read(byRange map[ids.RangeID][]*recovery.Replica) (err error) 
 		if r.tail, err = recovery.ReadCommitted(h.data, id, max(claimed[id], replicated(found, byRange[id]))); err != nil {
 			return err
 		}
-		if r.last, err = r.lastWrite(h.data); err != nil {
+		if r.last, err = r.lastWrite(h.data, r.tail); err != nil {
+			return err
+		}
+		if r.logged, err = recovery.ReadCommitted(h.data, id, found.Last.Index); err != nil {
+			return err
+		}
+		if r.lastLogged, err = r.lastWrite(h.data, r.logged); err != nil {
 			return err
 		}
 		applied := *found
@@ -76,7 +112,38 @@ func (h *history) read(byRange map[ids.RangeID][]*recovery.Replica) (err error) 
 			r.proofs = append(r.proofs, p)
 		}
 	}
-	return nil
+	h.users, err = h.readUsers(byRange[ids.PlacementRange])
+	return err
+}
+
+// revealOmitted applies the committed entries whose writes cannot be read from the log, such as the deletion of a prefix.
+// It reports whether there were any, in which case the history is out of date.
+func (h *history) revealOmitted(ctx context.Context) (bool, error) {
+	targets := map[ids.RangeID]uint64{}
+	batch := h.data.NewBatch()
+	defer batch.Close()
+	for _, r := range h.replicas {
+		if r.tail.Omitted == 0 {
+			continue
+		}
+		state, _, err := h.data.Range(r.Desc.ID)
+		if err != nil {
+			return false, err
+		}
+		state.HardState.Commit = &r.tail.Index
+		batch.SetHardState(r.Desc.ID, state.HardState)
+		targets[r.Desc.ID] = r.tail.Index
+	}
+	if len(targets) == 0 {
+		return false, nil
+	}
+	if err := batch.Commit(true); err != nil {
+		return false, err
+	}
+	if err := h.apply(ctx, targets); err != nil {
+		return false, err
+	}
+	return true, h.inspect()
 }
 
 // replicated returns a replica's last index if a majority has that entry, or else 0. The commit index is not synced.
@@ -93,8 +160,8 @@ func replicated(r *recovery.Replica, all []*recovery.Replica) uint64 {
 	return r.Last.Index
 }
 
-func (r *committedReplica) lastWrite(e *storage.Engine) (last recovery.Write, err error) {
-	for w := range r.tail.Writes {
+func (r *committedReplica) lastWrite(e *storage.Engine, tail recovery.Committed) (last recovery.Write, err error) {
+	for w := range tail.Writes {
 		if w.Revision > last.Revision || w.Revision == last.Revision && w.Key < last.Key {
 			last = w
 		}
@@ -120,6 +187,9 @@ func (h *history) replicaOf(key []byte) *committedReplica {
 	}
 	return h.replicas[i]
 }
+
+// newestLogged returns the newest revision that the replica or its log has.
+func (r *committedReplica) newestLogged() ids.Revision { return max(r.MaxRevision, r.logged.Last) }
 
 // complete reports whether the replica has all writes of its own history to a key, up to a revision.
 func (r *committedReplica) complete(key []byte, rev ids.Revision) bool {
@@ -161,7 +231,7 @@ func (r *committedReplica) find(e *storage.Engine, w recovery.Write) (presence, 
 	switch {
 	case err != nil || found:
 		return present, err
-	case w.Revision > r.GCFloor:
+	case w.Revision > r.GCFloor, w.Revision > max(r.MaxRevision, r.last.Revision):
 		return absent, nil
 	}
 	kept, live, err := view.Get(key, r.GCFloor, storage.ScanOptions{})
@@ -174,6 +244,22 @@ func (r *committedReplica) find(e *storage.Engine, w recovery.Write) (presence, 
 		return present, err
 	}
 	return vanished, err
+}
+
+// awaits reports whether a write that the replica lacks is in flight there: in its log, or in a transaction with locks.
+func (r *committedReplica) awaits(e *storage.Engine, w recovery.Write) (bool, error) {
+	view := e.View()
+	defer view.Close()
+	unlocked, _, err := recovery.BelowLocks(view, r.Desc.Span, w.Revision)
+	return r.logged.Writes[w] || unlocked < w.Revision, err
+}
+
+// excludes reports whether the replica's history has continued without the newest write of another one, which it lacks.
+func (r *committedReplica) excludes(e *storage.Engine, other *committedReplica) (bool, error) {
+	if r.complete([]byte(other.last.Key), other.last.Revision) {
+		return true, nil
+	}
+	return r.overtook(e, other)
 }
 
 // hasWriteIn reports whether the directory still has any version in (from, to].

@@ -57,6 +57,9 @@ func (c *copied) compareMarks(all []*copied) {
 			c.rolledBack, c.imagedIn = true, min(c.imagedIn, c.marks.CopiedIn(self, other.marks))
 		}
 	}
+	if c.rolledBack && c.refutedIn > 0 {
+		c.imagedIn = min(c.imagedIn, c.refutedIn-1)
+	}
 	for _, other := range all {
 		if c.misleads(other, c.imagedIn) {
 			other.misled = true

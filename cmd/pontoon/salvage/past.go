@@ -54,7 +54,7 @@ func (p *pastState) save(ctx context.Context, o *Options, use func(*backup.Snaps
 }
 
 func (p *pastState) users() *auth.Copy {
-	return (*auth.Copy)(nil).With(p.v.catalog.Auth().Since(0, false))
+	return (*auth.Copy)(nil).With(p.v.users.Since(0, false))
 }
 
 func (*pastState) PutHold(context.Context, uint64, time.Duration, string) (ids.Revision, error) {
@@ -125,7 +125,7 @@ func (p *pastState) leases(context.Context) (out []etcdfile.Lease, err error) {
 			}
 		}))
 	}
-	return out, err
+	return p.v.withStrayLeases(out), err
 }
 
 func (c *copied) eachLease(span ids.Span, fn func(etcdfile.Lease)) error {

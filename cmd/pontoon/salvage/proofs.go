@@ -2,6 +2,7 @@ package salvage
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"slices"
 	"sort"
@@ -28,9 +29,12 @@ type piece struct {
 // inspect records the replicas of a copy, and what their applied state proves. It must precede the replay of log tails,
 // which may apply entries that were never committed.
 func (c *copied) inspect() (err error) {
-	if c.reused, err = recovery.DropReusedRevisions(c.data); err != nil {
+	reused, err := recovery.DropReusedRevisions(c.data)
+	if err != nil {
 		return err
 	}
+	c.reused = cmp.Or(c.reused, reused) // a second inspection finds none
+	c.applied = nil
 	if c.found, err = recovery.Scan(c.origin.Node, c.data, c.meta); err != nil {
 		return err
 	}

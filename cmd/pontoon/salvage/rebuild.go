@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 
@@ -20,23 +21,52 @@ import (
 	"github.com/pontoon-kv/pontoon/storage"
 )
 
-// findSurvivors picks the survivor of each range and applies its log tail. A tail may split or merge ranges,
-// so this repeats until no survivor has one.
+// findSurvivors decides which replicas and users to save. It fails if the history has forked, unless one side has everything.
 func findSurvivors(ctx context.Context, copies []*copied) (*survivors, error) {
-	v := &survivors{copies: copies, catalog: catalog.NewLoader().Catalog()}
 	for _, c := range copies {
 		c.compareMarks(copies)
 		if err := c.inspect(); err != nil {
 			return nil, c.unusable(err)
 		}
 	}
-	var err error
-	if v.histories, err = readHistories(copies); err == nil {
-		err = checkForks(v.histories)
+	histories, err := revealHistories(ctx, copies)
+	if err != nil {
+		return nil, err
+	}
+	for _, r := range findRestores(histories) {
+		if err := r.refuteClaims(); err != nil {
+			return nil, err
+		}
+	}
+	for _, c := range copies {
+		c.compareMarks(copies) // again, with the refuted claims
+	}
+	f, err := findFork(histories)
+	if err != nil {
+		return nil, err
+	}
+	var v *survivors
+	if f == nil {
+		v, err = pickSurvivors(ctx, histories)
+	} else {
+		v, err = f.keepCompleteSide(ctx)
 	}
 	if err != nil {
 		return nil, err
 	}
+	mixed := f != nil || v.differentMoments() != ""
+	v.strayLeases, err = findStrayLeases(ctx, histories, mixed)
+	return v, err
+}
+
+// pickSurvivors picks the survivor of each range and applies its log tail. A tail may split or merge ranges,
+// so this repeats until no survivor has one.
+func pickSurvivors(ctx context.Context, histories []*history) (_ *survivors, err error) {
+	var copies []*copied
+	for _, h := range histories {
+		copies = append(copies, h.copied)
+	}
+	v := &survivors{copies: copies, histories: histories, catalog: catalog.NewLoader().Catalog()}
 	for again := true; again; {
 		var all []*recovery.Replica
 		for _, c := range copies {
@@ -66,16 +96,39 @@ func findSurvivors(ctx context.Context, copies []*copied) (*survivors, error) {
 			return nil, c.unusable(err)
 		}
 	}
+	v.users = newestUsers(v.catalog.Auth(), histories)
 	return v, nil
 }
 
-// replay applies the log tails of replicas. It runs them without peers, elections or a sequencer.
-func (c *copied) replay(ctx context.Context, tails []*recovery.Replica) (err error) {
+// replay applies the log tails of replicas.
+func (c *copied) replay(ctx context.Context, tails []*recovery.Replica) error {
+	targets := map[ids.RangeID]uint64{}
 	for _, r := range tails {
 		if err := recovery.CommitTail(c.data, r); err != nil {
 			return err
 		}
+		targets[r.Desc.ID] = r.Last.Index
 	}
+	return c.apply(ctx, targets)
+}
+
+// replayWithin applies the log tails of all replicas in a key space, and returns these replicas.
+func (c *copied) replayWithin(ctx context.Context, space ids.Span) ([]*recovery.Replica, error) {
+	for {
+		all, err := recovery.Scan(c.origin.Node, c.data)
+		all = slices.DeleteFunc(all, func(r *recovery.Replica) bool { return !space.Covers(r.Desc.Span) })
+		tails := slices.DeleteFunc(slices.Clone(all), func(r *recovery.Replica) bool { return !r.HasTail() })
+		if err != nil || len(tails) == 0 {
+			return all, err
+		}
+		if err := c.replay(ctx, tails); err != nil {
+			return nil, err
+		}
+	}
+}
+
+// apply runs the replicas without peers, elections or a sequencer, until they have applied the given committed indexes.
+func (c *copied) apply(ctx context.Context, targets map[ids.RangeID]uint64) (err error) {
 	states, err := c.data.Ranges()
 	if err != nil {
 		return err
@@ -107,8 +160,8 @@ func (c *copied) replay(ctx context.Context, tails []*recovery.Replica) (err err
 	if err := groups.Start(); err != nil {
 		return err
 	}
-	for _, r := range tails {
-		if err := recovery.AwaitApplied(ctx, ranges, r.Desc.ID, r.Last.Index); err != nil {
+	for _, id := range slices.Sorted(maps.Keys(targets)) {
+		if err := recovery.AwaitApplied(ctx, ranges, id, targets[id]); err != nil {
 			return err
 		}
 	}
@@ -120,7 +173,7 @@ func (c *copied) replay(ctx context.Context, tails []*recovery.Replica) (err err
 // scheduled backups. It keeps the decisions, from which the copies resolve their locks.
 func (v *survivors) rebuild() error {
 	home, counters := v.copies[0], v.catalog.Counters()
-	boot := placement.Bootstrap{Auth: v.catalog.Auth()}
+	boot := placement.Bootstrap{Auth: v.users}
 	keep := map[ids.RangeID]ids.NodeID{}
 	for _, r := range v.plan.Ranges {
 		d, s := v.plan.Rebuilt(r), r.Survivor

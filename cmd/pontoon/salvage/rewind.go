@@ -105,6 +105,9 @@ func (v *survivors) rewind(ctx context.Context, s *Survey) (*pastState, error) {
 		return nil, err
 	}
 	r, all := &Rewound{Revision: math.MaxInt64, Newest: v.newest()}, intervals(pieces)
+	for _, h := range v.histories { // a directory from a later moment need not provide a survivor
+		r.Newest = max(r.Newest, h.newest)
+	}
 	s.Rewound, s.Lost = r, nil
 	r.warnIf(undated, caveatRan)
 	for _, in := range all {
@@ -112,14 +115,18 @@ func (v *survivors) rewind(ctx context.Context, s *Survey) (*pastState, error) {
 			r.Revision, r.Oldest = rev, in.span
 		}
 	}
-	r.Revision = min(r.Revision, r.Newest)
+	past := &pastState{v: v, rewound: r, attached: map[int64]bool{}}
+	lastChange := r.Newest
+	for _, t := range past.users().Tenants() { // the creation of a tenant takes a revision, but writes no key
+		lastChange = max(lastChange, ids.Revision(t.Created))
+	}
+	r.Revision = min(r.Revision, lastChange)
 	for _, c := range v.copies {
 		if c.reused > 0 {
 			r.Revision = min(r.Revision, c.reused-1)
 			r.warnIf(true, caveatRan)
 		}
 	}
-	past := &pastState{v: v, rewound: r, attached: map[int64]bool{}}
 	r.warnOfLaterTenants(past.users().Tenants())
 	for _, in := range all {
 		if len(in.pieces) == 0 {

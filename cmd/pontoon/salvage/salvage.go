@@ -7,6 +7,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/pontoon-kv/pontoon/backup"
+	"github.com/pontoon-kv/pontoon/backup/etcdfile"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/simnet"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
@@ -72,6 +73,9 @@ func Save(ctx context.Context, o Options, use func(*backup.Snapshot) error) (err
 	if err != nil {
 		return err
 	}
+	if v.fork != nil && !v.savesEverything(s) {
+		return v.fork.refusal()
+	}
 	if err := o.Confirm(s); err != nil {
 		return err
 	}
@@ -88,11 +92,11 @@ func Save(ctx context.Context, o Options, use func(*backup.Snapshot) error) (err
 	if err != nil {
 		return err
 	}
-	return o.run(ctx, copies, use)
+	return o.run(ctx, v, use)
 }
 
 // run starts the nodes on their copies and takes a snapshot.
-func (o *Options) run(ctx context.Context, copies []*copied, use func(*backup.Snapshot) error) (err error) {
+func (o *Options) run(ctx context.Context, v *survivors, use func(*backup.Snapshot) error) (err error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	idle := time.AfterFunc(standstill, func() { cancel(errStandstill) })
@@ -105,7 +109,7 @@ func (o *Options) run(ctx context.Context, copies []*copied, use func(*backup.Sn
 
 	net := simnet.New(simnet.Options{LivenessTimeout: node.Default().ElectionTimeout})
 	defer net.Close()
-	running, err := startAll(ctx, copies, net)
+	running, err := startAll(ctx, v.copies, net)
 	defer func() {
 		for _, n := range running {
 			err = errors.Join(err, n.Close())
@@ -115,12 +119,17 @@ func (o *Options) run(ctx context.Context, copies []*copied, use func(*backup.Sn
 		return err
 	}
 	cfg := running[0].BackupConfig()
-	cfg.Dir, cfg.Space = cfg.FS.PathJoin(copies[0].cfg.DataDir, "salvage"), nil
+	cfg.Dir, cfg.Space = cfg.FS.PathJoin(v.copies[0].cfg.DataDir, "salvage"), nil
 	users, err := cfg.Auth(ctx)
 	if err != nil {
 		return err
 	}
 	cfg.Cluster = withoutPredecessors{cfg.Cluster, users.Tenants}
+	listLeases := cfg.Leases
+	cfg.Leases = func(ctx context.Context) ([]etcdfile.Lease, error) {
+		leases, err := listLeases(ctx)
+		return v.withStrayLeases(leases), err
+	}
 	service, err := backup.New(cfg)
 	if err != nil {
 		return err

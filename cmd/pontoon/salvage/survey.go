@@ -4,6 +4,8 @@ import (
 	"errors"
 	"slices"
 
+	"github.com/pontoon-kv/pontoon/auth"
+	"github.com/pontoon-kv/pontoon/backup/etcdfile"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/indoubt"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/recovery"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
@@ -56,6 +58,11 @@ type survivors struct {
 	histories []*history
 	plan      *recovery.Plan
 	catalog   *catalog.Catalog // empty if there is no replica of the placement group
+	users     *auth.State      // may be newer than those of the catalog; see newestUsers
+	// fork is set if the copies are only one side of a fork, which has all writes of the other.
+	fork *fork
+	// strayLeases may have been granted on a branch of the history whose logs have not survived.
+	strayLeases []etcdfile.Lease
 }
 
 func (v *survivors) on(node ids.NodeID) *copied {

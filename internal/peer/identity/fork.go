@@ -13,3 +13,15 @@ func (d Disk) CopiedIn(node ids.NodeID, other Disk) (incarnation uint64) {
 	}
 	return incarnation
 }
+
+// CopiedRunning reports whether a directory that is Behind another one was copied during the very start that the other
+// remembers. Otherwise the original has restarted since.
+func (d Disk) CopiedRunning(node ids.NodeID, other Disk) bool {
+	mark := other.memory.Marks[uint64(node)]
+	for _, start := range d.history.Starts {
+		if start.Process == mark.GetProcess() {
+			return true
+		}
+	}
+	return false
+}

@@ -33,6 +33,8 @@ type Committed struct {
 	Resolved ids.Revision
 	// Omitted is the newest revision with writes that are not in Writes, because they depend on the replica's state.
 	Omitted ids.Revision
+	// Last is the newest revision in the entries. That of a transaction may have no writes yet.
+	Last ids.Revision
 }
 
 // ReadCommitted reads the tail of a stopped replica up to its commit index, or up to atLeast if that is higher.
@@ -53,6 +55,7 @@ func ReadCommitted(e *storage.Engine, id ids.RangeID, atLeast uint64) (c Committ
 			return nil
 		}
 		h, writes, err := logentry.Decode(ent.GetData())
+		c.Last = max(c.Last, h.Last, h.TxnLast)
 		if sameSpan {
 			c.Resolved = max(c.Resolved, h.Resolved)
 		}

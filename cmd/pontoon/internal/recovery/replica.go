@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"math"
 	"slices"
 
 	"github.com/pontoon-kv/pontoon/placement/catalog"
@@ -173,10 +174,16 @@ func eachEntry(e *storage.Engine, s *storage.RangeState, from uint64, fn func(*r
 // ReadCatalog returns the catalog of a placement replica as it is after applying its whole log, and the records that
 // the unapplied entries change. Configuration changes are skipped, because a rebuild replaces the configuration.
 func ReadCatalog(e *storage.Engine) (k *catalog.Catalog, changed []catalog.Record, err error) {
+	return ReadCatalogAt(e, math.MaxUint64)
+}
+
+// ReadCatalogAt is ReadCatalog without the unapplied entries after an index.
+func ReadCatalogAt(e *storage.Engine, index uint64) (k *catalog.Catalog, changed []catalog.Record, err error) {
 	s, there, err := e.Range(ids.PlacementRange)
 	if err != nil || !there {
 		return nil, nil, cmp.Or(err, errChanged)
 	}
+	s.Last = min(s.Last, index)
 	view, loader := e.View(), catalog.NewLoader()
 	defer view.Close()
 	var corrupt error
