@@ -346,9 +346,7 @@ func TestForkInDifferentRanges(t *testing.T) {
 			s.keys = append(s.keys, "k1", "k7")
 			s.removeClaims(t)
 			if !tc.marks {
-				s.editEngine(t, func(_ string, e *storage.Engine) {
-					must(t, identity.Reset(identity.Engine{Values: e, Progress: &e.Progress}))
-				})
+				s.removeMarks(t)
 			}
 			s.checkRefused()
 		})
@@ -375,7 +373,7 @@ func TestResolvedTransactionIsNoFork(t *testing.T) {
 			c.put(t, "k2", "")
 			c.put(t, "k5", "")
 		}
-		time.Sleep(100 * time.Millisecond)
+		time.Sleep(600 * time.Millisecond) // until the third node has stored the marks of the others
 		m.take(t, c, 2)
 		close(resolve)
 		committing.Wait()
@@ -391,6 +389,16 @@ func TestResolvedTransactionIsNoFork(t *testing.T) {
 		if s.keys["k5"] == 0 && s.Rewound == nil {
 			t.Errorf("the later writes are missing, and no rewind is reported: %+v", s.Survey)
 		}
+		m.removeMarks(t) // as if the images were too close for them
+		if s := m.salvage(t); s.keys["k5"] == 0 && len(s.Caveats) == 0 {
+			t.Errorf("the later writes are missing without a warning: %+v", s.Survey)
+		}
+	})
+}
+
+func (m *images) removeMarks(t *testing.T) {
+	m.editEngine(t, func(_ string, e *storage.Engine) {
+		must(t, identity.Reset(identity.Engine{Values: e, Progress: &e.Progress}))
 	})
 }
 

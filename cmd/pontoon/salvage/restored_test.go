@@ -12,6 +12,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
@@ -220,7 +221,8 @@ func tellRestore(t *testing.T, r restoreStory) (got *salvaged) {
 
 // The original has only restarted, so the file can have everything.
 func TestOnlyCopiesChange(t *testing.T) {
-	for name := range changes {
+	quick := []string{"put", "delete across ranges", "grant lease", "change password", "create tenant"}
+	for _, name := range longtest.Pick(quick, slices.Sorted(maps.Keys(changes))) {
 		t.Run(name, func(t *testing.T) {
 			r := restoreStory{copiedStopped: true, copies: branchStory{changes: []string{name}, crash: true}}
 			if tellRestore(t, r) == nil {
