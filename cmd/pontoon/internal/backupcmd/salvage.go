@@ -39,7 +39,7 @@ A range loses no acknowledged write if the directories contain a quorum of its r
 still be started, start them instead. If the surviving nodes are still running, see pontoon range recover.
 
 If the history has forked, as in a split cluster, the command fails and names the directories of each side. Pass
-those of the side that you keep.
+those of the side that you keep. If only old copies of disks took writes, it saves their side.
 
 Directories from different moments, such as volume snapshots of running nodes, are rewound: the file has the keys
 as they were at the newest revision up to which all ranges are complete. A small difference can go unnoticed, so
