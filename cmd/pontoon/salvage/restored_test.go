@@ -70,14 +70,17 @@ func (s *story) restore(r *restoreStory) {
 	s.restored = r
 	r.original.client = &client{t: s.t, name: "original", lease: 1, prefix: r.original.prefix}
 	r.copies.client = &client{t: s.t, name: "copy", lease: 2, prefix: r.copies.prefix}
-	replicas := func(cfg *node.Config) { cfg.Replicas = r.replicas }
+	configure := func(cfg *node.Config) {
+		cfg.Replicas = r.replicas
+		cfg.Clock = clock.NewVirtual(1, time.Hour) // enabling auth waits out the promises to a stopped node
+	}
 	last := r.nodes - 1
 
 	startOriginal := func(disk *vfs.MemFS) *cluster {
 		if !r.laggard || len(s.Dirs) == 0 {
-			return startOn(s.t, disk, r.nodes, r.nodes, replicas, r.original.client.listen)
+			return startOn(s.t, disk, r.nodes, r.nodes, configure, r.original.client.listen)
 		}
-		return startWithout(s.t, disk, 1, r.nodes, replicas, r.original.client.listen)
+		return startWithout(s.t, disk, 1, r.nodes, configure, r.original.client.listen)
 	}
 	c := startOriginal(vfs.NewCrashableMem())
 	for _, side := range []*client{r.original.client, r.copies.client} {
@@ -102,7 +105,7 @@ func (s *story) restore(r *restoreStory) {
 	s.take(s.t, r.original.run(c, startOriginal), last)
 
 	startCopies := func(disk *vfs.MemFS) *cluster {
-		return startOn(s.t, disk, last, r.nodes, replicas, r.copies.client.listen)
+		return startOn(s.t, disk, last, r.nodes, configure, r.copies.client.listen)
 	}
 	disk := s.FS.(*vfs.MemFS).CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: 100, RNG: s.rng})
 	s.FS = r.copies.run(startCopies(disk), startCopies).disk
