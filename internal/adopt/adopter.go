@@ -193,7 +193,7 @@ func (s *session) resume(ctx context.Context) error {
 	switch err := s.reopenSource(ctx); { // after an interrupted cut
 	case err == nil:
 		s.rec.forgetStop()
-	case errors.Is(err, errForced): // this adoption can still be cut
+	case errors.Is(err, errMoved): // this adoption can still be cut
 		s.adopter.Notice(fmt.Sprintf("%s: the source stays stopped, because %v", s.rec.Name, err))
 	case errors.Is(err, errEnded):
 		return cmp.Or(s.commit(ctx), err) // which reports the takeover

@@ -58,7 +58,15 @@ func (a *Adopter) CheckClosed(ctx context.Context, r *Record) error {
 
 var errExposed = errors.New("accepts writes, so it may be in use")
 
+// exposedError also says how to reopen a stopped source, which no command does while the prefix is exposed.
 func (r *Record) exposedError() error {
+	if r.Alarm == 0 {
+		return r.exposedPrefixError()
+	}
+	return fmt.Errorf("%w; %s", r.exposedPrefixError(), r.reopenAdvice())
+}
+
+func (r *Record) exposedPrefixError() error {
 	return fmt.Errorf("the prefix %q %w: %s", r.As, errExposed, r.exposedRemedy())
 }
 

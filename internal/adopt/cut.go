@@ -112,9 +112,17 @@ func noteExposed(ctx context.Context, all []*session) {
 	if len(all) == 0 {
 		return
 	}
-	exposed := all[0].adopter.askDestination(ctx).exposed
+	ans := all[0].adopter.askDestination(ctx)
+	var exposed []int64
+	for _, r := range ans.records {
+		if ans.exposed[r.Name] {
+			exposed = append(exposed, r.created)
+		}
+	}
 	for _, s := range all {
-		s.exposedBefore = exposed
+		if s.rec.Alarm == 0 { // a stop that the cut continues keeps its own list
+			s.rec.ExposedBefore = exposed
+		}
 	}
 }
 
@@ -299,11 +307,14 @@ func settle(ctx context.Context, all []*session, cause error) error {
 		}
 		unsettled = cmp.Or(unsettled, err)
 	}
+	mayBeStopped := slices.ContainsFunc(all, func(s *session) bool { return !s.reopened || s.alarmInFlight || !s.stoppedSource })
 	switch {
 	case committed:
 		return nil
 	case errors.Is(unsettled, ErrNotFound): // repeating the command could cut a later adoption
 		return fmt.Errorf("%w; %v. Find out which side accepts writes, and repeat the command only for other adoptions%s", cause, unsettled, advice)
+	case unsettled != nil && !mayBeStopped:
+		return fmt.Errorf("%w; the source accepts writes again, but the cleanup failed: %v; check pontoon adopt status before you repeat the command", cause, unsettled)
 	case unsettled != nil:
 		return fmt.Errorf("%w; both sides may reject writes until you repeat the command, because the cleanup failed too: %v%s", cause, unsettled, advice)
 	}

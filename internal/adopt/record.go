@@ -193,8 +193,10 @@ type Record struct {
 	// The revisions of the destination at which Alarm and Forced were first stored; see stamp.
 	StoppedAt int64 `json:"stoppedAt,omitempty"`
 	ForcedAt  int64 `json:"forcedAt,omitempty"`
-	// StoppedFor names a forgotten adoption whose forced cut relies on Alarm.
+	// StoppedFor names a forgotten adoption that relies on Alarm, because it was forced or exposed.
 	StoppedFor string `json:"stoppedFor,omitempty"`
+	// ExposedBefore has the create revisions of the adoptions that were exposed before Alarm, and so do not rely on it.
+	ExposedBefore []int64 `json:"exposedBefore,omitempty"`
 
 	Revoking []int64 `json:"revoking,omitempty"` // leases whose revocation may be in flight
 
@@ -210,11 +212,17 @@ type Record struct {
 	created int64 // the create revision, which tells adoptions with the same name apart
 }
 
-// stamp notes the revision at which the record was stored, which the write itself cannot know. 0.7.0 drops these fields, so
-// its records get the revision of their last write.
+// thisWrite is the StoppedAt of the write that first stores an alarm.
+const thisWrite = -1
+
+// stamp notes the revision at which the record was stored, which the write itself cannot know. 0.7.0 drops these fields
+// whenever it writes. Its stops then count as early as possible and its forced cuts as late, which keeps a source stopped.
 func (r *Record) stamp(revision int64) {
-	if r.Alarm != 0 && r.StoppedAt == 0 {
+	if r.StoppedAt == thisWrite {
 		r.StoppedAt = revision
+	}
+	if r.Alarm != 0 && r.StoppedAt == 0 {
+		r.StoppedAt = r.created
 	}
 	if r.Forced && r.ForcedAt == 0 {
 		r.ForcedAt = revision

@@ -20,7 +20,7 @@ import (
 //	                             after its deadline
 //
 // The source cannot check that rule, and a process can stall at any time. So each attempt has an answer of its own, and is
-// canceled when that expires.
+// canceled when that expires. A cut can still be forced while the request is under way, which checkReopened reports.
 
 const (
 	// reopenGrace lets a cut that fails on time undo its stop, so that an outage of the destination does not become one
@@ -36,7 +36,7 @@ const (
 )
 
 var (
-	errForced        = errors.New("was forced after the source was stopped")
+	errMoved         = errors.New("its clients may have moved since the source was stopped")
 	errEnded         = errors.New("was cut, aborted or forgotten by another command")
 	errNoAnswer      = errors.New("failed to check that the source's clients have not moved")
 	errAnswerExpired = status.Error(codes.DeadlineExceeded, "the destination's answer expired before the source was reopened")
@@ -44,7 +44,7 @@ var (
 
 // isObjection reports whether the destination's answer has kept a source stopped.
 func isObjection(err error) bool {
-	return errors.Is(err, errForced) || errors.Is(err, errEnded) || errors.Is(err, errExposed)
+	return errors.Is(err, errMoved) || errors.Is(err, errEnded) || errors.Is(err, errExposed)
 }
 
 // answer is what the destination says about its adoptions.
@@ -95,17 +95,16 @@ func (s *session) objection(ans answer) error {
 	case own.Forced, own.Phase.IsCut() && own.Alarm == s.rec.Alarm: // any other cut does not rely on this stop
 		return s.endedError()
 	case own.StoppedFor != "":
-		return s.forcedError(own.StoppedFor)
+		return fmt.Errorf("the adoption %s was forgotten, and %w; %s", own.StoppedFor, errMoved, s.rec.reopenAdviceFor(own.StoppedFor))
 	case ans.exposed[own.Name]:
 		return own.exposedError()
 	}
 	for _, other := range ans.records {
 		if s.rec.staysStoppedFor(&other) {
-			return s.forcedError(other.Name)
+			return fmt.Errorf("the cut of %s was forced, and %w; %s", other.Name, errMoved, s.rec.reopenAdviceFor(other.Name))
 		}
-		openedByHand := ans.exposed[other.Name] && !s.exposedBefore[other.Name]
-		if openedByHand && s.rec.stopCovers(&other) {
-			return other.exposedError()
+		if ans.exposed[other.Name] && s.rec.staysStoppedForExposed(&other) {
+			return fmt.Errorf("%w; %s", other.exposedPrefixError(), s.rec.reopenAdviceFor(other.Name))
 		}
 	}
 	return nil
@@ -129,13 +128,18 @@ func (r *Record) staysStoppedFor(other *Record) bool {
 	return other.ForcedAt > r.StoppedAt && r.stopCovers(other)
 }
 
+// staysStoppedForExposed is staysStoppedFor for an adoption whose prefix accepts writes without a cut.
+func (r *Record) staysStoppedForExposed(other *Record) bool {
+	return !slices.Contains(r.ExposedBefore, other.created) && r.stopCovers(other)
+}
+
 func (s *session) endedError() error {
 	return fmt.Errorf("the adoption %s %w; %s", s.rec.Name, errEnded, s.rec.reopenAdvice())
 }
 
-func (s *session) forcedError(forced string) error {
-	return fmt.Errorf("the cut of %[1]s %[2]w; once no client of %[1]s uses the source, reopen it by running %[3]s there",
-		forced, errForced, s.rec.ReopenCommand())
+// reopenAdviceFor is reopenAdvice for a stop that another adoption relies on.
+func (r *Record) reopenAdviceFor(other string) string {
+	return fmt.Sprintf("once no client of %s uses the source, reopen it by running %s there", other, r.ReopenCommand())
 }
 
 func (r *Record) reopenAdvice() string {
@@ -166,10 +170,23 @@ func (s *session) tryReopen(ctx context.Context, ans answer) error {
 		return err
 	}
 	s.reopened = true
-	if limit.passed() { // the request may have been late, which the next answer shows
-		return errAnswerExpired
-	}
 	return nil
+}
+
+// checkReopened warns of each reopened source, unless an answer from after the reopening has no objection.
+func checkReopened(ctx context.Context, all ...*session) {
+	reopened := slices.DeleteFunc(slices.Clone(all), func(s *session) bool { return !s.reopened || s.warned })
+	if len(reopened) == 0 {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, answerLifetime)
+	defer cancel()
+	ans := reopened[0].adopter.askDestination(ctx)
+	for _, s := range reopened {
+		if ans.err != nil || s.objection(ans) != nil {
+			s.warnOfReopenedSource()
+		}
+	}
 }
 
 // reopenSource undoes the recorded stop, if any. It must follow a takeover that has found the adoption uncut.
@@ -183,7 +200,11 @@ func (s *session) reopenSource(ctx context.Context) error {
 		}
 	}
 	err := persist(ctx, func() error { return s.tryReopen(ctx, s.adopter.askDestination(ctx)) })
-	if err == nil || !s.stopIsGone(ctx) {
+	if err == nil {
+		checkReopened(ctx, s)
+		return nil
+	}
+	if !s.stopIsGone(ctx) {
 		return err
 	}
 	// The operator has reopened it, a request has succeeded after all, or the source has refused both to stop and to reopen.
@@ -201,11 +222,12 @@ func reopenEarly(ctx context.Context, all []*session) {
 			s.reopenBy = deadline{}
 		}
 	}
-	pending := slices.DeleteFunc(slices.Clone(all), func(s *session) bool { return !s.stoppedSource || s.rec.Phase == Opening })
-	if len(pending) == 0 {
+	stopped := slices.DeleteFunc(slices.Clone(all), func(s *session) bool { return !s.stoppedSource || s.rec.Phase == Opening })
+	if len(stopped) == 0 {
 		return
 	}
-	adopter := pending[0].adopter
+	adopter := stopped[0].adopter
+	pending := stopped
 	_ = persist(ctx, func() error { // settle tries again
 		brief, cancel := context.WithTimeout(ctx, answerWait)
 		defer cancel()
@@ -217,11 +239,8 @@ func reopenEarly(ctx context.Context, all []*session) {
 		var retried error
 		for i, s := range pending {
 			switch err := errs[i]; {
-			case err == nil:
-			case errors.Is(err, errNoAnswer) && !s.reopened:
+			case errors.Is(err, errNoAnswer):
 				adopter.Notice(fmt.Sprintf("%s: the source stays stopped until the destination responds; %s", s.rec.Name, s.rec.reopenAdvice()))
-			case errors.Is(err, errNoAnswer), isObjection(err) && s.reopened:
-				s.warnOfReopenedSource()
 			case transient(err):
 				again = append(again, s)
 				retried = err
@@ -230,23 +249,37 @@ func reopenEarly(ctx context.Context, all []*session) {
 		pending = again
 		return retried
 	})
+	checkReopened(ctx, stopped...)
 }
 
 func (s *session) warnOfReopenedSource() {
+	if s.warned {
+		return
+	}
+	s.warned = true
 	s.adopter.Notice(s.rec.Name + ": warning: the source accepts writes again, but clients may have moved to the destination; " +
 		"check pontoon adopt status, and make sure that they use only one side")
 }
 
-// preserveStops marks the stops that a forced cut relies on, so that they outlast its record.
+// preserveStops marks the stops that an adoption relies on, so that they outlast its record. It must follow CheckForget.
 func (s *session) preserveStops(ctx context.Context) error {
-	if !s.rec.Forced {
+	exposed := !s.rec.Phase.IsCut()
+	if !s.rec.Forced && !exposed {
 		return nil
 	}
 	all, err := s.adopter.List(ctx)
 	if err != nil {
 		return err
 	}
-	needsMark := func(r *Record) bool { return r.Alarm != 0 && !r.Phase.IsCut() && r.staysStoppedFor(&s.rec) }
+	needsMark := func(r *Record) bool {
+		if r.Name == s.rec.Name || r.Alarm == 0 || r.Phase.IsCut() {
+			return false
+		}
+		if exposed {
+			return r.staysStoppedForExposed(&s.rec)
+		}
+		return r.staysStoppedFor(&s.rec)
+	}
 	for _, r := range all {
 		if !needsMark(&r) {
 			continue

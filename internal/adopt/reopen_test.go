@@ -107,7 +107,7 @@ func TestAlarmStaysForOtherAdoptionOfSource(t *testing.T) {
 		w.wantError(w.adopter(unlimited).Follow(ctx, "a"), "may be in use")
 		a, said := w.adopter(unlimited), ""
 		a.Notice = func(text string) { said += text }
-		if w.must(a.Abort(ctx, "a")); !strings.Contains(said, "may be in use") || strings.Contains(said, "alarm disarm") {
+		if w.must(a.Abort(ctx, "a")); !strings.Contains(said, "may be in use") || !strings.Contains(said, "once no client of b uses the source") {
 			w.failf("the abort says %q", said)
 		}
 		if !src.stopped() {

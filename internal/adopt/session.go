@@ -54,12 +54,12 @@ type session struct {
 
 	seriesKeysMax int // set once the destination's limits have rejected a series
 
-	stoppedSource bool // rec.Alarm is this session's, and not that of an interrupted cut
+	stoppedSource bool // rec.Alarm was raised or continued by this session
 	alarmInFlight bool // its activation got no response
 
-	reopenBy      deadline        // for undoing its own stop without the destination's answer
-	reopened      bool            // the source has confirmed that
-	exposedBefore map[string]bool // the adoptions that were exposed before its own stop, and so do not rely on it
+	reopenBy deadline // for undoing its own stop without the destination's answer
+	reopened bool     // the source has confirmed that the stop is undone
+	warned   bool     // the operator was told that clients may have moved before that
 
 	// These unguarded requests were sent after the last commit, so perhaps by a session that was already superseded.
 	closing  bool

@@ -369,7 +369,6 @@ func TestOtherCutsDoNotKeepSourceStopped(t *testing.T) {
 		"forced earlier by 0.7.0": func(w *world, src *fake) {
 			w.force("b")
 			w.killCutOf(src, "a")
-			w.dropStamps("a")
 			w.dropStamps("b")
 		},
 		"forced during an earlier stop": func(w *world, src *fake) {

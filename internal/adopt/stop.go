@@ -21,12 +21,17 @@ import (
 const lostAfter = 3 * time.Second
 
 // stopSource raises an alarm for a member that does not exist, or fences the prefix of a Pontoon. Each cut has its own,
-// so that clearing it, however late, affects neither a later cut nor a real alarm.
+// so that clearing it, however late, affects neither a later cut nor a real alarm. The exception is a stop that
+// another adoption relies on: no command clears that, so the cut continues it, and the record still names the only stop.
 func (s *session) stopSource(ctx context.Context, reopenBy deadline) error {
-	if s.rec.Alarm == 0 { // otherwise it continues a stop that a forced cut relies on, and keeps its StoppedAt
+	if s.rec.Alarm == 0 {
+		s.rec.Alarm = rand.Uint64() | 1
+		s.rec.StoppedAt = thisWrite
 		s.reopenBy = reopenBy
 	}
-	s.rec.Alarm, s.stoppedSource = rand.Uint64()|1, true
+	s.stoppedSource = true
+	s.reopened = false
+	s.warned = false
 	if err := s.commit(ctx); err != nil {
 		return err
 	}
@@ -83,6 +88,7 @@ func (r *Record) forgetStop() {
 	r.Fenced = false
 	r.StoppedAt = 0
 	r.StoppedFor = ""
+	r.ExposedBefore = nil
 }
 
 // clearStop sends the request that reopens the source. It does not retry, because each attempt needs the checks of tryReopen.
