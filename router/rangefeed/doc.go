@@ -25,6 +25,7 @@
 //
 //   - A subscription delivers every wanted event after its index once, in order, or it ends. Its subscriber then
 //     reads the missed events from the history.
+//   - A read of history delivers each version once, in order, even if it changes replicas halfway.
 //   - A subscription keeps reaching the index that its range's leader claims, or it ends.
 //   - All subscriptions to one other node share a stream of long polls. Its responses are handled in order, and
 //     losing one ends all the subscriptions.

@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/testing/halfway"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/rangegroup"
 	"github.com/pontoon-kv/pontoon/router/rangeclient"
@@ -65,6 +66,7 @@ type fakeFeeds struct {
 	watched map[ids.RangeID]time.Time    // guarded by mu: when the node was last told about watchers
 	gone    map[ids.RangeID]ids.Revision // guarded by mu: compacted
 	refuse  error                        // the replicas' error, set while no request runs; nil: they serve
+	faults  *halfway.Faults              // of reads of history, set while no request runs
 }
 
 type fakeSub struct {
@@ -81,7 +83,7 @@ func (f *fakeFeeds) events(id ids.RangeID, span ids.Span, from, to ids.Revision)
 		if v.Mod > from && v.Mod <= to && d.Span.Contains(w.Key) && span.Contains(w.Key) {
 			out = append(out, &rangegroup.Event{
 				Key: w.Key, Rev: v.Mod, Op: v.Op, Create: v.Create, Version: v.Version,
-				Tombstone: v.Tombstone, Value: v.Value,
+				Tombstone: v.Tombstone, Replaced: v.Replaced, Value: v.Value,
 			})
 		}
 	}
@@ -178,26 +180,44 @@ func (f *fakeFeeds) Versions(
 	if p.From+1 < gone {
 		return &rangegroup.CompactedError{Range: p.Range, Floor: gone}
 	}
-	applied := f.n.Applied()
-	events := f.events(p.Range, p.Span, p.From, min(p.To, applied))
-	slices.SortFunc(events, func(a, b *rangegroup.Event) int {
-		return cmp.Or(bytes.Compare(a.Key, b.Key), cmp.Compare(b.Rev, a.Rev))
-	})
+	all := f.versions(p)
+	events, failure := halfway.Cut(f.faults, all)
 	for i, ev := range events {
-		if _, listed := slices.BinarySearchFunc(p.Keys, ev.Key, bytes.Compare); p.Keys != nil && !listed {
-			continue
-		}
-		if p.KeysOnly {
-			ev = &rangegroup.Event{Key: ev.Key, Rev: ev.Rev}
-		}
-		if oldest := i+1 == len(events) || !bytes.Equal(events[i+1].Key, ev.Key); p.Previous && oldest && ev.Create != ev.Rev {
+		if oldest := i+1 == len(all) || !bytes.Equal(all[i+1].Key, ev.Key); p.Previous && oldest && ev.Create != ev.Rev {
 			ev.Prev, _ = f.Previous(ctx, p.Range, ev.Key, ev.Rev)
 		}
 		if !fn(ev) {
 			return nil
 		}
 	}
-	return nil
+	return failure
+}
+
+// versions returns the result of a read of history, without previous versions.
+func (f *fakeFeeds) versions(p rangegroup.Past) (out []*rangegroup.Event) {
+	events := f.events(p.Range, p.Span, 0, min(p.To, f.n.Applied()))
+	slices.SortFunc(events, func(a, b *rangegroup.Event) int {
+		return cmp.Or(bytes.Compare(a.Key, b.Key), cmp.Compare(b.Rev, a.Rev), cmp.Compare(b.Op, a.Op))
+	})
+	for i, ev := range events {
+		if _, listed := slices.BinarySearchFunc(p.Keys, ev.Key, bytes.Compare); p.Keys != nil && !listed {
+			continue
+		}
+		if ev.Rev <= p.From {
+			superseded := i > 0 && bytes.Equal(events[i-1].Key, ev.Key) && events[i-1].Rev <= p.From
+			collected := ev.Tombstone && ev.Rev < p.From
+			if !p.Base || superseded || collected {
+				continue
+			}
+		}
+		switch {
+		case !p.KeysOnly:
+			out = append(out, ev)
+		case !ev.Replaced:
+			out = append(out, &rangegroup.Event{Key: ev.Key, Rev: ev.Rev})
+		}
+	}
+	return out
 }
 
 // Previous implements Feeds.

@@ -33,22 +33,73 @@ func pastOf(r watch.RangeRead, from, to ids.Revision, previous bool) rangegroup.
 	}
 }
 
-// versions reads history from a replica: the local one if it can serve, else another node's.
+// versions reads history from a replica: the local one if it can serve, else another node's. If the local one fails
+// halfway, as it does at a corrupt block, another continues after the last version that fn has received.
+//
+// A read never fails between two versions that one revision has written to one key. So a caller can also resume it, from
+// the key and the revision of the last one.
 func (s *Source) versions(ctx context.Context, d *ids.Descriptor, past rangegroup.Past, fn func(*watch.Event) bool) error {
 	if past.Span.Empty() {
 		return nil
 	}
 	r := s.client.RouteOf(d)
+	var last *watch.Event
 	if s.serves(d) && s.reaches(ctx, d.ID, past.Index) {
-		local := past
-		local.Previous = past.Previous && !s.client.Disk().Cold()
-		err := s.feeds.Versions(ctx, local, fn)
+		var err error
+		last, err = s.versionsLocal(ctx, past, fn)
 		if err == nil || !othersMay(err, d) {
 			s.client.HandleError(err, r, s.self)
 			return err
 		}
 	}
-	return s.versionsRemote(ctx, r, pastToProto(&past), past.Base, fn)
+	ask := pastToProto(&past)
+	if last != nil {
+		resumeAfter(ask, last.Key, int64(last.Rev))
+	}
+	return s.versionsRemote(ctx, r, ask, past.Base, fn)
+}
+
+// versionsLocal reads history from the local replica. With an error, it returns the last version that fn has received, or
+// nil if there was none.
+//
+// A transaction may write a key several times, and a read can resume only after all of those versions. So they are held
+// back until the next version, or the end of the read, shows that they are complete.
+func (s *Source) versionsLocal(
+	ctx context.Context, past rangegroup.Past, fn func(*watch.Event) bool,
+) (last *watch.Event, err error) {
+	var held []*watch.Event
+	wanted := true
+	release := func() {
+		for i := 0; i < len(held) && wanted; i++ {
+			last = held[i]
+			wanted = fn(last)
+		}
+		held = held[:0]
+	}
+	past.Previous = past.Previous && !s.client.Disk().Cold()
+	err = s.feeds.Versions(ctx, past, func(ev *watch.Event) bool {
+		if !ev.Replaced {
+			release()
+		}
+		held = append(held, ev)
+		return wanted
+	})
+	if err != nil && wanted {
+		return last, err
+	}
+	release()
+	return nil, nil
+}
+
+// resumeAfter changes ask to request what follows the versions of a key at a revision.
+func resumeAfter(ask *pontoonpb.FeedVersions, key []byte, rev int64) {
+	if rev <= ask.From { // no older version of this key is wanted
+		ask.Start = ids.Next(key)
+		ask.Below = 0
+		return
+	}
+	ask.Start = key
+	ask.Below = rev
 }
 
 func pastToProto(past *rangegroup.Past) *pontoonpb.FeedVersions {
@@ -93,10 +144,7 @@ func takePage(ask *pontoonpb.FeedVersions, h *pontoonpb.FeedHistory, fn func(*wa
 		return false, nil
 	}
 	last := h.Events[len(h.Events)-1]
-	ask.Start, ask.Below = last.Key, last.Rev
-	if last.Rev <= ask.From { // no older version of this key is wanted
-		ask.Start, ask.Below = ids.Next(last.Key), 0
-	}
+	resumeAfter(ask, last.Key, last.Rev)
 	return true, nil
 }
 
