@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/revision/deleting"
+	"github.com/pontoon-kv/pontoon/internal/testing/halfway"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
@@ -35,6 +36,8 @@ type fakeCluster struct {
 	undecide int           // transactions that are not resolved everywhere
 	stop     chan struct{}
 	wg       sync.WaitGroup
+
+	faults *halfway.Faults // of reads of history, set before the hub starts
 
 	quick    bool // no delays
 	resolves int
@@ -704,12 +707,13 @@ func (c *fakeCluster) Versions(ctx context.Context, d *ids.Descriptor, span ids.
 		}
 	}
 	c.mu.Unlock()
+	out, failure := halfway.Cut(c.faults, out)
 	for _, ev := range out {
 		if !fn(ev) {
-			break
+			return nil
 		}
 	}
-	return nil
+	return failure
 }
 
 // Previous implements Source.

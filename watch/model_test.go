@@ -17,6 +17,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/revision/deleting"
 	"github.com/pontoon-kv/pontoon/internal/revision/pace"
+	"github.com/pontoon-kv/pontoon/internal/testing/halfway"
 	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -486,6 +487,7 @@ func runModel(t testing.TB, o options) (faults []string) {
 	rng := rand.New(rand.NewPCG(o.seed, 2))
 	m := &model{t: t, seed: o.seed, gentle: o.gentle, keys: 40, stop: make(chan struct{})}
 	m.c = newFake(o.seed, "k005", "k010", "k020", "k021", "k030")
+	m.c.faults = halfway.Random(o.seed, 0.02)
 	cfg := Config{
 		StreamBytes: 2000 + rng.Int64N(20000), FanInBytes: 3000 + rng.Int64N(60000),
 		WindowBytes: 500 + rng.Int64N(5000), BufferBytes: 100000, HistoryBytes: 10000 << rng.IntN(8),
