@@ -13,6 +13,8 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/auth"
+	backups "github.com/pontoon-kv/pontoon/backup/archive"
+	"github.com/pontoon-kv/pontoon/backup/archive/store/storetest"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
 	"github.com/pontoon-kv/pontoon/internal/rafttrace"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -60,8 +62,9 @@ func (n *Node) findData(at func(content []byte) int) (path string, offset int) {
 // take up the block cache, so reads reach the files.
 type flipWorld struct {
 	*Cluster
-	size int
-	rev  int64
+	size    int
+	rev     int64
+	backups *backups.Archive
 }
 
 const flipKeys = 60
@@ -75,13 +78,15 @@ func (w *flipWorld) value(r, k int) []byte {
 }
 
 func newFlipWorld(t *testing.T, seed uint64, nodes, valueBytes int, observers ...func(node int, e rafttrace.Event)) *flipWorld {
+	location := backups.New(&storetest.Memory{})
 	configure := func(i int, cfg *node.Config) {
+		cfg.Archive = location
 		for _, observe := range observers {
 			trace := cfg.RaftTrace
 			cfg.RaftTrace = func(e rafttrace.Event) { observe(i, e); trace(e) }
 		}
 	}
-	w := &flipWorld{size: valueBytes, Cluster: New(t, Options{
+	w := &flipWorld{size: valueBytes, backups: location, Cluster: New(t, Options{
 		Seed: seed, Nodes: nodes, Splits: 2, CheckRaft: true, ExitOnError: true, Configure: configure,
 	})}
 	time.Sleep(3 * time.Second)

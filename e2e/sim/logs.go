@@ -79,7 +79,10 @@ func (l *logs) add(node int, level zapcore.Level, at time.Time, text string) {
 	// Every replica check, including those of compareReplicas, compares the stored statistics with a scan.
 	wrongStats := strings.HasPrefix(text, "replica statistics differ") && !l.tampered.Load()
 	falseAlarm := l.genuine.Load() && strings.Contains(text, "an old copy")
-	if (level >= zapcore.DPanicLevel || wrongStats || falseAlarm) && l.violation == "" {
+	// A backup that gets its versions out of order is retried on another node, which would hide the faulty read.
+	disorder := strings.Contains(text, "versions are out of order")
+	broken := level >= zapcore.DPanicLevel || wrongStats || falseAlarm || disorder
+	if broken && l.violation == "" {
 		l.violation = line
 	}
 	if Verbose != zapcore.InvalidLevel && level >= Verbose {

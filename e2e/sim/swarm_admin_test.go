@@ -86,26 +86,48 @@ func (r *swarmRun) limitPrefix() {
 	})
 }
 
-// scheduleBackups has the cluster back up to a store that sometimes fails. Each backup must restore exactly.
+// scheduleBackups has the cluster back up to a store that sometimes fails.
 func (r *swarmRun) scheduleBackups() {
 	s := job.ScheduleSetting(place, &job.Schedule{Since: time.Now(), Every: 10 * time.Second, Full: time.Hour, HoldMax: time.Hour})
 	r.mustPutSetting(s.Name, s.Value)
-	a := backups.New(r.store)
-	var refs []backups.Ref
 	r.atEnd = append(r.atEnd, func() {
 		r.store.healthy.Store(true)
-		seen, now := ids.Revision(r.w.seen()), job.RequestSetting(place, &job.Request{ID: 1})
-		r.mustPutSetting(now.Name, now.Value)
-		r.expect(repairedWithin, "a backup has all writes", func(ctx context.Context) (err error) {
-			if refs, err = a.Backups(ctx); err == nil && (len(refs) == 0 || refs[len(refs)-1].Revision < seen) {
-				err = fmt.Errorf("the cluster is at revision %d, and the backups are %v", seen, refs)
-			}
-			return err
-		})
+		r.backUp(false)
 	})
-	r.copies = append(r.copies, func(events []string) error {
-		return compareRestored(context.Background(), a, refs[len(refs)-1].Revision, events)
+}
+
+// backUp requests a backup, and waits until one has all acknowledged writes. compareBackups restores it.
+func (r *swarmRun) backUp(full bool) {
+	seen := ids.Revision(r.w.seen())
+	request := job.RequestSetting(place, &job.Request{ID: uint64(time.Now().UnixNano()), Full: full})
+	r.mustPutSetting(request.Name, request.Value)
+	r.expect(repairedWithin, "a backup has all writes", func(ctx context.Context) error {
+		refs, err := backups.New(r.store).Backups(ctx)
+		if err == nil && (len(refs) == 0 || refs[len(refs)-1].Revision < seen) {
+			err = fmt.Errorf("the cluster is at revision %d, and the backups are %v", seen, refs)
+		}
+		return err
 	})
+}
+
+// compareBackups restores every backup that the cluster has completed, whichever workload or episode has asked for it.
+func (r *swarmRun) compareBackups(events []string) error {
+	r.store.healthy.Store(true)
+	ctx, a := context.Background(), backups.New(r.store)
+	refs, err := a.Backups(ctx)
+	if err != nil {
+		return err
+	}
+	for i, ref := range refs {
+		at := ref.Revision
+		if i == len(refs)-1 {
+			at = 0 // a revision would select the first of several backups that have it
+		}
+		if err := compareRestored(ctx, a, at, events); err != nil {
+			return fmt.Errorf("the backup of revision %d, with base %d: %w", ref.Revision, ref.Base, err)
+		}
+	}
+	return nil
 }
 
 // takeSnapshots saves snapshots, each of which must have exactly the history up to its revision.

@@ -28,8 +28,12 @@ func (r *swarmRun) flipBits() {
 	})
 	r.c.Heal()
 	defer r.repairInStorm()()
+	r.restoreBit(n, path, offset)
+}
 
-	// Later episodes may leave this node with the last replica, so a bit that nobody has read must not stay.
+// restoreBit undoes a flip, unless the repair has removed the file. Later episodes may leave the node with the last
+// replica, so a bit that nobody has read must not stay.
+func (r *swarmRun) restoreBit(n *Node, path string, offset int) {
 	r.c.Kill(n.index)
 	if _, err := n.disk().Stat(path); path != "" && err == nil {
 		r.c.must(storagetest.Flip(n.disk(), path, offset))
@@ -44,6 +48,16 @@ func (r *swarmRun) flipBits() {
 func (r *swarmRun) nodeWithTables() *Node {
 	r.sleepUpTo(2 * time.Second)
 	n := r.anyNode()
+	r.flushTables(n)
+	if r.rng.IntN(2) == 0 {
+		r.c.Kill(n.index)
+	}
+	synctest.Wait() // no file is being deleted
+	return n
+}
+
+// flushTables has a node write its data to new tables, which are not in its block cache.
+func (r *swarmRun) flushTables(n *Node) {
 	r.expect(repairedWithin, "the node has tables, and can repair them", func(ctx context.Context) error {
 		_, err := n.disk().Stat(n.dataDir() + "DAMAGE")
 		if err == nil {
@@ -53,11 +67,6 @@ func (r *swarmRun) nodeWithTables() *Node {
 		}
 		return err
 	})
-	if r.rng.IntN(2) == 0 {
-		r.c.Kill(n.index)
-	}
-	synctest.Wait() // no file is being deleted
-	return n
 }
 
 // repairInStorm injects other faults, and then waits until all replicas are intact. It leaves the load paused.
@@ -65,8 +74,13 @@ func (r *swarmRun) repairInStorm() (resume func()) {
 	r.c.Nemesis(4*time.Second, r.faults&^Stops) // an apply that meets the block stops a replica too
 	r.c.AwaitReady(ProgressWithin)
 	resume = r.pause() // under load, small ranges change faster than they are compared, and some step is always running
+	r.awaitRepair()
+	return resume
+}
+
+// awaitRepair reads all replicas, and waits until they are intact. The load must be paused.
+func (r *swarmRun) awaitRepair() {
 	r.c.compareReplicas(r.anyNode().index)
 	r.awaitSteps()
 	r.expect(repairedWithin, "the replicas are in place", r.caughtUp)
-	return resume
 }

@@ -23,6 +23,8 @@ var soloEpisodes = map[string]func(*swarm){
 	"storm":        func(s *swarm) { s.use("watchers", "compaction") },
 	"on-demand":    prepareOnDemand,
 	"small-node":   prepareSmallNode,
+
+	"latent-corruption": func(s *swarm) { s.opt.Nodes += int(s.opt.Seed % 2) }, // a move needs a spare node
 }
 
 // mishap is an episode in which a disk, an address or a clock is not what its node believes, or a tool does not wait.
@@ -63,6 +65,10 @@ func drawInMode(seed uint64, mode string) (*swarm, error) {
 			s.episodes[slices.Index(s.episodes, "storm")] = s.enable(oneOf(rng, swarmMishaps...))
 		}
 		s.drawTransactions(0.15)
+		// The other seeds end with a corrupt block, unless their ranges are too small to have several blocks.
+		if s.toleratesMishaps() && seed%3 != 0 && !s.on["small-ranges"] {
+			s.episodes = append(s.episodes, "latent-corruption")
+		}
 		return s, nil
 	case "transactions":
 		s := drawLean(seed, rng, mishapFeatures, ^slowVolumes)

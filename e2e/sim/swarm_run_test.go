@@ -29,7 +29,7 @@ type swarmRun struct {
 	watchers *Watchers
 
 	atEnd  []func()                      // the last steps of workloads, after all faults
-	copies []func(events []string) error // compare backups and snapshots with the history
+	copies []func(events []string) error // compare snapshots and replays with the history
 
 	staggered []*Node // see takeStaggeredImages; the oldest first
 
@@ -255,13 +255,13 @@ func (r *swarmRun) checkHistory() {
 	if err := r.ledger.check(newModelStore(r.watchers.archive)); err != nil {
 		r.errorf("%v", err)
 	}
-	for _, compare := range r.copies {
-		var events []string
-		for _, e := range r.watchers.archive.sorted(false) {
-			events = append(events, eventText(e.Mod, []byte(e.Key), e.Deleted, e.Create, e.Version, []byte(e.Value)))
-		}
+	var events []string
+	for _, e := range r.watchers.archive.sorted(false) {
+		events = append(events, eventText(e.Mod, []byte(e.Key), e.Deleted, e.Create, e.Version, []byte(e.Value)))
+	}
+	for _, compare := range append(r.copies, r.compareBackups) {
 		if err := compare(events); err != nil {
-			r.errorf("a backup or snapshot differs from the history: %v", err)
+			r.errorf("a backup, snapshot or replay differs from the history: %v", err)
 		}
 	}
 	r.c.compareReplicas(r.anyNode().index)

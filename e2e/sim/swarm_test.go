@@ -31,6 +31,7 @@ var forFlag = flag.Duration("sim.for", 0, "run fresh seeds of TestSwarm for this
 //longtest:search -sim.seeds=10 -sim.mode=idle
 //longtest:search -sim.seeds=10 -sim.mode=absence
 //longtest:search -sim.seeds=10 -sim.mode=storm
+//longtest:search -sim.seeds=10 -sim.mode=latent-corruption
 //longtest:search -sim.seeds=4 -sim.mode=on-demand
 //longtest:search -sim.seeds=4 -sim.mode=small-node
 func TestSwarm(t *testing.T) {

@@ -55,6 +55,9 @@ type Watchers struct {
 	archive    archive
 	timeline   *history.Timeline // set before final is closed
 
+	// archivePaused skips the regular collections, which read every block of every node.
+	archivePaused atomic.Bool
+
 	mu   sync.Mutex
 	seen map[*mvccpb.Event]*history.Event // guarded by mu: responses share events
 }

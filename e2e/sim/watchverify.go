@@ -87,7 +87,7 @@ func (ws *Watchers) keepArchive() {
 	for {
 		select {
 		case <-time.After(archiveEvery):
-			if !ws.w.opt.Compact {
+			if !ws.w.opt.Compact || ws.archivePaused.Load() {
 				continue
 			}
 		case <-ws.archiveNow:
