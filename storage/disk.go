@@ -39,6 +39,8 @@ type disk struct {
 	next    time.Time       // guarded by mu: no table is created before
 	orphans map[string]bool // guarded by mu: tables created while frozen
 	closing chan struct{}   // closed with the engine
+
+	unfinished map[*tableFile]bool // guarded by mu: the tables that are being written, without blob files
 }
 
 // These bound the pause after a failure, which doubles each time.
@@ -49,6 +51,7 @@ const (
 
 func newDisk(e *Engine, sums *sumsWriter) *disk {
 	d := &disk{FS: e.fs.FS, e: e, sums: sums, orphans: map[string]bool{}, closing: make(chan struct{})}
+	d.unfinished = map[*tableFile]bool{}
 	d.measuring.run, d.presence.run = d.measureDepth, d.watchPresence
 	e.IO.Device = d.device()
 	return d
@@ -138,64 +141,6 @@ func (d *disk) Remove(path string) error {
 		d.sums.removeTable(num)
 	}
 	return d.FS.Remove(path)
-}
-
-func (d *disk) createTable(path string, category vfs.DiskWriteCategory) (vfs.File, error) {
-	d.mu.Lock()
-	wait := time.Until(d.next)
-	d.mu.Unlock()
-	if wait > 0 {
-		select {
-		case <-time.After(wait):
-		case <-d.closing:
-		}
-	}
-	f, err := d.FS.Create(path, category)
-	if err != nil {
-		return nil, err
-	}
-	if d.frozen() {
-		d.mu.Lock()
-		defer d.mu.Unlock()
-		d.orphans[path] = true
-	}
-	return &tableFile{File: newPacedTable(d.e, f, category), d: d, path: path}, nil
-}
-
-// tableFile is a table that is being written.
-type tableFile struct {
-	vfs.File
-	d      *disk
-	path   string
-	synced bool // since the last write
-	failed bool // a sync has failed, so a later one proves nothing
-}
-
-// Write implements vfs.File.
-func (f *tableFile) Write(p []byte) (int, error) {
-	f.synced = false
-	f.d.e.IO.ObserveTransfer(len(p))
-	return f.File.Write(p)
-}
-
-// Sync implements vfs.File.
-func (f *tableFile) Sync() error { return f.noteSync(f.File.Sync()) }
-
-// SyncData implements vfs.File.
-func (f *tableFile) SyncData() error { return f.noteSync(f.File.SyncData()) }
-
-func (f *tableFile) noteSync(err error) error {
-	f.synced, f.failed = true, f.failed || err != nil
-	return err
-}
-
-// Close implements vfs.File.
-func (f *tableFile) Close() error {
-	err := f.File.Close()
-	if err == nil && f.synced && !f.failed {
-		f.d.sums.addTable(f.d.FS, f.path)
-	}
-	return err
 }
 
 func (d *disk) createCritical(name string, create func() (vfs.File, error)) (_ vfs.File, err error) {

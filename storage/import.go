@@ -197,7 +197,7 @@ func (i *Import) newTable() (tableWriter, error) {
 	i.paths = append(i.paths, path)
 	paced := newPacedTable(i.e, f, byImport)
 	paced.job = i.e.IO.Begin(diskio.SnapshotClass(i.Repair))
-	f = vfs.NewSyncingFile(paced, vfs.SyncingFileOptions{BytesPerSync: optionsOf(i.e).BytesPerSync})
+	f = vfs.NewSyncingFile(newBufferedTable(paced), vfs.SyncingFileOptions{BytesPerSync: optionsOf(i.e).BytesPerSync})
 	return sstable.NewWriter(objstorageprovider.NewFileWritable(f), optionsOf(i.e).MakeWriterOptions(0, i.e.db.TableFormat())), nil
 }
 
