@@ -107,9 +107,14 @@ func (s *maintenanceServer) Defragment(ctx context.Context, _ *pb.DefragmentRequ
 	rt := s.rt
 	if rt.store != nil && len(namespace.Of(ctx)) == 0 {
 		rt.log.Info("starting engine compaction requested by a client")
-		rt.admin.CollectCompacted(ctx)
+		// As in etcd, a defragmentation outlives its client. This wait has its own time limit.
+		rt.admin.CollectCompacted(context.WithoutCancel(ctx))
 		if err := rt.store.Compact(ctx); err != nil {
-			rt.log.Warn("engine compaction failed", zap.Error(err))
+			if ctx.Err() != nil {
+				rt.log.Info("the client has stopped waiting; the engine compaction continues")
+			} else {
+				rt.log.Warn("engine compaction failed", zap.Error(err))
+			}
 			return nil, rangeclient.Safe(err)
 		}
 		rt.log.Info("finished engine compaction")

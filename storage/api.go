@@ -24,7 +24,7 @@ type Config struct {
 	CacheBytes    int64
 	MemTableBytes uint64
 	// QuotaBytes is how much data the owner intends to store. 0 means no limit. The engine itself refuses
-	// nothing.
+	// nothing, but it allows less garbage as the data nears the quota.
 	QuotaBytes int64
 	// MaxCompactions bounds concurrent compactions. The default is 2 to 16, by processors and cache size.
 	MaxCompactions int

@@ -337,7 +337,7 @@ func (e *Engine) EraseRange(r ids.RangeID, replica ids.ReplicaID, span ids.Span)
 	}
 	b := e.NewBatch()
 	defer b.Close()
-	defer e.noteErased(span)
+	defer e.reclaimer.noteErased(span)
 	defer e.Damage.resume()
 	// Range tombstones need no read, so they also work after an error.
 	if few, _ := b.deleteFew(append(dataKeys(span), stateKeys(r))); few {

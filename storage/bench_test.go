@@ -1,7 +1,6 @@
 package storage
 
 import (
-	"context"
 	"encoding/binary"
 	"fmt"
 	"math/rand/v2"
@@ -42,7 +41,7 @@ func benchEngine(b *testing.B, keys int) *Engine {
 	for range keys / 2 {
 		write(rnd.IntN(keys))
 	}
-	if err := e.Compact(context.Background()); err != nil {
+	if err := compactAll(e); err != nil {
 		b.Fatal(err)
 	}
 	for range keys / 10 {

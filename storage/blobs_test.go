@@ -2,12 +2,10 @@ package storage
 
 import (
 	"bytes"
-	"context"
 	"encoding/binary"
 	"errors"
 	"math/rand/v2"
 	"slices"
-	"sync"
 	"testing"
 	"time"
 
@@ -39,7 +37,7 @@ func TestSeparationWaitsForTheUpgrade(t *testing.T) {
 	e := openTest(t, f)
 	expect := func(format uint64, separated int64) {
 		t.Helper()
-		check(t, e.Compact(t.Context()))
+		check(t, compactAll(e))
 		stored, _, _ := e.GetNodeValue(formatName)
 		found, _ := binary.Uvarint(stored)
 		if got := int64(e.db.Metrics().BlobFiles.ValueSize) / int64(len(value)); found != format || got != separated {
@@ -64,6 +62,29 @@ func TestSeparationWaitsForTheUpgrade(t *testing.T) {
 	}
 }
 
+// TestSmallValuesWaitForTheUpgrade: values below 4 KiB stay in tables until SeparateSmallValues, which a restart keeps.
+func TestSmallValuesWaitForTheUpgrade(t *testing.T) {
+	f, value := vfs.NewMem(), incompressible(smallBlobValueBytes.Get())
+	e := openTest(t, f)
+	defer func() { check(t, e.Close()) }()
+	writeAndCount := func(rev ids.Revision) int {
+		check(t, e.Close())
+		e = openTest(t, f)
+		writeKeys(t, e, 0, 10, rev, value)
+		writeKeys(t, e, 10, 20, rev, value[:len(value)/2])
+		check(t, e.Flush())
+		return int(e.db.Metrics().BlobFiles.ValueSize) / len(value)
+	}
+	check(t, e.Format.EnableLinks())
+	if separated := writeAndCount(1); separated != 0 {
+		t.Errorf("%d values were separated before the upgrade was finished", separated)
+	}
+	check(t, e.Format.SeparateSmallValues())
+	if separated := writeAndCount(2); separated != 10 {
+		t.Errorf("%d values were separated after the upgrade, want 10", separated)
+	}
+}
+
 // TestLargeValuesAreSkipped: compactions do not copy them, and counts, sizes and GC do not load them.
 func TestLargeValuesAreSkipped(t *testing.T) {
 	inBubble(t, func(t *testing.T, e *Engine) {
@@ -71,7 +92,7 @@ func TestLargeValuesAreSkipped(t *testing.T) {
 		const keys, size = 100, 16 << 10
 		for rev := range ids.Revision(4) {
 			writeKeys(t, e, 0, keys, rev+1, incompressible(size))
-			check(t, e.Compact(t.Context()))
+			check(t, compactAll(e))
 		}
 		if m := e.Metrics(); m.CompactedBytes > keys*size/10 || m.FlushedBytes < 4*keys*size {
 			t.Errorf("%d bytes flushed and %d compacted", m.FlushedBytes, m.CompactedBytes)
@@ -95,7 +116,7 @@ func TestBlobGarbageIsFreed(t *testing.T) {
 		check(t, e.SeparateValues())
 		const size = 16 << 10
 		writeKeys(t, e, 0, 1000, 1, incompressible(size))
-		check(t, e.Compact(t.Context()))
+		check(t, compactAll(e))
 		deleteEach := func(rev ids.Revision, deleted func(i int) bool) {
 			for i := range 1000 {
 				if deleted(i) {
@@ -119,65 +140,6 @@ func TestBlobGarbageIsFreed(t *testing.T) {
 	})
 }
 
-// TestReclaimingCopiesOnce frees garbage that is spread over all tables, while writes arrive on both sides of it.
-func TestReclaimingCopiesOnce(t *testing.T) {
-	e := openTest(t, vfs.NewMem())
-	defer func() { check(t, e.Close()) }()
-	check(t, e.SeparateValues())
-	const keys, size = 2000, 16 << 10
-	writeKeys(t, e, 0, keys, 1, incompressible(size))
-	check(t, e.Compact(t.Context()))
-	for i := 0; i < keys; i += 10 {
-		writeKeys(t, e, i, i+1, 2, nil)
-	}
-	must(e.GC(t.Context(), ids.UserSpace, 0, 3))
-	check(t, e.db.Compact(t.Context(), []byte{classUser, 0}, []byte{classUser + 1, 0}, false))
-	copied := func() uint64 { return e.db.Metrics().Total().BlobBytesCompacted }
-	before := copied()
-	ctx, stop := context.WithCancel(t.Context())
-	var writer sync.WaitGroup
-	writer.Go(func() {
-		// Less than a memtable in all, so that only the rewrite causes compactions, however slow the machine is.
-		for rev := ids.Revision(4); rev < 100 && pause(ctx, 10*time.Millisecond); rev++ {
-			for i := 0; i < keys; i += 200 {
-				writeKeys(t, e, i, i+1, rev, []byte("v"))
-			}
-		}
-	})
-	check(t, e.reclaimAllBlobs(ctx))
-	stop()
-	writer.Wait()
-	if got := copied() - before; got < keys*size/2 || got > keys*size*3/2 {
-		t.Errorf("copied %d MiB to rewrite %d MiB\n%s", got>>20, keys*size>>20, e.Levels())
-	}
-}
-
-// TestStarvedReclaimingEnds: a round that Pebble never schedules must not make compactions copy values forever.
-func TestStarvedReclaimingEnds(t *testing.T) {
-	inBubble(t, func(t *testing.T, e *Engine) {
-		check(t, e.SeparateValues())
-		writeKeys(t, e, 0, 1000, 1, incompressible(16<<10))
-		check(t, e.Compact(t.Context()))
-		for i := 0; i < 1000; i += 10 {
-			writeKeys(t, e, i, i+9, 2, nil)
-		}
-		must(e.GC(t.Context(), ids.UserSpace, 0, 3))
-		check(t, e.db.Compact(t.Context(), []byte{classUser, 0}, []byte{classUser + 1, 0}, false))
-		e.compactions.mu.Lock()
-		e.compactions.held = true
-		e.compactions.mu.Unlock()
-		defer e.compactions.release()
-
-		copying := func() bool { return e.separationPolicy().MaxBlobReferenceDepth == 0 }
-		if time.Sleep(reclaimTimeout / 2); !copying() {
-			t.Fatalf("no round is waiting\n%s", e.Levels())
-		}
-		if time.Sleep(3 * reclaimTimeout); copying() {
-			t.Error("the round is still waiting")
-		}
-	})
-}
-
 // TestBlobsAgainstModel mixes writes with everything that moves or drops separated values.
 //
 //longtest:search -storage.runs=3
@@ -192,6 +154,8 @@ func TestBlobsAgainstModel(t *testing.T) {
 		for rev := ids.Revision(1); rev <= 1500; rev++ {
 			if m.write(t, rnd, e, ids.UserSpace, rev); rev == 100 {
 				check(t, e.SeparateValues())
+			} else if rev == 800 {
+				check(t, e.Format.SeparateSmallValues())
 			}
 			if rev%50 != 0 {
 				continue
@@ -202,7 +166,7 @@ func TestBlobsAgainstModel(t *testing.T) {
 				floor = rev - 20
 				m.gc(ids.UserSpace, floor)
 			case 1:
-				must(e.reclaimBlobs(t.Context()))
+				check(t, rewriteUserKeys(e))
 			case 2:
 				check(t, e.Compact(t.Context()))
 			case 3: // its own snapshot, which excises a part of the tables

@@ -170,6 +170,8 @@ type sumsWriter struct {
 	mu   sync.Mutex
 	sums *sums  // guarded by mu: manifest and tables
 	next extent // guarded by mu: a new MANIFEST that is not current yet
+
+	sizes map[uint64]int64 // guarded by mu: of the tables and blob files, by number; not stored
 }
 
 // newSumsWriter replaces the checksum file with s.
@@ -181,7 +183,7 @@ func newSumsWriter(f vfs.FS, dir string, s *sums, log *zap.Logger) (*sumsWriter,
 		return nil, err
 	}
 	file, err := f.OpenReadWrite(f.PathJoin(dir, sumsName), vfs.WriteCategoryUnspecified)
-	return &sumsWriter{file: file, log: log, sums: s}, err
+	return &sumsWriter{file: file, log: log, sums: s, sizes: map[uint64]int64{}}, err
 }
 
 // write ignores errors, because a lagging file is still correct.
@@ -225,7 +227,11 @@ func (w *sumsWriter) manifestSwitched() {
 // sync. A table that cannot be read now is added by the next Open.
 func (w *sumsWriter) addTable(f vfs.FS, path string) {
 	num, _ := fileNumber(f.PathBase(path))
+	info, statErr := f.Stat(path)
 	w.mu.Lock()
+	if statErr == nil {
+		w.sizes[num] = info.Size()
+	}
 	_, known := w.sums.tables[num]
 	w.mu.Unlock()
 	if known {
@@ -242,6 +248,7 @@ func (w *sumsWriter) removeTable(num uint64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	delete(w.sums.tables, num)
+	delete(w.sizes, num)
 }
 
 // saveTables writes the tables that were added since the last MANIFEST sync.
@@ -253,3 +260,13 @@ func (w *sumsWriter) saveTables() {
 
 // close syncs the file, so that it stays exact if the machine loses power after a clean stop.
 func (w *sumsWriter) close() error { return errors.Join(w.file.Sync(), w.file.Close()) }
+
+// tableBytes returns the size of the complete tables and blob files on the disk, whether they are live or not.
+func (w *sumsWriter) tableBytes() (total int64) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for _, size := range w.sizes {
+		total += size
+	}
+	return total
+}

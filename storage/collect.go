@@ -19,8 +19,13 @@ var (
 	gcLinksMax = threshold.New("storage.gcLinksMax", 16, 2)
 )
 
-// gcPaceSteps is the number of records that a collection visits between two calls of Pace.
-const gcPaceSteps = 64
+const (
+	// gcPaceSteps is the number of records that a collection visits between two calls of Pace.
+	gcPaceSteps = 64
+	// deletionWeight is the least size that a deletion counts for, when it comes to flushing it. Reads step over it and over
+	// the deleted record until they meet in a flush or compaction, however small the record is.
+	deletionWeight = 512
+)
 
 // Collection removes the versions in a span that the physical floor G = To makes unreachable. These are, for each
 // key, all versions below its last one at or below To. If that last one is a tombstone below To, it is removed too.
@@ -56,12 +61,8 @@ func (c Collection) Run(ctx context.Context, e *Engine) (removed, lookups int64,
 	g.it, g.b = uncached(g.it), e.NewBatch()
 	err = errors.Join(g.run(ctx), g.it.Close())
 	g.b.Close()
-	if err == nil {
-		e.flushing.freed.Add(g.weight)
-		_, err = e.flushDeletions(optionsOf(e).MemTableSize)
-	}
 	if g.removed > 0 {
-		e.wake(&e.purging)
+		e.reclaimer.noteDeleted(g.weight)
 	}
 	return g.removed, g.lookups, e.wrap(err)
 }
@@ -90,8 +91,8 @@ type gc struct {
 	scratch []byte
 
 	removed, lookups int64
-	weight           uint64 // of the removed versions
-	unpaced          int    // bytes of lookups and deletions since the last call of Pace
+	weight           int64 // of the removed versions
+	unpaced          int   // bytes of lookups and deletions since the last call of Pace
 }
 
 // keyHistory summarizes the versions of a key in [From, To] that were visited so far, from new to old.
@@ -157,7 +158,7 @@ func (g *gc) visit(key []byte, rev ids.Revision) error {
 	}
 	var v Version
 	// A lookup costs less than loading a separated value, because tables without values are small.
-	if size < blobValueBytes || attributeAt(g.it) == 0 {
+	if !isSeparated(g.it) || attributeAt(g.it) == 0 {
 		record, err := g.v.record(g.it)
 		if err != nil {
 			return err
@@ -221,7 +222,7 @@ func (g *gc) remove(rev ids.Revision, size int) {
 	g.scratch = appendVersionKey(g.scratch[:0], g.key, rev)
 	g.b.fail(batchOf(g.b).DeleteSized(g.scratch, uint32(size), nil))
 	g.removed++
-	g.weight += uint64(max(len(g.scratch)+size, deletionWeight))
+	g.weight += int64(max(len(g.scratch)+size, deletionWeight))
 	g.unpaced += len(g.scratch)
 	if g.Freed != nil {
 		g.Freed(g.key, int64(len(g.scratch)+size))

@@ -233,7 +233,7 @@ func TestCollectionCost(t *testing.T) {
 		for i := range keys {
 			putLinked(t, e, fmt.Sprintf("%05d", i), 1, value)
 		}
-		check(t, e.Compact(t.Context()))
+		check(t, compactAll(e))
 		for i := range changed {
 			putLinked(t, e, fmt.Sprintf("%05d", i*keys/changed), 3, [][]byte{value, nil}[i%2])
 		}

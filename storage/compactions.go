@@ -1,8 +1,6 @@
 package storage
 
 import (
-	"cmp"
-	"context"
 	"math"
 	"sync"
 	"time"
@@ -155,31 +153,4 @@ func (c *compactions) grant() {
 	if c.waits && !c.closed {
 		c.timer.Reset(grantEvery)
 	}
-}
-
-// Compact rewrites the whole engine, so that deleted data takes no space any more. It waits until that is
-// done. It reads and writes everything, so it is meant for operators and not for regular use.
-func (e *Engine) Compact(ctx context.Context) error {
-	if err := e.Flush(); err != nil {
-		return err
-	}
-	// Pebble retries a compaction of a corrupt table forever, and this one would wait behind it.
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	defer context.AfterFunc(e.working, cancel)()
-	err := e.guard(func() error { return e.db.Compact(ctx, []byte{0}, []byte{0xff, 0}, false) })
-	if err == nil {
-		err = e.reclaimAllBlobs(ctx)
-	}
-	return cmp.Or(e.Err(), err)
-}
-
-// compactRanges compacts key ranges one at a time, and stops at the first error.
-func (e *Engine) compactRanges(ctx context.Context, ranges []pebble.KeyRange) error {
-	for _, r := range ranges {
-		if err := e.guard(func() error { return e.db.Compact(ctx, r.Start, r.End, false) }); err != nil {
-			return err
-		}
-	}
-	return nil
 }

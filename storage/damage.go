@@ -36,10 +36,10 @@ const (
 // So the engine never deletes a replica's data, and never serves a replica with a gap. Until Enable is called, any
 // corruption fails the engine. Any goroutine may call the methods.
 type Damage struct {
-	e                    *Engine
-	enabled              atomic.Bool
-	repairing, rewriting job
-	found                chan struct{}
+	e         *Engine
+	enabled   atomic.Bool
+	repairing job
+	found     chan struct{}
 	// unreadable has the files with bad sectors (see checkedFS), and the error to report if they cannot be repaired. It
 	// does not change after load.
 	unreadable map[string]error
@@ -62,7 +62,7 @@ type damagedFile struct {
 func newDamage(e *Engine) *Damage {
 	d := &Damage{e: e, found: make(chan struct{}, 1), files: map[string]*damagedFile{}, installing: map[*Import]ids.Span{}}
 	d.unreadable = map[string]error{}
-	d.repairing.run, d.rewriting.run = d.repair, d.rewrite
+	d.repairing.run = d.repair
 	return d
 }
 

@@ -44,7 +44,7 @@ func (d *Damage) repair(ctx context.Context) {
 		err = d.save()
 	}
 	if d.finish() {
-		d.e.wake(&d.rewriting)
+		d.e.reclaimer.wake()
 	}
 	if err != nil && pause(ctx, repairRetry) {
 		d.e.rare.Warn("failed to repair a corrupt table; will retry", zap.Error(err))
@@ -168,30 +168,20 @@ func (d *Damage) finish() (finished bool) {
 	return finished
 }
 
-// rewrite compacts the intact rest of the repaired files, which deletes them. Nothing depends on its success.
-func (d *Damage) rewrite(ctx context.Context) {
-	if !pause(ctx, reclaimDelay) {
-		return
-	}
-	var tables []pebble.KeyRange
-	repaired := d.names(func(f *damagedFile) bool { return !f.pending() })
-	err := eachTable(d.e, func(t *liveTable) error {
-		if slices.ContainsFunc(repaired, t.uses) {
-			tables = append(tables, t.keys)
-		}
-		return nil
-	})
-	ctx, cancel := context.WithTimeout(ctx, reclaimTimeout)
-	defer cancel()
-	if err == nil {
-		err = d.e.rewrite(ctx, disjoint(tables))
-	}
-	if err != nil && ctx.Err() == nil {
-		d.e.rare.Warn("failed to delete a repaired table; it stays until a compaction reaches it", zap.Error(err))
-	}
+// repairedFiles returns the files that need no more repair. The reclaimer rewrites their intact rest, which deletes them.
+func (d *Damage) repairedFiles() []string {
+	return d.names(func(f *damagedFile) bool { return !f.pending() })
+}
+
+// forget drops the records of repaired files that are gone, once they no longer count as recent damage.
+func (d *Damage) forget(names []string) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	maps.DeleteFunc(d.files, func(_ string, f *damagedFile) bool { return !f.pending() && !f.recent() })
+	for _, name := range names {
+		if f := d.files[name]; f != nil && !f.pending() && !f.recent() {
+			delete(d.files, name)
+		}
+	}
 }
 
 // beginInstall rejects a snapshot of damaged keys, and keeps its span from being excised. endInstall must follow.

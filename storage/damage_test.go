@@ -58,7 +58,7 @@ func withDamageWorld(t *testing.T, valueBytes int, f func(t *testing.T, w *damag
 			}
 			_, w.snapshots[r] = exportAll(t, w.e, r)
 		}
-		check(t, w.e.rewrite(t.Context(), dataKeys(ids.UserSpace)[:1]))
+		check(t, rewriteUserKeys(w.e))
 		f(t, w)
 	})
 }

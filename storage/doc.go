@@ -41,7 +41,8 @@
 //	state.go      Engine.Ranges: what a node finds at its start, and the rules that it checks
 //	export.go     snapshots and their hashes; import.go receives them
 //	load.go       the first data of a new engine, for many ranges at once
-//	gc.go         removal of old versions; spandelete.go: deletion of whole spans
+//	collect.go    removal of old versions; spandelete.go: deletion of whole spans
+//	reclaim.go    the job that frees their space; garbage.go finds it, and rewrite.go frees it
 //	open.go       how an engine is opened and closed; options.go: Pebble's options, with reasons
 //	failure.go    how an engine fails; disk.go: the file system that Pebble sees
 //	read_error.go tables that cannot be read; damage.go: the repair of corrupt blocks

@@ -66,6 +66,7 @@ func (e *Engine) eventListener() *pebble.EventListener {
 			e.rare.Error("storage engine background job failed; will retry", zap.Error(err))
 		},
 		FlushEnd: func(i pebble.FlushInfo) {
+			e.reclaimer.wake() // also after a flush of nothing, with which a full node asks for a survey
 			if i.Err == nil {
 				e.disk.written()
 				e.disk.tablesChanged()
@@ -73,11 +74,16 @@ func (e *Engine) eventListener() *pebble.EventListener {
 				e.halt(e.Err()) // Pebble's Open would retry it forever; later, Close ends the retries
 			}
 		},
-		TableIngested: func(pebble.TableIngestInfo) { e.disk.tablesChanged() },
+		TableIngested: func(pebble.TableIngestInfo) {
+			e.disk.tablesChanged()
+			e.reclaimer.wake()
+		},
+		TableStatsLoaded: func(pebble.TableStatsInfo) { e.reclaimer.wake() },
+		CompactionBegin:  e.reclaimer.rewriter.compactionBegins,
 		CompactionEnd: func(i pebble.CompactionInfo) {
 			e.disk.tablesChanged()
-			if i.Err == nil && e.Format.has(formatBlobs) {
-				e.wake(&e.reclaiming)
+			if i.Err == nil {
+				e.reclaimer.wake()
 			}
 		},
 		WALCreated: func(i pebble.WALCreateInfo) {

@@ -71,7 +71,7 @@ func writeAndCompact(t *testing.T, f vfs.FS) (acked int, err error) {
 		if e.SetNodeValue(fmt.Sprint(i), numbered(i)) == nil {
 			acked = i + 1
 		}
-		_ = e.Compact(t.Context())
+		_ = compactAll(e)
 	}
 	return acked, e.Close()
 }

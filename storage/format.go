@@ -13,6 +13,9 @@ const (
 	formatLinks   = 3 // records may have a link to their predecessor; since 0.4.0
 	formatVersion = formatLinks
 	formatName    = "format"
+
+	// smallBlobsName is a value of the node that SeparateSmallValues sets. Earlier releases ignore it.
+	smallBlobsName = "small-blobs"
 )
 
 // Format is the format version of an engine. It never falls.
@@ -20,6 +23,24 @@ type Format struct {
 	e       *Engine
 	version atomic.Uint64 // is durable
 	raising chan struct{} // admits one call of raise, so that a lower version cannot overwrite a higher one
+
+	smallBlobs atomic.Bool // is durable
+}
+
+// SeparateSmallValues lowers the size from which values are stored in blob files, also after a restart. It implies
+// EnableLinks. Release 0.7.0 can read such files, but would let their garbage fill its disk or quota.
+func (f *Format) SeparateSmallValues() error {
+	if f.smallBlobs.Load() {
+		return nil
+	}
+	if err := f.EnableLinks(); err != nil {
+		return err
+	}
+	if err := f.e.SetNodeValue(smallBlobsName, nil); err != nil {
+		return err
+	}
+	f.smallBlobs.Store(true)
+	return nil
 }
 
 // EnableLinks allows records with a link to their predecessor, and blob files. Releases before 0.4.0 then refuse the

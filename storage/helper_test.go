@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"cmp"
 	"flag"
 	"fmt"
 	"math/rand/v2"
@@ -99,6 +100,21 @@ func put(t testing.TB, e *Engine, key string, rev ids.Revision, value []byte) {
 			t.Fatal(err)
 		}
 	})
+}
+
+// compactAll moves everything into the last level. Unlike Engine.Compact, it does not skip what has no garbage.
+func compactAll(e *Engine) error {
+	if err := e.Flush(); err != nil {
+		return err
+	}
+	err := e.guard(func() error { return e.db.Compact(e.working, []byte{0}, []byte{0xff, 0}, false) })
+	return cmp.Or(e.Err(), err)
+}
+
+// rewriteUserKeys takes one step of the reclaimer over all user keys, whether they have garbage or not.
+func rewriteUserKeys(e *Engine) error {
+	keys := dataKeys(ids.UserSpace)[0]
+	return e.reclaimer.rewriter.run(e.working, &step{first: keys.Start, last: keys.End, marker: keys, touched: unlimited / 2})
 }
 
 // randKey returns random keys. Many are prefixes of others, or contain bytes that need escaping.

@@ -90,7 +90,7 @@ func TestIndexingForCountsLoadsNoValues(t *testing.T) {
 		check(t, e.SeparateValues())
 		writeKeys(t, e, 0, live, 1, incompressible(size))
 		writeKeys(t, e, live, 2000, 2, nil)
-		check(t, e.Compact(t.Context()))
+		check(t, compactAll(e))
 		before := e.Metrics().CacheBytes
 		scanWork(t, e, 2, ScanOptions{KeysOnly: true})
 		time.Sleep(time.Second)
@@ -138,7 +138,7 @@ func TestKeyListsOfLargeValues(t *testing.T) {
 				}
 				commit(t, e, false, func(b *Batch) { check(t, b.ApplyWrites(w.Bytes())) })
 				writeKeys(t, e, keys, keys+tombstones, 3, nil)
-				check(t, e.Compact(t.Context()))
+				check(t, compactAll(e))
 				before := e.Metrics().CacheBytes
 				list := func(opt ScanOptions) {
 					v := e.View()
@@ -221,7 +221,7 @@ func TestCollectedKeysLeaveTables(t *testing.T) {
 		e.filling.run = func(context.Context) {}
 		writeKeys(t, e, 0, 5010, 1, []byte("v"))
 		writeKeys(t, e, 0, 5000, 2, nil)
-		check(t, e.Compact(t.Context()))
+		check(t, compactAll(e))
 		must(e.GC(t.Context(), ids.UserSpace, 0, 3))
 		time.Sleep(10 * time.Second)
 		if keys, moves, _ := scanWork(t, e, 3, ScanOptions{}); keys != 10 || moves > 30 {

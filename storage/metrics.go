@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2"
-	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/prometheus/client_golang/prometheus"
 )
 
@@ -65,16 +64,6 @@ func (e *Engine) metrics(m *pebble.Metrics) Metrics {
 // Written returns how many bytes were committed since the engine was opened, with log entries and their
 // effects. It costs nothing, and shows whether Size can have changed much.
 func (e *Engine) Written() uint64 { return e.written.Load() }
-
-// SpanBytes estimates the size on the disk of a span's versions and system keys. Data in memtables does not
-// count.
-func (e *Engine) SpanBytes(span ids.Span) (uint64, error) {
-	if span.Empty() {
-		return 0, nil
-	}
-	n, err := e.db.EstimateDiskUsage(appendPrefix(nil, span.Start), appendPrefix(nil, span.End))
-	return n, e.wrap(err)
-}
 
 // EtcdMetrics are the metrics that etcd has of its disk, under etcd's names. The engines of a node share
 // them.

@@ -60,18 +60,18 @@ type Engine struct {
 	compactions *compactions
 	index       *keyIndex
 	scans       *scanAllowance
-	reclaims    atomic.Int32 // calls that need compactions to copy separated values
+	reclaimer   *reclaimer
+	quotaBytes  int64 // Config.QuotaBytes
 
-	jobs                                           sync.WaitGroup
-	filling, tidying, reclaiming, purging, freeing job
-	warmUp                                         warmUp
+	jobs             sync.WaitGroup
+	filling, tidying job
+	warmUp           warmUp
 
 	syncs   syncWindow
 	written atomic.Uint64 // bytes of all batches committed
 	imports atomic.Uint64 // used in the names of imports' directories
 
-	flushing forcedFlush
-	started  atomic.Bool // Open has succeeded
+	started atomic.Bool // Open has succeeded
 
 	failed     atomic.Pointer[error]        // set once, before onFatal is called
 	corruption atomic.Pointer[CorruptError] // the first one found while running
@@ -84,9 +84,6 @@ type Engine struct {
 	mu struct {
 		sync.Mutex
 		closed bool
-		// erased are the keys of removed replicas whose space is not freed yet, and erasedBytes is its size.
-		erased      []pebble.KeyRange
-		erasedBytes uint64
 	}
 }
 
@@ -105,7 +102,8 @@ func Open(cfg Config) (*Engine, error) {
 	e.rare = seldom(e.log)
 	e.index = newKeyIndex(cfg.CacheBytes / indexCacheShare)
 	e.filling.run, e.tidying.run = e.fillIndex, e.tidyIndex
-	e.reclaiming.run, e.purging.run, e.freeing.run = e.limitBlobGarbage, e.purgeWhenIdle, e.freeErased
+	e.reclaimer = newReclaimer(e)
+	e.quotaBytes = cfg.QuotaBytes
 	e.warmUp.run = func(ctx context.Context) { e.warmUp.flushIfDue(ctx, e) }
 	e.working, e.stopWork = context.WithCancel(context.Background())
 	if cfg.Dir == "" {
@@ -123,10 +121,12 @@ func Open(cfg Config) (*Engine, error) {
 	if err != nil {
 		return nil, errors.Join(openError(e.dir, cmp.Or(e.Err(), err)), lock.Close())
 	}
-	cfg.fit(e.DiskFree)
+	capacity := cfg.capacity(e.DiskFree)
+	cfg.fitMemTable(capacity)
 	e.disk = newDisk(e, sums)
 	e.disk.reads = newReadHistogram(cfg.Name)
 	e.opts = newOptions(e, cfg)
+	fitTables(optionsOf(e), capacity)
 	optionsOf(e).Lock = lock
 	if err = e.openPebble(); err == nil {
 		err = e.Progress.open(e)
@@ -156,7 +156,7 @@ func Open(cfg Config) (*Engine, error) {
 		e.wake(&e.disk.presence.job)
 	}
 	if !creating {
-		e.wake(&e.purging) // the last process may have stopped before it was idle
+		e.reclaimer.wake() // the last process may have left garbage
 	}
 	e.log.Info("opened the storage engine", zap.Int64("cache-bytes", cfg.CacheBytes),
 		zap.Uint64("memtable-bytes", cfg.MemTableBytes), zap.Int("max-compactions", cfg.MaxCompactions))
@@ -226,6 +226,11 @@ func (e *Engine) start(creating bool) error {
 			return err
 		}
 	}
+	_, smallBlobs, err := e.GetNodeValue(smallBlobsName)
+	if err != nil {
+		return err
+	}
+	e.Format.smallBlobs.Store(smallBlobs)
 	return e.fs.RemoveAll(e.importRoot())
 }
 

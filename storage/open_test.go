@@ -266,7 +266,7 @@ func TestInBubble(t *testing.T) {
 		if _, err := reg.Gather(); err != nil {
 			t.Fatal(err)
 		}
-		if err := e.Compact(context.Background()); err != nil {
+		if err := compactAll(e); err != nil {
 			t.Fatal(err)
 		}
 		v := e.View()

@@ -11,7 +11,6 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/pontoon-kv/pontoon/internal/diskio"
 	"github.com/pontoon-kv/pontoon/internal/sys/fdlimit"
-	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"go.uber.org/zap"
 )
 
@@ -29,9 +28,6 @@ const (
 	// slowDiskAfter is how long an operation on the disk may take before it is logged.
 	slowDiskAfter = 5 * time.Second
 )
-
-// baseLevelBytes is the least target size of the level below L0.
-var baseLevelBytes = threshold.New("storage.baseLevelBytes", 64<<20, 64<<10)
 
 // withDefaults sets the defaults.
 func (c Config) withDefaults() Config {
@@ -75,26 +71,6 @@ func newCache(bytes int64, processors int) *pebble.Cache {
 	return c
 }
 
-// These are the greatest shares of the disk, and of the quota, that one memtable may take. With the defaults,
-// a memtable has 64 MiB from 4 GiB on.
-const (
-	memTableDiskShare  = 64
-	memTableQuotaShare = 32
-	memTableBytesMin   = 1 << 20
-)
-
-// fit makes memtables smaller if the disk or the quota is small.
-func (c *Config) fit(disk func() (free, total uint64, err error)) {
-	limit := c.MemTableBytes
-	if _, total, err := disk(); err == nil && total > 0 {
-		limit = min(limit, total/memTableDiskShare)
-	}
-	if c.QuotaBytes > 0 {
-		limit = min(limit, uint64(c.QuotaBytes)/memTableQuotaShare)
-	}
-	c.MemTableBytes = min(c.MemTableBytes, max(limit, memTableBytesMin))
-}
-
 // newOptions returns Pebble's options, with the reason for each.
 func newOptions(e *Engine, cfg Config) *pebble.Options {
 	listener := e.eventListener()
@@ -118,7 +94,6 @@ func newOptions(e *Engine, cfg Config) *pebble.Options {
 		// become too slow.
 		L0CompactionThreshold: 2,
 		L0StopWritesThreshold: diskio.StallDepth,
-		LBaseMaxBytes:         max(int64(baseLevelBytes.Get()), int64(cfg.MemTableBytes)),
 		MaxOpenFiles:          int(fdlimit.Get().Tables),
 		CompactionConcurrencyRange: func() (int, int) {
 			return 1, cfg.MaxCompactions
@@ -146,7 +121,12 @@ func newOptions(e *Engine, cfg Config) *pebble.Options {
 	e.compactions = newCompactions()
 	e.compactions.held = true // until Open is done
 	o.Experimental.CompactionScheduler = e.compactions
-	o.Experimental.SpanPolicyFunc = tablesByClass
+	o.Experimental.SpanPolicyFunc = e.reclaimer.rewriter.spanPolicy
+	// A compaction of three levels at once would not keep within the bounds of a rewrite (see step).
+	o.Experimental.MultiLevelCompactionHeuristic = pebble.NoMultiLevel{}
+	// Every second sublevel of L0 allows one more compaction. With Pebble's default of ten, writes would stall before a
+	// fourth one could run, whatever MaxCompactions is.
+	o.Experimental.L0CompactionConcurrency = 2
 	// Each shard has a goroutine, so small engines get few.
 	o.Experimental.FileCacheShards = max(2, min(runtime.GOMAXPROCS(0), int(cfg.CacheBytes>>25)))
 	for i := range o.Levels {
@@ -160,6 +140,5 @@ func newOptions(e *Engine, cfg Config) *pebble.Options {
 	}
 	o.ApplyCompressionSettings(func() pebble.DBCompressionSettings { return pebble.DBCompressionFastest })
 	o.EnsureDefaults()
-	o.FlushSplitBytes = o.TargetFileSizes[0]
 	return o
 }

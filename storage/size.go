@@ -8,25 +8,95 @@ import (
 // Size returns the size of the replicated data, and how much of it Compact would leave. Both are estimates.
 // As in etcd, logs do not count: neither the engine's own nor those of the Raft groups.
 func (e *Engine) Size() (total, inUse int64) {
-	total = e.DataBytes()
-	unused, _ := blobGarbage(e.db.Metrics())
-	return total, max(total-e.garbage()-unused, 0)
+	m := e.db.Metrics()
+	total = e.dataBytes(m)
+	return total, max(total-e.garbage()-unusedBlobBytes(m), 0)
 }
 
 // DataBytes returns the size of the replicated data. What no table has yet is half of the engine's log: it
 // was written there as an entry of a Raft log, and again when that was applied.
-func (e *Engine) DataBytes() (total int64) {
-	m := e.db.Metrics()
-	total, _ = blobGarbage(m) // the estimates below have only the values that tables refer to
-	total += int64(m.WAL.Size) / 2
-	for _, s := range [][2]byte{{classSystem, classUser + 1}, {classKeyed, classKeyed + 1}} {
-		n, err := e.db.EstimateDiskUsage([]byte{s[0], 0}, []byte{s[1], 0})
-		if err != nil {
-			return 0
-		}
-		total += int64(n)
+func (e *Engine) DataBytes() int64 { return e.dataBytes(e.db.Metrics()) }
+
+func (e *Engine) dataBytes(m *pebble.Metrics) int64 {
+	// The local keys have no separated values, so this estimate is not inflated (see SpanBytes).
+	local, err := e.db.EstimateDiskUsage(localKeys.Start, localKeys.End)
+	if err != nil {
+		return 0
 	}
-	return total
+	tables := max(m.Total().TablesSize-int64(local), 0)
+	return tables + int64(m.BlobFiles.LiveSize) + int64(m.WAL.Size)/2
+}
+
+// unusedBlobBytes returns how many bytes of the blob files no table refers to.
+func unusedBlobBytes(m *pebble.Metrics) int64 {
+	b := &m.BlobFiles
+	if b.ValueSize <= b.ReferencedValueSize {
+		return 0
+	}
+	unusedShare := float64(b.ValueSize-b.ReferencedValueSize) / float64(b.ValueSize)
+	return int64(unusedShare * float64(b.LiveSize))
+}
+
+// SpanBytes estimates the size on the disk of a span's versions and system keys. Data in memtables does not
+// count.
+func (e *Engine) SpanBytes(span ids.Span) (uint64, error) {
+	if span.Empty() {
+		return 0, nil
+	}
+	keys := pebble.KeyRange{Start: appendPrefix(nil, span.Start), End: appendPrefix(nil, span.End)}
+	excised, err := e.hasExcisedValues(keys)
+	if err != nil {
+		return 0, e.wrap(err)
+	}
+	if excised {
+		return e.excisedSpanBytes(keys)
+	}
+	total, err := e.db.EstimateDiskUsage(keys.Start, keys.End)
+	return total, e.wrap(err)
+}
+
+// hasExcisedValues reports whether some keys overlap a piece of an excised table with separated values. Pebble's estimate
+// gives each such piece all values of the original table.
+func (e *Engine) hasExcisedValues(keys pebble.KeyRange) (bool, error) {
+	version, pin, err := pinVersion(e, dbOf(e).DebugCurrentVersion)
+	if err != nil {
+		return false, err
+	}
+	defer pin.Close()
+	for level := range version.Levels {
+		for m := range version.Overlaps(level, keys.UserKeyBounds()).All() {
+			if m.Virtual && len(m.BlobReferences) > 0 {
+				return true, nil
+			}
+		}
+	}
+	return false, nil
+}
+
+// excisedSpanBytes counts each separated value once. It is slower than Pebble's estimate, because it visits all tables.
+func (e *Engine) excisedSpanBytes(keys pebble.KeyRange) (total uint64, _ error) {
+	tables, pin, err := summarizeTables(e)
+	if err != nil {
+		return 0, err
+	}
+	defer pin.Close()
+	stored := map[uint64]int64{}
+	for i := range tables {
+		stored[tables[i].number] = tables[i].stored()
+	}
+	levels, err := e.db.SSTables(pebble.WithKeyRangeFilter(keys.Start, keys.End), pebble.WithApproximateSpanBytes())
+	for _, level := range levels {
+		for i := range level {
+			t := &level[i]
+			bytes, known := stored[uint64(t.FileNum)]
+			if !known { // a compaction has written it just now
+				bytes = int64(t.Size) + referencedBytes(&t.TableInfo)
+			}
+			share := min(float64(t.ApproximateSpanBytes)/float64(max(t.Size, 1)), 1)
+			total += uint64(share * float64(bytes))
+		}
+	}
+	return total, e.wrap(err)
 }
 
 // garbage estimates how much of the replicated data is deleted, from Pebble's estimates for each table.

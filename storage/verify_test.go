@@ -237,7 +237,7 @@ func TestCorruptTableIsRemembered(t *testing.T) {
 		"read": read,
 		"compaction": func(e *Engine) error {
 			put(t, e, "50", 3, nil)
-			return e.Compact(t.Context())
+			return compactAll(e)
 		},
 	} {
 		f := storagetest.NewCrashFS(nil)

@@ -18,10 +18,6 @@ import (
 // (router/space.go). Requests under way are completed. Deletes, compactions and moves of replicas to other
 // nodes go on in the reserve.
 
-// relief is the hysteresis of the full state. A full node needs a tenth more free space than the limit before it
-// counts as not full.
-const relief = 10
-
 // measureSpace finds out whether this node is full, from the free space and the capacity of its disk. It
 // returns the free space and the capacity within both disk and quota, so that placement sends no more data
 // here than that. A capacity of 0 is unknown.
@@ -29,7 +25,8 @@ func (a *Agent) measureSpace(free, capacity uint64) (left, all uint64, full bool
 	was := a.alarms.full()
 	reserve, quota := diskio.Reserve(capacity), a.cfg.QuotaBytes
 	if was {
-		reserve, quota = reserve+reserve/relief, quota-quota/relief
+		reserve = diskio.FreeToResume(capacity)
+		quota = diskio.DataToResume(quota)
 	}
 	var data int64
 	if quota > 0 {
@@ -67,9 +64,7 @@ func (a *Agent) SpareBytes() (free, data int64) {
 	if err != nil || capacity == 0 {
 		return math.MaxInt64, data // unknown
 	}
-	reserve := diskio.Reserve(capacity)
-	reserve += reserve / relief
-	return int64(left) - int64(reserve), data
+	return int64(left) - int64(diskio.FreeToResume(capacity)), data
 }
 
 // SizeLimit returns the size of the data at which this node takes no more: the quota, or the size now and
@@ -138,6 +133,8 @@ func (r *reporter) awaitReport(ctx context.Context) bool {
 func (a *Agent) upgradeEngine() {
 	var err error
 	switch {
+	case a.InForce(catalog.FeatureSmallBlobs):
+		err = a.engine.Format.SeparateSmallValues()
 	case a.InForce(catalog.FeatureVersionLinks):
 		err = a.engine.Format.EnableLinks()
 	case a.InForce(catalog.FeatureBlobFiles):
@@ -157,14 +154,14 @@ const collectTimeout = 3 * time.Second
 
 // Compact makes the engine free disk space. If a node is full, etcd's manual says: compact, defragment,
 // disarm the alarm. So Compact then first waits until the history below the compaction floor is removed.
-// Afterwards it checks at once whether this node is still full.
+// Afterwards it checks at once whether this node is still full. The engine finishes even if ctx ends.
 //
 // The compaction itself can show that the node is full, because memtables do not count until they are flushed. A full
 // node removes history sooner, so the engine is then compacted once more.
 func (a *Agent) Compact(ctx context.Context) error {
 	for full := a.alarms.anyFull(); ; full = true {
 		if full {
-			a.awaitHistory(ctx)
+			a.awaitHistory(context.WithoutCancel(ctx))
 		}
 		if err := a.engine.Compact(ctx); err != nil {
 			return err

@@ -71,6 +71,8 @@ const (
 
 	FeatureSplitOnDemand  = "split-on-demand"
 	FeatureDeletedTenants = "deleted-tenants"
+
+	FeatureSmallBlobs = "small-blobs"
 )
 
 type feature struct {
@@ -145,6 +147,8 @@ var features = []feature{
 	{FeatureSplitOnDemand, "automatic range sizes"},
 	// 0.6.0 cannot read the record of deleted names, accepts their certificates, and infers differently when a tenant ends.
 	{FeatureDeletedTenants, "rejection of deleted tenants' certificates"},
+	// 0.7.0 can read such blob files, but would let their garbage fill a disk or a quota.
+	{FeatureSmallBlobs, "cheaper overwrites of small values"},
 }
 
 // The following is not gated, so an earlier release may find it in its data and in messages:

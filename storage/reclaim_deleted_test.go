@@ -11,9 +11,9 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
-// TestIdleEnginePurges deletes large values that are stored in tables, as after a Raft snapshot. Their deletions are
+// TestDeletedDataIsFreed deletes large values that are stored in tables, as after a Raft snapshot. Their deletions are
 // too small for Pebble to compact them.
-func TestIdleEnginePurges(t *testing.T) {
+func TestDeletedDataIsFreed(t *testing.T) {
 	longtest.Skip(t)
 	if testing.Short() {
 		t.Skip("compacts 400 MiB, which is slow under the race detector")
@@ -23,18 +23,18 @@ func TestIdleEnginePurges(t *testing.T) {
 	filled := vfs.NewMem()
 	e := must(Open(Config{Dir: "data", FS: filled}))
 	writeKeys(t, e, 0, keys, 1, incompressible(size))
-	check(t, e.Compact(t.Context()))
+	check(t, compactAll(e))
 	check(t, e.Close())
 
-	const smallMemTable, largeMemTable = 8 << 20, 128 << 20 // GC flushes only the small one
+	const smallMemTable, largeMemTable = 8 << 20, 128 << 20
 	for name, c := range map[string]struct {
 		memTable      uint64
 		restart, busy bool
 	}{
-		"flushed":       {memTable: smallMemTable},
-		"restarted":     {memTable: smallMemTable, restart: true},
-		"not flushed":   {memTable: largeMemTable},
-		"busy at first": {memTable: largeMemTable, busy: true},
+		"small memtable": {memTable: smallMemTable},
+		"restarted":      {memTable: smallMemTable, restart: true},
+		"large memtable": {memTable: largeMemTable},
+		"busy":           {memTable: largeMemTable, busy: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -47,24 +47,21 @@ func TestIdleEnginePurges(t *testing.T) {
 					writeKeys(t, e, i, i+9, 2, nil)
 				}
 				must(e.GC(t.Context(), ids.UserSpace, 0, 3))
-				if c.restart {
+				if c.restart { // which flushes the WAL
 					check(t, e.Close())
 					e = must(Open(cfg))
 				}
-				if c.busy {
-					for range 5 {
-						check(t, e.SetNodeValue("load", make([]byte, c.memTable/idleMemTableShare)))
-						time.Sleep(idleAfter / 3)
-					}
-					if e.flushing.freed.Load() == 0 {
-						t.Error("purging started under load")
-					}
+				for i := 0; i < 60 && c.busy; i++ {
+					check(t, e.SetNodeValue("load", make([]byte, 1<<20)))
+					time.Sleep(time.Second)
 				}
-				time.Sleep(time.Minute)
+				if !c.busy {
+					time.Sleep(time.Minute)
+				}
 				const live = keys / 10 * size
 				// Pebble may compact some deletions by itself, depending on the layout of its tables, so the exact size
-				// varies. The bound is the deleted data that an idle engine may keep.
-				limit := live*100/(100-deletedPercent) + c.memTable/2
+				// varies. Spans that are mostly deleted are freed whatever the allowance is.
+				limit := live*5/4 + c.memTable/2
 				if got := must(e.SpanBytes(ids.UserSpace)); got < live || got > limit {
 					t.Errorf("%d KiB in tables, want %d to %d\n%s", got>>10, live>>10, limit>>10, e.Levels())
 				}
@@ -80,7 +77,7 @@ func TestErasedRangeFreesSpace(t *testing.T) {
 		inBubble(t, func(t *testing.T, e *Engine) {
 			check(t, e.SeparateValues())
 			writeKeys(t, e, 0, c.keys, 1, incompressible(c.size))
-			check(t, e.Compact(t.Context()))
+			check(t, compactAll(e))
 			time.Sleep(time.Minute)
 			before := e.DataBytes()
 			check(t, e.EraseRange(3, 1, ids.Span{Start: ids.UserSpace.Start, End: benchKey(nil, c.keys*9/10)}))
@@ -100,7 +97,7 @@ func TestDiskBytesAfterRestart(t *testing.T) {
 		e := must(Open(cfg))
 		check(t, e.SeparateValues())
 		writeKeys(t, e, 0, 1000, 1, incompressible(size/1000))
-		check(t, e.Compact(t.Context()))
+		check(t, compactAll(e))
 		check(t, e.Close())
 		e = must(Open(cfg))
 		defer e.Close()
@@ -129,13 +126,13 @@ func TestCollectionsDoNotStallWrites(t *testing.T) {
 		began := time.Now()
 		for rev := ids.Revision(1); rev <= 10; rev++ {
 			put(t, e, "k", rev, []byte("v"))
-			e.flushing.freed.Add(optionsOf(e).MemTableSize)
+			e.reclaimer.noteDeleted(int64(optionsOf(e).MemTableSize))
 			must(e.GC(t.Context(), ids.UserSpace, rev-1, rev))
 		}
 		if took := time.Since(began); took >= flushTime {
 			t.Errorf("writes have waited for %v", took)
 		}
-		if time.Sleep(time.Minute); e.flushing.freed.Load() > 0 {
+		if time.Sleep(time.Minute); e.reclaimer.unflushed.Load() > 0 {
 			t.Error("the last deletions were never flushed")
 		}
 	})

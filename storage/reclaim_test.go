@@ -1,0 +1,380 @@
+package storage
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
+	"github.com/pontoon-kv/pontoon/internal/diskio"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"go.uber.org/zap"
+	"go.uber.org/zap/zaptest/observer"
+)
+
+// tightStore is an engine on a small disk or under a quota, with random values whose sizes it knows.
+type tightStore struct {
+	t        *testing.T
+	e        *Engine
+	rnd      *rand.Rand
+	mem      *vfs.MemFS
+	capacity int64        // of the disk; 0: unknown
+	peak     atomic.Int64 // of the bytes on the disk
+	warnings *observer.ObservedLogs
+
+	noise     []byte
+	values    [][]byte // by key; nil if it is deleted
+	live      int64
+	revision  ids.Revision
+	collected ids.Revision
+}
+
+const tightStoreBytes = 64 << 20
+
+// withTightStore runs a test in virtual time. In the end, all keys must have their values, and the engine must be at rest.
+func withTightStore(t *testing.T, capacity, quota int64, test func(t *testing.T, s *tightStore)) {
+	synctest.Test(t, func(t *testing.T) {
+		core, warnings := observer.New(zap.WarnLevel)
+		s := &tightStore{t: t, rnd: newRand(t), mem: vfs.NewMem(), capacity: capacity, warnings: warnings, noise: incompressible(4 << 20)}
+		measured := errorfs.Wrap(s.mem, errorfs.InjectorFunc(func(op errorfs.Op) error {
+			if op.Kind == errorfs.OpFileSyncData && isTable(op.Path) {
+				s.usedBytes()
+			}
+			return nil
+		}))
+		s.e = must(Open(Config{
+			Dir: "data", FS: measured, DiskFree: s.diskFree, QuotaBytes: quota, CacheBytes: 8 << 20, Logger: zap.New(core),
+		}))
+		defer func() { check(t, s.e.Close()) }()
+		check(t, s.e.Format.SeparateSmallValues())
+
+		test(t, s)
+
+		s.checkValues()
+		s.checkAtRest()
+		if capacity > 0 && s.peak.Load() > capacity {
+			t.Errorf("the files took %d KiB on a disk of %d KiB", s.peak.Load()>>10, capacity>>10)
+		}
+		for _, entry := range warnings.FilterMessageSnippet("failed").All() {
+			t.Errorf("%s: %v", entry.Message, entry.ContextMap())
+		}
+	})
+}
+
+func (s *tightStore) usedBytes() (used int64) {
+	names, _ := s.mem.List("data") // Open has not created it yet
+	for _, name := range names {
+		if info, err := s.mem.Stat("data/" + name); err == nil {
+			used += info.Size()
+		}
+	}
+	for peak := s.peak.Load(); used > peak && !s.peak.CompareAndSwap(peak, used); {
+		peak = s.peak.Load()
+	}
+	return used
+}
+
+func (s *tightStore) diskFree() (free, total uint64, _ error) {
+	return uint64(max(s.capacity-s.usedBytes(), 0)), uint64(s.capacity), nil
+}
+
+// full is the rule by which a node's agent starts to refuse writes, and canResume that by which it stops.
+func (s *tightStore) full() bool {
+	free, capacity, _ := s.diskFree()
+	return free < diskio.Reserve(capacity) || s.e.quotaBytes > 0 && s.e.DataBytes() >= s.e.quotaBytes
+}
+
+func (s *tightStore) canResume() bool {
+	free, capacity, _ := s.diskFree()
+	withinQuota := s.e.quotaBytes == 0 || s.e.DataBytes() < diskio.DataToResume(s.e.quotaBytes)
+	return free >= diskio.FreeToResume(capacity) && withinQuota
+}
+
+// set writes a value of some bytes, or a tombstone for 0.
+func (s *tightStore) set(key, bytes int) {
+	var value []byte
+	if bytes > 0 {
+		value = s.noise[s.rnd.IntN(len(s.noise)-bytes):][:bytes]
+	}
+	if key == len(s.values) {
+		s.values = append(s.values, nil)
+	}
+	s.live += int64(bytes - len(s.values[key]))
+	s.values[key] = value
+	s.revision++
+	writeKeys(s.t, s.e, key, key+1, s.revision, value)
+	time.Sleep(time.Microsecond) // lets flushes and compactions keep up
+}
+
+// fill adds keys until their values take some bytes.
+func (s *tightStore) fill(bytes int64, size func() int) {
+	for s.live < bytes {
+		s.set(len(s.values), size())
+	}
+}
+
+// collect removes all history.
+func (s *tightStore) collect() {
+	s.revision++
+	must(s.e.GC(s.t.Context(), ids.UserSpace, s.collected, s.revision))
+	s.collected = s.revision
+}
+
+func (s *tightStore) deleteKeys(deleted func(key int) bool) {
+	for key := range s.values {
+		if deleted(key) {
+			s.set(key, 0)
+		}
+	}
+	s.collect()
+}
+
+func (s *tightStore) checkValues() {
+	view := s.e.View()
+	defer view.Close()
+	for key, want := range s.values {
+		got, _, err := view.Get(benchKey(nil, key), s.revision, ScanOptions{})
+		if err != nil || !bytes.Equal(got.Value, want) {
+			s.t.Fatalf("key %d has %d bytes, want %d: %v", key, len(got.Value), len(want), err)
+		}
+	}
+}
+
+func (s *tightStore) checkAtRest() {
+	time.Sleep(10 * time.Minute)
+	before := s.e.Metrics()
+	time.Sleep(time.Hour)
+	if after := s.e.Metrics(); after.Compactions != before.Compactions || after.Flushes != before.Flushes {
+		s.t.Errorf("an idle engine keeps working\n%s", s.e.Levels())
+	}
+}
+
+// copied returns the bytes that compactions write during a call.
+func (s *tightStore) copied(during func()) int64 {
+	before := s.e.Metrics().CompactedBytes
+	during()
+	return int64(s.e.Metrics().CompactedBytes - before)
+}
+
+func (s *tightStore) defragment() { check(s.t, s.e.Compact(s.t.Context())) }
+
+// checkClean checks that the engine stores little more than the live values.
+func (s *tightStore) checkClean() {
+	s.t.Helper()
+	const bytesPerKey = 40
+	limit := s.live*103/100 + int64(len(s.values))*bytesPerKey
+	if stored := s.e.DataBytes(); stored > limit {
+		s.t.Errorf("%d KiB of values take %d KiB\n%s", s.live>>10, stored>>10, s.e.Levels())
+	}
+}
+
+func constantSize(bytes int) func() int { return func() int { return bytes } }
+
+// inTightPlaces runs a test under a quota, and on a small disk.
+func inTightPlaces(t *testing.T, test func(t *testing.T, s *tightStore)) {
+	t.Run("quota", func(t *testing.T) { withTightStore(t, 0, tightStoreBytes, test) })
+	t.Run("disk", func(t *testing.T) { withTightStore(t, tightStoreBytes, 0, test) })
+}
+
+// TestOverwritesFitTightSpace overwrites and deletes values of mixed sizes, which take 80% of the space with their
+// history. A moderate rate never fills the engine, and it recovers by itself from a burst that does.
+//
+//longtest:search
+func TestOverwritesFitTightSpace(t *testing.T) {
+	inTightPlaces(t, func(t *testing.T, s *tightStore) {
+		const history = tightStoreBytes / 50
+		sizes := []int{200, 1000, 3000, 3000, 16000, 60000}
+		s.rnd.Shuffle(len(sizes), func(i, j int) { sizes[i], sizes[j] = sizes[j], sizes[i] })
+		size := func() int { return sizes[s.rnd.IntN(3)] }
+		const liveBytes = tightStoreBytes*80/100 - history
+		s.fill(liveBytes, size)
+
+		hotKeys := len(s.values) / []int{1, 4}[s.rnd.IntN(2)]
+		churn := func(bytes int) {
+			for written := 0; written < bytes; {
+				next := size()
+				if s.live > liveBytes {
+					next = 0
+				}
+				s.set(s.rnd.IntN(hotKeys), next)
+				written += next
+			}
+		}
+		for second := range 25 {
+			churn(history)
+			if s.full() {
+				t.Fatalf("full after %d s, with %d KiB of values\n%s", second, s.live>>10, s.e.Levels())
+			}
+			s.collect()
+			time.Sleep(time.Second)
+		}
+
+		for !s.full() {
+			churn(history / 4)
+		}
+		s.collect()
+		time.Sleep(10 * time.Second)
+		if !s.canResume() {
+			t.Fatalf("still full, with %d KiB of values\n%s", s.live>>10, s.e.Levels())
+		}
+		s.defragment()
+		s.checkClean()
+	})
+}
+
+// TestFullEngineFreesLittleGarbage: the live data leaves only a few percent, so most of that has to be freed.
+func TestFullEngineFreesLittleGarbage(t *testing.T) {
+	withTightStore(t, 0, tightStoreBytes, func(t *testing.T, s *tightStore) {
+		s.fill(tightStoreBytes*95/100, constantSize(16000))
+		check(t, s.e.Flush())
+		for !s.full() {
+			s.set(s.rnd.IntN(len(s.values)), 16000)
+		}
+		s.collect()
+		time.Sleep(10 * time.Second)
+		if !s.canResume() {
+			t.Errorf("still full, with %d KiB of values\n%s", s.live>>10, s.e.Levels())
+		}
+	})
+}
+
+// TestRoomyEngineCopiesLittle: with plenty of space, some garbage is not worth a copy. Much garbage is.
+func TestRoomyEngineCopiesLittle(t *testing.T) {
+	withTightStore(t, 0, 4*tightStoreBytes, func(t *testing.T, s *tightStore) {
+		s.fill(tightStoreBytes/2, constantSize(16000))
+		time.Sleep(time.Minute)
+		copied := s.copied(func() {
+			s.deleteKeys(func(key int) bool { return key%4 == 0 })
+			time.Sleep(time.Minute)
+		})
+		if copied > s.live/10 {
+			t.Errorf("copied %d KiB of %d KiB, although only a quarter was deleted", copied>>10, s.live>>10)
+		}
+		s.deleteKeys(func(key int) bool { return key%4 == 1 })
+		time.Sleep(time.Minute)
+		if stored := s.e.DataBytes(); stored > s.live*16/10 {
+			t.Errorf("%d KiB of values take %d KiB", s.live>>10, stored>>10)
+		}
+	})
+}
+
+// TestDefragmentFullDisk follows the manual on a full disk: delete, compact, defragment.
+func TestDefragmentFullDisk(t *testing.T) {
+	for _, size := range []int{400, 16000} {
+		t.Run(fmt.Sprint(size), func(t *testing.T) {
+			withTightStore(t, tightStoreBytes, 0, func(t *testing.T, s *tightStore) {
+				for !s.full() {
+					s.fill(s.live+128<<10, constantSize(size))
+				}
+				s.deleteKeys(func(key int) bool { return key*37%100 < 10 })
+				s.defragment()
+				s.checkClean()
+			})
+		})
+	}
+}
+
+// TestDefragmentSkipsCleanData deletes a little at both ends of the keyspace, so that one table of deletions spans it all.
+func TestDefragmentSkipsCleanData(t *testing.T) {
+	for _, size := range []int{400, 16000} {
+		t.Run(fmt.Sprint(size), func(t *testing.T) {
+			withTightStore(t, 0, tightStoreBytes, func(t *testing.T, s *tightStore) {
+				s.fill(tightStoreBytes/2, constantSize(size))
+				check(t, s.e.Flush())
+				time.Sleep(time.Minute)
+				if copied := s.copied(s.defragment); copied > 0 {
+					t.Errorf("copied %d KiB without garbage", copied>>10)
+				}
+
+				edge := len(s.values) / 20
+				copied := s.copied(func() {
+					s.deleteKeys(func(key int) bool { return key%2 == 0 && (key < edge || key > len(s.values)-edge) })
+					s.defragment()
+				})
+				s.checkClean()
+				if copied > s.live/2 {
+					t.Errorf("copied %d KiB of %d KiB, of which a tenth had garbage", copied>>10, s.live>>10)
+				}
+			})
+		})
+	}
+}
+
+// TestDefragmentOutlivesItsCaller: the callers give up at once, and the garbage is freed all the same, with one copy.
+func TestDefragmentOutlivesItsCaller(t *testing.T) {
+	withTightStore(t, 0, 2*tightStoreBytes, func(t *testing.T, s *tightStore) {
+		s.fill(tightStoreBytes/2, constantSize(16000))
+		s.deleteKeys(func(key int) bool { return key%10 == 0 })
+		canceled, cancel := context.WithCancel(t.Context())
+		cancel()
+		copied := s.copied(func() {
+			for range 3 {
+				if err := s.e.Compact(canceled); !errors.Is(err, context.Canceled) {
+					t.Fatalf("got %v from a canceled call", err)
+				}
+			}
+			time.Sleep(time.Minute)
+		})
+		s.checkClean()
+		if copied > s.live*3/2 {
+			t.Errorf("copied %d KiB to rewrite %d KiB", copied>>10, s.live>>10)
+		}
+	})
+}
+
+// TestDefragmentUnderWrites: new garbage keeps arriving in all spans, and each is still copied about once.
+func TestDefragmentUnderWrites(t *testing.T) {
+	withTightStore(t, 0, 2*tightStoreBytes, func(t *testing.T, s *tightStore) {
+		s.fill(tightStoreBytes/2, constantSize(16000))
+		s.deleteKeys(func(key int) bool { return key%10 == 0 })
+		copied := s.copied(func() {
+			var done atomic.Bool
+			var defragmenter sync.WaitGroup
+			defragmenter.Go(func() {
+				s.defragment()
+				done.Store(true)
+			})
+			for rounds := 0; !done.Load(); rounds++ {
+				if rounds == 1000 {
+					t.Fatal("the defragmentation does not end")
+				}
+				for range 20 {
+					s.set(s.rnd.IntN(len(s.values)), 16000)
+				}
+				s.collect()
+				time.Sleep(time.Millisecond)
+			}
+			defragmenter.Wait()
+		})
+		if copied > 2*s.live {
+			t.Errorf("copied %d KiB to rewrite %d KiB", copied>>10, s.live>>10)
+		}
+	})
+}
+
+// TestOpenViewLimitsCopies: an open view keeps all replaced files, so further steps would only fill the disk.
+func TestOpenViewLimitsCopies(t *testing.T) {
+	withTightStore(t, tightStoreBytes, 0, func(t *testing.T, s *tightStore) {
+		s.fill(tightStoreBytes*75/100, constantSize(16000))
+		check(t, s.e.Flush())
+		view := s.e.View()
+		s.deleteKeys(func(key int) bool { return key%2 == 0 })
+		time.Sleep(time.Minute)
+		if s.full() {
+			t.Errorf("copies have filled the disk\n%s", s.e.Levels())
+		}
+		view.Close()
+		time.Sleep(time.Minute)
+		if stored := s.e.DataBytes(); stored > s.live*16/10 {
+			t.Errorf("after the view was closed, %d KiB of values take %d KiB", s.live>>10, stored>>10)
+		}
+	})
+}

@@ -1,0 +1,180 @@
+package storage
+
+import (
+	"bytes"
+	"context"
+	"math"
+	"reflect"
+	"sync/atomic"
+
+	"github.com/cockroachdb/pebble/v2"
+	"github.com/cockroachdb/pebble/v2/cockroachkvs"
+)
+
+// A step rewrites some adjacent slabs. Pebble has no call for that, so it is a manual compaction with three additions:
+//
+//   - A marker goes down the levels with it, because Pebble compacts a table of the last level only if something above
+//     overlaps it. The marker deletes range keys, of which the engine has none.
+//   - All new tables end at the step's bounds. Otherwise a wide table in an upper level would drag its whole span along.
+//   - The compaction that reaches the lowest tables copies their separated values into new blob files. Those in the
+//     levels above only pass on references.
+type step struct {
+	first, last []byte // the engine keys of its lowest tables
+	next        []byte // the first key of the following slab; nil if there is none
+	marker      pebble.KeyRange
+	level       int // the deepest level of its tables
+
+	live, garbage int64
+	// touched is live, and the live bytes of the other slabs that the marker overlaps. Only a key whose versions fill several
+	// tables causes such an overlap.
+	touched int64
+}
+
+// stepOver returns the step for the slabs with the indexes [from, to).
+func (s *survey) stepOver(from, to int) *step {
+	firstSlab, lastSlab := &s.slabs[from], &s.slabs[to-1]
+	st := &step{first: firstSlab.first, last: lastSlab.last, marker: markerOver(firstSlab, lastSlab)}
+	if to < len(s.slabs) {
+		st.next = s.slabs[to].first
+	}
+	for i := from; i < to; i++ {
+		st.level = max(st.level, s.slabs[i].level)
+		st.live += s.slabs[i].live()
+		st.garbage += s.slabs[i].garbage()
+	}
+	for _, overlapped := range s.between(st.marker.Start, st.marker.End) {
+		st.touched += overlapped.live()
+	}
+	st.touched = max(st.touched, st.live)
+	return st
+}
+
+// markerOver returns a range that overlaps a run of slabs. Its bounds must be bare prefixes. It leaves out the outermost keys
+// if it can, because the neighbors may have other versions of them.
+func markerOver(first, last *slab) pebble.KeyRange {
+	marker := wholePrefixes(first.first, last.last)
+	comparer := &cockroachkvs.Comparer
+	afterFirstKey := comparer.ImmediateSuccessor(nil, marker.Start)
+	if comparer.Compare(afterFirstKey, comparer.Split.Prefix(first.last)) < 0 {
+		marker.Start = afterFirstKey
+	}
+	lastKey := comparer.Split.Prefix(last.last)
+	if comparer.Compare(last.first, lastKey) < 0 && comparer.Compare(marker.Start, lastKey) < 0 {
+		marker.End = bytes.Clone(lastKey)
+	}
+	return marker
+}
+
+// keys returns the range from the step's first key to the following slab.
+func (st *step) keys() pebble.KeyRange {
+	if st.next == nil {
+		return pebble.KeyRange{Start: st.first, End: wholePrefixes(st.first, st.last).End}
+	}
+	return pebble.KeyRange{Start: st.first, End: st.next}
+}
+
+// rewriter runs steps, and decides for each of Pebble's compactions whether it copies its separated values.
+// Pebble's callbacks hold its lock, so they only use atomics.
+type rewriter struct {
+	e       *Engine
+	current atomic.Pointer[step] // nil between steps
+	// copyBytesMax is how many bytes of values a regular compaction may copy, as of the last survey.
+	copyBytesMax atomic.Int64
+	// depthLimit is the MaxBlobReferenceDepth for the compaction that has begun last.
+	depthLimit atomic.Int64
+}
+
+// A compaction copies its values if its tables refer to more overlapping blob files than the limit.
+const (
+	alwaysCopy = 0
+	neverCopy  = math.MaxInt32
+)
+
+func newRewriter(e *Engine) *rewriter {
+	r := &rewriter{e: e}
+	r.copyBytesMax.Store(unlimited)
+	r.depthLimit.Store(blobDepthMax)
+	return r
+}
+
+// run takes a step. Calls must not overlap.
+func (r *rewriter) run(ctx context.Context, st *step) error {
+	r.current.Store(st)
+	defer r.current.Store(nil)
+
+	b := r.e.NewBatch()
+	defer b.Close()
+	b.fail(batchOf(b).RangeKeyDelete(st.marker.Start, st.marker.End, nil))
+	if err := b.Commit(false); err != nil {
+		return err
+	}
+	if err := r.e.Flush(); err != nil {
+		return err
+	}
+	start, end := st.first, st.last // both are inclusive, but must differ
+	if bytes.Equal(start, end) {
+		start, end = st.marker.Start, st.marker.End
+	}
+	return r.e.guard(func() error { return r.e.db.Compact(ctx, start, end, false) })
+}
+
+// spanPolicy is tablesByClass, and also ends tables at the bounds of the current step.
+func (r *rewriter) spanPolicy(start []byte) (pebble.SpanPolicy, []byte, error) {
+	policy, end, err := tablesByClass(start)
+	st := r.current.Load()
+	if st == nil {
+		return policy, end, err
+	}
+	for _, bound := range [][]byte{st.first, st.next} {
+		ahead := bound != nil && cockroachkvs.Compare(start, bound) < 0
+		if ahead && (end == nil || cockroachkvs.Compare(bound, end) < 0) {
+			return policy, bound, err
+		}
+	}
+	return policy, end, err
+}
+
+// compactionBegins sets the depth limit. Pebble asks for it a moment later, without saying for which compaction. In the
+// rare case that another one begins in between, values are copied needlessly, or the span needs another step.
+func (r *rewriter) compactionBegins(info pebble.CompactionInfo) {
+	var valueBytes int64
+	inStep := false
+	st := r.current.Load()
+	for _, level := range info.Input {
+		for i := range level.Tables {
+			t := &level.Tables[i]
+			valueBytes += referencedBytes(t)
+			keys := pebble.KeyRange{Start: t.Smallest.UserKey, End: t.Largest.UserKey}
+			inStep = inStep || st != nil && overlaps(st.marker)(keys)
+		}
+	}
+	switch {
+	case inStep && info.Output.Level >= st.level && valueBytes <= r.copyBytesOf(st):
+		r.depthLimit.Store(alwaysCopy)
+	case valueBytes > r.copyBytesMax.Load():
+		r.depthLimit.Store(neverCopy)
+	default:
+		r.depthLimit.Store(blobDepthMax)
+	}
+}
+
+// copyBytesOf returns the most values that the last compaction of a step can refer to. Anything larger is a regular
+// compaction that happens to overlap it. A store with only one level has to be compacted as a whole.
+func (r *rewriter) copyBytesOf(st *step) int64 {
+	return 2 * max(st.touched+st.garbage, optionsOf(r.e).LBaseMaxBytes)
+}
+
+// referencedBytes returns the stored size of the separated values of a table. Pebble does not export it; see
+// TestPebbleVersion.
+func referencedBytes(t *pebble.TableInfo) (total int64) {
+	references := field(reflect.ValueOf(t), "blobReferences")
+	if references.Kind() != reflect.Slice {
+		return 0
+	}
+	for i := range references.Len() {
+		if size := field(references.Index(i), "EstimatedPhysicalSize"); size.CanUint() {
+			total += int64(size.Uint())
+		}
+	}
+	return total
+}
