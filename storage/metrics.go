@@ -234,6 +234,10 @@ func newCollector(e *Engine, name string) *collector {
 	add(gauge, "compactions_running", "Engine compactions in progress.", func(m *Metrics) float64 { return float64(m.CompactionsRunning) })
 	add(gauge, "compaction_debt_bytes", "Estimated engine compaction debt, in bytes.", func(m *Metrics) float64 { return float64(m.CompactionDebtBytes) })
 	add(counter, "compacted_bytes_total", "Bytes written by engine compactions.", func(m *Metrics) float64 { return float64(m.CompactedBytes) })
+	add(gauge, "garbage_bytes", "Estimated disk space of deleted data that is not freed yet, in bytes.",
+		func(*Metrics) float64 { return float64(e.reclaimer.garbageBytes.Load()) })
+	add(gauge, "excess_garbage_bytes", "Estimated garbage beyond what the engine allows, and is therefore freeing, in bytes.",
+		func(*Metrics) float64 { return float64(e.reclaimer.excessBytes.Load()) })
 	add(counter, "ingested_bytes_total", "Bytes ingested from snapshots.", func(m *Metrics) float64 { return float64(m.IngestedBytes) })
 	add(gauge, "l0_files", "Tables in level 0.", func(m *Metrics) float64 { return float64(m.L0Files) })
 	add(gauge, "l0_sublevels", "Sublevels of level 0.", func(m *Metrics) float64 { return float64(m.L0Sublevels) })

@@ -46,6 +46,8 @@ type reclaimer struct {
 	// unflushed is roughly how many bytes were deleted since the job's last flush.
 	unflushed atomic.Int64
 	requested chan struct{} // ends a pause
+	// These are from the last survey, for metrics.
+	garbageBytes, excessBytes atomic.Int64
 
 	// Only the job's goroutine uses these.
 	surveyor surveyor
@@ -239,6 +241,8 @@ func (r *reclaimer) survey(ctx context.Context) (*survey, space, error) {
 		s.dropSeparatedGarbage()
 	}
 
+	r.garbageBytes.Store(sp.garbage)
+	r.excessBytes.Store(max(sp.garbage-max(sp.allowance(), 0), 0))
 	r.rewriter.copyBytesMax.Store(min(sp.spare, sp.room) / 2)
 	r.short = sp.short()
 	r.pause = surveyPause
