@@ -40,7 +40,7 @@ var modes = []mode{
 	{"idle", "CPU of nodes without load", 5, idle},
 	{"official", "the other workloads of etcd's benchmark tool: hot keys, keep-alives, watches", 3, officialSuite},
 	{"distance", "latency of each kind of request; use it with -rtt", 3, distance.mode},
-	{"gigabytes", "gets, puts, watched puts and Txns in a store of -size keys, with default flags", 3, gigabytes},
+	{"gigabytes", "overwrites with their cleanup, and then other requests, in a store of -size keys with default flags", 3, gigabytes},
 	{"kube", "three apiservers of a Kubernetes cluster with -size nodes, on six nodes; -only peak,faults disrupts them", 1, kube},
 	{"wide", "puts, lists and watches of a prefix with 1,000 ranges", 3, wide.mode},
 	{"apps", "the requests of JuiceFS and other metadata stores on six nodes, unsplit and split", 3, apps},

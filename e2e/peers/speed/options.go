@@ -43,6 +43,8 @@ type options struct {
 	loadTime time.Duration // of cold and kube
 	kube     kubeOptions
 
+	randomValues bool // of gigabytes
+
 	// of scale and watches
 	nodeCounts, rangeCounts counts
 	quota                   float64
@@ -158,10 +160,11 @@ func (o *options) register(fs *flag.FlagSet, m mode) {
 	fs.DurationVar(&o.rtt, "rtt", 0, "round-trip time to add between nodes")
 	fs.IntVar(&o.size, "size", o.size, "keys, versions or Kubernetes nodes, in apps, soak and the modes that name it")
 	fs.IntVar(&o.value, "value", o.value, "apps, prevkv, capacity, cold, gigabytes: `bytes` of each value")
+	fs.BoolVar(&o.randomValues, "random", false, "gigabytes: write values that do not compress")
 	fs.DurationVar(&o.loadTime, "load-time", 0, "cold, kube: stop loading after this time, even with fewer keys or pods")
 	fs.DurationVar(&o.time, "time", 0,
 		"length of the peak and of the steady load of kube (default 15s), overload (1m), tenants and each of floods (30s), cold (15m) and each of soak (1h), "+
-			"and of each measurement of apps (3s), gigabytes (6s), scale and watches (4s to 8s)")
+			"and of each measurement of apps (3s), gigabytes (6s; 1m with watchers), scale and watches (4s to 8s)")
 	fs.StringVar(&o.json, "json", "", "also write the figures to this `file`")
 	fs.StringVar(&o.from, "from", "", "measure nothing, and take the figures from this `file` of -json")
 	fs.StringVar(&o.bin, "bin", "", "pontoon `file` to judge (default: built from here)")
@@ -171,6 +174,7 @@ func (o *options) register(fs *flag.FlagSet, m mode) {
 	fs.StringVar(&o.oldFlags, "old-flags", "", "more `flags` for its nodes")
 	fs.StringVar(&o.only, "only", o.only,
 		"apps, biglease, distance, load, overload, floods, scale, watches, soak: only these `workloads`, separated by commas; "+
+			"gigabytes: these of watched, reads and writes after the cycle, or only the cycle; "+
 			"kube: these of peak, steady, traffic, history, stream and faults; readme: these modes; official: those with this word")
 	fs.BoolVar(&o.quick, "quick", false, "two short rounds; fail only far below the goals; readme: a trial with tiny sizes")
 	fs.BoolVar(&o.together, "together", false, "load, rate, ranges: run both sides at once, so that they share the noise")
@@ -196,7 +200,7 @@ func (o *options) register(fs *flag.FlagSet, m mode) {
 	fs.BoolVar(&o.skipEtcd, "skip-etcd", false, "scale, floods, gigabytes, kube: do not measure etcd")
 	fs.BoolVar(&o.skipSeparate, "skip-separate", false, "scale: do not measure separate clusters on the nodes of the largest one")
 	fs.BoolVar(&o.skipSeparate, "skip-same-cpu", false, "deprecated: use -skip-separate")
-	fs.StringVar(&o.profile, "profile", "", "scale, floods: save CPU profiles, metrics and logs in this `directory`; "+
+	fs.StringVar(&o.profile, "profile", "", "scale, floods: save CPU profiles, metrics and logs in this `directory`; gigabytes: only the profiles; "+
 		"scale: also count frames and syncs; soak: save goroutines, heaps and metrics of aging; kube: save logs")
 	o.kube.register(fs)
 }

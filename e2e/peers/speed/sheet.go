@@ -51,6 +51,9 @@ func (s *sheet) startTurn(store string) *turn {
 	if store == "etcd" {
 		flags = []string{"--quota-backend-bytes", "17179869184"}
 	}
+	if s.o.profile != "" {
+		flags = append(flags, "--enable-pprof")
+	}
 	c := must(s.o.launch(store, store, s.o.members(store), flags))
 	if store != "etcd" {
 		c.command("balance", "settings", "freeMin=0.001", "--yes") // the nodes share one disk, which the run may fill
