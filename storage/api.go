@@ -26,6 +26,9 @@ type Config struct {
 	// QuotaBytes is how much data the owner intends to store. 0 means no limit. The engine itself refuses
 	// nothing, but it allows less garbage as the data nears the quota.
 	QuotaBytes int64
+	// KeepGarbage turns off the background work that frees disk space. It is for tools that open an engine briefly, or
+	// whose files are hard links, so that rewriting them would only take more space.
+	KeepGarbage bool
 	// MaxCompactions bounds concurrent compactions. The default is 2 to 16, by processors and cache size.
 	MaxCompactions int
 	// OnFatal is called at most once, when the engine can no longer make writes durable. The cause is a

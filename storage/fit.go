@@ -15,6 +15,8 @@ var (
 	baseLevelBytes = threshold.New("storage.baseLevelBytes", 64<<20, 64<<10)
 	// tableBytes is the target size of tables, with their separated values. It doubles with each level below L0.
 	tableBytes = threshold.New("storage.tableBytes", 2<<20, 16<<10)
+	// importTableBytes is the size at which a snapshot or a restore starts its next table.
+	importTableBytes = threshold.New("storage.importTableBytes", 64<<20, 4<<10)
 )
 
 const (
@@ -63,4 +65,9 @@ func fitTables(o *pebble.Options, capacity int64) {
 		o.TargetFileSizes[level] = max(table<<level, flushedTable)
 	}
 	o.FlushSplitBytes = o.TargetFileSizes[0]
+}
+
+// ingestTableBytes returns the size of the tables of a snapshot or a restore. A full node has to be able to rewrite one.
+func (e *Engine) ingestTableBytes() uint64 {
+	return uint64(min(int64(importTableBytes.Get()), memTableLimit(e.capacity)/2))
 }

@@ -26,6 +26,10 @@ import (
 type slab struct {
 	*tableSummary // its lowest table
 
+	// reach is the last key that a step has to compact. It is beyond the lowest table if tombstones or a table of a higher level
+	// begin in the gap before the next slab.
+	reach []byte
+
 	total   int64 // its share of the bytes of all tables, with their separated values
 	deleted int64 // the part of total that tombstones hide
 	unused  int64 // its share of the bytes in files that no table needs; they are not part of total
@@ -127,7 +131,7 @@ func (s *survey) divide(tables []tableSummary) {
 		t := &tables[i]
 		next := s.countUpTo(t.last)
 		if next == 0 || !s.slabs[next-1].liesBeneath(t) {
-			s.slabs = slices.Insert(s.slabs, next, slab{tableSummary: t})
+			s.slabs = slices.Insert(s.slabs, next, slab{tableSummary: t, reach: t.last})
 		}
 	}
 }
@@ -147,6 +151,9 @@ func (s *survey) between(first, last []byte) []slab {
 // spread calls add for the slabs of some keys. Their shares follow the sizes of their lowest tables, and add up to 1.
 func (s *survey) spread(first, last []byte, add func(to *slab, share float64)) {
 	slabs := s.between(first, last)
+	if cockroachkvs.Compare(first, slabs[0].reach) > 0 {
+		slabs[0].reach = first
+	}
 	weight := func(i int) float64 { return float64(max(slabs[i].stored(), 1)) }
 	var total float64
 	for i := range slabs {

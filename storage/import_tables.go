@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"errors"
 
-	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
@@ -14,9 +13,6 @@ import (
 //
 //	            cleared.Start   span.Start                   span.End   cleared.End
 //	one kind:   ├─ deleteKeyed ─┼── table ──┼── table ── … ──┼─ deleteKeyed ─┤
-
-// importTableBytes is the size at which an import starts its next table.
-var importTableBytes = threshold.New("storage.importTableBytes", ingestFileBytes, 4<<10)
 
 // keyedTables tracks an import's tables of state by user key.
 type keyedTables struct {
@@ -36,7 +32,7 @@ func (i *Import) setInTable(k, value []byte) (err error) {
 	case kind != i.keyed.kind:
 		err = i.endKind()
 		i.keyed.kind, i.keyed.from, i.keyed.received[kind] = kind, appendKeyedBound(nil, kind, i.span.Start), true
-	case i.w != nil && estimatedSize(i.w) > uint64(importTableBytes.Get()) && !samePrefix(i.last, k):
+	case i.w != nil && estimatedSize(i.w) > i.e.ingestTableBytes() && !samePrefix(i.last, k):
 		err = i.endTable(bytes.Clone(k))
 	}
 	if err == nil && i.w == nil {

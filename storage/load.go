@@ -109,7 +109,7 @@ func (l *Load) AddKeyed(kind byte, key, suffix, value []byte) error {
 
 func (l *Load) add(into byte, key, value []byte) error {
 	t := l.open[into]
-	if t != nil && t.w.Raw().EstimatedSize() > ingestFileBytes && !samePrefix(t.last, key) {
+	if t != nil && t.w.Raw().EstimatedSize() > l.e.ingestTableBytes() && !samePrefix(t.last, key) {
 		if err := l.closeTable(into); err != nil {
 			return err
 		}

@@ -62,6 +62,7 @@ type Engine struct {
 	scans       *scanAllowance
 	reclaimer   *reclaimer
 	quotaBytes  int64 // Config.QuotaBytes
+	capacity    int64 // at the start; see Config.capacity
 
 	jobs             sync.WaitGroup
 	filling, tidying job
@@ -102,7 +103,7 @@ func Open(cfg Config) (*Engine, error) {
 	e.rare = seldom(e.log)
 	e.index = newKeyIndex(cfg.CacheBytes / indexCacheShare)
 	e.filling.run, e.tidying.run = e.fillIndex, e.tidyIndex
-	e.reclaimer = newReclaimer(e)
+	e.reclaimer = newReclaimer(e, cfg.KeepGarbage)
 	e.quotaBytes = cfg.QuotaBytes
 	e.warmUp.run = func(ctx context.Context) { e.warmUp.flushIfDue(ctx, e) }
 	e.working, e.stopWork = context.WithCancel(context.Background())
@@ -121,12 +122,12 @@ func Open(cfg Config) (*Engine, error) {
 	if err != nil {
 		return nil, errors.Join(openError(e.dir, cmp.Or(e.Err(), err)), lock.Close())
 	}
-	capacity := cfg.capacity(e.DiskFree)
-	cfg.fitMemTable(capacity)
+	e.capacity = cfg.capacity(e.DiskFree)
+	cfg.fitMemTable(e.capacity)
 	e.disk = newDisk(e, sums)
 	e.disk.reads = newReadHistogram(cfg.Name)
 	e.opts = newOptions(e, cfg)
-	fitTables(optionsOf(e), capacity)
+	fitTables(optionsOf(e), e.capacity)
 	optionsOf(e).Lock = lock
 	if err = e.openPebble(); err == nil {
 		err = e.Progress.open(e)

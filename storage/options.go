@@ -24,7 +24,6 @@ const (
 	// decompress one block.
 	dataBlockBytes  = 8 << 10
 	indexBlockBytes = 64 << 10
-	ingestFileBytes = 64 << 20
 	// slowDiskAfter is how long an operation on the disk may take before it is logged.
 	slowDiskAfter = 5 * time.Second
 )

@@ -2,7 +2,6 @@ package storage
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -22,6 +21,9 @@ const (
 	shortSurveyPause = 100 * time.Millisecond
 	// restPerWork spreads the work out: unless it is urgent, it runs for a quarter of the time.
 	restPerWork = 3
+	restMax     = 10 * time.Second
+	// avoidFor is how long a span is left alone after a step has failed there, so that it does not hold up the others.
+	avoidFor = time.Minute
 	// flushPause is the least time between two flushes of deletions, each of which adds to the work of compactions.
 	flushPause = 5 * time.Second
 	// stepTimeout ends the wait for a step that Pebble does not start, because regular compactions go first, or because one
@@ -43,6 +45,7 @@ type reclaimer struct {
 	job
 	e        *Engine
 	rewriter *rewriter
+	manual   bool // only defragmentations run
 	// unflushed is roughly how many bytes were deleted since the job's last flush.
 	unflushed atomic.Int64
 	requested chan struct{} // ends a pause
@@ -55,20 +58,17 @@ type reclaimer struct {
 	short    bool          // of space, at the last survey
 	flushed  time.Time
 	last     *step // the previous step in the background
+	// avoided are the spans in which steps have failed or freed nothing, and avoidedSince is the time of the last one.
+	avoided      []pebble.KeyRange
+	avoidedSince time.Time
 
 	mu      sync.Mutex
 	pending *defragmentation // guarded by mu: requested, and not yet begun
 }
 
-// A defragmentation is one pass over the engine, for any number of requests.
-type defragmentation struct {
-	done chan struct{}
-	err  error // is set before done is closed
-}
-
-func newReclaimer(e *Engine) *reclaimer {
+func newReclaimer(e *Engine, manual bool) *reclaimer {
 	r := &reclaimer{
-		e: e, rewriter: newRewriter(e), surveyor: surveyor{e: e},
+		e: e, manual: manual, rewriter: newRewriter(e), surveyor: surveyor{e: e},
 		requested: make(chan struct{}, 1), pause: surveyPause,
 	}
 	r.run = r.next
@@ -77,7 +77,7 @@ func newReclaimer(e *Engine) *reclaimer {
 
 // wake makes the job look for garbage. It does not block, so Pebble's callbacks may call it.
 func (r *reclaimer) wake() {
-	if r.e.started.Load() {
+	if r.e.started.Load() && !r.manual {
 		r.e.wake(&r.job)
 	}
 }
@@ -95,36 +95,6 @@ func (r *reclaimer) noteErased(span ids.Span) {
 	}
 }
 
-// Compact frees the space of all deleted data, and waits until that is done. It rewrites only spans with garbage, in
-// steps that fit the free space. The work goes on if ctx ends, and concurrent calls share it.
-func (e *Engine) Compact(ctx context.Context) error {
-	d := e.reclaimer.request()
-	select {
-	case <-d.done:
-		return cmp.Or(e.Err(), d.err)
-	case <-e.working.Done():
-		return cmp.Or(e.Err(), ErrClosed)
-	case <-ctx.Done():
-		return ctx.Err()
-	}
-}
-
-// request returns the next defragmentation. One that is running may have passed the caller's garbage already.
-func (r *reclaimer) request() *defragmentation {
-	r.mu.Lock()
-	if r.pending == nil {
-		r.pending = &defragmentation{done: make(chan struct{})}
-	}
-	d := r.pending
-	r.mu.Unlock()
-	select {
-	case r.requested <- struct{}{}:
-	default:
-	}
-	r.wake()
-	return d
-}
-
 // next pauses, and then runs a defragmentation, or at most one step.
 func (r *reclaimer) next(ctx context.Context) {
 	timer := time.NewTimer(r.pause)
@@ -140,20 +110,19 @@ func (r *reclaimer) next(ctx context.Context) {
 	r.pending = nil
 	r.mu.Unlock()
 
-	var err error
 	if d != nil {
-		err = r.defragment(ctx)
-		d.err = err
+		d.err = r.defragment(ctx)
 		close(d.done)
-	} else {
-		err = r.advance(ctx)
+		return
 	}
-	if err != nil && ctx.Err() == nil {
+	if err := r.advance(ctx); err != nil && ctx.Err() == nil {
 		r.e.rare.Warn("failed to free the space of deleted data; will retry", zap.Error(err))
-		r.pause = retryPauseMax
+		r.pause = surveyPause
 		r.wake()
 	}
 }
+
+var errNothingFreed = errors.New("rewriting a span has freed nothing")
 
 // advance takes the next step of the background work, if one is due.
 func (r *reclaimer) advance(ctx context.Context) error {
@@ -164,40 +133,57 @@ func (r *reclaimer) advance(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	if time.Since(r.avoidedSince) >= avoidFor {
+		r.avoided = nil
+	}
 	d := sp.demand()
-	d.skip = r.e.Damage.keys()
+	d.skip = append(r.e.Damage.keys(), r.avoided...)
 	st := s.plan(d, sp)
 	previous := r.last
 	r.last = nil
 	switch {
-	case st == nil:
+	case st == nil && len(r.avoided) == 0:
 		return nil
-	case sp.blocked():
-		r.wake() // closing a view does not
+	case st == nil || sp.blocked():
+		r.wake() // neither the end of avoidFor nor the closing of a view does
 		return nil
-	case st.repeats(previous):
-		return errors.New("rewriting a span has freed nothing")
+	case st.futileAfter(previous):
+		r.avoid(st)
+		return errNothingFreed
 	}
 
 	began := time.Now()
 	finished, err := r.take(ctx, st)
+	if err != nil {
+		r.avoid(st)
+		return err
+	}
+	r.pause = 0
 	if finished {
 		r.last = st
-	}
-	r.pause = restPerWork * time.Since(began)
-	if sp.urgent() {
-		r.pause = 0
+		if !sp.urgent() {
+			r.pause = min(restPerWork*time.Since(began), restMax)
+		}
 	}
 	r.wake()
-	return err
+	return nil
 }
 
-// repeats reports whether nothing has changed since an earlier step, which may be nil.
-func (st *step) repeats(earlier *step) bool {
-	if earlier == nil || !bytes.Equal(st.first, earlier.first) {
+func (r *reclaimer) avoid(st *step) {
+	r.avoided = append(r.avoided, st.keys())
+	r.avoidedSince = time.Now()
+}
+
+// futileAfter reports whether the two steps before this one have changed nothing. One such step can be bad luck; see
+// rewriter.compactionBegins. previous may be nil.
+func (st *step) futileAfter(previous *step) bool {
+	if previous == nil || !bytes.Equal(st.first, previous.first) {
 		return false
 	}
-	return st.level == earlier.level && st.live == earlier.live && st.garbage == earlier.garbage
+	if st.level == previous.level && st.live == previous.live && st.garbage == previous.garbage {
+		st.repetition = previous.repetition + 1
+	}
+	return st.repetition >= 2
 }
 
 func (r *reclaimer) flushIfDue() error {
@@ -271,52 +257,3 @@ func (r *reclaimer) take(ctx context.Context, st *step) (finished bool, err erro
 	}
 	return err == nil, err
 }
-
-var errAwaitsRepair = &ids.UnavailableError{
-	Reason: "a corrupt file on this node awaits repair, and its space cannot be freed before; repeat the defragmentation later",
-}
-
-// defragment takes steps until no span has garbage. Concurrent writes can make garbage faster than that, so it leaves
-// alone the spans that it has cleaned, and limits the number of steps.
-func (r *reclaimer) defragment(ctx context.Context) error {
-	if err := r.flush(); err != nil {
-		return err
-	}
-	s, sp, err := r.survey(ctx)
-	if err != nil {
-		return err
-	}
-	var cleaned []pebble.KeyRange
-	for stepsLeft := stepsPerSlab * len(s.slabs); stepsLeft > 0; {
-		st := s.plan(demand{ratio: cleanRatio, local: true, skip: cleaned}, sp)
-		finished := false
-		switch {
-		case r.e.Damage.pending():
-			return errAwaitsRepair
-		case st == nil:
-			return nil
-		case sp.blocked():
-			if !pause(ctx, surveyPause) {
-				return ctx.Err()
-			}
-		default:
-			if finished, err = r.take(ctx, st); err != nil {
-				return err
-			}
-		}
-		if s, sp, err = r.survey(ctx); err != nil {
-			return err
-		}
-		if !finished {
-			continue
-		}
-		stepsLeft--
-		if _, garbage := s.sum(func(s *slab) bool { return s.overlaps(st.keys()) }); garbage < st.garbage/2 {
-			cleaned = append(cleaned, st.keys())
-		}
-	}
-	return nil
-}
-
-// stepsPerSlab is enough for a defragmentation even if each step takes one slab, and Pebble first only moves its table.
-const stepsPerSlab = 4

@@ -41,6 +41,7 @@ type space struct {
 	room int64
 	// spare is what a rewrite may take for its new files. Even a full node has some.
 	spare int64
+	free  int64 // on the disk
 	// pinned is what will be freed anyway: files that open views keep on the disk, or that running compactions replace.
 	pinned int64
 }
@@ -48,7 +49,7 @@ type space struct {
 // measureSpace compares a survey with the disk and the quota.
 func (e *Engine) measureSpace(s *survey) space {
 	m := e.db.Metrics()
-	sp := space{memTable: int64(optionsOf(e).MemTableSize), room: unlimited, spare: unlimited}
+	sp := space{memTable: int64(optionsOf(e).MemTableSize), room: unlimited, spare: unlimited, free: unlimited}
 	sp.live, sp.garbage = s.sum(func(s *slab) bool { return !s.local() })
 	// Pebble's metrics leave out the blob files that views pin.
 	total := m.Total()
@@ -57,6 +58,7 @@ func (e *Engine) measureSpace(s *survey) space {
 	if free, capacity, err := e.DiskFree(); err == nil && capacity > 0 {
 		sp.room = int64(free) + sp.pinned - int64(diskio.FreeToResume(capacity))
 		sp.spare = diskio.Spare(free, capacity)
+		sp.free = int64(free)
 	}
 	if e.quotaBytes > 0 {
 		sp.room = min(sp.room, diskio.DataToResume(e.quotaBytes)-e.dataBytes(m))
@@ -81,6 +83,10 @@ func (sp space) urgent() bool {
 
 // stepBytes returns how much one step may copy. The other half of the spare space is for flushes and compactions.
 func (sp space) stepBytes() int64 { return min(sp.spare/2, stepMemTables*sp.memTable) }
+
+// fits reports whether a slab can be rewritten without a risk of running out of disk space, which would stop the node. Tables
+// are sized so that they fit (fit.go), unless an earlier release wrote them, or other files have taken the reserve.
+func (sp space) fits(s *slab) bool { return s.live() <= sp.free/2 }
 
 // blocked reports whether open views keep so many replaced files that further copies could fill the disk.
 func (sp space) blocked() bool { return sp.pinned > sp.spare/2 }
@@ -118,11 +124,11 @@ func (d demand) accepts(s *slab) bool {
 }
 
 // plan returns the run of slabs that frees the most garbage per byte that it writes, or nil if none meets the demand.
-// A run of one slab may exceed stepBytes, so there always is a next step. fitTables keeps slabs small.
+// A run of one slab may exceed stepBytes, so there always is a next step.
 func (s *survey) plan(d demand, sp space) *step {
 	accepted := make([]bool, len(s.slabs))
 	for i := range s.slabs {
-		accepted[i] = d.accepts(&s.slabs[i])
+		accepted[i] = d.accepts(&s.slabs[i]) && sp.fits(&s.slabs[i])
 	}
 	bestFrom, bestTo := 0, 0
 	bestYield := 0.0

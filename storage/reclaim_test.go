@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -377,4 +378,77 @@ func TestOpenViewLimitsCopies(t *testing.T) {
 			t.Errorf("after the view was closed, %d KiB of values take %d KiB", s.live>>10, stored>>10)
 		}
 	})
+}
+
+// importRange installs a range with all keys from a snapshot, whose values stay in large tables.
+func (s *tightStore) importRange(bytes int64, valueBytes int) {
+	source := &tightStore{t: s.t, e: must(Open(Config{Dir: "data", FS: vfs.NewMem()})), rnd: s.rnd, noise: s.noise}
+	defer source.e.Close()
+	commit(s.t, source.e, true, func(b *Batch) { b.CreateRange(testState(3, ids.UserSpace)) })
+	source.fill(bytes, constantSize(valueBytes))
+	export := must(source.e.NewExport(3))
+	defer export.Close()
+	in := must(s.e.NewImport(3, ids.UserSpace))
+	check(s.t, export.Send(s.t.Context(), in.Add))
+	check(s.t, in.Finish(export.State, nil))
+	s.values = source.values
+	s.live = source.live
+	s.revision = source.revision
+}
+
+// TestDefragmentAfterSnapshot: the tables of a snapshot are small enough to be rewritten on a nearly full disk.
+func TestDefragmentAfterSnapshot(t *testing.T) {
+	withTightStore(t, tightStoreBytes, 0, func(t *testing.T, s *tightStore) {
+		s.importRange(tightStoreBytes*90/100, 16000)
+		s.deleteKeys(func(key int) bool { return key%10 == 0 })
+		s.defragment()
+		s.checkClean()
+	})
+}
+
+// TestOversizedTableIsLeftAlone: earlier releases imported tables that a small disk cannot hold twice. Rewriting one
+// would fill the disk, which stops the node.
+func TestOversizedTableIsLeftAlone(t *testing.T) {
+	withTightStore(t, tightStoreBytes, 0, func(t *testing.T, s *tightStore) {
+		s.e.capacity = unlimited
+		s.importRange(tightStoreBytes*3/4, 16000)
+		s.deleteKeys(func(key int) bool { return key%50 == 0 })
+		if err := s.e.Compact(t.Context()); err == nil || !strings.Contains(err.Error(), "free disk space") {
+			t.Errorf("got %v, want an error that asks for free space", err)
+		}
+	})
+}
+
+// TestKeepGarbage: an offline tool rewrites nothing unless it asks for that.
+func TestKeepGarbage(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		e := must(Open(Config{Dir: "data", FS: vfs.NewMem(), MemTableBytes: 4 << 20, KeepGarbage: true}))
+		s := &tightStore{t: t, e: e, rnd: newRand(t), noise: incompressible(1 << 20)}
+		defer e.Close()
+		check(t, e.SeparateValues())
+		s.fill(8<<20, constantSize(16000))
+		check(t, e.Flush())
+		s.deleteKeys(func(key int) bool { return key%10 != 0 })
+		time.Sleep(time.Hour)
+		if stored := e.DataBytes(); stored < 5*s.live {
+			t.Errorf("only %d KiB are left", stored>>10)
+		}
+		s.defragment()
+		s.checkClean()
+	})
+}
+
+// TestStepReachesTombstonesInGap: the deleted keys are in a higher table, and between two tables of the last level.
+func TestStepReachesTombstonesInGap(t *testing.T) {
+	key := func(i int) []byte { return appendVersionKey(nil, benchKey(nil, i), 1) }
+	table := func(level, first, last int) tableSummary {
+		return tableSummary{level: level, first: key(first), last: key(last), liveSizes: liveSizes{fileBytes: 1000}}
+	}
+	s := new(survey)
+	s.divide([]tableSummary{table(6, 0, 10), table(6, 50, 60), table(5, 20, 55), table(4, 30, 52)})
+	s.spread(key(30), key(30), func(to *slab, _ float64) { to.unused += 1000 })
+	st := s.plan(demand{ratio: cleanRatio}, space{spare: unlimited, free: unlimited, memTable: 1000})
+	if st == nil || !bytes.Equal(st.last, key(30)) || !bytes.Equal(st.next, key(50)) {
+		t.Errorf("the step does not end at the tombstones: %+v", st)
+	}
 }

@@ -19,7 +19,7 @@ import (
 //   - The compaction that reaches the lowest tables copies their separated values into new blob files. Those in the
 //     levels above only pass on references.
 type step struct {
-	first, last []byte // the engine keys of its lowest tables
+	first, last []byte // engine keys
 	next        []byte // the first key of the following slab; nil if there is none
 	marker      pebble.KeyRange
 	level       int // the deepest level of its tables
@@ -28,12 +28,14 @@ type step struct {
 	// touched is live, and the live bytes of the other slabs that the marker overlaps. Only a key whose versions fill several
 	// tables causes such an overlap.
 	touched int64
+
+	repetition int // how many identical steps came just before it
 }
 
 // stepOver returns the step for the slabs with the indexes [from, to).
 func (s *survey) stepOver(from, to int) *step {
 	firstSlab, lastSlab := &s.slabs[from], &s.slabs[to-1]
-	st := &step{first: firstSlab.first, last: lastSlab.last, marker: markerOver(firstSlab, lastSlab)}
+	st := &step{first: firstSlab.first, last: lastSlab.reach, marker: markerOver(firstSlab, lastSlab)}
 	if to < len(s.slabs) {
 		st.next = s.slabs[to].first
 	}

@@ -28,7 +28,7 @@ func nextIncarnation(e *storage.Engine) (uint64, error) {
 
 // IdentityOf returns the node to which a data directory belongs.
 func IdentityOf(c *Config) (ids.NodeID, error) {
-	e, err := storage.Open(storage.Config{Dir: c.EngineDir(), FS: c.FS, Logger: c.Logger})
+	e, err := storage.Open(storage.Config{Dir: c.EngineDir(), FS: c.FS, KeepGarbage: true, Logger: c.Logger})
 	if err != nil {
 		return 0, err
 	}

@@ -192,7 +192,7 @@ func (c *copied) openEngine(dir string) (*storage.Engine, error) {
 			c.noteDamage(dir, damage)
 		}
 	}
-	return storage.Open(storage.Config{Dir: dir, FS: c.cfg.FS, CacheBytes: engineCacheBytes, Logger: c.cfg.Logger})
+	return storage.Open(storage.Config{Dir: dir, FS: c.cfg.FS, CacheBytes: engineCacheBytes, KeepGarbage: true, Logger: c.cfg.Logger})
 }
 
 func (c *copied) noteDamage(engine, what string) {

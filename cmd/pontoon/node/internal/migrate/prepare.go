@@ -126,7 +126,9 @@ func (d *DataDir) forceNewCluster(ctx context.Context) error {
 // flag may simply have been left in place.
 func (d *DataDir) hasPeers() (id bootstrap.Identity, others bool, err error) {
 	for _, dir := range []string{EngineDir, PlacementDir} {
-		e, err := storage.Open(storage.Config{Dir: filepath.Join(d.DataDir, dir), CacheBytes: importCacheBytes, Logger: d.Logger})
+		e, err := storage.Open(storage.Config{
+			Dir: filepath.Join(d.DataDir, dir), CacheBytes: importCacheBytes, KeepGarbage: true, Logger: d.Logger,
+		})
 		if err != nil {
 			return id, false, err
 		}

@@ -1,0 +1,117 @@
+package storage
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/cockroachdb/pebble/v2"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+)
+
+// A defragmentation is one pass of the reclaimer over the engine, for any number of requests.
+type defragmentation struct {
+	done chan struct{}
+	err  error // is set before done is closed
+}
+
+// Compact frees the space of all deleted data, and waits until that is done. It rewrites only spans with garbage, in
+// steps that fit the free space. The work goes on if ctx ends, and concurrent calls share it.
+func (e *Engine) Compact(ctx context.Context) error {
+	d := e.reclaimer.request()
+	select {
+	case <-d.done:
+		return cmp.Or(e.Err(), d.err)
+	case <-e.working.Done():
+		return cmp.Or(e.Err(), ErrClosed)
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+// request returns the next defragmentation. One that is running may have passed the caller's garbage already.
+func (r *reclaimer) request() *defragmentation {
+	r.mu.Lock()
+	if r.pending == nil {
+		r.pending = &defragmentation{done: make(chan struct{})}
+	}
+	d := r.pending
+	r.mu.Unlock()
+	select {
+	case r.requested <- struct{}{}:
+	default:
+	}
+	r.e.wake(&r.job)
+	return d
+}
+
+var errAwaitsRepair = &ids.UnavailableError{
+	Reason: "a corrupt file on this node awaits repair, and its space cannot be freed before; repeat the defragmentation later",
+}
+
+// stepsPerSlab is enough for a defragmentation even if each step takes one slab, and Pebble first only moves its table.
+const stepsPerSlab = 4
+
+// defragment takes steps until no span has garbage. Concurrent writes can make garbage faster than that, so it leaves
+// alone the spans that it has cleaned, and limits the number of steps.
+func (r *reclaimer) defragment(ctx context.Context) error {
+	if err := r.flush(); err != nil {
+		return err
+	}
+	s, sp, err := r.survey(ctx)
+	if err != nil {
+		return err
+	}
+	d := demand{ratio: cleanRatio, local: true}
+	var previous *step
+	var incomplete error
+	for stepsLeft := stepsPerSlab * len(s.slabs); stepsLeft > 0; {
+		st := s.plan(d, sp)
+		finished := false
+		switch {
+		case r.e.Damage.pending():
+			return errAwaitsRepair
+		case st == nil:
+			return errors.Join(incomplete, s.checkFit(d, sp))
+		case st.futileAfter(previous):
+			incomplete = errNothingFreed
+			d.skip = append(d.skip, st.keys())
+		case sp.blocked():
+			if !pause(ctx, surveyPause) {
+				return ctx.Err()
+			}
+		default:
+			if finished, err = r.take(ctx, st); err != nil {
+				return err
+			}
+		}
+		if s, sp, err = r.survey(ctx); err != nil {
+			return err
+		}
+		if finished {
+			stepsLeft--
+			previous = st
+			if s.garbageIn(st.keys()) < st.garbage/2 {
+				d.skip = append(d.skip, st.keys())
+			}
+		}
+	}
+	return incomplete
+}
+
+func (s *survey) garbageIn(keys pebble.KeyRange) int64 {
+	_, garbage := s.sum(func(s *slab) bool { return s.overlaps(keys) })
+	return garbage
+}
+
+// checkFit returns an error if garbage remains because its slab is too large for the free space.
+func (s *survey) checkFit(d demand, sp space) error {
+	for i := range s.slabs {
+		if left := &s.slabs[i]; d.accepts(left) && !sp.fits(left) {
+			return fmt.Errorf("failed to rewrite a table: it needs %d MiB of free disk space; "+
+				"remove other files from the disk or enlarge it, and repeat the defragmentation", 2*left.live()>>20+1)
+		}
+	}
+	return nil
+}
