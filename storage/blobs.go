@@ -27,7 +27,8 @@ const (
 	blobDepthMax = 20
 )
 
-// smallBlobValueBytes is the size from which a record is separated afterwards.
+// smallBlobValueBytes is the size from which a record is separated afterwards. In TestAgedStore, separation saves a third to
+// half of the written bytes at any size. But references cost CPU time too: a put breaks even between 300 and 600 bytes.
 var smallBlobValueBytes = threshold.New("storage.smallBlobValueBytes", 512, 16)
 
 // SeparateValues makes the engine store large values in blob files from now on, also after a restart.

@@ -16,7 +16,8 @@ import (
 //   - If a table could not be written, there is a pause before the next one. Pebble itself would retry at
 //     once, forever.
 //   - What was synced is recorded in the checksum file.
-//   - A write error on any file other than a table fails the engine, and is hidden from Pebble. Pebble would
+//   - A blob file is retried like a table (tablefile.go).
+//   - A write error on any other file fails the engine, and is hidden from Pebble. Pebble would
 //     panic or call Fatalf with its locks held, and could then neither continue nor be closed.
 //
 // Once the engine has failed, the directory is frozen as if the process had been killed: those files are no

@@ -32,6 +32,14 @@ records.go, dir.go
   - The names of files, the chunks of the WAL and the MANIFEST, and the first tags of a MANIFEST record are unchanged.
 blobs.go
   - TargetGarbageRatio 1 disables the rewriting of blob files. An iterator pins the files of DebugCurrentVersion.
+tablefile.go
+  - A table is created before its blob file, and synced after it. If that sync fails, Pebble deletes both.
+  - After a failed write, a file is never used. Pebble closes it only if one more sync succeeds.
+rewrite.go, tablesummary.go
+  - The ValueSeparationPolicy of a compaction is read right after its CompactionBegin, and a depth of 0 makes it copy all values.
+  - TableInfo has the field blobReferences. A new table ends at the key that SpanPolicyFunc returns.
+  - A deletion of range keys is kept until it meets the last level. Excisions scale a reference's ValueSize, but not its
+    EstimatedPhysicalSize.
 uncached.go
   - The unexported fields exist. A new iterator has opened no table, and SetBounds keeps its level iterators and blob fetcher.
   - With ReadEnv.BufferPool, a read uses cached blocks but adds none. Closing the iterator releases all its buffers.
