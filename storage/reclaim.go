@@ -229,7 +229,7 @@ func (r *reclaimer) survey(ctx context.Context) (*survey, space, error) {
 
 	r.garbageBytes.Store(sp.garbage)
 	r.excessBytes.Store(max(sp.garbage-max(sp.allowance(), 0), 0))
-	r.rewriter.copyBytesMax.Store(min(sp.spare, sp.room) / 2)
+	r.rewriter.setRoom(min(sp.spare, sp.room))
 	r.short = sp.short()
 	r.pause = surveyPause
 	if r.short {

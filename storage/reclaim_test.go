@@ -336,6 +336,7 @@ func TestDefragmentUnderWrites(t *testing.T) {
 	withTightStore(t, 0, 2*tightStoreBytes, func(t *testing.T, s *tightStore) {
 		s.fill(tightStoreBytes/2, constantSize(16000))
 		s.deleteKeys(func(key int) bool { return key%10 == 0 })
+		var written int64
 		copied := s.copied(func() {
 			var done atomic.Bool
 			var defragmenter sync.WaitGroup
@@ -347,14 +348,18 @@ func TestDefragmentUnderWrites(t *testing.T) {
 				if rounds == 1000 {
 					t.Fatal("the defragmentation does not end")
 				}
-				for range 20 {
+				for range 5 {
 					s.set(s.rnd.IntN(len(s.values)), 16000)
+					written += 16000
 				}
 				s.collect()
 				time.Sleep(time.Millisecond)
 			}
 			defragmenter.Wait()
 		})
+		if stored := s.e.DataBytes(); stored > s.live+written+s.live/30 {
+			t.Errorf("%d KiB of values take %d KiB, after writes of %d KiB", s.live>>10, stored>>10, written>>10)
+		}
 		if copied > 2*s.live {
 			t.Errorf("copied %d KiB to rewrite %d KiB", copied>>10, s.live>>10)
 		}
@@ -451,4 +456,41 @@ func TestStepReachesTombstonesInGap(t *testing.T) {
 	if st == nil || !bytes.Equal(st.last, key(30)) || !bytes.Equal(st.next, key(50)) {
 		t.Errorf("the step does not end at the tombstones: %+v", st)
 	}
+}
+
+// TestStepStaysWithinItsSpan: a small table above the last level spans all keys, as a flush of scattered writes does.
+func TestStepStaysWithinItsSpan(t *testing.T) {
+	withTightStore(t, 0, tightStoreBytes, func(t *testing.T, s *tightStore) {
+		s.fill(tightStoreBytes/2, constantSize(16000))
+		check(t, compactAll(s.e))
+		time.Sleep(time.Minute)
+		s.set(0, 16000)
+		s.set(len(s.values)-1, 16000)
+
+		found := must((&surveyor{e: s.e}).survey(nil))
+		middle := len(found.slabs) / 2
+		st := found.stepOver(middle, middle+2)
+		copied := s.copied(func() { check(t, s.e.reclaimer.rewriter.run(t.Context(), st)) })
+		if copied < st.live*9/10 || copied > st.live*3/2 {
+			t.Errorf("copied %d KiB to rewrite %d KiB\n%s", copied>>10, st.live>>10, s.e.Levels())
+		}
+	})
+}
+
+// TestLoadDoesNotFillRoomyDisk: keys in random order make compactions copy values, which must not take the node's room.
+func TestLoadDoesNotFillRoomyDisk(t *testing.T) {
+	inTightPlaces(t, func(t *testing.T, s *tightStore) {
+		const valueBytes = 16000
+		s.values = make([][]byte, tightStoreBytes*3/4/valueBytes)
+		for n, key := range s.rnd.Perm(len(s.values)) {
+			s.set(key, valueBytes)
+			if n%64 > 0 {
+				continue
+			}
+			time.Sleep(time.Second / 4)
+			if s.full() {
+				t.Fatalf("full with %d KiB of values\n%s", s.live>>10, s.e.Levels())
+			}
+		}
+	})
 }

@@ -80,8 +80,8 @@ func (st *step) keys() pebble.KeyRange {
 type rewriter struct {
 	e       *Engine
 	current atomic.Pointer[step] // nil between steps
-	// copyBytesMax is how many bytes of values a regular compaction may copy, as of the last survey.
-	copyBytesMax atomic.Int64
+	// fullAt is the value of storedSoFar at which the room of the last survey is used up.
+	fullAt atomic.Int64
 	// depthLimit is the MaxBlobReferenceDepth for the compaction that has begun last.
 	depthLimit atomic.Int64
 }
@@ -94,7 +94,7 @@ const (
 
 func newRewriter(e *Engine) *rewriter {
 	r := &rewriter{e: e}
-	r.copyBytesMax.Store(unlimited)
+	r.fullAt.Store(unlimited)
 	r.depthLimit.Store(blobDepthMax)
 	return r
 }
@@ -153,11 +153,25 @@ func (r *rewriter) compactionBegins(info pebble.CompactionInfo) {
 	switch {
 	case inStep && info.Output.Level >= st.level && valueBytes <= r.copyBytesOf(st):
 		r.depthLimit.Store(alwaysCopy)
-	case valueBytes > r.copyBytesMax.Load():
+	case valueBytes > r.copyBytesMax():
 		r.depthLimit.Store(neverCopy)
 	default:
 		r.depthLimit.Store(blobDepthMax)
 	}
+}
+
+// storedSoFar is at least what writes have added since the start. Each is committed twice: to a Raft log, and as data.
+func (r *rewriter) storedSoFar() int64 { return int64(r.e.Written() / 2) }
+
+// setRoom records how much can be added now without making the node full.
+func (r *rewriter) setRoom(bytes int64) { r.fullAt.Store(r.storedSoFar() + bytes) }
+
+// copyBytesMax returns how many bytes of values a regular compaction may copy. That only makes lists faster, so all of
+// them together must leave most of the room to writes and to the reclaimer.
+func (r *rewriter) copyBytesMax() int64 {
+	_, concurrent := optionsOf(r.e).CompactionConcurrencyRange()
+	room := r.fullAt.Load() - r.storedSoFar()
+	return room / 4 / int64(concurrent)
 }
 
 // copyBytesOf returns the most values that the last compaction of a step can refer to. Anything larger is a regular
