@@ -198,7 +198,7 @@ func (i *Import) newTable() (tableWriter, error) {
 	paced := newPacedTable(i.e, f, byImport)
 	paced.job = i.e.IO.Begin(diskio.SnapshotClass(i.Repair))
 	f = vfs.NewSyncingFile(newBufferedTable(paced), vfs.SyncingFileOptions{BytesPerSync: optionsOf(i.e).BytesPerSync})
-	return sstable.NewWriter(objstorageprovider.NewFileWritable(f), optionsOf(i.e).MakeWriterOptions(0, i.e.db.TableFormat())), nil
+	return sstable.NewWriter(objstorageprovider.NewFileWritable(f), optionsOf(i.e).MakeWriterOptions(lastLevel, i.e.db.TableFormat())), nil
 }
 
 func (i *Import) closeTable() error {

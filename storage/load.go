@@ -43,9 +43,6 @@ type loadTable struct {
 	last []byte // key
 }
 
-// loadLevel is the level at which the tables will lie. The engine is empty otherwise.
-const loadLevel = 6
-
 // NewLoad creates an engine in cfg.Dir, which must be empty or left over from a Load that did not finish.
 func NewLoad(cfg Config) (*Load, error) {
 	cfg.loading = true
@@ -122,7 +119,7 @@ func (l *Load) add(into byte, key, value []byte) error {
 			return l.e.wrap(err)
 		}
 		l.paths = append(l.paths, path)
-		o := optionsOf(l.e).MakeWriterOptions(loadLevel, l.e.db.TableFormat())
+		o := optionsOf(l.e).MakeWriterOptions(lastLevel, l.e.db.TableFormat())
 		t = &loadTable{w: sstable.NewWriter(objstorageprovider.NewFileWritable(f), o)}
 		l.open[into] = t
 	}

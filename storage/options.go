@@ -22,8 +22,14 @@ const (
 	bloomBits = 10
 	// dataBlockBytes is small because most reads are point reads. If one misses the cache, it has to
 	// decompress one block.
-	dataBlockBytes  = 8 << 10
+	dataBlockBytes, dataBlockFillPercent = 8 << 10, 90
+	// upperBlockBytes is for the levels above the last. Their blob files each have a few keys of any span, so a list reads
+	// a whole block for each value. Half the size, and ending a block once it is half full, makes such lists twice as fast.
+	upperBlockBytes, upperBlockFillPercent = 4 << 10, 50
+
 	indexBlockBytes = 64 << 10
+	// lastLevel has most of the data. The tables of snapshots and restores are written for it.
+	lastLevel = 6
 	// slowDiskAfter is how long an operation on the disk may take before it is logged.
 	slowDiskAfter = 5 * time.Second
 )
@@ -131,6 +137,11 @@ func newOptions(e *Engine, cfg Config) *pebble.Options {
 	for i := range o.Levels {
 		l := &o.Levels[i]
 		l.BlockSize = dataBlockBytes
+		l.BlockSizeThreshold = dataBlockFillPercent
+		if i < lastLevel {
+			l.BlockSize = upperBlockBytes
+			l.BlockSizeThreshold = upperBlockFillPercent
+		}
 		l.IndexBlockSize = indexBlockBytes
 		// The last level has filters too, because most puts of a growing keyspace look up a key that does not
 		// exist.
