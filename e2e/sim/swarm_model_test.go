@@ -136,9 +136,8 @@ func (s modelState) list(r *pb.RangeRequest) *pb.RangeResponse {
 	}
 	if r.KeysOnly {
 		for i, kv := range resp.Kvs {
-			resp.Kvs[i] = &mvccpb.KeyValue{Key: kv.Key, CreateRevision: kv.CreateRevision, ModRevision: kv.ModRevision, Version: kv.Version}
-			if r.SortTarget == pb.RangeRequest_VALUE { // otherwise etcd answers from its index, which has no leases
-				resp.Kvs[i].Lease = kv.Lease
+			resp.Kvs[i] = &mvccpb.KeyValue{
+				Key: kv.Key, CreateRevision: kv.CreateRevision, ModRevision: kv.ModRevision, Version: kv.Version, Lease: kv.Lease,
 			}
 		}
 	}
