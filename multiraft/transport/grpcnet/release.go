@@ -8,7 +8,7 @@ import (
 
 // protocol is the number in this release's hellos. Raise it in each release that changes what nodes send one another,
 // so that a later one can reject it. A greater number is accepted: the newer node decides.
-const protocol = 4
+const protocol = 5
 
 // protocolMin is the protocol of 0.5.0, the oldest release that can be a peer.
 const protocolMin = 2
