@@ -10,6 +10,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/pontoon-kv/pontoon/internal/sys/cpu"
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"go.etcd.io/raft/v3/raftpb"
@@ -225,4 +226,18 @@ func TestAgedStore(t *testing.T) {
 			t.Errorf("values that compress to 0.58 take %.2f bytes per byte at rest, want at most 1", atRest)
 		}
 	})
+}
+
+// TestTenTimesTheData: a larger store has more levels, but a put must not cost much more.
+func TestTenTimesTheData(t *testing.T) {
+	longtest.Skip(t)
+	measure := func(dataBytes int) (costs agedCosts) {
+		synctest.Test(t, func(t *testing.T) { costs = openAgedStore(t, dataBytes).age(*agedCycles) })
+		t.Logf("%d GB: %.2f bytes written per byte, and %v of CPU per put", dataBytes/1e9, costs.written(), costs.cpuPerPut)
+		return costs
+	}
+	small, large := measure(1e9), measure(10e9)
+	if large.written() > 1.5*small.written() {
+		t.Errorf("the bytes written per byte grow from %.1f to %.1f, want at most by half", small.written(), large.written())
+	}
 }
