@@ -31,7 +31,7 @@ var fieldsAllowed = map[string]int{
 	"cmd/pontoon/node.Node": 49,
 	"multiraft.Host":        40,
 	"router.Router":         40,
-	"storage.Engine":        42,
+	"storage.Engine":        38,
 }
 
 // TestFieldCounts keeps the product's types from owning ever more state.
