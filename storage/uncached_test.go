@@ -3,6 +3,7 @@ package storage
 import (
 	"bytes"
 	"context"
+	"errors"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -26,7 +27,7 @@ func withScannedData(t *testing.T, valueBytes int, f func(t *testing.T, e *Engin
 		check(t, e.SeparateValues())
 		commit(t, e, true, func(b *Batch) { b.CreateRange(testState(7, ids.UserSpace)) })
 		writeKeys(t, e, 0, keys, 1, incompressible(valueBytes))
-		check(t, compactAll(e))
+		check(t, errors.Join(compactAll(e), rewriteUserKeys(e))) // into blocks of the last level
 		check(t, e.Close())
 		e = must(Open(cfg))
 		defer e.Close()
