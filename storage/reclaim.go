@@ -49,7 +49,7 @@ type reclaimer struct {
 	// unflushed is roughly how many bytes were deleted since the job's last flush.
 	unflushed atomic.Int64
 	requested chan struct{} // ends a pause
-	// These are from the last survey, for metrics.
+	// These are from the last survey.
 	garbageBytes, excessBytes atomic.Int64
 
 	// Only the job's goroutine uses these.
@@ -93,6 +93,12 @@ func (r *reclaimer) noteErased(span ids.Span) {
 	if size, err := r.e.SpanBytes(span); err == nil && size > 0 {
 		r.noteDeleted(int64(size))
 	}
+}
+
+// behind reports whether a step is running, and garbage takes more space than is left. Compactions must then not yield the
+// disk to requests: at their least rate, the node would be full before the step has ended.
+func (r *reclaimer) behind() bool {
+	return r.rewriter.current.Load() != nil && r.garbageBytes.Load() > r.rewriter.room()
 }
 
 // next pauses, and then runs a defragmentation, or at most one step.

@@ -166,12 +166,14 @@ func (r *rewriter) storedSoFar() int64 { return int64(r.e.Written() / 2) }
 // setRoom records how much can be added now without making the node full.
 func (r *rewriter) setRoom(bytes int64) { r.fullAt.Store(r.storedSoFar() + bytes) }
 
+// room returns at least what can still be added, however long ago the last survey was.
+func (r *rewriter) room() int64 { return r.fullAt.Load() - r.storedSoFar() }
+
 // copyBytesMax returns how many bytes of values a regular compaction may copy. That only makes lists faster, so all of
 // them together must leave most of the room to writes and to the reclaimer.
 func (r *rewriter) copyBytesMax() int64 {
 	_, concurrent := optionsOf(r.e).CompactionConcurrencyRange()
-	room := r.fullAt.Load() - r.storedSoFar()
-	return room / 4 / int64(concurrent)
+	return r.room() / 4 / int64(concurrent)
 }
 
 // copyBytesOf returns the most values that the last compaction of a step can refer to. Anything larger is a regular

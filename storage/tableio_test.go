@@ -1,11 +1,14 @@
 package storage
 
 import (
+	"context"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/pontoon-kv/pontoon/internal/diskio"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
@@ -63,4 +66,55 @@ func TestWriteLimitsFollowL0(t *testing.T) {
 		e.compactions.release()
 		check(0)
 	})
+}
+
+// congest makes the budget for background I/O fall to its minimum, until stop is called.
+func congest(disk *diskio.Disk) (stop func()) {
+	for range 1000 {
+		disk.ObserveSync(time.Millisecond)
+		time.Sleep(10 * time.Millisecond)
+	}
+	ctx, cancel := context.WithCancel(context.Background())
+	var wg sync.WaitGroup
+	wg.Go(func() {
+		for pause(ctx, 10*time.Millisecond) {
+			disk.ObserveSync(time.Second)
+		}
+	})
+	wg.Go(func() {
+		backup := disk.Begin(diskio.Backup)
+		for pause(ctx, time.Millisecond) {
+			_ = backup.Pace(ctx, diskio.StepBytes) // it fails only when ctx ends
+		}
+	})
+	time.Sleep(10 * time.Second)
+	return func() {
+		cancel()
+		wg.Wait()
+	}
+}
+
+// TestStepsYieldOnlyWithRoom: on a busy disk, a step waits for its budget, unless garbage is about to fill the node.
+func TestStepsYieldOnlyWithRoom(t *testing.T) {
+	const garbageBytes = 100 << 20
+	for room, yields := range map[int64]bool{2 * garbageBytes: true, garbageBytes / 2: false} {
+		synctest.Test(t, func(t *testing.T) {
+			e := openTest(t, vfs.NewMem())
+			defer e.Close()
+			defer congest(e.IO)()
+			e.reclaimer.garbageBytes.Store(garbageBytes)
+			e.reclaimer.rewriter.setRoom(room)
+			e.reclaimer.rewriter.current.Store(new(step))
+
+			table := newPacedTable(e, must(vfs.NewMem().Create("table", byCompaction)), byCompaction)
+			began := time.Now()
+			for range 8 {
+				must(table.Write(make([]byte, 1<<20)))
+			}
+			took := time.Since(began)
+			if waited := took > time.Second; waited != yields {
+				t.Errorf("with %d MiB of room, writing 8 MiB took %v", room>>20, took)
+			}
+		})
+	}
 }

@@ -37,7 +37,7 @@ func (t *pacedTable) Write(p []byte) (int, error) {
 	}
 	t.submitted += int64(step)
 	if t.job.Behind = t.by != byImport; t.by == byCompaction {
-		t.job.Behind = t.e.IO.CompactionsBehind()
+		t.job.Behind = t.e.IO.CompactionsBehind() || t.e.reclaimer.behind()
 		step *= 2 // it has read as much
 	}
 	_ = t.job.Pace(t.e.working, step) // a closing engine finishes its tables without pauses
