@@ -14,7 +14,7 @@ const (
 	formatVersion = formatLinks
 	formatName    = "format"
 
-	// smallBlobsName is a value of the node that SeparateSmallValues sets. Earlier releases ignore it.
+	// smallBlobsName is a value of the node that SeparateSmallValues sets to 1. Earlier releases ignore it.
 	smallBlobsName = "small-blobs"
 )
 
@@ -30,13 +30,13 @@ type Format struct {
 // SeparateSmallValues lowers the size from which values are stored in blob files, also after a restart. It implies
 // EnableLinks. Release 0.7.0 can read such files, but would let their garbage fill its disk or quota.
 func (f *Format) SeparateSmallValues() error {
-	if f.smallBlobs.Load() {
-		return nil
-	}
 	if err := f.EnableLinks(); err != nil {
 		return err
 	}
-	if err := f.e.SetNodeValue(smallBlobsName, nil); err != nil {
+	if f.smallBlobs.Load() {
+		return nil
+	}
+	if err := f.e.SetNodeValue(smallBlobsName, []byte{1}); err != nil {
 		return err
 	}
 	f.smallBlobs.Store(true)

@@ -227,11 +227,11 @@ func (e *Engine) start(creating bool) error {
 			return err
 		}
 	}
-	_, smallBlobs, err := e.GetNodeValue(smallBlobsName)
+	smallBlobs, _, err := e.GetNodeValue(smallBlobsName)
 	if err != nil {
 		return err
 	}
-	e.Format.smallBlobs.Store(smallBlobs)
+	e.Format.smallBlobs.Store(len(smallBlobs) > 0)
 	return e.fs.RemoveAll(e.importRoot())
 }
 

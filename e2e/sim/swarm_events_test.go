@@ -103,7 +103,9 @@ func (c *Cluster) unfinishUpgrade() {
 		})
 		engine, err := storage.Open(storage.Config{Dir: c.config(n).EngineDir(), FS: n.disk(), CacheBytes: 1 << 20, MemTableBytes: 1 << 20})
 		c.must(err)
-		c.must(errors.Join(engine.SetNodeValue("format", []byte{1}), engine.Close(), n.disk().RemoveAll(n.dataDir()+"DAMAGE")))
+		c.must(engine.SetNodeValue("format", []byte{1}))
+		c.must(engine.SetNodeValue("small-blobs", nil))
+		c.must(errors.Join(engine.Close(), n.disk().RemoveAll(n.dataDir()+"DAMAGE")))
 	}
 	c.Heal()
 	c.AwaitReady(ProgressWithin)
