@@ -15,6 +15,17 @@ import (
 // The sequencer may reach voters that this node cannot, and it can fall back on a ReadIndex.
 const suspendFor = 10
 
+// throttleHolds is how long a voter's interval counts once that voter is no longer asked. A busy voter revises its
+// interval several times within it.
+const throttleHolds = 50 * time.Millisecond
+
+// throttle is a voter's request for a least interval between proofs.
+type throttle struct {
+	voter    ids.NodeID
+	interval time.Duration
+	heard    time.Time
+}
+
 // Config configures a Prover.
 type Config struct {
 	Self ids.NodeID
@@ -39,6 +50,7 @@ type Prover struct {
 		waiting   []*Proof // not started; one for each authority
 		flying    []*Proof // in the order of their start
 		window    pace.Window
+		throttle  throttle // the strictest recent one
 		suspended *Authority
 		until     time.Time
 		closed    bool
@@ -116,10 +128,17 @@ func (p *Prover) vouchLocally(proof *Proof) {
 // Learn sets the sequencer's term and voters that Offer assumes. nil means that the sequencer proves its own responses.
 func (p *Prover) Learn(a *Authority) { p.latest.Store(a) }
 
-// Throttle sets the least interval between two proofs, as a voter's response has asked.
-func (p *Prover) Throttle(interval time.Duration) {
+// Throttle sets the least interval between two proofs, as a voter's response has asked. A proof asks several voters, so
+// the strictest one counts. Otherwise each response of a quiet voter would lift the limit of a busy one.
+func (p *Prover) Throttle(voter ids.NodeID, interval time.Duration) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	strictest := &p.mu.throttle
+	stillHolds := voter != strictest.voter && time.Since(strictest.heard) < throttleHolds
+	if stillHolds && interval < strictest.interval {
+		return
+	}
+	*strictest = throttle{voter: voter, interval: interval, heard: time.Now()}
 	p.mu.window.Throttle(interval)
 }
 

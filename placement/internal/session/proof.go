@@ -28,7 +28,7 @@ func (s *Session) askPromise(v vouch.Voter, done func(term uint64, err error)) {
 	s.cfg.Transport.Go(s.ctx, v.Node, transport.MethodProve, request, func(payload []byte, err error) {
 		term, interval, err := vouch.DecodeResponse(payload, err)
 		if err == nil {
-			s.prover.Throttle(interval)
+			s.prover.Throttle(v.Node, interval)
 		}
 		done(term, err)
 	})
