@@ -55,7 +55,7 @@ func TestTargetPages(t *testing.T) {
 }
 
 // bucketReads is about what it takes to read one bucket of the statistics. Where a page ends in it is a matter of chance.
-const bucketReads = 20
+const bucketReads = 30
 
 // percentRead returns the share of some nodes' data that is read during f and the next minute, apart from replica checks.
 func (c *cluster) percentRead(nodes int, f func()) float64 {
@@ -80,7 +80,7 @@ func TestNoScansOfStoredData(t *testing.T) {
 	counted(t, setup{}, func(c *cluster) {
 		c.restartAndSplit(20)
 		for _, p := range c.listUnderChurn() {
-			atMost(t, "reads of "+p.what, p.reads, 3*bucketReads)
+			atMost(t, "reads of "+p.what, p.reads, 2*bucketReads)
 		}
 	})
 }
