@@ -35,6 +35,11 @@ func TestWorkersDoNotRead(t *testing.T) {
 			return clientv3.OpTxn([]clientv3.Cmp{clientv3.Compare(clientv3.Value(in(0)), "!=", "")},
 				[]clientv3.Op{clientv3.OpPut(in(r), "x"), clientv3.OpGet(in(0)), some(clientv3.OpGet)}, nil)
 		}
+		deleteAround := func(boundary int, opts ...clientv3.OpOption) clientv3.Op {
+			return clientv3.OpDelete(string(key(boundary-200)), append(opts, clientv3.WithRange(string(key(boundary+200))))...)
+		}
+		// It loads no separated value, and the few blocks with its keys may be cached. All others must reach the disk.
+		const keysOnlyCase = "cross-range delete"
 		for _, test := range []struct {
 			name string
 			op   func() clientv3.Op
@@ -44,15 +49,15 @@ func TestWorkersDoNotRead(t *testing.T) {
 			{"delete", func() clientv3.Op { return clientv3.OpDelete(in(2)) }},
 			{"cross-range Txn", func() clientv3.Op { return txn(3) }},
 			{"ranged delete", func() clientv3.Op { return some(clientv3.OpDelete, clientv3.WithPrevKV()) }},
-			{"cross-range delete", func() clientv3.Op {
-				return clientv3.OpDelete(string(key(c.keys/2-200)), clientv3.WithRange(string(key(c.keys/2+200))))
-			}},
+			{keysOnlyCase, func() clientv3.Op { return deleteAround(c.keys / 2) }},
+			{"cross-range delete with prev_kv", func() clientv3.Op { return deleteAround(c.keys/4, clientv3.WithPrevKV()) }},
 		} {
 			u := c.cost(func() {
 				c.succeed(c.closed(4, 0, 20, func(ctx context.Context) error { return errOf(client.Do(ctx, test.op())) }))
 				time.Sleep(time.Second) // followers apply
 			})
-			if u.Under(raftWorker).Ops > 0 || u.Under("diskread.").Ops == 0 {
+			missedTheDisk := u.Under("diskread.").Ops == 0 && test.name != keysOnlyCase
+			if u.Under(raftWorker).Ops > 0 || missedTheDisk {
 				c.t.Errorf("%s: %d reads on workers: %v", test.name, u.Under(raftWorker).Ops, u)
 			}
 		}
