@@ -17,7 +17,7 @@ type defragmentation struct {
 }
 
 // Compact frees the space of all deleted data, and waits until that is done. It rewrites only spans with garbage, in
-// steps that fit the free space. The work goes on if ctx ends, and concurrent calls share it.
+// steps that fit the free space. The work continues if ctx ends, and concurrent calls share it.
 func (e *Engine) Compact(ctx context.Context) error {
 	d := e.reclaimer.request()
 	select {

@@ -24,7 +24,7 @@ const (
 const (
 	// stepMemTables limits what one step copies, so that those costs are a small part of it.
 	stepMemTables = 4
-	// A step has to free a quarter of a memtable, and a sixty-fourth if the allowance is exceeded.
+	// A step has to free a quarter of a memtable, or a sixty-fourth if space is short and the allowance is exceeded.
 	cheapStepDivisor = 4
 	leastStepDivisor = 64
 )
@@ -124,7 +124,7 @@ func (d demand) accepts(s *slab) bool {
 }
 
 // plan returns the run of slabs that frees the most garbage per byte that it writes, or nil if none meets the demand.
-// A run of one slab may exceed stepBytes, so there always is a next step.
+// A run of one slab may exceed stepBytes, as long as it fits the free space.
 func (s *survey) plan(d demand, sp space) *step {
 	accepted := make([]bool, len(s.slabs))
 	for i := range s.slabs {

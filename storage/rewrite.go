@@ -20,7 +20,7 @@ import (
 //     levels above only pass on references.
 type step struct {
 	first, last []byte // engine keys
-	next        []byte // the first key of the following slab; nil if there is none
+	next        []byte // the first key of the following slab; nil after the last slab
 	marker      pebble.KeyRange
 	level       int // the deepest level of its tables
 

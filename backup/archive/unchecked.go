@@ -15,7 +15,7 @@ const (
 	orderUnchecked = ""
 	orderChecked   = "checked"
 	// orderMixed is unchecked too, but says that nodes of an earlier release still took part in the backup. Another full
-	// backup would be no better, and a schedule would make one after the other throughout a rolling upgrade.
+	// backup would be no better, and a schedule would repeat full backups throughout a rolling upgrade.
 	orderMixed = "mixed"
 )
 

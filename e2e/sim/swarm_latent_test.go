@@ -93,7 +93,7 @@ func (r *swarmRun) voterOf(key string) *Node {
 	return oneOf(r.rng, r.leaderOf(key), r.followerOf(key), r.followerOf(key))
 }
 
-// leaderOf returns the node that leads the range of a key, or another one if there is none that stays.
+// leaderOf returns the node that leads the range of a key, or another node if no remaining member leads it.
 func (r *swarmRun) leaderOf(key string) *Node {
 	if d := r.rangeAt(key); d != nil {
 		if i := r.c.Leader(d.ID); i != 0 && !r.c.Node(i).leaves() {

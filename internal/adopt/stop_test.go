@@ -79,7 +79,7 @@ func TestRefusalForOpenPrefixSaysHowToReopen(t *testing.T) {
 	}
 }
 
-// The cut is forced while the request to reopen is under way, and before its answer has expired.
+// The cut is forced while the request to reopen is in flight, and before its answer has expired.
 func TestReopeningIsCheckedAfterwards(t *testing.T) {
 	for name, command := range map[string]func(*world, *Adopter, *fake, func()){
 		"failed cut": func(w *world, a *Adopter, src *fake, arm func()) {

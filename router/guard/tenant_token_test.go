@@ -113,7 +113,7 @@ func TestTokensOfDeletedTenantShareRefreshes(t *testing.T) {
 		close(release)
 		wg.Wait()
 		if n := w.store.Confirmed.Load(); n < 1 || n > 2 {
-			t.Errorf("got %d refreshes, want the one under way and at most one more", n)
+			t.Errorf("got %d refreshes, want the one in flight and at most one more", n)
 		}
 	})
 }

@@ -13,7 +13,7 @@ import (
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
 )
 
-// WarningTimeout limits how long the lookup for a warning may delay a command. If the lookup fails, the command goes on.
+// WarningTimeout limits how long the lookup for a warning may delay a command. If the lookup fails, the command continues.
 const WarningTimeout = 2 * time.Second
 
 // PrintRemedy prints a pontoon command that can be pasted into a shell, as in
