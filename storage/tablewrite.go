@@ -36,9 +36,14 @@ func (t *pacedTable) Write(p []byte) (int, error) {
 		return n, err
 	}
 	t.submitted += int64(step)
-	if t.job.Behind = t.by != byImport; t.by == byCompaction {
+	switch t.by {
+	case byImport:
+	case byCompaction:
 		t.job.Behind = t.e.IO.CompactionsBehind() || t.e.reclaimer.behind()
 		step *= 2 // it has read as much
+	default:
+		t.job.Behind = true
+		t.e.IO.ObserveFlush(step)
 	}
 	_ = t.job.Pace(t.e.working, step) // a closing engine finishes its tables without pauses
 	if t.e.IO.Limited() {

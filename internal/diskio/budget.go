@@ -1,6 +1,7 @@
 package diskio
 
 import (
+	"math"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/sys/cpu"
@@ -28,6 +29,13 @@ const (
 	// drain, which limits the frequency of steps once the budget is used up.
 	shrinkMax   = 8
 	shrinkEvery = 3 * windowMin
+
+	// Pacing only postpones compactions. That pays for a burst of writes, but under sustained writes the debt would grow
+	// until L0 is too deep, and then be paid at full speed. So compactions get at least compactionPerFlush times the
+	// rate of flushes, averaged over about flushMemory. Overwrites cost about half of that in reads and writes (see
+	// TestAgedStore in package storage). The other half lets compactions catch up, which the freeing of space waits for.
+	compactionPerFlush = 16
+	flushMemory        = time.Minute
 )
 
 // budget finds the rate of background I/O that requests do not notice, as congestion control does for a network.
@@ -37,6 +45,34 @@ type budget struct {
 	window window
 	cpus   cpu.Pressure
 	shares [len(classes)]share
+
+	flushes movingRate
+}
+
+// movingRate is an exponential moving average of bytes per second, over about flushMemory.
+type movingRate struct {
+	perSecond float64
+	updated   time.Time
+}
+
+func (r *movingRate) at(now time.Time) float64 {
+	age := now.Sub(r.updated)
+	return r.perSecond * math.Exp(-age.Seconds()/flushMemory.Seconds())
+}
+
+func (r *movingRate) add(now time.Time, bytes int) {
+	r.perSecond = r.at(now) + float64(bytes)/flushMemory.Seconds()
+	r.updated = now
+}
+
+// ObserveFlush records bytes that a flush of the memtable has written.
+func (d *Disk) ObserveFlush(bytes int) {
+	if d == nil {
+		return
+	}
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.mu.budget.flushes.add(time.Now(), bytes)
 }
 
 // window is what has happened since the rate was last adjusted.
@@ -116,7 +152,11 @@ func (b *budget) rateOf(now time.Time, c Class) float64 {
 			weights += classes[i].weight
 		}
 	}
-	return max(b.rate*classes[c].weight/weights, classes[c].floor)
+	floor := classes[c].floor
+	if c == Compaction {
+		floor = max(floor, compactionPerFlush*b.flushes.at(now))
+	}
+	return max(b.rate*classes[c].weight/weights, floor)
 }
 
 // spend counts background I/O, and returns how long its job has to pause.

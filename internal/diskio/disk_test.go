@@ -110,6 +110,31 @@ func TestBudgetOfSaturatedDisk(t *testing.T) {
 	})
 }
 
+// On a congested disk, a burst of writes leaves compactions at their least rate. Sustained writes do not, because
+// compactions would never catch up.
+func TestCompactionsFollowSustainedFlushes(t *testing.T) {
+	onVolume(t, 125*mib, func(t *testing.T, v *volume) {
+		compactionRate := func() float64 {
+			v.Disk.mu.Lock()
+			defer v.Disk.mu.Unlock()
+			v.Disk.mu.budget.rate = rateMin
+			return v.Disk.mu.budget.rateOf(time.Now(), Compaction) / mib
+		}
+		flushFor := func(seconds int) {
+			for range seconds {
+				v.ObserveFlush(3 * mib)
+				time.Sleep(time.Second)
+			}
+		}
+		flushFor(4)
+		between(t, "after a burst", compactionRate(), 4, 4)
+		flushFor(180)
+		between(t, "under sustained writes", compactionRate(), 40, 48)
+		time.Sleep(5 * time.Minute)
+		between(t, "after the writes have ended", compactionRate(), 4, 4)
+	})
+}
+
 func TestBudgetIgnoresBusyCPUs(t *testing.T) {
 	onVolume(t, 125*mib, func(t *testing.T, v *volume) {
 		v.busyCPU.Store(true)
