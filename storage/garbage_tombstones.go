@@ -71,9 +71,18 @@ func locateTombstones(e *Engine, t *tableSummary) []tombstones {
 	return found
 }
 
+// skipSeparatedValues makes a table's iterator return an empty value for each separated one. Pebble's own context for
+// that purpose formats each reference as text, which took 3% of a busy node's CPU time.
+var skipSeparatedValues = sstable.TableBlobContext{BlobHandleFn: returningZero(sstable.DebugHandlesBlobContext.BlobHandleFn)}
+
+// returningZero returns a function of the same type as its argument, whose result type is internal to Pebble.
+func returningZero[H, V any](func(H, []byte) V) func(H, []byte) V {
+	return func(H, []byte) (zero V) { return zero }
+}
+
 // samplePointTombstones divides all point tombstones of a table into groups that delete about equally much.
 func samplePointTombstones(r *sstable.Reader, all tombstones) (samples []tombstones, _ error) {
-	it, err := r.NewIter(sstable.NoTransforms, nil, nil, sstable.DebugHandlesBlobContext) // loads no separated value
+	it, err := r.NewIter(sstable.NoTransforms, nil, nil, skipSeparatedValues)
 	if err != nil {
 		return nil, err
 	}
