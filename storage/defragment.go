@@ -50,12 +50,15 @@ var errAwaitsRepair = &ids.UnavailableError{
 	Reason: "a corrupt file on this node awaits repair, and its space cannot be freed before; repeat the defragmentation later",
 }
 
+var errGarbageRemains = errors.New(
+	"failed to free all space: data is being deleted faster than it is freed; repeat the defragmentation when there are fewer writes")
+
 // stepsPerSlab is enough for a defragmentation even if each step takes one slab, and Pebble first only moves its table.
 const stepsPerSlab = 4
 
 // defragment takes steps until no span has garbage. Concurrent writes can make garbage faster than that, so it leaves
-// alone the spans that it has cleaned, and limits the number of steps.
-func (r *reclaimer) defragment(ctx context.Context) error {
+// alone the spans that it has cleaned, and takes at most slabSteps steps for each slab.
+func (r *reclaimer) defragment(ctx context.Context, slabSteps int) error {
 	if err := r.flush(); err != nil {
 		return err
 	}
@@ -66,7 +69,8 @@ func (r *reclaimer) defragment(ctx context.Context) error {
 	d := demand{ratio: cleanRatio, local: true}
 	var previous *step
 	var incomplete error
-	for stepsLeft := stepsPerSlab * len(s.slabs); stepsLeft > 0; {
+	stepsLeft := slabSteps * len(s.slabs)
+	for {
 		st := s.plan(d, sp)
 		finished := false
 		switch {
@@ -74,6 +78,8 @@ func (r *reclaimer) defragment(ctx context.Context) error {
 			return errAwaitsRepair
 		case st == nil:
 			return errors.Join(incomplete, s.checkFit(d, sp))
+		case stepsLeft == 0:
+			return errGarbageRemains
 		case st.futileAfter(previous):
 			incomplete = errNothingFreed
 			d.skip = append(d.skip, st.keys())
@@ -97,7 +103,6 @@ func (r *reclaimer) defragment(ctx context.Context) error {
 			}
 		}
 	}
-	return incomplete
 }
 
 func (s *survey) garbageIn(keys pebble.KeyRange) int64 {

@@ -49,7 +49,7 @@ type reclaimer struct {
 	// unflushed is roughly how many bytes were deleted since the job's last flush.
 	unflushed atomic.Int64
 	requested chan struct{} // ends a pause
-	// These are from the last survey.
+	// These are from the last survey. garbageBytes leaves out what a step has freed since.
 	garbageBytes, excessBytes atomic.Int64
 
 	// Only the job's goroutine uses these.
@@ -117,7 +117,7 @@ func (r *reclaimer) next(ctx context.Context) {
 	r.mu.Unlock()
 
 	if d != nil {
-		d.err = r.defragment(ctx)
+		d.err = r.defragment(ctx, stepsPerSlab)
 		close(d.done)
 		return
 	}
@@ -193,11 +193,7 @@ func (st *step) futileAfter(previous *step) bool {
 }
 
 func (r *reclaimer) flushIfDue() error {
-	memTable := int64(optionsOf(r.e).MemTableSize)
-	least := memTable / cheapStepDivisor
-	if r.short {
-		least = memTable / leastStepDivisor
-	}
+	least := leastGain(int64(optionsOf(r.e).MemTableSize), r.short)
 	switch {
 	case r.unflushed.Load() < least:
 		return nil
@@ -261,5 +257,10 @@ func (r *reclaimer) take(ctx context.Context, st *step) (finished bool, err erro
 	if errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil {
 		return false, nil
 	}
-	return err == nil, err
+	if err != nil {
+		return false, err
+	}
+	// The next survey comes only after a rest.
+	r.garbageBytes.Store(max(r.garbageBytes.Load()-st.garbage, 0))
+	return true, nil
 }

@@ -24,10 +24,18 @@ const (
 const (
 	// stepMemTables limits what one step copies, so that those costs are a small part of it.
 	stepMemTables = 4
-	// A step has to free a quarter of a memtable, or a sixty-fourth if space is short and the allowance is exceeded.
+	// A step or a flush has to free a quarter of a memtable, or a sixty-fourth if that space is needed.
 	cheapStepDivisor = 4
 	leastStepDivisor = 64
 )
+
+// leastGain returns how many bytes are worth a step or a flush.
+func leastGain(memTable int64, spaceNeeded bool) int64 {
+	if spaceNeeded {
+		return memTable / leastStepDivisor
+	}
+	return memTable / cheapStepDivisor
+}
 
 // unlimited is the room on a disk of unknown size without a quota. Adding sizes to it does not overflow.
 const unlimited = math.MaxInt64 / 4
@@ -103,13 +111,9 @@ type demand struct {
 // demand returns the demand of the background work.
 func (sp space) demand() demand {
 	if sp.garbage > sp.allowance() {
-		least := sp.memTable / cheapStepDivisor
-		if sp.short() {
-			least = sp.memTable / leastStepDivisor
-		}
-		return demand{ratio: cleanRatio, garbageBytes: least, local: sp.short()}
+		return demand{ratio: cleanRatio, garbageBytes: leastGain(sp.memTable, sp.short()), local: sp.short()}
 	}
-	return demand{ratio: cheapRatio, garbageBytes: sp.memTable / cheapStepDivisor, local: sp.short()}
+	return demand{ratio: cheapRatio, garbageBytes: leastGain(sp.memTable, false), local: sp.short()}
 }
 
 func (d demand) accepts(s *slab) bool {

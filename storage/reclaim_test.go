@@ -443,6 +443,43 @@ func TestKeepGarbage(t *testing.T) {
 	})
 }
 
+// TestDefragmentOutOfSteps: a defragmentation that has to give up does not report success, unless nothing is left to do.
+func TestDefragmentOutOfSteps(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		e := must(Open(Config{Dir: "data", FS: vfs.NewMem(), MemTableBytes: 4 << 20, KeepGarbage: true}))
+		s := &tightStore{t: t, e: e, rnd: newRand(t), noise: incompressible(1 << 20)}
+		defer e.Close()
+		check(t, e.SeparateValues())
+		s.fill(8<<20, constantSize(16000))
+		check(t, e.Flush())
+		if err := e.reclaimer.defragment(t.Context(), 0); err != nil {
+			t.Errorf("without garbage: %v", err)
+		}
+		s.deleteKeys(func(key int) bool { return key%2 == 0 })
+		if err := e.reclaimer.defragment(t.Context(), 0); !errors.Is(err, errGarbageRemains) {
+			t.Errorf("with garbage: got %v, want %v", err, errGarbageRemains)
+		}
+	})
+}
+
+// TestSizeInUse: tombstones compress much better than the values that they delete, which must not mislead the estimate.
+func TestSizeInUse(t *testing.T) {
+	withTightStore(t, 0, 0, func(t *testing.T, s *tightStore) {
+		s.fill(32<<20, constantSize(3000))
+		check(t, s.e.Flush())
+		s.deleteKeys(func(key int) bool { return key%4 == 0 })
+		check(t, s.e.Flush())
+		time.Sleep(time.Minute)
+		total, inUse := s.e.Size()
+		if total < s.live*5/4 {
+			t.Fatalf("%d KiB of values take only %d KiB, so the garbage is gone", s.live>>10, total>>10)
+		}
+		if inUse < s.live*95/100 || inUse > s.live*105/100 {
+			t.Errorf("%d KiB are in use, want about %d KiB", inUse>>10, s.live>>10)
+		}
+	})
+}
+
 // TestStepReachesTombstonesInGap: the deleted keys are in a higher table, and between two tables of the last level.
 func TestStepReachesTombstonesInGap(t *testing.T) {
 	key := func(i int) []byte { return appendVersionKey(nil, benchKey(nil, i), 1) }

@@ -5,12 +5,12 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
-// Size returns the size of the replicated data, and how much of it Compact would leave. Both are estimates.
+// Size returns the size of the replicated data, and how much of it Compact would leave. Both are estimates, and the
+// second follows deletions only with the reclaimer's next survey.
 // As in etcd, logs do not count: neither the engine's own nor those of the Raft groups.
 func (e *Engine) Size() (total, inUse int64) {
-	m := e.db.Metrics()
-	total = e.dataBytes(m)
-	return total, max(total-e.garbage()-unusedBlobBytes(m), 0)
+	total = e.DataBytes()
+	return total, max(total-e.reclaimer.garbageBytes.Load(), 0)
 }
 
 // DataBytes returns the size of the replicated data. What no table has yet is half of the engine's log: it
@@ -25,16 +25,6 @@ func (e *Engine) dataBytes(m *pebble.Metrics) int64 {
 	}
 	tables := max(m.Total().TablesSize-int64(local), 0)
 	return tables + int64(m.BlobFiles.LiveSize) + int64(m.WAL.Size)/2
-}
-
-// unusedBlobBytes returns how many bytes of the blob files no table refers to.
-func unusedBlobBytes(m *pebble.Metrics) int64 {
-	b := &m.BlobFiles
-	if b.ValueSize <= b.ReferencedValueSize {
-		return 0
-	}
-	unusedShare := float64(b.ValueSize-b.ReferencedValueSize) / float64(b.ValueSize)
-	return int64(unusedShare * float64(b.LiveSize))
 }
 
 // SpanBytes estimates the size on the disk of a span's versions and system keys. Data in memtables does not
@@ -97,23 +87,6 @@ func (e *Engine) excisedSpanBytes(keys pebble.KeyRange) (total uint64, _ error) 
 		}
 	}
 	return total, e.wrap(err)
-}
-
-// garbage estimates how much of the replicated data is deleted, from Pebble's estimates for each table.
-// Tables of an earlier release may have Raft logs beside the data, and do not count until they are compacted.
-func (e *Engine) garbage() (bytes int64) {
-	levels, err := e.db.SSTables(pebble.WithKeyRangeFilter([]byte{classSystem, 0}, []byte{classUser + 1, 0}))
-	if err != nil {
-		return 0
-	}
-	for _, level := range levels {
-		for i := range level {
-			if s := &level[i].TableStats; level[i].Largest.UserKey[0] <= classUser {
-				bytes += int64(s.PointDeletionsBytesEstimate + s.RangeDeletionsBytesEstimate)
-			}
-		}
-	}
-	return bytes
 }
 
 // tablesByClass ends a table where Raft logs begin or end. Otherwise a table with a few large values would
