@@ -44,12 +44,19 @@ func (w *damageWorld) value(r ids.RangeID, k int, rev ids.Revision) []byte {
 	return b
 }
 
+// smallBlobBytes is a size of values that share the blocks of a blob file. A world with smaller ones keeps them in its
+// tables, as before finish-upgrade.
+const smallBlobBytes = 1000
+
 func withDamageWorld(t *testing.T, valueBytes int, f func(t *testing.T, w *damageWorld)) {
 	synctest.Test(t, func(t *testing.T) {
 		w := &damageWorld{t: t, fs: storagetest.NewCrashFS(nil), size: valueBytes, snapshots: map[ids.RangeID][][]byte{}}
 		w.e = openTest(t, w.fs)
 		defer func() { _ = w.e.Close() }()
 		check(t, errors.Join(w.e.Damage.Enable(), w.e.SeparateValues()))
+		if valueBytes == smallBlobBytes {
+			check(t, w.e.Format.SeparateSmallValues())
+		}
 		for _, r := range damageRanges {
 			commit(t, w.e, false, func(b *Batch) { b.CreateRange(damageState(r)) })
 			for k := range damageKeys {
@@ -175,6 +182,7 @@ func TestDamageCostsOnlyItsReplicas(t *testing.T) {
 		"shared block": {600, 0, 5, 3, []ids.RangeID{4, 5}},
 		"old version":  {600, 20, 5, 2, []ids.RangeID{5}},
 		"blob file":    {5000, 20, 5, 3, []ids.RangeID{5}},
+		"small blob":   {smallBlobBytes, 20, 5, 3, []ids.RangeID{5}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			withDamageWorld(t, c.size, func(t *testing.T, w *damageWorld) {
@@ -200,7 +208,7 @@ func TestDamageCostsOnlyItsReplicas(t *testing.T) {
 func TestDamageAnywhere(t *testing.T) {
 	rnd := newRand(t)
 	for range 8 {
-		withDamageWorld(t, []int{600, 600, 600, 5000}[rnd.IntN(4)], func(t *testing.T, w *damageWorld) {
+		withDamageWorld(t, []int{600, 600, smallBlobBytes, 5000}[rnd.IntN(4)], func(t *testing.T, w *damageWorld) {
 			const blobFooter = 38
 			must(w.corrupt(w.value(5, 0, 3), func(_, size int) int {
 				return size - blobFooter - 1 - rnd.IntN([]int{2000, size - blobFooter}[rnd.IntN(2)])
@@ -219,7 +227,7 @@ func TestDamageAnywhere(t *testing.T) {
 
 // TestCompactionsAvoidDamage keeps writing over a corrupt file. A compaction that retried would stop virtual time.
 func TestCompactionsAvoidDamage(t *testing.T) {
-	for size, rev := range map[int]ids.Revision{600: 3, 700: 2, 5000: 3} { // a data block, an old version, a blob file
+	for size, rev := range map[int]ids.Revision{600: 3, 700: 2, smallBlobBytes: 3, 5000: 3} { // a data block, an old version, blob files
 		withDamageWorld(t, size, func(t *testing.T, w *damageWorld) {
 			must(w.corrupt(w.value(5, 20, rev), inValue))
 			write := func() {

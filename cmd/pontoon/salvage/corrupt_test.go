@@ -3,7 +3,9 @@ package salvage
 import (
 	"bytes"
 	"errors"
+	"fmt"
 	"io"
+	"math/rand/v2"
 	"slices"
 	"strings"
 	"testing"
@@ -11,10 +13,12 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/pontoon-kv/pontoon/auth"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// flipInWAL flips a bit at the first occurrence of a text in a node's WAL.
-func flipInWAL(t *testing.T, disk vfs.FS, dir, text string) {
+// flipInFile flips a bit at the first occurrence of a text in a file whose name has a suffix.
+func flipInFile(t *testing.T, disk vfs.FS, dir, suffix, text string) {
 	t.Helper()
 	names, err := disk.List(dir)
 	if err != nil {
@@ -27,7 +31,7 @@ func flipInWAL(t *testing.T, disk vfs.FS, dir, text string) {
 		}
 		content, err := io.ReadAll(f)
 		at := bytes.Index(content, []byte(text))
-		found := at >= 0 && strings.HasSuffix(name, ".log")
+		found := at >= 0 && strings.HasSuffix(name, suffix)
 		if found && err == nil {
 			_, err = f.WriteAt([]byte{content[at] ^ 1}, int64(at))
 		}
@@ -38,7 +42,7 @@ func flipInWAL(t *testing.T, disk vfs.FS, dir, text string) {
 			return
 		}
 	}
-	t.Fatalf("%q is in no WAL", text)
+	t.Fatalf("%q is in no %s file", text, suffix)
 }
 
 // TestCorruptOnlyCopy salvages a cluster of one. The file has what precedes the damage, and the survey does
@@ -57,7 +61,7 @@ func TestCorruptOnlyCopy(t *testing.T) {
 				var err error
 				switch what {
 				case "WAL":
-					flipInWAL(t, c.disk, "/n1/data", "late value")
+					flipInFile(t, c.disk, "/n1/data", ".log", "late value")
 				case "placement MANIFEST":
 					err = c.disk.Remove("/n1/placement/MANIFEST-000001")
 				default:
@@ -79,4 +83,40 @@ func TestCorruptOnlyCopy(t *testing.T) {
 			})
 		})
 	}
+}
+
+// TestCorruptSeparatedValue: values of 1 KB are in blob files. Salvage saves them whole, and never passes on a corrupt one.
+func TestCorruptSeparatedValue(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := start(t, 1)
+		time.Sleep(time.Minute) // until the cluster has enabled its features
+		random := rand.NewChaCha8([32]byte{})
+		values := make([][]byte, 50)
+		for i := range values {
+			values[i] = make([]byte, 1000)
+			_, _ = random.Read(values[i]) // it never fails
+			c.put(t, fmt.Sprint("k", i), string(values[i]))
+		}
+		if _, err := c.nodes[0].Maintenance().Defragment(auth.AsNode(t.Context()), &pb.DefragmentRequest{}); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(time.Second) // until the replaced files are deleted
+		c.close()
+
+		options := Options{FS: c.disk, Dirs: []string{"/n1"}}
+		_, file, err := save(options)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for i, value := range values {
+			if !bytes.Contains(file, value) {
+				t.Fatalf("the file lacks value %d", i)
+			}
+		}
+
+		flipInFile(t, c.disk, "/n1/data", ".blob", string(values[25][100:132]))
+		if _, _, err := save(options); err == nil || !strings.Contains(err.Error(), "corrupt") {
+			t.Errorf("got %v, want an error that names the corruption", err)
+		}
+	})
 }
