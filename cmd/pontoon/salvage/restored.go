@@ -90,7 +90,8 @@ func (r restore) contemporaries() []*history {
 func (r restore) wroteSince(h *history, missed difference) (bool, error) {
 	// The marks show no run if the original has restarted more often than the copy. The claims do, if there are any.
 	unclaimed := len(h.recorded) == 0 || len(r.witness.recorded) == 0
-	ran := r.old.ranOnCopy(r.witness) || missed.excluded || missed.lacking && unclaimed
+	missedUnclaimed := missed.lacking && unclaimed
+	ran := r.old.ranOnCopy(r.witness) || missed.excluded || missedUnclaimed
 	if r.changedUsers(h, ran) {
 		return true, nil
 	}
@@ -149,7 +150,8 @@ func (r restore) wroteKey(own *committedReplica, ran bool) (bool, error) {
 			continue
 		}
 		found, err := theirs.find(witness.data, w)
-		if err == nil && found == absent && w == own.last && !excluded {
+		lacksLastWrite := err == nil && found == absent && w == own.last
+		if lacksLastWrite && !excluded {
 			excluded, err = theirs.excludes(witness.data, own)
 		}
 		if err != nil {
@@ -181,7 +183,10 @@ func (r restore) wroteUnseen(own *committedReplica, ran bool) (bool, error) {
 			continue
 		}
 		committed := rev <= max(own.MaxRevision, own.tail.Last)
-		lacking = lacking || ran || committed && theirs.complete(key, rev)
+		provablyAbsent := committed && theirs.complete(key, rev)
+		if ran || provablyAbsent {
+			lacking = true
+		}
 	}
 	return r.followsRestore(rev, lacking)
 }
