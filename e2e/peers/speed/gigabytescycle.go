@@ -113,7 +113,8 @@ func (w pendingWork) exceeds(earlier pendingWork, nodes int) error {
 
 // awaitIdle waits until the nodes together use less than a twentieth of a core, but for at most -wait.
 func (t *turn) awaitIdle() {
-	const window, idleShare = 5 * time.Second, 0.05
+	// Pontoon's cleanup pauses for up to ten seconds between its steps.
+	const window, idleShare = 15 * time.Second, 0.05
 	for end := time.Now().Add(t.o.wait); time.Now().Before(end); {
 		before := t.cpu()
 		time.Sleep(window)
