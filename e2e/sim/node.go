@@ -32,6 +32,7 @@ type Node struct {
 	volume   *diskmodel.Disk // see Options.volume
 	points   pointFaults
 	reads    readFaults
+	nextBlob atomic.Pointer[blobFault] // see failNextBlobFile
 	promises *promises
 	// destroyed is set when the machine is lost permanently. Restart then does nothing.
 	destroyed atomic.Bool

@@ -56,8 +56,9 @@ func (r *swarmRun) nodeWithTables() *Node {
 	return n
 }
 
-// flushTables has a node write its data to new tables, which are not in its block cache.
+// flushTables has a node write its data to new tables, which are not in its block cache. Its first blob file fails.
 func (r *swarmRun) flushTables(n *Node) {
+	n.failNextBlobFile(blobFault(r.opt.Seed % uint64(blobFaultKinds)))
 	r.expect(repairedWithin, "the node has tables, and can repair them", func(ctx context.Context) error {
 		_, err := n.disk().Stat(n.dataDir() + "DAMAGE")
 		if err == nil {

@@ -20,7 +20,7 @@ type readFaults = atomic.Pointer[func(diskmodel.Read) error]
 // faultyDisk returns the disk for the node's next process.
 func (n *Node) faultyDisk() vfs.FS {
 	disk := n.disk()
-	return diskmodel.FailReads(disk, func(r diskmodel.Read) error {
+	return diskmodel.FailReads(blobFaultFS{FS: disk, next: &n.nextBlob}, func(r diskmodel.Read) error {
 		// A killed process is exempt. Pebble would retry its compactions in a loop, and stop virtual time.
 		if fail := n.reads.Load(); fail != nil && n.disk() == disk {
 			return (*fail)(r)
