@@ -211,6 +211,7 @@ func (s *Service) clusterOf(ranges []*ids.Descriptor) *balancer.Cluster {
 		c.Nodes = append(c.Nodes, s.nodeLocked(now, n))
 	}
 	c.Latency = st.latencyLocked(c.Nodes)
+	c.FailedSteps = maps.Clone(st.ended.retries)
 	c.HotSince = map[ids.NodeID]time.Duration{}
 	if st.plan != nil {
 		c.Moves, c.Trends = st.plan.Moves, st.plan.Trends

@@ -9,6 +9,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
+	"github.com/pontoon-kv/pontoon/placement/internal/retry"
 	"github.com/pontoon-kv/pontoon/placement/overview"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -114,7 +115,7 @@ func (s *reports) forget() {
 	s.led = map[ids.NodeID]map[ids.RangeID]*rangeReport{}
 	s.doing, s.marks, s.plan = map[ids.RangeID]*doing{}, map[ids.RangeID]mark{}, nil
 	s.quotas, s.fitness, s.zone = quotas{}, fitness{}, balancer.ZoneWatch{}
-	s.ended = outcomes{done: map[ids.RangeID]*doing{}, failed: map[ids.RangeID]bool{}}
+	s.ended = outcomes{done: map[ids.RangeID]*doing{}, failed: map[ids.RangeID]bool{}, retries: retry.Log{}}
 	s.seen, s.scatters, s.copies = seen{history: &overview.History{}}, nil, nil
 }
 

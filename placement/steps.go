@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/placement/balancer"
+	"github.com/pontoon-kv/pontoon/placement/internal/retry"
 	"github.com/pontoon-kv/pontoon/placement/internal/steplog"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"go.uber.org/zap"
@@ -28,15 +29,18 @@ type outcomes struct {
 	done map[ids.RangeID]*doing
 	// failed ranges wait for the next plan, so that errors do not speed up retries.
 	failed map[ids.RangeID]bool
-	// held has the steps since the last plan that were not sent, because their copies might not fit, or they would
-	// restart a copy.
+	// retries has the backoff of failed steps, which outlasts plans.
+	retries retry.Log
+	// held has the steps since the last plan that were not sent, because their copies might not fit, they would
+	// restart a copy, or they belong to a job that is backing off.
 	held []balancer.Refusal
 }
 
-// expire forgets failures and old results. It is called for each plan.
+// expire forgets old failures and results. It is called for each plan.
 func (o *outcomes) expire(now time.Duration) {
 	maps.DeleteFunc(o.done, func(_ ids.RangeID, d *doing) bool { return now-d.at >= describedWithin })
 	clear(o.failed)
+	o.retries.Expire(now)
 	o.held = nil
 }
 
@@ -126,7 +130,13 @@ func (s *Service) execute(ctx context.Context, steps []balancer.Step, set balanc
 		if st.doing[step.Range] != nil || st.doing[step.Other] != nil || inFlight[node] >= balancer.StepsPerNode {
 			continue
 		}
-		refusal := st.reserveLocked(step, &set)
+		refusal := ""
+		if step.Scheduler == byOperator { // the planner has checked the backoff of its own steps
+			refusal = st.ended.retries.Wait(step.Range, retryKey(step), now)
+		}
+		if refusal == "" {
+			refusal = st.reserveLocked(step, &set)
+		}
 		if st.ended.setHeld(step, refusal); refusal != "" {
 			continue
 		}
@@ -168,6 +178,7 @@ func (s *Service) runStep(ctx context.Context, sent steplog.Done, began time.Dur
 	defer st.mu.Unlock()
 	delete(st.doing, step.Range)
 	delete(st.doing, step.Other)
+	st.ended.recordAttempt(now, step, err)
 	if err == nil {
 		s.recordLocked(wall, sent)
 	}

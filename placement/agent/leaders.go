@@ -12,6 +12,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/rule"
 	"github.com/pontoon-kv/pontoon/multiraft"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
+	"github.com/pontoon-kv/pontoon/placement/internal/retry"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/rangegroup"
 )
@@ -27,6 +28,10 @@ const (
 	// newFor is how long a leadership that this node has gained counts as new; see colocateNew.
 	newFor = 30 * time.Second
 )
+
+// colocationBackoff spaces the transfers of one leadership to the sequencer's node. One that fails has held up the range's
+// writes for up to a second.
+var colocationBackoff = retry.Backoff{First: leadersPeriod, Max: 5 * time.Minute}
 
 // The colocation modes select the leaderships that a node transfers to the sequencer's node.
 const (
@@ -97,6 +102,7 @@ func (a *Agent) colocate(ctx context.Context, led []ids.RangeID, to ids.NodeID) 
 		if spans, err := pins(); err != nil || slices.ContainsFunc(spans, d.Span.Overlaps) {
 			return 0
 		}
+		a.leadership.tried(d.ID, to)
 		return to
 	})
 }
@@ -142,6 +148,14 @@ type leadership struct {
 type leaderChange struct {
 	leader, before ids.NodeID
 	since          time.Time
+	transfers      transferAttempts
+}
+
+// transferAttempts counts the transfers to one node since the leader last changed, all of which have failed so far.
+type transferAttempts struct {
+	to      ids.NodeID
+	count   int
+	retryAt time.Time
 }
 
 func newLeadership() *leadership {
@@ -208,12 +222,31 @@ func (l *leadership) toColocate(mode uint32) []ids.RangeID {
 	return slices.Collect(maps.Keys(l.fresh))
 }
 
-// colocationTarget returns to, or 0 if that node led the range until recently or the range's rule has a leader
-// preference, which placement applies.
+// tried records that a range's leadership is being transferred for colocation.
+func (l *leadership) tried(id ids.RangeID, to ids.NodeID) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	c, known := l.changes[id]
+	if !known {
+		return
+	}
+	if c.transfers.to != to {
+		c.transfers = transferAttempts{to: to}
+	}
+	c.transfers.count++
+	c.transfers.retryAt = time.Now().Add(colocationBackoff.Delay(c.transfers.count))
+	l.changes[id] = c
+}
+
+// colocationTarget returns to, or 0 if that node led the range until recently, transfers to it are backing off, or the
+// range's rule has a leader preference, which placement applies.
 func (l *leadership) colocationTarget(d *ids.Descriptor, to ids.NodeID) ids.NodeID {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if t := l.changes[d.ID]; t.before == to && time.Since(t.since) < returnAfter || l.rules.Load().Of(d).HasLeaders() {
+	c := l.changes[d.ID]
+	justLeft := c.before == to && time.Since(c.since) < returnAfter
+	backsOff := c.transfers.to == to && time.Now().Before(c.transfers.retryAt)
+	if justLeft || backsOff || l.rules.Load().Of(d).HasLeaders() {
 		return 0
 	}
 	return to

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"fmt"
 	"sync"
 	"time"
 
@@ -23,6 +24,9 @@ import (
 const (
 	// mergeTimeout bounds the duration of a merge. After that it is given up.
 	mergeTimeout = time.Second
+	// probeTimeout is how long a replica may take to sync and respond before a merge. The range stays frozen for about
+	// three such rounds, so with a slower replica the merge would come close to its timeout.
+	probeTimeout = mergeTimeout / 4
 	// concludeTimeout bounds one attempt to find out the outcome of a merge.
 	concludeTimeout = 2 * time.Second
 	concludePause   = 20 * time.Millisecond
@@ -38,8 +42,8 @@ type merge struct {
 
 // Merge merges the range that holds a key with its right neighbour. The result keeps the id of the left
 // range. Both must have their replicas on the same nodes. Requests wait for some milliseconds meanwhile.
-// After an error the call may be repeated: either nothing has changed by then, or the merge will take effect
-// soon.
+// It fails without freezing the range if a replica is slow. After an error the call may be repeated: either nothing has
+// changed by then, or the merge will take effect soon.
 func (a *Agent) Merge(ctx context.Context, key []byte) (*ids.Descriptor, error) {
 	return a.mergeAt(ctx, key, nil)
 }
@@ -72,6 +76,12 @@ func (a *Agent) mergeAt(ctx context.Context, at []byte, s *balancer.Step) (*ids.
 	if err := rangegroup.Mergeable(left, right); err != nil {
 		return nil, err
 	}
+	if err := a.probeReplicas(ctx, right); err != nil {
+		return nil, status.Errorf(codes.Unavailable,
+			"pontoon: range %d cannot be merged now: %v; check that node's disk and network", right.ID, err)
+	}
+	within, cancel = context.WithTimeout(ctx, mergeTimeout) // the probe must not use up the time of the merge
+	defer cancel()
 	m := merge{
 		Merge: ids.Merge{Left: left.ID, Generation: left.Generation}, boundary: right.Span.Start,
 		right: right.ID, frozen: right.Generation + 1,
@@ -83,7 +93,7 @@ func (a *Agent) mergeAt(ctx context.Context, at []byte, s *balancer.Step) (*ids.
 		return nil, err
 	}
 	if err == nil {
-		if err = a.awaitFrozen(within, reply); err == nil {
+		if err = a.awaitDurable(within, wire.DescriptorFromProto(reply.Ranges[0]), reply.Index); err == nil {
 			reply, err = a.client.ChangeRange(within, left.Span.Start, &pontoonpb.AbsorbRequest{
 				Generation: uint64(left.Generation), Right: reply.Ranges[0], Index: reply.Index,
 				MaxRevision: reply.MaxRevision, GcFloor: reply.GcFloor,
@@ -114,11 +124,18 @@ func plannedFor(s *balancer.Step, left, right *ids.Descriptor) bool {
 		right.ID == s.Other && right.Generation == s.OtherGeneration
 }
 
-// awaitFrozen returns when each replica of a frozen range has confirmed that it has, on disk, everything that
-// the range had when it froze.
-func (a *Agent) awaitFrozen(ctx context.Context, frozen *pontoonpb.ChangeReply) error {
-	right := wire.DescriptorFromProto(frozen.Ranges[0])
-	op := &pontoonpb.AwaitFrozenRequest{Index: frozen.Index}
+// probeReplicas asks each replica for the confirmation that a merge needs, while the range still serves. It fails if
+// one is too slow.
+func (a *Agent) probeReplicas(ctx context.Context, right *ids.Descriptor) error {
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	return a.awaitDurable(ctx, right, 0)
+}
+
+// awaitDurable returns when each replica of a range has confirmed that it has applied the log up to an index, and has
+// synced its disk.
+func (a *Agent) awaitDurable(ctx context.Context, right *ids.Descriptor, index uint64) error {
+	op := &pontoonpb.AwaitFrozenRequest{Index: index}
 	request, err := proto.Marshal(op)
 	if err != nil {
 		return err
@@ -129,9 +146,10 @@ func (a *Agent) awaitFrozen(ctx context.Context, frozen *pontoonpb.ChangeReply) 
 	if err != nil {
 		return err
 	}
-	answers := make(chan error, len(right.Replicas))
-	answer := func(err error) { answers <- err }
-	for _, r := range right.Replicas {
+	answers := make([]chan error, len(right.Replicas))
+	for i, r := range right.Replicas {
+		answers[i] = make(chan error, 1)
+		answer := func(err error) { answers[i] <- err }
 		if r.Node == a.node {
 			a.ranges.AwaitFrozen(right.ID, op, answer)
 		} else {
@@ -139,15 +157,17 @@ func (a *Agent) awaitFrozen(ctx context.Context, frozen *pontoonpb.ChangeReply) 
 			a.deps.Transport.Go(ctx, r.Node, transport.MethodRange, call, reply)
 		}
 	}
-	for range right.Replicas {
+	for i, r := range right.Replicas {
 		select {
-		case aerr := <-answers:
-			err = errors.Join(err, aerr)
+		case err = <-answers[i]:
 		case <-ctx.Done():
-			return ctx.Err()
+			err = ctx.Err()
+		}
+		if err != nil {
+			return fmt.Errorf("the replica on node %v is slow or unavailable: %w", r.Node, err)
 		}
 	}
-	return err
+	return nil
 }
 
 // concludeMerge finds out the outcome of a merge. If the merge has not happened, the left range will refuse

@@ -7,6 +7,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/cost"
 	"github.com/pontoon-kv/pontoon/internal/inventory"
 	"github.com/pontoon-kv/pontoon/internal/trend"
+	"github.com/pontoon-kv/pontoon/placement/internal/retry"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
@@ -27,6 +28,8 @@ type Cluster struct {
 	Trends *trend.Trends
 	// Latency is the mean duration of client requests. 0 means unknown.
 	Latency time.Duration
+	// FailedSteps says which steps have failed lately, and when they may be retried.
+	FailedSteps retry.Log
 
 	// forecast is set in the clusters of a Forecast.
 	forecast bool

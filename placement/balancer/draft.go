@@ -1,6 +1,9 @@
 package balancer
 
-import "github.com/pontoon-kv/pontoon/proto/ids"
+import (
+	"github.com/pontoon-kv/pontoon/placement/internal/retry"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+)
 
 const (
 	// refusalsMax bounds the refusals of one scheduler that a plan lists.
@@ -18,6 +21,8 @@ type draft struct {
 	// focus and focusNode are the range or node to explain. All its refusals are listed.
 	focus     ids.RangeID
 	focusNode ids.NodeID
+	// failed is Cluster.FailedSteps.
+	failed retry.Log
 
 	plan    *Plan
 	by      string // the running scheduler
@@ -39,13 +44,33 @@ func (d *draft) open(set *Settings, l *ledger, s *survey) {
 // begin attributes what follows to a scheduler, and resets the limits.
 func (d *draft) begin(scheduler string) { d.by, d.steps, d.refused, d.waits = scheduler, 0, 0, 0 }
 
-// step adds a step for range i. No other step is planned for the range.
-func (d *draft) step(i int32, s Step) {
+// step adds a step for range i, unless it is backing off, and reports whether it did. No other step is then planned for
+// the range.
+func (d *draft) step(i int32, s Step) bool {
+	if d.backsOff(i, s.Kind) {
+		return false
+	}
 	desc := d.survey.ranges[i].Desc
 	s.Range, s.Generation, s.Scheduler = desc.ID, desc.Generation, d.by
 	d.plan.Steps = append(d.plan.Steps, s)
 	d.survey.marks[i] |= hasStep
 	d.steps++
+	return true
+}
+
+// backsOff reports whether a step of the running scheduler has failed and must not be retried yet. If so, it records a refusal.
+func (d *draft) backsOff(i int32, kind StepKind) bool {
+	s := d.survey
+	// These two schedulers also serve repairs, which never wait: they promote the new replica, or halve a range to fit.
+	repairs := s.marks[i]&misreplicated != 0 && (d.by == Finish || d.by == SplitRanges)
+	if len(d.failed) == 0 || repairs || s.forecast {
+		return false
+	}
+	reason := d.failed.Wait(s.ranges[i].Desc.ID, retry.Step{Scheduler: d.by, Kind: kind.String()}, s.now)
+	if reason != "" {
+		d.refuse(i, -1, reason)
+	}
+	return reason != ""
 }
 
 // full reports whether the running scheduler must stop, because it has planned too many steps or found too many waiting

@@ -60,7 +60,13 @@ func Explain(c *Cluster, id ids.RangeID) []string {
 			lines = append(lines, "in progress: the new replica on "+on+" is catching up")
 		}
 	}
-	lines = append(lines, p.refusalsOf(plan, func(r Refusal) bool { return r.Range == id })...)
+	refused := p.refusalsOf(plan, func(r Refusal) bool { return r.Range == id })
+	lines = append(lines, refused...)
+	for _, f := range c.FailedSteps[id] {
+		if !slices.ContainsFunc(refused, func(line string) bool { return strings.HasSuffix(line, f.String()) }) {
+			lines = append(lines, "earlier: "+f.String())
+		}
+	}
 	if p.survey.marks[i]&(hasStep|busy) == 0 {
 		lines = append(lines, "next: "+p.nextChange(g))
 	}
@@ -75,6 +81,9 @@ func (p *Planner) nextChange(g *group) string {
 	case g.goal != nil:
 		return "the move continues when its nodes are ready"
 	case copies+removals == 0 && !scattered && p.survey.marks[g.i]&straddles == 0:
+		if slices.ContainsFunc(p.draft.plan.Refusals, func(r Refusal) bool { return r.Range == g.r.Desc.ID && r.Queued() }) {
+			return "nothing until that wait is over"
+		}
 		return "nothing"
 	case g.leader < 0 || slices.ContainsFunc(p.draft.plan.Refusals, func(r Refusal) bool { return r.Range == g.r.Desc.ID && !r.Queued() }):
 		return "nothing while the range is blocked"

@@ -197,9 +197,9 @@ func (p *Planner) transferTarget(g *group, state NodeState) int32 {
 
 // transfer plans a new leader and counts it.
 func (p *Planner) transfer(i, to int32, reason string) {
-	p.draft.step(i, Step{Kind: TransferLeader, Node: p.ledger.nodes[to].ID, Reason: reason})
+	planned := p.draft.step(i, Step{Kind: TransferLeader, Node: p.ledger.nodes[to].ID, Reason: reason})
 	r := &p.ranges[i]
-	if r.Desc.ID == ids.PlacementRange {
+	if !planned || r.Desc.ID == ids.PlacementRange {
 		return
 	}
 	from := p.survey.leaders[i]

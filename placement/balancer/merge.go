@@ -41,16 +41,32 @@ func (p *Planner) mergeInPlace() {
 	const changing = hasStep | busy | leaderless | learning | misreplicated
 	s := &p.survey
 	for i := int32(1); int(i) < len(p.ranges) && !p.draft.full(); i++ {
+		if _, small := slices.BinarySearch(s.small, i); small { // merge has dealt with this pair
+			continue
+		}
 		if (s.marks[i-1]|s.marks[i])&(changing|keptSmall) == 0 && p.queue.goals[i-1] == nil && p.queue.goals[i] == nil && s.needlessBoundary(i) {
 			p.planMerge(i, "both ranges are on the same nodes")
 		}
 	}
 }
 
+// planMerge plans that range i is absorbed by its left neighbor, which is on the same nodes. Range i then serves nothing
+// until every replica has responded, so one slow node would stall it.
 func (p *Planner) planMerge(i int32, reason string) {
 	right := p.ranges[i].Desc
-	p.draft.step(i-1, Step{Kind: Merge, Other: right.ID, OtherGeneration: right.Generation, Reason: reason})
-	p.survey.marks[i] |= hasStep
+	for _, rep := range p.survey.replicasOf(i) {
+		if a := &p.ledger.nodes[rep.node()]; a.Unfit != "" {
+			listed := i - 1 // a plan lists the pair once, but the explanation of either range needs the reason
+			if right.ID == p.draft.focus {
+				listed = i
+			}
+			p.draft.refuse(listed, rep.node(), "waiting: a merge needs every replica, and "+a.title()+" "+a.Unfit)
+			return
+		}
+	}
+	if p.draft.step(i-1, Step{Kind: Merge, Other: right.ID, OtherGeneration: right.Generation, Reason: reason}) {
+		p.survey.marks[i] |= hasStep
+	}
 }
 
 func (p *Planner) mergeOne(i int32) {

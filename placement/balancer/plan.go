@@ -194,6 +194,7 @@ func (p *Planner) prepareWith(c *Cluster, ranges []Range, limits trend.Limits) {
 	p.survey.scan(p.ranges, c.Now, p.set, &p.ledger, &p.pools)
 	p.queue.resume(c.Moves, p.set, &p.ledger, &p.survey)
 	p.draft.open(p.set, &p.ledger, &p.survey)
+	p.draft.failed = c.FailedSteps
 }
 
 // inKeyOrder returns the ranges in key order. It copies them only if they are in another order. The placement
@@ -222,9 +223,9 @@ func inKeyOrder(ranges []Range) []Range {
 	return out
 }
 
-// addLearner plans a new replica of range i and counts it, unless it does not fit now.
+// addLearner plans a new replica of range i and counts it, unless that is backing off or does not fit now.
 func (p *Planner) addLearner(i, to int32, reason string) {
-	if !p.draft.reserve(i, to) {
+	if p.draft.backsOff(i, AddLearner) || !p.draft.reserve(i, to) {
 		return
 	}
 	p.draft.step(i, Step{Kind: AddLearner, Node: p.ledger.nodes[to].ID, Reason: reason})
