@@ -22,7 +22,8 @@ const (
 	costlyFrom = 0.25
 	sharesMin  = 1.6
 	// A node has spare capacity below these fractions of the leader's utilization. One with a replica needs more,
-	// because it already does much of the range's work, and would do it in smaller batches.
+	// because it already does much of the range's work, and would do it in smaller batches. On three nodes whose followers
+	// were half as busy as the leader, three ranges served between 31% fewer and 7% more puts than one.
 	spareBelow, spareReplicaBelow = 0.85, 0.25
 	// divideAgainAfter is how long reports may take to show the costs of new ranges.
 	divideAgainAfter = 10 * time.Second

@@ -61,3 +61,25 @@ events:
 		})
 	}
 }
+
+// TestLoopWriteBoundLeader: three members gain little from spreading their writes over several ranges, as real nodes do. So
+// a load that three leaders can serve needs no split.
+func TestLoopWriteBoundLeader(t *testing.T) {
+	demand := func(settings string) (peak float64, ranges int) {
+		s := build(parse(t, `
+nodes: [{count: 3, cpus: 2}]
+data: [{prefix: /t/, directories: 18, size: 170MiB, writes: 3000}]
+duration: 10m
+settings: `+settings))
+		if err := s.prepare(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		a := finishLoop(t, s)
+		atMost(t, "share of the load not served", a.Unserved, 0)
+		return a.MeanDemand, len(userRanges(s))
+	}
+	whole, ranges := demand("{leaders: auto}")
+	divided, _ := demand("{leaders: spread, splitSize: 256MiB}")
+	atMost(t, "ranges", float64(ranges), 1)
+	atMost(t, "gain from many ranges", whole/divided, 1.15)
+}

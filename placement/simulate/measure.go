@@ -16,6 +16,11 @@ const (
 	followTime = 15e-6
 )
 
+// A range that gets all of a cluster's writes has larger batches, which lower these times by the following shares. They
+// reproduce a measurement of three saturated nodes: three ranges with a leader on each node served only 7% more puts than
+// one range, whose followers used half as much CPU time as its leader.
+const leaderBatchSaving, followerBatchSaving = 0.41, 0.16
+
 const (
 	// idleCPUs is what a node uses without any requests.
 	idleCPUs = 0.01
@@ -65,6 +70,14 @@ func (s *simulation) measureNodes() {
 	for _, n := range s.nodes {
 		n.demand, n.bytes, n.replicas = idleCPUs+n.otherCPUs, 0, 0
 	}
+	s.writes = 0
+	for i := range s.cluster.Ranges {
+		if r := &s.cluster.Ranges[i]; r.Desc.ID != ids.PlacementRange {
+			h := s.shardOf(r)
+			h.sum()
+			s.writes += h.offered.writes
+		}
+	}
 	for i := range s.cluster.Ranges {
 		if r := &s.cluster.Ranges[i]; r.Desc.ID != ids.PlacementRange {
 			s.chargeReplicas(r)
@@ -81,10 +94,17 @@ func (s *simulation) measureNodes() {
 	}
 }
 
+// writeTimes returns the CPU time of a small write to a range, at its leader and at each follower. Larger batches save time
+// once the range has more than a third of the cluster's writes.
+func (s *simulation) writeTimes(h *shard) (leader, follower float64) {
+	batching := max(3*ratio(h.offered.writes, s.writes)-1, 0) / 2
+	return writeTime * (1 - batching*leaderBatchSaving), followTime * (1 - batching*followerBatchSaving)
+}
+
 func (s *simulation) chargeReplicas(r *balancer.Range) {
 	h := s.shardOf(r)
-	h.sum()
 	h.reportSize(r)
+	leaderTime, followerTime := s.writeTimes(h)
 	var work rates // in small requests
 	if h.cost > 0 {
 		work = h.offered.times(h.cost / h.offered.total())
@@ -93,9 +113,9 @@ func (s *simulation) chargeReplicas(r *balancer.Range) {
 		n := s.nodes[id]
 		n.replicas, n.bytes = n.replicas+1, n.bytes+h.bytes
 		if id == r.Leader {
-			n.demand += work.writes*writeTime + work.reads*readTime
+			n.demand += work.writes*leaderTime + work.reads*readTime
 		} else if r.Leader != 0 {
-			n.demand += work.writes * followTime
+			n.demand += work.writes * followerTime
 		}
 	}
 }
@@ -113,7 +133,8 @@ func (s *simulation) reportLoad(r *balancer.Range) {
 		served = rates{s.sampleRate(served.writes), s.sampleRate(served.reads)}
 		cost = served.total() * h.cost / h.offered.total()
 	}
-	r.Worker = min(served.writes*writeTime, 1)
+	leaderTime, _ := s.writeTimes(h)
+	r.Worker = min(served.writes*leaderTime, 1)
 	if s.sampled {
 		served = rates{smooth(h.reported.writes, served.writes), smooth(h.reported.reads, served.reads)}
 		cost = smooth(h.reportedCost, cost)

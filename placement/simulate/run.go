@@ -41,6 +41,8 @@ type simulation struct {
 	workload workload
 	// offered is the cost of all requests at the last measurement, and unserved the part that was not served.
 	offered, unserved float64
+	// writes is the rate of all writes at that measurement.
+	writes float64
 	// start is the time from which the scenario counts. The cluster may be settling before it.
 	start    time.Duration
 	settling bool
