@@ -72,21 +72,25 @@ type layout struct {
 // layOut finds a pool's copysets and the nodes' quotas, and queues the moves to a better layout if one is needed.
 // It returns false if one is needed but none was found.
 func (l *layout) layOut(o *pool) bool {
-	var index setIndex
-	l.sets = resize(l.sets, len(l.survey.ranges))
 	for i, f := range l.survey.marks {
 		if f&unplaced == 0 && l.survey.pools[i] == o {
-			var buf [8]int32
-			s := index.of(l.queue.finalNodes(int32(i), buf[:0]))
-			l.sets[i] = s
-			weight := l.survey.weight(int32(i))
-			index.sets[s].Ranges += weight
-			o.ranges, o.weight, o.heaviest = append(o.ranges, int32(i)), o.weight+weight, max(o.heaviest, weight)
-			o.weighty += b2i(weight > 1)
+			o.ranges = append(o.ranges, int32(i))
 		}
 	}
 	if len(o.ranges) == 0 {
 		return true
+	}
+	l.chooseUnit(o)
+	var index setIndex
+	l.sets = resize(l.sets, len(l.survey.ranges))
+	for _, i := range o.ranges {
+		var buf [8]int32
+		l.sets[i] = index.of(l.queue.finalNodes(i, buf[:0]))
+		weight := l.survey.weight(i)
+		index.sets[l.sets[i]].Ranges += weight
+		o.weight += weight
+		o.heaviest = max(o.heaviest, weight)
+		o.weighty += b2i(weight > 1)
 	}
 	if !o.hasChoice() { // the ranges still count when those of other pools are balanced
 		for _, s := range index.sets {
@@ -103,6 +107,7 @@ func (l *layout) layOut(o *pool) bool {
 	}
 	o.sets = index.nodes()
 	l.setQuotas(o)
+	l.setCeilings(o)
 	if l.set.Paused[Replicas] {
 		return true
 	}

@@ -170,11 +170,12 @@ func (x *exchanger) keepsPairs(e *exchange) bool {
 
 // keepsCounts reports whether nodes may gain or lose a weight: they stay well within the tolerance, or approach it.
 func (x *exchanger) keepsCounts(nodes, except []int32, change int) bool {
-	if change > 0 && x.pool.coarse() { // too much weight causes no new layout there
-		return true
+	measure := x.ledger.excess
+	if change > 0 && x.pool.coarse() { // there, too much weight causes a new layout only if it overloads a node
+		measure = x.ledger.overload
 	}
 	for _, n := range nodes {
-		excess := func(change int) int { return x.ledger.excess(x.pool, n, x.pool.placed[n]+change, newLayoutSlack) }
+		excess := func(change int) int { return measure(x.pool, n, x.pool.placed[n]+change, newLayoutSlack) }
 		if !slices.Contains(except, n) && excess(change) > excess(0) {
 			return false
 		}

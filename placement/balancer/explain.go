@@ -155,6 +155,8 @@ func (p *Planner) describe(n int32, g *group, learner bool) string {
 	fill := (level[byCount] + level[byBytes]) / 2
 	if p.ledger.littleData {
 		fill = level[byCount]
+	} else if p.set.OnDemand {
+		fill = level[byBytes]
 	}
 	return fmt.Sprintf("%s: %s; the node %s, and holds %s of its fair share", p.ledger.located(n), role, a.availability(), percent(fill))
 }
@@ -178,7 +180,9 @@ func (l *ledger) amongPeers(n int32) (level [measures]float64, peers int) {
 		}
 	}
 	for m := range level {
-		if level[m] = l.level(n, m); apart && held[m] > 0 {
+		level[m] = l.level(n, m)
+		exact := apart || m == byBytes && l.set.OnDemand // the cluster's mean has a floor
+		if exact && held[m] > 0 {
 			level[m] = a.held[m] / a.share / (held[m] / shares)
 		}
 	}
@@ -193,13 +197,14 @@ func (p *Planner) levels(n int32) (lines []string) {
 		lines = append(lines, fmt.Sprintf("it is compared with the nodes that the same placement rules allow (%d)", peers))
 	}
 	const fair = " of its fair share, including moves in progress"
-	lines = append(lines, "replicas: "+percent(level[byCount])+fair)
+	replicas, bytes := percent(level[byCount])+fair, percent(level[byBytes])+fair
 	if l.littleData {
-		lines = append(lines, "bytes: balanced only if a node is off its share by more than "+humanize.Bytes(l.bytesSlack())+
-			", because the cluster holds little data")
-	} else {
-		lines = append(lines, "bytes: "+percent(level[byBytes])+fair)
+		bytes = "balanced only if a node is off its share by more than " + humanize.Bytes(l.set.SplitBytes) +
+			", because the cluster holds little data"
+	} else if l.set.OnDemand {
+		replicas = "balanced by their bytes, and not by their number"
 	}
+	lines = append(lines, "replicas: "+replicas, "bytes: "+bytes)
 	lines = append(lines, "requests: "+p.describeLoad(n))
 	lines = append(lines, p.usage.describeLimit(n)...)
 	return append(lines, fmt.Sprintf("leaders: %.0f", l.nodes[n].led))

@@ -173,7 +173,7 @@ func (r *relief) relieve(from int32) bool {
 // ranges are alike, exchanges only shuffle data, and the node needs a smaller share instead.
 func (r *relief) price(i, n int32) float64 {
 	a := &r.ledger.nodes[n]
-	most := hotSizeMin * max(float64(r.survey.weight(i))/smallWeight, 1)
+	most := hotSizeMin * max(float64(r.ledger.weightOf(&r.survey.ranges[i]))/smallWeight, 1)
 	return r.usage.final[n] * min(r.bytes(i)/(a.held[byBytes]+a.held[byCount]*tinyBytes), most)
 }
 

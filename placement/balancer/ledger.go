@@ -108,7 +108,7 @@ type ledger struct {
 	meanWeight float64
 
 	mean [measures]float64
-	// littleData is set if the nodes hold so few bytes that their mean is set to a floor.
+	// littleData is set if the nodes hold so few bytes that only the number of their ranges is balanced.
 	littleData bool
 	// ledMean is the mean number of ranges that a node leads. ledLoadMean is their mean load.
 	ledMean, ledLoadMean, totalLoad float64
@@ -274,6 +274,9 @@ func (l *ledger) setMeans() {
 		l.mean[m] = max(sum[m]/max(shares, 1), floor[m])
 	}
 	l.littleData = l.mean[byBytes] == floor[byBytes]
+	if l.set.OnDemand {
+		l.littleData = sum[byBytes]/max(shares, 1) <= float64(l.set.SplitBytes)
+	}
 }
 
 // slotsLeft reports whether the cluster as a whole may begin another move.

@@ -34,10 +34,14 @@ type pool struct {
 	pairs  *copyset.Pairs
 	placed []int
 	quota  []float64
+	// ceiling is the weight at which each node would accept no more replicas.
+	ceiling []float64
 	// ranges are those that have a copyset, in key order. sets has the nodes of each copyset.
 	ranges []int32
 	sets   [][]int32
-	// weight is the sum of their weights, and heaviest the greatest one. weighty counts those above 1.
+	// smallWeight is the weight of a range of Settings.SplitBytes, which defines the pool's unit of weight.
+	smallWeight float64
+	// weight is the sum of the ranges' weights, and heaviest the greatest one. weighty counts those above 1.
 	weight, heaviest, weighty int
 	// needsPieces is set while a node has a defect that smaller ranges could remove.
 	needsPieces bool
@@ -172,7 +176,7 @@ func (o *pool) equals(other *pool) bool {
 
 // newPool returns a pool whose eligible nodes are those that any of the rules allows.
 func (ps *pools) newPool(wanted, target int, rules []*rule.Rule, keepSurplus string) *pool {
-	o := &pool{places: &ps.ledger.places, wanted: wanted, target: target, keepSurplus: keepSurplus}
+	o := &pool{places: &ps.ledger.places, wanted: wanted, target: target, keepSurplus: keepSurplus, smallWeight: smallWeight}
 	for n := range ps.ledger.known {
 		a := &ps.ledger.nodes[n]
 		allowed := a.State == Gone || slices.ContainsFunc(rules, func(r *rule.Rule) bool { return r.Allows(a.Labels) })

@@ -46,6 +46,10 @@ func (l *layout) setQuotas(o *pool) {
 		up := &domains[x.parent]
 		up.costs, up.weight, up.most = append(up.costs, d.costs...), up.weight+d.weight-unusable, up.most+d.most
 	}
+	standardWeight := 0 // accounts add up the quotas of all pools, so they need a common unit
+	for _, i := range o.ranges {
+		standardWeight += l.ledger.weightOf(&l.survey.ranges[i])
+	}
 	amounts := make([]float64, len(t.vertices))
 	amounts[0] = float64(o.target)
 	for v := range t.vertices {
@@ -53,7 +57,7 @@ func (l *layout) setQuotas(o *pool) {
 			divide(amounts[v], x.children, domains, amounts)
 		} else if v > 0 {
 			o.quota[x.node] = amounts[v] * float64(o.weight)
-			l.ledger.nodes[x.node].quota += o.quota[x.node]
+			l.ledger.nodes[x.node].quota += amounts[v] * float64(standardWeight)
 		}
 	}
 }

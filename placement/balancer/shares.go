@@ -71,7 +71,7 @@ func (p *Planner) cutsFor(nodes []int32) (cuts []cut) {
 		for _, i := range o.ranges {
 			var buf [8]int32
 			for _, n := range p.queue.finalNodes(i, buf[:0]) {
-				if ordinary[n] != nil && p.ranges[i].leaderWork() < clearlyMore*average*float64(p.survey.weight(i)) {
+				if ordinary[n] != nil && p.ranges[i].leaderWork() < clearlyMore*average*float64(p.ledger.weightOf(&p.ranges[i])) {
 					ordinary[n][o] += u.workOn(i, n, u.finalLeaders[i]) * u.scale[n]
 				}
 			}

@@ -93,7 +93,7 @@ func (s *survey) scan(ranges []Range, now time.Duration, set *Settings, l *ledge
 	weight := 0
 	for i := range s.ranges {
 		s.scanRange(int32(i), ps)
-		weight += s.weight(int32(i))
+		weight += l.weightOf(&ranges[i])
 	}
 	l.meanWeight = float64(max(weight, 1)) / float64(max(n, 1))
 	for _, of := range s.bySpareVoters {
@@ -141,7 +141,7 @@ func (s *survey) scanRange(i int32, ps *pools) {
 	if s.now-r.ChangedAt < s.set.MoveAgainAfter {
 		f |= fresh
 	}
-	if r.Pinned && s.weight(i) > 1 { // without its weight, its nodes would look empty
+	if r.Pinned && s.ledger.weightOf(r) > 1 { // without its weight, its nodes would look empty
 		f |= anchored
 	} else if r.Pinned {
 		f |= unplaced

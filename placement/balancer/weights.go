@@ -9,90 +9,81 @@ import (
 )
 
 // A layout balances the weights of ranges. With a fixed range size, each weighs 1, so it balances their number. On demand,
-// ranges differ a hundredfold, and one weighs as much as the pieces that it could be split into. Neither a split nor a merge
-// then changes what a node holds, and so neither causes a move.
-//
-// Large ranges make balance coarse. A layout changes only when a node holds less than half its share, and then gives it
-// at least three quarters, so that it lasts while the data grows.
+// a range's weight is its current data, in a unit that each pool chooses. Neither a split nor a merge then changes what
+// a node holds, and so neither causes a move. margins.go says how far a node may be from its share of the weight.
 
 const (
-	// smallWeight is the weight of a range of Settings.SplitBytes.
+	// smallWeight is the weight of a range of Settings.SplitBytes, in the standard unit.
 	smallWeight = 16
+	// paddingMax is the part of a node's share that may consist of padding: the bytes that tiny ranges count for, but do
+	// not have. It is small enough that a node with nothing but padding is always far below its share.
+	paddingMax = 1.0 / 16
 	// unitsMin is the least number of units per node in which a layout is computed. More units would balance better, but
 	// need more copysets and ranges.
 	unitsMin = 4
-	// newLayoutSlack is the part of the accepted distance from the quotas that a new layout or an exchange may use.
-	newLayoutSlack = 0.5
 )
 
-// weightOf returns the weight of a range. History does not count, because it comes and goes.
-func (l *ledger) weightOf(r *Range) int {
+// weightOf returns the weight of a range in the standard unit, in which ranges of different pools can be compared.
+func (l *ledger) weightOf(r *Range) int { return l.weightIn(r, smallWeight) }
+
+// weightIn returns the weight of a range, given that of a range of Settings.SplitBytes. No range weighs less than 1,
+// so empty ones are spread too. History does not count, because it comes and goes.
+func (l *ledger) weightIn(r *Range, small float64) int {
 	if !l.set.OnDemand {
 		return 1
 	}
-	return max(int((smallWeight*r.liveBytes()+l.set.SplitBytes/2)/l.set.SplitBytes), 1)
+	return max(int(small*float64(r.liveBytes())/float64(l.set.SplitBytes)+0.5), 1)
 }
 
-func (s *survey) weight(i int32) int { return s.ledger.weightOf(&s.ranges[i]) }
+// weight returns the weight of range i in the unit of its pool.
+func (s *survey) weight(i int32) int { return s.ledger.weightIn(&s.ranges[i], s.pools[i].smallWeight) }
 
 // light reports whether range i is as small as those that move for a merge.
-func (s *survey) light(i int32) bool { return s.weight(i) <= smallWeight/4 }
+func (s *survey) light(i int32) bool { return s.ledger.weightOf(&s.ranges[i]) <= smallWeight/4 }
 
-// excess is like distance, but a busy node may hold little: it gives up small, busy ranges without a large one in return.
-func (l *ledger) excess(o *pool, n int32, placed int, part float64) int {
-	if l.nodes[n].strained && o.coarse() && float64(placed) < o.quota[n] {
-		return 0
+// chooseUnit refines the unit of a pool's weights until its tiny ranges cannot stand in for data. Ranges of similar
+// sizes have little padding in a unit of about that size, so they still weigh 1 each, and are balanced by their number.
+func (l *layout) chooseUnit(o *pool) {
+	if !l.set.OnDemand || !o.hasChoice() {
+		return
 	}
-	return l.distance(o, n, placed, part)
+	standard := float64(l.set.SplitBytes) / smallWeight
+	var tiny []float64
+	total, scattering := 0.0, true
+	for _, i := range o.ranges {
+		r := &l.survey.ranges[i]
+		size := float64(r.liveBytes())
+		total += size
+		if size < standard {
+			tiny = append(tiny, size)
+		}
+		scattering = scattering && r.Scattered
+	}
+	// A share of less than a small range is not worth a split, and an operator scatters ranges for data that is yet to come.
+	share := total * float64(o.target) / float64(o.usable)
+	if share > float64(l.set.SplitBytes) && !scattering {
+		o.smallWeight = float64(l.set.SplitBytes) / unitFor(tiny, standard, paddingMax*share)
+	}
 }
 
-// distance returns by how much a node misses its quota if it holds a weight, beyond a part of what is accepted.
-func (l *ledger) distance(o *pool, n int32, placed int, part float64) int {
-	node := l.inLayout(o, n)
-	if node.Quota == 0 {
-		return placed
-	}
-	// The heavier the ranges, the closer the slack gets to half the quota. Weights are rounded, so it stays a little below.
-	mean := float64(o.weight) / float64(len(o.ranges))
-	slack, piece := (1-1/mean)/2-1/node.Quota, min(o.heaviest, smallWeight)
-	switch over := float64(placed) > node.Quota; {
-	case over && l.nodes[n].limited: // it cannot serve much more than its share
-		slack /= 2
-	case over:
-		piece = o.heaviest
-	}
-	return node.Excess(placed, max(part*max(l.set.Tolerance, slack), (float64(piece)-0.001)/node.Quota))
-}
-
-// defects returns what is wrong with a layout in which the nodes hold these weights.
-func (l *ledger) defects(o *pool, weights []int, pairs *copyset.Pairs) copyset.Defects {
-	d := copyset.Defects{Pairs: max(pairs.Len()-copyset.PairBudget(o.usable, o.target), 0)}
-	for n, weight := range weights {
-		d.Replicas += l.excess(o, int32(n), weight, 1)
-	}
-	return d
-}
-
-// coarse reports whether the pool has large ranges. A node that holds too much is then left to the exchanges for bytes.
-func (o *pool) coarse() bool { return o.heaviest > smallWeight }
-
-// needsLayout reports whether a pool's layout has to change.
-func (l *ledger) needsLayout(o *pool) bool {
-	d := l.defects(o, o.placed, o.pairs)
-	for n, quota := range o.quota {
-		if quota == 0 && o.placed[n] > 0 {
-			return true
+// unitFor returns the largest unit, up to a limit, to which the sizes can be rounded up with at most the given padding.
+// It modifies sizes.
+func unitFor(sizes []float64, limit, padding float64) float64 {
+	unit := limit
+	// The padding is convex in the unit, so this is Newton's method, and needs few rounds.
+	for len(sizes) > 0 {
+		sum := 0.0
+		for _, size := range sizes {
+			sum += size
+		}
+		count := len(sizes)
+		unit = min(unit, (sum+padding)/float64(count))
+		sizes = slices.DeleteFunc(sizes, func(size float64) bool { return size > unit })
+		if len(sizes) == count {
+			break
 		}
 	}
-	return d.Pairs > 0 || o.needsPieces || d.Replicas > 0 && !o.coarse()
-}
-
-// needsPiece reports whether node n has a defect that justifies a split: it holds too little, or more than it can serve.
-func (l *ledger) needsPiece(o *pool, n int32) bool {
-	if l.away && o.placed[n] > 0 { // that may have raised its quota for the moment
-		return false
-	}
-	return o.quota[n] > 0 && (float64(o.placed[n]) < o.quota[n] || l.nodes[n].limited) && l.excess(o, n, o.placed[n], 1) > 0
+	return unit
 }
 
 // weighed reports whether the weights of a pool are known well enough to change its layout. A range without a quorum does
@@ -166,9 +157,12 @@ func (l *layout) halveForLayout(o *pool, nodes []int32) (wanted bool) {
 	})
 	slices.SortStableFunc(large, func(i, j int32) int { return cmp.Compare(l.survey.weight(j), l.survey.weight(i)) })
 	for _, n := range nodes {
-		gives, reason := float64(o.placed[n]) > o.quota[n], " needs a part of the range for its share of the data"
-		if gives {
+		gives := float64(o.placed[n]) > o.quota[n]
+		reason := " needs a part of the range for its share of the data"
+		if gives && l.ledger.nodes[n].limited {
 			reason = " holds more data than it can serve"
+		} else if gives {
+			reason = " is running out of space while other nodes have room"
 		}
 		at := slices.IndexFunc(large, func(i int32) bool { return l.survey.hasReplica(i, n) == gives })
 		if at >= 0 && l.ledger.needsPiece(o, n) {

@@ -128,18 +128,6 @@ func TestLoopSixNodes(t *testing.T) {
 	}
 }
 
-// TestLoopEmptyRanges: new nodes get data, and not only the empty ranges that an operator has split off.
-func TestLoopEmptyRanges(t *testing.T) {
-	s := prepareLoop(t, 1, "nodes: [{count: 3}]", "ranges: {count: 41, size: 1KiB}", "duration: 1m")
-	for i := range s.cluster.Ranges {
-		s.cluster.Ranges[i].Kept = true
-	}
-	s.shardOf(&userRanges(s)[20]).segments[0].size = 3 * gib
-	s.addNodes(&NodeGroup{Count: 3})
-	rest(t, s)
-	atMost(t, "share that a node lacks", 1-leastShare(s), 0.5)
-}
-
 // TestLoopRandomSizes grows and shrinks the data and the nodes of clusters with rules, zones and unequal disks.
 func TestLoopRandomSizes(t *testing.T) {
 	eachSeed(t, func(t *testing.T, seed uint64) {

@@ -2,14 +2,14 @@ package copyset
 
 // Pairs counts the pairs of nodes that share a range.
 type Pairs struct {
-	ranges []int32 // by pair, as a triangular matrix
+	ranges []int // by pair, as a triangular matrix
 	len    int
 }
 
 // NewPairs returns an empty count for the given number of nodes.
-func NewPairs(nodes int) *Pairs { return &Pairs{ranges: make([]int32, nodes*(nodes+1)/2)} }
+func NewPairs(nodes int) *Pairs { return &Pairs{ranges: make([]int, nodes*(nodes+1)/2)} }
 
-func (p *Pairs) at(a, b int32) *int32 {
+func (p *Pairs) at(a, b int32) *int {
 	hi, lo := int(max(a, b)), int(min(a, b))
 	return &p.ranges[hi*(hi+1)/2+lo]
 }
@@ -25,7 +25,7 @@ func (p *Pairs) Add(nodes []int32, ranges int) {
 			if *shared == 0 {
 				p.len++
 			}
-			if *shared += int32(ranges); *shared == 0 {
+			if *shared += ranges; *shared == 0 {
 				p.len--
 			}
 		}
