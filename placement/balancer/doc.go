@@ -19,23 +19,33 @@
 //  2. Send each step to the leader of its range. The leader refuses it if the generation has changed.
 //  3. Set Busy on a range while something is under way for it, and count the snapshots on their way to each
 //     node. Set Reserved if a node's free space may be older than its newest replicas.
-//  4. Plan again after some seconds, with the Moves, HotSince and Trends of the last plan. Call Advance in between.
+//  4. Plan again after some seconds, with the Moves, HotSince and Trends of the last plan, and the steps that have
+//     failed. Call Advance in between.
 //
-// Start with cluster.go, then read Planner.Plan in plan.go. It runs the schedulers in order of urgency; most
-// have a file of their own. They work on these parts, each of which uses only those above it:
+// # From a survey to a step
 //
-//	ledger     ledger.go    the state and load of each node, and its snapshot slots
-//	pools      pool.go      the nodes that the placement rules allow for each range
-//	survey     survey.go    the replicas of each range, and the ranges that need work
-//	moveQueue  moves.go     the moves that are queued or in flight
-//	usage      usage.go     the utilization of each node, now and after the queued moves
-//	layout     copysets.go  the copyset of each range; runs.go keeps adjacent ranges together
-//	draft      draft.go     the steps and refusals so far, and the limits of each scheduler
+// Start with cluster.go, then follow Planner.Plan in plan.go through these stages. docs/internals/glossary.md defines the terms.
 //
-// Ranges are as large as the cluster allows: start with rangesize.go.
+//  1. Survey. The ledger (ledger.go) opens an account for each node. One pass over the ranges (survey.go) fills the
+//     accounts, assigns each range to the pool of nodes that its rule allows (pool.go), and lists the ranges that need work.
+//     The moves of the last plan are queued again (moves.go), and count as done, so that nothing is corrected twice.
+//     usage.go predicts how busy each node is.
+//  2. Layout. Each range has a weight (weights.go), and each node a quota of its pool's weight (quota.go). If a node misses
+//     that by more than its margin (margins.go), or too many pairs of nodes share a range, the pool gets a new layout
+//     (copysets.go), and the moves to it are queued. If a range is too large for that, it is first halved (halve.go).
+//  3. Schedulers. They run in order of urgency, and most have a file of their own. Some plan steps, such as repair.go and
+//     merge.go. Others queue more moves, as exchanges that keep the layout valid (exchange.go): hot.go for load, and
+//     replicas.go for bytes that weights do not count.
+//  4. Steps. Queued moves start as far as their nodes have snapshot slots (moves.go) and disk space (fit.go). Every step
+//     passes the draft (draft.go), which allows one per range, and holds back those that have failed lately.
 //
-// No copy is planned unless it fits on its target (fit.go). What fits nowhere is summed up in shortfall.go.
+// For example, three nodes with one range of 3 GiB are joined by three more:
 //
-// Load moves leaders and replicas only to relieve a node: start with hot.go. Whether leaders are gathered or spread is
-// not part of a plan. The caller asks a Chooser for it before each one.
+//	plan 1   the new nodes are below their margins, and the whole range is too much for them   Split
+//	plan 2   the layout gives them one half, and queues its move                               AddLearner
+//	then     the learner has caught up, and finish.go lets it replace an old voter             Promote
+//	         the same for the other two replicas; the leader steps aside before it is removed  TransferLeader
+//
+// rangesize.go says how large ranges may be, runs.go keeps adjacent ones together, and shortfall.go sums up what fits nowhere.
+// Whether leaders are gathered or spread is not part of a plan. The caller asks a Chooser for it before each one.
 package balancer
