@@ -107,6 +107,8 @@ func (l *ledger) defects(o *pool, weights []int, pairs *copyset.Pairs) copyset.D
 }
 
 // needsLayout reports whether a pool's layout has to change. Large ranges move only for the defects that justify a split.
+// Other nodes may hold more than their margins, because they have taken the busy ranges of hot ones. In simulations, a
+// layout that corrected this kept one hot spot in eight from being relieved.
 func (l *ledger) needsLayout(o *pool) bool {
 	d := l.defects(o, o.placed, o.pairs)
 	for n, quota := range o.quota {

@@ -9,7 +9,8 @@ import (
 
 // sketch is a layout of large ranges that is changed one replica at a time. The solver assumes many equal ranges. With few
 // unequal ones, it tends to rearrange most copysets for a balance that whole ranges cannot reach anyway. So a sketch first
-// tries to do without it (fill), and otherwise removes needless copies from its result (trim).
+// tries to do without it (fill), and otherwise removes needless copies from its result (trim). In simulations, starting with
+// the solver instead copied up to eight times the minimum when a node was away, and traded data for empty ranges.
 type sketch struct {
 	*layout
 	pool    *pool
