@@ -23,7 +23,7 @@ func testLog() *raftlog.Log {
 // testAppender returns an appender whose jobs stay in the log writer's queue.
 func testAppender() *appender {
 	l := testLog()
-	t := raftlog.NewTruncator(l, testCounter())
+	t := raftlog.NewTruncator(l, new(raftlog.Budget), testCounter())
 	return &appender{writer: newLogWriter(&Host{}), log: l, truncator: &t, hard: newHardState(1, 0, 10)}
 }
 

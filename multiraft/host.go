@@ -151,6 +151,7 @@ func New(cfg Config) (*Host, error) {
 	h.queue.init()
 	h.elections = pacing.NewWindow(electionsMax, h.electionTicks/2, func(b *inbox) { b.enqueue(command{kind: commandAdmitted}) })
 	h.writer = newLogWriter(h)
+	h.writer.budget.DiskFree = cfg.Engine.DiskFree
 	h.ctx, h.stop = context.WithCancel(context.Background())
 	env := snapshot.Env{Engine: cfg.Engine, Logger: h.log, Count: h.metrics.snapshots, Bytes: h.metrics.snapshotBytes}
 	h.sender = snapshot.NewSender(env, cfg.Transport, cfg.SnapshotBytesPerSecond)
@@ -285,14 +286,14 @@ func (h *Host) assemble(s *storage.RangeState, sm StateMachine) *Group {
 	g.members.desc.Store(s.Descriptor)
 	g.log = raftlog.New(h.cfg.Engine, s, s.HardState)
 	g.truncator = truncator{
-		Truncator:     raftlog.NewTruncator(g.log, h.metrics.truncations),
+		Truncator:     raftlog.NewTruncator(g.log, &h.writer.budget, h.metrics.truncations),
 		raft:          &g.raft,
 		heartbeats:    &g.sender.heartbeats,
 		copies:        &g.snapshots.copies,
 		role:          &g.status.Role,
 		electionTicks: h.electionTicks,
 	}
-	g.truncator.SnapshotBytes, g.truncator.DiskFree = h.cfg.SnapshotBytes, h.cfg.Engine.DiskFree
+	g.truncator.SnapshotBytes = h.cfg.SnapshotBytes
 	g.raft = raftnode.New(raftnode.Config{
 		ID: uint64(g.replica), ElectionTicks: h.electionTicks, Log: g.log, Alive: g.members.lives,
 		Logger: raftLogger{h.log.Sugar().With("range", uint64(g.r))},
@@ -305,7 +306,8 @@ func (h *Host) assemble(s *storage.RangeState, sm StateMachine) *Group {
 	g.sleep = sleeper{awake: true, waiters: &h.sleepers, inbox: &g.inbox}
 	g.snapshots = snapshotSource{
 		sender: h.sender, members: &g.members, status: &g.published, inbox: &g.inbox, bytes: h.cfg.SnapshotBytes,
-		copies: catchup.Copies{Range: g.r, ElectionTicks: h.electionTicks, Problems: h.cfg.Problems},
+		copies:     catchup.Copies{Range: g.r, ElectionTicks: h.electionTicks, Problems: h.cfg.Problems},
+		heartbeats: &g.sender.heartbeats,
 	}
 	g.snapshots.data, _ = sm.(optional.Quarantiner)
 	return g

@@ -246,6 +246,7 @@ func (g *Group) finishRemoval() bool {
 	}
 	g.inbox.close()
 	g.snapshots.copies.Reset()
+	g.truncator.Reset()
 	g.toApply.abandon()
 	g.host.metrics.moved(g.status.Role, roleNone)
 	if g.status.Stopped {

@@ -56,8 +56,9 @@ func (a *appendJob) bytes() (n int64) {
 // one sync.
 type logWriter struct {
 	host    *Host
-	backlog atomic.Int64 // bytes of mu.jobs and of the batch being written
-	writing activity     // a batch on its way to the disk
+	backlog atomic.Int64   // bytes of mu.jobs and of the batch being written
+	writing activity       // a batch on its way to the disk
+	budget  raftlog.Budget // of all logs that it writes
 	mu      struct {
 		sync.Mutex
 		jobs    []appendJob

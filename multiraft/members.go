@@ -66,6 +66,24 @@ func (m *members) repairs(to ids.ReplicaID) bool {
 	return d.Voters()%2 == 0 || slices.ContainsFunc(d.Replicas, lacking)
 }
 
+// needsForQuorum reports whether a replica is a voter, and the other voters that work are no majority.
+func (m *members) needsForQuorum(id ids.ReplicaID, works func(ids.ReplicaID) bool) bool {
+	isVoter := false
+	voters, working := 0, 0
+	for _, r := range m.desc.Load().Replicas {
+		if r.Learner {
+			continue
+		}
+		voters++
+		if r.Replica == id {
+			isVoter = true
+		} else if works(r.Replica) {
+			working++
+		}
+	}
+	return isVoter && 2*working <= voters
+}
+
 // saw records the node from which a replica has sent a message, and reports whether that replica was removed.
 func (m *members) saw(id ids.ReplicaID, node ids.NodeID) (removed bool) {
 	d := m.desc.Load()

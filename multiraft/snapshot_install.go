@@ -3,6 +3,7 @@ package multiraft
 import (
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/pontoon-kv/pontoon/internal/rafttrace"
 	"github.com/pontoon-kv/pontoon/multiraft/internal/snapshot"
@@ -28,9 +29,25 @@ func (h *Host) HandleSnapshot(from ids.NodeID, payload []byte, reply func([]byte
 	h.receiver.Handle(from, payload, reply)
 }
 
-// Cramped returns the replicas on this node that cannot catch up, because their snapshots do not fit on its disk. Such a
-// replica is of no use until it is removed, which also frees the space of its outdated data.
-func (h *Host) Cramped() map[ids.RangeID]ids.ReplicaID { return h.receiver.Cramped() }
+// Refusals returns the replicas on this node that cannot catch up, because their snapshots do not fit on its disk.
+func (h *Host) Refusals() []snapshot.Refusal {
+	return slices.DeleteFunc(h.receiver.Refusals(), func(r snapshot.Refusal) bool {
+		g := h.Group(r.Range)
+		return g != nil && g.Status().Applied >= r.Index // another leader still had the log
+	})
+}
+
+// Cramped returns the replicas whose refusals have lasted. Such a replica is of no use until it is removed, which also
+// frees the space of its outdated data.
+func (h *Host) Cramped() map[ids.RangeID]ids.ReplicaID {
+	cramped := map[ids.RangeID]ids.ReplicaID{}
+	for _, r := range h.Refusals() {
+		if r.Lasting() {
+			cramped[r.Range] = r.Replica
+		}
+	}
+	return cramped
+}
 
 // SnapshotRange returns the range of a payload of transport.MethodSnapshot, or 0 if the payload is malformed.
 // A node with several hosts uses it to select the host whose HandleSnapshot gets the call.
@@ -190,7 +207,7 @@ func (g *Group) restored(in *incomingSnapshot) {
 	s := in.state
 	g.log.Applied = s.Truncated
 	g.status.Applied = s.Applied.Index
-	g.truncator.Restored()
+	g.truncator.Reset()
 	g.SetDescriptor(s.Descriptor)
 	g.settle(s)
 }

@@ -6,6 +6,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/multiraft/internal/catchup"
+	"github.com/pontoon-kv/pontoon/multiraft/internal/quiesce"
 	"github.com/pontoon-kv/pontoon/multiraft/internal/snapshot"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
@@ -38,12 +39,15 @@ type snapshotSource struct {
 	data    optional.Quarantiner    // the state machine; may be nil
 	bytes   func(ids.RangeID) int64 // Config.SnapshotBytes
 	copies  catchup.Copies          // belongs to the worker
+
+	heartbeats *quiesce.Heartbeats // belongs to the worker
 }
 
 // send queues a leader's snapshot for a follower, and reports the result to the inbox.
 func (s *snapshotSource) send(to ids.ReplicaID, term, index uint64) {
 	job := s.job(to, func(now Status) bool { return now.Role == Leader && now.Term == term })
 	job.From, job.Term, job.Flight = s.members.self, term, s.copies.Begin(uint64(to), job.Node, index)
+	job.ForQuorum = s.members.needsForQuorum(to, s.acknowledges)
 	job.Done = func(err error) {
 		s.inbox.enqueue(command{kind: commandReport, replica: to, flight: job.Flight, err: err})
 	}
@@ -54,10 +58,21 @@ func (s *snapshotSource) send(to ids.ReplicaID, term, index uint64) {
 	}
 }
 
+// acknowledges reports whether a leader can expect a replica to acknowledge new entries.
+func (s *snapshotSource) acknowledges(id ids.ReplicaID) bool {
+	if id == s.members.self {
+		return true
+	}
+	responds := s.members.lives(uint64(id)) && s.heartbeats.Responsive(uint64(id), s.copies.ElectionTicks)
+	return responds && !s.copies.LacksSnapshot(uint64(id))
+}
+
 // seed queues a candidate's snapshot for a voter that has no replica yet. If that fails, the next pre-vote causes another.
 func (s *snapshotSource) seed(to ids.ReplicaID) {
 	if _, ok := s.members.desc.Load().NodeOf(to); ok {
-		_ = s.sender.Enqueue(s.job(to, func(now Status) bool { return now.Leader == 0 }))
+		job := s.job(to, func(now Status) bool { return now.Leader == 0 })
+		job.ForQuorum = true // it is sent only while the other voters fail to elect a leader
+		_ = s.sender.Enqueue(job)
 	}
 }
 

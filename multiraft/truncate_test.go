@@ -90,7 +90,7 @@ func TestCampaignDuringPartialApply(t *testing.T) {
 func TestTruncatorAsksRaftOnlyAsLeader(t *testing.T) {
 	l, role := testLog(), Follower
 	tr := truncator{
-		Truncator: raftlog.NewTruncator(l, testCounter()), raft: testRaft(t, l), heartbeats: &quiesce.Heartbeats{}, role: &role,
+		Truncator: raftlog.NewTruncator(l, new(raftlog.Budget), testCounter()), raft: testRaft(t, l), heartbeats: &quiesce.Heartbeats{}, role: &role,
 	}
 	entries := []*raftpb.Entry{{Term: new(uint64(1)), Index: new(uint64(11)), Data: make([]byte, raftlog.MarkBytes)}}
 	l.Append(entries)

@@ -71,3 +71,9 @@ func fitTables(o *pebble.Options, capacity int64) {
 func (e *Engine) ingestTableBytes() uint64 {
 	return uint64(min(int64(importTableBytes.Get()), memTableLimit(e.capacity)/2))
 }
+
+// workingBytes returns the space for one more WAL, the flush of one memtable, and the rewrite of a table that a removed
+// replica shares with its neighbor.
+func (e *Engine) workingBytes() int64 {
+	return 2*int64(optionsOf(e).MemTableSize) + int64(e.ingestTableBytes())
+}

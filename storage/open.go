@@ -128,6 +128,7 @@ func Open(cfg Config) (*Engine, error) {
 	e.disk.reads = newReadHistogram(cfg.Name)
 	e.opts = newOptions(e, cfg)
 	fitTables(optionsOf(e), e.capacity)
+	e.IO.WorkingBytes = e.workingBytes()
 	optionsOf(e).Lock = lock
 	if err = e.openPebble(); err == nil {
 		err = e.Progress.open(e)

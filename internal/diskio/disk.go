@@ -37,7 +37,11 @@ var coldReads = threshold.New("diskio.coldReads", 4, 0)
 // Disk is the state of one disk. It is safe for concurrent use. A nil Disk is never cold and has no budget.
 type Disk struct {
 	// Device is set by the engine, before the first Probe.
-	Device   Device
+	Device Device
+	// WorkingBytes is the free space without which the engine may fail, even if it accepts no new data. The engine sets
+	// it when it opens.
+	WorkingBytes int64
+
 	activity activity
 
 	opened    time.Time

@@ -123,7 +123,7 @@ func (c *Copies) failed(r *replica, err error) {
 	}
 	after, remedy := reportAfter, "see the logs of this node and of the range's leader, and check the link between them"
 	if snapshot.LacksSpace(err) {
-		after, remedy = reportSpaceAfter, "free disk space on the node; otherwise the replica is removed, and added again where it fits"
+		after, remedy = reportSpaceAfter, "free disk space on the node, or enlarge its disk"
 	}
 	if r.failures >= failuresMin && c.since(r.failedAt) >= after {
 		c.report(r, r.node, fmt.Sprintf("snapshots of range %d keep failing: %v", c.Range, err), remedy)
@@ -136,6 +136,12 @@ func (c *Copies) since(tick int) int { return (c.now - tick) / c.ElectionTicks }
 // Sending reports whether any snapshot is queued or in flight.
 func (c *Copies) Sending() bool {
 	return slices.ContainsFunc(c.all, func(r *replica) bool { return r.phase == sending || r.phase == cancelled })
+}
+
+// LacksSnapshot reports whether a replica needs a snapshot that it has not received yet.
+func (c *Copies) LacksSnapshot(id uint64) bool {
+	r := c.find(id)
+	return r != nil && r.phase != replaying
 }
 
 // Hold returns the index after which a copy needs the log, or math.MaxUint64.

@@ -4,7 +4,6 @@ import (
 	"math"
 	"slices"
 
-	"github.com/pontoon-kv/pontoon/internal/diskio"
 	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/storage"
@@ -18,7 +17,7 @@ import (
 //
 // The leader keeps all that a copy needs (see package catchup). For a live follower that is further behind, it keeps up
 // to the range's size, or lagBytes if that is more. For one that is down, all replicas keep up to missedPercent of the
-// range's size. Beyond that, or if the log would be larger than the disk's spare space, the follower gets a snapshot. A
+// range's size. Beyond that, or if all logs together exceed their Budget, the follower gets a snapshot. A
 // group that falls asleep deletes its whole log, unless that is too small to be worth a write, or a replica still needs it.
 //
 // Entries that every replica has are deleted as soon as they add up to MarkBytes. Otherwise the logs of several
@@ -48,11 +47,13 @@ var spareBytesMax = threshold.New("raftlog.spareBytesMax", math.MaxInt, 8<<10)
 // Truncator decides up to which entry a log is deleted.
 type Truncator struct {
 	log     *Log
+	budget  *Budget
 	count   prometheus.Counter
 	pending Truncation // not written yet; zero: none
 
 	bytes   int64  // of everything applied since the start
 	deleted int64  // how much of that is deleted
+	charged int64  // to the budget
 	now     int    // ticks since the start
 	marks   []mark // rising
 	// abandoned is the end of the last truncation, if a replica lacked it. That one needs a snapshot anyway.
@@ -62,12 +63,21 @@ type Truncator struct {
 	Replicated uint64
 	// SnapshotBytes estimates the size of a snapshot. It may be nil.
 	SnapshotBytes func(ids.RangeID) int64
-	// DiskFree is that of the engine. It may be nil.
-	DiskFree func() (free, capacity uint64, err error)
 }
 
 // NewTruncator returns a truncator that counts its truncations in count.
-func NewTruncator(l *Log, count prometheus.Counter) Truncator { return Truncator{log: l, count: count} }
+func NewTruncator(l *Log, budget *Budget, count prometheus.Counter) Truncator {
+	return Truncator{log: l, budget: budget, count: count}
+}
+
+// charge brings the log's part of the budget up to date.
+func (t *Truncator) charge() {
+	kept := t.bytes - t.deleted
+	if kept != t.charged {
+		t.budget.used.Add(kept - t.charged)
+		t.charged = kept
+	}
+}
 
 // Truncation deletes the entries after index From, up to and including To.
 type Truncation struct {
@@ -106,6 +116,7 @@ func (t *Truncator) mark() {
 		t.thin()
 	}
 	t.marks = append(t.marks, mark{t.log.Applied, t.bytes, t.now})
+	t.charge()
 }
 
 // thin drops the old mark that leaves the smallest gap. So the marks keep covering the whole log evenly, however
@@ -125,6 +136,7 @@ func (t *Truncator) thin() {
 func (t *Truncator) take(i int) storage.EntryID {
 	m := t.marks[i]
 	t.marks, t.deleted = slices.Delete(t.marks, 0, i+1), m.bytes
+	t.charge()
 	return m.at
 }
 
@@ -157,24 +169,22 @@ func (t *Truncator) TruncateOld(live, copied uint64, keepTicks int) {
 	}
 }
 
-// limits says how much of the log is kept for a copy, for a live follower, and for a replica that is down.
-type limits struct{ copied, live, missed int64 }
+// limits says how much of the log is kept for a copy, for a live follower, for a replica that is down, and for that
+// replica while the group sleeps.
+type limits struct{ copied, live, missed, asleep int64 }
 
 func (t *Truncator) limits() limits {
-	// The spare space shrinks as the log grows, so a log takes at most half of it. That leaves room for compactions.
-	spare, size := int64(spareBytesMax.Get()), int64(0)
-	if t.DiskFree != nil && t.bytes-t.deleted >= KeepBytes {
-		if free, capacity, err := t.DiskFree(); err == nil && capacity > 0 {
-			spare = min(spare, diskio.Spare(free, capacity))
-		}
-	}
+	spare, forDown := t.budget.left(t.charged)
+	spare = min(spare, int64(spareBytesMax.Get()))
+	var size int64
 	if t.SnapshotBytes != nil {
 		size = t.SnapshotBytes(t.log.r)
 	}
 	l := limits{copied: spare, live: min(max(size, int64(lagBytes.Get())), spare)}
 	if t.Replicated >= t.abandoned {
-		l.missed = min(size*int64(missedPercent.Get())/100, spare)
+		l.missed = min(size*int64(missedPercent.Get())/100, spare, forDown)
 	}
+	l.asleep = min(max(l.missed, KeepBytes), forDown)
 	return l
 }
 
@@ -197,14 +207,16 @@ func (t *Truncator) TruncateReplicated() {
 }
 
 // TruncateIdle truncates the log of a group that falls asleep. For a replica on a dead node, it keeps up to KeepBytes
-// or limits.missed, whichever is more.
+// or limits.missed, whichever is more, within the budget.
 func (t *Truncator) TruncateIdle() {
 	applied := t.log.Applied
 	bytes, entries := t.bytes-t.deleted, applied.Index-t.log.truncated.Index
 	unneeded := t.Replicated >= applied.Index && (bytes >= idleBytes || entries >= IdleEntries)
-	if unneeded || bytes >= KeepBytes && bytes >= t.limits().missed {
+	t.charge()
+	if unneeded || bytes >= MarkBytes && bytes >= t.limits().asleep {
 		t.Truncate(applied)
 		t.deleted = t.bytes
+		t.charge()
 	}
 	t.marks = nil
 }
@@ -235,7 +247,8 @@ func (t *Truncator) TakePending() (p Truncation) {
 	return p
 }
 
-// Restored forgets the applied entries, which a snapshot has replaced.
-func (t *Truncator) Restored() {
+// Reset forgets the applied entries, after a snapshot has replaced them or the replica was removed.
+func (t *Truncator) Reset() {
 	t.bytes, t.deleted, t.marks, t.abandoned, t.Replicated = 0, 0, nil, 0, 0
+	t.charge()
 }

@@ -13,7 +13,7 @@ import (
 
 func newTruncator() *Truncator {
 	l := New(nil, &storage.RangeState{Descriptor: &ids.Descriptor{}}, nil)
-	return new(NewTruncator(l, prometheus.NewCounter(prometheus.CounterOpts{Name: "truncations"})))
+	return new(NewTruncator(l, new(Budget), prometheus.NewCounter(prometheus.CounterOpts{Name: "truncations"})))
 }
 
 // apply appends and applies n entries.
@@ -40,12 +40,12 @@ func TestKeptLog(t *testing.T) {
 		{"a copy", none, 0, 1 << 20, 21 * gib, 10 * gib},
 		{"a copy off a full disk", none, 0, 1 << 20, 300 << 20, 100 << 20},
 		{"a replica that is down", none, none, 4 * gib, 100 * gib, gib},
-		{"a replica that is down, on a small disk", none, none, 8 * gib, 3 * gib, gib},
+		{"a replica that is down, on a small disk", none, none, 8 * gib, 4 * gib, gib},
 	} {
 		for seed := range uint64(4) {
 			rng, tr := rand.New(rand.NewPCG(seed, 0)), newTruncator()
 			tr.SnapshotBytes = func(ids.RangeID) int64 { return c.rangeBytes }
-			tr.DiskFree = func() (uint64, uint64, error) { return uint64(c.free - tr.bytes + tr.deleted), 200 * gib, nil }
+			tr.budget.DiskFree = func() (uint64, uint64, error) { return uint64(c.free - tr.bytes + tr.deleted), 200 * gib, nil }
 			for data, perTick := make([]byte, 1<<(18+rng.IntN(3))), 1+rng.IntN(8); tr.bytes < 3*c.limit; {
 				apply(tr, perTick, data)
 				tr.log.DropTail(tr.log.last)
@@ -55,6 +55,69 @@ func TestKeptLog(t *testing.T) {
 				if kept := tr.bytes - tr.deleted; early || kept > c.limit*5/4 || len(tr.marks) > marksMax {
 					t.Fatalf("%s, seed %d: %d of %d MiB are kept, with %d marks", c.name, seed, kept>>20, tr.bytes>>20, len(tr.marks))
 				}
+			}
+		}
+	}
+}
+
+// TestLogsShareBudget: however many logs are held, together they take half of the spare space. Those for a replica that is
+// down leave a part of that to a copy, even once their groups sleep.
+func TestLogsShareBudget(t *testing.T) {
+	const none, reserve, spare = math.MaxUint64, 100 << 20, 600 << 20
+	data := make([]byte, 256<<10)
+	for _, groups := range []int{1, 3, 8, 200} {
+		for _, sleep := range []bool{false, true} {
+			var all []*Truncator
+			kept := func() (bytes int64) {
+				for _, tr := range all {
+					bytes += tr.bytes - tr.deleted
+				}
+				return bytes
+			}
+			budget := &Budget{DiskFree: func() (uint64, uint64, error) { return uint64(reserve + spare - kept()), 20 * reserve, nil }}
+			add := func() *Truncator {
+				tr := newTruncator()
+				tr.budget = budget
+				tr.SnapshotBytes = func(ids.RangeID) int64 { return 4 << 30 }
+				all = append(all, tr)
+				return tr
+			}
+			write := func(tr *Truncator, copied uint64) {
+				apply(tr, 1, data)
+				tr.log.DropTail(tr.log.last)
+				tr.Tick()
+				tr.TruncateOld(none, copied, 1)
+				if kept() > spare/2*5/4 {
+					t.Fatalf("%d groups, sleep=%v: the logs take %d MiB", groups, sleep, kept()>>20)
+				}
+			}
+			for range groups {
+				tr := add()
+				for range spare / len(data) / groups {
+					if sleep {
+						write(tr, none)
+					} else {
+						write(tr, 0)
+					}
+				}
+				if sleep {
+					tr.TruncateIdle()
+				}
+			}
+			if sleep {
+				copying := add()
+				for copying.bytes < spare/8 {
+					write(copying, 0)
+				}
+				if copying.deleted > 0 {
+					t.Errorf("%d sleeping groups have left a copy no space for its log", groups)
+				}
+			}
+			for _, tr := range all {
+				tr.Reset()
+			}
+			if used := budget.used.Load(); used != 0 {
+				t.Errorf("%d groups, sleep=%v: removed logs use %d bytes of the budget", groups, sleep, used)
 			}
 		}
 	}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -68,6 +69,83 @@ func (p *pair) start(job Job) <-chan error {
 	return done
 }
 
+// cramped returns the replicas that the receiver has given up.
+func (p *pair) cramped() map[ids.RangeID]ids.ReplicaID {
+	all := map[ids.RangeID]ids.ReplicaID{}
+	for _, r := range p.receiver.Refusals() {
+		if r.Lasting() {
+			all[r.Range] = r.Replica
+		}
+	}
+	return all
+}
+
+// TestOnlyQuorumMayUseReserve: even that leaves the engine its working space. A refusal says how much is missing.
+func TestOnlyQuorumMayUseReserve(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := newPair(t)
+		working := uint64(p.receiver.env.Engine.IO.WorkingBytes)
+		if working < 1<<20 || working > 4<<20 {
+			t.Fatalf("the engine works with %d bytes, of a reserve of 5 MiB", working)
+		}
+		p.free.Store(working + (rangeMiB-1)<<20)
+		if err := <-p.start(Job{Range: 3, ForQuorum: true}); err == nil || !LacksSpace(err) {
+			t.Fatalf("a snapshot that needs the working space: %v", err)
+		}
+		synctest.Wait()
+		refusals := p.receiver.Refusals()
+		if len(refusals) != 1 || refusals[0].Lasting() {
+			t.Fatalf("the refusals are %+v", refusals)
+		}
+		p.free.Add(uint64(refusals[0].LacksBytes))
+		if err := <-p.start(Job{Range: 3, Repair: true}); err == nil || !LacksSpace(err) {
+			t.Errorf("an ordinary repair that needs the reserve: %v", err)
+		}
+		synctest.Wait()
+		if err := <-p.start(Job{Range: 3, ForQuorum: true}); err != nil {
+			t.Errorf("with the missing space: %v", err)
+		}
+		if synctest.Wait(); len(p.receiver.Refusals()) > 0 {
+			t.Errorf("the refusals are still %+v", p.receiver.Refusals())
+		}
+	})
+}
+
+// TestRefusalFreesGarbage: the engine has less garbage than it would free by itself.
+func TestRefusalFreesGarbage(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := newPair(t)
+		target, random := p.receiver.env.Engine, rand.NewChaCha8([32]byte{})
+		for _, step := range []int{1, 4} { // the second pass deletes a quarter
+			b, w := target.NewBatch(), storage.NewWriteSet()
+			for i := 0; i < 128; i += step {
+				key := fmt.Appendf(slices.Clone(ids.SystemSpan.Start), "9/%03d", i)
+				if step > 1 {
+					w.DeleteSystem(key)
+					continue
+				}
+				value := make([]byte, 64<<10)
+				_, _ = random.Read(value)
+				w.PutSystem(key, value)
+			}
+			if err := errors.Join(target.SeparateValues(), b.ApplyWrites(w.Bytes()), b.Commit(true), target.Flush()); err != nil {
+				t.Fatal(err)
+			}
+			b.Close()
+		}
+		p.free.Store(10 << 20)
+		time.Sleep(time.Minute)
+		before := target.DataBytes()
+		if err := <-p.start(Job{Range: 3}); err == nil || !LacksSpace(err) {
+			t.Fatalf("a snapshot that does not fit: %v", err)
+		}
+		time.Sleep(time.Minute)
+		if after := target.DataBytes(); after > before-1<<20 {
+			t.Errorf("the data took %d bytes, and takes %d after the refusal", before, after)
+		}
+	})
+}
+
 // TestRepairGoesFirst: a repair neither waits for a slot nor shares the rate, and the other snapshots survive it.
 func TestRepairGoesFirst(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
@@ -90,7 +168,7 @@ func TestReceiverAdmitsWhatFits(t *testing.T) {
 		p := newPair(t)
 		p.free.Store(reserve + (rangeMiB-1)<<20)
 		for began := time.Now(); time.Since(began) <= crampedAfter; time.Sleep(crampedAfter / 4) {
-			if len(p.receiver.Cramped()) > 0 {
+			if len(p.cramped()) > 0 {
 				t.Fatalf("the replica was given up after %v", time.Since(began))
 			}
 			var f Flight
@@ -98,7 +176,7 @@ func TestReceiverAdmitsWhatFits(t *testing.T) {
 				t.Fatalf("a snapshot that does not fit: %v, after %d bytes", err, f.done.Load())
 			}
 		}
-		if got := p.receiver.Cramped(); len(got) != 1 || got[3] != 2 {
+		if got := p.cramped(); len(got) != 1 || got[3] != 2 {
 			t.Errorf("the cramped replicas are %v", got)
 		}
 
@@ -108,8 +186,8 @@ func TestReceiverAdmitsWhatFits(t *testing.T) {
 		if err := <-p.start(Job{Range: 4}); err == nil || !Busy(err) {
 			t.Errorf("a second snapshot, with space for one: %v", err)
 		}
-		if err := <-fits; err != nil || len(p.receiver.Cramped()) > 0 {
-			t.Errorf("a snapshot that fits: %v, cramped: %v", err, p.receiver.Cramped())
+		if err := <-fits; err != nil || len(p.cramped()) > 0 {
+			t.Errorf("a snapshot that fits: %v, cramped: %v", err, p.cramped())
 		}
 
 		underestimated := p.start(Job{Range: 4, Bytes: 1})
@@ -164,12 +242,12 @@ func TestCrampedDuringRetry(t *testing.T) {
 			p.free.Store(100 << 20)
 			retry := p.start(job)
 			time.Sleep(time.Second)
-			if got := p.receiver.Cramped(); (len(got) > 0) != underestimated {
+			if got := p.cramped(); (len(got) > 0) != underestimated {
 				t.Errorf("underestimated=%v: the cramped replicas are %v", underestimated, got)
 			}
 			err := <-retry
-			if synctest.Wait(); err != nil || len(p.receiver.Cramped()) > 0 {
-				t.Errorf("underestimated=%v: a snapshot that fits: %v, cramped: %v", underestimated, err, p.receiver.Cramped())
+			if synctest.Wait(); err != nil || len(p.cramped()) > 0 {
+				t.Errorf("underestimated=%v: a snapshot that fits: %v, cramped: %v", underestimated, err, p.cramped())
 			}
 		})
 	}

@@ -30,6 +30,7 @@ type Receiver struct {
 		sync.Mutex
 		incoming map[ids.RangeID]*incoming
 		rejected map[ids.RangeID]rejection
+		freedAt  time.Time // see freeGarbage
 		closed   bool
 	}
 }
@@ -44,6 +45,7 @@ type incoming struct {
 
 	claimed int64  // disk space; guarded by Receiver.mu
 	freeMin uint64 // the snapshot fails if less space is free
+	lacks   int64  // disk space, once the snapshot has failed for that reason
 }
 
 type call struct {
@@ -142,7 +144,7 @@ func (r *Receiver) begin(from ids.NodeID, t Trailer, c call) error {
 		first := r.noteSpaceLocked(in, err)
 		r.mu.Unlock()
 		if first {
-			r.env.Logger.Warn("rejected a snapshot; the replica counts as stopped if none fits within a minute",
+			r.env.Logger.Warn("rejected a snapshot; the replica counts as failed until one fits",
 				zap.Uint64("range", uint64(t.Range)), zap.Error(err))
 		}
 		if err == nil {
@@ -150,6 +152,9 @@ func (r *Receiver) begin(from ids.NodeID, t Trailer, c call) error {
 		}
 		for len(in.calls) > 0 {
 			(<-in.calls).respond(t.Range, err)
+		}
+		if in.lacks > 0 {
+			r.freeGarbage()
 		}
 	})
 	return nil

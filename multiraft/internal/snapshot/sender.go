@@ -33,6 +33,8 @@ type Job struct {
 	Bytes int64
 	// Repair says that the range tolerates fewer failures until the snapshot has arrived. Other snapshots yield to it.
 	Repair bool
+	// ForQuorum says that the range commits nothing until then. The snapshot may use the receiver's reserve.
+	ForQuorum bool
 	// Flight is closed by the sender if the snapshot fails, and otherwise by the caller. If it is nil, the copy ends with
 	// the snapshot.
 	Flight *Flight
@@ -198,7 +200,7 @@ func (s *Sender) send(ctx context.Context, job *Job, session uint64) (err error)
 	}
 	defer x.Close()
 	wireBytes, diskBytes := s.estimate(job, x)
-	header := Header{From: job.From, To: job.To, Term: job.Term, State: x.State, Bytes: diskBytes, Repair: job.Repair}
+	header := Header{From: job.From, To: job.To, Term: job.Term, State: x.State, Bytes: diskBytes, Repair: job.Repair, ForQuorum: job.ForQuorum}
 	if header.isSeed() {
 		header.Term = x.State.Applied.Term
 	}

@@ -159,5 +159,6 @@ func (s *Sender) estimate(job *Job, x *storage.Export) (wire, disk int64) {
 	if job.Bytes == 0 {
 		return int64(stored), int64(stored)
 	}
-	return job.Bytes, min(job.Bytes, int64(stored)) // the tables may still have deleted data
+	unflushed := s.env.Engine.Metrics().WALBytes / 2          // the other half is Raft's log
+	return job.Bytes, min(job.Bytes, int64(stored+unflushed)) // the tables may still have deleted data
 }

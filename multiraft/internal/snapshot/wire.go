@@ -60,15 +60,17 @@ type Header struct {
 	From, To ids.ReplicaID      // From is 0 in a seed
 	Term     uint64             // of the leader; in a seed, of the last applied entry
 	State    storage.RangeState // Descriptor, ConfState, Applied
-	// Bytes estimates the disk space that the snapshot needs, or is 0. Repair is that of its Job.
-	Bytes  int64
-	Repair bool
+	// Bytes estimates the disk space that the snapshot needs, or is 0. Repair and ForQuorum are those of its Job.
+	Bytes     int64
+	Repair    bool
+	ForQuorum bool
 }
 
-// The header's format has no room for more fields. So these are appended to the descriptor, where release 0.6 ignores them.
+// The header's format has no room for more fields. So these are appended to the descriptor, where older releases ignore them.
 const (
-	fieldBytes  protowire.Number = 1000
-	fieldRepair protowire.Number = 1001
+	fieldBytes     protowire.Number = 1000
+	fieldRepair    protowire.Number = 1001
+	fieldForQuorum protowire.Number = 1002
 )
 
 func appendHint(b []byte, field protowire.Number, value uint64) []byte {
@@ -89,6 +91,8 @@ func (h *Header) readHints(b []byte) {
 			h.Bytes = max(int64(value), 0)
 		case field == fieldRepair:
 			h.Repair = value != 0
+		case field == fieldForQuorum:
+			h.ForQuorum = value != 0
 		}
 		b = b[tag+protowire.ConsumeFieldValue(field, typ, b[tag:]):]
 	}
@@ -100,7 +104,9 @@ func (h *Header) Encode() ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	desc = appendHint(appendHint(desc, fieldBytes, uint64(h.Bytes)), fieldRepair, protowire.EncodeBool(h.Repair))
+	desc = appendHint(desc, fieldBytes, uint64(h.Bytes))
+	desc = appendHint(desc, fieldRepair, protowire.EncodeBool(h.Repair))
+	desc = appendHint(desc, fieldForQuorum, protowire.EncodeBool(h.ForQuorum))
 	conf, err := proto.Marshal(h.State.ConfState)
 	if err != nil {
 		return nil, err
