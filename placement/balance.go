@@ -90,6 +90,7 @@ func (s *Service) runBalance(ctx context.Context, g *multiraft.Group) {
 			plan := planner.Plan(c)
 			s.look(c, plan, planner.Work())
 			s.storeLimits(c, plan)
+			s.recordStaging(c)
 			rest = restAfter(plan, time.Since(began))
 			s.retire(c)
 			s.execute(ctx, s.reports.deferTransfers(c, append(steps, plan.Steps...)), c.Settings.Effective())
@@ -175,6 +176,7 @@ func (s *Service) clusterOf(ranges []*ids.Descriptor) *balancer.Cluster {
 	nodes, set, voters := s.mu.catalog.Nodes(), s.settings(s.mu.catalog), s.mu.voters
 	jobs, firstOnDemand := s.mu.catalog.Jobs(), s.mu.catalog.FirstOnDemand()
 	limits, _ := s.mu.catalog.Setting(setting.Shares)
+	staged, _ := s.mu.catalog.Setting(setting.Staging)
 	s.mu.Unlock()
 	c := &balancer.Cluster{Now: now, Settings: set, Ranges: make([]balancer.Range, 0, len(ranges))}
 	st := &s.reports
@@ -210,6 +212,7 @@ func (s *Service) clusterOf(ranges []*ids.Descriptor) *balancer.Cluster {
 		st.forgetIfRemovedLocked(now, n)
 		c.Nodes = append(c.Nodes, s.nodeLocked(now, n))
 	}
+	applyStaging(c, staged)
 	c.Latency = st.latencyLocked(c.Nodes)
 	c.FailedSteps = maps.Clone(st.ended.retries)
 	c.HotSince = map[ids.NodeID]time.Duration{}
@@ -258,6 +261,7 @@ func fillRange(r *balancer.Range, rs *rangeReport, now time.Duration) {
 	}
 	r.HotKey, r.Leases, r.Unmeasured = p.GetHotKey(), p.GetLeases(), p.GetUnmeasured() || !rs.describes(r.Desc)
 	r.History, r.LeasedBytes = p.GetHistory(), p.GetLeasedBytes()
+	r.StoredBytes = p.GetStoredBytes()
 	r.CaughtUp = slices.Grow(r.CaughtUp, len(p.GetCaughtUp()))
 	for _, n := range p.GetCaughtUp() {
 		r.CaughtUp = append(r.CaughtUp, ids.NodeID(n))

@@ -25,6 +25,9 @@ func (s *Service) report(r *pontoonpb.NodeReport) (*pontoonpb.PlacementReply, er
 	defer s.mu.Unlock()
 	set := s.settings(s.mu.catalog)
 	reply.SplitBytes, reply.SplitLoad = set.SplitsAt()
+	if set.OnDemand {
+		reply.SplitBytes = s.reports.splitKeyAbove(reply.SplitBytes)
+	}
 	reply.SplitLoadDefault, reply.Divide = set.SplitLoad == 0, s.reports.divisions(ids.NodeID(r.GetNode()))
 	now := s.cfg.Clock.Now()
 	reply.Full, reply.Unreachable = s.reports.full(now), s.reports.unreachableLeaders(r)

@@ -68,7 +68,7 @@ func (s *reports) markFailed(c *balancer.Cluster) {
 		for _, rep := range r.Desc.Replicas {
 			if f := failed[key{uint64(r.Desc.ID), uint64(rep.Replica)}]; f != nil {
 				age := time.Duration(f.GetSinceMs()) * time.Millisecond
-				r.Failed = append(r.Failed, inventory.Failure{Node: rep.Node, Stopped: f.GetStopped(), For: age})
+				r.Failed = append(r.Failed, inventory.Failure{Node: rep.Node, Stopped: f.GetStopped(), For: age, LacksBytes: f.GetLacksBytes()})
 			}
 		}
 		r.CaughtUp = slices.DeleteFunc(r.CaughtUp, r.Failed.On) // the leader of an idle range does not notice

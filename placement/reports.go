@@ -44,6 +44,7 @@ type reports struct {
 	scatters map[uint64]*balancer.Plan // guarded by mu: the last plan of each scatter job; replaced, never changed
 
 	fitness fitness // guarded by mu
+	staging staging // guarded by mu
 	zone    balancer.ZoneWatch
 }
 
@@ -115,6 +116,7 @@ func (s *reports) forget() {
 	s.led = map[ids.NodeID]map[ids.RangeID]*rangeReport{}
 	s.doing, s.marks, s.plan = map[ids.RangeID]*doing{}, map[ids.RangeID]mark{}, nil
 	s.quotas, s.fitness, s.zone = quotas{}, fitness{}, balancer.ZoneWatch{}
+	s.staging = staging{}
 	s.ended = outcomes{done: map[ids.RangeID]*doing{}, failed: map[ids.RangeID]bool{}, retries: retry.Log{}}
 	s.seen, s.scatters, s.copies = seen{history: &overview.History{}}, nil, nil
 }

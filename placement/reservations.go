@@ -63,7 +63,7 @@ func (s *reports) followCopies(c *balancer.Cluster) {
 		if r.Unmeasured && r.Leader == 0 {
 			return max(r.Bytes, set.SplitBytes) // a leader would at least report its size on disk
 		}
-		return r.Bytes
+		return r.Stored()
 	}
 	inFlight, largest := map[ids.NodeID][]*balancer.Range{}, set.SplitBytes
 	for i := range c.Ranges {
@@ -108,15 +108,16 @@ func (s *reports) reserveLocked(step balancer.Step, set *balancer.Settings) (ref
 	if n == nil || r == nil || r.resized || !n.reserved.followed() {
 		return "waiting: the range's size or the target's free space has not been reported yet"
 	}
-	needed := n.reserved.bytes + r.report.GetBytes()
+	copied := balancer.Range{Bytes: r.report.GetBytes(), StoredBytes: r.report.GetStoredBytes(), Unmeasured: r.report.GetUnmeasured()}
+	needed := n.reserved.bytes + copied.Stored()
 	if n.report.GetFull() || float64(needed) > space.Room(n.report.GetCapacityBytes(), n.report.GetFreeBytes(), set.FreeMin) {
 		return "waiting: the target has too little disk space beside its other copies"
 	}
-	n.reserved.set(step.Range, r.report.GetBytes())
+	n.reserved.set(step.Range, copied.Stored())
 	return ""
 }
 
 // missingFor returns the free space that a node lacks for an operator's move of a range, or 0.
 func missingFor(c *balancer.Cluster, r *balancer.Range, to *balancer.Node) uint64 {
-	return uint64(max(float64(r.Bytes)-space.Room(to.CapacityBytes, to.FreeBytes, c.Settings.Effective().FreeMin), 0))
+	return uint64(max(float64(r.Stored())-space.Room(to.CapacityBytes, to.FreeBytes, c.Settings.Effective().FreeMin), 0))
 }

@@ -28,9 +28,11 @@ func mix(x uint64) uint64 {
 // Failure is a replica that cannot vote, although its node is running.
 type Failure struct {
 	Node ids.NodeID
-	// Stopped replicas never recover. The others are missing, and a snapshot may still create them.
+	// Stopped replicas are given up. The others are missing or lack space, and a snapshot may still restore them.
 	Stopped bool
 	For     time.Duration
+	// LacksBytes is the additional disk space that its snapshot needs, or 0 if it has failed for another reason.
+	LacksBytes uint64
 }
 
 // Failures are the failed replicas of one range.
@@ -60,7 +62,7 @@ func HealthOf(p *pontoonpb.PlanReply) Health {
 	return h
 }
 
-// Failed reports whether a node has reported its replica of a range as stopped or missing.
+// Failed reports whether a node has reported its replica of a range as stopped, missing or unable to catch up.
 func (h Health) Failed(id ids.RangeID, node ids.NodeID) bool {
 	return slices.Contains(h.failed[id], node)
 }

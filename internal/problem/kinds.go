@@ -37,6 +37,9 @@ func OutageRemedy(kind string) string {
 	return ""
 }
 
+// KindNoSpace says that replicas cannot catch up for lack of disk space. pontoon range recover repeats its remedy.
+const KindNoSpace = "replica-no-space"
+
 // KindQuotaFull lists quotas by their opaque IDs, which the router replaces for root.
 const KindQuotaFull = "quota-full"
 

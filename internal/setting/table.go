@@ -20,6 +20,7 @@ const (
 	Replication = "replication" // FollowMembers, or empty
 	Leaders     = "leaders"     // a LeadersChoice
 	Shares      = "shares"      // the nodes that get fewer replicas than their disks imply; only the placement leader reads it
+	Staging     = "staging"     // the space that nodes have for snapshots; only the placement leader reads it
 )
 
 // FollowMembers is the value of Replication with which the replication factor follows the number of members.

@@ -36,6 +36,7 @@ type reporter struct {
 	splitBytes uint64
 	splitLoad  float64
 	growth     growth
+	refreshes  int // of stored sizes, in this report
 	// bySaturation is set if splitLoad is only a default, and this node can measure its saturation instead.
 	bySaturation bool
 	divisions    map[uint64]uint32 // the pieces that placement wants, by range
@@ -56,6 +57,8 @@ type observed struct {
 	near          []ids.NodeID // nodes whose replicas were up to date, as reported
 	bytes         uint64       // as reported
 	measured      bool
+	size          storedSize
+	stored        uint64 // as reported
 	splitKey      []byte
 	// The range's quota usage, as reported. It is unknown while it is being counted.
 	quotas        []*pontoonpb.QuotaUse
@@ -117,6 +120,7 @@ func (r *reporter) report(whole bool) *pontoonpb.NodeReport {
 	m.FreeBytes, m.CapacityBytes, m.Full = a.measureSpace(free, capacity)
 	m.DiskBytes = capacity
 	m.Quotas, m.QuotaDigest = a.quotaDemand(), a.deps.Quotas.Digest()
+	r.refreshes = 0
 	r.figures(m)
 	a.measurements(m)
 	for id, reads := range a.engine.Reads.TakeCold() {
@@ -188,7 +192,8 @@ func (r *reporter) describe(s *rangegroup.Status, all bool) *pontoonpb.RangeRepo
 	if s.LeasedBytes < 0 && size.Bytes > balancer.LeasedBytesMax {
 		size.Measured = false // or placement might merge it before its leased keys are counted
 	}
-	news := o.measureQuotas(r.a.ranges, id) || busy || o.busy || changed || !slices.Equal(near, o.near) ||
+	stored := r.storedBytes(&o.size, s.Descriptor, size.Bytes)
+	news := o.measureQuotas(r.a.ranges, id) || stored != o.stored || busy || o.busy || changed || !slices.Equal(near, o.near) ||
 		s.Leases != o.leases || size.Bytes != o.bytes || size.Measured != o.measured || !bytes.Equal(splitKey, o.splitKey)
 	if !news && !all {
 		o.at = now
@@ -200,8 +205,9 @@ func (r *reporter) describe(s *rangegroup.Status, all bool) *pontoonpb.RangeRepo
 		RangeId: uint64(id), Term: s.Raft.Term, Generation: uint64(s.Descriptor.Generation),
 		Writes: o.writeRate.add(writes), Reads: o.readRate.add(reads), Quotas: o.quotas, QuotasUnknown: o.quotasUnknown,
 		Bytes: size.Bytes, Unmeasured: !size.Measured, Cost: float64(o.meter.cost), Worker: o.meter.worker,
-		History: size.History, LeasedBytes: uint64(max(s.LeasedBytes, 0)),
+		History: size.History, LeasedBytes: uint64(max(s.LeasedBytes, 0)), StoredBytes: stored,
 	}
+	o.stored = stored
 	r.describeSplit(p, s, splitKey)
 	o.near, o.leases, o.bytes, o.measured, o.splitKey = near, s.Leases, size.Bytes, size.Measured, splitKey
 	for _, node := range near { // every report replaces the last one, so each has this list

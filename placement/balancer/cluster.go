@@ -103,6 +103,9 @@ type Node struct {
 	CapacityBytes, FreeBytes uint64
 	// DiskBytes is the size of the whole disk, if a quota makes CapacityBytes smaller.
 	DiskBytes uint64
+	// StagingBytes is the least staging space that the node has had lately (rangesize.go), or 0. It may be known while
+	// the node's disk is not.
+	StagingBytes uint64
 	// Reserved is the size of the copies to the node that FreeBytes may not reflect yet. DataBytes is the disk space
 	// that its engine uses, or 0 if that is unknown.
 	Reserved, DataBytes uint64
@@ -135,6 +138,8 @@ type Range struct {
 	// Bytes is the size of all versions before compression. If Unmeasured is set, it may be far too low.
 	Bytes      uint64
 	Unmeasured bool
+	// StoredBytes estimates their size on disk, or is 0. See Stored.
+	StoredBytes uint64
 	// History is the part of Bytes that a compaction could remove.
 	History uint64
 	// Leases is the number of lease records in the range. LeasedBytes is the size of its index of leased keys.

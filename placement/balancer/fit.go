@@ -42,7 +42,7 @@ func (s *survey) copyBytes(r *Range) uint64 {
 	if r.Unmeasured {
 		return max(r.Bytes, s.set.SplitBytes)
 	}
-	return r.Bytes
+	return r.Stored()
 }
 
 // fits reports whether a move of range i to a node is worth waiting for. It ignores the replicas that the node is
@@ -58,12 +58,11 @@ func (s *survey) fits(i, n int32) bool {
 func (s *survey) fitsNow(i, n int32) bool { return s.fitsAfter(i, n, s.ledger.nodes[n].reserved) }
 
 // fitsAfter reports whether a node still has FreeMin free after receiving some bytes, and then has room for range i.
-// Range sizes are uncompressed, so it errs on the safe side.
 func (s *survey) fitsAfter(i, n int32, before uint64) bool {
 	if s.ranges[i].Desc.ID == ids.PlacementRange {
 		before = 0 // it is small, and every key needs it
 	}
-	a, total := &s.ledger.nodes[n], before+s.ranges[i].Bytes
+	a, total := &s.ledger.nodes[n], before+s.ranges[i].Stored()
 	if s.forecast {
 		// Real moves come in another order. With this margin, what fits in a forecast also fits then.
 		before = total
@@ -80,7 +79,7 @@ func (n *Node) spare(freeMin float64) float64 {
 // has received some other bytes. That would change the nodes' quotas, and the next layout could move the range back.
 func (s *survey) closesNeedlessly(i int32, from, to []int32, n int32, before uint64) bool {
 	short := func(v int32) bool { return s.ledger.nodes[v].short && !slices.Contains(to, v) }
-	return float64(before+s.ranges[i].Bytes) > s.ledger.nodes[n].spare(s.set.FreeMin) && !s.hasReplica(i, n) &&
+	return float64(before+s.ranges[i].Stored()) > s.ledger.nodes[n].spare(s.set.FreeMin) && !s.hasReplica(i, n) &&
 		s.pools[i].cost(to) == s.pools[i].cost(from) && !slices.ContainsFunc(from, short)
 }
 

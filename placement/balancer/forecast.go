@@ -132,6 +132,8 @@ func (f *forecast) apply(i int, s Step) {
 func (f *forecast) halve(i int) {
 	r, id := &f.Ranges[i], 1<<62+ids.RangeID(len(f.Ranges))
 	r.Bytes, r.History = r.Bytes/2, r.History/2
+	r.StoredBytes /= 2
+	f.before[i].StoredBytes = r.StoredBytes
 	f.before[i].Bytes, f.at[id] = r.Bytes, len(f.Ranges)
 	piece := *r
 	piece.Desc = withID(r.Desc, id)
@@ -148,6 +150,7 @@ func (f *forecast) joinPieces(count int) {
 			*r = piece
 		case piece.Desc.Generation == r.Desc.Generation:
 			r.Bytes, r.History = r.Bytes+piece.Bytes, r.History+piece.History
+			r.StoredBytes += piece.StoredBytes
 		}
 	}
 	f.Ranges = f.Ranges[:count]

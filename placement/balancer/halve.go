@@ -20,7 +20,8 @@ func (s *survey) halvable(i int32) bool {
 	searching := s.now-max(r.SplitAt, r.ChangedAt, r.LeaderSince) < divideAgainAfter
 	possible := s.forecast || !s.set.Paused[SplitRanges] && (r.SplitKey != nil || searching)
 	large := r.liveBytes() > s.set.SplitBytes || r.Bytes > HistoryFactor*s.set.SplitBytes
-	return s.set.OnDemand && possible && large && s.marks[i]&leaderless == 0 && !r.Pinned && ids.UserSpace.Covers(r.Desc.Span)
+	movable := !r.Pinned || s.marks[i]&misreplicated != 0 // a pin does not hold up a repair
+	return s.set.OnDemand && possible && large && movable && s.marks[i]&leaderless == 0 && ids.UserSpace.Covers(r.Desc.Span)
 }
 
 // wantHalf asks the split scheduler to halve range i, and reports whether it can. In any case, the range does not merge.

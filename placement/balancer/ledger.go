@@ -102,8 +102,9 @@ type ledger struct {
 	away        bool         // some node is unreachable, drained or unfit, and is expected to accept replicas again
 	moves       int          // number of snapshots in flight
 
-	// rangeLimit is the size of current data above which a range is split.
+	// rangeLimit is the size above which a range on the tightest node is split.
 	rangeLimit uint64
+	staging    stagingLimits
 	// meanWeight is the mean weight of a range.
 	meanWeight float64
 
@@ -125,7 +126,8 @@ type ledger struct {
 func (l *ledger) open(nodes []Node, set *Settings, limits trend.Limits) {
 	l.set, l.known, l.usable, l.absent = set, len(nodes), 0, nil
 	l.nodes, l.index = l.nodes[:0], make(map[ids.NodeID]int32, len(nodes))
-	l.rangeLimit, _ = rangeLimit(nodes, set)
+	l.staging = newStagingLimits(nodes, set)
+	l.rangeLimit = l.staging.rangeLimit(set)
 	present, down := 0, 0
 	for i := range nodes {
 		if n := &nodes[i]; n.State != Gone && !n.Expected {

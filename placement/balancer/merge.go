@@ -133,15 +133,14 @@ func (s *survey) outsiders(i int32, voters []int32) (outsiders []int32) {
 
 // smallPair reports whether range i should be merged with its left neighbor, even if it has to move for that.
 func (s *survey) smallPair(i int32) bool {
-	return s.ranges[i-1].Bytes+s.ranges[i].Bytes < s.set.MergeBytes && s.rested(i) && s.mergeable(i)
+	return s.ranges[i-1].Bytes+s.ranges[i].Bytes < s.set.MergeBytes && s.staysSmall(i) && s.rested(i) && s.mergeable(i)
 }
 
 // needlessBoundary reports whether range i and its left neighbor are on the same nodes, and would not be split again.
 func (s *survey) needlessBoundary(i int32) bool {
 	l, r := &s.ranges[i-1], &s.ranges[i]
-	within := func(bytes, limit uint64) bool { return float64(bytes) <= mergeShare*float64(limit) }
 	elsewhere := func(rep replica) bool { return !s.hasReplica(i-1, rep.node()) }
-	return within(l.liveBytes()+r.liveBytes(), s.ledger.rangeLimit) && within(l.Bytes+r.Bytes, s.ledger.historyLimit()) &&
+	return s.staysSmall(i) &&
 		s.pools[i-1] == s.pools[i] && !s.pools[i].needsPieces && !slices.ContainsFunc(s.replicasOf(i), elsewhere) &&
 		!s.hasLearner(i-1) && !s.hasLearner(i) &&
 		!l.Pinned && !r.Pinned && ids.UserSpace.Covers(r.Desc.Span) && (r.Inherited || s.rested(i)) && s.mergeable(i)

@@ -1,7 +1,6 @@
 package balancer
 
 import (
-	"cmp"
 	"fmt"
 
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
@@ -13,7 +12,8 @@ import (
 // Each range needs its own log entries and messages, and a Txn across ranges needs two-phase commit. So with
 // Settings.OnDemand, a cluster keeps as few ranges as it can:
 //
-//   - A range is split above a limit, which only small disks lower.
+//   - A range is split above a limit, or if it exceeds the staging space of one of its nodes (space.Disk.Staging).
+//     So each of its replicas can receive it again.
 //   - Below that, it is halved only when a smaller piece has to move (halve.go).
 //   - Neighbors on the same nodes merge (merge.go).
 //
@@ -24,12 +24,14 @@ import (
 // on purpose, because many depend on where their ranges are.
 var rangeKiB = threshold.New("balancer.rangeKiB", 4<<20, 4<<20)
 
+// stagingKiBMin is the least staging space that counts. It keeps a tiny disk or quota from causing thousands of ranges.
+var stagingKiBMin = threshold.New("balancer.stagingKiBMin", 32<<10, 32<<10)
+
 const (
 	// smallPerLimit is the ratio of that limit to the size of a small range.
 	smallPerLimit = 16
-	// diskPerLimit is the disk space that a node needs per byte of the limit. History may double a range, and the node may
-	// hold it three times: live, in a staged snapshot, and in the tables that an export pins. The rest is for the log.
-	diskPerLimit = 8
+	// historyRoom is the factor by which history may enlarge a range before that splits it.
+	historyRoom = 2
 	// mergeShare is the share of a limit up to which ranges merge. The gap keeps them from being split again.
 	mergeShare = 0.75
 )
@@ -44,16 +46,116 @@ const LeasedBytesMax = 64 << 20
 
 func smallRangeBytes() uint64 { return uint64(rangeKiB.Get()) << 10 / smallPerLimit }
 
-// RangeLimit returns the sizes at which ranges are split and merged.
+// fullRangeBytes returns the size of current data above which any range is split.
+func (s *Settings) fullRangeBytes() uint64 {
+	if s.OnDemand {
+		return smallPerLimit * s.SplitBytes
+	}
+	return s.SplitBytes
+}
+
+// stagingLimits has the nodes whose staging space is less than a full range with its history.
+type stagingLimits struct {
+	of map[ids.NodeID]stagingLimit
+	// learners are the learner members among them. Each gets all ranges that their rules allow, so it limits those in advance.
+	learners []stagingLimit
+	tightest stagingLimit
+}
+
+// stagingLimit is the stored size above which a node's ranges are split. The zero value is no limit.
+type stagingLimit struct {
+	bytes uint64
+	node  *Node
+}
+
+func (a stagingLimit) tighter(b stagingLimit) stagingLimit {
+	if a.node == nil || b.node != nil && b.bytes < a.bytes {
+		return b
+	}
+	return a
+}
+
+// newStagingLimits finds the limits of all nodes that stay in the cluster, whether or not they are up.
+func newStagingLimits(nodes []Node, set *Settings) stagingLimits {
+	if !set.OnDemand {
+		return stagingLimits{}
+	}
+	limits := stagingLimits{of: map[ids.NodeID]stagingLimit{}}
+	for i := range nodes {
+		n := &nodes[i]
+		bytes := n.staging()
+		if n.State >= Leaving || bytes == 0 {
+			continue
+		}
+		limit := stagingLimit{bytes: max(bytes, uint64(stagingKiBMin.Get())<<10), node: n}
+		if limit.bytes >= historyRoom*set.fullRangeBytes() {
+			continue
+		}
+		limits.of[n.ID] = limit
+		limits.tightest = limits.tightest.tighter(limit)
+		if ids.IsLearner(n.Labels) {
+			limits.learners = append(limits.learners, limit)
+		}
+	}
+	return limits
+}
+
+// staging returns the lesser of the node's present and recorded staging space, or 0 if both are unknown.
+func (n *Node) staging() uint64 {
+	present := space.Disk{Size: n.DiskBytes, Capacity: n.CapacityBytes, Free: n.FreeBytes}.Staging()
+	if present == 0 || n.StagingBytes == 0 {
+		return max(present, n.StagingBytes)
+	}
+	return min(present, n.StagingBytes)
+}
+
+// ofRange returns the tightest limit among the nodes that have a range or are about to get it.
+func (s *stagingLimits) ofRange(d *ids.Descriptor, set *Settings) (limit stagingLimit) {
+	if len(s.of) == 0 {
+		return limit
+	}
+	for _, rep := range d.Replicas {
+		limit = limit.tighter(s.of[rep.Node])
+	}
+	for _, learner := range s.learners {
+		if set.Rules.Of(d).Allows(learner.node.Labels) {
+			limit = limit.tighter(learner)
+		}
+	}
+	return limit
+}
+
+// rangeLimit returns the size above which a range without history or compression is split on the tightest node.
+func (s *stagingLimits) rangeLimit(set *Settings) uint64 {
+	return s.tightest.lower(set.fullRangeBytes())
+}
+
+func (a stagingLimit) lower(bytes uint64) uint64 {
+	if a.node == nil {
+		return bytes
+	}
+	return min(bytes, a.bytes)
+}
+
+// RangeLimit returns the sizes at which ranges are split and merged on the node with the least staging space.
 func (c *Cluster) RangeLimit() space.RangeLimit {
 	set := c.Settings.withDefaults()
-	split, smallest := rangeLimit(c.Nodes, &set)
-	limit := space.RangeLimit{Split: split, Merge: set.MergeBytes, Why: "fixed until pontoon cluster finish-upgrade"}
+	return c.rangeLimitWithin(newStagingLimits(c.Nodes, &set).tightest)
+}
+
+func (c *Cluster) rangeLimitWithin(staging stagingLimit) space.RangeLimit {
+	set := c.Settings.withDefaults()
+	full := set.fullRangeBytes()
+	limit := space.RangeLimit{Split: full, Merge: set.MergeBytes, Why: "fixed until pontoon cluster finish-upgrade"}
 	switch {
 	case set.OnDemand:
-		limit.Merge, limit.Why = uint64(mergeShare*float64(split)), "automatic"
-		if smallest != nil {
-			limit.Why += fmt.Sprintf(", lowered for the %s disk of %s", humanize.Bytes(smallest.diskBytes()), smallest.title())
+		limit.Split = staging.lower(full)
+		limit.Merge = uint64(mergeShare * float64(staging.lower(historyRoom*full)/historyRoom))
+		limit.Stored = staging.bytes
+		limit.Why = "automatic"
+		if staging.node != nil {
+			limit.Why += fmt.Sprintf(", lowered because %s can receive only %s on disk, with history",
+				staging.node.title(), humanize.Bytes(staging.bytes))
 		}
 	case c.Settings.SplitBytes != 0:
 		limit.Why = "set by splitBytes"
@@ -63,33 +165,57 @@ func (c *Cluster) RangeLimit() space.RangeLimit {
 	return limit
 }
 
-// rangeLimit also returns the node whose disk lowers the limit, or nil.
-func rangeLimit(nodes []Node, set *Settings) (bytes uint64, smallest *Node) {
-	if !set.OnDemand {
-		return set.SplitBytes, nil
-	}
-	bytes = smallPerLimit * set.SplitBytes
-	for i := range nodes {
-		if n := &nodes[i]; n.State < Leaving && n.diskBytes() > 0 && n.diskBytes()/diskPerLimit < bytes {
-			bytes, smallest = n.diskBytes()/diskPerLimit, n
-		}
-	}
-	return max(bytes, set.SplitBytes), smallest
+// historyLimit returns the size, including history, above which any range is split.
+func (l *ledger) historyLimit() uint64 {
+	return max(historyRoom*l.set.fullRangeBytes(), HistoryFactor*l.set.SplitBytes)
 }
-
-func (n *Node) diskBytes() uint64 { return cmp.Or(n.DiskBytes, n.CapacityBytes) }
-
-// historyLimit returns the size, including history, above which a range is split.
-func (l *ledger) historyLimit() uint64 { return max(2*l.rangeLimit, HistoryFactor*l.set.SplitBytes) }
 
 // liveBytes returns the size of the newest versions of the range's keys.
 func (r *Range) liveBytes() uint64 { return r.Bytes - min(r.History, r.Bytes) }
 
+// Stored returns the disk space that a copy of the range takes. If that is unknown, it assumes no compression.
+func (r *Range) Stored() uint64 {
+	if r.Unmeasured || r.StoredBytes == 0 {
+		return r.Bytes
+	}
+	return min(r.StoredBytes, r.Bytes)
+}
+
+// storedLive returns the part of Stored that the newest versions take.
+func (r *Range) storedLive() uint64 {
+	return uint64(float64(r.Stored()) * float64(r.liveBytes()) / float64(max(r.Bytes, 1)))
+}
+
 // tooLarge reports whether a range must be split for its size.
 func (l *ledger) tooLarge(r *Range) bool {
-	// With a fixed size, the key itself says that the current data is too large. Older leaders report no history.
-	return r.SplitKey != nil && r.Bytes > l.rangeLimit && (!l.set.OnDemand || r.liveBytes() > l.rangeLimit) ||
-		r.Bytes > l.historyLimit()
+	if r.Bytes > l.historyLimit() {
+		return true
+	}
+	if r.SplitKey == nil {
+		return false
+	}
+	if !l.set.OnDemand {
+		// With a fixed size, the key itself says that the current data is too large. Older leaders report no history.
+		return r.Bytes > l.set.SplitBytes
+	}
+	staging := l.staging.ofRange(r.Desc, l.set)
+	unreceivable := staging.node != nil && !r.Unmeasured && r.Stored() > staging.bytes
+	return unreceivable || r.liveBytes() > l.set.fullRangeBytes()
+}
+
+// staysSmall reports whether range i and its left neighbor, merged on that neighbor's nodes, would be well below all
+// limits. Within the staging space it leaves room for history, and so for garbage, which inflates stored sizes too.
+func (s *survey) staysSmall(i int32) bool {
+	l, r := &s.ranges[i-1], &s.ranges[i]
+	within := func(bytes, limit uint64) bool { return float64(bytes) <= mergeShare*float64(limit) }
+	if !within(l.liveBytes()+r.liveBytes(), s.set.fullRangeBytes()) || !within(l.Bytes+r.Bytes, s.ledger.historyLimit()) {
+		return false
+	}
+	staging := s.ledger.staging.ofRange(l.Desc, s.set)
+	if staging.node == nil {
+		return true
+	}
+	return within(l.storedLive()+r.storedLive(), staging.bytes/historyRoom) && within(l.Stored()+r.Stored(), staging.bytes)
 }
 
 // describeSize returns the lines of Explain about a range's size.
@@ -97,7 +223,7 @@ func (p *Planner) describeSize(r *Range) []string {
 	if !ids.UserSpace.Covers(r.Desc.Span) || r.Desc.ID == ids.PlacementRange {
 		return nil
 	}
-	limit := p.c.RangeLimit()
+	limit := p.c.rangeLimitWithin(p.ledger.staging.ofRange(r.Desc, p.ledger.set))
 	line := fmt.Sprintf("it is split above %s of current data (%s)", humanize.Bytes(limit.Split), limit.Why)
 	if limit.Split > p.set.SplitBytes {
 		line += fmt.Sprintf(", or above %s if a smaller piece has to move", humanize.Bytes(p.set.SplitBytes))

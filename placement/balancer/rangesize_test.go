@@ -42,9 +42,11 @@ func TestRangeLimit(t *testing.T) {
 		why   string
 	}{
 		{func(*Cluster) {}, 4 << 30, "automatic"},
-		{func(c *Cluster) { c.Nodes[1].CapacityBytes = 8 << 30 }, 1 << 30, "automatic, lowered for the 8.0 GiB disk of b"},
-		{func(c *Cluster) { c.Nodes[1].CapacityBytes = 1 << 30 }, 256 << 20, "automatic, lowered for the 1.0 GiB disk of b"},
-		{func(c *Cluster) { c.Nodes[1].CapacityBytes, c.Nodes[1].DiskBytes = 8<<30, 64<<30 }, 4 << 30, "automatic"},
+		{func(c *Cluster) { smallDisk(&c.Nodes[1]) }, 512 << 20, "automatic, lowered because b can receive only 512.0 MiB on disk, with history"},
+		{func(c *Cluster) { c.Nodes[1].CapacityBytes = 100 << 20 }, 32 << 20, "automatic, lowered because b can receive only 32.0 MiB on disk, with history"},
+		{func(c *Cluster) {
+			c.Nodes[1].DiskBytes, c.Nodes[1].CapacityBytes, c.Nodes[1].FreeBytes = 100<<30, 10<<30, 9<<30
+		}, 4 << 30, "automatic"},
 		{func(c *Cluster) { c.Nodes[1].CapacityBytes, c.Nodes[1].State = 8<<30, Gone }, 4 << 30, "automatic"},
 		{func(c *Cluster) { c.Settings = Settings{SplitBytes: 16 << 30} }, 16 << 30, "set by splitBytes"},
 		{func(c *Cluster) { c.Settings = Settings{MergeBytes: 1 << 20} }, 256 << 20, "fixed because mergeBytes is set"},

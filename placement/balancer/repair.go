@@ -36,11 +36,15 @@ func (p *Planner) dropFailed() {
 			}
 			g, out := p.queue.groupOf(i), p.ledger.node(f.Node)
 			reason := "the replica on " + p.ledger.nodes[out].title() + " is missing"
-			if f.Stopped {
+			if f.LacksBytes > 0 {
+				reason = "the replica on " + p.ledger.nodes[out].title() + " has no space for its snapshot"
+			} else if f.Stopped {
 				reason = "the replica on " + p.ledger.nodes[out].title() + " has stopped"
 			}
 			switch {
 			case g.live < quorum(len(g.voters)): // a recovery may need its data
+			case !f.Stopped && f.LacksBytes > 0:
+				p.draft.refuse(i, out, "the replica cannot catch up: waiting for disk space")
 			case !f.Stopped && f.For < p.set.RepairAfter:
 				p.draft.refuse(i, out, "the replica is missing: waiting for its snapshot")
 			case g.leader < 0:

@@ -49,9 +49,9 @@ func (s *survey) shortfall(c *Cluster) *space.Shortfall {
 	return &k.out
 }
 
-// add assigns the replicas that a range lacks. Each needs its full size to start, and then takes onDisk.
+// add assigns the replicas that a range lacks. Each needs its Stored size to start, and then takes onDisk.
 func (k *packing) add(g *group, onDisk uint64) {
-	o, size, nodes := g.pool, float64(g.r.Bytes), slices.Concat(g.stay, g.learners)
+	o, size, nodes := g.pool, float64(g.r.Stored()), slices.Concat(g.stay, g.learners)
 	byRule := o.keepSurplus == "" && g.r.Desc.ID != ids.PlacementRange // the placement group follows rules only if it can
 	if byRule {
 		nodes = slices.DeleteFunc(nodes, o.bars)
@@ -81,7 +81,8 @@ func (k *packing) add(g *group, onDisk uint64) {
 	}
 }
 
-// diskSizes returns a function that estimates a range's size after compression, from that of its voters' nodes.
+// diskSizes returns a function that estimates a range's size after compression. Unless its leader has reported
+// that, it goes by the compression on its voters' nodes.
 func diskSizes(c *Cluster) func(*Range) uint64 {
 	held, stored := map[ids.NodeID]uint64{}, map[ids.NodeID]uint64{}
 	for i := range c.Ranges {
@@ -95,6 +96,9 @@ func diskSizes(c *Cluster) func(*Range) uint64 {
 		stored[c.Nodes[i].ID] = c.Nodes[i].DataBytes
 	}
 	return func(r *Range) uint64 {
+		if r.StoredBytes > 0 {
+			return r.Stored()
+		}
 		var before, after uint64
 		for _, rep := range r.Desc.Replicas {
 			if n := rep.Node; stored[n] > 0 {

@@ -67,13 +67,13 @@ func (p *Planner) shedFrom(n int32, held []int32) {
 	missing := max(-a.freeBeyond(wanted), 1)
 	for _, i := range held {
 		if p.queue.sheds(i, n) {
-			missing -= float64(p.ranges[i].Bytes)
+			missing -= float64(p.ranges[i].Stored())
 		}
 	}
 	held = slices.DeleteFunc(held, func(i int32) bool { return p.queue.sheds(i, n) })
 	isUser := func(i int32) int { return b2i(!ids.SystemSpan.Covers(p.ranges[i].Desc.Span)) }
 	slices.SortStableFunc(held, func(x, y int32) int {
-		return cmp.Or(isUser(x)-isUser(y), cmp.Compare(p.ranges[y].Bytes, p.ranges[x].Bytes))
+		return cmp.Or(isUser(x)-isUser(y), cmp.Compare(p.ranges[y].Stored(), p.ranges[x].Stored()))
 	})
 	// A full disk stops writes, which is worse than a broken rule or less spread. But those are the last resort.
 	for _, force := range []bool{false, true} {
@@ -86,7 +86,7 @@ func (p *Planner) shedFrom(n int32, held []int32) {
 			o, voters := p.survey.pools[i], p.queue.groupOf(i).voters
 			keepsSpread := func(to int32) bool { return force || o.costInstead(voters, n, to) <= o.cost(voters) }
 			if moves = moves || p.survey.halveToFit(i, keepsSpread); moves {
-				missing -= float64(p.ranges[i].Bytes)
+				missing -= float64(p.ranges[i].Stored())
 			}
 			return moves
 		})

@@ -38,7 +38,7 @@ type Domain struct {
 const weakestMax = 5
 
 // Tolerance computes the failures that the cluster tolerates. Unreachable and removed nodes count as failed, and
-// so do stopped and missing replicas.
+// so do replicas that are stopped, missing or unable to catch up.
 func Tolerance(c *Cluster) *Margin {
 	m := &Margin{Nodes: -1}
 	t := newToleranceCount(c)

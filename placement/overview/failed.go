@@ -2,9 +2,11 @@ package overview
 
 import (
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/inventory"
+	"github.com/pontoon-kv/pontoon/internal/problem"
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -19,20 +21,66 @@ const (
 
 // failedReplicas counts a node's failed replicas of one kind, and lists the first few.
 type failedReplicas struct {
-	ranges []uint64
-	total  int
-	since  time.Duration
+	ranges     []uint64
+	total      int
+	since      time.Duration
+	lacksBytes uint64 // the most that one of them lacks
+	holdQuorum bool   // some range would have quorum with them
 }
 
 func (h *holding) addFailure(id ids.RangeID, f inventory.Failure) {
 	of := &h.missing
-	if f.Stopped {
+	if f.LacksBytes > 0 {
+		of = &h.cramped
+	} else if f.Stopped {
 		of = &h.stopped
 	}
 	if of.total++; of.total <= rangesNamed {
 		of.ranges = append(of.ranges, uint64(id))
 	}
 	of.since = max(of.since, f.For)
+	of.lacksBytes = max(of.lacksBytes, f.LacksBytes)
+}
+
+// noteLostForSpace reports whether a range that has lost quorum would have it if its replicas had space for their
+// snapshots, and marks their nodes.
+func (j *judge) noteLostForSpace(r *balancer.Range) bool {
+	lacksSpace := func(f inventory.Failure) bool { return f.LacksBytes > 0 }
+	withSpace := *r
+	withSpace.Failed = slices.DeleteFunc(slices.Clone(r.Failed), lacksSpace)
+	if j.spare(&withSpace) < 0 {
+		return false
+	}
+	for _, f := range r.Failed {
+		if n := j.nodes[f.Node]; n != nil && lacksSpace(f) {
+			n.cramped.holdQuorum = true
+		}
+	}
+	return true
+}
+
+// cramped adds the problem of a node's replicas that have no space for their snapshots.
+func (p *problems) cramped(node ids.NodeID) {
+	of := p.held[node].cramped
+	if of.total == 0 {
+		return
+	}
+	name := p.name(node)
+	enough := of.lacksBytes + of.lacksBytes/16 // it is printed rounded, possibly down
+	remedy := fmt.Sprintf("free at least %s on the disk of %s, or enlarge it; ", humanize.Bytes(enough), name)
+	switch {
+	case of.holdQuorum:
+		remedy += "if that is impossible and no other voter can return, stop " + name + " and run pontoon range recover"
+	case p.Cluster.Settings.Paused[balancer.Repair]:
+		remedy += resumeRemedy
+	default:
+		remedy += "otherwise a range with quorum removes the replica after a minute, and adds it again where it fits"
+	}
+	p.add(problem.KindNoSpace, &pontoonpb.Problem{
+		Text: fmt.Sprintf("%s has too little disk space to catch up on %s (%s)",
+			name, humanize.GroupedCount(of.total, "range"), some(of.ranges, of.total)),
+		Remedy: remedy, Node: uint64(node), Ranges: of.ranges, RangesTotal: uint32(of.total), SinceMs: of.since.Milliseconds(),
+	})
 }
 
 // failed adds the problems of a node's stopped and missing replicas.

@@ -80,6 +80,7 @@ type holding struct {
 	bytes             uint64
 	writes, reads     float64
 	stopped, missing  failedReplicas
+	cramped           failedReplicas // their snapshots do not fit
 	repairs           repairForecast
 }
 
@@ -178,8 +179,9 @@ func (t trouble) text(missing time.Duration) string {
 
 // census groups the ranges by their trouble.
 type census struct {
-	of         [lost + 1]group
-	cannotGrow int // under-replicated ranges of which no node can host another replica
+	of           [lost + 1]group
+	cannotGrow   int // under-replicated ranges of which no node can host another replica
+	lostForSpace int // ranges that lack quorum only because snapshots do not fit
 }
 
 // group counts ranges, and lists the first few.
@@ -203,6 +205,9 @@ func (j *judge) census() *census {
 		hosts := j.hostsFor(r)
 		j.forecastRepair(r, t, hosts)
 		c.cannotGrow += b2i(t == few && hosts == 0)
+		if t == lost && j.noteLostForSpace(r) {
+			c.lostForSpace++
+		}
 		g := &c.of[t]
 		if g.total++; g.total <= rangesNamed {
 			g.ranges = append(g.ranges, uint64(r.Desc.ID))
@@ -308,7 +313,6 @@ func (p *problems) add(kind string, m *pontoonpb.Problem) {
 
 // ranges adds the problems of ranges.
 func (p *problems) ranges() {
-	saves := p.downRemedy() + " or, if they are permanently lost, run pontoon range recover"
 	add := func(t trouble, kind, remedy, one, many string) {
 		g := &p.of[t]
 		if g.total == 0 {
@@ -327,7 +331,7 @@ func (p *problems) ranges() {
 		})
 	}
 	since := humanize.Duration(p.of[leaderless].since)
-	add(lost, KindNoMajority, saves, "range %d has lost quorum",
+	add(lost, KindNoMajority, p.quorumRemedy(), "range %d has lost quorum",
 		"%s ranges have lost quorum")
 	add(leaderless, KindLeaderless, "run pontoon range explain to find the cause",
 		"range %d has had no leader for "+since, "%s ranges have no leader, the longest for "+since)
@@ -378,6 +382,8 @@ func (p *problems) nodes() {
 			continue
 		}
 		p.failed(n.ID)
+		p.cramped(n.ID)
+		p.unfilledLearner(n)
 		if more.Report.GetFull() {
 			p.add(KindFull, p.full(n))
 		}
@@ -458,8 +464,8 @@ func fullIn(r *pontoonpb.NodeReport) (d time.Duration, known bool) {
 func rank(kind string) int {
 	return slices.Index([]string{
 		KindNoLeader, KindNoMajority, KindLeaderless, kindStalled, KindFull, KindCorrupt, KindSilent, KindExpected,
-		kindStopped, kindMissing, KindLink, KindSlow, KindFewReplicas, KindBehind, KindNoMargin, kindRuleUnmet,
-		KindFills, KindDrained,
+		problem.KindNoSpace, kindStopped, kindMissing, KindLink, KindSlow, KindFewReplicas, KindBehind, KindNoMargin, kindRuleUnmet,
+		kindLearnerNoSpace, KindFills, KindDrained,
 	}, kind)
 }
 

@@ -40,6 +40,8 @@ var kindReference = []struct {
 		{KindExpected, "A member has never started"},
 		{"replica-unreadable", "A replica has a [corrupt block](troubleshooting.md#a-corrupt-table), and awaits its replacement"},
 		{kindStopped, "A replica has [stopped](troubleshooting.md#a-stopped-replica)"},
+		{"replica-no-space", "A replica [cannot catch up](troubleshooting.md#a-copy-that-does-not-end), because its snapshot does not fit on its disk"},
+		{"learner-no-space", "A learner member has too little disk space or quota for its copy of the data"},
 		{kindMissing, "A live node lacks one of its replicas"},
 		{KindFewReplicas, "A range is [under-replicated](troubleshooting.md#too-few-replicas)"},
 		{KindBehind, "A replica is lagging"},

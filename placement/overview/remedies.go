@@ -38,6 +38,21 @@ func (v *view) downRemedy() string {
 	return "follow the remedy for " + listed(refused) + ", and restart the other unreachable nodes"
 }
 
+// quorumRemedy says how to restore the ranges that have lost quorum. A recovery skips those whose nodes are reachable.
+func (v *view) quorumRemedy() string {
+	const freeSpace = "free disk space on the nodes that cannot catch up"
+	recovery := v.downRemedy() + " or, if they are permanently lost, run pontoon range recover"
+	switch {
+	case v.lostForSpace == 0:
+		return recovery
+	case v.lostForSpace < v.of[lost].total:
+		return freeSpace + ", and " + recovery
+	case slices.ContainsFunc(v.Cluster.Nodes, isDown):
+		return freeSpace + ", or " + v.downRemedy()
+	}
+	return freeSpace
+}
+
 // repairRemedy says what an operator must do before under-replicated ranges can be repaired, or returns "".
 func (v *view) repairRemedy() string {
 	switch {

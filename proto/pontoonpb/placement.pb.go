@@ -3052,6 +3052,7 @@ type FailedReplica struct {
 	Replica       uint64                 `protobuf:"varint,2,opt,name=replica,proto3" json:"replica,omitempty"`
 	Stopped       bool                   `protobuf:"varint,3,opt,name=stopped,proto3" json:"stopped,omitempty"` // after an error; otherwise the directory lists it as a voter, but the node lacks it
 	SinceMs       int64                  `protobuf:"varint,4,opt,name=since_ms,json=sinceMs,proto3" json:"since_ms,omitempty"`
+	LacksBytes    uint64                 `protobuf:"varint,5,opt,name=lacks_bytes,json=lacksBytes,proto3" json:"lacks_bytes,omitempty"` // if not 0, it cannot catch up, because its snapshot needs this much more disk space
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3110,6 +3111,13 @@ func (x *FailedReplica) GetStopped() bool {
 func (x *FailedReplica) GetSinceMs() int64 {
 	if x != nil {
 		return x.SinceMs
+	}
+	return 0
+}
+
+func (x *FailedReplica) GetLacksBytes() uint64 {
+	if x != nil {
+		return x.LacksBytes
 	}
 	return 0
 }
@@ -3750,6 +3758,7 @@ type RangeReport struct {
 	Division      *Division              `protobuf:"bytes,92,opt,name=division,proto3" json:"division,omitempty"`                                 // the response to PlacementReply.divide
 	History       uint64                 `protobuf:"varint,110,opt,name=history,proto3" json:"history,omitempty"`                                 // the part of bytes that a compaction could remove; 0.6.0 does not set it
 	LeasedBytes   uint64                 `protobuf:"varint,111,opt,name=leased_bytes,json=leasedBytes,proto3" json:"leased_bytes,omitempty"`      // size of its index of leased keys; 0.6.0 does not set it
+	StoredBytes   uint64                 `protobuf:"varint,112,opt,name=stored_bytes,json=storedBytes,proto3" json:"stored_bytes,omitempty"`      // estimated size on disk, at most bytes; 0: unknown, as in 0.7.0
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3906,6 +3915,13 @@ func (x *RangeReport) GetHistory() uint64 {
 func (x *RangeReport) GetLeasedBytes() uint64 {
 	if x != nil {
 		return x.LeasedBytes
+	}
+	return 0
+}
+
+func (x *RangeReport) GetStoredBytes() uint64 {
+	if x != nil {
+		return x.StoredBytes
 	}
 	return 0
 }
@@ -6630,12 +6646,14 @@ const file_placement_proto_rawDesc = "" +
 	"\aread_us\x18\x01 \x01(\x03R\x06readUs\x12\x10\n" +
 	"\x03ops\x18\x02 \x01(\x01R\x03ops\x12\x18\n" +
 	"\aprobing\x18\x03 \x01(\bR\aprobing\x12\x12\n" +
-	"\x04busy\x18\x04 \x01(\x01R\x04busy\"y\n" +
+	"\x04busy\x18\x04 \x01(\x01R\x04busy\"\x9a\x01\n" +
 	"\rFailedReplica\x12\x19\n" +
 	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x18\n" +
 	"\areplica\x18\x02 \x01(\x04R\areplica\x12\x18\n" +
 	"\astopped\x18\x03 \x01(\bR\astopped\x12\x19\n" +
-	"\bsince_ms\x18\x04 \x01(\x03R\asinceMs\"\x89\x01\n" +
+	"\bsince_ms\x18\x04 \x01(\x03R\asinceMs\x12\x1f\n" +
+	"\vlacks_bytes\x18\x05 \x01(\x04R\n" +
+	"lacksBytes\"\x89\x01\n" +
 	"\n" +
 	"LinkReport\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12\"\n" +
@@ -6699,7 +6717,7 @@ const file_placement_proto_rawDesc = "" +
 	"\vconnections\x18\x0e \x01(\x03R\vconnections\x123\n" +
 	"\x15connections_elsewhere\x18\x0f \x01(\x03R\x14connectionsElsewhere\x12\x16\n" +
 	"\x06leases\x18\x10 \x01(\x03R\x06leases\x12!\n" +
-	"\frange_leases\x18\x11 \x03(\x03R\vrangeLeases\"\x99\x04\n" +
+	"\frange_leases\x18\x11 \x03(\x03R\vrangeLeases\"\xbc\x04\n" +
 	"\vRangeReport\x12\x19\n" +
 	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x12\n" +
 	"\x04term\x18\x02 \x01(\x04R\x04term\x12\x1e\n" +
@@ -6723,7 +6741,8 @@ const file_placement_proto_rawDesc = "" +
 	"\x06worker\x18[ \x01(\x01R\x06worker\x12/\n" +
 	"\bdivision\x18\\ \x01(\v2\x13.pontoonpb.DivisionR\bdivision\x12\x18\n" +
 	"\ahistory\x18n \x01(\x04R\ahistory\x12!\n" +
-	"\fleased_bytes\x18o \x01(\x04R\vleasedBytes\":\n" +
+	"\fleased_bytes\x18o \x01(\x04R\vleasedBytes\x12!\n" +
+	"\fstored_bytes\x18p \x01(\x04R\vstoredBytes\":\n" +
 	"\bDivision\x12\x12\n" +
 	"\x04keys\x18\x01 \x03(\fR\x04keys\x12\x1a\n" +
 	"\bobstacle\x18\x02 \x01(\tR\bobstacle\"\x92\x04\n" +

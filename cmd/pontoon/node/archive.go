@@ -347,7 +347,7 @@ func (a *archiver) operatorSettings(ctx context.Context) (map[string][]byte, err
 	maps.DeleteFunc(all, func(name string, value []byte) bool {
 		switch name {
 		case overview.EventsSetting, overview.RecoveriesSetting, overview.PausedSetting,
-			placement.LeadersSetting, placement.ReplicationSetting, setting.Shares, kube.Setting:
+			placement.LeadersSetting, placement.ReplicationSetting, setting.Shares, setting.Staging, kube.Setting:
 			return true
 		}
 		return len(value) == 0 || strings.HasPrefix(name, "corrupt/") ||

@@ -1,9 +1,6 @@
 package node
 
 import (
-	"maps"
-	"slices"
-
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/reconcile"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -24,18 +21,20 @@ func replicaHosts(n *Node) reconcile.Hosts {
 	return reconcile.Hosts{Ranges: n.ranges, Placement: n.placement, PlacementGroups: n.placementGroups}
 }
 
-// failedReplicas returns the replicas that placement should replace. A disk error stops replicas too, but the node
+// failedReplicas returns the replicas that count towards no quorum. A disk error stops replicas too, but the node
 // then exits, and they may be intact when it restarts.
 func failedReplicas(n *Node) []*pontoonpb.FailedReplica {
 	failed := n.reconciler.Failed()
 	if n.data.Err() != nil || n.placementEngine.Err() != nil {
 		return nil
 	}
-	// Placement removes these like stopped replicas, and only while the other voters are a quorum.
-	cramped := n.groups.Cramped()
-	for _, id := range slices.Sorted(maps.Keys(cramped)) {
-		if g := n.groups.Group(id); g == nil || !g.Status().Stopped {
-			failed = append(failed, &pontoonpb.FailedReplica{RangeId: uint64(id), Replica: uint64(cramped[id]), Stopped: true})
+	// Placement removes a replica whose refusal has lasted like a stopped one, and only while the other voters are a quorum.
+	for _, r := range n.groups.Refusals() {
+		if g := n.groups.Group(r.Range); g == nil || !g.Status().Stopped {
+			failed = append(failed, &pontoonpb.FailedReplica{
+				RangeId: uint64(r.Range), Replica: uint64(r.Replica),
+				Stopped: r.Lasting(), SinceMs: r.For.Milliseconds(), LacksBytes: uint64(r.LacksBytes),
+			})
 		}
 	}
 	return failed

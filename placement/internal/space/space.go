@@ -33,6 +33,9 @@ func Room(capacity, free uint64, freeMin float64) float64 {
 type RangeLimit struct {
 	// Split is the size of current data above which a range is split. Neighbors on the same nodes merge up to Merge.
 	Split, Merge uint64
+	// Stored is the size on disk, with history, above which the ranges of the node with the least staging space are split.
+	// It is 0 if no node lowers the limit.
+	Stored uint64
 	// Why says what decides them.
 	Why string
 }

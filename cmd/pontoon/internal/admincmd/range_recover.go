@@ -11,6 +11,7 @@ import (
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/indoubt"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
+	"github.com/pontoon-kv/pontoon/internal/problem"
 	"github.com/pontoon-kv/pontoon/internal/tenancy"
 	"github.com/pontoon-kv/pontoon/internal/tenancy/lookup"
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
@@ -48,7 +49,8 @@ If the command is interrupted, run it again.`,
 					conn = cli.PatientConn{ClientConnInterface: c.ClientConnInterface, Timeout: max(o.Timeout, recoverTimeout)}
 				}
 				tenants := func() ([]*pontoonpb.AuthTenant, error) { return lookup.Records(ctx, a.GRPC) }
-				return recoverRanges(ctx, &o, cmd, pontoonpb.NewRecoveryClient(conn), req, tenants)
+				status := func() (*pontoonpb.OverviewResponse, error) { return a.Overview(ctx, &pontoonpb.OverviewRequest{}) }
+				return recoverRanges(ctx, &o, cmd, pontoonpb.NewRecoveryClient(conn), req, tenants, status)
 			})
 		},
 	}
@@ -60,7 +62,7 @@ If the command is interrupted, run it again.`,
 
 func recoverRanges(
 	ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, c pontoonpb.RecoveryClient, req *pontoonpb.RecoveryRequest,
-	tenants func() ([]*pontoonpb.AuthTenant, error),
+	tenants func() ([]*pontoonpb.AuthTenant, error), status func() (*pontoonpb.OverviewResponse, error),
 ) error {
 	out := cmd.OutOrStdout()
 	planning, cancel := context.WithTimeout(ctx, max(o.Timeout, 30*time.Second))
@@ -71,6 +73,7 @@ func recoverRanges(
 	}
 	if len(plan.Ranges) == 0 && !plan.Interrupted {
 		fmt.Fprintln(out, "Every range has a quorum of reachable nodes: there is nothing to recover.")
+		printLackOfSpace(out, status)
 		return nil
 	}
 	if err := printRecoveryPlan(out, plan); err != nil {
@@ -109,6 +112,20 @@ func recoverRanges(
 	}
 	fmt.Fprintln(out, "Recovered ranges have one replica until they are repaired: see pontoon cluster status. Take a new backup.")
 	return nil
+}
+
+// printLackOfSpace names the reachable nodes that cannot catch up, for which a range may lack quorum all the same.
+func printLackOfSpace(w io.Writer, status func() (*pontoonpb.OverviewResponse, error)) {
+	o, err := status()
+	if err != nil {
+		fmt.Fprintln(w, "If requests still fail, see pontoon cluster status.")
+		return
+	}
+	for _, p := range o.Problems {
+		if p.Kind == problem.KindNoSpace {
+			fmt.Fprintf(w, "But %s: %s.\n", p.Text, p.Remedy)
+		}
+	}
 }
 
 func printRecoveryPlan(w io.Writer, plan *pontoonpb.RecoveryReport) error {

@@ -41,6 +41,30 @@ func (f *fakeRecovery) RangeRecover(ctx context.Context, r *pontoonpb.RecoveryRe
 	return f.RecoveryPlan(ctx, r)
 }
 
+// allReachable has nothing to recover.
+type allReachable struct{ pontoonpb.RecoveryClient }
+
+func (allReachable) RecoveryPlan(context.Context, *pontoonpb.RecoveryRequest, ...grpc.CallOption) (*pontoonpb.RecoveryReport, error) {
+	return &pontoonpb.RecoveryReport{}, nil
+}
+
+// TestRecoverNamesLackOfSpace: a range may lack quorum although a majority of its nodes is reachable.
+func TestRecoverNamesLackOfSpace(t *testing.T) {
+	status := func() (*pontoonpb.OverviewResponse, error) {
+		return &pontoonpb.OverviewResponse{Problems: []*pontoonpb.Problem{
+			{Kind: "node-silent", Text: "n2 unreachable"},
+			{Kind: "replica-no-space", Text: "n3 has too little disk space", Remedy: "free 1 GiB"},
+		}}, nil
+	}
+	var out strings.Builder
+	cmd := &cobra.Command{}
+	cmd.SetOut(&out)
+	err := recoverRanges(t.Context(), &cli.ChangeOptions{}, cmd, allReachable{}, &pontoonpb.RecoveryRequest{}, nil, status)
+	if err != nil || !strings.HasSuffix(out.String(), "nothing to recover.\nBut n3 has too little disk space: free 1 GiB.\n") {
+		t.Errorf("%v:\n%s", err, out.String())
+	}
+}
+
 // TestRecoverAsks: the plan is always printed, and nothing is fenced without consent.
 func TestRecoverAsks(t *testing.T) {
 	tenants := func() ([]*pontoonpb.AuthTenant, error) {
@@ -54,7 +78,7 @@ func TestRecoverAsks(t *testing.T) {
 		cmd, f := &cobra.Command{}, &fakeRecovery{}
 		cmd.SetOut(&out)
 		cmd.SetIn(strings.NewReader("y\n")) // not a terminal
-		err := recoverRanges(t.Context(), &cli.ChangeOptions{Yes: tc.yes, DryRun: tc.dryRun}, cmd, f, &pontoonpb.RecoveryRequest{}, tenants)
+		err := recoverRanges(t.Context(), &cli.ChangeOptions{Yes: tc.yes, DryRun: tc.dryRun}, cmd, f, &pontoonpb.RecoveryRequest{}, tenants, nil)
 		if strings.Contains(out.String(), "tenant /b/") {
 			t.Errorf("%+v: a warning names a tenant that is older than the survivor's data", tc)
 		}
