@@ -21,7 +21,7 @@ var swarmEpisodes = map[string]func(*swarmRun){
 	"absence": (*swarmRun).absence, "no-sequencer": (*swarmRun).loseSequencer, "stuck-leader": (*swarmRun).stallLeader,
 	"slow-disk": (*swarmRun).slowDisk, "crashes": (*swarmRun).crashes, "on-demand": (*swarmRun).growOnDemand, "small-node": (*swarmRun).relieveSmallNode,
 	"range-outages": (*swarmRun).rangeOutages, "comparisons": (*swarmRun).overtakeComparisons,
-	"latent-corruption": (*swarmRun).corruptLatently,
+	"latent-corruption": (*swarmRun).corruptLatently, "tight-ranges": (*swarmRun).squeezeRanges,
 }
 
 // storm injects short, overlapping faults, and changes the ranges and the membership meanwhile.

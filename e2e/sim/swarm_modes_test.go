@@ -23,6 +23,7 @@ var soloEpisodes = map[string]func(*swarm){
 	"storm":        func(s *swarm) { s.use("watchers", "compaction") },
 	"on-demand":    prepareOnDemand,
 	"small-node":   prepareSmallNode,
+	"tight-ranges": prepareTightRanges,
 
 	"latent-corruption": func(s *swarm) { s.opt.Nodes += int(s.opt.Seed % 2) }, // a move needs a spare node
 }

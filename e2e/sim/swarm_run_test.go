@@ -25,6 +25,7 @@ type swarmRun struct {
 	clocks   wallClocks
 	ledger   ledger
 	zones    followerUse
+	squeeze  squeeze
 	w        *Clients // has no clients of its own, but tells the watchers of revisions and compactions
 	watchers *Watchers
 
@@ -118,6 +119,9 @@ func (s *swarm) setThresholds() (lowered []string) {
 	if s.on["tight-disks"] {
 		threshold.Set("snapshot.smallBytes", tightSnapshotBytes)
 	}
+	if s.on["tight-ranges"] {
+		setTightThresholds()
+	}
 	if s.twoRevocationSlots() { // a few stuck revocations must be able to take all slots
 		threshold.Set("lease.revokeConcurrencyDefault", 1)
 		threshold.Set("lease.slowMax", 1)
@@ -145,6 +149,9 @@ func (r *swarmRun) attach(i int, cfg *node.Config) {
 	}
 	if r.on["tight-disks"] {
 		r.tightenDisk(i, cfg)
+	}
+	if r.on["tight-ranges"] {
+		r.squeeze.attach(i, cfg)
 	}
 	r.ports.listen(i, cfg)
 	r.attachClock(i, cfg)
