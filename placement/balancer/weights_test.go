@@ -74,6 +74,9 @@ func TestMarginFollowsFreeSpace(t *testing.T) {
 			n.DiskBytes, n.CapacityBytes = 100<<30, test.diskGiB<<30
 			n.FreeBytes = n.CapacityBytes - []uint64{6500 << 20, 3500 << 20}[i/3]
 		}
+		for i := range c.Ranges {
+			c.Ranges[i].StoredBytes = 1 << 30 // within the staging space, which would split them in any case
+		}
 		plan := MakePlan(c)
 		forSpace := func(s Step) bool { return strings.Contains(s.Reason, "running out of space") }
 		if changes := len(plan.Moves) > 0 || slices.ContainsFunc(plan.Steps, forSpace); changes != test.changes {
