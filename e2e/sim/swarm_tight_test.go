@@ -4,8 +4,8 @@ package sim
 
 import (
 	"context"
-	"errors"
 	"fmt"
+	"math/rand/v2"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -22,6 +22,7 @@ import (
 // prepareTightRanges needs a node that lags to keep its replicas.
 func prepareTightRanges(s *swarm) {
 	prepareOnDemand(s)
+	s.opt.Nodes = 6 // half of them lack their share, so ranges are halved before they reach the limit
 	s.use("watchers", "tight-ranges")
 	s.on["repair"] = false
 	s.names = slices.DeleteFunc(s.names, func(name string) bool { return name == "repair" })
@@ -40,6 +41,9 @@ const (
 	squeezeAdmitted // it fills as soon as one is admitted
 	squeezeSlowly   // they take longer than the leader can keep its log
 )
+
+// squeezeTries bounds the attempts to reach each of them.
+const squeezeTries = 5
 
 // squeeze controls the disk and the incoming snapshots of one node.
 type squeeze struct {
@@ -116,41 +120,54 @@ func (s *squeeze) note(err error) {
 // squeezeRanges splits ranges on demand while watchers follow them. A node then misses some writes, and its snapshots are
 // refused, abandoned by the receiver, and abandoned by the leader, before a storm.
 func (r *swarmRun) squeezeRanges() {
-	writeUntil := func(what string, reached func(context.Context) bool) {
-		r.expect(repairedWithin, what, func(ctx context.Context) error {
-			if reached(ctx) {
-				return nil
-			}
-			r.putAllKeys()
-			return errors.New("it has not happened")
-		})
-	}
 	r.checkServed(r.c.without()) // the watchers have begun
 	before := len(r.keysByRange())
-	writeUntil("a range is split on demand", func(context.Context) bool { return len(r.keysByRange()) > before })
+	r.putAllKeys()
+	r.expect(repairedWithin, "a range is split on demand", func(context.Context) error {
+		if len(r.keysByRange()) <= before {
+			return fmt.Errorf("there are still %d", before)
+		}
+		return nil
+	})
 	r.checkServed(r.c.without())
 
-	s, victim := &r.squeeze, r.followerOf(Key(r.rng.IntN(Keys)))
-	s.victim.Store(int64(victim.index))
-	fallBehind := func(phase int64) {
-		r.c.Kill(victim.index)
-		for began := time.Now(); time.Since(began) < 5*time.Second; time.Sleep(time.Second) {
-			r.putAllKeys()
+	// Steady writes keep the key's range awake, so that it truncates its log.
+	key := Key(r.rng.IntN(Keys))
+	writers := newSideLoads(r.c)
+	defer writers.stop()
+	writers.every(100*time.Millisecond, func(ctx context.Context, n *Node, _ *rand.Rand) {
+		ctx, cancel := context.WithTimeout(ctx, 300*time.Millisecond)
+		defer cancel()
+		r.send(ctx, n, r.newPut(key, 0))
+	})
+	s := &r.squeeze
+	// squeezeUntil starts over if the balancer has moved the replica away, or the log was still there.
+	squeezeUntil := func(phase int64, what string, reached func() bool) {
+		for range squeezeTries {
+			s.phase.Store(squeezeNone)
+			victim := r.followerOf(key).index
+			r.c.Kill(victim)
+			time.Sleep(5 * time.Second)
+			s.victim.Store(int64(victim))
+			s.filled.Store(false)
+			s.phase.Store(phase)
+			r.c.Restart(victim)
+			for began := time.Now(); time.Since(began) < 12*time.Second; time.Sleep(500 * time.Millisecond) {
+				if reached() {
+					return
+				}
+			}
 		}
-		s.filled.Store(false)
-		s.phase.Store(phase)
-		r.c.Restart(victim.index)
+		r.errorf("expected that %s", what)
 	}
-	fallBehind(squeezeAtOnce)
-	writeUntil("a snapshot is refused", func(context.Context) bool { return s.refused.Load() })
-	fallBehind(squeezeAdmitted)
-	writeUntil("the receiver abandons a snapshot", func(context.Context) bool { return s.abandoned.Load() })
-	fallBehind(squeezeSlowly)
-	writeUntil("the leader abandons a copy", func(ctx context.Context) bool {
-		o, _ := r.at(r.anyNode()).admin().Overview(ctx, &pontoonpb.OverviewRequest{})
+	squeezeUntil(squeezeAtOnce, "a snapshot is refused", s.refused.Load)
+	squeezeUntil(squeezeAdmitted, "the receiver abandons a snapshot", s.abandoned.Load)
+	squeezeUntil(squeezeSlowly, "the leader abandons a copy", func() bool {
+		o, _ := r.at(r.anyNode()).admin().Overview(r.ctx, &pontoonpb.OverviewRequest{})
 		return slices.ContainsFunc(o.GetProblems(), func(p *pontoonpb.Problem) bool { return strings.Contains(p.Text, "had to start over") })
 	})
 	s.phase.Store(squeezeNone)
+	writers.stop()
 	r.shortStorm(r.faults)
 }
 

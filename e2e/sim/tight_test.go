@@ -19,7 +19,6 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/problem"
 	"github.com/pontoon-kv/pontoon/internal/rule"
 	"github.com/pontoon-kv/pontoon/internal/threshold"
-	"github.com/pontoon-kv/pontoon/placement/overview"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -73,6 +72,7 @@ func scaleEngines(t *testing.T) {
 	threshold.Set("storage.importTableBytes", 64<<10)
 	threshold.Set("snapshot.smallBytes", 16<<10)
 	threshold.Set("raftlog.lagBytes", 256<<10)
+	threshold.Set("raftlog.sleepingBytes", 64<<10)
 	threshold.Set("balancer.stagingKiBMin", 64)
 	t.Cleanup(threshold.Reset)
 }
@@ -237,7 +237,7 @@ func TestSnapshotThatCannotFit(t *testing.T) {
 		}
 
 		c.Kill(2)
-		if p := c.awaitProblem(overview.KindNoMajority); !strings.HasPrefix(p.Remedy, "free disk space") {
+		if p := c.awaitProblem("range-no-majority"); !strings.HasPrefix(p.Remedy, "free disk space") {
 			t.Errorf("the remedy for the lost quorum is %q", p.Remedy)
 		}
 		time.Sleep(90 * time.Second)

@@ -41,6 +41,9 @@ var missedPercent = threshold.New("raftlog.missedPercent", 25, 0)
 // lagBytes lets a follower of a small, busy range fall behind for some seconds without a snapshot.
 var lagBytes = threshold.New("raftlog.lagBytes", 256<<20, 256)
 
+// sleepingBytes lets even a small range that sleeps bring a restarted replica up to date without a snapshot.
+var sleepingBytes = threshold.New("raftlog.sleepingBytes", KeepBytes, MarkBytes)
+
 // spareBytesMax stands for a small disk in simulations.
 var spareBytesMax = threshold.New("raftlog.spareBytesMax", math.MaxInt, 8<<10)
 
@@ -184,7 +187,7 @@ func (t *Truncator) limits() limits {
 	if t.Replicated >= t.abandoned {
 		l.missed = min(size*int64(missedPercent.Get())/100, spare, forDown)
 	}
-	l.asleep = min(max(l.missed, KeepBytes), forDown)
+	l.asleep = min(max(l.missed, int64(sleepingBytes.Get())), forDown)
 	return l
 }
 
@@ -206,7 +209,7 @@ func (t *Truncator) TruncateReplicated() {
 	}
 }
 
-// TruncateIdle truncates the log of a group that falls asleep. For a replica on a dead node, it keeps up to KeepBytes
+// TruncateIdle truncates the log of a group that falls asleep. For a replica on a dead node, it keeps up to sleepingBytes
 // or limits.missed, whichever is more, within the budget.
 func (t *Truncator) TruncateIdle() {
 	applied := t.log.Applied

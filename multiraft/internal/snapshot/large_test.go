@@ -97,7 +97,7 @@ func TestOnlyQuorumMayUseReserve(t *testing.T) {
 		if len(refusals) != 1 || refusals[0].Lasting() {
 			t.Fatalf("the refusals are %+v", refusals)
 		}
-		p.free.Add(uint64(refusals[0].LacksBytes))
+		p.free.Add(uint64(refusals[0].LacksBytes) * 9 / 8) // the sender's estimate varies a little
 		if err := <-p.start(Job{Range: 3, Repair: true}); err == nil || !LacksSpace(err) {
 			t.Errorf("an ordinary repair that needs the reserve: %v", err)
 		}
