@@ -2,10 +2,12 @@ package multiraft
 
 import (
 	"testing"
+
+	"github.com/pontoon-kv/pontoon/multiraft/internal/quiesce"
 )
 
 func TestSnapshotSourceReportsUnknownNode(t *testing.T) {
-	s := snapshotSource{members: testMembers(), inbox: &inbox{push: func() {}}}
+	s := snapshotSource{members: testMembers(), inbox: &inbox{push: func() {}}, heartbeats: &quiesce.Heartbeats{}}
 	s.seed(5)
 	s.send(5, 2, 10)
 	if c := s.inbox.take().commands; len(c) != 1 || c[0].kind != commandReport || c[0].replica != 5 || c[0].err == nil {
