@@ -111,6 +111,28 @@ func TestOnlyQuorumMayUseReserve(t *testing.T) {
 	})
 }
 
+// TestQuorumSnapshotStopsAtWorkingSpace: other files take the space after the snapshot was admitted.
+func TestQuorumSnapshotStopsAtWorkingSpace(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := newPair(t)
+		working := uint64(p.receiver.env.Engine.IO.WorkingBytes)
+		receiveWith := func(free uint64) error {
+			p.free.Store(working + (rangeMiB+1)<<20)
+			done := p.start(Job{Range: 3, ForQuorum: true})
+			time.Sleep(time.Second)
+			p.free.Store(free)
+			defer synctest.Wait()
+			return <-done
+		}
+		if err := receiveWith(working); err != nil {
+			t.Errorf("with all of the working space: %v", err)
+		}
+		if err := receiveWith(working/2 + 1); err == nil || !LacksSpace(err) {
+			t.Errorf("with half of the working space: %v", err)
+		}
+	})
+}
+
 // TestRefusalFreesGarbage: the engine has less garbage than it would free by itself.
 func TestRefusalFreesGarbage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

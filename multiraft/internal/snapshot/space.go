@@ -64,11 +64,12 @@ func (r *Receiver) claimSpace(in *incoming) error {
 	}
 	spare, size, small := diskio.Spare(free, capacity), in.header.Bytes, int64(smallBytes.Get())
 	keep := int64(diskio.Reserve(capacity))
+	in.freeMin = max(free-uint64(spare), uint64(2*small)) / 2
 	if in.header.ForQuorum {
 		keep = min(keep, r.env.Engine.IO.WorkingBytes)
 		spare = max(spare, int64(free)-keep)
+		in.freeMin = min(in.freeMin, uint64(keep)) // not halved, because the engine may stop with less
 	}
-	in.freeMin = max(free-uint64(spare), uint64(2*small)) / 2
 	if size <= small {
 		return nil
 	}
