@@ -59,11 +59,21 @@ func (l *layout) chooseUnit(o *pool) {
 		}
 		scattering = scattering && r.Scattered
 	}
-	// A share of less than a small range is not worth a split, and an operator scatters ranges for data that is yet to come.
-	share := total * float64(o.target) / float64(o.usable)
-	if share > float64(l.set.SplitBytes) && !scattering {
-		o.smallWeight = float64(l.set.SplitBytes) / unitFor(tiny, standard, paddingMax*share)
+	if scattering { // an operator scatters ranges for data that is yet to come
+		return
 	}
+	share := total * float64(o.target) / float64(o.usable)
+	o.smallWeight = float64(l.set.SplitBytes) / unitFor(tiny, standard, paddingFor(share, float64(l.set.SplitBytes)))
+}
+
+// paddingFor returns the padding that a pool may have, given a node's share of its bytes. A share of less than a small range
+// is not worth balancing, so the padding then grows steeply. It must not jump, or replicas would move back and forth while the
+// data stays near that size.
+func paddingFor(share, smallBytes float64) float64 {
+	if share >= smallBytes {
+		return paddingMax * share
+	}
+	return paddingMax * smallBytes * math.Pow(smallBytes/max(share, 1), 3)
 }
 
 // unitFor returns the largest unit, up to a limit, to which the sizes can be rounded up with at most the given padding.

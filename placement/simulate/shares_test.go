@@ -36,6 +36,34 @@ func TestLoopEmptyRanges(t *testing.T) {
 	}
 }
 
+// TestLoopWaveringDataMovesNothing: the data grows and shrinks by 2%, near the share from which bytes are balanced.
+func TestLoopWaveringDataMovesNothing(t *testing.T) {
+	for _, c := range []struct{ empty, full, nodes int }{{41, 4, 6}, {100, 8, 5}} {
+		for _, shareMiB := range []float64{64, 128, 192, 254} {
+			t.Run(fmt.Sprintf("%+v,%v", c, shareMiB), func(t *testing.T) {
+				s := prepareLoop(t, 1, "nodes: [{count: 3}]", fmt.Sprintf("ranges: {count: %d, size: 64}", c.empty+c.full), "duration: 1m")
+				for i := range s.cluster.Ranges {
+					s.cluster.Ranges[i].Kept = true
+				}
+				for _, r := range userRanges(s)[5 : 5+c.full] {
+					s.shardOf(&r).segments[0].size = shareMiB * mib * float64(c.nodes) / 3 / float64(c.full)
+				}
+				s.addNodes(&NodeGroup{Count: c.nodes - 3})
+				waver := func() (copies float64) {
+					for _, factor := range []float64{1.02, 1 / 1.02} {
+						copies += float64(rest(t, s).Copies)
+						scaleData(s, func(*segment) float64 { return factor })
+					}
+					return copies
+				}
+				waver()
+				waver()
+				atMost(t, "copies in the third cycle", waver(), 0)
+			})
+		}
+	}
+}
+
 // fills returns the used share of the fullest disk, and of all disks together.
 func fills(s *simulation) (fullest, mean float64) {
 	var used, capacity float64
