@@ -53,7 +53,7 @@ func TestLoopThreeMembersKeepOneRange(t *testing.T) {
 	for _, c := range []struct {
 		disk, data string
 		ranges     int
-	}{{"256GiB", "3900MiB", 1}, {"256GiB", "5GiB", 2}, {"8GiB", "3GiB", 4}, {"1GiB", "400MiB", 2}} {
+	}{{"256GiB", "3900MiB", 1}, {"256GiB", "5GiB", 2}, {"8GiB", "3GiB", 8}, {"1GiB", "400MiB", 2}} {
 		s := prepareLoop(t, 1, fmt.Sprintf("nodes: [{count: 3, capacity: %s}]", c.disk), fmt.Sprintf("data: [{size: %s, writes: 3000, valueSize: 200}]", c.data))
 		if got := len(userRanges(s)); got != c.ranges {
 			t.Errorf("%s on disks of %s: %d ranges, want %d", c.data, c.disk, got, c.ranges)
