@@ -17,6 +17,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/sys/cpu"
 	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/watch/internal/follow"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.uber.org/zap"
 )
@@ -57,6 +58,7 @@ type Hub struct {
 	backlogs backlogTotals
 
 	processors cpu.Pressure
+	followers  *follow.Pacer // the streams whose clients wait for progress
 
 	// mu is taken before any other.
 	mu struct {
@@ -123,6 +125,7 @@ func New(cfg Config, src Source) (*Hub, error) {
 	h.largeRevisions, h.largeResponses = newAllowance(cfg.Memory), newAllowance(cfg.Memory)
 	h.history.pages.memory = h.largeRevisions
 	h.history.pages.src, _ = src.(optional.PreviousSource[Event])
+	h.followers = newFollowers(h)
 	h.run.init()
 	h.pool, h.catchUps = pool{h: h, most: cfg.Joins}, pool{h: h, most: cfg.CatchUps}
 	h.retries = pool{h: h, most: cfg.Joins}
@@ -146,6 +149,7 @@ func (h *Hub) Start() error {
 		})
 	}
 	h.wg.Go(h.keepAges)
+	h.wg.Go(func() { h.followers.Run(h.ctx) })
 	h.wg.Go(func() { h.cfg.Buffers.Run(h.ctx) })
 	return nil
 }

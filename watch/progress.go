@@ -1,6 +1,7 @@
 package watch
 
 import (
+	"context"
 	"encoding/binary"
 	"math"
 	"math/rand/v2"
@@ -8,6 +9,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/watch/internal/follow"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
@@ -34,6 +36,9 @@ type round struct {
 	ws     []*watcher // the watchers concerned, if not manual
 	asked  map[*fanIn]ids.Revision
 	again  bool // events above to were sent meanwhile, so it was tried again
+	// follows is set if the client is waiting for progress (see Follow). Such a round skips the watchers that
+	// already know its revision.
+	follows bool
 }
 
 func (r *round) ask(m *fanIn, to ids.Revision, wants map[*fanIn]ids.Revision) {
@@ -46,10 +51,12 @@ func (r *round) ask(m *fanIn, to ids.Revision, wants map[*fanIn]ids.Revision) {
 }
 
 // requestProgress begins a round for the whole stream. It does so only if the stream's present state allows
-// an answer. Watchers that the client creates or cancels next make no difference.
+// an answer. Watchers that the client creates or cancels next make no difference. In any case, the request shows
+// that the client is waiting, so the stream follows the revision for a while.
 func (st *stream) requestProgress(current ids.Revision) {
 	st.mu.Lock()
 	defer st.mu.Unlock()
+	st.h.followers.Requested(st, st.notifiableLocked())
 	if len(st.mu.watchers) == 0 || len(st.mu.rounds) >= roundsMax {
 		return
 	}
@@ -60,6 +67,54 @@ func (st *stream) requestProgress(current ids.Revision) {
 	}
 	st.mu.rounds = append(st.mu.rounds, &round{to: current, manual: true})
 	st.wakeUp()
+}
+
+// newFollowers returns the pacer of a hub's waiting streams. It asks the sequencer, because a node does not hear of
+// writes to ranges that it has no replica or feed of.
+func newFollowers(h *Hub) *follow.Pacer {
+	current := func(ctx context.Context) (ids.Revision, error) {
+		revision, _, err := h.src.Confirm(ctx)
+		return revision, err
+	}
+	busy := func() bool { return h.cfg.Pace.Linger() > 0 || h.processors.Short() }
+	return follow.NewPacer(current, busy)
+}
+
+// notifiableLocked counts the watchers that have requested progress notifications.
+func (st *stream) notifiableLocked() (n int) {
+	for _, w := range st.mu.watchers {
+		if w.flags&progressNotify != 0 {
+			n++
+		}
+	}
+	return n
+}
+
+// Follow implements follow.Stream. It begins a round for the synchronized watchers that have requested notifications.
+// A watcher is in one such round at a time. That bounds the rounds of a client that does not read, and a watcher whose
+// range is unavailable does not delay the others.
+func (st *stream) Follow(current ids.Revision) (watchers int) {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	waiting := map[*watcher]bool{}
+	for _, r := range st.mu.rounds {
+		for _, w := range r.ws {
+			waiting[w] = true
+		}
+	}
+	r := &round{to: current, follows: true}
+	for _, w := range st.mu.watchers {
+		accepts := w.flags&progressNotify != 0 && w.state == synced
+		if accepts && w.notified < current && !waiting[w] {
+			r.ws = append(r.ws, w)
+		}
+	}
+	// These rounds leave half of the limit to progress requests.
+	if len(r.ws) > 0 && len(st.mu.rounds) < roundsMax/2 {
+		st.mu.rounds = append(st.mu.rounds, r)
+		st.wakeUp()
+	}
+	return st.notifiableLocked()
 }
 
 // tick begins a round for the watchers that requested notifications and were sent nothing since the last
@@ -169,6 +224,9 @@ func (st *stream) periodicLocked(r *round, wants map[*fanIn]ids.Revision) (over 
 		if w.state != synced || w.start > r.to || w.hold != nil {
 			return true
 		}
+		if r.follows && w.notified >= r.to {
+			return true
+		}
 		to, ok := w.m.deliveredUpTo(w, r.to)
 		switch {
 		case ok:
@@ -187,8 +245,12 @@ func (st *stream) notifyLocked(w *watcher, at ids.Revision) {
 	it := item{w: w, resp: &pb.WatchResponse{Header: st.headerAt(at), WatchId: allWatchers}}
 	if w != nil {
 		it.resp.WatchId = w.id
+		w.notified = at
 	} else {
 		it.all, it.holds = true, st.mu.holds
+		for _, w := range st.mu.watchers {
+			w.notified = at
+		}
 	}
 	st.queueLocked(it)
 }

@@ -46,6 +46,8 @@ type watcher struct {
 	m    *fanIn // guarded by st.mu; nil once detached
 	hold *hold  // guarded by st.mu; nil unless the watcher is held
 
+	notified ids.Revision // guarded by st.mu: the revision of its last progress notification
+
 	// These are guarded by m.mu.
 	node       *node // its node in the watcherSet's interval tree, if it watches a span
 	next, prev *watcher
