@@ -3,6 +3,7 @@ package rangefeed
 import (
 	"context"
 
+	"github.com/pontoon-kv/pontoon/internal/eventcopy"
 	"github.com/pontoon-kv/pontoon/internal/keyfilter"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -68,14 +69,20 @@ func (s *Source) serveFilter(from ids.NodeID, call *pontoonpb.FeedFilter) (*pont
 	return &pontoonpb.FeedFiltered{Index: f.index, Skipped: int64(f.skipped)}, nil
 }
 
-// selectLocked returns the events that pass the feed's filter.
+// selectLocked returns the events that pass the feed's filter. It copies them, or the queue would keep the others alive.
 func (f *servedFeed) selectLocked(events []*rangegroup.Event) (wanted []*rangegroup.Event) {
 	if !f.narrow {
 		return events
 	}
+	batchBytes := 0
+	for _, ev := range events {
+		batchBytes += len(ev.Value)
+	}
 	for _, ev := range events {
 		if f.spans.Contains(ev.Key) || ev.Rev <= f.resolved { // a late event, after a range recovery, invalidates cached history
-			wanted = append(wanted, ev)
+			detached := *ev
+			detached.Key, detached.Value = eventcopy.Detach(ev.Key, ev.Value, batchBytes)
+			wanted = append(wanted, &detached)
 		} else {
 			f.skipped = max(f.skipped, ev.Rev)
 		}
