@@ -141,13 +141,13 @@ type Access interface {
 // Config shapes a Hub. The zero value is usable.
 type Config struct {
 	// BufferBytes bounds the events that wait between the feeds and the clients, for all watchers together (default
-	// 256 MiB). When it runs short, the watchers that are furthest behind read their events from storage instead. Each
-	// stream may hold one response beyond it, so that one slow client does not stop another.
+	// 256 MiB). When it runs short, the watchers that are furthest behind read their events from storage instead. The
+	// responses that are being sent do not count: Memory bounds them.
 	BufferBytes int64
 	// Buffers replaces BufferBytes as that bound, if the Source queues events too. The hub calls its Run. It may be nil.
 	Buffers *budget.Buffers
-	// StreamBytes is how far a stream reads history and previous versions ahead of its client (default 4 MiB). If it
-	// is set, it also bounds the stream's live events.
+	// StreamBytes is how far a stream queues events and reads previous versions ahead of its client (default 4 MiB). A
+	// watcher that has nothing queued may add one response to a queue of up to twice that size.
 	StreamBytes int64
 	// FanInBytes limits the events that one fan-in holds back until its other ranges are resolved. It separately limits
 	// the fan-in's events that no worker has handled yet. By default, only BufferBytes applies.

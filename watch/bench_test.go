@@ -149,7 +149,10 @@ func BenchmarkDispatch(b *testing.B) {
 	for b.Loop() {
 		m.dispatchLocked([]*released{newReleased(&Event{Key: []byte("\x02key"), Rev: 2})})
 		for _, st := range streams {
-			st.mu.queue, st.mu.bytes = st.mu.queue[:0], 0
+			for i := range st.mu.queue {
+				st.releaseLocked(&st.mu.queue[i])
+			}
+			st.mu.queue = st.mu.queue[:0]
 		}
 	}
 }

@@ -1,68 +1,102 @@
 package watch
 
 import (
+	"cmp"
 	"slices"
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
 )
 
-// A stream's queue grows for as long as the hub's buffers have room (budget.Buffers). An event is charged once, however
-// many queues have it. The response that a stream sends, or sends next, is outside of that budget and is never evicted,
-// so every client that reads makes progress.
+// A stream's queue is short, so that no response waits long behind another watcher's. A watcher whose events do not fit
+// falls behind: it is then only a position, and takes its events from its fan-in's backlog when the client has read more.
 //
-// An eviction replaces a watcher's queued events by a gap. The sender rewinds the watcher when it gets there, and
-// not earlier, because the responses before the gap still have to be sent.
+//	0 ─────────── StreamBytes/2 ─────────── StreamBytes ─────────── 2*StreamBytes
+//	   watchers that are behind resume    any watcher adds      only a watcher that has nothing queued adds
+//
+// Short queues of many stalled clients still add up, so they are charged to the hub's buffers and can be evicted. An
+// eviction replaces a watcher's queued events by a gap. The sender rewinds the watcher when it gets there, and not
+// earlier, because the responses before the gap still have to be sent.
 
-// admitLocked counts an item that is about to be queued, or returns false if there is no room for it.
+// admitLocked counts an item that is about to be queued, or returns false if there is no room for it. An empty queue
+// takes any item, so that every client that reads makes progress.
 func (st *stream) admitLocked(it *item) bool {
-	h, total := st.h, st.mu.bytes+it.bytes
-	replays := it.w.state == catching
-	switch {
-	case st.mu.gaps > 0:
+	empty := st.mu.bytes == 0
+	if st.mu.gaps > 0 || !empty && !st.fitsLocked(it) {
 		return false
-	case st.mu.bytes == 0:
-		h.cfg.Memory.Count(budget.Watches, it.bytes)
-	case total > h.streamBytesMax || !h.cfg.Buffers.Fits(it.bytes):
-		return false
-	case replays && (st.mu.history > 0 && st.mu.history+it.bytes > h.cfg.StreamBytes || !h.cfg.Buffers.Spare(it.bytes)):
-		return false // history can wait where it is
-	default:
-		if total > h.cfg.StreamBytes && it.large == nil && !replays { // a window would keep the copies
-			it.events = detachAll(it.events)
-		}
-		it.charged = true
-		st.buffer.CountShared(it.bytes, it.share(1))
 	}
-	st.mu.bytes = total
-	if it.history = it.w.state != synced; it.history {
-		st.mu.history += it.bytes
+	// Most items are small and are sent at once. One of them is part of a stream's fixed cost.
+	if !empty || it.bytes >= int64(budget.SmallResponse.Get()) {
+		st.charge(it)
 	}
-	h.buffered.Add(it.bytes)
+	it.history = it.w.state != synced
 	it.large.hold()
+	st.countLocked(it, 1)
+	st.mu.turns++
+	it.w.turn = st.mu.turns
 	return true
 }
 
-// share adds the item to the holders of its events, or with -1 removes it. It returns the change of the memory in use.
-func (it *item) share(delta int32) (cost int64) {
-	if it.large != nil {
-		return int64(delta) * it.bytes // its events are charged to an allowance
+// fitsLocked reports whether an item may be added to a queue that is not empty.
+func (st *stream) fitsLocked(it *item) bool {
+	cfg := &st.h.cfg
+	withinLimit := st.mu.bytes+it.bytes <= cfg.StreamBytes
+	if !withinLimit && !st.hasTurnLocked(it.w) {
+		return false
 	}
-	cost = itemOverhead + 8*int64(len(it.events))
-	for _, e := range it.events {
-		if holders := e.holders.Add(delta); holders == max(delta, 0) {
-			cost += size(e.ev) + formOverhead
-		}
+	if it.events[0].old {
+		return cfg.Buffers.Spare(it.unchargedBytes()) // history can wait where it is, so it evicts nothing
 	}
-	return int64(delta) * cost
+	return cfg.Buffers.Fits(it.bytes) || cfg.Buffers.Fits(it.unchargedBytes())
 }
 
-// exempt takes an item out of the hub's buffers. It still counts against the node's memory.
-func (st *stream) exempt(it *item) {
+// hasTurnLocked reports whether a watcher may add an item although others have filled the queue.
+func (st *stream) hasTurnLocked(w *watcher) bool {
+	return w.queued == 0 && st.mu.bytes/2 < st.h.cfg.StreamBytes
+}
+
+// countLocked adds an item to the size of the queue, or with -1 removes it.
+func (st *stream) countLocked(it *item, sign int32) {
+	bytes := int64(sign) * it.bytes
+	st.mu.bytes += bytes
+	st.h.buffered.Add(bytes)
+	it.w.queued += sign
+}
+
+// unchargedBytes returns the size of the item's events that no other queue or backlog has been charged for.
+func (it *item) unchargedBytes() (bytes int64) {
+	if it.large != nil {
+		return it.bytes
+	}
+	for _, e := range it.events {
+		bytes += e.unchargedBytes()
+	}
+	return bytes
+}
+
+// charge adds an item to the hub's buffers.
+func (st *stream) charge(it *item) {
+	it.charged = true
+	st.buffer.CountShared(it.bytes, it.share((*released).hold))
+}
+
+// discharge takes an item out of the hub's buffers, if it is in them.
+func (st *stream) discharge(it *item) {
 	if it.charged {
 		it.charged = false
-		st.buffer.CountShared(-it.bytes, it.share(-1))
-		st.h.cfg.Memory.Count(budget.Watches, it.bytes)
+		st.buffer.CountShared(-it.bytes, -it.share((*released).release))
 	}
+}
+
+// share holds or releases the item's events. It returns the memory that this takes or frees.
+func (it *item) share(change func(*released) int64) (bytes int64) {
+	if it.large != nil {
+		return it.bytes // its events are charged to an allowance
+	}
+	bytes = itemOverhead + 8*int64(len(it.events))
+	for _, e := range it.events {
+		bytes += change(e)
+	}
+	return bytes
 }
 
 // releaseLocked undoes admitLocked for an item that was sent or is dropped.
@@ -70,24 +104,67 @@ func (st *stream) releaseLocked(it *item) {
 	if it.bytes == 0 {
 		return
 	}
-	st.exempt(it)
-	st.mu.bytes -= it.bytes
-	if it.history {
-		st.mu.history -= it.bytes
-	}
-	st.h.buffered.Add(-it.bytes)
-	st.h.cfg.Memory.Count(budget.Watches, -it.bytes)
+	st.discharge(it)
+	st.countLocked(it, -1)
 	it.large.release()
+	if it.w.flags&prevKV != 0 {
+		for _, e := range it.events {
+			e.trim()
+		}
+	}
+}
+
+// advance removes the fragments that were sent from the item that is being sent.
+func (st *stream) advance(it *item, rest []*released) {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	st.discharge(it)
+	it.events = rest
+	st.charge(it)
+}
+
+// handOff ends the charges for an item whose last response goes to the transport. That response is small or has a lease.
+func (st *stream) handOff(it *item) {
+	if !it.charged && it.large == nil {
+		return
+	}
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	st.discharge(it)
+	it.large.release()
+	it.large = nil
+}
+
+// requeue puts the events of the item that is being sent back at the head of the queue, except for the first n. There they
+// can be evicted while the client takes the others. The first n must be whole revisions.
+func (st *stream) requeue(it *item, n int) {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	whole := *it
+	// The parts are copies, or each would keep the events of the other alive.
+	*it = newItem(whole.w, slices.Clone(whole.events[:n]))
+	rest := newItem(whole.w, slices.Clone(whole.events[n:]))
+	rest.rev = whole.rev
+	for _, part := range []*item{it, &rest} {
+		part.history = whole.history
+		part.large.hold()
+		st.charge(part)
+		st.countLocked(part, 1)
+	}
+	st.releaseLocked(&whole)
+	st.mu.queue = slices.Insert(st.mu.queue, 0, rest)
 }
 
 // evict drops the queued events that are charged to the hub's buffers.
 func (st *stream) evict() {
 	st.mu.Lock()
 	defer st.mu.Unlock()
+	// An idle sender is about to take the first item. Dropping that could keep a tiny budget from ever sending one.
+	spareFirst := st.mu.sending.w == nil && st.mu.sending.resp == nil
 	var kept []item
 	hasGap := map[*watcher]bool{}
-	for _, it := range st.mu.queue {
-		if !it.charged {
+	for i, it := range st.mu.queue {
+		if !it.charged || i == 0 && spareFirst {
 			kept = append(kept, it)
 			continue
 		}
@@ -99,33 +176,75 @@ func (st *stream) evict() {
 		st.releaseLocked(&it)
 	}
 	st.mu.queue = kept
+	st.h.metrics.evictions.Add(float64(len(hasGap)))
 }
 
-// detachAll detaches events for a long queue.
-func detachAll(events []*released) []*released {
-	out := make([]*released, len(events))
-	for i, e := range events {
-		out[i] = e.detach()
-	}
-	return out
+// hasRoom reports whether it is worth reading history for a watcher now.
+func (st *stream) hasRoom(w *watcher) bool {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	return st.drainedLocked() || st.mu.gaps == 0 && st.hasTurnLocked(w) && st.buffersHaveRoom()
 }
 
-// detach returns a copy of an event that keeps no more memory alive than it is charged for. The original shares its key
-// and value with the rest of a log entry, and keeps the previous version that a faster stream fetches.
-func (e *released) detach() *released {
-	if e.detached {
-		return e
+// drainedLocked reports whether the queue has room for any watcher.
+func (st *stream) drainedLocked() bool {
+	if st.mu.gaps > 0 {
+		return false
 	}
-	if c := e.copy.Load(); c != nil {
-		return c
+	return st.mu.bytes == 0 || st.mu.bytes <= st.h.cfg.StreamBytes/2 && st.buffersHaveRoom()
+}
+
+func (st *stream) buffersHaveRoom() bool { return st.h.cfg.Buffers.Spare(int64(responseBytes.Get())) }
+
+// resumeLocked returns the watchers that have fallen behind if it is their turn, first those that have waited longest.
+// They also get a turn if the queue does not drain, because a live watcher may keep it long indefinitely.
+func (st *stream) resumeLocked() (resume []*catchUp) {
+	overdue := st.mu.sentSinceTurn > st.h.cfg.StreamBytes/2
+	if !overdue && !st.drainedLocked() {
+		return nil
 	}
-	ev := *e.ev
-	ev.Key = slices.Clone(ev.Key)
-	if len(ev.Value) < responseBytes.Get() { // a larger one is most of its entry
-		ev.Value = slices.Clone(ev.Value)
+	resume = st.mu.behind
+	st.mu.behind = nil
+	st.mu.sentSinceTurn = 0
+	waited := func(c *catchUp) uint32 { return st.mu.turns - c.w.turn }
+	slices.SortStableFunc(resume, func(a, b *catchUp) int { return cmp.Compare(waited(b), waited(a)) })
+	for _, c := range resume {
+		if c.w.state == behind {
+			c.w.state = catching
+		}
 	}
-	c := newReleased(&ev)
-	c.old, c.detached = e.old, true
-	e.copy.Store(c)
-	return c
+	return resume
+}
+
+// noteGrowth counts by how much previous values have made a watcher's response larger than its item. A short queue of
+// deletions can grow to gigabytes in that way, so the other watchers get a turn after each full response.
+func (st *stream) noteGrowth(w *watcher, bytes int64) {
+	st.grown += bytes
+	if st.grown < int64(responseBytes.Get()) {
+		return
+	}
+	st.grown = 0
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	yield(st.mu.queue, w.id)
+}
+
+// yield moves the items of a watch behind those of others. It keeps the order of each watch's responses, and of the replies
+// to requests. Nothing passes progress of the whole stream, in either direction.
+func yield(queue []item, watchID int64) {
+	var own []item
+	others := 0
+	for _, it := range queue {
+		repliesToWatch := it.w == nil && it.resp.WatchId == watchID
+		if it.all || repliesToWatch {
+			break
+		}
+		if it.w != nil && it.w.id == watchID {
+			own = append(own, it)
+		} else {
+			queue[others] = it
+			others++
+		}
+	}
+	copy(queue[others:], own)
 }

@@ -230,37 +230,67 @@ func TestEvictionOfHeldWatcher(t *testing.T) {
 	})
 }
 
-// TestLongQueueHoldsWhatItCounts: beyond StreamBytes, queued events keep neither their log entries in memory, nor the
-// previous versions that other streams have fetched.
-func TestLongQueueHoldsWhatItCounts(t *testing.T) {
-	inBubble(t, Config{}, func(s *service) {
-		s.hub.cfg.StreamBytes = 1
-		slow, end := s.paused("", watchAll(0, true))
+// TestWaitingEventsLeaveTheirEntries: neither a queue nor a backlog keeps the log entry of a small event in memory.
+func TestWaitingEventsLeaveTheirEntries(t *testing.T) {
+	inBubble(t, Config{StreamBytes: 10 << 10}, func(s *service) {
+		slow, end := s.paused("", watchAll(0, false))
 		defer end()
-		other, endOther := s.paused("", watchAll(0, true))
-		defer endOther()
-		s.create(watchAll(0, true))
-		s.want("0 @1 created")
-		time.Sleep(time.Second)
-		first := s.burst("a", 10, 100)
-		s.awaitAll(other, first, prevKV)
-		synctest.Wait()
-		applied, queued := s.c.expected(ids.UserSpace, first+1, 0), 0
-		s.hub.eachStream(func(st *stream) {
-			st.mu.Lock()
-			defer st.mu.Unlock()
-			for i, it := range st.mu.queue {
-				e := it.events[0]
-				if queued++; e.prev.event != nil || &e.ev.Value[0] == &applied[i].Value[0] {
-					t.Errorf("revision %d holds more than its own value", e.ev.Rev)
+		const events = 500
+		first := s.burst("a", events, 100)
+		applied := s.c.expected(ids.UserSpace, first, 0)
+		for got := 0; got < events; {
+			for _, ev := range (<-slow.resps).Events {
+				if entry := applied[got]; &ev.Kv.Value[0] == &entry.Value[0] || &ev.Kv.Key[0] == &entry.Key[1] {
+					s.t.Fatalf("revision %d shares memory with its entry", entry.Rev)
 				}
+				got++
 			}
-		})
-		if queued != 9 {
-			t.Errorf("%d responses are queued", queued)
 		}
-		s.awaitAll(slow, first, prevKV)
 	})
+}
+
+// TestWaitingEventsDropPreviousValues: the previous values that another stream has fetched do not pile up behind a paused
+// client, neither for deletions in its queue nor for updates in the backlog.
+func TestWaitingEventsDropPreviousValues(t *testing.T) {
+	const keys, valueBytes = 200, 100 << 10
+	for name, deletes := range map[string]bool{"deletions": true, "updates": false} {
+		t.Run(name, func(t *testing.T) {
+			inBubble(t, Config{StreamBytes: 1 << 20, Memory: budget.New(128 << 20)}, func(s *service) {
+				ops := s.fill(keys, valueBytes)
+				slow, end := s.paused("", watchAll(0, true))
+				defer end()
+				s.create(watchAll(0, true))
+				time.Sleep(time.Second)
+				first := s.c.Current() + 1
+				for _, o := range ops {
+					if !deletes {
+						o = op{key: o.key, value: strings.Repeat("w", valueBytes)}
+					}
+					s.c.write(o)
+					synctest.Wait()
+				}
+				kept := 0
+				seen := map[*released]bool{}
+				count := func(e *released) bool {
+					if !seen[e] {
+						kept += len(e.prev.event.GetPrevKv().GetValue())
+					}
+					seen[e] = true
+					return true
+				}
+				s.hub.runs()[0].mu.ring.above(0, count)
+				s.hub.eachStream(func(st *stream) {
+					for _, it := range st.mu.queue {
+						count(it.events[0])
+					}
+				})
+				if kept > keys*valueBytes/2 {
+					s.t.Errorf("%d bytes of previous values are kept", kept)
+				}
+				s.awaitAll(slow, first, prevKV)
+			})
+		})
+	}
 }
 
 // TestReplayDoesNotFillBuffers: a client that asks for much history and reads none of it holds only StreamBytes.

@@ -22,13 +22,17 @@ type catchUp struct {
 	revisions int64   // the size of the next outline, in revisions
 	failures  int     // consecutive failed reads
 	within    *window // a window that was only partly sent, because the stream was full
+	outline   *window // the outline of its next window, which it keeps in the cache
 	elastic   elastic
-	goal      ids.Revision // the frontier when it first needed history; 0: it has needed none
+	appetite  appetite
+	goal      ids.Revision // from here on it may read any part of the backlog; 0: not known yet
 	lookBack  ids.Revision // history up to here is not read on behalf of others: it is compacted, or too dense
 	starved   time.Time    // since when its next revision has lacked memory; zero: it has not
 	credited  bool         // it has added its share to sharing.credit
 	filtered  bool         // only the feeds' filters have kept it from being synced
 	unlocated atomic.Bool  // its ranges are unknown, so it has no fan-in yet
+	sparse    bool         // its last scan of the backlog found nothing
+	ended     atomic.Bool
 }
 
 // windowMax is more revisions than any history has.
@@ -50,9 +54,23 @@ func (c *catchUp) forget() {
 	}
 }
 
+// keepOutline keeps an outline in the cache if the watcher has not reached its end, and releases the last one. o may be nil.
+func (c *catchUp) keepOutline(o *outline) {
+	if c.outline != nil {
+		c.outline.readers.Add(-1)
+		c.outline = nil
+	}
+	if o != nil && c.w.pos.Load() < int64(o.to) {
+		c.outline = o.window
+		c.outline.readers.Add(1)
+	}
+}
+
 // done ends the catch-up: the watcher is synced, dead or gone.
 func (c *catchUp) done() {
 	c.forget()
+	c.keepOutline(nil)
+	c.ended.Store(true)
 	h := c.w.st.h
 	h.slow.Lock()
 	delete(h.slow.catchUps, c)
@@ -88,7 +106,7 @@ func (c *catchUp) run(ctx context.Context) {
 		if !ok {
 			return
 		}
-		if !w.st.hasRoom() {
+		if !w.st.hasRoom(w) {
 			w.st.fallBehind(c)
 			return
 		}
@@ -111,6 +129,7 @@ func (c *catchUp) read(ctx context.Context, win *window) {
 	m, h := win.m, win.m.h
 	c.forget()
 	pl := m.planOf(win, c.w)
+	pl.wantedBytes = c.appetite.next(ids.Revision(c.w.pos.Load()), h.cfg.WindowBytes)
 	k := h.newCollector(m, pl)
 	if k == nil {
 		c.failed(win, errNoMemory)
@@ -118,8 +137,11 @@ func (c *catchUp) read(ctx context.Context, win *window) {
 	}
 	h.metrics.windows.Inc()
 	m.beginPass()
-	begun := time.Now()
+	begun, planned := time.Now(), win.outline
 	events, err := k.collect(ctx, win, &c.revisions)
+	if win.outline != planned {
+		defer win.outline.window.readers.Add(-1) // see cacheOutline
+	}
 	if err == nil {
 		c.elastic.passed(time.Since(begun), pl.to-pl.from, h.src.Current(), h.processors.Short())
 	}
@@ -148,7 +170,10 @@ func (c *catchUp) read(ctx context.Context, win *window) {
 	defer win.readers.Add(-1)
 	pause := c.elastic
 	for _, o := range append(h.endWindow(win, cached), c) {
-		o.failures, o.starved, o.elastic = 0, time.Time{}, pause
+		o.failures = 0
+		o.starved = time.Time{}
+		o.elastic = pause
+		o.appetite = appetite{from: pl.from, to: x.to, bytes: x.bytes, read: time.Now()}
 		if o.send(win, x) {
 			o.schedule()
 		}
@@ -287,12 +312,16 @@ func (c *catchUp) credit(m *fanIn) {
 	}
 }
 
-// backlogScanMax is how many events of the backlog any watcher may scan.
+// backlogScanMax is how many events of the backlog a watcher scans at a time, under the fan-in's lock.
 var backlogScanMax = threshold.New("watch.backlogScanMax", 2048, 8)
 
-// canJoin reports whether the ring has all that the watcher lacks. The backlog serves for what was released since the
-// watcher first needed history, and otherwise only for a short distance. Scanning more under the fan-in's lock would
-// be costly for watchers of few keys, and earlier events may lack their previous versions.
+// sparseReadersMax is how many readers a backlog may have before those that find nothing in it read history instead. Each
+// of them would scan all events, whereas a wide window is indexed by key.
+const sparseReadersMax = 1024
+
+// canJoin reports whether the watcher can take all that it lacks from the ring and the backlog. The backlog serves for what
+// was released since the watcher fell behind or first needed history, and otherwise only for a short distance, because
+// earlier events may lack their previous versions.
 func (c *catchUp) canJoin(m *fanIn, pos ids.Revision) bool {
 	if !m.mu.interests[interestOf(c.w)].completeAbove(pos) {
 		return false
@@ -302,7 +331,10 @@ func (c *catchUp) canJoin(m *fanIn, pos ids.Revision) bool {
 		return pos >= r.low
 	}
 	older := r.backlog.events
-	near := len(older) <= backlogScanMax.Get() || older[len(older)-backlogScanMax.Get()].Rev <= pos
+	near := len(older) <= backlogScanMax.Get() || older[len(older)-backlogScanMax.Get()].ev.Rev <= pos
+	if !near && c.sparse && len(r.backlog.readers) > sparseReadersMax {
+		return false
+	}
 	return c.goal > 0 && pos >= c.goal || near && c.w.flags&prevKV == 0
 }
 
@@ -320,55 +352,75 @@ func keep(list []*catchUp, c *catchUp) []*catchUp {
 	return append(list, c)
 }
 
-// syncLocked sends head, the watcher's unsent events up to pos, followed by the ring's events above pos. It then adds
-// the watcher to the synced ones. For this watcher these events are history, although others may have got them live.
+// syncLocked queues head, the watcher's unsent events up to pos, followed by the ring's events above pos. If that brings the
+// watcher to the frontier, it becomes synced. Otherwise it continues later, as a reader of the backlog.
 func (c *catchUp) syncLocked(m *fanIn, head []*released, pos, header ids.Revision) {
-	w := c.w
+	w, backlog := c.w, &m.mu.ring.backlog
 	if len(head) == 0 {
 		w.pos.Store(int64(pos))
 	}
-	events, all := c.missingLocked(m, head, pos)
-	if !all {
+	events, scanned, all := c.missingLocked(m, head, pos)
+	if all {
+		// A client that has its last event may request progress before the watcher is marked as synced.
+		w.st.setState(w, joining)
+	} else {
 		header = 0
 	}
-	// A client that has its last event may request progress before the watcher is marked as synced.
-	w.st.setState(w, joining)
-	sent := w.st.push(w, events, header)
-	if sent < 0 && !all {
-		sent = events[len(events)-1].ev.Rev
-	}
-	if sent >= 0 {
-		w.pos.Store(max(w.pos.Load(), int64(sent)))
-		w.st.fallBehind(c)
+	queued := w.st.push(w, events, header)
+	full := queued >= 0
+	if all && !full {
+		if w.st.setState(w, synced) {
+			m.mu.set.add(w)
+			m.rehomeSoonLocked()
+		}
+		backlog.leave(c)
+		c.done()
 		return
 	}
-	if w.st.setState(w, synced) {
-		m.mu.set.add(w)
-		m.rehomeSoonLocked()
+	if !full {
+		queued = scanned
 	}
-	c.done()
+	w.pos.Store(max(w.pos.Load(), int64(queued)))
+	if w.pos.Load() >= int64(pos) {
+		c.forget() // it has all of its last window
+	}
+	c.sparse = len(events) == 0
+	backlog.retainFor(c)
+	if full {
+		w.st.fallBehind(c)
+	} else {
+		c.schedule()
+	}
 }
 
-// missingLocked appends the watcher's events in the ring to head. It stops between two revisions when they would fill
-// the stream; all is then false.
-func (c *catchUp) missingLocked(m *fanIn, head []*released, pos ids.Revision) (events []*released, all bool) {
-	w, floor, bytes := c.w, m.h.src.Floor(), int64(0)
-	events, all = head, true
-	m.mu.ring.above(pos, func(ev *Event, e *released) bool {
-		if !w.covers(ev.Key) || !w.wants(ev) || w.compacted(ev, floor) {
-			return true
-		}
-		if bytes > m.h.cfg.StreamBytes && ev.Rev != events[len(events)-1].ev.Rev {
+// missingLocked appends the watcher's events above pos to head. It stops between two revisions when they would fill the
+// stream, or when it has held the lock long enough. all is then false, and events has everything up to scanned.
+func (c *catchUp) missingLocked(
+	m *fanIn, head []*released, pos ids.Revision,
+) (events []*released, scanned ids.Revision, all bool) {
+	w, floor := c.w, m.h.src.Floor()
+	steps := backlogScanMax.Get() + len(m.mu.ring.events)
+	room := m.h.cfg.StreamBytes
+	events, scanned, all = head, pos, true
+	m.mu.ring.above(pos, func(e *released) bool {
+		ev := e.ev
+		if ev.Rev > scanned && (steps <= 0 || room < 0) {
 			all = false
 			return false
 		}
-		if e == nil || ev.Rev <= floor && !e.old {
-			e = newOld(ev)
+		scanned = ev.Rev
+		steps--
+		if !w.covers(ev.Key) || !w.wants(ev) || w.compacted(ev, floor) {
+			return true
 		}
-		events, bytes = append(events, e), bytes+size(ev)
+		if ev.Rev <= floor {
+			e = newOld(ev) // the watcher may start at the floor, where it gets no previous versions
+		}
+		events = append(events, e)
+		room -= size(ev)
 		return true
 	})
-	return events, all
+	return events, scanned, all
 }
 
 // compacted reports whether a compaction has removed an event although its revision can still be watched: at the floor,

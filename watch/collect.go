@@ -26,6 +26,8 @@ type plan struct {
 	spare    int64        // bytes left for events up to needed, which are read for other watchers
 	ranges   []RangeRead
 	outline  *outline // lists the keys of the window; may be nil
+
+	wantedBytes int64 // the size that an outlined window should have at most
 }
 
 // planOf returns the plan of a new window, which a watcher is about to read.
@@ -123,7 +125,7 @@ func (h *Hub) newCollector(m *fanIn, pl *plan) *collector {
 		if memory.Try(budget.CatchUps, k.limit) {
 			return k
 		}
-		if !h.evict(true) { // a slow client must not stop other watchers
+		if !h.evict(time.Now()) { // a slow client must not stop other watchers
 			break
 		}
 	}

@@ -16,13 +16,9 @@ type released struct {
 	ev    *Event
 	old   bool           // read from history
 	large *largeRevision // nil unless its revision exceeds a window
-	// origin is the same event in a cached window, through which watchers share its previous version. It may be nil.
-	origin *released
 
-	// See buffer.go for these.
-	detached bool
-	holders  atomic.Int32             // the queued items that are charged for it
-	copy     atomic.Pointer[released] // its detached form, if it has one
+	holders    atomic.Int32 // the queued items and backlogs that are charged for it
+	backlogged atomic.Bool  // one of the holders is a backlog
 
 	plain mvccpb.Event
 	kv    mvccpb.KeyValue
@@ -53,19 +49,50 @@ func newReleased(ev *Event) *released {
 	return e
 }
 
+// hold adds a holder, and returns the memory to charge for that. Only the first holder is charged.
+func (e *released) hold() int64 {
+	if e.holders.Add(1) > 1 {
+		return 0
+	}
+	return size(e.ev) + formOverhead
+}
+
+// release removes a holder, and returns the memory that this frees.
+func (e *released) release() int64 {
+	if e.holders.Add(-1) > 0 {
+		return 0
+	}
+	return size(e.ev) + formOverhead
+}
+
+// unchargedBytes returns what hold would.
+func (e *released) unchargedBytes() int64 {
+	if e.holders.Load() > 0 {
+		return 0
+	}
+	return size(e.ev) + formOverhead
+}
+
+// trim forgets the previous version of an event that only a backlog holds, which is not charged for it.
+func (e *released) trim() {
+	if e.backlogged.Load() && e.holders.Load() == 1 {
+		e.forgetPrevious()
+	}
+}
+
 // backoff spaces the retries after consecutive failures.
 var backoff = retry.Backoff{Min: time.Millisecond, Max: 200 * time.Millisecond}
 
 // cut splits events into responses, and calls f for each in order until f returns false. Each has whole revisions, at
 // most responseRevisions of them, and about responseBytes.
-func cut(events []*released, f func(part []*released, bytes int64) bool) {
+func cut(events []*released, f func(part []*released) bool) {
 	from, revisions, bytes := 0, 0, int64(0)
 	for i, e := range events {
 		n := size(e.ev)
 		if i > from && e.ev.Rev != events[i-1].ev.Rev {
 			revisions++
 			if revisions >= responseRevisions || bytes+n > int64(responseBytes.Get()) {
-				if !f(events[from:i:i], bytes) {
+				if !f(events[from:i:i]) {
 					return
 				}
 				from, revisions, bytes = i, 0, 0
@@ -74,7 +101,7 @@ func cut(events []*released, f func(part []*released, bytes int64) bool) {
 		bytes += n
 	}
 	if from < len(events) {
-		f(events[from:], bytes)
+		f(events[from:])
 	}
 }
 

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
+	"github.com/pontoon-kv/pontoon/internal/eventcopy"
 	"github.com/pontoon-kv/pontoon/internal/invariants"
 	"github.com/pontoon-kv/pontoon/internal/revision/pace"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -234,9 +235,7 @@ func (m *fanIn) takeLocked(n news) {
 	}
 	for _, b := range n.batches {
 		m.checkBatchLocked(l, b)
-		for _, ev := range b.Events {
-			m.addLocked(l, ev)
-		}
+		m.addBatchLocked(l, b.Events)
 		l.delivered = max(l.delivered, b.Index)
 		l.noteLocked(b.Resolved)
 	}
@@ -286,6 +285,19 @@ func (m *fanIn) swapLocked(old *input, inputs []*input) {
 	}
 }
 
+// addBatchLocked adds copies of a batch's events, because the originals would keep their whole log entries alive.
+func (m *fanIn) addBatchLocked(l *input, events []*Event) {
+	batchBytes := 0
+	for _, ev := range events {
+		batchBytes += len(ev.Value)
+	}
+	for _, ev := range events {
+		detached := *ev
+		detached.Key, detached.Value = eventcopy.Detach(ev.Key, ev.Value, batchBytes)
+		m.addLocked(l, &detached)
+	}
+}
+
 // addLocked puts an event into the heap, unless it is already released.
 func (m *fanIn) addLocked(l *input, ev *Event) {
 	if !l.span.Contains(ev.Key) || ev.Rev <= m.mu.spillTo || ev.Rev <= m.at() {
@@ -305,6 +317,7 @@ func (m *fanIn) spillLocked(to ids.Revision) {
 	m.mu.spillTo = max(m.mu.spillTo, to)
 	m.mu.waiting.drop()
 	m.mu.ring.reset(m.at())
+	m.h.metrics.evictions.Add(float64(m.mu.set.n))
 	for _, w := range m.mu.set.all() {
 		m.evictLocked(w)
 	}
@@ -415,9 +428,7 @@ func (m *fanIn) releaseLocked(v ids.Revision) {
 		}
 		mu.last = ev
 		m.h.reports.NoteEvent(ev)
-		e := newReleased(ev)
-		mu.ring.add(e)
-		out = append(out, e)
+		out = append(out, newReleased(ev))
 	}
 	if invariants.Enabled {
 		invariants.Must(checkReleased(m, out, v))
@@ -427,10 +438,13 @@ func (m *fanIn) releaseLocked(v ids.Revision) {
 		m.countLocked() // the streams are charged next
 	}
 	m.dispatchLocked(out)
+	for _, e := range out { // only now is it known whether a watcher needs the backlog
+		mu.ring.add(e)
+	}
 }
 
-// dispatchLocked queues events for the synced watchers. A watcher whose stream is full stops being synced, and catches
-// up later.
+// dispatchLocked queues events for the synced watchers. A watcher whose stream is full stops being synced, and takes
+// its events from the backlog later.
 func (m *fanIn) dispatchLocked(events []*released) {
 	mu := &m.mu
 	if mu.set.n == 0 {
@@ -457,7 +471,9 @@ func (m *fanIn) dispatchLocked(events []*released) {
 		if sent := w.st.push(w, g.events, 0); sent >= 0 {
 			mu.set.remove(w)
 			w.pos.Store(max(w.pos.Load(), m.frontier.Load(), int64(sent)))
-			w.st.fallBehind(m.h.newCatchUp(w))
+			c := m.h.newCatchUp(w)
+			mu.ring.backlog.retainFor(c)
+			w.st.fallBehind(c)
 		}
 		mu.gathers[i] = gather{}
 	}

@@ -322,7 +322,8 @@ func (f *freed) resume() {
 func (f *freed) handOver() *catchUp {
 	h := f.m.h
 	c := h.newCatchUp(f.next)
-	h.mu.Lock() // w may be entering the fan-in, and next needs its membership to be complete
+	c.goal = ids.Revision(f.next.pos.Load()) // the backlog may still have what was dropped
+	h.mu.Lock()                              // w may be entering the fan-in, and next needs its membership to be complete
 	defer h.mu.Unlock()
 	if f.c != nil {
 		f.c.done()

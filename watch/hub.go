@@ -40,7 +40,7 @@ type Hub struct {
 	// watcherMemory is Config.Memory, except in tests whose buffers are too small for any watcher.
 	watcherMemory *budget.Broker
 
-	streamBytesMax int64 // Config.StreamBytes if the caller has set it, otherwise unlimited
+	outbox *budget.Outbox // admits large responses: see admission.go
 
 	largeRevisions, largeResponses *allowance // see large.go
 
@@ -91,7 +91,6 @@ func New(cfg Config, src Source) (*Hub, error) {
 	if src == nil {
 		return nil, errors.New("watch: a source is required")
 	}
-	streamBytesMax := cmp.Or(max(cfg.StreamBytes, 0), math.MaxInt64)
 	cfg.BufferBytes = cmp.Or(max(cfg.BufferBytes, 0), budget.BuffersDefault)
 	cfg.StreamBytes = cmp.Or(max(cfg.StreamBytes, 0), int64(streamBytes.Get()))
 	cfg.FanInBytes = cmp.Or(max(cfg.FanInBytes, 0), max(cfg.MergeBytes, 0), math.MaxInt64)
@@ -114,7 +113,9 @@ func New(cfg Config, src Source) (*Hub, error) {
 		cfg.Guard = permitted{cfg.Permit}
 	}
 	h := &Hub{cfg: cfg, src: src, sourceExtras: extrasOf(src), log: cfg.Logger, watcherMemory: cfg.Memory}
-	if h.streamBytesMax = streamBytesMax; cfg.Buffers == nil {
+	h.outbox = budget.NewOutbox(cfg.Memory)
+	h.history.oversized.memory = cfg.Memory
+	if cfg.Buffers == nil {
 		h.cfg.Buffers = budget.NewBuffers(cfg.Memory, cfg.BufferBytes)
 	}
 	h.ctx, h.cancel = context.WithCancel(context.Background())
@@ -181,7 +182,8 @@ func (h *Hub) Close() error {
 			f.sub.Cancel()
 		}
 	}
-	h.expireWindows(time.Now())
+	h.expireWindows(time.Now(), true)
+	h.history.oversized.expire(time.Now())
 	h.history.pages.expire(time.Now())
 	h.metrics.unregister(h.cfg.Registerer)
 	return nil

@@ -67,15 +67,18 @@ func (h *Hub) keepAges() {
 		now := time.Now()
 		h.ages.note(now, h.src.Current())
 		h.period.Store(uint32(now.Sub(begun) / ratePeriod))
-		h.expireWindows(now.Add(-windowKept))
+		h.expireWindows(now.Add(-windowKept), h.cfg.Memory.RequestsWait())
+		h.history.oversized.expire(now.Add(-windowKept))
 		h.history.pages.expire(now.Add(-windowKept))
+		for _, m := range h.runs() {
+			m.trimBacklog()
+		}
 		h.cfg.Buffers.Check()
 		stalls = h.failBlocked(stalls, now) // done in this loop, so that an idle node needs only one timer
 	}
 }
 
-// oldestQueued returns the revision of the oldest live event that waits for a client, or 0. Such a watcher is still synced,
-// however long its queue is.
+// oldestQueued returns the revision of the oldest live event that waits for a client, or 0. Its watcher may still be synced.
 func (h *Hub) oldestQueued() (oldest ids.Revision) {
 	for _, st := range h.openStreams() {
 		st.mu.Lock()

@@ -173,22 +173,26 @@ func TestManyDeletionsOfLargeValues(t *testing.T) {
 	})
 }
 
-// TestLargeRevisionsTakeTurns: a watcher waits while a slow client holds the memory, but not forever.
+// TestLargeRevisionsTakeTurns: a watcher waits while others hold the memory for large revisions, but not forever.
 func TestLargeRevisionsTakeTurns(t *testing.T) {
 	for keys, valueBytes := range map[int]int{75: 20 << 10, 7000: 0} {
 		for _, pause := range []time.Duration{time.Second, allowanceWait} {
 			withSmallAllowances(t, itself, func(s *service) {
 				rev := s.c.write(s.fill(keys, valueBytes)...)
 				time.Sleep(time.Second)
-				slow := openStream(s.srv, 1)
-				slow.create(watchAll(rev, valueBytes > 0))
-				time.Sleep(2 * windowKept)
+				memory, reserved := s.hub.largeRevisions, int64(0)
+				if valueBytes > 0 {
+					memory = s.hub.largeResponses
+				}
+				if err := memory.grow(&reserved, 3<<20, 3<<20); err != nil {
+					s.t.Fatal(err)
+				}
 				s.create(watchAll(rev, valueBytes > 0))
 				if time.Sleep(time.Second); len(s.resps) != 1 {
 					t.Errorf("%d keys: %d responses while the memory is in use", keys, len(s.resps))
 				}
 				time.Sleep(pause)
-				slow.cancel()
+				memory.release(&reserved)
 				if got := s.drain(s.fakeStream); pause == allowanceWait {
 					s.wantTooLarge(got.last, rev)
 				} else if got.events != keys {
@@ -199,11 +203,10 @@ func TestLargeRevisionsTakeTurns(t *testing.T) {
 	}
 }
 
-// TestStalledClientHoldsOnlyItsResponse: if two large responses fit, a client that stops reading does not block the other.
+// TestStalledClientHoldsOnlyItsResponse: a client that stops reading leaves the allowance for large responses to others.
 func TestStalledClientHoldsOnlyItsResponse(t *testing.T) {
 	withSmallAllowances(t, itself, func(s *service) {
-		const keys = 55 // a response needs about 2.2 MiB
-		s.hub.largeResponses.capacity = 5 << 20
+		const keys = 75 // building a response takes most of the allowance
 		rev := s.c.write(s.fill(keys, 20<<10)...)
 		time.Sleep(time.Second)
 		stalled := openStream(s.srv, 1)

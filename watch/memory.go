@@ -2,6 +2,7 @@ package watch
 
 import (
 	"errors"
+	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -97,14 +98,14 @@ func (st *stream) sheddableLocked() (newest *watcher) {
 	return newest
 }
 
-// borrow takes bytes from the budget for history, and evicts finished windows to make room. It returns false if too
+// borrow takes bytes from the budget for history, and evicts finished or stalled windows to make room. It returns false if too
 // little is left.
 func (h *Hub) borrow(n int64) bool {
 	for {
 		if h.history.lent.Add(n) <= h.cfg.HistoryBytes && h.cfg.Memory.Try(budget.CatchUps, n) {
 			return true
 		}
-		if h.history.lent.Add(-n); !h.evict(false) {
+		if h.history.lent.Add(-n); !h.evict(time.Now().Add(-windowKept)) {
 			return false
 		}
 	}

@@ -11,7 +11,7 @@ import (
 type hubMetrics struct {
 	watchers, streams                            prometheus.Gauge
 	events, sent, windows, resolves, spills      prometheus.Counter
-	subscriptions, resubscriptions               prometheus.Counter
+	subscriptions, resubscriptions, evictions    prometheus.Counter
 	feeds, fanIns, held, buffered, slow, lagging prometheus.GaugeFunc
 	late, stalled                                prometheus.GaugeFunc
 	revoked                                      prometheus.GaugeFunc
@@ -40,6 +40,8 @@ func newHubMetrics(h *Hub, reg prometheus.Registerer) *hubMetrics {
 		spills:          counter("spills_total", "Times that a run of ranges exceeded its limit of buffered events."),
 		subscriptions:   counter("subscriptions_total", "Range feeds started."),
 		resubscriptions: counter("resubscriptions_total", "Parts of runs restarted after a range feed ended."),
+		evictions: counter("evictions_total",
+			"Times that a watcher lost its buffered events for lack of memory. Replays that clients request do not count."),
 	}
 	m.feeds = gaugeFunc("feeds", "Ranges this node is subscribed to.", func() float64 {
 		h.mu.Lock()
@@ -54,7 +56,7 @@ func newHubMetrics(h *Hub, reg prometheus.Registerer) *hubMetrics {
 	m.held = gaugeFunc("held_bytes", "Bytes of events buffered until the other ranges of their run catch up.", h.held)
 	m.buffered = gaugeFunc("buffered_bytes", "Bytes queued for clients.",
 		func() float64 { return float64(h.buffered.Load()) })
-	m.slow = gaugeFunc("slow_watchers", "Watchers that are catching up from history, or will once their client reads.", func() float64 {
+	m.slow = gaugeFunc("slow_watchers", "Watchers that are catching up, or will once their client reads.", func() float64 {
 		h.slow.Lock()
 		defer h.slow.Unlock()
 		return float64(len(h.slow.catchUps))
@@ -87,7 +89,7 @@ func (m *hubMetrics) all() []prometheus.Collector {
 	return []prometheus.Collector{
 		m.watchers, m.streams, m.events, m.sent, m.windows, m.resolves, m.spills,
 		m.subscriptions, m.resubscriptions, m.feeds, m.fanIns, m.held, m.buffered, m.slow, m.lagging, m.late,
-		m.stalled, m.revoked,
+		m.stalled, m.revoked, m.evictions,
 	}
 }
 

@@ -19,6 +19,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/revision/pace"
 	"github.com/pontoon-kv/pontoon/internal/testing/halfway"
 	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
+	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
@@ -477,6 +478,7 @@ func (m *model) checkEvent(l *logical, got *mvccpb.Event, want *Event, floor ids
 type options struct {
 	seed     uint64
 	gentle   bool // without compactions that excuse a canceled watch
+	tiny     bool // with budgets of a few events
 	clients  int
 	watches  int // number of watches of each client
 	duration time.Duration
@@ -500,6 +502,15 @@ func runModel(t testing.TB, o options) (faults []string) {
 	if o.gentle {
 		cfg.StreamBytes, cfg.FanInBytes, cfg.BufferBytes, cfg.Memory = 8<<20, 8<<20, 1<<30, budget.New(0)
 	}
+	if o.tiny { // most responses need a lease, and catching up takes many steps
+		cfg.Memory = budget.New(8000 + rng.Int64N(30000))
+		cfg.StreamBytes = 300 << rng.IntN(5)
+		threshold.Set("budget.smallResponse", 100<<rng.IntN(4))
+		threshold.Set("watch.responseBytes", 250<<rng.IntN(4))
+		threshold.Set("watch.ringEvents", 4)
+		threshold.Set("watch.backlogScanMax", 8)
+		defer threshold.Reset()
+	}
 	m.rights = newRights()
 	cfg.Guard = m.rights
 	var src Source = m.c
@@ -515,9 +526,6 @@ func runModel(t testing.TB, o options) (faults []string) {
 		t.Fatal(err)
 	}
 	m.hub, m.c.hub, hub.watcherMemory = hub, hub, budget.New(0)
-	if shared {
-		hub.streamBytesMax = math.MaxInt64
-	}
 	if err := hub.Start(); err != nil {
 		t.Fatal(err)
 	}
@@ -760,5 +768,17 @@ func TestModel(t *testing.T) {
 				})
 			})
 		}
+	}
+}
+
+//longtest:costly
+func TestModelWithTinyBudgets(t *testing.T) {
+	for _, seed := range seeds(t) {
+		t.Run(fmt.Sprintf("seed=%d", seed), func(t *testing.T) {
+			t.Logf("repeat with -watch.seed=%d", seed)
+			synctest.Test(t, func(t *testing.T) {
+				report(t, runModel(t, options{seed: seed, tiny: true, clients: 15, watches: 10, duration: longtest.Pick(3*time.Second, *loadFlag)}))
+			})
+		})
 	}
 }

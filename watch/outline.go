@@ -138,21 +138,19 @@ func (k *collector) readOutlined(ctx context.Context, win *window) {
 	pl.to = min(pl.to, o.to)
 	first, end := o.upTo(pl.from), o.upTo(pl.to)
 	each := max(o.eventBytes.Load(), eventOverhead+formOverhead)
-	for want := min(2*each*int64(end-first), k.most); want > k.limit; want /= 2 {
+	for want := min(2*each*int64(end-first), k.most, pl.wantedBytes); want > k.limit; want /= 2 {
 		if k.h.borrow(want - k.limit) {
 			k.limit = want
 		}
 	}
-	if n := int(max(1, k.limit*3/4/each)); first+n < end { // the rest is for events that are larger than the last ones
+	bytes := min(k.limit, pl.wantedBytes) * 3 / 4 // the rest is for events that are larger than the last ones
+	if n := int(max(1, bytes/each)); first+n < end {
 		pl.to = o.revs[first+n-1]
 	}
 	k.h.shorten(win, pl.to)
 	k.readEvents(ctx, readsOf(o.keys(pl.from, pl.to), pl.ranges))
 	if n := o.upTo(pl.to) - first; n > 0 && k.err == nil {
 		o.eventBytes.Store(k.bytes / int64(n))
-	}
-	if pl.to == o.to && o.window != nil {
-		o.window.readers.Store(0)
 	}
 }
 
@@ -191,7 +189,7 @@ func (h *Hub) outlineLocked(m *fanIn, key seriesKey, pos ids.Revision) (o *outli
 }
 
 // cacheOutline keeps the outline that the pass of a window has made. The cache takes over its size, which the caller has
-// borrowed. Like a window that a client has yet to finish, it is evicted last until its end has been read.
+// borrowed. The pass counts as its first reader, so that it does not evict its own outline.
 func (h *Hub) cacheOutline(of *window, o *outline, size int64) {
 	key := of.series
 	key.outlines = true
@@ -206,6 +204,7 @@ func (h *Hub) cacheOutline(of *window, o *outline, size int64) {
 		m: of.m, series: key, from: of.from, to: o.to, listed: true, used: time.Now(),
 		content: &content{to: o.to, outline: o, bytes: size},
 	}
+	of.outline = o
 	o.window.readers.Store(1)
 	o.window.place = hs.lru.PushBack(o.window)
 	hs.cached += size

@@ -222,3 +222,26 @@ func TestLongHistoryBeforeWatcher(t *testing.T) {
 		s.resume(watches, readTrip/2)
 	}, "k2")
 }
+
+// TestSlowReplayReadsHistoryOnce: however slow a client is, a replay reads little more than the client takes.
+func TestSlowReplayReadsHistoryOnce(t *testing.T) {
+	for _, pause := range []time.Duration{0, windowKept / 2, 3 * windowKept} {
+		src, cfg := &meteredSource{}, smallWindows()
+		cfg.HistoryBytes = 64 << 20
+		withSource(t, cfg, src.over, func(s *service) {
+			s.writeLongHistory()
+			slow, end := s.paused("", watchAll(1, false))
+			defer end()
+			if time.Sleep(time.Second); src.values.Load() > longEvents/10*longValue {
+				s.t.Errorf("%d bytes were read before the client took any", src.values.Load())
+			}
+			for got := 0; got < longEvents; time.Sleep(pause) {
+				got += len((<-slow.resps).Events)
+			}
+			values, windows := src.values.Load()/longValue, count(s.hub.metrics.windows)
+			if values > longEvents*11/10 || src.scans.Load() > 2 || pause == 0 && windows > 8 {
+				s.t.Errorf("pauses of %v: %d values, %d scans and %d windows", pause, values, src.scans.Load(), windows)
+			}
+		})
+	}
+}

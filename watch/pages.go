@@ -97,7 +97,7 @@ func (st *stream) fetchPaged(ctx context.Context, e *released, rest []*released)
 			from = e.ev.Key // the page has ended early, and only its first key is certain to be in the next
 		case errors.Is(err, errors.ErrUnsupported):
 			st.ahead.unpaged, st.ahead.left = e.ev.Rev, -1 // the current round has skipped this revision
-			return e.fetch(ctx, st.h.src)
+			return e.fetch(ctx, st.h)
 		case errors.As(err, new(*CompactedError)):
 			return nil, err
 		case clock.Sleep(ctx, backoff.Delay(failures)):

@@ -33,7 +33,7 @@ func (r *response) fetch(e *released, rest []*released) (*mvccpb.Event, error) {
 		if st.paged(e.ev) {
 			return st.fetchPaged(ctx, e, rest)
 		}
-		return e.fetch(ctx, st.h.src)
+		return e.fetch(ctx, st.h)
 	}
 	if r.continued {
 		return fetch(st.ctx) // nothing may come between the fragments of a revision

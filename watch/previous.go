@@ -104,13 +104,67 @@ func (w *watcher) startsAtFloor(ev *Event, floor ids.Revision) bool {
 	return ev.Rev == w.start && (w.start == floor || w.flags&atTenantFloor != 0)
 }
 
-// forgetPrevious drops the previous versions that were fetched for events.
-func forgetPrevious(events []*released) {
-	for _, e := range events {
-		e.prev.Lock()
-		e.prev.event = nil
-		e.prev.Unlock()
+// forgetPrevious drops the previous version that was fetched for an event.
+func (e *released) forgetPrevious() {
+	e.prev.Lock()
+	defer e.prev.Unlock()
+	e.prev.event = nil
+}
+
+// oversizedMax limits oversizedPrevious. It holds a few rounds of read-ahead.
+const oversizedMax = 32 << 20
+
+// oversizedPrevious bounds the fetched previous values that are much larger than their events, as those of deletions are.
+// An event keeps its previous version for other watchers, and a stalled queue or a window may hold it for long. Neither is
+// charged for such a value, so the oldest ones are forgotten, and are fetched again if a watcher still needs them.
+type oversizedPrevious struct {
+	memory *budget.Broker
+
+	mu      sync.Mutex
+	entries []oversizedEntry // oldest first
+	bytes   int64
+}
+
+type oversizedEntry struct {
+	e       *released
+	bytes   int64
+	fetched time.Time
+}
+
+// add notes the size of an event's previous value.
+func (o *oversizedPrevious) add(e *released, valueBytes int64) {
+	if valueBytes <= previousRoom(e.ev)+previousOverhead {
+		return
 	}
+	bytes := valueBytes + size(e.ev) + formOverhead + previousOverhead
+	limit := min(oversizedMax, o.memory.Most(budget.Watches)/4)
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	// The newest entry stays even if it exceeds the limit, because other watchers are about to send it.
+	for len(o.entries) > 0 && o.bytes+bytes > limit {
+		o.dropOldestLocked()
+	}
+	o.entries = append(o.entries, oversizedEntry{e: e, bytes: bytes, fetched: time.Now()})
+	o.bytes += bytes
+	o.memory.Count(budget.Watches, bytes)
+}
+
+// expire forgets the values that were fetched at or before a time.
+func (o *oversizedPrevious) expire(before time.Time) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	for len(o.entries) > 0 && !o.entries[0].fetched.After(before) {
+		o.dropOldestLocked()
+	}
+}
+
+func (o *oversizedPrevious) dropOldestLocked() {
+	oldest := o.entries[0]
+	o.entries[0] = oversizedEntry{}
+	o.entries = o.entries[1:]
+	oldest.e.forgetPrevious()
+	o.bytes -= oldest.bytes
+	o.memory.Count(budget.Watches, -oldest.bytes)
 }
 
 // created reports whether the event made the key: no version was before it.
@@ -142,7 +196,7 @@ func (e *released) after(old *Event) *mvccpb.Event {
 
 // fetch returns the event with its previous version, which is read once for all watchers. It retries after
 // transient errors. An event without its previous version would say that there was none.
-func (e *released) fetch(ctx context.Context, src Source) (*mvccpb.Event, error) {
+func (e *released) fetch(ctx context.Context, h *Hub) (*mvccpb.Event, error) {
 	for {
 		e.prev.Lock()
 		if ev := e.prev.event; ev != nil {
@@ -153,7 +207,7 @@ func (e *released) fetch(ctx context.Context, src Source) (*mvccpb.Event, error)
 		if busy == nil {
 			e.prev.busy = make(chan struct{})
 			e.prev.Unlock()
-			return e.readPrev(ctx, src)
+			return e.readPrev(ctx, h)
 		}
 		e.prev.Unlock()
 		select {
@@ -165,23 +219,17 @@ func (e *released) fetch(ctx context.Context, src Source) (*mvccpb.Event, error)
 }
 
 // readPrev reads the previous version for all waiting goroutines.
-func (e *released) readPrev(ctx context.Context, src Source) (*mvccpb.Event, error) {
-	ev, err := e.lookUp(ctx, src)
+func (e *released) readPrev(ctx context.Context, h *Hub) (*mvccpb.Event, error) {
+	ev, err := e.lookUp(ctx, h.src)
 	e.prev.Lock()
-	defer e.prev.Unlock()
 	close(e.prev.busy)
 	e.prev.busy, e.prev.event = nil, ev
+	e.prev.Unlock()
+	h.history.oversized.add(e, int64(len(ev.GetPrevKv().GetValue())))
 	return ev, err
 }
 
 func (e *released) lookUp(ctx context.Context, src Source) (*mvccpb.Event, error) {
-	if e.origin != nil {
-		ev, err := e.origin.fetch(ctx, src)
-		if int64(len(ev.GetPrevKv().GetValue())) > previousRoom(e.ev) {
-			forgetPrevious(e.origin.self[:])
-		}
-		return ev, err
-	}
 	if e.old {
 		ctx = diskread.WithClass(ctx, diskread.Replays)
 	}
@@ -247,6 +295,9 @@ type readAhead struct {
 	cancel context.CancelFunc // nil: no round
 	spent  atomic.Bool        // the round has reached its limit of bytes
 	wg     sync.WaitGroup
+	// unused is how many more events the round has fetched than the sender has passed since. If their values were forgotten
+	// for lack of memory, another round would be wasted too.
+	unused atomic.Int64
 
 	page    *page        // the last one that was used, which need not be cached
 	unpaged ids.Revision // a revision for which a node did not serve pages
@@ -273,6 +324,7 @@ func (st *stream) upcoming(rest []*released) iter.Seq[*released] {
 func (r *response) withPrev(e *released, rest []*released) (*mvccpb.Event, error) {
 	st, w, a := r.st, r.it.w, &r.st.ahead
 	a.left--
+	a.unused.Add(-1)
 	if (e.old || w.flags&atTenantFloor != 0) && w.startsAtFloor(e.ev, st.h.src.Floor()) {
 		return &e.plain, nil
 	}
@@ -287,7 +339,8 @@ func (r *response) withPrev(e *released, rest []*released) (*mvccpb.Event, error
 	if compacted, ok := errors.AsType[*CompactedError](err); ok && w.startsAtFloor(e.ev, compacted.Floor) {
 		return &e.plain, nil // this node had not heard of the compaction
 	}
-	if err == nil && !st.paged(e.ev) && (a.left < 0 || a.spent.Load()) && time.Since(begun) >= slowRead {
+	roundOver := a.left < 0 || a.spent.Load() && a.unused.Load() < 0
+	if err == nil && !st.paged(e.ev) && roundOver && time.Since(begun) >= slowRead {
 		st.readAhead(rest, int64(len(ev.PrevKv.GetValue())))
 	}
 	return ev, err
@@ -313,6 +366,7 @@ func (st *stream) readAhead(rest []*released, valueBytes int64) {
 	}
 	ctx, cancel := context.WithCancel(st.ctx)
 	a.cancel = cancel
+	a.unused.Store(0)
 	a.spent.Store(fetched.Load() > h.cfg.StreamBytes)
 	each := valueBytes + itemOverhead
 	n := min(len(missing), aheadFetches, int(h.cfg.StreamBytes/each))
@@ -321,10 +375,11 @@ func (st *stream) readAhead(rest []*released, valueBytes int64) {
 	}
 	h.startHelpers(&a.wg, n, budget.Watches, each, func() {
 		for i := int(next.Add(1)); i <= len(missing) && !a.spent.Load(); i = int(next.Add(1)) {
-			ev, err := missing[i-1].fetch(ctx, h.src)
+			ev, err := missing[i-1].fetch(ctx, h)
 			if err != nil {
 				return
 			}
+			a.unused.Add(1)
 			if fetched.Add(int64(len(ev.PrevKv.GetValue()))) > h.cfg.StreamBytes {
 				a.spent.Store(true)
 			}

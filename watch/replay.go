@@ -20,27 +20,32 @@ func (c *catchUp) send(win *window, x *content) (more bool) {
 	r := replay{w: c.w, m: m, at: ids.Revision(c.w.pos.Load())}
 	c.forget()
 	for next := win; x != nil; next, x = m.h.cachedWindow(m, c.w, r.at) {
-		if win = next; !r.add(x) {
-			c.pauseWithin(win)
+		win = next
+		c.keepOutline(win.outline)
+		if !r.add(x) {
+			c.stayWithin(win)
+			c.w.st.fallBehind(c)
 			return false
 		}
 	}
+	c.stayWithin(win) // until the stream has taken the rest of it
 	if c.join(&r) {
 		return false
 	}
 	if !r.flush(r.at) {
-		c.pauseWithin(win)
+		c.w.st.fallBehind(c)
 		return false
 	}
+	c.forget()
 	c.w.pos.Store(int64(r.at))
+	c.keepOutline(win.outline)
 	return true
 }
 
-// pauseWithin waits for the client, and keeps the window in the cache meanwhile.
-func (c *catchUp) pauseWithin(win *window) {
+// stayWithin keeps a window in the cache while the watcher waits for its client.
+func (c *catchUp) stayWithin(win *window) {
 	c.within = win
 	win.readers.Add(1)
-	c.w.st.fallBehind(c)
 }
 
 // join ends a replay by sending the ring's recent events. It returns false if the watcher cannot become synced from its
@@ -66,13 +71,8 @@ func (r *replay) add(x *content) bool {
 		if len(r.part) > 0 && r.bytes+size(ev) > int64(responseBytes.Get()) && ev.Rev != r.part[len(r.part)-1].ev.Rev {
 			room = r.flush(0)
 		}
-		// Do not use the window's shared wire form if the previous version has yet to be fetched. It may exceed what
-		// the cache has reserved. A large revision is too costly to copy, and its responses drop what they fetch.
-		if e == nil || w.flags&prevKV != 0 && ev.Prev == nil && !e.created() && e.large == nil {
-			origin := e
-			if e = newOld(ev); !ev.Tombstone {
-				e.origin = origin
-			}
+		if e == nil {
+			e = newOld(ev)
 		}
 		r.m.h.reports.NoteEvent(ev)
 		r.part, r.bytes = append(r.part, e), r.bytes+size(ev)

@@ -2,8 +2,10 @@ package watch
 
 import (
 	"errors"
+	"slices"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
@@ -27,34 +29,55 @@ type response struct {
 	unqueued int64            // by how much their fetched previous values exceed their own
 	shared   int64            // the part of unqueued that pages account for
 	pages    []*largeRevision // the memory of those pages, held until the response is sent
-	reserved int64            // from Hub.largeResponses
+	reserved int64            // from Hub.largeResponses, until it is admitted
+	lease    *budget.Lease    // nil if it is small
 }
 
-// sendEvents sends an item's events, or cancels its watcher at the first revision that cannot be sent in full.
+// sendEvents sends the first revisions of an item, and requeues the others. It cancels the watcher if the first revision
+// cannot be sent in full.
 func (st *stream) sendEvents(it *item) error {
-	for continued := false; ; {
+	for continued := false; ; continued = true {
 		r := response{st: st, it: it, continued: continued}
 		if err := r.build(); err != nil {
 			return r.failed(err)
 		}
-		// The watcher may have been put on hold while the response waited for previous versions or for memory.
-		wanted := continued || it.w.flags&prevKV == 0 && r.reserved == 0 || st.wanted(it)
-		var err error
-		if wanted {
-			err = r.send()
-		}
-		rest := it.events[len(r.events):]
-		continued = r.partial()
-		if r.release(); err != nil || !wanted || len(rest) == 0 {
+		rest, err := r.deliver()
+		r.release()
+		if err != nil || len(rest) == 0 {
 			return err
 		}
-		st.mu.Lock()
-		it.events = rest
-		st.mu.Unlock()
-		if !continued && !st.wanted(it) {
-			return nil
+		st.advance(it, rest)
+	}
+}
+
+// deliver sends a response that was built, unless its watcher has to wait. If the response ends within a revision, it
+// returns the rest of the item, which has to be sent next.
+func (r *response) deliver() (rest []*released, err error) {
+	st, it := r.st, r.it
+	// The watcher may have been put on hold while the response waited for previous versions or for memory.
+	waited := it.w.flags&prevKV != 0 || r.reserved > 0
+	if waited && !r.continued && !st.wanted(it) {
+		return nil, nil
+	}
+	if !r.admit() {
+		if !r.continued {
+			st.awaitMemory(it, r.footprint().Bytes())
+			return nil, nil
+		}
+		if err := r.awaitLease(); err != nil {
+			return nil, err
 		}
 	}
+	st.h.largeResponses.release(&r.reserved) // the lease covers that memory now
+	if r.partial() {
+		return it.events[len(r.events):], r.send()
+	}
+	if len(r.events) < len(it.events) {
+		st.requeue(it, len(r.events))
+	}
+	st.handOff(it)
+	st.noteGrowth(it.w, r.unqueued)
+	return nil, r.send()
 }
 
 // build fills the response. If memory is short, it starts over: waiting with a part of it could deadlock two streams.
@@ -83,13 +106,15 @@ func (r *response) fill() error {
 	st, w, all := r.st, r.it.w, r.it.events
 	if w.flags&prevKV == 0 && len(all) == 1 {
 		r.events = all[0].sent[:]
+		r.bytes = ownSize(all[0].ev)
 		return nil
 	}
 	r.events, r.bytes, r.unqueued, r.shared = make([]*mvccpb.Event, 0, min(len(all), responseRevisions)), 0, 0, 0
-	whole := 0 // the events of complete revisions
+	whole, wholeBytes := 0, int64(0) // the events of complete revisions
 	for i, e := range all {
 		if i > 0 && !r.partial() {
-			if whole = i; r.continued || r.unqueued >= int64(responseBytes.Get()) {
+			whole, wholeBytes = i, r.bytes
+			if r.continued || r.unqueued >= int64(responseBytes.Get()) {
 				return nil
 			}
 		}
@@ -103,8 +128,8 @@ func (r *response) fill() error {
 			return err
 		}
 		if err != nil {
-			forgetPrevious(all[whole : i+1])
-			r.events = r.events[:whole] // the next response meets the error again
+			r.events = slices.Clone(r.events[:whole]) // the next response meets the error again
+			r.bytes = wholeBytes
 			return nil
 		}
 	}
@@ -119,7 +144,7 @@ func (r *response) add(e *released, rest []*released) (err error) {
 		}
 	}
 	r.events = append(r.events, ev)
-	r.bytes += ownSize(e.ev) + int64(len(ev.PrevKv.GetKey())+len(ev.PrevKv.GetValue()))
+	r.bytes += sentSize(e, ev)
 	if e.ev.Prev == nil {
 		r.unqueued += int64(max(0, len(ev.PrevKv.GetValue())-len(e.ev.Value)))
 	}
@@ -133,10 +158,18 @@ func (r *response) add(e *released, rest []*released) (err error) {
 	return nil
 }
 
+// sentSize returns the approximate size of an event in a response. sent is the form in which it is sent.
+func sentSize(e *released, sent *mvccpb.Event) int64 {
+	return ownSize(e.ev) + int64(len(sent.PrevKv.GetKey())+len(sent.PrevKv.GetValue()))
+}
+
 // partial reports whether the response ends within a revision.
-func (r *response) partial() bool {
-	all, n := r.it.events, len(r.events)
-	return n < len(all) && all[n].ev.Rev == all[n-1].ev.Rev
+func (r *response) partial() bool { return !r.endsRevision(len(r.events)) }
+
+// endsRevision reports whether the first n events of the item are whole revisions.
+func (r *response) endsRevision(n int) bool {
+	all := r.it.events
+	return n == len(all) || all[n].ev.Rev != all[n-1].ev.Rev
 }
 
 // large reports whether the response needs much more memory than the stream's buffer accounts for.
@@ -144,24 +177,21 @@ func (r *response) large() bool {
 	return r.bytes > r.st.h.cfg.StreamBytes || r.unqueued > 2*int64(responseBytes.Get())
 }
 
-// reserve takes memory for the previous values and for the encoded message. It takes no more, because a client that
-// stops reading keeps it.
+// reserve takes memory for the previous values and for the encoded message.
 func (r *response) reserve() error {
 	need := r.unqueued - r.shared + r.bytes
 	return r.st.h.largeResponses.grow(&r.reserved, need, need)
 }
 
-// release frees the response's memory. Its events may stay in the queues of other streams, which do not account for
-// large previous values. Long queues account for no previous values at all.
+// release frees the response's memory.
 func (r *response) release() {
-	if r.unqueued >= int64(responseBytes.Get()) || r.it.events[0].detached {
-		forgetPrevious(r.it.events[:len(r.events)])
-	}
 	for _, memory := range r.pages {
 		memory.release()
 	}
 	r.events, r.pages = nil, nil
 	r.st.h.largeResponses.release(&r.reserved)
+	r.lease.Release()
+	r.lease = nil
 }
 
 func (r *response) send() error {
@@ -172,6 +202,8 @@ func (r *response) send() error {
 	}
 	resp := &pb.WatchResponse{Header: st.headerAt(header), WatchId: it.w.id, Events: r.events, Fragment: r.partial()}
 	st.h.metrics.sent.Add(float64(len(resp.Events)))
+	st.admission.handoff.Offer(r.lease)
+	defer st.admission.handoff.Offer(nil)
 	if it.w.flags&fragment == 0 {
 		return st.out.Send(resp)
 	}
@@ -194,7 +226,7 @@ func (r *response) failed(err error) error {
 	case st.ctx.Err() != nil:
 		return st.ctx.Err()
 	case r.continued:
-		return errRestCompacted // fragments never wait for memory
+		return errRestCompacted // fragments never wait for an allowance
 	}
 	if overdue, ok := errors.AsType[*overdueError](err); ok {
 		st.postpone(r.it, overdue)

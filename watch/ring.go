@@ -1,6 +1,7 @@
 package watch
 
 import (
+	"math"
 	"sort"
 	"sync/atomic"
 	"time"
@@ -10,9 +11,17 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
-// A watcher that catches up can become synced only if the fan-in's ring has all events that were released during the
-// watcher's last read of history. Under load that is a lot. So while watchers read history, a ring keeps what it evicts
-// in a backlog, within the hub's buffers.
+// A fan-in remembers the events that it has released last, in a short ring. While watchers are behind, it keeps the earlier
+// ones too, in a backlog. That is the one buffer for bursts: any number of watchers share it, and each is only a position.
+//
+//	history ──────────► backlog ──────────────────────► ring ──► frontier
+//	                    ▲ low     ▲ a reader     ▲ another
+//
+// A reader is a watcher that takes its events from the backlog. For readers, the backlog grows as long as the hub's buffers
+// have room. An eviction drops its oldest events, and the readers that needed them continue from history.
+//
+// A watcher that reads history can become synced only if it finds all events that were released meanwhile. So the backlog
+// also keeps the newest events during such reads, within a smaller limit, because the watcher may never get there.
 
 const (
 	// backlogKept is how long a backlog outlasts a pass and its pause. The client reads the pass's events meanwhile.
@@ -38,21 +47,23 @@ type ring struct {
 	backlog backlog
 }
 
-// backlog has the events before those of the ring. It does not keep their released form, which is larger and holds
-// on to previous versions that streams have fetched.
+// backlog has the events before those of the ring.
 type backlog struct {
 	h      *Hub
 	buffer *budget.Buffer
 	low    ids.Revision // every event above it, up to the frontier, is here or in the ring
-	events []*Event
+	events []*released
 	bytes  int64
-	passes int // running and recent reads of history; without any, the backlog is empty
+	passes int // running and recent reads of history
+
+	readers map[*catchUp]struct{} // may include some that have ended or lost their place, until the next trim
+	moves   int                   // how often readers have moved since the last trim
 }
 
 // backlogTotals are the totals over the backlogs of all fan-ins.
 type backlogTotals struct {
 	bytes  atomic.Int64
-	active atomic.Int64 // number of backlogs in use
+	active atomic.Int64 // number of backlogs with passes
 }
 
 func (r *ring) add(e *released) {
@@ -62,7 +73,7 @@ func (r *ring) add(e *released) {
 	for ; len(r.events)-drop > ringEvents.Get() || r.bytes > ringBytes && drop < len(r.events); drop++ {
 		old := r.events[drop]
 		r.low, r.bytes = old.ev.Rev, r.bytes-size(old.ev)
-		r.backlog.add(old.ev)
+		r.backlog.add(old)
 		r.events[drop] = nil
 	}
 	r.events = r.events[drop:]
@@ -74,65 +85,144 @@ func (r *ring) reset(low ids.Revision) {
 }
 
 // above calls f in order for the events above a revision, until f returns false. The revision must not be below the
-// backlog's low. e is nil for events of the backlog.
-func (r *ring) above(pos ids.Revision, f func(ev *Event, e *released) bool) {
-	older := r.backlog.events
-	for _, ev := range older[sort.Search(len(older), func(i int) bool { return older[i].Rev > pos }):] {
-		if !f(ev, nil) {
-			return
-		}
-	}
-	for _, e := range r.events[sort.Search(len(r.events), func(i int) bool { return r.events[i].ev.Rev > pos }):] {
-		if !f(e.ev, e) {
-			return
+// backlog's low.
+func (r *ring) above(pos ids.Revision, f func(*released) bool) {
+	for _, events := range [...][]*released{r.backlog.events, r.events} {
+		first := sort.Search(len(events), func(i int) bool { return events[i].ev.Rev > pos })
+		for _, e := range events[first:] {
+			if !f(e) {
+				return
+			}
 		}
 	}
 }
 
-// add appends an event, and evicts the oldest ones until it fits.
-func (b *backlog) add(ev *Event) {
-	n := size(ev)
-	for b.passes == 0 || b.bytes+n > b.h.backlogShare() || !b.h.backlogsFit(n) {
-		if len(b.events) == 0 {
-			b.low = ev.Rev
-			return
-		}
-		oldest := b.events[0]
-		b.events[0] = nil
-		b.events, b.low = b.events[1:], oldest.Rev
-		b.count(-size(oldest))
+// add appends an event if a watcher may need it, and drops the oldest ones until it fits.
+func (b *backlog) add(e *released) {
+	if b.passes == 0 && len(b.readers) == 0 {
+		b.reset(e.ev.Rev)
+		return
 	}
-	b.events = append(b.events, ev)
-	b.count(n)
+	b.events = append(b.events, e)
+	b.count(size(e.ev), e.hold())
+	e.backlogged.Store(true)
+	e.trim()
+	for len(b.events) > 0 && b.overflows() {
+		b.dropOldest()
+	}
+}
+
+func (b *backlog) overflows() bool {
+	if len(b.readers) > 0 {
+		return !b.h.cfg.Buffers.Fits(0)
+	}
+	return b.bytes > b.h.backlogShare() || !b.h.cfg.Buffers.Spare(0)
+}
+
+func (b *backlog) dropOldest() {
+	oldest := b.events[0]
+	b.events[0] = nil
+	b.events = b.events[1:]
+	b.low = oldest.ev.Rev
+	oldest.backlogged.Store(false)
+	b.count(-size(oldest.ev), -oldest.release())
 }
 
 func (b *backlog) reset(low ids.Revision) {
-	b.low, b.events = low, nil
-	b.count(-b.bytes)
+	for len(b.events) > 0 {
+		b.dropOldest()
+	}
+	b.events = nil
+	b.low = low
 }
 
-func (b *backlog) count(n int64) {
-	if n != 0 {
-		b.bytes += n
-		b.h.backlogs.bytes.Add(n)
-		b.buffer.Count(n)
+// count changes the backlog's size. charged is the change of the memory in use, which excludes events that streams hold too.
+func (b *backlog) count(bytes, charged int64) {
+	b.bytes += bytes
+	b.h.backlogs.bytes.Add(bytes)
+	b.buffer.CountShared(bytes, charged)
+}
+
+// retainFor keeps the events above a watcher's position, if the backlog reaches back that far. The caller owns the catch-up.
+func (b *backlog) retainFor(c *catchUp) {
+	pos := ids.Revision(c.w.pos.Load())
+	if pos < b.low {
+		return
+	}
+	c.goal = pos
+	if len(b.readers) == 0 {
+		b.readers = map[*catchUp]struct{}{}
+		b.buffer.SetParty(c.w.st.admission.party)
+	}
+	b.readers[c] = struct{}{}
+	b.moved()
+}
+
+// leave removes a reader that has become synced. c need not be one.
+func (b *backlog) leave(c *catchUp) {
+	if _, reads := b.readers[c]; reads {
+		delete(b.readers, c)
+		b.moved()
 	}
 }
 
+// moved trims the backlog after a reader has advanced, but so seldom that a move costs the same for any number of readers.
+func (b *backlog) moved() {
+	b.moves++
+	if b.moves >= len(b.readers) {
+		b.trim()
+	}
+}
+
+// trim drops the events that no watcher needs.
+func (b *backlog) trim() {
+	b.moves = 0
+	slowest := ids.Revision(math.MaxInt64)
+	for c := range b.readers {
+		switch pos := ids.Revision(c.w.pos.Load()); {
+		case c.ended.Load():
+			delete(b.readers, c)
+		case pos < b.low:
+			delete(b.readers, c)
+			b.h.metrics.evictions.Inc()
+		default:
+			slowest = min(slowest, pos)
+		}
+	}
+	forPasses := int64(0)
+	if b.passes > 0 {
+		forPasses = b.h.backlogShare()
+	}
+	for b.bytes > forPasses && b.events[0].ev.Rev <= slowest {
+		b.dropOldest()
+	}
+	if len(b.events) == 0 {
+		b.events = nil
+	}
+}
+
+func (m *fanIn) trimBacklog() {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.mu.ring.backlog.trim()
+}
+
+// evictBacklog drops no more than it has to, so that the readers that are least behind keep their place.
 func (m *fanIn) evictBacklog() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.mu.ring.backlog.reset(m.mu.ring.low)
+	b := &m.mu.ring.backlog
+	b.trim()
+	for len(b.events) > 0 && m.h.cfg.Buffers.Excess() > 0 {
+		b.dropOldest()
+	}
+	b.trim()
 }
 
-// backlogBudget is the limit of all backlogs. It leaves most of the buffers to the watchers that are synced.
-func (h *Hub) backlogBudget() int64 { return h.cfg.Buffers.Limit() / 4 }
-
-// backlogShare is the limit of one backlog, so that a watcher that never catches up cannot starve other fan-ins.
-func (h *Hub) backlogShare() int64 { return h.backlogBudget() / max(1, h.backlogs.active.Load()) }
-
-func (h *Hub) backlogsFit(n int64) bool {
-	return h.backlogs.bytes.Load()+n <= h.backlogBudget() && h.cfg.Buffers.Spare(n)
+// backlogShare is what one backlog keeps for passes. All of them together leave most of the buffers to live events, and a
+// watcher that never catches up cannot starve other fan-ins.
+func (h *Hub) backlogShare() int64 {
+	return h.cfg.Buffers.Limit() / 4 / max(1, h.backlogs.active.Load())
 }
 
 // beginPass makes the ring keep a backlog until endPass.
@@ -151,7 +241,7 @@ func (m *fanIn) endPass() {
 	r := &m.mu.ring
 	if r.backlog.passes--; r.backlog.passes == 0 {
 		m.h.backlogs.active.Add(-1)
-		r.backlog.reset(r.low)
+		r.backlog.trim()
 	}
 }
 

@@ -116,7 +116,7 @@ func TestBacklogLow(t *testing.T) {
 			r.add(newReleased(all[len(all)-1]))
 		}
 		n := 0
-		r.above(r.backlog.low, func(*Event, *released) bool { n++; return true })
+		r.above(r.backlog.low, func(*released) bool { n++; return true })
 		if n < len(all) && all[len(all)-n-1].Rev > r.backlog.low {
 			t.Fatalf("at revision %d, the ring lacks events above its low %d", rev, r.backlog.low)
 		}

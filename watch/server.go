@@ -42,6 +42,7 @@ func (s *server) Watch(out pb.Watch_WatchServer) error {
 	st.mu.watchers = map[int64]*watcher{}
 	st.memory = h.watcherMemory.NewHolding(budget.Watchers, budget.PartyOf(ctx), st.shed)
 	st.buffer = h.cfg.Buffers.NewBuffer(budget.PartyOf(ctx), st.evict)
+	st.admission = admission{party: budget.PartyOf(ctx), handoff: budget.HandoffOf(ctx)}
 	if h.cfg.Guard != nil {
 		st.client = h.cfg.Guard.Client(out.Context())
 	}

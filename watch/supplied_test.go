@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/revision/deleting"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -207,11 +208,12 @@ func TestReadAheadIsBounded(t *testing.T) {
 }
 
 // TestReplaysShareFetches: watchers of one window fetch each previous version once, unless it is too large to cache.
+// Reading ahead then wastes at most one fetch for each event.
 func TestReplaysShareFetches(t *testing.T) {
 	const keys, watchers = 50, 3
-	for was, want := range map[string]int64{"old": keys, "much larger": keys * watchers} {
+	for was, want := range map[string]int64{"old": keys, strings.Repeat("large", 20<<10): keys * watchers} {
 		d := &distantSource{old: true}
-		withSource(t, Config{}, d.over, func(s *service) {
+		withSource(t, Config{Memory: budget.New(4 << 20)}, d.over, func(s *service) {
 			var from ids.Revision
 			for _, value := range []string{was, "new"} {
 				from = s.c.Current() + 1
@@ -224,8 +226,8 @@ func TestReplaysShareFetches(t *testing.T) {
 				s.create(watchAll(from, true))
 				s.awaitAll(s.fakeStream, from, prevKV)
 			}
-			if got := d.fetches.Load(); got != want {
-				s.t.Errorf("previous value %q: %d fetches, want %d", was, got, want)
+			if got := d.fetches.Load(); got < want || got > 2*want || want == keys && got != want {
+				s.t.Errorf("previous value %.9q: %d fetches, want %d", was, got, want)
 			}
 		})
 	}

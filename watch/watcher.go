@@ -57,6 +57,9 @@ type watcher struct {
 	misses    uint32       // Hub.misses at creation
 	extraWait atomic.Int32 // milliseconds that are added to fetchWaitMs
 
+	queued int32  // guarded by st.mu: its unsent items with events
+	turn   uint32 // guarded by st.mu: streamState.turns when the last of them was queued
+
 	flags  uint8
 	state  watcherState // guarded by st.mu
 	due    bool         // guarded by st.mu: send a progress notification at the next tick

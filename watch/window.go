@@ -28,7 +28,7 @@ import (
 // History at or below the frontier does not change, except as described in missed.go.
 
 const (
-	// windowKept is how long an unused window stays in the cache.
+	// windowKept is how long an unused window stays in the cache. One that a watcher is within stays until memory is short.
 	windowKept = 5 * time.Second
 	// windowOverhead is the approximate size of an empty window.
 	windowOverhead = 512
@@ -57,6 +57,8 @@ func historyBytesFor(bufferBytes int64) int64 {
 type history struct {
 	lent  atomic.Int64 // bytes of cached windows, and of those that are being read
 	pages pageCache    // has its own mutex and memory
+
+	oversized oversizedPrevious
 
 	mu     sync.Mutex
 	lru    list.List // of *window, least recently used first; without those that are being read
@@ -275,7 +277,7 @@ func (h *Hub) endWindow(win *window, x *content) (waiters []*catchUp) {
 		hs.cached += x.bytes
 		x.large.hold()
 		// The rest of the memory is for reads in flight, and for windows that clients have yet to finish.
-		for hs.cached > min(historyBytesMin, h.cfg.Memory.Most(budget.CatchUps)/2) && h.evictLocked(false) {
+		for hs.cached > min(historyBytesMin, h.cfg.Memory.Most(budget.CatchUps)/2) && h.evictFinishedLocked() {
 		}
 	}
 	return waiters
@@ -312,17 +314,25 @@ func (h *Hub) dropLocked(win *window) {
 	}
 }
 
-// evict drops the least recently used window, and reports whether there was one. Windows that slow clients have yet
-// to finish are spared, unless force is set.
-func (h *Hub) evict(force bool) bool {
+// evict drops the least recently used window, and reports whether there was one. Windows that slow clients have yet to
+// finish go last, and only if they were last used at or before a time.
+func (h *Hub) evict(before time.Time) bool {
 	h.history.mu.Lock()
 	defer h.history.mu.Unlock()
-	return h.evictLocked(force)
+	if h.evictFinishedLocked() {
+		return true
+	}
+	oldest := h.history.lru.Front()
+	if oldest == nil || oldest.Value.(*window).used.After(before) {
+		return false
+	}
+	h.dropLocked(oldest.Value.(*window))
+	return true
 }
 
-func (h *Hub) evictLocked(force bool) bool {
+func (h *Hub) evictFinishedLocked() bool {
 	for e := h.history.lru.Front(); e != nil; e = e.Next() {
-		if win := e.Value.(*window); force || win.readers.Load() == 0 {
+		if win := e.Value.(*window); win.readers.Load() == 0 {
 			h.dropLocked(win)
 			return true
 		}
@@ -342,14 +352,19 @@ func (h *Hub) evictLarge() {
 	}
 }
 
-// expireWindows drops the windows that were last used at or before a time.
-func (h *Hub) expireWindows(before time.Time) {
+// expireWindows drops the windows that were last used at or before a time. Unless force is set, it spares those that
+// clients have yet to finish. A large revision is never spared, because others wait for its memory.
+func (h *Hub) expireWindows(before time.Time, force bool) {
 	h.history.mu.Lock()
 	defer h.history.mu.Unlock()
-	for e := h.history.lru.Front(); e != nil; e = h.history.lru.Front() {
+	for e := h.history.lru.Front(); e != nil; {
 		win := e.Value.(*window)
+		e = e.Next()
 		if win.used.After(before) {
 			return
+		}
+		if unfinished := win.readers.Load() > 0 && win.content.large == nil; unfinished && !force {
+			continue
 		}
 		h.dropLocked(win)
 		if s := &win.m.sharing; len(s.windows) == 0 {

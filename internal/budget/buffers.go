@@ -103,21 +103,28 @@ func (p *Buffers) Run(ctx context.Context) {
 	}
 }
 
-func (p *Buffers) reclaim() {
+// Excess returns how many bytes an eviction should release.
+func (p *Buffers) Excess() int64 {
 	goal := p.Limit() / 8 * lowMark
-	if b := p.broker; b.Waiting(Writes)+b.Waiting(Reads)+b.Waiting(Lists) > 0 {
+	if p.broker.RequestsWait() {
 		goal = min(goal, p.most/8*floorMark)
 	}
-	if p.used.Load() <= goal {
+	return p.used.Load() - goal
+}
+
+// RequestsWait reports whether requests of clients are waiting for memory, so that caches should give up theirs.
+func (b *Broker) RequestsWait() bool { return b.Waiting(Writes)+b.Waiting(Reads)+b.Waiting(Lists) > 0 }
+
+func (p *Buffers) reclaim() {
+	if p.Excess() <= 0 {
 		return
 	}
 	full := !p.Spare(0)
 	for _, c := range p.candidates() {
-		used := p.used.Load()
-		if used <= goal {
+		if p.Excess() <= 0 {
 			return
 		}
-		if c.stalled || full && used > p.Limit()/8*lowMark {
+		if c.stalled || full && p.used.Load() > p.Limit()/8*lowMark {
 			c.buffer.evict()
 		}
 	}
@@ -126,6 +133,7 @@ func (p *Buffers) reclaim() {
 // candidate is a buffer that may be evicted.
 type candidate struct {
 	buffer  *Buffer
+	party   Party
 	weight  float64
 	stalled bool
 }
@@ -138,7 +146,8 @@ func (p *Buffers) candidates() (all []candidate) {
 	for b := range p.all {
 		if bytes := b.bytes.Load(); bytes > 0 {
 			idle := max(0, now-time.Duration(b.moved.Load()))
-			all = append(all, candidate{b, float64(bytes) * (idle + drainingIdle).Seconds(), idle >= stalledAfter})
+			weight := float64(bytes) * (idle + drainingIdle).Seconds()
+			all = append(all, candidate{buffer: b, party: b.party, weight: weight, stalled: idle >= stalledAfter})
 		}
 	}
 	p.mu.Unlock()
@@ -146,7 +155,7 @@ func (p *Buffers) candidates() (all []candidate) {
 	slices.SortFunc(all, lighter)
 	sums := map[Party]float64{}
 	for i, c := range all {
-		if party := c.buffer.party; party != (Party{}) {
+		if party := c.party; party != (Party{}) {
 			sums[party] += c.weight
 			all[i].weight = sums[party]
 		}
@@ -159,20 +168,28 @@ func (p *Buffers) candidates() (all []candidate) {
 // Buffer is the part of Buffers that one queue holds.
 type Buffer struct {
 	pool  *Buffers
-	party Party
+	party Party // guarded by pool.mu
 	evict func()
 	bytes atomic.Int64
 	moved atomic.Int64 // when it last released bytes or was empty, as a time since the pool's epoch
 }
 
 // NewBuffer returns an empty buffer, which the caller must close. With the zero Party, it is ranked alone. evict must
-// release all of its bytes before it returns. It is called by Run, without a lock, and perhaps after Close.
+// release all of its bytes before it returns, or enough of them to remove the Excess. It is called by Run, without a lock,
+// and perhaps after Close.
 func (p *Buffers) NewBuffer(party Party, evict func()) *Buffer {
 	b := &Buffer{pool: p, party: party, evict: evict}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.all[b] = struct{}{}
 	return b
+}
+
+// SetParty changes the party that the buffer is ranked with.
+func (b *Buffer) SetParty(party Party) {
+	b.pool.mu.Lock()
+	defer b.pool.mu.Unlock()
+	b.party = party
 }
 
 // Count charges bytes to the buffer, even beyond the limit. A negative number releases them.

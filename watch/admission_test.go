@@ -1,0 +1,178 @@
+package watch
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/internal/budget"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+)
+
+// copying is like paused, but the stream's transport copies each value.
+func (s *service) copying(user string, req *pb.WatchCreateRequest) (st *fakeStream, end func()) {
+	ctx := budget.WithParty(context.Background(), budget.Party{User: user})
+	st = openStreamOf(budget.WithHandoff(ctx, &budget.Handoff{Copies: 1}), s.srv, 0)
+	st.create(req)
+	<-st.resps
+	time.Sleep(10 * time.Millisecond)
+	return st, func() { st.cancel(); <-st.ended }
+}
+
+func watchBytes(memory *budget.Broker) int64 {
+	all, _ := memory.Usage()
+	return all[budget.Watches].Granted
+}
+
+// TestPausedWatchersShareValue: 1,200 paused watchers of a 1 MB value hold it once, and delay nobody.
+func TestPausedWatchersShareValue(t *testing.T) {
+	memory := budget.New(256 << 20)
+	inBubble(t, Config{Memory: memory}, func(s *service) {
+		for range 1200 {
+			_, end := s.paused("", &pb.WatchCreateRequest{Key: []byte("a")})
+			defer end()
+		}
+		healthy, end := s.paused("", &pb.WatchCreateRequest{Key: []byte("a")})
+		defer end()
+		first := s.burst("a", 3, 1<<20)
+		if bytes := watchBytes(memory); bytes < 3<<20 || bytes > 5<<20 || memory.Waiting(budget.Watches) > 0 {
+			s.t.Errorf("%d bytes are counted, and %d streams wait", bytes, memory.Waiting(budget.Watches))
+		}
+		s.awaitRevisions(healthy, first, 3)
+	})
+}
+
+// TestPausedWatchersWaitAsPositions: responses that share nothing stay within the budget. The rest of their watchers wait
+// visibly, while their streams' other watches and other users continue. Each gets its event once its client reads.
+func TestPausedWatchersWaitAsPositions(t *testing.T) {
+	const clients, valueBytes = 100, 400 << 10
+	memory := budget.New(64 << 20)
+	inBubble(t, Config{Memory: memory}, func(s *service) {
+		var paused []*fakeStream
+		for range clients {
+			st, end := s.copying("noisy", &pb.WatchCreateRequest{Key: []byte("a")})
+			defer end()
+			paused = append(paused, st)
+		}
+		other, endOther := s.copying("other", &pb.WatchCreateRequest{Key: []byte("b")})
+		defer endOther()
+		rev := s.burst("a", 1, valueBytes)
+		time.Sleep(time.Minute)
+		if bytes := watchBytes(memory); bytes > memory.Most(budget.Watches)/4 || memory.Waiting(budget.Watches) < clients/2 {
+			s.t.Errorf("%d bytes are counted, and %d streams wait", bytes, memory.Waiting(budget.Watches))
+		}
+		if oldest := s.hub.Oldest(); oldest >= rev {
+			s.t.Errorf("history is kept only above %d", oldest)
+		}
+		s.awaitRevisions(other, s.burst("b", 3, valueBytes), 3)
+
+		late, endLate := s.copying("noisy", &pb.WatchCreateRequest{Key: []byte("c")})
+		defer endLate()
+		late.create(&pb.WatchCreateRequest{Key: []byte("lock")})
+		<-late.resps
+		time.Sleep(time.Second)
+		large := s.burst("c", 1, valueBytes)
+		late.progress()
+		time.Sleep(time.Second)
+		s.awaitRevisions(late, s.burst("lock", 1, 1), 1)
+
+		for _, st := range paused {
+			go func() {
+				if r := <-st.resps; len(r.Events) != 1 || r.Events[0].Kv.ModRevision != int64(rev) {
+					s.t.Errorf("got %.100s", short(r))
+				}
+			}()
+		}
+		begun := time.Now()
+		s.awaitRevisions(late, large, 1)
+		synctest.Wait()
+		if bytes := watchBytes(memory); bytes != 0 || memory.Waiting(budget.Watches) != 0 || time.Since(begun) > time.Second {
+			s.t.Errorf("after %v, %d bytes are counted, and %d streams wait", time.Since(begun), bytes, memory.Waiting(budget.Watches))
+		}
+	})
+}
+
+// TestSmallEventsNeverWait: while a user's stalled clients hold its part of the outbox, a replay continues in small responses.
+func TestSmallEventsNeverWait(t *testing.T) {
+	memory := budget.New(64 << 20)
+	inBubble(t, Config{Memory: memory}, func(s *service) {
+		for range 30 {
+			_, end := s.copying("", &pb.WatchCreateRequest{Key: []byte("a")})
+			defer end()
+		}
+		s.burst("a", 1, 400<<10)
+		first := s.c.Current() + 1
+		for i := range 300 {
+			value := strings.Repeat("v", 2000)
+			s.c.write(op{key: fmt.Sprint("k", i), value: value}, op{key: "k", value: value})
+		}
+		s.resume([]*logical{prefixWatch("k", first, 0), prefixWatch("k", first, prevKV|fragment)}, 0)
+		if memory.Waiting(budget.Watches) == 0 {
+			s.t.Error("the outbox has room")
+		}
+	})
+}
+
+// TestResponsesBeyondBudget: responses that exceed all memory for watchers are sent, one at a time.
+func TestResponsesBeyondBudget(t *testing.T) {
+	const valueBytes = 1 << 20
+	memory := budget.New(2 * valueBytes)
+	inBubble(t, Config{Memory: memory}, func(s *service) {
+		done := make(chan int)
+		for range 3 {
+			st, end := s.paused("", &pb.WatchCreateRequest{Key: []byte("a")})
+			defer end()
+			go func() {
+				time.Sleep(2 * windowKept)
+				done <- s.drain(st).events
+			}()
+		}
+		s.burst("a", 2, valueBytes)
+		time.Sleep(windowKept)
+		if bytes := watchBytes(memory); bytes > valueBytes*3/2 || memory.Waiting(budget.Watches) != 2 {
+			s.t.Errorf("%d bytes are counted, and %d streams wait", bytes, memory.Waiting(budget.Watches))
+		}
+		for range 3 {
+			if got := <-done; got != 2 {
+				s.t.Errorf("got %d of 2 events", got)
+			}
+		}
+	})
+}
+
+// TestFragmentsWaitForMemory: nothing comes between the fragments of a revision, even if the next one has to wait.
+func TestFragmentsWaitForMemory(t *testing.T) {
+	memory := budget.New(64 << 20)
+	inBubble(t, Config{Memory: memory, StreamBytes: 200 << 10}, func(s *service) {
+		const keys = 50
+		deletes := s.fill(keys, 20<<10)
+		st, end := s.paused("", &pb.WatchCreateRequest{Key: []byte("k"), RangeEnd: []byte("l"), PrevKv: true, Fragment: true})
+		defer end()
+		st.create(&pb.WatchCreateRequest{Key: []byte("z"), WatchId: 9})
+		<-st.resps
+		time.Sleep(time.Second)
+		s.c.write(deletes...)
+		time.Sleep(time.Second)
+		s.burst("z", 1, 1)
+		blocker := s.hub.outbox.Admit(budget.Party{}, budget.Footprint{Private: 3700 << 10}, nil)
+		filler := s.hub.outbox.Admit(budget.Party{User: "other"}, budget.Footprint{Private: 2 << 20}, nil)
+		got := len((<-st.resps).Events)
+		select {
+		case r := <-st.resps:
+			s.t.Fatalf("got %.100s without memory", short(r))
+		case <-time.After(time.Minute):
+		}
+		blocker.Release()
+		filler.Release()
+		for got < keys {
+			r := <-st.resps
+			if got += len(r.Events); r.WatchId == 9 || r.Fragment != (got < keys) {
+				s.t.Fatalf("got %.100s within the revision", short(r))
+			}
+		}
+		s.awaitRevisions(st, s.c.Current(), 1)
+	})
+}
