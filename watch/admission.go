@@ -5,6 +5,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/kvwire"
+	"github.com/pontoon-kv/pontoon/watch/internal/event"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 )
 
@@ -41,7 +42,7 @@ func (a *admission) ticketOf(w *watcher) *budget.Ticket {
 func (r *response) footprint() (f budget.Footprint) {
 	copies := int64(r.st.admission.handoff.Copies)
 	for _, ev := range r.events {
-		f.Private += eventOverhead + formOverhead
+		f.Private += event.Overhead + event.FormOverhead
 		for _, kv := range [...]*mvccpb.KeyValue{ev.Kv, ev.PrevKv} {
 			key, value := kv.GetKey(), kv.GetValue()
 			if kvwire.Shares(value) {

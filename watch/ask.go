@@ -8,6 +8,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/revision/nodeclaim"
 	"github.com/pontoon-kv/pontoon/internal/revision/pace"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/watch/internal/work"
 )
 
 // claimTimeout is how long an input waits for its feed to deliver a claim's index, before it also requests another
@@ -39,7 +40,7 @@ func (q *requests) restLocked(m *fanIn, d time.Duration) {
 }
 
 func (q *requests) backoff() time.Duration {
-	return min(backoff.Delay(q.useless), 100*time.Millisecond)
+	return min(work.Backoff.Delay(q.useless), 100*time.Millisecond)
 }
 
 // request is a request for the claim of one input.

@@ -10,6 +10,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/watch/internal/event"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
 	"google.golang.org/protobuf/proto"
@@ -147,7 +148,7 @@ func BenchmarkDispatch(b *testing.B) {
 	}
 	b.ReportAllocs()
 	for b.Loop() {
-		m.dispatchLocked([]*released{newReleased(&Event{Key: []byte("\x02key"), Rev: 2})})
+		m.dispatchLocked([]*event.Released{event.New(&Event{Key: []byte("\x02key"), Rev: 2})})
 		for _, st := range streams {
 			for i := range st.mu.queue {
 				st.releaseLocked(&st.mu.queue[i])

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
+	"github.com/pontoon-kv/pontoon/watch/internal/event"
 )
 
 // A stream's queue is short, so that no response waits long behind another watcher's. A watcher whose events do not fit
@@ -29,7 +30,7 @@ func (st *stream) admitLocked(it *item) bool {
 		st.charge(it)
 	}
 	it.history = it.w.state != synced
-	it.large.hold()
+	it.large.Hold()
 	st.countLocked(it, 1)
 	st.mu.turns++
 	it.w.turn = st.mu.turns
@@ -43,7 +44,7 @@ func (st *stream) fitsLocked(it *item) bool {
 	if !withinLimit && !st.hasTurnLocked(it.w) {
 		return false
 	}
-	if it.events[0].old {
+	if it.events[0].Old {
 		return cfg.Buffers.Spare(it.unchargedBytes()) // history can wait where it is, so it evicts nothing
 	}
 	return cfg.Buffers.Fits(it.bytes) || cfg.Buffers.Fits(it.unchargedBytes())
@@ -68,7 +69,7 @@ func (it *item) unchargedBytes() (bytes int64) {
 		return it.bytes
 	}
 	for _, e := range it.events {
-		bytes += e.unchargedBytes()
+		bytes += e.UnchargedBytes()
 	}
 	return bytes
 }
@@ -76,19 +77,19 @@ func (it *item) unchargedBytes() (bytes int64) {
 // charge adds an item to the hub's buffers.
 func (st *stream) charge(it *item) {
 	it.charged = true
-	st.buffer.CountShared(it.bytes, it.share((*released).hold))
+	st.buffer.CountShared(it.bytes, it.share((*event.Released).Hold))
 }
 
 // discharge takes an item out of the hub's buffers, if it is in them.
 func (st *stream) discharge(it *item) {
 	if it.charged {
 		it.charged = false
-		st.buffer.CountShared(-it.bytes, -it.share((*released).release))
+		st.buffer.CountShared(-it.bytes, -it.share((*event.Released).Release))
 	}
 }
 
 // share holds or releases the item's events. It returns the memory that this takes or frees.
-func (it *item) share(change func(*released) int64) (bytes int64) {
+func (it *item) share(change func(*event.Released) int64) (bytes int64) {
 	if it.large != nil {
 		return it.bytes // its events are charged to an allowance
 	}
@@ -106,16 +107,16 @@ func (st *stream) releaseLocked(it *item) {
 	}
 	st.discharge(it)
 	st.countLocked(it, -1)
-	it.large.release()
+	it.large.Release()
 	if it.w.flags&prevKV != 0 {
 		for _, e := range it.events {
-			e.trim()
+			e.Trim()
 		}
 	}
 }
 
 // advance removes the fragments that were sent from the item that is being sent.
-func (st *stream) advance(it *item, rest []*released) {
+func (st *stream) advance(it *item, rest []*event.Released) {
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	st.discharge(it)
@@ -131,7 +132,7 @@ func (st *stream) handOff(it *item) {
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	st.discharge(it)
-	it.large.release()
+	it.large.Release()
 	it.large = nil
 }
 
@@ -147,7 +148,7 @@ func (st *stream) requeue(it *item, n int) {
 	rest.rev = whole.rev
 	for _, part := range []*item{it, &rest} {
 		part.history = whole.history
-		part.large.hold()
+		part.large.Hold()
 		st.charge(part)
 		st.countLocked(part, 1)
 	}
@@ -194,7 +195,9 @@ func (st *stream) drainedLocked() bool {
 	return st.mu.bytes == 0 || st.mu.bytes <= st.h.cfg.StreamBytes/2 && st.buffersHaveRoom()
 }
 
-func (st *stream) buffersHaveRoom() bool { return st.h.cfg.Buffers.Spare(int64(responseBytes.Get())) }
+func (st *stream) buffersHaveRoom() bool {
+	return st.h.cfg.Buffers.Spare(int64(event.ResponseBytes.Get()))
+}
 
 // resumeLocked returns the watchers that have fallen behind if it is their turn, first those that have waited longest.
 // They also get a turn if the queue does not drain, because a live watcher may keep it long indefinitely.
@@ -220,7 +223,7 @@ func (st *stream) resumeLocked() (resume []*catchUp) {
 // deletions can grow to gigabytes in that way, so the other watchers get a turn after each full response.
 func (st *stream) noteGrowth(w *watcher, bytes int64) {
 	st.grown += bytes
-	if st.grown < int64(responseBytes.Get()) {
+	if st.grown < int64(event.ResponseBytes.Get()) {
 		return
 	}
 	st.grown = 0

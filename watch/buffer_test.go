@@ -269,25 +269,12 @@ func TestWaitingEventsDropPreviousValues(t *testing.T) {
 					s.c.write(o)
 					synctest.Wait()
 				}
-				kept := 0
-				seen := map[*released]bool{}
-				count := func(e *released) bool {
-					if !seen[e] {
-						kept += len(e.prev.event.GetPrevKv().GetValue())
-					}
-					seen[e] = true
-					return true
-				}
-				s.hub.runs()[0].mu.ring.above(0, count)
-				s.hub.eachStream(func(st *stream) {
-					for _, it := range st.mu.queue {
-						count(it.events[0])
-					}
-				})
-				if kept > keys*valueBytes/2 {
-					s.t.Errorf("%d bytes of previous values are kept", kept)
-				}
 				s.awaitAll(slow, first, prevKV)
+				s.c.mu.Lock()
+				defer s.c.mu.Unlock()
+				if kept := 2*keys - s.c.previous; kept > keys/2 { // the paused stream has fetched the others again
+					s.t.Errorf("%d previous values were kept", kept)
+				}
 			})
 		})
 	}

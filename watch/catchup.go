@@ -11,6 +11,9 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/watch/internal/allowance"
+	"github.com/pontoon-kv/pontoon/watch/internal/event"
+	"github.com/pontoon-kv/pontoon/watch/internal/work"
 )
 
 // catchUp brings a watcher from its position to the frontier of its fan-in. Exactly one holder has
@@ -78,7 +81,7 @@ func (c *catchUp) done() {
 }
 
 // schedule continues the catch-up on a worker. The stream must not be locked.
-func (c *catchUp) schedule() { c.w.st.h.catchUps.submit(c.w.st.fanInOf(c.w), c.run) }
+func (c *catchUp) schedule() { c.w.st.h.catchUps.Submit(c.w.st.fanInOf(c.w), c.run) }
 
 // resume continues catch-ups.
 func (h *Hub) resume(cs []*catchUp) {
@@ -157,7 +160,7 @@ func (c *catchUp) read(ctx context.Context, win *window) {
 		return
 	}
 	x := newContent(pl, events, k.bytes, k.large)
-	defer k.large.release()
+	defer k.large.Release()
 	if pl.series.wide() {
 		h.chargeWide(m, x.bytes, false)
 	}
@@ -220,7 +223,7 @@ func (c *catchUp) failed(win *window, err error) {
 		o.done()
 		return true
 	})
-	h.after(backoff.Delay(failures), func() { h.resume(again) })
+	h.after(work.Backoff.Delay(failures), func() { h.resume(again) })
 }
 
 // giveUp cancels the watcher if its next revision is one that got no memory, and waiting does not help.
@@ -229,7 +232,7 @@ func (c *catchUp) giveUp(err *revisionError) bool {
 	if c.lookBack = max(c.lookBack, pos); pos+1 != err.rev {
 		return false
 	}
-	if c.starved = cmp.Or(c.starved, time.Now()); errors.Is(err.error, errAllowanceBusy) && time.Since(c.starved) < allowanceWait {
+	if c.starved = cmp.Or(c.starved, time.Now()); errors.Is(err.error, allowance.ErrBusy) && time.Since(c.starved) < allowance.Wait {
 		return false
 	}
 	c.w.st.cancelTooLarge(c.w, err.rev, err.error)
@@ -251,7 +254,7 @@ func (c *catchUp) enter(m *fanIn) (ids.Revision, bool) {
 		c.done() // the hub is closing, or the watcher has left
 		return 0, false
 	case mu.missed.concerns(w):
-		m.h.catchUps.submit(m, func(context.Context) { c.cancelMissed() }) // asynchronous, because it takes the hub's mu
+		m.h.catchUps.Submit(m, func(context.Context) { c.cancelMissed() }) // asynchronous, because it takes the hub's mu
 		return 0, false
 	case !mu.born:
 		c.credit(m)
@@ -331,7 +334,7 @@ func (c *catchUp) canJoin(m *fanIn, pos ids.Revision) bool {
 		return pos >= r.low
 	}
 	older := r.backlog.events
-	near := len(older) <= backlogScanMax.Get() || older[len(older)-backlogScanMax.Get()].ev.Rev <= pos
+	near := len(older) <= backlogScanMax.Get() || older[len(older)-backlogScanMax.Get()].Rev <= pos
 	if !near && c.sparse && len(r.backlog.readers) > sparseReadersMax {
 		return false
 	}
@@ -354,7 +357,7 @@ func keep(list []*catchUp, c *catchUp) []*catchUp {
 
 // syncLocked queues head, the watcher's unsent events up to pos, followed by the ring's events above pos. If that brings the
 // watcher to the frontier, it becomes synced. Otherwise it continues later, as a reader of the backlog.
-func (c *catchUp) syncLocked(m *fanIn, head []*released, pos, header ids.Revision) {
+func (c *catchUp) syncLocked(m *fanIn, head []*event.Released, pos, header ids.Revision) {
 	w, backlog := c.w, &m.mu.ring.backlog
 	if len(head) == 0 {
 		w.pos.Store(int64(pos))
@@ -396,14 +399,14 @@ func (c *catchUp) syncLocked(m *fanIn, head []*released, pos, header ids.Revisio
 // missingLocked appends the watcher's events above pos to head. It stops between two revisions when they would fill the
 // stream, or when it has held the lock long enough. all is then false, and events has everything up to scanned.
 func (c *catchUp) missingLocked(
-	m *fanIn, head []*released, pos ids.Revision,
-) (events []*released, scanned ids.Revision, all bool) {
+	m *fanIn, head []*event.Released, pos ids.Revision,
+) (events []*event.Released, scanned ids.Revision, all bool) {
 	w, floor := c.w, m.h.src.Floor()
 	steps := backlogScanMax.Get() + len(m.mu.ring.events)
 	room := m.h.cfg.StreamBytes
 	events, scanned, all = head, pos, true
-	m.mu.ring.above(pos, func(e *released) bool {
-		ev := e.ev
+	m.mu.ring.above(pos, func(e *event.Released) bool {
+		ev := e.Event
 		if ev.Rev > scanned && (steps <= 0 || room < 0) {
 			all = false
 			return false
@@ -414,10 +417,10 @@ func (c *catchUp) missingLocked(
 			return true
 		}
 		if ev.Rev <= floor {
-			e = newOld(ev) // the watcher may start at the floor, where it gets no previous versions
+			e = event.NewOld(ev) // the watcher may start at the floor, where it gets no previous versions
 		}
 		events = append(events, e)
-		room -= size(ev)
+		room -= event.Size(ev)
 		return true
 	})
 	return events, scanned, all

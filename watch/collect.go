@@ -13,6 +13,10 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/invariants"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/watch/internal/allowance"
+	"github.com/pontoon-kv/pontoon/watch/internal/event"
+	"github.com/pontoon-kv/pontoon/watch/internal/prevkv"
+	"github.com/pontoon-kv/pontoon/watch/internal/work"
 )
 
 // passHelpers limits the extra goroutines that read ranges concurrently for one window of history.
@@ -48,25 +52,19 @@ func (m *fanIn) planOf(win *window, w *watcher) *plan {
 	return pl
 }
 
-// The approximate sizes of the form in which an event is sent, and of the addition for its previous version.
-const (
-	formOverhead     = 256
-	previousOverhead = 192
-)
-
 // size is the memory that an event adds to the window. A previous version that is an event of the window counts once.
 func (pl *plan) size(ev *Event) int64 {
-	n := size(ev)
+	n := event.Size(ev)
 	if ev.Prev != nil && ev.Prev.Rev > pl.from {
-		n = ownSize(ev)
+		n = event.OwnSize(ev)
 	}
 	switch {
 	case pl.series.wide():
 		return n
 	case pl.series.previous:
-		return n + formOverhead + previousOverhead + previousRoom(ev)
+		return n + event.FormOverhead + event.PreviousOverhead + prevkv.Room(ev)
 	}
-	return n + formOverhead
+	return n + event.FormOverhead
 }
 
 // errTooWide ends the read of a wide window that exceeds its limit.
@@ -100,9 +98,9 @@ type collector struct {
 	trial  bool // the read fails with errTooLong, instead of shortening the window
 
 	// These are for a revision that exceeds the limit by itself.
-	reserved int64          // from Hub.largeRevisions, during the read
-	bare     bool           // previous versions are dropped; streams fetch them piece by piece
-	large    *largeRevision // held for the caller of collect
+	reserved int64             // from Hub.largeRevisions, during the read
+	bare     bool              // previous versions are dropped; streams fetch them piece by piece
+	large    *allowance.Shared // held for the caller of collect
 }
 
 // newCollector reserves the first memory for a window. It returns nil if no memory is available.
@@ -135,7 +133,7 @@ func (h *Hub) newCollector(m *fanIn, pl *plan) *collector {
 // collect returns the window's events in order. If they exceed the limit, the window is cut, but it keeps at least one
 // revision. ahead is the size of an outline in revisions, and is updated if one is made.
 func (k *collector) collect(ctx context.Context, win *window, ahead *int64) ([]*Event, error) {
-	defer k.h.largeRevisions.release(&k.reserved)
+	defer k.h.largeRevisions.Release(&k.reserved)
 	pl := k.pl
 	switch {
 	case pl.outline != nil:
@@ -151,12 +149,11 @@ func (k *collector) collect(ctx context.Context, win *window, ahead *int64) ([]*
 		return nil, k.err
 	}
 	if k.bytes > k.limit {
-		k.large = &largeRevision{from: k.h.largeRevisions, bytes: k.bytes}
-		k.large.hold()
+		k.large = k.h.largeRevisions.Share(k.bytes)
 	}
-	slices.SortFunc(k.events, compare)
+	slices.SortFunc(k.events, event.Compare)
 	if pl.series.previous {
-		linkPrevious(k.events)
+		prevkv.Link(k.events)
 	}
 	return k.events, nil
 }
@@ -237,7 +234,7 @@ func (k *collector) overlap(n int, slow bool, read func(i int, to ids.Revision) 
 		if !next() {
 			return
 		}
-		slow = time.Since(begun) >= slowRead
+		slow = time.Since(begun) >= work.SlowRead
 	}
 	all := func() {
 		for next() {
@@ -246,7 +243,7 @@ func (k *collector) overlap(n int, slow bool, read func(i int, to ids.Revision) 
 	var wg sync.WaitGroup
 	// Each helper reserves memory for one page from another node, which is about twice WindowBytes.
 	helpers := min(passHelpers, n-int(started.Load())-1, len(k.pl.ranges)-1)
-	k.h.startHelpers(&wg, helpers, budget.CatchUps, 2*k.h.cfg.WindowBytes, all)
+	k.h.helpers.Start(&wg, helpers, budget.CatchUps, 2*k.h.cfg.WindowBytes, all)
 	all()
 	wg.Wait()
 }
@@ -259,7 +256,7 @@ func (k *collector) add(ev *Event) bool {
 		return k.err == nil
 	}
 	if k.bare {
-		ev = withoutPrevious(ev)
+		ev = prevkv.Without(ev)
 	}
 	k.events, k.bytes = append(k.events, ev), k.bytes+pl.size(ev)
 	if ev.Rev <= pl.needed {
@@ -287,10 +284,10 @@ func (k *collector) add(ev *Event) bool {
 func (k *collector) reserveLocked() {
 	pl, memory := k.pl, k.h.largeRevisions
 	k.h.evictLarge()
-	err := k.h.history.pages.reserve(&k.reserved, k.bytes, 2*k.bytes)
+	err := k.h.previous.Reserve(&k.reserved, k.bytes, 2*k.bytes)
 	if err != nil && pl.series.previous && !k.bare {
 		k.dropPreviousLocked()
-		err = k.h.history.pages.reserve(&k.reserved, k.bytes, 2*k.bytes)
+		err = k.h.previous.Reserve(&k.reserved, k.bytes, 2*k.bytes)
 	}
 	switch {
 	case err == nil:
@@ -302,21 +299,15 @@ func (k *collector) reserveLocked() {
 		k.err = &revisionError{err, pl.to}
 	}
 	k.events, k.bytes = nil, 0
-	memory.release(&k.reserved)
+	memory.Release(&k.reserved)
 }
 
 func (k *collector) dropPreviousLocked() {
 	k.bare, k.bytes = true, 0
 	for i, ev := range k.events {
-		k.events[i] = withoutPrevious(ev)
+		k.events[i] = prevkv.Without(ev)
 		k.bytes += k.pl.size(k.events[i])
 	}
-}
-
-func withoutPrevious(ev *Event) *Event {
-	bare := *ev
-	bare.Prev = nil
-	return &bare
 }
 
 // growLocked borrows memory for the events so far, and as much again if possible.
@@ -332,7 +323,7 @@ func (k *collector) growLocked() bool {
 
 // shorten keeps the first whole revisions of events that fit into limit, but at least one revision.
 func (pl *plan) shorten(events []*Event, limit int64) (kept []*Event, bytes int64, to ids.Revision) {
-	slices.SortFunc(events, compare)
+	slices.SortFunc(events, event.Compare)
 	n, sum := 0, int64(0)
 	for i, ev := range events {
 		if i > 0 && ev.Rev != events[i-1].Rev {

@@ -57,7 +57,7 @@ func (l *input) finalLocked(c Claim) ids.Revision {
 	}
 	if len(l.locks) > 0 && !d.diverting {
 		d.diverting = true
-		m.h.after(time.Duration(detourAfterMs.Get())*time.Millisecond, func() { m.h.pool.submit(m, m.divert) })
+		m.h.after(time.Duration(detourAfterMs.Get())*time.Millisecond, func() { m.h.pool.Submit(m, m.divert) })
 	}
 	return c.Deleting.Final(l.span)
 }

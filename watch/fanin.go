@@ -14,6 +14,8 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/invariants"
 	"github.com/pontoon-kv/pontoon/internal/revision/pace"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/watch/internal/event"
+	"github.com/pontoon-kv/pontoon/watch/internal/prevkv"
 )
 
 // fanIn merges the feeds of a run of adjacent ranges, for all watchers of that run. Its "set" holds the synced
@@ -47,7 +49,7 @@ type fanIn struct {
 	members int         // watchers in any state; guarded by h.mu
 	wanted  atomic.Bool // members > 0
 
-	previous previousDemand
+	previous prevkv.Demand
 	sharing  sharing
 
 	// mu is taken after the hub's mu, and before the mu of any stream or feed.
@@ -116,7 +118,7 @@ type waiter struct {
 // gather collects the events of one dispatch for one watcher.
 type gather struct {
 	w      *watcher
-	events []*released
+	events []*event.Released
 }
 
 // start is what another fan-in over the same ranges knew: in its span, everything up to the frontier is final, once
@@ -247,7 +249,7 @@ func (m *fanIn) takeLocked(n news) {
 	}
 	if n.broken != nil {
 		m.retireLocked(l)
-		m.h.pool.submit(l.desc.ID, l.replace)
+		m.h.pool.Submit(l.desc.ID, l.replace)
 	}
 }
 
@@ -257,7 +259,7 @@ func (m *fanIn) retireLocked(l *input) {
 	l.gone = true
 	l.detachLocked(l.node)
 	if f := l.feed; f != nil {
-		m.h.pool.submit(l.desc.ID, func(context.Context) { f.leave(l) })
+		m.h.pool.Submit(l.desc.ID, func(context.Context) { f.leave(l) })
 	}
 }
 
@@ -382,7 +384,7 @@ func (m *fanIn) startReads(reads []*input) {
 		m.mu.Lock()
 		from, index := l.from, max(l.delivered, l.readIndex)
 		m.mu.Unlock()
-		m.h.pool.submit(l.desc.ID, func(ctx context.Context) { l.read(ctx, from, index) })
+		m.h.pool.Submit(l.desc.ID, func(ctx context.Context) { l.read(ctx, from, index) })
 	}
 }
 
@@ -421,14 +423,14 @@ func (m *fanIn) releaseLocked(v ids.Revision) {
 		}
 		mu.spillTo = 0
 	}
-	var out []*released
+	var out []*event.Released
 	for ev := mu.waiting.pop(v); ev != nil; ev = mu.waiting.pop(v) {
-		if mu.last != nil && compare(mu.last, ev) == 0 {
+		if mu.last != nil && event.Compare(mu.last, ev) == 0 {
 			continue
 		}
 		mu.last = ev
 		m.h.reports.NoteEvent(ev)
-		out = append(out, newReleased(ev))
+		out = append(out, event.New(ev))
 	}
 	if invariants.Enabled {
 		invariants.Must(checkReleased(m, out, v))
@@ -445,18 +447,18 @@ func (m *fanIn) releaseLocked(v ids.Revision) {
 
 // dispatchLocked queues events for the synced watchers. A watcher whose stream is full stops being synced, and takes
 // its events from the backlog later.
-func (m *fanIn) dispatchLocked(events []*released) {
+func (m *fanIn) dispatchLocked(events []*event.Released) {
 	mu := &m.mu
 	if mu.set.n == 0 {
 		return
 	}
 	for _, e := range events {
-		mu.set.stab(e.ev.Key, func(w *watcher) {
-			if !w.wants(e.ev) {
+		mu.set.stab(e.Key, func(w *watcher) {
+			if !w.wants(e.Event) {
 				return
 			}
 			if w.slot == 0 {
-				mu.gathers = append(mu.gathers, gather{w: w, events: e.self[:1:1]})
+				mu.gathers = append(mu.gathers, gather{w: w, events: e.Self[:1:1]})
 				w.slot = int32(len(mu.gathers))
 				return
 			}

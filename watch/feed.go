@@ -8,10 +8,12 @@ import (
 	"sync"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/keyspan"
 	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/internal/revision/deleting"
 	"github.com/pontoon-kv/pontoon/internal/revision/nodeclaim"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/watch/internal/event"
 )
 
 // feed is the node's subscription to a range. All fan-ins that need it share it. It
@@ -198,7 +200,7 @@ func (l *input) take(b Batch) {
 	if l.in.broken == nil {
 		n := int64(64)
 		for _, ev := range b.Events {
-			n += size(ev)
+			n += event.Size(ev)
 		}
 		if m.in.bytes > 0 && (m.in.bytes+n > m.h.cfg.FanInBytes || !m.h.cfg.Buffers.Fits(n)) {
 			// Writers never wait for watchers. What is dropped here is read again.
@@ -272,9 +274,9 @@ func (l *input) read(ctx context.Context, from ids.Revision, index uint64) {
 	m, h := l.m, l.m.h
 	var events []*Event
 	bytes, fits := int64(0), true
-	versions := h.versions(m.previous.span().Overlaps(l.span))
+	versions := h.versions(m.previous.Span().Overlaps(l.span))
 	err := versions(ctx, l.desc, l.span, from, math.MaxInt64, index, func(ev *Event) bool {
-		n := size(ev)
+		n := event.Size(ev)
 		// Reads cannot be evicted, so together they leave half of the buffers to the others.
 		fits = h.reading.Add(n) <= h.cfg.Buffers.Limit()/2 && h.cfg.Buffers.Fits(n) && bytes+n <= h.cfg.FanInBytes && fits
 		h.cfg.Buffers.Count(n)
@@ -331,8 +333,21 @@ func (l *input) noteLocked(v ids.Revision) {
 // start begins the input: at once for the first try, else after d.
 func (l *input) start(d time.Duration) {
 	if l.failures <= 1 {
-		l.m.h.pool.submit(l.desc.ID, l.begin)
+		l.m.h.pool.Submit(l.desc.ID, l.begin)
 		return
 	}
-	l.m.h.after(d, func() { l.m.h.pool.submit(l.desc.ID, l.begin) })
+	l.m.h.after(d, func() { l.m.h.pool.Submit(l.desc.ID, l.begin) })
+}
+
+// PreviousSpan tells the Source for which keys it should supply previous versions.
+func (f *feed) PreviousSpan() (span ids.Span) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if l := f.mu.opener; l != nil {
+		span = l.m.previous.Span()
+	}
+	for _, l := range f.mu.inputs {
+		span = keyspan.Hull(span, l.m.previous.Span())
+	}
+	return span
 }

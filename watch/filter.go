@@ -138,7 +138,7 @@ func (m *fanIn) settleLocked(in *interest, skipped ids.Revision) {
 	}
 	parked := m.mu.parked
 	m.mu.parked = nil
-	m.h.pool.submit(m, func(context.Context) { // those that need no history must not queue behind others' reads
+	m.h.pool.Submit(m, func(context.Context) { // those that need no history must not queue behind others' reads
 		for _, c := range parked {
 			if _, more := c.enter(m); more {
 				c.schedule()
@@ -165,7 +165,7 @@ func (f *feed) changeFilter(c keyfilter.Change) uint64 {
 	q.Lock()
 	defer q.Unlock()
 	if q.queue = append(q.queue, c); len(q.queue) == 1 {
-		f.h.pool.submit(f.id, f.sendFilter)
+		f.h.pool.Submit(f.id, f.sendFilter)
 	}
 	return q.confirmed + uint64(len(q.queue))
 }
@@ -199,7 +199,7 @@ func (f *feed) sendFilter(ctx context.Context) {
 	}
 	q.Lock()
 	if q.queue, q.confirmed, q.applied = q.queue[n:], q.confirmed+uint64(n), applied; len(q.queue) > 0 {
-		f.h.pool.submit(f.id, f.sendFilter)
+		f.h.pool.Submit(f.id, f.sendFilter)
 	} else {
 		q.queue = nil
 	}

@@ -3,12 +3,13 @@ package watch
 import (
 	"github.com/pontoon-kv/pontoon/internal/heat"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/watch/internal/event"
 )
 
 // countSent counts events that were queued for a watcher, and notes the keys of some.
-func (h *Hub) countSent(events []*released) {
+func (h *Hub) countSent(events []*event.Released) {
 	h.sent.AddEach(len(events), func(i int, stands uint64) {
-		key := events[i].ev.Key
+		key := events[i].Key
 		h.cfg.Heat.Note(heat.Events, 0, ids.Span{Start: key, End: ids.Next(key)}, stands, 0)
 	})
 }

@@ -11,6 +11,8 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/namespace"
 	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/watch/internal/event"
+	"github.com/pontoon-kv/pontoon/watch/internal/work"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/codes"
@@ -137,16 +139,16 @@ var errFailed = errors.New("the stream has failed")
 
 // awaitPermissions waits until the holds are recent enough to send some events. A node that was unreachable during a
 // revocation can get later events from its replicas before it learns of the revocation.
-func (st *stream) awaitPermissions(events []*released) error {
+func (st *stream) awaitPermissions(events []*event.Released) error {
 	await := st.h.cfg.AwaitPermissions
 	if await == nil || len(events) == 0 {
 		return nil
 	}
-	for try := 0; await(st.ctx, events[len(events)-1].ev.Rev) != nil; try++ {
+	for try := 0; await(st.ctx, events[len(events)-1].Rev) != nil; try++ {
 		if len(st.failed) > 0 {
 			return errFailed
 		}
-		if !clock.Sleep(st.ctx, backoff.Delay(try)) {
+		if !clock.Sleep(st.ctx, work.Backoff.Delay(try)) {
 			return st.ctx.Err()
 		}
 	}

@@ -17,7 +17,10 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/sys/cpu"
 	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/watch/internal/allowance"
 	"github.com/pontoon-kv/pontoon/watch/internal/follow"
+	"github.com/pontoon-kv/pontoon/watch/internal/prevkv"
+	"github.com/pontoon-kv/pontoon/watch/internal/work"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.uber.org/zap"
 )
@@ -33,19 +36,20 @@ type Hub struct {
 	ctx      context.Context
 	cancel   context.CancelFunc
 	run      runQueue
-	pool     pool
-	catchUps pool
-	retries  pool           // of watchers that wait for a route or a previous version, which can be very many
+	pool     *work.Pool
+	catchUps *work.Pool
+	retries  *work.Pool     // of watchers that wait for a route or a previous version, which can be very many
 	wg       sync.WaitGroup // workers, pools, timers
 	// watcherMemory is Config.Memory, except in tests whose buffers are too small for any watcher.
 	watcherMemory *budget.Broker
 
 	outbox *budget.Outbox // admits large responses: see admission.go
 
-	largeRevisions, largeResponses *allowance // see large.go
+	largeRevisions, largeResponses *allowance.Allowance
 
 	buffered atomic.Int64 // bytes that wait to be sent, all streams
-	helpers  atomic.Int32 // goroutines that overlap reads: see overlap.go
+	helpers  work.Helpers
+	previous *prevkv.Store
 	reading  atomic.Int64 // bytes that inputs have read of the history from before their subscriptions
 	history  history
 	ages     ages
@@ -114,7 +118,6 @@ func New(cfg Config, src Source) (*Hub, error) {
 	}
 	h := &Hub{cfg: cfg, src: src, sourceExtras: extrasOf(src), log: cfg.Logger, watcherMemory: cfg.Memory}
 	h.outbox = budget.NewOutbox(cfg.Memory)
-	h.history.oversized.memory = cfg.Memory
 	if cfg.Buffers == nil {
 		h.cfg.Buffers = budget.NewBuffers(cfg.Memory, cfg.BufferBytes)
 	}
@@ -123,13 +126,18 @@ func New(cfg Config, src Source) (*Hub, error) {
 	h.mu.feeds = map[ids.RangeID]*feed{}
 	h.slow.catchUps = map[*catchUp]struct{}{}
 	h.open.streams = map[*stream]struct{}{}
-	h.largeRevisions, h.largeResponses = newAllowance(cfg.Memory), newAllowance(cfg.Memory)
-	h.history.pages.memory = h.largeRevisions
-	h.history.pages.src, _ = src.(optional.PreviousSource[Event])
+	h.largeRevisions, h.largeResponses = allowance.New(cfg.Memory), allowance.New(cfg.Memory)
 	h.followers = newFollowers(h)
 	h.run.init()
-	h.pool, h.catchUps = pool{h: h, most: cfg.Joins}, pool{h: h, most: cfg.CatchUps}
-	h.retries = pool{h: h, most: cfg.Joins}
+	runner := work.Runner{Context: h.ctx, Go: h.wg.Go, After: h.after}
+	h.pool = work.NewPool(runner, cfg.Joins)
+	h.catchUps = work.NewPool(runner, cfg.CatchUps)
+	h.retries = work.NewPool(runner, cfg.Joins)
+	h.helpers.Memory = cfg.Memory
+	h.previous = prevkv.NewStore(prevkv.Config{
+		Source: src, Pages: h.supplier, Memory: cfg.Memory, PageMemory: h.largeRevisions,
+		Pool: h.pool, Helpers: &h.helpers, AheadBytes: cfg.StreamBytes, Log: cfg.Logger,
+	})
 	h.metrics = newHubMetrics(h, cfg.Registerer)
 	return h, nil
 }
@@ -167,9 +175,9 @@ func (h *Hub) Close() error {
 	h.mu.Unlock()
 	h.cancel()
 	h.run.close()
-	h.pool.close()
-	h.catchUps.close()
-	h.retries.close()
+	h.pool.Close()
+	h.catchUps.Close()
+	h.retries.Close()
 	h.wg.Wait()
 	for _, m := range fanIns {
 		m.end()
@@ -183,8 +191,7 @@ func (h *Hub) Close() error {
 		}
 	}
 	h.expireWindows(time.Now(), true)
-	h.history.oversized.expire(time.Now())
-	h.history.pages.expire(time.Now())
+	h.previous.Expire(time.Now())
 	h.metrics.unregister(h.cfg.Registerer)
 	return nil
 }
@@ -287,7 +294,9 @@ func (h *Hub) enter(mv mover, known start) {
 	if ok {
 		m.members++
 		m.wanted.Store(true)
-		m.previous.add(w)
+		if w.flags&prevKV != 0 {
+			m.previous.Add(w.span())
+		}
 		m.addInterest(w)
 	}
 	if ok && old != nil {
@@ -336,7 +345,9 @@ func (h *Hub) detach(w *watcher) {
 }
 
 func (h *Hub) leaveLocked(m *fanIn, w *watcher) {
-	m.previous.remove(w)
+	if w.flags&prevKV != 0 {
+		m.previous.Remove()
+	}
 	m.removeInterest(w)
 	m.members--
 	if m.members == 0 {
@@ -361,7 +372,7 @@ func (m *fanIn) begin() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for _, l := range m.mu.inputs {
-		m.h.pool.submit(l.desc.ID, l.begin)
+		m.h.pool.Submit(l.desc.ID, l.begin)
 	}
 }
 
@@ -413,7 +424,7 @@ func (m *fanIn) isForeign() bool {
 func (m *fanIn) rehomeSoonLocked() {
 	if (m.mu.foreign || m.key.detour) && !m.mu.moving {
 		m.mu.moving = true
-		m.h.after(rehomeAfter, func() { m.h.pool.submit(m, m.rehome) })
+		m.h.after(rehomeAfter, func() { m.h.pool.Submit(m, m.rehome) })
 	}
 }
 
@@ -497,10 +508,11 @@ func (m *fanIn) rangesLocked(w *watcher) []*ids.Descriptor {
 
 // sourceExtras has the optional interfaces of a Source. All but reports may be nil.
 type sourceExtras struct {
-	reports optional.ReportSource[Event]
-	claims  optional.NodeClaimSource
-	quorum  optional.QuorumSource
-	batches optional.BatchSource[RangeRead, Event]
+	reports  optional.ReportSource[Event]
+	claims   optional.NodeClaimSource
+	quorum   optional.QuorumSource
+	supplier optional.PreviousSource[Event]
+	batches  optional.BatchSource[RangeRead, Event]
 }
 
 func extrasOf(src Source) (e sourceExtras) {
@@ -509,6 +521,19 @@ func extrasOf(src Source) (e sourceExtras) {
 	}
 	e.claims, _ = src.(optional.NodeClaimSource)
 	e.quorum, _ = src.(optional.QuorumSource)
+	e.supplier, _ = src.(optional.PreviousSource[Event])
 	e.batches, _ = src.(optional.BatchSource[RangeRead, Event])
 	return e
+}
+
+// versionsFunc is Source.Versions.
+type versionsFunc = func(ctx context.Context, d *ids.Descriptor, span ids.Span, from, to ids.Revision, index uint64,
+	fn func(*Event) bool) error
+
+// versions returns the Source's method for reading history, with or without previous versions.
+func (h *Hub) versions(previous bool) versionsFunc {
+	if src := h.supplier; src != nil && previous {
+		return src.VersionsWithPrevious
+	}
+	return h.src.Versions
 }

@@ -5,6 +5,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/invariants"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/watch/internal/event"
 )
 
 // The checkers of a fan-in need its mu, unless it is not shared yet.
@@ -40,13 +41,13 @@ func checkFrontier(m *fanIn, before ids.Revision) error {
 
 // checkReleased checks the events that are released while the frontier advances to v: each is above the frontier,
 // and they are in order, without duplicates.
-func checkReleased(m *fanIn, events []*released, v ids.Revision) error {
+func checkReleased(m *fanIn, events []*event.Released, v ids.Revision) error {
 	for i, e := range events {
 		switch {
-		case e.ev.Rev <= m.at() || e.ev.Rev > v:
-			return fmt.Errorf("fan-in %v: released revision %d, outside (%d, %d]", m.span, e.ev.Rev, m.at(), v)
-		case i > 0 && compare(events[i-1].ev, e.ev) >= 0:
-			return fmt.Errorf("fan-in %v: released %s at %d twice or out of order", m.span, ids.KeyString(e.ev.Key), e.ev.Rev)
+		case e.Rev <= m.at() || e.Rev > v:
+			return fmt.Errorf("fan-in %v: released revision %d, outside (%d, %d]", m.span, e.Rev, m.at(), v)
+		case i > 0 && event.Compare(events[i-1].Event, e.Event) >= 0:
+			return fmt.Errorf("fan-in %v: released %s at %d twice or out of order", m.span, ids.KeyString(e.Key), e.Rev)
 		}
 	}
 	return nil

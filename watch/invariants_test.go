@@ -7,13 +7,14 @@ import (
 	"testing"
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/watch/internal/event"
 )
 
 func TestInvariants(t *testing.T) {
 	span := func(from, to string) ids.Span { return ids.UserSpan([]byte(from), []byte(to)) }
-	events := func(revs ...ids.Revision) (out []*released) {
+	events := func(revs ...ids.Revision) (out []*event.Released) {
 		for _, rev := range revs {
-			out = append(out, newReleased(&Event{Key: ids.UserKey([]byte("k")), Rev: rev}))
+			out = append(out, event.New(&Event{Key: ids.UserKey([]byte("k")), Rev: rev}))
 		}
 		return out
 	}
@@ -21,7 +22,7 @@ func TestInvariants(t *testing.T) {
 	type state struct {
 		*fanIn
 		before ids.Revision
-		out    []*released
+		out    []*event.Released
 		plan   plan
 	}
 	for i, c := range []struct {

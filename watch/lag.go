@@ -68,8 +68,7 @@ func (h *Hub) keepAges() {
 		h.ages.note(now, h.src.Current())
 		h.period.Store(uint32(now.Sub(begun) / ratePeriod))
 		h.expireWindows(now.Add(-windowKept), h.cfg.Memory.RequestsWait())
-		h.history.oversized.expire(now.Add(-windowKept))
-		h.history.pages.expire(now.Add(-windowKept))
+		h.previous.Expire(now.Add(-windowKept))
 		for _, m := range h.runs() {
 			m.trimBacklog()
 		}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/watch/internal/allowance"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
@@ -59,15 +60,13 @@ func withSmallAllowances(t *testing.T, wrap func(*fakeCluster) Source, f func(s 
 		Memory: budget.New(64 << 20), StreamBytes: 1 << 20, FanInBytes: 256 << 10, WindowBytes: 32 << 10, HistoryBytes: 256 << 10,
 	}
 	withSource(t, cfg, wrap, func(s *service) {
-		s.hub.largeRevisions.capacity, s.hub.largeResponses.capacity = 4<<20, 4<<20
+		s.hub.largeRevisions.Capacity, s.hub.largeResponses.Capacity = 4<<20, 4<<20
 		f(s)
 		time.Sleep(2 * windowKept)
-		for _, a := range []*allowance{s.hub.largeRevisions, s.hub.largeResponses} {
-			a.mu.Lock()
-			if a.used != 0 {
-				s.t.Errorf("%d bytes are still reserved", a.used)
+		for _, a := range []*allowance.Allowance{s.hub.largeRevisions, s.hub.largeResponses} {
+			if a.Used() != 0 {
+				s.t.Errorf("%d bytes are still reserved", a.Used())
 			}
-			a.mu.Unlock()
 		}
 	})
 }
@@ -139,12 +138,12 @@ func TestLargeRevisionAwaitsMemory(t *testing.T) {
 		time.Sleep(time.Second)
 		var reserved int64
 		memory := s.hub.largeRevisions
-		if err := memory.grow(&reserved, memory.capacity, memory.capacity); err != nil {
+		if err := memory.Grow(&reserved, memory.Capacity, memory.Capacity); err != nil {
 			s.t.Fatal(err)
 		}
 		s.create(&pb.WatchCreateRequest{Key: []byte("k"), RangeEnd: []byte("l"), StartRevision: int64(from)})
 		time.Sleep(time.Second)
-		memory.release(&reserved)
+		memory.Release(&reserved)
 		if got := s.drain(s.fakeStream); got.events != keys {
 			s.t.Errorf("got %d of %d events", got.events, keys)
 		}
@@ -176,7 +175,7 @@ func TestManyDeletionsOfLargeValues(t *testing.T) {
 // TestLargeRevisionsTakeTurns: a watcher waits while others hold the memory for large revisions, but not forever.
 func TestLargeRevisionsTakeTurns(t *testing.T) {
 	for keys, valueBytes := range map[int]int{75: 20 << 10, 7000: 0} {
-		for _, pause := range []time.Duration{time.Second, allowanceWait} {
+		for _, pause := range []time.Duration{time.Second, allowance.Wait} {
 			withSmallAllowances(t, itself, func(s *service) {
 				rev := s.c.write(s.fill(keys, valueBytes)...)
 				time.Sleep(time.Second)
@@ -184,7 +183,7 @@ func TestLargeRevisionsTakeTurns(t *testing.T) {
 				if valueBytes > 0 {
 					memory = s.hub.largeResponses
 				}
-				if err := memory.grow(&reserved, 3<<20, 3<<20); err != nil {
+				if err := memory.Grow(&reserved, 3<<20, 3<<20); err != nil {
 					s.t.Fatal(err)
 				}
 				s.create(watchAll(rev, valueBytes > 0))
@@ -192,8 +191,8 @@ func TestLargeRevisionsTakeTurns(t *testing.T) {
 					t.Errorf("%d keys: %d responses while the memory is in use", keys, len(s.resps))
 				}
 				time.Sleep(pause)
-				memory.release(&reserved)
-				if got := s.drain(s.fakeStream); pause == allowanceWait {
+				memory.Release(&reserved)
+				if got := s.drain(s.fakeStream); pause == allowance.Wait {
 					s.wantTooLarge(got.last, rev)
 				} else if got.events != keys {
 					t.Errorf("%d of %d events", got.events, keys)

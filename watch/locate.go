@@ -9,6 +9,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/keyspan"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/watch/internal/work"
 	"go.uber.org/zap"
 )
 
@@ -17,13 +18,6 @@ import (
 
 // locateWait limits one attempt to locate a span. A lookup that takes longer still fills the Source's cache.
 const locateWait = time.Second
-
-// cachedOnly returns a context in which Source.Locate does not wait.
-func cachedOnly() context.Context {
-	ctx, cancel := context.WithCancel(context.Background())
-	cancel()
-	return ctx
-}
 
 // locate returns the ranges that tile a span.
 func (h *Hub) locate(ctx context.Context, span ids.Span) ([]*ids.Descriptor, error) {
@@ -50,7 +44,7 @@ func (h *Hub) attach(w *watcher) {
 		h.enter(mover{c: c, descs: descs}, start{})
 		return true
 	}
-	if !try(cachedOnly()) {
+	if !try(work.CachedOnly()) {
 		c.unlocated.Store(true)
 		c.retry(interestOf(w), 0, try)
 	}
@@ -59,11 +53,11 @@ func (h *Hub) attach(w *watcher) {
 // retry runs try in the background until it succeeds, and thereby takes over the catch-up, or until the watcher is gone.
 func (c *catchUp) retry(owner any, failures int, try func(context.Context) bool) {
 	h := c.w.st.h
-	h.retries.submit(owner, func(ctx context.Context) {
+	h.retries.Submit(owner, func(ctx context.Context) {
 		if !c.w.st.setState(c.w, joining) {
 			c.done()
 		} else if !try(ctx) {
-			h.after(backoff.Delay(failures), func() { c.retry(owner, failures+1, try) })
+			h.after(work.Backoff.Delay(failures), func() { c.retry(owner, failures+1, try) })
 		}
 	})
 }
@@ -83,7 +77,7 @@ func (l *input) replace(ctx context.Context) {
 	}
 	if descs == nil {
 		l.failures++
-		m.h.after(backoff.Delay(l.failures), func() { m.h.pool.submit(l.desc.ID, l.replace) })
+		m.h.after(work.Backoff.Delay(l.failures), func() { m.h.pool.Submit(l.desc.ID, l.replace) })
 		return
 	}
 	inputs := l.remainderLocked(l.span.Start, descs[0].Span.Start)
@@ -95,10 +89,10 @@ func (l *input) replace(ctx context.Context) {
 	m.h.metrics.resubscriptions.Inc()
 	for _, n := range inputs {
 		if n.gone {
-			m.h.pool.submit(n.desc.ID, n.replace)
+			m.h.pool.Submit(n.desc.ID, n.replace)
 		} else {
 			n.absorbNeighborsLocked()
-			n.start(backoff.Delay(l.failures))
+			n.start(work.Backoff.Delay(l.failures))
 		}
 	}
 }
@@ -178,7 +172,7 @@ func (l *input) someSuccessors() []*ids.Descriptor {
 	l.m.mu.Lock()
 	interests := slices.Collect(maps.Keys(l.m.mu.interests))
 	l.m.mu.Unlock()
-	ctx := cachedOnly()
+	ctx := work.CachedOnly()
 	for _, key := range interests {
 		if span := key.span(); span.Overlaps(l.span) && !span.Covers(l.span) {
 			if descs, err := l.successors(ctx, span.Intersect(l.span)); err == nil {

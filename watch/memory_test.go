@@ -31,7 +31,7 @@ func TestHistoryWithoutMemory(t *testing.T) {
 		// A blocked worker would delay only its own fan-in, because the other gets a spare one.
 		ran := make(chan struct{}, 2)
 		for _, m := range s.hub.runs() {
-			s.hub.catchUps.submit(m, func(context.Context) { ran <- struct{}{} })
+			s.hub.catchUps.Submit(m, func(context.Context) { ran <- struct{}{} })
 		}
 		if synctest.Wait(); len(ran) != 2 {
 			t.Errorf("%d of 2 fan-ins can continue their catch-ups", len(ran))

@@ -11,6 +11,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/watch/internal/event"
 )
 
 // Storage is ordered by key, so finding the events of some revisions means scanning the whole span. If each window did
@@ -137,7 +138,7 @@ func (k *collector) readOutlined(ctx context.Context, win *window) {
 	pl, o := k.pl, k.pl.outline
 	pl.to = min(pl.to, o.to)
 	first, end := o.upTo(pl.from), o.upTo(pl.to)
-	each := max(o.eventBytes.Load(), eventOverhead+formOverhead)
+	each := max(o.eventBytes.Load(), event.Overhead+event.FormOverhead)
 	for want := min(2*each*int64(end-first), k.most, pl.wantedBytes); want > k.limit; want /= 2 {
 		if k.h.borrow(want - k.limit) {
 			k.limit = want

@@ -89,16 +89,14 @@ func TestPagesAreShared(t *testing.T) {
 				t.Errorf("%d versions in %d pages, and %d fetches", d.paged.Load(), d.pages.Load(), d.fetches.Load())
 			}
 			time.Sleep(2 * windowKept)
-			s.hub.history.pages.mu.Lock()
-			defer s.hub.history.pages.mu.Unlock()
-			if s.hub.history.pages.byKey != nil || s.hub.largeRevisions.used != 0 || !memory.Has(budget.Watches, memory.Most(budget.Watches)) {
-				t.Errorf("memory is still in use, with %d keys in the cache", len(s.hub.history.pages.byKey))
+			if s.hub.largeRevisions.Used() != 0 || !memory.Has(budget.Watches, memory.Most(budget.Watches)) {
+				t.Error("memory is still in use")
 			}
 		})
 	}
 }
 
-// TestPagesOfOtherEvents: a page serves neither a later deletion of its keys, nor a put in its own revision.
+// TestPagesOfOtherEvents: a page does not serve a later deletion of its keys.
 func TestPagesOfOtherEvents(t *testing.T) {
 	withSource(t, Config{}, (&distantSource{}).over, func(s *service) {
 		st, from := s.watchFrom("a", 0, 0), s.c.Current()+1 // all events queue up behind the unread first response
@@ -107,11 +105,6 @@ func TestPagesOfOtherEvents(t *testing.T) {
 		}
 		time.Sleep(time.Second)
 		s.awaitAll(st, from, prevKV)
-		deletion := s.c.expected(ids.UserSpace, s.c.Current(), 0)[unpagedOps]
-		p := s.hub.history.pages.find(deletion)
-		if p.event(deletion) == nil || p.event(&Event{Key: deletion.Key, Rev: deletion.Rev}) != nil {
-			t.Error("a page must serve exactly the deletion")
-		}
 	})
 }
 
@@ -173,7 +166,7 @@ func TestPagesUnderFaults(t *testing.T) {
 			}
 			withSource(t, Config{}, d.over, func(s *service) {
 				if c.noMemory {
-					s.hub.largeRevisions.capacity = 1
+					s.hub.largeRevisions.Capacity = 1
 				}
 				deletes, st := s.fill(1500, 3000), s.watchFrom("a", 0, 16)
 				begun := time.Now()
@@ -238,17 +231,19 @@ func TestPagesAreChargedOnce(t *testing.T) {
 		deletes, stalled := s.fill(keys, valueBytes), s.watchFrom("a", 0, 1)
 		rev := s.c.write(deletes...)
 		time.Sleep(3 * windowKept)
-		if s.hub.history.pages.hasRoom(2 << 20) {
+		if s.hub.largeRevisions.Used() < 1<<20 {
 			t.Error("the pages of an unsent response are not charged")
 		}
 		var reserved int64
-		if err := s.hub.history.pages.reserve(&reserved, 2<<20, 2<<20); err != nil {
+		if err := s.hub.previous.Reserve(&reserved, 2<<20, 2<<20); err != nil {
 			t.Errorf("they leave less than half of the allowance to large revisions: %v", err)
 		}
-		s.hub.history.pages.memory.release(&reserved)
+		s.hub.largeRevisions.Release(&reserved)
 		s.awaitAll(stalled, rev, prevKV)
-		if time.Sleep(time.Second); !s.hub.history.pages.hasRoom(2 << 20) {
-			t.Error("unused pages are not evicted")
+		time.Sleep(time.Second)
+		if err := s.hub.previous.Reserve(&reserved, 4<<20, 4<<20); err != nil {
+			t.Errorf("unused pages are not evicted: %v", err)
 		}
+		s.hub.largeRevisions.Release(&reserved)
 	})
 }

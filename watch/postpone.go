@@ -8,6 +8,8 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/watch/internal/event"
+	"github.com/pontoon-kv/pontoon/watch/internal/prevkv"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 )
 
@@ -18,68 +20,56 @@ import (
 // fetchWaitMs is how long a stream waits for a previous version. It exceeds the backlog that a cold disk may have.
 var fetchWaitMs = threshold.New("watch.fetchWaitMs", 2000, 10)
 
-// overdueError says that an event's previous version was not fetched in time.
-type overdueError struct {
-	ev   *Event
-	page *page // the page that was awaited, if any
+// withPrev returns an event with its previous version, a *CompactedError or a *prevkv.OverdueError. rest are the later events
+// of the response.
+func (r *response) withPrev(e *event.Released, rest []*event.Released) (*mvccpb.Event, error) {
+	st, w := r.st, r.it.w
+	ev := st.previous.Next(e)
+	if (e.Old || w.flags&atTenantFloor != 0) && w.startsAtFloor(e.Event, st.h.src.Floor()) {
+		return &e.Plain, nil
+	}
+	if ev != nil {
+		return ev, nil
+	}
+	var timeout prevkv.Timeout
+	if !r.continued { // nothing may come between the fragments of a revision
+		timeout.Wait = time.Duration(fetchWaitMs.Get()+int(w.extraWait.Load())) * time.Millisecond
+		timeout.Group = st.fanInOf(w)
+	}
+	ev, err := st.previous.Fetch(e, rest, timeout)
+	if compacted, ok := errors.AsType[*CompactedError](err); ok && w.startsAtFloor(e.Event, compacted.Floor) {
+		return &e.Plain, nil // this node had not heard of the compaction
+	}
+	return ev, err
 }
 
-func (*overdueError) Error() string { return "timed out fetching a previous version" }
-
-// fetch returns an event of the response with its previous version. rest are the later events.
-func (r *response) fetch(e *released, rest []*released) (*mvccpb.Event, error) {
-	st, w := r.st, r.it.w
-	fetch := func(ctx context.Context) (*mvccpb.Event, error) {
-		if st.paged(e.ev) {
-			return st.fetchPaged(ctx, e, rest)
-		}
-		return e.fetch(ctx, st.h)
+// queuedWithPrev implements prevkv.Queued.
+func (st *stream) queuedWithPrev(i int) (events []*event.Released, ok bool) {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	if i >= len(st.mu.queue) {
+		return nil, false
 	}
-	if r.continued {
-		return fetch(st.ctx) // nothing may come between the fragments of a revision
+	if it := &st.mu.queue[i]; it.w != nil && it.w.flags&prevKV != 0 {
+		events = it.events
 	}
-	wait := time.Duration(fetchWaitMs.Get()+int(w.extraWait.Load())) * time.Millisecond
-	if st.overdue != nil && 2*st.overdue[st.fanInOf(w)] > wait {
-		return nil, &overdueError{ev: e.ev}
-	}
-	ctx, cancel := context.WithTimeout(st.ctx, wait)
-	defer cancel()
-	ev, err := fetch(ctx)
-	if err == nil || ctx.Err() == nil {
-		return ev, err
-	}
-	if st.overdue == nil {
-		st.overdue = map[*fanIn]time.Duration{}
-	}
-	st.overdue[st.fanInOf(w)] = wait
-	if errors.As(err, new(*overdueError)) {
-		return nil, err
-	}
-	return nil, &overdueError{ev: e.ev}
+	return events, true
 }
 
 // postpone drops a response and all later ones of its watcher, until the overdue version can be read. The client
 // has all of the watcher's revisions before the response, and no part of any other, so the replay leaves no gap.
-func (st *stream) postpone(it *item, overdue *overdueError) {
+func (st *stream) postpone(it *item, overdue *prevkv.OverdueError) {
 	h, f := st.h, st.rewind(it.w, it.first())
 	if f.next == nil {
 		return
 	}
 	c := f.handOver()
 	c.retry(&f.m.previous, 0, func(ctx context.Context) bool {
-		begun := time.Now()
-		if _, err := previousOnce(ctx, h.src, overdue.ev); err != nil && !errors.As(err, new(*CompactedError)) {
+		took, ok := h.previous.Probe(ctx, overdue)
+		if !ok {
 			return false
 		}
 		// If the range is merely slow, the next fetch must not time out again.
-		took := time.Since(begun)
-		if p := overdue.page; p != nil {
-			select {
-			case <-p.done:
-				took = max(took, p.took)
-			case <-ctx.Done():
-			}
-		}
 		c.w.extraWait.Store(int32(2 * took.Milliseconds()))
 		c.schedule()
 		return true

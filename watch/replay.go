@@ -1,15 +1,18 @@
 package watch
 
-import "github.com/pontoon-kv/pontoon/proto/ids"
+import (
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/watch/internal/event"
+)
 
 // replay queues history for a watcher. It fills responses across the ends of windows, so that a client does not see
 // how the history was cached.
 type replay struct {
 	w     *watcher
 	m     *fanIn
-	at    ids.Revision // all events up to this revision are queued, or are in the field part
-	part  []*released  // the events of the next response, not queued yet
-	bytes int64        // the size of part
+	at    ids.Revision      // all events up to this revision are queued, or are in the field part
+	part  []*event.Released // the events of the next response, not queued yet
+	bytes int64             // the size of part
 }
 
 // send queues the watcher's events of a window and of the cached ones that follow it, and makes the watcher synced if
@@ -64,18 +67,18 @@ func (c *catchUp) join(r *replay) bool {
 // add appends the watcher's events of a window, and queues each full response. It returns false if the stream is full.
 func (r *replay) add(x *content) bool {
 	w, floor, room := r.w, r.m.h.src.Floor(), true
-	x.each(w, r.at, func(ev *Event, e *released) bool {
+	x.each(w, r.at, func(ev *Event, e *event.Released) bool {
 		if !w.wants(ev) || w.compacted(ev, floor) {
 			return true
 		}
-		if len(r.part) > 0 && r.bytes+size(ev) > int64(responseBytes.Get()) && ev.Rev != r.part[len(r.part)-1].ev.Rev {
+		if len(r.part) > 0 && r.bytes+event.Size(ev) > int64(event.ResponseBytes.Get()) && ev.Rev != r.part[len(r.part)-1].Rev {
 			room = r.flush(0)
 		}
 		if e == nil {
-			e = newOld(ev)
+			e = event.NewOld(ev)
 		}
 		r.m.h.reports.NoteEvent(ev)
-		r.part, r.bytes = append(r.part, e), r.bytes+size(ev)
+		r.part, r.bytes = append(r.part, e), r.bytes+event.Size(ev)
 		return room
 	})
 	r.at = max(r.at, x.to)
@@ -91,16 +94,9 @@ func (r *replay) flush(complete ids.Revision) bool {
 	sent := r.w.st.push(r.w, r.part, complete)
 	all := sent < 0
 	if all {
-		sent = r.part[len(r.part)-1].ev.Rev
+		sent = r.part[len(r.part)-1].Rev
 	}
 	r.w.pos.Store(max(r.w.pos.Load(), int64(sent)))
 	r.part, r.bytes = nil, 0
 	return all
-}
-
-// newOld converts an event of history to the form that is sent.
-func newOld(ev *Event) *released {
-	e := newReleased(ev)
-	e.old = true
-	return e
 }

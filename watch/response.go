@@ -2,13 +2,20 @@ package watch
 
 import (
 	"errors"
+	"fmt"
 	"slices"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/watch/internal/allowance"
+	"github.com/pontoon-kv/pontoon/watch/internal/event"
+	"github.com/pontoon-kv/pontoon/watch/internal/prevkv"
+	"github.com/pontoon-kv/pontoon/watch/internal/work"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
+	"go.uber.org/zap"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
@@ -24,13 +31,13 @@ type response struct {
 	it        *item
 	continued bool // the client has the first fragments of its revision
 
-	events   []*mvccpb.Event  // a prefix of the item's events
-	bytes    int64            // their approximate size when encoded
-	unqueued int64            // by how much their fetched previous values exceed their own
-	shared   int64            // the part of unqueued that pages account for
-	pages    []*largeRevision // the memory of those pages, held until the response is sent
-	reserved int64            // from Hub.largeResponses, until it is admitted
-	lease    *budget.Lease    // nil if it is small
+	events   []*mvccpb.Event     // a prefix of the item's events
+	bytes    int64               // their approximate size when encoded
+	unqueued int64               // by how much their fetched previous values exceed their own
+	shared   int64               // the part of unqueued that pages account for
+	pages    []*allowance.Shared // the memory of those pages, held until the response is sent
+	reserved int64               // from Hub.largeResponses, until it is admitted
+	lease    *budget.Lease       // nil if it is small
 }
 
 // sendEvents sends the first revisions of an item, and requeues the others. It cancels the watcher if the first revision
@@ -52,7 +59,7 @@ func (st *stream) sendEvents(it *item) error {
 
 // deliver sends a response that was built, unless its watcher has to wait. If the response ends within a revision, it
 // returns the rest of the item, which has to be sent next.
-func (r *response) deliver() (rest []*released, err error) {
+func (r *response) deliver() (rest []*event.Released, err error) {
 	st, it := r.st, r.it
 	// The watcher may have been put on hold while the response waited for previous versions or for memory.
 	waited := it.w.flags&prevKV != 0 || r.reserved > 0
@@ -68,7 +75,7 @@ func (r *response) deliver() (rest []*released, err error) {
 			return nil, err
 		}
 	}
-	st.h.largeResponses.release(&r.reserved) // the lease covers that memory now
+	st.h.largeResponses.Release(&r.reserved) // the lease covers that memory now
 	if r.partial() {
 		return it.events[len(r.events):], r.send()
 	}
@@ -86,9 +93,9 @@ func (r *response) build() error {
 	if err == nil {
 		return nil
 	}
-	for try, begun := 0, time.Now(); errors.Is(err, errAllowanceBusy) && time.Since(begun) < allowanceWait; try++ {
+	for try, begun := 0, time.Now(); errors.Is(err, allowance.ErrBusy) && time.Since(begun) < allowance.Wait; try++ {
 		r.release()
-		if !clock.Sleep(r.st.ctx, backoff.Delay(try)) {
+		if !clock.Sleep(r.st.ctx, work.Backoff.Delay(try)) {
 			return r.st.ctx.Err()
 		}
 		if err = r.reserve(); err == nil {
@@ -105,16 +112,16 @@ func (r *response) build() error {
 func (r *response) fill() error {
 	st, w, all := r.st, r.it.w, r.it.events
 	if w.flags&prevKV == 0 && len(all) == 1 {
-		r.events = all[0].sent[:]
-		r.bytes = ownSize(all[0].ev)
+		r.events = all[0].Sent[:]
+		r.bytes = event.OwnSize(all[0].Event)
 		return nil
 	}
-	r.events, r.bytes, r.unqueued, r.shared = make([]*mvccpb.Event, 0, min(len(all), responseRevisions)), 0, 0, 0
+	r.events, r.bytes, r.unqueued, r.shared = make([]*mvccpb.Event, 0, min(len(all), event.ResponseRevisions)), 0, 0, 0
 	whole, wholeBytes := 0, int64(0) // the events of complete revisions
 	for i, e := range all {
 		if i > 0 && !r.partial() {
 			whole, wholeBytes = i, r.bytes
-			if r.continued || r.unqueued >= int64(responseBytes.Get()) {
+			if r.continued || r.unqueued >= int64(event.ResponseBytes.Get()) {
 				return nil
 			}
 		}
@@ -136,8 +143,8 @@ func (r *response) fill() error {
 	return nil
 }
 
-func (r *response) add(e *released, rest []*released) (err error) {
-	ev := &e.plain
+func (r *response) add(e *event.Released, rest []*event.Released) (err error) {
+	ev := &e.Plain
 	if r.it.w.flags&prevKV != 0 {
 		if ev, err = r.withPrev(e, rest); err != nil {
 			return err
@@ -145,22 +152,22 @@ func (r *response) add(e *released, rest []*released) (err error) {
 	}
 	r.events = append(r.events, ev)
 	r.bytes += sentSize(e, ev)
-	if e.ev.Prev == nil {
-		r.unqueued += int64(max(0, len(ev.PrevKv.GetValue())-len(e.ev.Value)))
+	if e.Prev == nil {
+		r.unqueued += int64(max(0, len(ev.PrevKv.GetValue())-len(e.Value)))
 	}
-	if p := r.st.ahead.page; p.event(e.ev) == ev && ev.PrevKv != nil && p.memory != nil {
+	if page := r.st.previous.PageMemory(e, ev); page != nil {
 		r.shared += int64(len(ev.PrevKv.Value))
-		if n := len(r.pages); n == 0 || r.pages[n-1] != p.memory {
-			p.memory.hold()
-			r.pages = append(r.pages, p.memory)
+		if n := len(r.pages); n == 0 || r.pages[n-1] != page {
+			page.Hold()
+			r.pages = append(r.pages, page)
 		}
 	}
 	return nil
 }
 
 // sentSize returns the approximate size of an event in a response. sent is the form in which it is sent.
-func sentSize(e *released, sent *mvccpb.Event) int64 {
-	return ownSize(e.ev) + int64(len(sent.PrevKv.GetKey())+len(sent.PrevKv.GetValue()))
+func sentSize(e *event.Released, sent *mvccpb.Event) int64 {
+	return event.OwnSize(e.Event) + int64(len(sent.PrevKv.GetKey())+len(sent.PrevKv.GetValue()))
 }
 
 // partial reports whether the response ends within a revision.
@@ -169,35 +176,35 @@ func (r *response) partial() bool { return !r.endsRevision(len(r.events)) }
 // endsRevision reports whether the first n events of the item are whole revisions.
 func (r *response) endsRevision(n int) bool {
 	all := r.it.events
-	return n == len(all) || all[n].ev.Rev != all[n-1].ev.Rev
+	return n == len(all) || all[n].Rev != all[n-1].Rev
 }
 
 // large reports whether the response needs much more memory than the stream's buffer accounts for.
 func (r *response) large() bool {
-	return r.bytes > r.st.h.cfg.StreamBytes || r.unqueued > 2*int64(responseBytes.Get())
+	return r.bytes > r.st.h.cfg.StreamBytes || r.unqueued > 2*int64(event.ResponseBytes.Get())
 }
 
 // reserve takes memory for the previous values and for the encoded message.
 func (r *response) reserve() error {
 	need := r.unqueued - r.shared + r.bytes
-	return r.st.h.largeResponses.grow(&r.reserved, need, need)
+	return r.st.h.largeResponses.Grow(&r.reserved, need, need)
 }
 
 // release frees the response's memory.
 func (r *response) release() {
 	for _, memory := range r.pages {
-		memory.release()
+		memory.Release()
 	}
 	r.events, r.pages = nil, nil
-	r.st.h.largeResponses.release(&r.reserved)
+	r.st.h.largeResponses.Release(&r.reserved)
 	r.lease.Release()
 	r.lease = nil
 }
 
 func (r *response) send() error {
 	st, it := r.st, r.it
-	header := it.events[len(r.events)-1].ev.Rev // no header may be ahead of events still to come
-	if header == it.events[len(it.events)-1].ev.Rev {
+	header := it.events[len(r.events)-1].Rev // no header may be ahead of events still to come
+	if header == it.events[len(it.events)-1].Rev {
 		header = it.rev
 	}
 	resp := &pb.WatchResponse{Header: st.headerAt(header), WatchId: it.w.id, Events: r.events, Fragment: r.partial()}
@@ -221,14 +228,14 @@ func (r *response) send() error {
 
 // failed postpones or cancels the watcher of a response that could not be built. An error ends the call.
 func (r *response) failed(err error) error {
-	st, w, rev := r.st, r.it.w, r.it.events[0].ev.Rev
+	st, w, rev := r.st, r.it.w, r.it.events[0].Rev
 	switch {
 	case st.ctx.Err() != nil:
 		return st.ctx.Err()
 	case r.continued:
 		return errRestCompacted // fragments never wait for an allowance
 	}
-	if overdue, ok := errors.AsType[*overdueError](err); ok {
+	if overdue, ok := errors.AsType[*prevkv.OverdueError](err); ok {
 		st.postpone(r.it, overdue)
 		return nil
 	}
@@ -274,4 +281,13 @@ func sendFragments(resp *pb.WatchResponse, limit int, send func(*pb.WatchRespons
 		rest = rest[n:]
 	}
 	return nil
+}
+
+// cancelTooLarge cancels a watcher that cannot get a revision. The response names the next revision as compacted, so
+// that the client relists. After any other cancellation, it would resume at the same revision forever.
+func (st *stream) cancelTooLarge(w *watcher, rev ids.Revision, cause error) {
+	st.h.log.Warn("canceled a watcher because a revision is too large; delete fewer keys per request, or raise --memory-limit",
+		zap.Int64("revision", int64(rev)), zap.Error(cause))
+	st.cancelBelow(w, rev+1, fmt.Sprintf("pontoon: failed to send revision %d: %v: list the keys and watch again; to avoid this, "+
+		"delete fewer keys per request, request fragments with prev_kv, or raise --memory-limit", rev, cause))
 }

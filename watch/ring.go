@@ -9,6 +9,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/watch/internal/event"
 )
 
 // A fan-in remembers the events that it has released last, in a short ring. While watchers are behind, it keeps the earlier
@@ -42,7 +43,7 @@ const ringBytes = 32 << 10
 // reading from storage. The fan-in's mu guards it.
 type ring struct {
 	low     ids.Revision // every event above it, up to the frontier, is in events
-	events  []*released
+	events  []*event.Released
 	bytes   int64
 	backlog backlog
 }
@@ -52,7 +53,7 @@ type backlog struct {
 	h      *Hub
 	buffer *budget.Buffer
 	low    ids.Revision // every event above it, up to the frontier, is here or in the ring
-	events []*released
+	events []*event.Released
 	bytes  int64
 	passes int // running and recent reads of history
 
@@ -66,13 +67,13 @@ type backlogTotals struct {
 	active atomic.Int64 // number of backlogs with passes
 }
 
-func (r *ring) add(e *released) {
+func (r *ring) add(e *event.Released) {
 	r.events = append(r.events, e)
-	r.bytes += size(e.ev)
+	r.bytes += event.Size(e.Event)
 	drop := 0
 	for ; len(r.events)-drop > ringEvents.Get() || r.bytes > ringBytes && drop < len(r.events); drop++ {
 		old := r.events[drop]
-		r.low, r.bytes = old.ev.Rev, r.bytes-size(old.ev)
+		r.low, r.bytes = old.Rev, r.bytes-event.Size(old.Event)
 		r.backlog.add(old)
 		r.events[drop] = nil
 	}
@@ -86,9 +87,9 @@ func (r *ring) reset(low ids.Revision) {
 
 // above calls f in order for the events above a revision, until f returns false. The revision must not be below the
 // backlog's low.
-func (r *ring) above(pos ids.Revision, f func(*released) bool) {
-	for _, events := range [...][]*released{r.backlog.events, r.events} {
-		first := sort.Search(len(events), func(i int) bool { return events[i].ev.Rev > pos })
+func (r *ring) above(pos ids.Revision, f func(*event.Released) bool) {
+	for _, events := range [...][]*event.Released{r.backlog.events, r.events} {
+		first := sort.Search(len(events), func(i int) bool { return events[i].Rev > pos })
 		for _, e := range events[first:] {
 			if !f(e) {
 				return
@@ -98,15 +99,15 @@ func (r *ring) above(pos ids.Revision, f func(*released) bool) {
 }
 
 // add appends an event if a watcher may need it, and drops the oldest ones until it fits.
-func (b *backlog) add(e *released) {
+func (b *backlog) add(e *event.Released) {
 	if b.passes == 0 && len(b.readers) == 0 {
-		b.reset(e.ev.Rev)
+		b.reset(e.Rev)
 		return
 	}
 	b.events = append(b.events, e)
-	b.count(size(e.ev), e.hold())
-	e.backlogged.Store(true)
-	e.trim()
+	b.count(event.Size(e.Event), e.Hold())
+	e.Backlogged.Store(true)
+	e.Trim()
 	for len(b.events) > 0 && b.overflows() {
 		b.dropOldest()
 	}
@@ -123,9 +124,9 @@ func (b *backlog) dropOldest() {
 	oldest := b.events[0]
 	b.events[0] = nil
 	b.events = b.events[1:]
-	b.low = oldest.ev.Rev
-	oldest.backlogged.Store(false)
-	b.count(-size(oldest.ev), -oldest.release())
+	b.low = oldest.Rev
+	oldest.Backlogged.Store(false)
+	b.count(-event.Size(oldest.Event), -oldest.Release())
 }
 
 func (b *backlog) reset(low ids.Revision) {
@@ -193,7 +194,7 @@ func (b *backlog) trim() {
 	if b.passes > 0 {
 		forPasses = b.h.backlogShare()
 	}
-	for b.bytes > forPasses && b.events[0].ev.Rev <= slowest {
+	for b.bytes > forPasses && b.events[0].Rev <= slowest {
 		b.dropOldest()
 	}
 	if len(b.events) == 0 {

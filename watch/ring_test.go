@@ -11,6 +11,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/watch/internal/event"
 )
 
 // hookedSource is a distant source that calls a function before each range of a pass is read.
@@ -113,10 +114,10 @@ func TestBacklogLow(t *testing.T) {
 		}
 		for range 1 + rng.IntN(3) {
 			all = append(all, &Event{Key: ids.UserKey(nil), Rev: rev, Value: make([]byte, 1<<rng.IntN(14))})
-			r.add(newReleased(all[len(all)-1]))
+			r.add(event.New(all[len(all)-1]))
 		}
 		n := 0
-		r.above(r.backlog.low, func(*released) bool { n++; return true })
+		r.above(r.backlog.low, func(*event.Released) bool { n++; return true })
 		if n < len(all) && all[len(all)-n-1].Rev > r.backlog.low {
 			t.Fatalf("at revision %d, the ring lacks events above its low %d", rev, r.backlog.low)
 		}

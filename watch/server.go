@@ -10,6 +10,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/namespace"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/watch/internal/work"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"go.uber.org/zap"
@@ -42,6 +43,7 @@ func (s *server) Watch(out pb.Watch_WatchServer) error {
 	st.mu.watchers = map[int64]*watcher{}
 	st.memory = h.watcherMemory.NewHolding(budget.Watchers, budget.PartyOf(ctx), st.shed)
 	st.buffer = h.cfg.Buffers.NewBuffer(budget.PartyOf(ctx), st.evict)
+	st.previous = h.previous.NewReader(ctx, st.queuedWithPrev)
 	st.admission = admission{party: budget.PartyOf(ctx), handoff: budget.HandoffOf(ctx)}
 	if h.cfg.Guard != nil {
 		st.client = h.cfg.Guard.Client(out.Context())
@@ -200,7 +202,7 @@ func (st *stream) confirm(x *exchange) (err error) {
 			return st.ctx.Err()
 		}
 		st.h.log.Debug("watch request is waiting for the sequencer", zap.Error(err))
-		if !clock.Sleep(st.ctx, backoff.Delay(try)) {
+		if !clock.Sleep(st.ctx, work.Backoff.Delay(try)) {
 			return st.ctx.Err()
 		}
 	}
@@ -251,11 +253,11 @@ func (st *stream) create(req *pb.WatchCreateRequest, x *exchange) error {
 func (st *stream) start(req *pb.WatchCreateRequest, key, end []byte, x *exchange) error {
 	w, tenantFloor := newWatcher(st, req, ids.UserSpan(key, end)), ids.Revision(0)
 	if w.start > 0 && st.h.cfg.History != nil {
-		history, err := st.h.cfg.History(st.ctx)
+		tenant, err := st.h.cfg.History(st.ctx)
 		if err != nil {
 			return err
 		}
-		w.start, tenantFloor = ids.Revision(history.Resolve(req.StartRevision)), ids.Revision(history.Floor())
+		w.start, tenantFloor = ids.Revision(tenant.Resolve(req.StartRevision)), ids.Revision(tenant.Floor())
 		if w.start == tenantFloor {
 			w.flags |= atTenantFloor
 		}

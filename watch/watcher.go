@@ -302,3 +302,10 @@ func walk(t *node, f func(*watcher)) {
 		walk(t.right, f)
 	}
 }
+
+// startsAtFloor reports whether an event is at the compaction revision, and the watcher asked to start there. As in
+// etcd, it then sees only what the compaction leaves. A watcher that a compaction has overtaken gets everything, or is
+// canceled.
+func (w *watcher) startsAtFloor(ev *Event, floor ids.Revision) bool {
+	return ev.Rev == w.start && (w.start == floor || w.flags&atTenantFloor != 0)
+}

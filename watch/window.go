@@ -13,6 +13,8 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/watch/internal/allowance"
+	"github.com/pontoon-kv/pontoon/watch/internal/event"
 )
 
 // Clients tend to reconnect together, so the watchers of a fan-in share the history that any of them reads. It is
@@ -53,12 +55,9 @@ func historyBytesFor(bufferBytes int64) int64 {
 	return min(max(bufferBytes, historyBytesMin), int64(historyBytesMax.Get()))
 }
 
-// history is the hub's cache of windows and pages. Its mutex is taken last, and guards all windows and sharing states.
+// history is the hub's cache of windows. Its mutex is taken last, and guards all windows and sharing states.
 type history struct {
-	lent  atomic.Int64 // bytes of cached windows, and of those that are being read
-	pages pageCache    // has its own mutex and memory
-
-	oversized oversizedPrevious
+	lent atomic.Int64 // bytes of cached windows, and of those that are being read
 
 	mu     sync.Mutex
 	lru    list.List // of *window, least recently used first; without those that are being read
@@ -103,25 +102,25 @@ type window struct {
 // content is the result of a pass. It is never modified.
 type content struct {
 	to     ids.Revision
-	events []*Event       // in the order in which they are sent
-	forms  []*released    // the wire forms of events, unless the window is wide
-	byKey  []int32        // if it is wide: the indexes of events, ordered by key
-	large  *largeRevision // the memory of events if they exceed a window; bytes then excludes it
+	events []*Event          // in the order in which they are sent
+	forms  []*event.Released // the wire forms of events, unless the window is wide
+	byKey  []int32           // if it is wide: the indexes of events, ordered by key
+	large  *allowance.Shared // the memory of events if they exceed a window; bytes then excludes it
 	bytes  int64
 
 	outline *outline // instead of events, in a series of outlines
 }
 
-func newContent(pl *plan, events []*Event, size int64, large *largeRevision) *content {
+func newContent(pl *plan, events []*Event, size int64, large *allowance.Shared) *content {
 	x := &content{to: pl.to, events: events, bytes: size + windowOverhead + int64(len(pl.series.key)+len(pl.series.end))}
 	if large != nil {
 		x.large, x.bytes = large, x.bytes-size
 	}
 	if !pl.series.wide() {
-		x.forms = make([]*released, len(events))
+		x.forms = make([]*event.Released, len(events))
 		for i, ev := range events {
-			x.forms[i] = newOld(ev)
-			x.forms[i].large = large
+			x.forms[i] = event.NewOld(ev)
+			x.forms[i].Large = large
 		}
 		return x
 	}
@@ -134,7 +133,7 @@ func newContent(pl *plan, events []*Event, size int64, large *largeRevision) *co
 }
 
 // each calls f in order for the watcher's events above a position, until f returns false. e may be nil.
-func (x *content) each(w *watcher, pos ids.Revision, f func(ev *Event, e *released) bool) {
+func (x *content) each(w *watcher, pos ids.Revision, f func(ev *Event, e *event.Released) bool) {
 	first := sort.Search(len(x.events), func(i int) bool { return x.events[i].Rev > pos })
 	if x.byKey == nil {
 		for i := first; i < len(x.events) && f(x.events[i], x.forms[i]); i++ {
@@ -275,7 +274,7 @@ func (h *Hub) endWindow(win *window, x *content) (waiters []*catchUp) {
 		win.to, win.content, win.used = x.to, x, time.Now()
 		win.place = hs.lru.PushBack(win)
 		hs.cached += x.bytes
-		x.large.hold()
+		x.large.Hold()
 		// The rest of the memory is for reads in flight, and for windows that clients have yet to finish.
 		for hs.cached > min(historyBytesMin, h.cfg.Memory.Most(budget.CatchUps)/2) && h.evictFinishedLocked() {
 		}
@@ -309,7 +308,7 @@ func (h *Hub) dropLocked(win *window) {
 		h.history.lru.Remove(win.place)
 		h.history.cached -= x.bytes
 		win.content, win.place = nil, nil
-		x.large.release()
+		x.large.Release()
 		h.repay(x.bytes)
 	}
 }

@@ -1,4 +1,6 @@
-package watch
+// Package work runs the slow tasks of package watch, such as reads from disks and other nodes, on a bounded number of
+// goroutines.
+package work
 
 import (
 	"container/list"
@@ -6,61 +8,31 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/pontoon-kv/pontoon/internal/retry"
 )
 
-// runQueue has the fan-ins with work for a worker, each once.
-type runQueue struct {
-	mu     sync.Mutex
-	cond   *sync.Cond
-	fanIns []*fanIn
-	closed bool
-}
+// Backoff spaces the retries after consecutive failures.
+var Backoff = retry.Backoff{Min: time.Millisecond, Max: 200 * time.Millisecond}
 
-func (q *runQueue) init() { q.cond = sync.NewCond(&q.mu) }
-
-func (q *runQueue) push(m *fanIn) {
-	q.mu.Lock()
-	q.fanIns = append(q.fanIns, m)
-	q.mu.Unlock()
-	q.cond.Signal()
-}
-
-// next waits for a fan-in. It returns nil if the queue is closed.
-func (q *runQueue) next() *fanIn {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	for len(q.fanIns) == 0 && !q.closed {
-		q.cond.Wait()
-	}
-	if q.closed {
-		return nil
-	}
-	m := q.fanIns[0]
-	q.fanIns[0] = nil
-	if q.fanIns = q.fanIns[1:]; len(q.fanIns) == 0 {
-		q.fanIns = nil
-	}
-	return m
-}
-
-func (q *runQueue) close() {
-	q.mu.Lock()
-	q.closed = true
-	q.mu.Unlock()
-	q.cond.Broadcast()
+// Runner is the owner of goroutines and timers. It waits for them when it closes.
+type Runner struct {
+	Context context.Context // ends when the owner closes
+	Go      func(func())
+	After   func(time.Duration, func()) // does not call the function once the owner has closed
 }
 
 // slowTask is how long a task may keep those of other owners from starting.
 const slowTask = 100 * time.Millisecond
 
-// pool runs tasks that may wait for disks and other nodes. Each task has an owner, such as a range or a fan-in. Owners
+// Pool runs tasks that may wait for disks and other nodes. Each task has an owner, such as a range or a fan-in. Owners
 // take turns, and the tasks of one start in order.
 //
 // A lost or distant range could occupy all slots. So for an owner with nothing running, slow tasks do not count against
 // the limit. That adds at most one goroutine per owner.
-type pool struct {
-	h    *Hub // owns the goroutines
-	most int
+type Pool struct {
+	runner Runner
+	most   int
 
 	mu         sync.Mutex
 	owners     map[any]*taskOwner
@@ -78,8 +50,11 @@ type taskOwner struct {
 	place   *list.Element // in idle or busy, if tasks are waiting
 }
 
-// submit queues a task. The owner must be comparable.
-func (p *pool) submit(owner any, f func(context.Context)) {
+// NewPool returns a pool that runs up to most tasks at once, besides the slow ones.
+func NewPool(runner Runner, most int) *Pool { return &Pool{runner: runner, most: most} }
+
+// Submit queues a task. The owner must be comparable.
+func (p *Pool) Submit(owner any, f func(context.Context)) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	o := p.owners[owner]
@@ -97,7 +72,7 @@ func (p *pool) submit(owner any, f func(context.Context)) {
 }
 
 // requeueLocked puts an owner at the end of the list in which it now belongs, if any.
-func (p *pool) requeueLocked(o *taskOwner) {
+func (p *Pool) requeueLocked(o *taskOwner) {
 	if o.place != nil {
 		p.idle.Remove(o.place) // a list ignores the elements of others
 		p.busy.Remove(o.place)
@@ -114,15 +89,15 @@ func (p *pool) requeueLocked(o *taskOwner) {
 }
 
 // startLocked adds a goroutine if a task may start. The goroutine picks the task, so that tasks start in order.
-func (p *pool) startLocked() {
+func (p *Pool) startLocked() {
 	if !p.starting && p.nextLocked() != nil {
 		p.starting = true
-		p.h.wg.Go(p.work)
+		p.runner.Go(p.work)
 	}
 }
 
 // nextLocked returns the owner whose task may start now, or nil.
-func (p *pool) nextLocked() *taskOwner {
+func (p *Pool) nextLocked() *taskOwner {
 	next, full := p.idle.Front(), len(p.running) >= p.most
 	if next == nil && !full {
 		next = p.busy.Front()
@@ -139,12 +114,12 @@ func (p *pool) nextLocked() *taskOwner {
 	return next.Value.(*taskOwner)
 }
 
-func (p *pool) startAfterLocked(wait time.Duration) {
+func (p *Pool) startAfterLocked(wait time.Duration) {
 	if p.timed {
 		return
 	}
 	p.timed = true
-	p.h.after(wait, func() {
+	p.runner.After(wait, func() {
 		p.mu.Lock()
 		defer p.mu.Unlock()
 		p.timed = false
@@ -153,7 +128,7 @@ func (p *pool) startAfterLocked(wait time.Duration) {
 }
 
 // work runs tasks until none may start.
-func (p *pool) work() {
+func (p *Pool) work() {
 	p.mu.Lock()
 	p.starting = false
 	for o := p.nextLocked(); o != nil; o = p.nextLocked() {
@@ -163,7 +138,7 @@ func (p *pool) work() {
 		p.requeueLocked(o)
 		p.startLocked()
 		p.mu.Unlock()
-		run(p.h.ctx)
+		run(p.runner.Context)
 		p.mu.Lock()
 		i := slices.IndexFunc(p.running, begun.Equal)
 		o.running, p.running = o.running-1, slices.Delete(p.running, i, i+1)
@@ -172,8 +147,16 @@ func (p *pool) work() {
 	p.mu.Unlock()
 }
 
-func (p *pool) close() {
+// Close keeps further tasks from starting.
+func (p *Pool) Close() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.closed = true
+}
+
+// CachedOnly returns a context in which watch.Source.Locate does not wait.
+func CachedOnly() context.Context {
+	ctx, cancel := context.WithCancel(context.Background())
+	cancel()
+	return ctx
 }

@@ -1,4 +1,4 @@
-package watch
+package prevkv
 
 import (
 	"bytes"
@@ -14,12 +14,15 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/internal/revision/deleting"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/watch/internal/allowance"
+	"github.com/pontoon-kv/pontoon/watch/internal/event"
+	"github.com/pontoon-kv/pontoon/watch/internal/work"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.uber.org/zap"
 )
 
 // The events of a large deletion come without their previous versions, which may be a thousand times their size. Streams
-// fetch these in pages as they send. The hub caches pages by revision and key, so that all watchers share them, whatever
+// fetch these in pages as they send. The store caches pages by revision and key, so that all watchers share them, whatever
 // their spans, and whether they are synced or replay history. A page has the keys of one range, so a stream never waits
 // for a range that only another one needs.
 
@@ -27,7 +30,7 @@ const (
 	// pagesAtOnce limits the pages that a stream requests together.
 	pagesAtOnce = 32
 	// pagedOverhead is what an event of a page takes besides its key and previous value.
-	pagedOverhead = eventOverhead + formOverhead + previousOverhead
+	pagedOverhead = event.Overhead + event.FormOverhead + event.PreviousOverhead
 )
 
 // page has the previous versions of some keys that one revision has deleted.
@@ -38,7 +41,7 @@ type page struct {
 	// These are final once done is closed.
 	events map[string]*mvccpb.Event // by addressed key; may lack requested keys
 	bytes  int64
-	memory *largeRevision // nil if there was no memory to cache it
+	memory *allowance.Shared // nil if there was no memory to cache it
 	took   time.Duration
 	err    error
 
@@ -48,7 +51,7 @@ type page struct {
 }
 
 // event returns ev with its previous version, or nil if the page lacks it. p may be nil.
-func (p *page) event(ev *Event) *mvccpb.Event {
+func (p *page) event(ev *event.Event) *mvccpb.Event {
 	if p == nil || p.rev != ev.Rev || !ev.Tombstone { // a revision may also put a key that it deletes
 		return nil
 	}
@@ -62,8 +65,8 @@ type pageKey struct {
 
 // pageCache has the pages that are being read, and those that were used recently.
 type pageCache struct {
-	src    optional.PreviousSource[Event] // nil: the Source has no pages
-	memory *allowance
+	src    optional.PreviousSource[event.Event] // nil: the Source has no pages
+	memory *allowance.Allowance
 
 	mu    sync.Mutex
 	byKey map[pageKey]*page
@@ -72,35 +75,35 @@ type pageCache struct {
 }
 
 // paged reports whether the stream gets an event's previous version from a page.
-func (st *stream) paged(ev *Event) bool {
-	return deleting.Paged(ev.Tombstone, ev.Op) && ev.Prev == nil && st.h.history.pages.src != nil && ev.Rev != st.ahead.unpaged
+func (r *Reader) paged(ev *event.Event) bool {
+	return deleting.Paged(ev.Tombstone, ev.Op) && ev.Prev == nil && r.store.pages.src != nil && ev.Rev != r.unpaged
 }
 
-// fetchPaged is released.fetch through the cache of pages. rest are the later events of the response.
-func (st *stream) fetchPaged(ctx context.Context, e *released, rest []*released) (*mvccpb.Event, error) {
+// fetchPaged is Store.fetch through the cache of pages. rest are the later events of the response.
+func (r *Reader) fetchPaged(ctx context.Context, e *event.Released, rest []*event.Released) (*mvccpb.Event, error) {
 	var from []byte // lesser keys are not requested
 	for failures := 0; ; {
-		p, err := st.pageFor(ctx, e, rest, from)
+		p, err := r.pageFor(ctx, e, rest, from)
 		if err == nil {
 			select {
 			case <-p.done:
 				err = p.err
 			case <-ctx.Done():
-				return nil, &overdueError{ev: e.ev, page: p}
+				return nil, &OverdueError{ev: e.Event, page: p}
 			}
 		}
 		switch {
 		case err == nil:
-			if st.ahead.page = p; p.event(e.ev) != nil {
-				return p.event(e.ev), nil
+			if r.page = p; p.event(e.Event) != nil {
+				return p.event(e.Event), nil
 			}
-			from = e.ev.Key // the page has ended early, and only its first key is certain to be in the next
+			from = e.Key // the page has ended early, and only its first key is certain to be in the next
 		case errors.Is(err, errors.ErrUnsupported):
-			st.ahead.unpaged, st.ahead.left = e.ev.Rev, -1 // the current round has skipped this revision
-			return e.fetch(ctx, st.h)
-		case errors.As(err, new(*CompactedError)):
+			r.unpaged, r.ahead.left = e.Rev, -1 // the current round has skipped this revision
+			return r.store.fetch(ctx, e)
+		case compacted(err):
 			return nil, err
-		case clock.Sleep(ctx, backoff.Delay(failures)):
+		case clock.Sleep(ctx, work.Backoff.Delay(failures)):
 			failures++
 		default:
 			return nil, ctx.Err()
@@ -110,75 +113,75 @@ func (st *stream) fetchPaged(ctx context.Context, e *released, rest []*released)
 
 // pageFor returns the page in which an event was requested. On a cache miss, it requests that page, and those of the next
 // events if they are in other ranges or revisions. It omits keys below from.
-func (st *stream) pageFor(ctx context.Context, e *released, rest []*released, from []byte) (*page, error) {
-	h := st.h
-	if p := h.history.pages.find(e.ev); p != nil {
+func (r *Reader) pageFor(ctx context.Context, e *event.Released, rest []*event.Released, from []byte) (*page, error) {
+	s := r.store
+	if p := s.pages.find(e.Event); p != nil {
 		return p, nil
 	}
-	d, err := locateKey(ctx, h.src, e.ev.Key)
+	d, err := locateKey(ctx, s.cfg.Source, e.Key)
 	if err != nil {
 		return nil, err
 	}
-	size := h.cfg.StreamBytes / 2
-	next, estimate := st.nextPaged(e, rest, from, size)
-	needed, left := h.requestPage(d, next, estimate)
-	spare := h.cfg.Memory.Most(budget.Watches) / 4 // as in startHelpers
+	size := s.cfg.AheadBytes / 2
+	next, estimate := r.nextPaged(e, rest, from, size)
+	needed, left := s.requestPage(d, next, estimate)
+	spare := s.cfg.Memory.Most(budget.Watches) / 4 // as for helpers
 	for n := 1; n < pagesAtOnce && len(left) > 0; n++ {
-		d, err := locateKey(cachedOnly(), h.src, left[0].ev.Key)
-		if err != nil || !h.history.pages.hasRoom(size) || !h.cfg.Memory.Has(budget.Watches, size+spare) {
+		d, err := locateKey(work.CachedOnly(), s.cfg.Source, left[0].Key)
+		if err != nil || !s.pages.hasRoom(size) || !s.cfg.Memory.Has(budget.Watches, size+spare) {
 			break
 		}
-		_, left = h.requestPage(d, left, size)
+		_, left = s.requestPage(d, left, size)
 	}
 	return needed, nil
 }
 
 // nextPaged returns e and the paged events that the stream sends after it, up to a size that it estimates from the last page.
-func (st *stream) nextPaged(e *released, rest []*released, from []byte, room int64) (next []*released, estimate int64) {
+func (r *Reader) nextPaged(e *event.Released, rest []*event.Released, from []byte, room int64) (next []*event.Released, estimate int64) {
 	each := int64(pagedOverhead)
-	if p := st.ahead.page; p != nil {
+	if p := r.page; p != nil {
 		each = p.bytes / int64(len(p.events))
 	}
-	next, estimate = []*released{e}, each
+	next, estimate = []*event.Released{e}, each
 	seen := 0
-	for o := range st.upcoming(rest) {
+	for o := range r.upcoming(rest) {
 		if seen++; seen > aheadEvents || estimate >= room {
 			break
 		}
-		if st.paged(o.ev) && bytes.Compare(o.ev.Key, from) >= 0 {
-			next, estimate = append(next, o), estimate+max(each, int64(len(o.ev.Key)))
+		if r.paged(o.Event) && bytes.Compare(o.Key, from) >= 0 {
+			next, estimate = append(next, o), estimate+max(each, int64(len(o.Key)))
 		}
 	}
 	return next, estimate
 }
 
 // requestPage returns the page of the first event, which is in range d, and the events of other ranges or revisions. The
-// read belongs to the hub, because other streams may wait for it. It is charged with reserved bytes while it runs.
-func (h *Hub) requestPage(d *ids.Descriptor, events []*released, reserved int64) (p *page, left []*released) {
-	own := []*released{events[0]}
+// read belongs to the store, because other streams may wait for it. It is charged with reserved bytes while it runs.
+func (s *Store) requestPage(d *ids.Descriptor, events []*event.Released, reserved int64) (p *page, left []*event.Released) {
+	own := []*event.Released{events[0]}
 	for _, e := range events[1:] {
-		if e.ev.Rev == own[0].ev.Rev && d.Span.Contains(e.ev.Key) {
+		if e.Rev == own[0].Rev && d.Span.Contains(e.Key) {
 			own = append(own, e)
 		} else {
 			left = append(left, e)
 		}
 	}
-	p, own = h.history.pages.begin(own)
+	p, own = s.pages.begin(own)
 	if len(own) == 0 {
 		return p, left
 	}
-	h.cfg.Memory.Count(budget.Watches, reserved)
-	h.pool.submit(d.ID, func(ctx context.Context) {
-		defer h.cfg.Memory.Count(budget.Watches, -reserved)
-		h.history.pages.read(ctx, d, p, own)
-		h.history.pages.finish(p, own)
-		h.log.Debug("read a page of previous versions", zap.Int("keys", len(p.events)), zap.Error(p.err))
+	s.cfg.Memory.Count(budget.Watches, reserved)
+	s.cfg.Pool.Submit(d.ID, func(ctx context.Context) {
+		defer s.cfg.Memory.Count(budget.Watches, -reserved)
+		s.pages.read(ctx, d, p, own)
+		s.pages.finish(p, own)
+		s.cfg.Log.Debug("read a page of previous versions", zap.Int("keys", len(p.events)), zap.Error(p.err))
 	})
 	return p, left
 }
 
 // find returns the page in which an event was requested, or nil.
-func (c *pageCache) find(ev *Event) *page {
+func (c *pageCache) find(ev *event.Event) *page {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	p := c.byKey[pageKey{ev.Rev, string(ev.Key)}]
@@ -191,8 +194,8 @@ func (c *pageCache) find(ev *Event) *page {
 
 // begin returns the page of the first event. If it is new, the caller has to read it for the returned events, which
 // are in no other page.
-func (c *pageCache) begin(events []*released) (p *page, missing []*released) {
-	first := events[0].ev
+func (c *pageCache) begin(events []*event.Released) (p *page, missing []*event.Released) {
+	first := events[0].Event
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if p := c.byKey[pageKey{first.Rev, string(first.Key)}]; p != nil {
@@ -203,7 +206,7 @@ func (c *pageCache) begin(events []*released) (p *page, missing []*released) {
 	}
 	p = &page{rev: first.Rev, done: make(chan struct{})}
 	for _, e := range events {
-		if key := (pageKey{p.rev, string(e.ev.Key)}); c.byKey[key] == nil {
+		if key := (pageKey{p.rev, string(e.Key)}); c.byKey[key] == nil {
 			c.byKey[key], missing = p, append(missing, e)
 		}
 	}
@@ -211,11 +214,11 @@ func (c *pageCache) begin(events []*released) (p *page, missing []*released) {
 }
 
 // read fills a new page.
-func (c *pageCache) read(ctx context.Context, d *ids.Descriptor, p *page, events []*released) {
-	slices.SortFunc(events, func(a, b *released) int { return bytes.Compare(a.ev.Key, b.ev.Key) })
+func (c *pageCache) read(ctx context.Context, d *ids.Descriptor, p *page, events []*event.Released) {
+	slices.SortFunc(events, func(a, b *event.Released) int { return bytes.Compare(a.Key, b.Key) })
 	keys := make([][]byte, len(events))
 	for i, e := range events {
-		keys[i] = e.ev.Key
+		keys[i] = e.Key
 	}
 	begun := time.Now()
 	versions, err := c.src.PreviousPage(ctx, d, keys, p.rev)
@@ -225,29 +228,29 @@ func (c *pageCache) read(ctx context.Context, d *ids.Descriptor, p *page, events
 	p.took, p.events = time.Since(begun), make(map[string]*mvccpb.Event, len(versions))
 	for _, old := range versions {
 		if i, ok := slices.BinarySearchFunc(keys, old.Key, bytes.Compare); ok {
-			p.events[string(old.Key)] = events[i].after(old)
+			p.events[string(old.Key)] = events[i].WithPrevious(old)
 			p.bytes += int64(4*len(old.Key)+len(old.Value)) + pagedOverhead // both versions and two maps have the key
 		}
 	}
-	if p.event(events[0].ev) == nil {
+	if p.event(events[0].Event) == nil {
 		p.err = errors.New("watch: a page lacks its first key")
 	}
 }
 
 // finish caches a page that was read for some events, if there is memory, and wakes the streams that wait for it.
-func (c *pageCache) finish(p *page, events []*released) {
+func (c *pageCache) finish(p *page, events []*event.Released) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	defer close(p.done)
 	var reserved int64
 	if p.err == nil && c.withinShareLocked(p.bytes) && c.reserveLocked(&reserved, p.bytes, p.bytes) == nil {
-		p.memory = &largeRevision{from: c.memory, bytes: reserved}
-		p.memory.holders.Store(1) // the cache, which has paid already
+		p.memory = c.memory.Share(reserved)
+		c.memory.Release(&reserved)
 		p.place, p.used, c.bytes = c.lru.PushBack(p), time.Now(), c.bytes+p.bytes
 	}
 	for _, e := range events {
-		if p.memory == nil || p.event(e.ev) == nil {
-			delete(c.byKey, pageKey{p.rev, string(e.ev.Key)})
+		if p.memory == nil || p.event(e.Event) == nil {
+			delete(c.byKey, pageKey{p.rev, string(e.Key)})
 		}
 	}
 }
@@ -255,7 +258,7 @@ func (c *pageCache) finish(p *page, events []*released) {
 // hasRoom reports whether a page could be cached now. Otherwise, reading it ahead would be in vain.
 func (c *pageCache) hasRoom(size int64) bool {
 	var reserved int64
-	defer c.memory.release(&reserved)
+	defer c.memory.Release(&reserved)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.withinShareLocked(size) && c.reserveLocked(&reserved, size, size) == nil
@@ -264,7 +267,7 @@ func (c *pageCache) hasRoom(size int64) bool {
 // withinShareLocked makes room for a page within half of the allowance. A stalled client keeps its pages, and must leave
 // room for the large revisions of others.
 func (c *pageCache) withinShareLocked(size int64) bool {
-	return c.evictLocked(func() bool { return c.bytes+size <= c.memory.capacity/2 })
+	return c.evictLocked(func() bool { return c.bytes+size <= c.memory.Capacity/2 })
 }
 
 // evictLocked drops pages that no response holds, until enough returns true. It reports whether it did.
@@ -281,23 +284,16 @@ func (c *pageCache) evictLocked(enough func() bool) bool {
 	return true
 }
 
-// reserve is allowance.grow, but makes room by evicting pages that no response holds.
-func (c *pageCache) reserve(reserved *int64, need, want int64) error {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return c.reserveLocked(reserved, need, want)
-}
-
 func (c *pageCache) reserveLocked(reserved *int64, need, want int64) (err error) {
 	c.evictLocked(func() bool {
-		err = c.memory.grow(reserved, need, want)
-		return !errors.Is(err, errAllowanceBusy)
+		err = c.memory.Grow(reserved, need, want)
+		return !errors.Is(err, allowance.ErrBusy)
 	})
 	return err
 }
 
 // held reports whether a response holds a cached page, so that evicting it would free nothing.
-func (p *page) held() bool { return p.memory.holders.Load() > 1 }
+func (p *page) held() bool { return p.memory.Holders() > 1 }
 
 // expire drops the pages that were last used at or before a time.
 func (c *pageCache) expire(before time.Time) {
@@ -322,5 +318,5 @@ func (c *pageCache) dropLocked(p *page) {
 	}
 	c.lru.Remove(p.place)
 	p.place, c.bytes = nil, c.bytes-p.bytes
-	p.memory.release()
+	p.memory.Release()
 }
