@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
+	"github.com/pontoon-kv/pontoon/watch/internal/history"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
@@ -126,12 +127,12 @@ func TestResponsesBeyondBudget(t *testing.T) {
 			st, end := s.paused("", &pb.WatchCreateRequest{Key: []byte("a")})
 			defer end()
 			go func() {
-				time.Sleep(2 * windowKept)
+				time.Sleep(2 * history.WindowKept)
 				done <- s.drain(st).events
 			}()
 		}
 		s.burst("a", 2, valueBytes)
-		time.Sleep(windowKept)
+		time.Sleep(history.WindowKept)
 		if bytes := watchBytes(memory); bytes > valueBytes*3/2 || memory.Waiting(budget.Watches) != 2 {
 			s.t.Errorf("%d bytes are counted, and %d streams wait", bytes, memory.Waiting(budget.Watches))
 		}

@@ -12,6 +12,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/tenancy"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/storage/kvevent"
+	"github.com/pontoon-kv/pontoon/watch/internal/history"
 	"github.com/prometheus/client_golang/prometheus"
 	"go.uber.org/zap"
 )
@@ -61,16 +62,10 @@ type Claim struct {
 	Err error
 }
 
-// RangeRead is a part of a range whose history is to be read, from a state that has applied Index.
-type RangeRead struct {
-	Range *ids.Descriptor
-	Span  ids.Span
-	Index uint64
-
-	// These are hints that save work. A read that ignores them is still correct.
-	KeysOnly bool     // only the Key and Rev of each event are needed
-	Keys     [][]byte // if not nil, no other keys of Span have events in the revisions that are read; ascending
-}
+// RangeRead is a part of a range whose history is to be read: Span of Range, from a state that has applied Index. Two hints
+// save work, but a read that ignores them is still correct. With KeysOnly, only the Key and Rev of each event are needed.
+// If Keys is not nil, it ascends, and no other keys of Span have events in the revisions that are read.
+type RangeRead = history.RangeRead
 
 // Source is where events come from. All methods may be called concurrently. Errors are those of package ids,
 // or ctx's. After a *ids.WrongRangeError the descriptor is out of date and the Source knows the new one: call

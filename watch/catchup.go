@@ -3,17 +3,14 @@ package watch
 import (
 	"cmp"
 	"context"
-	"errors"
 	"slices"
 	"sync/atomic"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
-	"github.com/pontoon-kv/pontoon/watch/internal/allowance"
 	"github.com/pontoon-kv/pontoon/watch/internal/event"
-	"github.com/pontoon-kv/pontoon/watch/internal/work"
+	"github.com/pontoon-kv/pontoon/watch/internal/history"
 )
 
 // catchUp brings a watcher from its position to the frontier of its fan-in. Exactly one holder has
@@ -22,57 +19,43 @@ import (
 type catchUp struct {
 	w         *watcher
 	begun     time.Time
-	revisions int64   // the size of the next outline, in revisions
-	failures  int     // consecutive failed reads
-	within    *window // a window that was only partly sent, because the stream was full
-	outline   *window // the outline of its next window, which it keeps in the cache
+	cursor    history.Cursor
+	failures  int // consecutive failed reads
 	elastic   elastic
-	appetite  appetite
 	goal      ids.Revision // from here on it may read any part of the backlog; 0: not known yet
-	lookBack  ids.Revision // history up to here is not read on behalf of others: it is compacted, or too dense
 	starved   time.Time    // since when its next revision has lacked memory; zero: it has not
-	credited  bool         // it has added its share to sharing.credit
 	filtered  bool         // only the feeds' filters have kept it from being synced
-	unlocated atomic.Bool  // its ranges are unknown, so it has no fan-in yet
 	sparse    bool         // its last scan of the backlog found nothing
+	unlocated atomic.Bool  // its ranges are unknown, so it has no fan-in yet
 	ended     atomic.Bool
 }
 
-// windowMax is more revisions than any history has.
-const windowMax = 1 << 40
-
 func (h *Hub) newCatchUp(w *watcher) *catchUp {
-	c := &catchUp{w: w, begun: time.Now(), revisions: windowMax}
+	c := &catchUp{w: w, begun: time.Now()}
+	c.cursor = history.NewCursor(c, history.Selection{
+		Key: w.key, End: w.end, Previous: w.flags&prevKV != 0, NoDelete: w.flags&noDelete != 0,
+	})
 	h.slow.Lock()
 	h.slow.catchUps[c] = struct{}{}
 	h.slow.Unlock()
 	return c
 }
 
-// forget lets the cache evict the window that the watcher has not finished.
-func (c *catchUp) forget() {
-	if c.within != nil {
-		c.within.readers.Add(-1)
-		c.within = nil
+// catchUpsOf returns the owners of cursors.
+func catchUpsOf(cursors []*history.Cursor) []*catchUp {
+	all := make([]*catchUp, len(cursors))
+	for i, cursor := range cursors {
+		all[i] = cursor.Owner.(*catchUp)
 	}
+	return all
 }
 
-// keepOutline keeps an outline in the cache if the watcher has not reached its end, and releases the last one. o may be nil.
-func (c *catchUp) keepOutline(o *outline) {
-	if c.outline != nil {
-		c.outline.readers.Add(-1)
-		c.outline = nil
-	}
-	if o != nil && c.w.pos.Load() < int64(o.to) {
-		c.outline = o.window
-		c.outline.readers.Add(1)
-	}
-}
+// forget lets the cache evict the window that the watcher has not finished.
+func (c *catchUp) forget() { c.cursor.Leave() }
 
 // done ends the catch-up: the watcher is synced, dead or gone.
 func (c *catchUp) done() {
-	c.forget()
-	c.keepOutline(nil)
+	c.cursor.Close()
 	c.ended.Store(true)
 	h := c.w.st.h
 	h.slow.Lock()
@@ -100,7 +83,7 @@ func (c *catchUp) run(ctx context.Context) {
 		return
 	}
 	h := m.h
-	if rest := time.Until(c.elastic.until); rest > 0 && c.within == nil && !m.withinReach(ids.Revision(w.pos.Load())) {
+	if rest := time.Until(c.elastic.until); rest > 0 && !c.cursor.Stays() && !m.withinReach(ids.Revision(w.pos.Load())) {
 		h.after(rest, c.schedule)
 		return
 	}
@@ -113,131 +96,17 @@ func (c *catchUp) run(ctx context.Context) {
 			w.st.fallBehind(c)
 			return
 		}
-		win, x := h.findWindow(c, m, frontier)
+		win, x := m.windows.Find(&c.cursor, ids.Revision(w.pos.Load()), frontier, h.src.Floor())
 		switch {
 		case win == nil:
 			return
 		case x == nil:
-			c.read(ctx, win)
+			c.read(ctx, m, win)
 			return
-		case !c.send(win, x):
+		case !c.send(m, win, x):
 			return
 		}
 	}
-}
-
-// read reads a new window, and sends it to this watcher and to those that have come to wait for it. If the budget is
-// used up, the window is small and is not cached.
-func (c *catchUp) read(ctx context.Context, win *window) {
-	m, h := win.m, win.m.h
-	c.forget()
-	pl := m.planOf(win, c.w)
-	pl.wantedBytes = c.appetite.next(ids.Revision(c.w.pos.Load()), h.cfg.WindowBytes)
-	k := h.newCollector(m, pl)
-	if k == nil {
-		c.failed(win, errNoMemory)
-		return
-	}
-	h.metrics.windows.Inc()
-	m.beginPass()
-	begun, planned := time.Now(), win.outline
-	events, err := k.collect(ctx, win, &c.revisions)
-	if win.outline != planned {
-		defer win.outline.window.readers.Add(-1) // see cacheOutline
-	}
-	if err == nil {
-		c.elastic.passed(time.Since(begun), pl.to-pl.from, h.src.Current(), h.processors.Short())
-	}
-	h.after(max(0, time.Until(c.elastic.until))+backlogKept, m.endPass)
-	if !k.lent {
-		defer h.cfg.Memory.Count(budget.CatchUps, -k.limit)
-	}
-	if err != nil {
-		if k.lent {
-			h.repay(k.limit)
-		}
-		c.failed(win, err)
-		return
-	}
-	x := newContent(pl, events, k.bytes, k.large)
-	defer k.large.Release()
-	if pl.series.wide() {
-		h.chargeWide(m, x.bytes, false)
-	}
-	var cached *content
-	if k.lent {
-		h.repay(k.limit - x.bytes)
-		cached = x
-	}
-	win.readers.Add(1)
-	defer win.readers.Add(-1)
-	pause := c.elastic
-	for _, o := range append(h.endWindow(win, cached), c) {
-		o.failures = 0
-		o.starved = time.Time{}
-		o.elastic = pause
-		o.appetite = appetite{from: pl.from, to: x.to, bytes: x.bytes, read: time.Now()}
-		if o.send(win, x) {
-			o.schedule()
-		}
-	}
-}
-
-// failed ends a window that could not be read. Its watchers try again, except those whose history is gone.
-func (c *catchUp) failed(win *window, err error) {
-	h := win.m.h
-	// After a split, a wide read may fail in a range that its watchers do not need.
-	if win.series.wide() && (errors.Is(err, errTooWide) || errors.Is(err, errNoMemory) || win.m.isForeign()) {
-		h.chargeWide(win.m, 0, true)
-		h.resume(append(h.endWindow(win, nil), c))
-		return
-	}
-	if errors.Is(err, errTooDense) {
-		again := append(h.endWindow(win, nil), c)
-		for _, o := range again {
-			o.lookBack = max(o.lookBack, win.needed-(win.needed-win.from)/2)
-		}
-		h.resume(again)
-		return
-	}
-	if errors.Is(err, errTooLong) { // the history before the watcher's position is not worth an outline
-		c.lookBack = win.needed
-		h.resume(append(h.endWindow(win, nil), c))
-		return
-	}
-	var compacted *CompactedError
-	gone, failures := errors.As(err, &compacted), c.failures+1
-	again := slices.DeleteFunc(append(h.endWindow(win, nil), c), func(o *catchUp) bool {
-		o.failures = failures
-		if large, ok := errors.AsType[*revisionError](err); ok {
-			return o.giveUp(large)
-		}
-		if !gone {
-			return false
-		}
-		o.lookBack = max(o.lookBack, compacted.Floor-1)
-		if pos := ids.Revision(o.w.pos.Load()); pos > win.from && pos+1 >= compacted.Floor {
-			return false // only the earlier part of the window is gone
-		}
-		o.w.st.compact(o.w, max(compacted.Floor, h.src.Floor()))
-		o.done()
-		return true
-	})
-	h.after(work.Backoff.Delay(failures), func() { h.resume(again) })
-}
-
-// giveUp cancels the watcher if its next revision is one that got no memory, and waiting does not help.
-func (c *catchUp) giveUp(err *revisionError) bool {
-	pos := ids.Revision(c.w.pos.Load())
-	if c.lookBack = max(c.lookBack, pos); pos+1 != err.rev {
-		return false
-	}
-	if c.starved = cmp.Or(c.starved, time.Now()); errors.Is(err.error, allowance.ErrBusy) && time.Since(c.starved) < allowance.Wait {
-		return false
-	}
-	c.w.st.cancelTooLarge(c.w, err.rev, err.error)
-	c.done()
-	return true
 }
 
 // enter adds the watcher to the fan-in's synced watchers if possible. If it needs history first, enter returns the
@@ -257,7 +126,7 @@ func (c *catchUp) enter(m *fanIn) (ids.Revision, bool) {
 		m.h.catchUps.Submit(m, func(context.Context) { c.cancelMissed() }) // asynchronous, because it takes the hub's mu
 		return 0, false
 	case !mu.born:
-		c.credit(m)
+		c.cursor.Credit(m.windows)
 		if w.st.setState(w, joining) {
 			mu.joining = keep(mu.joining, c)
 			m.rehomeSoonLocked()
@@ -285,7 +154,7 @@ func (c *catchUp) enter(m *fanIn) (ids.Revision, bool) {
 			mu.resolveTo = in.since
 			m.h.dirty(m)
 		}
-		c.credit(m)
+		c.cursor.Credit(m.windows)
 		c.parkLocked(m, state)
 		return 0, false
 	}
@@ -293,7 +162,7 @@ func (c *catchUp) enter(m *fanIn) (ids.Revision, bool) {
 		c.done()
 		return 0, false
 	}
-	c.credit(m)
+	c.cursor.Credit(m.windows)
 	c.goal = cmp.Or(c.goal, p)
 	return p, true
 }
@@ -304,14 +173,6 @@ func (c *catchUp) parkLocked(m *fanIn, state watcherState) {
 		m.rehomeSoonLocked()
 	} else {
 		c.done()
-	}
-}
-
-// credit adds the watcher's share to the budget for reading wide windows (see window.go), once.
-func (c *catchUp) credit(m *fanIn) {
-	if !c.credited {
-		c.credited = true
-		m.sharing.credit.Add(int64(wideCredit.Get()))
 	}
 }
 

@@ -22,7 +22,7 @@ const (
 	// restFactorMax is the longest pause, in multiples of the pass: the pass then takes one sixteenth of the
 	// time.
 	restFactorMax = 15
-	// restMax is the longest pause of all. It is well below windowKept, so that the watcher's outline stays cached.
+	// restMax is the longest pause of all. It is well below history.WindowKept, so that the watcher's outline stays cached.
 	restMax = time.Second
 	// restWorth is the duration of the shortest pass that is followed by a pause.
 	restWorth = 2 * time.Millisecond

@@ -15,6 +15,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/revision/pace"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/watch/internal/event"
+	"github.com/pontoon-kv/pontoon/watch/internal/history"
 	"github.com/pontoon-kv/pontoon/watch/internal/prevkv"
 )
 
@@ -50,7 +51,7 @@ type fanIn struct {
 	wanted  atomic.Bool // members > 0
 
 	previous prevkv.Demand
-	sharing  sharing
+	windows  *history.Set
 
 	// mu is taken after the hub's mu, and before the mu of any stream or feed.
 	mu fanInState
@@ -132,7 +133,7 @@ type start struct {
 // newFanIn makes a fan-in of ranges that tile the span of the run.
 func newFanIn(h *Hub, key runKey, descs []*ids.Descriptor, s start) *fanIn {
 	frontier := s.frontier
-	m := &fanIn{h: h, key: key, span: key.span()}
+	m := &fanIn{h: h, key: key, span: key.span(), windows: h.history.NewSet()}
 	m.several.Store(len(descs) > 1)
 	m.mu.nodes = map[ids.NodeID]*leaderNode{}
 	m.mu.interests = map[interestKey]*interest{}
@@ -315,7 +316,7 @@ func (m *fanIn) spillLocked(to ids.Revision) {
 		return
 	}
 	m.h.metrics.spills.Inc()
-	m.forgetWindows() // the cause may be a range recovery: see missed.go
+	m.windows.Forget() // the cause may be a range recovery: see missed.go
 	m.mu.spillTo = max(m.mu.spillTo, to)
 	m.mu.waiting.drop()
 	m.mu.ring.reset(m.at())

@@ -19,6 +19,7 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/watch/internal/allowance"
 	"github.com/pontoon-kv/pontoon/watch/internal/follow"
+	"github.com/pontoon-kv/pontoon/watch/internal/history"
 	"github.com/pontoon-kv/pontoon/watch/internal/prevkv"
 	"github.com/pontoon-kv/pontoon/watch/internal/work"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -51,7 +52,7 @@ type Hub struct {
 	helpers  work.Helpers
 	previous *prevkv.Store
 	reading  atomic.Int64 // bytes that inputs have read of the history from before their subscriptions
-	history  history
+	history  *history.Cache
 	ages     ages
 	blockage atomic.Pointer[blockage] // nil: no watcher is blocked
 	period   atomic.Uint32            // the number of the current ratePeriod
@@ -99,7 +100,7 @@ func New(cfg Config, src Source) (*Hub, error) {
 	cfg.StreamBytes = cmp.Or(max(cfg.StreamBytes, 0), int64(streamBytes.Get()))
 	cfg.FanInBytes = cmp.Or(max(cfg.FanInBytes, 0), max(cfg.MergeBytes, 0), math.MaxInt64)
 	cfg.WindowBytes = cmp.Or(max(cfg.WindowBytes, 0), int64(windowBytes.Get()))
-	cfg.HistoryBytes = cmp.Or(max(cfg.HistoryBytes, 0), historyBytesFor(cfg.BufferBytes))
+	cfg.HistoryBytes = cmp.Or(max(cfg.HistoryBytes, 0), history.BytesFor(cfg.BufferBytes))
 	cfg.CatchUps = cmp.Or(max(cfg.CatchUps, 0), 4)
 	cfg.Workers = cmp.Or(max(cfg.Workers, 0), 4)
 	cfg.Joins = cmp.Or(max(cfg.Joins, 0), 256)
@@ -137,6 +138,10 @@ func New(cfg Config, src Source) (*Hub, error) {
 	h.previous = prevkv.NewStore(prevkv.Config{
 		Source: src, Pages: h.supplier, Memory: cfg.Memory, PageMemory: h.largeRevisions,
 		Pool: h.pool, Helpers: &h.helpers, AheadBytes: cfg.StreamBytes, Log: cfg.Logger,
+	})
+	h.history = history.New(history.Config{
+		Versions: h.versions, Batches: h.batches, HistoryBytes: cfg.HistoryBytes, WindowBytes: cfg.WindowBytes,
+		Memory: cfg.Memory, Helpers: &h.helpers, LargeRevisions: h.largeRevisions, ReserveLarge: h.previous.Reserve,
 	})
 	h.metrics = newHubMetrics(h, cfg.Registerer)
 	return h, nil
@@ -190,7 +195,7 @@ func (h *Hub) Close() error {
 			f.sub.Cancel()
 		}
 	}
-	h.expireWindows(time.Now(), true)
+	h.history.Expire(time.Now(), true)
 	h.previous.Expire(time.Now())
 	h.metrics.unregister(h.cfg.Registerer)
 	return nil
@@ -526,12 +531,8 @@ func extrasOf(src Source) (e sourceExtras) {
 	return e
 }
 
-// versionsFunc is Source.Versions.
-type versionsFunc = func(ctx context.Context, d *ids.Descriptor, span ids.Span, from, to ids.Revision, index uint64,
-	fn func(*Event) bool) error
-
 // versions returns the Source's method for reading history, with or without previous versions.
-func (h *Hub) versions(previous bool) versionsFunc {
+func (h *Hub) versions(previous bool) history.Versions {
 	if src := h.supplier; src != nil && previous {
 		return src.VersionsWithPrevious
 	}

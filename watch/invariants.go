@@ -64,9 +64,9 @@ func checkInputs(m *fanIn) error {
 	return nil
 }
 
-// checkPlan checks that a catch-up reads each key of its window's span from exactly one range.
-func checkPlan(pl *plan, span ids.Span) error {
-	if err := invariants.Tiled(span, pl.ranges, func(r RangeRead) ids.Span { return r.Span }); err != nil {
+// checkReads checks that a catch-up reads each key of its window's span from exactly one range.
+func checkReads(reads []RangeRead, span ids.Span) error {
+	if err := invariants.Tiled(span, reads, func(r RangeRead) ids.Span { return r.Span }); err != nil {
 		return fmt.Errorf("ranges of a catch-up: %w", err)
 	}
 	return nil

@@ -23,7 +23,7 @@ func TestInvariants(t *testing.T) {
 		*fanIn
 		before ids.Revision
 		out    []*event.Released
-		plan   plan
+		reads  []RangeRead
 	}
 	for i, c := range []struct {
 		want   string
@@ -46,7 +46,7 @@ func TestInvariants(t *testing.T) {
 		{"twice or out of order", func(s *state) { s.out = events(12, 11) }},
 		{"fan-in: gap", func(s *state) { s.mu.inputs[1].span = span("n", "z") }},
 		{"overlaps", func(s *state) { s.mu.inputs[1].span = span("l", "z") }},
-		{"catch-up: gap", func(s *state) { s.plan.ranges = s.plan.ranges[:1] }},
+		{"catch-up: gap", func(s *state) { s.reads = s.reads[:1] }},
 	} {
 		s := &state{fanIn: &fanIn{span: span("a", "z")}, before: 5, out: events(11, 20)}
 		s.frontier.Store(10)
@@ -56,10 +56,10 @@ func TestInvariants(t *testing.T) {
 			{desc: &ids.Descriptor{ID: 3}, span: span("a", "m"), v: 10},
 			{desc: &ids.Descriptor{ID: 4}, span: span("m", "z"), v: 5, parked: true, node: &leaderNode{v: 12}},
 		}
-		s.plan.ranges = []RangeRead{{Span: span("c", "m")}, {Span: span("m", "p")}}
+		s.reads = []RangeRead{{Span: span("c", "m")}, {Span: span("m", "p")}}
 		c.change(s)
 		err := cmp.Or(checkFrontier(s.fanIn, s.before), checkReleased(s.fanIn, s.out, 20), checkInputs(s.fanIn),
-			checkPlan(&s.plan, span("c", "p")))
+			checkReads(s.reads, span("c", "p")))
 		if got := fmt.Sprint(err); !strings.Contains(got, c.want) {
 			t.Errorf("case %d: got %s, want %s", i, got, c.want)
 		}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/watch/internal/history"
 )
 
 // ages remembers when this node first knew of revisions. An event has no time of its own, so this tells how
@@ -67,8 +68,8 @@ func (h *Hub) keepAges() {
 		now := time.Now()
 		h.ages.note(now, h.src.Current())
 		h.period.Store(uint32(now.Sub(begun) / ratePeriod))
-		h.expireWindows(now.Add(-windowKept), h.cfg.Memory.RequestsWait())
-		h.previous.Expire(now.Add(-windowKept))
+		h.history.Expire(now.Add(-history.WindowKept), h.cfg.Memory.RequestsWait())
+		h.previous.Expire(now.Add(-history.WindowKept))
 		for _, m := range h.runs() {
 			m.trimBacklog()
 		}

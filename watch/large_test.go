@@ -9,6 +9,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/watch/internal/allowance"
+	"github.com/pontoon-kv/pontoon/watch/internal/history"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
@@ -62,7 +63,7 @@ func withSmallAllowances(t *testing.T, wrap func(*fakeCluster) Source, f func(s 
 	withSource(t, cfg, wrap, func(s *service) {
 		s.hub.largeRevisions.Capacity, s.hub.largeResponses.Capacity = 4<<20, 4<<20
 		f(s)
-		time.Sleep(2 * windowKept)
+		time.Sleep(2 * history.WindowKept)
 		for _, a := range []*allowance.Allowance{s.hub.largeRevisions, s.hub.largeResponses} {
 			if a.Used() != 0 {
 				s.t.Errorf("%d bytes are still reserved", a.Used())
@@ -211,7 +212,7 @@ func TestStalledClientHoldsOnlyItsResponse(t *testing.T) {
 		stalled := openStream(s.srv, 1)
 		defer stalled.cancel()
 		stalled.create(watchAll(rev, true))
-		time.Sleep(2 * windowKept)
+		time.Sleep(2 * history.WindowKept)
 		s.create(watchAll(rev, true))
 		if got := s.drain(s.fakeStream); got.events != keys {
 			t.Errorf("%d of %d events", got.events, keys)

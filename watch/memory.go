@@ -1,9 +1,6 @@
 package watch
 
 import (
-	"errors"
-	"time"
-
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.uber.org/zap"
@@ -97,29 +94,6 @@ func (st *stream) sheddableLocked() (newest *watcher) {
 	}
 	return newest
 }
-
-// borrow takes bytes from the budget for history, and evicts finished or stalled windows to make room. It returns false if too
-// little is left.
-func (h *Hub) borrow(n int64) bool {
-	for {
-		if h.history.lent.Add(n) <= h.cfg.HistoryBytes && h.cfg.Memory.Try(budget.CatchUps, n) {
-			return true
-		}
-		if h.history.lent.Add(-n); !h.evict(time.Now().Add(-windowKept)) {
-			return false
-		}
-	}
-}
-
-// repay gives back bytes to the budget for history.
-func (h *Hub) repay(n int64) {
-	h.history.lent.Add(-n)
-	h.cfg.Memory.Count(budget.CatchUps, -n)
-}
-
-// errNoMemory ends a pass over history that got no memory. The watcher tries again later. It does not wait
-// for memory here: other watchers need this worker to join their fan-ins.
-var errNoMemory = errors.New("watch: no memory to read history")
 
 // boundLocked charges the fan-in's waiting events to the hub's buffers, and drops them if they do not fit.
 func (m *fanIn) boundLocked() {

@@ -60,7 +60,7 @@ func (m *fanIn) missLocked(x missed) {
 	}
 	m.mu.missed = x
 	m.mu.ring.reset(m.at())
-	m.forgetWindows()
+	m.windows.Forget()
 	m.h.resume(m.mu.parked)
 	m.h.resume(m.mu.joining) // or they could move to a fan-in that does not know of the events
 	m.mu.parked, m.mu.joining = nil, nil

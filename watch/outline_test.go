@@ -11,6 +11,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/watch/internal/history"
 )
 
 // meteredSource is a distant source that counts the scans of passes, and the bytes of the values that it returns.
@@ -90,7 +91,7 @@ func TestReplayCostsWhatItReturns(t *testing.T) {
 						s.t.Errorf("bounds %v, flags %d, old %v: %d scans and %d values for %d events",
 							bounds, flags, old, scans, values, longEvents)
 					}
-					time.Sleep(windowKept + ageEvery)
+					time.Sleep(history.WindowKept + ageEvery)
 					if all, _ := cfg.Memory.Usage(); all[budget.CatchUps].Granted != 0 {
 						s.t.Errorf("memory is still in use: %+v", all)
 					}
@@ -109,7 +110,7 @@ func TestOutlineOutlastsSlowClient(t *testing.T) {
 		slow := openStream(s.srv, 0)
 		defer func() { slow.cancel(); <-slow.ended }()
 		slow.create(watchAll(1, false))
-		for got := 0; got < longEvents; time.Sleep(windowKept / 3) {
+		for got := 0; got < longEvents; time.Sleep(history.WindowKept / 3) {
 			got += len((<-slow.resps).Events)
 		}
 		if n := src.scans.Load(); n > 2 {
@@ -225,7 +226,7 @@ func TestLongHistoryBeforeWatcher(t *testing.T) {
 
 // TestSlowReplayReadsHistoryOnce: however slow a client is, a replay reads little more than the client takes.
 func TestSlowReplayReadsHistoryOnce(t *testing.T) {
-	for _, pause := range []time.Duration{0, windowKept / 2, 3 * windowKept} {
+	for _, pause := range []time.Duration{0, history.WindowKept / 2, 3 * history.WindowKept} {
 		src, cfg := &meteredSource{}, smallWindows()
 		cfg.HistoryBytes = 64 << 20
 		withSource(t, cfg, src.over, func(s *service) {

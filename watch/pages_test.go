@@ -14,6 +14,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/watch/internal/history"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
@@ -88,7 +89,7 @@ func TestPagesAreShared(t *testing.T) {
 			if d.paged.Load() != keys-unpagedOps || d.pages.Load() > 6 || d.fetches.Load() > 0 {
 				t.Errorf("%d versions in %d pages, and %d fetches", d.paged.Load(), d.pages.Load(), d.fetches.Load())
 			}
-			time.Sleep(2 * windowKept)
+			time.Sleep(2 * history.WindowKept)
 			if s.hub.largeRevisions.Used() != 0 || !memory.Has(budget.Watches, memory.Most(budget.Watches)) {
 				t.Error("memory is still in use")
 			}
@@ -230,7 +231,7 @@ func TestPagesAreChargedOnce(t *testing.T) {
 	withSmallAllowances(t, (&distantSource{}).over, func(s *service) {
 		deletes, stalled := s.fill(keys, valueBytes), s.watchFrom("a", 0, 1)
 		rev := s.c.write(deletes...)
-		time.Sleep(3 * windowKept)
+		time.Sleep(3 * history.WindowKept)
 		if s.hub.largeRevisions.Used() < 1<<20 {
 			t.Error("the pages of an unsent response are not charged")
 		}

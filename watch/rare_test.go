@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/watch/internal/event"
+	"github.com/pontoon-kv/pontoon/watch/internal/history"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
@@ -70,8 +72,19 @@ func TestCatchUpOverLargeRevision(t *testing.T) {
 	defer hub.Close()
 	span := ids.UserSpan([]byte("k"), []byte("l"))
 	begun := time.Now()
-	pl := &plan{series: seriesKey{key: string(span.Start)}, from: 9, needed: 9, to: 20, ranges: []RangeRead{{Span: span}}}
-	events, err := (&collector{h: hub, pl: pl, limit: 2 * hub.cfg.WindowBytes}).collect(context.Background(), &window{}, new(int64(windowMax)))
+	cursor := history.NewCursor(nil, history.Selection{Key: string(span.Start), End: string(span.End)})
+	win, _ := hub.history.NewSet().Find(&cursor, 9, 10, 0)
+	pass := win.NewPass(&cursor, 9, []RangeRead{{Span: span}})
+	defer pass.Close()
+	if _, err = pass.Read(context.Background()); err != nil {
+		t.Fatal(err)
+	}
+	var events []*Event
+	content, _ := pass.Publish()
+	content.Each(&cursor, 9, func(ev *Event, _ *event.Released) bool {
+		events = append(events, ev)
+		return true
+	})
 	if took := time.Since(begun); err != nil || len(events) != src.n || took > 10*time.Second {
 		t.Errorf("%d of %d events after %v, %v", len(events), src.n, took, err)
 	}

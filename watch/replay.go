@@ -1,8 +1,18 @@
 package watch
 
 import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/internal/invariants"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/watch/internal/allowance"
 	"github.com/pontoon-kv/pontoon/watch/internal/event"
+	"github.com/pontoon-kv/pontoon/watch/internal/history"
+	"github.com/pontoon-kv/pontoon/watch/internal/work"
 )
 
 // replay queues history for a watcher. It fills responses across the ends of windows, so that a client does not see
@@ -15,23 +25,119 @@ type replay struct {
 	bytes int64             // the size of part
 }
 
+// read reads a new window, and sends it to this watcher and to those that have come to wait for it.
+func (c *catchUp) read(ctx context.Context, m *fanIn, win *history.Window) {
+	h := m.h
+	c.forget()
+	span := m.span
+	if !win.Wide() {
+		span = c.w.span()
+	}
+	pass := win.NewPass(&c.cursor, ids.Revision(c.w.pos.Load()), m.rangeReads(span))
+	if pass == nil {
+		c.failed(m, win, history.ErrNoMemory)
+		return
+	}
+	defer pass.Close()
+	h.metrics.windows.Inc()
+	m.beginPass()
+	begun := time.Now()
+	revisions, err := pass.Read(ctx)
+	if err == nil {
+		c.elastic.passed(time.Since(begun), revisions, h.src.Current(), h.processors.Short())
+	}
+	h.after(max(0, time.Until(c.elastic.until))+backlogKept, m.endPass)
+	if err != nil {
+		c.failed(m, win, err)
+		return
+	}
+	pause := c.elastic
+	x, cursors := pass.Publish()
+	for _, o := range catchUpsOf(cursors) {
+		o.failures = 0
+		o.starved = time.Time{}
+		o.elastic = pause
+		if o.send(m, win, x) {
+			o.schedule()
+		}
+	}
+}
+
+// rangeReads returns the reads that cover a span, as of what the fan-in's feeds have delivered.
+func (m *fanIn) rangeReads(span ids.Span) (reads []RangeRead) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for _, l := range m.inputsLocked(span) {
+		reads = append(reads, RangeRead{Range: l.desc, Span: l.span.Intersect(span), Index: l.delivered})
+	}
+	if invariants.Enabled {
+		invariants.Must(checkReads(reads, span))
+	}
+	return reads
+}
+
+// failed ends a window that could not be read. Its watchers try again, except those whose history is gone.
+func (c *catchUp) failed(m *fanIn, win *history.Window, err error) {
+	h := m.h
+	cursors, atOnce := win.Fail(&c.cursor, err, m.isForeign())
+	again := catchUpsOf(cursors)
+	if atOnce {
+		h.resume(again)
+		return
+	}
+	var compacted *CompactedError
+	gone, failures := errors.As(err, &compacted), c.failures+1
+	again = slices.DeleteFunc(again, func(o *catchUp) bool {
+		o.failures = failures
+		if large, ok := errors.AsType[*history.RevisionError](err); ok {
+			return o.giveUp(large)
+		}
+		if !gone {
+			return false
+		}
+		o.cursor.LimitLookBack(compacted.Floor - 1)
+		if pos := ids.Revision(o.w.pos.Load()); pos > win.From() && pos+1 >= compacted.Floor {
+			return false // only the earlier part of the window is gone
+		}
+		o.w.st.compact(o.w, max(compacted.Floor, h.src.Floor()))
+		o.done()
+		return true
+	})
+	h.after(work.Backoff.Delay(failures), func() { h.resume(again) })
+}
+
+// giveUp cancels the watcher if its next revision is one that got no memory, and waiting does not help.
+func (c *catchUp) giveUp(err *history.RevisionError) bool {
+	pos := ids.Revision(c.w.pos.Load())
+	c.cursor.LimitLookBack(pos)
+	if pos+1 != err.Rev {
+		return false
+	}
+	c.starved = cmp.Or(c.starved, time.Now())
+	if errors.Is(err.Cause, allowance.ErrBusy) && time.Since(c.starved) < allowance.Wait {
+		return false
+	}
+	c.w.st.cancelTooLarge(c.w, err.Rev, err.Cause)
+	c.done()
+	return true
+}
+
 // send queues the watcher's events of a window and of the cached ones that follow it, and makes the watcher synced if
 // the fan-in's ring of recent events has the rest. It returns true if the watcher needs another window, and false if it
 // is synced or its stream is full.
-func (c *catchUp) send(win *window, x *content) (more bool) {
-	m := win.m
+func (c *catchUp) send(m *fanIn, win *history.Window, x *history.Content) (more bool) {
 	r := replay{w: c.w, m: m, at: ids.Revision(c.w.pos.Load())}
 	c.forget()
-	for next := win; x != nil; next, x = m.h.cachedWindow(m, c.w, r.at) {
+	for next := win; x != nil; next, x = m.windows.Cached(&c.cursor, r.at) {
 		win = next
-		c.keepOutline(win.outline)
-		if !r.add(x) {
-			c.stayWithin(win)
+		c.cursor.KeepOutline(win, r.at)
+		if !r.add(&c.cursor, x) {
+			c.cursor.Stay(win)
 			c.w.st.fallBehind(c)
 			return false
 		}
 	}
-	c.stayWithin(win) // until the stream has taken the rest of it
+	c.cursor.Stay(win) // until the stream has taken the rest of it
 	if c.join(&r) {
 		return false
 	}
@@ -41,14 +147,8 @@ func (c *catchUp) send(win *window, x *content) (more bool) {
 	}
 	c.forget()
 	c.w.pos.Store(int64(r.at))
-	c.keepOutline(win.outline)
+	c.cursor.KeepOutline(win, r.at)
 	return true
-}
-
-// stayWithin keeps a window in the cache while the watcher waits for its client.
-func (c *catchUp) stayWithin(win *window) {
-	c.within = win
-	win.readers.Add(1)
 }
 
 // join ends a replay by sending the ring's recent events. It returns false if the watcher cannot become synced from its
@@ -65,9 +165,9 @@ func (c *catchUp) join(r *replay) bool {
 }
 
 // add appends the watcher's events of a window, and queues each full response. It returns false if the stream is full.
-func (r *replay) add(x *content) bool {
+func (r *replay) add(cursor *history.Cursor, x *history.Content) bool {
 	w, floor, room := r.w, r.m.h.src.Floor(), true
-	x.each(w, r.at, func(ev *Event, e *event.Released) bool {
+	x.Each(cursor, r.at, func(ev *Event, e *event.Released) bool {
 		if !w.wants(ev) || w.compacted(ev, floor) {
 			return true
 		}
@@ -81,7 +181,7 @@ func (r *replay) add(x *content) bool {
 		r.part, r.bytes = append(r.part, e), r.bytes+event.Size(ev)
 		return room
 	})
-	r.at = max(r.at, x.to)
+	r.at = max(r.at, x.To())
 	return room
 }
 

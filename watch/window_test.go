@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/watch/internal/history"
 )
 
 // HistoryNode implements optional.BatchSource. A quick cluster has only local replicas.
@@ -241,9 +242,7 @@ func TestWindowsAreBounded(t *testing.T) {
 	cfg, src := Config{HistoryBytes: 200 << 10, WindowBytes: 10 << 10}, &hookedSource{}
 	withSource(t, cfg, src.over, func(s *service) {
 		src.onRead = func(ids.Span) error {
-			s.hub.history.mu.Lock()
-			defer s.hub.history.mu.Unlock()
-			if n := s.hub.history.cached; n > cfg.HistoryBytes {
+			if n, _ := s.hub.history.Bytes(); n > cfg.HistoryBytes {
 				s.t.Errorf("%d bytes are cached", n)
 			}
 			return nil
@@ -255,8 +254,8 @@ func TestWindowsAreBounded(t *testing.T) {
 			}
 		}
 		s.resume(watches, 0)
-		time.Sleep(windowKept + ageEvery)
-		if n := s.hub.history.lent.Load(); n != 0 {
+		time.Sleep(history.WindowKept + ageEvery)
+		if _, n := s.hub.history.Bytes(); n != 0 {
 			s.t.Errorf("%d bytes are still lent", n)
 		}
 	})

@@ -1,4 +1,4 @@
-package watch
+package history
 
 import (
 	"cmp"
@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
-	"github.com/pontoon-kv/pontoon/internal/invariants"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/watch/internal/allowance"
 	"github.com/pontoon-kv/pontoon/watch/internal/event"
@@ -34,26 +33,8 @@ type plan struct {
 	wantedBytes int64 // the size that an outlined window should have at most
 }
 
-// planOf returns the plan of a new window, which a watcher is about to read.
-func (m *fanIn) planOf(win *window, w *watcher) *plan {
-	pl, span := &plan{series: win.series, from: win.from, to: win.to, needed: win.needed, spare: win.spare}, m.span
-	pl.outline = win.outline
-	if !pl.series.wide() {
-		span = w.span()
-	}
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	for _, l := range m.inputsLocked(span) {
-		pl.ranges = append(pl.ranges, RangeRead{Range: l.desc, Span: l.span.Intersect(span), Index: l.delivered})
-	}
-	if invariants.Enabled {
-		invariants.Must(checkPlan(pl, span))
-	}
-	return pl
-}
-
 // size is the memory that an event adds to the window. A previous version that is an event of the window counts once.
-func (pl *plan) size(ev *Event) int64 {
+func (pl *plan) size(ev *event.Event) int64 {
 	n := event.Size(ev)
 	if ev.Prev != nil && ev.Prev.Rev > pl.from {
 		n = event.OwnSize(ev)
@@ -76,45 +57,47 @@ var errTooDense = errors.New("watch: too much history before the watcher's posit
 // errTooLong ends a read that would take several windows.
 var errTooLong = errors.New("watch: too much history for a window without an outline")
 
-// revisionError ends a read whose first revision gets no memory.
-type revisionError struct {
-	error
-	rev ids.Revision
+// RevisionError ends a read whose first revision gets no memory.
+type RevisionError struct {
+	Rev   ids.Revision
+	Cause error // of package allowance
 }
+
+func (e *RevisionError) Error() string { return e.Cause.Error() }
 
 // collector gathers the events of one window from its ranges, which are read concurrently.
 type collector struct {
-	h    *Hub
-	most int64 // the limit may grow up to this, with memory that is borrowed
-	lent bool  // limit is borrowed from the budget for history; otherwise it is only counted in the node's memory
+	cache *Cache
+	most  int64 // the limit may grow up to this, with memory that is borrowed
+	lent  bool  // limit is borrowed from the budget for history; otherwise it is only counted in the node's memory
 
 	mu     sync.Mutex
 	pl     *plan
 	limit  int64 // the memory that is reserved
 	cutAt  int64 // the size above which the window is shortened; at least limit
-	events []*Event
+	events []*event.Event
 	bytes  int64
 	err    error
 	trial  bool // the read fails with errTooLong, instead of shortening the window
 
 	// These are for a revision that exceeds the limit by itself.
-	reserved int64             // from Hub.largeRevisions, during the read
+	reserved int64             // from Config.LargeRevisions, during the read
 	bare     bool              // previous versions are dropped; streams fetch them piece by piece
 	large    *allowance.Shared // held for the caller of collect
 }
 
 // newCollector reserves the first memory for a window. It returns nil if no memory is available.
-func (h *Hub) newCollector(m *fanIn, pl *plan) *collector {
-	memory := h.cfg.Memory
-	k := &collector{h: h, pl: pl, limit: 2 * h.cfg.WindowBytes}
-	k.most = max(k.limit, min(h.cfg.HistoryBytes/4, memory.Most(budget.CatchUps)/2))
+func (c *Cache) newCollector(s *Set, pl *plan) *collector {
+	memory := c.cfg.Memory
+	k := &collector{cache: c, pl: pl, limit: 2 * c.cfg.WindowBytes}
+	k.most = max(k.limit, min(c.cfg.HistoryBytes/4, memory.Most(budget.CatchUps)/2))
 	if pl.series.wide() {
-		k.most = min(k.most, max(int64(wideCredit.Get()), m.sharing.credit.Load()))
+		k.most = min(k.most, max(int64(wideCredit.Get()), s.credit.Load()))
 		k.limit = min(k.limit, k.most)
 	} else { // long replays come several at once, such as one for each resource of an apiserver
 		k.most = max(k.limit, min(k.most, memory.Most(budget.CatchUps)/4))
 	}
-	if k.lent = h.borrow(k.limit); k.lent {
+	if k.lent = c.borrow(k.limit); k.lent {
 		return k
 	}
 	k.limit = min(k.limit, memory.Most(budget.CatchUps))
@@ -123,7 +106,7 @@ func (h *Hub) newCollector(m *fanIn, pl *plan) *collector {
 		if memory.Try(budget.CatchUps, k.limit) {
 			return k
 		}
-		if !h.evict(time.Now()) { // a slow client must not stop other watchers
+		if !c.evict(time.Now()) { // a slow client must not stop other watchers
 			break
 		}
 	}
@@ -132,8 +115,8 @@ func (h *Hub) newCollector(m *fanIn, pl *plan) *collector {
 
 // collect returns the window's events in order. If they exceed the limit, the window is cut, but it keeps at least one
 // revision. ahead is the size of an outline in revisions, and is updated if one is made.
-func (k *collector) collect(ctx context.Context, win *window, ahead *int64) ([]*Event, error) {
-	defer k.h.largeRevisions.Release(&k.reserved)
+func (k *collector) collect(ctx context.Context, win *Window, ahead *int64) ([]*event.Event, error) {
+	defer k.cache.cfg.LargeRevisions.Release(&k.reserved)
 	pl := k.pl
 	switch {
 	case pl.outline != nil:
@@ -149,7 +132,7 @@ func (k *collector) collect(ctx context.Context, win *window, ahead *int64) ([]*
 		return nil, k.err
 	}
 	if k.bytes > k.limit {
-		k.large = k.h.largeRevisions.Share(k.bytes)
+		k.large = k.cache.cfg.LargeRevisions.Share(k.bytes)
 	}
 	slices.SortFunc(k.events, event.Compare)
 	if pl.series.previous {
@@ -165,7 +148,7 @@ const trialWindows = 4
 // try reads the window if it is short, as most are.
 func (k *collector) try(ctx context.Context) {
 	most := k.most
-	k.trial, k.most = true, min(most, trialWindows*k.h.cfg.WindowBytes)
+	k.trial, k.most = true, min(most, trialWindows*k.cache.cfg.WindowBytes)
 	k.readEvents(ctx, k.pl.ranges)
 	k.trial, k.most = false, most
 }
@@ -176,20 +159,20 @@ func (k *collector) readEvents(ctx context.Context, reads []RangeRead) {
 }
 
 // read passes the events of some reads to fn, concurrently.
-func (k *collector) read(ctx context.Context, reads []RangeRead, previous bool, fn func(*Event) bool) {
+func (k *collector) read(ctx context.Context, reads []RangeRead, previous bool, fn func(*event.Event) bool) {
 	single := k.readByNode(ctx, reads, previous, fn)
 	k.overlap(len(single), false, func(i int, to ids.Revision) error {
 		r := single[i]
-		if src := k.h.batches; src != nil && (r.KeysOnly || r.Keys != nil) {
+		if src := k.cache.cfg.Batches; src != nil && (r.KeysOnly || r.Keys != nil) {
 			return src.VersionsOf(ctx, r, k.pl.from, to, previous, fn)
 		}
-		return k.h.versions(previous)(ctx, r.Range, r.Span, k.pl.from, to, r.Index, fn)
+		return k.cache.cfg.Versions(previous)(ctx, r.Range, r.Span, k.pl.from, to, r.Index, fn)
 	})
 }
 
 // readByNode reads the ranges of each other node together. It returns those that have to be read one by one.
-func (k *collector) readByNode(ctx context.Context, reads []RangeRead, previous bool, fn func(*Event) bool) (single []RangeRead) {
-	src := k.h.batches
+func (k *collector) readByNode(ctx context.Context, reads []RangeRead, previous bool, fn func(*event.Event) bool) (single []RangeRead) {
+	src := k.cache.cfg.Batches
 	if src == nil || len(k.pl.ranges) == 1 {
 		return reads
 	}
@@ -243,12 +226,12 @@ func (k *collector) overlap(n int, slow bool, read func(i int, to ids.Revision) 
 	var wg sync.WaitGroup
 	// Each helper reserves memory for one page from another node, which is about twice WindowBytes.
 	helpers := min(passHelpers, n-int(started.Load())-1, len(k.pl.ranges)-1)
-	k.h.helpers.Start(&wg, helpers, budget.CatchUps, 2*k.h.cfg.WindowBytes, all)
+	k.cache.cfg.Helpers.Start(&wg, helpers, budget.CatchUps, 2*k.cache.cfg.WindowBytes, all)
 	all()
 	wg.Wait()
 }
 
-func (k *collector) add(ev *Event) bool {
+func (k *collector) add(ev *event.Event) bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	pl := k.pl
@@ -282,12 +265,12 @@ func (k *collector) add(ev *Event) bool {
 // reserveLocked finds memory for the window's only revision, which exceeds the limit. Without memory, the window ends
 // before that revision, because earlier ones may still turn up.
 func (k *collector) reserveLocked() {
-	pl, memory := k.pl, k.h.largeRevisions
-	k.h.evictLarge()
-	err := k.h.previous.Reserve(&k.reserved, k.bytes, 2*k.bytes)
+	pl, memory := k.pl, k.cache.cfg.LargeRevisions
+	k.cache.evictLarge()
+	err := k.cache.cfg.ReserveLarge(&k.reserved, k.bytes, 2*k.bytes)
 	if err != nil && pl.series.previous && !k.bare {
 		k.dropPreviousLocked()
-		err = k.h.previous.Reserve(&k.reserved, k.bytes, 2*k.bytes)
+		err = k.cache.cfg.ReserveLarge(&k.reserved, k.bytes, 2*k.bytes)
 	}
 	switch {
 	case err == nil:
@@ -296,7 +279,7 @@ func (k *collector) reserveLocked() {
 	case pl.to > max(pl.from, pl.needed)+1:
 		pl.to--
 	default:
-		k.err = &revisionError{err, pl.to}
+		k.err = &RevisionError{Rev: pl.to, Cause: err}
 	}
 	k.events, k.bytes = nil, 0
 	memory.Release(&k.reserved)
@@ -313,7 +296,7 @@ func (k *collector) dropPreviousLocked() {
 // growLocked borrows memory for the events so far, and as much again if possible.
 func (k *collector) growLocked() bool {
 	limit := min(2*k.bytes, k.most)
-	if limit < k.bytes || !k.h.borrow(limit-k.limit) {
+	if limit < k.bytes || !k.cache.borrow(limit-k.limit) {
 		k.most = k.limit
 		return false
 	}
@@ -322,7 +305,7 @@ func (k *collector) growLocked() bool {
 }
 
 // shorten keeps the first whole revisions of events that fit into limit, but at least one revision.
-func (pl *plan) shorten(events []*Event, limit int64) (kept []*Event, bytes int64, to ids.Revision) {
+func (pl *plan) shorten(events []*event.Event, limit int64) (kept []*event.Event, bytes int64, to ids.Revision) {
 	slices.SortFunc(events, event.Compare)
 	n, sum := 0, int64(0)
 	for i, ev := range events {

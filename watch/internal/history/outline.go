@@ -1,4 +1,4 @@
-package watch
+package history
 
 import (
 	"bytes"
@@ -23,7 +23,7 @@ import (
 
 // outline lists the events of a span in (from, to].
 type outline struct {
-	window  *window // its place in the cache; nil if it serves only the pass that made it
+	window  *Window // its place in the cache; nil if it serves only the pass that made it
 	to      ids.Revision
 	changes []change       // as they were read, so those of each range are in key order
 	revs    []ids.Revision // of the changes, ascending; set by index
@@ -49,7 +49,7 @@ var readKeyBytes = threshold.New("watch.readKeyBytes", 64<<10, 20)
 var errLargeRevision = errors.New("watch: too many keys in one revision for an outline")
 
 // readLong outlines the history of a window that has turned out too long, and reads the first part of it.
-func (k *collector) readLong(ctx context.Context, win *window, ahead *int64) {
+func (k *collector) readLong(ctx context.Context, win *Window, ahead *int64) {
 	pl, o := k.pl, &outline{}
 	o.eventBytes.Store(2 * k.bytes / int64(len(k.events))) // in a shorter window, each event may have a previous version
 	k.events, k.bytes, k.err = nil, 0, nil
@@ -60,7 +60,7 @@ func (k *collector) readLong(ctx context.Context, win *window, ahead *int64) {
 	}
 	most, least := k.most, k.limit
 	k.most /= 2
-	k.read(ctx, reads, false, func(ev *Event) bool { return k.note(o, ev) })
+	k.read(ctx, reads, false, func(ev *event.Event) bool { return k.note(o, ev) })
 	size := k.bytes
 	k.most, k.bytes = most, 0
 	switch {
@@ -73,9 +73,9 @@ func (k *collector) readLong(ctx context.Context, win *window, ahead *int64) {
 		// Reading keys beyond the memory limit is wasted, so the next outline aims below it.
 		*ahead = int64(min(max(1, float64(pl.to-pl.from)*float64(max(most/2, least))*3/4/float64(max(1, size))), windowMax))
 		size += windowOverhead + int64(len(pl.series.key)+len(pl.series.end))
-		if more := max(0, size+least-k.limit); k.lent && (more == 0 || k.h.borrow(more)) {
+		if more := max(0, size+least-k.limit); k.lent && (more == 0 || k.cache.borrow(more)) {
 			k.limit += more - size
-			k.h.cacheOutline(win, o, size)
+			k.cache.cacheOutline(win, o, size)
 		}
 		pl.outline = o
 		k.readOutlined(ctx, win)
@@ -83,7 +83,7 @@ func (k *collector) readLong(ctx context.Context, win *window, ahead *int64) {
 }
 
 // note adds an event to an outline. If the outline then exceeds its memory, its later half is dropped.
-func (k *collector) note(o *outline, ev *Event) bool {
+func (k *collector) note(o *outline, ev *event.Event) bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if ev.Rev > k.pl.to || k.err != nil {
@@ -134,13 +134,13 @@ func (o *outline) keys(from, to ids.Revision) [][]byte {
 }
 
 // readOutlined reads as many whole revisions of the plan's outline as there is memory for.
-func (k *collector) readOutlined(ctx context.Context, win *window) {
+func (k *collector) readOutlined(ctx context.Context, win *Window) {
 	pl, o := k.pl, k.pl.outline
 	pl.to = min(pl.to, o.to)
 	first, end := o.upTo(pl.from), o.upTo(pl.to)
 	each := max(o.eventBytes.Load(), event.Overhead+event.FormOverhead)
 	for want := min(2*each*int64(end-first), k.most, pl.wantedBytes); want > k.limit; want /= 2 {
-		if k.h.borrow(want - k.limit) {
+		if k.cache.borrow(want - k.limit) {
 			k.limit = want
 		}
 	}
@@ -148,7 +148,7 @@ func (k *collector) readOutlined(ctx context.Context, win *window) {
 	if n := int(max(1, bytes/each)); first+n < end {
 		pl.to = o.revs[first+n-1]
 	}
-	k.h.shorten(win, pl.to)
+	k.cache.shorten(win, pl.to)
 	k.readEvents(ctx, readsOf(o.keys(pl.from, pl.to), pl.ranges))
 	if n := o.upTo(pl.to) - first; n > 0 && k.err == nil {
 		o.eventBytes.Store(k.bytes / int64(n))
@@ -173,9 +173,9 @@ func readsOf(keys [][]byte, ranges []RangeRead) (reads []RangeRead) {
 
 // outlineLocked returns the cached outline that contains the revision after pos, or nil. end is where a window from pos
 // has to end, so that outlines stay disjoint.
-func (h *Hub) outlineLocked(m *fanIn, key seriesKey, pos ids.Revision) (o *outline, end ids.Revision) {
+func (s *Set) outlineLocked(key seriesKey, pos ids.Revision) (o *outline, end ids.Revision) {
 	key.outlines = true
-	series := m.sharing.windows[key]
+	series := s.windows[key]
 	i := after(series, pos)
 	if i == len(series) {
 		return nil, math.MaxInt64
@@ -185,37 +185,36 @@ func (h *Hub) outlineLocked(m *fanIn, key seriesKey, pos ids.Revision) (o *outli
 		return nil, win.from
 	}
 	win.used = time.Now()
-	h.history.lru.MoveToBack(win.place)
+	s.cache.lru.MoveToBack(win.place)
 	return win.content.outline, win.to
 }
 
 // cacheOutline keeps the outline that the pass of a window has made. The cache takes over its size, which the caller has
 // borrowed. The pass counts as its first reader, so that it does not evict its own outline.
-func (h *Hub) cacheOutline(of *window, o *outline, size int64) {
+func (c *Cache) cacheOutline(of *Window, o *outline, size int64) {
 	key := of.series
 	key.outlines = true
-	hs := &h.history
-	hs.mu.Lock()
-	defer hs.mu.Unlock()
-	if !of.listed { // the history has changed during the read; see missed.go
-		h.repay(size)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if !of.listed { // the history has changed during the read
+		c.repay(size)
 		return
 	}
-	o.window = &window{
-		m: of.m, series: key, from: of.from, to: o.to, listed: true, used: time.Now(),
-		content: &content{to: o.to, outline: o, bytes: size},
+	o.window = &Window{
+		set: of.set, series: key, from: of.from, to: o.to, listed: true, used: time.Now(),
+		content: &Content{to: o.to, outline: o, bytes: size},
 	}
 	of.outline = o
 	o.window.readers.Store(1)
-	o.window.place = hs.lru.PushBack(o.window)
-	hs.cached += size
-	all := of.m.sharing.windows
+	o.window.place = c.lru.PushBack(o.window)
+	c.cached += size
+	all := of.set.windows
 	all[key] = slices.Insert(all[key], after(all[key], of.from), o.window)
 }
 
 // shorten lowers the end of a window that is being read, so that watchers beyond it do not wait for it.
-func (h *Hub) shorten(win *window, to ids.Revision) {
-	h.history.mu.Lock()
-	defer h.history.mu.Unlock()
+func (c *Cache) shorten(win *Window, to ids.Revision) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	win.to = to
 }

@@ -1,4 +1,4 @@
-package watch
+package history
 
 import (
 	"time"
@@ -7,7 +7,7 @@ import (
 )
 
 // A window waits in memory until its client has taken it, and is read again if it is evicted before that. So a replay reads
-// only as much as its client takes in windowKept.
+// only as much as its client takes in WindowKept.
 
 const (
 	// firstWindows is the size of a replay's first window, in multiples of Config.WindowBytes. It fills a stream's queue twice.
@@ -32,6 +32,6 @@ func (a appetite) next(pos ids.Revision, windowBytes int64) int64 {
 	}
 	part := float64(min(pos, a.to)-a.from) / float64(a.to-a.from)
 	taken := part * float64(a.bytes)
-	growth := min(appetiteGrowth, float64(windowKept)/float64(max(time.Since(a.read), 1)))
+	growth := min(appetiteGrowth, float64(WindowKept)/float64(max(time.Since(a.read), 1)))
 	return max(int64(taken*growth), leastWindows*windowBytes)
 }
