@@ -8,7 +8,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/watch/internal/event"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -134,27 +133,19 @@ func BenchmarkFanIn(b *testing.B) {
 	}
 }
 
-// BenchmarkDispatch measures only the fan-in's part of a fan-out: matching and queueing for 1,000 watchers.
+// BenchmarkDispatch measures a fan-out without its feed: matching, queueing and sending for 1,000 watchers.
 func BenchmarkDispatch(b *testing.B) {
 	s := newService(b, Config{StreamBytes: 1 << 40, BufferBytes: 1 << 40})
 	defer s.close()
-	m := newFanIn(s.hub, runKey{}, nil, start{frontier: 1})
-	var streams []*stream
-	for i := range 1000 {
-		if i%10 == 0 {
-			streams = append(streams, &stream{h: s.hub, wake: make(chan struct{}, 1), buffer: s.hub.cfg.Buffers.NewBuffer(budget.Party{}, func() {})})
-		}
-		m.mu.set.add(&watcher{st: streams[len(streams)-1], key: "\x02key", id: int64(i)})
-	}
+	got := openSinks(s, 100, 10, false, func(int, int) *pb.WatchCreateRequest { return &pb.WatchCreateRequest{Key: []byte("key")} })
+	m := s.hub.runs()[0]
 	b.ReportAllocs()
 	for b.Loop() {
-		m.dispatchLocked([]*event.Released{event.New(&Event{Key: []byte("\x02key"), Rev: 2})})
-		for _, st := range streams {
-			for i := range st.mu.queue {
-				st.releaseLocked(&st.mu.queue[i])
-			}
-			st.mu.queue = st.mu.queue[:0]
-		}
+		got.Add(1000)
+		m.mu.Lock()
+		m.dispatchLocked([]*event.Released{event.New(&Event{Key: ids.UserKey([]byte("key")), Rev: 2})})
+		m.mu.Unlock()
+		got.Wait()
 	}
 }
 

@@ -5,8 +5,8 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/watch/internal/stream"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
-	"google.golang.org/grpc/metadata"
 )
 
 // blockedAfter is how long a frontier may be stuck before streams that require a leader fail. It is much longer
@@ -66,9 +66,9 @@ func (h *Hub) failBlocked(last map[*fanIn]stall, now time.Time) (stalls map[*fan
 		h.blockage.Store(nil)
 		return stalls
 	}
-	for _, st := range h.openStreams() {
-		if n := st.watchersOf(blocked); n > 0 && st.requiresLeader() {
-			st.fail(rpctypes.ErrGRPCNoLeader)
+	for _, st := range h.streams.All() {
+		if n := captivesOf(st, blocked); n > 0 && st.RequiresLeader() {
+			st.Fail(rpctypes.ErrGRPCNoLeader)
 		} else {
 			found.watchers += n
 		}
@@ -103,24 +103,16 @@ func (m *fanIn) stalled() bool {
 	}
 	m.mu.Unlock()
 	if unfed || slices.ContainsFunc(inputs, func(l *input) bool { return m.h.quorum.MayLackQuorum(l.desc) }) {
-		m.resolve(current, nil)
+		m.Resolve(current, nil)
 	}
 	return waits
 }
 
-func (st *stream) requiresLeader() bool {
-	v := metadata.ValueFromIncomingContext(st.ctx, rpctypes.MetadataRequireLeaderKey)
-	return len(v) > 0 && v[0] == rpctypes.MetadataHasLeader
-}
-
-// watchersOf counts the stream's live watchers that are captives of any of the fan-ins.
-func (st *stream) watchersOf(fanIns map[*fanIn]func(*watcher) bool) (n int) {
-	st.mu.Lock()
-	defer st.mu.Unlock()
-	for _, w := range st.mu.watchers {
-		if captive := fanIns[w.m]; w.state < dead && captive != nil && captive(w) {
-			n++
-		}
-	}
-	return n
+// captivesOf counts a stream's live watchers that are captives of any of the fan-ins.
+func captivesOf(st *stream.Stream, fanIns map[*fanIn]func(*watcher) bool) int {
+	return st.Count(func(w *stream.Watcher, in stream.FanIn) bool {
+		m, _ := in.(*fanIn)
+		captive := fanIns[m]
+		return captive != nil && captive(watcherOf(w))
+	})
 }

@@ -10,6 +10,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/watch/internal/stream"
 	"github.com/prometheus/client_golang/prometheus"
 	dto "github.com/prometheus/client_model/go"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -177,15 +178,11 @@ func TestStalledStreamsCostOnlyThemselves(t *testing.T) {
 }
 
 // evicted returns a stream that is sending the first of ten events, and has lost the others.
-func (s *service) evicted(req *pb.WatchCreateRequest, before func(*stream)) (st *fakeStream, first ids.Revision, end func()) {
+func (s *service) evicted(req *pb.WatchCreateRequest, before func(*fakeStream)) (st *fakeStream, first ids.Revision, end func()) {
 	st, end = s.paused("", req)
 	first = s.burst("a", 10, 10<<10)
-	s.hub.eachStream(func(st *stream) {
-		if len(st.keys()) > 0 {
-			before(st)
-			st.evict()
-		}
-	})
+	before(st)
+	s.hub.streams.Each((*stream.Stream).Evict)
 	return st, first, end
 }
 
@@ -193,14 +190,13 @@ func (s *service) evicted(req *pb.WatchCreateRequest, before func(*stream)) (st 
 // history is kept.
 func TestEvictionLeavesNoGap(t *testing.T) {
 	inBubble(t, Config{}, func(s *service) {
-		slow, first, end := s.evicted(&pb.WatchCreateRequest{Key: []byte("a")}, func(st *stream) {
-			if oldest := st.oldest(); oldest != 2 {
+		req := &pb.WatchCreateRequest{Key: []byte("a"), ProgressNotify: true}
+		slow, first, end := s.evicted(req, func(slow *fakeStream) {
+			if oldest := s.hub.Oldest(); oldest != 2 {
 				t.Errorf("before the eviction, history is kept above %d, want 2", oldest)
 			}
-			st.mu.Lock()
-			defer st.mu.Unlock()
-			st.notifyLocked(nil, 11)
-			st.notifyLocked(st.mu.watchers[0], 11)
+			s.hub.streams.Each(func(st *stream.Stream) { st.Follow(11) }) // progress of the watcher alone
+			s.queueProgress(slow)
 		})
 		defer end()
 		if oldest, used := s.hub.Oldest(), s.hub.cfg.Buffers.Used(); oldest != first || used != 0 {
@@ -221,7 +217,7 @@ func TestEvictionOfHeldWatcher(t *testing.T) {
 		slow.create(&pb.WatchCreateRequest{Key: []byte("b")}) // the sender blocks on the response
 		time.Sleep(10 * time.Millisecond)
 		first := s.burst("a", 10, 10<<10)
-		s.hub.eachStream((*stream).evict)
+		s.hub.streams.Each((*stream.Stream).Evict)
 		s.revoke(r, "a")
 		<-slow.resps
 		synctest.Wait()
@@ -288,7 +284,7 @@ func TestReplayDoesNotFillBuffers(t *testing.T) {
 		slow, end := s.paused("", watchAll(first, false))
 		defer end()
 		time.Sleep(time.Second)
-		if n := s.hub.buffered.Load(); n > s.hub.cfg.StreamBytes {
+		if n := s.hub.streams.Buffered(); n > s.hub.cfg.StreamBytes {
 			t.Errorf("%d bytes are queued", n)
 		}
 		s.awaitRevisions(slow, first, 200)
@@ -307,7 +303,7 @@ func TestReplayBesideLongQueue(t *testing.T) {
 		s.burst("a", queued, bytes)
 		slow.create(&pb.WatchCreateRequest{Key: []byte("b"), StartRevision: int64(first)})
 		time.Sleep(time.Second)
-		if n := s.hub.buffered.Load(); n > (queued+1)*bytes+s.hub.cfg.StreamBytes {
+		if n := s.hub.streams.Buffered(); n > (queued+1)*bytes+s.hub.cfg.StreamBytes {
 			s.t.Errorf("%d bytes are queued", n)
 		}
 		for live, next := 0, int64(first); next < int64(first)+100; {

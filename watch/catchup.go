@@ -11,12 +11,14 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/watch/internal/event"
 	"github.com/pontoon-kv/pontoon/watch/internal/history"
+	"github.com/pontoon-kv/pontoon/watch/internal/stream"
 )
 
 // catchUp brings a watcher from its position to the frontier of its fan-in. Exactly one holder has
 // it at any moment: a task of the hub's catchUps, the list of watchers behind in its stream, the waiters of a
-// window, the lists joining and parked of the fan-in, or a mover. The holder owns the watcher's pos.
+// window, the lists joining and parked of the fan-in, or a mover. The holder owns the watcher's Pos.
 type catchUp struct {
+	h         *Hub
 	w         *watcher
 	begun     time.Time
 	cursor    history.Cursor
@@ -31,9 +33,9 @@ type catchUp struct {
 }
 
 func (h *Hub) newCatchUp(w *watcher) *catchUp {
-	c := &catchUp{w: w, begun: time.Now()}
+	c := &catchUp{h: h, w: w, begun: time.Now()}
 	c.cursor = history.NewCursor(c, history.Selection{
-		Key: w.key, End: w.end, Previous: w.flags&prevKV != 0, NoDelete: w.flags&noDelete != 0,
+		Key: w.Key, End: w.End, Previous: w.Flags&stream.PrevKV != 0, NoDelete: w.Flags&stream.NoDelete != 0,
 	})
 	h.slow.Lock()
 	h.slow.catchUps[c] = struct{}{}
@@ -50,26 +52,29 @@ func catchUpsOf(cursors []*history.Cursor) []*catchUp {
 	return all
 }
 
-// forget lets the cache evict the window that the watcher has not finished.
-func (c *catchUp) forget() { c.cursor.Leave() }
+// Watcher implements stream.CatchUp.
+func (c *catchUp) Watcher() *stream.Watcher { return &c.w.Watcher }
 
-// done ends the catch-up: the watcher is synced, dead or gone.
-func (c *catchUp) done() {
+// Forget lets the cache evict the window that the watcher has not finished.
+func (c *catchUp) Forget() { c.cursor.Leave() }
+
+// Done ends the catch-up: the watcher is synced, dead or gone.
+func (c *catchUp) Done() {
 	c.cursor.Close()
 	c.ended.Store(true)
-	h := c.w.st.h
+	h := c.h
 	h.slow.Lock()
 	delete(h.slow.catchUps, c)
 	h.slow.Unlock()
 }
 
-// schedule continues the catch-up on a worker. The stream must not be locked.
-func (c *catchUp) schedule() { c.w.st.h.catchUps.Submit(c.w.st.fanInOf(c.w), c.run) }
+// Schedule continues the catch-up on a worker. The stream must not be locked.
+func (c *catchUp) Schedule() { c.h.catchUps.Submit(c.w.fanIn(), c.run) }
 
 // resume continues catch-ups.
 func (h *Hub) resume(cs []*catchUp) {
 	for _, c := range cs {
-		c.schedule()
+		c.Schedule()
 	}
 }
 
@@ -77,14 +82,14 @@ func (h *Hub) resume(cs []*catchUp) {
 // adds it to the synced watchers. It stops early if the stream is full, or if a window has to be read first.
 func (c *catchUp) run(ctx context.Context) {
 	w := c.w
-	m := w.st.fanInOf(w)
+	m := w.fanIn()
 	if m == nil {
-		c.done()
+		c.Done()
 		return
 	}
 	h := m.h
-	if rest := time.Until(c.elastic.until); rest > 0 && !c.cursor.Stays() && !m.withinReach(ids.Revision(w.pos.Load())) {
-		h.after(rest, c.schedule)
+	if rest := time.Until(c.elastic.until); rest > 0 && !c.cursor.Stays() && !m.withinReach(ids.Revision(w.Pos.Load())) {
+		h.after(rest, c.Schedule)
 		return
 	}
 	for {
@@ -92,11 +97,11 @@ func (c *catchUp) run(ctx context.Context) {
 		if !ok {
 			return
 		}
-		if !w.st.hasRoom(w) {
-			w.st.fallBehind(c)
+		if !w.HasRoom() {
+			w.FallBehind(c)
 			return
 		}
-		win, x := m.windows.Find(&c.cursor, ids.Revision(w.pos.Load()), frontier, h.src.Floor())
+		win, x := m.windows.Find(&c.cursor, ids.Revision(w.Pos.Load()), frontier, h.src.Floor())
 		switch {
 		case win == nil:
 			return
@@ -116,28 +121,28 @@ func (c *catchUp) enter(m *fanIn) (ids.Revision, bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	mu := &m.mu
-	p, pos := m.at(), ids.Revision(w.pos.Load())
+	p, pos := m.at(), ids.Revision(w.Pos.Load())
 	in := mu.interests[interestOf(w)]
 	switch {
 	case mu.ended, in == nil:
-		c.done() // the hub is closing, or the watcher has left
+		c.Done() // the hub is closing, or the watcher has left
 		return 0, false
 	case mu.missed.concerns(w):
 		m.h.catchUps.Submit(m, func(context.Context) { c.cancelMissed() }) // asynchronous, because it takes the hub's mu
 		return 0, false
 	case !mu.born:
 		c.cursor.Credit(m.windows)
-		if w.st.setState(w, joining) {
+		if w.SetState(stream.Joining) {
 			mu.joining = keep(mu.joining, c)
 			m.rehomeSoonLocked()
 		} else {
-			c.done()
+			c.Done()
 		}
 		return 0, false
 	case pos >= p && mu.spillTo > 0:
-		state := catching
+		state := stream.Catching
 		if pos >= mu.spillTo {
-			state = joining // it needs none of the dropped events, so requests for progress wait for it
+			state = stream.Joining // it needs none of the dropped events, so requests for progress wait for it
 		}
 		c.parkLocked(m, state)
 		return 0, false
@@ -145,9 +150,9 @@ func (c *catchUp) enter(m *fanIn) (ids.Revision, bool) {
 		c.syncLocked(m, nil, pos, 0)
 		return 0, false
 	}
-	state := catching
+	state := stream.Catching
 	if c.filtered = (c.filtered || pos >= mu.ring.low) && !in.completeAbove(pos) && mu.spillTo == 0; c.filtered {
-		state = joining // so requests for progress wait for it
+		state = stream.Joining // so requests for progress wait for it
 	}
 	if in.unconfirmed > 0 || pos >= p {
 		if pos < in.since && mu.resolveTo < in.since {
@@ -158,8 +163,8 @@ func (c *catchUp) enter(m *fanIn) (ids.Revision, bool) {
 		c.parkLocked(m, state)
 		return 0, false
 	}
-	if !w.st.setState(w, state) {
-		c.done()
+	if !w.SetState(state) {
+		c.Done()
 		return 0, false
 	}
 	c.cursor.Credit(m.windows)
@@ -167,12 +172,12 @@ func (c *catchUp) enter(m *fanIn) (ids.Revision, bool) {
 	return p, true
 }
 
-func (c *catchUp) parkLocked(m *fanIn, state watcherState) {
-	if c.w.st.setState(c.w, state) {
+func (c *catchUp) parkLocked(m *fanIn, state stream.State) {
+	if c.w.SetState(state) {
 		m.mu.parked = keep(m.mu.parked, c)
 		m.rehomeSoonLocked()
 	} else {
-		c.done()
+		c.Done()
 	}
 }
 
@@ -199,17 +204,17 @@ func (c *catchUp) canJoin(m *fanIn, pos ids.Revision) bool {
 	if !near && c.sparse && len(r.backlog.readers) > sparseReadersMax {
 		return false
 	}
-	return c.goal > 0 && pos >= c.goal || near && c.w.flags&prevKV == 0
+	return c.goal > 0 && pos >= c.goal || near && c.w.Flags&stream.PrevKV == 0
 }
 
 // keep appends to a list. Before the list would grow, it removes watchers that are gone.
 func keep(list []*catchUp, c *catchUp) []*catchUp {
 	if len(list) == cap(list) {
 		list = slices.DeleteFunc(list, func(c *catchUp) bool {
-			if c.w.st.fanInOf(c.w) != nil {
+			if c.w.fanIn() != nil {
 				return false
 			}
-			c.done()
+			c.Done()
 			return true
 		})
 	}
@@ -221,39 +226,39 @@ func keep(list []*catchUp, c *catchUp) []*catchUp {
 func (c *catchUp) syncLocked(m *fanIn, head []*event.Released, pos, header ids.Revision) {
 	w, backlog := c.w, &m.mu.ring.backlog
 	if len(head) == 0 {
-		w.pos.Store(int64(pos))
+		w.Pos.Store(int64(pos))
 	}
 	events, scanned, all := c.missingLocked(m, head, pos)
 	if all {
 		// A client that has its last event may request progress before the watcher is marked as synced.
-		w.st.setState(w, joining)
+		w.SetState(stream.Joining)
 	} else {
 		header = 0
 	}
-	queued := w.st.push(w, events, header)
+	queued := w.Push(events, header)
 	full := queued >= 0
 	if all && !full {
-		if w.st.setState(w, synced) {
+		if w.SetState(stream.Synced) {
 			m.mu.set.add(w)
 			m.rehomeSoonLocked()
 		}
 		backlog.leave(c)
-		c.done()
+		c.Done()
 		return
 	}
 	if !full {
 		queued = scanned
 	}
-	w.pos.Store(max(w.pos.Load(), int64(queued)))
-	if w.pos.Load() >= int64(pos) {
-		c.forget() // it has all of its last window
+	w.Pos.Store(max(w.Pos.Load(), int64(queued)))
+	if w.Pos.Load() >= int64(pos) {
+		c.Forget() // it has all of its last window
 	}
 	c.sparse = len(events) == 0
 	backlog.retainFor(c)
 	if full {
-		w.st.fallBehind(c)
+		w.FallBehind(c)
 	} else {
-		c.schedule()
+		c.Schedule()
 	}
 }
 
@@ -274,7 +279,7 @@ func (c *catchUp) missingLocked(
 		}
 		scanned = ev.Rev
 		steps--
-		if !w.covers(ev.Key) || !w.wants(ev) || w.compacted(ev, floor) {
+		if !w.Covers(ev.Key) || !w.Wants(ev) || w.compacted(ev, floor) {
 			return true
 		}
 		if ev.Rev <= floor {
@@ -290,5 +295,5 @@ func (c *catchUp) missingLocked(
 // compacted reports whether a compaction has removed an event although its revision can still be watched: at the floor,
 // only the last version of each key remains.
 func (w *watcher) compacted(ev *Event, floor ids.Revision) bool {
-	return ev.Replaced && w.startsAtFloor(ev, floor)
+	return ev.Replaced && w.StartsAtFloor(ev, floor)
 }

@@ -89,7 +89,7 @@ func (m *fanIn) holdingLocked() (locks []deleting.Lock) {
 
 // detourLocked returns where a watcher can avoid some locks. It returns false if the watcher has to wait for them.
 func (m *fanIn) detourLocked(w *watcher, locks []deleting.Lock) (mover, bool) {
-	gap, ok := deleting.Gap(locks, w.span(), m.span)
+	gap, ok := deleting.Gap(locks, w.Span(), m.span)
 	if !ok {
 		return mover{}, false
 	}
@@ -134,7 +134,7 @@ func (m *fanIn) captives() func(*watcher) bool {
 		locks = m.holdingLocked()
 	}
 	return func(w *watcher) bool {
-		_, leaves := deleting.Gap(locks, w.span(), m.span)
+		_, leaves := deleting.Gap(locks, w.Span(), m.span)
 		return !leaves
 	}
 }

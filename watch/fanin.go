@@ -17,6 +17,7 @@ import (
 	"github.com/pontoon-kv/pontoon/watch/internal/event"
 	"github.com/pontoon-kv/pontoon/watch/internal/history"
 	"github.com/pontoon-kv/pontoon/watch/internal/prevkv"
+	"github.com/pontoon-kv/pontoon/watch/internal/stream"
 )
 
 // fanIn merges the feeds of a run of adjacent ranges, for all watchers of that run. Its "set" holds the synced
@@ -112,7 +113,7 @@ type fanInState struct {
 
 // waiter is a stream that waits until the frontier is at a revision.
 type waiter struct {
-	st *stream
+	st *stream.Stream
 	to ids.Revision
 }
 
@@ -163,13 +164,14 @@ func newFanIn(h *Hub, key runKey, descs []*ids.Descriptor, s start) *fanIn {
 
 func (m *fanIn) at() ids.Revision { return ids.Revision(m.frontier.Load()) }
 
-// deliveredUpTo reports whether the watcher has everything up to a revision, and nothing above the frontier.
-// If not, it returns the revision that the frontier has to reach for that. The caller holds the mu of the
-// watcher's stream.
-func (m *fanIn) deliveredUpTo(w *watcher, to ids.Revision) (ids.Revision, bool) {
+// Frontier implements stream.FanIn.
+func (m *fanIn) Frontier() ids.Revision { return m.at() }
+
+// DeliveredUpTo implements stream.FanIn.
+func (m *fanIn) DeliveredUpTo(w *stream.Watcher, to ids.Revision) (ids.Revision, bool) {
 	// heading is 0 until the frontier first moves, and history up to the first frontier does not advance pos. So the
 	// frontier itself has to be included too.
-	to = max(to, ids.Revision(w.pos.Load()), m.at(), ids.Revision(m.heading.Load()))
+	to = max(to, ids.Revision(w.Pos.Load()), m.at(), ids.Revision(m.heading.Load()))
 	return to, m.at() >= to
 }
 
@@ -329,8 +331,8 @@ func (m *fanIn) spillLocked(to ids.Revision) {
 // evictLocked removes a watcher from the synced ones. Its catch-up waits until the frontier moves.
 func (m *fanIn) evictLocked(w *watcher) {
 	m.mu.set.remove(w)
-	w.pos.Store(max(w.pos.Load(), m.frontier.Load()))
-	if w.st.setState(w, catching) {
+	w.Pos.Store(max(w.Pos.Load(), m.frontier.Load()))
+	if w.SetState(stream.Catching) {
 		m.mu.parked = append(m.mu.parked, m.h.newCatchUp(w))
 	}
 }
@@ -455,7 +457,7 @@ func (m *fanIn) dispatchLocked(events []*event.Released) {
 	}
 	for _, e := range events {
 		mu.set.stab(e.Key, func(w *watcher) {
-			if !w.wants(e.Event) {
+			if !w.Wants(e.Event) {
 				return
 			}
 			if w.slot == 0 {
@@ -471,12 +473,12 @@ func (m *fanIn) dispatchLocked(events []*event.Released) {
 		g := &mu.gathers[i]
 		w := g.w
 		w.slot = 0
-		if sent := w.st.push(w, g.events, 0); sent >= 0 {
+		if sent := w.Push(g.events, 0); sent >= 0 {
 			mu.set.remove(w)
-			w.pos.Store(max(w.pos.Load(), m.frontier.Load(), int64(sent)))
+			w.Pos.Store(max(w.Pos.Load(), m.frontier.Load(), int64(sent)))
 			c := m.h.newCatchUp(w)
 			mu.ring.backlog.retainFor(c)
-			w.st.fallBehind(c)
+			w.FallBehind(c)
 		}
 		mu.gathers[i] = gather{}
 	}
@@ -491,14 +493,14 @@ func (m *fanIn) notifyLocked() {
 	p := m.at()
 	m.mu.progress = slices.DeleteFunc(m.mu.progress, func(w waiter) bool {
 		if w.to <= p {
-			w.st.wakeUp()
+			w.st.WakeUp()
 		}
 		return w.to <= p
 	})
 }
 
-// resolve requests that the frontier reaches a revision. It then wakes the stream, if there is one.
-func (m *fanIn) resolve(to ids.Revision, st *stream) {
+// Resolve requests that the frontier reaches a revision. It then wakes the stream, if there is one.
+func (m *fanIn) Resolve(to ids.Revision, st *stream.Stream) {
 	m.mu.Lock()
 	m.mu.resolveTo = max(m.mu.resolveTo, to)
 	if st != nil {
@@ -519,4 +521,29 @@ func (m *fanIn) inputsLocked(span ids.Span) []*input {
 		j++
 	}
 	return m.mu.inputs[i:j]
+}
+
+// boundLocked charges the fan-in's waiting events to the hub's buffers, and drops them if they do not fit.
+func (m *fanIn) boundLocked() {
+	bytes := m.mu.waiting.bytes
+	if bytes > m.h.cfg.FanInBytes || bytes > m.mu.counted && !m.h.cfg.Buffers.Fits(bytes-m.mu.counted) {
+		m.spillLocked(m.mu.waiting.top)
+	}
+	m.countLocked()
+}
+
+func (m *fanIn) countLocked() {
+	m.buffer.Count(m.mu.waiting.bytes - m.mu.counted)
+	m.mu.counted = m.mu.waiting.bytes
+}
+
+// evict drops the waiting events, so that the watchers of other ranges keep their buffers. The fan-in's own watchers
+// read them from storage later, as after any spill.
+func (m *fanIn) evict() {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.mu.counted > 0 {
+		m.spillLocked(m.mu.waiting.top)
+		m.countLocked()
+	}
 }

@@ -7,6 +7,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/keyfilter"
 	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/watch/internal/stream"
 )
 
 // A feed from another node carries only the events of the spans that are watched here. So a fan-in is complete for a
@@ -22,9 +23,9 @@ var filterBytes = threshold.New("watch.filterBytes", 128<<10, 200)
 // interestKey is the key and the end of a watcher.
 type interestKey struct{ key, end string }
 
-func interestOf(w *watcher) interestKey { return interestKey{w.key, w.end} }
+func interestOf(w *watcher) interestKey { return interestKey{w.Key, w.End} }
 
-func (k interestKey) span() ids.Span { return (&watcher{key: k.key, end: k.end}).span() }
+func (k interestKey) span() ids.Span { return (&stream.Watcher{Key: k.key, End: k.end}).Span() }
 
 // interest is a span that some members of a fan-in watch. The fan-in's mu guards it.
 type interest struct {
@@ -52,7 +53,7 @@ func (m *fanIn) addInterest(w *watcher) {
 		in.watchers++
 		return
 	}
-	in, span := &interest{watchers: 1, since: m.mu.skipped}, w.span()
+	in, span := &interest{watchers: 1, since: m.mu.skipped}, w.Span()
 	m.mu.interests[interestOf(w)] = in
 	for _, l := range m.inputsLocked(span) {
 		if l.filtered() {
@@ -71,7 +72,7 @@ func (m *fanIn) removeInterest(w *watcher) {
 		return
 	}
 	delete(m.mu.interests, interestOf(w))
-	span := w.span()
+	span := w.Span()
 	for _, l := range m.inputsLocked(span) {
 		l.changeFilterLocked(span, true)
 	}
@@ -141,7 +142,7 @@ func (m *fanIn) settleLocked(in *interest, skipped ids.Revision) {
 	m.h.pool.Submit(m, func(context.Context) { // those that need no history must not queue behind others' reads
 		for _, c := range parked {
 			if _, more := c.enter(m); more {
-				c.schedule()
+				c.Schedule()
 			}
 		}
 	})

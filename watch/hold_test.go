@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/watch/internal/stream"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 )
@@ -140,7 +141,7 @@ func (m *model) regulate() (end func()) {
 						l.denied.since.Store(int64(m.c.Current()))
 					}
 				}
-				for _, d := range []time.Duration{wait(holdMax * 3 / 2), wait(time.Second)} {
+				for _, d := range []time.Duration{wait(stream.HoldMax * 3 / 2), wait(time.Second)} {
 					select {
 					case <-time.After(d):
 					case <-stop:
@@ -218,7 +219,7 @@ func TestRevoked(t *testing.T) {
 		s.put("b", "3")
 		s.want("1 @4 b@4=3")
 		s.progress()
-		s.quiet(t, holdMax-time.Second-time.Millisecond)
+		s.quiet(t, stream.HoldMax-time.Second-time.Millisecond)
 		s.want("0 @4 canceled (" + deniedText + ")")
 		s.progress()
 		s.want("-1 @4")
@@ -317,13 +318,7 @@ func TestNoProgressOverDropped(t *testing.T) {
 		synctest.Wait()
 		s.put("a", "2")
 		synctest.Wait()
-		s.hub.eachStream(func(st *stream) {
-			st.mu.Lock()
-			if len(st.mu.queue) > 0 {
-				st.notifyLocked(nil, 3)
-			}
-			st.mu.Unlock()
-		})
+		s.queueProgress(slow)
 		s.revoke(r, "a")
 		if got := short(<-slow.resps); got != "0 @2 a@2=1" {
 			t.Errorf("got %s", got)
@@ -353,9 +348,9 @@ func TestFragmentsOfRevoked(t *testing.T) {
 			synctest.Wait()
 			s.revoke(r, "k00")
 			n += len((<-slow.resps).Events) // it was being sent
-			slow.quiet(t, holdMax-time.Second)
+			slow.quiet(t, stream.HoldMax-time.Second)
 			if !again {
-				if err := <-slow.ended; err != errCut {
+				if err := <-slow.ended; err != stream.ErrCut {
 					t.Errorf("ended with %v", err)
 				}
 				return
@@ -436,9 +431,9 @@ func TestUnidentified(t *testing.T) {
 					s.create(&pb.WatchCreateRequest{Key: []byte("b")})
 				} else {
 					s.hub.PermissionsChanged()
-					s.quiet(t, holdMax-time.Millisecond)
+					s.quiet(t, stream.HoldMax-time.Millisecond)
 				}
-				if err := <-s.ended; err != errUnidentified {
+				if err := <-s.ended; err != stream.ErrUnidentified {
 					t.Errorf("%v: ended with %v", reason, err)
 				}
 				s.ended <- nil
@@ -488,7 +483,7 @@ func TestExchangeForPermission(t *testing.T) {
 func TestManyRevoked(t *testing.T) {
 	r := newRights()
 	inBubble(t, Config{Guard: r}, func(s *service) {
-		const n = 2*chunkMax + 500
+		const n = 2*stream.ChunkMax + 500
 		all := openStream(s.srv, n)
 		defer func() { all.cancel(); <-all.ended }()
 		for i := range n {
@@ -499,7 +494,7 @@ func TestManyRevoked(t *testing.T) {
 		s.hub.PermissionsChanged()
 		s.put("1", "")
 		s.put("2400", "")
-		all.quiet(t, holdMax-time.Millisecond)
+		all.quiet(t, stream.HoldMax-time.Millisecond)
 		ended := map[int64]bool{}
 		for range n {
 			if resp := <-all.resps; resp.Canceled && resp.CancelReason == deniedText {

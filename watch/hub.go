@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
-	"github.com/pontoon-kv/pontoon/internal/heat"
 	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/internal/sys/cpu"
 	"github.com/pontoon-kv/pontoon/internal/threshold"
@@ -21,8 +20,8 @@ import (
 	"github.com/pontoon-kv/pontoon/watch/internal/follow"
 	"github.com/pontoon-kv/pontoon/watch/internal/history"
 	"github.com/pontoon-kv/pontoon/watch/internal/prevkv"
+	"github.com/pontoon-kv/pontoon/watch/internal/stream"
 	"github.com/pontoon-kv/pontoon/watch/internal/work"
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.uber.org/zap"
 )
 
@@ -41,22 +40,18 @@ type Hub struct {
 	catchUps *work.Pool
 	retries  *work.Pool     // of watchers that wait for a route or a previous version, which can be very many
 	wg       sync.WaitGroup // workers, pools, timers
-	// watcherMemory is Config.Memory, except in tests whose buffers are too small for any watcher.
-	watcherMemory *budget.Broker
 
-	outbox *budget.Outbox // admits large responses: see admission.go
+	outbox *budget.Outbox // admits large responses
 
 	largeRevisions, largeResponses *allowance.Allowance
 
-	buffered atomic.Int64 // bytes that wait to be sent, all streams
+	streams  *stream.Server
 	helpers  work.Helpers
 	previous *prevkv.Store
 	reading  atomic.Int64 // bytes that inputs have read of the history from before their subscriptions
 	history  *history.Cache
 	ages     ages
 	blockage atomic.Pointer[blockage] // nil: no watcher is blocked
-	period   atomic.Uint32            // the number of the current ratePeriod
-	sent     heat.Counter             // events sent, counted once for each watcher
 
 	misses atomic.Uint32 // counts the batches with events below a frontier: see missed.go
 
@@ -71,10 +66,6 @@ type Hub struct {
 		closed bool
 		fanIns map[runKey]*fanIn
 		feeds  map[ids.RangeID]*feed
-	}
-	open struct { // all streams
-		sync.Mutex
-		streams map[*stream]struct{}
 	}
 	slow struct { // watchers that read history, or will read it
 		sync.Mutex
@@ -92,7 +83,10 @@ var (
 )
 
 // New checks the configuration. Nothing runs until Start.
-func New(cfg Config, src Source) (*Hub, error) {
+func New(cfg Config, src Source) (*Hub, error) { return newHub(cfg, src, cfg.Memory) }
+
+// newHub is New with a separate budget for the watchers themselves, for tests whose buffers are too small for any watcher.
+func newHub(cfg Config, src Source, watcherMemory *budget.Broker) (*Hub, error) {
 	if src == nil {
 		return nil, errors.New("watch: a source is required")
 	}
@@ -109,15 +103,15 @@ func New(cfg Config, src Source) (*Hub, error) {
 	if cfg.Logger == nil {
 		cfg.Logger = zap.NewNop()
 	}
-	if cfg.ProgressInterval < progressIntervalMin {
+	if cfg.ProgressInterval < stream.ProgressIntervalMin {
 		cfg.Logger.Warn("raised the watch progress notification interval to its minimum",
-			zap.Duration("configured", cfg.ProgressInterval), zap.Duration("minimum", progressIntervalMin))
-		cfg.ProgressInterval = progressIntervalMin
+			zap.Duration("configured", cfg.ProgressInterval), zap.Duration("minimum", stream.ProgressIntervalMin))
+		cfg.ProgressInterval = stream.ProgressIntervalMin
 	}
 	if cfg.Guard == nil && cfg.Permit != nil {
 		cfg.Guard = permitted{cfg.Permit}
 	}
-	h := &Hub{cfg: cfg, src: src, sourceExtras: extrasOf(src), log: cfg.Logger, watcherMemory: cfg.Memory}
+	h := &Hub{cfg: cfg, src: src, sourceExtras: extrasOf(src), log: cfg.Logger}
 	h.outbox = budget.NewOutbox(cfg.Memory)
 	if cfg.Buffers == nil {
 		h.cfg.Buffers = budget.NewBuffers(cfg.Memory, cfg.BufferBytes)
@@ -126,7 +120,6 @@ func New(cfg Config, src Source) (*Hub, error) {
 	h.mu.fanIns = map[runKey]*fanIn{}
 	h.mu.feeds = map[ids.RangeID]*feed{}
 	h.slow.catchUps = map[*catchUp]struct{}{}
-	h.open.streams = map[*stream]struct{}{}
 	h.largeRevisions, h.largeResponses = allowance.New(cfg.Memory), allowance.New(cfg.Memory)
 	h.followers = newFollowers(h)
 	h.run.init()
@@ -143,7 +136,9 @@ func New(cfg Config, src Source) (*Hub, error) {
 		Versions: h.versions, Batches: h.batches, HistoryBytes: cfg.HistoryBytes, WindowBytes: cfg.WindowBytes,
 		Memory: cfg.Memory, Helpers: &h.helpers, LargeRevisions: h.largeRevisions, ReserveLarge: h.previous.Reserve,
 	})
-	h.metrics = newHubMetrics(h, cfg.Registerer)
+	h.metrics = newHubMetrics(h)
+	h.streams = h.newStreams(watcherMemory)
+	h.metrics.register(cfg.Registerer)
 	return h, nil
 }
 
@@ -213,37 +208,8 @@ func (h *Hub) FloorRaised(f ids.Revision) {
 	}
 	h.mu.Unlock()
 	for _, m := range below {
-		m.resolve(f, nil)
+		m.Resolve(f, nil)
 	}
-}
-
-// Watchers calls fn for each watcher of the node's clients, with the context of its stream and the first etcd
-// key that it watches. fn must not call the hub.
-func (h *Hub) Watchers(fn func(ctx context.Context, key []byte)) {
-	for _, st := range h.openStreams() {
-		ctx := st.identified()
-		for _, key := range st.keys() {
-			fn(ctx, key)
-		}
-	}
-}
-
-// keys returns the first keys of a stream's watchers.
-func (st *stream) keys() (keys [][]byte) {
-	st.mu.Lock()
-	defer st.mu.Unlock()
-	for _, w := range st.mu.watchers {
-		if w.state != dead {
-			keys = append(keys, ids.EtcdKey([]byte(w.key)))
-		}
-	}
-	return keys
-}
-
-// Server returns etcd's Watch service. header makes a response's header with ids and term. The service sets
-// its revision.
-func (h *Hub) Server(header func() *pb.ResponseHeader) pb.WatchServer {
-	return &server{h: h, header: header}
 }
 
 // dirty queues a fan-in for a worker.
@@ -283,7 +249,7 @@ func (h *Hub) enter(mv mover, known start) {
 	h.mu.Lock()
 	if h.mu.closed {
 		h.mu.Unlock()
-		c.done()
+		c.Done()
 		return
 	}
 	m, fresh := h.mu.fanIns[key], false
@@ -294,18 +260,18 @@ func (h *Hub) enter(mv mover, known start) {
 		m, fresh = newFanIn(h, key, descs, known), true
 		h.mu.fanIns[key] = m
 	}
-	old, ok := w.st.move(w, m)
+	old, ok := w.Move(m)
 	first := m.members == 0 // a fan-in without members has requested no claims
 	if ok {
 		m.members++
 		m.wanted.Store(true)
-		if w.flags&prevKV != 0 {
-			m.previous.Add(w.span())
+		if w.Flags&stream.PrevKV != 0 {
+			m.previous.Add(w.Span())
 		}
 		m.addInterest(w)
 	}
 	if ok && old != nil {
-		h.leaveLocked(old, w)
+		h.leaveLocked(old.(*fanIn), w)
 	}
 	idle := m.members == 0
 	h.mu.Unlock()
@@ -326,19 +292,19 @@ func (h *Hub) enter(mv mover, known start) {
 		h.after(lingers, func() { h.endIdle(m) })
 	}
 	if !ok {
-		c.done()
+		c.Done()
 		return
 	}
 	m.noteIfForeign(w)
 	if _, more := c.enter(m); more {
-		c.schedule()
+		c.Schedule()
 	}
 }
 
 // detach removes a watcher that is gone or dead from its fan-in.
 func (h *Hub) detach(w *watcher) {
-	m := w.st.unassign(w)
-	if m == nil {
+	m, ok := w.Unassign().(*fanIn)
+	if !ok {
 		return
 	}
 	m.mu.Lock()
@@ -350,7 +316,7 @@ func (h *Hub) detach(w *watcher) {
 }
 
 func (h *Hub) leaveLocked(m *fanIn, w *watcher) {
-	if w.flags&prevKV != 0 {
+	if w.Flags&stream.PrevKV != 0 {
 		m.previous.Remove()
 	}
 	m.removeInterest(w)
@@ -400,7 +366,7 @@ func (m *fanIn) end() {
 	m.mu.joining, m.mu.parked = nil, nil
 	m.mu.Unlock()
 	for _, c := range waited {
-		c.done()
+		c.Done()
 	}
 	for i, f := range feeds {
 		if f != nil {
@@ -417,7 +383,7 @@ const rehomeAfter = time.Second
 func (m *fanIn) noteIfForeign(w *watcher) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.mu.foreign = m.mu.foreign || len(m.inputsLocked(w.span())) < len(m.mu.inputs)
+	m.mu.foreign = m.mu.foreign || len(m.inputsLocked(w.Span())) < len(m.mu.inputs)
 }
 
 func (m *fanIn) isForeign() bool {
@@ -454,7 +420,7 @@ func (m *fanIn) rehome(context.Context) {
 func (m *fanIn) takeMoversLocked(destination func(*watcher) (mover, bool)) (movers []mover) {
 	leaves := func(w *watcher) bool {
 		mv, ok := destination(w)
-		if ok && w.st.setState(w, joining) {
+		if ok && w.SetState(stream.Joining) {
 			mv.c = m.h.newCatchUp(w)
 			movers = append(movers, mv)
 		}
@@ -463,14 +429,14 @@ func (m *fanIn) takeMoversLocked(destination func(*watcher) (mover, bool)) (move
 	for _, w := range m.mu.set.all() {
 		if leaves(w) {
 			m.mu.set.remove(w)
-			w.pos.Store(max(w.pos.Load(), m.frontier.Load()))
+			w.Pos.Store(max(w.Pos.Load(), m.frontier.Load()))
 		}
 	}
 	stopsWaiting := func(c *catchUp) bool {
 		if !leaves(c.w) {
 			return false
 		}
-		c.done()
+		c.Done()
 		return true
 	}
 	m.mu.joining = slices.DeleteFunc(m.mu.joining, stopsWaiting)
@@ -496,7 +462,7 @@ func (h *Hub) move(movers []mover, known start) {
 
 // rangesLocked returns the ranges that a watcher needs, or nil while the inputs disagree about them.
 func (m *fanIn) rangesLocked(w *watcher) []*ids.Descriptor {
-	inputs := m.inputsLocked(w.span())
+	inputs := m.inputsLocked(w.Span())
 	descs := make([]*ids.Descriptor, 0, len(inputs))
 	for _, l := range inputs {
 		if n := len(descs); n == 0 || descs[n-1].ID != l.desc.ID {
@@ -505,7 +471,7 @@ func (m *fanIn) rangesLocked(w *watcher) []*ids.Descriptor {
 			descs[n-1] = l.desc // a replica at the older generation may lack events below the frontier
 		}
 	}
-	if tiles(descs, w.span()) != nil {
+	if tiles(descs, w.Span()) != nil {
 		return nil
 	}
 	return descs

@@ -10,6 +10,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/watch/internal/stream"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
@@ -141,12 +142,7 @@ func TestLostPreviousVersion(t *testing.T) {
 			s.put(key, "2")
 			time.Sleep(100 * time.Millisecond)
 		}
-		s.progress()
-		time.Sleep(100 * time.Millisecond)
-		for range 2 { // as if the sender had queued the progress before it began to fetch
-			s.hub.eachStream((*stream).turn)
-			time.Sleep(100 * time.Millisecond)
-		}
+		s.queueProgress(s.fakeStream)
 		s.want("1 @5 x@5=2")
 		s.wantNothing()
 		if oldest := s.hub.Oldest(); oldest != 2 {
@@ -159,7 +155,7 @@ func TestLostPreviousVersion(t *testing.T) {
 
 // TestSlowPreviousVersion: a watcher advances even if every fetch takes longer than its stream would wait.
 func TestSlowPreviousVersion(t *testing.T) {
-	src := &hanging{delay: 2 * time.Duration(fetchWaitMs.Get()) * time.Millisecond}
+	src := &hanging{delay: 2 * time.Duration(stream.FetchWaitMs.Get()) * time.Millisecond}
 	withSource(t, Config{}, src.over, func(s *service) {
 		s.put("a", "1")
 		s.create(&pb.WatchCreateRequest{Key: []byte("a"), PrevKv: true})

@@ -1,7 +1,6 @@
 package watch
 
 import (
-	"cmp"
 	"sort"
 	"sync"
 	"time"
@@ -67,7 +66,7 @@ func (h *Hub) keepAges() {
 	for begun := time.Now(); clock.Rest(h.ctx, ageEvery); {
 		now := time.Now()
 		h.ages.note(now, h.src.Current())
-		h.period.Store(uint32(now.Sub(begun) / ratePeriod))
+		h.streams.SetUptime(now.Sub(begun))
 		h.history.Expire(now.Add(-history.WindowKept), h.cfg.Memory.RequestsWait())
 		h.previous.Expire(now.Add(-history.WindowKept))
 		for _, m := range h.runs() {
@@ -78,31 +77,16 @@ func (h *Hub) keepAges() {
 	}
 }
 
-// oldestQueued returns the revision of the oldest live event that waits for a client, or 0. Its watcher may still be synced.
-func (h *Hub) oldestQueued() (oldest ids.Revision) {
-	for _, st := range h.openStreams() {
-		st.mu.Lock()
-		for it := range st.unsentLocked() {
-			if first := it.first(); first > 0 && !it.history {
-				oldest = min(cmp.Or(oldest, first), first)
-				break
-			}
-		}
-		st.mu.Unlock()
-	}
-	return oldest
-}
-
 // late returns how late the events are that watchers have yet to get. A watcher that asked for old history is
 // not late for longer than it has been reading.
 func (h *Hub) late() (most time.Duration) {
 	now := time.Now()
 	h.slow.Lock()
 	for c := range h.slow.catchUps {
-		most = max(most, min(now.Sub(c.begun), h.ages.of(now, ids.Revision(c.w.pos.Load())+1)))
+		most = max(most, min(now.Sub(c.begun), h.ages.of(now, ids.Revision(c.w.Pos.Load())+1)))
 	}
 	h.slow.Unlock()
-	if rev := h.oldestQueued(); rev > 0 {
+	if rev := h.streams.OldestQueued(); rev > 0 {
 		most = max(most, h.ages.of(now, rev))
 	}
 	for _, m := range h.runs() {

@@ -4,6 +4,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/watch/internal/stream"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
@@ -21,10 +22,10 @@ func TestWatching(t *testing.T) {
 			},
 		)
 		s.want("1 @2 created")
-		time.Sleep(2 * ratePeriod)
+		time.Sleep(2 * stream.RatePeriod)
 		for range 10 {
 			s.put("b", "x")
-			time.Sleep(ratePeriod / 5)
+			time.Sleep(stream.RatePeriod / 5)
 		}
 		rows, total := s.hub.Watching(10)
 		if total != 2 || len(rows) != 2 {

@@ -9,6 +9,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/keyspan"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/watch/internal/stream"
 	"github.com/pontoon-kv/pontoon/watch/internal/work"
 	"go.uber.org/zap"
 )
@@ -35,7 +36,7 @@ func (h *Hub) locate(ctx context.Context, span ids.Span) ([]*ids.Descriptor, err
 func (h *Hub) attach(w *watcher) {
 	c := h.newCatchUp(w)
 	try := func(ctx context.Context) bool {
-		descs, err := h.locate(ctx, w.span())
+		descs, err := h.locate(ctx, w.Span())
 		if err != nil {
 			h.log.Debug("no ranges for a watcher yet", zap.Error(err))
 			return false
@@ -46,16 +47,18 @@ func (h *Hub) attach(w *watcher) {
 	}
 	if !try(work.CachedOnly()) {
 		c.unlocated.Store(true)
-		c.retry(interestOf(w), 0, try)
+		c.Retry(interestOf(w), try)
 	}
 }
 
-// retry runs try in the background until it succeeds, and thereby takes over the catch-up, or until the watcher is gone.
+// Retry implements stream.CatchUp.
+func (c *catchUp) Retry(owner any, try func(context.Context) bool) { c.retry(owner, 0, try) }
+
 func (c *catchUp) retry(owner any, failures int, try func(context.Context) bool) {
-	h := c.w.st.h
+	h := c.h
 	h.retries.Submit(owner, func(ctx context.Context) {
-		if !c.w.st.setState(c.w, joining) {
-			c.done()
+		if !c.w.SetState(stream.Joining) {
+			c.Done()
 		} else if !try(ctx) {
 			h.after(work.Backoff.Delay(failures), func() { c.retry(owner, failures+1, try) })
 		}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
+	"github.com/pontoon-kv/pontoon/watch/internal/stream"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
@@ -82,7 +83,7 @@ func TestWatcherLimit(t *testing.T) {
 		s.create(large)
 		s.want("1 @1 created")
 		s.create(large)
-		if resp := <-s.resps; !resp.Canceled || resp.CancelReason != reasonNoMemory {
+		if resp := <-s.resps; !resp.Canceled || resp.CancelReason != stream.ReasonNoMemory {
 			t.Fatalf("the third watcher: %v", resp)
 		}
 		s.drop(0)
@@ -120,14 +121,7 @@ func TestUsersShareWatchers(t *testing.T) {
 		time.Sleep(time.Second)
 		s.put("a", "v")
 		time.Sleep(time.Second)
-		s.hub.open.Lock()
-		for st := range s.hub.open.streams { // as if the sender had answered a progress request just after the events arrived
-			if st.mu.Lock(); len(st.mu.watchers) > 0 {
-				st.notifyLocked(nil, 2)
-			}
-			st.mu.Unlock()
-		}
-		s.hub.open.Unlock()
+		s.queueProgress(flood)
 		if !created(quiet) {
 			t.Error("the other user's watcher was rejected")
 			return
@@ -138,7 +132,7 @@ func TestUsersShareWatchers(t *testing.T) {
 				t.Errorf("a remaining watcher got %v", resp)
 			}
 		}
-		if resp := <-flood.resps; resp.WatchId != int64(watchers-1) || resp.CancelReason != reasonNoMemory {
+		if resp := <-flood.resps; resp.WatchId != int64(watchers-1) || resp.CancelReason != stream.ReasonNoMemory {
 			t.Errorf("instead of the cancellation: %v", resp)
 		}
 	}, "m")

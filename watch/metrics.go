@@ -17,7 +17,7 @@ type hubMetrics struct {
 	revoked                                      prometheus.GaugeFunc
 }
 
-func newHubMetrics(h *Hub, reg prometheus.Registerer) *hubMetrics {
+func newHubMetrics(h *Hub) *hubMetrics {
 	opts := func(name, help string) prometheus.Opts {
 		return prometheus.Opts{Namespace: "pontoon", Subsystem: "watch", Name: name, Help: help}
 	}
@@ -55,7 +55,7 @@ func newHubMetrics(h *Hub, reg prometheus.Registerer) *hubMetrics {
 	})
 	m.held = gaugeFunc("held_bytes", "Bytes of events buffered until the other ranges of their run catch up.", h.held)
 	m.buffered = gaugeFunc("buffered_bytes", "Bytes queued for clients.",
-		func() float64 { return float64(h.buffered.Load()) })
+		func() float64 { return float64(h.streams.Buffered()) })
 	m.slow = gaugeFunc("slow_watchers", "Watchers that are catching up, or will once their client reads.", func() float64 {
 		h.slow.Lock()
 		defer h.slow.Unlock()
@@ -71,17 +71,7 @@ func newHubMetrics(h *Hub, reg prometheus.Registerer) *hubMetrics {
 			return float64(watchers)
 		})
 	m.revoked = gaugeFunc("revoked_watchers", "Watchers whose permission has been revoked.",
-		func() (n float64) {
-			h.eachStream(func(st *stream) {
-				st.mu.Lock()
-				n += float64(st.mu.held)
-				st.mu.Unlock()
-			})
-			return n
-		})
-	if reg != nil {
-		reg.MustRegister(m.all()...)
-	}
+		func() float64 { return float64(h.streams.Held()) })
 	return m
 }
 
@@ -90,6 +80,12 @@ func (m *hubMetrics) all() []prometheus.Collector {
 		m.watchers, m.streams, m.events, m.sent, m.windows, m.resolves, m.spills,
 		m.subscriptions, m.resubscriptions, m.feeds, m.fanIns, m.held, m.buffered, m.slow, m.lagging, m.late,
 		m.stalled, m.revoked, m.evictions,
+	}
+}
+
+func (m *hubMetrics) register(reg prometheus.Registerer) {
+	if reg != nil {
+		reg.MustRegister(m.all()...)
 	}
 }
 
@@ -108,10 +104,10 @@ func (h *Hub) lag() float64 {
 	least := current
 	h.slow.Lock()
 	for c := range h.slow.catchUps {
-		least = min(least, c.w.pos.Load())
+		least = min(least, c.w.Pos.Load())
 	}
 	h.slow.Unlock()
-	if rev := h.oldestQueued(); rev > 0 {
+	if rev := h.streams.OldestQueued(); rev > 0 {
 		least = min(least, int64(rev)-1)
 	}
 	for _, m := range h.runs() {

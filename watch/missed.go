@@ -19,7 +19,7 @@ type missed struct {
 // concerns reports whether a watcher may have passed the events without getting them. One that was created later
 // finds them in storage.
 func (x *missed) concerns(w *watcher) bool {
-	return w.misses < x.seq && w.start <= x.rev && w.span().Overlaps(x.span)
+	return w.misses < x.seq && w.Start <= x.rev && w.Span().Overlaps(x.span)
 }
 
 // checkBatchLocked looks for events below the frontier. A feed that lags behind its predecessor repeats events, so
@@ -69,6 +69,6 @@ func (m *fanIn) missLocked(x missed) {
 // cancelMissed cancels a watcher that may have missed an event.
 func (c *catchUp) cancelMissed() {
 	w := c.w
-	w.st.compact(w, max(w.st.h.src.Floor(), ids.Revision(w.pos.Load())+1))
-	c.done()
+	w.Compact(max(c.h.src.Floor(), ids.Revision(w.Pos.Load())+1))
+	c.Done()
 }

@@ -521,11 +521,12 @@ func runModel(t testing.TB, o options) (faults []string) {
 		cfg.Pace = &pace.Meter{}
 		cfg.Pace.Observe(2, 4*time.Millisecond)
 	}
-	hub, err := New(cfg, src)
+	watcherMemory := budget.New(0)
+	hub, err := newHub(cfg, src, watcherMemory)
 	if err != nil {
 		t.Fatal(err)
 	}
-	m.hub, m.c.hub, hub.watcherMemory = hub, hub, budget.New(0)
+	m.hub, m.c.hub = hub, hub
 	if err := hub.Start(); err != nil {
 		t.Fatal(err)
 	}
@@ -570,7 +571,7 @@ func runModel(t testing.TB, o options) (faults []string) {
 	}
 	time.Sleep(2 * lingers) // for the fan-ins to end
 	all, _ := cfg.Memory.Usage()
-	watchers, _ := hub.watcherMemory.Usage()
+	watchers, _ := watcherMemory.Usage()
 	for _, u := range append(all, watchers...) {
 		if u.Granted != 0 || u.Waiting != 0 {
 			faults = append(faults, fmt.Sprintf(
@@ -581,7 +582,7 @@ func runModel(t testing.TB, o options) (faults []string) {
 	if err := hub.Close(); err != nil {
 		faults = append(faults, err.Error())
 	}
-	if n := hub.buffered.Load() + hub.cfg.Buffers.Used(); n != 0 {
+	if n := hub.streams.Buffered() + hub.cfg.Buffers.Used(); n != 0 {
 		faults = append(faults, fmt.Sprintf("%d bytes are still buffered", n))
 	}
 	m.c.close()

@@ -4,6 +4,7 @@ import (
 	"math"
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/watch/internal/stream"
 )
 
 // Oldest returns the least revision above which a watcher may still have to read history, or math.MaxInt64
@@ -19,7 +20,7 @@ func (h *Hub) Oldest() ids.Revision {
 	oldest = min(oldest, h.oldestCatchUp())
 	h.mu.Unlock()
 	// Events are queued before a position passes them, and a postponed watcher has its catch-up before they are dropped.
-	h.eachStream(func(st *stream) { oldest = min(oldest, st.oldest()) })
+	h.streams.Each(func(st *stream.Stream) { oldest = min(oldest, st.Oldest()) })
 	return min(oldest, h.oldestCatchUp())
 }
 
@@ -29,21 +30,7 @@ func (h *Hub) oldestCatchUp() ids.Revision {
 	h.slow.Lock()
 	defer h.slow.Unlock()
 	for c := range h.slow.catchUps {
-		oldest = min(oldest, ids.Revision(c.w.pos.Load()))
-	}
-	return oldest
-}
-
-// oldest returns the least revision above which the stream may need history for its queue: for a previous version, or
-// for events that are evicted.
-func (st *stream) oldest() ids.Revision {
-	oldest := ids.Revision(math.MaxInt64)
-	st.mu.Lock()
-	defer st.mu.Unlock()
-	for it := range st.unsentLocked() {
-		if first := it.first(); first > 0 && (it.charged || it.gap > 0 || it.w.flags&prevKV != 0) {
-			oldest = min(oldest, first-1)
-		}
+		oldest = min(oldest, ids.Revision(c.w.Pos.Load()))
 	}
 	return oldest
 }

@@ -22,11 +22,7 @@ func TestCompactionOvertakesWatcher(t *testing.T) {
 				time.Sleep(time.Second)
 				s.put("b", "v")
 				time.Sleep(time.Second)
-				s.hub.eachStream(func(st *stream) { // as if a progress request had been answered before the sender blocked
-					st.mu.Lock()
-					defer st.mu.Unlock()
-					st.notifyLocked(nil, st.mu.last)
-				})
+				s.queueProgress(slow)
 				s.c.compact(floor)
 				if oldest := s.hub.Oldest(); oldest > first {
 					t.Errorf("history is needed from %d, want %d", oldest, first)

@@ -15,6 +15,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/watch/internal/history"
+	"github.com/pontoon-kv/pontoon/watch/internal/stream"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
@@ -142,7 +143,7 @@ func TestPagesOverlap(t *testing.T) {
 
 // TestPagesUnderFaults: a watcher gets every previous version, whatever happens before a page is read.
 func TestPagesUnderFaults(t *testing.T) {
-	slow := 2 * time.Duration(fetchWaitMs.Get()) * time.Millisecond
+	slow := 2 * time.Duration(stream.FetchWaitMs.Get()) * time.Millisecond
 	for name, c := range map[string]struct {
 		old, noMemory bool
 		before        func(c *fakeCluster, page int64)

@@ -28,12 +28,12 @@ type replay struct {
 // read reads a new window, and sends it to this watcher and to those that have come to wait for it.
 func (c *catchUp) read(ctx context.Context, m *fanIn, win *history.Window) {
 	h := m.h
-	c.forget()
+	c.Forget()
 	span := m.span
 	if !win.Wide() {
-		span = c.w.span()
+		span = c.w.Span()
 	}
-	pass := win.NewPass(&c.cursor, ids.Revision(c.w.pos.Load()), m.rangeReads(span))
+	pass := win.NewPass(&c.cursor, ids.Revision(c.w.Pos.Load()), m.rangeReads(span))
 	if pass == nil {
 		c.failed(m, win, history.ErrNoMemory)
 		return
@@ -58,7 +58,7 @@ func (c *catchUp) read(ctx context.Context, m *fanIn, win *history.Window) {
 		o.starved = time.Time{}
 		o.elastic = pause
 		if o.send(m, win, x) {
-			o.schedule()
+			o.Schedule()
 		}
 	}
 }
@@ -96,11 +96,11 @@ func (c *catchUp) failed(m *fanIn, win *history.Window, err error) {
 			return false
 		}
 		o.cursor.LimitLookBack(compacted.Floor - 1)
-		if pos := ids.Revision(o.w.pos.Load()); pos > win.From() && pos+1 >= compacted.Floor {
+		if pos := ids.Revision(o.w.Pos.Load()); pos > win.From() && pos+1 >= compacted.Floor {
 			return false // only the earlier part of the window is gone
 		}
-		o.w.st.compact(o.w, max(compacted.Floor, h.src.Floor()))
-		o.done()
+		o.w.Compact(max(compacted.Floor, h.src.Floor()))
+		o.Done()
 		return true
 	})
 	h.after(work.Backoff.Delay(failures), func() { h.resume(again) })
@@ -108,7 +108,7 @@ func (c *catchUp) failed(m *fanIn, win *history.Window, err error) {
 
 // giveUp cancels the watcher if its next revision is one that got no memory, and waiting does not help.
 func (c *catchUp) giveUp(err *history.RevisionError) bool {
-	pos := ids.Revision(c.w.pos.Load())
+	pos := ids.Revision(c.w.Pos.Load())
 	c.cursor.LimitLookBack(pos)
 	if pos+1 != err.Rev {
 		return false
@@ -117,8 +117,8 @@ func (c *catchUp) giveUp(err *history.RevisionError) bool {
 	if errors.Is(err.Cause, allowance.ErrBusy) && time.Since(c.starved) < allowance.Wait {
 		return false
 	}
-	c.w.st.cancelTooLarge(c.w, err.Rev, err.Cause)
-	c.done()
+	c.w.CancelTooLarge(err.Rev, err.Cause)
+	c.Done()
 	return true
 }
 
@@ -126,14 +126,14 @@ func (c *catchUp) giveUp(err *history.RevisionError) bool {
 // the fan-in's ring of recent events has the rest. It returns true if the watcher needs another window, and false if it
 // is synced or its stream is full.
 func (c *catchUp) send(m *fanIn, win *history.Window, x *history.Content) (more bool) {
-	r := replay{w: c.w, m: m, at: ids.Revision(c.w.pos.Load())}
-	c.forget()
+	r := replay{w: c.w, m: m, at: ids.Revision(c.w.Pos.Load())}
+	c.Forget()
 	for next := win; x != nil; next, x = m.windows.Cached(&c.cursor, r.at) {
 		win = next
 		c.cursor.KeepOutline(win, r.at)
 		if !r.add(&c.cursor, x) {
 			c.cursor.Stay(win)
-			c.w.st.fallBehind(c)
+			c.w.FallBehind(c)
 			return false
 		}
 	}
@@ -142,11 +142,11 @@ func (c *catchUp) send(m *fanIn, win *history.Window, x *history.Content) (more 
 		return false
 	}
 	if !r.flush(r.at) {
-		c.w.st.fallBehind(c)
+		c.w.FallBehind(c)
 		return false
 	}
-	c.forget()
-	c.w.pos.Store(int64(r.at))
+	c.Forget()
+	c.w.Pos.Store(int64(r.at))
 	c.cursor.KeepOutline(win, r.at)
 	return true
 }
@@ -168,7 +168,7 @@ func (c *catchUp) join(r *replay) bool {
 func (r *replay) add(cursor *history.Cursor, x *history.Content) bool {
 	w, floor, room := r.w, r.m.h.src.Floor(), true
 	x.Each(cursor, r.at, func(ev *Event, e *event.Released) bool {
-		if !w.wants(ev) || w.compacted(ev, floor) {
+		if !w.Wants(ev) || w.compacted(ev, floor) {
 			return true
 		}
 		if len(r.part) > 0 && r.bytes+event.Size(ev) > int64(event.ResponseBytes.Get()) && ev.Rev != r.part[len(r.part)-1].Rev {
@@ -191,12 +191,12 @@ func (r *replay) flush(complete ids.Revision) bool {
 	if len(r.part) == 0 {
 		return true
 	}
-	sent := r.w.st.push(r.w, r.part, complete)
+	sent := r.w.Push(r.part, complete)
 	all := sent < 0
 	if all {
 		sent = r.part[len(r.part)-1].Rev
 	}
-	r.w.pos.Store(max(r.w.pos.Load(), int64(sent)))
+	r.w.Pos.Store(max(r.w.Pos.Load(), int64(sent)))
 	r.part, r.bytes = nil, 0
 	return all
 }

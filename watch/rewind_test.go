@@ -44,7 +44,7 @@ func TestRevokedWhileRewound(t *testing.T) {
 	for _, lost := range []string{"a", "b"} {
 		r := &interruptedRights{rights: newRights()}
 		inBubble(t, Config{Guard: r}, func(s *service) {
-			slow, first, end := s.evicted(&pb.WatchCreateRequest{Key: []byte("a")}, func(*stream) {})
+			slow, first, end := s.evicted(&pb.WatchCreateRequest{Key: []byte("a")}, func(*fakeStream) {})
 			defer end()
 			r.during = func() { // the sender reaches the gap
 				s.awaitRevisions(slow, first, 10)

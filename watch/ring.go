@@ -146,14 +146,14 @@ func (b *backlog) count(bytes, charged int64) {
 
 // retainFor keeps the events above a watcher's position, if the backlog reaches back that far. The caller owns the catch-up.
 func (b *backlog) retainFor(c *catchUp) {
-	pos := ids.Revision(c.w.pos.Load())
+	pos := ids.Revision(c.w.Pos.Load())
 	if pos < b.low {
 		return
 	}
 	c.goal = pos
 	if len(b.readers) == 0 {
 		b.readers = map[*catchUp]struct{}{}
-		b.buffer.SetParty(c.w.st.admission.party)
+		b.buffer.SetParty(c.w.Party())
 	}
 	b.readers[c] = struct{}{}
 	b.moved()
@@ -180,7 +180,7 @@ func (b *backlog) trim() {
 	b.moves = 0
 	slowest := ids.Revision(math.MaxInt64)
 	for c := range b.readers {
-		switch pos := ids.Revision(c.w.pos.Load()); {
+		switch pos := ids.Revision(c.w.Pos.Load()); {
 		case c.ended.Load():
 			delete(b.readers, c)
 		case pos < b.low:

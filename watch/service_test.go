@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/watch/internal/stream"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -19,6 +20,15 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/test/bufconn"
 	"google.golang.org/protobuf/proto"
+)
+
+// The flags of a watcher.
+const (
+	noPut          = stream.NoPut
+	noDelete       = stream.NoDelete
+	prevKV         = stream.PrevKV
+	fragment       = stream.Fragment
+	progressNotify = stream.ProgressNotify
 )
 
 // service is a hub over a fake cluster without delays, and one stream.
@@ -100,6 +110,16 @@ func (s *service) wantEvents(id, events string) {
 		if got = strings.TrimSpace(got + " " + more); who != id || !strings.HasPrefix(events, got) {
 			s.t.Fatalf("got %s, in all %s\nwant %s", r, got, events)
 		}
+	}
+}
+
+// queueProgress queues the response to a progress request behind the events of a stream whose sender is blocked, as if the
+// sender had done so just before.
+func (s *service) queueProgress(st *fakeStream) {
+	st.progress()
+	for range 3 { // a round may have to wait for its fan-in
+		time.Sleep(10 * time.Millisecond)
+		s.hub.streams.Each((*stream.Stream).Turn)
 	}
 }
 
@@ -351,7 +371,7 @@ func TestFragments(t *testing.T) {
 				continue
 			}
 			parts, events = parts+1, events+len(r.Events)
-			if n := proto.Size(r); n >= limit+requestOverhead && len(r.Events) > 1 {
+			if n := proto.Size(r); n >= limit+stream.RequestOverhead && len(r.Events) > 1 {
 				t.Errorf("a fragment of %d bytes", n)
 			}
 			if !r.Fragment {
@@ -491,7 +511,7 @@ func TestSlowStream(t *testing.T) {
 				t.Fatalf("put %d: got %s", i, short(r))
 			}
 		}
-		if n := s.hub.buffered.Load(); n > 11000 {
+		if n := s.hub.streams.Buffered(); n > 11000 {
 			t.Errorf("%d bytes are buffered", n)
 		}
 		next := map[int64]int64{0: 2, 1: 2}

@@ -2,96 +2,30 @@ package watch
 
 import (
 	"math/rand/v2"
-	"sync/atomic"
 
-	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/watch/internal/stream"
 )
 
-// The flags of a watcher.
-const (
-	noPut uint8 = 1 << iota
-	noDelete
-	prevKV
-	fragment
-	progressNotify
-	atTenantFloor // it starts at the floor of its client's tenant
-)
-
-// watcherState says which part of the package holds a watcher.
-type watcherState uint8
-
-const (
-	joining  watcherState = iota // new, moved or caught up: waits for its fan-in
-	catching                     // reads history, or waits for a worker that reads it
-	behind                       // its stream is full
-	synced                       // in its fan-in's set
-	dead                         // canceled by compaction; keeps its id until the client cancels it
-	gone                         // canceled, or its stream is over
-	revoked                      // canceled while it was held: see hold.go
-)
-
-// watcher is one watch of a client. There may be 100,000 of them, so each field counts.
+// watcher is a client's watch, with its place in the ordering. There may be 100,000 of them, so each field counts.
 type watcher struct {
-	// These are set at creation. key and end are addressed. end is empty if only the one key is watched.
-	st       *stream
-	key, end string
-	id       int64
-	start    ids.Revision // the revision that the client requested
+	stream.Watcher
 
-	// pos is the watcher's position: everything at or below it is queued or filtered out. While the watcher is synced,
-	// so is everything up to the fan-in's frontier. The owner of the watcher's catchUp writes pos. While the watcher is
-	// synced, it is written under the fan-in's mu.
-	pos atomic.Int64
-
-	m    *fanIn // guarded by st.mu; nil once detached
-	hold *hold  // guarded by st.mu; nil unless the watcher is held
-
-	notified ids.Revision // guarded by st.mu: the revision of its last progress notification
-
-	// These are guarded by m.mu.
+	// These are guarded by the mu of its fan-in.
 	node       *node // its node in the watcherSet's interval tree, if it watches a span
 	next, prev *watcher
 	slot       int32 // its index in fanIn.gathers + 1, during a dispatch
 	in         bool  // it is in its fan-in's watcherSet
 
-	misses    uint32       // Hub.misses at creation
-	extraWait atomic.Int32 // milliseconds that are added to fetchWaitMs
-
-	queued int32  // guarded by st.mu: its unsent items with events
-	turn   uint32 // guarded by st.mu: streamState.turns when the last of them was queued
-
-	flags  uint8
-	state  watcherState // guarded by st.mu
-	due    bool         // guarded by st.mu: send a progress notification at the next tick
-	cutOff bool         // guarded by st.mu: it is dead, and its queued responses are dropped
-	sent   rate         // the rate of events sent; guarded by st.mu
+	misses uint32 // Hub.misses at creation
 }
 
-func (w *watcher) span() ids.Span {
-	start := []byte(w.key)
-	if w.end == "" {
-		return ids.Span{Start: start, End: ids.Next(start)}
-	}
-	return ids.Span{Start: start, End: []byte(w.end)}
-}
+// watcherOf returns the watcher that a stream's Watcher is part of.
+func watcherOf(w *stream.Watcher) *watcher { return w.Member.(*watcher) }
 
-// covers reports whether the watcher's span contains an addressed key.
-func (w *watcher) covers(key []byte) bool {
-	if w.end == "" {
-		return string(key) == w.key
-	}
-	return string(key) >= w.key && string(key) < w.end
-}
-
-// wants reports whether the watcher needs an event of its span.
-func (w *watcher) wants(ev *Event) bool {
-	if int64(ev.Rev) <= w.pos.Load() {
-		return false
-	}
-	if ev.Tombstone {
-		return w.flags&noDelete == 0
-	}
-	return w.flags&noPut == 0
+// fanIn returns the watcher's fan-in, or nil if it has none yet or has left it.
+func (w *watcher) fanIn() *fanIn {
+	m, _ := w.FanIn().(*fanIn)
+	return m
 }
 
 // watcherSet finds the watchers of a key. Watchers of a single key are in a map. Watchers of spans are in an
@@ -117,17 +51,17 @@ func (s *watcherSet) add(w *watcher) {
 	}
 	w.in = true
 	s.n++
-	if w.end == "" {
+	if w.End == "" {
 		if s.keys == nil {
 			s.keys = map[string]*watcher{}
 		}
-		w.link(s.keys[w.key])
-		s.keys[w.key] = w
+		w.link(s.keys[w.Key])
+		s.keys[w.Key] = w
 		return
 	}
-	n := s.find(w.key, w.end)
+	n := s.find(w.Key, w.End)
 	if n == nil {
-		n = &node{start: w.key, end: w.end, top: w.end, priority: rand.Uint32()}
+		n = &node{start: w.Key, end: w.End, top: w.End, priority: rand.Uint32()}
 		s.root = insert(s.root, n)
 	}
 	w.node = n
@@ -160,9 +94,9 @@ func (s *watcherSet) remove(w *watcher) bool {
 	switch {
 	case !first:
 	case n == nil && next == nil:
-		delete(s.keys, w.key)
+		delete(s.keys, w.Key)
 	case n == nil:
-		s.keys[w.key] = next
+		s.keys[w.Key] = next
 	case next == nil:
 		s.root = remove(s.root, n)
 	default:
@@ -301,11 +235,4 @@ func walk(t *node, f func(*watcher)) {
 		t.head.each(f)
 		walk(t.right, f)
 	}
-}
-
-// startsAtFloor reports whether an event is at the compaction revision, and the watcher asked to start there. As in
-// etcd, it then sees only what the compaction leaves. A watcher that a compaction has overtaken gets everything, or is
-// canceled.
-func (w *watcher) startsAtFloor(ev *Event, floor ids.Revision) bool {
-	return ev.Rev == w.start && (w.start == floor || w.flags&atTenantFloor != 0)
 }

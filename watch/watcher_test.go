@@ -8,6 +8,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/watch/internal/stream"
 )
 
 // TestWatcherSet compares the set with a plain list.
@@ -26,21 +27,21 @@ func TestWatcherSet(t *testing.T) {
 			}
 			list = slices.Delete(list, j, j+1)
 		} else {
-			w := &watcher{id: int64(i), key: key()}
+			w := &watcher{Watcher: stream.Watcher{Start: ids.Revision(i), Key: key()}}
 			if rng.IntN(2) == 0 {
-				if w.end = key(); w.end <= w.key {
-					w.end = w.key + "z"
+				if w.End = key(); w.End <= w.Key {
+					w.End = w.Key + "z"
 				}
 			}
 			set.add(w)
 			list = append(list, w)
 		}
 		k := []byte(key())
-		var got, want []int64
-		set.stab(k, func(w *watcher) { got = append(got, w.id) })
+		var got, want []ids.Revision
+		set.stab(k, func(w *watcher) { got = append(got, w.Start) })
 		for _, w := range list {
-			if w.covers(k) {
-				want = append(want, w.id)
+			if w.Covers(k) {
+				want = append(want, w.Start)
 			}
 		}
 		slices.Sort(got)

@@ -1,4 +1,4 @@
-package watch
+package stream
 
 import (
 	"cmp"
@@ -8,6 +8,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/storage/kvevent"
 	"github.com/pontoon-kv/pontoon/watch/internal/event"
 	"github.com/pontoon-kv/pontoon/watch/internal/prevkv"
 	"go.etcd.io/etcd/api/v3/mvccpb"
@@ -17,15 +18,15 @@ import (
 // the one watcher is postponed: its unsent responses are dropped, and it catches up from the first of them once the
 // version can be read.
 
-// fetchWaitMs is how long a stream waits for a previous version. It exceeds the backlog that a cold disk may have.
-var fetchWaitMs = threshold.New("watch.fetchWaitMs", 2000, 10)
+// FetchWaitMs is how long a stream waits for a previous version. It exceeds the backlog that a cold disk may have.
+var FetchWaitMs = threshold.New("watch.fetchWaitMs", 2000, 10)
 
 // withPrev returns an event with its previous version, a *CompactedError or a *prevkv.OverdueError. rest are the later events
 // of the response.
 func (r *response) withPrev(e *event.Released, rest []*event.Released) (*mvccpb.Event, error) {
 	st, w := r.st, r.it.w
 	ev := st.previous.Next(e)
-	if (e.Old || w.flags&atTenantFloor != 0) && w.startsAtFloor(e.Event, st.h.src.Floor()) {
+	if (e.Old || w.Flags&atTenantFloor != 0) && w.StartsAtFloor(e.Event, st.srv.cfg.Source.Floor()) {
 		return &e.Plain, nil
 	}
 	if ev != nil {
@@ -33,24 +34,24 @@ func (r *response) withPrev(e *event.Released, rest []*event.Released) (*mvccpb.
 	}
 	var timeout prevkv.Timeout
 	if !r.continued { // nothing may come between the fragments of a revision
-		timeout.Wait = time.Duration(fetchWaitMs.Get()+int(w.extraWait.Load())) * time.Millisecond
-		timeout.Group = st.fanInOf(w)
+		timeout.Wait = time.Duration(FetchWaitMs.Get()+int(w.extraWait.Load())) * time.Millisecond
+		timeout.Group = w.FanIn()
 	}
 	ev, err := st.previous.Fetch(e, rest, timeout)
-	if compacted, ok := errors.AsType[*CompactedError](err); ok && w.startsAtFloor(e.Event, compacted.Floor) {
+	if compacted, ok := errors.AsType[*kvevent.CompactedError](err); ok && w.StartsAtFloor(e.Event, compacted.Floor) {
 		return &e.Plain, nil // this node had not heard of the compaction
 	}
 	return ev, err
 }
 
 // queuedWithPrev implements prevkv.Queued.
-func (st *stream) queuedWithPrev(i int) (events []*event.Released, ok bool) {
+func (st *Stream) queuedWithPrev(i int) (events []*event.Released, ok bool) {
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	if i >= len(st.mu.queue) {
 		return nil, false
 	}
-	if it := &st.mu.queue[i]; it.w != nil && it.w.flags&prevKV != 0 {
+	if it := &st.mu.queue[i]; it.w != nil && it.w.Flags&PrevKV != 0 {
 		events = it.events
 	}
 	return events, true
@@ -58,27 +59,27 @@ func (st *stream) queuedWithPrev(i int) (events []*event.Released, ok bool) {
 
 // postpone drops a response and all later ones of its watcher, until the overdue version can be read. The client
 // has all of the watcher's revisions before the response, and no part of any other, so the replay leaves no gap.
-func (st *stream) postpone(it *item, overdue *prevkv.OverdueError) {
-	h, f := st.h, st.rewind(it.w, it.first())
+func (st *Stream) postpone(it *item, overdue *prevkv.OverdueError) {
+	srv, f := st.srv, st.rewind(it.w, it.first())
 	if f.next == nil {
 		return
 	}
 	c := f.handOver()
-	c.retry(&f.m.previous, 0, func(ctx context.Context) bool {
-		took, ok := h.previous.Probe(ctx, overdue)
+	c.Retry(f.m, func(ctx context.Context) bool {
+		took, ok := srv.cfg.Previous.Probe(ctx, overdue)
 		if !ok {
 			return false
 		}
 		// If the range is merely slow, the next fetch must not time out again.
-		c.w.extraWait.Store(int32(2 * took.Milliseconds()))
-		c.schedule()
+		c.Watcher().extraWait.Store(int32(2 * took.Milliseconds()))
+		c.Schedule()
 		return true
 	})
 }
 
 // rewind is called by the sender when it skips a watcher's events from revision first on. The caller continues with the
 // watcher's replacement, if there is one.
-func (st *stream) rewind(w *watcher, first ids.Revision) (f freed) {
+func (st *Stream) rewind(w *Watcher, first ids.Revision) (f freed) {
 	st.mu.Lock()
 	st.mu.holds++ // queued progress would take the client past the dropped events
 	switch {

@@ -1,4 +1,4 @@
-package watch
+package stream
 
 import (
 	"context"
@@ -16,15 +16,15 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// stream is one client's Watch call, with its watchers and the responses that wait to be sent. One goroutine
+// Stream is one client's Watch call, with its watchers and the responses that wait to be sent. One goroutine
 // sends, another receives.
-type stream struct {
+type Stream struct {
 	// These are set at creation.
-	h      *Hub
+	srv    *Server
 	out    pb.Watch_WatchServer
-	ctx    context.Context // ends with the call, or with the hub
+	ctx    context.Context // ends with the call, or with the server
 	header func() *pb.ResponseHeader
-	client Client        // nil: its permissions do not change
+	client *Client       // nil: its permissions do not change
 	failed chan error    // capacity 1: why the call ends
 	wake   chan struct{} // capacity 1: the sender has work
 	taken  chan struct{} // capacity 1: the received requests were taken
@@ -32,7 +32,7 @@ type stream struct {
 	// requests are handled: a client may send requests and not read the answers.
 	controls chan struct{}
 	memory   *budget.Holding // of the watchers, and of pending create requests
-	buffer   *budget.Buffer  // of the queued events: see buffer.go
+	buffer   *budget.Buffer  // of the queued events: see queue.go
 
 	admission admission
 	previous  *prevkv.Reader
@@ -47,8 +47,8 @@ type stream struct {
 type streamState struct {
 	sync.Mutex
 	closed   bool
-	watchers map[int64]*watcher
-	creating *watcher // in watchers, but perhaps not acknowledged yet
+	watchers map[int64]*Watcher
+	creating *Watcher // in watchers, but perhaps not acknowledged yet
 	owed     int64    // bytes that shed takes from the next watchers
 	nextID   int64
 	queue    []item
@@ -62,30 +62,30 @@ type streamState struct {
 	requests []*pb.WatchRequest // received, not handled yet
 	taking   bool               // a goroutine handles them, and ends when there are none
 
-	behind        []*catchUp // the watchers that wait for room in the queue
-	turns         uint32     // counts the items with events that were queued
-	sentSinceTurn int64      // bytes that were sent while the watchers in behind waited
+	behind        []CatchUp // the watchers that wait for room in the queue
+	turns         uint32    // counts the items with events that were queued
+	sentSinceTurn int64     // bytes that were sent while the watchers in behind waited
 }
 
 // item is a response that waits to be sent.
 type item struct {
-	w      *watcher // nil for a reply to a request, or for progress of the whole stream
+	w      *Watcher // nil for a reply to a request, or for progress of the whole stream
 	events []*event.Released
 	rev    ids.Revision // the header revision of a response with events
 	bytes  int64
 	large  *allowance.Shared // held until the item is sent; may be nil
 	resp   *pb.WatchResponse // a complete response, sent instead of events
-	token  bool              // it holds a token of stream.controls
+	token  bool              // it holds a token of Stream.controls
 	all    bool              // progress of the whole stream; dropped if a watcher was put on hold since
 	holds  uint32            // streamState.holds when it was queued, if all is set
 
 	history bool         // its watcher was not synced
-	charged bool         // it counts against the hub's buffers, so it may be evicted
+	charged bool         // it counts against the node's buffers, so it may be evicted
 	gap     ids.Revision // instead of a response: the watcher's events from this revision on were evicted
 }
 
 // newItem returns a response for some whole revisions.
-func newItem(w *watcher, events []*event.Released) item {
+func newItem(w *Watcher, events []*event.Released) item {
 	last := events[len(events)-1]
 	it := item{w: w, events: events, rev: last.Rev, large: last.Large}
 	for _, e := range events {
@@ -116,24 +116,26 @@ const spareMax = 32
 // controlsMax bounds the answers to requests that wait to be sent.
 const controlsMax = 64
 
-func (st *stream) wakeUp() {
+// WakeUp makes the sender look for work. It does not block.
+func (st *Stream) WakeUp() {
 	select {
 	case st.wake <- struct{}{}:
 	default:
 	}
 }
 
-// push queues events of a watcher, which are whole revisions. It returns -1 if all were queued, else the last
+// Push queues events of a watcher, which are whole revisions. It returns -1 if all were queued, else the last
 // revision that was. A watcher that is held has no space.
 //
 // Some clients resume after the revision of the last header, so no header may be ahead of events still to come. Each
 // response has the revision of its last event, except that the final one has at least complete: the revision up to
 // which no further events follow, or 0.
-func (st *stream) push(w *watcher, events []*event.Released, complete ids.Revision) (sent ids.Revision) {
+func (w *Watcher) Push(events []*event.Released, complete ids.Revision) (sent ids.Revision) {
+	st := w.st
 	if len(events) == 0 {
 		return -1
 	}
-	h := st.h
+	srv := st.srv
 	queued, count, full := ids.Revision(0), 0, false
 	st.mu.Lock()
 	switch {
@@ -159,13 +161,13 @@ func (st *stream) push(w *watcher, events []*event.Released, complete ids.Revisi
 			it.rev = max(it.rev, complete)
 		}
 		st.mu.queue = append(st.mu.queue, it)
-		w.sent.add(h.period.Load(), len(part))
+		w.sent.add(srv.period.Load(), len(part))
 		return true
 	})
 	st.mu.last = max(st.mu.last, queued)
 	st.mu.Unlock()
-	st.wakeUp()
-	h.countSent(events[:count])
+	st.WakeUp()
+	srv.countSent(events[:count])
 	if full {
 		return queued
 	}
@@ -173,7 +175,7 @@ func (st *stream) push(w *watcher, events []*event.Released, complete ids.Revisi
 }
 
 // control queues the answer to a request. It waits while too many are queued.
-func (st *stream) control(resp *pb.WatchResponse) error {
+func (st *Stream) control(resp *pb.WatchResponse) error {
 	select {
 	case st.controls <- struct{}{}:
 	case <-st.ctx.Done():
@@ -185,97 +187,13 @@ func (st *stream) control(resp *pb.WatchResponse) error {
 	return nil
 }
 
-func (st *stream) queueLocked(it item) {
+func (st *Stream) queueLocked(it item) {
 	st.mu.queue = append(st.mu.queue, it)
-	st.wakeUp()
+	st.WakeUp()
 }
 
-// setState sets the state of a watcher. It returns false if the watcher is gone or dead.
-func (st *stream) setState(w *watcher, s watcherState) bool {
-	st.mu.Lock()
-	defer st.mu.Unlock()
-	if w.state >= dead {
-		return false
-	}
-	w.state = s
-	if len(st.mu.rounds) > 0 {
-		st.wakeUp()
-	}
-	return true
-}
-
-func (st *stream) fanInOf(w *watcher) *fanIn {
-	st.mu.Lock()
-	defer st.mu.Unlock()
-	return w.m
-}
-
-// move assigns a watcher to another fan-in. It returns false if the watcher is gone.
-func (st *stream) move(w *watcher, m *fanIn) (old *fanIn, ok bool) {
-	st.mu.Lock()
-	defer st.mu.Unlock()
-	if w.state >= dead {
-		return nil, false
-	}
-	old, w.m = w.m, m
-	return old, true
-}
-
-func (st *stream) unassign(w *watcher) *fanIn {
-	st.mu.Lock()
-	defer st.mu.Unlock()
-	m := w.m
-	w.m = nil
-	return m
-}
-
-// fallBehind keeps a catch-up until the stream has space again.
-func (st *stream) fallBehind(c *catchUp) {
-	st.mu.Lock()
-	if c.w.state >= dead || st.mu.closed {
-		st.mu.Unlock()
-		c.done()
-		return
-	}
-	c.w.state = behind
-	if c.w.hold != nil {
-		c.forget()
-		c.w.hold.c = c
-		st.mu.Unlock()
-		return
-	}
-	st.mu.behind = append(st.mu.behind, c)
-	st.mu.Unlock()
-	st.wakeUp()
-}
-
-// compact cancels a watcher whose history is gone.
-func (st *stream) compact(w *watcher, floor ids.Revision) { st.cancelBelow(w, floor, "") }
-
-// cancelBelow cancels a watcher that cannot get the events below a revision. The watcher keeps its id until the client
-// cancels it.
-func (st *stream) cancelBelow(w *watcher, floor ids.Revision, reason string) {
-	resp := &pb.WatchResponse{
-		Header: st.headerAt(0), WatchId: w.id, Canceled: true, CompactRevision: int64(floor), CancelReason: reason,
-	}
-	st.mu.Lock()
-	if w.state >= dead || st.mu.closed {
-		st.mu.Unlock()
-		return
-	}
-	w.state = dead
-	r := st.endHoldLocked(w)
-	w.cutOff = r != nil // the hold may have dropped events, and the client may not see the rest
-	st.queueLocked(item{resp: resp})
-	st.mu.Unlock()
-	if r != nil && r.c != nil {
-		r.c.done()
-	}
-	st.h.detach(w)
-}
-
-func (st *stream) headerAt(r ids.Revision) *pb.ResponseHeader {
-	st.h.reports.NoteAnswered(r)
+func (st *Stream) headerAt(r ids.Revision) *pb.ResponseHeader {
+	st.srv.cfg.NoteAnswered(r)
 	hd := st.header()
 	hd.Revision = int64(r)
 	return hd
@@ -283,16 +201,16 @@ func (st *stream) headerAt(r ids.Revision) *pb.ResponseHeader {
 
 // headerNow is the header of a response without a revision of its own. The revisions of a stream's headers
 // never go back.
-func (st *stream) headerNow() *pb.ResponseHeader {
+func (st *Stream) headerNow() *pb.ResponseHeader {
 	st.mu.Lock()
 	last := st.mu.last
 	st.mu.Unlock()
-	return st.headerAt(max(st.h.src.Current(), last))
+	return st.headerAt(max(st.srv.cfg.Source.Current(), last))
 }
 
 // serve sends until the call ends.
-func (st *stream) serve() error {
-	interval := st.h.cfg.ProgressInterval
+func (st *Stream) serve() error {
+	interval := st.srv.cfg.ProgressInterval
 	ticker := time.NewTicker(jittered(interval))
 	defer ticker.Stop()
 	for {
@@ -300,14 +218,14 @@ func (st *stream) serve() error {
 			if errors.Is(err, errFailed) {
 				return <-st.failed
 			}
-			if errors.Is(err, errCut) || errors.Is(err, errRestCompacted) {
+			if errors.Is(err, ErrCut) || errors.Is(err, errRestCompacted) {
 				return err
 			}
 			<-st.ctx.Done() // the call is over
 			return st.ctx.Err()
 		}
 		st.checkAdmission()
-		st.turn()
+		st.Turn()
 		select {
 		case <-st.wake:
 		case <-ticker.C:
@@ -322,7 +240,7 @@ func (st *stream) serve() error {
 
 // flush sends until the queue is empty. One watcher can prevent that indefinitely, so the progress notifications of the
 // others do not wait for it.
-func (st *stream) flush(ticks <-chan time.Time) error {
+func (st *Stream) flush(ticks <-chan time.Time) error {
 	defer st.previous.Stop()
 	for batch, long := 0, false; ; batch++ {
 		st.mu.Lock()
@@ -340,7 +258,7 @@ func (st *stream) flush(ticks <-chan time.Time) error {
 				st.tick()
 			default:
 			}
-			st.turn()
+			st.Turn()
 		}
 		long = long || n > spareMax
 		if err := st.sendNext(n); err != nil {
@@ -350,7 +268,7 @@ func (st *stream) flush(ticks <-chan time.Time) error {
 }
 
 // sendNext sends up to n items. It takes them from the queue one by one, so that the others can still be evicted.
-func (st *stream) sendNext(n int) error {
+func (st *Stream) sendNext(n int) error {
 	defer st.previous.ForgetTimeouts()
 	for it := &st.mu.sending; n > 0 && st.dequeue(it); n-- {
 		if err := st.send(it); err != nil {
@@ -363,7 +281,7 @@ func (st *stream) sendNext(n int) error {
 }
 
 // dequeue moves the head of the queue into *it, or returns false if the queue is empty.
-func (st *stream) dequeue(it *item) bool {
+func (st *Stream) dequeue(it *item) bool {
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	queue := st.mu.queue
@@ -378,7 +296,7 @@ func (st *stream) dequeue(it *item) bool {
 }
 
 // unsentLocked yields the item that is being sent, which may be empty, and then the queued ones.
-func (st *stream) unsentLocked() iter.Seq[*item] {
+func (st *Stream) unsentLocked() iter.Seq[*item] {
 	return func(yield func(*item) bool) {
 		more := yield(&st.mu.sending)
 		for i := 0; more && i < len(st.mu.queue); i++ {
@@ -388,11 +306,11 @@ func (st *stream) unsentLocked() iter.Seq[*item] {
 }
 
 // sent releases what a response held: its token and its bytes. It empties the item.
-func (st *stream) sent(it *item) {
+func (st *Stream) sent(it *item) {
 	if it.token {
 		<-st.controls
 	}
-	var resume []*catchUp
+	var resume []CatchUp
 	st.mu.Lock()
 	st.releaseLocked(it)
 	if it.gap > 0 {
@@ -407,10 +325,10 @@ func (st *stream) sent(it *item) {
 	}
 	*it = item{}
 	st.mu.Unlock()
-	st.h.resume(resume)
+	resumeAll(resume)
 }
 
-func (st *stream) send(it *item) error {
+func (st *Stream) send(it *item) error {
 	if it.gap > 0 {
 		f := st.rewind(it.w, it.gap)
 		f.resume()
@@ -431,7 +349,7 @@ func (st *stream) send(it *item) error {
 
 // wanted reports whether a queued response should still be sent. It should not if its watcher is on hold, or was
 // canceled meanwhile, because the client may already have the cancel response.
-func (st *stream) wanted(it *item) bool {
+func (st *Stream) wanted(it *item) bool {
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	if it.w == nil {
@@ -448,12 +366,12 @@ func (st *stream) wanted(it *item) bool {
 }
 
 // close removes all watchers.
-func (st *stream) close() {
+func (st *Stream) close() {
 	st.admission.close()
 	st.mu.Lock()
 	st.memory.Close()
 	st.mu.closed = true
-	watchers := make([]*watcher, 0, len(st.mu.watchers))
+	watchers := make([]*Watcher, 0, len(st.mu.watchers))
 	for _, w := range st.mu.watchers {
 		w.state = gone
 		watchers = append(watchers, w)
@@ -471,14 +389,14 @@ func (st *stream) close() {
 	st.mu.behind = nil
 	st.mu.Unlock()
 	for _, c := range behind {
-		c.done()
+		c.Done()
 	}
 	for _, w := range watchers {
-		st.h.detach(w)
+		st.srv.cfg.Ordering.Detach(w)
 	}
-	st.h.open.Lock()
-	delete(st.h.open.streams, st)
-	st.h.open.Unlock()
-	st.h.metrics.watchers.Add(-float64(len(watchers)))
-	st.h.metrics.streams.Dec()
+	st.srv.open.Lock()
+	delete(st.srv.open.streams, st)
+	st.srv.open.Unlock()
+	st.srv.cfg.Metrics.Watchers.Add(-float64(len(watchers)))
+	st.srv.cfg.Metrics.Streams.Dec()
 }

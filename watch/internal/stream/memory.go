@@ -1,4 +1,4 @@
-package watch
+package stream
 
 import (
 	"github.com/pontoon-kv/pontoon/internal/budget"
@@ -10,8 +10,8 @@ import (
 // and its fan-in, and its catch-up.
 const watcherBytes = 640
 
-// reasonNoMemory rejects or evicts a watcher.
-const reasonNoMemory = "pontoon: this node has no memory for more watchers: " +
+// ReasonNoMemory rejects or evicts a watcher.
+const ReasonNoMemory = "pontoon: this node has no memory for more watchers: " +
 	"cancel unused watchers, watch a prefix instead of single keys, connect to another node, or raise --memory-limit"
 
 // unaffordable is queued in place of a create request for which there is no memory, so that its rejection stays in
@@ -19,7 +19,7 @@ const reasonNoMemory = "pontoon: this node has no memory for more watchers: " +
 var unaffordable = &pb.WatchRequest{}
 
 // memory returns the bytes that a watcher takes. Its keys count twice, because its fan-in may have a copy.
-func (w *watcher) memory() int64 { return watcherBytes + 2*int64(len(w.key)+len(w.end)) }
+func (w *Watcher) memory() int64 { return watcherBytes + 2*int64(len(w.Key)+len(w.End)) }
 
 // requestMemory returns what a request for a watcher reserves until it is handled, and 0 for other requests.
 func requestMemory(req *pb.WatchRequest) int64 {
@@ -31,7 +31,7 @@ func requestMemory(req *pb.WatchRequest) int64 {
 }
 
 // reserve takes the memory for a request that was just received. It returns the request to queue.
-func (st *stream) reserve(req *pb.WatchRequest) *pb.WatchRequest {
+func (st *Stream) reserve(req *pb.WatchRequest) *pb.WatchRequest {
 	if n := requestMemory(req); n > 0 && st.memory.Reserve(n) != nil {
 		return unaffordable
 	}
@@ -40,7 +40,7 @@ func (st *stream) reserve(req *pb.WatchRequest) *pb.WatchRequest {
 
 // handled releases the memory of a request. A watcher that it has created has its own, and only now evicts
 // others, so that a refused request evicts none. No stream may be locked.
-func (st *stream) handled(req *pb.WatchRequest) {
+func (st *Stream) handled(req *pb.WatchRequest) {
 	st.memory.Release(requestMemory(req))
 	st.mu.Lock()
 	owed := st.mu.owed
@@ -55,7 +55,7 @@ func (st *stream) handled(req *pb.WatchRequest) {
 }
 
 // shed cancels watchers to release bytes for a user that has fewer.
-func (st *stream) shed(bytes int64) {
+func (st *Stream) shed(bytes int64) {
 	for bytes > 0 {
 		header := st.headerNow()
 		st.mu.Lock()
@@ -70,19 +70,19 @@ func (st *stream) shed(bytes int64) {
 		r := st.removeLocked(w)
 		st.mu.holds++ // its queued events are dropped, so queued progress would hide a gap
 		header.Revision = max(header.Revision, int64(st.mu.last))
-		st.queueLocked(item{resp: &pb.WatchResponse{Header: header, WatchId: w.id, Canceled: true, CancelReason: reasonNoMemory}})
+		st.queueLocked(item{resp: &pb.WatchResponse{Header: header, WatchId: w.id, Canceled: true, CancelReason: ReasonNoMemory}})
 		st.mu.Unlock()
-		st.h.removed(w, r)
+		st.srv.removed(w, r)
 		bytes -= w.memory()
 		st.warnShed.Do(func() { // etcd's Go client drops the reason
-			st.h.log.Warn("evicting watchers of the user that has the most, for lack of memory",
+			st.srv.cfg.Log.Warn("evicting watchers of the user that has the most, for lack of memory",
 				zap.String("user", budget.PartyOf(st.ctx).User))
 		})
 	}
 }
 
 // sheddableLocked returns the newest of a sample of the acknowledged watchers, or nil. Clients assign ascending IDs.
-func (st *stream) sheddableLocked() (newest *watcher) {
+func (st *Stream) sheddableLocked() (newest *Watcher) {
 	sample := 32
 	for _, w := range st.mu.watchers {
 		if w != st.mu.creating && (newest == nil || w.id > newest.id) {
@@ -93,29 +93,4 @@ func (st *stream) sheddableLocked() (newest *watcher) {
 		}
 	}
 	return newest
-}
-
-// boundLocked charges the fan-in's waiting events to the hub's buffers, and drops them if they do not fit.
-func (m *fanIn) boundLocked() {
-	bytes := m.mu.waiting.bytes
-	if bytes > m.h.cfg.FanInBytes || bytes > m.mu.counted && !m.h.cfg.Buffers.Fits(bytes-m.mu.counted) {
-		m.spillLocked(m.mu.waiting.top)
-	}
-	m.countLocked()
-}
-
-func (m *fanIn) countLocked() {
-	m.buffer.Count(m.mu.waiting.bytes - m.mu.counted)
-	m.mu.counted = m.mu.waiting.bytes
-}
-
-// evict drops the waiting events, so that the watchers of other ranges keep their buffers. The fan-in's own watchers
-// read them from storage later, as after any spill.
-func (m *fanIn) evict() {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	if m.mu.counted > 0 {
-		m.spillLocked(m.mu.waiting.top)
-		m.countLocked()
-	}
 }

@@ -1,7 +1,6 @@
-package watch
+package stream
 
 import (
-	"context"
 	"encoding/binary"
 	"math"
 	"math/rand/v2"
@@ -9,12 +8,11 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
-	"github.com/pontoon-kv/pontoon/watch/internal/follow"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// progressIntervalMin is etcd's minimum.
-const progressIntervalMin = 100 * time.Millisecond
+// ProgressIntervalMin is etcd's minimum.
+const ProgressIntervalMin = 100 * time.Millisecond
 
 // roundsMax bounds the progress requests of a stream that are under way. More are dropped, as etcd drops
 // requests that come at the wrong time.
@@ -33,18 +31,18 @@ func varint(n int) []byte { return binary.AppendUvarint(nil, uint64(n)) }
 type round struct {
 	to     ids.Revision
 	manual bool       // for all watchers of the stream
-	ws     []*watcher // the watchers concerned, if not manual
-	asked  map[*fanIn]ids.Revision
+	ws     []*Watcher // the watchers concerned, if not manual
+	asked  map[FanIn]ids.Revision
 	again  bool // events above to were sent meanwhile, so it was tried again
 	// follows is set if the client is waiting for progress (see Follow). Such a round skips the watchers that
 	// already know its revision.
 	follows bool
 }
 
-func (r *round) ask(m *fanIn, to ids.Revision, wants map[*fanIn]ids.Revision) {
+func (r *round) ask(m FanIn, to ids.Revision, wants map[FanIn]ids.Revision) {
 	if r.asked[m] < to {
 		if r.asked == nil {
-			r.asked = map[*fanIn]ids.Revision{}
+			r.asked = map[FanIn]ids.Revision{}
 		}
 		r.asked[m], wants[m] = to, max(wants[m], to)
 	}
@@ -53,37 +51,26 @@ func (r *round) ask(m *fanIn, to ids.Revision, wants map[*fanIn]ids.Revision) {
 // requestProgress begins a round for the whole stream. It does so only if the stream's present state allows
 // an answer. Watchers that the client creates or cancels next make no difference. In any case, the request shows
 // that the client is waiting, so the stream follows the revision for a while.
-func (st *stream) requestProgress(current ids.Revision) {
+func (st *Stream) requestProgress(current ids.Revision) {
 	st.mu.Lock()
 	defer st.mu.Unlock()
-	st.h.followers.Requested(st, st.notifiableLocked())
+	st.srv.cfg.Followers.Requested(st, st.notifiableLocked())
 	if len(st.mu.watchers) == 0 || len(st.mu.rounds) >= roundsMax {
 		return
 	}
 	for _, w := range st.mu.watchers {
-		if w.start > current || w.state != synced && w.state != joining {
+		if w.Start > current || w.state != Synced && w.state != Joining {
 			return
 		}
 	}
 	st.mu.rounds = append(st.mu.rounds, &round{to: current, manual: true})
-	st.wakeUp()
-}
-
-// newFollowers returns the pacer of a hub's waiting streams. It asks the sequencer, because a node does not hear of
-// writes to ranges that it has no replica or feed of.
-func newFollowers(h *Hub) *follow.Pacer {
-	current := func(ctx context.Context) (ids.Revision, error) {
-		revision, _, err := h.src.Confirm(ctx)
-		return revision, err
-	}
-	busy := func() bool { return h.cfg.Pace.Linger() > 0 || h.processors.Short() }
-	return follow.NewPacer(current, busy)
+	st.WakeUp()
 }
 
 // notifiableLocked counts the watchers that have requested progress notifications.
-func (st *stream) notifiableLocked() (n int) {
+func (st *Stream) notifiableLocked() (n int) {
 	for _, w := range st.mu.watchers {
-		if w.flags&progressNotify != 0 {
+		if w.Flags&ProgressNotify != 0 {
 			n++
 		}
 	}
@@ -93,10 +80,10 @@ func (st *stream) notifiableLocked() (n int) {
 // Follow implements follow.Stream. It begins a round for the synchronized watchers that have requested notifications.
 // A watcher is in one such round at a time. That bounds the rounds of a client that does not read, and a watcher whose
 // range is unavailable does not delay the others.
-func (st *stream) Follow(current ids.Revision) (watchers int) {
+func (st *Stream) Follow(current ids.Revision) (watchers int) {
 	st.mu.Lock()
 	defer st.mu.Unlock()
-	waiting := map[*watcher]bool{}
+	waiting := map[*Watcher]bool{}
 	for _, r := range st.mu.rounds {
 		for _, w := range r.ws {
 			waiting[w] = true
@@ -104,7 +91,7 @@ func (st *stream) Follow(current ids.Revision) (watchers int) {
 	}
 	r := &round{to: current, follows: true}
 	for _, w := range st.mu.watchers {
-		accepts := w.flags&progressNotify != 0 && w.state == synced
+		accepts := w.Flags&ProgressNotify != 0 && w.state == Synced
 		if accepts && w.notified < current && !waiting[w] {
 			r.ws = append(r.ws, w)
 		}
@@ -112,22 +99,22 @@ func (st *stream) Follow(current ids.Revision) (watchers int) {
 	// These rounds leave half of the limit to progress requests.
 	if len(r.ws) > 0 && len(st.mu.rounds) < roundsMax/2 {
 		st.mu.rounds = append(st.mu.rounds, r)
-		st.wakeUp()
+		st.WakeUp()
 	}
 	return st.notifiableLocked()
 }
 
 // tick begins a round for the watchers that requested notifications and were sent nothing since the last
 // tick.
-func (st *stream) tick() {
+func (st *Stream) tick() {
 	st.mu.Lock()
 	defer st.mu.Unlock()
-	r := &round{to: st.h.src.Current()}
+	r := &round{to: st.srv.cfg.Source.Current()}
 	for _, w := range st.mu.watchers {
-		if w.flags&progressNotify == 0 {
+		if w.Flags&ProgressNotify == 0 {
 			continue
 		}
-		if w.due && w.state == synced {
+		if w.due && w.state == Synced {
 			r.ws = append(r.ws, w)
 		}
 		w.due = true
@@ -135,13 +122,13 @@ func (st *stream) tick() {
 	st.mu.rounds = slices.DeleteFunc(st.mu.rounds, func(r *round) bool { return !r.manual })
 	if len(r.ws) > 0 {
 		st.mu.rounds = append(st.mu.rounds, r)
-		st.wakeUp()
+		st.WakeUp()
 	}
 }
 
-// turn does the sender's work besides sending: it continues rounds and catch-ups.
-func (st *stream) turn() {
-	wants := map[*fanIn]ids.Revision{}
+// Turn does the sender's work besides sending: it continues rounds and catch-ups.
+func (st *Stream) Turn() {
+	wants := map[FanIn]ids.Revision{}
 	st.mu.Lock()
 	if len(st.mu.rounds) == 0 && len(st.mu.behind) == 0 {
 		st.mu.Unlock()
@@ -155,31 +142,31 @@ func (st *stream) turn() {
 	})
 	resume := st.resumeLocked()
 	st.mu.Unlock()
-	st.h.resume(resume)
+	resumeAll(resume)
 	for m, to := range wants {
-		m.resolve(to, st)
+		m.Resolve(to, st)
 	}
 }
 
 // manualLocked reports whether a round is over. It is over when its answer is queued. It also ends, without
 // an answer, if a watcher is not synchronized or starts in the future. The round waits for watchers that were
 // just created.
-func (st *stream) manualLocked(r *round, wants map[*fanIn]ids.Revision) (over bool) {
+func (st *Stream) manualLocked(r *round, wants map[FanIn]ids.Revision) (over bool) {
 	if st.mu.held > 0 {
 		return true
 	}
 	wait := false
 	for _, w := range st.mu.watchers {
 		switch w.state {
-		case dead, catching, behind:
+		case dead, Catching, behind:
 			return true
-		case joining:
+		case Joining:
 			wait = true
 		}
-		if w.start > r.to {
+		if w.Start > r.to {
 			return true
 		}
-		r.to = max(r.to, ids.Revision(w.pos.Load()))
+		r.to = max(r.to, ids.Revision(w.Pos.Load()))
 	}
 	if len(st.mu.watchers) == 0 {
 		return true
@@ -189,8 +176,8 @@ func (st *stream) manualLocked(r *round, wants map[*fanIn]ids.Revision) (over bo
 	}
 	low := ids.Revision(math.MaxInt64)
 	for _, w := range st.mu.watchers {
-		to, ok := w.m.deliveredUpTo(w, r.to)
-		if low = min(low, w.m.at()); !ok {
+		to, ok := w.m.DeliveredUpTo(w, r.to)
+		if low = min(low, w.m.Frontier()); !ok {
 			r.ask(w.m, to, wants)
 			wait = true
 		}
@@ -209,25 +196,25 @@ func (st *stream) manualLocked(r *round, wants map[*fanIn]ids.Revision) (over bo
 	}
 	// Events keep coming, so each watcher gets its own notification.
 	for _, w := range st.mu.watchers {
-		st.notifyLocked(w, w.m.at())
+		st.notifyLocked(w, w.m.Frontier())
 	}
 	return true
 }
 
 // periodicLocked notifies the watchers whose fan-in has reached the revision. It reports whether none is
 // left.
-func (st *stream) periodicLocked(r *round, wants map[*fanIn]ids.Revision) (over bool) {
-	r.ws = slices.DeleteFunc(r.ws, func(w *watcher) bool {
-		if w.state == joining || w.state == catching {
+func (st *Stream) periodicLocked(r *round, wants map[FanIn]ids.Revision) (over bool) {
+	r.ws = slices.DeleteFunc(r.ws, func(w *Watcher) bool {
+		if w.state == Joining || w.state == Catching {
 			return false // the round itself may have sent it on a detour
 		}
-		if w.state != synced || w.start > r.to || w.hold != nil {
+		if w.state != Synced || w.Start > r.to || w.hold != nil {
 			return true
 		}
 		if r.follows && w.notified >= r.to {
 			return true
 		}
-		to, ok := w.m.deliveredUpTo(w, r.to)
+		to, ok := w.m.DeliveredUpTo(w, r.to)
 		switch {
 		case ok:
 			st.notifyLocked(w, to) // not the frontier, which may rise meanwhile
@@ -240,7 +227,7 @@ func (st *stream) periodicLocked(r *round, wants map[*fanIn]ids.Revision) (over 
 }
 
 // notifyLocked queues the progress of a watcher, or of all if w is nil.
-func (st *stream) notifyLocked(w *watcher, at ids.Revision) {
+func (st *Stream) notifyLocked(w *Watcher, at ids.Revision) {
 	st.mu.last = max(st.mu.last, at)
 	it := item{w: w, resp: &pb.WatchResponse{Header: st.headerAt(at), WatchId: allWatchers}}
 	if w != nil {

@@ -1,15 +1,13 @@
-package watch
+package stream
 
 import (
 	"context"
 	"errors"
-	"iter"
 	"sync"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/namespace"
-	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/watch/internal/event"
 	"github.com/pontoon-kv/pontoon/watch/internal/work"
@@ -22,7 +20,7 @@ import (
 // Permissions may change while clients watch. A watcher that is not permitted any more is held:
 //
 //	permitted ── PermissionsChanged ──► held ── PermissionsChanged ──► permitted: it goes on without a gap
-//	                                     └───── after holdMax ───────► canceled, with the reason
+//	                                     └───── after HoldMax ───────► canceled, with the reason
 //
 // The client gets no responses for a held watcher, and no progress notification for the whole stream. The watcher stays
 // where it is until it has an event. Then it leaves the fan-in's set, as if its stream were full. What was queued for
@@ -32,8 +30,8 @@ import (
 // If the client has to identify itself anew, for example because its user has another password, the call ends
 // instead. etcd's client then begins another one, with a new token, and resumes its watches.
 
-// errUnidentified ends such a call.
-var errUnidentified = status.Error(codes.Unavailable, "pontoon: the client must authenticate again")
+// ErrUnidentified ends such a call.
+var ErrUnidentified = status.Error(codes.Unavailable, "pontoon: the client must authenticate again")
 
 // unidentified reports whether a refusal is not about the keys, but about the client's identity.
 func unidentified(refusal error) bool {
@@ -42,7 +40,7 @@ func unidentified(refusal error) bool {
 }
 
 // watches reports whether the stream has watchers. Its client was identified when it created them.
-func (st *stream) watches() bool {
+func (st *Stream) watches() bool {
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	return len(st.mu.watchers) > 0
@@ -50,23 +48,23 @@ func (st *stream) watches() bool {
 
 // identified returns the context in which a stream with watchers is authorized. gRPC cannot renew the token of
 // an open stream, and etcd's grpc-proxy, which has no password, cannot open another.
-func (st *stream) identified() context.Context {
-	if c, ok := st.client.(optional.SessionClient); ok {
-		return c.Context()
+func (st *Stream) identified() context.Context {
+	if st.client != nil && st.client.Context != nil {
+		return st.client.Context()
 	}
 	return st.out.Context()
 }
 
-// holdMax is how long a watcher is held before it is canceled. So if a permission is taken away and given
+// HoldMax is how long a watcher is held before it is canceled. So if a permission is taken away and given
 // again, for example because a role is replaced, the client does not notice.
-const holdMax = 5 * time.Second
+const HoldMax = 5 * time.Second
 
 // hold says why a watcher is held.
 type hold struct {
 	reason error
 	since  time.Time
 	lost   ids.Revision // the first revision that was dropped; 0: none was
-	c      *catchUp     // the catch-up that waits for the hold to end, or nil
+	c      CatchUp      // the catch-up that waits for the hold to end, or nil
 }
 
 // permissions are what is known of the permissions of a stream's client. Its mutex is taken before any other.
@@ -77,70 +75,22 @@ type permissions struct {
 	access Access
 }
 
-// permitted is the Guard of a Config that has only Permit.
-type permitted struct{ permit Permit }
-
-func (p permitted) On() bool                      { return false }
-func (p permitted) Client(context.Context) Client { return nil }
-
-func (p permitted) Permit(ctx context.Context, key, rangeEnd []byte) error {
-	return p.permit(ctx, key, rangeEnd)
-}
-
-// chunkMax is how many watchers or streams are collected at a time, under a lock.
-const chunkMax = 1000
-
-// chunks calls f with all values, up to the capacity of buf at a time. mu is held while it collects them, and
-// not during f. The values may be those of a map that changes meanwhile.
-func chunks[T any](mu sync.Locker, all iter.Seq[T], buf []T, f func([]T)) {
-	buf = buf[:0]
-	mu.Lock()
-	for v := range all {
-		if buf = append(buf, v); len(buf) == cap(buf) {
-			mu.Unlock()
-			f(buf)
-			buf = buf[:0]
-			mu.Lock()
-		}
-	}
-	mu.Unlock()
-	f(buf)
-}
-
-// eachStream calls f for all streams, without a lock.
-func (h *Hub) eachStream(f func(*stream)) {
-	all := func(yield func(*stream) bool) {
-		for st := range h.open.streams {
-			if !yield(st) {
-				return
-			}
-		}
-	}
-	chunks(&h.open, all, make([]*stream, 0, chunkMax), func(streams []*stream) {
-		for _, st := range streams {
-			f(st)
-		}
-	})
-}
-
-// PermissionsChanged asks the guard again, for all watchers. Once it has returned, nothing more is sent of
-// those that are not permitted any more. A response that gRPC has already is not taken back. Call it after
-// each change.
-func (h *Hub) PermissionsChanged() {
-	r := &recheck{now: time.Now(), watchers: make([]*watcher, 0, chunkMax)}
-	h.eachStream(r.stream)
+// PermissionsChanged implements the method of watch.Hub.
+func (srv *Server) PermissionsChanged() {
+	r := &recheck{now: time.Now(), watchers: make([]*Watcher, 0, ChunkMax)}
+	srv.Each(r.stream)
 	if r.held {
-		h.after(holdMax, func() { h.eachStream((*stream).endHolds) })
+		srv.cfg.After(HoldMax, func() { srv.Each((*Stream).endHolds) })
 	}
 }
 
-// errFailed says that the sender has stopped waiting, because stream.failed has an error.
+// errFailed says that the sender has stopped waiting, because Stream.failed has an error.
 var errFailed = errors.New("the stream has failed")
 
 // awaitPermissions waits until the holds are recent enough to send some events. A node that was unreachable during a
 // revocation can get later events from its replicas before it learns of the revocation.
-func (st *stream) awaitPermissions(events []*event.Released) error {
-	await := st.h.cfg.AwaitPermissions
+func (st *Stream) awaitPermissions(events []*event.Released) error {
+	await := st.srv.cfg.AwaitPermissions
 	if await == nil || len(events) == 0 {
 		return nil
 	}
@@ -156,11 +106,11 @@ func (st *stream) awaitPermissions(events []*event.Released) error {
 }
 
 // guarded reports whether a new watcher needs permission.
-func (h *Hub) guarded() bool { return h.cfg.Guard != nil && h.cfg.Guard.On() }
+func (srv *Server) guarded() bool { return srv.cfg.Guard != nil && srv.cfg.Guard.On() }
 
 // admit adds a watcher to the stream, or returns the reason for rejecting it. It checks the permissions again, because
 // they may have changed since the guard was asked. For a later change, PermissionsChanged finds the watcher.
-func (st *stream) admit(w *watcher, key, end []byte) (refusal string) {
+func (st *Stream) admit(w *Watcher, key, end []byte) (refusal string) {
 	if st.client != nil {
 		st.permissions.Lock()
 		defer st.permissions.Unlock()
@@ -182,13 +132,13 @@ func (st *stream) admit(w *watcher, key, end []byte) (refusal string) {
 type recheck struct {
 	now      time.Time
 	held     bool       // this pass has put some watchers on hold
-	watchers []*watcher // a reusable buffer, like the fields below
+	watchers []*Watcher // a reusable buffer, like the fields below
 	refusals []error
 	key, end []byte
 }
 
 // stream checks the watchers of a stream. If the client's permissions are still the same, it checks none.
-func (r *recheck) stream(st *stream) {
+func (r *recheck) stream(st *Stream) {
 	if st.client == nil {
 		return
 	}
@@ -198,23 +148,23 @@ func (r *recheck) stream(st *stream) {
 	if access == st.permissions.access {
 		return
 	}
-	all := func(yield func(*watcher) bool) {
+	all := func(yield func(*Watcher) bool) {
 		for _, w := range st.mu.watchers {
 			if !yield(w) {
 				return
 			}
 		}
 	}
-	chunks(&st.mu, all, r.watchers, func(watchers []*watcher) {
+	chunks(&st.mu, all, r.watchers, func(watchers []*Watcher) {
 		refused := false
 		r.refusals = r.refusals[:0]
 		for _, w := range watchers {
-			r.key = append(r.key[:0], w.key[1:]...)
+			r.key = append(r.key[:0], w.Key[1:]...)
 			err := access.Permit(r.key, w.rangeEnd(&r.end))
 			r.refusals = append(r.refusals, err)
 			refused = refused || err != nil
 			if errors.Is(err, namespace.ErrChanged) {
-				st.fail(namespace.ErrWatchesEnded)
+				st.Fail(namespace.ErrWatchesEnded)
 			}
 		}
 		r.held = st.apply(watchers, r.refusals, refused, r.now) || r.held
@@ -223,21 +173,21 @@ func (r *recheck) stream(st *stream) {
 }
 
 // rangeEnd returns the end of the watcher's span as in a request. buf is reused.
-func (w *watcher) rangeEnd(buf *[]byte) []byte {
-	switch w.end {
+func (w *Watcher) rangeEnd(buf *[]byte) []byte {
+	switch w.End {
 	case "":
 		return nil
 	case string(ids.UserSpace.End):
 		*buf = append((*buf)[:0], 0)
 	default:
-		*buf = append((*buf)[:0], w.end[1:]...)
+		*buf = append((*buf)[:0], w.End[1:]...)
 	}
 	return *buf
 }
 
 // apply holds the watchers with a refusal, and frees the others. It reports whether some are held that were
 // not before.
-func (st *stream) apply(watchers []*watcher, refusals []error, refused bool, now time.Time) (held bool) {
+func (st *Stream) apply(watchers []*Watcher, refusals []error, refused bool, now time.Time) (held bool) {
 	var free []freed
 	st.mu.Lock()
 	if !refused && st.mu.held == 0 {
@@ -263,7 +213,7 @@ func (st *stream) apply(watchers []*watcher, refusals []error, refused bool, now
 	}
 	st.mu.Unlock()
 	if len(free) > 0 {
-		st.wakeUp()
+		st.WakeUp()
 	}
 	for _, f := range free {
 		f.resume()
@@ -273,14 +223,14 @@ func (st *stream) apply(watchers []*watcher, refusals []error, refused bool, now
 
 // freed is a watcher that was held and is permitted again, or that is rewound.
 type freed struct {
-	w    *watcher
-	next *watcher // replaces w if some of its events were dropped
-	m    *fanIn   // the fan-in of next
-	c    *catchUp // the catch-up of w, if next replaces w
+	w    *Watcher
+	next *Watcher // replaces w if some of its events were dropped
+	m    FanIn    // the fan-in of next
+	c    CatchUp  // the catch-up of w, if next replaces w
 }
 
 // endHoldLocked ends a watcher's hold and returns it, or nil if the watcher was not held.
-func (st *stream) endHoldLocked(w *watcher) *hold {
+func (st *Stream) endHoldLocked(w *Watcher) *hold {
 	r := w.hold
 	if r != nil {
 		w.hold = nil
@@ -289,7 +239,7 @@ func (st *stream) endHoldLocked(w *watcher) *hold {
 	return r
 }
 
-func (st *stream) freeLocked(w *watcher) freed {
+func (st *Stream) freeLocked(w *Watcher) freed {
 	r := st.endHoldLocked(w)
 	if r.lost == 0 {
 		if r.c != nil {
@@ -303,12 +253,17 @@ func (st *stream) freeLocked(w *watcher) freed {
 }
 
 // rewindLocked makes a watcher get its events again from a revision on. The caller continues with handOver.
-func (st *stream) rewindLocked(w *watcher, from ids.Revision) freed {
+func (st *Stream) rewindLocked(w *Watcher, from ids.Revision) freed {
 	// Responses still queued for w must not overtake the dropped ones. Replacing w with a new watcher discards them.
-	next := &watcher{
-		st: st, key: w.key, end: w.end, id: w.id, start: w.start, flags: w.flags, due: true, m: w.m, misses: w.misses,
-	}
-	next.pos.Store(int64(from) - 1)
+	next := st.srv.cfg.Ordering.NewWatcher(w)
+	next.st = st
+	next.id = w.id
+	next.Key, next.End = w.Key, w.End
+	next.Start = w.Start
+	next.Flags = w.Flags
+	next.due = true
+	next.m = w.m
+	next.Pos.Store(int64(from) - 1)
 	w.state, w.m = gone, nil
 	st.mu.watchers[w.id] = next
 	return freed{w: w, next: next, m: next.m}
@@ -316,39 +271,32 @@ func (st *stream) rewindLocked(w *watcher, from ids.Revision) freed {
 
 func (f *freed) resume() {
 	if f.next != nil {
-		f.handOver().schedule()
+		f.handOver().Schedule()
 	}
 }
 
 // handOver takes w out of its fan-in, and returns the catch-up of next.
-func (f *freed) handOver() *catchUp {
-	h := f.m.h
-	c := h.newCatchUp(f.next)
-	c.goal = ids.Revision(f.next.pos.Load()) // the backlog may still have what was dropped
-	h.mu.Lock()                              // w may be entering the fan-in, and next needs its membership to be complete
-	defer h.mu.Unlock()
+func (f *freed) handOver() CatchUp {
+	c := f.w.st.srv.cfg.Ordering.Replace(f.m, f.w, f.next)
 	if f.c != nil {
-		f.c.done()
+		f.c.Done()
 	}
-	f.m.mu.Lock()
-	f.m.mu.set.remove(f.w)
-	f.m.mu.Unlock()
 	return c
 }
 
-// endHolds ends the watches that were held for holdMax.
-func (st *stream) endHolds() {
-	all := func(yield func(*watcher) bool) {
+// endHolds ends the watches that were held for HoldMax.
+func (st *Stream) endHolds() {
+	all := func(yield func(*Watcher) bool) {
 		if st.mu.held == 0 {
 			return
 		}
 		for _, w := range st.mu.watchers {
-			if w.hold != nil && time.Since(w.hold.since) >= holdMax && !yield(w) {
+			if w.hold != nil && time.Since(w.hold.since) >= HoldMax && !yield(w) {
 				return
 			}
 		}
 	}
-	chunks(&st.mu, all, make([]*watcher, 0, chunkMax), func(watchers []*watcher) {
+	chunks(&st.mu, all, make([]*Watcher, 0, ChunkMax), func(watchers []*Watcher) {
 		for _, w := range watchers {
 			st.revoke(w)
 		}
@@ -356,28 +304,28 @@ func (st *stream) endHolds() {
 }
 
 // revoke cancels a watcher that is held.
-func (st *stream) revoke(w *watcher) {
+func (st *Stream) revoke(w *Watcher) {
 	resp := &pb.WatchResponse{Header: st.headerNow(), WatchId: w.id, Canceled: true}
 	st.mu.Lock()
 	r := w.hold
-	if r == nil || time.Since(r.since) < holdMax {
+	if r == nil || time.Since(r.since) < HoldMax {
 		st.mu.Unlock()
 		return // permitted again, or canceled by the client
 	}
 	if unidentified(r.reason) {
 		st.mu.Unlock()
-		st.fail(errUnidentified)
+		st.Fail(ErrUnidentified)
 		return
 	}
 	resp.CancelReason = r.reason.Error()
 	st.removeLocked(w)
 	st.queueLocked(item{resp: resp})
 	st.mu.Unlock()
-	st.h.removed(w, r)
+	st.srv.removed(w, r)
 }
 
 // removeLocked removes a canceled watcher. The caller calls removed next, without the lock.
-func (st *stream) removeLocked(w *watcher) *hold {
+func (st *Stream) removeLocked(w *Watcher) *hold {
 	r := st.endHoldLocked(w)
 	w.state = gone
 	if r != nil {
@@ -388,27 +336,27 @@ func (st *stream) removeLocked(w *watcher) *hold {
 	return r
 }
 
-func (h *Hub) removed(w *watcher, r *hold) {
+func (srv *Server) removed(w *Watcher, r *hold) {
 	if r != nil && r.c != nil {
-		r.c.done()
+		r.c.Done()
 	}
-	h.metrics.watchers.Dec()
-	h.detach(w)
+	srv.cfg.Metrics.Watchers.Dec()
+	srv.cfg.Ordering.Detach(w)
 }
 
-// errCut ends a call whose client has only a part of a revision and may not have the rest. etcd's client
+// ErrCut ends a call whose client has only a part of a revision and may not have the rest. etcd's client
 // would drop the events of all other watchers until the rest comes. So they have to continue on another call.
-var errCut = status.Error(codes.Unavailable, "pontoon: permission was revoked for the rest of a revision")
+var ErrCut = status.Error(codes.Unavailable, "pontoon: permission was revoked for the rest of a revision")
 
 // awaitRest waits until the rest of a revision may be sent, after a part of it was.
-func (st *stream) awaitRest(w *watcher) error {
+func (st *Stream) awaitRest(w *Watcher) error {
 	for {
 		st.mu.Lock()
 		held, over := w.hold != nil, w.state == revoked
 		st.mu.Unlock()
 		switch {
 		case over:
-			return errCut
+			return ErrCut
 		case !held:
 			return nil
 		}

@@ -1,4 +1,4 @@
-package watch
+package stream
 
 import (
 	"cmp"
@@ -14,13 +14,13 @@ import (
 //	0 ─────────── StreamBytes/2 ─────────── StreamBytes ─────────── 2*StreamBytes
 //	   watchers that are behind resume    any watcher adds      only a watcher that has nothing queued adds
 //
-// Short queues of many stalled clients still add up, so they are charged to the hub's buffers and can be evicted. An
+// Short queues of many stalled clients still add up, so they are charged to the node's buffers and can be evicted. An
 // eviction replaces a watcher's queued events by a gap. The sender rewinds the watcher when it gets there, and not
 // earlier, because the responses before the gap still have to be sent.
 
 // admitLocked counts an item that is about to be queued, or returns false if there is no room for it. An empty queue
 // takes any item, so that every client that reads makes progress.
-func (st *stream) admitLocked(it *item) bool {
+func (st *Stream) admitLocked(it *item) bool {
 	empty := st.mu.bytes == 0
 	if st.mu.gaps > 0 || !empty && !st.fitsLocked(it) {
 		return false
@@ -29,7 +29,7 @@ func (st *stream) admitLocked(it *item) bool {
 	if !empty || it.bytes >= int64(budget.SmallResponse.Get()) {
 		st.charge(it)
 	}
-	it.history = it.w.state != synced
+	it.history = it.w.state != Synced
 	it.large.Hold()
 	st.countLocked(it, 1)
 	st.mu.turns++
@@ -38,8 +38,8 @@ func (st *stream) admitLocked(it *item) bool {
 }
 
 // fitsLocked reports whether an item may be added to a queue that is not empty.
-func (st *stream) fitsLocked(it *item) bool {
-	cfg := &st.h.cfg
+func (st *Stream) fitsLocked(it *item) bool {
+	cfg := &st.srv.cfg
 	withinLimit := st.mu.bytes+it.bytes <= cfg.StreamBytes
 	if !withinLimit && !st.hasTurnLocked(it.w) {
 		return false
@@ -51,15 +51,15 @@ func (st *stream) fitsLocked(it *item) bool {
 }
 
 // hasTurnLocked reports whether a watcher may add an item although others have filled the queue.
-func (st *stream) hasTurnLocked(w *watcher) bool {
-	return w.queued == 0 && st.mu.bytes/2 < st.h.cfg.StreamBytes
+func (st *Stream) hasTurnLocked(w *Watcher) bool {
+	return w.queued == 0 && st.mu.bytes/2 < st.srv.cfg.StreamBytes
 }
 
 // countLocked adds an item to the size of the queue, or with -1 removes it.
-func (st *stream) countLocked(it *item, sign int32) {
+func (st *Stream) countLocked(it *item, sign int32) {
 	bytes := int64(sign) * it.bytes
 	st.mu.bytes += bytes
-	st.h.buffered.Add(bytes)
+	st.srv.buffered.Add(bytes)
 	it.w.queued += sign
 }
 
@@ -74,14 +74,14 @@ func (it *item) unchargedBytes() (bytes int64) {
 	return bytes
 }
 
-// charge adds an item to the hub's buffers.
-func (st *stream) charge(it *item) {
+// charge adds an item to the node's buffers.
+func (st *Stream) charge(it *item) {
 	it.charged = true
 	st.buffer.CountShared(it.bytes, it.share((*event.Released).Hold))
 }
 
-// discharge takes an item out of the hub's buffers, if it is in them.
-func (st *stream) discharge(it *item) {
+// discharge takes an item out of the node's buffers, if it is in them.
+func (st *Stream) discharge(it *item) {
 	if it.charged {
 		it.charged = false
 		st.buffer.CountShared(-it.bytes, -it.share((*event.Released).Release))
@@ -101,14 +101,14 @@ func (it *item) share(change func(*event.Released) int64) (bytes int64) {
 }
 
 // releaseLocked undoes admitLocked for an item that was sent or is dropped.
-func (st *stream) releaseLocked(it *item) {
+func (st *Stream) releaseLocked(it *item) {
 	if it.bytes == 0 {
 		return
 	}
 	st.discharge(it)
 	st.countLocked(it, -1)
 	it.large.Release()
-	if it.w.flags&prevKV != 0 {
+	if it.w.Flags&PrevKV != 0 {
 		for _, e := range it.events {
 			e.Trim()
 		}
@@ -116,7 +116,7 @@ func (st *stream) releaseLocked(it *item) {
 }
 
 // advance removes the fragments that were sent from the item that is being sent.
-func (st *stream) advance(it *item, rest []*event.Released) {
+func (st *Stream) advance(it *item, rest []*event.Released) {
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	st.discharge(it)
@@ -125,7 +125,7 @@ func (st *stream) advance(it *item, rest []*event.Released) {
 }
 
 // handOff ends the charges for an item whose last response goes to the transport. That response is small or has a lease.
-func (st *stream) handOff(it *item) {
+func (st *Stream) handOff(it *item) {
 	if !it.charged && it.large == nil {
 		return
 	}
@@ -138,7 +138,7 @@ func (st *stream) handOff(it *item) {
 
 // requeue puts the events of the item that is being sent back at the head of the queue, except for the first n. There they
 // can be evicted while the client takes the others. The first n must be whole revisions.
-func (st *stream) requeue(it *item, n int) {
+func (st *Stream) requeue(it *item, n int) {
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	whole := *it
@@ -156,14 +156,14 @@ func (st *stream) requeue(it *item, n int) {
 	st.mu.queue = slices.Insert(st.mu.queue, 0, rest)
 }
 
-// evict drops the queued events that are charged to the hub's buffers.
-func (st *stream) evict() {
+// Evict drops the queued events that are charged to the node's buffers.
+func (st *Stream) Evict() {
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	// An idle sender is about to take the first item. Dropping that could keep a tiny budget from ever sending one.
 	spareFirst := st.mu.sending.w == nil && st.mu.sending.resp == nil
 	var kept []item
-	hasGap := map[*watcher]bool{}
+	hasGap := map[*Watcher]bool{}
 	for i, it := range st.mu.queue {
 		if !it.charged || i == 0 && spareFirst {
 			kept = append(kept, it)
@@ -177,43 +177,44 @@ func (st *stream) evict() {
 		st.releaseLocked(&it)
 	}
 	st.mu.queue = kept
-	st.h.metrics.evictions.Add(float64(len(hasGap)))
+	st.srv.cfg.Metrics.Evictions.Add(float64(len(hasGap)))
 }
 
-// hasRoom reports whether it is worth reading history for a watcher now.
-func (st *stream) hasRoom(w *watcher) bool {
+// HasRoom reports whether it is worth reading history for a watcher now.
+func (w *Watcher) HasRoom() bool {
+	st := w.st
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	return st.drainedLocked() || st.mu.gaps == 0 && st.hasTurnLocked(w) && st.buffersHaveRoom()
 }
 
 // drainedLocked reports whether the queue has room for any watcher.
-func (st *stream) drainedLocked() bool {
+func (st *Stream) drainedLocked() bool {
 	if st.mu.gaps > 0 {
 		return false
 	}
-	return st.mu.bytes == 0 || st.mu.bytes <= st.h.cfg.StreamBytes/2 && st.buffersHaveRoom()
+	return st.mu.bytes == 0 || st.mu.bytes <= st.srv.cfg.StreamBytes/2 && st.buffersHaveRoom()
 }
 
-func (st *stream) buffersHaveRoom() bool {
-	return st.h.cfg.Buffers.Spare(int64(event.ResponseBytes.Get()))
+func (st *Stream) buffersHaveRoom() bool {
+	return st.srv.cfg.Buffers.Spare(int64(event.ResponseBytes.Get()))
 }
 
 // resumeLocked returns the watchers that have fallen behind if it is their turn, first those that have waited longest.
 // They also get a turn if the queue does not drain, because a live watcher may keep it long indefinitely.
-func (st *stream) resumeLocked() (resume []*catchUp) {
-	overdue := st.mu.sentSinceTurn > st.h.cfg.StreamBytes/2
+func (st *Stream) resumeLocked() (resume []CatchUp) {
+	overdue := st.mu.sentSinceTurn > st.srv.cfg.StreamBytes/2
 	if !overdue && !st.drainedLocked() {
 		return nil
 	}
 	resume = st.mu.behind
 	st.mu.behind = nil
 	st.mu.sentSinceTurn = 0
-	waited := func(c *catchUp) uint32 { return st.mu.turns - c.w.turn }
-	slices.SortStableFunc(resume, func(a, b *catchUp) int { return cmp.Compare(waited(b), waited(a)) })
+	waited := func(c CatchUp) uint32 { return st.mu.turns - c.Watcher().turn }
+	slices.SortStableFunc(resume, func(a, b CatchUp) int { return cmp.Compare(waited(b), waited(a)) })
 	for _, c := range resume {
-		if c.w.state == behind {
-			c.w.state = catching
+		if c.Watcher().state == behind {
+			c.Watcher().state = Catching
 		}
 	}
 	return resume
@@ -221,7 +222,7 @@ func (st *stream) resumeLocked() (resume []*catchUp) {
 
 // noteGrowth counts by how much previous values have made a watcher's response larger than its item. A short queue of
 // deletions can grow to gigabytes in that way, so the other watchers get a turn after each full response.
-func (st *stream) noteGrowth(w *watcher, bytes int64) {
+func (st *Stream) noteGrowth(w *Watcher, bytes int64) {
 	st.grown += bytes
 	if st.grown < int64(event.ResponseBytes.Get()) {
 		return

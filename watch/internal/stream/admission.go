@@ -1,4 +1,4 @@
-package watch
+package stream
 
 import (
 	"slices"
@@ -26,12 +26,12 @@ type admission struct {
 
 // unadmitted is a rewound watcher, with the size of its next revision.
 type unadmitted struct {
-	c     *catchUp
+	c     CatchUp
 	bytes int64
 }
 
 // ticketOf returns the ticket that a watcher was resumed with, or nil.
-func (a *admission) ticketOf(w *watcher) *budget.Ticket {
+func (a *admission) ticketOf(w *Watcher) *budget.Ticket {
 	if a.resumed && a.watchID == w.id {
 		return a.ticket
 	}
@@ -63,7 +63,7 @@ func (r *response) admit() bool {
 	if r.small() {
 		return true
 	}
-	a, outbox := &r.st.admission, r.st.h.outbox
+	a, outbox := &r.st.admission, r.st.srv.cfg.Outbox
 	ticket := a.ticketOf(r.it.w)
 	r.lease = outbox.Admit(a.party, r.footprint(), ticket)
 	if r.lease != nil {
@@ -100,10 +100,10 @@ func (r *response) shorten() {
 func (r *response) awaitLease() error {
 	st, footprint := r.st, r.footprint()
 	for r.lease == nil {
-		ticket := st.h.outbox.Wait(st.admission.party, footprint.Bytes(), st.wakeUp)
+		ticket := st.srv.cfg.Outbox.Wait(st.admission.party, footprint.Bytes(), st.WakeUp)
 		err := st.awaitTicket(ticket)
 		if err == nil {
-			r.lease = st.h.outbox.Admit(st.admission.party, footprint, ticket)
+			r.lease = st.srv.cfg.Outbox.Admit(st.admission.party, footprint, ticket)
 		}
 		ticket.Close()
 		if err != nil {
@@ -113,7 +113,7 @@ func (r *response) awaitLease() error {
 	return nil
 }
 
-func (st *stream) awaitTicket(ticket *budget.Ticket) error {
+func (st *Stream) awaitTicket(ticket *budget.Ticket) error {
 	for {
 		if ready, closed := ticket.State(); ready || closed {
 			return nil
@@ -127,27 +127,27 @@ func (st *stream) awaitTicket(ticket *budget.Ticket) error {
 }
 
 // awaitMemory drops an item and all later ones of its watcher, until the outbox has room for a response of that size.
-func (st *stream) awaitMemory(it *item, bytes int64) {
+func (st *Stream) awaitMemory(it *item, bytes int64) {
 	f := st.rewind(it.w, it.first())
 	if f.next == nil {
 		return
 	}
-	st.h.metrics.evictions.Inc()
+	st.srv.cfg.Metrics.Evictions.Inc()
 	c := f.handOver()
-	st.setState(c.w, behind)
+	c.Watcher().SetState(behind)
 	a := &st.admission
-	a.ticketOf(c.w).Close() // it was too small
+	a.ticketOf(c.Watcher()).Close() // it was too small
 	if len(a.waiting) == cap(a.waiting) {
-		a.forgetCanceled(st)
+		a.forgetCanceled()
 	}
 	a.waiting = append(a.waiting, unadmitted{c: c, bytes: bytes})
 }
 
-func (a *admission) forgetCanceled(st *stream) {
+func (a *admission) forgetCanceled() {
 	a.waiting = slices.DeleteFunc(a.waiting, func(u unadmitted) bool {
-		canceled := st.fanInOf(u.c.w) == nil
+		canceled := u.c.Watcher().FanIn() == nil
 		if canceled {
-			u.c.done()
+			u.c.Done()
 		}
 		return canceled
 	})
@@ -155,7 +155,7 @@ func (a *admission) forgetCanceled(st *stream) {
 
 // checkAdmission takes a ticket for the watcher that has waited longest. Once that is ready, it resumes all waiting
 // watchers, because the others may fit too. If they do not, they come back.
-func (st *stream) checkAdmission() {
+func (st *Stream) checkAdmission() {
 	a := &st.admission
 	if len(a.waiting) == 0 {
 		return
@@ -167,8 +167,8 @@ func (st *stream) checkAdmission() {
 	}
 	if a.ticket == nil {
 		first := a.waiting[0]
-		a.ticket = st.h.outbox.Wait(a.party, first.bytes, st.wakeUp)
-		a.watchID = first.c.w.id
+		a.ticket = st.srv.cfg.Outbox.Wait(a.party, first.bytes, st.WakeUp)
+		a.watchID = first.c.Watcher().id
 		a.resumed = false
 	}
 	if ready, _ := a.ticket.State(); !ready || a.resumed {
@@ -176,7 +176,7 @@ func (st *stream) checkAdmission() {
 	}
 	a.resumed = true
 	for _, u := range a.waiting {
-		u.c.schedule()
+		u.c.Schedule()
 	}
 	a.waiting = nil
 }
@@ -185,6 +185,6 @@ func (st *stream) checkAdmission() {
 func (a *admission) close() {
 	a.ticket.Close()
 	for _, u := range a.waiting {
-		u.c.done()
+		u.c.Done()
 	}
 }

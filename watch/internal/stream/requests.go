@@ -1,4 +1,4 @@
-package watch
+package stream
 
 import (
 	"bytes"
@@ -22,42 +22,40 @@ const (
 	reasonDuplicateID = "mvcc: duplicate watch ID provided on the WatchStream"
 )
 
-// server is etcd's Watch service.
-type server struct {
-	h      *Hub
+// service is etcd's Watch service.
+type service struct {
+	srv    *Server
 	header func() *pb.ResponseHeader
 	pb.UnsafeWatchServer
 }
 
 // Watch implements etcdserverpb.WatchServer.
-func (s *server) Watch(out pb.Watch_WatchServer) error {
-	h := s.h
+func (s *service) Watch(out pb.Watch_WatchServer) error {
+	srv := s.srv
 	ctx, cancel := context.WithCancel(out.Context())
 	defer cancel()
-	defer context.AfterFunc(h.ctx, cancel)()
-	st := &stream{
-		h: h, out: out, ctx: ctx, header: s.header,
+	defer context.AfterFunc(srv.cfg.Context, cancel)()
+	st := &Stream{
+		srv: srv, out: out, ctx: ctx, header: s.header,
 		wake: make(chan struct{}, 1), taken: make(chan struct{}, 1),
 		controls: make(chan struct{}, controlsMax), failed: make(chan error, 1),
 	}
-	st.mu.watchers = map[int64]*watcher{}
-	st.memory = h.watcherMemory.NewHolding(budget.Watchers, budget.PartyOf(ctx), st.shed)
-	st.buffer = h.cfg.Buffers.NewBuffer(budget.PartyOf(ctx), st.evict)
-	st.previous = h.previous.NewReader(ctx, st.queuedWithPrev)
+	st.mu.watchers = map[int64]*Watcher{}
+	st.memory = srv.cfg.WatcherMemory.NewHolding(budget.Watchers, budget.PartyOf(ctx), st.shed)
+	st.buffer = srv.cfg.Buffers.NewBuffer(budget.PartyOf(ctx), st.Evict)
+	st.previous = srv.cfg.Previous.NewReader(ctx, st.queuedWithPrev)
 	st.admission = admission{party: budget.PartyOf(ctx), handoff: budget.HandoffOf(ctx)}
-	if h.cfg.Guard != nil {
-		st.client = h.cfg.Guard.Client(out.Context())
-	}
-	h.metrics.streams.Inc()
-	h.open.Lock()
-	h.open.streams[st] = struct{}{}
-	h.open.Unlock()
+	st.client = srv.cfg.Client(out.Context())
+	srv.cfg.Metrics.Streams.Inc()
+	srv.open.Lock()
+	srv.open.streams[st] = struct{}{}
+	srv.open.Unlock()
 	defer st.close()
 	// Receiving ends only after this function returns. So waiting for it here would block for ever.
-	go func() { st.fail(st.receive()) }()
+	go func() { st.Fail(st.receive()) }()
 	err := st.serve()
 	switch {
-	case h.ctx.Err() != nil:
+	case srv.cfg.Context.Err() != nil:
 		return rpctypes.ErrGRPCStopped
 	case errors.Is(err, context.Canceled):
 		return rpctypes.ErrGRPCWatchCanceled
@@ -65,8 +63,8 @@ func (s *server) Watch(out pb.Watch_WatchServer) error {
 	return err
 }
 
-// fail ends the call with an error, if there is one.
-func (st *stream) fail(err error) {
+// Fail ends the call with an error, if there is one.
+func (st *Stream) Fail(err error) {
 	if err != nil {
 		select {
 		case st.failed <- err:
@@ -80,7 +78,7 @@ const requestsMax = 64
 
 // receive receives requests until the client ends the call. A client that only closes its side still gets
 // events.
-func (st *stream) receive() error {
+func (st *Stream) receive() error {
 	for {
 		req, err := st.out.Recv()
 		if errors.Is(err, io.EOF) {
@@ -102,7 +100,7 @@ func (st *stream) receive() error {
 				return err
 			}
 		case begin:
-			go func() { st.fail(st.takeAll()) }()
+			go func() { st.Fail(st.takeAll()) }()
 		}
 		if full {
 			select {
@@ -116,10 +114,10 @@ func (st *stream) receive() error {
 
 // asks reports whether handling a request has to wait for the sequencer. If so, further requests are received
 // meanwhile.
-func (st *stream) asks(req *pb.WatchRequest) bool {
+func (st *Stream) asks(req *pb.WatchRequest) bool {
 	switch r := req.RequestUnion.(type) {
 	case *pb.WatchRequest_CreateRequest:
-		return r.CreateRequest != nil && (beginsAbove(r.CreateRequest, st.h.src.Current()) || st.h.guarded())
+		return r.CreateRequest != nil && (beginsAbove(r.CreateRequest, st.srv.cfg.Source.Current()) || st.srv.guarded())
 	case *pb.WatchRequest_ProgressRequest:
 		return true
 	}
@@ -133,7 +131,7 @@ func beginsAbove(req *pb.WatchCreateRequest, known ids.Revision) bool {
 }
 
 // takeAll handles requests in order until there are none. Requests that came together share one exchange.
-func (st *stream) takeAll() error {
+func (st *Stream) takeAll() error {
 	for {
 		st.mu.Lock()
 		requests := st.mu.requests
@@ -156,9 +154,9 @@ func (st *stream) takeAll() error {
 	}
 }
 
-func (st *stream) take(req *pb.WatchRequest, x *exchange) error {
+func (st *Stream) take(req *pb.WatchRequest, x *exchange) error {
 	if req == unaffordable {
-		return st.refuse(reasonNoMemory)
+		return st.refuse(ReasonNoMemory)
 	}
 	switch r := req.RequestUnion.(type) {
 	case *pb.WatchRequest_CreateRequest:
@@ -178,7 +176,7 @@ func (st *stream) take(req *pb.WatchRequest, x *exchange) error {
 			st.requestProgress(x.current)
 		}
 	default:
-		st.h.log.Info("ignoring a watch request of unknown type")
+		st.srv.cfg.Log.Info("ignoring a watch request of unknown type")
 	}
 	return nil
 }
@@ -192,16 +190,16 @@ type exchange struct {
 
 // confirm makes the exchange, unless it was made already. It retries until the sequencer answers or the
 // stream ends.
-func (st *stream) confirm(x *exchange) (err error) {
+func (st *Stream) confirm(x *exchange) (err error) {
 	for try := 0; !x.done; try++ {
-		if x.current, x.floor, err = st.h.src.Confirm(st.ctx); err == nil {
+		if x.current, x.floor, err = st.srv.cfg.Source.Confirm(st.ctx); err == nil {
 			x.done = true
 			break
 		}
 		if st.ctx.Err() != nil {
 			return st.ctx.Err()
 		}
-		st.h.log.Debug("watch request is waiting for the sequencer", zap.Error(err))
+		st.srv.cfg.Log.Debug("watch request is waiting for the sequencer", zap.Error(err))
 		if !clock.Sleep(st.ctx, work.Backoff.Delay(try)) {
 			return st.ctx.Err()
 		}
@@ -210,7 +208,7 @@ func (st *stream) confirm(x *exchange) (err error) {
 }
 
 // create makes a watcher. The order of checks, and the answers, are etcd's.
-func (st *stream) create(req *pb.WatchCreateRequest, x *exchange) error {
+func (st *Stream) create(req *pb.WatchCreateRequest, x *exchange) error {
 	key, end := req.Key, req.RangeEnd
 	if len(key) == 0 {
 		key = []byte{0}
@@ -218,7 +216,7 @@ func (st *stream) create(req *pb.WatchCreateRequest, x *exchange) error {
 	if req.StartRevision < 0 {
 		return st.refuse(rpctypes.ErrCompacted.Error())
 	}
-	if g := st.h.cfg.Guard; g != nil {
+	if g := st.srv.cfg.Guard; g != nil {
 		if g.On() {
 			// Contact the sequencer first, so that this node learns of changed permissions. Nothing that the watcher
 			// does later would reveal that they were stale.
@@ -238,7 +236,7 @@ func (st *stream) create(req *pb.WatchCreateRequest, x *exchange) error {
 				return err // nothing would be resumed, so the client may retry on a new stream
 			}
 			if unidentified(err) && watches {
-				return errUnidentified
+				return ErrUnidentified
 			}
 			return st.refuse(err.Error())
 		}
@@ -250,16 +248,16 @@ func (st *stream) create(req *pb.WatchCreateRequest, x *exchange) error {
 }
 
 // start makes a watcher for a request that has passed the checks.
-func (st *stream) start(req *pb.WatchCreateRequest, key, end []byte, x *exchange) error {
+func (st *Stream) start(req *pb.WatchCreateRequest, key, end []byte, x *exchange) error {
 	w, tenantFloor := newWatcher(st, req, ids.UserSpan(key, end)), ids.Revision(0)
-	if w.start > 0 && st.h.cfg.History != nil {
-		tenant, err := st.h.cfg.History(st.ctx)
+	if w.Start > 0 && st.srv.cfg.History != nil {
+		tenant, err := st.srv.cfg.History(st.ctx)
 		if err != nil {
 			return err
 		}
-		w.start, tenantFloor = ids.Revision(tenant.Resolve(req.StartRevision)), ids.Revision(tenant.Floor())
-		if w.start == tenantFloor {
-			w.flags |= atTenantFloor
+		w.Start, tenantFloor = ids.Revision(tenant.Resolve(req.StartRevision)), ids.Revision(tenant.Floor())
+		if w.Start == tenantFloor {
+			w.Flags |= atTenantFloor
 		}
 	}
 	if reason := st.admit(w, key, end); reason != "" {
@@ -268,7 +266,7 @@ func (st *stream) start(req *pb.WatchCreateRequest, key, end []byte, x *exchange
 	// A client that names no revision resumes from the revision of this answer. So it has to include
 	// everything that completed before the request. For other clients the revision that this node knows is
 	// enough, unless the client knows a later one.
-	current, floor := st.h.src.Current(), st.h.src.Floor()
+	current, floor := st.srv.cfg.Source.Current(), st.srv.cfg.Source.Floor()
 	if beginsAbove(req, current) {
 		if err := st.confirm(x); err != nil {
 			return err
@@ -279,50 +277,54 @@ func (st *stream) start(req *pb.WatchCreateRequest, key, end []byte, x *exchange
 	st.mu.Lock()
 	at := max(current, st.mu.last)
 	st.mu.Unlock()
-	w.pos.Store(int64(w.start) - 1)
+	w.Pos.Store(int64(w.Start) - 1)
 	if req.StartRevision == 0 {
-		w.pos.Store(int64(at))
+		w.Pos.Store(int64(at))
 	}
 	created := &pb.WatchResponse{Header: st.headerAt(at), WatchId: w.id, Created: true}
 	if err := st.control(created); err != nil {
 		return err
 	}
 	floor = max(floor, tenantFloor)
-	if w.start > 0 && w.start < floor {
-		st.compact(w, floor)
+	if w.Start > 0 && w.Start < floor {
+		w.Compact(floor)
 		return nil
 	}
-	st.h.attach(w)
+	st.srv.cfg.Ordering.Attach(w)
 	return nil
 }
 
-func newWatcher(st *stream, req *pb.WatchCreateRequest, span ids.Span) *watcher {
-	w := &watcher{st: st, id: req.WatchId, start: ids.Revision(req.StartRevision), due: true, misses: st.h.misses.Load()}
-	w.key = string(span.Start)
+func newWatcher(st *Stream, req *pb.WatchCreateRequest, span ids.Span) *Watcher {
+	w := st.srv.cfg.Ordering.NewWatcher(nil)
+	w.st = st
+	w.id = req.WatchId
+	w.Start = ids.Revision(req.StartRevision)
+	w.due = true
+	w.Key = string(span.Start)
 	if len(req.RangeEnd) > 0 {
-		w.end = string(span.End)
+		w.End = string(span.End)
 	}
 	for _, f := range req.Filters {
 		switch f {
 		case pb.WatchCreateRequest_NOPUT:
-			w.flags |= noPut
+			w.Flags |= NoPut
 		case pb.WatchCreateRequest_NODELETE:
-			w.flags |= noDelete
+			w.Flags |= NoDelete
 		}
 	}
 	for _, f := range [...]struct {
 		flag uint8
 		set  bool
-	}{{prevKV, req.PrevKv}, {fragment, req.Fragment}, {progressNotify, req.ProgressNotify}} {
+	}{{PrevKV, req.PrevKv}, {Fragment, req.Fragment}, {ProgressNotify, req.ProgressNotify}} {
 		if f.set {
-			w.flags |= f.flag
+			w.Flags |= f.flag
 		}
 	}
 	return w
 }
 
 // enlist gives the watcher its id. It returns false if the id is taken.
-func (st *stream) enlist(w *watcher) bool {
+func (st *Stream) enlist(w *Watcher) bool {
 	st.mu.Lock()
 	defer st.mu.Unlock()
 	if st.mu.closed {
@@ -339,19 +341,19 @@ func (st *stream) enlist(w *watcher) bool {
 	}
 	st.mu.watchers[w.id], st.mu.creating = w, w
 	st.memory.Count(w.memory())
-	st.h.metrics.watchers.Inc()
+	st.srv.cfg.Metrics.Watchers.Inc()
 	return true
 }
 
 // refuse rejects a request to create a watcher.
-func (st *stream) refuse(reason string) error {
+func (st *Stream) refuse(reason string) error {
 	return st.control(&pb.WatchResponse{
 		Header: st.headerNow(), WatchId: allWatchers, Created: true, Canceled: true, CancelReason: reason,
 	})
 }
 
 // cancel ends a watcher. A request with an unknown id gets no answer.
-func (st *stream) cancel(id int64) error {
+func (st *Stream) cancel(id int64) error {
 	st.mu.Lock()
 	w := st.mu.watchers[id]
 	if w == nil {
@@ -360,6 +362,6 @@ func (st *stream) cancel(id int64) error {
 	}
 	r := st.removeLocked(w)
 	st.mu.Unlock()
-	st.h.removed(w, r)
+	st.srv.removed(w, r)
 	return st.control(&pb.WatchResponse{Header: st.headerNow(), WatchId: id, Canceled: true})
 }

@@ -1,4 +1,4 @@
-package watch
+package stream
 
 import (
 	"errors"
@@ -9,6 +9,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/storage/kvevent"
 	"github.com/pontoon-kv/pontoon/watch/internal/allowance"
 	"github.com/pontoon-kv/pontoon/watch/internal/event"
 	"github.com/pontoon-kv/pontoon/watch/internal/prevkv"
@@ -21,13 +22,13 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// errRestCompacted ends a call whose client has only some fragments of a revision, like errCut.
+// errRestCompacted ends a call whose client has only some fragments of a revision, like ErrCut.
 var errRestCompacted = status.Error(codes.Unavailable, "pontoon: the rest of a revision was compacted while it was being sent")
 
 // response is the next message of a queued item. An item is usually one message. But a deletion is queued without its
 // previous value, so its real size shows only now.
 type response struct {
-	st        *stream
+	st        *Stream
 	it        *item
 	continued bool // the client has the first fragments of its revision
 
@@ -36,13 +37,13 @@ type response struct {
 	unqueued int64               // by how much their fetched previous values exceed their own
 	shared   int64               // the part of unqueued that pages account for
 	pages    []*allowance.Shared // the memory of those pages, held until the response is sent
-	reserved int64               // from Hub.largeResponses, until it is admitted
+	reserved int64               // from Config.LargeResponses, until it is admitted
 	lease    *budget.Lease       // nil if it is small
 }
 
 // sendEvents sends the first revisions of an item, and requeues the others. It cancels the watcher if the first revision
 // cannot be sent in full.
-func (st *stream) sendEvents(it *item) error {
+func (st *Stream) sendEvents(it *item) error {
 	for continued := false; ; continued = true {
 		r := response{st: st, it: it, continued: continued}
 		if err := r.build(); err != nil {
@@ -62,7 +63,7 @@ func (st *stream) sendEvents(it *item) error {
 func (r *response) deliver() (rest []*event.Released, err error) {
 	st, it := r.st, r.it
 	// The watcher may have been put on hold while the response waited for previous versions or for memory.
-	waited := it.w.flags&prevKV != 0 || r.reserved > 0
+	waited := it.w.Flags&PrevKV != 0 || r.reserved > 0
 	if waited && !r.continued && !st.wanted(it) {
 		return nil, nil
 	}
@@ -75,7 +76,7 @@ func (r *response) deliver() (rest []*event.Released, err error) {
 			return nil, err
 		}
 	}
-	st.h.largeResponses.Release(&r.reserved) // the lease covers that memory now
+	st.srv.cfg.LargeResponses.Release(&r.reserved) // the lease covers that memory now
 	if r.partial() {
 		return it.events[len(r.events):], r.send()
 	}
@@ -111,7 +112,7 @@ func (r *response) build() error {
 // fill takes whole revisions from the item, or a part of one if the watcher accepts fragments.
 func (r *response) fill() error {
 	st, w, all := r.st, r.it.w, r.it.events
-	if w.flags&prevKV == 0 && len(all) == 1 {
+	if w.Flags&PrevKV == 0 && len(all) == 1 {
 		r.events = all[0].Sent[:]
 		r.bytes = event.OwnSize(all[0].Event)
 		return nil
@@ -127,7 +128,7 @@ func (r *response) fill() error {
 		}
 		err := r.add(e, all[i+1:])
 		if err == nil && r.large() {
-			if err = r.reserve(); w.flags&fragment != 0 && (err != nil || r.bytes > st.h.cfg.StreamBytes) {
+			if err = r.reserve(); w.Flags&Fragment != 0 && (err != nil || r.bytes > st.srv.cfg.StreamBytes) {
 				return nil
 			}
 		}
@@ -145,7 +146,7 @@ func (r *response) fill() error {
 
 func (r *response) add(e *event.Released, rest []*event.Released) (err error) {
 	ev := &e.Plain
-	if r.it.w.flags&prevKV != 0 {
+	if r.it.w.Flags&PrevKV != 0 {
 		if ev, err = r.withPrev(e, rest); err != nil {
 			return err
 		}
@@ -181,13 +182,13 @@ func (r *response) endsRevision(n int) bool {
 
 // large reports whether the response needs much more memory than the stream's buffer accounts for.
 func (r *response) large() bool {
-	return r.bytes > r.st.h.cfg.StreamBytes || r.unqueued > 2*int64(event.ResponseBytes.Get())
+	return r.bytes > r.st.srv.cfg.StreamBytes || r.unqueued > 2*int64(event.ResponseBytes.Get())
 }
 
 // reserve takes memory for the previous values and for the encoded message.
 func (r *response) reserve() error {
 	need := r.unqueued - r.shared + r.bytes
-	return r.st.h.largeResponses.Grow(&r.reserved, need, need)
+	return r.st.srv.cfg.LargeResponses.Grow(&r.reserved, need, need)
 }
 
 // release frees the response's memory.
@@ -196,7 +197,7 @@ func (r *response) release() {
 		memory.Release()
 	}
 	r.events, r.pages = nil, nil
-	r.st.h.largeResponses.Release(&r.reserved)
+	r.st.srv.cfg.LargeResponses.Release(&r.reserved)
 	r.lease.Release()
 	r.lease = nil
 }
@@ -208,14 +209,14 @@ func (r *response) send() error {
 		header = it.rev
 	}
 	resp := &pb.WatchResponse{Header: st.headerAt(header), WatchId: it.w.id, Events: r.events, Fragment: r.partial()}
-	st.h.metrics.sent.Add(float64(len(resp.Events)))
+	st.srv.cfg.Metrics.Sent.Add(float64(len(resp.Events)))
 	st.admission.handoff.Offer(r.lease)
 	defer st.admission.handoff.Offer(nil)
-	if it.w.flags&fragment == 0 {
+	if it.w.Flags&Fragment == 0 {
 		return st.out.Send(resp)
 	}
 	first := !r.continued
-	return sendFragments(resp, st.h.cfg.MaxRequestBytes+requestOverhead, func(part *pb.WatchResponse) error {
+	return sendFragments(resp, st.srv.cfg.MaxRequestBytes+RequestOverhead, func(part *pb.WatchResponse) error {
 		if !first {
 			if err := st.awaitRest(it.w); err != nil {
 				return err
@@ -239,11 +240,11 @@ func (r *response) failed(err error) error {
 		st.postpone(r.it, overdue)
 		return nil
 	}
-	var compacted *CompactedError
+	var compacted *kvevent.CompactedError
 	if errors.As(err, &compacted) {
-		st.compact(w, max(compacted.Floor, st.h.src.Floor()))
+		w.Compact(max(compacted.Floor, st.srv.cfg.Source.Floor()))
 	} else {
-		st.cancelTooLarge(w, rev, err)
+		w.CancelTooLarge(rev, err)
 	}
 	// Later events or progress would take the client past the missing revision.
 	st.mu.Lock()
@@ -253,8 +254,8 @@ func (r *response) failed(err error) error {
 	return nil
 }
 
-// requestOverhead is what gRPC accepts above the largest request.
-const requestOverhead = 512 << 10
+// RequestOverhead is what gRPC accepts above the largest request.
+const RequestOverhead = 512 << 10
 
 // sendFragments cuts a large response into several. The last keeps its flag Fragment, and the others set it.
 func sendFragments(resp *pb.WatchResponse, limit int, send func(*pb.WatchResponse) error) error {
@@ -283,10 +284,11 @@ func sendFragments(resp *pb.WatchResponse, limit int, send func(*pb.WatchRespons
 	return nil
 }
 
-// cancelTooLarge cancels a watcher that cannot get a revision. The response names the next revision as compacted, so
+// CancelTooLarge cancels a watcher that cannot get a revision. The response names the next revision as compacted, so
 // that the client relists. After any other cancellation, it would resume at the same revision forever.
-func (st *stream) cancelTooLarge(w *watcher, rev ids.Revision, cause error) {
-	st.h.log.Warn("canceled a watcher because a revision is too large; delete fewer keys per request, or raise --memory-limit",
+func (w *Watcher) CancelTooLarge(rev ids.Revision, cause error) {
+	st := w.st
+	st.srv.cfg.Log.Warn("canceled a watcher because a revision is too large; delete fewer keys per request, or raise --memory-limit",
 		zap.Int64("revision", int64(rev)), zap.Error(cause))
 	st.cancelBelow(w, rev+1, fmt.Sprintf("pontoon: failed to send revision %d: %v: list the keys and watch again; to avoid this, "+
 		"delete fewer keys per request, request fragments with prev_kv, or raise --memory-limit", rev, cause))
