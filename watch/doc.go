@@ -2,57 +2,46 @@
 // reliable, atomic, resumable and bookmarkable, as etcd promises. This holds however many ranges it spans,
 // and while these split, merge and move.
 //
-// Ranges know nothing of one another, so each has its own stream of events. The package joins these streams:
-// it holds an event back until all ranges of the watch are known to have nothing older. Then it sends whole
-// revisions, in order. It owns a node's feeds, its watchers, and the buffers between them. It owns no data:
-// events and history come from Source.
+// Ranges know nothing of one another, so each has its own feed of events. The package merges these feeds: it holds an event
+// back until all ranges of the watch are known to have nothing older. Then it sends whole revisions, in order. It owns no
+// data: events and history come from a Source, which package rangefeed implements.
 //
-//	Source: ranges on this or other nodes                      (api.go; package rangefeed implements it)
-//	  │ batches: events, index, resolved          ▲ claims      ▲ versions of the past
-//	  ▼                                           │ on demand   │
-//	feed, one for each range and node             │             │         (feed.go)
-//	  │                                           │             │
-//	  ▼ input: what a fan-in gets from a feed     │             │
-//	fan-in, one for each run of ranges ───────────┘             │         (fanin.go)
-//	  │   heap: events above the frontier wait                  │
-//	  │   frontier = the least resolved revision of all inputs  │
-//	  ├── ring: what was released last                          │
-//	  ▼                                                         │
-//	set of synced watchers ◄── joins when it reaches the ── catch-up: a watcher
-//	  │  map and interval tree  frontier (catchup.go)           │  behind the
-//	  │  (watcher.go)                                           │  frontier
-//	  ▼                                                         ▼
-//	stream: a queue for each client ─────── full or evicted: the watcher is behind until the client reads
-//	  │                                                           (stream.go, server.go, progress.go)
-//	  ▼
-//	client
+// # The parts
+//
+//	Source ──► feed ──► fan-in ──► synced watchers ──────────────► stream ──► client
+//	  │                   │              ▲                           ▲  │
+//	  │                   ▼              │ reaches the frontier      │  │ its queue is full
+//	  │                backlog ────► catch-up ───────────────────────┘  │
+//	  │                                ▲   ▲                            │
+//	  └─────────────► history ─────────┘   └────────────────────────────┘
+//
+//	this package      ordering: which events a watcher gets next, and when they are final
+//	internal/stream   clients: requests, queues, responses, progress and permissions
+//	internal/history  past events, read from storage and cached in windows
+//	internal/prevkv   previous versions, for prev_kv
+//
+// Each part has its own locks and its own rules, which its doc.go lists. The other internal packages are small helpers.
 //
 // # The life of an event
 //
-// A range applies an entry and calls the feed with its events. The feed passes them to each fan-in that the
-// range is in, where they wait in a heap. The range's leader, or a later batch, resolves the range up to a
-// revision. When all ranges of the fan-in are resolved beyond the event, the fan-in releases it to the
-// watchers of its key. Each watcher's stream queues it, and a goroutine of the stream sends it.
+// A range applies an entry and calls its feed. The feed passes the events to each fan-in that the range is in, where they
+// wait in a heap. The range's leader, or a later batch, resolves the range up to a revision. When all ranges of the fan-in
+// are resolved beyond an event, the fan-in releases it to the synced watchers of its key. Their streams queue and send it.
 //
-// A new watcher, or one whose client reads too slowly, is not in the fan-in's set. It gets history in
-// windows, which one watcher reads (collect.go) and all of the fan-in share (window.go). A long history is first
-// scanned for its keys and revisions, so that each window reads only its own keys (outline.go). The ring keeps what is
-// released meanwhile (ring.go). The watcher takes the rest from the ring and joins, in one step under the fan-in's lock.
+// A watcher that is new, or whose stream is full, is not synced. It is only a position, which a catch-up advances: from the
+// fan-in's backlog if that reaches back far enough, and otherwise from history. At the frontier it takes the last events and
+// becomes synced, in one step under the fan-in's lock.
 //
-// # Waiting
+// # Waiting and memory
 //
-// Writers never wait for watchers. A feed appends to an inbox; what does not fit is dropped and read
-// again later. The hub's workers run fan-ins that have something new, and do not block either. Subscribing
-// and reading history may block, so they run in pools (pool.go). A stream has one goroutine that
-// sends and one that receives. Slow reads overlap on a bounded number of helpers (overlap.go).
+// Writers never wait for watchers. A feed appends to an inbox, and what does not fit is read again later. The hub's workers
+// run the fan-ins that have something new, and do not block either. Subscribing and reading history may block, so they run
+// in pools.
 //
-// # Memory
+// Inboxes, heaps, backlogs and queues share one budget (budget.Buffers), in which an event counts once. When it runs short,
+// those that are furthest behind are evicted, and their watchers continue from history.
 //
-// Inboxes, heaps, backlogs and streams share one budget (budget.Buffers), and none has a size of its own. When it runs
-// short, those that are furthest behind are evicted: a fan-in spills its heap (memory.go), and a stream replaces its
-// queued events by gaps (buffer.go). History and large revisions have their own allowances (window.go, large.go).
-//
-// # Rules
+// # Rules of the ordering
 //
 //   - The frontier P of a fan-in is final. Everything at or below it was released, whole revisions at a time,
 //     in the order (revision, op, key). P is the least v of the fan-in's inputs, where v is the revision up
@@ -76,19 +65,11 @@
 //   - A range without a leader stops the frontier. If memory then runs short, the fan-in
 //     drops its heap and notes the revision up to which it did. Until the frontier is there, its watchers read from
 //     storage what is final.
-//   - A watcher whose queued events were evicted gets nothing after the gap, not even progress. It continues from history.
-//   - A new event at or below P, which only a range recovery causes, cancels the watchers of its key.
-//   - A cached window serves a watcher only if it covers the watcher's span and begins at or below its position.
-//     A fan-in that has missed events, or may have, drops its windows and outlines.
-//   - An event without Prev says nothing about its previous version, so that is fetched (previous.go, pages.go).
-//     If that takes too long, the stream's other watchers go first (postpone.go).
-//   - A watcher gets a revision in full, or is canceled before it (response.go, large.go).
-//   - Progress is a revision up to which the client has everything. It is never below anything that the
-//     client was sent.
-//   - A watcher that is not permitted any more is held: its client gets nothing of it. If it is permitted
-//     again soon, it continues without a gap. Otherwise it is canceled.
+//   - A backlog has every event above its low. A watcher reads it in whole revisions, and never from below that.
+//   - A new event at or below P, which only a range recovery causes, cancels the watchers of its key. A fan-in that has
+//     missed events, or may have, drops its cached history (missed.go).
 //
-// The tests in model_test.go switch off one rule at a time.
+// The patches in testdata/mutants break one rule each.
 //
 // # The caller's duties
 //
@@ -100,16 +81,16 @@
 //
 // # Locks
 //
-// The order is stream.permissions, Hub.mu, fanIn.mu, stream.mu, history.mu. Both feed.mu and fanIn.mu come before
-// fanIn.in.mu, and fanIn.mu before feed.filter. pageCache.mu comes after collector.mu, and before allowance.mu.
-// No lock is held during a call of the Source. A feed's lock is held only while the Source calls
-// the feed.
+// Hub.mu comes before fanIn.mu. Both fanIn.mu and feed.mu come before fanIn.in.mu, and fanIn.mu before feed.filter. A fan-in
+// may call the other parts while it is locked, and they hold none of their locks when they call back for one of these. No
+// lock is held during a call of the Source that may block.
 //
 // # Where to start reading
 //
-// Read api.go, then fanIn.step in fanin.go, which handles new events and releases final ones. After that:
-// feed.go and locate.go (inputs of a fan-in), ask.go and nodes.go (claims of ranges and of nodes),
-// catchup.go and replay.go (watchers behind the frontier), stream.go and server.go (clients),
-// progress.go (bookmarks), hold.go (revoked permissions), hub.go (the life of fan-ins), late.go (which
-// watchers are behind).
+//	api.go               the Source and the Config
+//	fanin.go             fanIn.step, which handles new events and releases the final ones
+//	feed.go, locate.go   the inputs of a fan-in
+//	ask.go, nodes.go     claims of ranges and of nodes
+//	catchup.go           watchers behind the frontier; ring.go is their backlog, and replay.go their history
+//	hub.go               the life of fan-ins; streams.go connects them to the clients
 package watch
