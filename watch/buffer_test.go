@@ -293,7 +293,12 @@ func TestReplayDoesNotFillBuffers(t *testing.T) {
 
 // TestReplayBesideLongQueue: a watcher catches up although another one keeps their stream's queue long.
 func TestReplayBesideLongQueue(t *testing.T) {
-	const bytes, queued = 100 << 10, 60
+	t.Run("the other is synced", func(t *testing.T) { replayBesideQueue(t, 30) })
+	t.Run("the other is behind", func(t *testing.T) { replayBesideQueue(t, 60) })
+}
+
+func replayBesideQueue(t *testing.T, queued int) {
+	const bytes = 100 << 10
 	inBubble(t, Config{}, func(s *service) {
 		first := s.burst("b", 50, bytes)
 		s.burst("b", 1, 5<<20) // exceeds StreamBytes by itself
@@ -303,7 +308,7 @@ func TestReplayBesideLongQueue(t *testing.T) {
 		s.burst("a", queued, bytes)
 		slow.create(&pb.WatchCreateRequest{Key: []byte("b"), StartRevision: int64(first)})
 		time.Sleep(time.Second)
-		if n := s.hub.streams.Buffered(); n > (queued+1)*bytes+s.hub.cfg.StreamBytes {
+		if n := s.hub.streams.Buffered(); n > int64(queued+1)*bytes+s.hub.cfg.StreamBytes {
 			s.t.Errorf("%d bytes are queued", n)
 		}
 		for live, next := 0, int64(first); next < int64(first)+100; {
@@ -315,7 +320,7 @@ func TestReplayBesideLongQueue(t *testing.T) {
 					s.t.Fatalf("got revision %d, want %d", ev.Kv.ModRevision, next-1)
 				}
 			}
-			if live > 10*queued {
+			if live > 600 {
 				s.t.Fatalf("after %d live events, the replay is at revision %d", live, next)
 			}
 		}

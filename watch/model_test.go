@@ -182,6 +182,9 @@ func (l *logical) take(r *pb.WatchResponse) {
 		}
 		l.got = append(l.got, r.Events...)
 		l.partial = r.Fragment
+		if r.Fragment && l.flags&fragment == 0 {
+			l.fault("a fragment of revision %d, although it accepts none", last)
+		}
 		if !r.Fragment {
 			l.ends = append(l.ends, len(l.got))
 			l.position, l.header = last, rev
