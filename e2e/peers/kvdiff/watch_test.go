@@ -195,6 +195,7 @@ func (w *watchRun) open() {
 	default:
 		p.etcd, p.ours = openWatch(w.t, w.etcd), openWatch(w.t, w.nodes[p.node])
 	}
+	p.ours.follows = true
 	w.streams = append(w.streams, p)
 }
 
@@ -429,6 +430,7 @@ func (w *watchRun) sync() {
 		for id, x := range p.watchers {
 			x.expect(fresh)
 			w.compareEvents(p, id, x)
+			p.ours.checkFollowed(w.t, id, x.req)
 		}
 		w.compareControls(p, true)
 	}

@@ -25,13 +25,20 @@ type watchSide struct {
 	controls []*pb.WatchResponse           // guarded by mu: all without events, in order
 	events   map[int64][]*pb.WatchResponse // guarded by mu: by watcher, since its id was given out last
 	counts   map[int64]int                 // guarded by mu: events in those
+
+	// follows is set for Pontoon, which notifies progress_notify watchers after a progress request. Those notifications
+	// are checked, but are not among the controls. Set it before the first request.
+	follows   bool
+	requested bool              // guarded by mu: progress was requested
+	followed  map[int64]int64   // guarded by mu: the revision of each watcher's last such notification
+	invalid   *pb.WatchResponse // guarded by mu: events that progress has overtaken
 }
 
 // openWatch begins a Watch call.
 func openWatch(t *testing.T, srv pb.WatchServer) *watchSide {
 	s := &watchSide{
 		reqs: make(chan *pb.WatchRequest, 16), ended: make(chan error, 1), news: make(chan struct{}, 1),
-		events: map[int64][]*pb.WatchResponse{}, counts: map[int64]int{},
+		events: map[int64][]*pb.WatchResponse{}, counts: map[int64]int{}, followed: map[int64]int64{},
 	}
 	s.ctx, s.cancel = context.WithCancel(t.Context())
 	go func() { s.ended <- srv.Watch(s) }()
@@ -43,6 +50,9 @@ func (s *watchSide) Context() context.Context { return s.ctx }
 func (s *watchSide) Recv() (*pb.WatchRequest, error) {
 	select {
 	case r := <-s.reqs:
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		s.requested = s.requested || r.GetProgressRequest() != nil
 		return r, nil
 	case <-s.ctx.Done():
 		return nil, s.ctx.Err()
@@ -56,10 +66,16 @@ func (s *watchSide) Send(r *pb.WatchResponse) error {
 	s.mu.Lock()
 	switch {
 	case len(r.Events) > 0:
+		if r.Events[0].Kv.ModRevision <= s.followed[r.WatchId] {
+			s.invalid = r
+		}
 		s.events[r.WatchId] = append(s.events[r.WatchId], r)
 		s.counts[r.WatchId] += len(r.Events)
+	case s.follows && s.requested && r.WatchId != -1 && !r.Created && !r.Canceled:
+		s.followed[r.WatchId] = r.Header.Revision
 	default:
 		if r.Created && !r.Canceled {
+			delete(s.followed, r.WatchId)
 			s.events[r.WatchId], s.counts[r.WatchId] = nil, 0
 		}
 		s.controls = append(s.controls, r)
@@ -164,4 +180,17 @@ func withoutPrevious(list []*pb.WatchResponse) (out []*pb.WatchResponse) {
 		out = append(out, r)
 	}
 	return out
+}
+
+// checkFollowed fails if a watcher was notified that did not ask for it, or was then sent an older event.
+func (s *watchSide) checkFollowed(t *testing.T, id int64, req *pb.WatchCreateRequest) {
+	t.Helper()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.invalid != nil {
+		t.Fatalf("progress has overtaken %v", s.invalid)
+	}
+	if s.followed[id] > 0 && !req.ProgressNotify {
+		t.Fatalf("watcher %d got progress at %d without progress_notify", id, s.followed[id])
+	}
 }
