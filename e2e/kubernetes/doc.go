@@ -5,6 +5,8 @@
 //	go test -v -run TestTwoAPIServers         two apiservers under full load on six nodes, compared with etcd
 //	go test -v -run TestFigures -figures -objects 5000
 //	                                          the figures of docs/deploy/kubernetes.md, beside those with etcd
+//	go test -v -run TestConsistentLists -figures
+//	                                          small lists from the apiserver's cache, compared with etcd
 //	go test -v -run TestMigration -migrate-mib 1024
 //	                                          the downtime of an in-place migration from etcd
 //

@@ -21,14 +21,7 @@ func TestFigures(t *testing.T) {
 	if !*figures {
 		t.Skip("measures only with -figures")
 	}
-	dir := t.TempDir()
-	pontoon := pontoonBinary(t)
-	etcd := filepath.Join(dir, "etcd")
-	build := exec.Command("go", "build", "-o", etcd, "go.etcd.io/etcd/server/v3")
-	build.Dir = filepath.Join("..", "peers", "tools")
-	if out, err := build.CombinedOutput(); err != nil {
-		t.Fatalf("building etcd: %v\n%s", err, out)
-	}
+	pontoon, etcd := pontoonBinary(t), etcdBinary(t)
 	for _, store := range []struct {
 		name, bin string
 		args      []string
@@ -37,6 +30,19 @@ func TestFigures(t *testing.T) {
 	} {
 		t.Run(store.name, func(t *testing.T) { measure(t, store.bin, store.args) })
 	}
+}
+
+func etcdBinary(t *testing.T) string {
+	if *toolsDir != "" {
+		return filepath.Join(*toolsDir, "etcd")
+	}
+	etcd := filepath.Join(t.TempDir(), "etcd")
+	build := exec.Command("go", "build", "-o", etcd, "go.etcd.io/etcd/server/v3")
+	build.Dir = filepath.Join("..", "peers", "tools")
+	if out, err := build.CombinedOutput(); err != nil {
+		t.Fatalf("building etcd: %v\n%s", err, out)
+	}
+	return etcd
 }
 
 func measure(t *testing.T, bin string, args []string) {

@@ -289,6 +289,11 @@ func (n *Node) CPU() (time.Duration, error) {
 	n.mu.Lock()
 	pid := n.cmd.Process.Pid
 	n.mu.Unlock()
+	return CPU(pid)
+}
+
+// CPU returns the CPU time that a running process has used.
+func CPU(pid int) (time.Duration, error) {
 	raw, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
 	if err != nil {
 		return 0, err

@@ -19,12 +19,14 @@ type kubeOptions struct {
 	pods, events                    int
 	rate                            float64
 	faultTime, compact, pause, down time.Duration
+	prevKV                          bool
 }
 
 func (o *kubeOptions) register(fs *flag.FlagSet) {
 	fs.IntVar(&o.pods, "pods", 0, "kube: `number` of pods of 10 KB; 0: as in a cluster of -size nodes")
 	fs.IntVar(&o.events, "events", 0, "kube: `number` of stored events of 700 bytes; 0: as in a cluster of -size nodes")
 	fs.Float64Var(&o.rate, "rate", 0, "kube: `writes` per second of the steady load; 0: half of the first store's peak")
+	fs.BoolVar(&o.prevKV, "prev-kv", true, "kube, soak: watch with prev_kv, as Kubernetes does before 1.38")
 	fs.DurationVar(&o.faultTime, "fault-time", 11*time.Minute, "kube: length of the phase faults")
 	fs.DurationVar(&o.compact, "compact", 5*time.Minute, "kube: interval of the compactions in the phase faults")
 	fs.DurationVar(&o.pause, "pause", 30*time.Second, "kube: how long an apiserver pauses in the phase faults")

@@ -65,12 +65,16 @@ func (k *controlPlane) startApiserver(node int) *apiserver {
 // follow keeps the i-th cache up to date.
 func (a *apiserver) follow(i int, c *watchCache) {
 	a.caches[i] = c
+	c.withoutPrevKV = !a.k.o.kube.prevKV
 	a.wg.Go(func() {
 		for ; a.ctx.Err() == nil; clock.Sleep(a.ctx, progressInterval) {
 			_, revision := c.progress()
 			var err error
-			for resp := range a.clients[i].Watch(a.ctx, c.r.prefix,
-				clientv3.WithPrefix(), clientv3.WithRev(revision+1), clientv3.WithPrevKV(), clientv3.WithProgressNotify()) {
+			opts := []clientv3.OpOption{clientv3.WithPrefix(), clientv3.WithRev(revision + 1), clientv3.WithProgressNotify()}
+			if !c.withoutPrevKV {
+				opts = append(opts, clientv3.WithPrevKV())
+			}
+			for resp := range a.clients[i].Watch(a.ctx, c.r.prefix, opts...) {
 				if err = resp.Err(); err == nil {
 					c.apply(&resp, time.Now())
 				}

@@ -14,6 +14,8 @@ import (
 type watchCache struct {
 	r       *kubeResource
 	changed chan struct{} // signals a new revision
+	// withoutPrevKV is set before the watch starts. Lost events are then found only by verify and compare.
+	withoutPrevKV bool
 
 	mu       sync.Mutex
 	objects  []int64
@@ -42,7 +44,7 @@ func (c *watchCache) apply(resp *clientv3.WatchResponse, at time.Time) {
 			c.fault = cmp.Or(c.fault, fmt.Errorf("an event has the key %q, which was never written", e.Kv.Key))
 			continue
 		}
-		if previous := e.PrevKv.GetModRevision(); previous != c.objects[i] {
+		if previous := e.PrevKv.GetModRevision(); previous != c.objects[i] && !c.withoutPrevKV {
 			c.fault = cmp.Or(c.fault, fmt.Errorf("the prev_kv of %s at revision %d is of revision %d, but the cache has %d",
 				e.Kv.Key, rev, previous, c.objects[i]))
 		}

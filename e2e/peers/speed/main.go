@@ -42,6 +42,8 @@ var modes = []mode{
 	{"distance", "latency of each kind of request; use it with -rtt", 3, distance.mode},
 	{"gigabytes", "overwrites with their cleanup, and then other requests, in a store of -size keys with default flags", 3, gigabytes},
 	{"kube", "three apiservers of a Kubernetes cluster with -size nodes, on six nodes; -only peak,faults disrupts them", 1, kube},
+	{"cached", "consistent reads of an apiserver's cache, -read-gap apart, beside 200 writes a second", 3, cachedReads.mode},
+	{"cachedload", "the peak write rate while -tenants read their caches every -read-gap; use it with -old", 3, cachedLoad.mode},
 	{"wide", "puts, lists and watches of a prefix with 1,000 ranges", 3, wide.mode},
 	{"apps", "the requests of JuiceFS and other metadata stores on six nodes, unsplit and split", 3, apps},
 	{"sessions", "short-lived leases and a contended lock", 3, sessions.mode},

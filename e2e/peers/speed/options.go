@@ -41,6 +41,7 @@ type options struct {
 	conns    int           // of client
 	tenants  int           // of tenants, floods and soak
 	loadTime time.Duration // of cold and kube
+	readGap  time.Duration // of cached and cachedload
 	kube     kubeOptions
 
 	randomValues bool // of gigabytes
@@ -91,6 +92,7 @@ func (c *counts) Set(text string) error {
 func defaults(m mode) *options {
 	o := &options{nodeCounts: counts{3}, rangeCounts: counts{scaleRanges}, size: 100_000, value: 160, clients: 200, tenants: 6}
 	o.quota, o.callers = 10, counts{fewCallers, 600, manyCallers}
+	o.readGap = 20 * time.Millisecond
 	switch m.name {
 	case "scale":
 		o.nodeCounts, o.replicas, o.rangeCounts = counts{3, 12}, scaleReplicas, counts{1}
@@ -104,6 +106,9 @@ func defaults(m mode) *options {
 		o.callers, o.size, o.value = counts{1, 16, 200}, 48_000, 100
 	case "kube":
 		o.nodeCounts, o.size, o.only = counts{6}, 2000, "peak,steady,traffic,history,stream"
+	case "cachedload":
+		o.tenants = 200
+		o.readGap = 200 * time.Millisecond
 	case "gigabytes":
 		o.size, o.value = 1_000_000, 3000
 	case "prevkv":
@@ -182,7 +187,8 @@ func (o *options) register(fs *flag.FlagSet, m mode) {
 	fs.Float64Var(&o.quota, "quota", o.quota, "scale, watches, floods: `percent` of a core for each node of every store; 0: no limit")
 	fs.IntVar(&o.clients, "clients", o.clients, "watches: concurrent callers for each node; client, floods: in total; cold: of gets, and of updates")
 	fs.IntVar(&o.conns, "conns", 4, "client: etcd clients that the callers share, each connected to every node")
-	fs.IntVar(&o.tenants, "tenants", o.tenants, "tenants, floods, soak: `number` of well-behaved tenants")
+	fs.IntVar(&o.tenants, "tenants", o.tenants, "tenants, floods, soak, cachedload: `number` of well-behaved tenants")
+	fs.DurationVar(&o.readGap, "read-gap", o.readGap, "cached, cachedload: time between the reads of a cache")
 	fs.IntVar(&o.keys, "keys", 5000, "scale, watches: preloaded keys, which are read, or updated under watchers")
 	fs.StringVar(&o.distributionName, "distribution", "uniform",
 		"scale, watches: how keys are drawn: uniform, zipf (popular keys are scattered) or hotspot (they are adjacent)")
@@ -228,6 +234,7 @@ func (o *options) validate(mode string) error {
 		{"reuse", "no -fresh", !o.reuse || !o.fresh},
 		{"rtt, -time, -warm, -wait, -rest or -election", "0 or more", min(o.rtt, o.time, o.warm, o.wait, o.rest, o.election) >= 0},
 		{"rtt", "-ranges above 1 in this mode, because joining nodes get no delay", !scale || o.rtt == 0 || o.rangeCounts[0] > 1},
+		{"read-gap", "more than 0, and less than -time", o.readGap > 0 && o.readGap < o.duration(8*time.Second) || !strings.HasPrefix(mode, "cached")},
 		{"load-time", "0 or more", o.loadTime >= 0},
 		{"time", "30s or more in this mode", mode != "cold" || o.time == 0 || o.time >= 30*time.Second},
 		{"quota", "1 or more, or for scale 0", o.quota >= 1 || o.quota == 0 && mode != "watches"},
