@@ -5,7 +5,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/namespace"
 	"github.com/pontoon-kv/pontoon/internal/tenancy"
 	"github.com/pontoon-kv/pontoon/router/grpcserver"
@@ -151,7 +150,7 @@ func (c *fastPathCall) end(resp any, err error) {
 func (c *fastPathCall) respond(resp any, err error) {
 	c.turn.Done(err)
 	if m, ok := resp.(proto.Message); ok && err == nil && sendbuf.SizeOf(m) >= sendbuf.CountedBytes {
-		resp = c.unsent.Count(c.call, budget.Reads, m)
+		resp = c.unsent.Count(c.call, m)
 	}
 	c.call.Answer(resp, err)
 }

@@ -89,7 +89,7 @@ func (rd *fastPathRead) done(resp *pb.RangeResponse) {
 
 // hasRoom reports whether there is memory for a response until it is sent.
 func (rt *Router) hasRoom(resp *pb.RangeResponse) bool {
-	g, ok := rt.memory.TakeNow(budget.Reads, int64(proto.Size(resp)))
+	g, ok := rt.memory.TakeNow(budget.Responses, int64(proto.Size(resp)))
 	g.Done()
 	return ok
 }

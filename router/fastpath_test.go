@@ -70,7 +70,7 @@ func fastPathNode(t *testing.T, n *fakeNode, cfg Config) *grpcserver.Quick {
 func fastPathCalls(t *testing.T, n *fakeNode, cfg Config) map[string]*grpcserver.Quick {
 	rt := n.open(t, cfg)
 	in := newInterceptor(rt, zap.NewNop(), newCallMetrics(prometheus.NewRegistry(), false))
-	return fastPathMethods(in, sendbuf.NewTracker(rt.memory, zap.NewNop(), isList))
+	return fastPathMethods(in, sendbuf.NewTracker(rt.memory, zap.NewNop(), isList, rt.guard.User))
 }
 
 func fastPathBubble(t *testing.T, f func(t *testing.T, c *fakeCluster)) {

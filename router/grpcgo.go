@@ -29,7 +29,7 @@ func (s *Server) options(
 ) []grpc.ServerOption {
 	c := &s.cfg
 	opts := []grpc.ServerOption{
-		grpc.Creds(s.unsent.Credentials(guard.Credentials())),
+		grpc.Creds(s.unsent.GRPCGoCredentials(guard.Credentials())),
 		grpc.UnaryInterceptor(unary), grpc.StreamInterceptor(stream),
 		grpc.ForceServerCodecV2(decoding.Codec{CodecV2: countingCodec{sendbuf.NewCodec(), seen}}),
 		grpc.MaxRecvMsgSize(s.rt.cfg.Limits.MaxRequestBytes + requestOverhead),

@@ -11,6 +11,7 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
 	"github.com/pontoon-kv/pontoon/router/internal/inflight"
+	"github.com/pontoon-kv/pontoon/router/internal/sendbuf"
 	"github.com/pontoon-kv/pontoon/router/rangeclient"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/protobuf/proto"
@@ -145,7 +146,7 @@ func (rt *Router) readInTurn(ctx context.Context, r *pb.RangeRequest, turn *infl
 		return nil, err
 	}
 	if isSmall(r) {
-		resp, err = rt.small(ctx, r)
+		resp, err = rt.small(ctx, r, turn)
 	} else {
 		resp, err = rt.list(ctx, r, turn)
 	}
@@ -186,7 +187,7 @@ func (s *kvServer) RangeStream(req *pb.RangeRequest, out pb.KV_RangeStreamServer
 	if err != nil {
 		return rt.refused(ctx, err)
 	}
-	defer g.Done()
+	defer sendbuf.Reserve(ctx, g)()
 	turn, err := rt.awaitTurn(ctx, readCost(req), 0, func() inflight.Lane { return readLane(rt.client, req, 0) })
 	if err != nil {
 		return err
@@ -212,7 +213,7 @@ func (s *kvServer) awaitRanges(ctx context.Context, req *pb.RangeRequest) error 
 	if err != nil {
 		return err
 	}
-	_, err = s.rt.small(ctx, count)
+	_, err = s.rt.readSmall(ctx, count)
 	turn.Done(err)
 	return err
 }

@@ -50,8 +50,30 @@ func isList(req any) bool {
 	return ok && !isSmall(r)
 }
 
-// small serves a read with few keys.
-func (rt *Router) small(ctx context.Context, r *pb.RangeRequest) (*pb.RangeResponse, error) {
+// small serves a read with few keys. If its response is large, and unread ones have taken the memory for those, it
+// drops the response, waits for that memory, and reads again.
+func (rt *Router) small(ctx context.Context, r *pb.RangeRequest, turn *inflight.Ticket) (*pb.RangeResponse, error) {
+	resp, err := rt.readSmall(ctx, r)
+	if err != nil || rt.maySend(resp) {
+		return resp, err
+	}
+	turn.Done(nil) // other reads must not wait behind this one
+	g, err := rt.memory.Take(ctx, budget.Responses, rt.flowOf(ctx, r.Key), int64(proto.Size(resp)))
+	if err != nil {
+		return nil, rt.refused(ctx, err)
+	}
+	defer g.Done() // the transport counts the response next
+	// A copy counts as a new read. The original would keep the timeout of its first attempt, which may be over.
+	return rt.readSmall(ctx, proto.CloneOf(r))
+}
+
+// maySend reports whether a response is too small to count, or there is memory for it until its client has read it.
+func (rt *Router) maySend(resp *pb.RangeResponse) bool {
+	return sendbuf.SizeOf(resp) < sendbuf.CountedBytes || rt.hasRoom(resp)
+}
+
+// readSmall reads few keys, with the memory that reading them takes.
+func (rt *Router) readSmall(ctx context.Context, r *pb.RangeRequest) (*pb.RangeResponse, error) {
 	for bytes := readBytes + min(wholeCopies*rt.sizes.small.Load(), rt.memory.Most(budget.Reads)/2); ; {
 		a, err := rt.admit(ctx, budget.Reads, 0, bytes)
 		if err != nil {
@@ -83,8 +105,11 @@ func (rt *Router) list(ctx context.Context, r *pb.RangeRequest, turn *inflight.T
 	}
 	resp, each, err := rt.client.ReadSome(ctx, r, rt.cfg.FirstReadBytes)
 	a.done()
-	if resp != nil || err != nil {
+	if err != nil || resp != nil && rt.maySend(resp) {
 		return resp, err
+	}
+	if resp != nil {
+		each = proto.Size(resp) / len(resp.Kvs)
 	}
 	turn.Done(nil) // large lists have their own lane, so that small ones do not wait for them
 	return rt.large(ctx, r, int64(each))

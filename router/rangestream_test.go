@@ -7,12 +7,13 @@ import (
 	"testing"
 	"testing/synctest"
 
+	"github.com/pontoon-kv/pontoon/internal/budget"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/protobuf/proto"
 )
 
-// TestRangeStreamReadsOneChunkAhead: while a chunk waits for the client, the next one is read, and no more. Both count
-// as request memory until the client has taken them or is gone.
+// TestRangeStreamReadsOneChunkAhead: while a chunk waits for the client, the next one is read, and no more. The stream's
+// reservation pays for both, until the client has taken them or is gone.
 func TestRangeStreamReadsOneChunkAhead(t *testing.T) {
 	const valueBytes, keys = 100 << 10, 50
 	withMemory(t, 160*mib, func(n *served) {
@@ -24,7 +25,10 @@ func TestRangeStreamReadsOneChunkAhead(t *testing.T) {
 			if err != nil {
 				n.t.Fatal(err)
 			}
-			if chunks := float64(n.held()-chunkBytes) / (10 * valueBytes); chunks < 2 || chunks > 2.1 {
+			if held := n.held() - n.memory.Granted(budget.Streams); held != chunkBytes {
+				n.t.Errorf("%s: %d bytes are counted, want only the stream's reservation", how, held)
+			}
+			if chunks := float64(n.s.unsent.Clients()[0].Unsent) / (10 * valueBytes); chunks < 2 || chunks > 2.1 {
 				n.t.Errorf("%s: %.2f chunks are counted for a client that reads nothing, want 2", how, chunks)
 			}
 			switch how {

@@ -159,7 +159,8 @@ func NewServer(cfg ServerConfig, rt *Router) (*Server, error) {
 	if err := s.loadCRL(); err != nil {
 		return nil, err
 	}
-	s.unsent, s.intake = sendbuf.NewTracker(rt.memory, s.limited, isList), intake.New(rt.memory)
+	s.unsent = sendbuf.NewTracker(rt.memory, s.limited, isList, rt.guard.User)
+	s.intake = intake.New(rt.memory)
 	rt.unsent.Store(s.unsent)
 	s.calls = newCallMetrics(cfg.Registerer, cfg.ExtensiveMetrics)
 	in, seen := newInterceptor(rt, s.log, s.calls), newTraffic(cfg.Registerer)
@@ -182,7 +183,10 @@ func NewServer(cfg ServerConfig, rt *Router) (*Server, error) {
 	s.health = health.NewServer()
 	healthpb.RegisterHealthServer(s.grpc, endingHealth{s.health, rt.shutdown})
 	var err error
-	if s.loop, err = gateway.NewLoopback(nil, grpc.WithUnaryInterceptor(s.unsent.Translated)); err != nil {
+	translated := []grpc.DialOption{
+		grpc.WithUnaryInterceptor(s.unsent.Translated), grpc.WithStreamInterceptor(s.unsent.TranslatedStream),
+	}
+	if s.loop, err = gateway.NewLoopback(nil, translated...); err != nil {
 		return nil, err
 	}
 	if s.own, err = gateway.NewLoopback(guard.RecipeConn); err != nil {
@@ -203,8 +207,8 @@ func NewServer(cfg ServerConfig, rt *Router) (*Server, error) {
 		s.closeLoops()
 		return nil, err
 	}
-	s.wg.Go(func() { _ = s.grpc.Serve(s.loop.Pipe) })
-	s.wg.Go(func() { _ = s.grpc.Serve(s.own.Pipe) })
+	s.wg.Go(func() { _ = s.grpc.Serve(sendbuf.Loopback(s.loop.Pipe)) })
+	s.wg.Go(func() { _ = s.grpc.Serve(sendbuf.Loopback(s.own.Pipe)) })
 	s.wg.Go(func() { s.unsent.Relieve(rt.shutdown) })
 	if s.trust != nil {
 		s.wg.Go(func() { s.trust.Run(rt.shutdown) })

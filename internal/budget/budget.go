@@ -7,7 +7,8 @@
 // # Invariants
 //
 //   - The sum of all grants stays within the limit. The exceptions are memory that is only counted (Count, Hold), and
-//     new connections, streams and watchers, until the requests admitted before them have ended.
+//     new connections, streams and watchers, until the requests admitted before them have ended. Small reads and
+//     writes have a reserve, so that these exceptions do not stop them.
 //   - Work that other requests depend on never waits here.
 //   - Reads on behalf of other nodes (Pieces) have a dedicated share, so two nodes never deadlock on each other's
 //     lists. A list is a Range request that returns many keys.
@@ -56,6 +57,9 @@ const (
 	Streams
 	Watchers
 	StreamBacklog
+	// Responses is for large responses to Reads and Writes that their clients have not read yet. It is a separate
+	// class so that clients that do not read leave room for other requests.
+	Responses
 
 	classes = iota
 )
@@ -69,6 +73,8 @@ type class struct {
 	below int64
 	// wait is how long a request waits before it is rejected; 0 means until its context is done.
 	wait time.Duration
+	// reserved lets the class use its reserve; see Broker.fits.
+	reserved bool
 }
 
 const whole = 16
@@ -76,12 +82,19 @@ const whole = 16
 // piecesShare is the share of Pieces, which no other class can use.
 const piecesShare = 2
 
+// The reserve of a class is 1/reserveDivisor of the limit. It is available until the total exceeds the limit by
+// reserveExcess sixteenths, so that unread responses to writes cannot grow without bound.
+const (
+	reserveDivisor = 32
+	reserveExcess  = 2
+)
+
 // table has the limits of each class. Reads and lists get only half: they leave several times their size as garbage,
 // which the collector needs room for.
 var table = [classes]class{
 	System:   {name: "system"},
-	Writes:   {name: "writes", most: whole, below: whole - piecesShare, wait: time.Second},
-	Reads:    {name: "reads", most: 8, below: whole - piecesShare, wait: time.Second},
+	Writes:   {name: "writes", most: whole, below: whole - piecesShare, wait: time.Second, reserved: true},
+	Reads:    {name: "reads", most: 8, below: whole - piecesShare, wait: time.Second, reserved: true},
 	Watches:  {name: "watches", most: 4, below: 13},
 	CatchUps: {name: "catch-ups", most: 2, below: 13},
 	Pieces:   {name: "pieces", most: piecesShare},
@@ -92,6 +105,8 @@ var table = [classes]class{
 	Streams:       {name: "streams", most: 3},
 	Watchers:      {name: "watchers", most: 4},
 	StreamBacklog: {name: "stream-backlog", most: 2},
+
+	Responses: {name: "responses", most: 8, below: 13, wait: time.Second},
 }
 
 func (c Class) String() string { return table[c].name }
@@ -114,6 +129,8 @@ type Broker struct {
 	}
 	waiting atomic.Int32    // waiting requests of all classes
 	ledgers [classes]ledger // locked before mu
+
+	shortages shortages
 
 	mu struct {
 		sync.Mutex
@@ -214,10 +231,15 @@ func (b *Broker) TakeOrRefuse(c Class, bytes int64) (Grant, error) {
 // More extends a grant without waiting. If it returns false for a list, the list must release its grant, and may then
 // request the full size.
 func (g *Grant) More(bytes int64) bool {
-	b := g.broker
-	if b == nil {
+	if g.broker == nil || g.grow(bytes) {
 		return true
 	}
+	g.broker.noteUnmet(g.class, bytes)
+	return false
+}
+
+func (g *Grant) grow(bytes int64) bool {
+	b := g.broker
 	if g.class != Lists {
 		ok := b.Try(g.class, bytes)
 		if ok {
@@ -228,6 +250,11 @@ func (g *Grant) More(bytes int64) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.takeListLocked(g, bytes)
+}
+
+// Refuse records that a request fails because More has, and returns its *RefusedError.
+func (g *Grant) Refuse(bytes int64) error {
+	return g.broker.refuse(&waiter{grant: *g, bytes: bytes, since: time.Now()})
 }
 
 // Try reserves bytes without waiting, ahead of any waiting requests. The caller releases them with Count.
@@ -300,7 +327,16 @@ func (b *Broker) fits(c Class, granted, bytes int64) bool {
 	if granted > b.share(t.most) && granted > bytes {
 		return false
 	}
-	return t.below == 0 || b.common() <= b.share(t.below)
+	if t.below == 0 {
+		return true
+	}
+	common := b.common()
+	if common <= b.share(t.below) {
+		return true
+	}
+	// Stalled clients can take the total that high, because their connections and streams do not wait for memory.
+	withinReserve := t.reserved && granted <= b.limit/reserveDivisor
+	return withinReserve && common <= b.share(whole+reserveExcess)
 }
 
 // common returns what all classes but Pieces hold.

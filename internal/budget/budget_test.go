@@ -84,9 +84,8 @@ func TestLowerClassesLeaveSpace(t *testing.T) {
 		if n := len(held); n < 120 {
 			t.Fatalf("the lower classes have only %d MiB", n)
 		}
-		for range 10 {
-			held = append(held, must(t, b, Writes, Flow{}, mib/2), must(t, b, Reads, Flow{}, mib/2))
-		}
+		// The writes take more than their reserve, which they would get in any case.
+		held = append(held, must(t, b, Writes, Flow{}, 6*mib), must(t, b, Reads, Flow{}, 4*mib))
 		for i := range held {
 			held[i].Done()
 		}

@@ -21,7 +21,7 @@ type waiter struct {
 }
 
 // order is the order in which classes get what was given back.
-var order = [...]Class{Writes, Reads, Pieces, CatchUps, Lists, Backups}
+var order = [...]Class{Writes, Reads, Responses, Pieces, CatchUps, Lists, Backups}
 
 // wait queues a request until it gets its memory, its time is up, or its context ends.
 func (b *Broker) wait(ctx context.Context, w *waiter) error {
@@ -43,17 +43,17 @@ func (b *Broker) wait(ctx context.Context, w *waiter) error {
 		return nil
 	default:
 	}
-	var timeout <-chan time.Time
-	if d := longest(ctx, c); d > 0 {
-		t := time.NewTimer(d)
-		defer t.Stop()
-		timeout = t.C
+	limit := longest(ctx, c)
+	w.sleep(ctx, limit)
+	if limit > 0 && b.heldByStalled() {
+		if rest := longestForStalled(ctx, w.since); rest > 0 {
+			w.sleep(ctx, rest)
+		}
 	}
 	select {
 	case <-w.done:
 		return nil
-	case <-timeout:
-	case <-ctx.Done():
+	default:
 	}
 	b.mu.Lock()
 	waited := b.mu.lines[c].remove(w)
@@ -69,6 +69,31 @@ func (b *Broker) wait(ctx context.Context, w *waiter) error {
 		return ctx.Err()
 	}
 	return b.refuse(w)
+}
+
+// sleep returns when the request has its memory or its context ends, and at the latest after limit, unless that is 0.
+func (w *waiter) sleep(ctx context.Context, limit time.Duration) {
+	var timeout <-chan time.Time
+	if limit > 0 {
+		t := time.NewTimer(limit)
+		defer t.Stop()
+		timeout = t.C
+	}
+	select {
+	case <-w.done:
+	case <-timeout:
+	case <-ctx.Done():
+	}
+}
+
+// longestForStalled returns how much longer a request may wait for the memory of stalled clients. It leaves a quarter
+// of the client's time, because a refusal, unlike a timeout, tells the client that the request had no effect.
+func longestForStalled(ctx context.Context, since time.Time) time.Duration {
+	limit := stalledWait
+	if end, ok := ctx.Deadline(); ok {
+		limit = min(limit, end.Sub(since)/4*3)
+	}
+	return limit - time.Since(since)
 }
 
 // longest returns how long a request may wait: what its class allows, and for lists no more than half of the
@@ -100,6 +125,9 @@ func (b *Broker) hopelessLocked(w *waiter) bool {
 func (b *Broker) refuse(w *waiter) error {
 	c := w.grant.class
 	b.used[c].refused.Add(1)
+	if w.bytes <= b.Most(c) {
+		b.noteRefusal(c, w.grant.flow, w.bytes)
+	}
 	return &RefusedError{
 		Class: c, Bytes: w.bytes, Granted: b.common() + b.used[Pieces].granted.Load(), Limit: b.limit,
 		Large: w.bytes > b.Most(c), Waited: time.Since(w.since),

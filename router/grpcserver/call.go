@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 
+	"github.com/pontoon-kv/pontoon/internal/grpccompress"
 	"github.com/pontoon-kv/pontoon/router/internal/intake"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -156,6 +157,16 @@ type transportStream struct{ s *call }
 
 // Method implements grpc.ServerTransportStream.
 func (t transportStream) Method() string { return t.s.head.method.info.FullMethod }
+
+var _ grpccompress.Stream = transportStream{}
+
+// SendCompress implements grpccompress.Stream.
+func (t transportStream) SendCompress() string {
+	if c := t.s.head.compressor; c != nil {
+		return c.Name()
+	}
+	return ""
+}
 
 // SetHeader implements grpc.ServerTransportStream.
 func (t transportStream) SetHeader(md metadata.MD) error { return t.s.setHeader(md) }

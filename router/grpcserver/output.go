@@ -200,14 +200,14 @@ func (srv *Server) encode(m any, comp encoding.Compressor) (e encoded, err error
 				}
 			}
 		}
-		data.Free()
 		if err == nil {
 			err = w.Close()
 		}
 		if err != nil {
+			data.Free()
 			return e, status.Errorf(codes.Internal, "grpc: error while compressing: %v", err)
 		}
-		data = mem.BufferSlice{mem.SliceBuffer(packed.Bytes())}
+		data = replace(data, packed.Bytes())
 	}
 	n := data.Len()
 	if n > responseMax {
@@ -217,6 +217,27 @@ func (srv *Server) encode(m any, comp encoding.Compressor) (e encoded, err error
 	prefix := mem.SliceBuffer(appendPrefix(make([]byte, 0, prefixLen), flag, n))
 	return encoded{data: append(mem.BufferSlice{prefix}, data...), bytes: prefixLen + n}, nil
 }
+
+// replace returns a message's compressed form, and frees the original. Its last buffer is kept until the compressed
+// form is written, because that tells the codec when the message's memory is free.
+func replace(original mem.BufferSlice, compressed []byte) mem.BufferSlice {
+	if len(original) == 0 || mem.IsBelowBufferPoolingThreshold(cap(compressed)) {
+		original.Free()
+		return mem.BufferSlice{mem.SliceBuffer(compressed)}
+	}
+	last := len(original) - 1
+	original[:last].Free()
+	return mem.BufferSlice{mem.NewBuffer(&compressed, freeingPool{last: original[last]})}
+}
+
+// freeingPool frees another buffer when it gets its own back.
+type freeingPool struct {
+	mem.NopBufferPool
+	last mem.Buffer
+}
+
+// Put implements mem.BufferPool.
+func (p freeingPool) Put(*[]byte) { p.last.Free() }
 
 // sendHeaders appends the headers of an answer. conn.mu must be held.
 func (c *conn) sendHeaders(s *call) {

@@ -19,6 +19,7 @@ const (
 	kindAudit        = "audit-stopped"
 	kindLog          = "log-blocked"
 	kindConnections  = "connections-exhausted"
+	kindMemory       = "memory-exhausted"
 	kindStalling     = "link-stalling"
 )
 
@@ -33,6 +34,10 @@ func watchProblems(n *Node) {
 	n.problems.WatchError(n.audit.Err, problem.Problem{
 		Kind: kindAudit, Text: "the last audit records were lost", Warning: true,
 		Remedy: "make " + n.cfg.AuditDir() + " writable; the next record clears this warning",
+	})
+	n.problems.WatchError(n.memory.Shortage, problem.Problem{
+		Kind: kindMemory, Text: "requests are being refused for lack of memory", Warning: true,
+		Remedy: "find the client with `pontoon debug memory`, or raise --memory-limit",
 	})
 	if n.cfg.Lines != nil {
 		n.problems.WatchError(n.cfg.Lines.Err, problem.Problem{

@@ -26,7 +26,9 @@ func TestTxnWithoutMemory(t *testing.T) {
 		{Request: &pb.RequestOp_RequestRange{RequestRange: &pb.RangeRequest{Key: []byte("a"), RangeEnd: []byte("c")}}},
 		{Request: &pb.RequestOp_RequestPut{RequestPut: &pb.PutRequest{Key: []byte("b")}}},
 	}}
-	other := n.memory.Hold(budget.Lists, budget.Flow{}, n.memory.Most(budget.Writes)-1<<20)
+	reserve := n.memory.Hold(budget.Writes, budget.Flow{}, n.memory.Limit()/32) // writes could use that in any case
+	defer reserve.Done()
+	other := n.memory.Hold(budget.Lists, budget.Flow{}, n.memory.Most(budget.Writes)-reserve.Bytes()-1<<20)
 	defer other.Done()
 	if _, err := n.KV().Txn(t.Context(), txn); !errors.Is(err, rpctypes.ErrGRPCRequestTooManyRequests) {
 		t.Errorf("without memory: %v", err)

@@ -144,6 +144,9 @@ type rawConn struct {
 	untrack func() // guarded by mu
 }
 
+// NetConn returns the wrapped connection.
+func (c *rawConn) NetConn() net.Conn { return c.Conn }
+
 // onClose calls f when the connection is closed, or at once if it already is.
 func (c *rawConn) onClose(f func()) {
 	c.mu.Lock()

@@ -36,6 +36,9 @@ type rawConn struct {
 	in, out transfer
 }
 
+// NetConn returns the wrapped connection.
+func (c *rawConn) NetConn() net.Conn { return c.Conn }
+
 // transfer is the call in progress in one direction. It is part of the connection so that a call allocates nothing.
 type transfer struct {
 	sync.Mutex // orders concurrent calls, as the lock inside a net.Conn does

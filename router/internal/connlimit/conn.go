@@ -10,6 +10,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/peer/tlsserve"
+	"github.com/pontoon-kv/pontoon/internal/sys/rawio"
 	"github.com/pontoon-kv/pontoon/internal/turns"
 	"github.com/pontoon-kv/pontoon/router/guard"
 	"github.com/pontoon-kv/pontoon/router/internal/sniff"
@@ -43,6 +44,11 @@ type conn struct {
 		expiry   *time.Timer // not nil while it is provisional
 	}
 }
+
+var _ rawio.Wrapper = (*conn)(nil)
+
+// NetConn returns the client's connection.
+func (c *conn) NetConn() net.Conn { return c.socket.Conn }
 
 // connOf returns the connection of a call, or nil if that is internal to the node.
 func connOf(ctx context.Context) (c *conn) {

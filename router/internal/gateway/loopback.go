@@ -17,6 +17,13 @@ type Loopback struct {
 	Pipe *PipeListener
 }
 
+// The flow-control windows of a loopback. gRPC would widen a stream's window to 16 MiB, and fill it with messages that
+// nothing counts while the stream's client is not reading. A larger message still passes at once when it is read.
+const (
+	loopbackStreamWindow = 64 << 10
+	loopbackConnWindow   = 16 << 20
+)
+
 // NewLoopback makes a connection. mark is applied to the server's end.
 func NewLoopback(mark func(net.Conn) net.Conn, opts ...grpc.DialOption) (*Loopback, error) {
 	l := &Loopback{Pipe: NewPipeListener(mark)}
@@ -24,6 +31,7 @@ func NewLoopback(mark func(net.Conn) net.Conn, opts ...grpc.DialOption) (*Loopba
 	l.Conn, err = grpc.NewClient("passthrough:///gateway", append(opts,
 		grpc.WithTransportCredentials(insecure.NewCredentials()),
 		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return l.Pipe.Dial(ctx) }),
+		grpc.WithStaticStreamWindowSize(loopbackStreamWindow), grpc.WithStaticConnWindowSize(loopbackConnWindow),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(1<<31-1)))...)
 	return l, err
 }

@@ -55,7 +55,7 @@ func (p *Pending) NewList(
 	ctx context.Context, keysOnly bool, read func(context.Context, *pb.RangeRequest) (*pb.RangeResponse, error),
 ) *List {
 	l := &List{out: p, read: read, ctx: context.WithoutCancel(ctx), keysOnly: keysOnly}
-	p.u.newAnswer(ctx, budget.Grant{}, l)
+	p.u.newAnswer(ctx, &held{class: budget.Lists}, l)
 	return l
 }
 

@@ -1,12 +1,14 @@
 package sendbuf
 
 import (
+	"cmp"
 	"context"
 	"net"
 	"net/http"
 	"sync"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/budget"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/peer"
 )
@@ -15,10 +17,16 @@ import (
 // memory when it is closed.
 type clientConn struct {
 	net.Conn
-	u      *Tracker
+	progress
+	u *Tracker
+	// queuesMessages says that the server has no limit of its own on the small messages of all streams together.
+	queuesMessages bool
+	loopback       bool // see Loopback
+
 	mu     sync.Mutex
 	held   map[*held]struct{} // guarded by mu
 	closed bool               // guarded by mu
+	user   string             // guarded by mu: the first user that was sent a counted answer
 }
 
 // clientAddr is the address by which a handler finds its connection.
@@ -42,23 +50,49 @@ func connOf(ctx context.Context) *clientConn {
 	return nil
 }
 
-// Credentials returns the credentials of a gRPC server that knows its connections.
+// Loopback marks the connections of a listener as the node's own. Many clients share them, so Relieve never closes them.
+func Loopback(l net.Listener) net.Listener { return loopbackListener{l} }
+
+type loopbackListener struct{ net.Listener }
+
+type loopbackConn struct{ net.Conn }
+
+// Accept implements net.Listener.
+func (l loopbackListener) Accept() (net.Conn, error) {
+	conn, err := l.Listener.Accept()
+	if err != nil {
+		return nil, err
+	}
+	return loopbackConn{conn}, nil
+}
+
+// Credentials returns the credentials of a grpcserver.Server that knows its connections.
 func (u *Tracker) Credentials(c credentials.TransportCredentials) credentials.TransportCredentials {
-	return unsentCredentials{c, u}
+	return unsentCredentials{TransportCredentials: c, u: u}
+}
+
+// GRPCGoCredentials is Credentials for a grpc-go server.
+func (u *Tracker) GRPCGoCredentials(c credentials.TransportCredentials) credentials.TransportCredentials {
+	return unsentCredentials{TransportCredentials: c, u: u, queuesMessages: true}
 }
 
 type unsentCredentials struct {
 	credentials.TransportCredentials
-	u *Tracker
+	u              *Tracker
+	queuesMessages bool
 }
 
 // ServerHandshake implements credentials.TransportCredentials.
 func (c unsentCredentials) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
+	marked, loopback := raw.(loopbackConn)
+	if loopback {
+		raw = marked.Conn
+	}
 	conn, info, err := c.TransportCredentials.ServerHandshake(raw)
 	if err != nil {
 		return nil, nil, err
 	}
-	return &clientConn{Conn: conn, u: c.u}, info, nil
+	return &clientConn{Conn: conn, u: c.u, queuesMessages: c.queuesMessages, loopback: loopback}, info, nil
 }
 
 // Clone implements credentials.TransportCredentials.
@@ -93,6 +127,7 @@ func (c *clientConn) add(h *held) bool {
 	}
 	if len(c.held) == 0 {
 		c.held = map[*held]struct{}{}
+		c.restart() // the client had nothing to take until now
 		c.u.mu.Lock()
 		c.u.conns[c] = struct{}{}
 		c.u.mu.Unlock()
@@ -112,22 +147,50 @@ func (c *clientConn) remove(h *held) {
 	}
 }
 
-// unsent returns the bytes of the answers of which the client has taken nothing since a moment, and when it
-// last took something of one of them.
-func (c *clientConn) unsent(since time.Time) (bytes int64, moved time.Time) {
+// usage returns what the connection's answers hold of some classes.
+func (c *clientConn) usage(classes budget.Classes) (used usage) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for h := range c.held {
-		h.mu.Lock()
-		if h.moved.Before(since) {
-			bytes += h.grant.Bytes()
-			if h.moved.After(moved) {
-				moved = h.moved
-			}
+		if !classes.Contains(h.class) {
+			continue
 		}
+		h.mu.Lock()
+		bytes := h.grant.Bytes() + h.borrowed
 		h.mu.Unlock()
+		if h.class == budget.Watches {
+			used.watches += bytes
+		} else {
+			used.others += bytes
+		}
 	}
-	return bytes, moved
+	return used
+}
+
+// identify records the user of a call as that of the connection, unless it has one.
+func (c *clientConn) identify(ctx context.Context) {
+	c.mu.Lock()
+	known := c.user != ""
+	c.mu.Unlock()
+	if known {
+		return
+	}
+	user := c.u.userOf(ctx)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.user = cmp.Or(c.user, user)
+}
+
+// owner returns the connection's user, or its host if it has none.
+func (c *clientConn) owner() budget.Party {
+	c.mu.Lock()
+	user := c.user
+	c.mu.Unlock()
+	if user != "" {
+		return budget.Party{User: user}
+	}
+	host, _, _ := net.SplitHostPort(c.RemoteAddr().String())
+	return budget.Party{Host: host}
 }
 
 // drop drops what can be read again of the lists of which the client has taken nothing since a moment.
@@ -154,7 +217,7 @@ func (c *clientConn) breaks() bool {
 	if c == nil {
 		return false
 	}
-	_, request := c.Conn.(requestConn)
+	_, request := c.Conn.(*requestConn)
 	return !request
 }
 
@@ -162,7 +225,9 @@ func (c *clientConn) breaks() bool {
 // request only.
 func (u *Tracker) Known(h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		c := &clientConn{Conn: requestConn{w: w, r: r}, u: u}
+		request := &requestConn{w: w, r: r}
+		defer request.end()
+		c := &clientConn{Conn: request, u: u}
 		defer c.forget()
 		h.ServeHTTP(movingWriter{w, c}, r.WithContext(context.WithValue(r.Context(), connKey{}, c)))
 	})
@@ -170,15 +235,37 @@ func (u *Tracker) Known(h http.Handler) http.Handler {
 
 type requestConn struct {
 	net.Conn // nil
-	w        http.ResponseWriter
 	r        *http.Request
+
+	mu sync.Mutex
+	w  http.ResponseWriter // guarded by mu; nil once the handler has returned, when it must not be used
 }
 
-func (c requestConn) RemoteAddr() net.Addr { return requestAddr(c.r.RemoteAddr) }
+func (c *requestConn) RemoteAddr() net.Addr { return requestAddr(c.r.RemoteAddr) }
+
+// LocalAddr returns the local address of the request's connection, or nil if it is unknown.
+func (c *requestConn) LocalAddr() net.Addr {
+	if p, ok := peer.FromContext(c.r.Context()); ok {
+		return p.LocalAddr
+	}
+	local, _ := c.r.Context().Value(http.LocalAddrContextKey).(net.Addr)
+	return local
+}
 
 // Close makes writes of the answer fail that are under way.
-func (c requestConn) Close() error {
+func (c *requestConn) Close() error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.w == nil {
+		return nil
+	}
 	return http.NewResponseController(c.w).SetWriteDeadline(time.Now())
+}
+
+func (c *requestConn) end() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.w = nil
 }
 
 type requestAddr string

@@ -55,6 +55,8 @@ func SizeOf(m proto.Message) (bytes int) {
 		}
 	case *pb.LeaseLeasesResponse:
 		return leaseStatusBytes * len(m.Leases)
+	case *pontoonpb.LeaderResponse:
+		return len(m.GetKv().GetValue())
 	case *pb.SnapshotResponse:
 		return len(m.Blob)
 	case *pontoonpb.SnapshotSaveResponse:

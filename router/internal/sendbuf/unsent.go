@@ -6,22 +6,22 @@
 //	handler ─► Tracker.Unary: envelope{message, answer} ─► codec: buffers that belong to the answer
 //	                                                            │
 //	             budget ◄── answer.Put ◄── gRPC has written a buffer, or has given it up
+//
+// Streams are in stream.go, and JSON in json.go and relay.go. Each answer belongs to a connection, which records
+// whether its client is reading (progress.go). If it is not, and others need the memory, it is closed (relieve.go).
 package sendbuf
 
 import (
-	"cmp"
 	"context"
-	"maps"
 	"runtime"
-	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 	"weak"
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
-	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/grpccompress"
 	"github.com/pontoon-kv/pontoon/internal/kvwire"
-	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.uber.org/zap"
 	"google.golang.org/grpc"
@@ -38,12 +38,6 @@ const (
 	blockBytes = 128 << 10
 	// bufferMin is large enough that gRPC returns the buffer: it does not return those of 1 KiB.
 	bufferMin = 2 << 10
-	// StalledAfter is how long a client may take nothing of an answer while others wait for its memory, if
-	// that is more than stalledMin.
-	StalledAfter = 10 * time.Second
-	stalledMin   = 1 << 20
-	// RelieveEvery is the interval at which Relieve looks for stalled clients.
-	RelieveEvery = time.Second / 2
 )
 
 // Tracker has the answers that wait for their clients.
@@ -51,14 +45,20 @@ type Tracker struct {
 	budget *budget.Broker
 	log    *zap.Logger
 	isList func(req any) bool
+	userOf func(context.Context) string
 	blocks sync.Pool // *[]byte of blockBytes
-	mu     sync.Mutex
-	conns  map[*clientConn]struct{} // guarded by mu: those with answers that wait
+
+	relays    sync.Map // ID → *relay
+	lastRelay atomic.Uint64
+
+	mu    sync.Mutex
+	conns map[*clientConn]struct{} // guarded by mu: those with answers that wait
 }
 
-// NewTracker counts answers against a budget. isList selects the requests whose handlers get a Pending.
-func NewTracker(b *budget.Broker, log *zap.Logger, isList func(req any) bool) *Tracker {
-	return &Tracker{budget: b, log: log, isList: isList, conns: map[*clientConn]struct{}{}}
+// NewTracker counts answers against a budget. isList selects the requests whose handlers get a Pending. userOf returns
+// the user of a call, or "" if it has none.
+func NewTracker(b *budget.Broker, log *zap.Logger, isList func(req any) bool, userOf func(context.Context) string) *Tracker {
+	return &Tracker{budget: b, log: log, isList: isList, userOf: userOf, conns: map[*clientConn]struct{}{}}
 }
 
 // answer is the memory of one answer. It is the pool of its buffers, to which gRPC returns them.
@@ -73,26 +73,45 @@ type answer struct {
 
 // held is what an answer still holds. It does not keep the answer in memory.
 type held struct {
-	conn    *clientConn // nil: unknown
-	answer  weak.Pointer[answer]
-	mu      sync.Mutex
-	grant   budget.Grant // guarded by mu
-	buffers int          // guarded by mu: those that gRPC has not returned
-	moved   time.Time    // guarded by mu: when gRPC last took or returned a buffer
+	conn   *clientConn // nil: unknown
+	answer weak.Pointer[answer]
+	class  budget.Class
+	// compressed says that gRPC sends a compressed copy, which is in memory until it returns the last buffer.
+	compressed bool
+	ended      chan struct{} // closed after release; nil without one
+
+	mu    sync.Mutex
+	grant budget.Grant // guarded by mu
+	// A stream pays for its messages itself. borrowed is their size, and release is called when they are sent.
+	borrowed int64     // guarded by mu
+	release  func()    // guarded by mu
+	buffers  int       // guarded by mu: those that gRPC has not returned
+	moved    time.Time // guarded by mu: when gRPC last took or returned a buffer
 }
 
 // newAnswer makes an answer with the memory that it has. list is nil if the answer is one message.
-func (u *Tracker) newAnswer(ctx context.Context, g budget.Grant, list *List) *answer {
-	a := &answer{u: u, held: &held{conn: connOf(ctx), grant: g, moved: time.Now()}, list: list}
+func (u *Tracker) newAnswer(ctx context.Context, h *held, list *List) *answer {
+	a := &answer{u: u, held: h, list: list}
 	if list != nil {
 		list.answer = a
 	}
-	a.held.answer = weak.Make(a)
-	runtime.AddCleanup(a, (*held).end, a.held)
-	if c := a.held.conn; c != nil && !c.add(a.held) {
-		a.held.end()
+	h.answer = weak.Make(a)
+	h.compressed = grpccompress.Enabled(ctx)
+	runtime.AddCleanup(a, (*held).end, h)
+	if c := connOf(ctx); c != nil {
+		c.identify(ctx)
+		h.attach(c)
 	}
 	return a
+}
+
+// attach makes the answer wait for a connection. It ends the answer if that is closed.
+func (h *held) attach(c *clientConn) {
+	h.conn = c
+	h.moved = time.Now()
+	if !c.add(h) {
+		h.end()
+	}
 }
 
 // Get implements mem.BufferPool. The buffer is empty.
@@ -123,26 +142,44 @@ func (a *answer) marshal(m proto.Message) (b *[]byte, err error) {
 	return b, err
 }
 
-// share encodes a chunk of a RangeStream without copying its values. Only the last byte is in a buffer of the answer:
-// when gRPC frees that buffer, it has finished with all the other pieces.
-func (a *answer) share(chunk *pb.RangeResponse) (mem.BufferSlice, error) {
+// encode returns the buffers of a message, and their memory.
+func (a *answer) encode(m proto.Message) (data mem.BufferSlice, bytes int64, err error) {
 	const responseField = 1 // of RangeStreamResponse
-	pieces, err := kvwire.Encode(responseField, chunk)
-	if err != nil {
-		a.held.end()
-		return nil, err
+	var pieces [][]byte
+	switch m := m.(type) {
+	case *pb.RangeStreamResponse:
+		pieces, err = kvwire.Encode(responseField, m.RangeResponse)
+	case *pb.WatchResponse:
+		pieces, err = kvwire.EncodeWatch(m)
 	}
-	last, end := &pieces[len(pieces)-1], a.Get(1)
-	*last, *end = (*last)[:len(*last)-1], append(*end, (*last)[len(*last)-1])
+	if err != nil {
+		return nil, 0, err
+	}
+	if len(pieces) > 0 {
+		data = a.share(pieces)
+		return data, int64(data.Len()), nil
+	}
+	b, err := a.marshal(m)
+	if err != nil {
+		return nil, 0, err
+	}
+	return mem.BufferSlice{mem.NewBuffer(b, a)}, int64(cap(*b)), nil
+}
+
+// share returns the buffers of an encoding whose values were not copied. Only the last byte is in a buffer of the
+// answer: when gRPC frees that buffer, it has finished with all the other pieces.
+func (a *answer) share(pieces [][]byte) mem.BufferSlice {
+	last := pieces[len(pieces)-1]
+	pieces[len(pieces)-1] = last[:len(last)-1]
+	end := a.Get(1)
+	*end = append(*end, last[len(last)-1])
 	data := make(mem.BufferSlice, 0, len(pieces)+1)
 	for _, p := range pieces {
 		if len(p) > 0 {
 			data = append(data, mem.SliceBuffer(p))
 		}
 	}
-	data = append(data, mem.NewBuffer(end, a))
-	a.held.sending(1, int64(data.Len()))
-	return data, nil
+	return append(data, mem.NewBuffer(end, a))
 }
 
 // give hands over the memory that the answer was read with.
@@ -166,7 +203,9 @@ func (h *held) returned(bytes int64) {
 	h.mu.Lock()
 	h.moved = time.Now()
 	h.buffers--
-	h.grant.Return(min(bytes, h.grant.Bytes()))
+	if !h.compressed {
+		h.grant.Return(min(bytes, h.grant.Bytes()))
+	}
 	last := h.buffers <= 0
 	h.mu.Unlock()
 	if last {
@@ -185,11 +224,18 @@ func (h *held) dropped(bytes int64) {
 	h.grant.Return(min(bytes, h.grant.Bytes()))
 }
 
-// end gives back everything.
+// end gives back everything. It may be called again.
 func (h *held) end() {
 	h.mu.Lock()
 	h.grant.Done()
+	release := h.release
+	h.release = nil
+	h.borrowed = 0
 	h.mu.Unlock()
+	if release != nil {
+		release()
+		close(h.ended)
+	}
 	if h.conn != nil {
 		h.conn.remove(h)
 	}
@@ -214,19 +260,23 @@ func (c Codec) Marshal(v any) (mem.BufferSlice, error) {
 		return c.CodecV2.Marshal(v)
 	}
 	a := e.answer
-	if chunk, ok := e.message.(*pb.RangeStreamResponse); ok {
-		return a.share(chunk.RangeResponse)
-	}
-	b, err := a.marshal(e.message)
+	data, bytes, err := a.encode(e.message)
 	if err != nil {
 		a.held.end()
 		return nil, err
 	}
-	data, bytes := mem.BufferSlice{mem.NewBuffer(b, a)}, int64(cap(*b))
+	buffers := 1 // those that gRPC returns to the answer
 	if a.list != nil {
-		data, bytes = append(data, a.list.buffers()...), bytes+a.list.bytes
+		data = append(data, a.list.buffers()...)
+		bytes += a.list.bytes
+		buffers += len(a.list.blocks)
 	}
-	a.held.sending(len(data), bytes)
+	if a.held.compressed {
+		// Package grpcserver keeps the last buffer until the compressed copy is written. So that one is empty.
+		data = append(data, mem.NewBuffer(a.Get(0), a))
+		buffers++
+	}
+	a.held.sending(buffers, bytes)
 	return data, nil
 }
 
@@ -249,7 +299,7 @@ func (u *Tracker) Unary(next grpc.UnaryServerInterceptor) grpc.UnaryServerInterc
 		case list != nil && list.answer != nil:
 			return &envelope{m, list.answer}, nil
 		case ok && SizeOf(m) >= CountedBytes:
-			return u.Count(ctx, budget.Reads, m), nil
+			return u.Count(ctx, m), nil
 		}
 		return resp, nil
 	}
@@ -270,85 +320,12 @@ func PendingOf(ctx context.Context) *Pending {
 }
 
 // Whole keeps the memory of a response that was read at once, until the response is sent.
-func (p *Pending) Whole(ctx context.Context, g budget.Grant) { p.answer = p.u.newAnswer(ctx, g, nil) }
-
-// Count counts a message that is in memory already.
-func (u *Tracker) Count(ctx context.Context, c budget.Class, m proto.Message) *envelope {
-	return &envelope{m, u.newAnswer(ctx, u.budget.Hold(c, budget.Flow{}, int64(proto.Size(m))), nil)}
+func (p *Pending) Whole(ctx context.Context, g budget.Grant) {
+	p.answer = p.u.newAnswer(ctx, &held{class: budget.Lists, grant: g}, nil)
 }
 
-// Stream keeps count of the messages of streams.
-func (u *Tracker) Stream(next grpc.StreamServerInterceptor) grpc.StreamServerInterceptor {
-	return func(
-		srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo, handler grpc.StreamHandler,
-	) error {
-		c := budget.System
-		switch info.FullMethod {
-		case pb.Watch_Watch_FullMethodName:
-			c = budget.Watches
-		case pb.KV_RangeStream_FullMethodName:
-			c = budget.Lists
-		case pb.Maintenance_Snapshot_FullMethodName, pontoonpb.Admin_SnapshotSave_FullMethodName:
-			c = budget.Backups
-		}
-		return next(srv, &countedStream{ss, u, c}, info, handler)
-	}
-}
-
-type countedStream struct {
-	grpc.ServerStream
-	u     *Tracker
-	class budget.Class
-}
-
-func (s *countedStream) SendMsg(m any) error {
-	if p, ok := m.(proto.Message); ok && SizeOf(p) >= CountedBytes {
-		m = s.u.Count(s.Context(), s.class, p)
-	}
-	return s.ServerStream.SendMsg(m)
-}
-
-// Relieve makes memory free while requests wait for some. It drops the blocks of lists that clients do not
-// take. If that is not possible, it closes the connections of such clients, one at a time.
-func (u *Tracker) Relieve(ctx context.Context) {
-	for clock.Rest(ctx, RelieveEvery) {
-		if u.budget.Waiting(budget.Lists)+u.budget.Waiting(budget.Reads)+u.budget.Waiting(budget.Writes) == 0 {
-			continue
-		}
-		now := time.Now()
-		var worst *clientConn
-		most := int64(stalledMin)
-		for _, c := range u.connections() {
-			c.drop(now.Add(-droppedAfter))
-			if n, _ := c.unsent(now.Add(-StalledAfter)); n > most {
-				worst, most = c, n
-			}
-		}
-		if worst != nil {
-			u.log.Warn("closed a connection whose client is not reading responses, to free memory for others",
-				zap.Stringer("remote-addr", worst.RemoteAddr()), zap.Int64("bytes", most))
-			_ = worst.Close()
-		}
-	}
-}
-
-// connections returns the connections with answers that wait.
-func (u *Tracker) connections() []*clientConn {
-	u.mu.Lock()
-	defer u.mu.Unlock()
-	return slices.Collect(maps.Keys(u.conns))
-}
-
-// Clients returns the clients with unsent responses, those with most bytes first.
-func (u *Tracker) Clients() (all []*pontoonpb.MemoryClient) {
-	for _, c := range u.connections() {
-		bytes, moved := c.unsent(time.Now())
-		if bytes > 0 {
-			all = append(all, &pontoonpb.MemoryClient{
-				Address: c.RemoteAddr().String(), Unsent: bytes, StalledMs: time.Since(moved).Milliseconds(),
-			})
-		}
-	}
-	slices.SortFunc(all, func(a, b *pontoonpb.MemoryClient) int { return cmp.Compare(b.Unsent, a.Unsent) })
-	return all
+// Count counts a unary response that is in memory already.
+func (u *Tracker) Count(ctx context.Context, m proto.Message) *envelope {
+	g := u.budget.Hold(budget.Responses, budget.Flow{}, int64(proto.Size(m)))
+	return &envelope{m, u.newAnswer(ctx, &held{class: budget.Responses, grant: g}, nil)}
 }

@@ -21,6 +21,9 @@ type Conn struct {
 // OnClose registers f to run on the first Close. Only a matcher may call it, and only once per connection.
 func (c *Conn) OnClose(f func()) { c.closed = sync.OnceFunc(f) }
 
+// NetConn returns the wrapped connection.
+func (c *Conn) NetConn() net.Conn { return c.Conn }
+
 // LocalAddr implements net.Conn.
 func (c *Conn) LocalAddr() net.Addr {
 	if c.Local != nil {

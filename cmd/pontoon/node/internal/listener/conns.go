@@ -74,6 +74,11 @@ type countedConn struct {
 	closed sync.Once
 }
 
+var _ rawio.Wrapper = (*countedConn)(nil)
+
+// NetConn returns the wrapped connection.
+func (c *countedConn) NetConn() net.Conn { return c.Conn }
+
 func (c *countedConn) Close() error {
 	err := c.Conn.Close()
 	c.closed.Do(func() { c.limit.open.Add(-1) })

@@ -1,0 +1,5 @@
+//go:build !linux
+
+package rawio
+
+func sendQueue(uintptr) int { return 0 }

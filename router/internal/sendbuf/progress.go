@@ -1,0 +1,158 @@
+package sendbuf
+
+import (
+	"net"
+	"net/http"
+	"sync"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/internal/sys/rawio"
+	"golang.org/x/net/http2"
+)
+
+// A client is alive for as long as it takes any part of any response. Three things show that: a write of HTTP/2 DATA
+// has completed, a write of an HTTP response has completed, or the socket has drained while a write is blocked.
+
+// progress records when a client last took something. It is safe for concurrent use.
+type progress struct {
+	mu      sync.Mutex
+	took    time.Time
+	frames  frameScanner
+	writing bool // a write is in progress
+	queued  int  // the bytes in the socket's send queue at the last poll during this write, or 0
+}
+
+// restart begins a new period of silence.
+func (p *progress) restart() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.took = time.Now()
+}
+
+// silence returns for how long the client has taken nothing.
+func (p *progress) silence() time.Duration {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return time.Since(p.took)
+}
+
+func (p *progress) beginWrite() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.writing = true
+}
+
+// endWrite records a write. If framed is set, only HTTP/2 DATA counts: the transport of a client that reads nothing
+// still exchanges pings and window updates.
+func (p *progress) endWrite(written []byte, framed bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.writing = false
+	p.queued = 0
+	took := len(written) > 0
+	if framed {
+		took = p.frames.hasData(written)
+	}
+	if took {
+		p.took = time.Now()
+	}
+}
+
+// pollSocket notices a client that reads while a write is blocked. Linux resumes that write only when a third of the
+// socket's buffer is free, which can be more than a slow client reads in StalledAfter.
+func (c *clientConn) pollSocket() {
+	p := &c.progress
+	p.mu.Lock()
+	writing := p.writing
+	p.mu.Unlock()
+	if !writing {
+		return
+	}
+	queued := rawio.SendQueue(socketOf(c.LocalAddr()))
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if queued < p.queued {
+		p.took = time.Now()
+	}
+	p.queued = queued
+}
+
+// socketOf returns the connection that a local address stands for (see package connlimit), or nil.
+func socketOf(local net.Addr) net.Conn {
+	if a, ok := local.(rawio.Wrapper); ok {
+		return a.NetConn()
+	}
+	return nil
+}
+
+// Write implements net.Conn.
+func (c *clientConn) Write(b []byte) (int, error) {
+	c.beginWrite()
+	n, err := c.Conn.Write(b)
+	c.endWrite(b[:n], true)
+	return n, err
+}
+
+// frameHeaderBytes is the size of an HTTP/2 frame's header, which begins with 3 bytes of length and the type.
+const frameHeaderBytes = 9
+
+// frameScanner follows the frames in what an HTTP/2 server writes.
+type frameScanner struct {
+	header       [frameHeaderBytes]byte
+	headerBytes  int // how much of the next header has been seen
+	payloadBytes int // how much of the current payload is still to come
+}
+
+// hasData scans the next bytes, and reports whether any of them is the payload of a DATA frame.
+func (s *frameScanner) hasData(b []byte) (found bool) {
+	for len(b) > 0 {
+		if s.payloadBytes > 0 {
+			n := min(s.payloadBytes, len(b))
+			s.payloadBytes -= n
+			b = b[n:]
+			found = found || http2.FrameType(s.header[3]) == http2.FrameData
+			continue
+		}
+		n := copy(s.header[s.headerBytes:], b)
+		s.headerBytes += n
+		b = b[n:]
+		if s.headerBytes == frameHeaderBytes {
+			s.headerBytes = 0
+			s.payloadBytes = int(s.header[0])<<16 | int(s.header[1])<<8 | int(s.header[2])
+		}
+	}
+	return found
+}
+
+// writtenBytes is the most of an HTTP response that is written at once, so that a slow client shows progress.
+const writtenBytes = 64 << 10
+
+// movingWriter records a client's progress in reading its response.
+type movingWriter struct {
+	http.ResponseWriter
+	conn *clientConn
+}
+
+// Unwrap is for http.ResponseController.
+func (w movingWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }
+
+// Flush implements http.Flusher, which gRPC requires.
+func (w movingWriter) Flush() {
+	w.conn.beginWrite()
+	defer w.conn.endWrite(nil, false)
+	_ = http.NewResponseController(w.ResponseWriter).Flush()
+}
+
+// Write implements http.ResponseWriter.
+func (w movingWriter) Write(b []byte) (written int, err error) {
+	for {
+		piece := b[written:min(len(b), written+writtenBytes)]
+		w.conn.beginWrite()
+		n, err := w.ResponseWriter.Write(piece)
+		w.conn.endWrite(piece[:n], false)
+		written += n
+		if err != nil || written == len(b) {
+			return written, err
+		}
+	}
+}
