@@ -96,6 +96,43 @@ func TestPausedWatchersWaitAsPositions(t *testing.T) {
 	})
 }
 
+// TestCanceledWatcherLeavesLine: a canceled watcher neither counts as waiting nor gets memory. The stream's next one does.
+func TestCanceledWatcherLeavesLine(t *testing.T) {
+	memory := budget.New(64 << 20)
+	inBubble(t, Config{Memory: memory}, func(s *service) {
+		st, end := s.paused("", &pb.WatchCreateRequest{Key: []byte("a"), WatchId: 1})
+		defer end()
+		st.create(&pb.WatchCreateRequest{Key: []byte("b"), WatchId: 2})
+		<-st.resps
+		st.create(&pb.WatchCreateRequest{Key: []byte("c"), WatchId: 3})
+		<-st.resps
+		time.Sleep(time.Second)
+		blocker := s.hub.outbox.Admit(budget.Party{}, budget.Footprint{Private: 4 << 20}, nil)
+		cancel := func(id int64, wantWaiting int) {
+			st.drop(id)
+			<-st.resps
+			synctest.Wait()
+			if waiting := memory.Waiting(budget.Watches); waiting != wantWaiting {
+				s.t.Errorf("%d streams wait after watch %d was canceled, want %d", waiting, id, wantWaiting)
+			}
+		}
+		s.burst("a", 1, 400<<10)
+		time.Sleep(time.Second)
+		cancel(1, 0)
+
+		s.burst("b", 1, 400<<10)
+		rev := s.burst("c", 1, 400<<10)
+		time.Sleep(time.Second)
+		cancel(2, 1)
+		blocker.Release()
+		s.awaitRevisions(st, rev, 1)
+		synctest.Wait()
+		if bytes := watchBytes(memory); bytes != 0 {
+			s.t.Errorf("%d bytes are still reserved", bytes)
+		}
+	})
+}
+
 // TestSmallEventsNeverWait: while a user's stalled clients hold its part of the outbox, a replay continues in small responses.
 func TestSmallEventsNeverWait(t *testing.T) {
 	memory := budget.New(64 << 20)

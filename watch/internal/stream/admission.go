@@ -145,7 +145,7 @@ func (st *Stream) awaitMemory(it *item, bytes int64) {
 
 func (a *admission) forgetCanceled() {
 	a.waiting = slices.DeleteFunc(a.waiting, func(u unadmitted) bool {
-		canceled := u.c.Watcher().FanIn() == nil
+		canceled := u.c.Watcher().canceled()
 		if canceled {
 			u.c.Done()
 		}
@@ -153,17 +153,33 @@ func (a *admission) forgetCanceled() {
 	})
 }
 
+// forgetUselessTicket drops a ticket that was used or has expired, or whose watcher is canceled. The latter would keep its
+// memory from others until it expires, and make the node close connections for a response that is never sent.
+func (st *Stream) forgetUselessTicket() {
+	a := &st.admission
+	if a.ticket == nil {
+		return
+	}
+	st.mu.Lock()
+	w := st.mu.watchers[a.watchID]
+	canceled := w == nil || w.state >= dead
+	st.mu.Unlock()
+	if _, closed := a.ticket.State(); closed || canceled {
+		a.ticket.Close()
+		a.ticket = nil
+	}
+}
+
 // checkAdmission takes a ticket for the watcher that has waited longest. Once that is ready, it resumes all waiting
 // watchers, because the others may fit too. If they do not, they come back.
 func (st *Stream) checkAdmission() {
 	a := &st.admission
+	st.forgetUselessTicket()
+	if a.ticket == nil {
+		a.forgetCanceled()
+	}
 	if len(a.waiting) == 0 {
 		return
-	}
-	if a.ticket != nil {
-		if _, closed := a.ticket.State(); closed {
-			a.ticket = nil
-		}
 	}
 	if a.ticket == nil {
 		first := a.waiting[0]

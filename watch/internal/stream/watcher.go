@@ -123,6 +123,14 @@ func (w *Watcher) SetState(s State) bool {
 	return true
 }
 
+// canceled reports whether the watcher is gone or dead.
+func (w *Watcher) canceled() bool {
+	st := w.st
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	return w.state >= dead
+}
+
 // FanIn returns the watcher's fan-in, or nil if it has none yet or has left it.
 func (w *Watcher) FanIn() FanIn {
 	st := w.st
