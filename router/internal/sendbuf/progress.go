@@ -11,15 +11,16 @@ import (
 )
 
 // A client is alive for as long as it takes any part of any response. Three things show that: a write of HTTP/2 DATA
-// has completed, a write of an HTTP response has completed, or the socket has drained while a write is blocked.
+// has completed, a write of an HTTP response has completed, or the socket has passed on more of such writes.
 
 // progress records when a client last took something. It is safe for concurrent use.
 type progress struct {
-	mu      sync.Mutex
-	took    time.Time
-	frames  frameScanner
-	writing bool // a write is in progress
-	queued  int  // the bytes in the socket's send queue at the last poll during this write, or 0
+	mu       sync.Mutex
+	took     time.Time
+	frames   frameScanner
+	writing  bool // a write is in progress
+	draining bool // the socket's send queue may still have a part of a response
+	queued   int  // the bytes in that queue at the last poll since a write has completed, or 0
 }
 
 // restart begins a new period of silence.
@@ -55,26 +56,33 @@ func (p *progress) endWrite(written []byte, framed bool) {
 	}
 	if took {
 		p.took = time.Now()
+		p.draining = true
 	}
 }
 
-// pollSocket notices a client that reads while a write is blocked. Linux resumes that write only when a third of the
-// socket's buffer is free, which can be more than a slow client reads in StalledAfter.
+// pollSocket notices a client that reads although no write completes. Linux resumes a blocked write only when a third of
+// the socket's buffer is free, and a gRPC client allows the next write only when it has a whole message. Either can be
+// more than a slow client reads in StalledAfter.
 func (c *clientConn) pollSocket() {
 	p := &c.progress
 	p.mu.Lock()
-	writing := p.writing
+	unsent := p.writing || p.draining
+	took := p.took
 	p.mu.Unlock()
-	if !writing {
+	if !unsent {
 		return
 	}
 	queued := rawio.SendQueue(socketOf(c.LocalAddr()))
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	if !p.took.Equal(took) {
+		return // a write has completed meanwhile, so queued is out of date
+	}
 	if queued < p.queued {
 		p.took = time.Now()
 	}
 	p.queued = queued
+	p.draining = p.draining && queued > 0
 }
 
 // socketOf returns the connection that a local address stands for (see package connlimit), or nil.

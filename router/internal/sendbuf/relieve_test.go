@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
+	"github.com/pontoon-kv/pontoon/internal/sys/rawio"
 	"go.uber.org/zap"
 	"golang.org/x/net/http2"
 )
@@ -29,6 +30,7 @@ type fakeSocket struct {
 
 func (s fakeSocket) Write(b []byte) (int, error) { return len(b), nil }
 func (s fakeSocket) RemoteAddr() net.Addr        { return requestAddr("127.0.0.1:1") }
+func (s fakeSocket) LocalAddr() net.Addr         { return nil }
 func (s fakeSocket) Close() error {
 	close(s.closed)
 	return nil
@@ -206,6 +208,16 @@ func (s addressedSocket) LocalAddr() net.Addr { return socketAddr{socket: s.Conn
 
 // A client that drains a full socket shows progress, although the write stays blocked.
 func TestProgressDuringBlockedWrite(t *testing.T) {
+	testDrainingSocket(t, (*clientConn).beginWrite)
+}
+
+// So does one that drains a completed write, while flow control holds back the next.
+func TestProgressAfterCompletedWrite(t *testing.T) {
+	testDrainingSocket(t, func(c *clientConn) { c.endWrite([]byte("a response"), false) })
+}
+
+// testDrainingSocket fills a socket, and has write tell its connection about that.
+func testDrainingSocket(t *testing.T, write func(*clientConn)) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -222,12 +234,16 @@ func TestProgressDuringBlockedWrite(t *testing.T) {
 	}
 	defer socket.Close()
 	c := &clientConn{Conn: addressedSocket{socket}}
-	c.beginWrite()
 	_ = socket.SetWriteDeadline(time.Now().Add(100 * time.Millisecond))
 	written, _ := socket.Write(make([]byte, 64*mib))
-	c.pollSocket()
-	if c.queued == 0 {
+	if rawio.SendQueue(socket) == 0 {
 		t.Skip("this system does not report a socket's send queue")
+	}
+	write(c)
+	c.took = time.Time{}
+	c.pollSocket()
+	if c.silence() < time.Hour {
+		t.Error("the client has read nothing, but counts as alive")
 	}
 	if _, err := io.CopyN(io.Discard, client, int64(written)); err != nil {
 		t.Fatal(err)
