@@ -204,7 +204,9 @@ func (c *catchUp) canJoin(m *fanIn, pos ids.Revision) bool {
 	if !near && c.sparse && len(r.backlog.readers) > sparseReadersMax {
 		return false
 	}
-	return c.goal > 0 && pos >= c.goal || near && c.w.Flags&stream.PrevKV == 0
+	reachedGoal := c.goal > 0 && pos >= c.goal
+	needsPrevious := c.w.Flags&stream.PrevKV != 0
+	return reachedGoal || (near && !needsPrevious)
 }
 
 // keep appends to a list. Before the list would grow, it removes watchers that are gone.

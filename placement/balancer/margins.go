@@ -116,7 +116,8 @@ func (l *ledger) needsLayout(o *pool) bool {
 			return true
 		}
 	}
-	return d.Pairs > 0 || o.needsPieces || d.Replicas > 0 && !o.coarse()
+	unevenSmallRanges := d.Replicas > 0 && !o.coarse()
+	return d.Pairs > 0 || o.needsPieces || unevenSmallRanges
 }
 
 // needsPiece reports whether node n has a defect that justifies a split: it holds too little, or is overloaded.

@@ -77,7 +77,9 @@ func New(ev *Event) *Released {
 	if ev.Tombstone {
 		e.Plain.Type = mvccpb.Event_DELETE
 	} else {
-		e.kv.CreateRevision, e.kv.Version, e.kv.Lease = int64(ev.Create), ev.Version, ev.Lease
+		e.kv.CreateRevision = int64(ev.Create)
+		e.kv.Version = ev.Version
+		e.kv.Lease = ev.Lease
 		e.kv.Value = ev.Value
 	}
 	e.Self[0], e.Sent[0] = e, &e.Plain

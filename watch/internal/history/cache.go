@@ -101,7 +101,7 @@ func (c *Cache) repay(n int64) {
 // for memory here: other watchers need this worker to join their fan-ins.
 var ErrNoMemory = errors.New("watch: no memory to read history")
 
-// dropLocked removes a window from the cache. A read that is under way still serves its waiters.
+// dropLocked removes a window from the cache. A read in progress still serves its waiters.
 func (c *Cache) dropLocked(win *Window) {
 	if !win.listed {
 		return

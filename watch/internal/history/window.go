@@ -243,7 +243,9 @@ func (c *Cache) endWindow(win *Window, x *Content) (waiters []*Cursor) {
 	case !win.listed:
 		c.repay(x.bytes)
 	default:
-		win.to, win.content, win.used = x.to, x, time.Now()
+		win.to = x.to
+		win.content = x
+		win.used = time.Now()
 		win.place = c.lru.PushBack(win)
 		c.cached += x.bytes
 		x.large.Hold()
