@@ -23,9 +23,9 @@ type figure struct {
 	// ByMedian judges the median alone, however much the rounds differ.
 	ByMedian bool `json:",omitempty"`
 	// Invalid says why the figure does not count. It then fails the run, even without a goal.
-	Invalid string    `json:",omitempty"`
-	Note    string    `json:",omitempty"` // is printed beside it
-	Chart   *chartRow `json:",omitempty"`
+	Invalid string      `json:",omitempty"`
+	Note    string      `json:",omitempty"` // is printed beside it
+	Chart   *chartPoint `json:",omitempty"`
 }
 
 // mergeRound adds the figures of one round to those of the rounds before.

@@ -194,7 +194,7 @@ func (o *options) register(fs *flag.FlagSet, m mode) {
 		"scale, watches: how keys are drawn: uniform, zipf (popular keys are scattered) or hotspot (they are adjacent)")
 	fs.DurationVar(&o.warm, "warm", 1500*time.Millisecond, "apps, gigabytes, kube, scale, watches: the least warm-up of each workload")
 	fs.IntVar(&o.watchers, "watchers", 50_000, "watches: watchers that resume at once")
-	fs.StringVar(&o.svg, "svg", "", "readme, scale, separate: draw the comparison with separate etcd clusters into this `file`")
+	fs.StringVar(&o.svg, "svg", "", "readme, scale, separate: draw the comparison with etcd into this `file`")
 	fs.Var(&o.callers, "callers", "apps, scale: `numbers` of concurrent callers in total, separated by commas")
 	fs.DurationVar(&o.wait, "wait", waitMax, "scale, watches: the longest wait for placement, from the first join on; gigabytes, kube: after the load")
 	fs.DurationVar(&o.rest, "rest", 20*time.Second, "gigabytes, kube, scale, watches: stop waiting once placement has not changed for this long")
@@ -246,7 +246,7 @@ func (o *options) validate(mode string) error {
 		{"watchers", "1 to twice -size, which may be at most 500000",
 			mode != "watches" || o.watchers >= 1 && o.watchers <= 2*o.size && 2*o.size <= loadSpan},
 		{"distribution", "uniform, zipf or hotspot", o.distribution.key != nil},
-		{"svg", "the mode readme, or one with separate etcd clusters", o.svg == "" || mode == "readme" || scale && separateEtcd},
+		{"svg", "the mode readme, or scale or separate with etcd", o.svg == "" || mode == "readme" || scale && !o.skipEtcd},
 		{"nodes", "a multiple of -replicas, with a -quota and no -skip flag, in this mode", mode != "separate" || separateEtcd},
 	} {
 		if !rule.ok {

@@ -21,14 +21,22 @@ type readmePart struct {
 	quickFlags  string // override flags, for a trial that only shows that the part works
 	rounds      int
 	rows        []string // the figures' names, up to an optional colon
-	// overLimit says that the mode rejects the very loss that the README reports.
-	overLimit bool
 }
 
+// readmeParts leaves out the store of 3 GB, which takes half an hour by itself.
 var readmeParts = []readmePart{{
-	title: "One cluster against separate etcd clusters", mode: "separate", rounds: 3,
-	flags: "-wait 1m", quickFlags: "-wait 0 -time 500ms -warm 0 -callers 90 -keys 100",
-	rows: []string{"put", "update", "watched", "get-skew", "hot"},
+	title: "Three, six and nine nodes", mode: "scale", rounds: 3,
+	flags: "-nodes 3,6,9 -quota 12 -callers 300,1500 -only put,update,get-skew " +
+		"-reuse -off-peak -skip-separate -wait 1m",
+	quickFlags: "-wait 0 -time 500ms -warm 0 -callers 90 -keys 100",
+	rows:       []string{"put", "update", "get-skew"},
+}, {
+	title: "Cached reads of an apiserver", mode: "cached", rounds: 1,
+	quickFlags: "-time 500ms",
+	rows:       []string{"cached read, median"},
+}, {
+	title: "Failover", mode: "failover", rounds: 2,
+	rows: []string{"leader killed", "leader frozen", "leader stopped", "follower killed"},
 }, {
 	title: "An application before and after its keys split", mode: "apps", rounds: 3,
 	flags: "-only create -size 4800 -warm 500ms -time 2s", quickFlags: "-warm 0 -time 200ms",
@@ -37,25 +45,13 @@ var readmeParts = []readmePart{{
 		"create@1, 24 ranges", "create@16, 24 ranges", "create@200, 24 ranges",
 	},
 }, {
-	title: "Cross-range transactions", mode: "contention", rounds: 2,
-	flags: "-wait 0 -time 3s", quickFlags: "-warm 0 -time 300ms -keys 100",
-	rows: []string{"txn-skew", "batch-skew"},
-}, {
 	title: "Latency with spread leaders", mode: "distance", rounds: 1,
 	flags: "-only idle -rtt 20ms -flags=--leader-policy=spread", quickFlags: "-rtt 1ms",
 	rows: []string{"idle, leader"},
-}, {
-	title: "Quiet tenants beside a flood", mode: "floods", rounds: 2, overLimit: true,
-	flags: "-only writes,watches -size 50000 -time 10s", quickFlags: "-size 1000 -time 500ms",
-	rows: []string{"normal", "writes", "watches"},
-}, {
-	title: "A lease with 200,000 keys", mode: "biglease", rounds: 1,
-	flags: "-only all -nodes 6 -replicas 3", quickFlags: "-size 1000",
-	rows: []string{"all ranges"},
 }}
 
-// readmeRoundMax ends a part that hangs. The longest round takes four minutes.
-const readmeRoundMax = 6 * time.Minute
+// readmeRoundMax ends a part that hangs. The longest round takes five minutes.
+const readmeRoundMax = 8 * time.Minute
 
 // readme measures the README's figures. It prints and saves each part's at once, and so returns none. Missed goals do
 // not fail it, because it reports losses too.
@@ -82,9 +78,10 @@ func (o *options) publish(w io.Writer, measure func(args []string, rounds int) (
 			p.flags, p.rounds = p.flags+" "+p.quickFlags, 1
 		}
 		p.rounds = min(p.rounds, o.rounds)
-		command, began := fmt.Sprintf("%s %s -rounds %d", p.mode, p.flags, p.rounds), time.Now()
-		fmt.Fprintf(w, "## %s\n\n    go run ./speed %s\n\n", p.title, command)
-		figures, err := measure(strings.Fields(command), p.rounds)
+		args := strings.Fields(fmt.Sprintf("%s %s -rounds %d", p.mode, p.flags, p.rounds))
+		fmt.Fprintf(w, "## %s\n\n    go run ./speed %s\n\n", p.title, strings.Join(args, " "))
+		began := time.Now()
+		figures, err := measure(args, p.rounds)
 		if err == nil {
 			err = p.printTable(w, figures)
 		}
@@ -133,7 +130,7 @@ func (p readmePart) printTable(w io.Writer, figures []*figure) (err error) {
 			if len(f.A) < p.rounds {
 				err = errors.Join(err, fmt.Errorf("%s has %d of %d rounds", f.Name, len(f.A), p.rounds))
 			}
-			if f.Invalid != "" && !p.overLimit {
+			if f.Invalid != "" {
 				err = errors.Join(err, fmt.Errorf("%s does not count: %s", f.Name, f.Invalid))
 			}
 		}

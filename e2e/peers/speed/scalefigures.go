@@ -85,7 +85,7 @@ func (c *comparison) figures() (all []*figure) {
 			continue
 		}
 		rounds := len(c.samples[cell{c.largest(), w.name, most}])
-		all = append(all, c.bySize(w, func(s setup) cell {
+		all = append(all, c.bySize(w, w.title, func(s setup) cell {
 			if c.isBaseline(s) {
 				return c.best(s, w.name, rounds)
 			}
@@ -93,7 +93,7 @@ func (c *comparison) figures() (all []*figure) {
 		})...)
 		all = append(all, c.separateFigures(cell{c.largest(), w.name, most}, w.title)...)
 		if few < most {
-			all = append(all, c.bySize(w, func(s setup) cell { return cell{s, w.name, few} })...)
+			all = append(all, c.bySize(w, "", func(s setup) cell { return cell{s, w.name, few} })...)
 		}
 		all = append(all, c.compare(cell{c.largest(), w.name, overloaded}, c.best(c.largest(), w.name, rounds), overloadGoal))
 	}
@@ -103,12 +103,14 @@ func (c *comparison) figures() (all []*figure) {
 }
 
 // bySize compares each of our clusters with etcd, the smallest one and -old. at chooses the callers of a cluster.
-func (c *comparison) bySize(w scaleWork, at func(setup) cell) (all []*figure) {
+// With a title, the comparisons with etcd form a panel of the chart.
+func (c *comparison) bySize(w scaleWork, title string, at func(setup) cell) (all []*figure) {
 	for _, s := range c.ours {
 		f := c.compare(at(s), at(c.etcd()), 0)
 		if c.o.quota == 0 {
 			f.Goal = contentionGoals[at(s)]
 		}
+		c.addToChart(f, title, at(s), fmt.Sprintf("etcd, %d members", c.o.replicas))
 		all = append(all, f, c.compare(at(s), at(setup{store: "old", nodes: s.nodes, ranges: s.ranges}), oldGoal))
 		if c.isBaseline(s) {
 			continue
@@ -136,11 +138,11 @@ func (c *comparison) conditions(callers, rounds int) string {
 	if c.o.zones > 0 {
 		splits += fmt.Sprintf(", %d zones", c.o.zones)
 	}
-	runs := fmt.Sprintf("rates and ratios are medians of %d rounds", rounds)
+	runs := fmt.Sprintf("medians of %d rounds", rounds)
 	if rounds == 1 {
 		runs = "one round"
 	}
-	return fmt.Sprintf("%s, %d callers, %s; %s", quota, callers, splits, runs)
+	return fmt.Sprintf("%s, up to %d callers, %s; %s", quota, callers, splits, runs)
 }
 
 // compare returns the figure of two cells, which is empty unless both were measured. It counts however much of their

@@ -87,12 +87,8 @@ func (c *comparison) separateFigures(one cell, title string) (all []*figure) {
 			c.o.replicas == scaleReplicas {
 			f.Goal = separateGoals[one.work]
 		}
-		if s.store == "etcd" && title != "" {
-			f.Chart = &chartRow{
-				Work: title, Conditions: c.conditions(one.callers, len(f.A)),
-				Ours:   fmt.Sprintf("One Pontoon cluster of %d nodes", one.nodes),
-				Theirs: fmt.Sprintf("%v of %d nodes, in total", s, c.o.replicas),
-			}
+		if c.equalOnly { // otherwise, the chart's line is a single etcd cluster
+			c.addToChart(f, title, one, fmt.Sprintf("%v of %d members, in total", s, c.o.replicas))
 		}
 		all = append(all, f)
 	}
