@@ -23,6 +23,9 @@ const (
 	coldMemoryMin = 342 << 20
 	// coldCompactions is the number of compactions during the workload.
 	coldCompactions = 15
+	// A node restarts and another joins in these steps, each of which ends with a compaction.
+	coldRestartStep = 3
+	coldJoinStep    = 9
 )
 
 // coldRun is one run of the mode cold.
@@ -50,7 +53,7 @@ func cold(o *options) ([]*figure, error) {
 	beforeAbort.Store(&release)
 	defer release()
 	o.bins["pontoon"] = must(groups.launcher(o.dir, bin))
-	r.cluster = must(o.start("cold", "pontoon", coldReplicas, evenSplits(o.size, min(max(8, o.size/1_000_000), 1000), capacityKey),
+	r.cluster = must(o.start("cold", "pontoon", coldReplicas, "",
 		"--replicas", fmt.Sprint(coldReplicas), "--quota-backend-bytes=1099511627776", "--log-level=warn"))
 	r.command("balance", "settings", "freeMin=0.001", "--yes") // the nodes share one disk, which the run may fill
 	r.loadKeys()
@@ -164,13 +167,17 @@ func (r *coldRun) runWorkload(length time.Duration) {
 	step, floor, backlog := length/coldCompactions, r.loadedAt, 0.0
 	// Garbage may stay for two steps. Leaders raise the physical floor at least every 10 s.
 	grace, due := 2*step+10*time.Second, 0
+	period := coldPeriod{name: "before the join", began: time.Now(), counters: &before}
 	for i := range coldCompactions {
 		revision, garbage := load.history.progress()
 		time.Sleep(step / 2)
 		switch i {
-		case coldCompactions / 5:
+		case coldRestartStep:
 			r.restartNode(load, &before)
-		case coldCompactions * 2 / 5:
+		case coldJoinStep:
+			// The copies to the new node would hide what the workload itself reads and writes.
+			atJoin := r.reportPeriod(period, load)
+			period = coldPeriod{name: "from the join on", began: time.Now(), counters: &atJoin}
 			check(must(r.Join()).WaitReady(r.ctx))
 		}
 		time.Sleep(step / 2)
@@ -186,16 +193,8 @@ func (r *coldRun) runWorkload(length time.Duration) {
 		fmt.Fprintf(os.Stderr, "%s: %d versions compacted, %.0f collected per replica, %.0f MiB of tables\n", time.Now().Format(time.TimeOnly),
 			garbage, (now.collected-before.collected)/coldReplicas, r.tableBytes()/(1<<20))
 	}
-	after := countersOf(r.Nodes...)
-	seconds := load.stop().Seconds()
-	for _, kind := range slices.Sorted(maps.Keys(load.took)) {
-		took := load.took[kind]
-		fmt.Printf("%s: %.1f/s, p50 %.1f ms, p99 %.1f ms, max %.0f ms\n",
-			kind, float64(len(took))/seconds, quantile(took, 0.5), quantile(took, 0.99), quantile(took, 1))
-	}
-	puts := len(load.took["update"]) + len(load.took["create"])
-	r.report("written per user byte and replica", "bytes", (after.written-before.written)/coldReplicas/r.userBytes(puts), 0)
-	r.report("disk reads of all nodes", "MiB/s", (after.read-before.read)/(1<<20)/seconds, 0)
+	after := r.reportPeriod(period, load)
+	load.stop()
 	r.report("tables per key, at the end", "bytes", r.tableBytes()/float64(r.keys), 0)
 	r.report("peak resident memory of a node", "MiB", r.peakMemory(r.Nodes), 0)
 	r.report("errors during the restart", "", float64(load.excused), 0)
@@ -208,6 +207,31 @@ func (r *coldRun) runWorkload(length time.Duration) {
 	r.report("replicas on the new node", "", joined, 0)
 	r.none("nodes without replicas", max(0, 1-joined))
 	check(load.history.verify())
+}
+
+// coldPeriod is a part of the workload that is reported by itself.
+type coldPeriod struct {
+	name     string
+	began    time.Time
+	counters *counters // at its beginning; a restart adjusts them
+}
+
+// reportPeriod reports the requests and the disk traffic of a period that ends now. It returns the current counters.
+func (r *coldRun) reportPeriod(p coldPeriod, load *coldLoad) counters {
+	latencies := load.takeLatencies()
+	seconds := time.Since(p.began).Seconds()
+	now := countersOf(r.Nodes...)
+	for _, kind := range slices.Sorted(maps.Keys(latencies)) {
+		took := latencies[kind]
+		fmt.Printf("%s, %s: %.1f/s, p50 %.1f ms, p99 %.1f ms, max %.0f ms\n",
+			p.name, kind, float64(len(took))/seconds, quantile(took, 0.5), quantile(took, 0.99), quantile(took, 1))
+	}
+	puts := len(latencies["update"]) + len(latencies["create"])
+	writtenPerReplica := (now.written - p.counters.written) / coldReplicas
+	readMiB := (now.read - p.counters.read) / (1 << 20)
+	r.report(p.name+": written per user byte and replica", "bytes", writtenPerReplica/r.userBytes(puts), 0)
+	r.report(p.name+": disk reads of all nodes", "MiB/s", readMiB/seconds, 0)
+	return now
 }
 
 // none reports a count that must be 0.

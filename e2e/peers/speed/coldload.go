@@ -22,8 +22,8 @@ type coldLoad struct {
 	run      *coldRun
 	history  *coldHistory
 	restarts atomic.Int32 // odd while a node restarts
-	// stop ends the requests, waits for their events, and returns how long they ran.
-	stop func() time.Duration
+	// stop ends the requests, and waits for their events.
+	stop func()
 
 	mu              sync.Mutex
 	took            map[string][]float64 // ms, by kind of request
@@ -48,7 +48,6 @@ func (r *coldRun) startLoad() *coldLoad {
 			}
 		})
 	}
-	began := time.Now()
 	for range r.o.clients {
 		repeat(0, func() { l.do("get", clientv3.OpGet(l.anyKey())) })
 		repeat(0, func() { l.do("update", clientv3.OpPut(l.anyKey(), value(r.o.value))) })
@@ -64,10 +63,9 @@ func (r *coldRun) startLoad() *coldLoad {
 		created = append(created, l.anyKey()+"+")
 		l.do("create", clientv3.OpPut(created[len(created)-1], value(r.o.value)))
 	})
-	l.stop = func() time.Duration {
+	l.stop = func() {
 		stopped.Store(true)
 		clients.Wait()
-		ran := time.Since(began)
 		last := must(r.client(0).Put(r.ctx, l.anyKey(), value(r.o.value))).Header.Revision
 		l.history.acknowledged(last)
 		r.report("lag of the watcher at the end", "ms", timed(func() {
@@ -75,9 +73,17 @@ func (r *coldRun) startLoad() *coldLoad {
 		}), 0)
 		unwatch()
 		watcher.Wait()
-		return ran
 	}
 	return l
+}
+
+// takeLatencies returns the latencies since the previous call.
+func (l *coldLoad) takeLatencies() map[string][]float64 {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	took := l.took
+	l.took = map[string][]float64{}
+	return took
 }
 
 func (l *coldLoad) anyKey() string { return capacityKey(rand.IntN(l.run.keys)) }
