@@ -7,6 +7,7 @@ import (
 	"fmt"
 
 	"github.com/cockroachdb/pebble/v2"
+	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
@@ -54,11 +55,11 @@ var errGarbageRemains = errors.New(
 	"failed to free all space: data is being deleted faster than it is freed; repeat the defragmentation when there are fewer writes")
 
 // stepsPerSlab is enough for a defragmentation even if each step takes one slab, and Pebble first only moves its table.
-const stepsPerSlab = 4
+var stepsPerSlab = threshold.New("storage.stepsPerSlab", 4, 4)
 
 // defragment takes steps until no span has garbage. Concurrent writes can make garbage faster than that, so it leaves
-// alone the spans that it has cleaned, and takes at most slabSteps steps for each slab.
-func (r *reclaimer) defragment(ctx context.Context, slabSteps int) error {
+// alone the spans that it has cleaned, and takes at most stepsPerSlab steps for each slab.
+func (r *reclaimer) defragment(ctx context.Context) error {
 	if err := r.flush(); err != nil {
 		return err
 	}
@@ -69,7 +70,7 @@ func (r *reclaimer) defragment(ctx context.Context, slabSteps int) error {
 	d := demand{ratio: cleanRatio, local: true}
 	var previous *step
 	var incomplete error
-	stepsLeft := slabSteps * len(s.slabs)
+	stepsLeft := stepsPerSlab.Get() * len(s.slabs)
 	for {
 		st := s.plan(d, sp)
 		finished := false

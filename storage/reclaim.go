@@ -117,7 +117,7 @@ func (r *reclaimer) next(ctx context.Context) {
 	r.mu.Unlock()
 
 	if d != nil {
-		d.err = r.defragment(ctx, stepsPerSlab)
+		d.err = r.defragment(ctx)
 		close(d.done)
 		return
 	}

@@ -16,6 +16,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 	"github.com/pontoon-kv/pontoon/internal/diskio"
+	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest/observer"
@@ -445,6 +446,8 @@ func TestKeepGarbage(t *testing.T) {
 
 // TestDefragmentOutOfSteps: a defragmentation that has to give up does not report success, unless nothing is left to do.
 func TestDefragmentOutOfSteps(t *testing.T) {
+	defer threshold.Reset()
+	threshold.Set("storage.stepsPerSlab", 0)
 	synctest.Test(t, func(t *testing.T) {
 		e := must(Open(Config{Dir: "data", FS: vfs.NewMem(), MemTableBytes: 4 << 20, KeepGarbage: true}))
 		s := &tightStore{t: t, e: e, rnd: newRand(t), noise: incompressible(1 << 20)}
@@ -452,11 +455,11 @@ func TestDefragmentOutOfSteps(t *testing.T) {
 		check(t, e.SeparateValues())
 		s.fill(8<<20, constantSize(16000))
 		check(t, e.Flush())
-		if err := e.reclaimer.defragment(t.Context(), 0); err != nil {
+		if err := e.Compact(t.Context()); err != nil {
 			t.Errorf("without garbage: %v", err)
 		}
 		s.deleteKeys(func(key int) bool { return key%2 == 0 })
-		if err := e.reclaimer.defragment(t.Context(), 0); !errors.Is(err, errGarbageRemains) {
+		if err := e.Compact(t.Context()); !errors.Is(err, errGarbageRemains) {
 			t.Errorf("with garbage: got %v, want %v", err, errGarbageRemains)
 		}
 	})
