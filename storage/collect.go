@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/diskio"
 	"github.com/pontoon-kv/pontoon/internal/revision/lineage"
@@ -17,11 +18,17 @@ var (
 	gcBatchBytes = threshold.New("storage.gcBatchBytes", 32<<10, 64)
 	// gcLinksMax is the number of versions of one key after which a lookup is cheaper than loading their links.
 	gcLinksMax = threshold.New("storage.gcLinksMax", 16, 2)
+	// gcLookupExcessMax is the lookupExcess from which a collection loads separated values for their links. It allows for
+	// the first lookups, which miss the cache even if many more keys will share their blocks.
+	gcLookupExcessMax = threshold.New("storage.gcLookupExcessMax", 2*diskio.SeekBytes, 0)
 )
 
 const (
 	// gcPaceSteps is the number of records that a collection visits between two calls of Pace.
 	gcPaceSteps = 64
+	// gcLoadBytesMax is the size from which a separated value is never loaded for its link. It has a block to itself, so
+	// it may take a read, like the lookup that it would save.
+	gcLoadBytesMax = upperBlockBytes
 	// deletionWeight is the least size that a deletion counts for, when it comes to flushing it. Reads step over it and over
 	// the deleted record until they meet in a flush or compaction, however small the record is.
 	deletionWeight = 512
@@ -32,7 +39,8 @@ const (
 // A tombstone exactly at To stays, for watchers that start there, and the next collection removes it.
 //
 // It scans only the blocks with revisions in [From, To]. Below From, a key has at most one version left, which is
-// usually in a cold block. The oldest scanned version has a link to it, so it is deleted unread.
+// usually in a cold block. The oldest scanned version has a link to it, so it is deleted unread. If that link is in a
+// blob file, a lookup may be cheaper (see shouldLoad).
 //
 // To must be part of a committed Applied of the range. A collection does not sync, so Applied.Collected rises in a
 // later batch. After a crash or an error, it has to be repeated with the same From.
@@ -93,6 +101,8 @@ type gc struct {
 	removed, lookups int64
 	weight           int64 // of the removed versions
 	unpaced          int   // bytes of lookups and deletions since the last call of Pace
+	// lookupExcess is the cost in bytes of the lookups that waited for the disk, less the size of the values not loaded.
+	lookupExcess int
 }
 
 // keyHistory summarizes the versions of a key in [From, To] that were visited so far, from new to old.
@@ -157,8 +167,7 @@ func (g *gc) visit(key []byte, rev ids.Revision) error {
 		return g.commitIfFull()
 	}
 	var v Version
-	// A lookup costs less than loading a separated value, because tables without values are small.
-	if !isSeparated(g.it) || attributeAt(g.it) == 0 {
+	if g.shouldLoad(size) {
 		record, err := g.v.record(g.it)
 		if err != nil {
 			return err
@@ -166,12 +175,27 @@ func (g *gc) visit(key []byte, rev ids.Revision) error {
 		if err := decodeVersion(record, rev, &v); err != nil {
 			return g.v.e.corrupt("%s: %w", ids.KeyString(key), err)
 		}
+	} else {
+		g.lookupExcess -= size // v is live, and its link is unknown
 	}
 	h.oldest, h.link, h.deleted = rev, v.Lineage.Link, h.deleted || v.Tombstone
 	if h.versions == 1 && v.Tombstone && rev < g.To {
 		h.tombstone, h.tombstoneSize = rev, size
 	}
 	return nil
+}
+
+// shouldLoad reports whether to load the iterator's record for its link. Otherwise the key's older versions are looked up.
+//
+// Tables without values are small, so lookups are cheaper than separated values if the tables are cached, or if many
+// changed keys share a block. But for a few keys among many cold ones, lookups read all tables, whereas the new values
+// lie together. So a collection begins with lookups, and turns to links once the lookups have proved more expensive.
+func (g *gc) shouldLoad(size int) bool {
+	mayBeTombstone := attributeAt(g.it) == 0
+	if mayBeTombstone || !isSeparated(g.it) {
+		return true
+	}
+	return size < gcLoadBytesMax && g.lookupExcess >= gcLookupExcessMax.Get()
 }
 
 // finishKey removes what the current key has below From, and then its tombstone.
@@ -203,6 +227,7 @@ func (g *gc) sweep() error {
 	}
 	g.history.swept = true
 	g.lookups++
+	began := time.Now()
 	g.v.key = appendVersionKey(g.v.key[:0], g.key, g.From-1)
 	for ok := c.it.SeekPrefixGE(g.v.key); ok; ok = c.it.Next() {
 		_, rev, valid := splitVersionKey(c.it.Key())
@@ -211,8 +236,11 @@ func (g *gc) sweep() error {
 		}
 		g.remove(rev, recordLen(c.it))
 	}
-	if takeUncachedBytes(c.it) > 0 {
+	if missed := takeUncachedBytes(c.it); missed > 0 {
 		g.unpaced += diskio.SeekBytes
+		if !likePageCache(time.Since(began), missed) { // readahead makes most lookups of adjacent blocks free
+			g.lookupExcess += diskio.SeekBytes
+		}
 	}
 	return c.it.Error()
 }

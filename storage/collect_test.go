@@ -8,9 +8,13 @@ import (
 	"maps"
 	"math/rand/v2"
 	"slices"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 	"github.com/pontoon-kv/pontoon/internal/revision/lineage"
 	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -144,11 +148,14 @@ func TestCollectionModel(t *testing.T) {
 	defer threshold.Reset()
 	threshold.Set("storage.gcBatchBytes", 1+m.rnd.IntN(100))
 	threshold.Set("storage.gcLinksMax", 2+m.rnd.IntN(6))
+	threshold.Set("storage.smallBlobValueBytes", 100)
 	m.e, m.state = openTest(t, m.fs), testState(3, ids.UserSpace).Applied
 	defer func() { check(t, m.e.Close()) }()
 	commit(t, m.e, true, func(b *Batch) { b.CreateRange(testState(3, ids.UserSpace)) })
 	s, overlaps := &m.state, false
 	for round := range 40 {
+		check(t, m.e.Format.SeparateSmallValues())                // the engine may be new
+		threshold.Set("storage.gcLookupExcessMax", m.rnd.IntN(2)) // 0 follows links until a large value, and 1 looks up
 		if m.write(min(round/4*30, 100-round%2*10)); m.rnd.IntN(4) == 0 {
 			check(t, m.e.Flush())
 		}
@@ -250,6 +257,64 @@ func TestCollectionCost(t *testing.T) {
 	}
 	if small, large := cost(1000), cost(10_000); small == 0 || large > 2*small {
 		t.Errorf("%d bytes of I/O, and %d among ten times the keys", small, large)
+	}
+}
+
+// TestCollectionOfSeparatedValues: a collection loads separated values only if that saves reads from the disk.
+func TestCollectionOfSeparatedValues(t *testing.T) {
+	const keys, changed = 10_000, 200
+	for _, test := range []struct {
+		name        string
+		cold        bool
+		stride      int // between changed keys
+		valueBytes  int
+		followLinks bool
+	}{
+		{name: "scattered and cold", cold: true, stride: keys / changed, valueBytes: 3000, followLinks: true},
+		{name: "warm", stride: keys / changed, valueBytes: 3000},
+		{name: "adjacent", cold: true, stride: 1, valueBytes: 3000},
+		{name: "large", cold: true, stride: keys / changed, valueBytes: gcLoadBytesMax},
+	} {
+		t.Run(test.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				var cold atomic.Bool
+				fs := errorfs.Wrap(vfs.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
+					if op.Kind == errorfs.OpFileReadAt && cold.Load() {
+						time.Sleep(time.Millisecond)
+					}
+					return nil
+				}))
+				e := openTest(t, fs)
+				check(t, e.Format.SeparateSmallValues())
+				for i := range keys {
+					put(t, e, fmt.Sprintf("%05d", i), 1, make([]byte, 100))
+				}
+				check(t, compactAll(e))
+				for i := range changed {
+					putLinked(t, e, fmt.Sprintf("%05d", i*test.stride), 3, make([]byte, test.valueBytes))
+				}
+				want, _ := storedRevisions(t, e)
+				check(t, e.Flush())
+				check(t, e.Close())
+				e = openTest(t, fs) // with an empty cache
+				defer e.Close()
+
+				time.Sleep(time.Minute) // background jobs finish, because they may hold a mutex during a slow read
+				cold.Store(test.cold)
+				removed, lookups, err := Collection{Span: ids.UserSpace, From: 2, To: 4}.Run(t.Context(), e)
+				cold.Store(false)
+				check(t, err)
+				if got, _ := storedRevisions(t, e); !maps.EqualFunc(got, want.needed(4), slices.Equal) {
+					t.Errorf("removed the wrong versions: %d in all, want %d", removed, changed)
+				}
+				if test.followLinks && lookups > changed/10 {
+					t.Errorf("%d lookups, want at most %d", lookups, changed/10)
+				}
+				if !test.followLinks && lookups != changed {
+					t.Errorf("%d lookups, want %d", lookups, changed)
+				}
+			})
+		})
 	}
 }
 

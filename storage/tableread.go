@@ -62,6 +62,9 @@ const (
 	missesMin = 3
 )
 
+// likePageCache reports whether a read was as fast as one from the page cache.
+func likePageCache(took time.Duration, bytes int) bool { return took < hitTimeMax+time.Duration(bytes) }
+
 // missGuesser tells misses from hits by their duration, where the kernel does not.
 type missGuesser struct {
 	score atomic.Int64 // rises by missShare with each slow read, and falls by one with each fast one
@@ -69,7 +72,7 @@ type missGuesser struct {
 
 func (g *missGuesser) likely(took time.Duration, bytes int) bool {
 	score := g.score.Load() // a lost update does no harm
-	if took < hitTimeMax+time.Duration(bytes) {
+	if likePageCache(took, bytes) {
 		if score > 0 {
 			g.score.Store(score - 1)
 		}
