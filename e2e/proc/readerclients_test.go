@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/gorilla/websocket"
+	"github.com/pontoon-kv/pontoon/internal/clock"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -45,12 +46,13 @@ type readerGroup struct {
 	clients    int
 	valueBytes int
 	slow       bool // they read at slowRate; otherwise they read nothing
+	active     bool // another stream of the same gRPC connection keeps reading
 	prefix     string
 	token      string
 }
 
 func (g readerGroup) String() string {
-	return fmt.Sprintf("%d × %s of %s, values of %d bytes, slow %v", g.clients, g.kind, g.prefix, g.valueBytes, g.slow)
+	return fmt.Sprintf("%d × %s of %s, values of %d bytes, slow %v, active %v", g.clients, g.kind, g.prefix, g.valueBytes, g.slow, g.active)
 }
 
 // slowRate is the bytes per second of a slow client. A large response takes it longer than a node waits for a stalled one.
@@ -162,6 +164,9 @@ func (r *readers) startGRPC(g readerGroup) {
 	if g.kind.watches() {
 		r.check(s.RecvMsg(response))
 	}
+	if g.active {
+		r.wg.Go(func() { keepActive(ctx, conn) })
+	}
 	r.keepReading(g, func() error {
 		for {
 			if err := s.RecvMsg(response); status.Code(err) == codes.Unavailable {
@@ -171,6 +176,13 @@ func (r *readers) startGRPC(g readerGroup) {
 			}
 		}
 	})
+}
+
+// keepActive makes a small request each second, so that the connection never stalls.
+func keepActive(ctx context.Context, conn *grpc.ClientConn) {
+	for clock.Sleep(ctx, time.Second) {
+		_, _ = pb.NewClusterClient(conn).MemberList(ctx, &pb.MemberListRequest{}) // a refusal is activity too
+	}
 }
 
 func (r *readers) startHTTP(g readerGroup) {

@@ -128,6 +128,19 @@ func (b *bystander) work(d time.Duration) {
 	}
 }
 
+// awaitLargeEvent checks that the bystander gets an event that needs a place in the node's outbox.
+func (b *bystander) awaitLargeEvent(rng *rand.Rand) {
+	n := b.node
+	n.t.Helper()
+	n.must(b.client.Put(n.ctx, "bystander/key", randomValue(rng, 1_000_000)))
+	select {
+	case resp := <-b.events:
+		n.must(nil, resp.Err())
+	case <-time.After(2 * readersTime):
+		n.t.Fatal("the bystander's large event did not arrive")
+	}
+}
+
 func randomValue(rng *rand.Rand, bytes int) string {
 	value := make([]byte, bytes)
 	for i := range value {
@@ -150,6 +163,25 @@ func TestPausedWatchersOfLargeValue(t *testing.T) {
 			newReaders(n.ctx, t, n.Node).start(readerGroup{kind: grpcWatch, clients: clients, prefix: "config"})
 			n.must(b.client.Put(n.ctx, "config", randomValue(rand.New(rand.NewPCG(1, 1)), 1_000_000)))
 			b.work(2 * time.Second)
+		})
+	}
+}
+
+// TestUnreadWatchesOfActiveClients: their connections never stall, but they must give way to a client that reads.
+func TestUnreadWatchesOfActiveClients(t *testing.T) {
+	longtest.Skip(t)
+	for _, transport := range []string{"pontoon", "grpc-go"} {
+		t.Run(transport, func(t *testing.T) {
+			t.Parallel()
+			n := startLimited(t, transportFlags(transport == "grpc-go")...)
+			b, clients := n.newBystander(""), newReaders(n.ctx, t, n.Node)
+			rng := rand.New(rand.NewPCG(1, 1))
+			for i := range 24 { // their values exceed a user's share of the outbox
+				key := fmt.Sprintf("config/%d/", i)
+				clients.start(readerGroup{kind: grpcWatch, clients: 1, active: true, prefix: key})
+				n.must(b.client.Put(n.ctx, key, randomValue(rng, 1_000_000)))
+			}
+			b.awaitLargeEvent(rng)
 		})
 	}
 }
@@ -196,6 +228,7 @@ func drawGroup(rng *rand.Rand, i int, prefix string) readerGroup {
 		g.valueBytes = oneOf(rng, 400_000, 1_000_000)
 		g.slow = false
 	}
+	g.active = !g.kind.overHTTP() && !g.slow && rng.IntN(2) == 0
 	if g.kind.overHTTP() {
 		g.clients = min(g.clients, 100) // each also fills megabytes of the kernel's socket buffers
 	}
@@ -259,4 +292,7 @@ func misbehave(t *testing.T, rng *rand.Rand) {
 		b.work(time.Second / 2)
 	}
 	b.work(readersTime)
+	if tenants > 0 { // otherwise it shares a line with the others
+		b.awaitLargeEvent(rng)
+	}
 }

@@ -168,6 +168,12 @@ func (t transportStream) SendCompress() string {
 	return ""
 }
 
+// StreamID returns the ID of the call's HTTP/2 stream.
+func (t transportStream) StreamID() uint32 { return t.s.id }
+
+// Abort ends the call, and frees the messages that its client has not taken. Any goroutine may call it.
+func (t transportStream) Abort(st *status.Status) { t.s.conn.abort(t.s, st) }
+
 // SetHeader implements grpc.ServerTransportStream.
 func (t transportStream) SetHeader(md metadata.MD) error { return t.s.setHeader(md) }
 

@@ -2,6 +2,7 @@ package grpcserver
 
 import (
 	"bytes"
+	"context"
 	"encoding/binary"
 	"math"
 	"net/http"
@@ -397,6 +398,30 @@ func (c *conn) makeReady(s *call) {
 // dropQueue frees all that a cancelled call holds.
 func (c *conn) dropQueue(s *call) {
 	c.mu.Lock()
+	queue := c.detachQueue(s)
+	c.mu.Unlock()
+	queue.Free()
+}
+
+// abort ends a call with a status that does not wait behind its unsent messages, because it drops them.
+func (c *conn) abort(s *call, st *status.Status) {
+	c.mu.Lock()
+	if c.calls[s.id] != s {
+		c.mu.Unlock()
+		return
+	}
+	queue := c.detachQueue(s)
+	s.status = st
+	c.out = c.trailersOf(c.out, s)
+	c.remove(s)
+	c.startWriter()
+	c.mu.Unlock()
+	s.end(context.Canceled)
+	queue.Free()
+}
+
+// detachQueue empties a call's outbox, and returns the buffers for the caller to free. conn.mu must be held.
+func (c *conn) detachQueue(s *call) mem.BufferSlice {
 	queue := s.queue
 	c.enqueued(s, -s.queued)
 	s.queue, s.offset = nil, 0
@@ -405,8 +430,7 @@ func (c *conn) dropQueue(s *call) {
 	if i := slices.Index(c.ready, s); i >= 0 {
 		c.ready, s.queues = slices.Delete(c.ready, i, i+1), false
 	}
-	c.mu.Unlock()
-	queue.Free()
+	return queue
 }
 
 // take removes from the outboxes as much as the client's windows and one write allow. conn.mu must be held. Reading the

@@ -3,8 +3,10 @@ package sendbuf
 import (
 	"cmp"
 	"context"
+	"maps"
 	"net"
 	"net/http"
+	"slices"
 	"sync"
 	"time"
 
@@ -140,6 +142,10 @@ func (c *clientConn) remove(h *held) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	delete(c.held, h)
+	if h.tracked {
+		h.tracked = false
+		c.untrack(h.call.id)
+	}
 	if len(c.held) == 0 {
 		c.u.mu.Lock()
 		delete(c.u.conns, c)
@@ -147,11 +153,16 @@ func (c *clientConn) remove(h *held) {
 	}
 }
 
-// usage returns what the connection's answers hold of some classes.
-func (c *clientConn) usage(classes budget.Classes) (used usage) {
+// answers returns the answers that wait.
+func (c *clientConn) answers() []*held {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for h := range c.held {
+	return slices.Collect(maps.Keys(c.held))
+}
+
+// usageOf returns what answers hold of some classes.
+func usageOf(answers []*held, classes budget.Classes) (used usage) {
+	for _, h := range answers {
 		if !classes.Contains(h.class) {
 			continue
 		}

@@ -1,6 +1,7 @@
 package sendbuf
 
 import (
+	"encoding/binary"
 	"net"
 	"net/http"
 	"sync"
@@ -18,6 +19,7 @@ type progress struct {
 	mu       sync.Mutex
 	took     time.Time
 	frames   frameScanner
+	rotation rotation
 	writing  bool // a write is in progress
 	draining bool // the socket's send queue may still have a part of a response
 	queued   int  // the bytes in that queue at the last poll since a write has completed, or 0
@@ -52,7 +54,7 @@ func (p *progress) endWrite(written []byte, framed bool) {
 	p.queued = 0
 	took := len(written) > 0
 	if framed {
-		took = p.frames.hasData(written)
+		took = p.frames.hasData(written, p.rotation.sent)
 	}
 	if took {
 		p.took = time.Now()
@@ -75,6 +77,7 @@ func (c *clientConn) pollSocket() {
 	queued := rawio.SendQueue(socketOf(c.LocalAddr()))
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	p.rotation.delivered(p.frames.offset - int64(queued))
 	if !p.took.Equal(took) {
 		return // a write has completed meanwhile, so queued is out of date
 	}
@@ -101,28 +104,36 @@ func (c *clientConn) Write(b []byte) (int, error) {
 	return n, err
 }
 
-// frameHeaderBytes is the size of an HTTP/2 frame's header, which begins with 3 bytes of length and the type.
+// frameHeaderBytes is the size of an HTTP/2 frame's header, which has 3 bytes of length, the type, flags and the stream's ID.
 const frameHeaderBytes = 9
 
 // frameScanner follows the frames in what an HTTP/2 server writes.
 type frameScanner struct {
 	header       [frameHeaderBytes]byte
-	headerBytes  int // how much of the next header has been seen
-	payloadBytes int // how much of the current payload is still to come
+	headerBytes  int   // how much of the next header has been seen
+	payloadBytes int   // how much of the current payload is still to come
+	offset       int64 // how much has been scanned
 }
 
-// hasData scans the next bytes, and reports whether any of them is the payload of a DATA frame.
-func (s *frameScanner) hasData(b []byte) (found bool) {
+// hasData scans the next bytes, and reports whether any of them is the payload of a DATA frame. It calls ended at
+// the end of each such payload.
+func (s *frameScanner) hasData(b []byte, ended func(stream uint32, offset int64)) (found bool) {
 	for len(b) > 0 {
 		if s.payloadBytes > 0 {
 			n := min(s.payloadBytes, len(b))
 			s.payloadBytes -= n
 			b = b[n:]
-			found = found || http2.FrameType(s.header[3]) == http2.FrameData
+			s.offset += int64(n)
+			isData := http2.FrameType(s.header[3]) == http2.FrameData
+			found = found || isData
+			if isData && s.payloadBytes == 0 {
+				ended(binary.BigEndian.Uint32(s.header[5:]), s.offset)
+			}
 			continue
 		}
 		n := copy(s.header[s.headerBytes:], b)
 		s.headerBytes += n
+		s.offset += int64(n)
 		b = b[n:]
 		if s.headerBytes == frameHeaderBytes {
 			s.headerBytes = 0

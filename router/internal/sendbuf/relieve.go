@@ -14,7 +14,7 @@ import (
 )
 
 const (
-	// StalledAfter is how long a connection may take nothing, on any of its streams, while others need its memory.
+	// StalledAfter is how long a connection or a stream may take nothing while others need its memory.
 	StalledAfter = budget.StalledAfter
 	// RelieveEvery is the interval at which Relieve looks for stalled clients.
 	RelieveEvery = time.Second / 2
@@ -26,7 +26,8 @@ const (
 )
 
 // Relieve frees the memory of clients that do not read, while others need it. It first drops the blocks of lists,
-// which can be read again. If that is not enough, it closes stalled connections. It runs until ctx is done.
+// which can be read again. If that is not enough, it closes stalled connections and unread streams. It runs until ctx is
+// done.
 func (u *Tracker) Relieve(ctx context.Context) {
 	for clock.Rest(ctx, RelieveEvery) {
 		conns := u.connections()
@@ -56,7 +57,7 @@ func (g usage) total() int64 { return g.watches + g.others }
 func (u *Tracker) summarize(conns []*clientConn) (summary budget.Unsent) {
 	owners := map[budget.Party]usage{}
 	for _, c := range conns {
-		used := c.usage(budget.AllClasses)
+		used := usageOf(c.answers(), budget.AllClasses)
 		if !c.loopback && c.silence() >= pausedAfter {
 			summary.StalledBytes += used.others
 		}
@@ -81,19 +82,30 @@ func (u *Tracker) memoryOf(g usage) int64 {
 	return g.others + min(g.watches, u.budget.Granted(budget.Watches))
 }
 
-// stalledOwner has the stalled connections of one user or host.
+// stalledOwner has the stalled readers of one user or host.
 type stalledOwner struct {
-	usage usage
-	conns []stalledConn // the largest is last
+	usage   usage
+	readers []stalledReader // the largest is last
 }
 
-type stalledConn struct {
-	conn  *clientConn
-	usage usage
+// stalledReader is a stalled connection, or an unread stream of an active one.
+type stalledReader struct {
+	conn    *clientConn
+	call    callRef // zero for the whole connection
+	answers []*held
+	usage   usage
 }
 
-// closeStalled closes stalled connections for as long as others need their memory. Each is the largest of the owner
-// that has the most, so many small connections weigh as much as one large one.
+// resumed reports whether the client has taken something since it was found to be stalled.
+func (r stalledReader) resumed() bool {
+	if r.call.id != 0 {
+		return !r.conn.unread(r.call.id)
+	}
+	return r.conn.silence() < StalledAfter
+}
+
+// closeStalled closes stalled readers for as long as others need their memory. Each is the largest of the owner
+// that has the most, so many small readers weigh as much as one large one.
 func (u *Tracker) closeStalled(ctx context.Context, conns []*clientConn) {
 	needed := u.budget.Needed()
 	if needed == 0 {
@@ -102,54 +114,81 @@ func (u *Tracker) closeStalled(ctx context.Context, conns []*clientConn) {
 	owners := stalledOwners(conns, needed)
 	for len(owners) > 0 {
 		o := slices.MaxFunc(owners, func(a, b *stalledOwner) int { return cmp.Compare(u.memoryOf(a.usage), u.memoryOf(b.usage)) })
-		c := o.pop()
-		if len(o.conns) == 0 {
+		r := o.pop()
+		if len(o.readers) == 0 {
 			owners = slices.DeleteFunc(owners, func(other *stalledOwner) bool { return other == o })
 		}
 		// Earlier closes may have freed enough, and the client may have resumed meanwhile.
-		bytes := c.usage(u.budget.Needed()).total()
-		if bytes == 0 || c.silence() < StalledAfter {
+		bytes := usageOf(r.answers, u.budget.Needed()).total()
+		if bytes == 0 || r.resumed() {
 			continue
 		}
-		u.log.Warn("closed a connection whose client is not reading responses, to free memory for others",
-			zap.Stringer("remote-addr", c.RemoteAddr()), zap.String("user", c.owner().User), zap.Int64("bytes", bytes))
-		_ = c.Close()
+		u.closeReader(r, bytes)
 		if !clock.Sleep(ctx, closePause) {
 			return
 		}
 	}
 }
 
-// stalledOwners groups the stalled connections that hold memory of the given classes.
+// closeReader ends only an unread stream if the server can do that, and otherwise the connection.
+func (u *Tracker) closeReader(r stalledReader, bytes int64) {
+	c := r.conn
+	fields := []zap.Field{zap.Stringer("remote-addr", c.RemoteAddr()), zap.String("user", c.owner().User), zap.Int64("bytes", bytes)}
+	if stream := r.call.abortable; stream != nil {
+		u.log.Warn("ended a call whose client is not reading responses, to free memory for others", fields...)
+		stream.Abort(errUnread)
+		return
+	}
+	u.log.Warn("closed a connection whose client is not reading responses, to free memory for others", fields...)
+	_ = c.Close()
+}
+
+// stalledOwners groups the stalled readers that hold memory of the given classes.
 func stalledOwners(conns []*clientConn, classes budget.Classes) []*stalledOwner {
 	owners := map[budget.Party]*stalledOwner{}
 	for _, c := range conns {
-		used := c.usage(classes)
-		if used.total() == 0 || c.loopback || c.silence() < StalledAfter {
-			continue
+		for _, r := range c.stalledReaders() {
+			r.usage = usageOf(r.answers, classes)
+			if r.usage.total() == 0 {
+				continue
+			}
+			party := c.owner()
+			o := owners[party]
+			if o == nil {
+				o = &stalledOwner{}
+				owners[party] = o
+			}
+			o.usage = o.usage.plus(r.usage)
+			o.readers = append(o.readers, r)
 		}
-		party := c.owner()
-		o := owners[party]
-		if o == nil {
-			o = &stalledOwner{}
-			owners[party] = o
-		}
-		o.usage = o.usage.plus(used)
-		o.conns = append(o.conns, stalledConn{conn: c, usage: used})
 	}
 	for _, o := range owners {
-		slices.SortFunc(o.conns, func(a, b stalledConn) int { return cmp.Compare(a.usage.total(), b.usage.total()) })
+		slices.SortFunc(o.readers, func(a, b stalledReader) int { return cmp.Compare(a.usage.total(), b.usage.total()) })
 	}
 	return slices.Collect(maps.Values(owners))
 }
 
-// pop removes the owner's largest connection.
-func (o *stalledOwner) pop() *clientConn {
-	last := o.conns[len(o.conns)-1]
-	o.conns = o.conns[:len(o.conns)-1]
+// stalledReaders returns the connection if it is stalled, and otherwise its unread streams.
+func (c *clientConn) stalledReaders() (readers []stalledReader) {
+	if c.loopback {
+		return nil
+	}
+	if c.silence() >= StalledAfter {
+		return []stalledReader{{conn: c, answers: c.answers()}}
+	}
+	for _, answers := range c.unreadStreams() {
+		readers = append(readers, stalledReader{conn: c, call: answers[0].call, answers: answers})
+	}
+	return readers
+}
+
+// pop removes the owner's largest reader.
+func (o *stalledOwner) pop() stalledReader {
+	last := o.readers[len(o.readers)-1]
+	o.readers = o.readers[:len(o.readers)-1]
 	o.usage.watches -= last.usage.watches
 	o.usage.others -= last.usage.others
-	return last.conn
+	return last
 }
 
 // connections returns the connections with answers that wait.
@@ -162,7 +201,7 @@ func (u *Tracker) connections() []*clientConn {
 // Clients returns the clients with unsent responses, those with most bytes first.
 func (u *Tracker) Clients() (all []*pontoonpb.MemoryClient) {
 	for _, c := range u.connections() {
-		if bytes := c.usage(budget.AllClasses).total(); bytes > 0 {
+		if bytes := usageOf(c.answers(), budget.AllClasses).total(); bytes > 0 {
 			all = append(all, &pontoonpb.MemoryClient{
 				Address: c.RemoteAddr().String(), Unsent: bytes, StalledMs: c.silence().Milliseconds(),
 			})

@@ -188,7 +188,7 @@ func TestFrameScanner(t *testing.T) {
 			want = want || data
 		}
 		isData = isData[len(piece):]
-		if got := s.hasData(piece); got != want {
+		if got := s.hasData(piece, func(uint32, int64) {}); got != want {
 			t.Fatalf("%d bytes before the end: got %v, want %v", wire.Len(), got, want)
 		}
 	}

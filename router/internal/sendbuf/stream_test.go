@@ -54,21 +54,24 @@ type streamServer interface {
 	Stop()
 }
 
-// serveEvents serves a source on the returned loopback, until the test ends.
-func serveEvents(t *testing.T, u *Tracker, source *eventSource, grpcGo, forGateway bool) *grpc.ClientConn {
-	source.outbox = budget.NewOutbox(u.budget)
+func newStreamServer(u *Tracker, grpcGo bool) streamServer {
 	intercept := u.Stream(func(srv any, ss grpc.ServerStream, _ *grpc.StreamServerInfo, h grpc.StreamHandler) error {
 		return h(srv, ss)
 	})
-	var server streamServer
 	if grpcGo {
-		server = grpc.NewServer(grpc.Creds(u.GRPCGoCredentials(insecure.NewCredentials())),
+		return grpc.NewServer(grpc.Creds(u.GRPCGoCredentials(insecure.NewCredentials())),
 			grpc.StreamInterceptor(intercept), grpc.ForceServerCodecV2(NewCodec()))
-	} else {
-		server = grpcserver.New(grpcserver.Config{
-			Credentials: u.Credentials(insecure.NewCredentials()), Stream: intercept, Codec: NewCodec(), MaxRequestBytes: mib,
-		})
 	}
+	return grpcserver.New(grpcserver.Config{
+		Credentials: u.Credentials(insecure.NewCredentials()), Stream: intercept, Codec: NewCodec(), MaxRequestBytes: mib,
+		StreamWindow: mib, ConnWindow: mib,
+	})
+}
+
+// serveEvents serves a source on the returned loopback, until the test ends.
+func serveEvents(t *testing.T, u *Tracker, source *eventSource, grpcGo, forGateway bool) *grpc.ClientConn {
+	source.outbox = budget.NewOutbox(u.budget)
+	server := newStreamServer(u, grpcGo)
 	pb.RegisterWatchServer(server, source)
 	loop, err := gateway.NewLoopback(nil, grpc.WithStreamInterceptor(u.TranslatedStream))
 	if err != nil {

@@ -9,6 +9,7 @@
 //
 // Streams are in stream.go, and JSON in json.go and relay.go. Each answer belongs to a connection, which records
 // whether its client is reading (progress.go). If it is not, and others need the memory, it is closed (relieve.go).
+// An unread stream of an active connection is treated likewise (unread.go).
 package sendbuf
 
 import (
@@ -73,9 +74,11 @@ type answer struct {
 
 // held is what an answer still holds. It does not keep the answer in memory.
 type held struct {
-	conn   *clientConn // nil: unknown
-	answer weak.Pointer[answer]
-	class  budget.Class
+	conn    *clientConn // nil: unknown
+	call    callRef
+	tracked bool // guarded by conn.mu: the connection follows the progress of call
+	answer  weak.Pointer[answer]
+	class   budget.Class
 	// compressed says that gRPC sends a compressed copy, which is in memory until it returns the last buffer.
 	compressed bool
 	ended      chan struct{} // closed after release; nil without one
@@ -100,6 +103,7 @@ func (u *Tracker) newAnswer(ctx context.Context, h *held, list *List) *answer {
 	runtime.AddCleanup(a, (*held).end, h)
 	if c := connOf(ctx); c != nil {
 		c.identify(ctx)
+		h.call = c.callOf(ctx)
 		h.attach(c)
 	}
 	return a
@@ -277,6 +281,9 @@ func (c Codec) Marshal(v any) (mem.BufferSlice, error) {
 		buffers++
 	}
 	a.held.sending(buffers, bytes)
+	if conn := a.held.conn; conn != nil {
+		conn.queued(a.held)
+	}
 	return data, nil
 }
 
