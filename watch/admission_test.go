@@ -96,6 +96,24 @@ func TestPausedWatchersWaitAsPositions(t *testing.T) {
 	})
 }
 
+// TestCopyingWatchersWaitApart: stalled JSON or compressed watchers do not delay their user's other watchers.
+func TestCopyingWatchersWaitApart(t *testing.T) {
+	const valueBytes = 400 << 10
+	memory := budget.New(64 << 20)
+	inBubble(t, Config{Memory: memory}, func(s *service) {
+		for range 30 {
+			_, end := s.copying("", &pb.WatchCreateRequest{Key: []byte("a")})
+			defer end()
+		}
+		healthy, end := s.paused("", &pb.WatchCreateRequest{Key: []byte("a")})
+		defer end()
+		s.awaitRevisions(healthy, s.burst("a", 3, valueBytes), 3)
+		if memory.Waiting(budget.Watches) == 0 {
+			s.t.Error("the stalled watchers have not filled their share")
+		}
+	})
+}
+
 // TestCanceledWatcherLeavesLine: a canceled watcher neither counts as waiting nor gets memory. The stream's next one does.
 func TestCanceledWatcherLeavesLine(t *testing.T) {
 	memory := budget.New(64 << 20)

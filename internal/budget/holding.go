@@ -13,6 +13,8 @@ type Party struct {
 	Host string // set instead of User while the user is unknown
 	// Vital separates a user's keep-alives and administrative calls from its other streams.
 	Vital bool
+	// copying separates, in an Outbox, a user's streams whose transport copies values; see Handoff.Party.
+	copying bool
 }
 
 type partyKey struct{}

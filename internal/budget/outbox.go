@@ -345,6 +345,13 @@ func HandoffOf(ctx context.Context) *Handoff {
 	return &Handoff{}
 }
 
+// Party returns the party whose line and share of an Outbox the stream of a user has. Copies are never shared, so a few
+// stalled JSON or compressed streams fill a share. They have their own, and thus do not delay the user's other streams.
+func (h *Handoff) Party(user Party) Party {
+	user.copying = h.Copies > 0
+	return user
+}
+
 // Offer names the lease that covers the next messages, or none with nil. The caller keeps its own hold.
 func (h *Handoff) Offer(l *Lease) { h.lease = l }
 

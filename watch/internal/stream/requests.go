@@ -44,7 +44,8 @@ func (s *service) Watch(out pb.Watch_WatchServer) error {
 	st.memory = srv.cfg.WatcherMemory.NewHolding(budget.Watchers, budget.PartyOf(ctx), st.shed)
 	st.buffer = srv.cfg.Buffers.NewBuffer(budget.PartyOf(ctx), st.Evict)
 	st.previous = srv.cfg.Previous.NewReader(ctx, st.queuedWithPrev)
-	st.admission = admission{party: budget.PartyOf(ctx), handoff: budget.HandoffOf(ctx)}
+	handoff := budget.HandoffOf(ctx)
+	st.admission = admission{party: handoff.Party(budget.PartyOf(ctx)), handoff: handoff}
 	st.client = srv.cfg.Client(out.Context())
 	srv.cfg.Metrics.Streams.Inc()
 	srv.open.Lock()
