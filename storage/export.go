@@ -34,6 +34,7 @@ type Export struct {
 	v       *View
 	emit    func(chunk []byte) error
 	chunk   []byte
+	spare   []byte // an emitted chunk that its owner has handed back, or nil
 	records uint64
 	sum     uint32
 	// common omits the tombstones at G, because only some replicas still have them; see Hash.
@@ -163,7 +164,7 @@ func (x *Export) add(k, value []byte) error {
 		}
 	}
 	if len(x.chunk) == 0 {
-		x.chunk = append(make([]byte, 0, min(chunkBytesMax, 64<<10)+need), chunkData)
+		x.beginChunk(need)
 	} else if len(x.chunk)+need > cap(x.chunk) { // append would copy it a dozen times on the way
 		x.chunk = slices.Grow(x.chunk, chunkBytesMax-len(x.chunk))
 	}
@@ -173,6 +174,16 @@ func (x *Export) add(k, value []byte) error {
 	x.chunk = append(x.chunk, value...)
 	x.records++
 	return nil
+}
+
+// beginChunk starts a data chunk with room for its first record.
+func (x *Export) beginChunk(recordBytes int) {
+	chunk := x.spare[:0]
+	x.spare = nil
+	if cap(chunk) <= recordBytes {
+		chunk = make([]byte, 0, min(chunkBytesMax, 64<<10)+recordBytes)
+	}
+	x.chunk = append(chunk, chunkData)
 }
 
 func (x *Export) flush() error {
@@ -208,9 +219,15 @@ func (x *Export) Hash(ctx context.Context, pause func() error) (uint64, error) {
 		garbage = 0
 		return pause()
 	}
-	defer func() { x.common, x.audit, x.omitted = false, nil, nil }()
+	defer func() {
+		x.common = false
+		x.audit = nil
+		x.omitted = nil
+		x.spare = nil
+	}()
 	err := x.Send(ctx, func(chunk []byte) error {
 		_, _ = h.Write(chunk[1:]) // it never fails
+		x.spare = chunk
 		return pause()
 	})
 	return h.Sum64(), err
