@@ -186,7 +186,7 @@ var backlogScanMax = threshold.New("watch.backlogScanMax", 2048, 8)
 
 // sparseReadersMax is how many readers a backlog may have before those that find nothing in it read history instead. Each
 // of them would scan all events, whereas a wide window is indexed by key.
-const sparseReadersMax = 1024
+var sparseReadersMax = threshold.New("watch.sparseReadersMax", 1024, 1)
 
 // canJoin reports whether the watcher can take all that it lacks from the ring and the backlog. The backlog serves for what
 // was released since the watcher fell behind or first needed history, and otherwise only for a short distance, because
@@ -201,7 +201,7 @@ func (c *catchUp) canJoin(m *fanIn, pos ids.Revision) bool {
 	}
 	older := r.backlog.events
 	near := len(older) <= backlogScanMax.Get() || older[len(older)-backlogScanMax.Get()].Rev <= pos
-	if !near && c.sparse && len(r.backlog.readers) > sparseReadersMax {
+	if !near && c.sparse && len(r.backlog.readers) > sparseReadersMax.Get() {
 		return false
 	}
 	reachedGoal := c.goal > 0 && pos >= c.goal

@@ -178,3 +178,64 @@ func TestBurstEvictsOwnBacklog(t *testing.T) {
 		}
 	}, "b", "c", "d", "m")
 }
+
+// TestBurstInSharedRange: a tenant's burst overflows the backlog of a range that others use too. A neighbor that keeps up
+// gets each event at once. One that was behind loses its place in the backlog, and gets all its events from history.
+func TestBurstInSharedRange(t *testing.T) {
+	inBubble(t, Config{BufferBytes: 2 << 20, StreamBytes: 50 << 10}, func(s *service) {
+		synced, endSynced := s.paused("synced", &pb.WatchCreateRequest{Key: []byte("a")})
+		defer endSynced()
+		behind, endBehind := s.paused("behind", &pb.WatchCreateRequest{Key: []byte("b")})
+		defer endBehind()
+		_, endNoisy := s.paused("noisy", &pb.WatchCreateRequest{Key: []byte("c")})
+		defer endNoisy()
+		time.Sleep(time.Second)
+		before := s.fallbacks()
+		first := s.burst("b", 20, 10<<10)
+		for range 30 {
+			s.burst("c", 30, 10<<10)
+			begun := time.Now()
+			s.awaitRevisions(synced, s.burst("a", 3, 10<<10), 3)
+			if took := time.Since(begun); took > 0 || s.fallbacks() > before {
+				s.t.Fatalf("the synced neighbor waited %v, with %d reads of history", took, s.fallbacks()-before)
+			}
+		}
+		s.awaitRevisions(behind, first, 20)
+		if s.fallbacks() == before {
+			s.t.Error("the backlog has not overflowed")
+		}
+	})
+}
+
+// TestSparseReadersOfLongBacklog: watchers of rarely written keys are behind a long backlog. A few of them scan it. Many read
+// history instead, because each would scan all of it. Either way they get exactly their events.
+func TestSparseReadersOfLongBacklog(t *testing.T) {
+	const readersMax, eventsEach = 4, 11
+	threshold.Set("watch.sparseReadersMax", readersMax)
+	threshold.Set("watch.backlogScanMax", 8)
+	threshold.Set("watch.ringEvents", 4)
+	defer threshold.Reset()
+	for _, readers := range []int{readersMax, 4 * readersMax} {
+		inBubble(t, Config{StreamBytes: 2000}, func(s *service) {
+			var streams []*fakeStream
+			for range readers {
+				st, end := s.paused("", &pb.WatchCreateRequest{Key: []byte("k")})
+				defer end()
+				streams = append(streams, st)
+			}
+			time.Sleep(time.Second)
+			before := s.fallbacks()
+			s.burst("k", eventsEach-1, 1000)
+			s.burst("other", 500, 1)
+			s.burst("k", 1, 1)
+			for _, st := range streams {
+				if got := s.drain(st).events; got != eventsEach {
+					s.t.Errorf("one of %d readers got %d of %d events", readers, got, eventsEach)
+				}
+			}
+			if history := s.fallbacks() > before; history != (readers > readersMax) {
+				s.t.Errorf("%d readers have read history: %v", readers, history)
+			}
+		})
+	}
+}
