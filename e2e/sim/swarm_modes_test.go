@@ -10,7 +10,7 @@ import (
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
 )
 
-const modeNames = "crashes, transactions, lost-anchor, mishaps, or a name in soloEpisodes or swarmMishaps"
+const modeNames = "crashes, transactions, lost-anchor, mishaps, tiny-budgets, or a name in soloEpisodes or swarmMishaps"
 
 var modeFlag = flag.String("sim.mode", "", "run short seeds of TestSwarm in this `mode`: "+modeNames)
 
@@ -71,6 +71,10 @@ func drawInMode(seed uint64, mode string) (*swarm, error) {
 			s.episodes = append(s.episodes, "latent-corruption")
 		}
 		return s, nil
+	case "tiny-budgets":
+		s, err := drawInMode(seed, "")
+		s.use("watchers", "small-buffers", "memory-limit", mode)
+		return s, err
 	case "transactions":
 		s := drawLean(seed, rng, mishapFeatures, ^slowVolumes)
 		s.drawTransactions(1)

@@ -122,6 +122,9 @@ func (s *swarm) setThresholds() (lowered []string) {
 	if s.on["tight-ranges"] {
 		setTightThresholds()
 	}
+	if s.on["tiny-budgets"] {
+		setTinyBudgets(s.opt.Seed)
+	}
 	if s.twoRevocationSlots() { // a few stuck revocations must be able to take all slots
 		threshold.Set("lease.revokeConcurrencyDefault", 1)
 		threshold.Set("lease.slowMax", 1)

@@ -38,6 +38,9 @@ type Outbox struct {
 // transport, so they are part of its fixed cost.
 var SmallResponse = threshold.New("budget.smallResponse", 16<<10, 200)
 
+// outboxBytesMax has no effect on a real node. A simulation sets it, to fill an Outbox with small values.
+var outboxBytesMax = threshold.New("budget.outboxBytes", math.MaxInt, 256<<20)
+
 // ticketKept is how long memory stays reserved for a ticket. Its owner may have to read the response from disk first.
 const ticketKept = 10 * time.Second
 
@@ -73,11 +76,8 @@ func (f Footprint) Bytes() int64 {
 
 // NewOutbox returns an outbox with half of the class Watches. The rest is for Buffers. b may be nil.
 func NewOutbox(b *Broker) *Outbox {
-	o := &Outbox{broker: b, capacity: math.MaxInt64, senders: map[Party]*sender{}, waiting: map[*sender]struct{}{}}
-	if b.Limit() > 0 {
-		o.capacity = b.Most(Watches) / 2
-	}
-	return o
+	capacity := min(b.Most(Watches)/2, int64(outboxBytesMax.Get()))
+	return &Outbox{broker: b, capacity: capacity, senders: map[Party]*sender{}, waiting: map[*sender]struct{}{}}
 }
 
 // Admit returns a lease for a response, or nil if the response has to wait. A ticket that is ready and large enough
