@@ -88,7 +88,8 @@ func (p *Pass) Close() {
 // they get a different window when they try again, which they should do at once. foreign means that the fan-in has ranges
 // that its watchers do not need, as after a split. A wide read may fail in one of those.
 func (win *Window) Fail(reader *Cursor, err error, foreign bool) (cursors []*Cursor, again bool) {
-	tooWide := win.Wide() && (errors.Is(err, errTooWide) || errors.Is(err, ErrNoMemory) || foreign)
+	tooLarge := errors.Is(err, errTooWide) || errors.Is(err, ErrNoMemory)
+	tooWide := win.Wide() && (tooLarge || foreign)
 	if tooWide {
 		win.set.chargeWide(0, true)
 	}

@@ -190,10 +190,14 @@ func (s *Set) Find(c *Cursor, pos, frontier, floor ids.Revision) (*Window, *Cont
 	series := s.windows[key]
 	i := after(series, pos)
 	win := &Window{set: s, series: key, from: pos, outline: o, listed: true}
-	if o == nil && (key.wide() || i < len(series)) {
+	hasLater := i < len(series) // another watcher is ahead of this one
+	shared := key.wide() || hasLater
+	if o == nil && shared {
 		// Watchers come from different positions. Reading four times as far back keeps the number of
 		// passes logarithmic, even if each watcher is further behind than the last.
-		win.from = min(pos, max(pos-min(3*(frontier-pos), back), floor-1, c.lookBack, 1))
+		distance := min(3*(frontier-pos), back)
+		earliest := max(floor-1, c.lookBack, 1)
+		win.from = min(pos, max(pos-distance, earliest))
 	}
 	if !key.wide() {
 		win.needed, win.spare = pos, spareFor(series[i:])
@@ -201,7 +205,8 @@ func (s *Set) Find(c *Cursor, pos, frontier, floor ids.Revision) (*Window, *Cont
 	if i > 0 {
 		win.from = max(win.from, series[i-1].to)
 	}
-	if win.to = min(frontier, end); i < len(series) {
+	win.to = min(frontier, end)
+	if hasLater {
 		win.to = min(win.to, series[i].from)
 	}
 	if s.windows == nil {
@@ -227,8 +232,10 @@ func spareFor(next []*Window) (bytes int64) {
 func (s *Set) worthWide(own seriesKey) bool {
 	twin := own
 	twin.previous = !own.previous
-	return s.windows[own] == nil && s.windows[twin] == nil && len(s.windows) > 0 &&
-		s.credit.Load() >= max(s.needed, int64(wideCredit.Get()))
+	spanIsNew := s.windows[own] == nil && s.windows[twin] == nil
+	onlyOthers := spanIsNew && len(s.windows) > 0
+	price := max(s.needed, int64(wideCredit.Get()))
+	return onlyOthers && s.credit.Load() >= price
 }
 
 // endWindow ends the read of a window, and returns the watchers that waited for it. If x is not nil, it is cached,

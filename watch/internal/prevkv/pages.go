@@ -76,7 +76,9 @@ type pageCache struct {
 
 // paged reports whether the stream gets an event's previous version from a page.
 func (r *Reader) paged(ev *event.Event) bool {
-	return deleting.Paged(ev.Tombstone, ev.Op) && ev.Prev == nil && r.store.pages.src != nil && ev.Rev != r.unpaged
+	needsPage := deleting.Paged(ev.Tombstone, ev.Op) && ev.Prev == nil
+	hasPages := r.store.pages.src != nil && ev.Rev != r.unpaged
+	return needsPage && hasPages
 }
 
 // fetchPaged is Store.fetch through the cache of pages. rest are the later events of the response.
@@ -94,8 +96,9 @@ func (r *Reader) fetchPaged(ctx context.Context, e *event.Released, rest []*even
 		}
 		switch {
 		case err == nil:
-			if r.page = p; p.event(e.Event) != nil {
-				return p.event(e.Event), nil
+			r.page = p
+			if ev := p.event(e.Event); ev != nil {
+				return ev, nil
 			}
 			from = e.Key // the page has ended early, and only its first key is certain to be in the next
 		case errors.Is(err, errors.ErrUnsupported):
@@ -222,7 +225,8 @@ func (c *pageCache) read(ctx context.Context, d *ids.Descriptor, p *page, events
 	}
 	begun := time.Now()
 	versions, err := c.src.PreviousPage(ctx, d, keys, p.rev)
-	if p.err = err; err != nil {
+	if err != nil {
+		p.err = err
 		return
 	}
 	p.took, p.events = time.Since(begun), make(map[string]*mvccpb.Event, len(versions))
@@ -243,10 +247,16 @@ func (c *pageCache) finish(p *page, events []*event.Released) {
 	defer c.mu.Unlock()
 	defer close(p.done)
 	var reserved int64
-	if p.err == nil && c.withinShareLocked(p.bytes) && c.reserveLocked(&reserved, p.bytes, p.bytes) == nil {
+	cacheable := p.err == nil
+	if cacheable {
+		cacheable = c.makeRoomLocked(&reserved, p.bytes)
+	}
+	if cacheable {
 		p.memory = c.memory.Share(reserved)
 		c.memory.Release(&reserved)
-		p.place, p.used, c.bytes = c.lru.PushBack(p), time.Now(), c.bytes+p.bytes
+		p.place = c.lru.PushBack(p)
+		p.used = time.Now()
+		c.bytes += p.bytes
 	}
 	for _, e := range events {
 		if p.memory == nil || p.event(e.Event) == nil {
@@ -261,7 +271,15 @@ func (c *pageCache) hasRoom(size int64) bool {
 	defer c.memory.Release(&reserved)
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.withinShareLocked(size) && c.reserveLocked(&reserved, size, size) == nil
+	return c.makeRoomLocked(&reserved, size)
+}
+
+// makeRoomLocked reserves the memory for a page, and evicts others if necessary. It reports whether it succeeded.
+func (c *pageCache) makeRoomLocked(reserved *int64, size int64) bool {
+	if !c.withinShareLocked(size) {
+		return false
+	}
+	return c.reserveLocked(reserved, size, size) == nil
 }
 
 // withinShareLocked makes room for a page within half of the allowance. A stalled client keeps its pages, and must leave
@@ -277,7 +295,8 @@ func (c *pageCache) evictLocked(enough func() bool) bool {
 			return false
 		}
 		p := e.Value.(*page)
-		if e = e.Next(); !p.held() {
+		e = e.Next()
+		if !p.held() {
 			c.dropLocked(p)
 		}
 	}
@@ -301,7 +320,8 @@ func (c *pageCache) expire(before time.Time) {
 	defer c.mu.Unlock()
 	for e := c.lru.Front(); e != nil; {
 		p := e.Value.(*page)
-		if e = e.Next(); p.held() {
+		e = e.Next()
+		if p.held() {
 			p.used = time.Now()
 		} else if !p.used.After(before) {
 			c.dropLocked(p)
@@ -317,6 +337,7 @@ func (c *pageCache) dropLocked(p *page) {
 		delete(c.byKey, pageKey{p.rev, key})
 	}
 	c.lru.Remove(p.place)
-	p.place, c.bytes = nil, c.bytes-p.bytes
+	p.place = nil
+	c.bytes -= p.bytes
 	p.memory.Release()
 }
