@@ -155,7 +155,7 @@ func (s *swarm) drawEpisodes(rng *rand.Rand) {
 	switch other {
 	case "absence":
 		s.on["repair"] = true
-	case "reshape": // watchers are fed by the leaders, which stay where they are put
+	case "reshape": // some watchers are fed by the leaders, which stay where they are put
 		s.opt.Splits, s.opt.Policy = max(s.opt.Splits, 5), node.LeadersSpread
 		s.opt.Delay, s.opt.Jitter = s.opt.Delay/5, s.opt.Jitter/5
 	}

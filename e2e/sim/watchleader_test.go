@@ -10,7 +10,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// TestFeedLeavesStalledLeader: a wide watch is fed by a range's leader although its node has a follower. The leader
+// TestFeedLeavesStalledLeader: a wide watch's node has a follower of a range. The leader
 // hands over and then stops applying, while its node stays connected. The watch continues, whichever follower took over.
 func TestFeedLeavesStalledLeader(t *testing.T) {
 	for name, toWatcher := range map[string]bool{"the watching node leads": true, "a third node leads": false} {

@@ -40,7 +40,6 @@
 //
 //	source.go   Source, the feeds of local replicas, and replicas that are behind
 //	remote.go   subscriptions to other nodes; instream.go and outstream.go are the two ends of their stream
-//	bulky.go    when a feed moves from another node to the local replica
 //	filter.go   which events a subscription to another node carries
 //	progress.go the check that each feed makes progress
 //	serve.go    the calls of other nodes

@@ -180,7 +180,6 @@ func (in *inStream) deliverLocked(f *remoteFeed, b *pontoonpb.FeedBatch) {
 			in.mu.changed = append(in.mu.changed, &pontoonpb.FeedPreviousSpan{Subscription: f.id, Start: span.Start, End: span.End})
 		}
 	}
-	f.weigh(out.Events)
 	f.sink.Batch(out)
 }
 

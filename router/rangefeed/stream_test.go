@@ -167,49 +167,21 @@ func TestFeedFollowsLeaderHere(t *testing.T) {
 	}
 }
 
-// TestWideWatchesAreFedByLeaders: a node that lacks some of many watched ranges uses its followers only without a leader.
-func TestWideWatchesAreFedByLeaders(t *testing.T) {
-	bubble(t, func(c *fakeCluster) {
-		src, d := c.nodes[2].feeds.source, c.Ranges()[0]
-		c.nodes[2].Put(t, "a", "1")
-		narrow := src.Remote(d)
-		if _, err := src.Locate(context.Background(), ids.UserSpace); err != nil {
-			t.Fatal(err)
-		}
-		wide := src.Remote(d)
-		if c.nodes[1].Dead.Store(true); narrow || !wide || src.Remote(d) {
-			t.Errorf("remote: %v without a wide watch, %v with one, %v without a leader", narrow, wide, src.Remote(d))
-		}
-	})
-}
-
-// TestBulkyFeedMovesToFollower: a leader keeps feeding small events to a node with a follower, but not large ones. A
-// node without a replica keeps its feed.
-func TestBulkyFeedMovesToFollower(t *testing.T) {
-	for _, c := range []struct {
-		node  ids.NodeID
-		bytes int
-		moves bool
-	}{{2, 1000, false}, {2, 10_000, true}, {4, 10_000, false}} {
-		bubble(t, func(cl *fakeCluster) {
-			src, d, sink := cl.nodes[c.node].feeds.source, cl.Ranges()[0], &fakeSink{}
-			cl.nodes[c.node].Put(t, "a", "1")
-			if _, err := src.Locate(context.Background(), ids.UserSpace); err != nil {
-				t.Fatal(err)
-			}
-			sub, err := src.Subscribe(context.Background(), d, sink)
+// TestFeedMovesToFollower: a node that got its replica after it subscribed moves the feed there. A node without a
+// replica keeps its feed.
+func TestFeedMovesToFollower(t *testing.T) {
+	for node, moves := range map[ids.NodeID]bool{2: true, 4: false} {
+		bubble(t, func(c *fakeCluster) {
+			src, d, sink := c.nodes[node].feeds.source, c.Ranges()[0], &fakeSink{}
+			c.nodes[node].Put(t, "a", "1")
+			sub, err := src.subscribeAt(context.Background(), 1, d, sink)
 			if err != nil {
 				t.Fatal(err)
 			}
 			defer sub.Cancel()
-			kept, _ := src.Subscribe(context.Background(), cl.Ranges()[1], &fakeSink{}) // the watch stays wide
-			defer kept.Cancel()
-			for range 300 {
-				cl.nodes[1].Put(t, "a", string(make([]byte, c.bytes)))
-				time.Sleep(2 * feedStay / 300)
-			}
-			if _, _, over, _ := sink.state(); (over != nil) != c.moves || src.Remote(d) == c.moves {
-				t.Errorf("%+v: the feed has ended with %v, and the next is remote: %v", c, over, src.Remote(d))
+			time.Sleep(feedStay + time.Second)
+			if _, _, over, _ := sink.state(); (over != nil) != moves || src.Remote(d) == moves {
+				t.Errorf("node %d: the feed has ended with %v, and the next is remote: %v", node, over, src.Remote(d))
 			}
 		})
 	}

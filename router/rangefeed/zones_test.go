@@ -44,17 +44,3 @@ func TestHistoryAvoidsLaggingFollower(t *testing.T) {
 		}
 	})
 }
-
-// A wide watch prefers leaders to local followers, but only those in its zone.
-func TestWideWatchStaysInItsZone(t *testing.T) {
-	bubble(t, func(c *fakeCluster) {
-		n := c.nodes[2]
-		ds, err := n.feeds.source.Locate(context.Background(), ids.UserSpace)
-		if n.Meter.SetNear(1, 2); err != nil || !n.feeds.source.Remote(ds[0]) {
-			t.Fatalf("a nearby leader is not used; error %v", err)
-		}
-		if n.Meter.SetNear(2); n.feeds.source.Remote(ds[0]) {
-			t.Error("a leader in another zone is used")
-		}
-	})
-}
