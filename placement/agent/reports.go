@@ -193,8 +193,13 @@ func (r *reporter) describe(s *rangegroup.Status, all bool) *pontoonpb.RangeRepo
 		size.Measured = false // or placement might merge it before its leased keys are counted
 	}
 	stored := r.storedBytes(&o.size, s.Descriptor, size.Bytes)
-	news := o.measureQuotas(r.a.ranges, id) || stored != o.stored || busy || o.busy || changed || !slices.Equal(near, o.near) ||
-		s.Leases != o.leases || size.Bytes != o.bytes || size.Measured != o.measured || !bytes.Equal(splitKey, o.splitKey)
+	quotasChanged := o.measureQuotas(r.a.ranges, id)
+	resized := size.Bytes != o.bytes || size.Measured != o.measured || stored != o.stored
+	contentChanged := resized || quotasChanged || s.Leases != o.leases
+	splitKeyChanged := !bytes.Equal(splitKey, o.splitKey)
+	groupChanged := changed || !slices.Equal(near, o.near)
+	loadChanged := busy || o.busy // the first report after the load has ended says so
+	news := contentChanged || splitKeyChanged || groupChanged || loadChanged
 	if !news && !all {
 		o.at = now
 		return nil

@@ -95,7 +95,9 @@ func (r *Recorder) Update(now time.Duration, stored Records, disks map[ids.NodeI
 			since = now
 		}
 		enlarged := exceeds(disk.Capacity, record.Capacity)
-		outdated := !recorded || enlarged || exceeds(record.Bytes, staging) || now-since >= raiseAfter
+		falls := exceeds(record.Bytes, staging)
+		rises := enlarged || now-since >= raiseAfter
+		outdated := !recorded || falls || rises
 		if staging > 0 && outdated {
 			record = Staged{Bytes: staging, Capacity: disk.Capacity}
 		}
