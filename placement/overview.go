@@ -82,6 +82,7 @@ func (s *reports) storePlan(
 		s.seen.done.Add(before, c)
 	}
 	s.plan, s.seen.cluster, s.seen.work = plan, c, work
+	s.ended.reviewCopies(c)
 	s.ended.expire(c.Now)
 	arriving := map[ids.RangeID]bool{}
 	for _, a := range plan.Arriving {

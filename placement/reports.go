@@ -117,7 +117,7 @@ func (s *reports) forget() {
 	s.doing, s.marks, s.plan = map[ids.RangeID]*doing{}, map[ids.RangeID]mark{}, nil
 	s.quotas, s.fitness, s.zone = quotas{}, fitness{}, balancer.ZoneWatch{}
 	s.staging = staging{}
-	s.ended = outcomes{done: map[ids.RangeID]*doing{}, failed: map[ids.RangeID]bool{}, retries: retry.Log{}}
+	s.ended = outcomes{done: map[ids.RangeID]*doing{}, failed: map[ids.RangeID]bool{}, retries: retry.Log{}, copying: map[copyKey]doing{}}
 	s.seen, s.scatters, s.copies = seen{history: &overview.History{}}, nil, nil
 }
 

@@ -1,6 +1,8 @@
 package placement
 
 import (
+	"maps"
+	"slices"
 	"strings"
 	"time"
 
@@ -24,9 +26,9 @@ func backoffOf(scheduler string) retry.Backoff {
 	case balancer.Repair, balancer.Drain, balancer.Decommission:
 		return retry.Backoff{} // availability depends on these, so the next plan repeats them
 	case byOperator:
-		return retry.Backoff{First: planEvery, Max: operatorRetryMax}
+		return retry.Backoff{Min: planEvery, Max: operatorRetryMax}
 	}
-	return retry.Backoff{First: planEvery, Max: time.Duration(retrySeconds.Get()) * time.Second}
+	return retry.Backoff{Min: planEvery, Max: time.Duration(retrySeconds.Get()) * time.Second}
 }
 
 func retryKey(step balancer.Step) retry.Step {
@@ -34,7 +36,16 @@ func retryKey(step balancer.Step) retry.Step {
 }
 
 // recordAttempt updates the backoff of a step that has ended. A merge counts for both of its ranges.
+//
+// Adding a learner only begins a copy. That succeeds when the learner has caught up, and fails if it is removed before.
 func (o *outcomes) recordAttempt(now time.Duration, step balancer.Step, err error) {
+	if err == nil && step.Kind == balancer.AddLearner {
+		o.copying[copyKey{step.Range, step.Node}] = doing{step, now}
+		return
+	}
+	if err == nil && step.Kind == balancer.RemoveReplica {
+		o.abandonCopy(now, step)
+	}
 	for _, id := range []ids.RangeID{step.Range, step.Other} {
 		switch {
 		case id == 0:
@@ -44,6 +55,51 @@ func (o *outcomes) recordAttempt(now time.Duration, step balancer.Step, err erro
 			o.retries.Failed(id, retryKey(step), causeOf(err), now, backoffOf(step.Scheduler))
 		}
 	}
+}
+
+// copyKey identifies the copy of a range to a node.
+type copyKey struct {
+	id ids.RangeID
+	to ids.NodeID
+}
+
+// abandonCopy counts the removal of a learner that has not caught up as a failure of the step that added it.
+func (o *outcomes) abandonCopy(now time.Duration, removal balancer.Step) {
+	key := copyKey{removal.Range, removal.Remove}
+	if added, ok := o.copying[key]; ok {
+		delete(o.copying, key)
+		cause := "the copy was abandoned: " + removal.Reason
+		o.retries.Failed(key.id, retryKey(added.step), cause, now, backoffOf(added.step.Scheduler))
+	}
+}
+
+// reviewCopies ends the copies that a snapshot of the cluster shows as complete or gone.
+func (o *outcomes) reviewCopies(c *balancer.Cluster) {
+	if len(o.copying) == 0 {
+		return
+	}
+	inFlight := map[copyKey]bool{}
+	for i := range c.Ranges {
+		r := &c.Ranges[i]
+		for _, rep := range r.Desc.Replicas {
+			key := copyKey{r.Desc.ID, rep.Node}
+			added, ok := o.copying[key]
+			// The placement group's replicas are only assumed to be up to date.
+			caughtUp := key.id != ids.PlacementRange && slices.Contains(r.CaughtUp, rep.Node)
+			switch {
+			case !ok:
+			case rep.Learner && !caughtUp:
+				inFlight[key] = true
+				o.retries.Keep(key.id, retryKey(added.step), c.Now)
+			default:
+				delete(o.copying, key)
+				o.retries.Succeeded(key.id, retryKey(added.step))
+			}
+		}
+	}
+	maps.DeleteFunc(o.copying, func(key copyKey, added doing) bool {
+		return !inFlight[key] && c.Now-added.at >= describedWithin
+	})
 }
 
 // causeOf returns an error as one line for operators.

@@ -31,6 +31,8 @@ type outcomes struct {
 	failed map[ids.RangeID]bool
 	// retries has the backoff of failed steps, which outlasts plans.
 	retries retry.Log
+	// copying has the steps whose learners have yet to catch up.
+	copying map[copyKey]doing
 	// held has the steps since the last plan that were not sent, because their copies might not fit, they would
 	// restart a copy, or they belong to a job that is backing off.
 	held []balancer.Refusal

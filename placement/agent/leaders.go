@@ -9,10 +9,10 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/retry"
 	"github.com/pontoon-kv/pontoon/internal/rule"
 	"github.com/pontoon-kv/pontoon/multiraft"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
-	"github.com/pontoon-kv/pontoon/placement/internal/retry"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/rangegroup"
 )
@@ -31,7 +31,7 @@ const (
 
 // colocationBackoff spaces the transfers of one leadership to the sequencer's node. One that fails has held up the range's
 // writes for up to a second.
-var colocationBackoff = retry.Backoff{First: leadersPeriod, Max: 5 * time.Minute}
+var colocationBackoff = retry.Backoff{Min: leadersPeriod, Max: 5 * time.Minute}
 
 // The colocation modes select the leaderships that a node transfers to the sequencer's node.
 const (
@@ -234,7 +234,7 @@ func (l *leadership) tried(id ids.RangeID, to ids.NodeID) {
 		c.transfers = transferAttempts{to: to}
 	}
 	c.transfers.count++
-	c.transfers.retryAt = time.Now().Add(colocationBackoff.Delay(c.transfers.count))
+	c.transfers.retryAt = time.Now().Add(colocationBackoff.Delay(c.transfers.count - 1))
 	l.changes[id] = c
 }
 

@@ -15,7 +15,7 @@ func failAll(c *Cluster) *Plan {
 	c.FailedSteps = retry.Log{}
 	for _, s := range plan.Steps {
 		step := retry.Step{Scheduler: s.Scheduler, Kind: s.Kind.String()}
-		c.FailedSteps.Failed(s.Range, step, "it timed out", c.Now, retry.Backoff{First: time.Minute, Max: time.Minute})
+		c.FailedSteps.Failed(s.Range, step, "it timed out", c.Now, retry.Backoff{Min: time.Minute, Max: time.Minute})
 	}
 	return plan
 }

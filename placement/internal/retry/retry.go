@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/retry"
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
@@ -15,17 +16,8 @@ import (
 // forgetAfter is how long a failure is kept once its retry is due. A step that is not retried by then is no longer planned.
 const forgetAfter = 10 * time.Minute
 
-// Backoff is a delay that starts at First, and doubles with each failure up to Max.
-type Backoff struct{ First, Max time.Duration }
-
-// Delay returns the pause after a number of consecutive failures.
-func (b Backoff) Delay(failures int) time.Duration {
-	delay := b.First
-	for n := 1; n < failures && delay < b.Max; n++ {
-		delay *= 2
-	}
-	return min(delay, b.Max)
-}
+// Backoff spares the users of this package a second import of the same name.
+type Backoff = retry.Backoff
 
 // Step identifies the steps of a range that count as attempts at the same thing. So a failed merge delays neither a
 // leader transfer nor the merge that an operator asks for.
@@ -51,7 +43,7 @@ type Log map[ids.RangeID][]Failure
 // Failed records a failure.
 func (l Log) Failed(id ids.RangeID, step Step, cause string, now time.Duration, b Backoff) {
 	count := l.find(id, step).Count + 1
-	failure := Failure{Step: step, Count: count, Cause: cause, RetryAt: now + b.Delay(count)}
+	failure := Failure{Step: step, Count: count, Cause: cause, RetryAt: now + b.Delay(count-1)}
 	l[id] = append(l.without(id, step), failure)
 }
 
@@ -61,6 +53,14 @@ func (l Log) Succeeded(id ids.RangeID, step Step) {
 		l[id] = rest
 	} else {
 		delete(l, id)
+	}
+}
+
+// Keep postpones the expiry of a step's failures while its retry is in flight, which may take longer than forgetAfter.
+func (l Log) Keep(id ids.RangeID, step Step, now time.Duration) {
+	if f := l.find(id, step); f.Count > 0 && f.RetryAt < now {
+		f.RetryAt = now
+		l[id] = append(l.without(id, step), f)
 	}
 }
 

@@ -8,7 +8,7 @@ import (
 
 func TestLog(t *testing.T) {
 	merge, transfer := Step{"merge", "merge"}, Step{"leaders", "transfer-leader"}
-	backoff, log := Backoff{First: time.Second, Max: time.Minute}, Log{}
+	backoff, log := Backoff{Min: time.Second, Max: time.Minute}, Log{}
 	for range 100 {
 		log.Failed(3, merge, "no", 0, backoff)
 	}
