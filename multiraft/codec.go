@@ -35,6 +35,9 @@ const (
 	noteStamped
 	// noteResigned says that the leader has given up its term. serial is the replica that should campaign.
 	noteResigned
+	// noteNoSpace says that an append of a replay was dropped, so it goes only to leaders that know it; see replay.go.
+	// commit is the index before its entries. serial is the disk space that the replay needs, or 0 if it is only queued.
+	noteNoSpace
 )
 
 // note is a message between replicas that raft does not know.
@@ -66,7 +69,7 @@ func decodeNote(b []byte) (n note, err error) {
 
 // cutNote decodes the note at the start of b, and returns what follows it.
 func cutNote(b []byte) (n note, rest []byte, err error) {
-	if len(b) < 2 || b[0] != 0 || b[1] < byte(noteSleep) || b[1] > byte(noteResigned) {
+	if len(b) < 2 || b[0] != 0 || b[1] < byte(noteSleep) || b[1] > byte(noteNoSpace) {
 		return n, nil, errMalformed
 	}
 	n.kind = noteKind(b[1])

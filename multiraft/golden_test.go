@@ -14,7 +14,7 @@ import (
 // releases have to read them.
 func TestWire(t *testing.T) {
 	var b strings.Builder
-	for kind := noteSleep; kind <= noteResigned; kind++ {
+	for kind := noteSleep; kind <= noteNoSpace; kind++ {
 		fmt.Fprintf(&b, "note %d: %x\n", kind, note{kind: kind, from: 2, term: 300, commit: 70000, serial: 5}.encode())
 	}
 	m := &raftpb.Message{

@@ -75,9 +75,11 @@ func (g *Group) handleMessage(in inMessage) (woken bool) {
 	if m.GetType() == raftpb.MsgTimeoutNow && g.snapshots.quarantined() {
 		return false // it could serve nothing
 	}
-	if len(m.GetEntries()) > 0 && m.GetType() == raftpb.MsgApp && g.toApply.full() {
-		g.host.metrics.droppedFull.Inc()
-		return true // the leader sends them again
+	if len(m.GetEntries()) > 0 && m.GetType() == raftpb.MsgApp {
+		if g.toApply.full() || !g.admitsReplay(m) {
+			g.host.metrics.droppedFull.Inc()
+			return true // the leader sends them again
+		}
 	}
 	if carriesReplicated(m) {
 		g.truncator.Replicated = m.GetRejectHint()
@@ -159,6 +161,9 @@ func (g *Group) handleNote(in inMessage) (woken bool) {
 		return g.dismissed(n)
 	case noteResigned:
 		g.election.leaderResigned(n, g.appender.hard.GetTerm())
+		return true
+	case noteNoSpace:
+		g.pauseReplay(n)
 		return true
 	}
 	return false

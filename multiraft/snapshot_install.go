@@ -29,7 +29,7 @@ func (h *Host) HandleSnapshot(from ids.NodeID, payload []byte, reply func([]byte
 	h.receiver.Handle(from, payload, reply)
 }
 
-// Refusals returns the replicas on this node that cannot catch up, because their snapshots do not fit on its disk.
+// Refusals returns the replicas on this node that cannot catch up, because their snapshots or logs do not fit on its disk.
 func (h *Host) Refusals() []snapshot.Refusal {
 	return slices.DeleteFunc(h.receiver.Refusals(), func(r snapshot.Refusal) bool {
 		g := h.Group(r.Range)

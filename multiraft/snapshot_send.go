@@ -41,6 +41,7 @@ type snapshotSource struct {
 	copies  catchup.Copies          // belongs to the worker
 
 	heartbeats *quiesce.Heartbeats // belongs to the worker
+	replayAt   map[uint64]int64    // the host's tick at which a follower's paused replay resumes; belongs to the worker
 }
 
 // send queues a leader's snapshot for a follower, and reports the result to the inbox.
@@ -78,14 +79,18 @@ func (s *snapshotSource) seed(to ids.ReplicaID) {
 
 func (s *snapshotSource) quarantined() bool { return s.data != nil && s.data.Quarantined() }
 
+// dataBytes returns the size of the range before compression, or 0 if it is unknown.
+func (s *snapshotSource) dataBytes() int64 {
+	if s.bytes == nil {
+		return 0
+	}
+	return s.bytes(s.members.r)
+}
+
 // job returns a job that is sent only if wanted still holds for the replica's status.
 func (s *snapshotSource) job(to ids.ReplicaID, wanted func(Status) bool) snapshot.Job {
-	var bytes int64
-	if s.bytes != nil {
-		bytes = s.bytes(s.members.r)
-	}
 	return snapshot.Job{
-		Range: s.members.r, To: to, Node: s.members.nodeOf(to), Bytes: bytes, Repair: s.members.repairs(to),
+		Range: s.members.r, To: to, Node: s.members.nodeOf(to), Bytes: s.dataBytes(), Repair: s.members.repairs(to),
 		Wanted: func() error {
 			if !wanted(s.status.load()) || s.inbox.removing.Load() {
 				return errors.New("the replica's role has changed")

@@ -34,13 +34,32 @@ const (
 type smallDisk struct {
 	size, quota int64
 	foreign     atomic.Int64 // the files of other programs
+
+	// Writes to this disk never fail, so it records when they would have.
+	overflowingSince atomic.Pointer[time.Time]
+	overflowed       atomic.Bool
 }
 
 func diskOfMiB(size int64) *smallDisk { return &smallDisk{size: size << 20} }
 
 // free returns the space that the files in a directory leave.
 func (d *smallDisk) free(fs vfs.FS, dir string) int64 {
-	return max(d.size-d.foreign.Load()-bytesBelow(fs, dir), 0)
+	free := d.size - d.foreign.Load() - bytesBelow(fs, dir)
+	d.noteOverflow(free < 0)
+	return max(free, 0)
+}
+
+// noteOverflow records files that stay larger than the disk. It overlooks the moment of a compaction, which may write
+// about 1 MiB, and so more than the reserve of these disks.
+func (d *smallDisk) noteOverflow(overflows bool) {
+	switch since := d.overflowingSince.Load(); {
+	case !overflows:
+		d.overflowingSince.Store(nil)
+	case since == nil:
+		d.overflowingSince.Store(new(time.Now()))
+	case time.Since(*since) >= 50*time.Millisecond:
+		d.overflowed.Store(true)
+	}
 }
 
 func bytesBelow(fs vfs.FS, dir string) (total int64) {
@@ -72,7 +91,6 @@ func scaleEngines(t *testing.T) {
 	threshold.Set("storage.importTableBytes", 64<<10)
 	threshold.Set("snapshot.smallBytes", 16<<10)
 	threshold.Set("raftlog.lagBytes", 256<<10)
-	threshold.Set("raftlog.sleepingBytes", 64<<10)
 	threshold.Set("balancer.stagingKiBMin", 64)
 	t.Cleanup(threshold.Reset)
 }
@@ -190,6 +208,7 @@ func (c *tightCluster) addLearner() *Node {
 
 // lagBehind makes node 3 need snapshots of 2 MiB of data, and leaves it down with a share of its disk free.
 func (c *tightCluster) lagBehind(free float64) {
+	threshold.Set("raftlog.sleepingBytes", 64<<10) // or the log would have all that it has missed
 	c.write(2*keysPerMiB, 1)
 	c.Kill(3)
 	c.write(2*keysPerMiB, 2)
@@ -235,6 +254,7 @@ func TestSnapshotThatCannotFit(t *testing.T) {
 		if o, err := c.status(); err != nil || o.MayFail != 0 {
 			t.Errorf("status tolerates %d failures: %v", o.GetMayFail(), err)
 		}
+		c.checkFailedForDrain(3)
 
 		c.Kill(2)
 		if p := c.awaitProblem("range-no-majority"); !strings.HasPrefix(p.Remedy, "free disk space") {
@@ -252,6 +272,69 @@ func TestSnapshotThatCannotFit(t *testing.T) {
 		c.disks[2].foreign.Add(-int64(lacksMiB * (1 << 20)))
 		c.awaitWrites()
 		c.always(10*time.Second, "the replica stays", func() error { return c.serves(true) })
+	})
+}
+
+// checkFailedForDrain checks that the plan lists a failed replica on one node only. That is what node drain goes by.
+func (c *tightCluster) checkFailedForDrain(i int) {
+	plan, err := c.member().Process().Admin().Plan(auth.AsNode(c.t.Context()), &pontoonpb.PlanQuery{})
+	c.must(err)
+	for _, n := range plan.GetNodes() {
+		id := ids.NodeID(n.GetNode().GetId())
+		if failed := len(n.GetFailedRanges()) > 0; failed != (id == c.Node(i).id) {
+			c.t.Errorf("node %v has failed replicas of the ranges %v", id, n.GetFailedRanges())
+		}
+	}
+}
+
+// TestLogThatCannotFit: a node does not fill its disk with the log that it has missed. Its replica counts as failed until
+// quorum depends on it, and may then use the reserve.
+func TestLogThatCannotFit(t *testing.T) {
+	scaleEngines(t)
+	for name, free := range map[string]float64{"within the reserve": 0.048, "nowhere": 0.02} {
+		t.Run(name, func(t *testing.T) {
+			bubble(t, func(t *testing.T) {
+				c := newTightCluster(t, Options{Nodes: 3, Configure: oneRange}, diskOfMiB(1000), diskOfMiB(1000), diskOfMiB(50))
+				c.write(2*keysPerMiB, 1)
+				c.Kill(3)
+				c.write(2*keysPerMiB, 5)
+				c.leaveFree(3, free)
+				c.Restart(3)
+				c.awaitProblem(problem.KindNoSpace)
+				if o, err := c.status(); err != nil || o.MayFail != 0 {
+					t.Errorf("status tolerates %d failures: %v", o.GetMayFail(), err)
+				}
+				c.checkFailedForDrain(3)
+
+				c.Kill(2)
+				if name == "nowhere" {
+					time.Sleep(20 * time.Second)
+					if c.serves(true) == nil {
+						t.Fatal("the log has fitted")
+					}
+					c.disks[2].foreign.Add(-2 << 20)
+				}
+				c.Eventually(time.Minute, "the range serves", func() error { return c.serves(true) })
+				c.checkNoOverflow()
+			})
+		})
+	}
+}
+
+// TestSnapshotReplacesLog: the log that a node has missed does not fit on its disk, but a snapshot does.
+func TestSnapshotReplacesLog(t *testing.T) {
+	scaleEngines(t)
+	threshold.Set("raftlog.lagBytes", 4<<20) // or the leader would give up the log by itself
+	bubble(t, func(t *testing.T) {
+		c := newTightCluster(t, Options{Nodes: 3, Configure: oneRange}, diskOfMiB(1000), diskOfMiB(1000), diskOfMiB(16))
+		c.write(8, 1)
+		c.Kill(3)
+		c.write(32, 1)
+		c.leaveFree(3, 0.105)
+		c.Kill(2)
+		c.Restart(3)
+		c.awaitWrites()
+		c.checkNoOverflow()
 	})
 }
 
@@ -334,8 +417,17 @@ func TestTightDisks(t *testing.T) {
 			c.awaitRest()
 			order := rng.Perm(members)
 			c.outage(rng, 1+order[0], 1+order[1])
+			c.checkNoOverflow()
 		}
 	})
+}
+
+func (c *tightCluster) checkNoOverflow() {
+	for i, disk := range c.disks {
+		if disk.overflowed.Load() {
+			c.t.Fatalf("node %d has run out of disk space", i+1)
+		}
+	}
 }
 
 // awaitRest waits until status tolerates a failure, and no replica is being added to a member.
@@ -360,6 +452,9 @@ func (c *tightCluster) outage(rng *rand.Rand, lagging, failing int) {
 	c.write(c.keys, 2)
 	free := oneOf(rng, 0.105, 0.105, 0.13, 0.06, 0.02)
 	pastFreeMin := free < 0.1
+	if free < 0.05 { // the other program has taken the engine's reserve
+		defer c.disks[lagging-1].overflowed.Store(false)
+	}
 	c.leaveFree(lagging, free)
 	c.Restart(lagging)
 	defer c.Heal()

@@ -224,6 +224,21 @@ func (t *Truncator) TruncateIdle() {
 	t.marks = nil
 }
 
+// TruncateBeyond deletes the entry after an index, and as few later ones as it can. It does nothing if that entry is
+// not applied, or if it would have to delete one after the index copied.
+func (t *Truncator) TruncateBeyond(index, copied uint64) {
+	if index < t.log.truncated.Index || index >= t.log.Applied.Index {
+		return
+	}
+	beyond := func(m mark) bool { return m.at.Index > index }
+	if !slices.ContainsFunc(t.marks, beyond) {
+		t.mark()
+	}
+	if i := slices.IndexFunc(t.marks, beyond); t.marks[i].at.Index <= copied {
+		t.Truncate(t.take(i))
+	}
+}
+
 // Truncate deletes the log up to an applied entry. The deletion is written with the next append. The batch
 // that applied the entry was committed before. So after a crash, a replica has the entry or its effect.
 func (t *Truncator) Truncate(to storage.EntryID) {

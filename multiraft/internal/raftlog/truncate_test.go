@@ -195,3 +195,29 @@ func TestTrimTail(t *testing.T) {
 		}
 	}
 }
+
+// TestTruncateBeyond makes a follower need a snapshot, and keeps what later followers and copies need.
+func TestTruncateBeyond(t *testing.T) {
+	const none = math.MaxUint64
+	for _, c := range []struct {
+		name                string
+		asleep              bool
+		index, copied, want uint64
+	}{
+		{name: "the next entry", index: 3, copied: none, want: 4},
+		{name: "a copy is further", index: 3, copied: 4, want: 4},
+		{name: "a copy needs it", index: 3, copied: 3, want: 0},
+		{name: "it is not applied", index: 10, copied: none, want: 0},
+		{name: "without marks", asleep: true, index: 3, copied: none, want: 10},
+	} {
+		tr := newTruncator()
+		apply(tr, 10, make([]byte, MarkBytes))
+		if c.asleep {
+			tr.TruncateIdle()
+		}
+		tr.TruncateBeyond(c.index, c.copied)
+		if got := tr.TakePending().To.Index; got != c.want {
+			t.Errorf("%s: the log is truncated to %d, want %d", c.name, got, c.want)
+		}
+	}
+}

@@ -312,3 +312,18 @@ func TestSilentExport(t *testing.T) {
 		}
 	})
 }
+
+// TestChunkMustFit: a chunk may be larger than the space that a snapshot leaves on a nearly full disk.
+func TestChunkMustFit(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := newPair(t)
+		p.free.Store(3 << 20)
+		in := &incoming{freeMin: 1 << 20}
+		if err := p.receiver.checkSpace(in, 8<<20, 2<<20); err != nil {
+			t.Errorf("a chunk that fits: %v", err)
+		}
+		if err := p.receiver.checkSpace(in, 8<<20, 4<<20); err == nil || in.lacks < 1<<20 {
+			t.Errorf("a chunk that does not fit lacks %d bytes: %v", in.lacks, err)
+		}
+	})
+}

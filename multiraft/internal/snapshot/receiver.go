@@ -25,12 +25,17 @@ type Receiver struct {
 	admit Admit
 	alive func(ids.NodeID) bool
 
+	compact func(context.Context) error // the engine's
+	ctx     context.Context             // ends with Close
+	stop    context.CancelFunc
 	running sync.WaitGroup
 	mu      struct {
 		sync.Mutex
 		incoming map[ids.RangeID]*incoming
 		rejected map[ids.RangeID]rejection
-		freedAt  time.Time // see freeGarbage
+		replays  map[ids.RangeID]replayClaim
+		freeing  bool      // see freeGarbageLocked
+		freedAt  time.Time // when that last ended
 		closed   bool
 	}
 }
@@ -64,7 +69,9 @@ func (c call) respond(r ids.RangeID, err error) {
 
 // NewReceiver returns a receiver. alive reports whether a node is reachable.
 func NewReceiver(env Env, admit Admit, alive func(ids.NodeID) bool) *Receiver {
-	r := &Receiver{env: env, admit: admit, alive: alive}
+	r := &Receiver{env: env, admit: admit, alive: alive, compact: env.Engine.Compact}
+	r.ctx, r.stop = context.WithCancel(context.Background())
+	r.mu.replays = make(map[ids.RangeID]replayClaim)
 	r.mu.incoming = make(map[ids.RangeID]*incoming)
 	r.mu.rejected = make(map[ids.RangeID]rejection)
 	return r
@@ -78,6 +85,7 @@ func (r *Receiver) Close() {
 		in.abort(errClosed)
 	}
 	r.mu.Unlock()
+	r.stop()
 	r.running.Wait()
 }
 
@@ -152,9 +160,6 @@ func (r *Receiver) begin(from ids.NodeID, t Trailer, c call) error {
 		}
 		for len(in.calls) > 0 {
 			(<-in.calls).respond(t.Range, err)
-		}
-		if in.lacks > 0 {
-			r.freeGarbage()
 		}
 	})
 	return nil
@@ -240,7 +245,7 @@ func (r *Receiver) receive(ctx context.Context, in *incoming, tables *storage.Im
 			return c, nil
 		}
 		received += int64(len(c.body))
-		if err := r.checkSpace(in, received); err != nil {
+		if err := r.checkSpace(in, received, len(c.body)); err != nil {
 			return c, err
 		}
 		r.env.Bytes.WithLabelValues("received").Add(float64(len(c.body)))

@@ -199,7 +199,7 @@ func (s *Sender) send(ctx context.Context, job *Job, session uint64) (err error)
 		return err
 	}
 	defer x.Close()
-	wireBytes, diskBytes := s.estimate(job, x)
+	wireBytes, diskBytes := s.Estimate(x.State.Descriptor.Span, job.Bytes)
 	header := Header{From: job.From, To: job.To, Term: job.Term, State: x.State, Bytes: diskBytes, Repair: job.Repair, ForQuorum: job.ForQuorum}
 	if header.isSeed() {
 		header.Term = x.State.Applied.Term

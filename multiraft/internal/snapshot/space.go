@@ -2,7 +2,6 @@ package snapshot
 
 import (
 	"cmp"
-	"context"
 	"errors"
 	"fmt"
 	"maps"
@@ -29,7 +28,7 @@ var smallBytes = threshold.New("snapshot.smallBytes", 1<<20, 64)
 // meanwhile. A rejection is forgotten if no other follows within that time.
 const crampedAfter = time.Minute
 
-// freeEvery limits how often rejections make the engine free its garbage. They may come several times a second.
+// freeEvery is the pause between the defragmentations that rejections start. They may come several times a second.
 const freeEvery = crampedAfter / 4
 
 // Senders match on these texts.
@@ -47,7 +46,7 @@ func Busy(err error) bool {
 	return strings.Contains(err.Error(), errTooMany.Error()) || strings.Contains(err.Error(), errOverlapping.Error())
 }
 
-// rejection is a series of snapshots for one replica that did not fit.
+// rejection is a series of snapshots or replays for one replica that did not fit.
 type rejection struct {
 	replica     ids.ReplicaID
 	first, last time.Time
@@ -56,88 +55,139 @@ type rejection struct {
 	misjudged   bool // the last one was admitted, so its estimate was too low
 }
 
-// claimSpace admits a snapshot if it fits beside those that were admitted earlier.
+// room is the disk's space from the view of one snapshot or replay.
+type room struct {
+	free    int64
+	spare   int64 // what it may take
+	keep    int64 // what it should leave free
+	working int64 // what the engine needs to keep running
+}
+
+func (r *Receiver) roomFor(free, capacity uint64, forQuorum bool) room {
+	reserve := int64(diskio.Reserve(capacity))
+	disk := room{
+		free:    int64(free),
+		spare:   diskio.Spare(free, capacity),
+		keep:    reserve,
+		working: min(reserve, r.env.Engine.IO.WorkingBytes),
+	}
+	if forQuorum {
+		disk.keep = disk.working
+		disk.spare = max(disk.spare, disk.free-disk.keep)
+	}
+	return disk
+}
+
+// lacks returns how much has to be freed for something that does not fit.
+func (r room) lacks(bytes int64) int64 { return bytes + r.keep - r.free }
+
+// claimSpace admits a snapshot if it fits beside the snapshots and replays that were admitted earlier.
 func (r *Receiver) claimSpace(in *incoming) error {
 	free, capacity, err := r.env.Engine.DiskFree()
 	if err != nil || capacity == 0 {
 		return nil // unknown
 	}
-	spare, size, small := diskio.Spare(free, capacity), in.header.Bytes, int64(smallBytes.Get())
-	keep := int64(diskio.Reserve(capacity))
-	in.freeMin = max(free-uint64(spare), uint64(2*small)) / 2
+	disk := r.roomFor(free, capacity, in.header.ForQuorum)
+	unspared := free - uint64(diskio.Spare(free, capacity))
+	in.freeMin = max(unspared/2, uint64(smallBytes.Get()))
 	if in.header.ForQuorum {
-		keep = min(keep, r.env.Engine.IO.WorkingBytes)
-		spare = max(spare, int64(free)-keep)
-		in.freeMin = min(in.freeMin, uint64(keep)) // not halved, because the engine may stop with less
+		in.freeMin = min(in.freeMin, uint64(disk.keep)) // not halved, because the engine may stop with less
 	}
-	if size <= small {
+	size := in.header.Bytes
+	if Small(size) {
 		return nil
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	var claimed int64
-	for _, other := range r.mu.incoming {
-		claimed += other.claimed
-	}
+	claimed := r.claimedLocked()
 	// The others may already have staged what they have claimed, and free as much when they replace their replicas.
-	if size > spare+claimed {
-		in.lacks = size + keep - int64(free)
+	if size > disk.spare+claimed {
+		in.lacks = disk.lacks(size)
 		return fmt.Errorf("%w: the snapshot needs about %s, and %s can be spared",
-			errNoSpace, humanize.Bytes(uint64(size)), humanize.Bytes(uint64(spare)))
+			errNoSpace, humanize.Bytes(uint64(size)), humanize.Bytes(uint64(disk.spare)))
 	}
-	if size > spare-claimed {
+	if size > disk.spare-claimed {
 		return errTooMany
 	}
 	in.claimed = size
 	return nil
 }
 
-// checkSpace fails if a snapshot is about to fill the disk.
-func (r *Receiver) checkSpace(in *incoming, received int64) error {
-	if received <= int64(smallBytes.Get()) {
+// claimedLocked drops the claims of replays that have ended, and returns the sum of all others.
+func (r *Receiver) claimedLocked() (claimed int64) {
+	for _, in := range r.mu.incoming {
+		claimed += in.claimed
+	}
+	for id, claim := range r.mu.replays {
+		if time.Since(claim.at) > claimLife {
+			delete(r.mu.replays, id)
+		} else {
+			claimed += claim.bytes
+		}
+	}
+	return claimed
+}
+
+// checkSpace fails if a snapshot is about to fill the disk. received includes the chunk, which is not written yet.
+func (r *Receiver) checkSpace(in *incoming, received int64, chunkBytes int) error {
+	if Small(received) {
 		return nil
 	}
-	if free, capacity, err := r.env.Engine.DiskFree(); err == nil && capacity > 0 && free < in.freeMin {
+	least := max(in.freeMin, uint64(chunkBytes))
+	if free, capacity, err := r.env.Engine.DiskFree(); err == nil && capacity > 0 && free < least {
 		// Twice freeMin has to stay free; see claimSpace. If the estimate was too low, the rest is unknown.
-		in.lacks = int64(2*in.freeMin-free) + max(in.header.Bytes-received, 0)
+		in.lacks = int64(in.freeMin+least-free) + max(in.header.Bytes-received, 0)
 		return fmt.Errorf("%w: only %s is free after %s of the snapshot", errNoSpace, humanize.Bytes(free), humanize.Bytes(uint64(received)))
 	}
 	return nil
 }
 
-// freeGarbage starts a defragmentation, which may provide the space that a snapshot lacks. By itself, the engine lets
-// garbage take half of the spare space.
-func (r *Receiver) freeGarbage() {
-	r.mu.Lock()
-	due := time.Since(r.mu.freedAt) >= freeEvery
-	if due {
+// freeGarbageLocked starts a defragmentation, which may provide the space that a replica lacks. By itself, the engine
+// lets garbage take half of the spare space.
+//
+// A defragmentation takes space while it runs, which can make a retry fail. So it is followed by a pause, and none
+// starts beside an admitted snapshot. A retry that begins in the pause then has the disk to itself.
+func (r *Receiver) freeGarbageLocked() {
+	if r.mu.closed || r.mu.freeing || time.Since(r.mu.freedAt) < freeEvery {
+		return
+	}
+	for _, in := range r.mu.incoming {
+		if in.claimed > 0 {
+			return
+		}
+	}
+	r.mu.freeing = true
+	r.running.Go(func() {
+		_ = r.compact(r.ctx) // the retries find out how much it has freed
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		r.mu.freeing = false
 		r.mu.freedAt = time.Now()
-	}
-	r.mu.Unlock()
-	if due {
-		noWait, cancel := context.WithCancel(context.Background())
-		cancel()
-		_ = r.env.Engine.Compact(noWait) // the work continues, and the sender's retries find the space
-	}
+	})
 }
 
 // noteSpaceLocked records the result of a snapshot, and reports whether it starts a series of rejections.
 func (r *Receiver) noteSpaceLocked(in *incoming, err error) (first bool) {
 	h := &in.header
-	id, now := h.State.Descriptor.ID, time.Now()
+	id := h.State.Descriptor.ID
 	if !errors.Is(err, errNoSpace) {
 		delete(r.mu.rejected, id)
 		return false
 	}
-	series := r.mu.rejected[id]
-	if first = series.replica != h.To; first {
-		series = rejection{replica: h.To, first: now}
+	return r.rejectLocked(id, rejection{replica: h.To, index: h.State.Applied.Index, lacks: in.lacks, misjudged: in.claimed > 0})
+}
+
+// rejectLocked adds a rejection to its replica's series, and reports whether it is the first.
+func (r *Receiver) rejectLocked(id ids.RangeID, latest rejection) (first bool) {
+	earlier := r.mu.rejected[id]
+	latest.last = time.Now()
+	latest.first = earlier.first
+	first = earlier.replica != latest.replica
+	if first {
+		latest.first = latest.last
 	}
-	series.last = now
-	series.misjudged = in.claimed > 0
-	series.index = h.State.Applied.Index
-	series.lacks = in.lacks
-	r.mu.rejected[id] = series
+	r.mu.rejected[id] = latest
+	r.freeGarbageLocked()
 	return first
 }
 
@@ -148,11 +198,11 @@ func (r *Receiver) forgetRejectionsLocked() {
 	})
 }
 
-// A Refusal describes a replica whose snapshots do not fit on the disk.
+// A Refusal describes a replica whose snapshots or replays do not fit on the disk.
 type Refusal struct {
 	Range   ids.RangeID
 	Replica ids.ReplicaID
-	// Index is the last entry of the latest snapshot, and LacksBytes about how much more space that needed.
+	// Index is the last entry of the latest one, and LacksBytes about how much more space that needed.
 	Index      uint64
 	LacksBytes int64
 	// For is the time between the first and the latest rejection.
@@ -162,7 +212,7 @@ type Refusal struct {
 // Lasting reports whether the replica should be given up.
 func (r Refusal) Lasting() bool { return r.For >= crampedAfter }
 
-// Refusals returns the replicas whose latest snapshots did not fit, by range.
+// Refusals returns the replicas whose latest snapshots or replays did not fit, by range.
 func (r *Receiver) Refusals() (all []Refusal) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -10,7 +10,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/diskio"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
-	"github.com/pontoon-kv/pontoon/storage"
+	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
 const (
@@ -153,12 +153,12 @@ func (s *stream) pace(ctx context.Context, n int) error {
 	return s.disk.Pace(ctx, n)
 }
 
-// estimate returns about how large a snapshot is on the wire, and on the receiver's disk.
-func (s *Sender) estimate(job *Job, x *storage.Export) (wire, disk int64) {
-	stored, _ := s.env.Engine.SpanBytes(x.State.Descriptor.Span) // 0 is no estimate
-	if job.Bytes == 0 {
+// Estimate returns about how large a snapshot is on the wire, and on the receiver's disk.
+func (s *Sender) Estimate(span ids.Span, dataBytes int64) (wire, disk int64) {
+	stored, _ := s.env.Engine.SpanBytes(span) // 0 is no estimate
+	if dataBytes == 0 {
 		return int64(stored), int64(stored)
 	}
 	unflushed := s.env.Engine.Metrics().WALBytes / 2          // the other half is Raft's log
-	return job.Bytes, min(job.Bytes, int64(stored+unflushed)) // the tables may still have deleted data
+	return dataBytes, min(dataBytes, int64(stored+unflushed)) // the tables may still have deleted data
 }

@@ -1,0 +1,117 @@
+package snapshot
+
+import (
+	"context"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/proto/ids"
+)
+
+func TestReplayEncoding(t *testing.T) {
+	want := Replay{Bytes: 300, ForQuorum: true}
+	const encoded = "\x01\xac\x02"
+	if got := string(want.Encode()); got != encoded {
+		t.Errorf("%+v is encoded as %q", want, got)
+	}
+	if got, ok := DecodeReplay([]byte(encoded + "a later field")); !ok || got != want {
+		t.Errorf("got %+v, %t", got, ok)
+	}
+	for _, bad := range []string{"", "\x01", "\x01\xac", string(Replay{Bytes: -1}.Encode())} {
+		if got, ok := DecodeReplay([]byte(bad)); ok {
+			t.Errorf("%q is decoded as %+v", bad, got)
+		}
+	}
+}
+
+// replayOf returns a small append of a replay that needs about some MiB of disk space.
+func replayOf(id ids.RangeID, neededMiB int64) Append {
+	return Append{Range: id, Replica: 2, Bytes: 1 << 10, Rest: Replay{Bytes: neededMiB << 20 / 2}, Commit: 99}
+}
+
+func (p *pair) expect(t *testing.T, what string, a Append, want Admission) {
+	t.Helper()
+	if got := p.receiver.AdmitReplay(a); got != want {
+		t.Errorf("%s: the admission is %d, want %d", what, got, want)
+	}
+	listed := false
+	for _, r := range p.receiver.Refusals() {
+		listed = listed || r.Range == a.Range
+	}
+	if listed != (want == Refused) {
+		t.Errorf("%s: the refusals are %+v", what, p.receiver.Refusals())
+	}
+}
+
+// TestReplaysTakeTurns: replays and snapshots share the spare space, here 10 MiB.
+func TestReplaysTakeTurns(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := newPair(t)
+		p.free.Store(15 << 20)
+		p.expect(t, "too large", replayOf(3, 11), Refused)
+		p.expect(t, "the first", replayOf(3, 7), Admitted)
+		p.expect(t, "one that fits beside it", replayOf(4, 2), Admitted)
+		p.expect(t, "one that does not", replayOf(5, 7), Queued)
+		if err := <-p.start(Job{Range: 5}); err == nil || !Busy(err) {
+			t.Errorf("a snapshot beside the replays: %v", err)
+		}
+		time.Sleep(2 * claimLife)
+		p.expect(t, "after the others", replayOf(5, 7), Admitted)
+	})
+}
+
+// TestReplayLeavesWorkingSpace: only a replay for quorum begins in the reserve, and none takes the engine's working space.
+func TestReplayLeavesWorkingSpace(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := newPair(t)
+		working := uint64(p.receiver.env.Engine.IO.WorkingBytes)
+		a := replayOf(3, 6)
+		p.free.Store(working + uint64(a.NeededBytes()))
+		p.expect(t, "the range has quorum", a, Refused)
+		a.Rest.ForQuorum = true
+		p.expect(t, "it has not", a, Admitted)
+		p.free.Store(working + 1<<20)
+		p.expect(t, "other files have grown", a, Admitted)
+		p.free.Store(working)
+		p.expect(t, "only the working space is left", a, Refused)
+		p.free.Add(uint64(p.receiver.Refusals()[0].LacksBytes))
+		p.expect(t, "with the missing space", a, Admitted)
+	})
+}
+
+// TestRetryOutlastsDefragmentation: a snapshot fits only while no defragmentation runs, and refusals of another range
+// keep asking for one.
+func TestRetryOutlastsDefragmentation(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const enough, tooLittle = 15 << 20, 1 << 20
+		p := newPair(t)
+		var passes atomic.Int32
+		p.receiver.compact = func(context.Context) error {
+			passes.Add(1)
+			p.free.Store(tooLittle)
+			time.Sleep(2 * freeEvery)
+			p.free.Store(enough)
+			return nil
+		}
+		refuse := func(d time.Duration) {
+			for range d / time.Second {
+				p.receiver.AdmitReplay(replayOf(4, 50))
+				time.Sleep(time.Second)
+			}
+		}
+		p.free.Store(tooLittle)
+		refuse(3*freeEvery - 2*time.Second) // the next one is due during the snapshot
+		done := p.start(Job{Range: 3})
+		refuse(4 * time.Second)
+		if err := <-done; err != nil || passes.Load() != 1 {
+			t.Errorf("after %d defragmentations: %v", passes.Load(), err)
+		}
+		synctest.Wait()
+		refuse(time.Second)
+		if passes.Load() != 2 {
+			t.Errorf("after the snapshot, %d defragmentations have begun", passes.Load())
+		}
+	})
+}
