@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/pontoon-kv/pontoon/backup/etcdfile"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
@@ -243,6 +244,21 @@ func TestOnlyOriginalChanges(t *testing.T) {
 		got := tellRestore(t, restoreStory{original: original, copies: branchStory{after: 3}})
 		if got.Rewound == nil || got.Rewound.Revision < got.Rewound.Newest || len(got.Rewound.Caveats) > 0 {
 			t.Errorf("after %d restarts: %+v", restarts, got.Rewound)
+		}
+	}
+}
+
+// The leases come from one side, so the other's would be lost, whichever side that is.
+func TestBothSidesGrantLeases(t *testing.T) {
+	grant := branchStory{changes: []string{"grant lease"}}
+	r := restoreStory{copiedStopped: true, original: grant, copies: grant}
+	got := tellRestore(t, r)
+	if got == nil {
+		t.Fatal("refused, although a file can have both leases")
+	}
+	for _, id := range []int64{101, 102} {
+		if !slices.ContainsFunc(got.content.Leases, func(l etcdfile.Lease) bool { return l.ID == id }) {
+			t.Errorf("lease %d is missing from %v", id, got.content.Leases)
 		}
 	}
 }
