@@ -207,7 +207,8 @@ func TestApplyMeetsFlippedBits(t *testing.T) {
 			seeds(t, func(t *testing.T, seed uint64) {
 				var victims [4]atomic.Bool
 				var w *flipWorld
-				w = newFlipWorld(t, seed, 3, 1000, func(i int, e rafttrace.Event) {
+				const inlineBytes = 500 // a deletion does not read separated values
+				w = newFlipWorld(t, seed, 3, inlineBytes, func(i int, e rafttrace.Event) {
 					if e.Point == rafttrace.BeforeApply && e.Range.ID == RangeID(1) && slices.ContainsFunc(e.Entries, deletesSpan) &&
 						victims[i].Swap(false) {
 						w.flip(i, 1, 30)
