@@ -46,11 +46,20 @@ func (r *swarmRun) changeRules() {
 		_ = r.putSetting(ctx, n, set.Setting(), set.Value())
 	})
 	r.atEnd = append(r.atEnd, func() {
-		r.mustPutSetting("balance", []byte("{}"))
+		r.mustPutSetting("balance", r.initialBalance())
 		for _, prefix := range prefixes {
 			r.mustPutSetting((&rule.Rule{Prefix: prefix}).Setting(), nil)
 		}
 	})
+}
+
+// initialBalance returns the balance settings with which the cluster began. --replicas is stored among them, so empty
+// settings would let the factor follow the declared members, of which a decommission may have left fewer.
+func (r *swarmRun) initialBalance() []byte {
+	if r.opt.Replicas <= 0 {
+		return []byte("{}")
+	}
+	return fmt.Appendf(nil, `{"replicas":%d}`, r.opt.Replicas)
 }
 
 // putInvalidSetting checks that the server rejects a setting that the command line would never send.

@@ -45,6 +45,8 @@ func TestVoters(t *testing.T) {
 		{nodes: "a b", joined: "b", ranges: 1, placement: 1},
 		{nodes: "a b c", joined: "b c", ranges: 3, placement: 3},
 		{nodes: "a b c d e", joined: "d e", ranges: 3, placement: 5},
+		{nodes: "a b c d:gone e f", joined: "f", ranges: 4, placement: 5},
+		{nodes: "a b c d:gone e f", joined: "f", replicas: 5, ranges: 5, placement: 5},
 		{nodes: "a b c d e", replicas: 3, ranges: 3, placement: 5},
 		{nodes: "a b c d", replicas: 3, ranges: 3, placement: 3},
 		{nodes: "a b", replicas: 3, ranges: 2, placement: 2},
