@@ -27,14 +27,9 @@ func TestSlowFollowerFreezesNoMerge(t *testing.T) {
 		time.Sleep(500 * time.Millisecond)
 		c.SlowDisk(slow, 600*time.Millisecond)
 
-		merged := make(chan error, 1)
-		go func() { merged <- c.Merge(home, Key(0)) }()
 		for range 500 {
 			putWithin(t, c, home, right, 200*time.Millisecond)
 			time.Sleep(50 * time.Millisecond)
-		}
-		if err := <-merged; err == nil || !strings.Contains(err.Error(), "is slow") {
-			t.Errorf("an operator's merge returned %v, want an error about the slow replica", err)
 		}
 		query := &pontoonpb.PlanQuery{RangeId: uint64(ids.FirstUserRange)}
 		plan, err := admin.Plan(ctx, query)
@@ -53,4 +48,46 @@ func TestSlowFollowerFreezesNoMerge(t *testing.T) {
 			return nil
 		})
 	})
+}
+
+// TestOperatorMergesWithSlowFollower: an operator's merge succeeds although a follower is too slow for an automatic one. If
+// the follower is too slow for any merge, the range does not freeze.
+func TestOperatorMergesWithSlowFollower(t *testing.T) {
+	for _, tc := range []struct {
+		name       string
+		link, disk time.Duration
+		merges     bool
+	}{
+		{name: "distant", link: 200 * time.Millisecond, merges: true},
+		{name: "slow disk", disk: 300 * time.Millisecond, merges: true},
+		{name: "stalling disk", disk: 2 * time.Second},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			bubble(t, func(t *testing.T) {
+				c := New(t, Options{Nodes: 3, Replicas: 3, Splits: -1, Policy: node.LeadersGathered})
+				time.Sleep(10 * time.Second)
+				home := c.Sequencer()
+				slow, right := home%3+1, Key(Keys/2)
+				c.must(c.Split(home, right))
+				time.Sleep(2 * time.Second)
+				c.SlowNetwork(slow, tc.link)
+				c.SlowDisk(slow, tc.disk)
+				defer c.SlowDisk(slow, 0)
+
+				if tc.merges {
+					c.must(c.Merge(home, Key(0)))
+					return
+				}
+				merged := make(chan error, 1)
+				go func() { merged <- c.Merge(home, Key(0)) }()
+				for range 40 {
+					putWithin(t, c, home, right, 200*time.Millisecond)
+					time.Sleep(50 * time.Millisecond)
+				}
+				if err := <-merged; err == nil || !strings.Contains(err.Error(), "is slow") {
+					t.Errorf("the merge returned %v, want an error about the slow replica", err)
+				}
+			})
+		})
+	}
 }

@@ -24,8 +24,8 @@ import (
 const (
 	// mergeTimeout bounds the duration of a merge. After that it is given up.
 	mergeTimeout = time.Second
-	// probeTimeout is how long a replica may take to sync and respond before a merge. The range stays frozen for about
-	// three such rounds, so with a slower replica the merge would come close to its timeout.
+	// probeTimeout is how long a replica may take to sync and respond before a rebalancing step merges its range. The
+	// range stays frozen for up to three such rounds, which is too long for a merge that nobody has asked for.
 	probeTimeout = mergeTimeout / 4
 	// concludeTimeout bounds one attempt to find out the outcome of a merge.
 	concludeTimeout = 2 * time.Second
@@ -42,8 +42,8 @@ type merge struct {
 
 // Merge merges the range that holds a key with its right neighbour. The result keeps the id of the left
 // range. Both must have their replicas on the same nodes. Requests wait for some milliseconds meanwhile.
-// It fails without freezing the range if a replica is slow. After an error the call may be repeated: either nothing has
-// changed by then, or the merge will take effect soon.
+// With a slow replica they wait for up to a second. If one needs even longer to respond, Merge fails without freezing the
+// range. After an error the call may be repeated: either nothing has changed by then, or the merge will take effect soon.
 func (a *Agent) Merge(ctx context.Context, key []byte) (*ids.Descriptor, error) {
 	return a.mergeAt(ctx, key, nil)
 }
@@ -76,7 +76,11 @@ func (a *Agent) mergeAt(ctx context.Context, at []byte, s *balancer.Step) (*ids.
 	if err := rangegroup.Mergeable(left, right); err != nil {
 		return nil, err
 	}
-	if err := a.probeReplicas(ctx, right); err != nil {
+	patience := probeTimeout
+	if s == nil { // an operator accepts the pause, so only a merge that cannot succeed is refused
+		patience = mergeTimeout
+	}
+	if err := a.probeReplicas(ctx, right, patience); err != nil {
 		return nil, status.Errorf(codes.Unavailable,
 			"pontoon: range %d cannot be merged now: %v; check that node's disk and network", right.ID, err)
 	}
@@ -125,9 +129,9 @@ func plannedFor(s *balancer.Step, left, right *ids.Descriptor) bool {
 }
 
 // probeReplicas asks each replica for the confirmation that a merge needs, while the range still serves. It fails if
-// one is too slow.
-func (a *Agent) probeReplicas(ctx context.Context, right *ids.Descriptor) error {
-	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+// one takes longer than timeout.
+func (a *Agent) probeReplicas(ctx context.Context, right *ids.Descriptor, timeout time.Duration) error {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	return a.awaitDurable(ctx, right, 0)
 }
