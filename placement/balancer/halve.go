@@ -17,11 +17,21 @@ const halfWorkMin = 0.1
 // halvable reports whether range i may be halved now, or as soon as its leader has found its middle.
 func (s *survey) halvable(i int32) bool {
 	r := &s.ranges[i]
-	searching := s.now-max(r.SplitAt, r.ChangedAt, r.LeaderSince) < divideAgainAfter
-	possible := s.forecast || !s.set.Paused[SplitRanges] && (r.SplitKey != nil || searching)
+	if !s.set.OnDemand || s.marks[i]&leaderless != 0 || !ids.UserSpace.Covers(r.Desc.Span) {
+		return false
+	}
+	if r.Pinned && s.marks[i]&misreplicated == 0 { // a pin does not hold up a repair
+		return false
+	}
 	large := r.liveBytes() > s.set.SplitBytes || r.Bytes > HistoryFactor*s.set.SplitBytes
-	movable := !r.Pinned || s.marks[i]&misreplicated != 0 // a pin does not hold up a repair
-	return s.set.OnDemand && possible && large && movable && s.marks[i]&leaderless == 0 && ids.UserSpace.Covers(r.Desc.Span)
+	if !large {
+		return false
+	}
+	if s.forecast { // it needs no split key
+		return true
+	}
+	searching := s.now-max(r.SplitAt, r.ChangedAt, r.LeaderSince) < divideAgainAfter
+	return !s.set.Paused[SplitRanges] && (r.SplitKey != nil || searching)
 }
 
 // wantHalf asks the split scheduler to halve range i, and reports whether it can. In any case, the range does not merge.
@@ -41,8 +51,11 @@ func (s *survey) wantHalf(i int32, reason string) bool {
 func (s *survey) halveToFit(i int32, suits func(n int32) bool) bool {
 	for n := range int32(s.ledger.known) {
 		a := &s.ledger.nodes[n]
-		if a.ineligible == "" && !s.pools[i].bars(n) && !s.hasReplica(i, n) && !s.fits(i, n) &&
-			a.spare(s.set.FreeMin) >= float64(s.set.SplitBytes) && suits(n) {
+		if a.ineligible != "" || s.pools[i].bars(n) || s.hasReplica(i, n) {
+			continue
+		}
+		onlySmallFits := !s.fits(i, n) && a.spare(s.set.FreeMin) >= float64(s.set.SplitBytes)
+		if onlySmallFits && suits(n) {
 			return s.wantHalf(i, "the range is too large for the free space on "+a.title())
 		}
 	}
@@ -60,14 +73,16 @@ func (p *Planner) halveForRelief() {
 		if !p.survey.pools[i].hasChoice() {
 			continue
 		}
+		movable := p.queue.goals[i] == nil && p.survey.marks[i]&anchored == 0
 		for _, rep := range p.survey.replicasOf(i) {
 			n := rep.node()
 			if !p.hotFor(n, 0) {
 				continue
 			}
 			p.survey.marks[i] |= keptSmall
-			if p.hotFor(n, u.patience(n)/3) && p.queue.goals[i] == nil && p.survey.marks[i]&anchored == 0 &&
-				u.workOn(i, n, u.leaderOf(i))*u.scale[n] >= halfWorkMin {
+			staysHot := p.hotFor(n, u.patience(n)/3)
+			utilization := u.workOn(i, n, u.leaderOf(i)) * u.scale[n]
+			if movable && staysHot && utilization >= halfWorkMin {
 				p.survey.wantHalf(i, "a part of the range has to relieve "+p.ledger.nodes[n].title())
 			}
 		}

@@ -35,7 +35,8 @@ func (p *Planner) merge() {
 // mergeInPlace plans the merges of neighbors that are on the same nodes, and stay there.
 func (p *Planner) mergeInPlace() {
 	// The limit may be too high while the disk of some node is unknown.
-	if !p.set.OnDemand || slices.ContainsFunc(p.ledger.nodes, func(a account) bool { return a.condition == unreachable }) {
+	unknownDisk := func(a account) bool { return a.condition == unreachable }
+	if !p.set.OnDemand || slices.ContainsFunc(p.ledger.nodes, unknownDisk) {
 		return
 	}
 	const changing = hasStep | busy | leaderless | learning | misreplicated
@@ -44,7 +45,9 @@ func (p *Planner) mergeInPlace() {
 		if _, small := slices.BinarySearch(s.small, i); small { // merge has dealt with this pair
 			continue
 		}
-		if (s.marks[i-1]|s.marks[i])&(changing|keptSmall) == 0 && p.queue.goals[i-1] == nil && p.queue.goals[i] == nil && s.needlessBoundary(i) {
+		settled := (s.marks[i-1]|s.marks[i])&(changing|keptSmall) == 0
+		moving := p.queue.goals[i-1] != nil || p.queue.goals[i] != nil
+		if settled && !moving && s.needlessBoundary(i) {
 			p.planMerge(i, "both ranges are on the same nodes")
 		}
 	}
@@ -101,13 +104,17 @@ func (s *survey) missingBeside(i int32) (to int32, spread bool) {
 	for _, st := range s.replicasOf(i) {
 		voters = append(voters, st.node())
 	}
-	to, least := int32(-1), uint64(0)
+	to = -1
+	var least uint64
 	for _, st := range s.replicasOf(i - 1) {
-		if n := st.node(); !slices.Contains(voters, n) {
-			for _, out := range s.outsiders(i, voters) {
-				if cost := s.pools[i].costInstead(voters, out, n); to < 0 || cost < least {
-					to, least = n, cost
-				}
+		n := st.node()
+		if slices.Contains(voters, n) {
+			continue
+		}
+		for _, out := range s.outsiders(i, voters) {
+			cost := s.pools[i].costInstead(voters, out, n)
+			if to < 0 || cost < least {
+				to, least = n, cost
 			}
 		}
 	}
@@ -133,34 +140,72 @@ func (s *survey) outsiders(i int32, voters []int32) (outsiders []int32) {
 
 // smallPair reports whether range i should be merged with its left neighbor, even if it has to move for that.
 func (s *survey) smallPair(i int32) bool {
-	return s.ranges[i-1].Bytes+s.ranges[i].Bytes < s.set.MergeBytes && s.staysSmall(i) && s.rested(i) && s.mergeable(i)
+	small := s.ranges[i-1].Bytes+s.ranges[i].Bytes < s.set.MergeBytes
+	if !small || !s.staysSmall(i) {
+		return false
+	}
+	return s.rested(i) && s.mergeable(i)
 }
 
 // needlessBoundary reports whether range i and its left neighbor are on the same nodes, and would not be split again.
 func (s *survey) needlessBoundary(i int32) bool {
 	l, r := &s.ranges[i-1], &s.ranges[i]
 	elsewhere := func(rep replica) bool { return !s.hasReplica(i-1, rep.node()) }
-	return s.staysSmall(i) &&
-		s.pools[i-1] == s.pools[i] && !s.pools[i].needsPieces && !slices.ContainsFunc(s.replicasOf(i), elsewhere) &&
-		!s.hasLearner(i-1) && !s.hasLearner(i) &&
-		!l.Pinned && !r.Pinned && ids.UserSpace.Covers(r.Desc.Span) && (r.Inherited || s.rested(i)) && s.mergeable(i)
+	switch {
+	case !s.staysSmall(i):
+		return false
+	case s.pools[i].needsPieces:
+		return false
+	case s.pools[i-1] != s.pools[i] || slices.ContainsFunc(s.replicasOf(i), elsewhere):
+		return false
+	case s.hasLearner(i-1) || s.hasLearner(i):
+		return false
+	case l.Pinned || r.Pinned:
+		return false
+	case !ids.UserSpace.Covers(r.Desc.Span):
+		return false
+	}
+	due := r.Inherited || s.rested(i)
+	return due && s.mergeable(i)
 }
 
 // rested reports whether the boundary at the start of range i has been neither new nor needed for load for MergeAfter.
 func (s *survey) rested(i int32) bool {
 	l, r := &s.ranges[i-1], &s.ranges[i]
-	return (r.trend == nil || s.now-r.trend.BusyAt >= s.set.MergeAfter) && s.now-max(l.SplitAt, r.SplitAt) >= s.set.MergeAfter
+	if r.trend != nil && s.now-r.trend.BusyAt < s.set.MergeAfter {
+		return false
+	}
+	return s.now-max(l.SplitAt, r.SplitAt) >= s.set.MergeAfter
 }
 
 // mergeable reports whether range i may be merged with its left neighbor now. Both must be measured, and no operator,
 // rule, load or leases may need the boundary.
 func (s *survey) mergeable(i int32) bool {
 	l, r := &s.ranges[i-1], &s.ranges[i]
-	return !l.Unmeasured && !r.Unmeasured && !r.Kept && !s.set.Paused[MergeRanges] &&
-		!s.spreadsLoad(i) && 4*(l.Leases+r.Leases) <= SplitLeases(s.set.SplitLoad) &&
-		l.LeasedBytes+r.LeasedBytes <= mergeShare*LeasedBytesMax &&
-		l.Desc.ID != ids.PlacementRange && r.Desc.ID != ids.PlacementRange &&
-		ids.SystemSpan.Covers(l.Desc.Span) == ids.SystemSpan.Covers(r.Desc.Span) &&
-		bytes.Equal(l.Desc.Span.End, r.Desc.Span.Start) &&
-		(s.marks[i-1]|s.marks[i])&straddles == 0 && !s.set.Rules.IsBoundary(r.Desc.Span.Start)
+	switch {
+	case l.Unmeasured || r.Unmeasured:
+		return false
+	case r.Kept || s.set.Paused[MergeRanges]:
+		return false
+	case s.spreadsLoad(i):
+		return false
+	case 4*(l.Leases+r.Leases) > SplitLeases(s.set.SplitLoad):
+		return false
+	case l.LeasedBytes+r.LeasedBytes > mergeShare*LeasedBytesMax:
+		return false
+	case !adjacent(l.Desc, r.Desc):
+		return false
+	case (s.marks[i-1]|s.marks[i])&straddles != 0:
+		return false
+	}
+	return !s.set.Rules.IsBoundary(r.Desc.Span.Start)
+}
+
+// adjacent reports whether the right range continues the left one within the same keyspace.
+func adjacent(left, right *ids.Descriptor) bool {
+	if left.ID == ids.PlacementRange || right.ID == ids.PlacementRange {
+		return false
+	}
+	sameKeyspace := ids.SystemSpan.Covers(left.Span) == ids.SystemSpan.Covers(right.Span)
+	return sameKeyspace && bytes.Equal(left.Span.End, right.Span.Start)
 }
