@@ -7,10 +7,8 @@ import (
 	"github.com/pontoon-kv/pontoon/placement/internal/copyset"
 )
 
-// sketch is a layout of large ranges that is changed one replica at a time. The solver assumes many equal ranges. With few
-// unequal ones, it tends to rearrange most copysets for a balance that whole ranges cannot reach anyway. So a sketch first
-// tries to do without it (fill), and otherwise removes needless copies from its result (trim). In simulations, starting with
-// the solver instead copied up to eight times the minimum when a node was away, and traded data for empty ranges.
+// sketch is a layout of large ranges that is changed one replica at a time. It first tries to do without the solver (fill),
+// and otherwise removes needless copies from the solver's result (trim). The package comment says why both are needed.
 type sketch struct {
 	*layout
 	pool    *pool
@@ -121,47 +119,69 @@ func (k *sketch) fill() (unmet []int32) {
 	return slices.DeleteFunc(unmet, func(n int32) bool { return !off(n, newLayoutSlack) })
 }
 
+// shift is the move of one replica of a range.
+type shift struct {
+	candidate
+	// fits is set if the target stays within its margin. Only a node that has to give up everything may overfill another.
+	fits bool
+	gain float64
+}
+
+// beats reports whether s is the better shift. One that fits always is, because an overfilled node needs further copies.
+func (s shift) beats(other shift) bool {
+	if s.fits != other.fits {
+		return s.fits
+	}
+	return s.gain > other.gain
+}
+
+// consider replaces the best shift by that of range i between two nodes, if that is allowed and better.
+func (k *sketch) consider(best *shift, i, from, to int32) {
+	weight := k.survey.weight(i)
+	if k.pool.quota[to] == 0 || !k.mayShift(from, -weight) {
+		return
+	}
+	level := func(n int32, change int) float64 { return float64(2*k.weights[n]+change) / k.pool.quota[n] }
+	s := shift{fits: k.mayShift(to, weight)}
+	switch {
+	case k.pool.quota[from] == 0: // all its ranges have to leave, so only the target matters
+		s.gain = 1 / level(to, weight)
+	case s.fits: // this is the decrease in the sum of squares of the nodes' levels
+		s.gain = float64(weight) * (level(from, -weight) - level(to, weight))
+	}
+	if s.gain <= 0 || !s.beats(*best) { // counting pairs is slow, and can only lower the gain
+		return
+	}
+	s.candidate = candidate{i: i, home: replaced(k.nodesOf(i), from, to)}
+	s.gain /= float64(1 + max(k.addedPairs(i, s.home), 0))
+	if s.beats(*best) && k.allows(i, s.home) {
+		*best = s
+	}
+}
+
 // moveOne moves the replica that brings node n closer to its quota and improves the balance most, if there is any.
 func (k *sketch) moveOne(n int32) bool {
-	best, most := candidate{i: -1}, 0.0
-	consider := func(i, from, to int32) {
-		weight := k.survey.weight(i)
-		if k.pool.quota[to] == 0 || !k.mayShift(from, -weight) || !k.mayShift(to, weight) && k.pool.quota[from] > 0 {
-			return
-		}
-		// This is the decrease in the sum of squares of the nodes' levels. A node without a quota counts as far too full.
-		level := func(n int32, change int) float64 { return float64(2*k.weights[n]+change) / max(k.pool.quota[n], 1e-3) }
-		gain := float64(weight) * (level(from, -weight) - level(to, weight))
-		if gain <= most {
-			return
-		}
-		nodes := replaced(k.nodesOf(i), from, to)
-		if k.pool.quota[from] == 0 { // all its ranges have to leave, so only the target matters
-			gain = 1 / level(to, weight)
-		}
-		if gain /= float64(1 + max(k.addedPairs(i, nodes), 0)); gain > most && k.allows(i, nodes) {
-			best, most = candidate{i, nodes}, gain
-		}
-	}
+	var best shift
 	for _, i := range k.pool.ranges {
 		switch nodes, lacks := k.nodesOf(i), float64(k.weights[n]) < k.pool.quota[n]; {
 		case k.survey.marks[i]&anchored != 0 || slices.Contains(nodes, n) == lacks:
 		case lacks:
 			for _, from := range nodes {
-				consider(i, from, n)
+				k.consider(&best, i, from, n)
 			}
 		default:
 			for to := range int32(len(k.weights)) {
 				if !slices.Contains(nodes, to) {
-					consider(i, n, to)
+					k.consider(&best, i, n, to)
 				}
 			}
 		}
 	}
-	if best.i >= 0 {
-		k.place(best.i, best.home)
+	if best.gain == 0 {
+		return false
 	}
-	return best.i >= 0
+	k.place(best.i, best.home)
+	return true
 }
 
 // trim leaves as many replicas in place as the balance allows, the largest first.

@@ -84,3 +84,21 @@ func TestMarginFollowsFreeSpace(t *testing.T) {
 		}
 	}
 }
+
+// TestDecommissionPrefersNodesWithRoom: c could take both replicas of d without a new pair of nodes, but has room for only one.
+func TestDecommissionPrefersNodesWithRoom(t *testing.T) {
+	const ranges = "d e* f | d e* f | c* e f | a* b c | a* b c | a* b g | a* b g | a* b g"
+	plan := MakePlan(onDemand(t, "a b c d:leaving e f g", ranges, slices.Repeat([]uint64{512}, 8)...))
+	var targets []string
+	for _, move := range plan.Moves {
+		names := ""
+		for _, id := range move.To {
+			names += nodeName(id)
+		}
+		targets = append(targets, names)
+	}
+	slices.Sort(targets)
+	if want := []string{"cef", "efg"}; !slices.Equal(targets, want) {
+		t.Errorf("ranges move to %v, want %v", targets, want)
+	}
+}
