@@ -46,6 +46,19 @@
 //	then     the learner has caught up, and finish.go lets it replace an old voter             Promote
 //	         the same for the other two replicas; the leader steps aside before it is removed  TransferLeader
 //
+// # Two ways to a layout
+//
+// changeLayout (copysets.go) tries them in this order. Neither can replace the other:
+//
+//   - Moving single replicas (sketch.go) suits a few large, unequal ranges. It is tried if the ranges differ in weight, and
+//     each node has at most fillRangesMax of the heavier ones. It copies little more than the minimum. But with many ranges
+//     it uses up the budget of node pairs and gets stuck, and it cuts runs of adjacent ranges apart.
+//   - The solver (package copyset) suits many similar ranges. It runs if the first way was skipped or has left a defect. It
+//     rearranges whole copysets, so it also reduces node pairs. But it treats data as divisible, so with a few large ranges
+//     it copies several times the minimum, for a balance that whole ranges cannot reach.
+//
+// # Other files
+//
 // rangesize.go says how large ranges may be, runs.go keeps adjacent ones together, and shortfall.go sums up what fits nowhere.
 // Whether leaders are gathered or spread is not part of a plan. The caller asks a Chooser for it before each one.
 package balancer
