@@ -47,11 +47,19 @@ func (p *Planner) findHotNodes() {
 	}
 	for n := range p.ledger.nodes {
 		a := &p.ledger.nodes[n]
-		if min(u.reported[n], u.present[n]) < hotFrom || coolest < 0 || u.present[n]-coolest <= p.set.HotTolerance*u.mean ||
-			int32(n) == u.home && p.set.spreadsUnderLoad() {
+		since, known := p.c.HotSince[a.ID]
+		level := u.present[n]
+		if known && u.reported[n] >= saturatedFrom {
+			// An overloaded node understates its ranges' load, so the prediction dips after each transfer. That must
+			// not restart its wait for relief.
+			level = max(level, u.reported[n])
+		}
+		busy := min(u.reported[n], level) >= hotFrom
+		othersHaveRoom := coolest >= 0 && level-coolest > p.set.HotTolerance*u.mean
+		spreadsFirst := int32(n) == u.home && p.set.spreadsUnderLoad()
+		if !busy || !othersHaveRoom || spreadsFirst {
 			continue
 		}
-		since, known := p.c.HotSince[a.ID]
 		if !known {
 			since = p.c.Now
 		}

@@ -404,3 +404,40 @@ func TestReturnedNodeGetsItsReplicasBack(t *testing.T) {
 		}
 	}
 }
+
+// TestSaturatedNodeTakesSmallGains: a transfer would leave its target nearly as busy as the source. That is worth it at once
+// only if the source is saturated.
+func TestSaturatedNodeTakesSmallGains(t *testing.T) {
+	for reads, transfers := range map[float64]bool{2400: true, 2260: false} {
+		m := newMetered(t, 9)
+		m.load(0, 3, 0, reads)
+		m.load(10, 11, 0, 4100)
+		m.load(20, 21, 0, 4100)
+		m.run(seconds(saturatedSeconds)/2, time.Second, nil)
+		m.expect(fmt.Sprintf("three ranges with %.0f reads", reads), false, transfers)
+		m.atMost("utilization", m.busiest(), saturatedFrom)
+	}
+}
+
+// TestSaturatedNodeStaysHot: a node has shed leaders, and should be cool. If it is still saturated, its wait for relief
+// goes on.
+func TestSaturatedNodeStaysHot(t *testing.T) {
+	for usedCPUs, staysHot := range map[float64]bool{1: true, 0.68: false} {
+		m := newMetered(t, 9)
+		m.Settings.Paused[Leaders] = true
+		m.load(0, 6, 0, 1500)
+		m.run(10*time.Second, time.Second, nil)
+		first := m.Nodes[0].ID
+		since := m.HotSince[first]
+
+		for i := range 3 { // as after transfers
+			m.Ranges[i].Leader = m.Nodes[1+i%2].ID
+		}
+		m.Nodes[0].UsedCPUs = usedCPUs
+		m.Now += time.Second
+		got, hot := m.planner.Plan(&m.Cluster).HotSince[first]
+		if hot != staysHot || hot && got != since {
+			t.Errorf("with %v CPUs in use: hot=%v since %v, after being hot since %v", usedCPUs, hot, got, since)
+		}
+	}
+}

@@ -124,7 +124,8 @@ func (p *Planner) chainFrom(first int32, led [][]int32, long bool, measure gauge
 	source := p.survey.leaders[first]
 	level, shed := measure(first, source)
 	ceiling := level - max(shed/2, p.set.LeaderTolerance*p.usage.mean)
-	if p.hotFor(source, p.usage.patience(source)) { // a smaller gain will do if it saturates no node: the alternative is a copy
+	// A smaller gain will do if requests are already queuing, or if the alternative is a copy. But it must saturate no node.
+	if p.usage.reported[source] >= saturatedFrom || p.hotFor(source, p.usage.patience(source)) {
 		ceiling = max(ceiling, min(level-p.set.LeaderTolerance*p.usage.mean/2, saturatedFrom))
 	}
 	after := func(h *hop) float64 {
