@@ -1,0 +1,35 @@
+package sim
+
+import (
+	"testing"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
+	"github.com/pontoon-kv/pontoon/multiraft"
+)
+
+// TestIdleLeaderCountsLeasedKeys: the leader of a range that gets no requests still learns the size of its leased keys.
+// Until then a large range is reported as unmeasured, and the balancer changes no layout.
+func TestIdleLeaderCountsLeasedKeys(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		c := New(t, Options{Nodes: 3, Replicas: 3, Splits: -1, Policy: node.LeadersGathered})
+		time.Sleep(10 * time.Second)
+		home := c.Sequencer()
+		c.must(c.Split(home, Key(Keys/2)))
+		time.Sleep(time.Second) // before any background work visits the new range
+
+		led := 0
+		for _, s := range c.Node(home).Process().Statuses() {
+			if s.Raft.Role != multiraft.Leader {
+				continue
+			}
+			led++
+			if s.LeasedBytes < 0 {
+				t.Errorf("the leader of %v has not counted its leased keys", s.Descriptor)
+			}
+		}
+		if led != 3 {
+			t.Errorf("the sequencer's node leads %d ranges, want the lease range and both halves", led)
+		}
+	})
+}
