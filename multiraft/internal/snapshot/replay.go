@@ -53,9 +53,12 @@ func DecodeReplay(b []byte) (_ Replay, ok bool) {
 
 // replayClaim is the space for the rest of a replay, as of its latest append.
 type replayClaim struct {
-	bytes int64
-	at    time.Time
+	bytes          int64
+	forQuorum      bool
+	began, renewed time.Time
 }
+
+func (c replayClaim) expired(now time.Time) bool { return now.Sub(c.renewed) > claimLife }
 
 // An Append is the part of a replay that a replica is about to store.
 type Append struct {
@@ -101,24 +104,30 @@ func (r *Receiver) AdmitReplay(a Append) Admission {
 }
 
 // claimForReplay also reports whether a refusal is the first of a series.
-func (r *Receiver) claimForReplay(a Append, disk room) (_ Admission, first bool) {
+func (r *Receiver) claimForReplay(a Append, disk room) (admission Admission, first bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	claimed := r.claimedLocked()
+	now := time.Now()
 	needed := a.NeededBytes()
-	// A replay that has begun continues while the engine can work, because it may free no space before its end.
-	_, begun := r.mu.replays[a.Range]
-	tooLarge := !begun && needed > disk.spare+claimed
+	claim, found := r.mu.replays[a.Range]
 	stopsEngine := disk.free-a.peakBytes() < disk.working
-	if tooLarge || stopsEngine {
+	switch {
+	case stopsEngine:
+		admission = Refused
+	case found && !claim.expired(now):
+		admission = Admitted // whatever its size, because it may free no space before its end
+	default:
+		admission = r.fitLocked(needed, disk)
+		claim.began = now
+	}
+	switch admission {
+	case Admitted:
+		r.mu.replays[a.Range] = replayClaim{bytes: needed, forQuorum: disk.forQuorum, began: claim.began, renewed: now}
+		delete(r.mu.rejected, a.Range)
+	case Refused:
 		delete(r.mu.replays, a.Range)
 		r.forgetRejectionsLocked()
-		return Refused, r.rejectLocked(a.Range, rejection{replica: a.Replica, index: a.Commit, lacks: disk.lacks(needed)})
+		first = r.rejectLocked(a.Range, rejection{replica: a.Replica, index: a.Commit, lacks: disk.lacks(needed)})
 	}
-	if !begun && needed > disk.spare-claimed {
-		return Queued, false
-	}
-	r.mu.replays[a.Range] = replayClaim{bytes: needed, at: time.Now()}
-	delete(r.mu.rejected, a.Range)
-	return Admitted, false
+	return admission, first
 }

@@ -62,6 +62,45 @@ func TestReplaysTakeTurns(t *testing.T) {
 	})
 }
 
+// TestQuorumOvertakesReplays: a follower that stays behind in one range does not keep another from its quorum.
+func TestQuorumOvertakesReplays(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := newPair(t)
+		p.free.Store(15 << 20)
+		forQuorum := func(a Append) Append {
+			a.Rest.ForQuorum = true
+			return a
+		}
+		p.expect(t, "the slow one", replayOf(3, 9), Admitted)
+		p.expect(t, "one whose range has quorum", replayOf(4, 8), Queued)
+		p.expect(t, "once it has not", forQuorum(replayOf(4, 8)), Admitted)
+		p.expect(t, "the slow one, afterwards", replayOf(3, 9), Queued)
+		p.expect(t, "another one for quorum", forQuorum(replayOf(5, 8)), Queued)
+
+		time.Sleep(2 * claimLife)
+		p.expect(t, "the slow one, alone", replayOf(3, 9), Admitted)
+		p.expect(t, "it falls further behind", replayOf(3, 50), Admitted)
+		if err := <-p.start(Job{Range: 5, ForQuorum: true}); err != nil {
+			t.Errorf("a snapshot for quorum: %v", err)
+		}
+	})
+}
+
+// TestEndlessReplayHidesNoRefusal: what does not fit alone waits for the end of another replay, but not forever.
+func TestEndlessReplayHidesNoRefusal(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := newPair(t)
+		p.free.Store(15 << 20)
+		for range crampedAfter / claimLife {
+			p.expect(t, "the endless one", replayOf(3, 7), Admitted)
+			p.expect(t, "too large, at first", replayOf(4, 12), Queued)
+			time.Sleep(claimLife)
+		}
+		p.expect(t, "too large, in the end", replayOf(4, 12), Refused)
+		p.expect(t, "one that fits alone", replayOf(5, 7), Queued)
+	})
+}
+
 // TestReplayLeavesWorkingSpace: only a replay for quorum begins in the reserve, and none takes the engine's working space.
 func TestReplayLeavesWorkingSpace(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

@@ -61,6 +61,8 @@ type room struct {
 	spare   int64 // what it may take
 	keep    int64 // what it should leave free
 	working int64 // what the engine needs to keep running
+
+	forQuorum bool
 }
 
 func (r *Receiver) roomFor(free, capacity uint64, forQuorum bool) room {
@@ -72,6 +74,7 @@ func (r *Receiver) roomFor(free, capacity uint64, forQuorum bool) room {
 		working: min(reserve, r.env.Engine.IO.WorkingBytes),
 	}
 	if forQuorum {
+		disk.forQuorum = true
 		disk.keep = disk.working
 		disk.spare = max(disk.spare, disk.free-disk.keep)
 	}
@@ -99,33 +102,62 @@ func (r *Receiver) claimSpace(in *incoming) error {
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	claimed := r.claimedLocked()
-	// The others may already have staged what they have claimed, and free as much when they replace their replicas.
-	if size > disk.spare+claimed {
+	switch r.fitLocked(size, disk) {
+	case Refused:
 		in.lacks = disk.lacks(size)
 		return fmt.Errorf("%w: the snapshot needs about %s, and %s can be spared",
 			errNoSpace, humanize.Bytes(uint64(size)), humanize.Bytes(uint64(disk.spare)))
-	}
-	if size > disk.spare-claimed {
+	case Queued:
 		return errTooMany
 	}
 	in.claimed = size
 	return nil
 }
 
-// claimedLocked drops the claims of replays that have ended, and returns the sum of all others.
-func (r *Receiver) claimedLocked() (claimed int64) {
-	for _, in := range r.mu.incoming {
-		claimed += in.claimed
+// fitLocked decides whether a new snapshot or replay fits beside the others.
+//
+// A follower that is slower than its leader never ends its replay. So a range without quorum does not wait for the
+// replays of ranges that have one: they lose their claims, and queue again.
+func (r *Receiver) fitLocked(bytes int64, disk room) Admission {
+	claimed := r.claimsLocked()
+	unclaimed := disk.spare - claimed.all
+	switch {
+	case bytes <= unclaimed:
+		return Admitted
+	case disk.forQuorum && bytes <= unclaimed+claimed.revocable:
+		maps.DeleteFunc(r.mu.replays, func(_ ids.RangeID, claim replayClaim) bool { return !claim.forQuorum })
+		return Admitted
+	case bytes <= disk.spare+claimed.ending:
+		return Queued // the others may already have stored what they have claimed, and free as much when they end
 	}
-	for id, claim := range r.mu.replays {
-		if time.Since(claim.at) > claimLife {
-			delete(r.mu.replays, id)
-		} else {
-			claimed += claim.bytes
+	return Refused
+}
+
+// claims sums up the space of the admitted snapshots and replays.
+type claims struct {
+	all       int64
+	revocable int64 // of replays that quorum does not depend on
+	ending    int64 // of those that can be expected to end, which excludes replays older than crampedAfter
+}
+
+// claimsLocked drops the claims of replays that have ended, and adds up all others.
+func (r *Receiver) claimsLocked() (sum claims) {
+	for _, in := range r.mu.incoming {
+		sum.all += in.claimed
+		sum.ending += in.claimed
+	}
+	now := time.Now()
+	maps.DeleteFunc(r.mu.replays, func(_ ids.RangeID, claim replayClaim) bool { return claim.expired(now) })
+	for _, claim := range r.mu.replays {
+		sum.all += claim.bytes
+		if !claim.forQuorum {
+			sum.revocable += claim.bytes
+		}
+		if now.Sub(claim.began) < crampedAfter {
+			sum.ending += claim.bytes
 		}
 	}
-	return claimed
+	return sum
 }
 
 // checkSpace fails if a snapshot is about to fill the disk. received includes the chunk, which is not written yet.
