@@ -297,6 +297,7 @@ type testNode struct {
 	machines    map[ids.RangeID]*machine
 	disk        func(vfs.FS) vfs.FS // returns the engine's file system, given fs
 	syncDelay   func()              // how long a sync takes
+	diskFree    func() (free, total uint64, err error)
 	wrap        func(transport.Transport) transport.Transport
 	adjust      func(*Config)
 }
@@ -354,7 +355,7 @@ func (n *testNode) open() {
 		fs = n.disk(fs)
 	}
 	n.engine, err = storage.Open(storage.Config{
-		Dir: "data", FS: fs, CacheBytes: 4 << 20, MemTableBytes: 4 << 20, SyncDelay: n.syncDelay,
+		Dir: "data", FS: fs, CacheBytes: 4 << 20, MemTableBytes: 4 << 20, SyncDelay: n.syncDelay, DiskFree: n.diskFree,
 	})
 	if err != nil {
 		n.c.t.Fatal(err)

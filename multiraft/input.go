@@ -92,11 +92,14 @@ func (g *Group) handleMessage(in inMessage) (woken bool) {
 		return true
 	}
 	g.beforeStep(m)
+	// Raft answers this with an append, and every read index causes a heartbeat.
+	g.log.OneEntry = m.GetType() == raftpb.MsgHeartbeatResp && g.replayPaused(m.GetFrom())
 	if g.early != nil {
 		g.stepEarly(m)
 	} else {
 		g.raft.Step(m)
 	}
+	g.log.OneEntry = false
 	switch m.GetType() {
 	case raftpb.MsgTimeoutNow:
 		g.raft.RememberTimeoutNow(m)

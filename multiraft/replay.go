@@ -27,12 +27,16 @@ func (g *Group) prepareReplay(m *raftpb.Message) (send bool) {
 	} else if snapshot.Small(bytes) {
 		return true
 	}
-	if g.host.ticks.Load() < g.snapshots.replayAt[m.GetTo()] {
+	if g.replayPaused(m.GetTo()) {
 		return false
 	}
 	forQuorum := g.members.needsForQuorum(ids.ReplicaID(m.GetTo()), g.keepsUp)
 	m.Context = snapshot.Replay{Bytes: bytes, ForQuorum: forQuorum}.Encode()
 	return true
+}
+
+func (g *Group) replayPaused(follower uint64) bool {
+	return g.host.ticks.Load() < g.snapshots.replayAt[follower]
 }
 
 // keepsUp reports whether a leader can expect a replica to acknowledge new entries without a replay or a snapshot.

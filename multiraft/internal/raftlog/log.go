@@ -37,6 +37,8 @@ type Log struct {
 	Conf    *raftpb.ConfState // the last applied configuration
 	Applied storage.EntryID   // the last applied entry
 	Leads   func() bool       // whether Raft is the leader at this instant; nil: never
+	// OneEntry limits Entries to one, while Raft reads for an append that will not be sent.
+	OneEntry bool
 
 	truncated  storage.EntryID
 	last       uint64 // last index that the log writer got; truncated.Index if the log is empty
@@ -185,6 +187,9 @@ func (l *Log) Entries(lo, hi, maxSize uint64) ([]*raftpb.Entry, error) {
 	}
 	if hi > l.last+1 {
 		return nil, raft.ErrUnavailable
+	}
+	if l.OneEntry {
+		hi = min(hi, lo+1)
 	}
 	if len(l.tail) == 0 || lo < l.tail[0].GetIndex() {
 		// A leader reads applied entries only to send them, and can do without.
