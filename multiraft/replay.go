@@ -44,7 +44,9 @@ func (g *Group) keepsUp(id ids.ReplicaID) bool {
 	behind := false
 	g.raft.Peers(func(peer uint64, pr tracker.Progress) {
 		if peer == uint64(id) {
-			behind = pr.Match < g.log.Applied.Index
+			// A new leader does not know the replica's log before its first response. A rejection lowers Next.
+			unknown := pr.Match == 0 && pr.State == tracker.StateProbe && pr.Next > g.log.Applied.Index
+			behind = pr.Match < g.log.Applied.Index && !unknown
 		}
 	})
 	return !behind && g.snapshots.acknowledges(id)
