@@ -36,7 +36,7 @@ const (
 	// noteResigned says that the leader has given up its term. serial is the replica that should campaign.
 	noteResigned
 	// noteNoSpace says that an append of a replay was dropped, so it goes only to leaders that know it; see replay.go.
-	// commit is the index before its entries. serial is the disk space that the replay needs, or 0 if it is only queued.
+	// commit is the index before its entries. serial bounds a snapshot that may replace the replay; 0: it is only queued.
 	noteNoSpace
 )
 

@@ -68,7 +68,7 @@ func (g *Group) admitsReplay(m *raftpb.Message) bool {
 	case snapshot.Admitted:
 		return true
 	case snapshot.Refused:
-		n.serial = uint64(a.NeededBytes())
+		n.serial = uint64(g.host.receiver.ReplacementBytes(a))
 	}
 	g.sendNote(m.GetFrom(), n)
 	return false
@@ -76,7 +76,7 @@ func (g *Group) admitsReplay(m *raftpb.Message) bool {
 
 // pauseReplay handles a noteNoSpace. Raft would otherwise send the entries again with every heartbeat.
 //
-// If the replay is refused and a snapshot takes less space, the leader also deletes the entry that the follower needs
+// If the replay is refused and a snapshot fits instead, the leader also deletes the entry that the follower needs
 // next, so that Raft sends one. A copy that needs this entry has to end first.
 func (g *Group) pauseReplay(n note) {
 	if g.status.Role != Leader || g.status.Term != n.term {
@@ -88,12 +88,12 @@ func (g *Group) pauseReplay(n note) {
 	}
 	s.replayAt[n.from] = g.host.ticks.Load() + int64(g.host.electionTicks)
 
-	index, neededBytes := n.commit, n.serial
-	if neededBytes == 0 || !g.mayTruncate() {
+	index, replacementBytes := n.commit, n.serial
+	if replacementBytes == 0 || !g.mayTruncate() {
 		return
 	}
 	_, snapshotBytes := s.sender.Estimate(g.Descriptor().Span, s.dataBytes())
-	if uint64(snapshotBytes) < neededBytes {
+	if uint64(snapshotBytes) < replacementBytes {
 		g.truncator.TruncateBeyond(index, s.copies.Hold())
 	}
 }

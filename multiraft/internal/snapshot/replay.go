@@ -14,7 +14,7 @@ import (
 // the last. If all ranges of a returning node caught up at once, they could fill its disk before any got that far.
 //
 // So such a replay claims space as a snapshot does. Replays that do not fit together take turns, and one that does not
-// fit alone is refused. Its leader then sends a snapshot instead, if that takes less space.
+// fit alone is refused. Its leader then sends a snapshot instead, if that fits.
 
 // claimLife is how long a replay keeps its claim after an append. Its leader may have gone, and does not announce its end.
 const claimLife = time.Second
@@ -101,6 +101,14 @@ func (r *Receiver) AdmitReplay(a Append) Admission {
 			zap.Uint64("range", uint64(a.Range)), zap.Int64("needed-bytes", a.NeededBytes()))
 	}
 	return admission
+}
+
+// ReplacementBytes returns the size below which a snapshot should replace a refused replay. It has to take less space,
+// and to fit: otherwise the leader would give up a log that may fit later, for a snapshot that grows with each write.
+func (r *Receiver) ReplacementBytes(a Append) int64 {
+	free, capacity, _ := r.env.Engine.DiskFree()
+	fits := max(r.roomFor(free, capacity, a.Rest.ForQuorum).spare, int64(smallBytes.Get()))
+	return min(a.NeededBytes(), fits)
 }
 
 // claimForReplay also reports whether a refusal is the first of a series.

@@ -101,6 +101,21 @@ func TestEndlessReplayHidesNoRefusal(t *testing.T) {
 	})
 }
 
+// TestReplacementMustFit: a leader is not asked for a snapshot that would be refused too.
+func TestReplacementMustFit(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p := newPair(t)
+		p.free.Store(15 << 20)
+		if got := p.receiver.ReplacementBytes(replayOf(3, 50)); got != 10<<20 {
+			t.Errorf("a snapshot may take %d bytes, but 10 MiB are spare", got)
+		}
+		small := replayOf(3, 2)
+		if got := p.receiver.ReplacementBytes(small); got != small.NeededBytes() {
+			t.Errorf("a snapshot may take %d bytes, but the replay only %d", got, small.NeededBytes())
+		}
+	})
+}
+
 // TestReplayLeavesWorkingSpace: only a replay for quorum begins in the reserve, and none takes the engine's working space.
 func TestReplayLeavesWorkingSpace(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
