@@ -321,6 +321,30 @@ func TestLogThatCannotFit(t *testing.T) {
 	}
 }
 
+// TestPlacementReplicaThatCannotFit: the placement group has its own engine, and its refusals count too.
+func TestPlacementReplicaThatCannotFit(t *testing.T) {
+	scaleEngines(t)
+	bubble(t, func(t *testing.T) {
+		c := newTightCluster(t, Options{Nodes: 3, Configure: oneRange}, diskOfMiB(1000), diskOfMiB(1000), diskOfMiB(50))
+		c.write(1, 1)
+		c.Kill(3)
+		time.Sleep(5 * time.Second)
+		for i := range 200 {
+			role := &pb.AuthRoleAddRequest{Name: fmt.Sprintf("%01000d", i)}
+			c.must(errorOf(c.member().Process().Auth().RoleAdd(t.Context(), role)))
+		}
+		c.leaveFree(3, 0.002)
+		c.Restart(3)
+		if p := c.awaitProblem(problem.KindNoSpace); !slices.Contains(p.Ranges, uint64(ids.PlacementRange)) {
+			t.Errorf("status names the ranges %v", p.Ranges)
+		}
+		c.checkFailedForDrain(3)
+
+		c.disks[2].foreign.Store(0)
+		c.awaitRest()
+	})
+}
+
 // TestSnapshotReplacesLog: the log that a node has missed does not fit on its disk, but a snapshot does.
 func TestSnapshotReplacesLog(t *testing.T) {
 	scaleEngines(t)

@@ -198,7 +198,7 @@ func (e *engines) openPlacement() (err error) {
 	c := e.cfg
 	e.placement, err = storage.Open(storage.Config{
 		Dir: c.PlacementDir(), FS: c.FS, CacheBytes: max(c.CacheBytes/16, 1<<20),
-		MemTableBytes: max(c.MemTableBytes/16, 1<<20), SyncDelay: c.SyncDelay,
+		MemTableBytes: max(c.MemTableBytes/16, 1<<20), SyncDelay: c.SyncDelay, DiskFree: c.DiskFree,
 		Logger: c.Logger, Registerer: e.cfg.Registerer, Etcd: e.metrics, Name: "placement", OnFatal: e.onFatal,
 	})
 	return c.openError(err)

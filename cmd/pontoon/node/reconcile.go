@@ -37,5 +37,12 @@ func failedReplicas(n *Node) []*pontoonpb.FailedReplica {
 			})
 		}
 	}
+	// A replica of the placement group only waits for space, because removing it would free almost none.
+	for _, r := range n.placementGroups.Refusals() {
+		failed = append(failed, &pontoonpb.FailedReplica{
+			RangeId: uint64(r.Range), Replica: uint64(r.Replica),
+			SinceMs: r.For.Milliseconds(), LacksBytes: uint64(r.LacksBytes),
+		})
+	}
 	return failed
 }
