@@ -155,14 +155,15 @@ func TestCanceledWatcherLeavesLine(t *testing.T) {
 func TestSmallEventsNeverWait(t *testing.T) {
 	memory := budget.New(64 << 20)
 	inBubble(t, Config{Memory: memory}, func(s *service) {
-		for range 30 {
-			_, end := s.copying("", &pb.WatchCreateRequest{Key: []byte("a")})
+		for i := range 30 { // each has its own value, because a shared one counts once
+			key := fmt.Sprint("a", i)
+			_, end := s.paused("", &pb.WatchCreateRequest{Key: []byte(key)})
 			defer end()
+			s.burst(key, 1, 400<<10)
 		}
-		s.burst("a", 1, 400<<10)
 		first := s.c.Current() + 1
 		for i := range 300 {
-			value := strings.Repeat("v", 2000)
+			value := strings.Repeat("v", 1500+3*i) // some responses fill up in the middle of a revision
 			s.c.write(op{key: fmt.Sprint("k", i), value: value}, op{key: "k", value: value})
 		}
 		s.resume([]*logical{prefixWatch("k", first, 0), prefixWatch("k", first, prevKV|fragment)}, 0)

@@ -293,8 +293,10 @@ func TestReplayDoesNotFillBuffers(t *testing.T) {
 
 // TestReplayBesideLongQueue: a watcher catches up although another one keeps their stream's queue long.
 func TestReplayBesideLongQueue(t *testing.T) {
-	t.Run("the other is synced", func(t *testing.T) { replayBesideQueue(t, 30) })
-	t.Run("the other is behind", func(t *testing.T) { replayBesideQueue(t, 60) })
+	// With the shortest queues the other watcher stays synced, and with the longest it falls behind too.
+	for queued := 30; queued <= 60; queued += 5 {
+		t.Run(fmt.Sprint(queued, " events"), func(t *testing.T) { replayBesideQueue(t, queued) })
+	}
 }
 
 func replayBesideQueue(t *testing.T, queued int) {

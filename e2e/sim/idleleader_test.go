@@ -15,21 +15,23 @@ func TestIdleLeaderCountsLeasedKeys(t *testing.T) {
 		c := New(t, Options{Nodes: 3, Replicas: 3, Splits: -1, Policy: node.LeadersGathered})
 		time.Sleep(10 * time.Second)
 		home := c.Sequencer()
-		c.must(c.Split(home, Key(Keys/2)))
-		time.Sleep(time.Second) // before any background work visits the new range
+		for splits := 1; splits <= 8; splits++ { // a single new leader may take a turn by chance
+			c.must(c.Split(home, Key(splits*Keys/9)))
+			time.Sleep(time.Second) // before any background work visits the new range
 
-		led := 0
-		for _, s := range c.Node(home).Process().Statuses() {
-			if s.Raft.Role != multiraft.Leader {
-				continue
+			led := 0
+			for _, s := range c.Node(home).Process().Statuses() {
+				if s.Raft.Role != multiraft.Leader {
+					continue
+				}
+				led++
+				if s.LeasedBytes < 0 {
+					t.Errorf("the leader of %v has not counted its leased keys", s.Descriptor)
+				}
 			}
-			led++
-			if s.LeasedBytes < 0 {
-				t.Errorf("the leader of %v has not counted its leased keys", s.Descriptor)
+			if led != splits+2 {
+				t.Fatalf("after %d splits, the sequencer's node leads %d ranges, want all, including the lease range", splits, led)
 			}
-		}
-		if led != 3 {
-			t.Errorf("the sequencer's node leads %d ranges, want the lease range and both halves", led)
 		}
 	})
 }
