@@ -17,7 +17,8 @@ import (
 //   - Its last frame is still in the socket, so the client cannot have asked for more.
 //   - It has not had its turn yet. Both gRPC servers serve the streams that have an open window in rotation.
 
-// errUnread ends a call whose client is not reading it. Clients retry after this code, and watches resume.
+// errUnread ends a call whose client is not reading it. In the middle of a message, grpc-go reports codes.Internal instead.
+// Watches resume after either code.
 var errUnread = status.New(codes.Unavailable, "pontoon: the client was not reading this response, and others needed its memory")
 
 // abortable is implemented by the grpc.ServerTransportStream of package grpcserver.
