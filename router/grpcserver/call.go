@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 
+	"github.com/pontoon-kv/pontoon/internal/grpcabort"
 	"github.com/pontoon-kv/pontoon/internal/grpccompress"
 	"github.com/pontoon-kv/pontoon/router/internal/intake"
 	"google.golang.org/grpc"
@@ -168,10 +169,12 @@ func (t transportStream) SendCompress() string {
 	return ""
 }
 
-// StreamID returns the ID of the call's HTTP/2 stream.
+var _ grpcabort.Stream = transportStream{}
+
+// StreamID implements grpcabort.Stream.
 func (t transportStream) StreamID() uint32 { return t.s.id }
 
-// Abort ends the call, and frees the messages that its client has not taken. Any goroutine may call it.
+// Abort implements grpcabort.Stream.
 func (t transportStream) Abort(st *status.Status) { t.s.conn.abort(t.s, st) }
 
 // SetHeader implements grpc.ServerTransportStream.

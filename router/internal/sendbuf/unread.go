@@ -5,6 +5,7 @@ import (
 	"reflect"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/grpcabort"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -21,17 +22,10 @@ import (
 // Watches resume after either code.
 var errUnread = status.New(codes.Unavailable, "pontoon: the client was not reading this response, and others needed its memory")
 
-// abortable is implemented by the grpc.ServerTransportStream of package grpcserver.
-type abortable interface {
-	StreamID() uint32
-	// Abort ends the call at once, and frees its unsent messages.
-	Abort(*status.Status)
-}
-
 // callRef identifies the HTTP/2 stream of a call. The zero value stands for an unknown one.
 type callRef struct {
 	id        uint32
-	abortable abortable // nil with grpc-go, which frees a queued message only if the client cancels or disconnects
+	abortable grpcabort.Stream // nil with grpc-go, which frees a queued message only if the client cancels or disconnects
 }
 
 func (c *clientConn) callOf(ctx context.Context) callRef {
@@ -39,7 +33,7 @@ func (c *clientConn) callOf(ctx context.Context) callRef {
 		return callRef{} // it is a single request already
 	}
 	stream := grpc.ServerTransportStreamFromContext(ctx)
-	if s, ok := stream.(abortable); ok {
+	if s, ok := stream.(grpcabort.Stream); ok {
 		return callRef{id: s.StreamID(), abortable: s}
 	}
 	return callRef{id: grpcGoStreamID(stream)}

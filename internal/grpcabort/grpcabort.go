@@ -1,0 +1,12 @@
+// Package grpcabort lets the owner of a node's memory end one call of a connection. grpc-go has no function for that.
+package grpcabort
+
+import "google.golang.org/grpc/status"
+
+// Stream is implemented by the grpc.ServerTransportStream of package grpcserver.
+type Stream interface {
+	// StreamID returns the ID of the call's HTTP/2 stream.
+	StreamID() uint32
+	// Abort ends the call at once, and frees the messages that its client has not taken. Any goroutine may call it.
+	Abort(*status.Status)
+}
