@@ -5,7 +5,6 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
-	"github.com/pontoon-kv/pontoon/multiraft"
 )
 
 // TestIdleLeaderCountsLeasedKeys: the leader of a range that gets no requests still learns the size of its leased keys.
@@ -21,7 +20,7 @@ func TestIdleLeaderCountsLeasedKeys(t *testing.T) {
 
 			led := 0
 			for _, s := range c.Node(home).Process().Statuses() {
-				if s.Raft.Role != multiraft.Leader {
+				if c.Leader(s.Descriptor.ID) != home {
 					continue
 				}
 				led++
