@@ -151,6 +151,13 @@ func (p *Planner) describe(n int32, g *group, learner bool) string {
 	case n == g.leader:
 		role = "leader"
 	}
+	for _, f := range g.r.Failed {
+		if f.Node == a.ID && f.LacksBytes > 0 {
+			role = "failed, without the disk space to catch up"
+		} else if f.Node == a.ID {
+			role = "failed"
+		}
+	}
 	level, _ := p.ledger.amongPeers(n)
 	fill := (level[byCount] + level[byBytes]) / 2
 	if p.ledger.littleData {

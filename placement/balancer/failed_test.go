@@ -1,6 +1,7 @@
 package balancer
 
 import (
+	"strings"
 	"testing"
 	"time"
 
@@ -35,6 +36,11 @@ func TestFailedReplicas(t *testing.T) {
 		c.Ranges[0].Failed = inventory.Failures{tc.failure}
 		if got := script(MakePlan(c)); got != tc.want {
 			t.Errorf("%s: planned %q, want %q", tc.name, got, tc.want)
+		}
+		explained := strings.Join(Explain(c, c.Ranges[0].Desc.ID), "\n")
+		namesSpace := strings.Contains(explained, "on c: failed, without the disk space")
+		if !strings.Contains(explained, "on c: failed") || namesSpace != (tc.failure.LacksBytes > 0) {
+			t.Errorf("%s: the explanation is:\n%s", tc.name, explained)
 		}
 		if after, now := Tolerance(Outcome(c)).Nodes, Tolerance(c).Nodes; now != tc.now || after != tc.after {
 			t.Errorf("%s: tolerates %d failures now and %d afterwards, want %d and %d", tc.name, now, after, tc.now, tc.after)
