@@ -1,6 +1,7 @@
 package multiraft
 
 import (
+	"context"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/problem"
@@ -35,6 +36,9 @@ type Config struct {
 	// SnapshotBytes estimates the size of a local replica's snapshot. The log is kept for a replica that is down for as
 	// long as it is much smaller than that. Workers call it. If it is nil, a busy group keeps its log for an election timeout.
 	SnapshotBytes func(ids.RangeID) int64
+	// DropHistory, if set, deletes the data that state machines keep only for readers. It is called when a replica lacks
+	// the disk space to catch up, before the engine is defragmented. It must return soon after its context ends.
+	DropHistory func(context.Context)
 	// AcceptSnapshot decides about a snapshot for a range without a replica on this node. It returns the
 	// state machine of the new replica, or an error that refuses the snapshot. If it is nil, all such
 	// snapshots are refused.

@@ -156,6 +156,7 @@ func New(cfg Config) (*Host, error) {
 	env := snapshot.Env{Engine: cfg.Engine, Logger: h.log, Count: h.metrics.snapshots, Bytes: h.metrics.snapshotBytes}
 	h.sender = snapshot.NewSender(env, cfg.Transport, cfg.SnapshotBytesPerSecond)
 	h.receiver = snapshot.NewReceiver(env, h.admitSnapshot, h.alive)
+	h.receiver.DropHistory = cfg.DropHistory
 	liveness.Subscribe(cfg.Transport, h.nodeDown)
 	return h, nil
 }

@@ -97,6 +97,10 @@ func (rt *Router) CheckRange(ctx context.Context, id ids.RangeID, slowly bool) (
 // a node does not answer, since that node may have readers that are behind.
 func (rt *Router) OldestRead(ctx context.Context) ids.Revision { return rt.admin.OldestRead(ctx) }
 
+// CollectCompacted makes all nodes remove the compacted history that no backup holds, without waiting for its readers.
+// It gives up after a few seconds.
+func (rt *Router) CollectCompacted(ctx context.Context) { rt.admin.CollectCompacted(ctx) }
+
 // Caller returns the address and the user of the client whose call ctx belongs to. Both are empty for
 // requests of the node itself.
 func (rt *Router) Caller(ctx context.Context) (address, user string) {

@@ -345,6 +345,27 @@ func TestPlacementReplicaThatCannotFit(t *testing.T) {
 	})
 }
 
+// TestHistoryYieldsToCatchUp: the current data fits on a returning node, but not the compacted history that is kept while
+// a member is down. The ranges that catch up first must give theirs up for the others.
+func TestHistoryYieldsToCatchUp(t *testing.T) {
+	scaleEngines(t)
+	bubble(t, func(t *testing.T) {
+		// These memtables need the whole reserve. So snapshots never make the node full, which would also end the hold.
+		configure := func(_ int, cfg *node.Config) { cfg.MemTableBytes = 512 << 10 }
+		c := newTightCluster(t, Options{Nodes: 3, Configure: configure}, diskOfMiB(1000), diskOfMiB(1000), diskOfMiB(20))
+		c.write(3*keysPerMiB, 1)
+		c.Kill(3)
+		c.write(c.keys, 1)
+		c.write(c.keys, 1)
+		c.leaveFree(3, 0.15)
+		c.Kill(2)
+		c.Restart(3)
+		time.Sleep(90 * time.Second) // without puts, which would make the node full
+		c.must(c.serves(true))
+		c.checkNoOverflow()
+	})
+}
+
 // TestSnapshotReplacesLog: the log that a node has missed does not fit on its disk, but a snapshot does.
 func TestSnapshotReplacesLog(t *testing.T) {
 	scaleEngines(t)

@@ -70,9 +70,7 @@ func (p *problems) cramped(node ids.NodeID) {
 	remedy := fmt.Sprintf("free at least %s on the disk of %s, or enlarge it; ", humanize.Bytes(enough), name)
 	switch {
 	case of.holdQuorum:
-		// While a member is down, snapshots include compacted history. A defragmentation removes it at once.
-		remedy += "after a recent compaction, etcdctl defrag --cluster may be enough; "
-		remedy += "if neither works and no other voter can return, stop " + name + " and run pontoon range recover"
+		remedy += "if that is impossible and no other voter can return, stop " + name + " and run pontoon range recover"
 	case p.Cluster.Settings.Paused[balancer.Repair]:
 		remedy += resumeRemedy
 	default:

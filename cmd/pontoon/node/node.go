@@ -341,6 +341,9 @@ func (n *Node) openRanges() (err error) {
 			}
 			return int64(n.ranges.DataSize(r).Bytes)
 		},
+		// While a member is down, compacted history stays for minutes. The replicas that have caught up would fill the disk
+		// with it, at the expense of those that have not.
+		DropHistory: func(ctx context.Context) { n.frontend.router.CollectCompacted(ctx) },
 
 		AcceptSnapshot:    func(s storage.RangeState) (multiraft.StateMachine, error) { return n.ranges.Accept(s) },
 		Displace:          func(d *ids.Descriptor) ([]ids.RangeID, error) { return n.ranges.Displace(d) },

@@ -21,6 +21,9 @@ type Admit func(*Header) (install func(*storage.Import) error, err error)
 
 // Receiver receives snapshots, a few at a time. It is safe for concurrent use.
 type Receiver struct {
+	// DropHistory, if set, runs before each defragmentation. It must be set before the first call.
+	DropHistory func(context.Context)
+
 	env   Env
 	admit Admit
 	alive func(ids.NodeID) bool

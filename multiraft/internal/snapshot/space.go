@@ -190,6 +190,9 @@ func (r *Receiver) freeGarbageLocked() {
 	}
 	r.mu.freeing = true
 	r.running.Go(func() {
+		if r.DropHistory != nil {
+			r.DropHistory(r.ctx)
+		}
 		_ = r.compact(r.ctx) // the retries find out how much it has freed
 		r.mu.Lock()
 		defer r.mu.Unlock()
