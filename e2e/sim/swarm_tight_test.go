@@ -32,6 +32,7 @@ func setTightThresholds() {
 	threshold.Set("snapshot.smallBytes", tightSnapshotBytes)
 	threshold.Set("raftlog.missedPercent", 0)
 	threshold.Set("raftlog.spareBytesMax", 256)
+	threshold.Set("raftlog.unbudgetedBytes", 0)
 }
 
 // The ways in which a squeeze makes snapshots fail.

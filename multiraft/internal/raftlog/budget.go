@@ -5,7 +5,11 @@ import (
 	"sync/atomic"
 
 	"github.com/pontoon-kv/pontoon/internal/diskio"
+	"github.com/pontoon-kv/pontoon/internal/threshold"
 )
+
+// unbudgetedBytes is how large all logs together may be on any disk. It spares a node with short logs the system call.
+var unbudgetedBytes = threshold.New("raftlog.unbudgetedBytes", KeepBytes, 0)
 
 // Budget is the disk space that all logs of an engine share. Together they may be as large as the disk's spare space.
 // That shrinks as they grow, so they take at most half of it, and leave the rest to compactions and snapshots.
@@ -21,7 +25,7 @@ type Budget struct {
 // budget: their groups may be asleep when a copy needs the space, and a copy that loses its log starts over.
 func (b *Budget) left(own int64) (forLive, forDown int64) {
 	used := b.used.Load()
-	if b.DiskFree == nil || used < KeepBytes {
+	if b.DiskFree == nil || used < int64(unbudgetedBytes.Get()) {
 		return math.MaxInt64, math.MaxInt64
 	}
 	free, capacity, err := b.DiskFree()
