@@ -34,7 +34,7 @@ type mode struct {
 }
 
 var modes = []mode{
-	{"readme", "the README's figures as Markdown, and with -svg its chart; takes 17 minutes, and needs root", 3, readme},
+	{"readme", "the README's figures as Markdown, and with -svg its chart; takes 18 minutes, and needs root", 3, readme},
 	{"load", "throughput and CPU of puts and linearizable gets, with 1,000 clients and with one", 5, load},
 	{"rate", "CPU per put at 5,000 puts a second", 5, rate},
 	{"idle", "CPU of nodes without load", 5, idle},

@@ -26,8 +26,7 @@ type readmePart struct {
 // readmeParts leaves out the store of 3 GB, which takes half an hour by itself.
 var readmeParts = []readmePart{{
 	title: "Three, six and nine nodes", mode: "scale", rounds: 3,
-	flags: "-nodes 3,6,9 -quota 12 -callers 300,1500 -only put,update,get-skew " +
-		"-reuse -off-peak -skip-separate -wait 1m",
+	flags:      "-nodes 3,6,9 -quota 12 -callers 1500 -only put,update,get-skew -reuse -skip-separate -wait 1m -time 8s",
 	quickFlags: "-wait 0 -time 500ms -warm 0 -callers 90 -keys 100",
 	rows:       []string{"put", "update", "get-skew"},
 }, {
