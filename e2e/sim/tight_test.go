@@ -91,6 +91,7 @@ func scaleEngines(t *testing.T) {
 	threshold.Set("storage.importTableBytes", 64<<10)
 	threshold.Set("snapshot.smallBytes", 16<<10)
 	threshold.Set("raftlog.lagBytes", 256<<10)
+	threshold.Set("raftlog.unbudgetedBytes", 64<<10)
 	threshold.Set("balancer.stagingKiBMin", 64)
 	t.Cleanup(threshold.Reset)
 }
