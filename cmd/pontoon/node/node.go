@@ -335,12 +335,7 @@ func (n *Node) openRanges() (err error) {
 	n.groups, err = multiraft.New(multiraft.Config{
 		Node: n.id.Node, Engine: n.data, Transport: n.net, Workers: c.Workers,
 		SnapshotBytesPerSecond: c.SnapshotBytesPerSecond,
-		SnapshotBytes: func(r ids.RangeID) int64 {
-			if n.agent.AnyFull() {
-				return 0 // the space of the logs is needed
-			}
-			return int64(n.ranges.DataSize(r).Bytes)
-		},
+		SnapshotBytes:          func(r ids.RangeID) int64 { return int64(n.ranges.DataSize(r).Bytes) },
 		// While a member is down, compacted history stays for minutes. The replicas that have caught up would fill the disk
 		// with it, at the expense of those that have not.
 		DropHistory: func(ctx context.Context) { n.frontend.router.CollectCompacted(ctx) },
