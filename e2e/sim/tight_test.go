@@ -249,7 +249,7 @@ func TestSnapshotThatCannotFit(t *testing.T) {
 	scaleEngines(t)
 	bubble(t, func(t *testing.T) {
 		c := newTightCluster(t, Options{Nodes: 3, Configure: oneRange}, diskOfMiB(1000), diskOfMiB(1000), diskOfMiB(16))
-		c.lagBehind(0.105)
+		c.lagBehind(0.08) // too little even for a snapshot without history
 		c.Restart(3)
 		c.awaitProblem(problem.KindNoSpace)
 		if o, err := c.status(); err != nil || o.MayFail != 0 {
@@ -265,12 +265,14 @@ func TestSnapshotThatCannotFit(t *testing.T) {
 		if c.serves(true) == nil {
 			t.Fatal("the snapshot has fitted")
 		}
-		var lacksMiB float64
+		var lacks float64
+		var unit string
 		remedy := c.awaitProblem(problem.KindNoSpace).Remedy
-		if _, err := fmt.Sscanf(remedy, "free at least %f MiB on the disk of n3", &lacksMiB); err != nil {
+		if _, err := fmt.Sscanf(remedy, "free at least %f %s on the disk of n3", &lacks, &unit); err != nil {
 			t.Fatalf("the remedy is %q: %v", remedy, err)
 		}
-		c.disks[2].foreign.Add(-int64(lacksMiB * (1 << 20)))
+		unitBytes := map[string]float64{"KiB": 1 << 10, "MiB": 1 << 20}[unit]
+		c.disks[2].foreign.Add(-int64(lacks * unitBytes))
 		c.awaitWrites()
 		c.always(10*time.Second, "the replica stays", func() error { return c.serves(true) })
 	})
