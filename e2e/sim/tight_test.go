@@ -378,6 +378,7 @@ func TestSnapshotReplacesLog(t *testing.T) {
 		c.write(8, 1)
 		c.Kill(3)
 		c.write(32, 1)
+		c.write(32, 1) // it lengthens the log, but not the data
 		c.leaveFree(3, 0.105)
 		c.Kill(2)
 		c.Restart(3)
