@@ -69,10 +69,14 @@ func decodeNote(b []byte) (n note, err error) {
 
 // cutNote decodes the note at the start of b, and returns what follows it.
 func cutNote(b []byte) (n note, rest []byte, err error) {
-	if len(b) < 2 || b[0] != 0 || b[1] < byte(noteSleep) || b[1] > byte(noteNoSpace) {
+	if len(b) < 2 || b[0] != 0 {
 		return n, nil, errMalformed
 	}
-	n.kind = noteKind(b[1])
+	kind := noteKind(b[1])
+	if kind < noteSleep || kind > noteNoSpace {
+		return n, nil, errMalformed
+	}
+	n.kind = kind
 	b = b[2:]
 	for _, dst := range []*uint64{&n.from, &n.term, &n.commit, &n.serial} {
 		v, size := binary.Uvarint(b)

@@ -45,11 +45,13 @@ func (a appendJob) LastIndex() uint64 {
 	return a.entries[len(a.entries)-1].GetIndex()
 }
 
-func (a *appendJob) bytes() (n int64) {
-	for _, e := range a.entries {
-		n += raftlog.EntryBytes(e)
+func (a *appendJob) bytes() int64 { return entriesBytes(a.entries) + 64 }
+
+func entriesBytes(entries []*raftpb.Entry) (bytes int64) {
+	for _, e := range entries {
+		bytes += raftlog.EntryBytes(e)
 	}
-	return n + 64
+	return bytes
 }
 
 // logWriter is the goroutine that writes the logs of all groups. It writes all waiting jobs as one batch with

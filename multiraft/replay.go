@@ -1,7 +1,6 @@
 package multiraft
 
 import (
-	"github.com/pontoon-kv/pontoon/multiraft/internal/raftlog"
 	"github.com/pontoon-kv/pontoon/multiraft/internal/snapshot"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"go.etcd.io/raft/v3/raftpb"
@@ -19,7 +18,7 @@ func (g *Group) prepareReplay(m *raftpb.Message) (send bool) {
 	if m.GetType() != raftpb.MsgApp || len(entries) == 0 || m.GetIndex() >= applied {
 		return true
 	}
-	bytes := entriesBytes(m)
+	bytes := entriesBytes(entries)
 	last := entries[len(entries)-1].GetIndex()
 	if last < applied {
 		// This is too low for a log from before a restart, so the follower checks its disk even if it seems small.
@@ -62,7 +61,7 @@ func (g *Group) admitsReplay(m *raftpb.Message) bool {
 	if m.GetTerm() < g.appender.hard.GetTerm() || m.GetIndex() > g.log.Last() {
 		return true // Raft rejects it. After a gap, it would understate the rest.
 	}
-	a := snapshot.Append{Range: g.r, Replica: g.replica, Bytes: entriesBytes(m), Rest: rest, Commit: m.GetCommit()}
+	a := snapshot.Append{Range: g.r, Replica: g.replica, Bytes: entriesBytes(m.GetEntries()), Rest: rest, Commit: m.GetCommit()}
 	n := note{kind: noteNoSpace, commit: m.GetIndex()}
 	switch g.host.receiver.AdmitReplay(a) {
 	case snapshot.Admitted:
@@ -96,11 +95,4 @@ func (g *Group) pauseReplay(n note) {
 	if uint64(snapshotBytes) < replacementBytes {
 		g.truncator.TruncateBeyond(index, s.copies.Hold())
 	}
-}
-
-func entriesBytes(m *raftpb.Message) (bytes int64) {
-	for _, e := range m.GetEntries() {
-		bytes += raftlog.EntryBytes(e)
-	}
-	return bytes
 }
