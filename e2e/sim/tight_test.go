@@ -251,11 +251,7 @@ func TestSnapshotThatCannotFit(t *testing.T) {
 		c := newTightCluster(t, Options{Nodes: 3, Configure: oneRange}, diskOfMiB(1000), diskOfMiB(1000), diskOfMiB(16))
 		c.lagBehind(0.08) // too little even for a snapshot without history
 		c.Restart(3)
-		c.awaitProblem(problem.KindNoSpace)
-		if o, err := c.status(); err != nil || o.MayFail != 0 {
-			t.Errorf("status tolerates %d failures: %v", o.GetMayFail(), err)
-		}
-		c.checkFailedForDrain(3)
+		c.awaitCountedAsFailed(3)
 
 		c.Kill(2)
 		if p := c.awaitProblem("range-no-majority"); !strings.HasPrefix(p.Remedy, "free disk space") {
@@ -276,6 +272,15 @@ func TestSnapshotThatCannotFit(t *testing.T) {
 		c.awaitWrites()
 		c.always(10*time.Second, "the replica stays", func() error { return c.serves(true) })
 	})
+}
+
+// awaitCountedAsFailed waits until status reports a node without space, and checks that it tolerates no further failure.
+func (c *tightCluster) awaitCountedAsFailed(i int) {
+	c.awaitProblem(problem.KindNoSpace)
+	if o, err := c.status(); err != nil || o.MayFail != 0 {
+		c.t.Errorf("status tolerates %d failures: %v", o.GetMayFail(), err)
+	}
+	c.checkFailedForDrain(i)
 }
 
 // checkFailedForDrain checks that the plan lists a failed replica on one node only. That is what node drain goes by.
@@ -303,11 +308,7 @@ func TestLogThatCannotFit(t *testing.T) {
 				c.write(2*keysPerMiB, 5)
 				c.leaveFree(3, free)
 				c.Restart(3)
-				c.awaitProblem(problem.KindNoSpace)
-				if o, err := c.status(); err != nil || o.MayFail != 0 {
-					t.Errorf("status tolerates %d failures: %v", o.GetMayFail(), err)
-				}
-				c.checkFailedForDrain(3)
+				c.awaitCountedAsFailed(3)
 
 				c.Kill(2)
 				if name == "nowhere" {
