@@ -420,7 +420,7 @@ func TestSaturatedNodeTakesSmallGains(t *testing.T) {
 }
 
 // TestSaturatedNodeStaysHot: a node has shed leaders, and should be cool. If it is still saturated, its wait for relief
-// goes on.
+// continues.
 func TestSaturatedNodeStaysHot(t *testing.T) {
 	for usedCPUs, staysHot := range map[float64]bool{1: true, 0.68: false} {
 		m := newMetered(t, 9)

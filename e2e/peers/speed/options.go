@@ -214,6 +214,7 @@ func (o *options) register(fs *flag.FlagSet, m mode) {
 func (o *options) validate(mode string) error {
 	scale := mode == "scale" || mode == "separate"
 	separateEtcd := o.separateClusters() > 0 && !o.skipEtcd
+	hasChart := mode == "readme" || (scale && !o.skipEtcd)
 	for _, rule := range []struct {
 		flag, expected string
 		ok             bool
@@ -246,7 +247,7 @@ func (o *options) validate(mode string) error {
 		{"watchers", "1 to twice -size, which may be at most 500000",
 			mode != "watches" || o.watchers >= 1 && o.watchers <= 2*o.size && 2*o.size <= loadSpan},
 		{"distribution", "uniform, zipf or hotspot", o.distribution.key != nil},
-		{"svg", "the mode readme, or scale or separate with etcd", o.svg == "" || mode == "readme" || scale && !o.skipEtcd},
+		{"svg", "the mode readme, or scale or separate with etcd", o.svg == "" || hasChart},
 		{"nodes", "a multiple of -replicas, with a -quota and no -skip flag, in this mode", mode != "separate" || separateEtcd},
 	} {
 		if !rule.ok {

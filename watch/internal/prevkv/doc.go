@@ -2,7 +2,7 @@
 //
 // An event without Prev says nothing about its previous version. A Reader takes that from the first of these:
 //
-//  1. The event created its key, so there is none.
+//  1. The event created its key, so no previous version exists.
 //  2. The Source has supplied it, because a Demand covered the key. For history, Link adds those that were read anyway.
 //  3. Another stream has fetched it, and the event still has it (fetch.go).
 //  4. The event is part of a large deletion, whose previous versions are fetched in pages (pages.go).
