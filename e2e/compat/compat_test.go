@@ -32,6 +32,7 @@ var releaseFlags = map[string][]string{
 	checkout.Release6: {"--feature-gates=LeaseCheckpoint=true"},
 	checkout.Release7: {"--feature-gates=LeaseCheckpoint=true"},
 	checkout.Release8: {"--feature-gates=LeaseCheckpoint=true"},
+	checkout.Release9: {"--feature-gates=LeaseCheckpoint=true"},
 }
 
 // backupRevisions has the revision of the last backup, for the archives that have later writes.

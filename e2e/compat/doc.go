@@ -45,5 +45,7 @@
 //
 //	plan.json  pontoon balance plan --since 24h -o json
 //
+// Those of c97eb30 add values of 3 KB in blob files, and backups that were written with the check of their key order.
+//
 // Package multiraft/fsm has its own archives.
 package compat

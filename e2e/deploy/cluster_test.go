@@ -21,7 +21,7 @@ import (
 
 var (
 	releasedDir = flag.String("released", "", "`directory` with the source of the latest release, and its image's files in image/root")
-	interimDir  = flag.String("released-0.6", "", "like -released, the `directory` of release 0.6.0, through which older clusters upgrade")
+	interimDirs = flag.String("interim", "", "like -released, the comma-separated `directories` of the releases from 0.6.0, through which older clusters upgrade")
 	budgetsDir  = flag.String("released-0.5", "", "like -released, the `directory` of release 0.5.0, whose nodes write the disruption budget")
 	legacyDir   = flag.String("released-0.4", "", "like -released, the `directory` of release 0.4.0")
 	logsDir     = flag.String("logs", "", "keep the pods' logs in this `directory`")

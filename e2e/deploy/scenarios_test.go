@@ -15,9 +15,9 @@ import (
 
 // startReleased is startCluster with the images of earlier releases.
 func startReleased(t *testing.T) *cluster {
-	dirs := []string{*releasedDir, *interimDir, *budgetsDir, *legacyDir}
+	dirs := append(strings.Split(*interimDirs, ","), *releasedDir, *budgetsDir, *legacyDir)
 	if slices.Contains(dirs, "") {
-		cannot(t, "needs -released, -released-0.6, -released-0.5 and -released-0.4; see .ci/chart")
+		cannot(t, "needs -released, -interim, -released-0.5 and -released-0.4; see .ci/chart")
 	}
 	c := startCluster(t)
 	if c != nil {
@@ -86,6 +86,7 @@ func TestClusterMigration(t *testing.T) {
 	upgradeWithRollback(c, "0.5.0")
 	upgradeWithRollback(c, "0.6.0")
 	upgradeWithRollback(c, "0.7.0")
+	upgradeWithRollback(c, "0.8.0")
 	upgradeWithRollback(c, "current")
 	c.pools = true
 	pools, _ := c.size(3)
@@ -130,6 +131,7 @@ func TestClusterRenderedUpgrade(t *testing.T) {
 	c.deployReleased(*budgetsDir)
 	c.finishUpgrade("0.6.0")
 	c.finishUpgrade("0.7.0")
+	c.finishUpgrade("0.8.0")
 	c.finishUpgrade("current")
 	c.scale(4)
 	c.awaitBudget(1)
@@ -149,6 +151,7 @@ func TestClusterRenderedMigration(t *testing.T) {
 	c.finishUpgrade("0.5.0")
 	c.finishUpgrade("0.6.0")
 	c.finishUpgrade("0.7.0")
+	c.finishUpgrade("0.8.0")
 	c.finishUpgrade("current")
 	c.api.await("would be lost", "delete", "statefulset/pontoon-a", "--dry-run=server")
 	c.drain("pontoon-a-0", "pontoon-b-0")
