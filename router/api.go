@@ -157,11 +157,9 @@ type Config struct {
 
 // Deps are the parts of the node that a Router uses.
 type Deps struct {
-	// Client sends the requests to their ranges. The router does not close it. If it is nil, New makes one
-	// from Ranges, Sender and Directory, and Close closes that.
+	// Client sends the requests to their ranges. The router does not close it.
 	Client    *rangeclient.Client
 	Ranges    Ranges
-	Sender    rangeclient.Sender // only for New's own client; nil in a cluster of one node
 	Directory rangeclient.Directory
 	Cluster   Cluster
 	Store     Store
@@ -188,7 +186,4 @@ type Deps struct {
 	CaughtUp interface{ Check(context.Context) error }
 	// LeaseOwners fails with FailedPrecondition unless all nodes keep the owners of leases. Nil: they do not.
 	LeaseOwners interface{ Check(context.Context) error }
-
-	// Deprecated: use Placement, which takes precedence.
-	Steering PlacementAdmin
 }

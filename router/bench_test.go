@@ -9,6 +9,7 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/rangegroup"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
+	"github.com/pontoon-kv/pontoon/router/rangeclient"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"google.golang.org/protobuf/proto"
@@ -38,9 +39,16 @@ func benchRouter(b *testing.B) *Router {
 	}
 	c := newFakeCluster(b, 1, splits...)
 	b.Cleanup(c.close)
-	rt, err := New(Config{ClusterID: 77, Node: 1}, Deps{
-		Ranges: quickRanges{fakeNode: c.nodes[1]}, Directory: c, Cluster: fakeBook{c.nodes[1]},
+	ranges := quickRanges{c.nodes[1]}
+	cluster := fakeBook{c.nodes[1]}
+	client, err := rangeclient.New(rangeclient.Config{Node: 1}, rangeclient.Deps{
+		Ranges: ranges, Sender: c.nodes[1], Directory: c, Sequencer: c.nodes[1].Sequencer(),
 	})
+	if err != nil {
+		b.Fatal(err)
+	}
+	b.Cleanup(func() { client.Close() })
+	rt, err := New(Config{ClusterID: 77, Node: 1}, Deps{Client: client, Ranges: ranges, Directory: c, Cluster: cluster})
 	if err != nil {
 		b.Fatal(err)
 	}

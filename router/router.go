@@ -39,7 +39,6 @@ type Router struct {
 	self       ids.NodeID
 	timeout    time.Duration // of one client request
 	client     *rangeclient.Client
-	ownsClient bool // New has made it
 	ranges     Ranges
 	dir        rangeclient.Directory
 	cluster    Cluster
@@ -94,8 +93,8 @@ func checkOr(c interface{ Check(context.Context) error }, result error) func(con
 
 // New checks the configuration. It starts nothing: the first request does.
 func New(cfg Config, deps Deps) (*Router, error) {
-	if cfg.Node == 0 || deps.Ranges == nil || deps.Directory == nil || deps.Cluster == nil {
-		return nil, fmt.Errorf("router: node ID, ranges, directory and cluster are required")
+	if cfg.Node == 0 || deps.Client == nil || deps.Ranges == nil || deps.Directory == nil || deps.Cluster == nil {
+		return nil, fmt.Errorf("router: node ID, client, ranges, directory and cluster are required")
 	}
 	cfg.ElectionTimeout = cmp.Or(cfg.ElectionTimeout, time.Second)
 	cfg.SlowRequest = cmp.Or(cfg.SlowRequest, 300*time.Millisecond)
@@ -104,9 +103,6 @@ func New(cfg Config, deps Deps) (*Router, error) {
 	cfg.Limits.MaxRequestBytes = cmp.Or(cfg.Limits.MaxRequestBytes, eval.DefaultLimits.MaxRequestBytes)
 	if cfg.Logger == nil {
 		cfg.Logger = zap.NewNop()
-	}
-	if deps.Placement == nil {
-		deps.Placement = deps.Steering
 	}
 	rt := &Router{
 		client: deps.Client, cfg: cfg, self: cfg.Node, timeout: 5*time.Second + 2*cfg.ElectionTimeout,
@@ -142,13 +138,6 @@ func New(cfg Config, deps Deps) (*Router, error) {
 	if deps.Watch != nil {
 		rt.watch = deps.Watch.Server(rt.WatchHeader)
 	}
-	if rt.client == nil {
-		var err error
-		if rt.client, err = newClient(cfg, deps); err != nil {
-			return nil, err
-		}
-		rt.ownsClient = true
-	}
 	rt.shutdown, rt.endCalls = context.WithCancel(context.Background())
 	rt.served = tasks.New(servedMax)
 	rt.admin = rt.newAdmin(deps)
@@ -164,9 +153,6 @@ func (rt *Router) Close() error {
 	rt.renewalChecks.Close()
 	rt.served.Close()
 	rt.guard.Close()
-	if rt.ownsClient {
-		return rt.client.Close()
-	}
 	return nil
 }
 
