@@ -19,23 +19,9 @@ var (
 	anchorMention  = regexp.MustCompile(`\b(docs/[a-z/-]+\.md)#([a-z0-9-]+)`)
 )
 
-// releasedLinks are the links in the alert rules, dashboards and charts of all releases, relative to docs. Operators
-// keep those files, so the links must keep working.
+// releasedLinks are the links in the alert rules, dashboards and charts of the latest release and of this one, relative
+// to docs. Operators keep those files during an upgrade, so the links must keep working.
 var releasedLinks = []string{
-	"monitoring.md",
-	"trouble.md#a-cluster-without-a-sequencer",
-	"trouble.md#ranges-without-a-leader",
-	"trouble.md#too-few-replicas",
-	"trouble.md#a-slow-disk",
-	"trouble.md#late-watchers",
-	"trouble.md#late-leases",
-	"trouble.md#transactions-in-doubt",
-	"trouble.md#a-full-node",
-	"trouble.md#replicas-that-differ",
-	"trouble.md#connections",
-	"nodes.md#changing-the-cluster",
-	"upgrade.md#finish",
-	"scheduled-backups.md#monitoring",
 	"deploy/adopting-etcd.md#standbys",
 	"deploy/kubernetes.md",
 	"operate/monitoring.md",
@@ -123,7 +109,7 @@ func TestAnchors(t *testing.T) {
 		page, anchor, _ := strings.Cut(link, "#")
 		page = filepath.Join("docs", page)
 		if _, err := os.Stat(page); err != nil {
-			t.Errorf("a release links to %s, which does not exist: leave a stub", page)
+			t.Errorf("a release links to %s, which does not exist: keep the page", page)
 		} else if anchor != "" {
 			check("a release", page, anchor)
 		}
