@@ -37,8 +37,6 @@ type Batch struct {
 	buf   []byte
 	// versions says that the batch may write user keys, so the key index has to see it.
 	versions bool
-	// versionBytes: see VersionBytes.
-	versionBytes int64
 	// See Track.
 	tracked ids.RangeID
 	stats   *rangestats.Table
@@ -49,7 +47,10 @@ var batchPool = sync.Pool{New: func() any { return &Batch{apply: new(pebble.Batc
 // NewBatch returns an empty batch, which must be closed.
 func (e *Engine) NewBatch() *Batch {
 	b := batchPool.Get().(*Batch)
-	b.e, b.pb, b.err, b.versions, b.versionBytes = e, dbOf(e).NewBatch(), nil, false, 0
+	b.e = e
+	b.pb = dbOf(e).NewBatch()
+	b.err = nil
+	b.versions = false
 	return b
 }
 
@@ -70,12 +71,6 @@ func (b *Batch) Len() int {
 	}
 	return batchOf(b).Len()
 }
-
-// VersionBytes returns the size of the versions that ApplyWrites and Engine.DeleteSpan have written for the batch,
-// as View.KeySizes counts it.
-//
-// Deprecated: replicas store their sizes; see Track.
-func (b *Batch) VersionBytes() int64 { return b.versionBytes }
 
 // Commit makes the batch visible. With sync, the batch and everything committed before it are also durable.
 //
@@ -388,7 +383,7 @@ func (b *Batch) ApplyWrites(writeSet []byte) error {
 	if len(writeSet) == 0 {
 		return nil
 	}
-	size, err := checkWriteSet(writeSet)
+	err := checkWriteSet(writeSet)
 	if err == nil && b.stats != nil {
 		err = countWrites(b.stats, writeSet)
 	}
@@ -403,7 +398,6 @@ func (b *Batch) ApplyWrites(writeSet []byte) error {
 		return err
 	}
 	b.versions = true
-	b.versionBytes += size
 	err = batchOf(b).Apply(apply, nil)
 	return errors.Join(err, apply.SetRepr(b.empty[:])) // releases the caller's bytes
 }

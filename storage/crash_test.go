@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"fmt"
 	"maps"
+	"math"
 	"math/rand/v2"
 	"slices"
 	"strings"
@@ -85,7 +86,7 @@ func dumpEngine(e *Engine) (string, error) {
 	}
 	for _, s := range states {
 		fmt.Fprintln(&b, describe(s))
-		ents, err := e.Entries(s.Descriptor.ID, s.Truncated.Index+1, s.Last+1, NoLimit)
+		ents, err := e.Entries(s.Descriptor.ID, s.Truncated.Index+1, s.Last+1, math.MaxUint64)
 		if err != nil {
 			return "", err
 		}

@@ -4,7 +4,6 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"math"
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -139,6 +138,3 @@ func (e *Engine) truncated(r ids.RangeID) (at EntryID, err error) {
 	err = decodeTruncated(v, &at)
 	return at, e.wrap(errors.Join(err, closer.Close()))
 }
-
-// NoLimit, as maxBytes, returns all requested entries.
-const NoLimit = math.MaxUint64

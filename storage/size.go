@@ -149,10 +149,3 @@ func (v *View) VersionSizes(span ids.Span, fn func(key []byte, all, newest int) 
 	}
 	return err
 }
-
-// Weigh calls fn with the size of each key in a span.
-//
-// Deprecated: use KeySizes.
-func (v *View) Weigh(span ids.Span, fn func(key []byte, bytes int) (more bool)) error {
-	return v.KeySizes(span, fn)
-}

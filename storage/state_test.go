@@ -44,7 +44,7 @@ func TestRaftState(t *testing.T) {
 				a := scriptArgs(d.CmdArgs)
 				limit := a.uint("max")
 				if limit == 0 {
-					limit = NoLimit
+					limit = math.MaxUint64
 				}
 				ents, err := e.Entries(ids.RangeID(a.uint("range")), a.uint("lo"), a.uint("hi"), limit)
 				var b strings.Builder

@@ -67,7 +67,7 @@ func writeOf(keyLen int, record []byte, rev ids.Revision) (rangestats.Write, err
 
 // countTombstone counts a tombstone that a span deletion writes.
 func (b *Batch) countTombstone(key []byte, rev ids.Revision, size int) {
-	if b.versionBytes += int64(size); b.stats != nil {
+	if b.stats != nil {
 		b.stats.Add(key, rangestats.Write{Revision: rev, Keys: -1, Bytes: int64(size)})
 	}
 }

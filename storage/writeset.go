@@ -182,23 +182,19 @@ func (r *writeReader) bytes() ([]byte, bool) {
 	return b, true
 }
 
-// checkWriteSet returns an error if the bytes of a write set are invalid. Otherwise it returns
-// the size of the versions.
-func checkWriteSet(writeSet []byte) (versionBytes int64, err error) {
+// checkWriteSet returns an error if the bytes of a write set are invalid.
+func checkWriteSet(writeSet []byte) error {
 	r, err := readWrites(writeSet)
 	if err != nil {
-		return 0, err
+		return err
 	}
 	for {
-		del, key, value, ok, err := r.next()
+		del, key, _, ok, err := r.next()
 		if err != nil || !ok {
-			return versionBytes, err
+			return err
 		}
 		if err := checkWrite(key, del); err != nil {
-			return 0, fmt.Errorf("write set rejected: %w", err)
-		}
-		if !del && key[0] == classUser {
-			versionBytes += int64(len(key) + len(value))
+			return fmt.Errorf("write set rejected: %w", err)
 		}
 	}
 }
