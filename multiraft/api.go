@@ -154,6 +154,11 @@ type StateMachine interface {
 	Restored(g *Group, s storage.RangeState) error
 	// Idle reports whether the group may go to sleep, because no work is queued or under way.
 	Idle() bool
+	// Appended reports new log entries. It is only a hint: they are neither durable nor committed.
+	Appended(entries []*raftpb.Entry)
+	// Quarantined reports whether the replica's data may be inconsistent with that of the others, so that it must
+	// neither send snapshots nor accept the leadership. Unlike the other methods, it is called from any goroutine.
+	Quarantined() bool
 }
 
 // GroupConfig describes a replica to Host.Add.

@@ -245,6 +245,8 @@ func (m *machine) Restored(_ *Group, s storage.RangeState) error {
 	return m.load()
 }
 
+func (m *machine) Appended([]*raftpb.Entry) {}
+
 func (m *machine) Quarantined() bool { return m.quarantined.Load() }
 
 // describe drops removed replicas from the descriptor. A replica that was removed itself keeps the old one.

@@ -13,8 +13,6 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
-	"github.com/pontoon-kv/pontoon/internal/optional"
-	"github.com/pontoon-kv/pontoon/internal/peer/liveness"
 	"github.com/pontoon-kv/pontoon/internal/problem"
 	"github.com/pontoon-kv/pontoon/internal/revision/pace"
 	"github.com/pontoon-kv/pontoon/internal/revision/vouch"
@@ -157,7 +155,7 @@ func New(cfg Config) (*Host, error) {
 	h.sender = snapshot.NewSender(env, cfg.Transport, cfg.SnapshotBytesPerSecond)
 	h.receiver = snapshot.NewReceiver(env, h.admitSnapshot, h.alive)
 	h.receiver.DropHistory = cfg.DropHistory
-	liveness.Subscribe(cfg.Transport, h.nodeDown)
+	cfg.Transport.OnDown(h.nodeDown)
 	return h, nil
 }
 
@@ -307,10 +305,10 @@ func (h *Host) assemble(s *storage.RangeState, sm StateMachine) *Group {
 	g.sleep = sleeper{awake: true, waiters: &h.sleepers, inbox: &g.inbox}
 	g.snapshots = snapshotSource{
 		sender: h.sender, members: &g.members, status: &g.published, inbox: &g.inbox, bytes: h.cfg.SnapshotBytes,
-		copies:     catchup.Copies{Range: g.r, ElectionTicks: h.electionTicks, Problems: h.cfg.Problems},
-		heartbeats: &g.sender.heartbeats,
+		copies:      catchup.Copies{Range: g.r, ElectionTicks: h.electionTicks, Problems: h.cfg.Problems},
+		heartbeats:  &g.sender.heartbeats,
+		quarantined: sm.Quarantined,
 	}
-	g.snapshots.data, _ = sm.(optional.Quarantiner)
 	return g
 }
 
@@ -492,7 +490,7 @@ func (h *Host) nodeDown(n ids.NodeID) {
 }
 
 // watchNodes wakes the leaders that wait for a node's return. It also catches the losses that come without an event:
-// those of fenced nodes, and all on a transport that is not a liveness.Source.
+// those of fenced nodes.
 func (h *Host) watchNodes() {
 	h.mu.RLock()
 	peers := make([]ids.NodeID, 0, len(h.mu.peers))

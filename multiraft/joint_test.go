@@ -67,6 +67,8 @@ func (m *jointProposer) ReadState(g *Group, _ ReadState) {
 	}
 }
 func (m *jointProposer) Restored(*Group, storage.RangeState) error { return nil }
+func (m *jointProposer) Appended([]*raftpb.Entry)                  {}
+func (m *jointProposer) Quarantined() bool                         { return false }
 func (m *jointProposer) Idle() bool                                { return true }
 
 // TestProposeBehindLeaveJoint: the index that Propose returns must be the entry's index. This must also hold

@@ -37,18 +37,6 @@ func (h *Host) Refusals() []snapshot.Refusal {
 	})
 }
 
-// Cramped returns the replicas whose refusals have lasted. Such a replica is of no use until it is removed, which also
-// frees the space of its outdated data.
-func (h *Host) Cramped() map[ids.RangeID]ids.ReplicaID {
-	cramped := map[ids.RangeID]ids.ReplicaID{}
-	for _, r := range h.Refusals() {
-		if r.Lasting() {
-			cramped[r.Range] = r.Replica
-		}
-	}
-	return cramped
-}
-
 // SnapshotRange returns the range of a payload of transport.MethodSnapshot, or 0 if the payload is malformed.
 // A node with several hosts uses it to select the host whose HandleSnapshot gets the call.
 func SnapshotRange(payload []byte) ids.RangeID {

@@ -4,7 +4,6 @@ import (
 	"errors"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/multiraft/internal/catchup"
 	"github.com/pontoon-kv/pontoon/multiraft/internal/quiesce"
 	"github.com/pontoon-kv/pontoon/multiraft/internal/snapshot"
@@ -36,9 +35,10 @@ type snapshotSource struct {
 	members *members
 	status  *publishedStatus
 	inbox   *inbox                  // gets commandReport
-	data    optional.Quarantiner    // the state machine; may be nil
 	bytes   func(ids.RangeID) int64 // Config.SnapshotBytes
 	copies  catchup.Copies          // belongs to the worker
+
+	quarantined func() bool // StateMachine.Quarantined
 
 	heartbeats *quiesce.Heartbeats // belongs to the worker
 	replayAt   map[uint64]int64    // the host's tick at which a follower's paused replay resumes; belongs to the worker
@@ -76,8 +76,6 @@ func (s *snapshotSource) seed(to ids.ReplicaID) {
 		_ = s.sender.Enqueue(job)
 	}
 }
-
-func (s *snapshotSource) quarantined() bool { return s.data != nil && s.data.Quarantined() }
 
 // dataBytes returns the size of the range before compression, or 0 if it is unknown.
 func (s *snapshotSource) dataBytes() int64 {

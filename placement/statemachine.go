@@ -351,3 +351,9 @@ func (s stateMachine) Restored(g *multiraft.Group, st storage.RangeState) error 
 // Idle returns false, so the group never sleeps. The sequencer's lease is renewed continuously, and a failover must not
 // wait for the group to wake up.
 func (s stateMachine) Idle() bool { return false }
+
+// Appended implements multiraft.StateMachine.
+func (s stateMachine) Appended([]*raftpb.Entry) {}
+
+// Quarantined implements multiraft.StateMachine. Only the replicas of data ranges are quarantined.
+func (s stateMachine) Quarantined() bool { return false }

@@ -1,7 +1,6 @@
 package rangegroup
 
 import (
-	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/multiraft"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/storage"
@@ -35,11 +34,7 @@ var _ group = (*multiraft.Group)(nil)
 // methods.
 type machine struct{ r *Replica }
 
-var (
-	_ multiraft.StateMachine  = machine{}
-	_ optional.Quarantiner    = machine{}
-	_ optional.AppendObserver = machine{}
-)
+var _ multiraft.StateMachine = machine{}
 
 func (m machine) Process(g *multiraft.Group) bool {
 	m.r.process(g)

@@ -15,7 +15,6 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
 	"github.com/pontoon-kv/pontoon/internal/clock"
-	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/internal/rafttrace"
 	"github.com/pontoon-kv/pontoon/internal/sys/cpu"
 	"github.com/pontoon-kv/pontoon/internal/testing/diskmodel"
@@ -255,10 +254,6 @@ func (w withoutRelay) Handle(m transport.Method, h transport.Handler) {
 	if m != transport.MethodRelay && m != transport.MethodRelayBulk {
 		w.PeerTransport.Handle(m, h)
 	}
-}
-
-func (w withoutRelay) Disconnect(id ids.NodeID) {
-	w.PeerTransport.(optional.Disconnecter).Disconnect(id)
 }
 
 // AllNodes is an Options.NoRelay for tests in which a cut link has to separate its two nodes.

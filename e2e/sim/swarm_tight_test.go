@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
-	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -82,10 +81,6 @@ type squeezedTransport struct {
 	node.PeerTransport
 	*squeeze
 	node int
-}
-
-func (t squeezedTransport) Disconnect(id ids.NodeID) {
-	t.PeerTransport.(optional.Disconnecter).Disconnect(id)
 }
 
 func (t squeezedTransport) Handle(m transport.Method, h transport.Handler) {

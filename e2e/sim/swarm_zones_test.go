@@ -9,7 +9,6 @@ import (
 	"testing"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
-	"github.com/pontoon-kv/pontoon/internal/peer/liveness"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -96,5 +95,3 @@ func (t followerUseTransport) Go(ctx context.Context, to ids.NodeID, m transport
 		done(reply, err)
 	})
 }
-
-func (t followerUseTransport) OnDown(f func(ids.NodeID)) { liveness.Subscribe(t.PeerTransport, f) }

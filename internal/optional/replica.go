@@ -4,23 +4,8 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/revision/vouch"
-	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
-	"go.etcd.io/raft/v3/raftpb"
 )
-
-// Quarantiner is a multiraft.StateMachine whose data may be found inconsistent with that of the other replicas.
-type Quarantiner interface {
-	// Quarantined reports whether the replica must neither send snapshots nor accept the leadership.
-	// Any goroutine may call it.
-	Quarantined() bool
-}
-
-// AppendObserver is a multiraft.StateMachine that is notified of new log entries.
-type AppendObserver interface {
-	// Appended is a hint: the entries are neither durable nor committed.
-	Appended([]*raftpb.Entry)
-}
 
 // EarlyProposer is a pipeline.Owner that can replicate an entry while its proof is in flight.
 type EarlyProposer interface {
@@ -45,6 +30,3 @@ type LeaseTimerSender interface {
 	// HandOver sends each request to the range of its first lease. It does not block.
 	HandOver(requests []*pontoonpb.LeaseTimersRequest)
 }
-
-// Disconnecter is a transport that can close its connections to a peer.
-type Disconnecter interface{ Disconnect(ids.NodeID) }

@@ -4,7 +4,6 @@ import (
 	"errors"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/peer/liveness"
 	"github.com/pontoon-kv/pontoon/multiraft"
 	"github.com/pontoon-kv/pontoon/multiraft/internal/snapshot"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
@@ -18,10 +17,6 @@ type stamper struct {
 	transport.Transport
 	node *Node
 }
-
-var _ liveness.Source = stamper{}
-
-func (s stamper) OnDown(f func(ids.NodeID)) { liveness.Subscribe(s.Transport, f) }
 
 func (s stamper) SendRaft(to ids.NodeID, messages []*pontoonpb.RaftMessage) bool {
 	for _, m := range messages {

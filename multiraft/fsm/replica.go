@@ -289,3 +289,9 @@ func (r *replica) Restored(g *multiraft.Group, s storage.RangeState) error {
 	r.loadIfStale(g)
 	return nil
 }
+
+// Appended implements multiraft.StateMachine.
+func (r *replica) Appended([]*raftpb.Entry) {}
+
+// Quarantined implements multiraft.StateMachine. The library does not compare replicas.
+func (r *replica) Quarantined() bool { return false }

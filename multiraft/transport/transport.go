@@ -93,6 +93,8 @@ type Transport interface {
 	// after each start of its process. It is called before any message of that process is delivered, and must
 	// not block. Call OnIncarnation before Start.
 	OnIncarnation(f func(n ids.NodeID, incarnation uint64))
+	// OnDown registers a function that is called when a peer goes down. It must not block. Call OnDown before Start.
+	OnDown(f func(n ids.NodeID))
 	// Alive reports whether the node has sent anything within the liveness timeout, which is an election
 	// timeout. The first call for a node makes the transport keep a connection to it.
 	Alive(n ids.NodeID) bool
@@ -107,12 +109,8 @@ type Handshake interface {
 	// Check returns an error if the connection must be closed. greeting is empty if the peer sent none. dialed is
 	// set on the side that opened the connection.
 	Check(from ids.NodeID, greeting []byte, dialed bool) error
-}
-
-// AddressHandshake is a Handshake that wants to know where a peer was found. A transport that has addresses calls
-// CheckDialed instead of Check on the side that opened the connection. After an error, it tries the next address.
-type AddressHandshake interface {
-	Handshake
+	// CheckDialed replaces Check on the side that opened the connection, if the transport has addresses. After an
+	// error, the transport tries the next address.
 	CheckDialed(from ids.NodeID, greeting []byte, address string) error
 }
 

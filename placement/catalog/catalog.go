@@ -369,15 +369,12 @@ func (k *Catalog) setNodeState(id ids.NodeID, s pontoonpb.NodeState) (Result, []
 	return Result{}, []Record{nodeRecord(n)}
 }
 
-// SaysRemoved reports whether a text is the rejection of a removed node.
-func SaysRemoved(refusal string) bool { return strings.Contains(refusal, rejection.RemovedText) }
-
 // CheckDisk returns an error if the node was removed, or is known with another disk. A node that is unknown,
 // or has never registered, may have any disk.
 func (k *Catalog) CheckDisk(id ids.NodeID, disk uint64) error {
 	old, ok := k.nodes[id]
 	if ok && old.State == pontoonpb.NodeState_NODE_GONE {
-		return rejection.Errorf(rejection.Removed, "pontoon: node %v %s "+rejection.RemovedText, id, old.Name)
+		return rejection.Errorf(rejection.Removed, "pontoon: node %v %s was removed from the cluster", id, old.Name)
 	}
 	if !ok || old.DiskID == 0 || old.DiskID == disk {
 		return nil
@@ -388,13 +385,10 @@ func (k *Catalog) CheckDisk(id ids.NodeID, disk uint64) error {
 // DiskError is the rejection of a node that returned with a different data directory. It includes the remedy.
 func DiskError(id ids.NodeID, name string, known, came uint64) error {
 	return rejection.Errorf(rejection.OtherDisk,
-		"pontoon: node %v %s "+rejection.OtherDiskText+" %x and came with disk %x: its data directory was lost or replaced; "+
+		"pontoon: node %v %s is known with disk %x and came with disk %x: its data directory was lost or replaced; "+
 			"bring the old directory back, or remove the node from the cluster and add it again as a new one",
 		id, name, known, came)
 }
-
-// SaysOtherDisk reports whether a text is the rejection of a node with another disk.
-func SaysOtherDisk(refusal string) bool { return strings.Contains(refusal, rejection.OtherDiskText) }
 
 // updateRange stores a descriptor if it is newer than the known one, and deletes the ranges that it has
 // absorbed. A late descriptor of an absorbed range is dropped.

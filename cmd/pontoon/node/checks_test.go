@@ -32,7 +32,7 @@ func startNetwork(t *testing.T, n int) ([]*Node, *simnet.Network) {
 		c := cluster(t, n, i, "m")
 		c.FS, c.Headless, c.CacheBytes, c.MemTableBytes, c.Workers = vfs.NewMem(), true, 1<<20, 1<<20, 2
 		c.Transport = func(p TransportParams) (PeerTransport, error) {
-			return net.Join(p.Self, p.Incarnation, simnet.WithDisk(p.DiskID), simnet.WithCheckPeer(p.CheckPeer), simnet.WithOnRefused(p.OnRefused)), nil
+			return net.Join(p.Self, p.Incarnation, simnet.WithDisk(p.DiskID), simnet.WithCheckPeer(p.CheckPeer), simnet.WithOnRejected(p.OnRejected)), nil
 		}
 		c.Clock = clock.NewVirtual(1, time.Hour)
 		n, err := New(*c)

@@ -295,6 +295,8 @@ type PeerTransport interface {
 	transport.Transport
 	Start() error
 	Close() error
+	// Disconnect ends the connections that a peer has opened to this node. New ones have to pass the checks again.
+	Disconnect(ids.NodeID)
 }
 
 // TransportParams are the node's values for its transport.
@@ -314,9 +316,8 @@ type TransportParams struct {
 	// CheckPeer refuses a peer whose disk id differs from the one by which the peer is known.
 	CheckPeer func(node ids.NodeID, disk uint64) error
 	// OnRejected is called when a peer rejects this node, with the error of that peer's CheckPeer. It must not
-	// block. A transport that has only the error's text calls OnRefused instead.
+	// block.
 	OnRejected func(by ids.NodeID, err error)
-	OnRefused  func(by ids.NodeID, reason string)
 	// LivenessTimeout is the silence after which a peer counts as dead.
 	LivenessTimeout time.Duration
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/bootstrap"
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/peer/rejection"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/simnet"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -214,7 +215,10 @@ func refuse(code codes.Code, why string) introduceFunc {
 func TestBootstrapNamesTheMember(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m := machines(t, 3)[0]
-		m.cfg.Introduce = refuse(codes.FailedPrecondition, "pontoon: member 6083f5a8658f4980 n1 has this peer URL and data already: bring …")
+		reason := &pontoonpb.Rejection{Reason: rejection.HasData, Member: 0x6083f5a8658f4980, MemberName: "n1"}
+		m.cfg.Introduce = func(context.Context, string, *pontoonpb.IntroduceRequest) (*pontoonpb.Introduction, error) {
+			return nil, rejection.Status(codes.FailedPrecondition, rejection.New(reason, "the member has data"))
+		}
 		m.start()
 		err := <-m.n.Err()
 		for _, want := range []string{

@@ -8,8 +8,6 @@ import (
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/goaway"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/listener"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/mesh"
-	"github.com/pontoon-kv/pontoon/internal/optional"
-	"github.com/pontoon-kv/pontoon/internal/peer/liveness"
 	"github.com/pontoon-kv/pontoon/internal/peer/rejection"
 	"github.com/pontoon-kv/pontoon/internal/peer/tlsserve"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
@@ -123,10 +121,7 @@ func (n *Node) newMesh(p TransportParams) (*mesh.Mesh, error) {
 	if err != nil {
 		return nil, err
 	}
-	n.disconnect = func(ids.NodeID) {}
-	if t, ok := direct.(optional.Disconnecter); ok {
-		n.disconnect, n.registrar.prober.canDisconnect = t.Disconnect, true
-	}
+	n.disconnect = direct.Disconnect
 	calls := goaway.New(direct)
 	m := mesh.New(calls, mesh.Config{
 		Self: p.Self, DiskID: p.DiskID, Incarnation: p.Incarnation, Nodes: n.peers.ids, CheckPeer: p.CheckPeer,
@@ -135,6 +130,6 @@ func (n *Node) newMesh(p TransportParams) (*mesh.Mesh, error) {
 	})
 	m.Handle(transport.MethodPing, n.wall.HandlePing)
 	calls.Listen(m)
-	liveness.Subscribe(direct, m.RouteLost)
+	direct.OnDown(m.RouteLost)
 	return m, nil
 }

@@ -211,7 +211,6 @@ func (n *Node) openTransport() (err error) {
 		ClusterID: n.id.WireID(), Self: n.id.Node, DiskID: n.id.DiskID, Incarnation: n.incarnation,
 		Resolve: n.peers.resolve, Fallbacks: n.peers.fallbacks, Secure: n.peers.secure, CheckPeer: n.checkPeer, Handshake: n.registrar.prober,
 		LivenessTimeout: n.cfg.ElectionTimeout, OnRejected: n.rejected,
-		OnRefused: func(by ids.NodeID, text string) { n.rejected(by, errors.New(text)) },
 	}
 	if n.mesh, err = n.newMesh(p); err != nil {
 		return err

@@ -41,12 +41,11 @@ type prober struct {
 	process uint64 // tells this process from a copy with the same IDs
 	dials   atomic.Int32
 
-	canDisconnect bool          // set before the transport starts
-	awaited       atomic.Uint64 // the peer whose connections signal connected
-	connected     chan struct{}
+	awaited   atomic.Uint64 // the peer whose connections signal connected
+	connected chan struct{}
 }
 
-var _ transport.AddressHandshake = (*prober)(nil)
+var _ transport.Handshake = (*prober)(nil)
 
 func newProber(n *Node) *prober {
 	return &prober{Guard: n.guard, n: n, process: max(rand.Uint64(), 1), connected: make(chan struct{}, 1)}
@@ -136,12 +135,6 @@ func signal(c chan struct{}) {
 // registered, they take those from gossip, so they can be made to try one. It returns an error unless the peer ends up
 // connected, at a new URL or an old one: registration would end the only way to tell it about another.
 func (r *registrar) checkWithOldPeer(ctx context.Context, pending []string) (err error) {
-	if !r.prober.canDisconnect { // a custom transport, whose addresses count at once until a peer is upgraded
-		for _, url := range pending {
-			r.accept(url)
-		}
-		return nil
-	}
 	peers := r.prober.livePeers()
 	if len(peers) == 0 {
 		return errNoPeer

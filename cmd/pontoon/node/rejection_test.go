@@ -72,29 +72,24 @@ func TestProtocolTexts(t *testing.T) {
 }
 
 // TestActsOnRejections bootstraps a node beside a peer that rejects it, in the handshake or when it registers.
-// A typed reason decides whatever the text is, and the text decides only without one.
+// The typed reason decides, whatever the text is.
 func TestActsOnRejections(t *testing.T) {
 	const removed, otherDisk = "was removed from it", "has already been bootstrapped with another disk"
 	for name, tc := range map[string]struct {
 		err  error
 		want string
 	}{
-		"removed":             {rejection.Errorf(rejection.Removed, "reworded"), removed},
-		"other disk":          {rejection.Errorf(rejection.OtherDisk, "reworded"), otherDisk},
-		"misleading text":     {rejection.Errorf(rejection.OtherDisk, oldRemoved), otherDisk},
-		"old peer removed":    {status.Error(codes.FailedPrecondition, oldRemoved), removed},
-		"old peer other disk": {status.Error(codes.FailedPrecondition, oldOtherDisk), otherDisk},
+		"removed":         {rejection.Errorf(rejection.Removed, "reworded"), removed},
+		"other disk":      {rejection.Errorf(rejection.OtherDisk, "reworded"), otherDisk},
+		"misleading text": {rejection.Errorf(rejection.OtherDisk, oldRemoved), otherDisk},
 	} {
 		for _, when := range []string{"handshake", "registration"} {
 			t.Run(name+" in "+when, func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
 					ms := machines(t, 3)
-					switch _, old := status.FromError(tc.err); {
-					case when == "handshake":
+					if when == "handshake" {
 						ms[1].startRejecting(tc.err, nil)
-					case old:
-						ms[1].startRejecting(nil, tc.err)
-					default:
+					} else {
 						ms[1].startRejecting(nil, rejection.Status(codes.FailedPrecondition, tc.err))
 					}
 					ms[0].start()

@@ -123,7 +123,7 @@ func config(t *testing.T, o clusterOptions, sim *simnet.Network, i int) node.Con
 	cfg.Logger = zap.New(failCore{t}).With(zap.String("node", cfg.Name))
 	cfg.Transport = func(p node.TransportParams) (node.PeerTransport, error) {
 		return sim.Join(p.Self, p.Incarnation, simnet.WithDisk(p.DiskID), simnet.WithCheckPeer(p.CheckPeer),
-			simnet.WithOnRefused(p.OnRefused)), nil
+			simnet.WithOnRejected(p.OnRejected)), nil
 	}
 	return cfg
 }

@@ -9,8 +9,6 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"go.uber.org/zap"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 )
 
 // interval is how often a node announces a mark that has changed, and stores those that it has received. A rollback by
@@ -128,9 +126,6 @@ func (g *Guard) calledLocked(to ids.NodeID, p *peer, sent *pontoonpb.Greeting, r
 	if err == nil {
 		p.rejects = false
 		err = g.checkLocked(to, response, true, false)
-	} else if status.Code(err) == codes.Unimplemented { // a release before 0.5.0, which a relay has let through
-		p.blocked = true
-		g.changedLocked(to, p)
 	}
 	p.tried, p.failed = true, err != nil
 	if err == nil && g.cfg.Self < to && p.noteResponse(p.said) {

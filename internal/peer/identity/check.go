@@ -123,8 +123,7 @@ func (g *Guard) greetingLocked(to ids.NodeID, routine bool) *pontoonpb.Greeting 
 		return m
 	}
 	m.Accepted, m.Welcome, m.Contested = p.said.Process, p.probed && !p.blocked, p.contested
-	m.Listed = p.said.Process == p.reached || // 0.5.0 does not read Reached
-		p.said.MovedTo != nil && g.cfg.Cluster != nil && g.cfg.Cluster.Lists(to, p.said.MovedTo)
+	m.Listed = p.said.MovedTo != nil && g.cfg.Cluster != nil && g.cfg.Cluster.Lists(to, p.said.MovedTo)
 	if routine && m.Active && p.said.Accepted == g.process && p.conflict == 0 {
 		m.History, m.Brief = m.History[len(m.History)-1:], true
 	}
@@ -139,7 +138,7 @@ func (g *Guard) Check(from ids.NodeID, greeting []byte, dialed bool) error {
 	return g.checkLocked(from, greeting, dialed, occupied)
 }
 
-// CheckDialed implements transport.AddressHandshake. Only a peer can tell that new URLs lead to the old socket: on a
+// CheckDialed implements transport.Handshake. Only a peer can tell that new URLs lead to the old socket: on a
 // cloned machine, the old host name often resolves to the clone.
 func (g *Guard) CheckDialed(from ids.NodeID, greeting []byte, address string) error {
 	g.mu.Lock()

@@ -3,7 +3,6 @@ package identity
 import (
 	"context"
 
-	"github.com/pontoon-kv/pontoon/internal/peer/liveness"
 	"github.com/pontoon-kv/pontoon/internal/peer/rejection"
 	"github.com/pontoon-kv/pontoon/internal/tasks"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -13,7 +12,8 @@ import (
 
 // Network is the transport behind the gate.
 type Network interface {
-	liveness.Source
+	// OnDown registers a function that is called when a peer goes down.
+	OnDown(f func(ids.NodeID))
 	Start() error
 	Close() error
 	Alive(ids.NodeID) bool

@@ -7,18 +7,7 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
-// Source is a transport that reports when a peer goes down. All of Pontoon's transports are, but the released
-// transport interface does not require it of an embedding program's.
-type Source interface{ OnDown(f func(ids.NodeID)) }
-
-// Subscribe registers f with a transport that is a Source. f must not block.
-func Subscribe(transport any, f func(ids.NodeID)) {
-	if s, ok := transport.(Source); ok {
-		s.OnDown(f)
-	}
-}
-
-// Subscribers holds the callbacks of a Source. The zero value is empty.
+// Subscribers holds the callbacks that a transport calls when a peer goes down. The zero value is empty.
 type Subscribers struct {
 	mu        sync.Mutex
 	callbacks []func(ids.NodeID) // guarded by mu; append-only

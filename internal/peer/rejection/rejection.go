@@ -2,7 +2,7 @@
 // without reading the error's text.
 //
 // The reason is a pontoonpb.Rejection. It travels in the transport's hello, in the wire form of a call's error,
-// and in the status details of the Door service. Some custom transports pass on only text: see legacy.go.
+// and in the status details of the Door service.
 package rejection
 
 import (
@@ -29,6 +29,9 @@ const (
 	NoCluster    = pontoonpb.Rejection_NO_CLUSTER
 	Unchecked    = pontoonpb.Rejection_UNCHECKED
 )
+
+// nodePrefix begins the text of every error of the Door service.
+const nodePrefix = "pontoon: "
 
 // typed is deliberately not a gRPC status: a transport may wrap it in the error of a call that was never sent,
 // and callers would take that for the response.
@@ -72,7 +75,11 @@ func Of(err error) *pontoonpb.Rejection {
 	if detail := explicit(err); detail != nil || err == nil {
 		return detail
 	}
-	return fromText(status.Convert(err).Message())
+	// A node of 0.8.0 gives no reason while it imports etcd's data, and must not be taken for one that is down.
+	if strings.HasPrefix(status.Convert(err).Message(), nodePrefix) {
+		return &pontoonpb.Rejection{Reason: Other}
+	}
+	return nil
 }
 
 func explicit(err error) *pontoonpb.Rejection {

@@ -7,7 +7,6 @@ import (
 	"fmt"
 
 	"github.com/pontoon-kv/pontoon/internal/peer/identity"
-	"github.com/pontoon-kv/pontoon/internal/peer/liveness"
 	"github.com/pontoon-kv/pontoon/internal/revision/pace"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -27,9 +26,8 @@ type gate struct {
 }
 
 var (
-	_ liveness.Source            = (*gate)(nil)
-	_ pace.Source                = (*gate)(nil)
-	_ transport.AddressHandshake = (*identity.Guard)(nil)
+	_ pace.Source         = (*gate)(nil)
+	_ transport.Handshake = (*identity.Guard)(nil)
 )
 
 // Wrap returns a transport that carries nothing while this process is passive, and nothing to or from a peer that is separated
@@ -44,8 +42,6 @@ func Wrap(net Network, guard *identity.Guard) Network {
 
 // greeter implements identity.Network.
 type greeter struct{ Network }
-
-func (g greeter) OnDown(f func(ids.NodeID)) { liveness.Subscribe(g.Network, f) }
 
 func (g greeter) Greet(ctx context.Context, to ids.NodeID, greeting []byte, done func([]byte, error)) {
 	g.Go(ctx, to, transport.MethodGreet, greeting, done)

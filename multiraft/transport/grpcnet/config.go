@@ -50,8 +50,6 @@ type Config struct {
 	// OnRejected, if set, is called when another node rejects this one, at most once a minute for the same
 	// reason. If the other node's CheckPeer returned a typed reason, err has it too. It must not block.
 	OnRejected func(by ids.NodeID, err error)
-	// OnRefused is like OnRejected, but gets only the text. It is ignored if OnRejected is set.
-	OnRefused func(by ids.NodeID, reason string)
 	// ClusterRemedy ends the error about a peer of another cluster, and AddressSetting names what to correct if an
 	// address leads to the wrong node. The defaults name the flags of the Pontoon server.
 	ClusterRemedy, AddressSetting string
@@ -112,9 +110,6 @@ func (c *Config) check() error {
 	}
 	if c.CheckPeer == nil {
 		c.CheckPeer = func(ids.NodeID, uint64) error { return nil }
-	}
-	if onRefused := c.OnRefused; c.OnRejected == nil && onRefused != nil {
-		c.OnRejected = func(by ids.NodeID, err error) { onRefused(by, err.Error()) }
 	}
 	if c.PrepareDial == nil {
 		c.PrepareDial = func(base *tls.Config, conn net.Conn) (net.Conn, *tls.Config) { return conn, base }

@@ -14,7 +14,6 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/peer/rejection"
 	"github.com/pontoon-kv/pontoon/internal/peer/tlsserve"
-	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/internal/calls"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -277,7 +276,7 @@ func (t *Transport) judge(h *pontoonpb.Hello, want ids.NodeID, addr string) erro
 	from, to := ids.NodeID(h.GetNodeId()), ids.NodeID(h.GetToNodeId())
 	switch {
 	case h.GetClusterId() != t.cfg.ClusterID:
-		return rejection.Errorf(rejection.OtherCluster, "node %v"+rejection.OtherClusterText+"%x and node %v of cluster %x; %s",
+		return rejection.Errorf(rejection.OtherCluster, "node %v is of cluster %x and node %v of cluster %x; %s",
 			from, h.GetClusterId(), t.cfg.Self, t.cfg.ClusterID, t.cfg.ClusterRemedy)
 	case from == 0 || from == t.cfg.Self || (want != 0 && from != want):
 		return rejection.Errorf(rejection.Other,
@@ -292,8 +291,8 @@ func (t *Transport) judge(h *pontoonpb.Hello, want ids.NodeID, addr string) erro
 	if err := t.checkRelease(h); err != nil || t.cfg.Handshake == nil {
 		return err
 	}
-	if a, ok := t.cfg.Handshake.(transport.AddressHandshake); ok && want != 0 {
-		return a.CheckDialed(from, h.GetGreeting(), addr)
+	if want != 0 {
+		return t.cfg.Handshake.CheckDialed(from, h.GetGreeting(), addr)
 	}
-	return t.cfg.Handshake.Check(from, h.GetGreeting(), want != 0)
+	return t.cfg.Handshake.Check(from, h.GetGreeting(), false)
 }

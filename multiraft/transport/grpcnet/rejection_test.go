@@ -1,7 +1,6 @@
 package grpcnet
 
 import (
-	"errors"
 	"strings"
 	"testing"
 	"time"
@@ -19,25 +18,19 @@ func TestRejectionReasons(t *testing.T) {
 		cfg.CheckPeer = func(ids.NodeID, uint64) error { return rejection.Errorf(rejection.Removed, "reworded") }
 	}
 	for name, tc := range map[string]struct {
-		change   func(*Config)
-		dialer   int
-		textOnly bool
-		reason   pontoonpb.Rejection_Reason
-		text     string
+		change func(*Config)
+		dialer int
+		reason pontoonpb.Rejection_Reason
+		text   string
 	}{
 		"dialing":       {change: removed, reason: rejection.Removed, text: "reworded"},
 		"dialed":        {change: removed, dialer: 1, reason: rejection.Removed, text: "reworded"},
-		"OnRefused":     {change: removed, textOnly: true, text: "reworded"},
 		"other cluster": {change: func(cfg *Config) { cfg.ClusterID = 5 }, reason: rejection.OtherCluster, text: "node 1 is of cluster "},
 	} {
 		t.Run(name, func(t *testing.T) {
 			n, got := newNetwork(transporttest.Limits{}), make(chan error, 16)
 			one, two := n.config(t, 1, 1), n.config(t, 2, 1)
-			if tc.textOnly {
-				one.OnRefused = func(_ ids.NodeID, text string) { got <- errors.New(text) }
-			} else {
-				one.OnRejected = func(_ ids.NodeID, err error) { got <- err }
-			}
+			one.OnRejected = func(_ ids.NodeID, err error) { got <- err }
 			tc.change(&two)
 			nodes := []*Transport{join(t, one), join(t, two)}
 			startAll(t, nodes...)
@@ -54,7 +47,13 @@ func TestRejectionReasons(t *testing.T) {
 	}
 }
 
-// TestOlderReleases: a peer before 0.5.0 is rejected with the remedy, in words that it does not act on.
+// actedOn has the phrases by which old releases classify a rejection. They may then take themselves for removed.
+var actedOn = []string{
+	"was removed from the cluster", "is known with disk", " is of cluster ", " has this peer URL and data already",
+	"by pontoon range recover", "pontoon: ", " has a new data directory",
+}
+
+// TestOlderReleases: a peer before 0.8.0 is rejected with the remedy, in words that it does not act on.
 func TestOlderReleases(t *testing.T) {
 	for _, tc := range []struct {
 		version  string // programs that embed Pontoon report their own, or none
@@ -64,7 +63,10 @@ func TestOlderReleases(t *testing.T) {
 		{"0.3.0", 0, true},
 		{"0.4.0", 1, true},
 		{"9.0.0", 1, true},
-		{"0.5.0", 2, false},
+		{"0.5.0", 2, true},
+		{"0.6.0", 3, true},
+		{"0.7.0", 4, true},
+		{"0.8.0", 5, false},
 		{"0.2.0", protocol, false},
 		{"", protocol + 1, false},
 	} {
@@ -78,9 +80,13 @@ func TestOlderReleases(t *testing.T) {
 		if err == nil {
 			continue
 		}
-		byText := rejection.Of(errors.New(err.Error()))
-		if !strings.Contains(err.Error(), "finish-upgrade") || !rejection.Is(err, rejection.Other) || byText != nil {
-			t.Errorf("%+v: %q has the reason %v, and by its text %v", tc, err, rejection.Of(err), byText)
+		if !strings.Contains(err.Error(), "finish-upgrade") || !rejection.Is(err, rejection.Other) {
+			t.Errorf("%+v: %q has the reason %v", tc, err, rejection.Of(err))
+		}
+		for _, phrase := range actedOn {
+			if strings.Contains(err.Error(), phrase) {
+				t.Errorf("%+v: %q contains %q", tc, err, phrase)
+			}
 		}
 	}
 }

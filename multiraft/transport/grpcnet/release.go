@@ -8,19 +8,19 @@ import (
 
 // protocol is the number in this release's hellos. Raise it in each release that changes what nodes send one another,
 // so that a later one can reject it. A greater number is accepted: the newer node decides.
-const protocol = 5
+const protocol = 6
 
-// protocolMin is the protocol of 0.5.0, the oldest release that can be a peer.
-const protocolMin = 2
+// protocolMin is the protocol of 0.8.0, the oldest release that can be a peer.
+const protocolMin = 5
 
 // checkRelease rejects a peer whose release is too old.
 //
-// Such releases act on the text of a rejection, so it must contain none of the phrases of package rejection.
+// Such releases act on the text of a rejection, so it must contain none of the phrases that TestOlderReleases lists.
 func (t *Transport) checkRelease(h *pontoonpb.Hello) error {
 	if h.GetProtocol() >= protocolMin {
 		return nil
 	}
-	return rejection.Errorf(rejection.Other, "node %v runs a release older than 0.5.0, which node %v does not support: "+
+	return rejection.Errorf(rejection.Other, "node %v runs a release older than 0.8.0, which node %v does not support: "+
 		"restart all older nodes on the new release; for a rolling upgrade, first take all nodes through each release "+
-		"to 0.5.0 and run `pontoon cluster finish-upgrade`", ids.NodeID(h.GetNodeId()), t.cfg.Self)
+		"to 0.8.0 and run `pontoon cluster finish-upgrade`", ids.NodeID(h.GetNodeId()), t.cfg.Self)
 }

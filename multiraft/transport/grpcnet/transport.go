@@ -6,7 +6,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/internal/peer/liveness"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/internal/calls"
@@ -46,11 +45,7 @@ type Transport struct {
 	}
 }
 
-var (
-	_ transport.Transport   = (*Transport)(nil)
-	_ liveness.Source       = (*Transport)(nil)
-	_ optional.Disconnecter = (*Transport)(nil)
-)
+var _ transport.Transport = (*Transport)(nil)
 
 // New returns a transport, which listens and connects after Start. Close must be called in any case.
 func New(cfg Config) (*Transport, error) {

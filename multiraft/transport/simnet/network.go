@@ -106,11 +106,6 @@ func WithOnRejected(f func(by ids.NodeID, err error)) JoinOption {
 	return func(d *Node) { d.onRejected = f }
 }
 
-// WithOnRefused is like WithOnRejected, but passes only the error's text, as earlier releases do.
-func WithOnRefused(f func(by ids.NodeID, reason string)) JoinOption {
-	return WithOnRejected(func(by ids.NodeID, err error) { f(by, err.Error()) })
-}
-
 // Join makes a node, or the next process of a node that crashed or closed. No other node can reach it before
 // Start.
 func (n *Network) Join(id ids.NodeID, incarnation uint64, opts ...JoinOption) *Node {
@@ -294,8 +289,8 @@ func (d *Node) checkGreeting(other *Node, dialed bool, address string) error {
 	if other.handshake != nil {
 		greeting = other.handshake.Greeting(d.id)
 	}
-	if a, ok := d.handshake.(transport.AddressHandshake); ok && address != "" {
-		return a.CheckDialed(other.id, greeting, address)
+	if address != "" {
+		return d.handshake.CheckDialed(other.id, greeting, address)
 	}
 	return d.handshake.Check(other.id, greeting, dialed)
 }

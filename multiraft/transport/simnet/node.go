@@ -61,10 +61,7 @@ type Node struct {
 	peers   map[ids.NodeID]*liveness.Peer
 }
 
-var (
-	_ transport.Transport = (*Node)(nil)
-	_ liveness.Source     = (*Node)(nil)
-)
+var _ transport.Transport = (*Node)(nil)
 
 func newNode(n *Network, id ids.NodeID, incarnation uint64, opts []JoinOption) *Node {
 	d := &Node{

@@ -19,7 +19,6 @@ const LivenessTimeout = time.Second
 // Node is a transport under test.
 type Node interface {
 	transport.Transport
-	OnDown(f func(n ids.NodeID))
 	Start() error
 	Close() error
 }

@@ -101,7 +101,6 @@ func TestActsOnDoorErrors(t *testing.T) {
 	hasData := rejection.New(&pontoonpb.Rejection{Reason: rejection.HasData, Member: 10, MemberName: "n1"}, "reworded")
 	errs := map[string]error{
 		"data":         rejection.Status(codes.FailedPrecondition, hasData),
-		"old-data":     status.Error(codes.FailedPrecondition, "pontoon: member a n1 has this peer URL and data already"),
 		"starting":     rejection.Status(codes.Unavailable, errors.New("reworded, and mentions tls: here")),
 		"old-starting": status.Error(codes.Unavailable, "pontoon: the node is starting"),
 		"proxy":        status.Error(codes.Unavailable, "no healthy upstream"),
@@ -121,7 +120,6 @@ func TestActsOnDoorErrors(t *testing.T) {
 		final        string
 	}{
 		{name: "data", scheme: "http", final: named},
-		{name: "old-data", scheme: "http", final: named},
 		{name: "starting", scheme: "http"},
 		{name: "old-starting", scheme: "http"},
 		{name: "proxy", scheme: "http", down: true},

@@ -128,7 +128,7 @@ func memberAt(nodes []placement.NodeInfo, peerURLs []string) int {
 func (s *JoinService) introduction(who placement.NodeInfo, l *memberlist.List) (*pontoonpb.Introduction, error) {
 	if who.DiskID != 0 {
 		reason := &pontoonpb.Rejection{Reason: rejection.HasData, Member: uint64(who.ID), MemberName: who.Name}
-		text := fmt.Sprintf("pontoon: member %v %s"+rejection.HasDataText+": bring its data "+
+		text := fmt.Sprintf("pontoon: member %v %s has this peer URL and data already: bring its data "+
 			"directory back, or remove the member first", who.ID, who.Name)
 		return nil, rejection.Status(codes.FailedPrecondition, rejection.New(reason, text))
 	}

@@ -87,10 +87,10 @@ func (k *Keeper) Check(peer ids.NodeID, disk uint64) error {
 	l := k.List()
 	switch n := l.Node(peer); {
 	case slices.Contains(l.Declared, peer):
-		return rejection.Errorf(rejection.Fenced, "pontoon: node %v was declared lost "+rejection.FencedText, peer)
+		return rejection.Errorf(rejection.Fenced, "pontoon: node %v was declared lost by pontoon range recover", peer)
 	case rejects, gone(n) && n.DiskID != disk:
 		return rejection.New(&pontoonpb.Rejection{Reason: rejection.Removed, Lineage: 1 + l.Lineage},
-			fmt.Sprintf("pontoon: node %v %s "+rejection.RemovedText, peer, n.Name))
+			fmt.Sprintf("pontoon: node %v %s was removed from the cluster", peer, n.Name))
 	case n.DiskID != 0 && n.DiskID != disk:
 		return catalog.DiskError(peer, n.Name, n.DiskID, disk)
 	}

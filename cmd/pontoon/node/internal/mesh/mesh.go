@@ -92,10 +92,7 @@ type Mesh struct {
 	}
 }
 
-var (
-	_ pace.Source     = (*Mesh)(nil)
-	_ liveness.Source = (*Mesh)(nil)
-)
+var _ pace.Source = (*Mesh)(nil)
 
 // route leads to a node through a relay. disk is the node's disk, which has passed CheckPeer.
 type route struct {
@@ -186,7 +183,7 @@ func (m *Mesh) Alive(n ids.NodeID) bool {
 	return m.Direct.Alive(n) || relayed
 }
 
-// OnDown implements liveness.Source. A node is down when it is reachable neither directly nor through a relay.
+// OnDown implements transport.Transport. A node is down when it is reachable neither directly nor through a relay.
 func (m *Mesh) OnDown(f func(ids.NodeID)) { m.onDown.Add(f) }
 
 // RouteLost reports that the direct link to a node, or its relay, has stopped working.

@@ -13,6 +13,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/backup/restore"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/etcddir"
+	"github.com/pontoon-kv/pontoon/internal/peer/rejection"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/storage"
@@ -161,7 +162,7 @@ func send(dir *etcddir.Dir, stream pontoonpb.Migration_FetchServer) error {
 
 // Introduce implements pontoonpb.DoorServer, so that peers which are ready to bootstrap know why they wait.
 func (migrating) Introduce(context.Context, *pontoonpb.IntroduceRequest) (*pontoonpb.Introduction, error) {
-	return nil, status.Error(codes.Unavailable, "pontoon: the node is importing etcd's data")
+	return nil, rejection.Response(status.Error(codes.Unavailable, "pontoon: the node is importing etcd's data"))
 }
 
 type migrating struct {
