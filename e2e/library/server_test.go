@@ -89,7 +89,7 @@ type serverConfig struct {
 	Dir      string
 	Peers    map[fsm.NodeID]string
 	OwnStore bool
-	Confirm  bool
+	Confirm  bool // only the server of 0.8.0 reads it
 }
 
 // Request is a call of a node's API.
@@ -128,7 +128,7 @@ func serve(config string) {
 	must(0, json.Unmarshal([]byte(config), &cfg))
 	l := must(net.Listen("tcp", "127.0.0.1:0"))
 	node := must(fsm.Open(fsm.Config{
-		ID: cfg.ID, Dir: cfg.Dir + "/raft", Listener: l, ConfirmGroups: cfg.Confirm,
+		ID: cfg.ID, Dir: cfg.Dir + "/raft", Listener: l,
 		Resolve: func(id fsm.NodeID) string { return cfg.Peers[id] },
 		OnFatal: func(err error) { panic(err) },
 		NewStateMachine: func(id fsm.GroupID) (fsm.StateMachine, error) {

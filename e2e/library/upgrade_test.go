@@ -31,7 +31,9 @@ func TestMixedVersions(t *testing.T) {
 	for _, upgraded := range []fsm.NodeID{0, 2, 4, 1, nodes} {
 		for id, p := range c.nodes {
 			c.kill(id)
-			if p.binary, p.config.Confirm = released, false; id <= upgraded {
+			p.binary = released
+			p.config.Confirm = upgraded > 0 // the first round leaves unconfirmed groups, which must survive the upgrade
+			if id <= upgraded {
 				p.binary = ""
 			}
 			c.start(id)

@@ -65,10 +65,6 @@ type Config struct {
 	// An error fails CreateGroup, or stops the replica.
 	NewStateMachine func(GroupID) (StateMachine, error)
 
-	// ConfirmGroups makes a group from CreateGroup wait until all initial members have confirmed the same members and
-	// the same output of Snapshot for the initial state. Set it on all nodes. It does not
-	// affect existing groups.
-	ConfirmGroups bool
 	// ClusterID keeps clusters apart: nodes connect only if theirs are equal. It cannot be changed.
 	ClusterID uint64
 	// ServerTLS and ClientTLS secure incoming and outgoing connections. Unless ServerTLS verifies client

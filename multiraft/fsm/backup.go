@@ -72,14 +72,14 @@ func (n *Node) Backup(ctx context.Context, id GroupID, w io.Writer) error {
 }
 
 // RestoreGroup creates this node's replica of a new group from the output of Backup, which may be of any group or
-// cluster. Call it on every initial member, with the same members and backup. They always confirm both, as with
-// [Config.ConfirmGroups]. It never replaces a replica, and does not stop the group that was backed up.
+// cluster. Call it on every initial member, with the same members and backup. They confirm both, as with
+// [Node.CreateGroup]. It never replaces a replica, and does not stop the group that was backed up.
 func (n *Node) RestoreGroup(id GroupID, members []NodeID, backup io.Reader) error {
 	if err := n.checkNewGroup(id, members); err != nil {
 		return err
 	}
 	return n.exclusively(n.ctx, id, func() error {
-		return n.create(id, members, true, func(s *store) (seed, error) {
+		return n.create(id, members, func(s *store) (seed, error) {
 			restored, err := s.readBackup(backup)
 			if err == nil {
 				err = s.load()

@@ -86,7 +86,6 @@ type testNode struct {
 	onRestore  atomic.Pointer[func() error]          // runs once
 	failApply  atomic.Bool                           // once
 	erasures   atomic.Int32
-	confirm    bool
 	initial    string                 // the state of a new journal
 	logs       *observer.ObservedLogs // since the last start
 }
@@ -95,6 +94,8 @@ type cluster struct {
 	*testing.T
 	net   *simnet.Network
 	nodes []*testNode // by ID; the first is nil
+
+	unconfirmed bool // see testNode.CreateGroup
 }
 
 // simulate runs a test in virtual time. Group 1 is on the given members, and the first one leads it. Without members,
@@ -120,7 +121,7 @@ func (n *testNode) open() error {
 	core, logs := observer.New(zap.WarnLevel)
 	n.logs = logs
 	node, err := open(Config{
-		ID: n.id, Dir: "data", Logger: zap.New(core), ConfirmGroups: n.confirm,
+		ID: n.id, Dir: "data", Logger: zap.New(core),
 		OnErase: func(GroupID) { n.erasures.Add(1) },
 		Resolve: func(id NodeID) string { return map[bool]string{true: "simulated"}[int(id) < len(n.c.nodes)] },
 		NewStateMachine: func(id GroupID) (StateMachine, error) {
@@ -164,12 +165,6 @@ func (n *testNode) logged(text string) bool { return n.logs.FilterMessageSnippet
 
 func (n *testNode) propose(command string) error {
 	return errOf(n.Propose(n.c.within(10*time.Second), 1, []byte(command)))
-}
-
-func (c *cluster) confirmGroups() {
-	for _, n := range c.nodes[1:] {
-		n.confirm, n.cfg.ConfirmGroups = true, true
-	}
 }
 
 func (c *cluster) add(node NodeID) {

@@ -18,8 +18,8 @@ import (
 // The first member campaigns first. If the node has, had or is receiving a replica of the group, CreateGroup does
 // nothing, so it is safe to call at every start. It does not wait for other nodes, and concurrent calls share their fsyncs.
 //
-// With [Config.ConfirmGroups], requests fail with ErrUnconfirmed until all members have made the same call. Without it,
-// a quorum is enough, initial states are not compared, and calls with different members create separate groups.
+// Requests fail with ErrUnconfirmed until all initial members have made the same call, and Snapshot has written the
+// same bytes for their initial states.
 func (n *Node) CreateGroup(id GroupID, members []NodeID) error {
 	if err := n.checkNewGroup(id, members); err != nil {
 		return err
@@ -31,7 +31,7 @@ func (n *Node) CreateGroup(id GroupID, members []NodeID) error {
 		if erased, err := n.engine.Tombstone(ids.RangeID(id)); err != nil || erased != 0 {
 			return err
 		}
-		if err := n.create(id, members, n.cfg.ConfirmGroups, (*store).create); err != ErrReplicaExists {
+		if err := n.create(id, members, (*store).create); err != ErrReplicaExists {
 			return err
 		}
 		return nil
@@ -54,24 +54,11 @@ type seed struct {
 	Index uint64 // of the log entry that it stands for; greater than 1 in a backup
 }
 
-// create makes a replica whose initial state fill writes. It runs exclusively.
-func (n *Node) create(id GroupID, members []NodeID, confirm bool, fill func(*store) (seed, error)) error {
-	erased, err := n.engine.Tombstone(ids.RangeID(id))
+// create makes a replica whose initial state fill writes, and which waits for the other founders. It runs exclusively.
+func (n *Node) create(id GroupID, members []NodeID, fill func(*store) (seed, error)) error {
+	r, f, err := n.prepare(id, members, fill)
 	if err != nil {
 		return err
-	}
-	r := n.newReplica(id)
-	if _, exists := n.replicas.LoadOrStore(id, r); exists {
-		r.cancel(nil)
-		return ErrReplicaExists
-	}
-	f := &bootstrapRecord{Members: slices.Sorted(slices.Values(members)), Nonce: rand.Uint64(), Erased: erased, Campaign: members[0] == n.cfg.ID}
-	if f.Seed, err = fill(&r.store); err != nil {
-		defer n.replicas.Delete(id)
-		return errors.Join(err, r.close(), n.engine.EraseRange(ids.RangeID(id), erased, spanOf(headKey(id))))
-	}
-	if !confirm {
-		return r.bootstrap(f)
 	}
 	if err := n.bootstrapRecords.set(id, f); err != nil {
 		return err
@@ -80,10 +67,42 @@ func (n *Node) create(id GroupID, members []NodeID, confirm bool, fill func(*sto
 	return nil
 }
 
-// bootstrap stores the Raft state of a new replica, with the founders' agreement if there is one, and starts it.
-func (r *replica) bootstrap(f *bootstrapRecord) (err error) {
-	n, id, index := r.node, r.store.id, f.Seed.Index
-	d := &ids.Descriptor{ID: ids.RangeID(id), Span: spanOf(headKey(id)), Generation: 1}
+// prepare registers a replica without Raft state, and returns it with this node's proposal for the group.
+func (n *Node) prepare(id GroupID, members []NodeID, fill func(*store) (seed, error)) (*replica, *bootstrapRecord, error) {
+	erased, err := n.engine.Tombstone(ids.RangeID(id))
+	if err != nil {
+		return nil, nil, err
+	}
+	r := n.newReplica(id)
+	if _, exists := n.replicas.LoadOrStore(id, r); exists {
+		r.cancel(nil)
+		return nil, nil, ErrReplicaExists
+	}
+	f := &bootstrapRecord{Members: slices.Sorted(slices.Values(members)), Nonce: rand.Uint64(), Erased: erased, Campaign: members[0] == n.cfg.ID}
+	if f.Seed, err = fill(&r.store); err != nil {
+		defer n.replicas.Delete(id)
+		return nil, nil, errors.Join(err, r.close(), n.engine.EraseRange(ids.RangeID(id), erased, spanOf(headKey(id))))
+	}
+	return r, f, nil
+}
+
+// bootstrap stores the Raft state of a new replica together with the founders' agreement, and starts it.
+func (r *replica) bootstrap(agreement *bootstrapRecord) error {
+	s := r.initialState(agreement)
+	setOrigin(s.Descriptor, agreement.origin())
+	b := r.node.engine.NewBatch()
+	defer b.Close()
+	b.CreateRange(s)
+	if err := r.node.bootstrapRecords.commit(b, r.store.id, agreement); err != nil {
+		return err
+	}
+	return r.start(multiraft.GroupConfig{State: s, Born: true, Campaign: agreement.Campaign})
+}
+
+// initialState returns the Raft state of a founder's replica. Its descriptor has no origin yet.
+func (r *replica) initialState(f *bootstrapRecord) storage.RangeState {
+	index := f.Seed.Index
+	d := &ids.Descriptor{ID: ids.RangeID(r.store.id), Span: spanOf(headKey(r.store.id)), Generation: 1}
 	s := storage.RangeState{ // the log starts out truncated, so that later replicas need a snapshot
 		Descriptor: d, ConfState: raftpb.EnsureConfState(nil), HardState: &raftpb.HardState{Term: new(uint64(1)), Commit: &index},
 		Applied: storage.Applied{Index: index, Term: 1}, Truncated: storage.EntryID{Index: index, Term: 1}, Last: index,
@@ -92,23 +111,9 @@ func (r *replica) bootstrap(f *bootstrapRecord) (err error) {
 		replica := f.Erased + ids.ReplicaID(i+1)
 		d.Replicas = append(d.Replicas, ids.ReplicaDesc{Node: ids.NodeID(node), Replica: replica})
 		s.ConfState.Voters = append(s.ConfState.Voters, uint64(replica))
-		if node == n.cfg.ID {
+		if node == r.node.cfg.ID {
 			s.Replica = replica
 		}
 	}
-	b := n.engine.NewBatch()
-	defer b.Close()
-	if f.agreed() {
-		setOrigin(d, f.origin())
-		b.CreateRange(s)
-		err = n.bootstrapRecords.commit(b, id, f)
-	} else {
-		setOrigin(d, stampOf(d).Origin)
-		b.CreateRange(s)
-		err = b.Commit(true)
-	}
-	if err != nil {
-		return err
-	}
-	return r.start(multiraft.GroupConfig{State: s, Born: true, Campaign: f.Campaign})
+	return s
 }

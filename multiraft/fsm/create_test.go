@@ -44,7 +44,7 @@ func TestLateCreateGroupKeepsState(t *testing.T) {
 	} {
 		for _, upgraded := range []bool{false, true} {
 			t.Run(fmt.Sprint(name, "/upgraded=", upgraded), func(t *testing.T) {
-				simulate(t, int(slices.Max(test.twin)), test.original, func(c *cluster, n []*testNode) {
+				simulateUnconfirmed(t, int(slices.Max(test.twin)), test.original, func(c *cluster, n []*testNode) {
 					if c.write(1, "acknowledged"); upgraded {
 						c.forgetOrigin(test.original)
 					}
@@ -123,10 +123,9 @@ func TestUnrelatedSnapshotIsRejected(t *testing.T) {
 
 func TestNodeJoinsAfterLateCreateGroup(t *testing.T) {
 	for _, confirm := range []bool{false, true} {
-		simulate(t, 4, three, func(c *cluster, n []*testNode) {
-			if c.write(1, "a"); confirm {
-				c.confirmGroups()
-			}
+		simulateUnconfirmed(t, 4, three, func(c *cluster, n []*testNode) {
+			c.write(1, "a")
+			c.unconfirmed = !confirm
 			c.ok(n[4].CreateGroup(1, []NodeID{1, 2, 3, 4}))
 			c.fails(n[4].RecoverGroup(c.Context(), 1), map[bool]string{false: "different group", true: "not confirmed"}[confirm])
 			c.ok(n[1].AddReplica(c.within(time.Minute), 1, 4))
@@ -138,7 +137,7 @@ func TestNodeJoinsAfterLateCreateGroup(t *testing.T) {
 }
 
 func TestAddReplicaKeepsUsedTwin(t *testing.T) {
-	simulate(t, 3, []NodeID{1}, func(c *cluster, n []*testNode) {
+	simulateUnconfirmed(t, 3, []NodeID{1}, func(c *cluster, n []*testNode) {
 		c.ok(errors.Join(n[2].CreateGroup(1, three), n[3].CreateGroup(1, three)))
 		time.Sleep(5 * time.Second)
 		c.fails(n[1].AddReplica(c.within(time.Minute), 1, 3), "call DiscardReplica")
@@ -148,7 +147,7 @@ func TestAddReplicaKeepsUsedTwin(t *testing.T) {
 }
 
 func TestUpgradedGroupKeepsUsedTwin(t *testing.T) {
-	simulate(t, 3, []NodeID{2, 1}, func(c *cluster, n []*testNode) {
+	simulateUnconfirmed(t, 3, []NodeID{2, 1}, func(c *cluster, n []*testNode) {
 		c.ok(n[2].RemoveReplica(c.Context(), 1, 1))
 		c.forgetOrigin([]NodeID{2})
 		c.ok(n[3].CreateGroup(1, []NodeID{3}))
@@ -158,7 +157,7 @@ func TestUpgradedGroupKeepsUsedTwin(t *testing.T) {
 }
 
 func TestCreateGroupWhileMemberIsDown(t *testing.T) {
-	simulate(t, 3, nil, func(c *cluster, n []*testNode) {
+	simulateUnconfirmed(t, 3, nil, func(c *cluster, n []*testNode) {
 		c.ok(errors.Join(n[3].Close(), n[1].CreateGroup(1, three), n[2].CreateGroup(1, three)))
 		c.write(1, "a")
 		c.ok(n[3].open())
@@ -170,7 +169,6 @@ func TestCreateGroupWhileMemberIsDown(t *testing.T) {
 // Node 3 has proposed the group, but has not seen the agreement when node 2 loses its disk.
 func TestWipedNodeCannotVoteForLateMember(t *testing.T) {
 	simulate(t, 3, nil, func(c *cluster, n []*testNode) {
-		c.confirmGroups()
 		c.ok(n[3].CreateGroup(1, three))
 		c.ok(n[2].CreateGroup(1, three))
 		time.Sleep(10 * time.Second)
@@ -197,7 +195,6 @@ func TestWipedNodeCannotVoteForLateMember(t *testing.T) {
 // The handshake cannot help here, because the node keeps its identity.
 func TestFounderWithoutItsDataCannotRejoin(t *testing.T) {
 	simulate(t, 3, nil, func(c *cluster, n []*testNode) {
-		c.confirmGroups()
 		c.create(1, three...)
 		c.add(3)
 		c.ok(errors.Join(n[3].DiscardReplica(1), n[3].bootstrapRecords.delete(1), n[3].engine.EraseRange(1, 0, spanOf(headKey(1)))))
@@ -218,7 +215,6 @@ func TestFoundersMustAgree(t *testing.T) {
 		members []NodeID
 	}{"node 1 has a different initial state": {"existing", three}, "node 1 has the members [1 2]": {"", three[:2]}} {
 		simulate(t, 3, nil, func(c *cluster, n []*testNode) {
-			c.confirmGroups()
 			n[1].initial = first.state
 			c.ok(errors.Join(n[1].CreateGroup(1, first.members), n[2].CreateGroup(1, three), n[3].CreateGroup(1, three)))
 			n[2].powerCycle(0, nil)

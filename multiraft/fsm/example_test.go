@@ -97,7 +97,6 @@ func Example() {
 			Listener:        listeners[id],
 			Resolve:         func(peer fsm.NodeID) string { return addrs[peer] },
 			NewStateMachine: newShard,
-			ConfirmGroups:   true,
 		}))
 		defer node.Close()
 		for group := fsm.GroupID(1); group <= shards; group++ {

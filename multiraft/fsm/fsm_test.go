@@ -195,7 +195,7 @@ func TestRemoval(t *testing.T) {
 }
 
 func TestCreationExcludesSnapshot(t *testing.T) {
-	simulate(t, 3, three, func(c *cluster, n []*testNode) {
+	simulateUnconfirmed(t, 3, three, func(c *cluster, n []*testNode) {
 		n[3].onSnapshot.Store(new(func(io.Writer) error {
 			c.ok(errors.Join(n[1].CreateGroup(2, three), n[2].CreateGroup(2, three)))
 			c.write(2, "a")
@@ -215,7 +215,7 @@ func TestCreationExcludesSnapshot(t *testing.T) {
 }
 
 func TestWipedNodeCannotVote(t *testing.T) {
-	simulate(t, 3, three, func(c *cluster, n []*testNode) {
+	simulateUnconfirmed(t, 3, three, func(c *cluster, n []*testNode) {
 		time.Sleep(time.Second)
 		c.net.Isolate(2)
 		time.Sleep(3 * time.Second)

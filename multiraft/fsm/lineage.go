@@ -12,8 +12,8 @@ import (
 
 // A stamp summarizes the lineage of a descriptor. Both numbers are below 2^63.
 type stamp struct {
-	// Origin identifies the creation of the group. It is odd if all founders confirmed it. It is 0, for unknown, if
-	// version 0.4.0 made the first replica change of a group that it had created.
+	// Origin identifies the creation of the group. It is odd if all founders confirmed it, which was optional up to
+	// version 0.8.0. It is 0, for unknown, if version 0.4.0 made the first replica change of a group that it had created.
 	Origin uint64
 	// Generation counts replica changes in its low half. The high half is the epoch, which RecoverGroup raises.
 	Generation uint64

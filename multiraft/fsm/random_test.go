@@ -98,9 +98,7 @@ func (h *history) takeBackup(ctx context.Context, n *Node) error {
 func TestRandomFaults(t *testing.T) {
 	longtest.Skip(t)
 	eachSeed(t, 6, func(h *history, n []*testNode) {
-		if h.rng.IntN(2) == 0 {
-			h.confirmGroups()
-		}
+		h.unconfirmed = h.rng.IntN(2) != 0
 		h.create(1, three...)
 		h.ok(h.takeBackup(h.Context(), n[1].Node))
 		nodes, victim := n[1:5], three[h.rng.IntN(3)]
@@ -221,7 +219,6 @@ func (h *history) converge(nodes []*testNode) string {
 func TestRandomBootstrap(t *testing.T) {
 	longtest.Skip(t)
 	eachSeed(t, 3, func(h *history, n []*testNode) {
-		h.confirmGroups()
 		lossy, wiped := h.rng.IntN(2) == 0, false
 		for step := range 30 {
 			switch target, fault := n[1+h.rng.IntN(3)], h.rng.IntN(10); {

@@ -87,7 +87,7 @@ func start(count fsm.NodeID) {
 	}
 	for id, l := range listeners {
 		n, err := fsm.Open(fsm.Config{
-			ID: id, Dir: fmt.Sprint("n", id), Listener: l, ConfirmGroups: true,
+			ID: id, Dir: fmt.Sprint("n", id), Listener: l,
 			Resolve:         func(id fsm.NodeID) string { return listeners[id].Addr().String() },
 			NewStateMachine: func(fsm.GroupID) (fsm.StateMachine, error) { return &journal{}, nil },
 		})
