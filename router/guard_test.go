@@ -11,6 +11,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/budget"
+	"github.com/pontoon-kv/pontoon/internal/heat"
 	"github.com/pontoon-kv/pontoon/internal/quota"
 	"github.com/pontoon-kv/pontoon/internal/testing/golden"
 	"github.com/pontoon-kv/pontoon/lease"
@@ -19,8 +21,10 @@ import (
 	"github.com/pontoon-kv/pontoon/router/guard"
 	"github.com/pontoon-kv/pontoon/router/guard/guardtest"
 	"github.com/pontoon-kv/pontoon/watch"
+	"github.com/prometheus/client_golang/prometheus"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"go.uber.org/zap"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/protobuf/encoding/protojson"
@@ -45,6 +49,8 @@ type noEvents struct {
 
 func (noEvents) Floor() ids.Revision { return 0 }
 
+func (noEvents) NoteAnswered(ids.Revision) {}
+
 func (s noEvents) Current() ids.Revision { return s.fakeBook.Current() }
 
 func (s noEvents) Confirm(ctx context.Context) (current, floor ids.Revision, err error) {
@@ -60,7 +66,12 @@ func runGuarded(t *testing.T, change func(*Config, *ServerConfig)) *guarded {
 	g.running = runWith(t, func(n *fakeNode, server *ServerConfig) {
 		var err error
 		watches := WatchGuard(func() *Router { return n.router })
-		hub, err = watch.New(watch.Config{Guard: watches}, noEvents{fakeBook: fakeBook{n}})
+		memory := budget.New(0)
+		hub, err = watch.New(watch.Config{
+			Guard: watches, History: watches.History, AwaitPermissions: func(context.Context, ids.Revision) error { return nil },
+			Memory: memory, Buffers: budget.NewBuffers(memory, 0), Heat: &heat.Sampler{},
+			Logger: zap.NewNop(), Registerer: prometheus.NewRegistry(),
+		}, noEvents{fakeBook: fakeBook{n}})
 		if err == nil {
 			n.leases, err = lease.New(lease.Config{}, fakeLeases{}, fakeLeases{})
 		}

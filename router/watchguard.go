@@ -3,7 +3,6 @@ package router
 import (
 	"context"
 
-	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/router/guard"
 	"github.com/pontoon-kv/pontoon/watch"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -38,8 +37,6 @@ func (router WatchGuard) Permit(ctx context.Context, key, rangeEnd []byte) error
 }
 
 type watcher struct{ *guard.Watcher }
-
-var _ optional.SessionClient = watcher{}
 
 // Access implements watch.Client.
 func (w watcher) Access() watch.Access { return w.Watcher.Access() }

@@ -8,6 +8,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/heat"
 	"github.com/pontoon-kv/pontoon/internal/keyfilter"
 	"github.com/pontoon-kv/pontoon/internal/revision/deleting"
+	"github.com/pontoon-kv/pontoon/internal/revision/nodeclaim"
 	"github.com/pontoon-kv/pontoon/internal/revision/pace"
 	"github.com/pontoon-kv/pontoon/internal/tenancy"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -32,6 +33,12 @@ type Sink interface {
 	// span changes, Ended comes before any batch of the changed range. So a claim on the new span is never
 	// taken for one on the old span.
 	Ended(err error)
+	// Appended is a hint that a local replica has appended an entry with a revision. Hints make claims arrive sooner.
+	Appended(rev ids.Revision)
+	// LeaderChanged is a hint that a local replica has learned of a new leader.
+	LeaderChanged()
+	// PreviousSpan covers the keys whose previous versions are currently wanted. It may be empty.
+	PreviousSpan() ids.Span
 }
 
 // Subscription is a running subscription to a range.
@@ -76,21 +83,35 @@ type Source interface {
 	Locate(ctx context.Context, span ids.Span) ([]*ids.Descriptor, error)
 	// Subscribe delivers what the range applies from now on. It may call the sink before it returns.
 	Subscribe(ctx context.Context, d *ids.Descriptor, sink Sink) (Subscription, error)
-	// Versions calls fn for all versions in (from, to] of the part of span that lies in the range, until fn
-	// returns false. They come in key order, each key's newest version first. fn may keep the event.
+	// VersionsOf calls fn for all versions in (from, to] of the part of the read's span that lies in its range, until fn
+	// returns false. They come in key order, each key's newest version first. fn may keep the event. With previous, it
+	// tries to set Prev in the oldest version of each key.
 	//
-	// The state that is read has applied at least index and d's generation. After a *CompactedError history
-	// above from is physically gone. After any error, all versions from some call of fn on may be missing.
-	Versions(ctx context.Context, d *ids.Descriptor, span ids.Span, from, to ids.Revision, index uint64,
-		fn func(*Event) bool) error
+	// The state that is read has applied at least the read's index and its range's generation. After a *CompactedError
+	// history above from is physically gone. After any error, all versions from some call of fn on may be missing.
+	VersionsOf(ctx context.Context, read RangeRead, from, to ids.Revision, previous bool, fn func(*Event) bool) error
+	// HistoryNode returns the other node that should serve the history of a range, or 0 if it is read on its own.
+	HistoryNode(d *ids.Descriptor) ids.NodeID
+	// VersionsAt is VersionsOf for several ranges of a node. It returns the reads that the node did not serve, for
+	// which it has not called fn.
+	VersionsAt(ctx context.Context, node ids.NodeID, reads []RangeRead, from, to ids.Revision, previous bool,
+		fn func(*Event) bool) (left []RangeRead, err error)
 	// Previous returns the newest version of key below rev, which is an event's revision. The state that is
 	// read has that event. The result is nil if there is no such version, or if it is a tombstone. Errors are
-	// those of Versions.
+	// those of VersionsOf.
 	Previous(ctx context.Context, d *ids.Descriptor, key []byte, rev ids.Revision) (*Event, error)
+	// PreviousPage is Previous for ascending keys of one range, for large deletions (see deleting.Paged). It returns the
+	// version of the first key, and of as many others as fit into a page. A tombstone stands for none.
+	PreviousPage(ctx context.Context, d *ids.Descriptor, keys [][]byte, rev ids.Revision) ([]*Event, error)
 	// Resolve asks the leaders of ranges for claims that begin after the call. It calls done once for each
 	// range, from any goroutine, perhaps before Resolve returns. done does not block. A claim covers the whole span of
 	// the descriptor that it was requested with.
 	Resolve(ranges []*ids.Descriptor, done func(Claim))
+	// ClaimNode gets one claim for all ranges that a node leads. It calls done once, from any goroutine.
+	ClaimNode(node ids.NodeID, req nodeclaim.Request, done func(*nodeclaim.Claim, error))
+	// MayLackQuorum reports whether a range may have lost quorum. An idle fan-in sends no requests, so it would not
+	// notice by itself.
+	MayLackQuorum(d *ids.Descriptor) bool
 	// Confirm makes an exchange that begins after the call. It returns the current revision and the
 	// compaction floor.
 	Confirm(ctx context.Context) (current, floor ids.Revision, err error)
@@ -98,24 +119,19 @@ type Source interface {
 	Current() ids.Revision
 	// Floor is the greatest compaction floor that this node knows.
 	Floor() ids.Revision
+	// NoteAnswered and NoteEvent get the revisions and events that clients are about to see, so that later reads on this
+	// node reflect them. They do not block.
+	NoteAnswered(header ids.Revision)
+	NoteEvent(ev *Event)
 }
-
-// noReports stands in for a Source that is no optional.ReportSource.
-type noReports struct{}
-
-func (noReports) NoteAnswered(ids.Revision) {}
-func (noReports) NoteEvent(*Event)          {}
-
-// Permit decides whether a stream may watch [key, rangeEnd), which are etcd keys as in the request. Its error
-// is a gRPC status with one of etcd's messages, which becomes the reason of the refusal.
-type Permit func(ctx context.Context, key, rangeEnd []byte) error
 
 // Guard knows what clients may watch. Its methods may be called concurrently. Only Permit may block.
 type Guard interface {
 	// On reports whether authentication is enabled. If so, the hub calls Source.Confirm between the request's arrival
 	// and Permit, so that the permissions are up to date.
 	On() bool
-	// Permit is called before a watcher is created.
+	// Permit decides whether a new watcher may watch [key, rangeEnd), which are etcd keys as in the request. Its error
+	// is a gRPC status with one of etcd's messages, which becomes the reason of the refusal.
 	Permit(ctx context.Context, key, rangeEnd []byte) error
 	// Client returns the client of a stream. ctx is the context of the call.
 	Client(ctx context.Context) Client
@@ -125,30 +141,30 @@ type Guard interface {
 type Client interface {
 	// Access returns what the client may watch now. It does not block.
 	Access() Access
+	// Context is that of the call. The guard identifies the client by it even if the token has expired.
+	Context() context.Context
 }
 
 // Access is what a client may watch. Values can be compared with ==. Equal ones permit the same.
 type Access interface {
-	// Permit is like the function type Permit, but does not block and does not keep its arguments.
+	// Permit is like Guard.Permit, but does not block and does not keep its arguments.
 	Permit(key, rangeEnd []byte) error
 }
 
-// Config shapes a Hub. The zero value is usable.
+// Config shapes a Hub. Sizes, counts and intervals have defaults. Dependencies are required, unless they say otherwise.
 type Config struct {
-	// BufferBytes bounds the events that wait between the feeds and the clients, for all watchers together (default
-	// 256 MiB). When it runs short, the watchers that are furthest behind read their events from storage instead. The
-	// responses that are being sent do not count: Memory bounds them.
-	BufferBytes int64
-	// Buffers replaces BufferBytes as that bound, if the Source queues events too. The hub calls its Run. It may be nil.
+	// Buffers bounds the events that wait between the feeds and the clients, for all watchers together. When it runs
+	// short, the watchers that are furthest behind read their events from storage instead. The responses that are being
+	// sent do not count: Memory bounds them. The Source may share it. The hub calls its Run.
 	Buffers *budget.Buffers
+	// BufferBytes is the size that was requested for Buffers (default 256 MiB). It only sets the default of HistoryBytes.
+	BufferBytes int64
 	// StreamBytes is how far a stream queues events and reads previous versions ahead of its client (default 4 MiB). A
 	// watcher that has nothing queued may add one response to a queue of up to twice that size.
 	StreamBytes int64
 	// FanInBytes limits the events that one fan-in holds back until its other ranges are resolved. It separately limits
-	// the fan-in's events that no worker has handled yet. By default, only BufferBytes applies.
+	// the fan-in's events that no worker has handled yet. By default, only Buffers applies.
 	FanInBytes int64
-	// Deprecated: use FanInBytes, which takes precedence.
-	MergeBytes int64
 	// WindowBytes is the size of one read of history (a pass) if HistoryBytes is used up (default 1 MiB). Such a pass
 	// holds at most twice as much in memory, unless a single revision is larger. CatchUps passes run at once.
 	WindowBytes int64
@@ -166,22 +182,20 @@ type Config struct {
 	// accept fragments are cut at 512 KiB more.
 	MaxRequestBytes int
 	// Memory is the node's memory for requests. If it is short, streams take less than the bounds above, and
-	// watchers wait before they read history. It also bounds what fan-ins keep for watchers that catch up. nil: no limit.
+	// watchers wait before they read history. It also bounds what fan-ins keep for watchers that catch up.
 	Memory *budget.Broker
-	// Permit is called before a watcher is created. nil permits everything.
-	Permit Permit
-	// Guard is for permissions that change: see PermissionsChanged. If it is set, Permit is not called.
+	// Guard decides what clients may watch. See also PermissionsChanged.
 	Guard Guard
 	// History returns what a client's tenant sees, as of the exchange that precedes Guard.Permit. An error ends the
-	// stream. It may be nil.
+	// stream.
 	History func(context.Context) (tenancy.History, error)
 	// AwaitPermissions is called before events up to a revision are sent. It returns nil once PermissionsChanged has
-	// returned for all revocations that precede the revision. It must fail soon otherwise, and is then retried. It may be nil.
+	// returned for all revocations that precede the revision. It must fail soon otherwise, and is then retried.
 	AwaitPermissions func(context.Context, ids.Revision) error
 	// Pace lets requests for claims overlap on a slow network. nil: one at a time for each range or node.
 	Pace *pace.Meter
-	// Heat gets the keys of some events that are sent. It may be nil.
+	// Heat gets the keys of some events that are sent.
 	Heat       *heat.Sampler
 	Logger     *zap.Logger
-	Registerer prometheus.Registerer // nil: no metrics
+	Registerer prometheus.Registerer
 }

@@ -96,13 +96,14 @@ func (m *fanIn) stalled() bool {
 	current := m.h.src.Current()
 	m.mu.Lock()
 	waits := !m.mu.born || len(m.mu.waiting.events) > 0 || m.at() < max(m.mu.spillTo, m.mu.resolveTo)
+	idleBehind := !waits && m.at() < current
+	unfed := idleBehind && slices.ContainsFunc(m.mu.inputs, func(l *input) bool { return l.gone || !l.live })
 	var inputs []*input
-	unfed := !waits && m.at() < current && slices.ContainsFunc(m.mu.inputs, func(l *input) bool { return l.gone || !l.live })
-	if m.h.quorum != nil && !waits && m.at() < current {
+	if idleBehind {
 		inputs = slices.Clone(m.mu.inputs)
 	}
 	m.mu.Unlock()
-	if unfed || slices.ContainsFunc(inputs, func(l *input) bool { return m.h.quorum.MayLackQuorum(l.desc) }) {
+	if unfed || slices.ContainsFunc(inputs, func(l *input) bool { return m.h.src.MayLackQuorum(l.desc) }) {
 		m.Resolve(current, nil)
 	}
 	return waits

@@ -18,7 +18,7 @@ func rangeAt(gen ids.Generation, start, end string) *ids.Descriptor {
 
 // halves returns a fan-in, which does not run, whose inputs for [a,m) and [m,z) have the given descriptors.
 func halves(t *testing.T, src Source, left, right *ids.Descriptor) *fanIn {
-	h, err := New(Config{}, src)
+	h, err := New(complete(Config{}), src)
 	if err != nil {
 		t.Fatal(err)
 	}

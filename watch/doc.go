@@ -76,7 +76,7 @@
 //  1. Implement Source.
 //  2. Call New and Start, and register Server.
 //  3. Call FloorRaised when the compaction floor has risen, well before history is physically removed.
-//  4. If permissions can change, set Config.Guard, and call PermissionsChanged after each change.
+//  4. Call PermissionsChanged after each change of what Config.Guard permits.
 //  5. Stop the gRPC server before Close.
 //
 // # Locks

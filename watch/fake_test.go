@@ -1,6 +1,7 @@
 package watch
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -12,6 +13,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/revision/deleting"
+	"github.com/pontoon-kv/pontoon/internal/revision/nodeclaim"
 	"github.com/pontoon-kv/pontoon/internal/testing/halfway"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
@@ -657,8 +659,55 @@ func (r *fakeRange) behindLocked(index uint64) map[*version]bool {
 	return behind
 }
 
-// Versions implements Source.
-func (c *fakeCluster) Versions(ctx context.Context, d *ids.Descriptor, span ids.Span, from, to ids.Revision, index uint64,
+// HistoryNode implements Source. A quick cluster has only local replicas.
+func (c *fakeCluster) HistoryNode(d *ids.Descriptor) ids.NodeID {
+	if c.quick {
+		return 0
+	}
+	return ids.NodeID(d.ID % 3)
+}
+
+// VersionsAt implements Source. It leaves some reads to the caller.
+func (c *fakeCluster) VersionsAt(
+	ctx context.Context, _ ids.NodeID, reads []RangeRead, from, to ids.Revision, previous bool, fn func(*Event) bool,
+) (left []RangeRead, err error) {
+	for _, r := range reads {
+		if c.n(4) == 0 {
+			left = append(left, r)
+		} else if err := c.VersionsOf(ctx, r, from, to, previous, fn); err != nil {
+			return nil, err
+		}
+	}
+	return left, nil
+}
+
+// VersionsOf implements Source. A quick cluster follows all hints and supplies no previous versions. Any other decides
+// both at random.
+func (c *fakeCluster) VersionsOf(ctx context.Context, r RangeRead, from, to ids.Revision, previous bool, fn func(*Event) bool) error {
+	if !c.quick && c.n(4) == 0 {
+		r.Keys, r.KeysOnly = nil, false
+	}
+	supplies := previous && !c.quick && c.n(2) == 0
+	return c.versionsIn(ctx, r.Range, r.Span, from, to, r.Index, func(ev *Event) bool {
+		if _, listed := slices.BinarySearchFunc(r.Keys, ev.Key, bytes.Compare); r.Keys != nil && !listed {
+			return true
+		}
+		if r.KeysOnly {
+			return ev.Replaced || fn(&Event{Key: ev.Key, Rev: ev.Rev})
+		}
+		if supplies {
+			if prev := c.before(ev); prev != nil && prev.Rev <= from {
+				supplied := *ev
+				supplied.Prev = prev
+				return fn(&supplied)
+			}
+		}
+		return fn(ev)
+	})
+}
+
+// versionsIn is VersionsOf without hints and previous versions.
+func (c *fakeCluster) versionsIn(ctx context.Context, d *ids.Descriptor, span ids.Span, from, to ids.Revision, index uint64,
 	fn func(*Event) bool,
 ) error {
 	if dl := c.delay(2 * time.Millisecond); dl > 0 {
@@ -740,6 +789,22 @@ func (c *fakeCluster) Previous(ctx context.Context, d *ids.Descriptor, key []byt
 	return nil, ctx.Err()
 }
 
+// PreviousPage implements Source. A page ends with the value that fills 1 MiB.
+func (c *fakeCluster) PreviousPage(ctx context.Context, d *ids.Descriptor, keys [][]byte, rev ids.Revision) (page []*Event, err error) {
+	if !slices.IsSortedFunc(keys, bytes.Compare) || !d.Span.Contains(keys[0]) || !d.Span.Contains(keys[len(keys)-1]) {
+		panic("the keys of a page are not ascending, or not in its range")
+	}
+	for room := 1 << 20; len(page) < len(keys) && room > 0; room -= len(page[len(page)-1].Value) {
+		key := keys[len(page)]
+		prev, err := c.Previous(ctx, d, key, rev)
+		if err != nil {
+			return nil, err
+		}
+		page = append(page, cmp.Or(prev, &Event{Key: key, Tombstone: true}))
+	}
+	return page, nil
+}
+
 // Resolve implements Source.
 func (c *fakeCluster) Resolve(descs []*ids.Descriptor, done func(Claim)) {
 	c.mu.Lock()
@@ -772,6 +837,24 @@ func (c *fakeCluster) claim(d *ids.Descriptor) Claim {
 	}
 	return Claim{Range: d.ID, Err: &ids.UnavailableError{Range: d.ID, Reason: "no leader"}}
 }
+
+// ClaimNode implements Source. Only the claims of a nodeCluster name a node that the hub could ask.
+func (c *fakeCluster) ClaimNode(node ids.NodeID, _ nodeclaim.Request, _ func(*nodeclaim.Claim, error)) {
+	panic(fmt.Sprintf("node %d has made no claim", node))
+}
+
+// MayLackQuorum implements Source.
+func (c *fakeCluster) MayLackQuorum(d *ids.Descriptor) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return slices.ContainsFunc(c.ranges, func(r *fakeRange) bool { return r.desc.ID == d.ID && r.leaderless })
+}
+
+// NoteAnswered implements Source. The fake serves no reads that would have to reflect it.
+func (c *fakeCluster) NoteAnswered(ids.Revision) {}
+
+// NoteEvent implements Source.
+func (c *fakeCluster) NoteEvent(*Event) {}
 
 // Confirm implements Source.
 func (c *fakeCluster) Confirm(ctx context.Context) (current, floor ids.Revision, err error) {

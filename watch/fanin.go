@@ -432,7 +432,7 @@ func (m *fanIn) releaseLocked(v ids.Revision) {
 			continue
 		}
 		mu.last = ev
-		m.h.reports.NoteEvent(ev)
+		m.h.src.NoteEvent(ev)
 		out = append(out, event.New(ev))
 	}
 	if invariants.Enabled {

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/keyspan"
-	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/internal/revision/deleting"
 	"github.com/pontoon-kv/pontoon/internal/revision/nodeclaim"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -36,11 +35,6 @@ type feed struct {
 		opener    *input // the input that opened the feed; it stands in for inputs until one has joined
 	}
 }
-
-var (
-	_ optional.HintSink     = (*feed)(nil)
-	_ optional.PreviousSink = (*feed)(nil)
-)
 
 // feedFor returns the running feed of an input's range, or begins one.
 func (h *Hub) feedFor(ctx context.Context, l *input) (*feed, error) {
@@ -274,13 +268,15 @@ func (l *input) read(ctx context.Context, from ids.Revision, index uint64) {
 	m, h := l.m, l.m.h
 	var events []*Event
 	bytes, fits := int64(0), true
-	versions := h.versions(m.previous.Span().Overlaps(l.span))
-	err := versions(ctx, l.desc, l.span, from, math.MaxInt64, index, func(ev *Event) bool {
+	read := RangeRead{Range: l.desc, Span: l.span, Index: index}
+	previous := m.previous.Span().Overlaps(l.span)
+	err := h.src.VersionsOf(ctx, read, from, math.MaxInt64, previous, func(ev *Event) bool {
 		n := event.Size(ev)
 		// Reads cannot be evicted, so together they leave half of the buffers to the others.
 		fits = h.reading.Add(n) <= h.cfg.Buffers.Limit()/2 && h.cfg.Buffers.Fits(n) && bytes+n <= h.cfg.FanInBytes && fits
 		h.cfg.Buffers.Count(n)
-		events, bytes = append(events, ev), bytes+n
+		events = append(events, ev)
+		bytes += n
 		return fits
 	})
 	h.reading.Add(-bytes)

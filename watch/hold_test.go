@@ -46,18 +46,20 @@ func named(name any) context.Context { return context.WithValue(context.Backgrou
 
 func (r *rights) On() bool { return !r.off.Load() }
 
-func (r *rights) Client(ctx context.Context) Client { return rightsClient{r, ctx.Value(nameKey{})} }
+func (r *rights) Client(ctx context.Context) Client { return rightsClient{r, ctx} }
 
 func (r *rights) Permit(ctx context.Context, key, rangeEnd []byte) error {
 	return r.Client(ctx).Access().Permit(key, rangeEnd)
 }
 
 type rightsClient struct {
-	r    *rights
-	name any
+	r   *rights
+	ctx context.Context
 }
 
-func (c rightsClient) Access() Access { return (*c.r.current.Load())[c.name] }
+func (c rightsClient) Access() Access { return (*c.r.current.Load())[c.ctx.Value(nameKey{})] }
+
+func (c rightsClient) Context() context.Context { return c.ctx }
 
 func (a *access) Permit(key, rangeEnd []byte) error {
 	if a == nil {

@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
-	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/internal/sys/cpu"
 	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -28,9 +27,8 @@ import (
 // Hub has a node's feeds, fan-ins and watchers. Its methods may be called concurrently.
 type Hub struct {
 	// These are set at creation.
-	cfg Config
-	src Source
-	sourceExtras
+	cfg      Config
+	src      Source
 	log      *zap.Logger
 	metrics  *hubMetrics
 	ctx      context.Context
@@ -92,7 +90,7 @@ func newHub(cfg Config, src Source, watcherMemory *budget.Broker) (*Hub, error) 
 	}
 	cfg.BufferBytes = cmp.Or(max(cfg.BufferBytes, 0), budget.BuffersDefault)
 	cfg.StreamBytes = cmp.Or(max(cfg.StreamBytes, 0), int64(streamBytes.Get()))
-	cfg.FanInBytes = cmp.Or(max(cfg.FanInBytes, 0), max(cfg.MergeBytes, 0), math.MaxInt64)
+	cfg.FanInBytes = cmp.Or(max(cfg.FanInBytes, 0), math.MaxInt64)
 	cfg.WindowBytes = cmp.Or(max(cfg.WindowBytes, 0), int64(windowBytes.Get()))
 	cfg.HistoryBytes = cmp.Or(max(cfg.HistoryBytes, 0), history.BytesFor(cfg.BufferBytes))
 	cfg.CatchUps = cmp.Or(max(cfg.CatchUps, 0), 4)
@@ -100,27 +98,19 @@ func newHub(cfg Config, src Source, watcherMemory *budget.Broker) (*Hub, error) 
 	cfg.Joins = cmp.Or(max(cfg.Joins, 0), 256)
 	cfg.ProgressInterval = cmp.Or(max(cfg.ProgressInterval, 0), 10*time.Minute)
 	cfg.MaxRequestBytes = cmp.Or(max(cfg.MaxRequestBytes, 0), 1536<<10)
-	if cfg.Logger == nil {
-		cfg.Logger = zap.NewNop()
-	}
 	if cfg.ProgressInterval < stream.ProgressIntervalMin {
 		cfg.Logger.Warn("raised the watch progress notification interval to its minimum",
 			zap.Duration("configured", cfg.ProgressInterval), zap.Duration("minimum", stream.ProgressIntervalMin))
 		cfg.ProgressInterval = stream.ProgressIntervalMin
 	}
-	if cfg.Guard == nil && cfg.Permit != nil {
-		cfg.Guard = permitted{cfg.Permit}
-	}
-	h := &Hub{cfg: cfg, src: src, sourceExtras: extrasOf(src), log: cfg.Logger}
+	h := &Hub{cfg: cfg, src: src, log: cfg.Logger}
 	h.outbox = budget.NewOutbox(cfg.Memory)
-	if cfg.Buffers == nil {
-		h.cfg.Buffers = budget.NewBuffers(cfg.Memory, cfg.BufferBytes)
-	}
 	h.ctx, h.cancel = context.WithCancel(context.Background())
 	h.mu.fanIns = map[runKey]*fanIn{}
 	h.mu.feeds = map[ids.RangeID]*feed{}
 	h.slow.catchUps = map[*catchUp]struct{}{}
-	h.largeRevisions, h.largeResponses = allowance.New(cfg.Memory), allowance.New(cfg.Memory)
+	h.largeRevisions = allowance.New(cfg.Memory)
+	h.largeResponses = allowance.New(cfg.Memory)
 	h.followers = newFollowers(h)
 	h.run.init()
 	runner := work.Runner{Context: h.ctx, Go: h.wg.Go, After: h.after}
@@ -129,11 +119,11 @@ func newHub(cfg Config, src Source, watcherMemory *budget.Broker) (*Hub, error) 
 	h.retries = work.NewPool(runner, cfg.Joins)
 	h.helpers.Memory = cfg.Memory
 	h.previous = prevkv.NewStore(prevkv.Config{
-		Source: src, Pages: h.supplier, Memory: cfg.Memory, PageMemory: h.largeRevisions,
+		Source: src, Memory: cfg.Memory, PageMemory: h.largeRevisions,
 		Pool: h.pool, Helpers: &h.helpers, AheadBytes: cfg.StreamBytes, Log: cfg.Logger,
 	})
 	h.history = history.New(history.Config{
-		Versions: h.versions, Batches: h.batches, HistoryBytes: cfg.HistoryBytes, WindowBytes: cfg.WindowBytes,
+		Source: src, HistoryBytes: cfg.HistoryBytes, WindowBytes: cfg.WindowBytes,
 		Memory: cfg.Memory, Helpers: &h.helpers, LargeRevisions: h.largeRevisions, ReserveLarge: h.previous.Reserve,
 	})
 	h.metrics = newHubMetrics(h)
@@ -475,32 +465,4 @@ func (m *fanIn) rangesLocked(w *watcher) []*ids.Descriptor {
 		return nil
 	}
 	return descs
-}
-
-// sourceExtras has the optional interfaces of a Source. All but reports may be nil.
-type sourceExtras struct {
-	reports  optional.ReportSource[Event]
-	claims   optional.NodeClaimSource
-	quorum   optional.QuorumSource
-	supplier optional.PreviousSource[Event]
-	batches  optional.BatchSource[RangeRead, Event]
-}
-
-func extrasOf(src Source) (e sourceExtras) {
-	if e.reports, _ = src.(optional.ReportSource[Event]); e.reports == nil {
-		e.reports = noReports{}
-	}
-	e.claims, _ = src.(optional.NodeClaimSource)
-	e.quorum, _ = src.(optional.QuorumSource)
-	e.supplier, _ = src.(optional.PreviousSource[Event])
-	e.batches, _ = src.(optional.BatchSource[RangeRead, Event])
-	return e
-}
-
-// versions returns the Source's method for reading history, with or without previous versions.
-func (h *Hub) versions(previous bool) history.Versions {
-	if src := h.supplier; src != nil && previous {
-		return src.VersionsWithPrevious
-	}
-	return h.src.Versions
 }

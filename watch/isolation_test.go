@@ -36,13 +36,11 @@ func (s *hanging) wait(ctx context.Context, key []byte) error {
 	return ctx.Err()
 }
 
-func (s *hanging) Versions(
-	ctx context.Context, d *ids.Descriptor, span ids.Span, from, to ids.Revision, index uint64, fn func(*Event) bool,
-) error {
-	if err := s.wait(ctx, span.Start); err != nil {
+func (s *hanging) VersionsOf(ctx context.Context, r RangeRead, from, to ids.Revision, previous bool, fn func(*Event) bool) error {
+	if err := s.wait(ctx, r.Span.Start); err != nil {
 		return err
 	}
-	return s.Source.Versions(ctx, d, span, from, to, index, fn)
+	return s.Source.VersionsOf(ctx, r, from, to, previous, fn)
 }
 
 func (s *hanging) Previous(ctx context.Context, d *ids.Descriptor, key []byte, rev ids.Revision) (*Event, error) {

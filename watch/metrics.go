@@ -83,17 +83,11 @@ func (m *hubMetrics) all() []prometheus.Collector {
 	}
 }
 
-func (m *hubMetrics) register(reg prometheus.Registerer) {
-	if reg != nil {
-		reg.MustRegister(m.all()...)
-	}
-}
+func (m *hubMetrics) register(reg prometheus.Registerer) { reg.MustRegister(m.all()...) }
 
 func (m *hubMetrics) unregister(reg prometheus.Registerer) {
-	if reg != nil {
-		for _, c := range m.all() {
-			reg.Unregister(c)
-		}
+	for _, c := range m.all() {
+		reg.Unregister(c)
 	}
 }
 

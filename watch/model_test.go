@@ -525,7 +525,7 @@ func runModel(t testing.TB, o options) (faults []string) {
 		cfg.Pace.Observe(2, 4*time.Millisecond)
 	}
 	watcherMemory := budget.New(0)
-	hub, err := newHub(cfg, src, watcherMemory)
+	hub, err := newHub(complete(cfg), src, watcherMemory)
 	if err != nil {
 		t.Fatal(err)
 	}

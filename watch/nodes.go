@@ -106,7 +106,7 @@ func (m *fanIn) askNodesLocked(need, to ids.Revision) (out []nodeRequest) {
 }
 
 func (m *fanIn) askNode(r nodeRequest) {
-	m.h.claims.ClaimNode(r.node.id, r.Request, func(c *nodeclaim.Claim, err error) {
+	m.h.src.ClaimNode(r.node.id, r.Request, func(c *nodeclaim.Claim, err error) {
 		if err == nil {
 			r.claim = c
 		}
@@ -122,7 +122,7 @@ func (m *fanIn) wideLocked() bool { return len(m.mu.inputs) >= nodeClaimsFrom.Ge
 
 // inviteLocked notes that a node has made a claim for an input, so that its node claims take over.
 func (m *fanIn) inviteLocked(l *input, id ids.NodeID) {
-	if m.h.claims == nil || id == 0 || !m.wideLocked() {
+	if id == 0 || !m.wideLocked() {
 		return
 	}
 	n := m.mu.nodes[id]

@@ -22,13 +22,13 @@ type nodeCluster struct {
 	*fakeCluster
 	nodes   []nodeclaim.Table // by id
 	leaders map[*fakeRange]*fakeLeader
-	old     bool       // the nodes do not know node claims
+	failing bool       // all node claims fail
 	silent  ids.NodeID // this node answers none
 	barrier ids.Revision
 	calls   int
 	listed  int // ranges in all node claims
 
-	subscribing, reading chan struct{} // if set, Subscribe and Versions wait until they are closed
+	subscribing, reading chan struct{} // if set, Subscribe and VersionsOf wait until they are closed
 }
 
 type fakeLeader struct {
@@ -127,7 +127,7 @@ func (c *nodeCluster) claimNode(node ids.NodeID, req nodeclaim.Request) (claim *
 	switch c.calls++; {
 	case node == c.silent:
 		return nil, nil
-	case c.old || !c.quick && c.rng.IntN(300) == 0:
+	case c.failing || !c.quick && c.rng.IntN(300) == 0:
 		return nil, errors.New("no node claim")
 	}
 	c.updateLocked()
@@ -173,11 +173,9 @@ func (c *nodeCluster) Subscribe(ctx context.Context, d *ids.Descriptor, sink Sin
 	return c.fakeCluster.Subscribe(ctx, d, sink)
 }
 
-func (c *nodeCluster) Versions(
-	ctx context.Context, d *ids.Descriptor, span ids.Span, from, to ids.Revision, index uint64, fn func(*Event) bool,
-) error {
+func (c *nodeCluster) VersionsOf(ctx context.Context, r RangeRead, from, to ids.Revision, previous bool, fn func(*Event) bool) error {
 	c.pass(&c.reading)
-	return c.fakeCluster.Versions(ctx, d, span, from, to, index, fn)
+	return c.fakeCluster.VersionsOf(ctx, r, from, to, previous, fn)
 }
 
 // work returns the requests for claims, and the ranges in all responses.
@@ -252,7 +250,7 @@ func TestIdleRangesCostNothing(t *testing.T) {
 func TestNodesWithoutNodeClaims(t *testing.T) {
 	overNodes(t, 10, func(s *service, c *nodeCluster) {
 		var before int
-		c.set(func() { c.old, before = true, c.calls })
+		c.set(func() { c.failing, before = true, c.calls })
 		began := time.Now()
 		for range 20 {
 			s.putAndAwait("a")
@@ -336,7 +334,7 @@ func TestLostIndexOfParkedInput(t *testing.T) {
 		m.mu.Unlock()
 		time.Sleep(2 * nodeclaim.StuckAfter)
 		c.set(func() { c.ranges[3].appendLocked(&entry{}) })
-		c.set(func() { c.old = true })
+		c.set(func() { c.failing = true })
 		s.putAndAwait("a")
 	})
 }

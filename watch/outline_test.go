@@ -48,18 +48,6 @@ func (s *meteredSource) VersionsOf(
 	})
 }
 
-func (s *meteredSource) Versions(
-	ctx context.Context, d *ids.Descriptor, span ids.Span, from, to ids.Revision, index uint64, fn func(*Event) bool,
-) error {
-	return s.VersionsOf(ctx, RangeRead{Range: d, Span: span, Index: index}, from, to, false, fn)
-}
-
-func (s *meteredSource) VersionsWithPrevious(
-	ctx context.Context, d *ids.Descriptor, span ids.Span, from, to ids.Revision, index uint64, fn func(*Event) bool,
-) error {
-	return s.VersionsOf(ctx, RangeRead{Range: d, Span: span, Index: index}, from, to, true, fn)
-}
-
 // A long history has longEvents values of longValue bytes, and takes dozens of the windows of smallWindows.
 const longEvents, longValue = 1000, 10 << 10
 
@@ -75,21 +63,21 @@ func (s *service) writeLongHistory() {
 	time.Sleep(time.Second)
 }
 
-// TestReplayCostsWhatItReturns: a replay of many windows scans each range twice, and reads each value about once. Nodes
-// that ignore the hints serve it too. All memory is released afterwards.
+// TestReplayCostsWhatItReturns: a replay of many windows scans each range twice, and reads each value about once. A source
+// that ignores the hints serves it too. All memory is released afterwards.
 func TestReplayCostsWhatItReturns(t *testing.T) {
 	for _, bounds := range [][]string{nil, {"k1", "k2", "k3"}} {
 		for _, flags := range []uint8{0, prevKV} {
-			for _, old := range []bool{false, true} {
-				cfg, src := smallWindows(), &meteredSource{ignoresHints: old}
+			for _, ignored := range []bool{false, true} {
+				cfg, src := smallWindows(), &meteredSource{ignoresHints: ignored}
 				withSource(t, cfg, src.over, func(s *service) {
 					s.writeLongHistory()
 					s.create(watchAll(1, flags != 0))
 					s.awaitAll(s.fakeStream, 1, flags)
 					scans, values := src.scans.Load(), src.values.Load()/longValue
-					if !old && (scans > int64(2*len(bounds)+2) || values > longEvents*11/10) || values > longEvents*22/10 {
-						s.t.Errorf("bounds %v, flags %d, old %v: %d scans and %d values for %d events",
-							bounds, flags, old, scans, values, longEvents)
+					if !ignored && (scans > int64(2*len(bounds)+2) || values > longEvents*11/10) || values > longEvents*22/10 {
+						s.t.Errorf("bounds %v, flags %d, hints ignored %v: %d scans and %d values for %d events",
+							bounds, flags, ignored, scans, values, longEvents)
 					}
 					time.Sleep(history.WindowKept + ageEvery)
 					if all, _ := cfg.Memory.Usage(); all[budget.CatchUps].Granted != 0 {

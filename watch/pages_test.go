@@ -1,10 +1,7 @@
 package watch
 
 import (
-	"bytes"
-	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"sync/atomic"
@@ -22,27 +19,15 @@ import (
 // unpagedOps is the number of events of a revision before those that are paged.
 const unpagedOps = 256
 
-func (d *distantSource) PreviousPage(ctx context.Context, r *ids.Descriptor, keys [][]byte, rev ids.Revision) (page []*Event, err error) {
-	if !slices.IsSortedFunc(keys, bytes.Compare) || !r.Span.Contains(keys[0]) || !r.Span.Contains(keys[len(keys)-1]) {
-		panic("the keys of a page are not ascending, or not in its range")
-	}
+func (d *distantSource) PreviousPage(ctx context.Context, r *ids.Descriptor, keys [][]byte, rev ids.Revision) ([]*Event, error) {
 	d.pages.Add(1)
-	if time.Sleep(readTrip); d.old {
-		return nil, errors.ErrUnsupported
-	}
+	time.Sleep(readTrip)
 	if d.beforePage != nil {
 		d.beforePage(ctx, r)
 	}
-	for room := 1 << 20; len(page) < len(keys) && room > 0; room -= len(page[len(page)-1].Value) {
-		key := keys[len(page)]
-		prev, err := d.fakeCluster.Previous(ctx, r, key, rev)
-		if err != nil {
-			return nil, err
-		}
-		page = append(page, cmp.Or(prev, &Event{Key: key, Tombstone: true}))
-	}
+	page, err := d.fakeCluster.PreviousPage(ctx, r, keys, rev)
 	d.paged.Add(int64(len(page)))
-	return page, nil
+	return page, err
 }
 
 // writeAcross writes to several ranges, and returns the revision once they have applied it.
@@ -145,10 +130,9 @@ func TestPagesOverlap(t *testing.T) {
 func TestPagesUnderFaults(t *testing.T) {
 	slow := 2 * time.Duration(stream.FetchWaitMs.Get()) * time.Millisecond
 	for name, c := range map[string]struct {
-		old, noMemory bool
-		before        func(c *fakeCluster, page int64)
+		noMemory bool
+		before   func(c *fakeCluster, page int64)
 	}{
-		"old node":                       {old: true},
 		"no memory":                      {noMemory: true},
 		"slow pages that are not cached": {noMemory: true, before: func(*fakeCluster, int64) { time.Sleep(slow) }},
 		"splits and merges": {before: func(c *fakeCluster, page int64) {
@@ -162,7 +146,7 @@ func TestPagesUnderFaults(t *testing.T) {
 		}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			d, pages := &distantSource{old: c.old}, atomic.Int64{}
+			d, pages := &distantSource{}, atomic.Int64{}
 			if c.before != nil {
 				d.beforePage = func(context.Context, *ids.Descriptor) { c.before(d.fakeCluster, pages.Add(1)) }
 			}

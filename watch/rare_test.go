@@ -51,7 +51,7 @@ type oneRevision struct {
 	n int
 }
 
-func (s oneRevision) Versions(_ context.Context, _ *ids.Descriptor, _ ids.Span, _, _ ids.Revision, _ uint64, fn func(*Event) bool) error {
+func (s oneRevision) VersionsOf(_ context.Context, _ RangeRead, _, _ ids.Revision, _ bool, fn func(*Event) bool) error {
 	for i := range s.n {
 		if !fn(&Event{Key: ids.UserKey(fmt.Appendf(nil, "k%07d", i)), Rev: 10, Op: uint32(i), Tombstone: true}) {
 			return nil
@@ -65,7 +65,7 @@ func (s oneRevision) Versions(_ context.Context, _ *ids.Descriptor, _ ids.Span, 
 func TestCatchUpOverLargeRevision(t *testing.T) {
 	src := oneRevision{newFake(1), 60000}
 	defer src.close()
-	hub, err := New(Config{}, struct{ Source }{src})
+	hub, err := New(complete(Config{}), src)
 	if err != nil {
 		t.Fatal(err)
 	}

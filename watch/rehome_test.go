@@ -32,13 +32,11 @@ func (s *lostLeft) Locate(ctx context.Context, span ids.Span) ([]*ids.Descriptor
 	return s.Source.Locate(ctx, span)
 }
 
-func (s *lostLeft) Versions(
-	ctx context.Context, d *ids.Descriptor, span ids.Span, from, to ids.Revision, index uint64, fn func(*Event) bool,
-) error {
-	if s.lost.Load() && d.Span.Contains(ids.UserSpace.Start) {
-		return &ids.UnavailableError{Range: d.ID, Reason: "no replica responds"}
+func (s *lostLeft) VersionsOf(ctx context.Context, r RangeRead, from, to ids.Revision, previous bool, fn func(*Event) bool) error {
+	if s.lost.Load() && r.Range.Span.Contains(ids.UserSpace.Start) {
+		return &ids.UnavailableError{Range: r.Range.ID, Reason: "no replica responds"}
 	}
-	return s.Source.Versions(ctx, d, span, from, to, index, fn)
+	return s.Source.VersionsOf(ctx, r, from, to, previous, fn)
 }
 
 // TestWaitingWatcherLeavesLostHalf: a range splits at m, and its left half holds the fan-in back for good. A watcher

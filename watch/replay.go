@@ -177,7 +177,7 @@ func (r *replay) add(cursor *history.Cursor, x *history.Content) bool {
 		if e == nil {
 			e = event.NewOld(ev)
 		}
-		r.m.h.reports.NoteEvent(ev)
+		r.m.h.src.NoteEvent(ev)
 		r.part, r.bytes = append(r.part, e), r.bytes+event.Size(ev)
 		return room
 	})

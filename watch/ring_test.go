@@ -25,15 +25,13 @@ func (s *hookedSource) over(c *fakeCluster) Source {
 	return s
 }
 
-func (s *hookedSource) Versions(
-	ctx context.Context, r *ids.Descriptor, span ids.Span, from, to ids.Revision, index uint64, fn func(*Event) bool,
-) error {
+func (s *hookedSource) VersionsOf(ctx context.Context, r RangeRead, from, to ids.Revision, previous bool, fn func(*Event) bool) error {
 	if s.onRead != nil && to <= s.Current() {
-		if err := s.onRead(span); err != nil {
+		if err := s.onRead(r.Span); err != nil {
 			return err
 		}
 	}
-	return s.distantSource.Versions(ctx, r, span, from, to, index, fn)
+	return s.distantSource.VersionsOf(ctx, r, from, to, previous, fn)
 }
 
 func manyBounds() (bounds []string) {

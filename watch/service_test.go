@@ -10,12 +10,17 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/budget"
+	"github.com/pontoon-kv/pontoon/internal/heat"
+	"github.com/pontoon-kv/pontoon/internal/tenancy"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/watch/internal/stream"
+	"github.com/prometheus/client_golang/prometheus"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/test/bufconn"
@@ -30,6 +35,31 @@ const (
 	fragment       = stream.Fragment
 	progressNotify = stream.ProgressNotify
 )
+
+// complete adds the dependencies that a test has left out: those of a node without authentication, tenants or a memory
+// limit.
+func complete(cfg Config) Config {
+	if cfg.Memory == nil {
+		cfg.Memory = budget.New(0)
+	}
+	if cfg.Guard == nil {
+		cfg.Guard = authOff()
+	}
+	cfg.Buffers = budget.NewBuffers(cfg.Memory, cfg.BufferBytes)
+	cfg.History = func(context.Context) (tenancy.History, error) { return tenancy.History{}, nil }
+	cfg.AwaitPermissions = func(context.Context, ids.Revision) error { return nil }
+	cfg.Heat = &heat.Sampler{}
+	cfg.Logger = zap.NewNop()
+	cfg.Registerer = prometheus.NewRegistry()
+	return cfg
+}
+
+// authOff returns the guard of a node without authentication.
+func authOff() *rights {
+	r := newRights()
+	r.off.Store(true)
+	return r
+}
 
 // service is a hub over a fake cluster without delays, and one stream.
 type service struct {
@@ -51,7 +81,7 @@ func itself(c *fakeCluster) Source { return c }
 func newServiceOver(t testing.TB, cfg Config, wrap func(*fakeCluster) Source, bounds ...string) *service {
 	s := &service{t: t, c: newFake(1, bounds...)}
 	s.c.quick = true
-	hub, err := New(cfg, wrap(s.c))
+	hub, err := New(complete(cfg), wrap(s.c))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -385,13 +415,9 @@ func TestFragments(t *testing.T) {
 }
 
 func TestPermit(t *testing.T) {
-	cfg := Config{Permit: func(_ context.Context, key, _ []byte) error {
-		if string(key) == "secret" {
-			return rpctypes.ErrGRPCPermissionDenied
-		}
-		return nil
-	}}
-	inBubble(t, cfg, func(s *service) {
+	r := authOff()
+	r.deny(nil, ids.UserSpan([]byte("secret"), nil))
+	inBubble(t, Config{Guard: r}, func(s *service) {
 		s.create(&pb.WatchCreateRequest{Key: []byte("secret")})
 		s.want("-1 @1 created canceled (rpc error: code = PermissionDenied desc = etcdserver: permission denied)")
 		s.create(&pb.WatchCreateRequest{Key: []byte("public")})

@@ -5,7 +5,6 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/heat"
-	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/watch/internal/follow"
 	"github.com/pontoon-kv/pontoon/watch/internal/stream"
@@ -23,7 +22,7 @@ var (
 func (h *Hub) newStreams(watcherMemory *budget.Broker) *stream.Server {
 	cfg, metrics := &h.cfg, h.metrics
 	return stream.NewServer(stream.Config{
-		Context: h.ctx, After: h.after, Source: h.src, NoteAnswered: h.reports.NoteAnswered,
+		Context: h.ctx, After: h.after, Source: h.src,
 		Ordering: ordering{h}, Previous: h.previous, Followers: h.followers,
 		Buffers: cfg.Buffers, Outbox: h.outbox, WatcherMemory: watcherMemory, LargeResponses: h.largeResponses,
 		StreamBytes: cfg.StreamBytes, MaxRequestBytes: cfg.MaxRequestBytes, ProgressInterval: cfg.ProgressInterval,
@@ -65,30 +64,10 @@ func (h *Hub) Watchers(fn func(ctx context.Context, key []byte)) { h.streams.Wat
 // it.
 func (h *Hub) TakeLoad() heat.Load { return h.streams.TakeSent() }
 
-// clientOf returns the client of a call, or nil if its permissions do not change.
-func (h *Hub) clientOf(ctx context.Context) *stream.Client {
-	if h.cfg.Guard == nil {
-		return nil
-	}
+// clientOf returns the client of a call.
+func (h *Hub) clientOf(ctx context.Context) stream.Client {
 	c := h.cfg.Guard.Client(ctx)
-	if c == nil {
-		return nil
-	}
-	client := &stream.Client{Access: func() stream.Access { return c.Access() }}
-	if session, ok := c.(optional.SessionClient); ok {
-		client.Context = session.Context
-	}
-	return client
-}
-
-// permitted is the Guard of a Config that has only Permit.
-type permitted struct{ permit Permit }
-
-func (p permitted) On() bool                      { return false }
-func (p permitted) Client(context.Context) Client { return nil }
-
-func (p permitted) Permit(ctx context.Context, key, rangeEnd []byte) error {
-	return p.permit(ctx, key, rangeEnd)
+	return stream.Client{Access: func() stream.Access { return c.Access() }, Context: c.Context}
 }
 
 // ordering implements stream.Ordering.

@@ -17,10 +17,10 @@ import (
 const readTrip = 10 * time.Millisecond
 
 // distantSource is a cluster whose replicas are on other nodes. Reads take a round trip, and events carry their
-// previous versions on request, unless the nodes are old.
+// previous versions on request, unless the disks are cold.
 type distantSource struct {
 	*fakeCluster
-	old               bool
+	cold              bool
 	supplied, fetches atomic.Int64
 	pages, paged      atomic.Int64                           // calls of PreviousPage, and the versions that they returned
 	beforePage        func(context.Context, *ids.Descriptor) // may be nil
@@ -32,7 +32,7 @@ func (d *distantSource) over(c *fakeCluster) Source {
 }
 
 func (d *distantSource) supply(ev *Event) *Event {
-	if d.old || deleting.Paged(ev.Tombstone, ev.Op) {
+	if d.cold || deleting.Paged(ev.Tombstone, ev.Op) {
 		return ev
 	}
 	d.supplied.Add(1)
@@ -49,7 +49,7 @@ type distantSink struct {
 }
 
 func (s distantSink) Batch(b Batch) {
-	span, events := s.Sink.(*feed).PreviousSpan(), b.Events
+	span, events := s.PreviousSpan(), b.Events
 	b.Events = nil
 	for _, ev := range events {
 		if span.Contains(ev.Key) {
@@ -64,17 +64,14 @@ func (d *distantSource) Subscribe(ctx context.Context, r *ids.Descriptor, sink S
 	return d.fakeCluster.Subscribe(ctx, r, distantSink{sink, d})
 }
 
-func (d *distantSource) Versions(
-	ctx context.Context, r *ids.Descriptor, span ids.Span, from, to ids.Revision, index uint64, fn func(*Event) bool,
-) error {
+func (d *distantSource) VersionsOf(ctx context.Context, r RangeRead, from, to ids.Revision, previous bool, fn func(*Event) bool) error {
 	time.Sleep(readTrip)
-	return d.fakeCluster.Versions(ctx, r, span, from, to, index, fn)
-}
-
-func (d *distantSource) VersionsWithPrevious(
-	ctx context.Context, r *ids.Descriptor, span ids.Span, from, to ids.Revision, index uint64, fn func(*Event) bool,
-) error {
-	return d.Versions(ctx, r, span, from, to, index, func(ev *Event) bool { return fn(d.supply(ev)) })
+	return d.fakeCluster.VersionsOf(ctx, r, from, to, previous, func(ev *Event) bool {
+		if previous {
+			ev = d.supply(ev)
+		}
+		return fn(ev)
+	})
 }
 
 func (d *distantSource) Previous(ctx context.Context, r *ids.Descriptor, key []byte, rev ids.Revision) (*Event, error) {
@@ -109,8 +106,8 @@ func watchAll(from ids.Revision, prev bool) *pb.WatchCreateRequest {
 // TestPreviousSuppliedOrFetched: previous versions are right and prompt, live and from history, whether or not the
 // source supplies them.
 func TestPreviousSuppliedOrFetched(t *testing.T) {
-	for _, old := range []bool{false, true} {
-		d := &distantSource{old: old}
+	for _, cold := range []bool{false, true} {
+		d := &distantSource{cold: cold}
 		withSource(t, Config{}, d.over, func(s *service) {
 			write := func() {
 				for i := range 500 {
@@ -130,8 +127,8 @@ func TestPreviousSuppliedOrFetched(t *testing.T) {
 			for _, phase := range []string{"history", "live"} {
 				begun := time.Now()
 				s.awaitAll(s.fakeStream, from, prevKV)
-				if took := time.Since(begun); took > 20*readTrip || !old && d.fetches.Load() > 0 {
-					s.t.Errorf("old %v, %s: took %v and %d fetches", old, phase, took, d.fetches.Load())
+				if took := time.Since(begun); took > 20*readTrip || !cold && d.fetches.Load() > 0 {
+					s.t.Errorf("cold %v, %s: took %v and %d fetches", cold, phase, took, d.fetches.Load())
 				}
 				from = s.c.Current() + 1
 				write()
@@ -183,7 +180,7 @@ func TestSuppliedPreviousAtFloor(t *testing.T) {
 
 // TestReadAheadIsBounded: small deletions of large values do not make a stream that is not read fetch them all.
 func TestReadAheadIsBounded(t *testing.T) {
-	d := &distantSource{old: true}
+	d := &distantSource{cold: true}
 	withSource(t, Config{StreamBytes: 100 << 10}, d.over, func(s *service) {
 		const keys = 200
 		value := strings.Repeat("v", 10<<10)
@@ -212,7 +209,7 @@ func TestReadAheadIsBounded(t *testing.T) {
 func TestReplaysShareFetches(t *testing.T) {
 	const keys, watchers = 50, 3
 	for was, want := range map[string]int64{"old": keys, strings.Repeat("large", 20<<10): keys * watchers} {
-		d := &distantSource{old: true}
+		d := &distantSource{cold: true}
 		withSource(t, Config{Memory: budget.New(4 << 20)}, d.over, func(s *service) {
 			var from ids.Revision
 			for _, value := range []string{was, "new"} {

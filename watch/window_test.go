@@ -1,11 +1,9 @@
 package watch
 
 import (
-	"bytes"
 	"context"
 	"fmt"
 	"math/rand/v2"
-	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -14,45 +12,6 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/watch/internal/history"
 )
-
-// HistoryNode implements optional.BatchSource. A quick cluster has only local replicas.
-func (c *fakeCluster) HistoryNode(d *ids.Descriptor) ids.NodeID {
-	if c.quick {
-		return 0
-	}
-	return ids.NodeID(d.ID % 3)
-}
-
-// VersionsOf implements optional.BatchSource. Unless the cluster is quick, it sometimes ignores the hints, as a node of
-// release 0.6 does.
-func (c *fakeCluster) VersionsOf(ctx context.Context, r RangeRead, from, to ids.Revision, _ bool, fn func(*Event) bool) error {
-	if !c.quick && c.n(4) == 0 {
-		r.Keys, r.KeysOnly = nil, false
-	}
-	return c.Versions(ctx, r.Range, r.Span, from, to, r.Index, func(ev *Event) bool {
-		if _, listed := slices.BinarySearchFunc(r.Keys, ev.Key, bytes.Compare); r.Keys != nil && !listed {
-			return true
-		}
-		if r.KeysOnly {
-			return ev.Replaced || fn(&Event{Key: ev.Key, Rev: ev.Rev})
-		}
-		return fn(ev)
-	})
-}
-
-// VersionsAt implements optional.BatchSource. It leaves some reads to the caller.
-func (c *fakeCluster) VersionsAt(
-	ctx context.Context, _ ids.NodeID, reads []RangeRead, from, to ids.Revision, previous bool, fn func(*Event) bool,
-) (left []RangeRead, err error) {
-	for _, r := range reads {
-		if c.n(4) == 0 {
-			left = append(left, r)
-		} else if err := c.VersionsOf(ctx, r, from, to, previous, fn); err != nil {
-			return nil, err
-		}
-	}
-	return left, nil
-}
 
 // herd returns watches that resume the span of one, from different revisions.
 func (m *model) herd(rng *rand.Rand, n int) (watches []*logical) {
@@ -76,22 +35,14 @@ func (s *countingSource) over(c *fakeCluster) Source {
 	return s
 }
 
-func (s *countingSource) Versions(
-	ctx context.Context, r *ids.Descriptor, span ids.Span, from, to ids.Revision, index uint64, fn func(*Event) bool,
-) error {
+func (s *countingSource) VersionsOf(ctx context.Context, r RangeRead, from, to ids.Revision, previous bool, fn func(*Event) bool) error {
 	if to <= s.Current() {
 		s.reads.Add(1)
 	}
-	return s.distantSource.Versions(ctx, r, span, from, to, index, func(ev *Event) bool {
+	return s.distantSource.VersionsOf(ctx, r, from, to, previous, func(ev *Event) bool {
 		s.events.Add(1)
 		return fn(ev)
 	})
-}
-
-func (s *countingSource) VersionsWithPrevious(
-	ctx context.Context, r *ids.Descriptor, span ids.Span, from, to ids.Revision, index uint64, fn func(*Event) bool,
-) error {
-	return s.Versions(ctx, r, span, from, to, index, func(ev *Event) bool { return fn(s.supply(ev)) })
 }
 
 // resume creates watchers, with a pause after each, and checks that each gets exactly its history.

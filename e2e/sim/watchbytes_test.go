@@ -15,17 +15,15 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"google.golang.org/protobuf/proto"
 )
 
 // traffic is the bytes that all nodes have sent one another.
 type traffic struct{ raft, feeds, calls atomic.Int64 }
 
-// meteredPeers adds to traffic. With noDeltas, it subscribes to feeds as release 0.6 does.
+// meteredPeers adds to traffic.
 type meteredPeers struct {
 	node.PeerTransport
 	*traffic
-	noDeltas bool
 }
 
 func (p meteredPeers) SendRaft(to ids.NodeID, msgs []*pontoonpb.RaftMessage) bool {
@@ -36,11 +34,6 @@ func (p meteredPeers) Go(ctx context.Context, to ids.NodeID, m transport.Method,
 	total := &p.calls
 	if m == transport.MethodFeed {
 		total = &p.feeds
-		var call pontoonpb.FeedCall
-		if p.noDeltas && proto.Unmarshal(payload, &call) == nil && call.Open != nil {
-			call.Open.PreviousDeltas = false
-			payload, _ = proto.Marshal(&call)
-		}
 	}
 	peerBytes{p.PeerTransport, total}.Go(ctx, to, m, payload, done)
 }
@@ -49,18 +42,16 @@ func (p meteredPeers) Go(ctx context.Context, to ids.NodeID, m transport.Method,
 // network once to the leader, once to each follower, and once to each node without a replica. Only those nodes get the
 // previous value, and only as far as it differs.
 func TestBytesPerWatchedUpdate(t *testing.T) {
-	for noDeltas, feedValues := range map[bool]float64{false: 3, true: 6} {
-		bubble(t, func(t *testing.T) {
-			raft, feeds, calls := valuesPerWatchedUpdate(t, noDeltas)
-			t.Logf("without deltas: %v; Raft %.2f, feeds %.2f and other calls %.2f times the value", noDeltas, raft, feeds, calls)
-			if raft > 2.2 || feeds > feedValues+0.5 || calls > 1.2 {
-				t.Errorf("want Raft 2, feeds %v and other calls 5/6", feedValues)
-			}
-		})
-	}
+	bubble(t, func(t *testing.T) {
+		raft, feeds, calls := valuesPerWatchedUpdate(t)
+		t.Logf("Raft %.2f, feeds %.2f and other calls %.2f times the value", raft, feeds, calls)
+		if raft > 2.2 || feeds > 3.5 || calls > 1.2 {
+			t.Error("want Raft 2, feeds 3 and other calls 5/6")
+		}
+	})
 }
 
-func valuesPerWatchedUpdate(t *testing.T, noDeltas bool) (raft, feeds, calls float64) {
+func valuesPerWatchedUpdate(t *testing.T) (raft, feeds, calls float64) {
 	const nodes, ranges, valueBytes, rounds = 6, 6, 10_000, 12
 	key := func(i int) string { return fmt.Sprint("/pods/", i) }
 	var sent traffic
@@ -72,7 +63,7 @@ func valuesPerWatchedUpdate(t *testing.T, noDeltas bool) (raft, feeds, calls flo
 		}
 		cfg.Transport = func(p node.TransportParams) (node.PeerTransport, error) {
 			inner, err := connect(p)
-			return meteredPeers{inner, &sent, noDeltas}, err
+			return meteredPeers{inner, &sent}, err
 		}
 	}})
 	ctx, rng := context.Background(), rand.NewChaCha8([32]byte{})

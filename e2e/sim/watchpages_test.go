@@ -20,7 +20,6 @@ import (
 
 // previousTraffic counts the calls for previous versions, and the bytes of all responses to feed calls.
 type previousTraffic struct {
-	edit                  func(*pontoonpb.FeedCall) // may be nil
 	pages, singles, bytes atomic.Int64
 }
 
@@ -40,10 +39,6 @@ func (p previousCounter) Go(ctx context.Context, to ids.NodeID, m transport.Meth
 	} else if call.Previous != nil {
 		p.singles.Add(1)
 	}
-	if p.edit != nil {
-		p.edit(&call)
-		payload, _ = proto.Marshal(&call)
-	}
 	p.PeerTransport.Go(ctx, to, m, payload, func(b []byte, err error) {
 		p.bytes.Add(int64(len(b)))
 		done(b, err)
@@ -57,21 +52,10 @@ const pagedKeys, pagedValueBytes = 1500, 2000
 func TestPrevKVOfLargeDeletion(t *testing.T) {
 	for name, c := range map[string]struct {
 		cold           bool
-		edit           func(*pontoonpb.FeedCall)
 		pages, singles int64
 	}{
 		"warm": {pages: 2},
 		"cold": {cold: true, pages: 4, singles: 256},
-		"subscriber without pages": {edit: func(c *pontoonpb.FeedCall) {
-			if c.Open != nil {
-				c.Open.PagesPrevious = false
-			}
-		}},
-		"replica without pages": {pages: 3, singles: pagedKeys, edit: func(c *pontoonpb.FeedCall) {
-			if c.Previous != nil {
-				c.Previous.MoreKeys = nil
-			}
-		}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			if c.cold {
@@ -79,12 +63,12 @@ func TestPrevKVOfLargeDeletion(t *testing.T) {
 				defer threshold.Reset()
 			}
 			seeds(t, func(t *testing.T, seed uint64) {
-				traffic := &previousTraffic{edit: c.edit}
+				traffic := &previousTraffic{}
 				watchLargeDeletion(t, seed, traffic)
 				pages, singles := traffic.pages.Load(), traffic.singles.Load()
 				copies := float64(traffic.bytes.Load()) / (pagedKeys * pagedValueBytes)
 				t.Logf("%d pages, %d single fetches, %.2f times the values", pages, singles, copies)
-				if c.singles < pagedKeys && (singles > c.singles || copies > 1.1) || pages > c.pages || copies < 1 {
+				if singles > c.singles || copies > 1.1 || pages > c.pages || copies < 1 {
 					t.Error("the previous versions were not sent once, in a few calls")
 				}
 			})

@@ -15,7 +15,7 @@ const activityRetry = 30 * time.Second
 // activityCache shares the sequencer's record of which nodes have written among all of a node's fan-ins, with one
 // request in flight.
 type activityCache struct {
-	ask func(done func(*nodeclaim.Activity)) // fetches the record; nil if that is not supported
+	ask func(done func(*nodeclaim.Activity)) // fetches the record
 
 	mu      sync.Mutex
 	last    *nodeclaim.Activity
@@ -34,10 +34,12 @@ type activityWaiter struct {
 func (c *activityCache) await(need ids.Revision, done func(*nodeclaim.Activity)) {
 	c.mu.Lock()
 	last := c.last
-	known := c.ask == nil || last != nil && last.Current >= need || time.Now().Before(c.retryAt)
+	recent := last != nil && last.Current >= need
+	known := recent || time.Now().Before(c.retryAt)
 	asking := c.asking
 	if !known {
-		if c.asking = true; asking {
+		c.asking = true
+		if asking {
 			c.waiting = append(c.waiting, activityWaiter{need, done})
 		}
 	}

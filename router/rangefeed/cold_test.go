@@ -49,7 +49,7 @@ func TestColdPrevious(t *testing.T) {
 		var events []*watch.Event
 		for _, id := range []ids.NodeID{1, 4} {
 			events = nil
-			err := c.nodes[id].feeds.source.VersionsWithPrevious(ctx, d, ids.UserSpace, c.Current()-keys, c.Current(), 0,
+			err := c.nodes[id].feeds.source.VersionsOf(ctx, watch.RangeRead{Range: d, Span: ids.UserSpace}, c.Current()-keys, c.Current(), true,
 				func(ev *watch.Event) bool { events = append(events, ev); return true })
 			if err != nil || len(events) != keys || feeds.lookups.Load() != 0 {
 				t.Fatalf("history on node %d: %d events, %d lookups, %v", id, len(events), feeds.lookups.Load(), err)

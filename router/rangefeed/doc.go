@@ -8,7 +8,7 @@
 //	Hub of package watch
 //	  ├─ Subscribe ──┬─ replica here ─────► localFeed ◄── rangegroup
 //	  │              └─ no replica here ──► inStream ── FeedNext ──► outStream ◄── rangegroup there
-//	  ├─ Versions ───┬─ replica here ─────► Feeds.Versions
+//	  ├─ VersionsOf ─┬─ replica here ─────► Feeds.Versions
 //	  │              └─ no replica here ──► FeedVersions, to a node that has one
 //	  └─ Resolve ──────► the leaders' claims; Settle for spans that a transaction has locked
 //
@@ -47,5 +47,5 @@
 //	activity.go idle nodes, which need not be asked for a claim
 //	previous.go previous versions that travel with events; previouspage.go: those of large deletions
 //	versions.go reads of history; versionsbatch.go: one call for all ranges of a node
-//	history.go  the whole history of a range, for backups
+//	history.go  the history of a range, for backups
 package rangefeed

@@ -11,6 +11,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/budget"
+	"github.com/pontoon-kv/pontoon/internal/revision/nodeclaim"
 	"github.com/pontoon-kv/pontoon/internal/testing/halfway"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/rangegroup"
@@ -41,7 +43,7 @@ func bubble(t *testing.T, f func(c *fakeCluster)) {
 			n.feeds = &fakeFeeds{
 				n: n, watched: map[ids.RangeID]time.Time{}, gone: map[ids.RangeID]ids.Revision{},
 			}
-			n.feeds.source = NewSource(n.Client, n.feeds, func() ids.Revision { return -1 })
+			n.feeds.source = NewSource(n.Client, n.feeds, func() ids.Revision { return -1 }, budget.NewBuffers(budget.New(0), 0))
 			n.OnApply = n.feeds.deliver
 			n.Handlers = map[rangeclient.CallKind]clienttest.Handler{
 				rangeclient.CallFeed: n.feeds.source.HandleFeed,
@@ -233,6 +235,32 @@ func (f *fakeFeeds) Previous(
 	return prev, err
 }
 
+// ScanPrevious implements Feeds.
+func (f *fakeFeeds) ScanPrevious(
+	ctx context.Context, id ids.RangeID, keys [][]byte, rev ids.Revision, fn func(*rangegroup.Event) bool,
+) error {
+	for _, key := range keys {
+		prev, err := f.Previous(ctx, id, key, rev)
+		if err != nil || !fn(cmp.Or(prev, &rangegroup.Event{Key: key, Tombstone: true})) {
+			return err
+		}
+	}
+	return nil
+}
+
+// LocalClaim implements Feeds. The replicas remember no claims.
+func (f *fakeFeeds) LocalClaim(ids.RangeID) (rangegroup.Claim, bool) {
+	return rangegroup.Claim{}, false
+}
+
+// AwaitClaim implements Feeds. The claim covers no ranges.
+func (f *fakeFeeds) AwaitClaim(_ nodeclaim.Request, done func(*nodeclaim.Claim, error)) {
+	done(&nodeclaim.Claim{Revision: f.n.c.Current()}, nil)
+}
+
+// Activity implements Feeds. The sequencer has no record.
+func (f *fakeFeeds) Activity(done func(*nodeclaim.Activity)) { done(nil) }
+
 // Watched implements Feeds.
 func (f *fakeFeeds) Watched(ranges []ids.RangeID, _ time.Duration) {
 	f.mu.Lock()
@@ -269,6 +297,10 @@ func (s *fakeSink) Ended(err error) {
 	}
 	s.over = err
 }
+
+func (s *fakeSink) Appended(ids.Revision)  {}
+func (s *fakeSink) LeaderChanged()         {}
+func (s *fakeSink) PreviousSpan() ids.Span { return ids.Span{} }
 
 func (s *fakeSink) state() (events []*watch.Event, index uint64, over, bad error) {
 	s.mu.Lock()

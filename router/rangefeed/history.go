@@ -13,6 +13,14 @@ import (
 // resolveAgain is the pause before a leader is asked again about a transaction that is not decided yet.
 const resolveAgain = 10 * time.Millisecond
 
+// Versions is VersionsOf for backups, which need neither hints nor previous versions.
+func (s *Source) Versions(
+	ctx context.Context, d *ids.Descriptor, span ids.Span, from, to ids.Revision, index uint64,
+	fn func(*watch.Event) bool,
+) error {
+	return s.VersionsOf(ctx, watch.RangeRead{Range: d, Span: span, Index: index}, from, to, false, fn)
+}
+
 // History calls fn for all versions in (floor, to] of the part of span that lies in the range, and for the
 // last version of each key at or below floor, until fn returns false. The order, the state that is read and
 // the errors are those of Versions.

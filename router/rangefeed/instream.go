@@ -175,7 +175,7 @@ func (in *inStream) deliverLocked(f *remoteFeed, b *pontoonpb.FeedBatch) {
 		return
 	}
 	if f.index, f.pieces = b.Index, nil; len(b.Events) > 0 {
-		if span := previousSpan(f.sink); !bytes.Equal(span.Start, f.previous.Start) || !bytes.Equal(span.End, f.previous.End) {
+		if span := f.sink.PreviousSpan(); !bytes.Equal(span.Start, f.previous.Start) || !bytes.Equal(span.End, f.previous.End) {
 			f.previous = span
 			in.mu.changed = append(in.mu.changed, &pontoonpb.FeedPreviousSpan{Subscription: f.id, Start: span.Start, End: span.End})
 		}

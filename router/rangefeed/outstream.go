@@ -58,12 +58,10 @@ type outStream struct {
 
 // servedFeed is another node's subscription to a replica here.
 type servedFeed struct {
-	id     uint64
-	of     ids.RangeID
-	spans  keyfilter.Set
-	out    *outStream
-	pages  bool // the subscriber fetches the previous versions of large deletions itself
-	deltas bool // the subscriber accepts previous values as deltas
+	id    uint64
+	of    ids.RangeID
+	spans keyfilter.Set
+	out   *outStream
 
 	// These are guarded by the stream's mu.
 	previous ids.Span     // the keys whose events get their previous versions
@@ -112,7 +110,7 @@ func (out *outStream) subscribed(f *servedFeed, sub watch.Subscription) bool {
 	return out.mu.feeds[f.id] == f
 }
 
-// Batch implements watch.Sink.
+// Batch implements localSink.
 func (f *servedFeed) Batch(b rangegroup.FeedBatch) {
 	out := f.out
 	out.mu.Lock()
@@ -175,7 +173,7 @@ func (out *outStream) queueLocked(f *servedFeed, b rangegroup.FeedBatch) {
 	add(b, false)
 }
 
-// Ended implements watch.Sink. Events that were queued before the end are sent first.
+// Ended implements localSink. Events that were queued before the end are sent first.
 func (f *servedFeed) Ended(err error) {
 	out := f.out
 	out.mu.Lock()
@@ -188,6 +186,12 @@ func (f *servedFeed) Ended(err error) {
 	out.mu.queue, out.mu.due = append(out.mu.queue, queued{feed: f, ended: retryable(err)}), true
 	out.sendLocked()
 }
+
+// Appended implements localSink. Hints are not forwarded to other nodes.
+func (f *servedFeed) Appended(ids.Revision) {}
+
+// LeaderChanged implements localSink.
+func (f *servedFeed) LeaderChanged() {}
 
 func retryable(err error) error {
 	if ids.Retryable(err) {
@@ -301,7 +305,7 @@ func (s *Source) encode(ctx context.Context, part []queued) *pontoonpb.FeedBatch
 		out.Batches[i] = w
 	}
 	for i, b := range out.Batches { // now that the size of all events is known
-		a.id, a.pages = part[i].feed.of, part[i].feed.pages
+		a.id = part[i].feed.of
 		for _, ev := range b.Events {
 			if part[i].previous.Contains(ev.Key) {
 				a.supply(ctx, ev)
@@ -309,10 +313,8 @@ func (s *Source) encode(ctx context.Context, part []queued) *pontoonpb.FeedBatch
 		}
 	}
 	a.supplyCold(ctx)
-	for i, b := range out.Batches {
-		if part[i].feed.deltas {
-			shrinkPrevious(b.Events)
-		}
+	for _, b := range out.Batches {
+		shrinkPrevious(b.Events)
 	}
 	return out
 }

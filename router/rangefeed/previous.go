@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/diskread"
-	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/internal/revision/deleting"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -28,13 +27,6 @@ import (
 
 // coldWait is enough for a few rounds of reads on a healthy disk.
 const coldWait = 5 * time.Millisecond
-
-func previousSpan(sink watch.Sink) ids.Span {
-	if sink, ok := sink.(optional.PreviousSink); ok {
-		return sink.PreviousSpan()
-	}
-	return ids.Span{}
-}
 
 // The limits of previousCache: its number of slots, and the size of one version.
 const (
@@ -80,14 +72,6 @@ func (s *Source) readPrevious(ctx context.Context, id ids.RangeID, key []byte, r
 	return prev, err
 }
 
-// VersionsWithPrevious is Versions for watchers with prev_kv. It tries to set Prev in the oldest version of each key.
-func (s *Source) VersionsWithPrevious(
-	ctx context.Context, d *ids.Descriptor, span ids.Span, from, to ids.Revision, index uint64,
-	fn func(*watch.Event) bool,
-) error {
-	return s.VersionsOf(ctx, watch.RangeRead{Range: d, Span: span, Index: index}, from, to, true, fn)
-}
-
 // suppliedBytesMax is the response size beyond which no previous versions are added. It is well below the transport's
 // limit.
 func suppliedBytesMax() int { return 3 * answerBytes.Get() }
@@ -96,7 +80,6 @@ func suppliedBytesMax() int { return 3 * answerBytes.Get() }
 type answer struct {
 	s        *Source
 	id       ids.RangeID
-	pages    bool // the receiver fetches the previous versions of large deletions itself
 	bytes    int
 	deadline time.Time     // set by the first read
 	spent    bool          // no more previous versions are supplied
@@ -118,7 +101,9 @@ func (a *answer) full() bool { return a.bytes >= answerBytes.Get() || a.spent }
 // fit. While the disk is cold, it leaves the event to supplyCold.
 func (a *answer) supply(ctx context.Context, ev *pontoonpb.FeedEvent) {
 	created := !ev.Tombstone && !ev.Replaced && ev.Create == ev.Rev
-	if created || a.pages && deleting.Paged(ev.Tombstone, ev.Op) || ev.Previous != nil || a.spent || ctx.Err() != nil {
+	paged := deleting.Paged(ev.Tombstone, ev.Op) // the receiver fetches these itself
+	needed := !created && !paged && ev.Previous == nil
+	if !needed || a.spent || ctx.Err() != nil {
 		return
 	}
 	if a.s.client.Disk().Cold() {

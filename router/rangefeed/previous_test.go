@@ -56,7 +56,7 @@ func TestPreviousOnRequest(t *testing.T) {
 		into := func(list *[]*watch.Event) func(*watch.Event) bool {
 			return func(ev *watch.Event) bool { *list = append(*list, ev); return true }
 		}
-		if err := src.VersionsWithPrevious(ctx, d, ids.UserSpace, from, to, 0, into(&with)); err != nil {
+		if err := src.VersionsOf(ctx, watch.RangeRead{Range: d, Span: ids.UserSpace}, from, to, true, into(&with)); err != nil {
 			t.Fatal(err)
 		}
 		if err := src.Versions(ctx, d, ids.UserSpace, from, to, 0, into(&without)); err != nil {
@@ -124,28 +124,26 @@ func TestPreviousFitsAnswer(t *testing.T) {
 	})
 }
 
-// TestPreviousAsDelta: a similar previous value costs few bytes, but only for a node that has asked for deltas. Release
-// 0.6 would take one for the value. A malformed delta counts as not supplied.
+// TestPreviousAsDelta: a similar previous value costs few bytes. A malformed delta counts as not supplied.
 func TestPreviousAsDelta(t *testing.T) {
 	bubble(t, func(c *fakeCluster) {
 		same, feeds := strings.Repeat("0123456789", 500), c.nodes[1].feeds
 		from := ids.Revision(c.nodes[1].Put(t, "a", "old"+same))
 		c.nodes[1].Put(t, "a", "newer"+same)
 		time.Sleep(time.Second)
-		for _, deltas := range []bool{true, false} {
-			ev := feeds.source.encode(context.Background(), []queued{{
-				feed: &servedFeed{of: ids.FirstUserRange, deltas: deltas}, previous: ids.UserSpace,
-				batch: rangegroup.FeedBatch{Events: feeds.events(ids.FirstUserRange, ids.UserSpace, from, 1<<60)},
-			}}).Batches[0].Events[0]
-			if sent := ev.Previous.Value; deltas && len(sent) > 100 || !deltas && string(sent) != "old"+same {
-				t.Errorf("deltas %v: sent %d bytes", deltas, len(sent))
-			}
-			if got := eventFromProto(ev).Prev.Value; string(got) != "old"+same {
-				t.Errorf("deltas %v: got %.20q", deltas, got)
-			}
-			if ev.Previous.Value, ev.Previous.Delta = []byte{1}, true; eventFromProto(ev).Prev != nil {
-				t.Error("a malformed delta was accepted")
-			}
+		ev := feeds.source.encode(context.Background(), []queued{{
+			feed: &servedFeed{of: ids.FirstUserRange}, previous: ids.UserSpace,
+			batch: rangegroup.FeedBatch{Events: feeds.events(ids.FirstUserRange, ids.UserSpace, from, 1<<60)},
+		}}).Batches[0].Events[0]
+		if sent := ev.Previous.Value; len(sent) > 100 {
+			t.Errorf("sent %d bytes", len(sent))
+		}
+		if got := eventFromProto(ev).Prev.Value; string(got) != "old"+same {
+			t.Errorf("got %.20q", got)
+		}
+		ev.Previous = &pontoonpb.FeedEvent{Value: []byte{1}, Delta: true}
+		if eventFromProto(ev).Prev != nil {
+			t.Error("a malformed delta was accepted")
 		}
 	})
 }

@@ -3,7 +3,6 @@ package rangefeed
 import (
 	"cmp"
 	"context"
-	"errors"
 	"slices"
 	"time"
 
@@ -23,14 +22,7 @@ const (
 	scanTimeMax = 100 * time.Millisecond
 )
 
-// previousScanner is a Feeds that can read many previous versions in one pass.
-type previousScanner interface {
-	ScanPrevious(ctx context.Context, id ids.RangeID, keys [][]byte, rev ids.Revision, fn func(*rangegroup.Event) bool) error
-}
-
-var _ previousScanner = (*rangegroup.Host)(nil)
-
-// PreviousPage implements optional.PreviousSource.
+// PreviousPage implements watch.Source.
 func (s *Source) PreviousPage(ctx context.Context, d *ids.Descriptor, keys [][]byte, rev ids.Revision) ([]*watch.Event, error) {
 	if len(keys) == 1 {
 		prev, err := s.Previous(ctx, d, keys[0], rev)
@@ -56,11 +48,9 @@ func (s *Source) PreviousPage(ctx context.Context, d *ids.Descriptor, keys [][]b
 		return nil, err
 	case h.GetCompacted() > 0:
 		return nil, &watch.CompactedError{Floor: ids.Revision(h.Compacted)}
-	case len(h.GetPage()) == 0:
-		return nil, errors.ErrUnsupported
 	}
-	page := make([]*watch.Event, len(h.Page))
-	for i, ev := range h.Page {
+	page := make([]*watch.Event, len(h.GetPage()))
+	for i, ev := range h.GetPage() {
 		page[i] = eventFromProto(ev)
 	}
 	return page, nil
@@ -69,9 +59,6 @@ func (s *Source) PreviousPage(ctx context.Context, d *ids.Descriptor, keys [][]b
 func (s *Source) servePreviousPage(ctx context.Context, p *pontoonpb.FeedPrevious) (*pontoonpb.FeedHistory, error) {
 	h := &pontoonpb.FeedHistory{}
 	page, err := s.readPreviousPage(ctx, ids.RangeID(p.RangeId), slices.Insert(p.MoreKeys, 0, p.Key), ids.Revision(p.Rev))
-	if errors.Is(err, errors.ErrUnsupported) {
-		return h, nil
-	}
 	for _, ev := range page {
 		h.Page = append(h.Page, eventToProto(ev))
 	}
@@ -106,13 +93,10 @@ func (s *Source) readPreviousPage(ctx context.Context, id ids.RangeID, keys [][]
 func (s *Source) scanPrevious(
 	ctx context.Context, id ids.RangeID, keys [][]byte, rev ids.Revision, room int,
 ) (page []*watch.Event, err error) {
-	scanner, ok := s.feeds.(previousScanner)
-	if !ok {
-		return nil, errors.ErrUnsupported
-	}
 	begun := time.Now()
-	err = scanner.ScanPrevious(ctx, id, keys, rev, func(ev *rangegroup.Event) bool {
-		page, room = append(page, ev), room-eventSize(ev)
+	err = s.feeds.ScanPrevious(ctx, id, keys, rev, func(ev *rangegroup.Event) bool {
+		page = append(page, ev)
+		room -= eventSize(ev)
 		return room > 0 && time.Since(begun) < scanTimeMax
 	})
 	return page, err

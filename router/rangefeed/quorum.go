@@ -2,7 +2,6 @@ package rangefeed
 
 import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
-	"github.com/pontoon-kv/pontoon/rangegroup"
 	"github.com/pontoon-kv/pontoon/watch"
 )
 
@@ -12,19 +11,12 @@ func (s *Source) MayLackQuorum(d *ids.Descriptor) bool {
 	return s.client.Breakers().Suspect(d) || s.monitor.overdue(d.ID)
 }
 
-// localClaims is implemented by Feeds that remember the claims of their replicas.
-type localClaims interface {
-	LocalClaim(ids.RangeID) (rangegroup.Claim, bool)
-}
-
-var _ localClaims = (*rangegroup.Host)(nil)
-
 // withoutLeader returns the answer for a range whose leader made no claim. If the range has lost quorum, that is
 // the last claim that the local replica knows. So new watchers get the history up to there, as they do from an
 // etcd member without a leader.
 func (s *Source) withoutLeader(d *ids.Descriptor, err error) watch.Claim {
-	if local, ok := s.feeds.(localClaims); ok && s.client.MayLackQuorum(d) && s.serves(d) {
-		if c, ok := local.LocalClaim(d.ID); ok && c.Generation == d.Generation {
+	if s.client.MayLackQuorum(d) && s.serves(d) {
+		if c, ok := s.feeds.LocalClaim(d.ID); ok && c.Generation == d.Generation {
 			return watch.Claim{Range: d.ID, Revision: c.Safe(), Index: c.Index}
 		}
 	}

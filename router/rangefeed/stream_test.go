@@ -76,13 +76,12 @@ func TestSubscriptionsShareStream(t *testing.T) {
 	})
 }
 
-// TestOpenNeedsToken also checks that the response offers filters, which 0.5.0 would otherwise not use.
 func TestOpenNeedsToken(t *testing.T) {
 	bubble(t, func(c *fakeCluster) {
 		d := c.Ranges()[0]
 		for token := range uint64(2) {
 			open := &pontoonpb.FeedOpen{RangeId: uint64(d.ID), Generation: uint64(d.Generation), Token: token, Subscription: 1}
-			if opened, err := c.nodes[1].feeds.source.open(5, open); (err != nil) != (token == 0) || opened.GetFilters() != (token != 0) {
+			if opened, err := c.nodes[1].feeds.source.open(5, open); (err != nil) != (token == 0) {
 				t.Errorf("token %d: got %v, %v", token, opened, err)
 			}
 		}
@@ -180,8 +179,8 @@ func TestFeedMovesToFollower(t *testing.T) {
 			}
 			defer sub.Cancel()
 			time.Sleep(feedStay + time.Second)
-			if _, _, over, _ := sink.state(); (over != nil) != moves || src.Remote(d) == moves {
-				t.Errorf("node %d: the feed has ended with %v, and the next is remote: %v", node, over, src.Remote(d))
+			if _, _, over, _ := sink.state(); (over != nil) != moves || src.serves(d) != moves {
+				t.Errorf("node %d: the feed has ended with %v, and the next is remote: %v", node, over, !src.serves(d))
 			}
 		})
 	}
@@ -307,7 +306,7 @@ func TestTooSlowForFeed(t *testing.T) {
 func TestSlowNodeIsEvicted(t *testing.T) {
 	bubble(t, func(c *fakeCluster) {
 		src, value := c.nodes[1].feeds.source, make([]byte, 1<<20)
-		src.SetBuffers(budget.NewBuffers(nil, 8<<20))
+		src.buffers = budget.NewBuffers(budget.New(0), 8<<20)
 		ctx, cancel := context.WithCancel(context.Background())
 		defer cancel()
 		go src.buffers.Run(ctx)

@@ -11,15 +11,7 @@ import (
 	"github.com/pontoon-kv/pontoon/watch"
 )
 
-// Versions implements watch.Source.
-func (s *Source) Versions(
-	ctx context.Context, d *ids.Descriptor, span ids.Span, from, to ids.Revision, index uint64,
-	fn func(*watch.Event) bool,
-) error {
-	return s.VersionsOf(ctx, watch.RangeRead{Range: d, Span: span, Index: index}, from, to, false, fn)
-}
-
-// VersionsOf implements optional.BatchSource.
+// VersionsOf implements watch.Source.
 func (s *Source) VersionsOf(
 	ctx context.Context, r watch.RangeRead, from, to ids.Revision, previous bool, fn func(*watch.Event) bool,
 ) error {
@@ -106,7 +98,8 @@ func pastToProto(past *rangegroup.Past) *pontoonpb.FeedVersions {
 	return &pontoonpb.FeedVersions{
 		RangeId: uint64(past.Range), Generation: uint64(past.Generation), Index: past.Index,
 		Start: past.Span.Start, End: past.Span.End, From: int64(past.From), To: int64(past.To),
-		Previous: past.Previous, PagesPrevious: past.Previous, Keys: past.Keys, KeysOnly: past.KeysOnly,
+		Previous: past.Previous, Keys: past.Keys, KeysOnly: past.KeysOnly,
+		PagesPrevious: past.Previous, // 0.8.0 reads it
 	}
 }
 
@@ -162,7 +155,6 @@ func (s *Source) readPage(
 	ctx context.Context, a *answer, v *pontoonpb.FeedVersions, base bool,
 ) (*pontoonpb.FeedHistory, error) {
 	h := &pontoonpb.FeedHistory{}
-	a.pages = v.PagesPrevious
 	endKey := func() { // for what the read has not supplied, such as where a page ends within a key
 		if n := len(h.Events); v.Previous && n > 0 && !s.client.Disk().Cold() {
 			a.supply(ctx, h.Events[n-1])

@@ -13,7 +13,7 @@ import (
 
 // A watcher may span a thousand ranges, of which most have little history to read. So the reads for one node travel
 // in one call. Batching is best effort: a read that the node does not serve is sent again on its own, which finds
-// another replica or reports the error. That also covers nodes of releases without batches.
+// another replica or reports the error.
 
 const (
 	// batchReadsMax and batchKeyBytes bound the request of one batch.

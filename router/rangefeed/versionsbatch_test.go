@@ -18,25 +18,25 @@ import (
 )
 
 // TestVersionsAt: each read of a batch is either served completely or left to the caller, even if the answer needs
-// several pages, a replica lags, or the node does not know batches.
+// several pages, a replica lags, or the call fails.
 func TestVersionsAt(t *testing.T) {
 	for name, tc := range map[string]struct {
 		valueBytes int
-		lag, old   bool
+		lag, fails bool
 		served     string // the ranges
 		calls      int64  // of batches
 	}{
 		"small":           {served: "abc", calls: 1},
 		"several pages":   {valueBytes: answerBytes.Get() / 2, served: "abc", calls: 3},
 		"lagging replica": {lag: true, served: "ac", calls: 1},
-		"old node":        {old: true, calls: 1},
+		"failed call":     {fails: true, calls: 1},
 	} {
 		t.Run(name, func(t *testing.T) {
 			bubble(t, func(c *fakeCluster) {
 				var calls atomic.Int64
 				c.nodes[3].Handlers[rangeclient.CallFeed] = func(from ids.NodeID, payload []byte, reply func([]byte, error)) {
 					if call := (&pontoonpb.FeedCall{}); proto.Unmarshal(payload, call) == nil && call.VersionsBatch != nil {
-						if calls.Add(1); tc.old {
+						if calls.Add(1); tc.fails {
 							payload = nil
 						}
 					}
@@ -82,7 +82,8 @@ func TestLocalVersionsWithPrevious(t *testing.T) {
 		}
 		time.Sleep(time.Second)
 		var got []*watch.Event
-		err := n.feeds.source.VersionsWithPrevious(context.Background(), c.Ranges()[0], ids.UserSpace, from, 1<<60, 0,
+		read := watch.RangeRead{Range: c.Ranges()[0], Span: ids.UserSpace}
+		err := n.feeds.source.VersionsOf(context.Background(), read, from, 1<<60, true,
 			func(ev *watch.Event) bool { got = append(got, ev); return true })
 		if want := "4<? 3<a1=1 5<a2=2"; err != nil || previousText(got) != want {
 			t.Errorf("got %s, %v; want %s", previousText(got), err, want)

@@ -204,8 +204,7 @@ func (f *frontend) openTracing() (*tracing.Tracer, error) {
 func (f *frontend) openWatch() (err error) {
 	n, c := f.n, &f.n.cfg
 	buffers := budget.NewBuffers(n.memory, c.WatchBufferBytes)
-	f.source = rangefeed.NewSource(f.client, n.ranges, n.client.Floor)
-	f.source.SetBuffers(buffers)
+	f.source = rangefeed.NewSource(f.client, n.ranges, n.client.Floor, buffers)
 	f.hub, err = watch.New(watch.Config{
 		BufferBytes: c.WatchBufferBytes, Buffers: buffers, ProgressInterval: c.WatchProgressInterval,
 		MaxRequestBytes: int(c.MaxRequestBytes), Memory: n.memory, Heat: n.heat.Sampler, Pace: pace.Of(n.net),

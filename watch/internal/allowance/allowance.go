@@ -39,7 +39,7 @@ type Allowance struct {
 	used int64
 }
 
-// New returns an allowance of a third of the memory, which may be nil.
+// New returns an allowance of a third of the memory.
 func New(memory *budget.Broker) *Allowance {
 	a := &Allowance{Capacity: math.MaxInt64, memory: memory}
 	if limit := memory.Limit(); limit > 0 {

@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
-	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/watch/internal/allowance"
@@ -30,17 +29,20 @@ type RangeRead struct {
 	Keys     [][]byte // if not nil, no other keys of Span have events in the revisions that are read; ascending
 }
 
-// Versions is watch.Source.Versions.
-type Versions = func(ctx context.Context, d *ids.Descriptor, span ids.Span, from, to ids.Revision, index uint64,
-	fn func(*event.Event) bool) error
+// Source is the part of watch.Source that this package needs.
+type Source interface {
+	VersionsOf(ctx context.Context, read RangeRead, from, to ids.Revision, previous bool, fn func(*event.Event) bool) error
+	HistoryNode(d *ids.Descriptor) ids.NodeID
+	VersionsAt(ctx context.Context, node ids.NodeID, reads []RangeRead, from, to ids.Revision, previous bool,
+		fn func(*event.Event) bool) (left []RangeRead, err error)
+}
 
 // Config is what a Cache depends on.
 type Config struct {
-	Versions func(previous bool) Versions                 // the Source's method that reads with or without previous versions
-	Batches  optional.BatchSource[RangeRead, event.Event] // may be nil
+	Source Source
 
-	HistoryBytes, WindowBytes int64          // as in watch.Config
-	Memory                    *budget.Broker // may be nil
+	HistoryBytes, WindowBytes int64 // as in watch.Config
+	Memory                    *budget.Broker
 	Helpers                   *work.Helpers
 
 	// A revision that exceeds a window takes its memory from LargeRevisions, with ReserveLarge.

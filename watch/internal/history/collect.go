@@ -162,18 +162,14 @@ func (k *collector) readEvents(ctx context.Context, reads []RangeRead) {
 func (k *collector) read(ctx context.Context, reads []RangeRead, previous bool, fn func(*event.Event) bool) {
 	single := k.readByNode(ctx, reads, previous, fn)
 	k.overlap(len(single), false, func(i int, to ids.Revision) error {
-		r := single[i]
-		if src := k.cache.cfg.Batches; src != nil && (r.KeysOnly || r.Keys != nil) {
-			return src.VersionsOf(ctx, r, k.pl.from, to, previous, fn)
-		}
-		return k.cache.cfg.Versions(previous)(ctx, r.Range, r.Span, k.pl.from, to, r.Index, fn)
+		return k.cache.cfg.Source.VersionsOf(ctx, single[i], k.pl.from, to, previous, fn)
 	})
 }
 
 // readByNode reads the ranges of each other node together. It returns those that have to be read one by one.
 func (k *collector) readByNode(ctx context.Context, reads []RangeRead, previous bool, fn func(*event.Event) bool) (single []RangeRead) {
-	src := k.cache.cfg.Batches
-	if src == nil || len(k.pl.ranges) == 1 {
+	src := k.cache.cfg.Source
+	if len(k.pl.ranges) == 1 {
 		return reads
 	}
 	byNode := map[ids.NodeID][]RangeRead{}

@@ -11,7 +11,6 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/clock"
-	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/internal/revision/deleting"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/watch/internal/allowance"
@@ -65,7 +64,7 @@ type pageKey struct {
 
 // pageCache has the pages that are being read, and those that were used recently.
 type pageCache struct {
-	src    optional.PreviousSource[event.Event] // nil: the Source has no pages
+	src    Source
 	memory *allowance.Allowance
 
 	mu    sync.Mutex
@@ -74,12 +73,8 @@ type pageCache struct {
 	lru   list.List // of *page, least recently used first; without those that are being read
 }
 
-// paged reports whether the stream gets an event's previous version from a page.
-func (r *Reader) paged(ev *event.Event) bool {
-	needsPage := deleting.Paged(ev.Tombstone, ev.Op) && ev.Prev == nil
-	hasPages := r.store.pages.src != nil && ev.Rev != r.unpaged
-	return needsPage && hasPages
-}
+// paged reports whether a stream gets an event's previous version from a page.
+func paged(ev *event.Event) bool { return deleting.Paged(ev.Tombstone, ev.Op) && ev.Prev == nil }
 
 // fetchPaged is Store.fetch through the cache of pages. rest are the later events of the response.
 func (r *Reader) fetchPaged(ctx context.Context, e *event.Released, rest []*event.Released) (*mvccpb.Event, error) {
@@ -101,9 +96,6 @@ func (r *Reader) fetchPaged(ctx context.Context, e *event.Released, rest []*even
 				return ev, nil
 			}
 			from = e.Key // the page has ended early, and only its first key is certain to be in the next
-		case errors.Is(err, errors.ErrUnsupported):
-			r.unpaged, r.ahead.left = e.Rev, -1 // the current round has skipped this revision
-			return r.store.fetch(ctx, e)
 		case compacted(err):
 			return nil, err
 		case clock.Sleep(ctx, work.Backoff.Delay(failures)):
@@ -151,7 +143,7 @@ func (r *Reader) nextPaged(e *event.Released, rest []*event.Released, from []byt
 		if seen++; seen > aheadEvents || estimate >= room {
 			break
 		}
-		if r.paged(o.Event) && bytes.Compare(o.Key, from) >= 0 {
+		if paged(o.Event) && bytes.Compare(o.Key, from) >= 0 {
 			next, estimate = append(next, o), estimate+max(each, int64(len(o.Key)))
 		}
 	}

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
-	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/watch/internal/allowance"
 	"github.com/pontoon-kv/pontoon/watch/internal/event"
 	"github.com/pontoon-kv/pontoon/watch/internal/work"
@@ -35,9 +34,8 @@ type Reader struct {
 	ctx    context.Context // of the stream
 	queued Queued
 
-	ahead   readAhead
-	page    *page        // the last one that was used, which need not be cached
-	unpaged ids.Revision // a revision for which a node did not serve pages
+	ahead readAhead
+	page  *page // the last one that was used, which need not be cached
 	// overdue has the longest fetch of each group that has timed out lately, so that the timeouts of its watchers do
 	// not add up.
 	overdue map[any]time.Duration
@@ -92,7 +90,7 @@ func (r *Reader) Fetch(e *event.Released, rest []*event.Released, timeout Timeou
 	ev, err := r.fetchWithin(e, rest, timeout)
 	a := &r.ahead
 	roundOver := a.left < 0 || a.spent.Load() && a.unused.Load() < 0
-	if err == nil && !r.paged(e.Event) && roundOver && time.Since(begun) >= work.SlowRead {
+	if err == nil && !paged(e.Event) && roundOver && time.Since(begun) >= work.SlowRead {
 		r.readAhead(rest, int64(len(ev.PrevKv.GetValue())))
 	}
 	return ev, err
@@ -122,7 +120,7 @@ func (r *Reader) fetchWithin(e *event.Released, rest []*event.Released, timeout 
 }
 
 func (r *Reader) fetch(ctx context.Context, e *event.Released, rest []*event.Released) (*mvccpb.Event, error) {
-	if r.paged(e.Event) {
+	if paged(e.Event) {
 		return r.fetchPaged(ctx, e, rest)
 	}
 	return r.store.fetch(ctx, e)
@@ -159,7 +157,7 @@ func (r *Reader) readAhead(rest []*event.Released, valueBytes int64) {
 	var next, fetched atomic.Int64
 	for e := range r.upcoming(rest) {
 		switch ev := known(e); {
-		case r.paged(e.Event):
+		case paged(e.Event):
 		case ev == nil:
 			missing = append(missing, e)
 		case e.Prev == nil:

@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
-	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/storage/kvevent"
 	"github.com/pontoon-kv/pontoon/watch/internal/allowance"
@@ -19,13 +18,13 @@ import (
 type Source interface {
 	Locate(ctx context.Context, span ids.Span) ([]*ids.Descriptor, error)
 	Previous(ctx context.Context, d *ids.Descriptor, key []byte, rev ids.Revision) (*event.Event, error)
+	PreviousPage(ctx context.Context, d *ids.Descriptor, keys [][]byte, rev ids.Revision) ([]*event.Event, error)
 }
 
 // Config is what a Store depends on.
 type Config struct {
 	Source     Source
-	Pages      optional.PreviousSource[event.Event] // nil: the Source has no pages
-	Memory     *budget.Broker                       // may be nil
+	Memory     *budget.Broker
 	PageMemory *allowance.Allowance
 	Pool       *work.Pool // reads pages
 	Helpers    *work.Helpers
@@ -44,7 +43,7 @@ type Store struct {
 func NewStore(cfg Config) *Store {
 	return &Store{
 		cfg:       cfg,
-		pages:     pageCache{src: cfg.Pages, memory: cfg.PageMemory},
+		pages:     pageCache{src: cfg.Source, memory: cfg.PageMemory},
 		oversized: oversizedPrevious{memory: cfg.Memory},
 	}
 }

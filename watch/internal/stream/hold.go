@@ -48,12 +48,7 @@ func (st *Stream) watches() bool {
 
 // identified returns the context in which a stream with watchers is authorized. gRPC cannot renew the token of
 // an open stream, and etcd's grpc-proxy, which has no password, cannot open another.
-func (st *Stream) identified() context.Context {
-	if st.client != nil && st.client.Context != nil {
-		return st.client.Context()
-	}
-	return st.out.Context()
-}
+func (st *Stream) identified() context.Context { return st.client.Context() }
 
 // HoldMax is how long a watcher is held before it is canceled. So if a permission is taken away and given
 // again, for example because a role is replaced, the client does not notice.
@@ -91,7 +86,7 @@ var errFailed = errors.New("the stream has failed")
 // revocation can get later events from its replicas before it learns of the revocation.
 func (st *Stream) awaitPermissions(events []*event.Released) error {
 	await := st.srv.cfg.AwaitPermissions
-	if await == nil || len(events) == 0 {
+	if len(events) == 0 {
 		return nil
 	}
 	for try := 0; await(st.ctx, events[len(events)-1].Rev) != nil; try++ {
@@ -106,21 +101,19 @@ func (st *Stream) awaitPermissions(events []*event.Released) error {
 }
 
 // guarded reports whether a new watcher needs permission.
-func (srv *Server) guarded() bool { return srv.cfg.Guard != nil && srv.cfg.Guard.On() }
+func (srv *Server) guarded() bool { return srv.cfg.Guard.On() }
 
 // admit adds a watcher to the stream, or returns the reason for rejecting it. It checks the permissions again, because
 // they may have changed since the guard was asked. For a later change, PermissionsChanged finds the watcher.
 func (st *Stream) admit(w *Watcher, key, end []byte) (refusal string) {
-	if st.client != nil {
-		st.permissions.Lock()
-		defer st.permissions.Unlock()
-		access := st.client.Access()
-		if err := access.Permit(key, end); err != nil {
-			return err.Error()
-		}
-		if access != st.permissions.access {
-			st.permissions.access = nil
-		}
+	st.permissions.Lock()
+	defer st.permissions.Unlock()
+	access := st.client.Access()
+	if err := access.Permit(key, end); err != nil {
+		return err.Error()
+	}
+	if access != st.permissions.access {
+		st.permissions.access = nil
 	}
 	if !st.enlist(w) {
 		return reasonDuplicateID
@@ -139,9 +132,6 @@ type recheck struct {
 
 // stream checks the watchers of a stream. If the client's permissions are still the same, it checks none.
 func (r *recheck) stream(st *Stream) {
-	if st.client == nil {
-		return
-	}
 	st.permissions.Lock()
 	defer st.permissions.Unlock()
 	access := st.client.Access()

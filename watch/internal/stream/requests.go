@@ -217,30 +217,28 @@ func (st *Stream) create(req *pb.WatchCreateRequest, x *exchange) error {
 	if req.StartRevision < 0 {
 		return st.refuse(rpctypes.ErrCompacted.Error())
 	}
-	if g := st.srv.cfg.Guard; g != nil {
-		if g.On() {
-			// Contact the sequencer first, so that this node learns of changed permissions. Nothing that the watcher
-			// does later would reveal that they were stale.
-			if err := st.confirm(x); err != nil {
-				return err
-			}
+	if st.srv.guarded() {
+		// Contact the sequencer first, so that this node learns of changed permissions. Nothing that the watcher
+		// does later would reveal that they were stale.
+		if err := st.confirm(x); err != nil {
+			return err
 		}
-		ctx, watches := st.out.Context(), st.watches()
-		if watches {
-			ctx = st.identified()
-		}
-		if err := g.Permit(ctx, key, end); err != nil {
-			if errors.Is(err, namespace.ErrChanged) {
-				if watches {
-					return namespace.ErrWatchesEnded
-				}
-				return err // nothing would be resumed, so the client may retry on a new stream
+	}
+	ctx, watches := st.out.Context(), st.watches()
+	if watches {
+		ctx = st.identified()
+	}
+	if err := st.srv.cfg.Guard.Permit(ctx, key, end); err != nil {
+		if errors.Is(err, namespace.ErrChanged) {
+			if watches {
+				return namespace.ErrWatchesEnded
 			}
-			if unidentified(err) && watches {
-				return ErrUnidentified
-			}
-			return st.refuse(err.Error())
+			return err // nothing would be resumed, so the client may retry on a new stream
 		}
+		if unidentified(err) && watches {
+			return ErrUnidentified
+		}
+		return st.refuse(err.Error())
 	}
 	if len(end) > 0 && !(len(end) == 1 && end[0] == 0) && bytes.Compare(key, end) >= 0 {
 		return st.refuse(reasonEmptyRange)
@@ -251,7 +249,7 @@ func (st *Stream) create(req *pb.WatchCreateRequest, x *exchange) error {
 // start makes a watcher for a request that has passed the checks.
 func (st *Stream) start(req *pb.WatchCreateRequest, key, end []byte, x *exchange) error {
 	w, tenantFloor := newWatcher(st, req, ids.UserSpan(key, end)), ids.Revision(0)
-	if w.Start > 0 && st.srv.cfg.History != nil {
+	if w.Start > 0 {
 		tenant, err := st.srv.cfg.History(st.ctx)
 		if err != nil {
 			return err

@@ -26,6 +26,7 @@ type Source interface {
 	Confirm(ctx context.Context) (current, floor ids.Revision, err error)
 	Current() ids.Revision
 	Floor() ids.Revision
+	NoteAnswered(header ids.Revision)
 }
 
 // Ordering decides which events a watcher gets next, and calls Watcher.Push with them. Only NewWatcher is called while a
@@ -79,10 +80,10 @@ type Guard interface {
 	Permit(ctx context.Context, key, rangeEnd []byte) error
 }
 
-// Client is a client whose permissions may change.
+// Client is watch.Client.
 type Client struct {
 	Access  func() Access          // what it may watch now; it does not block
-	Context func() context.Context // identifies it even if its token has expired; may be nil
+	Context func() context.Context // identifies it even if its token has expired
 }
 
 // Access is watch.Access.
@@ -104,20 +105,18 @@ type Config struct {
 	Ordering  Ordering
 	Previous  *prevkv.Store
 	Followers *follow.Pacer // of the streams whose clients wait for progress
-	// NoteAnswered is called with the revision of each response, before it is sent.
-	NoteAnswered func(ids.Revision)
 
 	Buffers        *budget.Buffers
 	Outbox         *budget.Outbox
-	WatcherMemory  *budget.Broker       // for the watchers themselves; may be nil
+	WatcherMemory  *budget.Broker       // for the watchers themselves
 	LargeResponses *allowance.Allowance // for large responses while they are being built
 
 	StreamBytes      int64
 	MaxRequestBytes  int
 	ProgressInterval time.Duration
 
-	Guard            Guard                         // may be nil
-	Client           func(context.Context) *Client // returns nil if the permissions of a call do not change
+	Guard            Guard
+	Client           func(context.Context) Client // returns the client of a call
 	History          func(context.Context) (tenancy.History, error)
 	AwaitPermissions func(context.Context, ids.Revision) error
 

@@ -24,7 +24,7 @@ type Stream struct {
 	out    pb.Watch_WatchServer
 	ctx    context.Context // ends with the call, or with the server
 	header func() *pb.ResponseHeader
-	client *Client       // nil: its permissions do not change
+	client Client
 	failed chan error    // capacity 1: why the call ends
 	wake   chan struct{} // capacity 1: the sender has work
 	taken  chan struct{} // capacity 1: the received requests were taken
@@ -193,7 +193,7 @@ func (st *Stream) queueLocked(it item) {
 }
 
 func (st *Stream) headerAt(r ids.Revision) *pb.ResponseHeader {
-	st.srv.cfg.NoteAnswered(r)
+	st.srv.cfg.Source.NoteAnswered(r)
 	hd := st.header()
 	hd.Revision = int64(r)
 	return hd

@@ -20,7 +20,7 @@ const (
 
 // Helpers are the goroutines that overlap reads.
 type Helpers struct {
-	Memory  *budget.Broker // may be nil
+	Memory  *budget.Broker
 	running atomic.Int32
 }
 
