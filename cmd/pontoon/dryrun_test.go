@@ -2,12 +2,8 @@ package main
 
 import (
 	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
-
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
-	"github.com/spf13/cobra"
 
 	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 )
@@ -40,8 +36,8 @@ var dryRuns = []struct {
 	{"quota set /q/ --keys -1", 2, "quota set --help"},
 	{"quota set --for-user nobody --leases 5", 0, "limited to 5 leases"},
 	{"quota set /q/ --leases 5", 2, "only to a user"},
-	{"leases revoke --for-user nobody", 0, "has no leases"},
-	{"leases revoke", 2, "specify either"},
+	{"tenant leases revoke --for-user nobody", 0, "has no leases"},
+	{"tenant leases revoke", 2, "specify either"},
 	{"quota remove /q/", 0, "quota for"},
 	{"quota remove /q/", 1, "has no quota"},
 	{"backup schedule DIR-scheduled --every 1h", 0, "every 1h"},
@@ -50,8 +46,8 @@ var dryRuns = []struct {
 	{"tenant create blue", 1, "etcdctl user add root"},
 	{"tenant set blue --keys 5", 1, "not found"},
 	{"tenant delete blue", 0, "does not exist"},
-	{"namespace set nobody /n/", 1, "user name not found"},
-	{"namespace remove nobody", 1, "user name not found"},
+	{"tenant namespace set nobody /n/", 1, "user name not found"},
+	{"tenant namespace remove nobody", 1, "user name not found"},
 	{"node log n1 error", 0, "error"},
 	{"node log n1 loud", 1, "invalid log level"},
 	{"node log n1 debug --for 25h", 1, "at most 24h"},
@@ -105,20 +101,12 @@ func TestDryRun(t *testing.T) {
 
 // TestDryRunsAreComplete: TestDryRun has a case for every command with --dry-run.
 func TestDryRunsAreComplete(t *testing.T) {
-	// current returns the words of a command's path, with a former name replaced.
-	current := func(c *cobra.Command) []string {
-		path := strings.Fields(c.CommandPath())[1:]
-		if name := cli.CurrentName(c.Parent()); name != "" {
-			path = append(strings.Fields(name), c.Name())
-		}
-		return path
-	}
 	root := newRootCommand()
 	for _, c := range leafCommands(root) {
 		tested := false
 		for _, tc := range dryRuns {
 			found, _, err := root.Find(strings.Fields(tc.args))
-			tested = tested || err == nil && slices.Equal(current(found), current(c))
+			tested = tested || err == nil && found == c
 		}
 		if c.Flags().Lookup("dry-run") != nil && !tested {
 			t.Errorf("%s has no case in dryRuns", c.CommandPath())

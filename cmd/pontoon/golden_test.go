@@ -9,8 +9,7 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// TestHelp compares the help of every command, including former names, with a golden file. Scripts rely on commands,
-// flags and defaults.
+// TestHelp compares the help of every command with a golden file. Scripts rely on commands, flags and defaults.
 func TestHelp(t *testing.T) {
 	var b strings.Builder
 	var visit func(c *cobra.Command)

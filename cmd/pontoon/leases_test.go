@@ -18,9 +18,9 @@ func TestLeasesCommands(t *testing.T) {
 		}
 	}
 	r.says(`user "a" does not exist`, 0, "quota", "set", "--for-user=a", "--leases=2")
-	r.says(`(?s)2 leases of user "a" will be revoked.*Dry run`, 0, "leases", "revoke", "--for-user=a", "--dry-run")
-	r.says(`(?s)a +\S+ +2\n.*b +\\xff/ +1`, 0, "leases", "list")
-	r.says(`Revoked 2 leases`, 0, "leases", "revoke", "--for-user=a", "--yes")
-	r.says(`Revoked 2 leases`, 0, "leases", "revoke", `--namespace=\xff/`, "--yes")
-	r.says(`\[\s+{\s+"leases": 1\s+}\s+]`, 0, "leases", "list", "-o", "json")
+	r.says(`(?s)2 leases of user "a" will be revoked.*Dry run`, 0, "tenant", "leases", "revoke", "--for-user=a", "--dry-run")
+	r.says(`(?s)a +\S+ +2\n.*b +\\xff/ +1`, 0, "tenant", "leases", "list")
+	r.says(`Revoked 2 leases`, 0, "tenant", "leases", "revoke", "--for-user=a", "--yes")
+	r.says(`Revoked 2 leases`, 0, "tenant", "leases", "revoke", `--namespace=\xff/`, "--yes")
+	r.says(`\[\s+{\s+"leases": 1\s+}\s+]`, 0, "tenant", "leases", "list", "-o", "json")
 }

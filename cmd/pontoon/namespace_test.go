@@ -28,7 +28,7 @@ func TestNamespaceCommands(t *testing.T) {
 	must(r.cli.RoleAdd(ctx, "blue"))
 	must(r.cli.RoleGrantPermission(ctx, "blue", "/blue/", "/blue0", clientv3.PermissionType(clientv3.PermReadWrite)))
 	must(r.cli.UserGrantRole(ctx, "blue", "blue"))
-	r.says("auth enable", 1, "namespace", "set", "blue", "/blue/", "--dry-run")
+	r.says("auth enable", 1, "tenant", "namespace", "set", "blue", "/blue/", "--dry-run")
 	must(r.cli.AuthEnable(ctx))
 	for _, step := range []struct {
 		args string
@@ -50,6 +50,6 @@ func TestNamespaceCommands(t *testing.T) {
 		{"remove blue --yes", 0, "Removed"},
 		{"list -o json", 0, `\[\s*{\s*"user": "green",\s*"prefix": "\\\\xff/"`},
 	} {
-		r.says(step.says, step.code, strings.Fields("namespace "+step.args+" --user=root:secret")...)
+		r.says(step.says, step.code, strings.Fields("tenant namespace "+step.args+" --user=root:secret")...)
 	}
 }

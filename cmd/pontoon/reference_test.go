@@ -14,16 +14,12 @@ import (
 
 // TestCLIReference fails if a command or one of its flags is missing from the reference.
 func TestCLIReference(t *testing.T) {
-	var commands, former []*cobra.Command
+	var commands []*cobra.Command
 	var visit func(c *cobra.Command)
 	visit = func(c *cobra.Command) {
 		for _, sub := range c.Commands() {
-			if sub.Hidden {
-				former = append(former, sub)
-			} else {
-				commands = append(commands, sub)
-				visit(sub)
-			}
+			commands = append(commands, sub)
+			visit(sub)
 		}
 	}
 	visit(newRootCommand())
@@ -35,13 +31,6 @@ func TestCLIReference(t *testing.T) {
 		if c.Parent() == c.Root() {
 			page.Row("[`"+c.Name()+"`](#pontoon-"+c.Name()+")", golden.Prose(c.Short))
 		}
-	}
-	page.Printf("## Former names")
-	page.Printf("These still work, with the same subcommands, flags and output.")
-	page.Table("Former name", "Command")
-	for _, c := range former {
-		current := "pontoon " + cli.CurrentName(c)
-		page.Row(`<a id="`+anchor(c.CommandPath())+`"></a>`+"`"+c.CommandPath()+"`", "[`"+current+"`](#"+anchor(current)+")")
 	}
 	page.Printf("## Connection flags")
 	page.Printf("Commands that contact a cluster take these flags. Each can also be set in the environment: " +
@@ -60,8 +49,6 @@ func TestCLIReference(t *testing.T) {
 	}
 	page.Check(t, "cli.md")
 }
-
-func anchor(path string) string { return strings.ReplaceAll(path, " ", "-") }
 
 // sharedFlags returns the flags that several commands declare identically, other than the connection flags.
 func sharedFlags(commands []*cobra.Command) (shared []cmdtest.Flag) {

@@ -112,7 +112,7 @@ func TestNamespaceSetWarnsOfFormerMembers(t *testing.T) {
 		const odd = "-o'neil $x"
 		join := func(user, prefix string) (warning string) {
 			h.must(h.cli.UserAdd(ctx, user, "pw"))
-			_, warning = h.output("namespace", "set", "--yes", "--", user, prefix)
+			_, warning = h.output("tenant", "namespace", "set", "--yes", "--", user, prefix)
 			return warning
 		}
 		h.paste(join(odd, "/blue/"), 0)
@@ -120,18 +120,18 @@ func TestNamespaceSetWarnsOfFormerMembers(t *testing.T) {
 		h.must(h.cli.UserDelete(ctx, odd))
 
 		warning := join("next", "/blue/")
-		h.run(0, "namespace set next --tenant blue --dry-run", "warning: .*members: .*, blue")
+		h.run(0, "tenant namespace set next --tenant blue --dry-run", "warning: .*members: .*, blue")
 		h.paste(warning, 2)
 		h.must(h.cli.UserAdd(ctx, "blue", "pw"))
 		h.must(h.cli.UserAdd(ctx, odd, "pw"))
-		h.run(0, "namespace list", `\AUSER.*\nnext .*\n\z`)
+		h.run(0, "tenant namespace list", `\AUSER.*\nnext .*\n\z`)
 
 		// A new user takes over an unnamed tenant without its members.
 		join("first", "/unnamed/")
 		h.must(h.cli.UserDelete(ctx, "first"))
 		h.paste(join("second", "/unnamed/"), 0)
 		h.must(h.cli.UserAdd(ctx, "first", "pw"))
-		h.run(0, "namespace list", `\AUSER.*\nnext .*\nsecond .*\n\z`)
+		h.run(0, "tenant namespace list", `\AUSER.*\nnext .*\nsecond .*\n\z`)
 	})
 }
 

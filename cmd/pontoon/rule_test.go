@@ -41,7 +41,7 @@ func TestRuleCommands(t *testing.T) {
 	}
 
 	rules := file(`rules: [{prefix: "", forbid: [role=events]}, {prefix: /a/, require: [role=events]}]`)
-	r.says(`(?s)0 of \d+ ranges break the rule for "".*the rule for "/a/" cannot be met`, 1, "simulate", "--live", rules)
+	r.says(`(?s)0 of \d+ ranges break the rule for "".*the rule for "/a/" cannot be met`, 1, "balance", "simulate", "--live", rules)
 	r.says(`(?s)^{\s+"set": .*"effects": .*"applied": false\s+}\n.*Dry run`, 0, "rule", "set", "--file", rules, "--dry-run", "-o", "json")
 	r.says(`"applied": true`, 0, "rule", "set", "--file", rules, "--yes", "-o", "json")
 	r.says(`(?s)"/a/" +1 \(default\) +role=events .* cannot be met.*warning: .*add or label nodes`, 0, "rule", "list")

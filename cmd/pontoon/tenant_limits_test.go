@@ -27,7 +27,7 @@ func TestTenantSet(t *testing.T) {
 		h.run(1, "quota remove /blue/", "has no quota")
 
 		h.must(h.cli.UserAdd(t.Context(), "ops", "pw"))
-		h.run(0, "namespace set ops --tenant blue --yes", `has the namespace "/blue/"`)
+		h.run(0, "tenant namespace set ops --tenant blue --yes", `has the namespace "/blue/"`)
 		h.run(0, "tenant set blue --leases 10", "(?s)20 leases.*its 2 users")
 		h.run(0, "quota remove --tenant blue", "has no limits")
 		h.run(0, "quota list -o json", `"quotas": \[\]`)
@@ -106,11 +106,11 @@ func TestTenantInPlaceOfPrefix(t *testing.T) {
 			{"quota remove", "", "Tenant blue at /blue/"},
 			{"rule set --replicas 1 --yes", "", `"/blue/" will have`},
 			{"rule remove --yes", "", `rule for "/blue/"`},
-			{"namespace set ops --dry-run", "", `under "/blue/"`},
-			{"leases revoke --dry-run", "--namespace=", "1 lease of tenant blue"},
+			{"tenant namespace set ops --dry-run", "", `under "/blue/"`},
+			{"tenant leases revoke --dry-run", "--namespace=", "1 lease of tenant blue"},
 			{"range presplit --ranges 2 --dry-run", "", `"/blue/" will be split.*"/blue/i"`},
 			{"range scatter --dry-run", "", "/blue/"},
-			{"heat", "--prefix=", ""},
+			{"top prefixes", "--prefix=", ""},
 			{"audit --method Put", "--prefix=", "/blue/k"},
 			{"snapshot save $DIR/f", "--prefix=", "1 key and 1 lease"},
 			{"backup restore $DIR/b --dry-run", "--prefix=", ""},

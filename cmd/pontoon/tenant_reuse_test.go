@@ -37,7 +37,7 @@ func TestTenantRemovedByHand(t *testing.T) {
 		}
 		add("plain", "/")
 		add("blue", "/blue/")
-		h.run(0, "namespace set blue /blue/ --yes", "")
+		h.run(0, "tenant namespace set blue /blue/ --yes", "")
 		h.put("/blue/k", "1")
 		h.put("/later/k", "1")
 		h.run(0, "backup create $DIR/b", "")
@@ -45,11 +45,11 @@ func TestTenantRemovedByHand(t *testing.T) {
 		h.must(h.cli.RoleDelete(ctx, "blue"))
 		h.must(h.cli.Delete(ctx, "/", clientv3.WithPrefix()))
 		add("blue", "/blue/")
-		h.run(0, "namespace list -o json", `"namespaces": \[\]`)
+		h.run(0, "tenant namespace list -o json", `"namespaces": \[\]`)
 
 		add("later", "/later/")
-		h.run(0, "namespace set later /later/ --yes", "")
-		h.run(0, "namespace set blue /blue/ --yes", "will see only")
+		h.run(0, "tenant namespace set later /later/ --yes", "")
+		h.run(0, "tenant namespace set blue /blue/ --yes", "will see only")
 		const restore = "backup restore $DIR/b --delete "
 		h.run(1, restore+"--tenant /blue/ --yes", "predates tenant /blue/")
 		h.as("plain").run(0, restore+"--prefix /blue/ --dry-run", "warning: these keys predate")

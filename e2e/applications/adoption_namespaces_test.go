@@ -69,7 +69,7 @@ func (s *store) host(tenants ...string) (urls []string) {
 	}
 	check(s.client.AuthEnable(ctx))
 	for _, name := range tenants {
-		check(s.admin(ctx, "namespace", "set", name, "/"+name+"/", "--yes", asRoot))
+		check(s.admin(ctx, "tenant", "namespace", "set", name, "/"+name+"/", "--yes", asRoot))
 	}
 	_ = s.client.Close()
 	s.client = s.login("root")

@@ -15,7 +15,7 @@ func (c *cluster) checkNamespaces() {
 	var got, want struct {
 		Namespaces []struct{ User, Prefix string }
 	}
-	must(c.t, json.Unmarshal(c.run(c.bin, "namespace", "list", "-o", "json"), &got))
+	must(c.t, json.Unmarshal(c.run(c.bin, "tenant", "namespace", "list", "-o", "json"), &got))
 	must(c.t, json.Unmarshal(c.read("namespaces.json"), &want))
 	if len(want.Namespaces) == 0 || !reflect.DeepEqual(got, want) {
 		c.t.Errorf("the namespaces differ:\n got %+v\nwant %+v", got, want)
@@ -35,7 +35,7 @@ func (c *cluster) checkLeaseOwners() {
 			Leases          int
 		}
 	}
-	must(c.t, json.Unmarshal(c.run(c.bin, "leases", "list", "-o", "json"), &got))
+	must(c.t, json.Unmarshal(c.run(c.bin, "tenant", "leases", "list", "-o", "json"), &got))
 	must(c.t, json.Unmarshal(c.read("owners.json"), &want))
 	if len(want.Owners) == 0 || !reflect.DeepEqual(got, want) {
 		c.t.Errorf("the lease owners differ:\n got %+v\nwant %+v", got, want)

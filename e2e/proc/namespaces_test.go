@@ -46,7 +46,7 @@ func TestNamespacesSurviveRestores(t *testing.T) {
 	}
 	must(anyone.RoleGrantPermission(ctx, "blue", "b", "c", clientv3.PermissionType(clientv3.PermReadWrite)))
 	must(anyone.AuthEnable(ctx))
-	says("", "namespace", "set", "blue", `b\xff`, "--yes")
+	says("", "tenant", "namespace", "set", "blue", `b\xff`, "--yes")
 	lease, err := login("blue").Grant(ctx, 600)
 	must(nil, err)
 	must(login("blue").Put(ctx, "key", "value", clientv3.WithLease(lease.ID)))

@@ -111,7 +111,7 @@ func TestOtherServers(t *testing.T) {
 }
 
 func TestNodeWithoutNewerService(t *testing.T) {
-	got := runLine(t, "namespace set alice /a/ --yes", newFakeCluster().serve(t))
+	got := runLine(t, "tenant namespace set alice /a/ --yes", newFakeCluster().serve(t))
 	if !strings.Contains(got, "ADDR: the node's release does not support this command; upgrade the node") {
 		t.Error(got)
 	}

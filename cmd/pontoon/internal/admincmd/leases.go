@@ -61,7 +61,7 @@ func newLeasesListCommand() *cobra.Command {
 	return cmd
 }
 
-// leaseTable is the output of leases list.
+// leaseTable is the output of tenant leases list.
 type leaseTable struct {
 	Owners []leaseOwnerView `json:"owners"`
 }

@@ -207,14 +207,14 @@ func newNamespaceListCommand() *cobra.Command {
 	return cmd
 }
 
-// namespaceTable is the output of namespace list.
+// namespaceTable is the output of tenant namespace list.
 type namespaceTable struct {
 	Namespaces []namespaceView `json:"namespaces"`
 }
 
 type namespaceView struct {
 	User      string `json:"user"`
-	Prefix    string `json:"prefix"` // with Go's escapes, as namespace set reads it
+	Prefix    string `json:"prefix"` // with Go's escapes, as tenant namespace set reads it
 	Permitted bool   `json:"permitted"`
 }
 

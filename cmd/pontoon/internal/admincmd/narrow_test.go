@@ -21,8 +21,8 @@ func TestNarrowTables(t *testing.T) {
 	addr := f.serve(t)
 	var b strings.Builder
 	for _, line := range []string{
-		"node list", "range list", "range show 3", "balance plan", "balance settings", "audit", "slow",
-		"watchers", "transactions", "range split --help",
+		"node list", "range list", "range show 3", "balance plan", "balance settings", "audit", "debug slow",
+		"top watchers", "debug transactions", "range split --help",
 	} {
 		b.WriteString("$ pontoon " + line + "\n")
 		run(append(strings.Fields(line), "--endpoints="+addr), strings.NewReader(""), cmdtest.Narrow(&b), cmdtest.Narrow(&b))

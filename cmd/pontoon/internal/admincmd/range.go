@@ -31,7 +31,7 @@ RANGE is a range ID or any key in the range. Quote a key that looks like an ID: 
 	}, newRangeListCommand(), takesKeys(newRangeShowCommand()), takesKeys(newRangeExplainCommand()),
 		takesKeys(newRangeSplitCommand()), takesKeys(newRangeMergeCommand()), takesKeys(newRangeMoveCommand()),
 		takesKeys(newRangeTransferCommand()), newRangePresplitCommand(), newRangeScatterCommand(),
-		newRangeCheckCommand(), newRangeRecoverCommand(), cli.FormerName("hot", "top ranges", newTopRangesCommand()))
+		newRangeCheckCommand(), newRangeRecoverCommand())
 }
 
 func newRangeShowCommand() *cobra.Command {

@@ -25,13 +25,13 @@ func TestSimulateCommand(t *testing.T) {
 		code int
 		want []string
 	}{
-		{"simulate", 0, []string{"half-empty", "thousand-nodes"}},
-		{"simulate " + file("good.yaml", small), 0, []string{"3 nodes, 12 ranges", "REPLICA SKEW", "ok"}},
-		{"simulate -o json " + file("good.yaml", small), 0, []string{`"findings"`, `"samples"`}},
-		{"simulate " + file("hard.yaml", small+"expect: {ranges: 100}\n"), 1, []string{"FAILED", "did not meet its expectations"}},
-		{"simulate " + file("bad.yaml", small+"nods: 3\n"), 2, []string{"bad.yaml", "nods"}},
-		{"simulate half-full", 2, []string{`unknown scenario "half-full"`, "half-empty"}},
-		{"simulate -o xml half-empty", 2, []string{"expected table or json"}},
+		{"balance simulate", 0, []string{"half-empty", "thousand-nodes"}},
+		{"balance simulate " + file("good.yaml", small), 0, []string{"3 nodes, 12 ranges", "REPLICA SKEW", "ok"}},
+		{"balance simulate -o json " + file("good.yaml", small), 0, []string{`"findings"`, `"samples"`}},
+		{"balance simulate " + file("hard.yaml", small+"expect: {ranges: 100}\n"), 1, []string{"FAILED", "did not meet its expectations"}},
+		{"balance simulate " + file("bad.yaml", small+"nods: 3\n"), 2, []string{"bad.yaml", "nods"}},
+		{"balance simulate half-full", 2, []string{`unknown scenario "half-full"`, "half-empty"}},
+		{"balance simulate -o xml half-empty", 2, []string{"expected table or json"}},
 	} {
 		var out, errs strings.Builder
 		if code := run(strings.Fields(tc.args), strings.NewReader(""), &out, &errs); code != tc.code {

@@ -30,21 +30,6 @@ func groupCommands(root *cobra.Command) {
 	}
 }
 
-// movedTo is the annotation of a former name. Its value is the current path, without "pontoon".
-const movedTo = "moved-to"
-
-// FormerName turns cmd into a hidden alias with the name that it had in an earlier release. cmd must be a second instance
-// of the command whose path is current.
-func FormerName(name, current string, cmd *cobra.Command) *cobra.Command {
-	cmd.Use = name + strings.TrimPrefix(cmd.Use, cmd.Name())
-	cmd.Long = "This is the former name of pontoon " + current + "."
-	cmd.Hidden, cmd.Annotations = true, map[string]string{movedTo: current}
-	return cmd
-}
-
-// CurrentName returns the path of the command that cmd is a former name of, or "".
-func CurrentName(cmd *cobra.Command) string { return cmd.Annotations[movedTo] }
-
 // pathOf returns the path of a command without "pontoon".
 func pathOf(cmd *cobra.Command) string {
 	_, path, _ := strings.Cut(cmd.CommandPath(), " ")

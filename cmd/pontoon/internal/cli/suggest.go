@@ -17,12 +17,12 @@ var habits = map[string]string{
 	"start": "server", "run": "server", "demo": "dev", "ui": "console", "dashboard": "console", "diagnose": "debug",
 	"migrate": "import", "pitr": "backup", "rebalance": "balance", "scheduler": "balance", "placement": "balance",
 	"limit": "quota", "ratelimit": "quota", "shard": "range", "region": "range", "zone": "rule", "constraint": "rule",
-	"hot": "top ranges", "hotspots": "top ranges", "load": "top",
+	"hot": "top ranges", "hotspots": "top ranges", "heat": "top prefixes", "load": "top",
 
 	"node add": "server --join", "node join": "server --join", "node create": "server --join",
 	"node remove": "node decommission", "node delete": "node decommission", "node rm": "node decommission",
 	"node cordon": "node drain", "node uncordon": "node undrain", "node status": "node list", "node top": "top nodes",
-	"range top": "top ranges", "range status": "range list",
+	"range top": "top ranges", "range hot": "top ranges", "range status": "range list",
 	"balance status": "balance plan", "balance history": "balance plan", "balance log": "balance plan",
 	"balance show": "balance plan", "balance list": "balance plan",
 	"cluster health": "cluster status", "cluster info": "cluster status", "cluster upgrade": "cluster finish-upgrade",
@@ -80,7 +80,7 @@ func byHabit(parent *cobra.Command, words []string) []string {
 	var paths []string
 	for _, c := range parent.Commands() {
 		same := func(verbs []string) bool { return slices.Contains(verbs, verb) && slices.Contains(verbs, c.Name()) }
-		if !c.Hidden && (c.Name() == verb || slices.ContainsFunc(synonyms, same)) {
+		if c.Name() == verb || slices.ContainsFunc(synonyms, same) {
 			paths = append(paths, pathOf(c))
 		}
 	}
@@ -94,20 +94,17 @@ func bySpelling(parent *cobra.Command, word string) []string {
 	var near []string
 	least := min(2, len(word)/2)
 	for _, c := range parent.Commands() {
-		d, path := editDistance(c.Name(), word), pathOf(c)
+		d := editDistance(c.Name(), word)
 		if len(word) > 2 && strings.HasPrefix(c.Name(), word) {
 			d = 1
 		}
-		if c.Hidden {
-			path = CurrentName(c)
-		}
-		if path == "" || d > least {
+		if d > least {
 			continue
 		}
 		if d < least {
 			near, least = nil, d
 		}
-		near = append(near, path)
+		near = append(near, pathOf(c))
 	}
 	if elsewhere := named(parent.Root(), word); len(elsewhere) > 0 && len(elsewhere) <= elsewhereMax && (near == nil || least > 1) {
 		return elsewhere
@@ -115,12 +112,9 @@ func bySpelling(parent *cobra.Command, word string) []string {
 	return near
 }
 
-// named returns the paths of the visible commands below c that have the given name.
+// named returns the paths of the commands below c that have the given name.
 func named(c *cobra.Command, name string) (paths []string) {
 	for _, sub := range c.Commands() {
-		if sub.Hidden {
-			continue
-		}
 		if sub.Name() == name {
 			paths = append(paths, pathOf(sub))
 		}
@@ -130,7 +124,7 @@ func named(c *cobra.Command, name string) (paths []string) {
 }
 
 func child(c *cobra.Command, name string) *cobra.Command {
-	i := slices.IndexFunc(c.Commands(), func(sub *cobra.Command) bool { return sub.Name() == name && !sub.Hidden })
+	i := slices.IndexFunc(c.Commands(), func(sub *cobra.Command) bool { return sub.Name() == name })
 	if i < 0 {
 		return nil
 	}
