@@ -2,8 +2,7 @@
 // life cycle of all its services. `pontoon server` and `pontoon dev` build a Config and run a Node, and tests run
 // whole clusters in one process.
 //
-// This package, client and multiraft/fsm are the ones for users. The module's other public packages stay compatible,
-// but get no new exported names.
+// The manual shows the names that programs can rely on. The others may change in any release.
 //
 // # How a node is put together
 //

@@ -2,7 +2,6 @@ package node
 
 import (
 	"fmt"
-	"os/exec"
 	"slices"
 	"strings"
 	"testing"
@@ -33,24 +32,4 @@ func TestMetricNames(t *testing.T) {
 		slices.Sort(lines)
 		golden.Check(t, "metrics.txt", strings.Join(lines, ""))
 	})
-}
-
-// TestAPI compares the exported names of the packages on which other programs are built with a golden file.
-func TestAPI(t *testing.T) {
-	for _, p := range []string{"cmd/pontoon/node", "proto/ids"} {
-		out, err := exec.Command("go", "doc", "-all", "github.com/pontoon-kv/pontoon/"+p).Output()
-		if err != nil {
-			t.Fatal(err)
-		}
-		var code strings.Builder
-		_, all, _ := strings.Cut(string(out), "\n\nCONSTANTS\n")
-		for line := range strings.Lines(all) {
-			line, _, _ = strings.Cut(strings.TrimRight(line, "\n"), "//")
-			// Lines with this indentation are prose.
-			if strings.TrimSpace(line) != "" && !strings.HasPrefix(line, "    ") {
-				code.WriteString(strings.TrimRight(line, " \t") + "\n")
-			}
-		}
-		golden.Check(t, "api-"+strings.ReplaceAll(p, "/", "-")+".txt", code.String())
-	}
 }
