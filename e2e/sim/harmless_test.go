@@ -30,16 +30,11 @@ func TestHarmlessOperations(t *testing.T) {
 		seeds(t, func(t *testing.T, seed uint64) {
 			h := &harmlessRun{rng: rand.New(rand.NewPCG(seed, 77)), lastSeen: map[*Node]clusterView{}}
 			election, nodes := h.drawElectionTimeout(), oneOf(h.rng, 3, 3, 4, 5)
-			oldPeers := oneOf(h.rng, 0, 0, 0, 1, nodes-1, nodes-1)
 			h.fleet = newFleet(t, Options{
 				Seed: seed, Nodes: nodes, Replicas: 3,
-				Configure: func(i int, cfg *node.Config) {
-					if cfg.ElectionTimeout = election; i <= oldPeers {
-						asOldPeer(cfg)
-					}
-				},
+				Configure: func(_ int, cfg *node.Config) { cfg.ElectionTimeout = election },
 			})
-			h.Logf("%d nodes with an election timeout of %v; the first %d act as 0.6.0", h.Size(), election, oldPeers)
+			h.Logf("%d nodes with an election timeout of %v", h.Size(), election)
 			for range harmlessSteps {
 				for !oneOf(h.rng, h.restartSome, h.restartSome, h.restartSome, h.mistypeSome, h.mistypeSome,
 					h.toggleDown, h.toggleDown, h.addOne, h.removeOne)() {
@@ -115,9 +110,7 @@ func (h *harmlessRun) mistypeSome() bool {
 		other := oneOf(h.rng, slices.DeleteFunc(h.staying(), func(m *Node) bool { return m == n })...)
 		taken := other.site()
 		taken.alias = 10 + h.serial
-		if h.checksAddresses(n) {
-			mistype(n, oneOf(h.rng, fmt.Sprintf("http://n%d.invalid:2380", h.serial), at.url(n.index), taken.url(other.index)))
-		}
+		mistype(n, oneOf(h.rng, fmt.Sprintf("http://n%d.invalid:2380", h.serial), at.url(n.index), taken.url(other.index)))
 		h.Restart(n.index)
 		time.Sleep(oneOf(h.rng, 0, 0, 50*time.Millisecond, time.Second))
 	}

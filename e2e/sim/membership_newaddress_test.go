@@ -17,25 +17,6 @@ import (
 
 const unknownHost = "http://n.invalid:2380"
 
-// asOldPeer makes an initial member handle addresses as 0.6.0 does. Without Introduce, it checks none for other nodes, and
-// its own count at once.
-func asOldPeer(cfg *node.Config) { cfg.Introduce = nil }
-
-// withBothReleases runs a test in which node 1 has peers that check addresses, and again with peers that do not.
-func withBothReleases(t *testing.T, name string, test func(*fleet)) {
-	fleetTest(t, name, Options{Nodes: 4, Replicas: 3}, test)
-	fleetTest(t, name+" beside 0.6.0", Options{Nodes: 4, Replicas: 3, Configure: besideOldPeers}, test)
-}
-
-func besideOldPeers(i int, cfg *node.Config) {
-	if i != 1 {
-		asOldPeer(cfg)
-	}
-}
-
-// checksAddresses reports whether a node is not an old peer.
-func (f *fleet) checksAddresses(n *Node) bool { return f.config(n).Introduce != nil }
-
 // mistype makes a node advertise other URLs than its own from its next start, or its own again if urls is empty.
 func mistype(n *Node, urls string) {
 	at := n.site()
@@ -93,12 +74,9 @@ func (f *fleet) updateMember(through, n *Node, url string) {
 
 // TestWrongAddresses: the nodes get wrong names one at a time, and the network fails later.
 func TestWrongAddresses(t *testing.T) {
-	withBothReleases(t, "all", func(f *fleet) {
+	fleetTest(t, "all", Options{Nodes: 4, Replicas: 3}, func(f *fleet) {
 		var wrong []string
 		for _, n := range f.all() {
-			if !f.checksAddresses(n) {
-				continue
-			}
 			wrong = append(wrong, fmt.Sprintf("http://n%d.invalid:2380", n.index))
 			mistype(n, wrong[n.index-1])
 			f.powerCycle(n)
@@ -122,9 +100,9 @@ func TestWrongAddresses(t *testing.T) {
 	})
 }
 
-// TestWrongAddressDuringOutage: the network fails while the only peer, which runs 0.6.0, is told to try the wrong address.
+// TestWrongAddressDuringOutage: the network fails while the only peer is told to try the wrong address.
 func TestWrongAddressDuringOutage(t *testing.T) {
-	fleetTest(t, "three", Options{Configure: besideOldPeers}, func(f *fleet) {
+	fleetTest(t, "three", Options{}, func(f *fleet) {
 		f.Kill(3)
 		for _, after := range []time.Duration{50 * time.Millisecond, 500 * time.Millisecond, 2 * time.Second, 4 * time.Second} {
 			mistype(f.Node(1), unknownHost)
@@ -139,7 +117,7 @@ func TestWrongAddressDuringOutage(t *testing.T) {
 
 // TestNewAddressIsReached: a correct address needs no operator, whether or not the old one still works.
 func TestNewAddressIsReached(t *testing.T) {
-	withBothReleases(t, "one at a time", func(f *fleet) {
+	fleetTest(t, "one at a time", Options{Nodes: 4, Replicas: 3}, func(f *fleet) {
 		for _, change := range []func(*Node){respell, relocate} {
 			change(f.Node(1))
 			f.powerCycle(f.Node(1))
@@ -148,7 +126,7 @@ func TestNewAddressIsReached(t *testing.T) {
 			f.expectUnreached(f.Node(2))
 		}
 	})
-	withBothReleases(t, "later", func(f *fleet) {
+	fleetTest(t, "later", Options{Nodes: 4, Replicas: 3}, func(f *fleet) {
 		n, old := f.Node(1), f.Node(1).site().url(1)
 		relocate(n)
 		f.setFirewall(func(_ int, socket string) bool { return socket == n.site().socket(1) })
@@ -160,7 +138,7 @@ func TestNewAddressIsReached(t *testing.T) {
 		f.expectMembers(f.all()...)
 		f.expectUnreached(f.Node(2))
 	})
-	withBothReleases(t, "one of two", func(f *fleet) {
+	fleetTest(t, "one of two", Options{Nodes: 4, Replicas: 3}, func(f *fleet) {
 		n, old := f.Node(1), f.Node(1).site()
 		respell(n)
 		mistype(n, n.site().url(1)+","+unknownHost)

@@ -147,18 +147,6 @@ func (g *Gossip) Say(n Notice) {
 	}
 }
 
-// Tell is Say, but returns once the given node has the notice.
-func (g *Gossip) Tell(to ids.NodeID, n Notice) error {
-	g.Say(n)
-	g.publish()
-	// The node ignores the first exchange if it remembers a higher version from an earlier process. This one then
-	// raises its own.
-	if err := g.exchange(to); err != nil {
-		return err
-	}
-	return g.exchange(to)
-}
-
 // publish passes the notice to memberlist.
 func (g *Gossip) publish() {
 	g.publishing <- struct{}{}

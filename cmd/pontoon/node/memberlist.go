@@ -9,7 +9,6 @@ import (
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/membership"
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/placement"
-	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
@@ -17,8 +16,8 @@ const (
 	// farewellTime is how long a node keeps serving after its removal, so that a command which polls through this very
 	// node sees the outcome.
 	farewellTime = 2 * time.Second
-	// pollInterval is how often the catalog is read until an upgrade from 0.5.0 is finished, as that release does.
-	pollInterval = 5 * time.Second
+	// noticeTime is how long a node may take to learn of its removal.
+	noticeTime = 5 * time.Second
 )
 
 // openMemberList loads the stored list. The services that the keeper calls are created later.
@@ -33,8 +32,8 @@ func openMemberList(n *Node) error {
 		Quorum:  func(ctx context.Context) (placement.Membership, error) { return n.client.Membership(ctx) },
 		// A starting node may learn of a removal that a fence has followed long ago.
 		Alive: func(peer ids.NodeID) bool { return n.isReady() && n.net.Alive(peer) },
-		// A node of 0.5.0 takes longest to notice its removal.
-		DrainTime: pollInterval + farewellTime + stopPeersTimeouts*n.cfg.ElectionTimeout,
+		// A removed node needs its peers until it has stopped.
+		DrainTime: noticeTime + farewellTime + stopPeersTimeouts*n.cfg.ElectionTimeout,
 	}, stored)
 	return nil
 }
@@ -58,7 +57,10 @@ func (r *registrar) follow(l *memberlist.List) {
 	n.members.NoteNodes(l.Nodes)
 	if self := l.Node(n.id.Node); self.Incarnation == n.incarnation { // an operator may have changed the URLs
 		n.address.set(self.PeerURLs)
-		signal(r.listChanged)
+		select {
+		case r.listChanged <- struct{}{}:
+		default:
+		}
 	}
 }
 
@@ -74,14 +76,5 @@ func (r *registrar) runMemberList(ctx context.Context) {
 		n.fail(ErrRemoved)
 	case ctx.Err() == nil:
 		n.fail(err)
-	}
-}
-
-// pollMemberList reads the catalog for as long as peers may run 0.5.0, which passes on no lists.
-func (r *registrar) pollMemberList(ctx context.Context) {
-	for clock.Sleep(ctx, pollInterval) && !r.n.agent.InForce(catalog.FeatureMemberList) {
-		attempt, cancel := context.WithTimeout(ctx, pollInterval)
-		_, _ = r.n.peers.Refresh(attempt) // the next attempt makes up for an error
-		cancel()
 	}
 }

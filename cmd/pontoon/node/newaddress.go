@@ -9,7 +9,6 @@ package node
 import (
 	"cmp"
 	"context"
-	"errors"
 	"slices"
 	"strings"
 	"sync"
@@ -114,9 +113,6 @@ func (r *registrar) checkBeforeRegistration(ctx context.Context) error {
 			return nil
 		}
 		err := r.check(ctx, pending)
-		if errors.Is(err, errOldPeers) && !r.registered {
-			return r.checkWithOldPeer(ctx, pending)
-		}
 		if err == nil || refreshed {
 			return nil
 		}

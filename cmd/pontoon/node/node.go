@@ -209,7 +209,7 @@ func (n *Node) openTransport() (err error) {
 	}
 	p := TransportParams{
 		ClusterID: n.id.WireID(), Self: n.id.Node, DiskID: n.id.DiskID, Incarnation: n.incarnation,
-		Resolve: n.peers.resolve, Fallbacks: n.peers.fallbacks, Secure: n.peers.secure, CheckPeer: n.checkPeer, Handshake: n.registrar.prober,
+		Resolve: n.peers.resolve, Fallbacks: n.peers.fallbacks, Secure: n.peers.secure, CheckPeer: n.checkPeer, Handshake: n.guard,
 		LivenessTimeout: n.cfg.ElectionTimeout, OnRejected: n.rejected,
 	}
 	if n.mesh, err = n.newMesh(p); err != nil {

@@ -208,7 +208,6 @@ func (r *registrar) runRegistration(ctx context.Context) {
 			n.spawn(r.runAddressChecks)
 			n.spawn(func(ctx context.Context) { runPublisher(ctx, n) })
 			n.peers.setHints(nil) // the flags may be years old
-			r.pollMemberList(ctx)
 			return
 		case ctx.Err() != nil, errors.Is(err, ErrRolledBack):
 			return

@@ -3,7 +3,6 @@ package adoptions
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"slices"
 	"sync"
 	"time"
@@ -29,11 +28,6 @@ type Fences struct {
 	gate          *gate.Gate
 	rejectRemoved func(context.Context) error
 	requests      chan func([]byte, error) // the replies to pending calls
-}
-
-// request asks a node to enforce the stored fences. Only 0.5.0 reads it, because it has no member list.
-type request struct {
-	Exclude []ids.NodeID `json:"exclude"` // the removed nodes
 }
 
 // NewFences handles transport.MethodFence. Run serves its calls. rejectRemoved must permanently cut this node off from
@@ -73,20 +67,16 @@ func (f *Fences) enforce(ctx context.Context) error {
 	return f.gate.Refresh(ctx)
 }
 
-// ask sends a request to a node, which may be this one.
-func (f *Fences) ask(ctx context.Context, node ids.NodeID, r request) error {
-	payload, err := json.Marshal(r)
-	if err != nil {
-		return err
-	}
+// ask makes a node, which may be this one, enforce the stored fences.
+func (f *Fences) ask(ctx context.Context, node ids.NodeID) error {
 	ctx, cancel := context.WithTimeout(ctx, confirmTimeout)
 	defer cancel()
 	if node != f.self {
-		_, err := transport.Call(ctx, f.net, node, transport.MethodFence, payload)
+		_, err := transport.Call(ctx, f.net, node, transport.MethodFence, nil)
 		return err
 	}
 	done := make(chan error, 1)
-	f.handle(node, payload, func(_ []byte, err error) { done <- err })
+	f.handle(node, nil, func(_ []byte, err error) { done <- err })
 	select {
 	case err := <-done:
 		return err
@@ -99,20 +89,17 @@ func (f *Fences) ask(ctx context.Context, node ids.NodeID, r request) error {
 // so all members must confirm, and reject the removed nodes. Unless the cluster is upgraded, a member that has yet to
 // start may do so with 0.5.0, which would serve those nodes.
 func (f *Fences) Confirm(ctx context.Context, nodes []catalog.Node, upgraded bool) error {
-	var r request
-	for _, n := range nodes {
-		if n.State == pontoonpb.NodeState_NODE_GONE && n.DiskID != 0 {
-			r.Exclude = append(r.Exclude, n.ID)
-		}
-	}
+	gone := func(n catalog.Node) bool { return n.State == pontoonpb.NodeState_NODE_GONE }
+	removedHasRun := slices.ContainsFunc(nodes, func(n catalog.Node) bool { return gone(n) && n.DiskID != 0 })
+	skipUnstarted := upgraded || !removedHasRun
 	asked := slices.DeleteFunc(slices.Clone(nodes), func(n catalog.Node) bool {
-		return n.State == pontoonpb.NodeState_NODE_GONE || n.DiskID == 0 && (upgraded || len(r.Exclude) == 0)
+		return gone(n) || n.DiskID == 0 && skipUnstarted
 	})
 	errs := make([]error, len(asked))
 	var wg sync.WaitGroup
 	for i, n := range asked {
 		wg.Go(func() {
-			if err := f.ask(ctx, n.ID, r); err != nil {
+			if err := f.ask(ctx, n.ID); err != nil {
 				errs[i] = unconfirmed(n, err)
 			}
 		})

@@ -150,14 +150,12 @@ func (k *Keeper) ReadReplica(ctx context.Context) error {
 
 // Refresh reads the list linearizably, and returns it once the stored one is at least as new.
 func (k *Keeper) Refresh(ctx context.Context) (*List, error) {
-	before := k.List()
 	m, err := k.cfg.Quorum(ctx)
 	if err != nil {
 		return nil, err
 	}
 	next := Of(m)
-	// 0.5.0 sends no index. Its list is known to be newer only than one that was stored before the read.
-	return next, k.adoptOwn(ctx, next, func(l *List) bool { return next.Index > l.Index || next.Index == 0 && l == before })
+	return next, k.adoptOwn(ctx, next, func(l *List) bool { return next.Index > l.Index })
 }
 
 // Fence declares nodes lost. When it returns, these and all removed nodes are rejected, without a DrainTime.

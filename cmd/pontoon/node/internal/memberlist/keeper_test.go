@@ -105,7 +105,7 @@ func TestModel(t *testing.T) {
 				case 0:
 					index, removed = index+1, append(removed, ids.NodeID(4+rng.IntN(3)))
 				case 1:
-					n.read(catalogAt(index*rng.Uint64N(2), removed...)) // 0.5.0 sends no index
+					n.read(catalogAt(index, removed...))
 				case 2:
 					n.restart()
 				default:
