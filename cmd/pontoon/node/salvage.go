@@ -8,7 +8,6 @@ import (
 
 	"github.com/pontoon-kv/pontoon/backup"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/claimfile"
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/indoubt"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/bootstrap"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/router/rangeclient"
@@ -63,9 +62,10 @@ func claimRecorder(n *Node) *claimfile.Recorder {
 }
 
 // SalvageFunc passes a snapshot of the replicas in a stopped node's data directory to use. It works in scratch,
-// and fails with the missing ranges unless the node has a replica of each. progress may be nil.
+// and fails with the missing ranges unless the node has a replica of each. Batches in doubt go to log.
+// progress may be nil.
 type SalvageFunc func(
-	ctx context.Context, dir, scratch string, progress func(read int64), use func(*backup.Snapshot) error,
+	ctx context.Context, dir, scratch string, log *zap.Logger, progress func(read int64), use func(*backup.Snapshot) error,
 ) error
 
 // localSnapshot returns the function that takes a snapshot of the running node's own replicas, or nil.
@@ -84,6 +84,6 @@ func localSnapshot(n *Node) func(context.Context, string, func(int64), func(*bac
 		if err := n.placementEngine.CopyTo(ctx, source.PlacementDir()); err != nil {
 			return err
 		}
-		return n.cfg.Salvage(indoubt.WithConsent(ctx, n.log), source.DataDir, filepath.Join(dir, "scratch"), progress, use)
+		return n.cfg.Salvage(ctx, source.DataDir, filepath.Join(dir, "scratch"), n.log, progress, use)
 	}
 }

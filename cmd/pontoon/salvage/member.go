@@ -9,18 +9,21 @@ import (
 	"github.com/pontoon-kv/pontoon/backup"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/indoubt"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"go.uber.org/zap"
 )
 
 // Member is a node.SalvageFunc: Save for the directory of one node that has a replica of every range.
-func Member(ctx context.Context, dir, scratch string, progress func(int64), use func(*backup.Snapshot) error) error {
-	confirm := func(s *Survey) error { return complete(ctx, s) }
+func Member(ctx context.Context, dir, scratch string, log *zap.Logger, progress func(int64), use func(*backup.Snapshot) error) error {
+	confirm := func(s *Survey) error { return complete(s, log) }
 	return Save(ctx, Options{Dirs: []string{dir}, Scratch: scratch, Progress: progress, Confirm: confirm, Rewind: RewindNever}, use)
 }
 
 // lostListed limits the key ranges that an error lists.
 const lostListed = 5
 
-func complete(ctx context.Context, s *Survey) error {
+// complete fails unless a member can stand in for its cluster. Batches in doubt are only logged: the operator has already
+// chosen to continue from one member's data, and cannot be asked again.
+func complete(s *Survey, log *zap.Logger) error {
 	var missing []string
 	if s.Placement.ID == 0 {
 		missing = append(missing, "the placement group")
@@ -42,16 +45,7 @@ func complete(ctx context.Context, s *Survey) error {
 		return fmt.Errorf("this member has no replica of %s; %s", strings.Join(missing, ", "), remedy)
 	case len(s.Damage) > 0:
 		return fmt.Errorf("%s; %s", strings.Join(s.Damage, "; "), remedy)
-	case len(s.InDoubt) > 0 && !indoubt.Accept(ctx, s.InDoubt): // those commands can ask for consent
-		var keys []string
-		for _, b := range s.InDoubt {
-			keys = append(keys, indoubt.Keys(b)...)
-		}
-		if len(keys) > lostListed {
-			keys = append(keys[:lostListed], "and more")
-		}
-		return fmt.Errorf("this member does not know the outcome of transactions on %s, and may leave them partly applied; %s",
-			strings.Join(keys, ", "), remedy)
 	}
+	indoubt.Log(log, s.InDoubt)
 	return nil
 }

@@ -4,7 +4,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/indoubt"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"go.uber.org/zap"
@@ -14,16 +13,16 @@ import (
 // TestIncompleteLeases: a member that has only some lease ranges cannot stand in for the cluster.
 func TestIncompleteLeases(t *testing.T) {
 	s := &Survey{Placement: Range{ID: ids.PlacementRange}, Leases: Range{ID: ids.SystemRange}}
-	if err := complete(t.Context(), s); err != nil {
+	if err := complete(s, zap.NewNop()); err != nil {
 		t.Fatal(err)
 	}
 	s.Missing = errNoLeases
-	if err := complete(t.Context(), s); err == nil || !strings.Contains(err.Error(), "lease ranges") {
+	if err := complete(s, zap.NewNop()); err == nil || !strings.Contains(err.Error(), "lease ranges") {
 		t.Errorf("got %v", err)
 	}
 }
 
-// TestMemberInDoubt: Member cannot ask for consent, so it names the keys and the commands that can. With consent, it logs them.
+// TestMemberInDoubt: Member cannot ask for consent, so it logs the keys.
 func TestMemberInDoubt(t *testing.T) {
 	key := &pontoonpb.KeySpan{Start: ids.UserKey([]byte("k")), End: ids.UserKey([]byte("k\x00"))}
 	s := &Survey{
@@ -31,11 +30,8 @@ func TestMemberInDoubt(t *testing.T) {
 		InDoubt: []*pontoonpb.BatchInDoubt{{Keys: []*pontoonpb.KeySpan{key}}},
 	}
 	core, logs := observer.New(zap.WarnLevel)
-	err := complete(indoubt.WithConsent(t.Context(), zap.New(core)), s)
+	err := complete(s, zap.New(core))
 	if err != nil || logs.FilterField(zap.Strings("keys", []string{`"k"`})).Len() != 1 {
-		t.Errorf("with consent: got %v, and logged %v", err, logs.All())
-	}
-	if err = complete(t.Context(), s); err == nil || !strings.Contains(err.Error(), `"k"`) || !strings.Contains(err.Error(), "pontoon salvage") {
-		t.Errorf("got %v", err)
+		t.Errorf("got %v, and logged %v", err, logs.All())
 	}
 }

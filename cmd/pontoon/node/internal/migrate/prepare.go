@@ -13,12 +13,12 @@ import (
 	"github.com/pontoon-kv/pontoon/backup"
 	"github.com/pontoon-kv/pontoon/backup/restore"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/etcddir"
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/indoubt"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/bootstrap"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/flagerr"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/storage"
+	"go.uber.org/zap"
 	"google.golang.org/grpc/credentials"
 )
 
@@ -32,7 +32,7 @@ type DataDir struct {
 	// Listen returns the peer listener, for as long as a migration needs it.
 	Listen func() (net.Listener, credentials.TransportCredentials, error)
 	// Salvage is node.SalvageFunc. It may be nil.
-	Salvage func(ctx context.Context, dir, scratch string, progress func(int64), use func(*backup.Snapshot) error) error
+	Salvage func(ctx context.Context, dir, scratch string, log *zap.Logger, progress func(int64), use func(*backup.Snapshot) error) error
 }
 
 // Prepare replaces the node's state if the operator has asked for that: by providing an etcd member/, or with
@@ -160,8 +160,7 @@ func (d *DataDir) salvageOwn(ctx context.Context, staging string) (file string, 
 		return "", err
 	}
 	file = filepath.Join(staging, "snapshot.db")
-	ctx = indoubt.WithConsent(ctx, d.Logger)
-	return file, d.Salvage(ctx, source, filepath.Join(staging, "scratch"), nil, func(s *backup.Snapshot) error {
+	return file, d.Salvage(ctx, source, filepath.Join(staging, "scratch"), d.Logger, nil, func(s *backup.Snapshot) error {
 		f, err := os.OpenFile(file, os.O_CREATE|os.O_WRONLY, 0o600)
 		if err != nil {
 			return err
