@@ -58,7 +58,7 @@ var kindNames = [kinds]string{"small", "bulk"}
 // ErrOverloaded rejects a write that would have to wait too long.
 var ErrOverloaded = errors.New("the disks of the replicas cannot keep up")
 
-// Deps are the dependencies of a Gate. Memory and Registerer are optional.
+// Deps are the dependencies of a Gate.
 type Deps struct {
 	Self ids.NodeID
 	Disk *diskio.Disk
@@ -96,9 +96,7 @@ func New(deps Deps) *Gate {
 		g.mu.writers[k] = writers{}
 		g.delayed.WithLabelValues(name)
 	}
-	if deps.Registerer != nil {
-		deps.Registerer.MustRegister(g.delayed)
-	}
+	deps.Registerer.MustRegister(g.delayed)
 	return g
 }
 

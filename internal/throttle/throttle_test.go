@@ -9,9 +9,11 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/diskio"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/prometheus/client_golang/prometheus"
 )
 
 // cluster has five nodes and one range, which is on nodes 1 to 3 and led by node 1.
@@ -28,6 +30,7 @@ func newCluster(depths ...int) *cluster {
 	d := &ids.Descriptor{Span: ids.UserSpace, Replicas: []ids.ReplicaDesc{{Node: 1}, {Node: 2}, {Node: 3}}}
 	for n := range ids.NodeID(len(c.gates)) {
 		c.gates[n] = New(Deps{
+			Memory: budget.New(0), Registerer: prometheus.NewRegistry(),
 			Self: n, Disk: diskio.New(), Route: func([]byte) (*ids.Descriptor, ids.NodeID) { return d, 1 },
 			Call: func(_ context.Context, to ids.NodeID, payload []byte, done func([]byte, error)) {
 				if c.polls.Add(1); c.cut.Load() {
