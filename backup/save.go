@@ -44,11 +44,9 @@ type Snapshot struct {
 // save reads a cut into the sorter of a turn.
 func (s *Service) save(ctx context.Context, c *cut, own *turn, o *Options) (_ *Snapshot, err error) {
 	sorted := own.sorted
-	var auth etcdfile.Auth
-	if s.cfg.Auth != nil {
-		if auth, err = s.cfg.Auth(ctx); err != nil {
-			return nil, err
-		}
+	auth, err := s.cfg.Auth(ctx)
+	if err != nil {
+		return nil, err
 	}
 	if o.Scope.whole() {
 		auth = saved.At(auth, c.at)

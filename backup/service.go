@@ -24,7 +24,7 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// Config configures a Service. FS, Dir, Cluster, Leases and Members are required.
+// Config configures a Service. FS, Dir, Cluster, Leases, Members and Auth are required.
 type Config struct {
 	FS  vfs.FS
 	Dir string // for sorted versions; the service removes what an earlier process has left there
@@ -40,8 +40,7 @@ type Config struct {
 	Cluster Cluster
 	Leases  func(ctx context.Context) ([]etcdfile.Lease, error) // with their granted times to live
 	Members func(ctx context.Context) ([]etcdfile.Record, error)
-	// Auth returns the users and roles, with all changes that were acknowledged before the call. nil means that there
-	// are none.
+	// Auth returns the users and roles, with all changes that were acknowledged before the call.
 	Auth func(ctx context.Context) (etcdfile.Auth, error)
 	// Space returns the bytes that a snapshot may take on the disk, and how much the node's own data takes.
 	// nil: unlimited.

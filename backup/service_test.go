@@ -47,7 +47,7 @@ func TestSnapshotModel(t *testing.T) {
 			}
 			s, err := New(Config{
 				FS: vfs.NewMem(), Dir: "tmp", MemoryBytes: 2000,
-				Cluster: w, Leases: w.listLeases, Members: noMembers,
+				Cluster: w, Leases: w.listLeases, Members: noMembers, Auth: noUsers,
 			})
 			if err != nil {
 				t.Fatal(err)
@@ -147,7 +147,7 @@ func TestKeptSnapshot(t *testing.T) {
 		w := newWorld(1)
 		w.calm = true
 		s, err := New(Config{
-			FS: vfs.NewMem(), Dir: "tmp", Cluster: w, Leases: w.listLeases, Members: noMembers,
+			FS: vfs.NewMem(), Dir: "tmp", Cluster: w, Leases: w.listLeases, Members: noMembers, Auth: noUsers,
 		})
 		if err != nil {
 			t.Fatal(err)
@@ -173,3 +173,5 @@ func TestKeptSnapshot(t *testing.T) {
 		}
 	})
 }
+
+func noUsers(context.Context) (etcdfile.Auth, error) { return etcdfile.Auth{}, nil }

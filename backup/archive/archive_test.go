@@ -5,8 +5,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"path/filepath"
+	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -30,10 +33,53 @@ func quiet(t *testing.T) (*world, *Archive, Options) {
 		t.Fatal(err)
 	}
 	w.a = a
-	return w, a, Options{
+	return w, a, withDefaults(Options{
 		Cluster: w, Nodes: w, ClusterID: 1, Logger: zap.NewNop(),
 		Leases: func(context.Context) ([]Lease, error) { return []Lease{{ID: 1, TTL: 10}}, nil },
+	})
+}
+
+// withDefaults fills in the dependencies that a test has left out, as those of a cluster without users and settings.
+func withDefaults(o Options) Options {
+	if o.Auth == nil {
+		o.Auth = func(context.Context) (etcdfile.Auth, error) { return etcdfile.Auth{}, nil }
 	}
+	if o.Settings == nil {
+		o.Settings = func(context.Context) (map[string][]byte, error) { return nil, nil }
+	}
+	if o.Witness == nil {
+		o.Witness = &witness{}
+	}
+	o.LeasesIn = func(ctx context.Context, span ids.Span) ([]Lease, error) {
+		all, err := o.Leases(ctx)
+		return slices.DeleteFunc(all, func(l Lease) bool { return !span.Contains(ids.LeaseKey(l.ID)) }), err
+	}
+	o.Progress = func(Progress) {}
+	return o
+}
+
+// witness is a cluster with one disk that never loses a setting.
+type witness struct {
+	mu       sync.Mutex
+	settings map[string][]byte
+}
+
+func (*witness) Disks(context.Context) ([]uint64, error) { return []uint64{1}, nil }
+
+func (w *witness) Settings(context.Context) (map[string][]byte, error) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return maps.Clone(w.settings), nil
+}
+
+func (w *witness) PutSetting(_ context.Context, name string, value []byte) error {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.settings == nil {
+		w.settings = map[string][]byte{}
+	}
+	w.settings[name] = value
+	return nil
 }
 
 func (w *world) put(key, value string, lease int64) {
@@ -179,7 +225,7 @@ func TestHashOfPast(t *testing.T) {
 		t.Errorf("leases: %v", p.Leases)
 	}
 	past := Past{Archive: a, Point: p}
-	s, err := backup.New(backup.Config{FS: vfs.NewMem(), Dir: "tmp", Cluster: past, Leases: past.Leases,
+	s, err := backup.New(backup.Config{FS: vfs.NewMem(), Dir: "tmp", Cluster: past, Leases: past.Leases, Auth: past.Auth,
 		Members: func(context.Context) ([]etcdfile.Record, error) { return nil, nil }})
 	if err != nil {
 		t.Fatal(err)

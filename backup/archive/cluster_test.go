@@ -72,12 +72,12 @@ func quotaAt(n int) map[string][]byte {
 }
 
 func (c *cluster) options(keys ...*age.X25519Identity) Options {
-	o := Options{
+	o := withDefaults(Options{
 		Cluster: c, Nodes: c, ClusterID: 1, Witness: c, Auth: c.users, Logger: zap.NewNop(),
 		Leases:   func(context.Context) ([]Lease, error) { return nil, nil },
 		Settings: func(context.Context) (map[string][]byte, error) { return quotaAt(c.quota), nil },
 		Moments:  c.momentsAfter,
-	}
+	})
 	for _, id := range keys {
 		o.Recipients = append(o.Recipients, id.Recipient().String())
 	}

@@ -57,15 +57,6 @@ func (r *run) listLeases(ctx context.Context, m *Manifest) (err error) {
 	return nil
 }
 
-// leasesIn lists the leases whose records are in a span.
-func (o *Options) leasesIn(ctx context.Context, span ids.Span) ([]Lease, error) {
-	if o.LeasesIn != nil {
-		return o.LeasesIn(ctx, span)
-	}
-	all, err := o.Leases(ctx)
-	return slices.DeleteFunc(slices.Clone(all), func(l Lease) bool { return !span.Contains(ids.LeaseKey(l.ID)) }), err
-}
-
 // carryLeases returns the leases in the gaps of an incomplete backup that the last backups have, and counts them in
 // the gaps. A lease's TTL never changes, so its keys then live as long as they should. One that has ended since is
 // restored without keys, and expires. complete is the last complete backup, or nil.

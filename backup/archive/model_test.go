@@ -62,8 +62,9 @@ func TestModel(t *testing.T) {
 // trial is one run of the model.
 type trial struct {
 	*world
-	s *memory
-	c *coverage
+	witness witness
+	s       *memory
+	c       *coverage
 	// disturbed says that the history behind the last backup may be gone: the hold ended, or two nodes made
 	// backups at once.
 	disturbed bool
@@ -173,12 +174,12 @@ func unless(err error, expected ...error) error {
 
 // backup makes a backup, with as many tries as it takes. alone says that history was held since the last one.
 func (m *trial) backup(ctx context.Context, cluster uint64, full, alone bool) error {
-	o := Options{
+	o := withDefaults(Options{
 		Cluster: m, Nodes: m, ClusterID: cluster, Full: full, Hold: nextHold, HoldFor: time.Hour,
 		Logger: zap.NewNop(), Scheduled: !m.calm,
 		Leases: func(context.Context) ([]Lease, error) { return nil, nil },
-		Auth:   m.users,
-	}
+		Auth:   m.users, Witness: &m.witness,
+	})
 	var err error
 	for range 200 {
 		var last *Manifest

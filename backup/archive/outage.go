@@ -53,7 +53,7 @@ func (r *run) probe(ctx context.Context) (gaps *Gaps, leases []Lease, err error)
 	}
 	var mu sync.Mutex
 	list := func(ctx context.Context, t task) error {
-		some, err := r.o.leasesIn(ctx, t.span)
+		some, err := r.o.LeasesIn(ctx, t.span)
 		if err == nil {
 			mu.Lock()
 			defer mu.Unlock()

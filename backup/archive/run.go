@@ -32,14 +32,14 @@ type Options struct {
 	Scheduled bool
 	// Leases returns the leases with their granted times to live.
 	Leases func(ctx context.Context) ([]Lease, error)
-	// LeasesIn is Leases for the records in a part of ids.LeaseSpan. If it is nil, one unavailable lease range
-	// keeps an incomplete backup from listing any lease.
+	// LeasesIn is Leases for the records in a part of ids.LeaseSpan. With it, an incomplete backup lists the
+	// leases of the available ranges.
 	LeasesIn func(ctx context.Context, span ids.Span) ([]Lease, error)
-	// Auth returns the users and roles; see backup.Config. nil: there are none.
+	// Auth returns the users and roles; see backup.Config.
 	Auth func(ctx context.Context) (etcdfile.Auth, error)
-	// Settings returns the cluster's settings that a backup saves. nil: there are none.
+	// Settings returns the cluster's settings that a backup saves.
 	Settings func(ctx context.Context) (map[string][]byte, error)
-	// Witness ties the backups to the cluster's history. nil: only ClusterID is compared.
+	// Witness ties the backups to the cluster's history.
 	Witness Witness
 	// Moments returns the known revisions after the given one, with their times. It may be nil.
 	Moments func(after ids.Revision) []Moment
@@ -49,7 +49,7 @@ type Options struct {
 	HoldFor time.Duration
 	// Wall dates the backup. nil: the machine's clock.
 	Wall *walltime.Clock
-	// Progress may be nil. It is called from one goroutine at a time.
+	// Progress is called from one goroutine at a time.
 	Progress func(Progress)
 	Logger   *zap.Logger
 }
@@ -153,11 +153,8 @@ func (a *Archive) Run(ctx context.Context, o Options) (*Manifest, error) {
 	return m, r.end(ctx, m)
 }
 
-// prepare validates the options and fills in defaults.
+// prepare validates and normalizes the options.
 func (o *Options) prepare() error {
-	if o.Progress == nil {
-		o.Progress = func(Progress) {}
-	}
 	_, err := ParseRecipients(o.Recipients)
 	o.Recipients = recipientSet(o.Recipients)
 	return err

@@ -22,9 +22,6 @@ type Settings struct {
 // saveSettings writes the settings for a backup. If nothing has changed, it returns those of base, which may
 // be nil.
 func (a *Archive) saveSettings(ctx context.Context, o *Options, m, base *Manifest) (*Settings, error) {
-	if o.Settings == nil {
-		return nil, nil
-	}
 	settings, err := o.Settings(ctx)
 	if err != nil || len(settings) == 0 {
 		return nil, err

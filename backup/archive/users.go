@@ -34,9 +34,6 @@ func isMarker(r etcdfile.Record) bool {
 // saveUsers writes the users and roles for a backup. If nothing has changed, it returns those of base, which
 // may be nil.
 func (a *Archive) saveUsers(ctx context.Context, o *Options, m, base *Manifest) (*Users, error) {
-	if o.Auth == nil {
-		return nil, nil
-	}
 	auth, err := o.Auth(ctx)
 	if err != nil || auth.IsZero() {
 		return nil, err

@@ -33,7 +33,7 @@ const (
 	tokensMax = 8
 )
 
-// evidence is what a Witness has said. It is nil without a Witness, and then believes everything.
+// evidence is what a Witness has said.
 type evidence struct {
 	witness Witness
 	setting string
@@ -42,9 +42,6 @@ type evidence struct {
 }
 
 func readEvidence(ctx context.Context, o *Options) (*evidence, error) {
-	if o.Witness == nil {
-		return nil, nil
-	}
 	disks, err := o.Witness.Disks(ctx)
 	if err != nil {
 		return nil, fmt.Errorf("failed to list the cluster's nodes: %w", err)
@@ -80,17 +77,12 @@ func shortHash(s string) string {
 func newToken() string { return fmt.Sprintf("%016x", rand.Uint64()) }
 
 // origin is what a manifest says about the cluster that wrote it.
-func (e *evidence) origin() string {
-	if e == nil {
-		return ""
-	}
-	return e.origins[0]
-}
+func (e *evidence) origin() string { return e.origins[0] }
 
 // has reports whether the cluster has the history of the backup with a token.
 func (e *evidence) has(token string) bool {
-	if e == nil || token == "" {
-		return token != ""
+	if token == "" {
+		return false
 	}
 	for _, tokens := range e.tokens {
 		if slices.Contains(tokens, token) {
@@ -102,15 +94,12 @@ func (e *evidence) has(token string) bool {
 
 // foreign reports whether another cluster wrote a manifest.
 func (e *evidence) foreign(m *Manifest) bool {
-	return e != nil && m.Origin != "" && !slices.Contains(e.origins, m.Origin) && !e.has(m.Token)
+	return m.Origin != "" && !slices.Contains(e.origins, m.Origin) && !e.has(m.Token)
 }
 
 // record stores the token of a new backup. That of the newest backup, tip, stays however many attempts fail;
 // it is empty if the cluster does not have it.
 func (e *evidence) record(ctx context.Context, token, tip string) error {
-	if e == nil {
-		return nil
-	}
 	tokens := []string{token}
 	if tip != "" {
 		tokens = append(tokens, tip)

@@ -184,7 +184,7 @@ func compareRestored(ctx context.Context, a *backups.Archive, at ids.Revision, e
 	}
 	from := backups.Past{Archive: a, Point: p}
 	s, err := backup.New(backup.Config{
-		FS: vfs.NewMem(), Dir: "/restored", Cluster: from, Leases: from.Leases,
+		FS: vfs.NewMem(), Dir: "/restored", Cluster: from, Leases: from.Leases, Auth: from.Auth,
 		Members: func(context.Context) ([]etcdfile.Record, error) { return nil, nil },
 	})
 	if err != nil {

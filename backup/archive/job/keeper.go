@@ -17,7 +17,7 @@ import (
 	"go.uber.org/zap"
 )
 
-// Config is what a Keeper needs. Only Metrics and StaleSettings may be nil.
+// Config is what a Keeper needs.
 type Config struct {
 	Node string // this node's name, for error messages
 	// Settings reads the cluster's settings linearizably, and PutSetting sets one.
@@ -109,14 +109,12 @@ func (k *Keeper) tick(ctx context.Context) {
 		k.resign()
 		return
 	}
-	if read := k.cfg.StaleSettings; read != nil {
-		known, _ := readTargets(ctx, read)
-		if len(known) == 0 {
-			return
-		}
-		for _, aliases := range known {
-			k.cfg.Metrics.look(k.now(), aliases[0])
-		}
+	known, _ := readTargets(ctx, k.cfg.StaleSettings)
+	if len(known) == 0 {
+		return
+	}
+	for _, aliases := range known {
+		k.cfg.Metrics.look(k.now(), aliases[0])
 	}
 	all, err := readTargets(ctx, k.cfg.Settings)
 	if err != nil {

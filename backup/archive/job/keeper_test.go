@@ -12,9 +12,11 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/backup/archive"
+	"github.com/pontoon-kv/pontoon/backup/etcdfile"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/storage/kvevent"
+	"github.com/prometheus/client_golang/prometheus"
 	"go.uber.org/zap"
 )
 
@@ -151,12 +153,28 @@ func (c *cluster) keeper(node int) *Keeper {
 		}
 	}
 	return New(Config{
-		Settings: c.get, PutSetting: c.put, Current: c.current, Logger: zap.NewNop(),
+		Settings: c.get, StaleSettings: c.get, PutSetting: c.put, Current: c.current, Logger: zap.NewNop(),
 		Leads: is(func() bool { return c.leader == node }), NoSpace: is(func() bool { return c.full }),
-		Open: c.open, Metrics: c.metrics,
-		Backup: archive.Options{Cluster: c, Nodes: c, ClusterID: 1,
-			Leases: func(context.Context) ([]archive.Lease, error) { return nil, nil }},
+		Open: c.open, Metrics: cmp.Or(c.metrics, NewMetrics(prometheus.NewRegistry())),
+		Backup: archive.Options{
+			Cluster: c, Nodes: c, ClusterID: 1, Witness: witness{c},
+			Leases:   func(context.Context) ([]archive.Lease, error) { return nil, nil },
+			LeasesIn: func(context.Context, ids.Span) ([]archive.Lease, error) { return nil, nil },
+			Auth:     func(context.Context) (etcdfile.Auth, error) { return etcdfile.Auth{}, nil },
+			Settings: func(context.Context) (map[string][]byte, error) { return nil, nil },
+		},
 	})
+}
+
+// witness implements archive.Witness.
+type witness struct{ c *cluster }
+
+func (witness) Disks(context.Context) ([]uint64, error) { return []uint64{1}, nil }
+
+func (w witness) Settings(ctx context.Context) (map[string][]byte, error) { return w.c.get(ctx) }
+
+func (w witness) PutSetting(ctx context.Context, name string, value []byte) error {
+	return w.c.put(ctx, name, value)
 }
 
 // TestSchedule follows a schedule for some hours, over a change of the leader, and with a store that is away.

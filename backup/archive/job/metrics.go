@@ -6,7 +6,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// Metrics are those of backups. Only the node that makes them has values. Methods of nil do nothing.
+// Metrics are those of backups. Only the node that makes them has values.
 type Metrics struct {
 	success, late, interval, failed *prometheus.GaugeVec
 	bytes                           *prometheus.CounterVec
@@ -35,18 +35,12 @@ func NewMetrics(r prometheus.Registerer) *Metrics {
 
 // forget removes the values of a node that does not make backups any more.
 func (m *Metrics) forget() {
-	if m == nil {
-		return
-	}
 	for _, g := range []*prometheus.GaugeVec{m.success, m.late, m.interval, m.failed} {
 		g.Reset()
 	}
 }
 
 func (m *Metrics) look(now time.Time, t *Target) {
-	if m == nil {
-		return
-	}
 	id := t.ID()
 	if t.misdated(now) { // a time in the future would silence the alerts on its age
 		m.success.WithLabelValues(id).Set(0)
@@ -69,7 +63,7 @@ func (m *Metrics) look(now time.Time, t *Target) {
 }
 
 func (m *Metrics) made(r *Result) {
-	if m == nil || r.Unchanged {
+	if r.Unchanged {
 		return
 	}
 	kind := "increment"
