@@ -23,7 +23,6 @@
 package mesh
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"sync"
@@ -48,7 +47,7 @@ type Direct interface {
 	Close() error
 }
 
-// Config configures a Mesh. Pace, OnPing and Registerer are optional.
+// Config configures a Mesh. Its owner must handle transport.MethodPing.
 type Config struct {
 	Self                ids.NodeID
 	DiskID, Incarnation uint64
@@ -60,7 +59,7 @@ type Config struct {
 	Timeout time.Duration
 	// OnPing receives the response to each successful probe. It must not block.
 	OnPing func(from ids.NodeID, response []byte, roundTrip time.Duration)
-	// Pace receives the round trips that the mesh observes. If it is nil, the mesh uses its own meter.
+	// Pace receives the round trips that the mesh observes.
 	Pace       *pace.Meter
 	Logger     *zap.Logger
 	Registerer prometheus.Registerer
@@ -103,27 +102,21 @@ type route struct {
 // New wraps a transport that has not been started.
 func New(direct Direct, cfg Config) *Mesh {
 	cfg.Timeout = max(cfg.Timeout, probeInterval)
-	if cfg.OnPing == nil {
-		cfg.OnPing = func(ids.NodeID, []byte, time.Duration) {}
-	}
-	m := &Mesh{Direct: direct, cfg: cfg, handlers: map[transport.Method]transport.Handler{}}
-	m.pace = cmp.Or(cfg.Pace, &pace.Meter{})
+	m := &Mesh{Direct: direct, cfg: cfg, pace: cfg.Pace, handlers: map[transport.Method]transport.Handler{}}
 	m.raftHandler = func(ids.NodeID, []*pontoonpb.RaftMessage) {}
 	m.routes.Store(&map[ids.NodeID]route{})
 	m.met.incarnations, m.mu.links = map[ids.NodeID]uint64{}, map[ids.NodeID]*link{}
 	direct.Handle(transport.MethodRelay, m.handleRelayed)
 	direct.Handle(transport.MethodRelayBulk, m.handleRelayed)
 	direct.OnIncarnation(m.meet)
-	if cfg.Registerer != nil {
-		cfg.Registerer.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
-			Name: "pontoon_transport_relayed_nodes",
-			Help: "Nodes that this node reaches only through a relay, because the direct link is broken.",
-		}, func() float64 { return float64(len(*m.routes.Load())) }))
-		cfg.Registerer.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
-			Name: "pontoon_linger_seconds",
-			Help: "How long busy queues wait to gather larger batches. It is 0 unless the node's CPUs are saturated.",
-		}, func() float64 { return m.pace.Linger().Seconds() }))
-	}
+	cfg.Registerer.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
+		Name: "pontoon_transport_relayed_nodes",
+		Help: "Nodes that this node reaches only through a relay, because the direct link is broken.",
+	}, func() float64 { return float64(len(*m.routes.Load())) }))
+	cfg.Registerer.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{
+		Name: "pontoon_linger_seconds",
+		Help: "How long busy queues wait to gather larger batches. It is 0 unless the node's CPUs are saturated.",
+	}, func() float64 { return m.pace.Linger().Seconds() }))
 	return m
 }
 

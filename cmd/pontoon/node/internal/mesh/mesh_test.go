@@ -11,11 +11,13 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/revision/pace"
 	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/simnet"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/prometheus/client_golang/prometheus"
 	"go.uber.org/zap"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -74,6 +76,7 @@ func (c *cluster) count(format string, args ...any) int {
 func (c *cluster) start(n ids.NodeID, incarnation uint64) {
 	m := New(c.net.Join(n, incarnation), Config{
 		Self: n, DiskID: uint64(n), Incarnation: incarnation, Logger: zap.NewNop(),
+		Pace: &pace.Meter{}, Registerer: prometheus.NewRegistry(), OnPing: func(ids.NodeID, []byte, time.Duration) {},
 		Nodes: func() []ids.NodeID { return c.ids },
 		CheckPeer: func(peer ids.NodeID, disk uint64) error {
 			c.mu.Lock()
@@ -84,6 +87,7 @@ func (c *cluster) start(n ids.NodeID, incarnation uint64) {
 			return nil
 		},
 	})
+	m.Handle(transport.MethodPing, func(_ ids.NodeID, _ []byte, reply func([]byte, error)) { reply(nil, nil) })
 	m.Handle(transport.MethodRange, func(from ids.NodeID, payload []byte, reply func([]byte, error)) {
 		c.note("call %d>%d %s", from, n, payload)
 		reply(payload, nil)

@@ -17,8 +17,6 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"go.uber.org/zap"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 )
 
 const (
@@ -95,8 +93,8 @@ func (m *Mesh) probeAll(ctx context.Context) map[ids.NodeID]*probe {
 		wg.Add(1)
 		m.Direct.Go(ctx, n, transport.MethodPing, nil, func(response []byte, err error) {
 			defer wg.Done()
-			// A transport without a handler for pings has responded too.
-			p.direct, p.roundTrip = err == nil || status.Code(err) == codes.Unimplemented, time.Since(began)
+			p.direct = err == nil
+			p.roundTrip = time.Since(began)
 			if p.direct {
 				m.pace.Observe(n, p.roundTrip)
 				m.cfg.OnPing(n, response, p.roundTrip)

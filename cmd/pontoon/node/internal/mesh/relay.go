@@ -77,8 +77,6 @@ func (m *Mesh) deliver(msg *pontoonpb.Relayed, reply func([]byte, error)) {
 		respond(nil, nil)
 	case h != nil:
 		h(from, msg.Payload, respond)
-	case method == transport.MethodPing:
-		respond(nil, nil)
 	default:
 		respond(nil, status.Errorf(codes.Unimplemented, "this node has no method %d", method))
 	}
