@@ -16,7 +16,7 @@ func TestSnapshotSourceReportsUnknownNode(t *testing.T) {
 }
 
 func TestSnapshotJobRereadsStatus(t *testing.T) {
-	s := snapshotSource{members: testMembers(), status: &publishedStatus{}, inbox: &inbox{}}
+	s := snapshotSource{members: testMembers(), status: &publishedStatus{}, inbox: &inbox{}, quarantined: func() bool { return false }}
 	job := s.job(2, func(now Status) bool { return now.Leader == 0 })
 	if job.Range != 7 || job.Node != 20 || job.Wanted() != nil || job.Sound() != nil {
 		t.Fatalf("got %+v, wanted: %v, sound: %v", job, job.Wanted(), job.Sound())

@@ -73,11 +73,13 @@ func (r *eagerReader) ReadState(g *multiraft.Group, s multiraft.ReadState) {
 	r.early = r.read.result != nil && fmt.Sprint(r.store.machine) == ""
 }
 
+// storedBytes returns the size of the replicas' data, without the tables that outlive them.
 func storedBytes(n *testNode) (total int) {
 	synctest.Wait()
 	v := n.engine.View()
 	defer v.Close()
-	n.c.ok(v.ScanSystem(ids.SystemSpan, func(_, value []byte) bool { total += len(value); return true }))
+	groups := ids.Span{Start: headKey(1), End: ids.SystemSpan.End}
+	n.c.ok(v.ScanSystem(groups, func(_, value []byte) bool { total += len(value); return true }))
 	return total
 }
 
