@@ -9,6 +9,8 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"go.uber.org/zap"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 )
 
 // interval is how often a node announces a mark that has changed, and stores those that it has received. A rollback by
@@ -126,6 +128,9 @@ func (g *Guard) calledLocked(to ids.NodeID, p *peer, sent *pontoonpb.Greeting, r
 	if err == nil {
 		p.rejects = false
 		err = g.checkLocked(to, response, true, false)
+	} else if status.Code(err) == codes.Unimplemented { // a relayed peer has passed no handshake, and this one cannot greet
+		p.blocked = true
+		g.changedLocked(to, p)
 	}
 	p.tried, p.failed = true, err != nil
 	if err == nil && g.cfg.Self < to && p.noteResponse(p.said) {
