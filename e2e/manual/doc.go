@@ -1,4 +1,4 @@
-// Package manual tests the commands that the README, the tutorials and the operator pages print.
+// Package manual tests the commands and the Go examples that the README, the tutorials and the operator pages print.
 //
 // Each page runs from top to bottom against its own cluster of three processes, n1 to n3. Every "sh" block is
 // one bash script that must succeed. Only the example addresses, directories and member ID are substituted;
@@ -18,5 +18,9 @@
 //	retry           repeat the block until it succeeds, as the text tells the reader to
 //	exit CODE       the block is an example of an error
 //
-// The stage compat also runs the pages of the latest release, except those whose blocks today's page still begins with.
+// The "go" blocks become one program, in a module outside the repository. testdata/examples has the code around them, and
+// names.go there uses each Go name that their pages mention.
+//
+// The stage compat also runs the pages of the latest release, except those whose blocks today's page still begins with,
+// and its Go examples, except for the breaks that release_test.go lists.
 package manual

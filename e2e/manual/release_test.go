@@ -5,12 +5,21 @@ import (
 	"path/filepath"
 	"regexp"
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/pontoon-kv/pontoon/e2e/internal/checkout"
 )
 
 var listedPage = regexp.MustCompile(`(?m)^\t"([\w/-]+\.md)",$`)
+
+// breaks lists what the latest release's manual shows and this release deliberately rejects. Empty it after a release.
+var breaks = []struct {
+	text        []string // is deleted from the released Go pages
+	upgradeStep string   // is in the changelog
+}{
+	{[]string{"ConfirmGroups: true,", "`ConfirmGroups`"}, "Remove the field `ConfirmGroups`"},
+}
 
 // TestReleasedPages runs the latest release's manual against this build, because its procedures must keep working.
 func TestReleasedPages(t *testing.T) {
@@ -26,6 +35,12 @@ func TestReleasedPages(t *testing.T) {
 	if len(listed) == 0 {
 		t.Fatalf("found no list of pages in release %s", checkout.Latest)
 	}
+	t.Run("Go examples", func(t *testing.T) {
+		t.Parallel()
+		text := withoutBreaks(t, joinGoPages(released))
+		checkNames(t, text)
+		runExamples(t, text)
+	})
 	for _, m := range listed {
 		page := m[1]
 		t.Run(filepath.Base(page), func(t *testing.T) {
@@ -36,6 +51,23 @@ func TestReleasedPages(t *testing.T) {
 			runPage(t, bin, checkout.Latest+":"+page, old)
 		})
 	}
+}
+
+// withoutBreaks applies the upgrade steps of the deliberate breaks to the text of released pages.
+func withoutBreaks(t *testing.T, text string) string {
+	unreleased, _, _ := strings.Cut(read(t, "CHANGELOG.md"), checkout.Latest)
+	for _, b := range breaks {
+		if !strings.Contains(unreleased, b.upgradeStep) {
+			t.Errorf("the changelog lacks the upgrade step %q", b.upgradeStep)
+		}
+		for _, broken := range b.text {
+			if !strings.Contains(text, broken) {
+				t.Errorf("release %s does not show %s: remove it from breaks", checkout.Latest, broken)
+			}
+			text = strings.ReplaceAll(text, broken, "")
+		}
+	}
+	return text
 }
 
 // beginsWith reports whether a page starts with the given blocks. Each block depends on all earlier ones, so an equal

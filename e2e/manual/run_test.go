@@ -177,7 +177,7 @@ func (s *scene) play(b block) {
 			s.t.Fatalf("%s: pontoon dev does not list n1:\n%s", s.where, log)
 		}
 		s.connect(m[1])
-		s.addresses["127.0.0.1:12380"], s.addresses["127.0.0.1:41234"] = m[2], m[2] // the second is in the README of 0.6.0
+		s.addresses["127.0.0.1:12380"] = m[2]
 	}
 	if check, ok := b.directive("check"); ok {
 		s.t.Logf("%s, afterwards:\n%s", s.where, s.until(ctx, s.substitute(check, node), 0))
