@@ -28,6 +28,8 @@ var (
 
 func noMembers(context.Context) ([]etcdfile.Record, error) { return nil, nil }
 
+func noUsers(context.Context) (etcdfile.Auth, error) { return etcdfile.Auth{}, nil }
+
 // TestSnapshotModel takes snapshots while anything happens, and compares each with what was committed.
 //
 //longtest:search
@@ -173,5 +175,3 @@ func TestKeptSnapshot(t *testing.T) {
 		}
 	})
 }
-
-func noUsers(context.Context) (etcdfile.Auth, error) { return etcdfile.Auth{}, nil }
