@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"maps"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -15,8 +16,8 @@ import (
 	"go.uber.org/zap"
 )
 
-// remedy is part of the error with which a node rejects a peer that is older than 0.5.0.
-const remedy = "restart all older nodes on the new release; for a rolling upgrade, first take all nodes through each release to 0.5.0"
+// remedy is part of the error with which a node rejects a peer that is older than 0.8.0.
+const remedy = "restart all older nodes on the new release; for a rolling upgrade, first take all nodes through each release to 0.8.0"
 
 // onReleases runs a test on a cluster of each release.
 func onReleases(t *testing.T, releases []string, test func(c *cluster, l *ledger)) {
@@ -33,7 +34,9 @@ func onReleases(t *testing.T, releases []string, test func(c *cluster, l *ledger
 // TestOlderPeerIsRejected attempts a rolling upgrade. Whichever release has the quorum keeps serving, both sides log
 // the remedy, and each node can still go back or forward with its data.
 func TestOlderPeerIsRejected(t *testing.T) {
-	older := []string{checkout.Release1, checkout.Release2, checkout.Release3, checkout.Release4, checkout.Release5}
+	releases := checkout.Releases()
+	older := releases[:slices.Index(releases, checkout.Release9)]
+	exitWhenRejected := releases[:slices.Index(releases, checkout.Release4)] // later ones keep dialing
 	onReleases(t, older, func(c *cluster, l *ledger) {
 		c.stop(c.Nodes[:1])
 		c.launch(c.Nodes[:1], c.now)
@@ -56,7 +59,7 @@ func TestOlderPeerIsRejected(t *testing.T) {
 		if err := c.Nodes[2].Kill(); err != nil { // the first release can hang in a shutdown without a quorum
 			c.t.Fatal(err)
 		}
-		if c.release != checkout.Release4 && c.release != checkout.Release5 { // these keep dialing
+		if slices.Contains(exitWhenRejected, c.release) {
 			c.launch(c.Nodes[2:], c.last)
 			if err := c.Nodes[2].WaitReady(c.ctx); err == nil || c.Nodes[2].ExitCode() <= 0 || !strings.Contains(c.Nodes[2].LogTail(1), remedy) {
 				c.t.Errorf("the old node does not exit with the remedy: %v", err)
@@ -73,7 +76,7 @@ func TestOlderPeerIsRejected(t *testing.T) {
 
 // TestOlderNodeCannotJoin: the node logs the remedy, which works on its data directory.
 func TestOlderNodeCannotJoin(t *testing.T) {
-	c := start(t, checkout.Release5, 1, func(c *cluster) string { return c.last })
+	c := start(t, checkout.Release8, 1, func(c *cluster) string { return c.last })
 	c.restart(0, c.now)
 	if _, err := c.Join(); err != nil { // with the release that created the cluster
 		t.Fatal(err)
