@@ -7,6 +7,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/breaker"
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/leaseowner"
+	"github.com/pontoon-kv/pontoon/internal/revision/pace"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/prometheus/client_golang/prometheus"
@@ -14,7 +15,7 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// Config configures a Service. Zero values are the defaults.
+// Config configures a Service. Numbers that are zero get their defaults.
 type Config struct {
 	// ElectionTimeout (default 1 s) determines the shortest time to live of a lease: 1.5 election timeouts,
 	// rounded up to whole seconds.
@@ -27,27 +28,26 @@ type Config struct {
 	RevokeRate        int
 	RevokeConcurrency int
 	// EarlyRevoke reports whether a revocation may be answered before its record is dropped, because no node
-	// shows a marked lease as alive. Nil: it may not.
+	// shows a marked lease as alive.
 	EarlyRevoke func() bool
-	// Breakers are the circuit breakers that the services of a node share. Nil: the service has its own.
+	// Breakers are the circuit breakers that the services of a node share.
 	Breakers *breaker.Set
-	// Memory limits the lists of keys and of leases. Nil: no limit.
+	// Memory limits the lists of keys and of leases.
 	Memory *budget.Broker
-	// Batches reports whether all nodes accept several grants and registrations in one call. Nil: they do not.
+	// Batches reports whether all nodes accept several grants and registrations in one call.
 	Batches func() bool
 	// NarrowLocks reports whether all nodes can complete a revocation while other keys of its ranges are written.
-	// Nil: they cannot.
 	NarrowLocks func() bool
 	// CheckpointInterval is how long a lease runs without a renewal before its remaining TTL is persisted, and
 	// between later checkpoints. 0: this node's leaders take none.
 	CheckpointInterval time.Duration
-	// MayCheckpoint reports whether all nodes know of checkpoints. Nil: they do not.
+	// MayCheckpoint reports whether all nodes know of checkpoints.
 	MayCheckpoint func() bool
 	// Cover widens a span as far as permissions are uniform: a client with permission for the given span has it for all
-	// of the result. Nil: there are no permissions.
+	// of the result.
 	Cover func(keys ids.Span) ids.Span
 	// Expired is called when an expired lease was revoked at a revision. It is also called, with an error, if
-	// that has not worked yet; another attempt is not reported. It must not block. Nil: nothing is called.
+	// that has not worked yet; another attempt is not reported. It must not block.
 	Expired    func(id int64, at ids.Revision, err error)
 	Logger     *zap.Logger
 	Registerer prometheus.Registerer // nil: no metrics
@@ -70,6 +70,12 @@ type Records interface {
 	// Owner returns the range that owns a key as far as this node knows, or 0 if it does not know. It does
 	// not block.
 	Owner(key []byte) ids.RangeID
+	// Forward has the leader of the range that owns key coordinate a request. If done is false, the request has
+	// had no effect.
+	Forward(ctx context.Context, key []byte, kind pontoonpb.RangeCall_Kind, req, reply proto.Message) (
+		done bool, err error)
+	// Pace returns the node's meter, which batches and expiry adapt to.
+	Pace() *pace.Meter
 }
 
 // Revoker deletes the keys of leases.

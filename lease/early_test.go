@@ -33,7 +33,7 @@ func (h heldDrop) Step(
 // holdDrop returns a service with the leases 1 and 2. Lease 1 has a key.
 func holdDrop(t *testing.T, early bool) (heldDrop, *Service) {
 	h := heldDrop{newWorld(t, nil), make(chan struct{})}
-	s, err := New(Config{EarlyRevoke: func() bool { return early }}, h, h)
+	s, err := newService(Config{EarlyRevoke: func() bool { return early }}, h, h)
 	if err != nil {
 		t.Fatal(err)
 	}

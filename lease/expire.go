@@ -11,8 +11,6 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/fairqueue"
 	"github.com/pontoon-kv/pontoon/internal/leaseowner"
-	"github.com/pontoon-kv/pontoon/internal/optional"
-	"github.com/pontoon-kv/pontoon/internal/revision/pace"
 	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -83,8 +81,6 @@ type expiry struct {
 func (s *Service) Expired(in ids.RangeID, lease int64, incarnation uint64) {
 	s.ExpiredOf(in, lease, incarnation, leaseowner.Owner{})
 }
-
-var _ optional.OwnedExpirer = (*Service)(nil)
 
 // ExpiredOf is Expired for a lease with an owner. The tenants with expired leases take turns.
 func (s *Service) ExpiredOf(in ids.RangeID, lease int64, incarnation uint64, owner leaseowner.Owner) {
@@ -169,7 +165,7 @@ func (r *revocations) next(q *expiredQueue) (e expiry, pause time.Duration, ok b
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	pause = time.Second / time.Duration(r.s.cfg.RevokeRate)
-	if saturated := pace.Of(r.s.records).Linger() > 0; saturated {
+	if saturated := r.s.records.Pace().Linger() > 0; saturated {
 		pause *= time.Duration(max(len(r.queues), 1)) // clients need the CPUs, so all ranges share one rate
 	}
 	for q.waiting.Len() > 0 {
@@ -264,7 +260,7 @@ func (r *revocations) expire(ctx context.Context, q *expiredQueue, e expiry) {
 		}
 	}
 	r.forget(e.name)
-	if e.report && s.cfg.Expired != nil {
+	if e.report {
 		s.cfg.Expired(e.id, revision, err)
 	}
 	if _, stalled := errors.AsType[*breaker.Stall](err); err != nil && !stalled && ctx.Err() == nil {

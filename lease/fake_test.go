@@ -1,16 +1,22 @@
 package lease
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"sync"
 	"testing"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/breaker"
+	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/revision/pace"
+	"github.com/pontoon-kv/pontoon/internal/tasks"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/proto/wire"
+	"go.uber.org/zap"
 	"google.golang.org/protobuf/proto"
 )
 
@@ -71,13 +77,49 @@ func newWorld(t *testing.T, leaseCuts []int64, userCuts ...string) *world {
 }
 
 func (w *world) service(t *testing.T, cfg Config) *Service {
-	s, err := New(cfg, w, w)
+	s, err := newService(cfg, w, w)
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = s.Close() })
 	return s
 }
+
+// newService is New, with a fake for each dependency that cfg lacks. Features are off, and there are no permissions.
+func newService(cfg Config, records Records, revoker Revoker) (*Service, error) {
+	for _, feature := range []*func() bool{&cfg.EarlyRevoke, &cfg.Batches, &cfg.NarrowLocks, &cfg.MayCheckpoint} {
+		if *feature == nil {
+			*feature = func() bool { return false }
+		}
+	}
+	if cfg.Cover == nil {
+		cfg.Cover = func(ids.Span) ids.Span { return ids.UserSpace }
+	}
+	if cfg.Expired == nil {
+		cfg.Expired = func(int64, ids.Revision, error) {}
+	}
+	if cfg.Memory == nil {
+		cfg.Memory = budget.New(0)
+	}
+	probes := tasks.New(0)
+	cfg.Breakers = breaker.New(breaker.Config{
+		Ranges: records, Alive: func(ids.NodeID) bool { return true }, MayBeLeaderless: func([]byte) bool { return true },
+		Timeout: cmp.Or(cfg.Timeout, 7*time.Second), Tasks: probes, Logger: zap.NewNop(),
+	})
+	s, err := New(cfg, records, revoker)
+	if err != nil {
+		return nil, err
+	}
+	context.AfterFunc(s.work.Context(), probes.Close)
+	return s, nil
+}
+
+// Forward declines, so that the service coordinates each request itself.
+func (w *world) Forward(context.Context, []byte, pontoonpb.RangeCall_Kind, proto.Message, proto.Message) (bool, error) {
+	return false, nil
+}
+
+func (w *world) Pace() *pace.Meter { return new(pace.Meter) }
 
 func (w *world) Locate(_ context.Context, span ids.Span) (ds []*ids.Descriptor, err error) {
 	w.mu.Lock()

@@ -40,9 +40,6 @@ func visible(ctx context.Context, r *pontoonpb.LookupLeaseReply) *pontoonpb.Look
 
 // Cover implements rangegroup.Leases.
 func (s *Service) Cover(keys ids.Span) ids.Span {
-	if s.cfg.Cover == nil {
-		return ids.UserSpace
-	}
 	return s.cfg.Cover(keys)
 }
 

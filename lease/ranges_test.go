@@ -36,7 +36,7 @@ func TestRatePerRange(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			w := &meteredWorld{world: newWorld(t, []int64{1001, 2001, 3001})}
 			w.meter.Adjust(use, time.Millisecond)
-			s, err := New(Config{RevokeRate: 100}, w, w)
+			s, err := newService(Config{RevokeRate: 100}, w, w)
 			if err != nil {
 				t.Fatal(err)
 			}

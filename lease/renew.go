@@ -10,7 +10,6 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/batching"
 	"github.com/pontoon-kv/pontoon/internal/leaseowner"
 	"github.com/pontoon-kv/pontoon/internal/retry"
-	"github.com/pontoon-kv/pontoon/internal/revision/pace"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
@@ -48,7 +47,7 @@ func (r *renewer) init(s *Service) {
 	r.s = s
 	r.queue = batching.New(batching.Config[ids.RangeID, []*renewal]{
 		Send: batching.Blocking(s.work, r.send), Ended: r.ended, BatchRequests: renewBatchMax, BatchBytes: renewBytesMax, Capacity: renewalsMax,
-		Meter: pace.Of(s.records), Overlap: batching.Paced(renewInFlight),
+		Meter: s.records.Pace(), Overlap: batching.Paced(renewInFlight),
 	})
 }
 

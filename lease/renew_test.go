@@ -20,7 +20,7 @@ func TestRenewalsArePaced(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const roundTrip = 80 * time.Millisecond
 		w := &pacedWorld{world: newWorld(t, nil)}
-		s, err := New(Config{}, w, w)
+		s, err := newService(Config{}, w, w)
 		if err != nil {
 			t.Fatal(err)
 		}

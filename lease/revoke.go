@@ -10,7 +10,6 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/breaker"
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/leaseowner"
-	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/proto/wire"
@@ -67,7 +66,7 @@ func (s *Service) Revoke(ctx context.Context, id int64) (ids.Revision, error) {
 }
 
 // NarrowLocks tells the leaders of ranges whether a large revocation may lock only the keys of its lease.
-func (s *Service) NarrowLocks() bool { return s.cfg.NarrowLocks != nil && s.cfg.NarrowLocks() }
+func (s *Service) NarrowLocks() bool { return s.cfg.NarrowLocks() }
 
 // ErrChanged says that a lease may have keys for which the client's permission was not checked.
 var ErrChanged = errors.New("lease: the lease may have keys that were not checked")
@@ -77,16 +76,17 @@ var ErrChanged = errors.New("lease: the lease may have keys that were not checke
 func (s *Service) RevokeWithin(ctx context.Context, id int64, checked *Reach) (ids.Revision, error) {
 	req := &pontoonpb.MarkLeaseRequest{Id: id, Filter: leaseowner.FilterOf(ctx)}
 	if checked != nil {
-		req.Incarnation, req.Checked, req.Spans = checked.incarnation, true, checked.spans
+		req.Incarnation = checked.incarnation
+		req.Checked = true
+		req.Spans = checked.spans
 	}
-	if to, ok := s.records.(optional.Forwarder); ok {
-		var reply pontoonpb.MarkLeaseReply
-		switch done, err := to.Forward(ctx, ids.LeaseKey(id), pontoonpb.RangeCall_MARK_LEASE, req, &reply); {
-		case done && reply.Changed:
-			return 0, ErrChanged
-		case done:
-			return ids.Revision(reply.Revision), err
-		}
+	var reply pontoonpb.MarkLeaseReply
+	done, err := s.records.Forward(ctx, ids.LeaseKey(id), pontoonpb.RangeCall_MARK_LEASE, req, &reply)
+	switch {
+	case done && reply.Changed:
+		return 0, ErrChanged
+	case done:
+		return ids.Revision(reply.Revision), err
 	}
 	return s.revoke(ctx, req)
 }
@@ -210,7 +210,7 @@ func (s *Service) end(ctx context.Context, n name, spans []ids.Span, marked ids.
 		return err
 	}
 	s.metrics.keys.Add(float64(deleted))
-	early := s.cfg.EarlyRevoke != nil && s.cfg.EarlyRevoke()
+	early := s.cfg.EarlyRevoke()
 	if early {
 		f.decide(revision, nil)
 	}

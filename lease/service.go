@@ -13,10 +13,8 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/batching"
-	"github.com/pontoon-kv/pontoon/internal/breaker"
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/leaseowner"
-	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/internal/retry"
 	"github.com/pontoon-kv/pontoon/internal/tasks"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -59,11 +57,6 @@ type Service struct {
 	stalls   stalls
 }
 
-var (
-	_ optional.LeasePolicy      = (*Service)(nil)
-	_ optional.LeaseTimerSender = (*Service)(nil)
-)
-
 // New checks the configuration and returns a Service. Start has to be called next.
 func New(cfg Config, records Records, revoker Revoker) (*Service, error) {
 	if records == nil || revoker == nil {
@@ -79,13 +72,6 @@ func New(cfg Config, records Records, revoker Revoker) (*Service, error) {
 	s := &Service{
 		cfg: cfg, records: records, revoker: revoker, log: cfg.Logger.Named("lease"), work: tasks.New(0),
 		minTTL: int64(math.Ceil((cfg.ElectionTimeout * 3 / 2).Seconds())),
-	}
-	if cfg.Breakers == nil {
-		own := breaker.Config{Ranges: records, Timeout: cfg.Timeout, Tasks: s.work, Logger: s.log}
-		if nodes, ok := records.(optional.Liveness); ok {
-			own.Alive = nodes.Alive
-		}
-		s.cfg.Breakers = breaker.New(own)
 	}
 	s.stalls = stalls{s}
 	s.renewals.init(s)

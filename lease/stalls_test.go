@@ -25,7 +25,7 @@ type outage struct {
 }
 
 func (o *outage) service(t *testing.T, cfg Config) *Service {
-	s, err := New(cfg, o, o)
+	s, err := newService(cfg, o, o)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -19,10 +19,9 @@ const handoverGrace = time.Second
 func (s *Service) CheckpointInterval() time.Duration { return s.cfg.CheckpointInterval }
 
 // MayCheckpoint tells the leaders of lease ranges whether checkpoints may be written yet.
-func (s *Service) MayCheckpoint() bool { return s.cfg.MayCheckpoint != nil && s.cfg.MayCheckpoint() }
+func (s *Service) MayCheckpoint() bool { return s.cfg.MayCheckpoint() }
 
-// HandOver delivers the timers of a leader on this node to its successor. If that fails, or the successor runs an
-// earlier release, the TTLs restart.
+// HandOver delivers the timers of a leader on this node to its successor. If that fails, the TTLs restart.
 func (s *Service) HandOver(requests []*pontoonpb.LeaseTimersRequest) {
 	s.work.Run(func(closing context.Context) {
 		ctx, cancel := context.WithTimeout(auth.AsNode(context.WithoutCancel(closing)), s.cfg.Timeout)

@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/batching"
-	"github.com/pontoon-kv/pontoon/internal/revision/pace"
 	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -55,7 +54,7 @@ func (r *writer) init(s *Service) {
 	send := batching.Blocking(s.work, r.send)
 	r.batched = batching.New(batching.Config[ids.RangeID, []*write]{
 		Send: send, Ended: r.ended, BatchRequests: writeBatchMax, BatchBytes: writeBytesMax, Capacity: writesMax,
-		Meter: pace.Of(s.records), CrowdSize: writesCrowd.Get(),
+		Meter: s.records.Pace(), CrowdSize: writesCrowd.Get(),
 		Overlap:  func(f *batching.Flow) bool { return f.Calls < f.Crowd.Limit(f.Requests) },
 		Returned: func(f *batching.Flow, _ *[]*write, took time.Duration) { f.Crowd.Returned(took, f.Requests) },
 	})
@@ -86,7 +85,7 @@ func (r *writer) submit(w *write) {
 	}
 	defer r.s.work.Leave()
 	queue := r.batched
-	if batches := r.s.cfg.Batches; batches == nil || !batches() || w.regrouped > regroupsMax {
+	if !r.s.cfg.Batches() || w.regrouped > regroupsMax {
 		queue = r.single
 	}
 	owner, span := r.s.records.Owner(ids.LeaseKey(w.id)), w.register.GetSpan()

@@ -57,20 +57,14 @@ func withNodes(t *testing.T, f func(t *testing.T, c *fakeCluster)) {
 					},
 				},
 			)
-			n.router.Close()
 			held := fakeLocks{{Waiting: int(id)}}
 			held[0].Range, held[0].Age = 3, time.Duration(id)*time.Second
 			held[0].Anchor = ids.UserKey([]byte("z"))
 			held[0].Spans = []ids.Span{ids.UserSpan([]byte("a"), nil)}
 			held[0].Attempt = ids.Attempt{Node: id, Seq: 5, Number: 1}
-			var err error
-			n.router, err = New(Config{ClusterID: 77, Node: id}, Deps{
-				Client: n.Client, Ranges: n, Directory: c, Cluster: bookOf{fakeBook{n}, 4}, Locks: held,
-				Process: fakeProcess{id},
-			})
-			if err != nil {
-				t.Fatal(err)
-			}
+			n.deps.Cluster = bookOf{fakeBook{n}, 4}
+			n.deps.Locks = held
+			n.open(t, Config{})
 			handle := clienttest.Handler(n.router.HandleNode)
 			switch id {
 			case 3:

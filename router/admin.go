@@ -4,7 +4,6 @@ import (
 	"context"
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
-	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/router/guard"
@@ -14,9 +13,8 @@ import (
 
 // Interfaces that the service for operators needs of the node.
 type (
-	// Overviews shows the cluster as placement sees it. A PlacementAdmin that has these methods serves
-	// Admin.Overview and Admin.Ranges.
-	Overviews interface{ admin.Overviews }
+	// Directory lists the ranges of the cluster.
+	Directory interface{ admin.Directory }
 	// Locks are the locks that transactions over several ranges hold in ranges led by this node.
 	Locks interface{ admin.Locks }
 	// Process gives access to the node's process for debugging: its log level and the parts of a debug bundle.
@@ -30,15 +28,11 @@ type adminServer struct {
 }
 
 func (rt *Router) newAdmin(deps Deps) *admin.Service {
-	spanBytes := rt.sizes.span
-	if store, ok := deps.Store.(optional.SpanMeasurer); ok {
-		spanBytes = store.MeasureSpan
-	}
 	return admin.New(admin.Deps{
 		Node: rt.self, Timeout: rt.timeout, Tasks: rt.served, Logger: rt.log, Client: rt.client,
 		Directory: rt.dir, Replicas: rt.ranges, Cluster: adminCluster{rt.cluster}, Guard: rt.guard,
 		Placement: rt.placement, Tokens: deps.Tokens, Tenants: deps.Tenants, Watch: deps.Watch, Audit: rt.audit, Memory: rt.memory,
-		Heat: deps.Heat, Wall: deps.Wall, Locks: deps.Locks, Process: deps.Process, SpanBytes: spanBytes,
+		Heat: deps.Heat, Wall: deps.Wall, Locks: deps.Locks, Process: deps.Process, SpanBytes: deps.Store.MeasureSpan,
 		Header: rt.header, ClusterError: rt.clusterError, FullNodes: rt.fullNodes,
 		PieceBytes: rt.cfg.FirstReadBytes, Usage: &rt.pace.users, Quotas: deps.Quotas, Splits: deps.Splits,
 		Clients: func() []*pontoonpb.MemoryClient {
@@ -66,13 +60,6 @@ func (c adminCluster) Members(ctx context.Context, linearizable bool) ([]admin.M
 		out[i] = admin.Member{ID: m.ID, Name: m.Name}
 	}
 	return out, err
-}
-
-func (c adminCluster) Held(ctx context.Context) (ids.Revision, error) {
-	if h, ok := c.Cluster.(optional.RevisionHolder); ok {
-		return h.Held(ctx)
-	}
-	return 0, nil
 }
 
 // HandleNode serves transport.MethodNode: the status of this node's replicas.

@@ -5,10 +5,11 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/namespace"
 	"github.com/pontoon-kv/pontoon/router/guard"
+	"github.com/pontoon-kv/pontoon/router/guard/guardtest"
 )
 
 func TestFlowIgnoresNamespace(t *testing.T) {
-	rt := &Router{guard: guard.New(guard.Config{Store: noUsers{}})}
+	rt := &Router{guard: guard.New(guard.Config{Store: guardtest.New(t).Node()})}
 	defer rt.guard.Close()
 	blue, key := namespace.Prefix("/blue/"), []byte("/registry/pods/a")
 	if got, want := rt.flowOf(blue.Bind(t.Context(), nil), blue.Key(key)), rt.flowOf(t.Context(), key); got != want {

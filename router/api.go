@@ -21,7 +21,6 @@ import (
 	"github.com/pontoon-kv/pontoon/router/guard"
 	"github.com/pontoon-kv/pontoon/router/internal/admin"
 	"github.com/pontoon-kv/pontoon/router/rangeclient"
-	"github.com/pontoon-kv/pontoon/watch"
 	"github.com/prometheus/client_golang/prometheus"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.uber.org/zap"
@@ -68,6 +67,12 @@ type Cluster interface {
 	Compact(ctx context.Context, at ids.Revision) error
 	// Alarms lists the active alarms.
 	Alarms() []*pb.AlarmMember
+	// ReachesLeaders fails while the node is cut off from range leaders.
+	ReachesLeaders() error
+	// InService fails while the node should get no new clients.
+	InService(ctx context.Context) error
+	// Held returns the lowest revision that a backup or snapshot still needs, or 0 if there is none.
+	Held(ctx context.Context) (ids.Revision, error)
 }
 
 // Member is one node as etcd's Cluster service shows it.
@@ -90,6 +95,12 @@ type RaftStatus struct {
 type Store interface {
 	// Size returns the size of the data, and how much of it Compact would leave.
 	Size() (total, inUse int64)
+	// SizeLimit returns the size at which the node rejects new data.
+	SizeLimit() int64
+	// SpanBytes estimates the size of a span on disk; 0: unknown.
+	SpanBytes(ids.Span) int64
+	// MeasureSpan is SpanBytes, but reads a small span to get its exact size.
+	MeasureSpan(ids.Span) int64
 	// Compact releases the disk space that can be released, and returns when that is done (etcd's
 	// Defragment).
 	Compact(ctx context.Context) error
@@ -98,21 +109,44 @@ type Store interface {
 // PlacementAdmin sends operators' commands to the placement leader, and reads its records. Its errors are
 // gRPC statuses, ids' typed errors, or the context's.
 type PlacementAdmin interface {
+	admin.Overviews
 	// Plan asks the placement leader which steps it would take. Every reply also has the nodes, the jobs and
 	// the steps under way.
 	Plan(ctx context.Context, q *pontoonpb.PlanQuery) (*pontoonpb.PlanReply, error)
 	SetNodeState(ctx context.Context, node ids.NodeID, state pontoonpb.NodeState) error
+	SetLabels(ctx context.Context, node ids.NodeID, labels map[string]string) error
+	// CheckRemoval fails if a range needs the node to regain its quorum.
+	CheckRemoval(ctx context.Context, node ids.NodeID) error
+	// CheckLeaseSplit fails unless all nodes support several lease ranges.
+	CheckLeaseSplit(ctx context.Context) error
 	// PutJob records a job, which placement then executes. Kind "move" has Range, From and To.
 	PutJob(ctx context.Context, j *pontoonpb.JobRecord) (id uint64, err error)
 	EndJob(ctx context.Context, id uint64) error
+	// Settings may be stale. CurrentSettings is a linearizable read.
 	Settings(ctx context.Context) (map[string][]byte, error)
+	CurrentSettings(ctx context.Context) (map[string][]byte, error)
 	PutSetting(ctx context.Context, name string, value []byte) error
 	FinishUpgrade(ctx context.Context) error
 	// NewRanges reserves n range ids and returns the first. No other caller gets these ids.
 	NewRanges(ctx context.Context, n int) (first ids.RangeID, err error)
 	// Merge makes the range that holds an addressed key absorb its right neighbour.
 	Merge(ctx context.Context, key []byte) (*pontoonpb.ChangeReply, error)
+	// Recovery returns the service that recovers ranges without a quorum.
+	Recovery() pontoonpb.RecoveryServer
 }
+
+// Watches serves the watchers of this node's clients. *watch.Hub implements it and documents the methods.
+type Watches interface {
+	admin.Watchers
+	Server(header func() *pb.ResponseHeader) pb.WatchServer
+	Watchers(fn func(ctx context.Context, key []byte))
+	Stalled() (watchers int, longest time.Duration)
+	Released() float64
+	Late() time.Duration
+}
+
+// Checker checks one condition.
+type Checker interface{ Check(context.Context) error }
 
 // Auth has what the services need of users and roles.
 type Auth struct {
@@ -149,41 +183,39 @@ type Config struct {
 	// FirstReadBytes is how much a read may have in memory before it has to be admitted as a list (default
 	// 128 KiB).
 	FirstReadBytes int
-	// QuotaBytes is only shown (Status); 0: none.
-	QuotaBytes int64
-	Logger     *zap.Logger
-	Registerer prometheus.Registerer // nil: no metrics
+	Logger         *zap.Logger
+	Registerer     prometheus.Registerer // nil: no metrics
 }
 
-// Deps are the parts of the node that a Router uses.
+// Deps are the parts of the node that a Router uses. All are required.
 type Deps struct {
 	// Client sends the requests to their ranges. The router does not close it.
 	Client    *rangeclient.Client
 	Ranges    Ranges
-	Directory rangeclient.Directory
+	Directory Directory
 	Cluster   Cluster
 	Store     Store
-	Txner     rangeclient.Txner // nil: requests over several ranges are refused
-	Leases    *lease.Service    // nil: requests for leases are refused
-	Watch     *watch.Hub        // nil: watches are refused
-	Backup    Backup            // nil: snapshots and hashes are refused
-	Audit     *audit.Log        // nil: nothing is recorded
-	Placement PlacementAdmin    // nil: operators can read, but change nothing except leaders
-	Auth      *Auth             // nil: there are no users, and none can be added
-	Memory    *budget.Broker    // nil: requests may take any memory
-	Adoptions *gate.Gate        // nil: no prefix is closed
-	Tokens    gate.TokenStore   // nil: no setting takes a fencing token
-	Quotas    *quota.Table      // nil: there are none
-	Tenants   *tenancy.Node     // nil: Auth has no tenants
-	Splits    admin.Splits      // nil: this node proposes no split keys
-	Throttle  *throttle.Gate    // nil: writes do not wait for disks
-	Heat      *heat.Ring        // nil: this node cannot tell which keys were busy
-	Wall      *walltime.Clock   // nil: the machine's clock
-	Locks     Locks             // nil: no transaction is shown
-	Process   Process           // nil: nothing is known of it
+	Txner     rangeclient.Txner
+	Leases    *lease.Service
+	Watch     Watches
+	Backup    Backup
+	Audit     *audit.Log
+	Placement PlacementAdmin
+	Auth      *Auth
+	Memory    *budget.Broker
+	Adoptions *gate.Gate
+	Tokens    gate.TokenStore
+	Quotas    *quota.Table
+	Tenants   *tenancy.Node
+	Splits    admin.Splits
+	Throttle  *throttle.Gate
+	Heat      *heat.Ring
+	Wall      *walltime.Clock
+	Locks     Locks
+	Process   Process
 
-	// CaughtUp, if set, fails until the node is first ready after its start.
-	CaughtUp interface{ Check(context.Context) error }
-	// LeaseOwners fails with FailedPrecondition unless all nodes keep the owners of leases. Nil: they do not.
-	LeaseOwners interface{ Check(context.Context) error }
+	// CaughtUp fails until the node is first ready after its start.
+	CaughtUp Checker
+	// LeaseOwners fails with FailedPrecondition unless all nodes keep the owners of leases.
+	LeaseOwners Checker
 }

@@ -44,14 +44,9 @@ func TestAudit(t *testing.T) {
 			cfg := audit.Config{Level: level, FS: vfs.NewMem(), Dir: "audit", Node: fmt.Sprint("n", id)}
 			log := audit.New(cfg)
 			defer log.Close()
-			n.router.Close()
-			var err error
-			n.router, err = New(Config{ClusterID: 77, Node: id}, Deps{
-				Client: n.Client, Ranges: n, Directory: c, Cluster: bookOf{fakeBook{n}, 5}, Audit: log,
-			})
-			if err != nil {
-				t.Fatal(err)
-			}
+			n.deps.Cluster = bookOf{fakeBook{n}, 5}
+			n.deps.Audit = log
+			n.open(t, Config{})
 			handle := clienttest.Handler(n.router.HandleNode)
 			switch id {
 			case 4:

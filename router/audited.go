@@ -12,9 +12,6 @@ import (
 // record writes a call that has ended into the audit log. user is the client's name if it was looked up
 // before the call, else empty.
 func (rt *Router) record(ctx context.Context, method, user string, req, resp any, err error) {
-	if rt.audit == nil {
-		return
-	}
 	if guard.FromRecipe(ctx) {
 		return // the client's own call is recorded, and not what a lock or an election does for it
 	}

@@ -138,7 +138,7 @@ func (s *authServer) UserAdd(ctx context.Context, r *pb.AuthUserAddRequest) (*pb
 		}
 	}
 	r.Password = ""
-	if s.rt.tenants != nil && s.rt.guard.On() {
+	if s.rt.guard.On() {
 		if err := s.rt.tenants.AddUser(ctx, r); err != nil {
 			return nil, err
 		}
@@ -165,9 +165,6 @@ func (s *authServer) UserChangePassword(
 func (s *authServer) hash(ctx context.Context, current []byte, password, hashed *string) error {
 	if err := s.rt.guard.Checked(ctx); err != nil {
 		return err
-	}
-	if s.rt.auth.Passwords == nil {
-		return errNoUsers
 	}
 	ctx, cancel := context.WithTimeout(ctx, s.rt.timeout)
 	defer cancel()
@@ -291,27 +288,4 @@ func (rt *Router) proposeAuth(ctx context.Context, c *pontoonpb.AuthCommand, req
 		return nil, rt.clusterError(ctx, err)
 	}
 	return answer, nil
-}
-
-// errNoUsers is the answer of a node without a store for users.
-var errNoUsers = later("adding users and roles")
-
-// noUsers is the store of a node without one. Auth is off, and there are no users and roles.
-type noUsers struct{}
-
-func (noUsers) Copy() *auth.Copy                                  { return nil }
-func (noUsers) Heard() uint64                                     { return 0 }
-func (noUsers) Await(context.Context, uint64) (*auth.Copy, error) { return nil, nil }
-func (noUsers) Confirm(context.Context) (uint64, error)           { return 0, nil }
-
-// Change answers like a new cluster, as long as nothing would change.
-func (noUsers) Change(_ context.Context, c *pontoonpb.AuthCommand) ([]byte, error) {
-	r, _ := auth.NewState().Apply(c)
-	switch {
-	case r.Err != nil:
-		return nil, r.Err
-	case r.Version > 0:
-		return nil, errNoUsers
-	}
-	return proto.Marshal(r.Response)
 }

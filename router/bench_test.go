@@ -7,9 +7,11 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/rangegroup"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
 	"github.com/pontoon-kv/pontoon/router/rangeclient"
+	"github.com/pontoon-kv/pontoon/router/rangeclient/clienttest"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"google.golang.org/protobuf/proto"
@@ -23,6 +25,11 @@ func (q quickRanges) Submit(_ rangegroup.Request, done func(proto.Message, error
 }
 func (q quickRanges) Confirm(_ ids.RangeID, _ ids.Generation, done func(rangegroup.Claim, error)) {
 	done(rangegroup.Claim{Revision: 5, Index: 5}, nil)
+}
+func (q quickRanges) ConfirmAllLocal(items []*pontoonpb.ConfirmItem, _ bool, done func(int, rangegroup.Claim, error)) {
+	for i := range items {
+		done(i, rangegroup.Claim{Revision: 5, Index: 5}, nil)
+	}
 }
 func (q quickRanges) LocalClaim(ids.RangeID) (rangegroup.Claim, bool) {
 	return rangegroup.Claim{Revision: 1 << 40, Index: 5, At: time.Now()}, true
@@ -40,15 +47,17 @@ func benchRouter(b *testing.B) *Router {
 	c := newFakeCluster(b, 1, splits...)
 	b.Cleanup(c.close)
 	ranges := quickRanges{c.nodes[1]}
-	cluster := fakeBook{c.nodes[1]}
-	client, err := rangeclient.New(rangeclient.Config{Node: 1}, rangeclient.Deps{
-		Ranges: ranges, Sender: c.nodes[1], Directory: c, Sequencer: c.nodes[1].Sequencer(),
+	client, err := rangeclient.New(rangeclient.Config{Node: 1, Caller: clienttest.Anonymous}, rangeclient.Deps{
+		Ranges: ranges, Sender: c.nodes[1], Directory: c, Sequencer: c.nodes[1].Sequencer(), Memory: c.nodes[1].Memory,
 	})
 	if err != nil {
 		b.Fatal(err)
 	}
 	b.Cleanup(func() { client.Close() })
-	rt, err := New(Config{ClusterID: 77, Node: 1}, Deps{Client: client, Ranges: ranges, Directory: c, Cluster: cluster})
+	deps := c.nodes[1].deps
+	deps.Client = client
+	deps.Ranges = ranges
+	rt, err := New(Config{ClusterID: 77, Node: 1}, deps)
 	if err != nil {
 		b.Fatal(err)
 	}
@@ -87,7 +96,7 @@ func BenchmarkGet(b *testing.B) {
 // does for each request around the handler.
 func BenchmarkServer(b *testing.B) {
 	rt := benchRouter(b)
-	s, err := NewServer(ServerConfig{}, rt)
+	s, err := NewServer(serving(ServerConfig{}), rt)
 	if err != nil {
 		b.Fatal(err)
 	}

@@ -15,7 +15,7 @@ import (
 // newCarry makes the service for package client. Its calls pass the interceptors of a unary call.
 func (s *Server) newCarry(unary grpc.UnaryServerInterceptor) *carry.Server {
 	c := carry.New(carry.Config{
-		Unary: unary, Codec: sendbuf.NewCodec(), Node: uint64(s.rt.self), LocateCall: s.rt.locate,
+		Unary: unary, Codec: sendbuf.NewCodec(), Node: uint64(s.rt.self), Locate: s.rt.locate,
 		Shutdown: s.rt.shutdown, MaxCalls: int(s.cfg.MaxConcurrentStreams), MaxBytes: s.memoryShare(16),
 		Intake: s.intake,
 	})

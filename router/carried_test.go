@@ -118,7 +118,7 @@ func (g *guarded) signed(t *testing.T, user string) []string {
 	if user == "" {
 		return nil
 	}
-	token, err := g.node.auth.Tokens.Issue(g.store.Copy(), user)
+	token, err := g.node.deps.Auth.Tokens.Issue(g.store.Copy(), user)
 	if err != nil {
 		t.Fatal(err)
 	}

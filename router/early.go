@@ -31,15 +31,12 @@ func (s *Server) isReady() bool {
 	case <-s.cfg.Ready:
 		return true
 	default:
-		return s.cfg.Ready == nil
+		return false
 	}
 }
 
 // awaitReady waits until the node serves clients. It returns false if the server is closed before that.
 func (s *Server) awaitReady() bool {
-	if s.cfg.Ready == nil {
-		return true
-	}
 	select {
 	case <-s.cfg.Ready:
 		return true

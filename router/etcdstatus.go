@@ -6,7 +6,6 @@ import (
 	"runtime"
 	"slices"
 
-	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/prometheus/client_golang/prometheus"
 	"go.etcd.io/etcd/api/v3/version"
 )
@@ -33,29 +32,23 @@ func (rt *Router) registerStatus(reg prometheus.Registerer) {
 		"etcd_server_is_learner": {"Whether this node is a learner.",
 			func() float64 { return is(rt.cluster.Learner()) }},
 	}
-	if rt.auth.Store != nil {
-		gauges["etcd_debugging_auth_revision"] = gauge{"Current auth revision.",
-			func() float64 { return float64(rt.auth.Store.Copy().Revision()) }}
-	}
-	if rt.store != nil {
-		size := gauge{"Size of the data on disk, excluding logs.", func() float64 {
-			total, _ := rt.store.Size()
-			return float64(total)
+	gauges["etcd_debugging_auth_revision"] = gauge{"Current auth revision.",
+		func() float64 { return float64(rt.auth.Store.Copy().Revision()) }}
+	size := gauge{"Size of the data on disk, excluding logs.", func() float64 {
+		total, _ := rt.store.Size()
+		return float64(total)
+	}}
+	gauges["etcd_mvcc_db_total_size_in_bytes"] = size
+	// Dashboards from the time of etcd 3.3 ask for this name.
+	gauges["etcd_debugging_mvcc_db_total_size_in_bytes"] = size
+	gauges["etcd_mvcc_db_total_size_in_use_in_bytes"] = gauge{
+		"Size that the data would have after defragmentation.", func() float64 {
+			_, inUse := rt.store.Size()
+			return float64(inUse)
 		}}
-		gauges["etcd_mvcc_db_total_size_in_bytes"] = size
-		// Dashboards from the time of etcd 3.3 ask for this name.
-		gauges["etcd_debugging_mvcc_db_total_size_in_bytes"] = size
-		gauges["etcd_mvcc_db_total_size_in_use_in_bytes"] = gauge{
-			"Size that the data would have after defragmentation.", func() float64 {
-				_, inUse := rt.store.Size()
-				return float64(inUse)
-			}}
-	}
-	if store, ok := rt.store.(optional.SizeLimiter); ok {
-		gauges["etcd_server_quota_backend_bytes"] = gauge{
-			"Size at which this node rejects new data, set by its quota or its disk.",
-			func() float64 { return float64(store.SizeLimit()) }}
-	}
+	gauges["etcd_server_quota_backend_bytes"] = gauge{
+		"Size at which this node rejects new data, set by its quota or its disk.",
+		func() float64 { return float64(rt.store.SizeLimit()) }}
 	rt.registerVersions(reg)
 	for _, name := range slices.Sorted(maps.Keys(gauges)) {
 		g := gauges[name]

@@ -22,9 +22,9 @@ import (
 // limitWrites gives a node a quota of one write per second on the prefix /limited/.
 func limitWrites(n *fakeNode) {
 	q := quota.Quota{Prefix: "/limited/", Limits: quota.Limits{Writes: 1}}
-	n.quotas = &quota.Table{}
-	n.quotas.Update(&pontoonpb.PlacementReply{
-		QuotaDigest: n.quotas.Digest() + 1,
+	n.deps.Quotas = &quota.Table{}
+	n.deps.Quotas.Update(&pontoonpb.PlacementReply{
+		QuotaDigest: n.deps.Quotas.Digest() + 1,
 		Quotas:      []*pontoonpb.QuotaState{{Quota: q.Setting(), Limits: q.Value(), WriteShare: 1}},
 	})
 }
@@ -37,8 +37,8 @@ func TestQuickWritesEverywhere(t *testing.T) {
 		for _, id := range []ids.NodeID{1, 2, 4} {
 			n := c.nodes[id]
 			limitWrites(n)
-			n.log = newAuditLog(t)
-			methods, records := fastPathCalls(t, n, Config{}), &auditReader{t: t, log: n.log}
+			n.deps.Audit = newAuditLog(t)
+			methods, records := fastPathCalls(t, n, Config{}), &auditReader{t: t, log: n.deps.Audit}
 			n.get(t, get("k"))
 			for name, req := range map[string]proto.Message{"Put": put("k", "v"), "Txn": txn} {
 				call := newCall(context.Background(), t)
@@ -86,7 +86,7 @@ func TestQuickWriteIsCountedOnce(t *testing.T) {
 func TestQuickUnknownOutcomeIsRecorded(t *testing.T) {
 	fastPathBubble(t, func(t *testing.T, c *fakeCluster) {
 		n := c.nodes[1]
-		n.log = newAuditLog(t)
+		n.deps.Audit = newAuditLog(t)
 		q := fastPathNode(t, n, Config{})
 		n.get(t, get("k"))
 		n.OnWrite = func(rangegroup.Request) error {
@@ -98,7 +98,7 @@ func TestQuickUnknownOutcomeIsRecorded(t *testing.T) {
 			t.Fatal("not begun")
 		}
 		call.revision("rpc error: code = Unavailable desc = etcdserver: request timed out, possibly due to previous leader failure")
-		if got := (&auditReader{t: t, log: n.log}).next(); len(got) != 1 || got[0].Outcome != audit.Unknown {
+		if got := (&auditReader{t: t, log: n.deps.Audit}).next(); len(got) != 1 || got[0].Outcome != audit.Unknown {
 			t.Errorf("recorded %+v", got)
 		}
 	})
@@ -120,13 +120,13 @@ func TestOnlyTracedCallsLeaveTheFastPath(t *testing.T) {
 	defer c.close()
 	n, sampler, seen := c.nodes[1], &everyOther{}, make(chan any, 10)
 	n.get(t, get("k"))
-	s, err := NewServer(ServerConfig{
+	s, err := NewServer(serving(ServerConfig{
 		Sampler: sampler,
 		Trace: func(ctx context.Context, req any, _ *grpc.UnaryServerInfo, h grpc.UnaryHandler) (any, error) {
 			seen <- ctx.Value(sampler)
 			return h(ctx, req)
 		},
-	}, n.router)
+	}), n.router)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -78,12 +78,12 @@ func fastPathBubble(t *testing.T, f func(t *testing.T, c *fakeCluster)) {
 		c := newFakeCluster(t, 4) // node 4 has no replica
 		defer c.close()
 		for _, n := range c.nodes {
-			n.memory = budget.New(1 << 30)
+			n.deps.Memory = budget.New(1 << 30)
 		}
 		f(t, c)
 		synctest.Wait()
 		for id, n := range c.nodes {
-			for _, u := range first(n.memory.Usage()) {
+			for _, u := range first(n.deps.Memory.Usage()) {
 				if u.Granted != 0 {
 					t.Errorf("at the end, %v hold %d bytes of node %v", u.Class, u.Granted, id)
 				}

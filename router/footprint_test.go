@@ -74,7 +74,7 @@ func TestConnectionLimit(t *testing.T) {
 		}
 		n.wantRemedy("a stream", err)
 
-		others := n.memory.Hold(budget.Connections, budget.Flow{}, n.memory.Most(budget.Connections))
+		others := n.deps.Memory.Hold(budget.Connections, budget.Flow{}, n.deps.Memory.Most(budget.Connections))
 		late := n.dial()
 		defer late.Close()
 		_, err = pb.NewKVClient(late).Range(n.t.Context(), get("a"))

@@ -48,5 +48,5 @@ func (s *Server) options(
 			Time: c.KeepAliveInterval, Timeout: c.KeepAliveTimeout,
 		}))
 	}
-	return append(opts, c.Options...)
+	return opts
 }

@@ -13,9 +13,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/heat"
-	"github.com/pontoon-kv/pontoon/internal/quota"
 	"github.com/pontoon-kv/pontoon/internal/testing/golden"
-	"github.com/pontoon-kv/pontoon/lease"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/router/guard"
@@ -73,16 +71,14 @@ func runGuarded(t *testing.T, change func(*Config, *ServerConfig)) *guarded {
 			Logger: zap.NewNop(), Registerer: prometheus.NewRegistry(),
 		}, noEvents{fakeBook: fakeBook{n}})
 		if err == nil {
-			n.leases, err = lease.New(lease.Config{}, fakeLeases{}, fakeLeases{})
-		}
-		if err == nil {
 			err = hub.Start()
 		}
 		if err != nil {
 			t.Fatal(err)
 		}
-		n.watches, n.log, n.quotas = hub, newAuditLog(t), &quota.Table{}
-		n.auth = &Auth{Store: g.store, Tokens: guardtest.Tokens(t), Passwords: guardtest.Passwords()}
+		n.deps.Watch = hub
+		n.deps.Audit = newAuditLog(t)
+		n.deps.Auth = &Auth{Store: g.store, Tokens: guardtest.Tokens(t), Passwords: guardtest.Passwords()}
 		cfg := Config{}
 		if change != nil {
 			change(&cfg, server)
@@ -98,7 +94,6 @@ func runGuarded(t *testing.T, change func(*Config, *ServerConfig)) *guarded {
 		_ = g.conn.Close()
 		_ = hub.Close()
 		g.stop()
-		_ = g.node.leases.Close()
 	})
 	return g
 }

@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/cmdline"
-	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/router/internal/gateway"
 	"github.com/pontoon-kv/pontoon/router/rangeclient"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -66,16 +65,10 @@ func (s *Server) handleOps(mux *http.ServeMux) {
 }
 
 func (s *Server) works(context.Context) error {
-	if s.cfg.Stuck == nil {
-		return nil
-	}
 	return s.cfg.Stuck()
 }
 
 func (s *Server) notDegraded(context.Context) error {
-	if s.cfg.Degraded == nil {
-		return nil
-	}
 	return s.cfg.Degraded()
 }
 
@@ -89,10 +82,10 @@ func (s *Server) reachesSequencer(ctx context.Context) error {
 	if rangeclient.IsContext(err) {
 		return fmt.Errorf("timed out waiting for the sequencer")
 	}
-	if c, ok := s.rt.cluster.(optional.LeaderChecker); ok && err == nil {
-		return c.ReachesLeaders()
+	if err != nil {
+		return err
 	}
-	return err
+	return s.rt.cluster.ReachesLeaders()
 }
 
 // errStarting is the answer of a node that still waits for its cluster.
@@ -108,8 +101,8 @@ func (s *Server) caughtUp(ctx context.Context) error {
 
 // notDrained takes a node that is about to be stopped out of load balancers. It still serves its clients.
 func (s *Server) notDrained(ctx context.Context) error {
-	if c, ok := s.rt.cluster.(optional.ServiceChecker); ok && s.isReady() {
-		return c.InService(ctx)
+	if s.isReady() {
+		return s.rt.cluster.InService(ctx)
 	}
 	return nil
 }

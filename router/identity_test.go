@@ -22,8 +22,10 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/peer/tlsserve"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"go.uber.org/zap"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/metadata"
@@ -103,12 +105,12 @@ func (a *authority) revoke(file string, certs ...*x509.Certificate) {
 func runCertified(t *testing.T, certAuth bool, change ...func(*ServerConfig)) (*guarded, *authority) {
 	a := newAuthority(t)
 	g := runGuarded(t, func(c *Config, server *ServerConfig) {
-		for _, f := range change {
-			f(server)
-		}
 		c.CertAuth = certAuth
 		server.TLS.ClientAuth, server.TLS.ClientCAs = tls.RequireAndVerifyClientCert, x509.NewCertPool()
 		server.TLS.ClientCAs.AddCert(a.cert)
+		for _, f := range change {
+			f(server)
+		}
 	})
 	g.users.User("alice")
 	g.users.User("bob")
@@ -171,7 +173,7 @@ func testCertificates(t *testing.T) {
 	if user := asks(t.Context(), t, dial(both)); user != "alice" {
 		t.Errorf("through Go's HTTP server: the client counts as %q", user)
 	}
-	token, err := g.node.auth.Tokens.Issue(g.store.Copy(), "bob")
+	token, err := g.node.deps.Auth.Tokens.Issue(g.store.Copy(), "bob")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -238,7 +240,11 @@ func TestRevokedOnOpenConnection(t *testing.T) { overBoth(t, testRevokedOnOpenCo
 func testRevokedOnOpenConnection(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "crl")
 	newAuthority(t).revoke(file)
-	g, a := runCertified(t, true, func(c *ServerConfig) { c.CRLFile = file })
+	trust, err := tlsserve.NewTrust("", file, zap.NewNop())
+	if err != nil {
+		t.Fatal(err)
+	}
+	g, a := runCertified(t, true, func(c *ServerConfig) { c.TLS = trust.Server(c.TLS, nil) })
 	open := func(name string) (net.Conn, *x509.Certificate) {
 		c := a.client(name)
 		conn, err := tls.Dial("tcp", g.tls, c)
@@ -258,7 +264,7 @@ func testRevokedOnOpenConnection(t *testing.T) {
 	bob, _ := open("bob")
 	defer bob.Close()
 	a.revoke(file, revoked)
-	if err := g.s.trust.Enforce(); err != nil {
+	if err := trust.Enforce(); err != nil {
 		t.Fatal(err)
 	}
 	_ = alice.SetReadDeadline(time.Now().Add(20 * time.Second))

@@ -67,7 +67,7 @@ func (in *interceptor) method(kind, full string) (*methodMetrics, error) {
 		ok:       in.metrics.handled.WithLabelValues(kind, service, method, codes.OK.String()),
 		received: in.metrics.received.WithLabelValues(labels...),
 		sent:     in.metrics.sent.WithLabelValues(labels...),
-		audited:  in.rt.audit != nil && in.rt.audit.Wants(&audit.Call{Method: full}),
+		audited:  in.rt.audit.Wants(&audit.Call{Method: full}),
 	}
 	if kind == "unary" && !takesLong[full] {
 		m.requests = in.metrics.requests.WithLabelValues(service, method)

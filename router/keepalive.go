@@ -19,9 +19,6 @@ import (
 // LeaseKeepAlive implements etcdserverpb.LeaseServer. Many renewals of a stream are in flight at once, so that they
 // can share calls to the ranges. An error of one ends the stream, as in etcd, and the client then opens another.
 func (s *leaseServer) LeaseKeepAlive(stream pb.Lease_LeaseKeepAliveServer) error {
-	if s.rt.leases == nil {
-		return errNoLeases
-	}
 	ctx, cancel := context.WithCancel(stream.Context())
 	defer cancel()
 	defer context.AfterFunc(s.rt.shutdown, cancel)()

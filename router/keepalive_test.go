@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	pacing "github.com/pontoon-kv/pontoon/internal/revision/pace"
 	"github.com/pontoon-kv/pontoon/lease"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -17,15 +18,23 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
+var errOnlyRenews = status.Error(codes.Internal, "the fake only renews leases")
+
 // fakeLeases are leases that live, except for the first, whose revocation does not end.
 type fakeLeases struct{ lease.Records }
 
 func (fakeLeases) Owner([]byte) ids.RangeID { return 1 }
 
+func (fakeLeases) Pace() *pacing.Meter { return new(pacing.Meter) }
+
+func (fakeLeases) Forward(context.Context, []byte, pontoonpb.RangeCall_Kind, proto.Message, proto.Message) (bool, error) {
+	return false, nil
+}
+
 func (fakeLeases) Step(_ context.Context, _ []byte, _ pontoonpb.RangeCall_Kind, req, reply proto.Message, _ bool) error {
 	renew, ok := req.(*pontoonpb.RenewLeasesRequest)
 	if !ok {
-		return status.Error(codes.Internal, "the fake only renews leases")
+		return errOnlyRenews
 	}
 	for _, id := range renew.Ids {
 		l := &pontoonpb.RenewedLease{State: pontoonpb.LeaseState_LEASE_ALIVE, Ttl: 5}
@@ -76,12 +85,6 @@ func (k *keeper) Send(r *pb.LeaseKeepAliveResponse) error {
 // would consider them lost.
 func TestKeepAliveBesideRevocation(t *testing.T) {
 	bubble(t, 1, nil, func(c *fakeCluster) {
-		leases, err := lease.New(lease.Config{}, fakeLeases{}, fakeLeases{})
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer leases.Close()
-		c.nodes[1].leases = leases
 		rt := c.nodes[1].open(t, Config{})
 		ctx, cancel := context.WithCancel(context.Background())
 		k := &keeper{ctx: ctx, asks: make(chan int64), told: map[int64]time.Time{2: time.Now()}}

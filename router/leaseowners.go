@@ -23,9 +23,7 @@ type leaseOwnerServer struct {
 	leases leaseServer
 }
 
-var errNoLeaseOwners = status.Error(codes.FailedPrecondition, "pontoon: this server does not store the owners of leases")
-
-// checkLeaseOwners fails while a node may run release 0.4.0, which drops owners and ignores filters.
+// checkLeaseOwners fails until the upgrade from 0.4.0, which drops owners and ignores filters, is finished.
 func (rt *Router) checkLeaseOwners(ctx context.Context) error {
 	err := rt.leaseOwners(ctx)
 	if err != nil && status.Code(err) != codes.FailedPrecondition {
@@ -58,7 +56,7 @@ func (s *leaseOwnerServer) usable(ctx context.Context, m proto.Message) error {
 	}
 	rt := s.leases.rt
 	err := rt.checkLeaseOwners(ctx)
-	if err != nil && rt.tenants != nil && rt.tenants.Ready(ctx) == nil {
+	if err != nil && rt.tenants.Ready(ctx) == nil {
 		return nil // the upgrade has just been finished, and this node has yet to hear of it
 	}
 	return err

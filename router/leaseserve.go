@@ -21,9 +21,6 @@ type leaseServer struct {
 	rt *Router
 }
 
-// errNoLeases is the answer of a node without a lease service.
-var errNoLeases = later("leases")
-
 // begin admits a request for a lease, whose ID may be 0. Unless it returns an error, the caller must defer end.
 func (s *leaseServer) begin(
 	ctx context.Context, id int64, kind inflight.Kind,
@@ -31,9 +28,6 @@ func (s *leaseServer) begin(
 	rt := s.rt
 	if err := rt.guard.Checked(ctx); err != nil {
 		return nil, nil, nil, err
-	}
-	if rt.leases == nil {
-		return nil, nil, nil, errNoLeases
 	}
 	filter, err := rt.guard.VisibleLeases(ctx)
 	if err != nil {
@@ -173,9 +167,6 @@ type leaseKeys struct{ rt *Router }
 func (l leaseKeys) Permitted(
 	ctx context.Context, id int64, check func(keys ids.Span) error,
 ) (reach any, refusal, err error) {
-	if l.rt.leases == nil {
-		return nil, nil, errNoLeases
-	}
 	if hold, ok := ctx.Value(leaseHoldKey{}).(*leaseHold); ok {
 		check = hold.observe(check)
 	}
@@ -188,9 +179,6 @@ func (l leaseKeys) Permitted(
 
 // AllPermitted implements guard.Leases.
 func (l leaseKeys) AllPermitted(ctx context.Context, check func(keys ids.Span) error) (refusal, err error) {
-	if l.rt.leases == nil {
-		return nil, errNoLeases
-	}
 	refusal, err = l.rt.leases.AllPermitted(ctx, check)
 	if err != nil {
 		return nil, rangeclient.ReadError(ctx, err)

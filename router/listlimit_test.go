@@ -62,8 +62,8 @@ func TestReadingStopsAtGrant(t *testing.T) {
 			c.nodes[1].put(t, fmt.Sprintf("a%03d", i), strings.Repeat("v", size))
 		}
 		for _, n := range c.nodes {
-			n.memory = budget.New(limit)
-			n.Memory = n.memory
+			n.deps.Memory = budget.New(limit)
+			n.Memory = n.deps.Memory
 			n.Open(rangeclient.Config{})
 			n.open(t, Config{})
 		}
@@ -84,7 +84,7 @@ func TestReadingStopsAtGrant(t *testing.T) {
 				if !proto.Equal(got, want) {
 					t.Errorf("%s on node %d: %d keys of %d, %v", name, id, len(got.GetKvs()), len(want.Kvs), err)
 				}
-				if held := heldBy(n.memory, budget.Lists); held != 0 {
+				if held := heldBy(n.deps.Memory, budget.Lists); held != 0 {
 					t.Errorf("%s on node %d: %d bytes are still held", name, id, held)
 				}
 			}
@@ -100,8 +100,8 @@ func TestNewestKeyOfLargeStore(t *testing.T) {
 			c.nodes[1].put(t, fmt.Sprintf("a%04d", i), strings.Repeat("v", size))
 		}
 		for _, n := range c.nodes {
-			n.memory = budget.New(8 * mib)
-			n.Memory = n.memory
+			n.deps.Memory = budget.New(8 * mib)
+			n.Memory = n.deps.Memory
 			n.Open(rangeclient.Config{})
 			n.open(t, Config{})
 		}
@@ -127,8 +127,8 @@ func TestLimitWithLargeValues(t *testing.T) {
 			c.nodes[1].put(t, fmt.Sprintf("a%03d", i), strings.Repeat("v", size))
 		}
 		for _, n := range c.nodes {
-			n.memory = budget.New(16 * mib)
-			n.Memory = n.memory
+			n.deps.Memory = budget.New(16 * mib)
+			n.Memory = n.deps.Memory
 			n.Open(rangeclient.Config{})
 			n.open(t, Config{})
 		}
@@ -152,7 +152,7 @@ func TestReadsWaitForMemory(t *testing.T) {
 			"txn": func() error { _, err := kv.Txn(n.t.Context(), txnOf(req)); return err },
 			"get": func() error { _, err := kv.Range(n.t.Context(), &pb.RangeRequest{Key: []byte("a00000")}); return err },
 		} {
-			other := n.memory.Hold(budget.Writes, budget.Flow{}, n.memory.Most(budget.Writes)-mib/2)
+			other := n.deps.Memory.Hold(budget.Writes, budget.Flow{}, n.deps.Memory.Most(budget.Writes)-mib/2)
 			time.AfterFunc(time.Second/2, other.Done)
 			begun := time.Now()
 			if err := read(); err != nil || time.Since(begun) != time.Second/2 {

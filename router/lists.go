@@ -262,7 +262,7 @@ func (rt *Router) readTxn(ctx context.Context, m *rangeclient.Mutation) (proto.M
 // the best estimate. For a new one, the engine's estimate is corrected by how wrong such estimates were lately: data is
 // compressed on the disk, and has a history there.
 type sizes struct {
-	span  func(ids.Span) int64 // the engine's estimate; nil: none
+	span  func(ids.Span) int64 // the engine's estimate
 	least int64                // the size to expect if there is no estimate
 	// small is the moving average of the responses with few keys. Reads reserve it in advance, since otherwise
 	// thousands could be reading large values before the first finds that memory is short.
@@ -329,7 +329,7 @@ func (s *sizes) expect(r *pb.RangeRequest, each int64) int64 {
 		return last.bytes + last.bytes/16
 	}
 	bytes := s.least
-	if s.span != nil && !r.KeysOnly {
+	if !r.KeysOnly {
 		bytes = max(bytes, int64(float64(s.span(ids.UserSpan(r.Key, r.RangeEnd)))*max(ratio, 1)))
 	}
 	if !readsAll(r) {
@@ -356,7 +356,7 @@ func (s *sizes) noteSmall(resp *pb.RangeResponse) {
 // note remembers the size of an answer.
 func (s *sizes) note(r *pb.RangeRequest, bytes int64) {
 	estimate := int64(0)
-	if s.span != nil && !r.KeysOnly && r.Limit == 0 {
+	if !r.KeysOnly && r.Limit == 0 {
 		estimate = s.span(ids.UserSpan(r.Key, r.RangeEnd))
 	}
 	s.mu.Lock()

@@ -82,8 +82,8 @@ func TestListsOfTwoNodes(t *testing.T) {
 		}
 		for id := range lists {
 			n := c.nodes[id]
-			n.memory = budget.New(160 * mib)
-			n.Memory = n.memory
+			n.deps.Memory = budget.New(160 * mib)
+			n.Memory = n.deps.Memory
 			n.Open(rangeclient.Config{})
 			n.open(t, Config{})
 			if resp := n.get(t, lists[id]); len(resp.Kvs) != 20 { // and now the node knows how large it is
@@ -94,8 +94,8 @@ func TestListsOfTwoNodes(t *testing.T) {
 		for id, req := range lists {
 			n, full := c.nodes[id], sync.Once{}
 			n.OnCall = func(ids.NodeID, rangeclient.CallKind, []byte) (error, bool) {
-				if heldBy(n.memory, budget.Lists) > 0 { // the list has its memory
-					full.Do(func() { n.memory.Hold(budget.Writes, budget.Flow{}, 1000*mib) })
+				if heldBy(n.deps.Memory, budget.Lists) > 0 { // the list has its memory
+					full.Do(func() { n.deps.Memory.Hold(budget.Writes, budget.Flow{}, 1000*mib) })
 				}
 				return nil, true
 			}
@@ -109,7 +109,7 @@ func TestListsOfTwoNodes(t *testing.T) {
 		}
 		wg.Wait()
 		for id := range lists {
-			if heldBy(c.nodes[id].memory, budget.Writes) == 0 {
+			if heldBy(c.nodes[id].deps.Memory, budget.Writes) == 0 {
 				t.Errorf("node %v was never full", id)
 			}
 		}
@@ -131,7 +131,7 @@ func TestLargePagesAreReadOnce(t *testing.T) {
 		}
 		n := c.nodes[4]
 		for _, req := range []*pb.RangeRequest{{}, {Serializable: true, MaxModRevision: 2 * keys}, {SortOrder: pb.RangeRequest_DESCEND}} {
-			n.memory = budget.New(160 * mib)
+			n.deps.Memory = budget.New(160 * mib)
 			n.open(t, Config{})
 			req.Key, req.RangeEnd, req.Limit = []byte("a"), []byte("b"), limit
 			calls, returned := n.Calls(rangeclient.CallRange), 0

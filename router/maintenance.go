@@ -4,7 +4,6 @@ import (
 	"context"
 
 	"github.com/pontoon-kv/pontoon/internal/namespace"
-	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/router/rangeclient"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -40,17 +39,12 @@ func (s *maintenanceServer) Status(ctx context.Context, _ *pb.StatusRequest) (*p
 		RaftIndex:        index,
 		RaftAppliedIndex: index,
 		RaftTerm:         header.RaftTerm,
-		DbSizeQuota:      rt.cfg.QuotaBytes,
+		DbSizeQuota:      rt.store.SizeLimit(),
 		DowngradeInfo:    &pb.DowngradeInfo{},
 		IsLearner:        rt.cluster.Learner() && rt.stillLearner(ctx),
 	}
-	if rt.store != nil {
-		resp.DbSize, resp.DbSizeInUse = rt.store.Size()
-	}
-	if store, ok := rt.store.(optional.SizeLimiter); ok {
-		resp.DbSizeQuota = store.SizeLimit()
-	}
-	if prefix := namespace.Of(ctx); len(prefix) > 0 && rt.tenants != nil {
+	resp.DbSize, resp.DbSizeInUse = rt.store.Size()
+	if prefix := namespace.Of(ctx); len(prefix) > 0 {
 		rt.tenants.FillStatus(ctx, prefix, resp)
 	}
 	if raft.Leader == 0 {
@@ -105,7 +99,7 @@ func (s *maintenanceServer) Alarm(ctx context.Context, r *pb.AlarmRequest) (*pb.
 // can. A tenant's size has no free space to release, so its call does nothing.
 func (s *maintenanceServer) Defragment(ctx context.Context, _ *pb.DefragmentRequest) (*pb.DefragmentResponse, error) {
 	rt := s.rt
-	if rt.store != nil && len(namespace.Of(ctx)) == 0 {
+	if len(namespace.Of(ctx)) == 0 {
 		rt.log.Info("starting engine compaction requested by a client")
 		// As in etcd, a defragmentation outlives its client. This wait has its own time limit.
 		rt.admin.CollectCompacted(context.WithoutCancel(ctx))

@@ -17,10 +17,7 @@ type namespaceServer struct {
 
 // NamespaceSet implements pontoonpb.NamespacesServer.
 func (s namespaceServer) NamespaceSet(ctx context.Context, r *pontoonpb.NamespaceSetRequest) (*pontoonpb.NamespaceChangeResponse, error) {
-	if s.rt.tenants != nil {
-		return &pontoonpb.NamespaceChangeResponse{}, s.rt.tenants.SetNamespace(ctx, r)
-	}
-	return changeAuth(ctx, s.rt, "NamespaceSet", r, &pontoonpb.NamespaceChangeResponse{})
+	return &pontoonpb.NamespaceChangeResponse{}, s.rt.tenants.SetNamespace(ctx, r)
 }
 
 // NamespaceRemove implements pontoonpb.NamespacesServer.

@@ -11,6 +11,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/tasks"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/router/guard"
+	"github.com/pontoon-kv/pontoon/router/guard/guardtest"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"go.uber.org/zap"
@@ -42,9 +43,9 @@ func TestStreamsWithoutLeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := &moodyCluster{}
 		c.leader.Store(1)
-		rt := &Router{cluster: c, cfg: Config{ElectionTimeout: time.Second}}
+		rt := &Router{cluster: c, audit: newAuditLog(t), cfg: Config{ElectionTimeout: time.Second}}
 		rt.streams = tasks.New(streamsMax)
-		rt.guard = guard.New(guard.Config{Store: noUsers{}})
+		rt.guard = guard.New(guard.Config{Store: guardtest.New(t).Node()})
 		defer rt.guard.Close()
 		in := newInterceptor(rt, zap.NewNop(), newCallMetrics(nil, false))
 		serve := func(md ...string) (ended chan error, cancel context.CancelFunc) {

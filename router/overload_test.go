@@ -135,7 +135,7 @@ func TestRangeStreamQueues(t *testing.T) {
 func TestRejectionsAreCheap(t *testing.T) {
 	fastPathBubble(t, func(t *testing.T, c *fakeCluster) {
 		n, req := c.nodes[4], get("k")
-		n.memory = budget.New(64 << 20)
+		n.deps.Memory = budget.New(64 << 20)
 		begin := fastPathCalls(t, n, Config{})[pb.KV_Range_FullMethodName].Begin
 		n.get(t, req)
 		defer fillLane(n.router, readLane(n.Client, req, 0))()

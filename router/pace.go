@@ -78,11 +78,11 @@ func spent(from, to *[latencyBuckets]uint64) (seconds float64) {
 // Rates returns what the clients of this node have done in the last seconds.
 func (rt *Router) Rates() *pontoonpb.Rates {
 	now := paceSample{at: time.Now(), writes: rt.pace.writes.load(), reads: rt.pace.reads.load()}
-	out := &pontoonpb.Rates{}
-	if hub := rt.quotas.hub; hub != nil {
-		stalled, longest := hub.Stalled()
-		now.events, out.EventLateMs = hub.Released(), hub.Late().Milliseconds()
-		out.StalledWatchers, out.StalledMs = uint32(stalled), longest.Milliseconds()
+	hub := rt.quotas.hub
+	now.events = hub.Released()
+	stalled, longest := hub.Stalled()
+	out := &pontoonpb.Rates{
+		EventLateMs: hub.Late().Milliseconds(), StalledWatchers: uint32(stalled), StalledMs: longest.Milliseconds(),
 	}
 	p := &rt.pace
 	p.mu.Lock()

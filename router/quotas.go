@@ -7,7 +7,6 @@ import (
 	"github.com/pontoon-kv/pontoon/router/guard"
 	"github.com/pontoon-kv/pontoon/router/internal/intake"
 	"github.com/pontoon-kv/pontoon/router/rangeclient"
-	"github.com/pontoon-kv/pontoon/watch"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/protobuf/proto"
 )
@@ -15,8 +14,8 @@ import (
 // quotas applies the limits on rates and on watchers. The leaders of ranges apply those on bytes
 // and keys.
 type quotas struct {
-	table *quota.Table // nil: there are none
-	hub   *watch.Hub
+	table *quota.Table
+	hub   Watches
 	guard *guard.Guard
 }
 
@@ -65,9 +64,6 @@ func (q *quotas) user(ctx context.Context) func() string {
 // CountWatchers counts the watchers of this node for quotas.
 func (rt *Router) CountWatchers() {
 	q := &rt.quotas
-	if q.hub == nil {
-		return
-	}
 	q.table.CountWatchers(func(count func(key []byte, user func() string)) {
 		q.hub.Watchers(func(ctx context.Context, key []byte) { count(key, q.user(ctx)) })
 	})

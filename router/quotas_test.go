@@ -26,8 +26,8 @@ func runLimited(t *testing.T, l quota.Limits) (g *guarded, alice, bob context.Co
 	g.users.User("bob", "root")
 	g.users.Enable()
 	q := quota.Quota{User: "alice", Limits: l}
-	g.node.quotas.Update(&pontoonpb.PlacementReply{
-		QuotaDigest: g.node.quotas.Digest() + 1,
+	g.node.deps.Quotas.Update(&pontoonpb.PlacementReply{
+		QuotaDigest: g.node.deps.Quotas.Digest() + 1,
 		Quotas:      []*pontoonpb.QuotaState{{Quota: q.Setting(), Limits: q.Value()}},
 	})
 	login := func(user string) context.Context {
@@ -115,8 +115,8 @@ func TestRevokedTokenTakesNoConnectionQuota(t *testing.T) {
 	g, alice, _ := runLimited(t, quota.Limits{Connections: 1})
 	g.users.Must("UserDelete", &pb.AuthUserDeleteRequest{Name: "alice"})
 	g.store.Follow()
-	if code := codeOfGet(alice, g.conn); code == codes.OK || g.node.quotas.Connections()["alice"] > 0 {
-		t.Errorf("a get returns %v, and these connections count: %v", code, g.node.quotas.Connections())
+	if code := codeOfGet(alice, g.conn); code == codes.OK || g.node.deps.Quotas.Connections()["alice"] > 0 {
+		t.Errorf("a get returns %v, and these connections count: %v", code, g.node.deps.Quotas.Connections())
 	}
 }
 

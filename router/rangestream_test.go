@@ -25,7 +25,7 @@ func TestRangeStreamReadsOneChunkAhead(t *testing.T) {
 			if err != nil {
 				n.t.Fatal(err)
 			}
-			if held := n.held() - n.memory.Granted(budget.Streams); held != chunkBytes {
+			if held := n.held() - n.deps.Memory.Granted(budget.Streams); held != chunkBytes {
 				n.t.Errorf("%s: %d bytes are counted, want only the stream's reservation", how, held)
 			}
 			if chunks := float64(n.s.unsent.Clients()[0].Unsent) / (10 * valueBytes); chunks < 2 || chunks > 2.1 {

@@ -74,7 +74,7 @@ func TestRangeStream(t *testing.T) {
 
 func TestRangeAdmin(t *testing.T) {
 	bubble(t, 5, []string{"m"}, func(c *fakeCluster) {
-		c.nodes[5].placement = &fakePlacement{c: c, silent: 1}
+		c.nodes[5].deps.Placement = &fakePlacement{c: c, silent: 1}
 		admin := c.nodes[5].open(t, Config{}).Admin()
 		list, err := admin.RangeList(context.Background(), &pontoonpb.RangeListRequest{CountKeys: true})
 		if err != nil || len(list.Ranges) != 2 || len(list.Errors) != 0 {

@@ -47,7 +47,9 @@ type auditReader struct {
 	seen int
 }
 
-func (g *guarded) audited(t *testing.T) *auditReader { return &auditReader{t: t, log: g.node.log} }
+func (g *guarded) audited(t *testing.T) *auditReader {
+	return &auditReader{t: t, log: g.node.deps.Audit}
+}
 
 // next returns the lines that are new. A call may be answered a moment before it is recorded, so next waits
 // for one.
@@ -195,7 +197,7 @@ func BenchmarkAuditedPut(b *testing.B) {
 			defer log.Close()
 			rt := benchRouter(b)
 			rt.audit = log
-			s, err := NewServer(ServerConfig{}, rt)
+			s, err := NewServer(serving(ServerConfig{}), rt)
 			if err != nil {
 				b.Fatal(err)
 			}
@@ -300,7 +302,7 @@ func testAuditUsers(t *testing.T) {
 			t.Errorf("%s (%v) has left %q, want %q", c.method, err, got, c.want)
 		}
 	}
-	resp, err := g.node.log.Read(t.Context(), &pontoonpb.AuditRequest{})
+	resp, err := g.node.deps.Audit.Read(t.Context(), &pontoonpb.AuditRequest{})
 	if text := fmt.Sprintf("%s", resp.GetLines()); err != nil || strings.Contains(text, "secret") {
 		t.Errorf("the log has a secret, or cannot be read: %v\n%s", err, text)
 	}

@@ -3,7 +3,7 @@ package router
 import (
 	"cmp"
 	"context"
-	"fmt"
+	"errors"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -11,7 +11,6 @@ import (
 	"github.com/pontoon-kv/pontoon/audit"
 	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
 	"github.com/pontoon-kv/pontoon/internal/budget"
-	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/internal/peer/tlsserve"
 	"github.com/pontoon-kv/pontoon/internal/tasks"
 	"github.com/pontoon-kv/pontoon/internal/throttle"
@@ -40,24 +39,24 @@ type Router struct {
 	timeout    time.Duration // of one client request
 	client     *rangeclient.Client
 	ranges     Ranges
-	dir        rangeclient.Directory
+	dir        Directory
 	cluster    Cluster
 	store      Store
-	placement  PlacementAdmin // nil: there is no placement
+	placement  PlacementAdmin
 	txner      rangeclient.Txner
 	watch      pb.WatchServer
 	backup     Backup
-	leases     *lease.Service // nil: there is no lease service
+	leases     *lease.Service
 	auth       Auth
 	guard      *guard.Guard
-	audit      *audit.Log // nil: nothing is recorded
+	audit      *audit.Log
 	quotas     quotas
 	adoptions  *gate.Gate
 	throttle   *throttle.Gate
 	gate       *inflight.Gate
 	pace       pace
 	admin      *admin.Service
-	tenants    *tenants.Service // nil: there are none
+	tenants    *tenants.Service
 	log        *zap.Logger
 	overloaded prometheus.Counter
 
@@ -83,18 +82,10 @@ type Router struct {
 // requestCount counts requests, and the bytes of the writes among them.
 type requestCount struct{ requests, bytes atomic.Int64 }
 
-// checkOr returns an optional check of Deps, or else one with a fixed result.
-func checkOr(c interface{ Check(context.Context) error }, result error) func(context.Context) error {
-	if c == nil {
-		return func(context.Context) error { return result }
-	}
-	return c.Check
-}
-
 // New checks the configuration. It starts nothing: the first request does.
 func New(cfg Config, deps Deps) (*Router, error) {
-	if cfg.Node == 0 || deps.Client == nil || deps.Ranges == nil || deps.Directory == nil || deps.Cluster == nil {
-		return nil, fmt.Errorf("router: node ID, client, ranges, directory and cluster are required")
+	if cfg.Node == 0 {
+		return nil, errors.New("router: missing node ID")
 	}
 	cfg.ElectionTimeout = cmp.Or(cfg.ElectionTimeout, time.Second)
 	cfg.SlowRequest = cmp.Or(cfg.SlowRequest, 300*time.Millisecond)
@@ -107,14 +98,10 @@ func New(cfg Config, deps Deps) (*Router, error) {
 	rt := &Router{
 		client: deps.Client, cfg: cfg, self: cfg.Node, timeout: 5*time.Second + 2*cfg.ElectionTimeout,
 		ranges: deps.Ranges, dir: deps.Directory, cluster: deps.Cluster, store: deps.Store,
-		placement: deps.Placement, txner: deps.Txner, leases: deps.Leases, watch: watchServer{},
+		placement: deps.Placement, txner: deps.Txner, leases: deps.Leases, auth: *deps.Auth,
 		backup: deps.Backup, audit: deps.Audit, throttle: deps.Throttle, adoptions: deps.Adoptions,
 		log: cfg.Logger, overloaded: newOverloaded(cfg.Registerer),
 		memory: deps.Memory, limited: tlsserve.Limited(cfg.Logger),
-	}
-	rt.auth = Auth{Store: noUsers{}}
-	if deps.Auth != nil {
-		rt.auth = *deps.Auth
 	}
 	rt.guard = guard.New(guard.Config{
 		Store: rt.auth.Store, Tokens: rt.auth.Tokens, Leases: leaseKeys{rt}, Limits: cfg.Limits,
@@ -127,22 +114,17 @@ func New(cfg Config, deps Deps) (*Router, error) {
 		GetBytes: readBytes, ScanBytes: 2 * int64(cfg.FirstReadBytes), WriteBytes: writeCopies * costBytes,
 		Client: guard.Address, User: rt.competingUser, Memory: rt.memory, Registerer: cfg.Registerer,
 	})
-	rt.caughtUp, rt.leaseOwners = checkOr(deps.CaughtUp, nil), checkOr(deps.LeaseOwners, errNoLeaseOwners)
+	rt.caughtUp = deps.CaughtUp.Check
+	rt.leaseOwners = deps.LeaseOwners.Check
 	rt.sizes.least = 2 * int64(cfg.FirstReadBytes)
-	if store, ok := deps.Store.(optional.SpanSizer); ok {
-		rt.sizes.span = store.SpanBytes
-	}
-	if rt.backup == nil {
-		rt.backup = noBackup{}
-	}
-	if deps.Watch != nil {
-		rt.watch = deps.Watch.Server(rt.WatchHeader)
-	}
+	rt.sizes.span = deps.Store.SpanBytes
+	rt.watch = deps.Watch.Server(rt.WatchHeader)
 	rt.shutdown, rt.endCalls = context.WithCancel(context.Background())
 	rt.served = tasks.New(servedMax)
 	rt.admin = rt.newAdmin(deps)
 	rt.tenants = rt.newTenants(deps.Tenants)
-	rt.streams, rt.renewalChecks = tasks.New(streamsMax), keepalive.NewChecks()
+	rt.streams = tasks.New(streamsMax)
+	rt.renewalChecks = keepalive.NewChecks()
 	return rt, nil
 }
 
@@ -180,16 +162,8 @@ func (rt *Router) Register(s grpc.ServiceRegistrar) {
 	pontoonpb.RegisterAdminServer(s, rt.Admin())
 	pontoonpb.RegisterNamespacesServer(s, namespaceServer{rt: rt})
 	pontoonpb.RegisterUsageServer(s, admin.Usage(rt.admin))
-	var tenantsServer pontoonpb.TenantsServer = pontoonpb.UnimplementedTenantsServer{}
-	if rt.tenants != nil {
-		tenantsServer = rt.tenants
-	}
-	pontoonpb.RegisterTenantsServer(s, tenantsServer)
-	var recovery pontoonpb.RecoveryServer = pontoonpb.UnimplementedRecoveryServer{}
-	if p, ok := rt.placement.(optional.Recoverer); ok {
-		recovery = p.Recovery()
-	}
-	pontoonpb.RegisterRecoveryServer(s, recovery)
+	pontoonpb.RegisterTenantsServer(s, rt.tenants)
+	pontoonpb.RegisterRecoveryServer(s, rt.placement.Recovery())
 }
 
 // KV returns etcd's KV service. Callers in the same process may use it too.
@@ -233,9 +207,3 @@ const (
 	// streamsMax bounds the streams that keep leases alive. A client has one such stream.
 	streamsMax = 1 << 17
 )
-
-// watchServer is etcd's Watch service while none is plugged in. It refuses all watches.
-type watchServer struct{ pb.UnimplementedWatchServer }
-
-// Watch implements etcdserverpb.WatchServer.
-func (watchServer) Watch(pb.Watch_WatchServer) error { return later("watching") }

@@ -48,7 +48,8 @@ const (
 	connWindow   = 4 << 20
 )
 
-// ServerConfig configures the server for clients. The zero value has etcd's defaults, without TLS.
+// ServerConfig configures the server for clients. Stuck, Degraded and Ready are required. Other zero values
+// give etcd's defaults, without TLS.
 type ServerConfig struct {
 	// MaxConcurrentStreams bounds the streams of one connection; 0: no limit.
 	MaxConcurrentStreams uint32
@@ -60,8 +61,6 @@ type ServerConfig struct {
 	SniffTimeout time.Duration
 	// TLS is for the listeners given to ServeTLS, ServeHTTP and ServeGateway; nil: none.
 	TLS *tls.Config
-	// CRLFile lists revoked certificates. New connections that use one are rejected, and open ones are closed.
-	CRLFile string
 	// Handlers are added to the HTTP paths of every listener: "/metrics", "/debug/pprof/".
 	Handlers map[string]http.Handler
 	// Pages are added to the HTTP paths of the listeners that serve the API in JSON.
@@ -73,13 +72,13 @@ type ServerConfig struct {
 	Hosts []string
 	// NoGateway disables the JSON API under /v3/.
 	NoGateway bool
-	// Stuck, if set, returns an error when the process has stopped making progress and a restart may help. /livez
+	// Stuck returns an error when the process has stopped making progress and a restart may help. /livez
 	// then fails.
 	Stuck func() error
-	// Degraded, if set, returns an error while replicas on this node have failed. /health then fails. /readyz does not,
+	// Degraded returns an error while replicas on this node have failed. /health then fails. /readyz does not,
 	// because the node serves their ranges from other replicas.
 	Degraded func() error
-	// Ready is closed once the node can serve clients; nil means immediately. Until then, only probes and metrics are
+	// Ready is closed once the node can serve clients. Until then, only probes and metrics are
 	// served.
 	Ready <-chan struct{}
 	// Trace and TraceStream are optional interceptors that run inside the server's own.
@@ -94,8 +93,6 @@ type ServerConfig struct {
 	Registerer prometheus.Registerer // nil: no metrics
 	// ExtensiveMetrics adds a histogram of the duration of all calls, as --metrics=extensive of etcd does.
 	ExtensiveMetrics bool
-	// Options are additional grpc-go server options. Setting any implies GRPCGo.
-	Options []grpc.ServerOption
 }
 
 // Server is the server that clients connect to: gRPC and HTTP on the same ports.
@@ -109,7 +106,6 @@ type Server struct {
 	log     *zap.Logger
 	limited *zap.Logger // rate-limited, for messages that clients can trigger
 	refused func(net.Addr, error)
-	trust   *tlsserve.Trust // nil without ServerConfig.CRLFile
 	unsent  *sendbuf.Tracker
 	intake  *intake.Gate // nil: memory has no limit
 	conns   *connlimit.Limiter
@@ -156,9 +152,6 @@ func NewServer(cfg ServerConfig, rt *Router) (*Server, error) {
 		rt: rt, cfg: cfg, created: time.Now(), partFor: partingTime,
 		log: cfg.Logger, limited: tlsserve.Limited(cfg.Logger), refused: tlsserve.Refused(cfg.Logger, "client"),
 	}
-	if err := s.loadCRL(); err != nil {
-		return nil, err
-	}
 	s.unsent = sendbuf.NewTracker(rt.memory, s.limited, isList, rt.guard.User)
 	s.intake = intake.New(rt.memory)
 	rt.unsent.Store(s.unsent)
@@ -171,7 +164,7 @@ func NewServer(cfg ServerConfig, rt *Router) (*Server, error) {
 	}
 	s.grpc = s.newGRPCGo(s.earlyUnary(unary), s.holdOwnerStream(stream), seen)
 	s.direct = s.grpc
-	if !cfg.GRPCGo && len(cfg.Options) == 0 {
+	if !cfg.GRPCGo {
 		s.fast = s.newFast(in, unary, stream, seen)
 		rt.Register(s.fast)
 		s.direct = s.fast
@@ -210,9 +203,6 @@ func NewServer(cfg ServerConfig, rt *Router) (*Server, error) {
 	s.wg.Go(func() { _ = s.grpc.Serve(sendbuf.Loopback(s.loop.Pipe)) })
 	s.wg.Go(func() { _ = s.grpc.Serve(sendbuf.Loopback(s.own.Pipe)) })
 	s.wg.Go(func() { s.unsent.Relieve(rt.shutdown) })
-	if s.trust != nil {
-		s.wg.Go(func() { s.trust.Run(rt.shutdown) })
-	}
 	return s, nil
 }
 
@@ -411,17 +401,6 @@ func (s *Server) secure(l net.Listener) (net.Listener, error) {
 	return tlsserve.Listen(l, c, s.refused), nil
 }
 
-// loadCRL starts to enforce ServerConfig.CRLFile.
-func (s *Server) loadCRL() (err error) {
-	if s.cfg.CRLFile == "" || s.cfg.TLS == nil {
-		return nil
-	}
-	if s.trust, err = tlsserve.NewTrust("", s.cfg.CRLFile, s.log); err == nil {
-		s.cfg.TLS = s.trust.Server(s.cfg.TLS, nil)
-	}
-	return err
-}
-
 // newFast creates the grpcserver.Server, which needs less CPU than grpc-go.
 func (s *Server) newFast(
 	in *interceptor, unary grpc.UnaryServerInterceptor, stream grpc.StreamServerInterceptor, seen traffic,
@@ -519,13 +498,4 @@ func (s *Server) ended(err error) error {
 		return nil
 	}
 	return err
-}
-
-// SetServing sets the status that gRPC health checks report. The initial status is SERVING.
-func (s *Server) SetServing(ok bool) {
-	st := healthpb.HealthCheckResponse_SERVING
-	if !ok {
-		st = healthpb.HealthCheckResponse_NOT_SERVING
-	}
-	s.health.SetServingStatus("", st)
 }

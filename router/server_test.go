@@ -91,7 +91,7 @@ func runWith(t *testing.T, change func(*fakeNode, *ServerConfig)) *running {
 	}
 	change(r.node, &cfg)
 	var err error
-	if r.s, err = NewServer(cfg, r.node.router); err != nil {
+	if r.s, err = NewServer(serving(cfg), r.node.router); err != nil {
 		t.Fatal(err)
 	}
 	var wg sync.WaitGroup
@@ -177,9 +177,6 @@ func testServer(t *testing.T) {
 	_, err = pb.NewKVClient(cli.ActiveConnection()).Put(ctx, put("big", string(make([]byte, 2200<<10))))
 	if status.Code(err) != codes.ResourceExhausted {
 		t.Errorf("put of 2.2 MiB: %v", err)
-	}
-	if _, err := cli.Grant(ctx, 10); status.Code(err) != codes.Unimplemented {
-		t.Errorf("lease grant: %v", err)
 	}
 	st, err := cli.Status(ctx, r.addr)
 	if err != nil || st.Version == "" || st.Header.Revision != 4 {

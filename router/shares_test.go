@@ -44,10 +44,11 @@ func withUsers(t *testing.T, test func(*shared)) {
 			store := users.Node()
 			store.Follow()
 			n := &shared{served: &served{fakeNode: c.nodes[1], t: t, pipe: gateway.NewPipeListener(nil)}}
-			n.memory, n.auth = budget.New(4*mib), &Auth{Store: store, Tokens: guardtest.Tokens(t), Passwords: guardtest.Passwords()}
-			n.quotas = &quota.Table{}
+			n.deps.Memory = budget.New(4 * mib)
+			n.deps.Auth = &Auth{Store: store, Tokens: guardtest.Tokens(t), Passwords: guardtest.Passwords()}
+			n.deps.Quotas = &quota.Table{}
 			var err error
-			if n.s, err = NewServer(ServerConfig{GRPCGo: grpcGo}, n.open(t, Config{})); err != nil {
+			if n.s, err = NewServer(serving(ServerConfig{GRPCGo: grpcGo}), n.open(t, Config{})); err != nil {
 				t.Fatal(err)
 			}
 			n.wg.Go(func() { _ = n.s.Serve(n.pipe) })
@@ -102,7 +103,7 @@ func (n *shared) getAs(user string) error {
 func TestUsersShareConnections(t *testing.T) {
 	withUsers(t, func(n *shared) {
 		n.exhaust(func() error { return n.getAs("flood") })
-		all := n.memory.Holders(budget.Connections)["flood"]
+		all := n.deps.Memory.Holders(budget.Connections)["flood"]
 		ctx, c := n.login("flood")
 		if _, err := pb.NewClusterClient(c).MemberList(ctx, &pb.MemberListRequest{}); err != nil {
 			n.t.Errorf("a vital call above the share: %v", err)
@@ -113,11 +114,11 @@ func TestUsersShareConnections(t *testing.T) {
 		synctest.Wait()
 		n.exhaust(func() error { return n.getAs("quiet") })
 		time.Sleep(time.Minute)
-		if held := n.memory.Holders(budget.Connections); held["quiet"] != all/2 || held["flood"] != all-all/2 {
+		if held := n.deps.Memory.Holders(budget.Connections); held["quiet"] != all/2 || held["flood"] != all-all/2 {
 			n.t.Errorf("%d connections are divided as %v", all, held)
 		}
 
-		token, _ := n.auth.Tokens.Issue(n.auth.Store.Copy(), "root")
+		token, _ := n.deps.Auth.Tokens.Issue(n.deps.Auth.Store.Copy(), "root")
 		req, _ := http.NewRequest(http.MethodPost, "http://node/v3/kv/range", strings.NewReader(`{"key":"YQ=="}`))
 		req.Header.Set("Authorization", token)
 		resp, err := (&http.Transport{DialContext: n.dialNet, DisableKeepAlives: true}).RoundTrip(req)
@@ -143,22 +144,22 @@ func TestFullNodeReportsExpiredToken(t *testing.T) {
 func TestConnectionsOverQuotaEvictNothing(t *testing.T) {
 	withUsers(t, func(n *shared) {
 		q := quota.Quota{User: "quiet", Limits: quota.Limits{Connections: 1}}
-		n.quotas.Update(&pontoonpb.PlacementReply{
-			QuotaDigest: n.quotas.Digest() + 1,
+		n.deps.Quotas.Update(&pontoonpb.PlacementReply{
+			QuotaDigest: n.deps.Quotas.Digest() + 1,
 			Quotas:      []*pontoonpb.QuotaState{{Quota: q.Setting(), Limits: q.Value()}},
 		})
 		if err := n.getAs("quiet"); err != nil {
 			n.t.Fatal(err)
 		}
 		n.exhaust(func() error { return n.getAs("flood") })
-		before := n.memory.Holders(budget.Connections)
+		before := n.deps.Memory.Holders(budget.Connections)
 		for range 4 {
 			if err := n.getAs("quiet"); !strings.Contains(fmt.Sprint(err), "quota of 1 connections") {
 				n.t.Errorf("a call above the quota: %v", err)
 			}
 		}
 		time.Sleep(time.Minute)
-		if after := n.memory.Holders(budget.Connections); !maps.Equal(before, after) {
+		if after := n.deps.Memory.Holders(budget.Connections); !maps.Equal(before, after) {
 			n.t.Errorf("the connections went from %v to %v", before, after)
 		}
 	})
@@ -190,7 +191,8 @@ func TestUsersShareStreams(t *testing.T) {
 		n.wantRemedy("the newest stream", err)
 
 		alive, _ := pb.NewLeaseClient(c).LeaseKeepAlive(ctx)
-		if _, err := alive.Recv(); err.Error() != errNoLeases.Error() {
+		_ = alive.Send(&pb.LeaseKeepAliveRequest{ID: 2}) // Recv reports a failure
+		if _, err := alive.Recv(); !errors.Is(err, errOnlyRenews) {
 			n.t.Errorf("a keep-alive stream has not reached its service: %v", err)
 		}
 	})
@@ -207,7 +209,7 @@ func TestEvictionEndsBlockedStream(t *testing.T) {
 		if _, err := watchHealth(n.login("quiet")); err != nil {
 			n.t.Error(err)
 		}
-		if time.Sleep(5 * time.Second); !n.memory.Has(budget.Streams, 0) {
+		if time.Sleep(5 * time.Second); !n.deps.Memory.Has(budget.Streams, 0) {
 			n.t.Error("streams still exceed their share")
 		}
 	})

@@ -235,17 +235,6 @@ func sendFile(snap *backup.Snapshot, offset int64, messageBytes int, send func([
 	return c.flush()
 }
 
-// noBackup stands for a node without the service.
-type noBackup struct{}
-
-func (noBackup) Snapshot(context.Context, backup.Options, func(*backup.Snapshot) error) error {
-	return later("a snapshot")
-}
-
-func (noBackup) Hash(context.Context, ids.Revision) (backup.Hash, error) {
-	return backup.Hash{}, later("a hash")
-}
-
 // repeater calls a function again and again while something else is waited for.
 type repeater struct {
 	cancel context.CancelFunc

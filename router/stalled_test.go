@@ -26,7 +26,7 @@ func TestUnreadGetsLeaveRoom(t *testing.T) {
 			n.unread(context.Background(), c, large)
 			synctest.Wait()
 		}
-		if bytes := n.memory.Granted(budget.Responses); bytes < limit/4 || bytes > limit/2+mib/2 {
+		if bytes := n.deps.Memory.Granted(budget.Responses); bytes < limit/4 || bytes > limit/2+mib/2 {
 			t.Errorf("%d bytes are counted for unread responses, want about %d", bytes, limit/2)
 		}
 		c := n.dial()
@@ -62,7 +62,7 @@ func TestUnreadRangeStreamCountsOnce(t *testing.T) {
 				t.Fatal(err)
 			}
 			synctest.Wait()
-			if bytes := n.memory.Granted(budget.Lists); bytes < c.min || bytes > c.max {
+			if bytes := n.deps.Memory.Granted(budget.Lists); bytes < c.min || bytes > c.max {
 				t.Errorf("%s: %d bytes are counted, want %d to %d", c.name, bytes, c.min, c.max)
 			}
 			_ = conn.Close()

@@ -16,9 +16,6 @@ import (
 )
 
 func (rt *Router) newTenants(node *tenancy.Node) *tenants.Service {
-	if node == nil {
-		return nil
-	}
 	return tenants.New(tenants.Deps{
 		Node: *node, Timeout: rt.timeout, KV: rt.KV(), Cluster: rt.Cluster(), Leases: &leaseOwnerServer{leases: leaseServer{rt: rt}},
 		Passwords: rt.auth.Passwords, Users: (&authServer{rt: rt}).copy, Change: rt.proposeAuth,
@@ -35,7 +32,7 @@ func tenantOf(ctx context.Context, c *auth.Copy) (*pontoonpb.AuthTenant, error) 
 // confine keeps a Range or a Txn within the history of its client's tenant. It modifies req, which translation has
 // copied. Only a linearizable request that names a revision makes it contact the sequencer.
 func (rt *Router) confine(ctx context.Context, req any) (err error) {
-	if rt.tenants == nil || len(namespace.Of(ctx)) == 0 {
+	if len(namespace.Of(ctx)) == 0 {
 		return nil
 	}
 	c := rt.auth.Store.Copy()
@@ -64,7 +61,7 @@ func (rt *Router) confine(ctx context.Context, req any) (err error) {
 // History is for watch.Config.
 func (router WatchGuard) History(ctx context.Context) (tenancy.History, error) {
 	rt := router()
-	if rt.tenants == nil || len(namespace.Of(ctx)) == 0 {
+	if len(namespace.Of(ctx)) == 0 {
 		return tenancy.History{}, nil
 	}
 	if err := rt.tenants.Floors().Sync(ctx); err != nil {
@@ -103,7 +100,7 @@ func (rt *Router) compactTenant(ctx context.Context, revision int64) (*pb.Compac
 // Overview implements pontoonpb.AdminServer. Only root may learn the names of tenants.
 func (s *adminServer) Overview(ctx context.Context, r *pontoonpb.OverviewRequest) (*pontoonpb.OverviewResponse, error) {
 	resp, err := s.Service.Overview(ctx, r)
-	if s.rt.tenants == nil || err != nil {
+	if err != nil {
 		return resp, err
 	}
 	root := guard.CallerOf(ctx).Root

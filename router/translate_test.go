@@ -58,7 +58,7 @@ func TestStaleNamespace(t *testing.T) {
 			fastPathBubble(t, func(t *testing.T, c *fakeCluster) {
 				n, leader, users := c.nodes[4], c.nodes[1], guardtest.New(t)
 				store := users.Node()
-				n.auth = &Auth{Store: store}
+				n.deps.Auth = &Auth{Store: store}
 				fast := fastPathCalls(t, n, Config{CertAuth: true})["/etcdserverpb.KV/"+name]
 				for _, prefix := range []string{"", "a/", "b/"} {
 					n.put(t, prefix+"k", "in "+prefix)
@@ -121,7 +121,7 @@ func TestUnusedNamespacesAreFree(t *testing.T) {
 	bubble(t, 1, nil, func(c *fakeCluster) {
 		n, users, ctx := c.nodes[1], guardtest.New(t), context.Background()
 		store := users.Node()
-		n.auth = &Auth{Store: store, Tokens: guardtest.Tokens(t)}
+		n.deps.Auth = &Auth{Store: store, Tokens: guardtest.Tokens(t)}
 		rt, req, rule := n.open(t, Config{}), get("k"), guard.RuleOf(pb.KV_Range_FullMethodName)
 		serve := func(context.Context, any) (any, error) { return nil, nil }
 		check := func(when string, most float64) {
@@ -139,7 +139,7 @@ func TestUnusedNamespacesAreFree(t *testing.T) {
 		addTenant(users, "a/")
 		store.Follow()
 		moveTenant(users, "")
-		ctx = metadata.NewIncomingContext(ctx, metadata.Pairs("token", first(n.auth.Tokens.Issue(store.Follow(), "tenant"))))
+		ctx = metadata.NewIncomingContext(ctx, metadata.Pairs("token", first(n.deps.Auth.Tokens.Issue(store.Follow(), "tenant"))))
 		check("with auth", 2)
 	})
 }
@@ -149,7 +149,7 @@ func TestLocateInNamespace(t *testing.T) {
 	bubble(t, 1, []string{"a", "n/m", "z"}, func(c *fakeCluster) {
 		n, users := c.nodes[1], guardtest.New(t)
 		store := users.Node()
-		n.auth = &Auth{Store: store}
+		n.deps.Auth = &Auth{Store: store}
 		rt := n.open(t, Config{CertAuth: true})
 		addTenant(users, "n/")
 		store.Follow()

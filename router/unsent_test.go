@@ -55,10 +55,10 @@ func withMemoryOnce(t *testing.T, cfg Config, limit int64, f func(n *served)) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newFakeCluster(t, 1, "m")
 		n := &served{fakeNode: c.nodes[1], t: t, pipe: gateway.NewPipeListener(nil)}
-		n.memory = budget.New(limit)
+		n.deps.Memory = budget.New(limit)
 		rt := n.open(t, cfg)
 		var err error
-		if n.s, err = NewServer(ServerConfig{GRPCGo: grpcGo}, rt); err != nil {
+		if n.s, err = NewServer(serving(ServerConfig{GRPCGo: grpcGo}), rt); err != nil {
 			t.Fatal(err)
 		}
 		n.wg.Go(func() { n.s.serveGRPC(n.pipe) })
@@ -77,7 +77,7 @@ func withMemoryOnce(t *testing.T, cfg Config, limit int64, f func(n *served)) {
 
 func (n *served) atRest() {
 	n.t.Helper()
-	all, _ := n.memory.Usage()
+	all, _ := n.deps.Memory.Usage()
 	for _, u := range all {
 		if u.Granted != 0 || u.Waiting != 0 {
 			n.t.Errorf("at rest %v has %d bytes and %d that wait", u.Class, u.Granted, u.Waiting)
@@ -88,7 +88,7 @@ func (n *served) atRest() {
 // held returns what all requests hold.
 func (n *served) held() (bytes int64) {
 	synctest.Wait()
-	all, _ := n.memory.Usage()
+	all, _ := n.deps.Memory.Usage()
 	for _, u := range all {
 		bytes += u.Granted
 	}
@@ -386,7 +386,7 @@ func TestListTooLarge(t *testing.T) {
 // the steps that others wait for.
 func TestSystemNeverWaits(t *testing.T) {
 	withMemory(t, 32*mib, func(n *served) {
-		all := n.memory.Hold(budget.Writes, budget.Flow{}, 1000*mib)
+		all := n.deps.Memory.Hold(budget.Writes, budget.Flow{}, 1000*mib)
 		c := n.dial()
 		defer c.Close()
 		begun := time.Now()

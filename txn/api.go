@@ -8,6 +8,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/peer/multicall"
+	"github.com/pontoon-kv/pontoon/internal/revision/pace"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
@@ -28,30 +29,27 @@ type Config struct {
 	// Timeout limits a transaction until the anchor is asked to decide it (default 7 s). The caller's context may
 	// expire sooner.
 	Timeout time.Duration
-	// Gone reports whether a node was removed from the cluster, which then rejects its connections. If nil, no node
-	// counts as removed.
+	// Gone reports whether a node was removed from the cluster, which then rejects its connections.
 	Gone func(ids.NodeID) bool
-	// Clock measures the age of attempts, including time during which the machine was suspended (default: the system
-	// clock).
+	// Clock measures the age of attempts, including time during which the machine was suspended.
 	Clock clock.Clock
-	// Batches reports whether all nodes support attempts that combine several transactions. nil means false.
+	// Batches reports whether all nodes support attempts that combine several transactions.
 	Batches func() bool
 	// ShortLists reports whether all nodes accept a Prepare that lists only its own participant. The anchor always
-	// gets the full list. nil means false.
+	// gets the full list.
 	ShortLists func() bool
-	// Decisions reports whether all nodes support volatile locks, staged values and Decide. nil means false.
+	// Decisions reports whether all nodes support volatile locks, staged values and Decide.
 	Decisions func() bool
-	// Decide sends a step to the placement group; see package decider. It retries like Net.Step. Decisions requires it.
+	// Decide sends a step to the placement group; see package decider. It retries like Net.Step.
 	Decide func(context.Context, *pontoonpb.DecideCall) (*pontoonpb.DecideReply, error)
 	// View calls fn with a linearizable view of the spans of op, and calls it again if a read fails. It returns fn's
-	// last error, or its own. It serves transactions that read too much data for the Prepare responses. If View is
-	// nil, those fail.
+	// last error, or its own. It serves transactions that read too much data for the Prepare responses.
 	View func(ctx context.Context, op proto.Message, spans []ids.Span, fn func(eval.Pager) error) error
-	// Steps is Net.Step for many ranges, with one call to each node. If it is nil, each range gets its own call.
+	// Steps is Net.Step for many ranges, with one call to each node.
 	Steps func(context.Context, multicall.Round)
-	// Breakers are the circuit breakers that the services of a node share. If it is nil, the service has its own.
+	// Breakers are the circuit breakers that the services of a node share.
 	Breakers *breaker.Set
-	// Memory limits the memory of responses; nil means no limit.
+	// Memory limits the memory of responses.
 	Memory *budget.Broker
 	// Step is a test hook. The goroutine that coordinates an attempt calls it at each Point… of the protocol. It may
 	// block, and it may stop the node.
@@ -98,13 +96,15 @@ type Net interface {
 	ReadTxn(ctx context.Context, r *pb.TxnRequest) (resp *pb.TxnResponse, ok bool, err error)
 	// Range is a linearizable read. It serves operations of a transaction that name a revision.
 	Range(ctx context.Context, r *pb.RangeRequest) (*pb.RangeResponse, error)
+	// ReadSome and ReadWithin are Range, but stop reading at about limit bytes and then return no response. They also
+	// return the size that they have seen. ReadSome is for small limits.
+	ReadSome(ctx context.Context, r *pb.RangeRequest, limit int) (*pb.RangeResponse, int, error)
+	ReadWithin(ctx context.Context, r *pb.RangeRequest, limit int) (*pb.RangeResponse, int, error)
+	// MayBeLeaderless reports whether there is a reason to doubt that the range of a key has a leader. It sends no request.
+	MayBeLeaderless(key []byte) bool
+	// Pace returns the node's meter, which batches and recovery adapt to.
+	Pace() *pace.Meter
 }
-
-// unknownLeaders is the fallback for a Net that does not implement optional.LeaderCache.
-type unknownLeaders struct{}
-
-func (unknownLeaders) Leader([]byte) (ids.Span, ids.NodeID) { return ids.Span{}, 0 }
-func (unknownLeaders) MayBeLeaderless([]byte) bool          { return true }
 
 // Pusher tells a local range that holds a lock what the anchor has reported: if the undecided attempt commits, its
 // revision will be greater than after. Reads up to that revision can then ignore the lock.

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 
-	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
@@ -62,15 +61,15 @@ func (h *historic) read(
 func (h *historic) fetch(
 	ctx context.Context, net Net, memory *eval.Allowance, req *pb.RangeRequest,
 ) (*pb.RangeResponse, error) {
-	bounded, ok := net.(optional.BoundedReader)
-	if !ok || memory.Most() == 0 {
+	if memory.Most() == 0 {
 		return net.Range(ctx, req)
 	}
 	if err := eval.CheckRange(req); err != nil {
 		return nil, err
 	}
 	room := memory.Most() - h.bytes
-	for read, most := bounded.ReadSome, int64(historicFirstBytes.Get()); ; read = bounded.ReadWithin {
+	most := int64(historicFirstBytes.Get())
+	for read := net.ReadSome; ; read = net.ReadWithin {
 		if err := memory.Reserve(h.bytes + most); err != nil {
 			return nil, err
 		}

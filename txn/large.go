@@ -28,7 +28,7 @@ const (
 
 // canView reports whether the coordinator can read the transaction's keys itself. Batches and revocations have
 // no request to evaluate on them.
-func (t *transaction) canView() bool { return t.s.cfg.View != nil && t.op != nil }
+func (t *transaction) canView() bool { return t.op != nil }
 
 // askToObserve adds to a Prepare the spans whose keys the range should return.
 func (a *attempt) askToObserve(req *pontoonpb.PrepareRequest, p *part) {

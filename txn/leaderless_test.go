@@ -6,7 +6,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/revision/pace"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/rangegroup"
@@ -15,6 +15,10 @@ import (
 
 // leaderless is a network in which the range behind m has no leader, so no step is ever sent there.
 type leaderless struct{ Net }
+
+func (leaderless) MayBeLeaderless([]byte) bool { return true }
+
+func (leaderless) Pace() *pace.Meter { return new(pace.Meter) }
 
 func (n leaderless) Step(
 	ctx context.Context, key []byte, kind pontoonpb.RangeCall_Kind, req, reply proto.Message, retry bool,
@@ -33,7 +37,7 @@ func TestRoomOfLeaderless(t *testing.T) {
 		w.mu.Lock()
 		n := w.nodes[1]
 		w.mu.Unlock()
-		s, err := New(Config{Node: 1, Incarnation: 9, Clock: clock.NewVirtual(1, time.Hour)}, leaderless{n}, n)
+		s, err := newService(Config{Node: 1, Incarnation: 9}, leaderless{n}, n)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -85,7 +89,7 @@ func (asked) Alive(ids.NodeID) bool { return true }
 func TestRecoveryBesideLeaderlessAnchor(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := asked{queries: make(chan []byte, 1000)}
-		s, err := New(Config{Node: 1, Incarnation: 9, Clock: clock.NewVirtual(1, time.Hour)}, n, nil)
+		s, err := newService(Config{Node: 1, Incarnation: 9}, n, nil)
 		if err != nil {
 			t.Fatal(err)
 		}

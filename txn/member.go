@@ -59,10 +59,10 @@ func (t *transaction) takeTurn(ctx, prepare context.Context) turn {
 
 // newMember returns nil for a transaction that could make a batch large or slow.
 func newMember(prepare context.Context, t *transaction) *member {
-	p, leaders := &t.plan, t.s.leaders
+	p := &t.plan
 	wide := func(s ids.Span) bool { return !s.Single() }
 	crosses := func(s ids.Span) bool { d := rangeOf(t.ranges, s.Start); return d == nil || !d.Span.Covers(s) }
-	doubtful := func(a eval.Attachment) bool { return leaders.MayBeLeaderless(ids.LeaseKey(a.Lease)) }
+	doubtful := func(a eval.Attachment) bool { return t.s.net.MayBeLeaderless(ids.LeaseKey(a.Lease)) }
 	if _, ok := t.op.(*pb.TxnRequest); !ok || !t.s.cfg.Batches() || len(p.Writes) == 0 || p.Named ||
 		slices.ContainsFunc(p.Writes, wide) || slices.ContainsFunc(t.attachments, doubtful) {
 		return nil

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/revision/pace"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/proto/wire"
@@ -250,7 +251,7 @@ func (n *node) Alive(id ids.NodeID) bool {
 	return !cut && !(o.dead && time.Since(o.died) > time.Second)
 }
 
-// Leader implements leaders.
+// Leader returns the range of a key and its leader. Only a mutant asks for it.
 func (n *node) Leader(key []byte) (ids.Span, ids.NodeID) {
 	if n.w.routeLost && n.w.unlocatable.Contains(key) {
 		return ids.Span{}, 0
@@ -261,7 +262,7 @@ func (n *node) Leader(key []byte) (ids.Span, ids.NodeID) {
 	return span, n.w.leaders[string(span.Start)]
 }
 
-// MayBeLeaderless implements leaders.
+// MayBeLeaderless implements Net.
 func (n *node) MayBeLeaderless(key []byte) bool {
 	if ids.LeaseSpan.Contains(key) {
 		return false
@@ -344,6 +345,24 @@ func (n *node) Range(ctx context.Context, r *pb.RangeRequest) (*pb.RangeResponse
 		}
 	}
 }
+
+// ReadSome implements Net.
+func (n *node) ReadSome(ctx context.Context, r *pb.RangeRequest, limit int) (*pb.RangeResponse, int, error) {
+	return n.ReadWithin(ctx, r, limit)
+}
+
+// ReadWithin implements Net.
+func (n *node) ReadWithin(ctx context.Context, r *pb.RangeRequest, limit int) (*pb.RangeResponse, int, error) {
+	resp, err := n.Range(ctx, r)
+	size := proto.Size(resp)
+	if size > limit {
+		return nil, size, nil
+	}
+	return resp, size, err
+}
+
+// Pace implements Net.
+func (n *node) Pace() *pace.Meter { return new(pace.Meter) }
 
 // stateLocked returns the keys of a span at a revision.
 func (w *world) stateLocked(span ids.Span, at ids.Revision) (kvs []*mvccpb.KeyValue) {

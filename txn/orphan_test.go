@@ -6,7 +6,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/rangegroup"
@@ -16,7 +15,7 @@ import (
 // mute is a network in which the coordinator's node does not answer. It counts the outcomes that anchors are
 // told to forget.
 type mute struct {
-	Net
+	bareNet
 	forgotten int
 }
 
@@ -38,7 +37,7 @@ func (n *mute) Alive(ids.NodeID) bool { return false }
 func TestSilentCoordinatorIsRemembered(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n, gone := &mute{}, false
-		s, err := New(Config{Node: 1, Incarnation: 9, Clock: clock.NewVirtual(1, time.Hour), Gone: func(ids.NodeID) bool { return gone }}, n, nil)
+		s, err := newService(Config{Node: 1, Incarnation: 9, Gone: func(ids.NodeID) bool { return gone }}, n, nil)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -8,7 +8,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/rangegroup"
@@ -17,7 +16,7 @@ import (
 
 // unanswering is a network in which no range has a leader.
 type unanswering struct {
-	Net
+	bareNet
 	alive bool // the coordinator's node
 }
 
@@ -37,7 +36,7 @@ func (n *unanswering) Alive(ids.NodeID) bool { return n.alive }
 func TestOutlook(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := &unanswering{alive: true}
-		s, err := New(Config{Node: 1, Incarnation: 9, Clock: clock.NewVirtual(1, time.Hour)}, n, nil)
+		s, err := newService(Config{Node: 1, Incarnation: 9}, n, nil)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -3,7 +3,6 @@ package txn
 import (
 	"context"
 	"errors"
-	"fmt"
 
 	"github.com/pontoon-kv/pontoon/auth"
 	"github.com/pontoon-kv/pontoon/internal/decider"
@@ -46,9 +45,6 @@ func (a *attempt) open(ctx context.Context) bool {
 func (s *Service) stepAnchor(ctx context.Context, anchor []byte, kind pontoonpb.RangeCall_Kind, req, reply proto.Message) error {
 	if !decider.Decides(anchor) {
 		return s.net.Step(ctx, anchor, kind, req, reply, true)
-	}
-	if s.cfg.Decide == nil {
-		return fmt.Errorf("failed to send %v to the placement group: Config.Decide is not set", kind)
 	}
 	call := &pontoonpb.DecideCall{}
 	call.Commit, _ = req.(*pontoonpb.CommitRequest)

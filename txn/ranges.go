@@ -101,7 +101,7 @@ func (a *attempt) watchParts() (worst *breaker.Stall) {
 	a.mu.Unlock()
 	for _, p := range silent {
 		st := a.s.cfg.Breakers.Of(p.desc)
-		if a.s.leaders.MayBeLeaderless(p.span.Start) {
+		if a.s.net.MayBeLeaderless(p.span.Start) {
 			st = a.s.cfg.Breakers.Probe(p.desc)
 		}
 		if st.State() > worst.State() {

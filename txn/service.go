@@ -7,9 +7,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/breaker"
-	"github.com/pontoon-kv/pontoon/internal/clock"
-	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/internal/tasks"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/rangegroup"
@@ -45,7 +42,6 @@ const (
 type Service struct {
 	cfg     Config
 	net     Net
-	leaders optional.LeaderCache
 	pusher  Pusher
 	log     *zap.Logger
 	metrics *metrics
@@ -82,35 +78,12 @@ func New(cfg Config, net Net, pusher Pusher) (*Service, error) {
 	if cfg.Timeout == 0 {
 		cfg.Timeout = 7 * time.Second
 	}
-	if cfg.Gone == nil {
-		cfg.Gone = func(ids.NodeID) bool { return false }
-	}
-	if cfg.Clock == nil {
-		cfg.Clock = clock.Machine{}
-	}
 	if cfg.Step == nil {
 		cfg.Step = func(string, ids.Attempt) {}
-	}
-	if cfg.Batches == nil {
-		cfg.Batches = func() bool { return false }
-	}
-	if cfg.ShortLists == nil {
-		cfg.ShortLists = func() bool { return false }
-	}
-	if cfg.Decisions == nil {
-		cfg.Decisions = func() bool { return false }
 	}
 	s := &Service{
 		cfg: cfg, net: net, pusher: pusher, log: cfg.Logger.Named("txn"), work: tasks.New(0),
 		slots: make(chan struct{}, transactionsMax), attempts: map[ids.Attempt]*attempt{},
-	}
-	if s.leaders, _ = net.(optional.LeaderCache); s.leaders == nil {
-		s.leaders = unknownLeaders{}
-	}
-	if cfg.Breakers == nil {
-		s.cfg.Breakers = breaker.New(breaker.Config{
-			Ranges: net, MayBeLeaderless: s.leaders.MayBeLeaderless, Timeout: cfg.Timeout, Tasks: s.work, Logger: s.log,
-		})
 	}
 	s.stop, s.halt = context.WithCancel(context.Background())
 	s.metrics = newMetrics(cfg.Registerer, s)

@@ -166,7 +166,7 @@ func (w *world) boot(id ids.NodeID, incarnation uint64) {
 	if w.configure != nil && incarnation == 1 {
 		w.configure(&cfg)
 	}
-	svc, err := New(cfg, n, n)
+	svc, err := newService(cfg, n, n)
 	if err != nil {
 		panic(err)
 	}

@@ -52,6 +52,9 @@ func serve(t *testing.T, kv *service, change func(*Config)) (conn *grpc.ClientCo
 	if change != nil {
 		change(&cfg)
 	}
+	if cfg.Locate == nil {
+		cfg.Locate = func(context.Context, any, uint64) *callspb.Range { return nil }
+	}
 	s, g := New(cfg), grpc.NewServer()
 	pb.RegisterKVServer(s, kv)
 	callspb.RegisterCallsServer(g, s)
@@ -183,7 +186,7 @@ func TestErrors(t *testing.T) {
 		return &pb.PutResponse{}, nil
 	}}
 	conn, _ := serve(t, kv, func(c *Config) {
-		c.Locate = func(req any, leader uint64) *callspb.Range {
+		c.Locate = func(_ context.Context, req any, leader uint64) *callspb.Range {
 			if leader == 9 {
 				return nil
 			}

@@ -31,9 +31,7 @@ type Config struct {
 	Node uint64
 	// Locate returns the range of a successful request if its leader is not the one that the client named, and
 	// otherwise nil.
-	Locate func(req any, leader uint64) *callspb.Range
-	// LocateCall is Locate with the context of the call. It takes precedence.
-	LocateCall func(ctx context.Context, req any, leader uint64) *callspb.Range
+	Locate func(ctx context.Context, req any, leader uint64) *callspb.Range
 	// Shutdown ends when the node begins to stop. Clients are told to leave then.
 	Shutdown context.Context
 	// MaxCalls bounds the calls of a stream that are served at the same time; 0: a default.
@@ -66,9 +64,6 @@ type method struct {
 func New(cfg Config) *Server {
 	if cfg.MaxCalls <= 0 || cfg.MaxCalls > callsMax {
 		cfg.MaxCalls = callsMax
-	}
-	if cfg.LocateCall == nil && cfg.Locate != nil {
-		cfg.LocateCall = func(_ context.Context, req any, leader uint64) *callspb.Range { return cfg.Locate(req, leader) }
 	}
 	return &Server{cfg: cfg, methods: map[string]*method{}}
 }

@@ -228,8 +228,8 @@ func (c *stream) serve(one *call) {
 	}
 	if err != nil {
 		a.status = statusOf(err)
-	} else if c.srv.cfg.LocateCall != nil {
-		a.where = c.srv.cfg.LocateCall(one.ctx, req, one.req.Leader)
+	} else {
+		a.where = c.srv.cfg.Locate(one.ctx, req, one.req.Leader)
 	}
 	one.cancel()
 	c.mu.Lock()

@@ -6,6 +6,8 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/diskread"
+	"github.com/pontoon-kv/pontoon/internal/revision/pace"
+	"github.com/pontoon-kv/pontoon/internal/revision/vouch"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/rangegroup"
@@ -20,11 +22,13 @@ import (
 type Ranges interface {
 	Submit(req rangegroup.Request, done func(resp proto.Message, err error))
 	Confirm(r ids.RangeID, gen ids.Generation, done func(rangegroup.Claim, error))
+	ConfirmUnproven(r ids.RangeID, gen ids.Generation, done func(rangegroup.Claim, error))
+	ConfirmAllLocal(items []*pontoonpb.ConfirmItem, unproven bool, done func(int, rangegroup.Claim, error))
 	Note(r ids.RangeID, c rangegroup.Claim)
 	LocalClaim(r ids.RangeID) (rangegroup.Claim, bool)
 	WaitApplied(ctx context.Context, r ids.RangeID, index uint64) error
 	Read(ctx context.Context, r ids.RangeID, span ids.Span, at ids.Revision, q eval.Query) (eval.Part, error)
-	Descriptors() []*ids.Descriptor
+	DescriptorsAround(span ids.Span) []*ids.Descriptor
 	Status(r ids.RangeID) (rangegroup.Status, bool)
 }
 
@@ -57,10 +61,11 @@ type Sender interface {
 	Alive(n ids.NodeID) bool
 }
 
-// Directory lists the ranges of the cluster. The client asks it only if its cache has no range for a key. If it
-// also has the Lookup method of placement.Client, only the missing ranges are read.
+// Directory lists the ranges of the cluster. The client asks it only if its cache has no range for a key.
 type Directory interface {
 	Descriptors(ctx context.Context) ([]*ids.Descriptor, error)
+	// Lookup returns at least the ranges that overlap one of the spans or end at its start.
+	Lookup(ctx context.Context, spans []ids.Span) ([]*ids.Descriptor, error)
 }
 
 // Sequencer gives the current revision of the whole keyspace.
@@ -70,6 +75,15 @@ type Sequencer interface {
 	// Confirm makes an exchange that begins after the call. It returns the current revision and the
 	// compaction floor.
 	Confirm(ctx context.Context) (current, floor ids.Revision, err error)
+	// SequencerNode returns the node that runs the sequencer, or 0 if that is unknown. That node coordinates contended
+	// transactions.
+	SequencerNode() ids.NodeID
+	// Silent returns for how long the sequencer has been unreachable.
+	Silent() time.Duration
+	// Prover lets readers prove claims, so that leaders need not.
+	Prover() *vouch.Prover
+	// Pace returns the node's meter, which the queues of calls adapt to.
+	Pace() *pace.Meter
 }
 
 // Txner executes a request whose keys lie in several ranges: a *pb.TxnRequest or *pb.DeleteRangeRequest that
@@ -103,15 +117,12 @@ type Config struct {
 	// ms).
 	SlowRequest time.Duration
 	// Caller returns the address and the user of the client that a request comes from. It is called for slow
-	// requests only. Nil: both are unknown.
+	// requests only.
 	Caller func(ctx context.Context) (address, user string)
 	// Tracer gets the parts of the requests that it traces; nil: none is traced.
 	Tracer Tracer
 	// ChunkBytes is the target size of the chunks of a stream (default: etcd's greatest request).
 	ChunkBytes int
-	// SequencerNode returns the node that runs the sequencer, or 0 if that is unknown. That node coordinates contended
-	// transactions. If it is nil, the leaders of their anchors do.
-	SequencerNode func() ids.NodeID
 	// OnDescriptor, if set, is called with each descriptor that enters the range cache. It must not block.
 	OnDescriptor func(*ids.Descriptor)
 	Logger       *zap.Logger
@@ -121,9 +132,9 @@ type Config struct {
 // Deps are the parts of the node that a Client uses.
 type Deps struct {
 	Ranges    Ranges
-	Sender    Sender // nil in a cluster of one node
+	Sender    Sender
 	Directory Directory
 	Sequencer Sequencer
-	Memory    *budget.Broker // for what is read for other nodes; nil: no limit
+	Memory    *budget.Broker // for what is read for other nodes
 	Disk      diskread.Gate  // of the engine that has the replicas
 }

@@ -12,15 +12,6 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// noSender is the Sender in a cluster of one node.
-type noSender struct{}
-
-func (noSender) Go(_ context.Context, to ids.NodeID, _ CallKind, _ []byte, done func([]byte, error)) {
-	done(nil, fmt.Errorf("no connection to node %v: this is a single-node cluster", to))
-}
-func (noSender) NotSent(error) bool    { return true }
-func (noSender) Alive(ids.NodeID) bool { return false }
-
 // Go sends a call to another node, see Sender.
 func (c *Client) Go(
 	ctx context.Context, to ids.NodeID, kind CallKind, payload []byte, done func([]byte, error),

@@ -42,7 +42,7 @@ func (c *Client) Claims(ranges []*ids.Descriptor, done func(*Claimed)) {
 		}
 		item, cl := confirmItem{d.ID, d.Generation}, &Claimed{Range: d, By: leader, route: r}
 		if leader == c.self && len(ranges) < sharedClaimsFrom {
-			c.confirms.confirmLocal(item, true, func(claim rangegroup.Claim, err error) { c.claimed(cl, claim, err, done) })
+			c.ranges.ConfirmUnproven(item.id, item.gen, func(claim rangegroup.Claim, err error) { c.claimed(cl, claim, err, done) })
 			continue
 		}
 		if nodes == nil {

@@ -51,20 +51,14 @@ type Client struct {
 
 // New makes a client. It starts nothing: the first request does.
 func New(cfg Config, deps Deps) (*Client, error) {
-	if cfg.Node == 0 || deps.Ranges == nil || deps.Directory == nil || deps.Sequencer == nil {
-		return nil, errors.New("rangeclient: invalid configuration: expected a node ID, ranges, a directory and a sequencer")
+	if cfg.Node == 0 {
+		return nil, errors.New("rangeclient: missing node ID")
 	}
 	cfg.ElectionTimeout = cmp.Or(cfg.ElectionTimeout, time.Second)
 	cfg.SlowRequest = cmp.Or(cfg.SlowRequest, 300*time.Millisecond)
 	cfg.ChunkBytes = cmp.Or(cfg.ChunkBytes, eval.DefaultLimits.MaxRequestBytes)
 	if cfg.Logger == nil {
 		cfg.Logger = zap.NewNop()
-	}
-	if cfg.SequencerNode == nil {
-		cfg.SequencerNode = func() ids.NodeID { return 0 }
-	}
-	if deps.Sender == nil {
-		deps.Sender = noSender{}
 	}
 	c := &Client{
 		cfg: cfg, self: cfg.Node, timeout: 5*time.Second + 2*cfg.ElectionTimeout,

@@ -45,8 +45,8 @@ func runCold(t *testing.T, f func(c *clienttest.Cluster)) {
 		for _, n := range c.Nodes {
 			disk := diskread.Gate{IO: diskio.New(), Pool: &diskread.Pool{}}
 			defer disk.Close()
-			client, err := rangeclient.New(rangeclient.Config{Node: n.ID}, rangeclient.Deps{
-				Ranges: coldReplicas{n, disk.IO}, Sender: n, Directory: c, Sequencer: n.Sequencer(), Disk: disk,
+			client, err := rangeclient.New(rangeclient.Config{Node: n.ID, Caller: clienttest.Anonymous}, rangeclient.Deps{
+				Ranges: coldReplicas{n, disk.IO}, Sender: n, Directory: c, Sequencer: n.Sequencer(), Memory: n.Memory, Disk: disk,
 			})
 			if err != nil {
 				t.Fatal(err)

@@ -37,12 +37,12 @@ type confirmer struct {
 func (c *confirmer) init() {
 	c.claimQueue = batching.New(batching.Config[ids.NodeID, batch]{
 		Send: c.sendClaims, Ended: c.gets.readGets, Timeout: c.timeout, TimeoutErr: errExpired,
-		Meter: pace.Of(c.sequencer), Overlap: batching.Paced(1),
+		Meter: c.sequencer.Pace(), Overlap: batching.Paced(1),
 	})
 	c.getQueue = batching.New(batching.Config[getsKey, batch]{
 		Send: c.sendGets, Ended: c.gets.deliverGets, Timeout: c.timeout, TimeoutErr: errExpired,
 		BatchRequests: batchGetsMax, BatchBytes: batchBytesMax,
-		Meter: pace.Of(c.sequencer), CrowdSize: fewGets * fewGets, Overlap: c.gets.overlap, Returned: c.gets.returned,
+		Meter: c.sequencer.Pace(), CrowdSize: fewGets * fewGets, Overlap: c.gets.overlap, Returned: c.gets.returned,
 	})
 }
 
@@ -91,7 +91,7 @@ func (c *Client) askLeaders(tickets []ticket, routes []*Route, attempt int) []ti
 		diverted := !r.local && attempt == 0 && c.Replicas().Nearest(r.desc, leader).Follower()
 		tickets = append(tickets, c.confirms.add(confirmItem{r.desc.ID, r.desc.Generation}, leader, diverted))
 	}
-	c.confirms.prover().Together(func() {
+	c.sequencer.Prover().Together(func() {
 		for _, t := range tickets[first:] {
 			t.batch.Flush()
 		}
@@ -100,7 +100,7 @@ func (c *Client) askLeaders(tickets []ticket, routes []*Route, attempt int) []ti
 }
 
 // Pace returns the node's estimate of the network round trip, or nil if there is none.
-func (c *Client) Pace() *pace.Meter { return pace.Of(c.sequencer) }
+func (c *Client) Pace() *pace.Meter { return c.sequencer.Pace() }
 
 // joinAll is like join for many ranges whose leaders are on one other node. All of them go into one batch.
 func (c *confirmer) joinAll(items []confirmItem, leader ids.NodeID) []ticket {
@@ -134,7 +134,7 @@ func (b *batch) claim(item int) (rangegroup.Claim, error) {
 }
 
 func (c *confirmer) sendClaims(sent *claimsBatch) {
-	sent.Data.proof = c.prover().Offer()
+	sent.Data.proof = c.sequencer.Prover().Offer()
 	if sent.To == c.self {
 		c.confirmHere(sent)
 	} else {
@@ -147,27 +147,17 @@ func (c *confirmer) confirmHere(sent *claimsBatch) {
 	b := &sent.Data
 	var left atomic.Int64
 	left.Store(int64(len(b.items)))
-	b.claims, b.errs = make([]rangegroup.Claim, len(b.items)), make([]error, len(b.items))
+	b.claims = make([]rangegroup.Claim, len(b.items))
+	b.errs = make([]error, len(b.items))
 	done := func(i int, claim rangegroup.Claim, err error) {
-		if b.claims[i], b.errs[i] = claim, err; left.Add(-1) == 0 {
+		b.claims[i] = claim
+		b.errs[i] = err
+		if left.Add(-1) == 0 {
 			c.prove(sent)
 		}
 	}
-	if r, ok := c.ranges.(sharedRanges); ok {
-		r.ConfirmAllLocal(b.wireItems(), b.proof != nil, done)
-		return
-	}
-	for i, it := range b.items {
-		c.confirmLocal(it, b.proof != nil, func(claim rangegroup.Claim, err error) { done(i, claim, err) })
-	}
+	c.ranges.ConfirmAllLocal(b.wireItems(), b.proof != nil, done)
 }
-
-// sharedRanges is an optional part of Ranges.
-type sharedRanges interface {
-	ConfirmAllLocal(items []*pontoonpb.ConfirmItem, unproven bool, done func(int, rangegroup.Claim, error))
-}
-
-var _ sharedRanges = (*rangegroup.Host)(nil)
 
 func (b *batch) wireItems() []*pontoonpb.ConfirmItem {
 	out, items := make([]*pontoonpb.ConfirmItem, len(b.items)), make([]pontoonpb.ConfirmItem, len(b.items))

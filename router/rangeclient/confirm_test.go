@@ -27,7 +27,7 @@ func TestLockedOnTheWire(t *testing.T) {
 }
 
 type pacedSequencer struct {
-	Sequencer
+	fakeSequencer
 	meter pace.Meter
 }
 

@@ -2,10 +2,14 @@ package rangeclient
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"testing"
 
+	"github.com/pontoon-kv/pontoon/internal/revision/pace"
+	"github.com/pontoon-kv/pontoon/internal/revision/vouch"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/rangegroup"
 )
 
@@ -23,7 +27,7 @@ type fakeNode struct {
 }
 
 func (n *fakeNode) client(t testing.TB) *Client {
-	c, err := New(Config{Node: 1},
+	c, err := New(Config{Node: 1, Caller: func(context.Context) (_, _ string) { return "", "" }},
 		Deps{Ranges: n, Sender: n, Directory: fakeDirectory{}, Sequencer: cmp.Or[Sequencer](n.sequencer, fakeSequencer{})})
 	if err != nil {
 		t.Fatal(err)
@@ -41,10 +45,19 @@ func (n *fakeNode) Confirm(_ ids.RangeID, _ ids.Generation, done func(rangegroup
 	done(rangegroup.Claim{}, nil)
 }
 
+func (n *fakeNode) ConfirmAllLocal(items []*pontoonpb.ConfirmItem, _ bool, done func(int, rangegroup.Claim, error)) {
+	for i := range items {
+		done(i, rangegroup.Claim{}, nil)
+	}
+}
+
 func (n *fakeNode) NotSent(err error) bool { return errors.Is(err, errNotSent) }
 
-// fakeDirectory and fakeSequencer are not asked in these tests.
+// fakeDirectory and fakeSequencer are not asked for ranges or revisions in these tests.
 type (
 	fakeDirectory struct{ Directory }
 	fakeSequencer struct{ Sequencer }
 )
+
+func (fakeSequencer) Pace() *pace.Meter     { return new(pace.Meter) }
+func (fakeSequencer) Prover() *vouch.Prover { return nil }

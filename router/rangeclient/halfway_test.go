@@ -34,8 +34,8 @@ func (r failingReplicas) Read(ctx context.Context, id ids.RangeID, span ids.Span
 func failReads(t *testing.T, c *clienttest.Cluster, faults *halfway.Faults) {
 	for _, n := range c.Nodes {
 		n.Client.Close()
-		deps := rangeclient.Deps{Ranges: failingReplicas{Node: n, faults: faults}, Sender: n, Directory: c, Sequencer: n.Sequencer()}
-		client, err := rangeclient.New(rangeclient.Config{Node: n.ID}, deps)
+		deps := rangeclient.Deps{Ranges: failingReplicas{Node: n, faults: faults}, Sender: n, Directory: c, Sequencer: n.Sequencer(), Memory: n.Memory}
+		client, err := rangeclient.New(rangeclient.Config{Node: n.ID, Caller: clienttest.Anonymous}, deps)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -93,7 +93,7 @@ func (o *txnRouter) execute(ctx context.Context, m *Mutation, spans eval.Spans) 
 		where = atHub // its leader would compete with the hub for locks
 	}
 	resp := m.response()
-	if hub := c.cfg.SequencerNode(); where == atHub && hub == c.self {
+	if hub := c.sequencer.SequencerNode(); where == atHub && hub == c.self {
 		o.hubResponded(o.spare())
 	} else if where == atHub {
 		toHub := func() (*Route, ids.NodeID) { return nil, hub }

@@ -68,7 +68,6 @@ func (cs *coordinators) round(t *testing.T, n *clienttest.Node, clients int, key
 
 func TestChoiceOfCoordinator(t *testing.T) {
 	const hub, anchor, client = 1, 2, 5
-	var sequencer ids.NodeID
 	distinct := func(i int) []string { return []string{fmt.Sprint("g", i), fmt.Sprint("n", i)} }
 	hot := func(i int) []string { return []string{fmt.Sprint("g", i), "n"} }
 	together := func(i int) []string { return []string{fmt.Sprint("g", i), "u"} }
@@ -88,8 +87,12 @@ func TestChoiceOfCoordinator(t *testing.T) {
 		"busy hub":                 {400, distinct, nil, client},
 		"busy hub and a hot key":   {400, hot, nil, hub},
 		"the hub is down":          {20, hot, func(c *clienttest.Cluster) { c.Nodes[hub].Dead.Store(true) }, anchor},
-		"the hub moves":            {20, hot, func(*clienttest.Cluster) { sequencer = 3 }, 3},
-		"an unused range moves":    {20, hot, func(c *clienttest.Cluster) { c.Lead(ids.FirstUserRange, 3) }, hub},
+		"the hub moves": {20, hot, func(c *clienttest.Cluster) {
+			for _, n := range c.Nodes {
+				n.Hub = 3
+			}
+		}, 3},
+		"an unused range moves": {20, hot, func(c *clienttest.Cluster) { c.Lead(ids.FirstUserRange, 3) }, hub},
 	} {
 		t.Run(name, func(t *testing.T) {
 			clienttest.Run(t, 5, []string{"f", "m", "t"}, func(c *clienttest.Cluster) {
@@ -100,9 +103,8 @@ func TestChoiceOfCoordinator(t *testing.T) {
 					c.Nodes[hub].Meter.Adjust(1, time.Second)
 				}
 				var cs coordinators
-				sequencer = hub
 				for _, n := range c.Nodes {
-					n.Open(rangeclient.Config{SequencerNode: func() ids.NodeID { return sequencer }})
+					n.Hub = hub
 					cs.install(n)
 				}
 				for _, key := range []string{"g", "n", "u"} {

@@ -8,22 +8,13 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/internal/tasks"
 	"github.com/pontoon-kv/pontoon/proto/ids"
-	"github.com/pontoon-kv/pontoon/rangegroup"
 	"go.uber.org/zap"
 )
 
 // A cache miss is resolved from the local replicas, or else by asking the directory for the missing keys. One
 // lookup is in flight at a time. The misses that occur meanwhile share the next one.
-
-// spanRanges is a Ranges that finds local replicas by key.
-type spanRanges interface {
-	DescriptorsAround(span ids.Span) []*ids.Descriptor
-}
-
-var _ spanRanges = (*rangegroup.Host)(nil)
 
 const (
 	// lookupSpansMax limits the spans of a batch. Misses that do not fit wait for it anyway, and then retry.
@@ -179,13 +170,7 @@ func (res *resolver) lookUp(ctx context.Context, l *lookup) error {
 
 // askDirectory caches what the directory has for the spans.
 func (res *resolver) askDirectory(ctx context.Context, spans []ids.Span) error {
-	dir, ok := res.dir.(optional.SpanDirectory)
-	if !ok {
-		ds, err := res.dir.Descriptors(ctx)
-		res.cache.learn(ds)
-		return err
-	}
-	ds, err := dir.Lookup(ctx, spans)
+	ds, err := res.dir.Lookup(ctx, spans)
 	if err != nil {
 		return err
 	}
@@ -214,12 +199,8 @@ func (res *resolver) warmUp(ctx context.Context) {
 
 // localDescriptors returns at least the descriptors of the local replicas that touch the spans.
 func (res *resolver) localDescriptors(spans []ids.Span) (ds []*ids.Descriptor) {
-	ranges, ok := res.ranges.(spanRanges)
-	if !ok {
-		return res.ranges.Descriptors()
-	}
 	for _, s := range spans {
-		ds = append(ds, ranges.DescriptorsAround(s)...)
+		ds = append(ds, res.ranges.DescriptorsAround(s)...)
 	}
 	return ds
 }

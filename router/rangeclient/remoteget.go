@@ -12,7 +12,6 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/batching"
 	"github.com/pontoon-kv/pontoon/internal/budget"
-	"github.com/pontoon-kv/pontoon/internal/revision/pace"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/proto/wire"
@@ -123,11 +122,6 @@ func (gr *getRunner) returned(f *batching.Flow, b *batch, took time.Duration) {
 	f.Window.Throttle(interval)
 	b.classify(took)
 }
-
-// PeerRestarted does nothing.
-//
-// Deprecated: The client keeps no state about the processes of other nodes.
-func (c *Client) PeerRestarted(ids.NodeID) {}
 
 func decodeGets(reply []byte, gets int) (*pontoonpb.GetsReply, error) {
 	var r pontoonpb.GetsReply
@@ -313,7 +307,7 @@ func (gr *getRunner) readForOthers(b *batch, gets []*Get) {
 		failGets(gets, errBehind)
 		return
 	}
-	limit := min(gr.applies.Limit(max(b.ended.Sub(g.begun), pace.Of(gr.sequencer).RoundTrip())), gr.electionTimeout)
+	limit := min(gr.applies.Limit(max(b.ended.Sub(g.begun), gr.sequencer.Pace().RoundTrip())), gr.electionTimeout)
 	applied := gr.awaitApplied(id, index, limit)
 	waited := time.Since(begun)
 	for _, g := range gets {

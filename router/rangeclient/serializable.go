@@ -7,7 +7,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -104,8 +103,7 @@ func (c *Client) cutOff(span ids.Span) bool {
 	if slices.ContainsFunc(routes, func(r *Route) bool { return c.MayLackQuorum(r.desc) }) {
 		return true
 	}
-	s, ok := c.sequencer.(optional.MonitoredSequencer)
-	return ok && s.Silent() > sequencerLostAfter*c.cfg.ElectionTimeout
+	return c.sequencer.Silent() > sequencerLostAfter*c.cfg.ElectionTimeout
 }
 
 // MayLackQuorum reports whether this node cannot reach a quorum of a range's voters. It is only a hint: the

@@ -89,9 +89,9 @@ func (t *timing) phases(req proto.Message, took time.Duration) []phase {
 // requestLog reports requests that have ended: slow ones to the log and to operators, traced ones to the tracer.
 type requestLog struct {
 	self      ids.NodeID
-	threshold time.Duration                                // the duration from which a request counts as slow
-	caller    func(context.Context) (address, user string) // may be nil
-	tracer    Tracer                                       // may be nil
+	threshold time.Duration // the duration from which a request counts as slow
+	caller    func(context.Context) (address, user string)
+	tracer    Tracer // may be nil
 	log       *zap.Logger
 	slowCount prometheus.Counter
 	slow      slowRequests
@@ -164,9 +164,7 @@ func (l *requestLog) finish(ctx context.Context, t *timing, req proto.Message, e
 	if !slow {
 		return
 	}
-	if l.caller != nil {
-		r.Client, r.User = l.caller(ctx)
-	}
+	r.Client, r.User = l.caller(ctx)
 	r.Node = uint64(l.self)
 	l.slow.add(r)
 	fields := make([]zap.Field, 0, 16)

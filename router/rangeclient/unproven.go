@@ -4,7 +4,6 @@ import (
 	"errors"
 	"slices"
 
-	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/internal/revision/vouch"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -14,29 +13,6 @@ import (
 // A leader may make a claim before the sequencer's leadership is proven. Such a claim shows what is final, but a newer
 // sequencer may have issued later revisions. The reader's node obtains the proof, and collects the vouches while its
 // call is in flight. So a read at a follower takes one round trip if the leader is on the sequencer's node.
-
-// unprovenRanges is an optional part of Ranges.
-type unprovenRanges interface {
-	ConfirmUnproven(r ids.RangeID, gen ids.Generation, done func(rangegroup.Claim, error))
-}
-
-var _ unprovenRanges = (*rangegroup.Host)(nil)
-
-func (c *confirmer) prover() *vouch.Prover {
-	if s, ok := c.sequencer.(optional.ProvingSequencer); ok {
-		return s.Prover()
-	}
-	return nil
-}
-
-// confirmLocal asks the local leader for a claim, which may be unproven if the caller allows that.
-func (c *confirmer) confirmLocal(it confirmItem, unproven bool, done func(rangegroup.Claim, error)) {
-	if r, ok := c.ranges.(unprovenRanges); ok && unproven {
-		r.ConfirmUnproven(it.id, it.gen, done)
-		return
-	}
-	c.ranges.Confirm(it.id, it.gen, done)
-}
 
 // prove ends a batch once its claims are proven. Claims whose proof fails become errors.
 func (c *confirmer) prove(sent *claimsBatch) {
@@ -51,7 +27,7 @@ func (c *confirmer) prove(sent *claimsBatch) {
 		return
 	}
 	a := claims[i].Unproven
-	c.prover().Resume(b.proof, a).Then(func(proven bool) {
+	c.sequencer.Prover().Resume(b.proof, a).Then(func(proven bool) {
 		for i := range claims {
 			if !a.Equal(claims[i].Unproven) {
 				continue

@@ -13,7 +13,7 @@ import (
 )
 
 type sequencerWithProver struct {
-	Sequencer
+	fakeSequencer
 	prover *vouch.Prover
 }
 

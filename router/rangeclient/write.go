@@ -16,7 +16,7 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// errSeveralRanges is returned for a cross-range mutation that has no Txner.
+// errSeveralRanges is returned for a Put that would need a transaction.
 var errSeveralRanges = status.Error(codes.Unimplemented,
 	"pontoon: this node does not support cross-range writes")
 
@@ -37,8 +37,7 @@ type Mutation struct {
 	Op    proto.Message
 	Span  ids.Span   // the smallest span that covers all keys it may touch
 	Spans eval.Spans // the individual spans; Txns only
-	// Txner executes the mutation if it spans several ranges, or writes too much for one log entry. If Txner is nil,
-	// such a mutation is rejected.
+	// Txner executes the mutation if it spans several ranges, or writes too much for one log entry.
 	Txner Txner
 	// First is the fast path's failed attempt, if there was one and First.Failed has allowed a retry.
 	First *First
@@ -184,7 +183,7 @@ func (c *Client) overSeveral(ctx context.Context, m *Mutation, t *timing) (proto
 	t.several = true
 	spans := m.Spans
 	switch {
-	case m.Txner == nil || m.Kind == pontoonpb.RangeCall_PUT:
+	case m.Kind == pontoonpb.RangeCall_PUT:
 		return nil, errSeveralRanges
 	case m.Kind == pontoonpb.RangeCall_DELETE_RANGE:
 		spans = deleteSpans(m.Span)

@@ -7,7 +7,6 @@ import (
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/heatlog"
 	"github.com/pontoon-kv/pontoon/internal/heat"
-	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/placement/sequencer"
@@ -50,7 +49,7 @@ func (s sender) Alive(n ids.NodeID) bool { return s.t.Alive(n) }
 // directory adapts the placement client to the range directory that rangeclient and the router use.
 type directory struct{ c *placement.Client }
 
-var _ optional.IndexedDirectory = directory{}
+var _ router.Directory = directory{}
 
 func (d directory) Descriptors(ctx context.Context) ([]*ids.Descriptor, error) {
 	return d.c.StaleDirectory(ctx)
@@ -67,12 +66,7 @@ func (d directory) Range(ctx context.Context, id ids.RangeID) (*ids.Descriptor, 
 // clusterView is the router's view of the cluster as a whole.
 type clusterView struct{ n *Node }
 
-var (
-	_ router.Cluster          = clusterView{}
-	_ optional.LeaderChecker  = clusterView{}
-	_ optional.ServiceChecker = clusterView{}
-	_ optional.RevisionHolder = clusterView{}
-)
+var _ router.Cluster = clusterView{}
 
 func (c clusterView) Members(ctx context.Context, linearizable bool) ([]router.Member, error) {
 	l := c.n.peers.List()
@@ -153,12 +147,7 @@ func (c clusterView) Alarms() []*pb.AlarmMember { return c.n.agent.Alarms() }
 // store gives the Admin and Maintenance services access to the engine.
 type store struct{ n *Node }
 
-var (
-	_ router.Store          = store{}
-	_ optional.SizeLimiter  = store{}
-	_ optional.SpanSizer    = store{}
-	_ optional.SpanMeasurer = store{}
-)
+var _ router.Store = store{}
 
 func (s store) Size() (total, inUse int64) { return s.n.data.Size() }
 
@@ -211,7 +200,7 @@ func openHeat(n *Node) *heatlog.Log {
 	})
 }
 
-// InService is an optional part of router.Cluster.
+// InService implements router.Cluster.
 func (c clusterView) InService(ctx context.Context) error {
 	nodes, err := c.n.client.StaleNodes(ctx)
 	if err != nil {
@@ -220,7 +209,7 @@ func (c clusterView) InService(ctx context.Context) error {
 	return c.n.members.InService(nodes)
 }
 
-// ReachesLeaders is an optional part of router.Cluster.
+// ReachesLeaders implements router.Cluster.
 func (c clusterView) ReachesLeaders() error { return c.n.agent.ReachesLeaders() }
 
 // Held returns the lowest revision that a backup or snapshot protects from compaction, or 0. The router needs it for a

@@ -175,8 +175,8 @@ func (f *frontend) handlePeers() {
 func (f *frontend) newClient() (*rangeclient.Client, error) {
 	n, c := f.n, &f.n.cfg
 	cfg := rangeclient.Config{
-		OnDescriptor: n.reconciler.Observe, SequencerNode: n.client.SequencerNode,
-		Node: n.id.Node, ElectionTimeout: c.ElectionTimeout, SlowRequest: c.SlowRequest,
+		OnDescriptor: n.reconciler.Observe,
+		Node:         n.id.Node, ElectionTimeout: c.ElectionTimeout, SlowRequest: c.SlowRequest,
 		ChunkBytes: int(c.MaxRequestBytes), Logger: n.log, Registerer: c.Registerer,
 		// The router is created later than its client. Before that, there are no requests.
 		Caller: func(ctx context.Context) (string, string) { return f.router.Caller(ctx) },
@@ -234,7 +234,7 @@ func (f *frontend) newRouter() (*router.Router, error) {
 	return router.New(router.Config{
 		ClusterID: n.id.ClusterID, Node: n.id.Node,
 		Limits:          eval.Limits{MaxTxnOps: int(c.MaxTxnOps), MaxRequestBytes: int(c.MaxRequestBytes)},
-		ElectionTimeout: c.ElectionTimeout, SlowRequest: c.SlowRequest, QuotaBytes: c.QuotaBytes,
+		ElectionTimeout: c.ElectionTimeout, SlowRequest: c.SlowRequest,
 		CertAuth: c.ClientTLS.ClientCertAuth,
 		Logger:   n.log, Registerer: c.Registerer,
 	}, router.Deps{

@@ -11,7 +11,6 @@ import (
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/bootstrap"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/settingcheck"
 	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
-	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/internal/setting"
 	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
@@ -26,13 +25,7 @@ import (
 // placementAdmin connects the Admin service to placement.
 type placementAdmin struct{ n *Node }
 
-var (
-	_ router.PlacementAdmin      = placementAdmin{}
-	_ optional.LeaseSplitChecker = placementAdmin{}
-	_ optional.Labeler           = placementAdmin{}
-	_ optional.RemovalChecker    = placementAdmin{}
-	_ optional.Recoverer         = placementAdmin{}
-)
+var _ router.PlacementAdmin = placementAdmin{}
 
 func (s placementAdmin) Plan(ctx context.Context, q *pontoonpb.PlanQuery) (*pontoonpb.PlanReply, error) {
 	return s.n.client.Plan(ctx, q)
@@ -65,8 +58,6 @@ func (s placementAdmin) EndJob(ctx context.Context, id uint64) error {
 func (s placementAdmin) Settings(ctx context.Context) (map[string][]byte, error) {
 	return withoutEvents(s.n.client.StaleSettings(ctx))
 }
-
-var _ optional.CurrentSettings = placementAdmin{}
 
 func (s placementAdmin) CurrentSettings(ctx context.Context) (map[string][]byte, error) {
 	return withoutEvents(s.n.client.CurrentSettings(ctx))
@@ -114,8 +105,6 @@ func (s placementAdmin) Merge(ctx context.Context, key []byte) (*pontoonpb.Chang
 	}
 	return &pontoonpb.ChangeReply{Ranges: wire.DescriptorsToProto([]*ids.Descriptor{d})}, nil
 }
-
-var _ router.Overviews = placementAdmin{}
 
 func (s placementAdmin) Overview(ctx context.Context) (*pontoonpb.OverviewResponse, error) {
 	out, err := s.n.client.Overview(ctx)

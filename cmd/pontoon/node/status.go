@@ -84,7 +84,7 @@ func addOwn(s placementAdmin, out *pontoonpb.OverviewResponse) {
 	}
 }
 
-// OverviewAlone implements router.Overviews.
+// OverviewAlone implements router.PlacementAdmin.
 func (s placementAdmin) OverviewAlone() *pontoonpb.OverviewResponse {
 	n, state := s.n, s.knownAlone()
 	for i := range state.Nodes {

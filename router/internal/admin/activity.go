@@ -121,9 +121,6 @@ func (s *Service) Watchers(
 // nodeWatchers returns the watchers of this node's clients that are furthest behind.
 func (s *Service) nodeWatchers(r *pontoonpb.ActivityRequest) *pontoonpb.WatchersResponse {
 	out := &pontoonpb.WatchersResponse{}
-	if s.deps.Watch == nil {
-		return out
-	}
 	rows, total := s.deps.Watch.Watching(rowsOf(r))
 	out.Total = int64(total)
 	for _, w := range rows {
@@ -165,9 +162,6 @@ func (s *Service) nodeTransactions(
 	ctx context.Context, r *pontoonpb.ActivityRequest,
 ) *pontoonpb.TransactionsResponse {
 	out := &pontoonpb.TransactionsResponse{}
-	if s.deps.Locks == nil {
-		return out
-	}
 	ctx, cancel := context.WithTimeout(ctx, activityTimeout)
 	defer cancel()
 	held, silent := s.deps.Locks.Held(ctx, lockedSince)

@@ -48,9 +48,6 @@ func (s *Service) Audit(
 
 // nodeAudit searches this node's own log.
 func (s *Service) nodeAudit(ctx context.Context, r *pontoonpb.AuditRequest) *pontoonpb.AuditResponse {
-	if s.deps.Audit == nil {
-		return &pontoonpb.AuditResponse{Level: string(audit.Off)}
-	}
 	ctx, cancel := context.WithTimeout(ctx, auditTimeout)
 	defer cancel()
 	resp, err := s.deps.Audit.Read(ctx, r)

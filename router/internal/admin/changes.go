@@ -9,7 +9,6 @@ import (
 	"strings"
 
 	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
-	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/internal/quota"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -25,22 +24,11 @@ import (
 // when the call returns. Longer work, such as a move or a drain, is recorded in the catalog and executed by the
 // placement leader.
 
-// needPlacement returns the placement client, or Unimplemented if there is none.
-func (s *Service) needPlacement() (PlacementAdmin, error) {
-	if s.deps.Placement == nil {
-		return nil, status.Error(codes.Unimplemented, "pontoon: cluster changes are not supported by this version")
-	}
-	return s.deps.Placement, nil
-}
-
 // RangeSplit implements pontoonpb.AdminServer.
 func (s *Service) RangeSplit(
 	ctx context.Context, r *pontoonpb.RangeSplitRequest,
 ) (*pontoonpb.RangeChangeResponse, error) {
-	p, err := s.needPlacement()
-	if err != nil {
-		return nil, err
-	}
+	p := s.deps.Placement
 	if r.RangeId != 0 {
 		return s.previewChosenSplit(ctx, r)
 	}
@@ -50,8 +38,8 @@ func (s *Service) RangeSplit(
 	}
 	ctx, cancel := context.WithTimeout(ctx, s.deps.Timeout)
 	defer cancel()
-	if c, ok := p.(optional.LeaseSplitChecker); ok && r.Lease != 0 {
-		if err := c.CheckLeaseSplit(ctx); err != nil {
+	if r.Lease != 0 {
+		if err := p.CheckLeaseSplit(ctx); err != nil {
 			return nil, err
 		}
 	}
@@ -145,10 +133,7 @@ func (x *split) try(ctx context.Context) error {
 func (s *Service) RangeMerge(
 	ctx context.Context, r *pontoonpb.RangeMergeRequest,
 ) (*pontoonpb.RangeChangeResponse, error) {
-	p, err := s.needPlacement()
-	if err != nil {
-		return nil, err
-	}
+	p := s.deps.Placement
 	ctx, cancel := context.WithTimeout(ctx, s.deps.Timeout)
 	defer cancel()
 	left, err := s.finder.rangeByID(ctx, r.RangeId)
@@ -238,10 +223,7 @@ func (s *Service) RangeMove(
 	if err := checkPin(r.PinSeconds); err != nil {
 		return nil, err
 	}
-	p, err := s.needPlacement()
-	if err != nil {
-		return nil, err
-	}
+	p := s.deps.Placement
 	ctx, cancel := context.WithTimeout(ctx, s.deps.Timeout)
 	defer cancel()
 	if len(r.ScatterPrefix) > 0 {
@@ -302,8 +284,8 @@ func (s *Service) JobEnd(ctx context.Context, r *pontoonpb.EndJob) (*pontoonpb.R
 func (s *Service) Settings(ctx context.Context, r *pontoonpb.SettingsRequest) (*pontoonpb.SettingsResponse, error) {
 	return askPlacement(ctx, s, func(ctx context.Context, p PlacementAdmin) (*pontoonpb.SettingsResponse, error) {
 		read := p.Settings
-		if c, ok := p.(optional.CurrentSettings); ok && r.GetLinearizable() {
-			read = c.CurrentSettings
+		if r.GetLinearizable() {
+			read = p.CurrentSettings
 		}
 		all, err := read(ctx)
 		resp := &pontoonpb.SettingsResponse{}
@@ -326,22 +308,22 @@ func (s *Service) SettingPut(ctx context.Context, r *pontoonpb.SettingRecord) (*
 			return &pontoonpb.Recorded{}, s.putWithToken(ctx, r)
 		}
 		err := p.PutSetting(ctx, r.Name, r.Value)
-		if o, ok := p.(Overviews); ok && err == nil {
-			err = o.NoteSetting(ctx, r.Name, r.Value, user)
+		if err == nil {
+			err = p.NoteSetting(ctx, r.Name, r.Value, user)
 		}
 		return &pontoonpb.Recorded{}, err
 	})
 }
 
 func (s *Service) putTenantQuota(ctx context.Context, r *pontoonpb.SettingRecord) error {
-	if s.deps.Tenants == nil || !quota.IsSetting(r.Name) || r.FencingToken != 0 {
+	if !quota.IsSetting(r.Name) || r.FencingToken != 0 {
 		return status.Errorf(codes.InvalidArgument, "pontoon: invalid setting %q: with a tenant, expected a quota and no fencing token", r.Name)
 	}
 	return s.deps.Tenants.Placement.PutQuota(ctx, r.Tenant, r.Name, r.Value) // the placement leader checks the value
 }
 
 func (s *Service) putWithToken(ctx context.Context, r *pontoonpb.SettingRecord) error {
-	if s.deps.Tokens == nil || !gate.IsClosedSetting(r.Name) {
+	if !gate.IsClosedSetting(r.Name) {
 		return status.Errorf(codes.InvalidArgument, "pontoon: the setting %q takes no fencing token: omit it", r.Name)
 	}
 	return s.deps.Tokens.PutSettingWithToken(ctx, r.Name, r.Value, r.FencingToken) // the placement leader checks the value
@@ -360,13 +342,9 @@ func (s *Service) FinishUpgrade(
 func askPlacement[T proto.Message](
 	ctx context.Context, s *Service, ask func(context.Context, PlacementAdmin) (T, error),
 ) (none T, err error) {
-	p, err := s.needPlacement()
-	if err != nil {
-		return none, err
-	}
 	ctx, cancel := context.WithTimeout(ctx, s.deps.Timeout)
 	defer cancel()
-	resp, err := ask(ctx, p)
+	resp, err := ask(ctx, s.deps.Placement)
 	if err != nil {
 		return none, adminError(ctx, err)
 	}

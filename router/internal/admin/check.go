@@ -188,7 +188,7 @@ func (s *Service) replace(ctx context.Context, d *ids.Descriptor, odd *pontoonpb
 
 // recover clears the alarm of a range once all of its replicas have answered and are equal.
 func (s *Service) recover(ctx context.Context, resp *pontoonpb.RangeCheckResponse) {
-	if s.deps.Placement == nil || slices.ContainsFunc(resp.Replicas, func(r *pontoonpb.ReplicaHash) bool { return r.Error != "" }) {
+	if slices.ContainsFunc(resp.Replicas, func(r *pontoonpb.ReplicaHash) bool { return r.Error != "" }) {
 		return
 	}
 	name := CorruptSetting(ids.RangeID(resp.Range.Id))
@@ -229,10 +229,6 @@ func CorruptAlarms(settings map[string][]byte) (alarms []*pb.AlarmMember) {
 
 // alarm writes the alarm of a range into the cluster's catalog, which every node reads.
 func (s *Service) alarm(ctx context.Context, id ids.RangeID, odd []*pontoonpb.ReplicaHash) error {
-	st, err := s.needPlacement()
-	if err != nil {
-		return err
-	}
 	value := "0"
 	for i, r := range odd {
 		if i == 0 {
@@ -242,5 +238,5 @@ func (s *Service) alarm(ctx context.Context, id ids.RangeID, odd []*pontoonpb.Re
 		}
 		value += strconv.FormatUint(r.Node, 16)
 	}
-	return st.PutSetting(ctx, CorruptSetting(id), []byte(value))
+	return s.deps.Placement.PutSetting(ctx, CorruptSetting(id), []byte(value))
 }

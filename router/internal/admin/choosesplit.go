@@ -120,7 +120,7 @@ func bestSplit(span ids.Span, proposals []*pontoonpb.SplitProposal) (key []byte,
 
 func (s *Service) nodeSplitProposal(ctx context.Context, ranges []uint64) *pontoonpb.NodeStatusResponse {
 	resp := &pontoonpb.NodeStatusResponse{Node: uint64(s.deps.Node)}
-	if s.deps.Splits == nil || len(ranges) != 1 {
+	if len(ranges) != 1 {
 		return resp
 	}
 	var err error

@@ -106,11 +106,7 @@ func (s *Service) OldestRead(ctx context.Context) ids.Revision {
 
 // nodeOldestRead is OldestRead for this node.
 func (s *Service) nodeOldestRead() ids.Revision {
-	oldest := s.deps.Client.OldestStream()
-	if hub := s.deps.Watch; hub != nil {
-		oldest = min(oldest, hub.Oldest())
-	}
-	return oldest
+	return min(s.deps.Client.OldestStream(), s.deps.Watch.Oldest())
 }
 
 // checkHeld returns an error if history below a compaction floor cannot be removed yet.

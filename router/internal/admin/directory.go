@@ -7,9 +7,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
-	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/proto/ids"
-	"github.com/pontoon-kv/pontoon/router/rangeclient"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 )
@@ -17,7 +15,7 @@ import (
 // rangeFinder finds ranges by key or ID. The directory is updated asynchronously, so the node's range cache may have
 // a newer descriptor.
 type rangeFinder struct {
-	dir   rangeclient.Directory
+	dir   Directory
 	cache rangeCache
 }
 
@@ -29,11 +27,7 @@ type rangeCache interface {
 
 // lookUp returns at least the ranges that overlap the spans, sorted by ID.
 func (f *rangeFinder) lookUp(ctx context.Context, spans ...ids.Span) ([]*ids.Descriptor, error) {
-	dir, ok := f.dir.(optional.IndexedDirectory)
-	if !ok {
-		return f.dir.Descriptors(ctx)
-	}
-	ds, err := dir.Lookup(ctx, spans)
+	ds, err := f.dir.Lookup(ctx, spans)
 	slices.SortFunc(ds, func(a, b *ids.Descriptor) int {
 		return cmp.Or(cmp.Compare(a.ID, b.ID), cmp.Compare(b.Generation, a.Generation))
 	})
@@ -42,11 +36,7 @@ func (f *rangeFinder) lookUp(ctx context.Context, spans ...ids.Span) ([]*ids.Des
 
 // lookUpID returns at least the range with an ID, if the directory has it, and its neighbours.
 func (f *rangeFinder) lookUpID(ctx context.Context, id ids.RangeID) ([]*ids.Descriptor, error) {
-	dir, ok := f.dir.(optional.IndexedDirectory)
-	if !ok {
-		return f.dir.Descriptors(ctx)
-	}
-	switch d, err := dir.Range(ctx, id); {
+	switch d, err := f.dir.Range(ctx, id); {
 	case d == nil:
 		return nil, err
 	case d.Span.Empty(): // the placement group

@@ -2,23 +2,23 @@ package admin
 
 import (
 	"context"
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
-	"github.com/pontoon-kv/pontoon/router/rangeclient"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 )
 
 // lateDirectory has generation 2 of its range from a point in time on.
 type lateDirectory struct {
-	rangeclient.Directory
+	Directory
 	from time.Time
 }
 
-func (l lateDirectory) Descriptors(context.Context) ([]*ids.Descriptor, error) {
+func (l lateDirectory) Lookup(context.Context, []ids.Span) ([]*ids.Descriptor, error) {
 	d := &ids.Descriptor{ID: ids.FirstUserRange, Generation: 2}
 	if time.Now().Before(l.from) {
 		d.Generation = 1
@@ -41,6 +41,19 @@ func TestWaitKnown(t *testing.T) {
 type fixedDirectory descs
 
 func (d fixedDirectory) Descriptors(context.Context) ([]*ids.Descriptor, error) { return d, nil }
+
+func (d fixedDirectory) Lookup(context.Context, []ids.Span) ([]*ids.Descriptor, error) {
+	return slices.Clone(d), nil
+}
+
+func (d fixedDirectory) Range(_ context.Context, id ids.RangeID) (*ids.Descriptor, error) {
+	for _, r := range d {
+		if r.ID == id {
+			return r, nil
+		}
+	}
+	return nil, nil
+}
 
 // newerCache has one range for all keys, which is newer than anything in the directory.
 type newerCache struct{ *ids.Descriptor }

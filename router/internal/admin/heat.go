@@ -68,7 +68,7 @@ func (s *Service) askHeat(
 // nodeHeat returns what this node has counted, or nil if it does not know such counts.
 func (s *Service) nodeHeat(ctx context.Context, r *pontoonpb.HeatRequest) *pontoonpb.HeatNode {
 	r, err := heat.Complete(r, s.deps.Wall.Now().Unix())
-	if s.deps.Heat == nil || err != nil {
+	if err != nil {
 		return nil
 	}
 	members, _ := s.deps.Cluster.Members(ctx, false) // served from memory, without a quorum

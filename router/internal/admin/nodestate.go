@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
-	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"google.golang.org/grpc/codes"
@@ -21,11 +20,7 @@ func (s *Service) NodeState(ctx context.Context, r *pontoonpb.SetNodeState) (*po
 			return nil, status.Error(codes.InvalidArgument, "pontoon: invalid request: others is only for previews; send one request per node")
 		}
 		if len(r.Labels) > 0 {
-			l, ok := p.(optional.Labeler)
-			if !ok {
-				return nil, status.Error(codes.Unimplemented, "pontoon: labels cannot be changed online")
-			}
-			return &pontoonpb.Recorded{}, l.SetLabels(ctx, node, r.Labels)
+			return &pontoonpb.Recorded{}, p.SetLabels(ctx, node, r.Labels)
 		}
 		err := checkState(r.State)
 		switch r.State {
@@ -88,10 +83,10 @@ func (s *Service) checkRemoval(ctx context.Context, p PlacementAdmin, node ids.N
 	if i >= 0 && s.lives(ctx, p, node) {
 		return status.Errorf(codes.FailedPrecondition, "pontoon: node %v is live and has a replica of range %d: decommission it first", node, ds[i].ID)
 	}
-	if c, ok := p.(optional.RemovalChecker); ok && !force {
-		return c.CheckRemoval(ctx, node)
+	if force {
+		return nil
 	}
-	return nil
+	return p.CheckRemoval(ctx, node)
 }
 
 // failedWithin is an upper bound on how long a node that has just failed may still appear connected.

@@ -13,8 +13,7 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// Overviews shows the cluster as placement sees it. A PlacementAdmin that has these methods serves
-// Admin.Overview and Admin.Ranges.
+// Overviews shows the cluster as placement sees it.
 type Overviews interface {
 	// Overview and Ranges ask the placement leader, which answers from its memory.
 	Overview(ctx context.Context) (*pontoonpb.OverviewResponse, error)
@@ -33,18 +32,13 @@ const (
 	electionWait = time.Second
 )
 
-// overviews returns placement's overviews, and a context for asking its leader.
-func (s *Service) overviews(ctx context.Context) (Overviews, context.Context, context.CancelFunc, error) {
-	o, ok := s.deps.Placement.(Overviews)
-	if !ok {
-		return nil, nil, nil, errNoOverviews
-	}
+// leaderContext returns a context for asking the placement leader.
+func (s *Service) leaderContext(ctx context.Context) (context.Context, context.CancelFunc) {
 	wait := leaderWait
 	if s.deps.Cluster.Raft().Leader == 0 {
 		wait = electionWait
 	}
-	ctx, cancel := context.WithTimeout(ctx, wait)
-	return o, ctx, cancel, nil
+	return context.WithTimeout(ctx, wait)
 }
 
 // Overview implements pontoonpb.AdminServer. It also answers without a placement leader, and says so.
@@ -52,17 +46,14 @@ func (s *Service) Overview(
 	ctx context.Context,
 	_ *pontoonpb.OverviewRequest,
 ) (*pontoonpb.OverviewResponse, error) {
-	o, within, cancel, err := s.overviews(ctx)
-	if err != nil {
-		return nil, err
-	}
+	within, cancel := s.leaderContext(ctx)
 	defer cancel()
-	resp, err := o.Overview(within)
+	resp, err := s.deps.Placement.Overview(within)
 	switch {
 	case ctx.Err() != nil, final(err):
 		return nil, adminError(ctx, err)
 	case err != nil:
-		resp = o.OverviewAlone()
+		resp = s.deps.Placement.OverviewAlone()
 		resp.Errors = append(resp.Errors,
 			"no status from a placement leader; showing only what "+nameIn(resp, s.deps.Node)+" knows")
 	}
@@ -97,15 +88,12 @@ func (s *Service) Ranges(
 }
 
 func (s *Service) ranges(ctx context.Context, r *pontoonpb.RangesRequest) (*pontoonpb.RangesResponse, error) {
-	o, within, cancel, err := s.overviews(ctx)
-	if err != nil {
-		return nil, err
-	}
+	within, cancel := s.leaderContext(ctx)
 	defer cancel()
-	resp, err := o.Ranges(within, r)
+	resp, err := s.deps.Placement.Ranges(within, r)
 	if err == nil || ctx.Err() == nil && !final(err) {
 		if err != nil {
-			resp, err = o.RangesAlone(r)
+			resp, err = s.deps.Placement.RangesAlone(r)
 		}
 		if err == nil {
 			return resp, nil
@@ -113,9 +101,6 @@ func (s *Service) ranges(ctx context.Context, r *pontoonpb.RangesRequest) (*pont
 	}
 	return nil, adminError(ctx, err)
 }
-
-var errNoOverviews = status.Error(codes.Unimplemented,
-	"pontoon: the cluster overview is not supported by this version")
 
 // final reports whether the placement leader has rejected the request as invalid.
 func final(err error) bool {

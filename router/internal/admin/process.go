@@ -92,8 +92,6 @@ func (s *Service) nodeProcess(
 	p := s.deps.Process
 	var err error
 	switch {
-	case p == nil:
-		out.Refused = "the program that embeds this node provides no process information"
 	case req.Log != nil:
 		out.Log, err = p.Log(req.Log)
 	case req.Debug.Part == "":

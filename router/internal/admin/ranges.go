@@ -143,13 +143,11 @@ func (s *Service) unanswered(ctx context.Context, failed map[ids.NodeID]error) (
 		return nil
 	}
 	silent := map[ids.NodeID]time.Duration{}
-	if s.deps.Placement != nil {
-		ctx, cancel := context.WithTimeout(ctx, nodeTimeout)
-		defer cancel()
-		p, _ := s.deps.Placement.Plan(ctx, &pontoonpb.PlanQuery{}) // without placement, these times are unknown
-		for _, n := range p.GetNodes() {
-			silent[ids.NodeID(n.GetNode().GetId())] = time.Duration(n.GetSilentMs()) * time.Millisecond
-		}
+	within, cancel := context.WithTimeout(ctx, nodeTimeout)
+	defer cancel()
+	p, _ := s.deps.Placement.Plan(within, &pontoonpb.PlanQuery{}) // without a placement leader, these times are unknown
+	for _, n := range p.GetNodes() {
+		silent[ids.NodeID(n.GetNode().GetId())] = time.Duration(n.GetSilentMs()) * time.Millisecond
 	}
 	for node, err := range failed {
 		line := fmt.Sprintf("node %s %s", s.nodeName(ctx, node), whyNoAnswer(err))

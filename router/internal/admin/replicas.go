@@ -15,7 +15,7 @@ import (
 type localReplicas struct {
 	node      ids.NodeID
 	replicas  Replicas
-	spanBytes func(ids.Span) int64 // may be nil
+	spanBytes func(ids.Span) int64
 }
 
 func (l *localReplicas) status(st rangegroup.Status, countKeys bool) *pontoonpb.ReplicaStatus {
@@ -85,7 +85,7 @@ func (l *localReplicas) sizes(q *pontoonpb.SpanSizes) *pontoonpb.SpanSizes {
 			usage, _ := l.replicas.Usage(id, false) // 0 if the replica has just left
 			bytes = int64(usage.Bytes)
 		}
-		if bytes < measureBelow && l.spanBytes != nil {
+		if bytes < measureBelow {
 			bytes = l.spanBytes(ids.Span{Start: q.Starts[i], End: q.Ends[i]})
 		}
 		out.Bytes = append(out.Bytes, bytes)

@@ -52,25 +52,25 @@ type Deps struct {
 	Tasks     *tasks.Group  // answers status queries
 	Logger    *zap.Logger
 	Client    *rangeclient.Client
-	Directory rangeclient.Directory
+	Directory Directory
 	Replicas  Replicas
 	Cluster   Cluster
 	Guard     *guard.Guard
 	Usage     *usage.Meter
 	Quotas    *quota.Table
 
-	Placement PlacementAdmin       // nil: there is no placement
-	Tokens    gate.TokenStore      // nil: no setting takes a fencing token
-	Tenants   *tenancy.Node        // nil: there are none
-	Watch     *watch.Hub           // nil: there are no watchers
-	Audit     *audit.Log           // nil: nothing is recorded
-	Memory    *budget.Broker       // nil: memory has no limit
-	Heat      *heat.Ring           // nil: this node cannot tell which keys were busy
-	Wall      *walltime.Clock      // nil: the machine's clock
-	Locks     Locks                // nil: no transaction is shown
-	Process   Process              // nil: the process cannot be inspected
-	Splits    Splits               // nil: this node proposes no split keys
-	SpanBytes func(ids.Span) int64 // estimates a part of a local range; nil: unknown
+	Placement PlacementAdmin
+	Tokens    gate.TokenStore
+	Tenants   *tenancy.Node
+	Watch     Watchers
+	Audit     *audit.Log
+	Memory    *budget.Broker
+	Heat      *heat.Ring
+	Wall      *walltime.Clock
+	Locks     Locks
+	Process   Process
+	Splits    Splits
+	SpanBytes func(ids.Span) int64 // estimates a part of a local range
 
 	// Header makes the header of a response.
 	Header func() *pb.ResponseHeader
@@ -94,6 +94,19 @@ type Replicas interface {
 	Hash(ctx context.Context, r ids.RangeID, index uint64) (sum uint64, replica ids.ReplicaID, err error)
 	Quarantine(r ids.RangeID, replica ids.ReplicaID)
 	CollectNow(ctx context.Context, floor ids.Revision) error
+}
+
+// Directory lists the ranges of the cluster.
+type Directory interface {
+	rangeclient.Directory
+	// Range returns the range with an ID, or nil if there is none.
+	Range(ctx context.Context, id ids.RangeID) (*ids.Descriptor, error)
+}
+
+// Watchers lists the watchers of this node's clients. *watch.Hub documents the methods.
+type Watchers interface {
+	Watching(most int) (rows []watch.Watching, total int)
+	Oldest() ids.Revision
 }
 
 // Cluster is the part of router.Cluster that the service uses.
@@ -121,11 +134,16 @@ type RaftStatus struct {
 
 // PlacementAdmin is router.PlacementAdmin, which documents the methods.
 type PlacementAdmin interface {
+	Overviews
 	Plan(ctx context.Context, q *pontoonpb.PlanQuery) (*pontoonpb.PlanReply, error)
 	SetNodeState(ctx context.Context, node ids.NodeID, state pontoonpb.NodeState) error
+	SetLabels(ctx context.Context, node ids.NodeID, labels map[string]string) error
+	CheckRemoval(ctx context.Context, node ids.NodeID) error
+	CheckLeaseSplit(ctx context.Context) error
 	PutJob(ctx context.Context, j *pontoonpb.JobRecord) (id uint64, err error)
 	EndJob(ctx context.Context, id uint64) error
 	Settings(ctx context.Context) (map[string][]byte, error)
+	CurrentSettings(ctx context.Context) (map[string][]byte, error)
 	PutSetting(ctx context.Context, name string, value []byte) error
 	FinishUpgrade(ctx context.Context) error
 	NewRanges(ctx context.Context, n int) (first ids.RangeID, err error)

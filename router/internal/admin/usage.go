@@ -45,7 +45,7 @@ func nodeUsage(d *Deps) *pontoonpb.UserUsageResponse {
 	for user, n := range d.Quotas.Connections() {
 		users.Add(&pontoonpb.UserUsageRow{User: user, Connections: n})
 	}
-	if d.Watch != nil && d.Guard.On() {
+	if d.Guard.On() {
 		watchers, _ := d.Watch.Watching(math.MaxInt / 4)
 		for _, w := range watchers {
 			if user := d.Guard.User(w.Context); user != "" {

@@ -14,7 +14,9 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/revision/pace"
+	"github.com/pontoon-kv/pontoon/internal/revision/vouch"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/proto/wire"
@@ -79,7 +81,7 @@ func New(t testing.TB, n int, splits ...string) *Cluster {
 	}
 	c.mu.nextID = ids.FirstUserRange + ids.RangeID(len(splits)) + 1
 	for i := range n {
-		nd := &Node{ID: ids.NodeID(i + 1), c: c}
+		nd := &Node{ID: ids.NodeID(i + 1), Txner: NoTxns{}, Memory: budget.New(0), c: c}
 		nd.mu.applied, nd.mu.changed = 1, make(chan struct{})
 		nd.mu.claims, nd.mu.calls = map[ids.RangeID]rangegroup.Claim{}, map[rangeclient.CallKind]int{}
 		nd.steps.Single = nd.receiveRange
@@ -260,12 +262,24 @@ func (c *Cluster) Descriptors(ctx context.Context) ([]*ids.Descriptor, error) {
 	return c.Ranges(), nil
 }
 
+// Lookup implements rangeclient.Directory. It returns all ranges, which the contract allows.
+func (c *Cluster) Lookup(ctx context.Context, _ []ids.Span) ([]*ids.Descriptor, error) {
+	return c.Descriptors(ctx)
+}
+
 // Sequencer returns the cluster's sequencer as a node sees it.
 func (n *Node) Sequencer() rangeclient.Sequencer { return sequencer{n} }
 
 type sequencer struct{ n *Node }
 
 func (s sequencer) Pace() *pace.Meter { return &s.n.Meter }
+
+func (s sequencer) SequencerNode() ids.NodeID { return s.n.Hub }
+
+func (s sequencer) Silent() time.Duration { return 0 }
+
+// Prover returns none, because the leaders here prove all claims.
+func (s sequencer) Prover() *vouch.Prover { return nil }
 
 func (s sequencer) Current() ids.Revision { return 1 }
 

@@ -13,12 +13,15 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/peer/multicall"
 	"github.com/pontoon-kv/pontoon/internal/revision/pace"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/proto/wire"
 	"github.com/pontoon-kv/pontoon/rangegroup"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
 	"github.com/pontoon-kv/pontoon/rangegroup/request"
 	"github.com/pontoon-kv/pontoon/router/rangeclient"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 )
 
@@ -33,8 +36,8 @@ var (
 type Node struct {
 	ID     ids.NodeID
 	Client *rangeclient.Client
-	Txner  rangeclient.Txner // nil: transactions over several ranges are refused
-	Memory *budget.Broker    // of the next client; nil: no limit
+	Txner  rangeclient.Txner // NoTxns at first
+	Memory *budget.Broker    // of the next client
 
 	// OnWrite and OnConfirm are called before a request is served. If they return an error, the request fails
 	// with it. hold delays the answer.
@@ -51,6 +54,7 @@ type Node struct {
 	Handlers map[rangeclient.CallKind]Handler
 
 	Fence       uint64      // the Claim.Fence of the node's claims
+	Hub         ids.NodeID  // where this node believes the sequencer to run; 0: unknown
 	Stalled     ids.RangeID // a range whose replica on this node applies nothing
 	Ignorant    bool        // LocalClaim derives no claim from a replica's applied state
 	Dead        atomic.Bool // other nodes do not hear from this one
@@ -71,12 +75,26 @@ type Node struct {
 // Handler serves the calls of one kind.
 type Handler = func(from ids.NodeID, payload []byte, reply func([]byte, error))
 
+// Anonymous is a rangeclient.Config.Caller that knows no client.
+func Anonymous(context.Context) (address, user string) { return "", "" }
+
+// NoTxns is a rangeclient.Txner that rejects every request.
+type NoTxns struct{}
+
+// Execute implements rangeclient.Txner.
+func (NoTxns) Execute(context.Context, proto.Message, eval.Spans) (proto.Message, error) {
+	return nil, status.Error(codes.Unimplemented, "fake: no transactions over several ranges")
+}
+
 // Open gives the node a new client.
 func (n *Node) Open(cfg rangeclient.Config) {
 	if n.Client != nil {
 		n.Client.Close()
 	}
 	cfg.Node = n.ID
+	if cfg.Caller == nil {
+		cfg.Caller = Anonymous
+	}
 	client, err := rangeclient.New(cfg, rangeclient.Deps{
 		Ranges: n, Sender: n, Directory: n.c, Sequencer: n.Sequencer(), Memory: n.Memory,
 	})
@@ -259,6 +277,18 @@ func (n *Node) Confirm(id ids.RangeID, gen ids.Generation, done func(rangegroup.
 	}()
 }
 
+// ConfirmUnproven implements rangeclient.Ranges. Its claims are always proven.
+func (n *Node) ConfirmUnproven(id ids.RangeID, gen ids.Generation, done func(rangegroup.Claim, error)) {
+	n.Confirm(id, gen, done)
+}
+
+// ConfirmAllLocal implements rangeclient.Ranges.
+func (n *Node) ConfirmAllLocal(items []*pontoonpb.ConfirmItem, _ bool, done func(int, rangegroup.Claim, error)) {
+	for i, it := range items {
+		n.Confirm(ids.RangeID(it.RangeId), ids.Generation(it.Generation), func(c rangegroup.Claim, err error) { done(i, c, err) })
+	}
+}
+
 // Note implements rangeclient.Ranges.
 func (n *Node) Note(id ids.RangeID, c rangegroup.Claim) {
 	n.mu.Lock()
@@ -339,7 +369,10 @@ func (n *Node) Read(
 	return part, err
 }
 
-// Descriptors implements rangeclient.Ranges.
+// DescriptorsAround implements rangeclient.Ranges. It returns all replicas, which the contract allows.
+func (n *Node) DescriptorsAround(ids.Span) []*ids.Descriptor { return n.Descriptors() }
+
+// Descriptors returns the ranges that have a replica on the node.
 func (n *Node) Descriptors() []*ids.Descriptor {
 	return slices.DeleteFunc(n.c.Ranges(), func(d *ids.Descriptor) bool { _, ok := d.On(n.ID); return !ok })
 }
