@@ -1,13 +1,10 @@
 package placement
 
 import (
-	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/internal/revision/pace"
 )
 
 // Other packages find these methods by type assertion.
 var (
-	_ pace.Source                 = (*Client)(nil)
-	_ optional.ProvingSequencer   = (*Client)(nil)
-	_ optional.MonitoredSequencer = (*Client)(nil)
+	_ pace.Source = (*Client)(nil)
 )
