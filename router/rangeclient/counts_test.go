@@ -11,12 +11,10 @@ import (
 	"github.com/pontoon-kv/pontoon/router/rangeclient"
 	"github.com/pontoon-kv/pontoon/router/rangeclient/clienttest"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/protobuf/proto"
 )
 
-// TestRemoteCounts: pages and counts are exact, and their calls do not grow with the ranges on other nodes. They
-// are still exact if those nodes run an older release.
+// TestRemoteCounts: pages and counts are exact, and their calls do not grow with the ranges on other nodes.
 func TestRemoteCounts(t *testing.T) {
 	const nodes, ranges, each = 5, 100, 3
 	var splits []string
@@ -31,44 +29,40 @@ func TestRemoteCounts(t *testing.T) {
 			n.Put(t, key(i), "v")
 		}
 		var calls atomic.Int64
-		for _, old := range []bool{false, true} {
-			n.OnCall = func(_ ids.NodeID, kind rangeclient.CallKind, payload []byte) (error, bool) {
-				var call pontoonpb.RangeCall
-				if kind != rangeclient.CallRange || proto.Unmarshal(payload, &call) != nil {
-					return nil, true
-				}
-				if calls.Add(1); old && len(call.Parts) > 0 {
-					return rpctypes.ErrGRPCEmptyKey, false
-				}
+		n.OnCall = func(_ ids.NodeID, kind rangeclient.CallKind, payload []byte) (error, bool) {
+			var call pontoonpb.RangeCall
+			if kind != rangeclient.CallRange || proto.Unmarshal(payload, &call) != nil {
 				return nil, true
 			}
-			for _, tc := range []struct {
-				req          *pb.RangeRequest
-				first, calls int
-			}{
-				{req: &pb.RangeRequest{CountOnly: true}, calls: nodes},
-				{req: &pb.RangeRequest{Limit: 10}, calls: nodes},
-				{req: &pb.RangeRequest{Limit: 10, SortOrder: pb.RangeRequest_DESCEND}, first: ranges*each - 1, calls: nodes},
-				{req: &pb.RangeRequest{Limit: 200}, calls: nodes},
-				{req: &pb.RangeRequest{Limit: 10, MinModRevision: 252}, first: 250, calls: 4 * nodes},
-			} {
-				tc.req.Key, tc.req.RangeEnd = []byte("k"), []byte("l")
-				calls.Store(0)
-				resp := n.Get(t, tc.req)
-				if resp.Count != ranges*each || len(resp.Kvs) != int(tc.req.Limit) || resp.More != (tc.req.Limit > 0) {
-					t.Fatalf("%v: %d keys of %d, more: %v", tc.req, len(resp.Kvs), resp.Count, resp.More)
+			calls.Add(1)
+			return nil, true
+		}
+		for _, tc := range []struct {
+			req          *pb.RangeRequest
+			first, calls int
+		}{
+			{req: &pb.RangeRequest{CountOnly: true}, calls: nodes},
+			{req: &pb.RangeRequest{Limit: 10}, calls: nodes},
+			{req: &pb.RangeRequest{Limit: 10, SortOrder: pb.RangeRequest_DESCEND}, first: ranges*each - 1, calls: nodes},
+			{req: &pb.RangeRequest{Limit: 200}, calls: nodes},
+			{req: &pb.RangeRequest{Limit: 10, MinModRevision: 252}, first: 250, calls: 4 * nodes},
+		} {
+			tc.req.Key, tc.req.RangeEnd = []byte("k"), []byte("l")
+			calls.Store(0)
+			resp := n.Get(t, tc.req)
+			if resp.Count != ranges*each || len(resp.Kvs) != int(tc.req.Limit) || resp.More != (tc.req.Limit > 0) {
+				t.Fatalf("%v: %d keys of %d, more: %v", tc.req, len(resp.Kvs), resp.Count, resp.More)
+			}
+			for i, kv := range resp.Kvs {
+				if tc.req.SortOrder == pb.RangeRequest_DESCEND {
+					i = -i
 				}
-				for i, kv := range resp.Kvs {
-					if tc.req.SortOrder == pb.RangeRequest_DESCEND {
-						i = -i
-					}
-					if string(kv.Key) != key(tc.first+i) {
-						t.Fatalf("%v: got %s, want %s", tc.req, kv.Key, key(tc.first+i))
-					}
+				if string(kv.Key) != key(tc.first+i) {
+					t.Fatalf("%v: got %s, want %s", tc.req, kv.Key, key(tc.first+i))
 				}
-				if !old && calls.Load() > int64(tc.calls) {
-					t.Errorf("%v: %d calls, want at most %d", tc.req, calls.Load(), tc.calls)
-				}
+			}
+			if calls.Load() > int64(tc.calls) {
+				t.Errorf("%v: %d calls, want at most %d", tc.req, calls.Load(), tc.calls)
 			}
 		}
 	})
@@ -109,25 +103,6 @@ func TestSlowCountsAreNotRepeated(t *testing.T) {
 		n.Get(t, &pb.RangeRequest{Key: []byte("k"), RangeEnd: []byte("l"), CountOnly: true})
 		if calls := n.Calls(rangeclient.CallRange) - before; calls >= len(c.Nodes) {
 			t.Errorf("the count took %d calls", calls)
-		}
-	})
-}
-
-// Release 0.5.0 has its own call for counts.
-func TestCountsForPreviousRelease(t *testing.T) {
-	clienttest.Run(t, 3, []string{"m"}, func(c *clienttest.Cluster) {
-		c.Lag = time.Second
-		c.Nodes[1].Put(t, "a", "v")
-		call := &pontoonpb.RangeCall{ReadRevision: c.Nodes[1].Put(t, "z", "v")}
-		for _, d := range c.Ranges() {
-			call.Counts = append(call.Counts, &pontoonpb.CountPart{
-				RangeId: uint64(d.ID), Start: d.Span.Start, End: d.Span.End, Index: uint64(call.ReadRevision),
-			})
-		}
-		counted := make(chan int64)
-		c.Nodes[3].Client.ServeRead(call, func(resp *pb.RangeResponse, _ error) { counted <- resp.GetCount() })
-		if got := <-counted; got != 2 {
-			t.Errorf("%d keys, want 2", got)
 		}
 	})
 }

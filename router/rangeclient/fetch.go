@@ -3,7 +3,6 @@ package rangeclient
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"sync"
@@ -16,7 +15,6 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/wire"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/protobuf/proto"
 )
 
@@ -188,20 +186,14 @@ func readParts(
 // fetchRemote has another node read parts. It does not modify the reader.
 func (rd *reader) fetchRemote(ctx context.Context, to replicas.Choice, parts []*part, room int) (failed int, err error) {
 	if len(parts) > 1 {
-		if failed, err = rd.fetchTogether(ctx, to, parts, room); !rejectsParts(err) {
-			return failed, err
-		}
+		return rd.fetchTogether(ctx, to, parts, room)
 	}
-	overlap := func(p *part) bool { return p.small() || rd.limit.probe }
-	return readParts(parts, room, overlap, func(i int) (*pb.RangeResponse, error) {
-		resp, opt := &pb.RangeResponse{}, rd.optionsOf(parts[i])
-		opt.room = room
-		return resp, rd.client.askReplica(ctx, rd.routes[parts[i].route], to, parts[i].request(), opt, resp)
-	})
+	p := parts[0]
+	opt := rd.optionsOf(p)
+	opt.room = room
+	p.resp = &pb.RangeResponse{}
+	return 0, rd.client.askReplica(ctx, rd.routes[p.route], to, p.request(), opt, p.resp)
 }
-
-// rejectsParts reports whether err comes from a node of release 0.5.0, which needs a call for each part.
-func rejectsParts(err error) bool { return errors.Is(err, rpctypes.ErrGRPCEmptyKey) }
 
 func (rd *reader) fetchTogether(ctx context.Context, to replicas.Choice, parts []*part, room int) (failed int, _ error) {
 	opt := callPart{room: room}

@@ -121,7 +121,7 @@ func (c *Client) askReplica(
 		case a.err == nil:
 			c.metrics.served(at)
 			return decodeRead(a.bytes, req, resp)
-		case at.Follower() && ctx.Err() == nil && !rejectsParts(a.err):
+		case at.Follower() && ctx.Err() == nil:
 			return c.leaders.handleFollowerError(a.err, r, at)
 		}
 		return a.err

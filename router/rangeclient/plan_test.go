@@ -14,12 +14,10 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
-	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
 	"github.com/pontoon-kv/pontoon/router/rangeclient"
 	"github.com/pontoon-kv/pontoon/router/rangeclient/clienttest"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/protobuf/proto"
 )
 
@@ -165,16 +163,7 @@ func TestDescendingPageInPieces(t *testing.T) {
 	})
 }
 
-// rejectParts is an OnCall that makes the other nodes behave like release 0.5.0.
-func rejectParts(_ ids.NodeID, kind rangeclient.CallKind, payload []byte) (error, bool) {
-	var call pontoonpb.RangeCall
-	if kind == rangeclient.CallRange && proto.Unmarshal(payload, &call) == nil && len(call.Parts) > 0 {
-		return rpctypes.ErrGRPCEmptyKey, false
-	}
-	return nil, true
-}
-
-// Results depend neither on the size of rounds nor on the release of other nodes.
+// Results do not depend on the size of rounds.
 func TestReadsInSmallRounds(t *testing.T) {
 	longtest.SlowUnderRace(t)
 	seed := longtest.NextSeed(t)
@@ -188,7 +177,6 @@ func TestReadsInSmallRounds(t *testing.T) {
 		threshold.Set("eval.pageKeysFirst", 1<<rng.IntN(5))
 		clienttest.Run(t, 5, []string{"03", "07", "08", "12", "15", "22", "22x", "25", "30", "33"}, func(c *clienttest.Cluster) {
 			c.Load(rng, 200)
-			c.Nodes[5].OnCall = rejectParts
 			for range 150 {
 				n, txn := c.Nodes[ids.NodeID(1+rng.IntN(5))], randomReadOnly(rng, int64(c.Current()), 2)
 				expectSame(t, c, n, clienttest.RandomRange(rng, int64(c.Current())))

@@ -38,10 +38,7 @@ func (c *Client) serveRead(ctx context.Context, call *pontoonpb.RangeCall) (*pb.
 	begun := time.Now()
 	ctx, cancel := context.WithTimeout(ctx, min(c.timeout, cmp.Or(time.Duration(call.TimeoutMs)*time.Millisecond, c.timeout)))
 	defer cancel()
-	switch {
-	case len(call.Counts) > 0:
-		return c.serveCounts(ctx, begun, call)
-	case len(call.Parts) > 0:
+	if len(call.Parts) > 0 {
 		// HandleRange takes a RangeResponse. One with only unknown fields is encoded as exactly these bytes.
 		encoded, err := proto.Marshal(&pontoonpb.MultiReply{Results: c.serveParts(ctx, begun, call)})
 		resp := &pb.RangeResponse{}
@@ -122,23 +119,6 @@ func (c *Client) serveParts(ctx context.Context, begun time.Time, call *pontoonp
 		}
 	}
 	return results
-}
-
-// serveCounts counts parts for a node of release 0.5.0, which has their claims and has checked the permissions.
-func (c *Client) serveCounts(ctx context.Context, begun time.Time, call *pontoonpb.RangeCall) (*pb.RangeResponse, error) {
-	resp := &pb.RangeResponse{}
-	for _, p := range call.Counts {
-		id, span := ids.RangeID(p.RangeId), ids.Span{Start: p.Start, End: p.End}
-		if err := c.ranges.WaitApplied(ctx, id, p.Index); err != nil {
-			return nil, err
-		}
-		part, err := c.readPiece(ctx, begun, id, span, ids.Revision(call.ReadRevision), eval.Query{CountOnly: true})
-		if err != nil {
-			return nil, err
-		}
-		resp.Count += part.Count
-	}
-	return resp, nil
 }
 
 // prepare derives the part from the call, and waits until the replica can read it.

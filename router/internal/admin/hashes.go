@@ -13,13 +13,10 @@ import (
 const (
 	// hashPollWait is how long a node waits for its replica's hash before it responds with the progress instead.
 	hashPollWait = time.Second
-	// hashPollTimeout is when a poll counts as lost. It doubles while a node does not respond, because one of 0.6.0
-	// holds each poll until it has the hash.
+	// hashPollTimeout is when a poll counts as lost. It doubles while a node does not respond, in case it is only slow.
 	hashPollTimeout = 3 * time.Second
 	// hashPollPause spaces the polls that fail at once.
 	hashPollPause = 250 * time.Millisecond
-	// hashWaitMax limits the wait of a query that is no poll. The node that sent it may be gone.
-	hashWaitMax = 10 * time.Minute
 )
 
 // askFunc is Service.AskNode.
@@ -97,6 +94,7 @@ func collectHashes(
 
 func (p *hashPoller) poll(ctx context.Context, r *polledReplica) {
 	ctx, r.cancel = context.WithTimeout(ctx, r.timeout)
+	// Without Poll, a node of 0.8.0 would hold the query until it has the hash.
 	q := &pontoonpb.HashQuery{RangeId: uint64(p.id), Replica: r.out.Replica, Index: p.index, Poll: true}
 	p.ask(ctx, ids.NodeID(r.out.Node), &pontoonpb.NodeStatusRequest{Hash: q}, func(resp *pontoonpb.NodeStatusResponse, err error) {
 		p.answers <- hashAnswer{from: r, hash: resp.GetHash(), err: err, expired: ctx.Err() != nil || rangeclient.IsContext(err)}
@@ -128,7 +126,7 @@ func (p *hashPoller) settles(a hashAnswer) bool {
 	return false
 }
 
-// stalled reports whether it is time to give up on a replica. One of 0.6.0 reports no progress, so it gets twice the time
+// stalled reports whether it is time to give up on a replica. One that has never responded gets twice the time
 // that the others have taken.
 func (p *hashPoller) stalled(r *polledReplica) bool {
 	if r.advanced.IsZero() {

@@ -21,7 +21,6 @@ type hashingNode struct {
 	began time.Time
 	takes time.Duration
 	stops time.Duration // when it stops making progress; 0: never
-	old   bool          // it does not know polls
 	// fails and loses are the numbers of the calls that fail, or get no response. 0 stands for all.
 	fails, loses []int
 	calls        int
@@ -46,7 +45,6 @@ func (n *hashingNode) answer(ctx context.Context, call int, q *pontoonpb.HashQue
 		<-ctx.Done()
 		return nil, ctx.Err()
 	}
-	q.Poll = q.Poll && !n.old
 	resp := (&localReplicas{replicas: n}).hash(ctx, q)
 	return resp, ctx.Err()
 }
@@ -59,14 +57,13 @@ func TestCheckWaitsForProgress(t *testing.T) {
 		hashed bool
 		within time.Duration
 	}{
-		"small range":     {0, hashingNode{}, true, time.Millisecond},
-		"large range":     {long, hashingNode{takes: long}, true, long + time.Second},
-		"one slow disk":   {time.Second, hashingNode{takes: long}, true, long + time.Second},
-		"stuck":           {time.Second, hashingNode{takes: long, stops: time.Minute}, false, time.Minute + 2*patience},
-		"down":            {0, hashingNode{fails: []int{0}}, false, time.Millisecond},
-		"silent":          {0, hashingNode{loses: []int{0}}, false, patience + time.Second},
-		"lost messages":   {0, hashingNode{takes: long, loses: []int{1, 9}, fails: []int{5, 6}}, true, long + time.Second},
-		"earlier release": {3 * time.Minute, hashingNode{takes: 5 * time.Minute, old: true}, true, 5*time.Minute + time.Second},
+		"small range":   {0, hashingNode{}, true, time.Millisecond},
+		"large range":   {long, hashingNode{takes: long}, true, long + time.Second},
+		"one slow disk": {time.Second, hashingNode{takes: long}, true, long + time.Second},
+		"stuck":         {time.Second, hashingNode{takes: long, stops: time.Minute}, false, time.Minute + 2*patience},
+		"down":          {0, hashingNode{fails: []int{0}}, false, time.Millisecond},
+		"silent":        {0, hashingNode{loses: []int{0}}, false, patience + time.Second},
+		"lost messages": {0, hashingNode{takes: long, loses: []int{1, 9}, fails: []int{5, 6}}, true, long + time.Second},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			nodes, d := []*hashingNode{{takes: tc.others}, {takes: tc.others}, &tc.third}, &ids.Descriptor{ID: 3}

@@ -46,18 +46,14 @@ func (l *localReplicas) hash(ctx context.Context, q *pontoonpb.HashQuery) *ponto
 		l.replicas.Quarantine(ids.RangeID(q.RangeId), ids.ReplicaID(q.Replica))
 		return resp
 	}
-	wait := hashWaitMax
-	if q.Poll {
-		wait = hashPollWait
-	}
-	ctx, cancel := context.WithTimeout(ctx, wait)
+	ctx, cancel := context.WithTimeout(ctx, hashPollWait)
 	defer cancel()
 	sum, replica, err := l.replicas.Hash(ctx, ids.RangeID(q.RangeId), q.Index)
 	resp.Hash.Hash = sum
 	switch {
 	case err != nil:
 		resp.Hash.Error = err.Error()
-		if working, ok := errors.AsType[*unfinished.Error](err); ok && q.Poll {
+		if working, ok := errors.AsType[*unfinished.Error](err); ok {
 			resp.Hash.Progress = working.Progress
 		}
 	case uint64(replica) != q.Replica:
