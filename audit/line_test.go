@@ -43,7 +43,7 @@ func nested(ops ...*pb.RequestOp) *pb.RequestOp {
 
 // TestLines compares lines with a golden file, because programs read them.
 func TestLines(t *testing.T) {
-	l := New(Config{Level: Off, Node: "n1"})
+	l := newLog(Config{Level: Off, FS: vfs.NewMem(), Node: "n1"})
 	at := time.Date(2026, 3, 1, 8, 30, 0, 120_003_999, time.FixedZone("", 3600))
 	long := strings.Repeat("x", 60) + "äöü"
 	var b strings.Builder
@@ -280,7 +280,7 @@ func TestSecrets(t *testing.T) {
 }
 
 func BenchmarkRecord(b *testing.B) {
-	l := New(Config{Level: Writes, Dir: b.TempDir(), Node: "n1"})
+	l := newLog(Config{Level: Writes, FS: vfs.Default, Dir: b.TempDir(), Node: "n1"})
 	defer l.Close()
 	c := Call{
 		Time: time.Now(), Method: "/etcdserverpb.KV/Put",

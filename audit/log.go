@@ -30,14 +30,14 @@ const (
 // Config configures a Log.
 type Config struct {
 	Level Level
-	FS    vfs.FS // nil: the machine's file system
+	FS    vfs.FS
 	Dir   string // for the files; made with the first record
 	Node  string // the node's name
 	// Spare returns how many bytes may be written to the disk before the node counts as full. The log stops
-	// before that, because the node's data need the space more. Nil: unlimited.
+	// before that, because the node's data need the space more.
 	Spare      func() int64
-	Logger     *zap.Logger           // nil: nothing is logged
-	Registerer prometheus.Registerer // nil: no metrics
+	Logger     *zap.Logger
+	Registerer prometheus.Registerer
 }
 
 // Log is the audit log of one node.
@@ -78,12 +78,6 @@ type entry struct {
 // New starts the log. It touches no file before the first record.
 func New(cfg Config) *Log {
 	cfg.Level = cmp.Or(cfg.Level, Changes)
-	if cfg.FS == nil {
-		cfg.FS = vfs.Default
-	}
-	if cfg.Logger == nil {
-		cfg.Logger = zap.NewNop()
-	}
 	l := &Log{
 		cfg: cfg, node: string(appendField(nil, "node", cfg.Node)),
 		lines: sync.Pool{New: func() any { return &entry{line: make([]byte, 0, lineBytes)} }},
@@ -95,9 +89,7 @@ func New(cfg Config) *Log {
 			Help: "Audit records dropped because the disk was full or too slow.",
 		}),
 	}
-	if cfg.Registerer != nil {
-		cfg.Registerer.MustRegister(l.lostTotal)
-	}
+	cfg.Registerer.MustRegister(l.lostTotal)
 	var ctx context.Context
 	ctx, l.cancel = context.WithCancel(context.Background())
 	l.ended = ctx.Done()

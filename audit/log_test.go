@@ -15,6 +15,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
+	"github.com/prometheus/client_golang/prometheus"
 	dto "github.com/prometheus/client_model/go"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -45,7 +46,19 @@ func run(t *testing.T, cfg Config, f func(w *world)) {
 
 func (w *world) open(cfg Config) {
 	cfg.FS, cfg.Dir, cfg.Node = w.fs, "audit", "n1"
-	w.Log = New(cfg)
+	w.Log = newLog(cfg)
+}
+
+// newLog is New with defaults for the dependencies that a test has left out.
+func newLog(cfg Config) *Log {
+	if cfg.Spare == nil {
+		cfg.Spare = func() int64 { return 1 << 40 }
+	}
+	if cfg.Logger == nil {
+		cfg.Logger = zap.NewNop()
+	}
+	cfg.Registerer = prometheus.NewRegistry()
+	return New(cfg)
 }
 
 func (w *world) put(key string) {

@@ -144,7 +144,7 @@ func (w *writer) checkSpace() error {
 	if w.stopped != nil {
 		least *= 2
 	}
-	if w.log.cfg.Spare != nil && w.log.cfg.Spare() < least {
+	if w.log.cfg.Spare() < least {
 		return errNoSpace
 	}
 	return nil

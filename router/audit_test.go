@@ -42,7 +42,7 @@ func TestAudit(t *testing.T) {
 				level = audit.Writes
 			}
 			cfg := audit.Config{Level: level, FS: vfs.NewMem(), Dir: "audit", Node: fmt.Sprint("n", id)}
-			log := audit.New(cfg)
+			log := openAuditLog(cfg)
 			defer log.Close()
 			n.deps.Cluster = bookOf{fakeBook{n}, 5}
 			n.deps.Audit = log

@@ -79,7 +79,7 @@ func bubble(t *testing.T, nodes int, splits []string, f func(c *fakeCluster)) {
 // newDeps returns the dependencies of a router without users, tenants, watchers and limits. Tests replace what they need.
 func (n *fakeNode) newDeps(t testing.TB) Deps {
 	leases := newLeases(t, n.Client)
-	log := audit.New(audit.Config{Level: audit.Off, FS: vfs.NewMem(), Dir: "audit"})
+	log := openAuditLog(audit.Config{Level: audit.Off, FS: vfs.NewMem(), Dir: "audit"})
 	n.parts = []io.Closer{leases, log}
 	adoptions := gate.New(func(context.Context) (map[string][]byte, error) { return nil, nil })
 	adoptions.Update(nil)

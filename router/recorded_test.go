@@ -22,9 +22,11 @@ import (
 	"github.com/pontoon-kv/pontoon/rangegroup"
 	"github.com/pontoon-kv/pontoon/router/guard"
 	"github.com/pontoon-kv/pontoon/router/rangeclient/clienttest"
+	"github.com/prometheus/client_golang/prometheus"
 	"go.etcd.io/etcd/api/v3/authpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"go.uber.org/zap"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/credentials/insecure"
@@ -35,9 +37,17 @@ import (
 
 // newAuditLog returns a log that is in memory, and records everything.
 func newAuditLog(t *testing.T) *audit.Log {
-	l := audit.New(audit.Config{Level: audit.Writes, FS: vfs.NewMem(), Dir: "audit", Node: "n1"})
+	l := openAuditLog(audit.Config{Level: audit.Writes, FS: vfs.NewMem(), Dir: "audit", Node: "n1"})
 	t.Cleanup(func() { _ = l.Close() })
 	return l
+}
+
+// openAuditLog returns a log whose disk never fills.
+func openAuditLog(cfg audit.Config) *audit.Log {
+	cfg.Spare = func() int64 { return 1 << 40 }
+	cfg.Logger = zap.NewNop()
+	cfg.Registerer = prometheus.NewRegistry()
+	return audit.New(cfg)
 }
 
 // auditReader reads the lines of a server's log.
@@ -193,7 +203,7 @@ func testAuditAddress(t *testing.T) {
 func BenchmarkAuditedPut(b *testing.B) {
 	for _, level := range []audit.Level{audit.Off, audit.Writes} {
 		b.Run("audit="+string(level), func(b *testing.B) {
-			log := audit.New(audit.Config{Level: level, Dir: b.TempDir(), Node: "n1"})
+			log := openAuditLog(audit.Config{Level: level, FS: vfs.Default, Dir: b.TempDir(), Node: "n1"})
 			defer log.Close()
 			rt := benchRouter(b)
 			rt.audit = log

@@ -49,9 +49,9 @@ type Ranges interface {
 // Config configures a Set.
 type Config struct {
 	Ranges Ranges
-	// Alive reports whether a node is reachable. If it is nil, all are.
+	// Alive reports whether a node is reachable.
 	Alive func(ids.NodeID) bool
-	// MayBeLeaderless reports whether the range of a key may have no leader. If it is nil, any range may.
+	// MayBeLeaderless reports whether the range of a key may have no leader.
 	MayBeLeaderless func(key []byte) bool
 	Timeout         time.Duration // of a probe
 	Tasks           *tasks.Group  // owns the probes
@@ -71,12 +71,6 @@ type Set struct {
 
 // New returns a Set whose breakers are all closed.
 func New(cfg Config) *Set {
-	if cfg.Alive == nil {
-		cfg.Alive = func(ids.NodeID) bool { return true }
-	}
-	if cfg.MayBeLeaderless == nil {
-		cfg.MayBeLeaderless = func([]byte) bool { return true }
-	}
 	return &Set{cfg: cfg, stalls: map[ids.RangeID]*Stall{}}
 }
 

@@ -70,7 +70,7 @@ type Deps struct {
 	Registerer prometheus.Registerer
 }
 
-// Gate admits the writes of one node's clients. It is safe for concurrent use. A nil Gate admits everything.
+// Gate admits the writes of one node's clients. It is safe for concurrent use.
 type Gate struct {
 	deps    Deps
 	delayed *prometheus.CounterVec
@@ -108,7 +108,7 @@ func (g *Gate) Charge(spans []ids.Span, size int) { g.try(spans, size, waitMax) 
 
 func (g *Gate) try(spans []ids.Span, size int, patience time.Duration) bool {
 	k, cost := classify(spans, size)
-	return g == nil || k == small && g.open.Load() || g.reserve(k, spans, cost, patience) == 0
+	return k == small && g.open.Load() || g.reserve(k, spans, cost, patience) == 0
 }
 
 // Admit waits until a write may be sent. Its error is ErrOverloaded or that of ctx.
