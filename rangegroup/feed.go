@@ -9,7 +9,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/rangegroup/logentry"
 	"github.com/pontoon-kv/pontoon/storage"
@@ -36,6 +35,8 @@ type (
 // the range's worker. They must not block, and must not call the subscription or the host.
 type FeedSink interface {
 	Batch(b FeedBatch)
+	// Appended is a hint that the replica has appended entries up to a revision. They are not committed yet.
+	Appended(rev ids.Revision)
 	// Led says which node has the range's leader, whenever that changes; 0: unknown.
 	Led(by ids.NodeID)
 	// Ended says that the subscription is over. Nothing comes after it.
@@ -167,7 +168,7 @@ func (f *feeds) deliver(r *Replica, entries []*raftpb.Entry, resolved ids.Revisi
 	}
 }
 
-// Appended reports the greatest revision in newly appended entries to the subscribers that accept such hints. The
+// Appended reports the greatest revision in newly appended entries to the subscribers. The
 // entries are not committed, and may still be overwritten.
 func (m machine) Appended(entries []*raftpb.Entry) {
 	f := &m.r.feeds
@@ -185,10 +186,11 @@ func (m machine) Appended(entries []*raftpb.Entry) {
 			rev = max(rev, h.Last, h.TxnLast)
 		}
 	}
+	if rev == 0 {
+		return
+	}
 	for _, s := range f.mu.subs {
-		if sink, ok := (*s).(optional.AppendSink); ok && rev > 0 {
-			sink.Appended(rev)
-		}
+		(*s).Appended(rev)
 	}
 }
 

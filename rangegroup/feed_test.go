@@ -89,8 +89,9 @@ func (s *recorder) Batch(b FeedBatch) {
 	s.resolved = max(s.resolved, b.Resolved)
 }
 
-func (s *recorder) Led(by ids.NodeID) { s.leader = by }
-func (s *recorder) Ended(err error)   { s.over = err }
+func (s *recorder) Appended(ids.Revision) {}
+func (s *recorder) Led(by ids.NodeID)     { s.leader = by }
+func (s *recorder) Ended(err error)       { s.over = err }
 
 // history returns every version that a host has of the user space.
 func history(t *testing.T, h *Host, id ids.RangeID, index uint64) map[string]bool {
@@ -327,7 +328,7 @@ func TestFeedEnds(t *testing.T) {
 		t.Fatalf("more tombstones than a feed delivers: %v", s.over)
 	}
 	s, cancel := w.subscribe()
-	st := machine{w.r}.SnapshotState(nil)
+	st := snapshotState(w.r)
 	st.Applied.Index += 100
 	w.r.restored(st)
 	if s.over == nil {
@@ -486,7 +487,7 @@ func TestWatched(t *testing.T) {
 func TestFeedAfterRestart(t *testing.T) {
 	w := newFeedWorld(t, 1)
 	w.entry(logentry.Header{Kind: logentry.Writes, First: 5, Last: 5}, map[string]storage.Version{"a": live(5, 0, "1")})
-	st := machine{w.r}.SnapshotState(nil)
+	st := snapshotState(w.r)
 	w.r = newReplica(w.h, st)
 	w.r.setGroup(w.g)
 	w.h.register(w.r).Seal()

@@ -83,3 +83,8 @@ func (h *Host) wait(d time.Duration) {
 }
 
 func span(from, to string) ids.Span { return ids.UserSpan([]byte(from), []byte(to)) }
+
+// snapshotState returns the state that a snapshot of a replica would carry.
+func snapshotState(r *Replica) storage.RangeState {
+	return storage.RangeState{Descriptor: r.desc, Replica: r.replica, ConfState: r.conf, Applied: r.applied}
+}

@@ -56,7 +56,7 @@ func TestRecentWrites(t *testing.T) {
 			case 1:
 				versions[key()+strings.Repeat("x", recentKeyBytesMax)] = live(rev, 0, "long")
 			case 2: // a restart
-				w.r = newReplica(w.h, machine{w.r}.SnapshotState(nil))
+				w.r = newReplica(w.h, snapshotState(w.r))
 				w.r.setGroup(w.g)
 				w.h.register(w.r).Seal()
 				final = rev
@@ -87,9 +87,9 @@ func TestRecentWrites(t *testing.T) {
 // TestHistoryAfterSnapshot: versions that a snapshot has brought are found, although the replica never wrote them.
 func TestHistoryAfterSnapshot(t *testing.T) {
 	w := newFeedWorld(t, 1)
-	behind := newReplica(w.h, machine{w.r}.SnapshotState(nil))
+	behind := newReplica(w.h, snapshotState(w.r))
 	w.many(3, 10)
-	behind.restored(machine{w.r}.SnapshotState(nil))
+	behind.restored(snapshotState(w.r))
 	w.h.register(behind).Seal()
 	checkVersions(t, w.h, Past{Range: 3, Span: ids.UserSpace, From: 9, To: 10})
 }

@@ -9,7 +9,6 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/heat"
-	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/internal/problem"
 	"github.com/pontoon-kv/pontoon/internal/quota"
 	"github.com/pontoon-kv/pontoon/internal/revision/nodeclaim"
@@ -34,7 +33,7 @@ type Config struct {
 	Logger    *zap.Logger
 }
 
-// Deps are the parts of the node that a Host uses.
+// Deps are the parts of the node that a Host uses. An offline host, which only applies logs, has just the first four.
 type Deps struct {
 	Engine    *storage.Engine
 	Groups    *multiraft.Host
@@ -149,12 +148,7 @@ func New(cfg Config, deps Deps) (*Host, error) {
 func (h *Host) SetTransactions(t Transactions) { h.pipelines.Transactions = t }
 
 // SetLeases sets the node's lease service. It must be called before Add.
-func (h *Host) SetLeases(l Leases) {
-	h.pipelines.Leases = l
-	if owned, ok := l.(optional.OwnedExpirer); ok {
-		h.pipelines.LeaseExpiry = owned.ExpiredOf
-	}
-}
+func (h *Host) SetLeases(l Leases) { h.pipelines.Leases = l }
 
 // RaiseCommitAfter raises the commit-after bound of an undecided attempt to floor. The attempt's anchor said
 // so: the transaction's revision will be greater than floor. Readers at or below floor need not wait for it

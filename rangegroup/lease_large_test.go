@@ -26,7 +26,7 @@ func newPolicyWorld(t *testing.T, upgraded bool) *leaseWorld {
 	w := newLeaseWorld(t)
 	for _, sr := range w.all() {
 		for _, r := range sr.replicas {
-			r.host.pipelines.Leases = policyLeases{timerRecorder{testLeases{w}, new([]*pontoonpb.LeaseTimersRequest)}, upgraded}
+			r.host.pipelines.Leases = policyLeases{timerRecorder{testLeases{w: w}, new([]*pontoonpb.LeaseTimersRequest)}, upgraded}
 			r.host.pipelines.LeaseKeys, r.host.pipelines.DeletionPiece = 3, 4
 		}
 	}

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/leaseowner"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/proto/wire"
@@ -55,7 +56,10 @@ type simList struct {
 }
 
 // simLeases is the lease service of a node.
-type simLeases struct{ w *leaseSim }
+type simLeases struct {
+	plainLeases
+	w *leaseSim
+}
 
 // Cover implements Leases. As if there were permissions for each of the keys, or for both.
 func (s simLeases) Cover(keys ids.Span) ids.Span {
@@ -114,15 +118,21 @@ func (w *leaseSim) sendRecord(op proto.Message, done func(proto.Message, error))
 	})
 }
 
-// Expired implements Leases. Nothing expires here: the schedule ends the remaining leases.
-func (simLeases) Expired(ids.RangeID, int64, uint64) {}
+// ExpiredOf implements Leases. Nothing expires here: the schedule ends the remaining leases.
+func (simLeases) ExpiredOf(ids.RangeID, int64, uint64, leaseowner.Owner) {}
+
+// plainLeases is the part of a lease service without narrow locks and checkpoints, whose handovers are lost.
+type plainLeases struct{}
+
+func (plainLeases) NarrowLocks() bool                        { return false }
+func (plainLeases) MayCheckpoint() bool                      { return false }
+func (plainLeases) CheckpointInterval() time.Duration        { return 0 }
+func (plainLeases) HandOver([]*pontoonpb.LeaseTimersRequest) {}
 
 // upgradedSimLeases lets large revocations lock only the keys of their lease.
 type upgradedSimLeases struct{ simLeases }
 
-func (upgradedSimLeases) NarrowLocks() bool                 { return true }
-func (upgradedSimLeases) MayCheckpoint() bool               { return false }
-func (upgradedSimLeases) CheckpointInterval() time.Duration { return 0 }
+func (upgradedSimLeases) NarrowLocks() bool { return true }
 
 func newLeaseSim(t *testing.T, seed uint64) *leaseSim {
 	w := &leaseSim{
@@ -135,8 +145,8 @@ func newLeaseSim(t *testing.T, seed uint64) *leaseSim {
 	w.shape = w.shapeTxn
 	for _, sr := range w.all() {
 		for _, r := range sr.replicas {
-			if r.host.pipelines.Leases = (simLeases{w}); seed%4 > 0 {
-				r.host.pipelines.Leases = upgradedSimLeases{simLeases{w}}
+			if r.host.pipelines.Leases = (simLeases{w: w}); seed%4 > 0 {
+				r.host.pipelines.Leases = upgradedSimLeases{simLeases{w: w}}
 			}
 			r.host.pipelines.LeaseKeys = 1 + int(seed%3) // of five
 		}

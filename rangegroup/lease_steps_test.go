@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/leaseowner"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/proto/wire"
@@ -33,7 +34,10 @@ type leaseWorld struct {
 }
 
 // testLeases is the lease service of a test.
-type testLeases struct{ w *leaseWorld }
+type testLeases struct {
+	plainLeases
+	w *leaseWorld
+}
 
 func (s testLeases) Cover(keys ids.Span) ids.Span {
 	if s.w.exact {
@@ -55,7 +59,7 @@ func (s testLeases) Register(lease int64, span ids.Span, done func(pontoonpb.Lea
 	})
 }
 
-func (s testLeases) Expired(r ids.RangeID, lease int64, incarnation uint64) {
+func (s testLeases) ExpiredOf(r ids.RangeID, lease int64, incarnation uint64, _ leaseowner.Owner) {
 	s.w.expired = append(s.w.expired, fmt.Sprintf("%d: %d.%d", r, lease, incarnation))
 }
 
@@ -63,7 +67,7 @@ func newLeaseWorld(t *testing.T) *leaseWorld {
 	w := &leaseWorld{leaseSim: newLeaseSim(t, 1)}
 	for _, sr := range w.all() {
 		for _, r := range sr.replicas {
-			r.host.pipelines.Leases, r.host.pipelines.LeaseKeys = testLeases{w}, 1024
+			r.host.pipelines.Leases, r.host.pipelines.LeaseKeys = testLeases{w: w}, 1024
 			r.host.clock.(*clock.Virtual).SetRate(0) // only pass moves the time, however slow the machine is
 		}
 	}

@@ -139,7 +139,7 @@ func TestStaleLeaseTimers(t *testing.T) {
 	w := newLeaseWorld(t)
 	var sent []*pontoonpb.LeaseTimersRequest
 	r := w.sys.leader()
-	r.host.pipelines.Leases = timerRecorder{testLeases{w}, &sent}
+	r.host.pipelines.Leases = timerRecorder{testLeases{w: w}, &sent}
 	w.grants(7, 1, 5)
 	w.freezeLeases()
 	l := r.lead

@@ -49,12 +49,6 @@ func (m machine) Apply(g *multiraft.Group, entries []*raftpb.Entry) error {
 
 func (m machine) ReadState(g *multiraft.Group, rs multiraft.ReadState) { m.r.readState(g, rs) }
 
-func (m machine) SnapshotState(*multiraft.Group) storage.RangeState {
-	return storage.RangeState{
-		Descriptor: m.r.desc, Replica: m.r.replica, ConfState: m.r.conf, Applied: m.r.applied,
-	}
-}
-
 func (m machine) Restored(g *multiraft.Group, s storage.RangeState) error {
 	if m.r.group.Load() == nil {
 		if err := m.r.host.settleIn(m.r, g); err != nil { // the replica was made for this snapshot

@@ -297,7 +297,7 @@ func (w *mergeWorld) replicaIsAdded() {
 	w.run(w.left)
 	w.answered(add)
 	l := w.left.leader()
-	state := machine{l.Replica}.SnapshotState(nil)
+	state := snapshotState(l.Replica)
 	from := l.g.commit
 	w.ask(w.left, absorb)
 	w.run(w.left)

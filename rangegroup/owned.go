@@ -3,7 +3,6 @@ package rangegroup
 import (
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/multiraft"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/rangegroup/pipeline"
@@ -14,10 +13,7 @@ import (
 // these methods.
 type owner struct{ r *Replica }
 
-var (
-	_ pipeline.Owner         = owner{}
-	_ optional.EarlyProposer = owner{}
-)
+var _ pipeline.Owner = owner{}
 
 func (o owner) Descriptor() *ids.Descriptor { return o.r.desc }
 func (o owner) Applied() uint64             { return o.r.applied.Index }

@@ -2,12 +2,9 @@ package rangegroup
 
 import (
 	"cmp"
-	"context"
 	"sync"
 	"sync/atomic"
-	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/rangestats"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -86,15 +83,4 @@ func (h *Host) QuotaUses(id ids.RangeID) (uses []*pontoonpb.QuotaUse, known bool
 		accounts.byQuota[m.Setting] = account
 	}
 	return uses, told
-}
-
-// CountQuotas waits until QuotaUses knows the usage of a range, and returns how long that took.
-//
-// Deprecated: QuotaUses starts the scans that it needs.
-func (h *Host) CountQuotas(ctx context.Context, id ids.RangeID) (took time.Duration, err error) {
-	for began := time.Now(); ; {
-		if _, known := h.QuotaUses(id); known || !h.pipelines.Quotas.Any() || !clock.Sleep(ctx, scanRetry) {
-			return time.Since(began), ctx.Err()
-		}
-	}
 }

@@ -174,7 +174,7 @@ func (w *txnSim) restart(sr *simRange, i int) {
 	if old.believes() || len(old.inDoubt) > 0 || !old.inbox.empty() {
 		return
 	}
-	st := machine{old.Replica}.SnapshotState(nil) // the log is the schedule's
+	st := snapshotState(old.Replica) // the log is the schedule's
 	r := &simReplica{Replica: newReplica(old.host, st), g: old.g}
 	r.setGroup(r.g)
 	sr.replicas[i] = r

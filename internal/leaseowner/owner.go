@@ -4,10 +4,7 @@
 // there, so they carry Pins instead.
 package leaseowner
 
-import (
-	"github.com/pontoon-kv/pontoon/proto/ids"
-	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
-)
+import "github.com/pontoon-kv/pontoon/proto/pontoonpb"
 
 // Owner is the user that a lease was granted to, with its namespace at that time. Either may be empty. The namespace
 // decides who sees the lease, and the user whose quota it counts against.
@@ -33,9 +30,6 @@ func (o Owner) Tenant() Owner {
 	}
 	return o
 }
-
-// Expiry queues the revocation of an expired lease whose record is in range r. It must not block.
-type Expiry func(r ids.RangeID, lease int64, incarnation uint64, owner Owner)
 
 // Filter selects leases by their owners. Nil selects all.
 type Filter = *pontoonpb.LeaseFilter

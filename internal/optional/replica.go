@@ -3,17 +3,8 @@ package optional
 import (
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/revision/vouch"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
-
-// EarlyProposer is a pipeline.Owner that can replicate an entry while its proof is in flight.
-type EarlyProposer interface {
-	// CanVouch reports whether a follower's vouch alone would complete a proof.
-	CanVouch(*vouch.Proof) bool
-	// ProposeEarly is Owner.Propose for an unproven entry. If the proof fails, the term ends.
-	ProposeEarly(data []byte, proof *vouch.Proof) (index uint64, err error)
-}
 
 // LeasePolicy is a pipeline.Leases that knows which lease features the cluster has enabled.
 type LeasePolicy interface {

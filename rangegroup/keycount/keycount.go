@@ -153,8 +153,6 @@ type Counter struct {
 	forgotten uint64
 	found     []run
 	oldest    ids.Revision
-	total     *Total // may be nil
-	index     uint64 // that the view has applied at least
 }
 
 // Counter returns a counter for a view that shows everything at or below a revision, and all history since
@@ -166,7 +164,8 @@ func (c *Counts) Counter(view View, at, floor ids.Revision) *Counter {
 // Oldest returns the revision since which the view must have had all history, for the counts to be right.
 func (c *Counter) Oldest() ids.Revision { return c.oldest }
 
-// CountWithin is Count for a caller that knows that the view has total keys in a span around this one. 0 means unknown.
+// CountWithin returns how many keys of a span are live at the counter's revision. total is the number of keys in a span
+// around it, or 0 if that is unknown.
 func (c *Counter) CountWithin(span, around ids.Span, total int64) (n int64, err error) {
 	runs, from, forgotten := c.counts.find(span, c.at, c.floor)
 	c.forgotten = forgotten

@@ -216,7 +216,7 @@ func TestCountsAreExact(t *testing.T) {
 				continue
 			}
 			counter := c.Counter(m, at, m.collected)
-			got, err := counter.Count(part)
+			got, err := counter.CountWithin(part, ids.Span{}, 0)
 			if want := m.count(part, at); err != nil || got != want {
 				t.Fatalf("%v at revision %d has %d keys, not %d (%v)", part, at, want, got, err)
 			}
@@ -243,7 +243,7 @@ func TestPagesWalkLittle(t *testing.T) {
 		m.walked = 0
 		span := ids.Span{Start: ids.Next(m.keys[page*500+499]), End: ids.UserSpace.End}
 		counter := c.Counter(m, at, m.collected)
-		n, err := counter.Count(span)
+		n, err := counter.CountWithin(span, ids.Span{}, 0)
 		if want := int64(len(m.keys) - page*500 - 500); err != nil || n != want {
 			t.Fatalf("page %d: %d keys follow, not %d (%v)", page, want, n, err)
 		}
@@ -264,7 +264,7 @@ func TestNewRevisionsReadChanges(t *testing.T) {
 	for round := range 20 {
 		m.walked = 0
 		counter := c.Counter(m, m.newest, 0)
-		if got, _ := counter.Count(ids.UserSpace); got != m.count(ids.UserSpace, m.newest) {
+		if got, _ := counter.CountWithin(ids.UserSpace, ids.Span{}, 0); got != m.count(ids.UserSpace, m.newest) {
 			t.Fatalf("%d keys, not %d", m.count(ids.UserSpace, m.newest), got)
 		}
 		counter.Keep()
@@ -288,7 +288,7 @@ func TestNotesFollowGrowth(t *testing.T) {
 		t.Helper()
 		span := ids.Span{Start: m.keys[from], End: ids.UserSpace.End}
 		counter := c.Counter(m, m.newest, 0)
-		if got, _ := counter.Count(span); got != m.count(span, m.newest) {
+		if got, _ := counter.CountWithin(span, ids.Span{}, 0); got != m.count(span, m.newest) {
 			t.Fatalf("%d keys, not %d", m.count(span, m.newest), got)
 		}
 		counter.Keep()
@@ -330,7 +330,7 @@ func TestNotesAreBounded(t *testing.T) {
 			for range 2 {
 				counter := c.Counter(m, m.newest, 0)
 				span := m.anySpan(rng)
-				if got, _ := counter.Count(span); got != m.count(span, m.newest) {
+				if got, _ := counter.CountWithin(span, ids.Span{}, 0); got != m.count(span, m.newest) {
 					t.Fatalf("%d keys of %d bytes, not %d", m.count(span, m.newest), width, got)
 				}
 				counter.Keep()
@@ -372,7 +372,7 @@ func TestForget(t *testing.T) {
 	}
 	for range 2 {
 		counter := c.Counter(m, m.newest, 0)
-		if n, _ := counter.Count(ids.UserSpace); n != 5000 {
+		if n, _ := counter.CountWithin(ids.UserSpace, ids.Span{}, 0); n != 5000 {
 			t.Fatalf("%d keys", n)
 		}
 		c.Forget()
@@ -399,7 +399,7 @@ func TestUpdateOverMisleadingVersions(t *testing.T) {
 		m.versions[i] = append(m.versions[i], v)
 		for _, rev := range []ids.Revision{at - 1, at} {
 			c := counts.Counter(m, rev, 0)
-			if n, err := c.Count(ids.UserSpace); err != nil || n != 2998 {
+			if n, err := c.CountWithin(ids.UserSpace, ids.Span{}, 0); err != nil || n != 2998 {
 				t.Errorf("%+v: %d keys at %d, want 2998: %v", v, n, rev, err)
 			}
 			c.Keep()

@@ -4,7 +4,6 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/leaseowner"
-	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/rangegroup/internal/participant"
@@ -77,10 +76,8 @@ func (s leaseService) RetryPause() time.Duration    { return s.d.RetryPause }
 func (s leaseService) Cover(keys ids.Span) ids.Span { return s.d.Leases.Cover(keys) }
 
 func (s leaseService) Expired(r ids.RangeID, lease int64, incarnation uint64, owner leaseowner.Owner) {
-	if s.d.LeaseExpiry != nil {
-		s.d.LeaseExpiry(r, lease, incarnation, owner)
-	} else if s.d.Leases != nil {
-		s.d.Leases.Expired(r, lease, incarnation)
+	if s.d.Leases != nil {
+		s.d.Leases.ExpiredOf(r, lease, incarnation, owner)
 	}
 }
 
@@ -88,30 +85,18 @@ func (s leaseService) Quota(user string, span ids.Span) (limit, elsewhere int64)
 	return s.d.Quotas.Leases(user, span)
 }
 
-func (s leaseService) NarrowLocks() bool {
-	policy, ok := s.d.Leases.(optional.LeasePolicy)
-	return ok && policy.NarrowLocks()
-}
+func (s leaseService) NarrowLocks() bool   { return s.d.Leases != nil && s.d.Leases.NarrowLocks() }
+func (s leaseService) MayCheckpoint() bool { return s.d.Leases != nil && s.d.Leases.MayCheckpoint() }
 
 func (s leaseService) CheckpointInterval() time.Duration {
-	if policy, ok := s.d.Leases.(optional.LeasePolicy); ok {
-		return policy.CheckpointInterval()
+	if s.d.Leases == nil {
+		return 0
 	}
-	return 0
-}
-
-func (s leaseService) MayCheckpoint() bool {
-	policy, ok := s.d.Leases.(optional.LeasePolicy)
-	return ok && policy.MayCheckpoint()
-}
-
-func (s leaseService) HandsOver() bool {
-	_, ok := s.d.Leases.(optional.LeaseTimerSender)
-	return ok
+	return s.d.Leases.CheckpointInterval()
 }
 
 func (s leaseService) HandOver(requests []*pontoonpb.LeaseTimersRequest) {
-	if sender, ok := s.d.Leases.(optional.LeaseTimerSender); ok {
-		sender.HandOver(requests)
+	if s.d.Leases != nil {
+		s.d.Leases.HandOver(requests)
 	}
 }

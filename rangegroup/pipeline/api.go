@@ -5,7 +5,6 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/invariants"
-	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/internal/revision/pace"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -27,8 +26,9 @@ func newPipeline(d *Deps, o Owner, id ids.RangeID, term, last, proven uint64) *P
 		deps: d, owner: o, id: id, term: term, last: last, proven: proven,
 		window: pace.Window{Meter: d.Pace, Wake: func() { o.Turn(0) }},
 	}
-	pl.unproven.pl, pl.queue, pl.worker = pl, queue{deps: d, owner: o, fetcher: &pl.fetcher}, worker{Owner: o}
-	pl.unproven.early, _ = o.(optional.EarlyProposer)
+	pl.unproven.pl = pl
+	pl.queue = queue{deps: d, owner: o, fetcher: &pl.fetcher}
+	pl.worker = worker{Owner: o}
 	pl.fetcher.pl, pl.fetcher.table = pl, prefetch.Table{Engine: d.Engine, Disk: d.Disk, Memory: d.Memory, Range: id}
 	shared := &leasestate.Deps{Queue: &pl.queue, Worker: &pl.worker, Clock: nodeClock{d}, Service: leaseService{d}}
 	pl.records = leasestate.NewRecords(shared, id, term)

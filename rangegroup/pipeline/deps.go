@@ -7,7 +7,6 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/clock"
-	"github.com/pontoon-kv/pontoon/internal/leaseowner"
 	"github.com/pontoon-kv/pontoon/internal/quota"
 	"github.com/pontoon-kv/pontoon/internal/revision/pace"
 	"github.com/pontoon-kv/pontoon/internal/threshold"
@@ -39,8 +38,7 @@ type Deps struct {
 	Now          func() time.Time
 	After        func(d time.Duration, f func()) // calls f once after d, unless the node stops
 	Transactions Transactions                    // nil: only a transaction's coordinator ends its locks
-	Leases       Leases                          // nil: no lease exists
-	LeaseExpiry  leaseowner.Expiry               // replaces Leases.Expired, which does not name the owner
+	Leases       Leases                          // nil in an offline host: no lease exists
 	Quotas       *quota.Table                    // nil: there are none
 	Memory       *budget.Broker                  // for large responses; nil: no limit
 	Pace         *pace.Meter                     // nil: only BatchMin decides when a batch begins

@@ -13,11 +13,10 @@ import (
 // mayProposeEarly reports whether a batch's entry should be proposed before its pending proof. A failed proof then
 // costs an election, so this is not done on a fast network, where there is little to gain.
 func (pl *Pipeline) mayProposeEarly(a *Answer) bool {
-	o := pl.unproven.early
-	if o == nil || !a.EarlyEntries || pl.deps.Pace.Interval() == 0 {
+	if !a.EarlyEntries || pl.deps.Pace.Interval() == 0 {
 		return false
 	}
-	if o.CanVouch(a.Proof) {
+	if pl.owner.CanVouch(a.Proof) {
 		return true
 	}
 	if pl.unproven.almost != a.Proof { // with five voters, a nearby one may vouch soon
@@ -34,7 +33,7 @@ func (pl *Pipeline) propose(data []byte, proof *vouch.Proof) (index uint64, err 
 	case vouch.Proven:
 		return pl.owner.Propose(data)
 	case vouch.Pending:
-		return pl.unproven.early.ProposeEarly(data, proof)
+		return pl.owner.ProposeEarly(data, proof)
 	}
 	return 0, exchange.ErrSessionLost
 }

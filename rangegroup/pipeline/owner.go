@@ -3,6 +3,7 @@ package pipeline
 import (
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/revision/vouch"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"google.golang.org/protobuf/proto"
 )
@@ -18,6 +19,10 @@ type Owner interface {
 
 	// Propose appends an entry to the log and returns its index.
 	Propose(data []byte) (index uint64, err error)
+	// CanVouch reports whether a follower's vouch alone would complete a proof.
+	CanVouch(*vouch.Proof) bool
+	// ProposeEarly is Propose for an entry whose proof is in flight. If the proof fails, the term ends.
+	ProposeEarly(data []byte, proof *vouch.Proof) (index uint64, err error)
 	// ReadIndex asks a majority whether this replica leads. Pipeline.ReadDone gets the answer.
 	ReadIndex(ctx string) error
 	// TellCommit makes the followers hear at once when the entry at index is committed.

@@ -3,9 +3,9 @@ package pipeline
 import (
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/leaseowner"
 	"github.com/pontoon-kv/pontoon/internal/revision/exchange"
 	"github.com/pontoon-kv/pontoon/internal/revision/vouch"
-
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
@@ -134,7 +134,16 @@ type Leases interface {
 	Register(lease int64, span ids.Span, done func(state pontoonpb.LeaseState, incarnation uint64, err error))
 	// Cover returns the span to register for keys that lie in a span. It has all of that.
 	Cover(keys ids.Span) ids.Span
-	// Expired says that a lease has expired, or that its revocation was begun and has not ended. The call is
+	// ExpiredOf says that a lease has expired, or that its revocation was begun and has not ended. The call is
 	// repeated until the record is gone. r is the range that holds the record.
-	Expired(r ids.RangeID, lease int64, incarnation uint64)
+	ExpiredOf(r ids.RangeID, lease int64, incarnation uint64, owner leaseowner.Owner)
+	// NarrowLocks reports whether other keys of a span may be written while a lease's keys there are deleted.
+	NarrowLocks() bool
+	// CheckpointInterval returns the time between checkpoints of a lease, or 0 for none. It does not change.
+	CheckpointInterval() time.Duration
+	// MayCheckpoint reports whether every node removes a checkpoint when it renews the lease.
+	MayCheckpoint() bool
+	// HandOver passes the remaining TTLs of leases to their next leader: it sends each request to the range of its
+	// first lease.
+	HandOver(requests []*pontoonpb.LeaseTimersRequest)
 }

@@ -3,7 +3,6 @@ package pipeline
 import (
 	"slices"
 
-	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/internal/revision/exchange"
 	"github.com/pontoon-kv/pontoon/internal/revision/vouch"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -23,8 +22,7 @@ import (
 
 // unproven holds the sequencer responses and the results that wait until the sequencer's leadership is proven.
 type unproven struct {
-	pl    *Pipeline
-	early optional.EarlyProposer // the owner, or nil
+	pl *Pipeline
 
 	answers []*Exchanged // responses that are not handled yet, in order
 	results []awaited    // computed, but withheld from their clients

@@ -80,8 +80,6 @@ type Service interface {
 	CheckpointInterval() time.Duration
 	// MayCheckpoint reports whether every node removes a checkpoint when it renews the lease.
 	MayCheckpoint() bool
-	// HandsOver reports whether HandOver sends anything.
-	HandsOver() bool
 	// HandOver sends each request to the range of its first lease.
 	HandOver([]*pontoonpb.LeaseTimersRequest)
 }

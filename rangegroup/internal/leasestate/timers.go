@@ -35,9 +35,7 @@ type handover struct {
 
 // expectTimers starts the wait, after the records are loaded.
 func (t *Records) expectTimers() {
-	if t.deps.Service.HandsOver() {
-		t.handover = handover{missing: t.records.Len(), until: t.deps.Clock.Monotonic() + timersWait}
-	}
+	t.handover = handover{missing: t.records.Len(), until: t.deps.Clock.Monotonic() + timersWait}
 }
 
 // AwaitsTimers reports whether the previous leader may still hand over timers, which the next leader would lack.
