@@ -9,35 +9,17 @@ import (
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
-	"github.com/pontoon-kv/pontoon/placement/sequencer"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/storage"
 	"github.com/prometheus/client_golang/prometheus"
 	"go.uber.org/zap"
 )
 
-// Join is a range leader's request in an exchange. See package sequencer.
-type Join = sequencer.Join
-
-// Answer answers one Join; see sequencer.Result.
-type Answer = sequencer.Result
-
 // NodeInfo is a node as the catalog knows it.
 type NodeInfo = catalog.Node
 
 // Bootstrap is the initial state of a new cluster. Every node computes the same.
 type Bootstrap = catalog.Bootstrap
-
-// The errors of Join, for callers that see only this package.
-var (
-	ErrNeedProof   = sequencer.ErrNeedProof
-	ErrSuperseded  = sequencer.ErrSuperseded
-	ErrBehind      = sequencer.ErrBehind
-	ErrAuthOld     = sequencer.ErrAuthOld
-	ErrSessionLost = sequencer.ErrSessionLost
-	ErrNoSequencer = sequencer.ErrNoSequencer
-	ErrClosed      = sequencer.ErrClosed
-)
 
 // Proof is how a sequencer proves that it is the only one.
 type Proof uint8
@@ -61,24 +43,19 @@ type Config struct {
 	// predecessor.
 	LeaseDuration time.Duration
 	Proof         Proof
-	// Transport may be nil in a cluster of one node.
-	Transport transport.Transport
-	// Seen reports whether other nodes have heard from a node. It must not block. nil: no other node is
-	// asked.
+	Transport     transport.Transport
+	// Seen reports whether other nodes have heard from a node. It must not block.
 	Seen func(ids.NodeID) bool
-	// OnMembership is called when Service.StaleMembership may have changed. It must not block, and may be nil.
+	// OnMembership is called when Service.StaleMembership may have changed. It must not block.
 	OnMembership func()
-	// Unforgotten passes an outcome to the recovery of transactions. It must not block, and may be nil.
+	// Unforgotten passes an outcome to the recovery of transactions. It must not block.
 	Unforgotten func(decider.Unforgotten)
-	// Executor executes the steps that the balance plans while this replica leads. nil: nothing is planned.
+	// Executor executes the steps that the balance plans while this replica leads.
 	// Balance has the values of settings that the operator has not set.
 	Executor   Executor
 	Balance    balancer.Settings
 	Logger     *zap.Logger
 	Registerer prometheus.Registerer
-
-	// Deprecated: use Executor, which takes precedence.
-	Carrier Carrier
 }
 
 // ClientConfig configures a Client.

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/auth"
+	"github.com/pontoon-kv/pontoon/internal/revision/exchange"
 	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -65,13 +66,13 @@ func (n *testNode) changeUsers(method string, request proto.Message) error {
 // permitted asks for a revision for something that was permitted by a version of users and roles.
 func (n *testNode) permitted(version uint64) error {
 	for {
-		ch := make(chan Answer, 1)
-		n.client.Join(Join{
+		ch := make(chan exchange.Result, 1)
+		n.client.Join(exchange.Join{
 			Range: ids.RangeID(100 + n.id), Term: 1, Want: 1, Proven: n.client.Known(), Auth: version,
-			Done: func(a Answer) { ch <- a },
+			Done: func(a exchange.Result) { ch <- a },
 		})
 		a := <-ch
-		if a.Err == nil || errors.Is(a.Err, ErrAuthOld) {
+		if a.Err == nil || errors.Is(a.Err, exchange.ErrAuthOld) {
 			return a.Err
 		}
 		time.Sleep(10 * time.Millisecond)
@@ -102,7 +103,7 @@ func TestRevocationHoldsEverywhere(t *testing.T) {
 			version, err := alive[0].client.ConfirmAuth(ctx)
 			c.must(err)
 			for _, n := range alive {
-				if err := n.permitted(version - 1); !errors.Is(err, ErrAuthOld) {
+				if err := n.permitted(version - 1); !errors.Is(err, exchange.ErrAuthOld) {
 					t.Errorf(
 						"node %v gets a revision for what version %d permitted: %v", n.id, version-1, err,
 					)

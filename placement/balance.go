@@ -74,7 +74,7 @@ func (s *Service) runBalance(ctx context.Context, g *multiraft.Group) {
 		if here, _ := s.keeps(g); !here {
 			return
 		}
-		if !s.leads() || s.cfg.Executor == nil || !s.warmedUp() {
+		if !s.leads() || !s.warmedUp() {
 			s.findings.forget()
 			chooser = balancer.Chooser{}
 			continue
@@ -154,7 +154,7 @@ func (s *Service) warmedUp() bool {
 	}
 	return now-s.reports.since >= warmUpTime || !slices.ContainsFunc(nodes, func(n catalog.Node) bool {
 		return s.reports.nodes[n.ID] == nil && n.State != pontoonpb.NodeState_NODE_GONE && n.DiskID != 0 &&
-			(n.ID == s.cfg.Node || s.cfg.Transport != nil && s.cfg.Transport.Alive(n.ID))
+			(n.ID == s.cfg.Node || s.cfg.Transport.Alive(n.ID))
 	})
 }
 
@@ -285,10 +285,10 @@ func (s *Service) nodeLocked(now time.Duration, n catalog.Node) balancer.Node {
 	out.Unfit = s.reports.fitness.unfit[n.ID]
 	out.Silent = now - s.reports.heardLocked(now, n)
 	out.Live = out.Silent < silentAfter // a node that has not reported to a new leader yet is not dead
-	if n.ID != s.cfg.Node && s.cfg.Transport != nil && !s.cfg.Transport.Alive(n.ID) {
+	if n.ID != s.cfg.Node && !s.cfg.Transport.Alive(n.ID) {
 		out.Live = false
 	}
-	if out.Live || out.Silent < hearsayMax && s.cfg.Seen != nil && s.cfg.Seen(n.ID) {
+	if out.Live || out.Silent < hearsayMax && s.cfg.Seen(n.ID) {
 		out.Silent = 0 // other nodes hear from it, so it needs no replacement yet
 	}
 	if n.DiskID == 0 { // it was added and has not started yet

@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/revision/exchange"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
@@ -30,7 +31,7 @@ func BenchmarkJoin(b *testing.B) {
 			for range b.N {
 				gate <- struct{}{}
 				wg.Add(1)
-				n.client.Join(Join{Range: ids.RangeID(100 + n.id), Term: 1, Want: 1, Proven: proven, Done: func(a Answer) {
+				n.client.Join(exchange.Join{Range: ids.RangeID(100 + n.id), Term: 1, Want: 1, Proven: proven, Done: func(a exchange.Result) {
 					if a.Err != nil {
 						b.Error(a.Err)
 					}

@@ -6,6 +6,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/revision/exchange"
 	"github.com/pontoon-kv/pontoon/internal/revision/pace"
 	"github.com/pontoon-kv/pontoon/internal/revision/vouch"
 	"github.com/pontoon-kv/pontoon/placement/internal/session"
@@ -31,8 +32,8 @@ type Client struct {
 
 // NewClient returns a client, which does nothing until Start.
 func NewClient(cfg ClientConfig) (*Client, error) {
-	if cfg.Node == 0 || len(cfg.Nodes) == 0 {
-		return nil, errors.New("placement: ClientConfig needs Node and Nodes")
+	if cfg.Node == 0 || len(cfg.Nodes) == 0 || cfg.Transport == nil {
+		return nil, errors.New("placement: ClientConfig needs Node, Nodes and Transport")
 	}
 	if cfg.LeaseDuration == 0 {
 		cfg.LeaseDuration = defaultLease
@@ -140,7 +141,7 @@ func (c *Client) CutOff() (better ids.NodeID, ok bool) { return c.session.CutOff
 //
 // The Done calls of one node are made one at a time, in the order of the exchanges. Within one exchange, requests for
 // revisions come first. Requests that await their proof (AwaitProof) keep this order only among themselves.
-func (c *Client) Join(j Join) { c.session.Join(j) }
+func (c *Client) Join(j exchange.Join) { c.session.Join(j) }
 
 // Confirm asks the sequencer for the current revision, for a caller without a range. It returns a revision at or above
 // that of every write completed before the call, and the compaction floor at that time. It is not subject to

@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/revision/exchange"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
-	"github.com/pontoon-kv/pontoon/placement/sequencer"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/proto/wire"
@@ -118,12 +118,10 @@ func (c *Client) noticeAuth(version uint64) {
 	ctx, cancel := context.WithTimeout(c.ctx, noticeWait)
 	defer cancel()
 	nodes := []NodeInfo{{ID: c.cfg.Node}}
-	if c.cfg.Transport != nil {
-		all, _ := c.StaleNodes(ctx)
-		nodes = append(nodes, slices.DeleteFunc(all, func(n NodeInfo) bool {
-			return n.ID == c.cfg.Node || !c.cfg.Transport.Alive(n.ID)
-		})...)
-	}
+	all, _ := c.StaleNodes(ctx)
+	nodes = append(nodes, slices.DeleteFunc(all, func(n NodeInfo) bool {
+		return n.ID == c.cfg.Node || !c.cfg.Transport.Alive(n.ID)
+	})...)
 	payload := encodeNotice(version, 0)
 	followed := make(chan struct{}, len(nodes)) // has room for all replies, so that none blocks
 	done := func([]byte, error) { followed <- struct{}{} }
@@ -160,5 +158,5 @@ func (c *Client) HandleAuthNotice(from ids.NodeID, payload []byte, reply func([]
 		return
 	}
 	c.session.AwaitPromise(version, reply)
-	c.Join(Join{Auth: sequencer.Internal, Done: func(Answer) {}}) // the response carries the change
+	c.Join(exchange.Join{Auth: exchange.Internal, Done: func(exchange.Result) {}}) // the response carries the change
 }

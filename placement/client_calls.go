@@ -232,7 +232,7 @@ func (c *Client) callOne(ctx context.Context, to ids.NodeID, call *pontoonpb.Pla
 	if to == c.cfg.Node && c.local() {
 		return c.callLocal(ctx, call)
 	}
-	if c.cfg.Transport == nil || to == c.cfg.Node {
+	if to == c.cfg.Node {
 		return nil, transport.ErrNotSent
 	}
 	payload, err := proto.Marshal(call)

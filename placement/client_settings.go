@@ -2,7 +2,6 @@ package placement
 
 import (
 	"context"
-	"maps"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -14,8 +13,7 @@ import (
 // SettingsUnder returns a CurrentSettings that reads only the settings whose names have one of the prefixes.
 func (c *Client) SettingsUnder(prefixes ...string) func(context.Context) (map[string][]byte, error) {
 	return func(ctx context.Context) (map[string][]byte, error) {
-		r, err := c.queryCurrent(ctx, &pontoonpb.BookQuery{Settings: true, SettingsPrefixes: prefixes})
-		return selectedSettings(prefixes, r), err
+		return decodeSettings(c.queryCurrent(ctx, &pontoonpb.BookQuery{Settings: true, SettingsPrefixes: prefixes}))
 	}
 }
 
@@ -50,21 +48,15 @@ func (f *settingsFollower) read(ctx context.Context) (map[string][]byte, error) 
 	if err != nil {
 		return nil, err
 	}
+	settings, _ := decodeSettings(r, nil)
 	fetched := &settingsCopy{
 		version:  session.SettingsVersion{Session: announced.Session, Version: r.GetSettingsVersion()},
-		settings: selectedSettings(f.prefixes, r),
+		settings: settings,
 	}
 	if ok { // otherwise the response may precede the session
 		f.last.Store(fetched)
 	}
 	return fetched.settings, nil
-}
-
-// selectedSettings applies the prefixes to a reply, because 0.6.0 responds with all settings.
-func selectedSettings(prefixes []string, r *pontoonpb.PlacementReply) map[string][]byte {
-	settings, _ := decodeSettings(r, nil)
-	maps.DeleteFunc(settings, func(name string, _ []byte) bool { return !selectsSetting(prefixes, name) })
-	return settings
 }
 
 // selectsSetting reports whether a query with these prefixes asks for a setting. One without any asks for all.

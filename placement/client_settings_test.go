@@ -2,6 +2,7 @@ package placement
 
 import (
 	"context"
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -36,8 +37,6 @@ func TestFollowerFetchesUnlessItsCopyIsAnnounced(t *testing.T) {
 		{"the same version in a third history", 3, 8, 8, "third eight", "third eight", true},
 		{"no change", 3, 8, 8, "third eight", "third eight", false},
 		{"the session has ended", 0, 8, 9, "nine", "nine", true},
-		{"a leader of 0.6.0", 4, 9, 0, "nine", "nine", true},
-		{"a change on that leader", 4, 10, 0, "ten", "ten", true},
 	} {
 		fetched := false
 		f.announced = func() (session.SettingsVersion, bool) {
@@ -46,12 +45,15 @@ func TestFollowerFetchesUnlessItsCopyIsAnnounced(t *testing.T) {
 			}
 			return session.SettingsVersion{Session: step.session, Version: step.announced}, true
 		}
-		f.query = func(context.Context, *pontoonpb.BookQuery) (*pontoonpb.PlacementReply, error) {
+		f.query = func(_ context.Context, q *pontoonpb.BookQuery) (*pontoonpb.PlacementReply, error) {
+			if !slices.Equal(q.SettingsPrefixes, f.prefixes) {
+				t.Errorf("%s: asked for %q", step.what, q.SettingsPrefixes)
+			}
 			if fetched = true; step.stored == lost {
 				return nil, transport.ErrLost
 			}
 			return &pontoonpb.PlacementReply{SettingsVersion: step.version, Settings: []*pontoonpb.SettingRecord{
-				{Name: "a/1", Value: []byte(step.stored)}, {Name: "b/1", Value: []byte("not asked for")},
+				{Name: "a/1", Value: []byte(step.stored)},
 			}}, nil
 		}
 		got, err := f.read(t.Context())
@@ -92,6 +94,7 @@ func TestSettingsAreFollowedAcrossFailovers(t *testing.T) {
 				t.Errorf("ten reads of %q have fetched %d settings, want 1", value, replied)
 			}
 		}
+		time.Sleep(20 * time.Second) // the first plan stores settings of its own
 		change("first")
 		change("second")
 		c.stop(leader)

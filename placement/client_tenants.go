@@ -4,9 +4,9 @@ import (
 	"context"
 	"errors"
 
+	"github.com/pontoon-kv/pontoon/internal/revision/exchange"
 	"github.com/pontoon-kv/pontoon/internal/tenancy"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
-	"github.com/pontoon-kv/pontoon/placement/sequencer"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 
@@ -38,8 +38,8 @@ func (c tenantCalls) PutQuota(ctx context.Context, t *pontoonpb.AuthTenant, name
 func (c tenantCalls) NewStart(ctx context.Context) (int64, error) {
 	// A client of the previous tenant resumes its watch after the current revision, and that must be below the start.
 	const unused = 2
-	answer := make(chan Answer, 1)
-	c.Join(Join{Want: unused, Auth: sequencer.Internal, Done: func(a Answer) { answer <- a }})
+	answer := make(chan exchange.Result, 1)
+	c.Join(exchange.Join{Want: unused, Auth: exchange.Internal, Done: func(a exchange.Result) { answer <- a }})
 	select {
 	case a := <-answer:
 		return int64(a.First) + unused - 1, a.Err

@@ -14,6 +14,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/revision/exchange"
 	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/multiraft"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
@@ -84,7 +85,7 @@ func (c *cluster) start(i int) {
 	c.must(err)
 	c.must(InitEngine(n.engine, c.initial(n.id), c.boot))
 	n.net = c.net.Join(n.id, n.incarnation, simnet.WithDisk(uint64(n.id)))
-	n.service, err = New(Config{Node: n.id, Engine: n.engine, Clock: clock.NewVirtual(1, 0), LeaseDuration: time.Second, Proof: c.proof, Transport: n.net})
+	n.service, err = New(withDeps(Config{Node: n.id, Engine: n.engine, Clock: clock.NewVirtual(1, 0), LeaseDuration: time.Second, Proof: c.proof, Transport: n.net}))
 	c.must(err)
 	n.host, err = multiraft.New(multiraft.Config{Node: n.id, Engine: n.engine, Transport: n.net, Seed: int64(i + 1)})
 	c.must(err)
@@ -134,22 +135,22 @@ func (c *cluster) stop(i int) {
 }
 
 // take gets revisions for a range of the node's own. It repeats the request until it succeeds.
-func (n *testNode) take(t testing.TB, want int) Answer {
+func (n *testNode) take(t testing.TB, want int) exchange.Result {
 	t.Helper()
 	for range 1000 {
-		ch := make(chan Answer, 1)
-		n.client.Join(Join{Range: ids.RangeID(100 + n.id), Term: 1, Want: want, Proven: n.client.Known(), Done: func(a Answer) { ch <- a }})
+		ch := make(chan exchange.Result, 1)
+		n.client.Join(exchange.Join{Range: ids.RangeID(100 + n.id), Term: 1, Want: want, Proven: n.client.Known(), Done: func(a exchange.Result) { ch <- a }})
 		switch a := <-ch; {
 		case a.Err == nil:
 			return a
-		case errors.Is(a.Err, ErrNeedProof), errors.Is(a.Err, ErrSessionLost), errors.Is(a.Err, ErrNoSequencer):
+		case errors.Is(a.Err, exchange.ErrNeedProof), errors.Is(a.Err, exchange.ErrSessionLost), errors.Is(a.Err, exchange.ErrNoSequencer):
 			time.Sleep(5 * time.Millisecond)
 		default:
 			t.Fatal(a.Err)
 		}
 	}
 	t.Fatal("no revision in 1000 attempts")
-	return Answer{}
+	return exchange.Result{}
 }
 
 // sequencer returns the index of the node that is the sequencer.

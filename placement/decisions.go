@@ -155,8 +155,4 @@ func (d decidingGroup) Confirm(done func(error)) {
 	d.s.beginRead(d.g, func(r catalog.Result) { done(r.Err) })
 }
 
-func (d decidingGroup) Unforgotten(u decider.Unforgotten) {
-	if report := d.s.cfg.Unforgotten; report != nil {
-		report(u)
-	}
-}
+func (d decidingGroup) Unforgotten(u decider.Unforgotten) { d.s.cfg.Unforgotten(u) }

@@ -4,6 +4,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/revision/exchange"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/placement/internal/session"
 	"github.com/pontoon-kv/pontoon/placement/sequencer"
@@ -29,8 +30,8 @@ func TestExchangesIgnoreCatalogLock(t *testing.T) {
 				n.net.Go(t.Context(), other.id, transport.MethodPlacement, query, func([]byte, error) {})
 			}
 		}
-		done := make(chan Answer, 1)
-		go n.client.Join(Join{Want: 1, Auth: sequencer.Internal, Done: func(a Answer) { done <- a }})
+		done := make(chan exchange.Result, 1)
+		go n.client.Join(exchange.Join{Want: 1, Auth: exchange.Internal, Done: func(a exchange.Result) { done <- a }})
 		select {
 		case a := <-done:
 			c.must(a.Err)
@@ -50,7 +51,7 @@ func BenchmarkExchangeCeiling(b *testing.B) {
 	request := func(i int) []byte {
 		payload, err := session.EncodeRequest(&sequencer.Request{
 			Session: sequencer.SessionID{Node: ids.NodeID(2 + i%nodes), N: 1},
-			Seq:     uint64(i / nodes), Epoch: epoch, Wanted: 1, AuthLeast: sequencer.Internal, Local: true,
+			Seq:     uint64(i / nodes), Epoch: epoch, Wanted: 1, AuthLeast: exchange.Internal, Local: true,
 		})
 		c.must(err)
 		return payload

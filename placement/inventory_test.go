@@ -59,7 +59,7 @@ func TestUnstartedHolderIsReplaced(t *testing.T) {
 				Replicas: []ids.ReplicaDesc{{Node: 1, Replica: 1}, {Node: 2, Replica: 2}, {Node: 3, Replica: 3}},
 			}},
 		}
-		s := &Service{cfg: Config{Node: 1, Clock: clock.NewVirtual(1, time.Hour)}, log: zap.NewNop()}
+		s := &Service{cfg: withDeps(Config{Node: 1, Clock: clock.NewVirtual(1, time.Hour)}), log: zap.NewNop()}
 		s.cfg.Balance = balancer.Settings{Replicas: 3, RepairAfter: time.Minute}
 		s.mu.catalog = catalog.New(first)
 		s.reports.forget()

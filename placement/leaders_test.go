@@ -18,7 +18,7 @@ import (
 func TestLeadersBeforeUpgrade(t *testing.T) {
 	now := time.Hour
 	auto := balancer.Settings{LeaderPolicy: balancer.LeadersAuto}
-	s := &Service{cfg: Config{Node: 1, Clock: clock.NewVirtual(1, now), Balance: auto}, log: zap.NewNop()}
+	s := &Service{cfg: withDeps(Config{Node: 1, Clock: clock.NewVirtual(1, now), Balance: auto}), log: zap.NewNop()}
 	nodes := []catalog.Node{{ID: 1, DiskID: 1}, {ID: 2, DiskID: 2}}
 	s.mu.catalog = catalog.New(catalog.Bootstrap{Nodes: nodes})
 	s.reports.forget()

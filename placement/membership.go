@@ -12,7 +12,6 @@ import (
 // Membership is a consistent view of the nodes in the catalog and of the placement group's replicas.
 type Membership struct {
 	// Index is a log index at which the view was current. Of two views that differ, the newer has the higher index.
-	// It is 0 if a replica of 0.5.0 has responded.
 	Index uint64
 	Nodes []NodeInfo // by ID, including removed ones
 	Group *ids.Descriptor
@@ -45,7 +44,5 @@ func decodeMembership(r *pontoonpb.PlacementReply) Membership {
 // membershipChangedLocked records that the membership may differ from this log index on.
 func (s *Service) membershipChangedLocked(index uint64) {
 	s.mu.membersIndex = index
-	if s.cfg.OnMembership != nil {
-		s.cfg.OnMembership()
-	}
+	s.cfg.OnMembership()
 }

@@ -267,7 +267,7 @@ func (s *Service) fillState(out *overview.State, nodes []catalog.Node) {
 // stateAlone completes a state without reports, from this replica's catalog and the nodes that this node can reach.
 func (s *Service) stateAlone(out *overview.State, nodes []catalog.Node) {
 	for _, n := range nodes {
-		live := n.ID == s.cfg.Node || s.cfg.Transport != nil && s.cfg.Transport.Alive(n.ID)
+		live := n.ID == s.cfg.Node || s.cfg.Transport.Alive(n.ID)
 		out.Cluster.Nodes = append(out.Cluster.Nodes, balancer.Node{
 			ID: n.ID, Name: n.Name, Labels: n.Labels, State: balancer.NodeState(n.State), Live: live,
 			Expected: n.DiskID == 0,

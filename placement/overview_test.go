@@ -35,7 +35,7 @@ func TestNewLeaderShowsWork(t *testing.T) {
 		first.Nodes = append(first.Nodes, catalog.Node{ID: id, Name: fmt.Sprint("n", uint64(id)), DiskID: uint64(id)})
 	}
 	first.Nodes[2].State = pontoonpb.NodeState_NODE_LEAVING
-	s := &Service{cfg: Config{Node: 1, Clock: clock.NewVirtual(1, time.Hour)}, log: zap.NewNop()}
+	s := &Service{cfg: withDeps(Config{Node: 1, Clock: clock.NewVirtual(1, time.Hour)}), log: zap.NewNop()}
 	s.cfg.Balance.Replicas = 3
 	s.mu.catalog, s.mu.leading = catalog.New(first), true
 	s.reports.forget()

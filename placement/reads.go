@@ -4,6 +4,7 @@ import (
 	"context"
 	"strconv"
 
+	"github.com/pontoon-kv/pontoon/internal/revision/exchange"
 	"github.com/pontoon-kv/pontoon/multiraft"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -30,12 +31,12 @@ func (c *Client) CurrentDirectory(ctx context.Context) ([]*ids.Descriptor, error
 
 // queryCurrent waits for a leader for as long as a Join waits for a sequencer.
 func (c *Client) queryCurrent(ctx context.Context, q *pontoonpb.BookQuery) (*pontoonpb.PlacementReply, error) {
-	ctx, cancel := context.WithTimeoutCause(ctx, 5*c.cfg.LeaseDuration, ErrNoSequencer)
+	ctx, cancel := context.WithTimeoutCause(ctx, 5*c.cfg.LeaseDuration, exchange.ErrNoSequencer)
 	defer cancel()
 	q.Linearizable = true
 	r, err := c.query(ctx, q)
-	if err != nil && context.Cause(ctx) == ErrNoSequencer {
-		return nil, ErrNoSequencer
+	if err != nil && context.Cause(ctx) == exchange.ErrNoSequencer {
+		return nil, exchange.ErrNoSequencer
 	}
 	return r, err
 }

@@ -6,6 +6,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/revision/exchange"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -75,7 +76,7 @@ func TestReadsWithoutQuorum(t *testing.T) {
 		n := c.nodes[0]
 		n.take(t, 1)
 		c.net.Isolate(n.id)
-		if _, err := n.client.CurrentNodes(t.Context()); !errors.Is(err, ErrNoSequencer) {
+		if _, err := n.client.CurrentNodes(t.Context()); !errors.Is(err, exchange.ErrNoSequencer) {
 			t.Errorf("a linearizable read without a deadline returns %v", err)
 		}
 		if nodes, err := n.client.StaleNodes(t.Context()); len(nodes) != 3 {

@@ -21,7 +21,7 @@ import (
 // a new cluster have replicas before they start, so the leader waits for them.
 func TestExpectedNodes(t *testing.T) {
 	d := &ids.Descriptor{ID: 3, Span: ids.UserSpace, Generation: 1, Replicas: []ids.ReplicaDesc{{Node: 1, Replica: 1}, {Node: 2, Replica: 2}}}
-	s := &Service{cfg: Config{Node: 1, Clock: clock.Machine{}}, log: zap.NewNop()}
+	s := &Service{cfg: withDeps(Config{Node: 1, Clock: clock.Machine{}}), log: zap.NewNop()}
 	s.mu.catalog = catalog.New(catalog.Bootstrap{Ranges: []*ids.Descriptor{d}, Nodes: []catalog.Node{{ID: 1, DiskID: 1}, {ID: 2}}})
 	s.mu.catalog.Apply(&pontoonpb.PlacementCommand{Kind: &pontoonpb.PlacementCommand_AddNode{
 		AddNode: &pontoonpb.NodeRecord{Id: 3, PeerUrls: []string{"http://c"}}}})
@@ -41,7 +41,7 @@ func TestNewRangesAreNotMerged(t *testing.T) {
 		ds = append(ds, &ids.Descriptor{ID: ids.RangeID(3 + i), Span: span, Generation: 2, Replicas: []ids.ReplicaDesc{{Node: 1, Replica: 1}}})
 	}
 	now := clock.NewVirtual(1, 100*time.Hour)
-	s := &Service{cfg: Config{Node: 1, Clock: now}, log: zap.NewNop()}
+	s := &Service{cfg: withDeps(Config{Node: 1, Clock: now}), log: zap.NewNop()}
 	s.mu.catalog = catalog.New(catalog.Bootstrap{Ranges: ds, Nodes: []catalog.Node{{ID: 1, DiskID: 1}}})
 	s.reports.forget()
 	s.warmedUp()
@@ -111,7 +111,7 @@ func TestLeaderThatIsGone(t *testing.T) {
 // TestLocksOfEvents: reports come while the events of a plan are written down. Service.report locks the
 // service first and the reports then, so nothing may be proposed while the reports are locked.
 func TestLocksOfEvents(t *testing.T) {
-	s := &Service{cfg: Config{Node: 1, Clock: clock.NewVirtual(1, time.Hour)}}
+	s := &Service{cfg: withDeps(Config{Node: 1, Clock: clock.NewVirtual(1, time.Hour)})}
 	core, _ := observer.New(zap.InfoLevel)
 	proposed := false
 	s.log = zap.New(core, zap.Hooks(func(zapcore.Entry) error {
@@ -188,7 +188,7 @@ func TestLeavingNodeIsAvoided(t *testing.T) {
 // TestReportOfRemovedNodeIsDropped: that of a node that is merely down stays.
 func TestReportOfRemovedNodeIsDropped(t *testing.T) {
 	now := clock.NewVirtual(1, 100*time.Hour)
-	s := &Service{cfg: Config{Node: 1, Clock: now}, log: zap.NewNop()}
+	s := &Service{cfg: withDeps(Config{Node: 1, Clock: now}), log: zap.NewNop()}
 	s.mu.catalog = catalog.New(catalog.Bootstrap{Nodes: []catalog.Node{
 		{ID: 2, DiskID: 1}, {ID: 3, DiskID: 1, State: pontoonpb.NodeState_NODE_GONE},
 	}})

@@ -134,17 +134,17 @@ func InitEngine(e *storage.Engine, s storage.RangeState, b Bootstrap) error {
 // New loads the catalog and registers the placement methods with the transport. The service does nothing until Start.
 // If the engine has no replica, the service redirects callers to other nodes until the group creates one here (Accept).
 func New(cfg Config) (*Service, error) {
-	if cfg.Node == 0 || cfg.Engine == nil || cfg.Clock == nil {
-		return nil, errors.New("placement: Config needs Node, Engine and Clock")
+	if cfg.Node == 0 || cfg.Engine == nil || cfg.Clock == nil || cfg.Transport == nil {
+		return nil, errors.New("placement: Config needs Node, Engine, Clock and Transport")
+	}
+	if cfg.Seen == nil || cfg.OnMembership == nil || cfg.Unforgotten == nil || cfg.Executor == nil {
+		return nil, errors.New("placement: Config needs Seen, OnMembership, Unforgotten and Executor")
 	}
 	if cfg.LeaseDuration == 0 {
 		cfg.LeaseDuration = defaultLease
 	}
 	if cfg.Logger == nil {
 		cfg.Logger = zap.NewNop()
-	}
-	if cfg.Executor == nil && cfg.Carrier != nil {
-		cfg.Executor = carrierExecutor{cfg.Carrier}
 	}
 	s := &Service{cfg: cfg, log: cfg.Logger, waiters: map[uint64]waiter{}}
 	s.reads.waiting = map[string]func(catalog.Result){}
@@ -154,11 +154,9 @@ func New(cfg Config) (*Service, error) {
 	}
 	s.seq.init(&cfg, s.mu.catalog.Sequencer(), s.freshLocked())
 	s.metrics = newServiceMetrics(cfg.Registerer, s)
-	if cfg.Transport != nil {
-		cfg.Transport.Handle(transport.MethodExchange, s.seq.handle)
-		s.calls.serve = s.handleCall
-		cfg.Transport.Handle(transport.MethodPlacement, s.calls.handle)
-	}
+	cfg.Transport.Handle(transport.MethodExchange, s.seq.handle)
+	s.calls.serve = s.handleCall
+	cfg.Transport.Handle(transport.MethodPlacement, s.calls.handle)
 	return s, nil
 }
 
@@ -379,7 +377,7 @@ func (s *Service) handOver(ctx context.Context) {
 	voters = slices.DeleteFunc(slices.Clone(voters), func(r ids.ReplicaDesc) bool { return r.Learner })
 	quorum := len(voters)/2 + 1
 	others := slices.DeleteFunc(voters, func(r ids.ReplicaDesc) bool {
-		return r.Node == s.cfg.Node || s.cfg.Transport == nil || !s.cfg.Transport.Alive(r.Node)
+		return r.Node == s.cfg.Node || !s.cfg.Transport.Alive(r.Node)
 	})
 	if len(others) >= quorum { // otherwise the successor would only reserve revisions, which the next start would skip
 		s.transferLeader(ctx, g, others[0].Replica)

@@ -32,7 +32,7 @@ func stepWorld(execute executorFunc) *Service {
 			d.Replicas = append(d.Replicas, ids.ReplicaDesc{Node: n + 1, Replica: ids.ReplicaID(n + 1)})
 		}
 	}
-	s := &Service{cfg: Config{Node: 1, Clock: clock.NewVirtual(1, time.Hour), Executor: execute}, log: zap.NewNop()}
+	s := &Service{cfg: withDeps(Config{Node: 1, Clock: clock.NewVirtual(1, time.Hour), Executor: execute}), log: zap.NewNop()}
 	s.mu.catalog, s.mu.leading = catalog.New(catalog.Bootstrap{Ranges: []*ids.Descriptor{d}, Nodes: nodes}), true
 	s.reports.forget()
 	s.reports.take(s.cfg.Clock.Now(), &pontoonpb.NodeReport{Node: 1, Whole: true, Ranges: []*pontoonpb.RangeReport{{RangeId: 3}}})

@@ -13,7 +13,7 @@ import (
 // if its last report is from the process before.
 func TestUpgradeSeesRestarts(t *testing.T) {
 	now := clock.NewVirtual(1, time.Hour)
-	s := &Service{cfg: Config{Node: 1, Clock: now}}
+	s := &Service{cfg: withDeps(Config{Node: 1, Clock: now})}
 	s.mu.catalog = catalog.New(catalog.Bootstrap{Nodes: []catalog.Node{{ID: 1, DiskID: 7}}})
 	s.reports.forget()
 	report := func(features []string) {

@@ -52,22 +52,22 @@ type Deps struct {
 	// Quotas gets what placement says of quotas. CountWatchers counts this node's watchers for them.
 	Quotas        *quota.Table
 	CountWatchers func()
-	// Rates returns how much the clients of this node do, and Sending the copies that it sends. nil: unknown.
+	// Rates returns how much the clients of this node do, and Sending the copies that it sends.
 	Rates   func() *pontoonpb.Rates
 	Sending func() []multiraft.Sending
 	// CPUs returns how many CPUs this process has used since the last call, and how many it may use. Only the
-	// reports call it. nil: unknown.
+	// reports call it.
 	CPUs func() (used, cpus float64)
-	// Links returns the state of the links to other nodes, and SyncLatency that of the Raft log. nil: unknown.
+	// Links returns the state of the links to other nodes, and SyncLatency that of the Raft log.
 	Links       func() []*pontoonpb.LinkReport
 	SyncLatency func() time.Duration
 	// QueueWait returns how long Raft groups have waited for a worker since the last call, and MachineBusy the
-	// share of the machine's CPU time that was not idle. nil: unknown.
+	// share of the machine's CPU time that was not idle. MachineBusy is nil if the node does not measure its own CPUs.
 	QueueWait   func() time.Duration
 	MachineBusy func() float64
-	// Failed returns the stopped and the missing replicas of this node. nil: unknown.
+	// Failed returns the stopped and the missing replicas of this node.
 	Failed func() []*pontoonpb.FailedReplica
-	// Problems returns what the node has found wrong itself. nil: unknown.
+	// Problems returns what the node has found wrong itself.
 	Problems func() []*pontoonpb.NodeProblem
 }
 
@@ -83,6 +83,8 @@ type RangeClient interface {
 	ChangeRange(ctx context.Context, key []byte, req proto.Message) (*pontoonpb.ChangeReply, error)
 	// Learn tells which ranges there are now.
 	Learn(ds ...*ids.Descriptor)
+	// Avoid routes requests around the nodes whose leaders were evicted.
+	Avoid(nodes []ids.NodeID)
 }
 
 // Peers is what this node knows of the others.

@@ -11,22 +11,14 @@ import (
 // figures adds the use of the CPUs, rates, sizes, and the copies in flight.
 func (r *reporter) figures(m *pontoonpb.NodeReport) {
 	a := r.a
-	if a.deps.Rates != nil {
-		m.Rates = a.deps.Rates()
-	}
-	if a.deps.CPUs != nil {
-		m.UsedCpus, m.Cpus = a.deps.CPUs()
-	}
+	m.Rates = a.deps.Rates()
+	m.UsedCpus, m.Cpus = a.deps.CPUs()
 	m.DataBytes = uint64(a.engine.Metrics().DiskBytes)
-	if a.deps.Sending != nil {
-		for _, s := range a.deps.Sending() {
-			m.Snapshots = append(m.Snapshots, &pontoonpb.SnapshotProgress{
-				RangeId: uint64(
-					s.Range,
-				), To: uint64(s.To), DoneBytes: uint64(s.Done), TotalBytes: uint64(s.Total),
-				SinceMs: time.Since(s.Since).Milliseconds(),
-			})
-		}
+	for _, s := range a.deps.Sending() {
+		m.Snapshots = append(m.Snapshots, &pontoonpb.SnapshotProgress{
+			RangeId: uint64(s.Range), To: uint64(s.To), DoneBytes: uint64(s.Done), TotalBytes: uint64(s.Total),
+			SinceMs: time.Since(s.Since).Milliseconds(),
+		})
 	}
 	if m.CapacityBytes == 0 {
 		return

@@ -85,10 +85,8 @@ func (a *Agent) runLeaders(ctx context.Context) {
 // created just before its transfer, so the node fetches the pins whenever it has something to transfer. Ranges that are
 // being copied stay too, because the next leader would start over. Placement moves them afterwards.
 func (a *Agent) colocate(ctx context.Context, led []ids.RangeID, to ids.NodeID) {
-	if a.deps.Sending != nil {
-		for _, s := range a.deps.Sending() {
-			led = slices.DeleteFunc(led, func(id ids.RangeID) bool { return id == s.Range })
-		}
+	for _, s := range a.deps.Sending() {
+		led = slices.DeleteFunc(led, func(id ids.RangeID) bool { return id == s.Range })
 	}
 	pins := sync.OnceValues(func() ([]ids.Span, error) {
 		ctx, cancel := context.WithTimeout(ctx, a.cfg.ElectionTimeout)

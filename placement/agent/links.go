@@ -5,32 +5,21 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/diskread"
-	"github.com/pontoon-kv/pontoon/internal/optional"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 
 // measurements adds to a report what placement needs to find failed replicas, broken links, and slow or saturated nodes.
 func (a *Agent) measurements(m *pontoonpb.NodeReport) {
-	if a.deps.Failed != nil {
-		m.Failed = a.deps.Failed()
-	}
-	if a.deps.Problems != nil {
-		m.Problems = a.deps.Problems()
-	}
-	if a.deps.Links != nil {
-		m.Links = a.deps.Links()
-	}
-	if a.deps.SyncLatency != nil {
-		m.SyncUs = a.deps.SyncLatency().Microseconds()
-	}
+	m.Failed = a.deps.Failed()
+	m.Problems = a.deps.Problems()
+	m.Links = a.deps.Links()
+	m.SyncUs = a.deps.SyncLatency().Microseconds()
 	a.disk.report(m, a.engine.IO.Health())
 	if a.engine.IO.Cold() {
 		m.Disk.Busy = diskread.Utilization(m.Disk.Ops, time.Duration(m.Disk.ReadUs)*time.Microsecond)
 	}
-	if a.deps.QueueWait != nil {
-		m.QueueUs = a.deps.QueueWait().Microseconds()
-	}
+	m.QueueUs = a.deps.QueueWait().Microseconds()
 	if a.deps.MachineBusy != nil {
 		m.MachineBusy = a.deps.MachineBusy()
 	}
@@ -43,13 +32,11 @@ func (a *Agent) takeVerdicts(reply *pontoonpb.PlacementReply) {
 	if reply.ProbeDisk {
 		a.disk.requestProbes()
 	}
-	if client, ok := a.client.(optional.Avoider); ok {
-		var evicted []ids.NodeID
-		for _, n := range reply.Evicted {
-			evicted = append(evicted, ids.NodeID(n))
-		}
-		client.Avoid(evicted)
+	var evicted []ids.NodeID
+	for _, n := range reply.Evicted {
+		evicted = append(evicted, ids.NodeID(n))
 	}
+	a.client.Avoid(evicted)
 }
 
 // ReachesLeaders returns an error if ranges are led by a live node that this one cannot reach, even through a

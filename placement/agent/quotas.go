@@ -22,9 +22,7 @@ func (a *Agent) quotaDemand() []*pontoonpb.QuotaDemand {
 	if !a.deps.Quotas.Any() {
 		return nil
 	}
-	if a.deps.CountWatchers != nil {
-		a.deps.CountWatchers()
-	}
+	a.deps.CountWatchers()
 	return a.deps.Quotas.Demand()
 }
 

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/pontoon-kv/pontoon/internal/revision/exchange"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
@@ -44,7 +45,7 @@ func TestActivity(t *testing.T) {
 		}
 		for term := range uint64(100) {
 			n := ids.NodeID(1 + rng.IntN(nodes))
-			joins := []Join{{WantsActivity: true}, {Want: rng.IntN(3), Local: rng.IntN(8) > 0}, {Want: rng.IntN(2), Local: true}}
+			joins := []exchange.Join{{WantsActivity: true}, {Want: rng.IntN(3), Local: rng.IntN(8) > 0}, {Want: rng.IntN(2), Local: true}}
 			if rng.IntN(10) == 0 {
 				joins[2].Range, joins[2].Term, joins[2].Proven = 7, 1+term, xs[n].Known()
 			} else if rng.IntN(10) == 0 { // as after a merge, which brings another node's keys here in the same term
@@ -52,7 +53,7 @@ func TestActivity(t *testing.T) {
 				joins[2].Generation = ids.Generation(1 + term)
 			}
 			for _, j := range joins {
-				j.Auth = Internal
+				j.Auth = exchange.Internal
 				xs[n].Join(0, j)
 			}
 			req, _ := xs[n].Next(false)

@@ -14,7 +14,7 @@ import (
 func (m *Machine) Allocate(c exchange.Condition, auth uint64) (current ids.Revision, _ error) {
 	switch current = m.counter; {
 	case m.phase != phaseServing, m.draining:
-		return 0, ErrNoSequencer
+		return 0, exchange.ErrNoSequencer
 	case auth < m.fence.version:
 		return 0, &ids.AuthOldError{Version: m.fence.version}
 	case m.lapsed(c.Holders):

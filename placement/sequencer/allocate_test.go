@@ -21,7 +21,7 @@ func newAllocRig() allocRig {
 	r.tick() // the lease
 	r.tick() // a ceiling
 	r.send(r.x.Open())
-	r.exchange(Join{Range: 7, Term: 2})
+	r.exchange(exchange.Join{Range: 7, Term: 2})
 	return r
 }
 
@@ -45,10 +45,10 @@ func (r allocRig) send(req Request) {
 }
 
 // exchange returns the results in the order of the joins.
-func (r allocRig) exchange(joins ...Join) []Result {
-	results := make([]Result, len(joins))
+func (r allocRig) exchange(joins ...exchange.Join) []exchange.Result {
+	results := make([]exchange.Result, len(joins))
 	for i, j := range joins {
-		j.Auth, j.Proven, j.Done = Internal, r.x.Known(), func(got Result) { results[i] = got }
+		j.Auth, j.Proven, j.Done = exchange.Internal, r.x.Known(), func(got exchange.Result) { results[i] = got }
 		r.x.Join(0, j)
 	}
 	req, _ := r.x.Next(false)
@@ -71,7 +71,7 @@ func TestHolders(t *testing.T) {
 		if want == nil {
 			next += 3
 		}
-		got := r.exchange(Join{Holders: holders}, Join{Want: 3, Holders: holders}, Join{Want: 1})
+		got := r.exchange(exchange.Join{Holders: holders}, exchange.Join{Want: 3, Holders: holders}, exchange.Join{Want: 1})
 		if got[0].Err != want || got[1].Err != want || got[2].First != next || got[2].Epoch != 5 || r.counter != next {
 			t.Errorf("%+v: got %+v at counter %d, want error %v and then revision %d", holder, got, r.counter, want, next)
 		}
@@ -93,7 +93,7 @@ func TestAllocate(t *testing.T) {
 	if current, err := r.Allocate(many, 3); current != 50 || err != nil {
 		t.Errorf("after the ceiling has risen: revision %d, error %v", current, err)
 	}
-	if a := r.exchange(Join{WantsActivity: true})[0].Activity; a.Barrier != 5050 {
+	if a := r.exchange(exchange.Join{WantsActivity: true})[0].Activity; a.Barrier != 5050 {
 		t.Errorf("nodes count as quiet from revision %d, although any may apply 5050", a.Barrier)
 	}
 }
@@ -103,7 +103,7 @@ func TestAllocate(t *testing.T) {
 func TestAllocateBeforeRelease(t *testing.T) {
 	for _, waits := range []bool{false, true} {
 		r, one := newAllocRig(), exchange.Condition{Wanted: 1}
-		r.x.Join(0, Join{Want: 10, Auth: Internal})
+		r.x.Join(0, exchange.Join{Want: 10, Auth: exchange.Internal})
 		req, _ := r.x.Next(false)
 		r.Submit(0, req, nil)
 		if _, err := r.Allocate(one, 3); err != nil || r.Drain() {

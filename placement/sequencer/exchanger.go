@@ -80,7 +80,7 @@ type held struct {
 }
 
 type waiting struct {
-	Join
+	exchange.Join
 	since time.Duration
 }
 
@@ -88,7 +88,7 @@ type waiting struct {
 type roundTrip struct {
 	seq      uint64
 	wanted   int64
-	joins    []Join
+	joins    []exchange.Join
 	answered bool
 	answer   Answer
 
@@ -98,8 +98,8 @@ type roundTrip struct {
 
 // Delivery is a result and the callback (Join.Done) to pass it to.
 type Delivery struct {
-	Done   func(Result)
-	Result Result
+	Done   func(exchange.Result)
+	Result exchange.Result
 }
 
 // NewExchanger returns the exchanger of one process of a node.
@@ -147,14 +147,14 @@ func (x *Exchanger) Pacing() time.Duration {
 }
 
 // Join queues a range leader's request for the next exchange.
-func (x *Exchanger) Join(now time.Duration, j Join) {
+func (x *Exchanger) Join(now time.Duration, j exchange.Join) {
 	if len(x.pending) >= pendingMax {
-		x.fail(j, ErrNoSequencer)
+		x.fail(j, exchange.ErrNoSequencer)
 		return
 	}
 	if j.Auth < x.AuthBar() {
 		// No later request of its range is queued yet. So rejecting it now wastes no revisions of other requests.
-		x.fail(j, ErrAuthOld)
+		x.fail(j, exchange.ErrAuthOld)
 		return
 	}
 	x.pending = append(x.pending, waiting{j, now})
@@ -186,7 +186,7 @@ func (x *Exchanger) Close() {
 	x.session = nil
 	for _, e := range s.flight {
 		for _, j := range e.joins {
-			x.fail(j, ErrSessionLost)
+			x.fail(j, exchange.ErrSessionLost)
 		}
 	}
 }
@@ -201,8 +201,8 @@ func (x *Exchanger) Expire(before time.Duration, err error) {
 	x.pending = x.pending[:copy(x.pending, x.pending[n:])]
 }
 
-func (x *Exchanger) fail(j Join, err error) {
-	x.emit(&j, Result{Err: err, Session: x.n, Current: x.current, Floor: x.fresh.Floor})
+func (x *Exchanger) fail(j exchange.Join, err error) {
+	x.emit(&j, exchange.Result{Err: err, Session: x.n, Current: x.current, Floor: x.fresh.Floor})
 }
 
 // Next returns the next exchange to send, if range leaders' requests are queued and fewer than flightMax exchanges are
@@ -224,7 +224,7 @@ func (x *Exchanger) next(keepAlive bool, limit int) (Request, bool) {
 	}
 	e := x.newExchange(s.seq + 1)
 	req := Request{
-		Session: s.id, Seq: e.seq, Epoch: s.epoch, Ack: s.ack, AuthLeast: Internal, AuthPromise: s.promised, Local: true,
+		Session: s.id, Seq: e.seq, Epoch: s.epoch, Ack: s.ack, AuthLeast: exchange.Internal, AuthPromise: s.promised, Local: true,
 	}
 	n := 0
 	for ; n < len(x.pending); n++ {
@@ -264,7 +264,7 @@ func (x *Exchanger) next(keepAlive bool, limit int) (Request, bool) {
 
 // admit returns an error if a range leader's request must not be sent. Otherwise it adds the leader's registration to
 // req, unless this session has sent it already.
-func (x *Exchanger) admit(s *clientSession, j *Join, req *Request) error {
+func (x *Exchanger) admit(s *clientSession, j *exchange.Join, req *Request) error {
 	if j.Range == 0 {
 		return nil
 	}
@@ -275,11 +275,11 @@ func (x *Exchanger) admit(s *clientSession, j *Join, req *Request) error {
 	sameEpoch := h.epoch == s.epoch
 	switch {
 	case sameEpoch && h.term > j.Term:
-		return ErrSuperseded // this node has registered a higher term itself
+		return exchange.ErrSuperseded // this node has registered a higher term itself
 	case h.session == s.id.N && h.term == j.Term && h.generation >= j.Generation:
 		return nil // a new generation registers again, because a merge must end the activity's extension of claims
 	case j.Proven < s.epoch && !(sameEpoch && h.term == j.Term):
-		return ErrNeedProof
+		return exchange.ErrNeedProof
 	}
 	req.Registrations = append(
 		req.Registrations,
@@ -291,15 +291,15 @@ func (x *Exchanger) admit(s *clientSession, j *Join, req *Request) error {
 }
 
 // standing returns an error if the sequencer has reported that the request's term or range generation is superseded.
-func (x *Exchanger) standing(j *Join) error {
+func (x *Exchanger) standing(j *exchange.Join) error {
 	st, ok := x.standings[j.Range]
 	switch {
 	case !ok:
 		return nil
 	case j.Term < st.Term:
-		return ErrSuperseded
+		return exchange.ErrSuperseded
 	case j.Generation < st.Generation:
-		return ErrBehind
+		return exchange.ErrBehind
 	}
 	return nil
 }
@@ -404,21 +404,21 @@ func (x *Exchanger) confirm(s *clientSession, e *roundTrip) {
 // deliver queues the result of one range leader's request. The answer is valid for the range unless the sequencer has
 // reported its registration as superseded. The registration was sent with this exchange or with an earlier one of the
 // session.
-func (x *Exchanger) deliver(s *clientSession, j *Join, e *roundTrip, first ids.Revision) {
+func (x *Exchanger) deliver(s *clientSession, j *exchange.Join, e *roundTrip, first ids.Revision) {
 	a := &e.answer
 	if err := x.standing(j); err != nil && j.Range != 0 {
 		x.fail(*j, err)
 		return
 	}
 	if a.AuthOld && (j.Want > 0 || j.Auth < a.AuthFence) {
-		x.fail(*j, ErrAuthOld)
+		x.fail(*j, exchange.ErrAuthOld)
 		return
 	}
 	if len(j.Holders) > 0 {
 		x.fail(*j, exchange.ErrLapsed)
 		return
 	}
-	x.emit(j, Result{
+	x.emit(j, exchange.Result{
 		Session: s.id.N, Epoch: s.epoch, Current: a.Current, First: first, Floor: x.fresh.Floor, Keep: x.fresh.Keep,
 		Fence: a.AuthFence, Proof: e.proof, Standings: x.raised, EarlyEntries: x.fresh.EarlyEntries,
 		Activity: a.Activity,

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/revision/exchange"
 	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
@@ -103,14 +104,14 @@ func (r *fenceRun) join(n *fenceNode, l *fenceLeader) {
 	}
 	l.half = nil
 	l.open = append(l.open, b)
-	n.x.Join(r.now, Join{
+	n.x.Join(r.now, exchange.Join{
 		Range: l.rng, Term: 1, Proven: 1, Want: len(b.items), Auth: slices.Min(b.items),
-		Done: func(res Result) { r.joined(l, b, res) },
+		Done: func(res exchange.Result) { r.joined(l, b, res) },
 	})
 	r.deliver(n)
 }
 
-func (r *fenceRun) joined(l *fenceLeader, b *fenceBatch, res Result) {
+func (r *fenceRun) joined(l *fenceLeader, b *fenceBatch, res exchange.Result) {
 	switch {
 	case res.Err == nil && res.Fence > slices.Min(b.items):
 		r.below++
@@ -256,8 +257,8 @@ func TestPromiseWaitsForOlderJoins(t *testing.T) {
 	r := newFenceRun(1)
 	x := r.nodes[0].x
 	for i := range 2 {
-		x.Join(0, Join{
-			Range: ids.RangeID(3 + i), Term: 1, Proven: 1, Want: wantedMax, Auth: 1, Done: func(Result) {},
+		x.Join(0, exchange.Join{
+			Range: ids.RangeID(3 + i), Term: 1, Proven: 1, Want: wantedMax, Auth: 1, Done: func(exchange.Result) {},
 		})
 	}
 	x.PromiseAuth(2)

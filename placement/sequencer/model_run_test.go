@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/revision/exchange"
 	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
@@ -59,7 +60,7 @@ func (w *world) sendNext(n int) bool {
 	req, ok := nd.x.Next(w.rng.IntN(20) == 0)
 	if ok {
 		nd.conn.req = append(nd.conn.req, req)
-		reads := slices.ContainsFunc(nd.x.session.flight[len(nd.x.session.flight)-1].joins, func(j Join) bool { return j.Want == 0 })
+		reads := slices.ContainsFunc(nd.x.session.flight[len(nd.x.session.flight)-1].joins, func(j exchange.Join) bool { return j.Want == 0 })
 		if !reads && len(req.Registrations) == 0 {
 			nd.conn.writes[req.Seq] = req.Wanted
 		}

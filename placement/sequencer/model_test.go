@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/revision/exchange"
 	"github.com/pontoon-kv/pontoon/internal/revision/vouch"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
@@ -139,7 +140,7 @@ type lead struct {
 type got struct {
 	op    *op
 	write bool
-	res   Result
+	res   exchange.Result
 }
 
 type claim struct {
@@ -304,7 +305,7 @@ func (w *world) ask(r *replica, write bool, o *op) bool {
 		o = w.newOp()
 	}
 	nd := w.nodes[r.node]
-	want, auth := 0, Internal
+	want, auth := 0, exchange.Internal
 	if write {
 		want, auth = 1, o.auth
 	}
@@ -313,9 +314,9 @@ func (w *world) ask(r *replica, write bool, o *op) bool {
 		return false
 	}
 	w.tr("g%d n%d term %d: op%d joins, write %v", r.group, r.node, l.term, o.id, write)
-	j := Join{
+	j := exchange.Join{
 		Range: ids.RangeID(r.group), Term: l.term, Want: want, Proven: l.proven, Auth: auth,
-		Done: func(res Result) { w.joined(r, l, got{o, write, res}) }}
+		Done: func(res exchange.Result) { w.joined(r, l, got{o, write, res}) }}
 	if w.lane.askers {
 		w.offerProof(r, o, &j)
 	}
@@ -328,13 +329,13 @@ func (w *world) joined(r *replica, l *lead, g got) {
 	w.tr("g%d n%d: op%d gets current %d first %d err %v", r.group, r.node, g.op.id, g.res.Current, g.res.First, g.res.Err)
 	switch g.res.Err {
 	case nil:
-	case ErrSuperseded:
+	case exchange.ErrSuperseded:
 		w.count.superseded++
 		if !w.lane.noStop {
 			l.fenced = true
 		}
 		return
-	case ErrAuthOld:
+	case exchange.ErrAuthOld:
 		w.count.stale++
 		return
 	default:
@@ -504,7 +505,7 @@ func (w *world) refuse(n int) bool {
 		decide(nd.copy)
 		return true
 	}
-	nd.x.Join(w.local(n), Join{Auth: Internal, Done: func(r Result) {
+	nd.x.Join(w.local(n), exchange.Join{Auth: exchange.Internal, Done: func(r exchange.Result) {
 		if r.Err == nil {
 			decide(nd.x.Fresh().AuthVersion) // the node waits for this version
 		}
@@ -518,7 +519,7 @@ func (w *world) refuse(n int) bool {
 func (w *world) hold(n int) bool {
 	if v, g := w.changed, w.version; g > max(w.held, w.granted) && w.up(n) {
 		nd := w.nodes[n]
-		nd.x.Join(w.local(n), Join{Auth: Internal, Done: func(r Result) {
+		nd.x.Join(w.local(n), exchange.Join{Auth: exchange.Internal, Done: func(r exchange.Result) {
 			if r.Err != nil {
 				return
 			}

@@ -3,6 +3,7 @@ package sequencer
 import (
 	"slices"
 
+	"github.com/pontoon-kv/pontoon/internal/revision/exchange"
 	"github.com/pontoon-kv/pontoon/internal/revision/vouch"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
@@ -99,15 +100,15 @@ func (w *world) prepare(r *replica) {
 }
 
 // offerProof completes a join that is about to be made. Half of the reads are proven by their reader's node.
-func (w *world) offerProof(r *replica, o *op, j *Join) {
+func (w *world) offerProof(r *replica, o *op, j *exchange.Join) {
 	l, write := r.l, j.Want > 0
-	j.Proof, o.registered = ParallelProof, w.groups[r.group].registered
+	j.Proof, o.registered = exchange.ParallelProof, w.groups[r.group].registered
 	if write {
 		o.bound, w.bound = w.bound, 0
 	} else if reader := w.nodes[w.rng.IntN(3)]; reader.x.Authority() != nil && l.registered && w.rng.IntN(2) == 0 {
-		j.Proof, o.reader, o.offered = NoProof, reader.prover, reader.prover.Enlist(reader.x.Authority())
+		j.Proof, o.reader, o.offered = exchange.NoProof, reader.prover, reader.prover.Enlist(reader.x.Authority())
 	}
-	j.Done = func(res Result) {
+	j.Done = func(res exchange.Result) {
 		if res.Err != nil {
 			w.joined(r, l, got{o, write, res})
 			return

@@ -6,6 +6,7 @@ import (
 	"math/rand/v2"
 	"testing"
 
+	"github.com/pontoon-kv/pontoon/internal/revision/exchange"
 	"github.com/pontoon-kv/pontoon/internal/revision/vouch"
 	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -87,7 +88,7 @@ func (w *voterWorld) begin() {
 		return
 	}
 	deposed := w.promised
-	w.x.Join(0, Join{Auth: Internal, Done: func(r Result) {
+	w.x.Join(0, exchange.Join{Auth: exchange.Internal, Done: func(r exchange.Result) {
 		if r.Err != nil {
 			return
 		}

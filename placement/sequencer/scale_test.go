@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/revision/exchange"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
@@ -27,7 +28,7 @@ func (n *leaderNode) exchange(req Request) {
 // confirmAll joins once for each range, and returns how many joins succeeded.
 func (n *leaderNode) confirmAll(ranges int, term uint64) (confirmed int) {
 	for r := range ranges {
-		n.x.Join(0, Join{Range: ids.RangeID(10 + r), Term: term, Proven: 1, Auth: Internal})
+		n.x.Join(0, exchange.Join{Range: ids.RangeID(10 + r), Term: term, Proven: 1, Auth: exchange.Internal})
 	}
 	for req, ok := n.x.Next(false); ok; req, ok = n.x.Next(false) {
 		n.exchange(req)

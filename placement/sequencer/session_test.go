@@ -3,6 +3,7 @@ package sequencer
 import (
 	"testing"
 
+	"github.com/pontoon-kv/pontoon/internal/revision/exchange"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
@@ -44,7 +45,7 @@ func TestMoreWantedThanOneRequestHolds(t *testing.T) {
 	x := NewExchanger(2, 1)
 	served, last := 0, ids.Revision(0)
 	for i := range joins {
-		x.Join(0, Join{Range: ids.RangeID(10 + i), Term: 1, Want: want, Proven: 1, Done: func(r Result) {
+		x.Join(0, exchange.Join{Range: ids.RangeID(10 + i), Term: 1, Want: want, Proven: 1, Done: func(r exchange.Result) {
 			if r.Err != nil {
 				t.Fatalf("join %d: %v", i, r.Err)
 			}

@@ -1,6 +1,10 @@
 package sequencer
 
-import "testing"
+import (
+	"testing"
+
+	"github.com/pontoon-kv/pontoon/internal/revision/exchange"
+)
 
 // TestStandingsCount: a join without a range can tell from its result that a range was superseded.
 func TestStandingsCount(t *testing.T) {
@@ -8,7 +12,7 @@ func TestStandingsCount(t *testing.T) {
 	n := x.Open().Session.N
 	x.Receive(n, 0, Answer{Epoch: 1})
 	exchange := func(standings ...Standing) uint64 {
-		x.Join(0, Join{Auth: Internal})
+		x.Join(0, exchange.Join{Auth: exchange.Internal})
 		req, _ := x.Next(false)
 		x.Receive(n, req.Seq, Answer{Epoch: 1, Standings: standings})
 		return x.Take(nil)[0].Result.Standings

@@ -3,6 +3,7 @@ package sequencer
 import (
 	"slices"
 
+	"github.com/pontoon-kv/pontoon/internal/revision/exchange"
 	"github.com/pontoon-kv/pontoon/internal/revision/vouch"
 )
 
@@ -38,7 +39,7 @@ func (x *Exchanger) offer(e *roundTrip, req *Request, keepAlive bool) {
 		return
 	}
 	e.offered, req.OffersProof = true, true
-	e.needsProof = keepAlive || x.proveNext || slices.ContainsFunc(e.joins, func(j Join) bool { return j.Proof != NoProof })
+	e.needsProof = keepAlive || x.proveNext || slices.ContainsFunc(e.joins, func(j exchange.Join) bool { return j.Proof != exchange.NoProof })
 	x.proveNext = false
 	if e.needsProof && x.authority != nil {
 		e.proof = x.prover.Enlist(x.authority)
@@ -66,8 +67,8 @@ func (x *Exchanger) attachProof(e *roundTrip) {
 }
 
 // emit queues a result for Take.
-func (x *Exchanger) emit(j *Join, r Result) {
-	if j.Proof == AwaitProof && (r.Proof != nil || len(x.unproven) > 0) {
+func (x *Exchanger) emit(j *exchange.Join, r exchange.Result) {
+	if j.Proof == exchange.AwaitProof && (r.Proof != nil || len(x.unproven) > 0) {
 		x.unproven = append(x.unproven, Delivery{j.Done, r})
 		return
 	}
@@ -80,7 +81,7 @@ func (x *Exchanger) releaseProven() {
 	for ; n < len(x.unproven) && x.unproven[n].Result.Proof.State() != vouch.Pending; n++ {
 		d := x.unproven[n]
 		if r := d.Result; r.Proof.State() != vouch.Proven {
-			d.Result = Result{Err: ErrSessionLost, Session: r.Session, Current: r.Current, Floor: r.Floor}
+			d.Result = exchange.Result{Err: exchange.ErrSessionLost, Session: r.Session, Current: r.Current, Floor: r.Floor}
 		}
 		d.Result.Proof = nil
 		x.out = append(x.out, d)

@@ -7,9 +7,9 @@ import (
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/heatlog"
 	"github.com/pontoon-kv/pontoon/internal/heat"
+	"github.com/pontoon-kv/pontoon/internal/revision/exchange"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/placement"
-	"github.com/pontoon-kv/pontoon/placement/sequencer"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/rangegroup"
 	"github.com/pontoon-kv/pontoon/rangegroup/logentry"
@@ -215,8 +215,8 @@ func (c clusterView) ReachesLeaders() error { return c.n.agent.ReachesLeaders() 
 // Held returns the lowest revision that a backup or snapshot protects from compaction, or 0. The router needs it for a
 // physical compaction.
 func (c clusterView) Held(ctx context.Context) (ids.Revision, error) {
-	answer := make(chan placement.Answer, 1)
-	c.n.client.Join(placement.Join{Auth: sequencer.Internal, Done: func(a placement.Answer) { answer <- a }})
+	answer := make(chan exchange.Result, 1)
+	c.n.client.Join(exchange.Join{Auth: exchange.Internal, Done: func(a exchange.Result) { answer <- a }})
 	select {
 	case a := <-answer:
 		return a.Keep, a.Err

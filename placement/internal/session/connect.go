@@ -4,7 +4,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/placement/sequencer"
+	"github.com/pontoon-kv/pontoon/internal/revision/exchange"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
@@ -33,7 +33,7 @@ func (s *Session) tend() time.Duration {
 		s.mu.Unlock()
 		return d
 	}
-	s.mu.x.Expire(now-5*d, sequencer.ErrNoSequencer)
+	s.mu.x.Expire(now-5*d, exchange.ErrNoSequencer)
 	_, _, ready := s.mu.x.Session()
 	k := &s.mu.conn
 	next, silent := d/4, now-max(s.mu.heard, s.mu.sent)

@@ -20,10 +20,6 @@ func (s *Session) initProver() {
 func (s *Session) Prover() *vouch.Prover { return s.prover }
 
 func (s *Session) askPromise(v vouch.Voter, done func(term uint64, err error)) {
-	if s.cfg.Transport == nil {
-		done(0, transport.ErrNotSent)
-		return
-	}
 	request := vouch.EncodeRequest(ids.PlacementRange, v.Replica)
 	s.cfg.Transport.Go(s.ctx, v.Node, transport.MethodProve, request, func(payload []byte, err error) {
 		term, interval, err := vouch.DecodeResponse(payload, err)

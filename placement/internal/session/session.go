@@ -12,6 +12,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/revision/exchange"
 	"github.com/pontoon-kv/pontoon/internal/revision/pace"
 	"github.com/pontoon-kv/pontoon/internal/revision/vouch"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
@@ -164,13 +165,13 @@ func (s *Session) Close() {
 	s.mu.window.Stop()
 	s.mu.x.Close()
 	s.mu.conn.opened = false
-	s.mu.x.Expire(1<<62, sequencer.ErrClosed)
+	s.mu.x.Expire(1<<62, exchange.ErrClosed)
 	notices := s.mu.notices
 	s.mu.notices = nil
 	s.drive()
 	s.prover.Close()
 	for _, n := range notices {
-		n.reply(nil, sequencer.ErrClosed)
+		n.reply(nil, exchange.ErrClosed)
 	}
 	s.cancel()
 	s.done.Wait()
@@ -290,12 +291,12 @@ func (s *Session) CutOff() (better ids.NodeID, ok bool) {
 
 // Join adds a range leader's request to an exchange that starts after this call. The driver calls j.Done exactly once,
 // possibly before Join returns.
-func (s *Session) Join(j sequencer.Join) {
+func (s *Session) Join(j exchange.Join) {
 	now := s.now()
 	s.mu.Lock()
 	if s.mu.closed {
 		s.mu.Unlock()
-		j.Done(sequencer.Result{Err: sequencer.ErrClosed})
+		j.Done(exchange.Result{Err: exchange.ErrClosed})
 		return
 	}
 	s.mu.x.Join(now, j)
@@ -305,18 +306,18 @@ func (s *Session) Join(j sequencer.Join) {
 
 // Confirm asks the sequencer for the current revision, on behalf of no range, and waits for the result. It retries if
 // the session is lost.
-func (s *Session) Confirm(ctx context.Context) sequencer.Result {
-	ch := make(chan sequencer.Result, 1)
+func (s *Session) Confirm(ctx context.Context) exchange.Result {
+	ch := make(chan exchange.Result, 1)
 	for {
-		s.Join(sequencer.Join{Auth: sequencer.Internal, Done: func(r sequencer.Result) { ch <- r }})
+		s.Join(exchange.Join{Auth: exchange.Internal, Done: func(r exchange.Result) { ch <- r }})
 		select {
 		case r := <-ch:
-			if errors.Is(r.Err, sequencer.ErrSessionLost) {
+			if errors.Is(r.Err, exchange.ErrSessionLost) {
 				continue // no revision was requested, so none was lost
 			}
 			return r
 		case <-ctx.Done():
-			return sequencer.Result{Err: ctx.Err()}
+			return exchange.Result{Err: ctx.Err()}
 		}
 	}
 }
@@ -412,7 +413,7 @@ func (s *Session) send(o outgoing) {
 		return
 	}
 	payload, err := EncodeRequest(&o.req)
-	if err != nil || s.cfg.Transport == nil {
+	if err != nil {
 		s.broke(n, errors.Join(err, transport.ErrNotSent))
 		return
 	}

@@ -9,6 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/revision/exchange"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/placement/sequencer"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -78,9 +79,9 @@ func run(t *testing.T, test func(t *testing.T, s *Session, p *peers)) {
 	})
 }
 
-func join(s *Session, want int) <-chan sequencer.Result {
-	ch := make(chan sequencer.Result, 1)
-	s.Join(sequencer.Join{Want: want, Auth: sequencer.Internal, Done: func(r sequencer.Result) { ch <- r }})
+func join(s *Session, want int) <-chan exchange.Result {
+	ch := make(chan exchange.Result, 1)
+	s.Join(exchange.Join{Want: want, Auth: exchange.Internal, Done: func(r exchange.Result) { ch <- r }})
 	return ch
 }
 
@@ -103,7 +104,7 @@ func TestSequencerHangs(t *testing.T) {
 		if r := s.Confirm(t.Context()); r.Err != nil || r.Current != 100 || s.Known() != 2 {
 			t.Errorf("confirmed %+v in epoch %d", r, s.Known())
 		}
-		if r := <-write; !errors.Is(r.Err, sequencer.ErrSessionLost) {
+		if r := <-write; !errors.Is(r.Err, exchange.ErrSessionLost) {
 			t.Errorf("the write got %+v", r)
 		}
 	})
@@ -116,7 +117,7 @@ func TestCutOff(t *testing.T) {
 		if _, cut := s.CutOff(); cut {
 			t.Error("cut off before any referral")
 		}
-		if r := <-join(s, 1); !errors.Is(r.Err, sequencer.ErrNoSequencer) {
+		if r := <-join(s, 1); !errors.Is(r.Err, exchange.ErrNoSequencer) {
 			t.Errorf("got %+v without a sequencer", r)
 		}
 		time.Sleep(timeout)
@@ -154,10 +155,10 @@ func TestAwaitPromise(t *testing.T) {
 		}
 		s.PromiseAuth(2)
 		s.Close()
-		if !slices.Equal(replies, []error{nil, sequencer.ErrClosed}) || s.AuthBar() != 2 {
+		if !slices.Equal(replies, []error{nil, exchange.ErrClosed}) || s.AuthBar() != 2 {
 			t.Errorf("replied %v, with the bar at %d", replies, s.AuthBar())
 		}
-		if r := <-join(s, 1); !errors.Is(r.Err, sequencer.ErrClosed) {
+		if r := <-join(s, 1); !errors.Is(r.Err, exchange.ErrClosed) {
 			t.Errorf("got %+v after Close", r)
 		}
 	})

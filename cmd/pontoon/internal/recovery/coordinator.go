@@ -9,8 +9,8 @@ import (
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/indoubt"
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/revision/exchange"
 	"github.com/pontoon-kv/pontoon/placement"
-	"github.com/pontoon-kv/pontoon/placement/sequencer"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/proto/wire"
@@ -473,8 +473,8 @@ func (r *run) compact(ctx context.Context) error {
 	client := r.s.cfg.Client
 	// A client that has seen the current revision resumes at the next one, and that must be below the floor.
 	const unused = 2
-	answer := make(chan placement.Answer, 1)
-	client.Join(placement.Join{Want: unused, Auth: sequencer.Internal, Done: func(a placement.Answer) { answer <- a }})
+	answer := make(chan exchange.Result, 1)
+	client.Join(exchange.Join{Want: unused, Auth: exchange.Internal, Done: func(a exchange.Result) { answer <- a }})
 	var floor ids.Revision
 	select {
 	case a := <-answer:

@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/memberlist"
+	"github.com/pontoon-kv/pontoon/internal/revision/exchange"
 	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -78,7 +79,7 @@ func TestJoin(t *testing.T) {
 
 func TestAdmitWithoutQuorum(t *testing.T) {
 	s := &JoinService{
-		Members: &memoryList{err: placement.ErrNoSequencer, voters: []ids.NodeID{1, 2}, nodes: []placement.NodeInfo{
+		Members: &memoryList{err: exchange.ErrNoSequencer, voters: []ids.NodeID{1, 2}, nodes: []placement.NodeInfo{
 			{ID: 1, PeerURLs: []string{"http://wiped"}, DiskID: 5},
 			{ID: 2, PeerURLs: []string{"http://voter"}},
 			{ID: 3, PeerURLs: []string{"http://added"}},
