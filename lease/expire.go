@@ -78,12 +78,8 @@ type expiry struct {
 }
 
 // Expired implements rangegroup.Leases: a lease has expired, or its revocation was begun and has not ended.
-func (s *Service) Expired(in ids.RangeID, lease int64, incarnation uint64) {
-	s.ExpiredOf(in, lease, incarnation, leaseowner.Owner{})
-}
-
-// ExpiredOf is Expired for a lease with an owner. The tenants with expired leases take turns.
-func (s *Service) ExpiredOf(in ids.RangeID, lease int64, incarnation uint64, owner leaseowner.Owner) {
+// The tenants with expired leases take turns.
+func (s *Service) Expired(in ids.RangeID, lease int64, incarnation uint64, owner leaseowner.Owner) {
 	r, n := &s.ends, name{lease, incarnation}
 	r.mu.Lock()
 	defer r.mu.Unlock()

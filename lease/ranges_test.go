@@ -19,7 +19,7 @@ func (w *world) reportExpired(s *Service, n int64) {
 		w.mu.Lock()
 		w.leases[id] = &record{name: name{id, 1}, expired: true}
 		w.mu.Unlock()
-		s.Expired(w.Owner(ids.LeaseKey(id)), id, 1)
+		s.Expired(w.Owner(ids.LeaseKey(id)), id, 1, leaseowner.Owner{})
 	}
 }
 
@@ -102,9 +102,9 @@ func TestExpiryTakesTurns(t *testing.T) {
 		s := w.service(t, Config{RevokeRate: 100})
 		w.leases[1] = &record{name: name{1, 1}, expired: true}
 		for id := range int64(expiredMax + 1000) {
-			s.ExpiredOf(2, 2+id, 1, leaseowner.Owner{User: fmt.Sprint(id % 1000), Namespace: "/blue/"})
+			s.Expired(2, 2+id, 1, leaseowner.Owner{User: fmt.Sprint(id % 1000), Namespace: "/blue/"})
 		}
-		s.ExpiredOf(2, 1, 1, leaseowner.Owner{User: "green"})
+		s.Expired(2, 1, 1, leaseowner.Owner{User: "green"})
 		pass(500 * time.Millisecond)
 		w.mu.Lock()
 		defer w.mu.Unlock()

@@ -7,6 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/leaseowner"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
@@ -27,7 +28,7 @@ func TestExpireBesideStuck(t *testing.T) {
 		for id := int64(1); id <= stuck+1; id++ {
 			w.leases[id] = &record{name: name{id, uint64(id)}, expired: true}
 			w.attach(strings.Repeat("k", int(id)), id)
-			s.Expired(2, id, uint64(id))
+			s.Expired(2, id, uint64(id), leaseowner.Owner{})
 		}
 		pass(5 * time.Second)
 		w.mu.Lock()
@@ -73,7 +74,7 @@ func TestGoneWithItsKeys(t *testing.T) {
 					}
 					return nil
 				}
-				s.Expired(2, 1, w.leases[1].incarnation)
+				s.Expired(2, 1, w.leases[1].incarnation, leaseowner.Owner{})
 				pass(50 * time.Millisecond)
 				if len(w.keys) != 0 || len(w.leases) != 1 {
 					t.Fatalf("keys %v, leases %v", w.keys, w.leases)

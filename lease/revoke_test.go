@@ -10,6 +10,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/leaseowner"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -149,9 +150,9 @@ func TestExpire(t *testing.T) {
 		w.leases[1].expired = true
 		w.leases[3].expired = true
 		for range 10 {
-			s.Expired(2, 1, w.leases[1].incarnation)
-			s.Expired(2, 2, w.leases[2].incarnation)
-			s.Expired(2, 3, w.leases[3].incarnation+1)
+			s.Expired(2, 1, w.leases[1].incarnation, leaseowner.Owner{})
+			s.Expired(2, 2, w.leases[2].incarnation, leaseowner.Owner{})
+			s.Expired(2, 3, w.leases[3].incarnation+1, leaseowner.Owner{})
 		}
 		pass(time.Second)
 		if w.leases[1] != nil || w.leases[2] == nil || w.leases[3] == nil || len(w.keys) != 2 {
@@ -167,13 +168,13 @@ func TestExpire(t *testing.T) {
 			}
 			return nil
 		}
-		s.Expired(2, 3, w.leases[3].incarnation)
+		s.Expired(2, 3, w.leases[3].incarnation, leaseowner.Owner{})
 		pass(time.Second)
 		if w.leases[3] == nil || len(w.keys) != 1 {
 			t.Fatalf("left: %v, %v", w.leases, w.keys)
 		}
 		w.fail = nil
-		s.Expired(2, 3, w.leases[3].incarnation)
+		s.Expired(2, 3, w.leases[3].incarnation, leaseowner.Owner{})
 		pass(time.Second)
 		if w.leases[3] != nil || len(s.ends.known) != 0 || len(s.ends.flights) != 0 {
 			t.Errorf("left: %v; %v, %v", w.leases, s.ends.known, s.ends.flights)
@@ -197,7 +198,7 @@ func TestStorm(t *testing.T) {
 		}
 		begun := time.Now()
 		for id := int64(1); id <= n; id++ {
-			s.Expired(2, id, uint64(id))
+			s.Expired(2, id, uint64(id), leaseowner.Owner{})
 		}
 		pass(2 * time.Second)
 		grant(t, s, n+1, 5)
@@ -235,7 +236,7 @@ func TestRate(t *testing.T) {
 		for id := int64(1); id <= 1000; id++ {
 			w.leases[id] = &record{name: name{id, uint64(id)}, expired: true}
 			w.attach(string(rune(id)), id)
-			s.Expired(2, id, uint64(id))
+			s.Expired(2, id, uint64(id), leaseowner.Owner{})
 		}
 		pass(5 * time.Second)
 		w.mu.Lock()

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/leaseowner"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"google.golang.org/protobuf/proto"
@@ -61,7 +62,7 @@ func (w *world) expire(s *Service, id int64, prefixes ...string) {
 	for _, p := range prefixes {
 		w.attach(fmt.Sprint(p, id), id)
 	}
-	s.Expired(w.Owner(ids.LeaseKey(id)), id, 1)
+	s.Expired(w.Owner(ids.LeaseKey(id)), id, 1, leaseowner.Owner{})
 }
 
 func (w *world) leasesLeft() int {

@@ -118,8 +118,8 @@ func (w *leaseSim) sendRecord(op proto.Message, done func(proto.Message, error))
 	})
 }
 
-// ExpiredOf implements Leases. Nothing expires here: the schedule ends the remaining leases.
-func (simLeases) ExpiredOf(ids.RangeID, int64, uint64, leaseowner.Owner) {}
+// Expired implements Leases. Nothing expires here: the schedule ends the remaining leases.
+func (simLeases) Expired(ids.RangeID, int64, uint64, leaseowner.Owner) {}
 
 // plainLeases is the part of a lease service without narrow locks and checkpoints, whose handovers are lost.
 type plainLeases struct{}

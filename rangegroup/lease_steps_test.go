@@ -59,7 +59,7 @@ func (s testLeases) Register(lease int64, span ids.Span, done func(pontoonpb.Lea
 	})
 }
 
-func (s testLeases) ExpiredOf(r ids.RangeID, lease int64, incarnation uint64, _ leaseowner.Owner) {
+func (s testLeases) Expired(r ids.RangeID, lease int64, incarnation uint64, _ leaseowner.Owner) {
 	s.w.expired = append(s.w.expired, fmt.Sprintf("%d: %d.%d", r, lease, incarnation))
 }
 

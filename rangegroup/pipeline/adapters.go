@@ -77,7 +77,7 @@ func (s leaseService) Cover(keys ids.Span) ids.Span { return s.d.Leases.Cover(ke
 
 func (s leaseService) Expired(r ids.RangeID, lease int64, incarnation uint64, owner leaseowner.Owner) {
 	if s.d.Leases != nil {
-		s.d.Leases.ExpiredOf(r, lease, incarnation, owner)
+		s.d.Leases.Expired(r, lease, incarnation, owner)
 	}
 }
 

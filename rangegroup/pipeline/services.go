@@ -134,9 +134,9 @@ type Leases interface {
 	Register(lease int64, span ids.Span, done func(state pontoonpb.LeaseState, incarnation uint64, err error))
 	// Cover returns the span to register for keys that lie in a span. It has all of that.
 	Cover(keys ids.Span) ids.Span
-	// ExpiredOf says that a lease has expired, or that its revocation was begun and has not ended. The call is
+	// Expired says that a lease has expired, or that its revocation was begun and has not ended. The call is
 	// repeated until the record is gone. r is the range that holds the record.
-	ExpiredOf(r ids.RangeID, lease int64, incarnation uint64, owner leaseowner.Owner)
+	Expired(r ids.RangeID, lease int64, incarnation uint64, owner leaseowner.Owner)
 	// NarrowLocks reports whether other keys of a span may be written while a lease's keys there are deleted.
 	NarrowLocks() bool
 	// CheckpointInterval returns the time between checkpoints of a lease, or 0 for none. It does not change.
