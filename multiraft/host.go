@@ -123,7 +123,7 @@ func New(cfg Config) (*Host, error) {
 	if cfg.Etcd == nil {
 		cfg.Etcd = NewEtcdMetrics(nil)
 	}
-	h := &Host{cfg: cfg, log: cfg.Logger, pace: pace.Of(cfg.Transport)}
+	h := &Host{cfg: cfg, log: cfg.Logger, pace: cfg.Transport.Pace()}
 	h.vouches = vouch.NewCollector(h.pace, proveTimeout)
 	h.metrics = newMetrics(cfg.HeartbeatInterval)
 	h.electionTicks = int(cfg.ElectionTimeout / cfg.HeartbeatInterval)

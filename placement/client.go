@@ -87,7 +87,7 @@ func (c *Client) Close() error {
 }
 
 // Pace returns the node's estimate of the network round trip, or nil if the transport has none.
-func (c *Client) Pace() *pace.Meter { return pace.Of(c.cfg.Transport) }
+func (c *Client) Pace() *pace.Meter { return c.cfg.Transport.Pace() }
 
 // SetNodes sets the nodes on which the placement group has its replicas now.
 func (c *Client) SetNodes(nodes []ids.NodeID) { c.session.SetNodes(nodes) }

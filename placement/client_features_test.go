@@ -6,6 +6,7 @@ import (
 	"testing"
 	"testing/synctest"
 
+	"github.com/pontoon-kv/pontoon/internal/revision/pace"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -110,3 +111,5 @@ func TestQuotaNamesTenantAfterUpgrade(t *testing.T) {
 		}
 	})
 }
+
+func (*oldLeader) Pace() *pace.Meter { return nil }

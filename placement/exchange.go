@@ -47,7 +47,7 @@ func (s *exchangeServer) init(cfg *Config, state sequencer.State, fresh sequence
 	s.mu.machine = sequencer.NewMachine(sequencer.Config{
 		Node: cfg.Node, LeaseDuration: cfg.LeaseDuration, Quorum: cfg.Proof == ProofQuorum,
 	}, cfg.Clock.Now(), state, fresh)
-	s.mu.proofs = pace.Window{Meter: pace.Of(cfg.Transport), Wake: s.flush}
+	s.mu.proofs = pace.Window{Meter: cfg.Transport.Pace(), Wake: s.flush}
 	s.mu.governor.Limit = exchangesMax
 }
 

@@ -5,6 +5,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/revision/pace"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/proto/wire"
@@ -65,3 +66,5 @@ type noSequencer struct{ Sequencer }
 func (noSequencer) Floor() ids.Revision { return 3 }
 func (noSequencer) AuthBar() uint64     { return 0 }
 func (noSequencer) KeepsReplaced() bool { return true }
+
+func (noSequencer) Pace() *pace.Meter { return nil }

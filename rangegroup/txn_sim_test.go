@@ -9,6 +9,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/pontoon-kv/pontoon/internal/revision/exchange"
+	"github.com/pontoon-kv/pontoon/internal/revision/pace"
 	"github.com/pontoon-kv/pontoon/multiraft"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/storage"
@@ -478,3 +479,5 @@ func (w *txnSim) state() (s string) {
 	}
 	return s + fmt.Sprintf("\n%d messages", len(w.net))
 }
+
+func (*simSeqNode) Pace() *pace.Meter { return nil }

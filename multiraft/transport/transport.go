@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 
+	"github.com/pontoon-kv/pontoon/internal/revision/pace"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
@@ -98,6 +99,8 @@ type Transport interface {
 	// Alive reports whether the node has sent anything within the liveness timeout, which is an election
 	// timeout. The first call for a node makes the transport keep a connection to it.
 	Alive(n ids.NodeID) bool
+	// Pace returns the meter by which the node sizes its batches, or nil if it has none.
+	Pace() *pace.Meter
 }
 
 // Handshake lets a node examine the process at the other end of a new connection, before anything is delivered over

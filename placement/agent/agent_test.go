@@ -5,6 +5,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/revision/pace"
 	"github.com/pontoon-kv/pontoon/multiraft"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/simnet"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -77,3 +78,5 @@ func descriptor(generation ids.Generation, mine ids.ReplicaID) *ids.Descriptor {
 	}
 	return d
 }
+
+func (silentSequencer) Pace() *pace.Meter { return nil }

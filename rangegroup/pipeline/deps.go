@@ -64,7 +64,7 @@ func NewDeps(e *storage.Engine, s Sequencer, c clock.Clock, m *Metrics, after fu
 	return &Deps{
 		Engine: e, Sequencer: s, Clock: c, Metrics: m, Now: time.Now, After: after, BatchMin: defaultBatchMin,
 		DeletionPiece: int64(spanDeletionPieceDefault.Get()), LeaseKeys: leaseKeysDefault.Get(), RetryPause: retryPauseDefault,
-		CleanupDelay: cleanupDelayDefault, DeletionPause: spanDeletionPauseDefault, Pace: pace.Of(s),
+		CleanupDelay: cleanupDelayDefault, DeletionPause: spanDeletionPauseDefault, Pace: s.Pace(),
 		Logger: zap.NewNop(), Disk: prefetch.DiskOf(e),
 	}
 }

@@ -5,6 +5,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/leaseowner"
 	"github.com/pontoon-kv/pontoon/internal/revision/exchange"
+	"github.com/pontoon-kv/pontoon/internal/revision/pace"
 	"github.com/pontoon-kv/pontoon/internal/revision/vouch"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -40,6 +41,8 @@ type Sequencer interface {
 	AuthBar() uint64
 	// KeepsReplaced reports whether versions are kept that their own revision has replaced.
 	KeepsReplaced() bool
+	// Pace returns the node's meter, or nil if it has none.
+	Pace() *pace.Meter
 }
 
 // Claim is a guarantee by a range's leader: every event at or below Revision is final, on the span that the range had

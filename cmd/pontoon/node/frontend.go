@@ -28,7 +28,6 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/diskread"
 	"github.com/pontoon-kv/pontoon/internal/peer/multicall"
 	"github.com/pontoon-kv/pontoon/internal/problem"
-	"github.com/pontoon-kv/pontoon/internal/revision/pace"
 	"github.com/pontoon-kv/pontoon/internal/tenancy"
 	"github.com/pontoon-kv/pontoon/internal/throttle"
 	"github.com/pontoon-kv/pontoon/lease"
@@ -207,7 +206,7 @@ func (f *frontend) openWatch() (err error) {
 	f.source = rangefeed.NewSource(f.client, n.ranges, n.client.Floor, buffers)
 	f.hub, err = watch.New(watch.Config{
 		BufferBytes: c.WatchBufferBytes, Buffers: buffers, ProgressInterval: c.WatchProgressInterval,
-		MaxRequestBytes: int(c.MaxRequestBytes), Memory: n.memory, Heat: n.heat.Sampler, Pace: pace.Of(n.net),
+		MaxRequestBytes: int(c.MaxRequestBytes), Memory: n.memory, Heat: n.heat.Sampler, Pace: n.net.Pace(),
 		Logger: n.log, Registerer: c.Registerer,
 		Guard: router.WatchGuard(func() *router.Router { return f.router }), AwaitPermissions: n.users.AwaitRevocations,
 		History: router.WatchGuard(func() *router.Router { return f.router }).History,

@@ -55,18 +55,6 @@ type Meter struct {
 	}
 }
 
-// Source is a dependency that has a meter. The node's transport owns the meter, and the clients built on it pass
-// it on.
-type Source interface{ Pace() *Meter }
-
-// Of returns the meter of a dependency that is a Source, and nil otherwise.
-func Of(dependency any) *Meter {
-	if d, ok := dependency.(Source); ok {
-		return d.Pace()
-	}
-	return nil
-}
-
 // Observe records the duration of a successful call to a peer.
 func (m *Meter) Observe(peer ids.NodeID, took time.Duration) {
 	now := time.Now()

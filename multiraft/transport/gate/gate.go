@@ -25,10 +25,7 @@ type gate struct {
 	guard *identity.Guard
 }
 
-var (
-	_ pace.Source         = (*gate)(nil)
-	_ transport.Handshake = (*identity.Guard)(nil)
-)
+var _ transport.Handshake = (*identity.Guard)(nil)
 
 // Wrap returns a transport that carries nothing while this process is passive, and nothing to or from a peer that is separated
 // or has a conflict. The handshake alone cannot ensure that: messages may be relayed, and connections outlive removals.
@@ -52,7 +49,7 @@ func (t *gate) Close() error                             { return t.guard.Close(
 func (t *gate) Alive(id ids.NodeID) bool                 { return t.guard.Alive(id) }
 func (t *gate) OnDown(f func(ids.NodeID))                { t.guard.OnDown(f) }
 func (t *gate) OnIncarnation(f func(ids.NodeID, uint64)) { t.guard.OnIncarnation(f) }
-func (t *gate) Pace() *pace.Meter                        { return pace.Of(t.net) }
+func (t *gate) Pace() *pace.Meter                        { return t.net.Pace() }
 
 func (t *gate) SendRaft(to ids.NodeID, msgs []*pontoonpb.RaftMessage) bool {
 	return t.guard.Passes(to) && t.net.SendRaft(to, msgs)

@@ -42,12 +42,12 @@ type Config struct {
 	// Fallbacks, if set, returns the addresses to try when a node does not respond at that of Resolve. It must not
 	// block.
 	Fallbacks func(ids.NodeID) []string
-	// Handshake, if set, examines the peers that CheckPeer has accepted.
+	// Handshake examines the peers that CheckPeer has accepted.
 	Handshake transport.Handshake
 	// CheckPeer returns an error if a node with this disk id may not connect. The error has the reason and
-	// the remedy, for the logs of both nodes. CheckPeer must not block. nil accepts all nodes.
+	// the remedy, for the logs of both nodes. CheckPeer must not block.
 	CheckPeer func(node ids.NodeID, disk uint64) error
-	// OnRejected, if set, is called when another node rejects this one, at most once a minute for the same
+	// OnRejected is called when another node rejects this one, at most once a minute for the same
 	// reason. If the other node's CheckPeer returned a typed reason, err has it too. It must not block.
 	OnRejected func(by ids.NodeID, err error)
 	// ClusterRemedy ends the error about a peer of another cluster, and AddressSetting names what to correct if an
@@ -105,11 +105,10 @@ func (c *Config) check() error {
 		return errors.New("grpcnet: Config.Listener is not set")
 	case c.Resolve == nil:
 		return errors.New("grpcnet: Config.Resolve is not set")
+	case c.Handshake == nil || c.CheckPeer == nil || c.OnRejected == nil:
+		return errors.New("grpcnet: Config needs Handshake, CheckPeer and OnRejected")
 	case c.ServerTLS != nil && c.ClientTLS == nil:
 		return errors.New("grpcnet: Config.ServerTLS needs Config.ClientTLS")
-	}
-	if c.CheckPeer == nil {
-		c.CheckPeer = func(ids.NodeID, uint64) error { return nil }
 	}
 	if c.PrepareDial == nil {
 		c.PrepareDial = func(base *tls.Config, conn net.Conn) (net.Conn, *tls.Config) { return conn, base }

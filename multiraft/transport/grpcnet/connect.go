@@ -260,9 +260,7 @@ func (t *Transport) hello(to ids.NodeID, c calls.Class, rejected error) *pontoon
 		Version:     t.cfg.Version,
 		PlainFrames: true, // or 0.3.0 would report this node as the one that is too old
 		Protocol:    protocol,
-	}
-	if t.cfg.Handshake != nil {
-		h.Greeting = t.cfg.Handshake.Greeting(to)
+		Greeting:    t.cfg.Handshake.Greeting(to),
 	}
 	if rejected != nil {
 		h.Refused, h.Rejection = rejected.Error(), rejection.Of(rejected)
@@ -288,7 +286,7 @@ func (t *Transport) judge(h *pontoonpb.Hello, want ids.NodeID, addr string) erro
 	if err := t.cfg.CheckPeer(from, h.GetDiskId()); err != nil {
 		return err
 	}
-	if err := t.checkRelease(h); err != nil || t.cfg.Handshake == nil {
+	if err := t.checkRelease(h); err != nil {
 		return err
 	}
 	if want != 0 {

@@ -134,6 +134,7 @@ func (n *network) config(t testing.TB, id ids.NodeID, incarnation uint64) Config
 	return Config{
 		ClusterID: 99, Self: id, Incarnation: incarnation, Version: "test",
 		Listener: n.listen(t, id), Resolve: n.resolve,
+		Handshake: anyProcess{}, CheckPeer: func(ids.NodeID, uint64) error { return nil }, OnRejected: func(ids.NodeID, error) {},
 		LivenessTimeout:   transporttest.LivenessTimeout,
 		RefusedBackoff:    50 * time.Millisecond,
 		RaftQueueMessages: n.limits.RaftQueueMessages, CallsInFlight: n.limits.CallsInFlight,
@@ -141,10 +142,20 @@ func (n *network) config(t testing.TB, id ids.NodeID, incarnation uint64) Config
 	}
 }
 
+// anyProcess is a handshake that accepts every peer.
+type anyProcess struct{}
+
+func (anyProcess) Greeting(ids.NodeID) []byte                   { return nil }
+func (anyProcess) Check(ids.NodeID, []byte, bool) error         { return nil }
+func (anyProcess) CheckDialed(ids.NodeID, []byte, string) error { return nil }
+
 func (n *network) Join(t *testing.T, c transporttest.Config) transporttest.Node {
 	t.Helper()
 	cfg := n.config(t, c.ID, c.Incarnation)
-	cfg.DiskID, cfg.CheckPeer = c.Disk, c.CheckPeer
+	cfg.DiskID = c.Disk
+	if c.CheckPeer != nil {
+		cfg.CheckPeer = c.CheckPeer
+	}
 	return n.join(t, cfg)
 }
 

@@ -152,7 +152,7 @@ func (p *peer) dropInbound(in *inbound) {
 
 // refusedUs reports that the other node has refused a stream.
 func (p *peer) refusedUs(h *pontoonpb.Hello) {
-	if p.logRefusal("connection rejected by a peer", h.GetRefused()) && p.t.cfg.OnRejected != nil {
+	if p.logRefusal("connection rejected by a peer", h.GetRefused()) {
 		err := rejection.New(h.GetRejection(), h.GetRefused())
 		p.t.finisher.Do(func() { p.t.cfg.OnRejected(p.id, err) })
 	}

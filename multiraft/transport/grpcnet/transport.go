@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/peer/liveness"
+	"github.com/pontoon-kv/pontoon/internal/revision/pace"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/internal/calls"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -268,3 +269,6 @@ func (t *Transport) idlePing() int64 {
 
 // pingEvery is the time between two measurements of the round trip to a node. It is etcd's.
 const pingEvery = 4 * time.Second
+
+// Pace implements transport.Transport.
+func (t *Transport) Pace() *pace.Meter { return t.cfg.Pace }

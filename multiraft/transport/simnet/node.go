@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/peer/liveness"
+	"github.com/pontoon-kv/pontoon/internal/revision/pace"
 	"github.com/pontoon-kv/pontoon/internal/testing/replay"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/internal/calls"
@@ -414,3 +415,6 @@ func sortedKeys[V any](m map[ids.NodeID]V) []ids.NodeID {
 	slices.Sort(keys)
 	return keys
 }
+
+// Pace implements transport.Transport.
+func (d *Node) Pace() *pace.Meter { return nil }

@@ -1,7 +1,6 @@
 package session
 
 import (
-	"github.com/pontoon-kv/pontoon/internal/revision/pace"
 	"github.com/pontoon-kv/pontoon/internal/revision/vouch"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -11,7 +10,7 @@ import (
 
 func (s *Session) initProver() {
 	s.prover = vouch.NewProver(vouch.Config{
-		Self: s.cfg.Node, Promise: s.cfg.Local.Promise, Ask: s.askPromise, Timeout: s.cfg.Timeout, Pace: pace.Of(s.cfg.Transport),
+		Self: s.cfg.Node, Promise: s.cfg.Local.Promise, Ask: s.askPromise, Timeout: s.cfg.Timeout, Pace: s.cfg.Transport.Pace(),
 	})
 	s.mu.x.UseProver(s.prover)
 }

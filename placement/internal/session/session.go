@@ -139,7 +139,7 @@ type outgoing struct {
 func New(cfg Config) *Session {
 	s := &Session{cfg: cfg, log: cfg.Logger, born: time.Now(), wake: make(chan struct{}, 1)}
 	s.mu.x = sequencer.NewExchanger(cfg.Node, cfg.Incarnation)
-	s.mu.window = pace.Window{Meter: pace.Of(cfg.Transport), Wake: s.resume}
+	s.mu.window = pace.Window{Meter: cfg.Transport.Pace(), Wake: s.resume}
 	s.mu.nodes = cfg.Nodes
 	s.mu.told = catalog.NoFloor
 	s.floor.Store(int64(catalog.NoFloor))

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/revision/exchange"
+	"github.com/pontoon-kv/pontoon/internal/revision/pace"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/placement/sequencer"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -163,3 +164,5 @@ func TestAwaitPromise(t *testing.T) {
 		}
 	})
 }
+
+func (*peers) Pace() *pace.Meter { return nil }

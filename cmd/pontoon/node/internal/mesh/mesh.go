@@ -91,8 +91,6 @@ type Mesh struct {
 	}
 }
 
-var _ pace.Source = (*Mesh)(nil)
-
 // route leads to a node through a relay. disk is the node's disk, which has passed CheckPeer.
 type route struct {
 	via  ids.NodeID
