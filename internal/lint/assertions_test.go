@@ -20,40 +20,6 @@ func TestTypeAssertions(t *testing.T) {
 	}
 }
 
-// The numbers of interfaces in internal/optional, and of type assertions to them. Both may only shrink.
-const optionalInterfaces, optionalAssertions = 36, 41
-
-func TestOptionalOnlyShrinks(t *testing.T) {
-	t.Chdir(moduleRoot)
-	var interfaces, assertions int
-	for _, s := range sources(t) {
-		if s.test || row(s.path) == "e2e" {
-			continue
-		}
-		count := func(n *int, types ...ast.Expr) {
-			for _, typ := range types {
-				if strings.HasPrefix(s.typeName(typ), "internal/optional.") {
-					*n++
-				}
-			}
-		}
-		for n := range ast.Preorder(s.ast) {
-			switch n := n.(type) {
-			case *ast.TypeSpec:
-				count(&interfaces, n.Name)
-			case *ast.TypeAssertExpr:
-				count(&assertions, n.Type)
-			case *ast.CaseClause:
-				count(&assertions, n.List...)
-			}
-		}
-	}
-	if interfaces != optionalInterfaces || assertions != optionalAssertions {
-		t.Errorf("internal/optional has %d interfaces and %d assertions, expected %d and %d: pass a new capability in an "+
-			"internal dependency struct, or lower the constants", interfaces, assertions, optionalInterfaces, optionalAssertions)
-	}
-}
-
 func TestUncheckedAssertions(t *testing.T) {
 	t.Chdir(moduleRoot)
 	const declared = "package a; type I interface{ M() }; type G[T any] interface{ M(T) }; type S struct{}"

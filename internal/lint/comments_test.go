@@ -51,7 +51,7 @@ var firstWord = regexp.MustCompile(`^(?:An? |The )?(\w+)`)
 // misnamed returns the functions and types whose doc comment starts with another word than their name.
 func misnamed(f *ast.File) (names []string) {
 	check := func(name string, doc *ast.CommentGroup) {
-		if m := firstWord.FindStringSubmatch(doc.Text()); m != nil && m[1] != name && m[1] != "Deprecated" {
+		if m := firstWord.FindStringSubmatch(doc.Text()); m != nil && m[1] != name {
 			names = append(names, name)
 		}
 	}
