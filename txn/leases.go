@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
-	"github.com/pontoon-kv/pontoon/internal/keyspan"
 	"github.com/pontoon-kv/pontoon/internal/leaseowner"
 	"github.com/pontoon-kv/pontoon/internal/peer/multicall"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -30,7 +29,7 @@ func (t *transaction) attach(parts []*part) {
 		p := parts[sort.Search(len(parts)-1, func(i int) bool { return bytes.Compare(at.Key, parts[i].span.End) < 0 })]
 		key := keySpan(at.Key)
 		if i := slices.Index(p.attach, at.Lease); i >= 0 {
-			p.leased[i] = keyspan.Hull(p.leased[i], key)
+			p.leased[i] = ids.Hull(p.leased[i], key)
 		} else {
 			p.attach, p.leased = append(p.attach, at.Lease), append(p.leased, key)
 		}
@@ -134,7 +133,7 @@ func (t *transaction) tryRevoke(ctx, prepare context.Context, n uint32, spans []
 func layOutSpans(ctx context.Context, net Net, spans []ids.Span) ([]*part, error) {
 	var l layout
 	for _, span := range spans {
-		err := l.cut(ctx, net, span, func(p *part, s ids.Span) { p.span = keyspan.Hull(p.span, s) })
+		err := l.cut(ctx, net, span, func(p *part, s ids.Span) { p.span = ids.Hull(p.span, s) })
 		if err != nil {
 			return nil, err
 		}

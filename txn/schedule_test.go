@@ -14,7 +14,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/keyspan"
 	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
@@ -359,7 +358,7 @@ func (w *world) author(events []event, requests []*request, byTag map[string]*re
 	}
 	// If the events are a delete, the decision has its span. The span's end contains the request's tag.
 	spans := w.decided[events[0].attempt].participants
-	end := string(keyspan.Hull(spans...).End)
+	end := string(ids.Hull(spans...).End)
 	for _, r := range requests {
 		if strings.HasSuffix(end, r.tag) && byTag[r.tag] == r {
 			if d, ok := r.op.(*pb.DeleteRangeRequest); ok && string(ids.UserKey(d.RangeEnd)) == end {

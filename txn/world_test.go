@@ -13,7 +13,6 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
-	"github.com/pontoon-kv/pontoon/internal/keyspan"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/proto/wire"
@@ -410,7 +409,7 @@ func (w *world) prepareLocked(r *pontoonpb.PrepareRequest, done func(proto.Messa
 	for _, x := range r.Locks {
 		spans = append(spans, wire.SpanFromProto(x.Span))
 	}
-	if l.span = keyspan.Hull(spans...); r.Revoke != nil {
+	if l.span = ids.Hull(spans...); r.Revoke != nil {
 		l.span = wire.SpanFromProto(r.RevokeSpan)
 	}
 	var leases worldLeasePart

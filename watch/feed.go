@@ -8,7 +8,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/keyspan"
 	"github.com/pontoon-kv/pontoon/internal/revision/deleting"
 	"github.com/pontoon-kv/pontoon/internal/revision/nodeclaim"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -343,7 +342,7 @@ func (f *feed) PreviousSpan() (span ids.Span) {
 		span = l.m.previous.Span()
 	}
 	for _, l := range f.mu.inputs {
-		span = keyspan.Hull(span, l.m.previous.Span())
+		span = ids.Hull(span, l.m.previous.Span())
 	}
 	return span
 }

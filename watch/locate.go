@@ -7,7 +7,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/keyspan"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/watch/internal/stream"
 	"github.com/pontoon-kv/pontoon/watch/internal/work"
@@ -124,7 +123,7 @@ func (l *input) absorbNeighborsLocked() {
 		l.v = min(l.v, heir.v)
 		l.from = min(l.from, heir.from)
 		l.delivered = max(l.delivered, heir.delivered)
-		l.span = keyspan.Hull(l.span, old.span)
+		l.span = ids.Hull(l.span, old.span)
 		m.mu.byV.fix(l)
 		m.swapLocked(old, nil)
 	}

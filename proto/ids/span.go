@@ -113,3 +113,19 @@ func KeyString(k []byte) string {
 	}
 	return "max"
 }
+
+// Hull returns the smallest span that covers all spans. It ignores zero values, so a loop can start with one.
+func Hull(spans ...Span) (hull Span) {
+	for _, s := range spans {
+		if s.Start == nil && s.End == nil {
+			continue
+		}
+		if hull.Start == nil || bytes.Compare(s.Start, hull.Start) < 0 {
+			hull.Start = s.Start
+		}
+		if bytes.Compare(s.End, hull.End) > 0 {
+			hull.End = s.End
+		}
+	}
+	return hull
+}

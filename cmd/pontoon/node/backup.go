@@ -9,7 +9,6 @@ import (
 
 	"github.com/pontoon-kv/pontoon/backup"
 	"github.com/pontoon-kv/pontoon/backup/etcdfile"
-	"github.com/pontoon-kv/pontoon/internal/keyspan"
 	"github.com/pontoon-kv/pontoon/internal/revision/undecided"
 	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -93,7 +92,7 @@ func (v cutView) Resolved(ctx context.Context, d *ids.Descriptor, at ids.Revisio
 func lockedSpan(c *rangeclient.Claimed, at ids.Revision) (span ids.Span) {
 	for _, l := range c.Claim.Locked {
 		if l.CommitAfter < at {
-			span = keyspan.Hull(span, l.Span)
+			span = ids.Hull(span, l.Span)
 		}
 	}
 	return span

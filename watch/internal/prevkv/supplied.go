@@ -3,7 +3,6 @@ package prevkv
 import (
 	"sync/atomic"
 
-	"github.com/pontoon-kv/pontoon/internal/keyspan"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/watch/internal/event"
 )
@@ -18,7 +17,7 @@ type Demand struct {
 // Add counts a watcher.
 func (d *Demand) Add(span ids.Span) {
 	d.watchers++
-	hull := keyspan.Hull(d.Span(), span)
+	hull := ids.Hull(d.Span(), span)
 	d.hull.Store(&hull)
 }
 

@@ -8,7 +8,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/pontoon-kv/pontoon/internal/keyspan"
 	"github.com/pontoon-kv/pontoon/internal/text/keynames"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -38,7 +37,7 @@ func Merge(parts []*pontoonpb.BatchInDoubt) (out []*pontoonpb.BatchInDoubt) {
 		b.Keys = slices.CompactFunc(b.Keys, func(x, y *pontoonpb.KeySpan) bool { return compareSpans(x, y) == 0 })
 		for i, k := range b.Keys {
 			if room -= keyBytes + len(k.Start) + len(k.End); room < 0 && i < len(b.Keys)-1 {
-				rest := keyspan.Hull(wire.SpansFromProto(b.Keys[i:])...)
+				rest := ids.Hull(wire.SpansFromProto(b.Keys[i:])...)
 				b.Keys, b.Truncated = append(b.Keys[:i], wire.SpanToProto(rest)), true
 				break
 			}

@@ -1,15 +1,13 @@
-package keyspan
+package ids
 
 import (
 	"reflect"
 	"testing"
-
-	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
 func TestHull(t *testing.T) {
-	span := func(from, to string) ids.Span { return ids.Span{Start: []byte(from), End: []byte(to)} }
-	for _, spans := range [][]ids.Span{
+	span := func(from, to string) Span { return Span{Start: []byte(from), End: []byte(to)} }
+	for _, spans := range [][]Span{
 		{span("b", "y"), span("c", "d")},
 		{span("x", "y"), span("b", "c")},
 		{{}, span("b", "c"), {}, span("x", "y"), {}},
