@@ -198,9 +198,6 @@ type RangeCall struct {
 	Bytes uint64 `protobuf:"varint,11,opt,name=bytes,proto3" json:"bytes,omitempty"`
 	// Of a request that is traced: the ids of its trace and of its span there. It is the first field of the message.
 	Trace []byte `protobuf:"bytes,12,opt,name=trace,proto3" json:"trace,omitempty"`
-	// RANGE only, instead of a range and a request: parts to count at read_revision. The response has the sum. Only
-	// release 0.5.0 sends it.
-	Counts []*CountPart `protobuf:"bytes,13,rep,name=counts,proto3" json:"counts,omitempty"`
 	// Of a forwarded transaction: how much longer its client waits. 0 means unknown.
 	TimeoutMs uint64 `protobuf:"varint,14,opt,name=timeout_ms,json=timeoutMs,proto3" json:"timeout_ms,omitempty"`
 	// RANGE only: the answer may leave out the keys that the request's sort and limit rule out. Release 0.3.0 needs them,
@@ -337,13 +334,6 @@ func (x *RangeCall) GetTrace() []byte {
 	return nil
 }
 
-func (x *RangeCall) GetCounts() []*CountPart {
-	if x != nil {
-		return x.Counts
-	}
-	return nil
-}
-
 func (x *RangeCall) GetTimeoutMs() uint64 {
 	if x != nil {
 		return x.TimeoutMs
@@ -393,75 +383,6 @@ func (x *RangeCall) GetRoom() uint64 {
 	return 0
 }
 
-// CountPart is a span within one range. A replica that has applied index has all its events up to the call's revision.
-type CountPart struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	RangeId       uint64                 `protobuf:"varint,1,opt,name=range_id,json=rangeId,proto3" json:"range_id,omitempty"`
-	Start         []byte                 `protobuf:"bytes,2,opt,name=start,proto3" json:"start,omitempty"`
-	End           []byte                 `protobuf:"bytes,3,opt,name=end,proto3" json:"end,omitempty"`
-	Index         uint64                 `protobuf:"varint,4,opt,name=index,proto3" json:"index,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *CountPart) Reset() {
-	*x = CountPart{}
-	mi := &file_range_proto_msgTypes[1]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *CountPart) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*CountPart) ProtoMessage() {}
-
-func (x *CountPart) ProtoReflect() protoreflect.Message {
-	mi := &file_range_proto_msgTypes[1]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use CountPart.ProtoReflect.Descriptor instead.
-func (*CountPart) Descriptor() ([]byte, []int) {
-	return file_range_proto_rawDescGZIP(), []int{1}
-}
-
-func (x *CountPart) GetRangeId() uint64 {
-	if x != nil {
-		return x.RangeId
-	}
-	return 0
-}
-
-func (x *CountPart) GetStart() []byte {
-	if x != nil {
-		return x.Start
-	}
-	return nil
-}
-
-func (x *CountPart) GetEnd() []byte {
-	if x != nil {
-		return x.End
-	}
-	return nil
-}
-
-func (x *CountPart) GetIndex() uint64 {
-	if x != nil {
-		return x.Index
-	}
-	return 0
-}
-
 type RangeReply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Response      []byte                 `protobuf:"bytes,1,opt,name=response,proto3" json:"response,omitempty"`
@@ -474,7 +395,7 @@ type RangeReply struct {
 
 func (x *RangeReply) Reset() {
 	*x = RangeReply{}
-	mi := &file_range_proto_msgTypes[2]
+	mi := &file_range_proto_msgTypes[1]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -486,7 +407,7 @@ func (x *RangeReply) String() string {
 func (*RangeReply) ProtoMessage() {}
 
 func (x *RangeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_range_proto_msgTypes[2]
+	mi := &file_range_proto_msgTypes[1]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -499,7 +420,7 @@ func (x *RangeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RangeReply.ProtoReflect.Descriptor instead.
 func (*RangeReply) Descriptor() ([]byte, []int) {
-	return file_range_proto_rawDescGZIP(), []int{2}
+	return file_range_proto_rawDescGZIP(), []int{1}
 }
 
 func (x *RangeReply) GetResponse() []byte {
@@ -542,7 +463,7 @@ type GetsCall struct {
 
 func (x *GetsCall) Reset() {
 	*x = GetsCall{}
-	mi := &file_range_proto_msgTypes[3]
+	mi := &file_range_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -554,7 +475,7 @@ func (x *GetsCall) String() string {
 func (*GetsCall) ProtoMessage() {}
 
 func (x *GetsCall) ProtoReflect() protoreflect.Message {
-	mi := &file_range_proto_msgTypes[3]
+	mi := &file_range_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -567,7 +488,7 @@ func (x *GetsCall) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetsCall.ProtoReflect.Descriptor instead.
 func (*GetsCall) Descriptor() ([]byte, []int) {
-	return file_range_proto_rawDescGZIP(), []int{3}
+	return file_range_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *GetsCall) GetItems() []*GetItem {
@@ -597,7 +518,7 @@ type GetItem struct {
 
 func (x *GetItem) Reset() {
 	*x = GetItem{}
-	mi := &file_range_proto_msgTypes[4]
+	mi := &file_range_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -609,7 +530,7 @@ func (x *GetItem) String() string {
 func (*GetItem) ProtoMessage() {}
 
 func (x *GetItem) ProtoReflect() protoreflect.Message {
-	mi := &file_range_proto_msgTypes[4]
+	mi := &file_range_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -622,7 +543,7 @@ func (x *GetItem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetItem.ProtoReflect.Descriptor instead.
 func (*GetItem) Descriptor() ([]byte, []int) {
-	return file_range_proto_rawDescGZIP(), []int{4}
+	return file_range_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *GetItem) GetRangeId() uint64 {
@@ -670,7 +591,7 @@ type GetsReply struct {
 
 func (x *GetsReply) Reset() {
 	*x = GetsReply{}
-	mi := &file_range_proto_msgTypes[5]
+	mi := &file_range_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -682,7 +603,7 @@ func (x *GetsReply) String() string {
 func (*GetsReply) ProtoMessage() {}
 
 func (x *GetsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_range_proto_msgTypes[5]
+	mi := &file_range_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -695,7 +616,7 @@ func (x *GetsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetsReply.ProtoReflect.Descriptor instead.
 func (*GetsReply) Descriptor() ([]byte, []int) {
-	return file_range_proto_rawDescGZIP(), []int{5}
+	return file_range_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *GetsReply) GetResults() []*GetResult {
@@ -724,7 +645,7 @@ type GetResult struct {
 
 func (x *GetResult) Reset() {
 	*x = GetResult{}
-	mi := &file_range_proto_msgTypes[6]
+	mi := &file_range_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -736,7 +657,7 @@ func (x *GetResult) String() string {
 func (*GetResult) ProtoMessage() {}
 
 func (x *GetResult) ProtoReflect() protoreflect.Message {
-	mi := &file_range_proto_msgTypes[6]
+	mi := &file_range_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -749,7 +670,7 @@ func (x *GetResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetResult.ProtoReflect.Descriptor instead.
 func (*GetResult) Descriptor() ([]byte, []int) {
-	return file_range_proto_rawDescGZIP(), []int{6}
+	return file_range_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *GetResult) GetResponse() []byte {
@@ -784,7 +705,7 @@ type ConfirmCall struct {
 
 func (x *ConfirmCall) Reset() {
 	*x = ConfirmCall{}
-	mi := &file_range_proto_msgTypes[7]
+	mi := &file_range_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -796,7 +717,7 @@ func (x *ConfirmCall) String() string {
 func (*ConfirmCall) ProtoMessage() {}
 
 func (x *ConfirmCall) ProtoReflect() protoreflect.Message {
-	mi := &file_range_proto_msgTypes[7]
+	mi := &file_range_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -809,7 +730,7 @@ func (x *ConfirmCall) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmCall.ProtoReflect.Descriptor instead.
 func (*ConfirmCall) Descriptor() ([]byte, []int) {
-	return file_range_proto_rawDescGZIP(), []int{7}
+	return file_range_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *ConfirmCall) GetItems() []*ConfirmItem {
@@ -837,7 +758,7 @@ type ConfirmItem struct {
 
 func (x *ConfirmItem) Reset() {
 	*x = ConfirmItem{}
-	mi := &file_range_proto_msgTypes[8]
+	mi := &file_range_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -849,7 +770,7 @@ func (x *ConfirmItem) String() string {
 func (*ConfirmItem) ProtoMessage() {}
 
 func (x *ConfirmItem) ProtoReflect() protoreflect.Message {
-	mi := &file_range_proto_msgTypes[8]
+	mi := &file_range_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -862,7 +783,7 @@ func (x *ConfirmItem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmItem.ProtoReflect.Descriptor instead.
 func (*ConfirmItem) Descriptor() ([]byte, []int) {
-	return file_range_proto_rawDescGZIP(), []int{8}
+	return file_range_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *ConfirmItem) GetRangeId() uint64 {
@@ -896,7 +817,7 @@ type ConfirmReply struct {
 
 func (x *ConfirmReply) Reset() {
 	*x = ConfirmReply{}
-	mi := &file_range_proto_msgTypes[9]
+	mi := &file_range_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -908,7 +829,7 @@ func (x *ConfirmReply) String() string {
 func (*ConfirmReply) ProtoMessage() {}
 
 func (x *ConfirmReply) ProtoReflect() protoreflect.Message {
-	mi := &file_range_proto_msgTypes[9]
+	mi := &file_range_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -921,7 +842,7 @@ func (x *ConfirmReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmReply.ProtoReflect.Descriptor instead.
 func (*ConfirmReply) Descriptor() ([]byte, []int) {
-	return file_range_proto_rawDescGZIP(), []int{9}
+	return file_range_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *ConfirmReply) GetResults() []*ConfirmResult {
@@ -957,7 +878,7 @@ type ConfirmResult struct {
 
 func (x *ConfirmResult) Reset() {
 	*x = ConfirmResult{}
-	mi := &file_range_proto_msgTypes[10]
+	mi := &file_range_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -969,7 +890,7 @@ func (x *ConfirmResult) String() string {
 func (*ConfirmResult) ProtoMessage() {}
 
 func (x *ConfirmResult) ProtoReflect() protoreflect.Message {
-	mi := &file_range_proto_msgTypes[10]
+	mi := &file_range_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -982,7 +903,7 @@ func (x *ConfirmResult) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfirmResult.ProtoReflect.Descriptor instead.
 func (*ConfirmResult) Descriptor() ([]byte, []int) {
-	return file_range_proto_rawDescGZIP(), []int{10}
+	return file_range_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *ConfirmResult) GetRevision() int64 {
@@ -1053,7 +974,7 @@ type LockedSpan struct {
 
 func (x *LockedSpan) Reset() {
 	*x = LockedSpan{}
-	mi := &file_range_proto_msgTypes[11]
+	mi := &file_range_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1065,7 +986,7 @@ func (x *LockedSpan) String() string {
 func (*LockedSpan) ProtoMessage() {}
 
 func (x *LockedSpan) ProtoReflect() protoreflect.Message {
-	mi := &file_range_proto_msgTypes[11]
+	mi := &file_range_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1078,7 +999,7 @@ func (x *LockedSpan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LockedSpan.ProtoReflect.Descriptor instead.
 func (*LockedSpan) Descriptor() ([]byte, []int) {
-	return file_range_proto_rawDescGZIP(), []int{11}
+	return file_range_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *LockedSpan) GetStart() []byte {
@@ -1122,7 +1043,7 @@ type SplitRequest struct {
 
 func (x *SplitRequest) Reset() {
 	*x = SplitRequest{}
-	mi := &file_range_proto_msgTypes[12]
+	mi := &file_range_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1134,7 +1055,7 @@ func (x *SplitRequest) String() string {
 func (*SplitRequest) ProtoMessage() {}
 
 func (x *SplitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_range_proto_msgTypes[12]
+	mi := &file_range_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1147,7 +1068,7 @@ func (x *SplitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SplitRequest.ProtoReflect.Descriptor instead.
 func (*SplitRequest) Descriptor() ([]byte, []int) {
-	return file_range_proto_rawDescGZIP(), []int{12}
+	return file_range_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *SplitRequest) GetGeneration() uint64 {
@@ -1192,7 +1113,7 @@ type ChangeReplicasRequest struct {
 
 func (x *ChangeReplicasRequest) Reset() {
 	*x = ChangeReplicasRequest{}
-	mi := &file_range_proto_msgTypes[13]
+	mi := &file_range_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1204,7 +1125,7 @@ func (x *ChangeReplicasRequest) String() string {
 func (*ChangeReplicasRequest) ProtoMessage() {}
 
 func (x *ChangeReplicasRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_range_proto_msgTypes[13]
+	mi := &file_range_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1217,7 +1138,7 @@ func (x *ChangeReplicasRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeReplicasRequest.ProtoReflect.Descriptor instead.
 func (*ChangeReplicasRequest) Descriptor() ([]byte, []int) {
-	return file_range_proto_rawDescGZIP(), []int{13}
+	return file_range_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ChangeReplicasRequest) GetGeneration() uint64 {
@@ -1259,7 +1180,7 @@ type TransferRequest struct {
 
 func (x *TransferRequest) Reset() {
 	*x = TransferRequest{}
-	mi := &file_range_proto_msgTypes[14]
+	mi := &file_range_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1271,7 +1192,7 @@ func (x *TransferRequest) String() string {
 func (*TransferRequest) ProtoMessage() {}
 
 func (x *TransferRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_range_proto_msgTypes[14]
+	mi := &file_range_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1284,7 +1205,7 @@ func (x *TransferRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferRequest.ProtoReflect.Descriptor instead.
 func (*TransferRequest) Descriptor() ([]byte, []int) {
-	return file_range_proto_rawDescGZIP(), []int{14}
+	return file_range_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *TransferRequest) GetKey() []byte {
@@ -1314,7 +1235,7 @@ type FreezeRequest struct {
 
 func (x *FreezeRequest) Reset() {
 	*x = FreezeRequest{}
-	mi := &file_range_proto_msgTypes[15]
+	mi := &file_range_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1326,7 +1247,7 @@ func (x *FreezeRequest) String() string {
 func (*FreezeRequest) ProtoMessage() {}
 
 func (x *FreezeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_range_proto_msgTypes[15]
+	mi := &file_range_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1339,7 +1260,7 @@ func (x *FreezeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FreezeRequest.ProtoReflect.Descriptor instead.
 func (*FreezeRequest) Descriptor() ([]byte, []int) {
-	return file_range_proto_rawDescGZIP(), []int{15}
+	return file_range_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *FreezeRequest) GetGeneration() uint64 {
@@ -1366,7 +1287,7 @@ type AwaitFrozenRequest struct {
 
 func (x *AwaitFrozenRequest) Reset() {
 	*x = AwaitFrozenRequest{}
-	mi := &file_range_proto_msgTypes[16]
+	mi := &file_range_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1378,7 +1299,7 @@ func (x *AwaitFrozenRequest) String() string {
 func (*AwaitFrozenRequest) ProtoMessage() {}
 
 func (x *AwaitFrozenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_range_proto_msgTypes[16]
+	mi := &file_range_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1391,7 +1312,7 @@ func (x *AwaitFrozenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AwaitFrozenRequest.ProtoReflect.Descriptor instead.
 func (*AwaitFrozenRequest) Descriptor() ([]byte, []int) {
-	return file_range_proto_rawDescGZIP(), []int{16}
+	return file_range_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *AwaitFrozenRequest) GetIndex() uint64 {
@@ -1415,7 +1336,7 @@ type AbsorbRequest struct {
 
 func (x *AbsorbRequest) Reset() {
 	*x = AbsorbRequest{}
-	mi := &file_range_proto_msgTypes[17]
+	mi := &file_range_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1427,7 +1348,7 @@ func (x *AbsorbRequest) String() string {
 func (*AbsorbRequest) ProtoMessage() {}
 
 func (x *AbsorbRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_range_proto_msgTypes[17]
+	mi := &file_range_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1440,7 +1361,7 @@ func (x *AbsorbRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AbsorbRequest.ProtoReflect.Descriptor instead.
 func (*AbsorbRequest) Descriptor() ([]byte, []int) {
-	return file_range_proto_rawDescGZIP(), []int{17}
+	return file_range_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *AbsorbRequest) GetGeneration() uint64 {
@@ -1490,7 +1411,7 @@ type RefuseRequest struct {
 
 func (x *RefuseRequest) Reset() {
 	*x = RefuseRequest{}
-	mi := &file_range_proto_msgTypes[18]
+	mi := &file_range_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1502,7 +1423,7 @@ func (x *RefuseRequest) String() string {
 func (*RefuseRequest) ProtoMessage() {}
 
 func (x *RefuseRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_range_proto_msgTypes[18]
+	mi := &file_range_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1515,7 +1436,7 @@ func (x *RefuseRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RefuseRequest.ProtoReflect.Descriptor instead.
 func (*RefuseRequest) Descriptor() ([]byte, []int) {
-	return file_range_proto_rawDescGZIP(), []int{18}
+	return file_range_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *RefuseRequest) GetGeneration() uint64 {
@@ -1543,7 +1464,7 @@ type ThawRequest struct {
 
 func (x *ThawRequest) Reset() {
 	*x = ThawRequest{}
-	mi := &file_range_proto_msgTypes[19]
+	mi := &file_range_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1555,7 +1476,7 @@ func (x *ThawRequest) String() string {
 func (*ThawRequest) ProtoMessage() {}
 
 func (x *ThawRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_range_proto_msgTypes[19]
+	mi := &file_range_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1568,7 +1489,7 @@ func (x *ThawRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ThawRequest.ProtoReflect.Descriptor instead.
 func (*ThawRequest) Descriptor() ([]byte, []int) {
-	return file_range_proto_rawDescGZIP(), []int{19}
+	return file_range_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *ThawRequest) GetGeneration() uint64 {
@@ -1596,7 +1517,7 @@ type CheckRequest struct {
 
 func (x *CheckRequest) Reset() {
 	*x = CheckRequest{}
-	mi := &file_range_proto_msgTypes[20]
+	mi := &file_range_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1608,7 +1529,7 @@ func (x *CheckRequest) String() string {
 func (*CheckRequest) ProtoMessage() {}
 
 func (x *CheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_range_proto_msgTypes[20]
+	mi := &file_range_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1621,7 +1542,7 @@ func (x *CheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckRequest.ProtoReflect.Descriptor instead.
 func (*CheckRequest) Descriptor() ([]byte, []int) {
-	return file_range_proto_rawDescGZIP(), []int{20}
+	return file_range_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *CheckRequest) GetGeneration() uint64 {
@@ -1651,7 +1572,7 @@ type ChangeReply struct {
 
 func (x *ChangeReply) Reset() {
 	*x = ChangeReply{}
-	mi := &file_range_proto_msgTypes[21]
+	mi := &file_range_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1663,7 +1584,7 @@ func (x *ChangeReply) String() string {
 func (*ChangeReply) ProtoMessage() {}
 
 func (x *ChangeReply) ProtoReflect() protoreflect.Message {
-	mi := &file_range_proto_msgTypes[21]
+	mi := &file_range_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1676,7 +1597,7 @@ func (x *ChangeReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangeReply.ProtoReflect.Descriptor instead.
 func (*ChangeReply) Descriptor() ([]byte, []int) {
-	return file_range_proto_rawDescGZIP(), []int{21}
+	return file_range_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *ChangeReply) GetRanges() []*Descriptor {
@@ -1731,7 +1652,7 @@ type RangeChange struct {
 
 func (x *RangeChange) Reset() {
 	*x = RangeChange{}
-	mi := &file_range_proto_msgTypes[22]
+	mi := &file_range_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1743,7 +1664,7 @@ func (x *RangeChange) String() string {
 func (*RangeChange) ProtoMessage() {}
 
 func (x *RangeChange) ProtoReflect() protoreflect.Message {
-	mi := &file_range_proto_msgTypes[22]
+	mi := &file_range_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1756,7 +1677,7 @@ func (x *RangeChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RangeChange.ProtoReflect.Descriptor instead.
 func (*RangeChange) Descriptor() ([]byte, []int) {
-	return file_range_proto_rawDescGZIP(), []int{22}
+	return file_range_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *RangeChange) GetKind() isRangeChange_Kind {
@@ -1849,7 +1770,7 @@ var File_range_proto protoreflect.FileDescriptor
 
 const file_range_proto_rawDesc = "" +
 	"\n" +
-	"\vrange.proto\x12\tpontoonpb\x1a\x0ftransport.proto\"\xb2\t\n" +
+	"\vrange.proto\x12\tpontoonpb\x1a\x0ftransport.proto\"\x8a\t\n" +
 	"\tRangeCall\x12\x19\n" +
 	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x1e\n" +
 	"\n" +
@@ -1866,8 +1787,7 @@ const file_range_proto_rawDesc = "" +
 	"\x04auth\x18\n" +
 	" \x01(\x04R\x04auth\x12\x14\n" +
 	"\x05bytes\x18\v \x01(\x04R\x05bytes\x12\x14\n" +
-	"\x05trace\x18\f \x01(\fR\x05trace\x12,\n" +
-	"\x06counts\x18\r \x03(\v2\x14.pontoonpb.CountPartR\x06counts\x12\x1d\n" +
+	"\x05trace\x18\f \x01(\fR\x05trace\x12\x1d\n" +
 	"\n" +
 	"timeout_ms\x18\x0e \x01(\x04R\ttimeoutMs\x12\x10\n" +
 	"\x03top\x18\x0f \x01(\bR\x03top\x12B\n" +
@@ -1927,12 +1847,7 @@ const file_range_proto_rawDesc = "" +
 	"\x06REFUSE\x10\x1b\x12\b\n" +
 	"\x04THAW\x10\x1c\x12\x10\n" +
 	"\fAWAIT_FROZEN\x10\x1d\x12\t\n" +
-	"\x05CHECK\x10\x1e\"d\n" +
-	"\tCountPart\x12\x19\n" +
-	"\brange_id\x18\x01 \x01(\x04R\arangeId\x12\x14\n" +
-	"\x05start\x18\x02 \x01(\fR\x05start\x12\x10\n" +
-	"\x03end\x18\x03 \x01(\fR\x03end\x12\x14\n" +
-	"\x05index\x18\x04 \x01(\x04R\x05index\"z\n" +
+	"\x05CHECK\x10\x1eJ\x04\b\r\x10\x0e\"z\n" +
 	"\n" +
 	"RangeReply\x12\x1a\n" +
 	"\bresponse\x18\x01 \x01(\fR\bresponse\x12\x1d\n" +
@@ -2064,65 +1979,63 @@ func file_range_proto_rawDescGZIP() []byte {
 }
 
 var file_range_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_range_proto_msgTypes = make([]protoimpl.MessageInfo, 24)
+var file_range_proto_msgTypes = make([]protoimpl.MessageInfo, 23)
 var file_range_proto_goTypes = []any{
 	(RangeCall_Kind)(0),           // 0: pontoonpb.RangeCall.Kind
 	(*RangeCall)(nil),             // 1: pontoonpb.RangeCall
-	(*CountPart)(nil),             // 2: pontoonpb.CountPart
-	(*RangeReply)(nil),            // 3: pontoonpb.RangeReply
-	(*GetsCall)(nil),              // 4: pontoonpb.GetsCall
-	(*GetItem)(nil),               // 5: pontoonpb.GetItem
-	(*GetsReply)(nil),             // 6: pontoonpb.GetsReply
-	(*GetResult)(nil),             // 7: pontoonpb.GetResult
-	(*ConfirmCall)(nil),           // 8: pontoonpb.ConfirmCall
-	(*ConfirmItem)(nil),           // 9: pontoonpb.ConfirmItem
-	(*ConfirmReply)(nil),          // 10: pontoonpb.ConfirmReply
-	(*ConfirmResult)(nil),         // 11: pontoonpb.ConfirmResult
-	(*LockedSpan)(nil),            // 12: pontoonpb.LockedSpan
-	(*SplitRequest)(nil),          // 13: pontoonpb.SplitRequest
-	(*ChangeReplicasRequest)(nil), // 14: pontoonpb.ChangeReplicasRequest
-	(*TransferRequest)(nil),       // 15: pontoonpb.TransferRequest
-	(*FreezeRequest)(nil),         // 16: pontoonpb.FreezeRequest
-	(*AwaitFrozenRequest)(nil),    // 17: pontoonpb.AwaitFrozenRequest
-	(*AbsorbRequest)(nil),         // 18: pontoonpb.AbsorbRequest
-	(*RefuseRequest)(nil),         // 19: pontoonpb.RefuseRequest
-	(*ThawRequest)(nil),           // 20: pontoonpb.ThawRequest
-	(*CheckRequest)(nil),          // 21: pontoonpb.CheckRequest
-	(*ChangeReply)(nil),           // 22: pontoonpb.ChangeReply
-	(*RangeChange)(nil),           // 23: pontoonpb.RangeChange
-	nil,                           // 24: pontoonpb.RangeCall.LeasePinsEntry
-	(*Error)(nil),                 // 25: pontoonpb.Error
-	(*SequencerAuthority)(nil),    // 26: pontoonpb.SequencerAuthority
-	(*Descriptor)(nil),            // 27: pontoonpb.Descriptor
-	(*Merge)(nil),                 // 28: pontoonpb.Merge
+	(*RangeReply)(nil),            // 2: pontoonpb.RangeReply
+	(*GetsCall)(nil),              // 3: pontoonpb.GetsCall
+	(*GetItem)(nil),               // 4: pontoonpb.GetItem
+	(*GetsReply)(nil),             // 5: pontoonpb.GetsReply
+	(*GetResult)(nil),             // 6: pontoonpb.GetResult
+	(*ConfirmCall)(nil),           // 7: pontoonpb.ConfirmCall
+	(*ConfirmItem)(nil),           // 8: pontoonpb.ConfirmItem
+	(*ConfirmReply)(nil),          // 9: pontoonpb.ConfirmReply
+	(*ConfirmResult)(nil),         // 10: pontoonpb.ConfirmResult
+	(*LockedSpan)(nil),            // 11: pontoonpb.LockedSpan
+	(*SplitRequest)(nil),          // 12: pontoonpb.SplitRequest
+	(*ChangeReplicasRequest)(nil), // 13: pontoonpb.ChangeReplicasRequest
+	(*TransferRequest)(nil),       // 14: pontoonpb.TransferRequest
+	(*FreezeRequest)(nil),         // 15: pontoonpb.FreezeRequest
+	(*AwaitFrozenRequest)(nil),    // 16: pontoonpb.AwaitFrozenRequest
+	(*AbsorbRequest)(nil),         // 17: pontoonpb.AbsorbRequest
+	(*RefuseRequest)(nil),         // 18: pontoonpb.RefuseRequest
+	(*ThawRequest)(nil),           // 19: pontoonpb.ThawRequest
+	(*CheckRequest)(nil),          // 20: pontoonpb.CheckRequest
+	(*ChangeReply)(nil),           // 21: pontoonpb.ChangeReply
+	(*RangeChange)(nil),           // 22: pontoonpb.RangeChange
+	nil,                           // 23: pontoonpb.RangeCall.LeasePinsEntry
+	(*Error)(nil),                 // 24: pontoonpb.Error
+	(*SequencerAuthority)(nil),    // 25: pontoonpb.SequencerAuthority
+	(*Descriptor)(nil),            // 26: pontoonpb.Descriptor
+	(*Merge)(nil),                 // 27: pontoonpb.Merge
 }
 var file_range_proto_depIdxs = []int32{
 	0,  // 0: pontoonpb.RangeCall.kind:type_name -> pontoonpb.RangeCall.Kind
-	2,  // 1: pontoonpb.RangeCall.counts:type_name -> pontoonpb.CountPart
-	24, // 2: pontoonpb.RangeCall.lease_pins:type_name -> pontoonpb.RangeCall.LeasePinsEntry
-	1,  // 3: pontoonpb.RangeCall.parts:type_name -> pontoonpb.RangeCall
-	5,  // 4: pontoonpb.GetsCall.items:type_name -> pontoonpb.GetItem
-	7,  // 5: pontoonpb.GetsReply.results:type_name -> pontoonpb.GetResult
-	25, // 6: pontoonpb.GetResult.error:type_name -> pontoonpb.Error
-	9,  // 7: pontoonpb.ConfirmCall.items:type_name -> pontoonpb.ConfirmItem
-	11, // 8: pontoonpb.ConfirmReply.results:type_name -> pontoonpb.ConfirmResult
-	26, // 9: pontoonpb.ConfirmReply.authorities:type_name -> pontoonpb.SequencerAuthority
-	25, // 10: pontoonpb.ConfirmResult.error:type_name -> pontoonpb.Error
-	12, // 11: pontoonpb.ConfirmResult.locked:type_name -> pontoonpb.LockedSpan
-	27, // 12: pontoonpb.FreezeRequest.left:type_name -> pontoonpb.Descriptor
-	27, // 13: pontoonpb.AbsorbRequest.right:type_name -> pontoonpb.Descriptor
-	28, // 14: pontoonpb.ThawRequest.merge:type_name -> pontoonpb.Merge
-	27, // 15: pontoonpb.ChangeReply.ranges:type_name -> pontoonpb.Descriptor
-	13, // 16: pontoonpb.RangeChange.split:type_name -> pontoonpb.SplitRequest
-	16, // 17: pontoonpb.RangeChange.freeze:type_name -> pontoonpb.FreezeRequest
-	18, // 18: pontoonpb.RangeChange.absorb:type_name -> pontoonpb.AbsorbRequest
-	19, // 19: pontoonpb.RangeChange.refuse:type_name -> pontoonpb.RefuseRequest
-	20, // 20: pontoonpb.RangeChange.thaw:type_name -> pontoonpb.ThawRequest
-	21, // [21:21] is the sub-list for method output_type
-	21, // [21:21] is the sub-list for method input_type
-	21, // [21:21] is the sub-list for extension type_name
-	21, // [21:21] is the sub-list for extension extendee
-	0,  // [0:21] is the sub-list for field type_name
+	23, // 1: pontoonpb.RangeCall.lease_pins:type_name -> pontoonpb.RangeCall.LeasePinsEntry
+	1,  // 2: pontoonpb.RangeCall.parts:type_name -> pontoonpb.RangeCall
+	4,  // 3: pontoonpb.GetsCall.items:type_name -> pontoonpb.GetItem
+	6,  // 4: pontoonpb.GetsReply.results:type_name -> pontoonpb.GetResult
+	24, // 5: pontoonpb.GetResult.error:type_name -> pontoonpb.Error
+	8,  // 6: pontoonpb.ConfirmCall.items:type_name -> pontoonpb.ConfirmItem
+	10, // 7: pontoonpb.ConfirmReply.results:type_name -> pontoonpb.ConfirmResult
+	25, // 8: pontoonpb.ConfirmReply.authorities:type_name -> pontoonpb.SequencerAuthority
+	24, // 9: pontoonpb.ConfirmResult.error:type_name -> pontoonpb.Error
+	11, // 10: pontoonpb.ConfirmResult.locked:type_name -> pontoonpb.LockedSpan
+	26, // 11: pontoonpb.FreezeRequest.left:type_name -> pontoonpb.Descriptor
+	26, // 12: pontoonpb.AbsorbRequest.right:type_name -> pontoonpb.Descriptor
+	27, // 13: pontoonpb.ThawRequest.merge:type_name -> pontoonpb.Merge
+	26, // 14: pontoonpb.ChangeReply.ranges:type_name -> pontoonpb.Descriptor
+	12, // 15: pontoonpb.RangeChange.split:type_name -> pontoonpb.SplitRequest
+	15, // 16: pontoonpb.RangeChange.freeze:type_name -> pontoonpb.FreezeRequest
+	17, // 17: pontoonpb.RangeChange.absorb:type_name -> pontoonpb.AbsorbRequest
+	18, // 18: pontoonpb.RangeChange.refuse:type_name -> pontoonpb.RefuseRequest
+	19, // 19: pontoonpb.RangeChange.thaw:type_name -> pontoonpb.ThawRequest
+	20, // [20:20] is the sub-list for method output_type
+	20, // [20:20] is the sub-list for method input_type
+	20, // [20:20] is the sub-list for extension type_name
+	20, // [20:20] is the sub-list for extension extendee
+	0,  // [0:20] is the sub-list for field type_name
 }
 
 func init() { file_range_proto_init() }
@@ -2131,7 +2044,7 @@ func file_range_proto_init() {
 		return
 	}
 	file_transport_proto_init()
-	file_range_proto_msgTypes[22].OneofWrappers = []any{
+	file_range_proto_msgTypes[21].OneofWrappers = []any{
 		(*RangeChange_Split)(nil),
 		(*RangeChange_Freeze)(nil),
 		(*RangeChange_Absorb)(nil),
@@ -2144,7 +2057,7 @@ func file_range_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_range_proto_rawDesc), len(file_range_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   24,
+			NumMessages:   23,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
