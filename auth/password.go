@@ -9,7 +9,7 @@ import (
 	"strings"
 	"sync"
 
-	"github.com/pontoon-kv/pontoon/internal/turns"
+	"github.com/pontoon-kv/pontoon/internal/flow/turns"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"golang.org/x/crypto/bcrypt"

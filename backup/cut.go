@@ -11,9 +11,9 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/backup/internal/order"
+	"github.com/pontoon-kv/pontoon/backup/undecided"
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/retry"
-	"github.com/pontoon-kv/pontoon/internal/revision/undecided"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/storage/kvevent"
 	"go.uber.org/zap"

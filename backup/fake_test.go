@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/backup/etcdfile"
-	"github.com/pontoon-kv/pontoon/internal/revision/undecided"
+	"github.com/pontoon-kv/pontoon/backup/undecided"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/storage/kvevent"
 )

@@ -4,7 +4,7 @@ import (
 	"context"
 	"io"
 
-	"github.com/pontoon-kv/pontoon/internal/diskio"
+	"github.com/pontoon-kv/pontoon/internal/flow/diskio"
 )
 
 // beginJob paces the sorting or sending of a snapshot, which takes as much CPU as I/O.

@@ -11,7 +11,7 @@ import (
 	"github.com/pontoon-kv/pontoon/backup/etcdfile/saved"
 	"github.com/pontoon-kv/pontoon/backup/internal/order"
 	"github.com/pontoon-kv/pontoon/backup/internal/tenant"
-	"github.com/pontoon-kv/pontoon/internal/diskio"
+	"github.com/pontoon-kv/pontoon/internal/flow/diskio"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/storage/kvevent"

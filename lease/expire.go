@@ -7,10 +7,10 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/auth"
-	"github.com/pontoon-kv/pontoon/internal/breaker"
 	"github.com/pontoon-kv/pontoon/internal/clock"
-	"github.com/pontoon-kv/pontoon/internal/fairqueue"
-	"github.com/pontoon-kv/pontoon/internal/leaseowner"
+	"github.com/pontoon-kv/pontoon/internal/flow/breaker"
+	"github.com/pontoon-kv/pontoon/internal/flow/fairqueue"
+	"github.com/pontoon-kv/pontoon/internal/tenancy/leaseowner"
 	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"

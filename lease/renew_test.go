@@ -5,7 +5,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/revision/pace"
+	"github.com/pontoon-kv/pontoon/internal/flow/pace"
 )
 
 type pacedWorld struct {

@@ -5,8 +5,8 @@ import (
 	"errors"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/breaker"
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/flow/breaker"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 

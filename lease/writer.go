@@ -5,7 +5,7 @@ import (
 	"errors"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/batching"
+	"github.com/pontoon-kv/pontoon/internal/flow/batching"
 	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"

@@ -4,9 +4,9 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/pontoon-kv/pontoon/internal/rafttrace"
 	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/multiraft/internal/raftlog"
+	"github.com/pontoon-kv/pontoon/multiraft/rafttrace"
 	"github.com/pontoon-kv/pontoon/storage"
 	"go.etcd.io/raft/v3/raftpb"
 )

@@ -13,8 +13,8 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
-	"github.com/pontoon-kv/pontoon/internal/problem"
-	"github.com/pontoon-kv/pontoon/internal/revision/pace"
+	"github.com/pontoon-kv/pontoon/internal/flow/pace"
+	"github.com/pontoon-kv/pontoon/internal/observe/problem"
 	"github.com/pontoon-kv/pontoon/internal/revision/vouch"
 	"github.com/pontoon-kv/pontoon/internal/spanindex"
 	"github.com/pontoon-kv/pontoon/multiraft/internal/catchup"

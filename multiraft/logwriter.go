@@ -9,9 +9,9 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/rafttrace"
-	"github.com/pontoon-kv/pontoon/internal/revision/pace"
+	"github.com/pontoon-kv/pontoon/internal/flow/pace"
 	"github.com/pontoon-kv/pontoon/multiraft/internal/raftlog"
+	"github.com/pontoon-kv/pontoon/multiraft/rafttrace"
 	"go.etcd.io/raft/v3/raftpb"
 )
 

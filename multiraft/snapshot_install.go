@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/pontoon-kv/pontoon/internal/rafttrace"
 	"github.com/pontoon-kv/pontoon/multiraft/internal/snapshot"
+	"github.com/pontoon-kv/pontoon/multiraft/rafttrace"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/storage"
 	"go.etcd.io/raft/v3/raftpb"

@@ -1,8 +1,8 @@
 package multiraft
 
 import (
-	"github.com/pontoon-kv/pontoon/internal/rafttrace"
 	"github.com/pontoon-kv/pontoon/multiraft/internal/raftlog"
+	"github.com/pontoon-kv/pontoon/multiraft/rafttrace"
 	"github.com/pontoon-kv/pontoon/storage"
 	"go.etcd.io/raft/v3/raftpb"
 )

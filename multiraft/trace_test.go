@@ -3,7 +3,7 @@ package multiraft
 import (
 	"testing"
 
-	"github.com/pontoon-kv/pontoon/internal/rafttrace"
+	"github.com/pontoon-kv/pontoon/multiraft/rafttrace"
 )
 
 func TestTracerReportsEntryBeforeTerm(t *testing.T) {

@@ -4,7 +4,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
+	"github.com/pontoon-kv/pontoon/internal/tenancy/gate"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/placement/sequencer"
 	"github.com/pontoon-kv/pontoon/proto/ids"

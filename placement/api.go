@@ -4,8 +4,8 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
-	"github.com/pontoon-kv/pontoon/internal/decider"
 	"github.com/pontoon-kv/pontoon/internal/peer/walltime"
+	"github.com/pontoon-kv/pontoon/internal/revision/decider"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/placement/catalog"

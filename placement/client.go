@@ -6,8 +6,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/flow/pace"
 	"github.com/pontoon-kv/pontoon/internal/revision/exchange"
-	"github.com/pontoon-kv/pontoon/internal/revision/pace"
 	"github.com/pontoon-kv/pontoon/internal/revision/vouch"
 	"github.com/pontoon-kv/pontoon/placement/internal/session"
 	"github.com/pontoon-kv/pontoon/placement/sequencer"

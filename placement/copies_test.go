@@ -4,8 +4,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/inventory"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
+	"github.com/pontoon-kv/pontoon/placement/inventory"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )

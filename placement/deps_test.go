@@ -3,7 +3,7 @@ package placement
 import (
 	"errors"
 
-	"github.com/pontoon-kv/pontoon/internal/decider"
+	"github.com/pontoon-kv/pontoon/internal/revision/decider"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/proto/ids"

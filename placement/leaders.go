@@ -3,9 +3,9 @@ package placement
 import (
 	"encoding/json"
 
-	"github.com/pontoon-kv/pontoon/internal/setting"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
+	"github.com/pontoon-kv/pontoon/placement/setting"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"go.uber.org/zap"
 )

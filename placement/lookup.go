@@ -6,8 +6,8 @@ import (
 	"errors"
 	"slices"
 
-	"github.com/pontoon-kv/pontoon/internal/inventory"
 	"github.com/pontoon-kv/pontoon/placement/internal/directory"
+	"github.com/pontoon-kv/pontoon/placement/inventory"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/proto/wire"

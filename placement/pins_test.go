@@ -6,9 +6,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/rule"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
+	"github.com/pontoon-kv/pontoon/placement/rule"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )

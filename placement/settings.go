@@ -6,10 +6,10 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/pontoon-kv/pontoon/internal/rule"
-	"github.com/pontoon-kv/pontoon/internal/setting"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
+	"github.com/pontoon-kv/pontoon/placement/rule"
+	"github.com/pontoon-kv/pontoon/placement/setting"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 

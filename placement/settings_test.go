@@ -5,8 +5,8 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/pontoon-kv/pontoon/internal/setting"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
+	"github.com/pontoon-kv/pontoon/placement/setting"
 )
 
 func TestInvalidFieldsAreIgnored(t *testing.T) {

@@ -5,23 +5,23 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/pontoon-kv/pontoon/internal/rangestats"
 	"github.com/pontoon-kv/pontoon/internal/tasks"
-	"github.com/pontoon-kv/pontoon/internal/unfinished"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/proto/wire"
 	"github.com/pontoon-kv/pontoon/rangegroup/internal/registry"
 	"github.com/pontoon-kv/pontoon/rangegroup/logentry"
 	"github.com/pontoon-kv/pontoon/rangegroup/pipeline"
+	"github.com/pontoon-kv/pontoon/rangegroup/unfinished"
 	"github.com/pontoon-kv/pontoon/storage"
+	"github.com/pontoon-kv/pontoon/storage/rangestats"
 	"go.etcd.io/raft/v3/raftpb"
 	"go.uber.org/zap"
 )
 
 // All replicas of a range hold the same data at the same index of its log. To check that, the leader appends
 // an entry that only tells them to take a hash. Each replica pins its state when it applies the entry, and
-// reads it in the background. The node that asked for the check collects the hashes (router/internal/admin).
+// reads it in the background. The node that asked for the check collects the hashes (api/admin).
 //
 // A hash takes as long as the range is large, so it has no deadline. It runs while somebody asks for it, and concurrent
 // checks share it: see hashes.go.

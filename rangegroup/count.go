@@ -3,11 +3,11 @@ package rangegroup
 import (
 	"errors"
 
-	"github.com/pontoon-kv/pontoon/internal/rangestats"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
 	"github.com/pontoon-kv/pontoon/rangegroup/keycount"
 	"github.com/pontoon-kv/pontoon/storage"
+	"github.com/pontoon-kv/pontoon/storage/rangestats"
 )
 
 // readPart reads a span from the replica's state. counter is nil if no history was used to count.

@@ -6,8 +6,8 @@ import (
 	"context"
 	"slices"
 
-	"github.com/pontoon-kv/pontoon/internal/rangestats"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/storage/rangestats"
 )
 
 // scannedBytesMax is the most I/O that the size of one key costs: larger values are separated, and not loaded.

@@ -7,11 +7,11 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/pontoon-kv/pontoon/internal/diskio"
-	"github.com/pontoon-kv/pontoon/internal/rangestats"
+	"github.com/pontoon-kv/pontoon/internal/flow/diskio"
 	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/storage"
+	"github.com/pontoon-kv/pontoon/storage/rangestats"
 	"go.uber.org/zap"
 )
 

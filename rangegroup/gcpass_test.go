@@ -11,13 +11,13 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/diskio"
-	"github.com/pontoon-kv/pontoon/internal/rangestats"
+	"github.com/pontoon-kv/pontoon/internal/flow/diskio"
 	"github.com/pontoon-kv/pontoon/internal/sys/cpu"
 	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/rangegroup/logentry"
 	"github.com/pontoon-kv/pontoon/storage"
+	"github.com/pontoon-kv/pontoon/storage/rangestats"
 )
 
 const largeKeys = 200

@@ -3,10 +3,10 @@ package rangegroup
 import (
 	"testing"
 
-	"github.com/pontoon-kv/pontoon/internal/revision/lineage"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/rangegroup/logentry"
 	"github.com/pontoon-kv/pontoon/storage"
+	"github.com/pontoon-kv/pontoon/storage/lineage"
 )
 
 func TestGCQueue(t *testing.T) {

@@ -7,10 +7,10 @@ import (
 	"sync"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/kvwire"
-	"github.com/pontoon-kv/pontoon/internal/leaseowner"
 	"github.com/pontoon-kv/pontoon/internal/revision/vouch"
+	"github.com/pontoon-kv/pontoon/internal/tenancy/leaseowner"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/kvwire"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/proto/wire"
 	"github.com/pontoon-kv/pontoon/rangegroup/pipeline"

@@ -9,10 +9,10 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/unfinished"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/rangegroup/logentry"
+	"github.com/pontoon-kv/pontoon/rangegroup/unfinished"
 	"github.com/pontoon-kv/pontoon/storage"
 )
 

@@ -3,9 +3,9 @@ package rangegroup
 import (
 	"sync/atomic"
 
-	"github.com/pontoon-kv/pontoon/internal/rangestats"
 	"github.com/pontoon-kv/pontoon/internal/tasks"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/storage/rangestats"
 	"go.uber.org/zap"
 )
 

@@ -8,7 +8,7 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/pontoon-kv/pontoon/internal/cost"
+	"github.com/pontoon-kv/pontoon/internal/observe/cost"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 

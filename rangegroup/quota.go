@@ -5,9 +5,9 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"github.com/pontoon-kv/pontoon/internal/rangestats"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"github.com/pontoon-kv/pontoon/storage/rangestats"
 )
 
 // quotaAccounts has an account for each prefix quota that a replica reports.

@@ -7,10 +7,10 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
-	"github.com/pontoon-kv/pontoon/internal/diskio"
-	"github.com/pontoon-kv/pontoon/internal/rangestats"
+	"github.com/pontoon-kv/pontoon/internal/flow/diskio"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/storage"
+	"github.com/pontoon-kv/pontoon/storage/rangestats"
 	"go.uber.org/zap"
 )
 

@@ -11,7 +11,6 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/pontoon-kv/pontoon/internal/rangestats"
 	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -20,6 +19,7 @@ import (
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
 	"github.com/pontoon-kv/pontoon/rangegroup/logentry"
 	"github.com/pontoon-kv/pontoon/storage"
+	"github.com/pontoon-kv/pontoon/storage/rangestats"
 	"go.etcd.io/raft/v3/raftpb"
 )
 

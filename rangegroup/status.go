@@ -3,8 +3,8 @@ package rangegroup
 import (
 	"sync/atomic"
 
-	"github.com/pontoon-kv/pontoon/internal/cost"
-	"github.com/pontoon-kv/pontoon/internal/heat"
+	"github.com/pontoon-kv/pontoon/internal/observe/cost"
+	"github.com/pontoon-kv/pontoon/internal/observe/heat"
 	"github.com/pontoon-kv/pontoon/multiraft"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/rangegroup/internal/leasestate"

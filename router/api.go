@@ -4,218 +4,137 @@ import (
 	"context"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/audit"
-	"github.com/pontoon-kv/pontoon/auth"
-	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
-	"github.com/pontoon-kv/pontoon/internal/budget"
-	"github.com/pontoon-kv/pontoon/internal/heat"
-	"github.com/pontoon-kv/pontoon/internal/peer/walltime"
-	"github.com/pontoon-kv/pontoon/internal/quota"
-	"github.com/pontoon-kv/pontoon/internal/tenancy"
-	"github.com/pontoon-kv/pontoon/internal/throttle"
-	"github.com/pontoon-kv/pontoon/lease"
+	"github.com/pontoon-kv/pontoon/internal/flow/budget"
+	"github.com/pontoon-kv/pontoon/internal/flow/diskread"
+	"github.com/pontoon-kv/pontoon/internal/flow/pace"
+	"github.com/pontoon-kv/pontoon/internal/revision/vouch"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/rangegroup"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
-	"github.com/pontoon-kv/pontoon/router/guard"
-	"github.com/pontoon-kv/pontoon/router/internal/admin"
-	"github.com/pontoon-kv/pontoon/router/rangeclient"
 	"github.com/prometheus/client_golang/prometheus"
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.uber.org/zap"
+	"google.golang.org/protobuf/proto"
 )
 
 // Ranges are the replicas on this node. *rangegroup.Host implements it and documents the contract of each
 // method.
 type Ranges interface {
-	rangeclient.Ranges
-	Statuses() []rangegroup.Status
-	Usage(r ids.RangeID, countKeys bool) (rangegroup.Usage, error)
-	Hash(ctx context.Context, r ids.RangeID, index uint64) (sum uint64, replica ids.ReplicaID, err error)
-	Quarantine(r ids.RangeID, replica ids.ReplicaID)
-	CollectNow(ctx context.Context, floor ids.Revision) error
+	Submit(req rangegroup.Request, done func(resp proto.Message, err error))
+	Confirm(r ids.RangeID, gen ids.Generation, done func(rangegroup.Claim, error))
+	ConfirmUnproven(r ids.RangeID, gen ids.Generation, done func(rangegroup.Claim, error))
+	ConfirmAllLocal(items []*pontoonpb.ConfirmItem, unproven bool, done func(int, rangegroup.Claim, error))
+	Note(r ids.RangeID, c rangegroup.Claim)
+	LocalClaim(r ids.RangeID) (rangegroup.Claim, bool)
+	WaitApplied(ctx context.Context, r ids.RangeID, index uint64) error
+	Read(ctx context.Context, r ids.RangeID, span ids.Span, at ids.Revision, q eval.Query) (eval.Part, error)
+	DescriptorsAround(span ids.Span) []*ids.Descriptor
+	Status(r ids.RangeID) (rangegroup.Status, bool)
 }
 
-// Cluster is what the services need to know about the cluster as a whole. The methods without a context
-// answer from memory.
-type Cluster interface {
-	// Members lists the nodes of the cluster. If linearizable is set, the list is not older than the call.
-	Members(ctx context.Context, linearizable bool) ([]Member, error)
-	// AddMember registers a node that will join, as a learner if that is wanted. Errors: etcd's.
-	AddMember(ctx context.Context, peerURLs []string, learner bool) (Member, error)
-	// PromoteMember gives a learner a vote. Errors: etcd's.
-	PromoteMember(ctx context.Context, id ids.NodeID) error
-	// RemoveMember returns when a node is no longer a member and may be stopped. Errors: etcd's, and errors
-	// that say why the node cannot be removed.
-	RemoveMember(ctx context.Context, id ids.NodeID) error
-	// UpdateMember gives a member other peer URLs. Errors: etcd's.
-	UpdateMember(ctx context.Context, id ids.NodeID, peerURLs []string) error
-	// MoveLeader hands the leadership of the placement group from this node to another one. Errors: etcd's.
-	MoveLeader(ctx context.Context, to ids.NodeID) error
-	// Learner reports whether this node is a learner, as far as it knows.
-	Learner() bool
-	// Raft returns the status of the placement group as this node knows it.
-	Raft() RaftStatus
+// CallKind selects the handler of the other node that serves a call.
+type CallKind uint8
+
+// The calls that a Client, and its users, make to other nodes.
+const (
+	CallRange   CallKind = iota + 1 // pontoonpb.RangeCall → RangeReply
+	CallConfirm                     // pontoonpb.ConfirmCall → ConfirmReply
+	CallNode                        // pontoonpb.NodeStatusRequest → NodeStatusResponse
+	CallTxn                         // pontoonpb.TxnNodeCall → TxnNodeReply
+	CallFeed                        // pontoonpb.FeedCall → FeedReply
+	CallForward                     // pontoonpb.RangeCall → RangeReply, see Client.Forward
+	CallGets                        // pontoonpb.GetsCall → GetsReply
+	CallSteps                       // pontoonpb.MultiCall → MultiReply, with the payloads of CallRange
+)
+
+// Sender makes calls to other nodes.
+type Sender interface {
+	// Go sends one call, once. done is called exactly once and must not block. Calls of one kind to one node
+	// arrive in the order of Go. ctx may be used after Go has returned.
+	//
+	// An error of the callee arrives as one of ids' typed errors or as a gRPC status. After any other error
+	// the outcome is unknown, unless NotSent reports that the call had none.
+	Go(ctx context.Context, to ids.NodeID, kind CallKind, payload []byte, done func([]byte, error))
+	// NotSent reports whether err, from done, proves that the call was never handed to a connection.
+	NotSent(err error) bool
+	// Alive reports whether this node has heard from another node within an election timeout.
+	Alive(n ids.NodeID) bool
+}
+
+// Directory lists the ranges of the cluster. The client asks it only if its cache has no range for a key.
+type Directory interface {
+	Descriptors(ctx context.Context) ([]*ids.Descriptor, error)
+	// Lookup returns at least the ranges that overlap one of the spans or end at its start.
+	Lookup(ctx context.Context, spans []ids.Span) ([]*ids.Descriptor, error)
+}
+
+// Sequencer gives the current revision of the whole keyspace.
+type Sequencer interface {
 	// Current returns the greatest revision that this node has seen the sequencer confirm.
 	Current() ids.Revision
 	// Confirm makes an exchange that begins after the call. It returns the current revision and the
 	// compaction floor.
 	Confirm(ctx context.Context) (current, floor ids.Revision, err error)
-	// Compact raises the logical compaction floor. Errors: etcd's (ErrGRPCCompacted, ErrGRPCFutureRev), ids'
-	// typed ones.
-	Compact(ctx context.Context, at ids.Revision) error
-	// Alarms lists the active alarms.
-	Alarms() []*pb.AlarmMember
-	// ReachesLeaders fails while the node is cut off from range leaders.
-	ReachesLeaders() error
-	// InService fails while the node should get no new clients.
-	InService(ctx context.Context) error
-	// Held returns the lowest revision that a backup or snapshot still needs, or 0 if there is none.
-	Held(ctx context.Context) (ids.Revision, error)
+	// SequencerNode returns the node that runs the sequencer, or 0 if that is unknown. That node coordinates contended
+	// transactions.
+	SequencerNode() ids.NodeID
+	// Silent returns for how long the sequencer has been unreachable.
+	Silent() time.Duration
+	// Prover lets readers prove claims, so that leaders need not.
+	Prover() *vouch.Prover
+	// Pace returns the node's meter, which the queues of calls adapt to.
+	Pace() *pace.Meter
 }
 
-// Member is one node as etcd's Cluster service shows it.
-type Member struct {
-	ID         ids.NodeID
-	Name       string
-	PeerURLs   []string
-	ClientURLs []string
-	Learner    bool // it has data, but no vote
+// Txner executes a request whose keys lie in several ranges: a *pb.TxnRequest or *pb.DeleteRangeRequest that
+// has passed the checks. Its errors are:
+//
+//   - etcd's gRPC errors for the client's own mistakes
+//   - *ids.AmbiguousError if the outcome is unknown
+//   - one of ids' retryable errors, or the context's, if the request had no effect
+//
+// It retries by itself while there is time, so the client does not retry after an error.
+type Txner interface {
+	Execute(ctx context.Context, op proto.Message, spans eval.Spans) (proto.Message, error)
 }
 
-// RaftStatus is what etcd's status reports about its one Raft group. Here it describes the placement group.
-type RaftStatus struct {
-	Leader          ids.NodeID // 0: unknown
-	Term            uint64
-	Commit, Applied uint64
+// Tracer traces requests. *tracing.Tracer implements it.
+type Tracer interface {
+	// Traces reports whether the call that ctx belongs to is traced.
+	Traces(ctx context.Context) bool
+	// Header returns what tells another node to which trace a call belongs; nil: it is not traced.
+	Header(ctx context.Context) []byte
+	// Parts adds the parts of a request that began at a time, and has ended, to the trace of its call.
+	Parts(ctx context.Context, begun time.Time, r *pontoonpb.SlowRequest)
 }
 
-// Store is the node's storage engine, as operators see it.
-type Store interface {
-	// Size returns the size of the data, and how much of it Compact would leave.
-	Size() (total, inUse int64)
-	// SizeLimit returns the size at which the node rejects new data.
-	SizeLimit() int64
-	// SpanBytes estimates the size of a span on disk; 0: unknown.
-	SpanBytes(ids.Span) int64
-	// MeasureSpan is SpanBytes, but reads a small span to get its exact size.
-	MeasureSpan(ids.Span) int64
-	// Compact releases the disk space that can be released, and returns when that is done (etcd's
-	// Defragment).
-	Compact(ctx context.Context) error
-}
-
-// PlacementAdmin sends operators' commands to the placement leader, and reads its records. Its errors are
-// gRPC statuses, ids' typed errors, or the context's.
-type PlacementAdmin interface {
-	admin.Overviews
-	// Plan asks the placement leader which steps it would take. Every reply also has the nodes, the jobs and
-	// the steps under way.
-	Plan(ctx context.Context, q *pontoonpb.PlanQuery) (*pontoonpb.PlanReply, error)
-	SetNodeState(ctx context.Context, node ids.NodeID, state pontoonpb.NodeState) error
-	SetLabels(ctx context.Context, node ids.NodeID, labels map[string]string) error
-	// CheckRemoval fails if a range needs the node to regain its quorum.
-	CheckRemoval(ctx context.Context, node ids.NodeID) error
-	// CheckLeaseSplit fails unless all nodes support several lease ranges.
-	CheckLeaseSplit(ctx context.Context) error
-	// PutJob records a job, which placement then executes. Kind "move" has Range, From and To.
-	PutJob(ctx context.Context, j *pontoonpb.JobRecord) (id uint64, err error)
-	EndJob(ctx context.Context, id uint64) error
-	// Settings may be stale. CurrentSettings is a linearizable read.
-	Settings(ctx context.Context) (map[string][]byte, error)
-	CurrentSettings(ctx context.Context) (map[string][]byte, error)
-	PutSetting(ctx context.Context, name string, value []byte) error
-	FinishUpgrade(ctx context.Context) error
-	// NewRanges reserves n range ids and returns the first. No other caller gets these ids.
-	NewRanges(ctx context.Context, n int) (first ids.RangeID, err error)
-	// Merge makes the range that holds an addressed key absorb its right neighbour.
-	Merge(ctx context.Context, key []byte) (*pontoonpb.ChangeReply, error)
-	// Recovery returns the service that recovers ranges without a quorum.
-	Recovery() pontoonpb.RecoveryServer
-}
-
-// Watches serves the watchers of this node's clients. *watch.Hub implements it and documents the methods.
-type Watches interface {
-	admin.Watchers
-	Server(header func() *pb.ResponseHeader) pb.WatchServer
-	Watchers(fn func(ctx context.Context, key []byte))
-	Stalled() (watchers int, longest time.Duration)
-	Released() float64
-	Late() time.Duration
-}
-
-// Checker checks one condition.
-type Checker interface{ Check(context.Context) error }
-
-// Auth has what the services need of users and roles.
-type Auth struct {
-	Store     AuthStore
-	Tokens    *auth.Tokens
-	Passwords *auth.Passwords
-}
-
-// AuthStore has this node's copy of the users and roles, and changes them for the whole cluster.
-type AuthStore interface {
-	guard.Store
-	// Change returns when the change holds at every node. The response is the method's, without a header.
-	// Errors: etcd's, ids' typed ones.
-	Change(ctx context.Context, c *pontoonpb.AuthCommand) (response []byte, err error)
-}
-
-// Config configures a Router.
+// Config configures a Client.
 type Config struct {
-	ClusterID uint64
-	Node      ids.NodeID
-	Limits    eval.Limits // zero: etcd's
-	// CertAuth names clients without a token by the common name of their certificates (--client-cert-auth).
-	CertAuth bool
-	// ElectionTimeout (default 1 s) scales the timeouts. A client request may take 5 s and two election
-	// timeouts.
+	Node ids.NodeID
+	// ElectionTimeout (default 1 s) scales the timeouts. A request may take 5 s and two election timeouts.
 	ElectionTimeout time.Duration
-	// InFlightMax bounds the client requests under way, and InFlightBytes the bytes of writes among them. 0:
-	// only Deps.Memory does. The router refuses further requests with etcd's "too many requests".
-	InFlightMax   int64
-	InFlightBytes int64
 	// SlowRequest is the duration from which on a request is logged, with the time of each phase (default 300
 	// ms).
 	SlowRequest time.Duration
-	// FirstReadBytes is how much a read may have in memory before it has to be admitted as a list (default
-	// 128 KiB).
-	FirstReadBytes int
-	Logger         *zap.Logger
-	Registerer     prometheus.Registerer // nil: no metrics
+	// Caller returns the address and the user of the client that a request comes from. It is called for slow
+	// requests only.
+	Caller func(ctx context.Context) (address, user string)
+	// Tracer gets the parts of the requests that it traces; nil: none is traced.
+	Tracer Tracer
+	// ChunkBytes is the target size of the chunks of a stream (default: etcd's greatest request).
+	ChunkBytes int
+	// OnDescriptor, if set, is called with each descriptor that enters the range cache. It must not block.
+	OnDescriptor func(*ids.Descriptor)
+	Logger       *zap.Logger
+	Registerer   prometheus.Registerer // nil: no metrics
 }
 
-// Deps are the parts of the node that a Router uses. All are required.
+// Deps are the parts of the node that a Client uses.
 type Deps struct {
-	// Client sends the requests to their ranges. The router does not close it.
-	Client    *rangeclient.Client
 	Ranges    Ranges
+	Sender    Sender
 	Directory Directory
-	Cluster   Cluster
-	Store     Store
-	Txner     rangeclient.Txner
-	Leases    *lease.Service
-	Watch     Watches
-	Backup    Backup
-	Audit     *audit.Log
-	Placement PlacementAdmin
-	Auth      *Auth
-	Memory    *budget.Broker
-	Adoptions *gate.Gate
-	Tokens    gate.TokenStore
-	Quotas    *quota.Table
-	Tenants   *tenancy.Node
-	Splits    admin.Splits
-	Throttle  *throttle.Gate
-	Heat      *heat.Ring
-	Wall      *walltime.Clock
-	Locks     Locks
-	Process   Process
-
-	// CaughtUp fails until the node is first ready after its start.
-	CaughtUp Checker
-	// LeaseOwners fails with FailedPrecondition unless all nodes keep the owners of leases.
-	LeaseOwners Checker
+	Sequencer Sequencer
+	Memory    *budget.Broker // for what is read for other nodes
+	Disk      diskread.Gate  // of the engine that has the replicas
 }

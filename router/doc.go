@@ -1,76 +1,90 @@
-// Package router serves the etcd v3 API on one node, over gRPC and JSON. Any node can serve any request, whether or
-// not it has replicas of the ranges involved.
+// Package router sends requests to the ranges that hold their keys, on whichever node. It has the cache of
+// ranges and their leaders, the retry logic, and the reads that nodes serve for each other. It corresponds to
+// CockroachDB's DistSender.
 //
-// The package owns the Server that clients connect to, admission control, and response headers. It implements etcd's
-// services, except for Watch, and the Admin service. Package rangeclient sends requests to the ranges that hold their
-// keys. Package watch implements the Watch service, and package rangefeed supplies its events. Packages lease and txn
-// implement leases and cross-range transactions.
+// Each node has one Client. Package router uses it to serve etcd's API, package rangefeed to find the events for
+// watchers, and packages txn and lease to reach ranges and other nodes. The replicas are in package rangegroup, and
+// admission control is in package router.
 //
 // # A put
 //
-// This is the slow path, which can serve any request. Most puts take the fast path below instead.
+//	Client.Write
+//	  │
+//	  ▼
+//	route: range of the key ──► its leader ┬─ this node ─────► Ranges.Submit ───────┬──► response
+//	  ▲                                    └─ another node ──► Sender.Go, CallRange ┘
+//	  │                                                                             │
+//	  └── handleError: the error proves that the put had no effect ◄────────────────┘
 //
-//	client ─► interceptor ─► guard ─► kvServer.Put ─► eval.CheckPut ─► admit ─► Client.Write ─► leader
-//	  ▲                                                                                             │
-//	  └────────────────────────── fill: the header ◄────────────── revision ◄───────────────────────┘
+// A Txn or DeleteRange whose keys lie in several ranges goes to the Txner instead. A Txn without writes is a
+// read.
 //
-// # The fast path
+// # A read over two ranges
 //
-// Most puts, single-range Txns that may write, and linearizable single-key gets take a fast path, on which they
-// occupy no goroutine while they wait. It does not matter which node leads the range, or whether this node has a
-// replica.
+//	Client.Read [a,z) ──► locate: ranges [a,m) and [m,z)
+//	          │
+//	          ├─ confirmer ──► leader of [a,m): claim (revision 52, index i)
+//	          ├─ confirmer ──► leader of [m,z): claim (revision 50, index j)
+//	          ▼
+//	     read both at 50 ──┬─ replica here ─────► wait for index i or j ────► Ranges.Read ──┬──► response
+//	                       └─ no replica here ──► one CallRange per node and round ─────────┘
 //
-//	connection's reader ─► begin: checks, permission, memory, quota ─┬─ write ─► rangeclient.First ─► leader
-//	                         │                                       └─ get ───► rangeclient.Get ───► batch
-//	                         │ cannot decide at once                                                    │
-//	                         ▼                                                                          ▼
-//	                       a goroutine, with the interceptor ◄── failed without effect ─────────────── done
-//	                         │                                                                          │
-//	connection's output ◄────┴───────────────────────────────── end: metrics, audit record ◄────────────┘
+// A claim says that a replica that has applied the index has every write up to the revision. Each leader makes its
+// claim after the read has arrived, so every write that completed before the read is at or below the lowest revision
+// of the claims. Reads that need claims from the same node share one call. If an undecided transaction has locked
+// some of the keys, the read first sends a Settle to the leader.
 //
-// Under overload, a request first waits for its turn, also without a goroutine. "The fast path" in
-// docs/internals/protocols.md lists the requests that take the slow path, with a goroutine and the interceptors.
+// A linearizable read of one key begins as a Get, which needs no goroutine of its own. Gets of ranges without a
+// replica here share one call to another node. Package replicas chooses that node for all reads: the leader, or a follower in
+// this node's zone.
 //
 // # Setup and shutdown
 //
-//  1. Create the services that a Router uses: a rangeclient.Client, then the services for transactions and
-//     leases, then a rangefeed.Source, the hub of package watch and the service for backups.
-//  2. New creates a Router. Deps.Ranges is a *rangegroup.Host. Directory, Cluster and Store are small adapters
-//     for the placement client and the engine.
-//  3. The transport's handler for MethodNode is Router.HandleNode.
-//  4. NewServer creates the server. Each listener for clients is given to Serve, ServeTLS or ServeBoth.
-//     Listeners for HTTP alone are given to ServeGateway, and those for metrics alone to ServeHTTP.
-//  5. To stop, close the watch hub first, then the Server, the service for backups, the Source, the lease and
-//     transaction services, the Router, the Client, and last the range host.
+//  1. New creates a Client. Deps.Ranges is a *rangegroup.Host. Sender wraps the transport: each Call constant
+//     belongs to a transport.Method, and NotSent reports transport.ErrNotSent.
+//  2. The transport's handler for MethodRange is Host.HandleRange(client.ServeRead), and that for MethodGets
+//     is HandleGets.
+//  3. Close comes after everything that uses the client, and before the range host is closed.
 //
-// A Router is safe for concurrent use. Methods that take a context, including those of the services, may block until
-// it is done. HandleNode does not block: it responds through a callback, often from another goroutine.
+// A Client is safe for concurrent use. Methods that take a context may block until it is done. Go, Claims and
+// ServeRead do not block: they respond through a callback, often from another goroutine. The callbacks that the
+// client passes to Ranges and to Sender do not block either.
 //
 // # Invariants
 //
-//   - While auth is enabled, services reject any request that package guard has not authorized.
-//   - A request that would exceed the node's limits is rejected before it is sent to any range.
-//   - The revision in a response header is at least the highest that this node's clients have seen, except for a
-//     serializable read without quorum.
-//   - Clients never see an error message that would make etcd's client retry a mutation automatically.
+//   - A mutation is never executed twice. It is sent to one node at a time, and retried only if the error proves that
+//     the last attempt had no effect. Otherwise the caller gets one of etcd's timeout errors, which mean that the
+//     outcome is unknown.
+//   - These errors prove it: NotLeaderError, WrongRangeError, NotAppendedError and UnavailableError of
+//     package ids, an unknown route or leader, and a call that the transport never sent.
+//   - Reads and idempotent transaction steps are also retried after a lost connection, an AmbiguousError, or a leader
+//     that does not respond in time.
+//   - Nothing is retried after a gRPC status, or after the request's deadline. Clients never see an error message
+//     that would make etcd's client retry a mutation automatically.
+//   - The range cache is only a hint. Every call names the generation of its range, and the range rejects it if the
+//     keys have moved.
+//   - A read uses only claims that were asked for after it arrived. Serializable reads may use older ones.
+//   - Slowness adds no calls, except for occasional checks of followers. A wait is abandoned only if it is much longer
+//     than comparable ones, or after two election timeouts.
+//   - The revision of a response is at least what clients of this node have seen. A serializable read without
+//     quorum is the exception: it only includes what they have seen of its own ranges.
 //
 // # Where to start reading
 //
-//	router.go        Router, its parts, and the headers of responses; api.go has what it needs of the node
-//	kv.go            the KV service; package eval validates its requests
-//	fastpath.go      the fast path, with fastpath_read.go and fastpath_write.go
-//	writechecks.go   the admission checks of a write, for both paths
-//	admission.go     reserves memory for a request; quotas.go applies quotas and rate limits
-//	overload.go      the cost and the lane of a request; internal/inflight queues it under overload
-//	space.go         rejects requests that would fill a disk
-//	leaseserve.go    the Lease service; cluster.go, maintenance.go and auth.go have the others
-//	snapshot.go      snapshots and hashes of the whole cluster
-//	server.go        listeners, gRPC and HTTP; httpapi.go: probes
-//	carried.go       multiplexed calls; package carry serves them
-//	interceptor.go   metadata, metrics and panics of each call; audited.go hands it to the audit log, and
-//	                 package guard says whether the client may make it
-//	admin.go         connects the service for operators, which is in internal/admin
-//
-// The internal directory also has gateway (JSON and WebSockets), sendbuf (memory accounting for unsent responses) and
-// concurrency (etcd's Lock and Election services).
+//	client.go        Client and its parts; api.go has what it needs of the node
+//	write.go         put, delete and Txn; route.go has the errors that clients get
+//	lookup.go        finds ranges; cache.go caches them; leaders.go finds their leaders, and decides about retries
+//	retry.go         the attempts of steps of transactions and leases, and of changes of ranges
+//	read.go          reads; confirm.go gets claims, settle.go resolves locks, serve.go reads for other nodes
+//	plan.go          what each round of a read asks for; fetch.go: the calls of one round
+//	get.go           reads of one key; remoteget.go: on other nodes; batch.go batches them, and claims
+//	followers.go     reads at the followers of other nodes, and the fallback to the leader
+//	cold.go          reads of single keys that wait for the disk; scans.go: scans that wait for a CPU
+//	serializable.go  reads that need no leader; lagging.go: replicas that are behind; stream.go: large reads
+//	rotxn.go         a Txn over several ranges that only reads
+//	forward.go       has the leader of the deciding range coordinate a cross-range Txn or a revocation
+//	hub.go           chooses the coordinator of a Txn; steps.go sends a step to many ranges, one call per node
+//	txnnet.go        steps of transactions and leases; change.go: changes of the ranges themselves
+//	call.go          calls to other nodes; claims.go: claims for watchers
+//	slow.go          the log of slow requests
 package router

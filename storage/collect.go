@@ -6,10 +6,10 @@ import (
 	"errors"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/diskio"
-	"github.com/pontoon-kv/pontoon/internal/revision/lineage"
+	"github.com/pontoon-kv/pontoon/internal/flow/diskio"
 	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/storage/lineage"
 )
 
 var (

@@ -9,8 +9,8 @@ import (
 	"slices"
 
 	"github.com/cespare/xxhash/v2"
-	"github.com/pontoon-kv/pontoon/internal/rangestats"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/storage/rangestats"
 )
 
 // A snapshot of a range is a stream of chunks in the order of engine keys: the range's versions (or system

@@ -9,7 +9,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/objstorage/objstorageprovider"
 	"github.com/cockroachdb/pebble/v2/sstable"
 	"github.com/cockroachdb/pebble/v2/vfs"
-	"github.com/pontoon-kv/pontoon/internal/revision/lineage"
+	"github.com/pontoon-kv/pontoon/storage/lineage"
 )
 
 // Load fills a new engine with the data of many ranges. The data come in order and go into tables:

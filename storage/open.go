@@ -13,9 +13,9 @@ import (
 	"sync/atomic"
 
 	"github.com/cockroachdb/pebble/v2"
-	"github.com/pontoon-kv/pontoon/internal/diskio"
-	"github.com/pontoon-kv/pontoon/internal/diskread"
-	"github.com/pontoon-kv/pontoon/internal/problem"
+	"github.com/pontoon-kv/pontoon/internal/flow/diskio"
+	"github.com/pontoon-kv/pontoon/internal/flow/diskread"
+	"github.com/pontoon-kv/pontoon/internal/observe/problem"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/prometheus/client_golang/prometheus"
 	"go.uber.org/zap"

@@ -5,7 +5,7 @@ import (
 	"slices"
 
 	"github.com/cockroachdb/pebble/v2"
-	"github.com/pontoon-kv/pontoon/internal/diskio"
+	"github.com/pontoon-kv/pontoon/internal/flow/diskio"
 )
 
 // These are ratios of garbage to live data. Freeing one byte at a ratio of r copies 1/r bytes.

@@ -5,8 +5,8 @@ import (
 	"testing"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
-	"github.com/pontoon-kv/pontoon/internal/rangestats"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/storage/rangestats"
 )
 
 // TestStatsOfInterruptedDeletion: a deletion that commits in several batches never leaves a wrong count behind, even if

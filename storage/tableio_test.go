@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
-	"github.com/pontoon-kv/pontoon/internal/diskio"
+	"github.com/pontoon-kv/pontoon/internal/flow/diskio"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
-	"github.com/pontoon-kv/pontoon/internal/diskio"
+	"github.com/pontoon-kv/pontoon/internal/flow/diskio"
 )
 
 // The writers of tables that wait for the budget. Flushes only use it up, because commits may be waiting for them.

@@ -4,7 +4,7 @@ import (
 	"errors"
 	"slices"
 
-	"github.com/pontoon-kv/pontoon/internal/decider"
+	"github.com/pontoon-kv/pontoon/internal/revision/decider"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 

@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/leaseowner"
+	"github.com/pontoon-kv/pontoon/internal/tenancy/leaseowner"
 	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"

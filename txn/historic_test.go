@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/budget"
+	"github.com/pontoon-kv/pontoon/internal/flow/budget"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"

@@ -5,8 +5,8 @@ import (
 	"errors"
 
 	"github.com/pontoon-kv/pontoon/auth"
-	"github.com/pontoon-kv/pontoon/internal/decider"
 	"github.com/pontoon-kv/pontoon/internal/peer/delegate"
+	"github.com/pontoon-kv/pontoon/internal/revision/decider"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/proto/wire"

@@ -5,7 +5,7 @@ import (
 	"errors"
 	"slices"
 
-	"github.com/pontoon-kv/pontoon/internal/breaker"
+	"github.com/pontoon-kv/pontoon/internal/flow/breaker"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 

@@ -5,8 +5,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/flow/pace"
 	"github.com/pontoon-kv/pontoon/internal/revision/nodeclaim"
-	"github.com/pontoon-kv/pontoon/internal/revision/pace"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/watch/internal/work"
 )

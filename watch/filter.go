@@ -4,10 +4,10 @@ import (
 	"context"
 	"sync"
 
-	"github.com/pontoon-kv/pontoon/internal/keyfilter"
 	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/watch/internal/stream"
+	"github.com/pontoon-kv/pontoon/watch/keyfilter"
 )
 
 // A feed from another node carries only the events of the spans that are watched here. So a fan-in is complete for a

@@ -11,8 +11,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/keyfilter"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/watch/keyfilter"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 

@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/budget"
+	"github.com/pontoon-kv/pontoon/internal/flow/budget"
 	"github.com/pontoon-kv/pontoon/internal/revision/deleting"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"

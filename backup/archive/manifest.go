@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/backup/archive/store"
-	"github.com/pontoon-kv/pontoon/internal/leaseowner"
+	"github.com/pontoon-kv/pontoon/internal/tenancy/leaseowner"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 

@@ -8,8 +8,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/backup/undecided"
 	"github.com/pontoon-kv/pontoon/internal/clock"
-	"github.com/pontoon-kv/pontoon/internal/revision/undecided"
 	"github.com/pontoon-kv/pontoon/internal/tasks"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )

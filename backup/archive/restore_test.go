@@ -18,7 +18,7 @@ import (
 	"github.com/pontoon-kv/pontoon/backup/archive/store"
 	"github.com/pontoon-kv/pontoon/backup/etcdfile"
 	"github.com/pontoon-kv/pontoon/backup/restore"
-	"github.com/pontoon-kv/pontoon/internal/leaseowner"
+	"github.com/pontoon-kv/pontoon/internal/tenancy/leaseowner"
 	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"

@@ -13,7 +13,7 @@ import (
 	"filippo.io/age"
 	"github.com/pontoon-kv/pontoon/backup/archive/store"
 	"github.com/pontoon-kv/pontoon/backup/etcdfile"
-	"github.com/pontoon-kv/pontoon/internal/leaseowner"
+	"github.com/pontoon-kv/pontoon/internal/tenancy/leaseowner"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )

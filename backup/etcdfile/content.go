@@ -12,8 +12,8 @@ import (
 	"strings"
 
 	"github.com/pontoon-kv/pontoon/backup/internal/order"
-	"github.com/pontoon-kv/pontoon/internal/protoscan"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/protoscan"
 	"google.golang.org/protobuf/encoding/protowire"
 )
 

@@ -4,7 +4,7 @@ import (
 	"bytes"
 	"slices"
 
-	"github.com/pontoon-kv/pontoon/internal/protoscan"
+	"github.com/pontoon-kv/pontoon/proto/protoscan"
 	"google.golang.org/protobuf/encoding/protowire"
 )
 

@@ -12,7 +12,7 @@ import (
 	"reflect"
 	"testing"
 
-	"github.com/pontoon-kv/pontoon/internal/leaseowner"
+	"github.com/pontoon-kv/pontoon/internal/tenancy/leaseowner"
 	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"go.etcd.io/bbolt"

@@ -3,7 +3,7 @@ package etcdfile
 import (
 	"encoding/binary"
 
-	"github.com/pontoon-kv/pontoon/internal/leaseowner"
+	"github.com/pontoon-kv/pontoon/internal/tenancy/leaseowner"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"google.golang.org/protobuf/encoding/protowire"
 )

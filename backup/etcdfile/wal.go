@@ -3,7 +3,7 @@ package etcdfile
 import (
 	"errors"
 
-	"github.com/pontoon-kv/pontoon/internal/etcdwal"
+	"github.com/pontoon-kv/pontoon/backup/etcdwal"
 )
 
 // NotApplied reports whether a member's log has entries after an index that may change its data. etcd 3.4

@@ -3,7 +3,7 @@ package main
 import (
 	"testing"
 
-	"github.com/pontoon-kv/pontoon/internal/leaseowner"
+	"github.com/pontoon-kv/pontoon/internal/tenancy/leaseowner"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 

@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cmdtest"
-	"github.com/pontoon-kv/pontoon/internal/rule"
+	"github.com/pontoon-kv/pontoon/placement/rule"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 

@@ -10,9 +10,9 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/backup/archive/job"
+	"github.com/pontoon-kv/pontoon/cluster/adopt"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
-	"github.com/pontoon-kv/pontoon/internal/adopt"
-	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
+	"github.com/pontoon-kv/pontoon/internal/tenancy/gate"
 )
 
 var within = flag.Duration("monitoring.within", time.Minute, "how long the alerts of a fault may take")

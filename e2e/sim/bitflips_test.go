@@ -16,7 +16,7 @@ import (
 	backups "github.com/pontoon-kv/pontoon/backup/archive"
 	"github.com/pontoon-kv/pontoon/backup/archive/store/storetest"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
-	"github.com/pontoon-kv/pontoon/internal/rafttrace"
+	"github.com/pontoon-kv/pontoon/multiraft/rafttrace"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/rangegroup/logentry"

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
-	"github.com/pontoon-kv/pontoon/internal/heat"
+	"github.com/pontoon-kv/pontoon/internal/observe/heat"
 	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"

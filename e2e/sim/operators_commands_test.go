@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/rule"
+	"github.com/pontoon-kv/pontoon/placement/rule"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"google.golang.org/grpc/codes"

@@ -13,7 +13,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/auth"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
-	"github.com/pontoon-kv/pontoon/internal/rule"
+	"github.com/pontoon-kv/pontoon/placement/rule"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"

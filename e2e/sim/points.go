@@ -5,7 +5,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/rafttrace"
+	"github.com/pontoon-kv/pontoon/multiraft/rafttrace"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 

@@ -13,7 +13,7 @@ import (
 	"github.com/pontoon-kv/pontoon/backup/archive/job"
 	"github.com/pontoon-kv/pontoon/backup/archive/store/storetest"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
-	"github.com/pontoon-kv/pontoon/internal/quota"
+	"github.com/pontoon-kv/pontoon/internal/tenancy/quota"
 	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"

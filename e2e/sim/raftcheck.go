@@ -7,7 +7,7 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/pontoon-kv/pontoon/internal/rafttrace"
+	"github.com/pontoon-kv/pontoon/multiraft/rafttrace"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"go.etcd.io/raft/v3/raftpb"
 	"google.golang.org/protobuf/proto"

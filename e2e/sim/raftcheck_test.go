@@ -4,7 +4,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/pontoon-kv/pontoon/internal/rafttrace"
+	"github.com/pontoon-kv/pontoon/multiraft/rafttrace"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"go.etcd.io/raft/v3/raftpb"
 )

@@ -10,7 +10,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/auth"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
-	"github.com/pontoon-kv/pontoon/internal/rule"
+	"github.com/pontoon-kv/pontoon/placement/rule"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	clientv3 "go.etcd.io/etcd/client/v3"

@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
-	"github.com/pontoon-kv/pontoon/internal/rafttrace"
 	"github.com/pontoon-kv/pontoon/internal/testing/replay"
+	"github.com/pontoon-kv/pontoon/multiraft/rafttrace"
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
 )

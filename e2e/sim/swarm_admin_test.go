@@ -13,8 +13,8 @@ import (
 
 	backups "github.com/pontoon-kv/pontoon/backup/archive"
 	"github.com/pontoon-kv/pontoon/backup/archive/job"
-	"github.com/pontoon-kv/pontoon/internal/quota"
-	"github.com/pontoon-kv/pontoon/internal/rule"
+	"github.com/pontoon-kv/pontoon/internal/tenancy/quota"
+	"github.com/pontoon-kv/pontoon/placement/rule"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"

@@ -14,7 +14,7 @@ import (
 	"github.com/pontoon-kv/pontoon/backup"
 	"github.com/pontoon-kv/pontoon/backup/etcdfile"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/salvage"
-	"github.com/pontoon-kv/pontoon/internal/rule"
+	"github.com/pontoon-kv/pontoon/placement/rule"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/proto/wire"

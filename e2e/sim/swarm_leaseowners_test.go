@@ -6,8 +6,8 @@ import (
 	"math/rand/v2"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/leaseowner"
-	"github.com/pontoon-kv/pontoon/internal/quota"
+	"github.com/pontoon-kv/pontoon/internal/tenancy/leaseowner"
+	"github.com/pontoon-kv/pontoon/internal/tenancy/quota"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"

@@ -11,7 +11,7 @@ import (
 	"sort"
 
 	"github.com/pontoon-kv/pontoon/e2e/history"
-	"github.com/pontoon-kv/pontoon/internal/topk"
+	"github.com/pontoon-kv/pontoon/rangegroup/eval/topk"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 )

@@ -1,7 +1,7 @@
 package tenancy
 
 import (
-	"github.com/pontoon-kv/pontoon/internal/quota"
+	"github.com/pontoon-kv/pontoon/internal/tenancy/quota"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 

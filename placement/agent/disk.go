@@ -5,7 +5,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/diskio"
+	"github.com/pontoon-kv/pontoon/internal/flow/diskio"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 

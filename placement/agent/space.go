@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
-	"github.com/pontoon-kv/pontoon/internal/diskio"
+	"github.com/pontoon-kv/pontoon/internal/flow/diskio"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"go.uber.org/zap"
 )
@@ -15,7 +15,7 @@ import (
 // reserve. The engine needs this reserve to flush and to compact, and so to free the space of deleted data.
 //
 // The routers of all nodes refuse requests that add data to a range with a replica on a full node
-// (router/space.go). Requests under way are completed. Deletes, compactions and moves of replicas to other
+// (api/space.go). Requests under way are completed. Deletes, compactions and moves of replicas to other
 // nodes go on in the reserve.
 
 // measureSpace finds out whether this node is full, from the free space and the capacity of its disk. It

@@ -4,10 +4,10 @@ import (
 	"slices"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/cost"
-	"github.com/pontoon-kv/pontoon/internal/inventory"
-	"github.com/pontoon-kv/pontoon/internal/trend"
+	"github.com/pontoon-kv/pontoon/internal/observe/cost"
+	"github.com/pontoon-kv/pontoon/placement/balancer/trend"
 	"github.com/pontoon-kv/pontoon/placement/internal/retry"
+	"github.com/pontoon-kv/pontoon/placement/inventory"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/cost"
+	"github.com/pontoon-kv/pontoon/internal/observe/cost"
 	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )

@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/cost"
+	"github.com/pontoon-kv/pontoon/internal/observe/cost"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 

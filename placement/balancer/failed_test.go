@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/inventory"
+	"github.com/pontoon-kv/pontoon/placement/inventory"
 )
 
 func TestFailedReplicas(t *testing.T) {

@@ -6,9 +6,9 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/pontoon-kv/pontoon/internal/rule"
 	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/placement/internal/space"
+	"github.com/pontoon-kv/pontoon/placement/rule"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 

@@ -5,7 +5,7 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/pontoon-kv/pontoon/internal/inventory"
+	"github.com/pontoon-kv/pontoon/placement/inventory"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 

@@ -10,9 +10,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/rule"
 	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
-	"github.com/pontoon-kv/pontoon/internal/trend"
+	"github.com/pontoon-kv/pontoon/placement/balancer/trend"
+	"github.com/pontoon-kv/pontoon/placement/rule"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 

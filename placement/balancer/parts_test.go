@@ -4,8 +4,8 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/pontoon-kv/pontoon/internal/rule"
-	"github.com/pontoon-kv/pontoon/internal/trend"
+	"github.com/pontoon-kv/pontoon/placement/balancer/trend"
+	"github.com/pontoon-kv/pontoon/placement/rule"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 

@@ -7,8 +7,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/rule"
-	"github.com/pontoon-kv/pontoon/internal/setting"
+	"github.com/pontoon-kv/pontoon/placement/rule"
+	"github.com/pontoon-kv/pontoon/placement/setting"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/trend"
+	"github.com/pontoon-kv/pontoon/placement/balancer/trend"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 

@@ -7,8 +7,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/rule"
 	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
+	"github.com/pontoon-kv/pontoon/placement/rule"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 

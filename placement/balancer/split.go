@@ -3,7 +3,7 @@ package balancer
 import (
 	"bytes"
 
-	"github.com/pontoon-kv/pontoon/internal/cost"
+	"github.com/pontoon-kv/pontoon/internal/observe/cost"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 

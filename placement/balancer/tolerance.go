@@ -6,7 +6,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/pontoon-kv/pontoon/internal/inventory"
+	"github.com/pontoon-kv/pontoon/placement/inventory"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 

@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"slices"
 
-	"github.com/pontoon-kv/pontoon/internal/trend"
+	"github.com/pontoon-kv/pontoon/placement/balancer/trend"
 )
 
 // Load is compared with what a node can serve, never with the mean: an idle cluster needs no relief, however uneven.

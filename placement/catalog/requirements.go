@@ -4,9 +4,9 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
-	"github.com/pontoon-kv/pontoon/internal/quota"
-	"github.com/pontoon-kv/pontoon/internal/rule"
+	"github.com/pontoon-kv/pontoon/internal/tenancy/gate"
+	"github.com/pontoon-kv/pontoon/internal/tenancy/quota"
+	"github.com/pontoon-kv/pontoon/placement/rule"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 

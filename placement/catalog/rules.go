@@ -6,7 +6,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/pontoon-kv/pontoon/internal/rule"
+	"github.com/pontoon-kv/pontoon/placement/rule"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/pontoon-kv/pontoon/internal/rule"
+	"github.com/pontoon-kv/pontoon/placement/rule"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 

@@ -4,9 +4,9 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
-	"github.com/pontoon-kv/pontoon/internal/rule"
 	"github.com/pontoon-kv/pontoon/internal/tenancy"
+	"github.com/pontoon-kv/pontoon/internal/tenancy/gate"
+	"github.com/pontoon-kv/pontoon/placement/rule"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 

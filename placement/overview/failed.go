@@ -5,10 +5,10 @@ import (
 	"slices"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/inventory"
-	"github.com/pontoon-kv/pontoon/internal/problem"
+	"github.com/pontoon-kv/pontoon/internal/observe/problem"
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
+	"github.com/pontoon-kv/pontoon/placement/inventory"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )

@@ -5,8 +5,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/pontoon-kv/pontoon/internal/rule"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
+	"github.com/pontoon-kv/pontoon/placement/rule"
 )
 
 // tooSmall returns a cluster whose only range would need 3 GiB more to move to n1.

@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
-	"github.com/pontoon-kv/pontoon/internal/text/nodestate"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
+	"github.com/pontoon-kv/pontoon/placement/overview/nodestate"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )

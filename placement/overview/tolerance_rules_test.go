@@ -6,8 +6,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/pontoon-kv/pontoon/internal/rule"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
+	"github.com/pontoon-kv/pontoon/placement/rule"
 )
 
 // ruledState has five replicas of all keys, except for one of the prefix c.

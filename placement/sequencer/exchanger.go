@@ -3,8 +3,8 @@ package sequencer
 import (
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/flow/pace"
 	"github.com/pontoon-kv/pontoon/internal/revision/exchange"
-	"github.com/pontoon-kv/pontoon/internal/revision/pace"
 	"github.com/pontoon-kv/pontoon/internal/revision/vouch"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )

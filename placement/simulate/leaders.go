@@ -3,8 +3,8 @@ package simulate
 import (
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/trend"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
+	"github.com/pontoon-kv/pontoon/placement/balancer/trend"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 

@@ -7,9 +7,9 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/pontoon-kv/pontoon/internal/rule"
-	"github.com/pontoon-kv/pontoon/internal/rule/rulefile"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
+	"github.com/pontoon-kv/pontoon/placement/rule"
+	"github.com/pontoon-kv/pontoon/placement/rule/rulefile"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	yamlv3 "go.yaml.in/yaml/v3"
 )

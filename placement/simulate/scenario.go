@@ -12,10 +12,10 @@ import (
 	"strings"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/rule"
-	"github.com/pontoon-kv/pontoon/internal/rule/rulefile"
-	"github.com/pontoon-kv/pontoon/internal/setting"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
+	"github.com/pontoon-kv/pontoon/placement/rule"
+	"github.com/pontoon-kv/pontoon/placement/rule/rulefile"
+	"github.com/pontoon-kv/pontoon/placement/setting"
 	yamlv3 "go.yaml.in/yaml/v3"
 	"sigs.k8s.io/yaml"
 )

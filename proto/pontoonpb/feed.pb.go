@@ -996,7 +996,7 @@ type FeedEvent struct {
 	// The key's newest version below rev, without the key, or a tombstone if the key did not exist then. Absent: not
 	// supplied, which a node may choose for any event.
 	Previous *FeedEvent `protobuf:"bytes,10,opt,name=previous,proto3" json:"previous,omitempty"`
-	// Only in a previous version: value is a delta from the value of its event, in the format of package internal/delta.
+	// Only in a previous version: value is a delta from the value of its event, in the format of package router/rangefeed/delta.
 	Delta         bool `protobuf:"varint,11,opt,name=delta,proto3" json:"delta,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

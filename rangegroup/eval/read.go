@@ -10,8 +10,8 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
-	"github.com/pontoon-kv/pontoon/internal/topk"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/rangegroup/eval/topk"
 	"github.com/pontoon-kv/pontoon/storage"
 )
 

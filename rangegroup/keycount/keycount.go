@@ -11,7 +11,7 @@
 // The first count at a new revision begins with the notes of an older one, and reads only what has changed
 // since then.
 //
-// Replicas store a count for each MiB of their data (internal/rangestats), so they walk only the ends of a span.
+// Replicas store a count for each MiB of their data (storage/rangestats), so they walk only the ends of a span.
 package keycount
 
 import (

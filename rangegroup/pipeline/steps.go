@@ -3,8 +3,8 @@ package pipeline
 import (
 	"slices"
 
-	"github.com/pontoon-kv/pontoon/internal/leaseowner"
 	"github.com/pontoon-kv/pontoon/internal/revision/exchange"
+	"github.com/pontoon-kv/pontoon/internal/tenancy/leaseowner"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/proto/wire"

@@ -7,11 +7,11 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/diskio"
-	"github.com/pontoon-kv/pontoon/internal/diskread"
+	"github.com/pontoon-kv/pontoon/internal/flow/diskio"
+	"github.com/pontoon-kv/pontoon/internal/flow/diskread"
 	"github.com/pontoon-kv/pontoon/proto/ids"
-	"github.com/pontoon-kv/pontoon/router/rangeclient"
-	"github.com/pontoon-kv/pontoon/router/rangeclient/clienttest"
+	"github.com/pontoon-kv/pontoon/router"
+	"github.com/pontoon-kv/pontoon/router/clienttest"
 	"github.com/pontoon-kv/pontoon/watch"
 )
 
@@ -38,8 +38,8 @@ func TestColdPrevious(t *testing.T) {
 		time.Sleep(time.Second)
 		disk, feeds := diskread.Gate{IO: diskio.New(), Pool: &diskread.Pool{}}, &coldFeeds{Feeds: n.feeds}
 		defer disk.Close()
-		client, err := rangeclient.New(rangeclient.Config{Node: 1, Caller: clienttest.Anonymous},
-			rangeclient.Deps{Ranges: n, Sender: n, Directory: c.Cluster, Sequencer: n.Sequencer(), Memory: n.Memory, Disk: disk})
+		client, err := router.New(router.Config{Node: 1, Caller: clienttest.Anonymous},
+			router.Deps{Ranges: n, Sender: n, Directory: c.Cluster, Sequencer: n.Sequencer(), Memory: n.Memory, Disk: disk})
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -11,13 +11,13 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/budget"
+	"github.com/pontoon-kv/pontoon/internal/flow/budget"
 	"github.com/pontoon-kv/pontoon/internal/revision/nodeclaim"
 	"github.com/pontoon-kv/pontoon/internal/testing/halfway"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/rangegroup"
-	"github.com/pontoon-kv/pontoon/router/rangeclient"
-	"github.com/pontoon-kv/pontoon/router/rangeclient/clienttest"
+	"github.com/pontoon-kv/pontoon/router"
+	"github.com/pontoon-kv/pontoon/router/clienttest"
 	"github.com/pontoon-kv/pontoon/watch"
 )
 
@@ -45,8 +45,8 @@ func bubble(t *testing.T, f func(c *fakeCluster)) {
 			}
 			n.feeds.source = NewSource(n.Client, n.feeds, func() ids.Revision { return -1 }, budget.NewBuffers(budget.New(0), 0))
 			n.OnApply = n.feeds.deliver
-			n.Handlers = map[rangeclient.CallKind]clienttest.Handler{
-				rangeclient.CallFeed: n.feeds.source.HandleFeed,
+			n.Handlers = map[router.CallKind]clienttest.Handler{
+				router.CallFeed: n.feeds.source.HandleFeed,
 			}
 			c.nodes[id] = n
 		}

@@ -3,12 +3,12 @@ package rangefeed
 import (
 	"context"
 
-	"github.com/pontoon-kv/pontoon/internal/eventcopy"
-	"github.com/pontoon-kv/pontoon/internal/keyfilter"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/rangegroup"
-	"github.com/pontoon-kv/pontoon/router/rangeclient"
+	"github.com/pontoon-kv/pontoon/router"
+	"github.com/pontoon-kv/pontoon/watch/eventcopy"
+	"github.com/pontoon-kv/pontoon/watch/keyfilter"
 )
 
 // filter implements watch.Subscription.Filter.
@@ -29,7 +29,7 @@ func (in *inStream) filter(ctx context.Context, f *remoteFeed, all bool, changes
 	defer cancel()
 	defer context.AfterFunc(in.ctx, cancel)()
 	reply := &pontoonpb.FeedReply{}
-	err := in.s.client.Call(ctx, in.node, rangeclient.CallFeed, &pontoonpb.FeedCall{Filter: call}, reply)
+	err := in.s.client.Call(ctx, in.node, router.CallFeed, &pontoonpb.FeedCall{Filter: call}, reply)
 	return keyfilter.Applied{Index: reply.GetFiltered().GetIndex(), Skipped: ids.Revision(reply.GetFiltered().GetSkipped())}, err
 }
 

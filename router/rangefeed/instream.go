@@ -11,7 +11,7 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/proto/wire"
-	"github.com/pontoon-kv/pontoon/router/rangeclient"
+	"github.com/pontoon-kv/pontoon/router"
 	"github.com/pontoon-kv/pontoon/watch"
 	"google.golang.org/protobuf/proto"
 )
@@ -89,7 +89,7 @@ func (in *inStream) poll() {
 			in.end(err)
 			return
 		}
-		in.s.client.Go(in.ctx, in.node, rangeclient.CallFeed, payload, in.answered)
+		in.s.client.Go(in.ctx, in.node, router.CallFeed, payload, in.answered)
 	}
 }
 

@@ -7,7 +7,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/rangegroup"
-	"github.com/pontoon-kv/pontoon/router/rangeclient"
+	"github.com/pontoon-kv/pontoon/router"
 	"github.com/pontoon-kv/pontoon/watch"
 )
 
@@ -43,7 +43,7 @@ func TestClaimThatIsLost(t *testing.T) {
 		defer sub.Cancel()
 		lost := rangegroup.Claim{Revision: ids.Revision(rev), Index: uint64(rev) + 1,
 			Generation: d.Generation}
-		n.feeds.source.claimed(&rangeclient.Claimed{Range: d, By: 1, Claim: lost}, func(watch.Claim) {})
+		n.feeds.source.claimed(&router.Claimed{Range: d, By: 1, Claim: lost}, func(watch.Claim) {})
 		time.Sleep(1500 * time.Millisecond) // there is no leader
 		c.Lead(d.ID, 3)
 		for range 20 {

@@ -7,14 +7,14 @@ import (
 	"sync"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/budget"
-	"github.com/pontoon-kv/pontoon/internal/delta"
-	"github.com/pontoon-kv/pontoon/internal/keyfilter"
+	"github.com/pontoon-kv/pontoon/internal/flow/budget"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/proto/wire"
 	"github.com/pontoon-kv/pontoon/rangegroup"
+	"github.com/pontoon-kv/pontoon/router/rangefeed/delta"
 	"github.com/pontoon-kv/pontoon/watch"
+	"github.com/pontoon-kv/pontoon/watch/keyfilter"
 )
 
 // hurryFor is how long after FeedOpen or FeedHurry a stream also reports log entries that have no events for the

@@ -8,7 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/diskread"
+	"github.com/pontoon-kv/pontoon/internal/flow/diskread"
 	"github.com/pontoon-kv/pontoon/internal/revision/deleting"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"

@@ -6,11 +6,11 @@ import (
 	"slices"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/diskread"
+	"github.com/pontoon-kv/pontoon/internal/flow/diskread"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/rangegroup"
-	"github.com/pontoon-kv/pontoon/router/rangeclient"
+	"github.com/pontoon-kv/pontoon/router"
 	"github.com/pontoon-kv/pontoon/watch"
 )
 
@@ -32,7 +32,7 @@ func (s *Source) PreviousPage(ctx context.Context, d *ids.Descriptor, keys [][]b
 		return []*watch.Event{cmp.Or(prev, &watch.Event{Key: keys[0], Tombstone: true})}, nil
 	}
 	r := s.client.RouteOf(d)
-	if rangeclient.Readable(d, s.self) {
+	if router.Readable(d, s.self) {
 		page, err := s.readPreviousPage(ctx, d.ID, keys, rev)
 		if err == nil || !othersMay(err, d) {
 			s.client.HandleError(err, r, s.self)
@@ -41,7 +41,7 @@ func (s *Source) PreviousPage(ctx context.Context, d *ids.Descriptor, keys [][]b
 	}
 	ask := &pontoonpb.FeedPrevious{RangeId: uint64(d.ID), Key: keys[0], MoreKeys: keys[1:], Rev: int64(rev)}
 	reply := &pontoonpb.FeedReply{}
-	_, err := s.client.CallAny(ctx, r, rangeclient.CallFeed, &pontoonpb.FeedCall{Previous: ask}, reply)
+	_, err := s.client.CallAny(ctx, r, router.CallFeed, &pontoonpb.FeedCall{Previous: ask}, reply)
 	h := reply.GetHistory()
 	switch {
 	case err != nil:

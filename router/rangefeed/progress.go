@@ -8,9 +8,9 @@ import (
 	"sync"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/peer/replicas"
 	"github.com/pontoon-kv/pontoon/proto/ids"
-	"github.com/pontoon-kv/pontoon/router/rangeclient"
+	"github.com/pontoon-kv/pontoon/router"
+	"github.com/pontoon-kv/pontoon/router/replicas"
 )
 
 // A silent feed is either idle or broken, and its replica cannot tell which: it may have missed its own removal. So
@@ -92,7 +92,7 @@ func (m *monitor) add(f *monitoredFeed) {
 }
 
 // observe records a leader's claim.
-func (m *monitor) observe(c *rangeclient.Claimed) {
+func (m *monitor) observe(c *router.Claimed) {
 	now := time.Now()
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -111,7 +111,7 @@ func (m *monitor) observe(c *rangeclient.Claimed) {
 }
 
 // probed handles the response to a probe. It returns the feeds that are late.
-func (m *monitor) probed(c *rangeclient.Claimed) []failure {
+func (m *monitor) probed(c *router.Claimed) []failure {
 	if c.Err == nil {
 		m.observe(c)
 	}
@@ -270,7 +270,7 @@ func (s *Source) checkProgress() {
 	for _, in := range found.slow {
 		in.hurry()
 	}
-	s.client.Claims(found.probes, func(c *rangeclient.Claimed) { s.suspect(s.monitor.probed(c)) })
+	s.client.Claims(found.probes, func(c *router.Claimed) { s.suspect(s.monitor.probed(c)) })
 	if found.unanswered {
 		s.tasks.Run(s.checkSequencer)
 	}

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
-	"github.com/pontoon-kv/pontoon/router/rangeclient"
+	"github.com/pontoon-kv/pontoon/router"
 )
 
 // silence makes the node's replicas stop calling their subscribers.
@@ -80,12 +80,12 @@ func TestNarrowFeedShowsProgress(t *testing.T) {
 		c.nodes[5].claim(t, c.Ranges()[0])
 		defer c.subscribeToA1(t, sink).Cancel()
 		time.Sleep(hurryFor)
-		calls := c.nodes[5].Calls(rangeclient.CallFeed)
+		calls := c.nodes[5].Calls(router.CallFeed)
 		for range 200 {
 			c.nodes[1].Put(t, "a", "v")
 			time.Sleep(100 * time.Millisecond)
 		}
-		calls = c.nodes[5].Calls(rangeclient.CallFeed) - calls
+		calls = c.nodes[5].Calls(router.CallFeed) - calls
 		if _, _, over, _ := sink.state(); over != nil || calls > 40 {
 			t.Errorf("%d calls for 200 writes in 20 s, ended with %v", calls, over)
 		}
@@ -138,7 +138,7 @@ func TestProbesTakeTurns(t *testing.T) {
 					t.Fatalf("range %d is probed twice", d.ID)
 				}
 				probed[d.ID] = true
-				m.probed(&rangeclient.Claimed{Range: d, By: 1})
+				m.probed(&router.Claimed{Range: d, By: 1})
 			}
 		}
 		if len(probed) != len(m.ranges) {

@@ -8,7 +8,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/revision/deleting"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/rangegroup"
-	"github.com/pontoon-kv/pontoon/router/rangeclient"
+	"github.com/pontoon-kv/pontoon/router"
 	"github.com/pontoon-kv/pontoon/watch"
 )
 
@@ -47,7 +47,7 @@ type settleKey struct {
 	cause      deleting.Cause
 }
 
-func settleKeyOf(c *rangeclient.Claimed, cause deleting.Cause) settleKey {
+func settleKeyOf(c *router.Claimed, cause deleting.Cause) settleKey {
 	return settleKey{c.Range.ID, c.Range.Generation, cause}
 }
 
@@ -61,10 +61,10 @@ type settleWaiter struct {
 // Resolve implements watch.Source.
 func (s *Source) Resolve(ranges []*ids.Descriptor, done func(watch.Claim)) {
 	s.hurry()
-	s.client.Claims(ranges, func(c *rangeclient.Claimed) { s.claimed(c, done) })
+	s.client.Claims(ranges, func(c *router.Claimed) { s.claimed(c, done) })
 }
 
-func (s *Source) claimed(c *rangeclient.Claimed, done func(watch.Claim)) {
+func (s *Source) claimed(c *router.Claimed, done func(watch.Claim)) {
 	if c.Err != nil {
 		done(s.withoutLeader(c.Range, c.Err))
 		return
@@ -99,7 +99,7 @@ func (s *Source) claimed(c *rangeclient.Claimed, done func(watch.Claim)) {
 }
 
 // classify returns the locks of a claim. Transactions count as slow if their bound is below a revision.
-func classify(c *rangeclient.Claimed, slow ids.Revision) []deleting.Lock {
+func classify(c *router.Claimed, slow ids.Revision) []deleting.Lock {
 	locks := make([]deleting.Lock, len(c.Claim.Locked))
 	for i, l := range c.Claim.Locked {
 		locks[i] = deleting.Lock{Span: l.Span, Final: l.CommitAfter, Cause: deleting.RecentTxn}
@@ -114,7 +114,7 @@ func classify(c *rangeclient.Claimed, slow ids.Revision) []deleting.Lock {
 
 // settleLocked returns the range's Settle for the locks with one cause, and starts it if necessary. It returns nil if
 // the claim has no such locks, or if the node is closing or overloaded.
-func (s *Source) settleLocked(c *rangeclient.Claimed, locks []deleting.Lock, cause deleting.Cause) *settling {
+func (s *Source) settleLocked(c *router.Claimed, locks []deleting.Lock, cause deleting.Cause) *settling {
 	if !slices.ContainsFunc(locks, func(l deleting.Lock) bool { return l.Cause == cause }) {
 		return nil
 	}
@@ -131,7 +131,7 @@ func (s *Source) settleLocked(c *rangeclient.Claimed, locks []deleting.Lock, cau
 }
 
 // settle asks the leader to resolve the locks with the key's cause, or to move them above the claim's revision.
-func (s *Source) settle(ctx context.Context, c rangeclient.Claimed, locks []deleting.Lock, key settleKey, st *settling) {
+func (s *Source) settle(ctx context.Context, c router.Claimed, locks []deleting.Lock, key settleKey, st *settling) {
 	out := watch.Claim{Range: key.id, Revision: c.Claim.Revision}
 	c.Claim.Locked = nil
 	for _, l := range locks {

@@ -8,19 +8,19 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/revision/deleting"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/rangegroup"
-	"github.com/pontoon-kv/pontoon/router/rangeclient"
-	"github.com/pontoon-kv/pontoon/router/rangeclient/clienttest"
+	"github.com/pontoon-kv/pontoon/router"
+	"github.com/pontoon-kv/pontoon/router/clienttest"
 	"github.com/pontoon-kv/pontoon/watch"
 )
 
 // claim returns the leader's response for a range, once the node has found the leader.
-func (n *fakeNode) claim(t *testing.T, d *ids.Descriptor) *rangeclient.Claimed {
+func (n *fakeNode) claim(t *testing.T, d *ids.Descriptor) *router.Claimed {
 	if _, err := n.Client.Locate(context.Background(), ids.UserSpace); err != nil {
 		t.Fatal(err)
 	}
-	claims := make(chan *rangeclient.Claimed, 2)
-	ask := func() *rangeclient.Claimed {
-		n.Client.Claims([]*ids.Descriptor{d}, func(c *rangeclient.Claimed) { claims <- c })
+	claims := make(chan *router.Claimed, 2)
+	ask := func() *router.Claimed {
+		n.Client.Claims([]*ids.Descriptor{d}, func(c *router.Claimed) { claims <- c })
 		return <-claims
 	}
 	ask()
@@ -74,7 +74,7 @@ func TestClaimDuringDeletion(t *testing.T) {
 		c.LockKey("a7", second, clienttest.Soon(10*time.Millisecond))
 		during, after := n.claim(t, c.Ranges()[0]), n.claim(t, c.Ranges()[0])
 		during.Claim.Locked = append(during.Claim.Locked, rangegroup.LockedSpan{Span: deleted, CommitAfter: first, Deleting: true})
-		resolve := func(cl *rangeclient.Claimed) watch.Claim {
+		resolve := func(cl *router.Claimed) watch.Claim {
 			got := make(chan watch.Claim, 1)
 			n.feeds.source.claimed(cl, func(c watch.Claim) { got <- c })
 			return <-got

@@ -9,10 +9,10 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/router/rangeclient/clienttest"
+	"github.com/pontoon-kv/pontoon/router/clienttest"
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
-	"github.com/pontoon-kv/pontoon/router/rangeclient"
+	"github.com/pontoon-kv/pontoon/router"
 	"github.com/pontoon-kv/pontoon/watch"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
@@ -139,7 +139,7 @@ func TestFeedLatency(t *testing.T) {
 		_, s, sub := c.nodes[4].subscribe(t, "a")
 		defer sub.Cancel()
 		time.Sleep(time.Second)
-		calls := c.nodes[4].Calls(rangeclient.CallFeed)
+		calls := c.nodes[4].Calls(router.CallFeed)
 		c.nodes[1].Put(t, "a", "1")
 		synctest.Wait() // no time may pass
 		if events, _, _, _ := s.state(); len(events) != 1 {
@@ -152,7 +152,7 @@ func TestFeedLatency(t *testing.T) {
 		if len(events) != 2 || over != nil {
 			t.Errorf("%d events after a pause, ended %v", len(events), over)
 		}
-		if n := c.nodes[4].Calls(rangeclient.CallFeed) - calls; n > 8 {
+		if n := c.nodes[4].Calls(router.CallFeed) - calls; n > 8 {
 			t.Errorf("%d calls", n)
 		}
 	})
@@ -163,8 +163,8 @@ func TestFeedLatency(t *testing.T) {
 func TestFeedEnds(t *testing.T) {
 	for name, happen := range map[string]func(t *testing.T, c *fakeCluster){
 		"an answer is lost": func(t *testing.T, c *fakeCluster) {
-			c.nodes[4].OnCall = func(_ ids.NodeID, kind rangeclient.CallKind, _ []byte) (error, bool) {
-				return clienttest.ErrLost, kind == rangeclient.CallFeed
+			c.nodes[4].OnCall = func(_ ids.NodeID, kind router.CallKind, _ []byte) (error, bool) {
+				return clienttest.ErrLost, kind == router.CallFeed
 			}
 			c.nodes[1].Put(t, "a", "1")
 		},
@@ -308,7 +308,7 @@ func TestLeaderIsTold(t *testing.T) {
 		_, _, sub = c.nodes[3].subscribe(t, "a")
 		defer sub.Cancel()
 		time.Sleep(10 * time.Second)
-		if n := c.nodes[3].Calls(rangeclient.CallFeed); n > 0 {
+		if n := c.nodes[3].Calls(router.CallFeed); n > 0 {
 			t.Errorf("%d calls of a leader with subscribers of its own", n)
 		}
 	})
@@ -337,7 +337,7 @@ func TestResolve(t *testing.T) {
 			t.Fatal(err)
 		}
 		for pass := range 2 {
-			before := c.nodes[4].Calls(rangeclient.CallConfirm)
+			before := c.nodes[4].Calls(router.CallConfirm)
 			claims, _ := c.nodes[4].resolve(c.Ranges())
 			wrong := 0
 			for _, d := range c.Ranges() {
@@ -348,7 +348,7 @@ func TestResolve(t *testing.T) {
 					t.Errorf("claim %+v", cl)
 				}
 			}
-			if n := c.nodes[4].Calls(rangeclient.CallConfirm) - before; pass == 1 && (n > 3 || wrong > 0) {
+			if n := c.nodes[4].Calls(router.CallConfirm) - before; pass == 1 && (n > 3 || wrong > 0) {
 				t.Errorf("%d calls for leaders on three other nodes, %d errors", n, wrong)
 			}
 		}

@@ -9,19 +9,19 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/budget"
-	"github.com/pontoon-kv/pontoon/internal/keyfilter"
+	"github.com/pontoon-kv/pontoon/internal/flow/budget"
 	"github.com/pontoon-kv/pontoon/internal/revision/nodeclaim"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
-	"github.com/pontoon-kv/pontoon/router/rangeclient"
+	"github.com/pontoon-kv/pontoon/router"
 	"github.com/pontoon-kv/pontoon/watch"
+	"github.com/pontoon-kv/pontoon/watch/keyfilter"
 	"google.golang.org/protobuf/proto"
 )
 
 // feedCalls lets a test see and change the feed calls that a node serves. No call may be in flight.
 func (n *fakeNode) feedCalls(see func(*pontoonpb.FeedCall)) {
-	n.Handlers[rangeclient.CallFeed] = func(from ids.NodeID, payload []byte, reply func([]byte, error)) {
+	n.Handlers[router.CallFeed] = func(from ids.NodeID, payload []byte, reply func([]byte, error)) {
 		var call pontoonpb.FeedCall
 		_ = proto.Unmarshal(payload, &call)
 		see(&call)
@@ -256,14 +256,14 @@ func TestNarrowFeed(t *testing.T) {
 		sink := &fakeSink{}
 		defer c.subscribeToA1(t, sink).Cancel()
 		time.Sleep(hurryFor + time.Second)
-		calls := c.nodes[5].Calls(rangeclient.CallFeed)
+		calls := c.nodes[5].Calls(router.CallFeed)
 		var last int64
 		for i := range 50 {
 			last = c.nodes[1].Put(t, fmt.Sprint("a", i), "v")
 			time.Sleep(10 * time.Millisecond)
 		}
-		if events, _, _, _ := sink.state(); len(events) != 1 || c.nodes[5].Calls(rangeclient.CallFeed) != calls+1 {
-			t.Errorf("%d events in %d answers", len(events), c.nodes[5].Calls(rangeclient.CallFeed)-calls)
+		if events, _, _, _ := sink.state(); len(events) != 1 || c.nodes[5].Calls(router.CallFeed) != calls+1 {
+			t.Errorf("%d events in %d answers", len(events), c.nodes[5].Calls(router.CallFeed)-calls)
 		}
 		c.nodes[5].resolve(c.Ranges()[:1])
 		time.Sleep(time.Millisecond)
@@ -346,7 +346,7 @@ func TestQuietNodesAreNotAsked(t *testing.T) {
 			})
 		}
 		time.Sleep(time.Second)
-		if calls := c.nodes[5].Calls(rangeclient.CallFeed); records != 1 || calls != 2 || !extended[1].Load() || !extended[4].Load() {
+		if calls := c.nodes[5].Calls(router.CallFeed); records != 1 || calls != 2 || !extended[1].Load() || !extended[4].Load() {
 			t.Errorf("%d records and %d calls", records, calls)
 		}
 	})

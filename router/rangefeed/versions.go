@@ -7,7 +7,7 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/rangegroup"
-	"github.com/pontoon-kv/pontoon/router/rangeclient"
+	"github.com/pontoon-kv/pontoon/router"
 	"github.com/pontoon-kv/pontoon/watch"
 )
 
@@ -106,7 +106,7 @@ func pastToProto(past *rangegroup.Past) *pontoonpb.FeedVersions {
 // versionsRemote reads the history from another node's replica, in pages. Each page may come from another
 // node.
 func (s *Source) versionsRemote(
-	ctx context.Context, r *rangeclient.Route, ask *pontoonpb.FeedVersions, base bool, fn func(*watch.Event) bool,
+	ctx context.Context, r *router.Route, ask *pontoonpb.FeedVersions, base bool, fn func(*watch.Event) bool,
 ) error {
 	call := &pontoonpb.FeedCall{Versions: ask}
 	if base {
@@ -114,7 +114,7 @@ func (s *Source) versionsRemote(
 	}
 	for {
 		reply := &pontoonpb.FeedReply{}
-		if _, err := s.client.CallAny(ctx, r, rangeclient.CallFeed, call, reply); err != nil {
+		if _, err := s.client.CallAny(ctx, r, router.CallFeed, call, reply); err != nil {
 			return err
 		}
 		if more, err := takePage(ask, reply.GetHistory(), fn); !more {

@@ -4,10 +4,10 @@ import (
 	"context"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/peer/replicas"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
-	"github.com/pontoon-kv/pontoon/router/rangeclient"
+	"github.com/pontoon-kv/pontoon/router"
+	"github.com/pontoon-kv/pontoon/router/replicas"
 	"github.com/pontoon-kv/pontoon/watch"
 )
 
@@ -32,7 +32,7 @@ func (s *Source) HistoryNode(d *ids.Descriptor) ids.NodeID {
 	if s.serves(d) {
 		return 0
 	}
-	usable := func(n ids.NodeID) bool { return n != s.self && rangeclient.Readable(d, n) && s.client.Alive(n) }
+	usable := func(n ids.NodeID) bool { return n != s.self && router.Readable(d, n) && s.client.Alive(n) }
 	if _, leader := s.client.Leader(d.Span.Start); usable(leader) {
 		return s.client.Replicas().Nearest(d, leader).Node
 	}
@@ -98,7 +98,7 @@ func (s *Source) callBatch(
 		defer s.client.Replicas().Supervise(first, replicas.Choice{Node: node, Leader: leader}, cancel).End()
 	}
 	call, reply := &pontoonpb.FeedCall{VersionsBatch: &pontoonpb.FeedVersionsBatch{Reads: asks}}, &pontoonpb.FeedReply{}
-	if s.client.Call(ctx, node, rangeclient.CallFeed, call, reply) != nil {
+	if s.client.Call(ctx, node, router.CallFeed, call, reply) != nil {
 		return nil
 	}
 	return reply.Histories

@@ -12,7 +12,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
-	"github.com/pontoon-kv/pontoon/router/rangeclient"
+	"github.com/pontoon-kv/pontoon/router"
 	"github.com/pontoon-kv/pontoon/watch"
 	"google.golang.org/protobuf/proto"
 )
@@ -34,7 +34,7 @@ func TestVersionsAt(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			bubble(t, func(c *fakeCluster) {
 				var calls atomic.Int64
-				c.nodes[3].Handlers[rangeclient.CallFeed] = func(from ids.NodeID, payload []byte, reply func([]byte, error)) {
+				c.nodes[3].Handlers[router.CallFeed] = func(from ids.NodeID, payload []byte, reply func([]byte, error)) {
 					if call := (&pontoonpb.FeedCall{}); proto.Unmarshal(payload, call) == nil && call.VersionsBatch != nil {
 						if calls.Add(1); tc.fails {
 							payload = nil

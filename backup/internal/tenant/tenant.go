@@ -8,7 +8,7 @@ import (
 	"strings"
 
 	"github.com/pontoon-kv/pontoon/backup/etcdfile"
-	"github.com/pontoon-kv/pontoon/internal/leaseowner"
+	"github.com/pontoon-kv/pontoon/internal/tenancy/leaseowner"
 )
 
 // Leases has the namespace of each lease, by ID. It is empty unless all of the lease's keys are in the same one.

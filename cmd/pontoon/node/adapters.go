@@ -5,8 +5,9 @@ import (
 	"errors"
 	"slices"
 
+	"github.com/pontoon-kv/pontoon/api"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/heatlog"
-	"github.com/pontoon-kv/pontoon/internal/heat"
+	"github.com/pontoon-kv/pontoon/internal/observe/heat"
 	"github.com/pontoon-kv/pontoon/internal/revision/exchange"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/placement"
@@ -14,30 +15,29 @@ import (
 	"github.com/pontoon-kv/pontoon/rangegroup"
 	"github.com/pontoon-kv/pontoon/rangegroup/logentry"
 	"github.com/pontoon-kv/pontoon/router"
-	"github.com/pontoon-kv/pontoon/router/rangeclient"
 	"github.com/pontoon-kv/pontoon/storage"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// sender adapts the transport to rangeclient.Sender.
+// sender adapts the transport to router.Sender.
 type sender struct{ t transport.Transport }
 
-var _ rangeclient.Sender = sender{}
+var _ router.Sender = sender{}
 
-var methods = map[rangeclient.CallKind]transport.Method{
-	rangeclient.CallRange:   transport.MethodRange,
-	rangeclient.CallConfirm: transport.MethodConfirm,
-	rangeclient.CallNode:    transport.MethodNode,
-	rangeclient.CallTxn:     transport.MethodTxn,
-	rangeclient.CallFeed:    transport.MethodFeed,
-	rangeclient.CallForward: transport.MethodForward,
-	rangeclient.CallGets:    transport.MethodGets,
-	rangeclient.CallSteps:   transport.MethodSteps,
+var methods = map[router.CallKind]transport.Method{
+	router.CallRange:   transport.MethodRange,
+	router.CallConfirm: transport.MethodConfirm,
+	router.CallNode:    transport.MethodNode,
+	router.CallTxn:     transport.MethodTxn,
+	router.CallFeed:    transport.MethodFeed,
+	router.CallForward: transport.MethodForward,
+	router.CallGets:    transport.MethodGets,
+	router.CallSteps:   transport.MethodSteps,
 }
 
 func (s sender) Go(
-	ctx context.Context, to ids.NodeID, kind rangeclient.CallKind, payload []byte, done func([]byte, error),
+	ctx context.Context, to ids.NodeID, kind router.CallKind, payload []byte, done func([]byte, error),
 ) {
 	s.t.Go(ctx, to, methods[kind], payload, done)
 }
@@ -49,7 +49,7 @@ func (s sender) Alive(n ids.NodeID) bool { return s.t.Alive(n) }
 // directory adapts the placement client to the range directory that rangeclient and the router use.
 type directory struct{ c *placement.Client }
 
-var _ router.Directory = directory{}
+var _ api.Directory = directory{}
 
 func (d directory) Descriptors(ctx context.Context) ([]*ids.Descriptor, error) {
 	return d.c.StaleDirectory(ctx)
@@ -66,9 +66,9 @@ func (d directory) Range(ctx context.Context, id ids.RangeID) (*ids.Descriptor, 
 // clusterView is the router's view of the cluster as a whole.
 type clusterView struct{ n *Node }
 
-var _ router.Cluster = clusterView{}
+var _ api.Cluster = clusterView{}
 
-func (c clusterView) Members(ctx context.Context, linearizable bool) ([]router.Member, error) {
+func (c clusterView) Members(ctx context.Context, linearizable bool) ([]api.Member, error) {
 	l := c.n.peers.List()
 	if linearizable {
 		var err error
@@ -76,21 +76,21 @@ func (c clusterView) Members(ctx context.Context, linearizable bool) ([]router.M
 			return nil, err
 		}
 	}
-	var out []router.Member
+	var out []api.Member
 	for _, m := range l.Members() {
 		out = append(out, member(m))
 	}
 	return out, nil
 }
 
-func member(m placement.NodeInfo) router.Member {
-	return router.Member{
+func member(m placement.NodeInfo) api.Member {
+	return api.Member{
 		ID: m.ID, Name: m.Name, PeerURLs: m.PeerURLs, ClientURLs: m.ClientURLs,
 		Learner: ids.IsLearner(m.Labels),
 	}
 }
 
-func (c clusterView) AddMember(ctx context.Context, peerURLs []string, learner bool) (router.Member, error) {
+func (c clusterView) AddMember(ctx context.Context, peerURLs []string, learner bool) (api.Member, error) {
 	if learner {
 		m, err := c.n.AddLearner(ctx, peerURLs)
 		return member(m), err
@@ -115,11 +115,11 @@ func (c clusterView) UpdateMember(ctx context.Context, id ids.NodeID, peerURLs [
 	return c.n.UpdateMember(ctx, id, peerURLs)
 }
 
-func (c clusterView) Raft() router.RaftStatus {
+func (c clusterView) Raft() api.RaftStatus {
 	client, term := c.n.client, uint64(rangegroup.InitialTerm)
 	g := c.n.placementGroups.Group(ids.PlacementRange)
 	if g == nil {
-		return router.RaftStatus{Leader: client.Leader(), Term: client.NoteTerm(term)}
+		return api.RaftStatus{Leader: client.Leader(), Term: client.NoteTerm(term)}
 	}
 	s := g.Status()
 	if s.Leader != 0 { // the other nodes may never reach the term of a candidate
@@ -129,7 +129,7 @@ func (c clusterView) Raft() router.RaftStatus {
 	if leader == 0 && (s.Stopped || !slices.Contains(c.n.peers.voters(), c.n.id.Node)) {
 		leader = client.Leader() // this replica will never hear from a leader again
 	}
-	return router.RaftStatus{Leader: leader, Term: client.NoteTerm(term), Commit: s.Commit, Applied: s.Applied}
+	return api.RaftStatus{Leader: leader, Term: client.NoteTerm(term), Commit: s.Commit, Applied: s.Applied}
 }
 
 func (c clusterView) Current() ids.Revision { return c.n.client.Current() }
@@ -147,7 +147,7 @@ func (c clusterView) Alarms() []*pb.AlarmMember { return c.n.agent.Alarms() }
 // store gives the Admin and Maintenance services access to the engine.
 type store struct{ n *Node }
 
-var _ router.Store = store{}
+var _ api.Store = store{}
 
 func (s store) Size() (total, inUse int64) { return s.n.data.Size() }
 
@@ -200,7 +200,7 @@ func openHeat(n *Node) *heatlog.Log {
 	})
 }
 
-// InService implements router.Cluster.
+// InService implements api.Cluster.
 func (c clusterView) InService(ctx context.Context) error {
 	nodes, err := c.n.client.StaleNodes(ctx)
 	if err != nil {
@@ -209,7 +209,7 @@ func (c clusterView) InService(ctx context.Context) error {
 	return c.n.members.InService(nodes)
 }
 
-// ReachesLeaders implements router.Cluster.
+// ReachesLeaders implements api.Cluster.
 func (c clusterView) ReachesLeaders() error { return c.n.agent.ReachesLeaders() }
 
 // Held returns the lowest revision that a backup or snapshot protects from compaction, or 0. The router needs it for a

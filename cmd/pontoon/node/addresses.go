@@ -3,8 +3,8 @@ package node
 import (
 	"slices"
 
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/listener"
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/membership"
+	"github.com/pontoon-kv/pontoon/cluster/membership"
+	"github.com/pontoon-kv/pontoon/internal/sys/listener"
 	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"

@@ -5,8 +5,8 @@ import (
 	"strings"
 
 	"github.com/pontoon-kv/pontoon/auth"
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/adoptions"
-	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
+	"github.com/pontoon-kv/pontoon/cluster/adopt/adoptions"
+	"github.com/pontoon-kv/pontoon/internal/tenancy/gate"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )

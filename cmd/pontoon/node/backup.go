@@ -9,10 +9,10 @@ import (
 
 	"github.com/pontoon-kv/pontoon/backup"
 	"github.com/pontoon-kv/pontoon/backup/etcdfile"
-	"github.com/pontoon-kv/pontoon/internal/revision/undecided"
+	"github.com/pontoon-kv/pontoon/backup/undecided"
 	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/proto/ids"
-	"github.com/pontoon-kv/pontoon/router/rangeclient"
+	"github.com/pontoon-kv/pontoon/router"
 	"github.com/pontoon-kv/pontoon/router/rangefeed"
 )
 
@@ -52,7 +52,7 @@ func (f *frontend) backupConfig() backup.Config {
 type cutView struct {
 	*rangefeed.Source
 	placement *placement.Client
-	ranges    *rangeclient.Client
+	ranges    *router.Client
 }
 
 var _ backup.Cluster = cutView{}
@@ -71,8 +71,8 @@ func (v cutView) Resolved(ctx context.Context, d *ids.Descriptor, at ids.Revisio
 		if cancel(); !errors.Is(err, context.DeadlineExceeded) {
 			return index, err
 		}
-		claims := make(chan *rangeclient.Claimed, 1)
-		v.ranges.Claims([]*ids.Descriptor{d}, func(c *rangeclient.Claimed) { claims <- c })
+		claims := make(chan *router.Claimed, 1)
+		v.ranges.Claims([]*ids.Descriptor{d}, func(c *router.Claimed) { claims <- c })
 		select {
 		case c := <-claims:
 			if c.Err != nil || c.Claim.Safe() >= at {
@@ -89,7 +89,7 @@ func (v cutView) Resolved(ctx context.Context, d *ids.Descriptor, at ids.Revisio
 
 // lockedSpan returns the smallest span with all keys that a claim leaves undecided at a revision. The gaps between
 // locks are included, because a later claim may list the same locks merged.
-func lockedSpan(c *rangeclient.Claimed, at ids.Revision) (span ids.Span) {
+func lockedSpan(c *router.Claimed, at ids.Revision) (span ids.Span) {
 	for _, l := range c.Claim.Locked {
 		if l.CommitAfter < at {
 			span = ids.Hull(span, l.Span)

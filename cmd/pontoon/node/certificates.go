@@ -11,8 +11,8 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/observe/problem"
 	"github.com/pontoon-kv/pontoon/internal/peer/tlsserve"
-	"github.com/pontoon-kv/pontoon/internal/problem"
 	"github.com/pontoon-kv/pontoon/internal/text/textfile"
 	"github.com/prometheus/client_golang/prometheus"
 	tlsinfo "go.etcd.io/etcd/client/pkg/v3/transport"

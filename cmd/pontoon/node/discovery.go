@@ -12,7 +12,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/listener"
+	"github.com/pontoon-kv/pontoon/internal/sys/listener"
 )
 
 // With --discovery-srv, DNS has the initial cluster. It is asked only if the node has to bootstrap or to join.

@@ -12,33 +12,33 @@ import (
 	"sync"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/api"
+	"github.com/pontoon-kv/pontoon/api/cmdline"
+	"github.com/pontoon-kv/pontoon/api/console"
+	"github.com/pontoon-kv/pontoon/api/throttle"
 	"github.com/pontoon-kv/pontoon/backup"
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/console"
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/recovery"
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/adoptions"
+	"github.com/pontoon-kv/pontoon/cluster/adopt/adoptions"
+	"github.com/pontoon-kv/pontoon/cluster/recovery"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/compactor"
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/goaway"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/leasesweep"
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/listener"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/tracing"
-	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
-	"github.com/pontoon-kv/pontoon/internal/budget"
-	"github.com/pontoon-kv/pontoon/internal/cmdline"
-	"github.com/pontoon-kv/pontoon/internal/decider"
-	"github.com/pontoon-kv/pontoon/internal/diskread"
+	"github.com/pontoon-kv/pontoon/internal/flow/budget"
+	"github.com/pontoon-kv/pontoon/internal/flow/diskread"
+	"github.com/pontoon-kv/pontoon/internal/observe/problem"
 	"github.com/pontoon-kv/pontoon/internal/peer/multicall"
-	"github.com/pontoon-kv/pontoon/internal/problem"
+	"github.com/pontoon-kv/pontoon/internal/revision/decider"
+	"github.com/pontoon-kv/pontoon/internal/sys/listener"
 	"github.com/pontoon-kv/pontoon/internal/tenancy"
-	"github.com/pontoon-kv/pontoon/internal/throttle"
+	"github.com/pontoon-kv/pontoon/internal/tenancy/gate"
 	"github.com/pontoon-kv/pontoon/lease"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
+	"github.com/pontoon-kv/pontoon/multiraft/transport/goaway"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/rangegroup"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
 	"github.com/pontoon-kv/pontoon/router"
-	"github.com/pontoon-kv/pontoon/router/rangeclient"
 	"github.com/pontoon-kv/pontoon/router/rangefeed"
 	"github.com/pontoon-kv/pontoon/txn"
 	"github.com/pontoon-kv/pontoon/watch"
@@ -51,11 +51,11 @@ import (
 // watches, and the server with its listeners.
 type frontend struct {
 	n         *Node
-	router    *router.Router
+	router    *api.Router
 	adoptions *gate.Gate
 	fences    *adoptions.Fences
 	standbys  *adoptions.Monitor
-	client    *rangeclient.Client // sends requests to ranges
+	client    *router.Client // sends requests to ranges
 	txns      *txn.Service
 	leases    *lease.Service
 	source    *rangefeed.Source
@@ -63,7 +63,7 @@ type frontend struct {
 	backup    *backup.Service
 	pieces    *archiver
 	tracer    *tracing.Tracer // nil: nothing is traced
-	server    *router.Server
+	server    *api.Server
 	wg        sync.WaitGroup // goroutines that serve a listener
 	lns       []net.Listener
 
@@ -171,9 +171,9 @@ func (f *frontend) handlePeers() {
 	n.net.Handle(transport.MethodFeed, f.source.HandleFeed)
 }
 
-func (f *frontend) newClient() (*rangeclient.Client, error) {
+func (f *frontend) newClient() (*router.Client, error) {
 	n, c := f.n, &f.n.cfg
-	cfg := rangeclient.Config{
+	cfg := router.Config{
 		OnDescriptor: n.reconciler.Observe,
 		Node:         n.id.Node, ElectionTimeout: c.ElectionTimeout, SlowRequest: c.SlowRequest,
 		ChunkBytes: int(c.MaxRequestBytes), Logger: n.log, Registerer: c.Registerer,
@@ -183,7 +183,7 @@ func (f *frontend) newClient() (*rangeclient.Client, error) {
 	if f.tracer != nil {
 		cfg.Tracer = f.tracer
 	}
-	return rangeclient.New(cfg, rangeclient.Deps{
+	return router.New(cfg, router.Deps{
 		Ranges: n.ranges, Sender: sender{n.net}, Directory: directory{n.client}, Sequencer: n.client,
 		Memory: n.memory, Disk: diskread.Gate{IO: n.data.IO, Pool: n.data.Reads},
 	})
@@ -208,13 +208,13 @@ func (f *frontend) openWatch() (err error) {
 		BufferBytes: c.WatchBufferBytes, Buffers: buffers, ProgressInterval: c.WatchProgressInterval,
 		MaxRequestBytes: int(c.MaxRequestBytes), Memory: n.memory, Heat: n.heat.Sampler, Pace: n.net.Pace(),
 		Logger: n.log, Registerer: c.Registerer,
-		Guard: router.WatchGuard(func() *router.Router { return f.router }), AwaitPermissions: n.users.AwaitRevocations,
-		History: router.WatchGuard(func() *router.Router { return f.router }).History,
+		Guard: api.WatchGuard(func() *api.Router { return f.router }), AwaitPermissions: n.users.AwaitRevocations,
+		History: api.WatchGuard(func() *api.Router { return f.router }).History,
 	}, f.source)
 	return err
 }
 
-func (f *frontend) newRouter() (*router.Router, error) {
+func (f *frontend) newRouter() (*api.Router, error) {
 	n, c := f.n, &f.n.cfg
 	auth, err := f.auth()
 	if err != nil {
@@ -230,13 +230,13 @@ func (f *frontend) newRouter() (*router.Router, error) {
 	n.net.Handle(transport.MethodWriteLimits, disks.Handle)
 	f.openAdoptions()
 	n.problems.Watch(func() []problem.Problem { return tenantProblems(n) })
-	return router.New(router.Config{
+	return api.New(api.Config{
 		ClusterID: n.id.ClusterID, Node: n.id.Node,
 		Limits:          eval.Limits{MaxTxnOps: int(c.MaxTxnOps), MaxRequestBytes: int(c.MaxRequestBytes)},
 		ElectionTimeout: c.ElectionTimeout, SlowRequest: c.SlowRequest,
 		CertAuth: c.ClientTLS.ClientCertAuth,
 		Logger:   n.log, Registerer: c.Registerer,
-	}, router.Deps{
+	}, api.Deps{
 		Client: f.client, Ranges: n.ranges, Directory: directory{n.client}, Cluster: clusterView{n},
 		Store: store{n}, Placement: placementAdmin{n}, Txner: f.txns, Leases: f.leases, Watch: f.hub,
 		Backup: f.backup, Auth: auth, Audit: n.audit, Quotas: &n.quotas, Memory: n.memory,
@@ -251,7 +251,7 @@ func (f *frontend) newRouter() (*router.Router, error) {
 // KV is the KV service, for callers in the same process.
 func (n *Node) KV() pb.KVServer { return n.frontend.router.KV() }
 
-// ClientKV is the KV service with authentication: requests need a client's token. See router.Router.ClientKV.
+// ClientKV is the KV service with authentication: requests need a client's token. See api.Router.ClientKV.
 func (n *Node) ClientKV() pb.KVServer { return n.frontend.router.ClientKV() }
 
 // Auth is the Auth service, for callers in the same process.
@@ -281,7 +281,7 @@ func (n *Node) ClientAddr() string {
 	return n.cfg.ClientListeners[0].Addr().String()
 }
 
-func (f *frontend) newServer() (*router.Server, error) {
+func (f *frontend) newServer() (*api.Server, error) {
 	c := &f.n.cfg
 	handlers := map[string]http.Handler{}
 	if c.Gatherer != nil {
@@ -304,7 +304,7 @@ func (f *frontend) newServer() (*router.Server, error) {
 		}
 		pages[console.Path] = h
 	}
-	cfg := router.ServerConfig{
+	cfg := api.ServerConfig{
 		MaxConcurrentStreams: c.MaxConcurrentStreams, KeepAliveMinTime: c.KeepAliveMinTime,
 		KeepAliveInterval: c.KeepAliveInterval, KeepAliveTimeout: c.KeepAliveTimeout,
 		NoGateway: !c.Gateway, Origins: c.Origins, Hosts: c.Hosts, Handlers: handlers, Pages: pages,
@@ -323,7 +323,7 @@ func (f *frontend) newServer() (*router.Server, error) {
 		}
 		cfg.TLS = t
 	}
-	return router.NewServer(cfg, f.router)
+	return api.NewServer(cfg, f.router)
 }
 
 // stuck returns an error if the process makes no progress and a restart may help.
@@ -431,7 +431,7 @@ func (f *frontend) close() error {
 
 // forwardHandler serves the transactions and revocations that this node coordinates for others.
 func (f *frontend) forwardHandler() transport.Handler {
-	with := rangeclient.Coordinators{Txn: f.txns.ExecuteForwarded, Revoke: f.leases.RevokeForwarded}
+	with := router.Coordinators{Txn: f.txns.ExecuteForwarded, Revoke: f.leases.RevokeForwarded}
 	return f.tracer.Serve(f.client.HandleForward(with))
 }
 

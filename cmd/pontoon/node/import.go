@@ -5,8 +5,8 @@ import (
 	"slices"
 
 	"github.com/pontoon-kv/pontoon/backup/restore"
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/bootstrap"
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/migrate"
+	"github.com/pontoon-kv/pontoon/cluster/bootstrap"
+	"github.com/pontoon-kv/pontoon/cluster/migrate"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 

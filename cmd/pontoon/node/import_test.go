@@ -14,7 +14,7 @@ import (
 	"github.com/pontoon-kv/pontoon/auth"
 	"github.com/pontoon-kv/pontoon/backup/etcdfile"
 	"github.com/pontoon-kv/pontoon/backup/restore"
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/bootstrap"
+	"github.com/pontoon-kv/pontoon/cluster/bootstrap"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/storage"

@@ -4,8 +4,8 @@ import (
 	"context"
 
 	"github.com/pontoon-kv/pontoon/audit"
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/bootstrap"
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/removal"
+	"github.com/pontoon-kv/pontoon/cluster/bootstrap"
+	"github.com/pontoon-kv/pontoon/cluster/removal"
 	"github.com/pontoon-kv/pontoon/internal/peer/rejection"
 	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/proto/ids"

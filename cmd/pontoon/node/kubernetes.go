@@ -3,8 +3,8 @@ package node
 import (
 	"context"
 
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/kube"
-	"github.com/pontoon-kv/pontoon/internal/problem"
+	"github.com/pontoon-kv/pontoon/cluster/kube"
+	"github.com/pontoon-kv/pontoon/internal/observe/problem"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"

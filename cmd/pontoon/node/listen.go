@@ -13,8 +13,8 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/listener"
 	"github.com/pontoon-kv/pontoon/internal/peer/tlsserve"
+	"github.com/pontoon-kv/pontoon/internal/sys/listener"
 	"github.com/pontoon-kv/pontoon/storage"
 	tlsinfo "go.etcd.io/etcd/client/pkg/v3/transport"
 	"go.uber.org/zap"

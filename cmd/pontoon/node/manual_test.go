@@ -12,9 +12,9 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/auth"
-	"github.com/pontoon-kv/pontoon/internal/rule"
 	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
+	"github.com/pontoon-kv/pontoon/placement/rule"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"go.uber.org/zap"

@@ -5,8 +5,8 @@ import (
 	"errors"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/memberlist"
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/membership"
+	"github.com/pontoon-kv/pontoon/cluster/memberlist"
+	"github.com/pontoon-kv/pontoon/cluster/membership"
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/proto/ids"

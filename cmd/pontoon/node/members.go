@@ -6,8 +6,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/bootstrap"
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/membership"
+	"github.com/pontoon-kv/pontoon/cluster/bootstrap"
+	"github.com/pontoon-kv/pontoon/cluster/membership"
 	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"

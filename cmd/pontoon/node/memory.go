@@ -12,7 +12,7 @@ import (
 
 // A node divides its memory limit:
 //
-//	limit = reserve + block cache (with memtables) + key index + what requests may hold (internal/budget)
+//	limit = reserve + block cache (with memtables) + key index + what requests may hold (internal/flow/budget)
 //
 // The reserve is for what no request asks for: Raft logs, peer connections, and what the garbage collector has not
 // freed yet. It is a quarter of a small limit, and an eighth of a large one.

@@ -4,14 +4,14 @@ import (
 	"crypto/tls"
 	"fmt"
 
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/bootstrap"
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/goaway"
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/listener"
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/mesh"
+	"github.com/pontoon-kv/pontoon/cluster/bootstrap"
 	"github.com/pontoon-kv/pontoon/internal/peer/rejection"
 	"github.com/pontoon-kv/pontoon/internal/peer/tlsserve"
+	"github.com/pontoon-kv/pontoon/internal/sys/listener"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
+	"github.com/pontoon-kv/pontoon/multiraft/transport/goaway"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/grpcnet"
+	"github.com/pontoon-kv/pontoon/multiraft/transport/mesh"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"go.uber.org/zap"
 )

@@ -14,10 +14,10 @@ import (
 	"sync"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/memberlist"
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/membership"
+	"github.com/pontoon-kv/pontoon/cluster/memberlist"
+	"github.com/pontoon-kv/pontoon/cluster/membership"
 	"github.com/pontoon-kv/pontoon/internal/clock"
-	"github.com/pontoon-kv/pontoon/internal/problem"
+	"github.com/pontoon-kv/pontoon/internal/observe/problem"
 	"github.com/pontoon-kv/pontoon/placement"
 	"go.uber.org/zap"
 )

@@ -10,8 +10,8 @@ import (
 	"slices"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/bootstrap"
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/migrate"
+	"github.com/pontoon-kv/pontoon/cluster/bootstrap"
+	"github.com/pontoon-kv/pontoon/cluster/migrate"
 	"github.com/pontoon-kv/pontoon/internal/peer/identity"
 	"github.com/pontoon-kv/pontoon/storage"
 	"go.uber.org/zap"

@@ -7,9 +7,9 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/api"
 	"github.com/pontoon-kv/pontoon/placement/overview"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
-	"github.com/pontoon-kv/pontoon/router"
 )
 
 // TestOverviewOfDeadNodes cuts off one node after the other. Each is a problem within five seconds, also
@@ -73,7 +73,7 @@ func TestOverviewOfDeadNodes(t *testing.T) {
 
 // TestCorruptSetting: placement reads the alarms that the router writes.
 func TestCorruptSetting(t *testing.T) {
-	if got, want := router.CorruptSetting(7), overview.CorruptPrefix+"7"; got != want {
+	if got, want := api.CorruptSetting(7), overview.CorruptPrefix+"7"; got != want {
 		t.Errorf("%s, want %s", got, want)
 	}
 }

@@ -6,7 +6,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/memberlist"
+	"github.com/pontoon-kv/pontoon/cluster/memberlist"
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/multiraft"
 	"github.com/pontoon-kv/pontoon/placement"

@@ -3,7 +3,7 @@ package node
 import (
 	"testing"
 
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/memberlist"
+	"github.com/pontoon-kv/pontoon/cluster/memberlist"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"

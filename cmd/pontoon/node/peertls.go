@@ -9,8 +9,8 @@ import (
 	"slices"
 
 	"github.com/pontoon-kv/pontoon/auth"
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/listener"
 	"github.com/pontoon-kv/pontoon/internal/peer/tlsserve"
+	"github.com/pontoon-kv/pontoon/internal/sys/listener"
 	tlsinfo "go.etcd.io/etcd/client/pkg/v3/transport"
 	"go.uber.org/zap"
 )

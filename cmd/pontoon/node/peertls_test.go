@@ -16,7 +16,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/auth"
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/bootstrap"
+	"github.com/pontoon-kv/pontoon/cluster/bootstrap"
 	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/framenet"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"

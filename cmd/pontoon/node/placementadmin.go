@@ -7,25 +7,25 @@ import (
 	"slices"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/api"
 	"github.com/pontoon-kv/pontoon/backup/archive/job"
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/bootstrap"
+	"github.com/pontoon-kv/pontoon/cluster/bootstrap"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/settingcheck"
-	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
-	"github.com/pontoon-kv/pontoon/internal/setting"
+	"github.com/pontoon-kv/pontoon/internal/tenancy/gate"
 	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/placement/overview"
+	"github.com/pontoon-kv/pontoon/placement/setting"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/proto/wire"
-	"github.com/pontoon-kv/pontoon/router"
 )
 
 // placementAdmin connects the Admin service to placement.
 type placementAdmin struct{ n *Node }
 
-var _ router.PlacementAdmin = placementAdmin{}
+var _ api.PlacementAdmin = placementAdmin{}
 
 func (s placementAdmin) Plan(ctx context.Context, q *pontoonpb.PlanQuery) (*pontoonpb.PlanReply, error) {
 	return s.n.client.Plan(ctx, q)

@@ -7,11 +7,11 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/bundle"
-	"github.com/pontoon-kv/pontoon/internal/loglines"
+	"github.com/pontoon-kv/pontoon/api"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/bundle"
+	"github.com/pontoon-kv/pontoon/internal/observe/loglines"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/rangegroup"
-	"github.com/pontoon-kv/pontoon/router"
 	"github.com/pontoon-kv/pontoon/storage"
 	"github.com/prometheus/common/expfmt"
 	"go.uber.org/zap"
@@ -20,7 +20,7 @@ import (
 // locks are the locks of transactions in ranges that this node leads.
 type locks struct{ n *Node }
 
-var _ router.Locks = locks{}
+var _ api.Locks = locks{}
 
 func (l locks) Held(ctx context.Context, least time.Duration) (held []rangegroup.Held, silent int) {
 	return l.n.ranges.Held(ctx, least)
@@ -31,7 +31,7 @@ func (l locks) Outlook(h *rangegroup.Held) string { return l.n.frontend.txns.Out
 // process gives the Admin service access to the node's process, for debugging.
 type process struct{ n *Node }
 
-var _ router.Process = process{}
+var _ api.Process = process{}
 
 func (p process) Log(r *pontoonpb.NodeLogRequest) (*pontoonpb.NodeLogResponse, error) {
 	lines := p.n.cfg.Lines

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/tracing"
-	"github.com/pontoon-kv/pontoon/internal/loglines"
+	"github.com/pontoon-kv/pontoon/internal/observe/loglines"
 	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"

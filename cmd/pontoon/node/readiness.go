@@ -4,12 +4,12 @@ import (
 	"context"
 	"slices"
 
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/readiness"
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/reconcile"
+	"github.com/pontoon-kv/pontoon/cluster/readiness"
 	"github.com/pontoon-kv/pontoon/placement/agent"
+	"github.com/pontoon-kv/pontoon/placement/agent/reconcile"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
-	"github.com/pontoon-kv/pontoon/router/rangeclient"
+	"github.com/pontoon-kv/pontoon/router"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
@@ -65,7 +65,7 @@ type gatedNode struct {
 	self   ids.NodeID
 	hosts  reconcile.Hosts
 	agent  *agent.Agent
-	client *rangeclient.Client
+	client *router.Client
 }
 
 func (g gatedNode) Replicas() []reconcile.Replica { return g.hosts.All() }
@@ -79,7 +79,7 @@ func (g gatedNode) DiskFull() bool {
 
 func (g gatedNode) PeerReplicas(ctx context.Context, peer ids.NodeID, ranges []uint64) ([]*pontoonpb.ReplicaStatus, error) {
 	var resp pontoonpb.NodeStatusResponse
-	if err := g.client.Call(ctx, peer, rangeclient.CallNode, &pontoonpb.NodeStatusRequest{Ranges: ranges}, &resp); err != nil {
+	if err := g.client.Call(ctx, peer, router.CallNode, &pontoonpb.NodeStatusRequest{Ranges: ranges}, &resp); err != nil {
 		return nil, err
 	}
 	return resp.Replicas, nil

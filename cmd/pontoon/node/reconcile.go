@@ -1,7 +1,7 @@
 package node
 
 import (
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/reconcile"
+	"github.com/pontoon-kv/pontoon/placement/agent/reconcile"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )

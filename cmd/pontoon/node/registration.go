@@ -9,9 +9,9 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/bootstrap"
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/membership"
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/readiness"
+	"github.com/pontoon-kv/pontoon/cluster/bootstrap"
+	"github.com/pontoon-kv/pontoon/cluster/membership"
+	"github.com/pontoon-kv/pontoon/cluster/readiness"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/tokenclock"
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/placement"

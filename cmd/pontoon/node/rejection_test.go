@@ -8,8 +8,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/bootstrap"
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/memberlist"
+	"github.com/pontoon-kv/pontoon/cluster/bootstrap"
+	"github.com/pontoon-kv/pontoon/cluster/memberlist"
 	"github.com/pontoon-kv/pontoon/internal/peer/rejection"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/simnet"

@@ -4,8 +4,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/bootstrap"
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/migrate"
+	"github.com/pontoon-kv/pontoon/cluster/bootstrap"
+	"github.com/pontoon-kv/pontoon/cluster/migrate"
 	"go.uber.org/zap"
 )
 

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/removal"
+	"github.com/pontoon-kv/pontoon/cluster/removal"
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/peer/rejection"
 	"github.com/pontoon-kv/pontoon/proto/ids"

@@ -7,10 +7,10 @@ import (
 	"slices"
 
 	"github.com/pontoon-kv/pontoon/backup"
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/claimfile"
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/bootstrap"
+	"github.com/pontoon-kv/pontoon/cluster/bootstrap"
+	"github.com/pontoon-kv/pontoon/cluster/recovery/claimfile"
 	"github.com/pontoon-kv/pontoon/proto/ids"
-	"github.com/pontoon-kv/pontoon/router/rangeclient"
+	"github.com/pontoon-kv/pontoon/router"
 	"github.com/pontoon-kv/pontoon/storage"
 	"go.uber.org/zap"
 )
@@ -57,7 +57,7 @@ func Readmit(data *storage.Engine, placement ids.NodeID) error {
 func claimRecorder(n *Node) *claimfile.Recorder {
 	return &claimfile.Recorder{
 		FS: n.cfg.disk(), Dir: n.cfg.EngineDir(), Incarnation: n.incarnation, Ranges: n.ranges, Sequencer: n.client, Logger: n.log,
-		AskLeaders: func(ranges []*ids.Descriptor) { n.frontend.client.Claims(ranges, func(*rangeclient.Claimed) {}) },
+		AskLeaders: func(ranges []*ids.Descriptor) { n.frontend.client.Claims(ranges, func(*router.Claimed) {}) },
 	}
 }
 

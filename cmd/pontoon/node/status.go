@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/listener"
-	"github.com/pontoon-kv/pontoon/internal/problem"
+	"github.com/pontoon-kv/pontoon/internal/observe/problem"
+	"github.com/pontoon-kv/pontoon/internal/sys/listener"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/grpcnet"
 	"github.com/pontoon-kv/pontoon/placement/overview"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -84,7 +84,7 @@ func addOwn(s placementAdmin, out *pontoonpb.OverviewResponse) {
 	}
 }
 
-// OverviewAlone implements router.PlacementAdmin.
+// OverviewAlone implements api.PlacementAdmin.
 func (s placementAdmin) OverviewAlone() *pontoonpb.OverviewResponse {
 	n, state := s.n, s.knownAlone()
 	for i := range state.Nodes {

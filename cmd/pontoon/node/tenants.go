@@ -1,7 +1,7 @@
 package node
 
 import (
-	"github.com/pontoon-kv/pontoon/internal/problem"
+	"github.com/pontoon-kv/pontoon/internal/observe/problem"
 	"github.com/pontoon-kv/pontoon/internal/tenancy"
 )
 

@@ -6,9 +6,9 @@ import (
 	"slices"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/listener"
+	"github.com/pontoon-kv/pontoon/internal/observe/problem"
 	"github.com/pontoon-kv/pontoon/internal/peer/tlsserve"
-	"github.com/pontoon-kv/pontoon/internal/problem"
+	"github.com/pontoon-kv/pontoon/internal/sys/listener"
 )
 
 const (

@@ -5,11 +5,11 @@ import (
 	"slices"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/api"
 	"github.com/pontoon-kv/pontoon/auth"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/authcache"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/tokenclock"
 	"github.com/pontoon-kv/pontoon/proto/ids"
-	"github.com/pontoon-kv/pontoon/router"
 	"go.uber.org/zap"
 )
 
@@ -28,7 +28,7 @@ func (c *Config) tokens() (*auth.Tokens, error) {
 }
 
 // auth returns what the router needs of users and roles.
-func (f *frontend) auth() (*router.Auth, error) {
+func (f *frontend) auth() (*api.Auth, error) {
 	n := f.n
 	t, err := n.cfg.tokens()
 	if err != nil {
@@ -45,7 +45,7 @@ func (f *frontend) auth() (*router.Auth, error) {
 		n.log.Warn("rejected a token because another node's clock is ahead; synchronize the clocks",
 			zap.String("node", node), zap.Duration("ahead", by))
 	}
-	return &router.Auth{Store: n.users, Tokens: t, Passwords: auth.NewPasswords(int(n.cfg.BcryptCost))}, nil
+	return &api.Auth{Store: n.users, Tokens: t, Passwords: auth.NewPasswords(int(n.cfg.BcryptCost))}, nil
 }
 
 func newTokenClock(n *Node) (*tokenclock.Clock, error) {

@@ -9,9 +9,9 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/audit"
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/flagerr"
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/listener"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node/internal/tracing"
+	"github.com/pontoon-kv/pontoon/internal/sys/listener"
+	"github.com/pontoon-kv/pontoon/internal/text/flagerr"
 	"github.com/pontoon-kv/pontoon/internal/threshold"
 )
 

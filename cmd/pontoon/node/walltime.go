@@ -5,8 +5,8 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/backup/archive/job"
+	"github.com/pontoon-kv/pontoon/internal/observe/problem"
 	"github.com/pontoon-kv/pontoon/internal/peer/walltime"
-	"github.com/pontoon-kv/pontoon/internal/problem"
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )

@@ -5,7 +5,7 @@ import (
 	"errors"
 	"slices"
 
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/recovery"
+	"github.com/pontoon-kv/pontoon/cluster/recovery"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/storage"
 )

@@ -12,8 +12,8 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/claimfile"
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/recovery"
+	"github.com/pontoon-kv/pontoon/cluster/recovery"
+	"github.com/pontoon-kv/pontoon/cluster/recovery/claimfile"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/peer/identity"

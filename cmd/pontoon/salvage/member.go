@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"github.com/pontoon-kv/pontoon/backup"
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/indoubt"
+	"github.com/pontoon-kv/pontoon/cluster/recovery/indoubt"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"go.uber.org/zap"
 )

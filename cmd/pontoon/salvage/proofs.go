@@ -7,8 +7,8 @@ import (
 	"slices"
 	"sort"
 
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/claimfile"
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/recovery"
+	"github.com/pontoon-kv/pontoon/cluster/recovery"
+	"github.com/pontoon-kv/pontoon/cluster/recovery/claimfile"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )

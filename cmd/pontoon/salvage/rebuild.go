@@ -8,7 +8,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/recovery"
+	"github.com/pontoon-kv/pontoon/cluster/recovery"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/multiraft"

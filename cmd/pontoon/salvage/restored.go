@@ -3,7 +3,7 @@ package salvage
 import (
 	"slices"
 
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/claimfile"
+	"github.com/pontoon-kv/pontoon/cluster/recovery/claimfile"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 

@@ -6,8 +6,8 @@ import (
 
 	"github.com/pontoon-kv/pontoon/auth"
 	"github.com/pontoon-kv/pontoon/backup/etcdfile"
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/indoubt"
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/recovery"
+	"github.com/pontoon-kv/pontoon/cluster/recovery"
+	"github.com/pontoon-kv/pontoon/cluster/recovery/indoubt"
 	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"

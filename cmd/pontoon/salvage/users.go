@@ -4,7 +4,7 @@ import (
 	"slices"
 
 	"github.com/pontoon-kv/pontoon/auth"
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/recovery"
+	"github.com/pontoon-kv/pontoon/cluster/recovery"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"google.golang.org/protobuf/proto"
 )

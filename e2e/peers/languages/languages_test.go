@@ -33,9 +33,9 @@ import (
 	"google.golang.org/protobuf/reflect/protoregistry"
 	"google.golang.org/protobuf/types/descriptorpb"
 
+	"github.com/pontoon-kv/pontoon/api/grpcserver"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
 	"github.com/pontoon-kv/pontoon/e2e/peers/single"
-	"github.com/pontoon-kv/pontoon/router/grpcserver"
 )
 
 var all = flag.Bool("languages.all", false, "fail if a language is not installed")

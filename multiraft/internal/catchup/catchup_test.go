@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/pontoon-kv/pontoon/internal/problem"
+	"github.com/pontoon-kv/pontoon/internal/observe/problem"
 	"github.com/pontoon-kv/pontoon/multiraft/internal/quiesce"
 	"go.etcd.io/raft/v3/tracker"
 )

@@ -8,7 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/diskio"
+	"github.com/pontoon-kv/pontoon/internal/flow/diskio"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"go.uber.org/zap"

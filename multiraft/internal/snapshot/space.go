@@ -9,7 +9,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/diskio"
+	"github.com/pontoon-kv/pontoon/internal/flow/diskio"
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
 	"github.com/pontoon-kv/pontoon/internal/threshold"
 	"github.com/pontoon-kv/pontoon/proto/ids"

@@ -7,8 +7,8 @@ import (
 	"net"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/budget"
-	"github.com/pontoon-kv/pontoon/internal/revision/pace"
+	"github.com/pontoon-kv/pontoon/internal/flow/budget"
+	"github.com/pontoon-kv/pontoon/internal/flow/pace"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/prometheus/client_golang/prometheus"

@@ -3,7 +3,7 @@ package grpcnet
 import (
 	"testing"
 
-	"github.com/pontoon-kv/pontoon/internal/budget"
+	"github.com/pontoon-kv/pontoon/internal/flow/budget"
 )
 
 // TestQueuedRepliesTakeMemory: large replies hold memory of pieces until they are sent, or their stream ends.

@@ -8,9 +8,9 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/observe/problem"
 	"github.com/pontoon-kv/pontoon/internal/peer/liveness"
 	"github.com/pontoon-kv/pontoon/internal/peer/rejection"
-	"github.com/pontoon-kv/pontoon/internal/problem"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/internal/calls"
 	"github.com/pontoon-kv/pontoon/proto/ids"

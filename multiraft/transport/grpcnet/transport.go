@@ -6,8 +6,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/flow/pace"
 	"github.com/pontoon-kv/pontoon/internal/peer/liveness"
-	"github.com/pontoon-kv/pontoon/internal/revision/pace"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/internal/calls"
 	"github.com/pontoon-kv/pontoon/proto/ids"

@@ -12,8 +12,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/internal/flow/pace"
 	"github.com/pontoon-kv/pontoon/internal/revision/exchange"
-	"github.com/pontoon-kv/pontoon/internal/revision/pace"
 	"github.com/pontoon-kv/pontoon/internal/revision/vouch"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/placement/catalog"

@@ -1,8 +1,8 @@
 package participant
 
 import (
-	"github.com/pontoon-kv/pontoon/internal/revision/lineage"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
+	"github.com/pontoon-kv/pontoon/storage/lineage"
 )
 
 // links has the link for the next version of each single key that a Prepare has read. They hold for as long as the

@@ -3,12 +3,12 @@ package participant
 import (
 	"errors"
 
-	"github.com/pontoon-kv/pontoon/internal/revision/lineage"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/proto/wire"
 	"github.com/pontoon-kv/pontoon/rangegroup/eval"
 	"github.com/pontoon-kv/pontoon/rangegroup/internal/overlay"
 	"github.com/pontoon-kv/pontoon/storage"
+	"github.com/pontoon-kv/pontoon/storage/lineage"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 )

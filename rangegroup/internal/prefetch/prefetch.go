@@ -16,8 +16,8 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/pontoon-kv/pontoon/internal/budget"
-	"github.com/pontoon-kv/pontoon/internal/diskread"
+	"github.com/pontoon-kv/pontoon/internal/flow/budget"
+	"github.com/pontoon-kv/pontoon/internal/flow/diskread"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/storage"
 )

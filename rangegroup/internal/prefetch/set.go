@@ -6,7 +6,7 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/pontoon-kv/pontoon/internal/budget"
+	"github.com/pontoon-kv/pontoon/internal/flow/budget"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/proto/wire"

@@ -6,9 +6,9 @@ import (
 	"sync"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/clock"
-	"github.com/pontoon-kv/pontoon/internal/diskread"
+	"github.com/pontoon-kv/pontoon/internal/flow/budget"
+	"github.com/pontoon-kv/pontoon/internal/flow/diskread"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/watch/internal/event"
 	"github.com/pontoon-kv/pontoon/watch/internal/work"

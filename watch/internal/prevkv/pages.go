@@ -9,8 +9,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/budget"
 	"github.com/pontoon-kv/pontoon/internal/clock"
+	"github.com/pontoon-kv/pontoon/internal/flow/budget"
 	"github.com/pontoon-kv/pontoon/internal/revision/deleting"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/watch/internal/allowance"

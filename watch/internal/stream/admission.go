@@ -3,8 +3,8 @@ package stream
 import (
 	"slices"
 
-	"github.com/pontoon-kv/pontoon/internal/budget"
-	"github.com/pontoon-kv/pontoon/internal/kvwire"
+	"github.com/pontoon-kv/pontoon/internal/flow/budget"
+	"github.com/pontoon-kv/pontoon/proto/kvwire"
 	"github.com/pontoon-kv/pontoon/watch/internal/event"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 )

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/clock"
-	"github.com/pontoon-kv/pontoon/internal/namespace"
+	"github.com/pontoon-kv/pontoon/internal/tenancy/namespace"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/watch/internal/event"
 	"github.com/pontoon-kv/pontoon/watch/internal/work"

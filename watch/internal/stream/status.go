@@ -6,7 +6,7 @@ import (
 	"math"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/heat"
+	"github.com/pontoon-kv/pontoon/internal/observe/heat"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/watch/internal/event"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"

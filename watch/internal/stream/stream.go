@@ -8,7 +8,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/budget"
+	"github.com/pontoon-kv/pontoon/internal/flow/budget"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/watch/internal/allowance"
 	"github.com/pontoon-kv/pontoon/watch/internal/event"

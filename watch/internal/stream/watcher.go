@@ -4,7 +4,7 @@ import (
 	"context"
 	"sync/atomic"
 
-	"github.com/pontoon-kv/pontoon/internal/budget"
+	"github.com/pontoon-kv/pontoon/internal/flow/budget"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/watch/internal/event"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"

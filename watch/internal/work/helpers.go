@@ -5,7 +5,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/budget"
+	"github.com/pontoon-kv/pontoon/internal/flow/budget"
 )
 
 // Reads from other nodes must overlap, or their round trips add up. Reads from memory are cheaper in series. So a

@@ -13,8 +13,8 @@ import (
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
-	"github.com/pontoon-kv/pontoon/internal/setting"
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
+	"github.com/pontoon-kv/pontoon/placement/setting"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 

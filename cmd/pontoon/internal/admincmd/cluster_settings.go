@@ -13,11 +13,11 @@ import (
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
-	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
-	"github.com/pontoon-kv/pontoon/internal/rule"
-	"github.com/pontoon-kv/pontoon/internal/setting"
+	"github.com/pontoon-kv/pontoon/internal/tenancy/gate"
 	"github.com/pontoon-kv/pontoon/placement"
 	"github.com/pontoon-kv/pontoon/placement/overview"
+	"github.com/pontoon-kv/pontoon/placement/rule"
+	"github.com/pontoon-kv/pontoon/placement/setting"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/spf13/cobra"
 )

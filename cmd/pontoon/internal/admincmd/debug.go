@@ -11,7 +11,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/bundle"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/bundle"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"

@@ -12,8 +12,8 @@ import (
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
-	"github.com/pontoon-kv/pontoon/internal/leaseowner"
 	"github.com/pontoon-kv/pontoon/internal/tasks"
+	"github.com/pontoon-kv/pontoon/internal/tenancy/leaseowner"
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/spf13/cobra"

@@ -11,7 +11,7 @@ import (
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
-	"github.com/pontoon-kv/pontoon/internal/text/nodestate"
+	"github.com/pontoon-kv/pontoon/placement/overview/nodestate"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/spf13/cobra"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"

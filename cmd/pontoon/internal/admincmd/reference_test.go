@@ -5,9 +5,9 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/pontoon-kv/pontoon/internal/setting"
 	"github.com/pontoon-kv/pontoon/internal/testing/golden"
 	"github.com/pontoon-kv/pontoon/placement/balancer"
+	"github.com/pontoon-kv/pontoon/placement/setting"
 )
 
 // TestSettingsReference fails if a setting that the command knows is missing from the reference, or names no

@@ -7,9 +7,9 @@ import (
 	"io"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
-	"github.com/pontoon-kv/pontoon/internal/quota"
 	"github.com/pontoon-kv/pontoon/internal/tenancy"
 	"github.com/pontoon-kv/pontoon/internal/tenancy/lookup"
+	"github.com/pontoon-kv/pontoon/internal/tenancy/quota"
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/spf13/cobra"

@@ -10,9 +10,9 @@ import (
 	"strings"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
-	"github.com/pontoon-kv/pontoon/internal/rule"
 	"github.com/pontoon-kv/pontoon/internal/tenancy"
 	"github.com/pontoon-kv/pontoon/internal/tenancy/lookup"
+	"github.com/pontoon-kv/pontoon/placement/rule"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 

@@ -7,8 +7,8 @@ import (
 	"io"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/cluster/adopt"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
-	"github.com/pontoon-kv/pontoon/internal/adopt"
 	"github.com/spf13/cobra"
 )
 

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/pontoon-kv/pontoon/internal/adopt"
+	"github.com/pontoon-kv/pontoon/cluster/adopt"
 )
 
 func TestPreviewOfForcedCut(t *testing.T) {

@@ -8,8 +8,8 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/pontoon-kv/pontoon/cluster/adopt"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
-	"github.com/pontoon-kv/pontoon/internal/adopt"
 	"github.com/pontoon-kv/pontoon/internal/tenancy"
 	"github.com/pontoon-kv/pontoon/internal/tenancy/lookup"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"

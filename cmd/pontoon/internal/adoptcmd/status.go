@@ -8,9 +8,9 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/cluster/adopt"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
-	"github.com/pontoon-kv/pontoon/internal/adopt"
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
 	"github.com/spf13/cobra"
 )

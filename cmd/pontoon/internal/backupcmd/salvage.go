@@ -9,8 +9,8 @@ import (
 	"strings"
 
 	"github.com/pontoon-kv/pontoon/backup"
+	"github.com/pontoon-kv/pontoon/cluster/recovery/indoubt"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/indoubt"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/salvage"
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"

@@ -12,7 +12,7 @@ import (
 	"syscall"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
-	"github.com/pontoon-kv/pontoon/internal/loglines/logqueue"
+	"github.com/pontoon-kv/pontoon/internal/observe/loglines/logqueue"
 	"github.com/spf13/cobra"
 )
 

@@ -11,7 +11,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
 	"github.com/pontoon-kv/pontoon/internal/clock"
-	"github.com/pontoon-kv/pontoon/internal/problem"
+	"github.com/pontoon-kv/pontoon/internal/observe/problem"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/connectivity"

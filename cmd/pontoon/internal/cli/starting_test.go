@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/problem"
+	"github.com/pontoon-kv/pontoon/internal/observe/problem"
 )
 
 // TestErrorOfStartingNode uses a server that, like a starting node, serves the overview as JSON but no gRPC.

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/pontoon-kv/pontoon/internal/quota"
+	"github.com/pontoon-kv/pontoon/internal/tenancy/quota"
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
 	"github.com/pontoon-kv/pontoon/internal/text/keynames"
 	"github.com/pontoon-kv/pontoon/proto/ids"

@@ -13,7 +13,7 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/bundle"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/bundle"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 )
 

@@ -9,7 +9,7 @@ import (
 	"path/filepath"
 	"runtime/debug"
 
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/bundle"
+	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/bundle"
 	"github.com/spf13/pflag"
 	"go.uber.org/zap"
 )

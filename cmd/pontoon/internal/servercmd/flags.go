@@ -8,9 +8,9 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/api"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
-	"github.com/pontoon-kv/pontoon/router"
 )
 
 // Flag value types that pflag lacks. Each writes directly into its configuration field.
@@ -92,7 +92,7 @@ func (v originsValue) Set(s string) error {
 		return err
 	}
 	for i, part := range *v.to {
-		origin, err := router.ParseOrigin(part)
+		origin, err := api.ParseOrigin(part)
 		if err != nil {
 			return err
 		}

@@ -6,10 +6,10 @@ import (
 	"io"
 	"strings"
 
+	"github.com/pontoon-kv/pontoon/backup/etcddir"
 	"github.com/pontoon-kv/pontoon/backup/etcdfile"
 	"github.com/pontoon-kv/pontoon/backup/restore"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/etcddir"
 )
 
 // etcdSource is a snapshot file, or the directory of a stopped etcd member, with the import's options applied.

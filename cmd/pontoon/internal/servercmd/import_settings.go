@@ -12,11 +12,11 @@ import (
 	"github.com/pontoon-kv/pontoon/backup/archive/job"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/backupcmd"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
-	"github.com/pontoon-kv/pontoon/internal/adopt/gate"
-	"github.com/pontoon-kv/pontoon/internal/quota"
-	"github.com/pontoon-kv/pontoon/internal/rule"
-	"github.com/pontoon-kv/pontoon/internal/setting"
+	"github.com/pontoon-kv/pontoon/internal/tenancy/gate"
+	"github.com/pontoon-kv/pontoon/internal/tenancy/quota"
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
+	"github.com/pontoon-kv/pontoon/placement/rule"
+	"github.com/pontoon-kv/pontoon/placement/setting"
 )
 
 // restoreSettings returns the settings of a backup that the new cluster gets, and adds them and all others to

@@ -8,8 +8,8 @@ import (
 	"slices"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
-	"github.com/pontoon-kv/pontoon/internal/loglines"
-	"github.com/pontoon-kv/pontoon/internal/loglines/logqueue"
+	"github.com/pontoon-kv/pontoon/internal/observe/loglines"
+	"github.com/pontoon-kv/pontoon/internal/observe/loglines/logqueue"
 	"github.com/spf13/pflag"
 	"go.etcd.io/etcd/client/pkg/v3/logutil"
 	"go.uber.org/zap"

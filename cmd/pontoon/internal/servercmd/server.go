@@ -19,7 +19,7 @@ import (
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
 	"github.com/pontoon-kv/pontoon/internal/clock"
-	"github.com/pontoon-kv/pontoon/internal/loglines/logqueue"
+	"github.com/pontoon-kv/pontoon/internal/observe/loglines/logqueue"
 	"github.com/spf13/cobra"
 	"go.uber.org/zap"
 )

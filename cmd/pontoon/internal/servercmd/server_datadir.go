@@ -5,7 +5,7 @@ import (
 	"os"
 	"path/filepath"
 
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/etcddir"
+	"github.com/pontoon-kv/pontoon/backup/etcddir"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
 )
 

@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/auth"
+	"github.com/pontoon-kv/pontoon/backup/etcddir"
 	"github.com/pontoon-kv/pontoon/backup/etcdfile"
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/etcddir"
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/retry"
 	"github.com/pontoon-kv/pontoon/internal/tenancy"
@@ -143,7 +143,7 @@ func (u *Cache) current(ctx context.Context) (*auth.Copy, error) {
 	return u.Await(ctx, version)
 }
 
-// Copy implements router.AuthStore.
+// Copy implements api.AuthStore.
 func (u *Cache) Copy() *auth.Copy { return u.copy.Load() }
 
 // TenantHistory is for quota.Table.
@@ -152,10 +152,10 @@ func (u *Cache) TenantHistory(key []byte) (start, floor ids.Revision) {
 	return ids.Revision(t.GetStart()), ids.Revision(u.Floors.History(t).Floor())
 }
 
-// Heard implements router.AuthStore.
+// Heard implements api.AuthStore.
 func (u *Cache) Heard() uint64 { return u.wanted.Load() }
 
-// Await implements router.AuthStore.
+// Await implements api.AuthStore.
 func (u *Cache) Await(ctx context.Context, version uint64) (*auth.Copy, error) {
 	for {
 		u.mu.Lock()
@@ -201,12 +201,12 @@ func (u *Cache) AwaitRevocations(ctx context.Context, rev ids.Revision) error {
 	return nil
 }
 
-// Confirm implements router.AuthStore.
+// Confirm implements api.AuthStore.
 func (u *Cache) Confirm(ctx context.Context) (version uint64, err error) {
 	return u.client.ConfirmAuth(ctx)
 }
 
-// Change implements router.AuthStore.
+// Change implements api.AuthStore.
 func (u *Cache) Change(ctx context.Context, m *pontoonpb.AuthCommand) (response []byte, err error) {
 	return u.client.ChangeAuth(ctx, m)
 }

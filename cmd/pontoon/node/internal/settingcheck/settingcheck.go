@@ -13,8 +13,8 @@ import (
 	"github.com/pontoon-kv/pontoon/backup/archive"
 	"github.com/pontoon-kv/pontoon/backup/archive/job"
 	"github.com/pontoon-kv/pontoon/backup/archive/store"
-	"github.com/pontoon-kv/pontoon/internal/setting"
 	"github.com/pontoon-kv/pontoon/placement/overview"
+	"github.com/pontoon-kv/pontoon/placement/setting"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 

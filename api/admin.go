@@ -1,0 +1,105 @@
+package api
+
+import (
+	"context"
+
+	"github.com/pontoon-kv/pontoon/api/admin"
+	"github.com/pontoon-kv/pontoon/api/guard"
+	"github.com/pontoon-kv/pontoon/internal/flow/budget"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+)
+
+// Interfaces that the service for operators needs of the node.
+type (
+	// Directory lists the ranges of the cluster.
+	Directory interface{ admin.Directory }
+	// Locks are the locks that transactions over several ranges hold in ranges led by this node.
+	Locks interface{ admin.Locks }
+	// Process gives access to the node's process for debugging: its log level and the parts of a debug bundle.
+	Process interface{ admin.Process }
+)
+
+// adminServer is the service for operators. Its SnapshotSave is in snapshot.go, beside etcd's Snapshot.
+type adminServer struct {
+	*admin.Service
+	rt *Router
+}
+
+func (rt *Router) newAdmin(deps Deps) *admin.Service {
+	return admin.New(admin.Deps{
+		Node: rt.self, Timeout: rt.timeout, Tasks: rt.served, Logger: rt.log, Client: rt.client,
+		Directory: rt.dir, Replicas: rt.ranges, Cluster: adminCluster{rt.cluster}, Guard: rt.guard,
+		Placement: rt.placement, Tokens: deps.Tokens, Tenants: deps.Tenants, Watch: deps.Watch, Audit: rt.audit, Memory: rt.memory,
+		Heat: deps.Heat, Wall: deps.Wall, Locks: deps.Locks, Process: deps.Process, SpanBytes: deps.Store.MeasureSpan,
+		Header: rt.header, ClusterError: rt.clusterError, FullNodes: rt.fullNodes,
+		PieceBytes: rt.cfg.FirstReadBytes, Usage: &rt.pace.users, Quotas: deps.Quotas, Splits: deps.Splits,
+		Clients: func() []*pontoonpb.MemoryClient {
+			if u := rt.unsent.Load(); u != nil {
+				return u.Clients()
+			}
+			return nil
+		},
+		Admit: func(ctx context.Context, bytes int64) (func(), error) {
+			a, err := rt.admit(ctx, budget.Reads, 0, bytes)
+			return a.done, err
+		},
+	})
+}
+
+// adminCluster is a Cluster as package admin needs it.
+type adminCluster struct{ Cluster }
+
+func (c adminCluster) Raft() admin.RaftStatus { return admin.RaftStatus(c.Cluster.Raft()) }
+
+func (c adminCluster) Members(ctx context.Context, linearizable bool) ([]admin.Member, error) {
+	members, err := c.Cluster.Members(ctx, linearizable)
+	out := make([]admin.Member, len(members))
+	for i, m := range members {
+		out[i] = admin.Member{ID: m.ID, Name: m.Name}
+	}
+	return out, err
+}
+
+// HandleNode serves transport.MethodNode: the status of this node's replicas.
+func (rt *Router) HandleNode(from ids.NodeID, payload []byte, reply func([]byte, error)) {
+	rt.admin.HandleNode(from, payload, reply)
+}
+
+// askNode asks a node for the status of its replicas. done is called once and must not block.
+func (rt *Router) askNode(
+	ctx context.Context, node ids.NodeID, req *pontoonpb.NodeStatusRequest,
+	done func(*pontoonpb.NodeStatusResponse, error),
+) {
+	rt.admin.AskNode(ctx, node, req, done)
+}
+
+// CheckRange runs the same check as an operator's command, for background checks.
+func (rt *Router) CheckRange(ctx context.Context, id ids.RangeID, slowly bool) (*pontoonpb.RangeCheckResponse, error) {
+	return rt.admin.RangeCheck(ctx, &pontoonpb.RangeCheckRequest{RangeId: uint64(id), Slowly: slowly})
+}
+
+// OldestRead returns the least revision that a stream or a watcher of any node still reads. It returns 0 if
+// a node does not answer, since that node may have readers that are behind.
+func (rt *Router) OldestRead(ctx context.Context) ids.Revision { return rt.admin.OldestRead(ctx) }
+
+// CollectCompacted makes all nodes remove the compacted history that no backup holds, without waiting for its readers.
+// It gives up after a few seconds.
+func (rt *Router) CollectCompacted(ctx context.Context) { rt.admin.CollectCompacted(ctx) }
+
+// Caller returns the address and the user of the client whose call ctx belongs to. Both are empty for
+// requests of the node itself.
+func (rt *Router) Caller(ctx context.Context) (address, user string) {
+	return guard.Address(ctx), rt.guard.User(ctx)
+}
+
+// CorruptSetting names the setting that holds the alarm of a range. Its value lists the nodes whose replicas differ
+// from the majority, as hexadecimal numbers with commas. It is 0 if it is unknown which ones differ, and empty if there
+// is no alarm.
+func CorruptSetting(r ids.RangeID) string { return admin.CorruptSetting(r) }
+
+// CorruptAlarms returns the alarms among the cluster's settings, in etcd's form.
+func CorruptAlarms(settings map[string][]byte) []*pb.AlarmMember {
+	return admin.CorruptAlarms(settings)
+}

@@ -1,0 +1,53 @@
+package guard
+
+import (
+	"context"
+	"sync/atomic"
+
+	"github.com/pontoon-kv/pontoon/auth"
+	"github.com/pontoon-kv/pontoon/internal/tenancy/binding"
+	"github.com/pontoon-kv/pontoon/internal/tenancy/namespace"
+)
+
+// conditionOf returns the tenants that a request is bound to, or nil. A call in a namespace is already bound to its own.
+func conditionOf(ctx context.Context, req any) *binding.Condition {
+	if c := binding.Of(ctx, req); c != nil && len(namespace.Of(ctx)) == 0 {
+		return c
+	}
+	return nil
+}
+
+// checkCondition is part of a request's permission. The end of a tenant moves the auth fence, so a delayed request is
+// checked again.
+func checkCondition(condition *binding.Condition, c *auth.Copy) error {
+	if condition == nil {
+		return nil
+	}
+	err := condition.Check(c.TenantOfKey)
+	if err != nil && c.HasNamespaces() && len(c.Tenants()) == 0 {
+		return nil // namespaces have no records until the upgrade from 0.5.0 is finished
+	}
+	return err
+}
+
+// ownerPass permits a request of the node's owner, who needs no user, while its condition holds.
+type ownerPass struct {
+	g         *Guard
+	condition *binding.Condition
+	version   atomic.Uint64
+}
+
+// Version implements auth.Pass.
+func (p *ownerPass) Version() uint64 { return p.version.Load() }
+
+// Renew implements auth.Pass.
+func (p *ownerPass) Renew(ctx context.Context, version uint64) error {
+	c, err := p.g.await(ctx, version)
+	if err == nil {
+		err = checkCondition(p.condition, c)
+	}
+	if err == nil {
+		p.version.Store(c.Version())
+	}
+	return err
+}

@@ -1,0 +1,58 @@
+package tenants
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/auth"
+	"github.com/pontoon-kv/pontoon/internal/tenancy"
+	"github.com/pontoon-kv/pontoon/internal/tenancy/quota"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"google.golang.org/protobuf/proto"
+)
+
+// TestQuotaOfFormerMember: a successor's user gets the tenant's name, so that name's quota goes unless a user still has it.
+func TestQuotaOfFormerMember(t *testing.T) {
+	blue := &pontoonpb.AuthTenant{Name: "blue", Prefix: []byte("/blue/")}
+	q := quota.Quota{User: "blue", Limits: quota.Limits{Leases: 1}}
+	for user, want := range map[string]bool{"other": true, "blue": false} {
+		c := (*auth.Copy)(nil).With(&pontoonpb.AuthDelta{Users: []*pontoonpb.AuthUser{{Name: user}}, Tenants: []*pontoonpb.AuthTenant{blue}})
+		if _, removed := removalsOf(c, blue, map[string][]byte{q.Setting(): q.Value()})[q.Setting()]; removed != want {
+			t.Errorf("with the user %s, the quota is removed: %t", user, removed)
+		}
+	}
+}
+
+// withSettings is a placement group that has only settings.
+type withSettings struct {
+	tenancy.Placement
+	settings map[string][]byte
+}
+
+func (p withSettings) CurrentSettings(context.Context) (map[string][]byte, error) {
+	return p.settings, nil
+}
+
+// TestQuotaOfLateMember: a user joins the tenant and gets a quota after the deletion has first read the tenant.
+func TestQuotaOfLateMember(t *testing.T) {
+	read := &pontoonpb.AuthTenant{Name: "blue", Prefix: []byte("/blue/"), Created: 5}
+	closed := proto.CloneOf(read)
+	closed.Members, closed.Deleting = []string{"bob"}, true
+	q := quota.Quota{User: "bob", Limits: quota.Limits{Leases: 1}}
+	var removals map[string][]byte
+	s := New(Deps{
+		Node: tenancy.Node{Placement: withSettings{settings: map[string][]byte{q.Setting(): q.Value()}}}, Timeout: time.Minute,
+		Users: func(context.Context) (*auth.Copy, error) {
+			return (*auth.Copy)(nil).With(&pontoonpb.AuthDelta{Tenants: []*pontoonpb.AuthTenant{closed}}), nil
+		},
+		Change: func(_ context.Context, c *pontoonpb.AuthCommand, _ proto.Message) ([]byte, error) {
+			removals = c.Settings
+			return nil, nil
+		},
+	})
+	err := s.removeRecord(t.Context(), read)
+	if _, removed := removals[q.Setting()]; err != nil || !removed {
+		t.Errorf("got %v and the removals %v, want the quota of bob removed", err, removals)
+	}
+}

@@ -1,0 +1,30 @@
+package adoptions
+
+import (
+	"fmt"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/cluster/adopt"
+	"github.com/prometheus/client_golang/prometheus"
+)
+
+func TestMetrics(t *testing.T) {
+	now, registry := time.Now(), prometheus.NewRegistry()
+	registry.MustRegister(&Monitor{Now: func() time.Time { return now }, records: []adopt.Record{
+		{Spec: adopt.Spec{Name: "dead"}, Phase: adopt.Following, CaughtUp: now.Add(-75 * time.Second), Updated: now},
+		{Spec: adopt.Spec{Name: "new"}, Phase: adopt.Copying, Updated: now},
+	}})
+	families, err := registry.Gather()
+	var got []string
+	for _, f := range families {
+		for _, m := range f.Metric {
+			got = append(got, fmt.Sprintf("%s %s %v", f.GetName(), m.Label[0].GetValue(), m.Gauge.GetValue()))
+		}
+	}
+	want := []string{"pontoon_adoption_behind dead 1", "pontoon_adoption_behind new 0", "pontoon_adoption_lag_seconds dead 75"}
+	if err != nil || !slices.Equal(got, want) {
+		t.Errorf("got %q, %v, expected %q", got, err, want)
+	}
+}

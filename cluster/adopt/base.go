@@ -1,0 +1,88 @@
+package adopt
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"strconv"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/internal/revision/jump"
+	"github.com/pontoon-kv/pontoon/internal/tenancy/gate"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+)
+
+func checkBase(base int64) error {
+	if base > gate.RevisionMax {
+		return errors.New("the source's revision is too high to adopt: migrate it in place")
+	}
+	return nil
+}
+
+// raise skips the destination's revisions up to a base.
+func (s *session) raise(ctx context.Context, base int64) error {
+	return persist(ctx, func() error {
+		h, err := s.dst.header(ctx, 0)
+		if err != nil || h.Revision >= base {
+			return err
+		}
+		err = s.dst.set(ctx, gate.RevisionSetting, strconv.AppendInt(nil, base, 10))
+		return cmp.Or(err, status.Error(codes.Unavailable, "the destination has not raised its revision"))
+	})
+}
+
+// BaseAtCut returns Base, or a higher one if the source has come close to it, as by a jump of its own.
+func (r *Record) BaseAtCut() int64 {
+	if r.Clone || r.Highest+jump.Adoption/2 < r.Base {
+		return r.Base
+	}
+	return jump.Base(r.Highest)
+}
+
+// JumpWarning says what a jump to a revision means for the destination's backups.
+func JumpWarning(base int64) string {
+	text := fmt.Sprintf("This cluster's revision will skip to %d, which cannot be undone.\n", base)
+	if bump := jump.BumpPast(base); bump > jump.Restore {
+		return text + fmt.Sprintf("Warning: take a new backup afterwards. Restoring an older one needs --bump-revision %d.", bump)
+	}
+	return text + fmt.Sprintf("Restoring an older snapshot file needs --bump-revision %d.", int64(jump.Restore))
+}
+
+// rebase moves a complete copy above BaseAtCut, by putting its keys again. That waits for the cut, because two clusters
+// with standbys of each other would otherwise jump forever.
+func (s *session) rebase(ctx context.Context) error {
+	base := s.rec.BaseAtCut()
+	if base == s.rec.Base {
+		return nil
+	}
+	if err := checkBase(base); err != nil {
+		return err
+	}
+	s.adopter.Notice(fmt.Sprintf("%s: rewriting all keys, because the source has reached revision %d. %s", s.rec.Name, s.rec.Highest, JumpWarning(base)))
+	if err := s.raise(ctx, base); err != nil {
+		return err
+	}
+	raised := time.Now()
+	err := s.dst.with(sampled).scan(ctx, s.spans, func(p *page) error {
+		if err := s.checkClosed(ctx); err != nil {
+			return err
+		}
+		var ops []*pb.RequestOp
+		for _, kv := range p.kvs {
+			if kv.ModRevision <= base {
+				ops = append(ops, putOp(s.dst.key(kv.Key), kv.Value, kv.Lease))
+			}
+		}
+		return s.write(ctx, ops)
+	})
+	if err != nil {
+		return err
+	}
+	if s.rec.Base, s.rec.Raised = base, raised; s.rec.Phase != Copying {
+		s.beginComparison()
+	}
+	return s.commit(ctx)
+}

@@ -1,0 +1,128 @@
+// Package setting describes the cluster settings: their names, types, defaults and limits. The server, the planner, the
+// command line, the simulator and the reference all read them here.
+//
+// A value is checked before it is proposed or restored, but never when a replica applies it: replicas of other releases
+// would decide differently. So a stored value can be invalid. Readers ignore it, and status reports it (Ignored).
+package setting
+
+import (
+	"math"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/placement/rule"
+)
+
+// The names of settings. Packages quota and rule define their own.
+const (
+	Balance     = "balance"     // a JSON object with the Fields that differ from their defaults, and Paused
+	Replication = "replication" // FollowMembers, or empty
+	Leaders     = "leaders"     // a LeadersChoice
+	Shares      = "shares"      // the nodes that get fewer replicas than their disks imply; only the placement leader reads it
+	Staging     = "staging"     // the space that nodes have for snapshots; only the placement leader reads it
+)
+
+// FollowMembers is the value of Replication with which the replication factor follows the number of members.
+const FollowMembers = "members"
+
+// Kind is the type of a Field.
+type Kind uint8
+
+// The kinds, and how they are stored.
+const (
+	Count    Kind = iota + 1 // an integer
+	Size                     // bytes
+	Number                   // a fraction or a rate
+	Duration                 // nanoseconds
+	List                     // of strings
+	Policy                   // an index of Policies, or null for AutoPolicy
+	Label                    // NAME=VALUE, or a zone
+)
+
+// Field is one of the rebalancing settings. Its name is that of a field of balancer.Settings, ignoring case. A stored
+// zero means the default.
+type Field struct {
+	Name              string
+	Kind              Kind
+	Default, Min, Max float64
+	DefaultText       string // describes a default that is not a fixed number
+	Help              string
+}
+
+const second, minute, hour, forever = float64(time.Second), float64(time.Minute), float64(time.Hour), math.MaxInt64
+
+// Fields has the rebalancing settings, in the order in which they are shown.
+var Fields = []*Field{
+	Replicas, PlacementReplicas, SplitBytes, MergeBytes, SplitLoad, MergeAfter, RepairAfter, MoveAgainAfter, Tolerance,
+	HotTolerance, LeaderTolerance, SpreadBy, LeaderPolicy, PreferredZone, MovesPerNode, MovesTotal, StepsMax, FreeMin,
+}
+
+// The rebalancing settings.
+var (
+	Replicas = &Field{"replicas", Count, 3, 1, rule.ReplicasMax, "",
+		"replication factor, capped at the node count; auto: one replica per member, up to 5"}
+	PlacementReplicas = &Field{"placementReplicas", Count, 5, 1, rule.ReplicasMax, "",
+		"replication factor of the placement group, capped at the node count"}
+	SplitBytes = &Field{"splitBytes", Size, 256 << 20, 1 << 20, 1 << 40, "automatic",
+		"size at which a range is split; if neither size is set, ranges grow to 4 GiB and split on demand"}
+	MergeBytes = &Field{"mergeBytes", Size, 0, 1, 1 << 40, "automatic",
+		"maximum combined size of two adjacent ranges to merge, up to half of splitBytes; automatic: a quarter of splitBytes if that is set, otherwise three quarters"}
+	SplitLoad = &Field{"splitLoad", Number, 10_000, 10, 1e9, "not set",
+		"requests per second at which a range is split; if not set, saturation decides"}
+	MergeAfter = &Field{"mergeAfter", Duration, hour, second, forever, "",
+		"how long a range must have been unsplit and quiet before it is merged"}
+	RepairAfter = &Field{"repairAfter", Duration, 5 * minute, second, forever, "",
+		"how long a node can be unreachable before its replicas are replaced"}
+	MoveAgainAfter = &Field{"moveAgainAfter", Duration, 5 * minute, second, forever, "",
+		"minimum time after a change before a range moves for size or load; a tenth of it on a saturated node"}
+	Tolerance = &Field{"tolerance", Number, 0.04, 0.001, 10, "",
+		"allowed imbalance in replica count and bytes, as a fraction of the mean"}
+	HotTolerance = &Field{"hotTolerance", Number, 0.3, 0.001, 10, "",
+		"how much less utilized a node must be to relieve a hot one, as a fraction of the mean"}
+	LeaderTolerance = &Field{"leaderTolerance", Number, 0.1, 0.001, 10, "",
+		"allowed imbalance in leader count, as a fraction of the mean"}
+	SpreadBy = &Field{"spreadBy", List, 0, 0, 0, "region,zone,rack,host",
+		"node labels to spread replicas across, widest failure domain first"}
+	LeaderPolicy = &Field{"leaderPolicy", Policy, 0, 0, 0, AutoPolicy,
+		"leader placement: gathered (colocated on one node), spread, or auto (spread under load)"}
+	PreferredZone = &Field{"preferredZone", Label, 0, 0, 0, "none",
+		"zone, or label NAME=VALUE, of the nodes that host the sequencer and the leaders"}
+	MovesPerNode = &Field{"movesPerNode", Count, 4, 1, 1000, "",
+		"maximum concurrent replica moves into a node, and out of a node"}
+	MovesTotal = &Field{"movesTotal", Count, 0, 1, 1e6, "no bound",
+		"maximum concurrent replica moves in the cluster"}
+	StepsMax = &Field{"stepsMax", Count, 1000, 1, 1e6, "",
+		"maximum number of steps that a scheduler plans at once"}
+	FreeMin = &Field{"freeMin", Number, 0.1, 0.001, 0.9, "",
+		"fraction of disk to keep free; a node with less gets no new replicas, and soon sheds some"}
+)
+
+// Paused is the member of Balance that maps the names of Schedulers to true.
+const Paused = "paused"
+
+// Schedulers are the names of the planner's schedulers.
+var Schedulers = []string{"finish", "repair", "drain", "decommission", "split", "spread", "replicas", "hot", "leaders", "merge"}
+
+// Policies are the names of the values of balancer.LeaderPolicy that are stored as numbers.
+var Policies = []string{"gathered", "spread"}
+
+// AutoPolicy lets the placement leader choose one of Policies.
+const AutoPolicy = "auto"
+
+// LeadersChoice is the placement leader's choice under AutoPolicy. Without one, leaders are gathered.
+type LeadersChoice struct {
+	Spread bool   `json:"spread"`
+	Why    string `json:"why"`
+	// See balancer.Settings.Overflow and SpreadLoad.
+	Overflow bool    `json:"overflow,omitempty"`
+	Load     float64 `json:"load,omitempty"`
+}
+
+// Named returns a field, or nil. It ignores case, as Go's JSON decoder does.
+func Named(name string) *Field {
+	if i := slices.IndexFunc(Fields, func(f *Field) bool { return strings.EqualFold(f.Name, name) }); i >= 0 {
+		return Fields[i]
+	}
+	return nil
+}

@@ -1,0 +1,9 @@
+package router
+
+// These constants are for the tests in package rangeclient_test.
+const (
+	FreshFor     = freshFor
+	FreshBudget  = freshBudget
+	FewGets      = fewGets
+	BatchGetsMax = batchGetsMax
+)

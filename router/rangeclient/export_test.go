@@ -1,9 +1,0 @@
-package rangeclient
-
-// These constants are for the tests in package rangeclient_test.
-const (
-	FreshFor     = freshFor
-	FreshBudget  = freshBudget
-	FewGets      = fewGets
-	BatchGetsMax = batchGetsMax
-)
