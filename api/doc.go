@@ -2,7 +2,7 @@
 // not it has replicas of the ranges involved.
 //
 // The package owns the Server that clients connect to, admission control, and response headers. It implements etcd's
-// services, except for Watch, and the Admin service. Package rangeclient sends requests to the ranges that hold their
+// services, except for Watch, and the Admin service. Package router sends requests to the ranges that hold their
 // keys. Package watch implements the Watch service, and package rangefeed supplies its events. Packages lease and txn
 // implement leases and cross-range transactions.
 //
@@ -61,7 +61,7 @@
 //	fastpath.go      the fast path, with fastpath_read.go and fastpath_write.go
 //	writechecks.go   the admission checks of a write, for both paths
 //	admission.go     reserves memory for a request; quotas.go applies quotas and rate limits
-//	overload.go      the cost and the lane of a request; internal/inflight queues it under overload
+//	overload.go      the cost and the lane of a request; package inflight queues it under overload
 //	space.go         rejects requests that would fill a disk
 //	leaseserve.go    the Lease service; cluster.go, maintenance.go and auth.go have the others
 //	snapshot.go      snapshots and hashes of the whole cluster
@@ -69,8 +69,29 @@
 //	carried.go       multiplexed calls; package carry serves them
 //	interceptor.go   metadata, metrics and panics of each call; audited.go hands it to the audit log, and
 //	                 package guard says whether the client may make it
-//	admin.go         connects the service for operators, which is in internal/admin
+//	admin.go         connects the service for operators, which is in package admin
 //
-// The internal directory also has gateway (JSON and WebSockets), sendbuf (memory accounting for unsent responses) and
-// concurrency (etcd's Lock and Election services).
+// # This folder
+//
+//	guard        authenticates a request, and authorizes its method and keys
+//	admin        the Admin service, behind the commands and the console
+//	tenants      the service that creates, lists and deletes tenants
+//	concurrency  etcd's Lock and Election services
+//	keepalive    schedules the renewals of keep-alive streams
+//	console      the web console
+//	gateway      the JSON form of the API, over HTTP and WebSockets
+//	cmdline      Go's debug pages that show the command line
+//	grpcserver   a gRPC server that needs less CPU than grpc-go
+//	carry        the multiplexed calls of package client
+//	sniff        serves several protocols on one listener
+//	inflight     admission control by the work in flight
+//	throttle     admission control by the speed of the disks
+//	connlimit    the memory of connections and streams
+//	intake       the memory of request bodies
+//	decoding     the same for requests that grpc-go decodes
+//	sendbuf      the memory of unread responses
+//	usage        attributes a node's load to users
+//
+// It may import router, txn, watch, lease, backup, rangegroup, auth, audit, cluster/adopt, placement/rule, internal and
+// proto.
 package api

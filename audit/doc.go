@@ -23,4 +23,8 @@
 //	line.go     the format of a line
 //	files.go    the files, and their rotation
 //	read.go     queries; methods.go validates their method
+//
+// # This folder
+//
+// It may import internal and proto.
 package audit

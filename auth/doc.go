@@ -53,4 +53,8 @@
 //	token.go     tokens of both kinds, and simple ones; jwt.go: the others
 //	password.go  bcrypt; turns.go: which request may use it next
 //	delta.go     what a copy lacks; records.go: the form on disk; etcd.go: the form in snapshot files
+//
+// # This folder
+//
+// It may import internal and proto.
 package auth

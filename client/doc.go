@@ -37,4 +37,10 @@
 //	nodes.go      which stream gets a call, and when one is opened
 //	stream.go     a stream: sending, receiving, and how it ends
 //	ranges.go     what is known of ranges and their leaders
+//
+// # This folder
+//
+// Other programs import this package, so it has few dependencies.
+//
+// It may import proto/callspb.
 package client

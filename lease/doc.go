@@ -52,4 +52,8 @@
 // end of a lease, expire.go the pacing of expiry, timers.go the handover of TTLs, register.go the registrations of
 // ranges, writer.go their batching with grants, permit.go the permissions of clients, and api.go the interfaces that
 // the caller implements.
+//
+// # This folder
+//
+// It may import auth, internal and proto.
 package lease

@@ -52,4 +52,13 @@
 //	stall.go      disks that hang; prove.go: a quick proof of leadership
 //
 // docs/internals/multi-raft.md describes the whole design, with its bounds.
+//
+// # This folder
+//
+//	transport  connections between nodes, real and simulated
+//	fsm        the library that replicates users' own state machines
+//	rafttrace  the points at which simulations observe a replica
+//	internal   the parts of a replica: log, election, quiescence and snapshots
+//
+// It may import storage, internal and proto.
 package multiraft

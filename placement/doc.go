@@ -27,10 +27,21 @@
 //	decisions.go     the batches of cross-range transactions that the group decides
 //	balance.go       plans and their steps; reports.go has the reports of the nodes; explain.go shows plans
 //
-// Package agent is the half of placement that every node has: it makes the reports and executes the steps.
+// # This folder
 //
-// Four other packages below this one depend neither on Raft nor on the network. Package catalog is the
-// replicated state, and package sequencer is the protocol between Client and Service. Package balancer makes
-// the plans, and package simulate tries them on a cluster in memory. Package gossip spreads hints between
-// nodes.
+// The first four of these packages depend neither on Raft nor on the network.
+//
+//	catalog    the replicated state
+//	sequencer  the protocol between Client and Service
+//	balancer   plans splits, merges and moves; split.go decides when a range is split
+//	simulate   tries those plans on a cluster in memory
+//	agent      the half of placement that every node has: it makes the reports and executes the steps
+//	inventory  how a node and the leader compare the node's replicas
+//	rule       placement rules
+//	setting    the names, defaults and limits of the cluster settings
+//	overview   the health report that operators read
+//	gossip     spreads hints between nodes
+//	internal   data structures of the above
+//
+// It may import multiraft, auth, storage, internal and proto; placement/agent also rangegroup.
 package placement

@@ -1,8 +1,13 @@
-// Package proto is the root of the packages that all others may import. They import nothing else of Pontoon.
+// Package proto has no code. It holds the messages, encodings and types that all other folders share.
 //
-//	pontoonpb  messages between nodes, requests to ranges, commands of the placement group, and the service
-//	           for operators; generated from the .proto files beside it
-//	callspb    messages of package client; generated, too. They import little, as programs of others do
-//	ids        the types that packages share: ids, keys, descriptors, errors
-//	wire       translates between the two
+// # This folder
+//
+//	pontoonpb  messages between nodes, stored records, and the services for operators; generated from the .proto files
+//	callspb    the messages of package client, also generated; they have few dependencies
+//	ids        IDs, keys, spans, descriptors and errors
+//	wire       translates between ids and pontoonpb
+//	kvwire     encodes and decodes lists without copying their values
+//	protoscan  reads protobuf messages without generated code
+//
+// It may import no other folder.
 package proto

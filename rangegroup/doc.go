@@ -80,10 +80,15 @@
 //	gc.go         removal of old versions, by span in gcpass.go; retention.go: how long history stays
 //	check.go      compares replicas; splitkey.go finds where to split a range
 //
-// The packages below this one:
+// # This folder
 //
-//	pipeline   what a leader does with requests
-//	request    the table of requests: a new one begins there
-//	logentry   the format of log entries
-//	eval       what etcd's requests mean
+//	pipeline    what a leader does with requests
+//	request     the table of requests: a new one begins there
+//	logentry    the format of log entries
+//	eval        what etcd's requests mean
+//	keycount    how many keys are live at a revision
+//	unfinished  the error of a wait that has ended while the work continues
+//	internal    a leader's locks, leases and unapplied writes, and the registry of replicas
+//
+// It may import multiraft, storage, internal and proto.
 package rangegroup

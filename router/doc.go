@@ -2,9 +2,9 @@
 // ranges and their leaders, the retry logic, and the reads that nodes serve for each other. It corresponds to
 // CockroachDB's DistSender.
 //
-// Each node has one Client. Package router uses it to serve etcd's API, package rangefeed to find the events for
+// Each node has one Client. Package api uses it to serve etcd's API, package rangefeed to find the events for
 // watchers, and packages txn and lease to reach ranges and other nodes. The replicas are in package rangegroup, and
-// admission control is in package router.
+// admission control is in package api.
 //
 // # A put
 //
@@ -87,4 +87,12 @@
 //	txnnet.go        steps of transactions and leases; change.go: changes of the ranges themselves
 //	call.go          calls to other nodes; claims.go: claims for watchers
 //	slow.go          the log of slow requests
+//
+// # This folder
+//
+//	rangefeed   feeds of events from local and remote replicas, for package watch
+//	replicas    chooses the node that serves a read or a feed
+//	clienttest  a cluster of ranges without Raft or disks, for tests
+//
+// It may import rangegroup, auth, internal and proto; router/rangefeed also watch.
 package router

@@ -47,4 +47,13 @@
 //	failure.go    how an engine fails; disk.go: the file system that Pebble sees
 //	read_error.go tables that cannot be read; damage.go: the repair of corrupt blocks
 //	verify.go     the checks before Pebble opens a directory; checksums.go: what they compare with
+//
+// # This folder
+//
+//	kvevent      the events of a range's history
+//	lineage      links a version to its predecessor
+//	rangestats   a replica's counts and sizes
+//	storagetest  a file system that can lose power, for tests
+//
+// It may import internal and proto.
 package storage

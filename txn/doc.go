@@ -86,4 +86,10 @@
 //	recover.go   Blocked and Unforgotten; outlook.go explains them to operators
 //	peers.go     calls between the services of nodes
 //	service.go   the life cycle, timeouts and limits
+//
+// # This folder
+//
+//	internal/model  checks the commit protocol by exhaustive search
+//
+// It may import rangegroup, auth, storage, internal and proto.
 package txn

@@ -93,4 +93,12 @@
 //	ask.go, nodes.go     claims of ranges and of nodes
 //	catchup.go           watchers behind the frontier; ring.go is their backlog, and replay.go their history
 //	hub.go               the life of fan-ins; streams.go connects them to the clients
+//
+// # This folder
+//
+//	keyfilter  selects the events that a feed sends to another node
+//	eventcopy  separates events from their log entries
+//	internal   the parts that are listed above
+//
+// It may import storage, internal and proto.
 package watch

@@ -1,7 +1,7 @@
 // Command pontoon is all of Pontoon in one program. It runs a node of a cluster (server), fills a new one
 // with the data of an etcd (import), or runs a whole local cluster to try things on (dev). Operators inspect
 // and change a running cluster with cluster, node, range, balance and job. The command snapshot saves a
-// cluster to a file, and salvage saves what is left after a lost majority. The command simulate tries out
+// cluster to a file, and salvage saves what is left after a lost majority. The command balance simulate tries out
 // placement's decisions on a cluster that exists only in memory.
 //
 // # Layout
@@ -10,6 +10,9 @@
 //	internal/servercmd  server, dev and import; package node runs their nodes
 //	internal/admincmd   cluster, node, range and the other commands for a running cluster
 //	internal/backupcmd  backup, snapshot and salvage
+//	internal/adoptcmd   adopt
+//	internal/bundle     the archive of debug bundle
+//	internal/probes     liveness probes while no node runs
 //	internal/cli        what commands share: the connection, output formats, confirmation, exit codes
 //	internal/term       tables and line wrapping
 //

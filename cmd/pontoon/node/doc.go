@@ -2,14 +2,15 @@
 // life cycle of all its services. `pontoon server` and `pontoon dev` build a Config and run a Node, and tests run
 // whole clusters in one process.
 //
-// The manual shows the names that programs can rely on. The others may change in any release.
+// This package, client and multiraft/fsm are the ones for users. The names in docs/develop/embedding.md, and the
+// fields of Config that correspond to flags, keep working. All others may change in any release.
 //
 // # How a node is put together
 //
 // New opens the services from the bottom up, because each may use those below it:
 //
 //	agent         reports to placement and executes its steps; leaders, merges, checks, full disks
-//	frontend      the range client; transactions, leases, watches; the router and its listeners
+//	frontend      the router; transactions, leases, watches; the services of package api, and their listeners
 //	  │
 //	ranges        rangegroup.Host: this node's replicas of the ranges 2, 3, …
 //	  │
@@ -49,17 +50,17 @@
 //	config.go        Config; validate.go checks it, and urls.go parses and compares addresses
 //	node.go          Node: New, Start and Close
 //	open.go          opens the data directory; rejoin.go handles that of a removed node
-//	bootstrap.go     creates a cluster, and join.go serves joining nodes, both with internal/bootstrap
+//	bootstrap.go     creates a cluster, and join.go serves joining nodes, both with cluster/bootstrap
 //	discovery.go     reads the initial cluster from DNS
 //	registration.go  the node's entry in the catalog
 //	readiness.go     when it serves clients, and when it reports that it is ready
-//	import.go        imports a history, and migrate.go an etcd's member/, both with internal/migrate
+//	import.go        imports a history, and migrate.go an etcd's member/, both with cluster/migrate
 //	salvage.go       access to the node's own data after quorum is lost; recovery.go connects range recovery
 //	frontend.go      the services for clients; listen.go has their listeners
 //	net.go           the transport to other nodes; peertls.go and certificates.go have TLS
 //	peers.go         what the node knows of the others, from the member list and from gossip
 //	memberlist.go    stores and follows that list; removal.go rejects peers, and handles their rejections
-//	members.go       etcd's changes of members, which internal/membership implements
+//	members.go       etcd's changes of members, which cluster/membership implements
 //	backup.go        snapshots; archive.go has the node's part in scheduled backups
 //	embedding.go     splits, merges and inspection of ranges, for programs that run a node
 //	adapters.go      what the services need of each other; placementadmin.go serves the operator's commands

@@ -1,0 +1,7 @@
+// Package e2e has no code. It holds the tests of whole clusters, and the benchmarks. README.md lists them. Those with heavy
+// dependencies are modules of their own.
+//
+// # This folder
+//
+// It may import any folder.
+package e2e
