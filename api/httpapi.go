@@ -11,12 +11,10 @@ import (
 	"time"
 
 	"github.com/pontoon-kv/pontoon/api/cmdline"
-	"github.com/pontoon-kv/pontoon/api/gateway"
 	"github.com/pontoon-kv/pontoon/router"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/version"
 	"go.uber.org/zap"
-	"google.golang.org/grpc"
 )
 
 // probeTimeout is how long a probe may take. Most probes give up after 2 s, so a later answer would be lost.
@@ -240,11 +238,3 @@ func serveVersion(w http.ResponseWriter, _ *http.Request) {
 	w.Header().Set("Content-Type", "application/json")
 	_, _ = w.Write(body)
 }
-
-// NewJSON returns the JSON form of the API of the cluster that conn reaches, without locks and elections. Its
-// paths are those of a node.
-func NewJSON(conn grpc.ClientConnInterface) (http.Handler, error) { return gateway.NewJSON(conn) }
-
-// ParseOrigin returns a web site's origin as browsers write it: without a slash at the end, and in lower
-// case.
-func ParseOrigin(s string) (string, error) { return gateway.ParseOrigin(s) }

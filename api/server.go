@@ -65,7 +65,7 @@ type ServerConfig struct {
 	Handlers map[string]http.Handler
 	// Pages are added to the HTTP paths of the listeners that serve the API in JSON.
 	Pages map[string]http.Handler
-	// Origins are the CORS origins that may use the API from a browser, in the form that ParseOrigin returns. Other
+	// Origins are the CORS origins that may use the API from a browser, in the form that gateway.ParseOrigin returns. Other
 	// origins cannot modify anything.
 	Origins []string
 	// Hosts is the allowlist for the Host header of plaintext HTTP requests. If it is empty, any host is allowed.

@@ -19,6 +19,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pontoon-kv/pontoon/api/gateway"
 	"github.com/pontoon-kv/pontoon/internal/peer/tlsserve"
 	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/rangegroup"
@@ -689,7 +690,7 @@ func testOtherSites(t *testing.T) {
 		}
 	}
 	for in, want := range map[string]string{"*": "*", "HTTPS://Tool.example/": "https://tool.example", "https://a:443": "https://a", "http://a:8080": "http://a:8080", "a": "", "http://a/x": ""} {
-		if got, err := ParseOrigin(in); got != want || (err == nil) != (want != "") {
+		if got, err := gateway.ParseOrigin(in); got != want || (err == nil) != (want != "") {
 			t.Errorf("%q: %q, %v", in, got, err)
 		}
 	}

@@ -20,7 +20,7 @@ import (
 //
 // The first leader of a new cluster puts all features of its release in force (IsNew).
 //
-// Nodes older than 0.5.0 are rejected as peers, but the features that they lack are still gated: after a full
+// Nodes older than 0.8.0 are rejected as peers, but the features that they lack are still gated: after a full
 // restart their logs have to apply with the same results, and an operator who attempts a rolling upgrade has to
 // be able to go back.
 //

@@ -10,8 +10,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/api"
 	"github.com/pontoon-kv/pontoon/api/console"
+	"github.com/pontoon-kv/pontoon/api/gateway"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/spf13/cobra"
 )
@@ -86,7 +86,7 @@ func (o *consoleOptions) handler(a *cli.Conn) (http.Handler, error) {
 	if o.readOnly {
 		conn = console.ReadOnly(conn)
 	}
-	api, err := api.NewJSON(conn)
+	api, err := gateway.NewJSON(conn)
 	if err != nil {
 		return nil, err
 	}

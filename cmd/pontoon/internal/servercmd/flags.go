@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/api"
+	"github.com/pontoon-kv/pontoon/api/gateway"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
 )
@@ -92,7 +92,7 @@ func (v originsValue) Set(s string) error {
 		return err
 	}
 	for i, part := range *v.to {
-		origin, err := api.ParseOrigin(part)
+		origin, err := gateway.ParseOrigin(part)
 		if err != nil {
 			return err
 		}
