@@ -65,7 +65,7 @@ func withNodes(t *testing.T, f func(t *testing.T, c *fakeCluster)) {
 			n.deps.Cluster = bookOf{fakeBook{n}, 4}
 			n.deps.Locks = held
 			n.open(t, Config{})
-			handle := clienttest.Handler(n.router.HandleNode)
+			handle := clienttest.Handler(n.services.HandleNode)
 			switch id {
 			case 3:
 				handle = func(_ ids.NodeID, _ []byte, reply func([]byte, error)) { reply(nil, nil) }
@@ -91,7 +91,7 @@ func TestSlow(t *testing.T) {
 		}
 		c.nodes[1].get(t, get("quick"))
 		begun := time.Now()
-		resp, err := c.nodes[2].router.Admin().Slow(t.Context(), &pontoonpb.ActivityRequest{Limit: 2})
+		resp, err := c.nodes[2].services.Admin().Slow(t.Context(), &pontoonpb.ActivityRequest{Limit: 2})
 		if err != nil || fmt.Sprint(resp.Errors) != unheard || time.Since(begun) > 2*time.Second {
 			t.Fatalf("errors %q, %v, after %v", resp.GetErrors(), err, time.Since(begun))
 		}
@@ -115,7 +115,7 @@ func TestTransactions(t *testing.T) {
 	withNodes(t, func(t *testing.T, c *fakeCluster) {
 		c.nodes[1].get(t, get("z")) // so that the node knows the ranges
 		c.nodes[2].get(t, get("z"))
-		resp, err := c.nodes[1].router.Admin().Transactions(t.Context(), &pontoonpb.ActivityRequest{})
+		resp, err := c.nodes[1].services.Admin().Transactions(t.Context(), &pontoonpb.ActivityRequest{})
 		if err != nil || fmt.Sprint(resp.Errors) != unheard || len(resp.Transactions) != 2 {
 			t.Fatalf("%v, %v", resp, err)
 		}
@@ -133,7 +133,7 @@ func TestTransactions(t *testing.T) {
 // TestNodeProcess: questions about the process of a node reach that node.
 func TestNodeProcess(t *testing.T) {
 	withNodes(t, func(t *testing.T, c *fakeCluster) {
-		admin := c.nodes[1].router.Admin()
+		admin := c.nodes[1].services.Admin()
 		for node, want := range map[uint64]string{0: "of n1", 1: "of n1", 2: "of n2"} {
 			log, err := admin.NodeLog(t.Context(),
 				&pontoonpb.NodeLogRequest{Node: node, Level: "debug", ForMs: 1})

@@ -24,25 +24,25 @@ type (
 // adminServer is the service for operators. Its SnapshotSave is in snapshot.go, beside etcd's Snapshot.
 type adminServer struct {
 	*admin.Service
-	rt *Router
+	svc *Services
 }
 
-func (rt *Router) newAdmin(deps Deps) *admin.Service {
+func (svc *Services) newAdmin(deps Deps) *admin.Service {
 	return admin.New(admin.Deps{
-		Node: rt.self, Timeout: rt.timeout, Tasks: rt.served, Logger: rt.log, Client: rt.client,
-		Directory: rt.dir, Replicas: rt.ranges, Cluster: adminCluster{rt.cluster}, Guard: rt.guard,
-		Placement: rt.placement, Tokens: deps.Tokens, Tenants: deps.Tenants, Watch: deps.Watch, Audit: rt.audit, Memory: rt.memory,
+		Node: svc.self, Timeout: svc.timeout, Tasks: svc.served, Logger: svc.log, Client: svc.client,
+		Directory: svc.dir, Replicas: svc.ranges, Cluster: adminCluster{svc.cluster}, Guard: svc.guard,
+		Placement: svc.placement, Tokens: deps.Tokens, Tenants: deps.Tenants, Watch: deps.Watch, Audit: svc.audit, Memory: svc.memory,
 		Heat: deps.Heat, Wall: deps.Wall, Locks: deps.Locks, Process: deps.Process, SpanBytes: deps.Store.MeasureSpan,
-		Header: rt.header, ClusterError: rt.clusterError, FullNodes: rt.fullNodes,
-		PieceBytes: rt.cfg.FirstReadBytes, Usage: &rt.pace.users, Quotas: deps.Quotas, Splits: deps.Splits,
+		Header: svc.header, ClusterError: svc.clusterError, FullNodes: svc.fullNodes,
+		PieceBytes: svc.cfg.FirstReadBytes, Usage: &svc.pace.users, Quotas: deps.Quotas, Splits: deps.Splits,
 		Clients: func() []*pontoonpb.MemoryClient {
-			if u := rt.unsent.Load(); u != nil {
+			if u := svc.unsent.Load(); u != nil {
 				return u.Clients()
 			}
 			return nil
 		},
 		Admit: func(ctx context.Context, bytes int64) (func(), error) {
-			a, err := rt.admit(ctx, budget.Reads, 0, bytes)
+			a, err := svc.admit(ctx, budget.Reads, 0, bytes)
 			return a.done, err
 		},
 	})
@@ -63,35 +63,35 @@ func (c adminCluster) Members(ctx context.Context, linearizable bool) ([]admin.M
 }
 
 // HandleNode serves transport.MethodNode: the status of this node's replicas.
-func (rt *Router) HandleNode(from ids.NodeID, payload []byte, reply func([]byte, error)) {
-	rt.admin.HandleNode(from, payload, reply)
+func (svc *Services) HandleNode(from ids.NodeID, payload []byte, reply func([]byte, error)) {
+	svc.admin.HandleNode(from, payload, reply)
 }
 
 // askNode asks a node for the status of its replicas. done is called once and must not block.
-func (rt *Router) askNode(
+func (svc *Services) askNode(
 	ctx context.Context, node ids.NodeID, req *pontoonpb.NodeStatusRequest,
 	done func(*pontoonpb.NodeStatusResponse, error),
 ) {
-	rt.admin.AskNode(ctx, node, req, done)
+	svc.admin.AskNode(ctx, node, req, done)
 }
 
 // CheckRange runs the same check as an operator's command, for background checks.
-func (rt *Router) CheckRange(ctx context.Context, id ids.RangeID, slowly bool) (*pontoonpb.RangeCheckResponse, error) {
-	return rt.admin.RangeCheck(ctx, &pontoonpb.RangeCheckRequest{RangeId: uint64(id), Slowly: slowly})
+func (svc *Services) CheckRange(ctx context.Context, id ids.RangeID, slowly bool) (*pontoonpb.RangeCheckResponse, error) {
+	return svc.admin.RangeCheck(ctx, &pontoonpb.RangeCheckRequest{RangeId: uint64(id), Slowly: slowly})
 }
 
 // OldestRead returns the least revision that a stream or a watcher of any node still reads. It returns 0 if
 // a node does not answer, since that node may have readers that are behind.
-func (rt *Router) OldestRead(ctx context.Context) ids.Revision { return rt.admin.OldestRead(ctx) }
+func (svc *Services) OldestRead(ctx context.Context) ids.Revision { return svc.admin.OldestRead(ctx) }
 
 // CollectCompacted makes all nodes remove the compacted history that no backup holds, without waiting for its readers.
 // It gives up after a few seconds.
-func (rt *Router) CollectCompacted(ctx context.Context) { rt.admin.CollectCompacted(ctx) }
+func (svc *Services) CollectCompacted(ctx context.Context) { svc.admin.CollectCompacted(ctx) }
 
 // Caller returns the address and the user of the client whose call ctx belongs to. Both are empty for
 // requests of the node itself.
-func (rt *Router) Caller(ctx context.Context) (address, user string) {
-	return guard.Address(ctx), rt.guard.User(ctx)
+func (svc *Services) Caller(ctx context.Context) (address, user string) {
+	return guard.Address(ctx), svc.guard.User(ctx)
 }
 
 // CorruptSetting names the setting that holds the alarm of a range. Its value lists the nodes whose replicas differ

@@ -33,39 +33,39 @@ const (
 
 // admission is what a request was admitted with.
 type admission struct {
-	rt    *Router
+	svc   *Services
 	grant budget.Grant
 	size  int64 // for Config.InFlightBytes
 }
 
 // admit admits a request of a class, or refuses it. size is that of its keys and values, and bytes is what it
 // takes of the memory. Unless there is an error, the caller must call done.
-func (rt *Router) admit(ctx context.Context, c budget.Class, size, bytes int64) (a admission, err error) {
-	a = admission{rt: rt, size: size}
+func (svc *Services) admit(ctx context.Context, c budget.Class, size, bytes int64) (a admission, err error) {
+	a = admission{svc: svc, size: size}
 	if !a.count() {
-		rt.overloaded.Inc()
+		svc.overloaded.Inc()
 		return a, rpctypes.ErrGRPCRequestTooManyRequests
 	}
 	var ok bool
-	if a.grant, ok = rt.memory.TakeNow(c, bytes); ok { // without identifying the user
+	if a.grant, ok = svc.memory.TakeNow(c, bytes); ok { // without identifying the user
 		return a, nil
 	}
-	if a.grant, err = rt.memory.Take(ctx, c, budget.Flow{Client: rt.guard.User(ctx)}, bytes); err != nil {
+	if a.grant, err = svc.memory.Take(ctx, c, budget.Flow{Client: svc.guard.User(ctx)}, bytes); err != nil {
 		a.done()
-		return a, rt.refused(ctx, err)
+		return a, svc.refused(ctx, err)
 	}
 	return a, nil
 }
 
 // count counts the request as under way, unless the configured limits are reached.
 func (a *admission) count() bool {
-	rt := a.rt
-	if rt.cfg.InFlightMax <= 0 && rt.cfg.InFlightBytes <= 0 {
+	svc := a.svc
+	if svc.cfg.InFlightMax <= 0 && svc.cfg.InFlightBytes <= 0 {
 		return true
 	}
-	requests, bytes := rt.inFlight.requests.Add(1), rt.inFlight.bytes.Add(a.size)
-	if (rt.cfg.InFlightMax <= 0 || requests <= rt.cfg.InFlightMax) &&
-		(rt.cfg.InFlightBytes <= 0 || bytes <= rt.cfg.InFlightBytes) {
+	requests, bytes := svc.inFlight.requests.Add(1), svc.inFlight.bytes.Add(a.size)
+	if (svc.cfg.InFlightMax <= 0 || requests <= svc.cfg.InFlightMax) &&
+		(svc.cfg.InFlightBytes <= 0 || bytes <= svc.cfg.InFlightBytes) {
 		return true
 	}
 	a.done()
@@ -73,23 +73,23 @@ func (a *admission) count() bool {
 }
 
 // admitNow is admit if that is possible without waiting.
-func (rt *Router) admitNow(c budget.Class, size, bytes int64) (a admission, ok bool) {
-	a = admission{rt: rt, size: size}
+func (svc *Services) admitNow(c budget.Class, size, bytes int64) (a admission, ok bool) {
+	a = admission{svc: svc, size: size}
 	if !a.count() {
 		return a, false
 	}
-	if a.grant, ok = rt.memory.TakeNow(c, bytes); !ok {
+	if a.grant, ok = svc.memory.TakeNow(c, bytes); !ok {
 		a.done()
 	}
 	return a, ok
 }
 
 // awaitDisks waits until the replicas of a write can absorb it, or rejects it.
-func (rt *Router) awaitDisks(ctx context.Context, m *router.Mutation, size int) error {
-	switch err := rt.throttle.Admit(ctx, writtenSpans(m), size); {
+func (svc *Services) awaitDisks(ctx context.Context, m *router.Mutation, size int) error {
+	switch err := svc.throttle.Admit(ctx, writtenSpans(m), size); {
 	case errors.Is(err, throttle.ErrOverloaded):
-		rt.overloaded.Inc()
-		rt.limited.Warn("rejected a write; write more slowly, or add nodes or disk bandwidth", zap.Error(err))
+		svc.overloaded.Inc()
+		svc.limited.Warn("rejected a write; write more slowly, or add nodes or disk bandwidth", zap.Error(err))
 		return rpctypes.ErrGRPCRequestTooManyRequests
 	case err != nil:
 		return router.TimeoutError(ctx, err)
@@ -115,31 +115,31 @@ func (a *admission) covers(resp *pb.RangeResponse) bool {
 
 func (a *admission) done() {
 	a.grant.Done()
-	if rt := a.rt; rt.cfg.InFlightMax > 0 || rt.cfg.InFlightBytes > 0 {
-		rt.inFlight.requests.Add(-1)
-		rt.inFlight.bytes.Add(-a.size)
+	if svc := a.svc; svc.cfg.InFlightMax > 0 || svc.cfg.InFlightBytes > 0 {
+		svc.inFlight.requests.Add(-1)
+		svc.inFlight.bytes.Add(-a.size)
 	}
 }
 
 // refused returns the client's error for a request that got no memory. Nothing of it was executed.
-func (rt *Router) refused(ctx context.Context, err error) error {
+func (svc *Services) refused(ctx context.Context, err error) error {
 	var why *budget.RefusedError
 	if !errors.As(err, &why) {
 		return router.TimeoutError(ctx, err)
 	}
-	rt.overloaded.Inc()
-	rt.limited.Warn("rejected a request for lack of memory", zap.Stringer("class", why.Class),
+	svc.overloaded.Inc()
+	svc.limited.Warn("rejected a request for lack of memory", zap.Stringer("class", why.Class),
 		zap.Int64("bytes", why.Bytes), zap.Int64("in-use", why.Granted), zap.Int64("limit", why.Limit),
 		zap.Duration("waited", why.Waited))
 	if why.Large {
-		return sendbuf.TooLarge(why.Bytes, rt.memory.Most(budget.Lists))
+		return sendbuf.TooLarge(why.Bytes, svc.memory.Most(budget.Lists))
 	}
 	return rpctypes.ErrGRPCRequestTooManyRequests
 }
 
 // flowOf returns the flow of a list: by user, or by address if there is none.
-func (rt *Router) flowOf(ctx context.Context, key []byte) budget.Flow {
-	client := rt.guard.User(ctx)
+func (svc *Services) flowOf(ctx context.Context, key []byte) budget.Flow {
+	client := svc.guard.User(ctx)
 	if client == "" {
 		client = guard.Address(ctx)
 		if host, _, err := net.SplitHostPort(client); err == nil {

@@ -9,10 +9,10 @@ import (
 )
 
 func TestFlowIgnoresNamespace(t *testing.T) {
-	rt := &Router{guard: guard.New(guard.Config{Store: guardtest.New(t).Node()})}
-	defer rt.guard.Close()
+	svc := &Services{guard: guard.New(guard.Config{Store: guardtest.New(t).Node()})}
+	defer svc.guard.Close()
 	blue, key := namespace.Prefix("/blue/"), []byte("/registry/pods/a")
-	if got, want := rt.flowOf(blue.Bind(t.Context(), nil), blue.Key(key)), rt.flowOf(t.Context(), key); got != want {
+	if got, want := svc.flowOf(blue.Bind(t.Context(), nil), blue.Key(key)), svc.flowOf(t.Context(), key); got != want {
 		t.Errorf("got %v, want %v", got, want)
 	}
 }

@@ -163,7 +163,7 @@ type AuthStore interface {
 	Change(ctx context.Context, c *pontoonpb.AuthCommand) (response []byte, err error)
 }
 
-// Config configures a Router.
+// Config configures Services.
 type Config struct {
 	ClusterID uint64
 	Node      ids.NodeID
@@ -174,7 +174,7 @@ type Config struct {
 	// timeouts.
 	ElectionTimeout time.Duration
 	// InFlightMax bounds the client requests under way, and InFlightBytes the bytes of writes among them. 0:
-	// only Deps.Memory does. The router refuses further requests with etcd's "too many requests".
+	// only Deps.Memory does. Further requests get etcd's "too many requests".
 	InFlightMax   int64
 	InFlightBytes int64
 	// SlowRequest is the duration from which on a request is logged, with the time of each phase (default 300
@@ -187,9 +187,9 @@ type Config struct {
 	Registerer     prometheus.Registerer // nil: no metrics
 }
 
-// Deps are the parts of the node that a Router uses. All are required.
+// Deps are the parts of the node that Services uses. All are required.
 type Deps struct {
-	// Client sends the requests to their ranges. The router does not close it.
+	// Client sends the requests to their ranges. Services does not close it.
 	Client    *router.Client
 	Ranges    Ranges
 	Directory Directory

@@ -47,7 +47,7 @@ func TestAudit(t *testing.T) {
 			n.deps.Cluster = bookOf{fakeBook{n}, 5}
 			n.deps.Audit = log
 			n.open(t, Config{})
-			handle := clienttest.Handler(n.router.HandleNode)
+			handle := clienttest.Handler(n.services.HandleNode)
 			switch id {
 			case 4:
 				handle = func(_ ids.NodeID, _ []byte, reply func([]byte, error)) { reply(nil, nil) }
@@ -62,7 +62,7 @@ func TestAudit(t *testing.T) {
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), 4*time.Second)
 		defer cancel()
-		resp, err := c.nodes[3].router.Admin().Audit(ctx, &pontoonpb.AuditRequest{Method: "Put"})
+		resp, err := c.nodes[3].services.Admin().Audit(ctx, &pontoonpb.AuditRequest{Method: "Put"})
 		if err != nil {
 			t.Fatal(err)
 		}

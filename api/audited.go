@@ -11,22 +11,22 @@ import (
 
 // record writes a call that has ended into the audit log. user is the client's name if it was looked up
 // before the call, else empty.
-func (rt *Router) record(ctx context.Context, method, user string, req, resp any, err error) {
+func (svc *Services) record(ctx context.Context, method, user string, req, resp any, err error) {
 	if guard.FromRecipe(ctx) {
 		return // the client's own call is recorded, and not what a lock or an election does for it
 	}
 	call := audit.Call{Time: time.Now(), Method: method, Request: req, Response: resp, Err: err}
-	if !rt.audit.Wants(&call) {
+	if !svc.audit.Wants(&call) {
 		return
 	}
 	call.Address, call.User = guard.Address(ctx), user
 	if user == "" {
-		call.User = rt.guard.User(ctx)
+		call.User = svc.guard.User(ctx)
 	}
 	if c := guard.Certificate(ctx); c != nil {
 		call.Certificate, call.Serial = c.Subject.CommonName, c.SerialNumber.Text(16)
 	}
-	rt.audit.Record(call)
+	svc.audit.Record(call)
 }
 
 // recorded is a stream for one request. It keeps that for the audit log, and the last response if the log

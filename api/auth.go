@@ -22,7 +22,7 @@ import (
 // node answers questions from its copy, after it has made sure that the copy is current.
 type authServer struct {
 	pb.UnimplementedAuthServer
-	rt *Router
+	svc *Services
 }
 
 // AuthStatus implements etcdserverpb.AuthServer.
@@ -34,16 +34,16 @@ func (s *authServer) AuthStatus(
 		return nil, err
 	}
 	return &pb.AuthStatusResponse{
-		Header: s.rt.header(), Enabled: c.Enabled(), AuthRevision: c.Revision(),
+		Header: s.svc.header(), Enabled: c.Enabled(), AuthRevision: c.Revision(),
 	}, nil
 }
 
 // copy returns the current users and roles, unless the request has reached the service without permission.
 func (s *authServer) copy(ctx context.Context) (*auth.Copy, error) {
-	if err := s.rt.guard.Checked(ctx); err != nil {
+	if err := s.svc.guard.Checked(ctx); err != nil {
 		return nil, err
 	}
-	return s.rt.guard.Fresh(ctx)
+	return s.svc.guard.Fresh(ctx)
 }
 
 // Authenticate implements etcdserverpb.AuthServer. Its answer to a wrong password does not tell whether there
@@ -53,25 +53,25 @@ func (s *authServer) Authenticate(
 ) (*pb.AuthenticateResponse, error) {
 	password := r.GetPassword()
 	r.Password = "" // whatever sees the request later must not log it
-	c, err := s.rt.guard.Fresh(ctx)
+	c, err := s.svc.guard.Fresh(ctx)
 	if err != nil {
 		return nil, err
 	}
 	if !c.Enabled() {
 		return nil, rpctypes.ErrGRPCAuthNotEnabled
 	}
-	ctx, cancel := context.WithTimeout(ctx, s.rt.timeout)
+	ctx, cancel := context.WithTimeout(ctx, s.svc.timeout)
 	defer cancel()
-	err = s.rt.auth.Passwords.Check(ctx, c, guard.Address(ctx), r.GetName(), password)
+	err = s.svc.auth.Passwords.Check(ctx, c, guard.Address(ctx), r.GetName(), password)
 	if err != nil {
-		return nil, s.rt.clusterError(ctx, err)
+		return nil, s.svc.clusterError(ctx, err)
 	}
 	connlimit.LoggedIn(ctx, r.GetName(), c.Shared() && c.CheckRoot(auth.Identity{User: r.GetName(), Since: c.Revision()}) != nil)
-	token, err := s.rt.auth.Tokens.Issue(c, r.GetName())
+	token, err := s.svc.auth.Tokens.Issue(c, r.GetName())
 	if err != nil {
 		return nil, err
 	}
-	return &pb.AuthenticateResponse{Header: s.rt.header(), Token: token}, nil
+	return &pb.AuthenticateResponse{Header: s.svc.header(), Token: token}, nil
 }
 
 // UserList implements etcdserverpb.AuthServer.
@@ -82,7 +82,7 @@ func (s *authServer) UserList(
 	if err != nil {
 		return nil, err
 	}
-	resp := &pb.AuthUserListResponse{Header: s.rt.header()}
+	resp := &pb.AuthUserListResponse{Header: s.svc.header()}
 	for _, u := range c.Users() {
 		resp.Users = append(resp.Users, u.GetName())
 	}
@@ -99,7 +99,7 @@ func (s *authServer) UserGet(ctx context.Context, r *pb.AuthUserGetRequest) (*pb
 	if u == nil {
 		return nil, rpctypes.ErrGRPCUserNotFound
 	}
-	return &pb.AuthUserGetResponse{Header: s.rt.header(), Roles: slices.Clone(u.GetRoles())}, nil
+	return &pb.AuthUserGetResponse{Header: s.svc.header(), Roles: slices.Clone(u.GetRoles())}, nil
 }
 
 // RoleList implements etcdserverpb.AuthServer.
@@ -110,7 +110,7 @@ func (s *authServer) RoleList(
 	if err != nil {
 		return nil, err
 	}
-	resp := &pb.AuthRoleListResponse{Header: s.rt.header()}
+	resp := &pb.AuthRoleListResponse{Header: s.svc.header()}
 	for _, r := range c.Roles() {
 		resp.Roles = append(resp.Roles, r.GetName())
 	}
@@ -127,7 +127,7 @@ func (s *authServer) RoleGet(ctx context.Context, r *pb.AuthRoleGetRequest) (*pb
 	if role == nil {
 		return nil, rpctypes.ErrGRPCRoleNotFound
 	}
-	return &pb.AuthRoleGetResponse{Header: s.rt.header(), Perm: auth.RoleGet(role)}, nil
+	return &pb.AuthRoleGetResponse{Header: s.svc.header(), Perm: auth.RoleGet(role)}, nil
 }
 
 // UserAdd implements etcdserverpb.AuthServer. The client may have hashed the password itself.
@@ -138,13 +138,13 @@ func (s *authServer) UserAdd(ctx context.Context, r *pb.AuthUserAddRequest) (*pb
 		}
 	}
 	r.Password = ""
-	if s.rt.guard.On() {
-		if err := s.rt.tenants.AddUser(ctx, r); err != nil {
+	if s.svc.guard.On() {
+		if err := s.svc.tenants.AddUser(ctx, r); err != nil {
 			return nil, err
 		}
-		return &pb.AuthUserAddResponse{Header: s.rt.header()}, nil
+		return &pb.AuthUserAddResponse{Header: s.svc.header()}, nil
 	}
-	return changeAuth(ctx, s.rt, "UserAdd", r, &pb.AuthUserAddResponse{})
+	return changeAuth(ctx, s.svc, "UserAdd", r, &pb.AuthUserAddResponse{})
 }
 
 // UserChangePassword implements etcdserverpb.AuthServer.
@@ -152,26 +152,26 @@ func (s *authServer) UserChangePassword(
 	ctx context.Context, r *pb.AuthUserChangePasswordRequest,
 ) (*pb.AuthUserChangePasswordResponse, error) {
 	if r.GetPassword() != "" {
-		current := s.rt.auth.Store.Copy().User(r.GetName()).GetPassword()
+		current := s.svc.auth.Store.Copy().User(r.GetName()).GetPassword()
 		if err := s.hash(ctx, current, &r.Password, &r.HashedPassword); err != nil {
 			return nil, err
 		}
 	}
-	return changeAuth(ctx, s.rt, "UserChangePassword", r, &pb.AuthUserChangePasswordResponse{})
+	return changeAuth(ctx, s.svc, "UserChangePassword", r, &pb.AuthUserChangePasswordResponse{})
 }
 
 // hash replaces a password by its hash. The password must not leave this node, or get into a log. current is
 // the user's present hash, if any.
 func (s *authServer) hash(ctx context.Context, current []byte, password, hashed *string) error {
-	if err := s.rt.guard.Checked(ctx); err != nil {
+	if err := s.svc.guard.Checked(ctx); err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, s.rt.timeout)
+	ctx, cancel := context.WithTimeout(ctx, s.svc.timeout)
 	defer cancel()
-	hash, err := s.rt.auth.Passwords.Rehash(ctx, current, *password)
+	hash, err := s.svc.auth.Passwords.Rehash(ctx, current, *password)
 	*password = ""
 	if err != nil {
-		return s.rt.clusterError(ctx, err)
+		return s.svc.clusterError(ctx, err)
 	}
 	*hashed = base64.StdEncoding.EncodeToString(hash)
 	return nil
@@ -181,35 +181,35 @@ func (s *authServer) hash(ctx context.Context, current []byte, password, hashed 
 func (s *authServer) AuthEnable(
 	ctx context.Context, r *pb.AuthEnableRequest,
 ) (*pb.AuthEnableResponse, error) {
-	return changeAuth(ctx, s.rt, "AuthEnable", r, &pb.AuthEnableResponse{})
+	return changeAuth(ctx, s.svc, "AuthEnable", r, &pb.AuthEnableResponse{})
 }
 
 // AuthDisable implements etcdserverpb.AuthServer.
 func (s *authServer) AuthDisable(
 	ctx context.Context, r *pb.AuthDisableRequest,
 ) (*pb.AuthDisableResponse, error) {
-	return changeAuth(ctx, s.rt, "AuthDisable", r, &pb.AuthDisableResponse{})
+	return changeAuth(ctx, s.svc, "AuthDisable", r, &pb.AuthDisableResponse{})
 }
 
 // UserDelete implements etcdserverpb.AuthServer.
 func (s *authServer) UserDelete(
 	ctx context.Context, r *pb.AuthUserDeleteRequest,
 ) (*pb.AuthUserDeleteResponse, error) {
-	return changeAuth(ctx, s.rt, "UserDelete", r, &pb.AuthUserDeleteResponse{})
+	return changeAuth(ctx, s.svc, "UserDelete", r, &pb.AuthUserDeleteResponse{})
 }
 
 // UserGrantRole implements etcdserverpb.AuthServer.
 func (s *authServer) UserGrantRole(
 	ctx context.Context, r *pb.AuthUserGrantRoleRequest,
 ) (*pb.AuthUserGrantRoleResponse, error) {
-	return changeAuth(ctx, s.rt, "UserGrantRole", r, &pb.AuthUserGrantRoleResponse{})
+	return changeAuth(ctx, s.svc, "UserGrantRole", r, &pb.AuthUserGrantRoleResponse{})
 }
 
 // UserRevokeRole implements etcdserverpb.AuthServer.
 func (s *authServer) UserRevokeRole(
 	ctx context.Context, r *pb.AuthUserRevokeRoleRequest,
 ) (*pb.AuthUserRevokeRoleResponse, error) {
-	return changeAuth(ctx, s.rt, "UserRevokeRole", r, &pb.AuthUserRevokeRoleResponse{})
+	return changeAuth(ctx, s.svc, "UserRevokeRole", r, &pb.AuthUserRevokeRoleResponse{})
 }
 
 // RoleAdd implements etcdserverpb.AuthServer.
@@ -219,55 +219,55 @@ func (s *authServer) RoleAdd(ctx context.Context, r *pb.AuthRoleAddRequest) (*pb
 		return nil, status.Errorf(codes.FailedPrecondition,
 			"pontoon: role %[1]s is built in: grant it with etcdctl user grant-role USER %[1]s", auth.ViewerRole)
 	}
-	return changeAuth(ctx, s.rt, "RoleAdd", r, &pb.AuthRoleAddResponse{})
+	return changeAuth(ctx, s.svc, "RoleAdd", r, &pb.AuthRoleAddResponse{})
 }
 
 // RoleDelete implements etcdserverpb.AuthServer.
 func (s *authServer) RoleDelete(
 	ctx context.Context, r *pb.AuthRoleDeleteRequest,
 ) (*pb.AuthRoleDeleteResponse, error) {
-	return changeAuth(ctx, s.rt, "RoleDelete", r, &pb.AuthRoleDeleteResponse{})
+	return changeAuth(ctx, s.svc, "RoleDelete", r, &pb.AuthRoleDeleteResponse{})
 }
 
 // RoleGrantPermission implements etcdserverpb.AuthServer.
 func (s *authServer) RoleGrantPermission(
 	ctx context.Context, r *pb.AuthRoleGrantPermissionRequest,
 ) (*pb.AuthRoleGrantPermissionResponse, error) {
-	return changeAuth(ctx, s.rt, "RoleGrantPermission", r, &pb.AuthRoleGrantPermissionResponse{})
+	return changeAuth(ctx, s.svc, "RoleGrantPermission", r, &pb.AuthRoleGrantPermissionResponse{})
 }
 
 // RoleRevokePermission implements etcdserverpb.AuthServer.
 func (s *authServer) RoleRevokePermission(
 	ctx context.Context, r *pb.AuthRoleRevokePermissionRequest,
 ) (*pb.AuthRoleRevokePermissionResponse, error) {
-	return changeAuth(ctx, s.rt, "RoleRevokePermission", r, &pb.AuthRoleRevokePermissionResponse{})
+	return changeAuth(ctx, s.svc, "RoleRevokePermission", r, &pb.AuthRoleRevokePermissionResponse{})
 }
 
 // changeAuth has the placement group execute a request that changes users or roles. Whether the client may do
 // that is checked there once more, in the same step.
 func changeAuth[R proto.Message](
-	ctx context.Context, rt *Router, method string, req proto.Message, resp R,
+	ctx context.Context, svc *Services, method string, req proto.Message, resp R,
 ) (none R, err error) {
-	answer, err := rt.proposeAuth(ctx, &pontoonpb.AuthCommand{Method: method}, req)
+	answer, err := svc.proposeAuth(ctx, &pontoonpb.AuthCommand{Method: method}, req)
 	if err != nil {
 		return none, err
 	}
 	if err := proto.Unmarshal(answer, resp); err != nil {
-		return none, rt.clusterError(ctx, err)
+		return none, svc.clusterError(ctx, err)
 	}
 	m := resp.ProtoReflect()
 	if header := m.Descriptor().Fields().ByName("header"); header != nil {
-		m.Set(header, protoreflect.ValueOfMessage(rt.header().ProtoReflect()))
+		m.Set(header, protoreflect.ValueOfMessage(svc.header().ProtoReflect()))
 	}
 	return resp, nil
 }
 
 // proposeAuth completes a command with its caller and request, and executes it.
-func (rt *Router) proposeAuth(ctx context.Context, c *pontoonpb.AuthCommand, req proto.Message) ([]byte, error) {
-	if err := rt.guard.Checked(ctx); err != nil {
+func (svc *Services) proposeAuth(ctx context.Context, c *pontoonpb.AuthCommand, req proto.Message) ([]byte, error) {
+	if err := svc.guard.Checked(ctx); err != nil {
 		return nil, err
 	}
-	id, err := rt.guard.Identify(ctx)
+	id, err := svc.guard.Identify(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -281,11 +281,11 @@ func (rt *Router) proposeAuth(ctx context.Context, c *pontoonpb.AuthCommand, req
 	if c.Method == "AuthEnable" {
 		c.TokenKey = auth.NewTokenKey()
 	}
-	ctx, cancel := context.WithTimeout(ctx, rt.timeout)
+	ctx, cancel := context.WithTimeout(ctx, svc.timeout)
 	defer cancel()
-	answer, err := rt.auth.Store.Change(ctx, c)
+	answer, err := svc.auth.Store.Change(ctx, c)
 	if err != nil {
-		return nil, rt.clusterError(ctx, err)
+		return nil, svc.clusterError(ctx, err)
 	}
 	return answer, nil
 }

@@ -14,7 +14,7 @@ import (
 func TestNoUsersAndRoles(t *testing.T) {
 	c := newFakeCluster(t, 1)
 	defer c.close()
-	s, ctx := &authServer{rt: c.nodes[1].router}, context.Background()
+	s, ctx := &authServer{svc: c.nodes[1].services}, context.Background()
 	grant := &pb.AuthRoleGrantPermissionRequest{Name: "r", Perm: &authpb.Permission{Key: []byte("k")}}
 	errOf := func(_ any, err error) error { return err }
 	for _, tc := range []struct {

@@ -17,7 +17,7 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// quickRanges answers at once, so that the benchmark measures only the router.
+// quickRanges answers at once, so that the benchmark measures only this package.
 type quickRanges struct{ *fakeNode }
 
 func (q quickRanges) Submit(_ rangegroup.Request, done func(proto.Message, error)) {
@@ -39,7 +39,7 @@ func (q quickRanges) Read(context.Context, ids.RangeID, ids.Span, ids.Revision, 
 	return eval.Part{KVs: []*mvccpb.KeyValue{{}}, Count: 1}, nil
 }
 
-func benchRouter(b *testing.B) *Router {
+func benchServices(b *testing.B) *Services {
 	splits := make([]string, 200)
 	for i := range splits {
 		splits[i] = fmt.Sprintf("key%04d", i)
@@ -57,16 +57,16 @@ func benchRouter(b *testing.B) *Router {
 	deps := c.nodes[1].deps
 	deps.Client = client
 	deps.Ranges = ranges
-	rt, err := New(Config{ClusterID: 77, Node: 1}, deps)
+	svc, err := New(Config{ClusterID: 77, Node: 1}, deps)
 	if err != nil {
 		b.Fatal(err)
 	}
-	b.Cleanup(func() { rt.Close() })
-	return rt
+	b.Cleanup(func() { svc.Close() })
+	return svc
 }
 
 func BenchmarkPut(b *testing.B) {
-	kv, req := benchRouter(b).KV(), put("key0100abc", string(make([]byte, 256)))
+	kv, req := benchServices(b).KV(), put("key0100abc", string(make([]byte, 256)))
 	b.ReportAllocs()
 	for b.Loop() {
 		if _, err := kv.Put(context.Background(), req); err != nil {
@@ -78,7 +78,7 @@ func BenchmarkPut(b *testing.B) {
 func BenchmarkGet(b *testing.B) {
 	for _, serializable := range []bool{false, true} {
 		b.Run(fmt.Sprintf("serializable=%v", serializable), func(b *testing.B) {
-			kv := benchRouter(b).KV()
+			kv := benchServices(b).KV()
 			req := &pb.RangeRequest{Key: []byte("key0100abc"), Serializable: serializable}
 			b.ReportAllocs()
 			b.RunParallel(func(p *testing.PB) {
@@ -95,8 +95,8 @@ func BenchmarkGet(b *testing.B) {
 // BenchmarkServer measures a put and a get through gRPC, over a connection in memory. It shows what a server
 // does for each request around the handler.
 func BenchmarkServer(b *testing.B) {
-	rt := benchRouter(b)
-	s, err := NewServer(serving(ServerConfig{}), rt)
+	svc := benchServices(b)
+	s, err := NewServer(serving(ServerConfig{}), svc)
 	if err != nil {
 		b.Fatal(err)
 	}

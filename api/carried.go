@@ -15,11 +15,11 @@ import (
 // newCarry makes the service for package client. Its calls pass the interceptors of a unary call.
 func (s *Server) newCarry(unary grpc.UnaryServerInterceptor) *carry.Server {
 	c := carry.New(carry.Config{
-		Unary: unary, Codec: sendbuf.NewCodec(), Node: uint64(s.rt.self), Locate: s.rt.locate,
-		Shutdown: s.rt.shutdown, MaxCalls: int(s.cfg.MaxConcurrentStreams), MaxBytes: s.memoryShare(16),
+		Unary: unary, Codec: sendbuf.NewCodec(), Node: uint64(s.svc.self), Locate: s.svc.locate,
+		Shutdown: s.svc.shutdown, MaxCalls: int(s.cfg.MaxConcurrentStreams), MaxBytes: s.memoryShare(16),
 		Intake: s.intake,
 	})
-	s.rt.Register(c)
+	s.svc.Register(c)
 	return c
 }
 
@@ -27,18 +27,18 @@ func (s *Server) newCarry(unary grpc.UnaryServerInterceptor) *carry.Server {
 //
 // Range boundaries reveal keys. So the client only learns the bounds within the span in which it has the same
 // permissions as for the key of its request, and a bound outside its namespace is left open.
-func (rt *Router) locate(ctx context.Context, req any, leader uint64) *callspb.Range {
-	prefix := rt.guard.Namespace(ctx)
+func (svc *Services) locate(ctx context.Context, req any, leader uint64) *callspb.Range {
+	prefix := svc.guard.Namespace(ctx)
 	key := prefix.Key(callspb.KeyOf(req))
 	if len(key) == 0 {
 		return nil
 	}
 	one := ids.UserSpan(key, nil)
-	span, leads := rt.client.Leader(one.Start)
+	span, leads := svc.client.Leader(one.Start)
 	if leads == 0 || uint64(leads) == leader {
 		return nil
 	}
-	users, name := rt.auth.Store.Copy(), rt.guard.User(ctx)
+	users, name := svc.auth.Store.Copy(), svc.guard.User(ctx)
 	access := users.Access(auth.Identity{User: name, Since: users.User(name).GetSince()})
 	if access.Check(auth.Need{Key: key}) != nil && access.Check(auth.Need{Write: true, Key: key}) != nil {
 		return nil // the request was permitted in another namespace

@@ -170,8 +170,8 @@ func TestLocate(t *testing.T) {
 	if got := where("alice"); got != "[a,c) 1" {
 		t.Errorf("a client that may use only [a,c): %s", got)
 	}
-	rt := g.node.router
-	if rt.locate(t.Context(), put("b", "1"), 1) != nil || rt.locate(t.Context(), &pb.LeaseGrantRequest{}, 0) != nil {
+	svc := g.node.services
+	if svc.locate(t.Context(), put("b", "1"), 1) != nil || svc.locate(t.Context(), &pb.LeaseGrantRequest{}, 0) != nil {
 		t.Error("a client is told what it knows, or the range of no key")
 	}
 }

@@ -17,7 +17,7 @@ import (
 var errStopping = status.Error(codes.Unavailable, "the node is shutting down")
 
 // stopTimeout is how long Close waits for requests to end by themselves. As in etcd, it is the request timeout.
-func (s *Server) stopTimeout() time.Duration { return 5*time.Second + 2*s.rt.cfg.ElectionTimeout }
+func (s *Server) stopTimeout() time.Duration { return 5*time.Second + 2*s.svc.cfg.ElectionTimeout }
 
 // After Close, HTTP clients still get responses until no request has arrived for partingTime. Each response tells the
 // client to close the connection. If the server closed it instead, the client's next request could already be on its
@@ -29,7 +29,7 @@ const partingTime = 50 * time.Millisecond
 func (s *Server) parting(h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		s.asked.Store(int64(time.Since(s.created)))
-		if s.rt.shutdown.Err() != nil {
+		if s.svc.shutdown.Err() != nil {
 			w.Header().Set("Connection", "close")
 		}
 		h.ServeHTTP(w, r)
@@ -60,7 +60,7 @@ func (s *Server) Close() error {
 	https, lns := s.mu.https, s.mu.lns
 	s.mu.Unlock()
 	s.health.Shutdown()
-	s.rt.BeginShutdown()
+	s.svc.BeginShutdown()
 	for _, l := range lns {
 		_ = l.Close()
 	}

@@ -19,7 +19,7 @@ import (
 // clusterServer is etcd's Cluster service. Its members are the nodes.
 type clusterServer struct {
 	pb.UnimplementedClusterServer
-	rt *Router
+	svc *Services
 }
 
 // later returns the error for a service that is not available.
@@ -29,7 +29,7 @@ func later(what string) error {
 
 // MemberList implements etcdserverpb.ClusterServer.
 func (s *clusterServer) MemberList(ctx context.Context, r *pb.MemberListRequest) (*pb.MemberListResponse, error) {
-	ctx, cancel := context.WithTimeout(ctx, s.rt.timeout)
+	ctx, cancel := context.WithTimeout(ctx, s.svc.timeout)
 	defer cancel()
 	members, err := s.members(ctx, r.Linearizable)
 	if err != nil {
@@ -41,14 +41,14 @@ func (s *clusterServer) MemberList(ctx context.Context, r *pb.MemberListRequest)
 // header returns a response header. As in etcd, this service tells no revision.
 func (s *clusterServer) header() *pb.ResponseHeader {
 	h := &pb.ResponseHeader{}
-	s.rt.fill(h)
+	s.svc.fill(h)
 	return h
 }
 
 func (s *clusterServer) members(ctx context.Context, linearizable bool) ([]*pb.Member, error) {
-	members, err := s.rt.cluster.Members(ctx, linearizable)
+	members, err := s.svc.cluster.Members(ctx, linearizable)
 	if err != nil {
-		return nil, s.rt.clusterError(ctx, err)
+		return nil, s.svc.clusterError(ctx, err)
 	}
 	out := make([]*pb.Member, len(members))
 	for i := range members {
@@ -65,17 +65,17 @@ func memberToProto(m *Member) *pb.Member {
 
 // MemberAdd implements etcdserverpb.ClusterServer.
 func (s *clusterServer) MemberAdd(ctx context.Context, r *pb.MemberAddRequest) (*pb.MemberAddResponse, error) {
-	if err := s.rt.guard.Checked(ctx); err != nil {
+	if err := s.svc.guard.Checked(ctx); err != nil {
 		return nil, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, s.rt.timeout)
+	ctx, cancel := context.WithTimeout(ctx, s.svc.timeout)
 	defer cancel()
 	if err := guard.CheckMemberAdd(r); err != nil {
 		return nil, err
 	}
-	m, err := s.rt.cluster.AddMember(ctx, r.PeerURLs, r.IsLearner)
+	m, err := s.svc.cluster.AddMember(ctx, r.PeerURLs, r.IsLearner)
 	if err != nil {
-		return nil, s.rt.clusterError(ctx, err)
+		return nil, s.svc.clusterError(ctx, err)
 	}
 	members, err := s.members(ctx, true)
 	if err != nil {
@@ -94,7 +94,7 @@ const (
 // MemberRemove implements etcdserverpb.ClusterServer. It answers when the member may be stopped. That can
 // take longer than other requests, so the caller's deadline applies instead of the usual one.
 func (s *clusterServer) MemberRemove(ctx context.Context, r *pb.MemberRemoveRequest) (*pb.MemberRemoveResponse, error) {
-	if err := s.rt.guard.Checked(ctx); err != nil {
+	if err := s.svc.guard.Checked(ctx); err != nil {
 		return nil, err
 	}
 	wait := removeTimeout
@@ -103,13 +103,13 @@ func (s *clusterServer) MemberRemove(ctx context.Context, r *pb.MemberRemoveRequ
 	}
 	removal, cancel := context.WithTimeout(ctx, wait)
 	defer cancel()
-	if err := s.rt.cluster.RemoveMember(removal, ids.NodeID(r.ID)); err != nil {
-		return nil, s.rt.clusterError(ctx, err)
+	if err := s.svc.cluster.RemoveMember(removal, ids.NodeID(r.ID)); err != nil {
+		return nil, s.svc.clusterError(ctx, err)
 	}
-	ctx, cancel = context.WithTimeout(ctx, s.rt.timeout)
+	ctx, cancel = context.WithTimeout(ctx, s.svc.timeout)
 	defer cancel()
 	// The cluster does not answer a node that was removed.
-	members, err := s.members(ctx, ids.NodeID(r.ID) != s.rt.self)
+	members, err := s.members(ctx, ids.NodeID(r.ID) != s.svc.self)
 	if err != nil {
 		return nil, err
 	}
@@ -119,16 +119,16 @@ func (s *clusterServer) MemberRemove(ctx context.Context, r *pb.MemberRemoveRequ
 
 // MemberUpdate implements etcdserverpb.ClusterServer.
 func (s *clusterServer) MemberUpdate(ctx context.Context, r *pb.MemberUpdateRequest) (*pb.MemberUpdateResponse, error) {
-	if err := s.rt.guard.Checked(ctx); err != nil {
+	if err := s.svc.guard.Checked(ctx); err != nil {
 		return nil, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, s.rt.timeout)
+	ctx, cancel := context.WithTimeout(ctx, s.svc.timeout)
 	defer cancel()
 	if _, err := types.NewURLs(r.PeerURLs); err != nil {
 		return nil, rpctypes.ErrGRPCMemberBadURLs
 	}
-	if err := s.rt.cluster.UpdateMember(ctx, ids.NodeID(r.ID), r.PeerURLs); err != nil {
-		return nil, s.rt.clusterError(ctx, err)
+	if err := s.svc.cluster.UpdateMember(ctx, ids.NodeID(r.ID), r.PeerURLs); err != nil {
+		return nil, s.svc.clusterError(ctx, err)
 	}
 	members, err := s.members(ctx, true)
 	if err != nil {
@@ -139,13 +139,13 @@ func (s *clusterServer) MemberUpdate(ctx context.Context, r *pb.MemberUpdateRequ
 
 // MemberPromote implements etcdserverpb.ClusterServer.
 func (s *clusterServer) MemberPromote(ctx context.Context, r *pb.MemberPromoteRequest) (*pb.MemberPromoteResponse, error) {
-	if err := s.rt.guard.Checked(ctx); err != nil {
+	if err := s.svc.guard.Checked(ctx); err != nil {
 		return nil, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, s.rt.timeout)
+	ctx, cancel := context.WithTimeout(ctx, s.svc.timeout)
 	defer cancel()
-	if err := s.rt.cluster.PromoteMember(ctx, ids.NodeID(r.ID)); err != nil {
-		return nil, s.rt.clusterError(ctx, err)
+	if err := s.svc.cluster.PromoteMember(ctx, ids.NodeID(r.ID)); err != nil {
+		return nil, s.svc.clusterError(ctx, err)
 	}
 	members, err := s.members(ctx, true)
 	if err != nil {
@@ -175,12 +175,12 @@ const promotedTimeout = time.Second
 
 // stillLearner asks the cluster whether this node, which was a learner, has not been promoted. Clients may
 // use a member as soon as it is.
-func (rt *Router) stillLearner(ctx context.Context) bool {
+func (svc *Services) stillLearner(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, promotedTimeout)
 	defer cancel()
-	members, err := rt.cluster.Members(ctx, true)
+	members, err := svc.cluster.Members(ctx, true)
 	for i := range members {
-		if members[i].ID == rt.self {
+		if members[i].ID == svc.self {
 			return members[i].Learner
 		}
 	}
@@ -189,7 +189,7 @@ func (rt *Router) stillLearner(ctx context.Context) bool {
 
 // notLearner fails on a learner, so that load balancers send clients to other members.
 func (s *Server) notLearner(ctx context.Context) error {
-	if s.rt.cluster.Learner() && s.rt.stillLearner(ctx) {
+	if s.svc.cluster.Learner() && s.svc.stillLearner(ctx) {
 		return errors.New("not supported for learner")
 	}
 	return nil

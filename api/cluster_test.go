@@ -13,7 +13,7 @@ import (
 func TestPromoteAndUpdate(t *testing.T) {
 	c := newFakeCluster(t, 1)
 	defer c.close()
-	s := &clusterServer{rt: c.nodes[1].router}
+	s := &clusterServer{svc: c.nodes[1].services}
 	for id, want := range map[uint64]error{1: rpctypes.ErrGRPCMemberNotLearner, 5: rpctypes.ErrGRPCMemberNotFound} {
 		if _, err := s.MemberPromote(t.Context(), &pb.MemberPromoteRequest{ID: id}); !errors.Is(err, want) {
 			t.Errorf("promote member %d: %v, want %v", id, err, want)

@@ -16,7 +16,7 @@ func TestPhysicalCompaction(t *testing.T) {
 	for _, physical := range []bool{false, true} {
 		rev := c.nodes[1].put(t, "a", "2")
 		r := &pb.CompactionRequest{Revision: rev, Physical: physical}
-		if _, err := c.nodes[1].router.KV().Compact(t.Context(), r); err != nil {
+		if _, err := c.nodes[1].services.KV().Compact(t.Context(), r); err != nil {
 			t.Fatal(err)
 		}
 		for id, n := range c.nodes {

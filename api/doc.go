@@ -33,17 +33,17 @@
 //
 // # Setup and shutdown
 //
-//  1. Create the services that a Router uses: a router.Client, then the services for transactions and
+//  1. Create the dependencies: a router.Client, then the services for transactions and
 //     leases, then a rangefeed.Source, the hub of package watch and the service for backups.
-//  2. New creates a Router. Deps.Ranges is a *rangegroup.Host. Directory, Cluster and Store are small adapters
+//  2. New creates the Services. Deps.Ranges is a *rangegroup.Host. Directory, Cluster and Store are small adapters
 //     for the placement client and the engine.
-//  3. The transport's handler for MethodNode is Router.HandleNode.
+//  3. The transport's handler for MethodNode is Services.HandleNode.
 //  4. NewServer creates the server. Each listener for clients is given to Serve, ServeTLS or ServeBoth.
 //     Listeners for HTTP alone are given to ServeGateway, and those for metrics alone to ServeHTTP.
 //  5. To stop, close the watch hub first, then the Server, the service for backups, the Source, the lease and
-//     transaction services, the Router, the Client, and last the range host.
+//     transaction services, the Services, the Client, and last the range host.
 //
-// A Router is safe for concurrent use. Methods that take a context, including those of the services, may block until
+// Services is safe for concurrent use. Methods that take a context, including those of the services, may block until
 // it is done. HandleNode does not block: it responds through a callback, often from another goroutine.
 //
 // # Invariants
@@ -56,7 +56,7 @@
 //
 // # Where to start reading
 //
-//	router.go        Router, its parts, and the headers of responses; api.go has what it needs of the node
+//	services.go      Services, its parts, and the headers of responses; api.go has what it needs of the node
 //	kv.go            the KV service; package eval validates its requests
 //	fastpath.go      the fast path, with fastpath_read.go and fastpath_write.go
 //	writechecks.go   the admission checks of a write, for both paths

@@ -29,7 +29,7 @@ func (s *maintenanceServer) Downgrade(
 		return nil, s.noDowngrade(ctx, r.Version)
 	case pb.DowngradeRequest_CANCEL:
 		// There is none. etcd succeeds as well then.
-		return &pb.DowngradeResponse{Header: s.rt.header(), Version: version.Cluster(version.Version)}, nil
+		return &pb.DowngradeResponse{Header: s.svc.header(), Version: version.Cluster(version.Version)}, nil
 	}
 	return nil, status.Error(codes.Unknown, "etcdserver: unknown method")
 }
@@ -37,12 +37,12 @@ func (s *maintenanceServer) Downgrade(
 // noDowngrade says what can be gone back to instead.
 func (s *maintenanceServer) noDowngrade(ctx context.Context, target string) error {
 	back := "To return to an earlier release, restore a backup into a new cluster"
-	if p := s.rt.placement; p != nil {
-		ctx, cancel := context.WithTimeout(ctx, s.rt.timeout)
+	if p := s.svc.placement; p != nil {
+		ctx, cancel := context.WithTimeout(ctx, s.svc.timeout)
 		defer cancel()
 		plan, err := p.Plan(ctx, &pontoonpb.PlanQuery{})
 		if err != nil {
-			return s.rt.clusterError(ctx, err)
+			return s.svc.clusterError(ctx, err)
 		}
 		if len(plan.GetUnfinished()) > 0 {
 			back = "Each node can be rolled back to the earlier release of Pontoon, without this " +

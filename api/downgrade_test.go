@@ -12,7 +12,7 @@ import (
 func TestDowngrade(t *testing.T) {
 	c := newFakeCluster(t, 1)
 	defer c.close()
-	s := &maintenanceServer{rt: c.nodes[1].router}
+	s := &maintenanceServer{svc: c.nodes[1].services}
 	for _, tc := range []struct {
 		action  pb.DowngradeRequest_DowngradeAction
 		version string

@@ -40,7 +40,7 @@ func (s *Server) awaitReady() bool {
 	select {
 	case <-s.cfg.Ready:
 		return true
-	case <-s.rt.shutdown.Done():
+	case <-s.svc.shutdown.Done():
 		return false
 	}
 }
@@ -122,7 +122,7 @@ func (s *Server) holdOwner(ctx context.Context, method string) error {
 		return nil
 	case <-ctx.Done():
 		return status.FromContextError(ctx.Err()).Err()
-	case <-s.rt.shutdown.Done():
+	case <-s.svc.shutdown.Done():
 		return errStopping
 	}
 }
@@ -135,7 +135,7 @@ func (s *Server) earlyUnary(next grpc.UnaryServerInterceptor) grpc.UnaryServerIn
 			return nil, err
 		}
 		switch {
-		case s.isReady() || guard.FromOwner(ctx) || s.rt.guard.On():
+		case s.isReady() || guard.FromOwner(ctx) || s.svc.guard.On():
 			return next(ctx, req, info, handler)
 		case info.FullMethod == pontoonpb.Admin_Overview_FullMethodName:
 			return guard.RedactResult(next(ctx, req, info, handler))

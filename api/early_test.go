@@ -126,7 +126,7 @@ func TestCloseInFlight(t *testing.T) {
 		c.Trace = func(ctx context.Context, req any, info *grpc.UnaryServerInfo, h grpc.UnaryHandler) (any, error) {
 			if method := path.Base(info.FullMethod); method == "Put" || method == "Unlock" || method == "Lock" {
 				arrived <- struct{}{}
-				<-n.router.shutdown.Done()
+				<-n.services.shutdown.Done()
 				time.Sleep(2200 * time.Millisecond)
 			}
 			return h(ctx, req)

@@ -37,18 +37,18 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// fakeCluster has a router on each node.
+// fakeCluster has the services of each node.
 type fakeCluster struct {
 	*clienttest.Cluster
 	nodes map[ids.NodeID]*fakeNode
 }
 
-// fakeNode is everything that the node's router uses.
+// fakeNode is everything that the node's services use.
 type fakeNode struct {
 	*clienttest.Node
 	c         *fakeCluster
-	router    *Router
-	deps      Deps        // of the next router
+	services  *Services
+	deps      Deps        // for the next call of open
 	parts     []io.Closer // those of deps that newDeps has started
 	alarms    []*pb.AlarmMember
 	stuck     atomic.Bool // the process counts as stuck
@@ -76,7 +76,7 @@ func bubble(t *testing.T, nodes int, splits []string, f func(c *fakeCluster)) {
 	})
 }
 
-// newDeps returns the dependencies of a router without users, tenants, watchers and limits. Tests replace what they need.
+// newDeps returns the dependencies of a node without users, tenants, watchers and limits. Tests replace what they need.
 func (n *fakeNode) newDeps(t testing.TB) Deps {
 	leases := newLeases(t, n.Client)
 	log := openAuditLog(audit.Config{Level: audit.Off, FS: vfs.NewMem(), Dir: "audit"})
@@ -133,25 +133,25 @@ func serving(cfg ServerConfig) ServerConfig {
 	return cfg
 }
 
-// open makes a new router for the node.
-func (n *fakeNode) open(t testing.TB, cfg Config) *Router {
-	if n.router != nil {
-		n.router.Close()
+// open creates new services for the node.
+func (n *fakeNode) open(t testing.TB, cfg Config) *Services {
+	if n.services != nil {
+		n.services.Close()
 	}
 	cfg.ClusterID, cfg.Node = 77, n.ID
 	n.deps.Client = n.Client
-	rt, err := New(cfg, n.deps)
+	svc, err := New(cfg, n.deps)
 	if err != nil {
 		t.Fatal(err)
 	}
-	n.router = rt
-	n.Handlers = map[router.CallKind]clienttest.Handler{router.CallNode: rt.HandleNode}
-	return rt
+	n.services = svc
+	n.Handlers = map[router.CallKind]clienttest.Handler{router.CallNode: svc.HandleNode}
+	return svc
 }
 
 func (c *fakeCluster) close() {
 	for _, n := range c.nodes {
-		n.router.Close()
+		n.services.Close()
 		for _, part := range n.parts {
 			part.Close()
 		}
@@ -167,7 +167,7 @@ func get(key string) *pb.RangeRequest { return &pb.RangeRequest{Key: []byte(key)
 
 func (n *fakeNode) put(t testing.TB, key, value string) int64 {
 	t.Helper()
-	resp, err := n.router.KV().Put(context.Background(), put(key, value))
+	resp, err := n.services.KV().Put(context.Background(), put(key, value))
 	if err != nil {
 		t.Fatalf("put %s: %v", key, err)
 	}
@@ -176,7 +176,7 @@ func (n *fakeNode) put(t testing.TB, key, value string) int64 {
 
 func (n *fakeNode) get(t testing.TB, req *pb.RangeRequest) *pb.RangeResponse {
 	t.Helper()
-	resp, err := n.router.KV().Range(context.Background(), req)
+	resp, err := n.services.KV().Range(context.Background(), req)
 	if err != nil {
 		t.Fatalf("range %v: %v", req, err)
 	}

@@ -82,30 +82,30 @@ type fastPathCall struct {
 // path.
 func (f *fastPathMethod) prepare(c *fastPathCall, call grpcserver.Waiting, req proto.Message) (ok bool) {
 	m, err := f.in.method("unary", f.name)
-	if err != nil || f.in.rt.cluster.Learner() {
+	if err != nil || f.in.svc.cluster.Learner() {
 		return false
 	}
 	if c.client, err = f.in.check(call, f.name); err != nil {
 		return false
 	}
-	t := f.in.rt.translate(call, req)
+	t := f.in.svc.translate(call, req)
 	c.fastPathMethod, c.call, c.metrics, c.req, c.begun = f, call, m, t.full.(proto.Message), time.Now()
 	c.namespaced = len(t.prefix) > 0
-	if c.namespaced && tenancy.NamesRevision(req) { // Router.confine has to wait for the floor
+	if c.namespaced && tenancy.NamesRevision(req) { // Services.confine has to wait for the floor
 		return false
 	}
 	if m.audited {
-		c.user = f.in.rt.guard.User(call) // the user may be deleted before the call ends
+		c.user = f.in.svc.guard.User(call) // the user may be deleted before the call ends
 	}
-	c.ctx, ok = f.in.rt.guard.PermitNow(t.bind(call), m.rule, t.full)
+	c.ctx, ok = f.in.svc.guard.PermitNow(t.bind(call), m.rule, t.full)
 	return ok
 }
 
 // queue calls start when the call's turn has come, or rejects the call. Neither queue nor start may block.
 func (c *fastPathCall) queue(cost int64, size int, lane inflight.Lane, start func()) {
-	w := c.in.rt.gate.NewWaiter(c.call, size, c.call.Run, func(turn inflight.Ticket, err error) {
+	w := c.in.svc.gate.NewWaiter(c.call, size, c.call.Run, func(turn inflight.Ticket, err error) {
 		if c.turn = turn; err != nil {
-			c.end(nil, c.in.rt.notAdmitted(c.call, err))
+			c.end(nil, c.in.svc.notAdmitted(c.call, err))
 			return
 		}
 		start()
@@ -139,7 +139,7 @@ func (c *fastPathCall) end(resp any, err error) {
 	}
 	c.in.attribute(c.call, c.req, resp, err)
 	if c.metrics.audited || err != nil {
-		c.in.rt.record(c.call, c.name, c.user, c.req, resp, err)
+		c.in.svc.record(c.call, c.name, c.user, c.req, resp, err)
 	}
 	if c.namespaced {
 		resp, err = namespace.Of(c.ctx).Result(resp, err)
@@ -168,7 +168,7 @@ func (c *fastPathCall) recoverPanic() {
 func (c *fastPathCall) retry(l *latencies, serve func(ctx context.Context, req any) (any, error)) {
 	t := translation{prefix: namespace.Of(c.ctx), original: namespace.Original(c.ctx, c.req), full: c.req}
 	resp, err := c.in.serve(c.call, t, c.name, c.begun, func(ctx context.Context, req any) (any, error) {
-		if err := c.in.rt.confine(ctx, req); err != nil { // the client may have joined a tenant since
+		if err := c.in.svc.confine(ctx, req); err != nil { // the client may have joined a tenant since
 			return nil, err
 		}
 		return serve(ctx, req)

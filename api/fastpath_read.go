@@ -25,23 +25,23 @@ type fastPathRead struct {
 
 // begin implements grpcserver.Quick.
 func (f fastPathReads) begin(call grpcserver.Waiting, req proto.Message) bool {
-	r, rt := req.(*pb.RangeRequest), f.in.rt
+	r, svc := req.(*pb.RangeRequest), f.in.svc
 	if len(r.RangeEnd) > 0 || r.Serializable || eval.CheckRange(r) != nil {
 		return false
 	}
 	rd := &fastPathRead{}
-	if !f.prepare(&rd.fastPathCall, call, req) || !rt.quotas.admitNow(rd.ctx, rd.req) {
+	if !f.prepare(&rd.fastPathCall, call, req) || !svc.quotas.admitNow(rd.ctx, rd.req) {
 		return false
 	}
 	var ok bool
-	if rd.turn, ok = rt.gate.TryAdmit(call, readCost(r), rd.lane); !ok {
+	if rd.turn, ok = svc.gate.TryAdmit(call, readCost(r), rd.lane); !ok {
 		rd.queue(readCost(r), len(r.Key), rd.lane(), func() {
 			if !rd.start() {
 				rd.call.Run(rd.slowPath)
 			}
 		})
 	} else if !rd.start() {
-		if rt.quotas.concern(r) { // the service would count it again
+		if svc.quotas.concern(r) { // the service would count it again
 			rd.call.Run(rd.slowPath)
 			return true
 		}
@@ -52,17 +52,17 @@ func (f fastPathReads) begin(call grpcserver.Waiting, req proto.Message) bool {
 }
 
 func (rd *fastPathRead) lane() inflight.Lane {
-	return readLane(rd.in.rt.client, rd.req.(*pb.RangeRequest), 0)
+	return readLane(rd.in.svc.client, rd.req.(*pb.RangeRequest), 0)
 }
 
 // start starts a read whose turn has come. It returns false if the read must take the slow path.
 func (rd *fastPathRead) start() (ok bool) {
-	r, rt, call := rd.req.(*pb.RangeRequest), rd.in.rt, rd.call
-	if rd.admission, ok = rt.admitNow(budget.Reads, 0, readBytes); !ok {
+	r, svc, call := rd.req.(*pb.RangeRequest), rd.in.svc, rd.call
+	if rd.admission, ok = svc.admitNow(budget.Reads, 0, readBytes); !ok {
 		return false
 	}
 	rd.get.Run, rd.get.Done = call.Run, rd.done
-	if !rd.get.Begin(rd.ctx, rt.client, r) {
+	if !rd.get.Begin(rd.ctx, svc.client, r) {
 		rd.admission.done()
 		return false
 	}
@@ -74,22 +74,22 @@ func (rd *fastPathRead) done(resp *pb.RangeResponse) {
 	if !rd.tryFinish() {
 		return
 	}
-	rt := rd.in.rt
+	svc := rd.in.svc
 	large := resp != nil && sendbuf.SizeOf(resp) >= sendbuf.CountedBytes
 	if large {
-		rt.sizes.noteSmall(resp)
+		svc.sizes.noteSmall(resp)
 	}
-	if resp == nil || large && !rt.hasRoom(resp) {
+	if resp == nil || large && !svc.hasRoom(resp) {
 		rd.call.Run(rd.slowPath)
 		return
 	}
-	rt.fill(resp.Header)
-	rd.succeed(resp, &rt.pace.reads)
+	svc.fill(resp.Header)
+	rd.succeed(resp, &svc.pace.reads)
 }
 
 // hasRoom reports whether there is memory for a response until it is sent.
-func (rt *Router) hasRoom(resp *pb.RangeResponse) bool {
-	g, ok := rt.memory.TakeNow(budget.Responses, int64(proto.Size(resp)))
+func (svc *Services) hasRoom(resp *pb.RangeResponse) bool {
+	g, ok := svc.memory.TakeNow(budget.Responses, int64(proto.Size(resp)))
 	g.Done()
 	return ok
 }
@@ -103,7 +103,7 @@ func (rd *fastPathRead) Ended() {
 
 // slowPath serves the request as the KV service does.
 func (rd *fastPathRead) slowPath() {
-	rd.retry(&rd.in.rt.pace.reads, func(ctx context.Context, req any) (any, error) {
-		return rd.in.rt.readInTurn(rd.get.Resume(ctx), req.(*pb.RangeRequest), &rd.turn)
+	rd.retry(&rd.in.svc.pace.reads, func(ctx context.Context, req any) (any, error) {
+		return rd.in.svc.readInTurn(rd.get.Resume(ctx), req.(*pb.RangeRequest), &rd.turn)
 	})
 }

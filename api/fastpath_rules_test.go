@@ -126,7 +126,7 @@ func TestOnlyTracedCallsLeaveTheFastPath(t *testing.T) {
 			seen <- ctx.Value(sampler)
 			return h(ctx, req)
 		},
-	}), n.router)
+	}), n.services)
 	if err != nil {
 		t.Fatal(err)
 	}

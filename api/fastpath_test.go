@@ -68,9 +68,9 @@ func fastPathNode(t *testing.T, n *fakeNode, cfg Config) *grpcserver.Quick {
 }
 
 func fastPathCalls(t *testing.T, n *fakeNode, cfg Config) map[string]*grpcserver.Quick {
-	rt := n.open(t, cfg)
-	in := newInterceptor(rt, zap.NewNop(), newCallMetrics(prometheus.NewRegistry(), false))
-	return fastPathMethods(in, sendbuf.NewTracker(rt.memory, zap.NewNop(), isList, rt.guard.User))
+	svc := n.open(t, cfg)
+	in := newInterceptor(svc, zap.NewNop(), newCallMetrics(prometheus.NewRegistry(), false))
+	return fastPathMethods(in, sendbuf.NewTracker(svc.memory, zap.NewNop(), isList, svc.guard.User))
 }
 
 func fastPathBubble(t *testing.T, f func(t *testing.T, c *fakeCluster)) {
@@ -188,8 +188,8 @@ func TestQuickPutWaits(t *testing.T) {
 			t.Errorf("the put that its client gave up has ended after %v", time.Since(begun))
 		}
 		timedOut.revision(rpctypes.ErrGRPCTimeout.Error())
-		if took := time.Since(begun); took != n.router.timeout {
-			t.Errorf("timed out after %v, want %v", took, n.router.timeout)
+		if took := time.Since(begun); took != n.services.timeout {
+			t.Errorf("timed out after %v, want %v", took, n.services.timeout)
 		}
 		for _, done := range held.Take() {
 			done(&pb.PutResponse{}, nil)

@@ -77,7 +77,7 @@ func (w *fastPathWrite) resume() {
 func (w *fastPathWrite) send() {
 	w.turn, w.admission = w.pending.turn, w.pending.memory // from now on, the call releases them
 	defer w.recoverPanic()
-	w.timer = time.AfterFunc(w.in.rt.timeout, w.expired)
+	w.timer = time.AfterFunc(w.in.svc.timeout, w.expired)
 	w.first.Send(w.ctx, w.done)
 	w.call.Notify(w)
 }
@@ -86,21 +86,21 @@ func (w *fastPathWrite) send() {
 // the slow path.
 func (f fastPathWrites) admit(w *fastPathWrite, call grpcserver.Waiting, req proto.Message) (admitted, needsTurn bool) {
 	defer func() { _ = recover() }() // the slow path hits the same panic, and reports it
-	rt := f.in.rt
+	svc := f.in.svc
 	if gate.FromAdopter(req) || !f.prepare(&w.fastPathCall, call, req) {
 		return false, false
 	}
-	w.pending = pendingWrite{rt: rt, ctx: w.ctx, m: &w.mutation}
+	w.pending = pendingWrite{svc: svc, ctx: w.ctx, m: &w.mutation}
 	var err error
-	if w.mutation, w.pending.size, err = f.mutation(w.ctx, w.req, rt.cfg.Limits); err != nil || !w.route() {
+	if w.mutation, w.pending.size, err = f.mutation(w.ctx, w.req, svc.cfg.Limits); err != nil || !w.route() {
 		return false, false
 	}
-	w.mutation.Txner = rt.txner
+	w.mutation.Txner = svc.txner
 	return w.pending.try()
 }
 
 // route finds the leader.
-func (w *fastPathWrite) route() bool { return w.in.rt.client.Prepare(&w.mutation, &w.first) }
+func (w *fastPathWrite) route() bool { return w.in.svc.client.Prepare(&w.mutation, &w.first) }
 
 // done receives the leader's response. It runs on a Raft worker or on the reader of a peer connection, so it must not
 // block.
@@ -123,14 +123,14 @@ func (w *fastPathWrite) done(resp proto.Message, err error) {
 }
 
 func (w *fastPathWrite) written(resp proto.Message) {
-	rt := w.in.rt
+	svc := w.in.svc
 	w.first.Succeeded(resp)
-	if err := rt.adoptions.Acknowledge(w.mutation.Op); err != nil {
+	if err := svc.adoptions.Acknowledge(w.mutation.Op); err != nil {
 		w.call.Run(func() { w.end(nil, err) })
 		return
 	}
-	rt.fill(headerOf(resp))
-	w.succeed(resp, &rt.pace.writes)
+	svc.fill(headerOf(resp))
+	w.succeed(resp, &svc.pace.writes)
 }
 
 // Ended implements grpcserver.Ender: the call was canceled, or its deadline has passed.
@@ -159,17 +159,17 @@ func (w *fastPathWrite) failed(err error) {
 
 // slowPath serves the write as the KV service does. first is its failed attempt, or nil.
 func (w *fastPathWrite) slowPath(first *router.First) {
-	w.retry(&w.in.rt.pace.writes, func(ctx context.Context, req any) (any, error) {
+	w.retry(&w.in.svc.pace.writes, func(ctx context.Context, req any) (any, error) {
 		if req != any(w.req) { // translated again, so w.mutation has the wrong keys
 			w.turn.Cancel()
-			m, size, err := w.convert(ctx, req.(proto.Message), w.in.rt.cfg.Limits)
+			m, size, err := w.convert(ctx, req.(proto.Message), w.in.svc.cfg.Limits)
 			if err != nil {
 				return nil, err
 			}
-			return w.in.rt.write(ctx, &m, size)
+			return w.in.svc.write(ctx, &m, size)
 		}
 		m := w.mutation
 		m.First, first = first, nil
-		return w.in.rt.write(ctx, &m, w.pending.size)
+		return w.in.svc.write(ctx, &m, w.pending.size)
 	})
 }

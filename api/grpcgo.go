@@ -13,14 +13,14 @@ import (
 // grpcGoWindowMin is the smallest window that gRPC's own server accepts.
 const grpcGoWindowMin = 64 << 10
 
-// newGRPCGo creates a grpc-go server with the router's services.
+// newGRPCGo creates a grpc-go server with the node's services.
 func (s *Server) newGRPCGo(
 	unary grpc.UnaryServerInterceptor, stream grpc.StreamServerInterceptor, seen traffic,
 ) *grpc.Server {
 	registrar := decoding.Registrar{Gate: s.intake}
 	srv := grpc.NewServer(s.options(unary, beforeStream(registrar.Stream, stream), seen)...)
 	registrar.Server = srv
-	s.rt.Register(registrar)
+	s.svc.Register(registrar)
 	return srv
 }
 
@@ -32,7 +32,7 @@ func (s *Server) options(
 		grpc.Creds(s.unsent.GRPCGoCredentials(guard.Credentials())),
 		grpc.UnaryInterceptor(unary), grpc.StreamInterceptor(stream),
 		grpc.ForceServerCodecV2(decoding.Codec{CodecV2: countingCodec{sendbuf.NewCodec(), seen}}),
-		grpc.MaxRecvMsgSize(s.rt.cfg.Limits.MaxRequestBytes + requestOverhead),
+		grpc.MaxRecvMsgSize(s.svc.cfg.Limits.MaxRequestBytes + requestOverhead),
 		grpc.MaxSendMsgSize(math.MaxInt32),
 		grpc.StaticStreamWindowSize(int32(max(s.intake.Window(), grpcGoWindowMin))), grpc.StaticConnWindowSize(connWindow),
 	}

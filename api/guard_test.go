@@ -63,7 +63,7 @@ func runGuarded(t *testing.T, change func(*Config, *ServerConfig)) *guarded {
 	var hub *watch.Hub
 	g.running = runWith(t, func(n *fakeNode, server *ServerConfig) {
 		var err error
-		watches := WatchGuard(func() *Router { return n.router })
+		watches := WatchGuard(func() *Services { return n.services })
 		memory := budget.New(0)
 		hub, err = watch.New(watch.Config{
 			Guard: watches, History: watches.History, AwaitPermissions: func(context.Context, ids.Revision) error { return nil },

@@ -76,21 +76,21 @@ func (s *Server) reachesSequencer(ctx context.Context) error {
 	if !s.isReady() {
 		return errStarting
 	}
-	_, _, err := s.rt.cluster.Confirm(ctx)
+	_, _, err := s.svc.cluster.Confirm(ctx)
 	if router.IsContext(err) {
 		return fmt.Errorf("timed out waiting for the sequencer")
 	}
 	if err != nil {
 		return err
 	}
-	return s.rt.cluster.ReachesLeaders()
+	return s.svc.cluster.ReachesLeaders()
 }
 
 // errStarting is the answer of a node that still waits for its cluster.
 var errStarting = errors.New("the node is starting: waiting for quorum")
 
 func (s *Server) caughtUp(ctx context.Context) error {
-	err := s.rt.caughtUp(ctx)
+	err := s.svc.caughtUp(ctx)
 	if err == nil && !s.isReady() {
 		return errStarting
 	}
@@ -100,7 +100,7 @@ func (s *Server) caughtUp(ctx context.Context) error {
 // notDrained takes a node that is about to be stopped out of load balancers. It still serves its clients.
 func (s *Server) notDrained(ctx context.Context) error {
 	if s.isReady() {
-		return s.rt.cluster.InService(ctx)
+		return s.svc.cluster.InService(ctx)
 	}
 	return nil
 }
@@ -119,8 +119,8 @@ func getOnly(h http.HandlerFunc) http.HandlerFunc {
 // ownAlarms returns the alarms that concern this node. It leaves out full disks and quarantined replicas of
 // other nodes, because this node can still serve.
 func (s *Server) ownAlarms() []*pb.AlarmMember {
-	return slices.DeleteFunc(slices.Clone(s.rt.cluster.Alarms()), func(a *pb.AlarmMember) bool {
-		return a.MemberID != 0 && a.MemberID != uint64(s.rt.self)
+	return slices.DeleteFunc(slices.Clone(s.svc.cluster.Alarms()), func(a *pb.AlarmMember) bool {
+		return a.MemberID != 0 && a.MemberID != uint64(s.svc.self)
 	})
 }
 
@@ -154,7 +154,7 @@ func (s *Server) unhealthy(r *http.Request) string {
 	checks := []func(context.Context) error{s.works, s.reachesSequencer, s.caughtUp, s.notDegraded}
 	if query.Get("serializable") == "true" {
 		checks = checks[:1]
-	} else if s.rt.cluster.Raft().Leader == 0 {
+	} else if s.svc.cluster.Raft().Leader == 0 {
 		return "RAFT NO LEADER"
 	}
 	ctx, cancel := probeContext(r)

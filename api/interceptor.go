@@ -23,7 +23,7 @@ import (
 // interceptor handles every call first: it checks the metadata, applies the client's namespace, lets the guard decide
 // whether the client may make the call, counts it, and catches panics.
 type interceptor struct {
-	rt      *Router
+	svc     *Services
 	log     *zap.Logger
 	metrics *callMetrics
 	methods sync.Map // full method → *methodMetrics
@@ -44,9 +44,9 @@ type methodMetrics struct {
 	audited  bool                // the audit log has the calls that succeed, too
 }
 
-func newInterceptor(rt *Router, log *zap.Logger, m *callMetrics) *interceptor {
-	conns := connlimit.New(rt.memory, rt.quotas.table, rt.guard, rt.limited)
-	return &interceptor{rt: rt, log: log, metrics: m, leaders: leaderGuard{rt: rt}, conns: conns}
+func newInterceptor(svc *Services, log *zap.Logger, m *callMetrics) *interceptor {
+	conns := connlimit.New(svc.memory, svc.quotas.table, svc.guard, svc.limited)
+	return &interceptor{svc: svc, log: log, metrics: m, leaders: leaderGuard{svc: svc}, conns: conns}
 }
 
 // method returns what is known of a method, or an error if there is no rule for it.
@@ -67,7 +67,7 @@ func (in *interceptor) method(kind, full string) (*methodMetrics, error) {
 		ok:       in.metrics.handled.WithLabelValues(kind, service, method, codes.OK.String()),
 		received: in.metrics.received.WithLabelValues(labels...),
 		sent:     in.metrics.sent.WithLabelValues(labels...),
-		audited:  in.rt.audit.Wants(&audit.Call{Method: full}),
+		audited:  in.svc.audit.Wants(&audit.Call{Method: full}),
 	}
 	if kind == "unary" && !takesLong[full] {
 		m.requests = in.metrics.requests.WithLabelValues(service, method)
@@ -82,7 +82,7 @@ func (in *interceptor) method(kind, full string) (*methodMetrics, error) {
 func (in *interceptor) unary(
 	ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler,
 ) (any, error) {
-	return in.serve(ctx, in.rt.translate(ctx, req), info.FullMethod, time.Now(), handler)
+	return in.serve(ctx, in.svc.translate(ctx, req), info.FullMethod, time.Now(), handler)
 }
 
 // serve handles a unary call that has begun at a time.
@@ -96,7 +96,7 @@ func (in *interceptor) serve(
 	m.started.Inc()
 	user := ""
 	if m.audited {
-		user = in.rt.guard.User(ctx) // the call may be the one that turns auth off
+		user = in.svc.guard.User(ctx) // the call may be the one that turns auth off
 	}
 	defer func() {
 		if p := recover(); p != nil {
@@ -106,17 +106,17 @@ func (in *interceptor) serve(
 			in.metrics.failed.Inc()
 		}
 		in.attribute(ctx, t.full, resp, err)
-		in.rt.record(ctx, method, user, t.prefix.ForAudit(t.full), t.prefix.ForAudit(resp), err)
+		in.svc.record(ctx, method, user, t.prefix.ForAudit(t.full), t.prefix.ForAudit(resp), err)
 	}()
 	client, err := in.check(ctx, method)
 	if err != nil {
 		return nil, err
 	}
 	client.unary.Inc()
-	if in.rt.cluster.Learner() && !learnerServes(method, t.full) && in.rt.stillLearner(ctx) {
+	if in.svc.cluster.Learner() && !learnerServes(method, t.full) && in.svc.stillLearner(ctx) {
 		return nil, rpctypes.ErrGRPCNotSupportedForLearner
 	}
-	return in.rt.serveTranslated(ctx, method, m.rule, &t, handler)
+	return in.svc.serveTranslated(ctx, method, m.rule, &t, handler)
 }
 
 func (in *interceptor) stream(
@@ -127,7 +127,7 @@ func (in *interceptor) stream(
 		return err
 	}
 	m.started.Inc()
-	begun, prefix := time.Now(), in.rt.guard.Namespace(ss.Context())
+	begun, prefix := time.Now(), in.svc.guard.Namespace(ss.Context())
 	ss = &meteredStream{ss, m, in}
 	kept := &recorded{ServerStream: ss, audited: m.audited}
 	if !info.IsClientStream {
@@ -139,7 +139,7 @@ func (in *interceptor) stream(
 		}
 		in.count(m, begun, err)
 		in.attribute(ss.Context(), kept.req, nil, err)
-		in.rt.record(ss.Context(), info.FullMethod, "", prefix.ForAudit(kept.req), kept.resp, err)
+		in.svc.record(ss.Context(), info.FullMethod, "", prefix.ForAudit(kept.req), kept.resp, err)
 	}()
 	client, err := in.check(ss.Context(), info.FullMethod)
 	if client != nil { // etcd also counts the streams that it rejects for lack of a leader
@@ -148,13 +148,13 @@ func (in *interceptor) stream(
 	if err != nil {
 		return err
 	}
-	if in.rt.cluster.Learner() && !learnerServes(info.FullMethod, nil) && in.rt.stillLearner(ss.Context()) {
+	if in.svc.cluster.Learner() && !learnerServes(info.FullMethod, nil) && in.svc.stillLearner(ss.Context()) {
 		return rpctypes.ErrGRPCNotSupportedForLearner
 	}
 	handle := func(ss grpc.ServerStream) error {
 		return in.conns.Stream(ss, info.FullMethod, func(ss grpc.ServerStream) error {
-			return in.rt.streamTranslated(ss, info.FullMethod, prefix, func(ss grpc.ServerStream) error {
-				return handler(srv, in.rt.guard.Stream(ss, m.rule, !info.IsClientStream))
+			return in.svc.streamTranslated(ss, info.FullMethod, prefix, func(ss grpc.ServerStream) error {
+				return handler(srv, in.svc.guard.Stream(ss, m.rule, !info.IsClientStream))
 			})
 		})
 	}
@@ -233,7 +233,7 @@ func (in *interceptor) check(ctx context.Context, method string) (*versionCounte
 		}
 	}
 	client := in.metrics.versions.of(version)
-	if wantsLeader(ctx) && in.rt.cluster.Raft().Leader == 0 {
+	if wantsLeader(ctx) && in.svc.cluster.Raft().Leader == 0 {
 		return client, rpctypes.ErrGRPCNoLeader
 	}
 	return client, in.conns.Call(ctx, method)

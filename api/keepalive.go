@@ -21,12 +21,12 @@ import (
 func (s *leaseServer) LeaseKeepAlive(stream pb.Lease_LeaseKeepAliveServer) error {
 	ctx, cancel := context.WithCancel(stream.Context())
 	defer cancel()
-	defer context.AfterFunc(s.rt.shutdown, cancel)()
-	queue := keepalive.NewQueue(s.rt.memory, func(id int64, done func(*pb.LeaseKeepAliveResponse, error)) {
+	defer context.AfterFunc(s.svc.shutdown, cancel)()
+	queue := keepalive.NewQueue(s.svc.memory, func(id int64, done func(*pb.LeaseKeepAliveResponse, error)) {
 		s.renew(ctx, id, done)
 	})
 	received := make(chan error, 1)
-	if !s.rt.streams.Run(func(context.Context) { received <- s.receive(ctx, stream, queue) }) {
+	if !s.svc.streams.Run(func(context.Context) { received <- s.receive(ctx, stream, queue) }) {
 		return router.TimeoutError(stream.Context(), nil)
 	}
 	err := queue.Respond(ctx, stream.Send) // after an error, returning ends the stream, and with it receive
@@ -51,7 +51,7 @@ func (s *leaseServer) receive(ctx context.Context, stream pb.Lease_LeaseKeepAliv
 			return nil
 		}
 		if err == nil {
-			err = s.rt.guard.Checked(stream.Context()) // it carries the pass of this request, and ctx does not
+			err = s.svc.guard.Checked(stream.Context()) // it carries the pass of this request, and ctx does not
 		}
 		if err == nil {
 			err = queue.Add(ctx, req.ID)
@@ -64,27 +64,27 @@ func (s *leaseServer) receive(ctx context.Context, stream pb.Lease_LeaseKeepAliv
 
 // renew starts a renewal, if the client has permission. Finding that out may take calls to other nodes.
 func (s *leaseServer) renew(ctx context.Context, id int64, done func(*pb.LeaseKeepAliveResponse, error)) {
-	header := s.rt.header() // its revision must not be newer than the renewal
+	header := s.svc.header() // its revision must not be newer than the renewal
 	end := func(ttl int64, err error) {
 		if err != nil {
 			done(nil, router.ReadError(ctx, err))
 			return
 		}
 		if ttl == 0 {
-			header = s.rt.header() // the lease no longer exists, so a newer header is correct
+			header = s.svc.header() // the lease no longer exists, so a newer header is correct
 		}
 		done(&pb.LeaseKeepAliveResponse{Header: header, ID: id, TTL: ttl}, nil)
 	}
-	if s.rt.guard.MayKeepAlive(ctx, id) {
-		s.rt.keepAlive(ctx, id, end)
+	if s.svc.guard.MayKeepAlive(ctx, id) {
+		s.svc.keepAlive(ctx, id, end)
 		return
 	}
-	scheduled := s.rt.renewalChecks.Run(s.rt.client.Owner(ids.LeaseKey(id)), func() {
+	scheduled := s.svc.renewalChecks.Run(s.svc.client.Owner(ids.LeaseKey(id)), func() {
 		if err := s.permitRenewal(ctx, id); err != nil {
 			end(0, err)
 			return
 		}
-		s.rt.keepAlive(ctx, id, end)
+		s.svc.keepAlive(ctx, id, end)
 	})
 	if !scheduled {
 		end(0, context.Canceled)
@@ -93,24 +93,24 @@ func (s *leaseServer) renew(ctx context.Context, id int64, done func(*pb.LeaseKe
 
 // keepAlive renews a lease if the client sees it. The range of the record decides that, because the guard's permission is
 // cached, and another tenant may have granted the ID since.
-func (rt *Router) keepAlive(ctx context.Context, id int64, done func(ttl int64, err error)) {
-	filter, err := rt.guard.VisibleLeases(ctx)
+func (svc *Services) keepAlive(ctx context.Context, id int64, done func(ttl int64, err error)) {
+	filter, err := svc.guard.VisibleLeases(ctx)
 	if err != nil {
 		done(0, err)
 		return
 	}
-	rt.leases.KeepAliveIf(filter, id, done)
+	svc.leases.KeepAliveIf(filter, id, done)
 }
 
 func (s *leaseServer) permitRenewal(ctx context.Context, id int64) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, s.rt.timeout)
-	hold := &leaseHold{rt: s.rt, ctx: ctx, id: id}
+	ctx, cancel := context.WithTimeout(ctx, s.svc.timeout)
+	hold := &leaseHold{svc: s.svc, ctx: ctx, id: id}
 	defer hold.running.Wait()
 	defer cancel()
-	return s.rt.guard.PermitKeepAlive(context.WithValue(ctx, leaseHoldKey{}, hold), id)
+	return s.svc.guard.PermitKeepAlive(context.WithValue(ctx, leaseHoldKey{}, hold), id)
 }
 
 // holdInterval is less than the third of a TTL that clients commonly wait for a renewal.
@@ -120,7 +120,7 @@ const holdInterval = 300 * time.Millisecond
 // The client gets no response from that. If it lacks permission, it has extended a lease that could not have been
 // revoked without that range either.
 type leaseHold struct {
-	rt      *Router
+	svc     *Services
 	ctx     context.Context // of the check
 	id      int64
 	running sync.WaitGroup
@@ -152,12 +152,12 @@ func (h *leaseHold) run() {
 		listed := h.listed
 		h.mu.Unlock()
 		if slices.ContainsFunc(listed, h.leaderless) {
-			h.rt.keepAlive(h.ctx, h.id, func(int64, error) {})
+			h.svc.keepAlive(h.ctx, h.id, func(int64, error) {})
 		}
 	}
 }
 
 func (h *leaseHold) leaderless(span ids.Span) bool {
-	ds, _ := h.rt.client.Locate(h.ctx, span) // the check reports the error
-	return slices.ContainsFunc(ds, func(d *ids.Descriptor) bool { return h.rt.client.MayBeLeaderless(d.Span.Start) })
+	ds, _ := h.svc.client.Locate(h.ctx, span) // the check reports the error
+	return slices.ContainsFunc(ds, func(d *ids.Descriptor) bool { return h.svc.client.MayBeLeaderless(d.Span.Start) })
 }

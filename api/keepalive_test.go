@@ -85,12 +85,12 @@ func (k *keeper) Send(r *pb.LeaseKeepAliveResponse) error {
 // would consider them lost.
 func TestKeepAliveBesideRevocation(t *testing.T) {
 	bubble(t, 1, nil, func(c *fakeCluster) {
-		rt := c.nodes[1].open(t, Config{})
+		svc := c.nodes[1].open(t, Config{})
 		ctx, cancel := context.WithCancel(context.Background())
 		k := &keeper{ctx: ctx, asks: make(chan int64), told: map[int64]time.Time{2: time.Now()}}
 		ended := make(chan error, 1)
 		go func() {
-			err := rt.Lease().LeaseKeepAlive(k)
+			err := svc.Lease().LeaseKeepAlive(k)
 			cancel() // as gRPC does
 			ended <- err
 		}()

@@ -34,7 +34,7 @@ func TestKeys(t *testing.T) {
 				var got []string
 				var after []byte
 				for range 10 {
-					resp, err := n.router.Admin().Keys(context.Background(), &pontoonpb.KeysRequest{
+					resp, err := n.services.Admin().Keys(context.Background(), &pontoonpb.KeysRequest{
 						Prefix: []byte(tc.prefix), After: after, Limit: limit,
 					})
 					if err != nil {
@@ -55,7 +55,7 @@ func TestKeys(t *testing.T) {
 				}
 			}
 		}
-		_, err := n.router.Admin().
+		_, err := n.services.Admin().
 			Keys(context.Background(), &pontoonpb.KeysRequest{Prefix: []byte("a"), After: []byte("b")})
 		if status.Code(err) != codes.InvalidArgument {
 			t.Errorf("after a foreign key: %v", err)
@@ -71,7 +71,7 @@ func TestKeysSkip(t *testing.T) {
 			n.put(t, fmt.Sprintf("/d%d/%04d", i%2, i), "value")
 		}
 		before := c.KeysRead.Load()
-		resp, err := n.router.Admin().Keys(context.Background(), &pontoonpb.KeysRequest{Prefix: []byte("/")})
+		resp, err := n.services.Admin().Keys(context.Background(), &pontoonpb.KeysRequest{Prefix: []byte("/")})
 		if err != nil || len(resp.Children) != 2 {
 			t.Fatalf("%v, %v", resp, err)
 		}

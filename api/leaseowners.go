@@ -24,10 +24,10 @@ type leaseOwnerServer struct {
 }
 
 // checkLeaseOwners fails until the upgrade from 0.4.0, which drops owners and ignores filters, is finished.
-func (rt *Router) checkLeaseOwners(ctx context.Context) error {
-	err := rt.leaseOwners(ctx)
+func (svc *Services) checkLeaseOwners(ctx context.Context) error {
+	err := svc.leaseOwners(ctx)
 	if err != nil && status.Code(err) != codes.FailedPrecondition {
-		return rt.clusterError(ctx, err)
+		return svc.clusterError(ctx, err)
 	}
 	return err
 }
@@ -39,7 +39,7 @@ func (s *leaseServer) ownerOfGrant(ctx context.Context) (leaseowner.Owner, error
 	if c.User == "" || len(c.Namespace) > 0 { // a namespace proves that the upgrade is finished
 		return owner, nil
 	}
-	err := s.rt.checkLeaseOwners(ctx)
+	err := s.svc.checkLeaseOwners(ctx)
 	if status.Code(err) == codes.FailedPrecondition {
 		return leaseowner.Owner{}, nil
 	}
@@ -54,9 +54,9 @@ func (s *leaseOwnerServer) usable(ctx context.Context, m proto.Message) error {
 	case size > ownerBytesMax:
 		return status.Errorf(codes.InvalidArgument, "pontoon: invalid lease owner of %d bytes: expected at most %d", size, ownerBytesMax)
 	}
-	rt := s.leases.rt
-	err := rt.checkLeaseOwners(ctx)
-	if err != nil && rt.tenants.Ready(ctx) == nil {
+	svc := s.leases.svc
+	err := svc.checkLeaseOwners(ctx)
+	if err != nil && svc.tenants.Ready(ctx) == nil {
 		return nil // the upgrade has just been finished, and this node has yet to hear of it
 	}
 	return err

@@ -18,18 +18,18 @@ import (
 // leaseServer is etcd's Lease service.
 type leaseServer struct {
 	pb.UnimplementedLeaseServer
-	rt *Router
+	svc *Services
 }
 
 // begin admits a request for a lease, whose ID may be 0. Unless it returns an error, the caller must defer end.
 func (s *leaseServer) begin(
 	ctx context.Context, id int64, kind inflight.Kind,
 ) (_ context.Context, leases *lease.Service, end func(result *error), err error) {
-	rt := s.rt
-	if err := rt.guard.Checked(ctx); err != nil {
+	svc := s.svc
+	if err := svc.guard.Checked(ctx); err != nil {
 		return nil, nil, nil, err
 	}
-	filter, err := rt.guard.VisibleLeases(ctx)
+	filter, err := svc.guard.VisibleLeases(ctx)
 	if err != nil {
 		return nil, nil, nil, err
 	}
@@ -40,9 +40,9 @@ func (s *leaseServer) begin(
 	if kind&inflight.Scan != 0 {
 		cost = scanCost
 	}
-	turn, err := rt.awaitTurn(ctx, cost, 0, func() (lane inflight.Lane) {
+	turn, err := svc.awaitTurn(ctx, cost, 0, func() (lane inflight.Lane) {
 		if id != 0 {
-			lane, _ = spanLane(rt.client, ids.LeaseRecordSpan(id))
+			lane, _ = spanLane(svc.client, ids.LeaseRecordSpan(id))
 		}
 		lane.Kind = kind | inflight.Leased
 		return lane
@@ -50,13 +50,13 @@ func (s *leaseServer) begin(
 	if err != nil {
 		return nil, nil, nil, err
 	}
-	a, err := rt.admit(ctx, budget.Reads, 0, requestBytes)
+	a, err := svc.admit(ctx, budget.Reads, 0, requestBytes)
 	if err != nil {
 		turn.Cancel()
 		return nil, nil, nil, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, rt.timeout)
-	return ctx, rt.leases, func(result *error) { cancel(); a.done(); turn.Done(*result) }, nil
+	ctx, cancel := context.WithTimeout(ctx, svc.timeout)
+	return ctx, svc.leases, func(result *error) { cancel(); a.done(); turn.Done(*result) }, nil
 }
 
 // LeaseGrant implements etcdserverpb.LeaseServer.
@@ -74,7 +74,7 @@ func (s *leaseServer) grant(ctx context.Context, owner leaseowner.Owner, r *pb.L
 		return nil, err
 	}
 	defer end(&err)
-	if err := s.rt.checkSpace(ctx, r); err != nil {
+	if err := s.svc.checkSpace(ctx, r); err != nil {
 		return nil, err
 	}
 	g, err := leases.GrantTo(ctx, owner, r.ID, r.TTL)
@@ -82,7 +82,7 @@ func (s *leaseServer) grant(ctx context.Context, owner leaseowner.Owner, r *pb.L
 		return nil, router.TxnError(ctx, err)
 	}
 	h := &pb.ResponseHeader{Revision: int64(g.Revision)}
-	s.rt.fill(h)
+	s.svc.fill(h)
 	return &pb.LeaseGrantResponse{Header: h, ID: g.ID, TTL: g.TTL}, nil
 }
 
@@ -106,7 +106,7 @@ func (s *leaseServer) LeaseRevoke(ctx context.Context, r *pb.LeaseRevokeRequest)
 		return nil, router.TxnError(ctx, err)
 	}
 	h := &pb.ResponseHeader{Revision: int64(revision)}
-	s.rt.fill(h)
+	s.svc.fill(h)
 	return &pb.LeaseRevokeResponse{Header: h}, nil
 }
 
@@ -127,7 +127,7 @@ func (s *leaseServer) LeaseTimeToLive(
 	if err != nil {
 		return nil, router.ReadError(ctx, err)
 	}
-	resp := &pb.LeaseTimeToLiveResponse{ID: r.ID, TTL: -1, Header: s.rt.headerFrom(int64(st.Revision))}
+	resp := &pb.LeaseTimeToLiveResponse{ID: r.ID, TTL: -1, Header: s.svc.headerFrom(int64(st.Revision))}
 	if st.Exists {
 		resp.TTL, resp.GrantedTTL, resp.Keys = int64(st.Remaining.Seconds()), st.GrantedTTL, st.Keys
 	}
@@ -145,7 +145,7 @@ func (s *leaseServer) LeaseLeases(ctx context.Context, _ *pb.LeaseLeasesRequest)
 	if err != nil {
 		return nil, router.ReadError(ctx, err)
 	}
-	resp := &pb.LeaseLeasesResponse{Header: s.rt.headerFrom(int64(revision))}
+	resp := &pb.LeaseLeasesResponse{Header: s.svc.headerFrom(int64(revision))}
 	for _, id := range list {
 		resp.Leases = append(resp.Leases, &pb.LeaseStatus{ID: id})
 	}
@@ -154,14 +154,14 @@ func (s *leaseServer) LeaseLeases(ctx context.Context, _ *pb.LeaseLeasesRequest)
 
 // headerFrom returns a response header. Its revision is at least the given one, and at least what this node
 // knows.
-func (rt *Router) headerFrom(revision int64) *pb.ResponseHeader {
-	h := &pb.ResponseHeader{Revision: max(revision, rt.client.Known())}
-	rt.fill(h)
+func (svc *Services) headerFrom(revision int64) *pb.ResponseHeader {
+	h := &pb.ResponseHeader{Revision: max(revision, svc.client.Known())}
+	svc.fill(h)
 	return h
 }
 
 // leaseKeys checks permissions for the keys of leases. It implements guard.Leases.
-type leaseKeys struct{ rt *Router }
+type leaseKeys struct{ svc *Services }
 
 // Permitted implements guard.Leases.
 func (l leaseKeys) Permitted(
@@ -170,7 +170,7 @@ func (l leaseKeys) Permitted(
 	if hold, ok := ctx.Value(leaseHoldKey{}).(*leaseHold); ok {
 		check = hold.observe(check)
 	}
-	reach, refusal, err = l.rt.leases.Permitted(ctx, id, check)
+	reach, refusal, err = l.svc.leases.Permitted(ctx, id, check)
 	if err != nil {
 		return nil, nil, router.ReadError(ctx, err)
 	}
@@ -179,7 +179,7 @@ func (l leaseKeys) Permitted(
 
 // AllPermitted implements guard.Leases.
 func (l leaseKeys) AllPermitted(ctx context.Context, check func(keys ids.Span) error) (refusal, err error) {
-	refusal, err = l.rt.leases.AllPermitted(ctx, check)
+	refusal, err = l.svc.leases.AllPermitted(ctx, check)
 	if err != nil {
 		return nil, router.ReadError(ctx, err)
 	}

@@ -43,9 +43,9 @@ var wholeReads = map[string]func(*pb.RangeRequest) proto.Message{
 
 func (n *fakeNode) readKeys(req proto.Message) (*pb.RangeResponse, error) {
 	if r, ok := req.(*pb.RangeRequest); ok {
-		return n.router.KV().Range(context.Background(), r)
+		return n.services.KV().Range(context.Background(), r)
 	}
-	resp, err := n.router.KV().Txn(context.Background(), req.(*pb.TxnRequest))
+	resp, err := n.services.KV().Txn(context.Background(), req.(*pb.TxnRequest))
 	if err != nil {
 		return nil, err
 	}
@@ -170,7 +170,7 @@ func TestLargeValuesAfterSmall(t *testing.T) {
 		n.fill("az", 240, mib/4)
 		c, before := n.dial(), n.c.ValueBytesRead.Load()
 		defer c.Close()
-		n.router.sizes.span = func(ids.Span) int64 { return 60 * mib }
+		n.services.sizes.span = func(ids.Span) int64 { return 60 * mib }
 		_, err := pb.NewKVClient(c).Range(n.t.Context(), req)
 		if large := (n.c.ValueBytesRead.Load() - before) / (mib / 4); status.Code(err) != codes.ResourceExhausted || large > 150 {
 			n.t.Errorf("%v after %d large values", err, large)

@@ -52,36 +52,36 @@ func isList(req any) bool {
 
 // small serves a read with few keys. If its response is large, and unread ones have taken the memory for those, it
 // drops the response, waits for that memory, and reads again.
-func (rt *Router) small(ctx context.Context, r *pb.RangeRequest, turn *inflight.Ticket) (*pb.RangeResponse, error) {
-	resp, err := rt.readSmall(ctx, r)
-	if err != nil || rt.maySend(resp) {
+func (svc *Services) small(ctx context.Context, r *pb.RangeRequest, turn *inflight.Ticket) (*pb.RangeResponse, error) {
+	resp, err := svc.readSmall(ctx, r)
+	if err != nil || svc.maySend(resp) {
 		return resp, err
 	}
 	turn.Done(nil) // other reads must not wait behind this one
-	g, err := rt.memory.Take(ctx, budget.Responses, rt.flowOf(ctx, r.Key), int64(proto.Size(resp)))
+	g, err := svc.memory.Take(ctx, budget.Responses, svc.flowOf(ctx, r.Key), int64(proto.Size(resp)))
 	if err != nil {
-		return nil, rt.refused(ctx, err)
+		return nil, svc.refused(ctx, err)
 	}
 	defer g.Done() // the transport counts the response next
 	// A copy counts as a new read. The original would keep the timeout of its first attempt, which may be over.
-	return rt.readSmall(ctx, proto.CloneOf(r))
+	return svc.readSmall(ctx, proto.CloneOf(r))
 }
 
 // maySend reports whether a response is too small to count, or there is memory for it until its client has read it.
-func (rt *Router) maySend(resp *pb.RangeResponse) bool {
-	return sendbuf.SizeOf(resp) < sendbuf.CountedBytes || rt.hasRoom(resp)
+func (svc *Services) maySend(resp *pb.RangeResponse) bool {
+	return sendbuf.SizeOf(resp) < sendbuf.CountedBytes || svc.hasRoom(resp)
 }
 
 // readSmall reads few keys, with the memory that reading them takes.
-func (rt *Router) readSmall(ctx context.Context, r *pb.RangeRequest) (*pb.RangeResponse, error) {
-	for bytes := readBytes + min(wholeCopies*rt.sizes.small.Load(), rt.memory.Most(budget.Reads)/2); ; {
-		a, err := rt.admit(ctx, budget.Reads, 0, bytes)
+func (svc *Services) readSmall(ctx context.Context, r *pb.RangeRequest) (*pb.RangeResponse, error) {
+	for bytes := readBytes + min(wholeCopies*svc.sizes.small.Load(), svc.memory.Most(budget.Reads)/2); ; {
+		a, err := svc.admit(ctx, budget.Reads, 0, bytes)
 		if err != nil {
 			return nil, err
 		}
-		resp, err := rt.client.Read(ctx, r)
+		resp, err := svc.client.Read(ctx, r)
 		if err == nil {
-			rt.sizes.noteSmall(resp)
+			svc.sizes.noteSmall(resp)
 		}
 		fits := err != nil || a.covers(resp)
 		a.done()
@@ -94,25 +94,25 @@ func (rt *Router) readSmall(ctx context.Context, r *pb.RangeRequest) (*pb.RangeR
 
 // list serves a read that may have a large answer. Most answers are small all the same, so it first tries with
 // little memory, unless the previous page was large.
-func (rt *Router) list(ctx context.Context, r *pb.RangeRequest, turn *inflight.Ticket) (*pb.RangeResponse, error) {
-	if last := rt.sizes.lastPage(r); last > int64(rt.cfg.FirstReadBytes) && rt.memory.Has(budget.Lists, last+chunkBytes) {
+func (svc *Services) list(ctx context.Context, r *pb.RangeRequest, turn *inflight.Ticket) (*pb.RangeResponse, error) {
+	if last := svc.sizes.lastPage(r); last > int64(svc.cfg.FirstReadBytes) && svc.memory.Has(budget.Lists, last+chunkBytes) {
 		turn.Done(nil)
-		return rt.large(ctx, r, last/r.Limit+1)
+		return svc.large(ctx, r, last/r.Limit+1)
 	}
-	a, err := rt.admit(ctx, budget.Reads, 0, 2*int64(rt.cfg.FirstReadBytes))
+	a, err := svc.admit(ctx, budget.Reads, 0, 2*int64(svc.cfg.FirstReadBytes))
 	if err != nil {
 		return nil, err
 	}
-	resp, each, err := rt.client.ReadSome(ctx, r, rt.cfg.FirstReadBytes)
+	resp, each, err := svc.client.ReadSome(ctx, r, svc.cfg.FirstReadBytes)
 	a.done()
-	if err != nil || resp != nil && rt.maySend(resp) {
+	if err != nil || resp != nil && svc.maySend(resp) {
 		return resp, err
 	}
 	if resp != nil {
 		each = proto.Size(resp) / len(resp.Kvs)
 	}
 	turn.Done(nil) // large lists have their own lane, so that small ones do not wait for them
-	return rt.large(ctx, r, int64(each))
+	return svc.large(ctx, r, int64(each))
 }
 
 // errMore is the error of a list that needs more memory than it has asked for.
@@ -120,32 +120,32 @@ var errMore = errors.New("the list is larger than expected")
 
 // large serves a read with a large answer. It asks for all of the memory before it reads. If that was too
 // little, it gives back everything, and begins again. each is the size of a key with its value.
-func (rt *Router) large(ctx context.Context, r *pb.RangeRequest, each int64) (*pb.RangeResponse, error) {
-	l := &list{rt: rt, req: r, flow: rt.flowOf(ctx, r.Key)}
+func (svc *Services) large(ctx context.Context, r *pb.RangeRequest, each int64) (*pb.RangeResponse, error) {
+	l := &list{svc: svc, req: r, flow: svc.flowOf(ctx, r.Key)}
 	l.out = sendbuf.PendingOf(ctx)
-	l.expected = rt.sizes.expect(r, each)
+	l.expected = svc.sizes.expect(r, each)
 	if r.Limit > 0 && r.Limit <= wholePageBytes/max(each, 1) {
 		l.shortPage, l.expected = true, max(l.expected, (r.Limit+1)*each*5/4)
 	}
 	for {
-		g, err := rt.memory.Take(
-			ctx, budget.Lists, l.flow, min(l.need(l.expected), rt.memory.Most(budget.Lists)),
+		g, err := svc.memory.Take(
+			ctx, budget.Lists, l.flow, min(l.need(l.expected), svc.memory.Most(budget.Lists)),
 		)
 		if err != nil {
-			return nil, rt.refused(ctx, err)
+			return nil, svc.refused(ctx, err)
 		}
 		l.grant = g
 		resp, err := l.read(ctx)
 		if err == nil {
-			rt.sizes.note(r, l.bytes)
+			svc.sizes.note(r, l.bytes)
 			return resp, nil
 		}
 		l.grant.Done()
 		if !errors.Is(err, errMore) {
 			return nil, err
 		}
-		if l.shortPage = false; l.need(l.bytes) >= rt.memory.Most(budget.Lists) {
-			return nil, sendbuf.TooLarge(l.need(l.bytes), rt.memory.Most(budget.Lists))
+		if l.shortPage = false; l.need(l.bytes) >= svc.memory.Most(budget.Lists) {
+			return nil, sendbuf.TooLarge(l.need(l.bytes), svc.memory.Most(budget.Lists))
 		}
 		l.expected = max(l.expected, 2*l.bytes)
 		l.bytes = 0
@@ -154,7 +154,7 @@ func (rt *Router) large(ctx context.Context, r *pb.RangeRequest, each int64) (*p
 
 // list is a read with a large answer.
 type list struct {
-	rt        *Router
+	svc       *Services
 	req       *pb.RangeRequest
 	flow      budget.Flow
 	out       *sendbuf.Pending // nil: the caller is in this process
@@ -189,7 +189,7 @@ func (l *list) holds() bool {
 }
 
 func (l *list) read(ctx context.Context) (_ *pb.RangeResponse, err error) {
-	turn, err := l.rt.awaitTurn(ctx, scanCost, 0, func() inflight.Lane { return readLane(l.rt.client, l.req, inflight.Large) })
+	turn, err := l.svc.awaitTurn(ctx, scanCost, 0, func() inflight.Lane { return readLane(l.svc.client, l.req, inflight.Large) })
 	if err != nil {
 		return nil, err
 	}
@@ -197,8 +197,8 @@ func (l *list) read(ctx context.Context) (_ *pb.RangeResponse, err error) {
 	if !l.inPieces() {
 		return l.readWhole(ctx)
 	}
-	list := l.out.NewList(ctx, l.req.KeysOnly, l.rt.client.Read)
-	resp, err := l.rt.client.ReadPieces(ctx, l.req, pieceBytes, func(kvs []*mvccpb.KeyValue) error {
+	list := l.out.NewList(ctx, l.req.KeysOnly, l.svc.client.Read)
+	resp, err := l.svc.client.ReadPieces(ctx, l.req, pieceBytes, func(kvs []*mvccpb.KeyValue) error {
 		if err := list.Add(kvs); err != nil {
 			return err
 		}
@@ -218,10 +218,10 @@ func (l *list) read(ctx context.Context) (_ *pb.RangeResponse, err error) {
 
 func (l *list) readWhole(ctx context.Context) (*pb.RangeResponse, error) {
 	most := max(1, l.grant.Bytes()/wholeCopies)
-	if l.rt.memory.Limit() == 0 {
+	if l.svc.memory.Limit() == 0 {
 		most = math.MaxInt
 	}
-	resp, bytes, err := l.rt.client.ReadGrowing(ctx, l.req, int(most), func(bytes int) bool {
+	resp, bytes, err := l.svc.client.ReadGrowing(ctx, l.req, int(most), func(bytes int) bool {
 		l.bytes = int64(bytes)
 		return (!l.streamable() || bytes <= 2*wholePageBytes) && l.holds()
 	})
@@ -242,17 +242,17 @@ func (l *list) readWhole(ctx context.Context) (*pb.RangeResponse, error) {
 
 // readTxn serves a Txn that only reads. Like a list, it never waits while it holds memory: if that is short,
 // it drops what it has read, waits for twice as much, and begins again.
-func (rt *Router) readTxn(ctx context.Context, m *router.Mutation) (proto.Message, error) {
-	memory := &eval.Allowance{Broker: rt.memory, Class: budget.Lists}
+func (svc *Services) readTxn(ctx context.Context, m *router.Mutation) (proto.Message, error) {
+	memory := &eval.Allowance{Broker: svc.memory, Class: budget.Lists}
 	for m.Memory = memory; ; {
-		resp, err := rt.client.Write(ctx, m)
+		resp, err := svc.client.Write(ctx, m)
 		memory.Grant.Done()
 		if err == nil || memory.Short == 0 {
 			return resp, err
 		}
-		flow, bytes := rt.flowOf(ctx, ids.EtcdKey(m.Span.Start)), min(2*memory.Short, rt.memory.Most(budget.Lists))
-		if memory.Grant, err = rt.memory.Take(ctx, budget.Lists, flow, bytes); err != nil {
-			return nil, rt.refused(ctx, err)
+		flow, bytes := svc.flowOf(ctx, ids.EtcdKey(m.Span.Start)), min(2*memory.Short, svc.memory.Most(budget.Lists))
+		if memory.Grant, err = svc.memory.Take(ctx, budget.Lists, flow, bytes); err != nil {
+			return nil, svc.refused(ctx, err)
 		}
 		memory.Reuse()
 	}

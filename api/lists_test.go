@@ -27,7 +27,7 @@ func TestWrongEstimate(t *testing.T) {
 	withMemory(t, 160*mib, func(n *served) {
 		const keys = 480
 		req := n.fill("a", keys, mib/16)
-		n.router.sizes.span = func(ids.Span) int64 { return keys * mib / 16 / 20 }
+		n.services.sizes.span = func(ids.Span) int64 { return keys * mib / 16 / 20 }
 		c := n.dial()
 		defer c.Close()
 		kv := pb.NewKVClient(c)
@@ -54,11 +54,11 @@ func TestWrongEstimate(t *testing.T) {
 			t.Errorf("%d lists of %d keys have read %d", lists, keys, again)
 		}
 		other := &pb.RangeRequest{Key: []byte("a"), RangeEnd: []byte("b")} // the ratio is known for it, too
-		expected := n.router.sizes.expect(other, mib/16)
+		expected := n.services.sizes.expect(other, mib/16)
 		if size := int64(keys * mib / 16); expected < size*3/4 || expected > size*5/4 {
 			t.Errorf("another list of the span is expected to have %d bytes, not %d", expected, size)
 		}
-		n.router.sizes.span = nil // as for ranges without a replica here
+		n.services.sizes.span = nil // as for ranges without a replica here
 		list(other)
 		if again := read(lists, other); again > lists*keys*5/4 {
 			t.Errorf("without an estimate, %d lists of %d keys have read %d", lists, keys, again)
@@ -101,7 +101,7 @@ func TestListsOfTwoNodes(t *testing.T) {
 			}
 			wg.Go(func() {
 				begun := time.Now()
-				resp, err := n.router.KV().Range(context.Background(), req)
+				resp, err := n.services.KV().Range(context.Background(), req)
 				if took := time.Since(begun); err != nil || len(resp.Kvs) != 20 || took > time.Second {
 					t.Errorf("node %v: %d keys, %v after %v", id, len(resp.GetKvs()), err, took)
 				}

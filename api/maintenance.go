@@ -22,15 +22,15 @@ const storageVersion = "3.7.0"
 // reports about the placement group.
 type maintenanceServer struct {
 	pb.UnimplementedMaintenanceServer
-	rt *Router
+	svc *Services
 }
 
 // Status implements etcdserverpb.MaintenanceServer.
 func (s *maintenanceServer) Status(ctx context.Context, _ *pb.StatusRequest) (*pb.StatusResponse, error) {
-	rt := s.rt
-	raft := rt.cluster.Raft()
-	header := rt.header()
-	index := rt.logIndex(ctx, header)
+	svc := s.svc
+	raft := svc.cluster.Raft()
+	header := svc.header()
+	index := svc.logIndex(ctx, header)
 	resp := &pb.StatusResponse{
 		Header:           header,
 		Version:          version.Version,
@@ -39,18 +39,18 @@ func (s *maintenanceServer) Status(ctx context.Context, _ *pb.StatusRequest) (*p
 		RaftIndex:        index,
 		RaftAppliedIndex: index,
 		RaftTerm:         header.RaftTerm,
-		DbSizeQuota:      rt.store.SizeLimit(),
+		DbSizeQuota:      svc.store.SizeLimit(),
 		DowngradeInfo:    &pb.DowngradeInfo{},
-		IsLearner:        rt.cluster.Learner() && rt.stillLearner(ctx),
+		IsLearner:        svc.cluster.Learner() && svc.stillLearner(ctx),
 	}
-	resp.DbSize, resp.DbSizeInUse = rt.store.Size()
+	resp.DbSize, resp.DbSizeInUse = svc.store.Size()
 	if prefix := namespace.Of(ctx); len(prefix) > 0 {
-		rt.tenants.FillStatus(ctx, prefix, resp)
+		svc.tenants.FillStatus(ctx, prefix, resp)
 	}
 	if raft.Leader == 0 {
 		resp.Errors = append(resp.Errors, "etcdserver: no leader")
 	}
-	for _, a := range rt.cluster.Alarms() {
+	for _, a := range svc.cluster.Alarms() {
 		resp.Errors = append(resp.Errors, a.String())
 	}
 	return resp, nil
@@ -59,9 +59,9 @@ func (s *maintenanceServer) Status(ctx context.Context, _ *pb.StatusRequest) (*p
 // logIndex stands in for the index of etcd's single Raft log, which scripts compare across members and use as
 // an upper bound of the revision. As in etcd, every write and every election raises it. A member that is
 // not yet ready after its start reports less than the others.
-func (rt *Router) logIndex(ctx context.Context, h *pb.ResponseHeader) uint64 {
-	index := uint64(max(h.Revision, int64(rt.cluster.Current()))) + h.RaftTerm
-	if index > 0 && rt.caughtUp(ctx) != nil {
+func (svc *Services) logIndex(ctx context.Context, h *pb.ResponseHeader) uint64 {
+	index := uint64(max(h.Revision, int64(svc.cluster.Current()))) + h.RaftTerm
+	if index > 0 && svc.caughtUp(ctx) != nil {
 		index--
 	}
 	return index
@@ -71,8 +71,8 @@ func (rt *Router) logIndex(ctx context.Context, h *pb.ResponseHeader) uint64 {
 // with its cause. A request to disarm NOSPACE succeeds, because etcd's users send one after a compaction.
 // Here that alarm ends by itself.
 func (s *maintenanceServer) Alarm(ctx context.Context, r *pb.AlarmRequest) (*pb.AlarmResponse, error) {
-	resp := &pb.AlarmResponse{Header: s.rt.header()}
-	raised := currentAlarms(ctx, s.rt)
+	resp := &pb.AlarmResponse{Header: s.svc.header()}
+	raised := currentAlarms(ctx, s.svc)
 	match := func(a *pb.AlarmMember) bool {
 		return (r.MemberID == 0 || r.MemberID == a.MemberID) && (r.Alarm == pb.AlarmType_NONE || r.Alarm == a.Alarm)
 	}
@@ -98,20 +98,20 @@ func (s *maintenanceServer) Alarm(ctx context.Context, r *pb.AlarmRequest) (*pb.
 // Defragment implements etcdserverpb.MaintenanceServer. This node's engine releases the disk space that it
 // can. A tenant's size has no free space to release, so its call does nothing.
 func (s *maintenanceServer) Defragment(ctx context.Context, _ *pb.DefragmentRequest) (*pb.DefragmentResponse, error) {
-	rt := s.rt
+	svc := s.svc
 	if len(namespace.Of(ctx)) == 0 {
-		rt.log.Info("starting engine compaction requested by a client")
+		svc.log.Info("starting engine compaction requested by a client")
 		// As in etcd, a defragmentation outlives its client. This wait has its own time limit.
-		rt.admin.CollectCompacted(context.WithoutCancel(ctx))
-		if err := rt.store.Compact(ctx); err != nil {
+		svc.admin.CollectCompacted(context.WithoutCancel(ctx))
+		if err := svc.store.Compact(ctx); err != nil {
 			if ctx.Err() != nil {
-				rt.log.Info("the client has stopped waiting; the engine compaction continues")
+				svc.log.Info("the client has stopped waiting; the engine compaction continues")
 			} else {
-				rt.log.Warn("engine compaction failed", zap.Error(err))
+				svc.log.Warn("engine compaction failed", zap.Error(err))
 			}
 			return nil, router.Safe(err)
 		}
-		rt.log.Info("finished engine compaction")
+		svc.log.Info("finished engine compaction")
 	}
 	return &pb.DefragmentResponse{}, nil // etcd's has no header
 }
@@ -121,13 +121,13 @@ func (s *maintenanceServer) Defragment(ctx context.Context, _ *pb.DefragmentRequ
 func (s *maintenanceServer) MoveLeader(
 	ctx context.Context, r *pb.MoveLeaderRequest,
 ) (*pb.MoveLeaderResponse, error) {
-	rt := s.rt
-	if rt.cluster.Raft().Leader != rt.self {
+	svc := s.svc
+	if svc.cluster.Raft().Leader != svc.self {
 		return nil, rpctypes.ErrGRPCNotLeader
 	}
-	ctx, cancel := context.WithTimeout(ctx, rt.timeout)
+	ctx, cancel := context.WithTimeout(ctx, svc.timeout)
 	defer cancel()
-	switch err := rt.cluster.MoveLeader(ctx, ids.NodeID(r.TargetID)); {
+	switch err := svc.cluster.MoveLeader(ctx, ids.NodeID(r.TargetID)); {
 	case err == nil:
 		return &pb.MoveLeaderResponse{}, nil // etcd's has no header
 	case router.IsContext(err):
@@ -135,6 +135,6 @@ func (s *maintenanceServer) MoveLeader(
 			codes.Unknown, "etcdserver: request timed out, leader transfer took too long",
 		)
 	default:
-		return nil, rt.clusterError(ctx, err)
+		return nil, svc.clusterError(ctx, err)
 	}
 }

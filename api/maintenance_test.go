@@ -18,7 +18,7 @@ func TestMoveLeaderErrors(t *testing.T) {
 		target uint64
 		want   error
 	}{{1, 1, nil}, {1, 5, rpctypes.ErrGRPCBadLeaderTransferee}, {2, 1, rpctypes.ErrGRPCNotLeader}} {
-		s := &maintenanceServer{rt: c.nodes[tc.at].router}
+		s := &maintenanceServer{svc: c.nodes[tc.at].services}
 		_, err := s.MoveLeader(t.Context(), &pb.MoveLeaderRequest{TargetID: tc.target})
 		if !errors.Is(err, tc.want) {
 			t.Errorf("node %d, to %d: %v, want %v", tc.at, tc.target, err, tc.want)

@@ -12,24 +12,24 @@ import (
 // namespaceServer manages the namespaces of users. The guard applies them to requests.
 type namespaceServer struct {
 	pontoonpb.UnimplementedNamespacesServer
-	rt *Router
+	svc *Services
 }
 
 // NamespaceSet implements pontoonpb.NamespacesServer.
 func (s namespaceServer) NamespaceSet(ctx context.Context, r *pontoonpb.NamespaceSetRequest) (*pontoonpb.NamespaceChangeResponse, error) {
-	return &pontoonpb.NamespaceChangeResponse{}, s.rt.tenants.SetNamespace(ctx, r)
+	return &pontoonpb.NamespaceChangeResponse{}, s.svc.tenants.SetNamespace(ctx, r)
 }
 
 // NamespaceRemove implements pontoonpb.NamespacesServer.
 func (s namespaceServer) NamespaceRemove(
 	ctx context.Context, r *pontoonpb.NamespaceRemoveRequest,
 ) (*pontoonpb.NamespaceChangeResponse, error) {
-	return changeAuth(ctx, s.rt, "NamespaceRemove", r, &pontoonpb.NamespaceChangeResponse{})
+	return changeAuth(ctx, s.svc, "NamespaceRemove", r, &pontoonpb.NamespaceChangeResponse{})
 }
 
 // NamespaceList implements pontoonpb.NamespacesServer.
 func (s namespaceServer) NamespaceList(ctx context.Context, r *pontoonpb.NamespaceListRequest) (*pontoonpb.NamespaceListResponse, error) {
-	c, err := (&authServer{rt: s.rt}).copy(ctx)
+	c, err := (&authServer{svc: s.svc}).copy(ctx)
 	if err != nil {
 		return nil, err
 	}

@@ -24,7 +24,7 @@ func wantsLeader(ctx context.Context) bool {
 // leaderGuard tracks the streams whose clients require a leader. While there are any, it checks once in an
 // election timeout.
 type leaderGuard struct {
-	rt       *Router
+	svc      *Services
 	mu       sync.Mutex
 	streams  map[*guardedStream]struct{} // guarded by mu
 	watching bool                        // guarded by mu
@@ -62,7 +62,7 @@ func (g *leaderGuard) add(s *guardedStream) {
 	}
 	g.streams[s] = struct{}{}
 	if !g.watching {
-		g.watching = g.rt.streams.Run(g.watch)
+		g.watching = g.svc.streams.Run(g.watch)
 	}
 }
 
@@ -73,7 +73,7 @@ func (g *leaderGuard) remove(s *guardedStream) {
 }
 
 func (g *leaderGuard) watch(ctx context.Context) {
-	tick := time.NewTicker(g.rt.cfg.ElectionTimeout)
+	tick := time.NewTicker(g.svc.cfg.ElectionTimeout)
 	defer tick.Stop()
 	for without := 0; ; {
 		select {
@@ -82,7 +82,7 @@ func (g *leaderGuard) watch(ctx context.Context) {
 			return
 		}
 		without++
-		if g.rt.cluster.Raft().Leader != 0 {
+		if g.svc.cluster.Raft().Leader != 0 {
 			without = 0
 		}
 		if !g.look(without >= noLeaderPeriods) {

@@ -43,11 +43,11 @@ func TestStreamsWithoutLeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := &moodyCluster{}
 		c.leader.Store(1)
-		rt := &Router{cluster: c, audit: newAuditLog(t), cfg: Config{ElectionTimeout: time.Second}}
-		rt.streams = tasks.New(streamsMax)
-		rt.guard = guard.New(guard.Config{Store: guardtest.New(t).Node()})
-		defer rt.guard.Close()
-		in := newInterceptor(rt, zap.NewNop(), newCallMetrics(nil, false))
+		svc := &Services{cluster: c, audit: newAuditLog(t), cfg: Config{ElectionTimeout: time.Second}}
+		svc.streams = tasks.New(streamsMax)
+		svc.guard = guard.New(guard.Config{Store: guardtest.New(t).Node()})
+		defer svc.guard.Close()
+		in := newInterceptor(svc, zap.NewNop(), newCallMetrics(nil, false))
 		serve := func(md ...string) (ended chan error, cancel context.CancelFunc) {
 			ctx, cancel := context.WithCancel(metadata.NewIncomingContext(t.Context(), metadata.Pairs(md...)))
 			ended = make(chan error, 1)
@@ -103,6 +103,6 @@ func TestStreamsWithoutLeader(t *testing.T) {
 		if in.leaders.watching {
 			t.Error("somebody watches over no streams")
 		}
-		rt.streams.Close()
+		svc.streams.Close()
 	})
 }

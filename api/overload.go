@@ -24,29 +24,29 @@ const (
 )
 
 // competingUser implements inflight.Config.User.
-func (rt *Router) competingUser(ctx context.Context) string {
-	if !rt.auth.Store.Copy().Shared() {
+func (svc *Services) competingUser(ctx context.Context) string {
+	if !svc.auth.Store.Copy().Shared() {
 		return ""
 	}
-	return rt.guard.User(ctx)
+	return svc.guard.User(ctx)
 }
 
 // awaitTurn waits until a request may start, or rejects it. Unless there is an error, the caller must end the ticket.
-func (rt *Router) awaitTurn(ctx context.Context, cost int64, size int, lane func() inflight.Lane) (inflight.Ticket, error) {
-	t, err := rt.gate.Admit(ctx, cost, size, lane)
+func (svc *Services) awaitTurn(ctx context.Context, cost int64, size int, lane func() inflight.Lane) (inflight.Ticket, error) {
+	t, err := svc.gate.Admit(ctx, cost, size, lane)
 	if err != nil {
-		return t, rt.notAdmitted(ctx, err)
+		return t, svc.notAdmitted(ctx, err)
 	}
 	return t, nil
 }
 
 // notAdmitted returns the client's error for an error of the gate.
-func (rt *Router) notAdmitted(ctx context.Context, err error) error {
+func (svc *Services) notAdmitted(ctx context.Context, err error) error {
 	if router.IsContext(err) {
 		return router.TimeoutError(ctx, err)
 	}
-	rt.overloaded.Inc()
-	if line := rt.limited.Check(zap.WarnLevel, "rejected a request because its range is overloaded or unavailable; "+
+	svc.overloaded.Inc()
+	if line := svc.limited.Check(zap.WarnLevel, "rejected a request because its range is overloaded or unavailable; "+
 		"check cluster status, then send fewer requests or add nodes"); line != nil {
 		line.Write(zap.Error(err))
 	}
@@ -58,21 +58,21 @@ func (rt *Router) notAdmitted(ctx context.Context, err error) error {
 
 // awaitMutation is awaitTurn for a mutation. Cross-range transactions share a lane, so those that need a stuck range
 // move on to the lane of that range.
-func (rt *Router) awaitMutation(ctx context.Context, m *router.Mutation, size int) (inflight.Ticket, error) {
+func (svc *Services) awaitMutation(ctx context.Context, m *router.Mutation, size int) (inflight.Ticket, error) {
 	var lane inflight.Lane
 	cost := mutationCost(m, size)
-	t, err := rt.awaitTurn(ctx, cost, size, func() inflight.Lane {
-		lane = mutationLane(rt.client, m, size)
+	t, err := svc.awaitTurn(ctx, cost, size, func() inflight.Lane {
+		lane = mutationLane(svc.client, m, size)
 		return lane
 	})
 	if err != nil || !lane.Scattered {
 		return t, err
 	}
-	if lane.Range = stuckRange(rt.client, slices.Concat(m.Spans.Writes, m.Spans.Reads)); lane.Range == 0 {
+	if lane.Range = stuckRange(svc.client, slices.Concat(m.Spans.Writes, m.Spans.Reads)); lane.Range == 0 {
 		return t, nil
 	}
 	t.Cancel()
-	return rt.awaitTurn(ctx, cost, size, func() inflight.Lane { return lane })
+	return svc.awaitTurn(ctx, cost, size, func() inflight.Lane { return lane })
 }
 
 func mutationCost(m *router.Mutation, size int) int64 {

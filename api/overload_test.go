@@ -17,8 +17,8 @@ import (
 )
 
 // fillLane leaves no room in a lane until release is called.
-func fillLane(rt *Router, lane inflight.Lane) (release func()) {
-	ticket, _ := rt.gate.TryAdmit(context.Background(), 2000, func() inflight.Lane { return lane })
+func fillLane(svc *Services, lane inflight.Lane) (release func()) {
+	ticket, _ := svc.gate.TryAdmit(context.Background(), 2000, func() inflight.Lane { return lane })
 	return ticket.Cancel
 }
 
@@ -36,7 +36,7 @@ func TestFastPathQueues(t *testing.T) {
 			{pb.KV_Put_FullMethodName, m.Op, mutationLane(n.Client, &m, 0)},
 			{pb.KV_Range_FullMethodName, get("k"), readLane(n.Client, get("k"), 0)},
 		} {
-			release := fillLane(n.router, tc.lane)
+			release := fillLane(n.services, tc.lane)
 			canceled, cancel := context.WithCancel(t.Context())
 			short, stop := context.WithTimeout(t.Context(), time.Second)
 			gone, hurried, patient := newCall(canceled, t), newCall(short, t), newCall(t.Context(), t)
@@ -85,7 +85,7 @@ func TestTicketsAreReturned(t *testing.T) {
 				}
 			}
 		}
-		n.router.gate.TryAdmit(t.Context(), 1, func() inflight.Lane {
+		n.services.gate.TryAdmit(t.Context(), 1, func() inflight.Lane {
 			t.Error("the idle node counts as loaded")
 			return inflight.Lane{}
 		})
@@ -97,7 +97,7 @@ func TestSmallWriteOvertakesLargeOnes(t *testing.T) {
 		n := c.nodes[4]
 		n.put(t, "k", "v")
 		m, begun := router.PutMutation(put("k", "v")), time.Now()
-		defer fillLane(n.router, mutationLane(n.Client, &m, 1<<20))()
+		defer fillLane(n.services, mutationLane(n.Client, &m, 1<<20))()
 		if n.put(t, "k", "v"); time.Since(begun) > 100*time.Millisecond {
 			t.Errorf("the put took %v", time.Since(begun))
 		}
@@ -111,11 +111,11 @@ func TestRangeStreamQueues(t *testing.T) {
 		n.put(t, "k", "v")
 		req, begun := &pb.RangeRequest{Key: []byte("a"), RangeEnd: []byte("z")}, time.Now()
 		const busy = 300 * time.Millisecond
-		time.AfterFunc(busy, fillLane(n.router, readLane(n.Client, req, 0)))
+		time.AfterFunc(busy, fillLane(n.services, readLane(n.Client, req, 0)))
 		var wg sync.WaitGroup
 		for range 40 {
 			wg.Go(func() {
-				err := n.router.KV().RangeStream(req, &recorder{onSend: func() {
+				err := n.services.KV().RangeStream(req, &recorder{onSend: func() {
 					if took := time.Since(begun); took < busy || took > 2*busy {
 						t.Errorf("the first chunk took %v", took)
 					}
@@ -138,7 +138,7 @@ func TestRejectionsAreCheap(t *testing.T) {
 		n.deps.Memory = budget.New(64 << 20)
 		begin := fastPathCalls(t, n, Config{})[pb.KV_Range_FullMethodName].Begin
 		n.get(t, req)
-		defer fillLane(n.router, readLane(n.Client, req, 0))()
+		defer fillLane(n.services, readLane(n.Client, req, 0))()
 		calls, full := make([]*waitingCall, 2000), 0
 		for i := range calls {
 			calls[i] = newCall(t.Context(), t)

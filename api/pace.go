@@ -76,15 +76,15 @@ func spent(from, to *[latencyBuckets]uint64) (seconds float64) {
 }
 
 // Rates returns what the clients of this node have done in the last seconds.
-func (rt *Router) Rates() *pontoonpb.Rates {
-	now := paceSample{at: time.Now(), writes: rt.pace.writes.load(), reads: rt.pace.reads.load()}
-	hub := rt.quotas.hub
+func (svc *Services) Rates() *pontoonpb.Rates {
+	now := paceSample{at: time.Now(), writes: svc.pace.writes.load(), reads: svc.pace.reads.load()}
+	hub := svc.quotas.hub
 	now.events = hub.Released()
 	stalled, longest := hub.Stalled()
 	out := &pontoonpb.Rates{
 		EventLateMs: hub.Late().Milliseconds(), StalledWatchers: uint32(stalled), StalledMs: longest.Milliseconds(),
 	}
-	p := &rt.pace
+	p := &svc.pace
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for len(p.past) > 1 && now.at.Sub(p.past[1].at) >= paceOver {

@@ -62,8 +62,8 @@ func (q *quotas) user(ctx context.Context) func() string {
 }
 
 // CountWatchers counts the watchers of this node for quotas.
-func (rt *Router) CountWatchers() {
-	q := &rt.quotas
+func (svc *Services) CountWatchers() {
+	q := &svc.quotas
 	q.table.CountWatchers(func(count func(key []byte, user func() string)) {
 		q.hub.Watchers(func(ctx context.Context, key []byte) { count(key, q.user(ctx)) })
 	})

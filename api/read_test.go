@@ -48,7 +48,7 @@ func TestRangeStream(t *testing.T) {
 			req.Serializable = false // otherwise the response may be older
 			want := c.Do(proto.Clone(req))
 			rec := &recorder{onSend: func() { c.Load(rng, 3) }}
-			err := n.router.KV().RangeStream(proto.CloneOf(req), rec)
+			err := n.services.KV().RangeStream(proto.CloneOf(req), rec)
 			if err != nil || want.Err != nil {
 				if !errors.Is(err, want.Err) {
 					t.Fatalf("seed %d, stream %d %v: error %v, want %v", seed, i, req, err, want.Err)

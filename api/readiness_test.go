@@ -13,7 +13,7 @@ type partitionedBook struct{ fakeBook }
 func (partitionedBook) ReachesLeaders() error { return errors.New("n2 is unreachable") }
 
 func TestNotReadyWithoutLeaders(t *testing.T) {
-	r := runWith(t, func(n *fakeNode, _ *ServerConfig) { n.router.cluster = partitionedBook{fakeBook{n}} })
+	r := runWith(t, func(n *fakeNode, _ *ServerConfig) { n.services.cluster = partitionedBook{fakeBook{n}} })
 	defer r.stop()
 	for _, path := range []string{"/readyz", "/health"} {
 		code, body := r.http(t, r.addr, path, "")

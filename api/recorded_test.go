@@ -205,9 +205,9 @@ func BenchmarkAuditedPut(b *testing.B) {
 		b.Run("audit="+string(level), func(b *testing.B) {
 			log := openAuditLog(audit.Config{Level: level, FS: vfs.Default, Dir: b.TempDir(), Node: "n1"})
 			defer log.Close()
-			rt := benchRouter(b)
-			rt.audit = log
-			s, err := NewServer(serving(ServerConfig{}), rt)
+			svc := benchServices(b)
+			svc.audit = log
+			s, err := NewServer(serving(ServerConfig{}), svc)
 			if err != nil {
 				b.Fatal(err)
 			}

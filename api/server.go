@@ -101,7 +101,7 @@ type ServerConfig struct {
 //	                  └─ other  ─┬─ /health /livez /readyz /version, Handlers
 //	                             └─ /v3/…, /pontoon/v1/… ─► gateway ─► gRPC, in memory
 type Server struct {
-	rt      *Router
+	svc     *Services
 	cfg     ServerConfig
 	log     *zap.Logger
 	limited *zap.Logger // rate-limited, for messages that clients can trigger
@@ -143,20 +143,20 @@ type grpcServer interface {
 }
 
 // NewServer creates a server. It serves clients once it is given a listener.
-func NewServer(cfg ServerConfig, rt *Router) (*Server, error) {
+func NewServer(cfg ServerConfig, svc *Services) (*Server, error) {
 	if cfg.Logger == nil {
 		cfg.Logger = zap.NewNop()
 	}
 	cfg.SniffTimeout = cmp.Or(cfg.SniffTimeout, 10*time.Second)
 	s := &Server{
-		rt: rt, cfg: cfg, created: time.Now(), partFor: partingTime,
+		svc: svc, cfg: cfg, created: time.Now(), partFor: partingTime,
 		log: cfg.Logger, limited: tlsserve.Limited(cfg.Logger), refused: tlsserve.Refused(cfg.Logger, "client"),
 	}
-	s.unsent = sendbuf.NewTracker(rt.memory, s.limited, isList, rt.guard.User)
-	s.intake = intake.New(rt.memory)
-	rt.unsent.Store(s.unsent)
+	s.unsent = sendbuf.NewTracker(svc.memory, s.limited, isList, svc.guard.User)
+	s.intake = intake.New(svc.memory)
+	svc.unsent.Store(s.unsent)
 	s.calls = newCallMetrics(cfg.Registerer, cfg.ExtensiveMetrics)
-	in, seen := newInterceptor(rt, s.log, s.calls), newTraffic(cfg.Registerer)
+	in, seen := newInterceptor(svc, s.log, s.calls), newTraffic(cfg.Registerer)
 	s.conns = in.conns
 	unary, stream := s.unsent.Unary(in.unary), s.unsent.Stream(in.stream)
 	if cfg.Trace != nil {
@@ -166,15 +166,15 @@ func NewServer(cfg ServerConfig, rt *Router) (*Server, error) {
 	s.direct = s.grpc
 	if !cfg.GRPCGo {
 		s.fast = s.newFast(in, unary, stream, seen)
-		rt.Register(s.fast)
+		svc.Register(s.fast)
 		s.direct = s.fast
 	}
 	if cfg.Registerer != nil {
-		rt.registerStatus(cfg.Registerer)
+		svc.registerStatus(cfg.Registerer)
 	}
 	s.healths = newHealthChecks(cfg.Registerer)
 	s.health = health.NewServer()
-	healthpb.RegisterHealthServer(s.grpc, endingHealth{s.health, rt.shutdown})
+	healthpb.RegisterHealthServer(s.grpc, endingHealth{s.health, svc.shutdown})
 	var err error
 	translated := []grpc.DialOption{
 		grpc.WithUnaryInterceptor(s.unsent.Translated), grpc.WithStreamInterceptor(s.unsent.TranslatedStream),
@@ -186,7 +186,7 @@ func NewServer(cfg ServerConfig, rt *Router) (*Server, error) {
 		s.loop.Close()
 		return nil, err
 	}
-	s.recipes = concurrency.New(rt.shutdown, s.own.Conn, rt.guard)
+	s.recipes = concurrency.New(svc.shutdown, s.own.Conn, svc.guard)
 	s.recipes.Register(s.grpc)
 	carried := s.newCarry(unary)
 	callspb.RegisterCallsServer(s.grpc, carried)
@@ -194,7 +194,7 @@ func NewServer(cfg ServerConfig, rt *Router) (*Server, error) {
 	if s.fast != nil {
 		callspb.RegisterCallsServer(s.fast, carried)
 		s.recipes.Register(s.fast)
-		healthpb.RegisterHealthServer(s.fast, endingHealth{s.health, rt.shutdown})
+		healthpb.RegisterHealthServer(s.fast, endingHealth{s.health, svc.shutdown})
 	}
 	if err := s.openHTTP(); err != nil {
 		s.closeLoops()
@@ -202,7 +202,7 @@ func NewServer(cfg ServerConfig, rt *Router) (*Server, error) {
 	}
 	s.wg.Go(func() { _ = s.grpc.Serve(sendbuf.Loopback(s.loop.Pipe)) })
 	s.wg.Go(func() { _ = s.grpc.Serve(sendbuf.Loopback(s.own.Pipe)) })
-	s.wg.Go(func() { s.unsent.Relieve(rt.shutdown) })
+	s.wg.Go(func() { s.unsent.Relieve(svc.shutdown) })
 	return s, nil
 }
 
@@ -227,9 +227,9 @@ func (s *Server) openHTTP() (err error) {
 	}
 	mux = http.NewServeMux()
 	s.handleOps(mux)
-	json := gateway.GatedJSON(s.unsent.Known(s.gateway), s.intake, s.rt.cfg.Limits.MaxRequestBytes)
+	json := gateway.GatedJSON(s.unsent.Known(s.gateway), s.intake, s.svc.cfg.Limits.MaxRequestBytes)
 	mux.Handle(gateway.AdminPath, json) // operators need the overview most while the node is not ready; see earlyUnary
-	v3 := s.conns.JSON(s.onceReady(gateway.WebSockets(s.rt.shutdown, s.stopTimeout(), json, s.track)))
+	v3 := s.conns.JSON(s.onceReady(gateway.WebSockets(s.svc.shutdown, s.stopTimeout(), json, s.track)))
 	mux.Handle("/v3/", v3)
 	// Clients from the time of etcd 3.3 use this path for the same API.
 	mux.HandleFunc("/v3beta/", func(w http.ResponseWriter, r *http.Request) {
@@ -288,14 +288,14 @@ func (s *Server) serve(l net.Listener, serveGRPC func(net.Listener)) error {
 	s.wg.Go(func() { s.refuse(tl, errors.New("the client uses TLS, but this URL is http://")) })
 	s.wg.Go(func() { s.refuse(pl, tlsserve.ErrProxy) })
 	s.wg.Go(func() { _ = hs.Serve(hl) })
-	return s.ended(m.Serve(s.rt.shutdown, s.acceptFailed))
+	return s.ended(m.Serve(s.svc.shutdown, s.acceptFailed))
 }
 
 // newMux returns a mux that charges connections to the memory budget.
 func (s *Server) newMux(l net.Listener) *sniff.Mux {
 	m := sniff.New(l, s.cfg.SniffTimeout)
 	m.Match(func(c *sniff.Conn) bool {
-		s.conns.Accept(s.rt.shutdown, c)
+		s.conns.Accept(s.svc.shutdown, c)
 		return false
 	})
 	return m
@@ -336,7 +336,7 @@ const acceptPause = 50 * time.Millisecond
 
 func (s *Server) acceptFailed(err error) {
 	s.limited.Warn("failed to accept a client connection", zap.Error(err))
-	clock.Sleep(s.rt.shutdown, acceptPause)
+	clock.Sleep(s.svc.shutdown, acceptPause)
 }
 
 // ServeTLS is Serve with ServerConfig.TLS. The handshake takes place before gRPC gets the connection, so that
@@ -362,7 +362,7 @@ func (s *Server) ServeBoth(l net.Listener) error {
 	tl, pl := m.Match(wantsTLS), m.Match(sniff.Any)
 	s.wg.Go(func() { _ = s.ServeTLS(tl) })
 	s.wg.Go(func() { _ = s.Serve(pl) })
-	return s.ended(m.Serve(s.rt.shutdown, s.acceptFailed))
+	return s.ended(m.Serve(s.svc.shutdown, s.acceptFailed))
 }
 
 // ServeGateway serves HTTP only, including the gateway. It uses TLS if secure is set and ServerConfig.TLS
@@ -394,7 +394,7 @@ func (s *Server) serveHTTP(l net.Listener, secure bool, h http.Handler) (err err
 
 func (s *Server) secure(l net.Listener) (net.Listener, error) {
 	if s.cfg.TLS == nil {
-		return nil, errors.New("router: a secure listener needs a TLS configuration")
+		return nil, errors.New("api: a secure listener needs a TLS configuration")
 	}
 	c := s.cfg.TLS.Clone()
 	c.NextProtos = []string{"h2", "http/1.1"}
@@ -417,7 +417,7 @@ func (s *Server) newFast(
 	return grpcserver.New(grpcserver.Config{
 		Credentials: s.unsent.Credentials(guard.Credentials()), HTTP: http.HandlerFunc(s.serveWeb),
 		Unary: unary, Stream: stream, Codec: sendbuf.NewCodec(), Quick: fastPath,
-		MaxRequestBytes:      s.rt.cfg.Limits.MaxRequestBytes + requestOverhead,
+		MaxRequestBytes:      s.svc.cfg.Limits.MaxRequestBytes + requestOverhead,
 		MaxConcurrentStreams: c.MaxConcurrentStreams,
 		StreamWindow:         streamWindow, ConnWindow: connWindow, MinPing: c.KeepAliveMinTime,
 		Keepalive: keepalive.ServerParameters{Time: c.KeepAliveInterval, Timeout: c.KeepAliveTimeout},
@@ -427,7 +427,7 @@ func (s *Server) newFast(
 }
 
 // memoryShare returns 1/n of the request memory budget. Without a limit it assumes 1 GiB.
-func (s *Server) memoryShare(n int64) int { return int(cmp.Or(s.rt.memory.Limit(), 1<<30) / n) }
+func (s *Server) memoryShare(n int64) int { return int(cmp.Or(s.svc.memory.Limit(), 1<<30) / n) }
 
 // begin creates the HTTP server of a listener, and registers both for Close. It returns false after Close.
 func (s *Server) begin(l net.Listener, h http.Handler) (*http.Server, bool) {
@@ -453,7 +453,7 @@ func (s *Server) begin(l net.Listener, h http.Handler) (*http.Server, bool) {
 
 // withGRPC sends gRPC requests that arrive over Go's HTTP/2 to the gRPC server, and all others to h.
 func (s *Server) withGRPC(h http.Handler) http.Handler {
-	grpc := s.onceReady(gateway.GatedGRPC(s.unsent.Known(s.grpc), s.rt.cfg.Limits.MaxRequestBytes+requestOverhead))
+	grpc := s.onceReady(gateway.GatedGRPC(s.unsent.Known(s.grpc), s.svc.cfg.Limits.MaxRequestBytes+requestOverhead))
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if gateway.IsGRPC(r) {
 			if c := gateway.TLSConn(r.Context()); c != nil {

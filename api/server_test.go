@@ -92,7 +92,7 @@ func runWith(t *testing.T, change func(*fakeNode, *ServerConfig)) *running {
 	}
 	change(r.node, &cfg)
 	var err error
-	if r.s, err = NewServer(serving(cfg), r.node.router); err != nil {
+	if r.s, err = NewServer(serving(cfg), r.node.services); err != nil {
 		t.Fatal(err)
 	}
 	var wg sync.WaitGroup

@@ -51,18 +51,18 @@ func (s *maintenanceServer) Snapshot(_ *pb.SnapshotRequest, stream pb.Maintenanc
 		})
 	}
 	ctx := stream.Context()
-	if err := s.rt.guard.Checked(ctx); err != nil {
+	if err := s.svc.guard.Checked(ctx); err != nil {
 		return err
 	}
 	if caller := guard.CallerOf(ctx); caller.Tenant != nil {
-		return sendExport(ctx, s.rt.backup, caller.Tenant, message)
+		return sendExport(ctx, s.svc.backup, caller.Tenant, message)
 	} else if !caller.Root {
 		return rpctypes.ErrGRPCPermissionDenied
 	}
 	waiting := repeat(ctx, snapshotWait, func() error { return message(0, nil) })
 	defer waiting.stop()
 	// As in etcd, a member without quorum saves what it has: disaster recovery begins with that.
-	err := s.rt.backup.Snapshot(ctx, backup.Options{AllowStale: true}, func(snap *backup.Snapshot) error {
+	err := s.svc.backup.Snapshot(ctx, backup.Options{AllowStale: true}, func(snap *backup.Snapshot) error {
 		waiting.stop()
 		remaining := snap.Size
 		return sendFile(snap, 0, snapshotMessage, func(b []byte) error {
@@ -139,12 +139,12 @@ func offerParts(ctx context.Context, parts chan<- exportPart, remaining int64) f
 
 // Hash implements etcdserverpb.MaintenanceServer.
 func (s *maintenanceServer) Hash(ctx context.Context, _ *pb.HashRequest) (*pb.HashResponse, error) {
-	if err := s.rt.guard.Checked(ctx); err != nil {
+	if err := s.svc.guard.Checked(ctx); err != nil {
 		return nil, err
 	}
 	resp := &pb.HashResponse{}
-	err := s.rt.backup.Snapshot(ctx, backup.Options{}, func(snap *backup.Snapshot) (err error) {
-		resp.Header = s.rt.headerFrom(int64(snap.Revision))
+	err := s.svc.backup.Snapshot(ctx, backup.Options{}, func(snap *backup.Snapshot) (err error) {
+		resp.Header = s.svc.headerFrom(int64(snap.Revision))
 		resp.Hash, err = snap.Hash()
 		return err
 	})
@@ -156,15 +156,15 @@ func (s *maintenanceServer) Hash(ctx context.Context, _ *pb.HashRequest) (*pb.Ha
 
 // HashKV implements etcdserverpb.MaintenanceServer.
 func (s *maintenanceServer) HashKV(ctx context.Context, r *pb.HashKVRequest) (*pb.HashKVResponse, error) {
-	if err := s.rt.guard.Checked(ctx); err != nil {
+	if err := s.svc.guard.Checked(ctx); err != nil {
 		return nil, err
 	}
-	h, err := s.rt.backup.Hash(ctx, ids.Revision(r.Revision))
+	h, err := s.svc.backup.Hash(ctx, ids.Revision(r.Revision))
 	if err != nil {
 		return nil, router.ReadError(ctx, err)
 	}
 	resp := &pb.HashKVResponse{
-		Header: s.rt.headerFrom(int64(h.Revision)), Hash: h.Sum, CompactRevision: int64(h.Floor),
+		Header: s.svc.headerFrom(int64(h.Revision)), Hash: h.Sum, CompactRevision: int64(h.Floor),
 		HashRevision: int64(h.Revision),
 	}
 	if h.Floor == 0 {
@@ -201,7 +201,7 @@ func (s *adminServer) SnapshotSave(
 		}
 	}}
 	o.Scope = backup.Scope{Prefix: string(r.Prefix), Namespace: r.Namespace}
-	err := s.rt.backup.Snapshot(ctx, o, func(snap *backup.Snapshot) error {
+	err := s.svc.backup.Snapshot(ctx, o, func(snap *backup.Snapshot) error {
 		waiting.stop()
 		err := stream.Send(&pontoonpb.SnapshotSaveResponse{
 			Id: snap.ID, Revision: int64(snap.Revision), Size: snap.Size, Contents: snap.Contents,

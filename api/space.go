@@ -20,22 +20,22 @@ import (
 // checkSpace refuses requests that would add data to a range with a replica on a full node. As in etcd, that
 // includes every put, even in a branch of a Txn that may not be taken. Deletes are allowed. If a range or a
 // node's state cannot be determined now, the request is not refused.
-func (rt *Router) checkSpace(ctx context.Context, op proto.Message) error {
-	full := rt.fullNodes()
+func (svc *Services) checkSpace(ctx context.Context, op proto.Message) error {
+	full := svc.fullNodes()
 	if len(full) == 0 {
 		return nil
 	}
 	for _, key := range addedKeys(nil, op) {
-		d, err := rt.client.RangeOf(ctx, key)
+		d, err := svc.client.RangeOf(ctx, key)
 		// The local replicas were newer than the cache, but none has this key. Now the directory is asked.
 		if errors.Is(err, router.ErrNoRoute) {
-			d, err = rt.client.RangeOf(ctx, key)
+			d, err = svc.client.RangeOf(ctx, key)
 		}
 		switch {
 		// The time of the request is up, and each further key would wait as long again.
 		case router.IsContext(err):
 			return router.TimeoutError(ctx, err)
-		case err == nil && onAny(d, full) && rt.stillOnAny(ctx, key, full):
+		case err == nil && onAny(d, full) && svc.stillOnAny(ctx, key, full):
 			return rpctypes.ErrGRPCNoSpace
 		}
 	}
@@ -45,15 +45,15 @@ func (rt *Router) checkSpace(ctx context.Context, op proto.Message) error {
 // stillOnAny asks the leader of a key's range whether the range has a replica on one of some nodes. The
 // replica may have moved, and a refused request would never reach the leader that knows. If the leader does
 // not answer, the cached descriptor counts.
-func (rt *Router) stillOnAny(ctx context.Context, key []byte, nodes []ids.NodeID) bool {
-	ctx, cancel := context.WithTimeout(ctx, rt.timeout)
+func (svc *Services) stillOnAny(ctx context.Context, key []byte, nodes []ids.NodeID) bool {
+	ctx, cancel := context.WithTimeout(ctx, svc.timeout)
 	defer cancel()
-	d, err := rt.client.LedRange(ctx, key)
+	d, err := svc.client.LedRange(ctx, key)
 	if err != nil {
 		return true
 	}
 	nodes = slices.DeleteFunc(slices.Clone(nodes), func(n ids.NodeID) bool { _, has := d.On(n); return !has })
-	return len(nodes) > 0 && (slices.Contains(nodes, rt.self) || rt.stillFull(ctx, nodes))
+	return len(nodes) > 0 && (slices.Contains(nodes, svc.self) || svc.stillFull(ctx, nodes))
 }
 
 // fullFor is how long a node's answer that it is full stays valid. Without it, thousands of refused puts
@@ -62,11 +62,11 @@ const fullFor = 100 * time.Millisecond
 
 // stillFull asks nodes whether any of them is still full. Reports about full nodes arrive seconds after space
 // was freed, but a client that has freed space puts at once. A node that does not answer counts as full.
-func (rt *Router) stillFull(ctx context.Context, nodes []ids.NodeID) bool {
+func (svc *Services) stillFull(ctx context.Context, nodes []ids.NodeID) bool {
 	now := time.Now()
-	rt.full.Lock()
-	known := slices.ContainsFunc(nodes, func(n ids.NodeID) bool { return now.Sub(rt.full.said[n]) < fullFor })
-	rt.full.Unlock()
+	svc.full.Lock()
+	known := slices.ContainsFunc(nodes, func(n ids.NodeID) bool { return now.Sub(svc.full.said[n]) < fullFor })
+	svc.full.Unlock()
 	if known {
 		return true
 	}
@@ -74,7 +74,7 @@ func (rt *Router) stillFull(ctx context.Context, nodes []ids.NodeID) bool {
 	req := &pontoonpb.NodeStatusRequest{Ranges: []uint64{uint64(ids.SystemRange)}}
 	answers := make(chan ids.NodeID, len(nodes)) // 0: accepts writes again
 	for _, n := range nodes {
-		rt.askNode(ctx, n, req, func(resp *pontoonpb.NodeStatusResponse, err error) {
+		svc.askNode(ctx, n, req, func(resp *pontoonpb.NodeStatusResponse, err error) {
 			if err == nil && resp.HasRoom {
 				n = 0
 			}
@@ -85,12 +85,12 @@ func (rt *Router) stillFull(ctx context.Context, nodes []ids.NodeID) bool {
 		select {
 		case n := <-answers:
 			if n != 0 {
-				rt.full.Lock()
-				if rt.full.said == nil {
-					rt.full.said = make(map[ids.NodeID]time.Time)
+				svc.full.Lock()
+				if svc.full.said == nil {
+					svc.full.said = make(map[ids.NodeID]time.Time)
 				}
-				rt.full.said[n] = time.Now()
-				rt.full.Unlock()
+				svc.full.said[n] = time.Now()
+				svc.full.Unlock()
 				return true
 			}
 		case <-ctx.Done():
@@ -105,15 +105,15 @@ const recheckTimeout = time.Second
 
 // currentAlarms returns the alarms, without NOSPACE of members that accept writes again but have not reported it
 // yet. Runbooks list the alarms right after freeing space.
-func currentAlarms(ctx context.Context, rt *Router) []*pb.AlarmMember {
+func currentAlarms(ctx context.Context, svc *Services) []*pb.AlarmMember {
 	ctx, cancel := context.WithTimeout(ctx, recheckTimeout)
 	defer cancel()
-	alarms := slices.Clone(rt.cluster.Alarms())
+	alarms := slices.Clone(svc.cluster.Alarms())
 	var wg sync.WaitGroup
 	for i, a := range alarms {
-		if n := ids.NodeID(a.MemberID); a.Alarm == pb.AlarmType_NOSPACE && n != rt.self {
+		if n := ids.NodeID(a.MemberID); a.Alarm == pb.AlarmType_NOSPACE && n != svc.self {
 			wg.Go(func() {
-				if !rt.stillFull(ctx, []ids.NodeID{n}) {
+				if !svc.stillFull(ctx, []ids.NodeID{n}) {
 					alarms[i] = nil
 				}
 			})
@@ -123,8 +123,8 @@ func currentAlarms(ctx context.Context, rt *Router) []*pb.AlarmMember {
 	return slices.DeleteFunc(alarms, func(a *pb.AlarmMember) bool { return a == nil })
 }
 
-func (rt *Router) fullNodes() (nodes []ids.NodeID) {
-	for _, a := range rt.cluster.Alarms() {
+func (svc *Services) fullNodes() (nodes []ids.NodeID) {
+	for _, a := range svc.cluster.Alarms() {
 		if a.Alarm == pb.AlarmType_NOSPACE {
 			nodes = append(nodes, ids.NodeID(a.MemberID))
 		}

@@ -19,7 +19,7 @@ func TestFullNodeElsewhere(t *testing.T) {
 		n, full := c.nodes[1], c.nodes[4]
 		n.alarms = []*pb.AlarmMember{{MemberID: 4, Alarm: pb.AlarmType_NOSPACE}}
 		full.alarms = n.alarms
-		if _, err := n.router.KV().Put(context.Background(), put("h", "1")); !errors.Is(err, rpctypes.ErrGRPCNoSpace) {
+		if _, err := n.services.KV().Put(context.Background(), put("h", "1")); !errors.Is(err, rpctypes.ErrGRPCNoSpace) {
 			t.Errorf("a put to a full node: %v", err)
 		}
 		n.put(t, gate.StatePrefix+"record/a", "1")
@@ -42,9 +42,9 @@ func TestFullNodeWithoutDirectory(t *testing.T) {
 			txn.Success = append(txn.Success, &pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: put(fmt.Sprint("h", i), "1")}})
 		}
 		begun := time.Now()
-		_, err := n.router.KV().Txn(context.Background(), txn)
+		_, err := n.services.KV().Txn(context.Background(), txn)
 		took := time.Since(begun)
-		if !errors.Is(err, rpctypes.ErrGRPCTimeout) || took > n.router.timeout+time.Second {
+		if !errors.Is(err, rpctypes.ErrGRPCTimeout) || took > n.services.timeout+time.Second {
 			t.Errorf("after %v: %v", took, err)
 		}
 	})
@@ -56,7 +56,7 @@ func TestAlarmListIsCurrent(t *testing.T) {
 		n := c.nodes[1]
 		n.alarms = []*pb.AlarmMember{{MemberID: 3, Alarm: pb.AlarmType_NOSPACE}, {MemberID: 4, Alarm: pb.AlarmType_NOSPACE}}
 		c.nodes[4].alarms = n.alarms
-		resp, err := n.router.Maintenance().Alarm(context.Background(), &pb.AlarmRequest{})
+		resp, err := n.services.Maintenance().Alarm(context.Background(), &pb.AlarmRequest{})
 		if err != nil || len(resp.Alarms) != 1 || resp.Alarms[0].MemberID != 4 {
 			t.Errorf("got %v, %v; want only member 4", resp, err)
 		}

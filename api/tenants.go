@@ -15,11 +15,11 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 )
 
-func (rt *Router) newTenants(node *tenancy.Node) *tenants.Service {
+func (svc *Services) newTenants(node *tenancy.Node) *tenants.Service {
 	return tenants.New(tenants.Deps{
-		Node: *node, Timeout: rt.timeout, KV: rt.KV(), Cluster: rt.Cluster(), Leases: &leaseOwnerServer{leases: leaseServer{rt: rt}},
-		Passwords: rt.auth.Passwords, Users: (&authServer{rt: rt}).copy, Change: rt.proposeAuth,
-		Load: rt.admin.LoadByUser, Ranges: rt.client, RangeRows: rt.admin.Ranges, ClusterError: rt.clusterError,
+		Node: *node, Timeout: svc.timeout, KV: svc.KV(), Cluster: svc.Cluster(), Leases: &leaseOwnerServer{leases: leaseServer{svc: svc}},
+		Passwords: svc.auth.Passwords, Users: (&authServer{svc: svc}).copy, Change: svc.proposeAuth,
+		Load: svc.admin.LoadByUser, Ranges: svc.client, RangeRows: svc.admin.Ranges, ClusterError: svc.clusterError,
 	})
 }
 
@@ -31,20 +31,20 @@ func tenantOf(ctx context.Context, c *auth.Copy) (*pontoonpb.AuthTenant, error) 
 
 // confine keeps a Range or a Txn within the history of its client's tenant. It modifies req, which translation has
 // copied. Only a linearizable request that names a revision makes it contact the sequencer.
-func (rt *Router) confine(ctx context.Context, req any) (err error) {
+func (svc *Services) confine(ctx context.Context, req any) (err error) {
 	if len(namespace.Of(ctx)) == 0 {
 		return nil
 	}
-	c := rt.auth.Store.Copy()
+	c := svc.auth.Store.Copy()
 	read, _ := req.(*pb.RangeRequest)
 	if !read.GetSerializable() {
 		if !tenancy.NamesRevision(req) {
 			return nil
 		}
-		if c, err = rt.guard.Fresh(ctx); err != nil {
+		if c, err = svc.guard.Fresh(ctx); err != nil {
 			return err
 		}
-		if err := rt.tenants.SyncFloors(ctx); err != nil {
+		if err := svc.tenants.SyncFloors(ctx); err != nil {
 			return err
 		}
 	}
@@ -53,48 +53,48 @@ func (rt *Router) confine(ctx context.Context, req any) (err error) {
 		return err
 	}
 	if read.GetSerializable() { // a replica that is behind may still have the keys of the tenant's predecessor
-		rt.client.NoteSeen(ids.UserSpan(read.Key, read.RangeEnd), ids.Revision(t.GetStart()))
+		svc.client.NoteSeen(ids.UserSpan(read.Key, read.RangeEnd), ids.Revision(t.GetStart()))
 	}
-	return rt.tenants.Floors().History(t).Confine(req)
+	return svc.tenants.Floors().History(t).Confine(req)
 }
 
 // History is for watch.Config.
-func (router WatchGuard) History(ctx context.Context) (tenancy.History, error) {
-	rt := router()
+func (services WatchGuard) History(ctx context.Context) (tenancy.History, error) {
+	svc := services()
 	if len(namespace.Of(ctx)) == 0 {
 		return tenancy.History{}, nil
 	}
-	if err := rt.tenants.Floors().Sync(ctx); err != nil {
+	if err := svc.tenants.Floors().Sync(ctx); err != nil {
 		return tenancy.History{}, err
 	}
-	t, err := tenantOf(ctx, rt.auth.Store.Copy())
+	t, err := tenantOf(ctx, svc.auth.Store.Copy())
 	if err != nil {
 		return tenancy.History{}, namespace.ErrWatchesEnded
 	}
-	return rt.tenants.Floors().History(t), nil
+	return svc.tenants.Floors().History(t), nil
 }
 
 // compactTenant is Compact for a member of a tenant. It removes nothing, so a physical compaction has nothing to wait for.
-func (rt *Router) compactTenant(ctx context.Context, revision int64) (*pb.CompactionResponse, error) {
-	prefix, floors := namespace.Of(ctx), rt.tenants.Floors()
+func (svc *Services) compactTenant(ctx context.Context, revision int64) (*pb.CompactionResponse, error) {
+	prefix, floors := namespace.Of(ctx), svc.tenants.Floors()
 	if err := floors.AwaitTurn(ctx, prefix); err != nil {
-		return nil, rt.clusterError(ctx, err)
+		return nil, svc.clusterError(ctx, err)
 	}
-	current, _, err := rt.cluster.Confirm(ctx)
+	current, _, err := svc.cluster.Confirm(ctx)
 	if err != nil {
-		return nil, rt.clusterError(ctx, err)
+		return nil, svc.clusterError(ctx, err)
 	}
 	// The tenant outlived the exchange if this succeeds, so any successor starts above the revision.
-	if err := auth.PassOf(ctx).Renew(ctx, rt.auth.Store.Heard()); err != nil {
+	if err := auth.PassOf(ctx).Renew(ctx, svc.auth.Store.Heard()); err != nil {
 		return nil, err
 	}
 	if revision = floors.History(guard.CallerOf(ctx).Tenant).Resolve(revision); revision > int64(current) {
 		return nil, rpctypes.ErrGRPCFutureRev
 	}
 	if current, err = floors.Compact(ctx, prefix, revision); err != nil {
-		return nil, rt.clusterError(ctx, err)
+		return nil, svc.clusterError(ctx, err)
 	}
-	return &pb.CompactionResponse{Header: rt.headerFrom(int64(current))}, nil
+	return &pb.CompactionResponse{Header: svc.headerFrom(int64(current))}, nil
 }
 
 // Overview implements pontoonpb.AdminServer. Only root may learn the names of tenants.
@@ -104,16 +104,16 @@ func (s *adminServer) Overview(ctx context.Context, r *pontoonpb.OverviewRequest
 		return resp, err
 	}
 	root := guard.CallerOf(ctx).Root
-	if w := tenants.Unfinished(s.rt.auth.Store.Copy(), root); w != nil {
+	if w := tenants.Unfinished(s.svc.auth.Store.Copy(), root); w != nil {
 		resp.Warnings = append(resp.Warnings, w)
 	}
 	if !root {
 		return resp, nil
 	}
-	s.rt.tenants.NameUnavailable(ctx, s.rt.auth.Store.Copy(), resp.GetProblems())
+	s.svc.tenants.NameUnavailable(ctx, s.svc.auth.Store.Copy(), resp.GetProblems())
 	for _, w := range resp.GetWarnings() {
 		if w.Kind == problem.KindQuotaFull {
-			w.Text = s.rt.tenants.NameQuotas(ctx, s.rt.auth.Store.Copy(), w.Text)
+			w.Text = s.svc.tenants.NameQuotas(ctx, s.svc.auth.Store.Copy(), w.Text)
 		}
 	}
 	return resp, err

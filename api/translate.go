@@ -21,8 +21,8 @@ type translation struct {
 	full     any // with full keys
 }
 
-func (rt *Router) translate(ctx context.Context, req any) translation {
-	prefix := rt.guard.Namespace(ctx)
+func (svc *Services) translate(ctx context.Context, req any) translation {
+	prefix := svc.guard.Namespace(ctx)
 	return translation{prefix, req, prefix.Request(req)}
 }
 
@@ -32,18 +32,18 @@ func (t *translation) bind(ctx context.Context) context.Context {
 
 // serveTranslated authorizes and serves a request, and returns the result for the client. If the client's namespace changes
 // before the request takes effect, or this node learns only then of a change, it updates t and starts over.
-func (rt *Router) serveTranslated(
+func (svc *Services) serveTranslated(
 	ctx context.Context, method string, rule *guard.Rule, t *translation, handle grpc.UnaryHandler,
 ) (resp any, err error) {
 	for {
-		if err = rt.checkTranslatable(ctx, method, t.prefix); err == nil {
-			resp, err = rt.guard.Unary(t.bind(ctx), rule, t.full, handle)
+		if err = svc.checkTranslatable(ctx, method, t.prefix); err == nil {
+			resp, err = svc.guard.Unary(t.bind(ctx), rule, t.full, handle)
 		}
 		if !errors.Is(err, namespace.ErrChanged) {
 			break
 		}
 		old := t.prefix
-		if *t = rt.translate(ctx, t.original); bytes.Equal(old, t.prefix) {
+		if *t = svc.translate(ctx, t.original); bytes.Equal(old, t.prefix) {
 			break
 		}
 	}
@@ -54,25 +54,25 @@ func (rt *Router) serveTranslated(
 }
 
 // checkTranslatable denies a client with a namespace the methods that have no translation rule.
-func (rt *Router) checkTranslatable(ctx context.Context, method string, prefix namespace.Prefix) error {
+func (svc *Services) checkTranslatable(ctx context.Context, method string, prefix namespace.Prefix) error {
 	if len(prefix) == 0 || namespace.RuleOf(method) != namespace.Denied {
 		return nil
 	}
-	if _, err := rt.guard.Fresh(ctx); err != nil { // a stale copy of the users must not cause a denial
+	if _, err := svc.guard.Fresh(ctx); err != nil { // a stale copy of the users must not cause a denial
 		return err
 	}
-	if len(rt.guard.Namespace(ctx)) == 0 {
+	if len(svc.guard.Namespace(ctx)) == 0 {
 		return namespace.ErrChanged
 	}
 	return rpctypes.ErrGRPCPermissionDenied
 }
 
 // streamTranslated serves a stream, which stays bound to one namespace.
-func (rt *Router) streamTranslated(ss grpc.ServerStream, method string, prefix namespace.Prefix, handle func(grpc.ServerStream) error) error {
+func (svc *Services) streamTranslated(ss grpc.ServerStream, method string, prefix namespace.Prefix, handle func(grpc.ServerStream) error) error {
 	if namespace.RuleOf(method) == namespace.Multiplexed {
 		return handle(ss)
 	}
-	if err := rt.checkTranslatable(ss.Context(), method, prefix); err != nil {
+	if err := svc.checkTranslatable(ss.Context(), method, prefix); err != nil {
 		return err
 	}
 	switch err := handle(prefix.Stream(ss)); {

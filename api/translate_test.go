@@ -94,20 +94,20 @@ func TestNamespacesFailClosed(t *testing.T) {
 	g := runGuarded(t, func(c *Config, _ *ServerConfig) { c.CertAuth = true })
 	addTenant(g.users, "a/")
 	g.store.Follow()
-	rt, ctx, rule := g.node.router, certifiedTenant(), guard.RuleOf(pb.KV_Range_FullMethodName)
+	svc, ctx, rule := g.node.services, certifiedTenant(), guard.RuleOf(pb.KV_Range_FullMethodName)
 	serve := func(context.Context, any) (any, error) { return nil, nil }
 	callNew := func() error {
-		req := rt.translate(ctx, get("k"))
-		_, err := rt.serveTranslated(ctx, "/etcdserverpb.KV/New", rule, &req, serve)
+		req := svc.translate(ctx, get("k"))
+		_, err := svc.serveTranslated(ctx, "/etcdserverpb.KV/New", rule, &req, serve)
 		return err
 	}
 	if err := callNew(); !errors.Is(err, rpctypes.ErrGRPCPermissionDenied) {
 		t.Errorf("a method without a rule: %v", err)
 	}
-	if _, err := rt.guard.Unary(ctx, rule, get("k"), serve); !errors.Is(err, namespace.ErrChanged) {
+	if _, err := svc.guard.Unary(ctx, rule, get("k"), serve); !errors.Is(err, namespace.ErrChanged) {
 		t.Errorf("an untranslated request: %v", err)
 	}
-	if _, ok := rt.guard.PermitNow(ctx, rule, get("k")); ok || rt.guard.PermitWatch(ctx, []byte("k"), nil) == nil {
+	if _, ok := svc.guard.PermitNow(ctx, rule, get("k")); ok || svc.guard.PermitWatch(ctx, []byte("k"), nil) == nil {
 		t.Error("an untranslated watch or fast request was permitted")
 	}
 	moveTenant(g.users, "")
@@ -122,16 +122,16 @@ func TestUnusedNamespacesAreFree(t *testing.T) {
 		n, users, ctx := c.nodes[1], guardtest.New(t), context.Background()
 		store := users.Node()
 		n.deps.Auth = &Auth{Store: store, Tokens: guardtest.Tokens(t)}
-		rt, req, rule := n.open(t, Config{}), get("k"), guard.RuleOf(pb.KV_Range_FullMethodName)
+		svc, req, rule := n.open(t, Config{}), get("k"), guard.RuleOf(pb.KV_Range_FullMethodName)
 		serve := func(context.Context, any) (any, error) { return nil, nil }
 		check := func(when string, most float64) {
 			got := testing.AllocsPerRun(100, func() {
-				translated := rt.translate(ctx, req)
-				if _, err := rt.serveTranslated(ctx, pb.KV_Range_FullMethodName, rule, &translated, serve); err != nil {
+				translated := svc.translate(ctx, req)
+				if _, err := svc.serveTranslated(ctx, pb.KV_Range_FullMethodName, rule, &translated, serve); err != nil {
 					t.Error(err)
 				}
 			})
-			if base := testing.AllocsPerRun(100, func() { _, _ = rt.guard.Unary(ctx, rule, req, serve) }); got != base || got > most {
+			if base := testing.AllocsPerRun(100, func() { _, _ = svc.guard.Unary(ctx, rule, req, serve) }); got != base || got > most {
 				t.Errorf("%s: %v allocations, of which %v are the guard's; want at most %v", when, got, base, most)
 			}
 		}
@@ -150,12 +150,12 @@ func TestLocateInNamespace(t *testing.T) {
 		n, users := c.nodes[1], guardtest.New(t)
 		store := users.Node()
 		n.deps.Auth = &Auth{Store: store}
-		rt := n.open(t, Config{CertAuth: true})
+		svc := n.open(t, Config{CertAuth: true})
 		addTenant(users, "n/")
 		store.Follow()
 		for key, want := range map[string]string{"b": "[,m)", "x": "[m,)"} {
-			_, err := rt.ClientKV().Put(certifiedTenant(), put(key, ""))
-			r := rt.locate(certifiedTenant(), get(key), 0)
+			_, err := svc.ClientKV().Put(certifiedTenant(), put(key, ""))
+			r := svc.locate(certifiedTenant(), get(key), 0)
 			if got := fmt.Sprintf("[%s,%s)", r.GetStart(), r.GetEnd()); got != want || err != nil {
 				t.Errorf("%s is in %s, want %s; error %v", key, got, want, err)
 			}

@@ -45,7 +45,7 @@ func withMemory(t *testing.T, limit int64, f func(n *served)) {
 	withConfig(t, Config{}, limit, f)
 }
 
-// withConfig is withMemory with another configuration of the router.
+// withConfig is withMemory with another configuration of the services.
 func withConfig(t *testing.T, cfg Config, limit int64, f func(n *served)) {
 	t.Helper()
 	overBoth(t, func(t *testing.T) { withMemoryOnce(t, cfg, limit, f) })
@@ -56,9 +56,9 @@ func withMemoryOnce(t *testing.T, cfg Config, limit int64, f func(n *served)) {
 		c := newFakeCluster(t, 1, "m")
 		n := &served{fakeNode: c.nodes[1], t: t, pipe: gateway.NewPipeListener(nil)}
 		n.deps.Memory = budget.New(limit)
-		rt := n.open(t, cfg)
+		svc := n.open(t, cfg)
 		var err error
-		if n.s, err = NewServer(serving(ServerConfig{GRPCGo: grpcGo}), rt); err != nil {
+		if n.s, err = NewServer(serving(ServerConfig{GRPCGo: grpcGo}), svc); err != nil {
 			t.Fatal(err)
 		}
 		n.wg.Go(func() { n.s.serveGRPC(n.pipe) })
@@ -408,7 +408,7 @@ func TestSystemNeverWaits(t *testing.T) {
 		ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 		defer cancel()
 		for range 2 { // two at once, because a class's only request may exceed its share
-			a, err := n.router.admit(ctx, budget.System, 0, requestBytes)
+			a, err := n.services.admit(ctx, budget.System, 0, requestBytes)
 			if err != nil {
 				t.Error(err)
 			}

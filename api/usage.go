@@ -12,7 +12,7 @@ import (
 
 // attribute counts a call, or one message of a stream, for its user. req and resp may be nil.
 func (in *interceptor) attribute(ctx context.Context, req, resp any, err error) {
-	if !in.rt.guard.On() {
+	if !in.svc.guard.On() {
 		return
 	}
 	var c usage.Counts
@@ -37,8 +37,8 @@ func (in *interceptor) attribute(ctx context.Context, req, resp any, err error) 
 	default:
 		return
 	}
-	if user := in.rt.guard.User(ctx); user != "" {
-		in.rt.pace.users.Add(user, c)
+	if user := in.svc.guard.User(ctx); user != "" {
+		in.svc.pace.users.Add(user, c)
 	}
 }
 

@@ -8,30 +8,30 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// WatchGuard checks what a router's clients may watch. It is a function because the router is created after the watch
+// WatchGuard checks what a node's clients may watch. It is a function because the services are created after the watch
 // hub, and so has to be looked up when a client arrives.
-type WatchGuard func() *Router
+type WatchGuard func() *Services
 
 // On implements watch.Guard.
-func (router WatchGuard) On() bool { return router().guard.On() }
+func (services WatchGuard) On() bool { return services().guard.On() }
 
 // Client implements watch.Guard.
-func (router WatchGuard) Client(ctx context.Context) watch.Client {
-	return watcher{router().guard.Watcher(ctx)}
+func (services WatchGuard) Client(ctx context.Context) watch.Client {
+	return watcher{services().guard.Watcher(ctx)}
 }
 
 // Permit implements watch.Guard. It records refusals itself, because the stream goes on after one.
-func (router WatchGuard) Permit(ctx context.Context, key, rangeEnd []byte) error {
-	rt := router()
-	err := rt.guard.PermitWatch(ctx, key, rangeEnd)
+func (services WatchGuard) Permit(ctx context.Context, key, rangeEnd []byte) error {
+	svc := services()
+	err := svc.guard.PermitWatch(ctx, key, rangeEnd)
 	if err == nil {
-		err = rt.quotas.admitWatch(ctx, key)
+		err = svc.quotas.admitWatch(ctx, key)
 	}
 	if err != nil {
 		asked := &pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{
 			CreateRequest: &pb.WatchCreateRequest{Key: key, RangeEnd: rangeEnd},
 		}}
-		rt.record(ctx, pb.Watch_Watch_FullMethodName, "", asked, nil, err)
+		svc.record(ctx, pb.Watch_Watch_FullMethodName, "", asked, nil, err)
 	}
 	return err
 }

@@ -18,7 +18,7 @@ func TestPutFromEveryNode(t *testing.T) {
 		rev := int64(1)
 		for _, key := range []string{"a", "h", "q"} {
 			for id := ids.NodeID(1); id <= 5; id++ {
-				resp, err := c.nodes[id].router.KV().Put(context.Background(), put(key, fmt.Sprint(id)))
+				resp, err := c.nodes[id].services.KV().Put(context.Background(), put(key, fmt.Sprint(id)))
 				if err != nil {
 					t.Fatal(err)
 				}
@@ -46,22 +46,22 @@ func TestOverload(t *testing.T) {
 		defer c.close()
 		held := &clienttest.Held{}
 		c.nodes[1].OnSubmit = held.Add
-		rt := c.nodes[1].open(t, Config{InFlightMax: 2, InFlightBytes: 100})
+		svc := c.nodes[1].open(t, Config{InFlightMax: 2, InFlightBytes: 100})
 		first := make(chan error, 1)
 		go func() {
-			_, err := rt.KV().Put(context.Background(), put("k", "v"))
+			_, err := svc.KV().Put(context.Background(), put("k", "v"))
 			first <- err
 		}()
 		synctest.Wait()
-		if _, err := rt.KV().Put(context.Background(), put("k", string(make([]byte, 100)))); !errors.Is(err, rpctypes.ErrGRPCRequestTooManyRequests) {
+		if _, err := svc.KV().Put(context.Background(), put("k", string(make([]byte, 100)))); !errors.Is(err, rpctypes.ErrGRPCRequestTooManyRequests) {
 			t.Errorf("too many bytes: %v", err)
 		}
 		go func() {
-			_, err := rt.KV().Put(context.Background(), put("k", "v"))
+			_, err := svc.KV().Put(context.Background(), put("k", "v"))
 			first <- err
 		}()
 		synctest.Wait()
-		if _, err := rt.KV().Range(context.Background(), get("k")); !errors.Is(err, rpctypes.ErrGRPCRequestTooManyRequests) {
+		if _, err := svc.KV().Range(context.Background(), get("k")); !errors.Is(err, rpctypes.ErrGRPCRequestTooManyRequests) {
 			t.Errorf("too many requests: %v", err)
 		}
 		for _, done := range held.Take() {
@@ -72,7 +72,7 @@ func TestOverload(t *testing.T) {
 				t.Error(err)
 			}
 		}
-		if n, b := rt.inFlight.requests.Load(), rt.inFlight.bytes.Load(); n != 0 || b != 0 {
+		if n, b := svc.inFlight.requests.Load(), svc.inFlight.bytes.Load(); n != 0 || b != 0 {
 			t.Errorf("%d requests with %d bytes count as in flight at the end", n, b)
 		}
 	})
@@ -82,11 +82,11 @@ func TestHeadersNeverFall(t *testing.T) {
 	bubble(t, 3, nil, func(c *fakeCluster) {
 		n := c.nodes[2]
 		rev := n.put(t, "k", "v")
-		list, err := n.router.Cluster().MemberList(context.Background(), &pb.MemberListRequest{})
+		list, err := n.services.Cluster().MemberList(context.Background(), &pb.MemberListRequest{})
 		if err != nil || list.Header.Revision != 0 || len(list.Members) != 1 { // etcd tells no revision here
 			t.Errorf("member list after revision %d: %v, %v", rev, list, err)
 		}
-		st, err := n.router.Maintenance().Status(context.Background(), &pb.StatusRequest{})
+		st, err := n.services.Maintenance().Status(context.Background(), &pb.StatusRequest{})
 		if err != nil || st.Header.Revision < rev || st.Leader != 1 || st.DbSize != 1000 || st.DbSizeInUse != 900 || st.RaftTerm != 6 {
 			t.Errorf("status after revision %d: %v, %v", rev, st, err)
 		}
@@ -96,15 +96,15 @@ func TestHeadersNeverFall(t *testing.T) {
 		if old.Header.Revision != rev+1 || string(old.Kvs[0].Value) != "v" {
 			t.Errorf("read at %d: %v", rev, old)
 		}
-		cr, err := n.router.KV().Compact(context.Background(), &pb.CompactionRequest{Revision: rev + 1})
+		cr, err := n.services.KV().Compact(context.Background(), &pb.CompactionRequest{Revision: rev + 1})
 		if err != nil || cr.Header.Revision != rev+1 {
 			t.Errorf("compact: %v, %v", cr, err)
 		}
-		_, err = n.router.KV().Range(context.Background(), &pb.RangeRequest{Key: []byte("k"), Revision: rev})
+		_, err = n.services.KV().Range(context.Background(), &pb.RangeRequest{Key: []byte("k"), Revision: rev})
 		if !errors.Is(err, rpctypes.ErrGRPCCompacted) {
 			t.Errorf("read below the floor: %v", err)
 		}
-		_, err = n.router.KV().Range(context.Background(), &pb.RangeRequest{Key: []byte("k"), Revision: rev + 2})
+		_, err = n.services.KV().Range(context.Background(), &pb.RangeRequest{Key: []byte("k"), Revision: rev + 2})
 		if !errors.Is(err, rpctypes.ErrGRPCFutureRev) {
 			t.Errorf("read of the future: %v", err)
 		}

@@ -32,33 +32,33 @@ type tryFuncs [passCount]func(*pendingWrite) bool
 // holds neither while it is throttled.
 var writeChecks = []writeCheck{
 	{ // prefixes that an adoption has closed
-		await: func(w *pendingWrite) error { return w.rt.checkOpen(w.ctx, w.m.Op) },
-		try:   tryFuncs{passInspect: func(w *pendingWrite) bool { return w.rt.adoptions.AdmitNow(w.m.Op) }},
+		await: func(w *pendingWrite) error { return w.svc.checkOpen(w.ctx, w.m.Op) },
+		try:   tryFuncs{passInspect: func(w *pendingWrite) bool { return w.svc.adoptions.AdmitNow(w.m.Op) }},
 	},
 	{ // rate quotas
-		await: func(w *pendingWrite) error { return w.rt.quotas.admit(w.ctx, w.m.Op) },
+		await: func(w *pendingWrite) error { return w.svc.quotas.admit(w.ctx, w.m.Op) },
 		once:  true,
-		try:   tryFuncs{passCharge: func(w *pendingWrite) bool { return w.rt.quotas.admitNow(w.ctx, w.m.Op) }},
+		try:   tryFuncs{passCharge: func(w *pendingWrite) bool { return w.svc.quotas.admitNow(w.ctx, w.m.Op) }},
 	},
 	{ // the disk bandwidth of the replicas
-		await: func(w *pendingWrite) error { return w.rt.awaitDisks(w.ctx, w.m, w.size) },
+		await: func(w *pendingWrite) error { return w.svc.awaitDisks(w.ctx, w.m, w.size) },
 		once:  true,
 		try: tryFuncs{
-			passInspect: func(w *pendingWrite) bool { return w.rt.throttle.Clear(writtenSpans(w.m), w.size) },
-			passCharge:  func(w *pendingWrite) bool { w.rt.throttle.Charge(writtenSpans(w.m), w.size); return true },
+			passInspect: func(w *pendingWrite) bool { return w.svc.throttle.Clear(writtenSpans(w.m), w.size) },
+			passCharge:  func(w *pendingWrite) bool { w.svc.throttle.Charge(writtenSpans(w.m), w.size); return true },
 		},
 	},
 	{await: (*pendingWrite).awaitTurn, once: true, try: tryFuncs{passReserve: (*pendingWrite).tryTurn}},
 	{await: (*pendingWrite).awaitMemory, try: tryFuncs{passReserve: (*pendingWrite).tryMemory}},
 	{ // disk space; last, because it may call other nodes
-		await: func(w *pendingWrite) error { return w.rt.checkSpace(w.ctx, w.m.Op) },
-		try:   tryFuncs{passInspect: func(w *pendingWrite) bool { return len(w.rt.cluster.Alarms()) == 0 }},
+		await: func(w *pendingWrite) error { return w.svc.checkSpace(w.ctx, w.m.Op) },
+		try:   tryFuncs{passInspect: func(w *pendingWrite) bool { return len(w.svc.cluster.Alarms()) == 0 }},
 	},
 }
 
 // pendingWrite is a write on its way through writeChecks, with what it has reserved.
 type pendingWrite struct {
-	rt   *Router
+	svc  *Services
 	ctx  context.Context
 	m    *router.Mutation
 	size int
@@ -104,30 +104,30 @@ func (w *pendingWrite) done(err error) {
 }
 
 func (w *pendingWrite) cost() int64         { return mutationCost(w.m, w.size) }
-func (w *pendingWrite) lane() inflight.Lane { return mutationLane(w.rt.client, w.m, w.size) }
+func (w *pendingWrite) lane() inflight.Lane { return mutationLane(w.svc.client, w.m, w.size) }
 func (w *pendingWrite) bytes() int64        { return requestBytes + writeCopies*int64(w.size) }
 
 func (w *pendingWrite) awaitTurn() (err error) {
-	w.turn, err = w.rt.awaitMutation(w.ctx, w.m, w.size)
+	w.turn, err = w.svc.awaitMutation(w.ctx, w.m, w.size)
 	w.hasTurn = err == nil
 	return err
 }
 
 func (w *pendingWrite) tryTurn() bool {
 	if !w.hasTurn {
-		w.turn, w.hasTurn = w.rt.gate.TryAdmit(w.ctx, w.cost(), w.lane)
+		w.turn, w.hasTurn = w.svc.gate.TryAdmit(w.ctx, w.cost(), w.lane)
 	}
 	return w.hasTurn
 }
 
 func (w *pendingWrite) awaitMemory() (err error) {
-	w.memory, err = w.rt.admit(w.ctx, budget.Writes, int64(w.size), w.bytes())
+	w.memory, err = w.svc.admit(w.ctx, budget.Writes, int64(w.size), w.bytes())
 	w.hasMemory = err == nil
 	return err
 }
 
 func (w *pendingWrite) tryMemory() bool {
-	w.memory, w.hasMemory = w.rt.admitNow(budget.Writes, int64(w.size), w.bytes())
+	w.memory, w.hasMemory = w.svc.admitNow(budget.Writes, int64(w.size), w.bytes())
 	return w.hasMemory
 }
 

@@ -13,7 +13,7 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// A user's namespace is a prefix that the router adds to the user's keys. State keeps these invariants:
+// A user's namespace is a prefix that package api adds to the user's keys. State keeps these invariants:
 //
 //   - Any two namespaces are equal or disjoint, so that no tenant contains another.
 //   - No user with a namespace has a role that sees the whole cluster.

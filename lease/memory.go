@@ -73,7 +73,7 @@ func (l *listing) add(bytes int) error {
 	return nil
 }
 
-// done releases the memory. The router counts the response again until it is sent.
+// done releases the memory. Package api counts the response again until it is sent.
 func (l *listing) done() {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -22,7 +22,7 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// HandleRange serves transport.MethodRange. Reads go to read, the handler of package rangeclient: they come
+// HandleRange serves transport.MethodRange. Reads go to read, the handler of package router: they come
 // from nodes without a replica of their own. All other requests are served here.
 func (h *Host) HandleRange(
 	read func(*pontoonpb.RangeCall, func(*pb.RangeResponse, error)),

@@ -212,7 +212,7 @@ func (h *Host) now() time.Time { return h.pipelines.Now() }
 type Request struct {
 	Range      ids.RangeID
 	Generation ids.Generation
-	// Op is a *pb.PutRequest, *pb.DeleteRangeRequest or *pb.TxnRequest, checked by the router, or one of
+	// Op is a *pb.PutRequest, *pb.DeleteRangeRequest or *pb.TxnRequest, checked by package api, or one of
 	// these messages of pontoonpb:
 	//
 	//   - a step of a transaction over several ranges: PrepareRequest, CommitRequest, FinishRequest,

@@ -52,7 +52,7 @@ type Client struct {
 // New makes a client. It starts nothing: the first request does.
 func New(cfg Config, deps Deps) (*Client, error) {
 	if cfg.Node == 0 {
-		return nil, errors.New("rangeclient: missing node ID")
+		return nil, errors.New("router: missing node ID")
 	}
 	cfg.ElectionTimeout = cmp.Or(cfg.ElectionTimeout, time.Second)
 	cfg.SlowRequest = cmp.Or(cfg.SlowRequest, 300*time.Millisecond)

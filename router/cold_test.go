@@ -112,8 +112,8 @@ func TestColdOverload(t *testing.T) {
 func TestColdTxns(t *testing.T) {
 	seed := longtest.FirstSeed()
 	rng := rand.New(rand.NewPCG(seed, 1))
-	threshold.Set("rangeclient.roundBytes", 200)
-	threshold.Set("rangeclient.localPageBytes", 200)
+	threshold.Set("router.roundBytes", 200)
+	threshold.Set("router.localPageBytes", 200)
 	t.Cleanup(threshold.Reset)
 	runCold(t, func(c *clienttest.Cluster) {
 		c.Load(rng, 200)

@@ -1,6 +1,6 @@
 package router
 
-// These constants are for the tests in package rangeclient_test.
+// These constants are for the tests in package router_test.
 const (
 	FreshFor     = freshFor
 	FreshBudget  = freshBudget

@@ -20,10 +20,10 @@ import (
 
 var (
 	// roundBytes is the room for keys that the other nodes share in one round, and localPageBytes that of this node.
-	roundBytes     = threshold.New("rangeclient.roundBytes", 4<<20, 1000)
-	localPageBytes = threshold.New("rangeclient.localPageBytes", 2<<20, 300)
+	roundBytes     = threshold.New("router.roundBytes", 4<<20, 1000)
+	localPageBytes = threshold.New("router.localPageBytes", 2<<20, 300)
 	// partsBytes is the size from which a call takes no further parts.
-	partsBytes = threshold.New("rangeclient.partsBytes", 256<<10, 500)
+	partsBytes = threshold.New("router.partsBytes", 256<<10, 500)
 )
 
 // overlapMax limits the parts of a call that wait concurrently.

@@ -40,10 +40,10 @@ const (
 var (
 	// txnsCrowd is the number of scattered transactions in progress from which a node can form batches by itself.
 	// The hub has those of all nodes, so two are enough to go there.
-	txnsCrowd = threshold.New("rangeclient.txnsCrowd", 8, 1)
+	txnsCrowd = threshold.New("router.txnsCrowd", 8, 1)
 	// hubBytes is the memory of forwarded requests from which a saturated hub has enough of them for several
 	// coordinators: about 170 small transactions. With hubFull times as much, its batches cannot grow any more.
-	hubBytes = threshold.New("rangeclient.hubBytes", 3<<20, forwardedBytes/hubFull)
+	hubBytes = threshold.New("router.hubBytes", 3<<20, forwardedBytes/hubFull)
 )
 
 const (

@@ -221,7 +221,7 @@ func (s *scan) result() (all eval.Part, complete bool) {
 }
 
 // sortedGetsMax is the largest sorted page whose values are fetched key by key. Each of them takes a part.
-var sortedGetsMax = threshold.New("rangeclient.sortedGetsMax", 10_000, 2)
+var sortedGetsMax = threshold.New("router.sortedGetsMax", 10_000, 2)
 
 // sortsWithoutValues reports whether a page can be selected before its values are read.
 func sortsWithoutValues(q eval.Query) bool {

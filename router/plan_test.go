@@ -113,7 +113,7 @@ func TestReadCosts(t *testing.T) {
 // A read that is too large stops after one round, however many ranges it has.
 func TestRoundsAreBounded(t *testing.T) {
 	const round = 300 << 10
-	threshold.Set("rangeclient.roundBytes", round)
+	threshold.Set("router.roundBytes", round)
 	t.Cleanup(threshold.Reset)
 	runWide(t, func(c *clienttest.Cluster, n *clienttest.Node) {
 		resp, _, err := n.Client.ReadWithin(context.Background(), fromA("z"), round/2)
@@ -152,7 +152,7 @@ func TestStuckRangeDelaysOnlyItsReads(t *testing.T) {
 // A range that is read ahead gets a limit that may turn out too high. Its first piece then has none of the page's keys.
 func TestDescendingPageInPieces(t *testing.T) {
 	longtest.SlowUnderRace(t)
-	threshold.Set("rangeclient.roundBytes", 60<<10)
+	threshold.Set("router.roundBytes", 60<<10)
 	t.Cleanup(threshold.Reset)
 	runWide(t, func(c *clienttest.Cluster, n *clienttest.Node) {
 		for newest := int64(900); newest < wideKeys; newest += 7 {
@@ -172,7 +172,7 @@ func TestReadsInSmallRounds(t *testing.T) {
 	t.Cleanup(threshold.Reset)
 	for range 12 {
 		for _, name := range []string{"roundBytes", "localPageBytes", "partsBytes", "readAnswerBytes"} {
-			threshold.Set("rangeclient."+name, 50<<rng.IntN(6))
+			threshold.Set("router."+name, 50<<rng.IntN(6))
 		}
 		threshold.Set("eval.pageKeysFirst", 1<<rng.IntN(5))
 		clienttest.Run(t, 5, []string{"03", "07", "08", "12", "15", "22", "22x", "25", "30", "33"}, func(c *clienttest.Cluster) {

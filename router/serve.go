@@ -205,7 +205,7 @@ func (c *Client) readPiece(
 
 // readAnswerBytes bounds an answer to another node, which must fit into a message. Only a single larger key
 // may exceed it.
-var readAnswerBytes = threshold.New("rangeclient.readAnswerBytes", 8<<20, 400)
+var readAnswerBytes = threshold.New("router.readAnswerBytes", 8<<20, 400)
 
 const (
 	// pieceCopies is how many copies of a piece (one response to another node's read) are in memory: as keys, encoded,

@@ -53,8 +53,8 @@ func TestSortWithLimit(t *testing.T) {
 	for range 12 {
 		small := 1 << rng.IntN(7)
 		threshold.Set("topk.SmallKeys", small)
-		threshold.Set("rangeclient.readAnswerBytes", 100<<rng.IntN(6))
-		threshold.Set("rangeclient.localPageBytes", 100<<rng.IntN(6))
+		threshold.Set("router.readAnswerBytes", 100<<rng.IntN(6))
+		threshold.Set("router.localPageBytes", 100<<rng.IntN(6))
 		clienttest.Run(t, 5, []string{"07", "08", "30"}[rng.IntN(4):], func(c *clienttest.Cluster) {
 			c.Load(rng, 200)
 			for range 60 {

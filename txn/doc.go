@@ -1,8 +1,8 @@
-// Package txn coordinates transactions whose keys lie in several ranges. Package rangeclient chooses the node
+// Package txn coordinates transactions whose keys lie in several ranges. Package router chooses the node
 // on which it does so. It also recovers transactions whose coordinator is gone.
 //
 // The package owns no replicated state. Locks and outcomes belong to the ranges (package rangegroup), and
-// rangegroup/eval decides what a request means. Net finds the leaders of ranges; package rangeclient
+// rangegroup/eval decides what a request means. Net finds the leaders of ranges; package router
 // implements it.
 //
 // # An attempt

@@ -116,7 +116,7 @@ func (s *Service) ExecuteForwarded(
 		s: s, op: op, plan: eval.PlanOf(op), anchor: spans.Anchor, floor: -1, pass: auth.PassOf(ctx),
 		responseMax: responseMax, memory: eval.Allowance{Broker: s.cfg.Memory, Class: budget.Writes},
 	}
-	defer t.memory.Grant.Done() // the router charges the response's memory again
+	defer t.memory.Grant.Done() // package api charges the response's memory again
 	t.timing.begun = begun
 	t.pins = leaseowner.PinsOf(ctx)
 	t.attachments = slices.DeleteFunc(eval.Attachments(op), func(a eval.Attachment) bool { return t.pins.Hides(a.Lease) })

@@ -11,5 +11,5 @@
 //	collect.go   physical compaction
 //	activity.go  slow requests, watchers and transactions; audit, heat, keys, memory and process are alike
 //
-// The tests that need a cluster are in package router.
+// The tests that need a cluster are in package api.
 package admin

@@ -19,7 +19,7 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// nodeTimeout is how long the router waits for a node's status. Counting keys takes longer.
+// nodeTimeout is how long the service waits for a node's status. Counting keys takes longer.
 const (
 	nodeTimeout      = 2 * time.Second
 	nodeCountTimeout = 60 * time.Second

@@ -220,7 +220,7 @@ func (b *framedBody) Read(p []byte) (int, error) {
 			break
 		}
 		if b.missing == 0 {
-			b.release(false) // the router admits it next
+			b.release(false) // package api admits it next
 		}
 	}
 	if !b.receive(0, false) {

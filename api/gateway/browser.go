@@ -65,7 +65,7 @@ func GuardOrigins(h http.Handler, origins, hosts []string) (http.Handler, error)
 			continue
 		}
 		if err := protection.AddTrustedOrigin(o); err != nil {
-			return nil, fmt.Errorf("router: origin %q: %w", o, err)
+			return nil, fmt.Errorf("invalid origin %q: %w", o, err)
 		}
 	}
 	all := slices.Contains(origins, anyOrigin)

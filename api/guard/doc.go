@@ -1,4 +1,4 @@
-// Package guard decides which requests of clients reach the services. The interceptor of package router asks
+// Package guard decides which requests of clients reach the services. The interceptor of package api asks
 // it for every call, and for every message that a client sends on a stream.
 //
 //	client ─► interceptor ─► rule of the method ─► identity ─► copy of the users and roles ─► service

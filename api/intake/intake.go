@@ -24,7 +24,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/flow/fairqueue"
 )
 
-// Free is the size up to which a body needs no admission here: the router's own admission comes soon enough.
+// Free is the size up to which a body needs no admission here: that of package api comes soon enough.
 const Free = 16 << 10
 
 // JSONCopies is how many copies of a JSON body exist while it passes through the gateway.

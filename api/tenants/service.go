@@ -18,7 +18,7 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// Deps are the parts of the router that a Service uses. All calls are made on behalf of the client.
+// Deps are the parts of the node that a Service uses. All calls are made on behalf of the client.
 type Deps struct {
 	tenancy.Node
 	Timeout   time.Duration // of one call to the placement group

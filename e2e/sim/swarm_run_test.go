@@ -130,7 +130,7 @@ func (s *swarm) setThresholds() (lowered []string) {
 		threshold.Set("lease.slowMax", 1)
 	}
 	if s.on["shared-batches"] { // a few clients must be enough to share a coordinator and its batches
-		threshold.Set("rangeclient.txnsCrowd", 1)
+		threshold.Set("router.txnsCrowd", 1)
 		threshold.Set("txn.flightsCrowd", 3)
 		threshold.Set("txn.batchWeight", 2<<20)
 	}

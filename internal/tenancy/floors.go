@@ -34,7 +34,7 @@ type Placement interface {
 	Plan(context.Context, *pontoonpb.PlanQuery) (*pontoonpb.PlanReply, error)
 }
 
-// Node is what the router needs of its node in order to serve tenants.
+// Node is what package api needs of its node in order to serve tenants.
 type Node struct {
 	Placement      Placement
 	Floors         *Floors

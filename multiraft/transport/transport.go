@@ -34,8 +34,8 @@ const (
 	MethodRelay                         // mesh: pontoonpb.Relayed
 	MethodRelayBulk                     // mesh: the same for snapshots, feeds and backups
 	MethodRecovery                      // recovery: one step of the recovery of ranges that lost quorum
-	MethodForward                       // rangeclient: pontoonpb.RangeCall with a whole request to coordinate
-	MethodGets                          // rangeclient: pontoonpb.GetsCall
+	MethodForward                       // router: pontoonpb.RangeCall with a whole request to coordinate
+	MethodGets                          // router: pontoonpb.GetsCall
 	MethodGoAway                        // goaway: the incarnation of a node that is stopping
 	MethodTokenClock                    // tokenclock: the time by which auth tokens expire, in both directions
 	MethodWriteLimits                   // throttle: the rates at which a node accepts writes

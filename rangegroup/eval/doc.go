@@ -1,8 +1,8 @@
 // Package eval decides what an etcd request means. It is a pure function from (state, request) to (writes,
 // response), without goroutines, clock, network or locks. These packages use it:
 //
-//	router               checks requests
-//	rangeclient          divides a read among ranges, and assembles their responses into one
+//	api                  checks requests
+//	router               divides a read among ranges, and assembles their responses into one
 //	rangegroup/pipeline  evaluates writes to one range, before they have a revision
 //	txn                  evaluates writes to several ranges
 //

@@ -1,5 +1,5 @@
 // Package clienttest has a cluster of ranges without Raft groups or disks. It is for tests of package
-// rangeclient, and of packages that use a client. It notices reads that a replica must not serve.
+// router, and of packages that use a client. It notices reads that a replica must not serve.
 //
 // A Cluster is one true keyspace, split into ranges, and nodes that see it late. A node's replicas have
 // everything up to the node's applied revision. Log indexes equal revisions here.

@@ -21,7 +21,7 @@ import (
 // Clients never pay for trying a suspended follower again. A suspension covers all its ranges with the same leader, which
 // share batches, so that a failed node is not found out range by range.
 //
-// Without suspensions, a bad follower delays every read of its zone: see TestBadFollowerIsSuspended in rangeclient.
+// Without suspensions, a bad follower delays every read of its zone: see TestBadFollowerIsSuspended in router.
 
 const (
 	// slowerFactor is how many times longer than its leader a follower may take, beyond pace.PatienceMin.

@@ -46,7 +46,7 @@ func (s sender) NotSent(err error) bool { return errors.Is(err, transport.ErrNot
 
 func (s sender) Alive(n ids.NodeID) bool { return s.t.Alive(n) }
 
-// directory adapts the placement client to the range directory that rangeclient and the router use.
+// directory adapts the placement client to the range directory that packages router and api use.
 type directory struct{ c *placement.Client }
 
 var _ api.Directory = directory{}
@@ -63,7 +63,7 @@ func (d directory) Range(ctx context.Context, id ids.RangeID) (*ids.Descriptor, 
 	return d.c.Range(ctx, id)
 }
 
-// clusterView is the router's view of the cluster as a whole.
+// clusterView is package api's view of the cluster as a whole.
 type clusterView struct{ n *Node }
 
 var _ api.Cluster = clusterView{}
@@ -212,7 +212,7 @@ func (c clusterView) InService(ctx context.Context) error {
 // ReachesLeaders implements api.Cluster.
 func (c clusterView) ReachesLeaders() error { return c.n.agent.ReachesLeaders() }
 
-// Held returns the lowest revision that a backup or snapshot protects from compaction, or 0. The router needs it for a
+// Held returns the lowest revision that a backup or snapshot protects from compaction, or 0. Package api needs it for a
 // physical compaction.
 func (c clusterView) Held(ctx context.Context) (ids.Revision, error) {
 	answer := make(chan exchange.Result, 1)

@@ -79,7 +79,7 @@ func (n *Node) Merge(ctx context.Context, at []byte) (*ids.Descriptor, error) {
 
 // CheckRange compares the replicas of a range now.
 func (n *Node) CheckRange(ctx context.Context, id ids.RangeID) (*pontoonpb.RangeCheckResponse, error) {
-	return n.frontend.router.CheckRange(ctx, id, false)
+	return n.frontend.services.CheckRange(ctx, id, false)
 }
 
 // TxnRecords counts the records of transactions over several ranges in all replicas of this node. These are

@@ -51,7 +51,7 @@ import (
 // watches, and the server with its listeners.
 type frontend struct {
 	n         *Node
-	router    *api.Router
+	services  *api.Services
 	adoptions *gate.Gate
 	fences    *adoptions.Fences
 	standbys  *adoptions.Monitor
@@ -130,7 +130,7 @@ func (n *Node) openFrontend() (err error) {
 		return err
 	}
 	opened = append(opened, f.recovery)
-	if f.router, err = f.newRouter(); err != nil {
+	if f.services, err = f.newServices(); err != nil {
 		return err
 	}
 	n.frontend = f
@@ -167,7 +167,7 @@ func (f *frontend) handlePeers() {
 	n.net.Handle(transport.MethodSteps, ranges.Handle)
 	n.net.Handle(transport.MethodConfirm, n.ranges.HandleConfirm)
 	n.net.Handle(transport.MethodGets, f.client.HandleGets)
-	n.net.Handle(transport.MethodNode, f.router.HandleNode)
+	n.net.Handle(transport.MethodNode, f.services.HandleNode)
 	n.net.Handle(transport.MethodFeed, f.source.HandleFeed)
 }
 
@@ -177,8 +177,8 @@ func (f *frontend) newClient() (*router.Client, error) {
 		OnDescriptor: n.reconciler.Observe,
 		Node:         n.id.Node, ElectionTimeout: c.ElectionTimeout, SlowRequest: c.SlowRequest,
 		ChunkBytes: int(c.MaxRequestBytes), Logger: n.log, Registerer: c.Registerer,
-		// The router is created later than its client. Before that, there are no requests.
-		Caller: func(ctx context.Context) (string, string) { return f.router.Caller(ctx) },
+		// The services are created later than the router. Before that, there are no requests.
+		Caller: func(ctx context.Context) (string, string) { return f.services.Caller(ctx) },
 	}
 	if f.tracer != nil {
 		cfg.Tracer = f.tracer
@@ -208,13 +208,13 @@ func (f *frontend) openWatch() (err error) {
 		BufferBytes: c.WatchBufferBytes, Buffers: buffers, ProgressInterval: c.WatchProgressInterval,
 		MaxRequestBytes: int(c.MaxRequestBytes), Memory: n.memory, Heat: n.heat.Sampler, Pace: n.net.Pace(),
 		Logger: n.log, Registerer: c.Registerer,
-		Guard: api.WatchGuard(func() *api.Router { return f.router }), AwaitPermissions: n.users.AwaitRevocations,
-		History: api.WatchGuard(func() *api.Router { return f.router }).History,
+		Guard: api.WatchGuard(func() *api.Services { return f.services }), AwaitPermissions: n.users.AwaitRevocations,
+		History: api.WatchGuard(func() *api.Services { return f.services }).History,
 	}, f.source)
 	return err
 }
 
-func (f *frontend) newRouter() (*api.Router, error) {
+func (f *frontend) newServices() (*api.Services, error) {
 	n, c := f.n, &f.n.cfg
 	auth, err := f.auth()
 	if err != nil {
@@ -249,28 +249,28 @@ func (f *frontend) newRouter() (*api.Router, error) {
 }
 
 // KV is the KV service, for callers in the same process.
-func (n *Node) KV() pb.KVServer { return n.frontend.router.KV() }
+func (n *Node) KV() pb.KVServer { return n.frontend.services.KV() }
 
-// ClientKV is the KV service with authentication: requests need a client's token. See api.Router.ClientKV.
-func (n *Node) ClientKV() pb.KVServer { return n.frontend.router.ClientKV() }
+// ClientKV is the KV service with authentication: requests need a client's token. See api.Services.ClientKV.
+func (n *Node) ClientKV() pb.KVServer { return n.frontend.services.ClientKV() }
 
 // Auth is the Auth service, for callers in the same process.
-func (n *Node) Auth() pb.AuthServer { return n.frontend.router.Auth() }
+func (n *Node) Auth() pb.AuthServer { return n.frontend.services.Auth() }
 
 // Watch is the Watch service, for callers in the same process.
-func (n *Node) Watch() pb.WatchServer { return n.frontend.router.Watch() }
+func (n *Node) Watch() pb.WatchServer { return n.frontend.services.Watch() }
 
 // Lease is the Lease service, for callers in the same process.
-func (n *Node) Lease() pb.LeaseServer { return n.frontend.router.Lease() }
+func (n *Node) Lease() pb.LeaseServer { return n.frontend.services.Lease() }
 
 // Cluster is the Cluster service, for callers in the same process.
-func (n *Node) Cluster() pb.ClusterServer { return n.frontend.router.Cluster() }
+func (n *Node) Cluster() pb.ClusterServer { return n.frontend.services.Cluster() }
 
 // Maintenance is the Maintenance service, for callers in the same process.
-func (n *Node) Maintenance() pb.MaintenanceServer { return n.frontend.router.Maintenance() }
+func (n *Node) Maintenance() pb.MaintenanceServer { return n.frontend.services.Maintenance() }
 
 // Admin is the service for operators, for callers in the same process.
-func (n *Node) Admin() pontoonpb.AdminServer { return n.frontend.router.Admin() }
+func (n *Node) Admin() pontoonpb.AdminServer { return n.frontend.services.Admin() }
 
 // ClientAddr is the address of the first client listener. It is empty before Start, and if there is no such
 // listener.
@@ -323,7 +323,7 @@ func (f *frontend) newServer() (*api.Server, error) {
 		}
 		cfg.TLS = t
 	}
-	return api.NewServer(cfg, f.router)
+	return api.NewServer(cfg, f.services)
 }
 
 // stuck returns an error if the process makes no progress and a restart may help.
@@ -426,7 +426,7 @@ func (f *frontend) stopPeers() {
 func (f *frontend) close() error {
 	f.pieces.close()
 	return errors.Join(f.backup.Close(), f.source.Close(), f.leases.Close(), f.txns.Close(),
-		f.router.Close(), f.client.Close(), f.tracer.Close())
+		f.services.Close(), f.client.Close(), f.tracer.Close())
 }
 
 // forwardHandler serves the transactions and revocations that this node coordinates for others.

@@ -44,7 +44,7 @@ func BenchmarkKeys(b *testing.B) {
 			for b.Loop() {
 				begun := time.Now()
 				req := &pontoonpb.KeysRequest{Prefix: []byte(prefix)}
-				resp, err := n.frontend.router.Admin().Keys(context.Background(), req)
+				resp, err := n.frontend.services.Admin().Keys(context.Background(), req)
 				if err != nil || len(resp.Children) == 0 {
 					b.Fatalf("%v, %v", resp, err)
 				}

@@ -337,7 +337,7 @@ func (n *Node) openRanges() (err error) {
 		SnapshotBytes:          func(r ids.RangeID) int64 { return int64(n.ranges.DataSize(r).Bytes) },
 		// While a member is down, compacted history stays for minutes. The replicas that have caught up would fill the disk
 		// with it, at the expense of those that have not.
-		DropHistory: func(ctx context.Context) { n.frontend.router.CollectCompacted(ctx) },
+		DropHistory: func(ctx context.Context) { n.frontend.services.CollectCompacted(ctx) },
 
 		AcceptSnapshot:    func(s storage.RangeState) (multiraft.StateMachine, error) { return n.ranges.Accept(s) },
 		Displace:          func(d *ids.Descriptor) ([]ids.RangeID, error) { return n.ranges.Displace(d) },
@@ -368,7 +368,7 @@ func (n *Node) openRanges() (err error) {
 		Doomed:   func(d *ids.Descriptor) bool { return n.frontend.recovery.Doomed(d) },
 		Full:     func() bool { return n.agent.AnyFull() },
 
-		OldestRead: func(ctx context.Context) ids.Revision { return n.frontend.router.OldestRead(ctx) },
+		OldestRead: func(ctx context.Context) ids.Revision { return n.frontend.services.OldestRead(ctx) },
 	})
 	return err
 }
@@ -385,9 +385,9 @@ func (n *Node) openAgent() {
 		Version: c.Version, Features: catalog.Features(), Logger: n.log,
 	}, agent.Deps{
 		Engine: n.data, Ranges: n.ranges, Placement: n.client, Client: n.frontend.client, Peers: peerView{n},
-		Transport: n.net, CheckRange: n.frontend.router.CheckRange, CorruptAlarms: api.CorruptAlarms,
-		Quotas: &n.quotas, CountWatchers: n.frontend.router.CountWatchers,
-		Adoptions: n.frontend.adoptions, Rates: n.frontend.router.Rates, Sending: n.groups.Sending, CPUs: cpus,
+		Transport: n.net, CheckRange: n.frontend.services.CheckRange, CorruptAlarms: api.CorruptAlarms,
+		Quotas: &n.quotas, CountWatchers: n.frontend.services.CountWatchers,
+		Adoptions: n.frontend.adoptions, Rates: n.frontend.services.Rates, Sending: n.groups.Sending, CPUs: cpus,
 		Links: n.mesh.Links, SyncLatency: n.groups.SyncLatency, QueueWait: n.groups.QueueWait, MachineBusy: machineBusy,
 		Failed: func() []*pontoonpb.FailedReplica { return failedReplicas(n) }, Problems: n.problems.List,
 	})

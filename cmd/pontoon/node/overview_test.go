@@ -28,7 +28,7 @@ func TestOverviewOfDeadNodes(t *testing.T) {
 		look := func() *pontoonpb.OverviewResponse {
 			t.Helper()
 			begun := time.Now()
-			o, err := asked.frontend.router.Admin().Overview(context.Background(), &pontoonpb.OverviewRequest{})
+			o, err := asked.frontend.services.Admin().Overview(context.Background(), &pontoonpb.OverviewRequest{})
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -55,7 +55,7 @@ func TestOverviewOfDeadNodes(t *testing.T) {
 				t.Errorf("after %d dead nodes %d leads: %v, %v", i+1, o.Leader, o.Problems, o.Errors)
 			}
 		}
-		ranges, err := asked.frontend.router.Admin().Ranges(context.Background(), &pontoonpb.RangesRequest{
+		ranges, err := asked.frontend.services.Admin().Ranges(context.Background(), &pontoonpb.RangesRequest{
 			Order: pontoonpb.RangesRequest_PROBLEMS,
 		})
 		if err != nil || ranges.Leader != 0 || ranges.Total != 4 {
@@ -71,7 +71,7 @@ func TestOverviewOfDeadNodes(t *testing.T) {
 	})
 }
 
-// TestCorruptSetting: placement reads the alarms that the router writes.
+// TestCorruptSetting: placement reads the alarms that package api writes.
 func TestCorruptSetting(t *testing.T) {
 	if got, want := api.CorruptSetting(7), overview.CorruptPrefix+"7"; got != want {
 		t.Errorf("%s, want %s", got, want)

@@ -31,7 +31,7 @@ func (n *Node) divergedPeers() (out []ids.NodeID) {
 // Recovery is the service that rebuilds ranges without quorum, for callers in the same process.
 func (n *Node) Recovery() pontoonpb.RecoveryServer { return n.frontend.recovery }
 
-// Recovery implements router's optional interface for this service.
+// Recovery implements api.PlacementAdmin.
 func (s placementAdmin) Recovery() pontoonpb.RecoveryServer { return s.n.Recovery() }
 
 // lastKnownMembers returns the members without asking the placement group.

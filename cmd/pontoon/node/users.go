@@ -27,7 +27,7 @@ func (c *Config) tokens() (*auth.Tokens, error) {
 	return auth.NewTokens(cmp.Or(c.AuthToken, "simple"), life, time.Now)
 }
 
-// auth returns what the router needs of users and roles.
+// auth returns what package api needs of users and roles.
 func (f *frontend) auth() (*api.Auth, error) {
 	n := f.n
 	t, err := n.cfg.tokens()

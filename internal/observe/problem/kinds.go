@@ -40,7 +40,7 @@ func OutageRemedy(kind string) string {
 // KindNoSpace says that replicas cannot catch up for lack of disk space. pontoon range recover repeats its remedy.
 const KindNoSpace = "replica-no-space"
 
-// KindQuotaFull lists quotas by their opaque IDs, which the router replaces for root.
+// KindQuotaFull lists quotas by their opaque IDs, which package api replaces for root.
 const KindQuotaFull = "quota-full"
 
 // KindTenantDeleting says that a pontoon tenant delete is running, or was interrupted.

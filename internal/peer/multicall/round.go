@@ -7,7 +7,7 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// Round is one step of a transaction for N ranges. Package txn describes it, and package rangeclient sends it.
+// Round is one step of a transaction for N ranges. Package txn describes it, and package router sends it.
 type Round struct {
 	Kind       pontoonpb.RangeCall_Kind
 	Idempotent bool

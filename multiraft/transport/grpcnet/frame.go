@@ -21,7 +21,7 @@ import (
 // between nodes is as hot. Decoding by reflection takes three times as long and seventeen times the
 // allocations. frame_test.go measures both and checks that they agree.
 //
-// Without this codec and those of multiraft and rangeclient, puts by 1,000 callers on three nodes take 10 to 12% more CPU.
+// Without this codec and those of multiraft and router, puts by 1,000 callers on three nodes take 10 to 12% more CPU.
 
 const (
 	// frameBytesMax is the size up to which a sender fills a frame. Only a single larger message makes a

@@ -31,8 +31,8 @@ import (
 	"google.golang.org/grpc"
 )
 
-// Router serves etcd's API on one node. Its methods may be called concurrently.
-type Router struct {
+// Services implements etcd's API on one node. Its methods may be called concurrently.
+type Services struct {
 	// Set by New.
 	cfg        Config
 	self       ids.NodeID
@@ -83,9 +83,9 @@ type Router struct {
 type requestCount struct{ requests, bytes atomic.Int64 }
 
 // New checks the configuration. It starts nothing: the first request does.
-func New(cfg Config, deps Deps) (*Router, error) {
+func New(cfg Config, deps Deps) (*Services, error) {
 	if cfg.Node == 0 {
-		return nil, errors.New("router: missing node ID")
+		return nil, errors.New("api: missing node ID")
 	}
 	cfg.ElectionTimeout = cmp.Or(cfg.ElectionTimeout, time.Second)
 	cfg.SlowRequest = cmp.Or(cfg.SlowRequest, 300*time.Millisecond)
@@ -95,7 +95,7 @@ func New(cfg Config, deps Deps) (*Router, error) {
 	if cfg.Logger == nil {
 		cfg.Logger = zap.NewNop()
 	}
-	rt := &Router{
+	svc := &Services{
 		client: deps.Client, cfg: cfg, self: cfg.Node, timeout: 5*time.Second + 2*cfg.ElectionTimeout,
 		ranges: deps.Ranges, dir: deps.Directory, cluster: deps.Cluster, store: deps.Store,
 		placement: deps.Placement, txner: deps.Txner, leases: deps.Leases, auth: *deps.Auth,
@@ -103,100 +103,100 @@ func New(cfg Config, deps Deps) (*Router, error) {
 		log: cfg.Logger, overloaded: newOverloaded(cfg.Registerer),
 		memory: deps.Memory, limited: tlsserve.Limited(cfg.Logger),
 	}
-	rt.guard = guard.New(guard.Config{
-		Store: rt.auth.Store, Tokens: rt.auth.Tokens, Leases: leaseKeys{rt}, Limits: cfg.Limits,
-		CertAuth: cfg.CertAuth, Timeout: rt.timeout,
+	svc.guard = guard.New(guard.Config{
+		Store: svc.auth.Store, Tokens: svc.auth.Tokens, Leases: leaseKeys{svc}, Limits: cfg.Limits,
+		CertAuth: cfg.CertAuth, Timeout: svc.timeout,
 	})
-	rt.quotas = quotas{table: deps.Quotas, hub: deps.Watch, guard: rt.guard}
-	rt.gate = inflight.New(inflight.Config{
+	svc.quotas = quotas{table: deps.Quotas, hub: deps.Watch, guard: svc.guard}
+	svc.gate = inflight.New(inflight.Config{
 		// Heartbeats compete with admitted requests for the CPU, so these must finish well within an election timeout.
-		Target: max(cfg.ElectionTimeout, time.Second) / 2, WaitMax: rt.timeout,
+		Target: max(cfg.ElectionTimeout, time.Second) / 2, WaitMax: svc.timeout,
 		GetBytes: readBytes, ScanBytes: 2 * int64(cfg.FirstReadBytes), WriteBytes: writeCopies * costBytes,
-		Client: guard.Address, User: rt.competingUser, Memory: rt.memory, Registerer: cfg.Registerer,
+		Client: guard.Address, User: svc.competingUser, Memory: svc.memory, Registerer: cfg.Registerer,
 	})
-	rt.caughtUp = deps.CaughtUp.Check
-	rt.leaseOwners = deps.LeaseOwners.Check
-	rt.sizes.least = 2 * int64(cfg.FirstReadBytes)
-	rt.sizes.span = deps.Store.SpanBytes
-	rt.watch = deps.Watch.Server(rt.WatchHeader)
-	rt.shutdown, rt.endCalls = context.WithCancel(context.Background())
-	rt.served = tasks.New(servedMax)
-	rt.admin = rt.newAdmin(deps)
-	rt.tenants = rt.newTenants(deps.Tenants)
-	rt.streams = tasks.New(streamsMax)
-	rt.renewalChecks = keepalive.NewChecks()
-	return rt, nil
+	svc.caughtUp = deps.CaughtUp.Check
+	svc.leaseOwners = deps.LeaseOwners.Check
+	svc.sizes.least = 2 * int64(cfg.FirstReadBytes)
+	svc.sizes.span = deps.Store.SpanBytes
+	svc.watch = deps.Watch.Server(svc.WatchHeader)
+	svc.shutdown, svc.endCalls = context.WithCancel(context.Background())
+	svc.served = tasks.New(servedMax)
+	svc.admin = svc.newAdmin(deps)
+	svc.tenants = svc.newTenants(deps.Tenants)
+	svc.streams = tasks.New(streamsMax)
+	svc.renewalChecks = keepalive.NewChecks()
+	return svc, nil
 }
 
-// Close fails the requests that still wait, and waits for the router's goroutines. Later requests fail.
-func (rt *Router) Close() error {
-	rt.BeginShutdown()
-	rt.streams.Close()
-	rt.renewalChecks.Close()
-	rt.served.Close()
-	rt.guard.Close()
+// Close fails the requests that still wait, and waits for its goroutines. Later requests fail.
+func (svc *Services) Close() error {
+	svc.BeginShutdown()
+	svc.streams.Close()
+	svc.renewalChecks.Close()
+	svc.served.Close()
+	svc.guard.Close()
 	return nil
 }
 
 // BeginShutdown ends the calls that do not end by themselves: streams that keep leases alive, and waits for
 // locks and elections. Call it before the server is closed, because closing waits for all calls. It may be
 // called twice.
-func (rt *Router) BeginShutdown() { rt.endCalls() }
+func (svc *Services) BeginShutdown() { svc.endCalls() }
 
 // WatchHeader makes the header of a watch response. The watch service sets the revision.
-func (rt *Router) WatchHeader() *pb.ResponseHeader {
+func (svc *Services) WatchHeader() *pb.ResponseHeader {
 	return &pb.ResponseHeader{
-		ClusterId: rt.cfg.ClusterID, MemberId: uint64(rt.self), RaftTerm: rt.cluster.Raft().Term,
+		ClusterId: svc.cfg.ClusterID, MemberId: uint64(svc.self), RaftTerm: svc.cluster.Raft().Term,
 	}
 }
 
 // Register registers all services.
-func (rt *Router) Register(s grpc.ServiceRegistrar) {
-	pb.RegisterKVServer(s, timedKV{rt.KV(), &rt.pace})
-	pb.RegisterClusterServer(s, rt.Cluster())
-	pb.RegisterMaintenanceServer(s, rt.Maintenance())
-	pb.RegisterAuthServer(s, rt.Auth())
-	pb.RegisterWatchServer(s, rt.watch)
-	pb.RegisterLeaseServer(s, rt.Lease())
-	pontoonpb.RegisterLeaseOwnersServer(s, &leaseOwnerServer{leases: leaseServer{rt: rt}})
-	pontoonpb.RegisterAdminServer(s, rt.Admin())
-	pontoonpb.RegisterNamespacesServer(s, namespaceServer{rt: rt})
-	pontoonpb.RegisterUsageServer(s, admin.Usage(rt.admin))
-	pontoonpb.RegisterTenantsServer(s, rt.tenants)
-	pontoonpb.RegisterRecoveryServer(s, rt.placement.Recovery())
+func (svc *Services) Register(s grpc.ServiceRegistrar) {
+	pb.RegisterKVServer(s, timedKV{svc.KV(), &svc.pace})
+	pb.RegisterClusterServer(s, svc.Cluster())
+	pb.RegisterMaintenanceServer(s, svc.Maintenance())
+	pb.RegisterAuthServer(s, svc.Auth())
+	pb.RegisterWatchServer(s, svc.watch)
+	pb.RegisterLeaseServer(s, svc.Lease())
+	pontoonpb.RegisterLeaseOwnersServer(s, &leaseOwnerServer{leases: leaseServer{svc: svc}})
+	pontoonpb.RegisterAdminServer(s, svc.Admin())
+	pontoonpb.RegisterNamespacesServer(s, namespaceServer{svc: svc})
+	pontoonpb.RegisterUsageServer(s, admin.Usage(svc.admin))
+	pontoonpb.RegisterTenantsServer(s, svc.tenants)
+	pontoonpb.RegisterRecoveryServer(s, svc.placement.Recovery())
 }
 
 // KV returns etcd's KV service. Callers in the same process may use it too.
-func (rt *Router) KV() pb.KVServer { return &kvServer{rt: rt} }
+func (svc *Services) KV() pb.KVServer { return &kvServer{svc: svc} }
 
 // Watch returns etcd's Watch service.
-func (rt *Router) Watch() pb.WatchServer { return rt.watch }
+func (svc *Services) Watch() pb.WatchServer { return svc.watch }
 
 // Lease returns etcd's Lease service.
-func (rt *Router) Lease() pb.LeaseServer { return &leaseServer{rt: rt} }
+func (svc *Services) Lease() pb.LeaseServer { return &leaseServer{svc: svc} }
 
 // Cluster returns etcd's Cluster service.
-func (rt *Router) Cluster() pb.ClusterServer { return &clusterServer{rt: rt} }
+func (svc *Services) Cluster() pb.ClusterServer { return &clusterServer{svc: svc} }
 
 // Maintenance returns etcd's Maintenance service.
-func (rt *Router) Maintenance() pb.MaintenanceServer { return &maintenanceServer{rt: rt} }
+func (svc *Services) Maintenance() pb.MaintenanceServer { return &maintenanceServer{svc: svc} }
 
 // Admin returns the service for operators.
-func (rt *Router) Admin() pontoonpb.AdminServer { return &adminServer{rt.admin, rt} }
+func (svc *Services) Admin() pontoonpb.AdminServer { return &adminServer{svc.admin, svc} }
 
 // fill completes the header of a response that has its revision already.
-func (rt *Router) fill(h *pb.ResponseHeader) {
-	h.ClusterId = rt.cfg.ClusterID
-	h.MemberId = uint64(rt.self)
-	h.RaftTerm = rt.cluster.Raft().Term
-	rt.client.NoteAnswered(h.Revision)
+func (svc *Services) fill(h *pb.ResponseHeader) {
+	h.ClusterId = svc.cfg.ClusterID
+	h.MemberId = uint64(svc.self)
+	h.RaftTerm = svc.cluster.Raft().Term
+	svc.client.NoteAnswered(h.Revision)
 }
 
 // header makes the header of a response without a revision of its own. It has the greatest revision that this
 // node knows, so that a client never sees the revision fall.
-func (rt *Router) header() *pb.ResponseHeader {
-	h := &pb.ResponseHeader{Revision: rt.client.Known()}
-	rt.fill(h)
+func (svc *Services) header() *pb.ResponseHeader {
+	h := &pb.ResponseHeader{Revision: svc.client.Known()}
+	svc.fill(h)
 	return h
 }
 
