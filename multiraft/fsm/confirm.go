@@ -66,10 +66,14 @@ func (r *replica) awaitFounders(own *bootstrapRecord) {
 	n := r.node
 	r.unconfirmed.Store(new(fmt.Errorf("%w: waiting for nodes %v", ErrUnconfirmed, own.Members)))
 	n.tasks.Run(func(context.Context) {
-		agreement := r.pollFounders(own)
-		err := n.exclusively(r.ctx, r.store.id, func() error {
-			if r.ctx.Err() != nil {
+		agreement, err := r.pollFounders(own)
+		superseded := errors.Is(err, errSuperseded)
+		err = n.exclusively(r.ctx, r.store.id, func() error {
+			switch {
+			case r.ctx.Err() != nil:
 				return nil
+			case superseded:
+				return n.erase(r, "the group exists already, and its leader will send a snapshot")
 			}
 			return r.bootstrap(agreement)
 		})
@@ -80,8 +84,12 @@ func (r *replica) awaitFounders(own *bootstrapRecord) {
 	})
 }
 
-// pollFounders returns the agreement, or nil once the replica's context has ended.
-func (r *replica) pollFounders(own *bootstrapRecord) *bootstrapRecord {
+// errSuperseded means that a quorum has started the group without confirmation, as version 0.8.0 does by default, and
+// counts this node as a member. No agreement will ever come, and the proposal would keep out the leader's snapshot.
+var errSuperseded = errors.New("the group has started without confirmation")
+
+// pollFounders returns the agreement. It fails with errSuperseded, or once the replica's context has ended.
+func (r *replica) pollFounders(own *bootstrapRecord) (*bootstrapRecord, error) {
 	select {
 	case <-r.node.connected:
 	case <-r.ctx.Done():
@@ -90,8 +98,8 @@ func (r *replica) pollFounders(own *bootstrapRecord) *bootstrapRecord {
 	backoff, start, logged := retry.Backoff{Min: timeout / 20, Max: timeout}, time.Now(), ""
 	for delay := backoff.Min; r.ctx.Err() == nil; delay = backoff.Next(delay) {
 		agreement, err := r.askFounders(own)
-		if err == nil {
-			return agreement
+		if err == nil || errors.Is(err, errSuperseded) {
+			return agreement, err
 		}
 		r.unconfirmed.Store(new(fmt.Errorf("%w: %w", ErrUnconfirmed, err)))
 		if time.Since(start) > connectTimeouts*timeout && err.Error() != logged && r.ctx.Err() == nil {
@@ -104,7 +112,7 @@ func (r *replica) pollFounders(own *bootstrapRecord) *bootstrapRecord {
 		case <-r.ctx.Done():
 		}
 	}
-	return nil
+	return nil, r.ctx.Err()
 }
 
 // askFounders returns the agreement, or what prevents it.
@@ -117,6 +125,9 @@ func (r *replica) askFounders(own *bootstrapRecord) (*bootstrapRecord, error) {
 			agreement.Nonces, agreement.Erased = f.Nonces, f.Erased
 			return &agreement, nil
 		}
+		if own.supersededBy(p, r.node.cfg.ID) {
+			return nil, errSuperseded
+		}
 		if err := own.check(p); err != nil {
 			obstacles = append(obstacles, fmt.Errorf("node %d %w", node, err))
 			continue
@@ -124,6 +135,16 @@ func (r *replica) askFounders(own *bootstrapRecord) (*bootstrapRecord, error) {
 		agreement.Nonces, agreement.Erased = append(agreement.Nonces, p.BootstrapRecord.Nonce), max(agreement.Erased, p.BootstrapRecord.Erased)
 	}
 	return &agreement, errors.Join(obstacles...)
+}
+
+// supersededBy reports whether a founder has an unconfirmed group that lists self. A restored backup is never given up for one.
+func (f *bootstrapRecord) supersededBy(p report, self NodeID) bool {
+	restored := f.Seed.Index > 1
+	if restored || p.Descriptor == nil {
+		return false
+	}
+	_, listed := p.Descriptor.On(ids.NodeID(self))
+	return listed && !stampOf(p.Descriptor).confirmed()
 }
 
 // check returns why a founder's report does not confirm the proposal.

@@ -2,6 +2,7 @@ package fsm
 
 import (
 	"testing"
+	"time"
 
 	"github.com/pontoon-kv/pontoon/multiraft"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -42,5 +43,23 @@ func (n *testNode) CreateGroup(id GroupID, members []NodeID) error {
 			return err
 		}
 		return r.start(multiraft.GroupConfig{State: s, Born: true, Campaign: f.Campaign})
+	})
+}
+
+// TestLateFounderOfUnconfirmedGroup: a member that was down when 0.8.0 created the group calls CreateGroup after its upgrade.
+func TestLateFounderOfUnconfirmedGroup(t *testing.T) {
+	simulateUnconfirmed(t, 3, nil, func(c *cluster, n []*testNode) {
+		c.ok(n[3].Close())
+		c.ok(n[1].CreateGroup(1, three))
+		c.ok(n[2].CreateGroup(1, three))
+		c.write(1, "a")
+
+		c.ok(n[3].open())
+		c.ok(n[3].Node.CreateGroup(1, three))
+		time.Sleep(time.Minute)
+		c.ok(n[1].Close())
+		c.write(1, "b") // needs the vote of node 3
+		time.Sleep(time.Second)
+		c.equal(n[3].journal(1).String(), "ab")
 	})
 }
