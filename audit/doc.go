@@ -16,7 +16,7 @@
 //
 // # Where to start reading
 //
-//	log.go      the Log, its ring and its writer
+//	log.go      the Log and its ring; writer.go has the writer
 //	call.go     which calls are recorded, and how they ended
 //	subject.go  what a line says about a request
 //	setting.go  the same for settings

@@ -51,7 +51,7 @@
 //	state.go     State, and how a change is committed; commands.go: what each of etcd's methods changes
 //	copy.go      Copy and its checks; pieces.go: permissions, compiled
 //	token.go     tokens of both kinds, and simple ones; jwt.go: the others
-//	password.go  bcrypt; turns.go: which request may use it next
+//	password.go  bcrypt; internal/flow/turns decides which request may use it next
 //	delta.go     what a copy lacks; records.go: the form on disk; etcd.go: the form in snapshot files
 //
 // # This folder

@@ -48,7 +48,7 @@
 //	snapshot_*.go how a replica catches up without the log; internal/snapshot transfers the data
 //	replicas.go   how the replicas of a group change; dismiss.go: when a removed one stops
 //	early.go      entries that replicate before their proof is complete (internal/early); reload.go: when it fails
-//	trace.go      the points at which simulations observe a replica
+//	trace.go      reports a replica's steps to package rafttrace
 //	stall.go      disks that hang; prove.go: a quick proof of leadership
 //
 // docs/internals/multi-raft.md describes the whole design, with its bounds.

@@ -78,7 +78,7 @@
 //	change.go     changes of a range: split.go, merge.go, replicas.go; life.go: how replicas come and go
 //	feed.go       events for watchers, and the history of keys
 //	gc.go         removal of old versions, by span in gcpass.go; retention.go: how long history stays
-//	check.go      compares replicas; splitkey.go finds where to split a range
+//	check.go      compares replicas; splitkey.go and loadsplit.go find where to split a range
 //
 // # This folder
 //
@@ -88,7 +88,7 @@
 //	eval        what etcd's requests mean
 //	keycount    how many keys are live at a revision
 //	unfinished  the error of a wait that has ended while the work continues
-//	internal    a leader's locks, leases and unapplied writes, and the registry of replicas
+//	internal    a leader's side of transactions (participant), its locks and leases, and the registry of replicas
 //
 // It may import multiraft, storage, internal and proto.
 package rangegroup

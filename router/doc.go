@@ -72,7 +72,7 @@
 // # Where to start reading
 //
 //	client.go        Client and its parts; api.go has what it needs of the node
-//	write.go         put, delete and Txn; route.go has the errors that clients get
+//	write.go         put, delete and Txn; first.go is their fast path; route.go has the errors that clients get
 //	lookup.go        finds ranges; cache.go caches them; leaders.go finds their leaders, and decides about retries
 //	retry.go         the attempts of steps of transactions and leases, and of changes of ranges
 //	read.go          reads; confirm.go gets claims, settle.go resolves locks, serve.go reads for other nodes

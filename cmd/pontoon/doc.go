@@ -1,6 +1,6 @@
 // Command pontoon is all of Pontoon in one program. It runs a node of a cluster (server), fills a new one
 // with the data of an etcd (import), or runs a whole local cluster to try things on (dev). Operators inspect
-// and change a running cluster with cluster, node, range, balance and job. The command snapshot saves a
+// and change a running cluster with cluster, node, range, balance, tenant, top and debug. The command snapshot saves a
 // cluster to a file, and salvage saves what is left after a lost majority. The command balance simulate tries out
 // placement's decisions on a cluster that exists only in memory.
 //
@@ -16,7 +16,8 @@
 //	internal/cli        what commands share: the connection, output formats, confirmation, exit codes
 //	internal/term       tables and line wrapping
 //
-// The tests here use commands from several of these packages.
+// The tests here use commands from several of these packages. internal/cmdtest has their helpers, and
+// internal/migrationtest tests migrations from etcd with whole nodes.
 //
 // # What a new command has to do
 //

@@ -49,7 +49,7 @@
 //
 //	config.go        Config; validate.go checks it, and urls.go parses and compares addresses
 //	node.go          Node: New, Start and Close
-//	open.go          opens the data directory; rejoin.go handles that of a removed node
+//	open.go          opens the data directory, and joins a cluster if it is empty; rejoin.go handles that of a removed node
 //	bootstrap.go     creates a cluster, and join.go serves joining nodes, both with cluster/bootstrap
 //	discovery.go     reads the initial cluster from DNS
 //	registration.go  the node's entry in the catalog
