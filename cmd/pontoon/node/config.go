@@ -297,6 +297,8 @@ type PeerTransport interface {
 	Close() error
 	// Disconnect ends the connections that a peer has opened to this node. New ones have to pass the checks again.
 	Disconnect(ids.NodeID)
+	// Outdated returns the incarnation in a node's latest hello if its release was too old, and otherwise 0.
+	Outdated(ids.NodeID) (incarnation uint64)
 }
 
 // TransportParams are the node's values for its transport.

@@ -34,6 +34,8 @@ type peer struct {
 	heard     atomic.Bool // a frame has arrived since the last call of quiet
 	framesOut uint64      // at that call
 
+	outdated atomic.Uint64 // see Transport.Outdated
+
 	roundTrips prometheus.Histogram
 	pinging    atomic.Bool // a ping to measure the round trip is under way
 

@@ -90,3 +90,32 @@ func TestOlderReleases(t *testing.T) {
 		}
 	}
 }
+
+// TestOutdated: the verdict is that of the latest hello, and is kept only for nodes of the cluster.
+func TestOutdated(t *testing.T) {
+	n := newNetwork(transporttest.Limits{})
+	cfg := n.config(t, 1, 1)
+	other := n.config(t, 2, 1)
+	defer other.Listener.Close()
+	tr := join(t, cfg)
+	startAll(t, tr)
+	const stranger = 99
+	for _, tc := range []struct {
+		node, incarnation uint64
+		protocol          uint32
+		want              uint64
+	}{
+		{node: 2, incarnation: 4, protocol: protocolMin - 1, want: 4},
+		{node: 2, incarnation: 5, protocol: protocolMin - 1, want: 5},
+		{node: 2, incarnation: 6, protocol: protocolMin},
+		{node: stranger, incarnation: 1, protocol: protocolMin - 1},
+	} {
+		hello := &pontoonpb.Hello{
+			ClusterId: cfg.ClusterID, NodeId: tc.node, ToNodeId: 1, Incarnation: tc.incarnation, Protocol: tc.protocol,
+		}
+		_ = tr.judge(hello, 0, "") // TestOlderReleases checks the error
+		if got := tr.Outdated(ids.NodeID(tc.node)); got != tc.want {
+			t.Errorf("%+v: got %d", tc, got)
+		}
+	}
+}

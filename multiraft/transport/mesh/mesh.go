@@ -14,6 +14,8 @@
 //     most one hop, and no loop.
 //   - Both ends check each other's disk, as they do for a direct connection. A relay does not get a rejected
 //     node back into the cluster.
+//   - A process whose hello was of too old a release is not reached through a relay either, and what it relays is
+//     dropped. The relay may be old enough to accept it.
 //   - Each direction has its own route. Messages keep their order within a route, but not across a change of
 //     route. The sequencer and the snapshot receiver detect reordering and start over.
 //   - A node that does not know the relay methods fails the probes, so it is neither a relay nor reachable
@@ -45,6 +47,8 @@ type Direct interface {
 	transport.Transport
 	Start() error
 	Close() error
+	// Outdated returns the incarnation in a node's latest hello if its release was too old, and otherwise 0.
+	Outdated(ids.NodeID) (incarnation uint64)
 }
 
 // Config configures a Mesh. Its owner must handle transport.MethodPing.
@@ -91,10 +95,10 @@ type Mesh struct {
 	}
 }
 
-// route leads to a node through a relay. disk is the node's disk, which has passed CheckPeer.
+// route leads to a node through a relay. disk and incarnation are from the reply to a probe, and have passed checkPeer.
 type route struct {
-	via  ids.NodeID
-	disk uint64
+	via               ids.NodeID
+	disk, incarnation uint64
 }
 
 // New wraps a transport that has not been started.
@@ -165,7 +169,25 @@ func (m *Mesh) meet(n ids.NodeID, incarnation uint64) {
 
 func (m *Mesh) route(to ids.NodeID) (r route, relayed bool) {
 	r, relayed = (*m.routes.Load())[to]
+	if relayed && m.isOutdated(to, r.incarnation) { // the hello arrived after the probe
+		return route{}, false
+	}
 	return r, relayed
+}
+
+// checkPeer applies the checks of a direct connection to a process at the other end of a relay.
+func (m *Mesh) checkPeer(n ids.NodeID, disk, incarnation uint64) error {
+	if m.isOutdated(n, incarnation) {
+		return fmt.Errorf("node %v runs a release that node %v does not support", n, m.cfg.Self)
+	}
+	return m.cfg.CheckPeer(n, disk)
+}
+
+// isOutdated reports whether the node was rejected for its release, and this process is no newer than the rejected one.
+// Relayed messages do not name their release, so a newer process is presumed to have been upgraded.
+func (m *Mesh) isOutdated(n ids.NodeID, incarnation uint64) bool {
+	rejected := m.Direct.Outdated(n)
+	return rejected != 0 && incarnation <= rejected
 }
 
 // Alive implements transport.Transport. A node that responds through a relay is alive.

@@ -43,14 +43,28 @@ type cluster struct {
 
 	mu       sync.Mutex
 	seen     map[string]int
-	rejected map[[2]ids.NodeID]bool // the first node rejects the disk of the second
+	rejected map[[2]ids.NodeID]bool   // the first node rejects the disk of the second
+	outdated map[[2]ids.NodeID]uint64 // the process of the second node whose release the first has rejected
+}
+
+// direct is a node's transport, with the verdicts of cluster.outdated.
+type direct struct {
+	*simnet.Node
+	c    *cluster
+	self ids.NodeID
+}
+
+func (d direct) Outdated(peer ids.NodeID) uint64 {
+	d.c.mu.Lock()
+	defer d.c.mu.Unlock()
+	return d.c.outdated[[2]ids.NodeID{d.self, peer}]
 }
 
 func newCluster(t *testing.T, size int, seed uint64) *cluster {
 	c := &cluster{
 		t: t, net: simnet.New(simnet.Options{Seed: int64(seed), Delay: time.Millisecond, Jitter: 20 * time.Millisecond}),
 		nodes: map[ids.NodeID]*Mesh{}, stop: map[ids.NodeID]func(){},
-		seen: map[string]int{}, rejected: map[[2]ids.NodeID]bool{},
+		seen: map[string]int{}, rejected: map[[2]ids.NodeID]bool{}, outdated: map[[2]ids.NodeID]uint64{},
 	}
 	for i := range size {
 		c.ids = append(c.ids, ids.NodeID(i+1))
@@ -74,7 +88,7 @@ func (c *cluster) count(format string, args ...any) int {
 }
 
 func (c *cluster) start(n ids.NodeID, incarnation uint64) {
-	m := New(c.net.Join(n, incarnation), Config{
+	m := New(direct{c.net.Join(n, incarnation), c, n}, Config{
 		Self: n, DiskID: uint64(n), Incarnation: incarnation, Logger: zap.NewNop(),
 		Pace: &pace.Meter{}, Registerer: prometheus.NewRegistry(), OnPing: func(ids.NodeID, []byte, time.Duration) {},
 		Nodes: func() []ids.NodeID { return c.ids },
@@ -211,6 +225,42 @@ func TestNoRoute(t *testing.T) {
 			})
 		})
 	}
+}
+
+// TestOutdatedPeer: node 1 rejects the release of node 2, after both have found a route through node 3.
+func TestOutdatedPeer(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, 3, 1)
+		expect := func(when string, want error) {
+			t.Helper()
+			for _, ends := range [][2]ids.NodeID{{1, 2}, {2, 1}} {
+				if err := c.call(ends[0], ends[1], transport.MethodRange); !errors.Is(err, want) {
+					t.Errorf("%s: call from %d to %d: got %v, want %v", when, ends[0], ends[1], err, want)
+				}
+			}
+			if alive := c.nodes[1].Alive(2); alive != (want == nil) {
+				t.Errorf("%s: node 2 is alive: %v", when, alive)
+			}
+		}
+		c.net.Cut(1, 2)
+		time.Sleep(settle)
+		expect("before the hello", nil)
+
+		c.mu.Lock()
+		c.outdated[[2]ids.NodeID{1, 2}] = 1
+		c.mu.Unlock()
+		expect("right after the hello", transport.ErrNotSent)
+		time.Sleep(settle)
+		expect("after further probes", transport.ErrNotSent)
+		if l := c.link(1, 2); l.Via != 0 {
+			t.Errorf("the link is reported as relayed: %v", l)
+		}
+
+		c.stop[2]()
+		c.start(2, 2)
+		time.Sleep(settle)
+		expect("after a restart", nil)
+	})
 }
 
 func TestMisdirectedMessages(t *testing.T) {

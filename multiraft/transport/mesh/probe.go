@@ -107,14 +107,14 @@ func (m *Mesh) probeAll(ctx context.Context) map[ids.NodeID]*probe {
 			ping := &pontoonpb.Relayed{Method: uint32(transport.MethodPing)}
 			m.send(ctx, n, route{via: via}, ping, func(reply *pontoonpb.RelayedReply, err error) {
 				defer wg.Done()
-				if err != nil || m.cfg.CheckPeer(n, reply.DiskId) != nil {
+				if err != nil || m.checkPeer(n, reply.DiskId, reply.Incarnation) != nil {
 					return
 				}
 				m.meet(n, reply.Incarnation)
 				m.cfg.OnPing(n, reply.Payload, time.Since(began))
 				mu.Lock()
 				defer mu.Unlock()
-				p.relays = append(p.relays, relayProbe{route{via, reply.DiskId}, time.Since(began)})
+				p.relays = append(p.relays, relayProbe{route{via, reply.DiskId, reply.Incarnation}, time.Since(began)})
 			})
 		}
 	}

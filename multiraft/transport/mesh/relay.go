@@ -49,7 +49,7 @@ func (m *Mesh) forward(msg *pontoonpb.Relayed, payload []byte, reply func([]byte
 // deliver hands a message to this node's handlers.
 func (m *Mesh) deliver(msg *pontoonpb.Relayed, reply func([]byte, error)) {
 	from, method := ids.NodeID(msg.From), transport.Method(msg.Method)
-	err := m.cfg.CheckPeer(from, msg.DiskId)
+	err := m.checkPeer(from, msg.DiskId, msg.Incarnation)
 	if err == nil && msg.ToDiskId != m.cfg.DiskID && method != transport.MethodPing {
 		err = errors.New("the destination has a different disk than expected")
 	}

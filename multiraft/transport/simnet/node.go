@@ -159,6 +159,9 @@ func (d *Node) Alive(to ids.NodeID) bool {
 	return d.peer(to).Alive()
 }
 
+// Outdated returns 0: all simulated nodes run the same release.
+func (d *Node) Outdated(ids.NodeID) (incarnation uint64) { return 0 }
+
 // Disconnect breaks the connection that a node has opened to this one. A new one has to pass the checks again.
 func (d *Node) Disconnect(id ids.NodeID) {
 	d.net.mu.Lock()
