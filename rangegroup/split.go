@@ -79,6 +79,9 @@ func (r *Replica) applySplit(b *storage.Batch, op *pontoonpb.SplitRequest) error
 	born := InitialState(right, r.replica, r.conf)
 	born.Applied.GCFloor, born.Applied.MaxRevision = r.applied.GCFloor, r.applied.MaxRevision
 	born.Applied.Collected = r.applied.Collected
+	// Any revision so far may have keys in both ranges.
+	r.applied.Mark = r.applied.MaxRevision
+	born.Applied.Mark = r.applied.MaxRevision
 	gone, err := r.host.engine.Tombstone(right.ID)
 	if err != nil {
 		return err

@@ -65,6 +65,10 @@ type Applied struct {
 	Collected ids.Revision
 	// MaxRevision is the greatest revision this replica has applied.
 	MaxRevision ids.Revision
+	// Mark is the newest applied revision that may take more than one log entry to apply: that of a transaction across
+	// ranges, or of one in pieces. A recovery may keep the later revisions without looking at other ranges. Mark is at most
+	// MaxRevision, and equal to it if nothing better is known.
+	Mark ids.Revision
 }
 
 // RangeState is the complete state by range id from which a replica starts.

@@ -244,19 +244,32 @@ func decodeHardState(v []byte) (*raftpb.HardState, error) {
 	return &raftpb.HardState{Term: &term, Vote: &vote, Commit: &commit}, nil
 }
 
+// markTag precedes the mark in an applied record, as its distance from MaxRevision. It stands where earlier releases
+// expect the format of the statistics, so these compute them again, and drop the mark with their next write.
+const markTag = 0x7f
+
 func appendApplied(dst []byte, a Applied) []byte {
 	dst = binary.AppendUvarint(dst, a.Index)
 	dst = binary.AppendUvarint(dst, a.Term)
 	dst = binary.AppendUvarint(dst, uint64(a.GCFloor))
 	dst = binary.AppendUvarint(dst, uint64(a.MaxRevision))
-	return binary.AppendUvarint(dst, uint64(a.Collected))
+	dst = binary.AppendUvarint(dst, uint64(a.Collected))
+	if a.Mark >= a.MaxRevision {
+		return dst
+	}
+	dst = append(dst, markTag)
+	return binary.AppendUvarint(dst, uint64(a.MaxRevision-a.Mark))
 }
 
 func decodeApplied(v []byte, a *Applied) error {
-	var floor, most, collected uint64
-	v = append(slices.Clip(v), 0) // records of older releases lack the last number
-	err := uvarintsInto(v, &a.Index, &a.Term, &floor, &most, &collected)
+	var floor, most, collected, tag, sinceMark uint64
+	v = append(slices.Clip(v), 0, 0, 0) // a record may lack the last three numbers
+	err := uvarintsInto(v, &a.Index, &a.Term, &floor, &most, &collected, &tag, &sinceMark)
 	a.GCFloor, a.MaxRevision, a.Collected = ids.Revision(floor), ids.Revision(most), ids.Revision(collected)
+	a.Mark = a.MaxRevision
+	if tag == markTag {
+		a.Mark -= ids.Revision(sinceMark)
+	}
 	return err
 }
 

@@ -144,6 +144,23 @@ func Decode(data []byte) (h Header, writes []byte, err error) {
 	return h, d.rest, nil
 }
 
+// Mark returns the newest revision of an entry that may need other entries too, or 0; see storage.Applied. The anchor of
+// a transaction takes its revision like any write, so only the outcome in the write set shows it.
+func (h *Header) Mark(writes []byte) (ids.Revision, error) {
+	mark := h.TxnLast
+	if !h.Kind.Steps() || h.Last == 0 {
+		return mark, nil
+	}
+	if h.Kind == StagedSteps { // its write set cannot be read yet
+		return max(mark, h.Last), nil
+	}
+	err := storage.DecodeKeyed(writes, storage.KeyedOutcome, func([]byte) error {
+		mark = max(mark, h.Last)
+		return nil
+	})
+	return mark, err
+}
+
 // decoder decodes a header. Once damaged is set, it stays set.
 type decoder struct {
 	rest    []byte

@@ -71,6 +71,7 @@ const (
 	fieldBytes     protowire.Number = 1000
 	fieldRepair    protowire.Number = 1001
 	fieldForQuorum protowire.Number = 1002
+	fieldSinceMark protowire.Number = 1003 // MaxRevision minus Mark, so that its absence is safe
 )
 
 func appendHint(b []byte, field protowire.Number, value uint64) []byte {
@@ -93,6 +94,8 @@ func (h *Header) readHints(b []byte) {
 			h.Repair = value != 0
 		case field == fieldForQuorum:
 			h.ForQuorum = value != 0
+		case field == fieldSinceMark && value <= uint64(h.State.Applied.MaxRevision):
+			h.State.Applied.Mark = h.State.Applied.MaxRevision - ids.Revision(value)
 		}
 		b = b[tag+protowire.ConsumeFieldValue(field, typ, b[tag:]):]
 	}
@@ -107,11 +110,12 @@ func (h *Header) Encode() ([]byte, error) {
 	desc = appendHint(desc, fieldBytes, uint64(h.Bytes))
 	desc = appendHint(desc, fieldRepair, protowire.EncodeBool(h.Repair))
 	desc = appendHint(desc, fieldForQuorum, protowire.EncodeBool(h.ForQuorum))
+	a := h.State.Applied
+	desc = appendHint(desc, fieldSinceMark, uint64(a.MaxRevision-a.Mark))
 	conf, err := proto.Marshal(h.State.ConfState)
 	if err != nil {
 		return nil, err
 	}
-	a := h.State.Applied
 	var b []byte
 	for _, v := range []uint64{
 		uint64(h.From), uint64(h.To), h.Term, a.Index, a.Term, uint64(a.GCFloor), uint64(a.MaxRevision), uint64(len(desc)),
@@ -139,14 +143,15 @@ func DecodeHeader(b []byte) (h Header, err error) {
 	if err := errors.Join(proto.Unmarshal(b[:v[7]], &desc), proto.Unmarshal(b[v[7]:], h.State.ConfState)); err != nil {
 		return h, fmt.Errorf("%w: %w", errMalformed, err)
 	}
-	h.readHints(desc.ProtoReflect().GetUnknown())
 	h.From, h.To, h.Term = ids.ReplicaID(v[0]), ids.ReplicaID(v[1]), v[2]
 	h.State.Descriptor = wire.DescriptorFromProto(&desc)
 	h.State.Replica = h.To
 	h.State.Applied = storage.Applied{
 		Index: v[3], Term: v[4], GCFloor: ids.Revision(v[5]), MaxRevision: ids.Revision(v[6]),
 		Collected: ids.Revision(v[5]), // a snapshot has no versions below the floor
+		Mark:      ids.Revision(v[6]),
 	}
+	h.readHints(desc.ProtoReflect().GetUnknown())
 	if h.State.Descriptor == nil || h.To == 0 || h.Term < v[4] || v[3] == 0 || v[4] == 0 {
 		return h, errMalformed
 	}
