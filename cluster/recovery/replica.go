@@ -25,6 +25,7 @@ type Replica struct {
 	Last             storage.EntryID // the last entry of its log
 	Applied          uint64
 	MaxRevision      ids.Revision
+	Mark             ids.Revision // see storage.Applied
 	GCFloor          ids.Revision
 	Quarantined      bool // it was found inconsistent with the other replicas
 }
@@ -76,7 +77,7 @@ func describe(e *storage.Engine, node ids.NodeID, s *storage.RangeState) (r *Rep
 		Node: node, ID: s.Replica, Desc: s.Descriptor, Applied: s.Applied.Index,
 		Voters: s.ConfState.GetVoters(), Outgoing: s.ConfState.GetVotersOutgoing(),
 		Last:        storage.EntryID{Term: s.Applied.Term, Index: s.Last},
-		MaxRevision: s.Applied.MaxRevision, GCFloor: s.Applied.GCFloor,
+		MaxRevision: s.Applied.MaxRevision, Mark: s.Applied.Mark, GCFloor: s.Applied.GCFloor,
 	}
 	if r.Quarantined, err = e.Quarantined(s.Descriptor.ID, s.Replica); err == nil && r.HasTail() {
 		r.Last.Term, err = e.Term(s.Descriptor.ID, s.Last)
@@ -88,8 +89,10 @@ func describe(e *storage.Engine, node ids.NodeID, s *storage.RangeState) (r *Rep
 type Content struct {
 	// Final is a revision at or below which no write is missing. Last is the newest write.
 	Final, Last ids.Revision
-	Undecided   int // cross-range transactions that hold locks
-	Leases      int
+	// Mark is that of storage.Applied, once the whole log is applied.
+	Mark      ids.Revision
+	Undecided int // cross-range transactions that hold locks
+	Leases    int
 }
 
 // Inspect returns the content of a replica of a system or user range.
@@ -111,6 +114,7 @@ func Inspect(e *storage.Engine, id ids.RangeID) (c Content, err error) {
 	}
 	// Writes arrive in revision order, except those of transactions that hold locks.
 	c.Last = s.Applied.MaxRevision
+	c.Mark = s.Applied.Mark
 	c.Final, c.Undecided, err = BelowLocks(view, span, c.Last)
 	leases, scanErr := scanLeases(view, span)
 	err = errors.Join(err, scanErr)
@@ -141,11 +145,17 @@ func (c *Content) addLog(e *storage.Engine, s *storage.RangeState) error {
 		switch kind := logentry.Kind(ent.GetData()[0]); {
 		case kind == logentry.Change:
 			sameSpan = false
+			c.Mark = c.Last // it may be a split
 		case kind == logentry.Writes, kind.Steps():
-			h, _, err := logentry.Decode(ent.GetData())
+			h, writes, err := logentry.Decode(ent.GetData())
+			if err != nil {
+				return err
+			}
 			if c.Last = max(c.Last, h.Last, h.TxnLast); sameSpan {
 				c.Final = max(c.Final, h.Resolved)
 			}
+			mark, err := h.Mark(writes)
+			c.Mark = max(c.Mark, mark)
 			return err
 		}
 		return nil

@@ -1,23 +1,22 @@
-// Package claimfile records, for salvage, the revision up to which each replica of a node is complete. A replica's own
+// Package claimfile records, for recoveries, the revision up to which each replica of a node is complete. A replica's own
 // state shows only its last write, which for an idle range may be years old.
 //
-// Each start of a node has a file of its own in the engine's directory, so that a start on a restored disk does not
-// overwrite what was true before. The file is never synced: an old version is still true, and a torn one is ignored. A
-// record in the engine would not do, because an idle node keeps unsynced commits in memory.
+// Each start of a node has its own files in the engine's directory, so that a start on a restored disk does not overwrite
+// what was true before. It writes and syncs two files in turn, so a power failure can tear only one of them. A record in
+// the engine would not do, because its syncs would have to wait for those of the Raft logs, and the reverse.
 package claimfile
 
 import (
-	"encoding/binary"
+	"cmp"
 	"errors"
-	"hash/crc32"
 	"io"
+	"io/fs"
 	"slices"
 	"strconv"
 	"strings"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/pontoon-kv/pontoon/proto/ids"
-	"google.golang.org/protobuf/encoding/protowire"
 )
 
 // Claim says that a replica has all writes to Span up to Revision, once it has applied Index and reached Generation.
@@ -30,89 +29,106 @@ type Claim struct {
 	Last       ids.Revision // the replica's newest write at the time
 }
 
+// HoldsFor reports whether the claim is true for the keys that it shares with a replica that has applied an index.
+func (c *Claim) HoldsFor(d *ids.Descriptor, index uint64) bool {
+	same := d.ID == c.Range && d.Generation == c.Generation
+	return same && index >= c.Index || d.Generation > c.Generation
+}
+
+// Fence says that the revisions up to Revision were issued before the sequencer enforced a later version of the users
+// and roles than Version.
+type Fence struct {
+	Version  uint64
+	Revision ids.Revision
+}
+
 // File is what one start of a node has recorded last.
 type File struct {
 	Incarnation uint64
 	// FirstEpoch and LastEpoch are the sequencer's epochs when the file was first and last written.
 	FirstEpoch, LastEpoch uint64
 	Claims                []Claim // in key order
+	Fences                []Fence // those that the node has seen, oldest first; some may be left out
+
+	serial uint64 // counts the writes of this start; 0 in the files of 0.8.0
 }
 
 const (
-	prefix  = "CLAIMS-" // followed by the incarnation
-	version = 1
+	prefix       = "CLAIMS-" // followed by the incarnation
+	secondSuffix = ".2"
 )
 
-func path(fs vfs.FS, dir string, incarnation uint64) string {
-	return fs.PathJoin(dir, prefix+strconv.FormatUint(incarnation, 10))
+// paths returns the two files of an incarnation. Earlier releases know only the first.
+func paths(disk vfs.FS, dir string, incarnation uint64) [2]string {
+	first := disk.PathJoin(dir, prefix+strconv.FormatUint(incarnation, 10))
+	return [2]string{first, first + secondSuffix}
 }
 
 // list returns the incarnations that have a file, in ascending order.
-func list(fs vfs.FS, dir string) (out []uint64, err error) {
-	names, err := fs.List(dir)
+func list(disk vfs.FS, dir string) (out []uint64, err error) {
+	names, err := disk.List(dir)
 	for _, name := range names {
-		number, ok := strings.CutPrefix(name, prefix)
+		number, ok := strings.CutPrefix(strings.TrimSuffix(name, secondSuffix), prefix)
 		if n, err := strconv.ParseUint(number, 10, 64); ok && err == nil {
 			out = append(out, n)
 		}
 	}
 	slices.Sort(out)
-	return out, err
+	return slices.Compact(out), err
 }
 
-// Read returns the intact files in an engine's directory, oldest first.
-func Read(fs vfs.FS, dir string) (out []File, err error) {
-	all, err := list(fs, dir)
-	for _, n := range all {
-		in, err := fs.Open(path(fs, dir, n))
-		if err != nil {
-			return nil, err
+// Read returns the newest intact file of each start in an engine's directory, oldest first. The node may be running.
+func Read(disk vfs.FS, dir string) (out []File, err error) {
+	all, err := list(disk, dir)
+	if err != nil {
+		return nil, err
+	}
+	for _, incarnation := range all {
+		var intact []File
+		for _, path := range paths(disk, dir, incarnation) {
+			data, err := readFile(disk, path)
+			if err != nil && !errors.Is(err, fs.ErrNotExist) {
+				return nil, err
+			}
+			if f, ok := decode(data); ok {
+				intact = append(intact, f)
+			}
 		}
-		data, err := io.ReadAll(in)
-		if err = errors.Join(err, in.Close()); err != nil {
-			return nil, err
-		}
-		if f, ok := decode(data); ok {
-			out = append(out, f)
+		if len(intact) > 0 {
+			out = append(out, slices.MaxFunc(intact, func(a, b File) int { return cmp.Compare(a.serial, b.serial) }))
 		}
 	}
-	return out, err
+	return out, nil
 }
 
-// encode returns the length of the content, the content and its checksum. The rest of a longer version may follow.
-func (f *File) encode() []byte {
-	var b []byte
-	add := func(numbers ...uint64) {
-		for _, n := range numbers {
-			b = protowire.AppendVarint(b, n)
-		}
+func readFile(disk vfs.FS, path string) ([]byte, error) {
+	in, err := disk.Open(path)
+	if err != nil {
+		return nil, err
 	}
-	add(version, f.Incarnation, f.FirstEpoch, f.LastEpoch)
-	for _, c := range f.Claims {
-		add(uint64(c.Range), uint64(c.Generation), c.Index, uint64(c.Revision), uint64(c.Last))
-		b = protowire.AppendBytes(protowire.AppendBytes(b, c.Span.Start), c.Span.End)
-	}
-	return binary.BigEndian.AppendUint32(protowire.AppendBytes(nil, b), crc32.ChecksumIEEE(b))
+	data, err := io.ReadAll(in)
+	return data, errors.Join(err, in.Close())
 }
 
-func decode(data []byte) (f File, ok bool) {
-	b, n := protowire.ConsumeBytes(data)
-	if n < 0 || len(data) < n+crc32.Size || binary.BigEndian.Uint32(data[n:]) != crc32.ChecksumIEEE(b) {
-		return f, false
+// Write stores a file durably in an engine's directory. It overwrites in place, so that the sync usually has no metadata
+// to write.
+func (f *File) Write(disk vfs.FS, dir string) error {
+	both := paths(disk, dir, f.Incarnation)
+	path := both[1-f.serial%2] // serials start at 1
+	out, err := disk.OpenReadWrite(path, vfs.WriteCategoryUnspecified)
+	if err != nil {
+		return err
 	}
-	ok = true
-	skip := func(n int) { b, ok = b[max(n, 0):], ok && n >= 0 }
-	number := func() uint64 { v, n := protowire.ConsumeVarint(b); skip(n); return v }
-	key := func() []byte { v, n := protowire.ConsumeBytes(b); skip(n); return v }
-	if number() != version {
-		return f, false
+	if _, err = out.WriteAt(f.encode(), 0); err == nil {
+		err = out.SyncData()
 	}
-	f = File{Incarnation: number(), FirstEpoch: number(), LastEpoch: number()}
-	for ok && len(b) > 0 {
-		f.Claims = append(f.Claims, Claim{
-			Range: ids.RangeID(number()), Generation: ids.Generation(number()), Index: number(),
-			Revision: ids.Revision(number()), Last: ids.Revision(number()), Span: ids.Span{Start: key(), End: key()},
-		})
+	err = errors.Join(err, out.Close())
+	if existed := f.serial > uint64(len(both)); existed || err != nil {
+		return err
 	}
-	return f, ok
+	parent, err := disk.OpenDir(dir)
+	if err != nil {
+		return err
+	}
+	return errors.Join(parent.Sync(), parent.Close())
 }

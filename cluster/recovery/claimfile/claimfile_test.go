@@ -1,6 +1,7 @@
 package claimfile
 
 import (
+	"errors"
 	"reflect"
 	"slices"
 	"testing"
@@ -14,33 +15,71 @@ func span(from, to string) ids.Span { return ids.Span{Start: []byte(from), End: 
 
 var sample = []Claim{{3, 4, 5, span("a", "m"), 900, 7}, {8, 9, 10, span("m", "z"), 11, 12}}
 
+// A power failure may leave any prefix of a write, or garbage. Read then returns one of the last two versions.
 func TestTornFileIsIgnored(t *testing.T) {
-	data := (&File{1, 2, 3, sample}).encode()
+	older := File{Incarnation: 1, Claims: sample, Fences: []Fence{{1, 5}}, serial: 1}
+	newer := File{Incarnation: 1, Claims: sample[1:], Fences: []Fence{{1, 6}, {2, 11}}, serial: 2}
+	data := newer.encode()
 	for i := range data {
 		flipped := slices.Clone(data)
 		flipped[i] ^= 1
 		for _, torn := range [][]byte{data[:i], flipped, make([]byte, i)} {
-			if f, ok := decode(torn); ok {
-				t.Errorf("%x is read as %+v", torn, f)
+			fs := vfs.NewMem()
+			out, err := fs.Create(paths(fs, "/", 1)[1], vfs.WriteCategoryUnspecified)
+			if err != nil {
+				t.Fatal(err)
+			}
+			_, err = out.Write(slices.Clone(torn))
+			if err = errors.Join(err, out.Close(), older.Write(fs, "/")); err != nil {
+				t.Fatal(err)
+			}
+			if got, err := Read(fs, "/"); err != nil || !reflect.DeepEqual(got, []File{older}) {
+				t.Errorf("%x is read as %+v, %v", torn, got, err)
 			}
 		}
 	}
 }
 
+func TestFileOfEarlierRelease(t *testing.T) {
+	want := File{Incarnation: 1, FirstEpoch: 2, LastEpoch: 3, Claims: sample}
+	first, _ := cutBlock(want.encode())
+	if got, ok := decode(appendBlock(nil, first)); !ok || !reflect.DeepEqual(got, want) {
+		t.Errorf("%+v, %v", got, ok)
+	}
+}
+
 func TestRecentStartsKeepTheirFiles(t *testing.T) {
-	fs := vfs.NewMem()
+	const writes = 3
+	fs := vfs.NewCrashableMem()
 	var want []File
 	for n := uint64(1); n < 2*filesKept; n++ {
 		r := Recorder{FS: fs, Dir: "/", Incarnation: n}
-		for i := range uint64(2) { // the second version is shorter
-			if err := r.write(n+i, sample[i:]); err != nil {
+		for i := range uint64(writes) {
+			r.file.Claims = sample[i/2:] // the last version is shorter
+			if err := r.write(n + i); err != nil {
 				t.Fatal(err)
 			}
 		}
-		want = append(want, File{n, n, n + 1, sample[1:]})
+		want = append(want, File{Incarnation: n, FirstEpoch: n, LastEpoch: n + writes - 1, Claims: sample[1:], serial: writes})
 	}
+	fs = fs.CrashClone(vfs.CrashCloneCfg{})
 	if got, err := Read(fs, "/"); err != nil || !reflect.DeepEqual(got, want[len(want)-filesKept:]) {
 		t.Errorf("%+v, %v", got, err)
+	}
+	if names, err := fs.List("/"); err != nil || len(names) != 2*filesKept {
+		t.Errorf("%v, %v", names, err)
+	}
+}
+
+func TestFencesAreBounded(t *testing.T) {
+	var f File
+	const last = 10 * fencesMax
+	for i := range uint64(last + 1) {
+		f.addFence(Fence{Version: i, Revision: ids.Revision(2 * i)})
+		f.addFence(Fence{Version: i, Revision: ids.Revision(2*i + 1)})
+	}
+	if n := len(f.Fences); n > fencesMax || f.Fences[0] != (Fence{0, 1}) || f.Fences[n-2] != (Fence{last - 1, 2*last - 1}) {
+		t.Errorf("%v", f.Fences)
 	}
 }
 
@@ -69,7 +108,7 @@ func TestFollowersAskOncePerPeriod(t *testing.T) {
 		if current > periods*followerRounds {
 			replicas = append(replicas, rangegroup.Status{Descriptor: &ids.Descriptor{ID: added}, Leader: 1})
 		}
-		for _, d := range f.due(replicas, current+1) {
+		for _, d := range f.due(replicas, current+1, false) {
 			asked[d.ID]++
 		}
 	}

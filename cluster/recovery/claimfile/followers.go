@@ -7,7 +7,7 @@ import (
 )
 
 // followerRounds is the period in which followers renew their claims. Unlike those of leaders, they cost a call to each
-// leader's node, and matter only if no disk image has the leader's replica, as when that was moved.
+// leader's node. A node that has every range renews them in each round, because it may have to stand in for the cluster.
 const followerRounds = 8
 
 // followers decides which local followers ask their leaders for claims. The zero value is ready for use.
@@ -28,8 +28,11 @@ type request struct {
 }
 
 // due begins a round, and returns the ranges to ask for. A new replica does not wait for the next period.
-func (f *followers) due(replicas []rangegroup.Status, current ids.Revision) (ranges []*ids.Descriptor) {
-	if f.rounds%followerRounds == 0 {
+func (f *followers) due(replicas []rangegroup.Status, current ids.Revision, hasEveryRange bool) (ranges []*ids.Descriptor) {
+	if hasEveryRange {
+		f.previous = current
+	}
+	if f.rounds%followerRounds == 0 || hasEveryRange && f.target < current {
 		f.target, f.asked = f.previous, map[request]bool{}
 	}
 	f.rounds, f.previous = f.rounds+1, current
@@ -40,4 +43,18 @@ func (f *followers) due(replicas []rangegroup.Status, current ids.Revision) (ran
 		}
 	}
 	return ranges
+}
+
+// coverUserSpace reports whether the replicas of user keys on one node have all of these keys.
+func coverUserSpace(replicas []rangegroup.Status) bool {
+	starts := map[string]bool{string(ids.UserSpace.End): true}
+	for _, s := range replicas {
+		starts[string(s.Descriptor.Span.Start)] = true
+	}
+	for _, s := range replicas {
+		if !starts[string(s.Descriptor.Span.End)] {
+			return false
+		}
+	}
+	return starts[string(ids.UserSpace.Start)]
 }

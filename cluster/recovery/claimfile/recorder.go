@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"io/fs"
 	"slices"
 	"sort"
 	"time"
@@ -27,9 +28,11 @@ const (
 	batchMax = 64
 	// filesKept is how many starts keep their files. A start that never reaches the sequencer writes no file.
 	filesKept = 8
+	// fencesMax limits File.Fences.
+	fencesMax = 64
 )
 
-// Recorder keeps the file of a running node up to date. In an idle cluster, it sends and writes nothing.
+// Recorder keeps the files of a running node up to date. In an idle cluster, it sends and writes nothing.
 type Recorder struct {
 	FS          vfs.FS
 	Dir         string // of the engine
@@ -47,26 +50,84 @@ type Recorder struct {
 
 // Run records claims until ctx ends.
 func (r *Recorder) Run(ctx context.Context) {
-	var done ids.Revision // all replicas had claimed this revision in the last round
+	var done Fence // all replicas had claimed its revision in the last round
 	failing := false
 	for round := 0; clock.Rest(ctx, pauseMin+time.Duration(len(r.file.Claims))*pausePerReplica); round++ {
-		epoch, current := r.Sequencer.Known(), r.Sequencer.Current()
-		if epoch == 0 || current == done && round%idleEvery != 0 {
+		replicas := slices.DeleteFunc(r.Ranges.Statuses(), func(s rangegroup.Status) bool {
+			return !ids.UserSpace.Covers(s.Descriptor.Span)
+		})
+		epoch, now := r.Sequencer.Known(), r.fence()
+		for _, s := range replicas { // a node that serves no requests hears from the sequencer only once in several rounds
+			now.Revision = max(now.Revision, s.MaxRevision)
+		}
+		if epoch == 0 || now == done && round%idleEvery != 0 {
 			continue
 		}
-		behind := slices.DeleteFunc(r.Ranges.Statuses(), func(s rangegroup.Status) bool {
-			return !ids.UserSpace.Covers(s.Descriptor.Span) || s.Resolved == current
-		})
-		r.AskLeaders(r.followers.due(behind, current))
+		hasEveryRange := coverUserSpace(replicas)
+		behind := slices.DeleteFunc(replicas, func(s rangegroup.Status) bool { return s.Resolved == now.Revision })
+		r.AskLeaders(r.followers.due(behind, now.Revision, hasEveryRange))
 		r.confirm(ctx, behind)
-		err := r.write(epoch, r.collect())
+		r.update(&r.file)
+		err := r.write(epoch)
 		if err != nil && !failing {
-			r.Logger.Warn("failed to record claims; a salvage of volume snapshots would go back further", zap.Error(err))
+			r.Logger.Warn("failed to record claims; a recovery from this node's data would go back further", zap.Error(err))
 		}
-		if done, failing = 0, err != nil; len(behind) == 0 && !failing {
-			done = current
+		done, failing = Fence{}, err != nil
+		if len(behind) == 0 && !failing {
+			done = now
 		}
 	}
+}
+
+// Claims returns the claims of this and earlier starts. It may be called from any goroutine, with or without Run.
+func (r *Recorder) Claims() ([]Claim, error) {
+	files, err := Read(r.FS, r.Dir)
+	var claims []Claim
+	for _, f := range files {
+		claims = append(claims, f.Claims...)
+	}
+	return append(claims, r.collect(&File{})...), err
+}
+
+// Files returns the files as a round that ends now would leave them. It may be called like Claims.
+func (r *Recorder) Files() ([]File, error) {
+	files, err := Read(r.FS, r.Dir)
+	epoch := r.Sequencer.Known()
+	if err != nil || epoch == 0 {
+		return files, err
+	}
+	if len(files) == 0 || files[len(files)-1].Incarnation != r.Incarnation {
+		files = append(files, File{Incarnation: r.Incarnation, FirstEpoch: epoch})
+	}
+	own := &files[len(files)-1]
+	own.LastEpoch = epoch
+	r.update(own)
+	return files, nil
+}
+
+// update gives a file the newest claims, and then a fence that is at least as new.
+func (r *Recorder) update(f *File) {
+	f.Claims = r.collect(f)
+	f.addFence(r.fence())
+}
+
+func (r *Recorder) fence() Fence {
+	current := r.Sequencer.Current() // first: whoever sees a revision also sees the version that came with it
+	return Fence{Version: r.Sequencer.AuthBar(), Revision: current}
+}
+
+func (f *File) addFence(now Fence) {
+	if n := len(f.Fences); n > 0 && f.Fences[n-1].Version == now.Version {
+		f.Fences[n-1] = now
+		return
+	}
+	if len(f.Fences) == fencesMax {
+		// Thinning them keeps a limit for users of any age, which is more exact for recent ones.
+		for i := 1; i < fencesMax/4; i++ {
+			f.Fences = slices.Delete(f.Fences, i, i+1)
+		}
+	}
+	f.Fences = append(f.Fences, now)
 }
 
 // confirm asks the leaders among some local replicas for claims. That wakes no sleeping range.
@@ -91,13 +152,13 @@ func (r *Recorder) confirm(ctx context.Context, replicas []rangegroup.Status) {
 	}
 }
 
-// collect returns the newest claims of the local replicas of user keys, in key order.
-func (r *Recorder) collect() (out []Claim) {
+// collect returns the newest claims of the local replicas of user keys, in key order. previous may have better ones.
+func (r *Recorder) collect(previous *File) (out []Claim) {
 	for _, listed := range r.Ranges.Statuses() {
 		c, ok := r.Ranges.LocalClaim(listed.Descriptor.ID)
 		s, here := r.Ranges.Status(listed.Descriptor.ID) // after the claim, so that it has all writes which that covers
 		if d := s.Descriptor; ok && here && c.Generation <= d.Generation && ids.UserSpace.Covers(d.Span) {
-			out = append(out, r.file.best(Claim{
+			out = append(out, previous.best(Claim{
 				Range: d.ID, Generation: d.Generation, Index: c.Index, Span: d.Span, Revision: c.Revision, Last: s.MaxRevision,
 			}))
 		}
@@ -118,35 +179,39 @@ func (f *File) best(c Claim) Claim {
 	return old
 }
 
-// write overwrites the file in place, because some file systems flush a file that is renamed or truncated.
-func (r *Recorder) write(epoch uint64, claims []Claim) error {
+// write stores r.file if it has changed.
+func (r *Recorder) write(epoch uint64) error {
 	if r.file.FirstEpoch == 0 {
 		if err := r.prune(); err != nil {
 			return err
 		}
-		r.file = File{Incarnation: r.Incarnation, FirstEpoch: epoch}
+		r.file.Incarnation, r.file.FirstEpoch = r.Incarnation, epoch
 	}
-	r.file.LastEpoch, r.file.Claims = epoch, claims
-	data := r.file.encode()
-	if bytes.Equal(data, r.written) {
+	r.file.LastEpoch = epoch
+	if bytes.Equal(r.file.encode(), r.written) {
 		return nil
 	}
-	out, err := r.FS.OpenReadWrite(path(r.FS, r.Dir, r.Incarnation), vfs.WriteCategoryUnspecified)
+	next := r.file
+	next.serial++
+	if err := next.Write(r.FS, r.Dir); err != nil {
+		return err // the next attempt spares the intact file too
+	}
+	r.file, r.written = next, next.encode()
+	return nil
+}
+
+// prune makes room for this start's files.
+func (r *Recorder) prune() error {
+	all, err := list(r.FS, r.Dir)
 	if err != nil {
 		return err
 	}
-	_, err = out.WriteAt(data, 0)
-	if err = errors.Join(err, out.Close()); err == nil {
-		r.written = data
+	for ; len(all) >= filesKept; all = all[1:] {
+		for _, path := range paths(r.FS, r.Dir, all[0]) {
+			if err := r.FS.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
+				return err
+			}
+		}
 	}
-	return err
-}
-
-// prune makes room for this start's file.
-func (r *Recorder) prune() error {
-	all, err := list(r.FS, r.Dir)
-	for ; err == nil && len(all) >= filesKept; all = all[1:] {
-		err = r.FS.Remove(path(r.FS, r.Dir, all[0]))
-	}
-	return err
+	return nil
 }

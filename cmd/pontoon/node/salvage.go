@@ -78,8 +78,17 @@ func localSnapshot(n *Node) func(context.Context, string, func(int64), func(*bac
 			zap.String("scratch-dir", dir))
 		// The placement engine is copied last, so that it knows every revision and range of the other one.
 		source := &Config{DataDir: filepath.Join(dir, "source")}
+		claims, err := claimRecorder(n).Files() // first, so that the copy has all entries that they rely on
+		if err != nil {
+			return err
+		}
 		if err := n.data.CopyTo(ctx, source.EngineDir()); err != nil {
 			return err
+		}
+		for _, f := range claims {
+			if err := f.Write(n.cfg.disk(), source.EngineDir()); err != nil {
+				return err
+			}
 		}
 		if err := n.placementEngine.CopyTo(ctx, source.PlacementDir()); err != nil {
 			return err

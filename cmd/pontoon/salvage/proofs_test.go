@@ -136,7 +136,7 @@ func TestOldClaimsDoNotPreventInference(t *testing.T) {
 			time.Sleep(2 * time.Second)
 			c.close()
 		}
-		must(t, m.FS.Remove("/n1/data/CLAIMS-2"))
+		must(t, m.removeClaimsOf("/n1/data", 2))
 		m.Dirs, m.Rewind = []string{dirOf(0)}, RewindAlways
 		s := m.salvage(t)
 		if o.check(t, s, o.last); !slices.Equal(s.Rewound.Caveats, []string{caveatInferred}) {

@@ -245,7 +245,7 @@ func TestRewindIgnoresUndatedClaims(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, _, _ := staggerThree(t, func(*cluster, *oracle) {})
 		m.editEngine(t, func(dir string, e *storage.Engine) {
-			must(t, errors.Join(m.FS.Remove(dir+"/CLAIMS-1"), identity.Reset(identity.Engine{Values: e, Progress: &e.Progress})))
+			must(t, errors.Join(m.removeClaimsOf(dir, 1), identity.Reset(identity.Engine{Values: e, Progress: &e.Progress})))
 		})
 		c := startOn(t, m.FS.(*vfs.MemFS), 2, 3)
 		time.Sleep(3 * time.Second)
@@ -275,6 +275,12 @@ func TestOldMinorityIsNotRewound(t *testing.T) {
 	})
 }
 
+// removeClaimsOf removes the claims that one start has recorded in an engine's directory.
+func (m *images) removeClaimsOf(dir string, incarnation int) error {
+	first := fmt.Sprintf("%s/CLAIMS-%d", dir, incarnation)
+	return errors.Join(m.FS.Remove(first), m.FS.RemoveAll(first+".2"))
+}
+
 // editEngine changes the data engine of each image.
 func (m *images) editEngine(t *testing.T, edit func(dir string, e *storage.Engine)) {
 	for _, dir := range m.Dirs {
@@ -290,7 +296,7 @@ func TestRewindWithoutRecords(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, o, early := staggerThree(t, func(c *cluster, _ *oracle) { addRoot(t, c.nodes[0].Auth()) })
 		m.editEngine(t, func(dir string, e *storage.Engine) {
-			must(t, errors.Join(m.FS.Remove(dir+"/CLAIMS-1"), node.Unpair(e)))
+			must(t, errors.Join(m.removeClaimsOf(dir, 1), node.Unpair(e)))
 		})
 		s := m.salvage(t)
 		o.check(t, s, early-1) // the last write may not be applied on disk
@@ -395,7 +401,7 @@ func TestRewindRecreatesLease(t *testing.T) {
 		time.Sleep(time.Second)
 		m.take(t, c, 2)
 		c.close()
-		must(t, m.FS.Remove("/n3/data/CLAIMS-1")) // so nothing proves that the idle range is complete up to the revocation
+		must(t, m.removeClaimsOf("/n3/data", 1)) // so nothing proves that the idle range is complete up to the revocation
 		s := m.salvage(t)
 		if l := s.content.Leases; len(s.keys) != 2 || len(l) != 1 || l[0].TTL != 900 || !slices.Equal(s.Rewound.Recreated, []int64{7}) {
 			t.Errorf("%+v; keys: %v; leases: %v", s.Rewound, s.keys, l)
