@@ -15,6 +15,7 @@
 //	retry       backoff
 //	tasks       counts a service's goroutines
 //	ordered     B-trees
+//	extsort     sorts more records than fit in memory
 //	spanindex   finds the spans that overlap a span
 //	threshold   sizes at which code changes its strategy, which tests can lower
 //	invariants  checks that are too expensive for production

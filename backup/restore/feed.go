@@ -5,7 +5,7 @@ import (
 	"fmt"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
-	"github.com/pontoon-kv/pontoon/backup/internal/extsort"
+	"github.com/pontoon-kv/pontoon/internal/extsort"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 

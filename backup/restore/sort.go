@@ -3,7 +3,7 @@ package restore
 import (
 	"encoding/binary"
 
-	"github.com/pontoon-kv/pontoon/backup/internal/extsort"
+	"github.com/pontoon-kv/pontoon/internal/extsort"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/storage"
 )
