@@ -36,10 +36,6 @@ func TestPutFromEveryNode(t *testing.T) {
 	})
 }
 
-func opPut(key string) *pb.RequestOp {
-	return &pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: put(key, "v")}}
-}
-
 func TestOverload(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newFakeCluster(t, 1)
