@@ -43,6 +43,7 @@ const (
 	MethodGreet                         // identity: pontoonpb.Greeting, in both directions
 	MethodFence                         // adoptions: read the closed prefixes again, and reject the removed nodes
 	MethodDialBack                      // node: dial the caller at a new peer URL, and say which process listens there
+	MethodAuditFiles                    // audit: pontoonpb.AuditFilesRequest
 )
 
 // These are the errors of Call. Errors that the callee returned are typed errors of ids or gRPC status errors

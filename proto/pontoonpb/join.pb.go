@@ -37,7 +37,9 @@ type IntroduceRequest struct {
 	// With member: its disk ID. A node that would reject this disk in a handshake says so, even without a quorum.
 	Disk uint64 `protobuf:"varint,12,opt,name=disk,proto3" json:"disk,omitempty"`
 	// With member: the caller only asks which process listens at this address. 0.6.0 ignores this field.
-	Identify      bool `protobuf:"varint,13,opt,name=identify,proto3" json:"identify,omitempty"`
+	Identify bool `protobuf:"varint,13,opt,name=identify,proto3" json:"identify,omitempty"`
+	// With add: the node's --initial-cluster-token, also if that is the default. Only 0.8.0 leaves it empty.
+	Token         string `protobuf:"bytes,14,opt,name=token,proto3" json:"token,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -119,6 +121,13 @@ func (x *IntroduceRequest) GetIdentify() bool {
 		return x.Identify
 	}
 	return false
+}
+
+func (x *IntroduceRequest) GetToken() string {
+	if x != nil {
+		return x.Token
+	}
+	return ""
 }
 
 type Introduction struct {
@@ -218,7 +227,7 @@ var File_join_proto protoreflect.FileDescriptor
 const file_join_proto_rawDesc = "" +
 	"\n" +
 	"\n" +
-	"join.proto\x12\tpontoonpb\x1a\x0fplacement.proto\"\xb9\x01\n" +
+	"join.proto\x12\tpontoonpb\x1a\x0fplacement.proto\"\xcf\x01\n" +
 	"\x10IntroduceRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1b\n" +
 	"\tpeer_urls\x18\x02 \x03(\tR\bpeerUrls\x12\x10\n" +
@@ -227,7 +236,8 @@ const file_join_proto_rawDesc = "" +
 	" \x01(\bR\bdeclared\x12\x16\n" +
 	"\x06member\x18\v \x01(\x04R\x06member\x12\x12\n" +
 	"\x04disk\x18\f \x01(\x04R\x04disk\x12\x1a\n" +
-	"\bidentify\x18\r \x01(\bR\bidentify\"\xdf\x01\n" +
+	"\bidentify\x18\r \x01(\bR\bidentify\x12\x14\n" +
+	"\x05token\x18\x0e \x01(\tR\x05token\"\xdf\x01\n" +
 	"\fIntroduction\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\x04R\tclusterId\x12\x12\n" +

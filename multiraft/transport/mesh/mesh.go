@@ -281,7 +281,7 @@ func (m *Mesh) send(
 // relayMethod keeps relayed bulk traffic off the connections that clients wait for.
 func relayMethod(msg *pontoonpb.Relayed) transport.Method {
 	switch transport.Method(msg.Method) {
-	case transport.MethodSnapshot, transport.MethodFeed, transport.MethodBackup:
+	case transport.MethodSnapshot, transport.MethodFeed, transport.MethodBackup, transport.MethodAuditFiles:
 		return transport.MethodRelayBulk
 	}
 	return transport.MethodRelay

@@ -18,7 +18,7 @@ func (c Class) String() string { return [...]string{"raft", "calls", "bulk", "?"
 // ClassOf returns the class of a method's calls.
 func ClassOf(m transport.Method) Class {
 	switch m {
-	case transport.MethodSnapshot, transport.MethodFeed, transport.MethodBackup, transport.MethodRelayBulk:
+	case transport.MethodSnapshot, transport.MethodFeed, transport.MethodBackup, transport.MethodAuditFiles, transport.MethodRelayBulk:
 		return Bulk
 	}
 	return Calls
