@@ -39,6 +39,7 @@ func scriptedService(t *testing.T, cfg Config, events []*kvevent.Event, leases [
 	cfg.Dir = "tmp"
 	cfg.Cluster = scripted{world: w, events: events}
 	cfg.Members = noMembers
+	cfg.Settings = noSettings
 	cfg.Auth = noUsers
 	cfg.Leases = func(context.Context) ([]etcdfile.Lease, error) { return leases, nil }
 	s, err := New(cfg)

@@ -29,7 +29,7 @@ func TestLocalSnapshot(t *testing.T) {
 		w, own := newWorld(1), &Snapshot{}
 		take := func(c Cluster, stale bool) (local bool, err error) {
 			s, err := New(Config{
-				FS: vfs.NewMem(), Dir: "tmp", MemoryBytes: 2000, Cluster: c, Leases: w.listLeases, Members: noMembers, Auth: noUsers,
+				FS: vfs.NewMem(), Dir: "tmp", MemoryBytes: 2000, Cluster: c, Leases: w.listLeases, Members: noMembers, Auth: noUsers, Settings: noSettings,
 				Local: func(_ context.Context, _ string, _ func(int64), use func(*Snapshot) error) error { return use(own) },
 			})
 			if err != nil {

@@ -12,6 +12,7 @@ import (
 	"github.com/pontoon-kv/pontoon/backup/internal/order"
 	"github.com/pontoon-kv/pontoon/backup/internal/tenant"
 	"github.com/pontoon-kv/pontoon/internal/flow/diskio"
+	"github.com/pontoon-kv/pontoon/internal/tenancy"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/storage/kvevent"
@@ -50,8 +51,11 @@ func (s *Service) save(ctx context.Context, c *cut, own *turn, o *Options) (_ *S
 	}
 	if o.Scope.whole() {
 		auth = saved.At(auth, c.at)
+		auth.Floors = saved.Floors(auth.Tenants, auth, c.at)
 	} else if err := c.hidePredecessors(&auth, o); err != nil {
 		return nil, err
+	} else {
+		c.hideCompacted(auth.Floors, o.Scope)
 	}
 	collect := collector{sorted: sorted, scope: o.Scope, namespaces: auth.Namespaces(), attached: tenant.Leases{}, blank: []byte{0}}
 	namespaces, err := o.Scope.overlapping(collect.namespaces)
@@ -92,6 +96,13 @@ func (s *Service) save(ctx context.Context, c *cut, own *turn, o *Options) (_ *S
 		if meta.Members, err = s.cfg.Members(ctx); err != nil {
 			return nil, err
 		}
+		err = insist(ctx, func(ctx context.Context) (err error) {
+			meta.Settings, err = s.cfg.Settings(ctx)
+			return err
+		})
+		if err != nil {
+			return nil, err
+		}
 	} else {
 		meta.Leases = o.Scope.leases(meta.Leases, collect.attached)
 	}
@@ -108,6 +119,15 @@ func (s *Service) save(ctx context.Context, c *cut, own *turn, o *Options) (_ *S
 	}
 	snap.Size = snap.layout.Size()
 	return snap, nil
+}
+
+// hideCompacted raises the floor of an export to its tenant's last compaction, which may have overtaken the cut.
+func (c *cut) hideCompacted(floors []etcdfile.Floor, scope Scope) {
+	for _, f := range floors {
+		if tenancy.Overlap(f.Prefix, []byte(scope.Prefix)) {
+			c.floor = max(c.floor, min(f.Revision, c.at))
+		}
+	}
 }
 
 // checkBuckets writes a file without versions to memory, and reads it as a restore does.

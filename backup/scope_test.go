@@ -66,7 +66,8 @@ func tenants(t *testing.T, namespace string, up ids.Span) *Service {
 			users := []etcdfile.NamespacedUser{{User: private[0], Namespace: []byte(namespace)}}
 			return etcdfile.Auth{Enabled: true, Revision: 5, Users: private, Roles: private, Namespaced: users}, nil
 		},
-		Local: func(context.Context, string, func(int64), func(*Snapshot) error) error { return nil },
+		Settings: func(context.Context) (map[string][]byte, error) { return map[string][]byte{"private": {1}}, nil },
+		Local:    func(context.Context, string, func(int64), func(*Snapshot) error) error { return nil },
 	})
 	if err != nil {
 		t.Fatal(err)

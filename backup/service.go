@@ -24,7 +24,7 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// Config configures a Service. FS, Dir, Cluster, Leases, Members and Auth are required.
+// Config configures a Service. FS, Dir, Cluster, Leases, Members, Auth and Settings are required.
 type Config struct {
 	FS  vfs.FS
 	Dir string // for sorted versions; the service removes what an earlier process has left there
@@ -40,8 +40,10 @@ type Config struct {
 	Cluster Cluster
 	Leases  func(ctx context.Context) ([]etcdfile.Lease, error) // with their granted times to live
 	Members func(ctx context.Context) ([]etcdfile.Record, error)
-	// Auth returns the users and roles, with all changes that were acknowledged before the call.
+	// Auth returns the users, roles and tenants, with all changes and compactions that were acknowledged before the call.
 	Auth func(ctx context.Context) (etcdfile.Auth, error)
+	// Settings returns the quotas and placement rules, for a file of the whole cluster.
+	Settings func(ctx context.Context) (map[string][]byte, error)
 	// Space returns the bytes that a snapshot may take on the disk, and how much the node's own data takes.
 	// nil: unlimited.
 	Space func() (free, data int64)

@@ -49,7 +49,7 @@ func TestSnapshotModel(t *testing.T) {
 			}
 			s, err := New(Config{
 				FS: vfs.NewMem(), Dir: "tmp", MemoryBytes: 2000,
-				Cluster: w, Leases: w.listLeases, Members: noMembers, Auth: noUsers,
+				Cluster: w, Leases: w.listLeases, Members: noMembers, Auth: noUsers, Settings: noSettings,
 			})
 			if err != nil {
 				t.Fatal(err)
@@ -149,7 +149,7 @@ func TestKeptSnapshot(t *testing.T) {
 		w := newWorld(1)
 		w.calm = true
 		s, err := New(Config{
-			FS: vfs.NewMem(), Dir: "tmp", Cluster: w, Leases: w.listLeases, Members: noMembers, Auth: noUsers,
+			FS: vfs.NewMem(), Dir: "tmp", Cluster: w, Leases: w.listLeases, Members: noMembers, Auth: noUsers, Settings: noSettings,
 		})
 		if err != nil {
 			t.Fatal(err)
@@ -175,3 +175,5 @@ func TestKeptSnapshot(t *testing.T) {
 		}
 	})
 }
+
+func noSettings(context.Context) (map[string][]byte, error) { return nil, nil }

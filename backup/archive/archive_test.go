@@ -226,7 +226,8 @@ func TestHashOfPast(t *testing.T) {
 	}
 	past := Past{Archive: a, Point: p}
 	s, err := backup.New(backup.Config{FS: vfs.NewMem(), Dir: "tmp", Cluster: past, Leases: past.Leases, Auth: past.Auth,
-		Members: func(context.Context) ([]etcdfile.Record, error) { return nil, nil }})
+		Settings: func(context.Context) (map[string][]byte, error) { return nil, nil },
+		Members:  func(context.Context) ([]etcdfile.Record, error) { return nil, nil }})
 	if err != nil {
 		t.Fatal(err)
 	}

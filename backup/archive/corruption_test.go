@@ -309,7 +309,8 @@ func TestNoSnapshotFileFromCorruptBackup(t *testing.T) {
 		from := Past{Archive: a, Point: p}
 		s, err := backup.New(backup.Config{
 			FS: vfs.NewMem(), Dir: "tmp", Cluster: from, Leases: from.Leases, Auth: from.Auth,
-			Members: func(context.Context) ([]etcdfile.Record, error) { return nil, nil },
+			Settings: func(context.Context) (map[string][]byte, error) { return nil, nil },
+			Members:  func(context.Context) ([]etcdfile.Record, error) { return nil, nil },
 		})
 		if err != nil {
 			t.Fatal(err)

@@ -35,7 +35,7 @@ var _ restore.Indexed = (*History)(nil)
 //
 // The cluster begins bump revisions ahead of the point, without history. With bump 0 it keeps its revisions and
 // its history; only the last backup allows that, because clients have seen later revisions than those of
-// others. auth are the users and roles of the new cluster, such as those that Archive.AuthAt returns.
+// others. auth are the users and roles of the new cluster, such as those that Archive.UsersAt returns.
 func (a *Archive) Restore(
 	ctx context.Context, p *Point, bump ids.Revision, auth etcdfile.Auth,
 ) (*History, error) {
@@ -57,6 +57,7 @@ func (a *Archive) Restore(
 		}
 		h.header.Floor = p.Floor
 	}
+	h.header.Auth.Floors = auth.FloorsAbove(h.header.Floor)
 	files := p.files()
 	if err := a.present(ctx, files); err != nil {
 		return nil, err

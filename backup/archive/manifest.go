@@ -93,6 +93,9 @@ type Users struct {
 	// Enabled and Revision are those of etcdfile.Auth. Every change of users or roles alters at least one of them.
 	Enabled  bool   `json:"enabled"`
 	Revision uint64 `json:"revision"`
+	// Floors is a hash of the tenants' floors in the file. It is empty if there are no tenants, or if a release up to 0.8.0
+	// wrote the manifest: the floors are then unknown.
+	Floors string `json:"floors,omitempty"`
 
 	Name   string `json:"name"`
 	Size   int64  `json:"size"`

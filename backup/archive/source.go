@@ -18,6 +18,9 @@ type Past struct {
 	Point   *Point
 	// Floor is the compaction floor, if it is to be above that of the point.
 	Floor ids.Revision
+	// Export says that the snapshot has only some keys, and no users. Otherwise UsersFrom is as for Archive.UsersAt.
+	Export    bool
+	UsersFrom UsersFrom
 }
 
 func (p Past) floor() ids.Revision { return max(p.Floor, p.Point.Floor) }
@@ -45,7 +48,10 @@ func (p Past) Leases(ctx context.Context) (out []etcdfile.Lease, err error) {
 
 // Auth returns the users and roles for a snapshot.
 func (p Past) Auth(ctx context.Context) (etcdfile.Auth, error) {
-	return p.Archive.AuthAt(ctx, p.Point)
+	if p.Export {
+		return p.Archive.exportAuth(ctx, p.Point)
+	}
+	return p.Archive.UsersAt(ctx, p.Point, p.UsersFrom)
 }
 
 // Locate implements backup.Cluster. All keys are in one range.

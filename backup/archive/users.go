@@ -38,7 +38,8 @@ func (a *Archive) saveUsers(ctx context.Context, o *Options, m, base *Manifest) 
 	if err != nil || auth.IsZero() {
 		return nil, err
 	}
-	if base != nil && base.Users != nil && base.Users.describes(&auth) {
+	floors := floorsDigest(m, &auth)
+	if base != nil && base.Users != nil && base.Users.describes(&auth) && base.Users.Floors == floors {
 		return base.Users, nil
 	}
 	if len(auth.Namespaced) > 0 {
@@ -53,7 +54,7 @@ func (a *Archive) saveUsers(ctx context.Context, o *Options, m, base *Manifest) 
 	}
 	f, err := a.writeFile(ctx, m, "users", data)
 	return &Users{
-		Enabled: auth.Enabled, Revision: auth.Revision, Name: f.name, Size: f.size, SHA256: f.sha256,
+		Enabled: auth.Enabled, Revision: auth.Revision, Floors: floors, Name: f.name, Size: f.size, SHA256: f.sha256,
 	}, err
 }
 
@@ -116,16 +117,19 @@ func (a *Archive) readFile(ctx context.Context, f file, to any) error {
 	return o.explain(f, err)
 }
 
-// AuthAt returns the users, roles and tenants at a point.
+// AuthAt returns the likely users, roles and tenants at a point, without floors. It serves to look up tenants. A restore
+// must use UsersAt.
 func (a *Archive) AuthAt(ctx context.Context, p *Point) (etcdfile.Auth, error) {
 	if p.stateErr != nil {
 		return etcdfile.Auth{}, p.stateErr
 	}
 	before, err := a.authOf(ctx, p.state)
+	before.Floors = nil
 	if err != nil || p.state.Revision >= p.Revision {
 		return saved.At(before, p.Revision), err
 	}
 	after, err := a.authOf(ctx, p.top)
+	after.Floors = nil
 	if isDamaged(err) && len(saved.Tenants(before)) == 0 {
 		return before, nil // no tenant can have been replaced
 	} else if err != nil {
@@ -135,7 +139,7 @@ func (a *Archive) AuthAt(ctx context.Context, p *Point) (etcdfile.Auth, error) {
 }
 
 // Auth returns the users and roles of the last backup up to a revision. If there is none, they are those of
-// the first one after it. A restore uses AuthAt, because several backups can have the same revision.
+// the first one after it. A restore uses UsersAt, because several backups can have the same revision.
 func (a *Archive) Auth(ctx context.Context, at ids.Revision) (auth etcdfile.Auth, err error) {
 	refs, err := a.Backups(ctx)
 	if err != nil {

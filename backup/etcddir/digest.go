@@ -39,5 +39,8 @@ func (d *Digest) Sum(h *restore.Header) [32]byte {
 	for _, u := range h.Auth.Namespaced {
 		text = fmt.Appendf(text, " %x", u)
 	}
-	return sha256.Sum256(text)
+	for _, t := range h.Auth.Tenants {
+		text = fmt.Appendf(text, " %x %d %d", t.Prefix, t.Created, t.Start)
+	}
+	return sha256.Sum256(h.AppendCatalog(text))
 }

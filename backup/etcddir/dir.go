@@ -249,7 +249,7 @@ func (d *Dir) load(ctx context.Context, db *etcdfile.File, progress func(done, t
 	for i := range d.tail {
 		digest.Add(&d.tail[i])
 	}
-	d.header = restore.Header{Revision: s.revision, Floor: s.floor, Bytes: d.size}
+	d.header = restore.Header{Revision: s.revision, Floor: s.floor, Bytes: d.size, Settings: d.Content.Settings}
 	for _, id := range slices.Sorted(maps.Keys(s.leases)) {
 		d.header.Leases = append(d.header.Leases, s.leases[id])
 	}
@@ -260,6 +260,8 @@ func (d *Dir) load(ctx context.Context, db *etcdfile.File, progress func(done, t
 	// A directory from `etcdutl snapshot restore` can have Pontoon's namespaces. They are valid until etcd changes a user or role.
 	if d.header.Auth.Revision == d.Content.Auth.Revision {
 		d.header.Auth.Namespaced = d.Content.Auth.Namespaced
+		d.header.Auth.Tenants = d.Content.Auth.Tenants
+		d.header.Auth.Floors = d.Content.Auth.Floors
 	} else {
 		for i := range d.header.Leases {
 			d.header.Leases[i].Owner.Namespace = ""

@@ -19,6 +19,8 @@ type Auth struct {
 	Namespaced []NamespacedUser `json:"namespaced,omitempty"`
 	// Tenants are the records of the namespaces. Files of 0.5.0 have none.
 	Tenants []*pontoonpb.AuthTenant `json:"tenants,omitempty"`
+	// Floors are the tenants' last compactions, by prefix. They change without a new Revision.
+	Floors []Floor `json:"floors,omitempty"`
 	// DeletedNames are those of the users of deleted tenants. Release 0.6.0 ignores them.
 	DeletedNames *pontoonpb.AuthDeletedNames `json:"deletedNames,omitempty"`
 }

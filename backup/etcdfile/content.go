@@ -31,6 +31,8 @@ type Content struct {
 	Leases  []Lease
 	Auth    Auth
 	Alarms  int
+	// Settings are as in Meta.
+	Settings map[string][]byte
 }
 
 // Content reads everything but the versions.
@@ -72,6 +74,9 @@ func (f *File) Content() (*Content, error) {
 	}
 	if err == nil {
 		err = cmp.Or(f.readTenants(&c.Auth), f.readDeletedNames(&c.Auth))
+	}
+	if err == nil {
+		err = cmp.Or(f.readFloors(&c.Auth), f.readSettings(c))
 	}
 	if err != nil {
 		return nil, err

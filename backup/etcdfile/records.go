@@ -2,6 +2,7 @@ package etcdfile
 
 import (
 	"encoding/binary"
+	"slices"
 
 	"github.com/pontoon-kv/pontoon/internal/tenancy/leaseowner"
 	"github.com/pontoon-kv/pontoon/proto/ids"
@@ -99,6 +100,8 @@ type Meta struct {
 	Leases  []Lease
 	Members []Record // as etcd's JSON
 	Auth    Auth
+	// Settings are the quotas and placement rules, by the names of their cluster settings.
+	Settings map[string][]byte
 }
 
 // Buckets returns all buckets but the one with the versions. Servers from 3.6 on start on them.
@@ -121,7 +124,8 @@ func (m *Meta) Buckets() []Bucket {
 	for _, l := range m.Leases {
 		leases = append(leases, l.record())
 	}
-	return append(m.Auth.buckets(),
+	buckets := slices.Concat(m.Auth.buckets(), m.Auth.floorBuckets(), settingBuckets(m.Settings))
+	return append(buckets,
 		Bucket{metaBucket, about}, Bucket{"lease", leases}, Bucket{"members", m.Members},
 		Bucket{Name: "alarm"}, Bucket{Name: "cluster"}, Bucket{Name: "members_removed"},
 	)

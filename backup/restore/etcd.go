@@ -24,6 +24,8 @@ type EtcdOptions struct {
 	MarkCompacted bool
 	// WithoutAuth leaves out users and roles. Every client may do everything then.
 	WithoutAuth bool
+	// WithoutSettings leaves out quotas and placement rules.
+	WithoutSettings bool
 	// Progress may be nil. It is called while the checksum is computed.
 	Progress func(done, total int64)
 }
@@ -181,7 +183,7 @@ func (e *Etcd) checkStopped(log string) error {
 
 func (e *Etcd) setHeader(size int64, sum [sha256.Size]byte, opt *EtcdOptions) (err error) {
 	c := e.Content
-	h := Header{ID: sum, Bytes: size, Auth: c.Auth}
+	h := Header{ID: sum, Bytes: size, Auth: c.Auth, Settings: c.Settings}
 	// A compaction that was under way goes on when etcd starts. So what it would have removed is gone.
 	h.Floor = max(c.Finished, c.Scheduled)
 	// The last versions may have been removed by a compaction. A new etcd is at revision 1.
@@ -212,7 +214,11 @@ func (opt *EtcdOptions) Apply(h Header) (Header, error) {
 	} else {
 		id = append(id, "users"...)
 	}
-	h.ID = sha256.Sum256(id)
+	h.Auth.Floors = h.Auth.FloorsAbove(h.Floor)
+	if opt.WithoutSettings {
+		h.Settings = nil
+	}
+	h.ID = sha256.Sum256(h.AppendCatalog(id))
 	return h, nil
 }
 

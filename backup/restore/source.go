@@ -63,6 +63,15 @@ type Header struct {
 	Bytes int64
 }
 
+// AppendCatalog appends the floors and settings to the input of an ID. Pontoon 0.8.0 ignores both in a snapshot file, and
+// must not form a cluster with nodes that have restored them.
+func (h *Header) AppendCatalog(id []byte) []byte {
+	if len(h.Auth.Floors)+len(h.Settings) == 0 {
+		return id
+	}
+	return fmt.Appendf(id, " %x %q", h.Auth.Floors, h.Settings) // fmt sorts the keys
+}
+
 // Lease is a lease with its time to live in seconds.
 type Lease struct {
 	ID, TTL int64

@@ -141,6 +141,16 @@ func (h *History) initPlacement(e *storage.Engine, pb placement.Bootstrap) error
 			PutSetting: &pontoonpb.SettingRecord{Name: name, Value: h.Settings[name]},
 		}})
 	}
+	for _, f := range h.Auth.Floors {
+		floor := min(f.Revision, h.Revision)
+		hidden := max(h.Floor, ids.Revision(k.Auth().Tenant(f.Prefix).GetStart())-1)
+		if floor <= hidden {
+			continue // the catalog rejects a compaction without an effect
+		}
+		commands = append(commands, &pontoonpb.PlacementCommand{Kind: &pontoonpb.PlacementCommand_CompactTenant{
+			CompactTenant: &pontoonpb.TenantFloor{Prefix: f.Prefix, Revision: int64(floor)},
+		}})
+	}
 	for _, c := range commands {
 		if r, _ := k.Apply(c); r.Err != nil {
 			return r.Err

@@ -16,9 +16,10 @@ func TestImportRejectsIneffectiveFlags(t *testing.T) {
 	backups := filepath.Join("..", "..", "backup", "archive", "testdata", "9a48ee3")
 	for _, args := range [][]string{
 		{file, "--revision=5"}, {file, "--at=21:30"}, {file, "--keep-revisions"}, {file, "--identity=key"},
-		{file, "--without-settings"}, {file, "--import=other.db"},
+		{file, "--users-from=later"}, {file, "--import=other.db"},
 		{backups, "--at="}, {backups, "--at=21:30", "--revision=37"}, {backups, "--revision=-1"},
 		{backups, "--keep-revisions", "--bump-revision=5"}, {backups, "--skip-hash-check"},
+		{backups, "--users-from=later", "--without-auth"}, {backups, "--users-from=both"},
 	} {
 		var out strings.Builder
 		code := run(append([]string{"import", "--data-dir", dir}, args...), strings.NewReader(""), &out, &out)

@@ -182,10 +182,11 @@ func compareRestored(ctx context.Context, a *backups.Archive, at ids.Revision, e
 	if err != nil {
 		return err
 	}
-	from := backups.Past{Archive: a, Point: p}
+	from := backups.Past{Archive: a, Point: p, UsersFrom: backups.UsersFromEarlier}
 	s, err := backup.New(backup.Config{
 		FS: vfs.NewMem(), Dir: "/restored", Cluster: from, Leases: from.Leases, Auth: from.Auth,
-		Members: func(context.Context) ([]etcdfile.Record, error) { return nil, nil },
+		Settings: func(context.Context) (map[string][]byte, error) { return nil, nil },
+		Members:  func(context.Context) ([]etcdfile.Record, error) { return nil, nil },
 	})
 	if err != nil {
 		return err

@@ -140,6 +140,17 @@ func (f *Floors) row(prefix []byte) *pontoonpb.TenantFloor {
 	return f.mu.rows[string(prefix)]
 }
 
+// Compacted returns the last compaction of each tenant in the copy, by prefix.
+func (f *Floors) Compacted() map[string]int64 {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	revisions := make(map[string]int64, len(f.mu.rows))
+	for prefix, row := range f.mu.rows {
+		revisions[prefix] = row.Revision
+	}
+	return revisions
+}
+
 // History returns what a tenant, which may be nil, sees according to the copy.
 func (f *Floors) History(t *pontoonpb.AuthTenant) History {
 	return History{start: t.GetStart(), startsEmpty: t.GetStartsEmpty(), compacted: f.row(t.GetPrefix()).GetRevision()}

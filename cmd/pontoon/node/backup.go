@@ -11,6 +11,7 @@ import (
 	"github.com/pontoon-kv/pontoon/backup/etcdfile"
 	"github.com/pontoon-kv/pontoon/backup/undecided"
 	"github.com/pontoon-kv/pontoon/placement"
+	"github.com/pontoon-kv/pontoon/placement/setting"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/router"
 	"github.com/pontoon-kv/pontoon/router/rangefeed"
@@ -43,6 +44,10 @@ func (f *frontend) backupConfig() backup.Config {
 			return out, err
 		},
 		Members: clusterView{n}.memberRecords, Auth: n.users.Save, Local: localSnapshot(n),
+		Settings: func(ctx context.Context) (map[string][]byte, error) {
+			all, err := n.client.CurrentSettings(ctx)
+			return setting.Portable(all), err
+		},
 		Space:  func() (free, data int64) { return n.agent.SpareBytes() }, // the agent is made later
 		Memory: n.memory, IO: n.data.IO, Logger: n.log,
 	}

@@ -39,14 +39,14 @@ type part struct {
 }
 
 func (p *pastState) save(ctx context.Context, o *Options, use func(*backup.Snapshot) error) error {
-	service, err := backup.New(backup.Config{
+	service, err := backup.New(p.v.withCatalog(backup.Config{
 		FS: o.FS, Dir: o.FS.PathJoin(p.v.copies[0].cfg.DataDir, "salvage"), Logger: o.Logger, Cluster: p, Leases: p.leases,
 		Members: func(context.Context) ([]etcdfile.Record, error) { return nil, nil }, // a restore names its own
 		Auth: func(context.Context) (etcdfile.Auth, error) {
 			users, err := etcddir.SaveUsers(p.users())
 			return saved.At(users, p.rewound.Revision), err
 		},
-	})
+	}))
 	if err != nil {
 		return err
 	}

@@ -118,7 +118,7 @@ func (o *Options) run(ctx context.Context, v *survivors, use func(*backup.Snapsh
 	if err != nil {
 		return err
 	}
-	cfg := running[0].BackupConfig()
+	cfg := v.withCatalog(running[0].BackupConfig())
 	cfg.Dir, cfg.Space = cfg.FS.PathJoin(v.copies[0].cfg.DataDir, "salvage"), nil
 	users, err := cfg.Auth(ctx)
 	if err != nil {

@@ -2,6 +2,7 @@ package backupcmd
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"strings"
 	"time"
@@ -53,3 +54,17 @@ func gapsText(g *archive.Gaps) string {
 
 // AllSettings names what a cluster has beside its keys, leases and users.
 const AllSettings = "quotas, placement rules, rebalancing settings and backup schedules"
+
+// SettingsNotInFiles names those of AllSettings that a snapshot file lacks.
+const SettingsNotInFiles = "rebalancing settings and backup schedules"
+
+// UsersFromHelp describes --users-from.
+const UsersFromHelp = "which backup's users and roles to restore if they differ before and after the restore point"
+
+// ExplainUsers adds the remedy to an error of archive.Archive.UsersAt. flag is the command's name for --users-from.
+func ExplainUsers(err error, flag string) error {
+	if _, differ := errors.AsType[*archive.UsersDifferError](err); !differ {
+		return err
+	}
+	return fmt.Errorf("%w: choose with %[2]s earlier or %[2]s later, or restore the revision of either backup", err, flag)
+}

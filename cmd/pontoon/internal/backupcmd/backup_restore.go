@@ -21,6 +21,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/tenancy/lookup"
 	"github.com/pontoon-kv/pontoon/internal/tenancy/quota"
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
+	"github.com/pontoon-kv/pontoon/placement/setting"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/spf13/cobra"
@@ -41,6 +42,9 @@ type restoreOptions struct {
 	deletions bool
 	tenant    string
 	force     bool
+	usersFrom archive.UsersFrom
+
+	withoutSettings bool
 }
 
 func newBackupRestoreCommand() *cobra.Command {
@@ -92,13 +96,20 @@ users or roles.`,
 	fs.Int64Var(&o.revision, "revision", 0, "revision to restore, instead of a point in time")
 	fs.StringVar(&o.identity, "identity", "", "path to the age identity file that decrypts the backups")
 	fs.BoolVar(&o.deletions, "delete", false, "delete keys that did not exist at the restore point")
+	fs.Var(&o.usersFrom, "users-from", "with --out: "+UsersFromHelp)
+	fs.BoolVar(&o.withoutSettings, "without-settings", false, "with --out: leave out quotas and placement rules")
 	cli.AliasFlag(cmd, "output", "out")
 	return cmd
 }
 
 // parseTarget checks the flags that say which keys are restored, and where.
 func (o *restoreOptions) parseTarget(cmd *cobra.Command) (err error) {
+	someKeys := slices.ContainsFunc([]string{"prefix", "namespace", "tenant"}, cmd.Flags().Changed)
 	switch {
+	case o.usersFrom != "" && someKeys:
+		return &cli.UsageError{Err: errors.New("--users-from applies only to a file of the whole cluster: remove it")}
+	case o.withoutSettings && someKeys:
+		return &cli.UsageError{Err: errors.New("--without-settings applies only to a file of the whole cluster: remove it")}
 	case o.output != "" && o.deletions:
 		return &cli.UsageError{Err: errors.New("--delete applies only to --prefix without --out: remove it")}
 	case o.output != "" && o.force:
@@ -265,17 +276,15 @@ func changesText(c *putback.Counts, deletions bool) string {
 
 // past opens a backup service that reads an archive at a point in time. Its temporary files go to a new directory in
 // dir.
-func past(
-	a *archive.Archive, p *archive.Point, floor ids.Revision, dir string,
-) (*backup.Service, func(), error) {
+func past(from archive.Past, settings map[string][]byte, dir string) (*backup.Service, func(), error) {
 	dir, err := os.MkdirTemp(dir, ".pontoon-restore-*")
 	if err != nil {
 		return nil, nil, err
 	}
-	from := archive.Past{Archive: a, Point: p, Floor: floor}
 	s, err := backup.New(backup.Config{
 		FS: vfs.Default, Dir: filepath.Join(dir, "sorted"), Cluster: from, Leases: from.Leases,
 		Members: func(context.Context) ([]etcdfile.Record, error) { return nil, nil }, Auth: from.Auth,
+		Settings: func(context.Context) (map[string][]byte, error) { return settings, nil },
 	})
 	remove := func() {
 		if s != nil {
@@ -287,6 +296,18 @@ func past(
 		remove()
 	}
 	return s, remove, err
+}
+
+// fileSettings returns the settings for a file of the whole cluster.
+func (o *restoreOptions) fileSettings(ctx context.Context, a *archive.Archive, p *archive.Point) (map[string][]byte, error) {
+	if o.withoutSettings {
+		return nil, nil
+	}
+	all, _, err := a.SettingsAt(ctx, p)
+	if err != nil {
+		return nil, fmt.Errorf("failed to read quotas and placement rules: %w (use --without-settings to skip them)", err)
+	}
+	return setting.Portable(all), nil
 }
 
 // writeFile writes a snapshot file.
@@ -301,7 +322,17 @@ func (o *restoreOptions) writeFile(cmd *cobra.Command, a *archive.Archive) (err 
 	if err != nil {
 		return err
 	}
-	s, remove, err := past(a, p, 0, filepath.Dir(o.output)) // so a dry run also fails if it cannot write there
+	from := archive.Past{Archive: a, Point: p, Export: o.scope.Prefix != "", UsersFrom: o.usersFrom}
+	var settings map[string][]byte
+	if !from.Export {
+		if _, err := from.Auth(cmd.Context()); err != nil { // so that a dry run fails too
+			return ExplainUsers(err, "--users-from")
+		}
+		if settings, err = o.fileSettings(cmd.Context(), a, p); err != nil {
+			return err
+		}
+	}
+	s, remove, err := past(from, settings, filepath.Dir(o.output)) // so a dry run also fails if it cannot write there
 	if err != nil {
 		return err
 	}
@@ -329,6 +360,8 @@ func (o *restoreOptions) writeFile(cmd *cobra.Command, a *archive.Archive) (err 
 	}
 	fmt.Fprintf(cmd.OutOrStdout(), "%s: revision %d, %s\n", o.output, p.Revision, humanize.Bytes(uint64(size)))
 	printContents(cmd, o.scope, contents)
-	fmt.Fprintf(cmd.OutOrStdout(), "A snapshot file does not contain %s.\n", AllSettings)
+	if !from.Export {
+		fmt.Fprintf(cmd.OutOrStdout(), "A snapshot file does not contain %s.\n", SettingsNotInFiles)
+	}
 	return nil
 }

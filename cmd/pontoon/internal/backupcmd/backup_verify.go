@@ -151,7 +151,7 @@ func verifyHash(cmd *cobra.Command, a *archive.Archive, o *cli.ConnOptions) (how
 	if unknown == nil {
 		floor = max(floor, ids.Revision(live.CompactRevision))
 	}
-	s, remove, err := past(a, p, floor, "")
+	s, remove, err := past(archive.Past{Archive: a, Point: p, Floor: floor}, nil, "")
 	if err != nil {
 		return "", err
 	}

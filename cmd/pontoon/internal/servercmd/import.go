@@ -43,6 +43,7 @@ func (o *serverOptions) importFlags(fs *pflag.FlagSet) {
 		"point in `time` to import from a backup location, such as 2026-12-18T21:30:00Z (default: the latest backup)")
 	fs.Int64Var(&i.past.revision, "import-revision", 0, "revision to import from a backup location, instead of a point in time")
 	fs.StringVar(&i.past.identity, "import-identity", "", "path to the age identity `file` that decrypts the backup location")
+	fs.Var(&i.past.usersFrom, "import-users-from", backupcmd.UsersFromHelp)
 	fs.BoolVar(&i.SkipHashCheck, "skip-hash-check", false,
 		"import a snapshot even if its checksum is missing or wrong")
 	fs.Uint64Var(&i.BumpRevision, "bump-revision", 0, "number of revisions to add to the snapshot's latest revision")
@@ -69,8 +70,8 @@ func newImportCommand() *cobra.Command {
 the data directory of a stopped member. Revisions, versions, leases, users and roles are preserved.
 
 FILE can also be a backup location (see pontoon backup). The new cluster then starts 10^12 revisions ahead of the
-restored revision, so that clients detect the restore. Quotas and rebalancing settings are restored; backup
-schedules are listed but not restored.
+restored revision, so that clients detect the restore. Quotas, placement rules and rebalancing settings are
+restored; backup schedules are listed but not restored.
 
 Run this command for every node of the new cluster, with the same FILE and --initial-cluster. Then start the
 nodes with the same flags.`,
@@ -152,6 +153,7 @@ func (o *serverOptions) importOffline(cmd *cobra.Command, source string, past pa
 	server := o.imports.past // the command accepts the server's flags too
 	past.at, past.revision = cmp.Or(past.at, server.at), cmp.Or(past.revision, server.revision)
 	past.identity = cmp.Or(past.identity, server.identity)
+	past.usersFrom = cmp.Or(past.usersFrom, server.usersFrom)
 	o.imports.file, o.imports.past = source, past
 	bar := cli.Progress{Out: cmd.ErrOrStderr(), Redraws: term.IsTerminal(cmd.ErrOrStderr())}
 	p := bar
@@ -191,7 +193,7 @@ func runImport(ctx context.Context, o *serverOptions, out io.Writer, tell func(c
 		return &cli.UsageError{Err: err}
 	}
 	var from restore.Source
-	omitted := []string{backupcmd.AllSettings + " of a Pontoon cluster: snapshot files do not contain them"}
+	omitted := []string{backupcmd.SettingsNotInFiles + " of a Pontoon cluster: snapshot files do not contain them"}
 	var etcd *etcdSource // nil: the history is that of backups
 	var text string
 	var err error
@@ -202,7 +204,11 @@ func runImport(ctx context.Context, o *serverOptions, out io.Writer, tell func(c
 		}
 	} else if etcd, err = openEtcd(ctx, o, tell); err == nil {
 		defer etcd.Close()
-		from, text = etcd, etcd.text
+		from = etcd
+		text = strings.Join(append([]string{etcd.text}, fileSettingsLines(etcd.header.Settings, o)...), "\n")
+		if len(etcd.header.Settings) < len(etcd.content.Settings) {
+			omitted = append(omitted, "quotas and placement rules (--without-settings)")
+		}
 	}
 	end()
 	if err != nil {

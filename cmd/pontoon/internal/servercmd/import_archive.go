@@ -28,6 +28,7 @@ type pastOptions struct {
 	keepRevisions   bool
 	identity        string
 	withoutSettings bool
+	usersFrom       archive.UsersFrom
 
 	flags *pflag.FlagSet // nil for the server's --import
 }
@@ -41,23 +42,30 @@ func (o *pastOptions) register(fs *pflag.FlagSet) {
 		"continue from the backup's revision without a bump, even if clients have seen later revisions")
 	fs.StringVar(&o.identity, "identity", "", "path to the age identity file that decrypts the backups")
 	fs.BoolVar(&o.withoutSettings, "without-settings", false,
-		"do not restore quotas and rebalancing settings from a backup location")
+		"do not restore quotas, placement rules and rebalancing settings")
+	fs.Var(&o.usersFrom, "users-from", backupcmd.UsersFromHelp)
+}
+
+// flagPrefix returns what precedes the names of the flags.
+func (o *pastOptions) flagPrefix() string {
+	if o.flags == nil {
+		return "--import-"
+	}
+	return "--"
 }
 
 // checkFlags rejects flags that would have no effect on the kind of source, or that contradict each other.
 func (o *importOptions) checkFlags() error {
 	p := &o.past
-	at, prefix := p.at != "" || p.flags != nil && p.flags.Changed("at"), "--"
-	if p.flags == nil {
-		prefix = "--import-"
-	}
+	at := p.at != "" || p.flags != nil && p.flags.Changed("at")
+	prefix := p.flagPrefix()
 	if !isArchive(o.file) {
 		for _, f := range []struct {
 			name string
 			set  bool
 		}{
 			{"at", at}, {"revision", p.revision != 0}, {"keep-revisions", p.keepRevisions},
-			{"identity", p.identity != ""}, {"without-settings", p.withoutSettings},
+			{"identity", p.identity != ""}, {"users-from", p.usersFrom != ""},
 		} {
 			if _, err := os.Stat(o.file); f.set && err == nil { // a missing file has a better error
 				return fmt.Errorf("%s applies only to a backup location, and %s is not one: remove the flag; etcd "+
@@ -78,6 +86,8 @@ func (o *importOptions) checkFlags() error {
 		return fmt.Errorf("invalid %srevision %d: expected a positive number", prefix, p.revision)
 	case p.keepRevisions && (o.BumpRevision > 0 || o.MarkCompacted):
 		return errors.New("--keep-revisions conflicts with --bump-revision and --mark-compacted: remove one")
+	case p.usersFrom != "" && o.WithoutAuth:
+		return fmt.Errorf("%susers-from and --without-auth are mutually exclusive", prefix)
 	case o.SkipHashCheck:
 		return errors.New("--skip-hash-check applies only to snapshot files: backups are always verified")
 	}
@@ -127,8 +137,8 @@ func openPast(ctx context.Context, server *serverOptions) (*pastSource, error) {
 	var auth etcdfile.Auth
 	if o.WithoutAuth {
 		s.omit("users and roles (--without-auth): all clients have full access")
-	} else if auth, err = a.AuthAt(ctx, p); err != nil {
-		return nil, fmt.Errorf("users and roles: %w (use --without-auth to skip them)", err)
+	} else if auth, err = o.past.users(ctx, a, p); err != nil {
+		return nil, err
 	}
 	var settings map[string][]byte
 	if o.past.withoutSettings {
@@ -148,9 +158,7 @@ func openPast(ctx context.Context, server *serverOptions) (*pastSource, error) {
 	}
 	s.SetSettings(settings)
 	lines := []string{fmt.Sprintf("%s: revision %d, %s", o.file, p.Revision, humanize.Bytes(uint64(p.Bytes))), taken}
-	if !p.StateTime.IsZero() && !p.StateTime.Equal(p.Time) {
-		lines = append(lines, "Users and settings come from the backup taken at "+cli.TimeText(p.StateTime)+".")
-	}
+	lines = append(lines, stateLines(p, o.past.usersFrom)...)
 	if len(s.restored) > 0 {
 		lines = append(lines, "Restored settings: "+strings.Join(s.restored, ", "))
 	}
@@ -163,4 +171,28 @@ func openPast(ctx context.Context, server *serverOptions) (*pastSource, error) {
 	}
 	s.text = strings.Join(lines, "\n")
 	return s, nil
+}
+
+// users returns the users and roles of the new cluster.
+func (o *pastOptions) users(ctx context.Context, a *archive.Archive, p *archive.Point) (etcdfile.Auth, error) {
+	auth, err := a.UsersAt(ctx, p, o.usersFrom)
+	if _, differ := errors.AsType[*archive.UsersDifferError](err); differ || err == nil {
+		return auth, backupcmd.ExplainUsers(err, o.flagPrefix()+"users-from")
+	}
+	return auth, fmt.Errorf("users and roles: %w (use --without-auth to skip them)", err)
+}
+
+// stateLines says which backups provide the state that has no revisions, unless that is the point's own.
+func stateLines(p *archive.Point, from archive.UsersFrom) []string {
+	users := p.UsersTime(from)
+	switch {
+	case p.StateTime.IsZero():
+		return nil
+	case !users.Equal(p.StateTime):
+		return []string{fmt.Sprintf("Users come from the backup taken at %s, and settings from that at %s.",
+			cli.TimeText(users), cli.TimeText(p.StateTime))}
+	case !p.StateTime.Equal(p.Time):
+		return []string{"Users and settings come from the backup taken at " + cli.TimeText(p.StateTime) + "."}
+	}
+	return nil
 }

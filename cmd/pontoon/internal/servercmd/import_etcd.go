@@ -27,6 +27,7 @@ func (e *etcdSource) Header() restore.Header { return e.header }
 
 func openEtcd(ctx context.Context, o *serverOptions, tell func(cli.Stage)) (*etcdSource, error) {
 	opt := o.imports.EtcdOptions
+	opt.WithoutSettings = o.imports.past.withoutSettings
 	opt.Progress = func(done, total int64) { tell(cli.Stage{Share: share(done, total), Text: "checksum"}) }
 	describe := func(path string, c *etcdfile.Content, last any) string {
 		kind := strings.TrimSpace("etcd " + c.Release)

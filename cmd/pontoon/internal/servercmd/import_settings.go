@@ -63,6 +63,17 @@ func (s *pastSource) restoreSettings(
 	return restored, nil
 }
 
+// fileSettingsLines reports the settings that a new cluster gets from a snapshot file.
+func fileSettingsLines(settings map[string][]byte, o *serverOptions) []string {
+	if len(settings) == 0 {
+		return nil
+	}
+	quotas := humanize.Count(quota.Count(settings), "quota")
+	rules := humanize.Count(len(rule.FromSettings(settings).All()), "placement rule")
+	warnings := ruleWarnings(settings, max(len(o.cfg.InitialCluster), 1))
+	return append([]string{"Restored settings: " + quotas + ", " + rules}, warnings...)
+}
+
 // ruleWarnings names the restored rules that a new cluster of some nodes cannot meet, or may not: an import does not
 // know the labels that the nodes will start with.
 func ruleWarnings(settings map[string][]byte, nodes int) (lines []string) {

@@ -211,11 +211,25 @@ func (u *Cache) Change(ctx context.Context, m *pontoonpb.AuthCommand) (response 
 	return u.client.ChangeAuth(ctx, m)
 }
 
-// Save returns the users and roles for a snapshot or a backup.
+// Save returns the users, roles and tenants for a snapshot or a backup, with the tenants' floors.
 func (u *Cache) Save(ctx context.Context) (etcdfile.Auth, error) {
+	// A floor is deleted with its tenant. So the floors are read first, and no saved tenant lacks its own.
+	if _, err := u.Confirm(ctx); err != nil {
+		return etcdfile.Auth{}, err
+	}
+	if err := u.Floors.Sync(ctx); err != nil {
+		return etcdfile.Auth{}, err
+	}
+	compacted := u.Floors.Compacted()
 	c, err := u.current(ctx)
 	if err != nil {
 		return etcdfile.Auth{}, err
 	}
-	return etcddir.SaveUsers(c)
+	users, err := etcddir.SaveUsers(c)
+	for _, t := range users.Tenants {
+		if revision := compacted[string(t.Prefix)]; revision > 0 {
+			users.Floors = append(users.Floors, etcdfile.Floor{Prefix: t.Prefix, Revision: ids.Revision(revision)})
+		}
+	}
+	return users, err
 }

@@ -1,0 +1,54 @@
+package archive
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/pontoon-kv/pontoon/backup/etcdfile"
+	"github.com/pontoon-kv/pontoon/backup/etcdfile/saved"
+)
+
+// floorsDigest returns the value of Users.Floors.
+func floorsDigest(m *Manifest, auth *etcdfile.Auth) string {
+	if len(auth.Tenants) == 0 {
+		return ""
+	}
+	return shortHash(fmt.Sprintf("%s %x", m.History, auth.Floors))
+}
+
+// withFloors gives the tenants of a point the floors that a backup has recorded, which must not be older than the point.
+// If that backup cannot tell, the tenants get no history.
+func (a *Archive) withFloors(ctx context.Context, auth etcdfile.Auth, p *Point, m *Manifest) (etcdfile.Auth, error) {
+	var later etcdfile.Auth
+	if len(auth.Tenants) > 0 && m.Users != nil && m.Users.Floors != "" && a.canDecrypt(m) {
+		switch read, err := a.authOf(ctx, m); {
+		case err == nil:
+			later = read
+		case !isDamaged(err):
+			return etcdfile.Auth{}, err
+		}
+	}
+	auth.Floors = saved.Floors(auth.Tenants, later, p.Revision)
+	return auth, nil
+}
+
+// exportAuth returns the tenants for a file of one tenant. Their floors are the newest backup's, because the file must lack
+// what a tenant has compacted away since the point, too.
+func (a *Archive) exportAuth(ctx context.Context, p *Point) (etcdfile.Auth, error) {
+	auth, err := a.AuthAt(ctx, p)
+	if err != nil || len(auth.Tenants) == 0 {
+		return auth, err
+	}
+	l, err := a.list(ctx)
+	if err != nil {
+		return etcdfile.Auth{}, err
+	}
+	newest, err := a.Manifest(ctx, l.newest)
+	if err != nil && !isDamaged(err) {
+		return etcdfile.Auth{}, err
+	}
+	if !p.top.sameHistory(newest) {
+		newest = &Manifest{} // it records no floors
+	}
+	return a.withFloors(ctx, auth, p, newest)
+}

@@ -1,0 +1,130 @@
+package main
+
+import (
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
+	clientv3 "go.etcd.io/etcd/client/v3"
+)
+
+// TestRestoreAsksForUsers restores revisions between backups, around the enabling of auth and a new tenant.
+func TestRestoreAsksForUsers(t *testing.T) {
+	longtest.SlowUnderRace(t)
+	t.Parallel()
+	d := startDev(t, "--nodes=1")
+	defer d.Stop(t)
+	h := tenantHost{&backupRun{t, d.Client(t)}, t.TempDir()}
+	backups := filepath.Join(h.dir, "b")
+	h.put("/public", "1")
+	h.does(0, "backup", "create", backups)
+	h.must(h.cli.UserAdd(t.Context(), "root", "pw"))
+	h.must(h.cli.UserGrantRole(t.Context(), "root", "root"))
+	h.must(h.cli.AuthEnable(t.Context()))
+	h = h.as("root")
+	secret := fmt.Sprint(h.put("/secret", "1"))
+	h.put("/mistake", "1")
+	h.run(0, "backup create $DIR/b", "")
+	h.create("blue")
+	created := fmt.Sprint(h.put("/blue/k", "1"))
+	h.put("/mistake", "2")
+	h.run(0, "backup create $DIR/b", "")
+
+	offline := &backupRun{t: t}
+	imports := func(code int, pattern string, flags ...string) {
+		t.Helper()
+		offline.says(pattern, code, append([]string{"import", backups, "--data-dir", t.TempDir(), "--yes"}, flags...)...)
+	}
+	const refusal = `revisions \d+ and \d+ \(auth was enabled; user "root" was added.*`
+	imports(1, refusal+"--users-from later", "--revision", secret)
+	imports(0, "authentication is on", "--revision", secret, "--users-from=later")
+	imports(0, "authentication is on", "--import-revision", secret, "--import-users-from=later")
+	imports(0, "all clients have full access", "--revision", secret, "--without-auth")
+	imports(0, "authentication is on", "--revision", created)
+
+	restore := "backup restore $DIR/b --yes --revision " + secret
+	h.run(1, restore+" --out $DIR/f", refusal)
+	h.run(1, restore+" --out $DIR/f --dry-run", refusal)
+	h.run(0, restore+" --out $DIR/earlier --users-from earlier", "")
+	h.run(0, restore+" --out $DIR/prefix --prefix /secret", "1 key")
+	h.run(0, restore+" --prefix /secret", "1 unchanged")
+	h.run(2, restore+" --prefix /secret --users-from later", "whole cluster")
+}
+
+// purge makes a tenant delete a secret and compact, as it would in etcd. It returns a revision that had the secret.
+func (h tenantHost) purge() (had int64) {
+	had = h.put("token", "<<secret>>")
+	h.must(h.cli.Delete(h.t.Context(), "token"))
+	h.must(h.cli.Compact(h.t.Context(), h.put("k", "<<kept>>"), clientv3.WithCompactPhysical()))
+	h.put("k", "<<live>>")
+	return had
+}
+
+func TestExportsLackCompactedValues(t *testing.T) {
+	longtest.SlowUnderRace(t)
+	t.Parallel()
+	withTenantHost(t, "blue green", func(h tenantHost) {
+		h.put("/green/k", "<<old>>")
+		h.put("/green/k", "<<new>>")
+		h.run(0, "backup create $DIR/b", "")
+		blue := h.as("blue")
+		blue.purge()
+		h.must(nil, blue.saveOwn("f"))
+		h.wantValues("f", "<<kept>><<live>>")
+		h.run(0, "backup create $DIR/b", "")
+		for _, command := range []string{"snapshot save $DIR/f ", "backup restore $DIR/b --out $DIR/f "} {
+			for _, scope := range []string{"--tenant blue", "--namespace /blue/", "--prefix /blue/"} {
+				h.run(0, command+scope, "")
+				h.wantValues("f", "<<kept>><<live>>")
+			}
+			h.run(0, command+"--tenant green", "")
+			h.wantValues("f", "<<old>><<new>>")
+		}
+	})
+}
+
+// TestFilesCarryFloorsQuotasAndRules restores each kind of file of a whole cluster.
+func TestFilesCarryFloorsQuotasAndRules(t *testing.T) {
+	longtest.Skip(t)
+	t.Parallel()
+	data, files := t.TempDir(), t.TempDir()
+	var had int64
+	withTenantHost(t, "blue", func(h tenantHost) {
+		h.dir = files
+		h.run(0, "quota set /app/ --keys 10", "")
+		h.run(0, "rule set /app/ --forbid role=events --yes", "")
+		had = h.as("blue").purge()
+		h.run(0, "snapshot save $DIR/snapshot.db", "")
+		h.run(0, "backup create $DIR/b", "")
+		h.run(0, "backup restore $DIR/b --out $DIR/backup.db", "")
+	}, "--data-dir="+data)
+	stores, _ := filepath.Glob(filepath.Join(data, "*", "placement"))
+	for _, flag := range []string{"--rewind", "--rewind=false"} {
+		args := []string{"salvage", filepath.Dir(stores[0]), flag, "--yes", "--out", filepath.Join(files, flag+".db")}
+		if run(args, strings.NewReader(""), io.Discard, t.Output()) != 0 {
+			t.Fatal("the salvage failed")
+		}
+	}
+	for _, name := range []string{"snapshot.db", "backup.db", "--rewind.db", "--rewind=false.db"} {
+		h := tenantHost{serveImport(t, filepath.Join(files, name)), files}
+		h.must(h.cli.AuthStatus(t.Context()))
+		root, blue := h.as("root"), h.as("blue")
+		root.run(0, "quota list", "/app/")
+		root.run(0, "rule list", "role=events")
+		if _, err := blue.cli.Get(t.Context(), "token", clientv3.WithRev(had)); err == nil {
+			t.Errorf("after a restore of %s, the tenant reads below its floor", name)
+		}
+		h.must(nil, blue.saveOwn("f"))
+		file, err := os.ReadFile(filepath.Join(files, "f"))
+		if err != nil || strings.Contains(string(file), "<<secret>>") {
+			t.Errorf("after a restore of %s, the tenant's file has the secret: %v", name, err)
+		}
+	}
+	offline, file := &backupRun{t: t}, filepath.Join(files, "snapshot.db")
+	offline.says("Restored settings: 1 quota, 1 placement rule", 0, "import", file, "--data-dir", t.TempDir())
+	offline.says(`placement rules \(--without-settings`, 0, "import", file, "--without-settings", "--data-dir", t.TempDir())
+}
