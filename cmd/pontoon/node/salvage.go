@@ -57,12 +57,21 @@ func Readmit(data *storage.Engine, placement ids.NodeID) error {
 func claimRecorder(n *Node) *claimfile.Recorder {
 	return &claimfile.Recorder{
 		FS: n.cfg.disk(), Dir: n.cfg.EngineDir(), Incarnation: n.incarnation, Ranges: n.ranges, Sequencer: n.client, Logger: n.log,
-		AskLeaders: func(ranges []*ids.Descriptor) { n.frontend.client.Claims(ranges, func(*router.Claimed) {}) },
+		AskLeaders: func(ranges []*ids.Descriptor) { askForClaims(n.frontend.client, ranges) },
 	}
 }
 
+// askForClaims repeats a failed request once, because a node that serves no clients may have cached a former leader.
+func askForClaims(client *router.Client, ranges []*ids.Descriptor) {
+	client.Claims(ranges, func(first *router.Claimed) {
+		if moved := new(ids.NotLeaderError); errors.As(first.Err, &moved) {
+			client.Claims([]*ids.Descriptor{first.Range}, func(*router.Claimed) {})
+		}
+	})
+}
+
 // SalvageFunc passes a snapshot of the replicas in a stopped node's data directory to use. It works in scratch,
-// and fails with the missing ranges unless the node has a replica of each. Batches in doubt go to log.
+// and fails with the missing ranges unless the node has a replica of each. It logs the writes that it has to drop.
 // progress may be nil.
 type SalvageFunc func(
 	ctx context.Context, dir, scratch string, log *zap.Logger, progress func(read int64), use func(*backup.Snapshot) error,
