@@ -3,6 +3,7 @@ package sim
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"reflect"
@@ -38,13 +39,18 @@ func (s *volumeSet) add(t *testing.T, n *Node) {
 	s.dirs = append(s.dirs, dir)
 }
 
-// rewind salvages the images, and returns the keys in the file. It checks that they have their leases.
+// rewind salvages the images, and returns the keys in the file. It checks that they have their leases. It returns no
+// survey if salvage refuses, because the revision is compacted.
 func (s *volumeSet) rewind(t *testing.T) (survey *salvage.Survey, keys map[string]string) {
 	var file bytes.Buffer
 	err := salvage.Save(t.Context(), salvage.Options{
-		FS: s.fs, Dirs: s.dirs, Rewind: salvage.RewindAlways, Partial: true,
+		FS: s.fs, Dirs: s.dirs, Rewind: salvage.RewindAlways, Partial: true, WithoutAuth: true,
 		Confirm: func(s *salvage.Survey) error { survey = s; return nil },
 	}, func(s *backup.Snapshot) error { _, err := s.WriteTo(&file); return err })
+	if errors.Is(err, salvage.ErrCompacted) {
+		t.Logf("salvage refuses: %v", err)
+		return nil, nil
+	}
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -129,6 +135,9 @@ func TestRewindStaggeredVolumes(t *testing.T) {
 		bank.CloseBank()
 		for _, s := range sets {
 			survey, got := s.rewind(t)
+			if survey == nil {
+				t.Fatal("salvage has refused, although nothing was compacted")
+			}
 			r, want := survey.Rewound, map[string]string{}
 			t.Logf("rewound from %d to %d; lost: %v; %s; %s", r.Newest, r.Revision, survey.Lost, survey.Mixed, strings.Join(r.Caveats, "; "))
 			for _, kv := range list(int64(r.Revision)).Kvs {

@@ -101,7 +101,7 @@ func (r *swarmRun) auditSalvage(t *testing.T, nodes []*Node, apps []*application
 	var file bytes.Buffer
 	var inDoubt []*pontoonpb.BatchInDoubt
 	r.c.must(salvage.Save(t.Context(), salvage.Options{
-		FS: volumes.fs, Dirs: volumes.dirs, Rewind: salvage.RewindNever, Partial: true,
+		FS: volumes.fs, Dirs: volumes.dirs, Rewind: salvage.RewindNever, Partial: true, WithoutAuth: true,
 		Confirm: func(s *salvage.Survey) error { inDoubt = s.InDoubt; return nil },
 	}, func(s *backup.Snapshot) error { return errorOf(s.WriteTo(&file)) }))
 	t.Logf("the salvage of %d disks lists %d batches in doubt", len(nodes), len(inDoubt))

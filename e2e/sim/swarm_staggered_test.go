@@ -71,22 +71,24 @@ func (r *swarmRun) readRestored(ctx context.Context, n *Node, rng *rand.Rand, hi
 	}
 }
 
-// checkSalvage compares the salvaged keys with the history, except those that salvage reports as lost or compacted.
+// checkSalvage compares the salvaged keys with the history, except those that salvage reports as lost.
 func (r *swarmRun) checkSalvage(t *testing.T, history *modelStore) {
 	volumes := &volumeSet{fs: vfs.NewMem()}
 	for _, n := range r.staggered {
 		volumes.add(t, n)
 	}
 	survey, got := volumes.rewind(t)
+	if survey == nil {
+		return
+	}
 	t.Logf("salvage: %+v; lost: %v", survey.Rewound, survey.Lost)
 	want := map[string]string{}
 	for _, kv := range history.at(int64(survey.Rewound.Revision)) {
 		want[string(kv.Key)] = fmt.Sprintf("%s %d %x", kv.Value, kv.ModRevision, kv.Lease)
 	}
-	reported := slices.Concat(survey.Lost, survey.Rewound.Compacted)
 	ignored := func(key, _ string) bool {
 		return key < keysStart || key >= keysEnd ||
-			slices.ContainsFunc(reported, func(s ids.Span) bool { return s.Contains(ids.UserKey([]byte(key))) })
+			slices.ContainsFunc(survey.Lost, func(s ids.Span) bool { return s.Contains(ids.UserKey([]byte(key))) })
 	}
 	maps.DeleteFunc(got, ignored)
 	if maps.DeleteFunc(want, ignored); !maps.Equal(got, want) {

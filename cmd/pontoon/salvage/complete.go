@@ -84,6 +84,11 @@ func (v *survivors) coverReplica(h *history, r *recovery.Replica) (bool, error) 
 	if err != nil || !covered {
 		return false, errors.Join(err, findErr)
 	}
+	for _, kept := range v.userRanges() {
+		if changed, err := h.compactedChange(r, v.on(kept.Survivor.Node), kept.Span); changed || err != nil {
+			return false, err
+		}
+	}
 	if r.MaxRevision <= 1 || r.MaxRevision > r.GCFloor {
 		return true, nil
 	}

@@ -70,7 +70,7 @@ func TestCorruptOnlyCopy(t *testing.T) {
 				if err != nil {
 					t.Fatal(err)
 				}
-				s, file, err := save(Options{FS: c.disk, Dirs: []string{"/n1"}, Partial: what != "WAL"})
+				s, file, err := save(Options{FS: c.disk, Dirs: []string{"/n1"}, Partial: what != "WAL", WithoutAuth: what != "WAL"})
 				if err != nil {
 					t.Fatal(err)
 				}

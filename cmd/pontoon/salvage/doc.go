@@ -6,15 +6,16 @@
 //
 //	directories ─► copies ─► log tails replayed ─► Survey ─► ranges rebuilt ─► nodes ─► snapshot file
 //
-// Directories from different moments, such as volume snapshots, would give a state that never existed. They are rewound
-// instead, to the newest revision up to which some directory provably has all writes of each key:
+// That would give a state that never existed if ranges lag differently, or if the directories are from different moments
+// (moments.go), such as volume snapshots. The keys are then rewound, to the newest revision up to which some directory
+// provably has all writes of each key:
 //
-//	evidence (moments.go) ─► proofs (proofs.go) ─► one revision (rewind.go) ─► read from the copies (past.go)
+//	proofs (proofs.go) ─► later whole revisions (advance.go) ─► one revision (rewind.go) ─► read from the copies (past.go)
 //
 // Directories from both sides of a forked history are refused, because only the operator can choose one. The exception is
 // a side that has all writes of the other. Writes are all changes to keys, users, roles and tenants:
 //
-//	what each directory has (history.go, users.go) ─► sides (forks.go, restored.go) ─► a complete side (complete.go)
+//	what each directory has (history.go, users.go) ─► sides (forks.go, restored.go, compacted.go) ─► a complete side (complete.go)
 //
 // The directories themselves are never written to. Start with Save in salvage.go. copy.go makes the copies,
 // survey.go reports what each range lacks, and rebuild.go changes the copies.

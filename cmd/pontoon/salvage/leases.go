@@ -17,9 +17,7 @@ import (
 // with keys follow their keys. mixed says that the old copies are known to be more than a minority.
 func findStrayLeases(ctx context.Context, all []*history, mixed bool) (stray []etcdfile.Lease, err error) {
 	mayHaveServed := func(r restore) bool {
-		// The marks may not show a run if the original has restarted too.
-		hidden := r.old.marks.LastStart() > 1 && !r.old.marks.CopiedRunning(r.old.origin.Node, r.witness.marks)
-		ran := r.old.ranOnCopy(r.witness) || hidden
+		ran := r.old.ranOnCopy(r.witness) || r.mayHideRun()
 		return ran && (mixed || len(r.contemporaries()) > 1)
 	}
 	if !slices.ContainsFunc(findRestores(all), mayHaveServed) {

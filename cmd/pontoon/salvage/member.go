@@ -7,23 +7,36 @@ import (
 	"strings"
 
 	"github.com/pontoon-kv/pontoon/backup"
-	"github.com/pontoon-kv/pontoon/cluster/recovery/indoubt"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"go.uber.org/zap"
 )
 
 // Member is a node.SalvageFunc: Save for the directory of one node that has a replica of every range.
 func Member(ctx context.Context, dir, scratch string, log *zap.Logger, progress func(int64), use func(*backup.Snapshot) error) error {
-	confirm := func(s *Survey) error { return complete(s, log) }
-	return Save(ctx, Options{Dirs: []string{dir}, Scratch: scratch, Progress: progress, Confirm: confirm, Rewind: RewindNever}, use)
+	return Save(ctx, memberOptions(dir, scratch, log, progress), use)
+}
+
+// memberOptions drop writes without asking: whoever continues from one member has accepted that it may lag.
+func memberOptions(dir, scratch string, log *zap.Logger, progress func(int64)) Options {
+	confirm := func(s *Survey) error {
+		if err := complete(s); err != nil {
+			return err
+		}
+		if r := s.Rewound; r != nil {
+			log.Warn("dropped the newest writes of this member, so that no transaction is partly applied; watchers will relist",
+				zap.Int64("revision", int64(r.Revision)), zap.Int64("newest-revision", int64(r.Newest)),
+				zap.Int("dropped-writes", r.Dropped), zap.String("limited-by", r.Cause()), zap.Strings("caveats", r.Caveats))
+		}
+		return nil
+	}
+	return Options{Dirs: []string{dir}, Scratch: scratch, Progress: progress, Confirm: confirm, Rewind: RewindToConsistent}
 }
 
 // lostListed limits the key ranges that an error lists.
 const lostListed = 5
 
-// complete fails unless a member can stand in for its cluster. Batches in doubt are only logged: the operator has already
-// chosen to continue from one member's data, and cannot be asked again.
-func complete(s *Survey, log *zap.Logger) error {
+// complete fails unless a member can stand in for its cluster.
+func complete(s *Survey) error {
 	var missing []string
 	if s.Placement.ID == 0 {
 		missing = append(missing, "the placement group")
@@ -46,6 +59,5 @@ func complete(s *Survey, log *zap.Logger) error {
 	case len(s.Damage) > 0:
 		return fmt.Errorf("%s; %s", strings.Join(s.Damage, "; "), remedy)
 	}
-	indoubt.Log(log, s.InDoubt)
 	return nil
 }

@@ -47,6 +47,9 @@ func groups(p *recovery.Plan) []*recovery.Range {
 // current reports whether a node's directory has everything that the node has acknowledged.
 func (v *survivors) current(node ids.NodeID) bool { return v.trusted(node) && !v.on(node).rolledBack }
 
+// reliable reports whether a node is current, and has not followed an old copy.
+func (v *survivors) reliable(node ids.NodeID) bool { return v.current(node) && !v.on(node).misled }
+
 // compareMarks finds out whether the directory was rolled back, as the nodes do when they connect, and whom it
 // has misled since.
 func (c *copied) compareMarks(all []*copied) {
@@ -84,8 +87,7 @@ func (c *copied) misleads(other *copied, imagedIn uint64) bool {
 // not misled.
 func (v *survivors) rolledBackQuorum(r *recovery.Range) *copied {
 	d := r.Newest.Desc
-	reliable := func(node ids.NodeID) bool { return v.current(node) && !v.on(node).misled }
-	if r.VotersLeft(d, reliable) >= (d.Voters()+1)/2 {
+	if r.VotersLeft(d, v.reliable) >= (d.Voters()+1)/2 {
 		return nil
 	}
 	for _, c := range v.copies {

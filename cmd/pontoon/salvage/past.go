@@ -28,6 +28,7 @@ type pastState struct {
 	v        *survivors
 	rewound  *Rewound
 	parts    []part         // in key order
+	lost     []ids.Span     // the keys that have no part
 	attached map[int64]bool // the leases of the keys that were read
 }
 

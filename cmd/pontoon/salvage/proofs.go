@@ -70,15 +70,17 @@ func ofUserKeys(all []*recovery.Replica) []*recovery.Replica {
 	return out
 }
 
-// pieces returns everything that the directories prove.
-func (v *survivors) pieces(ctx context.Context) (out []piece, err error) {
+// pieces returns everything that the directories prove. The committed entries of log tails count only if the directories
+// have one history.
+func (v *survivors) pieces(ctx context.Context, oneHistory bool) (out []piece, err error) {
 	inferred, err := v.infer()
 	if err != nil {
 		return nil, err
 	}
 	epoch, ran := v.restoredEpoch()
 	misled := slices.ContainsFunc(groups(v.plan), func(r *recovery.Range) bool { return v.rolledBackQuorum(r) != nil })
-	for _, c := range v.copies {
+	for _, h := range v.histories {
+		c := h.copied
 		restarted := ran && (misled || c.rolledBack) // an old minority cannot have misled the others
 		var recorded []claimfile.Claim
 		for _, f := range c.recorded {
@@ -88,6 +90,9 @@ func (v *survivors) pieces(ctx context.Context) (out []piece, err error) {
 			if !restarted || f.FirstEpoch <= epoch && (!c.rolledBack || f.Incarnation <= c.imagedIn) {
 				recorded = append(recorded, f.Claims...)
 			}
+		}
+		if oneHistory && !restarted {
+			recorded = append(recorded, h.tailClaims()...)
 		}
 		replicas, err := c.applyClaimed(ctx, recorded)
 		if err != nil {
@@ -103,6 +108,19 @@ func (v *survivors) pieces(ctx context.Context) (out []piece, err error) {
 		out = appendPieces(out, piece{from: c, unsure: restarted, inferred: true}, inferred[c], replicas)
 	}
 	return out, nil
+}
+
+// tailClaims returns the claims in the committed entries that the replicas had not applied durably.
+func (h *history) tailClaims() (out []claimfile.Claim) {
+	for _, r := range h.replicas {
+		if d := r.Desc; r.tail.Resolved > 0 {
+			out = append(out, claimfile.Claim{
+				Range: d.ID, Generation: d.Generation, Index: r.tail.Index, Span: d.Span,
+				Revision: r.tail.Resolved, Last: max(r.MaxRevision, r.tail.Last),
+			})
+		}
+	}
+	return out
 }
 
 // dropUndatedClaims drops the recorded claims if they may all date from after a restore, and reports whether there were any.
@@ -162,8 +180,7 @@ func appendPieces(out []piece, p piece, claims []claimfile.Claim, sorted []*reco
 		i := sort.Search(len(sorted), func(i int) bool { return bytes.Compare(sorted[i].Desc.Span.End, c.Span.Start) > 0 })
 		for ; i < len(sorted) && sorted[i].Desc.Span.Overlaps(c.Span); i++ {
 			r, d := sorted[i], sorted[i].Desc
-			same := d.ID == c.Range && d.Generation == c.Generation
-			if same && r.Applied >= c.Index || d.Generation > c.Generation {
+			if c.HoldsFor(d, r.Applied) {
 				p.span, p.complete, p.last = d.Span.Intersect(c.Span), c.Revision, c.Last
 				p.floor = min(r.GCFloor, r.MaxRevision) // collection never changes the newest state
 				out = append(out, p)
@@ -173,7 +190,7 @@ func appendPieces(out []piece, p piece, claims []claimfile.Claim, sorted []*reco
 	return out
 }
 
-// infer returns claims for the ranges whose leader may have left no record, as in 0.4.0. A node's replicas share one WAL, so
+// infer returns claims for the ranges whose replicas have left no record, as in 0.4.0. A node's replicas share one WAL, so
 // a directory with revision R in any range was copied after R was issued. If that holds for a majority of a range's voters,
 // its survivor has all that was committed by then. It may lack a write that was in flight, as after a power failure.
 func (v *survivors) infer() (map[*copied][]claimfile.Claim, error) {
@@ -184,7 +201,8 @@ func (v *survivors) infer() (map[*copied][]claimfile.Claim, error) {
 	}
 	for _, r := range v.plan.Ranges {
 		s := r.Survivor
-		if !ids.UserSpace.Covers(r.Span) || r.Discarded != nil || r.VotersLeft(s.Desc, recorded) == s.Desc.Voters() {
+		unrecorded := func(o *recovery.Replica) bool { return v.trusted(o.Node) && !recorded(o.Node) }
+		if !ids.UserSpace.Covers(r.Span) || r.Discarded != nil || !slices.ContainsFunc(r.Replicas, unrecorded) {
 			continue
 		}
 		var rev ids.Revision

@@ -131,13 +131,14 @@ func TestOldClaimsDoNotPreventInference(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, o := newImages(), &oracle{}
 		for range 2 {
-			c := startOn(t, m.FS.(*vfs.MemFS), 1, 1)
+			c := startOn(t, m.FS.(*vfs.MemFS), 2, 2)
 			o.write(t, c.nodes[0], "k1")
 			time.Sleep(2 * time.Second)
 			c.close()
 		}
 		must(t, m.removeClaimsOf("/n1/data", 2))
-		m.Dirs, m.Rewind = []string{dirOf(0)}, RewindAlways
+		must(t, m.removeClaimsOf("/n2/data", 2))
+		m.Dirs, m.Rewind = []string{dirOf(0), dirOf(1)}, RewindAlways
 		s := m.salvage(t)
 		if o.check(t, s, o.last); !slices.Equal(s.Rewound.Caveats, []string{caveatInferred}) {
 			t.Errorf("%+v", s.Rewound)

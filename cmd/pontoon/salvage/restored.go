@@ -102,6 +102,9 @@ func (r restore) wroteSince(h *history, missed difference) (bool, error) {
 		if wrote, err := r.wroteUnseen(own, ran); wrote || err != nil {
 			return wrote, err
 		}
+		if wrote, err := r.compactedSince(h, own, ran); wrote || err != nil {
+			return wrote, err
+		}
 	}
 	return false, nil
 }

@@ -169,7 +169,7 @@ func (b *branchStory) missing(s salvaged) []string {
 // checkRestored returns the file of all directories, or nil if they were rightly refused.
 func (s *story) checkRestored() *salvaged {
 	r := s.restored
-	s.Partial = true // the last node may lack ranges
+	s.Partial, s.WithoutAuth = true, true // the last node may lack ranges
 	lastHasAll := r.replicas == r.nodes
 	copiesWrote := slices.ContainsFunc(r.copies.changes, func(name string) bool { return name != "grant lease" })
 	_, _, err := save(s.Options)

@@ -253,7 +253,7 @@ func TestRewindIgnoresUndatedClaims(t *testing.T) {
 		for _, dir := range m.Dirs { // like a catalog of 0.4.0, a missing one does not show that disks were checked
 			must(t, m.FS.RemoveAll(dir+"/placement"))
 		}
-		m.Rewind, m.Partial = RewindAlways, true
+		m.Rewind, m.Partial, m.WithoutAuth = RewindAlways, true, true
 		if r := m.salvage(t).Rewound; r.Revision == r.Newest || !slices.Contains(r.Caveats, caveatRan) {
 			t.Errorf("%+v", r)
 		}
@@ -378,9 +378,12 @@ func TestRewindPastCompaction(t *testing.T) {
 		c.close()
 		m.take(t, c, (first+1)%3, (first+2)%3)
 		m.Rewind = RewindAlways
-		s := m.salvage(t)
-		if gone := s.Rewound.Compacted; len(gone) != 1 || !gone[0].Contains(ids.UserKey([]byte(key))) || s.keys[key] != o.last {
-			t.Errorf("%+v; keys: %v", s.Rewound, s.keys)
+		if _, _, err := save(m.Options); !errors.Is(err, ErrCompacted) || !strings.Contains(err.Error(), "--rewind=false") {
+			t.Errorf("got %v", err)
+		}
+		m.Rewind = RewindNever
+		if s := m.salvage(t); s.keys[key] != o.last {
+			t.Errorf("keys: %v", s.keys)
 		}
 	})
 }

@@ -27,11 +27,16 @@ type Options struct {
 	Scratch string
 	// Partial accepts a Survey with Missing set.
 	Partial bool
-	Rewind  Rewind
+	// WithoutAuth accepts that the users and roles are lost, because no directory has the placement group.
+	WithoutAuth bool
+	Rewind      Rewind
 }
 
 // standstill is the time without progress after which salvage fails.
 const standstill = time.Minute
+
+var errUsersLost = errors.New("no directory has the users and roles, so anyone could read and write the restored keys: " +
+	"add the directory of a node with a replica of the placement group, or pass --without-auth")
 
 var errStandstill = errors.New("failed to read the copies: no progress for a minute; --verbose shows why")
 
@@ -64,12 +69,7 @@ func Save(ctx context.Context, o Options, use func(*backup.Snapshot) error) (err
 	if err != nil {
 		return err
 	}
-	var past *pastState
-	if o.Rewind == RewindAlways || o.Rewind == RewindIfNeeded && s.Mixed != "" {
-		past, err = v.rewind(ctx, s)
-	} else {
-		s.InDoubt, err = v.inDoubt(s)
-	}
+	past, err := v.choose(ctx, s, o.Rewind)
 	if err != nil {
 		return err
 	}
@@ -81,6 +81,12 @@ func Save(ctx context.Context, o Options, use func(*backup.Snapshot) error) (err
 	}
 	if s.Missing != nil && !o.Partial {
 		return s.Missing
+	}
+	if v.plan.Placement == nil && !o.WithoutAuth {
+		return errUsersLost
+	}
+	if s.refusal != nil {
+		return s.refusal
 	}
 	if past != nil {
 		return past.save(ctx, &o, use)

@@ -159,6 +159,9 @@ func loseAndSave(t *testing.T, left []int) {
 	for _, i := range left {
 		o.Dirs = append(o.Dirs, dirOf(i))
 	}
+	if len(left) == 1 {
+		o.Rewind = RewindNever // the table describes the newest writes of each range
+	}
 	var file bytes.Buffer
 	err = Save(context.Background(), o, func(s *backup.Snapshot) error {
 		_, err := s.WriteTo(&file)
@@ -298,7 +301,7 @@ func TestAnySubset(t *testing.T) {
 		}
 		disk := c.crash()
 		for _, left := range [][]int{{0}, {1}, {2}, {3}, {4}, {5}, {6}, {2, 3, 4, 0, 1}, {6, 5, 4}} {
-			o := Options{FS: disk, Scratch: "/scratch", Partial: true}
+			o := Options{FS: disk, Scratch: "/scratch", Partial: true, WithoutAuth: true}
 			for _, i := range left {
 				o.Dirs = append(o.Dirs, dirOf(i))
 			}
@@ -314,6 +317,10 @@ func TestAnySubset(t *testing.T) {
 				}
 			}
 			if !slices.ContainsFunc(left, func(i int) bool { return placed[i] }) {
+				o.WithoutAuth = false
+				if _, _, err := save(o); !errors.Is(err, errUsersLost) {
+					t.Errorf("%v, without WithoutAuth: %v", left, err)
+				}
 				o.Partial = false
 				if _, _, err := save(o); !errors.Is(err, errNoPlacement) {
 					t.Errorf("%v, without Partial: %v", left, err)

@@ -48,8 +48,10 @@ type Survey struct {
 	// Rewound is set if the keys are saved as they were at one revision.
 	Rewound *Rewound
 	// InDoubt are the batches of transactions that may be saved in part, because the placement group may have lost their
-	// outcomes. Options.Confirm accepts that by returning nil. A rewind has none: it stays below all locks.
+	// outcomes. There are none except with RewindNever.
 	InDoubt []*pontoonpb.BatchInDoubt
+
+	refusal error // why no state of one revision is saved
 }
 
 // survivors are the replicas in the copies.
@@ -125,7 +127,7 @@ func (v *survivors) survey() (*Survey, error) {
 	return s, nil
 }
 
-// inDoubt returns the value of s.InDoubt.
+// inDoubt returns the batches whose outcomes the placement group may have lost.
 func (v *survivors) inDoubt(s *Survey) (all []*pontoonpb.BatchInDoubt, err error) {
 	var outcomes recovery.Outcomes
 	if p := v.plan.Placement; p != nil {

@@ -20,9 +20,9 @@ import (
 )
 
 type salvageFlags struct {
-	out, scratch             string
-	partial, verbose, rewind bool
-	change                   cli.ChangeOptions
+	out, scratch         string
+	partial, withoutAuth bool
+	verbose, rewind      bool
 }
 
 func newSalvageCommand() *cobra.Command {
@@ -37,6 +37,10 @@ on copies, which share large files with the originals when they are on the same 
 
 A range loses no acknowledged write if the directories contain a quorum of its replicas. If the lost nodes can
 still be started, start them instead. If the surviving nodes are still running, see pontoon range recover.
+
+The file has the state of one revision. If a range without quorum may lack writes, that can mean dropping the later
+writes of all ranges. The command then fails and reports them: --rewind drops them, and --rewind=false keeps them,
+even if transactions are left partly applied.
 
 If the history has forked, as in a split cluster, the command fails and names the directories of each side. Pass
 those of the side that you keep. If only old copies of disks took writes, it saves their side.
@@ -57,9 +61,10 @@ pass --rewind for such directories.`,
 	cmd.Flags().StringVar(&f.out, "out", "", "path of the snapshot file to write")
 	cmd.Flags().StringVar(&f.scratch, "scratch-dir", "", "directory for the working copies (default: next to each DIR)")
 	cmd.Flags().BoolVar(&f.partial, "partial", false, "write the file even if some ranges have no replica in any DIR")
+	cmd.Flags().BoolVar(&f.withoutAuth, "without-auth", false, "with --partial: write the file even if the users and roles are lost, which disables auth")
 	cmd.Flags().BoolVar(&f.verbose, "verbose", false, "print the logs of the temporary nodes that read the copies")
-	cmd.Flags().BoolVar(&f.rewind, "rewind", false, "save the keys at one revision (default: if the DIRs are found to be from different moments)")
-	cmd.Flags().BoolVarP(&f.change.Yes, "yes", "y", false, "skip the confirmation prompt")
+	cmd.Flags().BoolVar(&f.rewind, "rewind", false, "drop the writes after the newest complete revision (default: only if the DIRs are found to be from different moments)")
+	cmd.Flags().BoolP("yes", "y", false, "has no effect: the command never asks")
 	return cmd
 }
 
@@ -70,7 +75,7 @@ func (f *salvageFlags) run(cmd *cobra.Command, args []string) error {
 	if _, err := os.Stat(f.out); err == nil {
 		return fmt.Errorf("%s already exists: choose another path, or remove the file", f.out)
 	}
-	o := salvage.Options{Logger: zap.NewNop(), Scratch: f.scratch, Partial: f.partial}
+	o := salvage.Options{Logger: zap.NewNop(), Scratch: f.scratch, Partial: f.partial, WithoutAuth: f.withoutAuth}
 	if f.rewind {
 		o.Rewind = salvage.RewindAlways
 	} else if cmd.Flags().Changed("rewind") {
@@ -97,7 +102,7 @@ func (f *salvageFlags) run(cmd *cobra.Command, args []string) error {
 	var survey *salvage.Survey
 	o.Confirm = func(s *salvage.Survey) error {
 		survey = s
-		return f.confirm(cmd, s)
+		return printSurvey(cmd.OutOrStdout(), s, f.partial)
 	}
 	return salvage.Save(cmd.Context(), o, func(s *backup.Snapshot) error {
 		p.End()
@@ -117,15 +122,6 @@ func (f *salvageFlags) run(cmd *cobra.Command, args []string) error {
 		fmt.Fprintf(w, "Next, run pontoon snapshot restore %s on each member, with an empty data directory.\n", f.out)
 		return nil
 	})
-}
-
-// confirm prints the survey, and asks before a rewind that cannot be consistent, or if transactions are in doubt.
-func (f *salvageFlags) confirm(cmd *cobra.Command, s *salvage.Survey) error {
-	err := printSurvey(cmd.OutOrStdout(), s, f.partial)
-	if err == nil && (len(s.InDoubt) > 0 || s.Rewound != nil && len(s.Rewound.Compacted) > 0) {
-		_, err = f.change.Agreed(cmd) // a refusal is an error
-	}
-	return err
 }
 
 // printRanges says what each range may lack if its newest writes are saved.
@@ -153,7 +149,7 @@ func printRanges(w io.Writer, s *salvage.Survey) error {
 	}
 	switch {
 	case s.Mixed != "":
-		fmt.Fprintln(w, "\nWarning: without --rewind, the file has a state that may never have existed.")
+		fmt.Fprintln(w, "\nWarning: the newest writes of these ranges are a state that may never have existed.")
 	case unsure == 0 && (len(s.Lost)+len(s.InDoubt)+len(s.Caveats) > 0 || s.Missing != nil || !s.Leases.Whole() || !s.Placement.Whole()):
 		fmt.Fprintln(w)
 	case unsure == 0:

@@ -4,11 +4,9 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/salvage"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
-	"github.com/spf13/cobra"
 )
 
 func wholeSurvey() *salvage.Survey {
@@ -16,7 +14,7 @@ func wholeSurvey() *salvage.Survey {
 	return &salvage.Survey{Ranges: []salvage.Range{whole}, Placement: whole, Leases: whole}
 }
 
-// TestSalvageSaysWhatMayBeMissing: only a survey without any doubt reassures, and none of these doubts needs consent.
+// TestSalvageSaysWhatMayBeMissing: only a survey without any doubt reassures.
 func TestSalvageSaysWhatMayBeMissing(t *testing.T) {
 	for name, tc := range map[string]struct {
 		change           func(*salvage.Survey)
@@ -31,31 +29,22 @@ func TestSalvageSaysWhatMayBeMissing(t *testing.T) {
 		"rewound to the last": {func(s *salvage.Survey) { s.Rewound = &salvage.Rewound{Revision: 5, Newest: 5} }, false, true},
 	} {
 		var out strings.Builder
-		cmd, s := &cobra.Command{}, wholeSurvey()
-		cmd.SetOut(&out)
-		cmd.SetIn(strings.NewReader(""))
+		s := wholeSurvey()
 		tc.change(s)
-		err, says := new(salvageFlags).confirm(cmd, s), func(text string) bool { return strings.Contains(out.String(), text) }
+		err, says := printSurvey(&out, s, false), func(text string) bool { return strings.Contains(out.String(), text) }
 		if err != nil || says("nothing that was acknowledged") != tc.reassures || says("may be missing") != tc.warns {
 			t.Errorf("%s: error %v after:\n%s", name, err, out.String())
 		}
 	}
 }
 
-// TestSalvageAsksInDoubt: salvage needs consent if, and only if, it lists batches in doubt.
-func TestSalvageAsksInDoubt(t *testing.T) {
-	for _, tc := range []struct{ doubt, yes, fails bool }{{}, {doubt: true, fails: true}, {doubt: true, yes: true}} {
-		var out strings.Builder
-		cmd, s, f := &cobra.Command{}, wholeSurvey(), &salvageFlags{change: cli.ChangeOptions{Yes: tc.yes}}
-		cmd.SetOut(&out)
-		cmd.SetIn(strings.NewReader(""))
-		if tc.doubt {
-			s.InDoubt = []*pontoonpb.BatchInDoubt{{Id: "b1"}}
-		}
-		err := f.confirm(cmd, s)
-		listed, reassured := strings.Contains(out.String(), "b1 has no known outcome"), strings.Contains(out.String(), "nothing that was acknowledged")
-		if (err != nil) != tc.fails || listed != tc.doubt || reassured == tc.doubt {
-			t.Errorf("%+v: error %v after:\n%s", tc, err, out.String())
-		}
+// TestSalvageListsInDoubt: only --rewind=false leaves batches in doubt, and has accepted them.
+func TestSalvageListsInDoubt(t *testing.T) {
+	var out strings.Builder
+	s := wholeSurvey()
+	s.InDoubt = []*pontoonpb.BatchInDoubt{{Id: "b1"}}
+	err := printSurvey(&out, s, false)
+	if err != nil || !strings.Contains(out.String(), "b1 has no known outcome") || strings.Contains(out.String(), "nothing that was acknowledged") {
+		t.Errorf("error %v after:\n%s", err, out.String())
 	}
 }

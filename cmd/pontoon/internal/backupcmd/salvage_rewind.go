@@ -8,27 +8,19 @@ import (
 	"github.com/pontoon-kv/pontoon/backup"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/salvage"
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
-	"github.com/pontoon-kv/pontoon/proto/ids"
 )
 
 // printRewind says to which state the keys are rewound, and what may differ from it.
 func printRewind(w io.Writer, r *salvage.Rewound) {
 	fmt.Fprintf(w, "All keys are saved as they were at revision %d.\n", r.Revision)
 	if r.Newest > r.Revision {
-		fmt.Fprintf(w, "Later writes, up to revision %d, are dropped, because the keys from %s to %s are not known to have all of them.\n",
-			r.Newest, ids.KeyString(r.Oldest.Start), spanEnd(r.Oldest))
+		fmt.Fprintf(w, "Later writes are dropped, because %s: %s, up to revision %d.\n",
+			r.Cause(), humanize.Count(r.Dropped, "write"), r.Newest)
 	} else {
 		fmt.Fprintln(w, "No directory has a later write, but writes after the newest copy was taken may be missing.")
 	}
 	for _, caveat := range r.Caveats {
 		fmt.Fprintf(w, "Warning: %s.\n", caveat)
-	}
-	for _, s := range r.Compacted {
-		fmt.Fprintf(w, "Warning: a compaction has removed that revision for the keys from %s to %s.\n", ids.KeyString(s.Start), spanEnd(s))
-	}
-	if len(r.Compacted) > 0 {
-		fmt.Fprintln(w, "These keys are saved in a later state. They may be inconsistent with each other and with the rest, "+
-			"and transactions may be partly applied.")
 	}
 }
 

@@ -170,7 +170,8 @@ func (o *saveOptions) save(ctx context.Context) error {
 				return err
 			}
 		case o.id == 0 && o.noQuorum && !o.stale && o.scope.Prefix == "":
-			fmt.Fprintln(o.progress.Out, "warning: quorum is lost; saving one node's replicas, which may lack the latest writes")
+			fmt.Fprintln(o.progress.Out, "warning: quorum is lost; saving one node's replicas, which may lack the latest writes; "+
+				"that node logs any writes that it drops to keep transactions whole")
 			o.stale = true
 		case o.id == 0 || time.Since(heard) > cli.DeafFor:
 			return err
