@@ -82,6 +82,9 @@ func checkMove(c *balancer.Cluster, r *balancer.Range, from ids.NodeID, to *bala
 	case rule != nil && !rule.Allows(to.Labels):
 		return "", refused("the placement rule for %v does not allow replicas on node %v: choose another node, or change the rule",
 			rule, to.ID)
+	case c.Settings.Rules.Excludes(r.Desc, to.Labels):
+		return "", refused("a placement rule for some keys of range %d does not allow replicas on node %v: "+
+			"choose another node, or wait until the range is split", r.Desc.ID, to.ID)
 	}
 	d := *r.Desc
 	d.Replicas = slices.DeleteFunc(slices.Clone(d.Replicas), func(rep ids.ReplicaDesc) bool {

@@ -124,6 +124,9 @@ func jobStep(c *balancer.Cluster, j catalog.Job, agreed time.Time) (r *balancer.
 	if over == "" && !c.Lasting(j.To) {
 		over = "the target node failed or is leaving"
 	}
+	if over == "" && !slices.Contains(r.CaughtUp, j.To) && c.Settings.Rules.Excludes(r.Desc, nodeOf(c, j.To).Labels) {
+		over = "a placement rule excludes the target node"
+	}
 	if over == "" && r.Doing == nil && step != nil && step.Kind == balancer.AddLearner {
 		to := *nodeOf(c, j.To)
 		if losesVoter(c, r) { // the job must not wait for other copies, because it keeps the planner from repairing the range

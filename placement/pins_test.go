@@ -162,3 +162,16 @@ func TestPresplitStaysScattered(t *testing.T) {
 		}
 	}
 }
+
+// TestStrictRuleEndsMoveJob: the rule was set after the job had been accepted.
+func TestStrictRuleEndsMoveJob(t *testing.T) {
+	c := lopsided()
+	c.Nodes[3].Labels = map[string]string{"region": "us"}
+	job := catalog.Job{Kind: catalog.JobMove, Range: 3, From: 2, To: 4}
+	for _, fallback := range []bool{false, true} {
+		c.Settings.Rules = rule.NewSet(&rule.Rule{Forbid: []string{"region=us"}, Fallback: fallback})
+		if _, step, over := jobStep(c, job, time.Now()); (over == "") != fallback {
+			t.Errorf("fallback %v: the job has the step %v, and ends with %q", fallback, step, over)
+		}
+	}
+}

@@ -29,7 +29,8 @@ func TestRuleCommands(t *testing.T) {
 	r.says(`expected NAME=VALUE`, 2, "rule", "set", "/a/", "--require=ssd")
 	r.says(`expected one prefix`, 2, "rule", "set", "--replicas=3")
 	r.says(`its prefix is`, 1, "cluster", "settings", "rule/x={}", "--yes")
-	r.says(`one NAME=VALUE per list entry`, 1, "cluster", "settings", `rule/={"forbid":["zone=a,zone=b"]}`, "--yes")
+	r.says(`one NAME=VALUE per list entry`, 1, "cluster", "settings", `rule/={"forbid":["zone=a,zone=b"],"fallback":true}`, "--yes")
+	r.says(`must state "fallback"`, 1, "cluster", "settings", `rule/={"forbid":["zone=a"]}`, "--yes")
 	for text, want := range map[string]string{
 		"rules: [{replicas: 3}]":                 "line 1: the rule has no prefix",
 		"rules: [{prefix: a, replica: 3}]":       `unknown field "replica"`,
@@ -40,11 +41,11 @@ func TestRuleCommands(t *testing.T) {
 		r.says(want, 2, "rule", "set", "--file", file(text))
 	}
 
-	rules := file(`rules: [{prefix: "", forbid: [role=events]}, {prefix: /a/, require: [role=events]}]`)
+	rules := file(`rules: [{prefix: "", forbid: [role=events], fallback: true}, {prefix: /a/, require: [role=events]}]`)
 	r.says(`(?s)0 of \d+ ranges break the rule for "".*the rule for "/a/" cannot be met`, 1, "balance", "simulate", "--live", rules)
 	r.says(`(?s)^{\s+"set": .*"effects": .*"applied": false\s+}\n.*Dry run`, 0, "rule", "set", "--file", rules, "--dry-run", "-o", "json")
 	r.says(`"applied": true`, 0, "rule", "set", "--file", rules, "--yes", "-o", "json")
-	r.says(`(?s)"/a/" +1 \(default\) +role=events .* cannot be met.*warning: .*add or label nodes`, 0, "rule", "list")
+	r.says(`(?s)role=events +yes .*"/a/" +1 \(default\) +role=events +- +no .* cannot be met.*warning: .*add or label nodes`, 0, "rule", "list")
 	r.says(`the placement rule for "/a/" cannot be met`, 3, "cluster", "status")
 	r.says(`Tolerates  no node failures\nDisks`, 3, "cluster", "status")
 	r.says(`inherits nothing from the rule for "/a/"`, 0, "rule", "set", "/a/b/", "--dry-run")
@@ -96,7 +97,7 @@ func TestRestoredRules(t *testing.T) {
 	d = startDev(t, "--nodes=1", "--data-dir", dir)
 	defer d.Stop(t)
 	r.cli = d.Client(t)
-	r.says(`"/t/" .* role=events`, 0, "rule", "list")
+	r.says(`"/t/" .* role=events +no `, 0, "rule", "list")
 	r.does(0, "rule", "remove", "/u/", "--yes")
 	for began := time.Now(); !strings.Contains(r.does(0, "rule", "list"), " met"); time.Sleep(200 * time.Millisecond) {
 		if time.Since(began) > time.Minute {

@@ -157,7 +157,7 @@ func (w *world) setRule() (*pontoonpb.FaultTolerance, bool) {
 	}
 	r := &rule.Rule{
 		Prefix: pickOne(w.rng, rulePrefixes...), Replicas: pickOne(w.rng, 0, 0, 1, 2, 3, 3, 3, 3, 5, 5),
-		Require: label(3), Forbid: label(3), Leaders: label(4),
+		Require: label(3), Forbid: label(3), Leaders: label(4), Fallback: true,
 	}
 	if r.Check() != nil {
 		return nil, false

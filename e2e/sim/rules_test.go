@@ -17,7 +17,7 @@ import (
 )
 
 // TestEventsRules applies the manual's example under writes, with a leader preference, and then loses a node that
-// the rule needs.
+// the rule needs. Another node stands in only once the rule has a fallback.
 func TestEventsRules(t *testing.T) {
 	runSeed(t, max(*seedFlag, 1), func(t *testing.T, seed uint64) {
 		const events = "/registry/events/"
@@ -28,8 +28,9 @@ func TestEventsRules(t *testing.T) {
 			}
 		}})
 		stop := c.writeUnder(events, "/registry/pods/")
+		eventsRule := rule.Rule{Prefix: events, Replicas: 3, Require: []string{"role=events"}, Leaders: []string{"name=7"}}
 		for _, r := range []rule.Rule{
-			{Prefix: events, Replicas: 3, Require: []string{"role=events"}, Leaders: []string{"name=7"}},
+			eventsRule,
 			{Prefix: "", Replicas: 5, Forbid: []string{"role=events"}},
 		} {
 			c.must(c.Node(2).Process().PutSetting(t.Context(), r.Setting(), r.Value()))
@@ -53,10 +54,20 @@ func TestEventsRules(t *testing.T) {
 		stop()
 
 		c.Kill(8)
+		time.Sleep(30 * time.Second) // three times RepairAfter
+		c.must(placed(func(nodes []int) bool { return slices.Equal(nodes, []int{6, 7, 8}) }))
+		o, err := c.Node(1).Process().Admin().Overview(auth.AsNode(t.Context()), &pontoonpb.OverviewRequest{})
+		c.must(err)
+		if !strings.Contains(fmt.Sprint(o.Coming), "placement rules exclude") {
+			t.Errorf("status does not say why the replica is not replaced: %v", o.Coming)
+		}
+
+		eventsRule.Fallback = true
+		c.must(c.Node(2).Process().PutSetting(t.Context(), eventsRule.Setting(), eventsRule.Value()))
 		c.Eventually(time.Minute, "another node stands in", func() error {
 			return placed(func(nodes []int) bool { return len(nodes) == 3 && slices.Equal(nodes[1:], []int{6, 7}) })
 		})
-		o, err := c.Node(1).Process().Admin().Overview(auth.AsNode(t.Context()), &pontoonpb.OverviewRequest{})
+		o, err = c.Node(1).Process().Admin().Overview(auth.AsNode(t.Context()), &pontoonpb.OverviewRequest{})
 		c.must(err)
 		unmet := func(p *pontoonpb.Problem) bool { return p.Kind == "rule-unmet" && strings.Contains(p.Text, events) }
 		few := func(p *pontoonpb.Problem) bool { return p.Kind == "range-few-replicas" }

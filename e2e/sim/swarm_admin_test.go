@@ -33,7 +33,8 @@ func (r *swarmRun) mustPutSetting(name string, value []byte) {
 	r.expect(servedWithin, name+" is set", func(ctx context.Context) error { return r.putSetting(ctx, r.anyNode(), name, value) })
 }
 
-// changeRules keeps changing the replication factors of the cluster and of some prefixes.
+// changeRules keeps changing the replication factors of the cluster and of some prefixes. The rule for "k1" first
+// forbids a node, which leaves its ranges under-replicated if they need all nodes.
 func (r *swarmRun) changeRules() {
 	prefixes := []string{"", "k0", "k1"}
 	r.every(5*time.Second, func(ctx context.Context, n *Node, rng *rand.Rand) {
@@ -43,6 +44,9 @@ func (r *swarmRun) changeRules() {
 			return
 		}
 		set := rule.Rule{Prefix: oneOf(rng, prefixes...), Replicas: factor}
+		if set.Prefix == "k1" {
+			r.forbidBriefly(ctx, n, set, oneOf(rng, r.c.staying()...))
+		}
 		_ = r.putSetting(ctx, n, set.Setting(), set.Value())
 	})
 	r.atEnd = append(r.atEnd, func() {
@@ -51,6 +55,15 @@ func (r *swarmRun) changeRules() {
 			r.mustPutSetting((&rule.Rule{Prefix: prefix}).Setting(), nil)
 		}
 	})
+}
+
+// forbidBriefly sets a strict rule that excludes a node, and gives the planner time to act on it. The caller replaces the
+// rule, because it could block a decommission.
+func (r *swarmRun) forbidBriefly(ctx context.Context, n *Node, set rule.Rule, excluded *Node) {
+	set.Forbid = []string{fmt.Sprint("node=", excluded.index)}
+	if r.putSetting(ctx, n, set.Setting(), set.Value()) == nil {
+		time.Sleep(2 * time.Second)
+	}
 }
 
 // initialBalance returns the balance settings with which the cluster began. --replicas is stored among them, so empty

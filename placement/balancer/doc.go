@@ -59,6 +59,7 @@
 //
 // # Other files
 //
+// strict.go keeps ranges off the nodes that their rules exclude.
 // rangesize.go says how large ranges may be, runs.go keeps adjacent ones together, and shortfall.go sums up what fits nowhere.
 // Whether leaders are gathered or spread is not part of a plan. The caller asks a Chooser for it before each one.
 package balancer

@@ -19,7 +19,12 @@ func (p *Planner) finish() {
 				p.remove(g, l, "its node "+a.title()+" failed or is decommissioning, and it is not a voter yet")
 				return
 			}
-			if a.condition == unreachable && len(g.stay) < g.target && g.pool.find(slices.Concat(g.stay, g.learners)).exists() {
+			if p.survey.excludes(g.i, l) && !p.ledger.caughtUp(g.r, l) {
+				p.remove(g, l, "the range's rule excludes "+a.title()+", which has no complete copy yet")
+				return
+			}
+			urgent := a.condition == unreachable && len(g.stay) < g.target
+			if urgent && p.survey.permitted(g.i, g.pool.find(slices.Concat(g.stay, g.learners))).exists() {
 				p.remove(g, l, "its node "+a.title()+" is unreachable, and the range needs a voter now")
 				return
 			}

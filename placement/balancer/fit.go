@@ -88,9 +88,9 @@ func (s *survey) closesNeedlessly(i int32, from, to []int32, n int32, before uin
 func (s *survey) findSpace(i int32, others []int32) spot {
 	o := s.pools[i]
 	if best := o.find(others); !best.exists() || s.fitsNow(i, best.node) {
-		return best
+		return s.permitted(i, best)
 	}
-	return o.findBy(s.ledger.known, others, func(n int32) float64 {
+	best := o.findBy(s.ledger.known, others, func(n int32) float64 {
 		switch key := o.places.keyOf(n); {
 		case key == keyNone || s.fitsNow(i, n) || s.hasReplica(i, n):
 			return key
@@ -99,6 +99,7 @@ func (s *survey) findSpace(i int32, others []int32) spot {
 		}
 		return keyNone
 	})
+	return s.permitted(i, best)
 }
 
 // findIgnoringSpace returns the best place beside others if all disks were large enough.
@@ -118,12 +119,12 @@ func (g *group) worsens(others []int32, to spot) bool {
 
 // needsSpace reports whether a range gets no new replica beside others until there is more disk space. to is the best
 // place that has space. A repair takes any, but a decommission does not give up a rule or a failure domain.
-func (l *ledger) needsSpace(g *group, others []int32, to spot) bool {
+func (s *survey) needsSpace(g *group, others []int32, to spot) bool {
 	repair := len(others)+len(g.leave) < g.target
 	if to.exists() && (repair || !g.worsens(others, to)) {
 		return false
 	}
-	ideal := l.findIgnoringSpace(g.pool, others, func(int32) float64 { return 0 })
+	ideal := s.permitted(g.i, s.ledger.findIgnoringSpace(g.pool, others, func(int32) float64 { return 0 }))
 	return ideal.exists() && (!to.exists() || ideal.cost < to.cost)
 }
 
@@ -132,7 +133,7 @@ func (l *ledger) needsSpace(g *group, others []int32, to spot) bool {
 func (s *survey) markCramped() {
 	for _, i := range s.unsettled {
 		if g := s.classify(i); len(g.leave) > 0 && len(g.stay)+len(g.learners) < g.target {
-			if others := slices.Concat(g.stay, g.learners); s.ledger.needsSpace(g, others, s.findSpace(i, others)) {
+			if others := slices.Concat(g.stay, g.learners); s.needsSpace(g, others, s.findSpace(i, others)) {
 				s.marks[i] |= cramped | unplaced
 			}
 		}

@@ -218,7 +218,7 @@ func (p *Planner) transfer(i, to int32, reason string) {
 func (p *Planner) grow(g *group, reason string) {
 	others := slices.Concat(g.stay, g.learners)
 	s := p.survey.findSpace(g.i, others)
-	if p.ledger.needsSpace(g, others, s) {
+	if p.survey.needsSpace(g, others, s) {
 		p.draft.refuse(g.i, -1, noSpace)
 		ideal := p.ledger.findIgnoringSpace(g.pool, others, func(int32) float64 { return 0 })
 		p.survey.halveToFit(g.i, func(n int32) bool {
@@ -230,6 +230,8 @@ func (p *Planner) grow(g *group, reason string) {
 		return
 	}
 	switch {
+	case !s.exists() && p.survey.withholds(g):
+		p.draft.refuse(g.i, -1, noEligibleNode)
 	case !s.exists():
 		p.draft.refuse(g.i, -1, "no other node can accept a replica")
 	case p.draft.by == Decommission && g.pool.bars(s.node) && g.pool.usable >= g.target:

@@ -45,7 +45,7 @@ func (p *Planner) fillLearnerNode(n int32) {
 		}
 		rep, has := p.ranges[i].Desc.On(a.ID)
 		barred := p.survey.pools[i].bars(n) && !p.survey.isPlacement(i)
-		if barred && a.staysLearner(rep) {
+		if barred && a.staysLearner(rep) && p.survey.marks[i]&straddles == 0 {
 			p.draft.step(i, Step{Kind: RemoveReplica, Remove: a.ID, Reason: "the range's rule does not allow the learner " + a.title()})
 		}
 		if has || barred {

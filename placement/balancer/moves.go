@@ -107,6 +107,9 @@ func (q *moveQueue) accepts(i int32, nodes []int32, patient bool) bool {
 		if !a.member() || a.ineligible != "" && !q.survey.hasReplica(i, n) && !(patient && a.condition == unreachable) {
 			return false
 		}
+		if q.survey.excludes(i, n) && !q.survey.hasReplica(i, n) { // a forced move may be older than the rule
+			return false
+		}
 		if q.sheds(i, n) || !q.survey.fits(i, n) && !q.survey.hasReplica(i, n) {
 			return false
 		}

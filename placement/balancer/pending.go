@@ -68,11 +68,15 @@ func (p *Planner) lacksVoters(g *group, n int32, accepting int) bool {
 	if votes && slices.ContainsFunc(g.r.Desc.Replicas, func(r ids.ReplicaDesc) bool { return r.Leaving }) {
 		return true // a joint configuration still needs a quorum of the old voters
 	}
-	for _, v := range g.voters {
-		accepting -= b2i(p.ledger.nodes[v].ineligible == "")
+	if len(g.stay) >= g.target || p.survey.excludes(g.i, n) {
+		return false
+	}
+	for i := range p.ledger.nodes {
+		unusable := slices.Contains(g.voters, int32(i)) || p.survey.excludes(g.i, int32(i))
+		accepting -= b2i(unusable && p.ledger.nodes[i].ineligible == "")
 	}
 	if p.growsByTwo(g) && accepting < 2 {
 		return false // the second new voter is unreachable, and one alone would add no tolerance
 	}
-	return len(g.stay) < g.target && (!votes || accepting > 0)
+	return !votes || accepting > 0
 }

@@ -14,7 +14,7 @@ import (
 // Without placement rules there are two pools: the placement group, and all other ranges.
 //
 // Eligibility is a cost, not a filter: a replica on a barred node is worse than any spread across failure domains,
-// but better than no replica. So a rule that cannot be met never stops a repair.
+// but better than no replica. For the ranges of a strict rule, strict.go then rejects such a place.
 type pool struct {
 	places *places
 	// wanted is the configured number of voters, and target the number that fits the cluster.
@@ -174,12 +174,14 @@ func (o *pool) equals(other *pool) bool {
 	return o.wanted == other.wanted && o.target == other.target && o.keepSurplus == other.keepSurplus && slices.Equal(o.barred, other.barred)
 }
 
-// newPool returns a pool whose eligible nodes are those that any of the rules allows.
+// newPool returns a pool whose eligible nodes are those that any of the rules allows, and no strict one excludes.
 func (ps *pools) newPool(wanted, target int, rules []*rule.Rule, keepSurplus string) *pool {
 	o := &pool{places: &ps.ledger.places, wanted: wanted, target: target, keepSurplus: keepSurplus, smallWeight: smallWeight}
 	for n := range ps.ledger.known {
 		a := &ps.ledger.nodes[n]
-		allowed := a.State == Gone || slices.ContainsFunc(rules, func(r *rule.Rule) bool { return r.Allows(a.Labels) })
+		suits := slices.ContainsFunc(rules, func(r *rule.Rule) bool { return r.Allows(a.Labels) })
+		excluded := slices.ContainsFunc(rules, func(r *rule.Rule) bool { return r.Excludes(a.Labels) })
+		allowed := a.State == Gone || suits && !excluded
 		if o.barred = append(o.barred, !allowed); allowed {
 			o.allowed = append(o.allowed, int32(n))
 			o.usable += b2i(a.member())

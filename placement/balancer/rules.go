@@ -47,7 +47,7 @@ func Rules(c *Cluster) []RuleState {
 				s.Ranges++
 				s.Bytes += g.r.Bytes / uint64(len(rules))
 				s.Pending += b2i(len(rules) > 1 || len(g.voters) != g.target || len(g.lost) > 0 || g.pool.misplaced(g.voters) > 0)
-				s.Displaced += b2i(len(rules) == 1 && (g.pool.displaces(g.voters) ||
+				s.Displaced += b2i(len(rules) == 1 && (g.pool.displaces(g.voters) || p.survey.withholds(g) ||
 					short != nil && short.Ranges[g.r.Desc.ID] > len(g.leave)))
 				s.LedElsewhere += b2i(r.HasLeaders() && (g.leader < 0 || !r.Prefers(p.ledger.nodes[g.leader].Labels)))
 			}

@@ -71,6 +71,7 @@ func (w ruleWorld) changeRules() {
 			*list = append(*list, w.label())
 		}
 	}
+	r.Fallback = w.IntN(2) == 0
 	rules := slices.Clone(w.Settings.Rules.All())
 	if r.Check() == nil {
 		rules = append(rules, r)
@@ -150,6 +151,13 @@ func (w ruleWorld) need(r *rule.Rule) (voters, eligible int) {
 	return voters, w.count(func(n *Node) bool { return stays(n) && r.Allows(n.Labels) })
 }
 
+// excluded reports whether any key of a user range has a rule that keeps it off a node.
+func (w ruleWorld) excluded(d *ids.Descriptor, n *Node) bool {
+	_, rules := w.Settings.Rules.Within(d.Span)
+	excludes := func(r *rule.Rule) bool { return !r.Allows(n.Labels) && !r.Fallback }
+	return !ids.SystemSpan.Covers(d.Span) && slices.ContainsFunc(rules, excludes)
+}
+
 func (w ruleWorld) checkStep(s Step) error {
 	d := w.at(s.Range).Desc
 	_, rules := w.Settings.Rules.Within(d.Span)
@@ -157,9 +165,11 @@ func (w ruleWorld) checkStep(s Step) error {
 	case s.Range == ids.PlacementRange:
 	case s.Kind == Merge && w.Settings.Rules.IsBoundary(d.Span.End):
 		return fmt.Errorf("it merges across the boundary of a rule")
+	case s.Kind == AddLearner && w.excluded(d, &w.Nodes[s.Node-10]):
+		return fmt.Errorf("a strict rule excludes the node")
 	case s.Kind == AddLearner:
 		allowed := func(n *Node) bool {
-			return slices.ContainsFunc(rules, func(r *rule.Rule) bool { return r.Allows(n.Labels) })
+			return !w.excluded(d, n) && slices.ContainsFunc(rules, func(r *rule.Rule) bool { return r.Allows(n.Labels) })
 		}
 		free := w.count(func(n *Node) bool { _, has := d.On(n.ID); return !has && n.Live && n.State == Up && allowed(n) })
 		if !allowed(&w.Nodes[s.Node-10]) && free > 0 {
@@ -194,7 +204,7 @@ func (w ruleWorld) follows(r *Range) error {
 		// Two nodes have one copy or two. If most nodes are unreachable, none is replaced.
 	case eligible < voters && !reported, eligible >= voters && reported && !own.HasLeaders():
 		return fmt.Errorf("%v needs %d of %d eligible nodes, but reported is %v", own, voters, eligible, reported)
-	case nodes >= voters && w.count(good) < voters:
+	case nodes >= voters && w.count(good) < voters && (!own.Strict() || eligible >= voters):
 		return fmt.Errorf("%v has too few voters", d)
 	case eligible > voters && len(d.Replicas) != voters,
 		eligible >= voters && w.count(func(n *Node) bool { return good(n) && own.Allows(n.Labels) }) != voters:
@@ -206,7 +216,8 @@ func (w ruleWorld) follows(r *Range) error {
 }
 
 func TestRuleSteps(t *testing.T) {
-	inZ2 := rule.Rule{Require: []string{"zone=z2"}}
+	inZ2 := rule.Rule{Require: []string{"zone=z2"}, Fallback: true}
+	onlyZ2 := rule.Rule{Require: inZ2.Require}
 	for _, c := range []struct {
 		name, nodes, ranges string
 		rule                rule.Rule
@@ -216,6 +227,12 @@ func TestRuleSteps(t *testing.T) {
 		{"repairs on a barred node", "a/z1 b/z2 c/z2 d/z2:lost", "b* c d", inZ2, "10 add a", "cannot be met"},
 		{"decommission waits for an eligible node", "a/z1 b/z2 c/z2 d/z2:leaving e/z2:silent", "b* c d", inZ2, "", "no other node that"},
 		{"an unmet rule keeps replicas", "a b c d e", "a* b c d e", inZ2, "", "keeping a surplus voter"},
+		{"strict: no repair on a barred node", "a/z1 b/z2 c/z2 d/z2:lost", "b* c d", onlyZ2, "", "--fallback"},
+		{"strict: repairs on an eligible node", "a/z1 b/z2 c/z2 d/z2:lost e/z2", "b* c d", onlyZ2, "10 add e", "is lost"},
+		{"strict: no decommission to a barred node", "a/z1 b/z2 c/z2 d/z2:leaving", "b* c d", onlyZ2, "", "--fallback"},
+		{"strict: moves to an eligible node", "a/z1 b/z1 c/z1 d/z2", "a b* c", onlyZ2, "10 add d", "does not allow the replica on a"},
+		{"strict: keeps replicas on barred nodes", "a/z1 b/z1 c/z1 d/z3", "a* b c", onlyZ2, "", "next: nothing"},
+		{"strict: abandons a copy to a barred node", "a/z1 b/z2 c/z2 d/z2:lost", "b* c d a-", onlyZ2, "10 remove -a", "no complete copy"},
 		{"a lower factor", "a b c d", "a* b c", rule.Rule{Replicas: 2}, "10 remove -b", "2 replicas"},
 		{"splits before it shrinks", "a b c", "a* b c", rule.Rule{Prefix: "000000", Replicas: 1}, `10 split "000001"`, "yet to be split"},
 		{"leader preference", "a/z1 b/z2 c/z3", "a* b c", rule.Rule{Leaders: []string{"zone=z3"}}, "10 lead c", "prefers c"},
@@ -282,7 +299,7 @@ func TestUnmetRuleKeepsVoters(t *testing.T) {
 	for _, state := range []NodeState{Leaving, Gone} {
 		c := parseCluster(t, "a b c d", "a b* c")
 		c.Nodes[0].State, c.Nodes[0].Live = state, state != Gone
-		c.Settings.Rules = rule.NewSet(&rule.Rule{Replicas: 1, Require: []string{"role=typo"}})
+		c.Settings.Rules = rule.NewSet(&rule.Rule{Replicas: 1, Require: []string{"role=typo"}, Fallback: true})
 		if got := script(MakePlan(c)); got != "10 add d" {
 			t.Errorf("a is %v: steps %q, want a new replica on d", state, got)
 		}

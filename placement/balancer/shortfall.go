@@ -34,7 +34,7 @@ func (s *survey) shortfall(c *Cluster) *space.Shortfall {
 	onDisk := diskSizes(c)
 	for i, f := range s.marks {
 		if f&misreplicated != 0 || s.pools[i].barred != nil {
-			k.add(s.classify(int32(i)), onDisk(&s.ranges[i]))
+			k.add(s.classify(int32(i)), onDisk(&s.ranges[i]), f&strict != 0)
 		}
 	}
 	if k.out.Replicas == 0 {
@@ -50,13 +50,13 @@ func (s *survey) shortfall(c *Cluster) *space.Shortfall {
 }
 
 // add assigns the replicas that a range lacks. Each needs its Stored size to start, and then takes onDisk.
-func (k *packing) add(g *group, onDisk uint64) {
+func (k *packing) add(g *group, onDisk uint64, isStrict bool) {
 	o, size, nodes := g.pool, float64(g.r.Stored()), slices.Concat(g.stay, g.learners)
 	byRule := o.keepSurplus == "" && g.r.Desc.ID != ids.PlacementRange // the placement group follows rules only if it can
 	if byRule {
 		nodes = slices.DeleteFunc(nodes, o.bars)
 	}
-	allowed := func(s spot) bool { return s.exists() && !(byRule && o.bars(s.node)) }
+	allowed := func(s spot) bool { return s.exists() && !((byRule || isStrict) && o.bars(s.node)) }
 	for len(nodes) < g.target {
 		to := k.ledger.findIgnoringSpace(o, nodes, func(n int32) float64 { return -k.spare[n] })
 		if !allowed(to) {

@@ -111,19 +111,21 @@ func (p *Planner) whyStays(i, n int32) string {
 		return "the repair scheduler is paused"
 	case p.ranges[i].Pinned:
 		return "the range is pinned: see pontoon job list"
-	case !p.replacement(i, p.queue.groupOf(i).voters, n, true).exists():
-		return "no other node can take the range: add a node, or free some space"
+	case p.replacement(i, p.queue.groupOf(i).voters, n, true).exists():
+		return "other ranges move first, or the range's replicas are changing"
+	case p.survey.marks[i]&strict != 0:
+		return "no other node that its rule allows can take the range: add or label a node, or free some space"
 	}
-	return "other ranges move first, or the range's replicas are changing"
+	return "no other node can take the range: add a node, or free some space"
 }
 
 // replacement returns the best node with space to take the place of node n among the nodes of range i. If force is
-// set and the range's rule allows none, it is one that the rule excludes.
+// set and the range's rule allows none, it is one that the rule excludes, unless the rule is strict.
 func (p *Planner) replacement(i int32, nodes []int32, n int32, force bool) spot {
 	others := slices.DeleteFunc(slices.Clone(nodes), func(m int32) bool { return m == n })
 	o := p.survey.pools[i]
 	return o.findBy(p.ledger.known, others, func(m int32) float64 {
-		if !p.survey.fits(i, m) || o.bars(m) && !force {
+		if !p.survey.fits(i, m) || o.bars(m) && !force || p.survey.excludes(i, m) {
 			return keyNone
 		}
 		return o.places.keyOf(m)

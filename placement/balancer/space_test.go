@@ -137,7 +137,7 @@ func shedAsLastResort(t *testing.T, seed int) {
 		for i := len(zones)/3 - 1; i < len(zones); i += len(zones) / 3 {
 			d.Nodes[i].Labels["role"] = "events"
 		}
-		d.Settings.Rules = rule.NewSet(&rule.Rule{Require: []string{"role=events"}})
+		d.Settings.Rules = rule.NewSet(&rule.Rule{Require: []string{"role=events"}, Fallback: true})
 		d.rest()
 	}
 	all := d.counts()[n]
@@ -278,7 +278,7 @@ func TestExplainFullNode(t *testing.T) {
 	all := strings.Join(append(ExplainNode(c, nodeID("a")), Explain(c, 10)...), "\n")
 	for _, want := range []string{
 		"a (zone 1) is full: 2 replicas", "its disk is full", "rules allow (3)", "replicas: 100%",
-		"the node is full, and holds 100%", "the replica stays on a, which is full, because no other node can take the range",
+		"the node is full, and holds 100%", "the replica stays on a, which is full, because no other node that its rule allows can take",
 	} {
 		if !strings.Contains(all, want) {
 			t.Errorf("no %q in\n%s", want, all)

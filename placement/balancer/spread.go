@@ -22,7 +22,7 @@ func (p *Planner) spreadOne(g *group) {
 	best, least, tooFull := spot{key: keyNone}, now, int32(-1)
 	for _, v := range g.voters {
 		others := g.others(v)
-		if s := g.pool.find(others); s.exists() && g.pool.cost(others)+s.cost < now && !p.survey.fits(g.i, s.node) {
+		if s := p.survey.permitted(g.i, g.pool.find(others)); s.exists() && g.pool.cost(others)+s.cost < now && !p.survey.fits(g.i, s.node) {
 			tooFull = s.node
 		}
 		if s := p.survey.findSpace(g.i, others); s.exists() && !slices.Contains(g.voters, s.node) {

@@ -75,6 +75,7 @@ const (
 	cramped                        // its decommission waits for disk space
 	anchored                       // it is dominant, or large and pinned: it counts in its copyset, but is not moved for balance
 	keptSmall                      // it is not merged, because a larger range would be halved
+	strict                         // its rule has no fallback to barred nodes
 )
 
 // scan makes one pass over all ranges.
@@ -128,6 +129,9 @@ func (s *survey) scanRange(i int32, ps *pools) {
 		f |= straddles | unplaced
 		s.straddling = append(s.straddling, i)
 	}
+	if o.barred != nil && s.set.Rules.Binding(r.Desc) != nil {
+		f |= strict
+	}
 	if len(h.voters) != wanted || len(r.Failed) > 0 {
 		f |= misreplicated
 	}
@@ -146,10 +150,10 @@ func (s *survey) scanRange(i int32, ps *pools) {
 	} else if r.Pinned {
 		f |= unplaced
 	}
-	if f&(misreplicated|learning|busy|straddles) == 0 && o.improvable(h.voters) {
+	s.marks[i] = f
+	if f&(misreplicated|learning|busy|straddles) == 0 && o.improvable(h.voters) && !s.confined(i, h.voters) {
 		s.scattered = append(s.scattered, i)
 	}
-	s.marks[i] = f
 	s.repairing = s.repairing || h.lost && h.learners > 0 && !s.copyStalled(r)
 	health := &s.health
 	health.Moving += b2i(h.learners > 0)

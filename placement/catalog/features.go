@@ -73,6 +73,8 @@ const (
 	FeatureDeletedTenants = "deleted-tenants"
 
 	FeatureSmallBlobs = "small-blobs"
+
+	FeatureStrictRules = "strict-rules"
 )
 
 type feature struct {
@@ -149,6 +151,8 @@ var features = []feature{
 	{FeatureDeletedTenants, "rejection of deleted tenants' certificates"},
 	// 0.7.0 can read such blob files, but would let their garbage fill a disk or a quota.
 	{FeatureSmallBlobs, "cheaper overwrites of small values"},
+	// 0.8.0 would put replicas on excluded nodes, and its replicas reject a batch of rules that has the field.
+	{FeatureStrictRules, "placement rules that require or forbid labels without --fallback"},
 }
 
 // The following is not gated, so an earlier release may find it in its data and in messages:

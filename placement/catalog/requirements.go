@@ -28,6 +28,7 @@ func Required(c *pontoonpb.PlacementCall) (features []string) {
 		need(FeatureTenantQuotas, isQuota && (q.Reads > 0 || q.Connections > 0))
 		need(FeatureLeaseOwners, isQuota && q.Leases > 0)
 		need(FeatureRules, rule.IsChange(set.GetName()))
+		need(FeatureStrictRules, rule.StatesFallback(set.GetName(), set.GetValue()))
 		need(FeatureFences, strings.HasPrefix(set.GetName(), gate.FenceSetting) && len(set.GetValue()) > 0)
 		need(FeatureFencingTokens, set.GetFencingToken() != 0)
 	}

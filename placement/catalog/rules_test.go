@@ -77,3 +77,30 @@ func TestRuleBatch(t *testing.T) {
 		t.Errorf("a batch up to the limit leaves %d settings: %v", len(k.Settings()), err)
 	}
 }
+
+// TestStrictRulesWaitForUpgrade: a replica of 0.8.0 would reject a batch that the others apply.
+func TestStrictRulesWaitForUpgrade(t *testing.T) {
+	strict := rule.Rule{Prefix: "a", Forbid: []string{"zone=a"}}
+	fallback := rule.Rule{Prefix: "b", Forbid: []string{"zone=a"}, Fallback: true}
+	plain := rule.Rule{Prefix: "c", Replicas: 5}
+	batch := func(rules ...rule.Rule) []byte { return (&rule.Batch{Set: rules}).Value() }
+	for _, tc := range []struct {
+		name  string
+		value []byte
+		waits bool
+	}{
+		{strict.Setting(), strict.Value(), true},
+		{strict.Setting(), nil, false},
+		{fallback.Setting(), fallback.Value(), false},
+		{rule.BatchSetting, batch(plain, strict), true},
+		{rule.BatchSetting, batch(plain, fallback), false},
+		{rule.BatchSetting, []byte(`{"set":[{"prefix":"a","fallback":true}]}`), true},
+		{rule.BatchSetting, []byte(`{"set":[{"prefix":"a","Fallback":null}]}`), true},
+	} {
+		set := &pontoonpb.SettingRecord{Name: tc.name, Value: tc.value}
+		required := Required(&pontoonpb.PlacementCall{Kind: &pontoonpb.PlacementCall_PutSetting{PutSetting: set}})
+		if err := Check(required, []string{FeatureRules}); (err != nil) != tc.waits {
+			t.Errorf("%s = %s: %v", tc.name, tc.value, err)
+		}
+	}
+}

@@ -181,6 +181,7 @@ func (t trouble) text(missing time.Duration) string {
 type census struct {
 	of           [lost + 1]group
 	cannotGrow   int // under-replicated ranges of which no node can host another replica
+	withheld     int // those among them that only their rule keeps from getting one
 	lostForSpace int // ranges that lack quorum only because snapshots do not fit
 }
 
@@ -202,9 +203,10 @@ func (j *judge) census() *census {
 		if t == fine {
 			continue
 		}
-		hosts := j.hostsFor(r)
-		j.forecastRepair(r, t, hosts)
+		hosts, excluded := j.hostsFor(r)
+		j.forecastRepair(r, t, hosts, excluded)
 		c.cannotGrow += b2i(t == few && hosts == 0)
+		c.withheld += b2i(t == few && hosts == 0 && excluded > 0)
 		if t == lost && j.noteLostForSpace(r) {
 			c.lostForSpace++
 		}

@@ -53,6 +53,8 @@ func (v *view) quorumRemedy() string {
 	return freeSpace
 }
 
+const withheldRemedy = "see pontoon rule list, and add or label nodes, or set the rule with --fallback"
+
 // repairRemedy says what an operator must do before under-replicated ranges can be repaired, or returns "".
 func (v *view) repairRemedy() string {
 	switch {
@@ -60,6 +62,8 @@ func (v *view) repairRemedy() string {
 		return ""
 	case v.Cluster.Settings.Paused[balancer.Repair]:
 		return resumeRemedy
+	case v.withheld > 0:
+		return "placement rules exclude the nodes that could host the missing replicas; " + withheldRemedy
 	case v.cannotGrow > 0:
 		return "no node can host the missing replicas; check pontoon node list for unreachable, drained or full nodes"
 	}

@@ -56,7 +56,7 @@ func compliance(c *balancer.Cluster) *pontoonpb.RuleReport {
 		m := &pontoonpb.RuleStatus{
 			Prefix: r.Prefix, Replicas: uint32(r.Replicas), Require: r.Require, Forbid: r.Forbid, Leaders: r.Leaders,
 			Voters: uint32(s.Voters), Ranges: uint32(s.Ranges), Bytes: s.Bytes, Pending: uint32(s.Pending),
-			LedElsewhere: uint32(s.LedElsewhere), State: "met",
+			LedElsewhere: uint32(s.LedElsewhere), State: "met", Strict: r.Strict(),
 		}
 		for _, n := range s.Nodes {
 			m.Nodes = append(m.Nodes, uint64(n))
@@ -116,7 +116,11 @@ func PreviewRules(now *balancer.Cluster, rules *rule.Set) *pontoonpb.RuleReport 
 // RuleWarnings returns a preview's sentences about the rules that its cluster cannot meet.
 func RuleWarnings(then *balancer.Cluster) (lines []string) {
 	for _, s := range balancer.UnmetRules(then) {
-		lines = append(lines, fmt.Sprintf("Afterwards, the rule for %v cannot be met: %s.", s.Rule, s.Unmet))
+		line := fmt.Sprintf("Afterwards, the rule for %v cannot be met: %s.", s.Rule, s.Unmet)
+		if s.Rule.Strict() && len(s.Nodes) < s.Voters {
+			line += " Its replicas stay, but missing ones are not added on excluded nodes."
+		}
+		lines = append(lines, line)
 	}
 	return lines
 }
@@ -130,9 +134,13 @@ func spareWarnings(c *balancer.Cluster, report *pontoonpb.RuleReport) (lines []s
 	}
 	for _, r := range report.Rules {
 		if eligible := len(r.Nodes); r.Unmet == "" && eligible == int(r.Voters) && eligible < members {
+			fate := "move to a node outside the rule, and return once"
+			if r.Strict {
+				fate = "are not replaced until"
+			}
 			lines = append(lines, fmt.Sprintf("Warning: the rule for %q has no spare node (%s for %s). If one is lost or runs "+
-				"short of disk space, its replicas move to a node outside the rule, and return once an eligible node can take them.",
-				r.Prefix, humanize.Count(eligible, "eligible node"), humanize.Count(eligible, "replica")))
+				"short of disk space, its replicas %s an eligible node can take them.",
+				r.Prefix, humanize.Count(eligible, "eligible node"), humanize.Count(eligible, "replica"), fate))
 		}
 	}
 	return lines

@@ -197,7 +197,7 @@ func (v *view) domainRemedy(d *pontoonpb.DomainTolerance) string {
 		return "wait until all nodes have reported to the new placement leader"
 	case v.Work.Replicas > 0 || slices.ContainsFunc(v.Cluster.Ranges, replacesVoter):
 		return "wait until rebalancing has finished"
-	case slices.ContainsFunc(v.Cluster.Settings.Rules.All(), func(r *rule.Rule) bool { return len(r.Require)+len(r.Forbid) > 0 }):
+	case slices.ContainsFunc(v.Cluster.Settings.Rules.All(), (*rule.Rule).Confines):
 		return fmt.Sprintf("pontoon rule list shows which keys depend on this %s: %s", d.Label, ruleRemedy)
 	}
 	return fmt.Sprintf("add nodes outside this %s, or lower the replicas or placementReplicas setting", d.Label)

@@ -135,7 +135,7 @@ func newLoss(from, to *pontoonpb.RuleTolerance) string {
 func confiningRule(c *balancer.Cluster, label string) *rule.Rule {
 	factors := c.Factors()
 	for _, r := range c.Settings.Rules.All() {
-		if len(r.Require)+len(r.Forbid) == 0 {
+		if !r.Confines() {
 			continue
 		}
 		eligible := slices.DeleteFunc(slices.Clone(c.Nodes), func(n balancer.Node) bool { return !n.Votes() || !r.Allows(n.Labels) })

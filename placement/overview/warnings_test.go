@@ -164,3 +164,17 @@ func TestDisplacedWarning(t *testing.T) {
 		}
 	}
 }
+
+// TestStatusSaysThatRuleWithholdsReplicas: n4 is healthy and empty, so the operator has to learn why it is not used.
+func TestStatusSaysThatRuleWithholdsReplicas(t *testing.T) {
+	const nodes = "n1 zone=a\nn2 zone=a\nn3 zone=a silent=9s\nn4 zone=b\n"
+	for _, voters := range []string{"n1* n2", "n1* n2 n3"} {
+		for _, fallback := range []bool{false, true} {
+			s := parseState(t, nodes+"range 3 - max "+voters)
+			s.Cluster.Settings.Rules = rule.NewSet(&rule.Rule{Require: []string{"zone=a"}, Fallback: fallback})
+			if got := show(Make(s, nil)); strings.Contains(got, "placement rules exclude") == fallback {
+				t.Errorf("voters %s, fallback %v:\n%s", voters, fallback, got)
+			}
+		}
+	}
+}

@@ -15,9 +15,19 @@ type Batch struct {
 	Remove []string `json:"remove,omitempty"` // prefixes
 }
 
+// storedBatch is a Batch in the form of its setting.
+type storedBatch struct {
+	Set    []stored `json:"set,omitempty"`
+	Remove []string `json:"remove,omitempty"`
+}
+
 // Value returns the value to put as BatchSetting.
 func (b *Batch) Value() []byte {
-	value, _ := json.Marshal(b) // strings and numbers cannot fail
+	s := storedBatch{Remove: b.Remove}
+	for _, r := range b.Set {
+		s.Set = append(s.Set, r.stored())
+	}
+	value, _ := json.Marshal(s) // strings and numbers cannot fail
 	return value
 }
 
@@ -30,7 +40,7 @@ func Expand(name string, value []byte) (map[string][]byte, error) {
 	if name != BatchSetting {
 		return map[string][]byte{name: value}, nil
 	}
-	var b Batch
+	var b storedBatch
 	dec := json.NewDecoder(bytes.NewReader(value))
 	dec.DisallowUnknownFields()
 	if err := dec.Decode(&b); err != nil {
@@ -40,8 +50,8 @@ func Expand(name string, value []byte) (map[string][]byte, error) {
 	for _, prefix := range b.Remove {
 		settings[SettingPrefix+prefix] = nil
 	}
-	for _, r := range b.Set {
-		settings[r.Setting()] = r.Value()
+	for _, s := range b.Set {
+		settings[s.Setting()] = s.rule().Value()
 	}
 	return settings, nil
 }

@@ -24,6 +24,9 @@ type Rule struct {
 	Require []string `json:"require,omitempty"`
 	Forbid  []string `json:"forbid,omitempty"`
 	Leaders []string `json:"leaders,omitempty"`
+	// Fallback lets a node that Require or Forbid excludes get a replica while no eligible node can take it. This field's
+	// JSON is that of files and output; settings have another default (see stored).
+	Fallback bool `json:"fallback,omitempty"`
 }
 
 // Limits. Every node reads all rules every few seconds, and the planner computes a layout for each.
@@ -46,16 +49,17 @@ func (r *Rule) Setting() string { return SettingPrefix + r.Prefix }
 
 // Value returns the value of the rule's setting. An empty value removes a rule.
 func (r *Rule) Value() []byte {
-	b, _ := json.Marshal(r) // strings and numbers cannot fail
+	b, _ := json.Marshal(r.stored()) // strings and numbers cannot fail
 	return b
 }
 
 // Parse reads the rule in a setting.
 func Parse(name string, value []byte) (*Rule, error) {
-	r := &Rule{}
-	if err := json.Unmarshal(value, r); err != nil {
+	var s stored
+	if err := json.Unmarshal(value, &s); err != nil {
 		return nil, fmt.Errorf("invalid placement rule in the setting %q: %w", name, err)
 	}
+	r := s.rule()
 	if r.Setting() != name {
 		return nil, fmt.Errorf("invalid placement rule in the setting %q: its prefix is %q", name, r.Prefix)
 	}
@@ -108,8 +112,20 @@ func (r *Rule) Summary() string {
 			text += part.words + strings.Join(part.labels, ",")
 		}
 	}
+	if r.Confines() && r.Fallback {
+		text += ", with fallback to excluded nodes"
+	}
 	return text
 }
+
+// Confines reports whether the rule has labels that exclude nodes.
+func (r *Rule) Confines() bool { return r != nil && len(r.Require)+len(r.Forbid) > 0 }
+
+// Strict reports whether the rule's keys rather lack a replica than get one on an excluded node.
+func (r *Rule) Strict() bool { return r.Confines() && !r.Fallback }
+
+// Excludes reports whether a node with these labels must not get a new replica of the rule's keys.
+func (r *Rule) Excludes(labels map[string]string) bool { return r.Strict() && !r.Allows(labels) }
 
 // Allows reports whether a node with these labels is eligible for replicas.
 func (r *Rule) Allows(labels map[string]string) bool {

@@ -2,6 +2,7 @@ package rule
 
 import (
 	"math/rand/v2"
+	"reflect"
 	"slices"
 	"strings"
 	"testing"
@@ -85,6 +86,29 @@ func TestParseRejects(t *testing.T) {
 	} {
 		if _, err := Parse("rule//a", []byte(value)); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: got %v, want %q", value, err, want)
+		}
+	}
+}
+
+// TestStoredFallback: 0.8.0 has written its settings, batches and backups without the field, and still has to read every
+// rule that is not strict.
+func TestStoredFallback(t *testing.T) {
+	labels := []string{"zone=a"}
+	for value, r := range map[string]Rule{
+		`{"prefix":"a","require":["zone=a"]}`:                 {Prefix: "a", Require: labels, Fallback: true},
+		`{"prefix":"a","forbid":["zone=a"],"fallback":false}`: {Prefix: "a", Forbid: labels},
+		`{"prefix":"a","replicas":5,"leaders":["zone=a"]}`:    {Prefix: "a", Replicas: 5, Leaders: labels},
+	} {
+		if got := string(r.Value()); got != value {
+			t.Errorf("%+v is stored as %s, want %s", r, got, value)
+		}
+		if got, err := Parse(r.Setting(), []byte(value)); err != nil || !reflect.DeepEqual(*got, r) {
+			t.Errorf("%s is read as %#v: %v", value, got, err)
+		}
+		batch := (&Batch{Set: []Rule{r}}).Value()
+		settings, err := Expand(BatchSetting, batch)
+		if err != nil || string(batch) != `{"set":[`+value+`]}` || string(settings[r.Setting()]) != value {
+			t.Errorf("the batch %s stores %s: %v", batch, settings, err)
 		}
 	}
 }

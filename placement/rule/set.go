@@ -112,4 +112,21 @@ func (s *Set) Within(span ids.Span) (bounds [][]byte, rules []*Rule) {
 	return s.bounds[first:last], s.segments[first : last+1]
 }
 
+// Binding returns the rules that can keep a range from getting a replica: those of its keys, if any of them is strict.
+// The placement group and the lease ranges have none, because they hold no user's keys, and all users depend on them.
+func (s *Set) Binding(d *ids.Descriptor) []*Rule {
+	if s == nil || d.ID == ids.PlacementRange || ids.SystemSpan.Covers(d.Span) {
+		return nil
+	}
+	if _, rules := s.Within(d.Span); slices.ContainsFunc(rules, (*Rule).Strict) {
+		return rules
+	}
+	return nil
+}
+
+// Excludes reports whether a node with these labels must not get a new replica of a range.
+func (s *Set) Excludes(d *ids.Descriptor, labels map[string]string) bool {
+	return slices.ContainsFunc(s.Binding(d), func(r *Rule) bool { return r.Excludes(labels) })
+}
+
 var noRule = []*Rule{nil}

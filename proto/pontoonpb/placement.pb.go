@@ -4251,6 +4251,7 @@ type RuleStatus struct {
 	Unmet         string                 `protobuf:"bytes,12,opt,name=unmet,proto3" json:"unmet,omitempty"`                                    // why the rule cannot be met, and the remedy; empty: it can
 	State         string                 `protobuf:"bytes,13,opt,name=state,proto3" json:"state,omitempty"`                                    // in a few words, such as "met" or "3 of 8 ranges pending"
 	Tolerance     *FaultTolerance        `protobuf:"bytes,14,opt,name=tolerance,proto3" json:"tolerance,omitempty"`                            // as in RuleTolerance; absent from previews
+	Strict        bool                   `protobuf:"varint,15,opt,name=strict,proto3" json:"strict,omitempty"`                                 // it excludes nodes, and has no fallback to them
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4381,6 +4382,13 @@ func (x *RuleStatus) GetTolerance() *FaultTolerance {
 		return x.Tolerance
 	}
 	return nil
+}
+
+func (x *RuleStatus) GetStrict() bool {
+	if x != nil {
+		return x.Strict
+	}
+	return false
 }
 
 type PlanReply struct {
@@ -6771,7 +6779,7 @@ const file_placement_proto_rawDesc = "" +
 	"RuleReport\x12+\n" +
 	"\x05rules\x18\x01 \x03(\v2\x15.pontoonpb.RuleStatusR\x05rules\x12\x18\n" +
 	"\aeffects\x18\x02 \x03(\tR\aeffects\x12\x1c\n" +
-	"\tshortfall\x18\x03 \x01(\tR\tshortfall\"\x8c\x03\n" +
+	"\tshortfall\x18\x03 \x01(\tR\tshortfall\"\xa4\x03\n" +
 	"\n" +
 	"RuleStatus\x12\x16\n" +
 	"\x06prefix\x18\x01 \x01(\tR\x06prefix\x12\x1a\n" +
@@ -6788,7 +6796,8 @@ const file_placement_proto_rawDesc = "" +
 	"\rled_elsewhere\x18\v \x01(\rR\fledElsewhere\x12\x14\n" +
 	"\x05unmet\x18\f \x01(\tR\x05unmet\x12\x14\n" +
 	"\x05state\x18\r \x01(\tR\x05state\x127\n" +
-	"\ttolerance\x18\x0e \x01(\v2\x19.pontoonpb.FaultToleranceR\ttolerance\"\xb6\b\n" +
+	"\ttolerance\x18\x0e \x01(\v2\x19.pontoonpb.FaultToleranceR\ttolerance\x12\x16\n" +
+	"\x06strict\x18\x0f \x01(\bR\x06strict\"\xb6\b\n" +
 	"\tPlanReply\x12+\n" +
 	"\x05rules\x18F \x01(\v2\x15.pontoonpb.RuleReportR\x05rules\x12)\n" +
 	"\x05steps\x18\x01 \x03(\v2\x13.pontoonpb.PlanStepR\x05steps\x12/\n" +

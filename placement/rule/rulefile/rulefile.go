@@ -53,7 +53,7 @@ func List(list *yaml.Node, needPrefix bool) (rules []*rule.Rule, err error) {
 
 // parseRule checks the rule after each value, so that an error has that value's line.
 func parseRule(n *yaml.Node, needPrefix bool) (*rule.Rule, error) {
-	f, err := fields(n, "prefix", "replicas", "require", "forbid", "leaders", "status") // rule list prints a status
+	f, err := fields(n, "prefix", "replicas", "require", "forbid", "leaders", "fallback", "status") // rule list prints a status
 	if err != nil {
 		return nil, err
 	}
@@ -67,7 +67,17 @@ func parseRule(n *yaml.Node, needPrefix bool) (*rule.Rule, error) {
 		return nil, errorAt(cmp.Or(prefix, n), `the rule has no prefix: write it in quotes, or use prefix: "" for all keys`)
 	}
 	return r, cmp.Or(parseReplicas(r, f["replicas"]), parseLabels(r, &r.Require, f["require"]),
-		parseLabels(r, &r.Forbid, f["forbid"]), parseLabels(r, &r.Leaders, f["leaders"]))
+		parseLabels(r, &r.Forbid, f["forbid"]), parseLabels(r, &r.Leaders, f["leaders"]), parseFallback(r, f["fallback"]))
+}
+
+func parseFallback(r *rule.Rule, n *yaml.Node) (err error) {
+	if isNull(n) {
+		return nil
+	}
+	if r.Fallback, err = strconv.ParseBool(n.Value); err != nil {
+		return errorAt(n, "invalid fallback %.40q for %v: expected true or false", n.Value, r)
+	}
+	return nil
 }
 
 func parseReplicas(r *rule.Rule, n *yaml.Node) (err error) {

@@ -72,6 +72,9 @@ func setCluster(ctx context.Context, o *cli.ChangeOptions, cmd *cobra.Command, a
 		if err := setting.Check(name, []byte(value)); err != nil { // before any of the changes is made
 			return err
 		}
+		if rule.ImpliesFallback(name, []byte(value)) {
+			return fmt.Errorf(`invalid value of the setting %q: a rule that excludes nodes must state "fallback"; use pontoon rule set`, name)
+		}
 		fmt.Fprintf(cmd.OutOrStdout(), "%s will be set to %q.\n", name, value)
 		warnOfSetting(cmd.OutOrStdout(), name, value)
 		if name == setting.Replication {

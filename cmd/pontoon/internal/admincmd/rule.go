@@ -44,6 +44,9 @@ func newRuleSetCommand() *cobra.Command {
 prefixes. Replicas move in the background; follow them with pontoon rule list.
 
 Labels are NAME=VALUE. A node matches --require or --leaders if it has one of the given values of each name.
+A node that --require or --forbid excludes gets no new replica, even if a range then stays under-replicated,
+unless the rule has --fallback.
+
 A file has the format of pontoon rule list -o yaml. It is applied atomically, and rules that it does not
 name are kept.`,
 		Example: `  pontoon rule set /registry/events/ --replicas 3 --require role=events
@@ -64,8 +67,8 @@ name are kept.`,
 				err = r.Check()
 			case file == "" || len(args) > 0 || o.tenant.Name != "":
 				err = errors.New(`expected one prefix, such as /app/ or "" for all keys, or --tenant, or --file`)
-			case slices.ContainsFunc([]string{"replicas", "require", "forbid", "leaders"}, cmd.Flags().Changed):
-				err = errors.New("--file cannot be combined with --replicas, --require, --forbid or --leaders")
+			case slices.ContainsFunc([]string{"replicas", "require", "forbid", "leaders", "fallback"}, cmd.Flags().Changed):
+				err = errors.New("--file cannot be combined with --replicas, --require, --forbid, --leaders or --fallback")
 			default:
 				rules, err = readRules(file, cmd.InOrStdin(), cmd.ErrOrStderr())
 			}
@@ -89,6 +92,7 @@ name are kept.`,
 	fs.StringSliceVar(&r.Require, "require", nil, "labels that a node needs to hold replicas")
 	fs.StringSliceVar(&r.Forbid, "forbid", nil, "labels that exclude a node")
 	fs.StringSliceVar(&r.Leaders, "leaders", nil, "labels of the nodes that should lead")
+	fs.BoolVar(&r.Fallback, "fallback", false, "put replicas on excluded nodes while no eligible node can take them")
 	fs.StringVarP(&file, "file", "f", "", "read rules from this YAML file, or from standard input if it is -")
 	return cmd
 }
@@ -318,7 +322,9 @@ func getRules(ctx context.Context, a *cli.Conn) (rules []*rule.Rule, err error) 
 }
 
 func ruleOf(s *pontoonpb.RuleStatus) *rule.Rule {
-	return &rule.Rule{Prefix: s.Prefix, Replicas: int(s.Replicas), Require: s.Require, Forbid: s.Forbid, Leaders: s.Leaders}
+	r := &rule.Rule{Prefix: s.Prefix, Replicas: int(s.Replicas), Require: s.Require, Forbid: s.Forbid, Leaders: s.Leaders}
+	r.Fallback = r.Confines() && !s.Strict
+	return r
 }
 
 func newRuleListCommand() *cobra.Command {
@@ -392,7 +398,8 @@ func (l *ruleTable) Warnings() (lines []string) {
 }
 
 func (l *ruleTable) Print(w io.Writer, wide bool) error {
-	t := term.NewTable(w, wide, []string{"PREFIX", "REPLICAS", "REQUIRE", "FORBID", "LEADERS", "NODES", "RANGES", "SIZE", "STATE"}, "TOLERATES")
+	columns := []string{"PREFIX", "REPLICAS", "REQUIRE", "FORBID", "FALLBACK", "LEADERS", "NODES", "RANGES", "SIZE", "STATE"}
+	t := term.NewTable(w, wide, columns, "TOLERATES")
 	labels := func(list []string) string { return cli.OrNone(strings.Join(list, ",")) }
 	for _, r := range l.Rules {
 		s, replicas := &r.Status, fmt.Sprint(r.Replicas)
@@ -403,7 +410,13 @@ func (l *ruleTable) Print(w io.Writer, wide bool) error {
 		if s.Tolerance != nil {
 			tolerates = humanize.Count(*s.Tolerance, "node")
 		}
-		t.Row(r.String(), replicas, labels(r.Require), labels(r.Forbid), labels(r.Leaders),
+		fallback := "-"
+		if r.Strict() {
+			fallback = "no"
+		} else if r.Fallback {
+			fallback = "yes"
+		}
+		t.Row(r.String(), replicas, labels(r.Require), labels(r.Forbid), fallback, labels(r.Leaders),
 			fmt.Sprint(len(s.Nodes)), fmt.Sprint(s.Ranges), humanize.Bytes(s.Bytes), s.State, tolerates)
 	}
 	return t.End()

@@ -54,6 +54,9 @@ func ruleFlags(r *rule.Rule) (flags []string) {
 	addLabels("--require", r.Require)
 	addLabels("--forbid", r.Forbid)
 	addLabels("--leaders", r.Leaders)
+	if r.Fallback {
+		flags = append(flags, "--fallback")
+	}
 	return flags
 }
 
