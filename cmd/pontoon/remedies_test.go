@@ -71,7 +71,7 @@ func TestTenantDeletePrintsItsRules(t *testing.T) {
 	})
 }
 
-func TestSavedSettingsWarnOfFixedSize(t *testing.T) {
+func TestSavedSettingsKeepAutomaticSizes(t *testing.T) {
 	t.Parallel()
 	withTenantHost(t, "", func(h tenantHost) {
 		var saved struct {
@@ -92,9 +92,12 @@ func TestSavedSettingsWarnOfFixedSize(t *testing.T) {
 		for _, s := range saved.Settings {
 			apply = append(apply, s.Name+"="+s.Value)
 		}
-		warning, _ := h.output(apply...)
+		if said, _ := h.output(apply...); !automatic() || strings.Contains(said, "Warning") {
+			t.Errorf("the saved settings have fixed the sizes, or warn:\n%s", said)
+		}
+		warning, _ := h.output("balance", "settings", "--yes", "mergeBytes=1MiB")
 		if automatic() {
-			t.Error("the saved sizes were not applied")
+			t.Error("a size that is set explicitly is not applied")
 		}
 		unrelated, _ := h.output("balance", "settings", "--yes", "repairAfter=10m")
 		h.paste(unrelated, 0)

@@ -122,7 +122,11 @@ func (s settingsOfBalance) text(info *setting.Field) string {
 	case json.Unmarshal(raw, &f) != nil || f == 0:
 		return info.FormatDefault()
 	}
-	return info.Format(f)
+	rounded := info.Format(f)
+	if size, _ := cli.ParseSize(rounded); info.Kind == setting.Size && float64(size) != f {
+		return fmt.Sprintf("%.0f B", f) // saved output must set the same size again
+	}
+	return rounded
 }
 
 // warnOfMergeCap prints the effective mergeBytes, if it is lower than the configured one.
@@ -137,8 +141,7 @@ func (s settingsOfBalance) warnOfMergeCap(w io.Writer) {
 	}
 }
 
-// warnOfFixedSize says so if a setting turns off the automatic size of ranges. Saved output of balance settings does
-// that unnoticed, because it has the sizes that were in effect.
+// warnOfFixedSize says so if a setting turns off the automatic size of ranges. Either size alone does that.
 func (s settingsOfBalance) warnOfFixedSize(w io.Writer) {
 	if warning := cli.FixedSizeWarning(s); warning != "" {
 		fmt.Fprintln(w, warning)
@@ -169,11 +172,14 @@ func (s settingsOfBalance) setPaused(names []string) {
 
 // settingView is a setting as it is printed.
 type settingView struct {
-	Name    string `json:"name"`
+	Name string `json:"name"`
+	// Value is what an operator has set, or the default. Setting it again changes nothing.
 	Value   string `json:"value"`
 	Default string `json:"default,omitempty"`
 	Meaning string `json:"meaning,omitempty"`
-	// Automatic says that the cluster has chosen the value. Reason says what decides it.
+	// Effective is the size that applies while none is set. Automatic says that the cluster has chosen it, and Reason
+	// what decides it.
+	Effective string `json:"effective,omitempty"`
 	Automatic bool   `json:"automatic,omitempty"`
 	Reason    string `json:"reason,omitempty"`
 }
@@ -196,7 +202,7 @@ func (r replication) table() *settingTable {
 	return out
 }
 
-// addRangeLimit replaces the defaults of the range sizes by their effective values. The settings can be read without a
+// addRangeLimit adds the effective values of the range sizes that are not set. The settings can be read without a
 // placement leader, so it does not wait long for one.
 func (t *settingTable) addRangeLimit(ctx context.Context, a *cli.Conn) {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
@@ -212,10 +218,11 @@ func (t *settingTable) setRangeLimit(limit *pontoonpb.RangeLimit) {
 		switch s := &t.Settings[i]; {
 		case s.Value != s.Default:
 		case s.Name == setting.SplitBytes.Name: // a leader of 0.6.0 reports no limit, and uses the fixed one
-			s.Value = format(cmp.Or(limit.GetBytes(), uint64(setting.SplitBytes.Default)))
+			s.Effective = format(cmp.Or(limit.GetBytes(), uint64(setting.SplitBytes.Default)))
 			s.Automatic, s.Reason = limit.GetAutomatic(), limit.GetWhy()
 		case s.Name == setting.MergeBytes.Name && limit.GetAutomatic():
-			s.Value, s.Automatic = format(limit.GetMergeBytes()), true
+			s.Effective = format(limit.GetMergeBytes())
+			s.Automatic = true
 		}
 	}
 }
@@ -224,7 +231,7 @@ func (t *settingTable) Print(w io.Writer, wide bool) error {
 	tab := term.NewTable(w, wide, []string{"SETTING", "VALUE", "DEFAULT", "DESCRIPTION"})
 	for _, s := range t.Settings {
 		value := s.Value
-		if value == s.Default {
+		if value == s.Default && !s.Automatic {
 			value = "-"
 		}
 		tab.Row(s.Name, value, s.Default, s.Meaning)
@@ -235,7 +242,7 @@ func (t *settingTable) Print(w io.Writer, wide bool) error {
 	fmt.Fprintln(w)
 	for _, s := range t.Settings {
 		if s.Reason != "" {
-			fmt.Fprintf(w, "Range size: up to %s (%s)\n", s.Value, s.Reason)
+			fmt.Fprintf(w, "Range size: up to %s (%s)\n", s.Effective, s.Reason)
 		}
 	}
 	text := "none"

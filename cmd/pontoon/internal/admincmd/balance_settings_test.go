@@ -22,6 +22,16 @@ func TestPrintedSettingsAreAccepted(t *testing.T) {
 	}
 }
 
+func TestPrintedSizesAreExact(t *testing.T) {
+	for _, stored := range []string{"1", "1000", "1572864", "100000000", "134217728", "134217729"} {
+		set := settingsOfBalance{setting.MergeBytes.Name: []byte(stored)}
+		printed := set.text(setting.MergeBytes)
+		if err := set.change(setting.MergeBytes, printed); err != nil || string(set[setting.MergeBytes.Name]) != stored {
+			t.Errorf("%s is printed as %s, which sets %s: %v", stored, printed, set[setting.MergeBytes.Name], err)
+		}
+	}
+}
+
 func TestSettingsShowRangeLimit(t *testing.T) {
 	automatic := &pontoonpb.RangeLimit{Bytes: 4 << 30, MergeBytes: 3 << 30, Automatic: true, Why: "automatic"}
 	for _, test := range []struct {
@@ -29,16 +39,16 @@ func TestSettingsShowRangeLimit(t *testing.T) {
 		limit *pontoonpb.RangeLimit
 		want  string
 	}{
-		{nil, automatic, "4 GiB true, 3 GiB true"},
-		{nil, nil, "256 MiB false, automatic false"},
-		{settingsOfBalance{"splitBytes": []byte("1048576")}, &pontoonpb.RangeLimit{Bytes: 1 << 20}, "1.0 MiB false, automatic false"},
+		{nil, automatic, "automatic (4 GiB) true, automatic (3 GiB) true"},
+		{nil, nil, "automatic (256 MiB) false, automatic () false"},
+		{settingsOfBalance{"splitBytes": []byte("1048576")}, &pontoonpb.RangeLimit{Bytes: 1 << 20}, "1.0 MiB () false, automatic () false"},
 	} {
 		table := replication{set: test.set}.table()
 		table.setRangeLimit(test.limit)
 		var got []string
 		for _, s := range table.Settings {
 			if strings.HasSuffix(s.Name, "Bytes") {
-				got = append(got, fmt.Sprint(s.Value, " ", s.Automatic))
+				got = append(got, fmt.Sprintf("%s (%s) %v", s.Value, s.Effective, s.Automatic))
 			}
 		}
 		if strings.Join(got, ", ") != test.want {
