@@ -219,7 +219,7 @@ func decode(raw []byte) (*Scenario, error) {
 	}
 	s := &Scenario{}
 	if err := yaml.UnmarshalStrict(raw, s); err != nil {
-		return nil, locate(root, err)
+		return nil, fmt.Errorf("invalid scenario: %w", err)
 	}
 	return s, nil
 }

@@ -162,12 +162,8 @@ func checkTLSFiles(prefix string, info *tlsinfo.TLSInfo) error {
 		if err != nil {
 			return invalid(flag, "%v", err).Fix("check that the file exists and is readable")
 		}
-		if !x509.NewCertPool().AppendCertsFromPEM(text) {
-			return invalid(flag, "%s has no certificate", info.TrustedCAFile).
-				Fix("use a file with the CA certificates in PEM format")
-		}
 		if cas, err = tlsserve.ParseCertificates(text); err != nil {
-			return invalid(flag, "%s: %v", info.TrustedCAFile, err).Fix("repair or remove that certificate")
+			return invalid(flag, "%s: %v", info.TrustedCAFile, err).Fix("use a file with intact CA certificates in PEM format")
 		}
 	}
 	if info.CRLFile != "" {

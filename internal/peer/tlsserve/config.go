@@ -4,9 +4,9 @@ import (
 	"cmp"
 	"crypto/tls"
 	"crypto/x509"
-	"encoding/pem"
 	"errors"
 	"fmt"
+	"os"
 	"slices"
 
 	"github.com/pontoon-kv/pontoon/internal/text/textfile"
@@ -84,6 +84,9 @@ func LoadKeyPair(certFile, keyFile string) (*tls.Certificate, error) {
 	if err := cmp.Or(certErr, keyErr); err != nil {
 		return nil, err
 	}
+	if _, err := ParseCertificates(cert); err != nil { // X509KeyPair would skip a damaged intermediate
+		return nil, fmt.Errorf("invalid certificate %s: %w", certFile, err)
+	}
 	pair, err := tls.X509KeyPair(cert, key)
 	if err != nil {
 		return nil, fmt.Errorf("invalid certificate %s or key %s: %w", certFile, keyFile, err)
@@ -96,23 +99,15 @@ func loadPool(file string) (*x509.CertPool, error) {
 	if file == "" {
 		return nil, nil
 	}
-	text, err := textfile.Read(file)
+	raw, err := os.ReadFile(file)
 	if err != nil {
 		return nil, err
 	}
-	block, rest := pem.Decode(text)
-	if block == nil {
-		return nil, fmt.Errorf("invalid CA file %s: expected certificates in PEM format", file)
+	cas, err := parseAuthorities(raw)
+	if err != nil {
+		return nil, fmt.Errorf("invalid CA file %s: %w", file, err)
 	}
-	pool := x509.NewCertPool()
-	for ; block != nil; block, rest = pem.Decode(rest) {
-		cert, err := x509.ParseCertificate(block.Bytes)
-		if err != nil {
-			return nil, fmt.Errorf("invalid CA file %s: %w", file, err)
-		}
-		pool.AddCert(cert)
-	}
-	return pool, nil
+	return cas.pool, nil
 }
 
 // restrictNames makes cfg accept only certificates with one of the allowed common names or host names, if there are any.

@@ -11,29 +11,31 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/text/textfile"
 )
 
-// ParseCertificates returns all certificates of a PEM bundle. Other blocks, such as a key, are skipped. A
-// truncated bundle is an error, so that a file that is being written does not drop a CA.
+// ParseCertificates returns all certificates of a PEM file. Other blocks, such as a key, are skipped. A damaged block is
+// an error, so that a file that is being written, or was badly edited, does not silently drop a certificate.
 func ParseCertificates(text []byte) ([]*x509.Certificate, error) {
+	begin := []byte("-----BEGIN")
 	var certs []*x509.Certificate
-	for {
-		block, rest := pem.Decode(text)
-		if block == nil {
-			break
+	for rest := text; bytes.Contains(rest, begin); {
+		start := len(text) - len(rest) + bytes.Index(rest, begin)
+		line := 1 + bytes.Count(text[:start], []byte("\n"))
+		block, after := pem.Decode(rest)
+		skipped := bytes.Count(rest[:len(rest)-len(after)], begin) > 1 // Decode passes over what it cannot read
+		if block == nil || skipped {
+			return nil, fmt.Errorf("the PEM block on line %d is truncated or malformed", line)
 		}
-		if text = rest; block.Type != "CERTIFICATE" {
+		rest = after
+		if block.Type != "CERTIFICATE" {
 			continue
 		}
 		c, err := x509.ParseCertificate(block.Bytes)
 		if err != nil {
-			return nil, err
+			return nil, fmt.Errorf("line %d: %w", line, err)
 		}
 		certs = append(certs, c)
 	}
-	switch {
-	case len(certs) == 0:
-		return nil, errors.New("no certificate in PEM format")
-	case bytes.Contains(text, []byte("-----BEGIN")):
-		return nil, errors.New("the last PEM block is truncated")
+	if len(certs) == 0 {
+		return nil, errors.New("the file has no certificate in PEM format")
 	}
 	return certs, nil
 }

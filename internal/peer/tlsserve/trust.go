@@ -88,9 +88,6 @@ func (t *Trust) reloadCAs() error {
 	if old != nil {
 		t.log.Info("reloaded the CA file", zap.String("file", t.caFile), zap.Int("certificates", len(next.certs)))
 	}
-	if subjects := MarkedCAs(raw); len(subjects) > 0 {
-		t.log.Warn(MarkedCAsWarning, zap.String("file", t.caFile), zap.Strings("subjects", subjects))
-	}
 	return nil
 }
 

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"hash/crc32"
 	"io"
-	"os"
 	"slices"
 	"strings"
 
@@ -88,7 +87,7 @@ func (c *tenantCreation) parse(name string, stdin io.Reader) (err error) {
 	}
 	r.Limits = tenancy.LimitsToProto(c.limits.Limits)
 	if c.passwordStdin {
-		r.Password, err = cli.ReadPassword(stdin, os.Stderr)
+		r.Password, err = cli.ReadPassword(stdin)
 	}
 	return err
 }

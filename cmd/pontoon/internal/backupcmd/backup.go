@@ -1,12 +1,12 @@
 package backupcmd
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"os"
 	"slices"
 	"time"
 
@@ -58,15 +58,12 @@ func OpenArchive(arg, identityFile string) (*archive.Archive, error) {
 	if identityFile == "" {
 		return archive.Open(location)
 	}
-	text, err := textfile.Read(identityFile)
+	file, err := os.Open(identityFile)
 	if err != nil {
 		return nil, &cli.UsageError{Err: fmt.Errorf("--identity: %w", err)}
 	}
-	var trimmed bytes.Buffer // age rejects a key with white space around it
-	for line := range bytes.Lines(text) {
-		fmt.Fprintf(&trimmed, "%s\n", bytes.TrimSpace(line))
-	}
-	identities, err := archive.ParseIdentities(&trimmed)
+	defer file.Close()
+	identities, err := archive.ParseIdentities(textfile.NewReader(file))
 	if err != nil {
 		return nil, &cli.UsageError{Err: fmt.Errorf("--identity: %s: %w", identityFile, err)}
 	}

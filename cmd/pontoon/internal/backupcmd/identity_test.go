@@ -16,7 +16,7 @@ func TestIdentityFileAsEditorsSaveIt(t *testing.T) {
 	}
 	key, file := id.String(), filepath.Join(t.TempDir(), "key.txt")
 	for text, valid := range map[string]bool{
-		"\ufeff# a comment\r\n" + key + " \r\n \r\n":                       true,
+		"\ufeff# a comment\r\n" + key + "\r\n\r\n":                         true,
 		"\xff\xfe" + strings.Join(strings.Split(key, ""), "\x00") + "\x00": true,
 		key[:20]: false,
 	} {

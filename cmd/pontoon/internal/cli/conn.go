@@ -41,6 +41,10 @@ var ConnFlags = []string{
 	"endpoints", "cacert", "cert", "key", "insecure-skip-tls-verify", "user", "password", "command-timeout",
 }
 
+// credentialFlags have variables that are taken literally, as in etcdctl, because any character can be part of a password.
+// The user may include one.
+var credentialFlags = []string{"user", "password", "auth-jwt-token"}
+
 // FromEnv sets the options that no flag has set. If they name a domain, it looks up the endpoints.
 func (o *ConnOptions) FromEnv(env map[string]string) (err error) {
 	if o.Flags == nil {
@@ -59,11 +63,19 @@ func (o *ConnOptions) FromEnv(env map[string]string) (err error) {
 		}
 		for _, prefix := range prefixes {
 			key := EnvKey(prefix, f)
-			if val := Tidy(env[key]); val != "" && !f.Changed && err == nil {
-				if serr := f.Value.Set(val); serr != nil {
-					err = &UsageError{fmt.Errorf("%s=%q: %w", key, val, serr)}
-				}
-				f.Changed = true
+			val := env[key]
+			if !slices.Contains(credentialFlags, f.Name) {
+				val = Tidy(val)
+			}
+			if val == "" || f.Changed || err != nil {
+				continue
+			}
+			if serr := f.Value.Set(val); serr != nil {
+				err = &UsageError{fmt.Errorf("%s=%q: %w", key, val, serr)}
+			}
+			f.Changed = true
+			if f.Name == "user" || f.Name == "password" {
+				o.Login.variables = append(o.Login.variables, key)
 			}
 		}
 	})

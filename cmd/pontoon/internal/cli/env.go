@@ -2,7 +2,6 @@ package cli
 
 import (
 	"strings"
-	"unicode"
 
 	"github.com/spf13/pflag"
 )
@@ -24,24 +23,14 @@ func EnvKey(prefix string, f *pflag.Flag) string {
 	return prefix + strings.ToUpper(strings.ReplaceAll(f.Name, "-", "_"))
 }
 
-// quotes are the pairs of quotes that are removed. They include those that word processors insert.
-var quotes = [...][2]string{{`"`, `"`}, {"'", "'"}, {"“", "”"}, {"‘", "’"}, {"„", "“"}}
-
-// Tidy returns a setting without the characters around it. Quotes are removed only as a pair without other
-// quotes inside, because "a","b" is a list.
+// Tidy returns a setting without white space and one pair of quotes around it, which docker --env-file passes on. Quotes
+// stay if there are others inside, because "a","b" is a list.
 func Tidy(s string) string {
-	s = strings.TrimFunc(s, invisible)
-	for _, q := range quotes {
-		inner, ok := strings.CutPrefix(s, q[0])
-		if inner, ok2 := strings.CutSuffix(inner, q[1]); ok && ok2 && !strings.Contains(inner, q[0]) && !strings.Contains(inner, q[1]) {
-			return strings.TrimFunc(inner, invisible)
+	s = strings.TrimSpace(s)
+	for _, quote := range []string{`"`, "'"} {
+		if strings.HasPrefix(s, quote) && strings.HasSuffix(s, quote) && strings.Count(s, quote) == 2 {
+			return strings.TrimSpace(s[1 : len(s)-1])
 		}
 	}
 	return s
-}
-
-// invisible reports whether a character is a blank, a control character, or a mark that editors and web pages
-// add.
-func invisible(r rune) bool {
-	return unicode.IsSpace(r) || unicode.IsControl(r) || unicode.Is(unicode.Cf, r)
 }

@@ -16,8 +16,9 @@ import (
 
 // Login says which user of the cluster runs a command. The flags are those of etcdctl.
 type Login struct {
-	User     string // name or name:password
-	password string
+	User      string // name or name:password
+	password  string
+	variables []string // the environment variables that have set them
 }
 
 // into sets user and password for a client. If only the user is given, it asks for the password.
@@ -61,6 +62,9 @@ func (l *Login) remedy(text string) string {
 		name, _, _ := strings.Cut(l.User, ":")
 		return fmt.Sprintf("permission denied: user %[1]s lacks the role for this command: role root permits all, and "+
 			"%[2]s only status without keys (pass --user with such a user; a tenant's users cannot have these roles)", name, auth.ViewerRole)
+	case text == rpctypes.ErrAuthFailed.Error() && len(l.variables) > 0:
+		return "authentication failed: invalid user name or password; any quotes, blanks or Windows line ending in " +
+			strings.Join(l.variables, " and ") + " are part of the value"
 	case text == rpctypes.ErrAuthFailed.Error():
 		return "authentication failed: invalid user name or password"
 	}

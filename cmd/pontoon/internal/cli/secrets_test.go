@@ -2,12 +2,10 @@ package cli
 
 import (
 	"os"
-	"path/filepath"
 	"strings"
 	"testing"
 
 	"go.etcd.io/etcd/client/pkg/v3/transport"
-	"go.uber.org/zap"
 )
 
 func TestReadPassword(t *testing.T) {
@@ -17,13 +15,13 @@ func TestReadPassword(t *testing.T) {
 		"\ufeffpw\r\n":                   {"pw", ""},
 		"\xff\xfep\x00w\x00\r\x00\n\x00": {"pw", ""},
 		"\xfe\xff\x00p\x00w":             {"pw", ""},
-		"pw \n":                          {"pw ", "white space"},
+		"pw \n":                          {"pw ", ""},
 		"p\x00w\x00":                     {"", "UTF-16"},
 		"p\xe4ss":                        {"", "UTF-8"},
 		"\ufeff\n":                       {"", "expected a password"},
 	} {
 		var said strings.Builder
-		got, err := ReadPassword(strings.NewReader(input), &said)
+		got, err := ReadPassword(strings.NewReader(input))
 		if err != nil {
 			said.WriteString(err.Error())
 		}
@@ -41,38 +39,6 @@ func TestEmptyCAFileFailsOnlyIfItIsUsed(t *testing.T) {
 		_, err := ClientTLS(transport.TLSInfo{TrustedCAFile: os.DevNull, InsecureSkipVerify: tc.skip}, []string{tc.endpoint})
 		if (err != nil) != tc.fails || err != nil && !strings.Contains(err.Error(), os.DevNull) {
 			t.Errorf("%+v: %v", tc, err)
-		}
-	}
-}
-
-func TestMarkedCAFileWarnsIfItIsUsed(t *testing.T) {
-	info, err := transport.SelfCert(zap.NewNop(), filepath.Join(t.TempDir(), "tls"), []string{"node:1"}, 1)
-	if err != nil {
-		t.Fatal(err)
-	}
-	text, err := os.ReadFile(info.CertFile)
-	if err != nil {
-		t.Fatal(err)
-	}
-	marked := filepath.Join(t.TempDir(), "marked.pem")
-	if err := os.WriteFile(marked, append([]byte("\ufeff"), text...), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	for _, tc := range []struct {
-		file, endpoint string
-		warns          bool
-	}{
-		{file: marked, endpoint: "https://a", warns: true},
-		{file: marked, endpoint: "http://a"},
-		{file: info.CertFile, endpoint: "https://a"},
-	} {
-		var said strings.Builder
-		if _, err := clientTLS(transport.TLSInfo{TrustedCAFile: tc.file}, []string{tc.endpoint}, &said); err != nil {
-			t.Fatal(err)
-		}
-		named := strings.Contains(said.String(), tc.file) && strings.Contains(said.String(), "O=etcd")
-		if named != tc.warns || !tc.warns && said.Len() > 0 {
-			t.Errorf("%+v: got %q", tc, said.String())
 		}
 	}
 }

@@ -1,7 +1,6 @@
 package servercmd
 
 import (
-	"bytes"
 	"cmp"
 	"encoding/json"
 	"fmt"
@@ -13,7 +12,6 @@ import (
 	"strconv"
 	"strings"
 	"time"
-	"unicode/utf8"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
@@ -54,6 +52,9 @@ func (o *serverOptions) resolve(environ []string) (_ *serverOptions, warnings []
 		return nil, nil, err
 	}
 	odd := append(o.oddities(), o.applyGates()...)
+	if err := o.checkTrimmedDataDir(); err != nil {
+		return nil, nil, err
+	}
 	if o.cfg.DataDir == "" {
 		if warnings, err = o.chooseDataDir(warnings); err != nil {
 			return nil, nil, err
@@ -113,14 +114,8 @@ func (o *serverOptions) readEnv(env map[string]string) (warnings []string, err e
 				}
 				continue
 			}
-			serr, commented := o.set(f.Name, val), trailingComment.MatchString(val)
-			switch {
-			case serr != nil && commented:
-				err = fmt.Errorf("%s=%q: %w; %s", key, val, serr, commentHint)
-			case serr != nil:
+			if serr := o.set(f.Name, val); serr != nil {
 				err = fmt.Errorf("%s=%q: %w", key, val, serr)
-			case commented: // the value stays, because a node's identity and data directory may derive from it
-				warnings = append(warnings, key+": "+commentHint)
 			}
 		}
 	})
@@ -184,9 +179,6 @@ func (o *serverOptions) readFile(path string) (warnings []string, err error) {
 		return nil, fmt.Errorf("--config-file: %w", err)
 	}
 	values := map[string]any{}
-	if line := notText(raw); line > 0 {
-		return nil, fmt.Errorf("--config-file: %s: line %d is not UTF-8; save the file as UTF-8", path, line)
-	}
 	if err := yaml.Unmarshal(raw, &values, asNumbers); err != nil {
 		return nil, fmt.Errorf("--config-file: %s is not valid YAML: %w", path, err)
 	}
@@ -212,15 +204,6 @@ func (o *serverOptions) readFile(path string) (warnings []string, err error) {
 		}
 	}
 	return warnings, nil
-}
-
-// notText returns the number of the first line that is not UTF-8, or 0. UTF-16 is accepted, because its
-// byte-order mark tells YAML the encoding. Other encodings cannot be recognized.
-func notText(raw []byte) int {
-	if utf8.Valid(raw) || bytes.HasPrefix(raw, []byte{0xff, 0xfe}) || bytes.HasPrefix(raw, []byte{0xfe, 0xff}) {
-		return 0
-	}
-	return 1 + slices.IndexFunc(bytes.Split(raw, []byte("\n")), func(l []byte) bool { return !utf8.Valid(l) })
 }
 
 // fileEntry is a setting of the file. It has the key as written there, with its section, and the flag that it

@@ -12,7 +12,7 @@ import (
 // chooseDataDir sets the data directory if no flag does. etcd's default is used unless Pontoon's has data, or the
 // operator has asked for an import into a new directory.
 func (o *serverOptions) chooseDataDir(warnings []string) ([]string, error) {
-	ours, etcds := node.Config{DataDir: o.defaultDataDir()}, node.Config{DataDir: o.cfg.Name + ".etcd"}
+	ours, etcds := node.Config{DataDir: o.cfg.Name + ".pontoon"}, node.Config{DataDir: o.cfg.Name + ".etcd"}
 	o.cfg.DataDir = ours.DataDir
 	member := etcddir.In(etcds.DataDir, "")
 	inside, _ := os.ReadDir(member.Member)
@@ -30,4 +30,24 @@ func (o *serverOptions) chooseDataDir(warnings []string) ([]string, error) {
 			ours.DataDir, etcds.DataDir)
 	}
 	return append(warnings, fmt.Sprintf("using %s and not the older %s: set --data-dir to choose", ours.DataDir, etcds.DataDir)), nil
+}
+
+// checkTrimmedDataDir fails if trimming --data-dir or --name would leave data behind, and start an empty node instead. etcd
+// takes both literally, so its directory has any quotes or carriage return in its name.
+func (o *serverOptions) checkTrimmedDataDir() error {
+	flag, suffixes := "data-dir", []string{""}
+	if o.cfg.DataDir == "" {
+		flag, suffixes = "name", []string{".pontoon", ".etcd"}
+	}
+	v := o.flags.Lookup(flag).Value.(*tidyValue)
+	if v.given == v.taken {
+		return nil
+	}
+	for _, suffix := range suffixes {
+		if inside, _ := os.ReadDir(v.given + suffix); len(inside) > 0 {
+			return fmt.Errorf("--%s is read as %q, but the directory %q has data: rename it to %q",
+				flag, v.taken, v.given+suffix, v.taken+suffix)
+		}
+	}
+	return nil
 }

@@ -3,9 +3,6 @@ package servercmd
 import (
 	"errors"
 	"fmt"
-	"os"
-	"path/filepath"
-	"regexp"
 	"strconv"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
@@ -13,7 +10,7 @@ import (
 )
 
 // tidyValue removes what files and guides leave around a setting: quotes that `docker --env-file` keeps, the
-// CR of a Windows line, a byte-order mark, blanks. Every flag has a tidyValue, so all sources of settings are
+// CR of a Windows line, blanks. Every flag has a tidyValue, so all sources of settings are
 // read alike.
 type tidyValue struct {
 	pflag.Value
@@ -22,17 +19,8 @@ type tidyValue struct {
 
 func (v *tidyValue) Set(s string) error {
 	v.given, v.taken = s, cli.Tidy(s)
-	if v.taken != s && exists(s) {
-		v.taken = s // an existing file with this odd name; its data must be found again
-	}
 	return clearError(v.taken, v.Value.Set(v.taken))
 }
-
-// trailingComment matches what a shell would treat as a comment. In the environment files of systemd and Docker, it is
-// part of the value.
-var trailingComment = regexp.MustCompile(`\s#`)
-
-const commentHint = "the text from # on is part of the value; in an environment file, put comments on their own lines"
 
 // clearError returns the error of a setting without the names of Go's functions.
 func clearError(s string, err error) error {
@@ -48,11 +36,6 @@ func clearError(s string, err error) error {
 	return fmt.Errorf("expected a number without a unit or sign, got %q", s)
 }
 
-func exists(path string) bool {
-	_, err := os.Lstat(path)
-	return err == nil
-}
-
 // tidied returns a warning for each setting that was not taken literally.
 func (o *serverOptions) tidied() (warnings []string) {
 	o.flags.VisitAll(func(f *pflag.Flag) {
@@ -61,14 +44,4 @@ func (o *serverOptions) tidied() (warnings []string) {
 		}
 	})
 	return warnings
-}
-
-// defaultDataDir derives the data directory from the node's name. Earlier versions did not remove the
-// characters around the name. If a directory with such a name exists, it is still used.
-func (o *serverOptions) defaultDataDir() string {
-	const suffix = ".pontoon"
-	if name := o.flags.Lookup("name").Value.(*tidyValue).given; name != "" && filepath.Base(name) == name && exists(name+suffix) {
-		return name + suffix
-	}
-	return o.cfg.Name + suffix
 }

@@ -45,18 +45,20 @@ func TestSettingsOfTheField(t *testing.T) {
 	}
 }
 
-// TestOddNamesOfDirectories: an earlier version has written data under a name with quotes or blanks around
-// it. These data are found again.
-func TestOddNamesOfDirectories(t *testing.T) {
+// TestTrimmingLeavesNoDataBehind: etcd has written data under a name with quotes or blanks around it.
+func TestTrimmingLeavesNoDataBehind(t *testing.T) {
 	t.Chdir(t.TempDir())
-	for _, dir := range []string{`"data"`, "n1\r.pontoon"} {
-		if err := os.Mkdir(dir, 0o700); err != nil {
+	for _, dir := range []string{`"data"`, "n1\r.etcd"} {
+		if err := os.MkdirAll(filepath.Join(dir, "member"), 0o700); err != nil {
 			t.Fatal(err)
 		}
 	}
-	for env, want := range map[string]string{`ETCD_DATA_DIR="data"`: `"data"`, `ETCD_DATA_DIR="other"`: "other", "ETCD_NAME=n1\r": "n1\r.pontoon"} {
-		if o, _ := mustParse(t, nil, env); o.cfg.DataDir != want {
-			t.Errorf("%s: data in %q, want %q", env, o.cfg.DataDir, want)
+	for env, refused := range map[string]bool{
+		`ETCD_DATA_DIR="data"`: true, "ETCD_NAME=n1\r": true, `ETCD_DATA_DIR="other"`: false, "ETCD_NAME=n2\r": false,
+	} {
+		_, _, err := parse(t, nil, env)
+		if (err != nil) != refused || refused && !strings.Contains(err.Error(), "rename it") {
+			t.Errorf("%q: %v", env, err)
 		}
 	}
 }
@@ -152,13 +154,11 @@ func TestSystemd(t *testing.T) {
 	}
 }
 
-func TestCommentInEnvironment(t *testing.T) {
-	for env, want := range map[string]bool{
-		"PONTOON_NAME=n1  # comment": true, "ETCD_NAME=n1\t#x": true, "PONTOON_MAX_TXN_OPS=256 # more": true, "PONTOON_NAME=n#1": false,
-	} {
-		_, warnings, err := newServerOptions().resolve([]string{env})
-		if got := fmt.Sprint(warnings, err); strings.Contains(got, commentHint) != want {
-			t.Errorf("%s: %s", env, got)
+func TestErrorsQuoteTheValue(t *testing.T) {
+	for _, value := range []string{"256 # more", "“256”", "256\u200b"} {
+		_, _, err := parse(t, nil, "PONTOON_MAX_TXN_OPS="+value)
+		if err == nil || !strings.Contains(err.Error(), fmt.Sprintf("PONTOON_MAX_TXN_OPS=%q", value)) {
+			t.Errorf("%q: %v", value, err)
 		}
 	}
 }
