@@ -584,6 +584,7 @@ export interface RuleStatus {
   unmet?: string
   state?: string
   tolerance?: FaultTolerance
+  strict?: boolean
 }
 
 export interface RuleTolerance {
