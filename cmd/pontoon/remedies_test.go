@@ -95,6 +95,9 @@ func TestSavedSettingsKeepAutomaticSizes(t *testing.T) {
 		if said, _ := h.output(apply...); !automatic() || strings.Contains(said, "Warning") {
 			t.Errorf("the saved settings have fixed the sizes, or warn:\n%s", said)
 		}
+		if stored, _ := h.output("cluster", "settings", "-o", "json"); strings.Contains(stored, "repairAfter") {
+			t.Errorf("the saved settings have stored a default: %s", stored)
+		}
 		warning, _ := h.output("balance", "settings", "--yes", "mergeBytes=1MiB")
 		if automatic() {
 			t.Error("a size that is set explicitly is not applied")

@@ -52,8 +52,12 @@ func (r replication) withDefault(info *setting.Field) *setting.Field {
 	return &auto
 }
 
-// change is settingsOfBalance.change, and also accepts replicas=auto.
+// change is settingsOfBalance.change, and also accepts replicas=auto. The value that is shown changes nothing, so that
+// saved output does not turn defaults into settings.
 func (r *replication) change(info *setting.Field, text string) error {
+	if text != "" && text == r.text(info) {
+		return nil
+	}
 	if info.Name == replicasSetting && text == autoReplicas {
 		r.follows, text = true, ""
 	}
