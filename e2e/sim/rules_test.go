@@ -58,8 +58,8 @@ func TestEventsRules(t *testing.T) {
 		c.must(placed(func(nodes []int) bool { return slices.Equal(nodes, []int{6, 7, 8}) }))
 		o, err := c.Node(1).Process().Admin().Overview(auth.AsNode(t.Context()), &pontoonpb.OverviewRequest{})
 		c.must(err)
-		if !strings.Contains(fmt.Sprint(o.Coming), "placement rules exclude") {
-			t.Errorf("status does not say why the replica is not replaced: %v", o.Coming)
+		if !strings.Contains(fmt.Sprint(o.Next), "placement rules exclude") {
+			t.Errorf("status does not say why the replica is not replaced: %v", o.Next)
 		}
 
 		eventsRule.Fallback = true
