@@ -190,8 +190,8 @@ func TestDecommissionRefused(t *testing.T) {
 func TestReplicasPreviewNamesRules(t *testing.T) {
 	f := newFakeCluster()
 	f.settings["rule/"] = []byte(`{"prefix":"","replicas":5}`)
-	const want = "Default replication factor: 3 now, 3 afterwards.\nThe rule for \"\" overrides it with 5 for all keys"
-	if got := runLine(t, "balance settings replicas=3 --dry-run", f.serve(t)); !strings.Contains(got, want) {
+	const want = "Default replication factor: 3 now, 1 afterwards.\nThe rule for \"\" overrides it with 5 for all keys"
+	if got := runLine(t, "balance settings replicas=1 --dry-run", f.serve(t)); !strings.Contains(got, want) {
 		t.Errorf("no %q in\n%s", want, got)
 	}
 }
