@@ -30,10 +30,12 @@ type Snapshot struct {
 	ID       uint64
 	Revision ids.Revision
 	Floor    ids.Revision // compaction floor
-	Size     int64        // of the file
-	Versions int
-	Auth     etcdfile.Auth
-	Contents *pontoonpb.SnapshotContents
+	// LastWrite is the revision of the newest version in the file. A compaction may have removed a later deletion.
+	LastWrite ids.Revision
+	Size      int64 // of the file
+	Versions  int
+	Auth      etcdfile.Auth
+	Contents  *pontoonpb.SnapshotContents
 
 	scope   Scope
 	disk    *diskio.Disk
@@ -107,7 +109,7 @@ func (s *Service) save(ctx context.Context, c *cut, own *turn, o *Options) (_ *S
 		meta.Leases = o.Scope.leases(meta.Leases, collect.attached)
 	}
 	snap := &Snapshot{
-		ID: c.hold, Revision: c.at, Floor: c.floor, Versions: sorted.records,
+		ID: c.hold, Revision: c.at, Floor: c.floor, LastWrite: collect.last, Versions: sorted.records,
 		Contents: &pontoonpb.SnapshotContents{Keys: collect.keys, Leases: int64(len(meta.Leases)), Namespaces: namespaces},
 		Auth:     meta.Auth, scope: o.Scope, disk: s.cfg.IO, sorted: sorted, buckets: meta.Buckets(),
 	}

@@ -48,8 +48,13 @@ func (a *Archive) locate(ctx context.Context, o *Options) (p *position, err erro
 		}
 	}
 	cluster := ClusterName(o.ClusterID)
-	if signed != nil && (signed.Cluster != cluster || p.evidence.foreign(signed)) {
+	before := &p.evidence.predecessor
+	switch {
+	case signed == nil:
+	case signed.Cluster != cluster, p.evidence.foreign(signed) && !before.wrote(signed):
 		return nil, &NotOursError{Owner: signed.Cluster, Cluster: cluster}
+	case before.outran(signed) && !o.Supersede:
+		return nil, &NewerError{Revision: signed.Revision}
 	}
 	if err := a.claim(ctx, cluster, newest); err != nil {
 		return nil, err
@@ -105,6 +110,8 @@ func (a *Archive) chooseBase(ctx context.Context, o *Options, p *position, newes
 		return full("the manifest of the previous backup is corrupt")
 	case newest.legacy():
 		return full("the previous backup was written by an earlier release")
+	case p.evidence.predecessor.wrote(newest):
+		return full("the cluster was forced from one member since the previous backup")
 	case !p.evidence.has(newest.Token):
 		return full("the cluster has no record of the previous backup, so its data may have been rolled back")
 	}

@@ -195,7 +195,7 @@ func (a *Archive) list(ctx context.Context) (*listing, error) {
 	if known && compareRefs(head.ref(), l.newest) > 0 {
 		l.newest = head.ref()
 		l.lost = &DamagedError{Object: l.newest.name(manifestsDir), Cause: fmt.Errorf(
-			"the manifest of the newest backup is missing (%w): create a new backup, "+
+			"the manifest of the newest backup is missing (%w): create a full backup, "+
 				"or restore an older one with --revision", store.ErrNotFound)}
 	}
 	return l, nil

@@ -38,21 +38,26 @@ func (s skewedStore) List(ctx context.Context, prefix string, fn func(store.Obje
 	})
 }
 
-// TestOneWrongClock makes a full backup on the days 0 to 7, and prunes on day 8. The window starts in that of day 4.
+// TestOneWrongClock makes a full backup on the days 0 to 7, and prunes on day 8. The window ends at the backup of day 7, and so
+// starts in that of day 3.
 func TestOneWrongClock(t *testing.T) {
 	const day, keep, far = 24 * time.Hour, 84 * time.Hour, 40 * 24 * time.Hour
 	for name, tc := range map[string]struct {
 		cluster, store wrongClock
 		pruned         int
 	}{
-		"no wrong clock":         {pruned: 4},
-		"the caller is ahead":    {cluster: wrongClock{from: 8, to: 9, skew: far}, pruned: 4},
-		"the cluster was ahead":  {cluster: wrongClock{from: 4, to: 5, skew: far}, pruned: 3},
+		"no wrong clock":         {pruned: 3},
+		"the caller is ahead":    {cluster: wrongClock{from: 8, to: 9, skew: far}, pruned: 3},
+		"the cluster was ahead":  {cluster: wrongClock{from: 3, to: 4, skew: far}, pruned: 2},
 		"the cluster was behind": {cluster: wrongClock{from: 4, to: 7, skew: -far}, pruned: 4},
-		"the store is ahead":     {store: wrongClock{from: 8, to: 9, skew: far}, pruned: 4},
-		"the store is behind":    {store: wrongClock{to: 9, skew: -far}, pruned: 4},
-		"the store was ahead":    {store: wrongClock{from: 1, to: 2, skew: far}, pruned: 4},
-		"the store was behind":   {store: wrongClock{to: 8, skew: -far}, pruned: 4},
+		"the cluster is ahead":   {cluster: wrongClock{from: 7, to: 9, skew: far}, pruned: 4},
+		"a shared clock is ahead": {
+			cluster: wrongClock{from: 8, to: 9, skew: far}, store: wrongClock{from: 8, to: 9, skew: far}, pruned: 3,
+		},
+		"the store is ahead":   {store: wrongClock{from: 8, to: 9, skew: far}, pruned: 3},
+		"the store is behind":  {store: wrongClock{to: 9, skew: -far}, pruned: 3},
+		"the store was ahead":  {store: wrongClock{from: 1, to: 2, skew: far}, pruned: 3},
+		"the store was behind": {store: wrongClock{to: 8, skew: -far}, pruned: 3},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			tc.cluster.began, tc.store.began = time.Now(), time.Now()

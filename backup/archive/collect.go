@@ -264,7 +264,7 @@ func (r *run) pieceOf(req *pontoonpb.BackupWrite, answer *pontoonpb.BackupPiece)
 	p := Piece{
 		Start: req.Start, End: req.End, From: ids.Revision(answer.From),
 		Name: answer.Name, Size: answer.Size, SHA256: answer.Sha256, Versions: answer.Versions,
-		Summary: answer.Summary, OrderChecked: answer.OrderChecked,
+		Summary: answer.Summary, OrderChecked: answer.OrderChecked, LastWrite: ids.Revision(answer.LastWrite),
 	}
 	if p.From == 0 {
 		p.Floor = r.Floor

@@ -39,7 +39,7 @@
 //   - D3: a piece has a name of its own and is never overwritten, even if two nodes write the same keys.
 //   - D4: a manifest names only pieces that were read back, and that are there when it is written.
 //   - D5: an archive belongs to one cluster, and a chain to one history; see Witness. A rebuilt or restored
-//     cluster is another one, even with the same ID.
+//     cluster is another one, even with the same ID. A forced one starts a new chain; see forced.go.
 //   - D6: a manifest is never rewritten, and an increment names the fingerprint of its base.
 //   - D7: all backups of a chain have the same recipients.
 //   - D8: an incomplete backup is never among the complete ones, and is never a base.

@@ -29,6 +29,9 @@ func (a *Archive) CheckOwner(ctx context.Context, clusterID uint64, settings map
 	if m.Cluster != cluster {
 		return &NotOursError{Owner: m.Cluster, Cluster: cluster}
 	}
+	if before := readPredecessor(settings); before.wrote(m) {
+		return nil
+	}
 	for name, tokens := range settings {
 		if strings.HasPrefix(name, tokenSettingPrefix) && slices.Contains(strings.Fields(string(tokens)), m.Token) {
 			return nil

@@ -55,6 +55,9 @@ type Manifest struct {
 	// Order is "checked" if the writers of this backup, and of all that it builds on, have checked the order of their
 	// versions; see unchecked.go.
 	Order string `json:"order,omitempty"`
+	// LastWrite is at or above the newest version in this backup and those that it builds on. It is below Revision if no key
+	// has the last revisions, as after a failover. Releases up to 0.8.0 wrote none.
+	LastWrite ids.Revision `json:"last_write,omitempty"`
 }
 
 func (m *Manifest) ref() Ref { return Ref{Revision: m.Revision, Base: m.Base, Seq: m.Seq} }
@@ -86,6 +89,8 @@ type Piece struct {
 	Summary  []byte `json:"summary,omitempty"` // see summary.go; earlier releases wrote none
 	// OrderChecked says that the writer has checked the order of the versions, which releases up to 0.7.0 did not.
 	OrderChecked bool `json:"order_checked,omitempty"`
+	// LastWrite is the revision of the newest version. Releases up to 0.8.0 wrote none.
+	LastWrite ids.Revision `json:"last_write,omitempty"`
 }
 
 // Users names the file with the users and roles. An incremental backup reuses the file of its base until they change.

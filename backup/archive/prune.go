@@ -38,7 +38,8 @@ type Pruned struct {
 // would remain.
 //
 // A backup must be old both by the caller's clock and by the store's, so that neither can delete it alone. A dry run
-// writes nothing, and so has to assume that they agree.
+// writes nothing, and so has to assume that they agree. A local directory shares the caller's clock, so the retention
+// also ends no later than the newest backup.
 func (a *Archive) Prune(ctx context.Context, keep time.Duration, dryRun bool) (p Pruned, err error) {
 	return a.PruneAt(ctx, time.Now(), keep, dryRun)
 }
@@ -55,7 +56,11 @@ func (a *Archive) PruneAt(ctx context.Context, at time.Time, keep time.Duration,
 	if err != nil {
 		return p, err
 	}
-	first, err := a.lastExpired(ctx, refs, now, keep)
+	ages := now
+	if ages.caller, err = a.capByNewest(ctx, refs, now.caller); err != nil {
+		return p, err
+	}
+	first, err := a.lastExpired(ctx, refs, ages, keep)
 	if err == nil && first > 0 {
 		first, err = a.firstNeeded(ctx, refs, first)
 	}
@@ -107,6 +112,23 @@ func (a *Archive) storeTime(ctx context.Context) (now time.Time, err error) {
 		err = fmt.Errorf("%s was written, but is not listed", clockName)
 	}
 	return now, err
+}
+
+// capByNewest returns the time of the newest readable backup if that is before now, and otherwise now.
+func (a *Archive) capByNewest(ctx context.Context, refs []Ref, now time.Time) (time.Time, error) {
+	for _, r := range slices.Backward(refs) {
+		m, err := a.Manifest(ctx, r)
+		switch {
+		case isDamaged(err):
+		case err != nil:
+			return now, err
+		case m.Time.Before(now):
+			return m.Time, nil
+		default:
+			return now, nil
+		}
+	}
+	return now, nil
 }
 
 // lastExpired returns the index of the last backup before the retention window, which has the window's start, or else

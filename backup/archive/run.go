@@ -27,6 +27,8 @@ type Options struct {
 	Full       bool     // begin a new chain
 	// AllowPlaintext permits a backup without Recipients although the newest backup is encrypted.
 	AllowPlaintext bool
+	// Supersede permits a forced cluster to continue a location whose last backup is newer than its data; see forced.go.
+	Supersede bool
 	// Scheduled permits finishing an interrupted backup whose revision is older than the call. The caller
 	// must then go by Manifest.Time to decide when the next backup is due.
 	Scheduled bool
@@ -222,6 +224,7 @@ func (r *run) manifest(ctx context.Context) (*Manifest, error) {
 		Format: format, Cluster: r.Cluster, Revision: r.Revision, Base: r.Base, Time: r.Time,
 		Pieces: compact(r.Pieces), Seq: r.Seq, History: r.History, Origin: r.at.evidence.origin(),
 		Token: r.Token, Parent: r.Parent, Recipients: r.Recipients, Order: orderOf(r.Pieces, r.at.base),
+		LastWrite: r.lastWrite(),
 	}
 	// A lease that is granted later than this has no key at the revision.
 	err := r.listLeases(ctx, m)

@@ -333,7 +333,7 @@ func TestPruneKeepsWhatTheWindowNeeds(t *testing.T) {
 		}
 		prune := func(backups, objects int) {
 			t.Helper()
-			p, err := a.Prune(t.Context(), 100*time.Hour, false)
+			p, err := a.Prune(t.Context(), 28*time.Hour, false) // before the newest backup, which is 72 hours old
 			if err != nil || len(p.Backups) != backups || p.Objects != objects {
 				t.Fatalf("%+v, want %d backups and %d files: %v", p, backups, objects, err)
 			}

@@ -86,7 +86,7 @@ func TestPruneWaitsForCheckedChain(t *testing.T) {
 			c, a := inMemory()
 			makeBackups(t, c, steps)
 			time.Sleep(48 * time.Hour)
-			p, err := a.Prune(t.Context(), time.Hour, false)
+			p, err := a.Prune(t.Context(), 0, false)
 			if err != nil || len(p.Backups) != want.dropped || p.Deferred != want.deferred {
 				t.Errorf("%s: got %+v, want %+v: %v", steps, p, want, err)
 			}

@@ -39,6 +39,8 @@ type evidence struct {
 	setting string
 	origins []string            // hashes of the disk IDs
 	tokens  map[string][]string // by setting, newest first. A location may have been moved or have aliases.
+
+	predecessor predecessor
 }
 
 func readEvidence(ctx context.Context, o *Options) (*evidence, error) {
@@ -52,11 +54,7 @@ func readEvidence(ctx context.Context, o *Options) (*evidence, error) {
 	}
 	e := &evidence{
 		witness: o.Witness, setting: tokenSettingPrefix + shortHash(o.Location), tokens: map[string][]string{},
-	}
-	for _, d := range disks {
-		if d != 0 {
-			e.origins = append(e.origins, shortHash(fmt.Sprint(d)))
-		}
+		origins: originsOf(disks), predecessor: readPredecessor(settings),
 	}
 	if len(e.origins) == 0 {
 		return nil, errors.New("no node has registered with the cluster yet: retry in a few seconds")
@@ -67,6 +65,15 @@ func readEvidence(ctx context.Context, o *Options) (*evidence, error) {
 		}
 	}
 	return e, nil
+}
+
+func originsOf(disks []uint64) (origins []string) {
+	for _, d := range disks {
+		if d != 0 {
+			origins = append(origins, shortHash(fmt.Sprint(d)))
+		}
+	}
+	return origins
 }
 
 func shortHash(s string) string {

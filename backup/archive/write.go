@@ -93,6 +93,7 @@ func (a *Archive) write(
 	var up *upload
 	var events *encoder
 	var startErr error // of newEncoder
+	var lastWrite ids.Revision
 	sum := summarizer{base: ids.Revision(t.From), leases: map[int64]attachment{}}
 	checker := order.Checker{Span: span, From: ids.Revision(t.From), To: ids.Revision(t.To)}
 	err = backup.ReadSpan(ctx, history, log, span, floor, ids.Revision(t.To), func(ev *kvevent.Event) error {
@@ -107,6 +108,7 @@ func (a *Archive) write(
 			return startErr
 		}
 		sum.add(ev)
+		lastWrite = max(lastWrite, ev.Rev)
 		return events.add(ev)
 	})
 	if up == nil {
@@ -123,7 +125,7 @@ func (a *Archive) write(
 	}
 	return &pontoonpb.BackupPiece{
 		From: t.From, Name: up.name, Size: up.size, Sha256: up.sum.Sum(nil), Versions: events.versions,
-		Summary: sum.encode(), OrderChecked: true,
+		Summary: sum.encode(), OrderChecked: true, LastWrite: int64(lastWrite),
 	}, nil
 }
 

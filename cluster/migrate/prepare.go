@@ -15,6 +15,7 @@ import (
 	"github.com/pontoon-kv/pontoon/backup/restore"
 	"github.com/pontoon-kv/pontoon/cluster/bootstrap"
 	"github.com/pontoon-kv/pontoon/internal/text/flagerr"
+	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/storage"
@@ -33,6 +34,8 @@ type DataDir struct {
 	Listen func() (net.Listener, credentials.TransportCredentials, error)
 	// Salvage is node.SalvageFunc. It may be nil.
 	Salvage func(ctx context.Context, dir, scratch string, log *zap.Logger, progress func(int64), use func(*backup.Snapshot) error) error
+	// ForcedSettings returns the settings of a cluster that is forced from a catalog, and from the writes up to a revision.
+	ForcedSettings func(k *catalog.Catalog, lastWrite ids.Revision) map[string][]byte
 }
 
 // Prepare replaces the node's state if the operator has asked for that: by providing an etcd member/, or with
@@ -101,18 +104,22 @@ func (d *DataDir) forceNewCluster(ctx context.Context) error {
 	if d.Salvage == nil {
 		return flagerr.Invalid("force-new-cluster", "is not supported without Config.Salvage")
 	}
-	d.Logger.Warn("forcing a new cluster of this member alone: writes that it has not received are lost, " +
-		"and so are quotas, balance settings and backup schedules; remove --force-new-cluster before you add members")
+	d.Logger.Warn("forcing a new cluster of this member alone: writes that it has not received are lost; " +
+		"remove --force-new-cluster before you add members")
 	err = Replace(d.DataDir, d.Logger, func(staging string) error {
-		file, err := d.salvageOwn(ctx, staging)
+		file, lastWrite, err := d.salvageOwn(ctx, staging)
 		if err != nil {
 			return err
 		}
-		from, err := restore.OpenEtcd(ctx, file, restore.EtcdOptions{})
+		snapshot, err := restore.OpenEtcd(ctx, file, restore.EtcdOptions{})
 		if err != nil {
 			return err
 		}
-		defer from.Close()
+		defer snapshot.Close()
+		from, err := d.keepSettings(snapshot, lastWrite)
+		if err != nil {
+			return err
+		}
 		self := &pontoonpb.EtcdMember{Id: uint64(id.Node), Name: id.Name, PeerUrls: d.PeerURLs}
 		return d.importStaged(ctx, staging, from, bootstrap.Inherit(&d.Config, id.ClusterID, self.Id, []*pontoonpb.EtcdMember{self}))
 	})
@@ -148,8 +155,8 @@ func (d *DataDir) hasPeers() (id bootstrap.Identity, others bool, err error) {
 	return id, others || id.Removed || len(id.Peers) > 1 || len(id.Peers) == 0 && len(id.Members) > 1, nil
 }
 
-// salvageOwn writes a snapshot of the stopped node's data to a file in staging.
-func (d *DataDir) salvageOwn(ctx context.Context, staging string) (file string, err error) {
+// salvageOwn writes a snapshot of the stopped node's data to a file in staging. lastWrite is as for lastWriteOf.
+func (d *DataDir) salvageOwn(ctx context.Context, staging string) (file string, lastWrite ids.Revision, err error) {
 	// Salvage copies a whole directory, and does not work inside it. So it gets one with only the engines.
 	source := filepath.Join(staging, "source")
 	err = os.Mkdir(source, 0o700)
@@ -157,10 +164,11 @@ func (d *DataDir) salvageOwn(ctx context.Context, staging string) (file string, 
 		err = errors.Join(err, os.Symlink(filepath.Join("..", "..", dir), filepath.Join(source, dir)))
 	}
 	if err != nil {
-		return "", err
+		return "", 0, err
 	}
 	file = filepath.Join(staging, "snapshot.db")
-	return file, d.Salvage(ctx, source, filepath.Join(staging, "scratch"), d.Logger, nil, func(s *backup.Snapshot) error {
+	err = d.Salvage(ctx, source, filepath.Join(staging, "scratch"), d.Logger, nil, func(s *backup.Snapshot) error {
+		lastWrite = lastWriteOf(s)
 		f, err := os.OpenFile(file, os.O_CREATE|os.O_WRONLY, 0o600)
 		if err != nil {
 			return err
@@ -168,4 +176,5 @@ func (d *DataDir) salvageOwn(ctx context.Context, staging string) (file string, 
 		_, err = s.WriteTo(f)
 		return errors.Join(err, f.Close())
 	})
+	return file, lastWrite, err
 }

@@ -19,8 +19,10 @@ func (r *backupRun) vanishedLocation(place string) {
 	if err := os.Rename(place, place+".moved"); err != nil {
 		r.t.Fatal(err)
 	}
-	r.says(`(?s)full backup.*warning: .*earlier backups are missing`, 0, "backup", "create", place)
+	r.says(`check that it is mounted; to accept the loss`, 1, "backup", "create", place, "--yes")
 	r.says(`warning: .*vanished: earlier backups are missing`, 0, "backup", "schedule")
+	r.says(`does not exist`, 1, "backup", "list", place)
+	r.says(`(?s)full backup.*warning: .*earlier backups are missing`, 0, "backup", "create", place, "--full")
 	r.says(`warning: --off ignores --every, --keep`, 0, "backup", "schedule", place, "--off", "--every=1h", "--keep=1d")
 }
 

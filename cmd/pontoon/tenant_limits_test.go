@@ -72,12 +72,11 @@ func TestAuthDisableNamesTenant(t *testing.T) {
 	})
 }
 
-// A snapshot has the tenants, but not their quotas.
+// A snapshot may have a tenant, but not the limits that it got later.
 func TestTenantCreateRestoresLimits(t *testing.T) {
 	t.Parallel()
 	withTenantHost(t, "blue", func(h tenantHost) {
 		const create = "tenant create blue --bytes 1GiB --leases 5"
-		h.run(0, "tenant set blue --bytes 1GiB --leases 5", "")
 		h.run(0, "snapshot save $DIR/f", "has 1 tenant, ")
 		h = tenantHost{serveImport(t, filepath.Join(h.dir, "f")), h.dir}
 		h.must(h.cli.AuthStatus(t.Context()))

@@ -246,6 +246,7 @@ type BackupPiece struct {
 	// If set, nothing was written: the keys are to be requested again in parts, which are divided at these addressed keys.
 	Cuts          [][]byte `protobuf:"bytes,7,rep,name=cuts,proto3" json:"cuts,omitempty"`
 	OrderChecked  bool     `protobuf:"varint,8,opt,name=order_checked,json=orderChecked,proto3" json:"order_checked,omitempty"` // the node has checked the order of the versions, which releases up to 0.7.0 do not
+	LastWrite     int64    `protobuf:"varint,9,opt,name=last_write,json=lastWrite,proto3" json:"last_write,omitempty"`          // the revision of the newest version; releases up to 0.8.0 send none
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -336,6 +337,13 @@ func (x *BackupPiece) GetOrderChecked() bool {
 	return false
 }
 
+func (x *BackupPiece) GetLastWrite() int64 {
+	if x != nil {
+		return x.LastWrite
+	}
+	return 0
+}
+
 var File_backup_proto protoreflect.FileDescriptor
 
 const file_backup_proto_rawDesc = "" +
@@ -361,7 +369,7 @@ const file_backup_proto_rawDesc = "" +
 	"\x04from\x18\x06 \x01(\x03R\x04from\x12\x14\n" +
 	"\x05floor\x18\a \x01(\x03R\x05floor\x12\x0e\n" +
 	"\x02to\x18\b \x01(\x03R\x02to\x12!\n" +
-	"\fdivide_above\x18\t \x01(\x03R\vdivideAbove\"\xd0\x01\n" +
+	"\fdivide_above\x18\t \x01(\x03R\vdivideAbove\"\xef\x01\n" +
 	"\vBackupPiece\x12\x12\n" +
 	"\x04from\x18\x01 \x01(\x03R\x04from\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
@@ -370,7 +378,9 @@ const file_backup_proto_rawDesc = "" +
 	"\bversions\x18\x05 \x01(\x03R\bversions\x12\x18\n" +
 	"\asummary\x18\x06 \x01(\fR\asummary\x12\x12\n" +
 	"\x04cuts\x18\a \x03(\fR\x04cuts\x12#\n" +
-	"\rorder_checked\x18\b \x01(\bR\forderCheckedB/Z-github.com/pontoon-kv/pontoon/proto/pontoonpbb\x06proto3"
+	"\rorder_checked\x18\b \x01(\bR\forderChecked\x12\x1d\n" +
+	"\n" +
+	"last_write\x18\t \x01(\x03R\tlastWriteB/Z-github.com/pontoon-kv/pontoon/proto/pontoonpbb\x06proto3"
 
 var (
 	file_backup_proto_rawDescOnce sync.Once

@@ -94,6 +94,7 @@ func (a *attempt) options(now time.Time) archive.Options {
 	o.Location, o.Logger, o.Scheduled = a.target.Location, k.cfg.Logger, a.request == nil
 	o.Hold, o.HoldFor, o.Moments = holdID(t.Location), k.holdFor(t), k.moments.after
 	o.Progress = func(p archive.Progress) { a.progress.Store(&p) }
+	o.Supersede = a.wantsFull() || t.Schedule != nil && !t.Schedule.Inherited
 	if s := t.Schedule; s != nil {
 		o.Recipients, o.Full = s.Recipients, walltime.Elapsed(t.Status.LastFull, now, s.Full)
 		// An unencrypted schedule that works is not stopped by a single encrypted backup in between.
@@ -125,14 +126,7 @@ func (a *attempt) backup(ctx context.Context) (r Result, err error) {
 			return r, err
 		}
 	}
-	var m *archive.Manifest
-	to, err := a.k.cfg.Open(o.Location)
-	if err == nil {
-		err = a.detectLoss(ctx, to)
-	}
-	if err == nil {
-		m, err = a.runOrSaveRest(ctx, to, o)
-	}
+	m, err := a.write(ctx, o)
 	if err != nil && ctx.Err() != nil {
 		err = context.Cause(ctx)
 	}
@@ -151,6 +145,29 @@ func (a *attempt) backup(ctx context.Context) (r Result, err error) {
 	}
 	return r, nil
 }
+
+// write makes the backup, unless its location has lost the earlier ones.
+func (a *attempt) write(ctx context.Context, o archive.Options) (*archive.Manifest, error) {
+	to, err := a.k.cfg.Open(o.Location)
+	if err != nil {
+		return nil, err
+	}
+	before, err := to.Backups(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if err := a.checkLoss(before); err != nil {
+		return nil, err
+	}
+	m, err := a.runOrSaveRest(ctx, to, o)
+	if err != nil {
+		return nil, err
+	}
+	return m, a.checkStillThere(ctx, to, before)
+}
+
+// wantsFull reports whether an operator has asked for a full backup.
+func (a *attempt) wantsFull() bool { return a.request != nil && a.request.wantsFull(&a.target.Status) }
 
 // follow publishes the progress of the backup until ctx ends. It returns an error if there is none.
 func (a *attempt) follow(ctx context.Context) error {

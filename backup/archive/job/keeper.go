@@ -187,7 +187,7 @@ func (k *Keeper) look(ctx context.Context, l *location, aliases []*Target) {
 			return
 		}
 	}
-	if t.Schedule == nil {
+	if t.Schedule == nil || t.yields(now) {
 		return
 	}
 	due := t.Status.Error != "" || walltime.Elapsed(t.Status.Last.Time, now, t.Schedule.Every)

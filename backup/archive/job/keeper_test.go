@@ -29,6 +29,7 @@ type cluster struct {
 	mu       sync.Mutex
 	settings map[string][]byte       // guarded by mu
 	holds    map[uint64]ids.Revision // guarded by mu
+	forced   uint64                  // guarded by mu: how often its disk was replaced
 	leader   int                     // guarded by mu
 	down     bool                    // guarded by mu: the store
 	full     bool                    // guarded by mu: a disk
@@ -169,7 +170,10 @@ func (c *cluster) keeper(node int) *Keeper {
 // witness implements archive.Witness.
 type witness struct{ c *cluster }
 
-func (witness) Disks(context.Context) ([]uint64, error) { return []uint64{1}, nil }
+func (w witness) Disks(context.Context) (disks []uint64, _ error) {
+	w.c.change(func() { disks = []uint64{1 + w.c.forced} })
+	return disks, nil
+}
 
 func (w witness) Settings(ctx context.Context) (map[string][]byte, error) { return w.c.get(ctx) }
 

@@ -2,64 +2,147 @@ package job
 
 import (
 	"context"
+	"fmt"
 	"slices"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/backup/archive"
+	"github.com/pontoon-kv/pontoon/backup/archive/store"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"go.uber.org/zap"
 )
 
-// Loss says that a location no longer had the last backup that the cluster had written to it, as after a
-// lost mount. The zero value is no loss.
+// Loss says that a location no longer had the last backup that the cluster had written to it. The zero value is no loss.
+//
+// A directory has then probably lost its mount, and backups would fill the node's own disk. So they fail until an operator
+// accepts the loss. A bucket is still the same place, where a new backup is better than none.
 type Loss struct {
 	Revision ids.Revision `json:"revision"` // of that backup
 	Time     time.Time    `json:"time"`     // of that backup
 	Noticed  time.Time    `json:"noticed"`
+	// Schedule is the Since of the schedule when the loss was noticed; zero if there was none.
+	Schedule time.Time `json:"schedule,omitzero"`
+	// Accepted says that an operator has asked for a full backup in spite of it.
+	Accepted bool `json:"accepted,omitempty"`
 }
 
-// detectLoss compares the location with the status. Pruning never removes the newest backup.
-func (a *attempt) detectLoss(ctx context.Context, to *archive.Archive) error {
-	last, known := a.target.Status.Last, a.target.Status.Lost
-	if a.primary.Status.Last.Time.After(last.Time) {
-		last = a.primary.Status.Last
+// LossRemedy says how to accept a loss.
+const LossRemedy = "to accept the loss, run pontoon backup schedule for this location again, or pontoon backup create --full"
+
+// rescheduled reports whether a schedule, which may be nil, was set after the loss was noticed.
+func (l *Loss) rescheduled(s *Schedule) bool {
+	switch {
+	case s == nil:
+		return false
+	case l.Schedule.IsZero():
+		return s.Since.After(l.Noticed)
 	}
+	return !s.Since.Equal(l.Schedule) // Since is by the operator's clock
+}
+
+// lastBackup returns the last success of the attempt's location, under either of its spellings.
+func (a *attempt) lastBackup() Result {
+	if a.primary.Status.Last.Time.After(a.target.Status.Last.Time) {
+		return a.primary.Status.Last
+	}
+	return a.target.Status.Last
+}
+
+// checkLoss compares the backups of a location with the status. Pruning never removes the newest backup.
+func (a *attempt) checkLoss(refs []archive.Ref) error {
+	last, loss := a.lastBackup(), a.target.Status.Lost
 	if last.Time.IsZero() {
 		return nil
 	}
-	refs, err := to.Backups(ctx)
-	if err != nil {
-		return err
+	known := loss.Time.Equal(last.Time)
+	intact := slices.ContainsFunc(refs, func(r archive.Ref) bool {
+		// A later backup is one whose success was not recorded. After a loss, it may have been written in the wrong place.
+		return r.Revision == last.Revision || r.Revision > last.Revision && !known
+	})
+	switch {
+	case intact && known:
+		a.lost.Store(&Loss{}) // the location has come back
+		return nil
+	case intact && loss.Noticed.IsZero():
+		return nil
+	case intact: // a bucket has continued after a loss
+		loss.Accepted = loss.Accepted || a.wantsFull()
+		a.lost.Store(&loss)
+		return nil
+	case !known:
+		loss = a.newLoss(last)
 	}
-	switch i := slices.IndexFunc(refs, func(r archive.Ref) bool { return r.Revision >= last.Revision }); {
-	case i < 0:
-		a.log.Warn("earlier backups are gone from the location, so the next backup cannot build on them: "+
-			"check that it is mounted", zap.Int64("last-revision", int64(last.Revision)),
-			zap.Time("last-time", last.Time), zap.Int("remaining", len(refs)))
-		a.lost.Store(&Loss{Revision: last.Revision, Time: last.Time, Noticed: a.k.now().UTC()})
-	case known.Time.Equal(last.Time) && refs[i].Written.Before(known.Noticed):
-		a.lost.Store(&Loss{}) // the location came back before any backup was written in its place
+	loss.Accepted = a.wantsFull()
+	if loss.Accepted {
+		loss.Noticed = a.k.now().UTC() // so that RecentLoss reports it to whoever has asked
 	}
-	return nil
+	return a.reportLoss(loss)
 }
 
-// noteLoss copies the finding of detectLoss, if any, to a status.
+// checkStillThere fails if a directory has vanished during a backup. before are the backups that it had at the start.
+func (a *attempt) checkStillThere(ctx context.Context, to *archive.Archive, before []archive.Ref) error {
+	last := a.lastBackup()
+	if len(before) == 0 || last.Time.IsZero() || store.IsBucket(a.target.Location) {
+		return nil
+	}
+	refs, err := to.Backups(ctx)
+	newest := before[len(before)-1]
+	isNewest := func(r archive.Ref) bool { return r.Revision == newest.Revision && r.Base == newest.Base }
+	if err != nil || slices.ContainsFunc(refs, isNewest) {
+		return err
+	}
+	return a.reportLoss(a.newLoss(last))
+}
+
+func (a *attempt) newLoss(last Result) Loss {
+	loss := Loss{Revision: last.Revision, Time: last.Time, Noticed: a.k.now().UTC()}
+	if s := a.primary.Schedule; s != nil {
+		loss.Schedule = s.Since
+	}
+	return loss
+}
+
+// reportLoss notes a loss for the status, and returns an error unless the backup may continue.
+func (a *attempt) reportLoss(loss Loss) error {
+	a.lost.Store(&loss)
+	if loss.Accepted || loss.rescheduled(a.primary.Schedule) || store.IsBucket(a.target.Location) {
+		a.log.Warn("earlier backups are gone from the location, so the next backup cannot build on them",
+			zap.Int64("last-revision", int64(loss.Revision)), zap.Time("last-time", loss.Time))
+		return nil
+	}
+	return fmt.Errorf("the directory no longer contains the last backup, of revision %d: check that it is mounted; %s",
+		loss.Revision, LossRemedy)
+}
+
+// noteLoss copies the finding of checkLoss, if any, to a status.
 func (a *attempt) noteLoss(st *Status) {
 	if l := a.lost.Load(); l != nil {
 		st.Lost = *l
 	}
 }
 
-// RecentLoss returns the loss that operators should be warned of, or nil. That lasts until the backup after
-// the one that noticed it. With a schedule it also lasts until the schedule is set again, or until the lost
-// backups would have been pruned.
+// RecentLoss returns the loss that operators should be told of, or nil. That lasts until the backup after the one that
+// noticed it, or as long as OpenLoss returns it.
 func (t *Target) RecentLoss(now time.Time) *Loss {
-	l, s := t.Status.Lost, t.Schedule
-	switch {
-	case l.Noticed.IsZero():
-	case !l.Noticed.Before(t.Status.Last.Time),
-		s != nil && l.Noticed.After(s.Since) && (s.Keep == 0 || now.Sub(l.Noticed) < s.Keep):
+	if l := t.Status.Lost; !l.Noticed.IsZero() && !l.Noticed.Before(t.Status.Last.Time) {
 		return &l
 	}
-	return nil
+	return t.OpenLoss(now)
+}
+
+// unscheduledLossFor is how long a loss is a problem if its location has no schedule, and so may never be used again.
+const unscheduledLossFor = 24 * time.Hour
+
+// OpenLoss returns the loss that no operator has accepted, or nil. It ends when the lost backups would have been pruned.
+func (t *Target) OpenLoss(now time.Time) *Loss {
+	l := t.Status.Lost
+	lasts := unscheduledLossFor
+	if t.Schedule != nil {
+		lasts = t.Schedule.Keep
+	}
+	expired := lasts > 0 && now.Sub(l.Noticed) >= lasts
+	if l.Noticed.IsZero() || l.Accepted || l.rescheduled(t.Schedule) || expired {
+		return nil
+	}
+	return &l
 }

@@ -3,44 +3,99 @@ package job
 import (
 	"context"
 	"errors"
+	"fmt"
+	"strings"
 	"testing"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/backup/archive"
+	"github.com/pontoon-kv/pontoon/backup/archive/store"
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-func TestVanishedLocation(t *testing.T) {
+// expect waits, and checks whether the last backup to a location has failed, and whether a loss is open.
+func (c *cluster) expect(t *testing.T, place, what string, wait time.Duration, failed, lost bool) *Target {
+	t.Helper()
+	time.Sleep(wait)
+	got := c.target(place)
+	if (got.Status.Error != "") != failed || (got.OpenLoss(time.Now()) != nil) != lost {
+		t.Fatalf("%s: want failed %v and lost %v, got %+v", what, failed, lost, got.Status)
+	}
+	return got
+}
+
+func TestVanishedDirectory(t *testing.T) {
 	withKeeper(t, func(t *testing.T, c *cluster, _ *prometheus.Registry) {
 		const place = "/mnt"
-		after := func(what string, d time.Duration, failed, lost bool) *Target {
-			t.Helper()
-			time.Sleep(d)
-			got := c.target(place)
-			if (got.Status.Error != "") != failed || (got.RecentLoss(time.Now()) != nil) != lost {
-				t.Fatalf("%s: want failed %v and lost %v, got %+v", what, failed, lost, got.Status)
-			}
-			return got
-		}
 		disk := c.mount(place)
 		c.schedule(place)
-		after("a new location", 150*time.Second, false, false)
+		c.expect(t, place, "a new location", 150*time.Second, false, false)
 
-		c.mount(place).fail(func(context.Context, string) error { return errors.New("permission denied") })
-		after("an unusable mount point", time.Minute, true, true)
+		empty := c.mount(place)
+		c.set(RequestSetting(place, &Request{ID: 1}))
+		c.expect(t, place, "an empty mount point", 2*time.Minute, true, true)
+		_ = empty.List(t.Context(), "", func(o store.Object) error {
+			t.Errorf("%s was written to the mount point", o.Name)
+			return nil
+		})
 		c.change(func() { c.at[place] = archive.New(disk) })
-		last := after("mounted again", 3*time.Minute, false, false).Status.Last
+		if got := c.expect(t, place, "mounted again", 4*time.Minute, false, false); got.Status.Last.Base == 0 {
+			t.Error("the chain does not continue")
+		}
+
+		c.schedule(place)
+		c.mount(place)
+		c.expect(t, place, "scheduled before the loss", 2*time.Minute, true, true)
+		c.schedule(place)
+		c.expect(t, place, "scheduled after the loss", 5*time.Second, false, false)
 
 		c.mount(place)
-		got := after("an empty mount point", 10*time.Minute, false, true)
-		if got.Status.Lost.Revision < last.Revision || got.Status.Last.Revision <= got.Status.Lost.Revision {
-			t.Errorf("the last backup before the loss was %+v, and the status is %+v", last, got.Status)
-		}
-		if got.Schedule.Keep = 5 * time.Minute; got.RecentLoss(time.Now()) != nil {
-			t.Error("the warning outlasts the retention")
+		c.expect(t, place, "lost again", 2*time.Minute, true, true)
+		c.set(RequestSetting(place, &Request{ID: 2, Full: true}))
+		c.expect(t, place, "a full backup", 3*time.Minute, false, false)
+	})
+}
+
+// TestDirectoryVanishesDuringBackup loses the mount after the backup has found its base.
+func TestDirectoryVanishesDuringBackup(t *testing.T) {
+	withKeeper(t, func(t *testing.T, c *cluster, _ *prometheus.Registry) {
+		const place = "/mnt"
+		disk := c.mount(place)
+		c.schedule(place)
+		c.expect(t, place, "a new location", 90*time.Second, false, false)
+		disk.fail(func(ctx context.Context, op string) error {
+			if !strings.HasPrefix(op, "get unfinished/") {
+				return nil
+			}
+			disk.hook.Store(nil)
+			refs, err := archive.New(disk).Backups(ctx)
+			for _, r := range refs {
+				err = errors.Join(err, disk.Delete(ctx, fmt.Sprintf("manifests/%014d-%d.json", r.Revision, r.Base)))
+			}
+			return err
+		})
+		c.expect(t, place, "the manifests have vanished", 5*time.Minute, true, true)
+	})
+}
+
+func TestEmptiedBucket(t *testing.T) {
+	withKeeper(t, func(t *testing.T, c *cluster, _ *prometheus.Registry) {
+		const place = "s3://backups"
+		c.mount(place)
+		c.schedule(place)
+		c.expect(t, place, "a new location", 150*time.Second, false, false)
+		c.mount(place)
+		got := c.expect(t, place, "an empty bucket", 10*time.Minute, false, true)
+		if got.Schedule.Keep = 5 * time.Minute; got.OpenLoss(time.Now()) != nil {
+			t.Error("the problem outlasts the retention")
 		}
 		c.schedule(place)
-		after("the schedule was set again", time.Second, false, false)
+		c.expect(t, place, "scheduled again", time.Second, false, false)
+
+		c.mount(place)
+		c.expect(t, place, "emptied again", 3*time.Minute, false, true)
+		c.set(RequestSetting(place, &Request{ID: 1, Full: true}))
+		c.expect(t, place, "a full backup", 3*time.Minute, false, false)
 	})
 }
 

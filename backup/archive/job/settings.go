@@ -41,6 +41,8 @@ type Schedule struct {
 	Plaintext bool `json:"plaintext,omitempty"`
 	// Name lets a deployment tool move or remove its schedule without knowing the previous location.
 	Name string `json:"name,omitempty"`
+	// Inherited says that the schedule was set before the cluster was forced from one member; see Inherit.
+	Inherited bool `json:"inherited,omitempty"`
 }
 
 // Check returns an error if a schedule is invalid.

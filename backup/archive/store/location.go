@@ -40,10 +40,13 @@ func Clean(location string) (string, error) {
 	return filepath.Abs(location)
 }
 
+// IsBucket reports whether a location is in a bucket, rather than a directory.
+func IsBucket(location string) bool { return strings.HasPrefix(location, "s3://") }
+
 // Identity returns the same string for all spellings of a location. It leaves out the parameters that only
 // say how to access it, and depends on neither the environment nor the file system, so all nodes agree on it.
 func Identity(location string) string {
-	if !strings.HasPrefix(location, "s3://") {
+	if !IsBucket(location) {
 		return filepath.Clean(strings.TrimPrefix(location, "file://"))
 	}
 	b, err := parseBucket(location)

@@ -345,13 +345,18 @@ func (w backupWitness) Disks(ctx context.Context) (disks []uint64, err error) {
 func (a *archiver) operatorSettings(ctx context.Context) (map[string][]byte, error) {
 	all, err := a.n.client.CurrentSettings(ctx)
 	maps.DeleteFunc(all, func(name string, value []byte) bool {
-		switch name {
-		case overview.EventsSetting, overview.RecoveriesSetting, overview.PausedSetting,
-			placement.LeadersSetting, placement.ReplicationSetting, setting.Shares, setting.Staging, kube.Setting:
-			return true
-		}
-		return len(value) == 0 || strings.HasPrefix(name, "corrupt/") ||
-			strings.HasPrefix(name, backupSettings) && !strings.HasPrefix(name, "backup/schedule/")
+		stateOfBackups := strings.HasPrefix(name, backupSettings) && !strings.HasPrefix(name, "backup/schedule/")
+		return len(value) == 0 || describesNodes(name) || stateOfBackups || name == overview.PausedSetting
 	})
 	return all, err
+}
+
+// describesNodes reports whether a setting is the cluster's own state about its nodes and ranges.
+func describesNodes(name string) bool {
+	switch name {
+	case overview.EventsSetting, overview.RecoveriesSetting,
+		placement.LeadersSetting, placement.ReplicationSetting, setting.Shares, setting.Staging, kube.Setting:
+		return true
+	}
+	return strings.HasPrefix(name, overview.CorruptPrefix)
 }

@@ -30,3 +30,16 @@ func TestBackupOverview(t *testing.T) {
 		t.Errorf("got %v\nwant %v", got, want)
 	}
 }
+
+func TestLostBackupsAreAProblem(t *testing.T) {
+	now := time.Unix(1_000_000, 0)
+	for accepted, want := range map[bool]int{false: 1, true: 0} {
+		target := &job.Target{
+			Location: "s3://backups", Schedule: &job.Schedule{Every: time.Hour, Since: now.Add(-time.Hour)},
+			Status: job.Status{Last: job.Result{Time: now}, Lost: job.Loss{Noticed: now.Add(-time.Minute), Accepted: accepted}},
+		}
+		if got := backupProblems([]*job.Target{target}, now); len(got) != want {
+			t.Errorf("accepted %v: the problems are %v", accepted, got)
+		}
+	}
+}

@@ -3,15 +3,20 @@ package node
 import (
 	"context"
 	"fmt"
+	"maps"
 	"net"
 	"os"
+	"strings"
 
+	"github.com/pontoon-kv/pontoon/backup/archive/job"
 	"github.com/pontoon-kv/pontoon/backup/etcddir"
 	"github.com/pontoon-kv/pontoon/cluster/bootstrap"
 	"github.com/pontoon-kv/pontoon/cluster/migrate"
 	"github.com/pontoon-kv/pontoon/internal/peer/tlsserve"
 	"github.com/pontoon-kv/pontoon/internal/sys/listener"
+	"github.com/pontoon-kv/pontoon/internal/tenancy/gate"
 	"github.com/pontoon-kv/pontoon/multiraft/transport/grpcnet"
+	"github.com/pontoon-kv/pontoon/placement/catalog"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"go.uber.org/zap"
@@ -45,7 +50,7 @@ func prepareDataDir(n *Node) error {
 	}
 	dir := migrate.DataDir{
 		Target: *c.importTarget(), Etcd: c.etcdPaths(), ForceNewCluster: c.ForceNewCluster,
-		CheckSplits: c.checkSplits, Salvage: c.Salvage,
+		CheckSplits: c.checkSplits, Salvage: c.Salvage, ForcedSettings: forcedSettings,
 		Listen: func() (net.Listener, credentials.TransportCredentials, error) { return lendPeerPort(n) },
 	}
 	others, err := dir.Prepare(c.context())
@@ -53,6 +58,21 @@ func prepareDataDir(n *Node) error {
 		c.joinMembers(others)
 	}
 	return err
+}
+
+// forcedSettings is for migrate.DataDir.
+func forcedSettings(k *catalog.Catalog, lastWrite ids.Revision) map[string][]byte {
+	settings := k.Settings()
+	maps.DeleteFunc(settings, func(name string, value []byte) bool {
+		followsFromKeys := strings.HasPrefix(name, gate.SettingPrefix) && !strings.HasPrefix(name, gate.FenceSetting)
+		return len(value) == 0 || describesNodes(name) || followsFromKeys
+	})
+	var disks []uint64
+	for _, n := range k.Nodes() {
+		disks = append(disks, n.DiskID)
+	}
+	job.Inherit(settings, disks, lastWrite)
+	return settings
 }
 
 // joinMembers changes the configuration to that of a member that was added to a cluster of others.

@@ -252,6 +252,14 @@ func backupProblems(all []*job.Target, now time.Time) (out []*pontoonpb.Problem)
 		out = append(out, p)
 	}
 	for _, t := range all {
+		alreadyFails := t.Schedule != nil && t.Status.Error != ""
+		if l := t.OpenLoss(now); l != nil && !alreadyFails {
+			out = append(out, &pontoonpb.Problem{
+				Kind: overview.KindBackupFailed, SinceMs: max(now.Sub(l.Noticed), 0).Milliseconds(),
+				Text:   fmt.Sprintf("%s has lost backups, including that of revision %d", t.Location, l.Revision),
+				Remedy: "find out what removed them; " + job.LossRemedy,
+			})
+		}
 		age := now.Sub(t.Status.Incomplete.Time)
 		if t.Schedule == nil && t.Status.Error != "" && age < incompleteShown {
 			out = append(out, &pontoonpb.Problem{

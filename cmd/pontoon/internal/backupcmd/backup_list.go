@@ -236,9 +236,9 @@ func newBackupPruneCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "prune LOCATION --keep TIME",
 		Short: "Delete backups that are past the retention period",
-		Long: `Delete backups that are not needed to restore to a point in time within the --keep period. The last intact
-backup before that period is kept. Data files are deleted by a later prune, at least an hour later. A schedule
-with --keep prunes automatically.`,
+		Long: `Delete backups that are not needed to restore to a point in time within the --keep period, which ends at the
+newest backup. The last intact backup before that period is kept. Data files are deleted by a later prune, at
+least an hour later. A schedule with --keep prunes automatically.`,
 		Example: "  pontoon backup prune s3://backups/prod --keep 30d",
 		Args:    cli.OneArg(archiveArg),
 		RunE: func(cmd *cobra.Command, args []string) error {

@@ -42,7 +42,10 @@ func newBackupScheduleCommand() *cobra.Command {
 		Long: `Create or edit the backup schedule for a location. An edit changes only the fields that you specify; the
 defaults apply to new schedules. With no arguments, list the schedules and their latest backups.
 
-The cluster retains the history that the next backup needs, even across compactions.`,
+The cluster retains the history that the next backup needs, even across compactions.
+
+Backups fail if their directory has lost the earlier ones, or if a cluster that was started with --force-new-cluster
+finds a backup that is newer than its data. Setting the schedule again accepts that.`,
 		Example: `  pontoon backup schedule s3://backups/prod --every 5m --full 7d --keep 30d
   pontoon backup schedule
   pontoon backup schedule s3://backups/prod --off`,
@@ -138,7 +141,7 @@ const ownerTimeout = 5 * time.Second
 func vetLocation(ctx context.Context, a *cli.Conn, warn io.Writer, location string, aliases []*job.Target) error {
 	if len(aliases) > 0 {
 		t := aliases[0]
-		if l := t.RecentLoss(time.Now()); l != nil { // setting the schedule dismisses this warning
+		if l := t.RecentLoss(time.Now()); l != nil { // setting the schedule accepts it
 			fmt.Fprintf(warn, "warning: %s: %s\n", location, lossText(l))
 		}
 		if t.Schedule != nil && t.Status.Error == "" && !t.Status.Last.Time.IsZero() {

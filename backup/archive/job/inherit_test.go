@@ -1,0 +1,75 @@
+package job
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/prometheus/client_golang/prometheus"
+)
+
+// force replaces the cluster by one that is forced from a member with these settings, and the writes up to a revision.
+func (c *cluster) force(settings map[string][]byte, lastWrite ids.Revision) {
+	c.change(func() {
+		Inherit(settings, []uint64{1 + c.forced}, lastWrite)
+		c.settings = settings
+		c.forced++
+	})
+}
+
+func TestForcedClusterStartsNewChain(t *testing.T) {
+	withKeeper(t, func(t *testing.T, c *cluster, _ *prometheus.Registry) {
+		const place = "/mnt"
+		c.mount(place)
+		c.schedule(place)
+		last := c.expect(t, place, "the original", 150*time.Second, false, false).Status.Last
+		for range 2 {
+			settings, _ := c.get(t.Context())
+			c.force(settings, last.Revision)
+		}
+		if got := c.expect(t, place, "when the original's backup is due", time.Minute, false, false); got.Status.Last.Revision != last.Revision {
+			t.Errorf("the forced cluster does not let the original go first: %+v", got.Status)
+		}
+		first := c.expect(t, place, "the first backup", time.Minute, false, false).Status.Last
+		second := c.expect(t, place, "the second backup", time.Minute, false, false).Status.Last
+		if first.Revision <= last.Revision || first.Base != 0 || second.Base != first.Revision {
+			t.Errorf("after %+v, the backups are %+v and %+v", last, first, second)
+		}
+	})
+}
+
+func TestForcedClusterSparesNewerBackup(t *testing.T) {
+	const place = "/mnt"
+	for name, tc := range map[string]struct {
+		staleSettings bool
+		lostWrites    ids.Revision
+		accept        func(c *cluster)
+	}{
+		"the original has gone on": {staleSettings: true, accept: func(c *cluster) { c.schedule(place) }},
+		"a range lags":             {lostWrites: 1, accept: func(c *cluster) { c.set(RequestSetting(place, &Request{ID: 3, Full: true})) }},
+	} {
+		withKeeper(t, func(t *testing.T, c *cluster, _ *prometheus.Registry) {
+			c.mount(place)
+			c.schedule(place)
+			time.Sleep(90 * time.Second)
+			settings, _ := c.get(t.Context())
+			last := c.expect(t, place, name, time.Minute, false, false).Status.Last
+			if !tc.staleSettings {
+				settings, _ = c.get(t.Context())
+			}
+			queued := RequestSetting(place, &Request{ID: 1, Full: true})
+			settings[queued.Name] = queued.Value
+			c.force(settings, last.Revision-tc.lostWrites)
+			c.expect(t, place, name, 3*time.Minute, true, false)
+			c.set(RequestSetting(place, &Request{ID: 2}))
+			got := c.expect(t, place, name, 5*time.Second, true, false)
+			refs, err := c.at[place].Backups(t.Context())
+			if err != nil || refs[len(refs)-1].Revision != last.Revision || !strings.Contains(got.Status.Error, "newer than the data") {
+				t.Errorf("%s: the backups are %+v, and the error is %q: %v", name, refs, got.Status.Error, err)
+			}
+			tc.accept(c)
+			c.expect(t, place, name+", accepted", 3*time.Minute, false, false)
+		})
+	}
+}
