@@ -81,8 +81,11 @@ func (n *fakeNode) newDeps(t testing.TB) Deps {
 	leases := newLeases(t, n.Client)
 	log := openAuditLog(audit.Config{Level: audit.Off, FS: vfs.NewMem(), Dir: "audit"})
 	n.parts = []io.Closer{leases, log}
-	adoptions := gate.New(func(context.Context) (map[string][]byte, error) { return nil, nil })
-	adoptions.Update(nil)
+	adoptions := gate.New(gate.Deps{
+		Fetch:     func(context.Context) (map[string][]byte, error) { return nil, nil },
+		Connected: func() int { return 1 }, Changed: func() {},
+	})
+	adoptions.Update(nil, time.Now())
 	memory := budget.New(0)
 	return Deps{
 		Ranges: n, Directory: fakeDirectory{n.c.Cluster}, Cluster: fakeBook{n}, Store: fakeStore{},

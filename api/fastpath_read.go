@@ -30,7 +30,7 @@ func (f fastPathReads) begin(call grpcserver.Waiting, req proto.Message) bool {
 		return false
 	}
 	rd := &fastPathRead{}
-	if !f.prepare(&rd.fastPathCall, call, req) || !svc.quotas.admitNow(rd.ctx, rd.req) {
+	if !f.prepare(&rd.fastPathCall, call, req) || !svc.adoptions.AdmitNow(rd.req) || !svc.quotas.admitNow(rd.ctx, rd.req) {
 		return false
 	}
 	var ok bool
@@ -79,7 +79,7 @@ func (rd *fastPathRead) done(resp *pb.RangeResponse) {
 	if large {
 		svc.sizes.noteSmall(resp)
 	}
-	if resp == nil || large && !svc.hasRoom(resp) {
+	if resp == nil || large && !svc.hasRoom(resp) || !svc.adoptions.AdmitNow(rd.req) {
 		rd.call.Run(rd.slowPath)
 		return
 	}

@@ -98,22 +98,13 @@ func (svc *Services) mutate(ctx context.Context, m *router.Mutation, size int) (
 	}
 	m.Txner = svc.txner
 	if len(m.Spans.Writes) == 0 && len(m.Spans.Reads) > 0 {
-		return svc.readTxn(ctx, m)
+		resp, err := svc.readTxn(ctx, m)
+		if err != nil {
+			return nil, err
+		}
+		return resp, svc.checkOpen(ctx, m.Op)
 	}
 	return svc.client.Write(ctx, m)
-}
-
-// checkOpen rejects a write to a prefix that is being adopted, or has moved away.
-func (svc *Services) checkOpen(ctx context.Context, op proto.Message) error {
-	if svc.adoptions.AdmitNow(op) {
-		return nil
-	}
-	ctx, cancel := context.WithTimeout(ctx, svc.timeout)
-	defer cancel()
-	if err := svc.adoptions.Admit(ctx, op); err != nil {
-		return svc.clusterError(ctx, err)
-	}
-	return nil
 }
 
 // Range implements etcdserverpb.KVServer.
@@ -129,6 +120,9 @@ func (s *kvServer) Range(ctx context.Context, r *pb.RangeRequest) (*pb.RangeResp
 
 // read serves a request that has passed the checks.
 func (svc *Services) read(ctx context.Context, r *pb.RangeRequest) (_ *pb.RangeResponse, err error) {
+	if err := svc.checkOpen(ctx, r); err != nil {
+		return nil, err
+	}
 	if err := svc.quotas.admit(ctx, r); err != nil {
 		return nil, err
 	}
@@ -149,6 +143,9 @@ func (svc *Services) readInTurn(ctx context.Context, r *pb.RangeRequest, turn *i
 		resp, err = svc.small(ctx, r, turn)
 	} else {
 		resp, err = svc.list(ctx, r, turn)
+	}
+	if err == nil {
+		err = svc.checkOpen(ctx, r) // a copy may have begun while the read was waiting for its range
 	}
 	if err != nil {
 		return nil, err
@@ -177,6 +174,9 @@ func (s *kvServer) RangeStream(req *pb.RangeRequest, out pb.KV_RangeStreamServer
 		resp.Kvs = nil
 		return out.Send(&pb.RangeStreamResponse{RangeResponse: resp})
 	}
+	if err := svc.checkOpen(ctx, req); err != nil {
+		return err
+	}
 	if err := svc.quotas.admit(ctx, req); err != nil {
 		return err
 	}
@@ -195,6 +195,9 @@ func (s *kvServer) RangeStream(req *pb.RangeRequest, out pb.KV_RangeStreamServer
 	defer turn.Cancel()
 	return svc.client.Stream(ctx, req, func(chunk *pb.RangeResponse) error {
 		turn.Done(nil) // after the first chunk, the client sets the pace
+		if err := svc.checkOpen(ctx, req); err != nil {
+			return err
+		}
 		if chunk.Header != nil {
 			svc.fill(chunk.Header)
 		}

@@ -55,7 +55,7 @@ func (s *maintenanceServer) Snapshot(_ *pb.SnapshotRequest, stream pb.Maintenanc
 		return err
 	}
 	if caller := guard.CallerOf(ctx); caller.Tenant != nil {
-		return sendExport(ctx, s.svc.backup, caller.Tenant, message)
+		return sendExport(ctx, exports{s.svc.backup, s.svc}, caller.Tenant, message)
 	} else if !caller.Root {
 		return rpctypes.ErrGRPCPermissionDenied
 	}
@@ -201,7 +201,7 @@ func (s *adminServer) SnapshotSave(
 		}
 	}}
 	o.Scope = backup.Scope{Prefix: string(r.Prefix), Namespace: r.Namespace}
-	err := s.svc.backup.Snapshot(ctx, o, func(snap *backup.Snapshot) error {
+	err := exports{s.svc.backup, s.svc}.Snapshot(ctx, o, func(snap *backup.Snapshot) error {
 		waiting.stop()
 		err := stream.Send(&pontoonpb.SnapshotSaveResponse{
 			Id: snap.ID, Revision: int64(snap.Revision), Size: snap.Size, Contents: snap.Contents,

@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"github.com/pontoon-kv/pontoon/api/guard"
+	"github.com/pontoon-kv/pontoon/internal/tenancy/gate"
 	"github.com/pontoon-kv/pontoon/watch"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
@@ -17,13 +18,17 @@ func (services WatchGuard) On() bool { return services().guard.On() }
 
 // Client implements watch.Guard.
 func (services WatchGuard) Client(ctx context.Context) watch.Client {
-	return watcher{services().guard.Watcher(ctx)}
+	svc := services()
+	return watcher{Watcher: svc.guard.Watcher(ctx), ctx: ctx, adoptions: svc.adoptions}
 }
 
 // Permit implements watch.Guard. It records refusals itself, because the stream goes on after one.
 func (services WatchGuard) Permit(ctx context.Context, key, rangeEnd []byte) error {
 	svc := services()
 	err := svc.guard.PermitWatch(ctx, key, rangeEnd)
+	if err == nil {
+		err = svc.checkWatchOpen(ctx, key, rangeEnd)
+	}
 	if err == nil {
 		err = svc.quotas.admitWatch(ctx, key)
 	}
@@ -36,7 +41,28 @@ func (services WatchGuard) Permit(ctx context.Context, key, rangeEnd []byte) err
 	return err
 }
 
-type watcher struct{ *guard.Watcher }
+type watcher struct {
+	*guard.Watcher
+	ctx       context.Context
+	adoptions *gate.Gate
+}
 
 // Access implements watch.Client.
-func (w watcher) Access() watch.Access { return w.Watcher.Access() }
+func (w watcher) Access() watch.Access {
+	keys := w.Watcher.Access()
+	return watchAccess{keys: keys, reads: w.adoptions.Reads(watchReader(w.ctx, keys))}
+}
+
+// watchAccess is what a client's roles permit, without the prefixes that adoptions hide from it.
+type watchAccess struct {
+	keys  guard.Watched
+	reads gate.Reads
+}
+
+// Permit implements watch.Access.
+func (a watchAccess) Permit(key, rangeEnd []byte) error {
+	if err := a.keys.Permit(key, rangeEnd); err != nil {
+		return err
+	}
+	return a.reads.Check(key, rangeEnd)
+}

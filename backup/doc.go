@@ -11,7 +11,7 @@
 //	etcdfile   writes and reads etcd's database file, which is the format of snapshots
 //	etcddir    reads the data directory of a stopped etcd member
 //	etcdwal    reads its write-ahead log
-//	internal   external sorting, and checks that several of these share
+//	internal   checks that several of these share
 //
 // It may import storage, auth, internal and proto.
 package backup

@@ -51,6 +51,7 @@ func (r *swarmRun) adopt() {
 	r.revokeHeldLeases(id + 1)
 	r.fenceAndCreate()
 	r.sendStaleTokens()
+	r.hideCopies()
 	r.atEnd = append(r.atEnd, func() {
 		r.expect(servedWithin, "the prefix is closed", func(ctx context.Context) error {
 			for _, id := range []int64{id, id + 1} {
@@ -131,6 +132,32 @@ func TestClosedPrefix(t *testing.T) {
 	})
 }
 
+// A node is cut off while a copy begins, and has the first keys before its next report.
+func TestReconnectedNodeHidesCopy(t *testing.T) {
+	adopting(t, func(c *Cluster, at func(int) endpoint, set func(string, []byte)) {
+		ctx, away := c.t.Context(), c.Sequencer()%3+1
+		c.must(errorOf(at(away).kv().Range(ctx, &pb.RangeRequest{Key: []byte("a/1")})))
+		c.Isolate(away)
+		time.Sleep(5 * time.Second)
+		set(gate.ClosedSetting+"a", closedPrefix("a/"))
+		set(gate.PartialSetting+"a", []byte(gate.PartialValue))
+		time.Sleep(gate.RecentFor + time.Second)
+		copied := []*pb.RequestOp{adopterPut(gate.StatePrefix+"test", nil), adopterPut("a/1", nil)}
+		c.must(errorOf(at(4).kv().Txn(ctx, &pb.TxnRequest{Success: copied})))
+		c.must(errorOf(at(4).kv().Range(gate.AsAdopter(ctx), &pb.RangeRequest{Key: []byte("a/1")})))
+		c.HealNetwork()
+		for range 100 {
+			if resp, err := at(away).kv().Range(ctx, &pb.RangeRequest{Key: []byte("a/1"), Serializable: true}); len(resp.GetKvs()) > 0 {
+				c.t.Fatalf("the node returns %v, %v", resp, err)
+			}
+			time.Sleep(30 * time.Millisecond)
+		}
+		c.must(wantClosed(at(away).kv().Range(ctx, &pb.RangeRequest{Key: []byte("a/1")})))
+		set(gate.PartialSetting+"a", nil)
+		c.must(errorOf(at(away).kv().Range(ctx, &pb.RangeRequest{Key: []byte("a/1")})))
+	})
+}
+
 func TestFencingTokenOnlyForClosedPrefix(t *testing.T) {
 	adopting(t, func(c *Cluster, at func(int) endpoint, _ func(string, []byte)) {
 		put := func(name string, value []byte, token uint64) error {
@@ -198,7 +225,7 @@ func TestReleaseHeldLeases(t *testing.T) {
 		for i := 1; i <= 4; i++ {
 			c.PowerOff(i)
 		}
-		c.Heal()
+		c.HealNetwork()
 		c.AwaitReady(time.Minute)
 		expect(2, 600)
 		expect(3, gate.HeldTTLMin+1) // another adoption's

@@ -172,3 +172,30 @@ func createInSeries(ctx context.Context, at endpoint, round, keys int) (wrong st
 	}
 	return wrong, err
 }
+
+// hideCopies closes one prefix after another as an adopter does. No node may read it once the adopter would write.
+func (r *swarmRun) hideCopies() {
+	var round uint64
+	var hidden time.Time // when both settings of the round were stored
+	r.every(3*time.Second, func(ctx context.Context, n *Node, _ *rand.Rand) {
+		if !hidden.IsZero() {
+			if time.Since(hidden) < gate.RecentFor+time.Second {
+				return
+			}
+			if _, err := r.at(n).kv().Range(ctx, &pb.RangeRequest{Key: fmt.Appendf(nil, "partial/%d/k", round)}); err == nil {
+				r.errorf("the partial copy of round %d is read", round)
+			}
+		}
+		round++
+		hidden = time.Time{}
+		for _, set := range []*pontoonpb.SettingRecord{
+			{Name: gate.PartialSetting + "hidden", Value: []byte(gate.PartialValue), FencingToken: round},
+			{Name: gate.ClosedSetting + "hidden", Value: closedPrefix(fmt.Sprintf("partial/%d/", round)), FencingToken: round},
+		} {
+			if errorOf(r.at(n).admin().SettingPut(ctx, set)) != nil {
+				return
+			}
+		}
+		hidden = time.Now()
+	})
+}

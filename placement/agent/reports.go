@@ -83,6 +83,7 @@ func (a *Agent) runReports(ctx context.Context) {
 		m := r.report(whole)
 		soon = false
 		attempt, cancel := context.WithTimeout(ctx, 2*reportEvery)
+		sent := time.Now()
 		reply, err := a.placement.Report(attempt, m)
 		cancel()
 		if err != nil {
@@ -94,7 +95,7 @@ func (a *Agent) runReports(ctx context.Context) {
 			soon, round = !m.Whole, -1
 		}
 		a.alarms.setFull(reply.Full, reply.Listening)
-		a.deps.Adoptions.Update(reply.Settings)
+		a.deps.Adoptions.Update(reply.Settings, sent)
 		a.takeVerdicts(reply)
 		a.upgradeEngine()
 		a.deps.Quotas.Update(reply)

@@ -208,7 +208,7 @@ func (f *frontend) openWatch() (err error) {
 		BufferBytes: c.WatchBufferBytes, Buffers: buffers, ProgressInterval: c.WatchProgressInterval,
 		MaxRequestBytes: int(c.MaxRequestBytes), Memory: n.memory, Heat: n.heat.Sampler, Pace: n.net.Pace(),
 		Logger: n.log, Registerer: c.Registerer,
-		Guard: api.WatchGuard(func() *api.Services { return f.services }), AwaitPermissions: n.users.AwaitRevocations,
+		Guard: api.WatchGuard(func() *api.Services { return f.services }), AwaitPermissions: f.awaitWatchPermissions,
 		History: api.WatchGuard(func() *api.Services { return f.services }).History,
 	}, f.source)
 	return err

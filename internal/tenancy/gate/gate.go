@@ -1,11 +1,13 @@
-// Package gate is the server's part of an adoption: the settings that the adopter writes, and the check that keeps other
-// writers out of a prefix until the cut, and out of a source's prefix after it.
+// Package gate is the server's part of an adoption: the settings that the adopter writes, and the checks that keep other
+// clients out of a prefix until the cut, and writers out of a source's prefix after it.
 package gate
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
+	"maps"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -20,28 +22,51 @@ import (
 )
 
 const (
-	fetchInterval     = 100 * time.Millisecond
-	firstFetchTimeout = 2 * time.Second // four round trips, which delay the node's next report
+	fetchInterval = 100 * time.Millisecond
+	updateTimeout = 2 * time.Second // four round trips, which delay the node's next report
 )
 
-// Gate rejects writes to closed spans. A node learns that a span is closed with its next report to the placement
+// Gate rejects requests for closed spans. A node learns that a span is closed with its next report to the placement
 // leader, and asks again before each rejection, so that a span opens at once. A nil Gate admits everything.
 type Gate struct {
-	fetch    func(context.Context) (map[string][]byte, error)
-	closed   atomic.Pointer[[]closure] // nil until the first fetch
-	fetching chan struct{}             // a semaphore: rejected writers must not flood the placement leader
-	fetchAt  time.Time                 // when the next may begin; guarded by fetching
-	fetches  atomic.Uint64             // how many have begun
-	fetched  struct {                  // the last successful fetch; guarded by fetching
-		number uint64
-		closed []closure
-	}
+	deps    Deps
+	created time.Time
+	closed  atomic.Pointer[closures] // nil until the first fetch; replaced only if the settings change
+	// expires is how long after created the settings stop being recent enough for reads.
+	expires atomic.Int64
+	// failedWith is the number of connected nodes with which a fetch is known to fail, or 0.
+	failedWith atomic.Int64
+
+	fetching chan struct{} // a semaphore: rejected clients must not flood the placement leader
+	fetches  atomic.Uint64 // how many have begun
+
+	// These are guarded by fetching.
+	fetchAt time.Time // when the next fetch may begin
+	fetched uint64    // the number of the last successful one
+	asOf    time.Time // closed has all settings that were stored before then
+}
+
+// Deps are all required.
+type Deps struct {
+	// Fetch reads the cluster's settings linearizably.
+	Fetch func(context.Context) (map[string][]byte, error)
+	// Connected counts the nodes that this one reaches, including itself.
+	Connected func() int
+	// Changed is called when the closed spans have changed. It must end or hold the watches that Reads rejects.
+	Changed func()
+}
+
+// closures is an immutable copy of the settings.
+type closures struct {
+	settings map[string][]byte
+	all      []closure
 }
 
 type closure struct {
 	setting string
 	Fence
-	moved bool // the keys have left this cluster; otherwise they are arriving
+	moved   bool // the keys have left this cluster; otherwise they are arriving
+	partial bool // the adoption has a PartialSetting
 }
 
 func (c *closure) parse(setting string, value []byte) (ok bool) {
@@ -51,43 +76,98 @@ func (c *closure) parse(setting string, value []byte) (ok bool) {
 	return strings.HasPrefix(setting, ClosedSetting) && json.Unmarshal(value, &c.Spans) == nil
 }
 
+func (c *closure) adoption() string { return strings.TrimPrefix(c.setting, ClosedSetting) }
+
 func (c *closure) covers(request any) bool {
 	return slices.ContainsFunc(c.Spans, func(s Span) bool { return writes(request, s) })
 }
 
-// New returns a gate that gets the cluster's settings from fetch, which must be a linearizable read.
-func New(fetch func(context.Context) (map[string][]byte, error)) *Gate {
-	return &Gate{fetch: fetch, fetching: make(chan struct{}, 1)}
+// New returns a gate that has yet to learn the settings.
+func New(deps Deps) *Gate {
+	return &Gate{deps: deps, created: time.Now(), fetching: make(chan struct{}, 1)}
 }
 
-// Update replaces the closed spans with those in the settings. They may be stale, so only a fetch removes a fence.
-func (g *Gate) Update(records []*pontoonpb.SettingRecord) {
+// Update takes the settings from the reply to a report that was sent at a time. A deposed leader may have sent them, so
+// only a fetch opens a span.
+func (g *Gate) Update(records []*pontoonpb.SettingRecord, sent time.Time) {
 	if g == nil {
-		return
-	}
-	if g.closed.Load() == nil { // the previous process may have confirmed a fence
-		ctx, cancel := context.WithTimeout(context.Background(), firstFetchTimeout)
-		defer cancel()
-		_ = g.Refresh(ctx) // until one succeeds, writes fetch too
 		return
 	}
 	settings := map[string][]byte{}
 	for _, r := range records {
 		settings[r.Name] = r.Value
 	}
-	old, closed := g.closed.Load(), parse(settings)
-	for _, c := range g.known() {
-		if c.moved && settings[c.setting] == nil {
-			closed = append(closed, c)
+	ctx, cancel := context.WithTimeout(context.Background(), updateTimeout)
+	defer cancel()
+	if g.lock(ctx) != nil {
+		return
+	}
+	defer g.unlock()
+	known := g.closed.Load()
+	switch {
+	case sent.Before(g.asOf):
+	case !g.recent(), // the node may have missed the leader's deposal, or confirmed a fence in its previous process
+		lacksAny(settings, known.settings):
+		_ = g.fetch(ctx) // until one succeeds, requests fetch too
+	default:
+		g.replace(settings, sent)
+	}
+}
+
+func lacksAny(settings, known map[string][]byte) bool {
+	for name, value := range known {
+		if !bytes.Equal(settings[name], value) {
+			return true
 		}
 	}
-	g.closed.CompareAndSwap(old, &closed)
+	return false
+}
+
+func (g *Gate) lock(ctx context.Context) error {
+	select {
+	case g.fetching <- struct{}{}:
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+func (g *Gate) unlock() { <-g.fetching }
+
+// fetch needs the semaphore.
+func (g *Gate) fetch(ctx context.Context) error {
+	if !clock.Sleep(ctx, time.Until(g.fetchAt)) {
+		return ctx.Err()
+	}
+	began := time.Now()
+	g.fetchAt = began.Add(fetchInterval)
+	number := g.fetches.Add(1)
+	settings, err := g.deps.Fetch(ctx)
+	if err != nil {
+		return err
+	}
+	g.fetched = number
+	g.replace(settings, began)
+	return nil
+}
+
+// replace needs the semaphore. The settings count as recent only once the watches have been checked against them.
+func (g *Gate) replace(settings map[string][]byte, asOf time.Time) {
+	settings = maps.Clone(settings)
+	maps.DeleteFunc(settings, func(_ string, value []byte) bool { return len(value) == 0 })
+	if known := g.closed.Load(); known == nil || !maps.EqualFunc(settings, known.settings, bytes.Equal) {
+		g.closed.Store(&closures{settings: settings, all: parse(settings)})
+		g.deps.Changed()
+	}
+	g.asOf = asOf
+	g.failedWith.Store(0)
+	g.expires.Store(int64(asOf.Sub(g.created) + RecentFor))
 }
 
 func (g *Gate) known() []closure {
 	if g != nil {
 		if closed := g.closed.Load(); closed != nil {
-			return *closed
+			return closed.all
 		}
 	}
 	return nil
@@ -100,55 +180,69 @@ func (g *Gate) Adopting() bool {
 
 func parse(settings map[string][]byte) (closed []closure) {
 	for setting, value := range settings {
-		if c := (closure{}); c.parse(setting, value) {
-			closed = append(closed, c)
+		var c closure
+		if strings.HasPrefix(setting, PartialSetting) || !c.parse(setting, value) {
+			continue
 		}
+		c.partial = len(settings[PartialSetting+c.adoption()]) > 0
+		closed = append(closed, c)
 	}
 	return closed
 }
 
-// AdmitNow reports whether a request is known to write no closed key. Otherwise the caller must use Admit.
+// AdmitNow reports whether a request is known to touch no closed key. Otherwise the caller must use Admit.
 func (g *Gate) AdmitNow(request any) bool {
 	if g == nil {
 		return true
+	}
+	if readsKeys(request) && !g.recent() {
+		return false
 	}
 	closed := g.closed.Load()
 	if closed == nil {
 		return !writes(request, Span{})
 	}
-	return check(*closed, request) == nil
+	return checkWrites(closed.all, request) == nil && !slices.ContainsFunc(closed.all, func(c closure) bool { return c.hides(request, Tenant) })
 }
 
-// Admit returns an error if a request may write a closed key, according to settings that were fetched after the call.
-func (g *Gate) Admit(ctx context.Context, request any) error {
+// Admit returns an error if a request may write or read a closed key, according to settings that were fetched after
+// the call.
+func (g *Gate) Admit(ctx context.Context, request any, by Reader) error {
 	if ctx.Value(inSeries{}) != nil {
 		return nil
 	}
-	before := g.fetches.Load()
-	select {
-	case g.fetching <- struct{}{}:
-		defer func() { <-g.fetching }()
-	case <-ctx.Done():
-		return ctx.Err()
-	}
-	if g.fetched.number <= before {
-		if !clock.Sleep(ctx, time.Until(g.fetchAt)) {
-			return ctx.Err()
-		}
-		g.fetchAt = time.Now().Add(fetchInterval)
-		number := g.fetches.Add(1)
-		settings, err := g.fetch(ctx)
-		if err != nil {
+	switch rejected := g.check(request, by) != nil; {
+	case !rejected && g.recent():
+		return nil
+	case !isSerializable(request):
+		if err := g.Refresh(ctx); err != nil {
 			return err
 		}
-		g.fetched.number, g.fetched.closed = number, parse(settings)
-		g.closed.Store(new(g.fetched.closed))
+	case rejected:
+		g.tryRefresh(ctx)
+	default:
+		g.CatchUp(ctx)
 	}
-	return check(g.fetched.closed, request)
+	return cmp.Or(ctx.Err(), g.check(request, by))
 }
 
-// Refresh returns once the gate enforces all fences that were stored before the call.
-func (g *Gate) Refresh(ctx context.Context) error { return g.Admit(ctx, nil) }
+func (g *Gate) check(request any, by Reader) error {
+	closed := g.known()
+	return cmp.Or(checkWrites(closed, request), checkReads(closed, request, by))
+}
+
+// Refresh returns once the gate enforces all settings that were stored before the call.
+func (g *Gate) Refresh(ctx context.Context) error {
+	before := g.fetches.Load()
+	if err := g.lock(ctx); err != nil {
+		return err
+	}
+	defer g.unlock()
+	if g.fetched > before {
+		return nil
+	}
+	return g.fetch(ctx)
+}
 
 // Acknowledge returns an ambiguous error if the keys of a completed write were fenced since its admission. The cut may
 // have read its last revision before that write.
@@ -161,7 +255,7 @@ func (g *Gate) Acknowledge(request any) error {
 	return nil
 }
 
-func check(closed []closure, request any) error {
+func checkWrites(closed []closure, request any) error {
 	for _, c := range closed {
 		switch {
 		case !c.covers(request):
@@ -170,7 +264,7 @@ func check(closed []closure, request any) error {
 				"pontoon: the key has moved to another cluster, and is read-only here until `%s`", ReopenCommand(c.setting))
 		case !FromAdopter(request):
 			return status.Errorf(codes.FailedPrecondition,
-				"pontoon: the key is being adopted, and is read-only until `pontoon adopt cut %s`", c.setting[len(ClosedSetting):])
+				"pontoon: the key is being adopted, and is read-only until `pontoon adopt cut %s`", c.adoption())
 		}
 	}
 	return nil
@@ -187,13 +281,7 @@ func writes(request any, s Span) bool {
 	case *pb.PutRequest:
 		return r != nil && s.Contains(r.Key)
 	case *pb.DeleteRangeRequest:
-		switch string(r.GetRangeEnd()) {
-		case "":
-			return r != nil && s.Contains(r.Key)
-		case "\x00":
-			return s.Overlaps(Span{Start: r.Key})
-		}
-		return s.Overlaps(Span{r.Key, r.RangeEnd})
+		return r != nil && s.touches(r.Key, r.RangeEnd)
 	case *pb.TxnRequest:
 		in := func(op *pb.RequestOp) bool {
 			return writes(op.GetRequestPut(), s) || writes(op.GetRequestDeleteRange(), s) || writes(op.GetRequestTxn(), s)

@@ -4,9 +4,17 @@ import (
 	"context"
 	"encoding/json"
 	"testing"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
+
+func gateOf(settings map[string][]byte) *Gate {
+	return New(Deps{
+		Fetch:     func(context.Context) (map[string][]byte, error) { return settings, nil },
+		Connected: func() int { return 1 }, Changed: func() {},
+	})
+}
 
 func TestAdmit(t *testing.T) {
 	put := func(key string) *pb.RequestOp {
@@ -21,13 +29,11 @@ func TestAdmit(t *testing.T) {
 		&pb.TxnRequest{Success: []*pb.RequestOp{put("a"), nested}}:           false,
 		&pb.TxnRequest{Success: []*pb.RequestOp{put(StatePrefix), put("b")}}: true,
 	} {
-		g := New(func(context.Context) (map[string][]byte, error) {
-			return map[string][]byte{ClosedSetting + "x": closed}, nil
-		})
+		g := gateOf(map[string][]byte{ClosedSetting + "x": closed})
 		if g.AdmitNow(request) {
 			t.Errorf("a node that has just started admits %v without asking", request)
 		}
-		if err := g.Admit(t.Context(), request); (err == nil) != want || g.AdmitNow(request) != want {
+		if err := g.Admit(t.Context(), request, Root); (err == nil) != want || g.AdmitNow(request) != want {
 			t.Errorf("%v: got %v, expected admission: %v", request, err, want)
 		}
 	}
@@ -48,15 +54,15 @@ func TestInvalidSettings(t *testing.T) {
 func TestFence(t *testing.T) {
 	fence, _ := json.Marshal(Fence{[]Span{Prefix("b")}})
 	settings, put := map[string][]byte{FenceSetting + "x": fence}, &pb.PutRequest{Key: []byte("b")}
-	g := New(func(context.Context) (map[string][]byte, error) { return settings, nil })
+	g := gateOf(settings)
 	for range 2 {
-		g.Update(nil) // a report from before the fence
+		g.Update(nil, time.Now()) // a report from before the fence
 	}
 	if g.AdmitNow(put) || g.Acknowledge(put) == nil || g.Acknowledge(&pb.PutRequest{Key: []byte("c")}) != nil {
 		t.Error("the fence does not cover exactly its keys")
 	}
 	clear(settings)
-	if g.Admit(t.Context(), put) != nil || g.Acknowledge(put) != nil {
+	if g.Admit(t.Context(), put, Root) != nil || g.Acknowledge(put) != nil {
 		t.Error("the fence outlasts its setting")
 	}
 }

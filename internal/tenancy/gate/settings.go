@@ -20,6 +20,10 @@ const (
 	ClosedSetting = SettingPrefix + "closed/"
 	// FenceSetting, followed by a name for one cut, holds a Fence. Storing it succeeds only once all nodes enforce it.
 	FenceSetting = ClosedSetting + "moved."
+	// PartialSetting, followed by an adoption's name, holds PartialValue while even root must not read its copy. It counts
+	// only beside the ClosedSetting. To 0.8.0, it is one that closes nothing.
+	PartialSetting = ClosedSetting + "partial."
+	PartialValue   = "[]"
 	// RevisionSetting holds a decimal revision, to which the sequencer skips if it is behind.
 	RevisionSetting = SettingPrefix + "min-revision"
 	// ReleaseSetting takes a Release as JSON. It is executed, and not stored.
