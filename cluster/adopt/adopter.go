@@ -22,6 +22,8 @@ const (
 	followInterval = 100 * time.Millisecond
 	// leaseSyncInterval is long, because each time costs the source a request per lease, or a list of all.
 	leaseSyncInterval = time.Minute
+	// slowBacklog is how long a step may take to apply the source's changes before the operator is told.
+	slowBacklog = 10 * time.Second
 )
 
 // Adopter runs the adoptions of one destination. Its clock and all its functions must be set, and its connections must
@@ -36,14 +38,23 @@ type Adopter struct {
 	Rate int64
 	// AcceptDeletions deletes keys from a complete copy even if the source may have lost them in a restore.
 	AcceptDeletions bool
-	Progress        func(Record)
-	Notice          func(string)
+	// Unordered and AllowUnowned permanently set the fields of the same names in the adoptions that it works on.
+	Unordered, AllowUnowned bool
+
+	Progress func(Record)
+	Notice   func(string)
 
 	pins pins
 }
 
 func (a *Adopter) destination(prefix string) *store {
-	return newStore(a.Destination, "destination", prefix)
+	return newStore(adopterConn{a.Destination}, "destination", prefix)
+}
+
+// AddConsent adds what the command accepts to a spec.
+func (a *Adopter) AddConsent(spec *Spec) {
+	spec.Unordered = spec.Unordered || a.Unordered
+	spec.AllowUnowned = spec.AllowUnowned || a.AllowUnowned
 }
 
 func (a *Adopter) source(ctx context.Context, spec *Spec) (*store, error) {
@@ -160,8 +171,12 @@ func (s *session) follow(ctx context.Context) error {
 		return err
 	}
 	for synced := (time.Time{}); ; {
+		before := s.backlog
 		if err := s.step(ctx); err != nil {
 			return err
+		}
+		if s.backlog > max(before, slowBacklog) && !s.rec.Unordered {
+			s.adopter.Notice(fmt.Sprintf("%s: the copy does not keep up with the source: %s", s.rec.Name, unorderedRemedy))
 		}
 		if !s.identical() {
 			continue
@@ -183,6 +198,11 @@ func (s *session) follow(ctx context.Context) error {
 func (s *session) resume(ctx context.Context) error {
 	if s.rec.Phase == Aborting {
 		return fmt.Errorf("the adoption is being aborted: complete that with pontoon adopt abort %s", s.rec.Name)
+	}
+	if s.rec.rollingBack() { // the source must be checked against a whole copy
+		if err := s.rollBack(ctx, false); err != nil {
+			return fmt.Errorf("%w, with cut --force; start --recopy overwrites it", err)
+		}
 	}
 	if err := s.connect(ctx); err != nil {
 		return err
@@ -209,14 +229,32 @@ func (s *session) resume(ctx context.Context) error {
 	if s.rec.Phase == Preparing {
 		return s.prepare(ctx)
 	}
+	return s.resumeCopy(ctx)
+}
+
+// resumeCopy finishes what an earlier session has left undone, unless the copy has to stay as it is.
+func (s *session) resumeCopy(ctx context.Context) error {
+	if !s.rec.Partial() {
+		if err := s.reveal(ctx); err != nil {
+			return err
+		}
+	}
+	if s.adopter.AcceptDeletions {
+		s.rec.Unexplained = ""
+	}
 	if err := s.rec.checkHistory(); err != nil {
 		return err
 	}
-	if s.rec.Phase != Copying {
-		s.beginComparison() // either side may have been restored meanwhile, which causes no events
+	if s.rec.Rebasing != 0 {
+		if err := s.rebase(ctx); err != nil {
+			return err
+		}
 	}
-	if s.atFirstKey() && s.rec.Trusted != 0 { // no watch resumes, so nothing else would notice a gap
-		return s.checkOldKeys(ctx, s.rec.Trusted)
+	switch {
+	case s.rec.Phase != Copying:
+		s.beginComparison() // either side may have been restored meanwhile, which causes no events
+	case s.rec.Whole.Source == 0 && !s.rec.InOrder:
+		return s.overwrite(ctx, "an earlier release did not keep the order of revisions")
 	}
 	return nil
 }
@@ -266,6 +304,9 @@ func (a *Adopter) Abort(ctx context.Context, name string) error {
 		return s.commit(ctx, ops...)
 	}
 	if !s.rec.Raised.IsZero() {
+		if err := s.hide(ctx); err != nil {
+			return err
+		}
 		err = s.dst.with(namesOnly).scan(ctx, s.spans, func(p *page) error {
 			if err := s.checkClosed(ctx); err != nil {
 				return err

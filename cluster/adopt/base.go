@@ -10,7 +10,6 @@ import (
 
 	"github.com/pontoon-kv/pontoon/internal/revision/jump"
 	"github.com/pontoon-kv/pontoon/internal/tenancy/gate"
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 )
@@ -55,7 +54,7 @@ func JumpWarning(base int64) string {
 // with standbys of each other would otherwise jump forever.
 func (s *session) rebase(ctx context.Context) error {
 	base := s.rec.BaseAtCut()
-	if base == s.rec.Base {
+	if base == s.rec.Base && s.rec.Rebasing == 0 {
 		return nil
 	}
 	if err := checkBase(base); err != nil {
@@ -66,23 +65,55 @@ func (s *session) rebase(ctx context.Context) error {
 		return err
 	}
 	raised := time.Now()
-	err := s.dst.with(sampled).scan(ctx, s.spans, func(p *page) error {
-		if err := s.checkClosed(ctx); err != nil {
-			return err
-		}
-		var ops []*pb.RequestOp
-		for _, kv := range p.kvs {
-			if kv.ModRevision <= base {
-				ops = append(ops, putOp(s.dst.key(kv.Key), kv.Value, kv.Lease))
-			}
-		}
-		return s.write(ctx, ops)
-	})
-	if err != nil {
+	if err := s.rewriteAll(ctx, base); err != nil {
 		return err
 	}
-	if s.rec.Base, s.rec.Raised = base, raised; s.rec.Phase != Copying {
+	s.rec.Base, s.rec.Raised, s.rec.Rebasing = base, raised, 0
+	if s.rec.Phase != Copying {
 		s.beginComparison()
 	}
 	return s.commit(ctx)
+}
+
+// rewriteAll puts the keys again, in the order of their mod revisions. After an interruption, only the destination's
+// history still has that order.
+func (s *session) rewriteAll(ctx context.Context, base int64) error {
+	var queue changeQueue
+	defer queue.clear()
+	collect := func(p *page) error {
+		for _, kv := range p.kvs {
+			if kv.ModRevision > base && !s.rec.ordered(kv) {
+				continue
+			}
+			if err := queue.add(change{revision: kv.ModRevision, kind: update, kv: kv}); err != nil {
+				return err
+			}
+		}
+		return nil
+	}
+	from := s.dst.with(sampled)
+	from.revision = s.rec.Rebasing
+	err := from.scan(ctx, s.spans, collect)
+	if compacted(err) && from.revision != 0 {
+		s.adopter.Notice(s.rec.Name + ": warning: the order of the keys' mod revisions is lost, because their history is compacted")
+		s.rec.InOrder, s.rec.Rebasing = false, 0
+		return s.rewriteAll(ctx, base)
+	}
+	if err != nil {
+		return err
+	}
+	s.rec.Rebasing = cmp.Or(s.rec.Rebasing, max(s.revision, s.lastStep))
+	for queue.length > 0 {
+		changes, _, err := queue.take(pageKeysMax)
+		if err != nil {
+			return err
+		}
+		if err := s.checkClosed(ctx); err != nil {
+			return err
+		}
+		if err := s.replay(ctx, changes); err != nil {
+			return err
+		}
+	}
+	return nil
 }

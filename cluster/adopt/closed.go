@@ -96,10 +96,15 @@ func (s *session) closePrefix(ctx context.Context) error {
 		return err
 	}
 	s.closing = true
-	return s.setClosed(ctx, encode(s.rec.targets()))
+	return s.setWithToken(ctx, gate.ClosedSetting, encode(s.rec.targets()))
 }
 
-func (s *session) openPrefix(ctx context.Context) error { return s.setClosed(ctx, nil) }
+func (s *session) openPrefix(ctx context.Context) error {
+	if err := s.setWithToken(ctx, gate.ClosedSetting, nil); err != nil || !s.rec.Hidden {
+		return err
+	}
+	return s.setWithToken(ctx, gate.PartialSetting, nil)
+}
 
 // retractClose opens the prefix, unless a later adoption with the same name needs the setting.
 func (s *session) retractClose(ctx context.Context) error {
@@ -113,10 +118,10 @@ func (s *session) retractClose(ctx context.Context) error {
 	return nil
 }
 
-// setClosed changes the setting of the prefix. The record's revision is the fencing token: it grows with each session, also
+// setWithToken changes a setting of the adoption. The record's revision is the fencing token: it grows with each session, also
 // across adoptions with the same name, so a delayed request cannot undo a later one.
-func (s *session) setClosed(ctx context.Context, value []byte) error {
-	set := &pontoonpb.SettingRecord{Name: gate.ClosedSetting + s.rec.Name, Value: value, FencingToken: uint64(s.revision)}
+func (s *session) setWithToken(ctx context.Context, prefix string, value []byte) error {
+	set := &pontoonpb.SettingRecord{Name: prefix + s.rec.Name, Value: value, FencingToken: uint64(s.revision)}
 	if _, err := pontoonpb.NewAdminClient(s.dst.conn).SettingPut(ctx, set); !errors.Is(err, gate.ErrStaleToken) {
 		return err
 	}

@@ -161,8 +161,10 @@ func (s *session) differs(ctx context.Context, key string) error {
 		}
 	}
 	problem := fmt.Sprintf("the key %.200q differs from the source at revision %d", s.rec.As+key, s.events.revision)
-	s.rec.Whole = Point{}
-	if err := s.beginCopy(ctx, problem, 0); err != nil {
+	if s.rec.Whole.Source != 0 { // the copy may be all that is left of that key
+		return s.diverged(ctx, "%s, unless somebody has changed the copy or revoked a lease there", problem)
+	}
+	if err := s.overwrite(ctx, problem); err != nil {
 		return err
 	}
 	return fmt.Errorf("%s: check who else writes it and whether the source was restored, and run pontoon adopt start %s to overwrite the copy",

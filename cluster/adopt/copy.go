@@ -1,14 +1,13 @@
 package adopt
 
 import (
+	"bytes"
 	"context"
 	"errors"
-	"maps"
 	"slices"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/tenancy/gate"
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 )
@@ -55,7 +54,7 @@ func (s *session) tryStep(ctx context.Context) (err error) {
 	}
 	s.backlog = time.Since(read)
 	for _, kv := range p.kvs {
-		s.rec.Witness.note(kv)
+		s.note(kv)
 	}
 	if s.rec.Phase == Copying {
 		err = s.copy(ctx, p)
@@ -77,14 +76,30 @@ func (s *session) tryStep(ctx context.Context) (err error) {
 	return s.adopter.pace(ctx, began, p.bytes+p.wasted)
 }
 
-// beginCopy starts over at the first key. Keys that are already correct are not written again, unless they are ordered
-// and were created after the trusted revision.
+// beginCopy starts over at the first key. trusted is the source's revision of a copy that has been whole, or 0.
 func (s *session) beginCopy(ctx context.Context, why string, trusted int64) error {
-	s.rec.Phase, s.rec.Problem, s.rec.Cursor, s.rec.Keys, s.rec.Compared = Copying, why, nil, 0, Point{}
-	s.rec.Trusted, s.scan, s.queue = trusted, position{}, creationQueue{}
+	s.rec.Phase, s.rec.Problem, s.rec.Compared = Copying, why, Point{}
+	s.rec.Trusted = trusted
+	s.rewind()
 	s.events.close()
 	s.audit.close()
 	return s.commit(ctx)
+}
+
+// rewind forgets how far the scan of a copy has come.
+func (s *session) rewind() {
+	s.rec.Cursor, s.rec.Keys = nil, 0
+	s.scan = position{}
+	s.queue.clear()
+	s.recheck = nil
+	s.settled = max(s.rec.Trusted, s.rec.Replayed)
+}
+
+// overwrite starts a copy that trusts no key of the destination.
+func (s *session) overwrite(ctx context.Context, why string) error {
+	s.rec.Whole, s.rec.Replayed = Point{}, 0
+	s.rec.InOrder, s.rec.Rebasing = true, 0
+	return s.beginCopy(ctx, why, 0)
 }
 
 // atFirstKey reports whether a copy has not passed any key, and so needs no events.
@@ -94,41 +109,53 @@ func (s *session) adopts(key []byte) bool {
 	return slices.ContainsFunc(s.spans, func(span gate.Span) bool { return span.Contains(key) })
 }
 
-// catchUp applies the source's changes up to a revision. Of several changes to a key, it writes only the last.
+// note takes a key that the source has shown, in a page or an event.
+func (s *session) note(kv *mvccpb.KeyValue) {
+	s.leases.note(kv)
+	if s.recheck != nil {
+		s.recheck.newest.note(kv)
+	}
+	if s.historyAccepted() {
+		s.rec.Witness.note(kv)
+	}
+}
+
+// catchUp applies or queues the source's changes up to a revision.
 func (s *session) catchUp(ctx context.Context, target int64) error {
 	copying := s.rec.Phase == Copying
-	if s.atFirstKey() {
+	if s.atFirstKey() && !s.rec.recopying() {
 		s.events.reset(target)
 		s.rec.Witness = Witness{} // the skipped events may have changed it
 		return nil
 	}
 	for more := true; more; more = s.events.revision < target {
-		from := s.events.revision
 		events, err := s.nextEvents(ctx, target)
 		if err != nil {
 			return err
 		}
-		last := map[string]*mvccpb.KeyValue{}
+		var changes []change
 		for _, e := range events {
-			s.rec.Witness.note(e.Kv)
+			s.note(e.Kv)
 			if key := e.Kv.Key; s.adopts(key) && (!copying || s.scan.passed(key)) {
-				if last[string(key)] = e.Kv; e.Type == mvccpb.DELETE {
-					last[string(key)] = nil
-				}
+				changes = append(changes, changeOf(e))
 				s.changes++
 				s.noteChange(key, size(e.Kv))
 			}
 		}
-		if err := s.apply(ctx, last, from); err != nil {
-			return err
-		}
+		changes = condense(changes)
 		if copying {
+			if err := s.enqueueEvents(ctx, changes); err != nil {
+				return err
+			}
 			continue
 		}
-		if err := s.createQueued(ctx, len(s.queue.kvs)); err != nil {
+		if err := s.admit(ctx, changes); err != nil {
 			return err
 		}
-		if s.checkpoint(); len(last) > 0 { // stored before the next read, which fails if the source is lost
+		if err := s.apply(ctx, changes); err != nil {
+			return err
+		}
+		if s.checkpoint(); len(changes) > 0 { // stored before the next read, which fails if the source is lost
 			if err := s.commit(ctx); err != nil {
 				return err
 			}
@@ -137,79 +164,151 @@ func (s *session) catchUp(ctx context.Context, target int64) error {
 	return nil
 }
 
-// apply writes keys as of s.events.revision; nil deletes one. Ordered keys that were created after the given revision
-// are queued instead.
-func (s *session) apply(ctx context.Context, kvs map[string]*mvccpb.KeyValue, createdAfter int64) error {
-	var ops []*pb.RequestOp
+// admit checks the keys of changes, and holds their leases.
+func (s *session) admit(ctx context.Context, changes []change) error {
 	var leases []int64
-	for _, key := range slices.Sorted(maps.Keys(kvs)) {
-		kv, queued := kvs[key], s.queue.remove(key)
-		if kv == nil {
-			ops = append(ops, deleteOp(s.dst.key([]byte(key)), nil))
+	for _, c := range changes {
+		if c.kind == deletion {
 			continue
 		}
-		if err := s.rec.checkKey(kv); err != nil {
+		if err := s.rec.checkKey(c.kv); err != nil {
 			return err
 		}
-		if !ordered(kv) || !queued && kv.CreateRevision <= createdAfter {
-			ops = append(ops, putOp(s.dst.key(kv.Key), kv.Value, kv.Lease))
-		} else if err := s.queue.add(kv); err != nil {
-			return err
-		}
-		leases = append(leases, kv.Lease)
-		s.leases.touch(kv.Lease)
+		leases = append(leases, c.kv.Lease)
+		s.leases.touch(c.kv.Lease)
 	}
-	if err := s.holdLeases(ctx, leases); err != nil || len(kvs) == 0 {
-		return err
+	return s.holdLeases(ctx, leases)
+}
+
+// apply writes admitted changes, none of which is newer than s.events.revision.
+func (s *session) apply(ctx context.Context, changes []change) error {
+	if len(changes) == 0 {
+		return nil
+	}
+	if s.rec.Phase == Copying && !s.hidden {
+		if err := s.checkSourceTenant(ctx); err != nil { // a copy that stops for this reason must stay readable
+			return err
+		}
+		if err := s.hide(ctx); err != nil {
+			return err
+		}
 	}
 	if err := s.checkClosed(ctx); err != nil {
 		return err
 	}
 	if !s.rec.Partial() { // a forced cut returns to this revision, and the stored one may be long compacted
-		s.rec.Whole.Destination = max(s.revision, s.created)
+		s.rec.Whole.Destination = max(s.revision, s.lastStep)
 	}
 	s.rec.Ahead = max(s.rec.Ahead, s.events.revision)
-	return s.write(ctx, ops)
+	return s.replay(ctx, changes)
 }
 
-// copy makes the destination equal to a page. After the last page, it creates the queued keys, a few in each step so
-// that the watch does not fall behind.
+// enqueue admits the changes of a copy, and queues those that have to wait for the end of its scan. In a recopy that is
+// all of them, so that the copy stays whole until the source has passed the checks.
+func (s *session) enqueue(ctx context.Context, changes []change, waits func(change) bool) error {
+	if err := s.admit(ctx, changes); err != nil {
+		return err
+	}
+	var now []change
+	for _, c := range changes {
+		if !s.rec.recopying() && !waits(c) {
+			now = append(now, c)
+		} else if err := s.queue.add(c); err != nil {
+			return err
+		}
+	}
+	return s.apply(ctx, now)
+}
+
+// enqueueEvents is enqueue for keys that the scan has passed, whose changes must not overtake queued ones.
+func (s *session) enqueueEvents(ctx context.Context, changes []change) error {
+	if s.rec.recopying() && s.historyAccepted() {
+		s.rec.Applied = s.events.revision
+	}
+	wait := s.queue.length > 0 || slices.ContainsFunc(changes, s.rec.ranks)
+	return s.enqueue(ctx, changes, func(change) bool { return wait })
+}
+
+// copy makes the destination equal to a page, or queues the changes for that. After the last page, it writes the queue.
 func (s *session) copy(ctx context.Context, p *page) error {
 	if s.scan.done {
-		if err := s.checkClosed(ctx); err != nil {
-			return err
-		}
-		if err := s.createQueued(ctx, pageKeysMax/4+s.queue.added); err != nil || len(s.queue.kvs) > 0 {
-			return err
-		}
-		s.rec.Ahead = s.events.revision
-		s.beginComparison()
-		s.checkpoint()
-		return nil
+		return s.drainQueue(ctx)
 	}
 	if err := s.claim(ctx, p.Span); err != nil {
 		return err
 	}
-	var lost *mvccpb.KeyValue // putting it back would rank it last
+	var changes []change
+	var wrong *mvccpb.KeyValue // lacks a settled change; writing that now would rank it last
 	keep := func(want, have *mvccpb.KeyValue) bool {
-		trusted := want.GetCreateRevision() <= s.rec.Trusted
-		if have == nil && trusted {
-			lost = want
+		s.recheck.count(want, have, s.rec.Trusted)
+		switch {
+		case want == nil:
+			changes = append(changes, deletionOf(have.Key, s.events.revision))
+		case have == nil && want.CreateRevision <= s.settled, want.ModRevision <= s.settled && !same(want, have):
+			wrong = want
+		case !same(want, have) || want.ModRevision > s.settled && s.rec.ordered(want):
+			changes = append(changes, s.rec.changesAfter(want, s.settled)...)
+		default:
+			return true
 		}
-		return same(want, have) && (trusted || !ordered(want))
+		return false
 	}
-	err := s.diff(ctx, p, keep, func(kvs map[string]*mvccpb.KeyValue) error {
-		if lost != nil {
-			return s.differs(ctx, string(lost.Key))
+	err := s.diff(ctx, p, keep, func(map[string]*mvccpb.KeyValue) error {
+		if wrong != nil {
+			return s.differs(ctx, string(wrong.Key))
 		}
-		return s.apply(ctx, kvs, s.rec.Trusted)
+		found := changes
+		changes = nil
+		slices.SortStableFunc(found, func(a, b change) int { return bytes.Compare(a.kv.Key, b.kv.Key) })
+		return s.enqueue(ctx, found, s.rec.ranks)
 	})
 	if err != nil {
 		return err
 	}
 	s.queue.added = 0
-	if s.advance(p); !s.scan.done && len(s.queue.kvs) == 0 { // a crash loses the queue
+	s.advance(p)
+	if s.scan.done && s.recheck != nil {
+		return s.finishRecheck(ctx)
+	}
+	resumable := s.queue.length == 0 && s.rec.Whole.Source == 0 && s.rec.Replayed == 0 // a crash loses the queue
+	if resumable && !s.scan.done {
 		s.rec.Applied, s.rec.Cursor = s.events.revision, s.scan.cursor
+	}
+	return nil
+}
+
+// drainQueue writes as many changes as the step has queued and some more, so that the queue shrinks but the watch does
+// not fall behind. It completes the copy once none is left.
+func (s *session) drainQueue(ctx context.Context) error {
+	began := time.Now()
+	if err := s.applyQueued(ctx, s.queue.added); err != nil {
+		return err
+	}
+	s.queue.added = 0
+	s.backlog += time.Since(began)
+	if err := s.applyQueued(ctx, pageKeysMax/4); err != nil || s.queue.length > 0 {
+		return err
+	}
+	s.rec.Ahead, s.rec.Replayed = s.events.revision, 0
+	s.beginComparison()
+	s.checkpoint()
+	return s.reveal(ctx)
+}
+
+func (s *session) applyQueued(ctx context.Context, n int) error {
+	for n > 0 && s.queue.length > 0 {
+		changes, through, err := s.queue.take(n)
+		if err != nil {
+			return err
+		}
+		s.rec.Cursor = nil // resuming there would replay events that are older than the settled keys after it
+		if err := s.apply(ctx, changes); err != nil {
+			return err
+		}
+		if !s.rec.rollingBack() { // whose revisions are the destination's
+			s.rec.Replayed = max(s.rec.Replayed, through)
+		}
+		n -= len(changes)
 	}
 	return nil
 }
@@ -241,6 +340,6 @@ func (s *session) advance(p *page) {
 // checkpoint notes that all keys have all changes that the feed has returned.
 func (s *session) checkpoint() {
 	if s.rec.Applied = s.events.revision; s.rec.Applied >= s.rec.Ahead {
-		s.rec.Whole = Point{s.rec.Applied, max(s.revision, s.created)}
+		s.rec.Whole = Point{s.rec.Applied, max(s.revision, s.lastStep)}
 	}
 }

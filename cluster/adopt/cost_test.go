@@ -1,7 +1,6 @@
 package adopt
 
 import (
-	"bytes"
 	"context"
 	"flag"
 	"fmt"
@@ -94,14 +93,6 @@ func TestLeasesChangeBeforePause(t *testing.T) {
 			w.failf("a revoked lease is adopted")
 		}
 	})
-}
-
-func TestRivals(t *testing.T) {
-	for pair, want := range map[string]bool{"l/a l/b": true, "l/a l/m/b": true, "l/read/1 l/write/2": true, "a l/b": true, "l/a m/a": false} {
-		if a, b, _ := bytes.Cut([]byte(pair), []byte(" ")); rivals(a, b) != want || rivals(b, a) != want {
-			t.Errorf("%s: expected %v", pair, want)
-		}
-	}
 }
 
 func (w *world) scanSource(src *fake) {

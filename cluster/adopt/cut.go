@@ -85,6 +85,9 @@ func approach(ctx context.Context, all []*session, o CutOptions) error {
 			return err
 		}
 	}
+	if err := checkFaithful(all); err != nil {
+		return err
+	}
 	follow := func() error { return converge(ctx, all, o.MaxPause) }
 	if err := follow(); err != nil {
 		return err
@@ -99,11 +102,24 @@ func approach(ctx context.Context, all []*session, o CutOptions) error {
 			return err
 		}
 	}
-	if err := synchronize(ctx, all, o.MaxPause); err != nil || !o.StopSource {
+	if err := synchronize(ctx, all, o.MaxPause); err != nil {
+		return err
+	}
+	if err := checkFaithful(all); err != nil || !o.StopSource {
 		return err
 	}
 	noteExposed(ctx, all)
 	return rehearse(ctx, all, o.MaxPause)
+}
+
+// checkFaithful returns an error if clients would find equal keys, but not their order or their leases.
+func checkFaithful(all []*session) error {
+	for _, s := range all {
+		if err := s.rec.CheckOrder(); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // noteExposed finds the prefixes that accept writes before any source is stopped. Without an answer it finds none, which
@@ -146,6 +162,9 @@ func approachByForce(ctx context.Context, all []*session, o CutOptions) error {
 		if err := s.compact(ctx, o.KeepHistory, func() error { return s.commit(ctx) }); err != nil {
 			return err
 		}
+	}
+	if err := outwaitBlindCuts(ctx, all...); err != nil {
+		return err
 	}
 	for _, s := range all { // last, because a source may return during the wait
 		if err := cmp.Or(s.adopter.CheckLost(ctx, &s.rec), s.checkTenants(ctx)); err != nil {
@@ -256,11 +275,11 @@ func drain(ctx context.Context, all []*session, o CutOptions) (err error) {
 			err = s.checkTenants(ctx)
 		}
 	}
-	if err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded) {
-		return fmt.Errorf("failed to finish within --max-pause: %w", err)
-	}
 	if i := slices.IndexFunc(all, func(s *session) bool { return s.changes > 0 }); i >= 0 && !o.StopSource {
 		return fmt.Errorf("the source of %s is still changing: stop its writers, or try again if a lease expired", all[i].rec.Name)
+	}
+	if err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded) {
+		return fmt.Errorf("failed to finish within --max-pause: %w", err)
 	}
 	return cmp.Or(err, checkBelowBase(all))
 }
@@ -346,6 +365,11 @@ func (s *session) reopenAdviceAfterFailure() string {
 
 // open completes a committed cut. The leases come first, because a client that saw a held TTL would not renew in time.
 func (s *session) open(ctx context.Context) error {
+	if s.rec.Forced && s.rec.Phase != Done {
+		if err := s.outwaitAnswers(ctx); err != nil {
+			return err
+		}
+	}
 	if err := s.releaseLeases(ctx, s.leases.ids()); err != nil {
 		return err
 	}
@@ -354,34 +378,4 @@ func (s *session) open(ctx context.Context) error {
 	}
 	s.rec.Phase, s.rec.Error, s.opened = Done, "", time.Now()
 	return s.commit(ctx, deleteOp(s.leases.bounds(gate.Span{})))
-}
-
-// rollBack returns a partial copy to its last whole revision, by copying from the destination's own history.
-func (s *session) rollBack(ctx context.Context, allowPartial bool) error {
-	if err := s.rec.CheckForce(allowPartial); err != nil {
-		return err
-	}
-	if err := s.finishRevoking(ctx); err != nil || !s.rec.Partial() {
-		return err
-	}
-	if allowPartial {
-		s.rec.Whole = Point{}
-		return nil
-	}
-	whole := s.rec.Whole
-	past := s.dst.with(sampled)
-	past.revision, s.src = whole.Destination, past
-	s.events.reset(whole.Source)
-	err := s.beginCopy(ctx, "a forced cut has rolled back a partly applied revision", 0)
-	if err == nil {
-		err = past.scan(ctx, s.spans, func(p *page) error { return s.copy(ctx, p) })
-	}
-	for err == nil && s.rec.Phase == Copying {
-		err = s.copy(ctx, nil)
-	}
-	if compacted(err) {
-		return fmt.Errorf("the copy of %s mixes revisions %d to %d, and its history is compacted: %s",
-			s.rec.Name, whole.Source, s.rec.Ahead, partialRemedy)
-	}
-	return err
 }

@@ -3,7 +3,7 @@
 //
 //	preparing ─► copying ─► comparing ─► following ─► opening ─► done
 //	                ▲───────────┴────────────┘        the cut
-//	         history was compacted, or a key differs
+//	         history was compacted, or --recopy
 //
 // Each step reads a page of the source at its current revision, applies the watch events up to that revision to the keys
 // that are already copied, and then copies or compares the page. So no read needs old history. After a full
@@ -18,12 +18,13 @@
 //     checks that the prefix is still closed before each batch of changes to the copy.
 //   - A copy is identical only if all its keys were compared while one watch of the source lasted.
 //   - After a gap in that watch, a complete copy loses a key without a lease only if the source proves that it has
-//     lost no put, or Adopter.AcceptDeletions is set.
+//     lost no put, or Adopter.AcceptDeletions is set. A key that differs stops it until Recopy.
+//   - A copy that is partial for more than one batch of events is hidden from root before the first write.
 //   - At the cut, all copies are above Record.Base, the source is below it, and the destination is compacted to it.
 //     So no revision that a client remembers from the source is valid in the destination. In a tenant, raising its
 //     start replaces the compaction. A clone has no such clients.
 //   - No key is written to the successor of a tenant, or copied from that of Spec.SourceNamespace.
-//   - Keys with leases are created in the source's order, so locks keep their holders and queues.
+//   - Keys are created and last changed in the source's order, so locks and queues keep their ranks.
 //   - Leases have a TTL of over a century until the cut, so they need no running adopter.
 //   - That TTL changes whenever an ID is reused, and a revocation names it. So a delayed one hits no later lease.
 //   - The source is stopped only after a rehearsal of the pause.
@@ -32,6 +33,7 @@
 //   - A stop stays if a prefix whose source keys it covers was opened by hand, or by a forced cut since the stop.
 //   - Without the destination's answer, only the cut that made a stop undoes it, and only until shortly after its deadline.
 //
-// Start with adopter.go. session.go has the guarded writes, copy.go the step, page.go the reads, history.go the checks
-// for a restored source, cut.go the cut, and reopen.go the rule for undoing its stop.
+// Start with adopter.go. session.go has the guarded writes, copy.go the step, page.go the reads, history.go and
+// recheck.go the checks for a restored source, order.go the writes in order, cut.go the cut, and
+// reopen.go the rule for undoing its stop.
 package adopt

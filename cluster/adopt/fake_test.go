@@ -7,6 +7,7 @@ import (
 	"errors"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/internal/tenancy/gate"
@@ -29,6 +30,7 @@ type fake struct {
 	leases          map[int64]int64
 	alarms          map[uint64]bool
 	closed          map[string][]byte // by setting
+	partial         map[string]bool   // the same
 	tokens          map[string]uint64 // the same; nil: ignored, as by 0.5.0
 	opsMax          int
 	version         string
@@ -50,7 +52,7 @@ type fake struct {
 func newFake(id uint64) *fake {
 	return &fake{
 		id: id, revision: 1, live: map[string]*mvccpb.KeyValue{}, leases: map[int64]int64{}, alarms: map[uint64]bool{},
-		closed: map[string][]byte{}, tokens: map[string]uint64{}, opsMax: 128, version: "3.7.0",
+		closed: map[string][]byte{}, partial: map[string]bool{}, tokens: map[string]uint64{}, opsMax: 128, version: "3.7.0",
 		owners: map[int64]*pontoonpb.LeaseOwner{}, registered: map[int64]bool{}, loaded: map[int64]int{},
 	}
 }
@@ -71,6 +73,7 @@ func (f *fake) backup() (restore func()) {
 		f.restores++
 		clear(f.alarms)
 		clear(f.closed)
+		clear(f.partial)
 		clear(f.tokens)
 	}
 }
@@ -333,6 +336,10 @@ func (f *fake) set(name string, value []byte) {
 			}
 		}
 	default:
+		if strings.HasPrefix(name, gate.PartialSetting) {
+			f.partial[name] = len(value) > 0
+			return
+		}
 		if f.closed[name] = value; len(value) == 0 {
 			delete(f.closed, name)
 		}
@@ -348,7 +355,7 @@ func revokes(req any) bool {
 // changesPrefix reports whether a request closes or opens a prefix of the destination.
 func changesPrefix(req any) bool {
 	setting, ok := req.(*pontoonpb.SettingRecord)
-	return ok && gate.IsClosedSetting(setting.Name)
+	return ok && gate.IsClosedSetting(setting.Name) && !strings.HasPrefix(setting.Name, gate.PartialSetting)
 }
 
 var (

@@ -32,8 +32,8 @@ func (r *Record) Trouble(now time.Time) (text, remedy string) {
 		return "", ""
 	case strings.HasPrefix(r.Error, r.exposedText()): // start and abort would refuse
 		return r.exposedText(), r.exposedRemedy()
-	case r.Diverged != "":
-		return fmt.Sprintf("%v: %s", errDiverged, r.Diverged), r.divergedRemedy()
+	case r.Diverged != "" || r.Unexplained != "":
+		return r.stopReason()
 	case follows && lag > behindAfter:
 		text = fmt.Sprintf("the copy is %v behind its source", lag.Round(time.Second))
 	case r.Error != "" || idle:
@@ -44,7 +44,11 @@ func (r *Record) Trouble(now time.Time) (text, remedy string) {
 	if r.Error != "" {
 		text += ": " + r.Error
 	}
-	return text, "check that pontoon adopt start " + r.Name + " is running and reaches the source, or abort the adoption"
+	remedy = "check that pontoon adopt start " + r.Name + " is running and reaches the source, or abort the adoption"
+	if working := r.Error == "" && !idle; working && !r.Unordered {
+		remedy += "; " + unorderedRemedy
+	}
+	return text, remedy
 }
 
 // storeError records why a session has ended. If that fails, the age of the copy still shows the problem.

@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"hash/crc32"
 
-	"github.com/pontoon-kv/pontoon/internal/text/humanize"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -26,18 +25,22 @@ type Witness struct {
 	Key      []byte `json:"key"`
 	Revision int64  `json:"revision"`
 	Sum      uint32 `json:"sum"`             // of the value
-	Until    int64  `json:"until,omitempty"` // the last revision that has the key, once it is deleted
+	Until    int64  `json:"until,omitempty"` // the last revision that has the key, once it is deleted or no longer watched
+	// Missed is the revision of the newest put that could not become the witness.
+	Missed int64 `json:"missed,omitempty"`
 }
 
 // note takes a key of a page or of an event. That of a deletion has no create revision.
 func (w *Witness) note(kv *mvccpb.KeyValue) {
 	switch {
-	case kv.ModRevision < w.Revision || len(kv.Key) > witnessKeyMax:
+	case kv.ModRevision < w.Revision:
+	case kv.CreateRevision != 0 && len(kv.Key) > witnessKeyMax:
+		w.Missed = max(w.Missed, kv.ModRevision)
 	case kv.CreateRevision != 0:
-		*w = Witness{Key: kv.Key, Revision: kv.ModRevision, Sum: crc32.ChecksumIEEE(kv.Value)}
+		*w = Witness{Key: kv.Key, Revision: kv.ModRevision, Sum: crc32.ChecksumIEEE(kv.Value), Missed: w.Missed}
 	case !bytes.Equal(kv.Key, w.Key):
 	case kv.ModRevision == w.Revision: // one transaction has put and deleted it, so no read finds it
-		*w = Witness{}
+		*w = Witness{Missed: kv.ModRevision}
 	default:
 		w.Until = cmp.Or(w.Until, kv.ModRevision-1)
 	}
@@ -57,12 +60,16 @@ var errLongGap = errors.New("replaying the missed changes could exhaust the sour
 
 // watchSource opens the source's watch. Nothing that was verified before it counts.
 func (s *session) watchSource(ctx context.Context) (err error) {
-	if s.leases.current = false; s.rec.Phase != Copying {
+	s.leases.forgetSource()
+	if s.rec.recopying() {
+		return s.beginRecheck(ctx)
+	}
+	if s.rec.Phase != Copying {
 		s.beginComparison()
 		if h, err := s.src.header(ctx, 0); err != nil {
 			return err
 		} else if h.Revision-s.events.revision > replayMax {
-			return cmp.Or(s.checkWitness(ctx), errLongGap)
+			return cmp.Or(s.checkWitness(ctx, s.events.revision), errLongGap)
 		}
 	}
 	if s.events.reset(s.events.revision); !s.atFirstKey() {
@@ -70,7 +77,7 @@ func (s *session) watchSource(ctx context.Context) (err error) {
 			return err
 		}
 	}
-	return cmp.Or(s.checkWitness(ctx), err)
+	return cmp.Or(s.checkWitness(ctx, s.events.revision), err)
 }
 
 // errWatchBroken makes a step start again.
@@ -88,22 +95,31 @@ func (s *session) nextEvents(ctx context.Context, target int64) ([]*mvccpb.Event
 	return events, err
 }
 
-func (s *session) checkWitness(ctx context.Context) error {
+// checkWitness stops the adoption if the source lacks the witness, given the revision of the last event that it has seen.
+func (s *session) checkWitness(ctx context.Context, applied int64) error {
+	_, err := s.findWitness(ctx, applied)
+	return err
+}
+
+// findWitness is checkWitness, and reports whether the source has the put, in its history or as a current key.
+func (s *session) findWitness(ctx context.Context, applied int64) (found bool, _ error) {
 	w := s.rec.Witness
 	if w.Revision == 0 {
-		return nil
+		return false, nil
 	}
-	revision := w.lastSeen(s.events.revision)
-	switch kvs, err := s.src.get(ctx, []string{string(w.Key)}, revision); {
+	key, revision := []string{string(w.Key)}, w.lastSeen(applied)
+	switch kvs, err := s.src.get(ctx, key, revision); {
 	case compacted(err):
+		kvs, err = s.src.get(ctx, key, 0)
+		return err == nil && w.matches(kvs[0]), err
 	case errors.Is(err, rpctypes.ErrGRPCFutureRev):
-		return s.diverged(ctx, "it went back behind revision %d", revision)
+		return false, s.diverged(ctx, "it went back behind revision %d", revision)
 	case err != nil:
-		return err
+		return false, err
 	case !w.matches(kvs[0]):
-		return s.diverged(ctx, "it lacks the put of %.200q at revision %d", s.src.key(w.Key), w.Revision)
+		return false, s.diverged(ctx, "it lacks the put of %.200q at revision %d", s.src.key(w.Key), w.Revision)
 	}
-	return nil
+	return true, nil
 }
 
 func (s *session) checkSource(ctx context.Context, h *pb.ResponseHeader) error {
@@ -118,104 +134,6 @@ func (s *session) checkSource(ctx context.Context, h *pb.ResponseHeader) error {
 	return nil
 }
 
-// skipGap copies all keys again, instead of applying the changes that the copy lacks.
-func (s *session) skipGap(ctx context.Context, why string) error {
-	if err := s.checkClosed(ctx); err != nil { // or the source would be blamed for the writes of clients
-		return err
-	}
-	s.adopter.Notice(s.rec.Name + ": checking all keys again, because " + why)
-	s.changes++
-	trusted := s.rec.Whole.Source
-	if s.rec.Phase == Copying {
-		trusted = s.rec.Trusted
-	}
-	if trusted != 0 {
-		if err := s.checkOldKeys(ctx, trusted); err != nil {
-			return err
-		}
-	}
-	return s.beginCopy(ctx, why, trusted)
-}
-
-// checkOldKeys checks that the copy has what the source claims to have had at a revision. It changes no key.
-func (s *session) checkOldKeys(ctx context.Context, revision int64) error {
-	var survivors, permanent bool
-	var missing missingKeys
-	plausible := func(want, have *mvccpb.KeyValue) bool {
-		if want == nil {
-			missing.add(have)
-		}
-		if permanent = permanent || have != nil && have.Lease == 0; want == nil || want.CreateRevision > revision {
-			return true
-		}
-		survivors = true
-		return have != nil && (want.ModRevision > revision || same(want, have))
-	}
-	err := s.adopter.pacedScan(ctx, s.src, s.spans, func(p *page) error {
-		return s.diff(ctx, p, plausible, func(kvs map[string]*mvccpb.KeyValue) error {
-			return s.diverged(ctx, "its key %.200q differs from the copy of revision %d", s.rec.Prefix+firstKey(kvs), revision)
-		})
-	})
-	if err != nil {
-		return err
-	}
-	if permanent && !survivors {
-		return s.diverged(ctx, "it has lost all keys of revision %d", revision)
-	}
-	return s.checkDeletions(ctx, missing)
-}
-
-// missingKeys describes the keys that only the copy has.
-type missingKeys struct {
-	count     int
-	permanent int    // those without a lease
-	first     string // of the permanent ones
-}
-
-func (m *missingKeys) add(kv *mvccpb.KeyValue) {
-	if m.count++; kv.Lease != 0 {
-		return
-	}
-	if m.permanent++; m.permanent == 1 || string(kv.Key) < m.first {
-		m.first = string(kv.Key)
-	}
-}
-
-// checkDeletions decides whether to delete keys whose deletion no watch has reported. Without its history, a source that
-// has lost keys in a restore can look exactly like one that has deleted them, so only the witness or the operator can
-// tell. Keys with leases are expected to disappear.
-func (s *session) checkDeletions(ctx context.Context, m missingKeys) error {
-	if m.count == 0 {
-		return nil
-	}
-	if ok, err := s.provesNoLoss(ctx); ok || err != nil {
-		return err
-	}
-	if m.permanent > 0 && !s.adopter.AcceptDeletions {
-		return fmt.Errorf("the source lacks %s of the copy, such as %.100q, and its history cannot rule out a restore: repeat the command "+
-			"with --accept-deletions, or shut the source down and open the copy with pontoon adopt cut %s --force",
-			humanize.GroupedCount(m.permanent, "key"), s.rec.Prefix+m.first, s.rec.Name)
-	}
-	s.adopter.Notice(fmt.Sprintf("%s: deleting %s (%d with leases) that the source has deleted, or lost in a restore; "+
-		"revision %d of the copy has them until it is compacted",
-		s.rec.Name, humanize.GroupedCount(m.count, "key"), m.count-m.permanent, s.revision))
-	return nil
-}
-
-// provesNoLoss reports whether the source still has the copy's newest put, in its history or as a current key.
-func (s *session) provesNoLoss(ctx context.Context) (bool, error) {
-	w := s.rec.Witness
-	if w.Revision == 0 || s.rec.Phase == Copying { // the keys that a copy has not reached may be newer than its witness
-		return false, nil
-	}
-	key := []string{string(w.Key)}
-	kvs, err := s.src.get(ctx, key, w.lastSeen(s.events.revision))
-	if compacted(err) {
-		kvs, err = s.src.get(ctx, key, 0)
-	}
-	return err == nil && w.matches(kvs[0]), err
-}
-
 // diverged stops the adoption until the operator has chosen between the two histories.
 func (s *session) diverged(ctx context.Context, format string, args ...any) error {
 	s.rec.Diverged, s.rec.Compared = fmt.Sprintf(format, args...), Point{}
@@ -224,29 +142,49 @@ func (s *session) diverged(ctx context.Context, format string, args ...any) erro
 
 var errDiverged = errors.New("the source seems to be restored or replaced")
 
+// checkHistory returns the stored reason for which the adoption has stopped, if any.
 func (r *Record) checkHistory() error {
-	if r.Diverged == "" {
+	text, remedy := r.stopReason()
+	switch {
+	case text == "":
 		return nil
+	case r.Diverged != "":
+		return fmt.Errorf("%w: %s; %s", errDiverged, r.Diverged, remedy)
 	}
-	return fmt.Errorf("%w: %s; %s", errDiverged, r.Diverged, r.divergedRemedy())
+	return fmt.Errorf("%s: %s", text, remedy)
 }
 
-func (r *Record) divergedRemedy() string {
-	first := "shut the source down and "
-	if r.Diverged == sourceTenantEnded {
-		first = ""
+// stopReason says why the copy is kept as it is, or returns "".
+func (r *Record) stopReason() (text, remedy string) {
+	force := fmt.Sprintf("open the copy with pontoon adopt cut %s --force", r.Name)
+	if r.Diverged != sourceTenantEnded {
+		force = "shut the source down and " + force
 	}
-	return fmt.Sprintf("overwrite the copy with pontoon adopt start %s --recopy, or %sopen the copy with pontoon adopt cut %[1]s --force", r.Name, first)
+	switch {
+	case r.Diverged != "":
+		return fmt.Sprintf("%v: %s", errDiverged, r.Diverged), fmt.Sprintf("overwrite the copy with pontoon adopt start %s --recopy, or %s", r.Name, force)
+	case r.Unexplained != "":
+		return r.Unexplained, fmt.Sprintf("delete them with pontoon adopt start %s --accept-deletions, or %s", r.Name, force)
+	}
+	return "", ""
 }
 
-// Recopy accepts the present history of a source that has diverged. Follow then overwrites the copy with it.
+// NeedsRecopy reports whether Recopy would overwrite the copy.
+func (r *Record) NeedsRecopy() bool {
+	stopped := r.Diverged != "" || r.Unexplained != "" || r.rollingBack()
+	return (stopped || r.LacksOrder()) && !r.Phase.IsCut() && r.Phase != Aborting
+}
+
+// Recopy gives up a copy that has stopped, or lacks the source's order. Follow or Cut then overwrites it with the source's
+// present keys.
 func (a *Adopter) Recopy(ctx context.Context, name string) error {
 	s, err := a.takeOver(ctx, name)
-	if err != nil || s.rec.Diverged == "" || s.rec.Phase.IsCut() || s.rec.Phase == Aborting {
+	if err != nil || !s.rec.NeedsRecopy() {
 		return err
 	}
 	r := &s.rec
 	r.SourceCreated = nil
-	r.Diverged, r.Witness, r.Whole, r.Applied, r.Ahead = "", Witness{}, Point{}, 0, 0
-	return s.beginCopy(ctx, "the source was restored or replaced", 0)
+	r.Diverged, r.Unexplained = "", ""
+	r.Witness, r.Applied, r.Ahead = Witness{}, 0, 0
+	return s.overwrite(ctx, "--recopy is overwriting the copy")
 }

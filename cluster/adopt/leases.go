@@ -15,6 +15,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/tenancy/leaseowner"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -63,6 +64,28 @@ type leaseTable struct {
 	// If current, only the touched leases can have keys and another TTL than the listed one; see syncLeases.
 	current bool
 	touched map[int64]bool
+	// A lease that still has a key of the source has not been granted again. These have one such key for each lease.
+	anchors  map[string]int64
+	anchored map[int64]bool
+}
+
+// forgetSource precedes a new watch, before which the source may have changed unseen.
+func (t *leaseTable) forgetSource() {
+	t.current = false
+	clear(t.anchors)
+	clear(t.anchored)
+}
+
+// note takes a key of a page or of an event.
+func (t *leaseTable) note(kv *mvccpb.KeyValue) {
+	if id, ok := t.anchors[string(kv.Key)]; ok {
+		delete(t.anchors, string(kv.Key))
+		delete(t.anchored, id)
+	}
+	if kv.Lease != 0 && !t.anchored[kv.Lease] {
+		t.anchors[string(kv.Key)] = kv.Lease
+		t.anchored[kv.Lease] = true
+	}
 }
 
 func (t *leaseTable) touch(id int64) {
@@ -89,6 +112,7 @@ func (s *session) loadLeases(ctx context.Context) error {
 	s.leases = leaseTable{
 		store:  s.adopter.destination(leasePrefix + s.rec.Name + "/"),
 		listed: map[int64]gate.Hold{}, held: map[int64]bool{}, touched: map[int64]bool{},
+		anchors: map[string]int64{}, anchored: map[int64]bool{},
 	}
 	s.leases.pageKeys = pageKeysMax
 	return s.leases.scan(ctx, []gate.Span{{}}, func(p *page) error {
@@ -200,7 +224,8 @@ func (s *Spec) adoptsAllLeases() bool { return s.Prefix == s.SourceNamespace && 
 // with another TTL. It must follow a step in the phase Following.
 //
 // If reading all TTLs takes several round trips, it is done once per watch. After that, only those leases are read that
-// the source does not list, or that a put has named: a lease that is granted again has lost its keys.
+// the source does not list, that a put has named, or that may have no keys: a lease that is granted again has
+// lost its keys.
 func (s *session) syncLeases(ctx context.Context) (err error) {
 	var live []int64
 	ids, all := s.leases.ids(), s.rec.adoptsAllLeases()
@@ -213,7 +238,7 @@ func (s *session) syncLeases(ctx context.Context) (err error) {
 	}
 	ended, err := s.storeTTLs(ctx, slices.DeleteFunc(ids, func(id int64) bool {
 		_, listed := slices.BinarySearch(live, id)
-		return incremental && listed && !s.leases.touched[id]
+		return incremental && listed && !s.leases.touched[id] && s.leases.anchored[id]
 	}))
 	if err != nil {
 		return err

@@ -1,13 +1,14 @@
 package adopt
 
 import (
+	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"flag"
 	"fmt"
 	"maps"
 	"math/rand/v2"
-	"path"
 	"slices"
 	"strings"
 	"sync"
@@ -19,6 +20,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/revision/jump"
 	"github.com/pontoon-kv/pontoon/internal/tenancy/gate"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/mvccpb"
 	"google.golang.org/grpc"
 )
 
@@ -58,10 +60,11 @@ type process struct {
 const unlimited = 1 << 30
 
 func inWorld(t *testing.T, seed int, specs []Spec, test func(*world)) {
-	defer func(keys, calls int) { pageKeysMax, leaseCallsMax = keys, calls }(pageKeysMax, leaseCallsMax)
+	defer func(keys, calls, run int) { pageKeysMax, leaseCallsMax, runBytes = keys, calls, run }(pageKeysMax, leaseCallsMax, runBytes)
 	normalKeys, normalCalls := pageKeysMax, leaseCallsMax
-	if pageKeysMax = 8; !specs[0].adoptsAllLeases() { // otherwise the TTLs of leases without keys could be stale
-		leaseCallsMax = 6
+	pageKeysMax, leaseCallsMax = 8, 6
+	if seed%3 == 2 {
+		runBytes = 1000
 	}
 	synctest.Test(t, func(t *testing.T) {
 		w := &world{
@@ -112,7 +115,7 @@ func (w *world) adopter(calls int) *Adopter {
 	p := &process{w, calls}
 	return &Adopter{
 		Destination: link{p, w.dst}, Progress: func(Record) {}, Notice: func(string) {}, AcceptDeletions: w.compacts,
-		Clock: w.clock,
+		Clock: w.clock, AllowUnowned: true,
 		Dial: func(_ context.Context, spec *Spec) (grpc.ClientConnInterface, error) {
 			return link{p, w.sources[spec.Name]}, nil
 		},
@@ -134,6 +137,9 @@ func (w *world) cut(calls int, o CutOptions) error {
 	return err
 }
 
+// mixedDir has keys that are Kubernetes' objects at times, and so lose their ranks.
+const mixedDir = "/r/z/"
+
 // change makes one random change to a source. Lock keys always have their lease, and lease IDs are reused.
 func (w *world) change(f *fake) {
 	if f.stopped() {
@@ -148,6 +154,9 @@ func (w *world) change(f *fake) {
 	case choice < 12:
 		f.put(key, value, 0)
 	case choice < 16:
+		if dir != mixedDir {
+			key += "k"
+		}
 		f.put(key, "k8s\x00"+value, id)
 	case choice < 18:
 		f.put(key, value, id)
@@ -207,20 +216,26 @@ func (w *world) failf(format string, args ...any) {
 	}
 }
 
-// contents lists the adopted keys of one side, and then each lock's keys in the order of their creation.
+// contents lists the adopted keys of one side, and then those that have ranks, by creation and by last change.
 func contents(f *fake, spec *Spec, prefix string, revision int64) (lines []string) {
-	locks := map[string]string{}
+	var ranked []*mvccpb.KeyValue
 	for _, kv := range f.at(revision, nil, []byte{0}) {
 		key, ok := strings.CutPrefix(string(kv.Key), prefix)
 		excluded := func(p string) bool { return strings.HasPrefix(spec.Prefix+key, p) }
-		if ok && !strings.HasPrefix(key, gate.StatePrefix) && !slices.ContainsFunc(spec.Exclude, excluded) {
-			if lines = append(lines, fmt.Sprintf("%s=%q@%d", key, kv.Value, kv.Lease)); strings.Contains(key, "lock/") {
-				locks[fmt.Sprintf("%s %020d", path.Dir(key), kv.CreateRevision)] = key
-			}
+		if !ok || strings.HasPrefix(key, gate.StatePrefix) || slices.ContainsFunc(spec.Exclude, excluded) {
+			continue
+		}
+		lines = append(lines, fmt.Sprintf("%s=%q@%d", key, kv.Value, kv.Lease))
+		mayLoseRank := spec.Unordered || strings.HasPrefix(spec.Prefix+key, mixedDir) || bytes.HasPrefix(kv.Value, []byte("k8s"))
+		if !mayLoseRank || strings.Contains(key, "lock/") {
+			ranked = append(ranked, kv)
 		}
 	}
-	for _, created := range slices.Sorted(maps.Keys(locks)) {
-		lines = append(lines, locks[created])
+	for _, rank := range []func(*mvccpb.KeyValue) int64{(*mvccpb.KeyValue).GetCreateRevision, (*mvccpb.KeyValue).GetModRevision} {
+		byRank := func(a, b *mvccpb.KeyValue) int { return cmp.Compare(rank(a), rank(b)) }
+		for _, kv := range slices.SortedStableFunc(slices.Values(ranked), byRank) {
+			lines = append(lines, string(kv.Key[len(prefix):]))
+		}
 	}
 	return lines
 }
@@ -252,6 +267,8 @@ func (w *world) check() {
 			w.checkSame("whole", &spec, rec.Whole)
 		}
 		switch cut := rec.Phase.IsCut(); {
+		case rec.Phase == Copying && rec.Ahead > old.Ahead && old.Name != "" && rec.Hidden && !w.manual && !w.dst.partial[gate.PartialSetting+spec.Name]:
+			w.failf("root can read %s while it is being copied", spec.Name)
 		case cut != w.checked[w.specs[0].Name].Phase.IsCut():
 			w.failf("only some of the adoptions are cut")
 		case cut && !rec.Forced && !w.manual && !src.stopped():
@@ -308,7 +325,7 @@ func (w *world) compete(cuts bool) {
 		o := stopSource
 		o.MaxPause = time.Duration(w.draw(300)) * time.Millisecond
 		wg.Go(func() {
-			ctx, cancel := context.WithTimeout(w.t.Context(), 5*time.Second)
+			ctx, cancel := context.WithTimeout(w.t.Context(), 5*time.Second+closeDelay)
 			defer cancel()
 			var err error
 			if cutting {
@@ -320,7 +337,7 @@ func (w *world) compete(cuts bool) {
 				w.failf("a command fails: %v", err)
 			}
 		})
-		time.Sleep(time.Duration(w.draw(1_500_000_000)))
+		time.Sleep(time.Duration(w.draw(1_500_000_000)) + time.Duration(w.draw(2))*closeDelay)
 	}
 }
 
@@ -329,7 +346,9 @@ func (w *world) compete(cuts bool) {
 func TestModel(t *testing.T) {
 	for seed := range *modelSeeds {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
-			inWorld(t, seed, layouts[seed%len(layouts)], func(w *world) {
+			specs := slices.Clone(layouts[seed%len(layouts)])
+			specs[0].Unordered = seed%11 == 3
+			inWorld(t, seed, specs, func(w *world) {
 				w.faults, w.dst.opsMax = []float64{0, 0.01, 0.04}[w.draw(3)], []int{3, 6, 128}[w.draw(3)]
 				w.vary()
 				w.create()
@@ -410,6 +429,7 @@ func (w *world) restoreDestination() {
 	for _, spec := range w.specs {
 		rec := w.record(spec.Name)
 		w.dst.set(rec.ClosedSetting())
+		w.dst.set(rec.PartialSetting())
 	}
 }
 

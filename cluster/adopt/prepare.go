@@ -9,18 +9,13 @@ import (
 	"slices"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/revision/jump"
 	"github.com/pontoon-kv/pontoon/internal/tenancy/gate"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-const (
-	// closeDelay lets every connected node learn that the prefix is closed. They report every two seconds.
-	closeDelay = 3 * time.Second
-	// recordBytes is an upper estimate of what a transaction needs besides its data, the spec and the cursor.
-	recordBytes = 2048
-)
+// recordBytes is an upper estimate of what a transaction needs besides its data, the spec and the cursor.
+const recordBytes = 2048
 
 // Plan describes an adoption that has passed its checks.
 type Plan struct {
@@ -35,9 +30,13 @@ type Plan struct {
 	Tenants        []string `json:"tenants,omitempty"`       // that get keys; set by the caller
 	SourceTenants  []string `json:"sourceTenants,omitempty"` // whose keys are copied; set by the caller
 	Hiding         Hiding   `json:"-"`
-	leftovers      []int64
-	clusterID      uint64
-	heldTTL        int64
+	// OrderTime estimates how long writing the keys in order takes, and OrderBytes the temporary disk space for it.
+	OrderTime  time.Duration `json:"-"`
+	OrderBytes int64         `json:"-"`
+
+	leftovers []int64
+	clusterID uint64
+	heldTTL   int64
 }
 
 // Plan reads the source, and checks that it can be adopted. It changes nothing.
@@ -45,6 +44,7 @@ func (a *Adopter) Plan(ctx context.Context, spec Spec) (*Plan, error) {
 	if err := spec.Check(); err != nil {
 		return nil, err
 	}
+	a.AddConsent(&spec)
 	dst := a.destination(spec.As)
 	before, err := a.checkVacant(ctx, &spec)
 	if err != nil {
@@ -104,19 +104,22 @@ func (a *Adopter) survey(ctx context.Context, p *Plan, src, dst *store) (err err
 	for _, id := range ids {
 		leases[id] = true
 	}
-	var largest, queued int64
+	var largest int64
 	err = a.pacedScan(ctx, src, p.spans(), func(page *page) error {
 		for _, kv := range page.kvs {
 			if err := p.checkKey(kv); err != nil {
 				return err
 			}
-			if leases[kv.Lease], largest = true, max(largest, size(kv)); ordered(kv) {
-				queued += size(kv) + queuedOverhead
+			leases[kv.Lease] = true
+			largest = max(largest, size(kv))
+			if p.ordered(kv) {
+				puts := len(p.changesAfter(kv, 0))
+				p.OrderTime += time.Duration(puts) * stepTime
+				p.OrderBytes += int64(puts) * size(kv)
 			}
 		}
-		if p.Keys, p.Bytes = p.Keys+int64(len(page.kvs)), p.Bytes+page.bytes; queued > queueBytesMax {
-			return errQueueFull
-		}
+		p.Keys += int64(len(page.kvs))
+		p.Bytes += page.bytes
 		a.Progress(Record{Spec: p.Spec, Phase: Preparing, Keys: p.Keys})
 		return nil
 	})
@@ -221,7 +224,9 @@ func (s *session) prepare(ctx context.Context) error {
 	if err := s.closePrefix(ctx); err != nil {
 		return err
 	}
-	clock.Sleep(ctx, closeDelay)
+	if err := s.hide(ctx); err != nil { // which also waits for the first setting
+		return err
+	}
 	if _, err := s.adopter.checkVacant(ctx, &s.rec.Spec); err != nil {
 		return cmp.Or(s.commit(ctx), fmt.Errorf("%w; pontoon adopt abort %s reopens the prefix, and keeps its keys", err, s.rec.Name))
 	}
@@ -229,5 +234,6 @@ func (s *session) prepare(ctx context.Context) error {
 		return err
 	}
 	s.rec.Phase, s.rec.Raised = Copying, time.Now()
+	s.rec.InOrder = true
 	return s.commit(ctx)
 }

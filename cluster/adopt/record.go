@@ -47,6 +47,10 @@ type Spec struct {
 	As             string   `json:"as"`                // replaces Prefix
 	Exclude        []string `json:"exclude,omitempty"` // prefixes of source keys
 	AllowEncrypted bool     `json:"allowEncrypted,omitempty"`
+	// Unordered keeps only the order of keys with leases.
+	Unordered bool `json:"unordered,omitempty"`
+	// AllowUnowned accepts that the tenants which get keys cannot renew the leases.
+	AllowUnowned bool `json:"allowUnowned,omitempty"`
 	// User owns the leases in the destination. If it has a Namespace, As begins with that.
 	User      string `json:"user,omitempty"`
 	Namespace string `json:"namespace,omitempty"`
@@ -172,11 +176,22 @@ type Record struct {
 	Compared Point     `json:"compared"`
 	CaughtUp time.Time `json:"caughtUp"` // Whole has all that the source had acknowledged by then
 
-	// While copying, the keys that the source created up to Trusted already exist, in the right order.
-	Trusted  int64   `json:"trusted,omitempty"`
-	Highest  int64   `json:"highest,omitempty"` // revision that the source was seen at, in any of its histories
-	Witness  Witness `json:"witness,omitzero"`
-	Diverged string  `json:"diverged,omitempty"` // the evidence that the source has another history than the copy
+	// While copying, the destination has the source's changes up to the higher of these, in the right order.
+	Trusted  int64 `json:"trusted,omitempty"`  // Whole.Source, in a recopy
+	Replayed int64 `json:"replayed,omitempty"` // by this copy
+	// InOrder is set if the copy has the order of the source's revisions. 0.8.0 drops it when it writes the record.
+	InOrder bool `json:"inOrder,omitempty"`
+	// Rebasing is the destination's revision before the first write of an unfinished rebase.
+	Rebasing int64 `json:"rebasing,omitempty"`
+	// Hidden is set while the PartialSetting may exist.
+	Hidden bool `json:"hidden,omitempty"`
+
+	Highest int64   `json:"highest,omitempty"` // revision that the source was seen at, in any of its histories
+	Witness Witness `json:"witness,omitzero"`
+	// WitnessKept is set if the witness of a recopy stands for all keys. 0.8.0 had one only for those that it had scanned.
+	WitnessKept bool   `json:"witnessKept,omitempty"`
+	Diverged    string `json:"diverged,omitempty"`    // the evidence that the source has another history than the copy
+	Unexplained string `json:"unexplained,omitempty"` // the keys that the source may have lost
 
 	// Until Covered, no copy has written a key at or above Unwritten.
 	Unwritten []byte `json:"unwritten,omitempty"`
@@ -193,6 +208,9 @@ type Record struct {
 	// The revisions of the destination at which Alarm and Forced were first stored; see stamp.
 	StoppedAt int64 `json:"stoppedAt,omitempty"`
 	ForcedAt  int64 `json:"forcedAt,omitempty"`
+	// Without the destination's answer, the cut that stored Alarm may clear it for ReopenFor, which ends at ReopenBy on its clock.
+	ReopenFor time.Duration `json:"reopenFor,omitempty"`
+	ReopenBy  time.Time     `json:"reopenBy,omitzero"`
 	// StoppedFor names a forgotten adoption that relies on Alarm, because it was forced or exposed.
 	StoppedFor string `json:"stoppedFor,omitempty"`
 	// ExposedBefore has the create revisions of the adoptions that were exposed before Alarm, and so do not rely on it.

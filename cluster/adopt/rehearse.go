@@ -16,7 +16,7 @@ var errTooSlow = errors.New("the copy does not catch up fast enough")
 
 func tooSlow(took time.Duration) error {
 	return fmt.Errorf("%w: the last step would take %v; run the command closer to both clusters, reduce the source's writes, "+
-		"or raise --max-pause to more than twice that", errTooSlow, took.Round(time.Millisecond))
+		"or raise --max-pause to more than twice that; %s", errTooSlow, took.Round(time.Millisecond), unorderedRemedy)
 }
 
 // converge steps until all copies are identical to their sources, at revisions that were read after the call. It fails

@@ -20,7 +20,8 @@ import (
 //	                             after its deadline
 //
 // The source cannot check that rule, and a process can stall at any time. So each attempt has an answer of its own, and is
-// canceled when that expires. A cut can still be forced while the request is in flight, which checkReopened reports.
+// canceled when that expires. A forced cut waits for both limits. Only a request that the network has delayed can
+// arrive later, which checkReopened reports.
 
 const (
 	// reopenGrace lets a cut that fails on time undo its stop, so that an outage of the destination does not become one

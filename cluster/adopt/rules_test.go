@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -122,7 +123,14 @@ func TestDifferenceIsReportedAndRepaired(t *testing.T) {
 				if w.dst.write(op); compact {
 					w.dst.floor = w.dst.revision
 				}
-				w.wantError(w.cut(unlimited, stopSource), "differs from the source")
+				copied := contents(w.dst, &w.specs[0], "/blue/", 0)
+				for range 2 {
+					w.wantError(w.cut(unlimited, stopSource), "differs from the source")
+				}
+				if !slices.Equal(copied, contents(w.dst, &w.specs[0], "/blue/", 0)) {
+					w.failf("the copy is overwritten without --recopy")
+				}
+				w.must(w.adopter(unlimited).Recopy(w.t.Context(), "a"))
 				w.must(w.cut(unlimited, stopSource))
 				w.checkCut()
 			})

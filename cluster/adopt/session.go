@@ -36,7 +36,7 @@ type session struct {
 	rec      Record
 	stored   Record
 	revision int64 // of stored
-	created  int64 // revision of the last step of a series
+	lastStep int64 // revision of the last step of a series
 	spans    []gate.Span
 	src, dst *store // src is nil until connect
 
@@ -45,7 +45,10 @@ type session struct {
 	events  feed // of the source
 	audit   feed // of the destination
 	scan    position
-	queue   creationQueue
+	queue   changeQueue
+	settled int64            // a copy has the changes up to this revision of src, in order
+	recheck *recheck         // nil unless a recopy is scanning
+	hidden  bool             // all nodes enforce the PartialSetting
 	changed map[string]int64 // keys that must be compared again, with their sizes in the source
 	changes int              // counts the source's events
 	leases  leaseTable
@@ -60,6 +63,8 @@ type session struct {
 	reopenBy deadline // for undoing its own stop without the destination's answer
 	reopened bool     // the source has confirmed that the stop is undone
 	warned   bool     // the operator was told that clients may have moved before that
+
+	outwaited []uint64 // the alarms whose cuts can no longer clear them without the destination's answer
 
 	// These unguarded requests were sent after the last commit, so perhaps by a session that was already superseded.
 	closing  bool
@@ -92,12 +97,13 @@ func (a *Adopter) takeOver(ctx context.Context, name string) (*session, error) {
 		return nil, err
 	}
 	rec.Owner, rec.Yielded = resp.Header.Revision, false
+	a.AddConsent(&rec.Spec)
 	if now := time.Now(); rec.Raised.After(now) { // a clock that was ahead must not postpone the cut
 		rec.Raised = now
 	}
 	s := &session{
 		adopter: a, rec: rec, revision: kv.ModRevision, spans: rec.spans(), dst: a.destination(rec.As),
-		changed: map[string]int64{}, scan: position{cursor: rec.Cursor},
+		changed: map[string]int64{}, scan: position{cursor: rec.Cursor}, settled: max(rec.Trusted, rec.Replayed),
 	}
 	s.audit.store, s.events.confirms = s.dst, true
 	s.events.reset(rec.Applied)
@@ -151,6 +157,7 @@ func (s *session) keepAlive(ctx context.Context) (stop func()) {
 func (s *session) close() {
 	s.events.close()
 	s.audit.close()
+	s.queue.clear()
 }
 
 func (s *session) guards() []*pb.Compare {

@@ -157,7 +157,7 @@ func TestStalledReopeningIsCanceled(t *testing.T) {
 						w.dst.down = false
 						stall(time.Hour)
 					})
-					w.force("a")
+					w.openByHand("a") // a forced cut would wait, until even Go's timers have expired
 					w.locked(func() { w.dst.down = !reachable })
 				})
 			})
@@ -196,7 +196,7 @@ func TestRequestEndsWithGrace(t *testing.T) {
 	})
 }
 
-// The source is unreachable while a command tries to reopen it, so the operator forces the cut.
+// The source is unreachable while a command tries to reopen it, so the operator opens the prefix.
 func TestEachRetryAsksAgain(t *testing.T) {
 	for name, command := range map[string]func(*world) error{
 		"cut":   func(w *world) error { return w.cut(unlimited, stopSource) },
@@ -212,7 +212,7 @@ func TestEachRetryAsksAgain(t *testing.T) {
 						return nil
 					}
 					w.before = nil
-					w.unlocked(func() { w.force("a") })
+					w.unlocked(func() { w.openByHand("a") })
 					return errLost
 				}
 				_ = command(w)

@@ -110,7 +110,7 @@ func TestLostKeyIsNotTakenForDeleted(t *testing.T) {
 				compactAll(src)
 				w.follow(Copying)
 				rec := w.record("a")
-				rec.Cursor, rec.Witness = nil, Witness{} // as if it had stopped within its first page
+				rec.Witness, rec.WitnessKept = Witness{}, false // as if 0.8.0 had stopped within its first page
 				rec.Witness.note(&mvccpb.KeyValue{Key: []byte("~"), CreateRevision: 2, ModRevision: 2, Value: src.live["/r/~"].Value})
 				w.dst.put(RecordPrefix+"a", string(rec.encode()), 0)
 			}
@@ -118,7 +118,7 @@ func TestLostKeyIsNotTakenForDeleted(t *testing.T) {
 			src.revision += 1000
 			compactAll(src)
 			w.wantError(w.background()(), `lacks 1 key of the copy, such as "/r/zz"`)
-			w.wantTrouble("--accept-deletions")
+			w.wantTrouble("lacks 1 key")
 			w.wantError(w.cut(unlimited, stopSource), "--accept-deletions")
 			src.down = true
 			if w.must(w.cut(unlimited, CutOptions{Force: true})); w.dst.live["/blue/zz"] == nil {
@@ -244,7 +244,11 @@ func TestRecordOfRelease04(t *testing.T) {
 			`"heldTTL":%d,"base":200000000000,"raised":%s,"applied":%d,"ahead":%[3]d,"whole":%s,"compared":%[4]s,"covered":true}`,
 			r.HeldTTL, encode(r.Raised), r.Applied, encode(r.Whole)), 0)
 		src.put("/r/x", "", 0)
-		w.must(w.cut(unlimited, stopSource))
+		w.specs = []Spec{{Name: "a", Prefix: "/r/", As: "/blue/", Unordered: true}}
+		a := w.adopter(unlimited)
+		a.Unordered = true
+		_, err := a.Cut(w.t.Context(), []string{"a"}, stopSource)
+		w.must(err)
 		w.checkCut()
 	})
 }
@@ -313,6 +317,7 @@ func TestCompactionDuringRollbackKeepsLeasedKeys(t *testing.T) {
 	following(t, func(w *world, src *fake) {
 		rec := w.record("a")
 		rec.Ahead++
+		w.manual = true
 		w.dst.put(RecordPrefix+"a", string(rec.encode()), 0)
 		src.down = true
 		w.interrupt(func(req any) bool {

@@ -27,6 +27,8 @@ func (s *session) stopSource(ctx context.Context, reopenBy deadline) error {
 	if s.rec.Alarm == 0 {
 		s.rec.Alarm = rand.Uint64() | 1
 		s.rec.StoppedAt = thisWrite
+		s.rec.ReopenFor = reopenBy.left()
+		s.rec.ReopenBy = reopenBy.wall
 		s.reopenBy = reopenBy
 	}
 	s.stoppedSource = true
@@ -87,6 +89,8 @@ func (r *Record) forgetStop() {
 	r.Alarm = 0
 	r.Fenced = false
 	r.StoppedAt = 0
+	r.ReopenFor = 0
+	r.ReopenBy = time.Time{}
 	r.StoppedFor = ""
 	r.ExposedBefore = nil
 }

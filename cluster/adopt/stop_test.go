@@ -79,7 +79,7 @@ func TestRefusalForOpenPrefixSaysHowToReopen(t *testing.T) {
 	}
 }
 
-// The cut is forced while the request to reopen is in flight, and before its answer has expired.
+// A prefix is opened by hand while the request to reopen is in flight, and before its answer has expired.
 func TestReopeningIsCheckedAfterwards(t *testing.T) {
 	for name, command := range map[string]func(*world, *Adopter, *fake, func()){
 		"failed cut": func(w *world, a *Adopter, src *fake, arm func()) {
@@ -92,11 +92,11 @@ func TestReopeningIsCheckedAfterwards(t *testing.T) {
 			w.must(a.Abort(w.t.Context(), "a"))
 		},
 	} {
-		for forced, wantWarnings := range map[string]int{"b": 1, "c": 0} {
-			t.Run(name+"/"+forced, func(t *testing.T) {
+		for opened, wantWarnings := range map[string]int{"b": 1, "c": 0} {
+			t.Run(name+"/"+opened, func(t *testing.T) {
 				sharing(t, func(w *world, src *fake) {
 					a, said := w.talkative()
-					command(w, a, src, func() { w.interrupt(reopens, func() { w.force(forced) }) })
+					command(w, a, src, func() { w.interrupt(reopens, func() { w.openByHand(opened) }) })
 					w.wantStopped(src, false)
 					if strings.Count(said.String(), reopenedWarning) != wantWarnings {
 						w.t.Errorf("the command says %q, expected %d warnings", said, wantWarnings)
@@ -107,7 +107,23 @@ func TestReopeningIsCheckedAfterwards(t *testing.T) {
 	}
 }
 
-// The cut stalls for less than --max-pause, so it cannot know that it was forced.
+// The cut stalls for less than --max-pause, and then cannot ask whether it was forced.
+func TestStalledCutCannotReopenAfterForce(t *testing.T) {
+	o := stopSource
+	o.MaxPause = time.Minute
+	for _, forced := range []string{"a", "b"} {
+		sharing(t, func(w *world, src *fake) {
+			w.failOnceStopped(src, func() {
+				w.unlocked(func() { w.force(forced) })
+				w.dst.down = true
+			})
+			w.wantError(w.cutOnly(o, "a"), "etcdctl alarm disarm")
+			w.wantStopped(src, true)
+		})
+	}
+}
+
+// The cut stalls for less than --max-pause, so it cannot know that its prefix was opened by hand.
 func TestReopeningWithoutAnswerIsReported(t *testing.T) {
 	o := stopSource
 	o.MaxPause = time.Minute
@@ -115,7 +131,7 @@ func TestReopeningWithoutAnswerIsReported(t *testing.T) {
 		w.failOnceStopped(src, func() {
 			w.unlocked(func() {
 				time.Sleep(20 * time.Second)
-				w.force("a")
+				w.openByHand("a")
 			})
 			w.dst.down = true
 		})

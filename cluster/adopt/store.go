@@ -77,6 +77,19 @@ func (s *store) header(ctx context.Context, revision int64) (*pb.ResponseHeader,
 	return resp.GetHeader(), err
 }
 
+// count returns the number of keys in spans, at a revision or at the current one if that is 0.
+func (s *store) count(ctx context.Context, spans []gate.Span, revision int64) (keys int64, _ error) {
+	for _, span := range spans {
+		key, end := s.bounds(span)
+		resp, err := s.Range(ctx, &pb.RangeRequest{Key: key, RangeEnd: end, CountOnly: true, Revision: revision})
+		if err != nil {
+			return 0, err
+		}
+		keys += resp.Count
+	}
+	return keys, nil
+}
+
 // version returns the release of etcd 3. It is 0 for a snapshot, and if a recent release hides it from this user.
 func (s *store) version(ctx context.Context) (minor, patch int, _ error) {
 	resp, err := pb.NewMaintenanceClient(s.conn).Status(ctx, &pb.StatusRequest{})

@@ -186,6 +186,9 @@ func (s *store) queueForLock(ctx context.Context, lock string) error {
 	return err
 }
 
+// disposable lets a copy follow churn, which compacts whatever an interrupted adopter has missed.
+const disposable = "--accept-deletions"
+
 // churn makes one change. Errors do not matter, because the final state is read from the source.
 func (s *store) churn(ctx context.Context, i int) {
 	key := fmt.Sprintf("/app/k/%07d", rand.IntN(6000))
@@ -226,9 +229,9 @@ func TestAdoptUnderFaults(t *testing.T) {
 			src.start()
 			src.fill("/app/k/", 5000)
 			stop := src.repeat(10*time.Millisecond, src.churn)
-			start := func() *process { return s.adopt(name, src, "--prefix=/app/", "--as="+as, "--rate=256KiB") }
+			start := func() *process { return s.adopt(name, src, "--prefix=/app/", "--as="+as, "--rate=256KiB", disposable) }
 			adopter := start()
-			time.Sleep(5 * time.Second) // about when the copy begins
+			time.Sleep(7 * time.Second) // about when the copy begins
 			for _, fault := range rand.Perm(3 * *faultRounds) {
 				time.Sleep(rand.N(3 * time.Second))
 				if s.checkAdopter(adopter); fault%3 == 0 {
@@ -247,13 +250,13 @@ func TestAdoptUnderFaults(t *testing.T) {
 			}
 			if s.awaitIdentical(name, adopter); release == "3.5" {
 				stop()
-				s.cut(name, "--writers-stopped")
+				s.cut(name, "--writers-stopped", disposable)
 			} else {
 				if release == "pontoon" { // its fence permits revocations, which would change the source after the cut
 					stop()
 					stop = src.repeat(10*time.Millisecond, src.churnWithoutRevoking)
 				}
-				s.cut(name, "--stop-source")
+				s.cut(name, "--stop-source", disposable)
 				stop()
 			}
 			checkEqual(t, s.contents(as), src.contents("/app/"))
@@ -302,13 +305,13 @@ func TestAdoptSecurely(t *testing.T) {
 		url, files := src.secure()
 		src.fill("/app/k/", 300)
 		stop := src.repeat(10*time.Millisecond, src.churn)
-		adopter := s.adopt(name, src, append(login, "--prefix=/app/", "--as="+name, "--from="+url, "--from-user=reader:secret",
+		adopter := s.adopt(name, src, append(login, "--prefix=/app/", "--as="+name, "--from="+url, "--from-user=reader:secret", disposable,
 			"--from-cacert="+files.CertFile, "--from-cert="+files.CertFile, "--from-key="+files.KeyFile)...)
 		s.awaitIdentical(name, adopter, login...)
 		must(t, src.Nodes[0].Kill()) // it forgets its tokens
 		src.restart(src.Nodes[0])
 		s.awaitIdentical(name, adopter, login...)
-		s.cut(append(login, name, "--stop-source", "--from-user=root:secret")...)
+		s.cut(append(login, name, "--stop-source", "--from-user=root:secret", disposable)...)
 		stop()
 		checkEqual(t, s.contents(name), src.contents("/app/"))
 	}

@@ -60,6 +60,11 @@ func (r *Restore) Settings(ctx context.Context, tempDir string) (map[string][]by
 			if name, value := rec.ClosedSetting(); value != nil {
 				settings[name] = value
 			}
+			name, value := rec.PartialSetting()
+			delete(settings, name)
+			if value != nil {
+				settings[name] = value
+			}
 		}
 	}
 	return settings, nil

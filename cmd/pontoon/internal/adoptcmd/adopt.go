@@ -22,7 +22,7 @@ func Command() *cobra.Command {
 		Use:   "adopt",
 		Short: "Move a running etcd or a snapshot into a prefix of this cluster",
 		Long: `Move a running etcd, one prefix of it, or a snapshot into a prefix of a cluster that is serving others. Values,
-leases and the order of lock waiters are kept. History, versions, the revisions of keys, users and roles are not.`,
+leases and the order of revisions are kept. History, versions, the revisions of keys, users and roles are not.`,
 		Example: `  pontoon adopt start blue --from old:2379 --prefix /registry/ --as /blue/
   pontoon adopt status
   pontoon adopt cut blue --stop-source`,
@@ -38,7 +38,7 @@ type options struct {
 
 	tenant string
 
-	recopy, acceptDeletions, force bool
+	recopy, acceptDeletions, unordered, force bool
 }
 
 func (o *options) register(cmd *cobra.Command) {
@@ -50,8 +50,9 @@ func (o *options) registerCopy(cmd *cobra.Command) {
 	o.register(cmd)
 	o.sources.register(cmd.Flags())
 	cmd.Flags().StringVar(&o.rate, "rate", defaultRate, "bytes per second at which the source is scanned")
-	cmd.Flags().BoolVar(&o.acceptDeletions, "accept-deletions", true,
-		"delete keys that the source lacks even if a restore may have lost them; if false, stop instead")
+	cmd.Flags().BoolVar(&o.acceptDeletions, "accept-deletions", false, "delete keys that the source lacks even if a restore may have lost them")
+	cmd.Flags().BoolVar(&o.recopy, "recopy", false, "overwrite a copy that has stopped, or that lacks the order of the source's revisions")
+	cmd.Flags().BoolVar(&o.unordered, "unordered", false, "from now on, keep only the order of keys with leases; faster, but it reorders queues")
 }
 
 const defaultRate = "32MiB"
@@ -74,7 +75,7 @@ func (o *options) run(cmd *cobra.Command, do func(context.Context, *cli.Conn, *a
 		}
 		o.sources.timeout = o.change.Timeout
 		a.Dial, a.Rate, a.Progress = o.sources.dial, int64(rate), progressTo(errs)
-		a.AcceptDeletions = o.acceptDeletions
+		a.AcceptDeletions, a.Unordered, a.AllowUnowned = o.acceptDeletions, o.unordered, o.force
 		a.Notice = func(text string) { fmt.Fprintln(errs, text) }
 		r, err := do(ctx, conn, a)
 		if _, isStatus := status.FromError(err); err != nil && isStatus {
@@ -132,8 +133,8 @@ func (o *options) registerRemoval(
 				return nil, err
 			}
 			fmt.Fprintf(cmd.OutOrStdout(), preview, rec.As)
-			if rec.Diverged != "" && !rec.Phase.IsCut() {
-				fmt.Fprintln(cmd.OutOrStdout(), "Warning: the source was restored or replaced, so only this copy may have the latest writes.")
+			if stopped := rec.Diverged != "" || rec.Unexplained != ""; stopped && !rec.Phase.IsCut() {
+				fmt.Fprintln(cmd.OutOrStdout(), "Warning: the source may have been restored or replaced, so only this copy may have the latest writes.")
 			}
 			if ok, err := o.change.Agreed(cmd); !ok {
 				return &result{}, err

@@ -32,6 +32,9 @@ A failed cut reopens the source, unless clients may have moved. An interrupted c
 			if err := checkCut(names, how, stopped); err != nil {
 				return &cli.UsageError{Err: err}
 			}
+			if how.Force && o.recopy {
+				return &cli.UsageError{Err: errors.New("--recopy needs the source: omit it or --force")}
+			}
 			if len(names) > 1 && o.sources.flags.String() != "" {
 				return &cli.UsageError{Err: errors.New("--from and --from-snapshot apply to one adoption: omit them to use the stored sources")}
 			}
@@ -73,12 +76,20 @@ func (o *options) cut(
 	ctx context.Context, cmd *cobra.Command, conn *cli.Conn, a *adopt.Adopter, names []string, how adopt.CutOptions,
 ) (*result, error) {
 	w, done := cmd.OutOrStdout(), true
+	var recopies []string
 	for _, name := range names {
 		rec, err := a.Get(ctx, name)
 		if err == nil && how.Force {
 			err = a.CheckLost(ctx, &rec)
 		} else if err == nil {
 			err = a.CheckClosed(ctx, &rec)
+		}
+		a.AddConsent(&rec.Spec)
+		if err == nil && o.recopy && rec.NeedsRecopy() {
+			o.previewRecopy(w, &rec)
+			recopies = append(recopies, name)
+		} else if err == nil && !how.Force {
+			err = rec.CheckOrder()
 		}
 		if rec.From = o.sources.effective(rec.From); err == nil {
 			err = previewCut(w, &rec, how)
@@ -102,6 +113,11 @@ func (o *options) cut(
 		return nil, err
 	} else if !ok {
 		return describe(ctx, a, names...)
+	}
+	for _, name := range recopies {
+		if err := a.Recopy(ctx, name); err != nil {
+			return nil, err
+		}
 	}
 	pause, err := a.Cut(ctx, names, how)
 	if err != nil && ctx.Err() != nil { // the error says in which state the interruption has left both sides

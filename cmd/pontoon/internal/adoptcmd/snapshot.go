@@ -38,7 +38,7 @@ type snapshot struct {
 	mask    int64 // renumbers the leases
 }
 
-type storedValue struct{ offset, size, created, lease int64 }
+type storedValue struct{ offset, size, created, modified, lease int64 }
 
 func openSnapshot(ctx context.Context, path string, spec *adopt.Spec) (*snapshot, error) {
 	in, err := os.Open(path)
@@ -86,7 +86,7 @@ func (s *snapshot) load(ctx context.Context, in *os.File, prefix string) error {
 		if key := string(kv.Key); r.Tombstone {
 			delete(s.index, key)
 		} else if strings.HasPrefix(key, prefix) {
-			s.index[key] = storedValue{offset, int64(len(kv.Value)), int64(kv.Create), kv.Lease}
+			s.index[key] = storedValue{offset, int64(len(kv.Value)), int64(kv.Create), int64(kv.Mod), kv.Lease}
 			offset += int64(len(kv.Value))
 			_, err = out.Write(kv.Value)
 		}
@@ -170,7 +170,9 @@ func (s *snapshot) read(req *pb.RangeRequest, resp *pb.RangeResponse) error {
 			break
 		}
 		v := s.index[key]
-		kv := &mvccpb.KeyValue{Key: []byte(key), Value: make([]byte, v.size), CreateRevision: v.created, Lease: s.leaseID(v.lease)}
+		kv := &mvccpb.KeyValue{
+			Key: []byte(key), Value: make([]byte, v.size), CreateRevision: v.created, ModRevision: v.modified, Lease: s.leaseID(v.lease),
+		}
 		if _, err := s.values.ReadAt(kv.Value, v.offset); err != nil {
 			return err
 		}

@@ -5,8 +5,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
+	"os"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/pontoon-kv/pontoon/cluster/adopt"
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cli"
@@ -54,10 +57,9 @@ The command runs until the adoption is cut, or until a snapshot is compared. To 
 	fs.StringVar(&spec.Prefix, "prefix", "", "adopt only the source's keys with this prefix")
 	fs.StringVar(&spec.As, "as", "", "prefix that replaces --prefix in this cluster (default: the same)")
 	fs.StringVar(&o.tenant, "tenant", "", "tenant that gets the keys and leases; --as is relative to its prefix")
-	fs.BoolVar(&o.force, "force", false, "accept an ambiguous prefix, or a source with several tenants for --tenant")
+	fs.BoolVar(&o.force, "force", false, "accept an ambiguous prefix, several tenants for --tenant, or leases that their tenants cannot renew")
 	fs.StringVar(&spec.User, "for-user", "", "user who gets the leases; if it has a namespace, --as is relative to that")
 	fs.BoolVar(&o.sources.flags.NewLeaseIDs, "new-lease-ids", false, "renumber the leases of a snapshot, to clone a tenant of this cluster")
-	fs.BoolVar(&o.recopy, "recopy", false, "overwrite the copy although the source was restored or replaced")
 	fs.StringArrayVar(&spec.Exclude, "exclude", nil, "skip the source's keys with this prefix (repeatable)")
 	fs.BoolVar(&spec.AllowEncrypted, "allow-encrypted", false, "change the prefix even of values that Kubernetes has encrypted")
 	return cmd
@@ -94,9 +96,8 @@ func (o *options) start(ctx context.Context, cmd *cobra.Command, conn *cli.Conn,
 		cmd.Flags().Changed("for-user") && spec.User != rec.User, o.tenant != "" && spec.Namespace != rec.Namespace,
 		rec.Phase.IsCut() && spec.From.String() != "" && spec.From.String() != rec.From.String():
 		return nil, fmt.Errorf("the adoption %s already exists with other options: choose another name, or abort or forget it", spec.Name)
-	case o.recopy && rec.Diverged != "" && !rec.Phase.IsCut():
-		fmt.Fprintf(cmd.OutOrStdout(), "%q will be overwritten with the present keys of %v. Writes that only the copy has will be lost.\n",
-			rec.As, o.sources.effective(rec.From))
+	case o.recopy && rec.NeedsRecopy():
+		o.previewRecopy(cmd.OutOrStdout(), &rec)
 		if ok, err := o.change.Agreed(cmd); !ok {
 			return &result{}, err
 		}
@@ -112,6 +113,16 @@ func (o *options) start(ctx context.Context, cmd *cobra.Command, conn *cli.Conn,
 		return nil, err
 	}
 	return describe(ctx, a, spec.Name)
+}
+
+func (o *options) previewRecopy(w io.Writer, rec *adopt.Record) {
+	fmt.Fprintf(w, "%q will be overwritten with the present keys of %v. Writes that only the copy has will be lost.\n",
+		rec.As, o.sources.effective(rec.From))
+}
+
+// losesLeaseOwners reports whether leases of tenants would be adopted without their owners.
+func losesLeaseOwners(p *adopt.Plan, sourceTenants int) bool {
+	return p.Namespace == "" && p.Leases > 0 && (len(p.Hiding.Tenants) > 0 || sourceTenants > 1)
 }
 
 // plan checks a new adoption, and prints its preview.
@@ -131,12 +142,13 @@ func (o *options) plan(ctx context.Context, cmd *cobra.Command, conn *cli.Conn, 
 	if err != nil {
 		return nil, err
 	}
+	unowned := losesLeaseOwners(p, len(from))
 	quotas, err := conn.QueryPlan(ctx, &pontoonpb.PlanQuery{Quotas: true})
 	if err = cmp.Or(err, checkQuotas(p, quotas.GetQuotas()), checkDisks(p, cluster.Nodes)); err != nil {
 		return nil, err
 	}
 	w := cmd.OutOrStdout()
-	fmt.Fprintf(w, "%s (%s) and %s will be copied from %q of %v to %q, which is read-only until the cut.\n",
+	fmt.Fprintf(w, "%s (%s) and %s will be copied from %q of %v to %q, which clients cannot use until the cut.\n",
 		humanize.GroupedCount(int(p.Keys), "key"), humanize.Bytes(uint64(p.Bytes)), humanize.GroupedCount(p.Leases, "lease"),
 		p.Prefix, p.From, p.As)
 	p.SourceTenants, p.Tenants = lookup.Labels(from), lookup.Labels(to)
@@ -146,8 +158,12 @@ func (o *options) plan(ctx context.Context, cmd *cobra.Command, conn *cli.Conn, 
 		fmt.Fprintf(w, "The user %s will own the leases, and see the keys under %q.\n", p.User, p.As[len(p.Namespace):])
 		warnAboutNamespace(ctx, w, conn, &p.Spec)
 	}
-	if p.Namespace == "" && len(p.Hiding.Tenants) > 0 && p.Leases > 0 {
-		fmt.Fprintln(w, "Warning: the tenants will not own the leases, so they cannot renew them. Adopt each tenant separately, with --tenant.")
+	if unowned {
+		fmt.Fprintln(w, "Warning: the tenants will not own the leases, so they cannot renew them.")
+	}
+	if p.OrderTime >= time.Second {
+		fmt.Fprintf(w, "Keeping the order of revisions takes about %v, and up to %s in %s.\n",
+			p.OrderTime.Round(time.Second), humanize.Bytes(uint64(p.OrderBytes)), os.TempDir())
 	}
 	if p.ReplacedLeases > 0 {
 		fmt.Fprintf(w, "%s of this cluster with the source's IDs and TTLs but without keys, as left by an earlier copy, will be revoked and replaced.\n",

@@ -94,6 +94,9 @@ func warnings(r *adopt.Record, wait time.Duration) (all []string) {
 	if wait > 0 {
 		all = append(all, fmt.Sprintf("by default, a cut would wait %v (--keep-history): do not stop the writers yet", wait.Round(time.Second)))
 	}
+	if err := r.CheckOrder(); err != nil {
+		all = append(all, err.Error())
+	}
 	if r.Problem != "" {
 		all = append(all, r.Problem)
 	}
