@@ -31,7 +31,7 @@ var viewerMay = map[string]bool{
 	"Admin/RangeCheck": false, "Admin/NodeState": false, "Admin/NodeLog": false, "Admin/JobEnd": false,
 	"Admin/SettingPut": false, "Admin/FinishUpgrade": false, "Recovery/RangeRecover": false,
 	"Namespaces/NamespaceSet": false, "Namespaces/NamespaceRemove": false,
-	"Tenants/TenantCreate": false, "Tenants/TenantDelete": false, "Tenants/TenantRaiseStart": false,
+	"Tenants/TenantCreate": false, "Tenants/TenantDelete": false, "Tenants/TenantForget": false, "Tenants/TenantRaiseStart": false,
 }
 
 // TestViewer calls every method as a viewer and as a user without roles. The role must make a difference

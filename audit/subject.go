@@ -123,6 +123,8 @@ func (s *subject) describeAuth(req any) bool {
 		s.say("tenant", r.Name)
 	case *pontoonpb.TenantDeleteRequest:
 		s.say("tenant", r.Tenant)
+	case *pontoonpb.TenantForgetRequest:
+		s.say("tenant", r.Tenant)
 	case *pontoonpb.TenantRaiseStartRequest:
 		s.add(r.Prefix, keynames.EndOf(r.Prefix))
 	case *pb.AuthRoleAddRequest:

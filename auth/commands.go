@@ -59,7 +59,13 @@ func (s *State) plan(c *pontoonpb.AuthCommand) (*edit, proto.Message, error) {
 	case "NamespaceRemove":
 		return run(s, c, &pontoonpb.NamespaceRemoveRequest{}, &pontoonpb.NamespaceChangeResponse{}, s.namespaceRemove)
 	case "TenantAdd":
-		return run(s, c, &pontoonpb.TenantAddCommand{}, &pontoonpb.TenantChangeResponse{}, withStart(c, s.tenantAdd))
+		add := s.tenantAdd
+		if s.release != CurrentRelease {
+			add = s.legacyTenantAdd
+		}
+		return run(s, c, &pontoonpb.TenantAddCommand{}, &pontoonpb.TenantChangeResponse{}, withStart(c, add))
+	case "TenantForget":
+		return run(s, c, &pontoonpb.TenantForgetCommand{}, &pontoonpb.TenantChangeResponse{}, s.tenantForget)
 	case "TenantRaiseStart":
 		return run(s, c, &pontoonpb.TenantRaiseStartRequest{}, &pontoonpb.TenantChangeResponse{}, s.tenantRaiseStart)
 	case "TenantClose":
@@ -150,8 +156,11 @@ func (s *State) userAdd(r *pb.AuthUserAddRequest, start *pontoonpb.TenantStart) 
 		u.Password = hash
 	}
 	e := &edit{users: []*pontoonpb.AuthUser{u}, names: []string{u.GetName()}}
-	if t := s.memberOf(u.Name); t != nil {
-		return e, s.rejoin(e, u, t, cmp.Or(start, &pontoonpb.TenantStart{Prefix: t.Prefix}))
+	if s.release != CurrentRelease {
+		return e, s.rejoin(e, u, start)
+	}
+	if s.retired.name(u.Name) != nil {
+		return nil, errRetiredUser(u.Name)
 	}
 	return e, nil
 }

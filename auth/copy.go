@@ -43,6 +43,7 @@ type Copy struct {
 
 	tenants    map[string]*pontoonpb.AuthTenant // by prefix
 	namespaces bool                             // some user has one
+	retired    retiredRecords
 	deleted    deletedNames
 }
 
@@ -164,7 +165,7 @@ func (c *Copy) CheckRoot(id Identity) error {
 }
 
 // Alive returns an error if the client has no identity, or if that is over, and nil while auth is off. As in
-// etcd, a client with a certificate has an identity even if there is no such user, unless a deleted tenant had the name.
+// etcd, a client with a certificate has an identity even if there is no such user, unless a tenant's user had the name.
 func (c *Copy) Alive(id Identity) error { return c.Check(id) }
 
 func (u *user) message() *pontoonpb.AuthUser {
@@ -178,6 +179,9 @@ func (u *user) message() *pontoonpb.AuthUser {
 func (c *Copy) checkAlive(id Identity, u *pontoonpb.AuthUser) error {
 	if err := checkAlive(id, u, c.WasDeleted); err != nil {
 		return err
+	}
+	if u == nil && c.RetiredName(id.User) != nil { // only a certificate gets here without a user
+		return rpctypes.ErrGRPCPermissionDenied
 	}
 	if c.rejectsToken(id) {
 		return rpctypes.ErrGRPCInvalidAuthToken
@@ -221,7 +225,9 @@ func (c *Copy) With(d *pontoonpb.AuthDelta) *Copy {
 	next := &Copy{state: d.GetState(), users: map[string]*user{}, roles: &roles{}}
 	if c != nil && !d.GetWhole() {
 		next.users, next.roles, next.tenants, next.deleted = maps.Clone(c.users), c.roles, c.tenants, c.deleted
+		next.retired = c.retired
 	}
+	next.retired = next.retired.with(d)
 	if d.GetDeletedNames() != nil {
 		next.deleted = indexDeleted(d.GetDeletedNames())
 	}

@@ -25,6 +25,13 @@ func newTenantState(t *testing.T) *tenantState {
 	return &tenantState{State: build(t, NewState(), userAdd("root"), give("root", "root"), enable), t: t}
 }
 
+// newTenantState08 applies all commands by the rules of 0.8.0.
+func newTenantState08(t *testing.T) *tenantState {
+	s := newTenantState(t)
+	s.release = Release08
+	return s
+}
+
 func (s *tenantState) start(prefix string, empty bool) *pontoonpb.TenantStart {
 	return &pontoonpb.TenantStart{Prefix: []byte(prefix), Revision: int64(s.Version()) + 10, Empty: empty, AuthVersion: s.Version()}
 }
@@ -73,7 +80,7 @@ func (s *tenantState) wantCertificate(name string, accepted bool) {
 }
 
 func TestCertificateOfDeletedTenant(t *testing.T) {
-	s := newTenantState(t)
+	s := newTenantState08(t)
 	s.create("blue", "")
 	s.create("first", testHash)
 	build(t, s.State, userAdd("ops"), userAdd("plain"), userAdd("gone"), userDelete("gone"))
@@ -116,7 +123,7 @@ func TestCertificateOfFormerMember(t *testing.T) {
 		"another's old user": {steps{&pontoonpb.NamespaceSetRequest{User: "blue", Prefix: []byte("green/")}, userDelete("blue")}, true},
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := newTenantState(t)
+			s := newTenantState08(t)
 			s.create("blue", testHash)
 			build(t, s.State, userAdd("new"))
 			for _, step := range c.steps {
@@ -134,7 +141,7 @@ func TestCertificateOfFormerMember(t *testing.T) {
 
 // TestDeletedNamesAreBounded: dropping a name never opens a successor that has a password.
 func TestDeletedNamesAreBounded(t *testing.T) {
-	s := newTenantState(t)
+	s := newTenantState08(t)
 	for _, name := range []string{"live", "oldest", "second"} {
 		s.create(name, "")
 		s.remove(name)
@@ -177,7 +184,7 @@ func TestUserAddedAgain(t *testing.T) {
 		{name: "keys remain", steps: remove, keys: true, returned: true},
 		{name: "made by tenant create", steps: remove, named: true, returned: true},
 	} {
-		s := newTenantState(t)
+		s := newTenantState08(t)
 		if c.named {
 			s.create("u", testHash)
 		} else {
@@ -203,7 +210,7 @@ func TestTokenOfDeletedTenant(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	s := newTenantState(t)
+	s := newTenantState08(t)
 	want := func(user string, revision float64, want error) {
 		t.Helper()
 		token, err := jwt.NewWithClaims(jwt.SigningMethodHS256, jwt.MapClaims{"username": user, "revision": revision}).SignedString([]byte(secret))

@@ -8,7 +8,7 @@ const journalMax = 4 << 20
 // touched says that a user or role was changed or deleted.
 type touched struct {
 	version uint64
-	kind    byte // kindUser, kindRole, kindTenant or kindDeleted
+	kind    byte // kindUser, kindRole, kindTenant, kindRetired or kindDeleted
 	name    string
 }
 
@@ -44,7 +44,7 @@ func (s *State) Since(version uint64, have bool) *pontoonpb.AuthDelta {
 	case !have, version < s.journal.start:
 		return &pontoonpb.AuthDelta{
 			Whole: true, State: s.state, Users: sortedUsers(s.users), Roles: sortedRoles(s.roles), Tenants: sortedTenants(s.tenants),
-			DeletedNames: s.deleted,
+			DeletedNames: s.deleted, Retired: s.retired.records.sorted(),
 		}
 	}
 	d := &pontoonpb.AuthDelta{State: s.state}
@@ -71,6 +71,12 @@ func (s *State) Since(version uint64, have bool) *pontoonpb.AuthDelta {
 				d.Tenants = append(d.Tenants, tenant)
 			} else {
 				d.DeletedTenants = append(d.DeletedTenants, []byte(t.name))
+			}
+		case kindRetired:
+			if r := s.retired.records[t.name]; r != nil {
+				d.Retired = append(d.Retired, r)
+			} else {
+				d.DeletedRetired = append(d.DeletedRetired, []byte(t.name))
 			}
 		case kindDeleted:
 			d.DeletedNames = s.deleted

@@ -39,7 +39,7 @@
 //
 //   - An identity ends with its user's password or namespace, and with nothing else. In etcd each change of any
 //     user ends all JWTs, but for some calls none.
-//   - The certificates and tokens of a deleted tenant do not open a later user of the same name: see deleted.go.
+//   - The name of a tenant's user cannot be added again once it is deleted: see retired.go.
 //   - There is a second built-in role, ViewerRole.
 //   - A user can have a namespace: see namespace.go and tenant.go.
 //   - A range whose end is not above its key is checked as its key alone.
@@ -49,6 +49,7 @@
 // # Where to start reading
 //
 //	state.go     State, and how a change is committed; commands.go: what each of etcd's methods changes
+//	tenant.go    tenants; retired.go: their former names and prefixes; legacy.go, deleted.go: the rules before 0.9.0
 //	copy.go      Copy and its checks; pieces.go: permissions, compiled
 //	token.go     tokens of both kinds, and simple ones; jwt.go: the others
 //	password.go  bcrypt; internal/flow/turns decides which request may use it next

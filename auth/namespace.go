@@ -33,7 +33,13 @@ func (s *State) namespaceSet(r *pontoonpb.NamespaceSetRequest, start *pontoonpb.
 	if e == nil {
 		e = &edit{names: []string{r.GetUser(), quoteKey(r.GetPrefix())}}
 	}
-	if err := s.join(e, r.GetUser(), r.GetPrefix(), start); err != nil || r.GetPreview() || len(e.users)+len(e.tenants) == 0 {
+	var err error
+	if s.release == CurrentRelease {
+		err = s.join(e, r, start)
+	} else {
+		err = s.legacyJoin(e, r.GetUser(), r.GetPrefix(), start)
+	}
+	if err != nil || r.GetPreview() || len(e.users)+len(e.tenants) == 0 {
 		return nil, err
 	}
 	return e, nil

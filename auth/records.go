@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/pontoon-kv/pontoon/internal/tenancy"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"google.golang.org/protobuf/proto"
 )
@@ -17,6 +18,7 @@ import (
 //	s             AuthState    without changes
 //	t <prefix>    AuthTenant
 //	u <name>      AuthUser
+//	x <key>       AuthRetired  see tenancy.RetiredKey
 //
 // A record without a value (nil) is deleted. Values must not be modified.
 type Record struct {
@@ -32,6 +34,7 @@ const (
 	kindState   = 's'
 	kindTenant  = 't'
 	kindUser    = 'u'
+	kindRetired = 'x'
 )
 
 func recordKey(kind byte, name string) []byte { return append([]byte{kind}, name...) }
@@ -57,6 +60,9 @@ func (s *State) Records() []Record {
 	}
 	for _, u := range sortedUsers(s.users) {
 		records = append(records, Record{Key: recordKey(kindUser, u.GetName()), Value: u})
+	}
+	for _, r := range s.retired.records.sorted() {
+		records = append(records, Record{Key: recordKey(kindRetired, tenancy.RetiredKey(r)), Value: r})
 	}
 	return records
 }
@@ -93,6 +99,8 @@ func (s *State) Load(key, value []byte) error {
 			s.size += userWeight(u) - userWeight(s.users[u.GetName()])
 			s.users[u.GetName()] = u
 		})
+	case kindRetired:
+		return load(key, value, &pontoonpb.AuthRetired{}, s.retired.put)
 	}
 	return fmt.Errorf("auth: unknown record %q: it was written by a newer release", cut(string(key), keyMax))
 }

@@ -34,8 +34,9 @@ type State struct {
 	changes []*pontoonpb.AuthChange          // at most changesMax, oldest first
 	journal journal
 
-	deleted   *pontoonpb.AuthDeletedNames // nil: none
-	release06 bool                        // set during ApplyAsRelease06
+	retired retiredSet
+	deleted *pontoonpb.AuthDeletedNames // nil: none
+	release Release                     // set during ApplyAs
 }
 
 // NewState returns the state of a new cluster: auth is off, and there are no users.
@@ -45,6 +46,7 @@ func NewState() *State {
 		users:   map[string]*pontoonpb.AuthUser{},
 		roles:   map[string]*pontoonpb.AuthRole{},
 		tenants: map[string]*pontoonpb.AuthTenant{},
+		retired: retiredSet{records: retiredRecords{}},
 		journal: journal{max: journalMax},
 	}
 }
@@ -66,10 +68,7 @@ type Result struct {
 func (s *State) Apply(c *pontoonpb.AuthCommand) (Result, []Record) {
 	e, response, err := s.plan(c)
 	if err == nil && e != nil {
-		if !s.release06 {
-			s.trackRoles(e)
-		}
-		err = s.checkSize(e)
+		err = s.complete(e, c.GetMethod())
 	}
 	var records []Record
 	switch {
@@ -81,11 +80,18 @@ func (s *State) Apply(c *pontoonpb.AuthCommand) (Result, []Record) {
 	return Result{Err: err, Response: response, Fence: s.Fence(), Version: s.Version()}, records
 }
 
-// ApplyAsRelease06 is Apply with the results and records of release 0.6.0, for as long as a replica may run that.
-func (s *State) ApplyAsRelease06(c *pontoonpb.AuthCommand) (Result, []Record) {
-	s.release06 = true
-	defer func() { s.release06 = false }()
-	return s.Apply(c)
+// complete adds what follows from an edit, and checks that it fits.
+func (s *State) complete(e *edit, method string) error {
+	if s.release != CurrentRelease {
+		return s.legacyComplete(e, method)
+	}
+	// Retired records are added after the check, so that no deletion fails for lack of room. Each stems from a user
+	// or a tenant that has passed it.
+	if err := s.checkSize(e); err != nil {
+		return err
+	}
+	s.retire(e)
+	return nil
 }
 
 // Version counts all changes.
@@ -117,6 +123,9 @@ type edit struct {
 	deletedRole    string                      // "": none
 	deletedTenants []*pontoonpb.AuthTenant     // are deleted before tenants are added
 	deletedNames   *pontoonpb.AuthDeletedNames // replaces the record; may be nil
+	retired        []*pontoonpb.AuthRetired    // are new, or replace those of the same name or prefix
+	revived        []*pontoonpb.AuthRetired    // are deleted, because their customer has returned
+	forgotten      []*pontoonpb.AuthRetired    // are deleted, and free for any customer
 	state          func(*pontoonpb.AuthState)  // changes the next state; may be nil
 	takes          bool                        // some client may do less than before
 	names          []string                    // for the history: what is changed, and how
@@ -171,7 +180,7 @@ func (s *State) commit(c *pontoonpb.AuthCommand, e *edit) (records []Record) {
 		s.deleted = e.deletedNames
 		records = append(records, s.touch(kindDeleted, "", s.deleted))
 	}
-	return append(records, s.remember(c, e.names)...)
+	return slices.Concat(records, s.commitRetired(e), s.remember(c, e.names))
 }
 
 // nextRevision is the auth revision after a change.
@@ -203,11 +212,14 @@ func (s *State) remember(c *pontoonpb.AuthCommand, names []string) (records []Re
 
 // checkSize refuses a change that makes the state too large. What frees space is always possible.
 func (s *State) checkSize(e *edit) error {
-	if n := s.growth(e); n > 0 && s.size+n > sizeMax {
-		return status.Errorf(codes.ResourceExhausted, "pontoon: users and roles have reached the limit of %d "+
-			"MiB: delete some, or grant ranges instead of single keys", sizeMax>>20)
+	if n := s.growth(e); n <= 0 || s.size+s.retired.size+n <= sizeMax {
+		return nil
 	}
-	return nil
+	remedy := "delete some, or grant ranges instead of single keys"
+	if s.retired.size > 0 {
+		remedy += ", or free retired names and prefixes with `pontoon tenant forget`"
+	}
+	return status.Errorf(codes.ResourceExhausted, "pontoon: users and roles have reached the limit of %d MiB: %s", sizeMax>>20, remedy)
 }
 
 // growth returns how much larger the state will be.

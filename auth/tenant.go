@@ -19,51 +19,76 @@ import (
 //   - A user has a namespace if and only if it is a member of the tenant with that prefix.
 //   - Prefixes are disjoint, and no name is a member of two tenants.
 //   - A tenant that is being deleted has no users.
-//   - A tenant with a name ends only through tenantRemove.
+//   - A tenant ends only through tenantRemove, or when auth is disabled while it has neither a name nor users.
 //   - The start of a prefix never decreases, even from one tenant to the next.
 
 func (s *State) tenantAdd(r *pontoonpb.TenantAddCommand, start *pontoonpb.TenantStart) (*edit, error) {
 	name, prefix := r.GetName(), r.GetPrefix()
-	if err := s.checkPrefix(prefix); err != nil {
+	if err := s.checkTenantAdd(r); err != nil || r.GetPreview() {
 		return nil, err
 	}
-	e := &edit{names: []string{name, quoteKey(prefix)}}
+	t := &pontoonpb.AuthTenant{Name: name, Prefix: prefix, RevivedWithKeys: !start.GetEmpty()}
+	if old := s.Tenant(prefix); old != nil { // the same tenant, so its history, standbys and backups stay valid
+		t = proto.CloneOf(old)
+		t.Name = name
+		t.RevivedWithKeys = old.RevivedWithKeys || old.Name == ""
+	} else if err := s.begin(t, start); err != nil {
+		return nil, err
+	}
+	addMember(t, name)
+	e := s.tenantWithUser(t, r.GetPasswordHash())
+	if s.roles[name] != nil {
+		e.roles = nil // a revived tenant keeps its permissions
+	}
+	return e, nil
+}
+
+func (s *State) checkTenantAdd(r *pontoonpb.TenantAddCommand) error {
+	name, prefix := r.GetName(), r.GetPrefix()
+	if err := s.checkPrefix(prefix); err != nil {
+		return err
+	}
 	for _, t := range sortedTenants(s.tenants) {
-		switch overlaps := tenancy.Overlap(prefix, t.Prefix); {
-		case !overlaps && t.Name != name && !slices.Contains(t.Members, name):
-		case !s.abandoned(t, ""):
-			return nil, conflict(t)
-		case overlaps:
-			e.deletedTenants = append(e.deletedTenants, t)
-		default:
-			e.tenants = append(e.tenants, withoutMember(t, name))
+		obstructs := tenancy.Overlap(prefix, t.Prefix) || t.Name == name || slices.Contains(t.Members, name)
+		lacksItsUser := t.Name == name && s.users[name] == nil
+		revivable := bytes.Equal(prefix, t.Prefix) && !t.Deleting && (lacksItsUser || s.abandoned(t, ""))
+		if obstructs && !revivable {
+			return conflict(t)
 		}
 	}
+	ownsRole := bytes.Equal(s.retired.name(name).GetPrefix(), prefix)
+	if err := checkTenantName(name, s.users[name] != nil || s.roles[name] != nil && !ownsRole); err != nil {
+		return err
+	}
+	if err := s.checkNameReuse(r); err != nil {
+		return err
+	}
+	return s.checkPrefixReuse(prefix, r.GetSameCustomer())
+}
+
+// checkTenantName returns why a tenant cannot have a name. taken says that a user or a role has it.
+func checkTenantName(name string, taken bool) error {
 	if clusterWide(name) {
-		return nil, status.Errorf(codes.AlreadyExists, "pontoon: the name %q is reserved: choose another", name)
+		return status.Errorf(codes.AlreadyExists, "pontoon: the name %q is reserved: choose another", name)
 	}
-	if s.users[name] != nil || s.roles[name] != nil {
-		return nil, status.Errorf(codes.AlreadyExists, "pontoon: a user or role is already named %q: delete it, or choose another name", name)
+	if taken {
+		return status.Errorf(codes.AlreadyExists, "pontoon: a user or role is already named %q: delete it, or choose another name", name)
 	}
-	if r.GetPreview() {
-		return nil, nil
+	return nil
+}
+
+// tenantWithUser returns the edit that stores a named tenant with its own user and role.
+func (s *State) tenantWithUser(t *pontoonpb.AuthTenant, passwordHash []byte) *edit {
+	all := &pontoonpb.AuthPermission{Type: int32(authpb.Permission_READWRITE), Key: t.Prefix, RangeEnd: tenancy.End(t.Prefix)}
+	return &edit{
+		tenants: []*pontoonpb.AuthTenant{t},
+		roles:   []*pontoonpb.AuthRole{{Name: t.Name, Permissions: []*pontoonpb.AuthPermission{all}}},
+		users: []*pontoonpb.AuthUser{{
+			Name: t.Name, Password: passwordHash, NoPassword: len(passwordHash) == 0,
+			Roles: []string{t.Name}, Namespace: t.Prefix, Since: s.nextRevision(),
+		}},
+		names: []string{t.Name, quoteKey(t.Prefix)},
 	}
-	t := &pontoonpb.AuthTenant{Name: name, Prefix: prefix, Members: []string{name}}
-	if err := s.begin(t, start); err != nil {
-		return nil, err
-	}
-	if s.deleted.GetOverflowed() && len(r.GetPasswordHash()) > 0 { // the name may be one that was dropped
-		e.deletedNames = s.withDeleted(t.Members)
-	}
-	e.tenants = append(e.tenants, t)
-	e.roles = []*pontoonpb.AuthRole{{Name: name, Permissions: []*pontoonpb.AuthPermission{
-		{Type: int32(authpb.Permission_READWRITE), Key: prefix, RangeEnd: tenancy.End(prefix)},
-	}}}
-	e.users = []*pontoonpb.AuthUser{{
-		Name: name, Password: r.GetPasswordHash(), NoPassword: len(r.GetPasswordHash()) == 0,
-		Roles: []string{name}, Namespace: prefix, Since: s.nextRevision(),
-	}}
-	return e, nil
 }
 
 func conflict(t *pontoonpb.AuthTenant) error {
@@ -89,13 +114,13 @@ func (s *State) begin(t *pontoonpb.AuthTenant, start *pontoonpb.TenantStart) err
 	return nil
 }
 
-// endsTenancy reports whether an edit removes a tenant, or takes a user from one.
+// endsTenancy reports whether an edit removes a tenant, takes a user from one, or frees what one had.
 func (s *State) endsTenancy(e *edit) bool {
 	leaves := func(user string, to []byte) bool {
 		from := s.users[user].GetNamespace()
 		return s.Tenant(from) != nil && !bytes.Equal(from, to)
 	}
-	return len(e.deletedTenants) > 0 ||
+	return len(e.deletedTenants) > 0 || len(e.forgotten) > 0 ||
 		slices.ContainsFunc(e.deletedUsers, func(user string) bool { return leaves(user, nil) }) ||
 		slices.ContainsFunc(e.users, func(u *pontoonpb.AuthUser) bool { return leaves(u.Name, u.Namespace) })
 }
@@ -105,8 +130,7 @@ func (s *State) hasUsers(t *pontoonpb.AuthTenant, except string) bool {
 	return slices.ContainsFunc(t.Members, func(name string) bool { return name != except && s.users[name] != nil })
 }
 
-// abandoned reports whether a record only remembers a former namespace, apart from the user except. Such a record
-// yields to any command that it would obstruct.
+// abandoned reports whether a record only remembers a former namespace, apart from the user except.
 func (s *State) abandoned(t *pontoonpb.AuthTenant, except string) bool {
 	return t.Name == "" && !t.Deleting && !s.hasUsers(t, except)
 }
@@ -128,66 +152,51 @@ func withoutMember(t *pontoonpb.AuthTenant, user string) *pontoonpb.AuthTenant {
 	return t
 }
 
-// rejoin extends an edit that adds a deleted member of t again. The user gets its namespace back, because a wide role would
-// otherwise show it all tenants. It leaves t only if nothing remains of its roles and keys.
-func (s *State) rejoin(e *edit, u *pontoonpb.AuthUser, t *pontoonpb.AuthTenant, start *pontoonpb.TenantStart) error {
-	if !s.release06 && tenancy.MayLeave(t, u.Name) {
-		if !bytes.Equal(start.Prefix, t.Prefix) || s.stale(start) {
-			return tenancy.ErrStaleStart
-		}
-		if start.Empty {
-			e.tenants = append(e.tenants, withoutMember(t, u.Name))
-			return nil
-		}
-	}
-	u.Namespace = t.Prefix
-	return s.join(e, u.Name, t.Prefix, start)
-}
-
-// join extends an edit so that a user is a member of the tenant at a prefix, and of no other.
-func (s *State) join(e *edit, user string, prefix []byte, start *pontoonpb.TenantStart) error {
-	for _, t := range sortedTenants(s.tenants) {
-		switch same := bytes.Equal(prefix, t.Prefix); {
-		case same && t.Deleting, nested(prefix, t.Prefix) && !s.abandoned(t, user):
-			return conflict(t)
-		case nested(prefix, t.Prefix):
-			e.deletedTenants = append(e.deletedTenants, t)
-		case !same && slices.Contains(t.Members, user):
-			e.tenants = append(e.tenants, withoutMember(t, user))
-		}
-	}
-	if start == nil { // a preview, or a cluster without tenants
-		return nil
-	}
-	old, t := s.tenants[string(prefix)], &pontoonpb.AuthTenant{Prefix: prefix}
-	proto.Merge(t, old)
-	if err := s.restart(t, user, start); err != nil {
-		return err
-	}
+func addMember(t *pontoonpb.AuthTenant, user string) {
 	if i, found := slices.BinarySearch(t.Members, user); !found {
 		t.Members = slices.Insert(t.Members, i, user)
 	}
-	if !proto.Equal(old, t) {
-		e.tenants, e.takes = append(e.tenants, t), true
-	}
-	return nil
 }
 
-// restart hides from a user that joins t the history that may be a predecessor's. The commands for users and namespaces
-// do not say when an unnamed tenant ends, so that is inferred from its users and keys.
-func (s *State) restart(t *pontoonpb.AuthTenant, user string, start *pontoonpb.TenantStart) error {
-	vacant, lasts := !s.hasUsers(t, ""), t.Name != "" && !s.release06
-	if vacant && !lasts && !slices.Contains(t.Members, user) && (start.Empty || t.Name == "") {
-		t.Name, t.Members, t.PastRoles = "", nil, nil // a predecessor's names must not lead to its successor
+// changeTenant returns the edit's version of a tenant, which may be modified.
+func (e *edit) changeTenant(t *pontoonpb.AuthTenant) *pontoonpb.AuthTenant {
+	i := slices.IndexFunc(e.tenants, func(other *pontoonpb.AuthTenant) bool { return bytes.Equal(other.Prefix, t.Prefix) })
+	if i < 0 {
+		i, e.tenants = len(e.tenants), append(e.tenants, proto.CloneOf(t))
 	}
-	switch {
-	case !bytes.Equal(start.Prefix, t.Prefix), vacant && s.stale(start):
-		return tenancy.ErrStaleStart
-	case s.Tenant(t.Prefix) == nil, vacant && start.Empty && !lasts:
-		return s.begin(t, start)
-	case (vacant || start.Empty && !s.hasUsers(t, user)) && start.Revision > t.Start:
-		t.Start, t.StartsEmpty = start.Revision, start.Empty // the same tenant, so its standbys and streams continue
+	return e.tenants[i]
+}
+
+// join extends an edit so that a user is a member of the tenant at a prefix, and of no other.
+func (s *State) join(e *edit, r *pontoonpb.NamespaceSetRequest, start *pontoonpb.TenantStart) error {
+	user, prefix := r.GetUser(), r.GetPrefix()
+	for _, t := range sortedTenants(s.tenants) {
+		same := bytes.Equal(prefix, t.Prefix)
+		if same && t.Deleting || nested(prefix, t.Prefix) {
+			return conflict(t)
+		}
+		if !same && slices.Contains(t.Members, user) {
+			e.tenants = append(e.tenants, withoutMember(t, user))
+		}
 	}
+	old := s.Tenant(prefix)
+	if old == nil || !s.hasUsers(old, "") {
+		if err := s.checkPrefixReuse(prefix, r.GetSameCustomer()); err != nil {
+			return err
+		}
+	}
+	if start == nil || slices.Contains(old.GetMembers(), user) { // a preview has no start
+		return nil
+	}
+	t := &pontoonpb.AuthTenant{Prefix: prefix}
+	if old != nil {
+		t = proto.CloneOf(old)
+	} else if err := s.begin(t, start); err != nil {
+		return err
+	}
+	addMember(t, user)
+	e.tenants = append(e.tenants, t)
+	e.takes = true
 	return nil
 }
 
@@ -220,10 +229,7 @@ func (s *State) tenantClose(r *pontoonpb.AuthTenant) (*edit, error) {
 		return nil, err
 	}
 	t.Deleting = true
-	return &edit{
-		tenants: []*pontoonpb.AuthTenant{t}, deletedUsers: t.Members, deletedNames: s.withDeleted(s.namesOf(t)),
-		takes: true, names: []string{tenancy.Label(t)},
-	}, nil
+	return &edit{tenants: []*pontoonpb.AuthTenant{t}, deletedUsers: t.Members, takes: true, names: []string{tenancy.Label(t)}}, nil
 }
 
 // tenantRemove is the last step. It moves the fence, so that a delayed step of another deletion cannot hit a successor.
@@ -233,7 +239,6 @@ func (s *State) tenantRemove(r *pontoonpb.AuthTenant) (*edit, error) {
 		return nil, tenancy.ErrGone
 	}
 	e := &edit{deletedTenants: []*pontoonpb.AuthTenant{t}, deletedRole: t.Name, takes: true, names: []string{tenancy.Label(t)}}
-	e.deletedNames = s.withDeleted(s.namesOf(t)) // the first step may have preceded the end of the upgrade
 	for _, u := range s.users {
 		if slices.Contains(u.GetRoles(), t.Name) {
 			e.deletedRole = "" // a user outside the tenant depends on it

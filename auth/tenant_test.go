@@ -23,7 +23,7 @@ func applyAs(t *testing.T, s *State, method string, req proto.Message, start *po
 	return r.Err
 }
 
-// TestTenantInvariants applies random commands to a state from 0.5.0.
+// TestTenantInvariants applies random commands to a state from 0.5.0, and finishes the upgrade from 0.8.0 halfway.
 func TestTenantInvariants(t *testing.T) {
 	for seed := range longtest.Seeds[uint64](10) {
 		rng := rand.New(rand.NewPCG(seed, 0))
@@ -31,20 +31,29 @@ func TestTenantInvariants(t *testing.T) {
 		s := build(t, NewState(), userAdd("root"), give("root", "root"), enable, userAdd("u"),
 			&pontoonpb.NamespaceSetRequest{User: "u", Prefix: []byte("a")})
 		s.MigrateTenants()
+		s.release = Release08
 		c := (*Copy)(nil).With(s.Since(0, false))
 		for step := range int64(1000) {
+			if step == 500 {
+				s.release = CurrentRelease
+				s.MigrateRetired()
+			}
+			same := rng.IntN(2) == 0
 			user, prefix := oneOf("u", "v", "w"), []byte(oneOf("a", "a/", "b"))
 			start := &pontoonpb.TenantStart{Prefix: prefix, Revision: step + 2, Empty: rng.IntN(2) == 0, AuthVersion: s.Version()}
 			requests := []proto.Message{
-				&pontoonpb.NamespaceSetRequest{User: user, Prefix: prefix}, &pontoonpb.NamespaceRemoveRequest{User: user},
+				&pontoonpb.NamespaceSetRequest{User: user, Prefix: prefix, SameCustomer: same}, &pontoonpb.NamespaceRemoveRequest{User: user},
+				forgetting(s.retired.name(user)), forgetting(s.retired.prefix(prefix)),
 				userAdd(user), userDelete(user), enable, disable,
 				roleAdd(user), roleDelete(user), give(user, oneOf("u", "v")), take(user, oneOf("u", "v")),
 			}
 			method, req := oneOf("", "", "", "", "", "", "TenantAdd", "TenantClose", "TenantRemove"), requests[rng.IntN(len(requests))]
 			if method == "TenantAdd" {
-				req = &pontoonpb.TenantAddCommand{Name: user, Prefix: prefix}
+				req = &pontoonpb.TenantAddCommand{Name: user, Prefix: prefix, SameCustomer: same}
 			} else if method != "" {
 				req = s.Tenant(prefix)
+			} else if _, forgets := req.(*pontoonpb.TenantForgetCommand); forgets && s.release == CurrentRelease {
+				method = "TenantForget"
 			}
 			before := s.Since(0, false).Tenants
 			_ = applyAs(t, s, method, req, start)
@@ -72,6 +81,9 @@ func brokenTenants(s *State, c *Copy) string {
 	if loaded.size != s.size || !slices.Equal(c.Tenants(), sortedTenants(s.tenants)) {
 		return "the records or the copy differ from the state"
 	}
+	if loaded.retired.size != s.retired.size || !slices.Equal(c.Retired(), s.retired.records.sorted()) {
+		return "the retired records or their copy differ from the state"
+	}
 	prefixOf, all := map[string][]byte{}, c.Tenants()
 	for i, t := range all {
 		if !c.Enabled() || i > 0 && tenancy.Overlap(all[i-1].Prefix, t.Prefix) || t.Deleting && s.hasUsers(t, "") {
@@ -80,7 +92,13 @@ func brokenTenants(s *State, c *Copy) string {
 		if slices.ContainsFunc(t.PastRoles, func(p *pontoonpb.AuthPastRoles) bool { return !slices.Contains(t.Members, p.User) }) {
 			return "a tenant remembers the roles of a stranger"
 		}
+		if c.RetiredPrefix(t.Prefix) != nil || s.retired.nested(t.Prefix) != nil {
+			return "a tenant overlaps a retired prefix"
+		}
 		for _, name := range t.Members {
+			if s.release == CurrentRelease && !t.Deleting && c.User(name) == nil {
+				return "a deleted user is still a member"
+			}
 			if prefixOf[name] != nil {
 				return "a name is a member twice"
 			}
@@ -105,7 +123,7 @@ func TestTenantDelayedCommands(t *testing.T) {
 			t.Fatalf("%s: %v, want %v", method, err, want)
 		}
 	}
-	add, delayed := &pontoonpb.TenantAddCommand{Name: "t", Prefix: prefix}, startAt(12)
+	add, delayed := &pontoonpb.TenantAddCommand{Name: "t", Prefix: prefix, SameCustomer: true}, startAt(12)
 	expect(nil, "TenantAdd", add, startAt(10))
 	first := s.Tenant(prefix)
 	expect(nil, "TenantClose", first, nil)
@@ -126,7 +144,7 @@ func TestTenantDelayedCommands(t *testing.T) {
 	}
 }
 
-// TestTenantSuccessor: a named tenant that was emptied by hand keeps its members, whoever joins it next.
+// TestTenantSuccessor: in 0.8.0, a named tenant that was emptied by hand keeps its members, whoever joins it next.
 func TestTenantSuccessor(t *testing.T) {
 	prefix := []byte("/t/")
 	set := func(user string) proto.Message { return &pontoonpb.NamespaceSetRequest{User: user, Prefix: prefix} }
@@ -141,6 +159,7 @@ func TestTenantSuccessor(t *testing.T) {
 		{userAdd("t"), false, &pontoonpb.AuthTenant{Name: "t", Created: 10, Members: []string{"ops", "t"}}},
 	} {
 		s := build(t, NewState(), userAdd("root"), give("root", "root"), enable, userAdd("ops"), userAdd("new"))
+		s.release = Release08
 		start := &pontoonpb.TenantStart{Prefix: prefix, Revision: 10, Empty: true, AuthVersion: s.Version()}
 		add := &pontoonpb.TenantAddCommand{Name: "t", Prefix: prefix}
 		if err := errors.Join(applyAs(t, s, "TenantAdd", add, start), applyAs(t, s, "", set("ops"), start)); err != nil {
@@ -165,6 +184,7 @@ func TestTenantOutlivesItsUser(t *testing.T) {
 	set := &pontoonpb.NamespaceSetRequest{User: "old", Prefix: []byte("/t/")}
 	s := build(t, NewState(), userAdd("root"), give("root", "root"), enable, userAdd("old"), set)
 	s.MigrateTenants()
+	s.release = Release08
 	build(t, s, userDelete("old"), userAdd("new"))
 	set.User = "new"
 	err := applyAs(t, s, "", set, &pontoonpb.TenantStart{Prefix: set.Prefix, Revision: 20, AuthVersion: s.Version()})

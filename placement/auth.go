@@ -58,5 +58,11 @@ func authSince(s *auth.State, q *pontoonpb.BookQuery) *pontoonpb.AuthDelta {
 			part.Tenants = append(part.Tenants, t)
 		}
 	}
+	others := len(all.GetUsers()) + len(all.GetRoles()) + len(all.GetTenants())
+	for i, r := range all.GetRetired() {
+		if more(others+i, r) {
+			part.Retired = append(part.Retired, r)
+		}
+	}
 	return part
 }

@@ -173,3 +173,23 @@ func TestLargeCopyInParts(t *testing.T) {
 		}
 	})
 }
+
+func TestRetiredRecordsComeInParts(t *testing.T) {
+	retired := make([]*pontoonpb.AuthRetired, 10)
+	for i := range retired {
+		retired[i] = &pontoonpb.AuthRetired{Prefix: []byte{byte(i)}, TenantName: strings.Repeat("x", authBytesMax/4)}
+	}
+	s := auth.NewState()
+	if err := s.RestoreRetired(retired); err != nil {
+		t.Fatal(err)
+	}
+	got, parts := 0, 0
+	for from := uint64(0); parts == 0 || from != 0; parts++ {
+		part := authSince(s, &pontoonpb.BookQuery{AuthFrom: from})
+		got += len(part.Retired)
+		from = part.Next
+	}
+	if got != len(retired) || parts < 2 {
+		t.Errorf("got %d of %d records, in %d parts", got, len(retired), parts)
+	}
+}

@@ -77,6 +77,7 @@ func (c *Client) AuthSince(ctx context.Context, version uint64, have bool) (*pon
 				all.Users, part.GetUsers()...,
 			), append(all.Roles, part.GetRoles()...)
 			all.Tenants = append(all.Tenants, part.GetTenants()...)
+			all.Retired = append(all.Retired, part.GetRetired()...)
 		}
 		if from = part.GetNext(); from == 0 {
 			return all, nil

@@ -23,6 +23,10 @@ func (c tenantCalls) RemembersDeleted(ctx context.Context) error {
 	return c.RequireFeatures(ctx, catalog.FeatureDeletedTenants)
 }
 
+func (c tenantCalls) Retires(ctx context.Context) error {
+	return c.RequireFeatures(ctx, catalog.FeatureRetiredNames)
+}
+
 func (c tenantCalls) PutQuota(ctx context.Context, t *pontoonpb.AuthTenant, name string, value []byte) error {
 	set := &pontoonpb.SettingRecord{Name: name, Value: value}
 	// A replica of 0.6.0 would apply a change that the others reject.

@@ -16,7 +16,7 @@ import (
 
 // addTenant creates a tenant through another node. Its name is its prefix.
 func (w *world) addTenant(name string, created int64) *pontoonpb.AuthTenant {
-	req, _ := proto.Marshal(&pontoonpb.TenantAddCommand{Name: name, Prefix: []byte(name)})
+	req, _ := proto.Marshal(&pontoonpb.TenantAddCommand{Name: name, Prefix: []byte(name), SameCustomer: true})
 	if _, err := w.Node().Change(w.t.Context(), &pontoonpb.AuthCommand{
 		Caller: &pontoonpb.AuthCaller{Internal: true}, Method: "TenantAdd", Request: req,
 		Start: &pontoonpb.TenantStart{Prefix: []byte(name), Revision: created, AuthVersion: w.store.Heard(), Empty: true},

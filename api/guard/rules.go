@@ -141,6 +141,7 @@ var rules = map[string]*Rule{
 	pontoonpb.Tenants_TenantCreate_FullMethodName:     {root, nil},
 	pontoonpb.Tenants_TenantList_FullMethodName:       {root, nil},
 	pontoonpb.Tenants_TenantDelete_FullMethodName:     {root, nil},
+	pontoonpb.Tenants_TenantForget_FullMethodName:     {root, nil},
 	pontoonpb.Tenants_TenantRaiseStart_FullMethodName: {root, nil},
 
 	callspb.Calls_Carry_FullMethodName: {open, nil}, // each call that it carries has its own rule

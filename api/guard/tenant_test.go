@@ -57,6 +57,7 @@ func TestTenantCompactionNeedsAllKeys(t *testing.T) {
 // TestCertificateOfDeletedTenant: the old certificate is neither permitted nor counted as the user that has its name now.
 func TestCertificateOfDeletedTenant(t *testing.T) {
 	w := newWorld(t)
+	w.Release = auth.Release08
 	prefix := []byte("/t/")
 	add, _ := proto.Marshal(&pontoonpb.TenantAddCommand{Name: "blue", Prefix: prefix})
 	if _, err := w.store.Change(t.Context(), &pontoonpb.AuthCommand{

@@ -24,6 +24,7 @@ const jwtSecret = "secret"
 // newJWTWorld is newWorld with JWTs. Its user blue reads [a, c), and has the name of a deleted tenant.
 func newJWTWorld(t *testing.T) *world {
 	w := newWorld(t)
+	w.Release = auth.Release08
 	file := filepath.Join(t.TempDir(), "key")
 	err := os.WriteFile(file, []byte(jwtSecret), 0o600)
 	if err == nil {

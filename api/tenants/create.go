@@ -19,7 +19,6 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
-	"google.golang.org/protobuf/proto"
 )
 
 // TenantCreate implements pontoonpb.TenantsServer.
@@ -39,7 +38,7 @@ func (s *Service) TenantCreate(ctx context.Context, r *pontoonpb.TenantCreateReq
 	if err != nil {
 		return nil, err
 	}
-	resp := &pontoonpb.TenantCreateResponse{Warnings: slices.Concat(s.warnings(), s.upgradeWarnings(ctx, r.Name), reuseWarnings(c, r))}
+	resp := &pontoonpb.TenantCreateResponse{Warnings: slices.Concat(s.warnings(), s.upgradeWarnings(ctx, r.Name))}
 	for _, m := range members.Members {
 		resp.Endpoints = append(resp.Endpoints, m.ClientURLs...)
 	}
@@ -47,28 +46,30 @@ func (s *Service) TenantCreate(ctx context.Context, r *pontoonpb.TenantCreateReq
 	if err != nil {
 		return nil, err
 	}
-	if t := c.Tenant(r.Prefix); t.GetName() == r.Name && !t.Deleting {
+	t := c.Tenant(r.Prefix)
+	if t.GetName() == r.Name && !t.Deleting && c.User(r.Name) != nil {
 		resp.Tenant, resp.Existed = t, true
 		if err := s.checkCredentials(ctx, c, r, password); err != nil {
 			return nil, err
 		}
 		return resp, s.addLimits(ctx, r, usersOf(c, t), quotas, stored, resp)
 	}
+	if err := s.checkNew(ctx, c, r, stored); err != nil {
+		return nil, err
+	}
+	if t != nil && r.SameCustomer { // it still has its quotas
+		if quotas, err = missingLimits(r.Name, quotas, stored); err != nil {
+			return nil, err
+		}
+	}
 	maps.Copy(stored, quotas)
 	resp.Limits = storedLimits(stored, r.Prefix, []string{r.Name})
-	add := &pontoonpb.TenantAddCommand{Name: r.Name, Prefix: r.Prefix, Preview: true}
-	command := &pontoonpb.AuthCommand{Method: "TenantAdd", Settings: quotas}
-	if _, err := s.deps.Change(ctx, proto.CloneOf(command), add); err != nil {
-		return nil, err
-	}
-	if err := s.checkUnused(ctx, r.Prefix, stored); err != nil {
-		return nil, err
-	}
+	resp.Tenant = &pontoonpb.AuthTenant{Name: r.Name, Prefix: r.Prefix, Members: []string{r.Name}}
 	if r.Preview {
-		resp.Tenant = &pontoonpb.AuthTenant{Name: r.Name, Prefix: r.Prefix, Members: []string{r.Name}}
 		return resp, nil
 	}
-	if add.Preview = false; !r.Certificate {
+	add := addCommand(r)
+	if !r.Certificate {
 		if password == "" {
 			password = rand.Text()
 			resp.Password = password
@@ -77,33 +78,70 @@ func (s *Service) TenantCreate(ctx context.Context, r *pontoonpb.TenantCreateReq
 			return nil, s.deps.ClusterError(ctx, err)
 		}
 	}
-	err = s.withStart(ctx, command, add, func(c *auth.Copy) (*pontoonpb.TenantStart, error) {
-		start, err := s.newStart(ctx, c, r.Prefix)
-		if err == nil && !start.Empty {
-			err = notEmpty(r.Prefix)
-		}
-		resp.Tenant = &pontoonpb.AuthTenant{
-			Name: r.Name, Prefix: r.Prefix, Members: []string{r.Name},
-			Created: start.GetRevision(), Start: start.GetRevision(), StartsEmpty: true,
-		}
-		return start, err
+	command := &pontoonpb.AuthCommand{Method: "TenantAdd", Settings: quotas}
+	return resp, s.withStart(ctx, command, add, func(c *auth.Copy) (*pontoonpb.TenantStart, error) {
+		return s.chooseStart(ctx, c, r, resp.Tenant)
 	})
-	return resp, err
 }
 
-// reuseWarnings says what becomes of the certificates of a deleted tenant that had the name.
-func reuseWarnings(c *auth.Copy, r *pontoonpb.TenantCreateRequest) []string {
-	reused := "a deleted tenant had the name " + r.Name
-	if c.DeletedNames().GetOverflowed() && (c.User(r.Name) == nil || c.WasDeleted(r.Name)) {
-		reused = "a deleted tenant may have had the name " + r.Name
-	} else if !c.WasDeleted(r.Name) {
-		return nil
+func addCommand(r *pontoonpb.TenantCreateRequest) *pontoonpb.TenantAddCommand {
+	return &pontoonpb.TenantAddCommand{Name: r.Name, Prefix: r.Prefix, SameCustomer: r.SameCustomer, Certificate: r.Certificate}
+}
+
+// checkNew returns why a tenant cannot be added, or nil.
+func (s *Service) checkNew(ctx context.Context, c *auth.Copy, r *pontoonpb.TenantCreateRequest, stored map[string][]byte) error {
+	preview := addCommand(r)
+	preview.Preview = true
+	if _, err := s.deps.Change(ctx, &pontoonpb.AuthCommand{Method: "TenantAdd"}, preview); err != nil {
+		return err
 	}
-	if !r.Certificate {
-		return []string{reused + ", so this one accepts only its password, and no certificate"}
+	// Until the upgrade from 0.8.0 is finished, the state machine accepts a remembered name. Only a password protects its successor.
+	if c.WasDeleted(r.Name) && r.Certificate && !r.SameCustomer {
+		return status.Errorf(codes.FailedPrecondition, "pontoon: a deleted tenant had the name %q, and its certificates would open "+
+			"the new one: choose another name or a password, or pass --same-customer if that customer returns", r.Name)
 	}
-	return []string{reused + ", and its certificates cannot be told from the new tenant's: " +
-		"revoke them with --client-crl-file on all nodes, or use another name or a password"}
+	if err := gate.CheckOpen(stored, r.Prefix); err != nil {
+		return err
+	}
+	if revives, err := s.revives(ctx, c, r); err != nil || revives {
+		return err
+	}
+	return s.checkUnused(ctx, r.Prefix)
+}
+
+// revives reports whether a request returns a prefix to its customer, who may then keep its keys and leases.
+func (s *Service) revives(ctx context.Context, c *auth.Copy, r *pontoonpb.TenantCreateRequest) (bool, error) {
+	hasCustomer := c.Tenant(r.Prefix) != nil || c.RetiredPrefix(r.Prefix) != nil
+	if !r.SameCustomer || !hasCustomer {
+		return false, nil
+	}
+	err := s.ask(ctx, s.deps.Placement.Retires)
+	if status.Code(err) == codes.FailedPrecondition { // the rules of 0.8.0 would replace the record
+		return false, nil
+	}
+	return err == nil, err
+}
+
+// chooseStart returns the start for adding a tenant, and sets the revisions that its record will have in t.
+func (s *Service) chooseStart(
+	ctx context.Context, c *auth.Copy, r *pontoonpb.TenantCreateRequest, t *pontoonpb.AuthTenant,
+) (*pontoonpb.TenantStart, error) {
+	revives, err := s.revives(ctx, c, r)
+	if err != nil {
+		return nil, err
+	}
+	start, err := s.newStart(ctx, c, r.Prefix)
+	if err != nil {
+		return nil, err
+	}
+	if !start.Empty && !revives {
+		return nil, notEmpty(r.Prefix)
+	}
+	t.Created, t.Start, t.StartsEmpty = start.Revision, start.Revision, start.Empty
+	if old := c.Tenant(r.Prefix); old != nil && revives {
+		t.Created, t.Start, t.StartsEmpty = old.Created, old.Start, old.StartsEmpty
+	}
+	return start, nil
 }
 
 // checkCreate checks what needs no state, and returns the settings of the quotas.
@@ -167,35 +205,23 @@ func (s *Service) checkCredentials(ctx context.Context, c *auth.Copy, r *pontoon
 	return nil
 }
 
-// addLimits gives an existing tenant the requested limits that it lacks, as after a restore from a snapshot. It changes no
-// limit that is set, because the request may be older than a pontoon tenant set.
+// addLimits gives an existing tenant the requested limits that it lacks, as after a restore from a snapshot.
 func (s *Service) addLimits(
 	ctx context.Context, r *pontoonpb.TenantCreateRequest, users []string, quotas, stored map[string][]byte,
 	resp *pontoonpb.TenantCreateResponse,
 ) error {
-	var changed []string
-	for _, name := range slices.Sorted(maps.Keys(quotas)) {
-		asked, _, _ := quota.Parse(name, quotas[name])
-		q, _, _ := quota.Parse(name, stored[name])
-		was, limits := q.Limits, q.ByName()
-		for field, limit := range asked.ByName() {
-			if have := limits[field]; *have == 0 {
-				*have = *limit
-			} else if *limit != 0 && *limit != *have {
-				return differs(r.Name, "limits", "pontoon tenant set "+r.Name)
-			}
-		}
-		if q.Limits != was {
-			changed, stored[name] = append(changed, name), q.Value()
-		}
+	changed, err := missingLimits(r.Name, quotas, stored)
+	if err != nil {
+		return err
 	}
+	maps.Copy(stored, changed)
 	resp.Limits, resp.LimitsAdded = storedLimits(stored, r.Prefix, users), len(changed) > 0
 	if r.Preview {
 		return nil
 	}
 	return s.ask(ctx, func(ctx context.Context) error {
-		for _, name := range changed {
-			if err := s.deps.Placement.PutQuota(ctx, resp.Tenant, name, stored[name]); err != nil {
+		for _, name := range slices.Sorted(maps.Keys(changed)) {
+			if err := s.deps.Placement.PutQuota(ctx, resp.Tenant, name, changed[name]); err != nil {
 				return err
 			}
 		}
@@ -203,15 +229,34 @@ func (s *Service) addLimits(
 	})
 }
 
+// missingLimits returns the settings that add the requested limits to a tenant's stored ones. It changes no limit that is
+// set, because the request may be older than a pontoon tenant set.
+func missingLimits(tenant string, quotas, stored map[string][]byte) (map[string][]byte, error) {
+	changed := map[string][]byte{}
+	for name, value := range quotas {
+		asked, _, _ := quota.Parse(name, value)
+		q, _, _ := quota.Parse(name, stored[name])
+		was, limits := q.Limits, q.ByName()
+		for field, limit := range asked.ByName() {
+			if have := limits[field]; *have == 0 {
+				*have = *limit
+			} else if *limit != 0 && *limit != *have {
+				return nil, differs(tenant, "limits", "pontoon tenant set "+tenant)
+			}
+		}
+		if q.Limits != was {
+			changed[name] = q.Value()
+		}
+	}
+	return changed, nil
+}
+
 func storedLimits(stored map[string][]byte, prefix []byte, users []string) *pontoonpb.TenantLimits {
 	return limitsOf(prefix, users, func(setting string) []byte { return stored[setting] })
 }
 
-// checkUnused returns an error if a new tenant would inherit keys or leases, or could not write.
-func (s *Service) checkUnused(ctx context.Context, prefix []byte, stored map[string][]byte) error {
-	if err := gate.CheckOpen(stored, prefix); err != nil {
-		return err
-	}
+// checkUnused returns an error if a new tenant would inherit keys or leases.
+func (s *Service) checkUnused(ctx context.Context, prefix []byte) error {
 	if keys, err := s.countKeys(ctx, prefix, 0); err != nil || keys > 0 {
 		return cmp.Or(err, notEmpty(prefix))
 	}

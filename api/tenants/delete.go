@@ -21,7 +21,6 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/tenancy/leaseowner"
 	"github.com/pontoon-kv/pontoon/internal/tenancy/quota"
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
-	"github.com/pontoon-kv/pontoon/placement/rule"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -141,9 +140,8 @@ func (s *Service) count(ctx context.Context, resp *pontoonpb.TenantDeleteRespons
 
 // remove locks a tenant out, which needs only the placement group, and then deletes its data and its record.
 func (s *Service) remove(ctx context.Context, c *auth.Copy, resp *pontoonpb.TenantDeleteResponse, settings map[string][]byte) error {
-	// A rate limit or a fence would obstruct the other steps. The rules stay, so that the keys never leave their nodes.
+	// A rate limit or a fence would obstruct the other steps.
 	t := resp.Tenant
-	maps.DeleteFunc(settings, func(name string, _ []byte) bool { return rule.IsSetting(name) })
 	if _, err := s.deps.Change(ctx, &pontoonpb.AuthCommand{Method: "TenantClose", Settings: settings}, t); err != nil {
 		return err
 	}
@@ -174,10 +172,15 @@ func (s *Service) removeRecord(ctx context.Context, t *pontoonpb.AuthTenant) err
 	return err
 }
 
-// removalsOf returns the settings that concern only one tenant, with empty values.
+// removalsOf returns the settings that concern only one tenant, with empty values. Its placement rules are not among them:
+// they still apply to its history, and to its keys if it returns.
 func removalsOf(c *auth.Copy, t *pontoonpb.AuthTenant, stored map[string][]byte) map[string][]byte {
 	own, out := gate.Prefix(string(t.Prefix)), map[string][]byte{}
-	rules, users := (&rule.Rule{Prefix: string(t.Prefix)}).Setting(), tenancy.Names(t, c.Tenants(), c.User(t.Name))
+	names := tenancy.Names(t, c.Tenants(), c.User(t.Name))
+	ownUser := func(name string) bool {
+		formerMember := c.User(name) == nil && bytes.Equal(c.RetiredName(name).GetPrefix(), t.Prefix)
+		return formerMember || slices.Contains(names, name)
+	}
 	outside := func(s gate.Span) bool {
 		return !own.Contains(s.Start) || !own.Contains(s.End) && !bytes.Equal(own.End, s.End)
 	}
@@ -185,9 +188,9 @@ func removalsOf(c *auth.Copy, t *pontoonpb.AuthTenant, stored map[string][]byte)
 		var fence gate.Fence
 		q, isQuota, _ := quota.Parse(name, value)
 		isFence := strings.HasPrefix(name, gate.FenceSetting) && json.Unmarshal(value, &fence) == nil
-		if strings.HasPrefix(name, rules) && len(value) > 0 ||
-			isQuota && (own.Contains([]byte(q.Prefix)) || slices.Contains(users, q.User)) ||
-			isFence && !slices.ContainsFunc(fence.Spans, outside) {
+		ownQuota := isQuota && (own.Contains([]byte(q.Prefix)) || ownUser(q.User))
+		ownFence := isFence && !slices.ContainsFunc(fence.Spans, outside)
+		if ownQuota || ownFence {
 			out[name] = nil
 		}
 	}

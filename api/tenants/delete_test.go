@@ -56,3 +56,14 @@ func TestQuotaOfLateMember(t *testing.T) {
 		t.Errorf("got %v and the removals %v, want the quota of bob removed", err, removals)
 	}
 }
+
+func TestQuotaOfRetiredMember(t *testing.T) {
+	blue := &pontoonpb.AuthTenant{Name: "blue", Prefix: []byte("/blue/")}
+	q := quota.Quota{User: "ops", Limits: quota.Limits{Leases: 1}}
+	for prefix, want := range map[string]bool{"/blue/": true, "/green/": false} {
+		c := (*auth.Copy)(nil).With(&pontoonpb.AuthDelta{Retired: []*pontoonpb.AuthRetired{tenancy.RetireName("ops", []byte(prefix))}})
+		if _, removed := removalsOf(c, blue, map[string][]byte{q.Setting(): q.Value()})[q.Setting()]; removed != want {
+			t.Errorf("for a former member of %s, the quota is removed: %t", prefix, removed)
+		}
+	}
+}

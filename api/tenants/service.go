@@ -1,4 +1,4 @@
-// Package tenants creates, lists and deletes tenants. It keeps no state of its own, so any node can repeat or finish a
+// Package tenants creates, lists, deletes and forgets tenants. It keeps no state of its own, so any node can repeat or finish a
 // command that another has begun.
 package tenants
 

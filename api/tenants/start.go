@@ -33,12 +33,17 @@ func (s *Service) SetNamespace(ctx context.Context, r *pontoonpb.NamespaceSetReq
 	})
 }
 
-// AddUser executes UserAdd, which returns a deleted member to its tenant, unless its roles and keys are gone.
+// AddUser executes UserAdd. Until the upgrade from 0.8.0 is finished, a deleted user remains a member, and its return
+// may need a start.
 func (s *Service) AddUser(ctx context.Context, r *pb.AuthUserAddRequest) error {
+	_, err := s.deps.Change(ctx, &pontoonpb.AuthCommand{Method: "UserAdd"}, r)
+	if !errors.Is(err, tenancy.ErrStaleStart) {
+		return err
+	}
 	return s.withStart(ctx, &pontoonpb.AuthCommand{Method: "UserAdd"}, r, func(c *auth.Copy) (*pontoonpb.TenantStart, error) {
 		for _, t := range c.Tenants() {
-			if slices.Contains(t.Members, r.Name) && c.User(r.Name) == nil && (len(usersOf(c, t)) == 0 || tenancy.MayLeave(t, r.Name)) {
-				return s.returningStart(ctx, c, t.Prefix)
+			if slices.Contains(t.Members, r.Name) {
+				return s.newStart(ctx, c, t.Prefix)
 			}
 		}
 		return nil, nil
@@ -77,23 +82,6 @@ func (s *Service) newStart(ctx context.Context, c *auth.Copy, prefix []byte) (*p
 	}
 	keys, err := s.countKeys(ctx, prefix, start.Revision)
 	start.Empty = keys == 0
-	return start, err
-}
-
-// returningStart is newStart for a tenant whose only user is added again. Either its credentials are being replaced, and its
-// watches should resume, or its keys were deleted and its name is being reused. A key that still exists shows that
-// the prefix has not been emptied since its creation, so that part of the history stays visible.
-func (s *Service) returningStart(ctx context.Context, c *auth.Copy, prefix []byte) (*pontoonpb.TenantStart, error) {
-	start, err := s.newStart(ctx, c, prefix)
-	if err != nil {
-		return nil, err
-	}
-	page, err := s.deps.KV.Range(ctx, &pb.RangeRequest{
-		Key: prefix, RangeEnd: tenancy.End(prefix), Revision: start.Revision, Limit: keysPerStep, KeysOnly: true,
-	})
-	for _, kv := range page.GetKvs() {
-		start.Revision = min(start.Revision, kv.CreateRevision)
-	}
 	return start, err
 }
 

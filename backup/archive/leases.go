@@ -145,7 +145,7 @@ func (p *Point) eachAttachment(fn func(layer int, id int64, span ids.Span)) (ok 
 func (p *Point) leaseRecords(auth etcdfile.Auth) (out []etcdfile.Lease) {
 	recent, created := leaseSet(p.top.Leases, p.top.EndedLeases), map[string]bool{}
 	for _, t := range auth.Tenants {
-		inherits := t.Start == t.Created && !t.StartsEmpty && t.Name == ""
+		inherits := t.Start == t.Created && !t.StartsEmpty && (t.Name == "" || t.RevivedWithKeys)
 		created[string(t.Prefix)] = !inherits && ids.Revision(t.Created) > p.top.Base
 	}
 	for _, l := range p.records {

@@ -257,6 +257,7 @@ func (d *Dir) load(ctx context.Context, db *etcdfile.File, progress func(done, t
 		return err
 	}
 	d.header.Auth.DeletedNames = d.Content.Auth.DeletedNames
+	d.header.Auth.Retired = d.Content.Auth.Retired
 	// A directory from `etcdutl snapshot restore` can have Pontoon's namespaces. They are valid until etcd changes a user or role.
 	if d.header.Auth.Revision == d.Content.Auth.Revision {
 		d.header.Auth.Namespaced = d.Content.Auth.Namespaced

@@ -24,6 +24,7 @@ func ambiguous(what string) error { return fmt.Errorf("%s: %w", what, errAmbiguo
 // SaveUsers returns users and roles in the form of etcd's database.
 func SaveUsers(c *auth.Copy) (out etcdfile.Auth, err error) {
 	out.Enabled, out.Revision, out.Tenants, out.DeletedNames = c.Enabled(), c.Revision(), c.Tenants(), c.DeletedNames()
+	out.Retired = c.Retired()
 	for _, m := range c.Users() {
 		r, err := appendRecord(nil, m.GetName(), auth.UserToEtcd(m))
 		switch {
@@ -70,7 +71,10 @@ func LoadUsers(saved etcdfile.Auth) (*auth.State, error) {
 		return nil, err
 	}
 	state.RestoreDeletedNames(saved.DeletedNames)
-	return state, state.RestoreTenants(saved.Tenants)
+	if err := state.RestoreTenants(saved.Tenants); err != nil {
+		return nil, err
+	}
+	return state, state.RestoreRetired(saved.Retired)
 }
 
 func parseUsers(saved etcdfile.Auth) (users []*authpb.User, roles []*authpb.Role, err error) {

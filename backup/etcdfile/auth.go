@@ -23,6 +23,8 @@ type Auth struct {
 	Floors []Floor `json:"floors,omitempty"`
 	// DeletedNames are those of the users of deleted tenants. Release 0.6.0 ignores them.
 	DeletedNames *pontoonpb.AuthDeletedNames `json:"deletedNames,omitempty"`
+	// Retired are the names and prefixes that are reserved for former customers. Release 0.8.0 ignores them.
+	Retired []*pontoonpb.AuthRetired `json:"retired,omitempty"`
 }
 
 // IsZero reports whether nothing was ever changed.

@@ -73,7 +73,7 @@ func (f *File) Content() (*Content, error) {
 		err = f.readNamespaces(c)
 	}
 	if err == nil {
-		err = cmp.Or(f.readTenants(&c.Auth), f.readDeletedNames(&c.Auth))
+		err = cmp.Or(f.readTenants(&c.Auth), f.readDeletedNames(&c.Auth), f.readRetired(&c.Auth))
 	}
 	if err == nil {
 		err = cmp.Or(f.readFloors(&c.Auth), f.readSettings(c))

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"slices"
 
+	"github.com/pontoon-kv/pontoon/internal/tenancy"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/pontoon-kv/pontoon/proto/protoscan"
 	"google.golang.org/protobuf/encoding/protowire"
@@ -19,6 +20,8 @@ const (
 	startsBucket = "tenants (need Pontoon 0.6.0 or later)"
 	// deletedBucket has one record, with Auth.DeletedNames.
 	deletedBucket = "pontoonDeletedNames"
+	// retiredBucket maps tenancy.RetiredKey to each of Auth.Retired.
+	retiredBucket = "pontoonRetired"
 )
 
 func (a *Auth) tenantBuckets() (buckets []Bucket) {
@@ -40,7 +43,33 @@ func (a *Auth) tenantBuckets() (buckets []Bucket) {
 		value, _ := proto.MarshalOptions{Deterministic: true}.Marshal(a.DeletedNames) // numbers cannot fail
 		buckets = append(buckets, Bucket{deletedBucket, []Record{{[]byte("names"), value}}})
 	}
+	if len(a.Retired) > 0 {
+		buckets = append(buckets, Bucket{retiredBucket, a.retiredRecords()})
+	}
 	return buckets
+}
+
+func (a *Auth) retiredRecords() (records []Record) {
+	for _, r := range a.Retired {
+		value, err := proto.MarshalOptions{Deterministic: true}.Marshal(r)
+		if err != nil {
+			panic(err) // as for a tenant
+		}
+		records = append(records, Record{[]byte(tenancy.RetiredKey(r)), value})
+	}
+	return records
+}
+
+// readRetired adds the retired names and prefixes to a. Like the deleted names, they outlast changes by an etcd.
+func (f *File) readRetired(a *Auth) error {
+	return f.Records(retiredBucket, func(key, value []byte) error {
+		r := &pontoonpb.AuthRetired{}
+		if proto.Unmarshal(value, r) != nil || tenancy.RetiredKey(r) != string(key) {
+			return damaged("failed to decode the retired name or prefix %.100q", key)
+		}
+		a.Retired = append(a.Retired, r)
+		return nil
+	})
 }
 
 // readDeletedNames adds the deleted names to a. They only remove access, so they outlast changes by an etcd.

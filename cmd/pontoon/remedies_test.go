@@ -7,8 +7,6 @@ import (
 	"testing"
 
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/cmdtest"
-	"github.com/pontoon-kv/pontoon/placement/rule"
-	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 )
 
 // output runs a command that must succeed, and returns its standard output and standard error.
@@ -32,43 +30,6 @@ func (h tenantHost) paste(printed string, want int) {
 	for _, args := range commands {
 		h.output(args...)
 	}
-}
-
-func (h tenantHost) storedRules() string {
-	resp, err := pontoonpb.NewAdminClient(h.cli.ActiveConnection()).Settings(h.t.Context(), &pontoonpb.SettingsRequest{Linearizable: true})
-	h.must(resp, err)
-	var rules []string
-	for _, s := range resp.Settings {
-		if rule.IsSetting(s.Name) && len(s.Value) > 0 {
-			rules = append(rules, string(s.Value))
-		}
-	}
-	slices.Sort(rules)
-	return strings.Join(rules, "\n")
-}
-
-func TestTenantDeletePrintsItsRules(t *testing.T) {
-	t.Parallel()
-	withTenantHost(t, "blue green plain", func(h tenantHost) {
-		h.output("rule", "set", "/blue/", "--replicas=1", "--forbid=region=us,region=ap", "--leaders=zone=a", "--yes")
-		h.output("rule", "set", "/blue/it's $HOME", `--require="tier=""b"`, "--force", "--yes")
-		h.output("rule", "set", `/blue/\x00\\`, "--yes")
-		h.output("rule", "set", "/green/", "--replicas=1", "--yes")
-		before := h.storedRules()
-
-		if _, warning := h.output("tenant", "delete", "plain", "--yes"); warning != "" {
-			t.Errorf("a tenant without rules: %s", warning)
-		}
-		result, warning := h.output("tenant", "delete", "blue", "--yes", "-o", "json")
-		if !json.Valid([]byte(result)) || strings.Contains(result, "rule set") {
-			t.Errorf("the warning has changed the result: %s", result)
-		}
-		h.create("blue")
-		h.paste(warning, 3)
-		if after := h.storedRules(); after != before {
-			t.Errorf("got the rules\n%s\nwant\n%s", after, before)
-		}
-	})
 }
 
 func TestSavedSettingsKeepAutomaticSizes(t *testing.T) {
@@ -108,36 +69,6 @@ func TestSavedSettingsKeepAutomaticSizes(t *testing.T) {
 		if !automatic() {
 			t.Error("the remedy has not restored automatic sizes")
 		}
-	})
-}
-
-func TestNamespaceSetWarnsOfFormerMembers(t *testing.T) {
-	t.Parallel()
-	withTenantHost(t, "blue", func(h tenantHost) {
-		ctx := t.Context()
-		const odd = "-o'neil $x"
-		join := func(user, prefix string) (warning string) {
-			h.must(h.cli.UserAdd(ctx, user, "pw"))
-			_, warning = h.output("tenant", "namespace", "set", "--yes", "--", user, prefix)
-			return warning
-		}
-		h.paste(join(odd, "/blue/"), 0)
-		h.must(h.cli.UserDelete(ctx, "blue"))
-		h.must(h.cli.UserDelete(ctx, odd))
-
-		warning := join("next", "/blue/")
-		h.run(0, "tenant namespace set next --tenant blue --dry-run", "warning: .*members: .*, blue")
-		h.paste(warning, 2)
-		h.must(h.cli.UserAdd(ctx, "blue", "pw"))
-		h.must(h.cli.UserAdd(ctx, odd, "pw"))
-		h.run(0, "tenant namespace list", `\AUSER.*\nnext .*\n\z`)
-
-		// A new user takes over an unnamed tenant without its members.
-		join("first", "/unnamed/")
-		h.must(h.cli.UserDelete(ctx, "first"))
-		h.paste(join("second", "/unnamed/"), 0)
-		h.must(h.cli.UserAdd(ctx, "first", "pw"))
-		h.run(0, "tenant namespace list", `\AUSER.*\nnext .*\nsecond .*\n\z`)
 	})
 }
 

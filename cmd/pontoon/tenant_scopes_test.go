@@ -57,8 +57,11 @@ func (h tenantHost) create(name string) {
 	h.must(pontoonpb.NewTenantsClient(h.cli.ActiveConnection()).TenantCreate(h.t.Context(), &pontoonpb.TenantCreateRequest{Name: name, Password: "pw"}))
 }
 
+// delete deletes a tenant, and frees its name and prefix for another customer.
 func (h tenantHost) delete(name string) {
-	h.must(pontoonpb.NewTenantsClient(h.cli.ActiveConnection()).TenantDelete(h.t.Context(), &pontoonpb.TenantDeleteRequest{Tenant: name}))
+	api := pontoonpb.NewTenantsClient(h.cli.ActiveConnection())
+	h.must(api.TenantDelete(h.t.Context(), &pontoonpb.TenantDeleteRequest{Tenant: name}))
+	h.must(api.TenantForget(h.t.Context(), &pontoonpb.TenantForgetRequest{Tenant: name}))
 }
 
 func (h tenantHost) run(code int, command, pattern string) {
@@ -253,7 +256,10 @@ func TestRecreatedTenantInBackups(t *testing.T) {
 			for _, flags := range []string{"--tenant blue --output $DIR/f", "--tenant blue", "--prefix /blue/k", "--prefix="} {
 				h.run(1, restore(at, flags), "predates tenant blue")
 			}
-			h.run(0, restore(at, "--namespace /blue/ --output $DIR/f"), "warning: these keys predate")
+			for _, scope := range []string{"--namespace /blue/", "--prefix /blue/k", "--prefix /b"} {
+				h.run(1, restore(at, scope+" --output $DIR/f"), "predates tenant blue.*--force")
+			}
+			h.run(0, restore(at, "--namespace /blue/ --output $DIR/f --force"), "")
 			h.wantValues("f", want)
 		}
 		h.run(0, restore(after, "--tenant blue --output $DIR/f"), "and 1 lease")
@@ -366,6 +372,8 @@ func TestSalvageKeepsTenants(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	withTenantHost(t, "blue", func(h tenantHost) {
+		h.create("gone")
+		h.run(0, "tenant delete gone --yes", "")
 		h.put("/blue/k", "1")
 		h.create("idle")
 		tenants := pontoonpb.NewTenantsClient(h.cli.ActiveConnection())
@@ -383,6 +391,7 @@ func TestSalvageKeepsTenants(t *testing.T) {
 		h := tenantHost{backupRun: serveImport(t, file)}
 		h.must(h.cli.AuthStatus(t.Context()))
 		h.as("blue").wantKeys("k=1")
+		h.as("root").run(1, "tenant create gone", "retired")
 		if _, err := h.as("root").cli.UserGet(t.Context(), "idle"); (err != nil) != (flag == "--rewind") {
 			t.Errorf("with %s, the user of a tenant that is newer than all keys: %v", flag, err)
 		}

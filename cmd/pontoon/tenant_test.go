@@ -54,6 +54,7 @@ func TestTenantCommands(t *testing.T) {
 		{"tenant delete old --yes", 1, "is a user.*tenant delete /used/"},
 		{"tenant delete /used/ --dry-run", 0, "(?s)1 key under /used/.*Adoption records to delete: a"},
 		{"tenant delete /used/ --yes -o json", 0, `"deleted": true`},
+		{"tenant forget /used/ --yes", 0, "Forgot /used/"},
 		{"tenant create used", 0, "Created"},
 		{"tenant show used", 0, `Adoptions: +[^a ]`},
 		{"tenant delete blue --yes", 0, "Deleted tenant blue"},

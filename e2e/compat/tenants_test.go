@@ -88,8 +88,8 @@ func (c *cluster) checkTenantHistories() {
 // checkDeletedTenant checks that the cluster remembers the name of a deleted tenant.
 func (c *cluster) checkDeletedTenant() {
 	out, err := c.command(c.user, c.bin, "tenant", "create", "gone", "--certificate", "--dry-run").CombinedOutput()
-	if !bytes.Contains(out, []byte("deleted tenant")) {
-		c.t.Errorf("tenant create does not warn of the name of a deleted tenant: %v\n%s", err, out)
+	if err == nil || !bytes.Contains(out, []byte("deleted tenant")) {
+		c.t.Errorf("tenant create does not reject the name of a deleted tenant: %v\n%s", err, out)
 	}
 }
 

@@ -26,7 +26,7 @@ func (r *swarmRun) moveNamespaces() {
 			errorOf(a.UserGrantRole(ctx, &pb.AuthUserGrantRoleRequest{User: user, Role: user})))
 	})
 	r.every(3*time.Second, func(ctx context.Context, n *Node, rng *rand.Rand) {
-		move := &pontoonpb.NamespaceSetRequest{User: user, Prefix: []byte(oneOf(rng, "v/1/", "v/2/"))}
+		move := &pontoonpb.NamespaceSetRequest{User: user, Prefix: []byte(oneOf(rng, "v/1/", "v/2/")), SameCustomer: true}
 		_, _ = pontoonpb.NewNamespacesClient(r.at(n)).NamespaceSet(ctx, move)
 	})
 	var token, prefix string

@@ -4,24 +4,34 @@ import (
 	"context"
 	"fmt"
 	"math/rand/v2"
+	"strings"
+	"sync/atomic"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/auth"
-	"github.com/pontoon-kv/pontoon/backup/etcdfile"
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
 	"github.com/pontoon-kv/pontoon/internal/tenancy/binding"
 	"github.com/pontoon-kv/pontoon/internal/tenancy/quota"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/protobuf/proto"
 )
 
-// recycleTenant keeps creating and deleting a tenant, with one name and prefix. Its client writes the tenant's ID as the
+// recycleTenant keeps deleting and reviving a tenant, with one name and prefix. Its client writes the tenant's ID as the
 // value, compacts, and reads at the revisions of all its predecessors.
 func (r *swarmRun) recycleTenant() {
 	const name = "guest"
+	var existed atomic.Bool
 	r.every(2*time.Second, func(ctx context.Context, n *Node, _ *rand.Rand) {
-		_, _ = r.at(n).tenants().TenantCreate(ctx, &pontoonpb.TenantCreateRequest{Name: name, Prefix: []byte("v/3/"), Password: "p"})
+		revive := &pontoonpb.TenantCreateRequest{Name: name, Prefix: []byte("v/3/"), Password: "p", SameCustomer: true}
+		if _, err := r.at(n).tenants().TenantCreate(ctx, revive); err == nil {
+			existed.Store(true)
+		}
 	})
+	r.every(2*time.Second, func(ctx context.Context, n *Node, rng *rand.Rand) {
+		if existed.Load() {
+			r.checkReserved(ctx, n, rng, name, "v/3/")
+		}
+	})
+	r.forgetTenants()
 	r.every(10*time.Second, func(ctx context.Context, n *Node, _ *rand.Rand) {
 		_, _ = r.at(n).tenants().TenantDelete(ctx, &pontoonpb.TenantDeleteRequest{Tenant: name})
 	})
@@ -96,16 +106,52 @@ type tenantLogin struct {
 	token  string
 }
 
-// checkDenied checks that a node rejects the credentials of a deleted tenant. The ports have no TLS, so the certificate
-// is checked against the node's record of deleted names.
+// checkDenied checks that a node rejects the token of a deleted tenant.
 func (r *swarmRun) checkDenied(ctx context.Context, n *Node, old tenantLogin) {
 	_, err := r.at(n).kv().Txn(withToken(ctx, old.token), tenantPuts(fmt.Sprint(old.tenant.Created)))
 	if r.c.Logf("token of the deleted tenant %d: %v", old.tenant.Created, err); err == nil {
 		r.errorf("node %d accepts the token of the deleted tenant %d", n.index, old.tenant.Created)
 	}
-	saved, err := call(ctx, n, func(ctx context.Context, p *node.Node) (etcdfile.Auth, error) { return p.BackupConfig().Auth(ctx) })
-	users := (*auth.Copy)(nil).With(&pontoonpb.AuthDelta{DeletedNames: saved.DeletedNames})
-	if err == nil && !users.WasDeleted(old.tenant.Name) {
-		r.errorf("node %d accepts the certificate of the deleted tenant %d", n.index, old.tenant.Created)
+}
+
+// checkReserved checks that no other customer gets the name or prefix of a tenant, at any stage of its deletion or revival.
+func (r *swarmRun) checkReserved(ctx context.Context, n *Node, rng *rand.Rand, name, prefix string) {
+	var stranger proto.Message
+	var err error
+	if rng.IntN(3) == 0 {
+		add := &pb.AuthUserAddRequest{Name: name, Password: "other"}
+		stranger, err = add, errorOf(pb.NewAuthClient(r.at(n)).UserAdd(ctx, add))
+	} else {
+		create := oneOf(rng,
+			&pontoonpb.TenantCreateRequest{Name: name, Prefix: []byte("v/5/")},
+			&pontoonpb.TenantCreateRequest{Name: "stranger", Prefix: []byte(prefix)},
+			&pontoonpb.TenantCreateRequest{Name: "stranger", Prefix: []byte(prefix + "nested/")})
+		stranger, err = create, errorOf(r.at(n).tenants().TenantCreate(ctx, create))
 	}
+	if err == nil {
+		r.errorf("node %d accepts %v, although the tenant %s has existed", n.index, stranger, name)
+	}
+}
+
+// forgetTenants keeps handing one name and prefix to the next customer. They must be reserved until they are forgotten, and
+// free afterwards.
+func (r *swarmRun) forgetTenants() {
+	const name, prefix = "visitor", "v/4/"
+	inDoubt := false // a command has failed, and may still take effect
+	r.every(10*time.Second, func(ctx context.Context, n *Node, rng *rand.Rand) {
+		api := r.at(n).tenants()
+		_, err := api.TenantCreate(ctx, &pontoonpb.TenantCreateRequest{Name: name, Prefix: []byte(prefix), Certificate: true})
+		if !inDoubt && strings.Contains(fmt.Sprint(err), "retired") {
+			r.errorf("node %d rejects a forgotten name or prefix: %v", n.index, err)
+		}
+		_, deleteErr := api.TenantDelete(ctx, &pontoonpb.TenantDeleteRequest{Tenant: name})
+		if inDoubt = inDoubt || err != nil || deleteErr != nil; !inDoubt {
+			preview := &pontoonpb.TenantCreateRequest{Name: name, Prefix: []byte(prefix), Preview: true}
+			if other := oneOf(rng, r.c.staying()...); errorOf(r.at(other).tenants().TenantCreate(ctx, preview)) == nil {
+				r.errorf("node %d offers the name of a deleted tenant", other.index)
+			}
+		}
+		_, err = api.TenantForget(ctx, &pontoonpb.TenantForgetRequest{Tenant: name})
+		inDoubt = inDoubt || err != nil
+	})
 }

@@ -61,10 +61,10 @@ func (r *tenantRig) logIn(i int, user, password string) context.Context {
 	return withToken(context.Background(), resp.Token)
 }
 
-// create returns the context of a new tenant's user.
+// create returns the context of the user of a new or revived tenant.
 func (r *tenantRig) create(i int, name string, bytes int64) context.Context {
 	r.t.Helper()
-	req := &pontoonpb.TenantCreateRequest{Name: name, Password: "p", Limits: &pontoonpb.TenantLimits{Bytes: bytes}}
+	req := &pontoonpb.TenantCreateRequest{Name: name, Password: "p", SameCustomer: true, Limits: &pontoonpb.TenantLimits{Bytes: bytes}}
 	r.must(errorOf(r.at(i).tenants().TenantCreate(r.root, req)))
 	return r.logIn(i, name, "p")
 }
@@ -192,38 +192,27 @@ func TestTenantStart(t *testing.T) {
 	})
 }
 
-// TestTenantOfNamespaceCommands: a user that is replaced keeps its namespace, and also its history unless its keys are gone.
+// TestTenantOfNamespaceCommands: a tenant whose only user is replaced keeps its history, but only for the same customer.
 func TestTenantOfNamespaceCommands(t *testing.T) {
 	withTenants(t, 0, func(t *testing.T, r *tenantRig) {
-		users := pb.NewAuthClient(r.at(2))
+		users, namespaces := pb.NewAuthClient(r.at(2)), pontoonpb.NewNamespacesClient(r.at(4))
 		u0, err := users.UserGet(r.root, &pb.AuthUserGetRequest{Name: "u0"})
 		r.must(err)
-		replace := func() context.Context {
-			r.must(errorOf(users.UserDelete(r.root, &pb.AuthUserDeleteRequest{Name: "u0"})))
-			r.must(errorOf(users.UserAdd(r.root, &pb.AuthUserAddRequest{Name: "u0", Password: "p"})))
-			r.must(errorOf(users.UserGrantRole(r.root, &pb.AuthUserGrantRoleRequest{User: "u0", Role: u0.Roles[0]})))
-			return r.logIn(1, "u0", "p")
-		}
-		r.write(r.create(1, "green", 0), 1, "green")
-		set := &pontoonpb.NamespaceSetRequest{User: "u0", Prefix: []byte("/blue/")}
-		r.must(errorOf(pontoonpb.NewNamespacesClient(r.at(1)).NamespaceSet(r.root, set)))
+		r.must(errorOf(namespaces.NamespaceSet(r.root, &pontoonpb.NamespaceSetRequest{User: "u0", Prefix: []byte("/blue/")})))
 		old := r.write(r.logIn(1, "u0", "p"), 1, "old")
-		r.expect(replace(), old, "old")
-		r.must(errorOf(r.at(1).kv().DeleteRange(r.root, &pb.DeleteRangeRequest{Key: []byte("/blue/"), RangeEnd: []byte("/blue0")})))
-		blue := replace()
-		second := r.write(blue, 1, "new")
-		r.expect(blue, old, "compacted")
-		r.expect(blue, 1, "new")
-
-		// The next tenant's first key is written before its user exists.
-		r.must(errorOf(r.at(1).kv().DeleteRange(r.root, &pb.DeleteRangeRequest{Key: []byte("/blue/"), RangeEnd: []byte("/blue0")})))
-		seed, err := r.at(1).kv().Put(r.root, &pb.PutRequest{Key: []byte("/blue/a"), Value: []byte("seed")})
-		r.must(err)
-		blue = replace()
-		for _, revision := range []int64{1, second, seed.Header.Revision - 1} {
-			r.expect(blue, revision, "compacted")
+		r.must(errorOf(users.UserDelete(r.root, &pb.AuthUserDeleteRequest{Name: "u0"})))
+		if _, err := users.UserAdd(r.root, &pb.AuthUserAddRequest{Name: "u0", Password: "p"}); !strings.Contains(fmt.Sprint(err), "retired") {
+			t.Errorf("adding the user again: %v", err)
 		}
-		r.expect(blue, seed.Header.Revision, "seed")
+		r.must(errorOf(users.UserAdd(r.root, &pb.AuthUserAddRequest{Name: "next", Password: "p"})))
+		r.must(errorOf(users.UserGrantRole(r.root, &pb.AuthUserGrantRoleRequest{User: "next", Role: u0.Roles[0]})))
+		set := &pontoonpb.NamespaceSetRequest{User: "next", Prefix: []byte("/blue/")}
+		if _, err := namespaces.NamespaceSet(r.root, set); !strings.Contains(fmt.Sprint(err), "--same-customer") {
+			t.Errorf("giving the prefix to another user: %v", err)
+		}
+		set.SameCustomer = true
+		r.must(errorOf(namespaces.NamespaceSet(r.root, set)))
+		r.expect(r.logIn(1, "next", "p"), old, "old")
 	})
 }
 
@@ -233,7 +222,13 @@ func TestTenantInheritsNoLease(t *testing.T) {
 		set := &pontoonpb.NamespaceSetRequest{User: "u0", Prefix: []byte("/blue/")}
 		r.must(errorOf(pontoonpb.NewNamespacesClient(r.at(1)).NamespaceSet(r.root, set)))
 		r.must(errorOf(r.at(1).lease().LeaseGrant(r.logIn(1, "u0", "p"), &pb.LeaseGrantRequest{ID: 7, TTL: 3600})))
-		r.must(errorOf(pb.NewAuthClient(r.at(1)).UserDelete(r.root, &pb.AuthUserDeleteRequest{Name: "u0"})))
+		users := pb.NewAuthClient(r.at(1))
+		r.must(errorOf(users.UserDelete(r.root, &pb.AuthUserDeleteRequest{Name: "u0"})))
+		// This ends the tenant without revoking its leases.
+		r.must(errorOf(users.AuthDisable(r.root, &pb.AuthDisableRequest{})))
+		r.must(errorOf(users.AuthEnable(t.Context(), &pb.AuthEnableRequest{})))
+		r.root = r.logIn(1, "root", "r")
+		r.must(errorOf(r.at(4).tenants().TenantForget(r.root, &pontoonpb.TenantForgetRequest{Tenant: "/blue/"})))
 		_, err := r.at(4).tenants().TenantCreate(r.root, &pontoonpb.TenantCreateRequest{Name: "blue"})
 		if !strings.Contains(fmt.Sprint(err), "still has leases") {
 			t.Fatalf("creating a tenant over a lease: %v", err)

@@ -19,6 +19,8 @@ type Placement interface {
 	Ready(context.Context) error
 	// RemembersDeleted does so until the upgrade from 0.6.0 is finished.
 	RemembersDeleted(context.Context) error
+	// Retires does so until the upgrade from 0.8.0 is finished.
+	Retires(context.Context) error
 	// Confirm makes an exchange with the sequencer.
 	Confirm(context.Context) (current, floor ids.Revision, err error)
 	// NewStart returns a revision for a pontoonpb.TenantStart.

@@ -60,13 +60,6 @@ func Same(a, b *pontoonpb.AuthTenant) bool {
 	return bytes.Equal(a.GetPrefix(), b.GetPrefix()) && a.GetCreated() == b.GetCreated()
 }
 
-// MayLeave reports whether a deleted member of t is added again without a namespace if the prefix is empty. That is so if
-// it had roles, and all have been deleted. The user that tenant create made belongs to its tenant until tenant delete.
-func MayLeave(t *pontoonpb.AuthTenant, user string) bool {
-	return !t.Deleting && t.Name != user &&
-		slices.ContainsFunc(t.PastRoles, func(p *pontoonpb.AuthPastRoles) bool { return p.User == user && len(p.Roles) == 0 })
-}
-
 // Names returns the user names that end with t, which is one of all. They are its members, and its own name even after
 // namespace remove, unless that belongs to another tenant or to namesake, the user that has it now.
 func Names(t *pontoonpb.AuthTenant, all []*pontoonpb.AuthTenant, namesake *pontoonpb.AuthUser) []string {

@@ -31,11 +31,10 @@ func (k *Catalog) changeAuth(c *pontoonpb.AuthCommand) (Result, []Record) {
 	if k.Has(FeatureTenants) && lacksStart(c) {
 		return Result{Err: tenancy.ErrStaleStart}, nil
 	}
-	apply := k.auth.Apply
-	if !k.Has(FeatureDeletedTenants) {
-		apply = k.auth.ApplyAsRelease06
+	if !k.Has(FeatureRetiredNames) && forgetsTenant(c) {
+		return Result{Err: Unready(FeatureRetiredNames)}, nil
 	}
-	r, changed := apply(c)
+	r, changed := k.auth.ApplyAs(k.authRelease(), c)
 	records := make([]Record, 0, len(changed))
 	for _, m := range changed {
 		records = append(records, authRecord(m))
@@ -44,6 +43,17 @@ func (k *Catalog) changeAuth(c *pontoonpb.AuthCommand) (Result, []Record) {
 		records = slices.Concat(records, k.dropFloors(), k.putSettings(c.GetSettings()))
 	}
 	return Result{Err: r.Err, AuthResponse: r.Response, AuthFence: r.Fence, AuthVersion: r.Version}, records
+}
+
+// authRelease returns the newest release whose rules for tenants all replicas follow.
+func (k *Catalog) authRelease() auth.Release {
+	switch {
+	case k.Has(FeatureRetiredNames):
+		return auth.CurrentRelease
+	case k.Has(FeatureDeletedTenants):
+		return auth.Release08
+	}
+	return auth.Release06
 }
 
 // lacksStart reports whether a command would set a namespace without a tenant.

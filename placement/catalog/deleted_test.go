@@ -1,6 +1,7 @@
 package catalog
 
 import (
+	"errors"
 	"slices"
 	"testing"
 
@@ -11,14 +12,14 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// TestDeletedTenantsNeedUpgrade: until the upgrade from 0.6.0 is finished, tenants have the records of that release.
+// TestDeletedTenantsNeedUpgrade: until the upgrade from 0.6.0 or 0.8.0 is finished, tenants have the records of that release.
 func TestDeletedTenantsNeedUpgrade(t *testing.T) {
 	users, err := auth.FromEtcd(true, 1, []*authpb.User{{Name: []byte("root")}}, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
 	k := New(Bootstrap{Auth: users})
-	k.finishUpgrade(lacking([]string{FeatureDeletedTenants}, Features()))
+	k.finishUpgrade(lacking([]string{FeatureDeletedTenants, FeatureRetiredNames}, Features()))
 	change := func(method, name string, req proto.Message) {
 		t.Helper()
 		b, _ := proto.Marshal(req)
@@ -48,7 +49,7 @@ func TestDeletedTenantsNeedUpgrade(t *testing.T) {
 	}
 
 	before := users.Revision()
-	if k.finishUpgrade(Features()); users.Revision() == before {
+	if k.finishUpgrade([]string{FeatureDeletedTenants}); users.Revision() == before {
 		t.Error("the auth revision is unchanged, so backups would omit the deleted names")
 	}
 	// A deletion removes the quotas that it finds, so none may be added once it has begun.
@@ -63,6 +64,19 @@ func TestDeletedTenantsNeedUpgrade(t *testing.T) {
 	for name, want := range map[string]bool{"gone": true, "halfway": true, "reused": false} {
 		if c.WasDeleted(name) != want {
 			t.Errorf("after the upgrade, %s counts as deleted: %t", name, !want)
+		}
+	}
+
+	forget := &pontoonpb.AuthCommand{Method: "TenantForget", Caller: &pontoonpb.AuthCaller{Internal: true}}
+	if r, _ := k.changeAuth(forget); !errors.Is(r.Err, Unready(FeatureRetiredNames)) || len(c.Retired()) > 0 {
+		t.Errorf("0.8.0 would not have answered %v, or stored %v", r.Err, c.Retired())
+	}
+	k.finishUpgrade(Features())
+	step("TenantClose", "reused")
+	c = (*auth.Copy)(nil).With(users.Since(0, false))
+	for _, name := range []string{"gone", "halfway", "reused"} {
+		if c.RetiredName(name) == nil {
+			t.Errorf("after the upgrade from 0.8.0, %s is not retired", name)
 		}
 	}
 }

@@ -74,7 +74,8 @@ const (
 
 	FeatureSmallBlobs = "small-blobs"
 
-	FeatureStrictRules = "strict-rules"
+	FeatureStrictRules  = "strict-rules"
+	FeatureRetiredNames = "retired-names"
 )
 
 type feature struct {
@@ -153,6 +154,8 @@ var features = []feature{
 	{FeatureSmallBlobs, "cheaper overwrites of small values"},
 	// 0.8.0 would put replicas on excluded nodes, and its replicas reject a batch of rules that has the field.
 	{FeatureStrictRules, "placement rules that require or forbid labels without --fallback"},
+	// 0.8.0 cannot read their records, and would give a retired name or prefix to another customer.
+	{FeatureRetiredNames, "retiring the names and prefixes of deleted tenants"},
 }
 
 // The following is not gated, so an earlier release may find it in its data and in messages:
@@ -265,6 +268,11 @@ func (k *Catalog) finishUpgrade(names []string) (Result, []Record) {
 	}
 	if slices.Contains(missing, FeatureDeletedTenants) {
 		for _, m := range k.auth.MigrateDeletedNames() {
+			records = append(records, authRecord(m))
+		}
+	}
+	if slices.Contains(missing, FeatureRetiredNames) {
+		for _, m := range k.auth.MigrateRetired() {
 			records = append(records, authRecord(m))
 		}
 	}

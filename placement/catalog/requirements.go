@@ -35,6 +35,7 @@ func Required(c *pontoonpb.PlacementCall) (features []string) {
 	need(FeatureManualPlacement, len(c.GetSetNodeState().GetLabels()) > 0 || len(preview.GetSuppose().GetLabels()) > 0)
 	need(FeatureNamespaces, changesNamespace(c.GetAuth()))
 	need(FeatureTenants, changesTenant(c.GetAuth()))
+	need(FeatureRetiredNames, forgetsTenant(c.GetAuth()))
 	return features
 }
 
@@ -45,6 +46,8 @@ func changesNamespace(c *pontoonpb.AuthCommand) bool {
 func changesTenant(c *pontoonpb.AuthCommand) bool {
 	return strings.HasPrefix(c.GetMethod(), "Tenant") || c.GetStart() != nil
 }
+
+func forgetsTenant(c *pontoonpb.AuthCommand) bool { return c.GetMethod() == "TenantForget" }
 
 // Check returns the error of Unready unless all required features are among the available ones.
 func Check(required, available []string) error {

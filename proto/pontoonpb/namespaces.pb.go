@@ -27,7 +27,8 @@ type NamespaceSetRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	User          string                 `protobuf:"bytes,1,opt,name=user,proto3" json:"user,omitempty"`
 	Prefix        []byte                 `protobuf:"bytes,2,opt,name=prefix,proto3" json:"prefix,omitempty"`
-	Preview       bool                   `protobuf:"varint,3,opt,name=preview,proto3" json:"preview,omitempty"` // only check the request
+	Preview       bool                   `protobuf:"varint,3,opt,name=preview,proto3" json:"preview,omitempty"`                               // only check the request
+	SameCustomer  bool                   `protobuf:"varint,4,opt,name=same_customer,json=sameCustomer,proto3" json:"same_customer,omitempty"` // accept a retired prefix, or a tenant without users
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -79,6 +80,13 @@ func (x *NamespaceSetRequest) GetPrefix() []byte {
 func (x *NamespaceSetRequest) GetPreview() bool {
 	if x != nil {
 		return x.Preview
+	}
+	return false
+}
+
+func (x *NamespaceSetRequest) GetSameCustomer() bool {
+	if x != nil {
+		return x.SameCustomer
 	}
 	return false
 }
@@ -315,11 +323,12 @@ var File_namespaces_proto protoreflect.FileDescriptor
 
 const file_namespaces_proto_rawDesc = "" +
 	"\n" +
-	"\x10namespaces.proto\x12\tpontoonpb\"[\n" +
+	"\x10namespaces.proto\x12\tpontoonpb\"\x80\x01\n" +
 	"\x13NamespaceSetRequest\x12\x12\n" +
 	"\x04user\x18\x01 \x01(\tR\x04user\x12\x16\n" +
 	"\x06prefix\x18\x02 \x01(\fR\x06prefix\x12\x18\n" +
-	"\apreview\x18\x03 \x01(\bR\apreview\",\n" +
+	"\apreview\x18\x03 \x01(\bR\apreview\x12#\n" +
+	"\rsame_customer\x18\x04 \x01(\bR\fsameCustomer\",\n" +
 	"\x16NamespaceRemoveRequest\x12\x12\n" +
 	"\x04user\x18\x01 \x01(\tR\x04user\"\x19\n" +
 	"\x17NamespaceChangeResponse\"*\n" +

@@ -30,7 +30,8 @@ type TenantCreateRequest struct {
 	Password      string                 `protobuf:"bytes,3,opt,name=password,proto3" json:"password,omitempty"`        // empty: the server generates one
 	Certificate   bool                   `protobuf:"varint,4,opt,name=certificate,proto3" json:"certificate,omitempty"` // the user has no password, and is identified by the common name of a client certificate
 	Limits        *TenantLimits          `protobuf:"bytes,5,opt,name=limits,proto3" json:"limits,omitempty"`
-	Preview       bool                   `protobuf:"varint,6,opt,name=preview,proto3" json:"preview,omitempty"` // only check the request
+	Preview       bool                   `protobuf:"varint,6,opt,name=preview,proto3" json:"preview,omitempty"`                               // only check the request
+	SameCustomer  bool                   `protobuf:"varint,7,opt,name=same_customer,json=sameCustomer,proto3" json:"same_customer,omitempty"` // accept a retired name or prefix, with any keys that it has
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -103,6 +104,13 @@ func (x *TenantCreateRequest) GetLimits() *TenantLimits {
 func (x *TenantCreateRequest) GetPreview() bool {
 	if x != nil {
 		return x.Preview
+	}
+	return false
+}
+
+func (x *TenantCreateRequest) GetSameCustomer() bool {
+	if x != nil {
+		return x.SameCustomer
 	}
 	return false
 }
@@ -695,7 +703,7 @@ type TenantDeleteResponse struct {
 	Tenant        *AuthTenant            `protobuf:"bytes,1,opt,name=tenant,proto3" json:"tenant,omitempty"`     // absent: there is no such tenant
 	Keys          int64                  `protobuf:"varint,2,opt,name=keys,proto3" json:"keys,omitempty"`        // -1: a preview could not count them in time
 	Leases        int64                  `protobuf:"varint,3,opt,name=leases,proto3" json:"leases,omitempty"`    // likewise
-	Settings      []string               `protobuf:"bytes,4,rep,name=settings,proto3" json:"settings,omitempty"` // its quotas and placement rules, and the fences that a move to another cluster has left
+	Settings      []string               `protobuf:"bytes,4,rep,name=settings,proto3" json:"settings,omitempty"` // its quotas, and the fences that a move to another cluster has left
 	Adoptions     []string               `protobuf:"bytes,5,rep,name=adoptions,proto3" json:"adoptions,omitempty"`
 	Warnings      []string               `protobuf:"bytes,6,rep,name=warnings,proto3" json:"warnings,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -774,6 +782,118 @@ func (x *TenantDeleteResponse) GetWarnings() []string {
 	return nil
 }
 
+type TenantForgetRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Tenant        string                 `protobuf:"bytes,1,opt,name=tenant,proto3" json:"tenant,omitempty"`    // a retired name or prefix; a tenant's name includes its prefix
+	Preview       bool                   `protobuf:"varint,2,opt,name=preview,proto3" json:"preview,omitempty"` // only report what would be freed
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TenantForgetRequest) Reset() {
+	*x = TenantForgetRequest{}
+	mi := &file_tenants_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TenantForgetRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TenantForgetRequest) ProtoMessage() {}
+
+func (x *TenantForgetRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_tenants_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TenantForgetRequest.ProtoReflect.Descriptor instead.
+func (*TenantForgetRequest) Descriptor() ([]byte, []int) {
+	return file_tenants_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *TenantForgetRequest) GetTenant() string {
+	if x != nil {
+		return x.Tenant
+	}
+	return ""
+}
+
+func (x *TenantForgetRequest) GetPreview() bool {
+	if x != nil {
+		return x.Preview
+	}
+	return false
+}
+
+type TenantForgetResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`         // the name that is freed, if any
+	Prefix        []byte                 `protobuf:"bytes,2,opt,name=prefix,proto3" json:"prefix,omitempty"`     // likewise
+	Settings      []string               `protobuf:"bytes,3,rep,name=settings,proto3" json:"settings,omitempty"` // the prefix's placement rules, and the name's quota
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TenantForgetResponse) Reset() {
+	*x = TenantForgetResponse{}
+	mi := &file_tenants_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TenantForgetResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TenantForgetResponse) ProtoMessage() {}
+
+func (x *TenantForgetResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_tenants_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TenantForgetResponse.ProtoReflect.Descriptor instead.
+func (*TenantForgetResponse) Descriptor() ([]byte, []int) {
+	return file_tenants_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *TenantForgetResponse) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *TenantForgetResponse) GetPrefix() []byte {
+	if x != nil {
+		return x.Prefix
+	}
+	return nil
+}
+
+func (x *TenantForgetResponse) GetSettings() []string {
+	if x != nil {
+		return x.Settings
+	}
+	return nil
+}
+
 type TenantRaiseStartRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Prefix        []byte                 `protobuf:"bytes,1,opt,name=prefix,proto3" json:"prefix,omitempty"`
@@ -785,7 +905,7 @@ type TenantRaiseStartRequest struct {
 
 func (x *TenantRaiseStartRequest) Reset() {
 	*x = TenantRaiseStartRequest{}
-	mi := &file_tenants_proto_msgTypes[9]
+	mi := &file_tenants_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -797,7 +917,7 @@ func (x *TenantRaiseStartRequest) String() string {
 func (*TenantRaiseStartRequest) ProtoMessage() {}
 
 func (x *TenantRaiseStartRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_tenants_proto_msgTypes[9]
+	mi := &file_tenants_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -810,7 +930,7 @@ func (x *TenantRaiseStartRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TenantRaiseStartRequest.ProtoReflect.Descriptor instead.
 func (*TenantRaiseStartRequest) Descriptor() ([]byte, []int) {
-	return file_tenants_proto_rawDescGZIP(), []int{9}
+	return file_tenants_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *TenantRaiseStartRequest) GetPrefix() []byte {
@@ -842,7 +962,7 @@ type TenantChangeResponse struct {
 
 func (x *TenantChangeResponse) Reset() {
 	*x = TenantChangeResponse{}
-	mi := &file_tenants_proto_msgTypes[10]
+	mi := &file_tenants_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -854,7 +974,7 @@ func (x *TenantChangeResponse) String() string {
 func (*TenantChangeResponse) ProtoMessage() {}
 
 func (x *TenantChangeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_tenants_proto_msgTypes[10]
+	mi := &file_tenants_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -867,7 +987,7 @@ func (x *TenantChangeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TenantChangeResponse.ProtoReflect.Descriptor instead.
 func (*TenantChangeResponse) Descriptor() ([]byte, []int) {
-	return file_tenants_proto_rawDescGZIP(), []int{10}
+	return file_tenants_proto_rawDescGZIP(), []int{12}
 }
 
 // TenantAddCommand is the replicated form of TenantCreateRequest.
@@ -877,13 +997,15 @@ type TenantAddCommand struct {
 	Prefix        []byte                 `protobuf:"bytes,2,opt,name=prefix,proto3" json:"prefix,omitempty"`
 	PasswordHash  []byte                 `protobuf:"bytes,3,opt,name=password_hash,json=passwordHash,proto3" json:"password_hash,omitempty"` // empty: the user has no password
 	Preview       bool                   `protobuf:"varint,4,opt,name=preview,proto3" json:"preview,omitempty"`
+	SameCustomer  bool                   `protobuf:"varint,5,opt,name=same_customer,json=sameCustomer,proto3" json:"same_customer,omitempty"`
+	Certificate   bool                   `protobuf:"varint,6,opt,name=certificate,proto3" json:"certificate,omitempty"` // as in TenantCreateRequest; a preview has no hash to tell
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *TenantAddCommand) Reset() {
 	*x = TenantAddCommand{}
-	mi := &file_tenants_proto_msgTypes[11]
+	mi := &file_tenants_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -895,7 +1017,7 @@ func (x *TenantAddCommand) String() string {
 func (*TenantAddCommand) ProtoMessage() {}
 
 func (x *TenantAddCommand) ProtoReflect() protoreflect.Message {
-	mi := &file_tenants_proto_msgTypes[11]
+	mi := &file_tenants_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -908,7 +1030,7 @@ func (x *TenantAddCommand) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TenantAddCommand.ProtoReflect.Descriptor instead.
 func (*TenantAddCommand) Descriptor() ([]byte, []int) {
-	return file_tenants_proto_rawDescGZIP(), []int{11}
+	return file_tenants_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *TenantAddCommand) GetName() string {
@@ -939,18 +1061,86 @@ func (x *TenantAddCommand) GetPreview() bool {
 	return false
 }
 
+func (x *TenantAddCommand) GetSameCustomer() bool {
+	if x != nil {
+		return x.SameCustomer
+	}
+	return false
+}
+
+func (x *TenantAddCommand) GetCertificate() bool {
+	if x != nil {
+		return x.Certificate
+	}
+	return false
+}
+
+// TenantForgetCommand is the replicated form of TenantForgetRequest.
+type TenantForgetCommand struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Retired       []*AuthRetired         `protobuf:"bytes,1,rep,name=retired,proto3" json:"retired,omitempty"` // the command fails unless each is still current
+	Label         string                 `protobuf:"bytes,2,opt,name=label,proto3" json:"label,omitempty"`     // for the history of changes
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TenantForgetCommand) Reset() {
+	*x = TenantForgetCommand{}
+	mi := &file_tenants_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TenantForgetCommand) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TenantForgetCommand) ProtoMessage() {}
+
+func (x *TenantForgetCommand) ProtoReflect() protoreflect.Message {
+	mi := &file_tenants_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TenantForgetCommand.ProtoReflect.Descriptor instead.
+func (*TenantForgetCommand) Descriptor() ([]byte, []int) {
+	return file_tenants_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *TenantForgetCommand) GetRetired() []*AuthRetired {
+	if x != nil {
+		return x.Retired
+	}
+	return nil
+}
+
+func (x *TenantForgetCommand) GetLabel() string {
+	if x != nil {
+		return x.Label
+	}
+	return ""
+}
+
 var File_tenants_proto protoreflect.FileDescriptor
 
 const file_tenants_proto_rawDesc = "" +
 	"\n" +
-	"\rtenants.proto\x12\tpontoonpb\x1a\x0eactivity.proto\x1a\vusers.proto\"\xca\x01\n" +
+	"\rtenants.proto\x12\tpontoonpb\x1a\x0eactivity.proto\x1a\vusers.proto\"\xef\x01\n" +
 	"\x13TenantCreateRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06prefix\x18\x02 \x01(\fR\x06prefix\x12\x1a\n" +
 	"\bpassword\x18\x03 \x01(\tR\bpassword\x12 \n" +
 	"\vcertificate\x18\x04 \x01(\bR\vcertificate\x12/\n" +
 	"\x06limits\x18\x05 \x01(\v2\x17.pontoonpb.TenantLimitsR\x06limits\x12\x18\n" +
-	"\apreview\x18\x06 \x01(\bR\apreview\"\xbc\x01\n" +
+	"\apreview\x18\x06 \x01(\bR\apreview\x12#\n" +
+	"\rsame_customer\x18\a \x01(\bR\fsameCustomer\"\xbc\x01\n" +
 	"\fTenantLimits\x12\x14\n" +
 	"\x05bytes\x18\x01 \x01(\x03R\x05bytes\x12\x12\n" +
 	"\x04keys\x18\x02 \x01(\x03R\x04keys\x12\x16\n" +
@@ -1006,22 +1196,35 @@ const file_tenants_proto_rawDesc = "" +
 	"\x06leases\x18\x03 \x01(\x03R\x06leases\x12\x1a\n" +
 	"\bsettings\x18\x04 \x03(\tR\bsettings\x12\x1c\n" +
 	"\tadoptions\x18\x05 \x03(\tR\tadoptions\x12\x1a\n" +
-	"\bwarnings\x18\x06 \x03(\tR\bwarnings\"a\n" +
+	"\bwarnings\x18\x06 \x03(\tR\bwarnings\"G\n" +
+	"\x13TenantForgetRequest\x12\x16\n" +
+	"\x06tenant\x18\x01 \x01(\tR\x06tenant\x12\x18\n" +
+	"\apreview\x18\x02 \x01(\bR\apreview\"^\n" +
+	"\x14TenantForgetResponse\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
+	"\x06prefix\x18\x02 \x01(\fR\x06prefix\x12\x1a\n" +
+	"\bsettings\x18\x03 \x03(\tR\bsettings\"a\n" +
 	"\x17TenantRaiseStartRequest\x12\x16\n" +
 	"\x06prefix\x18\x01 \x01(\fR\x06prefix\x12\x18\n" +
 	"\acreated\x18\x02 \x01(\x03R\acreated\x12\x14\n" +
 	"\x05start\x18\x03 \x01(\x03R\x05start\"\x16\n" +
-	"\x14TenantChangeResponse\"}\n" +
+	"\x14TenantChangeResponse\"\xc4\x01\n" +
 	"\x10TenantAddCommand\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06prefix\x18\x02 \x01(\fR\x06prefix\x12#\n" +
 	"\rpassword_hash\x18\x03 \x01(\fR\fpasswordHash\x12\x18\n" +
-	"\apreview\x18\x04 \x01(\bR\apreview2\xd7\x02\n" +
+	"\apreview\x18\x04 \x01(\bR\apreview\x12#\n" +
+	"\rsame_customer\x18\x05 \x01(\bR\fsameCustomer\x12 \n" +
+	"\vcertificate\x18\x06 \x01(\bR\vcertificate\"]\n" +
+	"\x13TenantForgetCommand\x120\n" +
+	"\aretired\x18\x01 \x03(\v2\x16.pontoonpb.AuthRetiredR\aretired\x12\x14\n" +
+	"\x05label\x18\x02 \x01(\tR\x05label2\xaa\x03\n" +
 	"\aTenants\x12Q\n" +
 	"\fTenantCreate\x12\x1e.pontoonpb.TenantCreateRequest\x1a\x1f.pontoonpb.TenantCreateResponse\"\x00\x12K\n" +
 	"\n" +
 	"TenantList\x12\x1c.pontoonpb.TenantListRequest\x1a\x1d.pontoonpb.TenantListResponse\"\x00\x12Q\n" +
-	"\fTenantDelete\x12\x1e.pontoonpb.TenantDeleteRequest\x1a\x1f.pontoonpb.TenantDeleteResponse\"\x00\x12Y\n" +
+	"\fTenantDelete\x12\x1e.pontoonpb.TenantDeleteRequest\x1a\x1f.pontoonpb.TenantDeleteResponse\"\x00\x12Q\n" +
+	"\fTenantForget\x12\x1e.pontoonpb.TenantForgetRequest\x1a\x1f.pontoonpb.TenantForgetResponse\"\x00\x12Y\n" +
 	"\x10TenantRaiseStart\x12\".pontoonpb.TenantRaiseStartRequest\x1a\x1f.pontoonpb.TenantChangeResponse\"\x00B/Z-github.com/pontoon-kv/pontoon/proto/pontoonpbb\x06proto3"
 
 var (
@@ -1036,7 +1239,7 @@ func file_tenants_proto_rawDescGZIP() []byte {
 	return file_tenants_proto_rawDescData
 }
 
-var file_tenants_proto_msgTypes = make([]protoimpl.MessageInfo, 12)
+var file_tenants_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
 var file_tenants_proto_goTypes = []any{
 	(*TenantCreateRequest)(nil),     // 0: pontoonpb.TenantCreateRequest
 	(*TenantLimits)(nil),            // 1: pontoonpb.TenantLimits
@@ -1047,36 +1250,43 @@ var file_tenants_proto_goTypes = []any{
 	(*TenantAdoption)(nil),          // 6: pontoonpb.TenantAdoption
 	(*TenantDeleteRequest)(nil),     // 7: pontoonpb.TenantDeleteRequest
 	(*TenantDeleteResponse)(nil),    // 8: pontoonpb.TenantDeleteResponse
-	(*TenantRaiseStartRequest)(nil), // 9: pontoonpb.TenantRaiseStartRequest
-	(*TenantChangeResponse)(nil),    // 10: pontoonpb.TenantChangeResponse
-	(*TenantAddCommand)(nil),        // 11: pontoonpb.TenantAddCommand
-	(*AuthTenant)(nil),              // 12: pontoonpb.AuthTenant
-	(*UserUsageRow)(nil),            // 13: pontoonpb.UserUsageRow
+	(*TenantForgetRequest)(nil),     // 9: pontoonpb.TenantForgetRequest
+	(*TenantForgetResponse)(nil),    // 10: pontoonpb.TenantForgetResponse
+	(*TenantRaiseStartRequest)(nil), // 11: pontoonpb.TenantRaiseStartRequest
+	(*TenantChangeResponse)(nil),    // 12: pontoonpb.TenantChangeResponse
+	(*TenantAddCommand)(nil),        // 13: pontoonpb.TenantAddCommand
+	(*TenantForgetCommand)(nil),     // 14: pontoonpb.TenantForgetCommand
+	(*AuthTenant)(nil),              // 15: pontoonpb.AuthTenant
+	(*UserUsageRow)(nil),            // 16: pontoonpb.UserUsageRow
+	(*AuthRetired)(nil),             // 17: pontoonpb.AuthRetired
 }
 var file_tenants_proto_depIdxs = []int32{
 	1,  // 0: pontoonpb.TenantCreateRequest.limits:type_name -> pontoonpb.TenantLimits
-	12, // 1: pontoonpb.TenantCreateResponse.tenant:type_name -> pontoonpb.AuthTenant
+	15, // 1: pontoonpb.TenantCreateResponse.tenant:type_name -> pontoonpb.AuthTenant
 	1,  // 2: pontoonpb.TenantCreateResponse.limits:type_name -> pontoonpb.TenantLimits
 	5,  // 3: pontoonpb.TenantListResponse.tenants:type_name -> pontoonpb.TenantStatus
-	12, // 4: pontoonpb.TenantStatus.tenant:type_name -> pontoonpb.AuthTenant
+	15, // 4: pontoonpb.TenantStatus.tenant:type_name -> pontoonpb.AuthTenant
 	1,  // 5: pontoonpb.TenantStatus.limits:type_name -> pontoonpb.TenantLimits
-	13, // 6: pontoonpb.TenantStatus.load:type_name -> pontoonpb.UserUsageRow
+	16, // 6: pontoonpb.TenantStatus.load:type_name -> pontoonpb.UserUsageRow
 	6,  // 7: pontoonpb.TenantStatus.adoptions:type_name -> pontoonpb.TenantAdoption
-	12, // 8: pontoonpb.TenantDeleteRequest.previewed:type_name -> pontoonpb.AuthTenant
-	12, // 9: pontoonpb.TenantDeleteResponse.tenant:type_name -> pontoonpb.AuthTenant
-	0,  // 10: pontoonpb.Tenants.TenantCreate:input_type -> pontoonpb.TenantCreateRequest
-	3,  // 11: pontoonpb.Tenants.TenantList:input_type -> pontoonpb.TenantListRequest
-	7,  // 12: pontoonpb.Tenants.TenantDelete:input_type -> pontoonpb.TenantDeleteRequest
-	9,  // 13: pontoonpb.Tenants.TenantRaiseStart:input_type -> pontoonpb.TenantRaiseStartRequest
-	2,  // 14: pontoonpb.Tenants.TenantCreate:output_type -> pontoonpb.TenantCreateResponse
-	4,  // 15: pontoonpb.Tenants.TenantList:output_type -> pontoonpb.TenantListResponse
-	8,  // 16: pontoonpb.Tenants.TenantDelete:output_type -> pontoonpb.TenantDeleteResponse
-	10, // 17: pontoonpb.Tenants.TenantRaiseStart:output_type -> pontoonpb.TenantChangeResponse
-	14, // [14:18] is the sub-list for method output_type
-	10, // [10:14] is the sub-list for method input_type
-	10, // [10:10] is the sub-list for extension type_name
-	10, // [10:10] is the sub-list for extension extendee
-	0,  // [0:10] is the sub-list for field type_name
+	15, // 8: pontoonpb.TenantDeleteRequest.previewed:type_name -> pontoonpb.AuthTenant
+	15, // 9: pontoonpb.TenantDeleteResponse.tenant:type_name -> pontoonpb.AuthTenant
+	17, // 10: pontoonpb.TenantForgetCommand.retired:type_name -> pontoonpb.AuthRetired
+	0,  // 11: pontoonpb.Tenants.TenantCreate:input_type -> pontoonpb.TenantCreateRequest
+	3,  // 12: pontoonpb.Tenants.TenantList:input_type -> pontoonpb.TenantListRequest
+	7,  // 13: pontoonpb.Tenants.TenantDelete:input_type -> pontoonpb.TenantDeleteRequest
+	9,  // 14: pontoonpb.Tenants.TenantForget:input_type -> pontoonpb.TenantForgetRequest
+	11, // 15: pontoonpb.Tenants.TenantRaiseStart:input_type -> pontoonpb.TenantRaiseStartRequest
+	2,  // 16: pontoonpb.Tenants.TenantCreate:output_type -> pontoonpb.TenantCreateResponse
+	4,  // 17: pontoonpb.Tenants.TenantList:output_type -> pontoonpb.TenantListResponse
+	8,  // 18: pontoonpb.Tenants.TenantDelete:output_type -> pontoonpb.TenantDeleteResponse
+	10, // 19: pontoonpb.Tenants.TenantForget:output_type -> pontoonpb.TenantForgetResponse
+	12, // 20: pontoonpb.Tenants.TenantRaiseStart:output_type -> pontoonpb.TenantChangeResponse
+	16, // [16:21] is the sub-list for method output_type
+	11, // [11:16] is the sub-list for method input_type
+	11, // [11:11] is the sub-list for extension type_name
+	11, // [11:11] is the sub-list for extension extendee
+	0,  // [0:11] is the sub-list for field type_name
 }
 
 func init() { file_tenants_proto_init() }
@@ -1092,7 +1302,7 @@ func file_tenants_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_tenants_proto_rawDesc), len(file_tenants_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   12,
+			NumMessages:   15,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -24,6 +24,7 @@ const (
 	Tenants_TenantCreate_FullMethodName     = "/pontoonpb.Tenants/TenantCreate"
 	Tenants_TenantList_FullMethodName       = "/pontoonpb.Tenants/TenantList"
 	Tenants_TenantDelete_FullMethodName     = "/pontoonpb.Tenants/TenantDelete"
+	Tenants_TenantForget_FullMethodName     = "/pontoonpb.Tenants/TenantForget"
 	Tenants_TenantRaiseStart_FullMethodName = "/pontoonpb.Tenants/TenantRaiseStart"
 )
 
@@ -37,8 +38,10 @@ type TenantsClient interface {
 	TenantCreate(ctx context.Context, in *TenantCreateRequest, opts ...grpc.CallOption) (*TenantCreateResponse, error)
 	// TenantList returns all tenants, or one, optionally with their usage.
 	TenantList(ctx context.Context, in *TenantListRequest, opts ...grpc.CallOption) (*TenantListResponse, error)
-	// TenantDelete deletes a tenant with its users, leases, keys, quotas, placement rules, adoption records and role.
+	// TenantDelete deletes a tenant with its users, leases, keys, quotas, adoption records and role, and retires its names and prefix.
 	TenantDelete(ctx context.Context, in *TenantDeleteRequest, opts ...grpc.CallOption) (*TenantDeleteResponse, error)
+	// TenantForget frees a retired name or prefix for other customers, and deletes the prefix's placement rules.
+	TenantForget(ctx context.Context, in *TenantForgetRequest, opts ...grpc.CallOption) (*TenantForgetResponse, error)
 	// TenantRaiseStart hides the history below a revision from a tenant and its exports. An adoption's cut calls it.
 	TenantRaiseStart(ctx context.Context, in *TenantRaiseStartRequest, opts ...grpc.CallOption) (*TenantChangeResponse, error)
 }
@@ -81,6 +84,16 @@ func (c *tenantsClient) TenantDelete(ctx context.Context, in *TenantDeleteReques
 	return out, nil
 }
 
+func (c *tenantsClient) TenantForget(ctx context.Context, in *TenantForgetRequest, opts ...grpc.CallOption) (*TenantForgetResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(TenantForgetResponse)
+	err := c.cc.Invoke(ctx, Tenants_TenantForget_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *tenantsClient) TenantRaiseStart(ctx context.Context, in *TenantRaiseStartRequest, opts ...grpc.CallOption) (*TenantChangeResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(TenantChangeResponse)
@@ -101,8 +114,10 @@ type TenantsServer interface {
 	TenantCreate(context.Context, *TenantCreateRequest) (*TenantCreateResponse, error)
 	// TenantList returns all tenants, or one, optionally with their usage.
 	TenantList(context.Context, *TenantListRequest) (*TenantListResponse, error)
-	// TenantDelete deletes a tenant with its users, leases, keys, quotas, placement rules, adoption records and role.
+	// TenantDelete deletes a tenant with its users, leases, keys, quotas, adoption records and role, and retires its names and prefix.
 	TenantDelete(context.Context, *TenantDeleteRequest) (*TenantDeleteResponse, error)
+	// TenantForget frees a retired name or prefix for other customers, and deletes the prefix's placement rules.
+	TenantForget(context.Context, *TenantForgetRequest) (*TenantForgetResponse, error)
 	// TenantRaiseStart hides the history below a revision from a tenant and its exports. An adoption's cut calls it.
 	TenantRaiseStart(context.Context, *TenantRaiseStartRequest) (*TenantChangeResponse, error)
 	mustEmbedUnimplementedTenantsServer()
@@ -123,6 +138,9 @@ func (UnimplementedTenantsServer) TenantList(context.Context, *TenantListRequest
 }
 func (UnimplementedTenantsServer) TenantDelete(context.Context, *TenantDeleteRequest) (*TenantDeleteResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method TenantDelete not implemented")
+}
+func (UnimplementedTenantsServer) TenantForget(context.Context, *TenantForgetRequest) (*TenantForgetResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method TenantForget not implemented")
 }
 func (UnimplementedTenantsServer) TenantRaiseStart(context.Context, *TenantRaiseStartRequest) (*TenantChangeResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method TenantRaiseStart not implemented")
@@ -202,6 +220,24 @@ func _Tenants_TenantDelete_Handler(srv interface{}, ctx context.Context, dec fun
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Tenants_TenantForget_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(TenantForgetRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(TenantsServer).TenantForget(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Tenants_TenantForget_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(TenantsServer).TenantForget(ctx, req.(*TenantForgetRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _Tenants_TenantRaiseStart_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(TenantRaiseStartRequest)
 	if err := dec(in); err != nil {
@@ -238,6 +274,10 @@ var Tenants_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "TenantDelete",
 			Handler:    _Tenants_TenantDelete_Handler,
+		},
+		{
+			MethodName: "TenantForget",
+			Handler:    _Tenants_TenantForget_Handler,
 		},
 		{
 			MethodName: "TenantRaiseStart",

@@ -524,19 +524,20 @@ func (x *AuthUser) GetNamespace() []byte {
 	return nil
 }
 
-// AuthTenant is the record of a namespace. Names and prefixes are reused, so prefix and created together identify it.
+// AuthTenant is the record of a namespace. A prefix can be used again, so prefix and created together identify it.
 type AuthTenant struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"` // empty unless TenantCreate made it
-	Prefix        []byte                 `protobuf:"bytes,2,opt,name=prefix,proto3" json:"prefix,omitempty"`
-	Created       int64                  `protobuf:"varint,3,opt,name=created,proto3" json:"created,omitempty"`                            // its first start; 0: the namespace dates from 0.5.0
-	Start         int64                  `protobuf:"varint,4,opt,name=start,proto3" json:"start,omitempty"`                                // its members and exports see no earlier revision
-	StartsEmpty   bool                   `protobuf:"varint,5,opt,name=starts_empty,json=startsEmpty,proto3" json:"starts_empty,omitempty"` // its whole history follows start, so revision 1 stands for start
-	Members       []string               `protobuf:"bytes,6,rep,name=members,proto3" json:"members,omitempty"`                             // sorted; a deleted user remains a member, and gets the namespace back if it is added again
-	Deleting      bool                   `protobuf:"varint,7,opt,name=deleting,proto3" json:"deleting,omitempty"`
-	PastRoles     []*AuthPastRoles       `protobuf:"bytes,8,rep,name=past_roles,json=pastRoles,proto3" json:"past_roles,omitempty"` // of the members that have lost a role, or were deleted with one
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state           protoimpl.MessageState `protogen:"open.v1"`
+	Name            string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"` // empty unless TenantCreate made it
+	Prefix          []byte                 `protobuf:"bytes,2,opt,name=prefix,proto3" json:"prefix,omitempty"`
+	Created         int64                  `protobuf:"varint,3,opt,name=created,proto3" json:"created,omitempty"`                            // its first start; 0: the namespace dates from 0.5.0
+	Start           int64                  `protobuf:"varint,4,opt,name=start,proto3" json:"start,omitempty"`                                // its members and exports see no earlier revision
+	StartsEmpty     bool                   `protobuf:"varint,5,opt,name=starts_empty,json=startsEmpty,proto3" json:"starts_empty,omitempty"` // its whole history follows start, so revision 1 stands for start
+	Members         []string               `protobuf:"bytes,6,rep,name=members,proto3" json:"members,omitempty"`                             // sorted; it has deleted users while deleting is set, and until the upgrade from 0.8.0 is finished
+	Deleting        bool                   `protobuf:"varint,7,opt,name=deleting,proto3" json:"deleting,omitempty"`
+	PastRoles       []*AuthPastRoles       `protobuf:"bytes,8,rep,name=past_roles,json=pastRoles,proto3" json:"past_roles,omitempty"`                      // only until the upgrade from 0.8.0 is finished
+	RevivedWithKeys bool                   `protobuf:"varint,9,opt,name=revived_with_keys,json=revivedWithKeys,proto3" json:"revived_with_keys,omitempty"` // it has a name, but its prefix may have had keys at created
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *AuthTenant) Reset() {
@@ -625,6 +626,74 @@ func (x *AuthTenant) GetPastRoles() []*AuthPastRoles {
 	return nil
 }
 
+func (x *AuthTenant) GetRevivedWithKeys() bool {
+	if x != nil {
+		return x.RevivedWithKeys
+	}
+	return false
+}
+
+// AuthRetired reserves a user name or a prefix for the customer that had it.
+type AuthRetired struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	NameHash      []byte                 `protobuf:"bytes,1,opt,name=name_hash,json=nameHash,proto3" json:"name_hash,omitempty"`       // the first eight bytes of the name's SHA-256; empty in the record of a prefix
+	Prefix        []byte                 `protobuf:"bytes,2,opt,name=prefix,proto3" json:"prefix,omitempty"`                           // for a name: that of its last tenant, or empty if 0.8.0 has deleted that
+	TenantName    string                 `protobuf:"bytes,3,opt,name=tenant_name,json=tenantName,proto3" json:"tenant_name,omitempty"` // for a prefix: the name of its last tenant
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AuthRetired) Reset() {
+	*x = AuthRetired{}
+	mi := &file_users_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AuthRetired) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AuthRetired) ProtoMessage() {}
+
+func (x *AuthRetired) ProtoReflect() protoreflect.Message {
+	mi := &file_users_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AuthRetired.ProtoReflect.Descriptor instead.
+func (*AuthRetired) Descriptor() ([]byte, []int) {
+	return file_users_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *AuthRetired) GetNameHash() []byte {
+	if x != nil {
+		return x.NameHash
+	}
+	return nil
+}
+
+func (x *AuthRetired) GetPrefix() []byte {
+	if x != nil {
+		return x.Prefix
+	}
+	return nil
+}
+
+func (x *AuthRetired) GetTenantName() string {
+	if x != nil {
+		return x.TenantName
+	}
+	return ""
+}
+
 // AuthPastRoles are the roles that a member of a tenant has held, apart from those that have been deleted since.
 type AuthPastRoles struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -636,7 +705,7 @@ type AuthPastRoles struct {
 
 func (x *AuthPastRoles) Reset() {
 	*x = AuthPastRoles{}
-	mi := &file_users_proto_msgTypes[7]
+	mi := &file_users_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -648,7 +717,7 @@ func (x *AuthPastRoles) String() string {
 func (*AuthPastRoles) ProtoMessage() {}
 
 func (x *AuthPastRoles) ProtoReflect() protoreflect.Message {
-	mi := &file_users_proto_msgTypes[7]
+	mi := &file_users_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -661,7 +730,7 @@ func (x *AuthPastRoles) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuthPastRoles.ProtoReflect.Descriptor instead.
 func (*AuthPastRoles) Descriptor() ([]byte, []int) {
-	return file_users_proto_rawDescGZIP(), []int{7}
+	return file_users_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *AuthPastRoles) GetUser() string {
@@ -678,7 +747,7 @@ func (x *AuthPastRoles) GetRoles() []string {
 	return nil
 }
 
-// AuthDeletedNames remembers the users of deleted tenants, whose certificates may still be valid.
+// AuthDeletedNames has the users of the tenants that 0.7.0 or 0.8.0 has deleted. Finishing the upgrade leaves only the reused names.
 type AuthDeletedNames struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Hashes        []uint64               `protobuf:"fixed64,1,rep,packed,name=hashes,proto3" json:"hashes,omitempty"` // the first eight bytes of each name's SHA-256, oldest first
@@ -689,7 +758,7 @@ type AuthDeletedNames struct {
 
 func (x *AuthDeletedNames) Reset() {
 	*x = AuthDeletedNames{}
-	mi := &file_users_proto_msgTypes[8]
+	mi := &file_users_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -701,7 +770,7 @@ func (x *AuthDeletedNames) String() string {
 func (*AuthDeletedNames) ProtoMessage() {}
 
 func (x *AuthDeletedNames) ProtoReflect() protoreflect.Message {
-	mi := &file_users_proto_msgTypes[8]
+	mi := &file_users_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -714,7 +783,7 @@ func (x *AuthDeletedNames) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuthDeletedNames.ProtoReflect.Descriptor instead.
 func (*AuthDeletedNames) Descriptor() ([]byte, []int) {
-	return file_users_proto_rawDescGZIP(), []int{8}
+	return file_users_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *AuthDeletedNames) GetHashes() []uint64 {
@@ -742,7 +811,7 @@ type AuthRole struct {
 
 func (x *AuthRole) Reset() {
 	*x = AuthRole{}
-	mi := &file_users_proto_msgTypes[9]
+	mi := &file_users_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -754,7 +823,7 @@ func (x *AuthRole) String() string {
 func (*AuthRole) ProtoMessage() {}
 
 func (x *AuthRole) ProtoReflect() protoreflect.Message {
-	mi := &file_users_proto_msgTypes[9]
+	mi := &file_users_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -767,7 +836,7 @@ func (x *AuthRole) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuthRole.ProtoReflect.Descriptor instead.
 func (*AuthRole) Descriptor() ([]byte, []int) {
-	return file_users_proto_rawDescGZIP(), []int{9}
+	return file_users_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *AuthRole) GetName() string {
@@ -802,7 +871,7 @@ type AuthPermission struct {
 
 func (x *AuthPermission) Reset() {
 	*x = AuthPermission{}
-	mi := &file_users_proto_msgTypes[10]
+	mi := &file_users_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -814,7 +883,7 @@ func (x *AuthPermission) String() string {
 func (*AuthPermission) ProtoMessage() {}
 
 func (x *AuthPermission) ProtoReflect() protoreflect.Message {
-	mi := &file_users_proto_msgTypes[10]
+	mi := &file_users_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -827,7 +896,7 @@ func (x *AuthPermission) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuthPermission.ProtoReflect.Descriptor instead.
 func (*AuthPermission) Descriptor() ([]byte, []int) {
-	return file_users_proto_rawDescGZIP(), []int{10}
+	return file_users_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *AuthPermission) GetType() int32 {
@@ -864,13 +933,15 @@ type AuthDelta struct {
 	Tenants        []*AuthTenant          `protobuf:"bytes,8,rep,name=tenants,proto3" json:"tenants,omitempty"`
 	DeletedTenants [][]byte               `protobuf:"bytes,9,rep,name=deleted_tenants,json=deletedTenants,proto3" json:"deleted_tenants,omitempty"` // prefixes
 	DeletedNames   *AuthDeletedNames      `protobuf:"bytes,10,opt,name=deleted_names,json=deletedNames,proto3" json:"deleted_names,omitempty"`      // all of them; absent: unchanged
+	Retired        []*AuthRetired         `protobuf:"bytes,11,rep,name=retired,proto3" json:"retired,omitempty"`
+	DeletedRetired [][]byte               `protobuf:"bytes,12,rep,name=deleted_retired,json=deletedRetired,proto3" json:"deleted_retired,omitempty"` // their keys; see tenancy.RetiredKey
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
 
 func (x *AuthDelta) Reset() {
 	*x = AuthDelta{}
-	mi := &file_users_proto_msgTypes[11]
+	mi := &file_users_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -882,7 +953,7 @@ func (x *AuthDelta) String() string {
 func (*AuthDelta) ProtoMessage() {}
 
 func (x *AuthDelta) ProtoReflect() protoreflect.Message {
-	mi := &file_users_proto_msgTypes[11]
+	mi := &file_users_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -895,7 +966,7 @@ func (x *AuthDelta) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuthDelta.ProtoReflect.Descriptor instead.
 func (*AuthDelta) Descriptor() ([]byte, []int) {
-	return file_users_proto_rawDescGZIP(), []int{11}
+	return file_users_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *AuthDelta) GetWhole() bool {
@@ -968,6 +1039,20 @@ func (x *AuthDelta) GetDeletedNames() *AuthDeletedNames {
 	return nil
 }
 
+func (x *AuthDelta) GetRetired() []*AuthRetired {
+	if x != nil {
+		return x.Retired
+	}
+	return nil
+}
+
+func (x *AuthDelta) GetDeletedRetired() [][]byte {
+	if x != nil {
+		return x.DeletedRetired
+	}
+	return nil
+}
+
 var File_users_proto protoreflect.FileDescriptor
 
 const file_users_proto_rawDesc = "" +
@@ -1019,7 +1104,7 @@ const file_users_proto_rawDesc = "" +
 	"\x05roles\x18\x04 \x03(\tR\x05roles\x12\x14\n" +
 	"\x05since\x18\x05 \x01(\x04R\x05since\x12\x18\n" +
 	"\achanged\x18\x06 \x01(\x04R\achanged\x12\x1c\n" +
-	"\tnamespace\x18\a \x01(\fR\tnamespace\"\xfa\x01\n" +
+	"\tnamespace\x18\a \x01(\fR\tnamespace\"\xa6\x02\n" +
 	"\n" +
 	"AuthTenant\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
@@ -1030,7 +1115,13 @@ const file_users_proto_rawDesc = "" +
 	"\amembers\x18\x06 \x03(\tR\amembers\x12\x1a\n" +
 	"\bdeleting\x18\a \x01(\bR\bdeleting\x127\n" +
 	"\n" +
-	"past_roles\x18\b \x03(\v2\x18.pontoonpb.AuthPastRolesR\tpastRoles\"9\n" +
+	"past_roles\x18\b \x03(\v2\x18.pontoonpb.AuthPastRolesR\tpastRoles\x12*\n" +
+	"\x11revived_with_keys\x18\t \x01(\bR\x0frevivedWithKeys\"c\n" +
+	"\vAuthRetired\x12\x1b\n" +
+	"\tname_hash\x18\x01 \x01(\fR\bnameHash\x12\x16\n" +
+	"\x06prefix\x18\x02 \x01(\fR\x06prefix\x12\x1f\n" +
+	"\vtenant_name\x18\x03 \x01(\tR\n" +
+	"tenantName\"9\n" +
 	"\rAuthPastRoles\x12\x12\n" +
 	"\x04user\x18\x01 \x01(\tR\x04user\x12\x14\n" +
 	"\x05roles\x18\x02 \x03(\tR\x05roles\"J\n" +
@@ -1046,7 +1137,7 @@ const file_users_proto_rawDesc = "" +
 	"\x0eAuthPermission\x12\x12\n" +
 	"\x04type\x18\x01 \x01(\x05R\x04type\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12\x1b\n" +
-	"\trange_end\x18\x03 \x01(\fR\brangeEnd\"\x9d\x03\n" +
+	"\trange_end\x18\x03 \x01(\fR\brangeEnd\"\xf8\x03\n" +
 	"\tAuthDelta\x12\x14\n" +
 	"\x05whole\x18\x01 \x01(\bR\x05whole\x12*\n" +
 	"\x05state\x18\x02 \x01(\v2\x14.pontoonpb.AuthStateR\x05state\x12)\n" +
@@ -1058,7 +1149,9 @@ const file_users_proto_rawDesc = "" +
 	"\atenants\x18\b \x03(\v2\x15.pontoonpb.AuthTenantR\atenants\x12'\n" +
 	"\x0fdeleted_tenants\x18\t \x03(\fR\x0edeletedTenants\x12@\n" +
 	"\rdeleted_names\x18\n" +
-	" \x01(\v2\x1b.pontoonpb.AuthDeletedNamesR\fdeletedNamesB/Z-github.com/pontoon-kv/pontoon/proto/pontoonpbb\x06proto3"
+	" \x01(\v2\x1b.pontoonpb.AuthDeletedNamesR\fdeletedNames\x120\n" +
+	"\aretired\x18\v \x03(\v2\x16.pontoonpb.AuthRetiredR\aretired\x12'\n" +
+	"\x0fdeleted_retired\x18\f \x03(\fR\x0edeletedRetiredB/Z-github.com/pontoon-kv/pontoon/proto/pontoonpbb\x06proto3"
 
 var (
 	file_users_proto_rawDescOnce sync.Once
@@ -1072,7 +1165,7 @@ func file_users_proto_rawDescGZIP() []byte {
 	return file_users_proto_rawDescData
 }
 
-var file_users_proto_msgTypes = make([]protoimpl.MessageInfo, 13)
+var file_users_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
 var file_users_proto_goTypes = []any{
 	(*AuthCommand)(nil),      // 0: pontoonpb.AuthCommand
 	(*TenantStart)(nil),      // 1: pontoonpb.TenantStart
@@ -1081,30 +1174,32 @@ var file_users_proto_goTypes = []any{
 	(*AuthChange)(nil),       // 4: pontoonpb.AuthChange
 	(*AuthUser)(nil),         // 5: pontoonpb.AuthUser
 	(*AuthTenant)(nil),       // 6: pontoonpb.AuthTenant
-	(*AuthPastRoles)(nil),    // 7: pontoonpb.AuthPastRoles
-	(*AuthDeletedNames)(nil), // 8: pontoonpb.AuthDeletedNames
-	(*AuthRole)(nil),         // 9: pontoonpb.AuthRole
-	(*AuthPermission)(nil),   // 10: pontoonpb.AuthPermission
-	(*AuthDelta)(nil),        // 11: pontoonpb.AuthDelta
-	nil,                      // 12: pontoonpb.AuthCommand.SettingsEntry
+	(*AuthRetired)(nil),      // 7: pontoonpb.AuthRetired
+	(*AuthPastRoles)(nil),    // 8: pontoonpb.AuthPastRoles
+	(*AuthDeletedNames)(nil), // 9: pontoonpb.AuthDeletedNames
+	(*AuthRole)(nil),         // 10: pontoonpb.AuthRole
+	(*AuthPermission)(nil),   // 11: pontoonpb.AuthPermission
+	(*AuthDelta)(nil),        // 12: pontoonpb.AuthDelta
+	nil,                      // 13: pontoonpb.AuthCommand.SettingsEntry
 }
 var file_users_proto_depIdxs = []int32{
 	2,  // 0: pontoonpb.AuthCommand.caller:type_name -> pontoonpb.AuthCaller
 	1,  // 1: pontoonpb.AuthCommand.start:type_name -> pontoonpb.TenantStart
-	12, // 2: pontoonpb.AuthCommand.settings:type_name -> pontoonpb.AuthCommand.SettingsEntry
+	13, // 2: pontoonpb.AuthCommand.settings:type_name -> pontoonpb.AuthCommand.SettingsEntry
 	4,  // 3: pontoonpb.AuthState.changes:type_name -> pontoonpb.AuthChange
-	7,  // 4: pontoonpb.AuthTenant.past_roles:type_name -> pontoonpb.AuthPastRoles
-	10, // 5: pontoonpb.AuthRole.permissions:type_name -> pontoonpb.AuthPermission
+	8,  // 4: pontoonpb.AuthTenant.past_roles:type_name -> pontoonpb.AuthPastRoles
+	11, // 5: pontoonpb.AuthRole.permissions:type_name -> pontoonpb.AuthPermission
 	3,  // 6: pontoonpb.AuthDelta.state:type_name -> pontoonpb.AuthState
 	5,  // 7: pontoonpb.AuthDelta.users:type_name -> pontoonpb.AuthUser
-	9,  // 8: pontoonpb.AuthDelta.roles:type_name -> pontoonpb.AuthRole
+	10, // 8: pontoonpb.AuthDelta.roles:type_name -> pontoonpb.AuthRole
 	6,  // 9: pontoonpb.AuthDelta.tenants:type_name -> pontoonpb.AuthTenant
-	8,  // 10: pontoonpb.AuthDelta.deleted_names:type_name -> pontoonpb.AuthDeletedNames
-	11, // [11:11] is the sub-list for method output_type
-	11, // [11:11] is the sub-list for method input_type
-	11, // [11:11] is the sub-list for extension type_name
-	11, // [11:11] is the sub-list for extension extendee
-	0,  // [0:11] is the sub-list for field type_name
+	9,  // 10: pontoonpb.AuthDelta.deleted_names:type_name -> pontoonpb.AuthDeletedNames
+	7,  // 11: pontoonpb.AuthDelta.retired:type_name -> pontoonpb.AuthRetired
+	12, // [12:12] is the sub-list for method output_type
+	12, // [12:12] is the sub-list for method input_type
+	12, // [12:12] is the sub-list for extension type_name
+	12, // [12:12] is the sub-list for extension extendee
+	0,  // [0:12] is the sub-list for field type_name
 }
 
 func init() { file_users_proto_init() }
@@ -1118,7 +1213,7 @@ func file_users_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_users_proto_rawDesc), len(file_users_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   13,
+			NumMessages:   14,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -18,6 +18,9 @@ import (
 
 // Cluster has the users and roles that all nodes share.
 type Cluster struct {
+	// Release selects the rules for tenants.
+	Release auth.Release
+
 	t  testing.TB
 	mu sync.Mutex
 	s  *auth.State // guarded by mu
@@ -42,7 +45,7 @@ func (c *Cluster) Apply(method string, req proto.Message) error {
 func (c *Cluster) apply(cmd *pontoonpb.AuthCommand) ([]byte, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	r, _ := c.s.Apply(cmd)
+	r, _ := c.s.ApplyAs(c.Release, cmd)
 	if r.Err != nil {
 		return nil, r.Err
 	}

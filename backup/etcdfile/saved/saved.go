@@ -48,7 +48,8 @@ func At(a etcdfile.Auth, at ids.Revision) etcdfile.Auth {
 // had been created, or had started again, by then according to the later one.
 func Between(before, after etcdfile.Auth, at ids.Revision) etcdfile.Auth {
 	if len(before.Tenants)+len(after.Tenants) == 0 {
-		return before
+		before.Retired = slices.Concat(after.Retired, before.Retired)
+		return settleRetired(before)
 	}
 	before.Tenants = Tenants(before)
 	lasting := Tenants(after)
@@ -75,19 +76,23 @@ func Between(before, after etcdfile.Auth, at ids.Revision) etcdfile.Auth {
 	if len(started) > 0 && after.DeletedNames != nil { // they may have reused names
 		a.DeletedNames = after.DeletedNames
 	}
-	return add(a, after, started)
+	a.Retired = slices.Concat(after.Retired, a.Retired) // a deletion after the revision has left credentials too
+	return settleRetired(add(a, after, started))
 }
 
 func hasStart(tenants []*pontoonpb.AuthTenant, t *pontoonpb.AuthTenant) bool {
 	return slices.ContainsFunc(tenants, func(other *pontoonpb.AuthTenant) bool { return other.Start == t.Start && tenancy.Same(other, t) })
 }
 
-// omit removes tenants with their users, and with their roles unless other users have them. The result has new slices.
+// omit removes tenants with their users, and with their roles unless other users have them. It retires their names and
+// prefixes, because their credentials exist all the same. The result has new slices.
 func omit(a etcdfile.Auth, match func(*pontoonpb.AuthTenant) bool) etcdfile.Auth {
 	prefixes, roles := map[string]bool{}, map[string]bool{}
+	a.Retired = slices.Clone(a.Retired)
 	for _, t := range a.Tenants {
 		if match(t) {
 			prefixes[string(t.Prefix)], roles[t.Name] = true, true
+			a.Retired = append(a.Retired, retiredWith(t)...)
 		}
 	}
 	a.Tenants = slices.DeleteFunc(slices.Clone(a.Tenants), match)
@@ -100,7 +105,7 @@ func omit(a etcdfile.Auth, match func(*pontoonpb.AuthTenant) bool) etcdfile.Auth
 		markRoles(roles, u.User, false)
 	}
 	a.Roles = slices.DeleteFunc(slices.Clone(a.Roles), func(r etcdfile.Record) bool { return roles[string(r.Key)] })
-	return a
+	return settleRetired(a)
 }
 
 // add copies tenants with their users and missing roles. It takes ownership of a and its records.

@@ -2,10 +2,12 @@ package saved
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 
 	"github.com/pontoon-kv/pontoon/backup/etcdfile"
+	"github.com/pontoon-kv/pontoon/internal/tenancy"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"go.etcd.io/etcd/api/v3/authpb"
 	"google.golang.org/protobuf/proto"
@@ -107,6 +109,24 @@ func TestBetweenHasDeletedNames(t *testing.T) {
 		after.DeletedNames = &pontoonpb.AuthDeletedNames{Hashes: []uint64{1}}
 		if got := Between(backupOf("old", "a /a/ 5 5"), after, 50).DeletedNames; (got != nil) != want {
 			t.Errorf("with the later tenants %q: got %v", tenants, got)
+		}
+	}
+}
+
+// TestBetweenRetires: what either backup knows is retired, unless the result has it in use.
+func TestBetweenRetires(t *testing.T) {
+	before := backupOf("old", "kept /kept/ 5 5")
+	before.Retired = retiredWith(&pontoonpb.AuthTenant{Prefix: []byte("/back/"), Members: []string{"back", "ops"}})
+	after := backupOf("new", "back /back/ 40 40, later /later/ 60 60")
+	after.Retired = retiredWith(before.Tenants[0])
+	after.Retired = append(after.Retired, tenancy.RetireName("brief", nil))
+
+	want := retiredWith(after.Tenants[1])
+	want = append(want, tenancy.RetireName("brief", nil), tenancy.RetireName("ops", []byte("/back/")))
+	got := Between(before, after, 50).Retired
+	for _, r := range want {
+		if len(got) != len(want) || !slices.ContainsFunc(got, func(other *pontoonpb.AuthRetired) bool { return proto.Equal(r, other) }) {
+			t.Fatalf("got %v, want %v", got, want)
 		}
 	}
 }

@@ -15,7 +15,8 @@ import (
 	"google.golang.org/grpc/metadata"
 )
 
-// TestOldTokenMissesSuccessor: another service signs a JWT with a large revision, and the tenant's name is then reused.
+// TestOldTokenMissesSuccessor: another service signs a JWT with a large revision, and its tenant is deleted. The token
+// opens nothing, and its name goes to no other customer.
 func TestOldTokenMissesSuccessor(t *testing.T) {
 	t.Parallel()
 	secret := auth.NewTokenKey()
@@ -41,8 +42,11 @@ func TestOldTokenMissesSuccessor(t *testing.T) {
 	}
 
 	checked(tenants.TenantDelete(w.root, &pontoonpb.TenantDeleteRequest{Tenant: "blue"}))
-	checked(tenants.TenantCreate(w.root, &pontoonpb.TenantCreateRequest{Name: "blue", Password: "blue"}))
-	successor := w.login("blue")
+	if _, err := tenants.TenantCreate(w.root, &pontoonpb.TenantCreateRequest{Name: "blue", Prefix: []byte("/new/")}); err == nil {
+		t.Fatal("another customer gets the name")
+	}
+	checked(tenants.TenantCreate(w.root, &pontoonpb.TenantCreateRequest{Name: "next", Password: "next"}))
+	successor := w.login("next")
 	checked(w.kv.Put(successor, putOf("k")))
 	lease := checked(leases.LeaseGrant(successor, &pb.LeaseGrantRequest{TTL: 600})).ID
 
@@ -56,11 +60,11 @@ func TestOldTokenMissesSuccessor(t *testing.T) {
 	_ = renewals.Send(&pb.LeaseKeepAliveRequest{ID: lease})
 	_, errs["keep-alive"] = renewals.Recv()
 	for name, err := range errs {
-		if !errors.Is(err, rpctypes.ErrGRPCInvalidAuthToken) {
-			t.Errorf("%s: got %v, want an invalid token", name, err)
+		if !errors.Is(err, rpctypes.ErrGRPCAuthOldRevision) {
+			t.Errorf("%s: got %v, want an outdated token", name, err)
 		}
 	}
-	if code := getJSON(); code != http.StatusUnauthorized {
+	if code := getJSON(); code != http.StatusBadRequest {
 		t.Errorf("the JSON API answers %d", code)
 	}
 	if resp, err := open.Recv(); err == nil && !resp.Canceled {

@@ -40,7 +40,7 @@ func emptyAt(t *pontoonpb.AuthTenant) int64 {
 	switch {
 	case t.GetStartsEmpty():
 		return t.Start
-	case t.GetName() != "": // tenant create requires an empty prefix
+	case t.GetName() != "" && !t.RevivedWithKeys: // tenant create requires an empty prefix
 		return t.Created
 	}
 	return 0

@@ -26,14 +26,15 @@ func (h fixedHistory) History(_ context.Context, _ *ids.Descriptor, _ ids.Span, 
 }
 
 func TestMissedDeletionOfPredecessor(t *testing.T) {
-	c := withoutPredecessors{fixedHistory{versions: "a1+3 a1+2 a2-4 a2+3 a3+6 b1+3 b2+6 c1+3 d1+3"}, []*pontoonpb.AuthTenant{
+	c := withoutPredecessors{fixedHistory{versions: "a1+3 a1+2 a2-4 a2+3 a3+6 b1+3 b2+6 c1+3 d1+3 e1+3"}, []*pontoonpb.AuthTenant{
 		{Prefix: []byte("a"), Created: 5, Start: 5, StartsEmpty: true},
 		{Prefix: []byte("b"), Created: 5, Start: 8, Name: "adopted"},
 		{Prefix: []byte("c"), Created: 5, Start: 5}, // a namespace that was set on existing keys
+		{Prefix: []byte("e"), Created: 5, Start: 5, Name: "revived", RevivedWithKeys: true},
 	}}
 	var got []string
 	must(t, c.History(t.Context(), nil, ids.UserSpace, 1, 9, 0, func(ev *kvevent.Event) bool { got = append(got, string(ev.Value)); return true }))
-	if want := "[a2-4 a2+3 a3+6 b2+6 c1+3 d1+3]"; fmt.Sprint(got) != want {
+	if want := "[a2-4 a2+3 a3+6 b2+6 c1+3 d1+3 e1+3]"; fmt.Sprint(got) != want {
 		t.Errorf("got %v, want %s", got, want)
 	}
 }

@@ -27,8 +27,6 @@ const (
 	Anyone Owner = "*"
 	// Nobody accepts no tenant except a namespace from 0.5.0, from which no earlier data is hidden.
 	Nobody Owner = "-"
-	// Unnamed accepts no tenant that tenant create has made. With 0.6.0, it accepts nothing.
-	Unnamed Owner = "?"
 )
 
 // ErrChanged rejects a Txn without an effect.
@@ -107,8 +105,6 @@ func (o Owner) accepts(t *pontoonpb.AuthTenant) bool {
 		return true
 	case t.GetDeleting():
 		return false
-	case o == Unnamed:
-		return t.GetName() == ""
 	case o == Nobody:
 		return t.GetCreated() == 0
 	}

@@ -53,6 +53,7 @@ export interface AuthTenant {
   members?: string[]
   deleting?: boolean
   past_roles?: AuthPastRoles[]
+  revived_with_keys?: boolean
 }
 
 export interface BackupLocation {

@@ -13,6 +13,7 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/spf13/cobra"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/protobuf/proto"
 )
 
 func newNamespaceCommand() *cobra.Command {
@@ -27,14 +28,16 @@ To create a tenant together with its user, role and quotas, use pontoon tenant c
 
 func newNamespaceSetCommand() *cobra.Command {
 	var (
-		o      cli.ChangeOptions
-		tenant cli.TenantFlag
+		o            cli.ChangeOptions
+		tenant       cli.TenantFlag
+		sameCustomer bool
 	)
 	cmd := &cobra.Command{
 		Use:   "set USER (PREFIX | --tenant NAME)",
 		Short: "Give a user a namespace",
 		Long: `Give a user a namespace. This revokes the user's tokens and ends its streams. It moves no keys, and grants
-no permissions. Users may share a namespace, but one namespace cannot contain another.`,
+no permissions. Users may share a namespace, but one namespace cannot contain another. A deleted tenant's
+prefix, or a tenant without users, needs --same-customer.`,
 		Example:           "  pontoon tenant namespace set ops --tenant blue\n  pontoon tenant namespace set app /app/",
 		ValidArgsFunction: cli.NoFile,
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -56,18 +59,23 @@ no permissions. Users may share a namespace, but one namespace cannot contain an
 				if err := tenant.Resolve(ctx, a, &prefix); err != nil {
 					return err
 				}
-				return setNamespace(ctx, cmd, &o, a, args[0], []byte(prefix))
+				r := &pontoonpb.NamespaceSetRequest{User: args[0], Prefix: []byte(prefix), SameCustomer: sameCustomer}
+				return setNamespace(ctx, cmd, &o, a, r)
 			})
 		},
 	}
 	o.Register(cmd, false)
 	tenant.Register(cmd, "add the user to this tenant")
+	cmd.Flags().BoolVar(&sameCustomer, "same-customer", false, "give a retired prefix back to the customer that had it, with any keys")
 	return cmd
 }
 
-func setNamespace(ctx context.Context, cmd *cobra.Command, o *cli.ChangeOptions, a *cli.Conn, user string, prefix []byte) error {
+func setNamespace(ctx context.Context, cmd *cobra.Command, o *cli.ChangeOptions, a *cli.Conn, r *pontoonpb.NamespaceSetRequest) error {
 	api, out := pontoonpb.NewNamespacesClient(a.GRPC), cmd.OutOrStdout()
-	if _, err := api.NamespaceSet(ctx, &pontoonpb.NamespaceSetRequest{User: user, Prefix: prefix, Preview: true}); err != nil {
+	user, prefix := r.User, r.Prefix
+	preview := proto.CloneOf(r)
+	preview.Preview = true
+	if _, err := api.NamespaceSet(ctx, preview); err != nil {
 		return err
 	}
 	all, err := api.NamespaceList(ctx, &pontoonpb.NamespaceListRequest{})
@@ -85,12 +93,7 @@ func setNamespace(ctx context.Context, cmd *cobra.Command, o *cli.ChangeOptions,
 	}
 	if bytes.Equal(old, prefix) {
 		fmt.Fprintf(out, "User %s already has the namespace %q.\n", user, prefix)
-		fmt.Fprintln(out, "If that has no keys and no other user, it counts as reused, and its earlier history is hidden.")
-		warnOfFormerMembers(ctx, cmd.ErrOrStderr(), a, user, prefix)
-		if !o.DryRun {
-			_, err = api.NamespaceSet(ctx, &pontoonpb.NamespaceSetRequest{User: user, Prefix: prefix})
-		}
-		return err
+		return nil
 	}
 	fmt.Fprintf(out, "User %s will see only the keys under %q, without that prefix. Its tokens and streams will end.\n", user, prefix)
 	if len(old) > 0 {
@@ -100,11 +103,10 @@ func setNamespace(ctx context.Context, cmd *cobra.Command, o *cli.ChangeOptions,
 	for _, other := range sharers {
 		fmt.Fprintf(out, "It will share the namespace with user %s.\n", other)
 	}
-	warnOfFormerMembers(ctx, cmd.ErrOrStderr(), a, user, prefix)
 	if ok, err := o.Agreed(cmd); !ok {
 		return err
 	}
-	if _, err := api.NamespaceSet(ctx, &pontoonpb.NamespaceSetRequest{User: user, Prefix: prefix}); err != nil {
+	if _, err := api.NamespaceSet(ctx, r); err != nil {
 		return err
 	}
 	fmt.Fprintf(out, "User %s has the namespace %q.\n", user, prefix)
@@ -142,7 +144,8 @@ func namespaceOf(ctx context.Context, api pontoonpb.NamespacesClient, user strin
 	return nil, err
 }
 
-// namespaceOfDeleted returns the namespace that a deleted user would get back if it were added again.
+// namespaceOfDeleted returns the namespace that a deleted user would get back if it were added again, as it does until
+// the upgrade from 0.8.0 is finished.
 func namespaceOfDeleted(ctx context.Context, a *cli.Conn, user string) (*pontoonpb.UserNamespace, error) {
 	resp, _ := pontoonpb.NewTenantsClient(a.GRPC).TenantList(ctx, &pontoonpb.TenantListRequest{}) // fails before finish-upgrade
 	for _, s := range resp.GetTenants() {
@@ -159,7 +162,7 @@ func newNamespaceRemoveCommand() *cobra.Command {
 		Use:   "remove USER",
 		Short: "Remove a user's namespace",
 		Long: `Remove a user's namespace, so that it uses full keys and only its roles confine it. This revokes the user's
-tokens and ends its streams. It deletes no keys.`,
+tokens and ends its streams. It deletes no keys. If the user is deleted later, its name stays retired.`,
 		Example:           "  pontoon tenant namespace remove blue",
 		Args:              cli.OneArg("a user"),
 		ValidArgsFunction: cli.NoFile,

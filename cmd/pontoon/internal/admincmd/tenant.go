@@ -29,7 +29,8 @@ func newTenantCommand() *cobra.Command {
 history. A tenant that was made with pontoon tenant namespace set has no name: use its prefix.
 
 Commands that take a key prefix also take --tenant. To export a tenant, use pontoon snapshot save --tenant.`,
-	}, newTenantCreateCommand(), newTenantListCommand(), newTenantShowCommand(), newTenantSetCommand(), newTenantDeleteCommand())
+	}, newTenantCreateCommand(), newTenantListCommand(), newTenantShowCommand(), newTenantSetCommand(), newTenantDeleteCommand(),
+		newTenantForgetCommand())
 }
 
 // tenantCreation has the flags of tenant create.
@@ -51,7 +52,10 @@ func newTenantCreateCommand() *cobra.Command {
 		Long: `Create a tenant, with a user and a role of the same name, and print how to connect. Its prefix must have no
 keys. By default, a password is generated and shown once. To choose it, use --password-stdin; --password is
 your own, for --user. Repeating the command only adds the limits that the tenant lacks, as after a restore.
-To change a limit, use pontoon tenant set. Tenants require authentication (etcdctl auth enable).`,
+To change a limit, use pontoon tenant set. Tenants require authentication (etcdctl auth enable).
+
+The name and prefix of a deleted tenant are retired. --same-customer revives them, or a tenant whose user was
+deleted, with any keys that it has. The customer's certificates then work again.`,
 		Example: `  pontoon tenant create blue --bytes 8GiB
   pontoon tenant create green --certificate --leases 10000
   pontoon tenant create red --password-stdin -o json < password.txt`,
@@ -74,6 +78,7 @@ To change a limit, use pontoon tenant set. Tenants require authentication (etcdc
 	fs.StringVar(&c.prefix, "prefix", "", "prefix under which its keys are stored (default /NAME/)")
 	fs.BoolVar(&c.passwordStdin, "password-stdin", false, "read the tenant's password from standard input")
 	fs.BoolVar(&c.request.Certificate, "certificate", false, "no password: clients use a certificate with the common name NAME")
+	fs.BoolVar(&c.request.SameCustomer, "same-customer", false, "give a retired name or prefix back to the customer that had it")
 	c.limits.register(fs)
 	return cmd
 }
@@ -184,9 +189,11 @@ func newTenantDeleteCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "delete TENANT",
 		Short: "Delete a tenant and all its data",
-		Long: `Delete a tenant with its users, keys, leases, quotas, placement rules and adoption records, and the role that
-tenant create made. It locks the tenant out first, also while ranges are unavailable. If the command is
-interrupted, run it again. It succeeds if the tenant does not exist.`,
+		Long: `Delete a tenant with its users, keys, leases, quotas and adoption records, and the role that tenant create made.
+It locks the tenant out first, also while ranges are unavailable. If the command is interrupted, run it again.
+It succeeds if the tenant does not exist.
+
+Its prefix and its users' names are retired, and its placement rules stay, until pontoon tenant forget.`,
 		Example:           "  pontoon tenant delete blue",
 		Args:              cli.OneArg("a tenant"),
 		ValidArgsFunction: cli.NoFile,
@@ -233,10 +240,9 @@ func deleteTenant(ctx context.Context, cmd *cobra.Command, o *cli.ChangeOptions,
 	also("Users", t.Members)
 	quotas, rules, fences := describeSettings(left.Settings)
 	also("Quotas", quotas)
-	also("Placement rules", rules)
+	also("Placement rules", rules) // a node of 0.8.0 deletes them
 	also("Write fences of moves to other clusters", fences)
 	also("Adoption records", left.Adoptions)
-	warnOfDeletedRules(ctx, cmd.ErrOrStderr(), a, left.Settings)
 	if ok, err := o.Agreed(cmd); !ok {
 		return result, err
 	}

@@ -88,7 +88,7 @@ users or roles.`,
 	fs := cmd.Flags()
 	fs.StringVar(&o.scope.Prefix, "prefix", "", "restore only the keys with this prefix (empty: all keys, in the running cluster)")
 	fs.StringVar(&o.tenant, "tenant", "", "restore only this tenant; with --out, its keys are written as it sees them")
-	fs.BoolVar(&o.force, "force", false, "restore in place even if the prefix is ambiguous, or the keys predate a named tenant")
+	fs.BoolVar(&o.force, "force", false, "proceed even if the keys predate their tenant, or the prefix to restore in place is ambiguous")
 	fs.String("namespace", "", "with --out: like --prefix, but remove the prefix from the keys")
 	fs.StringVar(&o.output, "out", "", "write a snapshot file to this path instead of restoring to the cluster")
 	fs.StringVar(&o.at, "at", "",
@@ -112,8 +112,8 @@ func (o *restoreOptions) parseTarget(cmd *cobra.Command) (err error) {
 		return &cli.UsageError{Err: errors.New("--without-settings applies only to a file of the whole cluster: remove it")}
 	case o.output != "" && o.deletions:
 		return &cli.UsageError{Err: errors.New("--delete applies only to --prefix without --out: remove it")}
-	case o.output != "" && o.force:
-		return &cli.UsageError{Err: errors.New("--force does not apply to --out: remove it")}
+	case o.output != "" && o.force && !cmd.Flags().Changed("prefix") && !cmd.Flags().Changed("namespace"):
+		return &cli.UsageError{Err: errors.New("--force does not apply to --out without --prefix or --namespace: remove it")}
 	case o.output != "":
 		o.scope, err = parseScope(cmd)
 		return err
@@ -197,7 +197,7 @@ func (o *restoreOptions) putBack(
 	if more := all - int64(len(changes.First)); more > 0 {
 		fmt.Fprintf(out, "  and %d more\n", more)
 	}
-	fmt.Fprint(out, tenantsText(tenants, kv))
+	fmt.Fprint(out, tenantsText(tenants))
 	if o.deletions {
 		todo = all
 	}

@@ -56,16 +56,11 @@ func (o *restoreOptions) exportPoint(cmd *cobra.Command, a *archive.Archive) (*a
 		if err != nil || o.scope.Prefix == "" {
 			return p, err
 		}
-		latest, _ := latestTenants(ctx, a) // a warning must not make an export depend on a later backup
-		cli.WarnOfTenantName(cmd.ErrOrStderr(), latest, o.scope.Prefix, "--tenant")
-		if t := lookup.Containing(latest, o.scope.Prefix); t.GetStart() > int64(p.Revision) {
-			fmt.Fprintf(cmd.ErrOrStderr(), "warning: these keys predate tenant %s, and may be a predecessor's\n", tenancy.Label(t))
-		}
-		return p, nil
+		return p, o.checkExportedPrefix(cmd, a, p)
 	}
 	latest, err := latestTenants(ctx, a)
 	if err != nil {
-		return nil, fmt.Errorf("failed to look up the tenant in the last backup: %w; pass its prefix as --namespace instead", err)
+		return nil, fmt.Errorf("failed to look up the tenant in the last backup: %w; pass its prefix as --namespace, with --force", err)
 	}
 	t := tenancy.Find(latest, o.tenant)
 	span := ids.UserSpace
@@ -84,11 +79,38 @@ func (o *restoreOptions) exportPoint(cmd *cobra.Command, a *archive.Archive) (*a
 		return nil, fmt.Errorf("the backups have no tenant %q at revision %d: check the name, or choose another point in time", o.tenant, p.Revision)
 	case predates(p, then, t):
 		return nil, fmt.Errorf("revision %d predates tenant %s, which starts at %d: choose a later point in time, or export "+
-			"the earlier keys with --namespace %q", p.Revision, tenancy.Label(t), t.Start, t.Prefix)
+			"the earlier keys with --namespace %q --force", p.Revision, tenancy.Label(t), t.Start, t.Prefix)
 	}
-	fmt.Fprintf(cmd.ErrOrStderr(), "note: if the name %s was reused since the last backup, these are the previous tenant's keys\n", tenancy.Label(t))
 	o.scope = backup.Scope{Prefix: string(t.Prefix), Namespace: true}
 	return p, nil
+}
+
+// checkExportedPrefix rejects an export by prefix whose keys may belong to a predecessor of the prefix's last tenant.
+func (o *restoreOptions) checkExportedPrefix(cmd *cobra.Command, a *archive.Archive, p *archive.Point) error {
+	overlaps := func(t *pontoonpb.AuthTenant) bool { return tenancy.Overlap(t.Prefix, []byte(o.scope.Prefix)) }
+	latest, latestErr := latestTenants(cmd.Context(), a)
+	cli.WarnOfTenantName(cmd.ErrOrStderr(), latest, o.scope.Prefix, "--tenant")
+	if o.force {
+		return nil
+	}
+	then, err := tenantsAt(cmd.Context(), a, p)
+	if err != nil {
+		return err
+	}
+	if latestErr != nil && slices.ContainsFunc(then, overlaps) { // other keys must not depend on a later backup
+		return fmt.Errorf("failed to check in the last backup that the prefix still has this tenant: %w; --force skips the check", latestErr)
+	}
+	for _, t := range latest {
+		if overlaps(t) && predates(p, then, t) {
+			return errPredates(p, t)
+		}
+	}
+	return nil
+}
+
+func errPredates(p *archive.Point, t *pontoonpb.AuthTenant) error {
+	return fmt.Errorf("revision %d of these backups predates tenant %s, so its keys may be another tenant's: "+
+		"choose a later point in time or another prefix, or pass --force", p.Revision, tenancy.Label(t))
 }
 
 // tenantChanges is what a restore in place does to one tenant.
@@ -100,7 +122,7 @@ type tenantChanges struct {
 }
 
 // checkTenants returns the tenants that a restore in place changes, and a client that writes to no others. Without --force, it
-// rejects an ambiguous prefix, and keys that may belong to the predecessor of a tenant that has a name or that --tenant selects.
+// rejects an ambiguous prefix, and keys that may belong to a tenant's predecessor.
 func (o *restoreOptions) checkTenants(
 	ctx context.Context, c *cli.Conn, a *archive.Archive, p *archive.Point, changes *putback.Changes,
 ) (changed []tenantChanges, _ *boundKV, _ error) {
@@ -126,9 +148,7 @@ func (o *restoreOptions) checkTenants(
 	if denied && o.force {
 		kv.other = binding.Anyone // this user cannot identify the tenants that are newer than the last backup
 	} else if denied && outside != nil && errors.Is(probe(ctx, c.KV, nil, binding.Nobody, outside), errTenantsChanged) {
-		if err := kv.acceptNewer(ctx, outside); err != nil {
-			return nil, nil, err
-		}
+		return nil, nil, errTenantsChanged
 	}
 	for i, t := range now {
 		n := counts[i]
@@ -137,7 +157,7 @@ func (o *restoreOptions) checkTenants(
 		}
 		if denied || t.Deleting {
 			switch exists, err := probeTenant(ctx, c.KV, t, n.key); {
-			case errors.Is(err, errTenantsChanged) && denied && kv.acceptNewer(ctx, n.key) == nil:
+			case errors.Is(err, errTenantsChanged) && kv.other == binding.Anyone:
 				changed = append(changed, n)
 				continue
 			case err != nil:
@@ -146,12 +166,11 @@ func (o *restoreOptions) checkTenants(
 				continue
 			}
 		}
-		if n.predates = predates(p, then, t); n.predates && !o.force && (t.Name != "" || o.tenant != "") {
+		if n.predates = predates(p, then, t); n.predates && !o.force {
 			if thenErr != nil {
 				return nil, nil, fmt.Errorf("failed to check that the keys belong to tenant %s: %w; --force skips the check", tenancy.Label(t), thenErr)
 			}
-			return nil, nil, fmt.Errorf("revision %d of these backups predates tenant %s, so its keys may be another tenant's: "+
-				"choose a later point in time or another prefix, or pass --force", p.Revision, tenancy.Label(t))
+			return nil, nil, errPredates(p, t)
 		}
 		changed, kv.tenants = append(changed, n), append(kv.tenants, t)
 	}
@@ -176,15 +195,6 @@ func (kv *boundKV) Txn(ctx context.Context, txn *pb.TxnRequest, opts ...grpc.Cal
 
 var errTenantsChanged = errors.New("a tenant of these keys was created, deleted or replaced since the preview or the last backup: " +
 	"check pontoon tenant list, and run the command again with the root role or after a new backup")
-
-// acceptNewer lets kv write to tenants that are newer than the last backup, unless that of a key needs --force.
-func (kv *boundKV) acceptNewer(ctx context.Context, key []byte) error {
-	if kv.other == binding.Anyone {
-		return nil
-	}
-	kv.other = binding.Unnamed
-	return probe(ctx, kv.KVClient, nil, kv.other, key)
-}
 
 // probeTenant reports whether a key still belongs to t, rather than to no tenant. It fails if neither is true.
 func probeTenant(ctx context.Context, kv pb.KVClient, t *pontoonpb.AuthTenant, key []byte) (exists bool, _ error) {
@@ -232,16 +242,13 @@ func countByTenant(changes *putback.Changes, tenants []*pontoonpb.AuthTenant, de
 }
 
 // tenantsText is the part of a preview that concerns tenants.
-func tenantsText(changed []tenantChanges, kv *boundKV) string {
+func tenantsText(changed []tenantChanges) string {
 	var b strings.Builder
 	for _, t := range changed {
 		fmt.Fprintf(&b, "Tenant %s: %s to write, %d to delete\n", tenancy.Label(t.tenant), humanize.Count(t.puts, "key"), t.deletions)
 		if t.predates {
 			fmt.Fprintf(&b, "warning: these keys predate tenant %s, and may be a predecessor's\n", tenancy.Label(t.tenant))
 		}
-	}
-	if kv.other == binding.Unnamed {
-		b.WriteString("warning: these keys predate a tenant that is newer than the last backup, and may be a predecessor's\n")
 	}
 	return b.String()
 }

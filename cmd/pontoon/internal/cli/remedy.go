@@ -2,35 +2,15 @@ package cli
 
 import (
 	"fmt"
-	"io"
 	"regexp"
-	"slices"
 	"strconv"
 	"strings"
 	"time"
 	"unicode/utf8"
-
-	"github.com/pontoon-kv/pontoon/cmd/pontoon/internal/term"
 )
 
 // WarningTimeout limits how long the lookup for a warning may delay a command. If the lookup fails, the command continues.
 const WarningTimeout = 2 * time.Second
-
-// PrintRemedy prints a pontoon command that can be pasted into a shell, as in
-//
-//	pontoon COMMAND OPERAND FLAGS… --yes
-//
-// It has --yes because a prompt would consume the next line that is pasted.
-func PrintRemedy(w io.Writer, command, operand string, flags ...string) {
-	args := slices.Concat([]string{operand}, flags, []string{"--yes"})
-	if strings.HasPrefix(operand, "-") {
-		args = slices.Concat(flags, []string{"--yes", "--", operand})
-	}
-	for i, arg := range args {
-		args[i] = ShellQuote(arg)
-	}
-	fmt.Fprintf(term.Unbroken(w), "  pontoon %s %s\n", command, strings.Join(args, " "))
-}
 
 var plainWord = regexp.MustCompile(`^[\w@%+:,./-][\w@%+:,./=-]*$`)
 
@@ -42,15 +22,7 @@ func ShellQuote(text string) string {
 	case isPrintable(text):
 		return "'" + strings.ReplaceAll(text, "'", `'\''`) + "'"
 	}
-	return "$'" + escapeBytes(text, `'`) + "'"
-}
-
-// LiteralKeyArg returns the argument that ParseKeyOrLiteral reads as key.
-func LiteralKeyArg(key string) string {
-	if isPrintable(key) && !binaryEscape.MatchString(key) {
-		return key
-	}
-	return escapeBytes(key, `"`)
+	return "$'" + escapeBytes(text) + "'"
 }
 
 func isPrintable(text string) bool {
@@ -58,13 +30,13 @@ func isPrintable(text string) bool {
 }
 
 // escapeBytes writes each byte outside printable ASCII as \xNN, and a backslash before each backslash and quote.
-func escapeBytes(text, quote string) string {
+func escapeBytes(text string) string {
 	var b strings.Builder
 	for _, c := range []byte(text) {
 		switch {
 		case c < ' ' || c > '~':
 			fmt.Fprintf(&b, `\x%02x`, c)
-		case c == '\\' || c == quote[0]:
+		case c == '\\' || c == '\'':
 			b.WriteByte('\\')
 			b.WriteByte(c)
 		default:
