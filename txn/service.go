@@ -3,6 +3,8 @@ package txn
 import (
 	"context"
 	"errors"
+	"maps"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -119,6 +121,19 @@ func (s *Service) mayHoldLocks() bool {
 		}
 	}
 	return s.preparing.Load() > 0
+}
+
+// Coordinated returns the attempts that this node may still commit, or tell a participant to.
+func (s *Service) Coordinated() (open []ids.Attempt) {
+	s.mu.Lock()
+	attempts := slices.Collect(maps.Values(s.attempts))
+	s.mu.Unlock()
+	for _, a := range attempts {
+		if a != nil && !a.isAborted() {
+			open = append(open, a.id)
+		}
+	}
+	return open
 }
 
 // statusOf reports whether this node may still send steps of an attempt that it started.

@@ -7,7 +7,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/pontoon-kv/pontoon/cluster/recovery/indoubt"
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/revision/exchange"
 	"github.com/pontoon-kv/pontoon/placement"
@@ -39,12 +38,17 @@ type run struct {
 	doomed []doom
 	// abandoned has the keys that may be replaced by empty ranges.
 	abandoned []ids.Span
-	report    *pontoonpb.RecoveryReport
+	// allowPartial is set if the operator accepts partly applied transactions.
+	allowPartial bool
+	report       *pontoonpb.RecoveryReport
 }
 
 // RecoveryPlan implements pontoonpb.RecoveryServer.
 func (s *Service) RecoveryPlan(ctx context.Context, req *pontoonpb.RecoveryRequest) (*pontoonpb.RecoveryReport, error) {
 	r, err := s.prepare(ctx, req)
+	if err == nil {
+		err = r.checkWhole(ctx)
+	}
 	if err != nil {
 		return nil, asStatus(err, "failed to plan the recovery: %s; nothing was changed")
 	}
@@ -60,8 +64,8 @@ func (s *Service) RangeRecover(ctx context.Context, req *pontoonpb.RecoveryReque
 	if err == nil {
 		err = r.checkConfirmed(req.GetLost())
 	}
-	if err == nil && r.placementLost() {
-		err = checkAccepted(r.report.InDoubt, req.GetAcceptInDoubt())
+	if err == nil {
+		err = r.checkWhole(ctx)
 	}
 	if err != nil {
 		return nil, asStatus(err, "failed to plan the recovery: %s; nothing was changed")
@@ -85,7 +89,7 @@ func asStatus(err error, format string) error {
 
 // prepare surveys the cluster and checks that it can be recovered. It changes nothing.
 func (s *Service) prepare(ctx context.Context, req *pontoonpb.RecoveryRequest) (*run, error) {
-	r := &run{s: s}
+	r := &run{s: s, allowPartial: req.GetAllowPartialTxns() || req.GetRecreateEmpty()}
 	if req.GetRecreateEmpty() {
 		r.abandoned = []ids.Span{ids.SystemSpan, ids.UserSpace}
 	}
@@ -107,6 +111,7 @@ func (s *Service) prepare(ctx context.Context, req *pontoonpb.RecoveryRequest) (
 	}
 	r.abandoned = r.Gaps // only the gaps that the operator has seen in the plan
 	r.report = &pontoonpb.RecoveryReport{
+		ChecksTxns:     true,
 		Interrupted:    r.unfinished,
 		InDoubt:        r.accepted,
 		LostHaveQuorum: r.Placement.Quorum(func(n ids.NodeID) bool { return slices.Contains(r.unreachable, n) }),
@@ -296,6 +301,7 @@ func (r *run) execute(ctx context.Context) error {
 	}
 	r.report.Ranges = nil // drop the planned ranges; the report lists those that are actually rebuilt
 	for _, step := range []func(context.Context) error{
+		r.recheckWhole,
 		r.recoverPlacement,
 		r.dropReplaced,
 		func(ctx context.Context) error { return r.removeNodes(ctx, lost) },
@@ -332,15 +338,11 @@ func (r *run) rebuild(ctx context.Context, ranges []*Range) error {
 	return err
 }
 
-// recoverPlacement starts with a new survey, because logs could still grow before the fence.
+// recoverPlacement rebuilds the placement group if it lacks a quorum.
 func (r *run) recoverPlacement(ctx context.Context) error {
 	if err := r.refresh(ctx); err != nil || !r.placementLost() {
 		return err
 	}
-	if err := r.recheckInDoubt(ctx); err != nil {
-		return err
-	}
-	indoubt.Log(r.s.cfg.Logger, r.report.InDoubt)
 	return r.rebuild(ctx, []*Range{r.Placement})
 }
 

@@ -1,7 +1,7 @@
 // Package recovery rebuilds ranges that lost quorum from their surviving replicas. Online recovery does so in
 // a running cluster; salvage uses the same planner and the same rewrite on copies of data directories.
 //
-//	survey ─► fence ─► rebuild placement ─► compact ─► replay tails ─► rebuild ranges ─► reconcile leases
+//	survey ─► check ─► fence ─► check ─► rebuild placement ─► compact ─► replay tails ─► rebuild ranges ─► reconcile leases
 //
 // A replica's tail is the end of its log that it has not applied. The lost replicas may have committed it.
 // docs/internals/placement.md gives the reason for each step. Every step is durable and can be
@@ -14,6 +14,7 @@
 //	coordinator.go  the steps, on the node that the operator called; survey.go finds the lost nodes
 //	locks.go        healthy ranges with locks whose anchors are rebuilt
 //	outcomes.go     batches whose outcomes the placement group may have lost
+//	whole.go        the check that no transaction is left partly applied; evidence.go has each node's part
 //	resume.go       what a restarted node does by itself about an interrupted recovery
 //	member.go       each node's part of the steps; fence.go has its durable state
 package recovery

@@ -29,6 +29,8 @@ type fence struct {
 	// InDoubt has the batches that the operator of an unfinished recovery has accepted. Their locks go once the placement
 	// group is rebuilt, so a resumed recovery could not list them otherwise.
 	InDoubt []*pontoonpb.BatchInDoubt `json:"inDoubt,omitempty"`
+	// Cleared has the ranges that an unfinished recovery may rebuild without checking their transactions again.
+	Cleared []clearance `json:"cleared,omitempty"`
 }
 
 // doom marks a range that was found without quorum. Once its survivor has applied its unapplied log entries (its tail),
@@ -56,10 +58,13 @@ func (s *Service) Unfinished() bool { return s.fence.Load().Unfinished }
 // entries that never committed.
 func (s *Service) Doomed(d *ids.Descriptor) bool { return pending(s.fence.Load().Doomed, d) }
 
-// saveDoomed durably records that ranges must be rebuilt. It is called before their survivors apply the rest of their
-// logs.
-func (s *Service) saveDoomed(doomed []doom) error {
+// saveProgress durably records which ranges must be rebuilt, and which may. It is called before their survivors apply
+// the rest of their logs. Clearances replace the earlier ones.
+func (s *Service) saveProgress(doomed []doom, cleared []clearance) error {
 	f := *s.fence.Load()
+	if len(cleared) > 0 {
+		f.Cleared = cleared
+	}
 	f.Doomed = slices.Clone(f.Doomed)
 	for _, d := range doomed {
 		if !pending(f.Doomed, &ids.Descriptor{Span: d.Span, Generation: d.Generation}) {
@@ -106,7 +111,8 @@ func (s *Service) raiseFence(ctx context.Context, req *request) error {
 	all := slices.Concat(old.Lost, req.Lost)
 	slices.Sort(all)
 	f := fence{
-		Ballot: req.Ballot, Lost: slices.Compact(all), Unfinished: true, Doomed: slices.Concat(old.Doomed, req.Doomed), InDoubt: req.InDoubt,
+		Ballot: req.Ballot, Lost: slices.Compact(all), Unfinished: true,
+		Doomed: slices.Concat(old.Doomed, req.Doomed), InDoubt: req.InDoubt, Cleared: old.Cleared,
 	}
 	if err := s.saveFence(f); err != nil {
 		return err

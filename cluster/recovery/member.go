@@ -8,6 +8,7 @@ import (
 	"slices"
 	"sync/atomic"
 
+	"github.com/pontoon-kv/pontoon/cluster/recovery/claimfile"
 	"github.com/pontoon-kv/pontoon/cluster/recovery/indoubt"
 	"github.com/pontoon-kv/pontoon/internal/peer/walltime"
 	"github.com/pontoon-kv/pontoon/internal/tasks"
@@ -41,6 +42,10 @@ type Config struct {
 	// roles that the node has heard of. Neither may need the placement group.
 	Members     func() []Member
 	AuthVersion func() uint64
+	// Claims returns the revisions up to which the node's replicas are complete.
+	Claims func() ([]claimfile.Claim, error)
+	// Coordinated returns the attempts that this node may still commit or resolve.
+	Coordinated func() []ids.Attempt
 	// Sighted returns the fenced nodes that have recently been in contact. The transport hides them.
 	Sighted func() []ids.NodeID
 	// Fence makes the node reject the lost nodes permanently.
@@ -93,16 +98,17 @@ func (s *Service) Close() error {
 
 // The steps that a coordinator sends to nodes.
 const (
-	stepSurvey  = "survey"
-	stepInspect = "inspect"
-	stepFence   = "fence"
-	stepConfirm = "confirm"
-	stepReplay  = "replay"
-	stepRebuild = "rebuild"
-	stepDrop    = "drop"
-	stepCreate  = "create"
-	stepLeases  = "leases"
-	stepFinish  = "finish"
+	stepSurvey   = "survey"
+	stepInspect  = "inspect"
+	stepEvidence = "evidence"
+	stepFence    = "fence"
+	stepConfirm  = "confirm"
+	stepReplay   = "replay"
+	stepRebuild  = "rebuild"
+	stepDrop     = "drop"
+	stepCreate   = "create"
+	stepLeases   = "leases"
+	stepFinish   = "finish"
 )
 
 // request is a step. It is sent as JSON, because it is rare and its types are those of the planner.
@@ -110,13 +116,14 @@ type request struct {
 	Step    string
 	Ballot  uint64
 	Lost    []ids.NodeID     // used by the step fence
-	Targets []target         // used by the steps inspect, replay, rebuild, drop and create
+	Targets []target         // used by the steps inspect, evidence, replay, rebuild, drop and create
 	Doomed  []doom           // used by the steps fence and replay
+	Cleared []clearance      // used by the step replay
 	Seen    catalog.Counters // used by the steps confirm, rebuild and create
 	Spans   []ids.Span       // used by the steps confirm and leases
 
 	InDoubt []*pontoonpb.BatchInDoubt // used by the step fence
-	// The step inspect compares the locks of these ranges with the outcomes.
+	// The step inspect compares the locks of these ranges with the outcomes. The step evidence lists them.
 	LocksOf  []ids.RangeID
 	Outcomes Outcomes
 }
@@ -137,6 +144,7 @@ type response struct {
 	Diverged  []ids.NodeID
 	Fence     fence
 	Seen      catalog.Counters
+	HasMarks  bool // false in 0.8.0, which lacks the step evidence
 	// The step survey sets the newest version that the node has heard of. The step inspect sets that of its placement
 	// replica, and puts that replica's nodes in Members.
 	AuthVersion uint64
@@ -144,6 +152,7 @@ type response struct {
 	Deleted     int64                   // set by the step leases
 	Holds       []catalog.Hold          // set by the step confirm
 	Locked      []ids.RangeID           // set by the step confirm, as is Leads
+	Evidence    *evidence               // set by the step evidence
 	// Set by the step inspect.
 	Outcomes Outcomes
 	InDoubt  []*pontoonpb.BatchInDoubt
@@ -179,6 +188,8 @@ func (s *Service) execute(ctx context.Context, req *request) (*response, error) 
 		return s.report()
 	case stepInspect:
 		return s.inspect(req)
+	case stepEvidence:
+		return s.gatherEvidence(ctx, req)
 	case stepConfirm:
 		return s.confirm(ctx, req)
 	case stepLeases:
@@ -204,7 +215,7 @@ func (s *Service) change(ctx context.Context, req *request) error {
 	}
 	switch req.Step {
 	case stepReplay:
-		if err := s.saveDoomed(req.Doomed); err != nil {
+		if err := s.saveProgress(req.Doomed, req.Cleared); err != nil {
 			return err
 		}
 		return s.rewrite(ctx, req)
@@ -223,8 +234,7 @@ func (s *Service) change(ctx context.Context, req *request) error {
 		}
 		return nil
 	case stepFinish:
-		f.Unfinished, f.Doomed, f.InDoubt = false, nil, nil
-		return s.saveFence(f)
+		return s.saveFence(fence{Ballot: f.Ballot, Lost: f.Lost})
 	}
 	return status.Errorf(codes.Unimplemented, "unknown recovery step %q", req.Step)
 }
@@ -235,6 +245,7 @@ func (s *Service) report() (*response, error) {
 	resp := &response{
 		Replicas: replicas, Members: c.Members(), Fence: *s.fence.Load(), AuthVersion: c.AuthVersion(), Sighted: c.Sighted(),
 		Seen: catalog.Counters{Revision: c.Client.Current(), Floor: c.Client.Floor()}, RefusedBy: c.RefusedBy(), Diverged: c.Diverged(),
+		HasMarks: true,
 	}
 	for _, m := range resp.Members {
 		if c.Transport.Alive(m.ID) {
@@ -283,9 +294,13 @@ func (s *Service) inspect(req *request) (resp *response, err error) {
 		resp.InDoubt = append(resp.InDoubt, parts...)
 	}
 	resp.InDoubt = indoubt.Merge(resp.InDoubt)
+	claims, err := s.cfg.Claims()
+	if err != nil { // they only make the report more exact, so they must not stop a recovery
+		s.cfg.Logger.Warn("failed to read the claims", zap.Error(err))
+	}
 	for _, t := range req.Targets {
 		if id := t.Replica.Desc.ID; id != ids.PlacementRange {
-			if resp.Contents[id], err = Inspect(s.cfg.Data, id); err != nil {
+			if resp.Contents[id], err = s.content(t.Replica.Desc, claims); err != nil {
 				return nil, err
 			}
 			continue
@@ -303,6 +318,17 @@ func (s *Service) inspect(req *request) (resp *response, err error) {
 		}
 	}
 	return resp, nil
+}
+
+// content is Inspect with the node's claims, without which an idle range is complete only up to its last write.
+func (s *Service) content(d *ids.Descriptor, claims []claimfile.Claim) (Content, error) {
+	c, err := Inspect(s.cfg.Data, d.ID)
+	if err != nil || !ids.UserSpace.Covers(d.Span) {
+		return c, err
+	}
+	proven, err := Proven(s.cfg.Data, d.ID, claims)
+	c.Final = max(c.Final, proven)
+	return c, err
 }
 
 // rewrite replays or rebuilds replicas. It returns when they have applied their whole logs, or when they lead.

@@ -139,24 +139,13 @@ func (r *run) inDoubt(ctx context.Context) ([]*pontoonpb.BatchInDoubt, error) {
 	return indoubt.Merge(parts), r.stepError(stepInspect, errs)
 }
 
-// recheckInDoubt updates the report's batches in doubt, which the operator has accepted. It fails if there are new ones.
-func (r *run) recheckInDoubt(ctx context.Context) error {
+// checkAccepted fails if a batch is in doubt that was not when the operator started the interrupted recovery.
+func (r *run) checkAccepted(ctx context.Context) error {
 	now, err := r.inDoubt(ctx)
-	if err == nil {
-		err = checkAccepted(now, indoubt.IDs(r.report.InDoubt))
-	}
-	if err == nil {
-		r.report.InDoubt = now
-	}
-	return err
-}
-
-func checkAccepted(list []*pontoonpb.BatchInDoubt, accepted []string) error {
-	for _, b := range list {
-		if !slices.Contains(accepted, b.Id) {
-			return refuse("transaction batch %s may be left partly applied, and was not in the confirmed plan: "+
-				"run pontoon range recover again, with the same release as the nodes", b.Id)
+	for _, b := range now {
+		if !slices.ContainsFunc(r.accepted, func(a *pontoonpb.BatchInDoubt) bool { return a.Id == b.Id }) {
+			return refuse("transaction batch %s may be left partly applied", b.Id)
 		}
 	}
-	return nil
+	return err
 }

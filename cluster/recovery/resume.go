@@ -57,8 +57,7 @@ func (s *Service) resumePlacement(ctx context.Context, ballot uint64) (done bool
 			return false, refuse("node %s is at another stage of the recovery", r.name(id))
 		}
 	}
-	r.report.InDoubt = r.accepted
-	if err := r.recheckInDoubt(ctx); err != nil { // before the fence, which would supersede the operator's run
+	if err := r.checkAccepted(ctx); err != nil { // before the fence, which would supersede the operator's run
 		return false, err
 	}
 	s.cfg.Logger.Warn("resuming an interrupted recovery; run pontoon range recover to finish it")

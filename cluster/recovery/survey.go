@@ -33,6 +33,7 @@ type survey struct {
 	unfinished  bool
 	replayed    []doom                    // the ranges that any unfinished recovery must rebuild
 	accepted    []*pontoonpb.BatchInDoubt // fence.InDoubt of the highest ballot
+	cleared     []clearance               // by any unfinished recovery
 	seen        catalog.Counters
 	authVersion uint64
 }
@@ -173,6 +174,7 @@ func (v *survey) add(from ids.NodeID, r *response) {
 	}
 	v.ballot, v.unfinished = max(v.ballot, r.Fence.Ballot), v.unfinished || r.Fence.Unfinished
 	v.replayed = append(v.replayed, r.Fence.Doomed...)
+	v.cleared = append(v.cleared, r.Fence.Cleared...)
 	v.authVersion = max(v.authVersion, r.AuthVersion)
 	v.seen.Revision, v.seen.Floor = max(v.seen.Revision, r.Seen.Revision), max(v.seen.Floor, r.Seen.Floor)
 	v.seen.NextRange = max(v.seen.NextRange, r.Seen.NextRange)

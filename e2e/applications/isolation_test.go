@@ -63,7 +63,7 @@ func testTenantIsolation(t *testing.T, lost int) {
 	blue.awaitCount("blue's abandoned lease to expire", "abandoned", 0)
 
 	if lost < replicas {
-		s.operate("range", "recover", "--yes")
+		s.operate("range", "recover", "--yes", "--allow-partial-txns")
 		amber.stopLoad()
 	} else {
 		amber.server.kill()

@@ -214,7 +214,7 @@ func TestRecoveryScansLeaseIndex(t *testing.T) {
 		r.lose(6, 7)
 		r.Restart(5)
 		time.Sleep(noticed)
-		r.mustRecover(1)
+		r.mustRecoverPartial(1)
 		r.expectKeys(time.Second, "m/revoked", 0)
 		r.expectKeys(time.Second, "m/alive", 1)
 	})

@@ -104,7 +104,7 @@ func (r *outcomeRig) images(nodes ...int) salvage.Options {
 	for _, i := range nodes {
 		s.add(r.t, r.Node(i))
 	}
-	return salvage.Options{FS: s.fs, Dirs: s.dirs}
+	return salvage.Options{FS: s.fs, Dirs: s.dirs, Rewind: salvage.RewindNever, WithoutAuth: true}
 }
 
 // salvage checks whether the file has the batch's writes, and returns the batches in doubt.
@@ -152,12 +152,12 @@ func (r *outcomeRig) expectNone(list []*pontoonpb.BatchInDoubt) {
 }
 
 func (r *outcomeRig) plan() *pontoonpb.RecoveryReport {
-	plan, err := r.Node(2).Process().Recovery().RecoveryPlan(r.t.Context(), &pontoonpb.RecoveryRequest{})
+	plan, err := r.Node(2).Process().Recovery().RecoveryPlan(r.t.Context(), &pontoonpb.RecoveryRequest{AllowPartialTxns: true})
 	r.must(err)
 	return plan
 }
 
-// TestBatchOutcomeSurvives: a committed batch is applied in all ranges, and needs no consent.
+// TestBatchOutcomeSurvives: a committed batch is applied in all ranges, and is not in doubt.
 func TestBatchOutcomeSurvives(t *testing.T) {
 	withOutcomeRig(t, 2, func(r *outcomeRig) {
 		r.PartitionPlacement(3)
@@ -166,6 +166,7 @@ func TestBatchOutcomeSurvives(t *testing.T) {
 		r.Partition([]int{2})
 		proceed()
 		r.lose(1, 3)
+		majority.Rewind = salvage.RewindIfNeeded // a quorum has lost nothing
 		r.expectNone(r.salvage(majority, true))
 
 		unplaced.Partial = true
@@ -173,7 +174,7 @@ func TestBatchOutcomeSurvives(t *testing.T) {
 		r.expectListed(r.salvage(unplaced, false), false)
 
 		time.Sleep(noticed)
-		r.expectNone(r.mustRecover(2).InDoubt)
+		r.expectNone(r.mustRecoverPartial(2).InDoubt)
 		r.expectApplied(2, true)
 	})
 }
@@ -188,12 +189,12 @@ func TestBatchOutcomeLost(t *testing.T) {
 		r.expectNone(r.salvage(o, false))
 
 		r.expectListed(r.plan().InDoubt, false)
-		req := &pontoonpb.RecoveryRequest{Lost: []uint64{uint64(r.Node(1).id), uint64(r.Node(3).id)}, AcceptInDoubt: []string{"another"}}
+		req := &pontoonpb.RecoveryRequest{Lost: []uint64{uint64(r.Node(1).id), uint64(r.Node(3).id)}}
 		_, err := r.Node(2).Process().Recovery().RangeRecover(r.t.Context(), req)
 		if err == nil || !strings.Contains(err.Error(), "partly applied") || r.plan().Interrupted {
 			r.t.Fatalf("the recovery has started without consent: %v", err)
 		}
-		r.expectListed(r.mustRecover(2).InDoubt, false)
+		r.expectListed(r.mustRecoverPartial(2).InDoubt, false)
 		r.expectApplied(2, false)
 		r.expectNone(r.plan().InDoubt)
 	})
@@ -209,7 +210,7 @@ func TestBatchOutcomeUncommitted(t *testing.T) {
 		heal()
 		time.Sleep(noticed)
 		r.expectListed(r.salvage(r.images(2), true), true)
-		r.expectListed(r.mustRecover(2).InDoubt, true)
+		r.expectListed(r.mustRecoverPartial(2).InDoubt, true)
 		r.expectApplied(2, true)
 	})
 }
@@ -221,7 +222,7 @@ func TestBatchOutcomeUndecided(t *testing.T) {
 		majority := r.images(2, 3)
 		r.lose(2, 3)
 		time.Sleep(noticed / 2) // the attempt must not have expired
-		r.expectListed(r.mustRecover(1).InDoubt, false)
+		r.expectListed(r.mustRecoverPartial(1).InDoubt, false)
 		r.tr.set("committed", func(int) { r.t.Error("the rebuilt placement group has committed an earlier attempt") })
 		proceed()
 		r.expectApplied(1, false)
@@ -235,10 +236,10 @@ func TestBatchOutcomeResumed(t *testing.T) {
 		r.loseOutcome()
 		r.SlowDisk(2, 20*time.Millisecond)
 		recovery := r.Node(2).Process().Recovery().(interface{ Unfinished() bool })
-		r.interruptRecovery(2, recovery.Unfinished, 2)
+		r.interruptRecovery(2, &pontoonpb.RecoveryRequest{AllowPartialTxns: true}, recovery.Unfinished, 2)
 		r.SlowDisk(2, 0)
 		r.AwaitReady(time.Minute)
-		r.expectListed(r.mustRecover(2).InDoubt, false)
+		r.expectListed(r.mustRecoverPartial(2).InDoubt, false)
 		r.expectApplied(2, false)
 	})
 }

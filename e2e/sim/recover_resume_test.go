@@ -14,10 +14,10 @@ import (
 )
 
 // interruptRecovery starts a recovery, and cuts the power of nodes as soon as a condition holds.
-func (c *Cluster) interruptRecovery(through int, when func() bool, victims ...int) {
+func (c *Cluster) interruptRecovery(through int, req *pontoonpb.RecoveryRequest, when func() bool, victims ...int) {
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error, 1)
-	go func() { done <- errorOf(c.tryRecover(ctx, through)) }()
+	go func() { done <- errorOf(c.recoverWith(ctx, through, req)) }()
 	for len(done) == 0 && !when() {
 		time.Sleep(100 * time.Microsecond)
 	}
@@ -59,7 +59,7 @@ func TestRecoverRemembersReplay(t *testing.T) {
 		other := c.Sequencer()
 		d, err := c.Node(survivor).Process().RangeOf(context.Background(), []byte(key))
 		c.must(err)
-		c.interruptRecovery(other, func() bool {
+		c.interruptRecovery(other, &pontoonpb.RecoveryRequest{}, func() bool {
 			for _, s := range c.Node(survivor).Process().Statuses() {
 				if s.Descriptor.ID == d.ID && len(s.Descriptor.Replicas) == 1 {
 					return true
@@ -114,7 +114,7 @@ func TestRecoverDoomsAllReplicas(t *testing.T) {
 		c.lose(l1, l2)
 		time.Sleep(noticed)
 		coordinator := c.Sequencer()
-		c.interruptRecovery(coordinator, func() bool {
+		c.interruptRecovery(coordinator, &pontoonpb.RecoveryRequest{}, func() bool {
 			for _, i := range []int{s, x} {
 				for _, st := range c.Node(i).Process().Statuses() {
 					if st.Descriptor.ID == r && len(st.Descriptor.Replicas) == 3 {
@@ -155,7 +155,7 @@ func TestRecoverAllSurvivorsRestart(t *testing.T) {
 		time.Sleep(noticed)
 		rng := rand.New(rand.NewPCG(seed, 11))
 		at := time.Now().Add(time.Duration(rng.IntN(1<<(12+rng.IntN(8)))) * time.Microsecond)
-		c.interruptRecovery(1, func() bool { return time.Now().After(at) }, 1, 2)
+		c.interruptRecovery(1, &pontoonpb.RecoveryRequest{}, func() bool { return time.Now().After(at) }, 1, 2)
 		time.Sleep(2 * noticed)
 		c.mustRecover(1 + rng.IntN(2))
 		c.AwaitReady(time.Minute)
@@ -200,7 +200,7 @@ func testReplayedCommit(t *testing.T) {
 	c.lose(lost...)
 	c.HealNetwork()
 	time.Sleep(noticed)
-	report := c.mustRecover(healthy[0])
+	report := c.mustRecoverPartial(healthy[0])
 	time.Sleep(500 * time.Millisecond) // less than garbage collection takes to follow a compaction
 	for _, s := range c.Node(healthy[0]).Process().Statuses() {
 		if s.Descriptor.ID == RangeID(c.RangeOf(other)) && int64(s.GCFloor) < report.Compacted {

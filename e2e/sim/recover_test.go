@@ -75,9 +75,6 @@ func (c *Cluster) recoverWith(
 		for _, lost := range plan.Lost {
 			req.Lost = append(req.Lost, lost.Id)
 		}
-		for _, b := range plan.InDoubt {
-			req.AcceptInDoubt = append(req.AcceptInDoubt, b.Id)
-		}
 		return n.Recovery().RangeRecover(ctx, req)
 	})
 }
@@ -85,6 +82,15 @@ func (c *Cluster) recoverWith(
 func (c *Cluster) mustRecover(through int) *pontoonpb.RecoveryReport {
 	c.t.Helper()
 	report, err := c.tryRecover(context.Background(), through)
+	c.must(err)
+	c.Logf("recovered: %v", report)
+	return report
+}
+
+// mustRecoverPartial is mustRecover with --allow-partial-txns.
+func (c *Cluster) mustRecoverPartial(through int) *pontoonpb.RecoveryReport {
+	c.t.Helper()
+	report, err := c.recoverWith(context.Background(), through, &pontoonpb.RecoveryRequest{AllowPartialTxns: true})
 	c.must(err)
 	c.Logf("recovered: %v", report)
 	return report
@@ -242,7 +248,7 @@ func TestRecoverUnderLoad(t *testing.T) {
 		time.Sleep(noticed)
 
 		began, stopReads := time.Now(), c.readRecorded(up)
-		report := c.mustRecover(up[rng.IntN(len(up))])
+		report := c.mustRecoverPartial(up[rng.IntN(len(up))])
 		c.awaitAllServe(time.Minute - time.Since(began))
 		t.Logf("%d ranges served %v after the command", len(report.Ranges), time.Since(began))
 		time.Sleep(3 * time.Second)
@@ -349,7 +355,7 @@ func TestRecoverWhileReshaping(t *testing.T) {
 		time.Sleep(noticed)
 		writes := stop()
 		reshaping.Wait()
-		report := c.mustRecover(up[1])
+		report := c.mustRecoverPartial(up[1])
 		c.awaitAllServe(time.Minute)
 		c.compareWithReport(writes, report, time.Now(), up[0])
 		if len(report.Ranges) > 0 { // otherwise the lost nodes are not removed
@@ -572,9 +578,12 @@ func TestRecoverLogTail(t *testing.T) {
 				}
 				c.lose(lost...)
 				time.Sleep(noticed)
-				plan, err := p.Recovery().RecoveryPlan(context.Background(), &pontoonpb.RecoveryRequest{})
+				req := &pontoonpb.RecoveryRequest{AllowPartialTxns: tail == "split"} // a split raises the mark to the last write
+				plan, err := p.Recovery().RecoveryPlan(context.Background(), req)
 				c.must(err)
-				if report := c.mustRecover(survivor); len(report.Ranges) != len(plan.Ranges)+ranges {
+				report, err := c.recoverWith(context.Background(), survivor, req)
+				c.must(err)
+				if len(report.Ranges) != len(plan.Ranges)+ranges {
 					t.Errorf("planned %v, recovered %v", plan, report)
 				}
 				c.awaitAllServe(noticed)

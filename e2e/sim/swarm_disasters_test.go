@@ -91,7 +91,9 @@ func (r *swarmRun) commitInDoubt(d *ids.Descriptor, survivor, witness *Node, los
 	}
 	c.lose(c.indexes(lost)...)
 	time.Sleep(noticed)
-	r.expect(time.Minute, "range recover", func(context.Context) error { return errorOf(c.tryRecover(ctx, survivor.index)) })
+	r.expect(time.Minute, "range recover", func(context.Context) error {
+		return errorOf(c.recoverWith(ctx, survivor.index, &pontoonpb.RecoveryRequest{AllowPartialTxns: true}))
+	})
 	var first int64 // the revision of the key's first event
 	r.expect(2*servedWithin, "the key in doubt is unlocked", func(ctx context.Context) error {
 		resp, err := r.at(survivor).kv().Put(ctx, &pb.PutRequest{Key: []byte(other + "-doubt"), PrevKv: true})

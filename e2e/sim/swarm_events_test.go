@@ -39,7 +39,8 @@ func (r *swarmRun) loseQuorumAndRecover() {
 		r.archiving.Store(true)
 		var report *pontoonpb.RecoveryReport
 		c.Eventually(time.Minute, fmt.Sprintf("seed %d: range recover", c.Seed()), func() (err error) {
-			report, err = c.tryRecover(context.Background(), oneOf(rng, c.staying()...).index)
+			req := &pontoonpb.RecoveryRequest{AllowPartialTxns: true} // the test knows that nothing is lost, but the nodes cannot
+			report, err = c.recoverWith(context.Background(), oneOf(rng, c.staying()...).index, req)
 			c.Logf("range recover: %v, %v", report, err)
 			return err
 		})

@@ -30,10 +30,10 @@ type RecoveryRequest struct {
 	Lost []uint64 `protobuf:"varint,1,rep,packed,name=lost,proto3" json:"lost,omitempty"`
 	// Replace keys without a surviving replica by empty ranges. Without it, such keys make both calls fail.
 	RecreateEmpty bool `protobuf:"varint,2,opt,name=recreate_empty,json=recreateEmpty,proto3" json:"recreate_empty,omitempty"`
-	// The IDs of the batches in doubt that the operator confirmed. RangeRecover fails if it finds any other.
-	AcceptInDoubt []string `protobuf:"bytes,3,rep,name=accept_in_doubt,json=acceptInDoubt,proto3" json:"accept_in_doubt,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	// Accept transactions that are left partly applied. Without it, that risk makes both calls fail. recreate_empty implies it.
+	AllowPartialTxns bool `protobuf:"varint,4,opt,name=allow_partial_txns,json=allowPartialTxns,proto3" json:"allow_partial_txns,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *RecoveryRequest) Reset() {
@@ -80,11 +80,11 @@ func (x *RecoveryRequest) GetRecreateEmpty() bool {
 	return false
 }
 
-func (x *RecoveryRequest) GetAcceptInDoubt() []string {
+func (x *RecoveryRequest) GetAllowPartialTxns() bool {
 	if x != nil {
-		return x.AcceptInDoubt
+		return x.AllowPartialTxns
 	}
-	return nil
+	return false
 }
 
 type RecoveryReport struct {
@@ -99,6 +99,7 @@ type RecoveryReport struct {
 	InDoubt        []*BatchInDoubt `protobuf:"bytes,7,rep,name=in_doubt,json=inDoubt,proto3" json:"in_doubt,omitempty"`
 	// The lost nodes that have refused the data directory of a surviving node, or whose own was refused.
 	Diverged      []*RecoveryNode `protobuf:"bytes,8,rep,name=diverged,proto3" json:"diverged,omitempty"`
+	ChecksTxns    bool            `protobuf:"varint,9,opt,name=checks_txns,json=checksTxns,proto3" json:"checks_txns,omitempty"` // false in 0.8.0, which behaves as if allow_partial_txns were set
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -187,6 +188,13 @@ func (x *RecoveryReport) GetDiverged() []*RecoveryNode {
 		return x.Diverged
 	}
 	return nil
+}
+
+func (x *RecoveryReport) GetChecksTxns() bool {
+	if x != nil {
+		return x.ChecksTxns
+	}
+	return false
 }
 
 // BatchInDoubt is a batch of transactions that holds locks, and whose outcome the placement group may have lost. A rebuild of
@@ -440,11 +448,11 @@ var File_recovery_proto protoreflect.FileDescriptor
 
 const file_recovery_proto_rawDesc = "" +
 	"\n" +
-	"\x0erecovery.proto\x12\tpontoonpb\x1a\x0ftransport.proto\x1a\ttxn.proto\"t\n" +
+	"\x0erecovery.proto\x12\tpontoonpb\x1a\x0ftransport.proto\x1a\ttxn.proto\"\x80\x01\n" +
 	"\x0fRecoveryRequest\x12\x12\n" +
 	"\x04lost\x18\x01 \x03(\x04R\x04lost\x12%\n" +
-	"\x0erecreate_empty\x18\x02 \x01(\bR\rrecreateEmpty\x12&\n" +
-	"\x0faccept_in_doubt\x18\x03 \x03(\tR\racceptInDoubt\"\xe8\x02\n" +
+	"\x0erecreate_empty\x18\x02 \x01(\bR\rrecreateEmpty\x12,\n" +
+	"\x12allow_partial_txns\x18\x04 \x01(\bR\x10allowPartialTxnsJ\x04\b\x03\x10\x04\"\x89\x03\n" +
 	"\x0eRecoveryReport\x12+\n" +
 	"\x04lost\x18\x01 \x03(\v2\x17.pontoonpb.RecoveryNodeR\x04lost\x121\n" +
 	"\x06ranges\x18\x02 \x03(\v2\x19.pontoonpb.RecoveredRangeR\x06ranges\x12 \n" +
@@ -453,7 +461,9 @@ const file_recovery_proto_rawDesc = "" +
 	"\rorphaned_keys\x18\x05 \x01(\x03R\forphanedKeys\x12(\n" +
 	"\x10lost_have_quorum\x18\x06 \x01(\bR\x0elostHaveQuorum\x122\n" +
 	"\bin_doubt\x18\a \x03(\v2\x17.pontoonpb.BatchInDoubtR\ainDoubt\x123\n" +
-	"\bdiverged\x18\b \x03(\v2\x17.pontoonpb.RecoveryNodeR\bdiverged\"~\n" +
+	"\bdiverged\x18\b \x03(\v2\x17.pontoonpb.RecoveryNodeR\bdiverged\x12\x1f\n" +
+	"\vchecks_txns\x18\t \x01(\bR\n" +
+	"checksTxns\"~\n" +
 	"\fBatchInDoubt\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12&\n" +
 	"\x04keys\x18\x02 \x03(\v2\x12.pontoonpb.KeySpanR\x04keys\x12\x1c\n" +

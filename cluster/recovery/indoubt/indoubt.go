@@ -50,14 +50,6 @@ func compareSpans(a, b *pontoonpb.KeySpan) int {
 	return cmp.Or(bytes.Compare(a.Start, b.Start), bytes.Compare(a.End, b.End))
 }
 
-// IDs returns the value of RecoveryRequest.AcceptInDoubt that accepts all batches of a list.
-func IDs(list []*pontoonpb.BatchInDoubt) (out []string) {
-	for _, b := range list {
-		out = append(out, b.Id)
-	}
-	return out
-}
-
 // Keys returns the exact keys of a batch in printable form.
 func Keys(b *pontoonpb.BatchInDoubt) (out []string) {
 	for _, k := range b.Keys {

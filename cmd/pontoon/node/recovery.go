@@ -14,6 +14,7 @@ func (f *frontend) openRecovery() (err error) {
 		Placement: n.placement, PlacementGroups: n.placementGroups, Client: n.client, Wall: n.wall,
 		Leases: f.leases, Revoker: f.txns, Members: n.lastKnownMembers, Sighted: n.claims.Sighted, Logger: n.log,
 		Obstacle: n.registrar.recoveryObstacle, RefusedBy: n.guard.RefusedBy, Diverged: n.divergedPeers, Fence: n.peers.Fence,
+		Claims: claimRecorder(n).Claims, Coordinated: f.txns.Coordinated,
 		AuthVersion: func() uint64 { return max(n.users.Heard(), n.users.Copy().Version()) },
 	})
 	return err

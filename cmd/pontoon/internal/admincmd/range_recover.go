@@ -2,6 +2,7 @@ package admincmd
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"slices"
@@ -26,6 +27,12 @@ import (
 // server limits every step.
 const recoverTimeout = 30 * time.Minute
 
+// planTimeout is the minimum timeout of the plan, which waits for unreachable nodes and for transactions in flight.
+const planTimeout = time.Minute
+
+var errUnchecked = errors.New("nothing was changed: this node runs a release that cannot check whether the recovery leaves " +
+	"transactions partly applied; upgrade the surviving nodes and retry, or pass --allow-partial-txns to accept that")
+
 func newRangeRecoverCommand() *cobra.Command {
 	var o cli.ChangeOptions
 	req := &pontoonpb.RecoveryRequest{}
@@ -37,6 +44,9 @@ serving. The command prints a plan and asks before it changes anything.
 
 This can lose acknowledged writes, and it permanently removes all unreachable nodes. If a lost node can still be
 started, start it instead. Otherwise make sure that the lost nodes stay stopped.
+
+It rewinds no range. So it refuses if a transaction could be left partly applied, which is likely if any transaction
+across ranges has run since shortly before the loss. --allow-partial-txns accepts that.
 
 If the command is interrupted, run it again.`,
 		Example:           "  pontoon range recover --dry-run\n  pontoon range recover",
@@ -56,7 +66,9 @@ If the command is interrupted, run it again.`,
 	}
 	o.Register(cmd, false)
 	cmd.Flags().BoolVar(&req.RecreateEmpty, "recreate-empty", false,
-		"replace ranges that have no surviving replica with empty ones; their keys are lost permanently")
+		"replace ranges that have no surviving replica with empty ones; their keys are lost permanently (implies --allow-partial-txns)")
+	cmd.Flags().BoolVar(&req.AllowPartialTxns, "allow-partial-txns", false,
+		"recover even if transactions, deletes or lease revocations across ranges may be left partly applied")
 	return cmd
 }
 
@@ -65,7 +77,7 @@ func recoverRanges(
 	tenants func() ([]*pontoonpb.AuthTenant, error), status func() (*pontoonpb.OverviewResponse, error),
 ) error {
 	out := cmd.OutOrStdout()
-	planning, cancel := context.WithTimeout(ctx, max(o.Timeout, 30*time.Second))
+	planning, cancel := context.WithTimeout(ctx, max(o.Timeout, planTimeout))
 	defer cancel()
 	plan, err := c.RecoveryPlan(planning, req)
 	if err != nil {
@@ -76,8 +88,15 @@ func recoverRanges(
 		printLackOfSpace(out, status)
 		return nil
 	}
+	allowsPartial := req.AllowPartialTxns || req.RecreateEmpty
+	if !plan.ChecksTxns && !allowsPartial {
+		return errUnchecked
+	}
 	if err := printRecoveryPlan(out, plan); err != nil {
 		return err
+	}
+	if allowsPartial {
+		fmt.Fprintln(out, "Transactions across ranges may be left partly applied.")
 	}
 	isPlacement := func(r *pontoonpb.RecoveredRange) bool { return r.Range.GetId() == uint64(ids.PlacementRange) }
 	if !slices.ContainsFunc(plan.Ranges, isPlacement) { // listing the tenants needs its quorum
@@ -89,7 +108,6 @@ func recoverRanges(
 	for _, n := range plan.Lost {
 		req.Lost = append(req.Lost, n.Id)
 	}
-	req.AcceptInDoubt = indoubt.IDs(plan.InDoubt)
 	done, err := c.RangeRecover(ctx, req)
 	if err != nil {
 		return err
@@ -144,7 +162,7 @@ func printRecoveryPlan(w io.Writer, plan *pontoonpb.RecoveryReport) error {
 	}
 	for _, r := range plan.Ranges {
 		if d := wire.DescriptorFromProto(r.Range); d.ID != ids.PlacementRange && ids.UserSpace.Covers(d.Span) {
-			fmt.Fprintln(w, "Acknowledged writes may be lost, and cross-range transactions may be left partly applied.\n"+
+			fmt.Fprintln(w, "Acknowledged writes may be lost.\n"+
 				"The history of all ranges will be compacted. Watchers of these ranges, and any that resume, have to list again.")
 			break
 		}

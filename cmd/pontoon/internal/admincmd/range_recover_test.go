@@ -16,7 +16,10 @@ import (
 )
 
 // fakeRecovery has one range without quorum, and records the nodes that it is told to fence.
-type fakeRecovery struct{ fenced []uint64 }
+type fakeRecovery struct {
+	fenced     []uint64
+	checksTxns bool
+}
 
 func (f *fakeRecovery) RecoveryPlan(context.Context, *pontoonpb.RecoveryRequest, ...grpc.CallOption) (*pontoonpb.RecoveryReport, error) {
 	return &pontoonpb.RecoveryReport{
@@ -29,14 +32,12 @@ func (f *fakeRecovery) RecoveryPlan(context.Context, *pontoonpb.RecoveryRequest,
 			Empty: true,
 		}},
 		LostHaveQuorum: true,
+		ChecksTxns:     f.checksTxns,
 		InDoubt:        []*pontoonpb.BatchInDoubt{{Id: "b1"}},
 	}, nil
 }
 
 func (f *fakeRecovery) RangeRecover(ctx context.Context, r *pontoonpb.RecoveryRequest, _ ...grpc.CallOption) (*pontoonpb.RecoveryReport, error) {
-	if !slices.Contains(r.AcceptInDoubt, "b1") {
-		return nil, errors.New("the batch in doubt was not accepted")
-	}
 	f.fenced = r.Lost
 	return f.RecoveryPlan(ctx, r)
 }
@@ -75,7 +76,7 @@ func TestRecoverAsks(t *testing.T) {
 		fenced             []uint64
 	}{{fails: true}, {dryRun: true}, {yes: true, dryRun: true}, {yes: true, fenced: []uint64{6, 7}}} {
 		var out strings.Builder
-		cmd, f := &cobra.Command{}, &fakeRecovery{}
+		cmd, f := &cobra.Command{}, &fakeRecovery{checksTxns: true}
 		cmd.SetOut(&out)
 		cmd.SetIn(strings.NewReader("y\n")) // not a terminal
 		err := recoverRanges(t.Context(), &cli.ChangeOptions{Yes: tc.yes, DryRun: tc.dryRun}, cmd, f, &pontoonpb.RecoveryRequest{}, tenants, nil)
@@ -95,6 +96,21 @@ func TestRecoverAsks(t *testing.T) {
 			if !strings.Contains(out.String(), want) {
 				t.Errorf("%+v: no %q in:\n%s", tc, want, out.String())
 			}
+		}
+	}
+}
+
+// TestRecoverThroughEarlierRelease: such a node checks no transactions, and --yes does not accept that.
+func TestRecoverThroughEarlierRelease(t *testing.T) {
+	tenants := func() ([]*pontoonpb.AuthTenant, error) { return nil, nil }
+	for _, req := range []*pontoonpb.RecoveryRequest{{}, {AllowPartialTxns: true}, {RecreateEmpty: true}} {
+		var out strings.Builder
+		cmd, f := &cobra.Command{}, &fakeRecovery{}
+		cmd.SetOut(&out)
+		allowed := req.AllowPartialTxns || req.RecreateEmpty
+		err := recoverRanges(t.Context(), &cli.ChangeOptions{Yes: true}, cmd, f, req, tenants, nil)
+		if errors.Is(err, errUnchecked) == allowed || (f.fenced != nil) != allowed {
+			t.Errorf("%v: fenced %v, error %v", req, f.fenced, err)
 		}
 	}
 }
