@@ -21,8 +21,11 @@ var swarmEpisodes = map[string]func(*swarmRun){
 	"absence": (*swarmRun).absence, "no-sequencer": (*swarmRun).loseSequencer, "stuck-leader": (*swarmRun).stallLeader,
 	"slow-disk": (*swarmRun).slowDisk, "crashes": (*swarmRun).crashes, "on-demand": (*swarmRun).growOnDemand, "small-node": (*swarmRun).relieveSmallNode,
 	"range-outages": (*swarmRun).rangeOutages, "comparisons": (*swarmRun).overtakeComparisons,
-	"latent-corruption": (*swarmRun).corruptLatently, "tight-ranges": (*swarmRun).squeezeRanges,
+	"latent-corruption": (*swarmRun).corruptLatently, "tight-ranges": (*swarmRun).squeezeRanges, "calm": (*swarmRun).calm,
 }
+
+// calm injects no faults. It gives a history to a run that is about its last steps.
+func (*swarmRun) calm() { time.Sleep(time.Second) }
 
 // storm injects short, overlapping faults, and changes the ranges and the membership meanwhile.
 func (r *swarmRun) storm() {

@@ -10,7 +10,7 @@ import (
 	"github.com/pontoon-kv/pontoon/cmd/pontoon/node"
 )
 
-const modeNames = "crashes, transactions, lost-anchor, mishaps, tiny-budgets, or a name in soloEpisodes or swarmMishaps"
+const modeNames = "crashes, transactions, lost-anchor, recoveries, mishaps, tiny-budgets, or a name in soloEpisodes or swarmMishaps"
 
 var modeFlag = flag.String("sim.mode", "", "run short seeds of TestSwarm in this `mode`: "+modeNames)
 
@@ -70,6 +70,17 @@ func drawInMode(seed uint64, mode string) (*swarm, error) {
 		if s.toleratesMishaps() && seed%3 != 0 && !s.on["small-ranges"] {
 			s.episodes = append(s.episodes, "latent-corruption")
 		}
+		if seed%4 == 1 && s.allows("applications") { // the keys must not get a range each
+			s.useRecoveries()
+		}
+		return s, nil
+	case "recoveries":
+		s := drawLean(seed, rng, []string{"compaction", "repair", "long-timeout"}, ^slowVolumes)
+		s.opt.Nodes = oneOf(rng, 2, 3, 3, 3, 3, 4, 5, 6)
+		s.opt.Replicas = min(s.opt.Nodes, 3)
+		s.use(oneOf(rng, "deletes-in-pieces", "shared-batches"))
+		s.episodes = []string{"calm"}
+		s.useRecoveries()
 		return s, nil
 	case "tiny-budgets":
 		s, err := drawInMode(seed, "")
@@ -140,6 +151,15 @@ func (s *swarm) use(features ...string) {
 		if !s.on[name] {
 			s.on[name], s.names = true, append(s.names, name)
 		}
+	}
+}
+
+// useRecoveries adds checkRecoveries to the plan. That destroys nodes only if no later step needs them.
+func (s *swarm) useRecoveries() {
+	s.use("recoveries")
+	later := []string{"corruption", "lost-anchor", "destruction", "lost-neighbor", "lost-placement", "staggered-images"}
+	if !slices.ContainsFunc(later, func(name string) bool { return s.on[name] }) {
+		s.use("lost-quorum")
 	}
 }
 

@@ -77,6 +77,9 @@ func (s *swarm) run(t *testing.T) {
 	if r.checkConverges(); !t.Failed() {
 		r.checkHistory()
 	}
+	if s.on["recoveries"] && !t.Failed() {
+		r.checkRecoveries(t)
+	}
 	if s.on["corruption"] && !t.Failed() {
 		r.corruptReplica()
 	}
@@ -128,6 +131,10 @@ func (s *swarm) setThresholds() (lowered []string) {
 	if s.twoRevocationSlots() { // a few stuck revocations must be able to take all slots
 		threshold.Set("lease.revokeConcurrencyDefault", 1)
 		threshold.Set("lease.slowMax", 1)
+	}
+	if s.on["deletes-in-pieces"] {
+		threshold.Set("overlay.scanKeysMax", 6)
+		threshold.Set("pipeline.spanDeletionPieceDefault", 2)
 	}
 	if s.on["shared-batches"] { // a few clients must be enough to share a coordinator and its batches
 		threshold.Set("router.txnsCrowd", 1)

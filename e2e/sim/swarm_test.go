@@ -26,6 +26,7 @@ var forFlag = flag.Duration("sim.for", 0, "run fresh seeds of TestSwarm for this
 //longtest:search -sim.seeds=10 -sim.mode=mishaps
 //longtest:search -sim.seeds=10 -sim.mode=transactions
 //longtest:search -sim.seeds=10 -sim.mode=lost-anchor
+//longtest:search -sim.seeds=10 -sim.mode=recoveries
 //longtest:search -sim.seeds=10 -sim.mode=outage
 //longtest:search -sim.seeds=10 -sim.mode=no-sequencer
 //longtest:search -sim.seeds=10 -sim.mode=idle
