@@ -45,10 +45,7 @@ type run struct {
 
 // RecoveryPlan implements pontoonpb.RecoveryServer.
 func (s *Service) RecoveryPlan(ctx context.Context, req *pontoonpb.RecoveryRequest) (*pontoonpb.RecoveryReport, error) {
-	r, err := s.prepare(ctx, req)
-	if err == nil {
-		err = r.checkWhole(ctx)
-	}
+	r, err := s.prepareWhole(ctx, req)
 	if err != nil {
 		return nil, asStatus(err, "failed to plan the recovery: %s; nothing was changed")
 	}
@@ -60,12 +57,9 @@ func (s *Service) RangeRecover(ctx context.Context, req *pontoonpb.RecoveryReque
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(s.work.Context(), cancel)()
-	r, err := s.prepare(ctx, req)
+	r, err := s.prepareWhole(ctx, req)
 	if err == nil {
 		err = r.checkConfirmed(req.GetLost())
-	}
-	if err == nil {
-		err = r.checkWhole(ctx)
 	}
 	if err != nil {
 		return nil, asStatus(err, "failed to plan the recovery: %s; nothing was changed")

@@ -10,6 +10,9 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/revision/decider"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 )
 
 // A recovery rewinds nothing, because the healthy ranges may have served for hours. So it refuses, unless the operator
@@ -26,6 +29,7 @@ const (
 	// attemptsEndWithin is longer than an attempt takes to give up on a range without quorum.
 	attemptsEndWithin = 10 * time.Second
 	attemptsPoll      = 250 * time.Millisecond
+	checksMax         = 5
 )
 
 // clearance records that a range may be rebuilt from its replica on a node. A resumed recovery needs it, because the
@@ -41,12 +45,36 @@ func (r *run) isCleared(g *Range) bool {
 	})
 }
 
+// mayBeForked reports whether a range has a replica on a node whose history conflicts with another's. Old copies of disks
+// may have formed a quorum, and claimed revisions whose writes they lack.
+func (v *survey) mayBeForked(g *Range) bool {
+	return slices.ContainsFunc(g.Newest.Desc.Replicas, func(r ids.ReplicaDesc) bool {
+		refused := v.up(r.Node) && !v.votes(r.Node)
+		return refused || v.diverged(r.Node)
+	})
+}
+
 // atRisk returns the ranges of user keys whose survivors may lack committed entries, and that no earlier run has cleared.
 func (r *run) atRisk() []*Range {
 	return slices.DeleteFunc(r.targets(), func(g *Range) bool {
-		hasEverything := g.SawAllCommits(r.votes) && g.Discarded == nil
+		hasEverything := g.SawAllCommits(r.votes) && g.Discarded == nil && !r.mayBeForked(g)
 		return !isUser(g) || hasEverything || r.isCleared(g)
 	})
+}
+
+// prepareWhole is prepare with checkWhole. It starts over if the check fails without a result, as it does when a healthy
+// range merges or moves after the survey.
+func (s *Service) prepareWhole(ctx context.Context, req *pontoonpb.RecoveryRequest) (*run, error) {
+	for try := 1; ; try++ {
+		r, err := s.prepare(ctx, req)
+		if err != nil {
+			return nil, err
+		}
+		err = r.checkWhole(ctx)
+		if err == nil || status.Code(err) == codes.FailedPrecondition || try == checksMax {
+			return r, err
+		}
+	}
 }
 
 // checkWhole refuses if the recovery could leave a transaction partly applied, unless the operator allows that.
@@ -91,6 +119,9 @@ func (r *run) examine(ctx context.Context, atRisk []*Range) (open map[ids.Attemp
 		return nil, err
 	}
 	for _, g := range atRisk {
+		if all.Mark > 0 && r.mayBeForked(g) {
+			return nil, r.refusePartial("range %d may have run on an old copy of a disk, and may lack its part of any transaction", g.ID)
+		}
 		if proof := all.Proofs[g.ID]; all.Mark > proof {
 			return nil, r.refusePartial("range %d is complete only up to revision %d, and may lack its part of a transaction "+
 				"that range %d has at up to revision %d", g.ID, proof, all.Marked, all.Mark)

@@ -77,7 +77,7 @@ func testIncompleteBackups(t *testing.T, seed uint64, lostKey string) {
 	if st := c.backupStatus(up[0]); !strings.Contains(st.Error, p.Gaps.String()) || !st.Last.Time.IsZero() || st.Running {
 		t.Errorf("status: %+v", st)
 	}
-	c.mustRecover(up[0])
+	c.mustRecoverPartial(up[0])
 	c.Eventually(2*time.Minute, "a complete backup", func() error {
 		if st := c.backupStatus(up[0]); st.Error != "" || st.Last.Time.IsZero() || !st.Incomplete.Time.IsZero() {
 			return fmt.Errorf("status: %+v", st)

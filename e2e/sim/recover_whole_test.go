@@ -217,3 +217,30 @@ func TestRecoverOneOfTwo(t *testing.T) {
 		}
 	})
 }
+
+// TestRecoverDistrustsOldDisk: the claims of a range count for nothing once it has a replica on a refused disk.
+func TestRecoverDistrustsOldDisk(t *testing.T) {
+	fleetTest(t, "after a Txn", Options{Nodes: 3, Replicas: 3}, func(f *fleet) {
+		f.logs.genuine.Store(false)
+		f.must(putAll(f.Cluster, 1, Key(0), Key(Keys-1)))
+		time.Sleep(2 * time.Second)
+		refused := f.Node(1)
+		f.Kill(2)
+		f.expectServing(refused)
+		old := refused.image(100)
+		mustPut(t, f.Cluster, 1, "lost", "x")
+		time.Sleep(time.Second)
+		f.Kill(1)
+		refused.setDisk(old)
+		f.restartIfExited(refused)
+		f.expectNoWrites(refused)
+		f.lose(3)
+		f.restartIfExited(refused)
+		f.Restart(2)
+		time.Sleep(noticed)
+		if _, err := f.tryRecover(f.t.Context(), 2); err == nil || !strings.Contains(err.Error(), "old copy of a disk") {
+			f.t.Errorf("got %v, want a refusal", err)
+		}
+		f.mustRecoverPartial(2)
+	})
+}

@@ -17,6 +17,7 @@ import (
 	"github.com/pontoon-kv/pontoon/e2e/history"
 	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
@@ -157,7 +158,7 @@ func TestTxnIsNotRepeatedAfterRecovery(t *testing.T) {
 		}
 		c.lose(lost...)
 		c.Eventually(time.Minute, "the recovery", func() error {
-			report, err := c.tryRecover(t.Context(), c.Sequencer())
+			report, err := c.recoverWith(t.Context(), c.Sequencer(), &pontoonpb.RecoveryRequest{AllowPartialTxns: true})
 			if err == nil && recoveredRange(report, Key(r.a)) == nil {
 				err = errors.New("the range is not rebuilt")
 			}

@@ -30,6 +30,8 @@ type RecoveryRequest struct {
 	Lost []uint64 `protobuf:"varint,1,rep,packed,name=lost,proto3" json:"lost,omitempty"`
 	// Replace keys without a surviving replica by empty ranges. Without it, such keys make both calls fail.
 	RecreateEmpty bool `protobuf:"varint,2,opt,name=recreate_empty,json=recreateEmpty,proto3" json:"recreate_empty,omitempty"`
+	// The IDs of the batches in doubt that the operator confirmed. Only nodes of 0.8.0 read it.
+	AcceptInDoubt []string `protobuf:"bytes,3,rep,name=accept_in_doubt,json=acceptInDoubt,proto3" json:"accept_in_doubt,omitempty"`
 	// Accept transactions that are left partly applied. Without it, that risk makes both calls fail. recreate_empty implies it.
 	AllowPartialTxns bool `protobuf:"varint,4,opt,name=allow_partial_txns,json=allowPartialTxns,proto3" json:"allow_partial_txns,omitempty"`
 	unknownFields    protoimpl.UnknownFields
@@ -78,6 +80,13 @@ func (x *RecoveryRequest) GetRecreateEmpty() bool {
 		return x.RecreateEmpty
 	}
 	return false
+}
+
+func (x *RecoveryRequest) GetAcceptInDoubt() []string {
+	if x != nil {
+		return x.AcceptInDoubt
+	}
+	return nil
 }
 
 func (x *RecoveryRequest) GetAllowPartialTxns() bool {
@@ -448,11 +457,12 @@ var File_recovery_proto protoreflect.FileDescriptor
 
 const file_recovery_proto_rawDesc = "" +
 	"\n" +
-	"\x0erecovery.proto\x12\tpontoonpb\x1a\x0ftransport.proto\x1a\ttxn.proto\"\x80\x01\n" +
+	"\x0erecovery.proto\x12\tpontoonpb\x1a\x0ftransport.proto\x1a\ttxn.proto\"\xa2\x01\n" +
 	"\x0fRecoveryRequest\x12\x12\n" +
 	"\x04lost\x18\x01 \x03(\x04R\x04lost\x12%\n" +
-	"\x0erecreate_empty\x18\x02 \x01(\bR\rrecreateEmpty\x12,\n" +
-	"\x12allow_partial_txns\x18\x04 \x01(\bR\x10allowPartialTxnsJ\x04\b\x03\x10\x04\"\x89\x03\n" +
+	"\x0erecreate_empty\x18\x02 \x01(\bR\rrecreateEmpty\x12&\n" +
+	"\x0faccept_in_doubt\x18\x03 \x03(\tR\racceptInDoubt\x12,\n" +
+	"\x12allow_partial_txns\x18\x04 \x01(\bR\x10allowPartialTxns\"\x89\x03\n" +
 	"\x0eRecoveryReport\x12+\n" +
 	"\x04lost\x18\x01 \x03(\v2\x17.pontoonpb.RecoveryNodeR\x04lost\x121\n" +
 	"\x06ranges\x18\x02 \x03(\v2\x19.pontoonpb.RecoveredRangeR\x06ranges\x12 \n" +

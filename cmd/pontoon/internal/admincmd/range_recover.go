@@ -108,6 +108,11 @@ func recoverRanges(
 	for _, n := range plan.Lost {
 		req.Lost = append(req.Lost, n.Id)
 	}
+	if !plan.ChecksTxns { // such a node wants consent to each batch instead
+		for _, b := range plan.InDoubt {
+			req.AcceptInDoubt = append(req.AcceptInDoubt, b.Id)
+		}
+	}
 	done, err := c.RangeRecover(ctx, req)
 	if err != nil {
 		return err

@@ -38,6 +38,9 @@ func (f *fakeRecovery) RecoveryPlan(context.Context, *pontoonpb.RecoveryRequest,
 }
 
 func (f *fakeRecovery) RangeRecover(ctx context.Context, r *pontoonpb.RecoveryRequest, _ ...grpc.CallOption) (*pontoonpb.RecoveryReport, error) {
+	if !f.checksTxns && !slices.Contains(r.AcceptInDoubt, "b1") {
+		return nil, errors.New("the batch in doubt was not accepted")
+	}
 	f.fenced = r.Lost
 	return f.RecoveryPlan(ctx, r)
 }
