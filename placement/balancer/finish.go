@@ -96,9 +96,12 @@ func (p *Planner) replaceLeaver(g *group, ready []int32) {
 
 // growsByTwo reports whether a range's next voter has to wait for a second one. An even number of voters
 // tolerates no more failures than the odd number below it, and has one more node that can fail. So it is
-// skipped, unless it is the target, or the declared members imply it.
+// skipped, unless it is the target, the declared members imply it, or a strict rule leaves no node for the second one.
 func (p *Planner) growsByTwo(g *group) bool {
 	voters := len(g.voters)
+	if p.survey.marks[g.i]&strict != 0 && g.pool.usable+g.pool.misplaced(g.voters) < voters+2 {
+		return false // a learner that waited forever would block the range's other changes
+	}
 	return len(g.stay) == voters && voters%2 == 1 && voters+1 < g.target && voters >= p.pools.factor.declared
 }
 

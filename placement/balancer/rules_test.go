@@ -233,6 +233,7 @@ func TestRuleSteps(t *testing.T) {
 		{"strict: moves to an eligible node", "a/z1 b/z1 c/z1 d/z2", "a b* c", onlyZ2, "10 add d", "does not allow the replica on a"},
 		{"strict: keeps replicas on barred nodes", "a/z1 b/z1 c/z1 d/z3", "a* b c", onlyZ2, "", "next: nothing"},
 		{"strict: abandons a copy to a barred node", "a/z1 b/z2 c/z2 d/z2:lost", "b* c d a-", onlyZ2, "10 remove -a", "no complete copy"},
+		{"strict: awaits no second learner", "a/z1 b/z2 c/z2", "b* c+", onlyZ2, "10 promote c", "1 of 3 voters"},
 		{"a lower factor", "a b c d", "a* b c", rule.Rule{Replicas: 2}, "10 remove -b", "2 replicas"},
 		{"splits before it shrinks", "a b c", "a* b c", rule.Rule{Prefix: "000000", Replicas: 1}, `10 split "000001"`, "yet to be split"},
 		{"leader preference", "a/z1 b/z2 c/z3", "a* b c", rule.Rule{Leaders: []string{"zone=z3"}}, "10 lead c", "prefers c"},
