@@ -70,6 +70,8 @@ restore:
   # A point in time or a revision. Default: the latest.
   at: ""
   revision: 0
+  # earlier or later. Required if the users differ between the backups before and after that point.
+  usersFrom: ""
   # For encrypted backups: a Secret with the age private key under the key "identity".
   identitySecret: ""
   # The replication factor. Required with more than 3 nodes.

@@ -23,6 +23,10 @@ data:
   # A joining node passes this on, so that members which cannot use the Kubernetes API admit it.
   MEMBER_PUBLISHING: disabled
   {{- end }}
+  {{- with and (.Values.restore).location .Values.restore.usersFrom }}
+  # Pods fail until they get this, and a new pod template may not reach pods that are not ready.
+  PONTOON_IMPORT_USERS_FROM: {{ quote . }}
+  {{- end }}
   # What the next upgrade or installation must know about this one.
   chart: {{ quote .Chart.Name }}
   scheme: {{ include "pontoon.scheme" . }}
