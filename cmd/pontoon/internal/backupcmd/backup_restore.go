@@ -183,6 +183,9 @@ func (o *restoreOptions) putBack(
 		return err
 	}
 	defer changes.Close()
+	if err := checkRestoredAdoptions(ctx, c, a, p, o.scope.Prefix, changes); err != nil {
+		return err
+	}
 	tenants, kv, err := o.checkTenants(ctx, c, a, p, changes)
 	if err != nil {
 		return err
@@ -320,6 +323,9 @@ func (o *restoreOptions) writeFile(cmd *cobra.Command, a *archive.Archive) (err 
 	}
 	p, err := o.exportPoint(cmd, a)
 	if err != nil {
+		return err
+	}
+	if err := checkExportedAdoptions(cmd.Context(), a, p, o.scope.Prefix); err != nil {
 		return err
 	}
 	from := archive.Past{Archive: a, Point: p, Export: o.scope.Prefix != "", UsersFrom: o.usersFrom}
