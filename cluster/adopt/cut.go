@@ -115,7 +115,7 @@ func approach(ctx context.Context, all []*session, o CutOptions) error {
 // checkFaithful returns an error if clients would find equal keys, but not their order or their leases.
 func checkFaithful(all []*session) error {
 	for _, s := range all {
-		if err := s.rec.CheckOrder(); err != nil {
+		if err := cmp.Or(s.rec.CheckOrder(), s.checkLeaseOwners()); err != nil {
 			return err
 		}
 	}

@@ -142,6 +142,19 @@ func (a *Adopter) Hiding(ctx context.Context, r *Record) (Hiding, error) {
 	return Hiding{tenants, outside && !r.Clone}, err
 }
 
+// checkLeaseOwners returns an error if tenants would get keys with leases that are not theirs. The leases may have
+// appeared since the preview.
+func (s *session) checkLeaseOwners() error {
+	if s.rec.AllowUnowned || s.rec.Namespace != "" || len(s.tenants) == 0 || len(s.leases.listed) == 0 {
+		return nil
+	}
+	return fmt.Errorf("%w: abort the adoption, and adopt each tenant separately with --tenant, or accept that with pontoon adopt start %s --force",
+		ErrUnowned, s.rec.Name)
+}
+
+// ErrUnowned rejects an adoption that is wider than a tenant, and has leases.
+var ErrUnowned = errors.New("the tenants would not own the leases, so they could not renew them, and would lose their keys")
+
 // raiseStarts hides the history below the base revision from tenants.
 func (s *session) raiseStarts(ctx context.Context, tenants []*pontoonpb.AuthTenant) error {
 	for _, t := range tenants {

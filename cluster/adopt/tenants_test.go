@@ -245,3 +245,23 @@ func TestAbortWithFewTxnOps(t *testing.T) {
 		w.abortAll()
 	})
 }
+
+// The source has no lease when the adoption begins.
+func TestCutOfSeveralTenantsWithLeases(t *testing.T) {
+	inWorld(t, 1, []Spec{{Name: "a", Prefix: "/t/"}}, func(w *world) {
+		w.dst.setTenants("blue", "green")
+		src, a := w.sources["a"], w.adopter(unlimited)
+		src.remove("/t/~")
+		src.put("/t/blue/k", "", 0)
+		a.AllowUnowned = false
+		p, err := a.Plan(w.t.Context(), w.specs[0])
+		w.must(err)
+		w.must(a.Create(w.t.Context(), p))
+		src.leases[7] = 60
+		src.put("/t/green/k", "", 7)
+		_, err = a.Cut(w.t.Context(), []string{"a"}, stopSource)
+		w.wantError(err, "--force")
+		w.wantStopped(src, false)
+		w.must(w.cut(unlimited, stopSource))
+	})
+}

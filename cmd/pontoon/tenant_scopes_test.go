@@ -358,7 +358,9 @@ func TestAdoptSeveralTenants(t *testing.T) {
 		withTenantHost(t, "blue green other", func(dst tenantHost) {
 			dst.dir = h.dir
 			kept := dst.put("/other/k", "1")
-			dst.run(0, "adopt start x --from-snapshot $DIR/f --prefix / --exclude /other/ --yes", "(?s)cannot renew.*earlier history.*blue.*green.*other")
+			start := "adopt start x --from-snapshot $DIR/f --prefix / --exclude /other/ --yes"
+			dst.run(1, start, "could not renew.*--force")
+			dst.run(0, start+" --force", "(?s)cannot renew.*earlier history.*blue.*green.*other")
 			dst.run(0, "adopt cut x --max-pause 10m --keep-history 0 --yes", "(?s)earlier history.*blue.*green.*other")
 			dst.as("blue").wantKeys("a=1 b=1 c=1")
 			dst.as("green").wantCompacted(kept)

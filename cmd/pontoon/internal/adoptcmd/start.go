@@ -143,6 +143,9 @@ func (o *options) plan(ctx context.Context, cmd *cobra.Command, conn *cli.Conn, 
 		return nil, err
 	}
 	unowned := losesLeaseOwners(p, len(from))
+	if unowned && !o.force {
+		return nil, fmt.Errorf("%w: adopt each tenant separately with --tenant, or pass --force", adopt.ErrUnowned)
+	}
 	quotas, err := conn.QueryPlan(ctx, &pontoonpb.PlanQuery{Quotas: true})
 	if err = cmp.Or(err, checkQuotas(p, quotas.GetQuotas()), checkDisks(p, cluster.Nodes)); err != nil {
 		return nil, err
