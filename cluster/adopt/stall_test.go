@@ -200,7 +200,7 @@ func TestRequestEndsWithGrace(t *testing.T) {
 func TestEachRetryAsksAgain(t *testing.T) {
 	for name, command := range map[string]func(*world) error{
 		"cut":   func(w *world) error { return w.cut(unlimited, stopSource) },
-		"start": func(w *world) error { return w.adopter(unlimited).Follow(w.t.Context(), "a") },
+		"start": func(w *world) error { return w.adopter(1000).Follow(w.t.Context(), "a") },
 		"abort": func(w *world) error { return w.adopter(unlimited).Abort(w.t.Context(), "a") },
 	} {
 		t.Run(name, func(t *testing.T) {
