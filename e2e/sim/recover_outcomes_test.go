@@ -191,7 +191,7 @@ func TestBatchOutcomeLost(t *testing.T) {
 		r.expectListed(r.plan().InDoubt, false)
 		req := &pontoonpb.RecoveryRequest{Lost: []uint64{uint64(r.Node(1).id), uint64(r.Node(3).id)}}
 		_, err := r.Node(2).Process().Recovery().RangeRecover(r.t.Context(), req)
-		if err == nil || !strings.Contains(err.Error(), "partly applied") || r.plan().Interrupted {
+		if err == nil || !strings.Contains(err.Error(), "outcome of a batch") || r.plan().Interrupted {
 			r.t.Fatalf("the recovery has started without consent: %v", err)
 		}
 		r.expectListed(r.mustRecoverPartial(2).InDoubt, false)
