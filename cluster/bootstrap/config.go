@@ -39,7 +39,7 @@ type Config struct {
 	DiscoverySRV   string
 	// SameForAll is set if the flags say both how to create the cluster and how to join it.
 	SameForAll bool
-	// Expect is how many of the addresses in Join must respond before a bootstrap.
+	// Expect is how many nodes must respond at the addresses in Join before a bootstrap. 0 means one at each address.
 	Expect int
 
 	Dialer Dialer

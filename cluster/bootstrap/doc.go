@@ -25,6 +25,8 @@
 //	    ▼
 //	The node saves its identity and starts without replicas. Rebalancing gives it some.
 //
+// A member adds a node only with Consent.
+//
 // # The same flags on all nodes
 //
 // With both --initial-cluster and --join, each node decides by its data directory:
@@ -36,6 +38,6 @@
 //	is a removed node's    it moves the data aside, and joins as a new node
 //
 // The nodes that joined later may be the only ones with data, so Wait also asks every IP address of --join
-// (survivorSearch). If they are all down for longer than Timeout, that looks like a first start; WatchTwins then
-// reports the second cluster once they return.
+// (survivorSearch), and waits until the expected nodes respond. If those with data are not among them, and are down for
+// longer than Timeout, that looks like a first start; WatchTwins then reports the second cluster once they return.
 package bootstrap

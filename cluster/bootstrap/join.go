@@ -22,6 +22,10 @@ import (
 // cluster may not be bootstrapped yet.
 const joinTimeout = 30 * time.Second
 
+// refusalGrace is how long a node that one member has refused keeps trying the addresses that have not responded.
+// Members differ while a new token is rolled out, and the one that would consent may be restarting.
+const refusalGrace = 10 * time.Second
+
 // Join gets an identity from any node of an existing cluster. The caller saves it.
 func Join(ctx context.Context, c *Config) (Identity, error) {
 	var logged time.Time
@@ -32,7 +36,46 @@ func Join(ctx context.Context, c *Config) (Identity, error) {
 		ctx, cancel = context.WithTimeout(ctx, joinTimeout)
 		defer cancel()
 	}
-	req := &pontoonpb.IntroduceRequest{Name: c.Name, PeerUrls: c.memberURLs(), Add: len(c.Join) > 0}
+	j := newJoiner(c)
+	if len(j.addrs) == 0 {
+		return Identity{}, c.nobodyToJoin()
+	}
+	for {
+		intro, err := j.round(ctx)
+		if err != nil {
+			return Identity{}, err
+		}
+		if intro != nil {
+			return joinedIdentity(c, intro)
+		}
+		if time.Since(logged) >= LogInterval {
+			logged = time.Now()
+			c.Logger.Warn("waiting for a cluster member to accept the join request", zap.Error(cmp.Or(j.refusal, j.last)))
+		}
+		if !clock.Sleep(ctx, 500*time.Millisecond) {
+			return Identity{}, j.timedOut()
+		}
+	}
+}
+
+// joiner has the state of Join between its rounds of requests.
+type joiner struct {
+	cfg   *Config
+	req   *pontoonpb.IntroduceRequest
+	addrs []string
+
+	// A rejected handshake often shows only as a broken pipe, so the last TLS error is kept separately.
+	last, lastTLS error
+
+	refusal   error // the first one
+	refusedAt time.Time
+	refusedBy map[string]bool // they are not asked again, because each refusal is audited
+}
+
+func newJoiner(c *Config) *joiner {
+	req := &pontoonpb.IntroduceRequest{
+		Name: c.Name, PeerUrls: c.memberURLs(), Add: len(c.Join) > 0, Token: cmp.Or(c.Token, DefaultToken),
+	}
 	req.Declared = slices.ContainsFunc(c.InitialCluster, func(m Member) bool { return m.Name == c.Name })
 	addrs := slices.Clone(c.Join)
 	for _, m := range c.InitialCluster {
@@ -40,44 +83,70 @@ func Join(ctx context.Context, c *Config) (Identity, error) {
 			addrs = append(addrs, m.PeerURLs...)
 		}
 	}
-	if len(addrs) == 0 {
-		return Identity{}, c.nobodyToJoin()
-	}
-	// A rejected handshake often shows only as a broken pipe, so the last TLS error is kept separately.
-	var last, lastTLS error
-	for {
-		for _, e := range c.Dialer.endpoints(ctx, addrs) {
-			attempt, cancel := context.WithTimeout(ctx, 5*time.Second)
-			r := c.Dialer.ask(attempt, e, req)
-			cancel()
-			err := r.err
-			if err == nil {
-				return joinedIdentity(c, r.intro)
-			}
-			last = fmt.Errorf("%s: %s", e.addr, rejection.Text(err))
-			if rejection.TLSFailed(err) {
-				lastTLS = last
-			}
-			if Permanent(err) && c.SameForAll {
-				return Identity{}, c.AlreadyBootstrapped(Identity{}, err)
-			}
-			switch status.Code(err) {
-			case codes.FailedPrecondition, codes.NotFound, codes.PermissionDenied, codes.AlreadyExists:
-				return Identity{}, last
-			}
+	return &joiner{cfg: c, req: req, addrs: addrs, refusedBy: map[string]bool{}}
+}
+
+// round asks the endpoints in turn, until one introduces this node. An error is final. If both results are nil, another
+// round may succeed.
+func (j *joiner) round(ctx context.Context) (*pontoonpb.Introduction, error) {
+	c := j.cfg
+	undecided := false // an endpoint may yet consent
+	for _, e := range c.Dialer.endpoints(ctx, j.addrs) {
+		if j.refusedBy[e.target] {
+			continue
 		}
-		if time.Since(logged) >= LogInterval {
-			logged = time.Now()
-			c.Logger.Warn("waiting for a cluster member to accept the join request", zap.Error(last))
+		attempt, cancel := context.WithTimeout(ctx, 5*time.Second)
+		r := c.Dialer.ask(attempt, e, j.req)
+		cancel()
+		if r.err == nil {
+			return r.intro, nil
 		}
-		if !clock.Sleep(ctx, 500*time.Millisecond) {
-			err := flagerr.Invalid("join", "failed to join the cluster: %v", cmp.Or(lastTLS, last))
-			if lastTLS != nil {
-				return Identity{}, err.Fix("use a node's certificate; the log of the other node says why it was rejected")
+		j.last = fmt.Errorf("%s: %s", e.addr, rejection.Text(r.err))
+		if rejection.TLSFailed(r.err) {
+			j.lastTLS = j.last
+		}
+		switch {
+		case isRefusal(r.err):
+			j.refusedBy[e.target] = true
+			if j.refusal == nil {
+				j.refusal, j.refusedAt = j.last, time.Now()
 			}
-			return Identity{}, err.Fix("use the peer address of a running node")
+		case Permanent(r.err) && c.SameForAll:
+			return nil, c.AlreadyBootstrapped(Identity{}, r.err)
+		case endsJoin(r.err):
+			return nil, j.last
+		case !rejection.Is(r.err, rejection.NoCluster):
+			undecided = true
 		}
 	}
+	if j.refusal == nil {
+		return nil, nil
+	}
+	if undecided && time.Since(j.refusedAt) < refusalGrace {
+		return nil, nil
+	}
+	return nil, j.refusal
+}
+
+// endsJoin reports whether every member would reject the request with this error.
+func endsJoin(err error) bool {
+	switch status.Code(err) {
+	case codes.FailedPrecondition, codes.NotFound, codes.PermissionDenied, codes.AlreadyExists:
+		return true
+	}
+	return false
+}
+
+// timedOut returns the operator's error for a join whose time is up.
+func (j *joiner) timedOut() error {
+	if j.refusal != nil {
+		return j.refusal
+	}
+	err := flagerr.Invalid("join", "failed to join the cluster: %v", cmp.Or(j.lastTLS, j.last))
+	if j.lastTLS != nil {
+		return err.Fix("use a node's certificate; the log of the other node says why it was rejected")
+	}
+	return err.Fix("use the peer address of a running node")
 }
 
 func joinedIdentity(c *Config, m *pontoonpb.Introduction) (Identity, error) {

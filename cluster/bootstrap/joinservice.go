@@ -36,6 +36,9 @@ type MemberList interface {
 type JoinService struct {
 	Self    Identity
 	Members MemberList
+	// Consent is checked only before a node is added. A node that is about to bootstrap needs a true answer to its probes
+	// whatever its token is, or it would start a second cluster.
+	Consent Consent
 	// Add enters a node in the catalog.
 	Add func(context.Context, placement.NodeInfo) error
 	// Alive reports whether another node is connected.
@@ -82,6 +85,9 @@ func (s *JoinService) Admit(ctx context.Context, req *pontoonpb.IntroduceRequest
 		if !req.GetAdd() {
 			return nil, status.Errorf(codes.NotFound, "pontoon: no member has the peer URL %s: add it first with etcdctl member add, "+
 				"or start the node with --join", strings.Join(req.GetPeerUrls(), ","))
+		}
+		if err := s.Consent.check(ctx, req); err != nil {
+			return nil, err
 		}
 		name := req.GetName()
 		if name == s.DefaultName {

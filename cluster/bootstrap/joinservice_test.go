@@ -52,6 +52,7 @@ func TestJoin(t *testing.T) {
 			}}
 			s := &JoinService{
 				Self: Identity{Node: 1, ClusterID: 7, Layout: 3}, Members: members, Add: members.add,
+				Consent: Consent{TokenRequired: tokenRequired(false, nil)},
 				BeforeAdd: func(_ context.Context, peerURLs []string) error {
 					if peerURLs[0] == "http://n4" {
 						return status.Error(codes.PermissionDenied, "not announced")

@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/pontoon-kv/pontoon/internal/peer/rejection"
+	"github.com/pontoon-kv/pontoon/internal/sys/listener"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -67,14 +68,14 @@ func (s *survivorSearch) round(ctx context.Context) error {
 	}
 	listed, onlyListed := c.Dialer.endpoints(ctx, urls), true
 	s.running, s.down = nil, nil
-	responded := map[string]bool{}
+	var responded []endpoint
 	req := &pontoonpb.IntroduceRequest{Name: c.Name, PeerUrls: c.PeerURLs}
 	for _, r := range c.Dialer.askAll(ctx, c.Dialer.endpoints(ctx, c.Join), req) {
 		isListed := slices.ContainsFunc(listed, func(e endpoint) bool { return e.target == r.target })
 		onlyListed = onlyListed && isListed
 		text := r.target + ": " + rejection.Text(r.err)
 		if r.err == nil || rejection.Of(r.err) != nil {
-			responded[r.target] = true
+			responded = append(responded, r.endpoint)
 		}
 		switch {
 		case r.stalled:
@@ -94,7 +95,7 @@ func (s *survivorSearch) round(ctx context.Context) error {
 			s.down = append(s.down, text)
 		}
 	}
-	s.absent = max(0, c.Expect-len(responded))
+	s.absent = s.countAbsent(responded)
 	switch {
 	case len(s.down) > 0:
 		s.empty = 0
@@ -104,6 +105,37 @@ func (s *survivorSearch) round(ctx context.Context) error {
 		s.empty++
 	}
 	return nil
+}
+
+// countAbsent returns how many of the expected nodes are not among those that have responded.
+func (s *survivorSearch) countAbsent(responded []endpoint) (absent int) {
+	c := s.cfg
+	if c.Expect > 0 {
+		targets := map[string]bool{}
+		for _, e := range responded {
+			targets[e.target] = true
+		}
+		return max(0, c.Expect-len(targets))
+	}
+	if s.imported != nil { // the nodes that had joined the restored cluster start only once it serves
+		return 0
+	}
+	// Each address is judged by itself: two may lead to one node, and one node may respond at several IP addresses.
+	for _, addr := range c.Join {
+		if !c.isOwn(addr) && !slices.ContainsFunc(responded, func(e endpoint) bool { return e.addr == addr }) {
+			absent++
+		}
+	}
+	return absent
+}
+
+// isOwn reports whether this node advertises a peer address. Behind NAT, it may be unable to reach itself there.
+func (c *Config) isOwn(addr string) bool {
+	target, _ := listener.ParsePeer(addr, false)
+	return slices.ContainsFunc(c.PeerURLs, func(url string) bool {
+		own, _ := listener.ParsePeer(url, false)
+		return own == target
+	})
 }
 
 // blockers describes the nodes that have data, or are running and may have some. No timeout overrides them.

@@ -34,17 +34,18 @@ func TestWaitAsksJoinAddresses(t *testing.T) {
 		want        string
 		waits       bool
 	}{
-		"new node":              {then: ErrNoCluster},
-		"new node starts late":  {first: refused, after: Timeout / 2, then: ErrNoCluster},
-		"nothing there":         {then: refused, waits: true},
-		"survivor":              {then: unknown, want: ErrRejoin.Error()},
-		"survivor knows a disk": {then: status.Error(codes.FailedPrecondition, "data"), want: "already been bootstrapped"},
-		"survivor was down":     {first: refused, after: Timeout - time.Second, then: unknown, want: ErrRejoin.Error()},
-		"survivor starts":       {first: starting, after: 2 * Timeout, then: unknown, want: ErrRejoin.Error(), waits: true},
-		"survivor stops":        {first: starting, after: time.Second, then: refused, want: forever, waits: true},
-		"load balancer":         {first: ErrNoCluster, after: time.Second, then: unknown, want: ErrRejoin.Error()},
-		"untrusted":             {then: untrusted, want: forever, waits: true},
-		"untrusted restarts":    {first: untrusted, after: Timeout + time.Second, down: Timeout / 2, then: unknown, want: ErrRejoin.Error(), waits: true},
+		"new node":               {then: ErrNoCluster},
+		"new node starts late":   {first: refused, after: Timeout / 2, then: ErrNoCluster},
+		"nothing there":          {then: refused, want: forever, waits: true},
+		"survivor was down long": {first: refused, after: 2 * Timeout, then: unknown, want: ErrRejoin.Error(), waits: true},
+		"survivor":               {then: unknown, want: ErrRejoin.Error()},
+		"survivor knows a disk":  {then: status.Error(codes.FailedPrecondition, "data"), want: "already been bootstrapped"},
+		"survivor was down":      {first: refused, after: Timeout - time.Second, then: unknown, want: ErrRejoin.Error()},
+		"survivor starts":        {first: starting, after: 2 * Timeout, then: unknown, want: ErrRejoin.Error(), waits: true},
+		"survivor stops":         {first: starting, after: time.Second, then: refused, want: forever, waits: true},
+		"load balancer":          {first: ErrNoCluster, after: time.Second, then: unknown, want: ErrRejoin.Error()},
+		"untrusted":              {then: untrusted, want: forever, waits: true},
+		"untrusted restarts":     {first: untrusted, after: Timeout + time.Second, down: Timeout / 2, then: unknown, want: ErrRejoin.Error(), waits: true},
 
 		"expected node has no address": {expect: 2, then: ErrNoCluster, want: forever, waits: true},
 		"expected node is new":         {expect: 1, first: refused, after: 2 * Timeout, then: ErrNoCluster, waits: true},
@@ -82,6 +83,31 @@ func TestWaitAsksJoinAddresses(t *testing.T) {
 				})
 			}
 		})
+	}
+}
+
+// TestExpectedNodes: of the --join addresses of n1, only those of n2 respond.
+func TestExpectedNodes(t *testing.T) {
+	const self, up, upByName, down = "10.0.0.1:2380", "10.0.0.2:2380", "n2:2380", "10.0.0.3:2380"
+	responded := []endpoint{{addr: up, target: up}, {addr: upByName, target: up}, {addr: upByName, target: "[fd00::2]:2380"}}
+	for name, tc := range map[string]struct {
+		join           []string
+		expect, absent int
+		imported       *Identity
+	}{
+		"all respond":         {join: []string{up, upByName, up}},
+		"own address":         {join: []string{self, up}},
+		"one is down":         {join: []string{upByName, down}, absent: 1},
+		"lower count":         {join: []string{up, down}, expect: 1},
+		"import":              {join: []string{up, down}, imported: &Identity{}},
+		"import with a count": {join: []string{up, down}, imported: &Identity{}, expect: 3, absent: 1},
+	} {
+		c := cluster(3, 1)
+		c.Join, c.Expect = tc.join, tc.expect
+		search := survivorSearch{cfg: c, imported: tc.imported}
+		if got := search.countAbsent(responded); got != tc.absent {
+			t.Errorf("%s: %d nodes are absent, want %d", name, got, tc.absent)
+		}
 	}
 }
 

@@ -58,7 +58,7 @@ func TestChartValues(t *testing.T) {
 	env := variables(t, set)
 	for _, want := range []string{
 		"PONTOON_JOIN=$(SCHEME)://store-peers.$(POD_NAMESPACE).svc:2380", "SCHEME=https", "PONTOON_LEADER_POLICY=spread",
-		"PONTOON_QUOTA_BACKEND_BYTES=8589934592", "AWS_REGION=eu-west-1",
+		"PONTOON_QUOTA_BACKEND_BYTES=8589934592", "AWS_REGION=eu-west-1", "PONTOON_INITIAL_CLUSTER_TOKEN=store.$(POD_NAMESPACE)",
 	} {
 		if !slices.Contains(env, want) {
 			t.Errorf("no %s in %q", want, env)

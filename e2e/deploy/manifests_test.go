@@ -115,13 +115,16 @@ func TestManifests(t *testing.T) {
 			set := find[*appsv1.StatefulSet](objects)[0]
 			checkNames(t, objects, set)
 			want := find[*appsv1.StatefulSet](render(t, "--set", values+",image.repository=pontoon,image.tag=latest"))[0]
-			// The chart has this variable in a ConfigMap.
+			// The chart has these variables in a ConfigMap.
 			env := &set.Spec.Template.Spec.Containers[0].Env
-			i := slices.IndexFunc(*env, func(v corev1.EnvVar) bool { return v.Name == "PONTOON_INITIAL_CLUSTER" })
-			if i < 0 {
-				t.Fatal("no pods are listed for the bootstrap")
+			for _, name := range []string{"PONTOON_INITIAL_CLUSTER", "PONTOON_BOOTSTRAP_EXPECT"} {
+				i := slices.IndexFunc(*env, func(v corev1.EnvVar) bool { return v.Name == name })
+				if i < 0 {
+					t.Fatalf("%s is not set", name)
+				}
+				*env = slices.Delete(*env, i, i+1)
 			}
-			if *env = slices.Delete(*env, i, i+1); !reflect.DeepEqual(set.Spec, want.Spec) {
+			if !reflect.DeepEqual(set.Spec, want.Spec) {
 				t.Errorf("got %v\nwant %v", &set.Spec, &want.Spec)
 			}
 		})

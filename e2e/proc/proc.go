@@ -83,11 +83,14 @@ func NewCluster(bin, dir string, n int, args ...string) (*Cluster, error) {
 		initial = append(initial, node.Name+"="+peers[i])
 	}
 	for _, node := range c.Nodes {
-		node.args = append(node.args, "--initial-cluster", strings.Join(initial, ","), "--initial-cluster-token", filepath.Base(dir))
+		node.args = append(node.args, "--initial-cluster", strings.Join(initial, ","), "--initial-cluster-token", c.token())
 		node.args = append(node.args, args...)
 	}
 	return c, nil
 }
+
+// token returns the --initial-cluster-token of all nodes.
+func (c *Cluster) token() string { return filepath.Base(c.dir) }
 
 func (c *Cluster) newNode(i int) (*Node, error) {
 	client, err := FreePort()
@@ -117,7 +120,7 @@ func (c *Cluster) JoinWith(flags ...string) (*Node, error) {
 	if err != nil {
 		return nil, err
 	}
-	n.args = append(n.args, "--join", strings.TrimPrefix(c.Nodes[0].Peer, "http://"))
+	n.args = append(n.args, "--join", strings.TrimPrefix(c.Nodes[0].Peer, "http://"), "--initial-cluster-token", c.token())
 	for i := 0; i < len(c.args); i++ {
 		if c.args[i] == "--initial-splits" || c.args[i] == "--replicas" { // only for a new cluster
 			i++

@@ -206,6 +206,7 @@ func (c *Cluster) config(n *Node) *node.Config {
 	cfg.Name = fmt.Sprintf("n%d", n.member)
 	cfg.DataDir, cfg.Replicas = "/"+cfg.Name, max(c.opt.Replicas, 0)
 	n.setAddresses(&cfg)
+	cfg.JoinWithoutToken = true // nodes also join while auth is enabled, and a token would change the IDs of recorded seeds
 	cfg.Introduce = c.door
 	if n.member > c.opt.Nodes {
 		cfg.Introduce = c.introduce

@@ -11,6 +11,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/pontoon-kv/pontoon/audit"
 	"github.com/pontoon-kv/pontoon/backup/archive"
+	"github.com/pontoon-kv/pontoon/cluster/bootstrap"
 	"github.com/pontoon-kv/pontoon/internal/clock"
 	"github.com/pontoon-kv/pontoon/internal/observe/loglines"
 	"github.com/pontoon-kv/pontoon/multiraft/rafttrace"
@@ -143,11 +144,15 @@ type Config struct {
 }
 
 // Bootstrapping describes a new cluster. All its nodes must be started with the same values. A node that has
-// data ignores them.
+// data ignores them, except in judging the nodes that join.
 type Bootstrapping struct {
 	InitialCluster      []Member
 	InitialClusterState string // ClusterNew or ClusterExisting
+	// InitialClusterToken also tells the nodes that may join from those of other clusters.
 	InitialClusterToken string
+	// JoinWithoutToken admits nodes that have no token, even if clients must authenticate. It is for development
+	// clusters, which only this machine can reach.
+	JoinWithoutToken bool
 	// DiscoverySRV is a domain whose SRV records replace InitialCluster. DiscoverySRVName is a suffix of their
 	// service names.
 	DiscoverySRV, DiscoverySRVName string
@@ -155,6 +160,7 @@ type Bootstrapping struct {
 	// Join has peer addresses of an existing cluster, which the node joins at its first start.
 	Join []string
 	// BootstrapExpect is how many of the addresses in Join must respond before the nodes of InitialCluster bootstrap.
+	// 0 means all, or none after an import.
 	BootstrapExpect int
 	// PublishMembers is the name of the Helm chart's objects on which the node lists the pods that hold replicas.
 	PublishMembers string
@@ -336,7 +342,7 @@ func Default() Config {
 		AdvertisePeerURLs:   local("2380"),
 		Bootstrapping: Bootstrapping{
 			InitialClusterState: ClusterNew,
-			InitialClusterToken: "etcd-cluster",
+			InitialClusterToken: bootstrap.DefaultToken,
 		},
 		Limits: Limits{
 			MaxTxnOps:            128,

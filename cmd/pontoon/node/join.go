@@ -69,8 +69,30 @@ func (n *Node) AddMember(ctx context.Context, name string, peerURLs []string) (p
 func newJoinService(n *Node) *bootstrap.JoinService {
 	return &bootstrap.JoinService{
 		Self: n.id, Members: n.peers.Keeper, Add: n.client.AddNode, Alive: n.net.Alive, DefaultName: Default().Name,
+		Consent:   bootstrap.Consent{Token: n.cfg.InitialClusterToken, Join: n.cfg.Join, TokenRequired: n.joinNeedsToken},
 		BeforeAdd: func(ctx context.Context, peerURLs []string) error { return announce(ctx, n, peerURLs) },
 	}
+}
+
+// joinNeedsToken reports whether clients must authenticate while peers need not. Any node that joined would then have
+// the data, and its owner could read it without a login.
+func (n *Node) joinNeedsToken(ctx context.Context) (bool, error) {
+	c := &n.cfg
+	if c.JoinWithoutToken || !c.openPeerPort() {
+		return false, nil
+	}
+	if c.clientsNeedCertificate() {
+		return true, nil
+	}
+	version, err := n.users.Confirm(ctx) // this node's copy may predate `auth enable`
+	if err != nil {
+		return false, err
+	}
+	users, err := n.users.Await(ctx, version)
+	if err != nil {
+		return false, err
+	}
+	return users.Enabled(), nil
 }
 
 // serveWhileJoining tells bootstrapping nodes that this one has no data, until stop is called.

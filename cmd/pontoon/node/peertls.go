@@ -163,6 +163,11 @@ func (ts *trusts) belongsToUser(cert *x509.Certificate, users *auth.Copy) bool {
 	return own == nil || users.User(own.Subject.CommonName) == nil
 }
 
+// clientsNeedCertificate reports whether the client listeners with TLS ask for a certificate.
+func (c *Config) clientsNeedCertificate() bool {
+	return c.ClientTLS.ClientCertAuth || c.ClientTLS.TrustedCAFile != ""
+}
+
 // openPeerPort reports whether the peer listener accepts callers without a certificate.
 func (c *Config) openPeerPort() bool {
 	overTLS := len(c.ListenPeerURLs) > 0 && listener.Secure(c.ListenPeerURLs[0])
@@ -182,7 +187,7 @@ func (ts *trusts) warnUnsafeTLS() {
 	c := ts.cfg
 	switch {
 	case c.Transport != nil: // there is no peer listener
-	case c.openPeerPort() && (c.ClientTLS.ClientCertAuth || c.ClientTLS.TrustedCAFile != ""):
+	case c.openPeerPort() && c.clientsNeedCertificate():
 		ts.log.Warn("clients need a certificate, but anyone who reaches the peer port can read and write all data: " +
 			openPeerPortRemedy)
 	case !c.openPeerPort() && !c.namesPeers() && ts.sharesCA():

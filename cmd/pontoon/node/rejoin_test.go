@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/pontoon-kv/pontoon/cluster/bootstrap"
 	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -25,7 +26,7 @@ type pods struct {
 	ms []*machine
 
 	mu      sync.Mutex
-	running map[string]*Node // guarded by mu: by peer URL
+	running map[string]*Node // guarded by mu: by peer URL; nil while the node waits to join
 }
 
 func newPods(t *testing.T, n int) *pods {
@@ -42,10 +43,13 @@ func (p *pods) introduce(
 	ctx context.Context, addr string, req *pontoonpb.IntroduceRequest,
 ) (*pontoonpb.Introduction, error) {
 	p.mu.Lock()
-	n := p.running[addr]
+	n, listens := p.running[addr]
 	p.mu.Unlock()
-	if n == nil {
+	if !listens {
 		return nil, errors.New("connection refused")
+	}
+	if n == nil { // as serveWhileJoining responds
+		return nil, bootstrap.ErrNoCluster
 	}
 	return n.Introduce(ctx, req)
 }
@@ -56,7 +60,7 @@ func (p *pods) run(m *machine) error {
 	c := *m.cfg
 	url := urlStrings(c.AdvertisePeerURLs)[0]
 	for range 3 {
-		n, err := New(c)
+		n, err := p.open(c)
 		if errors.Is(err, ErrAnew) {
 			c.InitialClusterState = ClusterExisting
 			continue
@@ -85,6 +89,23 @@ func (p *pods) run(m *machine) error {
 		c.InitialClusterState = ClusterExisting
 	}
 	return errors.New("the node starts again and again")
+}
+
+// open calls New, in which a node may wait to join.
+func (p *pods) open(c Config) (*Node, error) {
+	if !c.Joins() {
+		return New(c)
+	}
+	url := urlStrings(c.AdvertisePeerURLs)[0]
+	p.mu.Lock()
+	p.running[url] = nil
+	p.mu.Unlock()
+	defer func() {
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		delete(p.running, url)
+	}()
+	return New(c)
 }
 
 func (p *pods) stop(m *machine) {

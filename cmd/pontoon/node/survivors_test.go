@@ -3,11 +3,13 @@ package node
 import (
 	"math/rand/v2"
 	"slices"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/pontoon-kv/pontoon/cluster/bootstrap"
 	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/placement/overview"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
@@ -78,14 +80,42 @@ func TestListedNodesJoinSurvivors(t *testing.T) {
 	})
 }
 
-// TestSurvivorsMeetTwin: the survivors are down for so long that the listed nodes bootstrap again. The two clusters
-// stay apart, and both report the other.
+// TestListedNodesAwaitSurvivors: the survivors are down for much longer than a bootstrap waits for a listed node.
+func TestListedNodesAwaitSurvivors(t *testing.T) {
+	longtest.Skip(t)
+	synctest.Test(t, func(t *testing.T) {
+		p, listed, survivors := wipeListedPods(t)
+		for _, m := range survivors {
+			p.stop(m)
+		}
+		var wg sync.WaitGroup
+		for _, m := range p.ms {
+			wg.Go(func() {
+				if !slices.Contains(listed, m) {
+					time.Sleep(2 * bootstrap.Timeout)
+				}
+				if err := p.run(m); err != nil {
+					t.Errorf("%s: %v", m.cfg.Name, err)
+				}
+			})
+		}
+		wg.Wait()
+		time.Sleep(time.Minute)
+		wantKeyAndAlarm(t, p.ms, 1, false)
+	})
+}
+
+// TestSurvivorsMeetTwin: the listed nodes expect no others, and the survivors are down for so long that they bootstrap
+// again. The two clusters stay apart, and both report the other.
 func TestSurvivorsMeetTwin(t *testing.T) {
 	longtest.Skip(t)
 	synctest.Test(t, func(t *testing.T) {
 		p, listed, survivors := wipeListedPods(t)
 		for _, m := range survivors {
 			p.stop(m)
+		}
+		for _, m := range listed {
+			m.cfg.BootstrapExpect = len(listed)
 		}
 		p.startOnly(listed)
 		for _, m := range survivors {

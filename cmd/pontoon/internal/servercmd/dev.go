@@ -51,7 +51,7 @@ func newDevCommand() *cobra.Command {
 		Short: "Run a local development cluster in one process",
 		Long: `Run a cluster on this machine, in one process. Its nodes share the same CPUs, so the leader policy is fixed to
 gathered. The peer ports begin 10001 above --client-port, at 12380 by default, unless they are in use. The command prints
-how to connect, and how to add a node.`,
+how to connect, and how to add a node. That needs no token, even with auth enabled.`,
 		Example: `  pontoon dev                                # three nodes, data removed at exit
   pontoon dev --nodes 1 --data-dir ./data    # one node with persistent data
   pontoon dev --splits 16                    # sixteen ranges for keys
@@ -248,6 +248,7 @@ func devNode(o *devOptions, dir string, i int, layout *devLayout) (node.Config, 
 	cfg.Name = fmt.Sprintf("n%d", i+1)
 	cfg.DataDir = filepath.Join(dir, cfg.Name)
 	cfg.InitialClusterToken = "pontoon-dev"
+	cfg.JoinWithoutToken = true
 	cfg.AutoCompaction = o.compaction
 	// The nodes run on one machine, so each gets its share of the resources of one node.
 	cfg.CacheBytes /= int64(o.nodes)

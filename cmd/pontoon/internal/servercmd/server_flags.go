@@ -130,7 +130,7 @@ func (o *serverOptions) clusterFlags(fs *pflag.FlagSet) {
 	fs.StringSliceVar(&c.Join, "join", nil,
 		"peer addresses of a cluster to join; with --initial-cluster, the listed nodes bootstrap the cluster")
 	fs.IntVar(&c.BootstrapExpect, "bootstrap-expect", 0, "with --join and --initial-cluster: bootstrap only once this `number` "+
-		"of nodes respond at the --join addresses")
+		"of nodes respond at the --join addresses (default: one at each address)")
 	fs.StringVar(&c.MovedFrom, "moved-from", "", "this node's previous peer `URL`, if it has moved with its disk, "+
 		"and too few other nodes can admit that")
 	fs.StringVar(&o.removedFile, "removed-file", "", "with --join and --initial-cluster: a removed node creates this `file` "+
@@ -140,8 +140,8 @@ func (o *serverOptions) clusterFlags(fs *pflag.FlagSet) {
 	fs.DurationVar(&c.Balance.RepairAfter, "repair-after", 5*time.Minute, "how long a node can be unreachable before its "+
 		"replicas are replaced")
 	fs.Var(labelsValue{&c.Labels}, "node-labels", "locality labels to spread replicas across, such as region=eu,zone=a,rack=7")
-	fs.StringVar(&c.InitialClusterToken, "initial-cluster-token", c.InitialClusterToken, "bootstrap token that distinguishes "+
-		"clusters with the same addresses")
+	fs.StringVar(&c.InitialClusterToken, "initial-cluster-token", c.InitialClusterToken, "token that distinguishes this cluster "+
+		"from others, at bootstrap and when a node joins")
 	fs.BoolVar(&c.ForceNewCluster, "force-new-cluster", false,
 		"after quorum loss, restart as a single-member cluster; this node must have a replica of every range")
 	fs.Var(splitsValue{&c.InitialSplits}, "initial-splits", "number of initial ranges, or comma-separated keys to split at")

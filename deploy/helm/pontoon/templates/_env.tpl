@@ -44,6 +44,8 @@ of a name stays. It keeps the place of the first, unless it is a flag: a variabl
 - {name: PONTOON_PUBLISH_MEMBERS, value: {{ quote $name }}}
 {{- end }}
 - {name: PONTOON_JOIN, value: "$(SCHEME)://{{ $name }}-peers.$(POD_NAMESPACE).svc:2380"}
+# Nodes with another token cannot join. In the pod template, so that a change restarts the members that check it.
+- {name: PONTOON_INITIAL_CLUSTER_TOKEN, value: "{{ $name }}.$(POD_NAMESPACE)"}
 - {name: PONTOON_LISTEN_PEER_URLS, value: "$(SCHEME)://:2380"}
 - name: PONTOON_INITIAL_ADVERTISE_PEER_URLS
   value: $(SCHEME)://$(POD_NAME).{{ $name }}-peers.$(POD_NAMESPACE).svc:2380
