@@ -23,6 +23,7 @@
 //	line.go     the format of a line
 //	files.go    the files, and their rotation
 //	read.go     queries; methods.go validates their method
+//	inherit.go  how a node copies the files of one that is leaving, which serves them in handover.go
 //
 // # This folder
 //

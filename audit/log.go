@@ -11,6 +11,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/pontoon-kv/pontoon/internal/tasks"
+	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/prometheus/client_golang/prometheus"
 	"go.uber.org/zap"
 )
@@ -33,6 +34,7 @@ type Config struct {
 	FS    vfs.FS
 	Dir   string // for the files; made with the first record
 	Node  string // the node's name
+	ID    ids.NodeID
 	// Spare returns how many bytes may be written to the disk before the node counts as full. The log stops
 	// before that, because the node's data need the space more.
 	Spare      func() int64

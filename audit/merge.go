@@ -23,7 +23,6 @@ type line struct {
 	Time     time.Time `json:"time"`
 	Method   string    `json:"method"`
 	Revision int64     `json:"revision"`
-	oldest   bool      // of its node, which has left out older ones
 }
 
 // Merge joins the answers of several nodes into one. Calls that have changed keys are in the order of their
@@ -32,18 +31,22 @@ type line struct {
 func Merge(r *pontoonpb.AuditRequest, answers []Answer) *pontoonpb.AuditResponse {
 	resp := &pontoonpb.AuditResponse{}
 	var numbered, others, all []line
+	oldest := map[string]bool{} // the first lines of the nodes that have left out older ones
 	for _, a := range answers {
 		resp.More = resp.More || a.Response.More
-		for i, text := range a.Response.Lines {
-			l := line{text: text, oldest: i == 0 && a.Response.More}
-			if json.Unmarshal(text, &l) != nil {
-				continue
-			}
-			if l.Revision > 0 && LevelOf(l.Method) == Writes {
-				numbered = append(numbered, l)
-			} else {
-				others = append(others, l)
-			}
+		if a.Response.More && len(a.Response.Lines) > 0 {
+			oldest[string(a.Response.Lines[0])] = true
+		}
+	}
+	for _, text := range distinctLines(answers) {
+		l := line{text: text}
+		if json.Unmarshal(text, &l) != nil {
+			continue
+		}
+		if l.Revision > 0 && LevelOf(l.Method) == Writes {
+			numbered = append(numbered, l)
+		} else {
+			others = append(others, l)
 		}
 	}
 	byTime := func(a, b line) int { return a.Time.Compare(b.Time) }
@@ -61,8 +64,9 @@ func Merge(r *pontoonpb.AuditRequest, answers []Answer) *pontoonpb.AuditResponse
 	// Before the oldest line of a node that has left out some, the list would have gaps.
 	first := max(0, len(all)-newQuery(r).limit)
 	for i, l := range all {
-		if l.oldest {
+		if oldest[string(l.text)] {
 			first = max(first, i)
+			delete(oldest, string(l.text)) // equal lines may follow
 		}
 	}
 	resp.More = resp.More || first > 0
@@ -76,6 +80,24 @@ func Merge(r *pontoonpb.AuditRequest, answers []Answer) *pontoonpb.AuditResponse
 		}
 	}
 	return resp
+}
+
+// distinctLines returns the lines of all answers, without those that one node has as a copy of another's. Equal lines
+// within one answer are different calls.
+func distinctLines(answers []Answer) (lines [][]byte) {
+	taken := map[string]int{}
+	for _, a := range answers {
+		seen := map[string]int{}
+		for _, text := range a.Response.Lines {
+			key := string(text)
+			seen[key]++
+			if seen[key] > taken[key] {
+				taken[key]++
+				lines = append(lines, text)
+			}
+		}
+	}
+	return lines
 }
 
 // notRecorded says which nodes do not record the calls that a request asks for. Otherwise an empty answer

@@ -29,9 +29,9 @@ const (
 	writeTimeout = time.Second
 )
 
-// Read returns the newest lines of this node that a request asks for, in the order in which they were
-// written. It also returns the log's level, so that the caller can tell "nothing happened" from "nothing
-// was recorded".
+// Read returns the newest lines that a request asks for, of this node and of those whose files it has inherited, in the
+// order in which they were written. It also returns the log's level, so that the caller can tell "nothing happened" from
+// "nothing was recorded".
 func (l *Log) Read(ctx context.Context, r *pontoonpb.AuditRequest) (*pontoonpb.AuditResponse, error) {
 	select {
 	case l.read <- struct{}{}:
@@ -40,17 +40,37 @@ func (l *Log) Read(ctx context.Context, r *pontoonpb.AuditRequest) (*pontoonpb.A
 		return nil, ctx.Err()
 	}
 	l.writeNow(ctx)
-	resp := &pontoonpb.AuditResponse{Level: string(l.cfg.Level)}
-	numbers, err := l.files.list()
+	all, err := l.searchLog(ctx, r, l.cfg.ID)
+	if err != nil {
+		return nil, err
+	}
+	origins, err := l.origins()
+	if err != nil {
+		return nil, err
+	}
+	for _, origin := range origins {
+		inherited, err := l.searchLog(ctx, r, origin)
+		if err != nil {
+			return nil, err
+		}
+		all.include(inherited)
+	}
+	return &pontoonpb.AuditResponse{Level: string(l.cfg.Level), Lines: all.found, More: all.more}, nil
+}
+
+// searchLog runs a request on the files that one node has written.
+func (l *Log) searchLog(ctx context.Context, r *pontoonpb.AuditRequest, origin ids.NodeID) (*query, error) {
+	q := newQuery(r)
+	dir := l.directoryOf(origin)
+	numbers, err := dir.list()
 	if errors.Is(err, fs.ErrNotExist) {
-		return resp, nil
+		return q, nil
 	}
 	if err != nil {
 		return nil, err
 	}
-	q := newQuery(r)
 	for _, number := range slices.Backward(numbers) {
-		older, err := l.search(ctx, q, number)
+		older, err := l.search(ctx, q, dir.path(number))
 		if err != nil {
 			return nil, err
 		}
@@ -58,8 +78,37 @@ func (l *Log) Read(ctx context.Context, r *pontoonpb.AuditRequest) (*pontoonpb.A
 			break
 		}
 	}
-	resp.Lines, resp.More = q.found, q.more
-	return resp, nil
+	return q, nil
+}
+
+// include adds what was found in another node's log, and orders the lines by time.
+func (q *query) include(other *query) {
+	if len(other.found) == 0 {
+		return
+	}
+	type timed struct {
+		text []byte
+		at   time.Time
+	}
+	var lines []timed
+	var complete time.Time // before this, one of the two has left out lines, so the list would have gaps
+	for _, from := range []*query{q, other} {
+		for i, text := range from.found {
+			at, _ := lineTime(text) // take has checked it
+			lines = append(lines, timed{text, at})
+			if i == 0 && from.more && at.After(complete) {
+				complete = at
+			}
+		}
+	}
+	slices.SortStableFunc(lines, func(a, b timed) int { return a.at.Compare(b.at) })
+	q.found, q.more = nil, q.more || other.more
+	for _, line := range lines {
+		if !line.at.Before(complete) {
+			q.found = append(q.found, line.text)
+		}
+	}
+	q.cut()
 }
 
 // writeNow has the writer write the records in the ring.
@@ -82,8 +131,8 @@ func (l *Log) writeNow(ctx context.Context) {
 
 // search adds the lines of one file to those that were found in newer ones. It reports whether older files
 // may have more.
-func (l *Log) search(ctx context.Context, q *query, number uint64) (older bool, err error) {
-	f, err := l.cfg.FS.Open(l.files.path(number))
+func (l *Log) search(ctx context.Context, q *query, path string) (older bool, err error) {
+	f, err := l.cfg.FS.Open(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return false, nil // it was the oldest, and is gone
 	}

@@ -15,7 +15,6 @@ import (
 	"github.com/pontoon-kv/pontoon/placement/setting"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
-	"go.uber.org/zap"
 )
 
 // The placement leader plans every second, or less often if there are many ranges. It sends the steps to the
@@ -92,7 +91,7 @@ func (s *Service) runBalance(ctx context.Context, g *multiraft.Group) {
 			s.storeLimits(c, plan)
 			s.recordStaging(c)
 			rest = restAfter(plan, time.Since(began))
-			s.retire(c)
+			s.retire(ctx, c)
 			s.execute(ctx, s.reports.deferTransfers(c, append(steps, plan.Steps...)), c.Settings.Effective())
 		})
 	}
@@ -311,20 +310,4 @@ func ReplicaRequest(s balancer.Step) *pontoonpb.ChangeReplicasRequest {
 		req.Remove = []uint64{uint64(s.Remove)}
 	}
 	return req
-}
-
-// retire marks nodes as removed if they are leaving and have no replicas left.
-func (s *Service) retire(c *balancer.Cluster) {
-	if !slices.ContainsFunc(c.Nodes, func(n balancer.Node) bool { return n.State == balancer.Leaving }) {
-		return
-	}
-	holds := holders(c)
-	for _, n := range c.Nodes {
-		if n.State != balancer.Leaving || holds[n.ID] {
-			continue
-		}
-		s.log.Info("removing a node that has no replicas left", zap.Stringer("node", n.ID), zap.String("name", n.Name))
-		s.proposeAsync(&pontoonpb.PlacementCommand{Kind: &pontoonpb.PlacementCommand_SetNodeState{
-			SetNodeState: &pontoonpb.SetNodeState{Node: uint64(n.ID), State: pontoonpb.NodeState_NODE_GONE}}}, func(catalog.Result) {})
-	}
 }

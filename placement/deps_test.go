@@ -1,6 +1,7 @@
 package placement
 
 import (
+	"context"
 	"errors"
 
 	"github.com/pontoon-kv/pontoon/internal/revision/decider"
@@ -20,6 +21,7 @@ func withDeps(cfg Config) Config {
 	cfg.Seen = func(ids.NodeID) bool { return false }
 	cfg.OnMembership = func() {}
 	cfg.Unforgotten = func(decider.Unforgotten) {}
+	cfg.InheritAudit = func(context.Context, ids.NodeID) error { return nil }
 	return cfg
 }
 

@@ -64,10 +64,11 @@ type Service struct {
 
 		membersIndex uint64 // see Membership.Index
 	}
-	reports   reports
-	findings  findings
-	decisions decisions
-	session   atomic.Pointer[session.Session] // of this node's client, if it has one
+	reports    reports
+	findings   findings
+	decisions  decisions
+	retirement retirement
+	session    atomic.Pointer[session.Session] // of this node's client, if it has one
 
 	stepCounts steplog.Counters // of all leaderships of this process
 
@@ -80,7 +81,7 @@ type Service struct {
 	ctx    context.Context // ends with Close
 	cancel context.CancelFunc
 	done   sync.WaitGroup
-	steps  sync.WaitGroup // rebalancing steps in flight
+	steps  sync.WaitGroup // rebalancing steps and the retirement in flight
 }
 
 // proposal is a command from a caller that waits to be proposed, a change of the group's own replicas, a linearizable read,
@@ -137,8 +138,8 @@ func New(cfg Config) (*Service, error) {
 	if cfg.Node == 0 || cfg.Engine == nil || cfg.Clock == nil || cfg.Transport == nil {
 		return nil, errors.New("placement: Config needs Node, Engine, Clock and Transport")
 	}
-	if cfg.Seen == nil || cfg.OnMembership == nil || cfg.Unforgotten == nil || cfg.Executor == nil {
-		return nil, errors.New("placement: Config needs Seen, OnMembership, Unforgotten and Executor")
+	if cfg.Seen == nil || cfg.OnMembership == nil || cfg.Unforgotten == nil || cfg.Executor == nil || cfg.InheritAudit == nil {
+		return nil, errors.New("placement: Config needs Seen, OnMembership, Unforgotten, Executor and InheritAudit")
 	}
 	if cfg.LeaseDuration == 0 {
 		cfg.LeaseDuration = defaultLease

@@ -10,7 +10,7 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// auditTimeout is how long a node may search its audit log. It reads up to 256 MiB.
+// auditTimeout is how long a node may search its audit log. It reads up to 256 MiB, and as much of inherited files.
 const auditTimeout = 20 * time.Second
 
 // Audit implements pontoonpb.AdminServer. It asks all nodes at once, because each has recorded the calls

@@ -73,7 +73,7 @@ func checkDecommission(ctx context.Context, p PlacementAdmin, node ids.NodeID) e
 	return nil
 }
 
-// checkRemoval rejects the removal of a live node with replicas, and unless forced, of one that a range needs for its quorum.
+// checkRemoval rejects the removal of a live node, and unless forced, of one that a range needs for its quorum.
 func (s *Service) checkRemoval(ctx context.Context, p PlacementAdmin, node ids.NodeID, force bool) error {
 	ds, err := s.deps.Directory.Descriptors(ctx)
 	if err != nil {
@@ -83,10 +83,29 @@ func (s *Service) checkRemoval(ctx context.Context, p PlacementAdmin, node ids.N
 	if i >= 0 && s.lives(ctx, p, node) {
 		return status.Errorf(codes.FailedPrecondition, "pontoon: node %v is live and has a replica of range %d: decommission it first", node, ds[i].ID)
 	}
+	if i < 0 {
+		if err := checkAuditKept(ctx, p, node); err != nil {
+			return err
+		}
+	}
 	if force {
 		return nil
 	}
 	return p.CheckRemoval(ctx, node)
+}
+
+// checkAuditKept leaves the removal of a live node to the placement leader, which first copies its audit files.
+func checkAuditKept(ctx context.Context, p PlacementAdmin, node ids.NodeID) error {
+	plan, err := p.Plan(ctx, &pontoonpb.PlanQuery{})
+	if err != nil {
+		return err
+	}
+	n := standingOf(plan, node)
+	if !n.GetLive() || n.GetNode().GetState() == pontoonpb.NodeState_NODE_GONE {
+		return nil
+	}
+	return status.Errorf(codes.FailedPrecondition,
+		"pontoon: node %v is live: decommission it, which removes it once another node has its audit files", node)
 }
 
 // failedWithin is an upper bound on how long a node that has just failed may still appear connected.

@@ -9,6 +9,7 @@ import (
 
 	"github.com/pontoon-kv/pontoon/audit"
 	"github.com/pontoon-kv/pontoon/internal/peer/tlsserve"
+	"github.com/pontoon-kv/pontoon/multiraft/transport"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc/codes"
@@ -21,13 +22,14 @@ import (
 func (n *Node) openAudit() {
 	c := &n.cfg
 	n.audit = audit.New(audit.Config{
-		Level: c.Audit, FS: c.disk(), Dir: c.AuditDir(), Node: c.Name,
+		Level: c.Audit, FS: c.disk(), Dir: c.AuditDir(), Node: c.Name, ID: n.id.Node,
 		Spare: func() int64 {
 			free, _ := n.agent.SpareBytes() // the agent is made later, but before there are records
 			return free
 		},
 		Logger: n.log, Registerer: c.Registerer,
 	})
+	n.net.Handle(transport.MethodAuditFiles, auditHandover{n}.handle)
 }
 
 // leaseExpired records the end of a lease that no client has revoked.

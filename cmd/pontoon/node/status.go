@@ -17,6 +17,7 @@ const (
 	kindUnresponsive = "placement-leader-unresponsive"
 	kindStorage      = "storage-failing"
 	kindAudit        = "audit-stopped"
+	kindHandover     = "audit-handover-failing"
 	kindLog          = "log-blocked"
 	kindConnections  = "connections-exhausted"
 	kindMemory       = "memory-exhausted"
@@ -34,6 +35,10 @@ func watchProblems(n *Node) {
 	n.problems.WatchError(n.audit.Err, problem.Problem{
 		Kind: kindAudit, Text: "the last audit records were lost", Warning: true,
 		Remedy: "make " + n.cfg.AuditDir() + " writable; the next record clears this warning",
+	})
+	n.problems.WatchError(n.placement.RetirementErr, problem.Problem{
+		Kind: kindHandover, Text: "a decommission waits, because this node failed to copy the audit files", Warning: true,
+		Remedy: "check the disks of both nodes; or give up the records: stop the leaving node, and decommission it with --lost",
 	})
 	n.problems.WatchError(n.memory.Shortage, problem.Problem{
 		Kind: kindMemory, Text: "requests are being refused for lack of memory", Warning: true,

@@ -426,6 +426,12 @@ func (f *fakeCluster) work() {
 				break
 			}
 		}
+		emptied := !slices.ContainsFunc(f.ranges, func(r *pontoonpb.RangeInfo) bool {
+			return slices.ContainsFunc(r.Range.Replicas, func(d *pontoonpb.ReplicaDescriptor) bool { return d.Node == n.Node.Id })
+		})
+		if emptied && n.Node.State == pontoonpb.NodeState_NODE_LEAVING {
+			n.Node.State = pontoonpb.NodeState_NODE_GONE
+		}
 	}
 }
 

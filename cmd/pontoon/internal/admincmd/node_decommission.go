@@ -17,8 +17,6 @@ import (
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	"github.com/spf13/cobra"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 )
 
 func newNodeDecommissionCommand() *cobra.Command {
@@ -29,7 +27,7 @@ func newNodeDecommissionCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "decommission NODE…",
 		Short: "Move all replicas off nodes and remove them permanently",
-		Long: `Move the replicas of one or more nodes to other nodes, then remove them from the cluster. They cannot rejoin with
+		Long: `Move the replicas and audit files of one or more nodes to other nodes, then remove them. They cannot rejoin with
 the same identity. Until a node's last replica has moved, pontoon node undrain cancels its removal.
 
 Several nodes are checked together, and no replica moves from one of them to another. If a replica has nowhere to go,
@@ -204,32 +202,27 @@ func (r *removal) decommission(ctx context.Context, o *cli.ChangeOptions, cmd *c
 	return nil
 }
 
-// emptied reports how many of the nodes' initial replicas have moved away. When none is left, it removes the nodes from
-// the cluster.
+// emptied reports how many of the nodes' initial replicas have moved away, and then whether the placement leader has
+// removed the nodes.
 func (r *removal) emptied(ctx context.Context, first uint32) (cli.Stage, error) {
 	p, err := r.a.QueryPlan(ctx, &pontoonpb.PlanQuery{})
 	if err != nil {
 		return cli.Stage{}, err
 	}
-	left := uint32(0)
+	left, removed := uint32(0), true
 	for _, id := range r.ids {
 		now := standingOf(p, id)
 		if now.GetNode().GetState() < pontoonpb.NodeState_NODE_LEAVING {
 			return cli.Stage{}, fmt.Errorf("decommissioning was cancelled: %s was returned to service", r.pick("the node", r.a.NodeName(id)))
 		}
 		left += now.GetReplicas()
+		removed = removed && now.GetNode().GetState() == pontoonpb.NodeState_NODE_GONE
 	}
 	if left > 0 {
 		return withProgress(leftOver(left, first, "replica", "to move"), p.Rebalancing), nil
 	}
-	for _, id := range r.ids {
-		_, err = r.a.NodeState(ctx, &pontoonpb.SetNodeState{Node: id, State: pontoonpb.NodeState_NODE_GONE})
-		if status.Code(err) == codes.FailedPrecondition { // a range still needs the node; the reports are stale
-			return cli.Stage{Share: 0.95, Text: "removing the last replica"}, nil
-		}
-		if err != nil {
-			return cli.Stage{}, err
-		}
+	if !removed {
+		return cli.Stage{Share: 0.95, Text: "copying the audit log; see pontoon cluster status if this takes long"}, nil
 	}
 	return cli.Stage{Share: 1, Text: "all replicas moved", Done: true}, nil
 }

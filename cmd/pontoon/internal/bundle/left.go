@@ -44,7 +44,7 @@ func (a *Archive) AddLeft(dir string) error {
 	}{
 		{LeftDir + "/" + LastLog, "recent log lines", a.AddLog},
 		{LeftDir + "/" + CrashFile, "crash output", a.AddText},
-		{"audit/*", "recent audit log records", a.AddLog},
+		{"audit/*.jsonl", "recent audit log records", a.AddLog},
 		{"data/OPTIONS-*", "storage engine options", a.AddText},
 	} {
 		found, err := filepath.Glob(filepath.Join(dir, f.pattern))

@@ -1,0 +1,259 @@
+package audit
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"slices"
+	"strconv"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/pontoon-kv/pontoon/internal/sys/fsync"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+)
+
+const (
+	// inheritedDir has a directory for each node whose files this one has inherited. Its name is the node's ID.
+	inheritedDir = "inherited"
+	// inheritedBytesMax limits all inherited files together. One full log fits.
+	inheritedBytesMax = filesMax * fileBytesMax
+	// fileBytesMin is the least that a file counts for, so that their number is limited too.
+	fileBytesMin = 64 << 10
+	// inheritRounds is how often Inherit looks for records that were written while it copied. A busy node always has some.
+	inheritRounds = 4
+)
+
+// Source sends a request to HandOver on another node.
+type Source func(context.Context, *pontoonpb.AuditFilesRequest) (*pontoonpb.AuditFilesResponse, error)
+
+// fileID identifies a file on every node that has it. A file only grows, so a shorter copy is a prefix of a longer one.
+type fileID struct {
+	origin ids.NodeID
+	number uint64
+}
+
+func idOf(f *pontoonpb.AuditFile) fileID { return fileID{ids.NodeID(f.Origin), f.Number} }
+
+// Inherit durably copies the files of a node that is about to be removed, so that Read still finds their records. After
+// an error, the next call continues where this one stopped. Calls must not overlap.
+func (l *Log) Inherit(ctx context.Context, from Source) error {
+	for range inheritRounds {
+		copied, err := l.inheritOnce(ctx, from)
+		if err != nil || !copied {
+			return err
+		}
+	}
+	return nil
+}
+
+// inheritOnce copies what the source has now, and reports whether any of it was new.
+func (l *Log) inheritOnce(ctx context.Context, from Source) (copied bool, err error) {
+	offered, err := from(ctx, &pontoonpb.AuditFilesRequest{})
+	if err != nil {
+		return false, err
+	}
+	local, err := l.inheritedFiles()
+	if err != nil {
+		return false, err
+	}
+	// The source has files of this node if a decommission of this node was cancelled.
+	foreign := slices.DeleteFunc(offered.Files, func(f *pontoonpb.AuditFile) bool { return idOf(f).origin == l.cfg.ID })
+	have := sizesOf(local)
+	kept := sizesOf(slices.Concat(local, foreign))
+	evict(kept, inheritedBytesMax)
+	for _, f := range foreign {
+		id := idOf(f)
+		if kept[id] <= have[id] {
+			continue
+		}
+		if err := l.extendCopy(ctx, from, id, have[id], kept[id]); err != nil {
+			return false, err
+		}
+		copied = true
+	}
+	for _, f := range local {
+		if _, stays := kept[idOf(f)]; !stays {
+			if err := l.removeCopy(idOf(f)); err != nil {
+				return false, err
+			}
+		}
+	}
+	return copied, l.syncCopies(foreign, kept)
+}
+
+// sizesOf returns the size of the longest copy of each file.
+func sizesOf(files []*pontoonpb.AuditFile) map[fileID]int64 {
+	sizes := map[fileID]int64{}
+	for _, f := range files {
+		sizes[idOf(f)] = max(sizes[idOf(f)], f.Size)
+	}
+	return sizes
+}
+
+// evict deletes entries until the rest is within limit. The oldest file of the largest log goes first, so that minutes of
+// a busy node's writes do not displace years of another node's administrative changes.
+func evict(sizes map[fileID]int64, limit int64) {
+	var total int64
+	bytesOf := map[ids.NodeID]int64{}
+	for id, size := range sizes {
+		total += max(size, fileBytesMin)
+		bytesOf[id.origin] += max(size, fileBytesMin)
+	}
+	for total > limit {
+		victim := slices.MinFunc(slices.Collect(maps.Keys(sizes)), func(a, b fileID) int {
+			largerLog := cmp.Compare(bytesOf[b.origin], bytesOf[a.origin])
+			return cmp.Or(largerLog, cmp.Compare(a.origin, b.origin), cmp.Compare(a.number, b.number))
+		})
+		freed := max(sizes[victim], fileBytesMin)
+		total -= freed
+		bytesOf[victim.origin] -= freed
+		delete(sizes, victim)
+	}
+}
+
+// extendCopy appends to the copy of a file, which has have bytes, until it has at least want.
+func (l *Log) extendCopy(ctx context.Context, from Source, id fileID, have, want int64) error {
+	missing := want - have
+	if l.cfg.Spare() < missing+min(missing, spareMin) {
+		return errNoSpace
+	}
+	dir := l.directoryOf(id.origin)
+	if err := l.cfg.FS.MkdirAll(dir.dir, 0o700); err != nil {
+		return err
+	}
+	f, err := l.cfg.FS.OpenReadWrite(dir.path(id.number), vfs.WriteCategoryUnspecified)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	for have < want {
+		after := &pontoonpb.AuditFile{Origin: uint64(id.origin), Number: id.number, Size: have}
+		chunk, err := from(ctx, &pontoonpb.AuditFilesRequest{After: after})
+		if err != nil {
+			return err
+		}
+		if len(chunk.Data) == 0 { // the source has deleted its oldest file
+			break
+		}
+		if _, err := f.WriteAt(chunk.Data, have); err != nil {
+			return err
+		}
+		have += int64(len(chunk.Data))
+	}
+	return nil
+}
+
+// syncCopies makes the kept copies of files durable. That includes those of an earlier attempt, which may have ended
+// before it got here.
+func (l *Log) syncCopies(files []*pontoonpb.AuditFile, kept map[fileID]int64) error {
+	disk := l.cfg.FS
+	var dirs []string
+	for _, f := range files {
+		id := idOf(f)
+		if kept[id] == 0 {
+			continue
+		}
+		dir := l.directoryOf(id.origin)
+		if err := syncFile(disk, dir.path(id.number)); err != nil {
+			return err
+		}
+		dirs = append(dirs, dir.dir)
+	}
+	if len(dirs) == 0 {
+		return nil
+	}
+	parents := []string{disk.PathJoin(l.cfg.Dir, inheritedDir), l.cfg.Dir, disk.PathDir(l.cfg.Dir)}
+	for _, dir := range append(slices.Compact(dirs), parents...) {
+		if err := fsync.Dir(disk, dir); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func syncFile(disk vfs.FS, path string) error {
+	f, err := disk.OpenReadWrite(path, vfs.WriteCategoryUnspecified)
+	if err != nil {
+		return err
+	}
+	return errors.Join(f.Sync(), f.Close())
+}
+
+// removeCopy deletes an inherited file, and its directory if that was the last one.
+func (l *Log) removeCopy(id fileID) error {
+	dir := l.directoryOf(id.origin)
+	if err := l.cfg.FS.Remove(dir.path(id.number)); err != nil {
+		return err
+	}
+	left, err := l.cfg.FS.List(dir.dir)
+	if err != nil || len(left) > 0 {
+		return err
+	}
+	return l.cfg.FS.Remove(dir.dir)
+}
+
+// directoryOf returns where this node keeps the files that a node has written.
+func (l *Log) directoryOf(origin ids.NodeID) *files {
+	dir := l.cfg.Dir
+	if origin != l.cfg.ID {
+		dir = l.cfg.FS.PathJoin(dir, inheritedDir, strconv.FormatUint(uint64(origin), 16))
+	}
+	return &files{fs: l.cfg.FS, dir: dir}
+}
+
+// origins returns the nodes whose files this one has inherited.
+func (l *Log) origins() (origins []ids.NodeID, err error) {
+	names, err := l.cfg.FS.List(l.cfg.FS.PathJoin(l.cfg.Dir, inheritedDir))
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, nil
+	}
+	for _, name := range names {
+		if id, err := strconv.ParseUint(name, 16, 64); err == nil && ids.NodeID(id) != l.cfg.ID {
+			origins = append(origins, ids.NodeID(id))
+		}
+	}
+	slices.Sort(origins)
+	return origins, err
+}
+
+func (l *Log) inheritedFiles() (all []*pontoonpb.AuditFile, err error) {
+	origins, err := l.origins()
+	if err != nil {
+		return nil, err
+	}
+	for _, origin := range origins {
+		files, err := l.filesOf(origin)
+		if err != nil {
+			return nil, err
+		}
+		all = append(all, files...)
+	}
+	return all, nil
+}
+
+// filesOf lists what this node has of a node's files, the oldest first.
+func (l *Log) filesOf(origin ids.NodeID) (files []*pontoonpb.AuditFile, err error) {
+	dir := l.directoryOf(origin)
+	numbers, err := dir.list()
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, nil
+	}
+	if err != nil {
+		return nil, fmt.Errorf("failed to list the audit files: %w", err)
+	}
+	for _, number := range numbers {
+		info, err := l.cfg.FS.Stat(dir.path(number))
+		if errors.Is(err, fs.ErrNotExist) {
+			continue // it was the oldest, and is gone
+		}
+		if err != nil {
+			return nil, err
+		}
+		files = append(files, &pontoonpb.AuditFile{Origin: uint64(origin), Number: number, Size: info.Size()})
+	}
+	return files, nil
+}

@@ -1,0 +1,130 @@
+package audit
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
+	"github.com/pontoon-kv/pontoon/proto/ids"
+	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+)
+
+// startLog starts the log of a node, with files of a few lines.
+func startLog(t *testing.T, id ids.NodeID, disk vfs.FS) *world {
+	w := &world{t: t, fs: disk, Log: newLog(Config{Level: Writes, FS: disk, Dir: "/audit", Node: fmt.Sprint("n", id), ID: id})}
+	w.files.bytesMax = 1000
+	t.Cleanup(func() { _ = w.Close() })
+	return w
+}
+
+// mergedLines returns what a search of these nodes finds.
+func mergedLines(t *testing.T, r *pontoonpb.AuditRequest, nodes ...*world) (lines []string) {
+	t.Helper()
+	var answers []Answer
+	for _, w := range nodes {
+		resp, err := w.Read(t.Context(), r)
+		if err != nil {
+			t.Fatal(err)
+		}
+		answers = append(answers, Answer{Response: resp})
+	}
+	for _, line := range Merge(r, answers).Lines {
+		lines = append(lines, string(line))
+	}
+	return lines
+}
+
+// TestInherit: nodes record, copy each other's files over a link that breaks, and leave. No search notices any of it,
+// even if the heir loses power right after a copy.
+//
+//longtest:search
+func TestInherit(t *testing.T) {
+	for range 10 {
+		seed := longtest.NextSeed(t)
+		synctest.Test(t, func(t *testing.T) { inheritRandomly(t, rand.New(rand.NewPCG(seed, 0))) })
+		if t.Failed() {
+			t.Fatalf("seed %d", seed)
+		}
+	}
+}
+
+func inheritRandomly(t *testing.T, rng *rand.Rand) {
+	var nodes []*world
+	for id := range ids.NodeID(4) {
+		nodes = append(nodes, startLog(t, id+1, vfs.NewCrashableMem()))
+	}
+	for step := 0; len(nodes) > 1; step++ {
+		for i := range rng.IntN(5) {
+			nodes[rng.IntN(len(nodes))].put(fmt.Sprint(step, "/", i))
+			time.Sleep(time.Second)
+		}
+		all, newest := &pontoonpb.AuditRequest{}, &pontoonpb.AuditRequest{Limit: 3}
+		want := mergedLines(t, all, nodes...)
+
+		rng.Shuffle(len(nodes), func(i, j int) { nodes[i], nodes[j] = nodes[j], nodes[i] })
+		leaving, heir := nodes[0], nodes[1]
+		err := heir.Inherit(t.Context(), func(ctx context.Context, r *pontoonpb.AuditFilesRequest) (*pontoonpb.AuditFilesResponse, error) {
+			if rng.IntN(40) == 0 {
+				return nil, errors.New("connection lost")
+			}
+			resp, err := leaving.HandOver(ctx, r)
+			resp.Data = resp.Data[:min(len(resp.Data), 300)] // so that a copy can end within a line
+			return resp, err
+		})
+		if cancelled := rng.IntN(3) > 0; err == nil && !cancelled {
+			crashed := startLog(t, heir.cfg.ID, heir.fs.(*vfs.MemFS).CrashClone(vfs.CrashCloneCfg{}))
+			durable := mergedLines(t, all, crashed)
+			own, _ := leaving.searchLog(t.Context(), all, leaving.cfg.ID)
+			for _, line := range own.found {
+				if !slices.Contains(durable, string(line)) {
+					t.Fatalf("a power failure of the heir loses %s", line)
+				}
+			}
+			nodes = nodes[1:]
+		}
+		if got := mergedLines(t, all, nodes...); !slices.Equal(got, want) {
+			t.Fatalf("step %d: got %q, want %q", step, got, want)
+		}
+		if got := mergedLines(t, newest, nodes...); !slices.Equal(got, want[max(0, len(want)-3):]) {
+			t.Fatalf("step %d: got %q as the end of %q", step, got, want)
+		}
+	}
+}
+
+func TestInheritLeavesSpaceForData(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		leaving, heir := startLog(t, 1, vfs.NewMem()), startLog(t, 2, vfs.NewMem())
+		leaving.put("k")
+		for _, tc := range []struct {
+			spare int64
+			want  error
+		}{{10, errNoSpace}, {1 << 20, nil}} {
+			heir.cfg.Spare = func() int64 { return tc.spare }
+			if err := heir.Inherit(t.Context(), leaving.HandOver); !errors.Is(err, tc.want) {
+				t.Errorf("with %d bytes to spare: got %v, want %v", tc.spare, err, tc.want)
+			}
+		}
+	})
+}
+
+func TestEvict(t *testing.T) {
+	const quiet, busy = 1, 2
+	sizes := map[fileID]int64{{quiet, 1}: 100, {busy, 7}: fileBytesMax, {busy, 8}: fileBytesMax, {busy, 9}: fileBytesMax}
+	evict(sizes, 3*fileBytesMax)
+	want := map[fileID]int64{{quiet, 1}: 100, {busy, 8}: fileBytesMax, {busy, 9}: fileBytesMax}
+	if !maps.Equal(sizes, want) {
+		t.Errorf("got %v, want %v", sizes, want)
+	}
+	small := map[fileID]int64{{1, 1}: 1, {2, 1}: 1, {3, 1}: 1}
+	if evict(small, 2*fileBytesMin); len(small) != 2 {
+		t.Errorf("%d small files remain, want 2", len(small))
+	}
+}
