@@ -83,7 +83,7 @@ func TestMovedIdleRangeKeepsProof(t *testing.T) {
 		c, holder, key := apart(t)
 		m, o := newImages(), &oracle{}
 		o.write(t, c.nodes[0], "k4")
-		o.write(t, c.nodes[0], key)
+		o.write(t, c.nodes[0], key, "k7") // across ranges, so that only claims can prove it
 		time.Sleep(2 * time.Second)
 		from := c.nodes[holder].ID()
 		must(t, c.nodes[0].SetNodeState(t.Context(), from, pontoonpb.NodeState_NODE_LEAVING))
