@@ -43,7 +43,7 @@ func (s *Service) AddUser(ctx context.Context, r *pb.AuthUserAddRequest) error {
 	return s.withStart(ctx, &pontoonpb.AuthCommand{Method: "UserAdd"}, r, func(c *auth.Copy) (*pontoonpb.TenantStart, error) {
 		for _, t := range c.Tenants() {
 			if slices.Contains(t.Members, r.Name) {
-				return s.newStart(ctx, c, t.Prefix)
+				return s.returningStart(ctx, c, t.Prefix)
 			}
 		}
 		return nil, nil
@@ -82,6 +82,23 @@ func (s *Service) newStart(ctx context.Context, c *auth.Copy, prefix []byte) (*p
 	}
 	keys, err := s.countKeys(ctx, prefix, start.Revision)
 	start.Empty = keys == 0
+	return start, err
+}
+
+// returningStart is newStart for a deleted member that is added again by the rules of 0.8.0. Either its credentials are being
+// replaced, and its watches should resume, or its keys were deleted and its name is being reused. A key that still exists
+// shows that the prefix has not been emptied since its creation, so that part of the history stays visible.
+func (s *Service) returningStart(ctx context.Context, c *auth.Copy, prefix []byte) (*pontoonpb.TenantStart, error) {
+	start, err := s.newStart(ctx, c, prefix)
+	if err != nil {
+		return nil, err
+	}
+	page, err := s.deps.KV.Range(ctx, &pb.RangeRequest{
+		Key: prefix, RangeEnd: tenancy.End(prefix), Revision: start.Revision, Limit: keysPerStep, KeysOnly: true,
+	})
+	for _, kv := range page.GetKvs() {
+		start.Revision = min(start.Revision, kv.CreateRevision)
+	}
 	return start, err
 }
 
