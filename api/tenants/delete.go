@@ -21,6 +21,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/tenancy/leaseowner"
 	"github.com/pontoon-kv/pontoon/internal/tenancy/quota"
 	"github.com/pontoon-kv/pontoon/internal/text/humanize"
+	"github.com/pontoon-kv/pontoon/placement/rule"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -60,7 +61,12 @@ func (s *Service) TenantDelete(ctx context.Context, r *pontoonpb.TenantDeleteReq
 	if err := gate.CheckOpen(remaining, t.Prefix); err != nil { // the deletion would stop halfway
 		return nil, err
 	}
-	resp := &pontoonpb.TenantDeleteResponse{Tenant: t, Settings: slices.Sorted(maps.Keys(settings))}
+	removals, err := s.endingRules(ctx, t, stored)
+	if err != nil {
+		return nil, err
+	}
+	maps.Copy(removals, settings)
+	resp := &pontoonpb.TenantDeleteResponse{Tenant: t, Settings: slices.Sorted(maps.Keys(removals))}
 	// An outage of the adoption records must not delay the lockout. An adoption that is copying has closed the prefix.
 	optional, cancel := s.briefly(ctx)
 	defer cancel()
@@ -166,10 +172,32 @@ func (s *Service) removeRecord(ctx context.Context, t *pontoonpb.AuthTenant) err
 		return tenancy.ErrGone
 	}
 	stored, err := s.settings(ctx)
-	if err == nil {
-		_, err = s.deps.Change(ctx, &pontoonpb.AuthCommand{Method: "TenantRemove", Settings: removalsOf(c, closed, stored)}, t)
+	if err != nil {
+		return err
 	}
+	removals, err := s.endingRules(ctx, t, stored)
+	if err != nil {
+		return err
+	}
+	maps.Copy(removals, removalsOf(c, closed, stored))
+	_, err = s.deps.Change(ctx, &pontoonpb.AuthCommand{Method: "TenantRemove", Settings: removals}, t)
 	return err
+}
+
+// endingRules returns the placement rules that end with a tenant, with empty values. There are some only until the upgrade
+// from 0.8.0 is finished: the prefix is not retired then, so the next customer would inherit them.
+func (s *Service) endingRules(ctx context.Context, t *pontoonpb.AuthTenant, stored map[string][]byte) (map[string][]byte, error) {
+	out := map[string][]byte{}
+	if err := s.ask(ctx, s.deps.Placement.Retires); status.Code(err) != codes.FailedPrecondition {
+		return out, err
+	}
+	own := (&rule.Rule{Prefix: string(t.Prefix)}).Setting()
+	for name, value := range stored {
+		if strings.HasPrefix(name, own) && len(value) > 0 {
+			out[name] = nil
+		}
+	}
+	return out, nil
 }
 
 // removalsOf returns the settings that concern only one tenant, with empty values. Its placement rules are not among them:

@@ -2,13 +2,18 @@ package tenants
 
 import (
 	"context"
+	"maps"
+	"slices"
 	"testing"
 	"time"
 
 	"github.com/pontoon-kv/pontoon/auth"
 	"github.com/pontoon-kv/pontoon/internal/tenancy"
 	"github.com/pontoon-kv/pontoon/internal/tenancy/quota"
+	"github.com/pontoon-kv/pontoon/placement/rule"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/proto"
 )
 
@@ -28,7 +33,10 @@ func TestQuotaOfFormerMember(t *testing.T) {
 type withSettings struct {
 	tenancy.Placement
 	settings map[string][]byte
+	retires  error
 }
+
+func (p withSettings) Retires(context.Context) error { return p.retires }
 
 func (p withSettings) CurrentSettings(context.Context) (map[string][]byte, error) {
 	return p.settings, nil
@@ -64,6 +72,30 @@ func TestQuotaOfRetiredMember(t *testing.T) {
 		c := (*auth.Copy)(nil).With(&pontoonpb.AuthDelta{Retired: []*pontoonpb.AuthRetired{tenancy.RetireName("ops", []byte(prefix))}})
 		if _, removed := removalsOf(c, blue, map[string][]byte{q.Setting(): q.Value()})[q.Setting()]; removed != want {
 			t.Errorf("for a former member of %s, the quota is removed: %t", prefix, removed)
+		}
+	}
+}
+
+// TestRulesOfDeletedTenant: they stay only if the prefix is retired, because tenant forget could not delete them otherwise.
+func TestRulesOfDeletedTenant(t *testing.T) {
+	blue := &pontoonpb.AuthTenant{Name: "blue", Prefix: []byte("/blue/"), Deleting: true}
+	own, neighbor := (&rule.Rule{Prefix: "/blue/a/"}).Setting(), (&rule.Rule{Prefix: "/green/"}).Setting()
+	stored := map[string][]byte{own: []byte("{}"), neighbor: []byte("{}")}
+	for retires, want := range map[error][]string{nil: nil, status.Error(codes.FailedPrecondition, "upgrade"): {own}} {
+		var removed []string
+		s := New(Deps{
+			Node: tenancy.Node{Placement: withSettings{settings: stored, retires: retires}}, Timeout: time.Minute,
+			ClusterError: func(_ context.Context, err error) error { return err },
+			Users: func(context.Context) (*auth.Copy, error) {
+				return (*auth.Copy)(nil).With(&pontoonpb.AuthDelta{Tenants: []*pontoonpb.AuthTenant{blue}}), nil
+			},
+			Change: func(_ context.Context, c *pontoonpb.AuthCommand, _ proto.Message) ([]byte, error) {
+				removed = slices.Sorted(maps.Keys(c.Settings))
+				return nil, nil
+			},
+		})
+		if err := s.removeRecord(t.Context(), blue); err != nil || !slices.Equal(removed, want) {
+			t.Errorf("if Retires returns %v: got %v and the removals %q, want %q", retires, err, removed, want)
 		}
 	}
 }

@@ -240,7 +240,7 @@ func deleteTenant(ctx context.Context, cmd *cobra.Command, o *cli.ChangeOptions,
 	also("Users", t.Members)
 	quotas, rules, fences := describeSettings(left.Settings)
 	also("Quotas", quotas)
-	also("Placement rules", rules) // a node of 0.8.0 deletes them
+	also("Placement rules", rules) // until the upgrade from 0.8.0 is finished
 	also("Write fences of moves to other clusters", fences)
 	also("Adoption records", left.Adoptions)
 	if ok, err := o.Agreed(cmd); !ok {
