@@ -11,9 +11,15 @@ import (
 
 // retiredWith returns the records that the deletion of a tenant would leave.
 func retiredWith(t *pontoonpb.AuthTenant) []*pontoonpb.AuthRetired {
-	records := []*pontoonpb.AuthRetired{tenancy.RetirePrefix(t)}
-	for _, name := range t.Members {
-		records = append(records, tenancy.RetireName(name, t.Prefix))
+	return append(retiredMembers(t), tenancy.RetirePrefix(t))
+}
+
+// retiredMembers returns the records that reserve the names of tenants' members.
+func retiredMembers(tenants ...*pontoonpb.AuthTenant) (records []*pontoonpb.AuthRetired) {
+	for _, t := range tenants {
+		for _, name := range t.Members {
+			records = append(records, tenancy.RetireName(name, t.Prefix))
+		}
 	}
 	return records
 }

@@ -76,7 +76,8 @@ func Between(before, after etcdfile.Auth, at ids.Revision) etcdfile.Auth {
 	if len(started) > 0 && after.DeletedNames != nil { // they may have reused names
 		a.DeletedNames = after.DeletedNames
 	}
-	a.Retired = slices.Concat(after.Retired, a.Retired) // a deletion after the revision has left credentials too
+	// Users that were added or deleted after the earlier backup have credentials too.
+	a.Retired = slices.Concat(retiredMembers(lasting...), after.Retired, a.Retired)
 	return settleRetired(add(a, after, started))
 }
 

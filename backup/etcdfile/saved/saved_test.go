@@ -130,3 +130,14 @@ func TestBetweenRetires(t *testing.T) {
 		}
 	}
 }
+
+// TestBetweenRetiresLaterMember: the result lacks a user that joined a tenant between the backups, so its name is retired.
+func TestBetweenRetiresLaterMember(t *testing.T) {
+	after := backupOf("new", "a /a/ 5 5")
+	after.Tenants[0].Members = []string{"a", "bob"}
+	after.Namespaced = append(after.Namespaced, etcdfile.NamespacedUser{User: etcdfile.Record{Key: []byte("bob")}, Namespace: []byte("/a/")})
+	got := Between(backupOf("old", "a /a/ 5 5"), after, 50).Retired
+	if want := tenancy.RetireName("bob", []byte("/a/")); len(got) != 1 || !proto.Equal(got[0], want) {
+		t.Errorf("got %v, want %v", got, want)
+	}
+}
