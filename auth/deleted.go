@@ -15,7 +15,7 @@ import (
 //   - A token is accepted only if the cluster has reached its revision. A service that signs JWTs does not know the auth
 //     revision, so it claims a large one, which is also later than the creation of any successor.
 //
-// After MigrateRetired, the record has only the names that were reused, and gains no more.
+// After MigrateRetired, the record has only the names that may have been reused. It gains one only through reviveName.
 
 // nameHash is tenancy.NameHash as a number.
 func nameHash(name string) uint64 { return binary.BigEndian.Uint64(tenancy.NameHash(name)) }

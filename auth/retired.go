@@ -31,7 +31,7 @@ func (s *State) retire(e *edit) {
 	}
 	for _, u := range e.users {
 		if len(u.Namespace) > 0 {
-			e.revive(s.retired.name(u.Name))
+			s.reviveName(e, u.Name)
 		} else {
 			s.retireMember(e, u.Name)
 		}
@@ -48,6 +48,18 @@ func (s *State) retire(e *edit) {
 func (e *edit) revive(r *pontoonpb.AuthRetired) {
 	if r != nil {
 		e.revived = append(e.revived, r)
+	}
+}
+
+// reviveName deletes the record of a name that joins a tenant. A record without a prefix stems from an earlier release,
+// where several customers may have had the name, so the user gets that release's checks of credentials.
+func (s *State) reviveName(e *edit, name string) {
+	retired := s.retired.name(name)
+	e.revive(retired)
+	historyUnknown := retired != nil && len(retired.Prefix) == 0
+	if historyUnknown && !s.wasDeleted(name) {
+		hashes := slices.Concat(s.deleted.GetHashes(), []uint64{nameHash(name)})
+		e.deletedNames = &pontoonpb.AuthDeletedNames{Hashes: hashes}
 	}
 }
 
@@ -103,8 +115,28 @@ func (s *State) checkNameReuse(r *pontoonpb.TenantAddCommand) error {
 			name, quoteKey(r.GetPrefix()), quoteKey(retired.Prefix))
 	}
 	if s.wasDeleted(name) && r.GetCertificate() {
-		return status.Errorf(codes.FailedPrecondition, "pontoon: more than one tenant has had the name %[1]q, and their certificates "+
-			"cannot be told apart: use a password, or revoke the earlier ones and run `pontoon tenant forget %[1]s`", name)
+		return status.Errorf(codes.FailedPrecondition, "pontoon: more than one tenant may have had the name %[1]q, and their "+
+			"certificates cannot be told apart: use a password, or revoke the earlier ones and run `pontoon tenant forget %[1]s`", name)
+	}
+	return nil
+}
+
+// checkNewMember returns an error if a user that joins the tenant at a prefix may have another customer's credentials.
+// The prefix of a retired name proves nothing, because tenantForget may have freed it since.
+func (s *State) checkNewMember(r *pontoonpb.NamespaceSetRequest) error {
+	if r.GetSameCustomer() {
+		return nil
+	}
+	name := r.GetUser()
+	from := s.Tenant(s.users[name].GetNamespace())
+	if from != nil && !bytes.Equal(from.Prefix, r.GetPrefix()) {
+		return status.Errorf(codes.FailedPrecondition, "pontoon: user %q belongs to tenant %s, whose credentials would open the new "+
+			"namespace: add another user, or pass --same-customer if both belong to one customer", cut(name, textMax), tenancy.Label(from))
+	}
+	if s.retired.name(name) != nil {
+		return status.Errorf(codes.FailedPrecondition, "pontoon: the name %[1]q is retired, because it has belonged to a tenant, whose "+
+			"credentials may still be valid: add another user, or pass --same-customer if the namespace is that customer's; once "+
+			"they are replaced or revoked, `pontoon tenant forget %[1]s` frees the name", cut(name, textMax))
 	}
 	return nil
 }
@@ -180,15 +212,15 @@ func (s *State) MigrateRetired() []Record {
 	return s.commit(&pontoonpb.AuthCommand{Method: "FinishUpgrade"}, e)
 }
 
-// migrateDeleted retires the remembered names that no user has. The others keep their checks of credentials.
+// migrateDeleted retires the remembered names that no user or tenant has. The others keep their checks of credentials.
 func (s *State) migrateDeleted(e *edit) {
 	inUse := map[uint64]bool{}
 	for name := range s.users {
 		inUse[nameHash(name)] = true
 	}
 	for _, t := range s.tenants {
-		for _, name := range t.Members {
-			inUse[nameHash(name)] = inUse[nameHash(name)] || !t.Deleting
+		for _, name := range s.namesOf(t) { // migrateMembers gives these a prefix, which would hide that others had them
+			inUse[nameHash(name)] = true
 		}
 	}
 	reused := &pontoonpb.AuthDeletedNames{}
@@ -211,6 +243,11 @@ func (s *State) migrateMembers(e *edit, t *pontoonpb.AuthTenant) {
 		if deleted(name) && s.retired.name(name) == nil {
 			e.retired = append(e.retired, tenancy.RetireName(name, t.Prefix))
 		}
+	}
+	namesake := s.users[t.Name]
+	ownUserLeft := t.Name != "" && namesake != nil && len(namesake.Namespace) == 0
+	if ownUserLeft && s.retired.name(t.Name) == nil {
+		e.retired = append(e.retired, tenancy.RetireName(t.Name, t.Prefix))
 	}
 	next := proto.CloneOf(t)
 	next.PastRoles = nil

@@ -231,3 +231,81 @@ func TestMigrateRetired(t *testing.T) {
 	s.want("", s.tryCreate("reused", "reused/", true))
 	s.wantCertificate("reused", true)
 }
+
+// TestMemberChangesCustomer: a user's credentials go to another tenant only if the operator says so.
+func TestMemberChangesCustomer(t *testing.T) {
+	s := newTenantState(t)
+	s.create("blue", "")
+	s.create("green", "")
+	for _, user := range []string{"moved", "left", "forgotten"} {
+		build(t, s.State, userAdd(user))
+		s.join(user, "blue/")
+	}
+	build(t, s.State, &pontoonpb.NamespaceRemoveRequest{User: "left"}, &pontoonpb.NamespaceRemoveRequest{User: "forgotten"})
+	for _, prefix := range []string{"green/", "new/"} {
+		s.want("belongs to tenant blue", s.tryJoin("moved", prefix, false))
+		s.want("tenant forget left", s.tryJoin("left", prefix, false))
+	}
+	s.want("", s.tryJoin("moved", "blue/", false))
+	s.want("", s.tryJoin("moved", "green/", true))
+	s.want("", s.tryForget(s.retired.name("forgotten")))
+	s.want("", s.tryJoin("forgotten", "green/", false))
+
+	s.remove("blue")
+	s.want("", s.tryForget(s.retired.prefix([]byte("blue/"))))
+	s.want("", s.tryCreate("successor", "blue/", false))
+	s.want("tenant forget left", s.tryJoin("left", "blue/", false))
+	s.want("", s.tryJoin("left", "blue/", true))
+}
+
+// TestRevivalKeepsChecks: two customers had a name in 0.8.0, and the second returns after the upgrade.
+func TestRevivalKeepsChecks(t *testing.T) {
+	for _, atUpgrade := range []string{"deleted", "being deleted", "without its user"} {
+		t.Run(atUpgrade, func(t *testing.T) {
+			s := newTenantState08(t)
+			s.create("acme", "")
+			s.remove("acme")
+			s.create("acme", testHash)
+			switch atUpgrade {
+			case "deleted":
+				s.remove("acme")
+			case "being deleted":
+				s.must("TenantClose", s.Tenant([]byte("acme/")), nil)
+			case "without its user":
+				build(t, s.State, &pontoonpb.NamespaceRemoveRequest{User: "acme"}, userDelete("acme"))
+			}
+			s.release = CurrentRelease
+			s.MigrateRetired()
+			if atUpgrade == "being deleted" {
+				s.remove("acme")
+			}
+
+			add := &pontoonpb.TenantAddCommand{Name: "acme", Prefix: []byte("acme/"), PasswordHash: []byte(testHash), SameCustomer: true}
+			s.must("TenantAdd", add, s.start("acme/", true))
+			s.wantCertificate("acme", false)
+			if !s.follow.rejectsToken(Identity{"acme", s.Revision() + 1000}) {
+				t.Error("the first customer's JWT is accepted")
+			}
+			if err := s.follow.Check(Identity{"acme", s.Revision()}, Need{Key: []byte("acme/k")}); err != nil {
+				t.Errorf("the second customer's token: %v", err)
+			}
+		})
+	}
+}
+
+// TestMigrateRetiresUserThatLeft: the tenant's own user has lost its namespace in 0.8.0.
+func TestMigrateRetiresUserThatLeft(t *testing.T) {
+	s := newTenantState08(t)
+	s.create("acme", "")
+	build(t, s.State, &pontoonpb.NamespaceRemoveRequest{User: "acme"})
+	s.release = CurrentRelease
+	s.MigrateRetired()
+	if again := s.MigrateRetired(); again != nil {
+		t.Errorf("a second migration changes %v", again)
+	}
+	s.wantCertificate("acme", true)
+	build(t, s.State, userDelete("acme"))
+	s.remove("acme")
+	s.want("retired", s.tryCreate("acme", "new/", false))
+	s.want("", s.tryCreate("acme", "acme/", true))
+}

@@ -185,6 +185,9 @@ func (s *State) join(e *edit, r *pontoonpb.NamespaceSetRequest, start *pontoonpb
 			return err
 		}
 	}
+	if err := s.checkNewMember(r); err != nil {
+		return err
+	}
 	if start == nil || slices.Contains(old.GetMembers(), user) { // a preview has no start
 		return nil
 	}

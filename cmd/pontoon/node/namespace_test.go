@@ -75,7 +75,7 @@ func (w *tenantRig) move(prefix string) {
 	if api := pontoonpb.NewNamespacesClient(w); prefix == "" {
 		checked(api.NamespaceRemove(w.root, &pontoonpb.NamespaceRemoveRequest{User: "tenant"}))
 	} else {
-		checked(api.NamespaceSet(w.root, &pontoonpb.NamespaceSetRequest{User: "tenant", Prefix: []byte(prefix)}))
+		checked(api.NamespaceSet(w.root, &pontoonpb.NamespaceSetRequest{User: "tenant", Prefix: []byte(prefix), SameCustomer: true}))
 	}
 	w.tenant = w.login("tenant")
 }

@@ -37,7 +37,7 @@ func newNamespaceSetCommand() *cobra.Command {
 		Short: "Give a user a namespace",
 		Long: `Give a user a namespace. This revokes the user's tokens and ends its streams. It moves no keys, and grants
 no permissions. Users may share a namespace, but one namespace cannot contain another. A deleted tenant's
-prefix, or a tenant without users, needs --same-customer.`,
+prefix, a tenant without users, or a user that has had a namespace needs --same-customer.`,
 		Example:           "  pontoon tenant namespace set ops --tenant blue\n  pontoon tenant namespace set app /app/",
 		ValidArgsFunction: cli.NoFile,
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -66,7 +66,7 @@ prefix, or a tenant without users, needs --same-customer.`,
 	}
 	o.Register(cmd, false)
 	tenant.Register(cmd, "add the user to this tenant")
-	cmd.Flags().BoolVar(&sameCustomer, "same-customer", false, "give a retired prefix back to the customer that had it, with any keys")
+	cmd.Flags().BoolVar(&sameCustomer, "same-customer", false, "confirm that the user and the prefix, with any keys, belong to one customer")
 	return cmd
 }
 
