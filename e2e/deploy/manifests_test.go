@@ -115,15 +115,15 @@ func TestManifests(t *testing.T) {
 			set := find[*appsv1.StatefulSet](objects)[0]
 			checkNames(t, objects, set)
 			want := find[*appsv1.StatefulSet](render(t, "--set", values+",image.repository=pontoon,image.tag=latest"))[0]
-			// The chart has these variables in a ConfigMap.
-			env := &set.Spec.Template.Spec.Containers[0].Env
-			for _, name := range []string{"PONTOON_INITIAL_CLUSTER", "PONTOON_BOOTSTRAP_EXPECT"} {
-				i := slices.IndexFunc(*env, func(v corev1.EnvVar) bool { return v.Name == name })
-				if i < 0 {
-					t.Fatalf("%s is not set", name)
-				}
-				*env = slices.Delete(*env, i, i+1)
+			container := &set.Spec.Template.Spec.Containers[0]
+			checkExpectedPods(t, objects, container)
+			// The chart has these variables in its own ConfigMap.
+			container.EnvFrom = container.EnvFrom[1:]
+			i := slices.IndexFunc(container.Env, func(v corev1.EnvVar) bool { return v.Name == "PONTOON_INITIAL_CLUSTER" })
+			if i < 0 {
+				t.Fatal("PONTOON_INITIAL_CLUSTER is not set")
 			}
+			container.Env = slices.Delete(container.Env, i, i+1)
 			if !reflect.DeepEqual(set.Spec, want.Spec) {
 				t.Errorf("got %v\nwant %v", &set.Spec, &want.Spec)
 			}
@@ -132,6 +132,26 @@ func TestManifests(t *testing.T) {
 	rules := find[*monitoringv1.PrometheusRule](build(t, manifests+"/overlays/monitoring"))
 	if len(rules) != 1 || len(rules[0].Spec.Groups) == 0 {
 		t.Errorf("the monitoring overlay has no rules: %v", rules)
+	}
+}
+
+// checkExpectedPods checks that a bootstrap waits for three pods, unless the operator's ConfigMap has another number.
+func checkExpectedPods(t *testing.T, objects []any, container *corev1.Container) {
+	t.Helper()
+	const name = "PONTOON_BOOTSTRAP_EXPECT"
+	if slices.ContainsFunc(container.Env, func(v corev1.EnvVar) bool { return v.Name == name }) {
+		t.Errorf("%s is in env, which overrides every ConfigMap", name)
+	}
+	defaults := find[*corev1.ConfigMap](objects)[0]
+	if got := defaults.Data[name]; got != "3" {
+		t.Errorf("%s is %q, want 3", name, got)
+	}
+	var sources []string
+	for _, source := range container.EnvFrom {
+		sources = append(sources, source.ConfigMapRef.Name)
+	}
+	if want := []string{defaults.Name, "pontoon-settings"}; !slices.Equal(sources, want) {
+		t.Fatalf("the variables come from %q, want %q", sources, want)
 	}
 }
 

@@ -4,6 +4,7 @@ kind: Kustomization
 namespace: pontoon
 resources:
 - namespace.yaml
+- defaults.yaml
 - statefulset.yaml
 - services.yaml
 - rbac.yaml

@@ -100,9 +100,8 @@ spec:
           value: http://:2381
         - name: PONTOON_INITIAL_CLUSTER
           value: pontoon-0=$(SCHEME)://pontoon-0.pontoon-peers.$(POD_NAMESPACE).svc:2380,pontoon-1=$(SCHEME)://pontoon-1.pontoon-peers.$(POD_NAMESPACE).svc:2380,pontoon-2=$(SCHEME)://pontoon-2.pontoon-peers.$(POD_NAMESPACE).svc:2380
-        - name: PONTOON_BOOTSTRAP_EXPECT
-          value: "3"
         envFrom:
+        - configMapRef: {name: pontoon-defaults}
         - configMapRef: {name: pontoon-settings, optional: true}
         ports:
         - {name: client, containerPort: 2379}
