@@ -2,6 +2,7 @@ package bootstrap
 
 import (
 	"context"
+	"fmt"
 	"maps"
 	"net"
 	"slices"
@@ -57,6 +58,7 @@ type survivorSearch struct {
 	running, down []string
 	empty         int // see emptyRounds
 	absent        int // how many of the expected nodes gave no response in the last round
+	present       int // how many targets responded in the last round
 }
 
 // round asks every endpoint once. An error means that a cluster has confirmed that this node must not bootstrap.
@@ -95,7 +97,7 @@ func (s *survivorSearch) round(ctx context.Context) error {
 			s.down = append(s.down, text)
 		}
 	}
-	s.absent = s.countAbsent(responded)
+	s.absent, s.present = s.countAbsent(responded), countTargets(responded)
 	switch {
 	case len(s.down) > 0:
 		s.empty = 0
@@ -111,11 +113,7 @@ func (s *survivorSearch) round(ctx context.Context) error {
 func (s *survivorSearch) countAbsent(responded []endpoint) (absent int) {
 	c := s.cfg
 	if c.Expect > 0 {
-		targets := map[string]bool{}
-		for _, e := range responded {
-			targets[e.target] = true
-		}
-		return max(0, c.Expect-len(targets))
+		return max(0, c.Expect-countTargets(responded))
 	}
 	if s.imported != nil { // the nodes that had joined the restored cluster start only once it serves
 		return 0
@@ -127,6 +125,23 @@ func (s *survivorSearch) countAbsent(responded []endpoint) (absent int) {
 		}
 	}
 	return absent
+}
+
+func countTargets(endpoints []endpoint) int {
+	targets := map[string]bool{}
+	for _, e := range endpoints {
+		targets[e.target] = true
+	}
+	return len(targets)
+}
+
+// override returns the change of flags with which a bootstrap goes on without the absent nodes. No count helps if nothing
+// responds, as with a load balancer that leads only to ready nodes.
+func (s *survivorSearch) override() string {
+	if s.present == 0 {
+		return "without --join and --bootstrap-expect until the cluster is ready"
+	}
+	return fmt.Sprintf("with --bootstrap-expect=%d", s.present)
 }
 
 // isOwn reports whether this node advertises a peer address. Behind NAT, it may be unable to reach itself there.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"net"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -107,6 +108,39 @@ func TestExpectedNodes(t *testing.T) {
 		search := survivorSearch{cfg: c, imported: tc.imported}
 		if got := search.countAbsent(responded); got != tc.absent {
 			t.Errorf("%s: %d nodes are absent, want %d", name, got, tc.absent)
+		}
+	}
+}
+
+// TestOverrideOfAbsentNodes: the flags that a waiting node suggests end its wait.
+func TestOverrideOfAbsentNodes(t *testing.T) {
+	const up, balancer = "10.0.0.2:2380", "10.0.0.9:2380"
+	c := cluster(3, 1)
+	c.Dialer = Dialer{Override: func(_ context.Context, addr string, _ *pontoonpb.IntroduceRequest) (*pontoonpb.Introduction, error) {
+		if addr == up {
+			return nil, ErrNoCluster
+		}
+		return nil, errors.New("connection refused")
+	}}
+	for _, tc := range []struct {
+		join   []string
+		expect int
+		want   string // empty if the node does not wait
+	}{
+		{join: []string{balancer}, want: "without --join"},
+		{join: []string{balancer}, expect: 1, want: "without --join"},
+		{join: []string{up, balancer}, want: "with --bootstrap-expect=1"},
+		{join: []string{up, balancer}, expect: 1},
+		{},
+	} {
+		c.Join, c.Expect = tc.join, tc.expect
+		search := survivorSearch{cfg: c}
+		if err := search.round(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		waits := search.absent > 0
+		if waits != (tc.want != "") || !strings.HasPrefix(search.override(), tc.want) {
+			t.Errorf("%+v: %d nodes are absent, and the advice is %q", tc, search.absent, search.override())
 		}
 	}
 }
