@@ -14,6 +14,7 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/sys/fsync"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"go.uber.org/zap"
 )
 
 const (
@@ -23,6 +24,9 @@ const (
 	inheritedBytesMax = filesMax * fileBytesMax
 	// fileBytesMin is the least that a file counts for, so that their number is limited too.
 	fileBytesMin = 64 << 10
+	// smallFileBytes is the size up to which a file is copied even to a full node, whose reserve can take that. Otherwise a
+	// few records would keep operators from replacing nodes that are too small.
+	smallFileBytes = 1 << 20
 	// inheritRounds is how often Inherit looks for records that were written while it copied. A busy node always has some.
 	inheritRounds = 4
 )
@@ -41,8 +45,10 @@ func idOf(f *pontoonpb.AuditFile) fileID { return fileID{ids.NodeID(f.Origin), f
 // Inherit durably copies the files of a node that is about to be removed, so that Read still finds their records. After
 // an error, the next call continues where this one stopped. Calls must not overlap.
 func (l *Log) Inherit(ctx context.Context, from Source) error {
+	dropped := map[fileID]int64{}
+	defer l.logDropped(dropped)
 	for range inheritRounds {
-		copied, err := l.inheritOnce(ctx, from)
+		copied, err := l.inheritOnce(ctx, from, dropped)
 		if err != nil || !copied {
 			return err
 		}
@@ -50,8 +56,20 @@ func (l *Log) Inherit(ctx context.Context, from Source) error {
 	return nil
 }
 
-// inheritOnce copies what the source has now, and reports whether any of it was new.
-func (l *Log) inheritOnce(ctx context.Context, from Source) (copied bool, err error) {
+// logDropped says whose records did not fit in inheritedBytesMax.
+func (l *Log) logDropped(dropped map[fileID]int64) {
+	bytesOf := map[ids.NodeID]int64{}
+	for id, size := range dropped {
+		bytesOf[id.origin] += size
+	}
+	for _, origin := range slices.Sorted(maps.Keys(bytesOf)) {
+		l.cfg.Logger.Warn("dropped the oldest audit files of a removed node, because the inherited files exceed their limit",
+			zap.Stringer("origin", origin), zap.Int64("bytes", bytesOf[origin]), zap.Int64("limit", inheritedBytesMax))
+	}
+}
+
+// inheritOnce copies what the source has now, and reports whether any of it was new. It adds the files that do not fit to dropped.
+func (l *Log) inheritOnce(ctx context.Context, from Source, dropped map[fileID]int64) (copied bool, err error) {
 	offered, err := from(ctx, &pontoonpb.AuditFilesRequest{})
 	if err != nil {
 		return false, err
@@ -63,7 +81,8 @@ func (l *Log) inheritOnce(ctx context.Context, from Source) (copied bool, err er
 	// The source has files of this node if a decommission of this node was cancelled.
 	foreign := slices.DeleteFunc(offered.Files, func(f *pontoonpb.AuditFile) bool { return idOf(f).origin == l.cfg.ID })
 	have := sizesOf(local)
-	kept := sizesOf(slices.Concat(local, foreign))
+	all := sizesOf(slices.Concat(local, foreign))
+	kept := maps.Clone(all)
 	evict(kept, inheritedBytesMax)
 	for _, f := range foreign {
 		id := idOf(f)
@@ -75,12 +94,16 @@ func (l *Log) inheritOnce(ctx context.Context, from Source) (copied bool, err er
 		}
 		copied = true
 	}
-	for _, f := range local {
-		if _, stays := kept[idOf(f)]; !stays {
-			if err := l.removeCopy(idOf(f)); err != nil {
+	for id, size := range all {
+		if _, stays := kept[id]; stays {
+			continue
+		}
+		if _, isLocal := have[id]; isLocal {
+			if err := l.removeCopy(id); err != nil {
 				return false, err
 			}
 		}
+		dropped[id] = size
 	}
 	return copied, l.syncCopies(foreign, kept)
 }
@@ -118,7 +141,7 @@ func evict(sizes map[fileID]int64, limit int64) {
 // extendCopy appends to the copy of a file, which has have bytes, until it has at least want.
 func (l *Log) extendCopy(ctx context.Context, from Source, id fileID, have, want int64) error {
 	missing := want - have
-	if l.cfg.Spare() < missing+min(missing, spareMin) {
+	if want > smallFileBytes && l.cfg.Spare() < missing+min(missing, spareMin) {
 		return errNoSpace
 	}
 	dir := l.directoryOf(id.origin)

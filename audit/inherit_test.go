@@ -15,6 +15,8 @@ import (
 	"github.com/pontoon-kv/pontoon/internal/testing/longtest"
 	"github.com/pontoon-kv/pontoon/proto/ids"
 	"github.com/pontoon-kv/pontoon/proto/pontoonpb"
+	"go.uber.org/zap"
+	"go.uber.org/zap/zaptest/observer"
 )
 
 // startLog starts the log of a node, with files of a few lines.
@@ -99,18 +101,58 @@ func inheritRandomly(t *testing.T, rng *rand.Rand) {
 	}
 }
 
+// filesOfSize returns a source with a number of files of one node.
+func filesOfSize(origin ids.NodeID, count uint64, size int64) Source {
+	return func(_ context.Context, r *pontoonpb.AuditFilesRequest) (*pontoonpb.AuditFilesResponse, error) {
+		resp := &pontoonpb.AuditFilesResponse{}
+		if r.After != nil {
+			resp.Data = make([]byte, size-r.After.Size)
+			return resp, nil
+		}
+		for i := range count {
+			resp.Files = append(resp.Files, &pontoonpb.AuditFile{Origin: uint64(origin), Number: i + 1, Size: size})
+		}
+		return resp, nil
+	}
+}
+
 func TestInheritLeavesSpaceForData(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		leaving, heir := startLog(t, 1, vfs.NewMem()), startLog(t, 2, vfs.NewMem())
-		leaving.put("k")
-		for _, tc := range []struct {
-			spare int64
-			want  error
-		}{{10, errNoSpace}, {1 << 20, nil}} {
+	for _, tc := range []struct {
+		size, spare int64
+		want        error
+	}{
+		{smallFileBytes, -1, nil},
+		{smallFileBytes + 1, smallFileBytes + 10, errNoSpace},
+		{smallFileBytes + 1, 3 * smallFileBytes, nil},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			heir := startLog(t, 2, vfs.NewMem())
 			heir.cfg.Spare = func() int64 { return tc.spare }
-			if err := heir.Inherit(t.Context(), leaving.HandOver); !errors.Is(err, tc.want) {
-				t.Errorf("with %d bytes to spare: got %v, want %v", tc.spare, err, tc.want)
+			if err := heir.Inherit(t.Context(), filesOfSize(1, 1, tc.size)); !errors.Is(err, tc.want) {
+				t.Errorf("%d bytes, with %d to spare: got %v, want %v", tc.size, tc.spare, err, tc.want)
 			}
+		})
+	}
+}
+
+func TestInheritReportsDroppedFiles(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const size, fit = 10, inheritedBytesMax / fileBytesMin
+		core, logs := observer.New(zap.WarnLevel)
+		heir := startLog(t, 3, vfs.NewMem())
+		heir.cfg.Logger = zap.New(core)
+		if err := heir.Inherit(t.Context(), filesOfSize(1, fit, size)); err != nil || logs.Len() > 0 {
+			t.Fatalf("files that fit: got %v and the warnings %v", err, logs.All())
+		}
+		if err := heir.Inherit(t.Context(), filesOfSize(2, 2, size)); err != nil {
+			t.Fatal(err)
+		}
+		reports := logs.FilterField(zap.Stringer("origin", ids.NodeID(1))).FilterField(zap.Int64("bytes", 2*size))
+		if reports.Len() != 1 {
+			t.Errorf("got the warnings %v, want one about two files of the first node", logs.All())
+		}
+		if left, err := heir.inheritedFiles(); err != nil || len(left) != fit {
+			t.Errorf("got %d files and %v, want %d", len(left), err, fit)
 		}
 	})
 }
